@@ -16,9 +16,18 @@ fn main() {
         println!("cargo::rustc-cfg=runs_clusters");
         order_functions();
     }
-    println!("cargo::rustc-env=ORLOP_PROFILE={}", profile().as_deref().unwrap_or("unknown"));
-    println!("cargo::rustc-env=ORLOP_OPT_LEVEL={}", env::var("OPT_LEVEL").unwrap_or_default());
-    println!("cargo::rustc-env=ORLOP_COMMIT={}", commit().as_deref().unwrap_or("unknown"));
+    println!(
+        "cargo::rustc-env=ORLOP_PROFILE={}",
+        profile().as_deref().unwrap_or("unknown")
+    );
+    println!(
+        "cargo::rustc-env=ORLOP_OPT_LEVEL={}",
+        env::var("OPT_LEVEL").unwrap_or_default()
+    );
+    println!(
+        "cargo::rustc-env=ORLOP_COMMIT={}",
+        commit().as_deref().unwrap_or("unknown")
+    );
 }
 
 /// Makes the linker put the functions of a running node next to each other, so that it needs fewer pages of the executable
@@ -29,7 +38,10 @@ fn order_functions() {
         .is_ok_and(|flags| flags.contains("-fuse-ld") || flags.contains("--ld-path"));
     if profile().as_deref() == Some("release") && !has_other_linker {
         println!("cargo::rerun-if-changed=function-order.ld");
-        println!("cargo::rustc-link-arg-bins=-T{}/function-order.ld", env!("CARGO_MANIFEST_DIR"));
+        println!(
+            "cargo::rustc-link-arg-bins=-T{}/function-order.ld",
+            env!("CARGO_MANIFEST_DIR")
+        );
     }
 }
 
@@ -37,7 +49,11 @@ fn order_functions() {
 fn profile() -> Option<String> {
     // TARGET/PROFILE/build/PACKAGE/out
     let out_dir = env::var_os("OUT_DIR")?;
-    let name = Path::new(&out_dir).ancestors().nth(3)?.file_name()?.to_str()?;
+    let name = Path::new(&out_dir)
+        .ancestors()
+        .nth(3)?
+        .file_name()?
+        .to_str()?;
     Some(if name == "debug" { "dev" } else { name }.to_owned())
 }
 
@@ -48,7 +64,9 @@ fn commit() -> Option<String> {
     let branch = git(&["symbolic-ref", "HEAD"]).unwrap_or_else(|| "HEAD".to_owned());
     for file in ["HEAD", "logs/HEAD", &branch] {
         // Cargo would run the script on every build for a file that does not exist.
-        if let Some(path) = git(&["rev-parse", "--git-path", file]).filter(|path| Path::new(path).exists()) {
+        if let Some(path) =
+            git(&["rev-parse", "--git-path", file]).filter(|path| Path::new(path).exists())
+        {
             println!("cargo::rerun-if-changed={path}");
         }
     }
@@ -57,5 +75,8 @@ fn commit() -> Option<String> {
 
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    output
+        .status
+        .success()
+        .then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

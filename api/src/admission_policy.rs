@@ -101,7 +101,10 @@ pub fn environment(kinds: &PolicyTypes, has_params: bool) -> Environment {
         .with("oldObject", object)
         .with("request", DeclType::plain(request()))
         .with("namespaceObject", DeclType::plain(namespace()))
-        .with("authorizer", DeclType::plain(CelType::Opaque("kubernetes.authorization.Authorizer")))
+        .with(
+            "authorizer",
+            DeclType::plain(CelType::Opaque("kubernetes.authorization.Authorizer")),
+        )
         .with(
             "authorizer.requestResource",
             DeclType::plain(CelType::Opaque("kubernetes.authorization.ResourceCheck")),
@@ -111,21 +114,31 @@ pub fn environment(kinds: &PolicyTypes, has_params: bool) -> Environment {
 
 /// Compiles the expressions of a policy's `spec`. Returns the valid ones, and the errors of the others.
 pub fn compile(spec: &Value, kinds: &PolicyTypes) -> (CompiledPolicy, Vec<FieldError>) {
-    let mut compiler =
-        Compiler { environment: environment(kinds, spec["paramKind"].is_object()), errors: Vec::new() };
+    let mut compiler = Compiler {
+        environment: environment(kinds, spec["paramKind"].is_object()),
+        errors: Vec::new(),
+    };
     let mut compiled = CompiledPolicy::default();
     for (at, condition) in items(&spec["matchConditions"]).iter().enumerate() {
         let path = format!("spec.matchConditions[{at}].expression");
-        compiled.conditions.extend(compiler.expression(&path, &condition["expression"], &[CelType::Bool]));
+        compiled.conditions.extend(compiler.expression(
+            &path,
+            &condition["expression"],
+            &[CelType::Bool],
+        ));
     }
     for (at, variable) in items(&spec["variables"]).iter().enumerate() {
         let path = format!("spec.variables[{at}].expression");
         let program = compiler.expression(&path, &variable["expression"], &[]);
         // Declare an invalid variable as `dyn`, to avoid follow-up errors in expressions that use it.
-        let kind = program.as_ref().map_or(CelType::Dyn, |found| found.program.result().clone());
+        let kind = program
+            .as_ref()
+            .map_or(CelType::Dyn, |found| found.program.result().clone());
         let name = format!("variables.{}", text(&variable["name"]));
         compiler.environment = compiler.environment.with(&name, DeclType::plain(kind));
-        compiled.variables.extend(program.map(|found| found.program));
+        compiled
+            .variables
+            .extend(program.map(|found| found.program));
     }
     for (at, validation) in items(&spec["validations"]).iter().enumerate() {
         let path = format!("spec.validations[{at}].expression");
@@ -135,7 +148,9 @@ pub fn compile(spec: &Value, kinds: &PolicyTypes) -> (CompiledPolicy, Vec<FieldE
             "" => None,
             _ => compiler.expression(&path, &validation["messageExpression"], &[CelType::String]),
         };
-        let Some(expression) = expression else { continue };
+        let Some(expression) = expression else {
+            continue;
+        };
         compiled.validations.push(Validation {
             expression,
             message: text(&validation["message"]).trim().into(),
@@ -146,9 +161,16 @@ pub fn compile(spec: &Value, kinds: &PolicyTypes) -> (CompiledPolicy, Vec<FieldE
     for (at, annotation) in items(&spec["auditAnnotations"]).iter().enumerate() {
         let path = format!("spec.auditAnnotations[{at}].valueExpression");
         let kinds = [CelType::String, CelType::Null];
-        compiled.annotations.extend(compiler.expression(&path, &annotation["valueExpression"], &kinds));
+        compiled.annotations.extend(compiler.expression(
+            &path,
+            &annotation["valueExpression"],
+            &kinds,
+        ));
     }
-    compiler.environment = compiler.environment.with_struct("Object").with_struct("JSONPatch");
+    compiler.environment = compiler
+        .environment
+        .with_struct("Object")
+        .with_struct("JSONPatch");
     for (at, mutation) in items(&spec["mutations"]).iter().enumerate() {
         compiled.mutations.extend(compiler.mutation(at, mutation));
     }
@@ -162,15 +184,21 @@ pub(crate) fn errors(spec: &Value) -> Vec<FieldError> {
 
 /// Returns the compilation errors of the `matchConditions` of the webhook at `path` as field errors.
 pub(crate) fn webhook_errors(webhook: &Value, path: &str) -> impl Iterator<Item = FieldError> {
-    errors(webhook)
-        .into_iter()
-        .map(move |error| FieldError { path: error.path.replacen("spec", path, 1), ..error })
+    errors(webhook).into_iter().map(move |error| FieldError {
+        path: error.path.replacen("spec", path, 1),
+        ..error
+    })
 }
 
 // === impl Compiler ===
 
 impl Compiler {
-    fn expression(&mut self, path: &str, value: &Value, expected: &[CelType]) -> Option<CompiledExpression> {
+    fn expression(
+        &mut self,
+        path: &str,
+        value: &Value,
+        expected: &[CelType],
+    ) -> Option<CompiledExpression> {
         let text = text(value);
         // Required expressions are checked by the validation of the policy.
         if text.trim().is_empty() {
@@ -178,7 +206,12 @@ impl Compiler {
         }
         let detail = match self.environment.compile(text) {
             Ok(program) => match mismatch(program.result(), expected) {
-                None => return Some(CompiledExpression { text: text.into(), program }),
+                None => {
+                    return Some(CompiledExpression {
+                        text: text.into(),
+                        program,
+                    });
+                }
                 Some(detail) => detail,
             },
             Err(error) => format!("compilation failed: {error}"),
@@ -189,14 +222,21 @@ impl Compiler {
 
     fn mutation(&mut self, at: usize, mutation: &Value) -> Option<Mutation> {
         let is_patch = text(&mutation["patchType"]) == "JSONPatch";
-        let source = if is_patch { "jsonPatch" } else { "applyConfiguration" };
+        let source = if is_patch {
+            "jsonPatch"
+        } else {
+            "applyConfiguration"
+        };
         let expected = match is_patch {
             true => CelType::Struct("JSONPatch".into()).list(),
             false => CelType::Struct("Object".into()),
         };
         let path = format!("spec.mutations[{at}].{source}.expression");
         let expression = self.expression(&path, &mutation[source]["expression"], &[expected])?;
-        Some(Mutation { expression, is_patch })
+        Some(Mutation {
+            expression,
+            is_patch,
+        })
     }
 }
 
@@ -218,7 +258,10 @@ fn mismatch(found: &CelType, expected: &[CelType]) -> Option<String> {
     let names: Vec<String> = expected.iter().map(ToString::to_string).collect();
     Some(match names.as_slice() {
         [one] => format!("must evaluate to {one} but got {found}"),
-        several => format!("must evaluate to one of [{}] but got {found}", several.join(" ")),
+        several => format!(
+            "must evaluate to one of [{}] but got {found}",
+            several.join(" ")
+        ),
     })
 }
 
@@ -227,7 +270,11 @@ fn request() -> CelType {
     let kind = |name: &str, last: &str| {
         CelObjectType::of(
             name,
-            [("group", CelType::String), ("version", CelType::String), (last, CelType::String)],
+            [
+                ("group", CelType::String),
+                ("version", CelType::String),
+                (last, CelType::String),
+            ],
         )
     };
     let version_kind = || kind("kubernetes.GroupVersionKind", "kind");
@@ -278,9 +325,15 @@ fn namespace() -> CelType {
             ("finalizers", CelType::String.list()),
         ],
     );
-    let spec = CelObjectType::of("kubernetes.NamespaceSpec", [("finalizers", CelType::String.list())]);
+    let spec = CelObjectType::of(
+        "kubernetes.NamespaceSpec",
+        [("finalizers", CelType::String.list())],
+    );
     let status = CelObjectType::of("kubernetes.NamespaceStatus", [("phase", CelType::String)]);
-    CelObjectType::of("kubernetes.Namespace", [("metadata", metadata), ("spec", spec), ("status", status)])
+    CelObjectType::of(
+        "kubernetes.Namespace",
+        [("metadata", metadata), ("spec", spec), ("status", status)],
+    )
 }
 
 #[cfg(test)]
@@ -291,7 +344,10 @@ mod tests {
 
     fn errors(spec: Value) -> Vec<String> {
         let (_, errors) = compile(&spec, &PolicyTypes::default());
-        errors.into_iter().map(|error| format!("{}: {}", error.path, error.detail)).collect()
+        errors
+            .into_iter()
+            .map(|error| format!("{}: {}", error.path, error.detail))
+            .collect()
     }
 
     #[test]
@@ -325,11 +381,25 @@ mod tests {
             ],
         });
         let errors = errors(spec);
-        assert_eq!(errors[0], "spec.validations[0].expression: must evaluate to bool but got int");
-        assert!(errors[1].contains("undeclared reference to 'params' (in container '')"), "{}", errors[1]);
-        assert!(errors[2].contains("undeclared reference to 'variables' (in container '')"), "{}", errors[2]);
+        assert_eq!(
+            errors[0],
+            "spec.validations[0].expression: must evaluate to bool but got int"
+        );
+        assert!(
+            errors[1].contains("undeclared reference to 'params' (in container '')"),
+            "{}",
+            errors[1]
+        );
+        assert!(
+            errors[2].contains("undeclared reference to 'variables' (in container '')"),
+            "{}",
+            errors[2]
+        );
         assert!(errors[3].contains("undefined field 'x'"), "{}", errors[3]);
-        assert_eq!(errors[4], "spec.validations[3].messageExpression: must evaluate to string but got int");
+        assert_eq!(
+            errors[4],
+            "spec.validations[3].messageExpression: must evaluate to string but got int"
+        );
     }
 
     #[test]
@@ -337,17 +407,18 @@ mod tests {
         let mutation = |kind: &str, source: &str, expression: &str| {
             errors(json!({"mutations": [{"patchType": kind, source: {"expression": expression}}]}))
         };
-        let apply = |expression: &str| mutation("ApplyConfiguration", "applyConfiguration", expression);
+        let apply =
+            |expression: &str| mutation("ApplyConfiguration", "applyConfiguration", expression);
         let patch = |expression: &str| mutation("JSONPatch", "jsonPatch", expression);
         assert!(apply("Object{spec: Object.spec{replicas: 3}}").is_empty());
         assert!(patch("[JSONPatch{op: 'add', path: '/metadata/labels/a', value: 'b'}]").is_empty());
         assert!(patch("[]").is_empty());
+        assert!(apply("Object{spec: Object.status{}}")[0].contains(
+            "expected type of field 'spec' is 'Object.spec' but provided type is 'Object.status'"
+        ));
         assert!(
-            apply("Object{spec: Object.status{}}")[0].contains(
-                "expected type of field 'spec' is 'Object.spec' but provided type is 'Object.status'"
-            )
+            apply("{'spec': 1}")[0].contains("must evaluate to Object but got map(string, int)")
         );
-        assert!(apply("{'spec': 1}")[0].contains("must evaluate to Object but got map(string, int)"));
         assert!(apply("Other{}")[0].contains("undeclared reference to 'Other'"));
     }
 }

@@ -32,7 +32,9 @@ impl<'d> Approval<'d> {
     pub fn of(definition: &'d Value) -> Approval<'d> {
         let group = text(&definition["spec"]["group"]);
         let is_protected = ["k8s.io", "kubernetes.io"].iter().any(|domain| {
-            group.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+            group
+                .strip_suffix(domain)
+                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         });
         if !is_protected {
             return Approval::NotNeeded;
@@ -50,9 +52,11 @@ impl<'d> Approval<'d> {
         Some(match self {
             Approval::NotNeeded => return None,
             Approval::Approved(url) => ("True", "ApprovedAnnotation", format!("approved in {url}")),
-            Approval::Unapproved(reason) => {
-                ("False", "UnapprovedAnnotation", format!("not approved: {}", quote(reason)))
-            }
+            Approval::Unapproved(reason) => (
+                "False",
+                "UnapprovedAnnotation",
+                format!("not approved: {}", quote(reason)),
+            ),
             Approval::Missing => ("False", "MissingAnnotation", missing()),
             Approval::Invalid(_) => ("False", "InvalidAnnotation", invalid()),
         })
@@ -81,10 +85,14 @@ fn invalid() -> String {
 
 /// Whether a text is a URL with a scheme and a host.
 fn is_url(text: &str) -> bool {
-    let Some((scheme, rest)) = text.split_once("://") else { return false };
+    let Some((scheme, rest)) = text.split_once("://") else {
+        return false;
+    };
     let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let is_scheme = scheme.starts_with(|letter: char| letter.is_ascii_alphabetic())
-        && scheme.chars().all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter));
+        && scheme
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter));
     is_scheme && !host.is_empty() && !text.contains(char::is_whitespace)
 }
 
@@ -97,8 +105,7 @@ mod tests {
     #[test]
     fn protected_groups_require_approval() {
         let check = |group: &str, annotation: &str, expected: Approval<'_>| {
-            let definition =
-                json!({"metadata": {"annotations": {ANNOTATION: annotation}}, "spec": {"group": group}});
+            let definition = json!({"metadata": {"annotations": {ANNOTATION: annotation}}, "spec": {"group": group}});
             assert_eq!(Approval::of(&definition), expected, "{group} {annotation}");
         };
         check("example.com", "", Approval::NotNeeded);
@@ -107,7 +114,15 @@ mod tests {
         check("x.k8s.io", "", Approval::Missing);
         check("x.kubernetes.io", "maybe", Approval::Invalid("maybe"));
         check("x.k8s.io", "https:///x", Approval::Invalid("https:///x"));
-        check("x.k8s.io", "https://example.com/1", Approval::Approved("https://example.com/1"));
-        check("x.k8s.io", "unapproved, for tests", Approval::Unapproved("unapproved, for tests"));
+        check(
+            "x.k8s.io",
+            "https://example.com/1",
+            Approval::Approved("https://example.com/1"),
+        );
+        check(
+            "x.k8s.io",
+            "unapproved, for tests",
+            Approval::Unapproved("unapproved, for tests"),
+        );
     }
 }

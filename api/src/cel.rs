@@ -75,7 +75,9 @@ pub struct CompileError {
 
 impl CompileError {
     fn new(text: &str, issues: &[ast::Issue]) -> CompileError {
-        CompileError { issues: ast::render(text, issues) }
+        CompileError {
+            issues: ast::render(text, issues),
+        }
     }
 }
 
@@ -114,7 +116,12 @@ impl Environment {
         let max_cost = cost_estimate::max_cost(self, &root);
         let result = root.result.clone();
         root.forget_types();
-        Ok(Program { root, result, used_variables, max_cost })
+        Ok(Program {
+            root,
+            result,
+            used_variables,
+            max_cost,
+        })
     }
 }
 
@@ -137,9 +144,18 @@ impl Program {
     }
 
     /// Evaluates the expression and returns the result and its cost. Fails when the cost exceeds `limit`.
-    pub fn evaluate<'a, B: Activation<'a> + ?Sized>(&self, globals: &B, limit: u64) -> (EvalResult<'a>, u64) {
+    pub fn evaluate<'a, B: Activation<'a> + ?Sized>(
+        &self,
+        globals: &B,
+        limit: u64,
+    ) -> (EvalResult<'a>, u64) {
         let globals = &globals as &dyn Activation<'a>;
-        let mut evaluator = interpreter::Evaluator { globals, locals: Vec::new(), cost: 0, limit };
+        let mut evaluator = interpreter::Evaluator {
+            globals,
+            locals: Vec::new(),
+            cost: 0,
+            limit,
+        };
         let result = evaluator.value(&self.root);
         (result, evaluator.cost)
     }

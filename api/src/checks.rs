@@ -34,7 +34,8 @@ use crate::field_error::FieldError;
 pub(crate) use field::{CONTAINER_LISTS, Field};
 
 /// Message for an invalid IP network.
-pub(crate) const NOT_A_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
+pub(crate) const NOT_A_CIDR: &str =
+    "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
 const NOT_A_PERCENTAGE: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
 
@@ -107,15 +108,25 @@ impl ErrorList {
     }
 
     /// Checks that `parent`, which is at `path`, has a string that is not empty in each of the `fields`.
-    pub(crate) fn required_fields(&mut self, path: &FieldPath<'_>, parent: &Value, fields: &[&str]) {
-        for field in fields.iter().filter(|field| parent[**field].as_str().is_none_or(str::is_empty)) {
+    pub(crate) fn required_fields(
+        &mut self,
+        path: &FieldPath<'_>,
+        parent: &Value,
+        fields: &[&str],
+    ) {
+        for field in fields
+            .iter()
+            .filter(|field| parent[**field].as_str().is_none_or(str::is_empty))
+        {
             self.required(&path.field(field), "");
         }
     }
 
     /// Checks a number that is not negative, or a percentage such as `25%` that is at most `max`, if it is set.
     pub(crate) fn count_or_percent(&mut self, path: &FieldPath<'_>, value: &Value, max: u32) {
-        let Some(text) = value.as_str() else { return self.not_negative(path, value) };
+        let Some(text) = value.as_str() else {
+            return self.not_negative(path, value);
+        };
         match text.strip_suffix('%').map(str::parse::<u32>) {
             Some(Ok(percent)) if percent <= max => {}
             Some(Ok(_)) => self.invalid(path, text, format!("must not be greater than {max}%")),
@@ -141,8 +152,15 @@ impl ErrorList {
 
     /// Checks that a number is a valid port, if it is set.
     pub(crate) fn port(&mut self, path: &FieldPath<'_>, value: &Value) {
-        if value.as_i64().is_some_and(|number| !(1..=65535).contains(&number)) {
-            self.invalid(path, value.clone(), "must be between 1 and 65535, inclusive");
+        if value
+            .as_i64()
+            .is_some_and(|number| !(1..=65535).contains(&number))
+        {
+            self.invalid(
+                path,
+                value.clone(),
+                "must be between 1 and 65535, inclusive",
+            );
         }
     }
 

@@ -18,10 +18,21 @@ mod tests {
     #[test]
     fn only_valid_networks_are_parsed() {
         for text in ["10.9.8.0/24", "10.9.8.7/0", "2001:db8::/64", "::1/128"] {
-            assert_eq!(parse(text).map(|network| network.to_string()).as_deref(), Some(text));
+            assert_eq!(
+                parse(text).map(|network| network.to_string()).as_deref(),
+                Some(text)
+            );
         }
-        for text in ["", "10.9.8.0", "10.9.8.0/", "10.9.8.0/33", "010.9.8.0/24", "10.9.8/24", "::/129", "a/8"]
-        {
+        for text in [
+            "",
+            "10.9.8.0",
+            "10.9.8.0/",
+            "10.9.8.0/33",
+            "010.9.8.0/24",
+            "10.9.8/24",
+            "::/129",
+            "a/8",
+        ] {
             assert_eq!(parse(text), None, "{text}");
         }
     }

@@ -20,20 +20,40 @@ pub struct Column {
 
 impl Column {
     pub(crate) fn text(name: &'static str, cell: Value) -> Column {
-        Column { name, kind: "string", priority: 0, cell }
+        Column {
+            name,
+            kind: "string",
+            priority: 0,
+            cell,
+        }
     }
 
     pub(crate) fn number(name: &'static str, cell: Value) -> Column {
-        Column { name, kind: "integer", priority: 0, cell }
+        Column {
+            name,
+            kind: "integer",
+            priority: 0,
+            cell,
+        }
     }
 
     pub(crate) fn flag(name: &'static str, cell: Value) -> Column {
-        Column { name, kind: "boolean", priority: 0, cell }
+        Column {
+            name,
+            kind: "boolean",
+            priority: 0,
+            cell,
+        }
     }
 
     /// Text that only `-o wide` shows.
     pub(crate) fn wide(name: &'static str, cell: Value) -> Column {
-        Column { name, kind: "string", priority: 1, cell }
+        Column {
+            name,
+            kind: "string",
+            priority: 1,
+            cell,
+        }
     }
 
     pub(crate) fn name(object: &Value) -> Column {
@@ -48,7 +68,15 @@ impl Column {
     /// Columns of kinds that Kubernetes has no columns for.
     pub(crate) fn name_and_creation(object: &Value, _: Timestamp) -> Vec<Column> {
         let cell = object["metadata"]["creationTimestamp"].clone();
-        vec![Column::name(object), Column { name: "Created At", kind: "date", priority: 0, cell }]
+        vec![
+            Column::name(object),
+            Column {
+                name: "Created At",
+                kind: "date",
+                priority: 0,
+                cell,
+            },
+        ]
     }
 
     /// Returns the columns of a kind that shows only this one between name and age.

@@ -12,7 +12,10 @@ pub fn is_storage_version(resource: &Resource) -> bool {
 /// Converts an object from the served version to the storage version.
 /// Does nothing for resources with a conversion webhook.
 pub fn to_storage_version(resource: &Resource, object: &mut Value) {
-    let Some((group, version)) = resource.stored_as.as_ref().filter(|_| !has_conversion_webhook(resource))
+    let Some((group, version)) = resource
+        .stored_as
+        .as_ref()
+        .filter(|_| !has_conversion_webhook(resource))
     else {
         return;
     };
@@ -38,5 +41,8 @@ pub fn from_storage_version(resource: &Resource, object: &mut Value) {
 
 /// Whether the CRD of a resource has a conversion webhook.
 fn has_conversion_webhook(resource: &Resource) -> bool {
-    resource.crd_version.as_ref().is_some_and(|version| version.conversion_webhook.is_some())
+    resource
+        .crd_version
+        .as_ref()
+        .is_some_and(|version| version.conversion_webhook.is_some())
 }

@@ -59,7 +59,11 @@ impl Crd {
             unserved: Vec::new(),
         };
         if names::is_condition_true(&object, "Established") {
-            let origin = CrdSource { object: &object, stored, since };
+            let origin = CrdSource {
+                object: &object,
+                stored,
+                since,
+            };
             for (at, version) in items(&spec["versions"]).iter().enumerate() {
                 let resources = if version["served"] == true {
                     &mut definition.resources
@@ -96,26 +100,38 @@ impl CrdSource<'_> {
         let group = owned(&spec["group"]);
         let name = owned(&version["name"]);
         let kind = owned(&names["kind"]);
-        let storage = items(&spec["versions"]).iter().find(|version| version["storage"] == true);
+        let storage = items(&spec["versions"])
+            .iter()
+            .find(|version| version["storage"] == true);
         let storage = storage.map_or(CowStr::Borrowed(""), |version| owned(&version["name"]));
         // Whether all objects are stored in this version.
-        let sole_storage_version =
-            storage == name && items(&status["storedVersions"]).iter().all(|stored| *stored == *name);
-        let sub = |behavior: &'static kind::Subresource, group: CowStr, version: CowStr, kind: CowStr| {
-            Subresource {
-                // The status has the schema of the object.
-                schema: behavior.body.and_then(|_| schema::builtin().type_of(&group, &version, &kind)),
-                name: behavior.name.into(),
-                group,
-                version,
-                kind,
-                verbs: behavior.verbs.to_vec(),
-                behavior,
-            }
-        };
+        let sole_storage_version = storage == name
+            && items(&status["storedVersions"])
+                .iter()
+                .all(|stored| *stored == *name);
+        let sub =
+            |behavior: &'static kind::Subresource, group: CowStr, version: CowStr, kind: CowStr| {
+                Subresource {
+                    // The status has the schema of the object.
+                    schema: behavior
+                        .body
+                        .and_then(|_| schema::builtin().type_of(&group, &version, &kind)),
+                    name: behavior.name.into(),
+                    group,
+                    version,
+                    kind,
+                    verbs: behavior.verbs.to_vec(),
+                    behavior,
+                }
+            };
         let mut subresources = Vec::new();
         if version["subresources"]["scale"].is_object() {
-            subresources.push(sub(&SCALE, "autoscaling".into(), "v1".into(), "Scale".into()));
+            subresources.push(sub(
+                &SCALE,
+                "autoscaling".into(),
+                "v1".into(),
+                "Scale".into(),
+            ));
         }
         if version["subresources"]["status"].is_object() {
             subresources.push(sub(&STATUS, group.clone(), name.clone(), kind.clone()));
@@ -137,7 +153,12 @@ impl CrdSource<'_> {
             stored_as: (!sole_storage_version).then(|| (group.clone(), storage)),
             behavior: &Kind::CUSTOM,
             deprecation: deprecation(version, &group, &name, &kind),
-            crd_version: Some(Arc::new(CrdVersion::read(self.object, self.stored, at, self.since))),
+            crd_version: Some(Arc::new(CrdVersion::read(
+                self.object,
+                self.stored,
+                at,
+                self.since,
+            ))),
             group,
             version: name,
             kind,
@@ -148,13 +169,17 @@ impl CrdSource<'_> {
 /// Returns the warning for requests that use a deprecated version.
 fn deprecation(version: &Value, group: &str, name: &str, kind: &str) -> Option<CowStr> {
     let custom_warning = version["deprecationWarning"].as_str().map(str::to_owned);
-    let warning = || custom_warning.unwrap_or_else(|| format!("{group}/{name} {kind} is deprecated"));
-    (version["deprecated"] == true).then(warning).map(CowStr::Owned)
+    let warning =
+        || custom_warning.unwrap_or_else(|| format!("{group}/{name} {kind} is deprecated"));
+    (version["deprecated"] == true)
+        .then(warning)
+        .map(CowStr::Owned)
 }
 
 /// Returns the value at a path of field names.
 pub fn at<'v>(object: &'v Value, path: &[Box<str>]) -> Option<&'v Value> {
-    path.iter().try_fold(object, |value, name| value.get(&**name))
+    path.iter()
+        .try_fold(object, |value, name| value.get(&**name))
 }
 
 /// Sets the value at a path of field names. Creates missing parent objects.

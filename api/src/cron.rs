@@ -30,14 +30,36 @@ struct Bounds {
     names: &'static [&'static str],
 }
 
-const MONTHS: &[&str] = &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const MONTHS: &[&str] = &[
+    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
+];
 const DAYS: &[&str] = &["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 const FIELDS: [Bounds; 5] = [
-    Bounds { min: 0, max: 59, names: &[] },
-    Bounds { min: 0, max: 23, names: &[] },
-    Bounds { min: 1, max: 31, names: &[] },
-    Bounds { min: 1, max: 12, names: MONTHS },
-    Bounds { min: 0, max: 6, names: DAYS },
+    Bounds {
+        min: 0,
+        max: 59,
+        names: &[],
+    },
+    Bounds {
+        min: 0,
+        max: 23,
+        names: &[],
+    },
+    Bounds {
+        min: 1,
+        max: 31,
+        names: &[],
+    },
+    Bounds {
+        min: 1,
+        max: 12,
+        names: MONTHS,
+    },
+    Bounds {
+        min: 0,
+        max: 6,
+        names: DAYS,
+    },
 ];
 /// Bit of a field that is `*` or `?`.
 const UNRESTRICTED: u64 = 1 << 63;
@@ -62,7 +84,9 @@ impl Schedule {
     pub fn parse(schedule: &str) -> Result<Self, CronError> {
         if let Some(text) = schedule.strip_prefix("@every ") {
             let interval = formats::units::parse_signed_duration(text).ok_or_else(|| {
-                CronError(format!("failed to parse duration @every {text}: time: invalid duration {text:?}"))
+                CronError(format!(
+                    "failed to parse duration @every {text}: time: invalid duration {text:?}"
+                ))
             })?;
             return Ok(Self(Rule::Every(interval.as_secs().max(1))));
         }
@@ -97,7 +121,9 @@ impl Schedule {
     /// Returns the first due time after `after`. `None` if there is none, as for February 30.
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let [minutes, hours, days, months, weekdays] = match self.0 {
-            Rule::Every(seconds) => return Timestamp::from_second(after.as_second() + seconds).ok(),
+            Rule::Every(seconds) => {
+                return Timestamp::from_second(after.as_second() + seconds).ok();
+            }
             Rule::Fields(fields) if fields.contains(&0) => return None,
             Rule::Fields(fields) => fields,
         };
@@ -113,7 +139,11 @@ impl Schedule {
             let day = has(days, local.day());
             let weekday = has(weekdays, local.weekday().to_sunday_zero_offset());
             // If both fields of days are restricted, one match is enough.
-            let is_day = if (days | weekdays) & UNRESTRICTED == 0 { day || weekday } else { day && weekday };
+            let is_day = if (days | weekdays) & UNRESTRICTED == 0 {
+                day || weekday
+            } else {
+                day && weekday
+            };
             let (unit, count) = if !is_day || !has(months, local.month()) {
                 (86_400, 1)
             } else if !has(hours, local.hour()) {
@@ -125,8 +155,10 @@ impl Schedule {
             };
             // Continues with the next local day, hour or minute that can match, unless the clocks change before.
             let elapsed = (second + i64::from(zone.to_offset(time).seconds())).rem_euclid(unit);
-            let change =
-                zone.following(time).next().map_or(i64::MAX, |change| change.timestamp().as_second());
+            let change = zone
+                .following(time)
+                .next()
+                .map_or(i64::MAX, |change| change.timestamp().as_second());
             second = change.clamp(second + 1, second + count * unit - elapsed);
         }
         None
@@ -159,7 +191,10 @@ impl Schedule {
         // Binary search: `low` is due, and nothing is due between `high` and `until`. Usually `low` is the result.
         let mut middle = low;
         while low < high {
-            match self.next(Timestamp::from_second(middle).ok()?, zone).filter(|next| *next <= until) {
+            match self
+                .next(Timestamp::from_second(middle).ok()?, zone)
+                .filter(|next| *next <= until)
+            {
                 Some(next) => low = next.as_second(),
                 None => high = middle,
             }
@@ -195,16 +230,30 @@ fn parse_range(part: &str, bounds: &Bounds) -> Result<u64, CronError> {
         }
     }
     if first < bounds.min {
-        return invalid(&format!("beginning of range ({first}) below minimum ({})", bounds.min));
+        return invalid(&format!(
+            "beginning of range ({first}) below minimum ({})",
+            bounds.min
+        ));
     }
     if last > bounds.max {
-        return invalid(&format!("end of range ({last}) above maximum ({})", bounds.max));
+        return invalid(&format!(
+            "end of range ({last}) above maximum ({})",
+            bounds.max
+        ));
     }
     if first > last {
-        return invalid(&format!("beginning of range ({first}) beyond end of range ({last})"));
+        return invalid(&format!(
+            "beginning of range ({first}) beyond end of range ({last})"
+        ));
     }
-    let flag = if step == 1 && matches!(pieces[0], "*" | "?") { UNRESTRICTED } else { 0 };
-    Ok((first..=last).step_by(step).fold(flag, |bits, value| bits | (1 << value)))
+    let flag = if step == 1 && matches!(pieces[0], "*" | "?") {
+        UNRESTRICTED
+    } else {
+        0
+    };
+    Ok((first..=last)
+        .step_by(step)
+        .fold(flag, |bits, value| bits | (1 << value)))
 }
 
 fn number(text: &str, bounds: &Bounds) -> Result<u32, CronError> {
@@ -216,7 +265,9 @@ fn number(text: &str, bounds: &Bounds) -> Result<u32, CronError> {
 }
 
 fn not_a_number(text: &str) -> CronError {
-    CronError(format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: invalid syntax"))
+    CronError(format!(
+        "failed to parse int from {text}: strconv.Atoi: parsing {text:?}: invalid syntax"
+    ))
 }
 
 #[cfg(test)]
@@ -234,32 +285,75 @@ mod tests {
         let zone = time_zone(zone).unwrap();
         let times: Vec<_> = schedule.times(after, until, &zone).collect();
         assert_eq!(schedule.latest(after, until, &zone), times.last().copied());
-        let times: Vec<_> = times.iter().map(|time| time.strftime("%d %H:%M").to_string()).collect();
+        let times: Vec<_> = times
+            .iter()
+            .map(|time| time.strftime("%d %H:%M").to_string())
+            .collect();
         assert_eq!(times.join(", "), expected);
     }
 
     #[test]
     fn finds_due_times() {
-        check_times("5/30 9 * * ?", "UTC", ["01-01", "01-02"], "01 09:05, 01 09:35");
+        check_times(
+            "5/30 9 * * ?",
+            "UTC",
+            ["01-01", "01-02"],
+            "01 09:05, 01 09:35",
+        );
         check_times("@weekly", "Asia/Kathmandu", ["01-01", "01-10"], "04 18:15");
-        check_times("@every 10h30m", "UTC", ["01-01", "01-02"], "01 10:30, 01 21:00");
-        check_times("0 0 2 * fri", "UTC", ["01-01", "01-09"], "02 00:00, 03 00:00");
-        check_times("0 0 */7 * fri", "UTC", ["01-01", "01-09"], "03 00:00, 08 00:00");
+        check_times(
+            "@every 10h30m",
+            "UTC",
+            ["01-01", "01-02"],
+            "01 10:30, 01 21:00",
+        );
+        check_times(
+            "0 0 2 * fri",
+            "UTC",
+            ["01-01", "01-09"],
+            "02 00:00, 03 00:00",
+        );
+        check_times(
+            "0 0 */7 * fri",
+            "UTC",
+            ["01-01", "01-09"],
+            "03 00:00, 08 00:00",
+        );
         check_times("0 0 30 feb *", "UTC", ["01-01", "12-31"], "");
     }
 
     #[test]
     fn follows_the_local_clock_when_it_changes() {
-        check_times("30 2 * * *", "Europe/Berlin", ["03-29", "04-01"], "29 01:30, 31 00:30");
-        check_times("30 2 * * *", "Europe/Berlin", ["10-26", "10-27"], "26 00:30, 26 01:30");
-        check_times("0 0 * * mon", "Europe/Berlin", ["03-29", "04-01"], "30 22:00");
+        check_times(
+            "30 2 * * *",
+            "Europe/Berlin",
+            ["03-29", "04-01"],
+            "29 01:30, 31 00:30",
+        );
+        check_times(
+            "30 2 * * *",
+            "Europe/Berlin",
+            ["10-26", "10-27"],
+            "26 00:30, 26 01:30",
+        );
+        check_times(
+            "0 0 * * mon",
+            "Europe/Berlin",
+            ["03-29", "04-01"],
+            "30 22:00",
+        );
     }
 
     #[test]
     fn accepts_valid_schedules() {
-        for schedule in
-            ["* * * * *", "*/5 0-6 1,15 jan-MAR ?", "0 0 * * sun", "@daily", "@every 1h", "5/10 * * * 6"]
-        {
+        for schedule in [
+            "* * * * *",
+            "*/5 0-6 1,15 jan-MAR ?",
+            "0 0 * * sun",
+            "@daily",
+            "@every 1h",
+            "5/10 * * * 6",
+        ] {
             assert_eq!(check(schedule), Ok(()), "{schedule}");
         }
     }
@@ -269,9 +363,18 @@ mod tests {
         check_error("* *", "expected exactly 5 fields, found 2: [* *]");
         check_error("61 * * * *", "end of range (61) above maximum (59): 61");
         check_error("* * 0 * *", "beginning of range (0) below minimum (1): 0");
-        check_error("9-3 * * * *", "beginning of range (9) beyond end of range (3): 9-3");
-        check_error("*/0 * * * *", "step of range should be a positive number: */0");
-        check_error("x * * * *", "failed to parse int from x: strconv.Atoi: parsing \"x\": invalid syntax");
+        check_error(
+            "9-3 * * * *",
+            "beginning of range (9) beyond end of range (3): 9-3",
+        );
+        check_error(
+            "*/0 * * * *",
+            "step of range should be a positive number: */0",
+        );
+        check_error(
+            "x * * * *",
+            "failed to parse int from x: strconv.Atoi: parsing \"x\": invalid syntax",
+        );
         check_error("@noon", "unrecognized descriptor: @noon");
         check_error("1-2-3 * * * *", "too many hyphens: 1-2-3");
     }

@@ -32,9 +32,10 @@ pub fn apply_with_schemas(
 /// Returns a pod template with all zero values. A template that an earlier release stored without them is still the same
 /// revision, and must not cause a rollout.
 pub fn comparable_template(mut template: Value) -> Value {
-    if let (Some(id), Some(map)) =
-        (schema::builtin().by_name("core.v1.PodTemplateSpec"), template.as_object_mut())
-    {
+    if let (Some(id), Some(map)) = (
+        schema::builtin().by_name("core.v1.PodTemplateSpec"),
+        template.as_object_mut(),
+    ) {
         schema::builtin().default_object(id, map);
     }
     template

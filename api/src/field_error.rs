@@ -87,7 +87,12 @@ impl FieldError {
         value: impl Into<Value>,
         detail: impl Into<String>,
     ) -> Self {
-        Self { path: path.into(), kind, value: value.into(), detail: detail.into() }
+        Self {
+            path: path.into(),
+            kind,
+            value: value.into(),
+            detail: detail.into(),
+        }
     }
 
     /// Error for a missing required field.
@@ -96,7 +101,11 @@ impl FieldError {
     }
 
     /// Error for an invalid value.
-    pub fn invalid(path: impl Into<String>, value: impl Into<Value>, detail: impl Into<String>) -> Self {
+    pub fn invalid(
+        path: impl Into<String>,
+        value: impl Into<Value>,
+        detail: impl Into<String>,
+    ) -> Self {
         Self::new(ErrorKind::Invalid, path, value, detail)
     }
 
@@ -111,7 +120,11 @@ impl FieldError {
     }
 
     /// Error for a value that is not one of the `accepted` values.
-    pub fn not_supported(path: impl Into<String>, value: impl Into<Value>, accepted: &[&str]) -> Self {
+    pub fn not_supported(
+        path: impl Into<String>,
+        value: impl Into<Value>,
+        accepted: &[&str],
+    ) -> Self {
         let mut sorted = accepted.to_vec();
         sorted.sort_unstable();
         Self::not_supported_in_order(path, value, &sorted)
@@ -124,24 +137,41 @@ impl FieldError {
         accepted: &[&str],
     ) -> Self {
         let accepted: Vec<String> = accepted.iter().map(|word| quote(word)).collect();
-        Self::new(ErrorKind::NotSupported, path, value, format!("supported values: {}", accepted.join(", ")))
+        Self::new(
+            ErrorKind::NotSupported,
+            path,
+            value,
+            format!("supported values: {}", accepted.join(", ")),
+        )
     }
 
     /// Error for a value of more than `max` bytes.
     pub fn too_long(path: impl Into<String>, max: usize) -> Self {
-        Self::new(ErrorKind::TooLong, path, Value::Null, format!("may not be more than {max} bytes"))
+        Self::new(
+            ErrorKind::TooLong,
+            path,
+            Value::Null,
+            format!("may not be more than {max} bytes"),
+        )
     }
 
     /// Error for a list with more than `max` items.
     pub fn too_many(path: impl Into<String>, found: usize, max: usize) -> Self {
-        Self::new(ErrorKind::TooMany, path, found, format!("must have at most {max} items"))
+        Self::new(
+            ErrorKind::TooMany,
+            path,
+            found,
+            format!("must have at most {max} items"),
+        )
     }
 
     /// Returns the error without the field path: the `message` of a cause.
     pub fn body(&self) -> String {
         let label = self.kind.label();
         let mut body = match (self.kind, &self.value) {
-            (ErrorKind::Required | ErrorKind::Forbidden | ErrorKind::TooLong, _) => label.to_owned(),
+            (ErrorKind::Required | ErrorKind::Forbidden | ErrorKind::TooLong, _) => {
+                label.to_owned()
+            }
             (ErrorKind::Internal | ErrorKind::InvalidWithoutValue, _) => label.to_owned(),
             (_, Value::String(text)) => format!("{label}: {}", quote(text)),
             (_, value) => format!("{label}: {value}"),
@@ -165,7 +195,9 @@ pub fn quote(text: &str) -> String {
             '\n' => quoted.push_str("\\n"),
             '\t' => quoted.push_str("\\t"),
             '\r' => quoted.push_str("\\r"),
-            letter if letter.is_control() => quoted.push_str(&format!("\\x{:02x}", u32::from(letter))),
+            letter if letter.is_control() => {
+                quoted.push_str(&format!("\\x{:02x}", u32::from(letter)))
+            }
             letter => quoted.push(letter),
         }
     }

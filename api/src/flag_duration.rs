@@ -15,7 +15,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, InvalidDuration> {
         return Duration::try_from_secs_f64(seconds.abs()).map_err(|_| invalid());
     }
 
-    formats::units::parse_compose_duration(text.strip_prefix('-').unwrap_or(text)).ok_or_else(invalid)
+    formats::units::parse_compose_duration(text.strip_prefix('-').unwrap_or(text))
+        .ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -25,7 +26,11 @@ mod tests {
     #[test]
     fn durations_in_go_format_are_parsed() {
         let check = |text: &str, millis: u64| {
-            assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}")
+            assert_eq!(
+                parse_duration(text),
+                Ok(Duration::from_millis(millis)),
+                "{text}"
+            )
         };
         check("90s", 90_000);
         check("1h30m", 5_400_000);

@@ -168,7 +168,13 @@ pub struct Totals {
 
 impl Scope {
     /// All scopes.
-    pub const ALL: [Scope; 5] = [Scope::Node, Scope::Workload, Scope::Volume, Scope::Route, Scope::Pod];
+    pub const ALL: [Scope; 5] = [
+        Scope::Node,
+        Scope::Workload,
+        Scope::Volume,
+        Scope::Route,
+        Scope::Pod,
+    ];
 
     /// Returns the kind and the plural name of the resource.
     pub fn names(self) -> (&'static str, &'static str) {
@@ -195,7 +201,9 @@ impl Metric {
         match self {
             Metric::ThrottledSeconds | Metric::Restarts => Some(Metric::MemoryBytes),
             Metric::Errors | Metric::RequestSeconds => Some(Metric::Requests),
-            _ if LATENCY_BUCKETS.iter().any(|(_, metric)| *metric == self) => Some(Metric::Requests),
+            _ if LATENCY_BUCKETS.iter().any(|(_, metric)| *metric == self) => {
+                Some(Metric::Requests)
+            }
             _ => None,
         }
     }
@@ -211,13 +219,16 @@ impl Query {
 
     /// Returns the maximum number of points of a series.
     pub fn points(&self) -> usize {
-        self.seconds.min(if self.coarse { DAY } else { HOUR }).div_ceil(self.step()) as usize
+        self.seconds
+            .min(if self.coarse { DAY } else { HOUR })
+            .div_ceil(self.step()) as usize
     }
 
     /// Whether the subject is selected.
     pub fn matches(&self, subject: &Subject) -> bool {
         let fits = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
-        self.scope.map_or(subject.scope != Scope::Pod, |scope| scope == subject.scope)
+        self.scope
+            .map_or(subject.scope != Scope::Pod, |scope| scope == subject.scope)
             && fits(&self.namespace, &subject.namespace)
             && fits(&self.name, &subject.name)
             && (self.owner.is_empty() || self.owner.eq_ignore_ascii_case(&subject.owner))
@@ -235,7 +246,12 @@ impl Report {
         let mut report: Report = serde_json::from_slice(bytes)?;
         report.series.retain_mut(|(subject, _, points)| {
             points.truncate(query.points());
-            let texts = [&subject.namespace, &subject.name, &subject.owner, &subject.container];
+            let texts = [
+                &subject.namespace,
+                &subject.name,
+                &subject.owner,
+                &subject.container,
+            ];
             texts.iter().all(|text| text.len() <= 512)
                 && query.matches(subject)
                 && (subject.scope != Scope::Node || *subject == Subject::node(node))
@@ -249,7 +265,10 @@ impl Report {
 impl Subject {
     /// Returns the subject of a node.
     pub fn node(name: &str) -> Subject {
-        Subject { name: name.to_owned(), ..Subject::default() }
+        Subject {
+            name: name.to_owned(),
+            ..Subject::default()
+        }
     }
 }
 

@@ -17,7 +17,10 @@ impl IntOrString {
     /// Converts a JSON value. Returns `None` if it is neither an int32 nor a string.
     pub fn from_value(value: &Value) -> Option<Self> {
         match value {
-            Value::Number(number) => number.as_i64().and_then(|n| i32::try_from(n).ok()).map(Self::Int),
+            Value::Number(number) => number
+                .as_i64()
+                .and_then(|n| i32::try_from(n).ok())
+                .map(Self::Int),
             Value::String(text) => Some(Self::String(text.clone())),
             _ => None,
         }
@@ -45,7 +48,14 @@ mod tests {
         assert_eq!(quarter.scaled(10, true), Some(3));
         assert_eq!(quarter.scaled(10, false), Some(2));
         assert_eq!(IntOrString::Int(4).scaled(10, true), Some(4));
-        assert_eq!(IntOrString::String("http".to_owned()).scaled(10, true), None);
-        assert!(IntOrString::String("x%".to_owned()).scaled(10, true).is_none());
+        assert_eq!(
+            IntOrString::String("http".to_owned()).scaled(10, true),
+            None
+        );
+        assert!(
+            IntOrString::String("x%".to_owned())
+                .scaled(10, true)
+                .is_none()
+        );
     }
 }

@@ -31,7 +31,11 @@ pub fn parse(bytes: &[u8]) -> Result<ParsedJson, serde_json::Error> {
     work::charge(bytes.len());
     let mut duplicates = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let value = DocumentSeed { duplicates: &mut duplicates, depth: 0 }.deserialize(&mut deserializer)?;
+    let value = DocumentSeed {
+        duplicates: &mut duplicates,
+        depth: 0,
+    }
+    .deserialize(&mut deserializer)?;
     deserializer.end()?;
     Ok(ParsedJson { value, duplicates })
 }
@@ -61,14 +65,23 @@ pub fn remove_nulls(value: &mut Value) {
 /// Returns a number as Go writes it: without a fraction if it is whole. Null if it is not finite.
 pub(crate) fn float(number: f64) -> Value {
     let is_whole = number.fract() == 0.0 && number.abs() < i64::MAX as f64;
-    if is_whole { Value::from(number as i64) } else { Value::from(number) }
+    if is_whole {
+        Value::from(number as i64)
+    } else {
+        Value::from(number)
+    }
 }
 
 /// Returns the approximate size of a value in bytes.
 pub(crate) fn size(value: &Value) -> usize {
     match value {
         Value::Array(items) => items.iter().map(size).sum::<usize>() + 8,
-        Value::Object(map) => map.iter().map(|(name, value)| name.len() + size(value)).sum::<usize>() + 8,
+        Value::Object(map) => {
+            map.iter()
+                .map(|(name, value)| name.len() + size(value))
+                .sum::<usize>()
+                + 8
+        }
         Value::String(text) => text.len() + 8,
         _ => 8,
     }
@@ -87,7 +100,10 @@ impl DocumentSeed<'_> {
     /// Returns the seed for the values inside of a list or an object.
     fn nested<E: serde::de::Error>(&mut self) -> Result<DocumentSeed<'_>, E> {
         match self.depth < MAX_DEPTH {
-            true => Ok(DocumentSeed { duplicates: self.duplicates, depth: self.depth + 1 }),
+            true => Ok(DocumentSeed {
+                duplicates: self.duplicates,
+                depth: self.depth + 1,
+            }),
             false => Err(E::custom("exceeded max depth")),
         }
     }
@@ -121,7 +137,9 @@ impl<'de> Visitor<'de> for DocumentSeed<'_> {
     }
 
     fn visit_f64<E: serde::de::Error>(self, value: f64) -> Result<Value, E> {
-        Number::from_f64(value).map(Value::Number).ok_or_else(|| E::custom("number out of range"))
+        Number::from_f64(value)
+            .map(Value::Number)
+            .ok_or_else(|| E::custom("number out of range"))
     }
 
     fn visit_str<E>(self, value: &str) -> Result<Value, E> {
@@ -140,7 +158,10 @@ impl<'de> Visitor<'de> for DocumentSeed<'_> {
                 Some(item) => items.push(item),
                 None => return Ok(Value::Array(items)),
             }
-            path_list::prepend(&mut self.duplicates[before..], &format_args!("[{}]", items.len() - 1));
+            path_list::prepend(
+                &mut self.duplicates[before..],
+                &format_args!("[{}]", items.len() - 1),
+            );
         }
     }
 
@@ -196,7 +217,11 @@ mod tests {
 
     #[test]
     fn duplicate_paths_below_a_large_key_stay_short() {
-        let text = format!(r#"{{"{}":{{{}"a":1}}}}"#, "k".repeat(1 << 20), r#""a":1,"#.repeat(100_000));
+        let text = format!(
+            r#"{{"{}":{{{}"a":1}}}}"#,
+            "k".repeat(1 << 20),
+            r#""a":1,"#.repeat(100_000)
+        );
         let parsed = parse(text.as_bytes()).expect("valid");
         assert_eq!(parsed.duplicates.len(), path_list::MAX_PATHS);
         assert!(parsed.duplicates.iter().all(|path| path.len() < 2048));

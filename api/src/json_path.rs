@@ -68,11 +68,21 @@ impl JsonPath {
     /// Parses a path, with or without braces and leading dot; `None` if it is invalid, or has slices, unions or `..`.
     pub fn parse(text: &str) -> Option<JsonPath> {
         let inner = text.trim();
-        let inner = inner.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(inner);
-        let dot = if inner.starts_with(['.', '[', '$']) { "" } else { "." };
+        let inner = inner
+            .strip_prefix('{')
+            .and_then(|rest| rest.strip_suffix('}'))
+            .unwrap_or(inner);
+        let dot = if inner.starts_with(['.', '[', '$']) {
+            ""
+        } else {
+            "."
+        };
         // Error ignored: callers only need to know that the path is invalid.
         let segments = parse::path(&format!("{dot}{inner}")).ok()?;
-        segments.iter().all(is_simple).then(|| JsonPath { text: text.into(), segments })
+        segments.iter().all(is_simple).then(|| JsonPath {
+            text: text.into(),
+            segments,
+        })
     }
 
     /// Returns the path as it was written.
@@ -82,14 +92,23 @@ impl JsonPath {
 
     /// Returns the first value at the path; `None` also if an index is out of bounds.
     pub fn first<'v>(&self, value: &'v Value) -> Option<&'v Value> {
-        eval::walk(&self.segments, vec![value]).ok()?.into_iter().next()
+        eval::walk(&self.segments, vec![value])
+            .ok()?
+            .into_iter()
+            .next()
     }
 
     /// Returns the field names if the path consists only of fields.
     pub fn fields(&self) -> Option<Vec<&str>> {
         self.segments
             .iter()
-            .map(|segment| if let PathSegment::Field(name) = segment { Some(name.as_str()) } else { None })
+            .map(|segment| {
+                if let PathSegment::Field(name) = segment {
+                    Some(name.as_str())
+                } else {
+                    None
+                }
+            })
             .collect()
     }
 }
@@ -110,15 +129,23 @@ fn is_simple(segment: &PathSegment) -> bool {
 impl Template {
     /// Parses a template.
     pub fn parse(text: &str) -> Result<Self> {
-        parse::template(text).map(Self).map_err(|reason| parse_error(text, &reason))
+        parse::template(text)
+            .map(Self)
+            .map_err(|reason| parse_error(text, &reason))
     }
 
     /// Parses a single path, with or without braces and leading dot.
     pub fn relaxed(text: &str) -> Result<Self> {
-        let inner = text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).unwrap_or(text);
+        let inner = text
+            .strip_prefix('{')
+            .and_then(|text| text.strip_suffix('}'))
+            .unwrap_or(text);
         let inner = inner.strip_prefix('.').unwrap_or(inner);
         if inner.is_empty() || inner.contains(['{', '}']) {
-            return Err(parse_error(text, "it must be one path such as .metadata.name"));
+            return Err(parse_error(
+                text,
+                "it must be one path such as .metadata.name",
+            ));
         }
         let dot = if inner.starts_with('[') { "" } else { "." };
         Self::parse(&format!("{{{dot}{inner}}}"))

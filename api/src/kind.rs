@@ -205,8 +205,19 @@ pub struct SelectableField {
 
 impl Names {
     /// Returns the names of a kind in version `v1`, without short names and categories.
-    pub(crate) const fn new(group: &'static str, kind: &'static str, plural: &'static str) -> Names {
-        Names { group, version: "v1", kind, plural, short: &[], categories: &[] }
+    pub(crate) const fn new(
+        group: &'static str,
+        kind: &'static str,
+        plural: &'static str,
+    ) -> Names {
+        Names {
+            group,
+            version: "v1",
+            kind,
+            plural,
+            short: &[],
+            categories: &[],
+        }
     }
 }
 
@@ -253,7 +264,10 @@ impl Kind {
     };
 
     /// Plain cluster-scoped object.
-    pub const CLUSTER: Kind = Kind { scope: ResourceScope::Cluster, ..Kind::NAMESPACED };
+    pub const CLUSTER: Kind = Kind {
+        scope: ResourceScope::Cluster,
+        ..Kind::NAMESPACED
+    };
 
     /// Cluster-scoped object that is not stored: the response to its creation is the result.
     pub const COMPUTED: Kind = Kind {
@@ -264,13 +278,19 @@ impl Kind {
     };
 
     /// Custom resource. Its CRD says the rest.
-    pub const CUSTOM: Kind =
-        Kind { requires_resource_version: true, allows_unqualified_finalizers: true, ..Kind::NAMESPACED };
+    pub const CUSTOM: Kind = Kind {
+        requires_resource_version: true,
+        allows_unqualified_finalizers: true,
+        ..Kind::NAMESPACED
+    };
 
     /// Returns a cluster-scoped kind in the category `api-extensions`, whose objects extend the API server.
     pub(crate) const fn api_extension(names: Names) -> Kind {
         Kind {
-            names: Names { categories: &["api-extensions"], ..names },
+            names: Names {
+                categories: &["api-extensions"],
+                ..names
+            },
             allows_unqualified_finalizers: true,
             requires_resource_version: true,
             ..Kind::CLUSTER
@@ -288,6 +308,11 @@ impl Kind {
 impl SelectableField {
     /// Field with its path as name, which counts as empty if it is missing.
     pub(crate) const fn new(path: &'static str) -> SelectableField {
-        SelectableField { name: path, path, fallback: None, default: "" }
+        SelectableField {
+            name: path,
+            path,
+            fallback: None,
+            default: "",
+        }
     }
 }

@@ -291,7 +291,8 @@ pub const SERVICE: &Kind = &core::service::KIND;
 /// StorageClass.
 pub const STORAGE_CLASS: &Kind = &storage::storage_class::KIND;
 /// ValidatingAdmissionPolicy.
-pub const VALIDATING_ADMISSION_POLICY: &Kind = &admissionregistration::validating_admission_policy::KIND;
+pub const VALIDATING_ADMISSION_POLICY: &Kind =
+    &admissionregistration::validating_admission_policy::KIND;
 /// VolumeAttributesClass.
 pub const VOLUME_ATTRIBUTES_CLASS: &Kind = &storage::volume_attributes_class::KIND;
 

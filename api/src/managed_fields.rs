@@ -83,7 +83,11 @@ pub fn manager_name(field_manager: &str, user_agent: &str) -> String {
         }
         name.push(ch);
     }
-    if name.is_empty() { "unknown".to_owned() } else { name }
+    if name.is_empty() {
+        "unknown".to_owned()
+    } else {
+        name
+    }
 }
 
 /// Updates `metadata.managedFields` of `new` for a write that changed `old` to `new`.
@@ -102,13 +106,19 @@ pub fn update(
     if old.is_some() && entries.is_empty() {
         return;
     }
-    let versions = Versions { converter, requested: resource };
+    let versions = Versions {
+        converter,
+        requested: resource,
+    };
     versions.reconcile(&mut entries);
     let Ok(mut changes) = versions.changes(&entries, writer.subresource, old, new) else {
         return store(new, entries_of(old));
     };
     release_fields(&mut entries, &changes);
-    if let Some(own) = changes.remove(&*resource.api_version()).filter(|own| !own.changed.is_empty()) {
+    if let Some(own) = changes
+        .remove(&*resource.api_version())
+        .filter(|own| !own.changed.is_empty())
+    {
         add_fields(&mut entries, own.changed, writer);
     }
     cap_managers(&mut entries);
@@ -120,7 +130,9 @@ pub fn update(
 fn release_fields(entries: &mut Vec<Map<String, Value>>, changes: &BTreeMap<String, FieldDiff>) {
     entries.retain_mut(|entry| {
         let changes = changes.get(text_in(entry, "apiVersion"));
-        let Some(Value::Object(set)) = entry.get_mut("fieldsV1") else { return false };
+        let Some(Value::Object(set)) = entry.get_mut("fieldsV1") else {
+            return false;
+        };
         if let Some(changes) = changes {
             field_set::subtract(set, &changes.changed);
             field_set::remove(set, &changes.removed);
@@ -140,12 +152,18 @@ fn is_entry_of(entry: &Map<String, Value>, writer: &ManagerInfo<'_>) -> bool {
 /// Whether an entry belongs to applies of the same manager, in any version.
 fn is_applied_by(entry: &Map<String, Value>, writer: &ManagerInfo<'_>) -> bool {
     let is = |name: &str, expected: &str| text_in(entry, name) == expected;
-    is("manager", writer.manager) && is("operation", "Apply") && is("subresource", writer.subresource)
+    is("manager", writer.manager)
+        && is("operation", "Apply")
+        && is("subresource", writer.subresource)
 }
 
 /// Returns the field set of an entry.
 fn fields_of(entry: &Map<String, Value>) -> Map<String, Value> {
-    entry.get("fieldsV1").and_then(Value::as_object).cloned().unwrap_or_default()
+    entry
+        .get("fieldsV1")
+        .and_then(Value::as_object)
+        .cloned()
+        .unwrap_or_default()
 }
 
 /// Returns the `managedFields` of an object.
@@ -157,7 +175,11 @@ fn entries_of(object: Option<&Value>) -> Vec<Map<String, Value>> {
 }
 
 /// Adds fields to the writer's entry, which is created if necessary.
-fn add_fields(entries: &mut Vec<Map<String, Value>>, changed: Map<String, Value>, writer: &ManagerInfo<'_>) {
+fn add_fields(
+    entries: &mut Vec<Map<String, Value>>,
+    changed: Map<String, Value>,
+    writer: &ManagerInfo<'_>,
+) {
     if let Some(entry) = entries.iter_mut().find(|entry| is_entry_of(entry, writer)) {
         entry.insert("time".to_owned(), writer.time.into());
         if let Some(set) = entry.get_mut("fieldsV1").and_then(Value::as_object_mut) {
@@ -183,7 +205,11 @@ fn add_fields(entries: &mut Vec<Map<String, Value>>, changed: Map<String, Value>
 }
 
 /// Returns the previous entries for an update, and removes them from `new`.
-fn take_entries(old: Option<&Value>, new: &mut Value, writer: &ManagerInfo<'_>) -> Vec<Map<String, Value>> {
+fn take_entries(
+    old: Option<&Value>,
+    new: &mut Value,
+    writer: &ManagerInfo<'_>,
+) -> Vec<Map<String, Value>> {
     let from_request = new
         .get_mut("metadata")
         .and_then(Value::as_object_mut)
@@ -222,14 +248,18 @@ fn is_valid(entry: &Map<String, Value>) -> bool {
 /// Merges the oldest `Update` entries into `ancient-changes` until the limit is met.
 fn cap_managers(entries: &mut Vec<Map<String, Value>>) {
     let updates = |entries: &[Map<String, Value>]| {
-        entries.iter().filter(|entry| text_in(entry, "operation") == "Update").count()
+        entries
+            .iter()
+            .filter(|entry| text_in(entry, "operation") == "Update")
+            .count()
     };
     while updates(entries) > MAX_UPDATE_MANAGERS {
         let oldest = entries
             .iter()
             .enumerate()
             .filter(|(_, entry)| {
-                text_in(entry, "operation") == "Update" && text_in(entry, "manager") != ANCIENT_CHANGES
+                text_in(entry, "operation") == "Update"
+                    && text_in(entry, "manager") != ANCIENT_CHANGES
             })
             .min_by(|(_, a), (_, b)| text_in(a, "time").cmp(text_in(b, "time")))
             .map(|(at, _)| at);
@@ -241,7 +271,9 @@ fn cap_managers(entries: &mut Vec<Map<String, Value>>) {
         });
         match bucket {
             Some(bucket) => {
-                let time = text_in(bucket, "time").max(text_in(&entry, "time")).to_owned();
+                let time = text_in(bucket, "time")
+                    .max(text_in(&entry, "time"))
+                    .to_owned();
                 bucket.insert("time".to_owned(), time.into());
                 if let (Some(Value::Object(fields)), Some(Value::Object(set))) =
                     (entry.remove("fieldsV1"), bucket.get_mut("fieldsV1"))
@@ -274,7 +306,9 @@ fn store(new: &mut Value, entries: Vec<Map<String, Value>>) {
         return;
     }
     let Value::Object(object) = new else { return };
-    let metadata = object.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
+    let metadata = object
+        .entry("metadata")
+        .or_insert_with(|| Value::Object(Map::new()));
     if let Value::Object(metadata) = metadata {
         let entries = entries.into_iter().map(Value::Object).collect();
         metadata.insert("managedFields".to_owned(), Value::Array(entries));
@@ -284,7 +318,12 @@ fn store(new: &mut Value, entries: Vec<Map<String, Value>>) {
 /// Merges a configuration into an object without checking or changing the field owners. Fields that the configuration
 /// does not contain stay.
 pub fn merge_only(schemas: &Schemas, id: TypeId, object: &Value, config: &Value) -> Value {
-    merge::merge(schemas, merge_type::MergeType::Struct(schemas.get(id)), object, config)
+    merge::merge(
+        schemas,
+        merge_type::MergeType::Struct(schemas.get(id)),
+        object,
+        config,
+    )
 }
 
 #[cfg(test)]

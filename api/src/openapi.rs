@@ -47,7 +47,10 @@ pub fn v3_path(group: &str, version: &str) -> String {
 
 /// Returns the hash with which clients detect changed documents.
 pub fn hash(document: &[u8]) -> String {
-    Sha256::digest(document).iter().map(|byte| format!("{byte:02X}")).collect()
+    Sha256::digest(document)
+        .iter()
+        .map(|byte| format!("{byte:02X}"))
+        .collect()
 }
 
 /// Returns the index at `/openapi/v3`, given the key and hash of each document.
@@ -55,7 +58,10 @@ pub fn v3_index<'a>(documents: impl IntoIterator<Item = (&'a str, &'a str)>) -> 
     let paths: Map<String, Value> = documents
         .into_iter()
         .map(|(path, hash)| {
-            (path.to_owned(), json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={hash}")}))
+            (
+                path.to_owned(),
+                json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={hash}")}),
+            )
         })
         .collect();
     json!({"paths": paths})
@@ -65,8 +71,14 @@ pub fn v3_index<'a>(documents: impl IntoIterator<Item = (&'a str, &'a str)>) -> 
 
 impl Schemas {
     /// Returns the whole API as OpenAPI v2, with the given custom resources.
-    pub fn openapi_v2(&self, registry: &ResourceRegistry, custom: &[&Resource], version: &str) -> Value {
-        let resources: Vec<&Resource> = registry.resources().chain(custom.iter().copied()).collect();
+    pub fn openapi_v2(
+        &self,
+        registry: &ResourceRegistry,
+        custom: &[&Resource],
+        version: &str,
+    ) -> Value {
+        let resources: Vec<&Resource> =
+            registry.resources().chain(custom.iter().copied()).collect();
         let (definitions, paths) = self.contents(&resources, OpenApiVersion::V2);
         json!({
             "swagger": "2.0",
@@ -94,9 +106,18 @@ impl Schemas {
                 None => drop(roots.insert(resource.schema)),
                 Some(_) => roots.extend(self.by_name("meta.v1.ObjectMeta")),
             }
-            roots.extend(resource.subresources.iter().filter_map(|subresource| subresource.schema));
+            roots.extend(
+                resource
+                    .subresources
+                    .iter()
+                    .filter_map(|subresource| subresource.schema),
+            );
         }
-        for common_type in ["meta.v1.DeleteOptions", "meta.v1.Status", "meta.v1.ListMeta"] {
+        for common_type in [
+            "meta.v1.DeleteOptions",
+            "meta.v1.Status",
+            "meta.v1.ListMeta",
+        ] {
             roots.extend(self.by_name(common_type));
         }
         let definitions = definitions::all(self, resources, &roots, openapi_version);

@@ -35,8 +35,13 @@ impl PatchError {
     pub fn to_status(&self) -> Status {
         match self {
             Self::Malformed(message) => Status::bad_request(message),
-            Self::DoesNotApply(message) | Self::TestFailed(message) => Status::unprocessable(message),
-            Self::TooLarge(message) => Status { message: message.clone(), ..Status::too_large(0) },
+            Self::DoesNotApply(message) | Self::TestFailed(message) => {
+                Status::unprocessable(message)
+            }
+            Self::TooLarge(message) => Status {
+                message: message.clone(),
+                ..Status::too_large(0)
+            },
         }
     }
 }
@@ -44,7 +49,9 @@ impl PatchError {
 /// Applies a JSON merge patch (RFC 7386).
 pub fn merge(document: &mut Value, patch: &Value) -> Result<(), PatchError> {
     if !patch.is_object() {
-        return Err(PatchError::Malformed("a merge patch must be an object".to_owned()));
+        return Err(PatchError::Malformed(
+            "a merge patch must be an object".to_owned(),
+        ));
     }
     merge_value(document, patch);
     Ok(())

@@ -15,7 +15,10 @@ pub(crate) fn template(parent: &mut JsonObject) {
 /// Returns the labels of the pod template, if it has any.
 pub(crate) fn template_labels(spec: &JsonObject) -> Option<Value> {
     let labels = spec.get("template")?.get("metadata")?.get("labels")?;
-    labels.as_object().filter(|labels| !labels.is_empty()).map(|labels| labels.clone().into())
+    labels
+        .as_object()
+        .filter(|labels| !labels.is_empty())
+        .map(|labels| labels.clone().into())
 }
 
 /// Copies the labels of the pod template to an object without labels.
@@ -33,7 +36,10 @@ pub(crate) fn spec(spec: &mut JsonObject) {
     set_default(spec, "schedulerName", "default-scheduler");
     set_default(spec, "terminationGracePeriodSeconds", 30);
     set_default(spec, "securityContext", json!({}));
-    match (spec.get("serviceAccountName").cloned(), spec.get("serviceAccount").cloned()) {
+    match (
+        spec.get("serviceAccountName").cloned(),
+        spec.get("serviceAccount").cloned(),
+    ) {
         (Some(name), _) => {
             spec.insert("serviceAccount".to_owned(), name);
         }
@@ -56,7 +62,9 @@ fn container(container: &mut JsonObject) {
     set_default(container, "terminationMessagePath", "/dev/termination-log");
     set_default(container, "terminationMessagePolicy", "File");
     set_default(container, "resources", json!({}));
-    each(container, "ports", |port| set_default(port, "protocol", "TCP"));
+    each(container, "ports", |port| {
+        set_default(port, "protocol", "TCP")
+    });
     each(container, "env", |variable| {
         if let Some(from) = existing_child(variable, "valueFrom") {
             field_ref(from);

@@ -18,7 +18,11 @@ pub fn columns(resource: &Resource) -> Value {
     let columns = (resource.behavior.columns)(&Value::Null, Timestamp::UNIX_EPOCH);
     let definitions = columns.iter().map(|column| {
         // Clients find the column with the object's name by this format.
-        let format = if column.name == "Name" && column.priority == 0 { "name" } else { "" };
+        let format = if column.name == "Name" && column.priority == 0 {
+            "name"
+        } else {
+            ""
+        };
         json!({
             "name": column.name,
             "type": column.kind,

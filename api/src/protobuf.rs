@@ -25,7 +25,9 @@ pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtobufError {
     /// The prefix is missing.
-    #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
+    #[error(
+        "provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]"
+    )]
     Magic,
     /// The input ends inside of a field.
     #[error("unexpected EOF")]
@@ -91,8 +93,14 @@ pub fn decode_object(bytes: &[u8]) -> Result<ProtobufObject, ProtobufError> {
     Ok(object)
 }
 
-fn decode_document(schemas: &Schemas, bytes: &[u8], depth: usize) -> Result<ProtobufObject, ProtobufError> {
-    let body = bytes.strip_prefix(MAGIC.as_slice()).ok_or(ProtobufError::Magic)?;
+fn decode_document(
+    schemas: &Schemas,
+    bytes: &[u8],
+    depth: usize,
+) -> Result<ProtobufObject, ProtobufError> {
+    let body = bytes
+        .strip_prefix(MAGIC.as_slice())
+        .ok_or(ProtobufError::Magic)?;
     let envelope = decode::envelope(body)?;
     if !envelope.content_encoding.is_empty() {
         return Err(ProtobufError::Content(envelope.content_encoding.to_owned()));
@@ -111,20 +119,27 @@ fn decode_document(schemas: &Schemas, bytes: &[u8], depth: usize) -> Result<Prot
                 })?;
             Value::Object(decode::message(schemas, id, envelope.raw, depth)?)
         }
-        "application/json" => {
-            serde_json::from_slice(envelope.raw).map_err(|_| ProtobufError::Json("raw".to_owned()))?
-        }
+        "application/json" => serde_json::from_slice(envelope.raw)
+            .map_err(|_| ProtobufError::Json("raw".to_owned()))?,
         other => return Err(ProtobufError::Content(other.to_owned())),
     };
     if let Value::Object(map) = &mut value {
         set_type_meta(map, &api_version, &kind);
     }
-    Ok(ProtobufObject { api_version, kind, value })
+    Ok(ProtobufObject {
+        api_version,
+        kind,
+        value,
+    })
 }
 
 /// Returns the field numbers of the schema and of the other value in a [`FieldType::SchemaOr`].
 fn schema_or_numbers(other: &FieldType) -> (u32, u32) {
-    if *other == FieldType::Bool { (2, 1) } else { (1, 2) }
+    if *other == FieldType::Bool {
+        (2, 1)
+    } else {
+        (1, 2)
+    }
 }
 
 /// Decodes what [`encode_document`] encodes: an object, a list or partial metadata.
@@ -140,8 +155,12 @@ pub fn decode_response(bytes: &[u8]) -> Result<Value, ProtobufError> {
     let schemas = schema::builtin();
     let envelope = decode::envelope(bytes.get(MAGIC.len()..).unwrap_or_default())?;
     let item_kind = envelope.kind.strip_suffix("List");
-    let item_type =
-        MessageType::of(schemas, envelope.api_version, item_kind.unwrap_or(envelope.kind)).ok_or(error)?;
+    let item_type = MessageType::of(
+        schemas,
+        envelope.api_version,
+        item_kind.unwrap_or(envelope.kind),
+    )
+    .ok_or(error)?;
     let mut document = decode_container(schemas, item_kind.map(|_| item_type), envelope.raw)?;
     set_type_meta(&mut document, envelope.api_version, envelope.kind);
     Ok(Value::Object(document))
@@ -153,7 +172,8 @@ fn decode_container(
     item_type: Option<MessageType>,
     bytes: &[u8],
 ) -> Result<Map<String, Value>, ProtobufError> {
-    let metadata_type = schemas.by_name(item_type.map_or("meta.v1.ObjectMeta", |_| "meta.v1.ListMeta"));
+    let metadata_type =
+        schemas.by_name(item_type.map_or("meta.v1.ObjectMeta", |_| "meta.v1.ListMeta"));
     let mut reader = wire::ProtoReader::new(bytes);
     let mut document = Map::new();
     let mut items = Vec::new();
@@ -161,10 +181,17 @@ fn decode_container(
         let bytes = value.bytes("items")?;
         match (number, metadata_type, item_type) {
             (1, Some(id), _) => {
-                document.insert("metadata".to_owned(), decode::message(schemas, id, bytes, 0)?.into());
+                document.insert(
+                    "metadata".to_owned(),
+                    decode::message(schemas, id, bytes, 0)?.into(),
+                );
             }
-            (2, _, Some(MessageType::Typed(id))) => items.push(decode::message(schemas, id, bytes, 0)?),
-            (2, _, Some(MessageType::Partial)) => items.push(decode_container(schemas, None, bytes)?),
+            (2, _, Some(MessageType::Typed(id))) => {
+                items.push(decode::message(schemas, id, bytes, 0)?)
+            }
+            (2, _, Some(MessageType::Partial)) => {
+                items.push(decode_container(schemas, None, bytes)?)
+            }
             _ => {}
         }
     }
@@ -185,13 +212,22 @@ fn set_type_meta(map: &mut Map<String, Value>, api_version: &str, kind: &str) {
 /// Encodes an object with its envelope.
 pub fn encode_object(schemas: &Schemas, id: TypeId, object: &Value) -> Vec<u8> {
     let text = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default();
-    envelope(text("apiVersion"), text("kind"), &encode::message(schemas, id, object))
+    envelope(
+        text("apiVersion"),
+        text("kind"),
+        &encode::message(schemas, id, object),
+    )
 }
 
 /// Encodes an object, a list or partial metadata with its envelope, depending on `apiVersion` and `kind`. Returns
 /// `None` for kinds without a protobuf encoding.
 pub fn encode_document(schemas: &Schemas, document: &Value) -> Option<Vec<u8>> {
-    let text = |name: &str| document.get(name).and_then(Value::as_str).unwrap_or_default();
+    let text = |name: &str| {
+        document
+            .get(name)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    };
     let api_version = text("apiVersion");
     let kind = text("kind");
     let message = match MessageType::of(schemas, api_version, kind) {
@@ -200,7 +236,11 @@ pub fn encode_document(schemas: &Schemas, document: &Value) -> Option<Vec<u8>> {
             let item = MessageType::of(schemas, api_version, kind.strip_suffix("List")?)?;
             let items = document.get("items")?.as_array()?;
             let metadata = document.get("metadata").unwrap_or(&Value::Null);
-            list_message(schemas, metadata, items.iter().map(|object| item.encode(schemas, object)))
+            list_message(
+                schemas,
+                metadata,
+                items.iter().map(|object| item.encode(schemas, object)),
+            )
         }
     };
     Some(envelope(api_version, kind, &message))
@@ -224,7 +264,9 @@ impl MessageType {
             return Some(MessageType::Partial);
         }
         let (group, version) = split_api_version(api_version);
-        schemas.type_of(group, version, kind).and_then(|id| MessageType::of_type(schemas, id))
+        schemas
+            .type_of(group, version, kind)
+            .and_then(|id| MessageType::of_type(schemas, id))
     }
 
     /// Returns the message type of a type; `None` if the type has no protobuf encoding.
@@ -236,7 +278,9 @@ impl MessageType {
     pub fn encode(self, schemas: &Schemas, object: &Value) -> Vec<u8> {
         match self {
             MessageType::Typed(id) => encode::message(schemas, id, object),
-            MessageType::Partial => metadata_message(schemas, "meta.v1.ObjectMeta", &object["metadata"]),
+            MessageType::Partial => {
+                metadata_message(schemas, "meta.v1.ObjectMeta", &object["metadata"])
+            }
         }
     }
 }
@@ -251,7 +295,11 @@ fn metadata_message(schemas: &Schemas, type_name: &str, metadata: &Value) -> Vec
 }
 
 /// Encodes a list without envelope.
-pub fn list_message(schemas: &Schemas, metadata: &Value, items: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
+pub fn list_message(
+    schemas: &Schemas,
+    metadata: &Value,
+    items: impl Iterator<Item = Vec<u8>>,
+) -> Vec<u8> {
     let mut message = metadata_message(schemas, "meta.v1.ListMeta", metadata);
     items.for_each(|item| wire::put_bytes(&mut message, 2, &item));
     message

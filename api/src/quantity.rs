@@ -25,7 +25,9 @@ pub enum QuantityFormat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
     /// The string does not have the form of a quantity.
-    #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
+    #[error(
+        "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
+    )]
     Format,
     /// The number is valid, but its suffix is unknown.
     #[error("unable to parse quantity's suffix")]
@@ -49,16 +51,25 @@ impl Quantity {
     }
 
     /// Zero.
-    pub const ZERO: Quantity = Quantity { nanos: 0, format: QuantityFormat::DecimalSi };
+    pub const ZERO: Quantity = Quantity {
+        nanos: 0,
+        format: QuantityFormat::DecimalSi,
+    };
 
     /// Creates a quantity from an integer.
     pub fn from_value(value: i64, format: QuantityFormat) -> Self {
-        Self { nanos: i128::from(value) * NANO, format }
+        Self {
+            nanos: i128::from(value) * NANO,
+            format,
+        }
     }
 
     /// Creates a quantity from thousandths.
     pub fn from_milli(milli: i64, format: QuantityFormat) -> Self {
-        Self { nanos: i128::from(milli) * (NANO / 1000), format }
+        Self {
+            nanos: i128::from(milli) * (NANO / 1000),
+            format,
+        }
     }
 
     /// Returns the value as an integer, rounded away from zero.
@@ -93,7 +104,10 @@ impl Quantity {
 
     /// Rounds up to an integer.
     pub fn rounded_up(&self) -> Self {
-        Self { nanos: (self.nanos + NANO - 1).div_euclid(NANO) * NANO, format: self.format }
+        Self {
+            nanos: (self.nanos + NANO - 1).div_euclid(NANO) * NANO,
+            format: self.format,
+        }
     }
 
     /// Returns the suffix format.
@@ -133,29 +147,48 @@ impl FromStr for Quantity {
         }
         let (format, base, exponent) = parse_suffix(suffix)?;
         let magnitude = magnitude(whole, fraction, base, exponent);
-        Ok(Self { nanos: if negative { -magnitude } else { magnitude }, format })
+        Ok(Self {
+            nanos: if negative { -magnitude } else { magnitude },
+            format,
+        })
     }
 }
 
 fn parse_suffix(suffix: &str) -> Result<(QuantityFormat, u32, i32), QuantityError> {
-    if let Some((_, power)) = DECIMAL_SUFFIXES.into_iter().zip(-3..).find(|(known, _)| *known == suffix) {
+    if let Some((_, power)) = DECIMAL_SUFFIXES
+        .into_iter()
+        .zip(-3..)
+        .find(|(known, _)| *known == suffix)
+    {
         return Ok((QuantityFormat::DecimalSi, 10, 3 * power));
     }
-    if let Some((_, power)) = BINARY_SUFFIXES.into_iter().zip(0..).find(|(known, _)| *known == suffix) {
+    if let Some((_, power)) = BINARY_SUFFIXES
+        .into_iter()
+        .zip(0..)
+        .find(|(known, _)| *known == suffix)
+    {
         return Ok((QuantityFormat::BinarySi, 2, 10 * power));
     }
 
     let Some(exponent) = suffix.strip_prefix(['e', 'E']) else {
         let allowed = |ch: char| "eEinumkKMGTP+-".contains(ch) || ch.is_ascii_digit();
         let known = suffix.chars().all(allowed);
-        return Err(if known { QuantityError::Suffix } else { QuantityError::Format });
+        return Err(if known {
+            QuantityError::Suffix
+        } else {
+            QuantityError::Format
+        });
     };
     let digits = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(QuantityError::Suffix);
     }
     let exponent = exponent.parse::<i32>().map_err(|_| QuantityError::Suffix)?;
-    Ok((QuantityFormat::DecimalExponent, 10, exponent.clamp(-1000, 1000)))
+    Ok((
+        QuantityFormat::DecimalExponent,
+        10,
+        exponent.clamp(-1000, 1000),
+    ))
 }
 
 /// Returns `whole.fraction × base^exponent` in billionths, rounded up and capped.
@@ -163,12 +196,21 @@ fn magnitude(whole: &str, fraction: &str, base: u32, exponent: i32) -> i128 {
     let whole = whole.trim_start_matches('0');
     let fraction = fraction.trim_end_matches('0');
     if whole.len() > 30 {
-        return if exponent >= -20 { MAX } else { magnitude_of_digits(whole, exponent + 9) };
+        return if exponent >= -20 {
+            MAX
+        } else {
+            magnitude_of_digits(whole, exponent + 9)
+        };
     }
     if base == 2 {
         let unit = 1i128 << exponent.clamp(0, 60);
-        let Ok(whole) = format!("0{whole}").parse::<i128>() else { return MAX };
-        let mut total = whole.checked_mul(unit).and_then(|value| value.checked_mul(NANO)).unwrap_or(MAX);
+        let Ok(whole) = format!("0{whole}").parse::<i128>() else {
+            return MAX;
+        };
+        let mut total = whole
+            .checked_mul(unit)
+            .and_then(|value| value.checked_mul(NANO))
+            .unwrap_or(MAX);
         let (kept, rest) = fraction.split_at(fraction.len().min(9));
         if let Ok(digits) = format!("0{kept}").parse::<i128>() {
             let scale = 10i128.pow(kept.len() as u32);
@@ -193,7 +235,11 @@ fn magnitude_of_digits(digits: &str, exponent: i32) -> i128 {
     if exponent >= 0 {
         let value = digits.parse::<i128>().ok();
         let scale = 10i128.checked_pow(exponent as u32);
-        return value.zip(scale).and_then(|(value, scale)| value.checked_mul(scale)).unwrap_or(MAX).min(MAX);
+        return value
+            .zip(scale)
+            .and_then(|(value, scale)| value.checked_mul(scale))
+            .unwrap_or(MAX)
+            .min(MAX);
     }
     let dropped = exponent.unsigned_abs() as usize;
     if dropped >= digits.len() {
@@ -201,7 +247,8 @@ fn magnitude_of_digits(digits: &str, exponent: i32) -> i128 {
     }
     let (kept, rest) = digits.split_at(digits.len() - dropped);
     let up = i128::from(rest.bytes().any(|byte| byte != b'0'));
-    kept.parse::<i128>().map_or(MAX, |kept| (kept + up).min(MAX))
+    kept.parse::<i128>()
+        .map_or(MAX, |kept| (kept + up).min(MAX))
 }
 
 impl fmt::Display for Quantity {
@@ -226,9 +273,17 @@ impl fmt::Display for Quantity {
             return f.write_str("0");
         }
         if self.format == QuantityFormat::DecimalExponent {
-            return if exponent == 0 { write!(f, "{value}") } else { write!(f, "{value}e{exponent}") };
+            return if exponent == 0 {
+                write!(f, "{value}")
+            } else {
+                write!(f, "{value}e{exponent}")
+            };
         }
-        write!(f, "{value}{}", DECIMAL_SUFFIXES[((exponent + 9) / 3) as usize])
+        write!(
+            f,
+            "{value}{}",
+            DECIMAL_SUFFIXES[((exponent + 9) / 3) as usize]
+        )
     }
 }
 
@@ -339,7 +394,11 @@ mod tests {
     #[test]
     fn rejects_invalid_quantities() {
         for text in ["", "abc", "1.2.3", "1Q", "1 Gi", "--1", "."] {
-            assert_eq!(text.parse::<Quantity>(), Err(QuantityError::Format), "{text}");
+            assert_eq!(
+                text.parse::<Quantity>(),
+                Err(QuantityError::Format),
+                "{text}"
+            );
         }
         for text in ["1mm", "1KiB", "1e", "1e+"] {
             assert!(text.parse::<Quantity>().is_err(), "{text}");

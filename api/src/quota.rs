@@ -94,7 +94,10 @@ impl Quota {
     /// Converts a ResourceQuota.
     pub fn of(object: &Value) -> Quota {
         Quota {
-            name: object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
+            name: object["metadata"]["name"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
             hard: amounts(&object["status"]["hard"]),
             used: amounts(&object["status"]["used"]),
             scopes: scope::from_spec(&object["spec"]),
@@ -104,19 +107,26 @@ impl Quota {
     /// Whether the quota counts this object.
     pub fn covers(&self, resource: QuotaResource<'_>, object: &Value) -> bool {
         self.hard.keys().any(|name| resource.counts_as(name))
-            && self.scopes.iter().all(|scope| resource.is_in_scope(scope, object))
+            && self
+                .scopes
+                .iter()
+                .all(|scope| resource.is_in_scope(scope, object))
     }
 }
 
 /// Parses a map of quantities. Skips invalid ones.
 pub fn amounts(object: &Value) -> ResourceList {
     let entries = object.as_object().into_iter().flatten();
-    entries.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.parse().ok()?))).collect()
+    entries
+        .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.parse().ok()?)))
+        .collect()
 }
 
 /// Converts quantities to a JSON object.
 pub fn document(amounts: &ResourceList) -> Value {
-    let entries = amounts.iter().map(|(name, amount)| (name.clone(), Value::from(amount.to_string())));
+    let entries = amounts
+        .iter()
+        .map(|(name, amount)| (name.clone(), Value::from(amount.to_string())));
     Value::Object(entries.collect::<Map<_, _>>())
 }
 
@@ -129,7 +139,10 @@ pub fn add(to: &mut ResourceList, more: &ResourceList) {
 
 /// Formats quantities as Kubernetes does in messages: `cpu=1,pods=2`.
 pub fn format_list(amounts: &ResourceList) -> String {
-    let parts: Vec<String> = amounts.iter().map(|(name, amount)| format!("{name}={amount}")).collect();
+    let parts: Vec<String> = amounts
+        .iter()
+        .map(|(name, amount)| format!("{name}={amount}"))
+        .collect();
     parts.join(",")
 }
 

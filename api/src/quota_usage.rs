@@ -42,5 +42,8 @@ pub struct MeasuredUsage {
 
 /// Converts a number of objects.
 pub(crate) fn quantity_of(value: usize) -> Quantity {
-    Quantity::from_value(i64::try_from(value).unwrap_or(i64::MAX), QuantityFormat::DecimalSi)
+    Quantity::from_value(
+        i64::try_from(value).unwrap_or(i64::MAX),
+        QuantityFormat::DecimalSi,
+    )
 }

@@ -31,8 +31,11 @@ pub const READ: &[&str] = &["get", "list", "watch"];
 impl Rule {
     /// Whether the rule allows a verb on a resource, or on a subresource such as `pods/status`.
     pub fn allows(&self, verb: &str, group: &str, resource: &str) -> bool {
-        let contains = |list: &[&str], item: &str| list.iter().any(|each| *each == "*" || *each == item);
-        let any_parent = resource.split_once('/').map(|(_, subresource)| format!("*/{subresource}"));
+        let contains =
+            |list: &[&str], item: &str| list.iter().any(|each| *each == "*" || *each == item);
+        let any_parent = resource
+            .split_once('/')
+            .map(|(_, subresource)| format!("*/{subresource}"));
         let has_resource = contains(self.resources, resource)
             || any_parent.is_some_and(|any_parent| contains(self.resources, &any_parent));
         contains(self.verbs, verb) && contains(&[self.group], group) && has_resource
@@ -45,14 +48,23 @@ mod tests {
 
     #[test]
     fn rule_allows_only_what_it_lists() {
-        let rule = Rule { group: "apps", resources: &["deployments", "deployments/status"], verbs: READ };
+        let rule = Rule {
+            group: "apps",
+            resources: &["deployments", "deployments/status"],
+            verbs: READ,
+        };
         assert!(rule.allows("get", "apps", "deployments/status"));
         assert!(!rule.allows("patch", "apps", "deployments"));
         assert!(!rule.allows("get", "apps", "deployments/scale"));
         assert!(!rule.allows("get", "", "deployments"));
-        let everything = Rule { group: "*", resources: &["*"], verbs: &["delete"] };
+        let everything = Rule {
+            group: "*",
+            resources: &["*"],
+            verbs: &["delete"],
+        };
         assert!(
-            everything.allows("delete", "example.com", "widgets") && !everything.allows("get", "", "pods")
+            everything.allows("delete", "example.com", "widgets")
+                && !everything.allows("get", "", "pods")
         );
     }
 }

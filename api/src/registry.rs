@@ -135,7 +135,9 @@ impl Resource {
 
     /// Returns the subresource with a name.
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
-        self.subresources.iter().find(|subresource| subresource.name == name)
+        self.subresources
+            .iter()
+            .find(|subresource| subresource.name == name)
     }
 
     /// Whether the resource has a status subresource.
@@ -150,7 +152,9 @@ impl Resource {
 
     /// Returns the API group in which objects are stored.
     pub fn storage_group(&self) -> &str {
-        self.stored_as.as_ref().map_or(&self.group, |(group, _)| group)
+        self.stored_as
+            .as_ref()
+            .map_or(&self.group, |(group, _)| group)
     }
 
     /// Whether objects are stored. False for kinds such as SubjectAccessReview.
@@ -166,7 +170,9 @@ impl Resource {
 
     /// Returns the schemas that contain its type.
     pub fn schemas(&self) -> &Schemas {
-        self.crd_version.as_ref().map_or_else(|| schema::builtin(), |version| version.schemas())
+        self.crd_version
+            .as_ref()
+            .map_or_else(|| schema::builtin(), |version| version.schemas())
     }
 
     /// Whether this is the built-in resource of that group and plural.
@@ -177,7 +183,11 @@ impl Resource {
 
 /// Returns an `apiVersion`, such as `apps/v1`, or `v1` for the core group.
 pub fn api_version<'a>(group: &str, version: &'a str) -> Cow<'a, str> {
-    if group.is_empty() { Cow::Borrowed(version) } else { Cow::Owned(format!("{group}/{version}")) }
+    if group.is_empty() {
+        Cow::Borrowed(version)
+    } else {
+        Cow::Owned(format!("{group}/{version}"))
+    }
 }
 
 /// Compares versions by preference: stable, beta, alpha, each from new to old. Other names come last, in alphabetical
@@ -194,7 +204,9 @@ pub fn compare_kube_versions(a: &str, b: &str) -> Ordering {
 /// Parses a version such as `v1`, `v1beta2` or `v1alpha1` to (stability, major, minor).
 fn version_rank(version: &str) -> Option<(u8, u64, u64)> {
     let rest = version.strip_prefix('v')?;
-    let end = rest.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(rest.len());
+    let end = rest
+        .find(|letter: char| !letter.is_ascii_digit())
+        .unwrap_or(rest.len());
     let (major, rest) = rest.split_at(end);
     let (stability, minor) = match rest {
         "" => (2, "0"),
@@ -229,12 +241,17 @@ impl ResourceRegistry {
 
     /// Adds a resource, or replaces the one with the same group, version and plural.
     pub fn insert(&mut self, resource: Resource) {
-        match self.groups.iter_mut().find(|group| group.name == resource.group) {
+        match self
+            .groups
+            .iter_mut()
+            .find(|group| group.name == resource.group)
+        {
             Some(group) if group.versions.contains(&resource.version) => {}
             Some(group) => group.versions.push(resource.version.clone()),
-            None => self
-                .groups
-                .push(ApiGroup { name: resource.group.clone(), versions: vec![resource.version.clone()] }),
+            None => self.groups.push(ApiGroup {
+                name: resource.group.clone(),
+                versions: vec![resource.version.clone()],
+            }),
         }
         match self.find_index(
             &self.by_plural,
@@ -245,14 +262,24 @@ impl ResourceRegistry {
             None => self.resources.push(resource),
         }
         let resources = &self.resources;
-        for (index, key) in [(&mut self.by_plural, by_plural as IndexKeyFn), (&mut self.by_kind, by_kind)] {
+        for (index, key) in [
+            (&mut self.by_plural, by_plural as IndexKeyFn),
+            (&mut self.by_kind, by_kind),
+        ] {
             *index = (0..resources.len()).collect();
             index.sort_by(|a, b| index_order(key(&resources[*a]), key(&resources[*b])));
         }
     }
 
-    fn find_index(&self, index: &[usize], key: IndexKeyFn, searched: (&str, &str, &str)) -> Option<usize> {
-        let position = index.binary_search_by(|at| index_order(key(&self.resources[*at]), searched)).ok()?;
+    fn find_index(
+        &self,
+        index: &[usize],
+        key: IndexKeyFn,
+        searched: (&str, &str, &str),
+    ) -> Option<usize> {
+        let position = index
+            .binary_search_by(|at| index_order(key(&self.resources[*at]), searched))
+            .ok()?;
         index.get(position).copied()
     }
 
@@ -277,7 +304,9 @@ impl ResourceRegistry {
     /// Returns the resource for the storage version of a resource.
     pub fn storage_of<'a>(&'a self, resource: &'a Resource) -> &'a Resource {
         match &resource.stored_as {
-            Some((group, version)) => self.resource(group, version, &resource.plural).unwrap_or(resource),
+            Some((group, version)) => self
+                .resource(group, version, &resource.plural)
+                .unwrap_or(resource),
             None => resource,
         }
     }
@@ -293,7 +322,9 @@ impl ResourceRegistry {
         group: &'a str,
         version: &'a str,
     ) -> impl Iterator<Item = &'a Resource> + 'a {
-        self.resources.iter().filter(move |resource| resource.group == group && resource.version == version)
+        self.resources
+            .iter()
+            .filter(move |resource| resource.group == group && resource.version == version)
     }
 
     /// Returns the API groups in discovery order, core group first.
@@ -330,18 +361,25 @@ mod tests {
     #[test]
     fn finds_resources_by_plural_and_kind() {
         let registry = ResourceRegistry::builtin();
-        let deployments = registry.resource("apps", "v1", "deployments").expect("deployments");
+        let deployments = registry
+            .resource("apps", "v1", "deployments")
+            .expect("deployments");
         assert_eq!(deployments.kind, "Deployment");
         assert_eq!(deployments.api_version(), "apps/v1");
         assert_eq!(deployments.qualified_plural(), "deployments.apps");
         assert!(deployments.has_status());
-        assert_eq!(registry.by_type("v1", "Pod").map(|pod| &*pod.plural), Some("pods"));
+        assert_eq!(
+            registry.by_type("v1", "Pod").map(|pod| &*pod.plural),
+            Some("pods")
+        );
         assert!(registry.resource("apps", "v1", "pods").is_none());
     }
 
     #[test]
     fn events_are_stored_in_core_group() {
-        let events = ResourceRegistry::builtin().resource("events.k8s.io", "v1", "events").expect("events");
+        let events = ResourceRegistry::builtin()
+            .resource("events.k8s.io", "v1", "events")
+            .expect("events");
         assert_eq!(events.storage_group(), "");
     }
 
@@ -351,22 +389,49 @@ mod tests {
         let pods = registry.resource("", "v1", "pods").expect("pods").clone();
         let count = registry.resources().count();
         let versions = registry.groups().len();
-        let widgets =
-            Resource { group: "example.com".into(), kind: "Widget".into(), plural: "widgets".into(), ..pods };
+        let widgets = Resource {
+            group: "example.com".into(),
+            kind: "Widget".into(),
+            plural: "widgets".into(),
+            ..pods
+        };
         registry.insert(widgets.clone());
         registry.insert(widgets);
-        assert_eq!((registry.resources().count(), registry.groups().len()), (count + 1, versions + 1));
+        assert_eq!(
+            (registry.resources().count(), registry.groups().len()),
+            (count + 1, versions + 1)
+        );
         assert!(registry.by_kind("example.com", "v1", "Widget").is_some());
         assert!(registry.resource("", "v1", "pods").is_some());
     }
 
     #[test]
     fn prefers_stable_and_newer_versions() {
-        let mut versions =
-            ["v1alpha1", "foo10", "v1", "v3beta1", "v12alpha1", "v11alpha2", "v10", "foo1", "v2", "v11beta2"];
+        let mut versions = [
+            "v1alpha1",
+            "foo10",
+            "v1",
+            "v3beta1",
+            "v12alpha1",
+            "v11alpha2",
+            "v10",
+            "foo1",
+            "v2",
+            "v11beta2",
+        ];
         versions.sort_by(|a, b| compare_kube_versions(a, b));
-        let expected =
-            ["v10", "v2", "v1", "v11beta2", "v3beta1", "v12alpha1", "v11alpha2", "v1alpha1", "foo1", "foo10"];
+        let expected = [
+            "v10",
+            "v2",
+            "v1",
+            "v11beta2",
+            "v3beta1",
+            "v12alpha1",
+            "v11alpha2",
+            "v1alpha1",
+            "foo1",
+            "foo10",
+        ];
         assert_eq!(versions, expected);
     }
 

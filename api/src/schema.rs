@@ -181,10 +181,13 @@ impl Schemas {
             "" => "core",
             group => group.split('.').next().unwrap_or(group),
         };
-        self.by_name(&format!("{package}.{version}.{kind}")).or_else(|| {
-            let shared = matches!(kind, "DeleteOptions" | "Status");
-            shared.then(|| self.by_name(&format!("meta.v1.{kind}"))).flatten()
-        })
+        self.by_name(&format!("{package}.{version}.{kind}"))
+            .or_else(|| {
+                let shared = matches!(kind, "DeleteOptions" | "Status");
+                shared
+                    .then(|| self.by_name(&format!("meta.v1.{kind}")))
+                    .flatten()
+            })
     }
 
     /// Returns the type with this name, such as `core.v1.PodSpec`.
@@ -198,7 +201,10 @@ impl Schemas {
         let at = id.0 as usize;
         let found = match self.base {
             None => self.types.get(at),
-            Some(base) => base.types.get(at).or_else(|| self.types.get(at - base.types.len())),
+            Some(base) => base
+                .types
+                .get(at)
+                .or_else(|| self.types.get(at - base.types.len())),
         };
         found.unwrap_or(&UNKNOWN)
     }
@@ -210,7 +216,9 @@ impl Schemas {
 
     /// Returns the structural schema if `id` is the root type of a custom resource.
     pub(crate) fn structural_schema(&self, id: TypeId) -> Option<&structural::StructuralSchema> {
-        self.root.as_deref().filter(|_| id == Schemas::first_custom())
+        self.root
+            .as_deref()
+            .filter(|_| id == Schemas::first_custom())
     }
 
     /// Returns all types with their ids.
@@ -223,7 +231,9 @@ impl Schemas {
     pub(crate) fn descriptions(&self) -> Vec<String> {
         use std::io::Read as _;
         let mut text = String::new();
-        let Some(docs) = self.docs else { return Vec::new() };
+        let Some(docs) = self.docs else {
+            return Vec::new();
+        };
         match flate2::read::ZlibDecoder::new(docs).read_to_string(&mut text) {
             Ok(_) => text.split('\0').map(str::to_owned).collect(),
             Err(_) => Vec::new(),
@@ -241,9 +251,16 @@ impl ObjectType {
 
     pub(crate) fn field_index(&self, name: &str) -> Option<usize> {
         // Most steps are decided by the first byte, without a call of `memcmp`.
-        let order =
-            |field: &str| field.bytes().next().cmp(&name.bytes().next()).then_with(|| field.cmp(name));
-        self.fields.binary_search_by(|field| order(&field.name)).ok()
+        let order = |field: &str| {
+            field
+                .bytes()
+                .next()
+                .cmp(&name.bytes().next())
+                .then_with(|| field.cmp(name))
+        };
+        self.fields
+            .binary_search_by(|field| order(&field.name))
+            .ok()
     }
 
     /// Returns the name without package, such as `Pod`.
@@ -281,18 +298,25 @@ impl FieldDef {
 
     /// Whether Go omits `value` when it encodes the field.
     pub fn omits(&self, value: &Value) -> bool {
-        let omits_empty = if self.go_type.is_empty() { !self.required } else { self.omitempty };
+        let omits_empty = if self.go_type.is_empty() {
+            !self.required
+        } else {
+            self.omitempty
+        };
         match value {
             Value::Null => self.zero != Some(Value::Null),
             Value::Array(items) => omits_empty && items.is_empty(),
-            Value::Object(map) => omits_empty && map.is_empty() && matches!(self.kind, FieldType::Map(_)),
+            Value::Object(map) => {
+                omits_empty && map.is_empty() && matches!(self.kind, FieldType::Map(_))
+            }
             _ if !omits_empty || self.pointer() => false,
             Value::String(text) => {
                 text.is_empty() && matches!(self.kind, FieldType::String | FieldType::Bytes)
             }
             Value::Bool(flag) => !flag,
             Value::Number(number) => {
-                number.as_i64() == Some(0) && matches!(self.kind, FieldType::Int32 | FieldType::Int64)
+                number.as_i64() == Some(0)
+                    && matches!(self.kind, FieldType::Int32 | FieldType::Int64)
             }
         }
     }
@@ -305,7 +329,9 @@ impl FieldType {
     pub fn object(&self) -> Option<TypeId> {
         match self {
             FieldType::Object(id) => Some(*id),
-            FieldType::List(inner) | FieldType::Map(inner) | FieldType::Wrapped(inner) => inner.object(),
+            FieldType::List(inner) | FieldType::Map(inner) | FieldType::Wrapped(inner) => {
+                inner.object()
+            }
             _ => None,
         }
     }

@@ -141,7 +141,9 @@ impl Requirement {
             _ => None,
         };
         if let Some(reason) = reason {
-            return Err(SelectorError(format!("values: Invalid value: {values:?}: {reason}")));
+            return Err(SelectorError(format!(
+                "values: Invalid value: {values:?}: {reason}"
+            )));
         }
         for (index, value) in values.iter().enumerate() {
             if let Some(reason) = crate::names::label_value(value).into_iter().next() {
@@ -154,7 +156,11 @@ impl Requirement {
         let mut values = values;
         values.sort();
         values.dedup();
-        Ok(Self { key, operator, values })
+        Ok(Self {
+            key,
+            operator,
+            values,
+        })
     }
 
     /// Whether the labels match.
@@ -174,16 +180,22 @@ impl Requirement {
     pub fn matches_value(&self, value: Option<&str>) -> bool {
         let is_listed = |value: &str| self.values.iter().any(|expected| expected == value);
         let number = || value.and_then(|value| value.parse::<i64>().ok());
-        let bound = || self.values.first().and_then(|bound| bound.parse::<i64>().ok());
+        let bound = || {
+            self.values
+                .first()
+                .and_then(|bound| bound.parse::<i64>().ok())
+        };
         match self.operator {
             SelectorOperator::In => value.is_some_and(is_listed),
             SelectorOperator::NotIn => !value.is_some_and(is_listed),
             SelectorOperator::Exists => value.is_some(),
             SelectorOperator::DoesNotExist => value.is_none(),
-            SelectorOperator::GreaterThan => {
-                number().zip(bound()).is_some_and(|(value, bound)| value > bound)
-            }
-            SelectorOperator::LessThan => number().zip(bound()).is_some_and(|(value, bound)| value < bound),
+            SelectorOperator::GreaterThan => number()
+                .zip(bound())
+                .is_some_and(|(value, bound)| value > bound),
+            SelectorOperator::LessThan => number()
+                .zip(bound())
+                .is_some_and(|(value, bound)| value < bound),
         }
     }
 }
@@ -214,17 +226,25 @@ impl LabelSelector {
 
     /// Returns a selector that matches nothing.
     pub fn nothing() -> Self {
-        Self { requirements: Vec::new(), nothing: true }
+        Self {
+            requirements: Vec::new(),
+            nothing: true,
+        }
     }
 
     /// Returns the keys and values of the labels that each matching object has.
     pub fn required_labels(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.requirements.iter().filter_map(|it| Some((it.key.as_str(), it.required_value()?)))
+        self.requirements
+            .iter()
+            .filter_map(|it| Some((it.key.as_str(), it.required_value()?)))
     }
 
     /// Parses a string such as `app=web,tier in (a,b),!old`.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
-        Ok(Self { requirements: parse::requirements(text)?, nothing: false })
+        Ok(Self {
+            requirements: parse::requirements(text)?,
+            nothing: false,
+        })
     }
 
     /// Creates a selector from `matchLabels` (key and value) and `matchExpressions` (key, operator and values).
@@ -234,7 +254,11 @@ impl LabelSelector {
     ) -> Result<Self, SelectorError> {
         let mut requirements = Vec::new();
         for (key, value) in labels {
-            requirements.push(Requirement::new(key, SelectorOperator::In, vec![value.to_owned()])?);
+            requirements.push(Requirement::new(
+                key,
+                SelectorOperator::In,
+                vec![value.to_owned()],
+            )?);
         }
         for (key, operator, values) in expressions {
             let operator = match SelectorOperator::from_name(operator) {
@@ -247,21 +271,41 @@ impl LabelSelector {
             };
             requirements.push(Requirement::new(key, operator, values)?);
         }
-        Ok(Self { requirements, nothing: false })
+        Ok(Self {
+            requirements,
+            nothing: false,
+        })
     }
 
     /// Parses a `LabelSelector` object with `matchLabels` and `matchExpressions`. A null selector matches nothing, an
     /// empty one everything.
     pub fn from_object(selector: &Value) -> Result<Self, SelectorError> {
-        let Value::Object(map) = selector else { return Ok(Self::nothing()) };
-        let labels = map.get("matchLabels").and_then(Value::as_object).into_iter().flatten();
-        let expressions = map.get("matchExpressions").and_then(Value::as_array).into_iter().flatten();
+        let Value::Object(map) = selector else {
+            return Ok(Self::nothing());
+        };
+        let labels = map
+            .get("matchLabels")
+            .and_then(Value::as_object)
+            .into_iter()
+            .flatten();
+        let expressions = map
+            .get("matchExpressions")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
         Self::new(
             labels.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default())),
             expressions.map(|expression| {
                 let text = |field: &str| expression[field].as_str().unwrap_or_default();
                 let values = expression["values"].as_array().into_iter().flatten();
-                (text("key"), text("operator"), values.filter_map(Value::as_str).map(str::to_owned).collect())
+                (
+                    text("key"),
+                    text("operator"),
+                    values
+                        .filter_map(Value::as_str)
+                        .map(str::to_owned)
+                        .collect(),
+                )
             }),
         )
     }
@@ -285,12 +329,19 @@ impl LabelSelector {
                 values: vec![value.to_owned()],
             })
             .collect();
-        Self { nothing: requirements.is_empty(), requirements }
+        Self {
+            nothing: requirements.is_empty(),
+            requirements,
+        }
     }
 
     /// Whether the labels match all requirements.
     pub fn matches(&self, labels: &(impl LabelSource + ?Sized)) -> bool {
-        !self.nothing && self.requirements.iter().all(|requirement| requirement.matches(labels))
+        !self.nothing
+            && self
+                .requirements
+                .iter()
+                .all(|requirement| requirement.matches(labels))
     }
 
     /// Whether the selector matches everything.
@@ -319,7 +370,9 @@ impl fmt::Display for LabelSelector {
 impl FieldSelector {
     /// Parses a string such as `metadata.name=web,status.phase!=Failed`.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
-        Ok(Self { requirements: parse::field_requirements(text)? })
+        Ok(Self {
+            requirements: parse::field_requirements(text)?,
+        })
     }
 
     /// Returns the requirements.
@@ -341,7 +394,12 @@ impl fmt::Display for FieldSelector {
         for (at, requirement) in self.requirements.iter().enumerate() {
             let comma = if at > 0 { "," } else { "" };
             let operator = if requirement.equal { "=" } else { "!=" };
-            write!(f, "{comma}{}{operator}{}", requirement.field, parse::escape(&requirement.value))?;
+            write!(
+                f,
+                "{comma}{}{operator}{}",
+                requirement.field,
+                parse::escape(&requirement.value)
+            )?;
         }
         Ok(())
     }
@@ -350,14 +408,19 @@ impl fmt::Display for FieldSelector {
 /// Fails unless `key` is a valid label key.
 fn check_key(key: &str) -> Result<(), SelectorError> {
     match crate::names::qualified_name(key).first() {
-        Some(reason) => Err(SelectorError(format!("key: Invalid value: {}: {reason}", quote(key)))),
+        Some(reason) => Err(SelectorError(format!(
+            "key: Invalid value: {}: {reason}",
+            quote(key)
+        ))),
         None => Ok(()),
     }
 }
 
 /// Returns the scalar at a dotted path as a string.
 pub fn field_text<'a>(object: &'a Value, path: &str) -> Option<std::borrow::Cow<'a, str>> {
-    let value = path.split('.').try_fold(object, |value, segment| value.get(segment))?;
+    let value = path
+        .split('.')
+        .try_fold(object, |value, segment| value.get(segment))?;
     match value {
         Value::String(text) => Some(text.as_str().into()),
         Value::Bool(flag) => Some(flag.to_string().into()),

@@ -66,7 +66,10 @@ pub struct GroupResource<'a> {
 
 impl<'a> From<&'a Resource> for GroupResource<'a> {
     fn from(resource: &'a Resource) -> Self {
-        Self { group: &resource.group, resource: &resource.plural }
+        Self {
+            group: &resource.group,
+            resource: &resource.plural,
+        }
     }
 }
 
@@ -81,7 +84,12 @@ pub const CONTINUE_EXPIRED: &str = "The provided continue parameter is too old t
 
 impl Status {
     fn new(code: u16, reason: &'static str, message: impl Into<String>) -> Self {
-        Self { code, reason, message: message.into(), details: None }
+        Self {
+            code,
+            reason,
+            message: message.into(),
+            details: None,
+        }
     }
 
     fn with_details(mut self, resource: GroupResource<'_>, name: &str) -> Self {
@@ -100,11 +108,14 @@ impl Status {
 
     /// Adds a cause.
     pub fn with_cause(mut self, reason: &str, message: impl Into<String>, field: &str) -> Self {
-        self.details.get_or_insert_default().causes.push(StatusCause {
-            reason: reason.to_owned(),
-            message: message.into(),
-            field: field.to_owned(),
-        });
+        self.details
+            .get_or_insert_default()
+            .causes
+            .push(StatusCause {
+                reason: reason.to_owned(),
+                message: message.into(),
+                field: field.to_owned(),
+            });
         self
     }
 
@@ -123,12 +134,17 @@ impl Status {
     /// 404: the object does not exist.
     pub fn not_found<'a>(resource: impl Into<GroupResource<'a>>, name: &str) -> Self {
         let resource = resource.into();
-        Self::new(404, "NotFound", format!("{resource} \"{name}\" not found")).with_details(resource, name)
+        Self::new(404, "NotFound", format!("{resource} \"{name}\" not found"))
+            .with_details(resource, name)
     }
 
     /// 404: the URL path does not exist.
     pub fn no_such_path() -> Self {
-        let mut status = Self::new(404, "NotFound", "the server could not find the requested resource");
+        let mut status = Self::new(
+            404,
+            "NotFound",
+            "the server could not find the requested resource",
+        );
         status.details = Some(Box::default());
         status
     }
@@ -136,14 +152,20 @@ impl Status {
     /// 409: an object with this name exists.
     pub fn already_exists<'a>(resource: impl Into<GroupResource<'a>>, name: &str) -> Self {
         let resource = resource.into();
-        Self::new(409, "AlreadyExists", format!("{resource} \"{name}\" already exists"))
-            .with_details(resource, name)
+        Self::new(
+            409,
+            "AlreadyExists",
+            format!("{resource} \"{name}\" already exists"),
+        )
+        .with_details(resource, name)
     }
 
     /// 409: no unused name was found for `generateName`.
     pub fn no_unique_name<'a>(resource: impl Into<GroupResource<'a>>, name: &str) -> Self {
         let mut status = Self::already_exists(resource, name).retry_after(1);
-        status.message.push_str(", the server was not able to generate a unique name for the object");
+        status
+            .message
+            .push_str(", the server was not able to generate a unique name for the object");
         status
     }
 
@@ -165,7 +187,11 @@ impl Status {
 
     /// 422: the object has invalid fields.
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
-        let qualified = if group.is_empty() { kind.to_owned() } else { format!("{kind}.{group}") };
+        let qualified = if group.is_empty() {
+            kind.to_owned()
+        } else {
+            format!("{kind}.{group}")
+        };
         let mut message = format!("{qualified} \"{name}\" is invalid");
         let mut unique: Vec<String> = Vec::new();
         for text in errors.iter().map(ToString::to_string) {
@@ -178,11 +204,16 @@ impl Status {
             [only] => message.push_str(&format!(": {only}")),
             several => message.push_str(&format!(": [{}]", several.join(", "))),
         }
-        let status =
-            Self::new(422, "Invalid", message).with_details(GroupResource { group, resource: kind }, name);
-        errors
-            .iter()
-            .fold(status, |status, error| status.with_cause(error.kind.reason(), error.body(), &error.path))
+        let status = Self::new(422, "Invalid", message).with_details(
+            GroupResource {
+                group,
+                resource: kind,
+            },
+            name,
+        );
+        errors.iter().fold(status, |status, error| {
+            status.with_cause(error.kind.reason(), error.body(), &error.path)
+        })
     }
 
     /// 400: the request is malformed.
@@ -192,7 +223,8 @@ impl Status {
 
     /// 400: the body cannot be decoded as its kind.
     pub fn cannot_decode(kind: &str, version: &str, detail: impl fmt::Display) -> Self {
-        let message = format!("{kind} in version {version:?} cannot be handled as a {kind}: {detail}");
+        let message =
+            format!("{kind} in version {version:?} cannot be handled as a {kind}: {detail}");
         Self::bad_request(message)
     }
 
@@ -228,11 +260,11 @@ impl Status {
 
     /// 504: this server has not reached the requested resourceVersion yet.
     pub fn too_large_resource_version(requested: u64, current: u64) -> Self {
-        Self::timeout(format!("Too large resource version: {requested}, current: {current}"), 1).with_cause(
-            "ResourceVersionTooLarge",
-            "Too large resource version",
-            "",
+        Self::timeout(
+            format!("Too large resource version: {requested}, current: {current}"),
+            1,
         )
+        .with_cause("ResourceVersionTooLarge", "Too large resource version", "")
     }
 
     /// 405: the resource does not support this verb.
@@ -251,13 +283,22 @@ impl Status {
     /// 415: the server does not support the media type of the body.
     pub fn unsupported_media_type(accepted: &[&str]) -> Self {
         let accepted = accepted.join(", ");
-        let message = "the body of the request was in an unknown format - accepted media types include";
-        Self::new(415, "UnsupportedMediaType", format!("{message}: {accepted}"))
+        let message =
+            "the body of the request was in an unknown format - accepted media types include";
+        Self::new(
+            415,
+            "UnsupportedMediaType",
+            format!("{message}: {accepted}"),
+        )
     }
 
     /// 413: the body is too large.
     pub fn too_large(limit: usize) -> Self {
-        Self::new(413, "RequestEntityTooLarge", format!("Request entity too large: limit is {limit}"))
+        Self::new(
+            413,
+            "RequestEntityTooLarge",
+            format!("Request entity too large: limit is {limit}"),
+        )
     }
 
     /// 504: the request timed out.
@@ -272,8 +313,12 @@ impl Status {
 
     /// 422: the request is well-formed, but cannot be processed.
     pub fn unprocessable(message: impl Into<String>) -> Self {
-        Self::new(422, "Invalid", "the server rejected our request due to an error in our request")
-            .with_cause("UnexpectedServerResponse", message, "")
+        Self::new(
+            422,
+            "Invalid",
+            "the server rejected our request due to an error in our request",
+        )
+        .with_cause("UnexpectedServerResponse", message, "")
     }
 
     /// 500: an error for which Kubernetes sets no reason.
@@ -289,7 +334,12 @@ impl Status {
     /// 500: internal error of the server.
     pub fn internal(error: impl fmt::Display) -> Self {
         let error = error.to_string();
-        Self::new(500, "InternalError", format!("Internal error occurred: {error}")).with_cause("", error, "")
+        Self::new(
+            500,
+            "InternalError",
+            format!("Internal error occurred: {error}"),
+        )
+        .with_cause("", error, "")
     }
 
     /// Whether this is a successful response.
@@ -336,8 +386,9 @@ mod tests {
 
     #[test]
     fn failures_match_kubernetes() {
-        let deployments =
-            ResourceRegistry::builtin().resource("apps", "v1", "deployments").expect("deployments");
+        let deployments = ResourceRegistry::builtin()
+            .resource("apps", "v1", "deployments")
+            .expect("deployments");
         let status = Status::not_found(deployments, "web");
         assert_eq!(
             status.to_json(),
@@ -347,15 +398,26 @@ mod tests {
         );
         let error = FieldError::required("spec.selector", "");
         let status = Status::invalid("apps", "Deployment", "web", &[error]);
-        assert_eq!(status.message, "Deployment.apps \"web\" is invalid: spec.selector: Required value");
-        assert_eq!(status.to_json()["details"]["causes"][0]["field"], "spec.selector");
+        assert_eq!(
+            status.message,
+            "Deployment.apps \"web\" is invalid: spec.selector: Required value"
+        );
+        assert_eq!(
+            status.to_json()["details"]["causes"][0]["field"],
+            "spec.selector"
+        );
     }
 
     #[test]
     fn deletion_is_success_with_details() {
-        let pods = ResourceRegistry::builtin().resource("", "v1", "pods").expect("pods");
+        let pods = ResourceRegistry::builtin()
+            .resource("", "v1", "pods")
+            .expect("pods");
         let status = Status::deleted(pods, "a", "u1").to_json();
-        assert_eq!((&status["status"], &status["details"]["uid"]), (&json!("Success"), &json!("u1")));
+        assert_eq!(
+            (&status["status"], &status["details"]["uid"]),
+            (&json!("Success"), &json!("u1"))
+        );
         assert!(status.get("code").is_none());
     }
 }

@@ -29,9 +29,13 @@ const SERVER_OWNED: [&str; 8] = [
 pub fn create(resource: &Resource, object: &mut Value, context: &CreateContext<'_>) {
     let Value::Object(map) = object else { return };
     let metadata = object_in(map, "metadata");
-    for name in
-        ["deletionTimestamp", "deletionGracePeriodSeconds", "generation", "selfLink", "resourceVersion"]
-    {
+    for name in [
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "generation",
+        "selfLink",
+        "resourceVersion",
+    ] {
         metadata.remove(name);
     }
     metadata.insert("uid".to_owned(), context.uid.into());
@@ -69,7 +73,9 @@ fn zero_status(resource: &Resource) -> Option<Value> {
 ///
 /// Call this after defaulting and managed fields, and before validation.
 pub fn update(resource: &Resource, new: &mut Value, old: &Value, time: &str) {
-    let (Value::Object(map), Value::Object(before)) = (new, old) else { return };
+    let (Value::Object(map), Value::Object(before)) = (new, old) else {
+        return;
+    };
     restore_metadata(map, before);
     if resource.has_status() {
         restore_field(map, before, "status");
@@ -105,8 +111,15 @@ pub fn subresource_update(
 }
 
 /// Restores everything except the status and some metadata.
-fn restore_all_but_status(resource: &Resource, subresource: &Subresource, new: &mut Value, old: &Value) {
-    let (Value::Object(map), Value::Object(before)) = (new, old) else { return };
+fn restore_all_but_status(
+    resource: &Resource,
+    subresource: &Subresource,
+    new: &mut Value,
+    old: &Value,
+) {
+    let (Value::Object(map), Value::Object(before)) = (new, old) else {
+        return;
+    };
     restore_metadata(map, before);
     if resource.crd_version.is_some() {
         return custom_status_update(map, before);
@@ -117,9 +130,16 @@ fn restore_all_but_status(resource: &Resource, subresource: &Subresource, new: &
             map.insert(name.clone(), value.clone());
         }
     }
-    let old_metadata = before.get("metadata").and_then(Value::as_object).unwrap_or(&EMPTY);
+    let old_metadata = before
+        .get("metadata")
+        .and_then(Value::as_object)
+        .unwrap_or(&EMPTY);
     let metadata = object_in(map, "metadata");
-    for name in subresource.fixed_fields.iter().filter_map(|path| path.strip_prefix("metadata.")) {
+    for name in subresource
+        .fixed_fields
+        .iter()
+        .filter_map(|path| path.strip_prefix("metadata."))
+    {
         restore_field(metadata, old_metadata, name);
     }
 }
@@ -142,14 +162,18 @@ fn custom_status_update(map: &mut JsonObject, before: &JsonObject) {
 /// An applied configuration can contain these fields, but its manager does not own them.
 pub fn reset_fields(resource: &Resource, subresource: &str) -> JsonObject {
     let paths = match resource.subresource(subresource) {
-        Some(_) if subresource == "status" && resource.crd_version.is_some() => &["metadata", "spec"][..],
+        Some(_) if subresource == "status" && resource.crd_version.is_some() => {
+            &["metadata", "spec"][..]
+        }
         Some(subresource) => subresource.behavior.fixed_fields,
         None if subresource.is_empty() && resource.has_status() => &["status"],
         None => &[],
     };
     let mut fields = JsonObject::new();
     for path in paths {
-        path.split('.').fold(&mut fields, |parent, name| object_in(parent, &format!("f:{name}")));
+        path.split('.').fold(&mut fields, |parent, name| {
+            object_in(parent, &format!("f:{name}"))
+        });
     }
     fields
 }
@@ -170,11 +194,17 @@ fn is_new_generation(resource: &Resource, map: &JsonObject, before: &JsonObject)
             && name != "apiVersion"
             && name != "kind"
     };
-    let changed = map.iter().any(|(name, value)| is_content(name) && before.get(name) != Some(value))
-        || before.keys().any(|name| is_content(name) && !map.contains_key(name));
+    let changed = map
+        .iter()
+        .any(|(name, value)| is_content(name) && before.get(name) != Some(value))
+        || before
+            .keys()
+            .any(|name| is_content(name) && !map.contains_key(name));
     let metadata_changed = |name: &str| {
         map.get("metadata").and_then(|metadata| metadata.get(name))
-            != before.get("metadata").and_then(|metadata| metadata.get(name))
+            != before
+                .get("metadata")
+                .and_then(|metadata| metadata.get(name))
     };
     match resource.behavior.generation {
         Generation::Absent | Generation::Constant => false,
@@ -185,7 +215,9 @@ fn is_new_generation(resource: &Resource, map: &JsonObject, before: &JsonObject)
 }
 
 fn restore_metadata(map: &mut JsonObject, before: &JsonObject) {
-    let Some(old) = before.get("metadata").and_then(Value::as_object) else { return };
+    let Some(old) = before.get("metadata").and_then(Value::as_object) else {
+        return;
+    };
     let metadata = object_in(map, "metadata");
     for name in SERVER_OWNED {
         restore_field(metadata, old, name);

@@ -73,10 +73,13 @@ fn parse_as(text: &str, layout: &'static str) -> Result<Timestamp, TimeError> {
         (17, 19, "05"),
     ];
     for (from, to, element) in ELEMENTS {
-        let is_match = text.as_bytes().get(from..to).is_some_and(|part| match element.len() {
-            1 => part == element.as_bytes(),
-            _ => part.iter().all(u8::is_ascii_digit),
-        });
+        let is_match = text
+            .as_bytes()
+            .get(from..to)
+            .is_some_and(|part| match element.len() {
+                1 => part == element.as_bytes(),
+                _ => part.iter().all(u8::is_ascii_digit),
+            });
         if !is_match {
             return Err(failed(from, element));
         }
@@ -97,7 +100,8 @@ pub(crate) fn normalize(text: &str) -> Result<Option<String>, TimeError> {
 /// Returns the canonical form with microsecond precision; `None` if `text` already has it.
 pub(crate) fn normalize_micro(text: &str) -> Result<Option<String>, TimeError> {
     let parsed = parse_as(text, MICRO_LAYOUT)?;
-    let canonical = text.len() == 27 && text.ends_with('Z') && text.as_bytes().get(19) == Some(&b'.');
+    let canonical =
+        text.len() == 27 && text.ends_with('Z') && text.as_bytes().get(19) == Some(&b'.');
     Ok((!canonical).then(|| format_micro(parsed)))
 }
 
@@ -134,16 +138,17 @@ mod tests {
     #[test]
     fn errors_have_the_wording_of_go() {
         let error = parse("yesterday").expect_err("no time").to_string();
-        let expected =
-            r#"parsing time "yesterday" as "2006-01-02T15:04:05Z07:00": cannot parse "yesterday" as "2006""#;
+        let expected = r#"parsing time "yesterday" as "2006-01-02T15:04:05Z07:00": cannot parse "yesterday" as "2006""#;
         assert_eq!(error, expected);
     }
 
     #[test]
     fn formats_times_like_strftime() {
-        let seconds =
-            (YEAR_ZERO - 1..Timestamp::MAX.as_second()).step_by(987_654_321).chain([YEAR_ZERO, -1, 0]);
-        for (second, nanosecond) in seconds.flat_map(|second| [(second, 0), (second, 999_999_999)]) {
+        let seconds = (YEAR_ZERO - 1..Timestamp::MAX.as_second())
+            .step_by(987_654_321)
+            .chain([YEAR_ZERO, -1, 0]);
+        for (second, nanosecond) in seconds.flat_map(|second| [(second, 0), (second, 999_999_999)])
+        {
             let time = Timestamp::new(second, nanosecond).expect("time");
             assert_eq!(format(time), time.strftime(STRFTIME).to_string());
         }
@@ -153,7 +158,9 @@ mod tests {
     fn normalizes_times() {
         assert_eq!(normalize("2024-01-02T03:04:05Z"), Ok(None));
         assert_eq!(
-            normalize("2024-01-02T03:04:05.7+01:00").expect("time").as_deref(),
+            normalize("2024-01-02T03:04:05.7+01:00")
+                .expect("time")
+                .as_deref(),
             Some("2024-01-02T02:04:05Z")
         );
         let micro = normalize_micro("2024-01-02T03:04:05Z").expect("time");
@@ -176,7 +183,11 @@ mod tests {
             (700_000, "8d"),
             (63_158_400, "2y1d"),
         ] {
-            assert_eq!(human_duration(SignedDuration::from_secs(seconds)), text, "{seconds}");
+            assert_eq!(
+                human_duration(SignedDuration::from_secs(seconds)),
+                text,
+                "{seconds}"
+            );
         }
     }
 }

@@ -4,7 +4,9 @@
 
 use std::borrow::Cow;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{
+    AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, utf8_percent_encode,
+};
 
 /// All characters except the unreserved ones.
 const COMPONENT: &AsciiSet = &without(NON_ALPHANUMERIC, b"-._~");
@@ -35,12 +37,19 @@ pub fn decode_segment(segment: &str) -> Option<String> {
     if find_invalid_escape(segment).is_some() {
         return None;
     }
-    percent_decode_str(segment).decode_utf8().ok().map(Cow::into_owned)
+    percent_decode_str(segment)
+        .decode_utf8()
+        .ok()
+        .map(Cow::into_owned)
 }
 
 /// Decodes the name or value of a query parameter: like [`decode_segment`], but `+` is a space.
 pub fn decode_query_component(text: &str) -> Option<String> {
-    if text.contains('+') { decode_segment(&text.replace('+', " ")) } else { decode_segment(text) }
+    if text.contains('+') {
+        decode_segment(&text.replace('+', " "))
+    } else {
+        decode_segment(text)
+    }
 }
 
 /// Returns the byte offset of the first `%` that two hexadecimal digits do not follow.
@@ -65,21 +74,37 @@ mod tests {
     #[test]
     fn encodes_what_is_not_valid_in_each_part() {
         let text = "a-._~:=+&/%[ ?#é";
-        assert_eq!(encode(text).to_string(), "a-._~%3A%3D%2B%26%2F%25%5B%20%3F%23%C3%A9");
-        assert_eq!(encode_segment(text).to_string(), "a-._~:=+%26%2F%25%5B%20%3F%23%C3%A9");
+        assert_eq!(
+            encode(text).to_string(),
+            "a-._~%3A%3D%2B%26%2F%25%5B%20%3F%23%C3%A9"
+        );
+        assert_eq!(
+            encode_segment(text).to_string(),
+            "a-._~:=+%26%2F%25%5B%20%3F%23%C3%A9"
+        );
         assert_eq!(encode_path(text).to_string(), "a-._~:=+&/%[%20%3F%23%C3%A9");
     }
 
     #[test]
     fn plus_is_a_space_only_in_a_query() {
-        assert_eq!(decode_segment("a+b%2B%2f%252F").as_deref(), Some("a+b+/%2F"));
-        assert_eq!(decode_query_component("a+b%2B%2f%252F").as_deref(), Some("a b+/%2F"));
+        assert_eq!(
+            decode_segment("a+b%2B%2f%252F").as_deref(),
+            Some("a+b+/%2F")
+        );
+        assert_eq!(
+            decode_query_component("a+b%2B%2f%252F").as_deref(),
+            Some("a b+/%2F")
+        );
     }
 
     #[test]
     fn rejects_invalid_escapes_and_invalid_utf8() {
         for text in ["%", "a%2", "%zz", "%+1", "%%41", "%é", "%FF"] {
-            assert_eq!((decode_segment(text), decode_query_component(text)), (None, None), "{text}");
+            assert_eq!(
+                (decode_segment(text), decode_query_component(text)),
+                (None, None),
+                "{text}"
+            );
         }
     }
 }

@@ -45,7 +45,9 @@ pub fn update(resource: &Resource, new: &Value, old: &Value) -> Vec<FieldError> 
             &mut existing,
         );
         let existing: BTreeSet<String> = existing.0.iter().map(ToString::to_string).collect();
-        errors.0.retain(|error| !existing.contains(&error.to_string()));
+        errors
+            .0
+            .retain(|error| !existing.contains(&error.to_string()));
     }
     (kind.validate_update)(new, old, &mut errors);
     errors.0
@@ -66,12 +68,19 @@ pub fn subresource_update(
 /// Returns the warnings about a valid object. `old` is the object before an update.
 pub fn warnings(resource: &Resource, new: &Value, old: Option<&Value>) -> Vec<String> {
     let kind = resource.behavior;
-    let mut warnings = if old.is_none() { (kind.warnings_on_create)(new) } else { Vec::new() };
+    let mut warnings = if old.is_none() {
+        (kind.warnings_on_create)(new)
+    } else {
+        Vec::new()
+    };
     if !kind.pod_template.is_empty()
         && old.is_none_or(|old| old["metadata"]["generation"] != new["metadata"]["generation"])
     {
         let path = kind.pod_template.join(".");
-        warnings.extend(pod_warnings::of(Field::new(pod_template(resource, new), &FieldPath::root(&path))));
+        warnings.extend(pod_warnings::of(Field::new(
+            pod_template(resource, new),
+            &FieldPath::root(&path),
+        )));
     }
     warnings
 }
@@ -84,24 +93,45 @@ fn check_common(resource: &Resource, object: &Value, old: Option<&Value>) -> Err
         metadata::check_update(object, old, &mut errors);
     }
     if let Some(crd_version) = &resource.crd_version {
-        errors.0.extend(check_custom_resource(crd_version, object, old));
+        errors
+            .0
+            .extend(check_custom_resource(crd_version, object, old));
     }
     errors
 }
 
 /// Validates a custom resource; `old` is the existing object in an update.
-fn check_custom_resource(version: &CrdVersion, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
+fn check_custom_resource(
+    version: &CrdVersion,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<FieldError> {
     let mut errors = version.check(object, old);
-    for path in version.scale.iter().flat_map(|scale| [&scale.spec, &scale.status]) {
-        if let Some(number) = crd::at(object, path).and_then(Value::as_i64).filter(|number| *number < 0) {
-            errors.push(FieldError::invalid(path.join("."), number, "should be a non-negative integer"));
+    for path in version
+        .scale
+        .iter()
+        .flat_map(|scale| [&scale.spec, &scale.status])
+    {
+        if let Some(number) = crd::at(object, path)
+            .and_then(Value::as_i64)
+            .filter(|number| *number < 0)
+        {
+            errors.push(FieldError::invalid(
+                path.join("."),
+                number,
+                "should be a non-negative integer",
+            ));
         }
     }
     errors
 }
 
 fn pod_template<'a>(resource: &Resource, object: &'a Value) -> &'a Value {
-    resource.behavior.pod_template.iter().fold(object, |parent, name| &parent[name])
+    resource
+        .behavior
+        .pod_template
+        .iter()
+        .fold(object, |parent, name| &parent[name])
 }
 
 #[cfg(test)]

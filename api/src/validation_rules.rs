@@ -33,9 +33,14 @@ pub(crate) struct Validator {
 impl Validator {
     /// Creates the validator of a node. Rules are compiled when they are first evaluated.
     pub(crate) fn new(node: &StructuralSchema) -> Validator {
-        let child = |node: &StructuralSchema| node.has_validation_rules.then(|| Validator::new(node));
+        let child =
+            |node: &StructuralSchema| node.has_validation_rules.then(|| Validator::new(node));
         Validator {
-            slots: node.validation_rules.iter().map(|_| RuleSlot::new()).collect(),
+            slots: node
+                .validation_rules
+                .iter()
+                .map(|_| RuleSlot::new())
+                .collect(),
             properties: node
                 .properties
                 .iter()
@@ -61,10 +66,19 @@ impl Validator {
         // Validation rules rely on valid types and on required fields, so these errors skip them.
         let blocking = |error: &FieldError| {
             use ErrorKind::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
-            matches!(error.kind, NotSupported | Required | TooLong | TooMany | TypeInvalid)
+            matches!(
+                error.kind,
+                NotSupported | Required | TooLong | TooMany | TypeInvalid
+            )
         };
         if !errors.iter().any(blocking) {
-            self.evaluate(node, (object, old), &SchemaPath::Root, &mut RuleBudget::default(), &mut errors);
+            self.evaluate(
+                node,
+                (object, old),
+                &SchemaPath::Root,
+                &mut RuleBudget::default(),
+                &mut errors,
+            );
         } else if node.has_validation_rules {
             errors.push(FieldError::invalid(NO_FIELD, Value::Null, RULES_SKIPPED));
         }
@@ -86,29 +100,48 @@ impl Validator {
         let is_unchanged = old == Some(value);
         let is_resource = node.embedded_resource || matches!(path, SchemaPath::Root);
         for (rule, slot) in node.validation_rules.iter().zip(&self.slots) {
-            let input = RuleInput { value, old, path: &path.field_path(), is_resource, is_unchanged };
+            let input = RuleInput {
+                value,
+                old,
+                path: &path.field_path(),
+                is_resource,
+                is_unchanged,
+            };
             errors.extend(rule::check(rule, slot, node, input, budget));
         }
         match value {
             Value::Object(map) => {
                 for (name, value) in map {
-                    let Some((child, member)) = self.member(name).zip(node.member(name)) else { continue };
+                    let Some((child, member)) = self.member(name).zip(node.member(name)) else {
+                        continue;
+                    };
                     let old = old.and_then(|old| old.get(name));
-                    let is_entry = matches!(node.additional_properties, AdditionalProperties::Of(_));
-                    let path =
-                        if is_entry { SchemaPath::Key(path, name) } else { SchemaPath::Field(path, name) };
+                    let is_entry =
+                        matches!(node.additional_properties, AdditionalProperties::Of(_));
+                    let path = if is_entry {
+                        SchemaPath::Key(path, name)
+                    } else {
+                        SchemaPath::Field(path, name)
+                    };
                     child.evaluate(member, (value, old), &path, budget, errors);
                 }
             }
             // Only the items of a list of type map can have transition rules.
             Value::Array(items) if !is_unchanged || node.list_type == ListType::Map => {
-                let Some((child, item_node)) = self.items.as_deref().zip(node.items.as_deref()) else {
+                let Some((child, item_node)) = self.items.as_deref().zip(node.items.as_deref())
+                else {
                     return;
                 };
                 let old_items = node.old_items(old);
                 for (at, item) in items.iter().enumerate() {
                     let old = old_items.get(&node.item_key(item).to_string()).copied();
-                    child.evaluate(item_node, (item, old), &SchemaPath::Index(path, at), budget, errors);
+                    child.evaluate(
+                        item_node,
+                        (item, old),
+                        &SchemaPath::Index(path, at),
+                        budget,
+                        errors,
+                    );
                 }
             }
             _ => {}
@@ -116,7 +149,9 @@ impl Validator {
     }
 
     fn member(&self, name: &str) -> Option<&Validator> {
-        self.properties.get(name).or(self.additional_properties.as_deref())
+        self.properties
+            .get(name)
+            .or(self.additional_properties.as_deref())
     }
 }
 

@@ -23,8 +23,7 @@ pub fn check(client: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
             let field_path = path.field("url");
             match url.strip_prefix("https://") {
                 None => {
-                    let detail =
-                        "'https' is the only allowed URL scheme; desired format: https://host[/path]";
+                    let detail = "'https' is the only allowed URL scheme; desired format: https://host[/path]";
                     errors.invalid(&field_path, url, detail);
                 }
                 Some("") => {
@@ -36,9 +35,10 @@ pub fn check(client: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
         }
         (false, true) => {
             let field_path = path.field("service");
-            for (field, detail) in
-                [("name", "service name is required"), ("namespace", "service namespace is required")]
-            {
+            for (field, detail) in [
+                ("name", "service name is required"),
+                ("namespace", "service namespace is required"),
+            ] {
                 if text(&client["service"][field]).is_empty() {
                     errors.required(&field_path.field(field), detail);
                 }

@@ -38,16 +38,20 @@ pub(crate) const COMPARISON: usize = 8;
 /// Runs a computation, and abandons it if it needs more than `limit`.
 pub fn limited<T>(limit: u64, compute: impl FnOnce() -> T) -> Result<T, LimitExceeded> {
     let _enclosing = Enclosing(LEFT.replace(Some(limit)));
-    catch_unwind(AssertUnwindSafe(compute)).map_err(|payload| match payload.downcast::<LimitExceeded>() {
-        Ok(exceeded) => *exceeded,
-        Err(panic) => resume_unwind(panic),
+    catch_unwind(AssertUnwindSafe(compute)).map_err(|payload| {
+        match payload.downcast::<LimitExceeded>() {
+            Ok(exceeded) => *exceeded,
+            Err(panic) => resume_unwind(panic),
+        }
     })
 }
 
 /// Runs a part of the current computation, which gets one of `shares` equal shares of the work that is left. If the part
 /// needs more, only it is abandoned.
 pub fn share<T>(shares: usize, compute: impl FnOnce() -> T) -> Result<T, LimitExceeded> {
-    let Some(left) = LEFT.get() else { return Ok(compute()) };
+    let Some(left) = LEFT.get() else {
+        return Ok(compute());
+    };
     let limit = left / (shares as u64).max(1);
     let result = limited(limit, || (compute(), LEFT.get().unwrap_or(0)));
     let unused = result.as_ref().map_or(0, |(_, unused)| *unused);
@@ -69,8 +73,17 @@ mod tests {
 
     #[test]
     fn a_share_leaves_work_for_the_others() {
-        let parts = || [share(2, || charge(51)), share(2, || charge(10)), share(1, || charge(41))];
-        assert_eq!(limited(100, parts), Ok([Err(LimitExceeded), Ok(()), Err(LimitExceeded)]));
+        let parts = || {
+            [
+                share(2, || charge(51)),
+                share(2, || charge(10)),
+                share(1, || charge(41)),
+            ]
+        };
+        assert_eq!(
+            limited(100, parts),
+            Ok([Err(LimitExceeded), Ok(()), Err(LimitExceeded)])
+        );
     }
 
     #[test]

@@ -134,7 +134,9 @@ fn document() -> impl Strategy<Value = Value> {
 
 fn resource() -> impl Strategy<Value = &'static Resource> {
     let count = ResourceRegistry::builtin().resources().count();
-    (0..count).prop_filter_map("in range", |at| ResourceRegistry::builtin().resources().nth(at))
+    (0..count).prop_filter_map("in range", |at| {
+        ResourceRegistry::builtin().resources().nth(at)
+    })
 }
 
 const TIME: &str = "2024-01-01T00:00:00Z";
@@ -151,7 +153,10 @@ fn writer(manager: &str) -> managed_fields::ManagerInfo<'_> {
 
 fn write(resource: &Resource, old: Option<&Value>, object: &mut Value, manager: &str) {
     let schemas = schema::builtin();
-    let server_fields = CreateContext { uid: "u", time: TIME };
+    let server_fields = CreateContext {
+        uid: "u",
+        time: TIME,
+    };
     schemas.decode(resource.schema, object);
     defaults::apply(resource, object).expect("small defaults");
     if let Some(old) = old {
@@ -162,7 +167,10 @@ fn write(resource: &Resource, old: Option<&Value>, object: &mut Value, manager: 
         resource,
         old,
         object,
-        &managed_fields::ManagerInfo { api_version: &resource.api_version(), ..writer(manager) },
+        &managed_fields::ManagerInfo {
+            api_version: &resource.api_version(),
+            ..writer(manager)
+        },
     );
     if old.is_none() {
         strategy::create(resource, object, &server_fields);

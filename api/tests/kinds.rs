@@ -8,7 +8,10 @@ use serde_json::Value;
 const NOW: &str = "2024-01-02T03:04:05Z";
 
 fn examples() -> Vec<(&'static Resource, Value)> {
-    include_str!("fixtures/kinds.jsonl").lines().map(read).collect()
+    include_str!("fixtures/kinds.jsonl")
+        .lines()
+        .map(read)
+        .collect()
 }
 
 /// Parses the object on a line and adds a name and namespace.
@@ -18,7 +21,9 @@ fn read(line: &str) -> (&'static Resource, Value) {
     let text = |field: &str| object[field].as_str().expect("text").to_owned();
     let version = text("apiVersion");
     let kind = text("kind");
-    let resource = ResourceRegistry::builtin().by_type(&version, &kind).expect(&kind);
+    let resource = ResourceRegistry::builtin()
+        .by_type(&version, &kind)
+        .expect(&kind);
     let metadata = &mut object["metadata"];
     if metadata["name"].is_null() {
         metadata["name"] = "a".into();
@@ -34,21 +39,35 @@ fn created(resource: &Resource, mut object: Value) -> Value {
     let found = schema::builtin().decode(resource.schema, &mut object);
     assert!(found.is_clean(), "{}: {found:?}", resource.kind);
     defaults::apply(resource, &mut object).expect("small defaults");
-    strategy::create(resource, &mut object, &CreateContext { uid: "u", time: NOW });
+    strategy::create(
+        resource,
+        &mut object,
+        &CreateContext {
+            uid: "u",
+            time: NOW,
+        },
+    );
     object
 }
 
 #[test]
 fn every_kind_without_controller_has_an_example() {
     let examples = examples();
-    for resource in ResourceRegistry::builtin().resources().filter(|resource| resource.behavior.no_controller)
+    for resource in ResourceRegistry::builtin()
+        .resources()
+        .filter(|resource| resource.behavior.no_controller)
     {
         let stored = ResourceRegistry::builtin().storage_of(resource);
         let found = examples.iter().any(|(example, _)| {
             (&example.group, &example.version, &example.kind)
                 == (&stored.group, &stored.version, &stored.kind)
         });
-        assert!(found, "no example of {} {}", resource.api_version(), resource.kind);
+        assert!(
+            found,
+            "no example of {} {}",
+            resource.api_version(),
+            resource.kind
+        );
     }
 }
 
@@ -56,8 +75,18 @@ fn every_kind_without_controller_has_an_example() {
 fn examples_are_valid() {
     for (resource, object) in examples() {
         let object = created(resource, object);
-        assert_eq!(validation::create(resource, &object), [], "{}: {object:#}", resource.kind);
-        assert_eq!(validation::update(resource, &object, &object), [], "{}", resource.kind);
+        assert_eq!(
+            validation::create(resource, &object),
+            [],
+            "{}: {object:#}",
+            resource.kind
+        );
+        assert_eq!(
+            validation::update(resource, &object, &object),
+            [],
+            "{}",
+            resource.kind
+        );
     }
 }
 
@@ -68,7 +97,10 @@ fn rejects_invalid_objects_with_kubernetes_messages() {
         let (resource, object) = read(object);
         let errors = validation::create(resource, &created(resource, object));
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        assert!(errors.iter().any(|error| error.contains(expected)), "{line}\n{errors:#?}");
+        assert!(
+            errors.iter().any(|error| error.contains(expected)),
+            "{line}\n{errors:#?}"
+        );
     }
 }
 
@@ -79,7 +111,13 @@ fn defaulting_and_decoding_are_idempotent() {
         let mut repeated = object.clone();
         defaults::apply(resource, &mut repeated).expect("small defaults");
         assert_eq!(repeated, object, "defaults of {}", resource.kind);
-        assert!(schema::builtin().decode(resource.schema, &mut repeated).is_clean(), "{}", resource.kind);
+        assert!(
+            schema::builtin()
+                .decode(resource.schema, &mut repeated)
+                .is_clean(),
+            "{}",
+            resource.kind
+        );
         assert_eq!(repeated, object, "decoding changes {}", resource.kind);
     }
 }
@@ -91,7 +129,12 @@ fn rows_have_one_cell_per_column() {
         let columns = printers::columns(resource);
         let row = printers::row(resource, &created(resource, object), now);
         let count = |value: &Value| value.as_array().map_or(0, Vec::len);
-        assert_eq!(count(&row["cells"]), count(&columns), "{}: {row}", resource.kind);
+        assert_eq!(
+            count(&row["cells"]),
+            count(&columns),
+            "{}: {row}",
+            resource.kind
+        );
     }
 }
 
@@ -110,15 +153,29 @@ fn protobuf_round_trips() {
 fn zero_values_of_go_clients_get_defaults() {
     for (resource, object) in examples() {
         let mut from_go = object.clone();
-        schema::builtin().default(resource.schema, &mut from_go).expect("small defaults");
-        assert_eq!(created(resource, from_go), created(resource, object), "{}", resource.kind);
+        schema::builtin()
+            .default(resource.schema, &mut from_go)
+            .expect("small defaults");
+        assert_eq!(
+            created(resource, from_go),
+            created(resource, object),
+            "{}",
+            resource.kind
+        );
     }
 }
 
 #[test]
 fn new_objects_have_a_status() {
-    for (resource, object) in examples().into_iter().filter(|(resource, _)| resource.has_status()) {
-        assert!(created(resource, object)["status"].is_object(), "{}", resource.kind);
+    for (resource, object) in examples()
+        .into_iter()
+        .filter(|(resource, _)| resource.has_status())
+    {
+        assert!(
+            created(resource, object)["status"].is_object(),
+            "{}",
+            resource.kind
+        );
     }
 }
 
@@ -130,8 +187,16 @@ fn generation_counts_what_kubernetes_counts() {
             r#""metadata":{"labels":{"a":"b"}}"#,
             2,
         ),
-        (r#""apiVersion":"scheduling.k8s.io/v1","kind":"PriorityClass""#, r#""description":"d""#, 1),
-        (r#""apiVersion":"storage.k8s.io/v1","kind":"CSIDriver""#, r#""spec":{"podInfoOnMount":true}"#, 1),
+        (
+            r#""apiVersion":"scheduling.k8s.io/v1","kind":"PriorityClass""#,
+            r#""description":"d""#,
+            1,
+        ),
+        (
+            r#""apiVersion":"storage.k8s.io/v1","kind":"CSIDriver""#,
+            r#""spec":{"podInfoOnMount":true}"#,
+            1,
+        ),
     ] {
         let (resource, old) = read(&format!("{{{kind}}}"));
         let mut new = created(resource, read(&format!("{{{kind},{change}}}")).1);
@@ -147,9 +212,10 @@ fn pod_of(line: &str) -> (&'static Resource, Value) {
     );
     for (name, value) in serde_json::from_str::<serde_json::Map<_, _>>(line).expect(line) {
         match (name.as_str(), value) {
-            ("container", Value::Object(fields)) => {
-                pod["spec"]["containers"][0].as_object_mut().expect("a container").extend(fields)
-            }
+            ("container", Value::Object(fields)) => pod["spec"]["containers"][0]
+                .as_object_mut()
+                .expect("a container")
+                .extend(fields),
             ("annotations", value) => pod["metadata"][&name] = value,
             (_, value) => pod["spec"][&name] = value,
         }
@@ -164,15 +230,24 @@ fn pods_get_the_errors_and_warnings_of_kubernetes() {
         let (line, expected) = case.split_once('\n').unwrap_or((case, ""));
         let (resource, pod) = pod_of(line);
         let mut errors = validation::create(resource, &pod);
-        errors.iter_mut().filter(|error| error.value.is_object()).for_each(|error| error.value = "…".into());
+        errors
+            .iter_mut()
+            .filter(|error| error.value.is_object())
+            .for_each(|error| error.value = "…".into());
         let mut found: Vec<String> = errors.iter().map(ToString::to_string).collect();
         if found.is_empty() {
             found.extend(
-                validation::warnings(resource, &pod, None).iter().map(|text| format!("Warning: {text}")),
+                validation::warnings(resource, &pod, None)
+                    .iter()
+                    .map(|text| format!("Warning: {text}")),
             );
         }
         found.sort();
-        if !found.iter().map(|text| text.split(" (e.g. '").next().unwrap_or(text)).eq(expected.lines()) {
+        if !found
+            .iter()
+            .map(|text| text.split(" (e.g. '").next().unwrap_or(text))
+            .eq(expected.lines())
+        {
             differences.push(format!("{case}\nbut got:\n{}", found.join("\n")));
         }
     }

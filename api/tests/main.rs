@@ -1,5 +1,10 @@
 //! Tests of all kinds, with fixtures and random documents.
-#![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used, reason = "a failure here is a failed test")]
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "a failure here is a failed test"
+)]
 
 mod fuzz_documents;
 mod kinds;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use admin_types::logins::{self as login_api, Login, LoginRequest, LoginResponse, RenewalRequest};
 use admin_types::{
-    BackupMetadata, BackupRequest, JoinNodeRequest, JoinNodeResponse, JoinServerRequest, MemberInfo,
-    RotateKeyRequest,
+    BackupMetadata, BackupRequest, JoinNodeRequest, JoinNodeResponse, JoinServerRequest,
+    MemberInfo, RotateKeyRequest,
 };
 use apiserver_core::authn::{bootstrap, impersonation};
 use apiserver_core::errors::{self, ApiError};
@@ -54,7 +54,11 @@ impl ServerState {
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
         if request.info.path == admin_types::BACKUP && request.info.method == Method::POST {
-            let body = if request.info.param(admin_types::backup_command::ARGUMENT).is_some() {
+            let body = if request
+                .info
+                .param(admin_types::backup_command::ARGUMENT)
+                .is_some()
+            {
                 Box::pin(self.run_backup_command(request, caller)).await
             } else {
                 self.backup(request).await
@@ -70,7 +74,10 @@ impl ServerState {
                 .unwrap_or_else(|error| *error)
                 .into_http();
         }
-        self.route_admin(request, caller).await.unwrap_or_else(|error| *error).into_http()
+        self.route_admin(request, caller)
+            .await
+            .unwrap_or_else(|error| *error)
+            .into_http()
     }
 
     /// Streams a backup of the latest state. It is encoded while it is sent, with one chunk in memory at a time.
@@ -81,7 +88,11 @@ impl ServerState {
             .map_err(|_| errors::bad_request("key: must be 64 hexadecimal digits"))?;
         let format = options.format.unwrap_or(backup::FORMAT);
         if !(backup::OLDEST_FORMAT..=backup::FORMAT).contains(&format) {
-            let message = format!("format: must be between {} and {}", backup::OLDEST_FORMAT, backup::FORMAT);
+            let message = format!(
+                "format: must be between {} and {}",
+                backup::OLDEST_FORMAT,
+                backup::FORMAT
+            );
             return Err(errors::bad_request(&message));
         }
         let keyring = self.ca.keyring();
@@ -92,9 +103,11 @@ impl ServerState {
             token_seed: keyring.token_key.current.private_key,
             cluster: self.join_info.clone(),
         };
-        let metadata = serde_json::to_vec(&metadata).map_err(|error| errors::internal(&error.to_string()))?;
+        let metadata =
+            serde_json::to_vec(&metadata).map_err(|error| errors::internal(&error.to_string()))?;
         let checkpoint = self.store.checkpoint_data().await;
-        let checkpoint = checkpoint.map_err(|error| api::status::Status::unavailable(error.to_string()))?;
+        let checkpoint =
+            checkpoint.map_err(|error| api::status::Status::unavailable(error.to_string()))?;
         let backup = BackupEncoder::new(*checkpoint, format, &metadata, key, rand::random());
         let backup = backup.map_err(|error| errors::internal(&error.to_string()))?;
         let chunks = futures::stream::try_unfold(backup, |mut backup| async move {
@@ -103,7 +116,9 @@ impl ServerState {
                 (backup, chunk)
             });
             let (backup, chunk) = encoded.await.map_err(BodyError::from)?;
-            Ok(chunk.map_err(BodyError::from)?.map(|chunk| (Frame::data(Bytes::from(chunk)), backup)))
+            Ok(chunk
+                .map_err(BodyError::from)?
+                .map(|chunk| (Frame::data(Bytes::from(chunk)), backup)))
         });
         Ok(ServerBody::stream(StreamBody::new(chunks)))
     }
@@ -114,21 +129,29 @@ impl ServerState {
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
         let path = request.info.path.trim_end_matches('/');
-        let member_path = path.strip_prefix(admin_types::MEMBERS).map(|rest| rest.trim_start_matches('/'));
+        let member_path = path
+            .strip_prefix(admin_types::MEMBERS)
+            .map(|rest| rest.trim_start_matches('/'));
         match (&request.info.method, path, member_path) {
-            (&Method::GET, admin_types::CA, _) => {
-                Ok(with_date(CoreResponse::text(StatusCode::OK, self.ca.ca_pem())))
-            }
+            (&Method::GET, admin_types::CA, _) => Ok(with_date(CoreResponse::text(
+                StatusCode::OK,
+                self.ca.ca_pem(),
+            ))),
             (&Method::POST, admin_types::JOIN_NODE, _) => {
                 self.check_node_version(protocol_of(request))?;
                 self.join_node(&parse_body(request)?, caller).await
             }
             (&Method::POST, admin_types::JOIN_SERVER, _) => {
-                self.join_server(parse_body(request)?, protocol_of(request), caller).await
+                self.join_server(parse_body(request)?, protocol_of(request), caller)
+                    .await
             }
-            (&Method::POST, admin_types::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
+            (&Method::POST, admin_types::CERTIFICATE, _) => {
+                self.renew(&parse_body(request)?, caller).await
+            }
             // An administrator could otherwise get a certificate for the login of a colleague, and outlast a revocation.
-            (_, login_api::CREATE | login_api::RENEW, _) if impersonation::is_requested(&request.headers) => {
+            (_, login_api::CREATE | login_api::RENEW, _)
+                if impersonation::is_requested(&request.headers) =>
+            {
                 Err(errors::bad_request(
                     "cannot issue the certificate of a login with impersonation; omit --as",
                 ))
@@ -136,15 +159,30 @@ impl ServerState {
             (&Method::POST, login_api::CREATE, _) => {
                 self.create_login(&parse_body(request)?, &caller.user).await
             }
-            (&Method::POST, login_api::RENEW, _) => self.renew_login(&parse_body(request)?, &caller.user),
+            (&Method::POST, login_api::RENEW, _) => {
+                self.renew_login(&parse_body(request)?, &caller.user)
+            }
             (&Method::GET, overlay::status::PATH, _) => Ok(json_response(&self.relay.status())),
-            (&Method::POST, admin_types::ROTATE_WIREGUARD_KEYS, _) => self.rotate_wireguard_keys().await,
+            (&Method::POST, admin_types::ROTATE_WIREGUARD_KEYS, _) => {
+                self.rotate_wireguard_keys().await
+            }
             (&Method::GET, _, Some("")) => Ok(json_response(
-                &self.store.members().await.into_iter().map(to_member_info).collect::<Vec<_>>(),
+                &self
+                    .store
+                    .members()
+                    .await
+                    .into_iter()
+                    .map(to_member_info)
+                    .collect::<Vec<_>>(),
             )),
             (method, _, Some(rest)) if !rest.is_empty() => self.change_member(method, rest).await,
             (method, path, _) if path.starts_with(admin_types::KEYRING) => {
-                self.keyring(method, path[admin_types::KEYRING.len()..].trim_start_matches('/'), request).await
+                self.keyring(
+                    method,
+                    path[admin_types::KEYRING.len()..].trim_start_matches('/'),
+                    request,
+                )
+                .await
             }
             (
                 _,
@@ -184,7 +222,9 @@ impl ServerState {
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
         if caller.user.node() != Some(request.name.as_str()) {
-            return Err(errors::bad_request("name: a node can only request certificates for itself"));
+            return Err(errors::bad_request(
+                "name: a node can only request certificates for itself",
+            ));
         }
         let snapshot = self.latest().await?;
         let now = jiff::Timestamp::now();
@@ -197,11 +237,21 @@ impl ServerState {
             return Err(presented.rejection(&request.name, NodeAccess::Denied, now));
         }
         let presented = presented.map(|certificate| certificate.key.as_str());
-        self.sign_node_cert(request, &renewal.uid, presented, renewal.claim.unwrap_or_default()).await
+        self.sign_node_cert(
+            request,
+            &renewal.uid,
+            presented,
+            renewal.claim.unwrap_or_default(),
+        )
+        .await
     }
 
     /// Stores the record of a new login, and returns its certificate.
-    async fn create_login(&self, request: &LoginRequest, caller: &User) -> Result<CoreResponse, ApiError> {
+    async fn create_login(
+        &self,
+        request: &LoginRequest,
+        caller: &User,
+    ) -> Result<CoreResponse, ApiError> {
         let uid = IdGenerator::new(&mut rand::rng()).uid();
         let (login, txn) = logins::create(request, caller, uid, jiff::Timestamp::now())?;
         let response = self.certify_login(&request.csr, &login)?;
@@ -214,14 +264,24 @@ impl ServerState {
 
     /// Returns another certificate for the caller. This needs no quorum: a revocation that this server has not seen yet
     /// applies to the new certificate, too.
-    fn renew_login(&self, request: &RenewalRequest, caller: &User) -> Result<CoreResponse, ApiError> {
+    fn renew_login(
+        &self,
+        request: &RenewalRequest,
+        caller: &User,
+    ) -> Result<CoreResponse, ApiError> {
         let login = logins::renewable(&self.store.snapshot(), caller)?;
         self.certify_login(&request.csr, &login)
     }
 
     fn certify_login(&self, csr: &str, login: &Login) -> Result<CoreResponse, ApiError> {
-        let certificate = self.ca.sign_login(csr, login).map_err(|error| signing_error(&error))?;
-        Ok(json_response(&LoginResponse { certificate, ca_bundle: self.ca.ca_pem() }))
+        let certificate = self
+            .ca
+            .sign_login(csr, login)
+            .map_err(|error| signing_error(&error))?;
+        Ok(json_response(&LoginResponse {
+            certificate,
+            ca_bundle: self.ca.ca_pem(),
+        }))
     }
 
     /// Returns a snapshot that contains everything that was acknowledged before.
@@ -240,14 +300,20 @@ impl ServerState {
         mut txn: Txn,
     ) -> Result<CoreResponse, ApiError> {
         let user = format!("system:node:{}", request.name);
-        let subject = Subject { user: &user, uid: Some(uid), group: Some(apiserver_core::user::NODES) };
+        let subject = Subject {
+            user: &user,
+            uid: Some(uid),
+            group: Some(apiserver_core::user::NODES),
+        };
         let signed = self.ca.sign_client(&request.csr, &subject, NODE_LIFETIME);
         let certificate = signed.map_err(|error| signing_error(&error))?;
         // Error ignored: the request fails below.
         let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok();
         let certified = der.as_ref().and_then(certified_key);
-        let certified = certified.ok_or_else(|| errors::internal("cannot parse the issued certificate"))?;
-        txn.ops.extend(node_keys::record_certified(&request.name, uid, presented, &certified.key).ops);
+        let certified =
+            certified.ok_or_else(|| errors::internal("cannot parse the issued certificate"))?;
+        txn.ops
+            .extend(node_keys::record_certified(&request.name, uid, presented, &certified.key).ops);
         if !self.try_commit(txn).await? {
             return Err(errors::conflict(
                 "a node with this name, or the join token, has changed right now; try again",
@@ -285,34 +351,54 @@ impl ServerState {
                 return Err(errors::conflict(&message));
             }
             // An earlier join of this server was not completed: start over with a new member id.
-            Some(member) => self.store.remove_member(member.id).await.map_err(membership_error)?,
+            Some(member) => self
+                .store
+                .remove_member(member.id)
+                .await
+                .map_err(membership_error)?,
             None => {}
         }
-        let member =
-            self.store.add_member(request.name.as_str(), request.address).await.map_err(membership_error)?;
+        let member = self
+            .store
+            .add_member(request.name.as_str(), request.address)
+            .await
+            .map_err(membership_error)?;
         // Concurrent joins with the same name can both pass the check above. Only the first one stays.
         if is_duplicate_name(&self.store.members().await, member) {
-            self.store.remove_member(member).await.map_err(membership_error)?;
-            let message =
-                format!("a server named {:?} is joining right now; choose another --name", request.name);
+            self.store
+                .remove_member(member)
+                .await
+                .map_err(membership_error)?;
+            let message = format!(
+                "a server named {:?} is joining right now; choose another --name",
+                request.name
+            );
             return Err(errors::conflict(&message));
         }
         // A change of the members is no transaction. The keys go only to the host that has used up the token.
         if let Some(token) = token
             && !self.try_commit(token).await?
         {
-            self.store.remove_member(member).await.map_err(membership_error)?;
+            self.store
+                .remove_member(member)
+                .await
+                .map_err(membership_error)?;
             return Err(api::status::Status::unauthorized().into());
         }
-        let response =
-            JoinServerResponse { member, keyring: self.ca.keyring(), cluster: self.join_info.clone() };
+        let response = JoinServerResponse {
+            member,
+            keyring: self.ca.keyring(),
+            cluster: self.join_info.clone(),
+        };
         Ok(json_response(&response))
     }
 
     /// Handles `DELETE ID`, `POST ID/promote` and `POST ID/transfer-leader`.
     async fn change_member(&self, method: &Method, rest: &str) -> Result<CoreResponse, ApiError> {
         let (id, action) = rest.split_once('/').unwrap_or((rest, ""));
-        let id: u64 = id.parse().map_err(|_| errors::bad_request("member id must be a number"))?;
+        let id: u64 = id
+            .parse()
+            .map_err(|_| errors::bad_request("member id must be a number"))?;
         let result = match (method, action) {
             (&Method::DELETE, "") => self.store.remove_member(id).await,
             (&Method::POST, "promote") => self.store.promote_member(id).await,
@@ -336,7 +422,9 @@ impl ServerState {
         match (method, rest.split_once('/')) {
             (&Method::GET, None) if rest.is_empty() => {
                 let keyring = self.ca.keyring();
-                return Ok(json_response(&keyring.status(&key_rotation::key_users(self).await)));
+                return Ok(json_response(
+                    &keyring.status(&key_rotation::key_users(self).await),
+                ));
             }
             (&Method::POST, Some((kind, "rotate"))) => {
                 key_rotation::start_rotation(self, kind, &parse_body(request)?, false).await?;
@@ -355,29 +443,49 @@ impl ServerState {
 
     /// Requests new WireGuard keys. The response has the generation that they will have.
     async fn rotate_wireguard_keys(&self) -> Result<CoreResponse, ApiError> {
-        let rotate =
-            commit_until_done(self, |snapshot, _, _| vec![overlay_hosts::request_key_rotation(snapshot)]);
-        rotate.await.map_err(|error| api::status::Status::unavailable(error.to_string()))?;
-        Ok(json_response(&overlay_hosts::key_generation(&*self.latest().await?)))
+        let rotate = commit_until_done(self, |snapshot, _, _| {
+            vec![overlay_hosts::request_key_rotation(snapshot)]
+        });
+        rotate
+            .await
+            .map_err(|error| api::status::Status::unavailable(error.to_string()))?;
+        Ok(json_response(&overlay_hosts::key_generation(
+            &*self.latest().await?,
+        )))
     }
 
     /// Addresses (`HOST:PORT`) of all servers.
     async fn servers(&self) -> Vec<String> {
-        self.store.members().await.into_iter().map(|member| member.address).collect()
+        self.store
+            .members()
+            .await
+            .into_iter()
+            .map(|member| member.address)
+            .collect()
     }
 }
 
 /// Whether another member with a lower id has the same name as member `id`.
 fn is_duplicate_name(members: &[MemberStatus], id: u64) -> bool {
-    let Some(own) = members.iter().find(|member| member.id == id) else { return false };
-    members.iter().any(|member| member.id < id && member.name == own.name)
+    let Some(own) = members.iter().find(|member| member.id == id) else {
+        return false;
+    };
+    members
+        .iter()
+        .any(|member| member.id < id && member.name == own.name)
 }
 
 /// Adds the header `Date`, from which agents learn the server's time. The one that hyper adds is cached, and stays in
 /// the future after the clock was set back.
 fn with_date(mut response: CoreResponse) -> CoreResponse {
-    let date = jiff::Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
-    response.headers.extend(HeaderValue::try_from(date).ok().map(|date| (header::DATE, date)));
+    let date = jiff::Timestamp::now()
+        .strftime("%a, %d %b %Y %H:%M:%S GMT")
+        .to_string();
+    response.headers.extend(
+        HeaderValue::try_from(date)
+            .ok()
+            .map(|date| (header::DATE, date)),
+    );
     response
 }
 
@@ -405,15 +513,17 @@ pub fn to_member_info(member: MemberStatus) -> MemberInfo {
 }
 
 fn is_host_and_port(address: &str) -> bool {
-    address
-        .rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0))
+    address.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
+    })
 }
 
 /// Returns the protocol version of the host that has sent a request. One that sends none has version 0.
 fn protocol_of(request: &ParsedRequest) -> u32 {
     let header = request.headers.get(version::METADATA_KEY);
-    header.and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or_default()
+    header
+        .and_then(|value| value.to_str().ok()?.parse().ok())
+        .unwrap_or_default()
 }
 
 pub(crate) fn parse_body<T: DeserializeOwned>(request: &ParsedRequest) -> Result<T, ApiError> {
@@ -438,18 +548,22 @@ fn signing_error(error: &PkiError) -> ApiError {
 
 fn membership_error(error: MembershipError) -> ApiError {
     match error {
-        MembershipError::NoSuchMember { .. } => {
-            Box::new(CoreResponse::failure(StatusCode::NOT_FOUND, "NotFound", &error.to_string()))
-        }
+        MembershipError::NoSuchMember { .. } => Box::new(CoreResponse::failure(
+            StatusCode::NOT_FOUND,
+            "NotFound",
+            &error.to_string(),
+        )),
         MembershipError::Removed { .. }
         | MembershipError::LastVoter { .. }
         | MembershipError::QuorumLoss { .. }
         | MembershipError::NotVoter { .. }
         | MembershipError::LearnerUnreachable { .. }
         | MembershipError::LearnerNotReady { .. } => errors::conflict(&error.to_string()),
-        MembershipError::TimedOut => {
-            Box::new(CoreResponse::failure(StatusCode::GATEWAY_TIMEOUT, "Timeout", &error.to_string()))
-        }
+        MembershipError::TimedOut => Box::new(CoreResponse::failure(
+            StatusCode::GATEWAY_TIMEOUT,
+            "Timeout",
+            &error.to_string(),
+        )),
         MembershipError::Closed => api::status::Status::unavailable(error.to_string()).into(),
     }
 }
@@ -461,7 +575,10 @@ mod tests {
 
     #[test]
     fn match_index_of_the_leader_does_not_make_a_member_reachable() {
-        let dead = MemberStatus { match_index: Some(7), ..endpoint_reconciler::tests::member(2, None) };
+        let dead = MemberStatus {
+            match_index: Some(7),
+            ..endpoint_reconciler::tests::member(2, None)
+        };
         assert_eq!(to_member_info(dead).applied_index, None);
     }
 

@@ -45,9 +45,15 @@ impl AggregatorClients {
         body: ServerBody,
     ) -> Result<Response<Incoming>, BodyError> {
         let client = self.client(ca, tunnels, &forwarded)?;
-        let mut request = Request::builder().method(method).uri(forwarded.url).body(body)?;
+        let mut request = Request::builder()
+            .method(method)
+            .uri(forwarded.url)
+            .body(body)?;
         *request.headers_mut() = forwarded.headers;
-        client.request(request).await.map_err(|error| hosthttp::with_causes(&error).into())
+        client
+            .request(request)
+            .await
+            .map_err(|error| hosthttp::with_causes(&error).into())
     }
 
     fn client(
@@ -58,22 +64,31 @@ impl AggregatorClients {
     ) -> Result<Client<WebhookConnector, ServerBody>, BodyError> {
         let mut pools = self.0.lock();
         pools.retain(|_, pool| matches!(pool.ca_changes.has_changed(), Ok(false)));
-        if let Some(pool) =
-            pools.get(&api.name).filter(|pool| pool.service == api.service && pool.route == *route)
+        if let Some(pool) = pools
+            .get(&api.name)
+            .filter(|pool| pool.service == api.service && pool.route == *route)
         {
             return Ok(pool.client.clone());
         }
         let ca_changes = ca.changes();
         let tls = tls_config(ca, &api.service)?;
-        let client = WebhookConnector::client(tunnels, Arc::new(ArcSwap::from_pointee(route.clone())), tls);
-        let pool =
-            Pool { client: client.clone(), service: api.service.clone(), route: route.clone(), ca_changes };
+        let client =
+            WebhookConnector::client(tunnels, Arc::new(ArcSwap::from_pointee(route.clone())), tls);
+        let pool = Pool {
+            client: client.clone(),
+            service: api.service.clone(),
+            route: route.clone(),
+            ca_changes,
+        };
         pools.insert(api.name.clone(), pool);
         Ok(client)
     }
 }
 
-fn tls_config(ca: &CertificateAuthority, service: &ServiceBackend) -> Result<ClientConfig, BodyError> {
+fn tls_config(
+    ca: &CertificateAuthority,
+    service: &ServiceBackend,
+) -> Result<ClientConfig, BodyError> {
     let mut config = match &service.ca_bundle {
         Some(bundle) => cert_verifier::for_ca_bundle(bundle)?,
         None => cert_verifier::for_any_certificate()?,

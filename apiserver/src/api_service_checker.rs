@@ -41,7 +41,12 @@ struct Check {
 /// Runs the checks until the server stops.
 pub(crate) async fn run(state: Arc<ServerState>) {
     let mut tasks: HashMap<String, (Check, AbortOnDropHandle<()>)> = HashMap::new();
-    while state.stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+    while state
+        .stop
+        .run_until_cancelled(tokio::time::sleep(POLL_INTERVAL))
+        .await
+        .is_some()
+    {
         // Dropping a task aborts it: a server that is not the leader keeps none.
         let mut previous = std::mem::take(&mut tasks);
         if !state.store.leadership().borrow().leads() {
@@ -50,8 +55,10 @@ pub(crate) async fn run(state: Arc<ServerState>) {
 
         // Keep the task of each API whose check has not changed.
         for api in state.derived.load().aggregated().all() {
-            let check =
-                Check { api: api.clone(), route: availability::route(&state.store.snapshot(), &api.service) };
+            let check = Check {
+                api: api.clone(),
+                route: availability::route(&state.store.snapshot(), &api.service),
+            };
             let task = match previous.remove(&api.name) {
                 Some((running, task)) if running == check => task,
                 _ => AbortOnDropHandle::new(state.tasks.spawn(check.clone().repeat(state.clone()))),
@@ -59,8 +66,10 @@ pub(crate) async fn run(state: Arc<ServerState>) {
             tasks.insert(api.name.clone(), (check, task));
         }
 
-        if let Err(error) =
-            commit_until_done(&state, |snapshot, now, _| availability::cleanup_txns(snapshot, now)).await
+        if let Err(error) = commit_until_done(&state, |snapshot, now, _| {
+            availability::cleanup_txns(snapshot, now)
+        })
+        .await
         {
             tracing::debug!(%error, "cannot clean up after removed APIServices, will retry");
         }
@@ -82,7 +91,12 @@ impl Check {
             }
 
             let is_done = result.is_ok() && recorded.is_ok();
-            tokio::time::sleep(if is_done { CHECK_INTERVAL } else { RETRY_INTERVAL }).await;
+            tokio::time::sleep(if is_done {
+                CHECK_INTERVAL
+            } else {
+                RETRY_INTERVAL
+            })
+            .await;
         }
     }
 
@@ -100,26 +114,53 @@ impl Check {
         };
 
         // Error ignored: OpenAPI is optional.
-        let openapi = self.get(state, &route, &self.api.service.url("/openapi/v3")).await.unwrap_or_default();
+        let openapi = self
+            .get(state, &route, &self.api.service.url("/openapi/v3"))
+            .await
+            .unwrap_or_default();
 
         let api = self.api.clone();
-        let converted = state.workers.run(None, move || DiscoveredApi::new(&api, &resources, &openapi)).await;
+        let converted = state
+            .workers
+            .run(None, move || DiscoveredApi::new(&api, &resources, &openapi))
+            .await;
         converted.map_err(|error| Unavailable::failed_discovery(&url, &error.to_string()))
     }
 
-    async fn get(&self, state: &ServerState, route: &WebhookRoute, url: &str) -> Result<Bytes, BodyError> {
+    async fn get(
+        &self,
+        state: &ServerState,
+        route: &WebhookRoute,
+        url: &str,
+    ) -> Result<Bytes, BodyError> {
         let headers = availability::check_headers();
-        let request =
-            ForwardedRequest { api: self.api.clone(), route: route.clone(), url: url.to_owned(), headers };
+        let request = ForwardedRequest {
+            api: self.api.clone(),
+            route: route.clone(),
+            url: url.to_owned(),
+            headers,
+        };
 
         let exchange = async {
             let response = state
                 .aggregator
-                .send(&state.ca, &state.tunnels, request, Method::GET, ServerBody::empty())
+                .send(
+                    &state.ca,
+                    &state.tunnels,
+                    request,
+                    Method::GET,
+                    ServerBody::empty(),
+                )
                 .await?;
             let status = response.status();
-            let body = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES).collect().await?;
-            if status.is_success() { Ok(body.to_bytes()) } else { Err(format!("bad status {status}").into()) }
+            let body = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES)
+                .collect()
+                .await?;
+            if status.is_success() {
+                Ok(body.to_bytes())
+            } else {
+                Err(format!("bad status {status}").into())
+            }
         };
 
         tokio::time::timeout(REQUEST_TIMEOUT, exchange).await?

@@ -79,13 +79,25 @@ impl AuditLog {
                 queued.send_modify(|bytes| *bytes -= line.len());
             }
         })?;
-        Ok(Arc::new(AuditLog { policy: options.policy, lines, queued_bytes }))
+        Ok(Arc::new(AuditLog {
+            policy: options.policy,
+            lines,
+            queued_bytes,
+        }))
     }
 
     /// Logs the first stage of a request, as soon as the queue has room.
-    pub(crate) async fn begin(self: &Arc<Self>, id: HeaderValue, event: AuditEvent) -> Arc<RequestAudit> {
+    pub(crate) async fn begin(
+        self: &Arc<Self>,
+        id: HeaderValue,
+        event: AuditEvent,
+    ) -> Arc<RequestAudit> {
         self.wait_for_queue(MAX_QUEUED_BYTES).await;
-        let audit = RequestAudit { id, log: self.clone(), event: Mutex::new(event) };
+        let audit = RequestAudit {
+            id,
+            log: self.clone(),
+            event: Mutex::new(event),
+        };
         audit.write(AuditStage::RequestReceived);
         Arc::new(audit)
     }
@@ -97,7 +109,12 @@ impl AuditLog {
 
     async fn wait_for_queue(&self, max_bytes: usize) {
         // This cannot fail, because `self` has a sender.
-        drop(self.queued_bytes.subscribe().wait_for(|bytes| *bytes <= max_bytes).await);
+        drop(
+            self.queued_bytes
+                .subscribe()
+                .wait_for(|bytes| *bytes <= max_bytes)
+                .await,
+        );
     }
 }
 
@@ -110,8 +127,12 @@ impl RequestAudit {
 
     /// Logs a stage, unless the policy omits it.
     pub(crate) fn write(&self, stage: AuditStage) {
-        let Some(line) = self.event().encode(stage, Timestamp::now()) else { return };
-        self.log.queued_bytes.send_modify(|bytes| *bytes += line.len());
+        let Some(line) = self.event().encode(stage, Timestamp::now()) else {
+            return;
+        };
+        self.log
+            .queued_bytes
+            .send_modify(|bytes| *bytes += line.len());
         // The thread receives as long as the log exists.
         let _ = self.log.lines.send(line);
     }
@@ -119,6 +140,10 @@ impl RequestAudit {
 
 impl Drop for RequestAudit {
     fn drop(&mut self) {
-        self.write(if std::thread::panicking() { AuditStage::Panic } else { AuditStage::ResponseComplete });
+        self.write(if std::thread::panicking() {
+            AuditStage::Panic
+        } else {
+            AuditStage::ResponseComplete
+        });
     }
 }

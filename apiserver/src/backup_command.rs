@@ -21,14 +21,25 @@ impl ServerState {
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
     ) -> Result<ServerBody, ApiError> {
-        let runner = self.backup_runner.as_ref().ok_or_else(errors::no_such_path)?;
+        let runner = self
+            .backup_runner
+            .as_ref()
+            .ok_or_else(errors::no_such_path)?;
         let snapshot = self.latest().await?;
         let derived = self.derived.load();
         let config = self.config.load();
-        let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
+        let cluster = ClusterState {
+            snapshot: &snapshot,
+            derived: &derived,
+            config: &config,
+        };
         let everything = AuthzAttributes::new("*", "*", "*");
 
-        let arguments = request.info.query.iter().filter(|(name, _)| name == ARGUMENT);
+        let arguments = request
+            .info
+            .query
+            .iter()
+            .filter(|(name, _)| name == ARGUMENT);
         let secret = snapshot.get(&storage_keys::object("", "secrets", NAMESPACE, SECRET));
         let call = BackupCall {
             arguments: arguments.map(|(_, value)| value.clone()).collect(),
@@ -39,6 +50,8 @@ impl ServerState {
 
         let lines = runner(call).map_err(|status| ApiError::from(*status))?;
         let frames = lines.map(|line| Ok::<_, BodyError>(Frame::data(Bytes::from(line))));
-        Ok(ServerBody::stream(StreamBody::new(frames.take_until(self.stop.clone().cancelled_owned()))))
+        Ok(ServerBody::stream(StreamBody::new(
+            frames.take_until(self.stop.clone().cancelled_owned()),
+        )))
     }
 }

@@ -39,8 +39,9 @@ pub(crate) fn for_any_certificate() -> Result<ClientConfig, Error> {
 
 /// Returns the TLS configuration for a webhook. The bundle is PEM; if it is empty, the machine's trusted CAs are used.
 pub(crate) fn for_ca_bundle(ca_bundle: &[u8]) -> Result<ClientConfig, Error> {
-    let pinned: Vec<CertificateDer<'static>> =
-        CertificateDer::pem_slice_iter(ca_bundle).filter_map(Result::ok).collect();
+    let pinned: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(ca_bundle)
+        .filter_map(Result::ok)
+        .collect();
     let roots = if ca_bundle.is_empty() {
         system_roots()
     } else {
@@ -83,11 +84,17 @@ fn system_roots() -> Arc<RootCertStore> {
 }
 
 /// Checks the name and the validity period of a certificate that is in the bundle.
-fn check_pinned(certificate: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
+fn check_pinned(
+    certificate: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+    now: UnixTime,
+) -> Result<(), Error> {
     rustls::client::verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
         .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
-    let now = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok());
+    let now = i64::try_from(now.as_secs())
+        .ok()
+        .and_then(|now| ASN1Time::from_timestamp(now).ok());
     if !now.is_some_and(|now| parsed.validity().is_valid_at(now)) {
         return Err(Error::InvalidCertificate(CertificateError::Expired));
     }
@@ -110,9 +117,10 @@ impl ServerCertVerifier for Verifier {
             Trust::Bundle { pinned, .. } if pinned.iter().any(|pinned| pinned == certificate) => {
                 check_pinned(certificate, name, now).map(|()| ServerCertVerified::assertion())
             }
-            Trust::Bundle { verifier: Some(verifier), .. } => {
-                verifier.verify_server_cert(certificate, intermediates, name, ocsp_response, now)
-            }
+            Trust::Bundle {
+                verifier: Some(verifier),
+                ..
+            } => verifier.verify_server_cert(certificate, intermediates, name, ocsp_response, now),
             Trust::Bundle { verifier: None, .. } => {
                 Err(Error::InvalidCertificate(CertificateError::UnknownIssuer))
             }

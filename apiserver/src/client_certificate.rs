@@ -36,11 +36,17 @@ impl ClientCertVerifier for RenewableCertVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.inner.verify_client_cert(certificate, intermediates, now).or_else(|error| {
-            let renewable = certified_key(certificate).filter(|_| (self.is_renewable)(certificate));
-            let end = renewable.and_then(|key| key.not_after.as_duration().try_into().ok()).ok_or(error)?;
-            self.inner.verify_client_cert(certificate, &[], UnixTime::since_unix_epoch(end))
-        })
+        self.inner
+            .verify_client_cert(certificate, intermediates, now)
+            .or_else(|error| {
+                let renewable =
+                    certified_key(certificate).filter(|_| (self.is_renewable)(certificate));
+                let end = renewable
+                    .and_then(|key| key.not_after.as_duration().try_into().ok())
+                    .ok_or(error)?;
+                self.inner
+                    .verify_client_cert(certificate, &[], UnixTime::since_unix_epoch(end))
+            })
     }
 
     fn client_auth_mandatory(&self) -> bool {

@@ -105,12 +105,22 @@ impl HttpBuilders {
             .keep_alive_timeout(PING_TIMEOUT);
         let mut http2_of_nodes = http2.clone();
         http2_of_nodes.initial_connection_window_size(NODE_CONNECTION_WINDOW);
-        HttpBuilders { http1, http2, http2_of_nodes }
+        HttpBuilders {
+            http1,
+            http2,
+            http2_of_nodes,
+        }
     }
 
     fn http2(&self, peer: &ConnectionIdentity) -> &http2::Builder<TokioExecutor> {
-        let is_node = peer.caller().is_some_and(|caller| caller.user.node().is_some());
-        if is_node { &self.http2_of_nodes } else { &self.http2 }
+        let is_node = peer
+            .caller()
+            .is_some_and(|caller| caller.user.node().is_some());
+        if is_node {
+            &self.http2_of_nodes
+        } else {
+            &self.http2
+        }
     }
 }
 
@@ -123,7 +133,10 @@ pub(crate) async fn accept(acceptor: Arc<ConnectionAcceptor>, listener: TcpListe
     loop {
         if warning.is_due(&permits, Instant::now()) {
             let limit = state.limits.connections;
-            tracing::warn!(limit, "too many open connections: new clients must wait; add memory or servers");
+            tracing::warn!(
+                limit,
+                "too many open connections: new clients must wait; add memory or servers"
+            );
         }
         let accepted = tokio::select! {
             () = &mut closing => break,
@@ -144,9 +157,16 @@ pub(crate) async fn accept(acceptor: Arc<ConnectionAcceptor>, listener: TcpListe
     }
     // Also serve connections that are still in the kernel's accept queue; closing the listener would reset them.
     // Accept them directly, because tokio learns of them too late.
-    let Ok(listener) = listener.into_std() else { return };
-    while let (Ok(permit), Ok((stream, _))) = (permits.clone().try_acquire_owned(), listener.accept()) {
-        match stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream)) {
+    let Ok(listener) = listener.into_std() else {
+        return;
+    };
+    while let (Ok(permit), Ok((stream, _))) =
+        (permits.clone().try_acquire_owned(), listener.accept())
+    {
+        match stream
+            .set_nonblocking(true)
+            .and_then(|()| TcpStream::from_std(stream))
+        {
             Ok(stream) => acceptor.clone().spawn(stream, permit),
             Err(error) => tracing::warn!(%error, "cannot serve accepted connection"),
         }
@@ -158,8 +178,8 @@ pub(crate) async fn accept(acceptor: Arc<ConnectionAcceptor>, listener: TcpListe
 impl LimitWarning {
     /// Returns whether the warning must be logged now, and assumes that it is.
     fn is_due(&mut self, permits: &Semaphore, now: Instant) -> bool {
-        let is_due =
-            permits.available_permits() == 0 && self.logged_at.is_none_or(|at| now - at > WARNING_INTERVAL);
+        let is_due = permits.available_permits() == 0
+            && self.logged_at.is_none_or(|at| now - at > WARNING_INTERVAL);
         if is_due {
             self.logged_at = Some(now);
         }
@@ -225,9 +245,12 @@ impl ConnectionAcceptor {
         generation: u64,
         unauthenticated: UnauthenticatedConnection,
     ) -> Option<ConnectionIdentity> {
-        let parsed =
-            certificates.first().and_then(|it| Some((tls::certificate_user(it)?, certified_key(it)?)));
-        let Some((user, key)) = parsed else { return Some(ConnectionIdentity::Unknown(unauthenticated)) };
+        let parsed = certificates
+            .first()
+            .and_then(|it| Some((tls::certificate_user(it)?, certified_key(it)?)));
+        let Some((user, key)) = parsed else {
+            return Some(ConnectionIdentity::Unknown(unauthenticated));
+        };
         // The handshake of a resumed session does not verify the certificate.
         if !tls::has_joined(&user) && !key.is_valid_at(Timestamp::now()) {
             return None;
@@ -235,7 +258,11 @@ impl ConnectionAcceptor {
 
         let key = Arc::new(key);
         let chain = ClientChain::new(certificates, generation);
-        let kind = CredentialKind::Certificate { chain, key: key.clone(), member: peer_tls::member(&user) };
+        let kind = CredentialKind::Certificate {
+            chain,
+            key: key.clone(),
+            member: peer_tls::member(&user),
+        };
         let mut caller = self.state.caller(user).with_credential(kind);
         caller.node_certificate = caller.user.node().map(|_| key.clone());
 
@@ -287,16 +314,23 @@ impl ConnectionAcceptor {
         let is_peer_stream = tls.alpn_protocol() == Some(PEER_PROTOCOL);
         let is_relay = tls.alpn_protocol() == Some(overlay::protocol::ALPN);
         let certificates = tls.peer_certificates().unwrap_or_default();
-        let origin =
-            certificates.first().map_or(Origin::Own, |it| other_clusters::origin(&self.state.ca, it));
+        let origin = certificates
+            .first()
+            .map_or(Origin::Own, |it| other_clusters::origin(&self.state.ca, it));
         if origin != Origin::Own && (is_relay || is_peer_stream) {
-            return tracing::debug!("closed the connection of a host of another cluster with the same CA");
+            return tracing::debug!(
+                "closed the connection of a host of another cluster with the same CA"
+            );
         }
         let Some(peer) = self.identify(certificates, generation, unauthenticated) else {
-            return tracing::debug!("closed a TLS session: the client certificate is no longer valid");
+            return tracing::debug!(
+                "closed a TLS session: the client certificate is no longer valid"
+            );
         };
 
-        let session = peer.caller().and_then(|caller| self.state.open_session(caller, None));
+        let session = peer
+            .caller()
+            .and_then(|caller| self.state.open_session(caller, None));
         let revoked = sessions::revoked(session.clone());
         // A removed server gets only the time to learn of its removal.
         let is_removed = is_peer_stream && matches!(peer, ConnectionIdentity::Restricted(..));
@@ -308,7 +342,10 @@ impl ConnectionAcceptor {
         });
         if is_peer_stream {
             match member_of(&peer) {
-                Some(member) => self.state.store.accept_peer(member, (*stream).into(), timed_out),
+                Some(member) => self
+                    .state
+                    .store
+                    .accept_peer(member, (*stream).into(), timed_out),
                 None => tracing::debug!("rejected peer stream: the client is not a member"),
             }
             return;
@@ -335,14 +372,20 @@ impl ConnectionAcceptor {
         drain_timeout: Pin<&mut impl Future<Output = ()>>,
     ) {
         let (socket, tls) = stream.get_ref();
-        let address = self.state.audit_log.as_ref().and_then(|_| socket.peer_addr().ok());
+        let address = self
+            .state
+            .audit_log
+            .as_ref()
+            .and_then(|_| socket.peer_addr().ok());
         let is_http2 = tls.alpn_protocol() == Some(b"h2");
         let state = self.state.clone();
         let peer = Arc::new(peer);
         let http2 = self.protocols.http2(&peer);
         let service = service_fn(move |mut request: Request<Incoming>| {
             if let Some(address) = address {
-                request.extensions_mut().insert(PeerAddress(address.ip().to_canonical()));
+                request
+                    .extensions_mut()
+                    .insert(PeerAddress(address.ip().to_canonical()));
             }
             let state = state.clone();
             let peer = peer.clone();
@@ -351,7 +394,13 @@ impl ConnectionAcceptor {
             // The future has several kilobytes, and hyper moves it more than once.
             Box::pin(async move {
                 let response = route(&state, &peer, origin, request).await;
-                Ok::<_, Infallible>(response.map(|body| if omits_body { ServerBody::empty() } else { body }))
+                Ok::<_, Infallible>(response.map(|body| {
+                    if omits_body {
+                        ServerBody::empty()
+                    } else {
+                        body
+                    }
+                }))
             })
         });
         let io = TokioIo::new(stream);
@@ -440,7 +489,9 @@ async fn route(
     let mut session = None;
     let result = if request.uri().path().starts_with(PEER_PATH) {
         // The store refuses a removed member itself, with the error by which that member learns of its removal.
-        if let (Some(member), Some(Ok(()) | Err(Revocation::ServerRemoved))) = (member_of(peer), access) {
+        if let (Some(member), Some(Ok(()) | Err(Revocation::ServerRemoved))) =
+            (member_of(peer), access)
+        {
             request.extensions_mut().insert(member);
         }
         state.store.peer_service().call(request).await
@@ -449,16 +500,28 @@ async fn route(
         if let (Some(caller), Some(Ok(()))) = (peer.caller(), access)
             && caller.user.node().is_some()
         {
-            session = state.open_session(&AuthenticatedUser { tolerated: None, ..caller.clone() }, None);
+            session = state.open_session(
+                &AuthenticatedUser {
+                    tolerated: None,
+                    ..caller.clone()
+                },
+                None,
+            );
             request.extensions_mut().insert(caller.user.clone());
         }
-        let service =
-            tunnel::TunnelService { tunnels: state.tunnels.clone(), heartbeats: state.heartbeats.clone() };
+        let service = tunnel::TunnelService {
+            tunnels: state.tunnels.clone(),
+            heartbeats: state.heartbeats.clone(),
+        };
         TunnelServer::new(service).call(request).await
     };
     match result {
         Ok(response) => response.map(|body| {
-            sessions::end_with(session, ServerBody::stream(body.map_err(BodyError::from)), false)
+            sessions::end_with(
+                session,
+                ServerBody::stream(body.map_err(BodyError::from)),
+                false,
+            )
         }),
         Err(never) => match never {},
     }
@@ -483,8 +546,9 @@ mod tests {
     fn full_listener_warns_once_a_minute() {
         let start = Instant::now();
         let mut warning = LimitWarning::default();
-        let due = [(1, 0), (0, 1), (0, 50), (0, 62), (1, 200)]
-            .map(|(free, second)| warning.is_due(&Semaphore::new(free), start + Duration::from_secs(second)));
+        let due = [(1, 0), (0, 1), (0, 50), (0, 62), (1, 200)].map(|(free, second)| {
+            warning.is_due(&Semaphore::new(free), start + Duration::from_secs(second))
+        });
         assert_eq!(due, [false, true, false, true, false]);
     }
 }

@@ -36,7 +36,10 @@ impl ConversionCache {
             *latest = revision;
             versions.retain(|_, version| Arc::strong_count(version) > 1);
         }
-        versions.entry([path.0, path.1, path.2].join("/")).or_default().clone()
+        versions
+            .entry([path.0, path.1, path.2].join("/"))
+            .or_default()
+            .clone()
     }
 }
 
@@ -45,7 +48,10 @@ impl ConversionCache {
 impl CachedVersion {
     pub(crate) fn clear_if_outdated(&mut self, revision: u64) {
         if self.revision != revision || self.bytes > MAX_CACHED_BYTES {
-            *self = CachedVersion { revision, ..CachedVersion::default() };
+            *self = CachedVersion {
+                revision,
+                ..CachedVersion::default()
+            };
         }
     }
 
@@ -64,7 +70,10 @@ mod tests {
         let cache = ConversionCache::default();
         let in_use = cache.version(("example.com", "v1", "used"), 1);
         cache.version(("example.com", "v1", "deleted"), 1);
-        assert!(Arc::ptr_eq(&in_use, &cache.version(("example.com", "v1", "used"), 2)));
+        assert!(Arc::ptr_eq(
+            &in_use,
+            &cache.version(("example.com", "v1", "used"), 2)
+        ));
         assert_eq!(cache.versions.lock().1.len(), 1);
     }
 }

@@ -26,14 +26,21 @@ pub(crate) struct ClusterDenials {
 impl DenialLog {
     /// Returns an empty log, which the other servers can read through the store's connections.
     pub(crate) fn new(store: &Store) -> Arc<Self> {
-        let log = Arc::new(Self { denials: Mutex::default(), started: Instant::now() });
+        let log = Arc::new(Self {
+            denials: Mutex::default(),
+            started: Instant::now(),
+        });
         let shared = Arc::clone(&log);
-        store.set_reporter(Box::new(move || serde_json::json!(shared.by_user()).to_string().into()));
+        store.set_reporter(Box::new(move || {
+            serde_json::json!(shared.by_user()).to_string().into()
+        }));
         log
     }
 
     pub(crate) fn record(&self, user: &User, request: DeniedRequest) {
-        self.denials.lock().record(self.started.elapsed().as_secs(), user, request);
+        self.denials
+            .lock()
+            .record(self.started.elapsed().as_secs(), user, request);
     }
 
     /// Asks all servers, because a pod can be connected to any of them.
@@ -41,11 +48,21 @@ impl DenialLog {
         let reports = store.reports().await;
         let mut answers = vec![self.by_user()];
         // The explanation names the servers whose report is missing or invalid.
-        answers.extend(reports.iter().flatten().flat_map(|report| serde_json::from_slice(report)));
-        ClusterDenials { answers, servers: reports.len() + 1 }
+        answers.extend(
+            reports
+                .iter()
+                .flatten()
+                .flat_map(|report| serde_json::from_slice(report)),
+        );
+        ClusterDenials {
+            answers,
+            servers: reports.len() + 1,
+        }
     }
 
     fn by_user(&self) -> DenialsByUser {
-        self.denials.lock().by_user(self.started.elapsed().as_secs())
+        self.denials
+            .lock()
+            .by_user(self.started.elapsed().as_secs())
     }
 }

@@ -30,7 +30,12 @@ pub(crate) async fn run(state: Arc<ServerState>) {
     let leadership = state.store.leadership();
     let mut missed: BTreeMap<u64, u32> = BTreeMap::new();
     let mut has_warned = false;
-    while state.stop.run_until_cancelled(tokio::time::sleep(RECONCILE_INTERVAL)).await.is_some() {
+    while state
+        .stop
+        .run_until_cancelled(tokio::time::sleep(RECONCILE_INTERVAL))
+        .await
+        .is_some()
+    {
         let leads = leadership.borrow().leads();
         if !leads {
             missed.clear();
@@ -39,7 +44,8 @@ pub(crate) async fn run(state: Arc<ServerState>) {
         let members = state.store.members().await;
         let addresses = endpoints(&state, members, &mut missed);
         let family = state.config.load().primary_family();
-        let is_unreachable = !addresses.is_empty() && !addresses.iter().any(|(ip, _)| family.has(*ip));
+        let is_unreachable =
+            !addresses.is_empty() && !addresses.iter().any(|(ip, _)| family.has(*ip));
         if is_unreachable && !has_warned {
             tracing::warn!(
                 "pods cannot reach the API: no server has an {family} address yet, which the Service default/kubernetes needs; if this lasts, set one with --advertise-address"
@@ -81,10 +87,17 @@ fn reachable_servers(
     }
     for member in members {
         let count = missed.entry(member.id).or_default();
-        *count = if member.applied.is_some() { 0 } else { *count + 1 };
+        *count = if member.applied.is_some() {
+            0
+        } else {
+            *count + 1
+        };
     }
-    let reachable =
-        members.iter().filter(|member| missed.get(&member.id).is_none_or(|count| *count < MAX_MISSES));
+    let reachable = members.iter().filter(|member| {
+        missed
+            .get(&member.id)
+            .is_none_or(|count| *count < MAX_MISSES)
+    });
     // Endpoints need IP addresses: skip servers with a host name.
     reachable
         .filter_map(|member| member.address.parse::<SocketAddr>().ok())
@@ -92,7 +105,10 @@ fn reachable_servers(
         .collect()
 }
 
-async fn write_endpoints(state: &ServerState, addresses: &[(IpAddr, u16)]) -> Result<(), PlannedWriteError> {
+async fn write_endpoints(
+    state: &ServerState,
+    addresses: &[(IpAddr, u16)],
+) -> Result<(), PlannedWriteError> {
     let config = state.config.load_full();
     commit_until_done(state, |snapshot, now, ids| {
         bootstrap::endpoints(snapshot, &config, addresses, now, ids)

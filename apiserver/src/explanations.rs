@@ -57,18 +57,34 @@ pub(crate) async fn respond(
     let question = match Option::<Question>::deserialize(plan.spec()) {
         Ok(question) => question.unwrap_or_default(),
         Err(error) => {
-            return Response::bad_request(&format!("the spec of the Explanation is invalid: {error}"));
+            return Response::bad_request(&format!(
+                "the spec of the Explanation is invalid: {error}"
+            ));
         }
     };
-    let cluster = Cluster { snapshot, indexes: state.derived.load_full(), config: state.config.load_full() };
-    let source = ServerSource { state, caller, denials: OnceCell::new() };
-    match state.explainer.answer(&source, cluster, caller.user.clone(), question).await {
+    let cluster = Cluster {
+        snapshot,
+        indexes: state.derived.load_full(),
+        config: state.config.load_full(),
+    };
+    let source = ServerSource {
+        state,
+        caller,
+        denials: OnceCell::new(),
+    };
+    match state
+        .explainer
+        .answer(&source, cluster, caller.user.clone(), question)
+        .await
+    {
         Ok(answer) => match serde_json::to_value(answer) {
             Ok(status) => plan.render(status),
             Err(error) => *errors::internal(&format!("cannot encode the explanation: {error}")),
         },
         Err(error @ ExplainError::Invalid(_)) => Response::bad_request(&error.to_string()),
-        Err(error @ ExplainError::Busy) => errors::response(&Status::too_many_requests(error.to_string(), 1)),
+        Err(error @ ExplainError::Busy) => {
+            errors::response(&Status::too_many_requests(error.to_string(), 1))
+        }
         Err(error @ ExplainError::Aborted) => *errors::internal(&error.to_string()),
     }
 }
@@ -79,7 +95,9 @@ pub(crate) fn record_denial(state: &ServerState, user: &User, request: &ParsedRe
     if impersonation::is_requested(&request.headers) {
         return;
     }
-    if let Some(denied) = state.with_cluster(|cluster| Denials::denied(cluster, user, &request.info)) {
+    if let Some(denied) =
+        state.with_cluster(|cluster| Denials::denied(cluster, user, &request.info))
+    {
         state.denials.record(user, denied);
     }
 }
@@ -91,7 +109,12 @@ impl Source for ServerSource<'_> {
         Box::pin(async move {
             let limited = move || work::limited(MAX_WORK, job);
             // Error ignored: `None` tells the caller that the work was not done.
-            self.state.workers.run(self.caller.limit.user_key(), limited).await.ok()?.ok()
+            self.state
+                .workers
+                .run(self.caller.limit.user_key(), limited)
+                .await
+                .ok()?
+                .ok()
         })
     }
 
@@ -116,14 +139,21 @@ impl Source for ServerSource<'_> {
             ..Logs::default()
         });
         Box::pin(async move {
-            let session = self.state.tunnels.open(&pod.node, request).await.map_err(failed)?;
+            let session = self
+                .state
+                .tunnels
+                .open(&pod.node, request)
+                .await
+                .map_err(failed)?;
             // The session ends when its sender is dropped.
             let (_sender, mut receiver) = session.split();
             let mut log = Vec::new();
             while log.len() < max_bytes {
                 match receiver.next().await.map_err(failed)? {
                     Some(frame::Frame::Data(bytes)) => log.extend_from_slice(&bytes),
-                    Some(frame::Frame::Error(failure)) => return Err(Unavailable::Failed(failure.message)),
+                    Some(frame::Frame::Error(failure)) => {
+                        return Err(Unavailable::Failed(failure.message));
+                    }
                     Some(_) => {}
                     None => break,
                 }
@@ -139,12 +169,15 @@ impl Source for ServerSource<'_> {
         query: NodeQuery,
     ) -> BoxFuture<'a, Result<Vec<u8>, Unavailable>> {
         Box::pin(async move {
-            let response = stats_client::observe(&self.state.tunnels, node, &query, MAX_ANSWER_BYTES);
+            let response =
+                stats_client::observe(&self.state.tunnels, node, &query, MAX_ANSWER_BYTES);
             let (status, body) = response.await.map_err(failed)?;
             match status {
                 StatusCode::OK => Ok(body.to_vec()),
                 StatusCode::SERVICE_UNAVAILABLE => Err(failed(String::from_utf8_lossy(&body))),
-                _ => Err(failed(format!("the node has answered {status}; it may need an upgrade"))),
+                _ => Err(failed(format!(
+                    "the node has answered {status}; it may need an upgrade"
+                ))),
             }
         })
     }
@@ -160,19 +193,33 @@ impl Source for ServerSource<'_> {
     ) -> BoxFuture<'a, Result<Observation, Unavailable>> {
         Box::pin(async move {
             let state = self.state;
-            let all = self.denials.get_or_init(|| state.denials.collect(&state.store)).await;
+            let all = self
+                .denials
+                .get_or_init(|| state.denials.collect(&state.store))
+                .await;
             let user = User::service_account(namespace, service_account);
             let mut denied = denials::merge(&all.answers, &user);
 
             state.with_cluster(|cluster| {
                 denied.retain(|request| Denials::is_still_denied(cluster, &user, request))
             });
-            unless_partial(denied, Observation::DeniedRequests, all.answers.len(), all.servers, "servers")
+            unless_partial(
+                denied,
+                Observation::DeniedRequests,
+                all.answers.len(),
+                all.servers,
+                "servers",
+            )
         })
     }
 
     fn network(&self) -> BoxFuture<'_, (NetworkStatus, Vec<String>)> {
-        Box::pin(async { (self.state.relay.status(), self.state.store.voter_names().await) })
+        Box::pin(async {
+            (
+                self.state.relay.status(),
+                self.state.store.voter_names().await,
+            )
+        })
     }
 
     fn control_plane(&self) -> BoxFuture<'_, ControlPlane> {
@@ -180,11 +227,18 @@ impl Source for ServerSource<'_> {
             let state = self.state;
             let (statuses, members) = members(&state.store).await;
             let snapshot = state.store.snapshot();
-            let names = Vec::from_iter(statuses.iter().map(|member| (member.id, member.name.clone())));
+            let names = Vec::from_iter(
+                statuses
+                    .iter()
+                    .map(|member| (member.id, member.name.clone())),
+            );
 
             ControlPlane {
                 members,
-                keys: state.ca.keyring().status(&KeyUsers::read(&snapshot, &names)),
+                keys: state
+                    .ca
+                    .keyring()
+                    .status(&KeyUsers::read(&snapshot, &names)),
                 ca: state.ca.ca_pem(),
                 upgrade: upgrades::cluster(&snapshot, &statuses),
             }
@@ -201,12 +255,20 @@ async fn members(store: &Store) -> (Vec<MemberStatus>, Members) {
     let own_id = store.leadership().borrow().member;
     let deadline = Instant::now() + CATCH_UP_TIME;
     let mut statuses = store.members().await;
-    let expected_index = statuses.iter().find(|it| it.id == own_id).and_then(|it| it.applied).unwrap_or(0);
+    let expected_index = statuses
+        .iter()
+        .find(|it| it.id == own_id)
+        .and_then(|it| it.applied)
+        .unwrap_or(0);
 
     loop {
-        let members =
-            Members { list: statuses.iter().cloned().map(to_member_info).collect(), expected_index };
-        if Instant::now() >= deadline || !members.list.iter().any(|member| members.is_lagging(member)) {
+        let members = Members {
+            list: statuses.iter().cloned().map(to_member_info).collect(),
+            expected_index,
+        };
+        if Instant::now() >= deadline
+            || !members.list.iter().any(|member| members.is_lagging(member))
+        {
             return (statuses, members);
         }
 

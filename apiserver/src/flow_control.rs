@@ -50,7 +50,9 @@ impl FlowController {
         if !request.needs_seat {
             return Ok(None);
         }
-        let (seat, dispatched) = self.arrive(config, request).map_err(|reason| reject(request, reason))?;
+        let (seat, dispatched) = self
+            .arrive(config, request)
+            .map_err(|reason| reject(request, reason))?;
         if let Some(dispatched) = dispatched
             && !matches!(tokio::time::timeout(timeout, dispatched).await, Ok(Ok(())))
         {
@@ -68,11 +70,23 @@ impl FlowController {
         let mut seats = self.0.lock();
         seats.configure(config);
         match seats.dispatcher.arrive(request) {
-            Admission::Execute(ticket) => Ok((Seat { controller: self, ticket }, None)),
+            Admission::Execute(ticket) => Ok((
+                Seat {
+                    controller: self,
+                    ticket,
+                },
+                None,
+            )),
             Admission::Wait(ticket) => {
                 let (sender, receiver) = oneshot::channel();
                 seats.waiting.insert(ticket.id, sender);
-                Ok((Seat { controller: self, ticket }, Some(receiver)))
+                Ok((
+                    Seat {
+                        controller: self,
+                        ticket,
+                    },
+                    Some(receiver),
+                ))
             }
             Admission::Reject(reason) => Err(reason),
         }
@@ -88,11 +102,29 @@ impl FlowController {
         let mut snapshot = Snapshot::default();
         let mut add = |name: &str, help: &'static str, value: fn(&LevelUsage) -> u64| {
             let labels = |level: &LevelUsage| Labels::new([("priority_level", &*level.name)]);
-            snapshot.add(name, help, levels.iter().map(|level| (labels(level), value(level) as f64)));
+            snapshot.add(
+                name,
+                help,
+                levels
+                    .iter()
+                    .map(|level| (labels(level), value(level) as f64)),
+            );
         };
-        add("apiserver_flowcontrol_nominal_limit_seats", "Seats without borrowing", |level| level.nominal);
-        add("apiserver_flowcontrol_current_executing_seats", "Occupied seats", |level| level.executing);
-        add("apiserver_flowcontrol_current_inqueue_requests", "Requests in queues", |level| level.waiting);
+        add(
+            "apiserver_flowcontrol_nominal_limit_seats",
+            "Seats without borrowing",
+            |level| level.nominal,
+        );
+        add(
+            "apiserver_flowcontrol_current_executing_seats",
+            "Occupied seats",
+            |level| level.executing,
+        );
+        add(
+            "apiserver_flowcontrol_current_inqueue_requests",
+            "Requests in queues",
+            |level| level.waiting,
+        );
         snapshot.text()
     }
 }
@@ -129,9 +161,14 @@ impl Drop for Seat<'_> {
 /// clients that may not read them.
 fn reject(request: &Classification<'_>, reason: Rejection) -> ApiError {
     let reason = reason.as_str();
-    let labels = [("flow_schema", request.schema), ("priority_level", request.level), ("reason", reason)];
+    let labels = [
+        ("flow_schema", request.schema),
+        ("priority_level", request.level),
+        ("reason", reason),
+    ];
     REJECTED.get_or_create(&Labels::new(labels)).inc();
-    let message = format!("too many requests in this priority level ({reason}), please try again later");
+    let message =
+        format!("too many requests in this priority level ({reason}), please try again later");
     Status::too_many_requests(message, 1).into()
 }
 
@@ -145,7 +182,8 @@ mod tests {
     async fn dropped_seat_is_released() {
         let controller = FlowController::default();
         let config = FlowConfig::default();
-        let info = RequestInfo::parse(&http::Method::GET, "/api", "").unwrap_or_else(|_| panic!("parsed"));
+        let info =
+            RequestInfo::parse(&http::Method::GET, "/api", "").unwrap_or_else(|_| panic!("parsed"));
         let request = config.classify(&User::anonymous(), &info);
         let mut seats = Vec::new();
         while let Ok(Some(seat)) = controller.acquire(&config, &request, Duration::ZERO).await {
@@ -153,6 +191,11 @@ mod tests {
         }
         assert_eq!(seats.len(), 600);
         seats.pop();
-        assert!(controller.acquire(&config, &request, Duration::ZERO).await.is_ok());
+        assert!(
+            controller
+                .acquire(&config, &request, Duration::ZERO)
+                .await
+                .is_ok()
+        );
     }
 }

@@ -72,7 +72,9 @@ impl ConnectionIdentity {
     /// Returns the user that the connection identifies. Its access must still be checked.
     pub(crate) fn caller(&self) -> Option<&AuthenticatedUser> {
         match self {
-            ConnectionIdentity::Known(caller) | ConnectionIdentity::Restricted(caller, _) => Some(caller),
+            ConnectionIdentity::Known(caller) | ConnectionIdentity::Restricted(caller, _) => {
+                Some(caller)
+            }
             ConnectionIdentity::Unknown(_) => None,
         }
     }
@@ -107,7 +109,10 @@ impl ServerState {
         let mut audited = None;
         // The query is left out, because it can contain the arguments of a command.
         let span = tracing::error_span!("request", method = %request.method(), path = %request.uri().path());
-        let mut response = self.serve_request(request, peer, &mut audited).instrument(span).await;
+        let mut response = self
+            .serve_request(request, peer, &mut audited)
+            .instrument(span)
+            .await;
 
         if let Some(audited) = &audited {
             Box::pin(self.audit_response(audited, &mut response)).await;
@@ -150,10 +155,11 @@ impl ServerState {
             Ok(caller) => caller,
             Err(error) => return error.into_http(),
         };
-        let info = match RequestInfo::parse(&parts.method, path, parts.uri.query().unwrap_or_default()) {
-            Ok(info) => info,
-            Err(error) => return error.into_http(),
-        };
+        let info =
+            match RequestInfo::parse(&parts.method, path, parts.uri.query().unwrap_or_default()) {
+                Ok(info) => info,
+                Err(error) => return error.into_http(),
+            };
 
         // Apply the limits on concurrent requests.
         let flows = self.derived.load().flow_control().clone();
@@ -166,18 +172,29 @@ impl ServerState {
                 None => return self.too_many_requests().into_http(),
             },
         };
-        let inflight = if info.is_write() { &self.metrics.mutating } else { &self.metrics.reading };
+        let inflight = if info.is_write() {
+            &self.metrics.mutating
+        } else {
+            &self.metrics.reading
+        };
         inflight.inc();
         let _inflight = GaugeGuard(inflight);
 
         let session = self.open_request_session(&caller, &info, &mut parts);
         let headers = std::mem::take(&mut parts.headers);
-        let mut request = ParsedRequest { info, headers, body: Bytes::new() };
+        let mut request = ParsedRequest {
+            info,
+            headers,
+            body: Bytes::new(),
+        };
         let mut response = if request.info.subresource == "proxy" {
             // The backend receives the body. Its size and duration are not limited here.
             let body = ServerBody::stream(body.map_err(Into::into));
-            sessions::respond(session.clone(), Box::pin(self.execute(&mut request, parts, body, &caller)))
-                .await
+            sessions::respond(
+                session.clone(),
+                Box::pin(self.execute(&mut request, parts, body, &caller)),
+            )
+            .await
         } else {
             let limit = self.config.load().max_body;
             let result = tokio::time::timeout(self.limits.request, async {
@@ -189,12 +206,16 @@ impl ServerState {
                     Box::pin(self.audit_request(audited, &request)).await;
                 }
                 // The seat covers neither receiving the body nor sending the response, whose speed the client decides.
-                let seat = self.flow_control.acquire(&flows, &class, self.limits.queue_wait()).await;
+                let seat = self
+                    .flow_control
+                    .acquire(&flows, &class, self.limits.queue_wait())
+                    .await;
                 let _seat = match self.check_again(&caller, start).and(seat) {
                     Ok(seat) => seat,
                     Err(error) => return error.into_http(),
                 };
-                self.execute(&mut request, parts, ServerBody::empty(), &caller).await
+                self.execute(&mut request, parts, ServerBody::empty(), &caller)
+                    .await
             })
             .await;
             // Error ignored: the client gets the timeout as its response.
@@ -205,7 +226,8 @@ impl ServerState {
             explanations::record_denial(self, &caller.user, &request);
         }
         class.add_headers(response.headers_mut());
-        self.metrics.record(&request.info, response.status().as_u16(), start.elapsed());
+        self.metrics
+            .record(&request.info, response.status().as_u16(), start.elapsed());
         let is_watch = request.info.verb == RequestVerb::Watch;
         response.map(|body| sessions::end_with(session, body, is_watch).with_permit(permit))
     }
@@ -227,8 +249,10 @@ impl ServerState {
         let caller = self.authenticated(parts, peer).await;
         if let Some(log) = &self.audit_log {
             let caller = caller.as_ref().ok();
-            let audit = Box::pin(audit::begin(log, parts, caller.map(|caller| &*caller.user))).await;
-            *audited = audit.map(|audit| (audit, caller.and_then(|caller| caller.limit.user_key())));
+            let audit =
+                Box::pin(audit::begin(log, parts, caller.map(|caller| &*caller.user))).await;
+            *audited =
+                audit.map(|audit| (audit, caller.and_then(|caller| caller.limit.user_key())));
         }
 
         let audit = audited.as_ref().map(|(audit, _)| audit.clone());
@@ -246,13 +270,17 @@ impl ServerState {
             Err(AuthFailure::RetryAfterKeyRefresh) => {
                 // Fetch the issuer's latest keys before rejecting the token.
                 match bearer_token(&parts.headers) {
-                    Some(token) if Box::pin(self.oidc.refresh_for(token, Timestamp::now())).await => {
+                    Some(token)
+                        if Box::pin(self.oidc.refresh_for(token, Timestamp::now())).await =>
+                    {
                         self.authenticate(parts, peer)
                     }
                     _ => Err(AuthFailure::Final),
                 }
             }
-            Err(AuthFailure::RetryOnFreshState) if self.store.linearizable_snapshot().await.is_ok() => {
+            Err(AuthFailure::RetryOnFreshState)
+                if self.store.linearizable_snapshot().await.is_ok() =>
+            {
                 self.authenticate(parts, peer)
             }
             result => result,
@@ -262,10 +290,15 @@ impl ServerState {
 
         caller.tolerated = match self.check_request(&caller) {
             Ok(()) => None,
-            Err(revocation) => Box::pin(self.confirm_revocation(parts, &caller, revocation)).await?,
+            Err(revocation) => {
+                Box::pin(self.confirm_revocation(parts, &caller, revocation)).await?
+            }
         };
         if let ConnectionIdentity::Restricted(_, unauthenticated) = peer
-            && matches!(caller.tolerated, None | Some(Revocation::NodeOutOfDate(NodeAccess::Renewal)))
+            && matches!(
+                caller.tolerated,
+                None | Some(Revocation::NodeOutOfDate(NodeAccess::Renewal))
+            )
         {
             unauthenticated.mark_authenticated();
         }
@@ -299,7 +332,9 @@ impl ServerState {
         match self.oidc.authenticate(token, Timestamp::now()) {
             Some(Ok(user)) => {
                 unauthenticated.mark_authenticated();
-                return Ok(self.caller(user).with_credential(CredentialKind::IdToken(token.to_owned())));
+                return Ok(self
+                    .caller(user)
+                    .with_credential(CredentialKind::IdToken(token.to_owned())));
             }
             Some(Err(error)) => {
                 tracing::debug!(%error, "OIDC token rejected");
@@ -308,10 +343,17 @@ impl ServerState {
             None => {}
         }
 
-        match authn::authenticate(&self.store.snapshot(), &self.config.load(), token, Timestamp::now()) {
+        match authn::authenticate(
+            &self.store.snapshot(),
+            &self.config.load(),
+            token,
+            Timestamp::now(),
+        ) {
             Ok(user) => {
                 unauthenticated.mark_authenticated();
-                Ok(self.caller(user).with_credential(CredentialKind::Token(Token::new(token))))
+                Ok(self
+                    .caller(user)
+                    .with_credential(CredentialKind::Token(Token::new(token))))
             }
             Err(error) => {
                 tracing::debug!(%error, "bearer token rejected");
@@ -337,17 +379,22 @@ impl ServerState {
             return Ok(caller);
         }
 
-        let user =
-            self.with_cluster(|cluster| impersonation::impersonated_user(cluster, &caller.user, headers))?;
+        let user = self.with_cluster(|cluster| {
+            impersonation::impersonated_user(cluster, &caller.user, headers)
+        })?;
 
         if let Some(audit) = &caller.audit {
             audit.event().set_impersonated_user(&user);
         }
-        Ok(AuthenticatedUser { user: Arc::new(user), ..caller })
+        Ok(AuthenticatedUser {
+            user: Arc::new(user),
+            ..caller
+        })
     }
 
     async fn check_health(&self) -> HealthChecks {
-        let store = tokio::time::timeout(HEALTH_CHECK_TIMEOUT, self.store.linearizable_snapshot()).await;
+        let store =
+            tokio::time::timeout(HEALTH_CHECK_TIMEOUT, self.store.linearizable_snapshot()).await;
         HealthChecks {
             store: matches!(store, Ok(Ok(_))) && self.ready.load(Ordering::Acquire),
             serving: !self.stop.is_cancelled(),
@@ -356,7 +403,10 @@ impl ServerState {
 
     async fn health(&self, path: &str, query: &str) -> Response<ServerBody> {
         let mut response = health::respond(self.check_health().await, path, query).into_http();
-        response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        response.headers_mut().insert(
+            header::X_CONTENT_TYPE_OPTIONS,
+            HeaderValue::from_static("nosniff"),
+        );
         response
     }
 
@@ -388,14 +438,27 @@ impl ServerState {
 
         if info.path == "/metrics" {
             let raft = *self.store.leadership().borrow();
-            let levels = self.flow_control.metrics(self.derived.load().flow_control());
+            let levels = self
+                .flow_control
+                .metrics(self.derived.load().flow_control());
             let text = CoreResponse::text(StatusCode::OK, crate::metrics::text(raft) + &levels);
-            return CoreResponse { content_type: metrics::CONTENT_TYPE, ..text }.into_http();
+            return CoreResponse {
+                content_type: metrics::CONTENT_TYPE,
+                ..text
+            }
+            .into_http();
         }
 
         if info.path == health::METRICS_PATH {
-            let text = CoreResponse::text(StatusCode::OK, health::metrics_text(self.check_health().await));
-            return CoreResponse { content_type: metrics::CONTENT_TYPE, ..text }.into_http();
+            let text = CoreResponse::text(
+                StatusCode::OK,
+                health::metrics_text(self.check_health().await),
+            );
+            return CoreResponse {
+                content_type: metrics::CONTENT_TYPE,
+                ..text
+            }
+            .into_http();
         }
 
         if admin_handlers::is_admin_path(&info.path) {
@@ -407,15 +470,21 @@ impl ServerState {
         let path = info.path.clone();
         let headers = std::mem::take(&mut request.headers);
         let crds = self.derived.load().crds().clone();
-        let aggregated = discovered::openapi_documents(&self.store.snapshot(), &self.derived.load());
-        let respond =
-            move || state.openapi.respond(&state.config.load(), &crds, &aggregated, &path, &headers);
+        let aggregated =
+            discovered::openapi_documents(&self.store.snapshot(), &self.derived.load());
+        let respond = move || {
+            state
+                .openapi
+                .respond(&state.config.load(), &crds, &aggregated, &path, &headers)
+        };
 
         let Some(permit) = caller.limit.acquire_expensive().await else {
             return self.too_many_requests().into_http();
         };
         let response = self.workers.run(caller.limit.user_key(), respond).await;
-        let response = response.unwrap_or_else(|error| *errors::internal(&error.to_string())).into_http();
+        let response = response
+            .unwrap_or_else(|error| *errors::internal(&error.to_string()))
+            .into_http();
         response.map(|body| body.with_expensive_permit(Some(Arc::new(permit))))
     }
 }
@@ -450,7 +519,9 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 /// several, a proxy in front of this server could have checked a different one.
 fn credentials<'a>(headers: &'a HeaderMap, expected_scheme: &str) -> Option<&'a str> {
     let mut values = headers.get_all(header::AUTHORIZATION).iter();
-    let (Some(value), None) = (values.next(), values.next()) else { return None };
+    let (Some(value), None) = (values.next(), values.next()) else {
+        return None;
+    };
     let (scheme, token) = value.to_str().ok()?.trim().split_once(' ')?;
     let is_single = !token.is_empty() && !token.contains(char::is_whitespace);
     (scheme.eq_ignore_ascii_case(expected_scheme) && is_single).then_some(token)

@@ -31,7 +31,12 @@ fn checks_of(health: HealthChecks, root: &str) -> Vec<(&'static str, bool)> {
 pub(crate) fn metrics_text(health: HealthChecks) -> String {
     let series = ["healthz", "livez", "readyz"].into_iter().flat_map(|root| {
         let checks = checks_of(health, root).into_iter();
-        checks.map(move |(name, good)| (Labels::new([("name", name), ("type", root)]), f64::from(good)))
+        checks.map(move |(name, good)| {
+            (
+                Labels::new([("name", name), ("type", root)]),
+                f64::from(good),
+            )
+        })
     });
     let mut snapshot = Snapshot::default();
     snapshot.add("kubernetes_healthcheck", "Result of a health check", series);
@@ -40,7 +45,11 @@ pub(crate) fn metrics_text(health: HealthChecks) -> String {
 
 /// Whether the path belongs to a health check.
 pub(crate) fn is_health(path: &str) -> bool {
-    let root = path.trim_start_matches('/').split('/').next().unwrap_or_default();
+    let root = path
+        .trim_start_matches('/')
+        .split('/')
+        .next()
+        .unwrap_or_default();
     matches!(root, "healthz" | "livez" | "readyz")
 }
 
@@ -61,7 +70,11 @@ pub(crate) fn respond(health: HealthChecks, path: &str, query: &str) -> CoreResp
             None => CoreResponse::text(StatusCode::NOT_FOUND, "404 page not found\n"),
         };
     }
-    let parameters = || query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let parameters = || {
+        query
+            .split('&')
+            .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+    };
     let excluded = |name: &str| parameters().any(|(key, value)| key == "exclude" && value == name);
     let verbose = parameters().any(|(key, _)| key == "verbose");
 
@@ -81,9 +94,10 @@ pub(crate) fn respond(health: HealthChecks, path: &str, query: &str) -> CoreResp
     match (healthy, verbose) {
         (true, false) => CoreResponse::text(StatusCode::OK, "ok"),
         (true, true) => CoreResponse::text(StatusCode::OK, format!("{text}{root} check passed\n")),
-        (false, _) => {
-            CoreResponse::text(StatusCode::INTERNAL_SERVER_ERROR, format!("{text}{root} check failed\n"))
-        }
+        (false, _) => CoreResponse::text(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("{text}{root} check failed\n"),
+        ),
     }
 }
 
@@ -95,23 +109,48 @@ mod tests {
     fn check(health: HealthChecks, path: &str, query: &str, expected: (u16, &str)) {
         let response = respond(health, path, query);
         let body = response.body.to_bytes();
-        assert_eq!((response.status.as_u16(), std::str::from_utf8(&body).expect("text")), expected);
+        assert_eq!(
+            (
+                response.status.as_u16(),
+                std::str::from_utf8(&body).expect("text")
+            ),
+            expected
+        );
     }
 
     #[test]
     fn metrics_have_the_result_of_each_check() {
-        let text = metrics_text(HealthChecks { store: false, serving: true });
-        let value = |labels: &str| metrics::value_of(&text, &format!("kubernetes_healthcheck{{{labels}}}"));
+        let text = metrics_text(HealthChecks {
+            store: false,
+            serving: true,
+        });
+        let value =
+            |labels: &str| metrics::value_of(&text, &format!("kubernetes_healthcheck{{{labels}}}"));
         assert_eq!(value(r#"name="store",type="livez""#), Some(0.0), "{text}");
-        assert_eq!(value(r#"name="shutdown",type="readyz""#), Some(1.0), "{text}");
+        assert_eq!(
+            value(r#"name="shutdown",type="readyz""#),
+            Some(1.0),
+            "{text}"
+        );
     }
 
     #[test]
     fn responses_have_the_format_of_kube_apiserver() {
-        let good = HealthChecks { store: true, serving: true };
-        let bad = HealthChecks { store: false, serving: false };
+        let good = HealthChecks {
+            store: true,
+            serving: true,
+        };
+        let bad = HealthChecks {
+            store: false,
+            serving: false,
+        };
         check(good, "/readyz", "", (200, "ok"));
-        check(good, "/livez", "verbose", (200, "[+]ping ok\n[+]store ok\nlivez check passed\n"));
+        check(
+            good,
+            "/livez",
+            "verbose",
+            (200, "[+]ping ok\n[+]store ok\nlivez check passed\n"),
+        );
         check(good, "/readyz/ping", "", (200, "ok"));
         check(good, "/readyz/nonsense", "", (404, "404 page not found\n"));
         check(bad, "/livez", "exclude=store", (200, "ok"));

@@ -38,11 +38,17 @@ impl NodeHeartbeats {
     pub(crate) fn record(&self, user: &User, heartbeat: NodeHeartbeat) -> Option<HeartbeatAck> {
         let snapshot = self.store.snapshot();
         let raft = *self.leadership.borrow();
-        let node = user.node().filter(|_| !node_names::is_replaced(&snapshot, user))?;
-        let usage = heartbeat
-            .usage
-            .map(|usage| NodeUsage { cpu_millis: usage.cpu_millis, memory_bytes: usage.memory_bytes });
-        let heartbeat = Heartbeat { usage, unreachable_nodes: heartbeat.unreachable_nodes };
+        let node = user
+            .node()
+            .filter(|_| !node_names::is_replaced(&snapshot, user))?;
+        let usage = heartbeat.usage.map(|usage| NodeUsage {
+            cpu_millis: usage.cpu_millis,
+            memory_bytes: usage.memory_bytes,
+        });
+        let heartbeat = Heartbeat {
+            usage,
+            unreachable_nodes: heartbeat.unreachable_nodes,
+        };
         // The time is read under the lock, so that it never decreases for the table.
         let mut table = self.table.lock();
         let server = ServerStatus {
@@ -61,14 +67,14 @@ impl NodeHeartbeats {
     /// Returns the last heartbeats without their usage, sorted by the names of their nodes.
     pub(crate) fn list(&self) -> Vec<observation::NodeHeartbeat> {
         let table = self.table.lock();
-        let list = table.heartbeats(self.started.elapsed()).map(|(node, heartbeat, age)| {
-            observation::NodeHeartbeat {
+        let list = table
+            .heartbeats(self.started.elapsed())
+            .map(|(node, heartbeat, age)| observation::NodeHeartbeat {
                 node: node.to_owned(),
                 age_millis: age.as_millis().try_into().unwrap_or(u64::MAX),
                 usage: None,
                 unreachable_nodes: heartbeat.unreachable_nodes.clone(),
-            }
-        });
+            });
         list.collect()
     }
 
@@ -77,7 +83,11 @@ impl NodeHeartbeats {
         let snapshot = self.store.snapshot();
         let has_quorum = self.leadership.borrow().leader.is_some();
         let mut table = self.table.lock();
-        let server = ServerStatus { now: self.started.elapsed(), has_quorum, snapshot: &snapshot };
+        let server = ServerStatus {
+            now: self.started.elapsed(),
+            has_quorum,
+            snapshot: &snapshot,
+        };
         table.respond(&request.method, &request.path, server)
     }
 }

@@ -39,7 +39,11 @@ pub(crate) struct Histories {
 
 impl Histories {
     pub(crate) fn new() -> Self {
-        Self { copies: Mutex::default(), queries: Semaphore::new(MAX_QUERIES), started: Instant::now() }
+        Self {
+            copies: Mutex::default(),
+            queries: Semaphore::new(MAX_QUERIES),
+            started: Instant::now(),
+        }
     }
 
     /// Asks the nodes of the plan, and returns the response.
@@ -61,7 +65,11 @@ impl Histories {
             if answer.is_none() {
                 silent.insert(node.clone());
             }
-            totals.add_node(self.copies.lock().complete(self.now(), &node, query, answer));
+            totals.add_node(
+                self.copies
+                    .lock()
+                    .complete(self.now(), &node, query, answer),
+            );
         }
 
         // Nodes that were not asked contribute the totals that were copied from them.
@@ -87,7 +95,14 @@ impl Histories {
 
     async fn copy(&self, tunnels: &TunnelRegistry, node: String) {
         let query = self.copies.lock().next_query(self.now(), &node);
-        if let Some(report) = ask(tunnels, &node, &query, tokio::time::Instant::now() + COPY_TIMEOUT).await {
+        if let Some(report) = ask(
+            tunnels,
+            &node,
+            &query,
+            tokio::time::Instant::now() + COPY_TIMEOUT,
+        )
+        .await
+        {
             self.copies.lock().insert(self.now(), &node, report);
         }
     }
@@ -104,7 +119,14 @@ async fn ask(
     query: &Query,
     deadline: tokio::time::Instant,
 ) -> Option<Report> {
-    stats_client::ask(tunnels, node, "the history", deadline, fetch(tunnels, node, query)).await
+    stats_client::ask(
+        tunnels,
+        node,
+        "the history",
+        deadline,
+        fetch(tunnels, node, query),
+    )
+    .await
 }
 
 async fn fetch(tunnels: &TunnelRegistry, node: &str, query: &Query) -> Result<Report, BodyError> {

@@ -19,8 +19,14 @@ impl IntoHttp for CoreResponse {
         let mut response = Response::new(self.body.into());
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(self.content_type));
-        headers.insert(header::CACHE_CONTROL, const { HeaderValue::from_static("no-cache, private") });
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static(self.content_type),
+        );
+        headers.insert(
+            header::CACHE_CONTROL,
+            const { HeaderValue::from_static("no-cache, private") },
+        );
         for (name, value) in self.headers {
             headers.append(name, value);
         }
@@ -37,9 +43,13 @@ pub(crate) fn commit_failure(error: &CommitError) -> ApiError {
             "request timed out and may have been applied; check the object before retrying",
         )),
         CommitError::TooLarge { limit, .. } => Status::too_large(*limit).into(),
-        CommitError::DiskFull | CommitError::NotLeader { .. } | CommitError::Closed => Box::new(
-            CoreResponse::failure(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", &error.to_string()),
-        ),
+        CommitError::DiskFull | CommitError::NotLeader { .. } | CommitError::Closed => {
+            Box::new(CoreResponse::failure(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "ServiceUnavailable",
+                &error.to_string(),
+            ))
+        }
     }
 }
 

@@ -21,14 +21,19 @@ use crate::server_state::{AuthenticatedUser, ServerState};
 pub(crate) struct RegistryCluster(pub(crate) Weak<ServerState>);
 
 fn identity(caller: &Caller) -> io::Result<&AuthenticatedUser> {
-    caller.identity.downcast_ref().ok_or_else(|| io::Error::other("the caller is not one of this server"))
+    caller
+        .identity
+        .downcast_ref()
+        .ok_or_else(|| io::Error::other("the caller is not one of this server"))
 }
 
 // === impl RegistryCluster ===
 
 impl RegistryCluster {
     fn state(&self) -> io::Result<Arc<ServerState>> {
-        self.0.upgrade().ok_or_else(|| io::Error::other("the server has stopped"))
+        self.0
+            .upgrade()
+            .ok_or_else(|| io::Error::other("the server has stopped"))
     }
 
     /// Returns whether a condition holds. If it does not, this server may lag behind, so it is checked again on the
@@ -45,19 +50,31 @@ impl RegistryCluster {
         if check(&state.store.snapshot()) {
             return Ok(true);
         }
-        let latest = state.store.linearizable_snapshot().await.map_err(io::Error::other)?;
+        let latest = state
+            .store
+            .linearizable_snapshot()
+            .await
+            .map_err(io::Error::other)?;
         Ok(check(&latest))
     }
 }
 
 impl Cluster for RegistryCluster {
-    fn authorize<'a>(&'a self, caller: &'a Caller, access: Access<'a>) -> BoxFuture<'a, io::Result<bool>> {
+    fn authorize<'a>(
+        &'a self,
+        caller: &'a Caller,
+        access: Access<'a>,
+    ) -> BoxFuture<'a, io::Result<bool>> {
         Box::pin(async move {
             let caller = identity(caller)?;
-            let attributes = AuthzAttributes::new(access.verb, orlop_registry::GROUP, access.resource)
-                .at(access.namespace.unwrap_or_default(), access.name.unwrap_or_default());
-            let is_allowed =
-                self.holds(|state| authz::authorize(state, &caller.user, &attributes).allowed()).await?;
+            let attributes =
+                AuthzAttributes::new(access.verb, orlop_registry::GROUP, access.resource).at(
+                    access.namespace.unwrap_or_default(),
+                    access.name.unwrap_or_default(),
+                );
+            let is_allowed = self
+                .holds(|state| authz::authorize(state, &caller.user, &attributes).allowed())
+                .await?;
             authz::audit_decision(is_allowed, &caller.audit_annotations());
             Ok(is_allowed)
         })
@@ -75,23 +92,44 @@ impl Cluster for RegistryCluster {
                 Actor::Registry => User::authenticated(user::REGISTRY, &[]),
             };
             let peer = ConnectionIdentity::Known(state.caller(user));
-            Ok(state.handle(request.map(Full::new), &peer).await.map(Body::new))
+            Ok(state
+                .handle(request.map(Full::new), &peer)
+                .await
+                .map(Body::new))
         })
     }
 
     fn connected_nodes(&self) -> Vec<String> {
-        self.0.upgrade().map(|state| state.tunnels.connected_nodes()).unwrap_or_default()
+        self.0
+            .upgrade()
+            .map(|state| state.tunnels.connected_nodes())
+            .unwrap_or_default()
     }
 
-    fn connect<'a>(&'a self, node: &'a str, session: Session) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+    fn connect<'a>(
+        &'a self,
+        node: &'a str,
+        session: Session,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         let request = match session {
             Session::Blobs => session_request::Request::Blobs(tunnel::Blobs {}),
-            Session::Build { namespace, pod, uid } => {
-                session_request::Request::Build(tunnel::Build { namespace, pod, uid })
-            }
+            Session::Build {
+                namespace,
+                pod,
+                uid,
+            } => session_request::Request::Build(tunnel::Build {
+                namespace,
+                pod,
+                uid,
+            }),
         };
         Box::pin(async move {
-            let session = self.state()?.tunnels.open(node, request).await.map_err(io::Error::other)?;
+            let session = self
+                .state()?
+                .tunnels
+                .open(node, request)
+                .await
+                .map_err(io::Error::other)?;
             Ok(Box::new(session.into_pipe()) as Box<dyn Stream>)
         })
     }

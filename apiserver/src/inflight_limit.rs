@@ -94,32 +94,48 @@ impl InflightLimiter {
 impl UserLimit {
     /// Acquires a permit. Returns `None` if too many requests wait already, or none was released in time.
     pub(crate) async fn acquire(&self) -> Option<InflightPermit> {
-        let Some(semaphore) = &self.0 else { return Some(InflightPermit(None)) };
+        let Some(semaphore) = &self.0 else {
+            return Some(InflightPermit(None));
+        };
         semaphore.acquire(&semaphore.permits).await
     }
 
     /// Acquires the additional permit of an expensive request, like [`Self::acquire`].
     pub(crate) async fn acquire_expensive(&self) -> Option<InflightPermit> {
-        let Some(semaphore) = &self.0 else { return Some(InflightPermit(None)) };
+        let Some(semaphore) = &self.0 else {
+            return Some(InflightPermit(None));
+        };
         semaphore.acquire(&semaphore.expensive).await
     }
 
     /// Acquires the permit of a request to the image registry, like [`Self::acquire`]. These have their own limit, since
     /// they take long, and make API requests as their user.
     pub(crate) async fn acquire_transfer(&self) -> Option<InflightPermit> {
-        let Some(semaphore) = &self.0 else { return Some(InflightPermit(None)) };
+        let Some(semaphore) = &self.0 else {
+            return Some(InflightPermit(None));
+        };
         semaphore.acquire(&semaphore.transfers).await
     }
 
     /// Acquires the permit of a watch over WebSocket. Returns `None` if the user has too many.
     pub(crate) fn try_acquire_websocket_watch(&self) -> Option<InflightPermit> {
-        let Some(semaphore) = &self.0 else { return Some(InflightPermit(None)) };
-        Some(InflightPermit(Some(semaphore.websocket_watches.clone().try_acquire_owned().ok()?)))
+        let Some(semaphore) = &self.0 else {
+            return Some(InflightPermit(None));
+        };
+        Some(InflightPermit(Some(
+            semaphore
+                .websocket_watches
+                .clone()
+                .try_acquire_owned()
+                .ok()?,
+        )))
     }
 
     /// Identifies the user while this value exists; `None` if the user is exempt.
     pub(crate) fn user_key(&self) -> Option<UserKey> {
-        self.0.as_ref().map(|semaphore| Arc::as_ptr(semaphore).addr())
+        self.0
+            .as_ref()
+            .map(|semaphore| Arc::as_ptr(semaphore).addr())
     }
 }
 
@@ -133,7 +149,10 @@ impl UserSemaphore {
             return None;
         }
         let _waiting = QueuedGuard(&self.waiting);
-        let permit = tokio::time::timeout(QUEUE_TIMEOUT, permits.clone().acquire_owned()).await.ok()?.ok()?;
+        let permit = tokio::time::timeout(QUEUE_TIMEOUT, permits.clone().acquire_owned())
+            .await
+            .ok()?
+            .ok()?;
         Some(InflightPermit(Some(permit)))
     }
 
@@ -176,7 +195,13 @@ mod tests {
         let mut held = fill(&greedy).await;
         let mut waiting = Box::pin(greedy.acquire());
         assert!((&mut waiting).now_or_never().is_none(), "no permit is left");
-        assert!(limiter.user_limit(&user("modest")).acquire().await.is_some());
+        assert!(
+            limiter
+                .user_limit(&user("modest"))
+                .acquire()
+                .await
+                .is_some()
+        );
         held.pop();
         assert!(waiting.await.is_some(), "a permit was released");
     }
@@ -186,9 +211,18 @@ mod tests {
         let limiter = InflightLimiter::default();
         let greedy = limiter.user_limit(&user("greedy"));
         let _held = fill(&greedy).await;
-        let mut queue: Vec<_> = (0..MAX_QUEUED).map(|_| Box::pin(greedy.acquire())).collect();
-        assert!(queue.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
-        let rejected = greedy.acquire().now_or_never().expect("rejected without waiting");
+        let mut queue: Vec<_> = (0..MAX_QUEUED)
+            .map(|_| Box::pin(greedy.acquire()))
+            .collect();
+        assert!(
+            queue
+                .iter_mut()
+                .all(|waiting| waiting.now_or_never().is_none())
+        );
+        let rejected = greedy
+            .acquire()
+            .now_or_never()
+            .expect("rejected without waiting");
         assert!(rejected.is_none());
         // Cancelled requests no longer count as waiting.
         drop(queue);
@@ -198,9 +232,14 @@ mod tests {
     #[test]
     fn websocket_watches_are_limited_per_user_while_idle_users_are_removed() {
         let limiter = InflightLimiter::default();
-        let watch = |name: &str| limiter.user_limit(&user(name)).try_acquire_websocket_watch();
-        let mut held: Vec<_> =
-            (0..MAX_WEBSOCKET_WATCHES).map(|_| watch("greedy").expect("a permit")).collect();
+        let watch = |name: &str| {
+            limiter
+                .user_limit(&user(name))
+                .try_acquire_websocket_watch()
+        };
+        let mut held: Vec<_> = (0..MAX_WEBSOCKET_WATCHES)
+            .map(|_| watch("greedy").expect("a permit"))
+            .collect();
         assert!((0..=CLEANUP_THRESHOLD).all(|other| watch(&other.to_string()).is_some()));
         assert!(watch("greedy").is_none());
         held.pop();
@@ -210,16 +249,22 @@ mod tests {
     #[tokio::test]
     async fn transfers_have_a_limit_of_their_own() {
         let limit = InflightLimiter::default().user_limit(&user("greedy"));
-        let _held = futures::future::join_all((0..MAX_TRANSFERS).map(|_| limit.acquire_transfer())).await;
-        assert!(limit.acquire_transfer().now_or_never().is_none(), "it waits");
+        let _held =
+            futures::future::join_all((0..MAX_TRANSFERS).map(|_| limit.acquire_transfer())).await;
+        assert!(
+            limit.acquire_transfer().now_or_never().is_none(),
+            "it waits"
+        );
         assert!(limit.acquire().await.is_some());
     }
 
     #[tokio::test]
     async fn administrators_have_no_limit() {
         let limiter = InflightLimiter::default();
-        let admin =
-            limiter.user_limit(&User::authenticated("admin", &[apiserver_core::user::MASTERS.to_owned()]));
+        let admin = limiter.user_limit(&User::authenticated(
+            "admin",
+            &[apiserver_core::user::MASTERS.to_owned()],
+        ));
         let held = fill(&admin).await;
         assert!(admin.acquire().await.is_some());
         drop(held);

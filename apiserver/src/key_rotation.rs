@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::status::Status;
 use admin_types::RotateKeyRequest;
 use admin_types::keys::KeyReport;
+use api::status::Status;
 use apiserver_core::errors::{self, ApiError};
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::keyring::{KeyId as _, KeyUsers, Keyring};
@@ -60,7 +60,12 @@ enum StepError {
 /// Reconciles until the server stops.
 pub(crate) async fn run(state: Arc<ServerState>) {
     let mut progress = RotationState::default();
-    while state.stop.run_until_cancelled(tokio::time::sleep(RECONCILE_INTERVAL)).await.is_some() {
+    while state
+        .stop
+        .run_until_cancelled(tokio::time::sleep(RECONCILE_INTERVAL))
+        .await
+        .is_some()
+    {
         reconcile(&state, &mut progress).await;
     }
 }
@@ -68,14 +73,19 @@ pub(crate) async fn run(state: Arc<ServerState>) {
 /// Reconciles once. Errors are logged; the next reconciliation tries again.
 pub(crate) async fn reconcile(state: &ServerState, progress: &mut RotationState) {
     if let Err(error) = step(state, progress).await {
-        tracing::warn!(error = &error as &dyn std::error::Error, "key rotation step failed, will retry");
+        tracing::warn!(
+            error = &error as &dyn std::error::Error,
+            "key rotation step failed, will retry"
+        );
     }
 }
 
 async fn step(state: &ServerState, progress: &mut RotationState) -> Result<(), StepError> {
     let snapshot = state.store.snapshot();
     let stored = Keyring::read(&snapshot);
-    if let Some((revision, keyring)) = stored.as_ref().filter(|(revision, _)| *revision != progress.revision)
+    if let Some((revision, keyring)) = stored
+        .as_ref()
+        .filter(|(revision, _)| *revision != progress.revision)
     {
         if state.ca.apply_keyring(keyring)? {
             state.tls.renew()?;
@@ -83,7 +93,12 @@ async fn step(state: &ServerState, progress: &mut RotationState) -> Result<(), S
             config.signing_keys = state.ca.signing_keys();
             state.config.store(Arc::new(config));
         }
-        if state.ca.store_keys().first().is_none_or(|key| key.number < keyring.store_key) {
+        if state
+            .ca
+            .store_keys()
+            .first()
+            .is_none_or(|key| key.number < keyring.store_key)
+        {
             // The key must be on disk before anything is encrypted with it.
             state.ca.make_store_key(keyring.store_key)?;
         }
@@ -93,10 +108,18 @@ async fn step(state: &ServerState, progress: &mut RotationState) -> Result<(), S
     let member = state.store.leadership().borrow().member;
     let report = report(state);
     if progress.report.as_ref() != Some(&report) {
-        state.store.commit(Txn::put(storage_keys::key_report(member), serde_json::to_vec(&report)?)).await?;
+        state
+            .store
+            .commit(Txn::put(
+                storage_keys::key_report(member),
+                serde_json::to_vec(&report)?,
+            ))
+            .await?;
         progress.report = Some(report);
     }
-    let Some((revision, keyring)) = stored else { return Ok(()) };
+    let Some((revision, keyring)) = stored else {
+        return Ok(());
+    };
     let in_progress = keyring.ca.next.is_some()
         || keyring.token_key.next.is_some()
         || !keyring.ca.retired.is_empty()
@@ -106,8 +129,13 @@ async fn step(state: &ServerState, progress: &mut RotationState) -> Result<(), S
         return Ok(());
     }
     let key_users = key_users(state).await;
-    let (start, mut detector) = progress.clock.unwrap_or_else(|| (Instant::now(), StepDetector::default()));
-    let now = ClockReading { moment: start.elapsed(), wall: Timestamp::now() };
+    let (start, mut detector) = progress
+        .clock
+        .unwrap_or_else(|| (Instant::now(), StepDetector::default()));
+    let now = ClockReading {
+        moment: start.elapsed(),
+        wall: Timestamp::now(),
+    };
     let next = match detector.observe(now) {
         Some(step) => Some(keyring.shifted(step.size)),
         None => keyring.advanced(&key_users, now.wall),
@@ -123,16 +151,29 @@ async fn step(state: &ServerState, progress: &mut RotationState) -> Result<(), S
 }
 
 /// Makes the store use its newest encryption key, and deletes keys that no file uses any more.
-async fn rotate_store_key(state: &ServerState, progress: &mut RotationState) -> Result<(), StepError> {
+async fn rotate_store_key(
+    state: &ServerState,
+    progress: &mut RotationState,
+) -> Result<(), StepError> {
     let keys = state.ca.store_keys();
-    let [newest, _, ..] = &keys[..] else { return Ok(()) };
-    if progress.rekeyed_at.is_none_or(|at| at.elapsed() >= REKEY_RETRY_INTERVAL) {
+    let [newest, _, ..] = &keys[..] else {
+        return Ok(());
+    };
+    if progress
+        .rekeyed_at
+        .is_none_or(|at| at.elapsed() >= REKEY_RETRY_INTERVAL)
+    {
         progress.rekeyed_at = Some(Instant::now());
-        state.store.rotate_key(store::EncryptionKey::new(newest.id(), *newest.material)).await?;
+        state
+            .store
+            .rotate_key(store::EncryptionKey::new(newest.id(), *newest.material))
+            .await?;
     }
     let in_use = state.store.key_ids().await?;
     if keys.iter().skip(1).any(|key| !in_use.contains(&key.id())) {
-        state.ca.drop_store_keys(|key| !in_use.contains(&key.id()))?;
+        state
+            .ca
+            .drop_store_keys(|key| !in_use.contains(&key.id()))?;
         progress.rekeyed_at = None;
     }
     Ok(())
@@ -143,7 +184,11 @@ fn report(state: &ServerState) -> KeyReport {
     let keyring = state.ca.keyring();
     let certificate = state.tls.certificate();
     KeyReport {
-        trusted_cas: keyring.ca.trusted_keys().map(|key| key.id().to_owned()).collect(),
+        trusted_cas: keyring
+            .ca
+            .trusted_keys()
+            .map(|key| key.id().to_owned())
+            .collect(),
         issuer: certificate.issuer,
         expires: Timestamp::try_from(certificate.not_after).unwrap_or(Timestamp::MAX),
         token_keys: state
@@ -159,15 +204,27 @@ fn report(state: &ServerState) -> KeyReport {
 
 /// Returns the members of the cluster and their key reports.
 pub(crate) async fn key_users(state: &ServerState) -> KeyUsers {
-    let members: Vec<(u64, String)> =
-        state.store.members().await.into_iter().map(|member| (member.id, member.name)).collect();
+    let members: Vec<(u64, String)> = state
+        .store
+        .members()
+        .await
+        .into_iter()
+        .map(|member| (member.id, member.name))
+        .collect();
     KeyUsers::read(&state.store.snapshot(), &members)
 }
 
-async fn write(state: &ServerState, keyring: &Keyring, condition: Condition) -> Result<bool, StepError> {
+async fn write(
+    state: &ServerState,
+    keyring: &Keyring,
+    condition: Condition,
+) -> Result<bool, StepError> {
     let txn = Txn::put(storage_keys::KEYRING, serde_json::to_vec(keyring)?)
         .with_condition(storage_keys::KEYRING, condition);
-    Ok(matches!(state.store.commit(txn).await?, TxnOutcome::Committed { .. }))
+    Ok(matches!(
+        state.store.commit(txn).await?,
+        TxnOutcome::Committed { .. }
+    ))
 }
 
 /// Starts the rotation of a key, or stops accepting the previous ones (`prune`).
@@ -214,12 +271,18 @@ pub(crate) async fn start_rotation(
             _ => return Err(errors::no_such_path()),
         };
         if !started {
-            let message = format!("rotation of the {kind} key is already in progress; see `orlop key list`");
+            let message =
+                format!("rotation of the {kind} key is already in progress; see `orlop key list`");
             return Err(errors::conflict(&message));
         }
-        if write(state, &keyring, condition).await.map_err(|error| internal(&error))? {
+        if write(state, &keyring, condition)
+            .await
+            .map_err(|error| internal(&error))?
+        {
             return Ok(());
         }
     }
-    Err(errors::conflict("too many concurrent key changes, please retry"))
+    Err(errors::conflict(
+        "too many concurrent key changes, please retry",
+    ))
 }

@@ -43,7 +43,10 @@ mod tests {
         let first = locks.lock(&one).await;
         let mut second = Box::pin(locks.lock(&one));
         assert!((&mut second).now_or_never().is_none());
-        assert!(locks.lock(&other).now_or_never().is_some(), "another key is not waited for");
+        assert!(
+            locks.lock(&other).now_or_never().is_some(),
+            "another key is not waited for"
+        );
         drop(first);
         assert!(second.now_or_never().is_some());
     }

@@ -58,7 +58,9 @@ pub use apiserver_core::audit::AuditPolicy;
 pub use apiserver_core::overlay_hosts::OverlayConfig;
 pub use apiserver_core::user::{ALERTS, MASTERS};
 pub use apiserver_core::{ApiServerConfig, User};
-pub use apiserver_core::{authn::oidc, fencing, keyring as keys, node_names, restored_cluster, storage_keys};
+pub use apiserver_core::{
+    authn::oidc, fencing, keyring as keys, node_names, restored_cluster, storage_keys,
+};
 pub use audit_log::{AuditOptions, LogRotation};
 pub use backup_runner::{BackupCall, BackupRunner};
 pub use in_process::{Identity, InProcessService};

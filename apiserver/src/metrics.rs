@@ -20,8 +20,8 @@ const MAX_LABEL_SETS: usize = 4096;
 const MAX_NAME_LENGTH: usize = 253;
 
 const BUCKETS: [f64; 23] = [
-    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
-    20.0, 30.0, 45.0, 60.0,
+    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0,
+    10.0, 15.0, 20.0, 30.0, 45.0, 60.0,
 ];
 
 /// Metrics of the API server in this process.
@@ -88,7 +88,10 @@ impl Metrics {
             },
             reading: inflight("readOnly"),
             mutating: inflight("mutating"),
-            connections: metrics::register("orlop_apiserver_open_connections", "Open client connections"),
+            connections: metrics::register(
+                "orlop_apiserver_open_connections",
+                "Open client connections",
+            ),
             handshake_errors: metrics::register(
                 "apiserver_tls_handshake_errors_total",
                 "Number of failed TLS handshakes",
@@ -134,21 +137,35 @@ impl Metrics {
         info: &RequestInfo,
         audit: Option<Arc<RequestAudit>>,
     ) -> LongRunningGuard {
-        let verb = if info.verb == RequestVerb::Watch { "WATCH" } else { "CONNECT" };
+        let verb = if info.verb == RequestVerb::Watch {
+            "WATCH"
+        } else {
+            "CONNECT"
+        };
         let gauge = self.longrunning.get(info, verb);
         gauge.inc();
-        LongRunningGuard { gauge, _audit: audit }
+        LongRunningGuard {
+            gauge,
+            _audit: audit,
+        }
     }
 
     #[cold]
     fn recorder(&self, key: &str, info: &RequestInfo, code: u16) -> Arc<RequestRecorder> {
         let mut recorders = self.recorders.write();
-        let names = [&info.group, &info.version, &info.resource, &info.subresource];
+        let names = [
+            &info.group,
+            &info.version,
+            &info.resource,
+            &info.subresource,
+        ];
         let has_names = recorders.len() < MAX_LABEL_SETS && names.iter().all(|name| is_name(name));
         let dry_run = if info.options.dry_run { "All" } else { "" };
         let labels = labels(info, verb(info), has_names).with("dry_run", dry_run);
         let recorder = Arc::new(RequestRecorder {
-            requests: self.requests.get_or_create_owned(&labels.with("code", &code.to_string())),
+            requests: self
+                .requests
+                .get_or_create_owned(&labels.with("code", &code.to_string())),
             duration: self.durations.get_or_create_owned(&labels),
         });
         if has_names {
@@ -160,11 +177,15 @@ impl Metrics {
 
 impl LongRunningGauges {
     fn get(&self, info: &RequestInfo, verb: &str) -> Gauge {
-        let known = self.gauges.get(&labels(info, verb, true)).map(|gauge| Gauge::clone(&gauge));
+        let known = self
+            .gauges
+            .get(&labels(info, verb, true))
+            .map(|gauge| Gauge::clone(&gauge));
         known.unwrap_or_else(|| {
             let mut label_sets = self.label_sets.lock();
             *label_sets = label_sets.saturating_add(1);
-            self.gauges.get_or_create_owned(&labels(info, verb, *label_sets <= MAX_LABEL_SETS))
+            self.gauges
+                .get_or_create_owned(&labels(info, verb, *label_sets <= MAX_LABEL_SETS))
         })
     }
 }
@@ -181,15 +202,23 @@ pub(crate) fn text(raft: LeaderStatus) -> String {
     let help = "1 if this server is the Raft leader, otherwise 0";
     store.add_value("orlop_store_is_leader", help, f64::from(raft.leads()));
     let help = "Leadership transfers because of a slow or full disk";
-    store.add_value("orlop_store_leader_transfers_total", help, raft.leader_transfers as f64);
+    store.add_value(
+        "orlop_store_leader_transfers_total",
+        help,
+        raft.leader_transfers as f64,
+    );
     metrics::text() + &store.text()
 }
 
 /// Returns the labels of a request. Without `has_names`, the parts that the client has chosen are "other".
 fn labels(info: &RequestInfo, verb: &str, has_names: bool) -> Labels {
-    let [group, version, resource, subresource] =
-        [&info.group, &info.version, &info.resource, &info.subresource]
-            .map(|name| if has_names { name.as_str() } else { "other" });
+    let [group, version, resource, subresource] = [
+        &info.group,
+        &info.version,
+        &info.resource,
+        &info.subresource,
+    ]
+    .map(|name| if has_names { name.as_str() } else { "other" });
     Labels::new([
         ("component", "apiserver"),
         ("group", group),
@@ -204,7 +233,9 @@ fn labels(info: &RequestInfo, verb: &str, has_names: bool) -> Labels {
 /// Returns whether a part of a path can be the name of a group, version, resource or subresource.
 fn is_name(text: &str) -> bool {
     text.len() <= MAX_NAME_LENGTH
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
 }
 
 fn verb(info: &RequestInfo) -> &'static str {
@@ -224,7 +255,11 @@ fn verb(info: &RequestInfo) -> &'static str {
 }
 
 fn scope(info: &RequestInfo) -> &'static str {
-    match (info.is_resource, info.name.is_empty(), info.namespace.is_empty()) {
+    match (
+        info.is_resource,
+        info.name.is_empty(),
+        info.namespace.is_empty(),
+    ) {
         (false, ..) => "",
         (true, false, _) => "resource",
         (true, true, false) => "namespace",
@@ -238,20 +273,32 @@ mod tests {
 
     /// Records a request twice, and returns the line of its counter. No other test uses the status code.
     fn record_twice(path: &str, code: u16) -> String {
-        let info = RequestInfo::parse(&http::Method::GET, path, "").unwrap_or_else(|_| panic!("parsed"));
+        let info =
+            RequestInfo::parse(&http::Method::GET, path, "").unwrap_or_else(|_| panic!("parsed"));
         METRICS.record(&info, code, Duration::from_millis(1));
         METRICS.record(&info, code, Duration::from_millis(1));
         let text = text(LeaderStatus::default());
         let code = format!("code=\"{code}\"");
-        assert!(text.contains("apiserver_request_duration_seconds_bucket{"), "{text}");
-        let mut lines = text.lines().filter(|line| line.starts_with("apiserver_request_total{"));
-        lines.find(|line| line.contains(&code)).expect("a line").to_owned()
+        assert!(
+            text.contains("apiserver_request_duration_seconds_bucket{"),
+            "{text}"
+        );
+        let mut lines = text
+            .lines()
+            .filter(|line| line.starts_with("apiserver_request_total{"));
+        lines
+            .find(|line| line.contains(&code))
+            .expect("a line")
+            .to_owned()
     }
 
     #[test]
     fn requests_are_counted_under_upstream_names() {
         let line = record_twice("/api/v1/namespaces/default/pods/web", 298);
-        assert!(line.contains("verb=\"GET\"") && line.contains("resource=\"pods\""), "{line}");
+        assert!(
+            line.contains("verb=\"GET\"") && line.contains("resource=\"pods\""),
+            "{line}"
+        );
         assert!(line.ends_with(" 2"), "{line}");
     }
 
@@ -259,25 +306,45 @@ mod tests {
     fn text_that_is_no_name_does_not_become_a_label() {
         for (resource, code) in [("a%22b".to_owned(), 497), ("a".repeat(254), 498)] {
             let line = record_twice(&format!("/api/v1/{resource}"), code);
-            assert!(line.contains(",resource=\"other\"") && line.ends_with(" 2"), "{line}");
+            assert!(
+                line.contains(",resource=\"other\"") && line.ends_with(" 2"),
+                "{line}"
+            );
         }
     }
 
     #[test]
     fn watches_of_further_resources_share_one_series() {
-        let gauges = LongRunningGauges { label_sets: Mutex::new(MAX_LABEL_SETS - 1), ..Default::default() };
+        let gauges = LongRunningGauges {
+            label_sets: Mutex::new(MAX_LABEL_SETS - 1),
+            ..Default::default()
+        };
         let watch = |plural: &str| {
-            let info = RequestInfo::parse(&http::Method::GET, &format!("/apis/example.com/v1/{plural}"), "");
-            gauges.get(&info.unwrap_or_else(|_| panic!("parsed")), "WATCH").inc()
+            let info = RequestInfo::parse(
+                &http::Method::GET,
+                &format!("/apis/example.com/v1/{plural}"),
+                "",
+            );
+            gauges
+                .get(&info.unwrap_or_else(|_| panic!("parsed")), "WATCH")
+                .inc()
         };
         assert_eq!(["a", "b", "c", "d", "a"].map(watch), [0, 0, 1, 2, 1]);
     }
 
     #[test]
     fn raft_state_is_exported() {
-        let text =
-            text(LeaderStatus { member: 2, leader: Some(2), term: 7, leader_transfers: 3, members: 3 });
+        let text = text(LeaderStatus {
+            member: 2,
+            leader: Some(2),
+            term: 7,
+            leader_transfers: 3,
+            members: 3,
+        });
         assert!(text.contains("\norlop_store_is_leader 1\n"), "{text}");
-        assert!(text.contains("\norlop_store_leader_transfers_total 3\n"), "{text}");
+        assert!(
+            text.contains("\norlop_store_leader_transfers_total 3\n"),
+            "{text}"
+        );
     }
 }

@@ -66,7 +66,9 @@ impl OidcAuthenticator {
     /// # Errors
     /// If the CA certificates for an issuer cannot be read.
     pub(crate) fn new(issuers: Vec<OidcIssuer>) -> Result<OidcAuthenticator, OidcSetupError> {
-        let known = issuers.into_iter().map(|issuer| IssuerState::new(issuer).map(Arc::new));
+        let known = issuers
+            .into_iter()
+            .map(|issuer| IssuerState::new(issuer).map(Arc::new));
         known.collect::<Result<_, _>>().map(OidcAuthenticator)
     }
 
@@ -79,14 +81,20 @@ impl OidcAuthenticator {
     }
 
     /// Returns the user that a token identifies, or `None` if the token belongs to none of these issuers.
-    pub(crate) fn authenticate(&self, token: &str, now: Timestamp) -> Option<Result<User, IdTokenError>> {
+    pub(crate) fn authenticate(
+        &self,
+        token: &str,
+        now: Timestamp,
+    ) -> Option<Result<User, IdTokenError>> {
         let state = self.issuer_of(token)?;
         Some(
             state
                 .keys
                 .load()
                 .as_ref()
-                .map_or(Err(IdTokenError::NoKeys), |keys| state.issuer.verify(token, keys, now)),
+                .map_or(Err(IdTokenError::NoKeys), |keys| {
+                    state.issuer.verify(token, keys, now)
+                }),
         )
     }
 
@@ -107,11 +115,16 @@ impl OidcAuthenticator {
         let each = self.0.iter().map(|state| async {
             loop {
                 state.refresh().await;
-                let pause = if state.keys.load().is_some() { REFRESH_INTERVAL } else { MIN_FETCH_INTERVAL };
+                let pause = if state.keys.load().is_some() {
+                    REFRESH_INTERVAL
+                } else {
+                    MIN_FETCH_INTERVAL
+                };
                 tokio::time::sleep(pause).await;
             }
         });
-        stop.run_until_cancelled(futures::future::join_all(each)).await;
+        stop.run_until_cancelled(futures::future::join_all(each))
+            .await;
     }
 }
 
@@ -127,7 +140,9 @@ impl IssuerState {
                     roots.add(certificate.map_err(|_| unreadable())?)?;
                 }
             }
-            None => drop(roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs)),
+            None => drop(
+                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
+            ),
         }
         if roots.is_empty() {
             return Err(unreadable());
@@ -165,12 +180,18 @@ impl IssuerState {
     }
 
     async fn fetch(&self) -> io::Result<JwkSet> {
-        let default_url =
-            format!("{}/.well-known/openid-configuration", self.issuer.url.trim_end_matches('/'));
-        let discovery = self.get(self.issuer.discovery_url.as_deref().unwrap_or(&default_url)).await?;
+        let default_url = format!(
+            "{}/.well-known/openid-configuration",
+            self.issuer.url.trim_end_matches('/')
+        );
+        let discovery = self
+            .get(self.issuer.discovery_url.as_deref().unwrap_or(&default_url))
+            .await?;
         if discovery["issuer"].as_str() != Some(&self.issuer.url) {
             let found = &discovery["issuer"];
-            return Err(Error::other(format!("discovery document has a different issuer: {found}")));
+            return Err(Error::other(format!(
+                "discovery document has a different issuer: {found}"
+            )));
         }
         let uri = discovery["jwks_uri"]
             .as_str()
@@ -182,9 +203,15 @@ impl IssuerState {
         let uri: Uri = url.parse().map_err(Error::other)?;
         let host = uri.host().filter(|_| uri.scheme_str() == Some("https"));
         let host = host.ok_or_else(|| Error::other(format!("{url:?} is not an https URL")))?;
-        let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        let name = host
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_owned();
         let stream = TcpStream::connect((name.as_str(), uri.port_u16().unwrap_or(443))).await?;
-        let stream = self.tls.connect(ServerName::try_from(name).map_err(Error::other)?, stream).await?;
+        let stream = self
+            .tls
+            .connect(ServerName::try_from(name).map_err(Error::other)?, stream)
+            .await?;
         let (mut sender, connection) = hosthttp::connect(stream).await.map_err(Error::other)?;
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let authority = uri.authority().map_or(host, |authority| authority.as_str());
@@ -194,13 +221,22 @@ impl IssuerState {
             .body(Empty::<Bytes>::new())
             .map_err(Error::other)?;
         let exchange = async {
-            let response =
-                sender.send_request(request.map(hosthttp::box_body)).await.map_err(Error::other)?;
+            let response = sender
+                .send_request(request.map(hosthttp::box_body))
+                .await
+                .map_err(Error::other)?;
             if response.status() != StatusCode::OK {
-                return Err(Error::other(format!("{url} returned HTTP {}", response.status())));
+                return Err(Error::other(format!(
+                    "{url} returned HTTP {}",
+                    response.status()
+                )));
             }
-            let body = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES).collect().await;
-            let body = body.map_err(|error| Error::other(error.to_string()))?.to_bytes();
+            let body = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES)
+                .collect()
+                .await;
+            let body = body
+                .map_err(|error| Error::other(error.to_string()))?
+                .to_bytes();
             serde_json::from_slice(&body).map_err(Error::other)
         };
         // The request makes progress only while the connection is polled.

@@ -57,13 +57,20 @@ impl OpenApiCache {
         let path = path.trim_end_matches('/');
         let accepts = |part: &str| {
             let values = headers.get_all(header::ACCEPT);
-            values.iter().filter_map(|value| value.to_str().ok()).any(|value| value.contains(part))
+            values
+                .iter()
+                .filter_map(|value| value.to_str().ok())
+                .any(|value| value.contains(part))
         };
         if path == "/openapi/v3" {
             return v3_index(config, crds, aggregated);
         }
         let as_protobuf = path == "/openapi/v2" && accepts(V2_PROTOBUF_PART);
-        let key = if as_protobuf { "/openapi/v2 protobuf" } else { path };
+        let key = if as_protobuf {
+            "/openapi/v2 protobuf"
+        } else {
+            path
+        };
         let crd_revision = crd_revision(crds, path);
         let known = self.0.lock().get(key).cloned();
         let document = match known.filter(|known| known.crd_revision == crd_revision) {
@@ -91,16 +98,20 @@ impl OpenApiCache {
 /// Returns the revision of the CRDs in a document; 0 if it contains none.
 fn crd_revision(crds: &CrdIndex, path: &str) -> u64 {
     let has_crds = match path.strip_prefix("/openapi/v3/") {
-        Some(requested) => {
-            crds.resources().any(|resource| openapi::v3_path(&resource.group, &resource.version) == requested)
-        }
+        Some(requested) => crds
+            .resources()
+            .any(|resource| openapi::v3_path(&resource.group, &resource.version) == requested),
         None => crds.resources().next().is_some(),
     };
     if has_crds { crds.revision() } else { 0 }
 }
 
 /// Lists the v3 documents, each with a hash that changes whenever the document may have changed.
-fn v3_index(config: &ApiServerConfig, crds: &CrdIndex, aggregated: &[(String, String)]) -> CoreResponse {
+fn v3_index(
+    config: &ApiServerConfig,
+    crds: &CrdIndex,
+    aggregated: &[(String, String)],
+) -> CoreResponse {
     let paths: Vec<String> = v3_paths(crds).map(|(path, ..)| path).collect();
     let hash = |path: &String| {
         let crd_revision = crd_revision(crds, &format!("/openapi/v3/{path}"));
@@ -109,19 +120,34 @@ fn v3_index(config: &ApiServerConfig, crds: &CrdIndex, aggregated: &[(String, St
         openapi::hash(format!("{served}+{program} {crd_revision} {path}").as_bytes())
     };
     let hashes: Vec<String> = paths.iter().map(hash).collect();
-    let documents = paths.iter().map(String::as_str).zip(hashes.iter().map(String::as_str));
-    let documents = documents.chain(aggregated.iter().map(|(path, hash)| (path.as_str(), hash.as_str())));
+    let documents = paths
+        .iter()
+        .map(String::as_str)
+        .zip(hashes.iter().map(String::as_str));
+    let documents = documents.chain(
+        aggregated
+            .iter()
+            .map(|(path, hash)| (path.as_str(), hash.as_str())),
+    );
     CoreResponse::document(StatusCode::OK, &openapi::v3_index(documents))
 }
 
 /// Returns (path, group, version) of all v3 documents.
 fn v3_paths(crds: &CrdIndex) -> impl Iterator<Item = (String, String, String)> {
-    let mut versions: BTreeSet<(String, String)> =
-        orlop_registry::stored().map(|it| (it.group.to_string(), it.version.to_string())).collect();
+    let mut versions: BTreeSet<(String, String)> = orlop_registry::stored()
+        .map(|it| (it.group.to_string(), it.version.to_string()))
+        .collect();
     for group in crds.groups() {
-        versions.extend(group.versions.iter().map(|version| (group.name.to_string(), version.to_string())));
+        versions.extend(
+            group
+                .versions
+                .iter()
+                .map(|version| (group.name.to_string(), version.to_string())),
+        );
     }
-    versions.into_iter().map(|(group, version)| (openapi::v3_path(&group, &version), group, version))
+    versions
+        .into_iter()
+        .map(|(group, version)| (openapi::v3_path(&group, &version), group, version))
 }
 
 fn generate(
@@ -139,9 +165,18 @@ fn generate(
             let resources: Vec<&Resource> = registry
                 .of_version(&group, &api_version)
                 .chain(crds.of_version(&group, &api_version))
-                .chain(orlop_registry::stored().filter(|it| it.group == group && it.version == api_version))
+                .chain(
+                    orlop_registry::stored()
+                        .filter(|it| it.group == group && it.version == api_version),
+                )
                 .collect();
-            ("application/json", schemas.openapi_v3(&resources, &version).to_string().into_bytes())
+            (
+                "application/json",
+                schemas
+                    .openapi_v3(&resources, &version)
+                    .to_string()
+                    .into_bytes(),
+            )
         }
         None if path == "/openapi/v2" => {
             let custom: Vec<&Resource> = crds.resources().chain(orlop_registry::stored()).collect();
@@ -155,27 +190,46 @@ fn generate(
     };
     let etag = format!("\"{}\"", openapi::hash(&bytes));
     let compressed = compression::gzip(&bytes)?;
-    Some(OpenApiDocument { crd_revision: crd_revision(crds, path), content_type, compressed, etag })
+    Some(OpenApiDocument {
+        crd_revision: crd_revision(crds, path),
+        content_type,
+        compressed,
+        etag,
+    })
 }
 
 // === impl OpenApiDocument ===
 
 impl OpenApiDocument {
     fn response(&self, headers: &HeaderMap) -> CoreResponse {
-        let not_modified =
-            headers.get(header::IF_NONE_MATCH).is_some_and(|etag| etag.as_bytes() == self.etag.as_bytes());
+        let not_modified = headers
+            .get(header::IF_NONE_MATCH)
+            .is_some_and(|etag| etag.as_bytes() == self.etag.as_bytes());
         let mut response = CoreResponse {
-            status: if not_modified { StatusCode::NOT_MODIFIED } else { StatusCode::OK },
+            status: if not_modified {
+                StatusCode::NOT_MODIFIED
+            } else {
+                StatusCode::OK
+            },
             content_type: self.content_type,
-            headers: vec![(header::VARY, HeaderValue::from_static("Accept-Encoding, Accept"))],
+            headers: vec![(
+                header::VARY,
+                HeaderValue::from_static("Accept-Encoding, Accept"),
+            )],
             body: BodyChunks::One(Bytes::new()),
         };
-        response.headers.extend(HeaderValue::from_str(&self.etag).ok().map(|etag| (header::ETAG, etag)));
+        response.headers.extend(
+            HeaderValue::from_str(&self.etag)
+                .ok()
+                .map(|etag| (header::ETAG, etag)),
+        );
         if not_modified {
             return response;
         }
         if compression::accepts_gzip(headers) {
-            response.headers.push((header::CONTENT_ENCODING, HeaderValue::from_static("gzip")));
+            response
+                .headers
+                .push((header::CONTENT_ENCODING, HeaderValue::from_static("gzip")));
             response.body = BodyChunks::One(self.compressed.clone());
             return response;
         }
@@ -197,12 +251,25 @@ mod tests {
     #[test]
     fn documents_with_outdated_crds_are_removed() {
         let cache = OpenApiCache::default();
-        for (key, crd_revision) in [("built-in", 0), ("deleted", 1), ("current", 2), ("other", 2)] {
+        for (key, crd_revision) in [
+            ("built-in", 0),
+            ("deleted", 1),
+            ("current", 2),
+            ("other", 2),
+        ] {
             let (compressed, etag) = Default::default();
-            let document = OpenApiDocument { crd_revision, content_type: "", compressed, etag };
+            let document = OpenApiDocument {
+                crd_revision,
+                content_type: "",
+                compressed,
+                etag,
+            };
             cache.insert(key, Arc::new(document), crd_revision);
         }
-        assert_eq!(Vec::from_iter(cache.0.lock().keys()), ["built-in", "current", "other"]);
+        assert_eq!(
+            Vec::from_iter(cache.0.lock().keys()),
+            ["built-in", "current", "other"]
+        );
     }
 
     #[test]
@@ -213,20 +280,37 @@ mod tests {
             documents.respond(&config, &CrdIndex::default(), &[], path, headers)
         };
         let index: serde_json::Value =
-            serde_json::from_slice(&get("/openapi/v3", &HeaderMap::new()).body.to_bytes()).expect("JSON");
+            serde_json::from_slice(&get("/openapi/v3", &HeaderMap::new()).body.to_bytes())
+                .expect("JSON");
         let paths = index["paths"].as_object().expect("paths");
-        assert!(paths.contains_key("apis/apps/v1") && paths.contains_key("api/v1"), "{index}");
+        assert!(
+            paths.contains_key("apis/apps/v1") && paths.contains_key("api/v1"),
+            "{index}"
+        );
         let apps = get("/openapi/v3/apis/apps/v1", &HeaderMap::new());
-        let parsed: serde_json::Value = serde_json::from_slice(&apps.body.to_bytes()).expect("JSON");
+        let parsed: serde_json::Value =
+            serde_json::from_slice(&apps.body.to_bytes()).expect("JSON");
         assert_eq!(parsed["openapi"], "3.0.0");
-        let (_, etag) = apps.headers.iter().find(|(name, _)| name == header::ETAG).expect("an ETag");
+        let (_, etag) = apps
+            .headers
+            .iter()
+            .find(|(name, _)| name == header::ETAG)
+            .expect("an ETag");
         let mut headers = HeaderMap::new();
         headers.insert(header::IF_NONE_MATCH, etag.clone());
-        assert_eq!(get("/openapi/v3/apis/apps/v1", &headers).status, StatusCode::NOT_MODIFIED);
+        assert_eq!(
+            get("/openapi/v3/apis/apps/v1", &headers).status,
+            StatusCode::NOT_MODIFIED
+        );
         assert!(paths.contains_key("apis/orlop.dev/v1"), "{index}");
-        let own = get("/openapi/v3/apis/orlop.dev/v1", &HeaderMap::new()).body.to_bytes();
+        let own = get("/openapi/v3/apis/orlop.dev/v1", &HeaderMap::new())
+            .body
+            .to_bytes();
         assert!(String::from_utf8_lossy(&own).contains("dev.orlop.v1.Image"));
-        assert_eq!(get("/openapi/v3/apis/nonsense/v1", &headers).status, StatusCode::NOT_FOUND);
+        assert_eq!(
+            get("/openapi/v3/apis/nonsense/v1", &headers).status,
+            StatusCode::NOT_FOUND
+        );
     }
 
     #[test]
@@ -234,7 +318,10 @@ mod tests {
         let config = ApiServerConfig::new(vec![SigningKey::from_seed(&[7; 32]).expect("a key")]);
         let documents = OpenApiCache::default();
         let get = |crds: &CrdIndex, path: &str| {
-            documents.respond(&config, crds, &[], path, &HeaderMap::new()).body.to_bytes()
+            documents
+                .respond(&config, crds, &[], path, &HeaderMap::new())
+                .body
+                .to_bytes()
         };
         let definition = |color: &str| {
             let definition = serde_json::json!({
@@ -253,12 +340,16 @@ mod tests {
         let index = get(&crds, "/openapi/v3");
         let first = get(&crds, path);
         assert!(String::from_utf8_lossy(&first).contains("\"red\""));
-        assert!(String::from_utf8_lossy(&get(&crds, "/openapi/v2")).contains("com.example.v1.Widget"));
+        assert!(
+            String::from_utf8_lossy(&get(&crds, "/openapi/v2")).contains("com.example.v1.Widget")
+        );
         crds.put(&key, &definition("blue"), Some(&definition("red")), 2);
         assert_ne!(get(&crds, "/openapi/v3"), index);
         assert!(String::from_utf8_lossy(&get(&crds, path)).contains("\"blue\""));
         crds.remove(&key, 3);
         assert!(!String::from_utf8_lossy(&get(&crds, "/openapi/v3")).contains("example.com"));
-        assert!(!String::from_utf8_lossy(&get(&crds, "/openapi/v2")).contains("com.example.v1.Widget"));
+        assert!(
+            !String::from_utf8_lossy(&get(&crds, "/openapi/v2")).contains("com.example.v1.Widget")
+        );
     }
 }

@@ -19,13 +19,21 @@ pub(crate) fn origin(ca: &CertificateAuthority, certificate: &CertificateDer<'_>
     let host = user.filter(|user| tls::has_joined(user) || peer_tls::member(user).is_some());
     let Some(host) = host else { return Origin::Own };
 
-    Origin::of_host(cluster_of(certificate).as_deref(), ca.cluster(), host.node().is_some())
+    Origin::of_host(
+        cluster_of(certificate).as_deref(),
+        ca.cluster(),
+        host.node().is_some(),
+    )
 }
 
 /// Answers a request of a host of another cluster. Returns `None` if the request is handled as usual.
 ///
 /// A node that is taken over can only renew its certificate. So it obeys this cluster only once its former one refuses it.
-pub(crate) fn answer(state: &ServerState, origin: Origin, path: &str) -> Option<Response<ServerBody>> {
+pub(crate) fn answer(
+    state: &ServerState,
+    origin: Origin,
+    path: &str,
+) -> Option<Response<ServerBody>> {
     let message = match (origin, state.ca.restored()) {
         (Origin::Own, _) => return None,
         (Origin::EarlierNode, Some(cluster)) if takes_over(&state.store.snapshot(), cluster) => match path {
@@ -47,7 +55,11 @@ pub(crate) fn answer(state: &ServerState, origin: Origin, path: &str) -> Option<
     };
 
     // With this status, a client goes on to its next server.
-    Some(failure(StatusCode::SERVICE_UNAVAILABLE, OTHER_CLUSTER, &message))
+    Some(failure(
+        StatusCode::SERVICE_UNAVAILABLE,
+        OTHER_CLUSTER,
+        &message,
+    ))
 }
 
 #[cfg(test)]
@@ -63,16 +75,23 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let load = || CertificateAuthority::load_or_create(dir.path()).unwrap();
         let original = load();
-        let copy =
-            load().with_restored(Some(RestoredCluster { id: "6b49-d2".into(), mode: RestoreMode::TakeOver }));
+        let copy = load().with_restored(Some(RestoredCluster {
+            id: "6b49-d2".into(),
+            mode: RestoreMode::TakeOver,
+        }));
 
         let server = |ca: &CertificateAuthority| {
-            ca.issue_in_memory("system:orlop:server:4", "system:orlop:servers").unwrap().cert_der
+            ca.issue_in_memory("system:orlop:server:4", "system:orlop:servers")
+                .unwrap()
+                .cert_der
         };
         assert_eq!(origin(&copy, &server(&copy)), Origin::Own);
         assert_eq!(origin(&copy, &server(&original)), Origin::Other);
         assert_eq!(origin(&original, &server(&copy)), Origin::Other);
-        assert_eq!(origin(&copy, &original.issue_administrator("a").unwrap().cert_der), Origin::Own);
+        assert_eq!(
+            origin(&copy, &original.issue_administrator("a").unwrap().cert_der),
+            Origin::Own
+        );
 
         let name = ServerName::try_from(server_name(copy.cluster())).unwrap();
         let has_name = |ca: &CertificateAuthority| {

@@ -43,7 +43,11 @@ enum ConnectError {
 impl PeerConnector {
     /// Returns the connector of a member.
     pub fn new(ca: Arc<CertificateAuthority>, member: u64) -> PeerConnector {
-        PeerConnector { ca, member, other_addresses: Box::new(|_| Vec::new()) }
+        PeerConnector {
+            ca,
+            member,
+            other_addresses: Box::new(|_| Vec::new()),
+        }
     }
 
     /// Sets the source of [`Connector::other_addresses`].
@@ -52,7 +56,10 @@ impl PeerConnector {
         self,
         source: impl Fn(u64) -> Vec<String> + Send + Sync + 'static,
     ) -> PeerConnector {
-        PeerConnector { other_addresses: Box::new(source), ..self }
+        PeerConnector {
+            other_addresses: Box::new(source),
+            ..self
+        }
     }
 
     fn config(&self) -> Result<ClientConfig, ConnectError> {
@@ -69,7 +76,8 @@ impl PeerConnector {
 impl Connector for PeerConnector {
     fn tls(&self) -> io::Result<PeerTls> {
         let config = self.config().map_err(io::Error::other)?;
-        let name = ServerName::try_from(server_name(self.ca.cluster())).map_err(io::Error::other)?;
+        let name =
+            ServerName::try_from(server_name(self.ca.cluster())).map_err(io::Error::other)?;
         Ok(PeerTls { config, name })
     }
 
@@ -78,7 +86,9 @@ impl Connector for PeerConnector {
     }
 
     fn is_other_member(&self, certificate: &CertificateDer<'_>, member: u64) -> bool {
-        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return true };
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
+            return true;
+        };
         let extension = parsed.subject_alternative_name().ok().flatten();
         extension.iter().flat_map(|it| &it.value.general_names).any(|name| {
             matches!(name, GeneralName::DNSName(name) if name.ends_with(MEMBER_SUFFIX) && *name != member_name(member))
@@ -106,8 +116,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let ca = Arc::new(CertificateAuthority::load_or_create(dir.path()).unwrap());
         let connector = PeerConnector::new(ca.clone(), 1);
-        let is_other =
-            |names: &[String]| connector.is_other_member(&ca.issue_server(names).unwrap().cert_der, 2);
+        let is_other = |names: &[String]| {
+            connector.is_other_member(&ca.issue_server(names).unwrap().cert_der, 2)
+        };
         assert!(is_other(&[member_name(1)]) && is_other(&[member_name(12)]));
         assert!(!is_other(&[member_name(2)]) && !is_other(&[]));
     }

@@ -34,7 +34,8 @@ use files::{check_pair, create_private_dir, damaged, load_or_create_secret, pars
 use front_proxy::FrontProxyCa;
 use issue::ca_params;
 use key_files::{
-    first_keyring, keyring_file, read_keyring, store_key_file, store_key_numbers, store_keys, write_keyring,
+    first_keyring, keyring_file, read_keyring, store_key_file, store_key_numbers, store_keys,
+    write_keyring,
 };
 
 /// Lifetime of a short-lived client certificate.
@@ -199,7 +200,11 @@ impl CertificateAuthority {
         if self.current.load().keyring == *keyring {
             return Ok(false);
         }
-        let keys = LoadedKeys::new(keyring.clone(), self.current.load().store_keys.clone(), &self.dir)?;
+        let keys = LoadedKeys::new(
+            keyring.clone(),
+            self.current.load().store_keys.clone(),
+            &self.dir,
+        )?;
         write_keyring(&self.dir, keyring)?;
         self.replace(keys);
         Ok(true)
@@ -213,7 +218,11 @@ impl CertificateAuthority {
         let _guard = self.write_lock.lock();
         match read_keyring(&self.dir)? {
             Some(keyring) if keyring != self.current.load().keyring => {
-                self.replace(LoadedKeys::new(keyring, self.current.load().store_keys.clone(), &self.dir)?);
+                self.replace(LoadedKeys::new(
+                    keyring,
+                    self.current.load().store_keys.clone(),
+                    &self.dir,
+                )?);
                 Ok(())
             }
             _ => Ok(()),
@@ -237,7 +246,13 @@ impl CertificateAuthority {
 
     /// Returns the certificates of all trusted CAs in PEM format, the issuing one first.
     pub fn ca_pem(&self) -> String {
-        self.current.load().keyring.ca.trusted_keys().map(|ca| ca.certificate.as_str()).collect()
+        self.current
+            .load()
+            .keyring
+            .ca
+            .trusted_keys()
+            .map(|ca| ca.certificate.as_str())
+            .collect()
     }
 
     /// Returns all trusted CAs.
@@ -286,7 +301,11 @@ impl CertificateAuthority {
 
     fn read_store_keys(&self) -> Result<(), PkiError> {
         let keyring = self.current.load().keyring.clone();
-        self.current.store(Arc::new(LoadedKeys::new(keyring, store_keys(&self.dir)?, &self.dir)?));
+        self.current.store(Arc::new(LoadedKeys::new(
+            keyring,
+            store_keys(&self.dir)?,
+            &self.dir,
+        )?));
         Ok(())
     }
 
@@ -299,7 +318,9 @@ impl CertificateAuthority {
         let key = KeyPair::generate().map_err(error)?;
         let params = ca_params();
         let certificate = params.self_signed(&key).map_err(error)?;
-        let cross_signed = params.signed_by(&key, &self.current.load().issuer).map_err(error)?;
+        let cross_signed = params
+            .signed_by(&key, &self.current.load().issuer)
+            .map_err(error)?;
         Ok(CaKey {
             id: id(certificate.der()),
             certificate: certificate.pem(),
@@ -319,7 +340,8 @@ pub fn new_token_key() -> Result<TokenKey, PkiError> {
 
 /// Creates a P-256 key in PKCS#8 format.
 fn generate_token_key() -> Result<Zeroizing<Vec<u8>>, PkiError> {
-    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|_| JwtError::Random)?;
+    let key =
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|_| JwtError::Random)?;
     Ok(Zeroizing::new(key.serialize_der()))
 }
 
@@ -328,8 +350,13 @@ fn generate_token_key() -> Result<Zeroizing<Vec<u8>>, PkiError> {
 /// # Errors
 /// If the key is invalid.
 pub fn token_key(private_key: &[u8]) -> Result<TokenKey, JwtError> {
-    let id = SigningKey::parse(private_key, SystemRandom::new())?.id().to_owned();
-    Ok(TokenKey { id, private_key: STANDARD.encode(private_key) })
+    let id = SigningKey::parse(private_key, SystemRandom::new())?
+        .id()
+        .to_owned();
+    Ok(TokenKey {
+        id,
+        private_key: STANDARD.encode(private_key),
+    })
 }
 
 /// Returns the CA with this certificate and private key (PEM).
@@ -338,41 +365,70 @@ pub fn token_key(private_key: &[u8]) -> Result<TokenKey, JwtError> {
 /// If the certificate is invalid.
 pub fn authority_key(certificate: &str, key: &str) -> Result<CaKey, PkiError> {
     let der = parse_cert(Path::new("the CA certificate"), certificate)?;
-    Ok(CaKey { id: id(&der), certificate: certificate.to_owned(), key: key.to_owned(), cross_signed: None })
+    Ok(CaKey {
+        id: id(&der),
+        certificate: certificate.to_owned(),
+        key: key.to_owned(),
+        cross_signed: None,
+    })
 }
 
 // === impl LoadedKeys ===
 
 impl LoadedKeys {
-    fn new(keyring: Keyring, store_keys: Vec<StoreKey>, dir: &Path) -> Result<LoadedKeys, PkiError> {
+    fn new(
+        keyring: Keyring,
+        store_keys: Vec<StoreKey>,
+        dir: &Path,
+    ) -> Result<LoadedKeys, PkiError> {
         let path = keyring_file(dir);
         let pem = &keyring.ca.current;
         let key = KeyPair::from_pem(&pem.key).map_err(|error| damaged(&path, error))?;
         check_pair(&path, &parse_cert(&path, &pem.certificate)?, &key)?;
-        let trusted_cas = keyring.ca.trusted_keys().map(|ca| parse_cert(&path, &ca.certificate));
+        let trusted_cas = keyring
+            .ca
+            .trusted_keys()
+            .map(|ca| parse_cert(&path, &ca.certificate));
         let trusted_cas = trusted_cas.collect::<Result<_, _>>()?;
-        let issuer =
-            Issuer::from_ca_cert_pem(&pem.certificate, key).map_err(|error| damaged(&path, error))?;
+        let issuer = Issuer::from_ca_cert_pem(&pem.certificate, key)
+            .map_err(|error| damaged(&path, error))?;
         // Skip the cross-signed certificate of the oldest trusted CA: it was signed by a CA that nobody trusts any
         // more.
         let retired = &keyring.ca.retired;
-        let newer =
-            std::iter::once(pem).chain(retired.iter().map(|retired| &retired.key)).take(retired.len());
+        let newer = std::iter::once(pem)
+            .chain(retired.iter().map(|retired| &retired.key))
+            .take(retired.len());
         let cross_signed_pems = newer.filter_map(|ca| ca.cross_signed.as_deref());
-        let cross_signed = cross_signed_pems.map(|pem| parse_cert(&path, pem)).collect::<Result<_, _>>()?;
+        let cross_signed = cross_signed_pems
+            .map(|pem| parse_cert(&path, pem))
+            .collect::<Result<_, _>>()?;
         // Error ignored: parsing an empty key fails below, and this error could quote the key.
-        let private_keys =
-            keyring.token_key.trusted_keys().map(|key| STANDARD.decode(&key.private_key).unwrap_or_default());
-        let signing_keys =
-            private_keys.map(|key| SigningKey::parse(&key, SystemRandom::new())).collect::<Result<_, _>>()?;
-        let front_proxy =
-            FrontProxyCa::derive(&keyring.ca).map_err(|source| issue_error("the front proxy CA", source))?;
-        Ok(LoadedKeys { issuer, front_proxy, trusted_cas, cross_signed, signing_keys, store_keys, keyring })
+        let private_keys = keyring
+            .token_key
+            .trusted_keys()
+            .map(|key| STANDARD.decode(&key.private_key).unwrap_or_default());
+        let signing_keys = private_keys
+            .map(|key| SigningKey::parse(&key, SystemRandom::new()))
+            .collect::<Result<_, _>>()?;
+        let front_proxy = FrontProxyCa::derive(&keyring.ca)
+            .map_err(|source| issue_error("the front proxy CA", source))?;
+        Ok(LoadedKeys {
+            issuer,
+            front_proxy,
+            trusted_cas,
+            cross_signed,
+            signing_keys,
+            store_keys,
+            keyring,
+        })
     }
 }
 
 fn issue_error(subject: &str, source: rcgen::Error) -> PkiError {
-    PkiError::Issue { subject: subject.to_owned(), source }
+    PkiError::Issue {
+        subject: subject.to_owned(),
+        source,
+    }
 }
 
 #[cfg(test)]

@@ -28,10 +28,16 @@ pub(crate) async fn commit_until_done(
     for _ in 0..MAX_ATTEMPTS {
         let txns = {
             let mut rng = rand::rng();
-            plan(&state.store.snapshot(), Timestamp::now(), &mut IdGenerator::new(&mut rng))
+            plan(
+                &state.store.snapshot(),
+                Timestamp::now(),
+                &mut IdGenerator::new(&mut rng),
+            )
         };
         let mut has_conflict = false;
-        for outcome in futures::future::join_all(txns.into_iter().map(|txn| state.store.commit(txn))).await {
+        for outcome in
+            futures::future::join_all(txns.into_iter().map(|txn| state.store.commit(txn))).await
+        {
             has_conflict |= matches!(outcome?, TxnOutcome::Conflict { .. });
         }
         if !has_conflict {

@@ -27,25 +27,53 @@ pub(crate) async fn respond(
     // The writes can contain Secrets, so the response does not repeat them.
     let spec: PlanSpec = match serde_json::from_value(review.take_spec()) {
         Ok(spec) => spec,
-        Err(error) => return Response::bad_request(&format!("the spec of the Plan is invalid: {error}")),
+        Err(error) => {
+            return Response::bad_request(&format!("the spec of the Plan is invalid: {error}"));
+        }
     };
     let indexes = state.derived.load_full();
     let config = state.config.load_full();
     let user = caller.user.clone();
     let now = jiff::Timestamp::now();
-    let members = if spec.node().is_some() { state.store.members().await } else { Vec::new() };
-    let voters = members.into_iter().filter(|member| member.role == Role::Voter);
-    let voters: Vec<Voter> =
-        voters.map(|member| Voter { is_reachable: member.applied.is_some(), name: member.name }).collect();
+    let members = if spec.node().is_some() {
+        state.store.members().await
+    } else {
+        Vec::new()
+    };
+    let voters = members
+        .into_iter()
+        .filter(|member| member.role == Role::Voter);
+    let voters: Vec<Voter> = voters
+        .map(|member| Voter {
+            is_reachable: member.applied.is_some(),
+            name: member.name,
+        })
+        .collect();
     let simulate = move || {
-        let state = ClusterState { snapshot: &snapshot, derived: &indexes, config: &config };
-        work::limited(MAX_WORK, || plan::plan(Input { state, user: &user, now, voters: &voters }, &spec))
+        let state = ClusterState {
+            snapshot: &snapshot,
+            derived: &indexes,
+            config: &config,
+        };
+        work::limited(MAX_WORK, || {
+            plan::plan(
+                Input {
+                    state,
+                    user: &user,
+                    now,
+                    voters: &voters,
+                },
+                &spec,
+            )
+        })
     };
     let queue = caller.limit.user_key().unwrap_or(ADMINISTRATORS);
     match state.plan_workers.run(Some(queue), simulate).await {
         Ok(Ok(Ok(report))) => review.render(serde_json::json!(report)),
         Ok(Ok(Err(invalid))) => Response::bad_request(&invalid.to_string()),
-        Ok(Err(_)) => Response::bad_request("the plan needs too much processing time; plan fewer objects"),
+        Ok(Err(_)) => {
+            Response::bad_request("the plan needs too much processing time; plan fewer objects")
+        }
         Err(error) => *errors::internal(&error.to_string()),
     }
 }

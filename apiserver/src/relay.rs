@@ -59,7 +59,10 @@ impl Relay {
     pub(crate) fn new(config: OverlayConfig, store: Store) -> Relay {
         let changed = Arc::new(Notify::new());
         let revisions = Arc::<Mutex<ListRevisions>>::default();
-        store.observe(Box::new(ChangeObserver { changed: changed.clone(), revisions: revisions.clone() }));
+        store.observe(Box::new(ChangeObserver {
+            changed: changed.clone(),
+            revisions: revisions.clone(),
+        }));
 
         let relay = Relay {
             config,
@@ -88,14 +91,18 @@ impl Relay {
                 .then(|| overlay_hosts::peer_list(&snapshot, &self.config, servers));
             self.revisions.lock().current = Some(snapshot.revision());
 
-            let Some(list) = list.filter(|list| !list.has_content_of(current)) else { return false };
+            let Some(list) = list.filter(|list| !list.has_content_of(current)) else {
+                return false;
+            };
             *current = Arc::new(list);
             true
         });
 
         if has_changed {
             let list = self.peers.borrow().clone();
-            self.reports.lock().retain(|name, _| list.hosts.contains_key(name));
+            self.reports
+                .lock()
+                .retain(|name, _| list.hosts.contains_key(name));
         }
     }
 
@@ -103,7 +110,11 @@ impl Relay {
         let members = self.store.membership();
         let members = members.iter();
         members
-            .map(|(member, it)| Server { member, name: it.name.clone(), address: it.address.clone() })
+            .map(|(member, it)| Server {
+                member,
+                name: it.name.clone(),
+                address: it.address.clone(),
+            })
             .collect()
     }
 
@@ -116,7 +127,12 @@ impl Relay {
 
     /// Forwards a packet. It is dropped if the receiver is not connected, or is too slow.
     fn forward(&self, from: HostId, to: HostId, packet: &[u8]) {
-        if let Some(permit) = self.queues.read().get(&to).and_then(|queue| queue.try_reserve().ok()) {
+        if let Some(permit) = self
+            .queues
+            .read()
+            .get(&to)
+            .and_then(|queue| queue.try_reserve().ok())
+        {
             permit.send(encode_packet(from, packet).into());
         }
     }
@@ -150,15 +166,24 @@ impl Relay {
     /// Returns the Nodes whose keys the servers may need to reach each other.
     pub(crate) fn protected_nodes(&self) -> ProtectedNodes {
         let members = Vec::from_iter(self.servers().into_iter().map(|server| server.name));
-        server_nodes::protected(&self.status(), &members, self.started_at.elapsed() >= OVERLAY_TIMEOUT)
+        server_nodes::protected(
+            &self.status(),
+            &members,
+            self.started_at.elapsed() >= OVERLAY_TIMEOUT,
+        )
     }
 
     /// Returns the address of the server `name` in the overlay network, if its node's WireGuard process runs.
     pub(crate) fn api_address(&self, name: &str) -> Option<SocketAddr> {
         let list = self.peers.borrow().clone();
         let (node, host) = list.node_of_server(name)?;
-        let seen_at = self.reports.lock().get(node).map_or(self.started_at, |(_, at)| *at);
-        host.api_address().filter(|_| seen_at.elapsed() < OVERLAY_TIMEOUT)
+        let seen_at = self
+            .reports
+            .lock()
+            .get(node)
+            .map_or(self.started_at, |(_, at)| *at);
+        host.api_address()
+            .filter(|_| seen_at.elapsed() < OVERLAY_TIMEOUT)
     }
 }
 
@@ -184,8 +209,12 @@ pub(crate) async fn run(relay: &Relay, tls: &TlsConfig) {
 
 impl Observer for ChangeObserver {
     fn on_apply(&self, events: &[Arc<KvEvent>], snapshot: &Arc<Snapshot>) {
-        let may_change_list = events.iter().any(|event| overlay_hosts::affects_peer_list(event));
-        self.revisions.lock().observe(snapshot.revision(), may_change_list);
+        let may_change_list = events
+            .iter()
+            .any(|event| overlay_hosts::affects_peer_list(event));
+        self.revisions
+            .lock()
+            .observe(snapshot.revision(), may_change_list);
         if may_change_list {
             self.changed.notify_one();
         }

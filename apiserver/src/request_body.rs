@@ -32,7 +32,9 @@ where
     let mut buffer = BytesMut::new();
     let mut length = 0;
     while let Some(frame) = body.frame().await {
-        let Ok(data) = frame.map_err(|_| BodyReadError::Broken)?.into_data() else { continue };
+        let Ok(data) = frame.map_err(|_| BodyReadError::Broken)?.into_data() else {
+            continue;
+        };
         length += data.len();
         if length > MAX_DISCARDED_BYTES {
             break;

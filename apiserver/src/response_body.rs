@@ -61,7 +61,11 @@ impl ServerBody {
     /// Returns a body that consists of several buffers, sent in order.
     pub fn many(chunks: Arc<[BodyChunk]>) -> ServerBody {
         let remaining = chunks.iter().map(|chunk| chunk.len() as u64).sum();
-        ServerBody::from_source(BodySource::Many { chunks, next: 0, remaining })
+        ServerBody::from_source(BodySource::Many {
+            chunks,
+            next: 0,
+            remaining,
+        })
     }
 
     /// Returns a body that is produced while it is sent.
@@ -98,13 +102,18 @@ impl ServerBody {
     pub(crate) fn chunks(&self) -> Option<apiserver_core::BodyChunks> {
         match &self.source {
             BodySource::One(bytes) => Some(apiserver_core::BodyChunks::One(bytes.clone())),
-            BodySource::Many { chunks, .. } => Some(apiserver_core::BodyChunks::Many(chunks.clone())),
+            BodySource::Many { chunks, .. } => {
+                Some(apiserver_core::BodyChunks::Many(chunks.clone()))
+            }
             BodySource::Gzip(_) | BodySource::Stream(_) => None,
         }
     }
 
     fn from_source(source: BodySource) -> ServerBody {
-        ServerBody { source, _permits: (None, None) }
+        ServerBody {
+            source,
+            _permits: (None, None),
+        }
     }
 
     /// Holds the permit of the request until the body is sent. Streams can take any time, so they do not hold it.
@@ -116,7 +125,10 @@ impl ServerBody {
     }
 
     /// Holds the additional permit of an expensive request, like [`Self::with_permit`].
-    pub(crate) fn with_expensive_permit(mut self, permit: Option<Arc<InflightPermit>>) -> ServerBody {
+    pub(crate) fn with_expensive_permit(
+        mut self,
+        permit: Option<Arc<InflightPermit>>,
+    ) -> ServerBody {
         if !matches!(self.source, BodySource::Stream(_)) {
             self._permits.1 = permit;
         }
@@ -147,14 +159,18 @@ impl HttpBody for ServerBody {
                 let length = bytes.len().min(FRAME_BYTES);
                 Poll::Ready(Some(Ok(Frame::data(bytes.split_to(length)))))
             }
-            BodySource::Many { chunks, next, remaining } => {
+            BodySource::Many {
+                chunks,
+                next,
+                remaining,
+            } => {
                 let chunk = next_chunk(chunks, next);
                 *remaining -= chunk.as_ref().map_or(0, |bytes| bytes.len() as u64);
                 Poll::Ready(chunk.map(|bytes| Ok(Frame::data(bytes))))
             }
-            BodySource::Gzip(stream) => {
-                stream.poll_next_unpin(context).map(|chunk| chunk.map(|bytes| Ok(Frame::data(bytes?))))
-            }
+            BodySource::Gzip(stream) => stream
+                .poll_next_unpin(context)
+                .map(|chunk| chunk.map(|bytes| Ok(Frame::data(bytes?)))),
             BodySource::Stream(body) => body.as_mut().poll_frame(context),
         }
     }
@@ -195,7 +211,9 @@ pub(crate) fn next_chunk(chunks: &[BodyChunk], next: &mut usize) -> Option<Bytes
         return Some(first.to_bytes());
     }
     let mut out = BytesMut::with_capacity(CHUNK_BYTES);
-    rest[..count].iter().for_each(|chunk| chunk.append_to(&mut out));
+    rest[..count]
+        .iter()
+        .for_each(|chunk| chunk.append_to(&mut out));
     Some(out.freeze())
 }
 
@@ -225,7 +243,13 @@ mod tests {
     async fn large_buffer_is_not_handed_over_at_once() {
         let expected = vec![b'a'; 2 * FRAME_BYTES + 1];
         let mut body = ServerBody::one(expected.clone());
-        let first = body.frame().await.expect("a frame").expect("sent").into_data().expect("data");
+        let first = body
+            .frame()
+            .await
+            .expect("a frame")
+            .expect("sent")
+            .into_data()
+            .expect("data");
         assert_eq!(first.len(), FRAME_BYTES);
         assert!(!body.is_end_stream());
         let rest = body.collect().await.expect("collected").to_bytes();

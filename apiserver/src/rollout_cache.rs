@@ -17,7 +17,10 @@ impl RolloutCache {
         let mut cached = self.0.lock();
         if cached.as_ref().is_none_or(|(encoded, _)| encoded != stored) {
             // Error ignored: `upgrades::read` logs it.
-            *cached = Some((stored.clone(), Arc::new(serde_json::from_slice(stored).ok()?)));
+            *cached = Some((
+                stored.clone(),
+                Arc::new(serde_json::from_slice(stored).ok()?),
+            ));
         }
         cached.as_ref().map(|(_, rollout)| rollout.clone())
     }
@@ -31,7 +34,11 @@ mod tests {
     fn rollout_is_decoded_once_for_each_change() {
         let cache = RolloutCache::default();
         let decode = |id: &str| {
-            let rollout = serde_json::to_vec(&Rollout { id: id.to_owned(), ..Rollout::default() }).unwrap();
+            let rollout = serde_json::to_vec(&Rollout {
+                id: id.to_owned(),
+                ..Rollout::default()
+            })
+            .unwrap();
             cache.decode(&rollout.into()).unwrap()
         };
         assert!(Arc::ptr_eq(&decode("a"), &decode("a")));

@@ -29,11 +29,19 @@ static VIEWER_QUERIES: Semaphore = Semaphore::const_new(8);
 
 /// Asks the nodes of the plan, starts its probes, and returns the response.
 pub(crate) async fn respond(tunnels: &TunnelRegistry, mut plan: RouteErrorsPlan) -> Response {
-    let limit = if plan.is_for_viewers() { &VIEWER_QUERIES } else { &QUERIES };
+    let limit = if plan.is_for_viewers() {
+        &VIEWER_QUERIES
+    } else {
+        &QUERIES
+    };
     // The semaphore is never closed.
     let _permit = limit.acquire().await;
     let query = plan.query();
-    let queries = plan.nodes.iter().map(|node| (node.clone(), query.clone())).collect();
+    let queries = plan
+        .nodes
+        .iter()
+        .map(|node| (node.clone(), query.clone()))
+        .collect();
     ask_all(tunnels, queries, |node, answer| plan.add(node, answer)).await;
     // The results of probes are part of later answers.
     ask_all(tunnels, plan.probe_queries(), |_, _| {}).await;
@@ -41,12 +49,17 @@ pub(crate) async fn respond(tunnels: &TunnelRegistry, mut plan: RouteErrorsPlan)
 }
 
 /// Sends each query to its node, and passes on the answers that arrive in time.
-async fn ask_all(tunnels: &TunnelRegistry, queries: Vec<(String, String)>, mut add: impl FnMut(&str, &[u8])) {
+async fn ask_all(
+    tunnels: &TunnelRegistry,
+    queries: Vec<(String, String)>,
+    mut add: impl FnMut(&str, &[u8]),
+) {
     let deadline = Instant::now() + TIMEOUT;
     let mut answers = futures::stream::iter(queries)
         .map(|(node, query): (String, String)| async move {
             let request = fetch(tunnels, &node, query);
-            let answer = stats_client::ask(tunnels, &node, "the errors of routes", deadline, request).await;
+            let answer =
+                stats_client::ask(tunnels, &node, "the errors of routes", deadline, request).await;
             (node, answer)
         })
         .buffer_unordered(CONCURRENCY);

@@ -52,7 +52,9 @@ use crate::tunnel::TunnelRegistry;
 use crate::unauthenticated::UnauthenticatedConnections;
 use crate::watch_hub::{EventSource, HistoryExpired, HubMessage, WatchHub};
 use crate::webhook_client::WebhookClients;
-use crate::{api_service_checker, bootstrap_reconciler, endpoint_reconciler, key_rotation, peer_tls};
+use crate::{
+    api_service_checker, bootstrap_reconciler, endpoint_reconciler, key_rotation, peer_tls,
+};
 
 /// How long connections and streams have to end when the server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
@@ -136,7 +138,11 @@ pub enum StartError {
 
 impl ServerOptions {
     /// Returns the default options. Tokens are signed with the signing keys of `ca`.
-    pub fn new(listen: Vec<SocketAddr>, store: Store, ca: Arc<CertificateAuthority>) -> ServerOptions {
+    pub fn new(
+        listen: Vec<SocketAddr>,
+        store: Store,
+        ca: Arc<CertificateAuthority>,
+    ) -> ServerOptions {
         let config = ApiServerConfig::new(ca.signing_keys());
         ServerOptions {
             listen,
@@ -166,16 +172,30 @@ impl Server {
     }
 
     async fn listen_and_spawn(options: ServerOptions) -> Result<Server, StartError> {
-        let ServerOptions { store, ca, mut config, mut tls_names, limits, .. } = options;
+        let ServerOptions {
+            store,
+            ca,
+            mut config,
+            mut tls_names,
+            limits,
+            ..
+        } = options;
         let oidc = Arc::new(OidcAuthenticator::new(options.issuers)?);
         let (listeners, addresses) = bind_all(options.listen, &mut config)?;
         tls_names.push(peer_tls::member_name(store.leadership().borrow().member));
-        let tls = Arc::new(TlsConfig::new(ca.clone(), certificate_names(&config, &addresses, tls_names))?);
+        let tls = Arc::new(TlsConfig::new(
+            ca.clone(),
+            certificate_names(&config, &addresses, tls_names),
+        )?);
 
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
         let (derived, hub) = observe_store(&store, &stop, &tasks);
-        let audit_log = options.audit.map(AuditLog::open).transpose().map_err(StartError::AuditLog)?;
+        let audit_log = options
+            .audit
+            .map(AuditLog::open)
+            .transpose()
+            .map_err(StartError::AuditLog)?;
         let state = |registry: Arc<Registry>| ServerState {
             builds: Builds::new(registry.clone(), stop.clone(), tasks.clone()),
             registry,
@@ -216,7 +236,10 @@ impl Server {
             ready: AtomicBool::new(false),
         };
         let state = Arc::new_cyclic(|this| {
-            state(Registry::new(Arc::new(RegistryCluster(this.clone())), options.registry))
+            state(Registry::new(
+                Arc::new(RegistryCluster(this.clone())),
+                options.registry,
+            ))
         });
         let server = Server { state, addresses };
         server.listen(listeners);
@@ -226,13 +249,23 @@ impl Server {
 
     /// Accepts connections, and starts the tasks that they need.
     fn listen(&self, listeners: Vec<TcpListener>) {
-        let ServerState { tasks, stop, oidc, tls, limits, .. } = &*self.state;
+        let ServerState {
+            tasks,
+            stop,
+            oidc,
+            tls,
+            limits,
+            ..
+        } = &*self.state;
         tasks.spawn(oidc.clone().refresh_loop(stop.clone()));
         tasks.spawn(tls.clone().renew_loop(stop.clone()));
         let shared = self.state.clone();
         let updates = async move { relay::run(&shared.relay, &shared.tls).await };
         tasks.spawn(stop.clone().run_until_cancelled_owned(updates));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(self.state.clone().end_revoked_sessions()));
+        tasks.spawn(
+            stop.clone()
+                .run_until_cancelled_owned(self.state.clone().end_revoked_sessions()),
+        );
         let acceptor = Arc::new(ConnectionAcceptor {
             state: self.state.clone(),
             tls: tls.clone(),
@@ -263,7 +296,10 @@ impl Server {
         state.tasks.spawn(bootstrap_reconciler::run(state.clone()));
         let shared = state.clone();
         state.tasks.spawn(async move {
-            shared.stop.run_until_cancelled(shared.histories.copy_periodically(&shared.tunnels)).await;
+            shared
+                .stop
+                .run_until_cancelled(shared.histories.copy_periodically(&shared.tunnels))
+                .await;
         });
         Ok(())
     }
@@ -294,11 +330,16 @@ impl Server {
         Box::pin(async move {
             self.state.stop.cancel();
             self.state.tasks.close();
-            if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.state.tasks.wait()).await.is_err() {
+            if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.state.tasks.wait())
+                .await
+                .is_err()
+            {
                 tracing::warn!("shutdown timeout: some connections are still open");
             }
             if let Some(log) = &self.state.audit_log
-                && tokio::time::timeout(SHUTDOWN_TIMEOUT, log.flush()).await.is_err()
+                && tokio::time::timeout(SHUTDOWN_TIMEOUT, log.flush())
+                    .await
+                    .is_err()
             {
                 tracing::warn!("shutdown timeout: some audit events are not written");
             }
@@ -317,8 +358,14 @@ fn bind_all(
     listen: Vec<SocketAddr>,
     config: &mut ApiServerConfig,
 ) -> Result<(Vec<TcpListener>, Vec<SocketAddr>), StartError> {
-    let listeners = listen.into_iter().map(bind).collect::<Result<Vec<_>, _>>()?;
-    let addresses: Vec<SocketAddr> = listeners.iter().filter_map(|l| l.local_addr().ok()).collect();
+    let listeners = listen
+        .into_iter()
+        .map(bind)
+        .collect::<Result<Vec<_>, _>>()?;
+    let addresses: Vec<SocketAddr> = listeners
+        .iter()
+        .filter_map(|l| l.local_addr().ok())
+        .collect();
     if config.advertise.is_empty() {
         config.advertise = advertised_addresses(&addresses);
     }
@@ -349,8 +396,9 @@ async fn log_waiting(store: &Store) -> Infallible {
 /// Explains why there is no quorum. A joining server knows no members until it receives a snapshot.
 fn describe_missing(members: &[MemberStatus]) -> String {
     let unreachable = members.iter().filter(|member| member.applied.is_none());
-    let unreachable: Vec<String> =
-        unreachable.map(|member| format!("{} ({})", member.name, member.address)).collect();
+    let unreachable: Vec<String> = unreachable
+        .map(|member| format!("{} ({})", member.name, member.address))
+        .collect();
     match (members, &unreachable[..]) {
         ([], _) => "no snapshot received yet; check that the other servers can reach this server's address (--advertise-address), or that its agent runs".to_owned(),
         (_, []) => "no leader elected yet".to_owned(),
@@ -364,7 +412,11 @@ fn describe_missing(members: &[MemberStatus]) -> String {
 
 fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
     let listen = || {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        let socket = if address.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
+        };
         if address.is_ipv6() {
             // `::` includes IPv4, whatever the default of the host is.
             SockRef::from(&socket).set_only_v6(false)?;
@@ -383,16 +435,37 @@ fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
 
 /// Returns the addresses that clients on other hosts can reach: neither loopback nor unspecified.
 fn advertised_addresses(addresses: &[SocketAddr]) -> Vec<(IpAddr, u16)> {
-    let reachable = |address: &&SocketAddr| !address.ip().is_loopback() && !address.ip().is_unspecified();
-    addresses.iter().filter(reachable).map(|address| (address.ip(), address.port())).collect()
+    let reachable =
+        |address: &&SocketAddr| !address.ip().is_loopback() && !address.ip().is_unspecified();
+    addresses
+        .iter()
+        .filter(reachable)
+        .map(|address| (address.ip(), address.port()))
+        .collect()
 }
 
 /// Returns all addresses and names that clients may connect to.
-fn certificate_names(config: &ApiServerConfig, listening: &[SocketAddr], extra: Vec<String>) -> Vec<String> {
-    let mut addresses = Vec::from([IpAddr::V4(Ipv4Addr::LOCALHOST), config.kubernetes_service_ip()]);
+fn certificate_names(
+    config: &ApiServerConfig,
+    listening: &[SocketAddr],
+    extra: Vec<String>,
+) -> Vec<String> {
+    let mut addresses = Vec::from([
+        IpAddr::V4(Ipv4Addr::LOCALHOST),
+        config.kubernetes_service_ip(),
+    ]);
     addresses.extend(config.advertise.iter().map(|(address, _)| *address));
-    addresses.extend(listening.iter().map(SocketAddr::ip).filter(|address| !address.is_unspecified()));
-    let names: BTreeSet<String> = addresses.iter().map(IpAddr::to_string).chain(extra).collect();
+    addresses.extend(
+        listening
+            .iter()
+            .map(SocketAddr::ip)
+            .filter(|address| !address.is_unspecified()),
+    );
+    let names: BTreeSet<String> = addresses
+        .iter()
+        .map(IpAddr::to_string)
+        .chain(extra)
+        .collect();
     names.into_iter().collect()
 }
 
@@ -420,8 +493,14 @@ fn observe_store(
     let snapshot = store.observe(Box::new(observer.clone()));
     observer.index_first_snapshot(&snapshot);
     let hub = WatchHub::new(Box::new(store.clone()), snapshot.revision());
-    tasks.spawn(stop.clone().run_until_cancelled_owned(hub.clone().forward_events(receiver)));
-    tasks.spawn(hub.clone().follow_leadership(store.leadership(), stop.clone()));
+    tasks.spawn(
+        stop.clone()
+            .run_until_cancelled_owned(hub.clone().forward_events(receiver)),
+    );
+    tasks.spawn(
+        hub.clone()
+            .follow_leadership(store.leadership(), stop.clone()),
+    );
     (derived, hub)
 }
 
@@ -487,7 +566,8 @@ impl EventSource for Store {
         revision: u64,
         wanted: &dyn Fn(&[u8]) -> bool,
     ) -> Result<EventsSince, HistoryExpired> {
-        self.matching_events_since(revision, wanted).map_err(|_| HistoryExpired)
+        self.matching_events_since(revision, wanted)
+            .map_err(|_| HistoryExpired)
     }
 }
 
@@ -503,7 +583,10 @@ mod tests {
             assert!(reason.contains(part), "{reason}");
         };
         check(&[], "--advertise-address");
-        check(&[member(1, Some(7)), member(2, Some(7))], "no leader elected");
+        check(
+            &[member(1, Some(7)), member(2, Some(7))],
+            "no leader elected",
+        );
         check(
             &[member(1, Some(7)), member(2, None), member(3, None)],
             "quorum of the 3 servers; unreachable: s2 (10.0.0.2:6443), s3 (10.0.0.3:6443)",

@@ -122,13 +122,22 @@ pub(crate) struct AuthenticatedUser {
 impl AuthenticatedUser {
     /// Records what the user has authenticated with.
     pub(crate) fn with_credential(self, kind: CredentialKind) -> AuthenticatedUser {
-        let credential = Credential { user: self.user.clone(), kind };
-        AuthenticatedUser { credential: Some(Arc::new(credential)), ..self }
+        let credential = Credential {
+            user: self.user.clone(),
+            kind,
+        };
+        AuthenticatedUser {
+            credential: Some(Arc::new(credential)),
+            ..self
+        }
     }
 
     /// Returns the annotations of the current request's audit event.
     pub(crate) fn audit_annotations(&self) -> AuditAnnotations {
-        self.audit.as_ref().map(|audit| audit.event().annotations()).unwrap_or_default()
+        self.audit
+            .as_ref()
+            .map(|audit| audit.event().annotations())
+            .unwrap_or_default()
     }
 }
 
@@ -142,7 +151,10 @@ impl ConnectionLimits {
         // The store must still be able to open files.
         let connections = (memory_bytes / MEMORY_PER_CONNECTION).min(open_files / 2);
         let connections = usize::try_from(connections).unwrap_or_default();
-        ConnectionLimits { connections: connections.max(default.connections), ..default }
+        ConnectionLimits {
+            connections: connections.max(default.connections),
+            ..default
+        }
     }
 
     /// Returns how long a request waits for a seat: a quarter of its timeout, as in kube-apiserver.
@@ -196,8 +208,8 @@ mod tests {
 
     #[test]
     fn connections_follow_memory_and_open_files() {
-        let connections =
-            [0, 1, 16, 256].map(|gib: u64| ConnectionLimits::for_process(gib << 30, 1 << 20).connections);
+        let connections = [0, 1, 16, 256]
+            .map(|gib: u64| ConnectionLimits::for_process(gib << 30, 1 << 20).connections);
         assert_eq!(connections, [16_384, 16_384, 131_072, 524_288]);
     }
 }

@@ -36,7 +36,11 @@ pub(crate) struct Credential {
 /// Means of authentication.
 pub(crate) enum CredentialKind {
     /// Client certificate. `member` is set if it is that of a server.
-    Certificate { chain: ClientChain, key: Arc<CertifiedKey>, member: Option<CallerId> },
+    Certificate {
+        chain: ClientChain,
+        key: Arc<CertifiedKey>,
+        member: Option<CallerId>,
+    },
     /// Token of the cluster.
     Token(Token),
     /// ID token of an OIDC issuer.
@@ -78,7 +82,10 @@ impl Sessions {
     pub(crate) fn new(store: &Store) -> Sessions {
         let node_revoked = Arc::new(Notify::new());
         store.observe(Box::new(ClaimObserver(node_revoked.clone())));
-        Sessions { entries: Mutex::default(), node_revoked }
+        Sessions {
+            entries: Mutex::default(),
+            node_revoked,
+        }
     }
 
     /// Opens a session. It is closed by dropping it.
@@ -101,7 +108,9 @@ impl Sessions {
 /// Completes when the access of a session is revoked; never without a session.
 pub(crate) fn revoked(session: Option<Session>) -> BoxFuture<'static, ()> {
     match session {
-        Some(session) => Box::pin(rare_event::wait(Box::pin(async move { session.cancelled().await }))),
+        Some(session) => Box::pin(rare_event::wait(Box::pin(async move {
+            session.cancelled().await
+        }))),
         None => Box::pin(std::future::pending()),
     }
 }
@@ -123,14 +132,20 @@ pub(crate) fn end_with(session: Option<Session>, body: ServerBody, is_watch: boo
     if session.is_none() || !body.is_stream() {
         return body;
     }
-    ServerBody::stream(SessionBody { body: Some(body), revoked: revoked(session), is_watch })
+    ServerBody::stream(SessionBody {
+        body: Some(body),
+        revoked: revoked(session),
+        is_watch,
+    })
 }
 
 // === impl ClaimObserver ===
 
 impl Observer for ClaimObserver {
     fn on_apply(&self, events: &[Arc<KvEvent>], _: &Arc<Snapshot>) {
-        let mut claims = events.iter().filter(|event| event.key.starts_with(storage_keys::NODE_NAMES));
+        let mut claims = events
+            .iter()
+            .filter(|event| event.key.starts_with(storage_keys::NODE_NAMES));
         if claims.any(|event| !matches!(event.change, KvChange::Put { previous: None, .. })) {
             self.0.notify_one();
         }
@@ -168,6 +183,8 @@ impl HttpBody for SessionBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map_or_else(SizeHint::new, ServerBody::size_hint)
+        self.body
+            .as_ref()
+            .map_or_else(SizeHint::new, ServerBody::size_hint)
     }
 }

@@ -50,21 +50,29 @@ impl StatsCache {
             .await;
 
         let now = Instant::now();
-        self.0.lock().retain(|_, (fetched_at, _)| now.saturating_duration_since(*fetched_at) < CACHE_TTL);
+        self.0
+            .lock()
+            .retain(|_, (fetched_at, _)| now.saturating_duration_since(*fetched_at) < CACHE_TTL);
         plan.render(&stats)
     }
 
     async fn node_stats(&self, tunnels: &TunnelRegistry, node: &str) -> Option<Arc<StatsSummary>> {
-        if let Some((_, summary)) =
-            self.0.lock().get(node).filter(|(fetched_at, _)| fetched_at.elapsed() < CACHE_TTL)
+        if let Some((_, summary)) = self
+            .0
+            .lock()
+            .get(node)
+            .filter(|(fetched_at, _)| fetched_at.elapsed() < CACHE_TTL)
         {
             return Some(summary.clone());
         }
 
         let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
-        let summary = Arc::new(ask(tunnels, node, "metrics", deadline, fetch(tunnels, node)).await?);
+        let summary =
+            Arc::new(ask(tunnels, node, "metrics", deadline, fetch(tunnels, node)).await?);
 
-        self.0.lock().insert(node.to_owned(), (Instant::now(), summary.clone()));
+        self.0
+            .lock()
+            .insert(node.to_owned(), (Instant::now(), summary.clone()));
         Some(summary)
     }
 }
@@ -118,7 +126,10 @@ pub(crate) async fn observe(
     query: &NodeQuery,
     max_bytes: usize,
 ) -> Result<(StatusCode, Bytes), BodyError> {
-    let path = format!("{AGENT_PATH}?{}", api::url_encoding::encode(&serde_json::to_string(query)?));
+    let path = format!(
+        "{AGENT_PATH}?{}",
+        api::url_encoding::encode(&serde_json::to_string(query)?)
+    );
     let method = Method::from_bytes(AGENT_METHOD.as_bytes())?;
     send(tunnels, node, method, &path, max_bytes).await
 }
@@ -131,14 +142,21 @@ pub(crate) async fn send(
     path: &str,
     max_bytes: usize,
 ) -> Result<(StatusCode, Bytes), BodyError> {
-    let session = tunnels.open(node, session_request::Request::KubeletApi(KubeletApi {})).await?;
+    let session = tunnels
+        .open(node, session_request::Request::KubeletApi(KubeletApi {}))
+        .await?;
     let (mut sender, connection) = hosthttp::connect(session.into_pipe()).await?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
 
-    let request =
-        Request::builder().method(method).uri(path).header(header::HOST, node).body(Empty::<Bytes>::new())?;
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(header::HOST, node)
+        .body(Empty::<Bytes>::new())?;
     let response = sender.send_request(request.map(hosthttp::box_body)).await?;
     let status = response.status();
-    let body = Limited::new(response.into_body(), max_bytes).collect().await?;
+    let body = Limited::new(response.into_body(), max_bytes)
+        .collect()
+        .await?;
     Ok((status, body.to_bytes()))
 }

@@ -36,13 +36,30 @@ pub(crate) async fn serve_stream(
     body: ServerBody,
     guard: LongRunningGuard,
 ) -> Response<ServerBody> {
-    let ConnectPlan { node, namespace, name, uid, stream } = plan;
+    let ConnectPlan {
+        node,
+        namespace,
+        name,
+        uid,
+        stream,
+    } = plan;
     let response = match stream {
         ConnectKind::Logs(logs) => {
-            logs::serve_logs(state, &node, logs::request(namespace, name, uid, logs), parts, guard).await
+            logs::serve_logs(
+                state,
+                &node,
+                logs::request(namespace, name, uid, logs),
+                parts,
+                guard,
+            )
+            .await
         }
         ConnectKind::LogSearch(plan) => Ok(log_search::serve(state, &plan, guard).await),
-        ConnectKind::Exec { container, command, streams } => {
+        ConnectKind::Exec {
+            container,
+            command,
+            streams,
+        } => {
             let request = session_request::Request::Exec(Exec {
                 namespace,
                 pod: name,
@@ -70,7 +87,12 @@ pub(crate) async fn serve_stream(
             remote_command::serve_command(state, &node, request, streams, parts, guard).await
         }
         ConnectKind::PortForward { ports } => {
-            let pod = port_forward::PodTarget { node, namespace, name, uid };
+            let pod = port_forward::PodTarget {
+                node,
+                namespace,
+                name,
+                uid,
+            };
             port_forward::serve_port_forward(state, pod, &ports, parts, guard)
         }
         ConnectKind::Proxy(request) => {

@@ -83,7 +83,13 @@ pub(crate) fn certificate_user(cert: &CertificateDer<'_>) -> Option<User> {
         return None;
     }
     let mut uids = subject.iter_by_oid(&X509_UID);
-    let uid = uids.next().map(|uid| uid.as_str()).transpose().ok()?.unwrap_or_default().to_owned();
+    let uid = uids
+        .next()
+        .map(|uid| uid.as_str())
+        .transpose()
+        .ok()?
+        .unwrap_or_default()
+        .to_owned();
     if uids.next().is_some() {
         return None;
     }
@@ -91,7 +97,10 @@ pub(crate) fn certificate_user(cert: &CertificateDer<'_>) -> Option<User> {
         .iter_organization()
         .filter_map(|organization| organization.as_str().ok().map(str::to_owned))
         .collect();
-    Some(User { uid, ..User::from_certificate(name, &groups) })
+    Some(User {
+        uid,
+        ..User::from_certificate(name, &groups)
+    })
 }
 
 /// Whether the user is a node that has joined with a token. Only such a node can renew an expired certificate.
@@ -104,8 +113,15 @@ pub(crate) fn has_joined(user: &User) -> bool {
 impl ClientChain {
     /// Wraps the certificates of a handshake that has begun at this generation of the configuration.
     pub(crate) fn new(certificates: &[CertificateDer<'_>], generation: u64) -> ClientChain {
-        let certificates = certificates.iter().map(|certificate| certificate.clone().into_owned()).collect();
-        ClientChain { certificates, presented_at: UnixTime::now(), verified_by: AtomicU64::new(generation) }
+        let certificates = certificates
+            .iter()
+            .map(|certificate| certificate.clone().into_owned())
+            .collect();
+        ClientChain {
+            certificates,
+            presented_at: UnixTime::now(),
+            verified_by: AtomicU64::new(generation),
+        }
     }
 }
 
@@ -113,7 +129,10 @@ impl ClientChain {
 
 impl TlsConfig {
     /// Creates the configuration of a server with these IP addresses and DNS names.
-    pub(crate) fn new(ca: Arc<CertificateAuthority>, names: Vec<String>) -> Result<TlsConfig, TlsError> {
+    pub(crate) fn new(
+        ca: Arc<CertificateAuthority>,
+        names: Vec<String>,
+    ) -> Result<TlsConfig, TlsError> {
         let current = ArcSwap::from_pointee(ActiveTls::create(&ca, &names)?);
         Ok(TlsConfig {
             ca,
@@ -141,9 +160,15 @@ impl TlsConfig {
             return true;
         }
 
-        let Some((own, intermediates)) = chain.certificates.split_first() else { return false };
-        let is_trusted =
-            self.current.load().verifier.verify_client_cert(own, intermediates, chain.presented_at).is_ok();
+        let Some((own, intermediates)) = chain.certificates.split_first() else {
+            return false;
+        };
+        let is_trusted = self
+            .current
+            .load()
+            .verifier
+            .verify_client_cert(own, intermediates, chain.presented_at)
+            .is_ok();
         if is_trusted {
             chain.verified_by.store(generation, Ordering::Relaxed);
         }
@@ -158,9 +183,14 @@ impl TlsConfig {
     /// Issues a new certificate, and trusts the current CAs.
     pub(crate) fn renew(&self) -> Result<(), TlsError> {
         let addresses = self.overlay_addresses.lock();
-        let names: Vec<String> =
-            self.names.iter().cloned().chain(addresses.iter().map(IpAddr::to_string)).collect();
-        self.current.store(Arc::new(ActiveTls::create(&self.ca, &names)?));
+        let names: Vec<String> = self
+            .names
+            .iter()
+            .cloned()
+            .chain(addresses.iter().map(IpAddr::to_string))
+            .collect();
+        self.current
+            .store(Arc::new(ActiveTls::create(&self.ca, &names)?));
         self.generation.fetch_add(1, Ordering::Release);
         tracing::info!("renewed the server certificate");
         Ok(())
@@ -169,7 +199,11 @@ impl TlsConfig {
     /// Renews the certificate, unless it has these overlay addresses.
     pub(crate) fn set_overlay_addresses(&self, addresses: &[IpAddr]) -> Result<(), TlsError> {
         let previous = std::mem::replace(&mut *self.overlay_addresses.lock(), addresses.to_vec());
-        if previous == addresses { Ok(()) } else { self.renew() }
+        if previous == addresses {
+            Ok(())
+        } else {
+            self.renew()
+        }
     }
 
     /// Renews the certificate whenever the CAs change, until `stop`. It does not expire.
@@ -202,18 +236,32 @@ impl ActiveTls {
             .build()?;
         let is_renewable: fn(&CertificateDer<'_>) -> bool =
             |certificate| certificate_user(certificate).is_some_and(|user| has_joined(&user));
-        let verifier: Arc<dyn ClientCertVerifier> =
-            Arc::new(RenewableCertVerifier { inner: verifier, is_renewable });
+        let verifier: Arc<dyn ClientCertVerifier> = Arc::new(RenewableCertVerifier {
+            inner: verifier,
+            is_renewable,
+        });
         let issued = ca.issue_server(names)?;
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier.clone())
             .with_single_cert(issued.chain(), issued.key_der())?;
-        config.alpn_protocols = [b"h2", &b"http/1.1"[..], store::PEER_PROTOCOL, overlay::protocol::ALPN]
-            .map(<[u8]>::to_vec)
-            .into();
-        let certificate = CertInfo { not_after: issued.not_after, issuer: issued.issuer };
-        Ok(ActiveTls { config: Arc::new(config), verifier, certificate })
+        config.alpn_protocols = [
+            b"h2",
+            &b"http/1.1"[..],
+            store::PEER_PROTOCOL,
+            overlay::protocol::ALPN,
+        ]
+        .map(<[u8]>::to_vec)
+        .into();
+        let certificate = CertInfo {
+            not_after: issued.not_after,
+            issuer: issued.issuer,
+        };
+        Ok(ActiveTls {
+            config: Arc::new(config),
+            verifier,
+            certificate,
+        })
     }
 }
 

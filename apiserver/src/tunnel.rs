@@ -15,7 +15,8 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
 use proto::tunnel::{
-    Frame, Heartbeat, HeartbeatAck, NodeHeartbeat, SessionRequest, frame, session_request, tunnel_server,
+    Frame, Heartbeat, HeartbeatAck, NodeHeartbeat, SessionRequest, frame, session_request,
+    tunnel_server,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -128,7 +129,11 @@ type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl TunnelRegistry {
     pub(crate) fn new(stop: CancellationToken) -> TunnelRegistry {
-        TunnelRegistry { state: Mutex::default(), next_id: AtomicU64::new(1), stop }
+        TunnelRegistry {
+            state: Mutex::default(),
+            next_id: AtomicU64::new(1),
+            stop,
+        }
     }
 
     /// Whether an agent of the node is connected.
@@ -138,7 +143,12 @@ impl TunnelRegistry {
 
     /// Returns the nodes whose agents are connected.
     pub(crate) fn connected_nodes(&self) -> Vec<String> {
-        self.state.lock().listeners.keys().map(|node| node.to_string()).collect()
+        self.state
+            .lock()
+            .listeners
+            .keys()
+            .map(|node| node.to_string())
+            .collect()
     }
 
     /// Opens a session with the agent of `node`, and waits until the target is ready.
@@ -154,9 +164,13 @@ impl TunnelRegistry {
         let requests = {
             let mut state = self.state.lock();
             let found = state.listeners.get_key_value(node);
-            let newest = found.and_then(|(name, all)| Some((name.clone(), all.last()?.requests.clone())));
-            let (name, requests) = newest.ok_or_else(|| SessionOpenError::NoTunnel { node: node.into() })?;
-            state.pending.insert(id, PendingSession { node: name, reply });
+            let newest =
+                found.and_then(|(name, all)| Some((name.clone(), all.last()?.requests.clone())));
+            let (name, requests) =
+                newest.ok_or_else(|| SessionOpenError::NoTunnel { node: node.into() })?;
+            state
+                .pending
+                .insert(id, PendingSession { node: name, reply });
             requests
         };
         let _guard = PendingGuard { registry: self, id };
@@ -165,30 +179,54 @@ impl TunnelRegistry {
         let dial = async {
             let closed = || SessionOpenError::Closed { node: node.into() };
             requests
-                .send(Ok(SessionRequest { session: id, request: Some(request) }))
+                .send(Ok(SessionRequest {
+                    session: id,
+                    request: Some(request),
+                }))
                 .await
                 .map_err(|_| closed())?;
             opened.await.map_err(|_| closed())
         };
         let mut session = tokio::time::timeout(DIAL_TIMEOUT, dial)
             .await
-            .map_err(|_| SessionOpenError::Timeout { node: node.into(), after: DIAL_TIMEOUT })??;
+            .map_err(|_| SessionOpenError::Timeout {
+                node: node.into(),
+                after: DIAL_TIMEOUT,
+            })??;
 
         tokio::time::timeout(READY_TIMEOUT, session.ready(node))
             .await
-            .map_err(|_| SessionOpenError::Timeout { node: node.into(), after: READY_TIMEOUT })??;
+            .map_err(|_| SessionOpenError::Timeout {
+                node: node.into(),
+                after: READY_TIMEOUT,
+            })??;
         Ok(session)
     }
 
     fn add_listener(
         self: &Arc<Self>,
         node: Arc<str>,
-    ) -> (ListenerGuard, mpsc::Receiver<Result<SessionRequest, Status>>) {
+    ) -> (
+        ListenerGuard,
+        mpsc::Receiver<Result<SessionRequest, Status>>,
+    ) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (requests, receiver) = mpsc::channel(REQUEST_BUFFER);
-        self.state.lock().listeners.entry(node.clone()).or_default().push(AgentListener { id, requests });
+        self.state
+            .lock()
+            .listeners
+            .entry(node.clone())
+            .or_default()
+            .push(AgentListener { id, requests });
         tracing::info!(target: "orlop::membership", node = &*node, "node agent connected");
-        (ListenerGuard { registry: self.clone(), node, id }, receiver)
+        (
+            ListenerGuard {
+                registry: self.clone(),
+                node,
+                id,
+            },
+            receiver,
+        )
     }
 
     fn take_pending(&self, id: u64, node: &str) -> Option<PendingSession> {
@@ -242,14 +280,20 @@ impl TunnelSession {
 
     async fn ready(&mut self, node: &str) -> Result<(), SessionOpenError> {
         match self.incoming.message().await {
-            Ok(Some(Frame { frame: Some(frame::Frame::Ready(_)) })) => Ok(()),
-            Ok(Some(Frame { frame: Some(frame::Frame::Error(failure)) })) => Err(SessionOpenError::Refused {
+            Ok(Some(Frame {
+                frame: Some(frame::Frame::Ready(_)),
+            })) => Ok(()),
+            Ok(Some(Frame {
+                frame: Some(frame::Frame::Error(failure)),
+            })) => Err(SessionOpenError::Refused {
                 code: u16::try_from(failure.code).unwrap_or(500),
                 message: failure.message,
             }),
             Ok(Some(_)) => Err(SessionOpenError::Refused {
                 code: 502,
-                message: format!("error dialing backend: node {node:?} sent output before it was ready"),
+                message: format!(
+                    "error dialing backend: node {node:?} sent output before it was ready"
+                ),
             }),
             Ok(None) | Err(_) => Err(SessionOpenError::Closed { node: node.into() }),
         }
@@ -261,7 +305,10 @@ impl TunnelSession {
 impl SessionSender {
     /// Sends a frame. Waits if the agent is too slow.
     pub async fn send(&self, frame: frame::Frame) -> Result<(), SessionClosed> {
-        self.0.send(Ok(Frame { frame: Some(frame) })).await.map_err(|_| SessionClosed)
+        self.0
+            .send(Ok(Frame { frame: Some(frame) }))
+            .await
+            .map_err(|_| SessionClosed)
     }
 
     /// Sends bytes of any length, split into frames.
@@ -367,14 +414,19 @@ impl tunnel_server::Tunnel for TunnelService {
             .and_then(|value| value.to_str().ok()?.parse::<u64>().ok())
             .ok_or_else(|| Status::invalid_argument("missing or invalid orlop-session metadata"))?;
 
-        let pending = self
-            .tunnels
-            .take_pending(id, node)
-            .ok_or_else(|| Status::not_found(format!("no pending session {id} for node {node:?}")))?;
+        let pending = self.tunnels.take_pending(id, node).ok_or_else(|| {
+            Status::not_found(format!("no pending session {id} for node {node:?}"))
+        })?;
 
         let (outgoing, stream) = mpsc::channel(SESSION_BUFFER);
-        let session = TunnelSession { incoming: request.into_inner(), outgoing };
-        pending.reply.send(session).map_err(|_| Status::cancelled("session was cancelled"))?;
+        let session = TunnelSession {
+            incoming: request.into_inner(),
+            outgoing,
+        };
+        pending
+            .reply
+            .send(session)
+            .map_err(|_| Status::cancelled("session was cancelled"))?;
         Ok(Response::new(Box::pin(receiver_stream(stream))))
     }
 
@@ -382,13 +434,19 @@ impl tunnel_server::Tunnel for TunnelService {
         &self,
         request: Request<Streaming<NodeHeartbeat>>,
     ) -> Result<Response<Self::HeartbeatsStream>, Status> {
-        let user = request.extensions().get::<Arc<User>>().cloned().ok_or_else(not_a_node)?;
+        let user = request
+            .extensions()
+            .get::<Arc<User>>()
+            .cloned()
+            .ok_or_else(not_a_node)?;
         let heartbeats = self.heartbeats.clone();
 
         let acks = request
             .into_inner()
             .map(move |heartbeat| heartbeats.record(&user, heartbeat?).ok_or_else(not_a_node));
-        Ok(Response::new(Box::pin(acks.take_until(self.tunnels.stop.clone().cancelled_owned()))))
+        Ok(Response::new(Box::pin(
+            acks.take_until(self.tunnels.stop.clone().cancelled_owned()),
+        )))
     }
 }
 
@@ -398,7 +456,11 @@ fn not_a_node() -> Status {
 
 /// Returns the node that the client certificate of a request identifies. The connection sets the user, never a header.
 fn authenticated_node<T>(request: &Request<T>) -> Result<&str, Status> {
-    request.extensions().get::<Arc<User>>().and_then(|user| user.node()).ok_or_else(not_a_node)
+    request
+        .extensions()
+        .get::<Arc<User>>()
+        .and_then(|user| user.node())
+        .ok_or_else(not_a_node)
 }
 
 fn receiver_stream<T>(mut receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> {
@@ -407,8 +469,10 @@ fn receiver_stream<T>(mut receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> 
 
 /// Refuses an agent whose version does not work with this server.
 fn check_version<T>(request: &Request<T>) -> Result<(), Status> {
-    let protocol =
-        request.metadata().get(version::METADATA_KEY).and_then(|it| it.to_str().ok()?.parse().ok());
+    let protocol = request
+        .metadata()
+        .get(version::METADATA_KEY)
+        .and_then(|it| it.to_str().ok()?.parse().ok());
     version::check_peer(protocol.unwrap_or_default())
         .map_err(|error| Status::failed_precondition(error.to_string()))
 }

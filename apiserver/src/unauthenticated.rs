@@ -46,14 +46,22 @@ impl UnauthenticatedConnections {
             let id = list.next_id;
             list.next_id += 1;
             let is_full = list.connections.len() >= list.limit;
-            let oldest = if is_full { list.connections.pop_first() } else { None };
+            let oldest = if is_full {
+                list.connections.pop_first()
+            } else {
+                None
+            };
             list.connections.insert(id, eviction.clone());
             (id, oldest)
         };
         if let Some((_, oldest)) = oldest {
             oldest.cancel();
         }
-        UnauthenticatedConnection { all: self.clone(), id, eviction }
+        UnauthenticatedConnection {
+            all: self.clone(),
+            id,
+            eviction,
+        }
     }
 }
 
@@ -87,8 +95,12 @@ mod tests {
         let authenticated = all.add();
         authenticated.mark_authenticated();
         let connections: Vec<UnauthenticatedConnection> = (0..4).map(|_| all.add()).collect();
-        let is_evicted = |connection: &UnauthenticatedConnection| connection.eviction.is_cancelled();
-        assert_eq!(connections.iter().map(is_evicted).collect::<Vec<_>>(), [true, true, false, false]);
+        let is_evicted =
+            |connection: &UnauthenticatedConnection| connection.eviction.is_cancelled();
+        assert_eq!(
+            connections.iter().map(is_evicted).collect::<Vec<_>>(),
+            [true, true, false, false]
+        );
         assert!(!is_evicted(&authenticated));
         drop(connections);
         assert!(all.0.lock().connections.is_empty());

@@ -15,7 +15,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use store::{Condition, MemberStatus, Op, Snapshot, Txn, TxnOutcome};
 use upgrade_core::api::{
-    BINARIES, Cluster, Host, Instruction, Member, Order, PATH, Phase, REPORT, Report, Request, Rollout,
+    BINARIES, Cluster, Host, Instruction, Member, Order, PATH, Phase, REPORT, Report, Request,
+    Rollout,
 };
 
 use crate::admin_handlers::{json_response, parse_body};
@@ -44,12 +45,16 @@ pub fn cluster_version(snapshot: &Snapshot) -> u32 {
 /// cluster version may be that of a newer binary, which has written the backup for a downgrade: the format of the backup
 /// decides whether it can be read. The first report of the server sets the version again.
 pub fn without_upgrade_state(snapshot: Snapshot) -> Snapshot {
-    [ROLLOUT_KEY, REPORTS, VERSION_KEY].iter().fold(snapshot, |rest, key| rest.without_prefix(key.as_bytes()))
+    [ROLLOUT_KEY, REPORTS, VERSION_KEY]
+        .iter()
+        .fold(snapshot, |rest, key| rest.without_prefix(key.as_bytes()))
 }
 
 fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &str) -> Option<T> {
     let value = serde_json::from_slice(&snapshot.get(key.as_bytes())?.value());
-    value.inspect_err(|error| tracing::warn!(key, %error, "ignoring an invalid value in the store")).ok()
+    value
+        .inspect_err(|error| tracing::warn!(key, %error, "ignoring an invalid value in the store"))
+        .ok()
 }
 
 /// Returns a transaction that replaces a value, unless it has changed since `snapshot`.
@@ -73,15 +78,29 @@ pub(crate) fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster 
     for member in members {
         let is_leader = member.is_leader;
         let is_reachable = member.applied.is_some();
-        let state = Member { is_leader, is_reachable, available_bytes: member.available_bytes };
+        let state = Member {
+            is_leader,
+            is_reachable,
+            available_bytes: member.available_bytes,
+        };
         let name = format!("server/{}", member.name);
         let report = report_of(&name);
-        hosts.insert(name, Host { id: member.id.to_string(), member: Some(state), report });
+        hosts.insert(
+            name,
+            Host {
+                id: member.id.to_string(),
+                member: Some(state),
+                report,
+            },
+        );
     }
     for (key, claim) in snapshot.prefix(storage_keys::NODE_NAMES) {
         let node = String::from_utf8_lossy(&key[storage_keys::NODE_NAMES.len()..]);
         // A host that has abandoned its join has a claim, but will never report.
-        if snapshot.get(&storage_keys::object("", "nodes", "", &node)).is_none() {
+        if snapshot
+            .get(&storage_keys::object("", "nodes", "", &node))
+            .is_none()
+        {
             continue;
         }
         let name = format!("node/{node}");
@@ -89,15 +108,28 @@ pub(crate) fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster 
         let report = report_of(&name);
         // A node can report anything, but cannot choose its UID.
         let follows_server = report.as_ref().is_some_and(|report| report.follows_server)
-            && node_names::server_name(&uid).is_some_and(|server| members.iter().any(|it| it.name == server));
+            && node_names::server_name(&uid)
+                .is_some_and(|server| members.iter().any(|it| it.name == server));
         if !follows_server {
-            hosts.insert(name, Host { id: uid, member: None, report });
+            hosts.insert(
+                name,
+                Host {
+                    id: uid,
+                    member: None,
+                    report,
+                },
+            );
         }
     }
 
     let mut nodes = snapshot.prefix(storage_keys::prefix("", "nodes").as_bytes());
     let rebooting = nodes.find_map(|(_, node)| name_if_rebooting(&node.value()));
-    Cluster { version: cluster_version(snapshot), rollout: read(snapshot, ROLLOUT_KEY), hosts, rebooting }
+    Cluster {
+        version: cluster_version(snapshot),
+        rollout: read(snapshot, ROLLOUT_KEY),
+        hosts,
+        rebooting,
+    }
 }
 
 /// Returns the name of a Node whose host is being rebooted. A drain does not count, because its reboot waits for an
@@ -107,7 +139,9 @@ fn name_if_rebooting(node: &[u8]) -> Option<String> {
     // Error ignored: what cannot be read reboots nothing.
     let state: Reboot = serde_json::from_str(&annotation).ok()?;
     let is_down = state.phase == reboot::Phase::Rebooting && !state.is_late(jiff::Timestamp::now());
-    json_scan::text(node, &["metadata", "name"]).filter(|_| is_down).map(String::from)
+    json_scan::text(node, &["metadata", "name"])
+        .filter(|_| is_down)
+        .map(String::from)
 }
 
 // === impl ServerState ===
@@ -136,11 +170,15 @@ impl ServerState {
                 let members = self.store.members().await;
                 Ok(json_response(&cluster(&*self.latest().await?, &members)))
             }
-            (&Method::POST, PATH) => Ok(json_response(&self.start_rollout(parse_body(request)?).await?)),
+            (&Method::POST, PATH) => Ok(json_response(
+                &self.start_rollout(parse_body(request)?).await?,
+            )),
             (&Method::POST, REPORT) if request.body.len() > MAX_REPORT_BYTES => {
                 Err(errors::bad_request("the report is too large"))
             }
-            (&Method::POST, REPORT) => Ok(json_response(&self.report(parse_body(request)?, caller).await?)),
+            (&Method::POST, REPORT) => Ok(json_response(
+                &self.report(parse_body(request)?, caller).await?,
+            )),
             (_, PATH | REPORT) => Err(Status::method_not_allowed_here().into()),
             _ => Err(errors::no_such_path()),
         }
@@ -164,12 +202,18 @@ impl ServerState {
     }
 
     fn binaries_dir(&self) -> Result<std::path::PathBuf, ApiError> {
-        self.binaries_dir.clone().ok_or_else(|| errors::bad_request("this server cannot store binaries"))
+        self.binaries_dir
+            .clone()
+            .ok_or_else(|| errors::bad_request("this server cannot store binaries"))
     }
 
     /// Returns whether the conditions of the transaction were met.
     pub(crate) async fn try_commit(&self, txn: Txn) -> Result<bool, ApiError> {
-        let outcome = self.store.commit(txn).await.map_err(|error| commit_failure(&error))?;
+        let outcome = self
+            .store
+            .commit(txn)
+            .await
+            .map_err(|error| commit_failure(&error))?;
         Ok(matches!(outcome, TxnOutcome::Committed { .. }))
     }
 
@@ -186,21 +230,37 @@ impl ServerState {
         }
         let id = format!("{:016x}", rand::random::<u64>());
         let started = Some(jiff::Timestamp::now().as_second());
-        let rollout = Rollout { started, ..cluster.start(id, &request) };
-        let mut txn = if_unchanged(replace(&snapshot, ROLLOUT_KEY, &rollout)?, &snapshot, VERSION_KEY);
-        txn.ops.extend(reports_of_removed_hosts(&snapshot, &cluster).map(|key| Op::Delete { key }));
+        let rollout = Rollout {
+            started,
+            ..cluster.start(id, &request)
+        };
+        let mut txn = if_unchanged(
+            replace(&snapshot, ROLLOUT_KEY, &rollout)?,
+            &snapshot,
+            VERSION_KEY,
+        );
+        txn.ops
+            .extend(reports_of_removed_hosts(&snapshot, &cluster).map(|key| Op::Delete { key }));
         if !self.try_commit(txn).await? {
-            return Err(errors::conflict("the previous upgrade has just made progress; try again"));
+            return Err(errors::conflict(
+                "the previous upgrade has just made progress; try again",
+            ));
         }
         Ok(rollout)
     }
 
     /// Stores a report if it has changed, and returns what the host is to do. Without a rollout, this reads only the
     /// local state.
-    async fn report(&self, report: Report, caller: &AuthenticatedUser) -> Result<Instruction, ApiError> {
+    async fn report(
+        &self,
+        report: Report,
+        caller: &AuthenticatedUser,
+    ) -> Result<Instruction, ApiError> {
         let name = match (caller.user.node(), &report.server) {
             (Some(node), None) => format!("node/{node}"),
-            (None, Some(server)) if caller.user.in_group(user::MASTERS) => format!("server/{server}"),
+            (None, Some(server)) if caller.user.in_group(user::MASTERS) => {
+                format!("server/{server}")
+            }
             _ => return Err(errors::bad_request("a host can only report about itself")),
         };
         let key = format!("{REPORTS}{name}");
@@ -208,17 +268,21 @@ impl ServerState {
         if read::<Report>(&snapshot, &key).as_ref() != Some(&report)
             && !self.try_commit(replace(&snapshot, &key, &report)?).await?
         {
-            return Err(errors::conflict("another report of this host was stored meanwhile; try again"));
+            return Err(errors::conflict(
+                "another report of this host was stored meanwhile; try again",
+            ));
         }
-        let mut rollout =
-            snapshot.get(ROLLOUT_KEY.as_bytes()).and_then(|it| self.rollout.decode(&it.value()));
+        let mut rollout = snapshot
+            .get(ROLLOUT_KEY.as_bytes())
+            .and_then(|it| self.rollout.decode(&it.value()));
         if let Some(rollout) = &mut rollout
             && !rollout.done.contains(&name)
             && report.phase(rollout) == Some(&Phase::Done)
             && Arc::make_mut(rollout).record_done(&name, &report)
         {
             // After a conflict, the next report records it.
-            self.try_commit(replace(&snapshot, ROLLOUT_KEY, rollout.as_ref())?).await?;
+            self.try_commit(replace(&snapshot, ROLLOUT_KEY, rollout.as_ref())?)
+                .await?;
         }
         let has_order = rollout.is_some_and(|rollout| {
             !rollout.done.contains(&name)
@@ -230,7 +294,10 @@ impl ServerState {
         let needs_quorum =
             report.is_on_trial() || (report.server.is_some() && report.build.protocol > version);
         if !has_order && !needs_quorum {
-            return Ok(Instruction { cluster_version: version, order: None });
+            return Ok(Instruction {
+                cluster_version: version,
+                order: None,
+            });
         }
         self.instruct(&name, &report.build.architecture).await
     }
@@ -240,23 +307,41 @@ impl ServerState {
         let members = self.store.members().await;
         let snapshot = self.latest().await?;
         let cluster = cluster(&snapshot, &members);
-        let mut instruction = Instruction { cluster_version: cluster.version, order: None };
+        let mut instruction = Instruction {
+            cluster_version: cluster.version,
+            order: None,
+        };
         if let Some(version) = cluster.raised_version()
             && self
-                .try_commit(if_unchanged(replace(&snapshot, VERSION_KEY, &version)?, &snapshot, ROLLOUT_KEY))
+                .try_commit(if_unchanged(
+                    replace(&snapshot, VERSION_KEY, &version)?,
+                    &snapshot,
+                    ROLLOUT_KEY,
+                ))
                 .await?
         {
             instruction.cluster_version = version;
         }
-        let is_pending = !cluster.has_failed() && cluster.pending().iter().any(|(host, _)| *host == name);
+        let is_pending =
+            !cluster.has_failed() && cluster.pending().iter().any(|(host, _)| *host == name);
         let Some(mut rollout) = cluster.rollout.clone().filter(|_| is_pending) else {
             return Ok(instruction);
         };
         rollout.turn = Some(name.to_owned());
-        let may_restart =
-            cluster.may_restart(name) && self.try_commit(replace(&snapshot, ROLLOUT_KEY, &rollout)?).await?;
-        let sources = sources(members.iter().map(|member| self.store.addresses_of(member.id)));
-        instruction.order = Some(Order { sources, may_restart, ..rollout.order(architecture) });
+        let may_restart = cluster.may_restart(name)
+            && self
+                .try_commit(replace(&snapshot, ROLLOUT_KEY, &rollout)?)
+                .await?;
+        let sources = sources(
+            members
+                .iter()
+                .map(|member| self.store.addresses_of(member.id)),
+        );
+        instruction.order = Some(Order {
+            sources,
+            may_restart,
+            ..rollout.order(architecture)
+        });
         Ok(instruction)
     }
 }
@@ -264,7 +349,8 @@ impl ServerState {
 /// Merges the addresses of the servers. The best one of each comes first, because a host of the previous release tries
 /// them one after the other.
 fn sources(servers: impl Iterator<Item = Vec<String>>) -> Vec<String> {
-    let mut ranked = Vec::from_iter(servers.flat_map(|addresses| addresses.into_iter().enumerate()));
+    let mut ranked =
+        Vec::from_iter(servers.flat_map(|addresses| addresses.into_iter().enumerate()));
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, address)| address).collect()
 }
@@ -277,7 +363,10 @@ fn reports_of_removed_hosts(snapshot: &Snapshot, cluster: &Cluster) -> impl Iter
             None => !cluster.hosts.contains_key(&*name),
         }
     };
-    snapshot.prefix(REPORTS.as_bytes()).map(|(key, _)| key.clone()).filter(is_removed)
+    snapshot
+        .prefix(REPORTS.as_bytes())
+        .map(|(key, _)| key.clone())
+        .filter(is_removed)
 }
 
 #[cfg(test)]
@@ -297,7 +386,11 @@ mod tests {
     #[test]
     fn best_address_of_each_server_comes_first() {
         let servers = [["a-overlay", "a-private"], ["b-public", "b-overlay"]];
-        let merged = sources(servers.into_iter().map(|addresses| addresses.map(str::to_owned).to_vec()));
+        let merged = sources(
+            servers
+                .into_iter()
+                .map(|addresses| addresses.map(str::to_owned).to_vec()),
+        );
         assert_eq!(merged, ["a-overlay", "b-public", "a-private", "b-overlay"]);
     }
 
@@ -308,19 +401,31 @@ mod tests {
             ("/claims/nodename/b", "2"),
             ("/core/nodes/b", "{}"),
         ]);
-        assert_eq!(Vec::from_iter(cluster(&snapshot, &[]).hosts.into_keys()), ["node/b"]);
+        assert_eq!(
+            Vec::from_iter(cluster(&snapshot, &[]).hosts.into_keys()),
+            ["node/b"]
+        );
     }
 
     #[test]
     fn only_a_reboot_that_is_on_time_holds_up_an_upgrade() {
-        for (phase, minutes, expected) in
-            [("Rebooting", 1, Some("a")), ("Rebooting", 20, None), ("Draining", 1, None), ("Ended", 1, None)]
-        {
+        for (phase, minutes, expected) in [
+            ("Rebooting", 1, Some("a")),
+            ("Rebooting", 20, None),
+            ("Draining", 1, None),
+            ("Ended", 1, None),
+        ] {
             let since = jiff::Timestamp::now() - jiff::SignedDuration::from_mins(minutes);
-            let state = json!({"phase": phase, "since": since, "bootId": "1", "wasCordoned": false});
-            let node = json!({"metadata": {"name": "a", "annotations": {REBOOT: state.to_string()}}});
+            let state =
+                json!({"phase": phase, "since": since, "bootId": "1", "wasCordoned": false});
+            let node =
+                json!({"metadata": {"name": "a", "annotations": {REBOOT: state.to_string()}}});
             let snapshot = Snapshot::for_tests([("/core/nodes/a", node.to_string())]);
-            assert_eq!(cluster(&snapshot, &[]).rebooting.as_deref(), expected, "{phase}");
+            assert_eq!(
+                cluster(&snapshot, &[]).rebooting.as_deref(),
+                expected,
+                "{phase}"
+            );
         }
     }
 
@@ -336,20 +441,37 @@ mod tests {
             match_index: None,
             available_bytes: None,
         }];
-        let report = serde_json::to_string(&Report { follows_server: true, ..Report::default() }).unwrap();
-        for (uid, is_listed) in [("server-s1/1", false), ("server-removed/1", true), ("1", true)] {
+        let report = serde_json::to_string(&Report {
+            follows_server: true,
+            ..Report::default()
+        })
+        .unwrap();
+        for (uid, is_listed) in [
+            ("server-s1/1", false),
+            ("server-removed/1", true),
+            ("1", true),
+        ] {
             let snapshot = Snapshot::for_tests([
                 ("/claims/nodename/a", uid.to_owned()),
                 ("/core/nodes/a", "{}".to_owned()),
                 ("/upgrade/reports/node/a", report.clone()),
             ]);
-            assert_eq!(cluster(&snapshot, &members).hosts.contains_key("node/a"), is_listed, "{uid}");
+            assert_eq!(
+                cluster(&snapshot, &members).hosts.contains_key("node/a"),
+                is_listed,
+                "{uid}"
+            );
         }
     }
 
     #[test]
     fn upgrade_state_is_not_restored() {
-        let keys = ["/core/nodes/a", ROLLOUT_KEY, VERSION_KEY, "/upgrade/reports/node/a"];
+        let keys = [
+            "/core/nodes/a",
+            ROLLOUT_KEY,
+            VERSION_KEY,
+            "/upgrade/reports/node/a",
+        ];
         let restored = without_upgrade_state(Snapshot::for_tests(keys.map(|key| (key, "2"))));
         let expected = Snapshot::for_tests([("/core/nodes/a", "2")]);
         assert_eq!((restored.len(), restored.hash()), (1, expected.hash()));

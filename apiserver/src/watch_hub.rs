@@ -44,7 +44,10 @@ pub(crate) struct HistoryExpired;
 pub(crate) enum WatchError {
     /// The start revision is too old. Contains the line that reports this to the client.
     #[error("the watch's resourceVersion is too old")]
-    Expired { content_type: &'static str, line: Bytes },
+    Expired {
+        content_type: &'static str,
+        line: Bytes,
+    },
     /// There is no leader, and therefore no new events.
     #[error("this server knows no leader and cannot serve watches; retry, or use another server")]
     NoLeader,
@@ -116,18 +119,24 @@ struct EventBatch {
 impl WatchHub {
     /// Creates a hub that has delivered all events up to `revision`.
     pub(crate) fn new(history: Box<dyn EventSource>, revision: u64) -> Arc<WatchHub> {
-        Arc::new(WatchHub { history, subscriptions: Mutex::default(), delivered: AtomicU64::new(revision) })
+        Arc::new(WatchHub {
+            history,
+            subscriptions: Mutex::default(),
+            delivered: AtomicU64::new(revision),
+        })
     }
 
     /// Starts a watch.
     pub(crate) fn watch(self: &Arc<Self>, plan: WatchPlan) -> Result<WatchStream, WatchError> {
         let subscription = self.subscribe(&plan)?;
-        let is_relevant = |key: &[u8]| plan.covers(key) || subscription.crd_key.as_deref() == Some(key);
+        let is_relevant =
+            |key: &[u8]| plan.covers(key) || subscription.crd_key.as_deref() == Some(key);
         match self.history.events_after(plan.after, &is_relevant) {
             Ok(past) => Ok(WatchStream::new(subscription, plan, past)),
-            Err(HistoryExpired) => {
-                Err(WatchError::Expired { content_type: plan.content_type, line: plan.expired() })
-            }
+            Err(HistoryExpired) => Err(WatchError::Expired {
+                content_type: plan.content_type,
+                line: plan.expired(),
+            }),
         }
     }
 
@@ -142,7 +151,12 @@ impl WatchHub {
         }
         subscriptions.add(topic.clone(), crd_key.clone(), queue.clone());
         drop(subscriptions);
-        Ok(Subscription { hub: self.clone(), topic, crd_key, queue })
+        Ok(Subscription {
+            hub: self.clone(),
+            topic,
+            crd_key,
+            queue,
+        })
     }
 
     /// Delivers events in the order in which they were applied. Only one task may call this. Returns the largest number
@@ -158,12 +172,15 @@ impl WatchHub {
             for event in events {
                 let mut shared: Option<Arc<EncodedEvent>> = None;
                 subscriptions.matching_topics(event, |queues| {
-                    let shared =
-                        shared.get_or_insert_with(|| Arc::new(EncodedEvent::new(event.clone()))).clone();
-                    let index = *batch_indexes.entry(std::ptr::from_ref(queues)).or_insert_with(|| {
-                        batches.push((queues, Vec::new()));
-                        batches.len() - 1
-                    });
+                    let shared = shared
+                        .get_or_insert_with(|| Arc::new(EncodedEvent::new(event.clone())))
+                        .clone();
+                    let index = *batch_indexes
+                        .entry(std::ptr::from_ref(queues))
+                        .or_insert_with(|| {
+                            batches.push((queues, Vec::new()));
+                            batches.len() - 1
+                        });
                     batches[index].1.push(shared);
                 });
             }
@@ -178,7 +195,10 @@ impl WatchHub {
         if !subscriptions.by_crd.is_empty() {
             for event in events.iter().filter(|event| changes_crd(event)) {
                 let dependents = subscriptions.by_crd.get(&event.key);
-                dependents.into_iter().flatten().for_each(|queue| queue.close(revision));
+                dependents
+                    .into_iter()
+                    .flatten()
+                    .for_each(|queue| queue.close(revision));
             }
         }
         // Update this after the queues: a watch that sees this revision must find all events up to it in its queue.
@@ -190,7 +210,11 @@ impl WatchHub {
     /// Clients that resume from an earlier revision are told that it has expired.
     fn reset(&self, revision: u64) {
         let subscriptions = self.subscriptions.lock();
-        subscriptions.watchers.values().flatten().for_each(|queue| queue.abort());
+        subscriptions
+            .watchers
+            .values()
+            .flatten()
+            .for_each(|queue| queue.abort());
         self.delivered.store(revision, Ordering::Release);
     }
 
@@ -198,7 +222,11 @@ impl WatchHub {
     fn suspend(&self) -> bool {
         let mut subscriptions = self.subscriptions.lock();
         let revision = self.delivered.load(Ordering::Acquire);
-        subscriptions.watchers.values().flatten().for_each(|queue| queue.close(revision));
+        subscriptions
+            .watchers
+            .values()
+            .flatten()
+            .for_each(|queue| queue.close(revision));
         !std::mem::replace(&mut subscriptions.no_leader, true)
     }
 
@@ -218,7 +246,10 @@ struct Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.hub.subscriptions.lock().remove(&self.topic, self.crd_key.as_ref(), &self.queue);
+        self.hub
+            .subscriptions
+            .lock()
+            .remove(&self.topic, self.crd_key.as_ref(), &self.queue);
     }
 }
 
@@ -259,7 +290,9 @@ impl Subscriptions {
                 self.by_crd.remove(crd_key);
             }
         }
-        let Some(queues) = self.watchers.get_mut(topic) else { return };
+        let Some(queues) = self.watchers.get_mut(topic) else {
+            return;
+        };
         queues.retain(|other| !Arc::ptr_eq(other, queue));
         if queues.is_empty() {
             self.watchers.remove(topic);
@@ -290,13 +323,16 @@ impl Subscriptions {
         }
         if self.node_topics > 0 && key.starts_with(PODS) {
             let (now, before) = match &event.change {
-                KvChange::Put { value, previous } => {
-                    (Some(node_of(value)), previous.as_ref().map(|old| node_of(old)))
-                }
+                KvChange::Put { value, previous } => (
+                    Some(node_of(value)),
+                    previous.as_ref().map(|old| node_of(old)),
+                ),
                 KvChange::Delete { previous, .. } => (None, Some(node_of(previous))),
             };
             let now = now.flatten();
-            let before = before.flatten().filter(|before| Some(before) != now.as_ref());
+            let before = before
+                .flatten()
+                .filter(|before| Some(before) != now.as_ref());
             for node in [now, before].into_iter().flatten() {
                 visit(WatchTopic::Node(node));
             }
@@ -308,7 +344,10 @@ impl Subscriptions {
 const PODS: &[u8] = b"/core/pods/";
 
 fn slashes(key: &[u8]) -> impl Iterator<Item = usize> {
-    key.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(index, _)| index)
+    key.iter()
+        .enumerate()
+        .filter(|(_, byte)| **byte == b'/')
+        .map(|(index, _)| index)
 }
 
 /// Returns the node that a pod is bound to.
@@ -331,7 +370,10 @@ fn encoding_index(encoding: SharedEncoding) -> usize {
 
 impl EncodedEvent {
     fn new(event: Arc<KvEvent>) -> EncodedEvent {
-        EncodedEvent { event, lines: Default::default() }
+        EncodedEvent {
+            event,
+            lines: Default::default(),
+        }
     }
 
     /// Returns the line for all watches that use `encoding` and see the event as `kind`.
@@ -362,7 +404,11 @@ impl EncodedEvent {
 impl EventBatch {
     fn new(events: Vec<Arc<EncodedEvent>>) -> EventBatch {
         let bytes = events.iter().map(|shared| shared.event.size()).sum();
-        EventBatch { events, whole: Default::default(), bytes }
+        EventBatch {
+            events,
+            whole: Default::default(),
+            bytes,
+        }
     }
 
     /// Returns the lines of all events for watches without selectors.
@@ -377,11 +423,15 @@ impl EventBatch {
             }
             out.freeze()
         };
-        self.whole[encoding_index(encoding)].get_or_init(join).clone()
+        self.whole[encoding_index(encoding)]
+            .get_or_init(join)
+            .clone()
     }
 
     fn first_revision(&self) -> u64 {
-        self.events.first().map_or(0, |shared| shared.event.revision)
+        self.events
+            .first()
+            .map_or(0, |shared| shared.event.revision)
     }
 }
 

@@ -6,7 +6,9 @@ use std::collections::HashMap;
 use std::error::Error;
 use std::sync::Arc;
 
-use apiserver_core::webhook_calls::{WebhookCall, WebhookCalls, WebhookError, WebhookResponse, WebhookRoute};
+use apiserver_core::webhook_calls::{
+    WebhookCall, WebhookCalls, WebhookError, WebhookResponse, WebhookRoute,
+};
 use apiserver_core::{IdGenerator, WebhookResponses};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -78,7 +80,8 @@ impl WebhookClients {
     async fn call(&self, tunnels: &Arc<TunnelRegistry>, call: &WebhookCall) -> WebhookResponse {
         let uid = IdGenerator::new(&mut rand::rng()).uid();
         let failed = |reason: String| WebhookError::Call(format!("Post {:?}: {reason}", call.url));
-        let response = tokio::time::timeout(call.timeout, self.post(tunnels, call, call.body(&uid)));
+        let response =
+            tokio::time::timeout(call.timeout, self.post(tunnels, call, call.body(&uid)));
         let (status, body) = response
             .await
             .map_err(|_| failed("context deadline exceeded".to_owned()))?
@@ -99,12 +102,23 @@ impl WebhookClients {
         let pool = self.client(tunnels, &uri, call)?;
         let mut request = Request::post(uri).body(Full::new(body))?;
         let headers = request.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        headers.insert(header::ACCEPT, HeaderValue::from_static("application/json, */*"));
-        headers.insert(header::USER_AGENT, HeaderValue::from_static("kube-apiserver-admission"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/json"),
+        );
+        headers.insert(
+            header::ACCEPT,
+            HeaderValue::from_static("application/json, */*"),
+        );
+        headers.insert(
+            header::USER_AGENT,
+            HeaderValue::from_static("kube-apiserver-admission"),
+        );
         let response = pool.client.request(request).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await?;
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+            .collect()
+            .await?;
         Ok((status, body.to_bytes()))
     }
 
@@ -140,19 +154,28 @@ impl WebhookClients {
 fn error_message(status: StatusCode, body: &[u8]) -> String {
     // Error ignored: other bodies are described below.
     let document: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-    if let (Some("Status"), Some(message)) = (document["kind"].as_str(), document["message"].as_str()) {
+    if let (Some("Status"), Some(message)) =
+        (document["kind"].as_str(), document["message"].as_str())
+    {
         return message.to_owned();
     }
     let body = String::from_utf8_lossy(&body[..body.len().min(MAX_ERROR_BYTES)]);
     match status {
         StatusCode::NOT_FOUND => "the server could not find the requested resource".to_owned(),
-        StatusCode::BAD_REQUEST => "the server rejected our request for an unknown reason".to_owned(),
+        StatusCode::BAD_REQUEST => {
+            "the server rejected our request for an unknown reason".to_owned()
+        }
         status if status.is_server_error() => {
-            format!("an error on the server ({:?}) has prevented the request from succeeding", body.trim())
+            format!(
+                "an error on the server ({:?}) has prevented the request from succeeding",
+                body.trim()
+            )
         }
         status => {
             let code = status.as_u16();
-            format!("the server responded with the status code {code} but did not return more information")
+            format!(
+                "the server responded with the status code {code} but did not return more information"
+            )
         }
     }
 }

@@ -97,7 +97,8 @@ impl Drop for WorkerPool {
 
 impl SharedQueue {
     fn start_threads(self: &Arc<Self>) {
-        let shared_threads = (Handle::current().metrics().num_workers() / 2).max(MIN_SHARED_THREADS);
+        let shared_threads =
+            (Handle::current().metrics().num_workers() / 2).max(MIN_SHARED_THREADS);
 
         // The last thread is reserved for administrators.
         for number in 0..=shared_threads {
@@ -113,7 +114,10 @@ impl SharedQueue {
                 shared.work(only_admin);
             };
 
-            if let Err(error) = std::thread::Builder::new().name("expensive".into()).spawn(body) {
+            if let Err(error) = std::thread::Builder::new()
+                .name("expensive".into())
+                .spawn(body)
+            {
                 tracing::error!(%error, "cannot start a thread for expensive requests");
             }
         }
@@ -149,7 +153,9 @@ impl SharedQueue {
 
 impl JobQueue {
     fn push(&mut self, user: Option<UserKey>, job: Arc<Job>) {
-        let Some(user) = user else { return self.admin.push_back(job) };
+        let Some(user) = user else {
+            return self.admin.push_back(job);
+        };
         let waiting = self.users.entry(user).or_default();
         if waiting.is_empty() {
             self.turns.push_back(user);
@@ -165,7 +171,10 @@ impl JobQueue {
             return admin.map(|job| (job, None));
         }
 
-        let next = self.turns.iter().position(|user| !self.running.contains(user))?;
+        let next = self
+            .turns
+            .iter()
+            .position(|user| !self.running.contains(user))?;
         let user = self.turns.remove(next)?;
         let waiting = self.users.get_mut(&user)?;
         let job = waiting.pop_front()?;
@@ -208,7 +217,9 @@ mod tests {
 
     fn job(order: &Arc<Mutex<Vec<&'static str>>>, name: &'static str) -> Arc<Job> {
         let order = order.clone();
-        Arc::new(Job(Mutex::new(Some(Box::new(move || order.lock().push(name))))))
+        Arc::new(Job(Mutex::new(Some(Box::new(move || {
+            order.lock().push(name)
+        })))))
     }
 
     #[test]
@@ -225,8 +236,16 @@ mod tests {
         ] {
             queue.push(user, job(&order, name));
         }
-        assert_eq!(queue.pop(true).map(|(job, _)| job.take().expect("not started")()), Some(()));
-        assert!(queue.pop(true).is_none(), "one thread only serves administrators");
+        assert_eq!(
+            queue
+                .pop(true)
+                .map(|(job, _)| job.take().expect("not started")()),
+            Some(())
+        );
+        assert!(
+            queue.pop(true).is_none(),
+            "one thread only serves administrators"
+        );
         while let Some((job, user)) = queue.pop(false) {
             job.take().expect("not started")();
             queue.finished(user.expect("a user"));
@@ -251,7 +270,11 @@ mod tests {
     #[tokio::test]
     async fn abandoned_and_panicking_jobs_do_not_block_the_threads() {
         let pool = WorkerPool::default();
-        let panicked = pool.run(Some(1), || -> () { std::panic::resume_unwind(Box::new("bug")) }).await;
+        let panicked = pool
+            .run(Some(1), || -> () {
+                std::panic::resume_unwind(Box::new("bug"))
+            })
+            .await;
         assert_eq!(panicked, Err(Aborted));
         let (ended, never) = std::sync::mpsc::channel::<()>();
         let never = Arc::new(Mutex::new(never));
@@ -269,7 +292,11 @@ mod tests {
         assert!((&mut waiting).now_or_never().is_none());
         drop(waiting);
         assert_eq!(Arc::strong_count(&kept), 1);
-        assert_eq!(pool.run(None, || 5).await, Ok(5), "administrators do not wait");
+        assert_eq!(
+            pool.run(None, || 5).await,
+            Ok(5),
+            "administrators do not wait"
+        );
         drop(ended);
         for job in busy {
             assert_eq!(job.await, Ok(true));

@@ -15,7 +15,11 @@ struct ChunkReader {
 
 /// Returns a reader of these chunks. `next` is not called before the first read.
 pub(crate) fn read_chunks(next: Next) -> Box<dyn Read + Send> {
-    Box::new(ChunkReader { next, buffer: Bytes::new(), has_ended: false })
+    Box::new(ChunkReader {
+        next,
+        buffer: Bytes::new(),
+        has_ended: false,
+    })
 }
 
 impl Read for ChunkReader {

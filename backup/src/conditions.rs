@@ -18,17 +18,27 @@ use crate::cluster::Cluster;
 /// When the API fails.
 pub fn set_conditions(cluster: &Cluster, outcome: Outcome) -> Result<()> {
     let volumes = cluster.list::<PersistentVolume>(None)?;
-    let local: BTreeSet<_> = volumes.iter().filter(|it| node_of(it).is_some()).map(|it| it.name()).collect();
+    let local: BTreeSet<_> = volumes
+        .iter()
+        .filter(|it| node_of(it).is_some())
+        .map(|it| it.name())
+        .collect();
     for claim in cluster.list::<PersistentVolumeClaim>(None)? {
-        let Some(condition) = after_backup(&claim, |name| local.contains(name), outcome, Timestamp::now())
-        else {
+        let Some(condition) = after_backup(
+            &claim,
+            |name| local.contains(name),
+            outcome,
+            Timestamp::now(),
+        ) else {
             continue;
         };
         let mut merged = serde_json::to_value(&condition)?;
         // Null removes the previous time.
         merged["lastProbeTime"] = json!(condition.last_probe_time);
         let body = json!({"metadata": {"uid": claim.uid()}, "status": {"conditions": [merged]}});
-        cluster.patch_status(&claim, body).with_context(|| format!("cannot update claim {}", claim.key()))?;
+        cluster
+            .patch_status(&claim, body)
+            .with_context(|| format!("cannot update claim {}", claim.key()))?;
     }
     Ok(())
 }

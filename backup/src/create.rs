@@ -62,15 +62,30 @@ pub fn create(
     let attempt = |repository: &mut Repository| {
         let catalog = repository.catalog();
         let earlier = catalog.manifests();
-        let mut manifest = Manifest { cluster: identity.clone(), ..Manifest::default() };
+        let mut manifest = Manifest {
+            cluster: identity.clone(),
+            ..Manifest::default()
+        };
         // Images are first: they must still have the content that `state` lists.
         for image in images {
             let registry: Arc<dyn Registry> = Arc::new(ClusterRegistry::new(cluster, &image.name));
-            let report = image_data::back_up(&registry, repository, (image, time), &mut manifest, &earlier)?;
+            let report = image_data::back_up(
+                &registry,
+                repository,
+                (image, time),
+                &mut manifest,
+                &earlier,
+            )?;
             (cluster.report)(&report);
         }
 
-        read_volumes(cluster, repository, options.freeze_timeout, &mut manifest, &earlier)?;
+        read_volumes(
+            cluster,
+            repository,
+            options.freeze_timeout,
+            &mut manifest,
+            &earlier,
+        )?;
         require_data(repository, &manifest)?;
         repository.write_backup(state.clone(), manifest, time)
     };
@@ -117,13 +132,18 @@ fn read_volumes(
             }
         }
 
-        repository
-            .delete_attempts(&attempts, &Vec::from_iter(manifest.volumes.values().map(|it| &*it.tree)))?;
+        repository.delete_attempts(
+            &attempts,
+            &Vec::from_iter(manifest.volumes.values().map(|it| &*it.tree)),
+        )?;
     }
 
     for claim in claims.iter().filter(|claim| !is_excluded(claim)) {
-        let volume = volumes.iter().find(|volume| Some(volume.name()) == bound_volume_name(claim));
-        if volume.is_some_and(|it| node_of(it).is_none() && !manifest.ephemeral.contains(it.name())) {
+        let volume = volumes
+            .iter()
+            .find(|volume| Some(volume.name()) == bound_volume_name(claim));
+        if volume.is_some_and(|it| node_of(it).is_none() && !manifest.ephemeral.contains(it.name()))
+        {
             (cluster.report)(&format!(
                 "warning: the data of {} is not in the backup: it is not a local volume",
                 claim.key()
@@ -139,12 +159,22 @@ fn require_data(repository: &mut Repository, manifest: &Manifest) -> Result<()> 
     repository.reload()?;
     let mut verifier = Verifier::new(repository)?;
 
-    for (name, data) in manifest.volumes.iter().filter(|(name, _)| !manifest.failed.contains_key(*name)) {
+    for (name, data) in manifest
+        .volumes
+        .iter()
+        .filter(|(name, _)| !manifest.failed.contains_key(*name))
+    {
         verifier.volume(name, data).map_err(|error| {
-            anyhow!("the repository lacks data of {}: {error:#}; {REPAIR_ADVICE}", data.claim)
+            anyhow!(
+                "the repository lacks data of {}: {error:#}; {REPAIR_ADVICE}",
+                data.claim
+            )
         })?;
     }
-    for (name, data) in manifest.images.iter().filter(|(name, _)| !manifest.failed_images.contains_key(*name))
+    for (name, data) in manifest
+        .images
+        .iter()
+        .filter(|(name, _)| !manifest.failed_images.contains_key(*name))
     {
         verifier.image(name, data).map_err(|error| {
             anyhow!("the repository lacks data of image {name}: {error:#}; {REPAIR_ADVICE}")
@@ -162,12 +192,26 @@ fn read_group(
     freeze_timeout: Duration,
     attempts: &mut Vec<Archived>,
 ) -> Result<Vec<VolumeBackup>> {
-    if let Some(volume) = group.volumes.iter().find(|volume| volume.annotation(MOVING_FROM).is_some()) {
-        bail!("{} is being moved; finish or cancel `orlop volume move`", claim_of(volume));
+    if let Some(volume) = group
+        .volumes
+        .iter()
+        .find(|volume| volume.annotation(MOVING_FROM).is_some())
+    {
+        bail!(
+            "{} is being moved; finish or cancel `orlop volume move`",
+            claim_of(volume)
+        );
     }
-    group.volumes.iter().copied().try_for_each(require_no_takeover)?;
+    group
+        .volumes
+        .iter()
+        .copied()
+        .try_for_each(require_no_takeover)?;
 
-    let connection = Arc::new(Mutex::new(Connection { client: cluster.connect(group.node)?, error: None }));
+    let connection = Arc::new(Mutex::new(Connection {
+        client: cluster.connect(group.node)?,
+        error: None,
+    }));
     let ids: Vec<_> = group.volumes.iter().copied().map(id_of).collect();
     for _ in 0..MAX_ATTEMPTS {
         let listings = connection.lock().client.list(&ids, freeze_timeout)?;
@@ -179,12 +223,20 @@ fn read_group(
             let shared = connection.clone();
             let open = move |entry: usize| read_file(shared.clone(), index, entry, sizes[entry]);
 
-            let files = Files { entries: listing.entries, open: Box::new(open) };
+            let files = Files {
+                entries: listing.entries,
+                open: Box::new(open),
+            };
             let claim = claim_of(volume);
             let archived = repository.write_volume(volume.name(), &claim, time, files)?;
             is_complete &= archived.is_complete;
 
-            let Size { bytes, journal_blocks, blocks_per_group, inodes_per_group } = listing.size;
+            let Size {
+                bytes,
+                journal_blocks,
+                blocks_per_group,
+                inodes_per_group,
+            } = listing.size;
             read.push(VolumeBackup {
                 tree: archived.tree(),
                 time,
@@ -207,7 +259,12 @@ fn read_group(
 }
 
 /// Returns a reader for a file on a node. `volume` and `entry` are its indexes in the listing.
-fn read_file(shared: Arc<Mutex<Connection>>, volume: usize, entry: usize, size: u64) -> Box<dyn Read + Send> {
+fn read_file(
+    shared: Arc<Mutex<Connection>>,
+    volume: usize,
+    entry: usize,
+    size: u64,
+) -> Box<dyn Read + Send> {
     let mut received = 0;
     read_chunks(Box::new(move || {
         if received >= size {

@@ -2,8 +2,8 @@
 //!
 //! Each restore of the store adds [`REVISION_BUMP`] to its revision, so the revision tells whether a cluster was restored.
 
-use anyhow::{Context as _, Result};
 use admin_types::restored_cluster::id_config_map;
+use anyhow::{Context as _, Result};
 use api_typed::object::Object as _;
 use backup_core::manifest::ClusterId;
 use client::params::ListParams;
@@ -37,8 +37,10 @@ impl Cluster {
             let mut map = ConfigMap::default();
             (map.metadata.namespace, map.metadata.name) = (Some(NAMESPACE.to_owned()), Some(name));
             let created = self.block_on(self.client.create(&map));
-            identity.id =
-                created.context("cannot record the identity of the restored cluster")?.uid().to_owned();
+            identity.id = created
+                .context("cannot record the identity of the restored cluster")?
+                .uid()
+                .to_owned();
         }
         Ok(identity)
     }
@@ -55,8 +57,12 @@ impl Cluster {
     fn read_identity(&self) -> Result<(ClusterId, Option<String>)> {
         let list = self.block_on(self.client.list::<Namespace>(None, &ListParams::all()))?;
         let namespace = list.items.iter().find(|it| it.name() == NAMESPACE);
-        let namespace = namespace.with_context(|| format!("the namespace {NAMESPACE} does not exist"))?;
-        let revision: u64 = list.resource_version.parse().context("invalid resourceVersion")?;
+        let namespace =
+            namespace.with_context(|| format!("the namespace {NAMESPACE} does not exist"))?;
+        let revision: u64 = list
+            .resource_version
+            .parse()
+            .context("invalid resourceVersion")?;
         let identity = derive(namespace, revision);
         if identity.id == identity.origin {
             return Ok((identity, None));
@@ -64,7 +70,13 @@ impl Cluster {
         // `backup restore` creates it with the ID of the cluster. `member recover` and earlier releases do not.
         let name = id_config_map(revision / REVISION_BUMP);
         Ok(match self.get::<ConfigMap>(Some(NAMESPACE), &name)? {
-            Some(map) => (ClusterId { id: map.uid().to_owned(), ..identity }, None),
+            Some(map) => (
+                ClusterId {
+                    id: map.uid().to_owned(),
+                    ..identity
+                },
+                None,
+            ),
             None => (identity, Some(name)),
         })
     }

@@ -31,7 +31,9 @@ pub use cluster::Cluster;
 pub use conditions::set_conditions;
 pub use create::{CreateOptions, create};
 pub use lost_nodes::is_unreported;
-pub use move_replicated::{Lags, ReplicaMoves, check_failover, check_replica_moves, move_replicas_off};
+pub use move_replicated::{
+    Lags, ReplicaMoves, check_failover, check_replica_moves, move_replicas_off,
+};
 pub use move_volumes::{CheckedMove, check_move};
 pub use recover_volume::{
     ReplacedFile, check_kept_files, delete_kept_files, recover_volumes, replaced_files,

@@ -58,7 +58,9 @@ pub fn check_replica_moves(
     let keys = Vec::from_iter(claims.iter().map(|name| format!("{namespace}/{name}")));
     let mut named = Replicated::all(&volumes, &nodes);
     named.retain(|it| keys.contains(&it.claim()));
-    let Some(first) = named.first() else { return Ok(None) };
+    let Some(first) = named.first() else {
+        return Ok(None);
+    };
 
     // The controller knows only the files of the nodes in the record, and follows a volume that is assigned to another.
     let is_outside =
@@ -67,7 +69,10 @@ pub fn check_replica_moves(
         return Ok(None);
     }
 
-    if let Some(other) = keys.iter().find(|key| named.iter().all(|it| it.claim() != **key)) {
+    if let Some(other) = keys
+        .iter()
+        .find(|key| named.iter().all(|it| it.claim() != **key))
+    {
         bail!(
             "{} is replicated, but {other} is not, or is not bound to a local volume; move them with two commands, or \
              give both the same annotation {REPLICATE} if a pod uses both",
@@ -86,7 +91,14 @@ pub fn check_replica_moves(
             let checked = checked.and_then(|()| abandoned_node(cluster, state, &nodes, to, adopt));
             abandon = checked.with_context(|| format!("cannot move {}", state.claim()))?;
         }
-        moves.add(state, MoveRequest { to: to.to_owned(), abandon }, lags);
+        moves.add(
+            state,
+            MoveRequest {
+                to: to.to_owned(),
+                abandon,
+            },
+            lags,
+        );
     }
     Ok(Some(moves))
 }
@@ -98,30 +110,58 @@ pub fn check_replica_moves(
 pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<ReplicaMoves> {
     let volumes = cluster.list::<PersistentVolume>(None)?;
     let nodes = cluster.list::<Node>(None)?;
-    let mut moves = ReplicaMoves { is_failover: true, ..ReplicaMoves::default() };
+    let mut moves = ReplicaMoves {
+        is_failover: true,
+        ..ReplicaMoves::default()
+    };
     let mut stranded = Vec::new();
     let mut problems = Vec::new();
-    for volume in volumes.iter().filter(|it| storage::volume_phase(it) == "Bound") {
+    for volume in volumes
+        .iter()
+        .filter(|it| storage::volume_phase(it) == "Bound")
+    {
         let state = Replicated::of(volume, &nodes);
-        if state.as_ref().map_or(node_of(volume), |it| Some(it.record.source())) != Some(lost) {
-            let has_left =
-                |it: &Replicated| it.record.last_failover.as_ref().is_some_and(|it| it.from == lost);
+        if state
+            .as_ref()
+            .map_or(node_of(volume), |it| Some(it.record.source()))
+            != Some(lost)
+        {
+            let has_left = |it: &Replicated| {
+                it.record
+                    .last_failover
+                    .as_ref()
+                    .is_some_and(|it| it.from == lost)
+            };
             // A later move must not be cancelled.
             if let Some(state) = state.filter(has_left)
                 && MoveRequest::of(volume).is_none_or(|request| request.to == state.record.primary)
             {
-                moves.add(&state, MoveRequest { to: state.record.primary.clone(), abandon: None }, lags);
+                moves.add(
+                    &state,
+                    MoveRequest {
+                        to: state.record.primary.clone(),
+                        abandon: None,
+                    },
+                    lags,
+                );
             }
         } else if !cluster.has_file(lost, volume)? {
-            let found = state
-                .as_ref()
-                .and_then(|it| Some((it, it.usable_replica().or_else(|| previous_replica(it, &nodes))?)));
+            let found = state.as_ref().and_then(|it| {
+                Some((
+                    it,
+                    it.usable_replica()
+                        .or_else(|| previous_replica(it, &nodes))?,
+                ))
+            });
             let Some((state, to)) = found else {
                 stranded.push(claim_of(volume));
                 continue;
             };
-            if let Some((other, claim)) =
-                state.record.unreplicated_claim.as_ref().zip(storage::claim_key(volume))
+            if let Some((other, claim)) = state
+                .record
+                .unreplicated_claim
+                .as_ref()
+                .zip(storage::claim_key(volume))
             {
                 problems.push(format!(
                     "{claim} stays, because its pod also needs the claim {other}, which has no replica; bring back node \
@@ -131,18 +171,33 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
                 ));
                 continue;
             }
-            moves.add(state, MoveRequest { to: to.to_owned(), abandon: Some(lost.to_owned()) }, lags);
-            if let Err(error) =
-                cluster.require_controllers(volume).and_then(|()| cluster.require_job_retries(volume))
+            moves.add(
+                state,
+                MoveRequest {
+                    to: to.to_owned(),
+                    abandon: Some(lost.to_owned()),
+                },
+                lags,
+            );
+            if let Err(error) = cluster
+                .require_controllers(volume)
+                .and_then(|()| cluster.require_job_retries(volume))
             {
-                moves.plan.warnings.push(format!("{error:#}, and create it again"));
+                moves
+                    .plan
+                    .warnings
+                    .push(format!("{error:#}, and create it again"));
             }
         }
     }
 
     let is_lost = cluster.is_lost(lost)?;
     if !stranded.is_empty() {
-        let flag = if is_lost { format!(" --from-node {lost}") } else { String::new() };
+        let flag = if is_lost {
+            format!(" --from-node {lost}")
+        } else {
+            String::new()
+        };
         problems.push(format!(
             "no node that is ready has a complete replica of {}; bring back node {lost} and its disk, or use a backup \
              with `orlop backup restore-volumes{flag}`",
@@ -154,13 +209,21 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
         ensure!(!moves.moves.is_empty(), "{problem}");
         moves.plan.warnings.push(problem.clone());
         moves.left_out = Some(problem);
-    } else if !is_lost && moves.moves.iter().all(|(_, request)| request.abandon.is_none()) {
+    } else if !is_lost
+        && moves
+            .moves
+            .iter()
+            .all(|(_, request)| request.abandon.is_none())
+    {
         bail!(
             "node {lost} is ready, and has its files; `orlop drain {lost} --ignore-daemonsets` and `orlop volume move` \
              move volumes without losing writes"
         );
     }
-    ensure!(!moves.moves.is_empty(), "node {lost} has no local volumes; see `orlop get nodes`");
+    ensure!(
+        !moves.moves.is_empty(),
+        "node {lost} has no local volumes; see `orlop get nodes`"
+    );
     Ok(moves)
 }
 
@@ -173,23 +236,39 @@ pub fn move_replicas_off(cluster: &Cluster, node: &str, timeout: Duration) -> Re
     let volumes = cluster.list::<PersistentVolume>(None)?;
     let nodes = cluster.list::<Node>(None)?;
     let mut own = Replicated::all(&volumes, &nodes);
-    own.retain(|it| it.record.target() == Some(node) || (it.record.source() == node && it.is_current()));
+    own.retain(|it| {
+        it.record.target() == Some(node) || (it.record.source() == node && it.is_current())
+    });
 
     let mut moves = ReplicaMoves::default();
     for state in own.iter().filter(|it| it.record.source() == node) {
         if let Some(to) = state.switchover_target() {
-            moves.add(state, MoveRequest { to: to.to_owned(), abandon: None }, &Lags::new());
+            moves.add(
+                state,
+                MoveRequest {
+                    to: to.to_owned(),
+                    abandon: None,
+                },
+                &Lags::new(),
+            );
         }
     }
     moves.execute(cluster)?;
 
     // With two nodes, the controller has nothing to choose from.
     let started = Instant::now();
-    let deadline = started + if nodes.len() > 2 { PLACEMENT_TIMEOUT } else { Duration::ZERO };
+    let deadline = started
+        + if nodes.len() > 2 {
+            PLACEMENT_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
     let copy_deadline = started.checked_add(timeout).filter(|_| !timeout.is_zero());
     for state in &own {
         let claim = state.claim();
-        (cluster.report)(&format!("waiting until {claim} has a replica on another node"));
+        (cluster.report)(&format!(
+            "waiting until {claim} has a replica on another node"
+        ));
         if !wait_for_replica(cluster, state.volume, node, deadline, copy_deadline)? {
             (cluster.report)(&format!(
                 "warning: no other node takes the replica of {claim}, so it has one copy"
@@ -209,9 +288,13 @@ fn wait_for_replica(
     copy_deadline: Option<Instant>,
 ) -> Result<bool> {
     loop {
-        let Some(volume) = cluster.get::<PersistentVolume>(None, volume.name())? else { return Ok(true) };
+        let Some(volume) = cluster.get::<PersistentVolume>(None, volume.name())? else {
+            return Ok(true);
+        };
         let nodes = cluster.list::<Node>(None)?;
-        let Some(state) = Replicated::of(&volume, &nodes) else { return Ok(true) };
+        let Some(state) = Replicated::of(&volume, &nodes) else {
+            return Ok(true);
+        };
         match state.record.target().filter(|node| *node != leaving) {
             Some(_) if state.is_current() => return Ok(true),
             Some(node) if state.progress(node) == Progress::Copying => ensure!(
@@ -229,9 +312,12 @@ fn wait_for_replica(
 /// Returns the one of these nodes that is ready, and still has the complete replica that another one is replacing.
 fn previous_replica<'a>(state: &Replicated, nodes: &'a [Node]) -> Option<&'a str> {
     let name = state.volume.name();
-    let mut former = nodes.iter().filter(|node| state.record.former.contains(node.name()));
-    let found = former
-        .find(|node| Assignment::of(node, name).is_some_and(|it| it.record.has_usable_replica(node, name)));
+    let mut former = nodes
+        .iter()
+        .filter(|node| state.record.former.contains(node.name()));
+    let found = former.find(|node| {
+        Assignment::of(node, name).is_some_and(|it| it.record.has_usable_replica(node, name))
+    });
     found.map(|node| node.name())
 }
 
@@ -261,18 +347,23 @@ fn abandoned_node(
     if is_adopted || adopt && previous == Some(to) {
         return Ok(Some(from.to_owned()));
     }
-    let advice = replica.or(previous).map_or("`orlop backup restore-volumes`".to_owned(), |node| {
-        format!("its replica with --to-node {node} --adopt, which loses the last writes")
-    });
+    let advice = replica
+        .or(previous)
+        .map_or("`orlop backup restore-volumes`".to_owned(), |node| {
+            format!("its replica with --to-node {node} --adopt, which loses the last writes")
+        });
     bail!("node {from} is lost or does not have its data; use {advice}")
 }
 
 /// Returns the events that say why moves of a volume were refused.
 fn refusals(cluster: &Cluster, volume: &PersistentVolume) -> Result<Vec<Event>> {
-    let Some(claim) = storage::claim_key(volume) else { return Ok(Vec::new()) };
+    let Some(claim) = storage::claim_key(volume) else {
+        return Ok(Vec::new());
+    };
     let mut events = cluster.list::<Event>(Some(&claim.namespace))?;
     events.retain(|it| {
-        it.reason.as_deref() == Some("MoveFailed") && it.involved_object.name.as_deref() == Some(&*claim.name)
+        it.reason.as_deref() == Some("MoveFailed")
+            && it.involved_object.name.as_deref() == Some(&*claim.name)
     });
     Ok(events)
 }
@@ -282,13 +373,19 @@ fn refusal(cluster: &Cluster, volume: &PersistentVolume, earlier: &[Event]) -> R
     let deadline = Instant::now() + ANSWER_TIME;
     while Instant::now() < deadline {
         let events = retry(&|| refusals(cluster, volume))?;
-        if let Some(message) = events.into_iter().filter(|it| !earlier.contains(it)).find_map(|it| it.message)
+        if let Some(message) = events
+            .into_iter()
+            .filter(|it| !earlier.contains(it))
+            .find_map(|it| it.message)
         {
             return Ok(message);
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Ok("the move was cancelled or replaced by another; see the events in `orlop describe pvc`".to_owned())
+    Ok(
+        "the move was cancelled or replaced by another; see the events in `orlop describe pvc`"
+            .to_owned(),
+    )
 }
 
 /// Waits until a volume is on the requested node. `earlier` has the refusals from before the request.
@@ -304,7 +401,10 @@ fn wait_for_move(
     let mut since = Instant::now();
     loop {
         let read = retry(&|| {
-            Ok((cluster.get::<PersistentVolume>(None, volume.name())?, cluster.list::<Node>(None)?))
+            Ok((
+                cluster.get::<PersistentVolume>(None, volume.name())?,
+                cluster.list::<Node>(None)?,
+            ))
         });
         let (volume, nodes) =
             read.context("the move goes on, see `orlop status`; this command cannot follow it")?;
@@ -314,19 +414,29 @@ fn wait_for_move(
         if !is_there && requested.as_ref() != Some(to) {
             let competing =
                 requested.map(|other| format!("another command has requested node {other} for it"));
-            bail!("{}", competing.map_or_else(|| refusal(cluster, &volume, earlier), Ok)?);
+            bail!(
+                "{}",
+                competing.map_or_else(|| refusal(cluster, &volume, earlier), Ok)?
+            );
         }
         let Some(state) = Replicated::of(&volume, &nodes) else {
-            ensure!(is_there, "it is no longer replicated; run the command again");
+            ensure!(
+                is_there,
+                "it is no longer replicated; run the command again"
+            );
             break;
         };
 
         let (text, limit) = match state.progress(to) {
             Progress::Done => break,
-            Progress::Copying => (format!("copying it to node {to}; its pods keep running"), Duration::MAX),
-            Progress::TakingOver => {
-                (format!("node {to} takes over when no pod or backup uses it"), STOP_TIMEOUT)
-            }
+            Progress::Copying => (
+                format!("copying it to node {to}; its pods keep running"),
+                Duration::MAX,
+            ),
+            Progress::TakingOver => (
+                format!("node {to} takes over when no pod or backup uses it"),
+                STOP_TIMEOUT,
+            ),
             Progress::Waiting(reason) => (reason, STALL_TIMEOUT),
         };
         let is_early = text == NO_ANSWER && since.elapsed() < ANSWER_TIME;
@@ -353,7 +463,9 @@ fn report_failover(cluster: &Cluster, volume: &PersistentVolume) -> Result<()> {
     let current = cluster.get::<PersistentVolume>(None, volume.name())?;
     let failover = current.and_then(|it| Record::of(&it)?.last_failover);
     if let Some((failover, claim)) = failover.zip(storage::claim_key(volume)) {
-        let since = failover.lost_since.map_or("its last copy".to_owned(), |time| format!("{time:.0}"));
+        let since = failover
+            .lost_since
+            .map_or("its last copy".to_owned(), |time| format!("{time:.0}"));
         (cluster.report)(&format!(
             "{claim} may lack the writes since {since}; node {} keeps its previous file, which `orlop volume recover {} \
              -n {}` lists when that node is ready",
@@ -369,18 +481,30 @@ impl ReplicaMoves {
     fn add(&mut self, state: &Replicated, request: MoveRequest, lags: &Lags) {
         let claim = state.claim();
         let is_there = state.record.primary == request.to && state.record.takeover.is_none();
-        move_steps::add_to_plan(&mut self.plan, &claim, &request.to, (!is_there).then_some(Start::Copy));
+        move_steps::add_to_plan(
+            &mut self.plan,
+            &claim,
+            &request.to,
+            (!is_there).then_some(Start::Copy),
+        );
 
         if let Some(Obstacle::Immovable(why)) = &state.record.obstacle
             && request.to != state.record.source()
         {
-            self.plan.warnings.push(format!("{claim} moves although {why}"));
+            self.plan
+                .warnings
+                .push(format!("{claim} moves although {why}"));
         }
         if request.abandon.is_some() {
-            let writes = lags.get(&claim).map_or("the writes of an unknown time".to_owned(), |it| {
-                format!("at most the writes of the last {it} seconds")
-            });
-            let reason = format!("it gets the replica on node {}; {writes} are lost", request.to);
+            let writes = lags
+                .get(&claim)
+                .map_or("the writes of an unknown time".to_owned(), |it| {
+                    format!("at most the writes of the last {it} seconds")
+                });
+            let reason = format!(
+                "it gets the replica on node {}; {writes} are lost",
+                request.to
+            );
             let object = Object::with_key(PersistentVolumeClaim::KIND, &claim);
             self.plan.data_loss.push(Impact::new(&object, &reason));
         }
@@ -392,8 +516,14 @@ impl ReplicaMoves {
     /// # Errors
     /// When a move does not finish, pods do not become ready, or volumes were left out. The command can be repeated.
     pub fn execute(&self, cluster: &Cluster) -> Result<()> {
-        self.plan.data_loss.iter().for_each(|loss| (cluster.report)(&loss.line("data loss")));
-        self.plan.warnings.iter().for_each(|warning| (cluster.report)(&format!("warning: {warning}")));
+        self.plan
+            .data_loss
+            .iter()
+            .for_each(|loss| (cluster.report)(&loss.line("data loss")));
+        self.plan
+            .warnings
+            .iter()
+            .for_each(|warning| (cluster.report)(&format!("warning: {warning}")));
 
         let mut jobs = Vec::new();
         let mut earlier = Vec::new();
@@ -404,7 +534,12 @@ impl ReplicaMoves {
 
         // A request for the present primary replaces an earlier one, and so cancels that.
         for (volume, request) in &self.moves {
-            cluster.annotate::<PersistentVolume>(None, volume.name(), MOVE_REQUEST, Some(encode(request)))?;
+            cluster.annotate::<PersistentVolume>(
+                None,
+                volume.name(),
+                MOVE_REQUEST,
+                Some(encode(request)),
+            )?;
         }
 
         let mut claims = BTreeMap::<String, Vec<String>>::new();
@@ -415,7 +550,10 @@ impl ReplicaMoves {
                 retry(&|| report_failover(cluster, volume))?;
             }
             if let Some(key) = storage::claim_key(volume) {
-                claims.entry(key.namespace.to_string()).or_default().push(key.name.to_string());
+                claims
+                    .entry(key.namespace.to_string())
+                    .or_default()
+                    .push(key.name.to_string());
             }
         }
         if let Some(problem) = &self.left_out {
@@ -426,7 +564,8 @@ impl ReplicaMoves {
             let names = Vec::from_iter(names.iter().map(String::as_str));
             switch::wait_until_ready(cluster, namespace, &names, None)?;
         }
-        jobs.iter().try_for_each(|job| switch::wait_for_job(cluster, job))
+        jobs.iter()
+            .try_for_each(|job| switch::wait_for_job(cluster, job))
     }
 }
 

@@ -50,12 +50,17 @@ pub fn check_move<'a>(
     to: &str,
     choice: Choice,
 ) -> Result<CheckedMove<'a>> {
-    let mut this = Move { cluster, node: cluster.node(to)?, destination: cluster.connect(to)? };
+    let mut this = Move {
+        cluster,
+        node: cluster.node(to)?,
+        destination: cluster.connect(to)?,
+    };
     let mut local = cluster.list::<PersistentVolume>(None)?;
     local.retain(|it| node_of(it).is_some() && storage::volume_phase(it) == "Bound");
     let (volumes, others): (Vec<_>, Vec<_>) = local.into_iter().partition(|volume| {
-        storage::claim_key(volume)
-            .is_some_and(|key| *key.namespace == *namespace && claims.iter().any(|it| **it == *key.name))
+        storage::claim_key(volume).is_some_and(|key| {
+            *key.namespace == *namespace && claims.iter().any(|it| **it == *key.name)
+        })
     });
 
     for claim in claims.iter().map(|name| format!("{namespace}/{name}")) {
@@ -72,8 +77,9 @@ pub fn check_move<'a>(
         let assigned = node_of(volume).unwrap_or_default();
         match volume.annotation(MOVING_FROM) {
             None if assigned != to => {
-                let (start, needed) =
-                    this.check(volume, &others, choice).with_context(|| format!("cannot move {claim}"))?;
+                let (start, needed) = this
+                    .check(volume, &others, choice)
+                    .with_context(|| format!("cannot move {claim}"))?;
                 if choice.adopt && start != Start::Adopt {
                     (cluster.report)(&format!(
                         "warning: node {to} has no file of {claim} to adopt; its data is copied"
@@ -91,8 +97,14 @@ pub fn check_move<'a>(
         }
     }
 
-    this.destination.check_space(bytes).with_context(|| format!("cannot move to node {to}"))?;
-    Ok(CheckedMove { this, volumes, starts })
+    this.destination
+        .check_space(bytes)
+        .with_context(|| format!("cannot move to node {to}"))?;
+    Ok(CheckedMove {
+        this,
+        volumes,
+        starts,
+    })
 }
 
 /// Assigns a volume to its previous node again, unless the copy is complete: pods may have written to that.
@@ -120,7 +132,9 @@ fn cancel(cluster: &Cluster, volume: &PersistentVolume, from: &str) -> Result<()
 }
 
 fn reread(cluster: &Cluster, volume: &PersistentVolume) -> Result<PersistentVolume> {
-    cluster.get(None, volume.name())?.context("the PersistentVolume was deleted")
+    cluster
+        .get(None, volume.name())?
+        .context("the PersistentVolume was deleted")
 }
 
 // === impl CheckedMove ===
@@ -131,7 +145,11 @@ impl CheckedMove<'_> {
         let to = self.this.node.name();
         let mut plan = Plan::default();
         for (index, volume) in self.volumes.iter().enumerate() {
-            let start = self.starts.iter().find(|(other, _)| *other == index).map(|(_, start)| *start);
+            let start = self
+                .starts
+                .iter()
+                .find(|(other, _)| *other == index)
+                .map(|(_, start)| *start);
             // The pods of an interrupted move also wait until it is finished or cancelled.
             let interrupted = volume.annotation(MOVING_FROM).map(|_| Start::Copy);
             move_steps::add_to_plan(&mut plan, &claim_of(volume), to, start.or(interrupted));
@@ -145,7 +163,11 @@ impl CheckedMove<'_> {
     /// After an error, the data is still on the previous node. Unless the message says that the move was cancelled, another
     /// move continues it, or cancels it if it names that node.
     pub fn execute(self) -> Result<()> {
-        let Self { mut this, mut volumes, starts } = self;
+        let Self {
+            mut this,
+            mut volumes,
+            starts,
+        } = self;
         let cluster = this.cluster;
         let to = this.node.name().to_owned();
 
@@ -169,7 +191,9 @@ impl CheckedMove<'_> {
                     if let Err(error) = this.finish(volume, from) {
                         let advice = match this.roll_back(&volumes) {
                             Ok(()) => "The move was cancelled".to_owned(),
-                            Err(_) => format!("Run the command again, or cancel it with --to-node {from}"),
+                            Err(_) => {
+                                format!("Run the command again, or cancel it with --to-node {from}")
+                            }
                         };
                         bail!("cannot move {}: {error:#}. {advice}", claim_of(volume));
                     }
@@ -191,25 +215,43 @@ impl Cluster {
         others: &[PersistentVolume],
     ) -> Result<()> {
         let to = node.name();
-        let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
-        ensure!(!is_cordoned, "node {to} is cordoned, so no pod could use the volume there");
+        let is_cordoned = node
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.unschedulable == Some(true));
+        ensure!(
+            !is_cordoned,
+            "node {to} is cordoned, so no pod could use the volume there"
+        );
         ensure!(is_node_ready(node), "node {to} is not ready");
         self.require_controllers(volume)?;
         self.require_job_retries(volume)?;
 
         // A pod need not be on the node of a volume that it mounts through NFS.
-        let is_client =
-            |uid: &str, volume: &PersistentVolume| Export::of(volume).is_some_and(|it| it.pods.contains(uid));
-        for pod in
-            self.pods_using(volume)?.iter().filter(|pod| !is_terminal(pod) && !is_client(pod.uid(), volume))
+        let is_client = |uid: &str, volume: &PersistentVolume| {
+            Export::of(volume).is_some_and(|it| it.pods.contains(uid))
+        };
+        for pod in self
+            .pods_using(volume)?
+            .iter()
+            .filter(|pod| !is_terminal(pod) && !is_client(pod.uid(), volume))
         {
-            let mut selector = pod.spec.iter().flat_map(|spec| spec.node_selector.iter().flatten());
+            let mut selector = pod
+                .spec
+                .iter()
+                .flat_map(|spec| spec.node_selector.iter().flatten());
             let is_selected = selector.all(|(key, value)| node.label(key) == Some(value.as_str()));
-            ensure!(is_selected, "the nodeSelector of pod {} does not select node {to}", pod.name());
-            for other in
-                others.iter().filter(|other| node_of(other) != Some(to) && !is_client(pod.uid(), other))
+            ensure!(
+                is_selected,
+                "the nodeSelector of pod {} does not select node {to}",
+                pod.name()
+            );
+            for other in others
+                .iter()
+                .filter(|other| node_of(other) != Some(to) && !is_client(pod.uid(), other))
             {
-                let is_used = storage::pod_claim_keys(pod).any(|key| Some(key) == storage::claim_key(other));
+                let is_used =
+                    storage::pod_claim_keys(pod).any(|key| Some(key) == storage::claim_key(other));
                 ensure!(
                     !is_used,
                     "pod {} also uses {}; move both in one command",
@@ -245,12 +287,17 @@ impl Move<'_> {
         if !cluster.is_lost(from)? && cluster.connect(from)?.exists(&id)? {
             // A block volume cannot be listed while it is in use, and has no limits.
             let listed = summarize(cluster, from, &id)?;
-            source = Some(FoundFile { node: from.to_owned(), summary: listed.as_ref().ok().copied() });
+            source = Some(FoundFile {
+                node: from.to_owned(),
+                summary: listed.as_ref().ok().copied(),
+            });
             obstacle = listed.err().filter(|_| !storage::is_block(volume));
         }
         if let Some(name) = existing_name(&mut self.destination, &id)? {
-            destination =
-                Some(FoundFile { node: to.to_owned(), summary: summarize(cluster, to, &name)?.ok() });
+            destination = Some(FoundFile {
+                node: to.to_owned(),
+                summary: summarize(cluster, to, &name)?.ok(),
+            });
         }
         let start = move_steps::start(source.as_ref(), destination.as_ref(), choice)?;
         match (start, &source) {
@@ -265,7 +312,12 @@ impl Move<'_> {
             bail!("its files cannot be copied: {error}");
         }
         let capacity = storage::capacity_bytes(volume).unsigned_abs();
-        Ok((start, source.and_then(|it| it.summary).map_or(capacity, |it| it.bytes.min(capacity))))
+        Ok((
+            start,
+            source
+                .and_then(|it| it.summary)
+                .map_or(capacity, |it| it.bytes.min(capacity)),
+        ))
     }
 
     /// Prepares the files of both nodes, and assigns a volume to the new one.
@@ -321,10 +373,15 @@ impl Move<'_> {
                 // Repeated, because a scheduler with a stale cache may have sent another pod to the previous node.
                 cluster.delete_pods(volume, |node| node == Some(from), None)?;
                 let is_at_destination = self.destination.exists(&id)?;
-                match move_steps::next_step(MoveState { source: file, is_at_destination, is_copied })? {
+                match move_steps::next_step(MoveState {
+                    source: file,
+                    is_at_destination,
+                    is_copied,
+                })? {
                     Step::Stop => match source.rename(&id, &renamed(&id).name) {
                         Err(error)
-                            if error.kind() == ErrorKind::ResourceBusy && Instant::now() < deadline => {}
+                            if error.kind() == ErrorKind::ResourceBusy
+                                && Instant::now() < deadline => {}
                         result => result?,
                     },
                     Step::Copy => {
@@ -351,10 +408,19 @@ impl Move<'_> {
     fn roll_back(&mut self, volumes: &[PersistentVolume]) -> Result<()> {
         for volume in volumes {
             // On the connection of the copy, the response proves that no commit is in flight.
-            ensure!(!self.destination.exists(&id_of(volume))?, "the new node has a volume");
+            ensure!(
+                !self.destination.exists(&id_of(volume))?,
+                "the new node has a volume"
+            );
         }
         for volume in volumes {
-            cancel(self.cluster, volume, volume.annotation(MOVING_FROM).context("it is not being moved")?)?;
+            cancel(
+                self.cluster,
+                volume,
+                volume
+                    .annotation(MOVING_FROM)
+                    .context("it is not being moved")?,
+            )?;
         }
         Ok(())
     }

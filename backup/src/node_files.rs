@@ -25,21 +25,37 @@ pub(crate) struct NodeFiles<'a> {
 
 /// Returns the name that a volume has on its previous node while it is moved.
 pub(crate) fn renamed(id: &VolumeId) -> VolumeId {
-    VolumeId { name: format!("{}-moving", id.name), ..*id }
+    VolumeId {
+        name: format!("{}-moving", id.name),
+        ..*id
+    }
 }
 
 /// Adds a file to the summary of its volume.
 pub(crate) fn add_entry(summary: &mut Summary, entry: &Entry) {
     // A backup stores a time that is out of range in the same way.
-    summary.add(&entry.path, entry.size, Timestamp::new(entry.mtime.0, entry.mtime.1).unwrap_or_default());
+    summary.add(
+        &entry.path,
+        entry.size,
+        Timestamp::new(entry.mtime.0, entry.mtime.1).unwrap_or_default(),
+    );
 }
 
 /// Lists a volume on a node. The volume is attached only during the call.
-pub(crate) fn summarize(cluster: &Cluster, node: &str, id: &VolumeId) -> Result<io::Result<Summary>> {
-    let listed = cluster.connect(node)?.list(std::slice::from_ref(id), FREEZE_TIMEOUT);
+pub(crate) fn summarize(
+    cluster: &Cluster,
+    node: &str,
+    id: &VolumeId,
+) -> Result<io::Result<Summary>> {
+    let listed = cluster
+        .connect(node)?
+        .list(std::slice::from_ref(id), FREEZE_TIMEOUT);
     Ok(listed.map(|listings| {
         let mut summary = Summary::default();
-        listings.iter().flat_map(|it| &it.entries).for_each(|entry| add_entry(&mut summary, entry));
+        listings
+            .iter()
+            .flat_map(|it| &it.entries)
+            .for_each(|entry| add_entry(&mut summary, entry));
         summary
     }))
 }
@@ -57,14 +73,19 @@ pub(crate) fn existing_name(client: &mut Client, id: &VolumeId) -> io::Result<Op
 /// Fails unless a node can be reached, and can list the replaced files of a volume.
 pub(crate) fn require_replaced_files(cluster: &Cluster, node: &str, id: &VolumeId) -> Result<()> {
     let listed = cluster.connect(node)?.replaced(id);
-    listed.map(drop).with_context(|| format!("node {node} cannot keep a replaced file"))
+    listed
+        .map(drop)
+        .with_context(|| format!("node {node} cannot keep a replaced file"))
 }
 
 // === impl NodeFiles ===
 
 impl<'a> NodeFiles<'a> {
     pub fn new(cluster: &'a Cluster) -> Self {
-        Self { cluster, clients: None }
+        Self {
+            cluster,
+            clients: None,
+        }
     }
 
     /// Returns the connections by the name of the node. Warns once of each node that cannot be reached.
@@ -98,13 +119,21 @@ impl<'a> NodeFiles<'a> {
         let mut names = Vec::new();
         let mut files = Vec::new();
         for (node, client) in self.clients()? {
-            let name = existing_name(client, id).with_context(|| format!("cannot ask node {node}"))?;
+            let name =
+                existing_name(client, id).with_context(|| format!("cannot ask node {node}"))?;
             names.extend(name.map(|name| (node.clone(), name)));
         }
         for (node, name) in &names {
             let is_skipped = in_use == Some(node.as_str()) && names.len() == 1;
-            let summary = if is_skipped { None } else { summarize(cluster, node, name)?.ok() };
-            files.push(FoundFile { node: node.clone(), summary });
+            let summary = if is_skipped {
+                None
+            } else {
+                summarize(cluster, node, name)?.ok()
+            };
+            files.push(FoundFile {
+                node: node.clone(),
+                summary,
+            });
         }
         Ok(files)
     }

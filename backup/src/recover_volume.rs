@@ -43,25 +43,38 @@ impl ReplacedFile {
 
 /// Returns the number of a file that a node has under the name of its volume. Each command must find the same one.
 fn number_of_node(node: &str) -> u64 {
-    node.bytes().fold(0, |number, byte| (number * 257 + u64::from(byte)) % NODE_NUMBERS)
+    node.bytes().fold(0, |number, byte| {
+        (number * 257 + u64::from(byte)) % NODE_NUMBERS
+    })
 }
 
 /// Returns the replaced files of the volume of a claim.
 ///
 /// # Errors
 /// When the claim has no local volume, or a node fails.
-pub fn replaced_files(cluster: &Cluster, namespace: &str, claim: &str) -> Result<Vec<ReplacedFile>> {
+pub fn replaced_files(
+    cluster: &Cluster,
+    namespace: &str,
+    claim: &str,
+) -> Result<Vec<ReplacedFile>> {
     let volume = volume_of(cluster, namespace, claim)?;
     let id = id_of(&volume);
     // During a move or a restore, the file on another node can be the only one.
-    let is_moving = [MOVING_FROM, RESTORING_TO].iter().any(|key| volume.annotation(key).is_some())
+    let is_moving = [MOVING_FROM, RESTORING_TO]
+        .iter()
+        .any(|key| volume.annotation(key).is_some())
         || require_no_takeover(&volume).is_err();
 
     let mut files = Vec::new();
     for (node, client) in NodeFiles::new(cluster).clients()? {
         if !is_moving && node_of(&volume) != Some(node.as_str()) && client.exists(&id)? {
             let number = number_of_node(node);
-            files.push(ReplacedFile { node: node.clone(), number, is_kept: true, has_volume_name: true });
+            files.push(ReplacedFile {
+                node: node.clone(),
+                number,
+                is_kept: true,
+                has_volume_name: true,
+            });
         }
         match client.replaced(&id) {
             Ok(numbers) => {
@@ -74,9 +87,9 @@ pub fn replaced_files(cluster: &Cluster, namespace: &str, claim: &str) -> Result
                     });
                 }
             }
-            Err(error) => {
-                (cluster.report)(&format!("warning: cannot list the replaced files of node {node}: {error}"))
-            }
+            Err(error) => (cluster.report)(&format!(
+                "warning: cannot list the replaced files of node {node}: {error}"
+            )),
         }
     }
     Ok(files)
@@ -94,9 +107,16 @@ pub fn recover_volumes(
     number: u64,
 ) -> Result<()> {
     let names: Vec<&str> = claims.iter().map(String::as_str).collect();
-    let command = format!("volume recover {} -n {namespace} --file {number}", names.join(" "));
-    let mut lock =
-        namespace_lock::for_command(cluster, namespace, "", command.split(' ').map(str::to_owned).collect())?;
+    let command = format!(
+        "volume recover {} -n {namespace} --file {number}",
+        names.join(" ")
+    );
+    let mut lock = namespace_lock::for_command(
+        cluster,
+        namespace,
+        "",
+        command.split(' ').map(str::to_owned).collect(),
+    )?;
 
     let mut switches = Vec::new();
     for claim in claims {
@@ -108,10 +128,14 @@ pub fn recover_volumes(
         require_no_takeover(&volume)?;
         cluster.require_controllers(&volume)?;
 
-        let switch =
-            Switch { claim: claim.clone(), incoming: id_of(&volume).kept(number), volume, patch: json!({}) };
-        let is_elsewhere =
-            cluster.is_lost(switch.node())? || switch.next_step(cluster, lock.number)? == Step::Write;
+        let switch = Switch {
+            claim: claim.clone(),
+            incoming: id_of(&volume).kept(number),
+            volume,
+            patch: json!({}),
+        };
+        let is_elsewhere = cluster.is_lost(switch.node())?
+            || switch.next_step(cluster, lock.number)? == Step::Write;
         if is_elsewhere && !lock.has_data {
             let file = find_file(cluster, namespace, claim, number)?;
             if !file.is_kept {
@@ -127,7 +151,8 @@ pub fn recover_volumes(
             let mut destination = cluster.connect(switch.node())?;
             if file.has_volume_name {
                 let renamed = source.rename(&id_of(&switch.volume), &switch.incoming.name);
-                renamed.with_context(|| format!("cannot use file {number} on node {}", file.node))?;
+                renamed
+                    .with_context(|| format!("cannot use file {number} on node {}", file.node))?;
             }
             source.copy(&switch.incoming, &mut destination, &switch.incoming)?;
             source.delete(&switch.incoming)?;
@@ -137,8 +162,13 @@ pub fn recover_volumes(
     switch::require_permissions(cluster, namespace)?;
 
     // While a node has a connection, `orlop status` knows that the command still runs.
-    let _connection = switches.first().map(|it| cluster.connect(it.node())).transpose()?;
-    switches.iter().try_for_each(|it| forget_source(cluster, &it.volume))?;
+    let _connection = switches
+        .first()
+        .map(|it| cluster.connect(it.node()))
+        .transpose()?;
+    switches
+        .iter()
+        .try_for_each(|it| forget_source(cluster, &it.volume))?;
     namespace_lock::set(cluster, namespace, Some(&lock))?;
     let switched = switch::execute(cluster, namespace, &mut lock, &Vec::from_iter(&switches));
     switched.map_err(|error| anyhow!("{error:#}; {}", lock.advice(namespace)))?;
@@ -160,7 +190,10 @@ pub fn delete_kept_files(
     number: u64,
 ) -> Result<()> {
     if let Some(lock) = restore_lock(cluster, namespace)? {
-        bail!("a restore in namespace {namespace} has not finished; {}", lock.advice(namespace));
+        bail!(
+            "a restore in namespace {namespace} has not finished; {}",
+            lock.advice(namespace)
+        );
     }
 
     let mut files = Vec::new();
@@ -172,14 +205,24 @@ pub fn delete_kept_files(
             file.node
         );
         let id = id_of(&volume_of(cluster, namespace, claim)?);
-        files.push((claim, file.node, if file.has_volume_name { id } else { id.kept(number) }));
+        files.push((
+            claim,
+            file.node,
+            if file.has_volume_name {
+                id
+            } else {
+                id.kept(number)
+            },
+        ));
     }
     for (claim, node, file) in files {
         cluster
             .connect(&node)?
             .delete(&file)
             .with_context(|| format!("cannot delete {} on node {node}", file.name))?;
-        (cluster.report)(&format!("deleted file {number} of {namespace}/{claim} on node {node}"));
+        (cluster.report)(&format!(
+            "deleted file {number} of {namespace}/{claim} on node {node}"
+        ));
     }
     Ok(())
 }
@@ -196,7 +239,10 @@ pub fn check_kept_files(cluster: &Cluster, node: &str) -> Result<()> {
     }
 
     let mut client = cluster.connect(node)?;
-    for (id, claim) in volumes.iter().filter_map(|it| Some((id_of(it), storage::claim_key(it)?))) {
+    for (id, claim) in volumes
+        .iter()
+        .filter_map(|it| Some((id_of(it), storage::claim_key(it)?)))
+    {
         for number in client.replaced(&id)? {
             ensure!(
                 !client.exists(&id.kept(number))?,
@@ -213,7 +259,9 @@ pub fn check_kept_files(cluster: &Cluster, node: &str) -> Result<()> {
 /// Returns the replaced file of a claim with a number. That on the node of its volume is preferred.
 fn find_file(cluster: &Cluster, namespace: &str, claim: &str, number: u64) -> Result<ReplacedFile> {
     let volume = volume_of(cluster, namespace, claim)?;
-    let files = replaced_files(cluster, namespace, claim)?.into_iter().filter(|file| file.number == number);
+    let files = replaced_files(cluster, namespace, claim)?
+        .into_iter()
+        .filter(|file| file.number == number);
     files.max_by_key(|file| node_of(&volume) == Some(file.node.as_str())).with_context(|| {
         format!(
             "no node has the file {number}; `orlop volume recover {claim} -n {namespace}` lists the files"
@@ -222,7 +270,12 @@ fn find_file(cluster: &Cluster, namespace: &str, claim: &str, number: u64) -> Re
 }
 
 /// Makes a file that is not kept the file of its volume again. The present file on its node takes its place.
-fn recover_expiring(cluster: &Cluster, namespace: &str, switch: &Switch, file: &ReplacedFile) -> Result<()> {
+fn recover_expiring(
+    cluster: &Cluster,
+    namespace: &str,
+    switch: &Switch,
+    file: &ReplacedFile,
+) -> Result<()> {
     let Switch { claim, volume, .. } = switch;
     let ReplacedFile { node, number, .. } = file;
     forget_source(cluster, volume)?;
@@ -234,7 +287,9 @@ fn recover_expiring(cluster: &Cluster, namespace: &str, switch: &Switch, file: &
         }
         result => result.with_context(|| format!("cannot recover file {number} on node {node}"))?,
     }
-    (cluster.report)(&format!("recovered file {number} of claim {claim} on node {node}"));
+    (cluster.report)(&format!(
+        "recovered file {number} of claim {claim} on node {node}"
+    ));
     if node_of(volume) != Some(node.as_str()) {
         (cluster.report)(&format!(
             "the volume is on another node; use the file with `orlop volume move {claim} -n {namespace} --to-node {node} --adopt`"
@@ -252,8 +307,8 @@ fn forget_source(cluster: &Cluster, volume: &PersistentVolume) -> Result<()> {
 fn volume_of(cluster: &Cluster, namespace: &str, name: &str) -> Result<PersistentVolume> {
     let claim = cluster.get::<PersistentVolumeClaim>(Some(namespace), name)?;
     let claim = claim.with_context(|| format!("claim {namespace}/{name} does not exist"))?;
-    let volume =
-        storage::volume_name(&claim).map_or(Ok(None), |it| cluster.get::<PersistentVolume>(None, it))?;
+    let volume = storage::volume_name(&claim)
+        .map_or(Ok(None), |it| cluster.get::<PersistentVolume>(None, it))?;
     let local = volume.filter(|it| node_of(it).is_some() && storage::is_bound_to(it, &claim));
     local.with_context(|| format!("claim {} is not bound to a local volume", claim.key()))
 }

@@ -40,7 +40,12 @@ pub(crate) trait Registry: Send + Sync {
     fn upload(&self, blob: &Descriptor, content: Content) -> Result<()>;
 
     /// Pushes a manifest that has this entry in a backup.
-    fn put_manifest(&self, reference: &Reference, entry: &ManifestEntry, bytes: Bytes) -> Result<()>;
+    fn put_manifest(
+        &self,
+        reference: &Reference,
+        entry: &ManifestEntry,
+        bytes: Bytes,
+    ) -> Result<()>;
 }
 
 /// Repository in the registry of a cluster.
@@ -72,7 +77,11 @@ impl ClusterRegistry {
         image_commands::Repository::in_cluster(&self.client, &self.name)
     }
 
-    async fn send_chunks(&self, blob: &Descriptor, sender: &mpsc::Sender<Result<Bytes>>) -> Result<()> {
+    async fn send_chunks(
+        &self,
+        blob: &Descriptor,
+        sender: &mpsc::Sender<Result<Bytes>>,
+    ) -> Result<()> {
         let _permit = self.downloads.acquire().await?;
         let mut chunks = verified(self.repository().blob(&blob.digest).await?, blob);
         while let Some(chunk) = chunks.next().await.transpose()? {
@@ -83,11 +92,20 @@ impl ClusterRegistry {
         Ok(())
     }
 
-    async fn receive_chunks(&self, blob: &Descriptor, mut receiver: mpsc::Receiver<Bytes>) -> Result<()> {
+    async fn receive_chunks(
+        &self,
+        blob: &Descriptor,
+        mut receiver: mpsc::Receiver<Bytes>,
+    ) -> Result<()> {
         let repository = self.repository();
-        let location = repository.start_upload(&blob.digest, None).await?.context("no upload was started")?;
+        let location = repository
+            .start_upload(&blob.digest, None)
+            .await?
+            .context("no upload was started")?;
         let chunks = futures::stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok);
-        repository.upload(location, blob, verified(chunks.boxed(), blob)).await
+        repository
+            .upload(location, blob, verified(chunks.boxed(), blob))
+            .await
     }
 }
 
@@ -116,7 +134,9 @@ impl Registry for ClusterRegistry {
         })?;
         // The end is an empty chunk, which is sent only after the content was verified.
         Ok(read_chunks(Box::new(move || {
-            let chunk = chunks.blocking_recv().unwrap_or_else(|| Err(anyhow!("the download has stopped")));
+            let chunk = chunks
+                .blocking_recv()
+                .unwrap_or_else(|| Err(anyhow!("the download has stopped")));
             chunk.map_err(|error| io::Error::other(format!("{error:#}")))
         })))
     }
@@ -129,16 +149,34 @@ impl Registry for ClusterRegistry {
             let thread = std::thread::Builder::new().spawn_scoped(scope, upload)?;
             let mut output = Upload(sender);
             // If the upload has ended first, it has the cause.
-            let written =
-                content(&mut output).or_else(|error| if output.0.is_closed() { Ok(()) } else { Err(error) });
+            let written = content(&mut output).or_else(|error| {
+                if output.0.is_closed() {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            });
             drop(output);
-            written.and(thread.join().map_err(|_| anyhow!("the upload has stopped"))?)
+            written.and(
+                thread
+                    .join()
+                    .map_err(|_| anyhow!("the upload has stopped"))?,
+            )
         })
     }
 
-    fn put_manifest(&self, reference: &Reference, entry: &ManifestEntry, bytes: Bytes) -> Result<()> {
+    fn put_manifest(
+        &self,
+        reference: &Reference,
+        entry: &ManifestEntry,
+        bytes: Bytes,
+    ) -> Result<()> {
         let document = Document::parse(bytes, Some(&entry.media_type))?;
-        self.runtime.block_on(self.repository().restore_manifest(reference, &document, entry.push_time))
+        self.runtime.block_on(self.repository().restore_manifest(
+            reference,
+            &document,
+            entry.push_time,
+        ))
     }
 }
 
@@ -146,7 +184,9 @@ impl Registry for ClusterRegistry {
 
 impl Write for Upload {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.0.blocking_send(Bytes::copy_from_slice(data)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        self.0
+            .blocking_send(Bytes::copy_from_slice(data))
+            .map_err(|_| io::ErrorKind::BrokenPipe)?;
         Ok(data.len())
     }
 

@@ -22,8 +22,8 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use rustic_core::repofile::{Node, SnapshotFile};
 use rustic_core::{
-    ConfigOptions, Credentials, IndexedFullStatus, KeyOptions, LsOptions, OpenStatus, RepositoryBackends,
-    RepositoryOptions, RusticError, TreeId,
+    ConfigOptions, Credentials, IndexedFullStatus, KeyOptions, LsOptions, OpenStatus,
+    RepositoryBackends, RepositoryOptions, RusticError, TreeId,
 };
 use transfer::{Entry, FileType, Upload};
 
@@ -106,7 +106,8 @@ fn failed(error: Box<RusticError>) -> anyhow::Error {
 
 fn closed(backend: &Arc<Backend>) -> Result<rustic_core::Repository<()>> {
     let backends = RepositoryBackends::new(backend.clone(), None);
-    rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends).map_err(failed)
+    rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends)
+        .map_err(failed)
 }
 
 fn is_initialized(backend: &Arc<Backend>) -> Result<bool> {
@@ -115,22 +116,29 @@ fn is_initialized(backend: &Arc<Backend>) -> Result<bool> {
 
 /// Opens a repository that exists with its key.
 fn unlock(backend: &Arc<Backend>, key: &str) -> Result<rustic_core::Repository<OpenStatus>> {
-    closed(backend)?.open(&Credentials::password(key)).map_err(|error| {
-        if error.is_incorrect_password() {
-            anyhow!("wrong key; name that of the repository with --key-file or --recovery-file")
-        } else {
-            failed(error)
-        }
-    })
+    closed(backend)?
+        .open(&Credentials::password(key))
+        .map_err(|error| {
+            if error.is_incorrect_password() {
+                anyhow!("wrong key; name that of the repository with --key-file or --recovery-file")
+            } else {
+                failed(error)
+            }
+        })
 }
 
 /// Reads the index, and the snapshots of Orlop from the oldest.
 fn load(
     opened: rustic_core::Repository<OpenStatus>,
-) -> Result<(rustic_core::Repository<IndexedFullStatus>, Vec<SnapshotFile>)> {
+) -> Result<(
+    rustic_core::Repository<IndexedFullStatus>,
+    Vec<SnapshotFile>,
+)> {
     // The index is read last, so that it has the data of all these snapshots.
     let damaged = |error| anyhow!("{}; {REPAIR_ADVICE}", failed(error));
-    let mut snapshots = opened.get_matching_snapshots(|it| it.hostname == HOST).map_err(damaged)?;
+    let mut snapshots = opened
+        .get_matching_snapshots(|it| it.hostname == HOST)
+        .map_err(damaged)?;
     snapshots.sort_by_key(position);
     Ok((opened.to_indexed().map_err(damaged)?, snapshots))
 }
@@ -146,7 +154,10 @@ fn volume_path(volume: &str) -> String {
 /// Returns the position of a snapshot in the order of creation. It is its time, unless the clock was set back since the
 /// previous snapshot: then its label has a later one.
 fn position(snapshot: &SnapshotFile) -> Timestamp {
-    snapshot.label.parse().unwrap_or_else(|_| snapshot.time.timestamp())
+    snapshot
+        .label
+        .parse()
+        .unwrap_or_else(|_| snapshot.time.timestamp())
 }
 
 fn tree_of(snapshot: &SnapshotFile) -> String {
@@ -178,13 +189,21 @@ impl Repository {
     /// # Errors
     /// When it cannot be reached or read, does not exist, or has another password.
     pub fn open(target: &Target, mode: Mode, report: fn(&str)) -> Result<Self> {
-        let Target { location, key, credentials, is_read_only } = target;
+        let Target {
+            location,
+            key,
+            credentials,
+            is_read_only,
+        } = target;
         let open = || -> Result<Self> {
             if matches!(mode, Mode::Write | Mode::Create) {
                 target.require_writable()?;
             }
             let backend = location.open(credentials)?;
-            ensure!(mode == Mode::Create || is_initialized(&backend)?, "it does not exist");
+            ensure!(
+                mode == Mode::Create || is_initialized(&backend)?,
+                "it does not exist"
+            );
             match mode {
                 Mode::ReadUnlocked => {}
                 Mode::Read if *is_read_only => {}
@@ -200,7 +219,14 @@ impl Repository {
                 unlock(&backend, key)?
             };
             let (inner, snapshots) = load(opened)?;
-            Ok(Self { backend, key: key.clone(), report, inner, snapshots, needed_by_restores: Vec::new() })
+            Ok(Self {
+                backend,
+                key: key.clone(),
+                report,
+                inner,
+                snapshots,
+                needed_by_restores: Vec::new(),
+            })
         };
         open().with_context(|| format!("cannot open repository {location}"))
     }
@@ -210,7 +236,9 @@ impl Repository {
     /// # Errors
     /// When the location cannot be reached.
     pub fn exists(location: &Location) -> Result<bool> {
-        let exists = location.open(&Default::default()).and_then(|backend| is_initialized(&backend));
+        let exists = location
+            .open(&Default::default())
+            .and_then(|backend| is_initialized(&backend));
         exists.with_context(|| format!("cannot open repository {location}"))
     }
 
@@ -228,7 +256,9 @@ impl Repository {
 
     /// Fails if the storage has refused a write, for example because it is full.
     pub(crate) fn check_writes(&self) -> Result<()> {
-        self.backend.write_error().map_or(Ok(()), |error| Err(anyhow!(error)))
+        self.backend
+            .write_error()
+            .map_or(Ok(()), |error| Err(anyhow!(error)))
     }
 
     /// Returns all backups.
@@ -237,7 +267,9 @@ impl Repository {
         for snapshot in self.snapshots_of(CLUSTER_DIR) {
             match self.read_backup(snapshot) {
                 Ok(backup) => catalog.backups.push(backup),
-                Err(error) => catalog.unreadable.push(Damage::new(snapshot.id.to_string(), &error)),
+                Err(error) => catalog
+                    .unreadable
+                    .push(Damage::new(snapshot.id.to_string(), &error)),
             }
         }
         catalog
@@ -261,14 +293,25 @@ impl Repository {
             catalog::NewestError::SeveralClusters(newest) => {
                 let describe =
                     |it: &Backup| format!("{} of cluster {} ({:.0})", it.id, it.cluster(), it.time);
-                let newest: Vec<_> = newest.iter().map(|index| describe(&all.backups[*index])).collect();
-                anyhow!("{error}, and the newest of each are {}; {ADVICE}", newest.join(", "))
+                let newest: Vec<_> = newest
+                    .iter()
+                    .map(|index| describe(&all.backups[*index]))
+                    .collect();
+                anyhow!(
+                    "{error}, and the newest of each are {}; {ADVICE}",
+                    newest.join(", ")
+                )
             }
         })?;
         let backup = all.backups.swap_remove(index);
-        let later = self.snapshots_of(CLUSTER_DIR).skip_while(|it| it.id != backup.snapshot.id);
-        let mut damaged =
-            later.filter_map(|it| all.unreadable.iter().find(|damage| has_id(it, &damage.backup)));
+        let later = self
+            .snapshots_of(CLUSTER_DIR)
+            .skip_while(|it| it.id != backup.snapshot.id);
+        let mut damaged = later.filter_map(|it| {
+            all.unreadable
+                .iter()
+                .find(|damage| has_id(it, &damage.backup))
+        });
         match damaged.next() {
             Some(damage) => bail!("{damage}. Backup {} is older; {ADVICE}", backup.id),
             None => Ok(backup),
@@ -280,37 +323,74 @@ impl Repository {
     /// # Errors
     /// When it cannot be read or written.
     pub fn read_state(&self, backup: &Backup, output: &mut dyn Write) -> Result<()> {
-        self.dump(&self.node(backup.snapshot.tree, &format!("{CLUSTER_DIR}/{STATE_FILE}"))?, output)
+        self.dump(
+            &self.node(backup.snapshot.tree, &format!("{CLUSTER_DIR}/{STATE_FILE}"))?,
+            output,
+        )
     }
 
     /// Completes a backup that was started at `time`, and returns it.
-    pub(crate) fn write_backup(&self, state: Bytes, manifest: Manifest, time: Timestamp) -> Result<Backup> {
-        let contents = [Bytes::new(), state, serde_json::to_vec_pretty(&manifest)?.into()];
-        let entries = ["", STATE_FILE, MANIFEST_FILE].iter().zip(&contents).map(|(name, data)| Entry {
-            path: name.as_bytes().to_vec(),
-            mode: if name.is_empty() { FileType::Directory } else { FileType::RegularFile }.as_raw_mode()
-                | 0o700,
-            size: data.len() as u64,
-            mtime: (time.as_second(), time.subsec_nanosecond()),
-            ..Entry::default()
-        });
+    pub(crate) fn write_backup(
+        &self,
+        state: Bytes,
+        manifest: Manifest,
+        time: Timestamp,
+    ) -> Result<Backup> {
+        let contents = [
+            Bytes::new(),
+            state,
+            serde_json::to_vec_pretty(&manifest)?.into(),
+        ];
+        let entries = ["", STATE_FILE, MANIFEST_FILE]
+            .iter()
+            .zip(&contents)
+            .map(|(name, data)| Entry {
+                path: name.as_bytes().to_vec(),
+                mode: if name.is_empty() {
+                    FileType::Directory
+                } else {
+                    FileType::RegularFile
+                }
+                .as_raw_mode()
+                    | 0o700,
+                size: data.len() as u64,
+                mtime: (time.as_second(), time.subsec_nanosecond()),
+                ..Entry::default()
+            });
         let files = Files {
             entries: entries.collect(),
             open: Box::new(move |index| Box::new(Cursor::new(contents[index].clone()))),
         };
         self.backend.check_lock()?;
         let archived = self.archive(CLUSTER_DIR, None, time, files)?;
-        anyhow::ensure!(archived.is_complete, "cannot write the state of the cluster");
+        anyhow::ensure!(
+            archived.is_complete,
+            "cannot write the state of the cluster"
+        );
         self.backend.check_lock()?;
         let snapshot = archived.snapshot;
-        Ok(Backup { id: snapshot.id.to_string(), time, manifest, snapshot })
+        Ok(Backup {
+            id: snapshot.id.to_string(),
+            time,
+            manifest,
+            snapshot,
+        })
     }
 
     /// Calls `visit` with the root directory of a volume, and with everything below it.
-    pub(crate) fn walk_volume(&self, volume: &str, data: &VolumeBackup, visit: Visitor) -> Result<()> {
+    pub(crate) fn walk_volume(
+        &self,
+        volume: &str,
+        data: &VolumeBackup,
+        visit: Visitor,
+    ) -> Result<()> {
         let root = self.node(data.tree.parse().map_err(failed)?, &volume_path(volume))?;
         visit(&to_entry(Path::new(""), &root), &root)?;
-        for file in self.inner.ls(&root, &LsOptions::default().recursive(true)).map_err(failed)? {
+        for file in self
+            .inner
+            .ls(&root, &LsOptions::default().recursive(true))
+            .map_err(failed)?
+        {
             let (path, node) = file.map_err(failed)?;
             visit(&to_entry(&path, &node), &node)?;
         }
@@ -318,7 +398,12 @@ impl Repository {
     }
 
     /// Sends the files of a volume to a node.
-    pub(crate) fn read_volume(&self, volume: &str, data: &VolumeBackup, upload: &mut Upload) -> Result<()> {
+    pub(crate) fn read_volume(
+        &self,
+        volume: &str,
+        data: &VolumeBackup,
+        upload: &mut Upload,
+    ) -> Result<()> {
         self.walk_volume(volume, data, &mut |entry, node| {
             if upload.add(entry)? && !node.is_dir() {
                 let dumped = self.dump(node, upload);
@@ -330,11 +415,15 @@ impl Repository {
     }
 
     fn delete<'a>(&self, snapshots: impl Iterator<Item = &'a SnapshotFile>) -> Result<()> {
-        self.inner.delete_snapshots(&snapshots.map(|it| it.id).collect::<Vec<_>>()).map_err(failed)
+        self.inner
+            .delete_snapshots(&snapshots.map(|it| it.id).collect::<Vec<_>>())
+            .map_err(failed)
     }
 
     fn snapshots_of(&self, path: &str) -> impl Iterator<Item = &SnapshotFile> {
-        self.snapshots.iter().filter(move |snapshot| snapshot.paths.contains(path))
+        self.snapshots
+            .iter()
+            .filter(move |snapshot| snapshot.paths.contains(path))
     }
 
     fn snapshot_with(&self, id: &str) -> Result<&SnapshotFile> {
@@ -344,15 +433,25 @@ impl Repository {
 
     fn read_backup(&self, snapshot: &SnapshotFile) -> Result<Backup> {
         let mut data = Vec::new();
-        self.dump(&self.node(snapshot.tree, &format!("{CLUSTER_DIR}/{MANIFEST_FILE}"))?, &mut data)?;
+        self.dump(
+            &self.node(snapshot.tree, &format!("{CLUSTER_DIR}/{MANIFEST_FILE}"))?,
+            &mut data,
+        )?;
         let manifest = serde_json::from_slice(&data)?;
         let id = snapshot.id.to_string();
         let time = snapshot.time.timestamp();
-        Ok(Backup { id, time, manifest, snapshot: snapshot.clone() })
+        Ok(Backup {
+            id,
+            time,
+            manifest,
+            snapshot: snapshot.clone(),
+        })
     }
 
     fn node(&self, tree: TreeId, path: &str) -> Result<Node> {
-        self.inner.node_from_path(tree, Path::new(path)).map_err(failed)
+        self.inner
+            .node_from_path(tree, Path::new(path))
+            .map_err(failed)
     }
 
     fn dump(&self, node: &Node, mut output: &mut dyn Write) -> Result<()> {

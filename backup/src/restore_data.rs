@@ -30,7 +30,10 @@ pub fn restore_data(
     let backup = restore.backup;
     let namespace = request.to_namespace.as_str();
     check_backup(restore, objects, &request.namespace, is_default)?;
-    let app = request.app.as_deref().map_or(Ok(None), |name| cluster.get::<App>(Some(namespace), name))?;
+    let app = request
+        .app
+        .as_deref()
+        .map_or(Ok(None), |name| cluster.get::<App>(Some(namespace), name))?;
     let selection = data_request::select(request, (objects, &backup.manifest), app.as_ref());
     let selection = selection.with_context(|| format!("cannot use backup {}", backup.id))?;
 
@@ -42,25 +45,41 @@ pub fn restore_data(
 
         // These claims would stay newer than the others.
         for claim in cluster.list::<PersistentVolumeClaim>(Some(namespace))? {
-            let is_selected = selection.objects.iter().any(|it| it.is_claim() && it.name() == claim.name());
-            let volume =
-                bound_volume_name(&claim).filter(|_| !is_selected && has_claim(&app.spec, claim.name()));
+            let is_selected = selection
+                .objects
+                .iter()
+                .any(|it| it.is_claim() && it.name() == claim.name());
+            let volume = bound_volume_name(&claim)
+                .filter(|_| !is_selected && has_claim(&app.spec, claim.name()));
             let Some(volume) = volume else { continue };
             let key = claim.key().to_string();
             let (outcome, reason) = if is_excluded(&claim) || restore.skips(&key) {
-                (Outcome::LeftOut, "it is not in the backup, and keeps its present data")
+                (
+                    Outcome::LeftOut,
+                    "it is not in the backup, and keeps its present data",
+                )
             } else {
-                (Outcome::Failed, "it is not in the backup; keep its present data with --skip-data")
+                (
+                    Outcome::Failed,
+                    "it is not in the backup; keep its present data with --skip-data",
+                )
             };
             report.set(Subject::data(volume, &key), outcome, reason);
         }
     }
-    run(restore, &selection, restore.with_flags(request.command()), report)
+    run(
+        restore,
+        &selection,
+        restore.with_flags(request.command()),
+        report,
+    )
 }
 
 /// Fails while a Job of an App runs that will end: it would do a part of its work on each state of the data.
 fn require_no_migration(app: &App) -> Result<()> {
-    let Some(status) = &app.status else { return Ok(()) };
+    let Some(status) = &app.status else {
+        return Ok(());
+    };
     for run in status.jobs.iter().filter(|run| run.is_unfinished()) {
         ensure!(
             !run.will_end(status.phase == Some(Phase::Progressing)),

@@ -10,8 +10,8 @@
 mod claims;
 mod objects;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use admin_types::restore::RestoreLock;
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use backup_core::data_request::Selection;
 use backup_core::image;
 use backup_core::namespace::{StoredObject, app, creation_order};
@@ -56,7 +56,10 @@ pub fn restore_namespace(
     check_backup(restore, &objects, name, is_default)?;
     let replaced = replaced_revisions(&objects, &Objects::new(restore.cluster))?;
     objects.retain(|it| {
-        it.namespace() != name || !replaced.iter().any(|(subject, ..)| *subject == it.subject())
+        it.namespace() != name
+            || !replaced
+                .iter()
+                .any(|(subject, ..)| *subject == it.subject())
     });
 
     let namespace = name.to_owned();
@@ -70,8 +73,11 @@ pub fn restore_namespace(
 
     let mut command = Vec::new();
     if restore.choice.overwrite {
-        command = restore
-            .with_flags(["backup", "restore-namespace", name, "--overwrite"].map(str::to_owned).into());
+        command = restore.with_flags(
+            ["backup", "restore-namespace", name, "--overwrite"]
+                .map(str::to_owned)
+                .into(),
+        );
         command.extend(restore.choice.adopt.then(|| "--adopt".to_owned()));
     }
     let mut report = run(restore, &selection, command, Report::default())?;
@@ -99,17 +105,24 @@ pub(crate) fn check_backup(
     );
 
     // While no claim is locked, the backup is consistent. But it may have the very data that the user was replacing.
-    let Some(lock) = RestoreLock::of(&stored.object) else { return Ok(()) };
+    let Some(lock) = RestoreLock::of(&stored.object) else {
+        return Ok(());
+    };
     if is_default || lock.all_objects || !lock.claims.is_empty() || lock.command.is_empty() {
-        let advice =
-            if lock.backup.is_empty() { ADVICE.to_owned() } else { format!("use --backup {}", lock.backup) };
+        let advice = if lock.backup.is_empty() {
+            ADVICE.to_owned()
+        } else {
+            format!("use --backup {}", lock.backup)
+        };
         bail!("backup {id} was made while namespace {name} was being restored; {advice}");
     }
     Ok(())
 }
 
 fn find_namespace<'a>(objects: &'a [StoredObject], name: &str) -> Option<&'a StoredObject> {
-    objects.iter().find(|it| it.is_core(Namespace::KIND) && it.name() == name)
+    objects
+        .iter()
+        .find(|it| it.is_core(Namespace::KIND) && it.name() == name)
 }
 
 /// Restores a selection. `command` is that of its [`RestoreLock`]. A failure in `report` keeps it from changing anything.
@@ -121,11 +134,17 @@ pub(crate) fn run(
 ) -> Result<Report> {
     let cluster = restore.cluster;
     let name = selection.namespace.as_str();
-    let stored = find_namespace(&selection.objects, name).context("the backup lacks the Namespace")?;
+    let stored =
+        find_namespace(&selection.objects, name).context("the backup lacks the Namespace")?;
     let mut created = Objects::new(cluster);
     let present = created.get(stored)?;
-    let is_terminating = present.as_ref().is_some_and(|it| !it["metadata"]["deletionTimestamp"].is_null());
-    ensure!(!is_terminating, "namespace {name} is being deleted; wait until it is gone");
+    let is_terminating = present
+        .as_ref()
+        .is_some_and(|it| !it["metadata"]["deletionTimestamp"].is_null());
+    ensure!(
+        !is_terminating,
+        "namespace {name} is being deleted; wait until it is gone"
+    );
     let mut lock = namespace_lock::for_command(cluster, name, &restore.backup.id, command)?;
 
     let plans = plan(restore, (selection, stored), &lock, &created, &mut report)?;
@@ -144,19 +163,39 @@ pub(crate) fn run(
     }
     (cluster.report)(&format!("plan: {}", report.totals(true)));
     for plan in plans.iter().filter(|plan| plan.data.is_some()) {
-        (cluster.report)(&format!("plan for {name}/{}: {}", plan.stored.name(), plan.reason));
+        (cluster.report)(&format!(
+            "plan for {name}/{}: {}",
+            plan.stored.name(),
+            plan.reason
+        ));
     }
 
     let name_of = |plan: &ClaimPlan| plan.stored.name().to_owned();
     lock.all_objects |= present.is_none() && selection.is_whole;
-    lock.claims.extend(plans.iter().filter(|plan| plan.needs_lock).map(name_of));
-    lock.without_file.extend(plans.iter().filter(|plan| !plan.has_previous_file()).map(name_of));
+    lock.claims
+        .extend(plans.iter().filter(|plan| plan.needs_lock).map(name_of));
+    lock.without_file.extend(
+        plans
+            .iter()
+            .filter(|plan| !plan.has_previous_file())
+            .map(name_of),
+    );
     // While a node has a connection, `orlop status` knows that the command still runs.
-    let node = plans.iter().find_map(|plan| plan.data.as_ref()).map(|data| data.node.as_str());
+    let node = plans
+        .iter()
+        .find_map(|plan| plan.data.as_ref())
+        .map(|data| data.node.as_str());
     let _connection = node.map(|node| cluster.connect(node)).transpose()?;
     created.lock_namespace(stored, present.is_some(), &lock)?;
 
-    let mut locked = Locked { restore, selection, created, plans, lock, report };
+    let mut locked = Locked {
+        restore,
+        selection,
+        created,
+        plans,
+        lock,
+        report,
+    };
     if let Err(error) = claims::write_incoming(restore, &locked.plans, locked.lock.number) {
         // An interrupted run may have changed something.
         let is_unchanged = present.is_some_and(|it| RestoreLock::of(&it).is_none());
@@ -167,7 +206,9 @@ pub(crate) fn run(
         };
         bail!("{error:#}; {result}");
     }
-    locked.execute(order).map_err(|error| anyhow!("{error:#}; {}", locked.advice()))?;
+    locked
+        .execute(order)
+        .map_err(|error| anyhow!("{error:#}; {}", locked.advice()))?;
     Ok(locked.report)
 }
 
@@ -177,11 +218,20 @@ fn replaced_revisions(
     created: &Objects,
 ) -> Result<Vec<(Subject, Outcome, String)>> {
     let mut entries = Vec::new();
-    for stored in objects.iter().filter(|it| it.is_app() && it.why_left_out().is_none()) {
-        if !created.get(stored)?.is_some_and(|present| app::has_moved_on(stored, &present)) {
+    for stored in objects
+        .iter()
+        .filter(|it| it.is_app() && it.why_left_out().is_none())
+    {
+        if !created
+            .get(stored)?
+            .is_some_and(|present| app::has_moved_on(stored, &present))
+        {
             continue;
         }
-        for owned in app::owned_by(stored, objects).into_iter().filter(|it| it.why_left_out().is_none()) {
+        for owned in app::owned_by(stored, objects)
+            .into_iter()
+            .filter(|it| it.why_left_out().is_none())
+        {
             if !owned.is_claim() && created.get(owned)?.is_none() {
                 let reason = format!(
                     "{} has changed since the backup; delete it to restore both",
@@ -194,7 +244,11 @@ fn replaced_revisions(
                     ReplicaSet::URL_PATH_SEGMENT,
                 ];
                 let is_history = history.contains(&owned.resource.as_str());
-                let outcome = if is_history { Outcome::LeftOut } else { Outcome::Failed };
+                let outcome = if is_history {
+                    Outcome::LeftOut
+                } else {
+                    Outcome::Failed
+                };
                 entries.push((owned.subject(), outcome, reason));
             }
         }
@@ -212,18 +266,30 @@ fn restore_images<'a>(
     report: &mut Report,
 ) -> Vec<&'a StoredObject> {
     let mut restore_one = |object: &'a StoredObject| -> Result<Option<(Outcome, String)>> {
-        let Some(image) = image::select(object)? else { return Ok(None) };
-        let source = ImageName { namespace: selection.source_namespace.clone(), ..image.name.clone() };
+        let Some(image) = image::select(object)? else {
+            return Ok(None);
+        };
+        let source = ImageName {
+            namespace: selection.source_namespace.clone(),
+            ..image.name.clone()
+        };
         if !restore.dry_run && restore.backup.manifest.images.contains_key(&source.path()) {
             // A push would create the object without its labels, annotations and owners.
             created.create(object, object.for_creation())?;
         }
-        Ok(Some(restore_image(restore, &source, &image.name, Some(&image.content))))
+        Ok(Some(restore_image(
+            restore,
+            &source,
+            &image.name,
+            Some(&image.content),
+        )))
     };
     objects.retain(|object| {
-        let result =
-            restore_one(object).unwrap_or_else(|error| Some((Outcome::Failed, format!("{error:#}"))));
-        let Some((outcome, reason)) = result else { return true };
+        let result = restore_one(object)
+            .unwrap_or_else(|error| Some((Outcome::Failed, format!("{error:#}"))));
+        let Some((outcome, reason)) = result else {
+            return true;
+        };
         report.set(object.subject(), outcome, reason);
         false
     });
@@ -243,34 +309,60 @@ fn plan<'a>(
     for skipped in restore.skip_data {
         let claim = skipped.strip_prefix(&format!("{name}/")).unwrap_or(skipped);
         let is_known = selection.objects.iter().any(|it| it.name() == claim)
-            || cluster.get::<PersistentVolumeClaim>(Some(name), claim)?.is_some();
-        ensure!(is_known, "--skip-data: the backup has no claim {claim} in namespace {name}");
+            || cluster
+                .get::<PersistentVolumeClaim>(Some(name), claim)?
+                .is_some();
+        ensure!(
+            is_known,
+            "--skip-data: the backup has no claim {claim} in namespace {name}"
+        );
     }
 
     let volumes = cluster.list::<PersistentVolume>(None)?;
     let mut plans = Vec::new();
     let mut files = NodeFiles::new(cluster);
-    for object in selection.objects.iter().filter(|it| it.namespace() == name).chain([namespace]) {
+    for object in selection
+        .objects
+        .iter()
+        .filter(|it| it.namespace() == name)
+        .chain([namespace])
+    {
         if let Some(reason) = object.why_left_out() {
             report.set(object.subject(), Outcome::LeftOut, reason);
             continue;
         }
         let (outcome, reason) = object.compare(created.get(object)?.as_ref());
         // The usual reason advises deleting the object. A restore of only data leaves that out, because it keeps claims.
-        let reason = if outcome == Outcome::Kept && !selection.is_whole { "it exists" } else { reason };
+        let reason = if outcome == Outcome::Kept && !selection.is_whole {
+            "it exists"
+        } else {
+            reason
+        };
         report.set(object.subject(), outcome, reason);
         if object.is_claim() {
             match claims::plan(restore, &mut files, object, (selection, &volumes, lock)) {
                 Ok(plan) => {
-                    let has_data =
-                        restore.backup.manifest.volumes.contains_key(object.text("/spec/volumeName"));
-                    let is_unused = has_data && plan.outcome == Outcome::Kept && !restore.choice.overwrite;
-                    let advice = if is_unused { "; --overwrite gives it the data of the backup" } else { "" };
+                    let has_data = restore
+                        .backup
+                        .manifest
+                        .volumes
+                        .contains_key(object.text("/spec/volumeName"));
+                    let is_unused =
+                        has_data && plan.outcome == Outcome::Kept && !restore.choice.overwrite;
+                    let advice = if is_unused {
+                        "; --overwrite gives it the data of the backup"
+                    } else {
+                        ""
+                    };
                     let reason = format!("{}{advice}", plan.reason);
                     report.set(claims::data_subject(object), plan.outcome, reason);
                     plans.push(plan);
                 }
-                Err(error) => report.set(claims::data_subject(object), Outcome::Failed, format!("{error:#}")),
+                Err(error) => report.set(
+                    claims::data_subject(object),
+                    Outcome::Failed,
+                    format!("{error:#}"),
+                ),
             }
         }
     }
@@ -287,31 +379,48 @@ fn add_missing_data(restore: &Restore, selection: &Selection, report: &mut Repor
     let name = selection.namespace.as_str();
     let manifest = &restore.backup.manifest;
     let prefix = format!("{name}/");
-    for (volume, data) in manifest.volumes.iter().filter(|(_, it)| it.claim.starts_with(&prefix)) {
+    for (volume, data) in manifest
+        .volumes
+        .iter()
+        .filter(|(_, it)| it.claim.starts_with(&prefix))
+    {
         let entry = Subject::data(volume, &data.claim);
         let reason = "no restored claim was bound to it; restic can restore its files";
         if report.contains(&entry) {
             continue;
         }
         let is_needless = manifest.ephemeral.contains(volume) || restore.skips(volume);
-        if is_needless || restore.cluster.get::<PersistentVolume>(None, volume)?.is_some() {
+        if is_needless
+            || restore
+                .cluster
+                .get::<PersistentVolume>(None, volume)?
+                .is_some()
+        {
             report.set(entry, Outcome::LeftOut, reason);
         } else {
-            report.set(entry, Outcome::Failed, format!("{reason}. Go without it with --skip-data {volume}"));
+            report.set(
+                entry,
+                Outcome::Failed,
+                format!("{reason}. Go without it with --skip-data {volume}"),
+            );
         }
     }
 
     for object in &selection.objects {
-        let is_snapshot =
-            object.resource == "volumesnapshots" && object.namespace() == name && !object.is_terminating();
+        let is_snapshot = object.resource == "volumesnapshots"
+            && object.namespace() == name
+            && !object.is_terminating();
         let is_wanted = is_snapshot && !restore.skips(&format!("{prefix}{}", object.name()));
         if is_wanted && Objects::new(restore.cluster).get(object)?.is_none() {
-            let reason =
-                format!("backups do not contain snapshots; go without it with --skip-data {}", object.name());
+            let reason = format!(
+                "backups do not contain snapshots; go without it with --skip-data {}",
+                object.name()
+            );
             report.set(object.subject(), Outcome::Failed, reason);
         }
     }
-    if let Some(stored) = find_namespace(&selection.objects, name).filter(|it| it.is_terminating()) {
+    if let Some(stored) = find_namespace(&selection.objects, name).filter(|it| it.is_terminating())
+    {
         let reason = "it was being deleted, so the backup may lack objects and data; an earlier one has them";
         report.set(stored.subject(), Outcome::Failed, reason);
     }
@@ -337,7 +446,8 @@ impl<'a> Locked<'a> {
             let unswitched = self.plans.iter().filter(|plan| plan.switch().is_some());
             let data = unswitched.map(|plan| claims::data_subject(plan.stored));
             for subject in data.chain(order.iter().map(|object| object.subject())) {
-                self.report.set(subject, Outcome::LeftOut, "a claim does not have its data");
+                self.report
+                    .set(subject, Outcome::LeftOut, "a claim does not have its data");
             }
             (cluster.report)(&self.advice());
             return Ok(());
@@ -346,7 +456,13 @@ impl<'a> Locked<'a> {
         claims::finish(restore, &self.plans)?;
         namespace_lock::release_claims(cluster, name, &mut self.lock)?;
 
-        let others = restore_images(restore, selection, &mut self.created, order, &mut self.report);
+        let others = restore_images(
+            restore,
+            selection,
+            &mut self.created,
+            order,
+            &mut self.report,
+        );
         self.created.create_all(&others, &mut self.report);
 
         // The lock stays until the end, so that a repeated command does not replace the data once more.
@@ -357,7 +473,8 @@ impl<'a> Locked<'a> {
             if let Err(error) =
                 switch::wait_until_ready(cluster, name, &claims, selection.copied_app.as_deref())
             {
-                self.report.set(Subject::pods(name), Outcome::Failed, format!("{error:#}"));
+                self.report
+                    .set(Subject::pods(name), Outcome::Failed, format!("{error:#}"));
             }
         }
         namespace_lock::set(cluster, name, None)
@@ -368,7 +485,9 @@ impl<'a> Locked<'a> {
         let cluster = self.restore.cluster;
         // If the node cannot be reached, `orlop status` reports its file later.
         for switch in self.plans.iter().filter_map(ClaimPlan::switch) {
-            let _ = cluster.connect(switch.node()).map(|mut client| client.delete(&switch.incoming));
+            let _ = cluster
+                .connect(switch.node())
+                .map(|mut client| client.delete(&switch.incoming));
         }
         namespace_lock::set(cluster, &self.selection.namespace, None)
     }

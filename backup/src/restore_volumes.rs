@@ -28,7 +28,11 @@ const IN_USE: &str = "it has its file, which this command never replaces; use `o
 ///
 /// # Errors
 /// When `from_node` is ready, or the API fails. Volumes that fail are in the report, and do not stop the others.
-pub fn restore_volumes(restore: &Restore, from_node: Option<&str>, replaces_nodes: bool) -> Result<Report> {
+pub fn restore_volumes(
+    restore: &Restore,
+    from_node: Option<&str>,
+    replaces_nodes: bool,
+) -> Result<Report> {
     let cluster = restore.cluster;
     let volumes = cluster.list::<PersistentVolume>(None)?;
     let claims = cluster.list::<PersistentVolumeClaim>(None)?;
@@ -36,17 +40,26 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>, replaces_node
         require_lost(restore, name, &volumes)?;
     }
     let needs_nodes = replaces_nodes || (from_node.is_some() && restore.to_node.is_none());
-    let chosen = if needs_nodes { cluster.choose_nodes(&volumes, from_node)? } else { BTreeMap::new() };
+    let chosen = if needs_nodes {
+        cluster.choose_nodes(&volumes, from_node)?
+    } else {
+        BTreeMap::new()
+    };
     for name in restore.skip_data.iter() {
         let count = claims.iter().filter(|claim| claim.name() == name).count();
-        ensure!(count <= 1, "--skip-data {name}: {count} namespaces have such a claim; use NAMESPACE/{name}");
+        ensure!(
+            count <= 1,
+            "--skip-data {name}: {count} namespaces have such a claim; use NAMESPACE/{name}"
+        );
     }
     let mut report = Report::default();
     let mut plans = Vec::new();
     let mut files = NodeFiles::new(cluster);
     for (volume, node) in volumes.iter().filter_map(|it| Some((it, node_of(it)?))) {
         let subject = Subject::data(volume.name(), &claim_of(volume));
-        let claim = claims.iter().find(|claim| storage::is_bound_to(volume, claim));
+        let claim = claims
+            .iter()
+            .find(|claim| storage::is_bound_to(volume, claim));
         let is_assigned = [restore.to_node, volume.annotation(RESTORING_TO)].contains(&Some(node));
         let is_selected = from_node.is_none_or(|lost| lost == node) || is_assigned;
         let planned = if !is_selected {
@@ -57,7 +70,11 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>, replaces_node
             Err((Outcome::LeftOut, "--skip-data names it".to_owned()))
         } else {
             let is_excluded = claim.is_some_and(selection::is_excluded);
-            let target = chosen.get(volume.name()).map(String::as_str).or(restore.to_node).unwrap_or(node);
+            let target = chosen
+                .get(volume.name())
+                .map(String::as_str)
+                .or(restore.to_node)
+                .unwrap_or(node);
             // The file of a volume without a claim is kept too, whatever the flags say.
             let plan = restore.plan_data(&mut files, (volume, None), target, (true, is_excluded));
             plan.map_err(|error| (Outcome::Failed, format!("{error:#}")))
@@ -73,14 +90,24 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>, replaces_node
             Err((outcome, reason)) => report.set(subject, outcome, reason),
         }
     }
-    add_missing_volumes(restore, from_node.is_some(), (&volumes, &claims), &mut report);
+    add_missing_volumes(
+        restore,
+        from_node.is_some(),
+        (&volumes, &claims),
+        &mut report,
+    );
     if !restore.dry_run {
         (cluster.report)(&format!("plan: {}", report.totals(true)));
         for (subject, plan) in &plans {
             (cluster.report)(&format!("plan for {}: {}", subject.name, plan.reason));
             if chosen.contains_key(plan.volume.name()) {
                 let node = Some(plan.node.as_str().into());
-                cluster.annotate::<PersistentVolume>(None, plan.volume.name(), RESTORING_TO, node)?;
+                cluster.annotate::<PersistentVolume>(
+                    None,
+                    plan.volume.name(),
+                    RESTORING_TO,
+                    node,
+                )?;
             }
         }
         for (subject, plan) in plans {
@@ -94,7 +121,11 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>, replaces_node
     }
     if from_node.is_some() {
         for name in restore.backup.manifest.images.keys() {
-            report.set(Subject::image(name), Outcome::LeftOut, "omit --from-node to restore images");
+            report.set(
+                Subject::image(name),
+                Outcome::LeftOut,
+                "omit --from-node to restore images",
+            );
         }
     } else if let Err(error) = add_linked_images(restore, &mut report) {
         report.set(Subject::images(), Outcome::Failed, format!("{error:#}"));
@@ -104,7 +135,11 @@ pub fn restore_volumes(restore: &Restore, from_node: Option<&str>, replaces_node
 
 /// Returns whether a plan keeps a file although the user has asked for the data of the backup.
 fn ignores_overwrite(restore: &Restore, plan: &DataPlan) -> bool {
-    let is_in_backup = restore.backup.manifest.volumes.contains_key(plan.volume.name());
+    let is_in_backup = restore
+        .backup
+        .manifest
+        .volumes
+        .contains_key(plan.volume.name());
     restore.choice.wants_backup() && is_in_backup && plan.outcome == Outcome::Kept
 }
 
@@ -116,7 +151,8 @@ fn require_lost(restore: &Restore, name: &str, volumes: &[PersistentVolume]) -> 
     );
 
     // An interrupted command has assigned some volumes already.
-    let is_known = volumes.iter().any(|it| node_of(it) == Some(name)) || cluster.has_pods_on(name)?;
+    let is_known =
+        volumes.iter().any(|it| node_of(it) == Some(name)) || cluster.has_pods_on(name)?;
     ensure!(
         is_known,
         "node {name} has no local volumes; if they were restored already, nothing is left to do"
@@ -130,16 +166,24 @@ fn retire_nodes(restore: &Restore, from_node: Option<&str>, replaces_nodes: bool
     if let Some(name) = from_node
         && cluster.get::<Node>(None, name)?.is_some()
     {
-        (cluster.report)(&format!("if its host will not return, run `orlop node remove {name} --dead`"));
+        (cluster.report)(&format!(
+            "if its host will not return, run `orlop node remove {name} --dead`"
+        ));
     }
-    if replaces_nodes { cluster.delete_unreported_nodes() } else { Ok(()) }
+    if replaces_nodes {
+        cluster.delete_unreported_nodes()
+    } else {
+        Ok(())
+    }
 }
 
 fn execute(restore: &Restore, plan: &DataPlan) -> Result<()> {
     restore.write_data(plan)?;
     restore.assign(plan)?;
     restore.verify_data(plan)?;
-    restore.cluster.annotate::<PersistentVolume>(None, plan.volume.name(), RESTORING_TO, None)
+    restore
+        .cluster
+        .annotate::<PersistentVolume>(None, plan.volume.name(), RESTORING_TO, None)
 }
 
 /// Reports the volumes of the backup that have no PersistentVolume.
@@ -150,16 +194,28 @@ fn add_missing_volumes(
     report: &mut Report,
 ) {
     let stored = &restore.backup.manifest.volumes;
-    let exists =
-        |name: &str| volumes.iter().any(|it| it.name() == name || it.annotation(RESTORED_FROM) == Some(name));
+    let exists = |name: &str| {
+        volumes
+            .iter()
+            .any(|it| it.name() == name || it.annotation(RESTORED_FROM) == Some(name))
+    };
     let is_other_cluster = !stored.keys().any(|name| exists(name));
     for (name, data) in stored.iter().filter(|(name, _)| !exists(name)) {
-        let is_replaced = claims.iter().any(|claim| claim.key().to_string() == data.claim);
-        let state =
-            if is_replaced { "the claim has another volume now" } else { "its claim no longer exists" };
-        let is_missed = (is_replaced || is_other_cluster) && !is_for_one_node && !restore.skips(&data.claim);
-        let (outcome, advice) =
-            if is_missed { (Outcome::Failed, ", or --skip-data") } else { (Outcome::LeftOut, "") };
+        let is_replaced = claims
+            .iter()
+            .any(|claim| claim.key().to_string() == data.claim);
+        let state = if is_replaced {
+            "the claim has another volume now"
+        } else {
+            "its claim no longer exists"
+        };
+        let is_missed =
+            (is_replaced || is_other_cluster) && !is_for_one_node && !restore.skips(&data.claim);
+        let (outcome, advice) = if is_missed {
+            (Outcome::Failed, ", or --skip-data")
+        } else {
+            (Outcome::LeftOut, "")
+        };
         let reason = format!("{state}; use `orlop backup restore-namespace`{advice}");
         report.set(Subject::data(name, &data.claim), outcome, reason);
     }

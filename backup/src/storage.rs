@@ -20,7 +20,9 @@ use backup_core::lock::Access;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::RngCore as _;
-use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+use rustic_core::{
+    BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend,
+};
 
 use self::lock::Lock;
 use self::timeout::FailFast;
@@ -87,7 +89,12 @@ fn path_of(kind: FileType, id: &Id) -> String {
 }
 
 fn converted<T>(action: &str, path: &str, result: Result<T>) -> RusticResult<T> {
-    result.map_err(|error| RusticError::new(ErrorKind::Backend, format!("cannot {action} {path}: {error:#}")))
+    result.map_err(|error| {
+        RusticError::new(
+            ErrorKind::Backend,
+            format!("cannot {action} {path}: {error:#}"),
+        )
+    })
 }
 
 // === impl Location ===
@@ -172,7 +179,10 @@ impl FromStr for Location {
             }
             _ => Kind::Directory(std::path::absolute(text).context("invalid directory")?),
         };
-        Ok(Self { text: text.to_owned(), kind })
+        Ok(Self {
+            text: text.to_owned(),
+            kind,
+        })
     }
 }
 
@@ -191,13 +201,18 @@ impl Backend {
     /// Waits for the lock of the only writer, and holds it until the backend is dropped.
     pub fn lock_for_writing(&self, report: fn(&str)) -> Result<()> {
         let announce = || Lock::announce(&self.storage, Access::Write);
-        let lock = announce().or_else(|error| self.release_reserve().map_or(Err(error), |()| announce()))?;
+        let lock = announce()
+            .or_else(|error| self.release_reserve().map_or(Err(error), |()| announce()))?;
         *self.lock.lock() = lock.acquire(report)?;
         Ok(())
     }
 
     /// Runs `work` while no other process reads the repository. Returns `None` at once if one does.
-    pub fn exclusively<T>(&self, report: fn(&str), work: impl FnOnce() -> Result<T>) -> Result<Option<T>> {
+    pub fn exclusively<T>(
+        &self,
+        report: fn(&str),
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<Option<T>> {
         if !self.storage.list("locks")?.is_empty() {
             bail!("restic has locked the repository; if it is not running, use `restic unlock`");
         }
@@ -224,16 +239,27 @@ impl Backend {
 
     /// Creates or enlarges the reserve.
     pub fn fill_reserve(&self) -> Result<()> {
-        let index: u64 = self.storage.list(FileType::Index.dirname())?.iter().map(|(_, size)| size).sum();
+        let index: u64 = self
+            .storage
+            .list(FileType::Index.dirname())?
+            .iter()
+            .map(|(_, size)| size)
+            .sum();
         let needed = MIN_RESERVE_BYTES + index;
-        if self.storage.list(OWN_DIR)?.iter().any(|(name, size)| name == RESERVE && *size >= needed) {
+        if self
+            .storage
+            .list(OWN_DIR)?
+            .iter()
+            .any(|(name, size)| name == RESERVE && *size >= needed)
+        {
             return Ok(());
         }
         // Random, so that a file system cannot compress it. Larger than needed, so that it is rarely written.
         let mut data = vec![0; usize::try_from(needed + needed / 2)?];
         rand::rng().fill_bytes(&mut data);
         self.release_reserve()?;
-        self.storage.write(&format!("{OWN_DIR}/{RESERVE}"), data.into())
+        self.storage
+            .write(&format!("{OWN_DIR}/{RESERVE}"), data.into())
     }
 
     /// Deletes the reserve.
@@ -244,7 +270,9 @@ impl Backend {
     /// Writes, reads and deletes a file. It is empty, so that a full storage passes: a backup can free space there.
     pub fn probe(&self) -> Result<()> {
         let path = format!("{OWN_DIR}/probe-{:016x}", rand::random::<u64>());
-        self.storage.write(&path, Bytes::new()).context("cannot write a file")?;
+        self.storage
+            .write(&path, Bytes::new())
+            .context("cannot write a file")?;
         let read = self.storage.read(&path, None).context("cannot read a file");
         self.storage.delete(&path).context("cannot delete a file")?;
         read.map(drop)
@@ -252,20 +280,36 @@ impl Backend {
 
     /// Deletes all marks, and writes the one with this ID.
     pub fn set_mark(&self, id: Option<u64>) -> Result<()> {
-        for (name, _) in self.storage.list(OWN_DIR)?.iter().filter(|(name, _)| name.starts_with(MARK)) {
+        for (name, _) in self
+            .storage
+            .list(OWN_DIR)?
+            .iter()
+            .filter(|(name, _)| name.starts_with(MARK))
+        {
             self.storage.delete(&format!("{OWN_DIR}/{name}"))?;
         }
-        id.map_or(Ok(()), |id| self.storage.write(&format!("{OWN_DIR}/{MARK}{id}"), Bytes::new()))
+        id.map_or(Ok(()), |id| {
+            self.storage
+                .write(&format!("{OWN_DIR}/{MARK}{id}"), Bytes::new())
+        })
     }
 
     /// Returns whether the storage has the mark with this ID.
     pub fn has_mark(&self, id: u64) -> Result<bool> {
-        Ok(self.storage.size(&format!("{OWN_DIR}/{MARK}{id}"))?.is_some())
+        Ok(self
+            .storage
+            .size(&format!("{OWN_DIR}/{MARK}{id}"))?
+            .is_some())
     }
 
     /// Deletes the incomplete packs of processes that were killed. Needs the lock of the writer.
     pub fn delete_partial_packs(&self) -> Result<()> {
-        for (name, _) in self.storage.list("data")?.iter().filter(|(name, _)| name.contains(PARTIAL)) {
+        for (name, _) in self
+            .storage
+            .list("data")?
+            .iter()
+            .filter(|(name, _)| name.contains(PARTIAL))
+        {
             let directory = name.trim_start_matches('.').get(..2).unwrap_or_default();
             self.storage.delete(&format!("data/{directory}/{name}"))?;
         }
@@ -281,7 +325,10 @@ impl ReadBackend for Backend {
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
         if kind == FileType::Config {
             let size = converted("read", "config", self.storage.size("config"))?;
-            return Ok(size.map(|size| (Id::default(), size as u32)).into_iter().collect());
+            return Ok(size
+                .map(|size| (Id::default(), size as u32))
+                .into_iter()
+                .collect());
         }
         let files = converted("list", kind.dirname(), self.storage.list(kind.dirname()))?;
         // Other names are those of incomplete files.
@@ -306,10 +353,13 @@ impl ReadBackend for Backend {
     ) -> RusticResult<Bytes> {
         let path = path_of(kind, id);
         let offset = u64::from(offset);
-        let data = self.storage.read(&path, Some(offset..offset + u64::from(length))).and_then(|data| {
-            ensure!(data.len() == length as usize, "the file is truncated");
-            Ok(data)
-        });
+        let data = self
+            .storage
+            .read(&path, Some(offset..offset + u64::from(length)))
+            .and_then(|data| {
+                ensure!(data.len() == length as usize, "the file is truncated");
+                Ok(data)
+            });
         converted("read", &path, data)
     }
 
@@ -319,20 +369,30 @@ impl ReadBackend for Backend {
 }
 
 impl WriteBackend for Backend {
-    fn write_bytes(&self, kind: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
+    fn write_bytes(
+        &self,
+        kind: FileType,
+        id: &Id,
+        _: bool,
+        content: BytesList,
+    ) -> RusticResult<()> {
         let path = path_of(kind, id);
         let written = self.storage.write(&path, content.slice().concat().into());
         if let Err(error) = &written {
-            self.write_error
-                .lock()
-                .get_or_insert_with(|| format!("cannot write to repository {}: {error:#}", self.location));
+            self.write_error.lock().get_or_insert_with(|| {
+                format!("cannot write to repository {}: {error:#}", self.location)
+            });
         }
         converted("write", &path, written)
     }
 
     fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
         let path = path_of(kind, id);
-        converted("delete", &path, self.check_lock().and_then(|()| self.storage.delete(&path)))
+        converted(
+            "delete",
+            &path,
+            self.check_lock().and_then(|()| self.storage.delete(&path)),
+        )
     }
 }
 

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
+use admin_types::restore::RestoreLock;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use api::json::fields::{items, text};
-use admin_types::restore::RestoreLock;
 use api_typed::app::{App, Phase, has_completed};
 use api_typed::backup::{DATA_REPLACED, RESTORE_NUMBERS, restore_numbers};
 use api_typed::local_volume::node_of;
@@ -58,12 +58,23 @@ pub(crate) struct Switch {
 /// Fails unless the user may stop the pods of a namespace, and let them start again.
 pub(crate) fn require_permissions(cluster: &Cluster, namespace: &str) -> Result<()> {
     const KIND: &str = "SelfSubjectAccessReview";
-    let reviews = RestMapping::new("authorization.k8s.io", "v1", KIND, "selfsubjectaccessreviews", false);
+    let reviews = RestMapping::new(
+        "authorization.k8s.io",
+        "v1",
+        KIND,
+        "selfsubjectaccessreviews",
+        false,
+    );
     for (verb, group, resource) in PERMISSIONS {
-        let attributes = json!({"namespace": namespace, "verb": verb, "group": group, "resource": resource});
+        let attributes =
+            json!({"namespace": namespace, "verb": verb, "group": group, "resource": resource});
         let body = json!({"apiVersion": reviews.api_version(), "kind": KIND, "spec": {"resourceAttributes": attributes}});
-        let review =
-            cluster.block_on(cluster.client.create_object(&reviews, None, &body, &WriteParams::default()))?;
+        let review = cluster.block_on(cluster.client.create_object(
+            &reviews,
+            None,
+            &body,
+            &WriteParams::default(),
+        ))?;
         ensure!(
             review["status"]["allowed"] == true,
             "replacing data needs the permission to {verb} {resource} in namespace {namespace}"
@@ -83,18 +94,26 @@ pub(crate) fn execute(
     let mut pending = Vec::new();
     for switch in switches.iter().filter(|_| !lock.has_data) {
         let step = switch.next_step(cluster, number)?;
-        ensure!(step != Step::Write, "the new file of claim {} was deleted meanwhile", switch.claim);
+        ensure!(
+            step != Step::Write,
+            "the new file of claim {} was deleted meanwhile",
+            switch.claim
+        );
         pending.extend((step != Step::Done).then_some(*switch));
     }
 
     if !pending.is_empty() {
         let is_own = restore_lock(cluster, namespace)?.as_ref() == Some(&*lock);
-        ensure!(is_own, "another command has changed the lock of namespace {namespace}");
+        ensure!(
+            is_own,
+            "another command has changed the lock of namespace {namespace}"
+        );
         let claims: BTreeSet<String> = switches.iter().map(|it| it.claim.clone()).collect();
         lock.claims.extend(claims.iter().cloned());
         namespace_lock::set(cluster, namespace, Some(&*lock))?;
         wait(STOP_TIMEOUT, &|| {
-            Ok(delete_pods(cluster, namespace, &claims)?.map(|pod| format!("pod {pod} has not stopped")))
+            Ok(delete_pods(cluster, namespace, &claims)?
+                .map(|pod| format!("pod {pod} has not stopped")))
         })?;
     }
     for step in switch_steps::WITHOUT_PODS {
@@ -108,22 +127,32 @@ pub(crate) fn execute(
     let mut kept = Vec::new();
     for switch in switches {
         let state = switch.state(cluster, number)?;
-        ensure!(state.has_present && !state.has_incoming, "claim {} has not got its new file", switch.claim);
+        ensure!(
+            state.has_present && !state.has_incoming,
+            "claim {} has not got its new file",
+            switch.claim
+        );
         kept.extend(state.has_kept.then_some(switch.claim.as_str()));
 
         let claim = cluster.get::<PersistentVolumeClaim>(Some(namespace), &switch.claim)?;
         let latest = number.to_string();
-        let mut numbers = claim.as_ref().map_or_else(Vec::new, |it| restore_numbers(&it.metadata));
+        let mut numbers = claim
+            .as_ref()
+            .map_or_else(Vec::new, |it| restore_numbers(&it.metadata));
         numbers.push(&latest);
         numbers.dedup();
         let numbers = numbers[numbers.len().saturating_sub(MAX_RESTORE_NUMBERS)..].join(",");
 
         let mut patch = switch.patch.clone();
-        patch["metadata"] = json!({"annotations": {DATA_REPLACED: latest, RESTORE_NUMBERS: numbers}});
+        patch["metadata"] =
+            json!({"annotations": {DATA_REPLACED: latest, RESTORE_NUMBERS: numbers}});
         cluster.patch::<PersistentVolumeClaim>(Some(namespace), &switch.claim, patch)?;
     }
     if !kept.is_empty() {
-        let command = format!("orlop volume recover {} -n {namespace} --file {number}", kept.join(" "));
+        let command = format!(
+            "orlop volume recover {} -n {namespace} --file {number}",
+            kept.join(" ")
+        );
         (cluster.report)(&format!(
             "the previous data is kept; use it again with `{command}`, or add --delete to delete it"
         ));
@@ -138,11 +167,14 @@ pub(crate) fn delete_pods(
     claims: &BTreeSet<String>,
 ) -> Result<Option<String>> {
     let mut pods = cluster.list::<Pod>(Some(namespace))?;
-    pods.retain(|pod| !is_terminal(pod) && pod_claims(pod).any(|claim| claims.contains(&*claim.name)));
+    pods.retain(|pod| {
+        !is_terminal(pod) && pod_claims(pod).any(|claim| claims.contains(&*claim.name))
+    });
 
     // The server of a shared volume must outlast its clients. Its controller deletes it after them.
-    for pod in
-        pods.iter().filter(|pod| pod.controller().is_some() && !pod.is_terminating() && !is_server(pod))
+    for pod in pods
+        .iter()
+        .filter(|pod| pod.controller().is_some() && !pod.is_terminating() && !is_server(pod))
     {
         cluster.delete_pod(pod, None)?;
     }
@@ -159,15 +191,18 @@ pub(crate) fn wait_until_ready(
     (cluster.report)("waiting until the pods are ready");
     let waited = wait(READY_TIMEOUT, &|| {
         if let Some(name) = app {
-            let phase = cluster.get::<App>(Some(namespace), name)?.and_then(|app| app.status?.phase);
+            let phase = cluster
+                .get::<App>(Some(namespace), name)?
+                .and_then(|app| app.status?.phase);
             if matches!(phase, None | Some(Phase::Progressing | Phase::Failed)) {
                 return Ok(Some(format!("app/{name} is not ready")));
             }
         }
         retry(&|| unready_workload(cluster, namespace, claims))
     });
-    waited
-        .map_err(|error| anyhow!("the claims have their data, but {error:#}; see `orlop why -n {namespace}`"))
+    waited.map_err(|error| {
+        anyhow!("the claims have their data, but {error:#}; see `orlop why -n {namespace}`")
+    })
 }
 
 /// Waits until a Job has a ready pod again, or needs none.
@@ -175,19 +210,30 @@ pub(crate) fn wait_for_job(cluster: &Cluster, job: &Job) -> Result<()> {
     let namespace = job.namespace();
     let name = job.name();
     let obstacle = || -> Result<Option<String>> {
-        let Some(current) = cluster.get::<Job>(Some(namespace), name)? else { return Ok(None) };
-        let conditions = current.status.iter().flat_map(|it| it.conditions.iter().flatten());
-        let has = |kind: &str| conditions.clone().any(|it| it.type_ == kind && it.status == "True");
+        let Some(current) = cluster.get::<Job>(Some(namespace), name)? else {
+            return Ok(None);
+        };
+        let conditions = current
+            .status
+            .iter()
+            .flat_map(|it| it.conditions.iter().flatten());
+        let has = |kind: &str| {
+            conditions
+                .clone()
+                .any(|it| it.type_ == kind && it.status == "True")
+        };
         ensure!(!has("Failed"), "job {name} has failed");
 
         let pods = cluster.list::<Pod>(Some(namespace))?;
-        let runs = pods
-            .iter()
-            .any(|pod| pod.is_controlled_by(current.uid()) && is_ready(pod) && !pod.is_terminating());
-        Ok((!runs && !has("Complete") && !has("Suspended")).then(|| format!("job {name} has no ready pod")))
+        let runs = pods.iter().any(|pod| {
+            pod.is_controlled_by(current.uid()) && is_ready(pod) && !pod.is_terminating()
+        });
+        Ok((!runs && !has("Complete") && !has("Suspended"))
+            .then(|| format!("job {name} has no ready pod")))
     };
-    wait(READY_TIMEOUT, &|| retry(&obstacle))
-        .map_err(|error| anyhow!("the claims have their data, but {error:#}; see `orlop why -n {namespace}`"))
+    wait(READY_TIMEOUT, &|| retry(&obstacle)).map_err(|error| {
+        anyhow!("the claims have their data, but {error:#}; see `orlop why -n {namespace}`")
+    })
 }
 
 /// Returns a sentence about a workload that uses one of these claims, and lacks a ready pod. It counts the pods, because
@@ -196,19 +242,27 @@ fn unready_workload(cluster: &Cluster, namespace: &str, claims: &[&str]) -> Resu
     let mut pods = cluster.list::<Pod>(Some(namespace))?;
     pods.retain(|pod| (is_ready(pod) && !pod.is_terminating()) || has_completed(pod));
 
-    for resource in
-        [RestMapping::of::<StatefulSet>(), RestMapping::of::<ReplicaSet>(), RestMapping::of::<DaemonSet>()]
-    {
-        let list =
-            cluster.block_on(cluster.client.list_page(&resource, Some(namespace), &ListParams::all()))?;
-        for workload in
-            items(&list["items"]).iter().filter(|it| claims.iter().any(|claim| uses_claim(it, claim)))
+    for resource in [
+        RestMapping::of::<StatefulSet>(),
+        RestMapping::of::<ReplicaSet>(),
+        RestMapping::of::<DaemonSet>(),
+    ] {
+        let list = cluster.block_on(cluster.client.list_page(
+            &resource,
+            Some(namespace),
+            &ListParams::all(),
+        ))?;
+        for workload in items(&list["items"])
+            .iter()
+            .filter(|it| claims.iter().any(|claim| uses_claim(it, claim)))
         {
             let wanted = workload["spec"]["replicas"]
                 .as_u64()
                 .or(workload["status"]["desiredNumberScheduled"].as_u64());
-            let ready =
-                pods.iter().filter(|pod| pod.is_controlled_by(text(&workload["metadata"]["uid"]))).count();
+            let ready = pods
+                .iter()
+                .filter(|pod| pod.is_controlled_by(text(&workload["metadata"]["uid"])))
+                .count();
             if wanted.is_some_and(|wanted| wanted > ready as u64) {
                 let name = text(&workload["metadata"]["name"]);
                 return Ok(Some(format!("{} {name} is not ready", resource.kind)));
@@ -254,15 +308,27 @@ impl Switch {
     fn rename(&self, cluster: &Cluster, step: Step, number: u64) -> Result<()> {
         let id = id_of(&self.volume);
         let kept = id.kept(number);
-        let (file, renamed) = if step == Step::SetAside { (&id, &kept) } else { (&self.incoming, &id) };
+        let (file, renamed) = if step == Step::SetAside {
+            (&id, &kept)
+        } else {
+            (&self.incoming, &id)
+        };
 
-        let waited =
-            wait(STOP_TIMEOUT, &|| match cluster.connect(self.node())?.rename(file, &renamed.name) {
-                Err(error) if error.kind() == ErrorKind::ResourceBusy => {
-                    Ok(Some("it is still in use, for example by a backup".to_owned()))
-                }
-                result => Ok(result.map(|()| None)?),
-            });
-        waited.with_context(|| format!("cannot rename the file {} on node {}", file.name, self.node()))
+        let waited = wait(STOP_TIMEOUT, &|| match cluster
+            .connect(self.node())?
+            .rename(file, &renamed.name)
+        {
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => Ok(Some(
+                "it is still in use, for example by a backup".to_owned(),
+            )),
+            result => Ok(result.map(|()| None)?),
+        });
+        waited.with_context(|| {
+            format!(
+                "cannot rename the file {} on node {}",
+                file.name,
+                self.node()
+            )
+        })
     }
 }

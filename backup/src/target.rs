@@ -39,12 +39,20 @@ pub struct Target {
 impl Target {
     /// Returns a target without credentials of its own.
     pub fn new(location: Location, key: String) -> Self {
-        Self { location, key, credentials: Credentials::new(), is_read_only: false }
+        Self {
+            location,
+            key,
+            credentials: Credentials::new(),
+            is_read_only: false,
+        }
     }
 
     /// Fails if it is read-only.
     pub(crate) fn require_writable(&self) -> Result<()> {
-        ensure!(!self.is_read_only, "this cluster is a test restore, which writes to no repository");
+        ensure!(
+            !self.is_read_only,
+            "this cluster is a test restore, which writes to no repository"
+        );
         Ok(())
     }
 
@@ -52,10 +60,16 @@ impl Target {
     /// value.
     pub fn recovery_file(&self) -> String {
         let location = self.location.to_string();
-        let credentials = self.credentials.iter().map(|(name, value)| (name.as_str(), value));
+        let credentials = self
+            .credentials
+            .iter()
+            .map(|(name, value)| (name.as_str(), value));
 
         let mut text = format!("{RECOVERY_FILE_TITLE} {INSTRUCTIONS}");
-        for (name, value) in [(REPOSITORY, &location), (KEY, &self.key)].into_iter().chain(credentials) {
+        for (name, value) in [(REPOSITORY, &location), (KEY, &self.key)]
+            .into_iter()
+            .chain(credentials)
+        {
             text.extend(value.lines().map(|line| format!("{name}: {line}\n")));
         }
         text
@@ -72,15 +86,25 @@ impl FromStr for Target {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let (name, value) =
-                line.split_once(':').with_context(|| format!("line {} is not NAME: VALUE", index + 1))?;
+            let (name, value) = line
+                .split_once(':')
+                .with_context(|| format!("line {} is not NAME: VALUE", index + 1))?;
             let append = |lines: &mut String| lines.extend(["\n", value.trim()]);
-            values.entry(name.to_owned()).and_modify(append).or_insert_with(|| value.trim().to_owned());
+            values
+                .entry(name.to_owned())
+                .and_modify(append)
+                .or_insert_with(|| value.trim().to_owned());
         }
 
-        let location = values.remove(REPOSITORY).context("it names no repository")?.parse()?;
+        let location = values
+            .remove(REPOSITORY)
+            .context("it names no repository")?
+            .parse()?;
         let key = values.remove(KEY).context("it has no key")?;
-        Ok(Self { credentials: values, ..Self::new(location, key) })
+        Ok(Self {
+            credentials: values,
+            ..Self::new(location, key)
+        })
     }
 }
 
@@ -91,10 +115,16 @@ mod tests {
     #[test]
     fn recovery_file_outlasts_other_line_ends_and_indentation() {
         let mut target = Target::new("sftp:me@host:/srv".parse().unwrap(), "ab".repeat(32));
-        target.credentials.insert("ssh-key".to_owned(), "-----BEGIN\na: b\n\n-----END".to_owned());
+        target.credentials.insert(
+            "ssh-key".to_owned(),
+            "-----BEGIN\na: b\n\n-----END".to_owned(),
+        );
 
         let text = target.recovery_file();
-        assert!(text.contains("\nrepository: sftp:me@host:/srv\nkey: abab"), "{text}");
+        assert!(
+            text.contains("\nrepository: sftp:me@host:/srv\nkey: abab"),
+            "{text}"
+        );
         assert!(text.parse::<Target>().unwrap() == target);
         assert!(text.replace('\n', "\r\n  ").parse::<Target>().unwrap() == target);
     }
@@ -104,9 +134,17 @@ mod tests {
         use crate::{Check, Mode, Repository};
 
         let folder = tempfile::tempdir().unwrap();
-        let mut target = Target::new(folder.path().to_str().unwrap().parse().unwrap(), "ab".repeat(32));
+        let mut target = Target::new(
+            folder.path().to_str().unwrap().parse().unwrap(),
+            "ab".repeat(32),
+        );
         drop(Repository::open(&target, Mode::Create, |_| {}).unwrap());
-        let own_files = || std::fs::read_dir(folder.path().join("orlop")).into_iter().flatten().count();
+        let own_files = || {
+            std::fs::read_dir(folder.path().join("orlop"))
+                .into_iter()
+                .flatten()
+                .count()
+        };
         let before = own_files();
 
         target.is_read_only = true;

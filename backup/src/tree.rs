@@ -18,13 +18,27 @@ pub(crate) fn to_node(name: &OsStr, entry: &Entry) -> Node {
     let (node_type, type_bits) = match entry.file_type() {
         FileType::Directory => (NodeType::Dir, 1 << 31),
         FileType::Symlink => (NodeType::from_link(path_of_bytes(&entry.target)), 1 << 27),
-        FileType::BlockDevice => (NodeType::Dev { device: entry.device }, 1 << 26),
-        FileType::CharacterDevice => (NodeType::Chardev { device: entry.device }, 1 << 26 | 1 << 21),
+        FileType::BlockDevice => (
+            NodeType::Dev {
+                device: entry.device,
+            },
+            1 << 26,
+        ),
+        FileType::CharacterDevice => (
+            NodeType::Chardev {
+                device: entry.device,
+            },
+            1 << 26 | 1 << 21,
+        ),
         FileType::Fifo => (NodeType::Fifo, 1 << 25),
         FileType::Socket => (NodeType::Socket, 1 << 24),
         FileType::RegularFile | FileType::Unknown => (NodeType::File, 0),
     };
-    let special: u32 = SPECIAL_BITS.iter().filter(|(unix, _)| entry.mode & unix != 0).map(|(_, go)| go).sum();
+    let special: u32 = SPECIAL_BITS
+        .iter()
+        .filter(|(unix, _)| entry.mode & unix != 0)
+        .map(|(_, go)| go)
+        .sum();
     let time = |(seconds, nanoseconds): Time| Timestamp::new(seconds, nanoseconds).ok();
     let mut meta = Metadata {
         mode: Some(type_bits | special | entry.mode & PERMISSIONS),
@@ -41,7 +55,8 @@ pub(crate) fn to_node(name: &OsStr, entry: &Entry) -> Node {
     for (name, value) in &entry.xattrs {
         // rustic_core does not export the type of an attribute.
         // Error ignored: this JSON always fits it.
-        meta.extended_attributes.extend(serde_json::from_value(json!({"name": name, "value": null})).ok());
+        meta.extended_attributes
+            .extend(serde_json::from_value(json!({"name": name, "value": null})).ok());
         if let Some(attribute) = meta.extended_attributes.last_mut() {
             attribute.value = Some(value.clone());
         }
@@ -62,14 +77,27 @@ pub(crate) fn to_entry(path: &Path, node: &Node) -> Entry {
     };
     let meta = &node.meta;
     let mode = node.meta.mode.unwrap_or_default();
-    let special: u32 = SPECIAL_BITS.iter().filter(|(_, go)| mode & go != 0).map(|(unix, _)| unix).sum();
+    let special: u32 = SPECIAL_BITS
+        .iter()
+        .filter(|(_, go)| mode & go != 0)
+        .map(|(unix, _)| unix)
+        .sum();
     let time = |time: Option<Timestamp>| {
         let nanoseconds = time.unwrap_or_default().as_nanosecond();
-        (nanoseconds.div_euclid(1_000_000_000) as i64, nanoseconds.rem_euclid(1_000_000_000) as i32)
+        (
+            nanoseconds.div_euclid(1_000_000_000) as i64,
+            nanoseconds.rem_euclid(1_000_000_000) as i32,
+        )
     };
-    let target = if node.is_symlink() { node.node_type.to_link() } else { Path::new("") };
-    let xattrs =
-        meta.extended_attributes.iter().map(|it| (it.name.clone(), it.value.clone().unwrap_or_default()));
+    let target = if node.is_symlink() {
+        node.node_type.to_link()
+    } else {
+        Path::new("")
+    };
+    let xattrs = meta
+        .extended_attributes
+        .iter()
+        .map(|it| (it.name.clone(), it.value.clone().unwrap_or_default()));
     Entry {
         path: path.as_os_str().as_encoded_bytes().to_vec(),
         mode: file_type.as_raw_mode() | special | mode & PERMISSIONS,
@@ -104,11 +132,29 @@ mod tests {
             ..Entry::default()
         };
         let entries = [
-            Entry { mode: 0o104755, size: 9, ..common.clone() },
-            Entry { mode: 0o043777, ..common.clone() },
-            Entry { mode: 0o120777, target: b"\xfe".to_vec(), ..common.clone() },
-            Entry { mode: 0o020600, device: 259, ..common.clone() },
-            Entry { mode: 0o140600, ..common },
+            Entry {
+                mode: 0o104755,
+                size: 9,
+                ..common.clone()
+            },
+            Entry {
+                mode: 0o043777,
+                ..common.clone()
+            },
+            Entry {
+                mode: 0o120777,
+                target: b"\xfe".to_vec(),
+                ..common.clone()
+            },
+            Entry {
+                mode: 0o020600,
+                device: 259,
+                ..common.clone()
+            },
+            Entry {
+                mode: 0o140600,
+                ..common
+            },
         ];
         for entry in entries {
             let json = serde_json::to_string(&to_node(entry.path().as_os_str(), &entry)).unwrap();

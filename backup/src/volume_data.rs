@@ -1,8 +1,8 @@
 //! Plans and writes the data of one restored volume. Restores of namespaces and of volumes share it.
 
+use admin_types::restore::RestoreLock;
 use anyhow::{Context as _, Result, bail, ensure};
 use api::time::human_duration;
-use admin_types::restore::RestoreLock;
 use api_typed::local_volume::{has_full_allocation, node_of};
 use api_typed::object::Object as _;
 use api_typed::replicated_volume::Replicated;
@@ -11,7 +11,9 @@ use backup_core::claim::RESTORED_FROM;
 use backup_core::manifest::VolumeBackup;
 use backup_core::report::Outcome;
 use backup_core::switch_steps::{self, Step};
-use backup_core::volume_file::{self, Assignment, BackedUp, Choice, FileAction, Summary, VolumeState};
+use backup_core::volume_file::{
+    self, Assignment, BackedUp, Choice, FileAction, Summary, VolumeState,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use serde_json::json;
@@ -68,7 +70,11 @@ impl Restore<'_> {
     /// Returns the arguments of a command with the flags that `--to-node` and `--skip-data` have in this restore.
     pub(crate) fn with_flags(&self, mut command: Vec<String>) -> Vec<String> {
         command.extend(self.to_node.map(|node| format!("--to-node={node}")));
-        command.extend(self.skip_data.iter().map(|claim| format!("--skip-data={claim}")));
+        command.extend(
+            self.skip_data
+                .iter()
+                .map(|claim| format!("--skip-data={claim}")),
+        );
         command
     }
 
@@ -91,14 +97,21 @@ impl Restore<'_> {
             Some(node) if node == target => Assignment::Unbound,
             _ => Assignment::Elsewhere,
         };
-        let found = files.find(&id_of(volume), Some(target).filter(|_| assignment == Assignment::Bound))?;
+        let found = files.find(
+            &id_of(volume),
+            Some(target).filter(|_| assignment == Assignment::Bound),
+        )?;
         let is_known = |name: &&str| self.backup.manifest.volumes.contains_key(*name);
         let source = source
             .or(Some(volume.name()).filter(is_known))
             .or(volume.annotation(RESTORED_FROM))
             .unwrap_or(volume.name());
         let summary = self.summary(source)?;
-        let without = if is_excluded { BackedUp::Excluded } else { BackedUp::Missing };
+        let without = if is_excluded {
+            BackedUp::Excluded
+        } else {
+            BackedUp::Missing
+        };
         let state = VolumeState {
             target,
             assignment,
@@ -111,15 +124,21 @@ impl Restore<'_> {
         }
 
         let (node, outcome, mut reason) = match &action {
-            FileAction::Use(file) if assignment == Assignment::Bound && file.node == target => {
-                (target, Outcome::Kept, format!("the claim is bound to it, and node {target} has its file"))
-            }
-            FileAction::Use(file) => {
-                (file.node.as_str(), Outcome::Kept, file.describe(summary, "the backup"))
-            }
-            FileAction::Upload { replace } => {
-                (target, Outcome::Restored, self.describe_upload(source, volume, *replace, target)?)
-            }
+            FileAction::Use(file) if assignment == Assignment::Bound && file.node == target => (
+                target,
+                Outcome::Kept,
+                format!("the claim is bound to it, and node {target} has its file"),
+            ),
+            FileAction::Use(file) => (
+                file.node.as_str(),
+                Outcome::Kept,
+                file.describe(summary, "the backup"),
+            ),
+            FileAction::Upload { replace } => (
+                target,
+                Outcome::Restored,
+                self.describe_upload(source, volume, *replace, target)?,
+            ),
             FileAction::CreateEmpty => (
                 target,
                 Outcome::LeftOut,
@@ -127,14 +146,29 @@ impl Restore<'_> {
             ),
         };
         for other in found.iter().filter(|file| file.node != node) {
-            reason.push_str(&format!("; {}, which is not used", other.describe(summary, "the backup")));
+            reason.push_str(&format!(
+                "; {}, which is not used",
+                other.describe(summary, "the backup")
+            ));
         }
-        let bytes =
-            if outcome == Outcome::Restored { self.needed_bytes(volume, source, summary)? } else { 0 };
+        let bytes = if outcome == Outcome::Restored {
+            self.needed_bytes(volume, source, summary)?
+        } else {
+            0
+        };
         let volume = volume.clone();
         let source = source.to_owned();
         let node = node.to_owned();
-        Ok(DataPlan { volume, source, node, action, switch: None, bytes, outcome, reason })
+        Ok(DataPlan {
+            volume,
+            source,
+            node,
+            action,
+            switch: None,
+            bytes,
+            outcome,
+            reason,
+        })
     }
 
     /// Plans to replace the data of a claim's volume with that of the volume `source` of the backup. Returns `None`
@@ -150,18 +184,28 @@ impl Restore<'_> {
         // With the size in its name, the file of an interrupted run is not used for a volume that has grown since.
         let name = format!("{}-restoring-{}-{}", id.name, lock.number, size.bytes);
         let incoming = VolumeId { name, ..id };
-        let switch = Switch { claim: claim.to_owned(), volume: volume.clone(), incoming, patch: json!({}) };
+        let switch = Switch {
+            claim: claim.to_owned(),
+            volume: volume.clone(),
+            incoming,
+            patch: json!({}),
+        };
 
         let state = switch.state(self.cluster, lock.number)?;
         let step = switch_steps::next_step(state);
-        if step != Step::Done && state.has_present && (lock.has_data || lock.without_file.contains(claim)) {
+        if step != Step::Done
+            && state.has_present
+            && (lock.has_data || lock.without_file.contains(claim))
+        {
             return Ok(None);
         }
         self.require_unchanged(volume)?;
 
         let node = switch.node().to_owned();
         let mut reason = self.describe_upload(source, volume, false, &node)?;
-        reason.push_str("; its pods stop, and its present data with the writes since then is set aside");
+        reason.push_str(
+            "; its pods stop, and its present data with the writes since then is set aside",
+        );
         if self.to_node.is_some_and(|other| other != node) {
             reason.push_str("; --to-node does not move it, because its node is ready");
         }
@@ -169,7 +213,9 @@ impl Restore<'_> {
             volume: volume.clone(),
             source: source.to_owned(),
             node,
-            action: FileAction::Upload { replace: state.has_present || state.has_kept },
+            action: FileAction::Upload {
+                replace: state.has_present || state.has_kept,
+            },
             switch: Some(switch),
             bytes: if step == Step::Write {
                 self.needed_bytes(volume, source, self.summary(source)?)?
@@ -182,18 +228,28 @@ impl Restore<'_> {
     }
 
     /// Writes the incoming file of a switch, unless an interrupted run has. This reads all its data in the backup.
-    pub(crate) fn write_incoming(&self, plan: &DataPlan, switch: &Switch, number: u64) -> Result<()> {
+    pub(crate) fn write_incoming(
+        &self,
+        plan: &DataPlan,
+        switch: &Switch,
+        number: u64,
+    ) -> Result<()> {
         if switch.next_step(self.cluster, number)? != Step::Write {
             return Ok(());
         }
-        (self.cluster.report)(&format!("writing the data of {} beside its present file", switch.claim));
-        self.upload(plan, &switch.incoming, false).with_context(|| format!("cannot restore {}", switch.claim))
+        (self.cluster.report)(&format!(
+            "writing the data of {} beside its present file",
+            switch.claim
+        ));
+        self.upload(plan, &switch.incoming, false)
+            .with_context(|| format!("cannot restore {}", switch.claim))
     }
 
     /// Fails if a volume has been moved, expanded or deleted since it was read, or a pod of it would not be created again.
     pub(crate) fn require_unchanged(&self, volume: &PersistentVolume) -> Result<()> {
         let is_same = |it: &PersistentVolume| {
-            node_of(it) == node_of(volume) && storage::capacity_bytes(it) == storage::capacity_bytes(volume)
+            node_of(it) == node_of(volume)
+                && storage::capacity_bytes(it) == storage::capacity_bytes(volume)
         };
         let current = self.cluster.get::<PersistentVolume>(None, volume.name())?;
         ensure!(
@@ -214,15 +270,26 @@ impl Restore<'_> {
             client.rename(&renamed(&id), &id.name)?;
         }
         match plan.action {
-            FileAction::Use(_) => ensure!(name.is_some(), "node {} no longer has its file", plan.node),
+            FileAction::Use(_) => {
+                ensure!(name.is_some(), "node {} no longer has its file", plan.node)
+            }
             FileAction::CreateEmpty => {
                 let bytes = storage::capacity_bytes(&plan.volume).unsigned_abs();
-                let size = Size { bytes, journal_blocks: u32::MAX, blocks_per_group: 0, inodes_per_group: 0 };
+                let size = Size {
+                    bytes,
+                    journal_blocks: u32::MAX,
+                    blocks_per_group: 0,
+                    inodes_per_group: 0,
+                };
                 client.create(&id, size, false)?.commit()?;
             }
             FileAction::Upload { replace } => {
                 self.upload(plan, &id, replace)?;
-                (self.cluster.report)(&format!("restored {} {}", claim_of(&plan.volume), plan.reason));
+                (self.cluster.report)(&format!(
+                    "restored {} {}",
+                    claim_of(&plan.volume),
+                    plan.reason
+                ));
             }
         }
         Ok(())
@@ -239,8 +306,8 @@ impl Restore<'_> {
         if previous != plan.node && !cluster.is_lost(previous)? {
             // The node may have returned during the upload.
             let has_file = cluster.connect(previous)?.exists(&id_of(&current))?;
-            let is_adopted =
-                matches!(plan.action, FileAction::Use(_)) && storage::volume_phase(&current) != "Bound";
+            let is_adopted = matches!(plan.action, FileAction::Use(_))
+                && storage::volume_phase(&current) != "Bound";
             ensure!(
                 !has_file || is_adopted,
                 "node {previous} is ready, and has its file; use `orlop volume move`"
@@ -254,10 +321,20 @@ impl Restore<'_> {
 
     /// Checks that the PersistentVolume of a plan is assigned to a node that has its file.
     pub(crate) fn verify_data(&self, plan: &DataPlan) -> Result<()> {
-        let volume = self.cluster.get::<PersistentVolume>(None, plan.volume.name())?;
-        let volume = volume.filter(|it| !it.is_terminating()).context("its PersistentVolume was deleted")?;
-        ensure!(node_of(&volume) == Some(plan.node.as_str()), "it was assigned to another node meanwhile");
-        ensure!(self.cluster.connect(&plan.node)?.exists(&id_of(&volume))?, "its file was deleted meanwhile");
+        let volume = self
+            .cluster
+            .get::<PersistentVolume>(None, plan.volume.name())?;
+        let volume = volume
+            .filter(|it| !it.is_terminating())
+            .context("its PersistentVolume was deleted")?;
+        ensure!(
+            node_of(&volume) == Some(plan.node.as_str()),
+            "it was assigned to another node meanwhile"
+        );
+        ensure!(
+            self.cluster.connect(&plan.node)?.exists(&id_of(&volume))?,
+            "its file was deleted meanwhile"
+        );
         Ok(())
     }
 
@@ -265,16 +342,24 @@ impl Restore<'_> {
         let data = self.data(&plan.source)?;
         let mut client = self.cluster.connect(&plan.node)?;
         let mut upload = client.create(file, self.size(&plan.volume, data), replace)?;
-        self.repository.read_volume(&plan.source, data, &mut upload)?;
+        self.repository
+            .read_volume(&plan.source, data, &mut upload)?;
         Ok(upload.commit()?)
     }
 
     fn data(&self, source: &str) -> Result<&VolumeBackup> {
-        Ok(self.backup.manifest.volumes.get(source).ok_or(volume_file::FileRefusal::NoData)?)
+        Ok(self
+            .backup
+            .manifest
+            .volumes
+            .get(source)
+            .ok_or(volume_file::FileRefusal::NoData)?)
     }
 
     fn summary(&self, source: &str) -> Result<Option<Summary>> {
-        let Some(data) = self.backup.manifest.volumes.get(source) else { return Ok(None) };
+        let Some(data) = self.backup.manifest.volumes.get(source) else {
+            return Ok(None);
+        };
         let mut summary = Summary::default();
         self.repository.walk_volume(source, data, &mut |entry, _| {
             add_entry(&mut summary, entry);
@@ -284,7 +369,12 @@ impl Restore<'_> {
     }
 
     /// Estimates the disk space that a volume takes with the data of `source`, which has these `files`.
-    fn needed_bytes(&self, volume: &PersistentVolume, source: &str, files: Option<Summary>) -> Result<u64> {
+    fn needed_bytes(
+        &self,
+        volume: &PersistentVolume,
+        source: &str,
+        files: Option<Summary>,
+    ) -> Result<u64> {
         let size = self.size(volume, self.data(source)?).bytes;
         let attributes = storage::csi_source(volume).and_then(|it| it.volume_attributes.as_ref());
         if storage::is_block(volume) || has_full_allocation(attributes) {
@@ -295,7 +385,9 @@ impl Restore<'_> {
 
     fn size(&self, volume: &PersistentVolume, data: &VolumeBackup) -> Size {
         Size {
-            bytes: data.bytes.max(storage::capacity_bytes(volume).unsigned_abs()),
+            bytes: data
+                .bytes
+                .max(storage::capacity_bytes(volume).unsigned_abs()),
             journal_blocks: data.journal_blocks,
             blocks_per_group: data.blocks_per_group,
             inodes_per_group: data.inodes_per_group,
@@ -318,7 +410,9 @@ impl Restore<'_> {
         }
         if replace {
             require_replaced_files(self.cluster, node, &id_of(volume))?;
-            text.push_str("; `orlop volume recover` has the replaced file for a day if space allows");
+            text.push_str(
+                "; `orlop volume recover` has the replaced file for a day if space allows",
+            );
         }
         Ok(text)
     }
@@ -340,7 +434,9 @@ impl Restore<'_> {
 
     /// Fails during a takeover, or if a move of a volume was interrupted, unless its previous node or file is gone.
     fn require_no_move(&self, name: &str) -> Result<()> {
-        let Some(volume) = self.cluster.get::<PersistentVolume>(None, name)? else { return Ok(()) };
+        let Some(volume) = self.cluster.get::<PersistentVolume>(None, name)? else {
+            return Ok(());
+        };
         // A restore is the way out of a takeover whose node is lost.
         if let Err(error) = require_no_takeover(&volume)
             && !self.cluster.is_lost(node_of(&volume).unwrap_or_default())?
@@ -348,8 +444,15 @@ impl Restore<'_> {
             return Err(error);
         }
 
-        let Some(from) = volume.annotation(MOVING_FROM) else { return Ok(()) };
-        let find = || -> Result<_> { Ok(existing_name(&mut self.cluster.connect(from)?, &id_of(&volume))?) };
+        let Some(from) = volume.annotation(MOVING_FROM) else {
+            return Ok(());
+        };
+        let find = || -> Result<_> {
+            Ok(existing_name(
+                &mut self.cluster.connect(from)?,
+                &id_of(&volume),
+            )?)
+        };
         ensure!(
             self.cluster.get::<Node>(None, from)?.is_none() || matches!(find(), Ok(None)),
             "it is being moved, and node {from} may have its data; finish or cancel `orlop volume move`, or delete that node if it is lost"

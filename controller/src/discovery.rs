@@ -9,7 +9,8 @@ use http::header::{ACCEPT, HeaderValue};
 use tokio_util::sync::CancellationToken;
 
 /// Media type of aggregated discovery, which the API server answers without waiting for other servers.
-const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+const AGGREGATED_DISCOVERY: &str =
+    "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// Runs API discovery, and retries until it succeeds or `stop` is cancelled.
 pub(crate) async fn discover(client: &Client, stop: &CancellationToken) -> ApiResources {
@@ -31,7 +32,9 @@ async fn try_discover(client: &Client) -> Result<ApiResources, ClientError> {
     let mut resources = ApiResources::default();
     for path in ["/api", "/apis"] {
         let mut request = Client::new_request(Method::GET, path)?;
-        request.headers_mut().insert(ACCEPT, HeaderValue::from_static(AGGREGATED_DISCOVERY));
+        request
+            .headers_mut()
+            .insert(ACCEPT, HeaderValue::from_static(AGGREGATED_DISCOVERY));
         resources.add_groups(client.request(request).await?);
     }
     Ok(resources)

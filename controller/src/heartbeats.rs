@@ -22,8 +22,11 @@ pub(crate) async fn poll(workers: Arc<Workers>, client: Client, stop: Cancellati
     let polling = async {
         loop {
             interval.tick().await;
-            let request =
-                async { client.request_bytes(Client::new_request(http::Method::GET, SILENCE_PATH)?).await };
+            let request = async {
+                client
+                    .request_bytes(Client::new_request(http::Method::GET, SILENCE_PATH)?)
+                    .await
+            };
             let response = tokio::time::timeout(POLL_TIMEOUT, request).await;
             let response = response.unwrap_or_else(|elapsed| Err(ClientError::transport(elapsed)));
             if let (Err(error), false) = (&response, was_unavailable) {

@@ -43,7 +43,11 @@ enum Source {
 impl Source {
     /// Returns the source of a watched kind. If all its objects are watched, they may be packed.
     fn objects(kind: CachedKind, selector: Option<FieldSelector>) -> Self {
-        let kind = if selector.is_none() { kind.packed_if_numerous() } else { kind };
+        let kind = if selector.is_none() {
+            kind.packed_if_numerous()
+        } else {
+            kind
+        };
         Self::Objects(kind, selector)
     }
 
@@ -56,9 +60,11 @@ impl Source {
                 });
                 informers.get_any(kind.object_type(), kind.resource(), scope)
             }
-            Self::Metadata(resource) => {
-                informers.get_any(ObjectType::of::<CompactMeta>(), resource.clone(), ListScope::all())
-            }
+            Self::Metadata(resource) => informers.get_any(
+                ObjectType::of::<CompactMeta>(),
+                resource.clone(),
+                ListScope::all(),
+            ),
         }
     }
 
@@ -112,9 +118,16 @@ pub(crate) fn start(
     async move {
         // An error means that all tasks have exited: nothing to wait for.
         let _ = typed.wait_for(|count| *count == 0).await;
-        if tokio::time::timeout(METADATA_SYNC_TIMEOUT, metadata.wait_for(|count| *count == 0)).await.is_err()
+        if tokio::time::timeout(
+            METADATA_SYNC_TIMEOUT,
+            metadata.wait_for(|count| *count == 0),
+        )
+        .await
+        .is_err()
         {
-            tracing::warn!("some resources cannot be listed; starting the controllers without them");
+            tracing::warn!(
+                "some resources cannot be listed; starting the controllers without them"
+            );
         }
     }
 }
@@ -136,7 +149,8 @@ fn spawn_informer(
         let changes = informer.subscribe();
         // Drop the informer: the stream of changes ends when no informer is left.
         drop(informer);
-        stop.run_until_cancelled(process_changes(&workers, changes, &source, &pending)).await;
+        stop.run_until_cancelled(process_changes(&workers, changes, &source, &pending))
+            .await;
     });
 }
 
@@ -157,12 +171,18 @@ async fn process_changes(
                 synced |= matches!(change, CacheChange::Synced);
                 source.apply(cache, change);
                 count += 1;
-                next = if count < MAX_BATCH_SIZE { changes.try_next() } else { None };
+                next = if count < MAX_BATCH_SIZE {
+                    changes.try_next()
+                } else {
+                    None
+                };
             }
         });
         if synced {
             is_pending = false;
-            pending.0.send_modify(|count| *count = count.saturating_sub(1));
+            pending
+                .0
+                .send_modify(|count| *count = count.saturating_sub(1));
         }
         // The first list is ready all at once, and would keep the thread from serving requests.
         if is_pending {
@@ -170,7 +190,9 @@ async fn process_changes(
         }
     }
     if is_pending {
-        pending.0.send_modify(|count| *count = count.saturating_sub(1));
+        pending
+            .0
+            .send_modify(|count| *count = count.saturating_sub(1));
     }
 }
 
@@ -199,7 +221,9 @@ impl MetadataInformers {
             while tasks.try_join_next().is_some() {}
             self.update_resources(resources, &mut tasks);
             if std::mem::take(&mut first) {
-                self.pending.0.send_modify(|count| *count = count.saturating_sub(1));
+                self.pending
+                    .0
+                    .send_modify(|count| *count = count.saturating_sub(1));
             }
             let stop = self.stop.clone();
             tokio::select! {
@@ -215,7 +239,11 @@ impl MetadataInformers {
         let watchable = resources.watchable.clone();
         self.stop_unserved(&resources);
         self.workers.update_cache(|cache| {
-            for kind in self.custom.iter().filter(|kind| !self.informed.contains(&kind.resource())) {
+            for kind in self
+                .custom
+                .iter()
+                .filter(|kind| !self.informed.contains(&kind.resource()))
+            {
                 cache.reset(kind, watchable.contains(&kind.resource()));
             }
             cache.set_api_resources(resources);
@@ -228,11 +256,26 @@ impl MetadataInformers {
                 Some(kind) => Source::objects(*kind, None),
                 None => Source::Metadata(resource.clone()),
             };
-            if matches!(source, Source::Metadata(_)) && API_DEFINITIONS.contains(&&*resource.plural) {
-                let changes = self.informers.metadata(resource.clone(), ListScope::all()).subscribe();
-                tasks.spawn(watch_definitions(changes, self.workers.clone(), self.changed.clone()));
+            if matches!(source, Source::Metadata(_)) && API_DEFINITIONS.contains(&&*resource.plural)
+            {
+                let changes = self
+                    .informers
+                    .metadata(resource.clone(), ListScope::all())
+                    .subscribe();
+                tasks.spawn(watch_definitions(
+                    changes,
+                    self.workers.clone(),
+                    self.changed.clone(),
+                ));
             }
-            spawn_informer(&self.workers, &self.informers, source, &self.pending, &self.stop, tasks);
+            spawn_informer(
+                &self.workers,
+                &self.informers,
+                source,
+                &self.pending,
+                &self.stop,
+                tasks,
+            );
             self.started.push(resource.clone());
             self.informed.push(resource);
         }
@@ -242,9 +285,13 @@ impl MetadataInformers {
     /// continue, so that they report later which objects were deleted in the meantime.
     fn stop_unserved(&mut self, resources: &ApiResources) {
         let is_served = |resource: &RestMapping| {
-            resources.watchable.contains(resource) || resources.unavailable.contains(&resource.api_version())
+            resources.watchable.contains(resource)
+                || resources.unavailable.contains(&resource.api_version())
         };
-        let unserved: Vec<RestMapping> = self.started.extract_if(.., |started| !is_served(started)).collect();
+        let unserved: Vec<RestMapping> = self
+            .started
+            .extract_if(.., |started| !is_served(started))
+            .collect();
         for resource in unserved {
             self.informers.forget(&resource);
             self.informed.retain(|informed| *informed != resource);

@@ -71,7 +71,11 @@ async fn run_controllers(
         () = stop.cancelled() => return Ok(()),
         () = synced => {}
     }
-    tasks.spawn(heartbeats::poll(Arc::clone(&workers), informers.client().clone(), stop.clone()));
+    tasks.spawn(heartbeats::poll(
+        Arc::clone(&workers),
+        informers.client().clone(),
+        stop.clone(),
+    ));
     let count = workers.manager.controllers().len();
     for controller in 0..count {
         tasks.spawn(Arc::clone(&workers).run(controller, stop.clone()));

@@ -13,7 +13,10 @@ const BUCKETS: [f64; 10] = [1e-8, 1e-7, 1e-6, 1e-5, 1e-4, 0.001, 0.01, 0.1, 1.0,
 static FAMILIES: LazyLock<Families> = LazyLock::new(|| Families {
     depth: metrics::register("workqueue_depth", "Number of keys that wait for a worker"),
     adds: metrics::register("workqueue_adds_total", "Keys added to the queue"),
-    retries: metrics::register("workqueue_retries_total", "Reconciles that have failed and are retried"),
+    retries: metrics::register(
+        "workqueue_retries_total",
+        "Reconciles that have failed and are retried",
+    ),
     queue_duration: metrics::register_histograms(
         "workqueue_queue_duration_seconds",
         "Time that a key waits for a worker",
@@ -55,7 +58,10 @@ struct RecordedQueue {
 impl QueueMetrics {
     /// Returns the metrics of a controller. As in Kubernetes, the queue of `job-controller` is named `job`.
     pub(crate) fn new(controller: &str) -> QueueMetrics {
-        let labels = Labels::new([("name", controller.strip_suffix("-controller").unwrap_or(controller))]);
+        let labels = Labels::new([(
+            "name",
+            controller.strip_suffix("-controller").unwrap_or(controller),
+        )]);
         QueueMetrics {
             depth: FAMILIES.depth.get_or_create_owned(&labels),
             adds: FAMILIES.adds.get_or_create_owned(&labels),
@@ -75,10 +81,13 @@ impl QueueMetrics {
         self.adds.inc_by(stats.adds - before.adds);
         self.retries.inc_by(stats.retries - before.retries);
         self.depth.inc_by(stats.depth as i64 - before.depth as i64);
-        recorded.added_at.extend((before.adds..stats.adds).map(|_| now));
+        recorded
+            .added_at
+            .extend((before.adds..stats.adds).map(|_| now));
         let popped = recorded.added_at.len().saturating_sub(stats.depth);
         for added_at in recorded.added_at.drain(..popped) {
-            self.queue_duration.observe(now.saturating_duration_since(added_at).as_secs_f64());
+            self.queue_duration
+                .observe(now.saturating_duration_since(added_at).as_secs_f64());
         }
     }
 
@@ -90,7 +99,8 @@ impl QueueMetrics {
 
 impl Drop for QueueMetrics {
     fn drop(&mut self) {
-        self.depth.dec_by(self.recorded.get_mut().stats.depth as i64);
+        self.depth
+            .dec_by(self.recorded.get_mut().stats.depth as i64);
     }
 }
 
@@ -103,10 +113,27 @@ mod tests {
         let queue = QueueMetrics::new("test-controller");
         let start = Instant::now();
         for (second, depth, adds) in [(0, 1, 1), (2, 3, 3), (5, 1, 3)] {
-            queue.update(|| WorkQueueStats { depth, adds, retries: 1 }, start + Duration::from_secs(second));
+            queue.update(
+                || WorkQueueStats {
+                    depth,
+                    adds,
+                    retries: 1,
+                },
+                start + Duration::from_secs(second),
+            );
         }
-        let value = |name| metrics::value_of(&metrics::text(), &format!("workqueue_{name}{{name=\"test\"}}"));
-        let names = ["depth", "adds_total", "retries_total", "queue_duration_seconds_sum"];
+        let value = |name| {
+            metrics::value_of(
+                &metrics::text(),
+                &format!("workqueue_{name}{{name=\"test\"}}"),
+            )
+        };
+        let names = [
+            "depth",
+            "adds_total",
+            "retries_total",
+            "queue_duration_seconds_sum",
+        ];
         assert_eq!(names.map(value), [1.0, 3.0, 1.0, 5.0 + 3.0].map(Some));
         drop(queue);
         assert_eq!(names.map(value), [0.0, 3.0, 1.0, 8.0].map(Some));

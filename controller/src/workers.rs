@@ -51,9 +51,18 @@ impl Workers {
             let client = clients(controller.name);
             let recorder = EventRecorder::new(&client, controller.event_source, None);
             let metrics = QueueMetrics::new(controller.name);
-            ControllerContext { name: controller.name, added: Notify::new(), client, recorder, metrics }
+            ControllerContext {
+                name: controller.name,
+                added: Notify::new(),
+                client,
+                recorder,
+                metrics,
+            }
         });
-        Workers { contexts: contexts.collect(), manager }
+        Workers {
+            contexts: contexts.collect(),
+            manager,
+        }
     }
 
     /// Changes the cache, and wakes the affected controllers.
@@ -63,8 +72,12 @@ impl Workers {
 
     fn wake(&self, controllers: &[ControllerIndex]) {
         for &controller in controllers {
-            let Some(context) = self.contexts.get(controller) else { continue };
-            context.metrics.update(|| self.manager.queue_stats(controller), Instant::now());
+            let Some(context) = self.contexts.get(controller) else {
+                continue;
+            };
+            context
+                .metrics
+                .update(|| self.manager.queue_stats(controller), Instant::now());
             context.added.notify_one();
         }
     }
@@ -73,8 +86,14 @@ impl Workers {
     pub(crate) async fn follow_clock(self: Arc<Self>, stop: CancellationToken) {
         let all: Vec<ControllerIndex> = (0..self.contexts.len()).collect();
         let mut detector = StepDetector::default();
-        while let Some(step) = stop.run_until_cancelled(clock::next_step(&mut detector)).await {
-            tracing::warn!(seconds = step.size.as_secs(), "the clock of this host was set");
+        while let Some(step) = stop
+            .run_until_cancelled(clock::next_step(&mut detector))
+            .await
+        {
+            tracing::warn!(
+                seconds = step.size.as_secs(),
+                "the clock of this host was set"
+            );
             self.manager.observe_clock(clock::now());
             self.wake(&all);
         }
@@ -82,7 +101,9 @@ impl Workers {
 
     /// Runs a controller until `stop`.
     pub(crate) async fn run(self: Arc<Self>, controller: ControllerIndex, stop: CancellationToken) {
-        let Some(context) = self.contexts.get(controller) else { return };
+        let Some(context) = self.contexts.get(controller) else {
+            return;
+        };
         let permits = Arc::new(Semaphore::new(CONCURRENT_RECONCILES));
         let mut tasks = JoinSet::new();
         loop {
@@ -94,10 +115,17 @@ impl Workers {
             let Ok(permit) = permit else { break };
             let (key, wake_at) = self.manager.next_key(controller, clock::monotonic_now());
             if let Some(key) = key {
-                context.metrics.update(|| self.manager.queue_stats(controller), Instant::now());
+                context
+                    .metrics
+                    .update(|| self.manager.queue_stats(controller), Instant::now());
                 let span = tracing::error_span!("reconcile", controller = %context.name, %key);
                 let workers = Arc::clone(&self);
-                tasks.spawn(async move { workers.reconcile(controller, key, permit).instrument(span).await });
+                tasks.spawn(async move {
+                    workers
+                        .reconcile(controller, key, permit)
+                        .instrument(span)
+                        .await
+                });
                 continue;
             }
             drop(permit);
@@ -112,7 +140,9 @@ impl Workers {
 
     /// Reconciles one key and returns it to the queue after its cooldown. During that, `permit` is free for other keys.
     async fn reconcile(&self, controller: ControllerIndex, key: Key, permit: OwnedSemaphorePermit) {
-        let Some(context) = self.contexts.get(controller) else { return };
+        let Some(context) = self.contexts.get(controller) else {
+            return;
+        };
         let start = Instant::now();
         let mut attempt = Attempt::new(&self.manager, controller, key);
         let mut responses = FuturesUnordered::new();
@@ -120,15 +150,21 @@ impl Workers {
             // One object must not stop the controller: a panic is retried like a failure.
             let next = catch_unwind(AssertUnwindSafe(|| {
                 let mut rng = rand::rng();
-                std::iter::from_fn(|| attempt.next_request(clock::now(), &mut rng)).collect::<Vec<_>>()
+                std::iter::from_fn(|| attempt.next_request(clock::now(), &mut rng))
+                    .collect::<Vec<_>>()
             }));
             let Ok(requests) = next else {
                 tracing::error!("controller panicked, will retry");
                 break;
             };
             responses.extend(requests.into_iter().map(|request| context.send(request)));
-            attempt.take_events().into_iter().for_each(|event| context.recorder.record(event.into()));
-            let Some((id, response)) = responses.next().await else { break };
+            attempt
+                .take_events()
+                .into_iter()
+                .for_each(|event| context.recorder.record(event.into()));
+            let Some((id, response)) = responses.next().await else {
+                break;
+            };
             self.wake(&attempt.handle_response(id, response, Timestamp::now()));
         }
         context.metrics.record_work(start.elapsed());
@@ -165,7 +201,9 @@ impl ControllerContext {
 
     async fn get(&self, path: &str, accept: &'static str) -> Result<Bytes, ClientError> {
         let mut request = Client::new_request(http::Method::GET, path)?;
-        request.headers_mut().insert(ACCEPT, HeaderValue::from_static(accept));
+        request
+            .headers_mut()
+            .insert(ACCEPT, HeaderValue::from_static(accept));
         self.client.request_bytes(request).await
     }
 }

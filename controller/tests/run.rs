@@ -22,8 +22,11 @@ fn list(path: &str) -> Value {
     let resource = |name: &str, kind: &str| json!({"resource": name, "responseKind": {"kind": kind}, "scope": "Namespaced", "verbs": ["list", "watch", "delete"]});
     let items = match path {
         "/api" => {
-            let resources =
-                [resource("pods", "Pod"), resource("secrets", "Secret"), resource("events", "Event")];
+            let resources = [
+                resource("pods", "Pod"),
+                resource("secrets", "Secret"),
+                resource("events", "Event"),
+            ];
             json!([{"versions": [{"version": "v1", "resources": resources}]}])
         }
         "/apis" => {
@@ -46,14 +49,22 @@ async fn serve(
     writes: WriteSender,
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
     let path = request.uri().path().to_owned();
-    let watches = request.uri().query().is_some_and(|query| query.contains("watch"));
+    let watches = request
+        .uri()
+        .query()
+        .is_some_and(|query| query.contains("watch"));
     let body = match (request.method(), watches) {
-        (&Method::GET, true) => {
-            BodyExt::boxed(StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>()))
-        }
+        (&Method::GET, true) => BodyExt::boxed(StreamBody::new(stream::pending::<
+            Result<Frame<Bytes>, Infallible>,
+        >())),
         (&Method::GET, false) => Full::new(Bytes::from(list(&path).to_string())).boxed(),
         _ => {
-            let bytes = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+            let bytes = request
+                .into_body()
+                .collect()
+                .await
+                .map(|body| body.to_bytes())
+                .unwrap_or_default();
             let mut object: Value = serde_json::from_slice(&bytes).unwrap_or_default();
             // A newer revision than in any list. The watch never delivers it.
             object["metadata"]["uid"] = json!(format!("u-{}", object["metadata"]["name"]));
@@ -71,7 +82,10 @@ async fn missing_objects_are_created_once() {
     let service = tower::service_fn(move |request: Request<Body>| {
         let writes = writes.clone();
         Box::pin(serve(request, writes))
-            as futures::future::BoxFuture<'static, Result<Response<BoxBody<Bytes, Infallible>>, Infallible>>
+            as futures::future::BoxFuture<
+                'static,
+                Result<Response<BoxBody<Bytes, Infallible>>, Infallible>,
+            >
     });
     let client = Client::in_process(service, |_| {});
     let settings = controller_core::framework::settings::ControllerSettings {
@@ -92,7 +106,8 @@ async fn missing_objects_are_created_once() {
         let (path, object) = received.recv().await.unwrap();
         match path.as_str() {
             "/api/v1/namespaces/default/pods" => created.push("pod".to_owned()),
-            "/api/v1/namespaces/default/serviceaccounts" | "/api/v1/namespaces/default/configmaps" => {
+            "/api/v1/namespaces/default/serviceaccounts"
+            | "/api/v1/namespaces/default/configmaps" => {
                 created.push(object["metadata"]["name"].as_str().unwrap().to_owned());
             }
             // Events and status updates.
@@ -100,7 +115,10 @@ async fn missing_objects_are_created_once() {
         }
     }
     created.sort();
-    assert_eq!(created, ["default", "kube-root-ca.crt", "pod", "pod", "pod"]);
+    assert_eq!(
+        created,
+        ["default", "kube-root-ca.crt", "pod", "pod", "pod"]
+    );
     // The watch never delivers the pods, but they are not created again, and the status counts them.
     loop {
         let (path, object) = received.recv().await.unwrap();
@@ -112,8 +130,15 @@ async fn missing_objects_are_created_once() {
     }
     // An informer that is started only now cannot be synced.
     assert!(informers.packed_pods().is_synced());
-    assert!(informers.packed::<k8s_openapi::api::apps::v1::ReplicaSet>().is_synced());
-    assert!(!informers.get::<Pod>(client::ListScope::all()).is_synced(), "the pods are cached twice");
+    assert!(
+        informers
+            .packed::<k8s_openapi::api::apps::v1::ReplicaSet>()
+            .is_synced()
+    );
+    assert!(
+        !informers.get::<Pod>(client::ListScope::all()).is_synced(),
+        "the pods are cached twice"
+    );
     stop.cancel();
     running.await.unwrap().unwrap();
 }

@@ -22,7 +22,9 @@ const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 pub fn path() -> Result<&'static Path> {
     static PATH: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let found = PATH.get_or_init(|| find().map_err(|error| format!("{error:#}")));
-    found.as_deref().map_err(|error| anyhow::anyhow!(error.clone()))
+    found
+        .as_deref()
+        .map_err(|error| anyhow::anyhow!(error.clone()))
 }
 
 fn find() -> Result<PathBuf> {
@@ -31,8 +33,11 @@ fn find() -> Result<PathBuf> {
     }
     // TARGET/PROFILE/deps/this-test
     let own = std::env::current_exe().context("looking for this executable")?;
-    let profile_dir =
-        own.ancestors().nth(2).context("this executable is not in a build directory")?.to_owned();
+    let profile_dir = own
+        .ancestors()
+        .nth(2)
+        .context("this executable is not in a build directory")?
+        .to_owned();
     let binary = profile_dir.join("orlop");
     if !is_fresh(&binary) {
         build(&profile_dir)?;
@@ -43,8 +48,10 @@ fn find() -> Result<PathBuf> {
 /// Whether the binary was built from this workspace and none of its sources is newer.
 fn is_fresh(binary: &Path) -> bool {
     let modified = |path: &Path| path.metadata().and_then(|data| data.modified()).ok();
-    let (Some(built), Ok(sources)) = (modified(binary), std::fs::read_to_string(binary.with_extension("d")))
-    else {
+    let (Some(built), Ok(sources)) = (
+        modified(binary),
+        std::fs::read_to_string(binary.with_extension("d")),
+    ) else {
         return false;
     };
     let older = |path: &str| modified(Path::new(path)).is_some_and(|at: SystemTime| at <= built);
@@ -53,25 +60,43 @@ fn is_fresh(binary: &Path) -> bool {
         .filter_map(|line| line.split_once(": "))
         .flat_map(|(_, paths)| paths.split(' '))
         .collect();
-    let main = Path::new(WORKSPACE).join("orlop/src/main.rs").canonicalize();
+    let main = Path::new(WORKSPACE)
+        .join("orlop/src/main.rs")
+        .canonicalize();
     // A build directory may be shared with another copy of the sources.
     let ours = main.is_ok_and(|main| paths.iter().any(|path| Path::new(path) == main));
     ours && paths.into_iter().all(older)
 }
 
 fn build(profile_dir: &Path) -> Result<()> {
-    let profile = profile_dir.file_name().and_then(|name| name.to_str()).unwrap_or("debug");
-    let target_dir = profile_dir.parent().context("a build directory has a parent")?;
+    let profile = profile_dir
+        .file_name()
+        .and_then(|name| name.to_str())
+        .unwrap_or("debug");
+    let target_dir = profile_dir
+        .parent()
+        .context("a build directory has a parent")?;
     let output = Command::new(env!("CARGO"))
         .current_dir(WORKSPACE)
-        .args(["build", "--quiet", "--package", "orlop", "--bin", "orlop", "--profile"])
+        .args([
+            "build",
+            "--quiet",
+            "--package",
+            "orlop",
+            "--bin",
+            "orlop",
+            "--profile",
+        ])
         .arg(if profile == "debug" { "dev" } else { profile })
         .arg("--target-dir")
         .arg(target_dir)
         .output()
         .context("starting cargo")?;
     if !output.status.success() {
-        bail!("cannot build the orlop binary:\n{}", String::from_utf8_lossy(&output.stderr));
+        bail!(
+            "cannot build the orlop binary:\n{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
     Ok(())
 }

@@ -71,8 +71,9 @@ pub fn pod(name: &str, image: &str, node: &str, script: &str) -> Value {
 /// Returns the sorted names in a directory. A missing one has none.
 pub fn names_in(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let mut names: Vec<String> =
-        entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    let mut names: Vec<String> = entries
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .collect();
     names.sort();
     names
 }
@@ -89,13 +90,25 @@ impl Project {
             kubectl: kubectl.clone(),
             orlop: kubectl.with_program(binary::path()?),
             secret: hex::encode(noise(16)?),
-            folder: tempfile::Builder::new().prefix("orlop-e2e-build-").tempdir()?,
-            data_dir: cluster.kubeconfig().parent().context("no data directory")?.to_owned(),
+            folder: tempfile::Builder::new()
+                .prefix("orlop-e2e-build-")
+                .tempdir()?,
+            data_dir: cluster
+                .kubeconfig()
+                .parent()
+                .context("no data directory")?
+                .to_owned(),
         };
         fs::create_dir(project.path("context"))?;
         fs::write(project.path("token"), &project.secret)?;
-        image::pack_shell("base:v1", more_programs, Path::new(&project.path("base.tar")))?;
-        project.orlop.ok(&["image", "load", &project.path("base.tar")])?;
+        image::pack_shell(
+            "base:v1",
+            more_programs,
+            Path::new(&project.path("base.tar")),
+        )?;
+        project
+            .orlop
+            .ok(&["image", "load", &project.path("base.tar")])?;
         Ok(project)
     }
 
@@ -138,7 +151,11 @@ impl Project {
         let result: Value = serde_json::from_slice(&output.stdout)?;
         ensure!(result["names"] == json!([self.image("app:v1")]), "{result}");
         let digest = result["digest"].as_str().context("no digest")?.to_owned();
-        Ok(Built { digest, sent_bytes: result["sentBytes"].as_u64().context("no sentBytes")?, log })
+        Ok(Built {
+            digest,
+            sent_bytes: result["sentBytes"].as_u64().context("no sentBytes")?,
+            log,
+        })
     }
 
     /// Runs a build that must fail with these texts in its messages.
@@ -148,7 +165,11 @@ impl Project {
     pub fn build_fails(&self, node: &str, flags: &[&str], texts: &[&str]) -> Result<()> {
         let output = self.command(node, flags).output()?;
         let log = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.code() == Some(1) && output.stdout.is_empty(), "{}:\n{log}", output.status);
+        ensure!(
+            output.status.code() == Some(1) && output.stdout.is_empty(),
+            "{}:\n{log}",
+            output.status
+        );
         for text in texts {
             ensure!(log.contains(text), "no {text:?} in:\n{log}");
         }
@@ -167,16 +188,34 @@ impl Project {
              --mount=type=bind,from=@base,target=/base echo > /{marker} && sleep 600\n"
         ))?;
         let log = self.path("endless.log");
-        let client = self.command(node, &[]).stdout(Stdio::null()).stderr(File::create(&log)?).spawn()?;
+        let client = self
+            .command(node, &[])
+            .stdout(Stdio::null())
+            .stderr(File::create(&log)?)
+            .spawn()?;
         let node_dir = self.data_dir.join("nodes").join(node);
-        let mut build = EndlessBuild { project: self, client, node_dir, container: String::new() };
+        let mut build = EndlessBuild {
+            project: self,
+            client,
+            node_dir,
+            container: String::new(),
+        };
         let containers = build.containers_dir();
         build.container = eventually("the step runs", || {
             let has_marker = |id: &String| containers.join(id).join("upper").join(&marker).exists();
-            names_in(&containers).into_iter().find(has_marker).context(fs::read_to_string(&log)?)
+            names_in(&containers)
+                .into_iter()
+                .find(has_marker)
+                .context(fs::read_to_string(&log)?)
         })?;
-        ensure!(!build.host_resources()?.is_empty(), "the check for leaks does not see the running step");
-        ensure!(!build.temporary_files().is_empty(), "the check for leaks does not see the temporary files");
+        ensure!(
+            !build.host_resources()?.is_empty(),
+            "the check for leaks does not see the running step"
+        );
+        ensure!(
+            !build.temporary_files().is_empty(),
+            "the check for leaks does not see the temporary files"
+        );
         Ok(build)
     }
 
@@ -186,10 +225,12 @@ impl Project {
     /// If the pod does not succeed.
     pub fn run(&self, image: &str, node: &str, script: &str) -> Result<String> {
         let name = format!("run-{}", hex::encode(noise(4)?));
-        self.kubectl.apply(&pod(&name, &self.image(image), node, script).to_string())?;
+        self.kubectl
+            .apply(&pod(&name, &self.image(image), node, script).to_string())?;
         let log = self.kubectl.log_of_finished(&name);
         let object = format!("pod/{name}");
-        let log = log.with_context(|| self.kubectl.path(&object, "{.status}").unwrap_or_default())?;
+        let log =
+            log.with_context(|| self.kubectl.path(&object, "{.status}").unwrap_or_default())?;
         ensure!(
             self.kubectl.path(&object, "{.status.phase}")? == "Succeeded",
             "the script has failed:\n{log}"
@@ -203,12 +244,24 @@ impl Project {
     /// # Errors
     /// If a file has it.
     pub fn check_secret_is_on_no_disk(&self) -> Result<()> {
-        let control = self.data_dir.join(format!("control-{}", self.kubectl.namespace()));
+        let control = self
+            .data_dir
+            .join(format!("control-{}", self.kubectl.namespace()));
         fs::write(&control, format!("\0{}\0", self.secret))?;
         // Its exit status means nothing: files disappear during the search.
         let output = Command::new("find")
             .arg(&self.data_dir)
-            .args(["-xdev", "-type", "f", "-exec", "grep", "-lFf", &self.path("token"), "{}", "+"])
+            .args([
+                "-xdev",
+                "-type",
+                "f",
+                "-exec",
+                "grep",
+                "-lFf",
+                &self.path("token"),
+                "{}",
+                "+",
+            ])
             .env("LC_ALL", "C")
             .output()?;
         fs::remove_file(&control)?;
@@ -223,8 +276,13 @@ impl Project {
 
     fn command(&self, node: &str, flags: &[&str]) -> Command {
         let secret = format!("id=token,src={}", self.path("token"));
-        let mut command = self.orlop.command(&["build", "--tag=app:v1", "--node", node, "--secret", &secret]);
-        command.args(["--progress=plain", "--output=json"]).args(flags).arg(self.path("context"));
+        let mut command =
+            self.orlop
+                .command(&["build", "--tag=app:v1", "--node", node, "--secret", &secret]);
+        command
+            .args(["--progress=plain", "--output=json"])
+            .args(flags)
+            .arg(self.path("context"));
         command.env_remove("SOURCE_DATE_EPOCH").stdin(Stdio::null());
         command
     }
@@ -247,7 +305,9 @@ impl EndlessBuild<'_> {
     /// If something remains.
     pub fn expect_end(mut self, phase: &str) -> Result<ExitStatus> {
         let kubectl = &self.project.kubectl;
-        let status = eventually("the client exits", || self.client.try_wait()?.context("it is running"))?;
+        let status = eventually("the client exits", || {
+            self.client.try_wait()?.context("it is running")
+        })?;
         kubectl.until("builds.orlop.dev", "{.items[*].status.phase}", phase)?;
         kubectl.until("pods", "{.items[*].metadata.name}", "")?;
         eventually("nothing of the build is left on its node", || {
@@ -257,7 +317,9 @@ impl EndlessBuild<'_> {
             ensure!(left.is_empty(), "{left:#?}");
             Ok(())
         })?;
-        ensure!(kubectl.ok(&["get", "images.orlop.dev", "-o", "name"])? == "image.orlop.dev/base\n");
+        ensure!(
+            kubectl.ok(&["get", "images.orlop.dev", "-o", "name"])? == "image.orlop.dev/base\n"
+        );
         Ok(status)
     }
 
@@ -268,7 +330,8 @@ impl EndlessBuild<'_> {
     /// Returns the mounts, processes and cgroups of the step.
     fn host_resources(&self) -> Result<Vec<String>> {
         let all = HostResources::take(&[&self.container])?.to_string();
-        let is_marked = |line: &&str| line.contains(&self.container) || line.trim().starts_with("process ");
+        let is_marked =
+            |line: &&str| line.contains(&self.container) || line.trim().starts_with("process ");
         Ok(all.lines().filter(is_marked).map(str::to_owned).collect())
     }
 

@@ -66,11 +66,17 @@ impl ClusterDir {
     /// # Errors
     /// If no port is free.
     pub fn new(nodes: usize) -> Result<ClusterDir> {
-        let folder =
-            tempfile::Builder::new().prefix("orlop-e2e-").tempdir().context("creating a temporary folder")?;
+        let folder = tempfile::Builder::new()
+            .prefix("orlop-e2e-")
+            .tempdir()
+            .context("creating a temporary folder")?;
         let free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
         let port = PORTS.clone().find(free).context("no free port")?;
-        Ok(ClusterDir { folder, port, nodes })
+        Ok(ClusterDir {
+            folder,
+            port,
+            nodes,
+        })
     }
 
     /// Port of the API server.
@@ -100,7 +106,14 @@ impl ClusterDir {
     pub fn up_with(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command
-            .args(["up", "--nodes", &self.nodes.to_string(), "--port", &self.port.to_string(), "--data-dir"])
+            .args([
+                "up",
+                "--nodes",
+                &self.nodes.to_string(),
+                "--port",
+                &self.port.to_string(),
+                "--data-dir",
+            ])
             .arg(self.data_dir())
             .env_remove("ORLOP_LOG")
             .env_remove("ORLOP_LOG_FORMAT")
@@ -210,7 +223,10 @@ impl Cluster {
     /// # Errors
     /// If kubectl is not installed.
     pub fn kubectl(&self) -> Result<Kubectl> {
-        Kubectl::new(&self.kubeconfig(), self.data_dir.parent().unwrap_or(&self.data_dir))
+        Kubectl::new(
+            &self.kubeconfig(),
+            self.data_dir.parent().unwrap_or(&self.data_dir),
+        )
     }
 
     /// Raw HTTPS client of the API, as administrator.
@@ -242,7 +258,10 @@ impl Cluster {
     pub fn name(&self) -> Result<String> {
         let text = std::fs::read_to_string(self.data_dir.join("fabric.json"))?;
         let fabric: Value = serde_json::from_str(&text)?;
-        fabric["cluster"].as_str().map(str::to_owned).context("fabric.json contains no cluster name")
+        fabric["cluster"]
+            .as_str()
+            .map(str::to_owned)
+            .context("fabric.json contains no cluster name")
     }
 
     /// Path of the network namespace of `node-NUMBER`.
@@ -250,7 +269,10 @@ impl Cluster {
     /// # Errors
     /// If the cluster's network was not created.
     pub fn netns(&self, number: usize) -> Result<PathBuf> {
-        Ok(Path::new("/run/orlop").join(self.name()?).join("netns").join(format!("node-{number}")))
+        Ok(Path::new("/run/orlop")
+            .join(self.name()?)
+            .join("netns")
+            .join(format!("node-{number}")))
     }
 
     /// Loads the image of the test container on every node.
@@ -290,7 +312,10 @@ impl Cluster {
     /// If `up` does not exit in time or its exit status is not 0.
     pub fn stop(&self, signal: Signal) -> Result<()> {
         self.signal(signal)?;
-        let mut process = self.process().take().context("the process was already stopped")?;
+        let mut process = self
+            .process()
+            .take()
+            .context("the process was already stopped")?;
         match wait_for_exit(&mut process, STOP_TIMEOUT)? {
             Some(status) if status.success() => Ok(()),
             Some(status) => bail!("up exited with {status}: {}", self.stderr()),
@@ -311,7 +336,10 @@ impl Cluster {
     /// # Errors
     /// If it had already exited.
     pub fn kill(&self) -> Result<()> {
-        let mut process = self.process().take().context("the process was already stopped")?;
+        let mut process = self
+            .process()
+            .take()
+            .context("the process was already stopped")?;
         if let Some(status) = process.try_wait()? {
             bail!("up had already exited with {status}: {}", self.stderr());
         }

@@ -15,7 +15,10 @@ pub struct Repository {
 impl Repository {
     /// Returns the repository `NAMESPACE/NAME`.
     pub fn new(api: &RawClient, namespace: &str, name: &str) -> Repository {
-        Repository { api: api.clone(), path: format!("/v2/{namespace}/{name}") }
+        Repository {
+            api: api.clone(),
+            path: format!("/v2/{namespace}/{name}"),
+        }
     }
 
     /// Sends a request for a path below the repository, such as `tags/list`.
@@ -23,7 +26,12 @@ impl Repository {
     /// # Errors
     /// If there is no response.
     pub fn send(&self, method: &str, path: &str, body: &[u8]) -> Result<Response> {
-        self.api.send(method, &format!("{}/{path}", self.path), "application/octet-stream", body)
+        self.api.send(
+            method,
+            &format!("{}/{path}", self.path),
+            "application/octet-stream",
+            body,
+        )
     }
 
     /// Returns the manifest with a tag or digest.
@@ -31,7 +39,11 @@ impl Repository {
     /// # Errors
     /// If the registry does not send it.
     pub fn manifest(&self, reference: &str) -> Result<Value> {
-        expect(200, self.send("GET", &format!("manifests/{reference}"), b"")?)?.json()
+        expect(
+            200,
+            self.send("GET", &format!("manifests/{reference}"), b"")?,
+        )?
+        .json()
     }
 
     /// Checks that a blob can be read, and has its digest.
@@ -40,7 +52,10 @@ impl Repository {
     /// If it cannot, or has not.
     pub fn check_blob(&self, wanted: &str) -> Result<()> {
         let found = digest(&expect(200, self.send("GET", &format!("blobs/{wanted}"), b"")?)?.body);
-        ensure!(found == wanted, "the content of {wanted} has the digest {found}");
+        ensure!(
+            found == wanted,
+            "the content of {wanted} has the digest {found}"
+        );
         Ok(())
     }
 
@@ -51,7 +66,10 @@ impl Repository {
     pub fn push_blob(&self, blob: &[u8]) -> Result<()> {
         let digest = digest(blob);
         if self.send("HEAD", &format!("blobs/{digest}"), b"")?.status != 200 {
-            expect(201, self.send("POST", &format!("blobs/uploads/?digest={digest}"), blob)?)?;
+            expect(
+                201,
+                self.send("POST", &format!("blobs/uploads/?digest={digest}"), blob)?,
+            )?;
         }
         Ok(())
     }
@@ -65,13 +83,23 @@ impl Repository {
         let media_type = manifest["mediaType"].as_str();
         expect(
             201,
-            self.api.send("PUT", &path, media_type.unwrap_or_default(), manifest.to_string().as_bytes())?,
+            self.api.send(
+                "PUT",
+                &path,
+                media_type.unwrap_or_default(),
+                manifest.to_string().as_bytes(),
+            )?,
         )
         .map(drop)
     }
 }
 
 fn expect(status: u16, response: Response) -> Result<Response> {
-    ensure!(response.status == status, "expected status {status}:\n{}\n{}", response.head, response.text());
+    ensure!(
+        response.status == status,
+        "expected status {status}:\n{}\n{}",
+        response.head,
+        response.text()
+    );
     Ok(response)
 }

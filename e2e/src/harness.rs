@@ -33,5 +33,10 @@ pub fn run(threads: Threads, tests: impl IntoIterator<Item = Test>) -> ExitCode 
 /// Like [`run`], one test at a time, because they use the same ports and check the network namespace for leaks.
 /// `cargo xtask test` still runs them side by side: it starts a process for each test.
 pub fn run_sequentially(cases: &[Case]) -> ExitCode {
-    run(Threads::One, cases.iter().map(|(name, needs, run)| test(name, needs, *run)))
+    run(
+        Threads::One,
+        cases
+            .iter()
+            .map(|(name, needs, run)| test(name, needs, *run)),
+    )
 }

@@ -53,7 +53,11 @@ pub struct Summary {
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} writes, {} reads, {} unknown", self.writes, self.reads, self.unknown)
+        write!(
+            f,
+            "{} writes, {} reads, {} unknown",
+            self.writes, self.reads, self.unknown
+        )
     }
 }
 
@@ -68,8 +72,15 @@ impl History {
     /// Times of the last acknowledged write before `moment` and of the first one after it.
     pub fn gap(&self, moment: Instant) -> (Option<Instant>, Option<Instant>) {
         let all = self.0.lock();
-        let writes = || all.iter().filter(|one| one.kind == Kind::Write).filter_map(|one| one.finished);
-        (writes().filter(|at| *at <= moment).max(), writes().filter(|at| *at > moment).min())
+        let writes = || {
+            all.iter()
+                .filter(|one| one.kind == Kind::Write)
+                .filter_map(|one| one.finished)
+        };
+        (
+            writes().filter(|at| *at <= moment).max(),
+            writes().filter(|at| *at > moment).min(),
+        )
     }
 
     /// Acknowledged writes by object: revisions and values.
@@ -78,7 +89,10 @@ impl History {
         let mut found: BTreeMap<String, BTreeMap<u64, String>> = BTreeMap::new();
         for one in all.iter().filter(|one| one.kind == Kind::Write) {
             if let Some(revision) = one.revision {
-                found.entry(one.key.clone()).or_default().insert(revision, one.value.clone());
+                found
+                    .entry(one.key.clone())
+                    .or_default()
+                    .insert(revision, one.value.clone());
             }
         }
         found
@@ -114,7 +128,9 @@ impl History {
 fn check_values(operations: &[&Operation]) -> Result<()> {
     let mut values: BTreeMap<u64, &Operation> = BTreeMap::new();
     for operation in operations {
-        let Some(revision) = operation.revision else { continue };
+        let Some(revision) = operation.revision else {
+            continue;
+        };
         match values.get(&revision) {
             Some(known) if known.value != operation.value => {
                 bail!("two values with the same revision: {known:?} and {operation:?}")
@@ -136,15 +152,22 @@ fn check_values(operations: &[&Operation]) -> Result<()> {
 /// Checks real-time order. If an operation finished before another one started, a later read must see the same or a
 /// newer revision, and a later write must get a newer one.
 fn check_times(operations: &[&Operation]) -> Result<()> {
-    let mut by_end: Vec<&&Operation> = operations.iter().filter(|one| one.finished.is_some()).collect();
+    let mut by_end: Vec<&&Operation> = operations
+        .iter()
+        .filter(|one| one.finished.is_some())
+        .collect();
     by_end.sort_by_key(|one| one.finished);
-    let mut by_start: Vec<&&Operation> = operations.iter().filter(|one| one.revision.is_some()).collect();
+    let mut by_start: Vec<&&Operation> = operations
+        .iter()
+        .filter(|one| one.revision.is_some())
+        .collect();
     by_start.sort_by_key(|one| one.started);
     let mut next: usize = 0;
     let mut highest: Option<&Operation> = None;
     for operation in by_start {
-        while let Some(finished_before) =
-            by_end.get(next).filter(|one| one.finished < Some(operation.started))
+        while let Some(finished_before) = by_end
+            .get(next)
+            .filter(|one| one.finished < Some(operation.started))
         {
             if finished_before.revision > highest.and_then(|one| one.revision) {
                 highest = Some(finished_before);
@@ -156,7 +179,10 @@ fn check_times(operations: &[&Operation]) -> Result<()> {
             Kind::Read => operation.revision >= highest.revision,
             Kind::Write => operation.revision > highest.revision,
         };
-        ensure!(is_consistent, "the later operation saw an older state: {highest:?}, then {operation:?}");
+        ensure!(
+            is_consistent,
+            "the later operation saw an older state: {highest:?}, then {operation:?}"
+        );
     }
     Ok(())
 }
@@ -177,22 +203,47 @@ mod tests {
             let at = |text: &str| start + Duration::from_millis(text.parse().unwrap());
             history.add(Operation {
                 key: "k".to_owned(),
-                kind: if words[0] == "write" { Kind::Write } else { Kind::Read },
+                kind: if words[0] == "write" {
+                    Kind::Write
+                } else {
+                    Kind::Read
+                },
                 started: at(from),
                 finished: (to != "?").then(|| at(to)),
                 revision: words[2].parse().ok(),
                 value: words[3].to_owned(),
             });
         }
-        assert_eq!(history.check().is_ok(), is_linearizable, "{lines:?}: {:?}", history.check());
+        assert_eq!(
+            history.check().is_ok(),
+            is_linearizable,
+            "{lines:?}: {:?}",
+            history.check()
+        );
     }
 
     #[test]
     fn history_is_linearizable() {
         check(&["write 0-1 5 a", "read 2-3 5 a"], true);
         check(&["write 0-1 5 a", "write 2-3 6 b", "read 4-5 5 a"], false);
-        check(&["write 0-1 5 a", "write 2-9 6 b", "read 4-5 5 a", "read 6-7 6 b"], true);
-        check(&["write 0-1 5 a", "write 2-9 6 b", "read 4-5 6 b", "read 6-7 5 a"], false);
+        check(
+            &[
+                "write 0-1 5 a",
+                "write 2-9 6 b",
+                "read 4-5 5 a",
+                "read 6-7 6 b",
+            ],
+            true,
+        );
+        check(
+            &[
+                "write 0-1 5 a",
+                "write 2-9 6 b",
+                "read 4-5 6 b",
+                "read 6-7 5 a",
+            ],
+            false,
+        );
         check(&["write 0-1 5 a", "write 2-3 4 b"], false);
         check(&["write 0-? ? a", "read 2-3 5 a"], true);
         check(&["read 2-3 5 a"], false);

@@ -17,7 +17,9 @@ pub const TOOL: &str = "orlop.dev/e2e-tool:v1";
 pub const MANIFEST_TYPE: &str = media_type::OCI_MANIFEST;
 
 /// Programs that every [`shell_layer`] has.
-const SHELL_PROGRAMS: [&str; 9] = ["sh", "cat", "id", "ln", "mkdir", "mv", "rm", "sleep", "stat"];
+const SHELL_PROGRAMS: [&str; 9] = [
+    "sh", "cat", "id", "ln", "mkdir", "mv", "rm", "sleep", "stat",
+];
 /// Content of `/etc/passwd`.
 const USERS: &[u8] = b"root:x:0:0:root:/:/tool\napp:x:1000:1000:app:/:/tool\n";
 
@@ -27,7 +29,12 @@ const USERS: &[u8] = b"root:x:0:0:root:/:/tool\napp:x:1000:1000:app:/:/tool\n";
 /// If the executable does not run on this host, or files cannot be read or written.
 pub fn pack(tool: &Path, archive: &Path) -> Result<()> {
     let mut layer = root_layer()?;
-    append(&mut layer, Path::new("tool"), &std::fs::read(tool).context("reading the tool")?, 0o755)?;
+    append(
+        &mut layer,
+        Path::new("tool"),
+        &std::fs::read(tool).context("reading the tool")?,
+        0o755,
+    )?;
     // `kubectl cp` runs a tar in the container.
     let mut link = header();
     link.set_entry_type(tar::EntryType::Symlink);
@@ -45,8 +52,18 @@ pub fn pack(tool: &Path, archive: &Path) -> Result<()> {
 /// If files cannot be read or written.
 pub fn pack_static(program: &Path, name: &str, archive: &Path) -> Result<()> {
     let mut layer = tar::Builder::new(Vec::new());
-    append(&mut layer, Path::new("program"), &std::fs::read(program).context("reading the program")?, 0o755)?;
-    write(name, &layer.into_inner()?, &json!({"Entrypoint": ["/program"], "User": "1000"}), archive)
+    append(
+        &mut layer,
+        Path::new("program"),
+        &std::fs::read(program).context("reading the program")?,
+        0o755,
+    )?;
+    write(
+        name,
+        &layer.into_inner()?,
+        &json!({"Entrypoint": ["/program"], "User": "1000"}),
+        archive,
+    )
 }
 
 /// Writes the archive of an image that has only a [`shell_layer`].
@@ -54,7 +71,12 @@ pub fn pack_static(program: &Path, name: &str, archive: &Path) -> Result<()> {
 /// # Errors
 /// If a program is missing, or files cannot be read or written.
 pub fn pack_shell(name: &str, more_programs: &[&str], archive: &Path) -> Result<()> {
-    write(name, &shell_layer(more_programs)?, &json!({"Cmd": ["/bin/sh"], "Env": ["PATH=/bin"]}), archive)
+    write(
+        name,
+        &shell_layer(more_programs)?,
+        &json!({"Cmd": ["/bin/sh"], "Env": ["PATH=/bin"]}),
+        archive,
+    )
 }
 
 /// Returns an uncompressed layer with this host's `sh` and a few other programs in `/bin`, and the user `app` (1000).
@@ -64,17 +86,42 @@ pub fn pack_shell(name: &str, more_programs: &[&str], archive: &Path) -> Result<
 pub fn shell_layer(more_programs: &[&str]) -> Result<Vec<u8>> {
     let mut layer = root_layer()?;
     let mut libraries = BTreeSet::new();
-    append(&mut layer, Path::new("etc/group"), b"root:x:0:\napp:x:1000:\n", 0o644)?;
+    append(
+        &mut layer,
+        Path::new("etc/group"),
+        b"root:x:0:\napp:x:1000:\n",
+        0o644,
+    )?;
     for name in SHELL_PROGRAMS.iter().chain(more_programs) {
         let paths = ["/bin", "/usr/bin"].map(|dir| Path::new(dir).join(name));
-        let program =
-            paths.iter().find(|path| path.exists()).with_context(|| format!("{name} is missing"))?;
-        append(&mut layer, &Path::new("bin").join(name), &std::fs::read(program)?, 0o755)?;
+        let program = paths
+            .iter()
+            .find(|path| path.exists())
+            .with_context(|| format!("{name} is missing"))?;
+        append(
+            &mut layer,
+            &Path::new("bin").join(name),
+            &std::fs::read(program)?,
+            0o755,
+        )?;
         // It lists nothing for a statically linked program.
-        let listed =
-            String::from_utf8(Command::new("ldd").arg(program).output().context("running ldd")?.stdout)?;
-        ensure!(!listed.contains("not found"), "a library of {name} is missing:\n{listed}");
-        libraries.extend(listed.split_whitespace().filter(|word| word.starts_with('/')).map(PathBuf::from));
+        let listed = String::from_utf8(
+            Command::new("ldd")
+                .arg(program)
+                .output()
+                .context("running ldd")?
+                .stdout,
+        )?;
+        ensure!(
+            !listed.contains("not found"),
+            "a library of {name} is missing:\n{listed}"
+        );
+        libraries.extend(
+            listed
+                .split_whitespace()
+                .filter(|word| word.starts_with('/'))
+                .map(PathBuf::from),
+        );
     }
     append_libraries(&mut layer, libraries)?;
     Ok(layer.into_inner()?)
@@ -102,8 +149,13 @@ pub fn configuration(config: &Value, layers: &[&[u8]]) -> Value {
 
 /// Returns the manifest of an image with this configuration and these uncompressed layers.
 pub fn manifest(configuration: &[u8], layers: &[&[u8]]) -> Value {
-    let layers = layers.iter().map(|layer| Descriptor::of(media_type::OCI_LAYER, layer));
-    json!(Manifest::image(Descriptor::of(media_type::OCI_CONFIG, configuration), layers.collect()))
+    let layers = layers
+        .iter()
+        .map(|layer| Descriptor::of(media_type::OCI_LAYER, layer));
+    json!(Manifest::image(
+        Descriptor::of(media_type::OCI_CONFIG, configuration),
+        layers.collect()
+    ))
 }
 
 /// Starts a layer with the directories and users that every container needs.
@@ -122,7 +174,8 @@ fn root_layer() -> Result<tar::Builder<Vec<u8>>> {
 
 fn append_libraries(layer: &mut tar::Builder<Vec<u8>>, libraries: BTreeSet<PathBuf>) -> Result<()> {
     for library in libraries {
-        let bytes = std::fs::read(&library).with_context(|| format!("reading {}", library.display()))?;
+        let bytes =
+            std::fs::read(&library).with_context(|| format!("reading {}", library.display()))?;
         append(layer, library.strip_prefix("/")?, &bytes, 0o755)?;
     }
     Ok(())
@@ -133,8 +186,18 @@ fn write(name: &str, layer: &[u8], config: &Value, archive: &Path) -> Result<()>
     let manifest = json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]);
     let mut outer = tar::Builder::new(File::create(archive).context("creating the image archive")?);
     append(&mut outer, Path::new("layer.tar"), layer, 0o644)?;
-    append(&mut outer, Path::new("config.json"), config.to_string().as_bytes(), 0o644)?;
-    append(&mut outer, Path::new("manifest.json"), manifest.to_string().as_bytes(), 0o644)?;
+    append(
+        &mut outer,
+        Path::new("config.json"),
+        config.to_string().as_bytes(),
+        0o644,
+    )?;
+    append(
+        &mut outer,
+        Path::new("manifest.json"),
+        manifest.to_string().as_bytes(),
+        0o644,
+    )?;
     outer.into_inner()?.flush()?;
     Ok(())
 }
@@ -162,7 +225,8 @@ fn append(out: &mut tar::Builder<impl Write>, path: &Path, bytes: &[u8], mode: u
     let mut header = header();
     header.set_mode(mode);
     header.set_size(bytes.len() as u64);
-    out.append_data(&mut header, path, bytes).with_context(|| format!("packing {}", path.display()))
+    out.append_data(&mut header, path, bytes)
+        .with_context(|| format!("packing {}", path.display()))
 }
 
 /// A tar header with valid owner and time. `new_gnu` leaves these fields empty, which is not a valid number.
@@ -176,7 +240,10 @@ fn header() -> tar::Header {
 
 /// Dynamic loader and shared libraries of the executable. It prints its own memory mappings (`tool maps`).
 fn libraries(tool: &Path) -> Result<BTreeSet<PathBuf>> {
-    let output = Command::new(tool).arg("maps").output().context("running the tool")?;
+    let output = Command::new(tool)
+        .arg("maps")
+        .output()
+        .context("running the tool")?;
     if !output.status.success() {
         bail!("the test container's executable does not run on this host");
     }
@@ -184,7 +251,12 @@ fn libraries(tool: &Path) -> Result<BTreeSet<PathBuf>> {
     let mut found: BTreeSet<PathBuf> = maps
         .lines()
         .filter_map(|line| line.find('/').map(|at| PathBuf::from(&line[at..])))
-        .filter(|path| path.as_os_str().as_bytes().windows(3).any(|window| window == b".so"))
+        .filter(|path| {
+            path.as_os_str()
+                .as_bytes()
+                .windows(3)
+                .any(|window| window == b".so")
+        })
         .collect();
     // The executable names the loader by this path, which may be a link to the file that is mapped.
     let loader = if cfg!(target_arch = "aarch64") {

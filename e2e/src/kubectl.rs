@@ -14,9 +14,18 @@ use crate::{transcript, wait};
 
 /// kubectl, and other versions of it in the same folder, with names such as `kubectl.1.30`.
 pub fn all() -> Vec<PathBuf> {
-    let Some(first) = programs::kubectl() else { return Vec::new() };
-    let beside = first.canonicalize().ok().and_then(|path| std::fs::read_dir(path.parent()?).ok());
-    let entries = beside.into_iter().flatten().flatten().map(|entry| entry.path());
+    let Some(first) = programs::kubectl() else {
+        return Vec::new();
+    };
+    let beside = first
+        .canonicalize()
+        .ok()
+        .and_then(|path| std::fs::read_dir(path.parent()?).ok());
+    let entries = beside
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     let mut others: Vec<PathBuf> = entries.filter(|path| is_version(path)).collect();
     others.sort();
     std::iter::once(first).chain(others).collect()
@@ -34,7 +43,11 @@ pub fn version_of(program: &Path) -> Result<transcript::Version> {
         .output()
         .with_context(|| format!("starting {}", program.display()))?;
     let output: Value = serde_json::from_slice(&output.stdout).context("parsing the version")?;
-    transcript::version(output["clientVersion"]["gitVersion"].as_str().unwrap_or_default())
+    transcript::version(
+        output["clientVersion"]["gitVersion"]
+            .as_str()
+            .unwrap_or_default(),
+    )
 }
 
 /// The oldest and the two newest versions of kubectl. Searches [`all`], files such as `kubectl.1.30` on `PATH`, and
@@ -42,19 +55,30 @@ pub fn version_of(program: &Path) -> Result<transcript::Version> {
 pub fn oldest_and_newest(more: &[PathBuf]) -> Vec<(transcript::Version, PathBuf)> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let entries = std::env::split_paths(&path).filter_map(|folder| std::fs::read_dir(folder).ok());
-    let named = entries.flatten().flatten().map(|entry| entry.path()).filter(|path| is_version(path));
+    let named = entries
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|path| is_version(path));
     let every = all().into_iter().chain(named).chain(more.iter().cloned());
     let known = every.filter_map(|path| Some((version_of(&path).ok()?, path)));
     let by_version: BTreeMap<transcript::Version, PathBuf> = known.collect();
     let newest = by_version.len().saturating_sub(2);
-    let selected = by_version.into_iter().enumerate().filter(|(index, _)| *index == 0 || *index >= newest);
+    let selected = by_version
+        .into_iter()
+        .enumerate()
+        .filter(|(index, _)| *index == 0 || *index >= newest);
     selected.map(|(_, kubectl)| kubectl).collect()
 }
 
 /// Whether the file name is `kubectl.` and a version.
 fn is_version(path: &Path) -> bool {
-    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    name.strip_prefix("kubectl.").is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+    let name = path
+        .file_name()
+        .and_then(|name| name.to_str())
+        .unwrap_or_default();
+    name.strip_prefix("kubectl.")
+        .is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
 }
 
 /// kubectl with a kubeconfig and a namespace.
@@ -86,12 +110,20 @@ impl Kubectl {
         let program = programs::kubectl().context("kubectl is not installed")?;
         let kubeconfig = kubeconfig.to_owned();
         let home = home.to_owned();
-        Ok(Kubectl { program, kubeconfig, home, namespace: "default".to_owned() })
+        Ok(Kubectl {
+            program,
+            kubeconfig,
+            home,
+            namespace: "default".to_owned(),
+        })
     }
 
     /// The same kubectl with another namespace.
     pub fn namespaced(&self, namespace: &str) -> Kubectl {
-        Kubectl { namespace: namespace.to_owned(), ..self.clone() }
+        Kubectl {
+            namespace: namespace.to_owned(),
+            ..self.clone()
+        }
     }
 
     /// Creates a namespace and returns a kubectl for it. Waits for the service account and the CA ConfigMap that the
@@ -103,14 +135,21 @@ impl Kubectl {
         self.ok(&["create", "namespace", name])?;
         let inside = self.namespaced(name);
         wait::eventually("the namespace has its default objects", || {
-            inside.ok(&["get", "serviceaccount/default", "configmap/kube-root-ca.crt"])
+            inside.ok(&[
+                "get",
+                "serviceaccount/default",
+                "configmap/kube-root-ca.crt",
+            ])
         })?;
         Ok(inside)
     }
 
     /// The same settings with another kubectl binary.
     pub fn with_program(&self, program: &Path) -> Kubectl {
-        Kubectl { program: program.to_owned(), ..self.clone() }
+        Kubectl {
+            program: program.to_owned(),
+            ..self.clone()
+        }
     }
 
     /// The namespace.
@@ -126,7 +165,11 @@ impl Kubectl {
             .env("KUBECONFIG", &self.kubeconfig)
             .env_remove("KUBERNETES_SERVICE_HOST")
             .args(["--namespace", &self.namespace])
-            .args(arguments.iter().map(|argument| wait::scale_timeouts(argument)));
+            .args(
+                arguments
+                    .iter()
+                    .map(|argument| wait::scale_timeouts(argument)),
+            );
         command
     }
 
@@ -145,7 +188,11 @@ impl Kubectl {
         let stdin = child.stdin.take();
         // Before 1.33, kubectl parses all input that begins with a brace as JSON, even YAML in flow style.
         let is_flow_yaml = input.starts_with('{') && serde_json::from_str::<Value>(input).is_err();
-        let input = if is_flow_yaml { format!("---\n{input}") } else { input.to_owned() };
+        let input = if is_flow_yaml {
+            format!("---\n{input}")
+        } else {
+            input.to_owned()
+        };
         let output = std::thread::scope(|scope| {
             scope.spawn(move || {
                 // Writing fails if kubectl exits early; its exit status and output show why.
@@ -155,7 +202,11 @@ impl Kubectl {
         })?;
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let code = output.status.code().unwrap_or(-1);
-        Ok(Output { code, stdout: text(output.stdout), stderr: text(output.stderr) })
+        Ok(Output {
+            code,
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
+        })
     }
 
     /// Runs kubectl.
@@ -207,7 +258,11 @@ impl Kubectl {
     pub fn fails_with(&self, arguments: &[&str], input: &str) -> Result<String> {
         let output = self.run_with(arguments, input)?;
         if output.code == 0 {
-            bail!("kubectl {} succeeded: {}", arguments.join(" "), output.stdout);
+            bail!(
+                "kubectl {} succeeded: {}",
+                arguments.join(" "),
+                output.stdout
+            );
         }
         Ok(output.stderr)
     }
@@ -244,7 +299,11 @@ impl Kubectl {
     pub fn until(&self, object: &str, path: &str, wanted: &str) -> Result<()> {
         wait::eventually(&format!("{object} {path} is {wanted:?}"), || {
             let found = self.path(object, path)?;
-            if found == wanted { Ok(()) } else { bail!("it is {found:?}") }
+            if found == wanted {
+                Ok(())
+            } else {
+                bail!("it is {found:?}")
+            }
         })
     }
 
@@ -253,12 +312,17 @@ impl Kubectl {
     /// # Errors
     /// If it does not finish in time.
     pub fn log_of_finished(&self, pod: &str) -> Result<String> {
-        wait::eventually_within(Duration::from_secs(90), &format!("pod {pod} finishes"), || {
-            match self.path(&format!("pod/{pod}"), "{.status.phase}")?.as_str() {
+        wait::eventually_within(
+            Duration::from_secs(90),
+            &format!("pod {pod} finishes"),
+            || match self
+                .path(&format!("pod/{pod}"), "{.status.phase}")?
+                .as_str()
+            {
                 "Succeeded" | "Failed" => Ok(()),
                 other => bail!("its phase is {other}"),
-            }
-        })?;
+            },
+        )?;
         self.ok(&["logs", pod])
     }
 }

@@ -57,7 +57,9 @@ impl Lab {
         let mut words: Vec<&str> = vec!["up", "--orlop", &orlop, "--owner", &owner];
         words.extend(sites.split_whitespace());
 
-        let lab = Lab { dir: tempfile::Builder::new().prefix("lab").tempdir()? };
+        let lab = Lab {
+            dir: tempfile::Builder::new().prefix("lab").tempdir()?,
+        };
         lab.command(&words)?;
         Ok(lab)
     }
@@ -77,7 +79,11 @@ impl Lab {
     /// # Errors
     /// If the command fails; contains its output.
     pub fn command(&self, words: &[&str]) -> Result<String> {
-        let output = self.program(PROGRAM).args(words).output().context("cannot start e2e/hosts")?;
+        let output = self
+            .program(PROGRAM)
+            .args(words)
+            .output()
+            .context("cannot start e2e/hosts")?;
         stdout_of(&format!("e2e/hosts {}", words.join(" ")), output)
     }
 
@@ -94,27 +100,38 @@ impl Lab {
     /// # Errors
     /// If the machine is off.
     pub fn output(&self, machine: &str, words: &[&str]) -> Result<Output> {
-        Ok(self.spawn(machine, words, Stdio::piped(), Stdio::piped())?.wait_with_output()?)
+        Ok(self
+            .spawn(machine, words, Stdio::piped(), Stdio::piped())?
+            .wait_with_output()?)
     }
 
     /// Starts a command on a machine. The machine cannot be turned off until the caller has waited for the child.
     ///
     /// # Errors
     /// If the machine is off.
-    pub fn spawn(&self, machine: &str, words: &[&str], stdout: Stdio, stderr: Stdio) -> Result<Child> {
+    pub fn spawn(
+        &self,
+        machine: &str,
+        words: &[&str],
+        stdout: Stdio,
+        stderr: Stdio,
+    ) -> Result<Child> {
         let init = self.init(machine)?;
         let path = std::iter::once("/usr/local/bin".into()).chain(programs::search_path());
         let mut command = self.program("nsenter");
         for (flag, file) in [("uts", "uts"), ("ipc", "ipc"), ("mount", "mnt")] {
             command.arg(format!("--{flag}={}/ns/{file}", init.display()));
         }
-        command.env("HOME", "/var/lib/root").env("PATH", std::env::join_paths(path)?);
+        command
+            .env("HOME", "/var/lib/root")
+            .env("PATH", std::env::join_paths(path)?);
         command.args(words).stdout(stdout).stderr(stderr);
 
         // With `--pid`, nsenter would fork, and signals to the child would not reach the command.
         let processes = File::open(init.join("ns/pid"))?;
         netns::within(&init.join("ns/net"), move || {
-            setns(&processes, CloneFlags::CLONE_NEWPID).context("cannot enter the PID namespace")?;
+            setns(&processes, CloneFlags::CLONE_NEWPID)
+                .context("cannot enter the PID namespace")?;
             command.spawn().context("cannot start nsenter")
         })
     }
@@ -125,9 +142,17 @@ impl Lab {
     /// If the host does not exist.
     pub fn location(&self, host: &str) -> Result<Location> {
         let table = self.command(&["hosts"])?;
-        let mut rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-        let row = rows.find(|row| row[0] == host).with_context(|| format!("no host {host}"))?;
-        Ok(Location { address: row[2].parse().ok(), public: row[3].parse().ok(), router: row[5].to_owned() })
+        let mut rows = table
+            .lines()
+            .map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let row = rows
+            .find(|row| row[0] == host)
+            .with_context(|| format!("no host {host}"))?;
+        Ok(Location {
+            address: row[2].parse().ok(),
+            public: row[3].parse().ok(),
+            router: row[5].to_owned(),
+        })
     }
 
     /// Returns the folder of a machine, with the logs of its daemons. It has the same path on all machines.
@@ -166,8 +191,11 @@ impl Lab {
     pub fn process(&self, host: &str, file: &str, text: &str) -> Result<PathBuf> {
         let matches = |process: &PathBuf| {
             // An error means that the process has exited.
-            std::fs::read(process.join(file))
-                .is_ok_and(|bytes| String::from_utf8_lossy(&bytes).replace('\0', " ").contains(text))
+            std::fs::read(process.join(file)).is_ok_and(|bytes| {
+                String::from_utf8_lossy(&bytes)
+                    .replace('\0', " ")
+                    .contains(text)
+            })
         };
         let processes = std::fs::read_dir(self.init(host)?.join("root/proc"))?;
         let found = processes.flatten().map(|entry| entry.path()).find(matches);
@@ -184,8 +212,14 @@ impl Lab {
 
     fn program(&self, name: &str) -> Command {
         let mut command = Command::new(name);
-        command.env_remove("KUBECONFIG").env_remove("ORLOP_LOG").env_remove("ORLOP_LOG_FORMAT");
-        command.env("LAB_DIR", self.dir.path()).current_dir("/").stdin(Stdio::null());
+        command
+            .env_remove("KUBECONFIG")
+            .env_remove("ORLOP_LOG")
+            .env_remove("ORLOP_LOG_FORMAT");
+        command
+            .env("LAB_DIR", self.dir.path())
+            .current_dir("/")
+            .stdin(Stdio::null());
         command
     }
 }
@@ -202,6 +236,10 @@ impl Drop for Lab {
 pub(crate) fn stdout_of(command: &str, output: Output) -> Result<String> {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "`{command}` ended with {}: {stderr}{stdout}", output.status);
+    ensure!(
+        output.status.success(),
+        "`{command}` ended with {}: {stderr}{stdout}",
+        output.status
+    );
     Ok(stdout.into_owned())
 }

@@ -26,12 +26,20 @@ impl HostResources {
     pub fn take(marks: &[&str]) -> Result<HostResources> {
         let mut seen = BTreeSet::new();
         network(&mut seen)?;
-        let marked = |text: &str| marks.iter().any(|mark| !mark.is_empty() && text.contains(mark));
-        for line in std::fs::read_to_string("/proc/self/mounts")?.lines().filter(|line| marked(line)) {
+        let marked = |text: &str| {
+            marks
+                .iter()
+                .any(|mark| !mark.is_empty() && text.contains(mark))
+        };
+        for line in std::fs::read_to_string("/proc/self/mounts")?
+            .lines()
+            .filter(|line| marked(line))
+        {
             seen.insert(format!("mount {line}"));
         }
         for device in std::fs::read_dir("/sys/block")?.flatten() {
-            let file = std::fs::read_to_string(device.path().join("loop/backing_file")).unwrap_or_default();
+            let file = std::fs::read_to_string(device.path().join("loop/backing_file"))
+                .unwrap_or_default();
             if marked(&file) {
                 seen.insert(format!("loop device {}", file.trim()));
             }
@@ -39,7 +47,11 @@ impl HostResources {
         for process in std::fs::read_dir("/proc")?.flatten() {
             processes(&process.path(), &marked, &mut seen);
         }
-        for cluster in std::fs::read_dir("/run/orlop").into_iter().flatten().flatten() {
+        for cluster in std::fs::read_dir("/run/orlop")
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             let path = cluster.path();
             if marked(&path.to_string_lossy()) {
                 seen.insert(format!("folder {}", path.display()));
@@ -59,7 +71,11 @@ impl HostResources {
     /// # Errors
     /// If it is not; names all resources.
     pub fn assert_no_leaks(&self) -> Result<()> {
-        if self.0.is_empty() { Ok(()) } else { bail!("left behind:\n{self}") }
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            bail!("left behind:\n{self}")
+        }
     }
 }
 
@@ -84,12 +100,19 @@ fn network(seen: &mut BTreeSet<String>) -> Result<()> {
         let columns = [0, 1, 2, 6, 7].map(|at| fields.get(at).copied().unwrap_or_default());
         format!("route {}", columns.join(" "))
     }));
-    seen.extend(tables()?.into_iter().map(|table| format!("nf_tables table {table}")));
+    seen.extend(
+        tables()?
+            .into_iter()
+            .map(|table| format!("nf_tables table {table}")),
+    );
     Ok(())
 }
 
 fn processes(path: &Path, marked: &impl Fn(&str) -> bool, seen: &mut BTreeSet<String>) {
-    let pid = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let pid = path
+        .file_name()
+        .and_then(|name| name.to_str())
+        .unwrap_or_default();
     if !pid.bytes().all(|byte| byte.is_ascii_digit()) || pid == std::process::id().to_string() {
         return;
     }
@@ -98,15 +121,20 @@ fn processes(path: &Path, marked: &impl Fn(&str) -> bool, seen: &mut BTreeSet<St
     let command = String::from_utf8_lossy(&command).replace('\0', " ");
     let groups = std::fs::read_to_string(path.join("cgroup")).unwrap_or_default();
     let mounts = std::fs::read_to_string(path.join("mountinfo")).unwrap_or_default();
-    let own_mounts =
-        std::fs::read_link(path.join("ns/mnt")).ok() != std::fs::read_link("/proc/self/ns/mnt").ok();
+    let own_mounts = std::fs::read_link(path.join("ns/mnt")).ok()
+        != std::fs::read_link("/proc/self/ns/mnt").ok();
     if marked(&command) || marked(&groups) || (own_mounts && marked(&mounts)) {
         seen.insert(format!("process {pid} {command}"));
     }
 }
 
 /// Adds the cluster's cgroups, searching `depth` levels. Does not descend into a matching cgroup.
-fn cgroups(folder: &Path, depth: usize, marked: &impl Fn(&str) -> bool, seen: &mut BTreeSet<String>) {
+fn cgroups(
+    folder: &Path,
+    depth: usize,
+    marked: &impl Fn(&str) -> bool,
+    seen: &mut BTreeSet<String>,
+) {
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             continue;
@@ -130,19 +158,29 @@ const FAMILY_HEADER: usize = 4;
 
 /// Names of the nf_tables tables in this network namespace.
 fn tables() -> Result<Vec<String>> {
-    let socket =
-        socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkNetFilter)
-            .context("opening a netlink socket")?;
+    let socket = socket(
+        AddressFamily::Netlink,
+        SockType::Raw,
+        SockFlag::SOCK_CLOEXEC,
+        SockProtocol::NetlinkNetFilter,
+    )
+    .context("opening a netlink socket")?;
     let mut request = Vec::new();
     request.extend_from_slice(&20u32.to_ne_bytes());
     request.extend_from_slice(&NFT_MSG_GETTABLE.to_ne_bytes());
     request.extend_from_slice(&NLM_F_REQUEST_DUMP.to_ne_bytes());
     request.extend_from_slice(&[0; 12]);
-    sendto(socket.as_raw_fd(), &request, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
+    sendto(
+        socket.as_raw_fd(),
+        &request,
+        &NetlinkAddr::new(0, 0),
+        MsgFlags::empty(),
+    )?;
     let mut names = Vec::new();
     let mut buffer = vec![0; 64 * 1024];
     loop {
-        let length = recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty()).context("listing tables")?;
+        let length =
+            recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty()).context("listing tables")?;
         let mut rest = buffer.get(..length).unwrap_or_default();
         while let Some((kind, message, next)) = first_message(rest) {
             match kind {
@@ -172,7 +210,11 @@ fn table_name(mut attributes: &[u8]) -> Option<String> {
         let length = usize::from(u16::from_ne_bytes([header[0], header[1]]));
         if u16::from_ne_bytes([header[2], header[3]]) == NFTA_TABLE_NAME {
             let name = attributes.get(4..length)?;
-            return Some(String::from_utf8_lossy(name).trim_end_matches('\0').to_owned());
+            return Some(
+                String::from_utf8_lossy(name)
+                    .trim_end_matches('\0')
+                    .to_owned(),
+            );
         }
         attributes = attributes.get(length.next_multiple_of(4).max(4)..)?;
     }

@@ -43,7 +43,12 @@ pub fn boot_machines<const N: usize>(flags: &str) -> Result<[Machine; N]> {
     Ok(std::array::from_fn(|index| {
         let name = lab::lan_host(index + 1);
         let disk = lab.folder(&name).join("data").display().to_string();
-        Machine { name, address: lab::lan_address(index as u8 + 1), disk, lab: lab.clone() }
+        Machine {
+            name,
+            address: lab::lan_address(index as u8 + 1),
+            disk,
+            lab: lab.clone(),
+        }
     }))
 }
 
@@ -72,7 +77,11 @@ impl Machine {
     /// If the kernel rejects the change.
     pub fn renumber(&mut self) -> Result<()> {
         self.lab.command(&["renumber", &self.name])?;
-        self.address = self.lab.location(&self.name)?.address.context("the host has no IPv4 address")?;
+        self.address = self
+            .lab
+            .location(&self.name)?
+            .address
+            .context("the host has no IPv4 address")?;
         Ok(())
     }
 
@@ -98,7 +107,9 @@ impl Machine {
     /// # Errors
     /// If the machines were booted without `--clocks`.
     pub fn set_clock(&self, offset: i64) -> Result<()> {
-        self.lab.command(&["clock", &self.name, &offset.to_string()]).map(drop)
+        self.lab
+            .command(&["clock", &self.name, &offset.to_string()])
+            .map(drop)
     }
 
     /// Gives the machine a copy of the binary on its disk, which its units then run. An upgrade replaces that file.
@@ -121,8 +132,11 @@ impl Machine {
     pub fn start(&self, unit: &str, flags: &str) -> Result<()> {
         let disk = &self.disk;
         // The copy of `install_binary` takes precedence.
-        let script = format!("PATH={disk}/bin:$PATH; exec orlop {unit} --data-dir {disk}/{unit} {flags}");
-        self.lab.command(&["supervise", &self.name, unit, "sh", "-c", &script]).map(drop)
+        let script =
+            format!("PATH={disk}/bin:$PATH; exec orlop {unit} --data-dir {disk}/{unit} {flags}");
+        self.lab
+            .command(&["supervise", &self.name, unit, "sh", "-c", &script])
+            .map(drop)
     }
 
     /// Stops a unit permanently, and waits for its exit.
@@ -139,7 +153,10 @@ impl Machine {
     /// If the unit is not running.
     pub fn pid(&self, unit: &str) -> Result<u32> {
         let file = self.lab.folder(&self.name).join(format!("{unit}.pid"));
-        Ok(fs::read_to_string(file).with_context(|| format!("{unit} is not running"))?.trim().parse()?)
+        Ok(fs::read_to_string(file)
+            .with_context(|| format!("{unit} is not running"))?
+            .trim()
+            .parse()?)
     }
 
     /// Sends a signal, such as `TERM`, to the process of a unit. It is restarted a second after its exit.
@@ -147,12 +164,14 @@ impl Machine {
     /// # Errors
     /// If the unit is not running.
     pub fn signal(&self, unit: &str, signal: &str) -> Result<()> {
-        self.shell(&format!("kill -{signal} {}", self.pid(unit)?)).map(drop)
+        self.shell(&format!("kill -{signal} {}", self.pid(unit)?))
+            .map(drop)
     }
 
     /// Returns the output of a unit, of all boots. It is empty before the first start.
     pub fn log(&self, unit: &str) -> String {
-        fs::read_to_string(self.lab.folder(&self.name).join(format!("{unit}.log"))).unwrap_or_default()
+        fs::read_to_string(self.lab.folder(&self.name).join(format!("{unit}.log")))
+            .unwrap_or_default()
     }
 
     /// Runs `orlop` with `arguments`, as the administrator of this machine's server. See [`scale_timeouts`].
@@ -160,8 +179,11 @@ impl Machine {
     /// # Errors
     /// If the machine is off.
     pub fn orlop(&self, arguments: &str) -> Result<Output> {
-        let script =
-            format!("KUBECONFIG={}/server/kubeconfig orlop {}", self.disk, scale_timeouts(arguments));
+        let script = format!(
+            "KUBECONFIG={}/server/kubeconfig orlop {}",
+            self.disk,
+            scale_timeouts(arguments)
+        );
         self.lab.output(&self.name, &["sh", "-ec", &script])
     }
 
@@ -170,7 +192,9 @@ impl Machine {
     /// # Errors
     /// If it fails; contains its output.
     pub fn orlop_ok(&self, arguments: &str) -> Result<String> {
-        Ok(lab::stdout_of(arguments, self.orlop(arguments)?)?.trim().to_owned())
+        Ok(lab::stdout_of(arguments, self.orlop(arguments)?)?
+            .trim()
+            .to_owned())
     }
 
     /// Runs a shell script on the machine, and returns its standard output.
@@ -203,6 +227,8 @@ impl Stall {
     /// # Errors
     /// If the file system cannot be thawed.
     pub fn wait(self) -> Result<()> {
-        self.0.join().map_err(|_| anyhow!("the thread that thaws the disk panicked"))?
+        self.0
+            .join()
+            .map_err(|_| anyhow!("the thread that thaws the disk panicked"))?
     }
 }

@@ -5,7 +5,9 @@ use serde_json::json;
 /// A workload `web` of the given kind, which runs the demo web server, and a Service for it. `replicas` is `None` for a
 /// DaemonSet.
 pub fn web(kind: &str, replicas: Option<u32>) -> String {
-    let replicas = replicas.map(|count| format!("\n  replicas: {count}")).unwrap_or_default();
+    let replicas = replicas
+        .map(|count| format!("\n  replicas: {count}"))
+        .unwrap_or_default();
     format!(
         r#"
 apiVersion: apps/v1

@@ -55,8 +55,14 @@ impl TestHosts {
     /// If the network cannot be set up.
     pub fn connect(count: usize) -> Result<TestHosts> {
         let lab = Arc::new(Lab::lan(count, "")?);
-        let namespaces = (1..=count).map(|host| lab.netns(&lan_host(host))).collect::<Result<_>>()?;
-        Ok(TestHosts { lab, namespaces, slow_disks: false })
+        let namespaces = (1..=count)
+            .map(|host| lab.netns(&lan_host(host)))
+            .collect::<Result<_>>()?;
+        Ok(TestHosts {
+            lab,
+            namespaces,
+            slow_disks: false,
+        })
     }
 
     /// Gives each process that is started later a disk that can be slowed down. Needs a C compiler.
@@ -75,7 +81,13 @@ impl TestHosts {
     /// # Errors
     /// Without [`TestHosts::with_slow_disks`].
     pub fn set_sync_delay(&self, host: usize, delay: Duration) -> Result<()> {
-        self.lab.command(&["sync-delay", &lan_host(host), &delay.as_millis().to_string()]).map(drop)
+        self.lab
+            .command(&[
+                "sync-delay",
+                &lan_host(host),
+                &delay.as_millis().to_string(),
+            ])
+            .map(drop)
     }
 
     /// Returns the number of syncs on a host that were delayed so far.
@@ -83,7 +95,11 @@ impl TestHosts {
     /// # Errors
     /// Without [`TestHosts::with_slow_disks`].
     pub fn delayed_syncs(&self, host: usize) -> Result<u64> {
-        Ok(self.lab.command(&["delayed-syncs", &lan_host(host)])?.trim().parse()?)
+        Ok(self
+            .lab
+            .command(&["delayed-syncs", &lan_host(host)])?
+            .trim()
+            .parse()?)
     }
 
     /// Runs a shell script on a host.
@@ -109,7 +125,9 @@ impl TestHosts {
     /// # Errors
     /// If the kernel rejects the change.
     pub fn set_link(&self, host: usize, up: bool) -> Result<()> {
-        self.lab.command(&["link", &lan_host(host), if up { "up" } else { "down" }]).map(drop)
+        self.lab
+            .command(&["link", &lan_host(host), if up { "up" } else { "down" }])
+            .map(drop)
     }
 
     /// Runs `orlop` on a host and waits until it exits. See [`scale_timeouts`] for `--timeout=`.
@@ -117,7 +135,10 @@ impl TestHosts {
     /// # Errors
     /// If it cannot be started.
     pub fn orlop(&self, host: usize, arguments: &[&str]) -> Result<std::process::Output> {
-        let arguments: Vec<_> = arguments.iter().map(|argument| scale_timeouts(argument)).collect();
+        let arguments: Vec<_> = arguments
+            .iter()
+            .map(|argument| scale_timeouts(argument))
+            .collect();
         let mut words = vec!["orlop"];
         words.extend(arguments.iter().map(String::as_str));
         self.lab.output(&lan_host(host), &words)
@@ -129,7 +150,11 @@ impl TestHosts {
     /// If it fails; contains its standard error.
     pub fn orlop_ok(&self, host: usize, arguments: &[&str]) -> Result<String> {
         let output = self.orlop(host, arguments)?;
-        Ok(lab::stdout_of(&format!("orlop {}", arguments.join(" ")), output)?.trim().to_owned())
+        Ok(
+            lab::stdout_of(&format!("orlop {}", arguments.join(" ")), output)?
+                .trim()
+                .to_owned(),
+        )
     }
 
     /// Starts `orlop` on a host. Its output goes to a file beside the data directory of `name`.
@@ -141,12 +166,25 @@ impl TestHosts {
         let file = File::options().create(true).append(true).open(&output)?;
 
         let host = lan_host(host);
-        let wrapper =
-            if self.slow_disks { self.lab.command(&["sync-wrapper", &host])? } else { String::new() };
-        let words: Vec<&str> = wrapper.lines().chain(["orlop"]).chain(arguments.iter().copied()).collect();
+        let wrapper = if self.slow_disks {
+            self.lab.command(&["sync-wrapper", &host])?
+        } else {
+            String::new()
+        };
+        let words: Vec<&str> = wrapper
+            .lines()
+            .chain(["orlop"])
+            .chain(arguments.iter().copied())
+            .collect();
 
-        let child = self.lab.spawn(&host, &words, file.try_clone()?.into(), file.into())?;
-        Ok(Process { child: Some(child), output, _lab: self.lab.clone() })
+        let child = self
+            .lab
+            .spawn(&host, &words, file.try_clone()?.into(), file.into())?;
+        Ok(Process {
+            child: Some(child),
+            output,
+            _lab: self.lab.clone(),
+        })
     }
 
     /// Starts a server: the first one of a cluster, or with `join` (`HOST:PORT` and a token) another one.
@@ -155,7 +193,9 @@ impl TestHosts {
     /// If it does not become ready.
     pub fn server(&self, host: usize, name: &str, join: Option<(&str, &str)>) -> Result<Process> {
         match join {
-            Some((server, token)) => self.server_with(host, name, &["--join", server, "--token", token]),
+            Some((server, token)) => {
+                self.server_with(host, name, &["--join", server, "--token", token])
+            }
             None => self.server_with(host, name, &[]),
         }
     }
@@ -166,14 +206,25 @@ impl TestHosts {
     /// If it does not become ready.
     pub fn server_with(&self, host: usize, name: &str, flags: &[&str]) -> Result<Process> {
         let dir = self.data_dir(name).to_string_lossy().into_owned();
-        let mut arguments = vec!["server", "--disable-agent", "--name", name, "--data-dir", &dir];
+        let mut arguments = vec![
+            "server",
+            "--disable-agent",
+            "--name",
+            name,
+            "--data-dir",
+            &dir,
+        ];
         arguments.extend(flags);
         let mut process = self.start(host, name, &arguments)?;
         // The output file may contain lines of earlier starts.
         let earlier_starts = process.output().matches("is ready at").count();
         eventually("the server is ready", || {
             process.check_running()?;
-            ensure!(process.output().matches("is ready at").count() > earlier_starts, "{}", process.output());
+            ensure!(
+                process.output().matches("is ready at").count() > earlier_starts,
+                "{}",
+                process.output()
+            );
             Ok(())
         })?;
         Ok(process)
@@ -205,9 +256,20 @@ impl TestHosts {
     pub fn kubeconfig_of(&self, host: usize, name: &str, user: &str) -> Result<PathBuf> {
         let dir = self.data_dir(name).to_string_lossy().into_owned();
         let server = format!("https://{}:{PORT}", self.address(host));
-        let arguments = ["kubeconfig", "--client-name", user, "--data-dir", &dir, "--server", &server];
+        let arguments = [
+            "kubeconfig",
+            "--client-name",
+            user,
+            "--data-dir",
+            &dir,
+            "--server",
+            &server,
+        ];
         let text = self.orlop_ok(host, &arguments)?;
-        let path = self.lab.shared().join(format!("{}.kubeconfig", user.replace(':', "-")));
+        let path = self
+            .lab
+            .shared()
+            .join(format!("{}.kubeconfig", user.replace(':', "-")));
         std::fs::write(&path, text)?;
         Ok(path)
     }
@@ -219,7 +281,10 @@ impl TestHosts {
     pub fn kubeconfig(&self, host: usize, name: &str) -> Result<PathBuf> {
         let text = std::fs::read_to_string(self.data_dir(name).join("kubeconfig"))?;
         let path = self.lab.shared().join(format!("{name}.kubeconfig"));
-        std::fs::write(&path, text.replace("127.0.0.1", &self.address(host).to_string()))?;
+        std::fs::write(
+            &path,
+            text.replace("127.0.0.1", &self.address(host).to_string()),
+        )?;
         Ok(path)
     }
 
@@ -258,8 +323,12 @@ impl Process {
     /// # Errors
     /// If the process has exited.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        let child = self.child.as_ref().context("the process was already stopped")?;
-        kill(Pid::from_raw(i32::try_from(child.id())?), signal).with_context(|| format!("sending {signal}"))
+        let child = self
+            .child
+            .as_ref()
+            .context("the process was already stopped")?;
+        kill(Pid::from_raw(i32::try_from(child.id())?), signal)
+            .with_context(|| format!("sending {signal}"))
     }
 
     /// Checks that the process is running.
@@ -267,7 +336,10 @@ impl Process {
     /// # Errors
     /// If it has exited; contains its output.
     pub fn check_running(&mut self) -> Result<()> {
-        let child = self.child.as_mut().context("the process was already stopped")?;
+        let child = self
+            .child
+            .as_mut()
+            .context("the process was already stopped")?;
         match child.try_wait()? {
             None => Ok(()),
             Some(status) => bail!("the process exited with {status}: {}", self.output()),
@@ -279,14 +351,21 @@ impl Process {
     /// # Errors
     /// If it does not exit in time.
     pub fn wait_for_exit(&mut self) -> Result<ExitStatus> {
-        let mut child = self.child.take().context("the process was already stopped")?;
+        let mut child = self
+            .child
+            .take()
+            .context("the process was already stopped")?;
         if let Some(status) = cluster::wait_for_exit(&mut child, STOP_TIMEOUT)? {
             return Ok(status);
         }
 
         child.kill()?;
         child.wait()?;
-        bail!("the process did not exit within {} s: {}", scaled(STOP_TIMEOUT).as_secs(), self.output())
+        bail!(
+            "the process did not exit within {} s: {}",
+            scaled(STOP_TIMEOUT).as_secs(),
+            self.output()
+        )
     }
 
     /// Stops the process with a signal.
@@ -296,7 +375,11 @@ impl Process {
     pub fn stop(mut self, signal: Signal) -> Result<()> {
         self.signal(signal)?;
         let status = self.wait_for_exit()?;
-        ensure!(status.success(), "the process exited with {status}: {}", self.output());
+        ensure!(
+            status.success(),
+            "the process exited with {status}: {}",
+            self.output()
+        );
         Ok(())
     }
 

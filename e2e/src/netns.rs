@@ -33,7 +33,9 @@ pub fn within<T: Send + 'static>(
         setns(&namespace, CloneFlags::CLONE_NEWNET).context("entering a network namespace")?;
         inside()
     });
-    thread.join().map_err(|_| anyhow!("the thread in the network namespace panicked"))?
+    thread
+        .join()
+        .map_err(|_| anyhow!("the thread in the network namespace panicked"))?
 }
 
 /// Adds (`blocked`) or removes a blackhole route for an address in this thread's network namespace.
@@ -43,7 +45,9 @@ pub fn within<T: Send + 'static>(
 pub fn blackhole(address: Ipv4Addr, blocked: bool) -> Result<()> {
     use rtnetlink::RouteMessageBuilder;
     use rtnetlink::packet_route::route::RouteType;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     runtime.block_on(async {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         tokio::spawn(connection);
@@ -71,9 +75,15 @@ pub fn get(address: Ipv4Addr, port: u16, path: &str) -> Result<String> {
 ///
 /// # Errors
 /// If there is no response.
-pub fn get_within(read_timeout: Duration, address: Ipv4Addr, port: u16, path: &str) -> Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), scaled(CONNECT_TIMEOUT))
-        .with_context(|| format!("connecting to {address}:{port}"))?;
+pub fn get_within(
+    read_timeout: Duration,
+    address: Ipv4Addr,
+    port: u16,
+    path: &str,
+) -> Result<String> {
+    let mut stream =
+        TcpStream::connect_timeout(&SocketAddr::from((address, port)), scaled(CONNECT_TIMEOUT))
+            .with_context(|| format!("connecting to {address}:{port}"))?;
     stream.set_read_timeout(Some(read_timeout))?;
     stream.write_all(
         format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n").as_bytes(),
@@ -93,8 +103,14 @@ pub fn get_within(read_timeout: Duration, address: Ipv4Addr, port: u16, path: &s
 /// Whether a response with a Content-Length is complete. Some servers ignore `Connection: close`.
 fn is_complete(response: &[u8]) -> bool {
     let text = String::from_utf8_lossy(response).to_ascii_lowercase();
-    let Some((head, _)) = text.split_once("\r\n\r\n") else { return false };
-    let length =
-        head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse::<usize>().ok());
+    let Some((head, _)) = text.split_once("\r\n\r\n") else {
+        return false;
+    };
+    let length = head.lines().find_map(|line| {
+        line.strip_prefix("content-length:")?
+            .trim()
+            .parse::<usize>()
+            .ok()
+    });
     length.is_some_and(|length| response.len() >= head.len() + 4 + length)
 }

@@ -46,11 +46,16 @@ fn run(words: &[&str]) -> Result<u8> {
         ["echo", words @ ..] => println!("{}", words.join(" ")),
         ["warn", words @ ..] => eprintln!("{}", words.join(" ")),
         ["env", names @ ..] => {
-            names.iter().for_each(|name| println!("{name}={}", std::env::var(name).unwrap_or_default()));
+            names
+                .iter()
+                .for_each(|name| println!("{name}={}", std::env::var(name).unwrap_or_default()));
         }
         ["cat", paths @ ..] => {
             for path in paths {
-                print!("{}", std::fs::read_to_string(path).with_context(|| format!("reading {path}"))?);
+                print!(
+                    "{}",
+                    std::fs::read_to_string(path).with_context(|| format!("reading {path}"))?
+                );
             }
         }
         ["write", path, words @ ..] => std::fs::write(path, words.join(" "))?,
@@ -75,7 +80,13 @@ fn run(words: &[&str]) -> Result<u8> {
         ["remove", path] => std::fs::remove_file(path)?,
         ["bind", source, target] => {
             std::fs::create_dir_all(target)?;
-            mount(Some(*source), *target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+            mount(
+                Some(*source),
+                *target,
+                None::<&str>,
+                MsFlags::MS_BIND,
+                None::<&str>,
+            )?;
         }
         ["maps"] => print!("{}", std::fs::read_to_string("/proc/self/maps")?),
         ["exit", code] => return Ok(code.parse()?),
@@ -92,12 +103,18 @@ fn run(words: &[&str]) -> Result<u8> {
             }
         }
         ["resolve", name] => println!("{}", resolve(name)?.join(" ")),
-        ["send", address, text] => drop(UdpSocket::bind("0.0.0.0:0")?.send_to(text.as_bytes(), address)?),
-        ["connect", address, seconds] => return Ok(u8::from(!can_connect(address, seconds.parse()?)?)),
+        ["send", address, text] => {
+            drop(UdpSocket::bind("0.0.0.0:0")?.send_to(text.as_bytes(), address)?)
+        }
+        ["connect", address, seconds] => {
+            return Ok(u8::from(!can_connect(address, seconds.parse()?)?));
+        }
         ["fetch", url] => print!("{}", fetch(url)?),
         ["api", host, path] => {
             let api = RawClient::new(host, 443, &std::fs::read(CA_FILE)?, None)?;
-            let response = api.with_token(std::fs::read_to_string(TOKEN_FILE)?.trim()).get(path)?;
+            let response = api
+                .with_token(std::fs::read_to_string(TOKEN_FILE)?.trim())
+                .get(path)?;
             println!("{} {}", response.status, response.text());
         }
         ["tar", "cf", "-", path] => pack(path)?,
@@ -122,14 +139,20 @@ fn await_sigterm() -> Result<()> {
 
 /// Returns the addresses of a name, sorted.
 fn resolve(name: &str) -> Result<Vec<String>> {
-    let mut found: Vec<String> = (name, 0).to_socket_addrs()?.map(|one| one.ip().to_string()).collect();
+    let mut found: Vec<String> = (name, 0)
+        .to_socket_addrs()?
+        .map(|one| one.ip().to_string())
+        .collect();
     found.sort();
     found.dedup();
     Ok(found)
 }
 
 fn can_connect(address: &str, seconds: u64) -> Result<bool> {
-    let address = address.to_socket_addrs()?.next().with_context(|| format!("{address} has no address"))?;
+    let address = address
+        .to_socket_addrs()?
+        .next()
+        .with_context(|| format!("{address} has no address"))?;
     Ok(TcpStream::connect_timeout(&address, Duration::from_secs(seconds)).is_ok())
 }
 
@@ -137,7 +160,9 @@ fn can_connect(address: &str, seconds: u64) -> Result<bool> {
 fn exhaust(path: &str) -> Result<u64> {
     let mut file = std::fs::File::create(path)?;
     match std::io::copy(&mut std::io::repeat(1).take(1 << 30), &mut file) {
-        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(file.stream_position()?),
+        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+            Ok(file.stream_position()?)
+        }
         other => bail!("{path} did not become full: {other:?}"),
     }
 }
@@ -146,7 +171,10 @@ fn exhaust(path: &str) -> Result<u64> {
 fn pack(path: &str) -> Result<()> {
     let mut archive = tar::Builder::new(std::io::stdout().lock());
     let name = path.trim_start_matches('/');
-    match std::fs::metadata(path).with_context(|| format!("reading {path}"))?.is_dir() {
+    match std::fs::metadata(path)
+        .with_context(|| format!("reading {path}"))?
+        .is_dir()
+    {
         true => archive.append_dir_all(name, path)?,
         false => archive.append_path_with_name(path, name)?,
     }
@@ -157,22 +185,36 @@ fn pack(path: &str) -> Result<()> {
 fn fetch(url: &str) -> Result<String> {
     let rest = url.strip_prefix("http://").context("not an http URL")?;
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let host = if host.contains(':') { host.to_owned() } else { format!("{host}:80") };
-    let address = host.to_socket_addrs()?.next().with_context(|| format!("{host} has no address"))?;
+    let host = if host.contains(':') {
+        host.to_owned()
+    } else {
+        format!("{host}:80")
+    };
+    let address = host
+        .to_socket_addrs()?
+        .next()
+        .with_context(|| format!("{host} has no address"))?;
     let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)
         .with_context(|| format!("connecting to {address}"))?;
     stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
-    write!(stream, "GET /{path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n")?;
+    write!(
+        stream,
+        "GET /{path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n"
+    )?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
-    let (_, body) = response.split_once("\r\n\r\n").ok_or_else(|| anyhow!("incomplete response"))?;
+    let (_, body) = response
+        .split_once("\r\n\r\n")
+        .ok_or_else(|| anyhow!("incomplete response"))?;
     Ok(body.to_owned())
 }
 
 /// Web server that responds with the pod's name and the client's IP address. `/healthy` returns 503 while the file
 /// `/tmp/sick` exists.
 fn serve(address: &str, port: u16) -> Result<()> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname")?.trim().to_owned();
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname")?
+        .trim()
+        .to_owned();
     let listener = TcpListener::bind((address, port))?;
     println!("{name} listens on {port}");
     for stream in listener.incoming() {
@@ -192,8 +234,16 @@ fn respond(mut stream: TcpStream, name: &str) -> Result<()> {
         line.clear();
     }
     let sick = request_line.contains("/healthy") && std::path::Path::new("/tmp/sick").exists();
-    let status = if sick { "503 Service Unavailable" } else { "200 OK" };
+    let status = if sick {
+        "503 Service Unavailable"
+    } else {
+        "200 OK"
+    };
     let body = format!("{name} {}\n", stream.peer_addr()?.ip());
-    write!(stream, "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len())?;
+    write!(
+        stream,
+        "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
+        body.len()
+    )?;
     Ok(())
 }

@@ -78,8 +78,10 @@ pub fn parse(text: &str) -> Result<Vec<Step>> {
         } else if line.is_empty() || line.starts_with("# ") {
             in_step = false;
         } else {
-            let step =
-                steps.last_mut().filter(|_| in_step).with_context(|| format!("line {number}: no command"))?;
+            let step = steps
+                .last_mut()
+                .filter(|_| in_step)
+                .with_context(|| format!("line {number}: no command"))?;
             match line.strip_prefix("> ").filter(|_| step.expected.is_empty()) {
                 Some(more) => step.command.extend(["\n", more]),
                 None => step.expected.push(line.to_owned()),
@@ -93,8 +95,14 @@ pub fn parse(text: &str) -> Result<Vec<Step>> {
 fn parse_command(line: usize, rest: &str) -> Result<Step> {
     let mut command = rest;
     let mut versions = ((0, 0), (u32::MAX, u32::MAX));
-    let is_range = |range: &str| range.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | '-'));
-    if let Some((range, after)) = rest.strip_prefix('(').and_then(|rest| rest.split_once(") "))
+    let is_range = |range: &str| {
+        range
+            .chars()
+            .all(|c| c.is_ascii_digit() || matches!(c, '.' | '-'))
+    };
+    if let Some((range, after)) = rest
+        .strip_prefix('(')
+        .and_then(|rest| rest.split_once(") "))
         && let Some((low, high)) = range.split_once('-').filter(|_| is_range(range))
     {
         if !low.is_empty() {
@@ -122,7 +130,9 @@ fn parse_command(line: usize, rest: &str) -> Result<Step> {
 pub fn version(text: &str) -> Result<Version> {
     let mut numbers = text.trim_start_matches('v').split('.');
     let mut next = || numbers.next().and_then(|number| number.parse().ok());
-    next().zip(next()).with_context(|| format!("{text:?} is not a version"))
+    next()
+        .zip(next())
+        .with_context(|| format!("{text:?} is not a version"))
 }
 
 /// Whether the lines `found` match the expected ones.
@@ -132,7 +142,9 @@ fn matches(expected: &[String], found: &[&str]) -> bool {
         (Some((first, rest)), _) if first == ANYTHING => {
             (0..=found.len()).any(|skipped| matches(rest, &found[skipped..]))
         }
-        (Some((first, rest)), Some((line, found))) => line_matches(first, line) && matches(rest, found),
+        (Some((first, rest)), Some((line, found))) => {
+            line_matches(first, line) && matches(rest, found)
+        }
         _ => false,
     }
 }
@@ -142,11 +154,17 @@ fn line_matches(expected: &str, found: &str) -> bool {
     let expected = normalize(expected);
     let found = normalize(found);
     let mut parts = expected.split(ANYTHING);
-    let Some(mut rest) = parts.next().and_then(|first| found.strip_prefix(first)) else { return false };
+    let Some(mut rest) = parts.next().and_then(|first| found.strip_prefix(first)) else {
+        return false;
+    };
     let parts: Vec<&str> = parts.collect();
-    let Some((last, between)) = parts.split_last() else { return rest.is_empty() };
+    let Some((last, between)) = parts.split_last() else {
+        return rest.is_empty();
+    };
     for part in between {
-        let Some(at) = rest.find(part) else { return false };
+        let Some(at) = rest.find(part) else {
+            return false;
+        };
         rest = &rest[at + part.len()..];
     }
     rest.ends_with(last)
@@ -155,8 +173,13 @@ fn line_matches(expected: &str, found: &str) -> bool {
 /// Whether a line has klog's header, such as `E1225 04:25:27.985583    3400 reflector.go:227]`.
 fn is_klog_line(line: &str) -> bool {
     line.starts_with(['I', 'W', 'E'])
-        && line.get(1..5).is_some_and(|date| date.bytes().all(|byte| byte.is_ascii_digit()))
-        && line.split_whitespace().nth(3).is_some_and(|source| source.contains(".go:"))
+        && line
+            .get(1..5)
+            .is_some_and(|date| date.bytes().all(|byte| byte.is_ascii_digit()))
+        && line
+            .split_whitespace()
+            .nth(3)
+            .is_some_and(|source| source.contains(".go:"))
 }
 
 // === impl Step ===
@@ -193,14 +216,21 @@ impl Step {
         let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
         if !output.status.success() {
             let code = output.status.code().unwrap_or(-1);
-            let newline = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+            let newline = if text.is_empty() || text.ends_with('\n') {
+                ""
+            } else {
+                "\n"
+            };
             text = format!("{text}{newline}[{code}]\n");
         }
-        let is_ignored =
-            |line: &&str| is_klog_line(line) || (!env.ignored.is_empty() && line.starts_with(env.ignored));
+        let is_ignored = |line: &&str| {
+            is_klog_line(line) || (!env.ignored.is_empty() && line.starts_with(env.ignored))
+        };
         // Transcripts cannot contain empty lines of output: an empty line ends the output.
-        let found: Vec<&str> =
-            text.lines().filter(|line| !line.trim().is_empty() && !is_ignored(line)).collect();
+        let found: Vec<&str> = text
+            .lines()
+            .filter(|line| !line.trim().is_empty() && !is_ignored(line))
+            .collect();
         if matches(&self.expected, &found) {
             return Ok(());
         }
@@ -229,7 +259,11 @@ pub fn run(text: &str, env: &TranscriptEnv<'_>) -> Result<usize> {
     }
     match failed.is_empty() {
         true => Ok(count),
-        false => Err(anyhow!("{} of {count} commands failed:\n{}", failed.len(), failed.join("\n\n"))),
+        false => Err(anyhow!(
+            "{} of {count} commands failed:\n{}",
+            failed.len(),
+            failed.join("\n\n")
+        )),
     }
 }
 
@@ -238,7 +272,12 @@ mod tests {
     use super::*;
 
     fn test_env() -> TranscriptEnv<'static> {
-        TranscriptEnv { folder: Path::new("/"), environment: &[], version: (1, 30), ignored: "remark" }
+        TranscriptEnv {
+            folder: Path::new("/"),
+            environment: &[],
+            version: (1, 30),
+            ignored: "remark",
+        }
     }
 
     #[track_caller]
@@ -264,8 +303,7 @@ mod tests {
 
     #[test]
     fn log_lines_of_client_go_are_left_out() {
-        let text =
-            "$ echo 'E1225 04:25:27.985583    3400 reflector.go:227] Failed to watch'; echo Error\nError\n";
+        let text = "$ echo 'E1225 04:25:27.985583    3400 reflector.go:227] Failed to watch'; echo Error\nError\n";
         assert_eq!(run(text, &test_env()).unwrap(), 1);
     }
 
@@ -278,20 +316,32 @@ mod tests {
     #[test]
     fn parses_transcript() {
         let steps =
-            parse("# title\n$ (1.24-) one <<'END'\n> two\n> END\nout\n\n$ eventually three\n").unwrap();
+            parse("# title\n$ (1.24-) one <<'END'\n> two\n> END\nout\n\n$ eventually three\n")
+                .unwrap();
         assert_eq!(steps[0].command, "one <<'END'\ntwo\nEND");
         assert_eq!(steps[0].expected, ["out"]);
-        assert_eq!([(1, 23), (1, 24), (1, 40)].map(|version| steps[0].is_for(version)), [false, true, true]);
+        assert_eq!(
+            [(1, 23), (1, 24), (1, 40)].map(|version| steps[0].is_for(version)),
+            [false, true, true]
+        );
         assert!(steps[1].eventually && steps[1].command == "three" && steps[1].is_for((1, 20)));
         assert!(parse("out").is_err());
-        assert_eq!(parse("$ (cd x-y; ls) | sort").unwrap()[0].command, "(cd x-y; ls) | sort");
+        assert_eq!(
+            parse("$ (cd x-y; ls) | sort").unwrap()[0].command,
+            "(cd x-y; ls) | sort"
+        );
     }
 
     #[test]
     fn runs_commands_and_reports_differences() {
         let text = "$ echo a; echo remark; echo b >&2; exit 3\na\nb\n[3]\n\n$ (-1.29) echo never\n";
         assert_eq!(run(text, &test_env()).unwrap(), 1);
-        let wrong = run("$ echo a\nb\n\n$ true\n", &test_env()).unwrap_err().to_string();
-        assert!(wrong.starts_with("1 of 2 commands failed:\nline 1: $ echo a\n--- expected\nb"), "{wrong}");
+        let wrong = run("$ echo a\nb\n\n$ true\n", &test_env())
+            .unwrap_err()
+            .to_string();
+        assert!(
+            wrong.starts_with("1 of 2 commands failed:\nline 1: $ echo a\n--- expected\nb"),
+            "{wrong}"
+        );
     }
 }

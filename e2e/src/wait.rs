@@ -22,7 +22,11 @@ pub fn eventually<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T
 ///
 /// # Errors
 /// The last error of `attempt`.
-pub fn eventually_within<T>(timeout: Duration, what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {
+pub fn eventually_within<T>(
+    timeout: Duration,
+    what: &str,
+    attempt: impl FnMut() -> Result<T>,
+) -> Result<T> {
     eventually_before(Instant::now() + scaled(timeout), what, attempt)
 }
 
@@ -44,7 +48,9 @@ pub fn eventually_before<T>(
                 return Err(error).with_context(|| format!("{what}: timed out after {seconds} s"));
             }
             // Most attempts start a process, which takes processor time from the cluster. So long waits poll less often.
-            Err(_) => std::thread::sleep((started.elapsed() / 20).clamp(MIN_INTERVAL, MAX_INTERVAL)),
+            Err(_) => {
+                std::thread::sleep((started.elapsed() / 20).clamp(MIN_INTERVAL, MAX_INTERVAL))
+            }
         }
     }
 }
@@ -84,11 +90,21 @@ mod tests {
 
     #[test]
     fn timeouts_of_commands_are_multiplied() {
-        let check = |command: &str, expected: &str| assert_eq!(multiply_timeouts(command, 3), expected);
+        let check =
+            |command: &str, expected: &str| assert_eq!(multiply_timeouts(command, 3), expected);
         check("--timeout=20s", "--timeout=60s");
         check("wait --timeout=0 pod/1", "wait --timeout=0 pod/1");
-        check("helm test --timeout 5m 2>&1", "helm test --timeout 15m 2>&1");
-        check("a\ntimeout 2 run --pod-running-timeout 1s", "a\ntimeout 6 run --pod-running-timeout 3s");
-        check("timeout -s TERM 9 get --request-timeout=1", "timeout -s TERM 9 get --request-timeout=1");
+        check(
+            "helm test --timeout 5m 2>&1",
+            "helm test --timeout 15m 2>&1",
+        );
+        check(
+            "a\ntimeout 2 run --pod-running-timeout 1s",
+            "a\ntimeout 6 run --pod-running-timeout 3s",
+        );
+        check(
+            "timeout -s TERM 9 get --request-timeout=1",
+            "timeout -s TERM 9 get --request-timeout=1",
+        );
     }
 }

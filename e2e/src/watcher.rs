@@ -56,12 +56,20 @@ impl Watcher {
             Ok(())
         });
         self.stop.store(true, Ordering::Relaxed);
-        let events = self.thread.join().map_err(|_| anyhow::anyhow!("the watcher panicked"))??;
+        let events = self
+            .thread
+            .join()
+            .map_err(|_| anyhow::anyhow!("the watcher panicked"))??;
         reached.map(|()| events)
     }
 }
 
-fn watch_all(servers: &[RawClient], path: &str, last: &AtomicU64, stop: &AtomicBool) -> Result<WatchEvents> {
+fn watch_all(
+    servers: &[RawClient],
+    path: &str,
+    last: &AtomicU64,
+    stop: &AtomicBool,
+) -> Result<WatchEvents> {
     let mut events = Vec::new();
     for server in servers.iter().cycle() {
         if stop.load(Ordering::Relaxed) {
@@ -100,7 +108,11 @@ fn watch_server(
     let mut stream = server.open(scaled(READ_TIMEOUT))?;
     let from = last.load(Ordering::Relaxed);
     let request = format!("{path}?watch=true&allowWatchBookmarks=true&resourceVersion={from}");
-    stream.write_all(server.head("GET", &request, "application/json", 0).as_bytes())?;
+    stream.write_all(
+        server
+            .head("GET", &request, "application/json", 0)
+            .as_bytes(),
+    )?;
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
     reader.read_line(&mut line)?;
@@ -114,7 +126,9 @@ fn watch_server(
         partial.extend_from_slice(&chunk);
         // Only events are JSON objects; HTTP headers and chunk sizes are lines too.
         let text = std::mem::take(&mut partial);
-        let Ok(event) = serde_json::from_slice::<Value>(text.trim_ascii()) else { continue };
+        let Ok(event) = serde_json::from_slice::<Value>(text.trim_ascii()) else {
+            continue;
+        };
         if event.is_object() {
             record_event(&event, last, events)?;
         }
@@ -129,18 +143,29 @@ fn record_event(event: &Value, last: &AtomicU64, events: &mut WatchEvents) -> Re
     if kind == "ERROR" {
         return Err(Contradiction(format!("the watch failed: {event}")).into());
     }
-    let revision: u64 = metadata["resourceVersion"].as_str().context("no resourceVersion")?.parse()?;
+    let revision: u64 = metadata["resourceVersion"]
+        .as_str()
+        .context("no resourceVersion")?
+        .parse()?;
     if kind == "BOOKMARK" {
         if revision < previous {
-            return Err(Contradiction(format!("bookmark with revision {revision} after {previous}")).into());
+            return Err(Contradiction(format!(
+                "bookmark with revision {revision} after {previous}"
+            ))
+            .into());
         }
     } else {
         if revision <= previous {
-            return Err(
-                Contradiction(format!("event with revision {revision} after {previous}: {event}")).into()
-            );
+            return Err(Contradiction(format!(
+                "event with revision {revision} after {previous}: {event}"
+            ))
+            .into());
         }
-        events.push((revision, kind.to_owned(), metadata["name"].as_str().unwrap_or_default().to_owned()));
+        events.push((
+            revision,
+            kind.to_owned(),
+            metadata["name"].as_str().unwrap_or_default().to_owned(),
+        ));
     }
     last.store(revision, Ordering::Relaxed);
     Ok(())

@@ -73,10 +73,16 @@ pub fn main() -> ExitCode {
     ));
     tests.extend(chart_tests());
     tests.extend(python_tests());
-    tests.push(harness::test("node_client", &[KUBECTL, NODE, NODE_CLIENT], node_client));
-    tests.push(harness::test("kube_rs_runs_a_controller", &[KUBECTL], || {
-        kube_rs::test(&shared()?.cluster.kubeconfig())
-    }));
+    tests.push(harness::test(
+        "node_client",
+        &[KUBECTL, NODE, NODE_CLIENT],
+        node_client,
+    ));
+    tests.push(harness::test(
+        "kube_rs_runs_a_controller",
+        &[KUBECTL],
+        || kube_rs::test(&shared()?.cluster.kubeconfig()),
+    ));
     let status = harness::run(Threads::Default(THREADS), tests);
     if let Some(Ok(shared)) = SHARED.get()
         && let Err(error) = shared.cluster.stop(Signal::SIGTERM)
@@ -88,7 +94,10 @@ pub fn main() -> ExitCode {
 }
 
 fn transcripts(folder: &str) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(Path::new(SOURCES).join(folder)).into_iter().flatten().flatten();
+    let entries = std::fs::read_dir(Path::new(SOURCES).join(folder))
+        .into_iter()
+        .flatten()
+        .flatten();
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     files.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
     files.sort();
@@ -96,23 +105,33 @@ fn transcripts(folder: &str) -> Vec<PathBuf> {
 }
 
 fn name_of(file: &Path) -> String {
-    file.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default()
+    file.file_stem()
+        .map(|stem| stem.to_string_lossy().into_owned())
+        .unwrap_or_default()
 }
 
 fn kubectl_tests() -> Vec<Test> {
     let mut kubectls = kubectl::oldest_and_newest(&[clients_dir().join("bin/kubectl")]);
-    kubectls.retain(|(version, _)| !UNSUPPORTED_VERSIONS.iter().any(|range| range.contains(version)));
+    kubectls.retain(|(version, _)| {
+        !UNSUPPORTED_VERSIONS
+            .iter()
+            .any(|range| range.contains(version))
+    });
     let mut tests = Vec::new();
     for file in transcripts("kubectl") {
         for (version, program) in kubectls.clone() {
             let name = format!("kubectl_{}_{}_{}", version.0, version.1, name_of(&file));
             let file = file.clone();
-            tests.push(harness::test(&name, &[KUBECTL, BASH, CURL, OPENSSL], move || {
-                run_transcript(&file, version, &[("kubectl", &program)])
-            }));
+            tests.push(harness::test(
+                &name,
+                &[KUBECTL, BASH, CURL, OPENSSL],
+                move || run_transcript(&file, version, &[("kubectl", &program)]),
+            ));
         }
         if kubectls.is_empty() {
-            let test = harness::test(&format!("kubectl_{}", name_of(&file)), &[], || bail!(NO_KUBECTL));
+            let test = harness::test(&format!("kubectl_{}", name_of(&file)), &[], || {
+                bail!(NO_KUBECTL)
+            });
             tests.push(test.ignored(NO_KUBECTL));
         }
     }
@@ -121,40 +140,65 @@ fn kubectl_tests() -> Vec<Test> {
 
 fn orlop_tests() -> Vec<Test> {
     let test = |file: PathBuf| {
-        harness::test(&format!("orlop_{}", name_of(&file)), &[KUBECTL, BASH, CURL, OPENSSL], move || {
-            // These transcripts have no commands for certain versions of kubectl.
-            run_transcript(&file, (0, 0), &[("orlop", e2e::binary::path()?)])
-        })
+        harness::test(
+            &format!("orlop_{}", name_of(&file)),
+            &[KUBECTL, BASH, CURL, OPENSSL],
+            move || {
+                // These transcripts have no commands for certain versions of kubectl.
+                run_transcript(&file, (0, 0), &[("orlop", e2e::binary::path()?)])
+            },
+        )
     };
     transcripts("orlop").into_iter().map(test).collect()
 }
 
 fn chart_tests() -> Vec<Test> {
     let test = |file: PathBuf| {
-        harness::test(&format!("helm_{}", name_of(&file)), &[KUBECTL, HELM, BASH], move || {
-            let helm = clients_dir().join("bin/helm");
-            let kubectl = clients_dir().join("bin/kubectl");
-            run_transcript(&file, kubectl::version_of(&kubectl)?, &[("helm", &helm), ("kubectl", &kubectl)])
-        })
+        harness::test(
+            &format!("helm_{}", name_of(&file)),
+            &[KUBECTL, HELM, BASH],
+            move || {
+                let helm = clients_dir().join("bin/helm");
+                let kubectl = clients_dir().join("bin/kubectl");
+                run_transcript(
+                    &file,
+                    kubectl::version_of(&kubectl)?,
+                    &[("helm", &helm), ("kubectl", &kubectl)],
+                )
+            },
+        )
     };
     transcripts("helm").into_iter().map(test).collect()
 }
 
 fn python_tests() -> [Test; 4] {
-    ["official", "kr8s_client", "lightkube_client", "operator_kopf"].map(|script| {
-        harness::test(&format!("python_{script}"), &[KUBECTL, PYTHON_CLIENTS], move || {
-            let folder = Path::new(SOURCES).join("python");
-            let mut command = Command::new(clients_dir().join("python/bin/python"));
-            command.arg(folder.join(format!("{script}.py"))).env("PYTHONDONTWRITEBYTECODE", "1");
-            run_script(command)
-        })
+    [
+        "official",
+        "kr8s_client",
+        "lightkube_client",
+        "operator_kopf",
+    ]
+    .map(|script| {
+        harness::test(
+            &format!("python_{script}"),
+            &[KUBECTL, PYTHON_CLIENTS],
+            move || {
+                let folder = Path::new(SOURCES).join("python");
+                let mut command = Command::new(clients_dir().join("python/bin/python"));
+                command
+                    .arg(folder.join(format!("{script}.py")))
+                    .env("PYTHONDONTWRITEBYTECODE", "1");
+                run_script(command)
+            },
+        )
     })
 }
 
 fn node_client() -> Result<()> {
     // Node.js searches for modules beside the script.
     let script = clients_dir().join("node/client.mjs");
-    std::fs::copy(Path::new(SOURCES).join("node/client.mjs"), &script).context("copying the script")?;
+    std::fs::copy(Path::new(SOURCES).join("node/client.mjs"), &script)
+        .context("copying the script")?;
     let mut command = Command::new("node");
     command.arg(script);
     run_script(command)
@@ -184,8 +228,16 @@ fn run_transcript(file: &Path, version: Version, programs: &[(&str, &Path)]) -> 
     }
     let admin = Kubectl::new(&kubeconfig, folder.path())?;
     admin.create_namespace(&namespace)?;
-    admin.ok(&["config", "set-context", "--current", &format!("--namespace={namespace}")])?;
-    let path = format!("{}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", bin.display());
+    admin.ok(&[
+        "config",
+        "set-context",
+        "--current",
+        &format!("--namespace={namespace}"),
+    ])?;
+    let path = format!(
+        "{}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+        bin.display()
+    );
     let environment = [
         ("PATH", path),
         ("HOME", folder.path().display().to_string()),
@@ -194,8 +246,12 @@ fn run_transcript(file: &Path, version: Version, programs: &[(&str, &Path)]) -> 
         ("DATA_DIR", shared.dir.data_dir().display().to_string()),
         ("LC_ALL", "C.UTF-8".to_owned()),
     ];
-    let env =
-        TranscriptEnv { folder: &work, environment: &environment, version, ignored: STORAGE_ONLY_WARNING };
+    let env = TranscriptEnv {
+        folder: &work,
+        environment: &environment,
+        version,
+        ignored: STORAGE_ONLY_WARNING,
+    };
     let result = transcript::run(&std::fs::read_to_string(file)?, &env);
     admin.ok(&["delete", "namespace", &namespace, "--wait=false"])?;
     result.map(drop)
@@ -236,12 +292,21 @@ impl Shared {
         let dir = ClusterDir::new(2)?;
         let cluster = dir.start()?;
         cluster.load_tool(Path::new(env!("CARGO_BIN_EXE_e2e-tool")))?;
-        cluster.kubectl()?.namespaced("kube-system").apply(IMAGE_USER)?;
-        Ok(Shared { dir, cluster, transcript_locks: Mutex::default() })
+        cluster
+            .kubectl()?
+            .namespaced("kube-system")
+            .apply(IMAGE_USER)?;
+        Ok(Shared {
+            dir,
+            cluster,
+            transcript_locks: Mutex::default(),
+        })
     }
 
     fn transcript_lock(&self, name: &str) -> &'static Mutex<()> {
         let mut locks = self.transcript_locks.lock();
-        locks.entry(name.to_owned()).or_insert_with(|| Box::leak(Box::default()))
+        locks
+            .entry(name.to_owned())
+            .or_insert_with(|| Box::leak(Box::default()))
     }
 }

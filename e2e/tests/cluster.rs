@@ -81,14 +81,17 @@ pub fn main() -> ExitCode {
         bad_input::TESTS,
         custom_resources::TESTS,
     ];
-    let tests = tests.into_iter().flatten().map(|test| (test, &[KUBECTL][..]));
+    let tests = tests
+        .into_iter()
+        .flatten()
+        .map(|test| (test, &[KUBECTL][..]));
     let with_volumes = [apps::TESTS, container_options::TESTS, volume_mounts::TESTS]
         .into_iter()
         .flatten()
         .map(|test| (test, &[KUBECTL, LOOP_DEVICES, LOSETUP][..]));
-    let tests = with_volumes
-        .chain(tests)
-        .map(|((name, test), needs)| harness::test(name, needs, move || run_in_namespace(name, *test)));
+    let tests = with_volumes.chain(tests).map(|((name, test), needs)| {
+        harness::test(name, needs, move || run_in_namespace(name, *test))
+    });
     // They measure time, and would disturb the other tests.
     let long = [silent_node::TEST, scale_to_zero::LONG_TEST].map(|(name, test)| {
         harness::test(name, &[KUBECTL], move || run_in_namespace(name, test))
@@ -120,7 +123,10 @@ fn run_in_namespace(name: &str, test: fn(&TestContext) -> Result<()>) -> Result<
         cluster: &shared.cluster,
     };
     test(&ctx).map_err(|error| {
-        let pods = ctx.kubectl.ok(&["get", "pods", "-o", "wide"]).unwrap_or_default();
+        let pods = ctx
+            .kubectl
+            .ok(&["get", "pods", "-o", "wide"])
+            .unwrap_or_default();
         let events = ctx.kubectl.ok(&["get", "events"]).unwrap_or_default();
         error.context(format!("pods and events of the namespace:\n{pods}{events}"))
     })?;
@@ -130,13 +136,15 @@ fn run_in_namespace(name: &str, test: fn(&TestContext) -> Result<()>) -> Result<
 
 /// Returns the ID of a process that has this argument. Only a process of this test program must have it.
 fn process_with(argument: &str) -> Result<i32> {
-    let mut ids =
-        std::fs::read_dir("/proc")?.flatten().filter_map(|it| it.file_name().to_str()?.parse().ok());
+    let mut ids = std::fs::read_dir("/proc")?
+        .flatten()
+        .filter_map(|it| it.file_name().to_str()?.parse().ok());
     let has_argument = |id: &i32| {
         let line = std::fs::read_to_string(format!("/proc/{id}/cmdline"));
         line.is_ok_and(|line| line.split('\0').any(|word| word == argument))
     };
-    ids.find(has_argument).with_context(|| format!("no process has the argument {argument}"))
+    ids.find(has_argument)
+        .with_context(|| format!("no process has the argument {argument}"))
 }
 
 impl Shared {
@@ -145,7 +153,11 @@ impl Shared {
         let before = HostResources::take(&[&dir.data_dir().to_string_lossy()])?;
         let cluster = dir.start()?;
         cluster.load_tool(Path::new(env!("CARGO_BIN_EXE_e2e-tool")))?;
-        let shared = Shared { dir, cluster, before };
+        let shared = Shared {
+            dir,
+            cluster,
+            before,
+        };
         Ok(shared)
     }
 

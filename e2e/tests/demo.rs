@@ -12,7 +12,11 @@ use preconditions::{BASH, CURL, USER_NAMESPACES};
 pub fn main() -> ExitCode {
     harness::run_sequentially(&[
         ("demo_succeeds", &[], demo),
-        ("quick_start_works_as_written", &[BASH, CURL, USER_NAMESPACES], quick_start::test),
+        (
+            "quick_start_works_as_written",
+            &[BASH, CURL, USER_NAMESPACES],
+            quick_start::test,
+        ),
     ])
 }
 
@@ -25,11 +29,22 @@ fn demo() -> Result<()> {
         .env("TMPDIR", folder.path())
         .stdin(Stdio::null())
         .output()?;
-    let output_text =
-        format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let output_text = format!(
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
     ensure!(output.status.success(), "{}:\n{output_text}", output.status);
-    ensure!(output_text.contains("✓ kill a container"), "the demo ran no containers:\n{output_text}");
-    HostResources::take(&[&mark])?.since(&before).assert_no_leaks()?;
-    ensure!(std::fs::read_dir(folder.path())?.next().is_none(), "files remain in {mark}");
+    ensure!(
+        output_text.contains("✓ kill a container"),
+        "the demo ran no containers:\n{output_text}"
+    );
+    HostResources::take(&[&mark])?
+        .since(&before)
+        .assert_no_leaks()?;
+    ensure!(
+        std::fs::read_dir(folder.path())?.next().is_none(),
+        "files remain in {mark}"
+    );
     Ok(())
 }

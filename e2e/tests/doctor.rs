@@ -23,12 +23,24 @@ const NOBODY: u32 = 65534;
 
 pub fn main() -> ExitCode {
     harness::run_sequentially(&[
-        ("doctor_passes_if_the_preconditions_hold", &[], || check(|| Ok(()), None)),
-        ("doctor_fails_without_root", &[], || check(become_nobody, Some("privileges"))),
-        ("doctor_fails_without_a_capability", &[], || check(drop_net_admin, Some("privileges"))),
-        ("doctor_fails_without_cgroups", &[], || check(hide_cgroups, Some("cgroups"))),
+        ("doctor_passes_if_the_preconditions_hold", &[], || {
+            check(|| Ok(()), None)
+        }),
+        ("doctor_fails_without_root", &[], || {
+            check(become_nobody, Some("privileges"))
+        }),
+        ("doctor_fails_without_a_capability", &[], || {
+            check(drop_net_admin, Some("privileges"))
+        }),
+        ("doctor_fails_without_cgroups", &[], || {
+            check(hide_cgroups, Some("cgroups"))
+        }),
         ("doctor_fails_without_nf_tables", &[], without_nf_tables),
-        ("doctor_fails_if_the_data_directory_cannot_hold_containers", &[], on_overlayfs),
+        (
+            "doctor_fails_if_the_data_directory_cannot_hold_containers",
+            &[],
+            on_overlayfs,
+        ),
     ])
 }
 
@@ -50,16 +62,28 @@ fn check_in(
     // Other users may not be able to reach the binary by its path.
     let program = File::open(binary::path()?)?;
     let mut command = Command::new(format!("/proc/self/fd/{}", program.as_raw_fd()));
-    command.arg0("orlop").args(["doctor", "--data-dir"]).arg(data_dir).stdin(Stdio::null());
+    command
+        .arg0("orlop")
+        .args(["doctor", "--data-dir"])
+        .arg(data_dir)
+        .stdin(Stdio::null());
     // SAFETY: the changes only make system calls.
     let output = unsafe { command.pre_exec(change) }.output()?;
     let report = String::from_utf8_lossy(&output.stdout);
-    let mut failed = report.lines().filter_map(|line| line.strip_prefix("FAIL")).map(str::trim);
+    let mut failed = report
+        .lines()
+        .filter_map(|line| line.strip_prefix("FAIL"))
+        .map(str::trim);
     let is_expected = match failure {
         Some(name) => output.status.code() == Some(1) && failed.any(|line| line.starts_with(name)),
         None => output.status.success() && failed.next().is_none() && report.starts_with("ok"),
     };
-    ensure!(is_expected, "{}:\n{report}{}", output.status, String::from_utf8_lossy(&output.stderr));
+    ensure!(
+        is_expected,
+        "{}:\n{report}{}",
+        output.status,
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(())
 }
 
@@ -71,20 +95,38 @@ fn become_nobody() -> io::Result<()> {
 fn drop_net_admin() -> io::Result<()> {
     // SAFETY: a system call with integer arguments.
     let result = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, CAP_NET_ADMIN) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if result == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 fn hide_cgroups() -> io::Result<()> {
     kernel::unshare_mounts()?;
-    Ok(mount(Some("tmpfs"), "/sys/fs/cgroup", Some("tmpfs"), MsFlags::MS_RDONLY, None::<&str>)?)
+    Ok(mount(
+        Some("tmpfs"),
+        "/sys/fs/cgroup",
+        Some("tmpfs"),
+        MsFlags::MS_RDONLY,
+        None::<&str>,
+    )?)
 }
 
 /// Refuses netfilter sockets with the error of a kernel that has none.
 fn without_nf_tables() -> Result<()> {
     let equals = |index, value: i32| {
-        SeccompCondition::new(index, SeccompCmpArgLen::Dword, SeccompCmpOp::Eq, value.unsigned_abs().into())
+        SeccompCondition::new(
+            index,
+            SeccompCmpArgLen::Dword,
+            SeccompCmpOp::Eq,
+            value.unsigned_abs().into(),
+        )
     };
-    let rule = SeccompRule::new(vec![equals(0, libc::AF_NETLINK)?, equals(2, libc::NETLINK_NETFILTER)?])?;
+    let rule = SeccompRule::new(vec![
+        equals(0, libc::AF_NETLINK)?,
+        equals(2, libc::NETLINK_NETFILTER)?,
+    ])?;
     let filter = SeccompFilter::new(
         BTreeMap::from([(libc::SYS_socket, vec![rule])]),
         SeccompAction::Allow,
@@ -106,7 +148,15 @@ fn on_overlayfs() -> Result<()> {
     let mount_overlay = move || {
         nix::unistd::fchdir(&directory)?;
         kernel::unshare_mounts()?;
-        kernel::mount(c"overlay", c"merged", c"lowerdir=lower,upperdir=upper,workdir=work")
+        kernel::mount(
+            c"overlay",
+            c"merged",
+            c"lowerdir=lower,upperdir=upper,workdir=work",
+        )
     };
-    check_in(&folder.path().join("merged"), mount_overlay, Some("overlayfs"))
+    check_in(
+        &folder.path().join("merged"),
+        mount_overlay,
+        Some("overlayfs"),
+    )
 }

@@ -25,12 +25,21 @@ const NEEDS: &[Need] = &[
 ];
 
 const TESTS: &[Case] = &[
-    ("scripts_and_checkers_pass_their_unit_tests", &[PYTHON], unit_tests),
+    (
+        "scripts_and_checkers_pass_their_unit_tests",
+        &[PYTHON],
+        unit_tests,
+    ),
     ("first_day_breaks_no_promise", NEEDS, first_day),
 ];
 
 pub fn main() -> ExitCode {
-    harness::run(Threads::Default(1), TESTS.iter().map(|(name, needs, run)| harness::test(name, needs, *run)))
+    harness::run(
+        Threads::Default(1),
+        TESTS
+            .iter()
+            .map(|(name, needs, run)| harness::test(name, needs, *run)),
+    )
 }
 
 fn unit_tests() -> Result<()> {
@@ -39,15 +48,23 @@ fn unit_tests() -> Result<()> {
 
 fn first_day() -> Result<()> {
     let mut run = Command::new("python3");
-    execute(run.args(["run", "--script", "scripts/first-day.txt", "--orlop"]).arg(e2e::binary::path()?))
+    execute(
+        run.args(["run", "--script", "scripts/first-day.txt", "--orlop"])
+            .arg(e2e::binary::path()?),
+    )
 }
 
 fn execute(command: &mut Command) -> Result<()> {
-    command.current_dir(SOURCES).env("PATH", std::env::join_paths(programs::search_path())?);
-    let output = command.env("ORLOP_TEST_CLIENTS", programs::clients_dir()).output();
+    command
+        .current_dir(SOURCES)
+        .env("PATH", std::env::join_paths(programs::search_path())?);
+    let output = command
+        .env("ORLOP_TEST_CLIENTS", programs::clients_dir())
+        .output();
     let output = output.context("cannot start python3")?;
 
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let [stdout, stderr] =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     ensure!(output.status.success(), "{stdout}{stderr}");
     Ok(())
 }

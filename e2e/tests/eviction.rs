@@ -46,7 +46,13 @@ fn expect_eviction(kubectl: &Kubectl, pod: &str, message: &str) -> Result<()> {
 
 fn evicts() -> Result<()> {
     let dir = ClusterDir::new(1)?;
-    mount(Some("orlop-test"), dir.folder(), Some("tmpfs"), MsFlags::empty(), Some("size=1500m"))?;
+    mount(
+        Some("orlop-test"),
+        dir.folder(),
+        Some("tmpfs"),
+        MsFlags::empty(),
+        Some("size=1500m"),
+    )?;
     let outcome = evicts_on_small_disk(&dir);
     umount2(dir.folder(), MntFlags::MNT_DETACH)?;
     outcome
@@ -54,21 +60,52 @@ fn evicts() -> Result<()> {
 
 fn evicts_on_small_disk(dir: &ClusterDir) -> Result<()> {
     let mut up = dir.up()?;
-    up.args(["--eviction-hard=nodefs.available<100Mi", "--eviction-pressure-transition-period=1s"]);
+    up.args([
+        "--eviction-hard=nodefs.available<100Mi",
+        "--eviction-pressure-transition-period=1s",
+    ]);
     let cluster = dir.start_command(up)?;
     cluster.load_tool(Path::new(env!("CARGO_BIN_EXE_e2e-tool")))?;
     let kubectl = cluster.kubectl()?;
-    kubectl.apply(&writer("modest", "/file", 1, "ephemeral-storage: 5Mi", "sizeLimit: 5Mi"))?;
+    kubectl.apply(&writer(
+        "modest",
+        "/file",
+        1,
+        "ephemeral-storage: 5Mi",
+        "sizeLimit: 5Mi",
+    ))?;
     kubectl.apply(&writer("layer", "/file", 10, "ephemeral-storage: 5Mi", ""))?;
-    kubectl.apply(&writer("hosts", "/etc/hosts", 10, "ephemeral-storage: 5Mi", ""))?;
+    kubectl.apply(&writer(
+        "hosts",
+        "/etc/hosts",
+        10,
+        "ephemeral-storage: 5Mi",
+        "",
+    ))?;
     kubectl.apply(&writer("volume", "/scratch/file", 10, "", "sizeLimit: 5Mi"))?;
-    expect_eviction(&kubectl, "pod/layer", "exceeds the total limit of containers 5Mi")?;
-    expect_eviction(&kubectl, "pod/hosts", "exceeds the total limit of containers 5Mi")?;
-    expect_eviction(&kubectl, "pod/volume", r#"EmptyDir volume "scratch" exceeds the limit "5Mi""#)?;
+    expect_eviction(
+        &kubectl,
+        "pod/layer",
+        "exceeds the total limit of containers 5Mi",
+    )?;
+    expect_eviction(
+        &kubectl,
+        "pod/hosts",
+        "exceeds the total limit of containers 5Mi",
+    )?;
+    expect_eviction(
+        &kubectl,
+        "pod/volume",
+        r#"EmptyDir volume "scratch" exceeds the limit "5Mi""#,
+    )?;
 
     // The store is on the same disk.
     kubectl.apply(&writer("endless", "/file", 2000, "", ""))?;
-    expect_eviction(&kubectl, "pod/endless", "The node was low on resource: ephemeral-storage")?;
+    expect_eviction(
+        &kubectl,
+        "pod/endless",
+        "The node was low on resource: ephemeral-storage",
+    )?;
     eventually("the space is free again", || {
         let disk = nix::sys::statvfs::statvfs(dir.folder())?;
         ensure!(disk.blocks_available() * disk.fragment_size() > 500 << 20);

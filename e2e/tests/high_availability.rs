@@ -38,7 +38,11 @@ pub fn main() -> ExitCode {
         ("server_is_replaced", &[], replaced),
         ("last_server_forces_new_cluster", &[], force_new_cluster),
         ("cluster_works_while_one_disk_is_full", &[], full_disk),
-        ("leader_with_slow_disk_transfers_leadership", &[CC], slow_disk),
+        (
+            "leader_with_slow_disk_transfers_leadership",
+            &[CC],
+            slow_disk,
+        ),
     ])
 }
 
@@ -64,8 +68,9 @@ fn with_load_on(
 
 /// Time from `moment` until the next write was acknowledged.
 fn outage(load: &Load, moment: Instant) -> Result<Duration> {
-    let next =
-        eventually("a write is acknowledged", || load.history().gap(moment).1.context("no write yet"))?;
+    let next = eventually("a write is acknowledged", || {
+        load.history().gap(moment).1.context("no write yet")
+    })?;
     Ok(next.duration_since(moment))
 }
 
@@ -143,7 +148,10 @@ fn replaced() -> Result<()> {
         let server = cluster.leader_or_follower(false)?;
         cluster.remove(server)?;
         let output = cluster.wait_for_exit(server)?;
-        ensure!(output.contains("removed"), "output of the removed server: {output}");
+        ensure!(
+            output.contains("removed"),
+            "output of the removed server: {output}"
+        );
         let output = cluster.expect_start_failure(server)?;
         ensure!(
             output.contains("removed") && output.contains("data directory"),
@@ -170,13 +178,19 @@ fn force_new_cluster() -> Result<()> {
     ensure!(
         cluster
             .api(2)
-            .post("/api/v1/namespaces/default/configmaps", r#"{"metadata":{"name":"after"}}"#)?
+            .post(
+                "/api/v1/namespaces/default/configmaps",
+                r#"{"metadata":{"name":"after"}}"#
+            )?
             .status
             == 201
     );
     // A server that `member recover` removed cannot start with its old data.
     let output = cluster.expect_start_failure(1)?;
-    ensure!(output.contains("removed"), "output of the removed server: {output}");
+    ensure!(
+        output.contains("removed"),
+        "output of the removed server: {output}"
+    );
     for server in [1, 3] {
         cluster.rejoin(server)?;
     }
@@ -188,7 +202,13 @@ fn force_new_cluster() -> Result<()> {
     }
     cluster.stop(2)?;
     cluster.restart(2)?;
-    ensure!(cluster.config_maps(2)?.iter().any(|name| name.contains("\"after\"")), "objects are lost");
+    ensure!(
+        cluster
+            .config_maps(2)?
+            .iter()
+            .any(|name| name.contains("\"after\"")),
+        "objects are lost"
+    );
     Ok(())
 }
 
@@ -223,7 +243,10 @@ fn slow_disk() -> Result<()> {
         std::thread::sleep(FAULT_DURATION);
         wait_for_other_leader(cluster, slow)?;
         writes_are_quick(cluster, slow, before)?;
-        ensure!(cluster.hosts().delayed_syncs(slow)? > 2, "the disk was not slow");
+        ensure!(
+            cluster.hosts().delayed_syncs(slow)? > 2,
+            "the disk was not slow"
+        );
         cluster.hosts().set_sync_delay(slow, Duration::ZERO)?;
         // If a single sync takes longer than the election timeout, the followers elect another leader.
         let slow = cluster.leader_or_follower(true)?;
@@ -245,7 +268,10 @@ fn wait_for_transfer(cluster: &ThreeServers) -> Result<usize> {
         let next = wait_for_other_leader(cluster, leader)?;
         // The metric of the former leader changes a little later.
         let transferred = eventually_within(FAULT_DURATION, "leadership is transferred", || {
-            ensure!(cluster.leader_transfers(leader)? > before, "another server was elected");
+            ensure!(
+                cluster.leader_transfers(leader)? > before,
+                "another server was elected"
+            );
             Ok(())
         })
         .is_ok();
@@ -274,8 +300,13 @@ fn writes_are_quick(cluster: &ThreeServers, slow: usize, before: Duration) -> Re
     let api = cluster.api(slow % 3 + 1);
     eventually("writes do not wait for the slow disk", || {
         let median = median_write(&api)?;
-        println!("writes take {median:?} while the disk of server {slow} is slow; before: {before:?}");
-        ensure!(median < before + SLOW_SYNC / 2, "writes take {median:?}; before: {before:?}");
+        println!(
+            "writes take {median:?} while the disk of server {slow} is slow; before: {before:?}"
+        );
+        ensure!(
+            median < before + SLOW_SYNC / 2,
+            "writes take {median:?}; before: {before:?}"
+        );
         Ok(())
     })
 }

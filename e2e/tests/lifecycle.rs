@@ -33,9 +33,21 @@ const WRITERS: usize = 4;
 const TESTS: &[Case] = &[
     ("stopped_cluster_resumes", &[KUBECTL], stopped),
     ("killed_cluster_resumes", &[KUBECTL], killed),
-    ("containers_keep_running_if_agent_is_killed", &[KUBECTL], agent_killed),
-    ("containers_stop_with_their_grace_period", &[KUBECTL], stopped_gracefully),
-    ("local_volume_survives_kills", &[KUBECTL, LOOP_DEVICES], local_volumes::data_survives_kills),
+    (
+        "containers_keep_running_if_agent_is_killed",
+        &[KUBECTL],
+        agent_killed,
+    ),
+    (
+        "containers_stop_with_their_grace_period",
+        &[KUBECTL],
+        stopped_gracefully,
+    ),
+    (
+        "local_volume_survives_kills",
+        &[KUBECTL, LOOP_DEVICES],
+        local_volumes::data_survives_kills,
+    ),
     (
         "local_volume_is_limited_expanded_copied_and_deleted",
         &[KUBECTL, LOOP_DEVICES],
@@ -51,8 +63,16 @@ const TESTS: &[Case] = &[
         &[KUBECTL, LOOP_DEVICES],
         backups::moved_backed_up_and_restored,
     ),
-    ("backups_outlast_a_full_target_and_a_reinstallation", &[], backup_targets::full_shared_and_missing),
-    ("first_process_of_a_container_reaps_orphans", &[UNSHARE], first_process),
+    (
+        "backups_outlast_a_full_target_and_a_reinstallation",
+        &[],
+        backup_targets::full_shared_and_missing,
+    ),
+    (
+        "first_process_of_a_container_reaps_orphans",
+        &[UNSHARE],
+        first_process,
+    ),
     ("several_servers_on_one_host", &[KUBECTL], several_servers),
     ("no_acknowledged_write_is_lost", &[], killed_under_writes),
     ("second_instance_is_rejected", &[], second_instance),
@@ -62,34 +82,75 @@ const TESTS: &[Case] = &[
 ];
 
 const LONG_TESTS: &[Case] = &[
-    ("backups_work_with_s3", &[KUBECTL, LOOP_DEVICES, MINIO, RESTIC], backup_targets::s3),
-    ("backups_work_with_sftp", &[KUBECTL, LOOP_DEVICES, RESTIC, SSHD], backup_targets::sftp),
+    (
+        "backups_work_with_s3",
+        &[KUBECTL, LOOP_DEVICES, MINIO, RESTIC],
+        backup_targets::s3,
+    ),
+    (
+        "backups_work_with_sftp",
+        &[KUBECTL, LOOP_DEVICES, RESTIC, SSHD],
+        backup_targets::sftp,
+    ),
 ];
 
 const LONG_IMAGE_TESTS: &[Case] = &[
-    ("images_outlast_the_building_node", &[KUBECTL], images::building_node_destroyed),
-    ("images_outlast_corrupt_copies", &[KUBECTL], images::corrupt_copies),
-    ("images_outlast_garbage_collection", &[KUBECTL], image_collection::pushes_during_collection),
-    ("images_are_restored_from_a_backup", &[KUBECTL], images::restored),
-    ("images_of_a_public_registry_are_downloaded_once", &[KUBECTL], images::downloaded_once),
-    ("images_are_built_under_network_policies", &[KUBECTL, BASH], images::network_policy),
-    ("images_are_built_again_after_a_killed_agent", &[KUBECTL], images::agent_killed),
+    (
+        "images_outlast_the_building_node",
+        &[KUBECTL],
+        images::building_node_destroyed,
+    ),
+    (
+        "images_outlast_corrupt_copies",
+        &[KUBECTL],
+        images::corrupt_copies,
+    ),
+    (
+        "images_outlast_garbage_collection",
+        &[KUBECTL],
+        image_collection::pushes_during_collection,
+    ),
+    (
+        "images_are_restored_from_a_backup",
+        &[KUBECTL],
+        images::restored,
+    ),
+    (
+        "images_of_a_public_registry_are_downloaded_once",
+        &[KUBECTL],
+        images::downloaded_once,
+    ),
+    (
+        "images_are_built_under_network_policies",
+        &[KUBECTL, BASH],
+        images::network_policy,
+    ),
+    (
+        "images_are_built_again_after_a_killed_agent",
+        &[KUBECTL],
+        images::agent_killed,
+    ),
 ];
 
 pub fn main() -> ExitCode {
     let test = |(name, needs, run): &Case| harness::test(name, needs, *run);
-    let long =
-        LONG_TESTS.iter().map(|case| test(case).ignored("long tier: cargo xtask nightly --only backups"));
+    let long = LONG_TESTS
+        .iter()
+        .map(|case| test(case).ignored("long tier: cargo xtask nightly --only backups"));
     let images = LONG_IMAGE_TESTS
         .iter()
         .map(|case| test(case).ignored("long tier: cargo xtask nightly --only images"));
     // The tests use the same ports, and check the network namespace for leaks.
-    harness::run(Threads::One, TESTS.iter().map(test).chain(long).chain(images))
+    harness::run(
+        Threads::One,
+        TESTS.iter().map(test).chain(long).chain(images),
+    )
 }
 
 /// Manifest with a Deployment of three replicas, a Service and a ConfigMap.
 fn workload() -> String {
-    let config_map = "---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: stored}\ndata: {a: b}\n";
+    let config_map =
+        "---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: stored}\ndata: {a: b}\n";
     manifests::web("Deployment", Some(3)) + config_map
 }
 
@@ -112,7 +173,10 @@ fn check_workload(cluster: &Cluster) -> Result<Kubectl> {
     })?;
     eventually("every pod is ready", || {
         let ready = kubectl.ok(&["get", "pods", "--no-headers"])?;
-        ensure!(ready.lines().count() == 3 && ready.lines().all(|line| line.contains("1/1")), "{ready}");
+        ensure!(
+            ready.lines().count() == 3 && ready.lines().all(|line| line.contains("1/1")),
+            "{ready}"
+        );
         Ok(())
     })?;
     Ok(kubectl)
@@ -133,13 +197,19 @@ fn stopped() -> Result<()> {
     let kubectl = check_workload(&cluster)?;
     let uid = kubectl.path("deployment/web", "{.metadata.uid}")?;
     cluster.stop(Signal::SIGINT)?;
-    snapshot(&dir, &name)?.since(&before).assert_no_leaks().context("after Ctrl-C")?;
+    snapshot(&dir, &name)?
+        .since(&before)
+        .assert_no_leaks()
+        .context("after Ctrl-C")?;
 
     let cluster = dir.start()?;
     let kubectl = check_workload(&cluster)?;
     ensure!(kubectl.path("deployment/web", "{.metadata.uid}")? == uid);
     cluster.stop(Signal::SIGTERM)?;
-    snapshot(&dir, &name)?.since(&before).assert_no_leaks().context("after SIGTERM")
+    snapshot(&dir, &name)?
+        .since(&before)
+        .assert_no_leaks()
+        .context("after SIGTERM")
 }
 
 fn killed() -> Result<()> {
@@ -159,7 +229,9 @@ fn killed() -> Result<()> {
     // Kill it again right after a start, during the recovery from the previous kill.
     dir.start()?.kill()?;
     let cluster = dir.start()?;
-    cluster.kubectl()?.until("deployment/web", "{.status.readyReplicas}", "1")?;
+    cluster
+        .kubectl()?
+        .until("deployment/web", "{.status.readyReplicas}", "1")?;
     cluster.stop(Signal::SIGTERM)?;
     snapshot(&dir, &name)?.since(&before).assert_no_leaks()
 }
@@ -174,13 +246,26 @@ fn several_servers() -> Result<()> {
     let leader = || -> Result<String> {
         let members = cluster.api()?.get("/orlop/v1/members")?.json()?;
         let all = members.as_array().context("not a list")?;
-        ensure!(all.len() == 3 && all.iter().all(|one| one["role"] == "voter"), "{members}");
-        let leader = all.iter().find(|one| one["leader"] == true).context("no leader")?;
+        ensure!(
+            all.len() == 3 && all.iter().all(|one| one["role"] == "voter"),
+            "{members}"
+        );
+        let leader = all
+            .iter()
+            .find(|one| one["leader"] == true)
+            .context("no leader")?;
         Ok(leader["name"].as_str().unwrap_or_default().to_owned())
     };
     let first = eventually("there are three voters and a leader", leader)?;
-    let arguments = dir.data_dir().join("servers").join(&first).join("arguments.json");
-    kill(Pid::from_raw(child_of(cluster.pid(), &arguments.to_string_lossy())?), Signal::SIGKILL)?;
+    let arguments = dir
+        .data_dir()
+        .join("servers")
+        .join(&first)
+        .join("arguments.json");
+    kill(
+        Pid::from_raw(child_of(cluster.pid(), &arguments.to_string_lossy())?),
+        Signal::SIGKILL,
+    )?;
     eventually("there is another leader", || {
         let next = leader()?;
         ensure!(next != first, "{next} is still leader");
@@ -195,7 +280,10 @@ fn several_servers() -> Result<()> {
     kubectl.until("deployment/web", "{.status.replicas}", "1")?;
     cluster.stop(Signal::SIGTERM)?;
     snapshot(&dir, &name)?.since(&before).assert_no_leaks()?;
-    check_error(&dir.expect_failure(dir.up()?)?, &["has 3 servers", "--servers 3"])
+    check_error(
+        &dir.expect_failure(dir.up()?)?,
+        &["has 3 servers", "--servers 3"],
+    )
 }
 
 fn agent_killed() -> Result<()> {
@@ -224,7 +312,10 @@ fn agent_killed() -> Result<()> {
     kubectl.ok(&["scale", "deployment/web", "--replicas=4"])?;
     kubectl.until("deployment/web", "{.status.readyReplicas}", "4")?;
     let after = containers(&kubectl)?;
-    ensure!(before.iter().all(|id| after.contains(id)), "containers were {before:?}, now {after:?}");
+    ensure!(
+        before.iter().all(|id| after.contains(id)),
+        "containers were {before:?}, now {after:?}"
+    );
     let restarts = kubectl.ok(&[
         "get",
         "pods",
@@ -281,7 +372,11 @@ fn stopped_gracefully() -> Result<()> {
     // The pod runs again. A second signal kills it.
     let cluster = dir.start()?;
     let kubectl = cluster.kubectl()?;
-    kubectl.until("pod/slow", "{.status.containerStatuses[0].restartCount}", "1")?;
+    kubectl.until(
+        "pod/slow",
+        "{.status.containerStatuses[0].restartCount}",
+        "1",
+    )?;
     kubectl.ok(&["delete", "pod", "slow"])?;
     // Less than the 20 s that a node gives its pods, so that only the second signal can keep it from finishing.
     kubectl.apply(&slow_pod(&host, 15))?;
@@ -294,7 +389,10 @@ fn stopped_gracefully() -> Result<()> {
         Ok(())
     })?;
     cluster.stop(Signal::SIGINT)?;
-    ensure!(!host.join("stopped").exists(), "the second signal had no effect");
+    ensure!(
+        !host.join("stopped").exists(),
+        "the second signal had no effect"
+    );
     Ok(())
 }
 
@@ -303,12 +401,25 @@ fn first_process() -> Result<()> {
     let dir = ClusterDir::new(1)?;
     let up = dir.up()?;
     let mut command = Command::new("unshare");
-    command.args(["--pid", "--fork", "--mount-proc", "--kill-child"]).arg(up.get_program());
-    command.args(up.get_args()).args(["--runtime", "hollow"]).stdin(Stdio::null());
+    command
+        .args(["--pid", "--fork", "--mount-proc", "--kill-child"])
+        .arg(up.get_program());
+    command
+        .args(up.get_args())
+        .args(["--runtime", "hollow"])
+        .stdin(Stdio::null());
     let cluster = dir.start_command(command)?;
     let init = child_of(cluster.pid(), "up")?;
     let orphan = Command::new("nsenter")
-        .args(["--pid", "--mount", "--target", &init.to_string(), "sh", "-c", "sleep infinity & true"])
+        .args([
+            "--pid",
+            "--mount",
+            "--target",
+            &init.to_string(),
+            "sh",
+            "-c",
+            "sleep infinity & true",
+        ])
         .stdout(Stdio::null())
         .status()?;
     ensure!(orphan.success());
@@ -329,13 +440,16 @@ fn first_process() -> Result<()> {
 fn child_of(parent: u32, word: &str) -> Result<i32> {
     let mut children = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"))?;
     for task in std::fs::read_dir(format!("/proc/{parent}/task"))?.flatten() {
-        children.push_str(&std::fs::read_to_string(task.path().join("children")).unwrap_or_default());
+        children
+            .push_str(&std::fs::read_to_string(task.path().join("children")).unwrap_or_default());
     }
     let found = children.split_whitespace().find(|pid| {
         std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
             .is_ok_and(|line| line.split('\0').any(|one| one == word))
     });
-    Ok(found.with_context(|| format!("no child process has the argument {word}"))?.parse()?)
+    Ok(found
+        .with_context(|| format!("no child process has the argument {word}"))?
+        .parse()?)
 }
 
 fn killed_under_writes() -> Result<()> {
@@ -378,19 +492,33 @@ fn killed_under_writes() -> Result<()> {
             writing.and(killed)
         })?;
         cluster = dir.start_hollow()?;
-        check_all_exist(&cluster, &acknowledged.lock()).with_context(|| format!("after kill {round}"))?;
+        check_all_exist(&cluster, &acknowledged.lock())
+            .with_context(|| format!("after kill {round}"))?;
     }
     cluster.kill()
 }
 
 /// Checks that all these ConfigMaps exist.
 fn check_all_exist(cluster: &Cluster, names: &[String]) -> Result<()> {
-    let list = cluster.api()?.get("/api/v1/namespaces/default/configmaps")?.json()?;
+    let list = cluster
+        .api()?
+        .get("/api/v1/namespaces/default/configmaps")?
+        .json()?;
     let items = list["items"].as_array().context("no items")?;
-    let found: std::collections::BTreeSet<&str> =
-        items.iter().filter_map(|item: &Value| item["metadata"]["name"].as_str()).collect();
-    let lost: Vec<&String> = names.iter().filter(|name| !found.contains(name.as_str())).collect();
-    ensure!(lost.is_empty(), "{} of {} acknowledged writes are lost: {lost:?}", lost.len(), names.len());
+    let found: std::collections::BTreeSet<&str> = items
+        .iter()
+        .filter_map(|item: &Value| item["metadata"]["name"].as_str())
+        .collect();
+    let lost: Vec<&String> = names
+        .iter()
+        .filter(|name| !found.contains(name.as_str()))
+        .collect();
+    ensure!(
+        lost.is_empty(),
+        "{} of {} acknowledged writes are lost: {lost:?}",
+        lost.len(),
+        names.len()
+    );
     Ok(())
 }
 
@@ -398,7 +526,11 @@ fn check_all_exist(cluster: &Cluster, names: &[String]) -> Result<()> {
 fn check_error(refused: &FailedStart, words: &[&str]) -> Result<()> {
     ensure!(!refused.status.success(), "the start succeeded");
     let lines: Vec<&str> = refused.stderr.lines().collect();
-    ensure!(lines.len() == 1 && lines[0].starts_with("error: "), "not one line: {}", refused.stderr);
+    ensure!(
+        lines.len() == 1 && lines[0].starts_with("error: "),
+        "not one line: {}",
+        refused.stderr
+    );
     for word in words {
         ensure!(lines[0].contains(word), "no {word:?} in {}", lines[0]);
     }

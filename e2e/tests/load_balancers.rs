@@ -40,13 +40,22 @@ spec: {gatewayClassName: orlop, listeners: [{name: http, protocol: HTTP, port: 8
 ";
 
 pub fn main() -> ExitCode {
-    harness::run_sequentially(&[("load_balancers_are_reachable_from_the_host", &[KUBECTL], load_balancers)])
+    harness::run_sequentially(&[(
+        "load_balancers_are_reachable_from_the_host",
+        &[KUBECTL],
+        load_balancers,
+    )])
 }
 
 fn load_balancers() -> Result<()> {
     let dir = ClusterDir::new(NODES.len())?;
     let mut up = dir.up()?;
-    up.args(["--load-balancer-pool", "192.0.2.0/28", "--allow-external-ips", "198.51.100.0/24"]);
+    up.args([
+        "--load-balancer-pool",
+        "192.0.2.0/28",
+        "--allow-external-ips",
+        "198.51.100.0/24",
+    ]);
     let cluster = dir.start_command(up)?;
     cluster.load_tool(Path::new(env!("CARGO_BIN_EXE_e2e-tool")))?;
     let kubectl = cluster.kubectl()?;
@@ -78,7 +87,12 @@ fn expose(kubectl: &Kubectl, name: &str, fields: &str) -> Result<Ipv4Addr> {
 
 fn address_of(kubectl: &Kubectl, name: &str) -> Result<Ipv4Addr> {
     eventually("the Service has an address", || {
-        Ok(kubectl.path(&format!("service/{name}"), "{.status.loadBalancer.ingress[0].ip}")?.parse()?)
+        Ok(kubectl
+            .path(
+                &format!("service/{name}"),
+                "{.status.loadBalancer.ingress[0].ip}",
+            )?
+            .parse()?)
     })
 }
 
@@ -96,11 +110,18 @@ fn expect_client(address: Ipv4Addr, client: Ipv4Addr) -> Result<()> {
 }
 
 fn expect_failure(address: Ipv4Addr, port: u16, kind: io::ErrorKind) -> Result<()> {
-    eventually(&format!("connecting to {address}:{port} fails with {kind}"), || {
-        let result = TcpStream::connect_timeout(&(address, port).into(), Duration::from_millis(500));
-        ensure!(result.as_ref().is_err_and(|error| error.kind() == kind), "{result:?}");
-        Ok(())
-    })
+    eventually(
+        &format!("connecting to {address}:{port} fails with {kind}"),
+        || {
+            let result =
+                TcpStream::connect_timeout(&(address, port).into(), Duration::from_millis(500));
+            ensure!(
+                result.as_ref().is_err_and(|error| error.kind() == kind),
+                "{result:?}"
+            );
+            Ok(())
+        },
+    )
 }
 
 /// Waits until exactly one node has an address, and returns it.
@@ -108,8 +129,9 @@ fn announcer(cluster: &Cluster, address: Ipv4Addr) -> Result<usize> {
     eventually("one node has the address", || {
         let mut holders = Vec::new();
         for node in NODES {
-            let has_it =
-                netns::within(&cluster.netns(node)?, move || Ok(UdpSocket::bind((address, 0)).is_ok()))?;
+            let has_it = netns::within(&cluster.netns(node)?, move || {
+                Ok(UdpSocket::bind((address, 0)).is_ok())
+            })?;
             holders.extend(has_it.then_some(node));
         }
         ensure!(holders.len() == 1, "these nodes have it: {holders:?}");
@@ -118,7 +140,9 @@ fn announcer(cluster: &Cluster, address: Ipv4Addr) -> Result<usize> {
 }
 
 fn listen(cluster: &Cluster, node: usize, port: u16) -> Result<TcpListener> {
-    netns::within(&cluster.netns(node)?, move || Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?))
+    netns::within(&cluster.netns(node)?, move || {
+        Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?)
+    })
 }
 
 fn node_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
@@ -127,11 +151,19 @@ fn node_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     expect_client(node_address(1), HOST)?;
     // Only connections to a pod on another node are masqueraded.
     expect_client(node_address(2), node_address(2))?;
-    ensure!(listen(cluster, 2, 80).is_err(), "the node has not bound the port");
+    ensure!(
+        listen(cluster, 2, 80).is_err(),
+        "the node has not bound the port"
+    );
 
     let owner = format!("(PID {})", std::process::id());
     eventually("an event names the program that has the port", || {
-        let events = kubectl.ok(&["get", "events", "--field-selector", "reason=PortUnavailable"])?;
+        let events = kubectl.ok(&[
+            "get",
+            "events",
+            "--field-selector",
+            "reason=PortUnavailable",
+        ])?;
         ensure!(
             events.contains("Node node-3 cannot serve port 80/TCP") && events.contains(&owner),
             "{events}"
@@ -140,7 +172,9 @@ fn node_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     })?;
     let _client = TcpStream::connect((node_address(3), 80))?;
     occupant.set_nonblocking(true)?;
-    eventually("the other program gets the connection", || Ok(occupant.accept()?))?;
+    eventually("the other program gets the connection", || {
+        Ok(occupant.accept()?)
+    })?;
     drop(occupant);
     expect_client(node_address(3), node_address(3))?;
 
@@ -150,21 +184,27 @@ fn node_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
 
 /// Ingresses are served on all addresses of a host, and load balancers on those that its Node lists.
 fn public_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
-    let public: [IpAddr; 2] =
-        [Ipv4Addr::new(203, 0, 113, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
+    let public: [IpAddr; 2] = [
+        Ipv4Addr::new(203, 0, 113, 1).into(),
+        Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
+    ];
     let node = cluster.netns(1)?;
     netns::within(&node, move || {
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-            let (connection, handle, _) = rtnetlink::new_connection()?;
-            tokio::spawn(connection);
-            for (address, prefix) in public.into_iter().zip([32, 128]) {
-                handle.address().add(1, address, prefix).execute().await?;
-            }
-            Ok(())
-        })
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(async {
+                let (connection, handle, _) = rtnetlink::new_connection()?;
+                tokio::spawn(connection);
+                for (address, prefix) in public.into_iter().zip([32, 128]) {
+                    handle.address().add(1, address, prefix).execute().await?;
+                }
+                Ok(())
+            })
     })?;
-    let connect =
-        |address: IpAddr, port: u16| netns::within(&node, move || Ok(TcpStream::connect((address, port))?));
+    let connect = |address: IpAddr, port: u16| {
+        netns::within(&node, move || Ok(TcpStream::connect((address, port))?))
+    };
     kubectl.apply(
         "apiVersion: v1\nkind: Service\nmetadata: {name: public}\nspec: {type: LoadBalancer, \
          loadBalancerClass: orlop.dev/nodes, selector: {app: echo}, ports: [{port: 81, targetPort: 8080}]}",
@@ -173,7 +213,10 @@ fn public_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     expect_response(node_address(1), 81, "echo ")?;
     for address in public {
         eventually("the Ingress is served", || connect(address, 80))?;
-        ensure!(connect(address, 81).is_err(), "the load balancer is served on {address}");
+        ensure!(
+            connect(address, 81).is_err(),
+            "the load balancer is served on {address}"
+        );
     }
     let entries = public.map(|address| {
         json!({"op": "add", "path": "/status/addresses/-", "value": {"type": "ExternalIP", "address": address}})
@@ -186,7 +229,11 @@ fn public_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
         "-p",
         &json!(entries).to_string(),
     ])?;
-    kubectl.until("service/public", "{.status.loadBalancer.ingress[*].ip}", "203.0.113.1 2001:db8::1")?;
+    kubectl.until(
+        "service/public",
+        "{.status.loadBalancer.ingress[*].ip}",
+        "203.0.113.1 2001:db8::1",
+    )?;
     public.into_iter().try_for_each(|address| {
         eventually("the load balancer is served", || {
             let mut stream = connect(address, 81)?;
@@ -202,16 +249,33 @@ fn public_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
 
 /// A later pod gets neither the port of the Ingress `public` nor that of the Service.
 fn host_port(kubectl: &Kubectl) -> Result<()> {
-    let ports = "ports: [{containerPort: 8080, hostPort: 80}, {containerPort: 8080, hostPort: 81}], image:";
+    let ports =
+        "ports: [{containerPort: 8080, hostPort: 80}, {containerPort: 8080, hostPort: 81}], image:";
     kubectl.apply(&POD.replace("echo", "late").replace("image:", ports))?;
     eventually("the pod is told of both conflicts", || {
-        let events = kubectl.ok(&["get", "events", "--field-selector", "involvedObject.name=late"])?;
-        let has_lost = |kind: &str| events.contains(&format!("because {kind} default/public had it first"));
+        let events = kubectl.ok(&[
+            "get",
+            "events",
+            "--field-selector",
+            "involvedObject.name=late",
+        ])?;
+        let has_lost =
+            |kind: &str| events.contains(&format!("because {kind} default/public had it first"));
         ensure!(has_lost("Ingress") && has_lost("Service"), "{events}");
         Ok(())
     })?;
-    [80, 81].into_iter().try_for_each(|port| expect_response(node_address(1), port, "echo "))?;
-    kubectl.ok(&["delete", "--wait=false", "pod/late", "ingress/public", "service/public"]).map(drop)
+    [80, 81]
+        .into_iter()
+        .try_for_each(|port| expect_response(node_address(1), port, "echo "))?;
+    kubectl
+        .ok(&[
+            "delete",
+            "--wait=false",
+            "pod/late",
+            "ingress/public",
+            "service/public",
+        ])
+        .map(drop)
 }
 
 fn pool_address(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
@@ -220,16 +284,27 @@ fn pool_address(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     announcer(cluster, address)?;
     // The announcing node listens on this port of all its addresses.
     expect_failure(address, 10250, io::ErrorKind::ConnectionRefused)?;
-    expose(kubectl, "pool", "loadBalancerSourceRanges: [10.89.0.2/31, 10.0.0.0/12]")?;
+    expose(
+        kubectl,
+        "pool",
+        "loadBalancerSourceRanges: [10.89.0.2/31, 10.0.0.0/12]",
+    )?;
     expect_failure(address, 80, io::ErrorKind::TimedOut)?;
-    expose(kubectl, "pool", "loadBalancerSourceRanges: [10.89.0.0/31, 10.0.0.0/12]")?;
+    expose(
+        kubectl,
+        "pool",
+        "loadBalancerSourceRanges: [10.89.0.0/31, 10.0.0.0/12]",
+    )?;
     expect_response(address, 80, "echo ")
 }
 
 fn local_policy(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     let address = expose(kubectl, "local", "externalTrafficPolicy: Local")?;
     expect_client(address, HOST)?;
-    ensure!(announcer(cluster, address)? == 1, "a node without endpoints announces the address");
+    ensure!(
+        announcer(cluster, address)? == 1,
+        "a node without endpoints announces the address"
+    );
     let port = |path| Ok::<u16, anyhow::Error>(kubectl.path("service/local", path)?.parse()?);
     let health = port("{.spec.healthCheckNodePort}")?;
     let node_port = port("{.spec.ports[0].nodePort}")?;
@@ -237,18 +312,28 @@ fn local_policy(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     expect_response(node_address(2), health, "503 Service Unavailable")?;
     expect_failure(node_address(2), node_port, io::ErrorKind::TimedOut)?;
     // The policy does not apply to connections of the node itself.
-    netns::within(&cluster.netns(2)?, move || expect_response(node_address(2), node_port, "echo "))
+    netns::within(&cluster.netns(2)?, move || {
+        expect_response(node_address(2), node_port, "echo ")
+    })
 }
 
 fn external_ip(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
-    ensure!(expose(kubectl, "pool", "externalIPs: [203.0.113.7]").is_err(), "any address is allowed");
+    ensure!(
+        expose(kubectl, "pool", "externalIPs: [203.0.113.7]").is_err(),
+        "any address is allowed"
+    );
     expose(kubectl, "pool", "externalIPs: [198.51.100.7]")?;
-    netns::within(&cluster.netns(2)?, || expect_response(Ipv4Addr::new(198, 51, 100, 7), 80, "echo "))
+    netns::within(&cluster.netns(2)?, || {
+        expect_response(Ipv4Addr::new(198, 51, 100, 7), 80, "echo ")
+    })
 }
 
 /// The label of a Gateway's Service must not expose other programs of the nodes.
 fn forged_gateway(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
-    let _listeners = NODES.into_iter().map(|node| listen(cluster, node, 9100)).collect::<Result<Vec<_>>>()?;
+    let _listeners = NODES
+        .into_iter()
+        .map(|node| listen(cluster, node, 9100))
+        .collect::<Result<Vec<_>>>()?;
     kubectl.apply(
         "apiVersion: v1\nkind: Service\nmetadata: {name: forged, labels: {orlop.dev/gateway: web}}\n\
          spec: {type: LoadBalancer, allocateLoadBalancerNodePorts: false, ports: [{port: 9100}]}",
@@ -259,20 +344,36 @@ fn forged_gateway(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
 }
 
 fn gateway_failover(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
-    kubectl.apply(&manifests::gateway_api_crd("GatewayClass", "gatewayclasses", "Cluster"))?;
-    kubectl.apply(&manifests::gateway_api_crd("Gateway", "gateways", "Namespaced"))?;
+    kubectl.apply(&manifests::gateway_api_crd(
+        "GatewayClass",
+        "gatewayclasses",
+        "Cluster",
+    ))?;
+    kubectl.apply(&manifests::gateway_api_crd(
+        "Gateway",
+        "gateways",
+        "Namespaced",
+    ))?;
     eventually("Gateways are served", || kubectl.apply(GATEWAY))?;
     let address: Ipv4Addr = eventually("the Gateway has an address", || {
-        Ok(kubectl.path("gateway/edge", "{.status.addresses[0].value}")?.parse()?)
+        Ok(kubectl
+            .path("gateway/edge", "{.status.addresses[0].value}")?
+            .parse()?)
     })?;
     let expect_gateway = || expect_response(address, 8080, "no route matches");
     expect_gateway()?;
     let first = announcer(cluster, address)?;
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let host = Netlink::open(None)?;
-        let cable = host.index_of(&format!("orl0n{first}")).await?.context("the node is not connected")?;
-        anyhow::Ok(host.down(cable).await?)
-    })?;
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(async {
+            let host = Netlink::open(None)?;
+            let cable = host
+                .index_of(&format!("orl0n{first}"))
+                .await?
+                .context("the node is not connected")?;
+            anyhow::Ok(host.down(cable).await?)
+        })?;
     eventually("another node has the address", || {
         ensure!(announcer(cluster, address)? != first);
         Ok(())

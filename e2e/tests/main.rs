@@ -2,7 +2,12 @@
 //!
 //! The first argument names a suite, and the others are those of Rust's test harness. Without a suite, all run one after
 //! the other. Each has a process of its own, because it moves that process to a new network namespace.
-#![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used, reason = "a failure here is a failed test")]
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "a failure here is a failed test"
+)]
 
 mod acme;
 mod clients;
@@ -72,8 +77,14 @@ fn run_all_suites() -> Result<ExitCode> {
     let mut exit_code = ExitCode::SUCCESS;
     for (name, _) in SUITES {
         eprintln!("Suite {name}");
-        let status = Command::new(env::current_exe()?).arg(name).args(env::args_os().skip(1)).status();
-        if !status.with_context(|| format!("cannot start the suite {name}"))?.success() {
+        let status = Command::new(env::current_exe()?)
+            .arg(name)
+            .args(env::args_os().skip(1))
+            .status();
+        if !status
+            .with_context(|| format!("cannot start the suite {name}"))?
+            .success()
+        {
             exit_code = ExitCode::FAILURE;
         }
     }

@@ -46,9 +46,15 @@ pub fn main() -> ExitCode {
     };
     let firewall = |name: &str, program: &'static [&'static str], rules, bridged_frames| {
         let mut needs = vec![ROOT, NF_TABLES];
-        needs.push(if program == NFT { preconditions::NFT } else { preconditions::IPTABLES });
+        needs.push(if program == NFT {
+            preconditions::NFT
+        } else {
+            preconditions::IPTABLES
+        });
         needs.extend(Some(BR_NETFILTER).filter(|_| bridged_frames));
-        harness::Test::new(name, &needs, move || beside_firewall(Firewall { program, rules }, bridged_frames))
+        harness::Test::new(name, &needs, move || {
+            beside_firewall(Firewall { program, rules }, bridged_frames)
+        })
     };
     let mut tests = vec![
         test("packets_pass_without_other_firewalls", &[], || {
@@ -56,17 +62,47 @@ pub fn main() -> ExitCode {
             check_all(&TestNodes::create()?)
         }),
         test("pod_cannot_send_from_other_addresses", &[], forged_sources),
-        test("pods_stay_connected_when_the_agent_is_restarted", &[IP], restarted_agent),
-        test("kernel_ends_the_lease_of_a_pod", &[preconditions::NFT], fence::lease_ends),
-        test("pod_cannot_reach_the_replication_port_of_another_node", &[], fence::replication_port),
+        test(
+            "pods_stay_connected_when_the_agent_is_restarted",
+            &[IP],
+            restarted_agent,
+        ),
+        test(
+            "kernel_ends_the_lease_of_a_pod",
+            &[preconditions::NFT],
+            fence::lease_ends,
+        ),
+        test(
+            "pod_cannot_reach_the_replication_port_of_another_node",
+            &[],
+            fence::replication_port,
+        ),
         firewall("packets_pass_beside_docker", IPTABLES, DOCKER, false),
-        firewall("packets_pass_beside_docker_with_br_netfilter", IPTABLES, DOCKER, true),
-        firewall("packets_pass_beside_docker_with_ip_tables", IPTABLES_LEGACY, DOCKER, true),
+        firewall(
+            "packets_pass_beside_docker_with_br_netfilter",
+            IPTABLES,
+            DOCKER,
+            true,
+        ),
+        firewall(
+            "packets_pass_beside_docker_with_ip_tables",
+            IPTABLES_LEGACY,
+            DOCKER,
+            true,
+        ),
         firewall("packets_pass_beside_ufw", IPTABLES, UFW, true),
         firewall("packets_pass_beside_firewalld", NFT, FIREWALLD, true),
     ];
-    tests.extend(policies::TESTS.iter().map(|(name, run)| test(name, &[preconditions::NFT], *run)));
-    tests.extend(neighbours::TESTS.iter().map(|(name, run)| test(name, &[preconditions::NFT, IP], *run)));
+    tests.extend(
+        policies::TESTS
+            .iter()
+            .map(|(name, run)| test(name, &[preconditions::NFT], *run)),
+    );
+    tests.extend(
+        neighbours::TESTS
+            .iter()
+            .map(|(name, run)| test(name, &[preconditions::NFT, IP], *run)),
+    );
     // All tests use the network namespace of this program.
     e2e::harness::run(Threads::One, tests)
 }
@@ -85,11 +121,17 @@ impl Firewall {
     /// Loads the rules in a network namespace, and replaces earlier ones.
     fn load(self, namespace: Option<&Path>) -> Result<(), Failed> {
         netns::run_in(namespace, || {
-            let mut child =
-                Command::new(self.program[0]).args(&self.program[1..]).stdin(Stdio::piped()).spawn()?;
+            let mut child = Command::new(self.program[0])
+                .args(&self.program[1..])
+                .stdin(Stdio::piped())
+                .spawn()?;
             std::io::Write::write_all(&mut child.stdin.take().unwrap(), self.rules.as_bytes())?;
             let status = child.wait()?;
-            if status.success() { Ok(()) } else { Err(std::io::Error::other("loading the rules failed")) }
+            if status.success() {
+                Ok(())
+            } else {
+                Err(std::io::Error::other("loading the rules failed"))
+            }
         })??;
         Ok(())
     }
@@ -97,9 +139,15 @@ impl Firewall {
     fn unload(self, namespace: Option<&Path>) -> Result<(), Failed> {
         let empty = match self.program {
             NFT => "delete table inet firewalld\n",
-            _ => "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD ACCEPT [0:0]\n:OUTPUT ACCEPT [0:0]\nCOMMIT\n",
+            _ => {
+                "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD ACCEPT [0:0]\n:OUTPUT ACCEPT [0:0]\nCOMMIT\n"
+            }
         };
-        Firewall { rules: empty, ..self }.load(namespace)
+        Firewall {
+            rules: empty,
+            ..self
+        }
+        .load(namespace)
     }
 }
 
@@ -129,14 +177,20 @@ fn beside_firewall(firewall: Firewall, bridged_frames: bool) -> Result<(), Faile
                 return Err(format!("iptables cannot list the exceptions: {text}").into());
             }
         }
-        let mut monitor = nodes.runtime().block_on(async { RulesetMonitor::open(Some(nodes.netns(0))) })?;
+        let mut monitor = nodes
+            .runtime()
+            .block_on(async { RulesetMonitor::open(Some(nodes.netns(0))) })?;
         for space in spaces {
             firewall.unload(space)?;
             firewall.load(space)?;
         }
         if firewall.program != IPTABLES_LEGACY {
-            let changed = async { tokio::time::timeout(default_timeout(), monitor.changed()).await };
-            nodes.runtime().block_on(changed).map_err(|_| "the reload was not reported")??;
+            let changed =
+                async { tokio::time::timeout(default_timeout(), monitor.changed()).await };
+            nodes
+                .runtime()
+                .block_on(changed)
+                .map_err(|_| "the reload was not reported")??;
         }
         nodes.restore();
         check_all(&nodes)?;
@@ -155,11 +209,35 @@ fn check_all(nodes: &TestNodes) -> Result<(), Failed> {
     let [one, neighbour, remote] = nodes.pods();
     let [first, second] = [0, 1].map(|node| nodes.address(node));
     let from_pod = [
-        ("a pod on the same node", one, neighbour.ip, 8080, &neighbour.name),
+        (
+            "a pod on the same node",
+            one,
+            neighbour.ip,
+            8080,
+            &neighbour.name,
+        ),
         ("a pod on another node", one, remote.ip, 8080, &remote.name),
-        ("a pod on another node, the other way", remote, one.ip, 8080, &one.name),
-        ("a Service with a pod on the same node", one, neighbour.service, 80, &neighbour.name),
-        ("a Service with a pod on another node", one, remote.service, 80, &remote.name),
+        (
+            "a pod on another node, the other way",
+            remote,
+            one.ip,
+            8080,
+            &one.name,
+        ),
+        (
+            "a Service with a pod on the same node",
+            one,
+            neighbour.service,
+            80,
+            &neighbour.name,
+        ),
+        (
+            "a Service with a pod on another node",
+            one,
+            remote.service,
+            80,
+            &remote.name,
+        ),
         ("itself through a Service", one, one.service, 80, &one.name),
     ];
     for (what, client, address, port, expected) in from_pod {
@@ -168,20 +246,56 @@ fn check_all(nodes: &TestNodes) -> Result<(), Failed> {
     let host = nodes.host_netns();
     for (what, client, address, port, expected) in [
         ("node to its pod", nodes.netns(0), one.ip, 8080, &one.name),
-        ("node to a pod of another node", nodes.netns(0), remote.ip, 8080, &remote.name),
-        ("node to a Service", nodes.netns(0), neighbour.service, 80, &neighbour.name),
-        ("host to a node port, with a pod on that node", host, first, one.node_port, &one.name),
-        ("host to a node port, with a pod on another node", host, second, one.node_port, &one.name),
+        (
+            "node to a pod of another node",
+            nodes.netns(0),
+            remote.ip,
+            8080,
+            &remote.name,
+        ),
+        (
+            "node to a Service",
+            nodes.netns(0),
+            neighbour.service,
+            80,
+            &neighbour.name,
+        ),
+        (
+            "host to a node port, with a pod on that node",
+            host,
+            first,
+            one.node_port,
+            &one.name,
+        ),
+        (
+            "host to a node port, with a pod on another node",
+            host,
+            second,
+            one.node_port,
+            &one.name,
+        ),
     ] {
         expect(what, client, address, port, expected)?;
     }
     let (api_server, port) = nodes.api_server();
-    expect("pod to the API server", &one.netns, api_server, port, "host")?;
+    expect(
+        "pod to the API server",
+        &one.netns,
+        api_server,
+        port,
+        "host",
+    )?;
     expect("pod to the DNS server over TCP", &one.netns, DNS, 53, "dns")?;
     Ok(())
 }
 
-fn expect(what: &str, client: &Path, address: Ipv4Addr, port: u16, expected: &str) -> Result<(), Failed> {
+fn expect(
+    what: &str,
+    client: &Path,
+    address: Ipv4Addr,
+    port: u16,
+    expected: &str,
+) -> Result<(), Failed> {
     match fetch(client, address, port, default_timeout()) {
         Ok(response) if response == expected => Ok(()),
         Ok(response) => Err(format!("{what}: {response} responded instead of {expected}").into()),

@@ -22,9 +22,13 @@ const UP_PREFIX: &str = "// $ orlop up";
 const THREADS: usize = 2;
 
 pub fn main() -> Result<ExitCode> {
-    let long =
-        tests("long")?.into_iter().map(|test| test.ignored("long tier: cargo xtask nightly --only web"));
-    Ok(harness::run(Threads::Default(THREADS), tests("gate")?.into_iter().chain(long)))
+    let long = tests("long")?
+        .into_iter()
+        .map(|test| test.ignored("long tier: cargo xtask nightly --only web"));
+    Ok(harness::run(
+        Threads::Default(THREADS),
+        tests("gate")?.into_iter().chain(long),
+    ))
 }
 
 /// Returns the commands under test. The scripts depend on the effect of each flag.
@@ -42,10 +46,16 @@ fn commands() -> Value {
 
 fn tests(folder: &str) -> Result<Vec<Test>> {
     let entries = Path::new(SOURCES).join(folder).read_dir()?;
-    let mut scripts = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    let mut scripts = entries
+        .map(|entry| Ok(entry?.path()))
+        .collect::<Result<Vec<_>>>()?;
     scripts.sort();
     let test = |script: PathBuf| {
-        let name = script.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        let name = script
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         let needs: &[_] = match folder {
             "long" => &[NODE, CHROMIUM, PLAYWRIGHT, BUSYBOX, PYTHON],
             _ => &[NODE, CHROMIUM, PLAYWRIGHT],
@@ -63,11 +73,15 @@ fn run(script: &Path) -> Result<()> {
     let dir = ClusterDir::new(1)?;
     let tls = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     std::fs::write(dir.folder().join("tls.crt"), tls.cert.pem())?;
-    std::fs::write(dir.folder().join("tls.key"), tls.signing_key.serialize_pem())?;
+    std::fs::write(
+        dir.folder().join("tls.key"),
+        tls.signing_key.serialize_pem(),
+    )?;
 
     let text = std::fs::read_to_string(script)?;
     let flags = text.lines().find_map(|line| line.strip_prefix(UP_PREFIX));
-    let flags = flags.with_context(|| format!("the script has no line that starts with `{UP_PREFIX}`"))?;
+    let flags =
+        flags.with_context(|| format!("the script has no line that starts with `{UP_PREFIX}`"))?;
     let up_line = format!("up --port {}{flags}", dir.port());
     let mut up = Command::new(binary::path()?);
     up.args(up_line.split(' '))
@@ -106,6 +120,10 @@ fn run_script(script: &Path, dir: &ClusterDir, cluster: &Cluster, up_line: &str)
     let status = process.wait()?;
     // This fails if the script has left no process.
     let _ = killpg(Pid::from_raw(process.id().try_into()?), Signal::SIGKILL);
-    ensure!(status.success(), "the script has failed ({status}):\n{}", std::fs::read_to_string(errors)?);
+    ensure!(
+        status.success(),
+        "the script has failed ({status}):\n{}",
+        std::fs::read_to_string(errors)?
+    );
     Ok(())
 }

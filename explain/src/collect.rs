@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use explain_core::Unavailable;
 use explain_core::observation::{
-    ContainerRun, Failures, GatewayError, GatewayQuery, GatewayReport, LOG_LINES, NodeQuery, Observation,
-    ObservationRequest, Observations, TIMED_LOG_LINES,
+    ContainerRun, Failures, GatewayError, GatewayQuery, GatewayReport, LOG_LINES, NodeQuery,
+    Observation, ObservationRequest, Observations, TIMED_LOG_LINES,
 };
 use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;
@@ -33,7 +33,10 @@ pub(crate) async fn collect(
     timeout: Duration,
     without_logs: bool,
 ) -> Observations {
-    let round = &Round { source, deadline: Instant::now() + timeout };
+    let round = &Round {
+        source,
+        deadline: Instant::now() + timeout,
+    };
     let results = requests.into_iter().map(|request| async move {
         if without_logs
             && matches!(
@@ -43,26 +46,60 @@ pub(crate) async fn collect(
                     | ObservationRequest::KeptLog { .. }
             )
         {
-            return (request, Err(Unavailable::Failed("the question excludes logs".into())));
+            return (
+                request,
+                Err(Unavailable::Failed("the question excludes logs".into())),
+            );
         }
         let result = observe(round, &request).await;
         (request, result)
     });
-    futures::future::join_all(results).await.into_iter().collect()
+    futures::future::join_all(results)
+        .await
+        .into_iter()
+        .collect()
 }
 
-async fn observe(round: &Round<'_>, request: &ObservationRequest) -> Result<Observation, Unavailable> {
+async fn observe(
+    round: &Round<'_>,
+    request: &ObservationRequest,
+) -> Result<Observation, Unavailable> {
     match request {
-        ObservationRequest::Log { pod, container, previous } => {
-            let log = round.source.log(pod, container, *previous, false, LOG_LINES, MAX_LOG_BYTES);
-            Ok(Observation::Log(complete_lines(&round.wait(log).await?, LOG_LINES, MAX_LOG_BYTES)))
+        ObservationRequest::Log {
+            pod,
+            container,
+            previous,
+        } => {
+            let log = round
+                .source
+                .log(pod, container, *previous, false, LOG_LINES, MAX_LOG_BYTES);
+            Ok(Observation::Log(complete_lines(
+                &round.wait(log).await?,
+                LOG_LINES,
+                MAX_LOG_BYTES,
+            )))
         }
         ObservationRequest::TimedLog { pod, container } => {
-            let log = round.source.log(pod, container, false, true, TIMED_LOG_LINES, MAX_TIMED_LOG_BYTES);
+            let log = round.source.log(
+                pod,
+                container,
+                false,
+                true,
+                TIMED_LOG_LINES,
+                MAX_TIMED_LOG_BYTES,
+            );
             let bytes = round.wait(log).await?;
-            Ok(Observation::TimedLog(complete_lines(&bytes, TIMED_LOG_LINES, MAX_TIMED_LOG_BYTES)))
+            Ok(Observation::TimedLog(complete_lines(
+                &bytes,
+                TIMED_LOG_LINES,
+                MAX_TIMED_LOG_BYTES,
+            )))
         }
-        ObservationRequest::KeptLog { pod, container, restarts } => {
+        ObservationRequest::KeptLog {
+            pod,
+            container,
+            restarts,
+        } => {
             let run = ContainerRun {
                 namespace: pod.namespace.clone(),
                 pod: pod.name.clone(),
@@ -70,28 +107,40 @@ async fn observe(round: &Round<'_>, request: &ObservationRequest) -> Result<Obse
                 container: container.clone(),
                 restarts: *restarts,
             };
-            round.ask(&pod.node, NodeQuery::KeptLog(run)).await.map(Observation::KeptLog)
+            round
+                .ask(&pod.node, NodeQuery::KeptLog(run))
+                .await
+                .map(Observation::KeptLog)
         }
-        ObservationRequest::Sockets(pod) => {
-            round.ask(&pod.node, NodeQuery::Sockets(pod.uid.clone())).await.map(Observation::Sockets)
-        }
+        ObservationRequest::Sockets(pod) => round
+            .ask(&pod.node, NodeQuery::Sockets(pod.uid.clone()))
+            .await
+            .map(Observation::Sockets),
         ObservationRequest::FailedLookups(pod) => round
             .ask(&pod.node, NodeQuery::FailedLookups(pod.uid.clone()))
             .await
             .map(Observation::FailedLookups),
-        ObservationRequest::PolicyDrops(pod) => {
-            round.ask(&pod.node, NodeQuery::PolicyDrops(pod.uid.clone())).await.map(Observation::PolicyDrops)
-        }
-        ObservationRequest::Usage(pod) => {
-            round.ask(&pod.node, NodeQuery::Usage(pod.uid.clone())).await.map(Observation::Usage)
-        }
-        ObservationRequest::Storage(node) => {
-            round.ask(node, NodeQuery::Storage).await.map(Observation::Storage)
-        }
+        ObservationRequest::PolicyDrops(pod) => round
+            .ask(&pod.node, NodeQuery::PolicyDrops(pod.uid.clone()))
+            .await
+            .map(Observation::PolicyDrops),
+        ObservationRequest::Usage(pod) => round
+            .ask(&pod.node, NodeQuery::Usage(pod.uid.clone()))
+            .await
+            .map(Observation::Usage),
+        ObservationRequest::Storage(node) => round
+            .ask(node, NodeQuery::Storage)
+            .await
+            .map(Observation::Storage),
         ObservationRequest::GatewayErrors => Ok(gateway_errors(round).await),
-        ObservationRequest::DeniedRequests { namespace, service_account } => {
+        ObservationRequest::DeniedRequests {
+            namespace,
+            service_account,
+        } => {
             let denied = round.source.denied_requests(namespace, service_account);
-            tokio::time::timeout_at(round.deadline, denied).await.unwrap_or(Err(Unavailable::Timeout))
+            tokio::time::timeout_at(round.deadline, denied)
+                .await
+                .unwrap_or(Err(Unavailable::Timeout))
         }
         ObservationRequest::Network => {
             let (status, servers) = round.source.network().await;
@@ -99,7 +148,9 @@ async fn observe(round: &Round<'_>, request: &ObservationRequest) -> Result<Obse
         }
         ObservationRequest::ControlPlane => {
             // It has a time limit of its own, which grows with the distance between the servers.
-            Ok(Observation::ControlPlane(Box::new(round.source.control_plane().await)))
+            Ok(Observation::ControlPlane(Box::new(
+                round.source.control_plane().await,
+            )))
         }
         ObservationRequest::Heartbeats => Ok(Observation::Heartbeats(round.source.heartbeats())),
     }
@@ -133,20 +184,31 @@ async fn gateway_errors(round: &Round<'_>) -> Observation {
         complete += usize::from(!failures.is_truncated);
         sum.series.extend(failures.series);
         let errors = failures.unanswered.into_iter();
-        sum.unanswered.extend(errors.map(|error| GatewayError { node: node.clone(), ..error }));
+        sum.unanswered.extend(errors.map(|error| GatewayError {
+            node: node.clone(),
+            ..error
+        }));
     }
 
     let found = Observation::GatewayErrors(sum);
     if complete == nodes.len() {
         return found;
     }
-    let reason = format!("only {complete} of {} nodes have answered in full", nodes.len());
+    let reason = format!(
+        "only {complete} of {} nodes have answered in full",
+        nodes.len()
+    );
     Observation::Partial(Box::new(found), reason)
 }
 
 async fn gateway_failures(round: &Round<'_>, node: &str) -> Result<Failures, Unavailable> {
-    let query = serde_json::json!(GatewayQuery { failures: true, ..GatewayQuery::default() });
-    let report: GatewayReport = round.ask(node, NodeQuery::RouteErrors(query.to_string())).await?;
+    let query = serde_json::json!(GatewayQuery {
+        failures: true,
+        ..GatewayQuery::default()
+    });
+    let report: GatewayReport = round
+        .ask(node, NodeQuery::RouteErrors(query.to_string()))
+        .await?;
     Ok(report.failures)
 }
 
@@ -157,14 +219,21 @@ fn invalid(error: serde_json::Error) -> Unavailable {
 // === impl Round ===
 
 impl Round<'_> {
-    async fn ask<T: DeserializeOwned>(&self, node: &str, query: NodeQuery) -> Result<T, Unavailable> {
-        serde_json::from_slice(&self.wait(self.source.ask_node(node, query)).await?).map_err(invalid)
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        node: &str,
+        query: NodeQuery,
+    ) -> Result<T, Unavailable> {
+        serde_json::from_slice(&self.wait(self.source.ask_node(node, query)).await?)
+            .map_err(invalid)
     }
 
     async fn wait(
         &self,
         answer: BoxFuture<'_, Result<Vec<u8>, Unavailable>>,
     ) -> Result<Vec<u8>, Unavailable> {
-        tokio::time::timeout_at(self.deadline, answer).await.unwrap_or(Err(Unavailable::Timeout))
+        tokio::time::timeout_at(self.deadline, answer)
+            .await
+            .unwrap_or(Err(Unavailable::Timeout))
     }
 }

@@ -98,18 +98,38 @@ impl Explainer {
         user: Arc<User>,
         question: Question,
     ) -> Result<Answer, ExplainError> {
-        let Ok(Ok(_permit)) = tokio::time::timeout(QUEUE_TIMEOUT, self.limit(&user).acquire()).await else {
+        let Ok(Ok(_permit)) =
+            tokio::time::timeout(QUEUE_TIMEOUT, self.limit(&user).acquire()).await
+        else {
             return Err(ExplainError::Busy);
         };
         let now = Timestamp::now();
         let mut time_left = OBSERVATION_TIME;
         let mut observations = Observations::new();
         for round in 0..=MAX_ROUNDS {
-            let owned = (cluster.clone(), user.clone(), question.clone(), observations.clone());
+            let owned = (
+                cluster.clone(),
+                user.clone(),
+                question.clone(),
+                observations.clone(),
+            );
             let cache = self.cache();
             let job: Job = Box::new(move || {
-                let (Cluster { snapshot, indexes, config }, user, question, observations) = owned;
-                let state = ClusterState { snapshot: &snapshot, derived: &indexes, config: &config };
+                let (
+                    Cluster {
+                        snapshot,
+                        indexes,
+                        config,
+                    },
+                    user,
+                    question,
+                    observations,
+                ) = owned;
+                let state = ClusterState {
+                    snapshot: &snapshot,
+                    derived: &indexes,
+                    config: &config,
+                };
                 let can_observe = round < MAX_ROUNDS;
                 let input = Input {
                     state,
@@ -126,8 +146,13 @@ impl Explainer {
                 Step::Observe(requests) => requests,
             };
             let start = Instant::now();
-            let collected =
-                collect(source, requests, time_left.max(MIN_ROUND_TIME), question.without_logs).await;
+            let collected = collect(
+                source,
+                requests,
+                time_left.max(MIN_ROUND_TIME),
+                question.without_logs,
+            )
+            .await;
             observations.extend(collected);
             time_left = time_left.saturating_sub(start.elapsed());
         }
@@ -145,7 +170,11 @@ impl Explainer {
     }
 
     fn limit(&self, user: &User) -> &Semaphore {
-        if user.is_exempt_from_limits() { &self.administrators } else { &self.users }
+        if user.is_exempt_from_limits() {
+            &self.administrators
+        } else {
+            &self.users
+        }
     }
 }
 
@@ -154,7 +183,9 @@ async fn evict_until_unused(cache: Arc<ObjectCache>) {
         tokio::time::sleep(EVICTION_INTERVAL).await;
         // Freeing thousands of objects would delay requests.
         let shared = Arc::clone(&cache);
-        let has_entries = tokio::task::spawn_blocking(move || shared.evict_unused()).await.unwrap_or(false);
+        let has_entries = tokio::task::spawn_blocking(move || shared.evict_unused())
+            .await
+            .unwrap_or(false);
         if !has_entries && Arc::strong_count(&cache) == 1 {
             return;
         }
@@ -166,7 +197,19 @@ fn users_leave_room_for_administrators() {
     use apiserver_core::user::{ALERTS, MASTERS};
     let explainer = Explainer::default();
     let masters = [MASTERS.to_owned()];
-    explainer.limit(&User::authenticated("ann", &[])).forget_permits(MAX_QUESTIONS);
-    assert_eq!(explainer.limit(&User::authenticated(ALERTS, &[])).available_permits(), MAX_QUESTIONS);
-    assert_eq!(explainer.limit(&User::authenticated("admin", &masters)).available_permits(), MAX_QUESTIONS);
+    explainer
+        .limit(&User::authenticated("ann", &[]))
+        .forget_permits(MAX_QUESTIONS);
+    assert_eq!(
+        explainer
+            .limit(&User::authenticated(ALERTS, &[]))
+            .available_permits(),
+        MAX_QUESTIONS
+    );
+    assert_eq!(
+        explainer
+            .limit(&User::authenticated("admin", &masters))
+            .available_permits(),
+        MAX_QUESTIONS
+    );
 }

@@ -2,7 +2,9 @@
 
 use explain_core::Unavailable;
 use explain_core::answer::{InvalidQuestion, Step};
-use explain_core::observation::{ControlPlane, NetworkStatus, NodeHeartbeat, NodeQuery, Observation, PodRef};
+use explain_core::observation::{
+    ControlPlane, NetworkStatus, NodeHeartbeat, NodeQuery, Observation, PodRef,
+};
 use futures::future::BoxFuture;
 
 /// Result of one pass of the core.
@@ -29,8 +31,11 @@ pub trait Source: Send + Sync {
     ) -> BoxFuture<'a, Result<Vec<u8>, Unavailable>>;
 
     /// Returns the answer of a node as JSON.
-    fn ask_node<'a>(&'a self, node: &'a str, query: NodeQuery)
-    -> BoxFuture<'a, Result<Vec<u8>, Unavailable>>;
+    fn ask_node<'a>(
+        &'a self,
+        node: &'a str,
+        query: NodeQuery,
+    ) -> BoxFuture<'a, Result<Vec<u8>, Unavailable>>;
 
     /// Returns the nodes that can be asked.
     fn connected_nodes(&self) -> Vec<String>;

@@ -56,25 +56,29 @@ pub(crate) struct RequestLine {
 impl AccessLog {
     pub(crate) fn start() -> io::Result<AccessLog> {
         let mut file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-        let log = AccessLog { pending: Arc::default() };
+        let log = AccessLog {
+            pending: Arc::default(),
+        };
         let pending = log.pending.clone();
-        std::thread::Builder::new().name("access-log".to_owned()).spawn(move || {
-            let mut is_failing = false;
-            loop {
-                std::thread::sleep(WRITE_INTERVAL);
-                let lines = std::mem::take(&mut *pending.lock());
-                if lines.is_empty() {
-                    continue;
+        std::thread::Builder::new()
+            .name("access-log".to_owned())
+            .spawn(move || {
+                let mut is_failing = false;
+                loop {
+                    std::thread::sleep(WRITE_INTERVAL);
+                    let lines = std::mem::take(&mut *pending.lock());
+                    if lines.is_empty() {
+                        continue;
+                    }
+                    let result = file.write_all(&lines);
+                    if let Err(error) = &result
+                        && !is_failing
+                    {
+                        warn!(%error, "cannot write the access log of the gateway");
+                    }
+                    is_failing = result.is_err();
                 }
-                let result = file.write_all(&lines);
-                if let Err(error) = &result
-                    && !is_failing
-                {
-                    warn!(%error, "cannot write the access log of the gateway");
-                }
-                is_failing = result.is_err();
-            }
-        })?;
+            })?;
         Ok(log)
     }
 
@@ -102,7 +106,10 @@ impl RequestLine {
         };
         RequestLine {
             method: request.method.to_string(),
-            host: request.uri.authority().map_or_else(|| header(http::header::HOST), ToString::to_string),
+            host: request
+                .uri
+                .authority()
+                .map_or_else(|| header(http::header::HOST), ToString::to_string),
             path: request.uri.path().to_owned(),
             protocol: format!("{:?}", request.version),
             user_agent: header(http::header::USER_AGENT),

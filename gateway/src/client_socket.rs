@@ -69,7 +69,13 @@ pub(crate) async fn linger(socket: OwnedFd, usage: &Usage) {
             interval = longest.min(interval * 2);
         }
     };
-    if !matches!(usage.evicted.run_until_cancelled(timeout(LINGER_TIMEOUT, sent)).await, Some(Ok(()))) {
+    if !matches!(
+        usage
+            .evicted
+            .run_until_cancelled(timeout(LINGER_TIMEOUT, sent))
+            .await,
+        Some(Ok(()))
+    ) {
         reset(&socket);
     }
     *usage.descriptor.lock() = None;
@@ -97,7 +103,11 @@ impl AsyncRead for ClientSocket {
 }
 
 impl AsyncWrite for ClientSocket {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let result = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
         self.progressed(result)
     }
@@ -107,7 +117,11 @@ impl AsyncWrite for ClientSocket {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let result = ready!(crate::tcp::poll_write_vectored(&mut self.stream, cx, slices));
+        let result = ready!(crate::tcp::poll_write_vectored(
+            &mut self.stream,
+            cx,
+            slices
+        ));
         self.progressed(result)
     }
 

@@ -65,10 +65,17 @@ impl Clients {
     }
 
     /// Adds a connection. `None` if it is refused.
-    pub(crate) fn admit(&self, client: Option<ClientKey>, usage: &Arc<Usage>) -> Option<ConnectionId> {
+    pub(crate) fn admit(
+        &self,
+        client: Option<ClientKey>,
+        usage: &Arc<Usage>,
+    ) -> Option<ConnectionId> {
         let mut connections = self.connections.lock();
         if client.is_some() && self.is_under_pressure.load(Ordering::Relaxed) {
-            let used: u64 = connections.range((client, 0)..(client, u64::MAX)).map(|(_, it)| it.cost()).sum();
+            let used: u64 = connections
+                .range((client, 0)..(client, u64::MAX))
+                .map(|(_, it)| it.cost())
+                .sum();
             if used >= self.limits.share() {
                 return None;
             }
@@ -90,14 +97,18 @@ impl Clients {
     /// Under pressure, evicts the connections beyond the share of their client. Returns the client of each.
     pub(crate) fn evict_surplus(&self, lacks_memory: bool) -> Vec<ClientKey> {
         let mut connections = self.connections.lock();
-        let is_under_pressure =
-            lacks_memory || self.limits.lacks_descriptors(connections.values().map(|it| it.cost()).sum());
-        self.is_under_pressure.store(is_under_pressure, Ordering::Relaxed);
+        let is_under_pressure = lacks_memory
+            || self
+                .limits
+                .lacks_descriptors(connections.values().map(|it| it.cost()).sum());
+        self.is_under_pressure
+            .store(is_under_pressure, Ordering::Relaxed);
         if !is_under_pressure {
             return Vec::new();
         }
-        let costs =
-            connections.iter().filter_map(|(&(client, number), it)| Some((client?, it.cost(), number)));
+        let costs = connections
+            .iter()
+            .filter_map(|(&(client, number), it)| Some((client?, it.cost(), number)));
         let surplus: Vec<_> = self.limits.surplus(costs).collect();
         for &(client, number) in &surplus {
             if let Some(usage) = connections.remove(&(Some(client), number)) {
@@ -116,7 +127,9 @@ impl Clients {
         // A copy, so that new connections do not wait for a system call per open one.
         let connections = self.connections.lock().clone();
         let now = Instant::now();
-        let backlogs = connections.into_iter().map(|(id, usage)| (id.0, usage.backlog(now), (id, usage)));
+        let backlogs = connections
+            .into_iter()
+            .map(|(id, usage)| (id.0, usage.backlog(now), (id, usage)));
         let selected = backlog::select(backlogs.collect(), used, self.limits.memory);
         for (id, usage) in &selected {
             self.remove(*id);
@@ -130,7 +143,11 @@ impl Clients {
 
 impl Usage {
     fn backlog(&self, now: Instant) -> Backlog {
-        let queues = self.descriptor.lock().map(socket_memory::queues).unwrap_or_default();
+        let queues = self
+            .descriptor
+            .lock()
+            .map(socket_memory::queues)
+            .unwrap_or_default();
         let Progress { started, finished } = self.writes.progress();
         let mut backlog = Backlog {
             send_queue: queues.send,
@@ -156,6 +173,9 @@ impl Usage {
 
 impl Operations {
     pub(crate) fn progress(&self) -> Progress {
-        Progress { started: self.started.get(), finished: self.finished.get() }
+        Progress {
+            started: self.started.get(),
+            finished: self.finished.get(),
+        }
     }
 }

@@ -46,7 +46,10 @@ const DRAIN_DELAY: Duration = Duration::from_secs(5);
 
 static HTTP: LazyLock<auto::Builder<TokioExecutor>> = LazyLock::new(|| {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().max_buf_size(tcp::MAX_BUFFER).header_read_timeout(None);
+    builder
+        .http1()
+        .max_buf_size(tcp::MAX_BUFFER)
+        .header_read_timeout(None);
     builder
         .http2()
         .max_concurrent_streams(100)
@@ -100,11 +103,22 @@ async fn establish_and_serve(
 ) {
     // On the heap, so that an idle connection does not keep the memory of its handshake.
     let establish = Box::pin(establish(&mut guard, stream, listener, peer));
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, establish).await.unwrap_or_else(|it| Err(it.into())) {
-        Ok(Some(Established { stream, connection, relay: None })) => {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, establish)
+        .await
+        .unwrap_or_else(|it| Err(it.into()))
+    {
+        Ok(Some(Established {
+            stream,
+            connection,
+            relay: None,
+        })) => {
             serve_http(Arc::new(Client::new(guard, connection)), stream).await;
         }
-        Ok(Some(Established { stream, connection, relay: Some(relay) })) => {
+        Ok(Some(Established {
+            stream,
+            connection,
+            relay: Some(relay),
+        })) => {
             guard.usage.requests.started.add(1);
             Box::pin(relay.run(&guard.state, &connection, stream)).await;
         }
@@ -129,51 +143,97 @@ async fn establish(
     if guard.state.trusted_proxies.sends_proxy_protocol(peer) {
         peer = read_proxy_header(&mut stream).await?.unwrap_or(peer);
     }
-    let mut connection = Connection { listener: address, peer: peer.into(), tls: None };
+    let mut connection = Connection {
+        listener: address,
+        peer: peer.into(),
+        tls: None,
+    };
     if !guard.admit(connection.peer.address) {
         guard.state.metrics.refused_connections.add(1);
         return Ok(None);
     }
     let ends = (connection.peer.address, destination);
     let snapshot = guard.state.snapshot.load_full();
-    let listener = snapshot.router.listener(address).ok_or("the listener was removed")?;
+    let listener = snapshot
+        .router
+        .listener(address)
+        .ok_or("the listener was removed")?;
     if !listener.admits(connection.peer.address) {
         return Ok(None);
     }
     if !listener.uses_tls {
         let host = listener.host("").filter(|host| !host.is_http);
-        let relay = host.map(|host| Relay::new(&snapshot, host, "", Vec::new(), ends)).transpose()?;
-        return Ok(Some(Established { stream: Box::new(stream), connection, relay }));
+        let relay = host
+            .map(|host| Relay::new(&snapshot, host, "", Vec::new(), ends))
+            .transpose()?;
+        return Ok(Some(Established {
+            stream: Box::new(stream),
+            connection,
+            relay,
+        }));
     }
 
     let (accepted, consumed) = read_client_hello(&mut stream).await?;
     let hello = accepted.client_hello();
-    let name = hello.server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
-    let is_challenge = hello.alpn().is_some_and(|mut offered| offered.any(|it| it == ACME_PROTOCOL));
+    let name = hello
+        .server_name()
+        .unwrap_or_default()
+        .trim_end_matches('.')
+        .to_ascii_lowercase();
+    let is_challenge = hello
+        .alpn()
+        .is_some_and(|mut offered| offered.any(|it| it == ACME_PROTOCOL));
     if is_challenge && let Some(certificate) = snapshot.config.acme.tls_alpn01.get(&name) {
         let config = acme_config(certificate)?;
-        StartHandshake::from_parts(accepted, stream).into_stream(config).await?.shutdown().await?;
+        StartHandshake::from_parts(accepted, stream)
+            .into_stream(config)
+            .await?
+            .shutdown()
+            .await?;
         return Ok(None);
     }
-    let host = listener.host(&name).ok_or_else(|| format!("no listener has the server name {name:?}"))?;
+    let host = listener
+        .host(&name)
+        .ok_or_else(|| format!("no listener has the server name {name:?}"))?;
     if !host.admits(connection.peer.address) {
         return Ok(None);
     }
     let Some(index) = host.tls else {
         let relay = Some(Relay::new(&snapshot, host, &name, consumed, ends)?);
-        return Ok(Some(Established { stream: Box::new(stream), connection, relay }));
+        return Ok(Some(Established {
+            stream: Box::new(stream),
+            connection,
+            relay,
+        }));
     };
-    let terminator = snapshot.terminator(index).ok_or("the TLS settings of the listener are invalid")?;
+    let terminator = snapshot
+        .terminator(index)
+        .ok_or("the TLS settings of the listener are invalid")?;
     let (config, relay) = match host.is_http {
         true => (terminator.http.clone(), None),
-        false => (terminator.stream.clone(), Some(Relay::new(&snapshot, host, &name, Vec::new(), ends)?)),
+        false => (
+            terminator.stream.clone(),
+            Some(Relay::new(&snapshot, host, &name, Vec::new(), ends)?),
+        ),
     };
     let client_validation = terminator.client_validation.clone();
-    let stream = StartHandshake::from_parts(accepted, stream).into_stream(config).await?;
-    let certificate =
-        terminator.verifier.as_ref().and_then(|it| it.verify(stream.get_ref().1.peer_certificates()?));
-    connection.tls = Some(Handshake { hostname: host.hostname.clone(), client_validation, certificate });
-    Ok(Some(Established { stream: Box::new(stream), connection, relay }))
+    let stream = StartHandshake::from_parts(accepted, stream)
+        .into_stream(config)
+        .await?;
+    let certificate = terminator
+        .verifier
+        .as_ref()
+        .and_then(|it| it.verify(stream.get_ref().1.peer_certificates()?));
+    connection.tls = Some(Handshake {
+        hostname: host.hostname.clone(),
+        client_validation,
+        certificate,
+    });
+    Ok(Some(Established {
+        stream: Box::new(stream),
+        connection,
+        relay,
+    }))
 }
 
 /// Reads the header of the PROXY protocol, and returns the address of the client if it has one.
@@ -187,7 +247,9 @@ async fn read_proxy_header(stream: &mut ClientSocket) -> Result<Option<IpAddr>, 
                 stream.read_exact(&mut header[length..]).await?;
             }
             Parsed::Complete(client) => return Ok(client),
-            Parsed::Invalid => return Err("the connection does not begin with the PROXY protocol".into()),
+            Parsed::Invalid => {
+                return Err("the connection does not begin with the PROXY protocol".into());
+            }
         }
     }
 }
@@ -226,17 +288,20 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
         Box::pin(async move { Ok::<_, Infallible>(request::respond(client, request).await) })
     });
 
-    let mut connection = pin!(HTTP.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
+    let mut connection =
+        pin!(HTTP.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
     let mut check = pin!(tokio::time::sleep(CHECK_INTERVAL));
     let mut draining = pin!(rare_event::wait(client.draining.cancelled()));
     let mut watchdog = Watchdog::default();
     let mut is_draining = false;
 
     loop {
-        let serve = poll_fn(|cx| match (connection.as_mut().poll(cx), stream.poll_send(cx)) {
-            (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error.into())),
-            (result, _) => result,
-        });
+        let serve = poll_fn(
+            |cx| match (connection.as_mut().poll(cx), stream.poll_send(cx)) {
+                (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error.into())),
+                (result, _) => result,
+            },
+        );
         tokio::select! {
             biased;
             result = serve => {
@@ -251,8 +316,14 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
         }
 
         // Let the watchdog decide whether the connection stays open.
-        let has_listener =
-            client.guard.state.snapshot.load().router.listener(client.connection.listener).is_some();
+        let has_listener = client
+            .guard
+            .state
+            .snapshot
+            .load()
+            .router
+            .listener(client.connection.listener)
+            .is_some();
         match watchdog.check(
             client.guard.usage.requests.progress(),
             client.guard.usage.writes.progress(),
@@ -275,9 +346,13 @@ impl Relay {
         consumed: Vec<u8>,
         (client, destination): (IpAddr, SocketAddr),
     ) -> Result<Relay, BoxError> {
-        let route = host.stream_route(server_name).ok_or("no route matches the connection")?;
+        let route = host
+            .stream_route(server_name)
+            .ok_or("no route matches the connection")?;
         let backend = route.backend(rand::random());
-        if !host.admits_connection(client) || backend.is_some_and(|it| !it.admits_connection(client)) {
+        if !host.admits_connection(client)
+            || backend.is_some_and(|it| !it.admits_connection(client))
+        {
             return Err("the route does not allow the client".into());
         }
 
@@ -299,9 +374,12 @@ impl Relay {
         let mut activity = None;
 
         let relay = async {
-            let mut backend =
-                self.connect(state, &mut activity, connection.peer.address, &mut endpoint).await?;
-            backend.write_all(&std::mem::take(&mut self.consumed)).await?;
+            let mut backend = self
+                .connect(state, &mut activity, connection.peer.address, &mut endpoint)
+                .await?;
+            backend
+                .write_all(&std::mem::take(&mut self.consumed))
+                .await?;
             tokio::io::copy_bidirectional(&mut stream, &mut backend).await
         };
         let result = relay.await;
@@ -339,14 +417,23 @@ impl Relay {
                 *activity = state.gates.begin(&state.snapshot.load(), &self.service);
             }
             let activity = activity.as_deref();
-            let snapshot =
-                state.snapshot_for(&self.service, activity, None).await.map_err(io::Error::other)?;
-            let endpoint = snapshot.upstream(&self.service).and_then(|it| it.pick(*last));
-            let endpoint = endpoint.ok_or_else(|| io::Error::other("the service has no ready endpoints"))?;
+            let snapshot = state
+                .snapshot_for(&self.service, activity, None)
+                .await
+                .map_err(io::Error::other)?;
+            let endpoint = snapshot
+                .upstream(&self.service)
+                .and_then(|it| it.pick(*last));
+            let endpoint =
+                endpoint.ok_or_else(|| io::Error::other("the service has no ready endpoints"))?;
             *last = Some(endpoint.address);
 
-            if endpoint.address == self.destination || snapshot.router.may_loop(client, endpoint.address) {
-                return Err(io::Error::other("the endpoint is a listener of the gateway"));
+            if endpoint.address == self.destination
+                || snapshot.router.may_loop(client, endpoint.address)
+            {
+                return Err(io::Error::other(
+                    "the endpoint is a listener of the gateway",
+                ));
             }
 
             // Connect, and retry after a delay if that fails.
@@ -360,7 +447,12 @@ impl Relay {
 
             endpoint.last_error.set(&error.to_string());
             let delay = activity.and_then(|it| it.retry_delay(Outcome::NotProcessed));
-            tokio::time::sleep(delay.or_else(|| retries.after(Outcome::NotProcessed)).ok_or(error)?).await;
+            tokio::time::sleep(
+                delay
+                    .or_else(|| retries.after(Outcome::NotProcessed))
+                    .ok_or(error)?,
+            )
+            .await;
             self.metrics.retries.add(1);
         }
     }

@@ -92,20 +92,30 @@ impl Channel {
     ) -> io::Result<()> {
         let json = serde_json::to_vec(message)?;
         for count in [json.len(), sockets.len()] {
-            self.0.write_u32(count.try_into().map_err(io::Error::other)?).await?;
+            self.0
+                .write_u32(count.try_into().map_err(io::Error::other)?)
+                .await?;
         }
         self.0.write_all(&json).await?;
         for socket in sockets {
-            self.0.async_io(Interest::WRITABLE, || descriptors::send(&self.0, &[0], &[*socket])).await?;
+            self.0
+                .async_io(Interest::WRITABLE, || {
+                    descriptors::send(&self.0, &[0], &[*socket])
+                })
+                .await?;
         }
         Ok(())
     }
 
-    pub(crate) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<(T, Vec<TcpListener>)> {
+    pub(crate) async fn receive<T: DeserializeOwned>(
+        &mut self,
+    ) -> io::Result<(T, Vec<TcpListener>)> {
         let length = self.0.read_u32().await?;
         let count = self.0.read_u32().await?;
         if length > MAX_LENGTH {
-            return Err(io::Error::other(format!("a message of {length} bytes is too long")));
+            return Err(io::Error::other(format!(
+                "a message of {length} bytes is too long"
+            )));
         }
         let mut json = vec![0; length as usize];
         self.0.read_exact(&mut json).await?;
@@ -113,8 +123,9 @@ impl Channel {
         for _ in 0..count {
             let receive = || descriptors::receive(&self.0, &mut [0]);
             let (_, mut received) = self.0.async_io(Interest::READABLE, receive).await?;
-            let socket =
-                received.pop().ok_or_else(|| io::Error::other("a socket is missing from the message"))?;
+            let socket = received
+                .pop()
+                .ok_or_else(|| io::Error::other("a socket is missing from the message"))?;
             sockets.push(socket.into());
         }
         Ok((serde_json::from_slice(&json)?, sockets))
@@ -136,7 +147,9 @@ impl SocketDir {
     }
 
     pub(crate) fn open(state_dir: &Path) -> io::Result<SocketDir> {
-        Ok(SocketDir { dir: File::open(SocketDir::path(state_dir))? })
+        Ok(SocketDir {
+            dir: File::open(SocketDir::path(state_dir))?,
+        })
     }
 
     fn entry(&self, name: impl std::fmt::Display) -> String {
@@ -157,12 +170,20 @@ impl SocketDir {
 
     /// Returns the process IDs of all sockets, each with a connection if the process still listens.
     pub(crate) async fn connect_all(&self) -> Vec<(u32, Option<Channel>)> {
-        let entries = std::fs::read_dir(self.entry(".")).into_iter().flatten().flatten();
-        let pids: Vec<u32> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+        let entries = std::fs::read_dir(self.entry("."))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let pids: Vec<u32> = entries
+            .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+            .collect();
         let mut channels = Vec::new();
         for pid in pids {
             // Error ignored: the socket of a process that has exited refuses connections.
-            channels.push((pid, UnixStream::connect(self.entry(pid)).await.ok().map(Channel)));
+            channels.push((
+                pid,
+                UnixStream::connect(self.entry(pid)).await.ok().map(Channel),
+            ));
         }
         channels
     }
@@ -171,7 +192,9 @@ impl SocketDir {
 /// Returns the metrics of a node's gateway in the text format of Prometheus. Empty if no gateway process runs.
 pub fn metrics(state_dir: PathBuf) -> BoxFuture<'static, String> {
     Box::pin(async move {
-        let Ok(dir) = SocketDir::open(&state_dir) else { return String::new() };
+        let Ok(dir) = SocketDir::open(&state_dir) else {
+            return String::new();
+        };
         for (_, channel) in dir.connect_all().await {
             if let Some(mut channel) = channel
                 && let Ok((text, _)) = channel.call(&Command::Metrics, &[]).await
@@ -187,8 +210,15 @@ pub fn metrics(state_dir: PathBuf) -> BoxFuture<'static, String> {
 pub fn finish_requests(state_dir: PathBuf) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         // The directory is created with the first process.
-        let Ok(dir) = SocketDir::open(&state_dir) else { return };
-        for mut channel in dir.connect_all().await.into_iter().filter_map(|(_, channel)| channel) {
+        let Ok(dir) = SocketDir::open(&state_dir) else {
+            return;
+        };
+        for mut channel in dir
+            .connect_all()
+            .await
+            .into_iter()
+            .filter_map(|(_, channel)| channel)
+        {
             if let Err(error) = channel.call(&Command::FinishRequests, &[]).await {
                 debug!(%error, "cannot wait for the requests of a gateway process");
             }
@@ -208,7 +238,12 @@ pub fn route_errors(state_dir: PathBuf, query: String) -> BoxFuture<'static, io:
             Err(error) if error.kind() == io::ErrorKind::NotFound => return result,
             dir => dir?,
         };
-        for mut channel in dir.connect_all().await.into_iter().filter_map(|(_, channel)| channel) {
+        for mut channel in dir
+            .connect_all()
+            .await
+            .into_iter()
+            .filter_map(|(_, channel)| channel)
+        {
             match channel.call(&command, &[]).await {
                 Ok((json, _)) => return Ok(json),
                 Err(error) => result = Err(error),

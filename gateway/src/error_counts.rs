@@ -44,7 +44,9 @@ impl ErrorCounts {
     pub(crate) fn record(&self, client: IpAddr, outcome: Outcome, is_probed_path: bool) {
         let now = self.now();
         let client = client.into();
-        self.log.lock().record(now, client, outcome == Outcome::Error, is_probed_path);
+        self.log
+            .lock()
+            .record(now, client, outcome == Outcome::Error, is_probed_path);
     }
 
     /// Counts a request towards the failures that last.
@@ -82,7 +84,9 @@ impl ErrorCounts {
     /// Counts a probe.
     pub(crate) fn record_probe(&self, outcome: Option<Outcome>) {
         let now = self.now();
-        self.log.lock().record_probe(now, outcome == Some(Outcome::Error));
+        self.log
+            .lock()
+            .record_probe(now, outcome == Some(Outcome::Error));
     }
 
     pub(crate) fn query(&self, query: &Query) -> RouteCounts {

@@ -31,27 +31,44 @@ const WORKER: usize = 0;
 pub(crate) fn answer(state: &Arc<State>, workers: &[Handle], query: &Query) -> Report {
     let snapshot = state.snapshot.load();
     let restarted = state.started.elapsed().as_secs() + START_SECONDS < query.observed;
-    let mut report = Report { restarted, ..Report::default() };
+    let mut report = Report {
+        restarted,
+        ..Report::default()
+    };
     if query.failures {
-        let series = snapshot.route_metrics().flat_map(|route| route.errors.series(&route.name));
+        let series = snapshot
+            .route_metrics()
+            .flat_map(|route| route.errors.series(&route.name));
         report.failures = Failures::new(series.collect(), snapshot.last_errors());
     }
 
     for route in query.routes.iter().take(MAX_ROUTES) {
-        let Some((kind, name)) = route.split_once('/') else { continue };
+        let Some((kind, name)) = route.split_once('/') else {
+            continue;
+        };
         let name = format!("{kind}/{}/{name}", query.namespace);
-        let Some(counts) = snapshot.metrics_named(&name).map(|metrics| &metrics.errors) else { continue };
+        let Some(counts) = snapshot.metrics_named(&name).map(|metrics| &metrics.errors) else {
+            continue;
+        };
         if query.failed_requests {
-            report.failed_requests.extend(counts.failed_requests(query.observed));
+            report
+                .failed_requests
+                .extend(counts.failed_requests(query.observed));
             continue;
         }
 
         report.routes.insert(route.clone(), counts.query(query));
-        if let Some(worker) = workers.get(WORKER).filter(|_| query.probe && counts.begin_round()) {
+        if let Some(worker) = workers
+            .get(WORKER)
+            .filter(|_| query.probe && counts.begin_round())
+        {
             worker.spawn(probe_round(state.clone(), name.into()));
         }
     }
-    Report { failed_requests: failed_requests::merge(report.failed_requests), ..report }
+    Report {
+        failed_requests: failed_requests::merge(report.failed_requests),
+        ..report
+    }
 }
 
 async fn probe_round(state: Arc<State>, route: Arc<str>) {
@@ -67,7 +84,12 @@ async fn probe_once(state: Arc<State>, route: Arc<str>) -> Option<()> {
     let counts = &snapshot.metrics_named(&route)?.errors;
     let target = snapshot.probe_target(&route)?;
     let context = crate::request::context(&state, &snapshot);
-    let probe = probe::plan(context, &snapshot.config, (&route, target), &mut rand::random::<u64>)?;
+    let probe = probe::plan(
+        context,
+        &snapshot.config,
+        (&route, target),
+        &mut rand::random::<u64>,
+    )?;
     let outcome = match probe {
         Probe::Send(service, head) => send(&state, &snapshot, service, *head).await,
         Probe::Failed => Some(Outcome::Error),
@@ -81,8 +103,14 @@ async fn send(state: &State, snapshot: &Snapshot, service: &str, head: Parts) ->
     // Otherwise a client could provoke errors, and then leave the Service idle so that all probes fail.
     let activity = state.gates.begin(snapshot, service);
     // Error ignored: a probe that is not sent has no outcome.
-    let snapshot = state.snapshot_for(service, activity.as_deref(), Some(PROBE_TIMEOUT)).await.ok()?;
-    let Some(endpoint) = snapshot.upstream(service).and_then(|upstream| upstream.pick(None)) else {
+    let snapshot = state
+        .snapshot_for(service, activity.as_deref(), Some(PROBE_TIMEOUT))
+        .await
+        .ok()?;
+    let Some(endpoint) = snapshot
+        .upstream(service)
+        .and_then(|upstream| upstream.pick(None))
+    else {
         return Some(Outcome::Error);
     };
     let sent = endpoint.send(WORKER, head, BackendBody::Empty, false);

@@ -91,7 +91,12 @@ impl Exchange {
         client.guard.usage.requests.started.add(1);
         Exchange {
             started: Instant::now(),
-            request: client.guard.state.access_log.as_ref().map(|_| Box::new(RequestLine::new(request))),
+            request: client
+                .guard
+                .state
+                .access_log
+                .as_ref()
+                .map(|_| Box::new(RequestLine::new(request))),
             requested: Requested::new(request, client.connection.tls.is_some()),
             client_address: client.connection.peer.address,
             route: None,
@@ -121,15 +126,22 @@ impl Exchange {
         let Some(route) = &self.route else { return };
         let response = result.as_ref().ok();
         let is_too_large = matches!(result, Err(Failure::BodyTooLarge));
-        let backend = service.zip(self.endpoint).filter(|_| self.outcome.is_some() && !self.is_unsent);
-        let redirect =
-            response.and_then(|response| self.requested.redirect(&request.headers, response, self.endpoint));
-        let is_refused = response.is_some_and(|response| matches!(response.status().as_u16(), 403 | 429));
+        let backend = service
+            .zip(self.endpoint)
+            .filter(|_| self.outcome.is_some() && !self.is_unsent);
+        let redirect = response.and_then(|response| {
+            self.requested
+                .redirect(&request.headers, response, self.endpoint)
+        });
+        let is_refused =
+            response.is_some_and(|response| matches!(response.status().as_u16(), 403 | 429));
         if backend.is_none() && redirect.is_none() && !is_too_large && !is_refused {
             return;
         }
 
-        let status = response.map(Response::status).or(is_too_large.then_some(StatusCode::PAYLOAD_TOO_LARGE));
+        let status = response
+            .map(Response::status)
+            .or(is_too_large.then_some(StatusCode::PAYLOAD_TOO_LARGE));
         route.errors.track(&Sample {
             client: self.client_address.into(),
             path: self.requested.path(),
@@ -149,11 +161,18 @@ impl Exchange {
     ) -> Response<ResponseBody> {
         self.status = response.status().as_u16();
         self.set_writing(true);
-        response.map(|source| ResponseBody { source, gzip, exchange: self })
+        response.map(|source| ResponseBody {
+            source,
+            gzip,
+            exchange: self,
+        })
     }
 
     fn set_writing(&mut self, is_writing: bool) {
-        match (std::mem::replace(&mut self.is_writing, is_writing), is_writing) {
+        match (
+            std::mem::replace(&mut self.is_writing, is_writing),
+            is_writing,
+        ) {
             (false, true) => self.client.guard.usage.writes.started.add(1),
             (true, false) => self.client.guard.usage.writes.finished.add(1),
             _ => {}
@@ -161,7 +180,9 @@ impl Exchange {
     }
 
     pub(crate) fn route_metrics(&self) -> &RouteMetrics {
-        self.route.as_deref().unwrap_or(&self.client.guard.state.metrics.unrouted)
+        self.route
+            .as_deref()
+            .unwrap_or(&self.client.guard.state.metrics.unrouted)
     }
 }
 
@@ -174,10 +195,18 @@ impl Drop for Exchange {
         self.client.guard.usage.requests.finished.add(1);
         route.record(self.status, self.response_bytes, duration);
         if let Some((route, outcome)) = self.route.as_ref().zip(self.outcome) {
-            route.errors.record(self.client_address, outcome, self.is_probed_path);
+            route
+                .errors
+                .record(self.client_address, outcome, self.is_probed_path);
         }
-        if let Some(route) = self.route.as_ref().filter(|_| self.status != CLIENT_CLOSED_REQUEST) {
-            route.errors.record_status(self.status, self.requested.path());
+        if let Some(route) = self
+            .route
+            .as_ref()
+            .filter(|_| self.status != CLIENT_CLOSED_REQUEST)
+        {
+            route
+                .errors
+                .record_status(self.status, self.requested.path());
         }
         let Some(log) = &state.access_log else { return };
         let entry = Entry {
@@ -203,12 +232,23 @@ impl Source {
         let timed_out = || Poll::Ready(Some(Err(Failure::Timeout.into())));
         match self {
             Source::Gateway(body) => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
-            Source::Backend { body, timeout, read_timeout, .. } => {
-                if timeout.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready()) {
+            Source::Backend {
+                body,
+                timeout,
+                read_timeout,
+                ..
+            } => {
+                if timeout
+                    .as_mut()
+                    .is_some_and(|it| it.as_mut().poll(cx).is_ready())
+                {
                     return timed_out();
                 }
                 let frame = Pin::new(body).poll_frame(cx).map_err(BoxError::from);
-                if read_timeout.as_mut().is_some_and(|it| it.has_expired(frame.is_pending(), cx)) {
+                if read_timeout
+                    .as_mut()
+                    .is_some_and(|it| it.has_expired(frame.is_pending(), cx))
+                {
                     return timed_out();
                 }
                 frame
@@ -257,7 +297,9 @@ impl Body for ResponseBody {
             Some(Ok(frame)) if frame.trailers_ref().is_some_and(has_grpc_error) => {
                 self.exchange.outcome = self.exchange.outcome.and(Some(Outcome::Error));
             }
-            Some(Ok(frame)) => self.exchange.response_bytes += frame.data_ref().map_or(0, Bytes::len) as u64,
+            Some(Ok(frame)) => {
+                self.exchange.response_bytes += frame.data_ref().map_or(0, Bytes::len) as u64
+            }
             Some(Err(error)) => self.exchange.error = Some(error_chain(&**error)),
             None => {}
         }

@@ -66,7 +66,10 @@ impl Gates {
         let mut endpoints = BTreeMap::<&String, BTreeSet<_>>::new();
         for service in config.services.values() {
             if let Some(name) = &service.idle_service {
-                endpoints.entry(name).or_default().extend(service.endpoints.iter().copied());
+                endpoints
+                    .entry(name)
+                    .or_default()
+                    .extend(service.endpoints.iter().copied());
             }
         }
         let known = self.by_service.load();
@@ -94,17 +97,30 @@ impl Gates {
 
         let idle_service = snapshot.config.services.get(service)?.idle_service.as_ref();
         let gate = idle_service.and_then(|name| self.by_service.load().get(name).cloned());
-        let hold = snapshot.upstream(service)?.hold.as_ref().and_then(Hold::admit);
+        let hold = snapshot
+            .upstream(service)?
+            .hold
+            .as_ref()
+            .and_then(Hold::admit);
         if gate.is_none() && hold.is_none() {
             return None;
         }
 
-        if gate.as_ref().is_some_and(|gate| gate.lock().begin(ORIGIN.elapsed())) {
+        if gate
+            .as_ref()
+            .is_some_and(|gate| gate.lock().begin(ORIGIN.elapsed()))
+        {
             self.reported.send_replace(());
         }
         let is_repeated = watch::Sender::new(false);
         let configured = self.configured.subscribe();
-        Some(Arc::new(Activity { gate, hold, is_repeated, configured, started: Instant::now() }))
+        Some(Arc::new(Activity {
+            gate,
+            hold,
+            is_repeated,
+            configured,
+            started: Instant::now(),
+        }))
     }
 
     /// Returns the status, and the time after which it can change by itself.
@@ -118,10 +134,18 @@ impl Gates {
                 Some(DRAINING_INTERVAL),
             );
         }
-        let reports = gates.iter().filter_map(|(name, gate)| Some((name.clone(), gate.lock().report(now)?)));
+        let reports = gates
+            .iter()
+            .filter_map(|(name, gate)| Some((name.clone(), gate.lock().report(now)?)));
         let reports = reports.collect();
-        let timeout = gates.values().filter_map(|gate| gate.lock().poll_timeout(now)).min();
-        (Status::Serving(reports), timeout.map(|at| at.saturating_sub(now)))
+        let timeout = gates
+            .values()
+            .filter_map(|gate| gate.lock().poll_timeout(now))
+            .min();
+        (
+            Status::Serving(reports),
+            timeout.map(|at| at.saturating_sub(now)),
+        )
     }
 
     /// Sends the status of the process, and then each change of it, until the agent closes the connection.
@@ -167,9 +191,16 @@ impl Activity {
         loop {
             configured.mark_unchanged();
             // In this order: a gate opens after the snapshot has changed, so the endpoints are not older than the gate.
-            let held_until = self.gate.as_ref().and_then(|gate| gate.lock().holds_until(ORIGIN.elapsed()));
+            let held_until = self
+                .gate
+                .as_ref()
+                .and_then(|gate| gate.lock().holds_until(ORIGIN.elapsed()));
             let snapshot = snapshots.load_full();
-            let current = snapshot.config.services.get(service).ok_or(Failure::NoEndpoints)?;
+            let current = snapshot
+                .config
+                .services
+                .get(service)
+                .ok_or(Failure::NoEndpoints)?;
             let must_wait = (current.idle_service.is_some() || current.awaits_pod)
                 && (held_until.is_some() || current.endpoints.is_empty());
             if !must_wait && !needs_turn {
@@ -181,7 +212,8 @@ impl Activity {
             needs_turn = must_wait;
             if !must_wait {
                 if let Some(hold) = &self.hold {
-                    hold.wait_for_turn(self.is_repeated.subscribe(), deadline).await;
+                    hold.wait_for_turn(self.is_repeated.subscribe(), deadline)
+                        .await;
                 }
                 continue;
             }

@@ -30,16 +30,26 @@ impl Gzip {
     pub(crate) fn new() -> Option<Box<Gzip>> {
         let permit = COMPRESSORS.try_acquire().ok()?;
         let encoder = GzEncoder::new(Vec::new(), Compression::new(LEVEL));
-        Some(Box::new(Gzip { encoder: Some((encoder, permit)), trailers: None }))
+        Some(Box::new(Gzip {
+            encoder: Some((encoder, permit)),
+            trailers: None,
+        }))
     }
 
     /// Returns the next frame of the compressed form of `source`. Nothing is held back: the client may wait for each part.
     pub(crate) fn poll_frame(&mut self, source: impl FnOnce() -> Polled) -> Polled {
-        let Some((encoder, _)) = &mut self.encoder else { return Poll::Ready(self.trailers.take().map(Ok)) };
+        let Some((encoder, _)) = &mut self.encoder else {
+            return Poll::Ready(self.trailers.take().map(Ok));
+        };
         let frame = ready!(source()).transpose()?;
         if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
-            encoder.write_all(data).and_then(|()| encoder.flush()).map_err(BoxError::from)?;
-            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(encoder.get_mut()).into()))));
+            encoder
+                .write_all(data)
+                .and_then(|()| encoder.flush())
+                .map_err(BoxError::from)?;
+            return Poll::Ready(Some(Ok(Frame::data(
+                std::mem::take(encoder.get_mut()).into(),
+            ))));
         }
         encoder.try_finish().map_err(BoxError::from)?;
         let rest = std::mem::take(encoder.get_mut());

@@ -34,7 +34,10 @@ impl Hold {
         let replacement = Replacement::after(known, service, ORIGIN.elapsed())?;
         let Some(hold) = previous else {
             let turns = Arc::new(Semaphore::new(CONCURRENT_TURNS));
-            return Some(Arc::new(Hold { replacement: Mutex::new(replacement), turns }));
+            return Some(Arc::new(Hold {
+                replacement: Mutex::new(replacement),
+                turns,
+            }));
         };
 
         *hold.replacement.lock() = replacement;
@@ -48,16 +51,23 @@ impl Hold {
 
     /// Returns the reference of another request, if that may wait.
     pub(crate) fn admit(self: &Arc<Self>) -> Option<Arc<Hold>> {
-        (Instant::now() < self.until() && Arc::strong_count(self) <= MAX_HELD).then(|| Arc::clone(self))
+        (Instant::now() < self.until() && Arc::strong_count(self) <= MAX_HELD)
+            .then(|| Arc::clone(self))
     }
 
     /// Waits until a held request may be sent, at the latest until `deadline`. Its turn ends when `attempt` changes or
     /// is closed. Sent all at once, the requests would overflow the listen backlog of the new pod.
-    pub(crate) async fn wait_for_turn(&self, mut attempt: watch::Receiver<bool>, deadline: Instant) {
+    pub(crate) async fn wait_for_turn(
+        &self,
+        mut attempt: watch::Receiver<bool>,
+        deadline: Instant,
+    ) {
         // All wake up at once. The oldest go first, or one could miss the pods of several quick releases.
         sleep(deadline.saturating_duration_since(Instant::now()) / ORDER_DIVISOR).await;
 
-        let Ok(turn) = timeout_at(deadline, Arc::clone(&self.turns).acquire_owned()).await else { return };
+        let Ok(turn) = timeout_at(deadline, Arc::clone(&self.turns).acquire_owned()).await else {
+            return;
+        };
         tokio::spawn(async move {
             // The turn ends whatever the result is.
             let _ = timeout(MAX_TURN, attempt.changed()).await;

@@ -24,7 +24,10 @@ impl LastError {
     pub(crate) fn set(&self, message: &str) {
         // Never wait: if the lock is held, another error is being recorded, or the last one is being read.
         if let Some(mut error) = self.error.try_lock() {
-            *error = Some((Instant::now(), message.chars().take(MAX_MESSAGE_CHARS).collect()));
+            *error = Some((
+                Instant::now(),
+                message.chars().take(MAX_MESSAGE_CHARS).collect(),
+            ));
             self.has_failed.store(true, Ordering::Relaxed);
         }
     }
@@ -63,7 +66,10 @@ mod tests {
         let last = LastError::default();
         let backend = SocketAddr::from(([10, 244, 0, 2], 80));
         last.set(&"é".repeat(1000));
-        assert_eq!(last.get("web", backend).unwrap().message.chars().count(), MAX_MESSAGE_CHARS);
+        assert_eq!(
+            last.get("web", backend).unwrap().message.chars().count(),
+            MAX_MESSAGE_CHARS
+        );
         last.clear();
         assert_eq!(last.get("web", backend), None);
     }

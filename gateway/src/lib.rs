@@ -52,5 +52,8 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Returns the message of an error, followed by those of its causes.
 fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    causes
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(": ")
 }

@@ -11,7 +11,9 @@ use metrics::{HistogramSample, Labels, Snapshot};
 use crate::error_counts::ErrorCounts;
 
 /// Upper bounds of the histogram of durations, in milliseconds.
-const BUCKETS: [u64; 13] = [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 60_000];
+const BUCKETS: [u64; 13] = [
+    1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 60_000,
+];
 
 /// Value of a counter or gauge.
 #[derive(Debug, Default)]
@@ -66,7 +68,10 @@ impl Counter {
 
 impl RouteMetrics {
     pub(crate) fn new(name: String) -> RouteMetrics {
-        RouteMetrics { name, ..RouteMetrics::default() }
+        RouteMetrics {
+            name,
+            ..RouteMetrics::default()
+        }
     }
 
     /// Records a request whose response has ended.
@@ -83,9 +88,15 @@ impl RouteMetrics {
     }
 
     fn durations(&self) -> HistogramSample {
-        let bounds = BUCKETS.iter().map(|bound| *bound as f64 / 1e3).chain([f64::MAX]);
+        let bounds = BUCKETS
+            .iter()
+            .map(|bound| *bound as f64 / 1e3)
+            .chain([f64::MAX]);
         let buckets = bounds.zip(self.buckets.iter().map(Counter::get)).collect();
-        HistogramSample { sum: self.microseconds.get() as f64 / 1e6, buckets }
+        HistogramSample {
+            sum: self.microseconds.get() as f64 / 1e6,
+            buckets,
+        }
     }
 }
 
@@ -101,8 +112,16 @@ impl Metrics {
         let routes: Vec<&RouteMetrics> = routes.chain([&self.unrouted]).collect();
         let mut snapshot = Snapshot::default();
         for (name, help, value) in [
-            ("connections_total", "Accepted connections", self.connections.get()),
-            ("open_connections", "Open connections of clients", self.open_connections.get()),
+            (
+                "connections_total",
+                "Accepted connections",
+                self.connections.get(),
+            ),
+            (
+                "open_connections",
+                "Open connections of clients",
+                self.open_connections.get(),
+            ),
             (
                 "refused_connections_total",
                 "Connections refused for lack of memory or file descriptors",
@@ -118,8 +137,16 @@ impl Metrics {
                 "Connections that ended before routing",
                 self.failed_handshakes.get(),
             ),
-            ("dropped_log_lines_total", "Lines missing from the access log", self.dropped_log_lines.get()),
-            ("memory_bytes", "Anonymous resident memory and socket buffers", used),
+            (
+                "dropped_log_lines_total",
+                "Lines missing from the access log",
+                self.dropped_log_lines.get(),
+            ),
+            (
+                "memory_bytes",
+                "Anonymous resident memory and socket buffers",
+                used,
+            ),
             ("memory_limit_bytes", "Memory limit", limit),
         ] {
             snapshot.add_value(&format!("orlop_gateway_{name}"), help, value as f64);
@@ -133,21 +160,42 @@ impl Metrics {
 /// Adds the metrics of routes. Series that are still zero are left out.
 fn add_routes(routes: &[&RouteMetrics], snapshot: &mut Snapshot) {
     let requests = routes.iter().flat_map(|route| {
-        let used = (1..).zip(&route.requests).filter(|(_, counter)| counter.get() > 0);
+        let used = (1..)
+            .zip(&route.requests)
+            .filter(|(_, counter)| counter.get() > 0);
         used.map(|(class, counter)| {
-            (route.labels().with("code", &format!("{class}xx")), counter.get() as f64)
+            (
+                route.labels().with("code", &format!("{class}xx")),
+                counter.get() as f64,
+            )
         })
     });
-    snapshot.add("orlop_gateway_requests_total", "Finished requests", requests);
+    snapshot.add(
+        "orlop_gateway_requests_total",
+        "Finished requests",
+        requests,
+    );
     let mut add_counter = |name, help, counter: fn(&RouteMetrics) -> &Counter| {
         let used = routes.iter().filter(|route| counter(route).get() > 0);
         let series = used.map(|route| (route.labels(), counter(route).get() as f64));
         snapshot.add(&format!("orlop_gateway_{name}"), help, series);
     };
-    add_counter("response_bytes_total", "Bytes in bodies of responses", |route| &route.response_bytes);
-    add_counter("retries_total", "Attempts after the first", |route| &route.retries);
-    add_counter("relayed_connections_total", "Connections of TLS and TCP routes", |route| &route.connections);
-    let used = routes.iter().filter(|route| route.requests.iter().any(|counter| counter.get() > 0));
+    add_counter(
+        "response_bytes_total",
+        "Bytes in bodies of responses",
+        |route| &route.response_bytes,
+    );
+    add_counter("retries_total", "Attempts after the first", |route| {
+        &route.retries
+    });
+    add_counter(
+        "relayed_connections_total",
+        "Connections of TLS and TCP routes",
+        |route| &route.connections,
+    );
+    let used = routes
+        .iter()
+        .filter(|route| route.requests.iter().any(|counter| counter.get() > 0));
     snapshot.add_histograms(
         "orlop_gateway_request_duration_seconds",
         "Time until the end of the response",
@@ -174,7 +222,10 @@ mod tests {
             r#"request_duration_seconds_bucket{le="+Inf",route="web"} 3"#,
             r#"request_duration_seconds_sum{route="web"} 61.011"#,
         ] {
-            assert!(text.contains(&format!("\norlop_gateway_{line}\n")), "{line} is missing from {text}");
+            assert!(
+                text.contains(&format!("\norlop_gateway_{line}\n")),
+                "{line} is missing from {text}"
+            );
         }
     }
 }

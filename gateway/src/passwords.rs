@@ -48,18 +48,35 @@ impl Default for Passwords {
 
 impl Passwords {
     /// Returns whether a password is correct.
-    pub(crate) async fn verify(&self, check: &Password<'_>, client: IpAddr) -> Result<bool, Failure> {
-        let parts: [&[u8]; 4] = [&self.key, check.hash.as_str().as_bytes(), b":", &check.password];
+    pub(crate) async fn verify(
+        &self,
+        check: &Password<'_>,
+        client: IpAddr,
+    ) -> Result<bool, Failure> {
+        let parts: [&[u8]; 4] = [
+            &self.key,
+            check.hash.as_str().as_bytes(),
+            b":",
+            &check.password,
+        ];
         let digest: [u8; 32] = Sha256::digest(parts.concat()).into();
         let is_remembered = || check.has_user && self.correct.lock().contains(&digest);
         if is_remembered() {
             return Ok(true);
         }
-        let queue = &self.queues[self.queue_hasher.hash_one(ClientKey::from(client).0) as usize % QUEUES];
-        let wait =
-            async { Some((queue.acquire().await.ok()?, self.processor.clone().acquire_owned().await.ok()?)) };
+        let queue =
+            &self.queues[self.queue_hasher.hash_one(ClientKey::from(client).0) as usize % QUEUES];
+        let wait = async {
+            Some((
+                queue.acquire().await.ok()?,
+                self.processor.clone().acquire_owned().await.ok()?,
+            ))
+        };
         // Error ignored: the next line refuses the request.
-        let permits = tokio::time::timeout(QUEUE_TIMEOUT, wait).await.ok().flatten();
+        let permits = tokio::time::timeout(QUEUE_TIMEOUT, wait)
+            .await
+            .ok()
+            .flatten();
         let (_turn, processor) = permits.ok_or(Failure::TooManyPasswords)?;
         // Browsers send several requests at once.
         if is_remembered() {

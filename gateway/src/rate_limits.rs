@@ -23,10 +23,19 @@ pub(crate) struct InFlight {
 
 impl RateLimits {
     /// Returns whether a request is within a limit. If that is one of requests in flight, adds an item to `in_flight`.
-    pub(crate) fn admit(&self, limit: &Limit, client: IpAddr, in_flight: &mut Vec<InFlight>) -> bool {
+    pub(crate) fn admit(
+        &self,
+        limit: &Limit,
+        client: IpAddr,
+        in_flight: &mut Vec<InFlight>,
+    ) -> bool {
         let is_admitted = self.limiter.lock().admit(limit, client, ORIGIN.elapsed());
         if is_admitted && matches!(limit.quota, Quota::InFlight(_)) {
-            in_flight.push(InFlight { limiter: self.limiter.clone(), zone: limit.zone.clone(), client });
+            in_flight.push(InFlight {
+                limiter: self.limiter.clone(),
+                zone: limit.zone.clone(),
+                client,
+            });
         }
         is_admitted
     }

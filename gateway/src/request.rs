@@ -46,7 +46,10 @@ struct Routed<'a> {
 }
 
 /// Returns the response to a request.
-pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> Response<ResponseBody> {
+pub(crate) async fn respond(
+    client: Arc<Client>,
+    request: Request<Incoming>,
+) -> Response<ResponseBody> {
     let (mut head, incoming) = request.into_parts();
     let upgrade = head.extensions.remove::<OnUpgrade>();
     let is_grpc = message::is_grpc(&head);
@@ -60,7 +63,9 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     let mut routed = route_request(&client, snapshot, &mut head, &mut exchange).await;
 
     // The service of a held request is gone if it was renamed, so the request is routed again.
-    if let Some(unfiltered) = unfiltered.filter(|_| matches!(routed.resumed, Err(Failure::NoEndpoints))) {
+    if let Some(unfiltered) =
+        unfiltered.filter(|_| matches!(routed.resumed, Err(Failure::NoEndpoints)))
+    {
         second = client.guard.state.snapshot.load_full();
         snapshot = second.as_ref();
         head = *unfiltered;
@@ -68,22 +73,46 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
         routed = Box::pin(route_request(&client, snapshot, &mut head, &mut exchange)).await;
     }
 
-    let Routed { plan, relayed, resumed } = routed;
+    let Routed {
+        plan,
+        relayed,
+        resumed,
+    } = routed;
     let route = plan.route;
     let mut effects = plan.effects;
-    let action = resumed.as_ref().map_err(|failure| *failure).and(plan.action);
-    let current = resumed.iter().flatten().next().map_or(snapshot, Arc::as_ref);
-    let service = if let Ok(Action::Forward(name, _)) = &action { Some(*name) } else { None };
+    let action = resumed
+        .as_ref()
+        .map_err(|failure| *failure)
+        .and(plan.action);
+    let current = resumed
+        .iter()
+        .flatten()
+        .next()
+        .map_or(snapshot, Arc::as_ref);
+    let service = if let Ok(Action::Forward(name, _)) = &action {
+        Some(*name)
+    } else {
+        None
+    };
     let upstream = service.and_then(|name| current.upstream(name));
 
     let may_pause = !is_http1
         && incoming.size_hint().exact().is_none()
         && upstream.is_some_and(|upstream| upstream.protocol == BackendProtocol::Http2);
-    let body = RequestBody::new(incoming, route.and_then(|route| route.max_body_bytes), may_pause);
+    let body = RequestBody::new(
+        incoming,
+        route.and_then(|route| route.max_body_bytes),
+        may_pause,
+    );
 
     // With HTTP/2, hyper would send a body even in the response to a HEAD request.
-    let local =
-        |body| Source::Gateway(if head.method == Method::HEAD { Full::default() } else { Full::new(body) });
+    let local = |body| {
+        Source::Gateway(if head.method == Method::HEAD {
+            Full::default()
+        } else {
+            Full::new(body)
+        })
+    };
     let is_relayed = relayed.is_some();
 
     // Forward the request, or answer it locally.
@@ -98,20 +127,35 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             let client = &client;
             let head = &head;
             let body = &body;
-            let forward =
-                Forward { client, service, upstream, preferred_endpoint, timeouts, retry, head, body };
-            forward.run(upgrade, route.streams_requests, &effects, &mut exchange).await
+            let forward = Forward {
+                client,
+                service,
+                upstream,
+                preferred_endpoint,
+                timeouts,
+                retry,
+                head,
+                body,
+            };
+            forward
+                .run(upgrade, route.streams_requests, &effects, &mut exchange)
+                .await
         }
         (Ok(Action::Forward(..)), None) => Err(Failure::NoEndpoints),
         (Ok(Action::Respond(response)), _) => Ok(response.map(local)),
         (Ok(Action::Check(_)), _) => Err(Failure::InvalidRoute),
-        (Err(failure), _) => relayed.map(|response| for_method(*response, &head.method)).ok_or(failure),
+        (Err(failure), _) => relayed
+            .map(|response| for_method(*response, &head.method))
+            .ok_or(failure),
     };
 
     // Record the outcome, and turn a failure into a response.
     exchange.outcome = outcome_of(&result, &body).filter(|_| !is_relayed);
     exchange.track(service, &head, &result);
-    let must_close = matches!(result, Err(Failure::BadRequest(_) | Failure::Misdirected | Failure::Connect));
+    let must_close = matches!(
+        result,
+        Err(Failure::BadRequest(_) | Failure::Misdirected | Failure::Connect)
+    );
     let mut response = result.unwrap_or_else(|failure| {
         exchange.error.get_or_insert_with(|| failure.to_string());
         effects.failure_response(failure, is_grpc).map(local)
@@ -119,13 +163,19 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
 
     effects.apply_to_response(response.headers_mut());
     if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        finish_http1(&mut response, body, must_close || client.draining.is_cancelled(), is_relayed);
+        finish_http1(
+            &mut response,
+            body,
+            must_close || client.draining.is_cancelled(),
+            is_relayed,
+        );
     }
 
     // Refusals must not use up the compressors.
     let is_forwarded = !is_relayed && matches!(response.body(), Source::Backend { .. });
-    let gzip =
-        effects.compress(response.status(), response.headers_mut(), || is_forwarded.then(Gzip::new)?);
+    let gzip = effects.compress(response.status(), response.headers_mut(), || {
+        is_forwarded.then(Gzip::new)?
+    });
     exchange.respond(response, gzip)
 }
 
@@ -140,7 +190,12 @@ async fn route_request<'a>(
 
     let mut relayed = None;
     if matches!(plan.action, Ok(Action::Check(_))) {
-        let checks = Checks { client, snapshot, head: &mut *head, exchange: &mut *exchange };
+        let checks = Checks {
+            client,
+            snapshot,
+            head: &mut *head,
+            exchange: &mut *exchange,
+        };
         // On the heap, so that the future of other requests does not grow.
         relayed = Box::pin(checks.run(&mut plan)).await;
     }
@@ -152,18 +207,33 @@ async fn route_request<'a>(
         }
         _ => Ok(None),
     };
-    Routed { plan, relayed, resumed }
+    Routed {
+        plan,
+        relayed,
+        resumed,
+    }
 }
 
 /// Removes the body of a relayed response if the method is HEAD.
 fn for_method(response: Response<Source>, method: &Method) -> Response<Source> {
-    if method == Method::HEAD { response.map(|_| Source::Gateway(Full::default())) } else { response }
+    if method == Method::HEAD {
+        response.map(|_| Source::Gateway(Full::default()))
+    } else {
+        response
+    }
 }
 
 /// Closes an HTTP/1 connection after the response if needed, and discards a request body that no backend reads.
-fn finish_http1(response: &mut Response<Source>, body: RequestBody, must_close: bool, is_relayed: bool) {
+fn finish_http1(
+    response: &mut Response<Source>,
+    body: RequestBody,
+    must_close: bool,
+    is_relayed: bool,
+) {
     if must_close {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        response
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     if is_relayed || matches!(response.body(), Source::Gateway(_)) {
         body.discard();
@@ -185,11 +255,16 @@ async fn hold(
 
     // Requests that were held for another service all arrive at once. If this one has no hold, the earlier one paces them.
     exchange.activity = state.gates.begin(snapshot, service).or(earlier);
-    let Some(activity) = &exchange.activity else { return Ok(None) };
+    let Some(activity) = &exchange.activity else {
+        return Ok(None);
+    };
     if was_held {
         activity.begin_attempt();
     }
-    state.snapshot_for(service, Some(activity), limit).await.map(Some)
+    state
+        .snapshot_for(service, Some(activity), limit)
+        .await
+        .map(Some)
 }
 
 /// Plans a request, and notes in the exchange for which client and route it counts.
@@ -200,24 +275,35 @@ fn plan<'a>(
     exchange: &mut Exchange,
 ) -> Plan<'a> {
     // Filters can rewrite it.
-    let path = head.uri.path_and_query().filter(|_| head.method == Method::GET).cloned();
+    let path = head
+        .uri
+        .path_and_query()
+        .filter(|_| head.method == Method::GET)
+        .cloned();
     let context = context(&client.guard.state, snapshot);
     let plan = plan_request(context, &client.connection, head, &mut rand::random::<u64>);
     exchange.client_address = plan.client;
     exchange.route = plan.route.map(|route| snapshot.metrics_of(route).clone());
-    exchange.is_probed_path =
-        plan.route.zip(path).is_some_and(|(it, path)| snapshot.is_probed(it, path.as_str()));
+    exchange.is_probed_path = plan
+        .route
+        .zip(path)
+        .is_some_and(|(it, path)| snapshot.is_probed(it, path.as_str()));
     plan
 }
 
 /// Returns how a request counts towards the errors of a release.
-fn outcome_of(result: &Result<Response<Source>, Failure>, body: &RequestBody) -> Option<outcome::Outcome> {
+fn outcome_of(
+    result: &Result<Response<Source>, Failure>,
+    body: &RequestBody,
+) -> Option<outcome::Outcome> {
     match result {
         Ok(response) if matches!(response.body(), Source::Gateway(_)) => {
             outcome::Outcome::of_filter(response)
         }
         Ok(response) => outcome::Outcome::of_backend(response).filter(|_| body.failure().is_none()),
-        Err(failure) => outcome::Outcome::of_failure(*failure).filter(|_| !body.is_delayed_by_client()),
+        Err(failure) => {
+            outcome::Outcome::of_failure(*failure).filter(|_| !body.is_delayed_by_client())
+        }
     }
 }
 
@@ -233,11 +319,21 @@ pub(crate) fn context<'a>(state: &'a State, snapshot: &'a Snapshot) -> Context<'
 }
 
 /// Sends a copy of a request in the background. Does nothing if the service has no endpoint, or the budget is used up.
-fn start_mirror(client: &Client, snapshot: &Snapshot, service: &str, mut head: Parts, body: &RequestBody) {
+fn start_mirror(
+    client: &Client,
+    snapshot: &Snapshot,
+    service: &str,
+    mut head: Parts,
+    body: &RequestBody,
+) {
     let budget = &client.guard.state.mirror_budget;
     let worker = client.guard.worker;
-    let endpoint = snapshot.upstream(service).and_then(|upstream| upstream.pick(None));
-    let (Some(endpoint), Some(permit)) = (endpoint, budget.take(0)) else { return };
+    let endpoint = snapshot
+        .upstream(service)
+        .and_then(|upstream| upstream.pick(None));
+    let (Some(endpoint), Some(permit)) = (endpoint, budget.take(0)) else {
+        return;
+    };
 
     head.headers.remove(header::UPGRADE);
     head.headers.remove(header::CONNECTION);
@@ -248,7 +344,10 @@ fn start_mirror(client: &Client, snapshot: &Snapshot, service: &str, mut head: P
         match endpoint.send(worker, head, body, true).await {
             // Reading the response to its end keeps the connection usable.
             Ok((mut response, _lease)) => while let Some(Ok(_)) = response.frame().await {},
-            Err(error) => debug!(error = error_chain(&*error.cause), "a mirrored request has failed"),
+            Err(error) => debug!(
+                error = error_chain(&*error.cause),
+                "a mirrored request has failed"
+            ),
         }
     }));
 }
@@ -285,10 +384,15 @@ impl Forward<'_> {
         effects: &Effects<'_>,
         exchange: &mut Exchange,
     ) -> Result<Response<Source>, Failure> {
-        let deadline = self.timeouts.request.and_then(|timeout| exchange.started.checked_add(timeout));
+        let deadline = self
+            .timeouts
+            .request
+            .and_then(|timeout| exchange.started.checked_add(timeout));
         let send = async {
             if !is_streamed {
-                self.body.prefetch(&self.client.guard.state.prefetch_budget).await?;
+                self.body
+                    .prefetch(&self.client.guard.state.prefetch_budget)
+                    .await?;
             }
             self.send_with_retries(exchange).await
         };
@@ -299,16 +403,24 @@ impl Forward<'_> {
             () = expired(deadline) => None,
         };
         let Some(received) = received else {
-            if let Some(endpoint) = exchange.endpoint.and_then(|address| self.upstream.find(address)) {
+            if let Some(endpoint) = exchange
+                .endpoint
+                .and_then(|address| self.upstream.find(address))
+            {
                 endpoint.last_error.set(&Failure::Timeout.to_string());
             }
             return Err(Failure::Timeout);
         };
 
         // Adapt the head of the response for the client.
-        let Received { mut response, lease, deadline: attempt_deadline } = received;
+        let Received {
+            mut response,
+            lease,
+            deadline: attempt_deadline,
+        } = received;
         let is_switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        let protocol = is_switching.then(|| upgrade::accepted(&self.head.headers, response.headers()));
+        let protocol =
+            is_switching.then(|| upgrade::accepted(&self.head.headers, response.headers()));
         message::remove_hop_by_hop(response.headers_mut());
         if let Some(endpoint) = exchange.endpoint {
             effects.persist_session(self.service, endpoint, response.headers_mut());
@@ -321,12 +433,25 @@ impl Forward<'_> {
             let (requested, protocol) = upgrade.zip(protocol).ok_or(Failure::InvalidResponse)?;
             let upgrades = (requested, hyper::upgrade::on(&mut response));
             upgrade::set_headers(response.headers_mut(), protocol);
-            tokio::spawn(relay_upgraded(self.client.clone(), exchange.activity.clone(), upgrades));
+            tokio::spawn(relay_upgraded(
+                self.client.clone(),
+                exchange.activity.clone(),
+                upgrades,
+            ));
         }
 
-        let timeout = deadline.into_iter().chain(attempt_deadline).min().map(timer);
+        let timeout = deadline
+            .into_iter()
+            .chain(attempt_deadline)
+            .min()
+            .map(timer);
         let read_timeout = self.timeouts.read.map(ReadTimeout::new);
-        Ok(response.map(|body| Source::Backend { body, _lease: lease, timeout, read_timeout }))
+        Ok(response.map(|body| Source::Backend {
+            body,
+            _lease: lease,
+            timeout,
+            read_timeout,
+        }))
     }
 
     /// Returns when the backend has exceeded the read timeout, or never.
@@ -339,14 +464,24 @@ impl Forward<'_> {
 
     async fn send_with_retries(&self, exchange: &mut Exchange) -> Result<Received, Failure> {
         let mut retries = Retries::new(self.retry, &self.head.method);
-        let preferred = self.preferred_endpoint.and_then(|address| self.upstream.find(address));
-        let mut endpoint = preferred.or_else(|| self.upstream.pick(None)).ok_or(Failure::NoEndpoints)?;
-        let mut body = self.body.next_attempt().ok_or(Failure::BackendUnavailable)?;
+        let preferred = self
+            .preferred_endpoint
+            .and_then(|address| self.upstream.find(address));
+        let mut endpoint = preferred
+            .or_else(|| self.upstream.pick(None))
+            .ok_or(Failure::NoEndpoints)?;
+        let mut body = self
+            .body
+            .next_attempt()
+            .ok_or(Failure::BackendUnavailable)?;
         let mut may_reuse = true;
 
         loop {
             exchange.endpoint = Some(endpoint.address);
-            let deadline = self.timeouts.backend_request.and_then(|it| Instant::now().checked_add(it));
+            let deadline = self
+                .timeouts
+                .backend_request
+                .and_then(|it| Instant::now().checked_add(it));
             let worker = self.client.guard.worker;
 
             // Any other request keeps waiting, because the node may return.
@@ -360,7 +495,10 @@ impl Forward<'_> {
             };
 
             // Record the outcome of this attempt.
-            exchange.error = result.as_ref().err().map(|error| error_chain(&*error.cause));
+            exchange.error = result
+                .as_ref()
+                .err()
+                .map(|error| error_chain(&*error.cause));
             let outcome = match &result {
                 Ok((response, _)) => Outcome::Response(response.status()),
                 Err(error) => error.outcome,
@@ -369,18 +507,30 @@ impl Forward<'_> {
             match &result {
                 Ok(_) => endpoint.last_error.clear(),
                 // Neither says anything about the endpoint.
-                Err(_) if outcome == Outcome::ReusedConnectionLost || self.body.failure().is_some() => {}
-                Err(_) => endpoint.last_error.set(exchange.error.as_deref().unwrap_or_default()),
+                Err(_)
+                    if outcome == Outcome::ReusedConnectionLost
+                        || self.body.failure().is_some() => {}
+                Err(_) => endpoint
+                    .last_error
+                    .set(exchange.error.as_deref().unwrap_or_default()),
             }
 
             // Return the result, unless a retry is allowed and the body can be sent again.
-            let delay = exchange.activity.as_ref().and_then(|it| it.retry_delay(outcome));
-            let Some((delay, next)) =
-                delay.or_else(|| retries.after(outcome)).and_then(|it| Some((it, self.body.next_attempt()?)))
+            let delay = exchange
+                .activity
+                .as_ref()
+                .and_then(|it| it.retry_delay(outcome));
+            let Some((delay, next)) = delay
+                .or_else(|| retries.after(outcome))
+                .and_then(|it| Some((it, self.body.next_attempt()?)))
             else {
                 let (response, lease) =
                     result.map_err(|error| self.body.failure().unwrap_or(error.failure))?;
-                return Ok(Received { response, lease, deadline });
+                return Ok(Received {
+                    response,
+                    lease,
+                    deadline,
+                });
             };
 
             // After one connection from the pool has failed, the others are likely to fail too.
@@ -394,9 +544,13 @@ impl Forward<'_> {
             if exchange.activity.is_none() {
                 exchange.activity = state.gates.begin(&state.snapshot.load(), self.service);
             }
-            let current = state.snapshot_for(self.service, exchange.activity.as_deref(), None).await?;
+            let current = state
+                .snapshot_for(self.service, exchange.activity.as_deref(), None)
+                .await?;
             let upstream = current.upstream(self.service).unwrap_or(self.upstream);
-            endpoint = upstream.pick(Some(endpoint.address)).ok_or(Failure::NoEndpoints)?;
+            endpoint = upstream
+                .pick(Some(endpoint.address))
+                .ok_or(Failure::NoEndpoints)?;
         }
     }
 }

@@ -124,7 +124,9 @@ impl RequestBody {
 
     /// Reads a small body, or the beginning of a large one. Does nothing if the client may pause.
     pub(crate) async fn prefetch(&self, budget: &PrefetchBudget) -> Result<(), Failure> {
-        let Some(shared) = self.0.as_ref().filter(|shared| !shared.lock().may_pause) else { return Ok(()) };
+        let Some(shared) = self.0.as_ref().filter(|shared| !shared.lock().may_pause) else {
+            return Ok(());
+        };
         let has_length = shared.lock().incoming.size_hint().exact().is_some();
         let mut prefetched = Prefetched::default();
         let read = std::future::poll_fn(|cx| {
@@ -140,7 +142,9 @@ impl RequestBody {
             read.await
         } else {
             // Error ignored: after the timeout, the rest of the body is streamed.
-            Box::pin(tokio::time::timeout(STREAM_PREFETCH_TIMEOUT, read)).await.unwrap_or(Ok(()))
+            Box::pin(tokio::time::timeout(STREAM_PREFETCH_TIMEOUT, read))
+                .await
+                .unwrap_or(Ok(()))
         };
         shared.lock().prefetched = Bytes::from_owner(prefetched);
         result
@@ -148,21 +152,32 @@ impl RequestBody {
 
     /// Returns the body for the next attempt, and makes that of the previous one fail. `None` if it cannot be sent again.
     pub(crate) fn next_attempt(&self) -> Option<BackendBody> {
-        let Some(shared) = &self.0 else { return Some(BackendBody::Empty) };
+        let Some(shared) = &self.0 else {
+            return Some(BackendBody::Empty);
+        };
         let mut reader = shared.lock();
         let replay = match reader.recorded.as_deref()? {
             [] => reader.prefetched.clone(),
             recorded => [&reader.prefetched[..], recorded].concat().into(),
         };
         reader.end_attempt();
-        Some(BackendBody::Attempt { reader: shared.clone(), number: reader.attempt, replay })
+        Some(BackendBody::Attempt {
+            reader: shared.clone(),
+            number: reader.attempt,
+            replay,
+        })
     }
 
     /// Returns a copy of the body. Must be called before the first attempt.
     pub(crate) fn mirror(&self, budget: &MirrorBudget) -> BackendBody {
-        let Some(reader) = &self.0 else { return BackendBody::Empty };
+        let Some(reader) = &self.0 else {
+            return BackendBody::Empty;
+        };
         let (frames, receiver) = mpsc::unbounded_channel();
-        reader.lock().mirrors.push(Mirror { frames, budget: budget.clone() });
+        reader.lock().mirrors.push(Mirror {
+            frames,
+            budget: budget.clone(),
+        });
         BackendBody::Mirror(receiver)
     }
 
@@ -172,14 +187,22 @@ impl RequestBody {
         while !delay.is_zero() {
             tokio::time::sleep(delay).await;
             let Some(reader) = &self.0 else { return };
-            delay =
-                timeout.saturating_sub(reader.lock().last_read.map(|it| it.elapsed()).unwrap_or_default());
+            delay = timeout.saturating_sub(
+                reader
+                    .lock()
+                    .last_read
+                    .map(|it| it.elapsed())
+                    .unwrap_or_default(),
+            );
         }
     }
 
     /// Whether the gateway waits for the client to send more, or could not read what it has sent.
     pub(crate) fn is_delayed_by_client(&self) -> bool {
-        self.0.as_ref().map(|it| it.lock()).is_some_and(|it| it.last_read.is_none() || it.failure.is_some())
+        self.0
+            .as_ref()
+            .map(|it| it.lock())
+            .is_some_and(|it| it.last_read.is_none() || it.failure.is_some())
     }
 
     /// Returns the mistake of the client, if the body could not be read.
@@ -195,7 +218,10 @@ impl RequestBody {
         let read = std::future::poll_fn(move |cx| {
             let mut reader = reader.lock();
             while !reader.has_ended
-                && matches!(ready!(Pin::new(&mut reader.incoming).poll_frame(cx)), Some(Ok(_)))
+                && matches!(
+                    ready!(Pin::new(&mut reader.incoming).poll_frame(cx)),
+                    Some(Ok(_))
+                )
             {}
             Poll::Ready(())
         });
@@ -224,19 +250,27 @@ impl Reader {
             if self.may_pause {
                 return Poll::Pending;
             }
-            let timeout =
-                self.idle_timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.allowance)));
-            return timeout.as_mut().poll(cx).map(|()| Err(Failure::BodyTimeout));
+            let timeout = self
+                .idle_timeout
+                .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.allowance)));
+            return timeout
+                .as_mut()
+                .poll(cx)
+                .map(|()| Err(Failure::BodyTimeout));
         };
         self.last_read = Some(Instant::now());
         if let Some(timeout) = self.idle_timeout.take() {
             self.allowance = timeout.deadline().saturating_duration_since(Instant::now());
         }
-        let frame =
-            frame.transpose().map_err(|_| Failure::BadRequest("the body is malformed or incomplete"))?;
+        let frame = frame
+            .transpose()
+            .map_err(|_| Failure::BadRequest("the body is malformed or incomplete"))?;
         let data = frame.and_then(|frame| frame.into_data().ok());
         if let Some(data) = &data {
-            self.remaining = self.remaining.checked_sub(data.len() as u64).ok_or(Failure::BodyTooLarge)?;
+            self.remaining = self
+                .remaining
+                .checked_sub(data.len() as u64)
+                .ok_or(Failure::BodyTooLarge)?;
             let earned = TIME_PER_BYTE.saturating_mul(data.len().try_into().unwrap_or(u32::MAX));
             self.allowance = self.allowance.saturating_add(earned).min(IDLE_TIMEOUT);
             self.mirrors.retain(|mirror| mirror.send(data).is_some());
@@ -289,7 +323,9 @@ impl Body for BackendBody {
                         reader.mirrors.clear();
                     }
                 }
-                data.map(|data| data.map(Frame::data)).map_err(BoxError::from).transpose()
+                data.map(|data| data.map(Frame::data))
+                    .map_err(BoxError::from)
+                    .transpose()
             }
             BackendBody::Mirror(frames) => match ready!(frames.poll_recv(cx)) {
                 Some(item) => item.map(|(frame, _)| Ok(frame)),
@@ -301,7 +337,11 @@ impl Body for BackendBody {
     fn is_end_stream(&self) -> bool {
         match self {
             BackendBody::Empty => true,
-            BackendBody::Attempt { reader, number, replay } => {
+            BackendBody::Attempt {
+                reader,
+                number,
+                replay,
+            } => {
                 let reader = reader.lock();
                 replay.is_empty() && reader.has_ended && reader.attempt == *number
             }
@@ -315,7 +355,8 @@ impl Body for BackendBody {
 impl PrefetchBudget {
     /// Creates the budget of a process with this memory limit in bytes.
     pub(crate) fn new(memory_limit: u64) -> PrefetchBudget {
-        let steps = usize::try_from(memory_limit / PREFETCH_DIVISOR).unwrap_or(usize::MAX) / PREFETCH_STEP;
+        let steps =
+            usize::try_from(memory_limit / PREFETCH_DIVISOR).unwrap_or(usize::MAX) / PREFETCH_STEP;
         PrefetchBudget(Arc::new(Semaphore::new(steps)))
     }
 }
@@ -324,7 +365,9 @@ impl Prefetched {
     /// Returns whether another part may be read.
     fn make_room(&mut self, budget: &PrefetchBudget) -> bool {
         while self.permits.len() < self.data.len() / PREFETCH_STEP {
-            let Ok(permit) = budget.0.clone().try_acquire_owned() else { return false };
+            let Ok(permit) = budget.0.clone().try_acquire_owned() else {
+                return false;
+            };
             self.permits.push(permit);
         }
         self.data.len() < PREFETCH_BYTES
@@ -342,7 +385,12 @@ impl AsRef<[u8]> for Prefetched {
 impl Mirror {
     /// Queues a part of the body. `None` if the budget is used up, or the mirrored request has ended.
     fn send(&self, data: &Bytes) -> Option<()> {
-        self.frames.send(Some((Frame::data(data.clone()), self.budget.take(data.len())?))).ok()
+        self.frames
+            .send(Some((
+                Frame::data(data.clone()),
+                self.budget.take(data.len())?,
+            )))
+            .ok()
     }
 }
 
@@ -357,6 +405,9 @@ impl Default for MirrorBudget {
 impl MirrorBudget {
     /// Takes at least `bytes` from the budget, until the result is dropped.
     pub(crate) fn take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        self.0.clone().try_acquire_many_owned(bytes.max(MIRROR_MIN_COST).try_into().ok()?).ok()
+        self.0
+            .clone()
+            .try_acquire_many_owned(bytes.max(MIRROR_MIN_COST).try_into().ok()?)
+            .ok()
     }
 }

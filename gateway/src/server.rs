@@ -63,7 +63,10 @@ pub struct ServeError {
 
 /// Returns a function that wraps an error. `what` is the operation that failed, beginning with a verb.
 fn failed<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> ServeError {
-    move |error| ServeError { what, source: error.into() }
+    move |error| ServeError {
+        what,
+        source: error.into(),
+    }
 }
 
 /// Runs the gateway process until it has drained. Must be called while the process has only one thread.
@@ -75,22 +78,40 @@ fn failed<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> ServeErro
 /// If the process cannot give up its privileges, or cannot start its threads.
 pub fn serve(argument: String, release_memory: fn()) -> Result<(), ServeError> {
     let launch: Launch = serde_json::from_str(&argument).map_err(failed("parse its argument"))?;
-    let parent = io::stdin().as_fd().try_clone_to_owned().map_err(failed("open stdin"))?;
+    let parent = io::stdin()
+        .as_fd()
+        .try_clone_to_owned()
+        .map_err(failed("open stdin"))?;
     let control = SocketDir::open(&launch.state_dir).and_then(|dir| dir.listen());
     let control = control.map_err(failed("create its control socket"))?;
     let memory = MemoryLimit::new(launch.options.memory_limit, release_memory);
     let memory = memory.map_err(failed("read its memory usage"))?;
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_WORKERS);
+    let threads = std::thread::available_parallelism()
+        .map_or(1, usize::from)
+        .min(MAX_WORKERS);
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let limits = Limits { memory: memory.limit, descriptors };
+    let limits = Limits {
+        memory: memory.limit,
+        descriptors,
+    };
     sandbox::enter(&launch)?;
 
-    let access_log = launch.options.access_log.map(|_| AccessLog::start()).transpose();
+    let access_log = launch
+        .options
+        .access_log
+        .map(|_| AccessLog::start())
+        .transpose();
     let access_log = access_log.map_err(failed("start its access log"))?;
-    let workers = (0..threads).map(|_| start_worker()).collect::<Result<_, _>>();
+    let workers = (0..threads)
+        .map(|_| start_worker())
+        .collect::<Result<_, _>>();
     let server = Arc::new(Server {
         argument,
-        state: Arc::new(State::new(launch.options.trusted_proxies, limits, access_log)),
+        state: Arc::new(State::new(
+            launch.options.trusted_proxies,
+            limits,
+            access_log,
+        )),
         workers: workers.map_err(failed("start its threads"))?,
         next_worker: AtomicUsize::new(0),
         memory,
@@ -98,8 +119,13 @@ pub fn serve(argument: String, release_memory: fn()) -> Result<(), ServeError> {
         removed_endpoints: Mutex::default(),
         drain_timeout: OnceLock::new(),
     });
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(failed("start its runtime"))?;
-    runtime.block_on(server.run(parent.into(), control)).map_err(failed("use its control socket"))
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(failed("start its runtime"))?;
+    runtime
+        .block_on(server.run(parent.into(), control))
+        .map_err(failed("use its control socket"))
 }
 
 fn start_worker() -> io::Result<Handle> {
@@ -133,7 +159,11 @@ struct Listener {
 // === impl Server ===
 
 impl Server {
-    async fn run(self: Arc<Self>, parent: net::UnixStream, control: net::UnixListener) -> io::Result<()> {
+    async fn run(
+        self: Arc<Self>,
+        parent: net::UnixStream,
+        control: net::UnixListener,
+    ) -> io::Result<()> {
         control.set_nonblocking(true)?;
         let parent = UnixStream::from_std(parent)?;
         let control = UnixListener::from_std(control)?;
@@ -172,7 +202,11 @@ impl Server {
             }
         };
         // After the timeout, the remaining connections end with the process.
-        let _ = tokio::time::timeout(self.drain_timeout.get().copied().unwrap_or_default(), drained).await;
+        let _ = tokio::time::timeout(
+            self.drain_timeout.get().copied().unwrap_or_default(),
+            drained,
+        )
+        .await;
 
         // Leaves time to write the reply to the agent, and the last lines of the access log.
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
@@ -195,8 +229,14 @@ impl Server {
             (used, measuring) = (self.memory.update(), started.elapsed());
 
             // Evict the connections of clients that exceed their share.
-            let evicted = self.state.clients.evict_surplus(self.memory.pressure() != Pressure::None);
-            self.state.metrics.evicted_connections.add(evicted.len() as u64);
+            let evicted = self
+                .state
+                .clients
+                .evict_surplus(self.memory.pressure() != Pressure::None);
+            self.state
+                .metrics
+                .evicted_connections
+                .add(evicted.len() as u64);
             if let Some(client) = evicted.first()
                 && share_warnings.allows(WARNING_INTERVAL)
             {
@@ -209,8 +249,11 @@ impl Server {
             }
 
             // The memory of connections that were just evicted shows in the next measurement.
-            let slow =
-                if evicted.is_empty() { self.state.clients.evict_backlog(self.memory.used()) } else { 0 };
+            let slow = if evicted.is_empty() {
+                self.state.clients.evict_backlog(self.memory.used())
+            } else {
+                0
+            };
             self.state.metrics.evicted_connections.add(slow as u64);
             if slow > 0 && backlog_warnings.allows(WARNING_INTERVAL) {
                 warn!(
@@ -234,7 +277,10 @@ impl Server {
         let reply = match command {
             Command::Adopt => {
                 let listeners = self.listeners.lock().await;
-                let sockets: Vec<_> = listeners.iter().map(|listener| listener.socket.as_fd()).collect();
+                let sockets: Vec<_> = listeners
+                    .iter()
+                    .map(|listener| listener.socket.as_fd())
+                    .collect();
                 return channel.send(&self.argument, &sockets).await;
             }
             Command::Configure(config) => {
@@ -248,36 +294,51 @@ impl Server {
 
                 let previous = self.state.snapshot.swap(Arc::new(snapshot));
                 self.state.snapshot.load().remove_endpoints_of(&previous);
-                self.state.gates.configure(&self.state.snapshot.load().config);
+                self.state
+                    .gates
+                    .configure(&self.state.snapshot.load().config);
 
                 let mut removed = self.removed_endpoints.lock().await;
                 removed.retain(|endpoint| endpoint.strong_count() > 0);
                 removed.extend(previous.endpoints_missing_from(&self.state.snapshot.load()));
 
-                *listeners =
-                    sockets.into_iter().map(|socket| self.listen(socket)).collect::<Result<_, _>>()?;
+                *listeners = sockets
+                    .into_iter()
+                    .map(|socket| self.listen(socket))
+                    .collect::<Result<_, _>>()?;
                 String::new()
             }
             Command::Metrics => {
                 self.memory.measure_sockets();
                 let memory = (self.memory.used(), self.memory.limit);
-                self.state.metrics.render(self.state.snapshot.load().route_metrics(), memory)
+                self.state
+                    .metrics
+                    .render(self.state.snapshot.load().route_metrics(), memory)
             }
-            Command::WatchIdle => return self.state.gates.send_status(channel, &self.state.draining).await,
+            Command::WatchIdle => {
+                return self
+                    .state
+                    .gates
+                    .send_status(channel, &self.state.draining)
+                    .await;
+            }
             Command::RouteErrors(query) => {
                 serde_json::to_string(&error_reports::answer(&self.state, &self.workers, &query))?
             }
             Command::FinishRequests => {
                 let removed = std::mem::take(&mut *self.removed_endpoints.lock().await);
                 let started = Instant::now();
-                while removed.iter().any(|it| it.strong_count() > 0) && started.elapsed() < FINISH_TIMEOUT {
+                while removed.iter().any(|it| it.strong_count() > 0)
+                    && started.elapsed() < FINISH_TIMEOUT
+                {
                     tokio::time::sleep(FINISH_POLL_INTERVAL).await;
                 }
                 String::new()
             }
             Command::Drain(seconds) => {
                 self.listeners.lock().await.clear();
-                self.drain_timeout.get_or_init(|| Duration::from_secs(seconds));
+                self.drain_timeout
+                    .get_or_init(|| Duration::from_secs(seconds));
                 self.state.draining.cancel();
                 String::new()
             }
@@ -288,15 +349,22 @@ impl Server {
     fn listen(self: &Arc<Self>, socket: TcpListener) -> io::Result<Listener> {
         let address = socket.local_addr()?;
         // SAFETY: a `TcpListener` keeps its descriptor open, and always names the same one.
-        let socket = Arc::new(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?);
+        let socket =
+            Arc::new(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?);
         let task = tokio::spawn(self.clone().accept(socket.clone(), address));
-        Ok(Listener { socket, _task: AbortOnDropHandle::new(task) })
+        Ok(Listener {
+            socket,
+            _task: AbortOnDropHandle::new(task),
+        })
     }
 
     /// Accepts connections. Aborting this task loses none: it never waits while it holds one.
     async fn accept(self: Arc<Self>, socket: Arc<AsyncFd<TcpListener>>, address: SocketAddr) {
         loop {
-            match socket.async_io(Interest::READABLE, TcpListener::accept).await {
+            match socket
+                .async_io(Interest::READABLE, TcpListener::accept)
+                .await
+            {
                 Ok((stream, peer)) => self.dispatch(stream, address, peer.ip()),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {

@@ -46,13 +46,27 @@ impl Snapshot {
         for problem in router.problems.difference(&previous.router.problems) {
             warn!("{problem}");
         }
-        let mut snapshot = Snapshot { config: config.clone(), router: router.clone(), ..Snapshot::default() };
+        let mut snapshot = Snapshot {
+            config: config.clone(),
+            router: router.clone(),
+            ..Snapshot::default()
+        };
         for (name, certificate) in &config.certificates {
-            snapshot.keys.insert(name.clone(), previous.reuse_key(name, certificate));
+            snapshot
+                .keys
+                .insert(name.clone(), previous.reuse_key(name, certificate));
         }
-        let known: BTreeMap<_, _> = previous.router.server_tls.iter().zip(&previous.terminators).collect();
+        let known: BTreeMap<_, _> = previous
+            .router
+            .server_tls
+            .iter()
+            .zip(&previous.terminators)
+            .collect();
         for settings in &router.server_tls {
-            let is_unchanged = settings.certificates.iter().all(|name| snapshot.has_same_key(previous, name));
+            let is_unchanged = settings
+                .certificates
+                .iter()
+                .all(|name| snapshot.has_same_key(previous, name));
             let terminator = match known.get(settings).filter(|_| is_unchanged) {
                 Some(known) => Option::clone(known),
                 None => snapshot.compile_terminator(settings),
@@ -62,17 +76,24 @@ impl Snapshot {
         for (name, service) in &config.services {
             let tls = snapshot.compile_connector(name, service, previous);
             let upstream = Upstream::new(service, tls, previous.upstream(name), workers);
-            snapshot.holds_until = snapshot.holds_until.max(upstream.hold.as_ref().map(|hold| hold.until()));
+            snapshot.holds_until = snapshot
+                .holds_until
+                .max(upstream.hold.as_ref().map(|hold| hold.until()));
             snapshot.upstreams.insert(name.clone(), upstream);
         }
         let targets = probe::targets(&config);
         for name in &router.route_names {
-            let metrics = snapshot.metrics_by_name.entry(name.clone()).or_insert_with(|| {
-                let known = previous.metrics_by_name.get(name).cloned();
-                known.unwrap_or_else(|| Arc::new(RouteMetrics::new(name.clone())))
-            });
+            let metrics = snapshot
+                .metrics_by_name
+                .entry(name.clone())
+                .or_insert_with(|| {
+                    let known = previous.metrics_by_name.get(name).cloned();
+                    known.unwrap_or_else(|| Arc::new(RouteMetrics::new(name.clone())))
+                });
             snapshot.metrics_by_route.push(metrics.clone());
-            snapshot.probe_targets.push(targets.get(name.as_str()).cloned());
+            snapshot
+                .probe_targets
+                .push(targets.get(name.as_str()).cloned());
         }
         snapshot
     }
@@ -82,7 +103,9 @@ impl Snapshot {
         if self.config.certificates.get(name) == Some(certificate) {
             return self.key(name);
         }
-        load_certificate(certificate).inspect_err(|error| warn!(%error, "invalid certificate {name}")).ok()
+        load_certificate(certificate)
+            .inspect_err(|error| warn!(%error, "invalid certificate {name}"))
+            .ok()
     }
 
     fn key(&self, name: &str) -> Option<Arc<CertifiedKey>> {
@@ -94,7 +117,11 @@ impl Snapshot {
     }
 
     fn compile_terminator(&self, settings: &ServerTls) -> Option<Arc<Terminator>> {
-        let keys = settings.certificates.iter().filter_map(|name| self.key(name)).collect();
+        let keys = settings
+            .certificates
+            .iter()
+            .filter_map(|name| self.key(name))
+            .collect();
         let terminator = Terminator::new(keys, settings.client_validation.as_ref());
         let log = |error: &_| warn!(%error, certificates = ?settings.certificates, "invalid TLS settings of a listener");
         terminator.inspect_err(log).ok().map(Arc::new)
@@ -107,12 +134,22 @@ impl Snapshot {
         previous: &Snapshot,
     ) -> Option<Arc<Connector>> {
         let settings = service.tls.as_ref()?;
-        let is_unchanged = previous.config.services.get(name).is_some_and(|other| other.tls == service.tls)
-            && settings.client_certificate.iter().all(|name| self.has_same_key(previous, name));
+        let is_unchanged = previous
+            .config
+            .services
+            .get(name)
+            .is_some_and(|other| other.tls == service.tls)
+            && settings
+                .client_certificate
+                .iter()
+                .all(|name| self.has_same_key(previous, name));
         if is_unchanged {
             return previous.upstream(name)?.tls.clone();
         }
-        let key = settings.client_certificate.as_ref().and_then(|name| self.key(name));
+        let key = settings
+            .client_certificate
+            .as_ref()
+            .and_then(|name| self.key(name));
         Some(Arc::new(Connector::new(settings, key)))
     }
 
@@ -132,7 +169,10 @@ impl Snapshot {
 
     /// Returns the last failure of each service that has one.
     pub(crate) fn last_errors(&self) -> Vec<GatewayError> {
-        self.upstreams.iter().filter_map(|(key, upstream)| upstream.last_error(key)).collect()
+        self.upstreams
+            .iter()
+            .filter_map(|(key, upstream)| upstream.last_error(key))
+            .collect()
     }
 
     /// Returns the metrics of a route of this snapshot.
@@ -146,12 +186,17 @@ impl Snapshot {
 
     /// Returns what the probes of the routes with this name request.
     pub(crate) fn probe_target(&self, name: &str) -> Option<&Target> {
-        self.probe_targets.get(self.router.route_names.iter().position(|it| it == name)?)?.as_deref()
+        self.probe_targets
+            .get(self.router.route_names.iter().position(|it| it == name)?)?
+            .as_deref()
     }
 
     /// Whether the probes of a route request this path and query.
     pub(crate) fn is_probed(&self, route: &Route, path: &str) -> bool {
-        self.probe_targets.get(route.index).and_then(Option::as_ref).is_some_and(|it| it.path == path)
+        self.probe_targets
+            .get(route.index)
+            .and_then(Option::as_ref)
+            .is_some_and(|it| it.path == path)
     }
 
     pub(crate) fn route_metrics(&self) -> impl Iterator<Item = &RouteMetrics> {
@@ -169,10 +214,18 @@ impl Snapshot {
 
     /// Returns the endpoints that `successor` no longer has.
     pub(crate) fn endpoints_missing_from(&self, successor: &Snapshot) -> Vec<Weak<Endpoint>> {
-        let kept = successor.upstreams.values().flat_map(|upstream| &upstream.endpoints);
+        let kept = successor
+            .upstreams
+            .values()
+            .flat_map(|upstream| &upstream.endpoints);
         let kept: HashSet<_> = kept.map(Arc::as_ptr).collect();
-        let own = self.upstreams.values().flat_map(|upstream| &upstream.endpoints);
-        own.filter(|endpoint| !kept.contains(&Arc::as_ptr(endpoint))).map(Arc::downgrade).collect()
+        let own = self
+            .upstreams
+            .values()
+            .flat_map(|upstream| &upstream.endpoints);
+        own.filter(|endpoint| !kept.contains(&Arc::as_ptr(endpoint)))
+            .map(Arc::downgrade)
+            .collect()
     }
 
     /// Calls [`Upstream::sweep`] for all services, and drops old counts of errors.

@@ -31,7 +31,12 @@ pub(crate) fn total() -> u64 {
     let mut total = 0;
     let mut highest = 0;
     for descriptor in 0..=HIGHEST_DESCRIPTOR.swap(0, Ordering::Relaxed) {
-        if let Some(Queues { send, receive, reserved }) = try_queues(descriptor) {
+        if let Some(Queues {
+            send,
+            receive,
+            reserved,
+        }) = try_queues(descriptor)
+        {
             (total, highest) = (total + send + receive + reserved, descriptor);
         }
     }
@@ -49,7 +54,16 @@ fn try_queues(descriptor: RawFd) -> Option<Queues> {
     let buffer = values.as_mut_ptr().cast();
     let mut length = size_of_val(&values) as libc::socklen_t;
     // SAFETY: the kernel writes at most `length` bytes, and the call has no effect on the descriptor.
-    if unsafe { libc::getsockopt(descriptor, libc::SOL_SOCKET, SO_MEMINFO, buffer, &raw mut length) } != 0 {
+    if unsafe {
+        libc::getsockopt(
+            descriptor,
+            libc::SOL_SOCKET,
+            SO_MEMINFO,
+            buffer,
+            &raw mut length,
+        )
+    } != 0
+    {
         return None;
     }
     // The order is that of SK_MEMINFO_* in linux/sock_diag.h. The reserve is signed.

@@ -90,7 +90,9 @@ impl State {
         activity: Option<&Activity>,
         limit: Option<Duration>,
     ) -> Result<Arc<Snapshot>, Failure> {
-        let Some(activity) = activity else { return Ok(self.snapshot.load_full()) };
+        let Some(activity) = activity else {
+            return Ok(self.snapshot.load_full());
+        };
         // On the heap, so that the future of other requests does not grow.
         Box::pin(activity.wait_for_endpoint(&self.snapshot, &self.draining, service, limit)).await
     }
@@ -102,7 +104,12 @@ impl ConnectionGuard {
     pub(crate) fn new(state: Arc<State>, worker: usize) -> ConnectionGuard {
         state.metrics.connections.add(1);
         state.metrics.open_connections.add(1);
-        ConnectionGuard { state, worker, usage: Arc::default(), id: None }
+        ConnectionGuard {
+            state,
+            worker,
+            usage: Arc::default(),
+            id: None,
+        }
     }
 
     /// Counts the connection towards the share of the client with this address. Returns `false` if it is refused.
@@ -121,7 +128,12 @@ impl Drop for ConnectionGuard {
             let state = self.state.clone();
             let usage = self.usage.clone();
             let id = self.id;
-            let guard = ConnectionGuard { state, worker: self.worker, usage, id };
+            let guard = ConnectionGuard {
+                state,
+                worker: self.worker,
+                usage,
+                id,
+            };
             tokio::spawn(async move {
                 client_socket::linger(socket, &guard.usage).await;
                 drop(guard);
@@ -140,6 +152,10 @@ impl Drop for ConnectionGuard {
 impl Client {
     pub(crate) fn new(guard: ConnectionGuard, connection: Connection) -> Client {
         let draining = guard.state.draining.child_token();
-        Client { guard, connection, draining }
+        Client {
+            guard,
+            connection,
+            draining,
+        }
     }
 }

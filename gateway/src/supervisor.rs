@@ -63,7 +63,9 @@ pub fn supervise<'a>(
     report: Box<dyn Fn(ListenError) + Send + 'a>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'a, ()> {
-    Box::pin(reconcile_until_shutdown(settings, config, progress, report, shutdown))
+    Box::pin(reconcile_until_shutdown(
+        settings, config, progress, report, shutdown,
+    ))
 }
 
 async fn reconcile_until_shutdown(
@@ -80,21 +82,30 @@ async fn reconcile_until_shutdown(
 
         loop {
             let desired = config.borrow_and_update().clone();
-            let previous = std::mem::replace(&mut failures, supervisor.reconcile(desired.clone()).await);
+            let previous =
+                std::mem::replace(&mut failures, supervisor.reconcile(desired.clone()).await);
 
             // Publish the result.
             let sockets = Some(BTreeSet::from_iter(supervisor.sockets.addresses()));
-            progress.sockets.send_if_modified(|sent| std::mem::replace(sent, sockets.clone()) != sockets);
-            let errors = failures
-                .iter()
-                .map(|(address, reason)| ListenError { address: *address, reason: reason.clone() });
+            progress
+                .sockets
+                .send_if_modified(|sent| std::mem::replace(sent, sockets.clone()) != sockets);
+            let errors = failures.iter().map(|(address, reason)| ListenError {
+                address: *address,
+                reason: reason.clone(),
+            });
             progress.failures.send_replace(Some(errors.collect()));
             progress.applied.send_replace(desired);
 
             // Report each failure only when it appears or changes.
-            for (address, reason) in failures.iter().filter(|(key, reason)| previous.get(key) != Some(reason))
+            for (address, reason) in failures
+                .iter()
+                .filter(|(key, reason)| previous.get(key) != Some(reason))
             {
-                let error = ListenError { address: *address, reason: reason.clone() };
+                let error = ListenError {
+                    address: *address,
+                    reason: reason.clone(),
+                };
                 warn!("{error}");
                 report(error);
             }
@@ -155,7 +166,10 @@ impl Supervisor {
 
     /// Applies a configuration. Returns the listeners that are not served, each with the reason.
     async fn reconcile(&mut self, config: Arc<Config>) -> BTreeMap<SocketAddr, String> {
-        let mut failures = self.sockets.update(config.listeners.iter().map(|it| it.address).collect()).await;
+        let mut failures = self
+            .sockets
+            .update(config.listeners.iter().map(|it| it.address).collect())
+            .await;
         let addresses = self.sockets.addresses();
 
         // Without a listening socket, no process is needed.
@@ -176,8 +190,14 @@ impl Supervisor {
                 self.drain_obsolete(REPLACED_DRAIN_TIMEOUT).await;
             }
             Err(error) => {
-                let reason = format!("the gateway process does not start: {error}; see the log of the agent");
-                failures.extend(addresses.into_iter().map(|address| (address, reason.clone())));
+                let reason = format!(
+                    "the gateway process does not start: {error}; see the log of the agent"
+                );
+                failures.extend(
+                    addresses
+                        .into_iter()
+                        .map(|address| (address, reason.clone())),
+                );
             }
         }
 

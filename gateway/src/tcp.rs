@@ -46,14 +46,29 @@ pub(crate) fn set_options(socket: &impl AsFd) -> io::Result<()> {
     let value = std::ptr::from_ref(&MAX_UNSENT).cast();
     let length = size_of_val(&MAX_UNSENT) as libc::socklen_t;
     // SAFETY: the kernel reads `length` bytes of a constant.
-    let result =
-        unsafe { libc::setsockopt(descriptor, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, length) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    let result = unsafe {
+        libc::setsockopt(
+            descriptor,
+            libc::IPPROTO_TCP,
+            libc::TCP_NOTSENT_LOWAT,
+            value,
+            length,
+        )
+    };
+    if result == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 /// Connects to a backend.
 pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
     socket_memory::track(&socket);
     set_options(&socket)?;
     sockopt::set_socket_recv_buffer_size(&socket, BACKEND_RECEIVE_BUFFER)?;
@@ -100,7 +115,11 @@ impl AsyncRead for PlainStream {
 }
 
 impl AsyncWrite for PlainStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }
 

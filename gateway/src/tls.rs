@@ -18,14 +18,16 @@ use crate::BoxError;
 /// Algorithms. AES-128 comes first: it is faster than AES-256, and its strength matches that of the key exchange.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let mut provider = rustls::crypto::ring::default_provider();
-    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 });
 
 /// Parses a certificate chain and its key.
 pub(crate) fn load_certificate(certificate: &Certificate) -> Result<Arc<CertifiedKey>, BoxError> {
-    let chain: Vec<_> =
-        CertificateDer::pem_slice_iter(certificate.chain_pem.as_bytes()).collect::<Result<_, _>>()?;
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate.chain_pem.as_bytes())
+        .collect::<Result<_, _>>()?;
     if chain.is_empty() {
         return Err("it has no PEM block of a certificate".into());
     }
@@ -45,6 +47,12 @@ pub(crate) fn load_certificate(certificate: &Certificate) -> Result<Arc<Certifie
 /// Parses CA certificates, of which at least one must be valid.
 fn load_roots(pem: &str) -> Result<Arc<RootCertStore>, BoxError> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
-    if roots.is_empty() { Err("there is no valid CA certificate".into()) } else { Ok(Arc::new(roots)) }
+    roots.add_parsable_certificates(
+        CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok),
+    );
+    if roots.is_empty() {
+        Err("there is no valid CA certificate".into())
+    } else {
+        Ok(Arc::new(roots))
+    }
 }

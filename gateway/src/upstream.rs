@@ -121,16 +121,23 @@ impl Upstream {
         previous: Option<&Upstream>,
         workers: usize,
     ) -> Upstream {
-        let hold = Hold::after(previous.and_then(|previous| previous.hold.as_ref()), service);
+        let hold = Hold::after(
+            previous.and_then(|previous| previous.hold.as_ref()),
+            service,
+        );
         let holds_requests = service.idle_service.is_some() || hold.is_some();
         let protocol = service.protocol;
         let same_tls =
             |other: &Upstream| other.tls.as_ref().map(Arc::as_ptr) == tls.as_ref().map(Arc::as_ptr);
-        let previous = previous.filter(|previous| previous.protocol == protocol && same_tls(previous));
+        let previous =
+            previous.filter(|previous| previous.protocol == protocol && same_tls(previous));
 
         // Reuse the endpoints that remain, together with their connection pools.
-        let known: HashMap<_, _> =
-            previous.iter().flat_map(|it| &it.endpoints).map(|it| (it.address, it)).collect();
+        let known: HashMap<_, _> = previous
+            .iter()
+            .flat_map(|it| &it.endpoints)
+            .map(|it| (it.address, it))
+            .collect();
         let endpoint = |&address: &SocketAddr| match known.get(&address) {
             Some(known) => Arc::clone(known),
             None => {
@@ -153,17 +160,36 @@ impl Upstream {
         };
         let endpoints = service.endpoints.iter().map(endpoint).collect();
 
-        let next = AtomicUsize::new(previous.map_or(0, |previous| previous.next.load(Ordering::Relaxed)));
-        Upstream { protocol, tls, endpoints, hold, holds_requests, next }
+        let next =
+            AtomicUsize::new(previous.map_or(0, |previous| previous.next.load(Ordering::Relaxed)));
+        Upstream {
+            protocol,
+            tls,
+            endpoints,
+            hold,
+            holds_requests,
+            next,
+        }
     }
 
     /// Selects the endpoints in turn. `failed` and those that were recently unreachable are used only if there is no other.
     pub(crate) fn pick(&self, failed: Option<SocketAddr>) -> Option<Arc<Endpoint>> {
-        let start = self.next.fetch_add(1, Ordering::Relaxed).checked_rem(self.endpoints.len())?;
+        let start = self
+            .next
+            .fetch_add(1, Ordering::Relaxed)
+            .checked_rem(self.endpoints.len())?;
         let (before, after) = self.endpoints.split_at(start);
-        let mut others = after.iter().chain(before).filter(|endpoint| Some(endpoint.address) != failed);
-        let reachable = others.clone().find(|endpoint| endpoint.avoided.load(Ordering::Relaxed) == 0);
-        reachable.or_else(|| others.next()).or(after.first()).cloned()
+        let mut others = after
+            .iter()
+            .chain(before)
+            .filter(|endpoint| Some(endpoint.address) != failed);
+        let reachable = others
+            .clone()
+            .find(|endpoint| endpoint.avoided.load(Ordering::Relaxed) == 0);
+        reachable
+            .or_else(|| others.next())
+            .or(after.first())
+            .cloned()
     }
 
     /// Returns the endpoint with this address, unless it was recently unreachable.
@@ -176,8 +202,10 @@ impl Upstream {
 
     /// Returns the last failure of the endpoints that have not responded since. `key` is that of this service.
     pub(crate) fn last_error(&self, key: &str) -> Option<GatewayError> {
-        let errors =
-            self.endpoints.iter().filter_map(|endpoint| endpoint.last_error.get(key, endpoint.address));
+        let errors = self
+            .endpoints
+            .iter()
+            .filter_map(|endpoint| endpoint.last_error.get(key, endpoint.address));
         errors.min_by_key(|error| error.age_seconds)
     }
 
@@ -186,12 +214,19 @@ impl Upstream {
         let remaining: HashSet<_> = successor.endpoints.iter().map(|it| it.address).collect();
         let has_alternative = !remaining.is_empty() || successor.holds_requests;
 
-        for endpoint in self.endpoints.iter().filter(|it| !remaining.contains(&it.address)) {
+        for endpoint in self
+            .endpoints
+            .iter()
+            .filter(|it| !remaining.contains(&it.address))
+        {
             if has_alternative {
                 endpoint.removed.get_or_init(Instant::now);
             }
             if unreachable.contains(&endpoint.address.ip()) {
-                endpoint.abandoned.iter().for_each(CancellationToken::cancel);
+                endpoint
+                    .abandoned
+                    .iter()
+                    .for_each(CancellationToken::cancel);
             }
         }
     }
@@ -199,9 +234,10 @@ impl Upstream {
     /// Closes idle connections, and counts down the time for which endpoints are avoided.
     pub(crate) fn sweep(&self) {
         for endpoint in &self.endpoints {
-            endpoint
-                .avoided
-                .store(endpoint.avoided.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
+            endpoint.avoided.store(
+                endpoint.avoided.load(Ordering::Relaxed).saturating_sub(1),
+                Ordering::Relaxed,
+            );
             for pool in &endpoint.pools {
                 pool.lock().retain_mut(|pooled| match &pooled.sender {
                     Sender::Http2(_, streams) if Arc::strong_count(streams) > 1 => true,
@@ -223,22 +259,35 @@ impl Endpoint {
         body: BackendBody,
         may_reuse: bool,
     ) -> Result<(Response<Incoming>, Lease), SendError> {
-        self.check_not_removed().map_err(|error| SendError::not_connected(error.into()))?;
+        self.check_not_removed()
+            .map_err(|error| SendError::not_connected(error.into()))?;
 
         // HTTP/2 has no upgrades.
         let is_upgrade = head.headers.contains_key(header::UPGRADE);
-        let protocol = if is_upgrade { BackendProtocol::Http1 } else { self.protocol };
+        let protocol = if is_upgrade {
+            BackendProtocol::Http1
+        } else {
+            self.protocol
+        };
         let is_repeatable = head.method.is_idempotent() && matches!(body, BackendBody::Empty);
-        let request = self.request(protocol, head, body).map_err(SendError::invalid_request)?;
+        let request = self
+            .request(protocol, head, body)
+            .map_err(SendError::invalid_request)?;
 
         // Take a connection from the pool, or open one.
         let may_reuse = may_reuse && protocol == self.protocol;
-        let pooled = if may_reuse { self.take_from_pool(worker, is_repeatable) } else { None };
+        let pooled = if may_reuse {
+            self.take_from_pool(worker, is_repeatable)
+        } else {
+            None
+        };
         let is_reused = pooled.is_some();
         let mut sender = match pooled {
             Some(sender) => sender,
             // On the heap, because a handshake needs much more state than a request.
-            None => Box::pin(self.handshake(protocol, worker)).await.map_err(SendError::not_connected)?,
+            None => Box::pin(self.handshake(protocol, worker))
+                .await
+                .map_err(SendError::not_connected)?,
         };
 
         let result = match &mut sender {
@@ -246,7 +295,14 @@ impl Endpoint {
             Sender::Http2(sender, _) => sender.try_send_request(request).await,
         };
         let response = result.map_err(|error| SendError::from_hyper(error, is_reused))?;
-        Ok((response, Lease { endpoint: self.clone(), worker, sender: Some(sender) }))
+        Ok((
+            response,
+            Lease {
+                endpoint: self.clone(),
+                worker,
+                sender: Some(sender),
+            },
+        ))
     }
 
     /// Waits until the endpoint is abandoned. Without this, a request would wait for the timeout of its connection.
@@ -254,15 +310,19 @@ impl Endpoint {
         self.abandoned[worker].cancelled().await;
         let outcome = Outcome::ReusedConnectionLost;
         let failure = Failure::BackendUnavailable;
-        SendError { outcome, failure, cause: "the node of the endpoint is unreachable".into() }
+        SendError {
+            outcome,
+            failure,
+            cause: "the node of the endpoint is unreachable".into(),
+        }
     }
 
     /// Fails if the pod could be stopped before it has responded. A request that was not sent can go to another one.
     fn check_not_removed(&self) -> io::Result<()> {
         match self.removed.get() {
-            Some(removed) if removed.elapsed() > MAX_DELAY_AFTER_REMOVAL => {
-                Err(io::Error::other("the endpoint was removed from the service"))
-            }
+            Some(removed) if removed.elapsed() > MAX_DELAY_AFTER_REMOVAL => Err(io::Error::other(
+                "the endpoint was removed from the service",
+            )),
             _ => Ok(()),
         }
     }
@@ -286,7 +346,10 @@ impl Endpoint {
             Some(length) if is_empty => *length = HeaderValue::from_static("0"),
             // Without this header, hyper would leave out the body of a GET request.
             None if !is_empty && protocol == BackendProtocol::Http1 => {
-                headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+                headers.insert(
+                    header::TRANSFER_ENCODING,
+                    HeaderValue::from_static("chunked"),
+                );
             }
             _ => {}
         }
@@ -304,7 +367,11 @@ impl Endpoint {
                 head.version = Version::HTTP_2;
                 headers.remove(header::HOST);
                 let mut uri = std::mem::take(&mut head.uri).into_parts();
-                uri.scheme = Some(if self.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP });
+                uri.scheme = Some(if self.tls.is_some() {
+                    Scheme::HTTPS
+                } else {
+                    Scheme::HTTP
+                });
                 uri.authority = Some(Authority::try_from(host.as_bytes())?);
                 head.uri = Uri::from_parts(uri)?;
             }
@@ -319,10 +386,14 @@ impl Endpoint {
         for index in (0..pool.len()).rev() {
             let pooled = &mut pool[index];
             match &pooled.sender {
-                Sender::Http1(_) if !is_repeatable && pooled.since.elapsed() > MAX_IDLE_WITHOUT_RETRY => {
+                Sender::Http1(_)
+                    if !is_repeatable && pooled.since.elapsed() > MAX_IDLE_WITHOUT_RETRY =>
+                {
                     break;
                 }
-                Sender::Http1(sender) if sender.is_ready() => return Some(pool.remove(index).sender),
+                Sender::Http1(sender) if sender.is_ready() => {
+                    return Some(pool.remove(index).sender);
+                }
                 Sender::Http1(sender) if sender.is_closed() => drop(pool.remove(index)),
                 Sender::Http2(sender, _) if sender.is_closed() => drop(pool.remove(index)),
                 Sender::Http2(sender, streams) if Arc::strong_count(streams) <= MAX_STREAMS => {
@@ -335,14 +406,24 @@ impl Endpoint {
         None
     }
 
-    async fn handshake(&self, protocol: BackendProtocol, worker: usize) -> Result<Sender, BoxError> {
-        let alpn: &[u8] = if protocol == BackendProtocol::Http2 { b"h2" } else { b"http/1.1" };
+    async fn handshake(
+        &self,
+        protocol: BackendProtocol,
+        worker: usize,
+    ) -> Result<Sender, BoxError> {
+        let alpn: &[u8] = if protocol == BackendProtocol::Http2 {
+            b"h2"
+        } else {
+            b"http/1.1"
+        };
         let stream = TokioIo::new(self.connect(true, Some(alpn)).await?);
 
         // An error of a connection also fails its requests, and is reported there.
         if protocol == BackendProtocol::Http1 {
-            let (sender, connection) =
-                http1::Builder::new().max_buf_size(tcp::MAX_BUFFER).handshake(stream).await?;
+            let (sender, connection) = http1::Builder::new()
+                .max_buf_size(tcp::MAX_BUFFER)
+                .handshake(stream)
+                .await?;
             tokio::spawn(connection.with_upgrades());
             return Ok(Sender::Http1(sender));
         }
@@ -350,7 +431,9 @@ impl Endpoint {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         // Large enough for all streams, so that clients that do not read cannot block the others.
         builder.initial_connection_window_size(STREAM_WINDOW * (MAX_STREAMS as u32 + 1));
-        builder.initial_stream_window_size(STREAM_WINDOW).max_send_buf_size(tcp::MAX_BUFFER);
+        builder
+            .initial_stream_window_size(STREAM_WINDOW)
+            .max_send_buf_size(tcp::MAX_BUFFER);
         let (sender, connection) = builder.handshake(stream).await?;
         tokio::spawn(connection);
 
@@ -381,12 +464,18 @@ impl Endpoint {
             })
         };
 
-        let result = tokio::time::timeout(CONNECT_TIMEOUT, connect).await.unwrap_or_else(|it| Err(it.into()));
-        self.avoided.store(if result.is_ok() { 0 } else { AVOIDED_SWEEPS }, Ordering::Relaxed);
+        let result = tokio::time::timeout(CONNECT_TIMEOUT, connect)
+            .await
+            .unwrap_or_else(|it| Err(it.into()));
+        self.avoided.store(
+            if result.is_ok() { 0 } else { AVOIDED_SWEEPS },
+            Ordering::Relaxed,
+        );
 
         // A refused connection is expected while the endpoint is starting.
         if let Err(error) = &result
-            && !(self.is_starting.load(Ordering::Relaxed) && error.kind() == io::ErrorKind::ConnectionRefused)
+            && !(self.is_starting.load(Ordering::Relaxed)
+                && error.kind() == io::ErrorKind::ConnectionRefused)
             && self.warnings.allows(WARNING_INTERVAL)
         {
             warn!(%error, "the gateway cannot connect to the endpoint {}", self.address);
@@ -402,7 +491,11 @@ impl Endpoint {
 
 impl Pooled {
     fn new(sender: Sender) -> Pooled {
-        Pooled { sender, is_idle: false, since: Instant::now() }
+        Pooled {
+            sender,
+            is_idle: false,
+            since: Instant::now(),
+        }
     }
 }
 
@@ -414,7 +507,9 @@ impl Drop for Lease {
         if let Some(sender @ Sender::Http1(_)) = self.sender.take()
             && self.endpoint.protocol == BackendProtocol::Http1
         {
-            self.endpoint.pools[self.worker].lock().push(Pooled::new(sender));
+            self.endpoint.pools[self.worker]
+                .lock()
+                .push(Pooled::new(sender));
         }
     }
 }
@@ -423,15 +518,27 @@ impl Drop for Lease {
 
 impl SendError {
     pub(crate) fn timeout() -> SendError {
-        SendError { outcome: Outcome::Failed, failure: Failure::Timeout, cause: Failure::Timeout.into() }
+        SendError {
+            outcome: Outcome::Failed,
+            failure: Failure::Timeout,
+            cause: Failure::Timeout.into(),
+        }
     }
 
     fn invalid_request(error: http::Error) -> SendError {
-        SendError { outcome: Outcome::Failed, failure: Failure::InvalidRoute, cause: error.into() }
+        SendError {
+            outcome: Outcome::Failed,
+            failure: Failure::InvalidRoute,
+            cause: error.into(),
+        }
     }
 
     fn not_connected(cause: BoxError) -> SendError {
-        SendError { outcome: Outcome::NotProcessed, failure: Failure::BackendUnavailable, cause }
+        SendError {
+            outcome: Outcome::NotProcessed,
+            failure: Failure::BackendUnavailable,
+            cause,
+        }
     }
 
     fn from_hyper(error: TrySendError<Request<BackendBody>>, is_reused: bool) -> SendError {
@@ -439,11 +546,14 @@ impl SendError {
         let error = error.into_error();
 
         // Streams that a GOAWAY frame excludes were not processed either (RFC 9113, section 8.7).
-        let is_refused = error.source().and_then(|it| it.downcast_ref::<h2::Error>()).is_some_and(|error| {
-            error.is_remote()
-                && (error.reason() == Some(h2::Reason::REFUSED_STREAM)
-                    || error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR))
-        });
+        let is_refused = error
+            .source()
+            .and_then(|it| it.downcast_ref::<h2::Error>())
+            .is_some_and(|error| {
+                error.is_remote()
+                    && (error.reason() == Some(h2::Reason::REFUSED_STREAM)
+                        || error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR))
+            });
 
         let (outcome, failure) = if is_unsent || is_refused {
             (Outcome::NotProcessed, Failure::BackendUnavailable)
@@ -454,6 +564,10 @@ impl SendError {
         } else {
             (Outcome::Failed, Failure::BackendUnavailable)
         };
-        SendError { outcome, failure, cause: error.into() }
+        SendError {
+            outcome,
+            failure,
+            cause: error.into(),
+        }
     }
 }

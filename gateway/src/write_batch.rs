@@ -33,7 +33,12 @@ struct Shared {
 impl BatchedStream {
     /// Wraps a stream. It behaves as before until [`BatchedStream::start_batching`].
     pub(crate) fn new(stream: Box<dyn Stream>) -> BatchedStream {
-        let shared = Shared { stream, is_batching: false, batch: Vec::new(), needs_flush: false };
+        let shared = Shared {
+            stream,
+            is_batching: false,
+            batch: Vec::new(),
+            needs_flush: false,
+        };
         BatchedStream(Arc::new(Mutex::new(shared)))
     }
 
@@ -65,7 +70,11 @@ impl AsyncRead for BatchedStream {
 }
 
 impl AsyncWrite for BatchedStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 
@@ -85,7 +94,9 @@ impl AsyncWrite for BatchedStream {
                 // All at once, because growing would copy the batch.
                 let room = MAX_BYTES - shared.batch.len();
                 shared.batch.reserve_exact(room);
-                slices.iter().for_each(|slice| shared.batch.extend_from_slice(slice));
+                slices
+                    .iter()
+                    .for_each(|slice| shared.batch.extend_from_slice(slice));
                 return Poll::Ready(Ok(length));
             }
         }
@@ -152,7 +163,11 @@ mod tests {
         }
         assert_eq!(stream.0.lock().batch.capacity(), MAX_BYTES);
         let mut received = [0; 2];
-        assert!(tokio::time::timeout(Duration::ZERO, peer.read(&mut received)).await.is_err());
+        assert!(
+            tokio::time::timeout(Duration::ZERO, peer.read(&mut received))
+                .await
+                .is_err()
+        );
         poll_fn(|cx| stream.poll_send(cx)).await.unwrap();
         peer.read_exact(&mut received).await.unwrap();
         assert_eq!((&received, stream.0.lock().batch.capacity()), (b"ab", 0));
@@ -161,8 +176,21 @@ mod tests {
     #[tokio::test]
     async fn slow_peer_gets_all_bytes_in_order_and_limits_the_batch() {
         let (mut stream, mut peer) = pair(1000);
-        let lengths = [1, MAX_BYTES - 1, 1, MAX_BYTES, 7, 3 * MAX_BYTES, 9000, 9000, 5];
-        let parts: Vec<Vec<u8>> = (0..).zip(lengths).map(|(byte, length)| vec![byte; length]).collect();
+        let lengths = [
+            1,
+            MAX_BYTES - 1,
+            1,
+            MAX_BYTES,
+            7,
+            3 * MAX_BYTES,
+            9000,
+            9000,
+            5,
+        ];
+        let parts: Vec<Vec<u8>> = (0..)
+            .zip(lengths)
+            .map(|(byte, length)| vec![byte; length])
+            .collect();
         let write = async {
             for part in &parts {
                 stream.write_all(part).await.unwrap();
@@ -171,7 +199,9 @@ mod tests {
             stream.shutdown().await.unwrap();
         };
         let mut received = Vec::new();
-        tokio::join!(write, peer.read_to_end(&mut received)).1.unwrap();
+        tokio::join!(write, peer.read_to_end(&mut received))
+            .1
+            .unwrap();
         assert!(received == parts.concat());
     }
 }

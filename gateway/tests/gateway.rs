@@ -114,20 +114,30 @@ fn main() -> ExitCode {
         downloads::thousand_stalled_downloads_stay_within_the_default_limit,
         downloads::thousand_stalled_downloads_stay_within_a_small_limit,
     ];
-    let long = long.into_iter().map(|test| test.ignored("long tier: cargo xtask nightly --only load"));
+    let long = long
+        .into_iter()
+        .map(|test| test.ignored("long tier: cargo xtask nightly --only load"));
     harness::run(Threads::PerCore, trials.into_iter().chain(long))
 }
 
 fn trial<F: Future<Output = ()> + 'static>(name: &str, test: fn() -> F) -> Test {
     let run = move || {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-            Netlink::open(None).unwrap().up(1).await.unwrap();
-            tokio::time::timeout(scaled(Duration::from_secs(180)), test()).await.expect("the test hangs");
-        });
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap()
+            .block_on(async {
+                Netlink::open(None).unwrap().up(1).await.unwrap();
+                tokio::time::timeout(scaled(Duration::from_secs(180)), test())
+                    .await
+                    .expect("the test hangs");
+            });
     };
     Test::new(name, &[ROOT], move || {
-        std::thread::spawn(run).join().map_err(|_| "the test has panicked".into())
+        std::thread::spawn(run)
+            .join()
+            .map_err(|_| "the test has panicked".into())
     })
 }
 

@@ -17,8 +17,9 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
 use crate::{
-    disk_check, eviction, external_kubelet, heartbeat, housekeeping, kubelet_dir, local_provisioner, machine,
-    node_lease, node_resources, node_status, plugin_registry, pod_manager, server, tunnel, volume_updates,
+    disk_check, eviction, external_kubelet, heartbeat, housekeeping, kubelet_dir,
+    local_provisioner, machine, node_lease, node_resources, node_status, plugin_registry,
+    pod_manager, server, tunnel, volume_updates,
 };
 
 /// Fatal error at the start of the agent.
@@ -73,13 +74,18 @@ async fn run_kubelet(
     if let Err(error) = volume_store::loop_volume::snapshot::recover(&config.data_dir) {
         tracing::error!(%error, "cannot thaw the volumes of an interrupted snapshot; use fsfreeze --unfreeze");
     }
-    runtime.list_sandboxes().await.map_err(KubeletError::Runtime)?;
+    runtime
+        .list_sandboxes()
+        .await
+        .map_err(KubeletError::Runtime)?;
     let recorder = EventRecorder::new(&client, "kubelet", Some(&config.node_name));
     let limits = runtime.node_limits();
     machine::apply_limits(&mut config, &limits);
     let node = KubeletContext::new(config, client, informers, runtime, recorder);
     if node.config.has_external_kubelet {
-        return external_kubelet::run(node, shutdown).await.map_err(KubeletError::External);
+        return external_kubelet::run(node, shutdown)
+            .await
+            .map_err(KubeletError::External);
     }
 
     let pod_limits = node.config.reserved.pod_limits(&node.machine, &limits)?;
@@ -88,7 +94,10 @@ async fn run_kubelet(
         .map_err(KubeletError::Heartbeat)?;
     for path in node.logs.dirs() {
         // The kubelet's mode for `/var/log/pods`: logs are not for all users of the host.
-        let created = std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&path);
+        let created = std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o750)
+            .create(&path);
         created.map_err(|source| KubeletError::State { path, source })?;
     }
     if let Err(error) = node.kubelet_dir.restore() {
@@ -97,8 +106,9 @@ async fn run_kubelet(
     }
     let pods = pod_manager::PodManager::new(node.clone());
     let stop_replication = CancellationToken::new();
-    let replication =
-        AbortOnDropHandle::new(tokio::spawn(pods.replication.clone().run(stop_replication.clone())));
+    let replication = AbortOnDropHandle::new(tokio::spawn(
+        pods.replication.clone().run(stop_replication.clone()),
+    ));
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(node_status::run_node_status_loop(node.clone()));
     tasks.spawn(disk_check::run(node.clone()));
@@ -118,7 +128,10 @@ async fn run_kubelet(
     tasks.spawn(server::listener::run(pods.clone()));
     tasks.spawn(crate::shared_volumes::run(pods.clone()));
     tasks.spawn(crate::network_attachments::run(node.clone()));
-    tasks.spawn(tunnel::maintain_tunnels(node.config.tunnels.clone(), pods.clone()));
+    tasks.spawn(tunnel::maintain_tunnels(
+        node.config.tunnels.clone(),
+        pods.clone(),
+    ));
     let mut stop = node.config.stop.clone();
     let stop_pods = async {
         match stop.wait_for(Option::is_some).await.map(|reason| *reason) {
@@ -142,7 +155,9 @@ async fn run_kubelet(
 /// Lets device plugins register, as soon as a pod uses the node's `/var/lib/kubelet`.
 async fn serve_device_plugins(node: Arc<KubeletContext>) {
     node.kubelet_dir.prepared().await;
-    node.devices.run(&node.kubelet_dir.path().join(kubelet_dir::DEVICE_PLUGINS)).await;
+    node.devices
+        .run(&node.kubelet_dir.path().join(kubelet_dir::DEVICE_PLUGINS))
+        .await;
 }
 
 /// Lets CSI drivers and DRA drivers register, as soon as a pod uses the node's `/var/lib/kubelet`.
@@ -174,6 +189,9 @@ mod tests {
         std::fs::create_dir(&pods).unwrap();
         std::fs::set_permissions(&pods, std::fs::Permissions::from_mode(0o755)).unwrap();
         create_pods_dir(folder.path()).unwrap();
-        assert_eq!(std::fs::metadata(&pods).unwrap().permissions().mode() & 0o777, 0o700);
+        assert_eq!(
+            std::fs::metadata(&pods).unwrap().permissions().mode() & 0o777,
+            0o700
+        );
     }
 }

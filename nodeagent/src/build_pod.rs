@@ -26,8 +26,11 @@ use crate::machine;
 /// Interval at which the memory limit of builds follows the node's free memory, while a command runs.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// Files in the pod's directory that each command gets, with their paths in the container.
-const NETWORK_FILES: [(&str, &str); 3] =
-    [("etc-hosts", "/etc/hosts"), ("resolv.conf", "/etc/resolv.conf"), ("hostname", "/etc/hostname")];
+const NETWORK_FILES: [(&str, &str); 3] = [
+    ("etc-hosts", "/etc/hosts"),
+    ("resolv.conf", "/etc/resolv.conf"),
+    ("hostname", "/etc/hostname"),
+];
 
 /// Pod of a build whose sandbox is ready.
 pub(crate) struct RunningBuildPod {
@@ -50,9 +53,14 @@ impl RunningBuildPod {
         let spec = pod::spec(&pod);
         let shares_host = [spec.host_network, spec.host_pid, spec.host_ipc].contains(&Some(true));
         match node.runtime.network_namespace(&sandbox).await? {
-            Some(netns) if pod::is_build(&pod) && !shares_host => {
-                Ok(Self { node, pod, sandbox, netns, since: Instant::now(), shared_limit: AtomicU64::new(0) })
-            }
+            Some(netns) if pod::is_build(&pod) && !shares_host => Ok(Self {
+                node,
+                pod,
+                sandbox,
+                netns,
+                since: Instant::now(),
+                shared_limit: AtomicU64::new(0),
+            }),
             _ => Err(RuntimeError::InvalidConfig(format!(
                 "pod {} cannot run a build: it needs a container with the image {PAUSE_IMAGE}, and no namespace of \
                  the host; exclude it from admission webhooks and policies that change it",
@@ -63,13 +71,19 @@ impl RunningBuildPod {
 
     /// Limits the builds of the node to the memory that nothing else uses.
     async fn limit_builds(&self) -> Result<(), RuntimeError> {
-        let KubeletContext { config, runtime, .. } = self.node.as_ref();
+        let KubeletContext {
+            config, runtime, ..
+        } = self.node.as_ref();
         let observed = machine::observe(config, runtime.available_memory());
         let Some(memory) = observed.get(&Signal::MemoryAvailable) else {
-            return Err(RuntimeError::Internal("the free memory of the node is unknown".to_owned()));
+            return Err(RuntimeError::Internal(
+                "the free memory of the node is unknown".to_owned(),
+            ));
         };
 
-        let limit = runtime.limit_builds(builds::spare_memory(*memory, &config.eviction.hard)).await?;
+        let limit = runtime
+            .limit_builds(builds::spare_memory(*memory, &config.eviction.hard))
+            .await?;
         self.shared_limit.store(limit, Ordering::Relaxed);
         Ok(())
     }
@@ -101,7 +115,8 @@ impl BuildPod for RunningBuildPod {
         output: mpsc::Sender<Bytes>,
     ) -> BoxFuture<'_, Result<StepExit, RuntimeError>> {
         let dir = self.node.pod_dir(self.pod.uid());
-        let files = NETWORK_FILES.map(|(name, path)| Mount::bind(dir.join(name), path.into(), true));
+        let files =
+            NETWORK_FILES.map(|(name, path)| Mount::bind(dir.join(name), path.into(), true));
         Box::pin(async move {
             if let Err(error) = self.limit_builds().await {
                 tracing::warn!(%error, "cannot limit the memory of builds; they are still evicted first");
@@ -132,13 +147,22 @@ impl BuildPod for RunningBuildPod {
 
     fn pull_credentials<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Vec<AuthConfig>> {
         Box::pin(async move {
-            let manager = ImageManager { node: &self.node, pod: &self.pod, since: self.since };
+            let manager = ImageManager {
+                node: &self.node,
+                pod: &self.pod,
+                since: self.since,
+            };
             manager.keyring().await.lookup(image)
         })
     }
 
     fn name_servers(&self) -> Vec<SocketAddr> {
-        self.node.config.cluster_dns.iter().map(|ip| SocketAddr::new(*ip, 53)).collect()
+        self.node
+            .config
+            .cluster_dns
+            .iter()
+            .map(|ip| SocketAddr::new(*ip, 53))
+            .collect()
     }
 
     fn network_namespace(&self) -> io::Result<PathBuf> {

@@ -12,7 +12,9 @@ use k8s_openapi::api::certificates::v1::{PodCertificateRequest, PodCertificateRe
 use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use nodeagent_core::pod;
-use nodeagent_core::pod_certificate::{Credentials, CredentialsError, MAX_REFRESH_JITTER, PodCertificate};
+use nodeagent_core::pod_certificate::{
+    Credentials, CredentialsError, MAX_REFRESH_JITTER, PodCertificate,
+};
 use parking_lot::Mutex;
 
 use crate::lazy_informer::{LazyInformer, NotSynced};
@@ -38,7 +40,10 @@ pub(crate) enum CertificateError {
     #[error("this node cannot generate keys of type {0}; use ED25519, ECDSAP256 or ECDSAP384")]
     UnsupportedKeyType(String),
     #[error("cannot generate a key of type {key_type}: {cause}")]
-    GenerateKey { key_type: String, cause: rcgen::Error },
+    GenerateKey {
+        key_type: String,
+        cause: rcgen::Error,
+    },
     #[error("cannot create a PodCertificateRequest: {0}")]
     CreateRequest(ClientError),
     #[error(transparent)]
@@ -46,9 +51,16 @@ pub(crate) enum CertificateError {
 }
 
 impl CertificateManager {
-    pub(crate) fn new(informers: &InformerFactory, recorder: EventRecorder, node_name: &str) -> Self {
+    pub(crate) fn new(
+        informers: &InformerFactory,
+        recorder: EventRecorder,
+        node_name: &str,
+    ) -> Self {
         Self {
-            requests: LazyInformer::new(informers, ListScope::fields(format!("spec.nodeName={node_name}"))),
+            requests: LazyInformer::new(
+                informers,
+                ListScope::fields(format!("spec.nodeName={node_name}")),
+            ),
             client: informers.client().clone(),
             recorder,
             node_name: node_name.to_owned(),
@@ -68,26 +80,38 @@ impl CertificateManager {
         let key = (pod.uid().to_owned(), volume.to_owned(), index);
         let now = Timestamp::now();
         let needs_request = self.update(&key, |state| {
-            let request =
-                state.pending_request().and_then(|name| requests.get_by_name(pod.namespace(), name));
+            let request = state
+                .pending_request()
+                .and_then(|name| requests.get_by_name(pod.namespace(), name));
             state.observe(request, MAX_REFRESH_JITTER.mul_f64(rand::random()), now);
             if let Some((reason, message)) = state.poll_warning(now) {
-                self.recorder.record(EventInfo::new_for(pod, EventType::Warning, reason, message.to_owned()));
+                self.recorder.record(EventInfo::new_for(
+                    pod,
+                    EventType::Warning,
+                    reason,
+                    message.to_owned(),
+                ));
             }
             state.needs_request(now)
         });
         if needs_request {
             let (private_key, proof) = generate_key(&source.key_type)?;
-            let name =
-                self.create_request(pod, source, proof).await.map_err(CertificateError::CreateRequest)?;
+            let name = self
+                .create_request(pod, source, proof)
+                .await
+                .map_err(CertificateError::CreateRequest)?;
             self.update(&key, |state| state.requested(name, private_key, now));
         }
-        Ok(self.update(&key, |state| state.credentials(&source.signer_name).cloned())?)
+        Ok(self.update(&key, |state| {
+            state.credentials(&source.signer_name).cloned()
+        })?)
     }
 
     /// Drops the keys of a removed pod.
     pub(crate) fn forget(&self, uid: &str) {
-        self.sources.lock().retain(|(pod_uid, _, _), _| pod_uid != uid);
+        self.sources
+            .lock()
+            .retain(|(pod_uid, _, _), _| pod_uid != uid);
     }
 
     /// Creates a request and returns its name.
@@ -97,8 +121,14 @@ impl CertificateManager {
         source: &PodCertificateProjection,
         proof: Vec<u8>,
     ) -> Result<String, ClientError> {
-        let account_name = pod::spec(pod).service_account_name.as_deref().unwrap_or("default");
-        let account = self.client.get::<ServiceAccount>(Some(pod.namespace()), account_name).await?;
+        let account_name = pod::spec(pod)
+            .service_account_name
+            .as_deref()
+            .unwrap_or("default");
+        let account = self
+            .client
+            .get::<ServiceAccount>(Some(pod.namespace()), account_name)
+            .await?;
         let node = self.client.get::<Node>(None, &self.node_name).await?;
         let owner = OwnerReference {
             controller: None,
@@ -123,7 +153,14 @@ impl CertificateManager {
             stub_pkc_s10_request: ByteString(proof),
             unverified_user_annotations: source.user_annotations.clone(),
         };
-        let created = self.client.create(&PodCertificateRequest { metadata, spec, status: None }).await?;
+        let created = self
+            .client
+            .create(&PodCertificateRequest {
+                metadata,
+                spec,
+                status: None,
+            })
+            .await?;
         Ok(created.metadata.name.unwrap_or_default())
     }
 
@@ -134,7 +171,10 @@ impl CertificateManager {
 
 /// Returns a new private key in PEM format, and an empty PKCS #10 request that proves its possession.
 fn generate_key(key_type: &str) -> Result<(String, Vec<u8>), CertificateError> {
-    let failed = |cause| CertificateError::GenerateKey { key_type: key_type.to_owned(), cause };
+    let failed = |cause| CertificateError::GenerateKey {
+        key_type: key_type.to_owned(),
+        cause,
+    };
     let key = match key_type {
         "ED25519" => generate_ed25519_key(),
         "ECDSAP256" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
@@ -144,15 +184,26 @@ fn generate_key(key_type: &str) -> Result<(String, Vec<u8>), CertificateError> {
     .map_err(failed)?;
     let mut request = rcgen::CertificateParams::default();
     request.distinguished_name = rcgen::DistinguishedName::new();
-    Ok((key.serialize_pem(), request.serialize_request(&key).map_err(failed)?.der().to_vec()))
+    Ok((
+        key.serialize_pem(),
+        request
+            .serialize_request(&key)
+            .map_err(failed)?
+            .der()
+            .to_vec(),
+    ))
 }
 
 /// Generates a key in version 1 of PKCS #8 (RFC 8410, section 7). ring writes version 2, which OpenSSL 3.0 cannot read.
 fn generate_ed25519_key() -> Result<rcgen::KeyPair, rcgen::Error> {
-    const HEADER: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+    const HEADER: [u8; 16] = [
+        0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
+    ];
     let mut seed = [0; 32];
     let random = rustls::crypto::ring::default_provider().secure_random;
-    random.fill(&mut seed).map_err(|_| rcgen::Error::RingUnspecified)?;
+    random
+        .fill(&mut seed)
+        .map_err(|_| rcgen::Error::RingUnspecified)?;
     rcgen::KeyPair::try_from([HEADER.as_slice(), &seed].concat())
 }
 
@@ -166,7 +217,10 @@ mod tests {
         for key_type in ["ED25519", "ECDSAP256", "ECDSAP384"] {
             let (key, proof) = generate_key(key_type).unwrap();
             let request = rcgen::CertificateSigningRequestParams::from_der(&proof.into()).unwrap();
-            assert_eq!(request.public_key.der_bytes(), rcgen::KeyPair::from_pem(&key).unwrap().der_bytes());
+            assert_eq!(
+                request.public_key.der_bytes(),
+                rcgen::KeyPair::from_pem(&key).unwrap().der_bytes()
+            );
         }
     }
 }

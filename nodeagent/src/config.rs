@@ -104,7 +104,11 @@ pub trait ImageServices: std::fmt::Debug + Send + Sync {
     /// Serves one connection to the HTTP API for blobs.
     fn serve_blobs(&self, connection: DuplexStream) -> BoxFuture<'static, ()>;
     /// Runs one build, until it has ended or its connection is closed.
-    fn serve_build(&self, pod: Arc<dyn BuildPod>, connection: DuplexStream) -> BoxFuture<'static, ()>;
+    fn serve_build(
+        &self,
+        pod: Arc<dyn BuildPod>,
+        connection: DuplexStream,
+    ) -> BoxFuture<'static, ()>;
     /// Returns whether new containers may use a stored image. Not if it is one of a namespace that has been deleted.
     fn is_image_usable<'a>(&'a self, id: &'a str) -> BoxFuture<'a, bool>;
     /// Returns whether a name is a tag of the cluster that no longer means the stored image.
@@ -142,7 +146,11 @@ pub struct TunnelConfig {
 
 impl KubeletConfig {
     /// Creates the configuration of a node with default settings.
-    pub fn new(node_name: impl Into<String>, data_dir: impl Into<PathBuf>, addresses: Vec<IpAddr>) -> Self {
+    pub fn new(
+        node_name: impl Into<String>,
+        data_dir: impl Into<PathBuf>,
+        addresses: Vec<IpAddr>,
+    ) -> Self {
         Self {
             node_name: node_name.into(),
             has_external_kubelet: false,
@@ -202,8 +210,14 @@ impl KubeletConfig {
         if self.netns.is_none() {
             return Vec::new();
         }
-        let dirs =
-            [(VAR_LOG, "logs"), (KUBELET_DIR, OWN_KUBELET_DIR), ("/var/run/cdi", "cdi"), ("/run/cdi", "cdi")];
-        dirs.into_iter().map(|(dir, own)| (PathBuf::from(dir), self.data_dir.join(own))).collect()
+        let dirs = [
+            (VAR_LOG, "logs"),
+            (KUBELET_DIR, OWN_KUBELET_DIR),
+            ("/var/run/cdi", "cdi"),
+            ("/run/cdi", "cdi"),
+        ];
+        dirs.into_iter()
+            .map(|(dir, own)| (PathBuf::from(dir), self.data_dir.join(own)))
+            .collect()
     }
 }

@@ -19,7 +19,9 @@ impl Located {
     pub(crate) fn find(root: &Path, path: &Path, resolve: ResolveFlags) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let resolve = resolve | ResolveFlags::NO_MAGICLINKS;
-        Ok(Self(openat2(File::open(root)?, path, flags, Mode::empty(), resolve)?.into()))
+        Ok(Self(
+            openat2(File::open(root)?, path, flags, Mode::empty(), resolve)?.into(),
+        ))
     }
 
     /// Returns a path that leads to it while this value exists, even if a container renames it.
@@ -30,7 +32,10 @@ impl Located {
     /// Opens it for reading, if it is a regular file.
     pub(crate) fn open(&self) -> io::Result<File> {
         if !self.0.metadata()?.is_file() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "not a regular file",
+            ));
         }
         options().read(true).open(self.path())
     }
@@ -39,13 +44,22 @@ impl Located {
 /// Returns the first `limit` bytes of a file.
 pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
-    options().read(true).open(path)?.take(limit).read_to_end(&mut content)?;
+    options()
+        .read(true)
+        .open(path)?
+        .take(limit)
+        .read_to_end(&mut content)?;
     Ok(content)
 }
 
 /// Creates a file or replaces its content. The file stays the same, so that its bind mounts show the content.
 pub(crate) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
-    options().write(true).create(true).truncate(true).open(path)?.write_all(content)
+    options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .open(path)?
+        .write_all(content)
 }
 
 fn options() -> OpenOptions {
@@ -66,10 +80,19 @@ mod tests {
         // SAFETY: the descriptor is open, and both commands take an integer. Without an owner, the kernel sends no
         // SIGIO when it breaks the lease.
         unsafe {
-            assert_eq!(libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK), 0);
+            assert_eq!(
+                libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK),
+                0
+            );
             assert_eq!(libc::fcntl(file.as_raw_fd(), libc::F_SETOWN, 0), 0);
         }
-        assert_eq!(read(file.path(), 1).unwrap_err().kind(), io::ErrorKind::WouldBlock);
-        assert_eq!(write(file.path(), b"new").unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        assert_eq!(
+            read(file.path(), 1).unwrap_err().kind(),
+            io::ErrorKind::WouldBlock
+        );
+        assert_eq!(
+            write(file.path(), b"new").unwrap_err().kind(),
+            io::ErrorKind::WouldBlock
+        );
     }
 }

@@ -28,7 +28,10 @@ pub(crate) fn read_tail(path: &Path, bytes: u64) -> io::Result<(u64, Vec<u8>)> {
     let mut end = Vec::new();
     file.take(bytes).read_to_end(&mut end)?;
     if start > 0 {
-        let first = end.iter().position(|byte| *byte == b'\n').map_or(end.len(), |at| at + 1);
+        let first = end
+            .iter()
+            .position(|byte| *byte == b'\n')
+            .map_or(end.len(), |at| at + 1);
         end.drain(..first);
         start += first as u64;
     }
@@ -37,11 +40,23 @@ pub(crate) fn read_tail(path: &Path, bytes: u64) -> io::Result<(u64, Vec<u8>)> {
 
 /// Returns the rotated files of a log, oldest first, and then the current file.
 pub(crate) fn log_files(path: &Path) -> Vec<PathBuf> {
-    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let entries = path.parent().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten();
+    let name = path
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned();
+    let entries = path
+        .parent()
+        .and_then(|dir| fs::read_dir(dir).ok())
+        .into_iter()
+        .flatten()
+        .flatten();
     let mut all: Vec<_> = entries
         .map(|entry| entry.path())
-        .filter(|it| it.file_name().is_some_and(|it| it.to_string_lossy().starts_with(&format!("{name}."))))
+        .filter(|it| {
+            it.file_name()
+                .is_some_and(|it| it.to_string_lossy().starts_with(&format!("{name}.")))
+        })
         .collect();
     all.sort();
     all.push(path.to_owned());
@@ -61,7 +76,10 @@ fn find_tail_start(log_files: &[PathBuf], lines: u64) -> io::Result<(usize, u64)
             }
             if start == 0 {
                 let whole = |line: &&[u8]| logs::parse(line).is_none_or(|line| !line.partial);
-                let found = end.split_inclusive(|byte| *byte == b'\n').filter(whole).count();
+                let found = end
+                    .split_inclusive(|byte| *byte == b'\n')
+                    .filter(whole)
+                    .count();
                 wanted = wanted.saturating_sub(found as u64);
                 break;
             }
@@ -104,7 +122,11 @@ pub(crate) fn read(
     let should_wait = || start == path && follow && !out.is_closed() && !has_ended();
     let Some(mut opened) = open(start, should_wait)? else {
         // A rotation can remove the oldest file after it was listed.
-        return if start == path { Ok(()) } else { read(path, filter, follow, has_ended, out) };
+        return if start == path {
+            Ok(())
+        } else {
+            read(path, filter, follow, has_ended, out)
+        };
     };
     opened.seek(SeekFrom::Start(offset))?;
 
@@ -172,7 +194,9 @@ fn next_file(path: &Path, current: &File) -> io::Result<Option<(File, bool)>> {
     while !is_current(path) {
         let files = log_files(path);
         let position = files.iter().position(|file| is_current(file));
-        let Some(next) = files.get(position.map_or(0, |position| position + 1)) else { break };
+        let Some(next) = files.get(position.map_or(0, |position| position + 1)) else {
+            break;
+        };
         let opened = open(next, || false)?;
         // Otherwise a rotation has changed the names in the meantime.
         if log_files(path) == files {
@@ -213,7 +237,10 @@ fn rotation_suffix(newest: Option<&PathBuf>, now: jiff::Timestamp) -> String {
         time.checked_add(jiff::SignedDuration::from_secs(1)).ok()
     });
     let now = jiff::tz::Offset::UTC.to_datetime(now);
-    after_newest.map_or(now, |time| time.max(now)).strftime(FORMAT).to_string()
+    after_newest
+        .map_or(now, |time| time.max(now))
+        .strftime(FORMAT)
+        .to_string()
 }
 
 #[cfg(test)]
@@ -268,9 +295,14 @@ mod tests {
             let (sender, mut receiver) = mpsc::channel(64);
             read(&path, LogOptions::default(), true, has_ended, &sender).expect("read");
 
-            let bytes: Vec<u8> = std::iter::from_fn(|| receiver.try_recv().ok()).flatten().collect();
+            let bytes: Vec<u8> = std::iter::from_fn(|| receiver.try_recv().ok())
+                .flatten()
+                .collect();
             let text = String::from_utf8(bytes).expect("text");
-            assert!(text.starts_with("a\n") && text.ends_with("\nb\nc\n"), "{text}");
+            assert!(
+                text.starts_with("a\n") && text.ends_with("\nb\nc\n"),
+                "{text}"
+            );
             assert_eq!(text.contains("lines may be missing"), is_removed, "{text}");
         }
     }
@@ -279,11 +311,27 @@ mod tests {
     fn read_includes_rotated_files() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("0.log");
-        fs::write(dir.path().join("0.log.1"), "2026-01-01T00:00:01Z stdout F a\n").expect("written");
-        fs::write(&path, "2026-01-01T00:00:02Z stdout F b\n2026-01-01T00:00:03Z stdout F c\n")
-            .expect("written");
+        fs::write(
+            dir.path().join("0.log.1"),
+            "2026-01-01T00:00:01Z stdout F a\n",
+        )
+        .expect("written");
+        fs::write(
+            &path,
+            "2026-01-01T00:00:02Z stdout F b\n2026-01-01T00:00:03Z stdout F c\n",
+        )
+        .expect("written");
         assert_eq!(read_all(&path, LogOptions::default()), "a\nb\nc\n");
-        assert_eq!(read_all(&path, LogOptions { tail_lines: Some(1), ..LogOptions::default() }), "c\n");
+        assert_eq!(
+            read_all(
+                &path,
+                LogOptions {
+                    tail_lines: Some(1),
+                    ..LogOptions::default()
+                }
+            ),
+            "c\n"
+        );
         assert!(!rotate(&path, jiff::Timestamp::UNIX_EPOCH, |_| Ok(())).expect("looked"));
     }
 
@@ -303,7 +351,10 @@ mod tests {
         fs::write(dir.path().join("0.log.1"), line("a") + &line("b")).expect("written");
         fs::write(dir.path().join("0.log.2"), line("c") + &line("d")).expect("written");
         let check = |lines: u64, expected: &str| {
-            let filter = LogOptions { tail_lines: Some(lines), ..LogOptions::default() };
+            let filter = LogOptions {
+                tail_lines: Some(lines),
+                ..LogOptions::default()
+            };
             assert_eq!(read_all(&path, filter), expected, "{lines}");
         };
         // The log was rotated, and there is no new file yet.

@@ -10,7 +10,6 @@ use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope, SharedInformer};
 use cri::ContainerRuntime;
 use futures::future::BoxFuture;
-use volume_store::loop_volume::Freezer;
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use nodeagent_core::eviction::NodePressure;
@@ -22,6 +21,7 @@ use nodeagent_core::stats::StatsCollector;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
+use volume_store::loop_volume::Freezer;
 
 use crate::certificate_manager::CertificateManager;
 use crate::config::KubeletConfig;
@@ -81,7 +81,9 @@ pub(crate) async fn until_listed<'a, T>(
     loop {
         match list().await {
             Ok(items) => return items,
-            Err(error) => tracing::warn!(%error, "cannot get a list from the container runtime, will retry"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot get a list from the container runtime, will retry")
+            }
         }
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     }
@@ -134,7 +136,11 @@ impl KubeletContext {
     }
 
     pub(crate) fn pod_ips(&self, pod: &Pod) -> Vec<IpAddr> {
-        self.pod_ips.lock().get(pod.uid()).cloned().unwrap_or_default()
+        self.pod_ips
+            .lock()
+            .get(pod.uid())
+            .cloned()
+            .unwrap_or_default()
     }
 
     pub(crate) fn fields<'a>(&'a self, pod: &'a Pod, pod_ips: &'a [IpAddr]) -> FieldContext<'a> {
@@ -162,8 +168,16 @@ impl KubeletContext {
     }
 
     /// Returns the host file that is mounted at the container's `terminationMessagePath`.
-    pub(crate) fn termination_message_path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
-        self.pod_dir(pod.uid()).join("containers").join(container).join(attempt.to_string())
+    pub(crate) fn termination_message_path(
+        &self,
+        pod: &Pod,
+        container: &str,
+        attempt: u32,
+    ) -> PathBuf {
+        self.pod_dir(pod.uid())
+            .join("containers")
+            .join(container)
+            .join(attempt.to_string())
     }
 
     /// Returns why the node stops. `None` while it runs.
@@ -185,7 +199,10 @@ impl KubeletContext {
     /// Returns what the conditions of the node report.
     pub(crate) async fn health(&self) -> NodeHealth {
         let not_ready = self.not_ready().await;
-        NodeHealth { pressure: self.pressure.borrow().clone(), not_ready }
+        NodeHealth {
+            pressure: self.pressure.borrow().clone(),
+            not_ready,
+        }
     }
 
     /// Returns why the node is not ready. `None` if it is ready.

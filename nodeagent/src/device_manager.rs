@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use cri::SandboxStatus;
 use atomic_file::{Access, Durability};
+use cri::SandboxStatus;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use nodeagent_core::devices::{
     self, Allocation, Candidates, DeviceCount, NodeFile, NotEnoughDevices, PodDevices,
@@ -22,8 +22,8 @@ use nodeagent_core::devices::{
 use nodeagent_core::dra;
 use proto::device_plugin::device_plugin_client::DevicePluginClient;
 use proto::device_plugin::{
-    AllocateRequest, ContainerAllocateRequest, ContainerPreferredAllocationRequest, DevicePluginOptions,
-    PreStartContainerRequest, PreferredAllocationRequest,
+    AllocateRequest, ContainerAllocateRequest, ContainerPreferredAllocationRequest,
+    DevicePluginOptions, PreStartContainerRequest, PreferredAllocationRequest,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -88,7 +88,10 @@ pub(crate) enum DeviceError {
 impl DeviceManager {
     pub(crate) fn new(state_dir: &Path) -> Arc<Self> {
         let names: Vec<String> = read_json(&state_dir.join(RESOURCES_FILE)).unwrap_or_default();
-        let resources = names.into_iter().map(|name| (name, DeviceResource::default())).collect();
+        let resources = names
+            .into_iter()
+            .map(|name| (name, DeviceResource::default()))
+            .collect();
         Arc::new(Self {
             state_dir: state_dir.to_owned(),
             resources: watch::Sender::new(resources),
@@ -108,7 +111,11 @@ impl DeviceManager {
             all: it.healthy.len() + it.unhealthy,
             healthy: it.healthy.len(),
         };
-        self.resources.borrow().iter().map(|(name, resource)| (name.clone(), count(resource))).collect()
+        self.resources
+            .borrow()
+            .iter()
+            .map(|(name, resource)| (name.clone(), count(resource)))
+            .collect()
     }
 
     /// Returns a receiver that is notified when [`counts`](Self::counts) may have changed.
@@ -117,7 +124,9 @@ impl DeviceManager {
     }
 
     /// Returns the devices of a container that is about to start in `sandbox`. `sandboxes` lists all of the node.
-    pub(crate) async fn allocate<F: Future<Output = Result<Vec<SandboxStatus>, cri::RuntimeError>>>(
+    pub(crate) async fn allocate<
+        F: Future<Output = Result<Vec<SandboxStatus>, cri::RuntimeError>>,
+    >(
         &self,
         (pod, container): (&Pod, &Container),
         sandbox: &SandboxStatus,
@@ -134,9 +143,13 @@ impl DeviceManager {
             let others = sandboxes().await?;
             let others = others.iter().filter(|it| it.ready && it.id != sandbox.id);
             let others: Vec<_> = others.map(|it| self.pod_devices(it)).collect();
-            let allocated = self.allocate_resource((pod, container), sandbox, request, &others).await;
-            allocations
-                .push(allocated.map_err(|cause| AllocateError::Resource { name: name.to_owned(), cause })?);
+            let allocated = self
+                .allocate_resource((pod, container), sandbox, request, &others)
+                .await;
+            allocations.push(allocated.map_err(|cause| AllocateError::Resource {
+                name: name.to_owned(),
+                cause,
+            })?);
         }
         Ok(allocations)
     }
@@ -148,38 +161,57 @@ impl DeviceManager {
         request @ (name, _): (&str, usize),
         others: &[PodDevices],
     ) -> Result<Allocation, DeviceError> {
-        let resource = self.resources.borrow().get(name).cloned().unwrap_or_default();
+        let resource = self
+            .resources
+            .borrow()
+            .get(name)
+            .cloned()
+            .unwrap_or_default();
         let plugin = resource.plugin.ok_or(DeviceError::NoPlugin)?;
         let mut own = self.pod_devices(sandbox);
         let allocation = match own.find(&container.name, name) {
             Some(allocation) => allocation.clone(),
             None => {
-                let allocation =
-                    plugin.allocate(own.candidates(pod, request, &resource.healthy, others)?).await?;
-                let allocation =
-                    Allocation { container: container.name.clone(), resource: name.to_owned(), ..allocation };
+                let allocation = plugin
+                    .allocate(own.candidates(pod, request, &resource.healthy, others)?)
+                    .await?;
+                let allocation = Allocation {
+                    container: container.name.clone(),
+                    resource: name.to_owned(),
+                    ..allocation
+                };
                 own.allocations.push(allocation.clone());
                 write_json(&self.pod_file(sandbox), &own)?;
                 allocation
             }
         };
         if plugin.options.pre_start_required {
-            let message = PreStartContainerRequest { devices_ids: allocation.ids.clone() };
+            let message = PreStartContainerRequest {
+                devices_ids: allocation.ids.clone(),
+            };
             plugin
-                .call(message, |mut client, request| async move { client.pre_start_container(request).await })
+                .call(message, |mut client, request| async move {
+                    client.pre_start_container(request).await
+                })
                 .await?;
         }
         Ok(allocation)
     }
 
     fn pod_file(&self, sandbox: &SandboxStatus) -> PathBuf {
-        self.state_dir.join("pods").join(&sandbox.pod_uid).join(POD_FILE)
+        self.state_dir
+            .join("pods")
+            .join(&sandbox.pod_uid)
+            .join(POD_FILE)
     }
 
     fn pod_devices(&self, sandbox: &SandboxStatus) -> PodDevices {
         let recorded =
             read_json(&self.pod_file(sandbox)).filter(|it: &PodDevices| it.sandbox == sandbox.id.0);
-        recorded.unwrap_or_else(|| PodDevices { sandbox: sandbox.id.0.clone(), allocations: Vec::new() })
+        recorded.unwrap_or_else(|| PodDevices {
+            sandbox: sandbox.id.0.clone(),
+            allocations: Vec::new(),
+        })
     }
 
     fn connect(&self, name: &str, plugin: Arc<Plugin>) {
@@ -196,9 +228,14 @@ impl DeviceManager {
     /// Changes a resource, unless another plugin has taken it over.
     fn update(&self, name: &str, plugin: &Arc<Plugin>, change: impl FnOnce(&mut DeviceResource)) {
         self.resources.send_if_modified(|resources| {
-            let is_current =
-                |it: &&mut DeviceResource| it.plugin.as_ref().is_some_and(|it| Arc::ptr_eq(it, plugin));
-            resources.get_mut(name).filter(is_current).map(change).is_some()
+            let is_current = |it: &&mut DeviceResource| {
+                it.plugin.as_ref().is_some_and(|it| Arc::ptr_eq(it, plugin))
+            };
+            resources
+                .get_mut(name)
+                .filter(is_current)
+                .map(change)
+                .is_some()
         });
     }
 }
@@ -211,25 +248,36 @@ impl Plugin {
         let preferred = self.preferred_devices(&candidates).await?;
         let ids = candidates.select(&preferred);
         let message = AllocateRequest {
-            container_requests: vec![ContainerAllocateRequest { devices_ids: ids.clone() }],
+            container_requests: vec![ContainerAllocateRequest {
+                devices_ids: ids.clone(),
+            }],
         };
-        let response =
-            self.call(message, |mut client, request| async move { client.allocate(request).await });
+        let response = self.call(message, |mut client, request| async move {
+            client.allocate(request).await
+        });
         let response = response.await?.container_responses.into_iter().next();
-        let response = response.ok_or_else(|| tonic::Status::internal("Allocate returned no container"))?;
+        let response =
+            response.ok_or_else(|| tonic::Status::internal("Allocate returned no container"))?;
         let named = response.cdi_devices.into_iter().map(|it| it.name);
-        let cdi_devices = named.chain(devices::annotated_cdi_devices(&response.annotations)).collect();
+        let cdi_devices = named
+            .chain(devices::annotated_cdi_devices(&response.annotations))
+            .collect();
         let file = |host_path: String, container_path: String, read_only| NodeFile {
             host_path: host_path.into(),
             container_path: container_path.into(),
             read_only,
         };
-        let mounts =
-            response.mounts.into_iter().map(|it| file(it.host_path, it.container_path, it.read_only));
-        let devices = response
-            .devices
+        let mounts = response
+            .mounts
             .into_iter()
-            .map(|it| file(it.host_path, it.container_path, !it.permissions.contains('w')));
+            .map(|it| file(it.host_path, it.container_path, it.read_only));
+        let devices = response.devices.into_iter().map(|it| {
+            file(
+                it.host_path,
+                it.container_path,
+                !it.permissions.contains('w'),
+            )
+        });
         Ok(Allocation {
             ids,
             env: response.envs,
@@ -241,7 +289,10 @@ impl Plugin {
     }
 
     /// Returns the ids of the devices that the plugin would select; none if it has no preference.
-    async fn preferred_devices(&self, candidates: &Candidates) -> Result<Vec<String>, tonic::Status> {
+    async fn preferred_devices(
+        &self,
+        candidates: &Candidates,
+    ) -> Result<Vec<String>, tonic::Status> {
         if !self.options.get_preferred_allocation_available {
             return Ok(Vec::new());
         }
@@ -250,11 +301,19 @@ impl Plugin {
             must_include_device_i_ds: candidates.reused.clone(),
             allocation_size: i32::try_from(candidates.count).unwrap_or(i32::MAX),
         };
-        let message = PreferredAllocationRequest { container_requests: vec![container] };
+        let message = PreferredAllocationRequest {
+            container_requests: vec![container],
+        };
         let response = self.call(message, |mut client, request| async move {
             client.get_preferred_allocation(request).await
         });
-        Ok(response.await?.container_responses.into_iter().next().unwrap_or_default().device_i_ds)
+        Ok(response
+            .await?
+            .container_responses
+            .into_iter()
+            .next()
+            .unwrap_or_default()
+            .device_i_ds)
     }
 
     async fn call<Q, R, F>(
@@ -273,9 +332,16 @@ impl Plugin {
 /// Reads a file. `None` if it does not exist, or if a power failure has damaged it.
 fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
     let content = serde_json::from_slice(&fs::read(path).ok()?);
-    content.inspect_err(|error| tracing::warn!(?path, %error, "ignoring a damaged file")).ok()
+    content
+        .inspect_err(|error| tracing::warn!(?path, %error, "ignoring a damaged file"))
+        .ok()
 }
 
 fn write_json(path: &Path, content: &impl Serialize) -> io::Result<()> {
-    atomic_file::write(path, &serde_json::to_vec(content)?, Access::Umask, Durability::Unsynced)
+    atomic_file::write(
+        path,
+        &serde_json::to_vec(content)?,
+        Access::Umask,
+        Durability::Unsynced,
+    )
 }

@@ -14,12 +14,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps [`KubeletContext::disk_failure`] up to date. While the disk stalls, the previous result stays.
 pub(crate) async fn run(node: Arc<KubeletContext>) {
-    let Some(file) = node.config.disk_check_file.clone() else { return };
+    let Some(file) = node.config.disk_check_file.clone() else {
+        return;
+    };
     loop {
         let file = file.clone();
         // This changes nothing on the disk, but ext4 refuses it after a shutdown or when it is read-only.
         let open = move || OpenOptions::new().write(true).open(file).err();
-        let Ok(error) = tokio::task::spawn_blocking(open).await else { return };
+        let Ok(error) = tokio::task::spawn_blocking(open).await else {
+            return;
+        };
         let failure = error.and_then(|error| failure_message(&node.config.data_dir, &error));
         if *node.disk_failure.borrow() != failure {
             if let Some(failure) = &failure {
@@ -35,8 +39,12 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
 
 /// Returns the message for the Ready condition, if `error` means that the file system of `dir` has failed.
 fn failure_message(dir: &Path, error: &io::Error) -> Option<String> {
-    matches!(error.raw_os_error(), Some(EIO | EROFS | EUCLEAN))
-        .then(|| format!("cannot write to {}: {error}; check the disk and the kernel log", dir.display()))
+    matches!(error.raw_os_error(), Some(EIO | EROFS | EUCLEAN)).then(|| {
+        format!(
+            "cannot write to {}: {error}; check the disk and the kernel log",
+            dir.display()
+        )
+    })
 }
 
 #[cfg(test)]
@@ -47,8 +55,13 @@ mod tests {
 
     #[test]
     fn only_errors_of_a_failed_file_system_count() {
-        let message = |code| failure_message(Path::new("/data"), &io::Error::from_raw_os_error(code));
-        assert!(message(EROFS).unwrap().starts_with("cannot write to /data: Read-only file system"));
+        let message =
+            |code| failure_message(Path::new("/data"), &io::Error::from_raw_os_error(code));
+        assert!(
+            message(EROFS)
+                .unwrap()
+                .starts_with("cannot write to /data: Read-only file system")
+        );
         assert!(message(EIO).is_some());
         assert_eq!(message(ENOSPC), None);
         assert_eq!(message(EMFILE), None);

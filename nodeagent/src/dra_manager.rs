@@ -10,8 +10,8 @@ use std::sync::{Arc, Weak};
 use std::{fs, io};
 
 use api_typed::object::Object as _;
-use client::{Client, ClientError};
 use atomic_file::{Access, Durability};
+use client::{Client, ClientError};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use nodeagent_core::dra::claim_table::{ClaimRecord, ClaimTable};
@@ -43,7 +43,10 @@ pub(crate) enum DraError {
     #[error(transparent)]
     Claim(#[from] ClaimError),
     #[error("cannot get ResourceClaim {name}: {cause}")]
-    Get { name: String, cause: Box<ClientError> },
+    Get {
+        name: String,
+        cause: Box<ClientError>,
+    },
     #[error(transparent)]
     Driver(#[from] DriverError),
     #[error("cannot read {path}: {cause}; if it is damaged, drain the node and delete the file")]
@@ -69,9 +72,14 @@ impl DraManager {
     pub(crate) async fn prepare(&self, pod: &Pod) -> Result<(), DraError> {
         let mut claims = Vec::new();
         for needed in dra::needed_claims(pod)? {
-            let claim = self.client.get::<ResourceClaim>(Some(pod.namespace()), needed.name).await;
-            let claim = claim
-                .map_err(|cause| DraError::Get { name: needed.name.to_owned(), cause: Box::new(cause) })?;
+            let claim = self
+                .client
+                .get::<ResourceClaim>(Some(pod.namespace()), needed.name)
+                .await;
+            let claim = claim.map_err(|cause| DraError::Get {
+                name: needed.name.to_owned(),
+                cause: Box::new(cause),
+            })?;
             claims.push(dra::check_claim(pod, needed, &claim)?);
         }
         for claim in &claims {
@@ -88,7 +96,9 @@ impl DraManager {
         let _lock = self.lock_claim(&claim.uid).await;
         let is_prepared = self.update(|table| -> Result<bool, ClaimError> {
             table.add_pod(claim, pod_uid)?;
-            Ok(table.get(&claim.namespace, &claim.name).is_some_and(|it| it.is_prepared))
+            Ok(table
+                .get(&claim.namespace, &claim.name)
+                .is_some_and(|it| it.is_prepared))
         })??;
         if is_prepared {
             return Ok(());
@@ -120,7 +130,10 @@ impl DraManager {
     /// Unprepares the claims that no other pod uses. The pod's containers must have exited.
     pub(crate) async fn unprepare(&self, pod_uid: &str) -> Result<(), DraError> {
         let claim_uids: Vec<String> = self.update(|table| {
-            let used = table.records().iter().filter(|it| it.pods.contains(pod_uid));
+            let used = table
+                .records()
+                .iter()
+                .filter(|it| it.pods.contains(pod_uid));
             used.map(|it| it.uid.clone()).collect()
         })?;
         let mut outcome = Ok(());
@@ -134,7 +147,9 @@ impl DraManager {
 
     async fn unprepare_claim(&self, claim_uid: &str, pod_uid: &str) -> Result<(), DraError> {
         let _lock = self.lock_claim(claim_uid).await;
-        let Some(claim) = self.update(|table| table.release(claim_uid, pod_uid))? else { return Ok(()) };
+        let Some(claim) = self.update(|table| table.release(claim_uid, pod_uid))? else {
+            return Ok(());
+        };
         for driver in &claim.drivers {
             self.plugins.unprepare(driver, &claim).await?;
         }
@@ -144,7 +159,11 @@ impl DraManager {
     /// Returns the uids of the pods that have claims to unprepare.
     pub(crate) fn pod_uids(&self) -> BTreeSet<String> {
         let uids = self.update(|table| -> BTreeSet<String> {
-            table.records().iter().flat_map(|it| it.pods.iter().cloned()).collect()
+            table
+                .records()
+                .iter()
+                .flat_map(|it| it.pods.iter().cloned())
+                .collect()
         });
         uids.inspect_err(|error| tracing::warn!(%error, "cannot look for unused ResourceClaims"))
             .unwrap_or_default()
@@ -154,7 +173,10 @@ impl DraManager {
         let lock = {
             let mut locks = self.claim_locks.lock();
             locks.retain(|_, lock| lock.strong_count() > 0);
-            let lock = locks.get(claim_uid).and_then(Weak::upgrade).unwrap_or_default();
+            let lock = locks
+                .get(claim_uid)
+                .and_then(Weak::upgrade)
+                .unwrap_or_default();
             locks.insert(claim_uid.to_owned(), Arc::downgrade(&lock));
             lock
         };
@@ -166,27 +188,38 @@ impl DraManager {
         let mut guard = self.table.lock();
         let saved = match guard.take() {
             Some(table) => table,
-            None => {
-                read_json(&self.file).map_err(|cause| DraError::Read { path: self.file.clone(), cause })?
-            }
+            None => read_json(&self.file).map_err(|cause| DraError::Read {
+                path: self.file.clone(),
+                cause,
+            })?,
         };
         let saved = guard.insert(saved);
         let mut table = saved.clone();
         let result = change(&mut table);
         if table != *saved {
-            self.write(&table).map_err(|cause| DraError::Write { path: self.file.clone(), cause })?;
+            self.write(&table).map_err(|cause| DraError::Write {
+                path: self.file.clone(),
+                cause,
+            })?;
             *saved = table;
         }
         Ok(result)
     }
 
     fn write(&self, table: &ClaimTable) -> io::Result<()> {
-        atomic_file::write(&self.file, &serde_json::to_vec(table)?, Access::Owner, Durability::Synced)
+        atomic_file::write(
+            &self.file,
+            &serde_json::to_vec(table)?,
+            Access::Owner,
+            Durability::Synced,
+        )
     }
 }
 
 /// Reads a JSON file. Returns an empty value if the file does not exist.
 fn read_json<T: DeserializeOwned + Default>(file: &Path) -> io::Result<T> {
-    let Some(content) = atomic_file::if_exists(fs::read(file))? else { return Ok(T::default()) };
+    let Some(content) = atomic_file::if_exists(fs::read(file))? else {
+        return Ok(T::default());
+    };
     Ok(serde_json::from_slice(&content)?)
 }

@@ -40,9 +40,15 @@ fn has_service(node: &KubeletContext, pod: &Pod) -> bool {
     let labels = pod.metadata.labels.as_ref().unwrap_or(&none);
     let store = node.informers.get::<Service>(ListScope::all()).store();
     store.in_namespace(pod.namespace()).any(|service| {
-        let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+        let selector = service
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.selector.as_ref());
         selector.is_some_and(|selector| {
-            !selector.is_empty() && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+            !selector.is_empty()
+                && selector
+                    .iter()
+                    .all(|(key, value)| labels.get(key) == Some(value))
         })
     })
 }
@@ -55,16 +61,25 @@ fn is_drained(node: &KubeletContext, pod: &Pod) -> bool {
         return false;
     }
     let slices = node.informers.get::<EndpointSlice>(ListScope::all());
-    let leases = node.informers.get::<Lease>(ListScope::namespace("kube-node-lease"));
+    let leases = node
+        .informers
+        .get::<Lease>(ListScope::namespace("kube-node-lease"));
     if !(slices.is_synced() && leases.is_synced()) {
         return false;
     }
     let mut revision = 0;
     for slice in slices.store().in_namespace(pod.namespace()) {
         let has_ready_endpoint = slice.endpoints.iter().flatten().any(|endpoint| {
-            let is_this_pod =
-                endpoint.target_ref.as_ref().and_then(|it| it.uid.as_deref()) == Some(pod.uid());
-            let ready = endpoint.conditions.as_ref().and_then(|it| it.ready).unwrap_or(true);
+            let is_this_pod = endpoint
+                .target_ref
+                .as_ref()
+                .and_then(|it| it.uid.as_deref())
+                == Some(pod.uid());
+            let ready = endpoint
+                .conditions
+                .as_ref()
+                .and_then(|it| it.ready)
+                .unwrap_or(true);
             is_this_pod && ready
         });
         if has_ready_endpoint {
@@ -74,12 +89,21 @@ fn is_drained(node: &KubeletContext, pod: &Pod) -> bool {
         revision = revision.max(at.unwrap_or(0));
     }
     let leases = leases.store();
-    nodes.store().iter().filter(|it| is_node_ready(it)).all(|it| {
-        let name = it.name();
-        let synced = leases
-            .get_by_name("kube-node-lease", name)
-            .and_then(|lease| lease.annotation(SYNCED_REVISION_ANNOTATION)?.parse::<u64>().ok());
-        // Nodes without this annotation have no proxy.
-        synced.is_none_or(|synced| synced >= revision)
-    })
+    nodes
+        .store()
+        .iter()
+        .filter(|it| is_node_ready(it))
+        .all(|it| {
+            let name = it.name();
+            let synced = leases
+                .get_by_name("kube-node-lease", name)
+                .and_then(|lease| {
+                    lease
+                        .annotation(SYNCED_REVISION_ANNOTATION)?
+                        .parse::<u64>()
+                        .ok()
+                });
+            // Nodes without this annotation have no proxy.
+            synced.is_none_or(|synced| synced >= revision)
+        })
 }

@@ -35,10 +35,15 @@ pub(crate) async fn relieve_pressure(pods: Arc<PodManager>) {
     let started_at = Instant::now();
     let mut observe = || {
         let observed = machine::observe(&node.config, node.runtime.available_memory());
-        let has_builds = || active_pods(&pods).iter().any(|handle| is_build(&handle.pod()));
+        let has_builds = || {
+            active_pods(&pods)
+                .iter()
+                .any(|handle| is_build(&handle.pod()))
+        };
         let met = tracker.observe(&observed, started_at.elapsed(), &has_builds);
         let pressure = tracker.pressure();
-        node.pressure.send_if_modified(|known| std::mem::replace(known, pressure.clone()) != pressure);
+        node.pressure
+            .send_if_modified(|known| std::mem::replace(known, pressure.clone()) != pressure);
         met
     };
     loop {
@@ -46,7 +51,10 @@ pub(crate) async fn relieve_pressure(pods: Arc<PodManager>) {
         for threshold in &met {
             record_threshold_met(node, threshold);
         }
-        if met.iter().any(|it| it.signal.pressure() == NodePressure::Disk) {
+        if met
+            .iter()
+            .any(|it| it.signal.pressure() == NodePressure::Disk)
+        {
             housekeeping::prune_logs(&pods, true).await;
             hostfs::blocking::may_block(housekeeping::collect_images(&pods)).await;
             met = observe();
@@ -75,7 +83,10 @@ pub(crate) async fn enforce_limits(pods: Arc<PodManager>) {
             let pod = handle.pod();
             if eviction::has_limits(&pod) && !unfinished.contains_key(&pod.metadata.uid) {
                 let mut task = tokio::spawn(enforce_limits_of(pods.node.clone(), handle));
-                if tokio::time::timeout(MEASUREMENT_TIMEOUT, &mut task).await.is_err() {
+                if tokio::time::timeout(MEASUREMENT_TIMEOUT, &mut task)
+                    .await
+                    .is_err()
+                {
                     unfinished.insert(pod.metadata.uid.clone(), task);
                 }
             }
@@ -100,8 +111,10 @@ async fn evict_one(pods: &PodManager, met: &[MetThreshold]) -> Option<PodHandle>
             NodePressure::Disk => {
                 let mut usages = Vec::new();
                 for handle in &handles {
-                    usages
-                        .push(measure::disk(node, handle, Some(Instant::now() + MEASUREMENT_TIMEOUT)).await);
+                    usages.push(
+                        measure::disk(node, handle, Some(Instant::now() + MEASUREMENT_TIMEOUT))
+                            .await,
+                    );
                 }
                 usages
             }
@@ -124,14 +137,23 @@ fn active_pods(pods: &PodManager) -> Vec<PodHandle> {
     let mut handles: Vec<_> = pods.workers().values().cloned().collect();
     handles.retain(|handle| {
         let machine = handle.state_machine();
-        matches!(machine.state(), PodWorkerState::Syncing | PodWorkerState::Terminating)
-            && !machine.is_evicted()
+        matches!(
+            machine.state(),
+            PodWorkerState::Syncing | PodWorkerState::Terminating
+        ) && !machine.is_evicted()
     });
     handles
 }
 
 fn record_threshold_met(node: &KubeletContext, threshold: &MetThreshold) {
-    let Some(own_node) = node.own_node() else { return };
+    let Some(own_node) = node.own_node() else {
+        return;
+    };
     let message = format!("Attempting to reclaim {}", threshold.signal.resource());
-    node.recorder.record(EventInfo::new_for(&*own_node, EventType::Warning, "EvictionThresholdMet", message));
+    node.recorder.record(EventInfo::new_for(
+        &*own_node,
+        EventType::Warning,
+        "EvictionThresholdMet",
+        message,
+    ));
 }

@@ -63,20 +63,33 @@ impl KubeletContext {
         first_seen: Instant,
     ) -> Result<ContainerId, CreateContainerError> {
         let spec = pod::find_container(pod, container);
-        let spec = spec.as_deref().ok_or_else(|| config_error("no such container"))?;
+        let spec = spec
+            .as_deref()
+            .ok_or_else(|| config_error("no such container"))?;
         if let Some(refused) = pod_fields::refused_container_field(spec, has_selinux()) {
             return Err(config_error(refused));
         }
-        self.pod_ips.lock().insert(pod.uid().to_owned(), sandbox.ips.clone());
+        self.pod_ips
+            .lock()
+            .insert(pod.uid().to_owned(), sandbox.ips.clone());
 
         // Resolve what the spec refers to: security profiles, environment, volumes and devices.
         let extra = container_options::read(pod, container)?;
         let profiles = self.config.data_dir.join("seccomp");
-        let security =
-            security_context::effective_security_context(pod, spec, &image, &profiles, extra.user.is_some())
-                .map_err(config_error)?;
-        let env = self.environment(pod, spec, &sandbox.ips, first_seen).await?;
-        let mut mounts = volumes::container_mounts(self, pod, spec, &env).await.map_err(config_error)?;
+        let security = security_context::effective_security_context(
+            pod,
+            spec,
+            &image,
+            &profiles,
+            extra.user.is_some(),
+        )
+        .map_err(config_error)?;
+        let env = self
+            .environment(pod, spec, &sandbox.ips, first_seen)
+            .await?;
+        let mut mounts = volumes::container_mounts(self, pod, spec, &env)
+            .await
+            .map_err(config_error)?;
         let devices = volumes::container_devices(self, pod, spec).map_err(config_error)?;
 
         // Create the files that the kubelet manages, and the directory of the log.
@@ -98,19 +111,36 @@ impl KubeletContext {
         // Build the configuration for the runtime, and add what device plugins and DRA drivers provide.
         let visible_devices = VisibleDevices::of(&env, &image);
         let node_memory = self.machine.memory_bytes;
-        let options =
-            RunContainerOptions { attempt, image, env, mounts, devices, log_path, security, node_memory };
+        let options = RunContainerOptions {
+            attempt,
+            image,
+            env,
+            mounts,
+            devices,
+            log_path,
+            security,
+            node_memory,
+        };
         let mut config = cri_config::container_config(pod, spec, options);
         container_options::apply(self, (pod, spec), &extra, &mut config).await?;
-        let allocations = self.devices.allocate((pod, spec), sandbox, || self.runtime.list_sandboxes()).await;
+        let allocations = self
+            .devices
+            .allocate((pod, spec), sandbox, || self.runtime.list_sandboxes())
+            .await;
         for allocation in allocations.map_err(config_error)? {
             // Like containerd, create a directory for a mount whose source is missing.
             for mount in &allocation.mounts {
-                host_path::prepare(&allocation.resource, "", &mount.host_path).map_err(config_error)?;
+                host_path::prepare(&allocation.resource, "", &mount.host_path)
+                    .map_err(config_error)?;
             }
             allocation.apply(&mut config);
         }
-        config.cdi_devices.add(self.dra.cdi_devices(pod, spec).await.map_err(config_error)?);
+        config.cdi_devices.add(
+            self.dra
+                .cdi_devices(pod, spec)
+                .await
+                .map_err(config_error)?,
+        );
         config.cdi_devices.node_dirs = self.config.node_dirs();
         if let Some(visible_devices) = visible_devices {
             let handler = match runtime_handler(self, pod).await {
@@ -120,14 +150,23 @@ impl KubeletContext {
             };
             if let Some(warning) = visible_devices.apply(pod, &handler, &mut config) {
                 let message = format!("Container {container}: {warning}");
-                self.recorder.event(pod.as_ref(), EventType::Warning, "VisibleDevicesIgnored", message);
+                self.recorder.event(
+                    pod.as_ref(),
+                    EventType::Warning,
+                    "VisibleDevicesIgnored",
+                    message,
+                );
             }
         }
 
-        let id = self.runtime.create_container(&sandbox.id, config).await.map_err(|error| match error {
-            RuntimeError::InvalidConfig(message) => CreateContainerError::Config(message),
-            error => CreateContainerError::Runtime(error.to_string()),
-        })?;
+        let id = self
+            .runtime
+            .create_container(&sandbox.id, config)
+            .await
+            .map_err(|error| match error {
+                RuntimeError::InvalidConfig(message) => CreateContainerError::Config(message),
+                error => CreateContainerError::Runtime(error.to_string()),
+            })?;
 
         if let Err(error) = self.logs.save_metadata(pod) {
             tracing::warn!(%error, "cannot save the labels of a pod for searches in its logs");
@@ -151,15 +190,25 @@ impl KubeletContext {
         let mut sources = env::EnvSources::default();
 
         for name in maps {
-            let object =
-                self.objects.config_maps.get(pod, namespace, name, since).await.map_err(config_error)?;
+            let object = self
+                .objects
+                .config_maps
+                .get(pod, namespace, name, since)
+                .await
+                .map_err(config_error)?;
             sources.config_maps.insert(name.to_owned(), object);
         }
         for name in secrets {
-            let object = self.objects.secrets.get(pod, namespace, name, since).await.map_err(config_error)?;
+            let object = self
+                .objects
+                .secrets
+                .get(pod, namespace, name, since)
+                .await
+                .map_err(config_error)?;
             sources.secrets.insert(name.to_owned(), object);
         }
-        volumes::read_env_files(&self.pod_dir(pod.uid()), pod, spec, &mut sources).map_err(config_error)?;
+        volumes::read_env_files(&self.pod_dir(pod.uid()), pod, spec, &mut sources)
+            .map_err(config_error)?;
 
         // Each Service of the namespace adds variables with its address.
         let informer = self.informers.get::<Service>(ListScope::all());
@@ -208,7 +257,11 @@ impl KubeletContext {
         std::fs::create_dir_all(&dir)?;
 
         let settings = self.config.dns();
-        let node_hosts = if pod::host_network(pod) { self.node_hosts() } else { String::new() };
+        let node_hosts = if pod::host_network(pod) {
+            self.node_hosts()
+        } else {
+            String::new()
+        };
         let hosts = network_files::hosts_file(
             pod,
             ips,
@@ -220,17 +273,31 @@ impl KubeletContext {
         if let Some(parent) = message.parent() {
             std::fs::create_dir_all(parent)?;
         }
-        let message_target = spec.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
+        let message_target = spec
+            .termination_message_path
+            .as_deref()
+            .unwrap_or("/dev/termination-log");
         let files = [
             (dir.join("etc-hosts"), hosts, "/etc/hosts"),
-            (dir.join("resolv.conf"), network_files::resolv_conf(pod, &settings), "/etc/resolv.conf"),
-            (dir.join("hostname"), self.uts_hostname(pod) + "\n", "/etc/hostname"),
+            (
+                dir.join("resolv.conf"),
+                network_files::resolv_conf(pod, &settings),
+                "/etc/resolv.conf",
+            ),
+            (
+                dir.join("hostname"),
+                self.uts_hostname(pod) + "\n",
+                "/etc/hostname",
+            ),
             (message.clone(), String::new(), message_target),
         ];
 
         for (host_path, content, container_path) in files {
             // A volume that the container mounts at the same path takes precedence.
-            if mounts.iter().any(|it| it.container_path == std::path::Path::new(container_path)) {
+            if mounts
+                .iter()
+                .any(|it| it.container_path == std::path::Path::new(container_path))
+            {
                 continue;
             }
             match container_file::write(&host_path, content.as_bytes()) {
@@ -243,7 +310,10 @@ impl KubeletContext {
 
         // The container's user must be able to write the termination message.
         if message.exists() {
-            std::fs::set_permissions(&message, std::os::unix::fs::PermissionsExt::from_mode(0o666))?;
+            std::fs::set_permissions(
+                &message,
+                std::os::unix::fs::PermissionsExt::from_mode(0o666),
+            )?;
         }
         Ok(())
     }
@@ -293,7 +363,11 @@ impl ActionExecutor for PodActionExecutor {
 
 /// Records a Kubernetes Event about a pod.
 fn record_event(recorder: &EventRecorder, pod: &Pod, event_info: PodEventInfo) {
-    let kind = if event_info.warning { EventType::Warning } else { EventType::Normal };
+    let kind = if event_info.warning {
+        EventType::Warning
+    } else {
+        EventType::Normal
+    };
     let mut event = EventInfo::new_for(pod, kind, event_info.reason, event_info.message);
     event.regarding.field_path = Some(event_info.field_path).filter(|path| !path.is_empty());
     recorder.record(event);
@@ -309,7 +383,11 @@ async fn execute(
     action: PodAction,
     events: &EventQueue,
 ) -> Option<PodEvent> {
-    let PodActionExecutor { node, pods, first_seen } = executor;
+    let PodActionExecutor {
+        node,
+        pods,
+        first_seen,
+    } = executor;
     Some(match action {
         PodAction::MountVolumes => {
             PodEvent::VolumesMounted(volumes::set_up(node, pod, Some(*first_seen)).await)
@@ -321,9 +399,18 @@ async fn execute(
             PodEvent::Unmounted(keep_logs_and_clean_up(node, pod).await.map_err(Arc::new))
         }
         PodAction::PullImage { container } => {
-            let on_pull = || events.send(PodEvent::Pulling { container: container.clone() });
-            let outcome =
-                ImageManager { node, pod, since: *first_seen }.ensure_images(&container, on_pull).await;
+            let on_pull = || {
+                events.send(PodEvent::Pulling {
+                    container: container.clone(),
+                })
+            };
+            let outcome = ImageManager {
+                node,
+                pod,
+                since: *first_seen,
+            }
+            .ensure_images(&container, on_pull)
+            .await;
             PodEvent::ImagePulled { container, outcome }
         }
         PodAction::RunSandbox { attempt } => {
@@ -337,15 +424,25 @@ async fn execute(
             let outcome = ignore_not_found(node.runtime.remove_sandbox(&id).await);
             PodEvent::SandboxRemoved(id, outcome)
         }
-        PodAction::CreateContainer { container, attempt, sandbox, image, resources } => {
-            let with_resources = resources.map(|it| Arc::new(pod::with_resources(pod, &container, &it)));
+        PodAction::CreateContainer {
+            container,
+            attempt,
+            sandbox,
+            image,
+            resources,
+        } => {
+            let with_resources =
+                resources.map(|it| Arc::new(pod::with_resources(pod, &container, &it)));
             let pod = with_resources.as_ref().unwrap_or(pod);
-            let outcome = node.create_container(pod, &container, attempt, &sandbox, image, *first_seen).await;
+            let outcome = node
+                .create_container(pod, &container, attempt, &sandbox, image, *first_seen)
+                .await;
             PodEvent::Created { container, outcome }
         }
-        PodAction::StartContainer { container, id } => {
-            PodEvent::Started { container, outcome: start_container(node, id, events).await }
-        }
+        PodAction::StartContainer { container, id } => PodEvent::Started {
+            container,
+            outcome: start_container(node, id, events).await,
+        },
         PodAction::StopContainer { id, grace } => {
             let outcome = stop_container(node, pods, pod, &id, grace).await;
             PodEvent::Stopped { id, outcome }
@@ -354,16 +451,32 @@ async fn execute(
             remove_container(node, &id).await;
             return None;
         }
-        PodAction::RunHook { container, id, hook, timeout } => {
+        PodAction::RunHook {
+            container,
+            id,
+            hook,
+            timeout,
+        } => {
             let outcome = prober::run_hook(node, pod, &container, &id, hook, timeout).await;
             PodEvent::HookFinished { id, hook, outcome }
         }
-        PodAction::Probe { container, id, kind, timeout } => {
+        PodAction::Probe {
+            container,
+            id,
+            kind,
+            timeout,
+        } => {
             let outcome = prober::probe(node, pod, &container, &id, kind, timeout).await;
-            node.probe_metrics.lock().count(pod, &container, kind, &outcome);
+            node.probe_metrics
+                .lock()
+                .count(pod, &container, kind, &outcome);
             PodEvent::ProbeFinished { id, kind, outcome }
         }
-        PodAction::Resize { container, id, admit_only } => {
+        PodAction::Resize {
+            container,
+            id,
+            admit_only,
+        } => {
             let outcome = resize(node, pods, pod, &container, &id, admit_only).await;
             PodEvent::Resized { id, outcome }
         }
@@ -416,9 +529,17 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
         tracing::debug!(id = id.0, %error, "cannot remove an exited container");
     }
 
-    let Some(path) = containers.iter().find(|it| it.id == *id).map(|it| &it.log_path) else { return };
+    let Some(path) = containers
+        .iter()
+        .find(|it| it.id == *id)
+        .map(|it| &it.log_path)
+    else {
+        return;
+    };
     let _renames = node.logs.renames.lock();
-    let archived = container_log::log_files(path).iter().try_for_each(|file| node.logs.archive_file(file));
+    let archived = container_log::log_files(path)
+        .iter()
+        .try_for_each(|file| node.logs.archive_file(file));
     if let Err(error) = archived.and(node.logs.remove_links(path)) {
         tracing::warn!(?path, %error, "cannot archive the log of an exited container");
     }
@@ -431,7 +552,11 @@ pub(crate) async fn release(
     has_claims: bool,
 ) -> Result<(), ReleaseVolumesError> {
     let unmounted = volumes::release(node, uid).await;
-    let unprepared = if has_claims { node.dra.unprepare(uid).await } else { Ok(()) };
+    let unprepared = if has_claims {
+        node.dra.unprepare(uid).await
+    } else {
+        Ok(())
+    };
     unmounted.and(unprepared.map_err(|error| ReleaseVolumesError::ResourceClaims(Arc::new(error))))
 }
 
@@ -484,10 +609,14 @@ async fn resize(
     }
 
     let failed = |error: String| ResizeError::Failed(error);
-    let spec = pod::find_container(pod, container).ok_or_else(|| failed("no such container".to_owned()))?;
+    let spec = pod::find_container(pod, container)
+        .ok_or_else(|| failed("no such container".to_owned()))?;
     let mut resources = qos::container_resources(pod, &spec, node.machine.memory_bytes);
     // The container would not run with invalid options.
-    limit_resources(&container_options::read(pod, container).unwrap_or_default(), &mut resources);
+    limit_resources(
+        &container_options::read(pod, container).unwrap_or_default(),
+        &mut resources,
+    );
     let pod_resources = qos::pod_resources(pod, node.config.pod_pids_limit);
 
     node.runtime
@@ -505,5 +634,9 @@ fn ignore_not_found(outcome: Result<(), RuntimeError>) -> Result<(), RuntimeErro
 
 /// Returns the relist result of a pod without sandbox and containers.
 pub(crate) fn empty_runtime_status(began: Timestamp) -> PodEvent {
-    PodEvent::Relisted(RuntimePodStatus { began, sandboxes: Vec::new(), containers: Vec::new() })
+    PodEvent::Relisted(RuntimePodStatus {
+        began,
+        sandboxes: Vec::new(),
+        containers: Vec::new(),
+    })
 }

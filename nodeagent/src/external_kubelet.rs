@@ -44,13 +44,19 @@ pub(crate) async fn run(node: Arc<KubeletContext>, shutdown: CancellationToken) 
 /// node's certificate, the CA or the servers change.
 async fn serve_relay(config: &KubeletConfig) -> io::Result<()> {
     let acceptor = acceptor(&kubelet_client::endpoint(config)).map_err(io::Error::other)?;
-    let listener = TcpListener::bind(files::RELAY).await.map_err(files::failed(files::RELAY))?;
+    let listener = TcpListener::bind(files::RELAY)
+        .await
+        .map_err(files::failed(files::RELAY))?;
     loop {
-        let relayed = relay(acceptor.clone(), listener.accept().await?.0, config.tunnels.borrow().clone());
+        let relayed = relay(
+            acceptor.clone(),
+            listener.accept().await?.0,
+            config.tunnels.borrow().clone(),
+        );
         tokio::spawn(async move {
-            relayed
-                .await
-                .unwrap_or_else(|error| tracing::debug!(%error, "a connection of the kubelet failed"));
+            relayed.await.unwrap_or_else(
+                |error| tracing::debug!(%error, "a connection of the kubelet failed"),
+            );
         });
     }
 }
@@ -58,9 +64,12 @@ async fn serve_relay(config: &KubeletConfig) -> io::Result<()> {
 /// Returns the server side of TLS, which accepts only clients with the certificate of `files`.
 fn acceptor(files: &TunnelConfig) -> Result<TlsAcceptor, kubelet_client::RequestError> {
     let (roots, chain, key) = read_credentials(files)?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
     let builder = ServerConfig::builder_with_provider(default_provider().into());
-    let builder = builder.with_safe_default_protocol_versions()?.with_client_cert_verifier(verifier.build()?);
+    let builder = builder
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier.build()?);
 
     let mut tls = builder.with_single_cert(chain, key)?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
@@ -68,7 +77,11 @@ fn acceptor(files: &TunnelConfig) -> Result<TlsAcceptor, kubelet_client::Request
 }
 
 /// Joins a connection of the kubelet with one that has the identity of the node.
-async fn relay(acceptor: TlsAcceptor, kubelet: TcpStream, mut servers: Vec<TunnelConfig>) -> io::Result<()> {
+async fn relay(
+    acceptor: TlsAcceptor,
+    kubelet: TcpStream,
+    mut servers: Vec<TunnelConfig>,
+) -> io::Result<()> {
     kubelet.set_nodelay(true)?;
     let mut kubelet = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(kubelet)).await??;
 
@@ -76,7 +89,9 @@ async fn relay(acceptor: TlsAcceptor, kubelet: TcpStream, mut servers: Vec<Tunne
     servers.shuffle(&mut rand::rng());
     for server in servers {
         if let Ok(mut server) = connect_tls(server, b"h2").await {
-            return tokio::io::copy_bidirectional(&mut kubelet, &mut server).await.map(drop);
+            return tokio::io::copy_bidirectional(&mut kubelet, &mut server)
+                .await
+                .map(drop);
         }
     }
     Err(io::Error::other("no server can be reached"))
@@ -111,20 +126,34 @@ mod tests {
         let server_tls = acceptor(&node).unwrap();
         tokio::spawn(async move {
             loop {
-                let mut stream = server_tls.accept(server.accept().await.unwrap().0).await.unwrap();
+                let mut stream = server_tls
+                    .accept(server.accept().await.unwrap().0)
+                    .await
+                    .unwrap();
                 stream.write_all(b"!").await.unwrap();
                 stream.shutdown().await.unwrap();
             }
         });
 
-        let other =
-            TunnelConfig { certificate: node.certificate.clone(), key: node.key.clone(), ..kubelet.clone() };
-        let down = TunnelConfig { address: "127.0.0.1:1".to_owned(), ..node.clone() };
+        let other = TunnelConfig {
+            certificate: node.certificate.clone(),
+            key: node.key.clone(),
+            ..kubelet.clone()
+        };
+        let down = TunnelConfig {
+            address: "127.0.0.1:1".to_owned(),
+            ..node.clone()
+        };
         for (client, expected) in [(kubelet.clone(), Some(b'!')), (other, None)] {
             let answer = async { connect_tls(client, b"h2").await.ok()?.read_u8().await.ok() };
             let serve = async {
                 let accepted = listener.accept().await.unwrap().0;
-                relay(acceptor(&kubelet).unwrap(), accepted, vec![down.clone(), node.clone()]).await
+                relay(
+                    acceptor(&kubelet).unwrap(),
+                    accepted,
+                    vec![down.clone(), node.clone()],
+                )
+                .await
             };
             assert_eq!(tokio::join!(answer, serve).0, expected);
         }

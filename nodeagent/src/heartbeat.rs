@@ -51,24 +51,34 @@ pub(crate) async fn start(
 ) -> std::io::Result<DropGuard> {
     let usage = config.usage.clone();
     let unreachable_nodes = config.unreachable_nodes.clone();
-    let sender = HeartbeatSender { usage, unreachable_nodes, watchdog, acks };
+    let sender = HeartbeatSender {
+        usage,
+        unreachable_nodes,
+        watchdog,
+        acks,
+    };
     let servers = config.tunnels.clone();
 
     let stop = CancellationToken::new();
     let guard = stop.clone().drop_guard();
 
     let (started, has_started) = oneshot::channel();
-    std::thread::Builder::new().name("heartbeat".into()).spawn(move || {
-        // Sending fails only if the agent has stopped meanwhile.
-        match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => {
-                let _ = started.send(Ok(()));
-                let sending = for_each_server(servers, |server| sender.clone().run(server));
-                runtime.block_on(stop.run_until_cancelled(sending));
+    std::thread::Builder::new()
+        .name("heartbeat".into())
+        .spawn(move || {
+            // Sending fails only if the agent has stopped meanwhile.
+            match tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+            {
+                Ok(runtime) => {
+                    let _ = started.send(Ok(()));
+                    let sending = for_each_server(servers, |server| sender.clone().run(server));
+                    runtime.block_on(stop.run_until_cancelled(sending));
+                }
+                Err(error) => drop(started.send(Err(error))),
             }
-            Err(error) => drop(started.send(Err(error))),
-        }
-    })?;
+        })?;
 
     has_started.await.map_err(std::io::Error::other)??;
     Ok(guard)
@@ -103,13 +113,21 @@ impl HeartbeatSender {
         // The connection would poll the heartbeats even after this function has returned.
         let closed = CancellationToken::new();
         let _close = closed.clone().drop_guard();
-        let heartbeats = self.clone().heartbeats().take_until(closed.cancelled_owned());
+        let heartbeats = self
+            .clone()
+            .heartbeats()
+            .take_until(closed.cancelled_owned());
 
         let mut client = TunnelClient::new(channel);
-        let response = timeout(RECONNECT_TIMEOUT, client.heartbeats(heartbeats)).await.map_err(timed_out)?;
+        let response = timeout(RECONNECT_TIMEOUT, client.heartbeats(heartbeats))
+            .await
+            .map_err(timed_out)?;
         let mut acks = response?.into_inner();
 
-        let entry = AckEntry { acks: &self.acks, address };
+        let entry = AckEntry {
+            acks: &self.acks,
+            address,
+        };
         loop {
             let mut message = timeout(ACK_TIMEOUT, acks.message()).await;
             // A late acknowledgement stops counting at once, but the connection gets more time.
@@ -118,8 +136,14 @@ impl HeartbeatSender {
                 message = timeout(RECONNECT_TIMEOUT - ACK_TIMEOUT, acks.message()).await;
             }
 
-            let Some(ack) = message.map_err(timed_out)?? else { return Ok(()) };
-            entry.set(Some(Ack { server: ack.server, servers: ack.servers, needs_lease: ack.needs_lease }));
+            let Some(ack) = message.map_err(timed_out)?? else {
+                return Ok(());
+            };
+            entry.set(Some(Ack {
+                server: ack.server,
+                servers: ack.servers,
+                needs_lease: ack.needs_lease,
+            }));
         }
     }
 
@@ -135,12 +159,28 @@ impl HeartbeatSender {
     }
 
     fn heartbeat(&self) -> NodeHeartbeat {
-        let usage = self.usage.borrow().map(|NodeUsage { cpu_millis, memory_bytes }| {
-            proto::tunnel::NodeUsage { cpu_millis, memory_bytes }
-        });
-        let unreachable_nodes =
-            self.unreachable_nodes.borrow().iter().take(MAX_UNREACHABLE_NODES).cloned().collect();
-        NodeHeartbeat { usage, unreachable_nodes }
+        let usage = self.usage.borrow().map(
+            |NodeUsage {
+                 cpu_millis,
+                 memory_bytes,
+             }| {
+                proto::tunnel::NodeUsage {
+                    cpu_millis,
+                    memory_bytes,
+                }
+            },
+        );
+        let unreachable_nodes = self
+            .unreachable_nodes
+            .borrow()
+            .iter()
+            .take(MAX_UNREACHABLE_NODES)
+            .cloned()
+            .collect();
+        NodeHeartbeat {
+            usage,
+            unreachable_nodes,
+        }
     }
 }
 
@@ -148,7 +188,8 @@ impl HeartbeatSender {
 
 impl AckEntry<'_> {
     fn set(&self, ack: Option<Ack>) {
-        self.acks.send_if_modified(|acks| acks.set(self.address, ack));
+        self.acks
+            .send_if_modified(|acks| acks.set(self.address, ack));
     }
 }
 
@@ -165,14 +206,24 @@ mod tests {
     #[tokio::test]
     async fn heartbeats_carry_the_inputs_and_end_when_the_agent_is_stuck() {
         let sender = |watchdog| HeartbeatSender {
-            usage: watch::channel(Some(NodeUsage { cpu_millis: 5, memory_bytes: 7 })).1,
+            usage: watch::channel(Some(NodeUsage {
+                cpu_millis: 5,
+                memory_bytes: 7,
+            }))
+            .1,
             unreachable_nodes: watch::channel(BTreeSet::from(["other".to_owned()])).1,
             watchdog,
             acks: watch::Sender::default(),
         };
         let first = |watchdog| sender(watchdog).heartbeats().take(1).collect::<Vec<_>>();
-        let usage = Some(proto::tunnel::NodeUsage { cpu_millis: 5, memory_bytes: 7 });
-        let expected = NodeHeartbeat { usage, unreachable_nodes: vec!["other".into()] };
+        let usage = Some(proto::tunnel::NodeUsage {
+            cpu_millis: 5,
+            memory_bytes: 7,
+        });
+        let expected = NodeHeartbeat {
+            usage,
+            unreachable_nodes: vec!["other".into()],
+        };
         assert_eq!(first(Watchdog::new(Duration::MAX)).await, [expected]);
         assert!(first(Watchdog::new(Duration::ZERO)).await.is_empty());
     }

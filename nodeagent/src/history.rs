@@ -25,11 +25,19 @@ pub(crate) struct NodeHistory {
 
 impl NodeHistory {
     pub(crate) fn new() -> Self {
-        Self { recorder: Mutex::default(), started: Instant::now() }
+        Self {
+            recorder: Mutex::default(),
+            started: Instant::now(),
+        }
     }
 
     /// Records the usage that was just read, with all else that the node knows, if a sample is due.
-    pub(crate) async fn record(&self, node: &KubeletContext, pods: Vec<PodHandle>, stats: StatsSample) {
+    pub(crate) async fn record(
+        &self,
+        node: &KubeletContext,
+        pods: Vec<PodHandle>,
+        stats: StatsSample,
+    ) {
         let now = self.started.elapsed();
         if !self.recorder.lock().is_due(now) {
             return;
@@ -41,14 +49,28 @@ impl NodeHistory {
         let gateway = tokio::time::timeout(GATEWAY_TIMEOUT, metrics).await.ok();
         let volumes = node.volumes.claim_usage();
         let disk = node.volumes.local_disk.last_measured();
-        let sample = Sample { node: node.config.node_name.clone(), stats, instances, disk, volumes, gateway };
+        let sample = Sample {
+            node: node.config.node_name.clone(),
+            stats,
+            instances,
+            disk,
+            volumes,
+            gateway,
+        };
         self.recorder.lock().record(now, &sample);
     }
 
     /// Returns what is about to be full. `reserve` is the part of the disk that must stay free.
-    pub(crate) fn shortages(&self, node: &KubeletContext, disk: Observation, reserve: u64) -> NodeStorage {
+    pub(crate) fn shortages(
+        &self,
+        node: &KubeletContext,
+        disk: Observation,
+        reserve: u64,
+    ) -> NodeStorage {
         let volumes = node.volumes.claim_usage();
-        self.recorder.lock().shortages(self.started.elapsed(), disk, reserve, &volumes)
+        self.recorder
+            .lock()
+            .shortages(self.started.elapsed(), disk, reserve, &volumes)
     }
 
     /// Returns the report for the query string of a request, as JSON. `None` if that is invalid.
@@ -69,7 +91,12 @@ fn instances(handle: &PodHandle) -> Vec<Instance> {
             let status = current.or(previous)?;
             let container = container.name.clone();
             let id = status.id.clone();
-            Some(Instance { pod: pod.clone(), container, id, attempt: status.attempt })
+            Some(Instance {
+                pod: pod.clone(),
+                container,
+                id,
+                attempt: status.attempt,
+            })
         })
         .collect()
 }

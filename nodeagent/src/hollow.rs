@@ -21,7 +21,9 @@ use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
-use nodeagent_core::lifecycle::{NodeSettings, PodAction, PodEvent, PodStateMachine, RuntimePodStatus};
+use nodeagent_core::lifecycle::{
+    NodeSettings, PodAction, PodEvent, PodStateMachine, RuntimePodStatus,
+};
 use nodeagent_core::pod;
 use nodeagent_core::probe_worker::ProbeResult;
 use parking_lot::Mutex;
@@ -56,7 +58,11 @@ enum PodWrite {
 }
 
 /// Runs the hollow nodes `names` until `shutdown` is cancelled. If the API server is not available, they wait for it.
-pub fn run(names: Vec<String>, client: Client, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+pub fn run(
+    names: Vec<String>,
+    client: Client,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (writes, queue) = unbounded_channel();
         let mut tasks = tokio::task::JoinSet::new();
@@ -65,7 +71,10 @@ pub fn run(names: Vec<String>, client: Client, shutdown: CancellationToken) -> B
             tasks.spawn(run_write_worker(client.clone(), queue.clone()));
         }
 
-        let executor = Arc::new(HollowExecutor { next_ip: AtomicU32::new(1), writes });
+        let executor = Arc::new(HollowExecutor {
+            next_ip: AtomicU32::new(1),
+            writes,
+        });
         tasks.spawn(run_pods(names.clone(), client.clone(), executor));
         tasks.spawn(async move { nodes::run(&names, &client).await });
 
@@ -75,15 +84,27 @@ pub fn run(names: Vec<String>, client: Client, shutdown: CancellationToken) -> B
 }
 
 /// Sends queued writes, one after another.
-async fn run_write_worker(client: Client, queue: Arc<tokio::sync::Mutex<UnboundedReceiver<QueuedWrite>>>) {
+async fn run_write_worker(
+    client: Client,
+    queue: Arc<tokio::sync::Mutex<UnboundedReceiver<QueuedWrite>>>,
+) {
     loop {
         let next = queue.lock().await.recv().await;
-        let Some(QueuedWrite { pod, action, events }) = next else { return };
+        let Some(QueuedWrite {
+            pod,
+            action,
+            events,
+        }) = next
+        else {
+            return;
+        };
         events.send(match action {
             PodWrite::Status(body) => {
                 PodEvent::StatusPatched(executor::patch_status(&client, &pod, body).await)
             }
-            PodWrite::Delete(uid) => PodEvent::Deleted(executor::delete_pod(&client, &pod, uid).await),
+            PodWrite::Delete(uid) => {
+                PodEvent::Deleted(executor::delete_pod(&client, &pod, uid).await)
+            }
         });
     }
 }
@@ -97,13 +118,21 @@ fn node_ip(index: usize) -> IpAddr {
 async fn run_pods(names: Vec<String>, client: Client, executor: Arc<dyn ActionExecutor>) {
     let informers = InformerFactory::new(client).with_transform(&TRIM);
     let settings_of = |index: usize| {
-        Arc::new(NodeSettings { host_ips: vec![node_ip(index)], endpoint_drain_timeout: Duration::ZERO })
+        Arc::new(NodeSettings {
+            host_ips: vec![node_ip(index)],
+            endpoint_drain_timeout: Duration::ZERO,
+        })
     };
-    let settings: BTreeMap<String, Arc<NodeSettings>> =
-        names.into_iter().enumerate().map(|(index, name)| (name, settings_of(index))).collect();
+    let settings: BTreeMap<String, Arc<NodeSettings>> = names
+        .into_iter()
+        .enumerate()
+        .map(|(index, name)| (name, settings_of(index)))
+        .collect();
 
     let workers: Arc<Mutex<BTreeMap<String, PodHandle>>> = Arc::default();
-    let mut changes = informers.get::<Pod>(ListScope::fields("spec.nodeName!=")).subscribe();
+    let mut changes = informers
+        .get::<Pod>(ListScope::fields("spec.nodeName!="))
+        .subscribe();
     while let Some(change) = changes.next().await {
         match change {
             CacheChange::Synced | CacheChange::Relisted { .. } => {}
@@ -113,7 +142,10 @@ async fn run_pods(names: Vec<String>, client: Client, executor: Arc<dyn ActionEx
                 }
             }
             CacheChange::Applied { new, .. } => {
-                let Some(settings) = pod::spec(&new).node_name.as_ref().and_then(|name| settings.get(name))
+                let Some(settings) = pod::spec(&new)
+                    .node_name
+                    .as_ref()
+                    .and_then(|name| settings.get(name))
                 else {
                     continue;
                 };
@@ -137,14 +169,20 @@ async fn run_pods(names: Vec<String>, client: Client, executor: Arc<dyn ActionEx
 }
 
 /// Drops pod fields that hollow nodes do not need, to save memory.
-static TRIM: Transform<Pod> = Transform { lists: transform::POD.lists, object: trim_pod };
+static TRIM: Transform<Pod> = Transform {
+    lists: transform::POD.lists,
+    object: trim_pod,
+};
 
 fn trim_pod(pod: &mut Pod) {
     transform::strip_container_spec(pod);
     if let Some(spec) = &mut pod.spec {
         spec.tolerations = None;
         let inits = spec.init_containers.iter_mut().flatten();
-        spec.containers.iter_mut().chain(inits).for_each(|container| container.resources = None);
+        spec.containers
+            .iter_mut()
+            .chain(inits)
+            .for_each(|container| container.resources = None);
     }
 }
 
@@ -154,7 +192,12 @@ fn exits_by_itself(pod: &Pod, container: &str) -> bool {
     let mut init = pod::init_containers(pod).iter();
     match init.find(|it| it.name == container) {
         Some(init) => !pod::is_sidecar(init),
-        None => pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == Job::KIND),
+        None => pod
+            .metadata
+            .owner_references
+            .iter()
+            .flatten()
+            .any(|owner| owner.kind == Job::KIND),
     }
 }
 
@@ -182,13 +225,21 @@ fn exited_status(container: &str, id: ContainerId) -> PodEvent {
 
     // Sandboxes and containers that are missing in such an old listing are not affected.
     let began = Timestamp::UNIX_EPOCH;
-    PodEvent::Relisted(RuntimePodStatus { began, sandboxes: Vec::new(), containers: vec![status] })
+    PodEvent::Relisted(RuntimePodStatus {
+        began,
+        sandboxes: Vec::new(),
+        containers: vec![status],
+    })
 }
 
 impl HollowExecutor {
     fn write(&self, pod: &Arc<Pod>, action: PodWrite, events: &EventQueue) {
         // Fails only during shutdown.
-        let _ = self.writes.send(QueuedWrite { pod: pod.clone(), action, events: events.clone() });
+        let _ = self.writes.send(QueuedWrite {
+            pod: pod.clone(),
+            action,
+            events: events.clone(),
+        });
     }
 
     fn sandbox(&self, pod: &Pod, attempt: u32) -> SandboxStatus {
@@ -207,8 +258,14 @@ impl HollowExecutor {
     }
 
     fn image(&self, pod: &Pod, container: &str) -> Image {
-        let name = pod::find_container(pod, container).and_then(|it| it.image.clone()).unwrap_or_default();
-        Image { id: format!("hollow:{name}"), tags: vec![name], ..Image::default() }
+        let name = pod::find_container(pod, container)
+            .and_then(|it| it.image.clone())
+            .unwrap_or_default();
+        Image {
+            id: format!("hollow:{name}"),
+            tags: vec![name],
+            ..Image::default()
+        }
     }
 }
 
@@ -220,28 +277,54 @@ impl ActionExecutor for HollowExecutor {
             PodAction::UnmountVolumes => PodEvent::Unmounted(Ok(())),
             PodAction::PullImage { container } => {
                 let image = self.image(pod, &container);
-                PodEvent::ImagePulled { container, outcome: Ok((image, None)) }
+                PodEvent::ImagePulled {
+                    container,
+                    outcome: Ok((image, None)),
+                }
             }
-            PodAction::RunSandbox { attempt } => PodEvent::SandboxStarted(Ok(self.sandbox(pod, attempt))),
+            PodAction::RunSandbox { attempt } => {
+                PodEvent::SandboxStarted(Ok(self.sandbox(pod, attempt)))
+            }
             PodAction::StopSandbox(id) => PodEvent::SandboxStopped(id, Ok(())),
             PodAction::RemoveSandbox(id) => PodEvent::SandboxRemoved(id, Ok(())),
-            PodAction::CreateContainer { container, attempt, .. } => {
+            PodAction::CreateContainer {
+                container, attempt, ..
+            } => {
                 let id = ContainerId(format!("{}-{container}-{attempt}", pod.uid()));
-                PodEvent::Created { container, outcome: Ok(id) }
+                PodEvent::Created {
+                    container,
+                    outcome: Ok(id),
+                }
             }
             PodAction::StartContainer { container, id } => {
-                let exited = exits_by_itself(pod, &container).then(|| exited_status(&container, id));
-                events.send(PodEvent::Started { container, outcome: Ok(()) });
+                let exited =
+                    exits_by_itself(pod, &container).then(|| exited_status(&container, id));
+                events.send(PodEvent::Started {
+                    container,
+                    outcome: Ok(()),
+                });
                 let Some(exited) = exited else { return };
                 exited
             }
-            PodAction::StopContainer { id, .. } => PodEvent::Stopped { id, outcome: Ok(()) },
+            PodAction::StopContainer { id, .. } => PodEvent::Stopped {
+                id,
+                outcome: Ok(()),
+            },
             PodAction::RemoveContainer { .. } | PodAction::RecordEvent(_) => return,
-            PodAction::RunHook { id, hook, .. } => PodEvent::HookFinished { id, hook, outcome: Ok(()) },
-            PodAction::Probe { id, kind, .. } => {
-                PodEvent::ProbeFinished { id, kind, outcome: ProbeResult::Success }
-            }
-            PodAction::Resize { id, .. } => PodEvent::Resized { id, outcome: Ok(()) },
+            PodAction::RunHook { id, hook, .. } => PodEvent::HookFinished {
+                id,
+                hook,
+                outcome: Ok(()),
+            },
+            PodAction::Probe { id, kind, .. } => PodEvent::ProbeFinished {
+                id,
+                kind,
+                outcome: ProbeResult::Success,
+            },
+            PodAction::Resize { id, .. } => PodEvent::Resized {
+                id,
+                outcome: Ok(()),
+            },
             PodAction::WaitForEndpointDrain => PodEvent::EndpointsDrained,
             PodAction::PatchStatus(body) => {
                 return self.write(pod, PodWrite::Status(body.to_string()), events);
@@ -259,7 +342,10 @@ mod tests {
 
     /// Runs a pod on a hollow node until it has nothing more to do, and returns its phase.
     fn phase(pod: serde_json::Value) -> Option<String> {
-        let executor = HollowExecutor { next_ip: AtomicU32::new(1), writes: unbounded_channel().0 };
+        let executor = HollowExecutor {
+            next_ip: AtomicU32::new(1),
+            writes: unbounded_channel().0,
+        };
         let pod = Arc::new(serde_json::from_value(pod).unwrap());
         let mut machine = PodStateMachine::new(pod, Arc::default(), Timestamp::now());
         let events = EventQueue::default();
@@ -269,7 +355,9 @@ mod tests {
             if pending.is_empty() {
                 return machine.status(Timestamp::now()).phase;
             }
-            pending.into_iter().for_each(|event| machine.handle(event, Timestamp::now()));
+            pending
+                .into_iter()
+                .for_each(|event| machine.handle(event, Timestamp::now()));
             while let Some(action) = machine.poll_action() {
                 let pod = machine.pod().clone();
                 executor.perform(&pod, action, &events);

@@ -28,7 +28,9 @@ pub(crate) fn check_type(name: &str, type_: &str, path: &Path) -> io::Result<()>
         Ok(found) => format!("it's a {found}"),
         Err(error) => format!("unable to determine its type: {error}"),
     };
-    Err(io::Error::other(format!("hostPath type check failed: {name} is not a {expected}, {problem}")))
+    Err(io::Error::other(format!(
+        "hostPath type check failed: {name} is not a {expected}, {problem}"
+    )))
 }
 
 fn type_name(found: fs::FileType) -> &'static str {
@@ -39,13 +41,18 @@ fn type_name(found: fs::FileType) -> &'static str {
         (found.is_char_device(), "CharDevice"),
         (found.is_block_device(), "BlockDevice"),
     ];
-    types.into_iter().find_map(|(matches, name)| matches.then_some(name)).unwrap_or("FIFO")
+    types
+        .into_iter()
+        .find_map(|(matches, name)| matches.then_some(name))
+        .unwrap_or("FIFO")
 }
 
 /// Creates a missing directory and its parents with mode 0755, whatever the umask is.
 fn create_dirs(path: &Path) -> io::Result<()> {
-    let missing: Vec<_> =
-        path.ancestors().take_while(|dir| !dir.exists() && dir.parent().is_some()).collect();
+    let missing: Vec<_> = path
+        .ancestors()
+        .take_while(|dir| !dir.exists() && dir.parent().is_some())
+        .collect();
     for dir in missing.into_iter().rev() {
         fs::create_dir_all(dir)?;
         fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
@@ -58,12 +65,18 @@ fn create_file(path: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    let file = fs::OpenOptions::new().create(true).append(true).open(path)?;
+    let file = fs::OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(path)?;
     file.set_permissions(fs::Permissions::from_mode(0o644))
 }
 
 fn creation_error(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("cannot create the hostPath {}: {error}", path.display()))
+    io::Error::new(
+        error.kind(),
+        format!("cannot create the hostPath {}: {error}", path.display()),
+    )
 }
 
 #[cfg(test)]
@@ -76,7 +89,10 @@ mod tests {
         let check = |type_: &str, name: &str, expected: &str| {
             let path = root.path().join(name);
             let found = match prepare(name, type_, &path) {
-                Ok(()) => format!("mode {:o}", fs::metadata(path).unwrap().permissions().mode()),
+                Ok(()) => format!(
+                    "mode {:o}",
+                    fs::metadata(path).unwrap().permissions().mode()
+                ),
                 Err(error) => error.to_string(),
             };
             assert!(found.contains(expected), "{type_} {name}: {found}");
@@ -87,6 +103,10 @@ mod tests {
         check("", "file", "mode 100644");
         check("FileOrCreate", "e/file", "cannot create the hostPath");
         check("Directory", "file", "file is not a Directory, it's a File");
-        check("Socket", "f", "f is not a Socket, unable to determine its type");
+        check(
+            "Socket",
+            "f",
+            "f is not a Socket, unable to determine its type",
+        );
     }
 }

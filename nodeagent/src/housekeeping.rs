@@ -32,7 +32,10 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
         round = round.wrapping_add(1);
         rotate_logs(&pods).await;
         refresh_volumes(&pods, round);
-        pods.node.probe_metrics.lock().retain(|uid| pods.workers().contains_key(uid));
+        pods.node
+            .probe_metrics
+            .lock()
+            .retain(|uid| pods.workers().contains_key(uid));
         if round.is_multiple_of(LOG_PRUNE_ROUNDS) {
             prune_logs(&pods, false).await;
         }
@@ -53,8 +56,14 @@ pub(crate) async fn collect_stats(pods: Arc<PodManager>) {
         let at = Timestamp::now();
         match tokio::try_join!(node.runtime.node_stats(), node.runtime.stats()) {
             Ok((node_stats, containers)) => {
-                let sample = StatsSample { at, node: node_stats, containers };
-                node.stats.lock().add_sample(started_at.elapsed(), sample.clone());
+                let sample = StatsSample {
+                    at,
+                    node: node_stats,
+                    containers,
+                };
+                node.stats
+                    .lock()
+                    .add_sample(started_at.elapsed(), sample.clone());
                 let handles: Vec<_> = pods.workers().values().cloned().collect();
                 pods.history.record(node, handles, sample).await;
             }
@@ -73,7 +82,12 @@ async fn rotate_logs(pods: &PodManager) {
                 .filter_map(|container| machine.container_instances(&container.name)?.0.cloned())
                 // The shim of an exited container could not open a new file.
                 .filter(|status| matches!(status.state, ContainerState::Running { .. }))
-                .map(|status| (status.id.clone(), pods.node.logs.path(&pod, &status.name, status.attempt)))
+                .map(|status| {
+                    (
+                        status.id.clone(),
+                        pods.node.logs.path(&pod, &status.name, status.attempt),
+                    )
+                })
                 .collect()
         };
         for (id, path) in running {
@@ -100,7 +114,8 @@ pub(crate) async fn prune_logs(pods: &PodManager, has_pressure: bool) {
     let bound: BTreeSet<String> = pods.workers().keys().cloned().collect();
     let logs = pods.node.logs.clone();
     let full_dir = has_pressure.then(|| pods.node.config.data_dir.clone());
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || logs.prune(&bound, full_dir.as_deref())).await
+    if let Ok(Err(error)) =
+        tokio::task::spawn_blocking(move || logs.prune(&bound, full_dir.as_deref())).await
     {
         tracing::warn!(%error, "cannot remove archived logs");
     }
@@ -134,12 +149,19 @@ fn volume_images(pods: &PodManager) -> BTreeSet<String> {
 
 /// Removes old releases of the cluster's images, and other unused images if the disk is nearly full.
 pub(crate) async fn collect_images(pods: &PodManager) {
-    let Some(disk) = machine::disk(&pods.node.config.data_dir) else { return };
-    let runtime = &pods.node.runtime;
-    let (Ok(images), Ok(containers)) = (runtime.list_images().await, runtime.list_containers().await) else {
+    let Some(disk) = machine::disk(&pods.node.config.data_dir) else {
         return;
     };
-    let mut used: BTreeSet<String> = containers.into_iter().flat_map(|it| [it.image_id, it.image]).collect();
+    let runtime = &pods.node.runtime;
+    let (Ok(images), Ok(containers)) =
+        (runtime.list_images().await, runtime.list_containers().await)
+    else {
+        return;
+    };
+    let mut used: BTreeSet<String> = containers
+        .into_iter()
+        .flat_map(|it| [it.image_id, it.image])
+        .collect();
     for name in volume_images(pods) {
         match runtime.image_status(&name).await {
             Ok(image) => used.extend(image.map(|image| image.id)),
@@ -154,7 +176,11 @@ pub(crate) async fn collect_images(pods: &PodManager) {
         .iter()
         .filter(|image| {
             used.contains(&image.id)
-                || image.digests.iter().chain(&image.tags).any(|name| used.contains(name))
+                || image
+                    .digests
+                    .iter()
+                    .chain(&image.tags)
+                    .any(|name| used.contains(name))
         })
         .map(|image| image.id.clone())
         .collect();

@@ -33,26 +33,41 @@ impl ImageManager<'_> {
         let spec = pod::find_container(self.pod, container);
         let spec = spec.ok_or_else(|| ImagePullError::Pull("no such container".to_owned()))?;
         for request in ImageRequest::of_volumes(self.pod, &spec) {
-            let on_pull =
-                || self.record(EventType::Normal, "Pulling", format!("Pulling image {:?}", request.name));
+            let on_pull = || {
+                self.record(
+                    EventType::Normal,
+                    "Pulling",
+                    format!("Pulling image {:?}", request.name),
+                )
+            };
             let outcome = self.ensure_image(request, on_pull).await;
             outcome.map_err(|cause| ImagePullError::Volume {
                 image: request.name.to_owned(),
                 cause: Box::new(cause),
             })?;
         }
-        self.ensure_image(ImageRequest::of_container(&spec), on_pull).await
+        self.ensure_image(ImageRequest::of_container(&spec), on_pull)
+            .await
     }
 
     async fn ensure_image(&self, request: ImageRequest<'_>, on_pull: impl FnOnce()) -> Outcome {
         let name = request.name;
         self.check_namespace([name])?;
-        let mut present = self.node.runtime.image_status(name).await.map_err(|error| match error {
-            RuntimeError::InvalidImageName { detail, .. } => ImagePullError::InvalidName(detail),
-            error => ImagePullError::Pull(error.to_string()),
-        })?;
+        let mut present =
+            self.node
+                .runtime
+                .image_status(name)
+                .await
+                .map_err(|error| match error {
+                    RuntimeError::InvalidImageName { detail, .. } => {
+                        ImagePullError::InvalidName(detail)
+                    }
+                    error => ImagePullError::Pull(error.to_string()),
+                })?;
         // The name may be an image ID.
-        let known_names = present.iter().flat_map(|image| image.tags.iter().chain(&image.digests));
+        let known_names = present
+            .iter()
+            .flat_map(|image| image.tags.iter().chain(&image.digests));
         self.check_namespace(known_names.map(String::as_str))?;
         if let (Some(image), Some(services)) = (&present, &self.node.config.image_services)
             && (!services.is_image_usable(&image.id).await
@@ -65,7 +80,13 @@ impl ImageManager<'_> {
         }
         on_pull();
         let started_at = Instant::now();
-        let mut attempts: Vec<_> = self.keyring().await.lookup(name).into_iter().map(Some).collect();
+        let mut attempts: Vec<_> = self
+            .keyring()
+            .await
+            .lookup(name)
+            .into_iter()
+            .map(Some)
+            .collect();
         if attempts.is_empty() {
             attempts.push(None);
         }
@@ -79,28 +100,41 @@ impl ImageManager<'_> {
         // Only a pod from the disk cache has no resource version.
         let is_saved = self.pod.resource_version().is_empty();
         let image = image_pull::after_failed_pull(&errors, present, is_saved)?;
-        let message =
-            format!("The registry of {name:?} is unreachable; using the image that was loaded into the node");
+        let message = format!(
+            "The registry of {name:?} is unreachable; using the image that was loaded into the node"
+        );
         self.record(EventType::Warning, "RegistryUnavailable", message);
         Ok((image, None))
     }
 
     /// Refuses images of the cluster that belong to another namespace, whatever the pull policy is.
-    fn check_namespace<'n>(&self, names: impl IntoIterator<Item = &'n str>) -> Result<(), ImagePullError> {
-        isolation::check(self.pod.namespace(), names).map_err(|error| ImagePullError::Pull(error.to_string()))
+    fn check_namespace<'n>(
+        &self,
+        names: impl IntoIterator<Item = &'n str>,
+    ) -> Result<(), ImagePullError> {
+        isolation::check(self.pod.namespace(), names)
+            .map_err(|error| ImagePullError::Pull(error.to_string()))
     }
 
     /// Reads the pod's pull secrets. Reports those that are missing or invalid as events.
     pub(crate) async fn keyring(&self) -> Keyring {
         let mut keyring = Keyring::default();
         let mut missing = Vec::new();
-        for reference in pod::spec(self.pod).image_pull_secrets.as_deref().unwrap_or_default() {
+        for reference in pod::spec(self.pod)
+            .image_pull_secrets
+            .as_deref()
+            .unwrap_or_default()
+        {
             let name = reference.name.as_str();
             if name.is_empty() {
                 continue;
             }
-            let secret =
-                self.node.objects.secrets.get(self.pod, self.pod.namespace(), name, Some(self.since)).await;
+            let secret = self
+                .node
+                .objects
+                .secrets
+                .get(self.pod, self.pod.namespace(), name, Some(self.since))
+                .await;
             // Error ignored: the event below names each Secret that could not be retrieved.
             match secret.ok().flatten().map(|secret| keyring.add(&secret)) {
                 Some(Ok(())) => {}
@@ -116,12 +150,21 @@ impl ImageManager<'_> {
                 "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
                 missing.join(", ")
             );
-            self.record(EventType::Warning, "FailedToRetrieveImagePullSecret", message);
+            self.record(
+                EventType::Warning,
+                "FailedToRetrieveImagePullSecret",
+                message,
+            );
         }
         keyring
     }
 
     fn record(&self, kind: EventType, reason: &str, message: String) {
-        self.node.recorder.record(EventInfo::new_for(self.pod, kind, reason.to_owned(), message));
+        self.node.recorder.record(EventInfo::new_for(
+            self.pod,
+            kind,
+            reason.to_owned(),
+            message,
+        ));
     }
 }

@@ -28,7 +28,11 @@ pub(crate) type RequestError = Box<dyn Error + Send + Sync>;
 
 /// Returns the address of the kubelet, and the files for TLS.
 pub(crate) fn endpoint(config: &KubeletConfig) -> TunnelConfig {
-    let ip = config.addresses.first().copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let ip = config
+        .addresses
+        .first()
+        .copied()
+        .unwrap_or(Ipv4Addr::LOCALHOST.into());
     TunnelConfig {
         address: SocketAddr::new(ip, PORT).to_string(),
         server_name: TLS_NAME.to_owned(),
@@ -43,22 +47,37 @@ pub(crate) async fn send(
     config: &KubeletConfig,
     request: request::Builder,
 ) -> Result<Response<Incoming>, RequestError> {
-    let request = request.header(header::HOST, TLS_NAME).body(hosthttp::box_body(Empty::<Bytes>::new()))?;
+    let request = request
+        .header(header::HOST, TLS_NAME)
+        .body(hosthttp::box_body(Empty::<Bytes>::new()))?;
     let stream = connect_tls(endpoint(config), b"http/1.1").await;
-    let stream = stream.map_err(|error| format!("cannot reach the kubelet: {error}; check that it runs"))?;
+    let stream =
+        stream.map_err(|error| format!("cannot reach the kubelet: {error}; check that it runs"))?;
 
     let (mut sender, connection) = hosthttp::connect(stream).await?;
     tokio::spawn(connection);
-    Ok(timeout(TIMEOUT, sender.send_request(request)).await.map_err(|_| "the kubelet does not respond")??)
+    Ok(timeout(TIMEOUT, sender.send_request(request))
+        .await
+        .map_err(|_| "the kubelet does not respond")??)
 }
 
 /// Reads the whole body of a response.
 pub(crate) async fn read_body(body: Incoming) -> Result<Bytes, RequestError> {
-    Ok(timeout(TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect()).await??.to_bytes())
+    Ok(
+        timeout(TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect())
+            .await??
+            .to_bytes(),
+    )
 }
 
 /// Returns the whole response to a GET request. It has no headers, so it cannot start a command.
-pub(crate) async fn get(config: &KubeletConfig, path: String) -> Result<Response<Full<Bytes>>, RequestError> {
+pub(crate) async fn get(
+    config: &KubeletConfig,
+    path: String,
+) -> Result<Response<Full<Bytes>>, RequestError> {
     let (head, body) = send(config, Request::get(path)).await?.into_parts();
-    Ok(Response::from_parts(head, Full::new(read_body(body).await?)))
+    Ok(Response::from_parts(
+        head,
+        Full::new(read_body(body).await?),
+    ))
 }

@@ -36,7 +36,10 @@ pub(crate) struct KubeletDir {
 impl KubeletDir {
     pub(crate) fn new(config: &KubeletConfig) -> Self {
         Self {
-            path: config.host_path(Path::new(KUBELET_DIR)).components().collect(),
+            path: config
+                .host_path(Path::new(KUBELET_DIR))
+                .components()
+                .collect(),
             state_dir: config.data_dir.clone(),
             unprepared: CancellationToken::new(),
             preparing: Mutex::default(),
@@ -51,7 +54,10 @@ impl KubeletDir {
     /// Returns the name that containers use for a path of the host in this directory.
     pub(crate) fn node_path(&self, host_path: &Path) -> PathBuf {
         let rest = host_path.strip_prefix(&self.path);
-        rest.map_or_else(|_| host_path.to_owned(), |rest| Path::new(KUBELET_DIR).join(rest))
+        rest.map_or_else(
+            |_| host_path.to_owned(),
+            |rest| Path::new(KUBELET_DIR).join(rest),
+        )
     }
 
     /// Creates the directory, and lets mounts in it propagate between the host and containers. Does that only once.
@@ -61,7 +67,10 @@ impl KubeletDir {
             return Ok(());
         }
         self.create().map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot prepare {}: {error}", self.path.display()))
+            io::Error::new(
+                error.kind(),
+                format!("cannot prepare {}: {error}", self.path.display()),
+            )
         })?;
         self.unprepared.cancel();
         Ok(())
@@ -79,18 +88,30 @@ impl KubeletDir {
             fs::write(self.state_dir.join(BOUND_FILE), "")?;
             rustix::mount::mount_bind_recursive(&self.path, &self.path)?;
         }
-        Ok(mount(None::<&str>, &self.path, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>)?)
+        Ok(mount(
+            None::<&str>,
+            &self.path,
+            None::<&str>,
+            MsFlags::MS_SHARED | MsFlags::MS_REC,
+            None::<&str>,
+        )?)
     }
 
     /// Prepares the directory if an earlier agent has used it, because its plugins may still run.
     pub(crate) fn restore(&self) -> io::Result<()> {
-        if self.state_dir.join(USED_FILE).exists() { self.prepare() } else { Ok(()) }
+        if self.state_dir.join(USED_FILE).exists() {
+            self.prepare()
+        } else {
+            Ok(())
+        }
     }
 
     /// Prepares the directory without the mounts that need root.
     #[cfg(test)]
     pub(crate) fn prepare_unshared(&self) {
-        SUBDIRECTORIES.iter().for_each(|name| create_dirs(&self.path.join(name)).unwrap());
+        SUBDIRECTORIES
+            .iter()
+            .for_each(|name| create_dirs(&self.path.join(name)).unwrap());
         self.unprepared.cancel();
     }
 
@@ -110,7 +131,11 @@ impl KubeletDir {
             let _ = umount(&self.path);
             fs::remove_file(bound)?;
         }
-        for dir in SUBDIRECTORIES.iter().map(|name| self.path.join(name)).chain([self.path.clone()]) {
+        for dir in SUBDIRECTORIES
+            .iter()
+            .map(|name| self.path.join(name))
+            .chain([self.path.clone()])
+        {
             // Fails unless the directory is empty.
             let _ = fs::remove_dir(dir);
         }
@@ -120,5 +145,8 @@ impl KubeletDir {
 
 /// Creates a directory and its parents with the kubelet's mode: volumes are not for all users of the host.
 pub(crate) fn create_dirs(path: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o750).create(path)
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o750)
+        .create(path)
 }

@@ -28,7 +28,12 @@ pub(crate) struct NotSynced {
 
 impl<K: TypedObject> LazyInformer<K> {
     pub(crate) fn new(informers: &InformerFactory, scope: ListScope) -> Self {
-        Self { informers: informers.clone(), scope, unused: CancellationToken::new(), kind: PhantomData }
+        Self {
+            informers: informers.clone(),
+            scope,
+            unused: CancellationToken::new(),
+            kind: PhantomData,
+        }
     }
 
     /// Starts the informer if necessary, and waits until it has all objects.
@@ -36,7 +41,9 @@ impl<K: TypedObject> LazyInformer<K> {
         self.unused.cancel();
         let informer = self.informers.get(self.scope.clone());
         let synced = tokio::time::timeout(SYNC_TIMEOUT, informer.synced()).await;
-        synced.map(|()| informer).map_err(|_| NotSynced { kind: K::kind(&()).into_owned() })
+        synced.map(|()| informer).map_err(|_| NotSynced {
+            kind: K::kind(&()).into_owned(),
+        })
     }
 
     /// Waits until the informer is used, and returns its changes.

@@ -57,7 +57,8 @@ mod watchdog;
 
 pub use self::agent::{KubeletError, run};
 pub use self::config::{
-    DEFAULT_MAX_PODS, ImageServices, KubeletConfig, NetworkObserver, PodAccess, PodFence, TunnelConfig,
+    DEFAULT_MAX_PODS, ImageServices, KubeletConfig, NetworkObserver, PodAccess, PodFence,
+    TunnelConfig,
 };
 pub use self::external_kubelet::cni::run_cni_plugin;
 pub use self::node_resources::measure_usage;

@@ -12,13 +12,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use api_typed::local_volume::Space;
-use volume_store::loop_volume::balloon::{Balloon, MIN_FREE_BYTES};
-use volume_store::loop_volume::{self, LoopVolume, replaced};
 use nodeagent_core::disk_thresholds::{copy_reserve, volume_reserve};
 use nodeagent_core::eviction::Observation;
 use nodeagent_core::local_volume::{Adjustment, FillDetector, SharedDisk, ThinVolume};
 use nodeagent_core::replaced_volumes::{Expiry, ReplacedVolumes};
 use parking_lot::Mutex;
+use volume_store::loop_volume::balloon::{Balloon, MIN_FREE_BYTES};
+use volume_store::loop_volume::{self, LoopVolume, replaced};
 
 use crate::machine;
 
@@ -94,7 +94,10 @@ fn attached_volumes(data_dir: &Path) -> Vec<LoopVolume> {
 
 impl LocalDisk {
     pub(crate) fn new(data_dir: &Path) -> Self {
-        let accounts = Accounts { data_dir: data_dir.to_owned(), state: Mutex::default() };
+        let accounts = Accounts {
+            data_dir: data_dir.to_owned(),
+            state: Mutex::default(),
+        };
         Self {
             accounts: Arc::new(accounts),
             threads: Mutex::default(),
@@ -113,8 +116,9 @@ impl LocalDisk {
             // Stays locked until the thread is registered.
             let mut slot = slot.lock();
             let Some(volume) = slot.take() else { continue };
-            if let Err(error) =
-                volume.balloon().and_then(|it| it.map_or(Ok(()), |it| self.start_thread(&volume, it)))
+            if let Err(error) = volume
+                .balloon()
+                .and_then(|it| it.map_or(Ok(()), |it| self.start_thread(&volume, it)))
             {
                 tracing::warn!(path = ?volume.path(), %error, "cannot manage the space of a local volume");
             }
@@ -141,21 +145,35 @@ impl LocalDisk {
         }
         let accounts = self.accounts.clone();
         let detector = FillDetector::default();
-        let mut balancer =
-            Balancer { accounts, path: path.clone(), balloon, detector, started: Instant::now() };
+        let mut balancer = Balancer {
+            accounts,
+            path: path.clone(),
+            balloon,
+            detector,
+            started: Instant::now(),
+        };
         // The thread repeats this, and logs the error.
         let _ = balancer.adjust();
         let (sender, receiver) = mpsc::channel();
-        let thread =
-            std::thread::Builder::new().name("thin-volume".into()).spawn(move || balancer.run(&receiver))?;
-        self.threads.lock().insert(path, BalancerThread { release: sender, handle: thread });
+        let thread = std::thread::Builder::new()
+            .name("thin-volume".into())
+            .spawn(move || balancer.run(&receiver))?;
+        self.threads.lock().insert(
+            path,
+            BalancerThread {
+                release: sender,
+                handle: thread,
+            },
+        );
         Ok(())
     }
 
     /// Takes the free space of a volume back, and stops adjusting it.
     pub(crate) fn release(&self, volume: &LoopVolume) {
         self.take_inherited(volume);
-        let Some(thread) = self.threads.lock().remove(volume.path()) else { return };
+        let Some(thread) = self.threads.lock().remove(volume.path()) else {
+            return;
+        };
         // Both fail only if the thread has ended already.
         let _ = thread.release.send(());
         let _ = thread.handle.join();
@@ -165,14 +183,20 @@ impl LocalDisk {
     pub(crate) fn space(&self) -> io::Result<Space> {
         let disk = self.measure()?;
         let available_bytes = disk.available.saturating_sub(volume_reserve(disk.capacity));
-        Ok(Space { capacity_bytes: disk.capacity, available_bytes })
+        Ok(Space {
+            capacity_bytes: disk.capacity,
+            available_bytes,
+        })
     }
 
     /// Measures the disk. What thin volumes would give back counts as available.
     pub(crate) fn measure(&self) -> io::Result<Observation> {
         let disk = self.disk_without_holes()?;
         let mut state = self.accounts.state.lock();
-        let measured = Observation { available: state.shared(disk, 0).free(), ..disk };
+        let measured = Observation {
+            available: state.shared(disk, 0).free(),
+            ..disk
+        };
         state.measured = Some(measured);
         Ok(measured)
     }
@@ -194,19 +218,34 @@ impl LocalDisk {
 
     /// Like [`LocalDisk::require_space`], but frees nothing.
     pub(crate) fn check_space(&self, bytes: u64) -> io::Result<()> {
-        let freed: u64 = replaced::list(&self.accounts.data_dir)?.iter().map(|file| file.bytes).sum();
+        let freed: u64 = replaced::list(&self.accounts.data_dir)?
+            .iter()
+            .map(|file| file.bytes)
+            .sum();
         let disk = self.disk_without_holes()?;
-        let shared = self.accounts.state.lock().shared(disk, volume_reserve(disk.capacity));
-        shared.check_fit(bytes.saturating_sub(freed)).map(drop).map_err(io::Error::other)
+        let shared = self
+            .accounts
+            .state
+            .lock()
+            .shared(disk, volume_reserve(disk.capacity));
+        shared
+            .check_fit(bytes.saturating_sub(freed))
+            .map(drop)
+            .map_err(io::Error::other)
     }
 
     /// Deletes the oldest replaced file of a volume if it has expired, or if the disk is short.
     pub(crate) fn expire_replaced(&self) -> io::Result<()> {
         let files = replaced::list(&self.accounts.data_dir)?;
-        let Some(oldest) = files.first() else { return Ok(()) };
+        let Some(oldest) = files.first() else {
+            return Ok(());
+        };
         let numbers = Vec::from_iter(files.iter().map(|file| file.number));
         let space = self.space()?;
-        let expiry = self.replaced.lock().expiry_of_oldest(&numbers, space, self.started.elapsed());
+        let expiry = self
+            .replaced
+            .lock()
+            .expiry_of_oldest(&numbers, space, self.started.elapsed());
         expiry.map_or(Ok(()), |expiry| self.delete_replaced(oldest, expiry))
     }
 
@@ -229,7 +268,12 @@ impl LocalDisk {
         let files = replaced::list(&self.accounts.data_dir)?;
         for (index, file) in files.iter().enumerate() {
             let disk = self.disk_without_holes()?;
-            let spare = self.accounts.state.lock().shared(disk, reserve_of(disk.capacity)).spare();
+            let spare = self
+                .accounts
+                .state
+                .lock()
+                .shared(disk, reserve_of(disk.capacity))
+                .spare();
             let freed: u64 = files[index..].iter().map(|file| file.bytes).sum();
             if bytes <= spare || bytes > spare + freed {
                 break;
@@ -247,7 +291,11 @@ impl LocalDisk {
             let disk = self.disk_without_holes()?;
             let mut state = self.accounts.state.lock();
             let reserve = reserve_of(disk.capacity);
-            if state.shared(disk, reserve).check_fit(bytes).map_err(io::Error::other)? {
+            if state
+                .shared(disk, reserve)
+                .check_fit(bytes)
+                .map_err(io::Error::other)?
+            {
                 return Ok(());
             }
             state.demand = Some((reserve + bytes, Instant::now() + RECLAIM_HOLD));
@@ -262,9 +310,15 @@ impl LocalDisk {
     /// Measures the disk. A pod can punch holes into its block volume. They are filled again, so their space is not free.
     fn disk_without_holes(&self) -> io::Result<Observation> {
         let volumes = loop_volume::list(&self.accounts.data_dir)?;
-        let holes = volumes.iter().filter_map(|volume| volume.hole_bytes().ok()).sum();
+        let holes = volumes
+            .iter()
+            .filter_map(|volume| volume.hole_bytes().ok())
+            .sum();
         let disk = self.accounts.disk()?;
-        Ok(Observation { available: disk.available.saturating_sub(holes), ..disk })
+        Ok(Observation {
+            available: disk.available.saturating_sub(holes),
+            ..disk
+        })
     }
 }
 
@@ -272,7 +326,8 @@ impl LocalDisk {
 
 impl Accounts {
     fn disk(&self) -> io::Result<Observation> {
-        machine::disk(&self.data_dir).ok_or_else(|| io::Error::other("the free space of the disk is unknown"))
+        machine::disk(&self.data_dir)
+            .ok_or_else(|| io::Error::other("the free space of the disk is unknown"))
     }
 }
 
@@ -281,7 +336,12 @@ impl Accounts {
 impl State {
     fn shared(&self, disk: Observation, reserve: u64) -> SharedDisk {
         let volumes = self.volumes.values().copied().collect();
-        SharedDisk { available: disk.available, reserve, min_free: MIN_FREE_BYTES, volumes }
+        SharedDisk {
+            available: disk.available,
+            reserve,
+            min_free: MIN_FREE_BYTES,
+            volumes,
+        }
     }
 }
 
@@ -301,7 +361,10 @@ impl Balancer {
                 Err(RecvTimeoutError::Disconnected) => return,
                 Ok(()) => break,
             }
-            interval = self.adjust().map_err(|error| failure = Some(error)).unwrap_or(RETRY_INTERVAL);
+            interval = self
+                .adjust()
+                .map_err(|error| failure = Some(error))
+                .unwrap_or(RETRY_INTERVAL);
             if Instant::now() >= repair_at {
                 repair_at = Instant::now() + REPAIR_INTERVAL;
                 if let Some(error) = self.balloon.fill_holes().err().or(failure.take()) {
@@ -309,7 +372,10 @@ impl Balancer {
                 }
             }
         }
-        let excess = self.balloon.usage().map(|usage| usage.free.saturating_sub(MIN_FREE_BYTES));
+        let excess = self
+            .balloon
+            .usage()
+            .map(|usage| usage.free.saturating_sub(MIN_FREE_BYTES));
         if let Err(error) = excess.and_then(|bytes| self.balloon.inflate(bytes)) {
             tracing::warn!(path = ?self.path, %error, "cannot free the unused space of a local volume");
         }
@@ -320,11 +386,18 @@ impl Balancer {
         let usage = self.balloon.usage()?;
         let disk = self.accounts.disk()?;
         let is_filling = self.detector.observe(usage.used, self.started.elapsed());
-        let volume =
-            ThinVolume { used: usage.used, free: usage.free, unallocated: usage.unallocated, is_filling };
+        let volume = ThinVolume {
+            used: usage.used,
+            free: usage.free,
+            unallocated: usage.unallocated,
+            is_filling,
+        };
         let mut state = self.accounts.state.lock();
         state.volumes.insert(self.path.clone(), volume);
-        let demand = state.demand.filter(|(_, until)| Instant::now() < *until).map_or(0, |(bytes, _)| bytes);
+        let demand = state
+            .demand
+            .filter(|(_, until)| Instant::now() < *until)
+            .map_or(0, |(bytes, _)| bytes);
         let mut shared = state.shared(disk, volume_reserve(disk.capacity).max(demand));
         match shared.adjustment(volume) {
             None => return Ok(shared.check_interval(volume)),
@@ -357,15 +430,22 @@ impl Drop for Balancer {
 
 #[cfg(test)]
 mod tests {
-    use volume_store::loop_volume::Content;
     use nix::mount::{MsFlags, mount};
+    use volume_store::loop_volume::Content;
 
     use super::*;
     use crate::local_provisioner::new_identity;
 
     fn make_mounts_private() {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
-        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
+        mount(
+            None::<&str>,
+            "/",
+            None::<&str>,
+            MsFlags::MS_REC | MsFlags::MS_PRIVATE,
+            None::<&str>,
+        )
+        .unwrap();
     }
 
     #[test]
@@ -377,7 +457,9 @@ mod tests {
         let volume = LoopVolume::new(dir.path(), "pvc-1", Content::Ext4).unwrap();
         volume.create_thin(80 << 20, &new_identity()).unwrap();
         // The kernel may still be detaching the device with which the volume was created.
-        (0..24).find_map(|_| volume.mount(staging.path(), MsFlags::empty(), "").ok()).unwrap();
+        (0..24)
+            .find_map(|_| volume.mount(staging.path(), MsFlags::empty(), "").ok())
+            .unwrap();
         let threads = [false, true].map(|is_released| {
             let disk = LocalDisk::new(dir.path());
             if is_released {
@@ -397,12 +479,22 @@ mod tests {
     fn replaced_file_that_is_deleted_for_space_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         make_mounts_private();
-        mount(Some("disk"), dir.path(), Some("tmpfs"), MsFlags::empty(), Some("size=8m")).unwrap();
+        mount(
+            Some("disk"),
+            dir.path(),
+            Some("tmpfs"),
+            MsFlags::empty(),
+            Some("size=8m"),
+        )
+        .unwrap();
         let file = dir.path().join("local-volumes/replaced/1-pvc-1.ext4");
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
         std::fs::write(&file, vec![1; 4 << 20]).unwrap();
         let disk = LocalDisk::new(dir.path());
-        let deleted = [1, 5, 5].map(|mib| disk.require_space(mib << 20).map(|()| disk.take_deleted_early()));
+        let deleted = [1, 5, 5].map(|mib| {
+            disk.require_space(mib << 20)
+                .map(|()| disk.take_deleted_early())
+        });
         nix::mount::umount(dir.path()).unwrap();
         assert_eq!(deleted.map(Result::unwrap), [vec![], vec![file], vec![]]);
     }
@@ -412,11 +504,21 @@ mod tests {
     fn backup_has_room_when_volumes_have_none() {
         let dir = tempfile::tempdir().unwrap();
         make_mounts_private();
-        mount(Some("disk"), dir.path(), Some("tmpfs"), MsFlags::empty(), Some("size=10m")).unwrap();
+        mount(
+            Some("disk"),
+            dir.path(),
+            Some("tmpfs"),
+            MsFlags::empty(),
+            Some("size=10m"),
+        )
+        .unwrap();
         std::fs::write(dir.path().join("volumes"), vec![1; 9 << 20]).unwrap();
         let disk = LocalDisk::new(dir.path());
-        let results =
-            [disk.require_space(1 << 18), disk.require_copy_space(1 << 18), disk.require_copy_space(1 << 19)];
+        let results = [
+            disk.require_space(1 << 18),
+            disk.require_copy_space(1 << 18),
+            disk.require_copy_space(1 << 19),
+        ];
         nix::mount::umount(dir.path()).unwrap();
         assert_eq!(results.map(|result| result.is_ok()), [false, true, false]);
     }

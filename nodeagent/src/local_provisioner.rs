@@ -7,23 +7,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::local_volume::{
-    NodeFailure, NodeRequests, RESPONSE_PREFIX, Request, Response, SNAPSHOT_PREFIX, SPACE, SnapshotRequest,
-    Space, encode,
+    NodeFailure, NodeRequests, RESPONSE_PREFIX, Request, Response, SNAPSHOT_PREFIX, SPACE,
+    SnapshotRequest, Space, encode,
 };
 use api_typed::object::Object;
 use client::core::event_correlator::EventType;
 use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
 use client::params::Patch;
-use volume_store::ext4::Identity;
-use volume_store::loop_volume::replication::Source;
-use volume_store::loop_volume::snapshot::{self, Snapshot};
-use volume_store::loop_volume::{self, Content, Freezer, LoopVolume};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use nodeagent_core::local_volume::must_report;
 use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
+use volume_store::ext4::Identity;
+use volume_store::loop_volume::replication::Source;
+use volume_store::loop_volume::snapshot::{self, Snapshot};
+use volume_store::loop_volume::{self, Content, Freezer, LoopVolume};
 
 use crate::context::KubeletContext;
 
@@ -42,7 +42,10 @@ struct Snapshotter {
 pub(crate) async fn run(node: Arc<KubeletContext>) {
     let mut changes = node.own_node_informer().subscribe();
     let mut retry_at = Instant::now() + RETRY_INTERVAL;
-    let mut snapshotter = Snapshotter { freezer: node.freezer.clone(), responses: BTreeMap::new() };
+    let mut snapshotter = Snapshotter {
+        freezer: node.freezer.clone(),
+        responses: BTreeMap::new(),
+    };
     let disk = node.volumes.local_disk.clone();
     if let Err(error) = tokio::task::spawn_blocking(move || disk.resume()).await {
         tracing::warn!(%error, "cannot manage the space of the local volumes");
@@ -53,27 +56,50 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
             tracing::warn!(%error, "cannot list the local volumes");
         }
         if is_retry
-            && let Err(error) = blocking(&node, |node| node.volumes.local_disk.expire_replaced()).await
+            && let Err(error) =
+                blocking(&node, |node| node.volumes.local_disk.expire_replaced()).await
         {
             tracing::warn!(%error, "cannot delete the replaced files of local volumes");
         }
-        let stored = node.own_node().map(|cached| NodeRequests::of(&cached)).unwrap_or_default();
+        let stored = node
+            .own_node()
+            .map(|cached| NodeRequests::of(&cached))
+            .unwrap_or_default();
         snapshotter.take_requested(&node, &stored).await;
-        for (name, request) in stored.requests.iter().filter(|(_, it)| !matches!(it, Request::Snapshot(_))) {
-            if stored.result(name, request).is_none_or(|result| result.is_err() && is_retry) {
+        for (name, request) in stored
+            .requests
+            .iter()
+            .filter(|(_, it)| !matches!(it, Request::Snapshot(_)))
+        {
+            if stored
+                .result(name, request)
+                .is_none_or(|result| result.is_err() && is_retry)
+            {
                 let arguments = (name.clone(), request.clone());
-                let result = blocking(&node, move |node| execute(node, &arguments.0, &arguments.1)).await;
+                let result =
+                    blocking(&node, move |node| execute(node, &arguments.0, &arguments.1)).await;
                 let error = result.err().map(|error| error.to_string());
                 respond(
                     &node,
-                    vec![(name.clone(), Response { request: request.clone(), error, time: None })],
+                    vec![(
+                        name.clone(),
+                        Response {
+                            request: request.clone(),
+                            error,
+                            time: None,
+                        },
+                    )],
                 )
                 .await;
             }
         }
         report_deleted_files(&node);
         // Without a report, a new node can take no replica and no moved volume.
-        if is_retry || node.own_node().is_some_and(|cached| Space::of(&cached).is_none()) {
+        if is_retry
+            || node
+                .own_node()
+                .is_some_and(|cached| Space::of(&cached).is_none())
+        {
             report_space(&node).await;
         }
         if is_retry {
@@ -81,7 +107,11 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
         }
         loop {
             match timeout_at(retry_at, changes.next()).await {
-                Ok(Some(CacheChange::Applied { new, .. })) if new.name() == node.config.node_name => break,
+                Ok(Some(CacheChange::Applied { new, .. }))
+                    if new.name() == node.config.node_name =>
+                {
+                    break;
+                }
                 Ok(Some(_)) => {}
                 Ok(None) => return,
                 Err(_) => break,
@@ -100,14 +130,19 @@ async fn blocking<T: Send + 'static>(
 
 /// Writes the responses whose requests still exist. If that fails, the caller tries again later.
 async fn respond(node: &KubeletContext, responses: Vec<(String, Response)>) {
-    let Some(cached) = node.own_node() else { return };
+    let Some(cached) = node.own_node() else {
+        return;
+    };
     let stored = NodeRequests::of(&cached);
     let mut annotations = Map::new();
     for (name, response) in responses {
         // The text of an error changes with the free space. Every new text would be sent to all nodes.
-        let is_reported = |result: Result<(), NodeFailure>| result.is_err() == response.error.is_some();
+        let is_reported =
+            |result: Result<(), NodeFailure>| result.is_err() == response.error.is_some();
         if stored.requests.get(&name) == Some(&response.request)
-            && !stored.result(&name, &response.request).is_some_and(is_reported)
+            && !stored
+                .result(&name, &response.request)
+                .is_some_and(is_reported)
         {
             annotations.insert(format!("{RESPONSE_PREFIX}{name}"), encode(&response));
         }
@@ -116,44 +151,70 @@ async fn respond(node: &KubeletContext, responses: Vec<(String, Response)>) {
         return;
     }
     // With the resource version, a delayed response cannot be taken for that to a later request.
-    let body =
-        json!({"metadata": {"resourceVersion": cached.resource_version(), "annotations": annotations}});
+    let body = json!({"metadata": {"resourceVersion": cached.resource_version(), "annotations": annotations}});
     patch_node(node, body).await;
 }
 
 /// Records an event for each replaced file that was deleted before its day had passed.
 fn report_deleted_files(node: &KubeletContext) {
-    let Some(own_node) = node.own_node() else { return };
+    let Some(own_node) = node.own_node() else {
+        return;
+    };
     for path in node.volumes.local_disk.take_deleted_early() {
         let message = format!(
             "Deleted {} because the disk is short of space; `orlop volume recover` no longer has this file",
             path.display()
         );
-        node.recorder.event(&*own_node, EventType::Warning, "ReplacedVolumeDeleted", message);
+        node.recorder.event(
+            &*own_node,
+            EventType::Warning,
+            "ReplacedVolumeDeleted",
+            message,
+        );
     }
 }
 
 /// Writes the free space to the Node if it has changed much.
 async fn report_space(node: &Arc<KubeletContext>) {
     // A disk that cannot be measured makes the node not ready.
-    let Ok(space) = blocking(node, |node| node.volumes.local_disk.space()).await else { return };
-    if node.own_node().is_some_and(|cached| must_report(Space::of(&cached), space)) {
-        patch_node(node, json!({"metadata": {"annotations": {SPACE: encode(&space)}}})).await;
+    let Ok(space) = blocking(node, |node| node.volumes.local_disk.space()).await else {
+        return;
+    };
+    if node
+        .own_node()
+        .is_some_and(|cached| must_report(Space::of(&cached), space))
+    {
+        patch_node(
+            node,
+            json!({"metadata": {"annotations": {SPACE: encode(&space)}}}),
+        )
+        .await;
     }
 }
 
 /// Sends a merge patch for the Node. A failure is only logged: callers compare the Node again later.
 pub(crate) async fn patch_node(node: &KubeletContext, body: Value) {
     let patch = Patch::new(PatchType::Merge, body);
-    let sent =
-        timeout(RESPONSE_TIMEOUT, node.client.patch::<Node>(None, &node.config.node_name, &patch)).await;
-    if let Err(error) = sent.map_err(client::ClientError::transport).and_then(|result| result) {
+    let sent = timeout(
+        RESPONSE_TIMEOUT,
+        node.client
+            .patch::<Node>(None, &node.config.node_name, &patch),
+    )
+    .await;
+    if let Err(error) = sent
+        .map_err(client::ClientError::transport)
+        .and_then(|result| result)
+    {
         tracing::debug!(%error, "cannot write the state of local volumes to the Node, will retry");
     }
 }
 
 fn content_of(is_block: bool) -> Content {
-    if is_block { Content::Block } else { Content::Ext4 }
+    if is_block {
+        Content::Block
+    } else {
+        Content::Ext4
+    }
 }
 
 fn execute(node: &KubeletContext, name: &str, request: &Request) -> io::Result<()> {
@@ -163,21 +224,34 @@ fn execute(node: &KubeletContext, name: &str, request: &Request) -> io::Result<(
         false => LoopVolume::new(&config.data_dir, name, content),
     };
     match request {
-        Request::Create { bytes, block, source, full } => {
+        Request::Create {
+            bytes,
+            block,
+            source,
+            full,
+        } => {
             let created = volume(name, content_of(*block))?;
-            let source = source.as_ref().map(|source| volume(source, content_of(*block))).transpose()?;
+            let source = source
+                .as_ref()
+                .map(|source| volume(source, content_of(*block)))
+                .transpose()?;
             create(node, &created, *bytes, source.as_ref(), *full)?;
             // The claim may have been changed since an earlier request.
             extend(node, &created, *bytes)
         }
         Request::Expand { bytes } => {
             let file_system = volume(name, Content::Ext4)?;
-            let found =
-                if file_system.size()?.is_some() { file_system } else { volume(name, Content::Block)? };
+            let found = if file_system.size()?.is_some() {
+                file_system
+            } else {
+                volume(name, Content::Block)?
+            };
             extend(node, &found, *bytes)
         }
         Request::Delete => {
-            Content::ALL.into_iter().try_for_each(|content| volume(name, content)?.delete())?;
+            Content::ALL
+                .into_iter()
+                .try_for_each(|content| volume(name, content)?.delete())?;
             // The state of the replication has the same name for either content.
             Source::open(&config.data_dir, volume(name, Content::Ext4)?.id())?.forget()
         }
@@ -226,25 +300,40 @@ fn take_group(
     let time = match snapshot::taken_at(&snapshots) {
         Some(time) => time,
         None => {
-            let needed =
-                snapshots.iter().map(|it| snapshot::needed_bytes(&it.source)).sum::<io::Result<u64>>()?;
+            let needed = snapshots
+                .iter()
+                .map(|it| snapshot::needed_bytes(&it.source))
+                .sum::<io::Result<u64>>()?;
             node.volumes.local_disk.require_copy_space(needed)?;
-            let seconds = requests.iter().map(|(_, request)| request.freeze_timeout_seconds).min();
-            snapshot::take(&snapshots, freezer, Duration::from_secs(seconds.unwrap_or_default().into()))?
+            let seconds = requests
+                .iter()
+                .map(|(_, request)| request.freeze_timeout_seconds)
+                .min();
+            snapshot::take(
+                &snapshots,
+                freezer,
+                Duration::from_secs(seconds.unwrap_or_default().into()),
+            )?
         }
     };
     Timestamp::try_from(time).map_err(io::Error::other)
 }
 
 fn extend(node: &KubeletContext, volume: &LoopVolume, bytes: u64) -> io::Result<()> {
-    node.volumes.local_disk.require_space(volume.bytes_to_extend(bytes)?)?;
+    node.volumes
+        .local_disk
+        .require_space(volume.bytes_to_extend(bytes)?)?;
     volume.extend(bytes)
 }
 
 /// Returns the identity of a new file system.
 pub(crate) fn new_identity() -> Identity {
     let created = Timestamp::now().as_second().try_into().unwrap_or_default();
-    Identity { uuid: rand::random(), hash_seed: rand::random(), created }
+    Identity {
+        uuid: rand::random(),
+        hash_seed: rand::random(),
+        created,
+    }
 }
 
 fn fill_holes(node: &KubeletContext) -> io::Result<()> {
@@ -261,13 +350,17 @@ fn fill_holes(node: &KubeletContext) -> io::Result<()> {
 impl Snapshotter {
     /// Takes the snapshots that have no result yet, group by group, and sends the results that the Node lacks.
     async fn take_requested(&mut self, node: &Arc<KubeletContext>, stored: &NodeRequests) {
-        self.responses.retain(|name, response| stored.requests.get(name) == Some(&response.request));
+        self.responses
+            .retain(|name, response| stored.requests.get(name) == Some(&response.request));
         let mut groups: BTreeMap<String, Vec<(String, SnapshotRequest)>> = BTreeMap::new();
         for (name, request) in &stored.requests {
             if let (Request::Snapshot(snapshot), None) = (request, stored.result(name, request))
                 && !self.responses.contains_key(name)
             {
-                groups.entry(snapshot.group.clone()).or_default().push((name.clone(), snapshot.clone()));
+                groups
+                    .entry(snapshot.group.clone())
+                    .or_default()
+                    .push((name.clone(), snapshot.clone()));
             }
         }
         for group in groups.into_values() {
@@ -278,7 +371,11 @@ impl Snapshotter {
             let time = taken.as_ref().ok().copied();
             let error = taken.err().map(|error| error.to_string());
             for (name, request) in group {
-                let response = Response { request: Request::Snapshot(request), error: error.clone(), time };
+                let response = Response {
+                    request: Request::Snapshot(request),
+                    error: error.clone(),
+                    time,
+                };
                 self.responses.insert(name, response);
             }
         }

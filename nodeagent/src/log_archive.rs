@@ -53,13 +53,31 @@ impl PodLogs {
 
     /// Writes what a search must know about a pod after it is deleted.
     pub(crate) fn save_metadata(&self, pod: &Pod) -> io::Result<()> {
-        let ObjectMeta { name, namespace, uid, labels, creation_timestamp, .. } = pod.metadata.clone();
-        let metadata =
-            ObjectMeta { name, namespace, uid, labels, creation_timestamp, ..ObjectMeta::default() };
+        let ObjectMeta {
+            name,
+            namespace,
+            uid,
+            labels,
+            creation_timestamp,
+            ..
+        } = pod.metadata.clone();
+        let metadata = ObjectMeta {
+            name,
+            namespace,
+            uid,
+            labels,
+            creation_timestamp,
+            ..ObjectMeta::default()
+        };
         let dir = self.archive_dir(pod);
         create_dir(&dir)?;
         let json = serde_json::to_vec(&metadata)?;
-        atomic_file::write(&dir.join(METADATA), &json, Access::Owner, Durability::Unsynced)
+        atomic_file::write(
+            &dir.join(METADATA),
+            &json,
+            Access::Owner,
+            Durability::Unsynced,
+        )
     }
 
     /// Saves the last labels of a pod, and as their log the errors of containers that could not start.
@@ -68,7 +86,10 @@ impl PodLogs {
         for status in container_statuses(pod) {
             let run = status.restart_count.unsigned_abs();
             if let Some(error) = start_error(status)
-                && !self.files(pod, &status.name)?.iter().any(|file| file.run == run)
+                && !self
+                    .files(pod, &status.name)?
+                    .iter()
+                    .any(|file| file.run == run)
             {
                 self.append(pod, &status.name, run, error)?;
             }
@@ -77,20 +98,41 @@ impl PodLogs {
     }
 
     /// Writes lines directly to the archive.
-    pub(crate) fn append(&self, pod: &Pod, container: &str, run: u32, text: &str) -> io::Result<()> {
+    pub(crate) fn append(
+        &self,
+        pod: &Pod,
+        container: &str,
+        run: u32,
+        text: &str,
+    ) -> io::Result<()> {
         let now = Timestamp::now();
-        let entries: Vec<_> = text.lines().map(|line| format!("{now:.9} stderr F {line}\n")).collect();
+        let entries: Vec<_> = text
+            .lines()
+            .map(|line| format!("{now:.9} stderr F {line}\n"))
+            .collect();
         let dir = self.archive_dir(pod).join(container);
         create_dir(&dir)?;
-        let mut file = File::options().create(true).append(true).open(dir.join(format!("{run}.log")))?;
+        let mut file = File::options()
+            .create(true)
+            .append(true)
+            .open(dir.join(format!("{run}.log")))?;
         file.write_all(entries.concat().as_bytes())
     }
 
     /// Moves a file from `/var/log/pods` to the archive. If that fails, as on a full disk, it is removed.
     pub(crate) fn archive_file(&self, path: &Path) -> io::Result<()> {
-        let Some(metadata) = if_exists(fs::symlink_metadata(path))? else { return Ok(()) };
-        let names: Vec<_> = path.iter().rev().filter_map(|name| name.to_str()).take(3).collect();
-        let [name, container, pod] = names[..] else { return fs::remove_file(path) };
+        let Some(metadata) = if_exists(fs::symlink_metadata(path))? else {
+            return Ok(());
+        };
+        let names: Vec<_> = path
+            .iter()
+            .rev()
+            .filter_map(|name| name.to_str())
+            .take(3)
+            .collect();
+        let [name, container, pod] = names[..] else {
+            return fs::remove_file(path);
+        };
         let Some(((namespace, _), (_, uid))) = pod.split_once('_').zip(pod.rsplit_once('_')) else {
             return fs::remove_file(path);
         };
@@ -117,13 +159,23 @@ impl PodLogs {
     pub(crate) fn archived_pods(&self, namespace: &str) -> io::Result<Vec<Pod>> {
         let mut pods = Vec::new();
         // The name in a query can be any text, so it does not become part of a path.
-        for dir in subdirs(&self.archive)?.iter().filter(|dir| file_name(dir) == namespace) {
+        for dir in subdirs(&self.archive)?
+            .iter()
+            .filter(|dir| file_name(dir) == namespace)
+        {
             for dir in subdirs(dir)? {
-                let Some(json) = if_exists(fs::read(dir.join(METADATA)))? else { continue };
+                let Some(json) = if_exists(fs::read(dir.join(METADATA)))? else {
+                    continue;
+                };
                 match serde_json::from_slice(&json) {
-                    Ok(metadata) => pods.push(Pod { metadata, ..Pod::default() }),
+                    Ok(metadata) => pods.push(Pod {
+                        metadata,
+                        ..Pod::default()
+                    }),
                     // The file is not synced, so a power cut can leave it empty.
-                    Err(error) => tracing::warn!(?dir, %error, "cannot read which pod has written a log"),
+                    Err(error) => {
+                        tracing::warn!(?dir, %error, "cannot read which pod has written a log")
+                    }
                 }
             }
         }
@@ -132,8 +184,15 @@ impl PodLogs {
 
     /// Returns the names of the directories with logs of a pod.
     pub(crate) fn containers(&self, pod: &Pod) -> io::Result<BTreeSet<String>> {
-        let dirs = [subdirs(&self.pod_dir(pod))?, subdirs(&self.archive_dir(pod))?];
-        Ok(dirs.iter().flatten().map(|dir| file_name(dir).to_owned()).collect())
+        let dirs = [
+            subdirs(&self.pod_dir(pod))?,
+            subdirs(&self.archive_dir(pod))?,
+        ];
+        Ok(dirs
+            .iter()
+            .flatten()
+            .map(|dir| file_name(dir).to_owned())
+            .collect())
     }
 
     /// Returns the files of a container that have lines, oldest first.
@@ -151,23 +210,41 @@ impl PodLogs {
     /// Returns the last lines of a run, or of the first later one (docs/adr/068-failed-revisions.md).
     pub(crate) fn last_lines(&self, run: &ContainerRun) -> io::Result<Vec<String>> {
         let pods = self.archived_pods(&run.namespace)?;
-        let pod = pods.iter().find(|pod| pod.uid() == run.uid && pod.name() == run.pod);
+        let pod = pods
+            .iter()
+            .find(|pod| pod.uid() == run.uid && pod.name() == run.pod);
         // A dot could name another directory, or a build that had secrets.
-        let Some(pod) = pod.filter(|_| !run.container.contains(['.', '/'])) else { return Ok(Vec::new()) };
+        let Some(pod) = pod.filter(|_| !run.container.contains(['.', '/'])) else {
+            return Ok(Vec::new());
+        };
 
         let files = self.files(pod, &run.container)?;
-        let later = files.iter().rev().filter(|file| i64::from(file.run) >= i64::from(run.restarts));
-        let Some(file) = later.min_by_key(|file| file.run) else { return Ok(Vec::new()) };
+        let later = files
+            .iter()
+            .rev()
+            .filter(|file| i64::from(file.run) >= i64::from(run.restarts));
+        let Some(file) = later.min_by_key(|file| file.run) else {
+            return Ok(Vec::new());
+        };
 
         let (_, end) = container_log::read_tail(&file.path, WINDOW_BYTES)?;
         let lines = last_lines(&end, LAST_LINES, LAST_BYTES);
-        Ok(String::from_utf8_lossy(&lines).lines().map(str::to_owned).collect())
+        Ok(String::from_utf8_lossy(&lines)
+            .lines()
+            .map(str::to_owned)
+            .collect())
     }
 
     /// Removes what is beyond the limits, or all logs if the disk of `full_dir` is that of the archive. `bound` has the
     /// UIDs of the node's pods.
-    pub(crate) fn prune(&self, bound: &BTreeSet<String>, full_dir: Option<&Path>) -> io::Result<()> {
-        let Some(disk) = machine::disk(&self.archive) else { return Ok(()) };
+    pub(crate) fn prune(
+        &self,
+        bound: &BTreeSet<String>,
+        full_dir: Option<&Path>,
+    ) -> io::Result<()> {
+        let Some(disk) = machine::disk(&self.archive) else {
+            return Ok(());
+        };
         let now = Timestamp::now();
 
         let mut logs = Vec::new();
@@ -178,13 +255,29 @@ impl PodLogs {
             for pod in subdirs(&namespace)? {
                 let before = files.len();
                 for container in subdirs(&pod)? {
-                    for LogFile { path, modified, bytes, .. } in log_files(&container)? {
-                        files.push(ArchivedFile { path, modified, bytes });
+                    for LogFile {
+                        path,
+                        modified,
+                        bytes,
+                        ..
+                    } in log_files(&container)?
+                    {
+                        files.push(ArchivedFile {
+                            path,
+                            modified,
+                            bytes,
+                        });
                     }
                 }
                 if files.len() == before && !bound.contains(file_name(&pod)) {
-                    let Some(metadata) = if_exists(fs::metadata(&pod))? else { continue };
-                    pods.push(ArchivedFile { path: pod, modified: modified(&metadata), bytes: 0 });
+                    let Some(metadata) = if_exists(fs::metadata(&pod))? else {
+                        continue;
+                    };
+                    pods.push(ArchivedFile {
+                        path: pod,
+                        modified: modified(&metadata),
+                        bytes: 0,
+                    });
                 }
             }
             logs.push(files);
@@ -195,12 +288,23 @@ impl PodLogs {
         }
 
         let device = fs::metadata(&self.archive)?.dev();
-        let is_full = full_dir.map(fs::metadata).transpose()?.is_some_and(|dir| dir.dev() == device);
+        let is_full = full_dir
+            .map(fs::metadata)
+            .transpose()?
+            .is_some_and(|dir| dir.dev() == device);
         let bytes = logs.iter().flatten().map(|file| file.bytes).sum();
-        let max_bytes = if is_full { 0 } else { log_retention::max_bytes(disk, bytes) };
+        let max_bytes = if is_full {
+            0
+        } else {
+            log_retention::max_bytes(disk, bytes)
+        };
         for file in log_retention::plan(logs, max_bytes, now) {
             ignore_not_found(fs::remove_file(&file.path))?;
-            file.path.ancestors().nth(2).into_iter().for_each(|pod| mark_removed(pod, file.modified));
+            file.path
+                .ancestors()
+                .nth(2)
+                .into_iter()
+                .for_each(|pod| mark_removed(pod, file.modified));
         }
 
         // The metadata outlives the logs, so that a search can name the pod whose lines are missing.
@@ -213,7 +317,9 @@ impl PodLogs {
 
 /// Returns the time of the last line that was removed from the directory of a pod.
 pub(crate) fn removed_until(dir: &Path) -> io::Result<Option<Timestamp>> {
-    Ok(if_exists(fs::metadata(dir.join(REMOVED)))?.as_ref().map(modified))
+    Ok(if_exists(fs::metadata(dir.join(REMOVED)))?
+        .as_ref()
+        .map(modified))
 }
 
 fn mark_removed(dir: &Path, time: Timestamp) {
@@ -240,11 +346,20 @@ fn log_files(dir: &Path) -> io::Result<Vec<LogFile>> {
     let mut files = Vec::new();
     for entry in atomic_file::entries(dir)? {
         let path = entry.path();
-        let Some(Ok(run)) = file_name(&path).split_once(".log").map(|(run, _)| run.parse::<u32>()) else {
+        let Some(Ok(run)) = file_name(&path)
+            .split_once(".log")
+            .map(|(run, _)| run.parse::<u32>())
+        else {
             continue;
         };
         if let Some(it) = if_exists(entry.metadata())?.filter(|it| it.is_file() && it.len() > 0) {
-            files.push(LogFile { path, run, inode: it.ino(), bytes: it.len(), modified: modified(&it) });
+            files.push(LogFile {
+                path,
+                run,
+                inode: it.ino(),
+                bytes: it.len(),
+                modified: modified(&it),
+            });
         }
     }
     Ok(files)
@@ -253,7 +368,10 @@ fn log_files(dir: &Path) -> io::Result<Vec<LogFile>> {
 /// Returns the directories in a directory, without links to them.
 fn subdirs(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = atomic_file::entries(dir)?.into_iter();
-    Ok(entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path()).collect())
+    Ok(entries
+        .filter(|it| it.file_type().is_ok_and(|it| it.is_dir()))
+        .map(|it| it.path())
+        .collect())
 }
 
 fn create_dir(dir: &Path) -> io::Result<()> {
@@ -261,11 +379,15 @@ fn create_dir(dir: &Path) -> io::Result<()> {
 }
 
 fn file_name(path: &Path) -> &str {
-    path.file_name().and_then(|name| name.to_str()).unwrap_or("")
+    path.file_name()
+        .and_then(|name| name.to_str())
+        .unwrap_or("")
 }
 
 /// Rounds up, because the time of a file can be slightly before that of its last line.
 fn modified(metadata: &fs::Metadata) -> Timestamp {
-    let second = metadata.mtime().saturating_add(i64::from(metadata.mtime_nsec() > 0));
+    let second = metadata
+        .mtime()
+        .saturating_add(i64::from(metadata.mtime_nsec() > 0));
     Timestamp::from_second(second).unwrap_or(Timestamp::MAX)
 }

@@ -72,14 +72,25 @@ pub(crate) fn run(
     sender: &mpsc::Sender<Vec<u8>>,
 ) -> io::Result<()> {
     let regex = request.query.regex().map_err(io::Error::other)?;
-    let mut search = Search { logs, query: &request.query, regex, sender, out: Vec::new() };
+    let mut search = Search {
+        logs,
+        query: &request.query,
+        regex,
+        sender,
+        out: Vec::new(),
+    };
     let mut cursors = search.select(request, bound)?;
 
     // A cursor waits at its first line without an open file, so only containers that ran at the same time hold one.
     let mut heap = BinaryHeap::new();
     for (index, cursor) in cursors.iter().enumerate() {
-        let Some(file) = cursor.files.last() else { continue };
-        let first = cursor.open(logs, file)?.map(|mut reader| first_time(&mut reader)).transpose()?;
+        let Some(file) = cursor.files.last() else {
+            continue;
+        };
+        let first = cursor
+            .open(logs, file)?
+            .map(|mut reader| first_time(&mut reader))
+            .transpose()?;
         heap.push(Reverse((first.unwrap_or(Timestamp::MIN), index)));
     }
 
@@ -96,24 +107,35 @@ pub(crate) fn run(
     }
 
     if tail.has_dropped {
-        search
-            .notify("earlier lines are left out, because the last lines have more than 16 MiB".to_owned())?;
+        search.notify(
+            "earlier lines are left out, because the last lines have more than 16 MiB".to_owned(),
+        )?;
     }
-    tail.lines.into_values().try_for_each(|(_, line)| search.write(&Record::Line(line)))?;
+    tail.lines
+        .into_values()
+        .try_for_each(|(_, line)| search.write(&Record::Line(line)))?;
     search.write(&Record::End)
 }
 
 /// Returns the time of the next entry, or the earliest time if it is damaged.
 fn first_time(reader: &mut BufReader<Take<File>>) -> io::Result<Timestamp> {
-    let word = reader.fill_buf()?.split(|byte| *byte == b' ').next().unwrap_or(&[]);
-    Ok(String::from_utf8_lossy(word).parse().unwrap_or(Timestamp::MIN))
+    let word = reader
+        .fill_buf()?
+        .split(|byte| *byte == b' ')
+        .next()
+        .unwrap_or(&[]);
+    Ok(String::from_utf8_lossy(word)
+        .parse()
+        .unwrap_or(Timestamp::MIN))
 }
 
 // === impl Tail ===
 
 impl Tail {
     fn push(&mut self, cursor: usize, line: Line, limit: usize) {
-        let size = |line: &Line| size_of::<Line>() + line.pod.len() + line.container.len() + line.text.len();
+        let size = |line: &Line| {
+            size_of::<Line>() + line.pod.len() + line.container.len() + line.text.len()
+        };
         let number = self.lines.last_key_value().map_or(0, |(last, _)| last + 1);
         self.bytes += size(&line);
         self.lines.insert(number, (cursor, line));
@@ -121,7 +143,9 @@ impl Tail {
         let own = self.numbers.entry(cursor).or_default();
         own.push_back(number);
         if own.len() > limit
-            && let Some((_, oldest)) = own.pop_front().and_then(|number| self.lines.remove(&number))
+            && let Some((_, oldest)) = own
+                .pop_front()
+                .and_then(|number| self.lines.remove(&number))
         {
             self.bytes -= size(&oldest);
         }
@@ -150,20 +174,29 @@ impl Search<'_> {
                 && selector.matches(&pod.metadata.labels)
         };
         // The current labels of a pod replace the saved ones.
-        let all = self.logs.archived_pods(&request.namespace)?.into_iter().map(Arc::new).chain(bound);
+        let all = self
+            .logs
+            .archived_pods(&request.namespace)?
+            .into_iter()
+            .map(Arc::new)
+            .chain(bound);
         let pods: BTreeMap<_, _> = all.map(|pod| (pod.uid().to_owned(), pod)).collect();
 
         let since = query.since.unwrap_or(Timestamp::MIN);
         let mut removed = Vec::new();
         let mut cursors = Vec::new();
         for pod in pods.into_values().filter(is_selected) {
-            if query.until.is_none_or(|until| pod.creation_timestamp() < until) {
+            if query
+                .until
+                .is_none_or(|until| pod.creation_timestamp() < until)
+            {
                 let time = removed_until(&self.logs.archive_dir(&pod))?;
                 removed.extend(time.map(|time| (time, pod.name().to_owned())));
             }
             for dir in self.logs.containers(&pod)? {
                 let name = dir.trim_end_matches(SECRET_SUFFIX);
-                let is_wanted = query.containers.is_empty() || query.containers.iter().any(|it| it == name);
+                let is_wanted =
+                    query.containers.is_empty() || query.containers.iter().any(|it| it == name);
                 let mut files = self.logs.files(&pod, &dir)?;
                 files.retain(|file| {
                     is_wanted && file.modified.duration_since(since) > SignedDuration::from_secs(-1)
@@ -171,7 +204,12 @@ impl Search<'_> {
                 files.reverse();
 
                 if name == dir || request.with_secrets {
-                    cursors.push(Cursor { pod: pod.clone(), dir, files, ..Cursor::default() });
+                    cursors.push(Cursor {
+                        pod: pod.clone(),
+                        dir,
+                        files,
+                        ..Cursor::default()
+                    });
                 } else if !files.is_empty() {
                     self.notify(format!(
                         "the log of pod {} is hidden: its build had secrets, and you may not get Secrets",
@@ -183,7 +221,11 @@ impl Search<'_> {
 
         removed.retain(|(time, _)| *time >= since);
         if let Some((time, pod)) = removed.iter().max() {
-            let others = if removed.len() > 1 { " and other pods" } else { "" };
+            let others = if removed.len() > 1 {
+                " and other pods"
+            } else {
+                ""
+            };
             self.notify(format!(
                 "lines of pod {pod}{others} from before {time} were removed, for their age or for disk space"
             ))?;
@@ -201,7 +243,9 @@ impl Search<'_> {
         if self.out.len() < CHUNK_BYTES && *record != Record::End {
             return Ok(());
         }
-        self.sender.blocking_send(std::mem::take(&mut self.out)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        self.sender
+            .blocking_send(std::mem::take(&mut self.out))
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
     /// Returns the line if it matches. Its time is parsed last, because that is slower than most patterns.
@@ -211,8 +255,8 @@ impl Search<'_> {
         }
         // Error ignored: an entry without a time is the rest of a write to a full disk.
         let time: Timestamp = time.parse().ok()?;
-        let is_in_range =
-            self.query.since.is_none_or(|it| it <= time) && self.query.until.is_none_or(|it| time < it);
+        let is_in_range = self.query.since.is_none_or(|it| it <= time)
+            && self.query.until.is_none_or(|it| time < it);
         is_in_range.then(|| Line {
             time,
             pod: cursor.pod.name().to_owned(),
@@ -230,14 +274,22 @@ impl Cursor {
         while !search.sender.is_closed() {
             raw.clear();
             if let Some((reader, _)) = &mut self.reader {
-                reader.by_ref().take(MAX_LINE_BYTES as u64).read_until(b'\n', &mut raw)?;
+                reader
+                    .by_ref()
+                    .take(MAX_LINE_BYTES as u64)
+                    .read_until(b'\n', &mut raw)?;
             }
 
             let mut finished = None;
             if raw.is_empty() {
                 // A line continues in the next file of its run, but not in the next run.
-                let continues = self.reader.as_ref().map(|it| it.1) == self.files.last().map(|it| it.run);
-                finished = self.partial.iter().position(|(_, text)| !text.is_empty()).filter(|_| !continues);
+                let continues =
+                    self.reader.as_ref().map(|it| it.1) == self.files.last().map(|it| it.run);
+                finished = self
+                    .partial
+                    .iter()
+                    .position(|(_, text)| !text.is_empty())
+                    .filter(|_| !continues);
                 if finished.is_none() && !self.open_next(search)? {
                     self.reader = None;
                     return Ok(None);
@@ -254,7 +306,8 @@ impl Cursor {
                 }
             }
 
-            if let Some((time, text)) = finished.map(|stream| std::mem::take(&mut self.partial[stream]))
+            if let Some((time, text)) =
+                finished.map(|stream| std::mem::take(&mut self.partial[stream]))
                 && let Some(line) = search.matching(self, &time, &text)
             {
                 return Ok(Some(line));
@@ -267,7 +320,10 @@ impl Cursor {
     fn open_next(&mut self, search: &mut Search<'_>) -> io::Result<bool> {
         while let Some(file) = self.files.pop() {
             let Some(mut reader) = self.open(search.logs, &file)? else {
-                search.notify(format!("lines of pod {} were removed during the search", self.pod.name()))?;
+                search.notify(format!(
+                    "lines of pod {} were removed during the search",
+                    self.pod.name()
+                ))?;
                 continue;
             };
             if first_time(&mut reader)? < search.query.until.unwrap_or(Timestamp::MAX) {
@@ -285,14 +341,20 @@ impl Cursor {
         let mut path = listed.path.clone();
         // A file is renamed at most twice.
         for _ in 0..3 {
-            if let Some(file) = if_exists(File::options().read(true).custom_flags(flags).open(&path))?
+            if let Some(file) =
+                if_exists(File::options().read(true).custom_flags(flags).open(&path))?
                 && file.metadata()?.ino() == listed.inode
             {
-                return Ok(Some(BufReader::with_capacity(CHUNK_BYTES, file.take(listed.bytes))));
+                return Ok(Some(BufReader::with_capacity(
+                    CHUNK_BYTES,
+                    file.take(listed.bytes),
+                )));
             }
 
             let files = logs.files(&self.pod, &self.dir)?;
-            let Some(moved) = files.into_iter().find(|it| it.inode == listed.inode && it.run == listed.run)
+            let Some(moved) = files
+                .into_iter()
+                .find(|it| it.inode == listed.inode && it.run == listed.run)
             else {
                 break;
             };
@@ -315,8 +377,10 @@ mod tests {
 
     fn node() -> (tempfile::TempDir, PodLogs) {
         let dir = tempfile::tempdir().unwrap();
-        let config =
-            KubeletConfig { netns: Some("ns".into()), ..KubeletConfig::new("n", dir.path(), vec![]) };
+        let config = KubeletConfig {
+            netns: Some("ns".into()),
+            ..KubeletConfig::new("n", dir.path(), vec![])
+        };
         (dir, PodLogs::new(&config))
     }
 
@@ -330,28 +394,35 @@ mod tests {
         let dir = logs.pod_dir(&pod).join("c");
         fs::create_dir_all(&dir).unwrap();
         for (file, entries) in files {
-            let entries: Vec<_> =
-                entries.iter().map(|it| format!("2020-01-01T00:00:0{}Z{}\n", &it[..1], &it[1..])).collect();
+            let entries: Vec<_> = entries
+                .iter()
+                .map(|it| format!("2020-01-01T00:00:0{}Z{}\n", &it[..1], &it[1..]))
+                .collect();
             fs::write(dir.join(file), entries.concat()).unwrap();
         }
         pod
     }
 
     fn request(query: Query) -> NodeSearch {
-        NodeSearch { query, namespace: "shop".into(), pod: ALL_PODS.into(), ..NodeSearch::default() }
+        NodeSearch {
+            query,
+            namespace: "shop".into(),
+            pod: ALL_PODS.into(),
+            ..NodeSearch::default()
+        }
     }
 
     fn find(logs: &PodLogs, request: &NodeSearch) -> String {
         let (sender, mut receiver) = mpsc::channel(8);
         run(logs, request, Vec::new(), &sender).unwrap();
         let answer = receiver.try_recv().unwrap();
-        let texts = serde_json::Deserializer::from_slice(&answer).into_iter::<Record>().map(|record| {
-            match record.unwrap() {
+        let texts = serde_json::Deserializer::from_slice(&answer)
+            .into_iter::<Record>()
+            .map(|record| match record.unwrap() {
                 Record::Line(line) => line.text,
                 Record::End => ".".to_owned(),
                 _ => "notice".to_owned(),
-            }
-        });
+            });
         texts.collect::<Vec<_>>().join(" ")
     }
 
@@ -362,30 +433,84 @@ mod tests {
             &logs,
             "a",
             &[
-                ("2.log.20200101-000003", &["1 stdout F one", "3 stdout P fo", "3 stderr F three"]),
+                (
+                    "2.log.20200101-000003",
+                    &["1 stdout F one", "3 stdout P fo", "3 stderr F three"],
+                ),
                 ("2.log", &["4 stdout F ur", "5 stdout P five"]),
                 ("10.log", &["7 stdout F seven"]),
             ],
         );
-        pod(&logs, "b", &[("0.log", &["2 stdout F two", "6 stdout P six"])]);
+        pod(
+            &logs,
+            "b",
+            &[("0.log", &["2 stdout F two", "6 stdout P six"])],
+        );
         logs.remove_pod("a").unwrap();
 
         let check = |query, expected| assert_eq!(find(&logs, &request(query)), expected);
         let at = |second| format!("2020-01-01T00:00:0{second}Z").parse().ok();
         check(Query::default(), "one two three four five six seven .");
-        check(Query { pattern: "^f".into(), ..Query::default() }, "four five .");
-        check(Query { selector: "app=b".into(), ..Query::default() }, "two six .");
-        check(Query { since: at(4), until: at(6), ..Query::default() }, "four five .");
-        check(Query { tail: Some(2), ..Query::default() }, "two five six seven .");
-        assert_eq!(find(&logs, &NodeSearch { pod: "b".into(), ..request(Query::default()) }), "two six .");
+        check(
+            Query {
+                pattern: "^f".into(),
+                ..Query::default()
+            },
+            "four five .",
+        );
+        check(
+            Query {
+                selector: "app=b".into(),
+                ..Query::default()
+            },
+            "two six .",
+        );
+        check(
+            Query {
+                since: at(4),
+                until: at(6),
+                ..Query::default()
+            },
+            "four five .",
+        );
+        check(
+            Query {
+                tail: Some(2),
+                ..Query::default()
+            },
+            "two five six seven .",
+        );
         assert_eq!(
-            find(&logs, &NodeSearch { namespace_created: Timestamp::MAX, ..request(Query::default()) }),
+            find(
+                &logs,
+                &NodeSearch {
+                    pod: "b".into(),
+                    ..request(Query::default())
+                }
+            ),
+            "two six ."
+        );
+        assert_eq!(
+            find(
+                &logs,
+                &NodeSearch {
+                    namespace_created: Timestamp::MAX,
+                    ..request(Query::default())
+                }
+            ),
             "."
         );
 
         let [namespace, name, uid, container] = ["shop", "a", "a", "c"].map(str::to_owned);
         assert_eq!(
-            logs.last_lines(&ContainerRun { namespace, pod: name, uid, container, restarts: 3 }).unwrap(),
+            logs.last_lines(&ContainerRun {
+                namespace,
+                pod: name,
+                uid,
+                container,
+                restarts: 3
+            })
+            .unwrap(),
             ["seven"]
         );
 
@@ -400,8 +525,13 @@ mod tests {
         let request = request(Query::default());
         let (sender, _receiver) = mpsc::channel(8);
         let regex = request.query.regex().unwrap();
-        let mut search =
-            Search { logs: &logs, query: &request.query, regex, sender: &sender, out: Vec::new() };
+        let mut search = Search {
+            logs: &logs,
+            query: &request.query,
+            regex,
+            sender: &sender,
+            out: Vec::new(),
+        };
         let mut cursor = search.select(&request, Vec::new()).unwrap().remove(0);
 
         let path = logs.path(&pod, "c", 0);
@@ -416,8 +546,18 @@ mod tests {
     #[test]
     fn build_with_secrets_needs_the_permission() {
         let (_dir, logs) = node();
-        logs.append(&pod(&logs, "a", &[]), "build.secret", 0, "token").unwrap();
+        logs.append(&pod(&logs, "a", &[]), "build.secret", 0, "token")
+            .unwrap();
         assert_eq!(find(&logs, &request(Query::default())), "notice .");
-        assert_eq!(find(&logs, &NodeSearch { with_secrets: true, ..request(Query::default()) }), "token .");
+        assert_eq!(
+            find(
+                &logs,
+                &NodeSearch {
+                    with_secrets: true,
+                    ..request(Query::default())
+                }
+            ),
+            "token ."
+        );
     }
 }

@@ -12,10 +12,25 @@ use metrics::{Labels, Snapshot};
 pub(crate) fn kubelet(node: &str, pods: usize, containers: usize) -> String {
     let mut snapshot = Snapshot::default();
     let name = [(Labels::new([("node", node)]), 1.0)];
-    snapshot.add("kubelet_node_name", "The node's name. The count is always 1.", name);
-    snapshot.add_value("kubelet_running_pods", "Number of pods that have not terminated", pods as f64);
-    let running = [(Labels::new([("container_state", "running")]), containers as f64)];
-    snapshot.add("kubelet_running_containers", "Number of containers currently running", running);
+    snapshot.add(
+        "kubelet_node_name",
+        "The node's name. The count is always 1.",
+        name,
+    );
+    snapshot.add_value(
+        "kubelet_running_pods",
+        "Number of pods that have not terminated",
+        pods as f64,
+    );
+    let running = [(
+        Labels::new([("container_state", "running")]),
+        containers as f64,
+    )];
+    snapshot.add(
+        "kubelet_running_containers",
+        "Number of containers currently running",
+        running,
+    );
     snapshot.text()
 }
 
@@ -23,6 +38,10 @@ pub(crate) fn kubelet(node: &str, pods: usize, containers: usize) -> String {
 pub(crate) fn health() -> String {
     let mut snapshot = Snapshot::default();
     let ping = Labels::new([("name", "ping"), ("type", "healthz")]);
-    snapshot.add("kubernetes_healthcheck", "Result of a health check", [(ping, 1.0)]);
+    snapshot.add(
+        "kubernetes_healthcheck",
+        "Result of a health check",
+        [(ping, 1.0)],
+    );
     snapshot.text()
 }

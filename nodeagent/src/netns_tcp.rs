@@ -29,7 +29,9 @@ pub(crate) async fn connect(
 
 /// Listens on `address` in the network namespace at `netns`, or in the agent's.
 pub(crate) async fn listen(netns: Option<&Path>, address: SocketAddr) -> io::Result<TcpListener> {
-    let Some(path) = netns else { return TcpListener::bind(address).await };
+    let Some(path) = netns else {
+        return TcpListener::bind(address).await;
+    };
     let listener = run_in(path, move || std::net::TcpListener::bind(address)).await?;
     listener.set_nonblocking(true)?;
     TcpListener::from_std(listener)
@@ -44,8 +46,9 @@ pub(crate) fn read_sockets() -> io::Result<Vec<ListeningSocket>> {
             file => file?,
         };
         let mut result = Ok(());
-        let mut lines =
-            BufReader::new(file).lines().map_while(|line| line.map_err(|it| result = Err(it)).ok());
+        let mut lines = BufReader::new(file)
+            .lines()
+            .map_while(|line| line.map_err(|it| result = Err(it)).ok());
         found.extend(sockets::listening(table, &mut lines).map_err(io::Error::other)?);
         result?;
     }
@@ -60,10 +63,15 @@ pub(crate) async fn run_in<T: Send + 'static>(
     let namespace = File::open(netns)?;
     let (sender, receiver) = tokio::sync::oneshot::channel();
     // Use a new thread, because a thread of the pool must not change its network namespace.
-    std::thread::Builder::new().name("node-dial".into()).stack_size(128 * 1024).spawn(move || {
-        let entered = nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET);
-        // Fails if the caller has stopped waiting.
-        let _ = sender.send(entered.map_err(io::Error::from).and_then(|()| work()));
-    })?;
-    receiver.await.map_err(|_| io::Error::other("the thread in the network namespace panicked"))?
+    std::thread::Builder::new()
+        .name("node-dial".into())
+        .stack_size(128 * 1024)
+        .spawn(move || {
+            let entered = nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET);
+            // Fails if the caller has stopped waiting.
+            let _ = sender.send(entered.map_err(io::Error::from).and_then(|()| work()));
+        })?;
+    receiver
+        .await
+        .map_err(|_| io::Error::other("the thread in the network namespace panicked"))?
 }

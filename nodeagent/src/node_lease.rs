@@ -36,7 +36,8 @@ pub(crate) async fn maintain(node: Arc<KubeletContext>, uid: Option<String>) {
         let current = acks.borrow_and_update().clone();
         if schedule.observe(&current) {
             // A request to the lost server would use up most of the grace period.
-            node.client.prefer_servers(|address| current.contains(address));
+            node.client
+                .prefer_servers(|address| current.contains(address));
         }
         let delay = schedule.delay(monotonic_now());
         if !delay.is_zero() {
@@ -44,7 +45,14 @@ pub(crate) async fn maintain(node: Arc<KubeletContext>, uid: Option<String>) {
             let _ = tokio::time::timeout(delay, acks.changed()).await;
             continue;
         }
-        let is_renewed = renew(&node.client, name, uid.as_deref(), schedule.reach(), RENEW_TIMEOUT).await;
+        let is_renewed = renew(
+            &node.client,
+            name,
+            uid.as_deref(),
+            schedule.reach(),
+            RENEW_TIMEOUT,
+        )
+        .await;
         schedule.complete(is_renewed, monotonic_now());
     }
 }
@@ -53,7 +61,11 @@ pub(crate) async fn maintain(node: Arc<KubeletContext>, uid: Option<String>) {
 pub(crate) async fn renew_before_exit(node: &KubeletContext) {
     let reach = node.acks.borrow().reach();
     if reach != HeartbeatReach::NoServer && node.watchdog.is_healthy() {
-        let patch = patch(&node.client, &node.config.node_name, HeartbeatReach::NoServer);
+        let patch = patch(
+            &node.client,
+            &node.config.node_name,
+            HeartbeatReach::NoServer,
+        );
         // After a failure, the node has only the grace period of heartbeats.
         let _ = tokio::time::timeout(EXIT_TIMEOUT, patch).await;
     }
@@ -80,13 +92,17 @@ pub(crate) async fn renew(
     let result = tokio::time::timeout(timeout, renewal).await;
     let result = result.unwrap_or_else(|elapsed| Err(ClientError::transport(elapsed)));
     result
-        .inspect_err(|error| tracing::debug!(node = name, %error, "cannot renew the Lease, will retry"))
+        .inspect_err(
+            |error| tracing::debug!(node = name, %error, "cannot renew the Lease, will retry"),
+        )
         .is_ok()
 }
 
 async fn patch(client: &Client, name: &str, reach: HeartbeatReach) -> Result<Lease, ClientError> {
     let patch = Patch::new(PatchType::Merge, lease_patch(name, reach, Timestamp::now()));
-    client.patch::<Lease>(Some(LEASE_NAMESPACE), name, &patch).await
+    client
+        .patch::<Lease>(Some(LEASE_NAMESPACE), name, &patch)
+        .await
 }
 
 #[cfg(test)]
@@ -105,6 +121,15 @@ mod tests {
             std::future::pending::<Result<http::Response<Full<Bytes>>, Infallible>>()
         });
         let client = Client::in_process(service, |_| {});
-        assert!(!renew(&client, "one", None, HeartbeatReach::NoServer, Duration::from_millis(20)).await);
+        assert!(
+            !renew(
+                &client,
+                "one",
+                None,
+                HeartbeatReach::NoServer,
+                Duration::from_millis(20)
+            )
+            .await
+        );
     }
 }

@@ -24,7 +24,9 @@ pub fn measure_usage(
             // The task that collects the statistics of containers logs errors.
             let sample = tokio::time::timeout(SAMPLE_INTERVAL, runtime.node_stats()).await;
             let sample = sample.ok().and_then(Result::ok);
-            usage.send_replace(sample.and_then(|sample| window.add_sample(started_at.elapsed(), sample)));
+            usage.send_replace(
+                sample.and_then(|sample| window.add_sample(started_at.elapsed(), sample)),
+            );
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     })

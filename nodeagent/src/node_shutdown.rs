@@ -29,9 +29,12 @@ impl PodManager {
 
         let orphans = self.stop_orphans(periods.total.saturating_sub(periods.critical));
         let pods = async {
-            for (grace, group) in shutdown_groups(workers.clone(), |it| shutdown_priority(&it.pod()), periods)
+            for (grace, group) in
+                shutdown_groups(workers.clone(), |it| shutdown_priority(&it.pod()), periods)
             {
-                group.iter().for_each(|it| it.send(PodEvent::NodeStopping { reason, grace }));
+                group
+                    .iter()
+                    .for_each(|it| it.send(PodEvent::NodeStopping { reason, grace }));
                 let stopped = || group.iter().all(|it| is_done(&it.state_machine()));
                 if !wait_until(stopped, grace + KILL_TIMEOUT).await {
                     tracing::warn!("some pods did not stop within their grace period");
@@ -42,35 +45,54 @@ impl PodManager {
         let status = async {
             if reason == NodeStopReason::HostShutdown {
                 // Nothing can be done if no API server is reachable.
-                let _ = tokio::time::timeout(REPORT_TIMEOUT, node_status::report_now(&self.node)).await;
+                let _ =
+                    tokio::time::timeout(REPORT_TIMEOUT, node_status::report_now(&self.node)).await;
             }
         };
         tokio::join!(pods, orphans, status);
 
         // Give the workers time to report the last status.
-        if !wait_until(|| workers.iter().all(|it| it.state_machine().is_reported()), REPORT_TIMEOUT).await {
+        if !wait_until(
+            || workers.iter().all(|it| it.state_machine().is_reported()),
+            REPORT_TIMEOUT,
+        )
+        .await
+        {
             tracing::warn!("the API server does not know the last status of some pods");
         }
     }
 
     /// Stops the containers of pods that the agent does not know, because it has not reached an API server yet.
     async fn stop_orphans(&self, grace: Duration) {
-        let listed = tokio::time::timeout(grace, until_listed(|| self.node.runtime.list_containers())).await;
+        let listed =
+            tokio::time::timeout(grace, until_listed(|| self.node.runtime.list_containers())).await;
         let Ok(containers) = listed else {
-            tracing::warn!("cannot stop the containers of unknown pods: the runtime does not list them");
+            tracing::warn!(
+                "cannot stop the containers of unknown pods: the runtime does not list them"
+            );
             return;
         };
 
         let is_orphan = |labels: &std::collections::BTreeMap<String, String>| {
-            labels.get(pod::LABEL_POD_UID).is_some_and(|uid| !self.workers().contains_key(uid))
+            labels
+                .get(pod::LABEL_POD_UID)
+                .is_some_and(|uid| !self.workers().contains_key(uid))
         };
         let orphans: Vec<_> = containers
             .iter()
-            .filter(|it| matches!(it.state, ContainerState::Running { .. }) && is_orphan(&it.labels))
+            .filter(|it| {
+                matches!(it.state, ContainerState::Running { .. }) && is_orphan(&it.labels)
+            })
             .collect();
 
-        let stops = orphans.iter().map(|it| self.node.runtime.stop_container(&it.id, grace));
-        for error in futures::future::join_all(stops).await.into_iter().filter_map(Result::err) {
+        let stops = orphans
+            .iter()
+            .map(|it| self.node.runtime.stop_container(&it.id, grace));
+        for error in futures::future::join_all(stops)
+            .await
+            .into_iter()
+            .filter_map(Result::err)
+        {
             tracing::warn!(%error, "cannot stop a container");
         }
     }

@@ -48,7 +48,14 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     let mut devices = node.devices.subscribe();
     let mut health = node.health().await;
     let mut known_images = until_listed(|| node.runtime.list_images()).await;
-    let mut registered = register(&node.client, &node.machine, &node.config, &health, &known_images).await;
+    let mut registered = register(
+        &node.client,
+        &node.machine,
+        &node.config,
+        &health,
+        &known_images,
+    )
+    .await;
     // `register` does not send a status for an existing node that is not ready yet.
     let mut sent_at = health.not_ready.is_none().then(tokio::time::Instant::now);
     let _lease = AbortOnDropHandle::new(tokio::spawn(node_lease::maintain(
@@ -77,7 +84,9 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
         if checks.is_multiple_of(CHECKS_PER_IMAGE_LIST) {
             match node.runtime.list_images().await {
                 Ok(images) => known_images = images,
-                Err(error) => tracing::warn!(%error, "cannot list the images, reporting the previous ones"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot list the images, reporting the previous ones")
+                }
             }
         }
         health = node.health().await;
@@ -95,7 +104,10 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
                 status.addresses = None;
             }
         }
-        let changed = registered.status.as_ref().is_none_or(|old| node_status::status_changed(old, &status));
+        let changed = registered
+            .status
+            .as_ref()
+            .is_none_or(|old| node_status::status_changed(old, &status));
         if (changed || sent_at.is_none_or(|at| at.elapsed() >= STATUS_UPDATE_INTERVAL))
             && let Some(now) = send_status(&node.client, &node.config.node_name, &status).await
         {
@@ -117,7 +129,9 @@ async fn node_after_reconnect(
     acks: &mut watch::Receiver<Acks>,
 ) -> Option<Arc<core::Node>> {
     for is_heard in [false, true] {
-        acks.wait_for(|acks| (acks.reach() != HeartbeatReach::NoServer) == is_heard).await.ok()?;
+        acks.wait_for(|acks| (acks.reach() != HeartbeatReach::NoServer) == is_heard)
+            .await
+            .ok()?;
     }
     // Error ignored: the watch delivers the Node later.
     stored_node(node).await.ok().map(Arc::new)
@@ -125,7 +139,11 @@ async fn node_after_reconnect(
 
 /// Reads the Node from a server instead of the cache.
 pub(crate) async fn stored_node(node: &KubeletContext) -> Result<core::Node, client::ClientError> {
-    with_timeout(REQUEST_TIMEOUT, node.client.get(None, &node.config.node_name)).await
+    with_timeout(
+        REQUEST_TIMEOUT,
+        node.client.get(None, &node.config.node_name),
+    )
+    .await
 }
 
 /// Updates the extended resources in `capacity` and `allocatable`.
@@ -133,7 +151,9 @@ async fn sync_extended_resources(node: &KubeletContext) {
     let name = &node.config.node_name;
     let Some(known) = node.own_node() else { return };
     let patch = |status| node_status::extended_resources_patch(status, &node.devices.counts());
-    let Some(status) = known.status.as_ref().and_then(patch) else { return };
+    let Some(status) = known.status.as_ref().and_then(patch) else {
+        return;
+    };
     // With the resource version, a stale cache causes a conflict instead of restoring a removed resource.
     let metadata = json!({"resourceVersion": known.metadata.resource_version});
     let body = json!({"metadata": metadata, "status": status});
@@ -204,7 +224,8 @@ async fn wait_for_status_mismatch(
 }
 
 fn ready_status(node: &core::Node) -> Option<&str> {
-    node.condition("Ready").map(|condition| condition.status.as_str())
+    node.condition("Ready")
+        .map(|condition| condition.status.as_str())
 }
 
 /// Creates the Node or updates the existing one. Retries until the API server accepts it.
@@ -237,7 +258,11 @@ async fn try_register(
     images: &[Image],
 ) -> Result<core::Node, client::ClientError> {
     let standard_labels = &node_status::labels(&config.node_name, &machine.info.architecture);
-    let registration = Registration { standard_labels, labels: &config.labels, taints: &config.taints };
+    let registration = Registration {
+        standard_labels,
+        labels: &config.labels,
+        taints: &config.taints,
+    };
     let wanted = core::Node {
         metadata: ObjectMeta {
             name: Some(config.node_name.clone()),
@@ -249,20 +274,32 @@ async fn try_register(
             taints: (!config.taints.is_empty()).then(|| config.taints.clone()),
             ..NodeSpec::default()
         }),
-        status: Some(node_status::status(machine, health, images, None, Timestamp::now())),
+        status: Some(node_status::status(
+            machine,
+            health,
+            images,
+            None,
+            Timestamp::now(),
+        )),
     };
     let mut node = match client.create(&wanted).await {
         Ok(node) => node,
         Err(error) if error.is_already_exists() => {
             let existing = client.get::<core::Node>(None, &config.node_name).await?;
-            let NodeUpdate { labels, annotations, warnings } = registration.update(&existing);
+            let NodeUpdate {
+                labels,
+                annotations,
+                warnings,
+            } = registration.update(&existing);
             for warning in warnings {
                 tracing::warn!("{warning}");
             }
             if !labels.is_empty() || !annotations.is_empty() {
                 let metadata = json!({"metadata": {"labels": labels, "annotations": annotations}});
                 let patch = Patch::new(PatchType::Strategic, metadata);
-                client.patch::<core::Node>(None, &config.node_name, &patch).await?;
+                client
+                    .patch::<core::Node>(None, &config.node_name, &patch)
+                    .await?;
             }
             if health.not_ready.is_some() {
                 // A restarted agent is not ready for a moment. Do not report that, because its running pods would lose
@@ -273,7 +310,13 @@ async fn try_register(
         }
         Err(error) => return Err(error),
     };
-    let status = node_status::status(machine, health, images, node.status.as_ref(), Timestamp::now());
+    let status = node_status::status(
+        machine,
+        health,
+        images,
+        node.status.as_ref(),
+        Timestamp::now(),
+    );
     if let Some(sent) = send_status(client, &config.node_name, &status).await {
         node.status = Some(sent);
     }
@@ -289,9 +332,13 @@ pub(crate) async fn send_status(
     let mut body = json::to_value(status).ok()?;
     if let Some(list) = body.get_mut("addresses").and_then(Value::as_array_mut) {
         let items = std::mem::take(list);
-        *list = strategic_list(items, true).as_array_mut().map(std::mem::take).unwrap_or_default();
+        *list = strategic_list(items, true)
+            .as_array_mut()
+            .map(std::mem::take)
+            .unwrap_or_default();
     }
-    let patch = Patch::new(PatchType::Strategic, json!({ "status": body })).with_subresource("status");
+    let patch =
+        Patch::new(PatchType::Strategic, json!({ "status": body })).with_subresource("status");
     match client.patch::<core::Node>(None, name, &patch).await {
         Ok(node) => node.status.or_else(|| Some(status.clone())),
         Err(error) => {
@@ -305,5 +352,7 @@ async fn with_timeout<T>(
     timeout: Duration,
     request: impl Future<Output = Result<T, client::ClientError>>,
 ) -> Result<T, client::ClientError> {
-    tokio::time::timeout(timeout, request).await.map_err(client::ClientError::transport)?
+    tokio::time::timeout(timeout, request)
+        .await
+        .map_err(client::ClientError::transport)?
 }

@@ -48,7 +48,11 @@ impl ReferencedObjects {
 
 impl<K: TypedObject> ObjectCache<K> {
     fn new(client: &Client, saved: &Arc<SavedObjects>) -> Self {
-        Self { client: client.clone(), saved: saved.clone(), entries: Mutex::default() }
+        Self {
+            client: client.clone(),
+            saved: saved.clone(),
+            entries: Mutex::default(),
+        }
     }
 
     /// Returns an object for a pod, or `None` if it does not exist. A cached object must have been fetched at or after
@@ -60,7 +64,13 @@ impl<K: TypedObject> ObjectCache<K> {
         name: &str,
         since: Option<Instant>,
     ) -> Result<Option<Arc<K>>, client::ClientError> {
-        self.saved.fetch_optional(pod, (Some(namespace), name), self.fetch(namespace, name, since)).await
+        self.saved
+            .fetch_optional(
+                pod,
+                (Some(namespace), name),
+                self.fetch(namespace, name, since),
+            )
+            .await
     }
 
     async fn fetch(
@@ -96,7 +106,8 @@ impl<K: TypedObject> ObjectCache<K> {
 
 /// Whether an object requested at `requested_at` is within the TTL and not older than `since`.
 fn is_fresh(requested_at: Instant, since: Option<Instant>, now: Instant) -> bool {
-    now.saturating_duration_since(requested_at) < CACHE_TTL && since.is_none_or(|since| requested_at >= since)
+    now.saturating_duration_since(requested_at) < CACHE_TTL
+        && since.is_none_or(|since| requested_at >= since)
 }
 
 #[cfg(test)]
@@ -111,6 +122,10 @@ mod tests {
         assert!(!is_fresh(before, Some(pod_created), now));
         assert!(is_fresh(before, None, now));
         assert!(is_fresh(pod_created, Some(pod_created), now));
-        assert!(!is_fresh(pod_created, Some(pod_created), pod_created + CACHE_TTL));
+        assert!(!is_fresh(
+            pod_created,
+            Some(pod_created),
+            pod_created + CACHE_TTL
+        ));
     }
 }

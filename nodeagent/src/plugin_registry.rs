@@ -43,7 +43,11 @@ pub(crate) trait PluginHandler: Sync {
     fn plugin_type(&self) -> &'static str;
 
     /// Adds or replaces the plugin of a registration socket.
-    fn register<'a>(&'a self, socket: &'a Path, plugin: PluginInfo) -> BoxFuture<'a, Result<(), Cause>>;
+    fn register<'a>(
+        &'a self,
+        socket: &'a Path,
+        plugin: PluginInfo,
+    ) -> BoxFuture<'a, Result<(), Cause>>;
 
     /// Removes the plugin of a registration socket, if it has one.
     fn deregister(&self, socket: &Path);
@@ -67,18 +71,24 @@ enum RegisterError {
 
 /// Follows the plugins of a node, once a pod has used its `/var/lib/kubelet`. `registering` tracks the first attempt for
 /// each socket, and is closed when the directory has been read.
-pub(crate) async fn follow(dir: &KubeletDir, handlers: &[&dyn PluginHandler], registering: &TaskTracker) {
+pub(crate) async fn follow(
+    dir: &KubeletDir,
+    handlers: &[&dyn PluginHandler],
+    registering: &TaskTracker,
+) {
     dir.prepared().await;
     let dir = dir.path().join(PLUGINS_REGISTRY);
-    let watcher =
-        watch(&dir).inspect_err(|error| tracing::warn!(?dir, %error, "cannot watch for plugins")).ok();
+    let watcher = watch(&dir)
+        .inspect_err(|error| tracing::warn!(?dir, %error, "cannot watch for plugins"))
+        .ok();
     let mut known = BTreeMap::<Socket, AbortHandle>::new();
     let mut registrations = FuturesUnordered::new();
     // The API may have drivers that were removed while the agent did not run.
     let mut is_outdated = sockets(&dir).is_empty();
     loop {
         let found = sockets(&dir);
-        for ((path, ..), registration) in known.extract_if(.., |socket, _| !found.contains(socket)) {
+        for ((path, ..), registration) in known.extract_if(.., |socket, _| !found.contains(socket))
+        {
             registration.abort();
             for handler in handlers {
                 handler.deregister(&path);
@@ -87,8 +97,11 @@ pub(crate) async fn follow(dir: &KubeletDir, handlers: &[&dyn PluginHandler], re
         }
         for socket in found {
             known.entry(socket).or_insert_with_key(|(path, ..)| {
-                let (registration, handle) =
-                    abortable(register_until_done(handlers, path.clone(), registering.token()));
+                let (registration, handle) = abortable(register_until_done(
+                    handlers,
+                    path.clone(),
+                    registering.token(),
+                ));
                 registrations.push(registration);
                 handle
             });
@@ -148,10 +161,17 @@ async fn register_until_done(
 }
 
 async fn register(handlers: &[&dyn PluginHandler], socket: &Path) -> Result<(), RegisterError> {
-    let method = |channel, request| async { RegistrationClient::new(channel).get_info(request).await };
+    let method =
+        |channel, request| async { RegistrationClient::new(channel).get_info(request).await };
     let info = unix_grpc::call(socket, InfoRequest {}, CALL_TIMEOUT, method).await?;
-    let outcome = match handlers.iter().find(|handler| handler.plugin_type() == info.r#type) {
-        Some(handler) => handler.register(socket, info).await.map_err(RegisterError::Refused),
+    let outcome = match handlers
+        .iter()
+        .find(|handler| handler.plugin_type() == info.r#type)
+    {
+        Some(handler) => handler
+            .register(socket, info)
+            .await
+            .map_err(RegisterError::Refused),
         None => Err(RegisterError::UnsupportedType(info.r#type)),
     };
     if outcome.is_err() {
@@ -159,10 +179,19 @@ async fn register(handlers: &[&dyn PluginHandler], socket: &Path) -> Result<(), 
             handler.deregister(socket);
         }
     }
-    let error = outcome.as_ref().err().map(ToString::to_string).unwrap_or_default();
-    let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error };
+    let error = outcome
+        .as_ref()
+        .err()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let status = RegistrationStatus {
+        plugin_registered: outcome.is_ok(),
+        error,
+    };
     let method = |channel, request| async {
-        RegistrationClient::new(channel).notify_registration_status(request).await
+        RegistrationClient::new(channel)
+            .notify_registration_status(request)
+            .await
     };
     let notified = unix_grpc::call(socket, status, CALL_TIMEOUT, method).await;
     outcome.and(notified.map(drop).map_err(RegisterError::Registrar))
@@ -172,7 +201,10 @@ fn sockets(dir: &Path) -> Vec<Socket> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let visible = entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
     let sockets = visible.filter_map(|entry| {
-        let file = entry.metadata().ok().filter(|file| file.file_type().is_socket())?;
+        let file = entry
+            .metadata()
+            .ok()
+            .filter(|file| file.file_type().is_socket())?;
         Some((entry.path(), file.ino(), file.mtime(), file.mtime_nsec()))
     });
     sockets.collect()
@@ -180,14 +212,20 @@ fn sockets(dir: &Path) -> Vec<Socket> {
 
 fn watch(dir: &Path) -> io::Result<AsyncFd<OwnedFd>> {
     let watcher = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-    inotify::add_watch(&watcher, dir, WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE)?;
+    inotify::add_watch(
+        &watcher,
+        dir,
+        WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE,
+    )?;
     // SAFETY: an `OwnedFd` keeps its descriptor open, and always names the same one.
     Ok(unsafe { AsyncFd::register(watcher) }?)
 }
 
 /// Waits until the watched directory may have changed.
 async fn changed(watcher: &AsyncFd<OwnedFd>) {
-    let Ok(mut ready) = watcher.readable().await else { return tokio::time::sleep(POLL_INTERVAL).await };
+    let Ok(mut ready) = watcher.readable().await else {
+        return tokio::time::sleep(POLL_INTERVAL).await;
+    };
     let mut buffer = [MaybeUninit::uninit(); 4096];
     let mut events = inotify::Reader::new(watcher.get_ref(), &mut buffer);
     while events.next().is_ok() {}

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api_typed::object::Object as _;
-use cri::ContainerId;
 use atomic_file::ignore_not_found;
+use cri::ContainerId;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 
@@ -38,8 +38,9 @@ pub(crate) struct PodLogs {
 /// If a file cannot be removed.
 pub fn remove_pod_logs(state_dir: &Path) -> io::Result<()> {
     let logs = PodLogs::new(&KubeletConfig::new("", state_dir, Vec::new()));
-    entries(&state_dir.join("pods"))
-        .try_for_each(|dir| logs.remove_pod(&dir.file_name().unwrap_or_default().to_string_lossy()))?;
+    entries(&state_dir.join("pods")).try_for_each(|dir| {
+        logs.remove_pod(&dir.file_name().unwrap_or_default().to_string_lossy())
+    })?;
     ignore_not_found(fs::remove_dir_all(logs.root.join(ARCHIVE_DIR)))
 }
 
@@ -47,7 +48,11 @@ impl PodLogs {
     pub(crate) fn new(config: &KubeletConfig) -> Self {
         let root = config.host_path(Path::new(VAR_LOG));
         let archive = root.join(ARCHIVE_DIR).join(&config.node_name);
-        Self { root, archive, renames: Arc::default() }
+        Self {
+            root,
+            archive,
+            renames: Arc::default(),
+        }
     }
 
     /// Returns the directories that must exist before a pod starts.
@@ -57,19 +62,35 @@ impl PodLogs {
 
     /// Returns the log file of a container. `attempt` is the container's restart count.
     pub(crate) fn path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
-        self.pod_dir(pod).join(container).join(format!("{attempt}{SUFFIX}"))
+        self.pod_dir(pod)
+            .join(container)
+            .join(format!("{attempt}{SUFFIX}"))
     }
 
     /// Returns the directory of a pod in `/var/log/pods`.
     pub(crate) fn pod_dir(&self, pod: &Pod) -> PathBuf {
         let uid = format!("_{}", pod.uid());
-        self.root.join("pods").join(shortened(&format!("{}_{}", pod.namespace(), pod.name()), &uid))
+        self.root.join("pods").join(shortened(
+            &format!("{}_{}", pod.namespace(), pod.name()),
+            &uid,
+        ))
     }
 
     /// Creates the link `POD_NAMESPACE_CONTAINER-ID.log` to the log of a container.
-    pub(crate) fn link(&self, pod: &Pod, container: &str, attempt: u32, id: &ContainerId) -> io::Result<()> {
+    pub(crate) fn link(
+        &self,
+        pod: &Pod,
+        container: &str,
+        attempt: u32,
+        id: &ContainerId,
+    ) -> io::Result<()> {
         // Fluent Bit and Fluentd only accept ids with 64 digits.
-        let name = format!("{}_{}_{container}-{:0<64}", pod.name(), pod.namespace(), id.0);
+        let name = format!(
+            "{}_{}_{container}-{:0<64}",
+            pod.name(),
+            pod.namespace(),
+            id.0
+        );
         let link = self.root.join("containers").join(shortened(&name, SUFFIX));
         // A shortened name may be that of the previous instance.
         ignore_not_found(fs::remove_file(&link))?;
@@ -81,7 +102,8 @@ impl PodLogs {
         let path = self.link_target(path);
         entries(&self.root.join("containers"))
             .filter(|link| {
-                path.is_absolute() && fs::read_link(link).is_ok_and(|target| target.starts_with(&path))
+                path.is_absolute()
+                    && fs::read_link(link).is_ok_and(|target| target.starts_with(&path))
             })
             .try_for_each(|link| ignore_not_found(fs::remove_file(link)))
     }
@@ -103,17 +125,25 @@ impl PodLogs {
 
     /// Returns the path of a log for a pod that mounts the node's `/var/log`.
     fn link_target(&self, path: &Path) -> PathBuf {
-        path.strip_prefix(&self.root).map_or_else(|_| path.to_owned(), |rest| Path::new(VAR_LOG).join(rest))
+        path.strip_prefix(&self.root)
+            .map_or_else(|_| path.to_owned(), |rest| Path::new(VAR_LOG).join(rest))
     }
 }
 
 /// Appends a suffix to as much of `name` as fits into a file name. Names of Kubernetes are ASCII.
 fn shortened(name: &str, suffix: &str) -> String {
-    name.chars().take(MAX_NAME.saturating_sub(suffix.len())).chain(suffix.chars()).collect()
+    name.chars()
+        .take(MAX_NAME.saturating_sub(suffix.len()))
+        .chain(suffix.chars())
+        .collect()
 }
 
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
 }
 
 #[cfg(test)]
@@ -123,20 +153,27 @@ mod tests {
     #[test]
     fn logs_and_links_are_where_collectors_look_until_their_pod_is_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let config =
-            KubeletConfig { netns: Some("ns".into()), ..KubeletConfig::new("n", dir.path(), vec![]) };
+        let config = KubeletConfig {
+            netns: Some("ns".into()),
+            ..KubeletConfig::new("n", dir.path(), vec![])
+        };
         let logs = PodLogs::new(&config);
         let links = config.host_path(Path::new("/var/log/containers"));
         fs::create_dir_all(&links).unwrap();
         for (name, uid) in [("web", "u1"), (&"long".repeat(63), "u2")] {
-            let pod = serde_json::json!({"metadata": {"name": name, "namespace": "shop", "uid": uid}});
+            let pod =
+                serde_json::json!({"metadata": {"name": name, "namespace": "shop", "uid": uid}});
             let pod = serde_json::from_value(pod).unwrap();
             fs::create_dir_all(logs.path(&pod, "main", 3).parent().unwrap()).unwrap();
-            logs.link(&pod, "main", 3, &ContainerId("abcd".into())).unwrap();
+            logs.link(&pod, "main", 3, &ContainerId("abcd".into()))
+                .unwrap();
         }
         logs.remove_pod("u2").unwrap();
         assert_eq!(logs.dirs().map(|dir| entries(&dir).count()), [1, 1]);
         let link = links.join(format!("web_shop_main-abcd{}.log", "0".repeat(60)));
-        assert_eq!(fs::read_link(link).unwrap(), Path::new("/var/log/pods/shop_web_u1/main/3.log"));
+        assert_eq!(
+            fs::read_link(link).unwrap(),
+            Path::new("/var/log/pods/shop_web_u1/main/3.log")
+        );
     }
 }

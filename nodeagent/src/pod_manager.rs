@@ -84,7 +84,10 @@ impl PodManager {
     }
 
     fn informer(&self) -> SharedInformer<Pod> {
-        self.node.informers.get(ListScope::fields(format!("spec.nodeName={}", self.node.config.node_name)))
+        self.node.informers.get(ListScope::fields(format!(
+            "spec.nodeName={}",
+            self.node.config.node_name
+        )))
     }
 
     /// Finds a pod by uid, or by name if `uid` is empty.
@@ -220,7 +223,11 @@ impl PodManager {
     fn add(&self, new: Arc<Pod>, uid: &str, rejection: Option<admission::AdmitRejection>) {
         let is_saved = is_saved(&new);
         let machine = PodStateMachine::new(new, self.node.settings.clone(), Timestamp::now());
-        let machine = if is_saved { machine.unconfirmed() } else { machine };
+        let machine = if is_saved {
+            machine.unconfirmed()
+        } else {
+            machine
+        };
 
         let executor = Arc::new(PodActionExecutor {
             node: self.node.clone(),
@@ -242,7 +249,10 @@ impl PodManager {
         self.workers().insert(uid.to_owned(), handle.clone());
         // Check this after the insertion: `stop_all` then sees the pod, or this does.
         if let Some(reason) = self.node.stop_reason() {
-            handle.send(PodEvent::NodeStopping { reason, grace: Duration::ZERO });
+            handle.send(PodEvent::NodeStopping {
+                reason,
+                grace: Duration::ZERO,
+            });
         }
     }
 
@@ -261,7 +271,9 @@ impl PodManager {
             });
         }
 
-        let Some(mut own_node) = self.node.own_node() else { return Ok(()) };
+        let Some(mut own_node) = self.node.own_node() else {
+            return Ok(());
+        };
 
         // A rejection is final, and the scheduler may have seen a label before this agent. The kubelet reads again too.
         let affinity = component::required_node_affinity(pod::spec(new));
@@ -285,7 +297,9 @@ impl PodManager {
         let mut pods: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
 
         pods.retain(|known| {
-            let watched = informer.find(&known.key()).filter(|it| it.uid() == known.uid());
+            let watched = informer
+                .find(&known.key())
+                .filter(|it| it.uid() == known.uid());
             !pod::is_terminal(known) && !watched.is_some_and(|it| pod::is_terminal(&it))
         });
         pods
@@ -294,7 +308,11 @@ impl PodManager {
     /// Lists the runtime's sandboxes and containers and informs the workers of the pods `only`, or of all pods.
     /// Returns the uids of all pods that have sandboxes; `None` if the runtime has failed. If `synced`, a complete
     /// relist also removes pods that do not exist in the API.
-    async fn relist(&self, only: Option<BTreeSet<String>>, synced: bool) -> Option<BTreeSet<String>> {
+    async fn relist(
+        &self,
+        only: Option<BTreeSet<String>>,
+        synced: bool,
+    ) -> Option<BTreeSet<String>> {
         let began = Timestamp::now();
         let (sandboxes, containers) = match self.list().await {
             Ok(lists) => lists,
@@ -309,11 +327,18 @@ impl PodManager {
         }
 
         // Group the sandboxes and containers by pod.
-        let mut by_pod: BTreeMap<String, (Vec<SandboxStatus>, Vec<ContainerStatus>)> = BTreeMap::new();
-        let pod_uids: BTreeMap<_, _> =
-            sandboxes.iter().map(|it| (it.id.clone(), it.pod_uid.clone())).collect();
+        let mut by_pod: BTreeMap<String, (Vec<SandboxStatus>, Vec<ContainerStatus>)> =
+            BTreeMap::new();
+        let pod_uids: BTreeMap<_, _> = sandboxes
+            .iter()
+            .map(|it| (it.id.clone(), it.pod_uid.clone()))
+            .collect();
         for sandbox in sandboxes {
-            by_pod.entry(sandbox.pod_uid.clone()).or_default().0.push(sandbox);
+            by_pod
+                .entry(sandbox.pod_uid.clone())
+                .or_default()
+                .0
+                .push(sandbox);
         }
         for container in containers {
             if let Some(uid) = pod_uids.get(&container.sandbox) {
@@ -329,27 +354,49 @@ impl PodManager {
                 continue;
             }
             let (sandboxes, mut containers) = by_pod.remove(uid).unwrap_or_default();
-            if let Some(current) = sandboxes.iter().filter(|it| it.ready).max_by_key(|it| it.attempt) {
+            if let Some(current) = sandboxes
+                .iter()
+                .filter(|it| it.ready)
+                .max_by_key(|it| it.attempt)
+            {
                 let mut ips = self.node.pod_ips.lock();
                 ips.insert(uid.clone(), current.ips.clone());
             }
             for status in &mut containers {
                 self.read_termination_message(&handle.pod(), status);
             }
-            handle.send(PodEvent::Relisted(RuntimePodStatus { began, sandboxes, containers }));
+            handle.send(PodEvent::Relisted(RuntimePodStatus {
+                began,
+                sandboxes,
+                containers,
+            }));
         }
 
         // What no worker has taken belongs to orphaned pods.
         if synced && only.is_none() {
             // A pod can have volumes without a sandbox.
-            for entry in std::fs::read_dir(self.node.pods_dir()).into_iter().flatten().flatten() {
-                by_pod.entry(entry.file_name().to_string_lossy().into_owned()).or_default();
+            for entry in std::fs::read_dir(self.node.pods_dir())
+                .into_iter()
+                .flatten()
+                .flatten()
+            {
+                by_pod
+                    .entry(entry.file_name().to_string_lossy().into_owned())
+                    .or_default();
             }
-            let with_drivers = self.node.volumes.pod_uids().into_iter().chain(self.node.dra.pod_uids());
+            let with_drivers = self
+                .node
+                .volumes
+                .pod_uids()
+                .into_iter()
+                .chain(self.node.dra.pod_uids());
             for uid in with_drivers.chain(self.node.objects.saved.pod_uids()) {
                 by_pod.entry(uid).or_default();
             }
-            for (uid, (sandboxes, _)) in by_pod.into_iter().filter(|(uid, _)| !workers.contains_key(uid)) {
+            for (uid, (sandboxes, _)) in by_pod
+                .into_iter()
+                .filter(|(uid, _)| !workers.contains_key(uid))
+            {
                 self.remove_orphan(&uid, sandboxes);
             }
         }
@@ -364,18 +411,27 @@ impl PodManager {
 
     /// Sets the termination message of an exited container, from its message file or its log.
     fn read_termination_message(&self, pod: &Pod, status: &mut ContainerStatus) {
-        let ContainerState::Exited { message, exit_code, .. } = &mut status.state else { return };
-        let Some(spec) = pod::find_container(pod, &status.name).filter(|_| message.is_empty()) else {
+        let ContainerState::Exited {
+            message, exit_code, ..
+        } = &mut status.state
+        else {
+            return;
+        };
+        let Some(spec) = pod::find_container(pod, &status.name).filter(|_| message.is_empty())
+        else {
             return;
         };
 
-        let path = self.node.termination_message_path(pod, &status.name, status.attempt);
+        let path = self
+            .node
+            .termination_message_path(pod, &status.name, status.attempt);
         // Limit the read, because the container controls the file's size.
         if let Ok(content) = crate::container_file::read(&path, MAX_TERMINATION_MESSAGE_BYTES) {
             *message = String::from_utf8_lossy(&content).into_owned();
         }
 
-        let falls_back = spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
+        let falls_back =
+            spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
         if message.is_empty() && falls_back && *exit_code != 0 {
             let log = self.node.logs.path(pod, &status.name, status.attempt);
             *message = crate::container_log::read_tail(&log, 64 * 1024)
@@ -426,11 +482,16 @@ impl NodePods for PodManager {
 
     fn fits(&self, pod: &Pod) -> Result<(), ResizeError> {
         let active = self.active_pods();
-        let others = active.iter().map(Arc::as_ref).filter(|it| it.uid() != pod.uid());
+        let others = active
+            .iter()
+            .map(Arc::as_ref)
+            .filter(|it| it.uid() != pod.uid());
         admission::can_resize(pod, &node_status::allocatable(&self.node.machine), others)
     }
 
     fn relist_pod<'a>(&'a self, uid: &'a str) -> BoxFuture<'a, ()> {
-        self.relist(Some(BTreeSet::from([uid.to_owned()])), false).map(drop).boxed()
+        self.relist(Some(BTreeSet::from([uid.to_owned()])), false)
+            .map(drop)
+            .boxed()
     }
 }

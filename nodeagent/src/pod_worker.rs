@@ -78,10 +78,11 @@ impl PodHandle {
         on_removed: impl FnOnce() + Send + 'static,
     ) -> Self {
         let pod = state_machine.pod();
-        let span =
-            tracing::error_span!("pod", namespace = %pod.namespace(), pod = %pod.name(), uid = %pod.uid());
-        let handle =
-            Self { state_machine: Arc::new(Mutex::new(state_machine)), events: EventQueue::default() };
+        let span = tracing::error_span!("pod", namespace = %pod.namespace(), pod = %pod.name(), uid = %pod.uid());
+        let handle = Self {
+            state_machine: Arc::new(Mutex::new(state_machine)),
+            events: EventQueue::default(),
+        };
         let worker = handle.clone();
         let run = async move {
             worker.run(&*executor).await;
@@ -116,7 +117,11 @@ impl PodHandle {
                     next.unwrap_or_else(|_| vec![PodEvent::Tick])
                 }
             };
-            let (state, pause) = TokioPodWorker { handle: self, executor }.sync_pod(events);
+            let (state, pause) = TokioPodWorker {
+                handle: self,
+                executor,
+            }
+            .sync_pod(events);
             if state == PodWorkerState::Removed {
                 return;
             }

@@ -78,7 +78,9 @@ async fn run_probe(
         return ProbeResult::Unknown("no such container".into());
     };
     let Some(probe) = kind.of(spec) else {
-        let Some(awaited) = AwaitedPorts::of(pod) else { return ProbeResult::Success };
+        let Some(awaited) = AwaitedPorts::of(pod) else {
+            return ProbeResult::Success;
+        };
         // An error is a failure, because only failures bring the wait to an end.
         return match listening_sockets(node, pod).await {
             Ok(open) => sockets::probe_ports(&open, &awaited.ports),
@@ -115,10 +117,20 @@ async fn run_probe(
 }
 
 async fn listening_sockets(node: &KubeletContext, pod: &Pod) -> io::Result<Vec<ListeningSocket>> {
-    let sandboxes = node.runtime.list_sandboxes().await.map_err(io::Error::other)?;
-    let sandbox =
-        sandboxes.iter().find(|it| it.ready && it.pod_uid == pod.uid()).ok_or(io::ErrorKind::NotFound)?;
-    let netns = node.runtime.network_namespace(&sandbox.id).await.map_err(io::Error::other)?;
+    let sandboxes = node
+        .runtime
+        .list_sandboxes()
+        .await
+        .map_err(io::Error::other)?;
+    let sandbox = sandboxes
+        .iter()
+        .find(|it| it.ready && it.pod_uid == pod.uid())
+        .ok_or(io::ErrorKind::NotFound)?;
+    let netns = node
+        .runtime
+        .network_namespace(&sandbox.id)
+        .await
+        .map_err(io::Error::other)?;
     let netns = netns.ok_or(io::ErrorKind::Unsupported)?;
     netns_tcp::run_in(&netns, netns_tcp::read_sockets).await
 }
@@ -131,9 +143,14 @@ async fn probe_network(
     probe: &Probe,
     timeout: Duration,
 ) -> Result<ProbeResult, TargetError> {
-    let dialer = Dialer { node: &node.config, timeout };
+    let dialer = Dialer {
+        node: &node.config,
+        timeout,
+    };
     if let Some(action) = &probe.http_get {
-        return Ok(http_request(node, pod, spec, action, PROBE_USER_AGENT)?.probe(dialer).await);
+        return Ok(http_request(node, pod, spec, action, PROBE_USER_AGENT)?
+            .probe(dialer)
+            .await);
     }
     let outcome = if let Some(action) = &probe.grpc {
         let port = resolve_port(&IntOrString::Int(action.port), spec)?;
@@ -144,7 +161,11 @@ async fn probe_network(
         let action = probe.tcp_socket.as_ref().ok_or(TargetError::NoHandler)?;
         let host = target_host(node, pod, action.host.as_deref())?;
         let port = resolve_port(&action.port, spec)?;
-        dialer.connect_tcp(&host, port).await.map(drop).map_err(|error| error.to_string())
+        dialer
+            .connect_tcp(&host, port)
+            .await
+            .map(drop)
+            .map_err(|error| error.to_string())
     };
     Ok(outcome.map_or_else(ProbeResult::Failure, |()| ProbeResult::Success))
 }
@@ -158,20 +179,32 @@ pub(crate) async fn run_hook(
     hook: LifecycleHook,
     timeout: Duration,
 ) -> Result<(), HookError> {
-    let Some(spec) = pod::container(pod, container) else { return Ok(()) };
+    let Some(spec) = pod::container(pod, container) else {
+        return Ok(());
+    };
     let lifecycle = spec.lifecycle.as_ref();
     let handler = lifecycle.and_then(|it| match hook {
         LifecycleHook::PostStart => it.post_start.as_ref(),
         LifecycleHook::PreStop => it.pre_stop.as_ref(),
     });
-    let Some(handler) = handler else { return Ok(()) };
+    let Some(handler) = handler else {
+        return Ok(());
+    };
     if let Some(exec) = &handler.exec {
-        let output = node.runtime.exec_sync(id, exec.command.clone().unwrap_or_default(), timeout).await?;
-        let stderr = String::from_utf8_lossy(&output.stderr).trim_end().to_owned();
+        let output = node
+            .runtime
+            .exec_sync(id, exec.command.clone().unwrap_or_default(), timeout)
+            .await?;
+        let stderr = String::from_utf8_lossy(&output.stderr)
+            .trim_end()
+            .to_owned();
         return if output.exit_code == 0 {
             Ok(())
         } else {
-            Err(HookError::Exited { code: output.exit_code, stderr })
+            Err(HookError::Exited {
+                code: output.exit_code,
+                stderr,
+            })
         };
     }
     let work = async {
@@ -182,23 +215,37 @@ pub(crate) async fn run_hook(
         if let Some(http) = &handler.http_get {
             let request = http_request(node, pod, spec, http, HOOK_USER_AGENT)
                 .map_err(|error| HookError::Http(Arc::new(error)))?;
-            let outcome = request.call_hook(Dialer { node: &node.config, timeout }).await;
+            let outcome = request
+                .call_hook(Dialer {
+                    node: &node.config,
+                    timeout,
+                })
+                .await;
             if let Some(warning) = outcome.map_err(|error| HookError::Http(Arc::new(error)))? {
-                node.recorder.event(pod, EventType::Warning, "LifecycleHTTPFallback", warning);
+                node.recorder
+                    .event(pod, EventType::Warning, "LifecycleHTTPFallback", warning);
             }
             return Ok(());
         }
         Err(HookError::NoHandler)
     };
-    tokio::time::timeout(timeout, work).await.unwrap_or(Err(HookError::Timeout))
+    tokio::time::timeout(timeout, work)
+        .await
+        .unwrap_or(Err(HookError::Timeout))
 }
 
 fn resolve_port(port: &IntOrString, spec: &Container) -> Result<u16, TargetError> {
     let number = match port {
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => {
-            let named = spec.ports.iter().flatten().find(|it| it.name.as_deref() == Some(name));
-            let number = named.map(|it| it.container_port).or_else(|| name.parse().ok());
+            let named = spec
+                .ports
+                .iter()
+                .flatten()
+                .find(|it| it.name.as_deref() == Some(name));
+            let number = named
+                .map(|it| it.container_port)
+                .or_else(|| name.parse().ok());
             number.ok_or_else(|| TargetError::UnknownPort(name.clone()))?
         }
     };
@@ -206,7 +253,11 @@ fn resolve_port(port: &IntOrString, spec: &Container) -> Result<u16, TargetError
 }
 
 /// Returns the host to connect to: that of the action, or else the pod's IP address.
-fn target_host(node: &KubeletContext, pod: &Pod, host: Option<&str>) -> Result<String, TargetError> {
+fn target_host(
+    node: &KubeletContext,
+    pod: &Pod,
+    host: Option<&str>,
+) -> Result<String, TargetError> {
     let host = match host.filter(|host| !host.is_empty()) {
         Some(host) => Some(host.to_owned()),
         None if pod::host_network(pod) => node.config.addresses.first().map(ToString::to_string),
@@ -223,5 +274,10 @@ fn http_request(
     user_agent: &'static str,
 ) -> Result<HttpGet, TargetError> {
     let host = target_host(node, pod, action.host.as_deref())?;
-    Ok(HttpGet::new(action, &host, resolve_port(&action.port, spec)?, user_agent)?)
+    Ok(HttpGet::new(
+        action,
+        &host,
+        resolve_port(&action.port, spec)?,
+        user_agent,
+    )?)
 }

@@ -18,12 +18,12 @@ use std::sync::Arc;
 use api_typed::observation::ReplicaProgress;
 use api_typed::replication::{Problem, Reason, Record};
 use hostfs::blocking::may_block;
-use volume_store::loop_volume::replication::VolumeId;
-use volume_store::loop_volume::{self, LoopVolume};
 use metrics::{Labels, Snapshot};
 use nodeagent_core::replication::Saved;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
+use volume_store::loop_volume::replication::VolumeId;
+use volume_store::loop_volume::{self, LoopVolume};
 
 use self::reconciler::Reconciler;
 use self::volume::Volume;
@@ -39,7 +39,9 @@ pub(crate) struct Replication {
 }
 
 fn problem(error: &io::Error) -> Problem {
-    use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotConnected, UnexpectedEof};
+    use io::ErrorKind::{
+        BrokenPipe, ConnectionRefused, ConnectionReset, NotConnected, UnexpectedEof,
+    };
     let reason = match error.kind() {
         io::ErrorKind::Unsupported => Reason::Unsupported,
         io::ErrorKind::StorageFull => Reason::NoSpace,
@@ -48,13 +50,20 @@ fn problem(error: &io::Error) -> Problem {
         }
         _ => Reason::Failed,
     };
-    Problem { reason, message: error.to_string() }
+    Problem {
+        reason,
+        message: error.to_string(),
+    }
 }
 
 impl Replication {
     pub(crate) fn new(node: Arc<KubeletContext>) -> Arc<Self> {
         let on_disk = node.volumes.with_assignments(|all, _, _| all.saved());
-        Arc::new(Self { node, volumes: Mutex::default(), on_disk: Mutex::new(on_disk) })
+        Arc::new(Self {
+            node,
+            volumes: Mutex::default(),
+            on_disk: Mutex::new(on_disk),
+        })
     }
 
     /// Runs until `stop` is cancelled, and then sends a last cut of each volume.
@@ -71,23 +80,40 @@ impl Replication {
 
     /// Returns the progress of each volume that the node sends or receives. Blocks.
     pub(crate) fn progress(&self) -> BTreeMap<String, ReplicaProgress> {
-        let (states, now) = self.node.volumes.with_assignments(|all, _, now| (all.volumes.clone(), now));
+        let (states, now) = self
+            .node
+            .volumes
+            .with_assignments(|all, _, now| (all.volumes.clone(), now));
         let volumes = self.volumes.lock().clone();
-        let copied = states.into_iter().filter(|(_, it)| it.sends_to().is_some() || it.is_target());
-        let known =
-            copied.filter_map(|(name, it)| Some((name.clone(), volumes.get(&name)?.progress(&it, now))));
+        let copied = states
+            .into_iter()
+            .filter(|(_, it)| it.sends_to().is_some() || it.is_target());
+        let known = copied
+            .filter_map(|(name, it)| Some((name.clone(), volumes.get(&name)?.progress(&it, now))));
         known.collect()
     }
 
     /// Returns the lag of the volumes that the node sends, in the Prometheus text format.
     pub(crate) fn metrics(&self) -> String {
-        let (states, now) = self.node.volumes.with_assignments(|all, _, now| (all.volumes.clone(), now));
-        let lags = states.iter().filter(|(_, state)| state.sends_to().is_some()).map(|(name, state)| {
-            let seconds = state.lag(now).map_or(f64::INFINITY, |lag| lag.as_secs_f64());
-            (Labels::new([("persistentvolume", name.as_str())]), seconds)
-        });
+        let (states, now) = self
+            .node
+            .volumes
+            .with_assignments(|all, _, now| (all.volumes.clone(), now));
+        let lags = states
+            .iter()
+            .filter(|(_, state)| state.sends_to().is_some())
+            .map(|(name, state)| {
+                let seconds = state
+                    .lag(now)
+                    .map_or(f64::INFINITY, |lag| lag.as_secs_f64());
+                (Labels::new([("persistentvolume", name.as_str())]), seconds)
+            });
         let mut snapshot = Snapshot::default();
-        snapshot.add("orlop_volume_replica_lag_seconds", "Age of the data in the replica of a volume", lags);
+        snapshot.add(
+            "orlop_volume_replica_lag_seconds",
+            "Age of the data in the replica of a volume",
+            lags,
+        );
         snapshot.text()
     }
 
@@ -98,7 +124,9 @@ impl Replication {
             let dir = &self.node.config.data_dir;
             let files = [loop_volume::list(dir)?, loop_volume::list_replicas(dir)?].concat();
             let found = files.iter().map(LoopVolume::id).find(|id| id.name == name);
-            let Some(id) = found.or_else(|| offered.cloned()) else { return Ok(None) };
+            let Some(id) = found.or_else(|| offered.cloned()) else {
+                return Ok(None);
+            };
             volumes.insert(name.to_owned(), Arc::new(Volume::open(dir, id)?));
         }
         Ok(volumes.get(name).cloned())
@@ -107,7 +135,10 @@ impl Replication {
     /// Returns whether the roles of a record are on the disk. After a reboot, other roles would undo a change of the files.
     fn is_saved(&self, name: &str, record: &Record) -> bool {
         let on_disk = self.on_disk.lock();
-        let saved = on_disk.as_ref().and_then(|all| all.get(name)).map(|it| &it.assignment.record);
+        let saved = on_disk
+            .as_ref()
+            .and_then(|all| all.get(name))
+            .map(|it| &it.assignment.record);
         saved.is_some_and(|it| (it.epoch, it.takeover) == (record.epoch, record.takeover))
     }
 }

@@ -46,7 +46,11 @@ fn encode<K: TypedObject>(object: &K) -> Option<String> {
 
 impl SavedObjects {
     pub(crate) fn new(client: Client, cache: Option<DiskCache>) -> Arc<Self> {
-        Arc::new(Self { client, cache, pods: Mutex::default() })
+        Arc::new(Self {
+            client,
+            cache,
+            pods: Mutex::default(),
+        })
     }
 
     /// Reads an object that a pod needs from the API. See [`SavedObjects::fetch`].
@@ -57,8 +61,17 @@ impl SavedObjects {
         name: &str,
     ) -> Result<K, ClientError> {
         // Error ignored: it could quote a Secret, and an invalid copy counts as not saved.
-        let codec = Codec::<K> { encode, decode: |text| K::from_json(text).ok() };
-        self.fetch(pod, key::<K>(namespace, name), codec, self.client.get(namespace, name)).await
+        let codec = Codec::<K> {
+            encode,
+            decode: |text| K::from_json(text).ok(),
+        };
+        self.fetch(
+            pod,
+            key::<K>(namespace, name),
+            codec,
+            self.client.get(namespace, name),
+        )
+        .await
     }
 
     /// Returns the response to a request for an object that need not exist. See [`SavedObjects::fetch`].
@@ -69,13 +82,22 @@ impl SavedObjects {
         request: impl Future<Output = Result<Option<Arc<K>>, ClientError>>,
     ) -> Result<Option<Arc<K>>, ClientError> {
         let codec = Codec::<Option<Arc<K>>> {
-            encode: |object| object.as_deref().map_or_else(|| Some(ABSENT.to_owned()), encode::<K>),
+            encode: |object| {
+                object
+                    .as_deref()
+                    .map_or_else(|| Some(ABSENT.to_owned()), encode::<K>)
+            },
             decode: |text| {
                 // Error ignored: it could quote a Secret, and an invalid copy counts as not saved.
-                if text == ABSENT { Some(None) } else { K::from_json(text).ok().map(Arc::new).map(Some) }
+                if text == ABSENT {
+                    Some(None)
+                } else {
+                    K::from_json(text).ok().map(Arc::new).map(Some)
+                }
             },
         };
-        self.fetch(pod, key::<K>(namespace, name), codec, request).await
+        self.fetch(pod, key::<K>(namespace, name), codec, request)
+            .await
     }
 
     /// Returns the response to a request, and saves it for the pod. If no server is available, returns the saved one.
@@ -86,7 +108,9 @@ impl SavedObjects {
         codec: Codec<T>,
         request: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
-        let Some(cache) = &self.cache else { return request.await };
+        let Some(cache) = &self.cache else {
+            return request.await;
+        };
         let saved = self.text(pod.uid(), &key).await;
         // A request to a server that is switched off can take long to fail.
         if self.client.servers_are_unavailable()
@@ -100,7 +124,9 @@ impl SavedObjects {
             }
             response => response?,
         };
-        if let Some(text) = (codec.encode)(&value).filter(|text| saved.as_deref() != Some(text.as_str())) {
+        if let Some(text) =
+            (codec.encode)(&value).filter(|text| saved.as_deref() != Some(text.as_str()))
+        {
             self.save(cache, pod.uid(), key, text);
         }
         Ok(value)
@@ -123,7 +149,11 @@ impl SavedObjects {
         let load = || async {
             let entry = cache.load(&entry_name(uid)).await;
             // Error ignored: without its saved objects, the pod waits for an API server.
-            Texts::new(entry.and_then(|entry| serde_json::from_slice(&entry).ok()).unwrap_or_default())
+            Texts::new(
+                entry
+                    .and_then(|entry| serde_json::from_slice(&entry).ok())
+                    .unwrap_or_default(),
+            )
         };
         cell.get_or_init(load).await.lock().get(key).cloned()
     }
@@ -131,11 +161,15 @@ impl SavedObjects {
     fn save(&self, cache: &DiskCache, uid: &str, key: String, text: String) {
         // Locked until the end, so that the entry of a pod that is forgotten meanwhile does not come back.
         let pods = self.pods.lock();
-        let Some(texts) = pods.get(uid).and_then(|cell| cell.get()) else { return };
+        let Some(texts) = pods.get(uid).and_then(|cell| cell.get()) else {
+            return;
+        };
         let mut texts = texts.lock();
         texts.insert(key, text.into());
         let snapshot = texts.clone();
-        cache.save(&entry_name(uid), Priority::Normal, move || serde_json::to_vec(&snapshot));
+        cache.save(&entry_name(uid), Priority::Normal, move || {
+            serde_json::to_vec(&snapshot)
+        });
     }
 
     /// Removes the objects of a pod from the memory and the disk.
@@ -167,8 +201,15 @@ mod tests {
     /// Returns the objects of an agent whose server answers all requests with this code.
     fn agent(cache: &DiskCache, code: u16) -> Arc<SavedObjects> {
         let service = tower::service_fn(move |_: http::Request<Body>| async move {
-            let body = Bytes::from_static(br#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s"}}"#);
-            Ok::<_, Infallible>(http::Response::builder().status(code).body(Full::new(body)).unwrap())
+            let body = Bytes::from_static(
+                br#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s"}}"#,
+            );
+            Ok::<_, Infallible>(
+                http::Response::builder()
+                    .status(code)
+                    .body(Full::new(body))
+                    .unwrap(),
+            )
         });
         SavedObjects::new(Client::in_process(service, |_| {}), Some(cache.clone()))
     }
@@ -179,7 +220,10 @@ mod tests {
         let cache = DiskCache::new(folder.path().join("cache"), "node");
         let pod = Pod::default();
         let get = async |code, name: &str| {
-            let found = agent(&cache, code).get::<Secret>(&pod, Some("d"), name).await.is_ok();
+            let found = agent(&cache, code)
+                .get::<Secret>(&pod, Some("d"), name)
+                .await
+                .is_ok();
             cache.flush().await;
             found
         };

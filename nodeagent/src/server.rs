@@ -17,8 +17,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use nodeagent_core::pod;
 use nodeagent_core::stats::{ContainerRef, ContainerRefs};
-use serde_json::json;
 use secure_serving::{TEXT, respond};
+use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::config::VAR_LOG;
@@ -30,8 +30,13 @@ const JSON: &str = "application/json";
 const PROMETHEUS: &str = ::metrics::CONTENT_TYPE;
 
 /// Serves one connection of the tunnel until the client closes it.
-pub(crate) async fn serve(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, pods: Arc<PodManager>) {
-    let connection = hosthttp::serve(&http1::Builder::new(), io, move |request| route(request, pods.clone()));
+pub(crate) async fn serve(
+    io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    pods: Arc<PodManager>,
+) {
+    let connection = hosthttp::serve(&http1::Builder::new(), io, move |request| {
+        route(request, pods.clone())
+    });
     if let Err(error) = connection.await {
         tracing::debug!(%error, "a connection to the agent's HTTP API failed");
     }
@@ -43,16 +48,25 @@ async fn route(request: Request<Incoming>, pods: Arc<PodManager>) -> Response<Fu
         let query = request.uri().query().unwrap_or_default().to_owned();
         return observations::serve(query, &pods).await;
     }
-    if pods.node.config.has_external_kubelet && matches!(*request.method(), Method::GET | Method::HEAD) {
+    if pods.node.config.has_external_kubelet
+        && matches!(*request.method(), Method::GET | Method::HEAD)
+    {
         return match kubelet_client::get(&pods.node.config, request.uri().to_string()).await {
             Ok(response) => response,
             Err(error) => respond(StatusCode::BAD_GATEWAY, TEXT, format!("{error}\n")),
         };
     }
     if request.uri().path() == api::history::AGENT_PATH {
-        return match pods.history.report(request.uri().query().unwrap_or_default()) {
+        return match pods
+            .history
+            .report(request.uri().query().unwrap_or_default())
+        {
             Some(report) => respond(StatusCode::OK, JSON, report),
-            None => respond(StatusCode::BAD_REQUEST, TEXT, "invalid query for the history\n".into()),
+            None => respond(
+                StatusCode::BAD_REQUEST,
+                TEXT,
+                "invalid query for the history\n".into(),
+            ),
         };
     }
     if volume_transfer::is_requested(&request) {
@@ -63,7 +77,11 @@ async fn route(request: Request<Incoming>, pods: Arc<PodManager>) -> Response<Fu
 
 async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Response<Full<Bytes>> {
     if !matches!(*method, Method::GET | Method::HEAD) {
-        return respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n".into());
+        return respond(
+            StatusCode::METHOD_NOT_ALLOWED,
+            TEXT,
+            "Method Not Allowed\n".into(),
+        );
     }
     match path.trim_end_matches('/') {
         "/healthz" => respond(StatusCode::OK, TEXT, "ok".into()),
@@ -71,7 +89,12 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
         "/runningpods" => from_runtime(JSON, running_pods_json(pods).await),
         "/stats/summary" => {
             let refs = container_refs(pods).await;
-            let summary = refs.map(|refs| pods.node.stats.lock().summary(&pods.node.config.node_name, &refs));
+            let summary = refs.map(|refs| {
+                pods.node
+                    .stats
+                    .lock()
+                    .summary(&pods.node.config.node_name, &refs)
+            });
             from_runtime(JSON, summary.map(|summary| summary.to_string()))
         }
         "/metrics/resource" => {
@@ -82,15 +105,28 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
         "/metrics/cadvisor" => from_runtime(PROMETHEUS, cadvisor_metrics(pods).await),
         "/metrics/gateway" => {
             let config = &pods.node.config;
-            respond(StatusCode::OK, PROMETHEUS, (config.gateway_metrics)(config.data_dir.clone()).await)
+            respond(
+                StatusCode::OK,
+                PROMETHEUS,
+                (config.gateway_metrics)(config.data_dir.clone()).await,
+            )
         }
-        "/metrics/probes" => respond(StatusCode::OK, PROMETHEUS, pods.node.probe_metrics.lock().render()),
+        "/metrics/probes" => respond(
+            StatusCode::OK,
+            PROMETHEUS,
+            pods.node.probe_metrics.lock().render(),
+        ),
         "/metrics/slis" => respond(StatusCode::OK, PROMETHEUS, metrics::health()),
         "/metrics" => from_runtime(PROMETHEUS, agent_metrics(pods).await),
-        path if let Some(rest) =
-            path.strip_prefix("/logs").filter(|it| it.is_empty() || it.starts_with('/')) =>
+        path if let Some(rest) = path
+            .strip_prefix("/logs")
+            .filter(|it| it.is_empty() || it.starts_with('/')) =>
         {
-            node_logs::get(pods.node.config.host_path(Path::new(VAR_LOG)), rest.to_owned()).await
+            node_logs::get(
+                pods.node.config.host_path(Path::new(VAR_LOG)),
+                rest.to_owned(),
+            )
+            .await
         }
         _ => {
             let endpoints = "/healthz, /logs/, /metrics, /metrics/{cadvisor,gateway,probes,resource,slis}, /pods, /runningpods, /stats/summary";
@@ -117,7 +153,11 @@ fn from_runtime(
 ) -> Response<Full<Bytes>> {
     match text {
         Ok(text) => respond(StatusCode::OK, content_type, text),
-        Err(error) => respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
+        Err(error) => respond(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            TEXT,
+            format!("{error}\n"),
+        ),
     }
 }
 
@@ -130,10 +170,11 @@ async fn running_pods_json(pods: &PodManager) -> Result<String, cri::RuntimeErro
     let mut items = Vec::new();
     for sandbox in sandboxes {
         let own = containers.iter().filter(|it| it.sandbox == sandbox.id);
-        let own: Vec<_> = own.map(|it| json!({"name": it.name, "image": it.image})).collect();
+        let own: Vec<_> = own
+            .map(|it| json!({"name": it.name, "image": it.image}))
+            .collect();
         if sandbox.ready || !own.is_empty() {
-            let metadata =
-                json!({"namespace": sandbox.pod_namespace, "name": sandbox.pod_name, "uid": sandbox.pod_uid});
+            let metadata = json!({"namespace": sandbox.pod_namespace, "name": sandbox.pod_name, "uid": sandbox.pod_uid});
             items.push(json!({"metadata": metadata, "spec": {"containers": own}}));
         }
     }
@@ -148,7 +189,13 @@ async fn cadvisor_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError
     let mut containers = runtime.list_containers().await?;
     sandboxes.retain(|it| it.ready);
     containers.retain(|it| matches!(it.state, ContainerState::Running { .. }));
-    Ok(cadvisor::render(&pods.node.machine, &sandboxes, &containers, &metrics, jiff::Timestamp::now()))
+    Ok(cadvisor::render(
+        &pods.node.machine,
+        &sandboxes,
+        &containers,
+        &metrics,
+        jiff::Timestamp::now(),
+    ))
 }
 
 /// Maps the running containers to their pods.
@@ -166,17 +213,27 @@ async fn container_refs(pods: &PodManager) -> Result<ContainerRefs, cri::Runtime
         Some((container.id, owner))
     };
     let is_running = |it: &ContainerStatus| matches!(it.state, ContainerState::Running { .. });
-    Ok(containers.into_iter().filter(is_running).filter_map(owner).collect())
+    Ok(containers
+        .into_iter()
+        .filter(is_running)
+        .filter_map(owner)
+        .collect())
 }
 
 /// Returns the text of `/metrics`: the metrics of the kubelet, and those of the whole process with its proxy and DNS.
 async fn agent_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError> {
     let containers = container_refs(pods).await?.len();
-    let active = pods.workers().values().filter(|handle| !pod::is_terminal(&handle.pod())).count();
+    let active = pods
+        .workers()
+        .values()
+        .filter(|handle| !pod::is_terminal(&handle.pod()))
+        .count();
     let starts = pods.node.pod_starts.lock().render();
-    Ok(metrics::kubelet(&pods.node.config.node_name, active, containers)
-        + &starts
-        + &pods.node.volumes.metrics()
-        + &pods.replication.metrics()
-        + &::metrics::text())
+    Ok(
+        metrics::kubelet(&pods.node.config.node_name, active, containers)
+            + &starts
+            + &pods.node.volumes.metrics()
+            + &pods.replication.metrics()
+            + &::metrics::text(),
+    )
 }

@@ -29,7 +29,11 @@ const READ_TIMEOUT: Duration = Duration::from_millis(200);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-type Credentials = (rustls::RootCertStore, Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+type Credentials = (
+    rustls::RootCertStore,
+    Vec<CertificateDer<'static>>,
+    PrivateKeyDer<'static>,
+);
 
 /// Reason why a connection cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -73,9 +77,9 @@ pub(crate) async fn for_each_server<F>(
         let wanted = servers.borrow_and_update().clone();
         tasks.retain(|server, _| wanted.contains(server));
         for server in wanted {
-            tasks
-                .entry(server)
-                .or_insert_with_key(|server| AbortOnDropHandle::new(tokio::spawn(task(server.clone()))));
+            tasks.entry(server).or_insert_with_key(|server| {
+                AbortOnDropHandle::new(tokio::spawn(task(server.clone())))
+            });
         }
         if servers.changed().await.is_err() {
             // The sender was dropped, so the list of servers is final.
@@ -88,7 +92,13 @@ pub(crate) async fn for_each_server<F>(
 
 impl ServerConnector {
     pub(crate) fn new(config: TunnelConfig) -> Self {
-        Self { config, tls: None, reading: None, backoff: MIN_BACKOFF, connected_at: None }
+        Self {
+            config,
+            tls: None,
+            reading: None,
+            backoff: MIN_BACKOFF,
+            connected_at: None,
+        }
     }
 
     /// Opens a connection, with the current certificate of the node.
@@ -106,7 +116,11 @@ impl ServerConnector {
             let connector = connector.clone();
             let name = name.clone();
             let address = address.clone();
-            async move { handshake(connector, name, &address).await.map(hyper_util::rt::TokioIo::new) }
+            async move {
+                handshake(connector, name, &address)
+                    .await
+                    .map(hyper_util::rt::TokioIo::new)
+            }
         });
         let channel = endpoint.connect_with_connector(connect).await?;
         self.connected_at = Some(Instant::now());
@@ -115,7 +129,11 @@ impl ServerConnector {
 
     /// Waits before the next attempt. The delay is random, so that not all nodes connect at the same time.
     pub(crate) async fn back_off(&mut self) {
-        if self.connected_at.take().is_some_and(|at| at.elapsed() >= MAX_BACKOFF) {
+        if self
+            .connected_at
+            .take()
+            .is_some_and(|at| at.elapsed() >= MAX_BACKOFF)
+        {
             self.backoff = MIN_BACKOFF;
         }
         let delay = self.backoff.mul_f64(rand::random_range(0.5..=1.0));
@@ -126,9 +144,9 @@ impl ServerConnector {
     /// Reads the certificate files. Returns their previous content if the disk stalls or fails.
     async fn tls(&mut self) -> Result<TlsConnector, ConnectError> {
         let config = self.config.clone();
-        let reading = self
-            .reading
-            .get_or_insert_with(|| tokio::task::spawn_blocking(move || tls_connector(&config, b"h2")));
+        let reading = self.reading.get_or_insert_with(|| {
+            tokio::task::spawn_blocking(move || tls_connector(&config, b"h2"))
+        });
         let mut error = ConnectError::NotRead;
         if let Ok(read) = timeout(READ_TIMEOUT, reading).await {
             self.reading = None;
@@ -142,8 +160,12 @@ impl ServerConnector {
 }
 
 /// Opens one connection for an application protocol, with the current content of the certificate files.
-pub(crate) async fn connect_tls(config: TunnelConfig, protocol: &[u8]) -> io::Result<TlsStream<TcpStream>> {
-    let connector = hostfs::blocking::run(|| tls_connector(&config, protocol)).map_err(io::Error::other)?;
+pub(crate) async fn connect_tls(
+    config: TunnelConfig,
+    protocol: &[u8],
+) -> io::Result<TlsStream<TcpStream>> {
+    let connector =
+        hostfs::blocking::run(|| tls_connector(&config, protocol)).map_err(io::Error::other)?;
     let name = ServerName::try_from(config.server_name).map_err(io::Error::other)?;
     handshake(connector, name, &config.address).await
 }
@@ -175,7 +197,10 @@ async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
 /// Reads the trusted CAs, and the certificate chain and the key of the node.
 pub(crate) fn read_credentials(config: &TunnelConfig) -> Result<Credentials, ConnectError> {
     let read = |path: &Path| {
-        std::fs::read(path).map_err(|cause| ConnectError::Read { path: path.to_owned(), cause })
+        std::fs::read(path).map_err(|cause| ConnectError::Read {
+            path: path.to_owned(),
+            cause,
+        })
     };
     let ca_bundle = read(&config.ca_file)?;
     let certificate = read(&config.certificate)?;
@@ -184,7 +209,8 @@ pub(crate) fn read_credentials(config: &TunnelConfig) -> Result<Credentials, Con
     for certificate in CertificateDer::pem_slice_iter(&ca_bundle) {
         roots.add(certificate?)?;
     }
-    let chain = CertificateDer::pem_slice_iter(&certificate).collect::<Result<Vec<CertificateDer>, _>>()?;
+    let chain =
+        CertificateDer::pem_slice_iter(&certificate).collect::<Result<Vec<CertificateDer>, _>>()?;
     let key = match PrivateKeyDer::from_pem_slice(&key) {
         Err(pem::Error::NoItemsFound) => return Err(ConnectError::NoKey),
         key => key?,

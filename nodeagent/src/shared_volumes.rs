@@ -11,11 +11,11 @@ use api_typed::object::Object as _;
 use api_typed::shared_volume::{CLIENT_LABEL, Export, SERVER_LABEL, is_server};
 use api_typed::storage;
 use client::core::event_correlator::EventType;
-use volume_store::nfs::{self, Host, Role};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use nodeagent_core::lifecycle::PodWorkerState;
 use serde_json::{Map, Value, json};
 use tokio_util::task::AbortOnDropHandle;
+use volume_store::nfs::{self, Host, Role};
 
 use crate::context::KubeletContext;
 use crate::local_provisioner::patch_node;
@@ -77,10 +77,16 @@ async fn keep_labels(node: &KubeletContext, supported: [(&'static str, bool); 2]
 
 /// Corrects the labels of the Node. Returns whether they were right.
 async fn label_node(node: &KubeletContext, supported: [(&'static str, bool); 2]) -> bool {
-    let Some(own) = node.own_node() else { return false };
-    let wanted = supported.into_iter().map(|(label, is_supported)| (label, is_supported.then_some("true")));
+    let Some(own) = node.own_node() else {
+        return false;
+    };
+    let wanted = supported
+        .into_iter()
+        .map(|(label, is_supported)| (label, is_supported.then_some("true")));
     let wrong = wanted.filter(|(label, value)| own.label(label) != *value);
-    let labels: Map<String, Value> = wrong.map(|(label, value)| (label.to_owned(), json!(value))).collect();
+    let labels: Map<String, Value> = wrong
+        .map(|(label, value)| (label.to_owned(), json!(value)))
+        .collect();
 
     if !labels.is_empty() {
         patch_node(node, json!({"metadata": {"labels": labels}})).await;
@@ -94,7 +100,10 @@ fn start_tasks(pods: &PodManager, tasks: &mut BTreeMap<PathBuf, AbortOnDropHandl
     tasks.retain(|_, task| !task.is_finished());
     let workers: Vec<_> = pods.workers().values().cloned().collect();
     let is_running = |handle: &&PodHandle| {
-        matches!(handle.state_machine().state(), PodWorkerState::Restoring | PodWorkerState::Syncing)
+        matches!(
+            handle.state_machine().state(),
+            PodWorkerState::Restoring | PodWorkerState::Syncing
+        )
     };
 
     for (uid, target) in pods.node.volumes.shared_mounts() {
@@ -106,19 +115,26 @@ fn start_tasks(pods: &PodManager, tasks: &mut BTreeMap<PathBuf, AbortOnDropHandl
             continue;
         }
         tasks.entry(target.clone()).or_insert_with(|| {
-            AbortOnDropHandle::new(tokio::spawn(
-                async move { node.volumes.abort_if_unanswered(target).await },
-            ))
+            AbortOnDropHandle::new(tokio::spawn(async move {
+                node.volumes.abort_if_unanswered(target).await
+            }))
         });
     }
 
-    for pod in workers.iter().filter(is_running).map(PodHandle::pod).filter(|pod| is_server(pod)) {
+    for pod in workers
+        .iter()
+        .filter(is_running)
+        .map(PodHandle::pod)
+        .filter(|pod| is_server(pod))
+    {
         let node = pods.node.clone();
         tasks.entry(node.pod_dir(pod.uid())).or_insert_with(|| {
             AbortOnDropHandle::new(tokio::spawn(async move {
                 if let Err(error) = serve(&node, &pod).await {
-                    let message = format!("Cannot serve the volume to other nodes with NFS: {error}");
-                    node.recorder.event(pod.as_ref(), EventType::Warning, "FailedExport", message);
+                    let message =
+                        format!("Cannot serve the volume to other nodes with NFS: {error}");
+                    node.recorder
+                        .event(pod.as_ref(), EventType::Warning, "FailedExport", message);
                 }
             }))
         });
@@ -127,26 +143,37 @@ fn start_tasks(pods: &PodManager, tasks: &mut BTreeMap<PathBuf, AbortOnDropHandl
 
 /// Serves the volume of a server pod as its export says, once the pod has the volume and a sandbox.
 async fn serve(node: &KubeletContext, pod: &Pod) -> Result<(), ServeError> {
-    let Some(claim) = storage::pod_claims(pod).next() else { return Ok(()) };
-    let Some(published) = node.volumes.published(pod.uid(), &claim.volume.name) else { return Ok(()) };
+    let Some(claim) = storage::pod_claims(pod).next() else {
+        return Ok(());
+    };
+    let Some(published) = node.volumes.published(pod.uid(), &claim.volume.name) else {
+        return Ok(());
+    };
     let name = published.request.volume.name.clone();
     let volume: PersistentVolume = node.objects.saved.get(pod, None, &name).await?;
     // Any pod can have the label.
-    let export =
-        Export::of(&volume).filter(|it| it.server_pod == pod.name() && it.node == node.config.node_name);
+    let export = Export::of(&volume)
+        .filter(|it| it.server_pod == pod.name() && it.node == node.config.node_name);
     let Some(export) = export else { return Ok(()) };
 
     let sandboxes = node.runtime.list_sandboxes().await?;
-    let Some(sandbox) = sandboxes.iter().find(|it| it.pod_uid == pod.uid() && it.ready && !it.ips.is_empty())
+    let Some(sandbox) = sandboxes
+        .iter()
+        .find(|it| it.pod_uid == pod.uid() && it.ready && !it.ips.is_empty())
     else {
         return Ok(());
     };
-    let Some(netns) = node.runtime.network_namespace(&sandbox.id).await? else { return Ok(()) };
+    let Some(netns) = node.runtime.network_namespace(&sandbox.id).await? else {
+        return Ok(());
+    };
 
     // The key is the target, so that the volume is not unpublished meanwhile.
     let target = published.request.target.clone();
     let served = blocking(&published.request.target, move || {
-        let host = Host { netns: Some(&netns), name: &name };
+        let host = Host {
+            netns: Some(&netns),
+            name: &name,
+        };
         // Unpublished since it was looked up. The directory is on the disk of the host.
         if hostfs::mounts::is_mount_point(&target)? {
             nfs::serve(

@@ -51,7 +51,11 @@ struct TokenResponseStatus {
 
 impl TokenManager {
     pub(crate) fn new(client: Client, saved: Arc<SavedObjects>) -> Self {
-        Self { client, saved, tokens: Mutex::default() }
+        Self {
+            client,
+            saved,
+            tokens: Mutex::default(),
+        }
     }
 
     /// Returns a token for the pod's service account. Requests a new one if none is cached or the cached one is due
@@ -66,14 +70,23 @@ impl TokenManager {
             encode: |token| serde_json::to_string(&(&token.value, token.expires_at)).ok(),
             decode: |text| {
                 // Error ignored: it could quote the token, and an invalid copy counts as not saved.
-                serde_json::from_str(text).ok().map(|(value, expires_at)| Token { value, expires_at })
+                serde_json::from_str(text)
+                    .ok()
+                    .map(|(value, expires_at)| Token { value, expires_at })
             },
         };
         let key = format!("token/{seconds}/{audience}");
-        self.saved.fetch(pod, key, codec, self.fetch(pod, audience, seconds)).await
+        self.saved
+            .fetch(pod, key, codec, self.fetch(pod, audience, seconds))
+            .await
     }
 
-    async fn fetch(&self, pod: &Pod, audience: &str, seconds: i64) -> Result<Token, client::ClientError> {
+    async fn fetch(
+        &self,
+        pod: &Pod,
+        audience: &str,
+        seconds: i64,
+    ) -> Result<Token, client::ClientError> {
         let key = (pod.uid().to_owned(), audience.to_owned(), seconds);
         let now = Instant::now();
         if let Some((token, renew_at)) = self.tokens.lock().get(&key)
@@ -81,9 +94,18 @@ impl TokenManager {
         {
             return Ok(token.clone());
         }
-        let account = pod::spec(pod).service_account_name.as_deref().unwrap_or("default");
-        let path = format!("/api/v1/namespaces/{}/serviceaccounts/{account}/token", pod.namespace());
-        let audiences: Vec<&str> = Some(audience).filter(|it| !it.is_empty()).into_iter().collect();
+        let account = pod::spec(pod)
+            .service_account_name
+            .as_deref()
+            .unwrap_or("default");
+        let path = format!(
+            "/api/v1/namespaces/{}/serviceaccounts/{account}/token",
+            pod.namespace()
+        );
+        let audiences: Vec<&str> = Some(audience)
+            .filter(|it| !it.is_empty())
+            .into_iter()
+            .collect();
         let body = json!({
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenRequest",
@@ -93,16 +115,22 @@ impl TokenManager {
                 "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": pod.name(), "uid": pod.uid()},
             },
         });
-        let request =
-            Client::new_request_with_body(http::Method::POST, &path, "application/json", body.to_string())?;
+        let request = Client::new_request_with_body(
+            http::Method::POST,
+            &path,
+            "application/json",
+            body.to_string(),
+        )?;
         let response: TokenResponse = self.client.request(request).await?;
-        let expires_at = response
-            .status
-            .expiration_timestamp
-            .unwrap_or_else(|| saturating_time::saturating_add(Timestamp::now(), pod::seconds(seconds)));
+        let expires_at = response.status.expiration_timestamp.unwrap_or_else(|| {
+            saturating_time::saturating_add(Timestamp::now(), pod::seconds(seconds))
+        });
         // The expiry is a time of the server's clock, which may differ from that of this node.
         let renew_at = now + (pod::seconds(seconds) / 5 * 4).min(MAX_AGE);
-        let token = Token { value: response.status.token.into(), expires_at };
+        let token = Token {
+            value: response.status.token.into(),
+            expires_at,
+        };
         self.tokens.lock().insert(key, (token.clone(), renew_at));
         Ok(token)
     }
@@ -114,6 +142,8 @@ impl TokenManager {
 
     /// Drops the tokens of a removed pod.
     pub(crate) fn forget(&self, uid: &str) {
-        self.tokens.lock().retain(|(pod_uid, _, _), _| pod_uid != uid);
+        self.tokens
+            .lock()
+            .retain(|(pod_uid, _, _), _| pod_uid != uid);
     }
 }

@@ -10,7 +10,8 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::pod;
 use proto::tunnel::{
-    Frame, Heartbeat, SessionError, SessionRequest, frame, session_request, tunnel_client::TunnelClient,
+    Frame, Heartbeat, SessionError, SessionRequest, frame, session_request,
+    tunnel_client::TunnelClient,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -47,7 +48,10 @@ struct HttpError(u32, String);
 // === Connection ===
 
 /// Maintains a tunnel to each server until the task is dropped.
-pub(crate) async fn maintain_tunnels(servers: watch::Receiver<Vec<TunnelConfig>>, pods: Arc<PodManager>) {
+pub(crate) async fn maintain_tunnels(
+    servers: watch::Receiver<Vec<TunnelConfig>>,
+    pods: Arc<PodManager>,
+) {
     for_each_server(servers, move |server| maintain_tunnel(server, pods.clone())).await;
 }
 
@@ -61,7 +65,11 @@ async fn maintain_tunnel(config: TunnelConfig, pods: Arc<PodManager>) {
             Ok(channel) => {
                 if let Err(status) = accept_sessions(channel, &pods).await {
                     if status.code() == tonic::Code::FailedPrecondition {
-                        tracing::warn!(server, "the server refuses the tunnel: {}", status.message());
+                        tracing::warn!(
+                            server,
+                            "the server refuses the tunnel: {}",
+                            status.message()
+                        );
                     } else {
                         tracing::debug!(server, %status, "the tunnel was closed, will reconnect");
                     }
@@ -93,7 +101,9 @@ async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(),
 
     let mut client = TunnelClient::new(channel);
     let mut request = Request::new(heartbeats.take_until(closed.cancelled_owned()));
-    request.metadata_mut().insert(version::METADATA_KEY, version::own().protocol.into());
+    request
+        .metadata_mut()
+        .insert(version::METADATA_KEY, version::own().protocol.into());
     let mut session_requests = client.register(request).await?.into_inner();
 
     while let Some(session_request) = session_requests.message().await? {
@@ -115,7 +125,9 @@ async fn serve_session(
 ) -> Result<(), tonic::Status> {
     let (frames, mut out) = mpsc::channel(16);
     let mut request = Request::new(futures::stream::poll_fn(move |cx| out.poll_recv(cx)));
-    request.metadata_mut().insert("orlop-session", session_request.session.into());
+    request
+        .metadata_mut()
+        .insert("orlop-session", session_request.session.into());
     let mut incoming = client.session(request).await?.into_inner();
 
     let (inbound, frames_in) = mpsc::channel(16);
@@ -159,36 +171,64 @@ async fn serve_request(
     let netns = pods.node.config.netns.as_deref();
     match request {
         Some(session_request::Request::Exec(exec)) => {
-            let id = running_container(pods, &exec.namespace, &exec.pod, &exec.uid, &exec.container)?;
-            let config =
-                ExecRequest { command: exec.command, stdin: exec.stdin, tty: exec.tty, terminal_size: None };
+            let id =
+                running_container(pods, &exec.namespace, &exec.pod, &exec.uid, &exec.container)?;
+            let config = ExecRequest {
+                command: exec.command,
+                stdin: exec.stdin,
+                tty: exec.tty,
+                terminal_size: None,
+            };
             exec::run(&*pods.node.runtime, &id, config, incoming, frames).await
         }
         Some(session_request::Request::Attach(attach)) => {
-            let id = running_container(pods, &attach.namespace, &attach.pod, &attach.uid, &attach.container)?;
+            let id = running_container(
+                pods,
+                &attach.namespace,
+                &attach.pod,
+                &attach.uid,
+                &attach.container,
+            )?;
             let session = pods.node.runtime.attach(&id).await.map_err(to_http_error)?;
             exec::attach(session, incoming, frames).await
         }
-        Some(session_request::Request::Logs(request)) => logs::read(pods, request, incoming, frames).await,
-        Some(session_request::Request::LogSearch(it)) => logs::search(pods, &it.json, incoming, frames).await,
+        Some(session_request::Request::Logs(request)) => {
+            logs::read(pods, request, incoming, frames).await
+        }
+        Some(session_request::Request::LogSearch(it)) => {
+            logs::search(pods, &it.json, incoming, frames).await
+        }
         Some(session_request::Request::Connect(dial)) => {
             let ip: IpAddr = dial
                 .address
                 .parse()
                 .map_err(|_| HttpError(400, format!("{:?} is not an IP address", dial.address)))?;
-            let port = u16::try_from(dial.port).map_err(|_| HttpError(400, "invalid port".into()))?;
-            let stream = netns_tcp::connect(netns, SocketAddr::new(ip, port), CONNECT_TIMEOUT).await;
-            copy_bidirectional(stream.map_err(|error| HttpError(502, error.to_string()))?, incoming, frames)
-                .await
+            let port =
+                u16::try_from(dial.port).map_err(|_| HttpError(400, "invalid port".into()))?;
+            let stream =
+                netns_tcp::connect(netns, SocketAddr::new(ip, port), CONNECT_TIMEOUT).await;
+            copy_bidirectional(
+                stream.map_err(|error| HttpError(502, error.to_string()))?,
+                incoming,
+                frames,
+            )
+            .await
         }
         Some(session_request::Request::PortForward(forward)) => {
             let handle = find_pod(pods, &forward.namespace, &forward.pod, &forward.uid)?;
-            let port = u16::try_from(forward.port).map_err(|_| HttpError(400, "invalid port".into()))?;
-            copy_bidirectional(connect_to_pod(pods, &handle.pod(), port).await?, incoming, frames).await
+            let port =
+                u16::try_from(forward.port).map_err(|_| HttpError(400, "invalid port".into()))?;
+            copy_bidirectional(
+                connect_to_pod(pods, &handle.pod(), port).await?,
+                incoming,
+                frames,
+            )
+            .await
         }
         Some(session_request::Request::KubeletApi(_)) => {
             let (client_io, server_io) = tokio::io::duplex(CHUNK_BYTES);
-            let _serving = AbortOnDropHandle::new(tokio::spawn(server::serve(server_io, pods.clone())));
+            let _serving =
+                AbortOnDropHandle::new(tokio::spawn(server::serve(server_io, pods.clone())));
             copy_bidirectional(client_io, incoming, frames).await
         }
         Some(session_request::Request::Blobs(_)) => {
@@ -208,7 +248,10 @@ async fn serve_request(
             tokio::spawn(image_services(pods)?.serve_build(Arc::new(pod), server_io));
             copy_bidirectional(client_io, incoming, frames).await
         }
-        None => Err(HttpError(501, "this version of the node agent does not support the request".into())),
+        None => Err(HttpError(
+            501,
+            "this version of the node agent does not support the request".into(),
+        )),
     }
 }
 
@@ -219,15 +262,27 @@ fn image_services(pods: &PodManager) -> Result<&dyn ImageServices, HttpError> {
 
 /// Returns the current sandbox of a pod.
 async fn ready_sandbox(pods: &PodManager, pod: &Pod) -> Result<SandboxId, HttpError> {
-    let sandboxes = pods.node.runtime.list_sandboxes().await.map_err(to_http_error)?;
-    let sandbox =
-        sandboxes.into_iter().filter(|it| it.ready && it.pod_uid == pod.uid()).max_by_key(|it| it.attempt);
+    let sandboxes = pods
+        .node
+        .runtime
+        .list_sandboxes()
+        .await
+        .map_err(to_http_error)?;
+    let sandbox = sandboxes
+        .into_iter()
+        .filter(|it| it.ready && it.pod_uid == pod.uid())
+        .max_by_key(|it| it.attempt);
     sandbox
         .map(|it| it.id)
         .ok_or_else(|| HttpError(500, format!("failed to find sandbox of pod {}", pod.name())))
 }
 
-fn find_pod(pods: &PodManager, namespace: &str, name: &str, uid: &str) -> Result<PodHandle, HttpError> {
+fn find_pod(
+    pods: &PodManager,
+    namespace: &str,
+    name: &str,
+    uid: &str,
+) -> Result<PodHandle, HttpError> {
     let not_found = || HttpError(404, format!("pods \"{name}\" not found on this node"));
     pods.find(namespace, name, uid).ok_or_else(not_found)
 }
@@ -240,8 +295,16 @@ fn to_http_error(error: RuntimeError) -> HttpError {
 }
 
 fn default_container(pod: &Pod, named: &str) -> String {
-    let first = pod::spec(pod).containers.first().map(|it| it.name.clone()).unwrap_or_default();
-    if named.is_empty() { first } else { named.to_owned() }
+    let first = pod::spec(pod)
+        .containers
+        .first()
+        .map(|it| it.name.clone())
+        .unwrap_or_default();
+    if named.is_empty() {
+        first
+    } else {
+        named.to_owned()
+    }
 }
 
 fn running_container(
@@ -259,7 +322,10 @@ fn running_container(
         Some((Some(status), _)) if matches!(status.state, ContainerState::Running { .. }) => {
             Ok(status.id.clone())
         }
-        _ => Err(HttpError(500, format!("container not found (\"{container}\")"))),
+        _ => Err(HttpError(
+            500,
+            format!("container not found (\"{container}\")"),
+        )),
     }
 }
 
@@ -267,9 +333,15 @@ fn running_container(
 /// reachable.
 async fn connect_to_pod(pods: &PodManager, pod: &Pod, port: u16) -> Result<TcpStream, HttpError> {
     let sandbox = ready_sandbox(pods, pod).await?;
-    let netns = pods.node.runtime.network_namespace(&sandbox).await.map_err(to_http_error)?;
-    let connect_to =
-        |ip: IpAddr| netns_tcp::connect(netns.as_deref(), SocketAddr::new(ip, port), CONNECT_TIMEOUT);
+    let netns = pods
+        .node
+        .runtime
+        .network_namespace(&sandbox)
+        .await
+        .map_err(to_http_error)?;
+    let connect_to = |ip: IpAddr| {
+        netns_tcp::connect(netns.as_deref(), SocketAddr::new(ip, port), CONNECT_TIMEOUT)
+    };
 
     let ipv4_error = match connect_to(Ipv4Addr::LOCALHOST.into()).await {
         Ok(stream) => return Ok(stream),
@@ -301,7 +373,9 @@ async fn copy_bidirectional(
         while let Some(Frame { frame }) = incoming.recv().await {
             match frame {
                 // After a failed write, drop further data, but continue with the other direction.
-                Some(frame::Frame::Data(bytes)) if open => open = write.write_all(&bytes).await.is_ok(),
+                Some(frame::Frame::Data(bytes)) if open => {
+                    open = write.write_all(&bytes).await.is_ok()
+                }
                 Some(frame::Frame::End(_)) if open => {
                     open = false;
                     // Fails only if the peer has disconnected, which the read below detects.

@@ -13,10 +13,15 @@ use tonic::{Request, Response, Status};
 
 /// Returns a connection for a generated client. It does not reconnect.
 pub(crate) async fn connect(socket: &Path) -> Result<Channel, Status> {
-    let unavailable = |error| Status::unavailable(format!("cannot connect to {}: {error}", socket.display()));
+    let unavailable =
+        |error| Status::unavailable(format!("cannot connect to {}: {error}", socket.display()));
     let mut stream = Some(TokioIo::new(dial(socket).await.map_err(unavailable)?));
     let connector = tower::service_fn(move |_: http::Uri| {
-        std::future::ready(stream.take().ok_or_else(|| io::Error::other("the plugin closed the connection")))
+        std::future::ready(
+            stream
+                .take()
+                .ok_or_else(|| io::Error::other("the plugin closed the connection")),
+        )
     });
     Ok(Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector))
 }
@@ -58,13 +63,19 @@ where
             Err(Status::unavailable(status.message()))
         }
         Ok(Err(status)) => Err(status),
-        Err(_) => Err(Status::deadline_exceeded(format!("no response within {timeout:?}"))),
+        Err(_) => Err(Status::deadline_exceeded(format!(
+            "no response within {timeout:?}"
+        ))),
     }
 }
 
 /// Formats an error as gRPC for Go does, because that is what users search for.
 pub(crate) fn describe(status: &Status) -> String {
-    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+    format!(
+        "rpc error: code = {:?} desc = {}",
+        status.code(),
+        status.message()
+    )
 }
 
 #[cfg(test)]
@@ -83,7 +94,13 @@ mod tests {
         std::fs::rename(short, &long).unwrap();
         connect(&long).await.unwrap();
         let check = |channel, request| async { HealthClient::new(channel).check(request).await };
-        let outcome = call(&long, HealthCheckRequest::default(), Duration::from_millis(20), check).await;
+        let outcome = call(
+            &long,
+            HealthCheckRequest::default(),
+            Duration::from_millis(20),
+            check,
+        )
+        .await;
         assert!(matches!(
             outcome.err().map(|it| it.code()),
             Some(Code::DeadlineExceeded | Code::Unavailable)

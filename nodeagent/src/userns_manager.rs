@@ -9,8 +9,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::Path;
 
-use cri::IdMapping;
 use atomic_file::{Access, Durability};
+use cri::IdMapping;
 use k8s_openapi::api::core::v1::Pod;
 use nix::fcntl::{Flock, FlockArg};
 use nodeagent_core::pod;
@@ -35,8 +35,14 @@ pub(crate) fn id_mapping(pod_dir: &Path, pod: &Pod) -> io::Result<Option<IdMappi
         return Ok(None);
     }
     let first_candidate = rand::random_range(0..RANGES);
-    let range = assign(Path::new(CLAIMS_DIR), &std::path::absolute(pod_dir)?, first_candidate)?;
-    Ok(Some(IdMapping { host_id: FIRST_ID + range * IdMapping::LENGTH }))
+    let range = assign(
+        Path::new(CLAIMS_DIR),
+        &std::path::absolute(pod_dir)?,
+        first_candidate,
+    )?;
+    Ok(Some(IdMapping {
+        host_id: FIRST_ID + range * IdMapping::LENGTH,
+    }))
 }
 
 /// Frees the range of a pod whose containers have been removed.
@@ -50,7 +56,13 @@ pub(crate) fn release(pod_dir: &Path) -> io::Result<()> {
 /// disk, and are mapped when they are mounted.
 pub(crate) fn give_to_pod(file: &Path, ids: IdMapping) -> io::Result<()> {
     let metadata = fs::symlink_metadata(file)?;
-    let new_id = |id: u32| if ids.contains_host(id) { None } else { ids.to_host(id) };
+    let new_id = |id: u32| {
+        if ids.contains_host(id) {
+            None
+        } else {
+            ids.to_host(id)
+        }
+    };
     lchown(file, new_id(metadata.uid()), new_id(metadata.gid()))
 }
 
@@ -79,14 +91,22 @@ fn assign(claims: &Path, pod_dir: &Path, first_candidate: u32) -> io::Result<u32
         if owner.as_ref() == Some(&file) {
             return Ok(range);
         }
-        if owner.as_ref().is_some_and(|owner| read_range(owner) == Some(range)) {
+        if owner
+            .as_ref()
+            .is_some_and(|owner| read_range(owner) == Some(range))
+        {
             continue;
         }
         if owner.is_some() {
             fs::remove_file(&link)?;
         }
         fs::create_dir_all(pod_dir)?;
-        atomic_file::write(&file, range.to_string().as_bytes(), Access::Umask, Durability::Unsynced)?;
+        atomic_file::write(
+            &file,
+            range.to_string().as_bytes(),
+            Access::Umask,
+            Durability::Unsynced,
+        )?;
         symlink(&file, link)?;
         return Ok(range);
     }
@@ -97,7 +117,9 @@ fn assign(claims: &Path, pod_dir: &Path, first_candidate: u32) -> io::Result<u32
 
 fn release_in(claims: &Path, pod_dir: &Path) -> io::Result<()> {
     let file = pod_dir.join(RANGE_FILE);
-    let Some(range) = read_range(&file) else { return Ok(()) };
+    let Some(range) = read_range(&file) else {
+        return Ok(());
+    };
     let lock = lock(claims)?;
     let link = claims.join(range.to_string());
     if fs::read_link(&link).is_ok_and(|owner| owner == file) {
@@ -113,14 +135,20 @@ fn release_in(claims: &Path, pod_dir: &Path) -> io::Result<()> {
 }
 
 fn read_range(file: &Path) -> Option<u32> {
-    fs::read_to_string(file).ok()?.parse().ok().filter(|range| *range < RANGES)
+    fs::read_to_string(file)
+        .ok()?
+        .parse()
+        .ok()
+        .filter(|range| *range < RANGES)
 }
 
 /// Locks the directory of the links, and creates it if it is missing.
 fn lock(claims: &Path) -> io::Result<Flock<File>> {
     loop {
         fs::create_dir_all(claims)?;
-        let Some(dir) = atomic_file::if_exists(File::open(claims))? else { continue };
+        let Some(dir) = atomic_file::if_exists(File::open(claims))? else {
+            continue;
+        };
         let lock = Flock::lock(dir, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
         // `release` may have removed the directory in the meantime.
         let inode = lock.metadata()?.ino();
@@ -147,10 +175,20 @@ mod tests {
     #[test]
     fn pods_of_all_nodes_have_different_ranges() {
         let (_dir, claims, [one, two, other_node]) = host();
-        assert_eq!(assign(&claims, &one, RANGES - 1).expect("a range"), RANGES - 1);
+        assert_eq!(
+            assign(&claims, &one, RANGES - 1).expect("a range"),
+            RANGES - 1
+        );
         assert_eq!(assign(&claims, &two, RANGES - 1).expect("a range"), 0);
-        assert_eq!(assign(&claims, &other_node, RANGES - 1).expect("a range"), 1);
-        assert_eq!(assign(&claims, &one, 7).expect("a range"), RANGES - 1, "a pod keeps its range");
+        assert_eq!(
+            assign(&claims, &other_node, RANGES - 1).expect("a range"),
+            1
+        );
+        assert_eq!(
+            assign(&claims, &one, 7).expect("a range"),
+            RANGES - 1,
+            "a pod keeps its range"
+        );
     }
 
     #[test]

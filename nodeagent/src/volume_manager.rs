@@ -130,7 +130,9 @@ pub(crate) enum MountError {
     Disk(#[from] io::Error),
     #[error(transparent)]
     Driver(#[from] DriverError),
-    #[error("driver name {0} not found in the list of registered CSI drivers; check its pod on this node")]
+    #[error(
+        "driver name {0} not found in the list of registered CSI drivers; check its pod on this node"
+    )]
     NoDriver(String),
     #[error(transparent)]
     Mode(#[from] UnsupportedMode),
@@ -145,16 +147,29 @@ fn built_in_drivers(
     sources: Sources,
 ) -> BTreeMap<&'static str, Arc<dyn NodeDriver>> {
     let mut drivers = BTreeMap::<_, Arc<dyn NodeDriver>>::new();
-    drivers.insert(HOST_PATH_DRIVER, Arc::new(host_path::HostPathDriver(config.clone())));
-    drivers.insert(shared::DRIVER, Arc::new(shared::SharedVolumeDriver(config.clone())));
+    drivers.insert(
+        HOST_PATH_DRIVER,
+        Arc::new(host_path::HostPathDriver(config.clone())),
+    );
+    drivers.insert(
+        shared::DRIVER,
+        Arc::new(shared::SharedVolumeDriver(config.clone())),
+    );
     drivers.insert(LOCAL_DRIVER, Arc::new(local_path::LocalPathDriver));
     drivers.insert(
         NFS_DRIVER,
-        Arc::new(nfs::NfsDriver { netns: config.netns.clone(), denies_egress: config.denies_egress }),
+        Arc::new(nfs::NfsDriver {
+            netns: config.netns.clone(),
+            denies_egress: config.denies_egress,
+        }),
     );
     drivers.insert(
         local_volume::DRIVER,
-        Arc::new(loop_volume::LoopVolumeDriver { node_dir: config.data_dir.clone(), disk, sources }),
+        Arc::new(loop_volume::LoopVolumeDriver {
+            node_dir: config.data_dir.clone(),
+            disk,
+            sources,
+        }),
     );
     drivers
 }
@@ -191,7 +206,12 @@ impl VolumeManager {
             informers: informers.clone(),
             recorder,
             dir,
-            state: Mutex::new(State { table, assignments, built_in, ..State::default() }),
+            state: Mutex::new(State {
+                table,
+                assignments,
+                built_in,
+                ..State::default()
+            }),
             table_file: Mutex::default(),
             fence_update: Mutex::default(),
             node_update: tokio::sync::Mutex::default(),
@@ -211,12 +231,19 @@ impl VolumeManager {
 
     /// Returns a volume of a pod, if it is published.
     pub(crate) fn published(&self, pod_uid: &str, volume: &str) -> Option<Arc<Published>> {
-        self.state().published.get(&(pod_uid.to_owned(), volume.to_owned())).cloned()
+        self.state()
+            .published
+            .get(&(pod_uid.to_owned(), volume.to_owned()))
+            .cloned()
     }
 
     /// Returns the uids of the pods that have volumes to unpublish.
     pub(crate) fn pod_uids(&self) -> BTreeSet<String> {
-        self.state().table.records().map(|record| record.pod_uid.clone()).collect()
+        self.state()
+            .table
+            .records()
+            .map(|record| record.pod_uid.clone())
+            .collect()
     }
 
     /// Returns the usage of the claims in the Prometheus text format.
@@ -241,7 +268,13 @@ impl VolumeManager {
     async fn driver(&self, name: &str) -> Result<Arc<dyn NodeDriver>, MountError> {
         let find = || {
             let state = self.state();
-            let plugin = || state.plugins.iter().rfind(|it| it.name == name).map(|it| it.driver.clone());
+            let plugin = || {
+                state
+                    .plugins
+                    .iter()
+                    .rfind(|it| it.name == name)
+                    .map(|it| it.driver.clone())
+            };
             state.built_in.get(name).cloned().or_else(plugin)
         };
         if find().is_none() {
@@ -268,20 +301,31 @@ impl VolumeManager {
         let volume = {
             let locks = &mut self.state().locks;
             locks.retain(|_, lock| lock.strong_count() > 0);
-            let volume = locks.get(&unique_name).and_then(Weak::upgrade).unwrap_or_default();
+            let volume = locks
+                .get(&unique_name)
+                .and_then(Weak::upgrade)
+                .unwrap_or_default();
             locks.insert(unique_name, Arc::downgrade(&volume));
             volume
         };
-        let busy = |_| DriverError::Uncertain("another operation on the volume is in progress".to_owned());
-        tokio::time::timeout(DRIVER_TIMEOUT, volume.lock_owned()).await.map_err(busy)
+        let busy =
+            |_| DriverError::Uncertain("another operation on the volume is in progress".to_owned());
+        tokio::time::timeout(DRIVER_TIMEOUT, volume.lock_owned())
+            .await
+            .map_err(busy)
     }
 }
 
 /// Limits the duration of a call to a driver.
 async fn with_timeout<T>(call: driver::DriverFuture<'_, T>) -> Result<T, DriverError> {
-    let timed_out =
-        |_| DriverError::Uncertain(format!("the driver did not respond within {DRIVER_TIMEOUT:?}"));
-    tokio::time::timeout(DRIVER_TIMEOUT, call).await.map_err(timed_out)?
+    let timed_out = |_| {
+        DriverError::Uncertain(format!(
+            "the driver did not respond within {DRIVER_TIMEOUT:?}"
+        ))
+    };
+    tokio::time::timeout(DRIVER_TIMEOUT, call)
+        .await
+        .map_err(timed_out)?
 }
 
 fn load_table(state_dir: &Path) -> MountTable {

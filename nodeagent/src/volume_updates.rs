@@ -14,7 +14,11 @@ pub(crate) async fn follow_trust_bundles(pods: Arc<PodManager>) {
     let mut changes = pods.node.trust_bundles.subscribe().await;
     while changes.next().await.is_some() {
         while changes.try_next().is_some() {}
-        for handle in pods.workers().values().filter(|handle| uses_trust_bundles(&handle.pod())) {
+        for handle in pods
+            .workers()
+            .values()
+            .filter(|handle| uses_trust_bundles(&handle.pod()))
+        {
             handle.send(PodEvent::VolumesOutdated);
         }
     }
@@ -25,7 +29,10 @@ pub(crate) async fn follow_certificate_requests(pods: Arc<PodManager>) {
     let mut changes = pods.node.certificates.requests.subscribe().await;
     while let Some(change) = changes.next().await {
         if let CacheChange::Applied { new, .. } = change
-            && new.status.as_ref().is_some_and(|status| status.conditions.is_some())
+            && new
+                .status
+                .as_ref()
+                .is_some_and(|status| status.conditions.is_some())
             && let Some(handle) = pods.workers().get(&new.spec.pod_uid)
         {
             handle.send(PodEvent::VolumesOutdated);
@@ -38,7 +45,9 @@ pub(crate) async fn follow_server_clocks(pods: Arc<PodManager>) {
     let mut steps = pods.node.config.server_clock_steps.clone();
     while steps.changed().await.is_ok() {
         pods.node.tokens.forget_all();
-        pods.workers().values().for_each(|handle| handle.send(PodEvent::VolumesOutdated));
+        pods.workers()
+            .values()
+            .for_each(|handle| handle.send(PodEvent::VolumesOutdated));
     }
     std::future::pending().await
 }
@@ -50,7 +59,11 @@ pub(crate) async fn follow_drivers(pods: Arc<PodManager>) {
     let wake_pods = async {
         loop {
             volumes.became_available.notified().await;
-            for handle in pods.workers().values().filter(|handle| volume::uses_drivers(&handle.pod())) {
+            for handle in pods
+                .workers()
+                .values()
+                .filter(|handle| volume::uses_drivers(&handle.pod()))
+            {
                 handle.send(PodEvent::VolumesOutdated);
             }
         }
@@ -73,6 +86,8 @@ pub(crate) async fn follow_drivers(pods: Arc<PodManager>) {
 
 fn uses_trust_bundles(pod: &Pod) -> bool {
     let volumes = pod::spec(pod).volumes.iter().flatten();
-    let mut sources = volumes.filter_map(|volume| volume.projected.as_ref()?.sources.as_ref()).flatten();
+    let mut sources = volumes
+        .filter_map(|volume| volume.projected.as_ref()?.sources.as_ref())
+        .flatten();
     sources.any(|source| source.cluster_trust_bundle.is_some())
 }

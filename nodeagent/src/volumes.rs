@@ -26,9 +26,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use api_typed::object::Object as _;
+use atomic_file::{Access, Durability};
 use cri::IdMapping;
 use futures::future::BoxFuture;
-use atomic_file::{Access, Durability};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use nodeagent_core::lifecycle::{MountVolumesError, ReleaseVolumesError};
 use nodeagent_core::pod;
@@ -74,7 +74,10 @@ const TYPES: &[SourceOfType] = &[
 /// `dir` is the volume's own directory on the node.
 pub(crate) trait VolumeSource: Sync {
     /// Creates the volume, or updates it if it exists.
-    fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>>;
+    fn set_up<'a>(
+        &'a self,
+        volume: &'a VolumeContext<'a>,
+    ) -> BoxFuture<'a, Result<(), VolumeError>>;
 
     /// Returns the path on the node that containers mount, unless a driver provides the volume.
     fn host_path(&self, dir: &Path) -> PathBuf {
@@ -117,7 +120,9 @@ pub(crate) trait VolumeSource: Sync {
 }
 
 fn source_of<T: VolumeSource>(settings: &Option<T>) -> Option<&dyn VolumeSource> {
-    settings.as_ref().map(|settings| settings as &dyn VolumeSource)
+    settings
+        .as_ref()
+        .map(|settings| settings as &dyn VolumeSource)
 }
 
 /// Returns the source of a volume. `None` if this node does not support its type.
@@ -170,7 +175,12 @@ impl VolumeContext<'_> {
 
     /// Returns the volume for the volume manager.
     fn pod_volume(&self) -> PodVolume<'_> {
-        PodVolume { pod: self.pod, name: self.name, objects: &self.node.objects, tokens: &self.node.tokens }
+        PodVolume {
+            pod: self.pod,
+            name: self.name,
+            objects: &self.node.objects,
+            tokens: &self.node.tokens,
+        }
     }
 
     /// Replaces the files of a volume whose content comes from the API.
@@ -194,7 +204,9 @@ impl VolumeContext<'_> {
 
 /// Returns the permissions of a volume's files.
 fn file_mode(default_mode: Option<i32>) -> u32 {
-    default_mode.and_then(|mode| u32::try_from(mode).ok()).unwrap_or(0o644)
+    default_mode
+        .and_then(|mode| u32::try_from(mode).ok())
+        .unwrap_or(0o644)
 }
 
 /// Returns the directory of a volume.
@@ -210,15 +222,22 @@ pub(crate) async fn set_up(
     since: Option<Instant>,
 ) -> Result<(), MountVolumesError> {
     let dir = node.pod_dir(pod.uid());
-    record_volumes(&dir, pod::spec(pod).volumes.as_deref().unwrap_or_default())
-        .map_err(|error| MountVolumesError { volume: String::new(), cause: Arc::new(error) })?;
+    record_volumes(&dir, pod::spec(pod).volumes.as_deref().unwrap_or_default()).map_err(
+        |error| MountVolumesError {
+            volume: String::new(),
+            cause: Arc::new(error),
+        },
+    )?;
 
     // Continue after an error: a deleted ConfigMap must not prevent the renewal of a token.
     let mut outcome = Ok(());
     for volume in pod::spec(pod).volumes.iter().flatten() {
         if is_used(pod, &volume.name) {
             let set_up = set_up_volume(node, pod, volume, &dir, since).await;
-            let with_name = |error| MountVolumesError { volume: volume.name.clone(), cause: Arc::new(error) };
+            let with_name = |error| MountVolumesError {
+                volume: volume.name.clone(),
+                cause: Arc::new(error),
+            };
             outcome = outcome.and(set_up.map_err(with_name));
         } else if !has_driver(volume) {
             // No container needs it, so an error must not delay the pod. An ephemeral container may mount it later,
@@ -236,10 +255,20 @@ async fn set_up_volume(
     pod_dir: &Path,
     since: Option<Instant>,
 ) -> Result<(), VolumeError> {
-    let source = source(volume).ok_or_else(|| VolumeError::Unsupported("the volume type".to_owned()))?;
+    let source =
+        source(volume).ok_or_else(|| VolumeError::Unsupported("the volume type".to_owned()))?;
     let dir = volume_dir(pod_dir, &volume.name);
     let ids = userns_manager::id_mapping(pod_dir, pod)?;
-    source.set_up(&VolumeContext { node, pod, name: &volume.name, dir, ids, since }).await
+    source
+        .set_up(&VolumeContext {
+            node,
+            pod,
+            name: &volume.name,
+            dir,
+            ids,
+            since,
+        })
+        .await
 }
 
 /// Creates the directory of a pod and records its volumes, unless that was done before: they never change.
@@ -251,7 +280,12 @@ fn record_volumes(pod_dir: &Path, volumes: &[Volume]) -> io::Result<()> {
     }
 
     fs::create_dir_all(pod_dir.join("volumes"))?;
-    atomic_file::write(&path, &serde_json::to_vec(volumes)?, Access::Umask, Durability::Unsynced)
+    atomic_file::write(
+        &path,
+        &serde_json::to_vec(volumes)?,
+        Access::Umask,
+        Durability::Unsynced,
+    )
 }
 
 /// Returns the volumes that may have been set up for a pod.
@@ -264,7 +298,10 @@ fn recorded_volumes(pod_dir: &Path) -> io::Result<Vec<Volume>> {
 }
 
 /// Gives the volumes that drivers provide back to them, after the containers of their pod have stopped.
-pub(crate) async fn release(node: &KubeletContext, pod_uid: &str) -> Result<(), ReleaseVolumesError> {
+pub(crate) async fn release(
+    node: &KubeletContext,
+    pod_uid: &str,
+) -> Result<(), ReleaseVolumesError> {
     // The mount of a `subPath` keeps its volume busy.
     let dir = node.pod_dir(pod_uid).join(SUBPATHS_DIR);
     let unmounted = tokio::task::spawn_blocking(move || match dir.canonicalize() {
@@ -291,7 +328,9 @@ pub(crate) fn tear_down(pod_dir: &Path) -> io::Result<()> {
 ///
 /// If unmounting fails, deletes nothing: files in a bind mount do not belong to the pod.
 fn delete_pod_dir(dir: &Path) -> io::Result<()> {
-    let Some(real_dir) = atomic_file::if_exists(dir.canonicalize())? else { return Ok(()) };
+    let Some(real_dir) = atomic_file::if_exists(dir.canonicalize())? else {
+        return Ok(());
+    };
 
     hostfs::mounts::unmount_below(&real_dir)?;
     userns_manager::release(dir)?;

@@ -18,7 +18,10 @@ pub(crate) struct Watchdog {
 
 impl Watchdog {
     pub(crate) fn new(threshold: Duration) -> Self {
-        Self { relisted_at: watch::Sender::new(Instant::now()), threshold }
+        Self {
+            relisted_at: watch::Sender::new(Instant::now()),
+            threshold,
+        }
     }
 
     /// Records that the main loop has listed the containers.
@@ -34,6 +37,10 @@ impl Watchdog {
     /// Returns as soon as the agent is healthy.
     pub(crate) async fn healthy(&self) {
         // Cannot fail, because `self` has the sender.
-        let _ = self.relisted_at.subscribe().wait_for(|at| at.elapsed() < self.threshold).await;
+        let _ = self
+            .relisted_at
+            .subscribe()
+            .wait_for(|at| at.elapsed() < self.threshold)
+            .await;
     }
 }

@@ -69,6 +69,8 @@ async fn backup(arguments: &BackupArgs) -> Result<()> {
     match &arguments.command {
         BackupCommand::Client(command) => admin_commands::backup::run(command).await,
         #[cfg(runs_clusters)]
-        BackupCommand::Restore(arguments) => server_process::restore::commands::restore(arguments).await,
+        BackupCommand::Restore(arguments) => {
+            server_process::restore::commands::restore(arguments).await
+        }
     }
 }

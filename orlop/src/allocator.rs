@@ -59,8 +59,9 @@ pub fn flush_thread_cache() {
 
 /// Creates the further arenas that `workers` threads need. Returns a function that selects the arena of a new thread.
 pub fn arena_selector(workers: usize) -> impl Fn() + Send + Sync + 'static {
-    let further: Vec<c_uint> =
-        (AUTOMATIC_ARENAS..workers / WORKERS_PER_ARENA).filter_map(|_| create_arena()).collect();
+    let further: Vec<c_uint> = (AUTOMATIC_ARENAS..workers / WORKERS_PER_ARENA)
+        .filter_map(|_| create_arena())
+        .collect();
     let threads = AtomicUsize::new(0);
     move || {
         let turn = threads.fetch_add(1, Ordering::Relaxed) % (further.len() + AUTOMATIC_ARENAS);
@@ -83,8 +84,15 @@ fn create_arena() -> Option<c_uint> {
     let mut arena: c_uint = 0;
     let mut size: usize = size_of::<c_uint>();
     // SAFETY: the result has the type `unsigned`.
-    let code =
-        unsafe { mallctl(c"arenas.create".as_ptr(), (&raw mut arena).cast(), &raw mut size, null_mut(), 0) };
+    let code = unsafe {
+        mallctl(
+            c"arenas.create".as_ptr(),
+            (&raw mut arena).cast(),
+            &raw mut size,
+            null_mut(),
+            0,
+        )
+    };
     (code == 0).then_some(arena)
 }
 

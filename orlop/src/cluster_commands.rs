@@ -109,7 +109,9 @@ pub struct Configurable<A: Args> {
 pub fn command_line(name: &str) -> Option<Command> {
     let cli = Command::new("orlop");
     if name == "internal" {
-        let internal = Command::new("internal").subcommand_required(true).arg_required_else_help(true);
+        let internal = Command::new("internal")
+            .subcommand_required(true)
+            .arg_required_else_help(true);
         Some(cli.subcommand(InternalCommand::augment_subcommands(internal)))
     } else if ClusterCommand::has_subcommand(name) {
         Some(ClusterCommand::augment_subcommands(cli))
@@ -125,18 +127,26 @@ impl ClusterCommand {
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match &self {
             Self::Demo => sudo::continue_as_root(sudo::IfRefused::Continue)?,
-            Self::Up(up) if up.arguments.needs_root() => sudo::continue_as_root(sudo::IfRefused::Fail)?,
+            Self::Up(up) if up.arguments.needs_root() => {
+                sudo::continue_as_root(sudo::IfRefused::Fail)?
+            }
             _ => {}
         }
-        let starts_containers = matches!(self, Self::Up(_) | Self::Demo | Self::Server(_) | Self::Agent(_));
+        let starts_containers = matches!(
+            self,
+            Self::Up(_) | Self::Demo | Self::Server(_) | Self::Agent(_)
+        );
         if starts_containers && container_init::is_needed() {
             return container_init::run();
         }
         let host = match &self {
-            Self::Server(command) => {
-                Some((command.daemon.arguments.data_dir.as_path(), upgrade::Role::Server))
+            Self::Server(command) => Some((
+                command.daemon.arguments.data_dir.as_path(),
+                upgrade::Role::Server,
+            )),
+            Self::Agent(command) => {
+                Some((command.daemon.arguments.data_dir(), upgrade::Role::Agent))
             }
-            Self::Agent(command) => Some((command.daemon.arguments.data_dir(), upgrade::Role::Agent)),
             _ => None,
         };
         if let Some((data_dir, role)) = host
@@ -146,16 +156,28 @@ impl ClusterCommand {
         }
         match self {
             Self::Up(daemon) => daemon.run(up::run, ProcessRole::ControlPlane, "warn"),
-            Self::Server(command) => {
-                command.daemon.run(server_process::run, ProcessRole::ControlPlane, SERVICE_FILTER)
+            Self::Server(command) => command.daemon.run(
+                server_process::run,
+                ProcessRole::ControlPlane,
+                SERVICE_FILTER,
+            ),
+            Self::Agent(command) => {
+                command
+                    .daemon
+                    .run(agent_process::run, ProcessRole::Node, SERVICE_FILTER)
             }
-            Self::Agent(command) => command.daemon.run(agent_process::run, ProcessRole::Node, SERVICE_FILTER),
             Self::Reset(arguments) => reset::run(&arguments).map(|()| ExitCode::SUCCESS),
             Self::Doctor(arguments) => Ok(doctor::run(&arguments)),
             Self::Demo => {
                 let threads = ThreadArgs::from_environment()?;
                 let format = LogFormat::from_environment()?;
-                run_with_log(demo::run(), threads, ProcessRole::ControlPlane, "error", format)
+                run_with_log(
+                    demo::run(),
+                    threads,
+                    ProcessRole::ControlPlane,
+                    "error",
+                    format,
+                )
             }
         }
     }
@@ -167,12 +189,16 @@ impl ComponentCommand {
     /// Runs the component until it is told to stop.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self {
-            Self::Scheduler(daemon) => {
-                daemon.run(standalone::scheduler, ProcessRole::ControlPlane, SERVICE_FILTER)
-            }
-            Self::ControllerManager(daemon) => {
-                daemon.run(standalone::controller, ProcessRole::ControlPlane, SERVICE_FILTER)
-            }
+            Self::Scheduler(daemon) => daemon.run(
+                standalone::scheduler,
+                ProcessRole::ControlPlane,
+                SERVICE_FILTER,
+            ),
+            Self::ControllerManager(daemon) => daemon.run(
+                standalone::controller,
+                ProcessRole::ControlPlane,
+                SERVICE_FILTER,
+            ),
             Self::Proxy(daemon) => daemon.run(kube_proxy::run, ProcessRole::Node, SERVICE_FILTER),
         }
     }
@@ -192,9 +218,8 @@ impl InternalCommand {
             Self::Agent { file } => run_child(agent_process::run_as_child(file), ProcessRole::Node),
             Self::ServerAgent => run_child(agent_process::run_for_server(), ProcessRole::Node),
             Self::ProbeHost => Ok(doctor::probe_process::run()),
-            Self::DnsSockets => {
-                Ok(agent_process::dns_sockets::hold().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
-            }
+            Self::DnsSockets => Ok(agent_process::dns_sockets::hold()
+                .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)),
             Self::Wireguard { argument } => {
                 logging::start("warn", LogFormat::from_environment()?);
                 agent_process::wireguard_process::run(argument).map(|()| ExitCode::SUCCESS)
@@ -206,7 +231,9 @@ impl InternalCommand {
                 Ok(ExitCode::SUCCESS)
             }
             Self::Workload(arguments) => {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                let runtime = tokio::runtime::Builder::new_current_thread()
+                    .enable_all()
+                    .build()?;
                 runtime.block_on(demo_server::run(arguments))?;
                 Ok(ExitCode::SUCCESS)
             }
@@ -218,8 +245,17 @@ impl InternalCommand {
 
 impl<A: Args> Daemon<A> {
     /// Runs the daemon, with its log on stderr. `filter` is the default of `ORLOP_LOG`.
-    fn run(self, daemon: fn(A) -> Task<()>, role: ProcessRole, filter: &str) -> anyhow::Result<ExitCode> {
-        let Daemon { arguments, logging, threads } = self;
+    fn run(
+        self,
+        daemon: fn(A) -> Task<()>,
+        role: ProcessRole,
+        filter: &str,
+    ) -> anyhow::Result<ExitCode> {
+        let Daemon {
+            arguments,
+            logging,
+            threads,
+        } = self;
         let task = Box::pin(daemon(arguments).map_ok(|()| true));
         run_with_log(task, threads, role, filter, logging.logging_format)
     }
@@ -228,7 +264,13 @@ impl<A: Args> Daemon<A> {
 /// Runs a server or an agent whose parent passes the settings of log and threads in the environment.
 fn run_child(daemon: Task<()>, role: ProcessRole) -> anyhow::Result<ExitCode> {
     let threads = ThreadArgs::from_environment()?;
-    run_with_log(Box::pin(daemon.map_ok(|()| true)), threads, role, "warn", LogFormat::from_environment()?)
+    run_with_log(
+        Box::pin(daemon.map_ok(|()| true)),
+        threads,
+        role,
+        "warn",
+        LogFormat::from_environment()?,
+    )
 }
 
 /// Runs a task with a log on stderr. The task returns whether it succeeded. `filter` is the default of `ORLOP_LOG`.
@@ -259,10 +301,23 @@ fn run_with_log(
     // Do not wait longer for blocking threads, for example those that read stdin.
     runtime.shutdown_timeout(Duration::from_secs(1));
     logging::flush();
-    if result.as_ref().is_err_and(|error| error.is::<restart::Restart>()) {
-        return if upgrade::is_watched() { Ok(upgrade::RESTART_CODE.into()) } else { Err(restart::exec()) };
+    if result
+        .as_ref()
+        .is_err_and(|error| error.is::<restart::Restart>())
+    {
+        return if upgrade::is_watched() {
+            Ok(upgrade::RESTART_CODE.into())
+        } else {
+            Err(restart::exec())
+        };
     }
-    result.map(|succeeded| if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    result.map(|succeeded| {
+        if succeeded {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        }
+    })
 }
 
 #[cfg(test)]
@@ -273,7 +328,12 @@ mod tests {
 
     #[test]
     fn daemons_are_parsed_without_the_commands_of_clients() {
-        for line in ["server --disable-agent", "up", "internal dns-sockets", "internal wireguard {}"] {
+        for line in [
+            "server --disable-agent",
+            "up",
+            "internal dns-sockets",
+            "internal wireguard {}",
+        ] {
             let words: Vec<&str> = line.split(' ').collect();
             let cli = command_line(words[0]).unwrap().no_binary_name(true);
             assert!(cli.find_subcommand("get").is_none());
@@ -282,7 +342,12 @@ mod tests {
                 "{line}"
             );
         }
-        assert!(command_line("kube-proxy").unwrap().find_subcommand("kube-proxy").is_some());
+        assert!(
+            command_line("kube-proxy")
+                .unwrap()
+                .find_subcommand("kube-proxy")
+                .is_some()
+        );
         assert!(command_line("get").is_none());
     }
 }

@@ -66,7 +66,9 @@ pub async fn run(arguments: &CompletionArgs) -> Result<()> {
 
 /// Prints the candidates for the last argument of the process.
 pub fn print_candidates() -> std::process::ExitCode {
-    let words: Vec<String> =
-        std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned()).collect();
+    let words: Vec<String> = std::env::args_os()
+        .skip(2)
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect();
     kubectl::block_on(kubectl::completion::run(crate::Cli::command(), &words))
 }

@@ -41,17 +41,28 @@ fn command_list() -> String {
     let styles = Styles::styled();
     let header = *styles.get_header();
     let literal = *styles.get_literal();
-    let groups: Vec<_> =
-        GROUPS.iter().map(|(heading, add_commands)| (heading, add_commands(Command::new("orlop")))).collect();
+    let groups: Vec<_> = GROUPS
+        .iter()
+        .map(|(heading, add_commands)| (heading, add_commands(Command::new("orlop"))))
+        .collect();
     let commands = groups.iter().flat_map(|(_, group)| group.get_subcommands());
-    let width = commands.map(|command| command.get_name().len()).max().unwrap_or(0);
+    let width = commands
+        .map(|command| command.get_name().len())
+        .max()
+        .unwrap_or(0);
     let mut out = String::new();
     for (heading, group) in &groups {
         out.push_str(&format!("{header}{heading}:{header:#}\n"));
         for command in group.get_subcommands() {
             let name = command.get_name();
-            let about = command.get_about().map(StyledStr::to_string).unwrap_or_default();
-            out.push_str(&format!("  {literal}{name:width$}{literal:#}  {}\n", first_sentence(&about)));
+            let about = command
+                .get_about()
+                .map(StyledStr::to_string)
+                .unwrap_or_default();
+            out.push_str(&format!(
+                "  {literal}{name:width$}{literal:#}  {}\n",
+                first_sentence(&about)
+            ));
         }
         out.push('\n');
     }
@@ -74,20 +85,36 @@ mod tests {
     #[test]
     fn each_visible_command_is_in_a_group() {
         let names = |command: Command| -> BTreeSet<String> {
-            let visible = command.get_subcommands().filter(|command| !command.is_hide_set());
-            visible.map(|command| command.get_name().to_owned()).collect()
+            let visible = command
+                .get_subcommands()
+                .filter(|command| !command.is_hide_set());
+            visible
+                .map(|command| command.get_name().to_owned())
+                .collect()
         };
-        let grouped = GROUPS.iter().fold(Command::new("orlop"), |cli, (_, add_commands)| add_commands(cli));
+        let grouped = GROUPS
+            .iter()
+            .fold(Command::new("orlop"), |cli, (_, add_commands)| {
+                add_commands(cli)
+            });
         assert_eq!(names(grouped), names(crate::Cli::command()));
     }
 
     #[test]
     fn command_list_fits_into_100_columns() {
-        let help = group_commands(crate::Cli::command()).render_help().to_string();
-        for heading in GROUPS.iter().map(|(heading, _)| format!("{heading}:")).chain(["Options:".to_owned()])
+        let help = group_commands(crate::Cli::command())
+            .render_help()
+            .to_string();
+        for heading in GROUPS
+            .iter()
+            .map(|(heading, _)| format!("{heading}:"))
+            .chain(["Options:".to_owned()])
         {
             assert!(help.lines().any(|line| line == heading), "{heading} {help}");
         }
-        assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");
+        assert!(
+            help.lines().all(|line| line.chars().count() <= 100),
+            "{help}"
+        );
     }
 }

@@ -43,17 +43,28 @@ struct ImageLoadArgs {
 
 async fn image(arguments: &ImageArgs) -> Result<()> {
     match &arguments.command {
-        ImageCommand::Client(command) => image_commands::image::run(command, &arguments.connection).await,
+        ImageCommand::Client(command) => {
+            image_commands::image::run(command, &arguments.connection).await
+        }
         ImageCommand::Load(load) => {
             #[cfg(runs_clusters)]
-            if load.host.is_requested(std::env::args_os()).map_err(admin_commands::local_error)? {
+            if load
+                .host
+                .is_requested(std::env::args_os())
+                .map_err(admin_commands::local_error)?
+            {
                 let files = load.client.files();
-                return admin_commands::blocking(&load.host, move |host| agent_process::image::load(&host, &files)).await;
+                return admin_commands::blocking(&load.host, move |host| {
+                    agent_process::image::load(&host, &files)
+                })
+                .await;
             }
             image_commands::image::load(&load.client, &arguments.connection).await
         }
         #[cfg(runs_clusters)]
-        ImageCommand::Unpin(unpin) => admin_commands::blocking(unpin, |unpin| agent_process::image::unpin(&unpin)).await,
+        ImageCommand::Unpin(unpin) => {
+            admin_commands::blocking(unpin, |unpin| agent_process::image::unpin(&unpin)).await
+        }
     }
 }
 
@@ -64,10 +75,16 @@ mod tests {
 
     #[test]
     fn local_load_refuses_the_flags_that_it_would_ignore() {
-        let parses =
-            |flags: &str| crate::Cli::try_parse_from(format!("orlop image load {flags}").split(' ')).is_ok();
+        let parses = |flags: &str| {
+            crate::Cli::try_parse_from(format!("orlop image load {flags}").split(' ')).is_ok()
+        };
         assert!(parses("--local --data-dir /d a.tar") && parses("-n shop --tag a -i a.tar"));
-        for flags in ["--local --tag a", "--local -o json", "--local --platform arm64", "--local -q"] {
+        for flags in [
+            "--local --tag a",
+            "--local -o json",
+            "--local --platform arm64",
+            "--local -q",
+        ] {
             assert!(!parses(flags), "{flags}");
         }
     }

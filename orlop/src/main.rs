@@ -80,7 +80,10 @@ fn main() -> ExitCode {
         is_optimised: env!("ORLOP_OPT_LEVEL") != "0",
         commit: env!("ORLOP_COMMIT"),
     });
-    if std::env::args_os().nth(1).is_some_and(|word| word == completion::CANDIDATES_COMMAND) {
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|word| word == completion::CANDIDATES_COMMAND)
+    {
         return completion::print_candidates();
     }
     let cli = command_line();
@@ -108,8 +111,9 @@ fn main() -> ExitCode {
 /// Returns the definitions of the commands that the arguments of this process need.
 fn command_line() -> clap::Command {
     #[cfg(runs_clusters)]
-    if let Some(cli) =
-        std::env::args_os().nth(1).and_then(|name| cluster_commands::command_line(name.to_str()?))
+    if let Some(cli) = std::env::args_os()
+        .nth(1)
+        .and_then(|name| cluster_commands::command_line(name.to_str()?))
     {
         return cli;
     }

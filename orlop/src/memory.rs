@@ -38,7 +38,9 @@ struct ReleaseSchedule {
 /// Returns a builder of a runtime with this many worker threads.
 pub fn runtime_builder(workers: usize) -> Builder {
     let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(workers).thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE);
+    builder
+        .worker_threads(workers)
+        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE);
     #[cfg(feature = "jemalloc")]
     builder.on_thread_start(crate::allocator::arena_selector(workers));
     builder
@@ -124,7 +126,9 @@ impl ReleaseSchedule {
         self.busy_checks += u32::from(!is_idle && cfg!(not(feature = "jemalloc")));
 
         let is_due = (is_idle || self.busy_checks >= MAX_BUSY_CHECKS)
-            && self.released_at.is_none_or(|at| cpu_time >= at + MIN_CPU_TIME_BETWEEN_RELEASES);
+            && self
+                .released_at
+                .is_none_or(|at| cpu_time >= at + MIN_CPU_TIME_BETWEEN_RELEASES);
         if is_due {
             self.released_at = Some(cpu_time);
             self.busy_checks = 0;
@@ -142,8 +146,8 @@ mod tests {
     #[test]
     fn memory_is_released_once_after_work() {
         let mut schedule = ReleaseSchedule::default();
-        let due =
-            [150, 160, 170, 3000, 6000, 6010, 6020].map(|ms| schedule.is_due(Duration::from_millis(ms)));
+        let due = [150, 160, 170, 3000, 6000, 6010, 6020]
+            .map(|ms| schedule.is_due(Duration::from_millis(ms)));
         assert_eq!(due, [false, true, false, false, false, true, false]);
     }
 
@@ -152,7 +156,10 @@ mod tests {
     fn busy_process_releases_memory_once_a_minute() {
         let mut schedule = ReleaseSchedule::default();
         let checks = (1..=30).map(|number| CHECK_INTERVAL * number);
-        let releases: Vec<u64> = checks.filter(|at| schedule.is_due(*at)).map(|at| at.as_secs()).collect();
+        let releases: Vec<u64> = checks
+            .filter(|at| schedule.is_due(*at))
+            .map(|at| at.as_secs())
+            .collect();
         assert_eq!(releases, [60, 120]);
     }
 

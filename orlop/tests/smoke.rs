@@ -53,34 +53,51 @@ fn release_cycle(has_containers: bool) -> Result<()> {
     cluster.orlop("apply -f web.yaml")?;
     cluster.wait_for_release(3, "v1").context("after apply")?;
     let nodes = BTreeSet::from_iter(cluster.pod_fields("spec.nodeName")?);
-    ensure!(nodes.len() == 3, "the pods are on {nodes:?}, not on three nodes");
+    ensure!(
+        nodes.len() == 3,
+        "the pods are on {nodes:?}, not on three nodes"
+    );
 
     cluster.orlop("scale deployment/web --replicas=4")?;
     cluster.wait_for_release(4, "v1").context("after scaling")?;
 
     cluster.orlop("set image deployment/web web=orlop.dev/demo:v2")?;
-    cluster.wait_for_release(4, "v2").context("after the rollout")?;
+    cluster
+        .wait_for_release(4, "v2")
+        .context("after the rollout")?;
 
     cluster.orlop("rollout undo deployment/web")?;
-    cluster.wait_for_release(4, "v1").context("after the rollback")?;
+    cluster
+        .wait_for_release(4, "v1")
+        .context("after the rollback")?;
 
     cluster.stop()?;
     let mut cluster = Cluster::start(data_dir.path(), port, has_containers)?;
-    cluster.wait_for_release(4, "v1").context("after the restart")?;
+    cluster
+        .wait_for_release(4, "v1")
+        .context("after the restart")?;
 
     // A status may date from before the restart. Only working controllers and nodes can add a pod.
     cluster.orlop("scale deployment/web --replicas=5")?;
-    cluster.wait_for_release(5, "v1").context("after scaling the restarted cluster")?;
+    cluster
+        .wait_for_release(5, "v1")
+        .context("after scaling the restarted cluster")?;
     cluster.stop()
 }
 
 /// Returns the command for the arguments in `line`, which spaces separate.
 fn command(line: &str) -> Command {
-    let binary = std::env::var_os("ORLOP_TEST_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_orlop").into());
+    let binary =
+        std::env::var_os("ORLOP_TEST_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_orlop").into());
     let mut command = Command::new(binary);
     // The variables of the user could select another cluster.
-    command.env_clear().envs(std::env::var_os(timeouts::VARIABLE).map(|factor| (timeouts::VARIABLE, factor)));
-    command.args(line.split(' ')).current_dir(EXAMPLES).stdin(Stdio::null());
+    command
+        .env_clear()
+        .envs(std::env::var_os(timeouts::VARIABLE).map(|factor| (timeouts::VARIABLE, factor)));
+    command
+        .args(line.split(' '))
+        .current_dir(EXAMPLES)
+        .stdin(Stdio::null());
     command
 }
 
@@ -102,51 +119,92 @@ impl Cluster<'_> {
     /// Starts or resumes the cluster, and waits until its nodes are ready.
     fn start(data_dir: &Path, port: u16, has_containers: bool) -> Result<Cluster<'_>> {
         let runtime = if has_containers { "embedded" } else { "hollow" };
-        let mut up = command(&format!("up --nodes 3 --port {port} --runtime {runtime} --data-dir"));
-        let process = up.arg(data_dir).stdout(Stdio::piped()).spawn().context("cannot start orlop up")?;
-        let mut cluster = Cluster { data_dir, has_containers, process };
+        let mut up = command(&format!(
+            "up --nodes 3 --port {port} --runtime {runtime} --data-dir"
+        ));
+        let process = up
+            .arg(data_dir)
+            .stdout(Stdio::piped())
+            .spawn()
+            .context("cannot start orlop up")?;
+        let mut cluster = Cluster {
+            data_dir,
+            has_containers,
+            process,
+        };
 
-        let stdout = cluster.process.stdout.take().context("orlop up has no standard output")?;
+        let stdout = cluster
+            .process
+            .stdout
+            .take()
+            .context("orlop up has no standard output")?;
         let (sender, lines) = mpsc::channel();
-        std::thread::spawn(move || BufReader::new(stdout).lines().try_for_each(|line| sender.send(line)));
-        let line =
-            lines.recv_timeout(timeouts::scaled(TIMEOUT)).context("the cluster did not become ready")??;
-        ensure!(line.starts_with("3 nodes are ready"), "orlop up printed: {line}");
+        std::thread::spawn(move || {
+            BufReader::new(stdout)
+                .lines()
+                .try_for_each(|line| sender.send(line))
+        });
+        let line = lines
+            .recv_timeout(timeouts::scaled(TIMEOUT))
+            .context("the cluster did not become ready")??;
+        ensure!(
+            line.starts_with("3 nodes are ready"),
+            "orlop up printed: {line}"
+        );
         Ok(cluster)
     }
 
     /// Runs a command that must succeed, and returns its standard output.
     fn orlop(&self, line: &str) -> Result<String> {
         let kubeconfig = self.data_dir.join("kubeconfig");
-        let output = command(line).env("KUBECONFIG", kubeconfig).env("HOME", self.data_dir).output()?;
-        ensure!(output.status.success(), "orlop {line}: {}", String::from_utf8_lossy(&output.stderr));
+        let output = command(line)
+            .env("KUBECONFIG", kubeconfig)
+            .env("HOME", self.data_dir)
+            .output()?;
+        ensure!(
+            output.status.success(),
+            "orlop {line}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         Ok(String::from_utf8(output.stdout)?)
     }
 
     /// Returns the value of a field for each pod of `web`.
     fn pod_fields(&self, path: &str) -> Result<Vec<String>> {
-        let values = self.orlop(&format!("get pods -l app=web -o jsonpath={{.items[*].{path}}}"))?;
+        let values = self.orlop(&format!(
+            "get pods -l app=web -o jsonpath={{.items[*].{path}}}"
+        ))?;
         Ok(values.split_whitespace().map(str::to_owned).collect())
     }
 
     /// Waits until `web` has exactly this number of pods, and all run the release.
     fn wait_for_release(&self, replicas: usize, release: &str) -> Result<()> {
         let seconds = timeouts::scaled(TIMEOUT).as_secs();
-        self.orlop(&format!("rollout status deployment/web --timeout={seconds}s"))?;
+        self.orlop(&format!(
+            "rollout status deployment/web --timeout={seconds}s"
+        ))?;
 
         let expected = vec![format!("orlop.dev/demo:{release}"); replicas];
         eventually(|| {
             let images = self.pod_fields("spec.containers[0].image")?;
-            ensure!(images == expected, "the pods have the images {images:?}, not {expected:?}");
-            if self.has_containers { self.check_responses(release) } else { Ok(()) }
+            ensure!(
+                images == expected,
+                "the pods have the images {images:?}, not {expected:?}"
+            );
+            if self.has_containers {
+                self.check_responses(release)
+            } else {
+                Ok(())
+            }
         })
     }
 
     /// Checks that each pod answers an HTTP request with its name and the release.
     fn check_responses(&self, release: &str) -> Result<()> {
         for pod in self.pod_fields("metadata.name")? {
-            let response =
-                self.orlop(&format!("get --raw /api/v1/namespaces/default/pods/{pod}:8080/proxy/"))?;
+            let response = self.orlop(&format!(
+                "get --raw /api/v1/namespaces/default/pods/{pod}:8080/proxy/"
+            ))?;
             ensure!(
                 response.trim() == format!("{pod} {release}"),
                 "{pod} answered {response:?}, not {release}"
@@ -158,9 +216,16 @@ impl Cluster<'_> {
     /// Shuts the cluster down gracefully, unless it has exited.
     fn stop(&mut self) -> Result<()> {
         if self.process.try_wait()?.is_none() {
-            kill(Pid::from_raw(self.process.id().cast_signed()), Signal::SIGTERM)?;
+            kill(
+                Pid::from_raw(self.process.id().cast_signed()),
+                Signal::SIGTERM,
+            )?;
         }
-        let status = eventually(|| self.process.try_wait()?.context("orlop up still runs after SIGTERM"))?;
+        let status = eventually(|| {
+            self.process
+                .try_wait()?
+                .context("orlop up still runs after SIGTERM")
+        })?;
         ensure!(status.success(), "orlop up failed with {status}");
         Ok(())
     }

@@ -19,7 +19,9 @@ impl DraService {
     /// Returns the latest version among the `supported_versions` of a plugin's registration.
     pub fn select(supported: &[String]) -> Option<Self> {
         let mut versions = ["v1.DRAPlugin", "v1beta1.DRAPlugin"].into_iter();
-        versions.find(|version| supported.iter().any(|it| it.as_str() == *version)).map(Self)
+        versions
+            .find(|version| supported.iter().any(|it| it.as_str() == *version))
+            .map(Self)
     }
 
     /// Calls `NodePrepareResources`.
@@ -48,11 +50,19 @@ impl DraService {
         client.unary(request, path, ProstCodec::default()).await
     }
 
-    async fn method(self, channel: Channel, name: &str) -> Result<(Grpc<Channel>, PathAndQuery), Status> {
-        let path = PathAndQuery::try_from(format!("/k8s.io.kubelet.pkg.apis.dra.{}/{name}", self.0))
-            .map_err(|error| Status::internal(error.to_string()))?;
+    async fn method(
+        self,
+        channel: Channel,
+        name: &str,
+    ) -> Result<(Grpc<Channel>, PathAndQuery), Status> {
+        let path =
+            PathAndQuery::try_from(format!("/k8s.io.kubelet.pkg.apis.dra.{}/{name}", self.0))
+                .map_err(|error| Status::internal(error.to_string()))?;
         let mut client = Grpc::new(channel);
-        client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        client
+            .ready()
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
         Ok((client, path))
     }
 }

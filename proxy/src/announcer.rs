@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use formats::cidr::IpFamily;
 use client::event_recorder::EventRecorder;
 use client_core::event_correlator::EventType;
+use formats::cidr::IpFamily;
 use hostnet::NetError;
 use hostnet::links::{EthernetLink, Netlink};
 use k8s_openapi::api::core::v1::Service;
@@ -68,9 +68,15 @@ impl AnnouncerTask {
             let has_work = |candidates: &Candidates| {
                 !candidates.node_addresses.is_empty() && !candidates.services.is_empty()
             };
-            let waited = self.candidates.wait_for(has_work).await.map(|it| it.node_addresses.clone());
+            let waited = self
+                .candidates
+                .wait_for(has_work)
+                .await
+                .map(|it| it.node_addresses.clone());
             let Ok(node_addresses) = waited else { return };
-            let Err(error) = self.announce(&node_addresses).await else { continue };
+            let Err(error) = self.announce(&node_addresses).await else {
+                continue;
+            };
             if error.to_string() != reported {
                 warn!(%error, "cannot announce the addresses of load balancers, will retry");
                 reported = error.to_string();
@@ -94,7 +100,11 @@ impl AnnouncerTask {
                 let is_needed =
                     candidates.node_addresses == node_addresses && !candidates.services.is_empty();
                 // A disconnected node would take all addresses, and compete for them when it returns.
-                let addresses = candidates.services.keys().copied().filter(|_| is_needed && link.has_carrier);
+                let addresses = candidates
+                    .services
+                    .keys()
+                    .copied()
+                    .filter(|_| is_needed && link.has_carrier);
                 announcer.set_addresses(addresses, start.elapsed());
                 is_needed
             };
@@ -130,7 +140,14 @@ impl AnnouncerTask {
             }
         };
         let event = |kind, reason, message: String| {
-            for service in self.candidates.borrow().services.get(&address).into_iter().flatten() {
+            for service in self
+                .candidates
+                .borrow()
+                .services
+                .get(&address)
+                .into_iter()
+                .flatten()
+            {
                 self.events.event(&**service, kind, reason, message.clone());
             }
         };
@@ -178,14 +195,27 @@ impl Uplink {
             {
                 let socket = NeighbourSocket::open(netns.as_deref(), index, family)
                     .map_err(NetError::of("open a packet socket"))?;
-                return Ok(Uplink { node_address, index, links, socket });
+                return Ok(Uplink {
+                    node_address,
+                    index,
+                    links,
+                    socket,
+                });
             }
         }
-        Err(NetError::new("find the network device", format!("no Ethernet device has one of {addresses:?}")))
+        Err(NetError::new(
+            "find the network device",
+            format!("no Ethernet device has one of {addresses:?}"),
+        ))
     }
 
     async fn state(&self) -> Result<EthernetLink, NetError> {
-        let detail = || format!("the network device of {} is not an Ethernet device", self.node_address);
+        let detail = || {
+            format!(
+                "the network device of {} is not an Ethernet device",
+                self.node_address
+            )
+        };
         self.links
             .ethernet_link(self.index)
             .await?
@@ -193,9 +223,16 @@ impl Uplink {
     }
 
     /// Waits for a packet of another host that has the address of a candidate.
-    async fn next_claim(&self, candidates: &watch::Receiver<Candidates>) -> Result<Claim, NetError> {
+    async fn next_claim(
+        &self,
+        candidates: &watch::Receiver<Candidates>,
+    ) -> Result<Claim, NetError> {
         loop {
-            let claim = self.socket.receive().await.map_err(NetError::of("receive an ARP or NDP packet"))?;
+            let claim = self
+                .socket
+                .receive()
+                .await
+                .map_err(NetError::of("receive an ARP or NDP packet"))?;
             if candidates.borrow().services.contains_key(&claim.address) {
                 return Ok(claim);
             }

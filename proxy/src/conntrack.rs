@@ -18,8 +18,10 @@ use proxy_core::services::{ANY_PORT, Backend, Frontend, Protocol};
 
 /// Timeouts in seconds, as in the defaults of kube-proxy. With the kernel's 60 seconds for `CLOSE_WAIT`, a half-closed
 /// connection loses its NAT while it waits for a slow response.
-const TIMEOUTS: [(&str, &str); 2] =
-    [("nf_conntrack_tcp_timeout_established", "86400"), ("nf_conntrack_tcp_timeout_close_wait", "3600")];
+const TIMEOUTS: [(&str, &str); 2] = [
+    ("nf_conntrack_tcp_timeout_established", "86400"),
+    ("nf_conntrack_tcp_timeout_close_wait", "3600"),
+];
 const SUBSYSTEM: u16 = 1;
 const GET: u16 = 1;
 const DELETE: u16 = 2;
@@ -75,8 +77,11 @@ pub fn delete_entries_of(
     addresses: &BTreeSet<IpAddr>,
 ) -> Result<(), NetlinkError> {
     // With NAT, only the source of each direction is the real address of a host.
-    let is_listed = |tuple: &[u8]| address(tuple, SOURCE).is_some_and(|source| addresses.contains(&source));
-    delete_entries(socket, family, |original, reply, _| is_listed(original) || is_listed(reply))
+    let is_listed =
+        |tuple: &[u8]| address(tuple, SOURCE).is_some_and(|source| addresses.contains(&source));
+    delete_entries(socket, family, |original, reply, _| {
+        is_listed(original) || is_listed(reply)
+    })
 }
 
 /// Deletes the entries for which `select` returns true. It gets the encoded tuples of both directions, and the status.
@@ -88,7 +93,14 @@ fn delete_entries(
     let family = hostnet::nftables::table_family(family);
     let mut request = NlBatch::default();
     let description = "listing of conntrack entries".to_owned();
-    request.message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, family, 0, &NlAttributes::default(), description);
+    request.message(
+        SUBSYSTEM << 8 | GET,
+        NLM_F_DUMP,
+        family,
+        0,
+        &NlAttributes::default(),
+        description,
+    );
     let mut entries = Vec::new();
     socket.dump(&request, |payload| {
         if let Some((original, reply)) =
@@ -102,9 +114,19 @@ fn delete_entries(
         let mut request = NlBatch::default();
         let attributes = NlAttributes::default().bytes(TUPLE_ORIGINAL | 0x8000, &original);
         let description = "deletion of a conntrack entry".to_owned();
-        request.message(SUBSYSTEM << 8 | DELETE, NLM_F_ACK, family, 0, &attributes, description);
+        request.message(
+            SUBSYSTEM << 8 | DELETE,
+            NLM_F_ACK,
+            family,
+            0,
+            &attributes,
+            description,
+        );
         match socket.send(&request, 0) {
-            Err(NetlinkError::Refused { errno: nix::errno::Errno::ENOENT, .. }) => {}
+            Err(NetlinkError::Refused {
+                errno: nix::errno::Errno::ENOENT,
+                ..
+            }) => {}
             other => other?,
         }
     }
@@ -123,14 +145,26 @@ fn is_stale(
 
     // A response that has outlived its entry creates one in the opposite direction, which translates nothing.
     let (address, port) = original.source;
-    if stale.contains(&Frontend { address, protocol: Protocol::Udp, port }) {
+    if stale.contains(&Frontend {
+        address,
+        protocol: Protocol::Udp,
+        port,
+    }) {
         return true;
     }
 
     let (address, port) = original.destination;
-    let mut frontend = Frontend { address, protocol: Protocol::Udp, port };
-    let is_known = |frontend: &Frontend| stale.contains(frontend) || backends.contains_key(frontend);
-    let all_ports = Frontend { port: ANY_PORT, ..frontend };
+    let mut frontend = Frontend {
+        address,
+        protocol: Protocol::Udp,
+        port,
+    };
+    let is_known =
+        |frontend: &Frontend| stale.contains(frontend) || backends.contains_key(frontend);
+    let all_ports = Frontend {
+        port: ANY_PORT,
+        ..frontend
+    };
     if !is_known(&frontend) && is_known(&all_ports) {
         frontend = all_ports;
     }
@@ -142,23 +176,43 @@ fn is_stale(
         }
         frontend.address = IpFamily::of(address).unspecified();
     }
-    let current = backends.get(&frontend).map(Vec::as_slice).unwrap_or_default();
-    let target =
-        |backend: &Backend| (backend.address, if backend.port == ANY_PORT { port } else { backend.port });
-    stale.contains(&frontend) && !current.iter().any(|backend| reply.source == target(backend))
+    let current = backends
+        .get(&frontend)
+        .map(Vec::as_slice)
+        .unwrap_or_default();
+    let target = |backend: &Backend| {
+        (
+            backend.address,
+            if backend.port == ANY_PORT {
+                port
+            } else {
+                backend.port
+            },
+        )
+    };
+    stale.contains(&frontend)
+        && !current
+            .iter()
+            .any(|backend| reply.source == target(backend))
 }
 
 fn address(tuple: &[u8], (ipv4, ipv6): (u16, u16)) -> Option<IpAddr> {
     let addresses = attribute(tuple, 1)?;
     match attribute(addresses, ipv4) {
         Some(bytes) => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
-        None => <[u8; 16]>::try_from(attribute(addresses, ipv6)?).ok().map(IpAddr::from),
+        None => <[u8; 16]>::try_from(attribute(addresses, ipv6)?)
+            .ok()
+            .map(IpAddr::from),
     }
 }
 
 fn tuple(bytes: &[u8]) -> Option<Tuple> {
     let transport = attribute(bytes, 2)?;
-    let port = |kind| Some(u16::from_be_bytes(attribute(transport, kind)?.try_into().ok()?));
+    let port = |kind| {
+        Some(u16::from_be_bytes(
+            attribute(transport, kind)?.try_into().ok()?,
+        ))
+    };
     Some(Tuple {
         source: (address(bytes, SOURCE)?, port(2)?),
         destination: (address(bytes, DESTINATION)?, port(3)?),
@@ -172,7 +226,11 @@ pub fn set_conntrack_timeouts(netns: Option<&Path>) {
     for (name, seconds) in TIMEOUTS {
         let path = format!("/proc/sys/net/netfilter/{name}");
         let set = || -> io::Result<()> {
-            if fs::read_to_string(&path)?.trim() == seconds { Ok(()) } else { fs::write(&path, seconds) }
+            if fs::read_to_string(&path)?.trim() == seconds {
+                Ok(())
+            } else {
+                fs::write(&path, seconds)
+            }
         };
         if let Err(error) = netns::run_in(netns, set).flatten() {
             tracing::warn!(%error, "cannot set the sysctl net.netfilter.{name}, so connections to Services time out differently; set it to {seconds}");
@@ -200,8 +258,19 @@ mod tests {
         ]
         .map(|(frontend, backend)| (parse(frontend), parse(backend)))
         .map(|((address, port), (pod_ip, pod_port))| {
-            let backend = Backend { address: pod_ip, port: pod_port, is_local: true };
-            (Frontend { address, protocol: Protocol::Udp, port }, vec![backend])
+            let backend = Backend {
+                address: pod_ip,
+                port: pod_port,
+                is_local: true,
+            };
+            (
+                Frontend {
+                    address,
+                    protocol: Protocol::Udp,
+                    port,
+                },
+                vec![backend],
+            )
         })
         .into();
         let stale: BTreeSet<Frontend> = backends.keys().copied().collect();
@@ -212,7 +281,11 @@ mod tests {
         };
         let original = tuple(CLIENT, destination);
         let reply = tuple(reply_source, reply_destination);
-        assert_eq!(is_stale(&stale, &backends, &original, &reply), expected, "{destination} {reply_source}");
+        assert_eq!(
+            is_stale(&stale, &backends, &original, &reply),
+            expected,
+            "{destination} {reply_source}"
+        );
     }
 
     #[test]
@@ -227,11 +300,24 @@ mod tests {
 
     #[test]
     fn flow_that_began_with_a_response_is_stale() {
-        let dns = Frontend { address: [10, 96, 0, 10].into(), protocol: Protocol::Udp, port: 53 };
+        let dns = Frontend {
+            address: [10, 96, 0, 10].into(),
+            protocol: Protocol::Udp,
+            port: 53,
+        };
         let server = (dns.address, dns.port);
         let client = (IpAddr::from([10, 244, 0, 9]), 4000);
-        let tuple = |source, destination| Tuple { source, destination, protocol: Protocol::Udp.number() };
-        assert!(is_stale(&[dns].into(), &BTreeMap::new(), &tuple(server, client), &tuple(client, server)));
+        let tuple = |source, destination| Tuple {
+            source,
+            destination,
+            protocol: Protocol::Udp.number(),
+        };
+        assert!(is_stale(
+            &[dns].into(),
+            &BTreeMap::new(),
+            &tuple(server, client),
+            &tuple(client, server)
+        ));
     }
 
     #[test]

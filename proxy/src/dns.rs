@@ -16,7 +16,9 @@ use std::{io, str};
 use arc_swap::ArcSwap;
 use hickory_server::net::runtime::Time;
 use hickory_server::net::xfer::Protocol;
-use hickory_server::proto::op::{Edns, Header, HeaderCounts, Message, Metadata, OpCode, ResponseCode};
+use hickory_server::proto::op::{
+    Edns, Header, HeaderCounts, Message, Metadata, OpCode, ResponseCode,
+};
 use hickory_server::proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};
 use hickory_server::proto::rr::{Name, RData, RecordType};
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
@@ -54,14 +56,24 @@ pub fn serve(
 ) -> io::Result<DnsServer> {
     DnsServer::start(
         sockets,
-        DnsHandler { zone, upstream, forwarder: Forwarder::new(), activity: Arc::default(), lookups },
+        DnsHandler {
+            zone,
+            upstream,
+            forwarder: Forwarder::new(),
+            activity: Arc::default(),
+            lookups,
+        },
     )
 }
 
 /// Returns the DNS servers of the host, parsed from its `resolv.conf`.
 pub fn upstream(resolv_conf: &str) -> Vec<SocketAddr> {
-    let servers = resolv_conf.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
-    servers.filter_map(|address| name_server(address.trim())).collect()
+    let servers = resolv_conf
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("nameserver"));
+    servers
+        .filter_map(|address| name_server(address.trim()))
+        .collect()
 }
 
 /// Parses the address of a name server. A link-local address has a network interface: `fe80::1%eth0`.
@@ -69,7 +81,10 @@ fn name_server(text: &str) -> Option<SocketAddr> {
     let (address, interface) = text.split_once('%').unwrap_or((text, ""));
     match address.parse().ok()? {
         IpAddr::V6(ip) if !interface.is_empty() => {
-            let index = interface.parse().ok().or_else(|| nix::net::if_::if_nametoindex(interface).ok())?;
+            let index = interface
+                .parse()
+                .ok()
+                .or_else(|| nix::net::if_::if_nametoindex(interface).ok())?;
             Some(SocketAddrV6::new(ip, PORT, 0, index).into())
         }
         ip => Some(SocketAddr::new(ip, PORT)),
@@ -122,11 +137,18 @@ impl RequestHandler for DnsHandler {
             &sections.additionals,
         );
 
-        response.send_response(message).await.unwrap_or_else(|error| {
-            // The client will retry.
-            debug!(%error, "cannot send DNS response");
-            Header { metadata, counts: HeaderCounts::default() }.into()
-        })
+        response
+            .send_response(message)
+            .await
+            .unwrap_or_else(|error| {
+                // The client will retry.
+                debug!(%error, "cannot send DNS response");
+                Header {
+                    metadata,
+                    counts: HeaderCounts::default(),
+                }
+                .into()
+            })
     }
 }
 
@@ -137,7 +159,12 @@ impl DnsHandler {
         let mut message = Message::response(metadata.id, metadata.op_code);
         message.metadata = metadata;
         message.edns = edns;
-        message.queries.extend(request.request_info().ok().map(|info| info.query.original().clone()));
+        message.queries.extend(
+            request
+                .request_info()
+                .ok()
+                .map(|info| info.query.original().clone()),
+        );
         message.answers = sections.answers;
         message.authorities = sections.authorities;
         message.additionals = sections.additionals;
@@ -153,12 +180,20 @@ impl DnsHandler {
 
         if let Ok(info) = request.request_info() {
             let is_empty = sections.answers.is_empty();
-            self.lookups.record(request.src().ip(), info.query.original(), sections.code, is_empty);
+            self.lookups.record(
+                request.src().ip(),
+                info.query.original(),
+                sections.code,
+                is_empty,
+            );
         }
 
         let query = Query {
             is_udp: request.protocol() == Protocol::Udp,
-            kind: request.request_info().ok().map(|info| info.query.query_type()),
+            kind: request
+                .request_info()
+                .ok()
+                .map(|info| info.query.query_type()),
             code: sections.code,
             forwarded: sections.forwarded,
         };
@@ -177,7 +212,9 @@ impl DnsHandler {
         let edns = request.edns.as_ref().map(|requested| {
             let mut edns = Edns::new();
             edns.set_max_payload(
-                requested.max_payload().clamp(MIN_UDP_RESPONSE_BYTES, MAX_UDP_RESPONSE_BYTES),
+                requested
+                    .max_payload()
+                    .clamp(MIN_UDP_RESPONSE_BYTES, MAX_UDP_RESPONSE_BYTES),
             );
             edns.set_dnssec_ok(requested.flags().dnssec_ok);
             edns
@@ -187,20 +224,35 @@ impl DnsHandler {
 
     async fn resolve(&self, request: &Request) -> DnsResponse {
         if request.metadata.op_code != OpCode::Query {
-            return DnsResponse { code: ResponseCode::NotImp, ..DnsResponse::default() };
+            return DnsResponse {
+                code: ResponseCode::NotImp,
+                ..DnsResponse::default()
+            };
         }
         let Ok(info) = request.request_info() else {
-            return DnsResponse { code: ResponseCode::FormErr, ..DnsResponse::default() };
+            return DnsResponse {
+                code: ResponseCode::FormErr,
+                ..DnsResponse::default()
+            };
         };
 
         let query = info.query.original();
-        let (mut local, external_name) = self.local(request.src().ip(), query.name(), query.query_type());
-        let Some(external_name) = external_name else { return local };
+        let (mut local, external_name) =
+            self.local(request.src().ip(), query.name(), query.query_type());
+        let Some(external_name) = external_name else {
+            return local;
+        };
 
-        let mut question =
-            Question { query: query.clone(), flags: flags(request), is_udp: info.protocol == Protocol::Udp };
+        let mut question = Question {
+            query: query.clone(),
+            flags: flags(request),
+            is_udp: info.protocol == Protocol::Udp,
+        };
         if local.answers.is_empty() {
-            return DnsResponse { forwarded: true, ..self.forward(&question, request.src().ip()).await };
+            return DnsResponse {
+                forwarded: true,
+                ..self.forward(&question, request.src().ip()).await
+            };
         }
 
         // The name is an alias of one outside the cluster.
@@ -217,7 +269,10 @@ impl DnsHandler {
     /// is outside the cluster.
     fn local(&self, client: IpAddr, name: &Name, kind: RecordType) -> (DnsResponse, Option<Name>) {
         let zone = self.zone.load();
-        let mut sections = DnsResponse { authoritative: true, ..DnsResponse::default() };
+        let mut sections = DnsResponse {
+            authoritative: true,
+            ..DnsResponse::default()
+        };
         let mut name = name.clone();
 
         // Follow CNAMEs until a name has records of its own, or is outside the cluster.
@@ -225,7 +280,13 @@ impl DnsHandler {
             let records = match zone.answer_client(client, &name.to_ascii(), query_type(kind)) {
                 LookupResult::NotAuthoritative => return (sections, Some(name)),
                 LookupResult::NotSynced => {
-                    return (DnsResponse { code: ResponseCode::ServFail, ..DnsResponse::default() }, None);
+                    return (
+                        DnsResponse {
+                            code: ResponseCode::ServFail,
+                            ..DnsResponse::default()
+                        },
+                        None,
+                    );
                 }
                 LookupResult::NxDomain => {
                     sections.code = ResponseCode::NXDomain;
@@ -239,7 +300,9 @@ impl DnsHandler {
                 Record::Cname(target) if kind != RecordType::CNAME => Name::from_ascii(target).ok(),
                 _ => None,
             });
-            sections.answers.extend(records.iter().filter_map(|record| encode(&name, record)));
+            sections
+                .answers
+                .extend(records.iter().filter_map(|record| encode(&name, record)));
             if sections.answers.is_empty() {
                 sections.authorities.extend(soa_record(&zone));
             }
@@ -254,20 +317,37 @@ impl DnsHandler {
     async fn forward(&self, question: &Question, client: IpAddr) -> DnsResponse {
         let Some(upstream) = &self.upstream else {
             // After any other code, some resolvers would not try their next search domain.
-            return DnsResponse { code: ResponseCode::NXDomain, ..DnsResponse::default() };
+            return DnsResponse {
+                code: ResponseCode::NXDomain,
+                ..DnsResponse::default()
+            };
         };
 
         let name = question.query.name();
-        let stub_servers = self.zone.load().custom().stub_servers(&name.to_ascii()).map(<[_]>::to_vec);
+        let stub_servers = self
+            .zone
+            .load()
+            .custom()
+            .stub_servers(&name.to_ascii())
+            .map(<[_]>::to_vec);
         let servers = stub_servers.unwrap_or_else(|| upstream.borrow().clone());
 
         let mut message = match self.forwarder.resolve(question, servers, client).await {
             Ok(message) => message,
-            Err(code) => return DnsResponse { code, ..DnsResponse::default() },
+            Err(code) => {
+                return DnsResponse {
+                    code,
+                    ..DnsResponse::default()
+                };
+            }
         };
 
         // Some clients compare the case of names, and a cached response has that of another query.
-        for record in message.answers.iter_mut().filter(|record| record.name == *name) {
+        for record in message
+            .answers
+            .iter_mut()
+            .filter(|record| record.name == *name)
+        {
             record.name = name.clone();
         }
         DnsResponse {
@@ -314,7 +394,9 @@ fn encode(name: &Name, record: &Record) -> Option<DnsRecord> {
         Record::A(address) => RData::A(A(*address)),
         Record::Aaaa(address) => RData::AAAA(AAAA(*address)),
         Record::Cname(target) => RData::CNAME(CNAME(Name::from_ascii(target).ok()?)),
-        Record::Srv { port, target } => RData::SRV(SRV::new(0, 100, *port, Name::from_ascii(target).ok()?)),
+        Record::Srv { port, target } => {
+            RData::SRV(SRV::new(0, 100, *port, Name::from_ascii(target).ok()?))
+        }
         Record::Ptr(target) => RData::PTR(PTR(Name::from_ascii(target).ok()?)),
         Record::Txt(text) => RData::TXT(TXT::new(vec![text.clone()])),
     };
@@ -323,8 +405,20 @@ fn encode(name: &Name, record: &Record) -> Option<DnsRecord> {
 
 fn soa_record(zone: &ClusterZone) -> Option<DnsRecord> {
     let name = |prefix: &str| Name::from_ascii(format!("{prefix}{}.", zone.domain())).ok();
-    let data = SOA::new(name("ns.dns.")?, name("hostmaster.")?, 1, 7200, 1800, 86400, TTL_SECONDS);
-    Some(DnsRecord::from_rdata(name("")?, TTL_SECONDS, RData::SOA(data)))
+    let data = SOA::new(
+        name("ns.dns.")?,
+        name("hostmaster.")?,
+        1,
+        7200,
+        1800,
+        86400,
+        TTL_SECONDS,
+    );
+    Some(DnsRecord::from_rdata(
+        name("")?,
+        TTL_SECONDS,
+        RData::SOA(data),
+    ))
 }
 
 #[cfg(test)]
@@ -348,8 +442,15 @@ mod tests {
             let mut message = Message::from_vec(&bytes).unwrap();
             message.metadata.message_type = hickory_server::proto::op::MessageType::Response;
             let data = RData::A(A([192, 0, 2, 7].into()));
-            message.answers.push(DnsRecord::from_rdata(message.queries[0].name().clone(), 300, data));
-            server.send_to(&message.to_vec().unwrap(), client).await.unwrap();
+            message.answers.push(DnsRecord::from_rdata(
+                message.queries[0].name().clone(),
+                300,
+                data,
+            ));
+            server
+                .send_to(&message.to_vec().unwrap(), client)
+                .await
+                .unwrap();
         };
         let ask = async |name: &str| {
             let mut query = Message::query();
@@ -358,10 +459,16 @@ mod tests {
                 Name::from_ascii(name).unwrap(),
                 RecordType::A,
             ));
-            let request =
-                Request::from_bytes(query.to_vec().unwrap(), ([127, 0, 0, 1], 1).into(), Protocol::Udp);
+            let request = Request::from_bytes(
+                query.to_vec().unwrap(),
+                ([127, 0, 0, 1], 1).into(),
+                Protocol::Udp,
+            );
             let response = handler.response_message(&request.unwrap()).await;
-            assert!(response.metadata.authentic_data && response.answers[0].ttl <= 30, "{response}");
+            assert!(
+                response.metadata.authentic_data && response.answers[0].ttl <= 30,
+                "{response}"
+            );
             assert_eq!(response.answers[0].name.to_ascii(), name);
         };
         tokio::join!(ask("signed.example."), upstream);
@@ -378,10 +485,15 @@ mod tests {
         let endpoints = json!([{"addresses": ["192.0.2.1"]}, {"addresses": ["192.0.2.2"]}]);
         let slice: EndpointSlice =
             from_value(json!({"addressType": "IPv4", "endpoints": endpoints})).unwrap();
-        let alias = json!({"type": "ExternalName", "externalName": "many.default.svc.cluster.local"});
+        let alias =
+            json!({"type": "ExternalName", "externalName": "many.default.svc.cluster.local"});
         let alias: Service = from_value(json!({"spec": alias})).unwrap();
         let mut zone = ClusterZone::new("cluster.local");
-        zone.set("default", "many", Some((&many, &mut std::iter::once(&slice))));
+        zone.set(
+            "default",
+            "many",
+            Some((&many, &mut std::iter::once(&slice))),
+        );
         zone.set("default", "alias", Some((&alias, &mut std::iter::empty())));
         let handler = DnsHandler {
             zone: Arc::new(ArcSwap::from_pointee(zone)),
@@ -393,8 +505,14 @@ mod tests {
 
         let name = Name::from_ascii("alias.default.svc.cluster.local.").unwrap();
         let mut query = Message::query();
-        query.queries.push(hickory_server::proto::op::Query::query(name, RecordType::A));
-        let request = Request::from_bytes(query.to_vec().unwrap(), ([127, 0, 0, 1], 1).into(), Protocol::Udp);
+        query
+            .queries
+            .push(hickory_server::proto::op::Query::query(name, RecordType::A));
+        let request = Request::from_bytes(
+            query.to_vec().unwrap(),
+            ([127, 0, 0, 1], 1).into(),
+            Protocol::Udp,
+        );
         let request = request.unwrap();
         let mut first_addresses = std::collections::BTreeSet::new();
         for _ in 0..64 {

@@ -50,7 +50,10 @@ impl HealthCheckServer {
                 }
             }
         });
-        Ok(HealthCheckServer { local_endpoints, _task: AbortOnDropHandle::new(task) })
+        Ok(HealthCheckServer {
+            local_endpoints,
+            _task: AbortOnDropHandle::new(task),
+        })
     }
 
     /// Sets the number of ready endpoints on this node.
@@ -60,9 +63,14 @@ impl HealthCheckServer {
 }
 
 fn response(service: &serde_json::Value, local_endpoints: usize) -> String {
-    let status = if local_endpoints > 0 { "200 OK" } else { "503 Service Unavailable" };
-    let body = json!({"service": service, "localEndpoints": local_endpoints, "serviceProxyHealthy": true})
-        .to_string();
+    let status = if local_endpoints > 0 {
+        "200 OK"
+    } else {
+        "503 Service Unavailable"
+    };
+    let body =
+        json!({"service": service, "localEndpoints": local_endpoints, "serviceProxyHealthy": true})
+            .to_string();
     format!(
         "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nX-Content-Type-Options: nosniff\r\n\
          X-Load-Balancing-Endpoint-Weight: {local_endpoints}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
@@ -73,6 +81,10 @@ fn response(service: &serde_json::Value, local_endpoints: usize) -> String {
 async fn respond(mut stream: TcpStream, response: String) -> io::Result<()> {
     // Closing a socket with an unread request would reset the connection.
     let mut lines = BufReader::new((&mut stream).take(MAX_REQUEST_BYTES)).lines();
-    while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
+    while lines
+        .next_line()
+        .await?
+        .is_some_and(|line| !line.is_empty())
+    {}
     stream.write_all(response.as_bytes()).await
 }

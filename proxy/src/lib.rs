@@ -33,11 +33,11 @@ use api_typed::load_balancer::is_gateway;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::service_cidr::additional_ranges;
 use arc_swap::ArcSwap;
-use formats::cidr::{IpFamily, IpNet};
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope, SharedInformer};
 use client_core::event_correlator::EventType;
 use client_core::reflector::CacheChange;
+use formats::cidr::{IpFamily, IpNet};
 use futures::future::BoxFuture;
 use hostnet::NetError;
 use hostnet::links::Netlink;
@@ -163,19 +163,29 @@ async fn run_proxy(
             .await
             .map_err(Error::ServiceDevice)?;
     }
-    let ruleset_monitor = RulesetMonitor::open(config.netns.as_deref())
-        .map_err(|source| Error::Open { socket: "a netfilter netlink socket", source })?;
-    let zone = Arc::new(ArcSwap::from_pointee(ClusterZone::new_unsynced(&config.domain)));
-    let dns_server =
-        serve_dns(&config, &zone).map_err(|source| Error::Open { socket: "the DNS port", source })?;
+    let ruleset_monitor =
+        RulesetMonitor::open(config.netns.as_deref()).map_err(|source| Error::Open {
+            socket: "a netfilter netlink socket",
+            source,
+        })?;
+    let zone = Arc::new(ArcSwap::from_pointee(ClusterZone::new_unsynced(
+        &config.domain,
+    )));
+    let dns_server = serve_dns(&config, &zone).map_err(|source| Error::Open {
+        socket: "the DNS port",
+        source,
+    })?;
     let events = EventRecorder::new(&client, "kube-proxy", Some(&config.node_name));
     let peers = informers.get::<Node>(ListScope::peers());
-    let synced_revision =
-        sync_status::publish(client, config.node_name.clone(), config.gateway_revision.clone(), move || {
-            peers.store().len()
-        });
-    let host_addresses =
-        hostnet::links::watch_addresses(config.netns.as_deref()).await.map_err(Error::Addresses)?;
+    let synced_revision = sync_status::publish(
+        client,
+        config.node_name.clone(),
+        config.gateway_revision.clone(),
+        move || peers.store().len(),
+    );
+    let host_addresses = hostnet::links::watch_addresses(config.netns.as_deref())
+        .await
+        .map_err(Error::Addresses)?;
     let families = config.cidrs.iter().map(ClusterCidrs::family);
     let mut proxy = ProxyServer {
         host_addresses,
@@ -189,7 +199,10 @@ async fn run_proxy(
         },
         services: informers.get(ListScope::all()),
         slices: informers.get(ListScope::all()),
-        pods: informers.get(ListScope::fields(format!("spec.nodeName={}", config.node_name))),
+        pods: informers.get(ListScope::fields(format!(
+            "spec.nodeName={}",
+            config.node_name
+        ))),
         nodes: informers.get(ListScope::name(&config.node_name)),
         service_cidrs: informers.get(ListScope::all()),
         configured_ranges: config.cidrs.iter().map(|it| it.services).collect(),
@@ -197,7 +210,12 @@ async fn run_proxy(
         node: LocalNode::new(&config.node_name, None),
         gateway_sockets: config.gateway_sockets,
         unreachable_nodes: config.unreachable_nodes,
-        load_balancers: LoadBalancers::new(config.node_name, config.netns.clone(), events.clone(), families),
+        load_balancers: LoadBalancers::new(
+            config.node_name,
+            config.netns.clone(),
+            events.clone(),
+            families,
+        ),
         events,
         proxiers,
         ruleset_monitor,
@@ -217,10 +235,18 @@ fn serve_dns(config: &ProxyConfig, zone: &Arc<ArcSwap<ClusterZone>>) -> io::Resu
     let mut sockets = config.dns_sockets.clone();
     if sockets.is_empty() {
         for cidrs in &config.cidrs {
-            sockets.push(Arc::new(dns::DnsSockets::bind(cidrs.dns, config.netns.as_deref())?));
+            sockets.push(Arc::new(dns::DnsSockets::bind(
+                cidrs.dns,
+                config.netns.as_deref(),
+            )?));
         }
     }
-    dns::serve(&sockets, zone.clone(), config.upstream.clone(), config.lookups.clone())
+    dns::serve(
+        &sockets,
+        zone.clone(),
+        config.upstream.clone(),
+        config.lookups.clone(),
+    )
 }
 
 /// Removes the service rules, the rules of NetworkPolicies and the service device in the network namespace at `netns`.
@@ -235,7 +261,10 @@ pub fn remove(netns: Option<&Path>) -> BoxFuture<'_, Result<(), Error>> {
             network_policy::remove(&socket, family).map_err(Error::Install)?;
         }
 
-        open_links(netns)?.delete_link(service_device::DEVICE).await.map_err(Error::ServiceDevice)
+        open_links(netns)?
+            .delete_link(service_device::DEVICE)
+            .await
+            .map_err(Error::ServiceDevice)
     })
 }
 
@@ -295,10 +324,18 @@ impl ProxyServer {
         let mut pods = self.pods.subscribe();
         let mut nodes = self.nodes.subscribe();
         let mut service_cidrs = self.service_cidrs.subscribe();
-        tokio::join!(self.services.synced(), self.slices.synced(), self.pods.synced(), self.nodes.synced());
+        tokio::join!(
+            self.services.synced(),
+            self.slices.synced(),
+            self.pods.synced(),
+            self.nodes.synced()
+        );
         // Fail immediately if the kernel lacks a feature that the rules need.
         for proxier in &self.proxiers {
-            proxier.check_kernel_support().await.map_err(Error::Install)?;
+            proxier
+                .check_kernel_support()
+                .await
+                .map_err(Error::Install)?;
         }
         set_conntrack_timeouts(netns);
         let mut check_timer = tokio::time::interval(CHECK_INTERVAL);
@@ -306,7 +343,10 @@ impl ProxyServer {
         let _ = tokio::time::timeout(GATEWAY_WAIT, self.gateway_ports.changed()).await;
         // Without them, Services work too, and they are applied when they arrive.
         let _ = tokio::time::timeout(SERVICE_CIDR_WAIT, self.service_cidrs.synced()).await;
-        let mut changes = ChangeTracker { gateway_ports: true, ..ChangeTracker::default() };
+        let mut changes = ChangeTracker {
+            gateway_ports: true,
+            ..ChangeTracker::default()
+        };
         loop {
             std::iter::from_fn(|| services.try_next()).for_each(|change| changes.service(&change));
             std::iter::from_fn(|| slices.try_next()).for_each(|change| changes.slice(&change));
@@ -317,11 +357,16 @@ impl ProxyServer {
             changes.services.extend(self.update_unreachable_nodes());
             self.update_port_owners(&mut changes);
             let synced_revision = changes.latest_revision;
-            if !self.sync_proxy_rules(take(&mut changes.services), take(&mut changes.pods)).await {
+            if !self
+                .sync_proxy_rules(take(&mut changes.services), take(&mut changes.pods))
+                .await
+            {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            changes.trigger_times.record_programmed(jiff::Timestamp::now());
+            changes
+                .trigger_times
+                .record_programmed(jiff::Timestamp::now());
             self.synced_revision.send_if_modified(|published| {
                 std::mem::replace(published, synced_revision) != synced_revision
             });
@@ -373,19 +418,24 @@ impl ProxyServer {
                 "cannot set the routes to ServiceCIDRs, will retry"
             );
         }
-        self.proxiers.iter_mut().for_each(|proxier| proxier.set_additional_ranges(ranges.clone()));
+        self.proxiers
+            .iter_mut()
+            .for_each(|proxier| proxier.set_additional_ranges(ranges.clone()));
     }
 
     /// Records who wants which port of the node. After a change, adds all users of ports to `changes`.
     fn update_port_owners(&mut self, changes: &mut ChangeTracker) {
         let mut has_changed = take(&mut changes.gateway_ports);
         if has_changed {
-            self.port_owners.set_gateway(self.gateway_ports.borrow_and_update().clone());
+            self.port_owners
+                .set_gateway(self.gateway_ports.borrow_and_update().clone());
         }
         let services = self.services.store();
         let pods = self.pods.store();
         for key in &changes.services {
-            has_changed |= self.port_owners.set_service(key.clone(), services.get(key), &self.node);
+            has_changed |= self
+                .port_owners
+                .set_service(key.clone(), services.get(key), &self.node);
         }
         for key in &changes.pods {
             has_changed |= self.port_owners.set_pod(key.clone(), pods.get(key));
@@ -401,9 +451,14 @@ impl ProxyServer {
     fn update_node(&mut self) -> Vec<ObjectKey> {
         let name = &self.node.name;
         let node = LocalNode::new(name, self.nodes.store().get_by_name("", name));
-        let node = LocalNode { host_addresses: self.host_addresses.borrow_and_update().clone(), ..node };
+        let node = LocalNode {
+            host_addresses: self.host_addresses.borrow_and_update().clone(),
+            ..node
+        };
         let mut previous = std::mem::replace(&mut self.node, node);
-        self.node.unreachable_nodes.clone_from(&previous.unreachable_nodes);
+        self.node
+            .unreachable_nodes
+            .clone_from(&previous.unreachable_nodes);
         let previous_sockets = previous.gateway_sockets.take();
         let affects_all = previous != self.node;
         self.node.gateway_sockets = self.gateway_sockets.borrow_and_update().clone();
@@ -411,7 +466,9 @@ impl ProxyServer {
             return Vec::new();
         }
         let services = self.services.store();
-        let affected = services.iter().filter(|service| affects_all || is_gateway(service));
+        let affected = services
+            .iter()
+            .filter(|service| affects_all || is_gateway(service));
         affected.map(Object::key).collect()
     }
 
@@ -426,9 +483,12 @@ impl ProxyServer {
         let changed = &current ^ &previous;
         let slices = self.slices.store();
         for proxier in &mut self.proxiers {
-            proxier.redirect_connection_attempts(slices.iter().flat_map(|it| addresses_on(it, &lost)));
+            proxier
+                .redirect_connection_attempts(slices.iter().flat_map(|it| addresses_on(it, &lost)));
         }
-        let affected = slices.iter().filter(|slice| !addresses_on(slice, &changed).is_empty());
+        let affected = slices
+            .iter()
+            .filter(|slice| !addresses_on(slice, &changed).is_empty());
         affected.filter_map(slice_key).collect()
     }
 
@@ -438,9 +498,14 @@ impl ProxyServer {
         for proxier in &mut self.proxiers {
             match proxier.check().await {
                 Ok(()) if proxier.is_synced() => {}
-                Ok(()) => warn!("service rules were removed or replaced by another program, restoring them"),
+                Ok(()) => warn!(
+                    "service rules were removed or replaced by another program, restoring them"
+                ),
                 Err(error) => {
-                    warn!(error = &error as &dyn std::error::Error, "cannot check the service rules");
+                    warn!(
+                        error = &error as &dyn std::error::Error,
+                        "cannot check the service rules"
+                    );
                 }
             }
         }
@@ -448,7 +513,11 @@ impl ProxyServer {
 
     /// Applies changed services and pods. Returns `false` on failure; then it must be called again, even without new
     /// changes.
-    async fn sync_proxy_rules(&mut self, dirty: BTreeSet<ObjectKey>, pods: BTreeSet<ObjectKey>) -> bool {
+    async fn sync_proxy_rules(
+        &mut self,
+        dirty: BTreeSet<ObjectKey>,
+        pods: BTreeSet<ObjectKey>,
+    ) -> bool {
         if dirty.is_empty() && pods.is_empty() && self.proxiers.iter().all(Proxier::is_synced) {
             return true;
         }
@@ -458,7 +527,8 @@ impl ProxyServer {
         let local_pods = self.pods.store();
         // A port can move from one Service to another.
         for key in &dirty {
-            self.load_balancers.release(key, services.get(key), &self.node);
+            self.load_balancers
+                .release(key, services.get(key), &self.node);
         }
         let mut zone = ClusterZone::clone(&self.zone.load());
         let mut updates = Vec::with_capacity(dirty.len());
@@ -478,9 +548,12 @@ impl ProxyServer {
                 .unwrap_or_default();
             if let Some(service) = service {
                 add_localhost_rules(&mut rules, service, &self.node);
-                for unavailable in
-                    self.load_balancers.serve(service, &service_slices, &self.node, &self.port_owners)
-                {
+                for unavailable in self.load_balancers.serve(
+                    service,
+                    &service_slices,
+                    &self.node,
+                    &self.port_owners,
+                ) {
                     rules.remove(&unavailable);
                 }
             }
@@ -490,7 +563,12 @@ impl ProxyServer {
             && let Some(service) = services.get_by_name(DNS_SERVICE.0, DNS_SERVICE.1)
         {
             for problem in &zone.custom().problems {
-                self.events.event(service, EventType::Warning, "InvalidDNSConfig", problem.clone());
+                self.events.event(
+                    service,
+                    EventType::Warning,
+                    "InvalidDNSConfig",
+                    problem.clone(),
+                );
             }
         }
         for key in &pods {
@@ -499,14 +577,22 @@ impl ProxyServer {
         zone.mark_synced();
         self.zone.store(Arc::new(zone));
         updates.extend(pods.into_iter().map(|key| {
-            let rules = local_pods.get(&key).map(|pod| self.port_owners.host_port_rules(pod));
+            let rules = local_pods
+                .get(&key)
+                .map(|pod| self.port_owners.host_port_rules(pod));
             // Cannot collide with the key of a service, which has only one slash.
-            (format!("pod/{}/{}", key.namespace, key.name), rules.unwrap_or_default())
+            (
+                format!("pod/{}/{}", key.namespace, key.name),
+                rules.unwrap_or_default(),
+            )
         }));
         let result = proxier::apply_all(&mut self.proxiers, updates).await;
         sync_metrics::record_sync(start.elapsed(), result.is_ok());
         if let Err(error) = &result {
-            warn!(error = error as &dyn std::error::Error, "failed to apply service rules, will retry");
+            warn!(
+                error = error as &dyn std::error::Error,
+                "failed to apply service rules, will retry"
+            );
         }
         result.is_ok()
     }
@@ -551,5 +637,9 @@ impl ChangeTracker {
 
 /// Returns the protocol number of ICMP in a family.
 fn icmp_protocol(family: IpFamily) -> u8 {
-    if family == IpFamily::V4 { 1 } else { hostnet::ndp::ICMPV6 }
+    if family == IpFamily::V4 {
+        1
+    } else {
+        hostnet::ndp::ICMPV6
+    }
 }

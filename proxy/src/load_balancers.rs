@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::object::{Object, ObjectKey};
-use formats::cidr::IpFamily;
 use client::event_recorder::EventRecorder;
 use client_core::event_correlator::EventType;
+use formats::cidr::IpFamily;
 use gateway_core::fragment::Source;
 use hostnet::firewall::Transport;
 use hostnet::{netns, port_owner};
@@ -75,11 +75,28 @@ impl LoadBalancers {
             let node_name = node_name.clone();
             let netns = netns.clone();
             let events = events.clone();
-            let task = AnnouncerTask { family, node_name, netns, events, candidates };
-            (family, sender, AbortOnDropHandle::new(tokio::spawn(task.run())))
+            let task = AnnouncerTask {
+                family,
+                node_name,
+                netns,
+                events,
+                candidates,
+            };
+            (
+                family,
+                sender,
+                AbortOnDropHandle::new(tokio::spawn(task.run())),
+            )
         };
         let announcers = families.map(start).collect();
-        LoadBalancers { node_name, netns, events, ports: BTreeMap::new(), retry_at: None, announcers }
+        LoadBalancers {
+            node_name,
+            netns,
+            events,
+            ports: BTreeMap::new(),
+            retry_at: None,
+            announcers,
+        }
     }
 
     /// Returns the Services that need ports.
@@ -89,19 +106,26 @@ impl LoadBalancers {
 
     /// Waits until unavailable ports should be tried again, and returns their Services.
     pub async fn retry_due(&mut self) -> Vec<ObjectKey> {
-        let Some(due) = self.retry_at else { return std::future::pending().await };
+        let Some(due) = self.retry_at else {
+            return std::future::pending().await;
+        };
         tokio::time::sleep_until(due).await;
         self.retry_at = None;
 
         let is_unavailable = |port: &Port| matches!(port, Port::Unavailable(_));
-        let waiting = self.ports.iter().filter(|(_, ports)| ports.values().any(is_unavailable));
+        let waiting = self
+            .ports
+            .iter()
+            .filter(|(_, ports)| ports.values().any(is_unavailable));
         waiting.map(|(key, _)| key.clone()).collect()
     }
 
     /// Closes the ports and withdraws the addresses that a changed or deleted Service does not need any more.
     pub fn release(&mut self, key: &ObjectKey, service: Option<&Service>, node: &LocalNode) {
         if let Some(ports) = self.ports.get_mut(key) {
-            let needed = service.map(|service| needed_ports(service, node)).unwrap_or_default();
+            let needed = service
+                .map(|service| needed_ports(service, node))
+                .unwrap_or_default();
             ports.retain(|frontend, _| needed.contains(frontend));
             if ports.is_empty() {
                 self.ports.remove(key);
@@ -127,14 +151,19 @@ impl LoadBalancers {
 
         let mut unavailable = Vec::new();
         for frontend in needed_ports(service, node) {
-            let previous = self.ports.get_mut(&key).and_then(|ports| ports.remove(&frontend));
+            let previous = self
+                .ports
+                .get_mut(&key)
+                .and_then(|ports| ports.remove(&frontend));
             let pod = owners.pod_with(frontend);
             let port = self.acquire(service, frontend, node, previous, pod);
             match &port {
                 Port::Bound { .. } => {}
-                Port::HealthCheck(server) => {
-                    server.set_local_endpoints(local_endpoints(slices, IpFamily::of(frontend.address), node))
-                }
+                Port::HealthCheck(server) => server.set_local_endpoints(local_endpoints(
+                    slices,
+                    IpFamily::of(frontend.address),
+                    node,
+                )),
                 Port::Localhost(proxy) => {
                     if let Some(address) = node.address {
                         proxy.set_node_address(address);
@@ -142,17 +171,27 @@ impl LoadBalancers {
                 }
                 Port::Unavailable(_) => {
                     unavailable.push(frontend);
-                    self.retry_at.get_or_insert_with(|| Instant::now() + RETRY_INTERVAL);
+                    self.retry_at
+                        .get_or_insert_with(|| Instant::now() + RETRY_INTERVAL);
                 }
             }
-            self.ports.entry(key.clone()).or_default().insert(frontend, port);
+            self.ports
+                .entry(key.clone())
+                .or_default()
+                .insert(frontend, port);
         }
         unavailable
     }
 
-    fn set_candidate(&self, key: &ObjectKey, offer: Option<(&[IpAddr], &Arc<Service>)>, node: &LocalNode) {
+    fn set_candidate(
+        &self,
+        key: &ObjectKey,
+        offer: Option<(&[IpAddr], &Arc<Service>)>,
+        node: &LocalNode,
+    ) {
         for (family, sender, _) in &self.announcers {
-            let candidate = offer.and_then(|(addresses, service)| Some((family.first(addresses)?, service)));
+            let candidate =
+                offer.and_then(|(addresses, service)| Some((family.first(addresses)?, service)));
             // A host can be in an IPv6 network without having an address in it.
             let mut node_addresses = node.load_balancer_addresses.clone();
             node_addresses.sort_by_key(|address| !family.has(*address));
@@ -168,7 +207,11 @@ impl LoadBalancers {
                     !services.is_empty()
                 });
                 if let Some((address, service)) = candidate {
-                    candidates.services.entry(address).or_default().push(service.clone());
+                    candidates
+                        .services
+                        .entry(address)
+                        .or_default()
+                        .push(service.clone());
                 }
                 candidate.is_some() || has_moved || count != candidates.services.len()
             });
@@ -191,9 +234,10 @@ impl LoadBalancers {
         };
 
         let opened = match pod {
-            Some(pod) => {
-                Err(io::Error::other(format!("it is a host port of pod {}/{}", pod.namespace, pod.name)))
-            }
+            Some(pod) => Err(io::Error::other(format!(
+                "it is a host port of pod {}/{}",
+                pod.namespace, pod.name
+            ))),
             None => self.bind(service, frontend, node),
         };
 
@@ -210,14 +254,18 @@ impl LoadBalancers {
     fn bind(&self, service: &Service, frontend: Frontend, node: &LocalNode) -> io::Result<Port> {
         let socket = netns::run_in(self.netns.as_deref(), || open_socket(frontend))??;
 
-        if let Some(target) = node.address.filter(|_| localhost_frontends(service, node).contains(&frontend))
+        if let Some(target) = node
+            .address
+            .filter(|_| localhost_frontends(service, node).contains(&frontend))
         {
-            return LocalhostProxy::start(socket.into(), target, self.netns.clone()).map(Port::Localhost);
+            return LocalhostProxy::start(socket.into(), target, self.netns.clone())
+                .map(Port::Localhost);
         }
         if !health_check_frontends(service).contains(&frontend) {
             return Ok(Port::Bound { _socket: socket });
         }
-        HealthCheckServer::start(socket.into(), service.namespace(), service.name()).map(Port::HealthCheck)
+        HealthCheckServer::start(socket.into(), service.namespace(), service.name())
+            .map(Port::HealthCheck)
     }
 
     /// Records an event about an unavailable port, in the background: finding the program that has it takes a while.
@@ -230,9 +278,18 @@ impl LoadBalancers {
             let transport = transport(frontend);
             let address = SocketAddr::new(frontend.address, frontend.port);
             let is_in_use = error.kind() == io::ErrorKind::AddrInUse;
-            let owner = is_in_use.then(|| port_owner::find(netns.as_deref(), transport, address)).flatten();
-            let why = owner.map_or_else(|| error.to_string(), |owner| format!("it is used by {owner}"));
-            let protocol = if transport == Transport::Udp { "UDP" } else { "TCP" };
+            let owner = is_in_use
+                .then(|| port_owner::find(netns.as_deref(), transport, address))
+                .flatten();
+            let why = owner.map_or_else(
+                || error.to_string(),
+                |owner| format!("it is used by {owner}"),
+            );
+            let protocol = if transport == Transport::Udp {
+                "UDP"
+            } else {
+                "TCP"
+            };
 
             let message = format!(
                 "Node {node} cannot serve port {}/{protocol} on {}: {why}; free the port, or choose another one",
@@ -247,8 +304,16 @@ impl LoadBalancers {
 fn open_socket(frontend: Frontend) -> io::Result<OwnedFd> {
     let is_tcp = transport(frontend) == Transport::Tcp;
     let is_ipv6 = frontend.address.is_ipv6();
-    let family = if is_ipv6 { AddressFamily::INET6 } else { AddressFamily::INET };
-    let kind = if is_tcp { SocketType::STREAM } else { SocketType::DGRAM };
+    let family = if is_ipv6 {
+        AddressFamily::INET6
+    } else {
+        AddressFamily::INET
+    };
+    let kind = if is_tcp {
+        SocketType::STREAM
+    } else {
+        SocketType::DGRAM
+    };
     let socket = rustix::net::socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
 
     if is_ipv6 {
@@ -264,11 +329,17 @@ fn open_socket(frontend: Frontend) -> io::Result<OwnedFd> {
 }
 
 fn needed_ports(service: &Service, node: &LocalNode) -> Vec<Frontend> {
-    let ports = bound_frontends(service, node).into_iter().chain(health_check_frontends(service));
+    let ports = bound_frontends(service, node)
+        .into_iter()
+        .chain(health_check_frontends(service));
     ports.chain(localhost_frontends(service, node)).collect()
 }
 
 /// Returns the transport of a port. The controller assigns no SCTP ports on the addresses of the nodes.
 fn transport(frontend: Frontend) -> Transport {
-    if frontend.protocol == Protocol::Udp { Transport::Udp } else { Transport::Tcp }
+    if frontend.protocol == Protocol::Udp {
+        Transport::Udp
+    } else {
+        Transport::Tcp
+    }
 }

@@ -43,8 +43,16 @@ impl LocalhostProxy {
         let port = listener.local_addr()?.port();
         listener.set_nonblocking(true)?;
         let (node_address, receiver) = watch::channel(node_address);
-        let task = tokio::spawn(accept(TcpListener::from_std(listener)?, port, receiver, netns));
-        Ok(LocalhostProxy { node_address, _task: AbortOnDropHandle::new(task) })
+        let task = tokio::spawn(accept(
+            TcpListener::from_std(listener)?,
+            port,
+            receiver,
+            netns,
+        ));
+        Ok(LocalhostProxy {
+            node_address,
+            _task: AbortOnDropHandle::new(task),
+        })
     }
 
     /// Sets the address for new connections.
@@ -94,7 +102,11 @@ async fn accept(
     }
 }
 
-async fn forward(client: &mut TcpStream, target: SocketAddr, netns: Option<&Path>) -> io::Result<()> {
+async fn forward(
+    client: &mut TcpStream,
+    target: SocketAddr,
+    netns: Option<&Path>,
+) -> io::Result<()> {
     let socket = netns::run_in(netns, TcpSocket::new_v4)??;
     // Otherwise an idle connection to a backend that is gone would count against the limit forever.
     socket.set_keepalive(true)?;

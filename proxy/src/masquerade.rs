@@ -21,8 +21,9 @@ pub fn install(bridge: &str, cidr: impl Into<IpNet>) -> Result<(), NetlinkError>
 /// If the kernel rejects the change.
 pub fn remove(bridge: &str) -> Result<(), NetlinkError> {
     let socket = Socket::open()?;
-    let remove =
-        |family| nftables::remove_table_if_present(&socket, table_family(family), &table_name(bridge));
+    let remove = |family| {
+        nftables::remove_table_if_present(&socket, table_family(family), &table_name(bridge))
+    };
     IpFamily::ALL.into_iter().try_for_each(remove)
 }
 
@@ -32,7 +33,8 @@ pub fn remove(bridge: &str) -> Result<(), NetlinkError> {
 /// If the kernel rejects the request.
 pub fn is_installed(bridge: &str) -> Result<bool, NetlinkError> {
     let socket = Socket::open()?;
-    let has_table = |family| nftables::has_table(&socket, table_family(family), &table_name(bridge));
+    let has_table =
+        |family| nftables::has_table(&socket, table_family(family), &table_name(bridge));
     Ok(has_table(IpFamily::V4)? || has_table(IpFamily::V6)?)
 }
 

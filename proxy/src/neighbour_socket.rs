@@ -29,9 +29,11 @@ impl NeighbourSocket {
     /// Asks whether another host has an address. `own` is the MAC address of the device.
     pub fn probe(&self, own: Mac, address: IpAddr) -> io::Result<()> {
         match (self, address) {
-            (Self::Arp(socket), IpAddr::V4(target_ip)) => {
-                socket.broadcast(&ArpPacket { sender_mac: own, sender_ip: Ipv4Addr::UNSPECIFIED, target_ip })
-            }
+            (Self::Arp(socket), IpAddr::V4(target_ip)) => socket.broadcast(&ArpPacket {
+                sender_mac: own,
+                sender_ip: Ipv4Addr::UNSPECIFIED,
+                target_ip,
+            }),
             (Self::Ndp(socket), IpAddr::V6(target)) => socket.solicit(own, target),
             _ => Err(io::ErrorKind::InvalidInput.into()),
         }
@@ -40,9 +42,11 @@ impl NeighbourSocket {
     /// Tells all hosts that an address is at `own`.
     pub fn announce(&self, own: Mac, address: IpAddr) -> io::Result<()> {
         match (self, address) {
-            (Self::Arp(socket), IpAddr::V4(ip)) => {
-                socket.broadcast(&ArpPacket { sender_mac: own, sender_ip: ip, target_ip: ip })
-            }
+            (Self::Arp(socket), IpAddr::V4(ip)) => socket.broadcast(&ArpPacket {
+                sender_mac: own,
+                sender_ip: ip,
+                target_ip: ip,
+            }),
             (Self::Ndp(socket), IpAddr::V6(target)) => socket.advertise(own, target),
             _ => Err(io::ErrorKind::InvalidInput.into()),
         }
@@ -52,12 +56,24 @@ impl NeighbourSocket {
     pub async fn receive(&self) -> io::Result<Claim> {
         Ok(match self {
             Self::Arp(socket) => {
-                let ArpPacket { sender_mac: sender, sender_ip, target_ip } = socket.receive().await?;
-                Claim { address: sender_ip.into(), sender, is_announcement: target_ip == sender_ip }
+                let ArpPacket {
+                    sender_mac: sender,
+                    sender_ip,
+                    target_ip,
+                } = socket.receive().await?;
+                Claim {
+                    address: sender_ip.into(),
+                    sender,
+                    is_announcement: target_ip == sender_ip,
+                }
             }
             Self::Ndp(socket) => {
                 let it = socket.receive().await?;
-                Claim { address: it.target.into(), sender: it.mac, is_announcement: !it.is_solicited }
+                Claim {
+                    address: it.target.into(),
+                    sender: it.mac,
+                    is_announcement: !it.is_solicited,
+                }
             }
         })
     }

@@ -17,13 +17,13 @@ use std::time::Duration;
 
 use api_typed::object::ObjectKey;
 use api_typed::pod_identity::PodIdentity;
-use formats::cidr::IpFamily;
 use client::disk_cache::DiskCache;
 use client::event_recorder::EventRecorder;
 use client::params::ListParams;
 use client::{Client, ClientError, InformerFactory, ListScope, SharedInformer};
 use client_core::event_correlator::EventType;
 use client_core::reflector::{CacheChange, Indexer};
+use formats::cidr::IpFamily;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, select_all};
 use futures::{FutureExt, StreamExt};
@@ -77,10 +77,14 @@ pub enum PolicyError {
     #[error("cannot read the pod and its NetworkPolicies")]
     Read(#[source] ClientError),
     /// The caches have not caught up.
-    #[error("timed out waiting for the NetworkPolicies; check the node's connection to the API server")]
+    #[error(
+        "timed out waiting for the NetworkPolicies; check the node's connection to the API server"
+    )]
     Timeout,
     /// The filters do not cover the addresses of a pod.
-    #[error("cannot enforce NetworkPolicies: the pod's addresses {0:?} are not in the cluster's IP families")]
+    #[error(
+        "cannot enforce NetworkPolicies: the pod's addresses {0:?} are not in the cluster's IP families"
+    )]
     Addresses(Vec<IpAddr>),
     /// The kernel rejected the rules.
     #[error("cannot change the rules of the NetworkPolicies")]
@@ -134,12 +138,25 @@ impl PolicyEnforcer {
         informers: &InformerFactory,
         sandboxes: BTreeMap<String, (Vec<IpAddr>, LocalPod)>,
     ) -> Result<PolicyEnforcer, PolicyError> {
-        let open = |cidrs: &ClusterCidrs| PolicyFilter::open(config.netns.as_deref(), cidrs.family());
-        let filters = config.cidrs.iter().map(open).collect::<Result<_, _>>().map_err(PolicyError::Open)?;
+        let open =
+            |cidrs: &ClusterCidrs| PolicyFilter::open(config.netns.as_deref(), cidrs.family());
+        let filters = config
+            .cidrs
+            .iter()
+            .map(open)
+            .collect::<Result<_, _>>()
+            .map_err(PolicyError::Open)?;
 
         Ok(PolicyEnforcer {
-            events: EventRecorder::new(informers.client(), "network-policy", Some(&config.node_name)),
-            local_pods: informers.get(ListScope::fields(format!("spec.nodeName={}", config.node_name))),
+            events: EventRecorder::new(
+                informers.client(),
+                "network-policy",
+                Some(&config.node_name),
+            ),
+            local_pods: informers.get(ListScope::fields(format!(
+                "spec.nodeName={}",
+                config.node_name
+            ))),
             config,
             client: informers.client().clone(),
             disk_cache: informers.disk_cache().cloned(),
@@ -158,40 +175,73 @@ impl PolicyEnforcer {
     ///
     /// # Errors
     /// If the API server cannot be reached.
-    pub fn prepare<'a>(&'a self, pod: &'a LocalPod) -> BoxFuture<'a, Result<BTreeSet<IpAddr>, PolicyError>> {
+    pub fn prepare<'a>(
+        &'a self,
+        pod: &'a LocalPod,
+    ) -> BoxFuture<'a, Result<BTreeSet<IpAddr>, PolicyError>> {
         Box::pin(self.prepare_pod(pod))
     }
 
     async fn prepare_pod(&self, pod: &LocalPod) -> Result<BTreeSet<IpAddr>, PolicyError> {
         let namespace = &*pod.key.namespace;
         with_timeout(async {
-            if self.local_pods.find(&pod.key).is_some_and(|pod| pod.metadata.resource_version.is_none()) {
+            if self
+                .local_pods
+                .find(&pod.key)
+                .is_some_and(|pod| pod.metadata.resource_version.is_none())
+            {
                 // The pod comes from the disk cache, whose policies are at least as recent. Without them, it waits.
-                let Some(peers) = self.peers().await else { return Ok(BTreeSet::new()) };
-                return Ok(reserved_addresses(&peers.pods.store(), &self.config.node_name, &pod.uid));
+                let Some(peers) = self.peers().await else {
+                    return Ok(BTreeSet::new());
+                };
+                return Ok(reserved_addresses(
+                    &peers.pods.store(),
+                    &self.config.node_name,
+                    &pod.uid,
+                ));
             }
 
             // Wait until the cache has the policies that the API server lists now.
-            let listed =
-                self.client.list(Some(namespace), &ListParams::all()).await.map_err(PolicyError::Read)?;
+            let listed = self
+                .client
+                .list(Some(namespace), &ListParams::all())
+                .await
+                .map_err(PolicyError::Read)?;
             self.policies.synced().await;
             wait_until(&self.policies, |cache| {
                 let cached = cache.in_namespace(namespace);
-                has_listed((cache.resource_version(), cached), (&listed.resource_version, &listed.items))
+                has_listed(
+                    (cache.resource_version(), cached),
+                    (&listed.resource_version, &listed.items),
+                )
             })
             .await;
 
             // If there is a policy, also wait for the current labels of the pod, and for its peers.
-            let Some(peers) = self.peers().await else { return Ok(BTreeSet::new()) };
+            let Some(peers) = self.peers().await else {
+                return Ok(BTreeSet::new());
+            };
             if !listed.items.is_empty() {
-                let latest: Pod =
-                    self.client.get(Some(namespace), &pod.key.name).await.map_err(PolicyError::Read)?;
-                wait_until(&peers.pods, |cache| has_seen(cache.resource_version(), &latest)).await;
+                let latest: Pod = self
+                    .client
+                    .get(Some(namespace), &pod.key.name)
+                    .await
+                    .map_err(PolicyError::Read)?;
+                wait_until(&peers.pods, |cache| {
+                    has_seen(cache.resource_version(), &latest)
+                })
+                .await;
                 let recent = self.scopes_of(namespace, &peers).into_iter();
                 let recent = recent.map(|scope| peers.other_pods.wait_until_recent(scope, &latest));
-                futures::future::try_join_all(recent).await.map_err(PolicyError::Read)?;
+                futures::future::try_join_all(recent)
+                    .await
+                    .map_err(PolicyError::Read)?;
             }
-            Ok(reserved_addresses(&peers.pods.store(), &self.config.node_name, &pod.uid))
+            Ok(reserved_addresses(
+                &peers.pods.store(),
+                &self.config.node_name,
+                &pod.uid,
+            ))
         })
         .await
     }
@@ -202,7 +252,11 @@ impl PolicyEnforcer {
         let watched = identity_scopes(&self.inputs(&policies, Some(peers)));
         let needed = policies.in_namespace(namespace).cloned().collect();
         let needed = identity_scopes(&self.inputs(&needed, Some(peers)));
-        if needed.is_empty() || needed.is_subset(&watched) { needed } else { watched }
+        if needed.is_empty() || needed.is_subset(&watched) {
+            needed
+        } else {
+            watched
+        }
     }
 
     /// Puts the rules for a new sandbox in force, in all families. Call it after [`PolicyEnforcer::prepare`].
@@ -216,7 +270,8 @@ impl PolicyEnforcer {
         pod: LocalPod,
     ) -> BoxFuture<'a, Result<(), PolicyError>> {
         Box::pin(async move {
-            let is_filtered = |address: &IpAddr| self.config.cidrs.iter().any(|it| it.family().has(*address));
+            let is_filtered =
+                |address: &IpAddr| self.config.cidrs.iter().any(|it| it.family().has(*address));
             if addresses.is_empty() || !addresses.iter().all(is_filtered) {
                 return Err(PolicyError::Addresses(addresses.to_vec()));
             }
@@ -228,7 +283,9 @@ impl PolicyEnforcer {
                 sandboxes.insert(sandbox.to_owned(), (addresses.to_vec(), pod));
             }
 
-            with_timeout(self.sync(addresses)).await.inspect_err(|_| self.outdated.notify_one())
+            with_timeout(self.sync(addresses))
+                .await
+                .inspect_err(|_| self.outdated.notify_one())
         })
     }
 
@@ -249,7 +306,8 @@ impl PolicyEnforcer {
     }
 
     async fn enforce_policies(&self) -> Result<(), PolicyError> {
-        let mut monitor = RulesetMonitor::open(self.config.netns.as_deref()).map_err(PolicyError::Open)?;
+        let mut monitor =
+            RulesetMonitor::open(self.config.netns.as_deref()).map_err(PolicyError::Open)?;
         // The stream is replaced together with the caches that it follows.
         let mut peers = self.peers().await;
         let mut changes = self.changes(peers.as_deref());
@@ -299,9 +357,16 @@ impl PolicyEnforcer {
             let name = &self.config.node_name;
             let own_node = self.nodes.find(&ObjectKey::cluster(name.as_str()));
             let is_relevant = |cidrs: &ClusterCidrs| {
-                let gateways =
-                    Gateways::new(own_node.as_deref().into_iter(), name, cidrs.pods, BTreeSet::new());
-                let input = PolicyInput { gateways, ..self.input_without_gateways(cidrs, &policies, peers) };
+                let gateways = Gateways::new(
+                    own_node.as_deref().into_iter(),
+                    name,
+                    cidrs.pods,
+                    BTreeSet::new(),
+                );
+                let input = PolicyInput {
+                    gateways,
+                    ..self.input_without_gateways(cidrs, &policies, peers)
+                };
                 affected_objects(&change).any(|pod| can_affect_filter(&input, pod))
             };
             if self.config.cidrs.iter().any(is_relevant) {
@@ -319,8 +384,22 @@ impl PolicyEnforcer {
                     !matches!(change, CacheChange::Applied { new, old: Some(old) } if new.is_equivalent(old)),
                 )
             };
-            streams.push(peers.pods.subscribe().filter(has_effect).map(|_| None).boxed());
-            streams.push(peers.other_pods.changes().filter(has_effect).map(Some).boxed());
+            streams.push(
+                peers
+                    .pods
+                    .subscribe()
+                    .filter(has_effect)
+                    .map(|_| None)
+                    .boxed(),
+            );
+            streams.push(
+                peers
+                    .other_pods
+                    .changes()
+                    .filter(has_effect)
+                    .map(Some)
+                    .boxed(),
+            );
             streams.push(peers.namespaces.subscribe().map(|_| None).boxed());
 
             let nodes = self.nodes.subscribe().filter(|change| {
@@ -340,7 +419,11 @@ impl PolicyEnforcer {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             let mut filters = self.filters.clone().lock_owned().await;
-            let check = move || filters.iter_mut().try_fold(true, |all, filter| Ok(filter.check()? && all));
+            let check = move || {
+                filters
+                    .iter_mut()
+                    .try_fold(true, |all, filter| Ok(filter.check()? && all))
+            };
             if blocking(check).await.is_ok_and(|is_intact| !is_intact) {
                 return;
             }
@@ -364,16 +447,28 @@ impl PolicyEnforcer {
         } else if peers.is_none() {
             let informers =
                 InformerFactory::new(self.client.clone()).with_disk_cache(self.disk_cache.clone());
-            let pods = informers.get(ListScope::fields(format!("spec.nodeName={}", self.config.node_name)));
+            let pods = informers.get(ListScope::fields(format!(
+                "spec.nodeName={}",
+                self.config.node_name
+            )));
             let other_pods = PeerWatches::new(self.client.clone(), self.disk_cache.clone());
             let namespaces = informers.get(ListScope::all());
-            *peers = Some(Arc::new(PeerCaches { pods, other_pods, namespaces, _informers: informers }));
+            *peers = Some(Arc::new(PeerCaches {
+                pods,
+                other_pods,
+                namespaces,
+                _informers: informers,
+            }));
         }
         (policies, peers.clone())
     }
 
     /// Returns the inputs of the filters, without the pods of other nodes. The caches must be synced.
-    fn inputs(&self, policies: &Indexer<NetworkPolicy>, peers: Option<&PeerCaches>) -> Vec<PolicyInput> {
+    fn inputs(
+        &self,
+        policies: &Indexer<NetworkPolicy>,
+        peers: Option<&PeerCaches>,
+    ) -> Vec<PolicyInput> {
         let input = |cidrs: &ClusterCidrs| {
             let mut input = self.input_without_gateways(cidrs, policies, peers);
             if peers.is_some() {
@@ -399,7 +494,9 @@ impl PolicyEnforcer {
         };
         PolicyInput {
             policies: policies.clone(),
-            namespaces: peers.map(|peers| peers.namespaces.store()).unwrap_or_default(),
+            namespaces: peers
+                .map(|peers| peers.namespaces.store())
+                .unwrap_or_default(),
             pods: peers.map(|peers| peers.pods.store()).unwrap_or_default(),
             local: self.sandboxes.lock().values().filter_map(local).collect(),
             pod_cidr: cidrs.pods,
@@ -414,14 +511,24 @@ impl PolicyEnforcer {
         self.policies.synced().await;
         let (policies, peers) = self.policies_and_peers();
         if let Some(peers) = &peers {
-            tokio::join!(peers.pods.synced(), peers.namespaces.synced(), self.nodes.synced());
+            tokio::join!(
+                peers.pods.synced(),
+                peers.namespaces.synced(),
+                self.nodes.synced()
+            );
         }
 
         let mut inputs = self.inputs(&policies, peers.as_deref());
         if let Some((peers, first)) = peers.as_ref().zip(inputs.first()) {
-            let is_peer = |pod: &PodIdentity| inputs.iter().any(|input| can_affect_filter(input, pod));
-            let pods = peers.other_pods.read(&identity_scopes(&inputs), &first.pods, is_peer).await;
-            inputs.iter_mut().for_each(|input| input.pods = pods.clone());
+            let is_peer =
+                |pod: &PodIdentity| inputs.iter().any(|input| can_affect_filter(input, pod));
+            let pods = peers
+                .other_pods
+                .read(&identity_scopes(&inputs), &first.pods, is_peer)
+                .await;
+            inputs
+                .iter_mut()
+                .for_each(|input| input.pods = pods.clone());
         }
 
         let reported = filters.iter().flat_map(PolicyFilter::oversized).collect();
@@ -442,13 +549,17 @@ impl PolicyEnforcer {
         let (oversized, blocking_gateway) = blocking(apply).await?;
 
         self.report_blocked_gateway(&policies, &blocking_gateway);
-        for policy in oversized.difference(&reported).filter_map(|key| policies.get(key)) {
+        for policy in oversized
+            .difference(&reported)
+            .filter_map(|key| policies.get(key))
+        {
             let message = format!(
                 "The policy allows nothing on node {}: the policies of the namespace for its pods have more than \
                  {MAX_SIZE_PER_NAMESPACE} rules, selectors and ports; remove some",
                 self.config.node_name
             );
-            self.events.event(policy, EventType::Warning, "PolicyTooLarge", message);
+            self.events
+                .event(policy, EventType::Warning, "PolicyTooLarge", message);
         }
         Ok(())
     }
@@ -460,14 +571,17 @@ impl PolicyEnforcer {
     ) {
         let reported = std::mem::replace(&mut *self.blocking_gateway.lock(), blocking.clone());
         for (key, port) in blocking.difference(&reported) {
-            let Some(policy) = policies.get(key) else { continue };
+            let Some(policy) = policies.get(key) else {
+                continue;
+            };
             let (label, value) = GATEWAY_LABEL;
             let message = format!(
                 "An Ingress or route sends requests to port {port} of a pod that this policy isolates, and no policy allows \
                  the gateway; allow the pods with the label {label}={value} in the namespace {GATEWAY_NAMESPACE}"
             );
             warn!(policy = %key, "{message}");
-            self.events.event(policy, EventType::Warning, "GatewayBlocked", message);
+            self.events
+                .event(policy, EventType::Warning, "GatewayBlocked", message);
         }
     }
 }
@@ -477,11 +591,18 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, PolicyError> {
     // `work` does not panic, but a runtime that is shutting down drops it.
     let cancelled = Err(NetlinkError::Socket(nix::errno::Errno::ECANCELED));
-    tokio::task::spawn_blocking(work).await.unwrap_or(cancelled).map_err(PolicyError::Install)
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or(cancelled)
+        .map_err(PolicyError::Install)
 }
 
-async fn with_timeout<T>(step: impl Future<Output = Result<T, PolicyError>>) -> Result<T, PolicyError> {
-    tokio::time::timeout(START_TIMEOUT, step).await.unwrap_or(Err(PolicyError::Timeout))
+async fn with_timeout<T>(
+    step: impl Future<Output = Result<T, PolicyError>>,
+) -> Result<T, PolicyError> {
+    tokio::time::timeout(START_TIMEOUT, step)
+        .await
+        .unwrap_or(Err(PolicyError::Timeout))
 }
 
 async fn wait_until<T: client_core::reflector::CacheObject>(

@@ -73,12 +73,19 @@ fn match_cidr(side: HeaderAddress, network: IpNet, inside: bool) -> Vec<NftExpr>
 }
 
 fn match_address(side: HeaderAddress, address: IpAddr) -> Vec<NftExpr> {
-    let compare = NftExpr::Equal { register: REGISTER, value: address_bytes(address) };
+    let compare = NftExpr::Equal {
+        register: REGISTER,
+        value: address_bytes(address),
+    };
     vec![load_address(IpFamily::of(address), REGISTER, side), compare]
 }
 
 fn loopback(family: IpFamily) -> IpNet {
-    if family == IpFamily::V4 { LOOPBACK.into() } else { IpAddr::V6(Ipv6Addr::LOCALHOST).into() }
+    if family == IpFamily::V4 {
+        LOOPBACK.into()
+    } else {
+        IpAddr::V6(Ipv6Addr::LOCALHOST).into()
+    }
 }
 
 /// Applies changes in order, in one transaction. With `new_table`, the transaction also replaces the whole table, so
@@ -95,7 +102,12 @@ pub fn apply(
         recreate_table(&mut transaction, cidrs, additional);
     }
     // Put consecutive changes of the same kind into one message.
-    let kind = |change: &RulesetChange| (std::mem::discriminant(change), elements::set_of(entry(change)));
+    let kind = |change: &RulesetChange| {
+        (
+            std::mem::discriminant(change),
+            elements::set_of(entry(change)),
+        )
+    };
     for run in changes.chunk_by(|one, next| kind(one) == kind(next)) {
         apply_run(&mut transaction, family, run);
     }
@@ -112,7 +124,14 @@ pub fn create_for_dns(socket: &Socket, dns: IpAddr) -> Result<(), NetlinkError> 
     let mut transaction = NftTransaction::new(family, TABLE);
     transaction.add_table();
     for (chain, number) in [("prerouting", 0), ("output", 3)] {
-        transaction.add_chain(chain, Some(Hook { kind: "nat", number, priority: PRIORITY_DNAT }));
+        transaction.add_chain(
+            chain,
+            Some(Hook {
+                kind: "nat",
+                number,
+                priority: PRIORITY_DNAT,
+            }),
+        );
         for protocol in [Protocol::Udp, Protocol::Tcp] {
             transaction.add_rule(chain, &redirect_dns(dns, protocol));
         }
@@ -142,8 +161,20 @@ fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs, additi
     elements::add_sets(transaction);
     add_source_check(transaction, family);
     add_dispatch_chain(transaction, SERVICES, &[Clients::All], cidrs);
-    add_dispatch_chain(transaction, INTERNAL_SERVICES, &[Clients::Internal, Clients::All], cidrs);
-    transaction.add_chain("prerouting", Some(Hook { kind: "nat", number: 0, priority: PRIORITY_DNAT }));
+    add_dispatch_chain(
+        transaction,
+        INTERNAL_SERVICES,
+        &[Clients::Internal, Clients::All],
+        cidrs,
+    );
+    transaction.add_chain(
+        "prerouting",
+        Some(Hook {
+            kind: "nat",
+            number: 0,
+            priority: PRIORITY_DNAT,
+        }),
+    );
     for (from_pods, chain) in [(true, INTERNAL_SERVICES), (false, SERVICES)] {
         // Only the node itself may use ports on its loopback addresses.
         let mut dispatch = match_cidr(Destination, loopback(family), false);
@@ -151,16 +182,43 @@ fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs, additi
         dispatch.push(NftExpr::Jump(chain.to_owned()));
         transaction.add_rule("prerouting", &dispatch);
     }
-    transaction.add_chain("output", Some(Hook { kind: "nat", number: 3, priority: PRIORITY_DNAT }));
+    transaction.add_chain(
+        "output",
+        Some(Hook {
+            kind: "nat",
+            number: 3,
+            priority: PRIORITY_DNAT,
+        }),
+    );
     // IPv6 has no `route_localnet`, so a connection from ::1 would hang. If it is refused, the client tries 127.0.0.1.
-    let routable =
-        if family == IpFamily::V6 { match_cidr(Source, loopback(family), false) } else { Vec::new() };
-    transaction.add_rule("output", &[routable, vec![NftExpr::Jump(INTERNAL_SERVICES.to_owned())]].concat());
-    transaction.add_chain("postrouting", Some(Hook { kind: "nat", number: 4, priority: PRIORITY_SNAT }));
+    let routable = if family == IpFamily::V6 {
+        match_cidr(Source, loopback(family), false)
+    } else {
+        Vec::new()
+    };
+    transaction.add_rule(
+        "output",
+        &[routable, vec![NftExpr::Jump(INTERNAL_SERVICES.to_owned())]].concat(),
+    );
+    transaction.add_chain(
+        "postrouting",
+        Some(Hook {
+            kind: "nat",
+            number: 4,
+            priority: PRIORITY_SNAT,
+        }),
+    );
     add_masquerade(transaction, cidrs);
     add_invalid_filter(transaction, cidrs);
     for (name, number) in [("forward-refused", 2), ("output-refused", 3)] {
-        transaction.add_chain(name, Some(Hook { kind: "filter", number, priority: PRIORITY_FILTER }));
+        transaction.add_chain(
+            name,
+            Some(Hook {
+                kind: "filter",
+                number,
+                priority: PRIORITY_FILTER,
+            }),
+        );
         add_reject_chain(transaction, name, cidrs, additional);
     }
 }
@@ -173,16 +231,31 @@ pub fn remove(socket: &Socket, family: IpFamily) -> Result<(), NetlinkError> {
 
 /// Creates or replaces the table `table`, which only masquerades traffic from `cidr` that leaves `bridge`. With the
 /// module `br_netfilter`, frames between the ports of the bridge pass these rules too.
-pub fn install_egress(socket: &Socket, table: &str, bridge: &str, cidr: IpNet) -> Result<(), NetlinkError> {
+pub fn install_egress(
+    socket: &Socket,
+    table: &str,
+    bridge: &str,
+    cidr: IpNet,
+) -> Result<(), NetlinkError> {
     let family = IpFamily::of(cidr);
     let mut transaction = NftTransaction::new(family, table);
     transaction.add_table();
     transaction.delete_table();
     transaction.add_table();
-    transaction.add_chain("postrouting", Some(Hook { kind: "nat", number: 4, priority: PRIORITY_SNAT }));
+    transaction.add_chain(
+        "postrouting",
+        Some(Hook {
+            kind: "nat",
+            number: 4,
+            priority: PRIORITY_SNAT,
+        }),
+    );
     let mut egress = vec![
         NftExpr::OutputLink { register: REGISTER },
-        NftExpr::NotEqual { register: REGISTER, value: [bridge.as_bytes(), &[0]].concat() },
+        NftExpr::NotEqual {
+            register: REGISTER,
+            value: [bridge.as_bytes(), &[0]].concat(),
+        },
     ];
     egress.extend(egress_from(cidr));
     transaction.add_rule("postrouting", &egress);
@@ -203,24 +276,54 @@ fn add_dispatch_chain(
         transaction.add_rule(chain, &redirect_dns(cidrs.dns, protocol));
     }
     let restricted = [
-        NftExpr::Lookup { set: RESTRICTED.to_owned(), key: REGISTER, into: None },
+        NftExpr::Lookup {
+            set: RESTRICTED.to_owned(),
+            key: REGISTER,
+            into: None,
+        },
         NftExpr::Jump(CHECK_SOURCE.to_owned()),
     ];
-    transaction
-        .add_rule(chain, &[&frontend_key(family, REGISTER, Scope::default())[..], &restricted].concat());
+    transaction.add_rule(
+        chain,
+        &[
+            &frontend_key(family, REGISTER, Scope::default())[..],
+            &restricted,
+        ]
+        .concat(),
+    );
     for clients in clients {
-        transaction
-            .add_rule(chain, &dispatch(family, FRONTENDS, Scope::new(FrontendKey::AddressAndPort, *clients)));
+        transaction.add_rule(
+            chain,
+            &dispatch(
+                family,
+                FRONTENDS,
+                Scope::new(FrontendKey::AddressAndPort, *clients),
+            ),
+        );
     }
-    transaction.add_rule(chain, &dispatch(family, FRONTENDS, Scope::new(FrontendKey::Address, Clients::All)));
+    transaction.add_rule(
+        chain,
+        &dispatch(
+            family,
+            FRONTENDS,
+            Scope::new(FrontendKey::Address, Clients::All),
+        ),
+    );
     // An address of the pool is a local address of the node that announces it, but only has the ports of its Service.
     let in_pool = [
         load_address(family, REGISTER, Destination),
-        NftExpr::Lookup { set: POOL_ADDRESSES.to_owned(), key: REGISTER, into: None },
+        NftExpr::Lookup {
+            set: POOL_ADDRESSES.to_owned(),
+            key: REGISTER,
+            into: None,
+        },
     ];
     let ping = vec![
         NftExpr::Protocol { register: REGISTER },
-        NftExpr::Equal { register: REGISTER, value: vec![icmp_protocol(family)] },
+        NftExpr::Equal {
+            register: REGISTER,
+            value: vec![icmp_protocol(family)],
+        },
         NftExpr::Accept,
     ];
     for rule in [ping].into_iter().chain(reject_rules()) {
@@ -230,24 +333,42 @@ fn add_dispatch_chain(
     let mut is_node = match_cidr(Destination, cidrs.services, false);
     is_node.extend([
         NftExpr::DestinationType { register: REGISTER },
-        NftExpr::Equal { register: REGISTER, value: RTN_LOCAL.to_ne_bytes().to_vec() },
+        NftExpr::Equal {
+            register: REGISTER,
+            value: RTN_LOCAL.to_ne_bytes().to_vec(),
+        },
     ]);
     for clients in clients {
         let node_ports = dispatch(family, FRONTENDS, Scope::new(FrontendKey::Port, *clients));
         transaction.add_rule(chain, &[&is_node[..], &node_ports].concat());
     }
-    transaction.add_rule(chain, &[is_node, dispatch(family, HOST_PORTS, Scope::default())].concat());
+    transaction.add_rule(
+        chain,
+        &[is_node, dispatch(family, HOST_PORTS, Scope::default())].concat(),
+    );
 }
 
 /// Returns the rule that sends queries to the port on which the DNS server of the node listens.
 fn redirect_dns(dns: IpAddr, protocol: Protocol) -> Vec<NftExpr> {
     let port = REGISTER + address_registers(IpFamily::of(dns));
     let mut rule = match_address(Destination, dns);
-    rule.extend(nftables::match_ports(protocol.number(), DNS_PORT..=DNS_PORT));
+    rule.extend(nftables::match_ports(
+        protocol.number(),
+        DNS_PORT..=DNS_PORT,
+    ));
     rule.extend([
-        NftExpr::Constant { register: REGISTER, value: address_bytes(dns) },
-        NftExpr::Constant { register: port, value: DNS_LISTEN_PORT.to_be_bytes().to_vec() },
-        NftExpr::DestinationNat { address: REGISTER, port },
+        NftExpr::Constant {
+            register: REGISTER,
+            value: address_bytes(dns),
+        },
+        NftExpr::Constant {
+            register: port,
+            value: DNS_LISTEN_PORT.to_be_bytes().to_vec(),
+        },
+        NftExpr::DestinationNat {
+            address: REGISTER,
+            port,
+        },
     ]);
     rule
 }
@@ -259,15 +380,28 @@ fn add_source_check(transaction: &mut NftTransaction, family: IpFamily) {
     let width = address_registers(family);
     let first = REGISTER + width + 2;
     let last = REGISTER + 2 * width + 2;
-    for network in (0..=128).rev().filter_map(|length| IpNet::new(family.unspecified(), length).ok()) {
+    for network in (0..=128)
+        .rev()
+        .filter_map(|length| IpNet::new(family.unspecified(), length).ok())
+    {
         let mask = address_bytes(network.netmask());
         let mut rule = frontend_key(family, REGISTER, Scope::default());
         rule.extend([
             load_address(family, first, Source),
-            NftExpr::Mask { register: first, mask: mask.clone() },
+            NftExpr::Mask {
+                register: first,
+                mask: mask.clone(),
+            },
             load_address(family, last, Source),
-            NftExpr::Fill { register: last, mask },
-            NftExpr::Lookup { set: SOURCE_RANGES.to_owned(), key: REGISTER, into: None },
+            NftExpr::Fill {
+                register: last,
+                mask,
+            },
+            NftExpr::Lookup {
+                set: SOURCE_RANGES.to_owned(),
+                key: REGISTER,
+                into: None,
+            },
             NftExpr::Return,
         ]);
         transaction.add_rule(CHECK_SOURCE, &rule);
@@ -280,17 +414,28 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
     let hairpin = [
         load_address(family, REGISTER, Source),
         load_address(family, REGISTER + address_registers(family), Destination),
-        NftExpr::Lookup { set: HAIRPINS.to_owned(), key: REGISTER, into: None },
+        NftExpr::Lookup {
+            set: HAIRPINS.to_owned(),
+            key: REGISTER,
+            into: None,
+        },
         NftExpr::Masquerade,
     ];
     transaction.add_rule("postrouting", &hairpin);
     let remote = [
         load_address(family, REGISTER, Destination),
-        NftExpr::NotInSet { set: LOCAL_BACKENDS, key: REGISTER },
+        NftExpr::NotInSet {
+            set: LOCAL_BACKENDS,
+            key: REGISTER,
+        },
         NftExpr::Masquerade,
     ];
     // The mark is cleared, because a packet that is encapsulated passes this chain again.
-    let marked = [nftables::match_mark(MASQUERADE_MARK), nftables::set_mark(MASQUERADE_MARK, false), remote];
+    let marked = [
+        nftables::match_mark(MASQUERADE_MARK),
+        nftables::set_mark(MASQUERADE_MARK, false),
+        remote,
+    ];
     transaction.add_rule("postrouting", &marked.concat());
     // A connection to a host port on 127.0.0.1 also comes from there, and the pod could not respond to that address.
     let mut from_loopback = match_cidr(Source, loopback(family), true);
@@ -306,14 +451,30 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
 /// Other sources are left alone: with asymmetric routes, their regular packets are invalid too. A pod's packets only
 /// pass nodes that see both directions.
 fn add_invalid_filter(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
-    transaction
-        .add_chain("invalid-packets", Some(Hook { kind: "filter", number: 0, priority: PRIORITY_FILTER }));
+    transaction.add_chain(
+        "invalid-packets",
+        Some(Hook {
+            kind: "filter",
+            number: 0,
+            priority: PRIORITY_FILTER,
+        }),
+    );
     let mut rule = vec![
         NftExpr::ConntrackState { register: REGISTER },
-        NftExpr::Bitwise { register: REGISTER, mask: STATE_INVALID.to_ne_bytes(), xor: [0; 4] },
-        NftExpr::NotEqual { register: REGISTER, value: vec![0; 4] },
+        NftExpr::Bitwise {
+            register: REGISTER,
+            mask: STATE_INVALID.to_ne_bytes(),
+            xor: [0; 4],
+        },
+        NftExpr::NotEqual {
+            register: REGISTER,
+            value: vec![0; 4],
+        },
         NftExpr::Protocol { register: REGISTER },
-        NftExpr::Equal { register: REGISTER, value: vec![Protocol::Tcp.number()] },
+        NftExpr::Equal {
+            register: REGISTER,
+            value: vec![Protocol::Tcp.number()],
+        },
     ];
     rule.extend(match_cidr(Source, cidrs.pods, true));
     rule.push(NftExpr::Drop);
@@ -336,7 +497,10 @@ fn add_reject_chain(
     cidrs: &ClusterCidrs,
     additional: &[IpNet],
 ) {
-    transaction.add_rule(chain, &[match_address(Destination, cidrs.dns), vec![NftExpr::Accept]].concat());
+    transaction.add_rule(
+        chain,
+        &[match_address(Destination, cidrs.dns), vec![NftExpr::Accept]].concat(),
+    );
     for range in std::iter::once(&cidrs.services).chain(additional) {
         let service = match_cidr(Destination, *range, true);
         for rule in reject_rules() {

@@ -22,7 +22,14 @@ pub(crate) struct ConflictReporter {
 
 /// Returns a warning about the object that a fragment was made from, or that wants a port.
 pub fn warning_event(source: &Source, reason: &str, message: String) -> EventInfo {
-    let Source { api_version, kind, namespace, name, uid, .. } = source.clone();
+    let Source {
+        api_version,
+        kind,
+        namespace,
+        name,
+        uid,
+        ..
+    } = source.clone();
     let regarding = ObjectReference {
         api_version: Some(api_version),
         kind: Some(kind),
@@ -43,17 +50,26 @@ pub fn warning_event(source: &Source, reason: &str, message: String) -> EventInf
 impl ConflictReporter {
     /// Reports new conflicts, and those whose events would expire.
     pub(crate) fn report(&mut self, conflicts: BTreeSet<Conflict>) {
-        let lost: Vec<String> =
-            conflicts.iter().filter(|it| it.affects_gateway).map(Conflict::to_string).collect();
-        self.lost_gateway_ports.send_if_modified(|sent| std::mem::replace(sent, lost.clone()) != lost);
-        self.reported.retain(|conflict, at| conflicts.contains(conflict) && at.elapsed() < REPORT_INTERVAL);
+        let lost: Vec<String> = conflicts
+            .iter()
+            .filter(|it| it.affects_gateway)
+            .map(Conflict::to_string)
+            .collect();
+        self.lost_gateway_ports
+            .send_if_modified(|sent| std::mem::replace(sent, lost.clone()) != lost);
+        self.reported
+            .retain(|conflict, at| conflicts.contains(conflict) && at.elapsed() < REPORT_INTERVAL);
         for conflict in conflicts {
             if self.reported.contains_key(&conflict) {
                 continue;
             }
-            let message = format!("On node {}, {conflict}; give one of them another port", self.node_name);
+            let message = format!(
+                "On node {}, {conflict}; give one of them another port",
+                self.node_name
+            );
             for source in [&conflict.owner, &conflict.refused] {
-                self.events.record(warning_event(source, "PortConflict", message.clone()));
+                self.events
+                    .record(warning_event(source, "PortConflict", message.clone()));
             }
             self.reported.insert(conflict, Instant::now());
         }

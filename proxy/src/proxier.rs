@@ -36,7 +36,10 @@ pub struct Proxier {
 
 pub(crate) fn open_socket(netns: Option<&Path>) -> Result<Socket, Error> {
     let opened = netns::run_in(netns, || Socket::open().map_err(std::io::Error::other)).flatten();
-    opened.map_err(|source| Error::Open { socket: "a netfilter netlink socket", source })
+    opened.map_err(|source| Error::Open {
+        socket: "a netfilter netlink socket",
+        source,
+    })
 }
 
 /// Applies the rules of all families. A failure in one does not keep the other from getting its changes.
@@ -79,7 +82,8 @@ impl Proxier {
     /// retransmitted SYN goes to a current backend. Established connections stay: they survive a short outage.
     /// For a backend that stays in the rules, that is repeated when it is removed.
     pub fn redirect_connection_attempts(&mut self, backends: impl Iterator<Item = IpAddr>) {
-        self.unreachable_backends.extend(backends.filter(|it| self.cidrs.family().has(*it)));
+        self.unreachable_backends
+            .extend(backends.filter(|it| self.cidrs.family().has(*it)));
     }
 
     /// Sets the ranges of the additional ServiceCIDRs. After a change, the next [`Proxier::apply`] replaces the table.
@@ -93,14 +97,16 @@ impl Proxier {
     /// otherwise be refused, or go to a DNS server of the host.
     pub(crate) async fn redirect_dns(&self) -> Result<(), NetlinkError> {
         let dns = self.cidrs.dns;
-        self.blocking(move |socket, _| nft_rules::create_for_dns(socket, dns)).await
+        self.blocking(move |socket, _| nft_rules::create_for_dns(socket, dns))
+            .await
     }
 
     /// Checks that the kernel supports everything that the service rules use.
     pub fn check_kernel_support(&self) -> BoxFuture<'_, Result<(), NetlinkError>> {
         Box::pin(async move {
             let cidrs = self.cidrs;
-            self.blocking(move |socket, _| nft_rules::check_kernel_support(socket, &cidrs)).await
+            self.blocking(move |socket, _| nft_rules::check_kernel_support(socket, &cidrs))
+                .await
         })
     }
 
@@ -116,13 +122,17 @@ impl Proxier {
 
     /// Sets the rules of several services, each with its key, in one transaction. After a failure, the next call sends
     /// all rules again and retries deleting conntrack entries.
-    pub async fn apply(&mut self, services: Vec<(String, ServiceRules)>) -> Result<(), NetlinkError> {
+    pub async fn apply(
+        &mut self,
+        services: Vec<(String, ServiceRules)>,
+    ) -> Result<(), NetlinkError> {
         let mut changes = Vec::new();
         for (key, mut rules) in services {
             rules.retain(|frontend, _| self.cidrs.family().has(frontend.address));
             let transaction = self.ruleset.set(&key, rules);
             changes.extend(transaction.changes);
-            self.stale_udp_frontends.extend(transaction.stale_udp_frontends);
+            self.stale_udp_frontends
+                .extend(transaction.stale_udp_frontends);
         }
 
         // If the state of the kernel is unknown, replace the whole table instead of sending changes.
@@ -158,10 +168,14 @@ impl Proxier {
     async fn delete_stale_entries(&mut self) -> Result<(), NetlinkError> {
         // An unanswered entry lasts two minutes. A later connection from the same port would follow it to the removed
         // backend, and time out.
-        let removed = self.fallback_backends.iter().filter(|it| !self.ruleset.has_backend(**it));
+        let removed = self
+            .fallback_backends
+            .iter()
+            .filter(|it| !self.ruleset.has_backend(**it));
         self.unreachable_backends.extend(removed);
         self.fallback_backends.extend(&self.unreachable_backends);
-        self.fallback_backends.retain(|it| self.ruleset.has_backend(*it));
+        self.fallback_backends
+            .retain(|it| self.ruleset.has_backend(*it));
 
         if !self.unreachable_backends.is_empty() {
             let backends = self.unreachable_backends.clone();
@@ -179,7 +193,11 @@ impl Proxier {
         let mut backends = self.ruleset.udp_backends();
 
         // Without its entry, the response to a query that has waited for this process would come from the wrong port.
-        let dns = Backend { address: self.cidrs.dns, port: DNS_LISTEN_PORT, is_local: true };
+        let dns = Backend {
+            address: self.cidrs.dns,
+            port: DNS_LISTEN_PORT,
+            is_local: true,
+        };
         backends.insert(self.dns_frontend(), vec![dns]);
 
         self.blocking(move |socket, family| {
@@ -191,7 +209,11 @@ impl Proxier {
     }
 
     fn dns_frontend(&self) -> Frontend {
-        Frontend { address: self.cidrs.dns, protocol: Protocol::Udp, port: DNS_PORT }
+        Frontend {
+            address: self.cidrs.dns,
+            protocol: Protocol::Udp,
+            port: DNS_PORT,
+        }
     }
 
     async fn blocking<T: Send + 'static>(

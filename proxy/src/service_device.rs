@@ -28,10 +28,15 @@ pub async fn ensure_device(
         None => links.add_bridge(DEVICE, MAC).await?,
     };
     links.up(device).await?;
-    links.add_address(device, dns, IpNet::from(dns).prefix_len()).await?;
+    links
+        .add_address(device, dns, IpNet::from(dns).prefix_len())
+        .await?;
     // The agent reports the overlap. DNAT works with any route.
     let used = links.used_networks().await?;
-    if used.iter().any(|it| it.network == services && it.link.as_deref() != Some(DEVICE)) {
+    if used
+        .iter()
+        .any(|it| it.network == services && it.link.as_deref() != Some(DEVICE))
+    {
         return Ok(());
     }
     links.set_link_route(device, services, node).await
@@ -51,8 +56,16 @@ pub struct AdditionalRoutes {
 impl AdditionalRoutes {
     /// Takes the arguments of [`ensure_device`] for all families.
     pub fn new(links: Netlink, cidrs: &[ClusterCidrs], node: Vec<IpAddr>) -> Self {
-        let fixed = cidrs.iter().flat_map(|it| [it.services, it.dns.into()]).collect();
-        Self { links, fixed, node, applied: None }
+        let fixed = cidrs
+            .iter()
+            .flat_map(|it| [it.services, it.dns.into()])
+            .collect();
+        Self {
+            links,
+            fixed,
+            node,
+            applied: None,
+        }
     }
 
     /// Adds the routes to `ranges`, and deletes those to former ranges. Leaves the routes of other programs alone.
@@ -61,17 +74,28 @@ impl AdditionalRoutes {
             return Ok(());
         }
         self.applied = None;
-        let Some(device) = self.links.index_of(DEVICE).await? else { return Ok(()) };
+        let Some(device) = self.links.index_of(DEVICE).await? else {
+            return Ok(());
+        };
         let mut used = self.links.used_networks().await?;
         // The kernel has added these.
-        used.retain(|it| !matches!(it.network.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local()));
-        let (own, foreign): (Vec<_>, Vec<_>) =
-            used.into_iter().partition(|it| it.link.as_deref() == Some(DEVICE));
-        for range in ranges.iter().filter(|range| !foreign.iter().any(|it| it.network == **range)) {
-            self.links.set_link_route(device, *range, IpFamily::of(*range).first(&self.node)).await?;
+        used.retain(
+            |it| !matches!(it.network.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local()),
+        );
+        let (own, foreign): (Vec<_>, Vec<_>) = used
+            .into_iter()
+            .partition(|it| it.link.as_deref() == Some(DEVICE));
+        for range in ranges
+            .iter()
+            .filter(|range| !foreign.iter().any(|it| it.network == **range))
+        {
+            self.links
+                .set_link_route(device, *range, IpFamily::of(*range).first(&self.node))
+                .await?;
         }
-        for route in
-            own.iter().filter(|it| !ranges.contains(&it.network) && !self.fixed.contains(&it.network))
+        for route in own
+            .iter()
+            .filter(|it| !ranges.contains(&it.network) && !self.fixed.contains(&it.network))
         {
             self.links.delete_link_route(device, route.network).await?;
         }

@@ -8,7 +8,9 @@ use api_typed::object::{Object, ObjectKey};
 use client_core::reflector::CacheChange;
 use jiff::Timestamp;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use metrics::{Counter, Counters, Gauge, Gauges, Histogram, Labels, exponential_buckets, linear_buckets};
+use metrics::{
+    Counter, Counters, Gauge, Gauges, Histogram, Labels, exponential_buckets, linear_buckets,
+};
 
 /// Annotation of an EndpointSlice with the time of the pod change that caused its last update.
 const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
@@ -57,11 +59,18 @@ impl SyncMetrics {
             "kubeproxy_sync_proxy_rules_nftables_sync_failures_total",
             "Failed updates of the service rules",
         );
-        let buckets = [(0.25, 0.25, 2), (1.0, 1.0, 59), (60.0, 5.0, 12), (120.0, 30.0, 7)];
+        let buckets = [
+            (0.25, 0.25, 2),
+            (1.0, 1.0, 59),
+            (60.0, 5.0, 12),
+            (120.0, 30.0, 7),
+        ];
         let programming_duration = metrics::register_histograms(
             "kubeproxy_network_programming_duration_seconds",
             "Time from the change of a pod until the service rules have it",
-            buckets.into_iter().flat_map(|(start, width, count)| linear_buckets(start, width, count)),
+            buckets
+                .into_iter()
+                .flat_map(|(start, width, count)| linear_buckets(start, width, count)),
         );
         SyncMetrics {
             duration: duration.get_or_create_owned(&ipv4),
@@ -76,14 +85,18 @@ impl SyncMetrics {
 
 impl Default for TriggerTimes {
     fn default() -> Self {
-        TriggerTimes { start: Timestamp::now(), pending: BTreeMap::new() }
+        TriggerTimes {
+            start: Timestamp::now(),
+            pending: BTreeMap::new(),
+        }
     }
 }
 
 impl TriggerTimes {
     /// Remembers the trigger time of a change, if it has a new one. Of several changes, the first counts.
     pub(crate) fn add(&mut self, change: &CacheChange<EndpointSlice>) {
-        let trigger_time = |slice: &EndpointSlice| slice.annotation(TRIGGER_TIME)?.parse::<Timestamp>().ok();
+        let trigger_time =
+            |slice: &EndpointSlice| slice.annotation(TRIGGER_TIME)?.parse::<Timestamp>().ok();
         match change {
             CacheChange::Applied { new, old } => {
                 let previous = old.as_deref().and_then(trigger_time);
@@ -101,7 +114,9 @@ impl TriggerTimes {
     /// Records that the kernel has all changes. The times are from the clocks of other hosts, which may be ahead.
     pub(crate) fn record_programmed(&mut self, now: Timestamp) {
         for time in std::mem::take(&mut self.pending).into_values() {
-            METRICS.programming_duration.observe(now.duration_since(time).as_secs_f64().max(0.0));
+            METRICS
+                .programming_duration
+                .observe(now.duration_since(time).as_secs_f64().max(0.0));
         }
     }
 }
@@ -116,17 +131,27 @@ mod tests {
     fn only_new_trigger_times_since_the_start_are_measured() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let slice = |name: &str, second| {
-            let metadata = serde_json::json!({"name": name, "annotations": {TRIGGER_TIME: at(second)}});
+            let metadata =
+                serde_json::json!({"name": name, "annotations": {TRIGGER_TIME: at(second)}});
             Arc::new(EndpointSlice {
                 metadata: serde_json::from_value(metadata).unwrap(),
                 ..Default::default()
             })
         };
-        let mut times = TriggerTimes { start: at(10), ..TriggerTimes::default() };
-        for (name, old, new) in
-            [("early", None, 9), ("same", Some(12), 12), ("web", None, 13), ("web", Some(13), 15)]
-        {
-            times.add(&CacheChange::Applied { new: slice(name, new), old: old.map(|old| slice(name, old)) });
+        let mut times = TriggerTimes {
+            start: at(10),
+            ..TriggerTimes::default()
+        };
+        for (name, old, new) in [
+            ("early", None, 9),
+            ("same", Some(12), 12),
+            ("web", None, 13),
+            ("web", Some(13), 15),
+        ] {
+            times.add(&CacheChange::Applied {
+                new: slice(name, new),
+                old: old.map(|old| slice(name, old)),
+            });
         }
         times.record_programmed(at(20));
         times.record_programmed(at(30));

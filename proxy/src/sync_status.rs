@@ -31,10 +31,12 @@ pub fn publish(
         loop {
             let revision = u64::min(*receiver.borrow_and_update(), *gateway.borrow_and_update());
             if is_due(revision, published, node_count()) {
-                let body =
-                    json!({"metadata": {"annotations": {SYNCED_REVISION_ANNOTATION: revision.to_string()}}});
+                let body = json!({"metadata": {"annotations": {SYNCED_REVISION_ANNOTATION: revision.to_string()}}});
                 let patch = Patch::new(PatchType::Merge, body);
-                match client.patch::<Lease>(Some(NAMESPACE), &node_name, &patch).await {
+                match client
+                    .patch::<Lease>(Some(NAMESPACE), &node_name, &patch)
+                    .await
+                {
                     Ok(_) => published = revision,
                     // After the first start, the Lease may not exist yet.
                     Err(error) => debug!(%error, "cannot publish the synced revision, will retry"),

@@ -18,9 +18,17 @@ pub(crate) fn with_idle_timeout(body: Body, guard: impl Send + 'static) -> Body 
     Body::from_stream(stream::try_unfold(
         (body.into_data_stream(), guard),
         |(mut chunks, guard)| async move {
-            let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "no data has arrived for 60 s");
-            let chunk = timeout(IDLE_TIMEOUT, chunks.next()).await.map_err(stalled)?;
-            io::Result::Ok(chunk.transpose().map_err(io::Error::other)?.map(|chunk| (chunk, (chunks, guard))))
+            let stalled =
+                |_| io::Error::new(io::ErrorKind::TimedOut, "no data has arrived for 60 s");
+            let chunk = timeout(IDLE_TIMEOUT, chunks.next())
+                .await
+                .map_err(stalled)?;
+            io::Result::Ok(
+                chunk
+                    .transpose()
+                    .map_err(io::Error::other)?
+                    .map(|chunk| (chunk, (chunks, guard))),
+            )
         },
     ))
 }

@@ -57,7 +57,12 @@ struct BuildPermit {
 impl Builds {
     /// Returns the builds of a server. They run in `tasks`, and fail when `stop` is cancelled.
     pub fn new(registry: Arc<Registry>, stop: CancellationToken, tasks: TaskTracker) -> Self {
-        Self { registry, running: Arc::default(), stop, tasks }
+        Self {
+            registry,
+            running: Arc::default(),
+            stop,
+            tasks,
+        }
     }
 
     /// Returns whether requests for this path are for [`handle`](Self::handle).
@@ -68,16 +73,31 @@ impl Builds {
     /// Upgrades the connection, and runs the build in the background. The build fails when the request's extension
     /// `Arc<CancellationToken>` is cancelled, with which the server revokes the access.
     pub fn handle(&self, request: Request<Body>, caller: Caller) -> BoxFuture<'_, Response<Body>> {
-        Box::pin(async move { self.start(request, caller).await.unwrap_or_else(Error::into_response) })
+        Box::pin(async move {
+            self.start(request, caller)
+                .await
+                .unwrap_or_else(Error::into_response)
+        })
     }
 
     async fn start(&self, request: Request<Body>, caller: Caller) -> Result<Response<Body>, Error> {
         let (parts, _) = request.into_parts();
-        let namespace = parts.uri.path().strip_prefix(PATH).unwrap_or_default().to_owned();
+        let namespace = parts
+            .uri
+            .path()
+            .strip_prefix(PATH)
+            .unwrap_or_default()
+            .to_owned();
         if !is_namespace(&namespace) {
-            return Err(Error::invalid("NAME_INVALID", "invalid name of a namespace"));
+            return Err(Error::invalid(
+                "NAME_INVALID",
+                "invalid name of a namespace",
+            ));
         }
-        let is_upgrade = parts.headers.get(header::UPGRADE).is_some_and(|it| it == UPGRADE_PROTOCOL);
+        let is_upgrade = parts
+            .headers
+            .get(header::UPGRADE)
+            .is_some_and(|it| it == UPGRADE_PROTOCOL);
         if parts.method != Method::POST || !is_upgrade {
             let message = format!(
                 "a build needs a POST over HTTP/1.1 with `Upgrade: {UPGRADE_PROTOCOL}`; use the same version of orlop as \
@@ -87,7 +107,11 @@ impl Builds {
         }
         self.authorize(&caller, &namespace).await?;
         let permit = self.acquire(&namespace, &caller.name)?;
-        let revoked = parts.extensions.get::<Arc<CancellationToken>>().cloned().unwrap_or_default();
+        let revoked = parts
+            .extensions
+            .get::<Arc<CancellationToken>>()
+            .cloned()
+            .unwrap_or_default();
         let upgrade = hyper::upgrade::on(Request::from_parts(parts, ()));
         let span = tracing::error_span!(parent: None, "build", namespace, user = caller.name);
         let registry = self.registry.clone();
@@ -99,7 +123,13 @@ impl Builds {
             abort.cancel();
             std::future::pending::<()>().await;
         };
-        let session = BuildSession { images: registry.clone(), registry, caller, namespace, stop };
+        let session = BuildSession {
+            images: registry.clone(),
+            registry,
+            caller,
+            namespace,
+            stop,
+        };
         let run = async move {
             let _permit = permit;
             match upgrade.await {
@@ -115,14 +145,23 @@ impl Builds {
         self.tasks.spawn(run.instrument(span));
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-        response.headers_mut().insert(header::UPGRADE, HeaderValue::from_static(UPGRADE_PROTOCOL));
+        response
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+        response
+            .headers_mut()
+            .insert(header::UPGRADE, HeaderValue::from_static(UPGRADE_PROTOCOL));
         Ok(response)
     }
 
     /// Checks what the creation of the Build checks again, so that other users cannot make the server hold anything.
     async fn authorize(&self, caller: &Caller, namespace: &str) -> Result<(), Error> {
-        let access = Access { verb: "create", resource: "builds", namespace: Some(namespace), name: None };
+        let access = Access {
+            verb: "create",
+            resource: "builds",
+            namespace: Some(namespace),
+            name: None,
+        };
         match self.registry.cluster.authorize(caller, access).await {
             Ok(true) => Ok(()),
             Ok(false) => {
@@ -132,7 +171,9 @@ impl Builds {
                 );
                 Err(Error::denied(message))
             }
-            Err(error) => Err(Error::unavailable(format!("cannot authorize the build: {error}"))),
+            Err(error) => Err(Error::unavailable(format!(
+                "cannot authorize the build: {error}"
+            ))),
         }
     }
 
@@ -146,11 +187,18 @@ impl Builds {
                 "too many builds: a server runs at most {MAX_BUILDS}, {MAX_BUILDS_PER_NAMESPACE} for each namespace, and \
                  {MAX_BUILDS_PER_USER} for each user; try again later"
             );
-            return Err(Error::new(StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS", message));
+            return Err(Error::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "TOOMANYREQUESTS",
+                message,
+            ));
         }
         let owner = (namespace.to_owned(), user.to_owned());
         running.push(owner.clone());
-        Ok(BuildPermit { running: self.running.clone(), owner })
+        Ok(BuildPermit {
+            running: self.running.clone(),
+            owner,
+        })
     }
 }
 

@@ -67,7 +67,11 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// The API server around a registry.
 pub trait Cluster: Send + Sync + 'static {
     /// Returns whether the caller may do this.
-    fn authorize<'a>(&'a self, caller: &'a Caller, access: Access<'a>) -> BoxFuture<'a, io::Result<bool>>;
+    fn authorize<'a>(
+        &'a self,
+        caller: &'a Caller,
+        access: Access<'a>,
+    ) -> BoxFuture<'a, io::Result<bool>>;
 
     /// Serves a request of the Kubernetes API, with authorization and admission. The URI is a path and a query. Reads
     /// without a `resourceVersion` are linearizable.
@@ -81,7 +85,11 @@ pub trait Cluster: Send + Sync + 'static {
     fn connected_nodes(&self) -> Vec<String>;
 
     /// Opens a stream to the agent of a node.
-    fn connect<'a>(&'a self, node: &'a str, session: Session) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
+    fn connect<'a>(
+        &'a self,
+        node: &'a str,
+        session: Session,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
 
     /// Returns whether a pod of the namespace is bound to the node.
     fn has_pod<'a>(&'a self, node: &'a str, namespace: &'a str) -> BoxFuture<'a, io::Result<bool>>;

@@ -56,11 +56,21 @@ pub(crate) struct Copies {
 
 impl Located {
     pub(crate) fn new(name: &ImageName, digest: &Digest, size: u64, nodes: Vec<String>) -> Self {
-        Self { namespace: name.namespace.clone(), digest: digest.clone(), size, nodes }
+        Self {
+            namespace: name.namespace.clone(),
+            digest: digest.clone(),
+            size,
+            nodes,
+        }
     }
 
     pub(crate) fn linked(name: &ImageName, digest: &Digest, entry: &BlobEntry) -> Self {
-        Self::new(name, digest, entry.size, entry.holders.iter().cloned().collect())
+        Self::new(
+            name,
+            digest,
+            entry.size,
+            entry.holders.iter().cloned().collect(),
+        )
     }
 
     fn path(&self) -> String {
@@ -70,7 +80,11 @@ impl Located {
 
 impl Copies {
     pub(crate) fn new(cluster: Arc<dyn Cluster>) -> Self {
-        Self { nodes: Nodes::new(cluster.clone()), cluster, needs_repair: AtomicBool::new(false) }
+        Self {
+            nodes: Nodes::new(cluster.clone()),
+            cluster,
+            needs_repair: AtomicBool::new(false),
+        }
     }
 
     /// Returns the result of the first node for which `read` succeeds. The order is random, to spread the load.
@@ -94,22 +108,37 @@ impl Copies {
             self.needs_repair.store(true, Ordering::Relaxed);
         }
         if errors.iter().all(NodeError::is_not_found) {
-            let message = format!("no node has {} any more; build or push the image again", blob.digest);
+            let message = format!(
+                "no node has {} any more; build or push the image again",
+                blob.digest
+            );
             return Err(Error::not_found("BLOB_UNKNOWN", message));
         }
         // After a 503, clients would take this server for faulty and turn to the next.
         let message = format!("cannot read {}: {}", blob.digest, NodeError::join(&errors));
-        Err(Error::new(http::StatusCode::BAD_GATEWAY, "UNAVAILABLE", message))
+        Err(Error::new(
+            http::StatusCode::BAD_GATEWAY,
+            "UNAVAILABLE",
+            message,
+        ))
     }
 
     /// Fails unless a node has a copy.
     pub(crate) async fn check(&self, blob: &Located) -> Result<(), Error> {
-        self.first(blob, |node| async move { self.confirm(&node, blob).await }).await
+        self.first(blob, |node| async move { self.confirm(&node, blob).await })
+            .await
     }
 
     /// Returns a stream of the blob or of a part of it. The stream of a whole corrupt copy fails before its end.
-    pub(crate) async fn open(&self, blob: &Located, range: Option<&Range<u64>>) -> Result<Body, Error> {
-        self.first(blob, |node| async move { self.open_on(&node, blob, range).await }).await
+    pub(crate) async fn open(
+        &self,
+        blob: &Located,
+        range: Option<&Range<u64>>,
+    ) -> Result<Body, Error> {
+        self.first(blob, |node| async move {
+            self.open_on(&node, blob, range).await
+        })
+        .await
     }
 
     /// Returns the verified content of a small blob.
@@ -117,7 +146,11 @@ impl Copies {
         self.first(blob, |node| async move {
             let limit = usize::try_from(blob.size).unwrap_or(usize::MAX);
             let body = self.open_on(&node, blob, None).await?;
-            let read = async { body::read(body, limit).await.map_err(|error| NodeError::new(&node, error)) };
+            let read = async {
+                body::read(body, limit)
+                    .await
+                    .map_err(|error| NodeError::new(&node, error))
+            };
             let bytes = transfer(&node, blob.size, read).await?;
             if Digest::of(&bytes) == blob.digest {
                 Ok(bytes)
@@ -136,8 +169,10 @@ impl Copies {
     ) -> Result<Body, NodeError> {
         let mut request = Request::get(blob.path());
         if let Some(range) = range {
-            request = request
-                .header(header::RANGE, format!("bytes={}-{}", range.start, range.end.saturating_sub(1)));
+            request = request.header(
+                header::RANGE,
+                format!("bytes={}-{}", range.start, range.end.saturating_sub(1)),
+            );
         }
         let response = self.nodes.send(node, request, None).await?;
         let expected = range.map_or(blob.size, |range| range.end - range.start);
@@ -148,17 +183,27 @@ impl Copies {
     }
 
     async fn confirm(&self, node: &str, blob: &Located) -> Result<(), NodeError> {
-        let size = self.nodes.touch(node, &blob.namespace, &blob.digest).await?;
-        if size == blob.size { Ok(()) } else { Err(self.wrong_size(node, blob).await) }
+        let size = self
+            .nodes
+            .touch(node, &blob.namespace, &blob.digest)
+            .await?;
+        if size == blob.size {
+            Ok(())
+        } else {
+            Err(self.wrong_size(node, blob).await)
+        }
     }
 
     /// Makes a node verify a copy of an unexpected size, and delete it if it is corrupt.
     async fn wrong_size(&self, node: &str, blob: &Located) -> NodeError {
         let path = node_api::verify_path(&blob.namespace, &blob.digest);
-        let verified = self.nodes.write(node, Method::POST, &path, (Body::empty(), Some(0))).await;
-        verified
-            .err()
-            .unwrap_or_else(|| NodeError::new(node, format!("its copy does not have {} bytes", blob.size)))
+        let verified = self
+            .nodes
+            .write(node, Method::POST, &path, (Body::empty(), Some(0)))
+            .await;
+        verified.err().unwrap_or_else(|| {
+            NodeError::new(node, format!("its copy does not have {} bytes", blob.size))
+        })
     }
 
     /// Makes two of `nodes` confirm a copy. Returns those that did, and why others did not. `blob.nodes` are preferred.
@@ -170,7 +215,12 @@ impl Copies {
         nodes: Vec<String>,
     ) -> (Replicas, Vec<NodeError>) {
         let mut candidates = placement::rank(name, nodes);
-        candidates.sort_by_key(|node| blob.nodes.iter().position(|it| it == node).unwrap_or(usize::MAX));
+        candidates.sort_by_key(|node| {
+            blob.nodes
+                .iter()
+                .position(|it| it == node)
+                .unwrap_or(usize::MAX)
+        });
         candidates.truncate(MAX_TARGETS);
         let mut holders = BTreeSet::new();
         match source {
@@ -182,12 +232,24 @@ impl Copies {
         let mut candidates = candidates.into_iter();
         let mut errors = Vec::new();
         loop {
-            let targets: Vec<String> =
-                candidates.by_ref().take(COPIES.saturating_sub(holders.len())).collect();
+            let targets: Vec<String> = candidates
+                .by_ref()
+                .take(COPIES.saturating_sub(holders.len()))
+                .collect();
             if targets.is_empty() {
-                return (Replicas { digest: blob.digest.clone(), size: blob.size, holders }, errors);
+                return (
+                    Replicas {
+                        digest: blob.digest.clone(),
+                        size: blob.size,
+                        holders,
+                    },
+                    errors,
+                );
             }
-            let from = Located { nodes: holders.iter().cloned().collect(), ..blob.clone() };
+            let from = Located {
+                nodes: holders.iter().cloned().collect(),
+                ..blob.clone()
+            };
             let results = join_all(targets.iter().map(|node| self.copy(node, &from, source))).await;
             for (node, result) in targets.into_iter().zip(results) {
                 match result {
@@ -200,10 +262,19 @@ impl Copies {
 
     /// Returns up to two of the nodes that should have a copy and confirm it.
     async fn find(&self, blob: &Located, candidates: &[String]) -> BTreeSet<String> {
-        let expected: Vec<&String> = candidates.iter().filter(|node| blob.nodes.contains(node)).collect();
+        let expected: Vec<&String> = candidates
+            .iter()
+            .filter(|node| blob.nodes.contains(node))
+            .collect();
         let results = join_all(expected.iter().map(|node| self.confirm(node, blob))).await;
-        let confirmed = expected.into_iter().zip(results).filter(|(_, result)| result.is_ok());
-        confirmed.map(|(node, _)| node.clone()).take(COPIES).collect()
+        let confirmed = expected
+            .into_iter()
+            .zip(results)
+            .filter(|(_, result)| result.is_ok());
+        confirmed
+            .map(|(node, _)| node.clone())
+            .take(COPIES)
+            .collect()
     }
 
     /// Gives a node a copy. `blob.nodes` have confirmed theirs.
@@ -225,7 +296,10 @@ impl Copies {
                 Ok(body) => self.put(node, blob, body).await,
                 Err(error) => Err(error),
             };
-            if !result.as_ref().is_err_and(|error| error.status != Some(StatusCode::INSUFFICIENT_STORAGE)) {
+            if !result
+                .as_ref()
+                .is_err_and(|error| error.status != Some(StatusCode::INSUFFICIENT_STORAGE))
+            {
                 break;
             }
         }
@@ -234,7 +308,9 @@ impl Copies {
 
     async fn put(&self, node: &str, blob: &Located, body: Body) -> Result<(), NodeError> {
         let request = Request::put(blob.path()).header(header::CONTENT_LENGTH, blob.size);
-        let sent = self.nodes.send(node, request, Some((body, sync_timeout(blob.size))));
+        let sent = self
+            .nodes
+            .send(node, request, Some((body, sync_timeout(blob.size))));
         transfer(node, blob.size, sent).await.map(drop)
     }
 }

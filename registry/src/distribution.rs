@@ -34,7 +34,10 @@ static ROUTER: LazyLock<Router> = LazyLock::new(|| {
         .route("/v2/", get(ping))
         .route("/v2/_catalog", get(lists::catalog))
         .route("/v2/_cache/{digest}", get(cache::get))
-        .route("/v2/_containers/{namespace}/{pod}/{container}/{part}", get(containers::get))
+        .route(
+            "/v2/_containers/{namespace}/{pod}/{container}/{part}",
+            get(containers::get),
+        )
         .route("/v2/_holders/{node}", post(holders::post))
         .route("/v2/_namespaces/{namespace}", get(namespaces::get))
         .route("/v2/_prune/{namespace}", post(prune::post))
@@ -75,24 +78,42 @@ enum Endpoint<'a> {
 
 impl Registry {
     /// Serves a request of an authenticated client for a path below `/v2`.
-    pub fn handle(self: &Arc<Self>, mut request: Request, caller: Caller) -> BoxFuture<'_, Response> {
+    pub fn handle(
+        self: &Arc<Self>,
+        mut request: Request,
+        caller: Caller,
+    ) -> BoxFuture<'_, Response> {
         Box::pin(async move {
-            request.extensions_mut().insert(Context { registry: self.clone(), caller });
+            request.extensions_mut().insert(Context {
+                registry: self.clone(),
+                caller,
+            });
             let Ok(mut response) = ROUTER.clone().oneshot(request).await;
             let headers = response.headers_mut();
-            headers.insert("docker-distribution-api-version", HeaderValue::from_static("registry/2.0"));
-            headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+            headers.insert(
+                "docker-distribution-api-version",
+                HeaderValue::from_static("registry/2.0"),
+            );
+            headers.insert(
+                header::X_CONTENT_TYPE_OPTIONS,
+                HeaderValue::from_static("nosniff"),
+            );
             response
         })
     }
 }
 
 async fn ping() -> Result<Response, Error> {
-    Ok(Response::builder().header(header::CONTENT_TYPE, "application/json").body(Body::from("{}"))?)
+    Ok(Response::builder()
+        .header(header::CONTENT_TYPE, "application/json")
+        .body(Body::from("{}"))?)
 }
 
 fn unknown_path() -> Error {
-    Error::not_found("UNSUPPORTED", "the registry has no such path; expected /v2/NAMESPACE/NAME/…")
+    Error::not_found(
+        "UNSUPPORTED",
+        "the registry has no such path; expected /v2/NAMESPACE/NAME/…",
+    )
 }
 
 /// Splits a path from its end, since the name of a repository has any number of slashes.
@@ -132,9 +153,18 @@ async fn repository(
 
     let is_head = head.method == Method::HEAD;
     let query = Query::of(&head.uri);
-    let call = Call { registry: &registry, caller: &caller, name, is_head, headers: head.headers, query };
+    let call = Call {
+        registry: &registry,
+        caller: &caller,
+        name,
+        is_head,
+        headers: head.headers,
+        query,
+    };
     match (endpoint, head.method) {
-        (Endpoint::Blob(digest), Method::GET | Method::HEAD) => call.get_blob(&digest.parse()?, permit).await,
+        (Endpoint::Blob(digest), Method::GET | Method::HEAD) => {
+            call.get_blob(&digest.parse()?, permit).await
+        }
         (Endpoint::Blob(digest), Method::DELETE) => call.delete_blob(&digest.parse()?).await,
         (Endpoint::Uploads, Method::POST) => call.start_upload(body).await,
         (Endpoint::Upload(id), Method::GET) => call.upload_status(id).await,
@@ -144,13 +174,21 @@ async fn repository(
         (Endpoint::Manifest(reference), Method::GET | Method::HEAD) => {
             call.get_manifest(reference, permit).await
         }
-        (Endpoint::Manifest(reference), Method::PUT) => call.put_manifest(reference.parse()?, body).await,
-        (Endpoint::Manifest(reference), Method::DELETE) => call.delete_manifest(reference.parse()?).await,
+        (Endpoint::Manifest(reference), Method::PUT) => {
+            call.put_manifest(reference.parse()?, body).await
+        }
+        (Endpoint::Manifest(reference), Method::DELETE) => {
+            call.delete_manifest(reference.parse()?).await
+        }
         (Endpoint::Referrers(digest), Method::GET) => call.referrers(&digest.parse()?).await,
         (Endpoint::Tags, Method::GET) => call.tags().await,
         (_, method) => {
             let message = format!("the method {method} is not supported for this path");
-            Err(Error::new(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", message))
+            Err(Error::new(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "UNSUPPORTED",
+                message,
+            ))
         }
     }
 }
@@ -162,17 +200,29 @@ impl Call<'_> {
 
     /// Returns whether the request is a `HEAD` of a client that may push, and may skip an upload because of the answer.
     async fn is_pusher_asking(&self) -> bool {
-        self.is_head && self.registry.authorize(self.caller, "update", &self.name).await.is_ok()
+        self.is_head
+            && self
+                .registry
+                .authorize(self.caller, "update", &self.name)
+                .await
+                .is_ok()
     }
 }
 
 impl Query {
     fn of(uri: &http::Uri) -> Self {
-        Self(url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned().collect())
+        Self(
+            url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
+                .into_owned()
+                .collect(),
+        )
     }
 
     fn all(&self, key: &'static str) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .filter(move |(name, _)| name == key)
+            .map(|(_, value)| value.as_str())
     }
 
     fn get(&self, key: &'static str) -> Option<&str> {

@@ -24,13 +24,20 @@ pub(crate) struct Limit {
 
 impl Limit {
     pub(crate) fn new(permits: usize, subject: &'static str) -> Self {
-        Self { permits, subject, semaphores: Mutex::default() }
+        Self {
+            permits,
+            subject,
+            semaphores: Mutex::default(),
+        }
     }
 
     pub(crate) async fn acquire(&self, key: &str) -> Result<OwnedSemaphorePermit, Error> {
         let permit = clock::timeout(MAX_WAIT, self.semaphore(key).acquire_owned()).await;
         permit.ok().and_then(Result::ok).ok_or_else(|| {
-            let message = format!("too many {} {key} at the same time; try again later", self.subject);
+            let message = format!(
+                "too many {} {key} at the same time; try again later",
+                self.subject
+            );
             Error::new(StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS", message)
         })
     }

@@ -99,7 +99,8 @@ impl Registry {
             unavailable: (0, start),
             is_waiting: false,
         };
-        let loops = async { tokio::join!(images.run(), build_history::run(&self), follow::run(&self)) };
+        let loops =
+            async { tokio::join!(images.run(), build_history::run(&self), follow::run(&self)) };
         cancel.run_until_cancelled(loops).await;
     }
 }
@@ -125,8 +126,13 @@ impl Maintenance<'_> {
             if connected != last_connected {
                 last_change = Instant::now();
             }
-            let is_recovering = self.unavailable.0 > 0 && self.unavailable.1.elapsed() < RECOVERY_PERIOD;
-            let is_requested = self.registry.copies.needs_repair.swap(false, Ordering::Relaxed);
+            let is_recovering =
+                self.unavailable.0 > 0 && self.unavailable.1.elapsed() < RECOVERY_PERIOD;
+            let is_requested = self
+                .registry
+                .copies
+                .needs_repair
+                .swap(false, Ordering::Relaxed);
             if is_requested
                 || self.has_images.is_none()
                 || self.is_waiting
@@ -144,29 +150,47 @@ impl Maintenance<'_> {
     fn see_nodes(&mut self) -> Vec<String> {
         let mut connected = self.registry.cluster.connected_nodes();
         connected.sort();
-        self.failing.retain(|node| connected.binary_search(node).is_ok());
+        self.failing
+            .retain(|node| connected.binary_search(node).is_ok());
         self.seen.retain(|_, time| time.elapsed() < LOSS_DELAY);
-        let working = connected.iter().filter(|node| !self.failing.contains(*node));
-        self.seen.extend(working.map(|node| (node.clone(), Instant::now())));
+        let working = connected
+            .iter()
+            .filter(|node| !self.failing.contains(*node));
+        self.seen
+            .extend(working.map(|node| (node.clone(), Instant::now())));
         connected
     }
 
     async fn round(&mut self) -> Result<(), Error> {
         let listed_at = Instant::now();
         // An error ends the round: with an incomplete list, needed files would look like garbage.
-        let (images, unreadable) = unreadable::list::<Image>(&self.registry.objects, "images").await?;
-        self.invalid_images
-            .record("maintain all images", unreadable.report_images(&self.registry.objects).await);
+        let (images, unreadable) =
+            unreadable::list::<Image>(&self.registry.objects, "images").await?;
+        self.invalid_images.record(
+            "maintain all images",
+            unreadable.report_images(&self.registry.objects).await,
+        );
         self.has_images = Some(!images.is_empty());
         let is_collecting = self.collection.is_due(!images.is_empty());
         let mut survey = self.survey(&images, is_collecting).await;
         self.see_health(&images, &survey);
         let repaired = self.repairs.run(self.registry, &images, &survey).await;
-        self.expire(&images, &unreadable.namespaces(), survey.is_disk_short, is_collecting).await;
+        self.expire(
+            &images,
+            &unreadable.namespaces(),
+            survey.is_disk_short,
+            is_collecting,
+        )
+        .await;
         if is_collecting {
             // What an unreadable Image needs is unknown.
-            unreadable.namespaces().into_iter().for_each(|namespace| survey.remove_namespace(namespace));
-            self.collection.run(self.registry, &images, listed_at, &survey).await?;
+            unreadable
+                .namespaces()
+                .into_iter()
+                .for_each(|namespace| survey.remove_namespace(namespace));
+            self.collection
+                .run(self.registry, &images, listed_at, &survey)
+                .await?;
         }
         repaired
     }
@@ -179,8 +203,10 @@ impl Maintenance<'_> {
         is_disk_short: bool,
         is_due: bool,
     ) {
-        let versions: Vec<String> =
-            images.iter().map(|image| image.metadata.resource_version.clone()).collect();
+        let versions: Vec<String> = images
+            .iter()
+            .map(|image| image.metadata.resource_version.clone())
+            .collect();
         let state = (versions, is_disk_short);
         if !is_due && state == self.last_expiry {
             return;
@@ -190,17 +216,21 @@ impl Maintenance<'_> {
         let mut result = Ok(());
         for images in images.chunk_by(|a, b| a.metadata.namespace == b.metadata.namespace) {
             if !skipped.contains(images[0].metadata.namespace.as_str()) {
-                result =
-                    result.and(expiry::run(self.registry, images, Policy::automatic(is_disk_short)).await);
+                result = result.and(
+                    expiry::run(self.registry, images, Policy::automatic(is_disk_short)).await,
+                );
             }
         }
         self.failed_expiry.record("expire images", result);
     }
 
     fn see_health(&mut self, images: &[Image], survey: &Survey) {
-        self.has_unhealthy = images
-            .iter()
-            .any(|image| !matches!(Health::of(&image.status), Health::Replicated(_) | Health::Empty));
+        self.has_unhealthy = images.iter().any(|image| {
+            !matches!(
+                Health::of(&image.status),
+                Health::Replicated(_) | Health::Empty
+            )
+        });
         // The conditions are those from before this round.
         let unavailable = images.iter().filter(|image| survey.has_lost(image)).count();
         self.has_unhealthy |= unavailable > 0;
@@ -213,8 +243,10 @@ impl Maintenance<'_> {
     async fn survey(&mut self, images: &[Image], is_complete: bool) -> Survey {
         let blobs = images.iter().flat_map(|image| image.status.blobs.values());
         let holders: BTreeSet<&String> = blobs.flat_map(|blob| &blob.holders).collect();
-        let (connected_holders, others) =
-            self.see_nodes().into_iter().partition(|node| holders.contains(node));
+        let (connected_holders, others) = self
+            .see_nodes()
+            .into_iter()
+            .partition(|node| holders.contains(node));
         let mut survey = Survey::default();
         self.ask(connected_holders, &mut survey).await;
         if is_complete || images.iter().any(|image| survey.is_short(image)) {
@@ -234,8 +266,10 @@ impl Maintenance<'_> {
 
     async fn ask(&mut self, nodes: Vec<String>, survey: &mut Survey) {
         let client = &self.registry.copies.nodes;
-        let pending: Vec<_> =
-            nodes.iter().map(|node| async move { (node, client.inventory(node).await) }).collect();
+        let pending: Vec<_> = nodes
+            .iter()
+            .map(|node| async move { (node, client.inventory(node).await) })
+            .collect();
         let mut answers = stream::iter(pending).buffer_unordered(PARALLEL_INVENTORIES);
         while let Some((node, answer)) = answers.next().await {
             match answer {

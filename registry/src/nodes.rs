@@ -36,7 +36,9 @@ pub(crate) async fn transfer<T>(
 ) -> Result<T, NodeError> {
     let limit = 2 * sync_timeout(size) + Duration::from_secs(size.min(1 << 40) >> 17);
     let message = || format!("{size} bytes were not transferred in {} s", limit.as_secs());
-    timeout(limit, work).await.map_err(|_| NodeError::new(node, message()))?
+    timeout(limit, work)
+        .await
+        .map_err(|_| NodeError::new(node, message()))?
 }
 
 const MAX_JSON_BYTES: usize = 64 << 20;
@@ -59,14 +61,23 @@ pub(crate) struct Nodes {
 
 /// Returns the `Content-Length`.
 pub(crate) fn content_length(headers: &http::HeaderMap) -> Option<u64> {
-    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+    headers
+        .get(header::CONTENT_LENGTH)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
 }
 
 // === impl NodeError ===
 
 impl NodeError {
     pub(crate) fn new(node: &str, message: impl ToString) -> Self {
-        Self { node: node.to_owned(), status: None, message: message.to_string() }
+        Self {
+            node: node.to_owned(),
+            status: None,
+            message: message.to_string(),
+        }
     }
 
     pub(crate) fn is_not_found(&self) -> bool {
@@ -75,7 +86,12 @@ impl NodeError {
 
     /// Returns the first few errors as one message.
     pub(crate) fn join(errors: &[Self]) -> String {
-        errors.iter().take(4).map(Self::to_string).collect::<Vec<_>>().join("; ")
+        errors
+            .iter()
+            .take(4)
+            .map(Self::to_string)
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 }
 
@@ -93,7 +109,8 @@ impl Nodes {
         method: Method,
         path: &str,
     ) -> Result<Response<Body>, NodeError> {
-        self.send(node, Request::builder().method(method).uri(path), None).await
+        self.send(node, Request::builder().method(method).uri(path), None)
+            .await
     }
 
     /// Sends a request with a body of this length, if it is known.
@@ -105,15 +122,22 @@ impl Nodes {
         (body, length): (Body, Option<u64>),
     ) -> Result<Response<Body>, NodeError> {
         let request = Request::builder().method(method).uri(path);
-        let request = length
-            .into_iter()
-            .fold(request, |request, length| request.header(header::CONTENT_LENGTH, length));
+        let request = length.into_iter().fold(request, |request, length| {
+            request.header(header::CONTENT_LENGTH, length)
+        });
         self.send(node, request, Some((body, SYNC_TIMEOUT))).await
     }
 
     /// Returns the size of a copy, and protects it from the next sweep.
-    pub(crate) async fn touch(&self, node: &str, namespace: &str, digest: &Digest) -> Result<u64, NodeError> {
-        let response = self.call(node, Method::HEAD, &node_api::blob_path(namespace, digest)).await?;
+    pub(crate) async fn touch(
+        &self,
+        node: &str,
+        namespace: &str,
+        digest: &Digest,
+    ) -> Result<u64, NodeError> {
+        let response = self
+            .call(node, Method::HEAD, &node_api::blob_path(namespace, digest))
+            .await?;
         content_length(response.headers())
             .ok_or_else(|| NodeError::new(node, "the answer has no Content-Length"))
     }
@@ -126,18 +150,29 @@ impl Nodes {
         digest: &Digest,
         min_age: Duration,
     ) -> Result<bool, NodeError> {
-        let path = format!("{}?minAgeSeconds={}", node_api::blob_path(namespace, digest), min_age.as_secs());
+        let path = format!(
+            "{}?minAgeSeconds={}",
+            node_api::blob_path(namespace, digest),
+            min_age.as_secs()
+        );
         match self.call(node, Method::DELETE, &path).await {
             Err(NodeError {
-                status: Some(StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED), ..
+                status: Some(StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED),
+                ..
             }) => Ok(false),
             result => result.map(|_| true),
         }
     }
 
     pub(crate) async fn inventory(&self, node: &str) -> Result<Inventory, NodeError> {
-        let exchange =
-            async { Self::json(node, self.call(node, Method::GET, node_api::INVENTORY_PATH).await?).await };
+        let exchange = async {
+            Self::json(
+                node,
+                self.call(node, Method::GET, node_api::INVENTORY_PATH)
+                    .await?,
+            )
+            .await
+        };
         timeout(ANSWER_TIMEOUT, exchange)
             .await
             .map_err(|_| NodeError::new(node, "no list of its blobs in 10 s"))?
@@ -148,8 +183,9 @@ impl Nodes {
         node: &str,
         response: Response<Body>,
     ) -> Result<T, NodeError> {
-        let bytes =
-            body::read(response.into_body(), MAX_JSON_BYTES).await.map_err(|it| NodeError::new(node, it))?;
+        let bytes = body::read(response.into_body(), MAX_JSON_BYTES)
+            .await
+            .map_err(|it| NodeError::new(node, it))?;
         serde_json::from_slice(&bytes)
             .map_err(|error| NodeError::new(node, format!("invalid answer: {error}")))
     }
@@ -161,14 +197,21 @@ impl Nodes {
         request: http::request::Builder,
         body: Option<(Body, Duration)>,
     ) -> Result<Response<Body>, NodeError> {
-        let max_wait = body.as_ref().map_or(ANSWER_TIMEOUT, |(_, max_wait)| *max_wait);
+        let max_wait = body
+            .as_ref()
+            .map_or(ANSWER_TIMEOUT, |(_, max_wait)| *max_wait);
         let progress = Arc::new(Notify::new());
         let body = body.map_or_else(Body::empty, |(body, _)| {
             let progress = progress.clone();
-            Body::from_stream(body.into_data_stream().inspect(move |_| progress.notify_one()))
+            Body::from_stream(
+                body.into_data_stream()
+                    .inspect(move |_| progress.notify_one()),
+            )
         });
-        let request =
-            request.header(header::HOST, "node").body(body).map_err(|error| NodeError::new(node, error))?;
+        let request = request
+            .header(header::HOST, "node")
+            .body(body)
+            .map_err(|error| NodeError::new(node, error))?;
         let stream = timeout(ANSWER_TIMEOUT, self.cluster.connect(node, Session::Blobs)).await;
         let stream = stream.map_err(|_| NodeError::new(node, "no connection in 10 s"))?;
         let stream = stream.map_err(|error| NodeError::new(node, error))?;
@@ -189,14 +232,22 @@ impl Nodes {
             return Ok(response);
         }
         // The status alone will do if the text cannot be read.
-        let text = timeout(ANSWER_TIMEOUT, body::read(response.into_body(), MAX_ERROR_BYTES)).await;
+        let text = timeout(
+            ANSWER_TIMEOUT,
+            body::read(response.into_body(), MAX_ERROR_BYTES),
+        )
+        .await;
         let text = text.ok().and_then(Result::ok).unwrap_or_default();
         let message = if text.is_empty() {
             status.to_string()
         } else {
             String::from_utf8_lossy(&text).trim().to_owned()
         };
-        Err(NodeError { node: node.to_owned(), status: Some(status), message })
+        Err(NodeError {
+            node: node.to_owned(),
+            status: Some(status),
+            message,
+        })
     }
 }
 
@@ -207,7 +258,9 @@ mod tests {
     #[test]
     fn a_transfer_ends_even_if_the_node_never_completes_it() {
         crate::clock::simulate(async {
-            let error = transfer::<()>("a", 1 << 20, std::future::pending()).await.unwrap_err();
+            let error = transfer::<()>("a", 1 << 20, std::future::pending())
+                .await
+                .unwrap_err();
             assert_eq!(error.message, "1048576 bytes were not transferred in 68 s");
         });
     }

@@ -58,7 +58,10 @@ pub(crate) fn now() -> Timestamp {
 }
 
 /// Adds or replaces conditions of an Image.
-pub(crate) fn set_conditions(status: &mut ImageStatus, conditions: impl IntoIterator<Item = Value>) {
+pub(crate) fn set_conditions(
+    status: &mut ImageStatus,
+    conditions: impl IntoIterator<Item = Value>,
+) {
     for new in conditions {
         condition::set(&mut status.conditions, new, &api::time::format(now()));
     }
@@ -74,7 +77,10 @@ fn image_path(name: &ImageName) -> String {
 
 impl Objects {
     pub(crate) fn new(cluster: Arc<dyn Cluster>) -> Self {
-        Self { cluster, writes: Limit::new(1, "writes to the repository") }
+        Self {
+            cluster,
+            writes: Limit::new(1, "writes to the repository"),
+        }
     }
 
     /// Sends a request. The body of a `PATCH` is a merge patch. An error has the status of the API server.
@@ -85,10 +91,19 @@ impl Objects {
         path: &str,
         body: Option<&Value>,
     ) -> Result<T, Error> {
-        let content_type =
-            if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-        let request = Request::builder().method(&method).uri(path).header(header::CONTENT_TYPE, content_type);
-        let request = request.body(body.map(|body| Bytes::from(body.to_string())).unwrap_or_default())?;
+        let content_type = if method == Method::PATCH {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
+        };
+        let request = Request::builder()
+            .method(&method)
+            .uri(path)
+            .header(header::CONTENT_TYPE, content_type);
+        let request = request.body(
+            body.map(|body| Bytes::from(body.to_string()))
+                .unwrap_or_default(),
+        )?;
         let exchange = async {
             let (head, body) = self.cluster.request(actor, request).await?.into_parts();
             std::io::Result::Ok((head.status, body::read(body, MAX_RESPONSE_BYTES).await?))
@@ -106,8 +121,9 @@ impl Objects {
         }
         // Error ignored: without a Status, the message has the status code.
         let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        let message =
-            answer["message"].as_str().map_or_else(|| failed(status.to_string()).message, str::to_owned);
+        let message = answer["message"]
+            .as_str()
+            .map_or_else(|| failed(status.to_string()).message, str::to_owned);
         let code = match status {
             StatusCode::NOT_FOUND => "NAME_UNKNOWN",
             StatusCode::TOO_MANY_REQUESTS => "TOOMANYREQUESTS",
@@ -123,8 +139,15 @@ impl Objects {
     }
 
     /// Writes as the registry, and discards the returned object.
-    pub(crate) async fn submit(&self, method: Method, path: &str, body: &Value) -> Result<(), Error> {
-        self.send::<IgnoredAny>(Actor::Registry, method, path, Some(body)).await.map(drop)
+    pub(crate) async fn submit(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<(), Error> {
+        self.send::<IgnoredAny>(Actor::Registry, method, path, Some(body))
+            .await
+            .map(drop)
     }
 
     /// Returns a Namespace.
@@ -134,7 +157,9 @@ impl Objects {
 
     /// Returns the UID of a namespace, which tells it from earlier ones with its name.
     pub(crate) async fn namespace_uid(&self, name: &str) -> Result<String, Error> {
-        let uid = self.namespace(name).await?["metadata"]["uid"].as_str().map(str::to_owned);
+        let uid = self.namespace(name).await?["metadata"]["uid"]
+            .as_str()
+            .map(str::to_owned);
         uid.ok_or_else(|| Error::unavailable(format!("the namespace {name} has no UID")))
     }
 
@@ -148,7 +173,9 @@ impl Objects {
         loop {
             let page: Page<T> = self.get(&format!("{path}?limit={PAGE_SIZE}{next}")).await?;
             page.items.into_iter().for_each(&mut visit);
-            let Some(token) = page.metadata.next.filter(|token| !token.is_empty()) else { return Ok(()) };
+            let Some(token) = page.metadata.next.filter(|token| !token.is_empty()) else {
+                return Ok(());
+            };
             let token: String = url::form_urlencoded::byte_serialize(token.as_bytes()).collect();
             next = format!("&continue={token}");
         }
@@ -163,7 +190,8 @@ impl Objects {
 
     /// Deletes an object if it fulfils the preconditions. It is no error if the object is gone.
     pub(crate) async fn delete(&self, path: &str, preconditions: Value) -> Result<(), Error> {
-        let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": preconditions});
+        let options =
+            json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": preconditions});
         match self.submit(Method::DELETE, path, &options).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
@@ -171,8 +199,13 @@ impl Objects {
     }
 
     /// Deletes an Image, unless it has changed since it was read.
-    pub(crate) async fn delete_image(&self, name: &ImageName, metadata: &Metadata) -> Result<(), Error> {
-        let preconditions = json!({"uid": metadata.uid, "resourceVersion": metadata.resource_version});
+    pub(crate) async fn delete_image(
+        &self,
+        name: &ImageName,
+        metadata: &Metadata,
+    ) -> Result<(), Error> {
+        let preconditions =
+            json!({"uid": metadata.uid, "resourceVersion": metadata.resource_version});
         self.delete(&image_path(name), preconditions).await
     }
 
@@ -222,21 +255,35 @@ impl Objects {
             }
             clock::sleep(Duration::from_millis(rand::random_range(0..attempt * 10))).await;
         }
-        Err(Error::unavailable(format!("the repository {} changes too often; try again", name.path())))
+        Err(Error::unavailable(format!(
+            "the repository {} changes too often; try again",
+            name.path()
+        )))
     }
 
     /// Writes a status. Returns `None` if somebody else has created, changed or deleted the Image since it was read.
     async fn write(&self, name: &ImageName, mut image: Image) -> Result<Option<Image>, Error> {
         if image.metadata.resource_version.is_empty() {
             let empty = json!(Image::new(name));
-            match self.send::<Image>(Actor::Registry, Method::POST, &images_path(name), Some(&empty)).await {
+            match self
+                .send::<Image>(
+                    Actor::Registry,
+                    Method::POST,
+                    &images_path(name),
+                    Some(&empty),
+                )
+                .await
+            {
                 Ok(created) => image.metadata = created.metadata,
                 Err(error) if error.status == StatusCode::CONFLICT => return Ok(None),
                 Err(error) => return Err(error),
             }
         }
         let path = format!("{}/status", image_path(name));
-        match self.send(Actor::Registry, Method::PUT, &path, Some(&json!(image))).await {
+        match self
+            .send(Actor::Registry, Method::PUT, &path, Some(&json!(image)))
+            .await
+        {
             Err(error) if error.status == StatusCode::CONFLICT || error.is_not_found() => Ok(None),
             result => result.map(Some),
         }
@@ -246,8 +293,12 @@ impl Objects {
     pub(crate) async fn uses(&self, namespace: &str) -> Result<Uses, Error> {
         let mut uses = Uses::default();
         for resource in workloads::RESOURCES {
-            let path = format!("{}/namespaces/{namespace}/{}", resource.api, resource.plural);
-            self.for_each(&path, |object: Value| uses.add(resource.kind, &object)).await?;
+            let path = format!(
+                "{}/namespaces/{namespace}/{}",
+                resource.api, resource.plural
+            );
+            self.for_each(&path, |object: Value| uses.add(resource.kind, &object))
+                .await?;
         }
         Ok(uses)
     }
@@ -257,7 +308,10 @@ impl Objects {
         let connected = self.cluster.connected_nodes();
         let mut nodes = Vec::new();
         if connected.len() < placement::COPIES {
-            self.for_each("/api/v1/nodes", |node: Value| nodes.push(placement_node(&node))).await?;
+            self.for_each("/api/v1/nodes", |node: Value| {
+                nodes.push(placement_node(&node))
+            })
+            .await?;
         }
         Ok(placement::redundancy(&nodes, &connected, now()))
     }
@@ -265,9 +319,12 @@ impl Objects {
 
 fn placement_node(node: &Value) -> placement::Node {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let ready =
-        node["status"]["conditions"].as_array().and_then(|conditions| condition::find(conditions, "Ready"));
-    let since = ready.filter(|ready| ready["status"] != "True").and_then(condition::transition_time);
+    let ready = node["status"]["conditions"]
+        .as_array()
+        .and_then(|conditions| condition::find(conditions, "Ready"));
+    let since = ready
+        .filter(|ready| ready["status"] != "True")
+        .and_then(condition::transition_time);
     placement::Node {
         name: text(&node["metadata"]["name"]),
         runtime: text(&node["status"]["nodeInfo"]["containerRuntimeVersion"]),

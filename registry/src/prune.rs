@@ -41,12 +41,27 @@ pub(crate) struct Unlinked {
 
 impl Unlinked {
     fn add(&mut self, name: &ImageName, before: ImageStatus, after: &ImageStatus) {
-        let tags = before.tags.into_keys().filter(|tag| !after.tags.contains_key(tag));
-        self.names.extend(tags.map(|tag| ImageName { tag: Some(tag), ..name.clone() }));
-        let manifests = before.manifests.into_keys().filter(|digest| !after.manifests.contains_key(digest));
-        self.names.extend(manifests.map(|digest| ImageName { digest: Some(digest), ..name.clone() }));
+        let tags = before
+            .tags
+            .into_keys()
+            .filter(|tag| !after.tags.contains_key(tag));
+        self.names.extend(tags.map(|tag| ImageName {
+            tag: Some(tag),
+            ..name.clone()
+        }));
+        let manifests = before
+            .manifests
+            .into_keys()
+            .filter(|digest| !after.manifests.contains_key(digest));
+        self.names.extend(manifests.map(|digest| ImageName {
+            digest: Some(digest),
+            ..name.clone()
+        }));
 
-        for (digest, blob) in before.blobs.into_iter().filter(|(digest, _)| !after.blobs.contains_key(digest))
+        for (digest, blob) in before
+            .blobs
+            .into_iter()
+            .filter(|(digest, _)| !after.blobs.contains_key(digest))
         {
             let time = self.blobs.entry(digest).or_default();
             *time = blob.link_time.max(*time);
@@ -65,16 +80,25 @@ impl Registry {
         is_dry_run: bool,
     ) -> Result<Unlinked, Error> {
         // A restore creates images before the workloads that need them.
-        if self.objects.namespace(namespace).await?["metadata"]["annotations"][RESTORING].is_string() {
-            let message = format!("the namespace {namespace} is being restored; try again afterwards");
+        if self.objects.namespace(namespace).await?["metadata"]["annotations"][RESTORING]
+            .is_string()
+        {
+            let message =
+                format!("the namespace {namespace} is being restored; try again afterwards");
             return Err(Error::new(StatusCode::CONFLICT, "DENIED", message));
         }
         let uses = self.objects.uses(namespace).await?;
         let bases = retention::bases(images, &uses, policy);
 
-        let mut unlinked = Unlinked { namespace: namespace.to_owned(), is_dry_run, ..Unlinked::default() };
+        let mut unlinked = Unlinked {
+            namespace: namespace.to_owned(),
+            is_dry_run,
+            ..Unlinked::default()
+        };
         for observed in images {
-            let Some(name) = observed.name() else { continue };
+            let Some(name) = observed.name() else {
+                continue;
+            };
             let mut before = ImageStatus::default();
             let mut change = |image: &mut Image| {
                 before = image.status.clone();
@@ -95,7 +119,9 @@ impl Registry {
         if !is_dry_run {
             clock::sleep(AGE_PRECISION).await;
             let path = format!("{GROUP}/namespaces/{namespace}/images");
-            self.objects.for_each(&path, |image: Value| unlinked.linked.add(&image, false)).await?;
+            self.objects
+                .for_each(&path, |image: Value| unlinked.linked.add(&image, false))
+                .await?;
         }
         Ok(unlinked)
     }
@@ -112,14 +138,23 @@ impl Registry {
         let mut bytes: u64 = 0;
         for file in nodes.inventory(node).await?.blobs {
             let min_age = match unlinked.blobs.get(&file.digest) {
-                _ if file.namespace != unlinked.namespace || unlinked.linked.contains(&file.digest) => {
+                _ if file.namespace != unlinked.namespace
+                    || unlinked.linked.contains(&file.digest) =>
+                {
                     continue;
                 }
-                Some(time) => now().duration_since(*time).unsigned_abs().max(AGE_PRECISION),
+                Some(time) => now()
+                    .duration_since(*time)
+                    .unsigned_abs()
+                    .max(AGE_PRECISION),
                 None if file.age_seconds > other_age.as_secs() => other_age,
                 None => continue,
             };
-            if unlinked.is_dry_run || nodes.delete(node, &file.namespace, &file.digest, min_age).await? {
+            if unlinked.is_dry_run
+                || nodes
+                    .delete(node, &file.namespace, &file.digest, min_age)
+                    .await?
+            {
                 bytes = bytes.saturating_add(file.size);
             }
         }

@@ -69,21 +69,33 @@ impl Registry {
     ) -> Result<bool, Error> {
         let mut repositories: BTreeMap<ImageName, Vec<String>> = BTreeMap::new();
         for name in names {
-            let tags = repositories.entry(ImageName::new(&name.namespace, &name.repository)?).or_default();
+            let tags = repositories
+                .entry(ImageName::new(&name.namespace, &name.repository)?)
+                .or_default();
             tags.push(name.tag_or_default().to_owned());
         }
         let size = self.copies.nodes.touch(node, namespace, manifest).await;
-        let size = size
-            .map_err(|error| Error::unavailable(format!("cannot read the manifest {manifest}: {error}")))?;
+        let size = size.map_err(|error| {
+            Error::unavailable(format!("cannot read the manifest {manifest}: {error}"))
+        })?;
         if size > manifest::MAX_SIZE as u64 {
             return Err(ManifestError::TooLarge.into());
         }
-        let origin =
-            Located { namespace: namespace.into(), digest: manifest.clone(), size, nodes: vec![node.into()] };
+        let origin = Located {
+            namespace: namespace.into(),
+            digest: manifest.clone(),
+            size,
+            nodes: vec![node.into()],
+        };
         let bytes = self.copies.read(&origin).await?;
-        let document = Document { digest: manifest.clone(), manifest: Manifest::parse(&bytes, None)?, bytes };
-        let adoptions =
-            repositories.iter().map(|(name, tags)| self.adopt_into(name, tags, &origin, &document));
+        let document = Document {
+            digest: manifest.clone(),
+            manifest: Manifest::parse(&bytes, None)?,
+            bytes,
+        };
+        let adoptions = repositories
+            .iter()
+            .map(|(name, tags)| self.adopt_into(name, tags, &origin, &document));
         Ok(try_join_all(adoptions).await?.contains(&true))
     }
 
@@ -95,13 +107,20 @@ impl Registry {
         document: &Document,
     ) -> Result<bool, Error> {
         let status = self.objects.image(name).await?.status;
-        let at_origin =
-            |blob: &Descriptor| Located { digest: blob.digest.clone(), size: blob.size, ..origin.clone() };
+        let at_origin = |blob: &Descriptor| Located {
+            digest: blob.digest.clone(),
+            size: blob.size,
+            ..origin.clone()
+        };
         let mut blobs = BTreeMap::new();
         for descriptor in document.manifest.blobs() {
-            let holders =
-                status.blobs.get(&descriptor.digest).into_iter().flat_map(|entry| entry.holders.clone());
-            let mut blob = Located::new(name, &descriptor.digest, descriptor.size, holders.collect());
+            let holders = status
+                .blobs
+                .get(&descriptor.digest)
+                .into_iter()
+                .flat_map(|entry| entry.holders.clone());
+            let mut blob =
+                Located::new(name, &descriptor.digest, descriptor.size, holders.collect());
             let source = if name.namespace == origin.namespace {
                 blob.nodes.extend(origin.nodes.clone());
                 Source::Existing
@@ -111,7 +130,14 @@ impl Registry {
             blobs.insert(&descriptor.digest, (blob, source));
         }
         let config = document.manifest.config.as_ref().map(at_origin);
-        self.link_manifest(name, document, (tags, Origin::Build), blobs.into_values().collect(), config).await
+        self.link_manifest(
+            name,
+            document,
+            (tags, Origin::Build),
+            blobs.into_values().collect(),
+            config,
+        )
+        .await
     }
 
     /// Adds a manifest whose blobs and children are in the repository.
@@ -123,14 +149,26 @@ impl Registry {
         origin: Origin,
     ) -> Result<(), Error> {
         let status = self.objects.image(name).await?.status;
-        let entry = repository::manifest_entry(&status, &document.manifest, document.bytes.len() as u64)?;
-        let located = |digest: &Digest| Some(Located::linked(name, digest, status.blobs.get(digest)?));
+        let entry =
+            repository::manifest_entry(&status, &document.manifest, document.bytes.len() as u64)?;
+        let located =
+            |digest: &Digest| Some(Located::linked(name, digest, status.blobs.get(digest)?));
         let mut content = status.content_of_all(&entry.children);
         content.extend(&entry.blobs);
         // A holder may have been lost since these were linked, and the answer promises two copies of the whole image.
-        let blobs = content.into_iter().filter_map(located).map(|blob| (blob, Source::Existing)).collect();
-        let config = document.manifest.config.as_ref().and_then(|config| located(&config.digest));
-        self.link_manifest(name, document, (tags, origin), blobs, config).await.map(drop)
+        let blobs = content
+            .into_iter()
+            .filter_map(located)
+            .map(|blob| (blob, Source::Existing))
+            .collect();
+        let config = document
+            .manifest
+            .config
+            .as_ref()
+            .and_then(|config| located(&config.digest));
+        self.link_manifest(name, document, (tags, origin), blobs, config)
+            .await
+            .map(drop)
     }
 
     /// Adds a blob.
@@ -155,11 +193,19 @@ impl Registry {
     ) -> Result<bool, Error> {
         // A fix must be released also while a node is down.
         let minimum = if origin == Origin::Build { 1 } else { COPIES };
-        let Document { digest, bytes, manifest } = document;
-        blobs
-            .push((Located::new(name, digest, bytes.len() as u64, Vec::new()), Source::Bytes(bytes.clone())));
-        let (stored, platform) =
-            tokio::try_join!(self.store(name, blobs, minimum), self.platform(manifest, config))?;
+        let Document {
+            digest,
+            bytes,
+            manifest,
+        } = document;
+        blobs.push((
+            Located::new(name, digest, bytes.len() as u64, Vec::new()),
+            Source::Bytes(bytes.clone()),
+        ));
+        let (stored, platform) = tokio::try_join!(
+            self.store(name, blobs, minimum),
+            self.platform(manifest, config)
+        )?;
         let add = |status: &mut ImageStatus| -> Result<(), Error> {
             let previous = status.manifests.get(digest).map(|entry| entry.push_time);
             repository::link_manifest(status, digest, manifest, platform.as_deref(), tags, now())?;
@@ -167,7 +213,10 @@ impl Registry {
             // A restored image is not the newest one, and its tags must not make others expire.
             if let Origin::Backup(time) = origin {
                 let push_time = previous.unwrap_or(time).max(time);
-                status.manifests.entry(digest.clone()).and_modify(|entry| entry.push_time = push_time);
+                status
+                    .manifests
+                    .entry(digest.clone())
+                    .and_modify(|entry| entry.push_time = push_time);
             } else {
                 repository::record_tags(status, tags, origin == Origin::Build);
             }
@@ -178,15 +227,25 @@ impl Registry {
         self.link(name, stored, add).await.map(|()| lacks_copy)
     }
 
-    async fn platform(&self, manifest: &Manifest, config: Option<Located>) -> Result<Option<String>, Error> {
-        let is_image =
-            manifest.config.as_ref().is_some_and(|config| media_type::is_config(&config.media_type));
-        let Some(config) = config.filter(|config| is_image && config.size <= MAX_CONFIG_SIZE) else {
+    async fn platform(
+        &self,
+        manifest: &Manifest,
+        config: Option<Located>,
+    ) -> Result<Option<String>, Error> {
+        let is_image = manifest
+            .config
+            .as_ref()
+            .is_some_and(|config| media_type::is_config(&config.media_type));
+        let Some(config) = config.filter(|config| is_image && config.size <= MAX_CONFIG_SIZE)
+        else {
             return Ok(None);
         };
         // Error ignored: a registry stores any configuration, also one that is no JSON.
         let platform = serde_json::from_slice::<Platform>(&self.copies.read(&config).await?).ok();
-        Ok(platform.filter(|it| !it.os.is_empty()).map(|it| it.to_string()).filter(|text| text.len() <= 64))
+        Ok(platform
+            .filter(|it| !it.os.is_empty())
+            .map(|it| it.to_string())
+            .filter(|text| text.len() <= 64))
     }
 
     /// Gives each blob as many copies as the cluster needs. Fails if it has several nodes, and a blob gets fewer than
@@ -203,8 +262,16 @@ impl Registry {
             .iter()
             .map(|(blob, source)| self.store_blob(name, blob, source, &redundancy, minimum))
             .collect();
-        let blobs = stream::iter(pending).buffer_unordered(PARALLEL_BLOBS).try_collect().await?;
-        Ok(Stored { blobs, redundancy, since, minimum })
+        let blobs = stream::iter(pending)
+            .buffer_unordered(PARALLEL_BLOBS)
+            .try_collect()
+            .await?;
+        Ok(Stored {
+            blobs,
+            redundancy,
+            since,
+            minimum,
+        })
     }
 
     async fn store_blob(
@@ -218,18 +285,36 @@ impl Registry {
         if minimum == COPIES {
             self.check_nodes(redundancy)?;
         }
-        let (replicas, errors) =
-            self.copies.replicate(name, blob, source, self.cluster.connected_nodes()).await;
-        let required = if matches!(redundancy, Redundancy::Required(_)) { minimum } else { 1 };
+        let (replicas, errors) = self
+            .copies
+            .replicate(name, blob, source, self.cluster.connected_nodes())
+            .await;
+        let required = if matches!(redundancy, Redundancy::Required(_)) {
+            minimum
+        } else {
+            1
+        };
         if replicas.holders.len() >= required {
             return Ok(replicas);
         }
         let nodes = if required == 1 { "a node" } else { "two nodes" };
-        let cause =
-            if errors.is_empty() { "a node has disconnected".to_owned() } else { NodeError::join(&errors) };
+        let cause = if errors.is_empty() {
+            "a node has disconnected".to_owned()
+        } else {
+            NodeError::join(&errors)
+        };
         let error = Error::unavailable(format!("cannot store {} on {nodes}: {cause}", blob.digest));
-        let is_full = errors.iter().any(|error| error.status == Some(StatusCode::INSUFFICIENT_STORAGE));
-        Err(if is_full { Error { status: StatusCode::INSUFFICIENT_STORAGE, ..error } } else { error })
+        let is_full = errors
+            .iter()
+            .any(|error| error.status == Some(StatusCode::INSUFFICIENT_STORAGE));
+        Err(if is_full {
+            Error {
+                status: StatusCode::INSUFFICIENT_STORAGE,
+                ..error
+            }
+        } else {
+            error
+        })
     }
 
     /// Fails if too few nodes are connected to acknowledge a push.
@@ -243,9 +328,9 @@ impl Registry {
                     placement::list(missing)
                 )))
             }
-            _ if connected == 0 => {
-                Err(Error::unavailable("images are stored on nodes, but none is reachable; start one"))
-            }
+            _ if connected == 0 => Err(Error::unavailable(
+                "images are stored on nodes, but none is reachable; start one",
+            )),
             _ => Ok(()),
         }
     }
@@ -260,9 +345,14 @@ impl Registry {
         let deadline = sweep::link_deadline(self.options.grace_period);
         // While a large blob was copied, a sweep may have taken the others.
         if stored.since.elapsed() > deadline / 2 {
-            let located =
-                |it: Replicas| Located::new(name, &it.digest, it.size, it.holders.into_iter().collect());
-            let blobs = stored.blobs.into_iter().map(|it| (located(it), Source::Existing)).collect();
+            let located = |it: Replicas| {
+                Located::new(name, &it.digest, it.size, it.holders.into_iter().collect())
+            };
+            let blobs = stored
+                .blobs
+                .into_iter()
+                .map(|it| (located(it), Source::Existing))
+                .collect();
             stored = self.store(name, blobs, stored.minimum).await?;
         }
         let _turn = self.admit(name, &stored.blobs).await?;
@@ -273,7 +363,10 @@ impl Registry {
                     name.path()
                 )));
             }
-            stored.blobs.iter().for_each(|blob| repository::link_blob(&mut image.status, blob, now()));
+            stored
+                .blobs
+                .iter()
+                .for_each(|blob| repository::link_blob(&mut image.status, blob, now()));
             change(&mut image.status)?;
             let conditions = repair::conditions_after_push(&image.status, &stored.redundancy);
             set_conditions(&mut image.status, conditions);
@@ -293,7 +386,14 @@ impl Registry {
             repository::renew(&mut image.status, digest, now());
             Ok(())
         };
-        if self.objects.update(name, renew).await?.status.blobs.contains_key(digest) {
+        if self
+            .objects
+            .update(name, renew)
+            .await?
+            .status
+            .blobs
+            .contains_key(digest)
+        {
             return Ok(());
         }
         Err(repository::ChangeError::UnknownBlob(digest.clone()).into())

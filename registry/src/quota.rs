@@ -25,24 +25,35 @@ impl Registry {
         let mut usage = Usage::default();
         let target = name.object_name();
         let path = images_path(name);
-        let count = self
-            .objects
-            .for_each(&path, |image: Value| usage.add(&image, image["metadata"]["name"] == target));
+        let count = self.objects.for_each(&path, |image: Value| {
+            usage.add(&image, image["metadata"]["name"] == target)
+        });
         let ((), quota) = tokio::try_join!(count, self.lowest_quota(&name.namespace))?;
 
-        let added: Vec<&Replicas> = blobs.iter().filter(|blob| !usage.contains(&blob.digest)).collect();
+        let added: Vec<&Replicas> = blobs
+            .iter()
+            .filter(|blob| !usage.contains(&blob.digest))
+            .collect();
         let checked = match (usage.admit(blobs, quota.clone()), quota) {
             (Err(refusal), _) => Err(Error::denied(refusal.to_string())),
-            (Ok(()), Some((limit, quota))) => self.check_disks(&name.namespace, &added, limit, &quota).await,
+            (Ok(()), Some((limit, quota))) => {
+                self.check_disks(&name.namespace, &added, limit, &quota)
+                    .await
+            }
             (Ok(()), None) => Ok(()),
         };
-        let Err(refusal) = checked else { return Ok(permit) };
+        let Err(refusal) = checked else {
+            return Ok(permit);
+        };
 
         // A sweep would keep the files for a day, in which refused pushes could fill the disks.
         for blob in added {
             for node in &blob.holders {
-                if let Err(error) =
-                    self.copies.nodes.delete(node, &name.namespace, &blob.digest, Duration::ZERO).await
+                if let Err(error) = self
+                    .copies
+                    .nodes
+                    .delete(node, &name.namespace, &blob.digest, Duration::ZERO)
+                    .await
                 {
                     tracing::debug!(%error, "cannot delete a refused blob");
                 }
@@ -62,8 +73,8 @@ impl Registry {
         let holders: BTreeSet<&String> = blobs.iter().flat_map(|blob| &blob.holders).collect();
         for node in holders {
             let inventory = self.copies.nodes.inventory(node).await;
-            let inventory =
-                inventory.map_err(|error| Error::unavailable(format!("cannot check the quota: {error}")))?;
+            let inventory = inventory
+                .map_err(|error| Error::unavailable(format!("cannot check the quota: {error}")))?;
             check_disk(&inventory.blobs, namespace, limit, quota)
                 .map_err(|error| Error::denied(error.to_string()))?;
         }
@@ -72,11 +83,18 @@ impl Registry {
 
     /// Returns the lowest limit of a namespace in bytes, and the name of its ResourceQuota.
     async fn lowest_quota(&self, namespace: &str) -> Result<Option<(u64, String)>, Error> {
-        let quotas: Vec<Value> =
-            self.objects.list(&format!("/api/v1/namespaces/{namespace}/resourcequotas")).await?;
+        let quotas: Vec<Value> = self
+            .objects
+            .list(&format!("/api/v1/namespaces/{namespace}/resourcequotas"))
+            .await?;
         let limits = quotas.iter().filter_map(|quota| {
-            let limit = api::quota::amounts(&quota["spec"]["hard"]).get(STORAGE)?.value();
-            Some((u64::try_from(limit).unwrap_or_default(), quota["metadata"]["name"].as_str()?.to_owned()))
+            let limit = api::quota::amounts(&quota["spec"]["hard"])
+                .get(STORAGE)?
+                .value();
+            Some((
+                u64::try_from(limit).unwrap_or_default(),
+                quota["metadata"]["name"].as_str()?.to_owned(),
+            ))
         });
         Ok(limits.min())
     }

@@ -38,7 +38,9 @@ pub struct Registry {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { grace_period: Duration::from_secs(3600) }
+        Self {
+            grace_period: Duration::from_secs(3600),
+        }
     }
 }
 
@@ -57,13 +59,23 @@ impl Registry {
     }
 
     /// Fails unless the caller may use this verb on the Image of a repository.
-    pub(crate) async fn authorize(&self, caller: &Caller, verb: &str, name: &ImageName) -> Result<(), Error> {
+    pub(crate) async fn authorize(
+        &self,
+        caller: &Caller,
+        verb: &str,
+        name: &ImageName,
+    ) -> Result<(), Error> {
         let namespace = name.namespace.as_str();
         let object = name.object_name();
         if verb == "get" && self.is_node_of(caller, namespace).await? {
             return Ok(());
         }
-        let access = Access { verb, resource: "images", namespace: Some(namespace), name: Some(&object) };
+        let access = Access {
+            verb,
+            resource: "images",
+            namespace: Some(namespace),
+            name: Some(&object),
+        };
         self.require(caller, access).await
     }
 
@@ -74,18 +86,40 @@ impl Registry {
         verb: &str,
         namespace: Option<&str>,
     ) -> Result<(), Error> {
-        self.require(caller, Access { verb, resource: "images", namespace, name: None }).await
+        self.require(
+            caller,
+            Access {
+                verb,
+                resource: "images",
+                namespace,
+                name: None,
+            },
+        )
+        .await
     }
 
     async fn require(&self, caller: &Caller, access: Access<'_>) -> Result<(), Error> {
-        if self.cluster.authorize(caller, access).await.map_err(undecided)? {
+        if self
+            .cluster
+            .authorize(caller, access)
+            .await
+            .map_err(undecided)?
+        {
             return Ok(());
         }
 
-        let Access { verb, resource, namespace, name } = access;
-        let named = name.map(|name| format!(" named {name:?}")).unwrap_or_default();
-        let scope =
-            namespace.map_or("at the cluster scope".to_owned(), |it| format!("in the namespace {it:?}"));
+        let Access {
+            verb,
+            resource,
+            namespace,
+            name,
+        } = access;
+        let named = name
+            .map(|name| format!(" named {name:?}"))
+            .unwrap_or_default();
+        let scope = namespace.map_or("at the cluster scope".to_owned(), |it| {
+            format!("in the namespace {it:?}")
+        });
         Err(Error::denied(format!(
             "user {:?} cannot {verb} resource {resource:?}{named} in API group \"orlop.dev\" {scope}",
             caller.name
@@ -94,8 +128,13 @@ impl Registry {
 
     /// Returns whether the caller is a node that has a pod of the namespace.
     pub(crate) async fn is_node_of(&self, caller: &Caller, namespace: &str) -> Result<bool, Error> {
-        let Some(node) = &caller.node else { return Ok(false) };
-        self.cluster.has_pod(node, namespace).await.map_err(undecided)
+        let Some(node) = &caller.node else {
+            return Ok(false);
+        };
+        self.cluster
+            .has_pod(node, namespace)
+            .await
+            .map_err(undecided)
     }
 }
 

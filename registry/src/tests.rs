@@ -59,22 +59,43 @@ impl Client {
     /// Returns an administrator of a cluster with these nodes.
     fn new(nodes: &[&str]) -> Self {
         let cluster = FakeCluster::new(nodes);
-        let registry = Registry::new(cluster.clone(), Options { grace_period: GRACE });
+        let registry = Registry::new(
+            cluster.clone(),
+            Options {
+                grace_period: GRACE,
+            },
+        );
         Self {
             cluster,
             registry,
-            caller: Caller { name: "admin".into(), node: None, identity: Arc::new(()) },
+            caller: Caller {
+                name: "admin".into(),
+                node: None,
+                identity: Arc::new(()),
+            },
         }
     }
 
     fn as_user(&self, name: &str) -> Self {
         let node = name.strip_prefix("node:").map(str::to_owned);
-        Self { caller: Caller { name: name.into(), node, identity: Arc::new(()) }, ..self.clone() }
+        Self {
+            caller: Caller {
+                name: name.into(),
+                node,
+                identity: Arc::new(()),
+            },
+            ..self.clone()
+        }
     }
 
     fn through_another_server(&self) -> Self {
         Self {
-            registry: Registry::new(self.cluster.clone(), Options { grace_period: GRACE }),
+            registry: Registry::new(
+                self.cluster.clone(),
+                Options {
+                    grace_period: GRACE,
+                },
+            ),
             ..self.clone()
         }
     }
@@ -89,14 +110,27 @@ impl Client {
     async fn open(&self, line: &str, headers: &[(&str, &str)], body: Body) -> http::Response<Body> {
         let (method, path) = line.split_once(' ').unwrap();
         let request = Request::builder().method(method).uri(path);
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        self.registry.handle(request.body(body).unwrap(), self.caller.clone()).await
+        let request = headers.iter().fold(request, |request, (name, value)| {
+            request.header(*name, *value)
+        });
+        self.registry
+            .handle(request.body(body).unwrap(), self.caller.clone())
+            .await
     }
 
     async fn send(&self, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
-        let (head, body) = self.open(line, headers, Body::from(body.to_vec())).await.into_parts();
-        let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_else(|_| "aborted".into());
-        Answer { status: head.status.as_u16(), headers: head.headers, body }
+        let (head, body) = self
+            .open(line, headers, Body::from(body.to_vec()))
+            .await
+            .into_parts();
+        let body = axum::body::to_bytes(body, usize::MAX)
+            .await
+            .unwrap_or_else(|_| "aborted".into());
+        Answer {
+            status: head.status.as_u16(),
+            headers: head.headers,
+            body,
+        }
     }
 
     async fn call(&self, line: &str) -> Answer {
@@ -104,42 +138,78 @@ impl Client {
     }
 
     async fn upload(&self, repository: &str, bytes: &[u8]) -> Answer {
-        self.send(&format!("POST /v2/{repository}/blobs/uploads/?digest={}", Digest::of(bytes)), &[], bytes)
-            .await
+        self.send(
+            &format!(
+                "POST /v2/{repository}/blobs/uploads/?digest={}",
+                Digest::of(bytes)
+            ),
+            &[],
+            bytes,
+        )
+        .await
     }
 
     async fn put(&self, repository: &str, tag: &str, manifest: &Manifest) -> Answer {
-        self.send(&format!("PUT /v2/{repository}/manifests/{tag}"), &[], &manifest.to_bytes()).await
+        self.send(
+            &format!("PUT /v2/{repository}/manifests/{tag}"),
+            &[],
+            &manifest.to_bytes(),
+        )
+        .await
     }
 
     /// Pushes an image with one layer as Docker does, and returns its digest.
     async fn push(&self, repository: &str, tag: &str, layer: &[u8]) -> Digest {
         for bytes in [CONFIG, layer] {
-            if self.call(&format!("HEAD /v2/{repository}/blobs/{}", Digest::of(bytes))).await.status != 200 {
+            if self
+                .call(&format!(
+                    "HEAD /v2/{repository}/blobs/{}",
+                    Digest::of(bytes)
+                ))
+                .await
+                .status
+                != 200
+            {
                 self.upload(repository, bytes).await.expect(201, "");
             }
         }
-        let answer = self.put(repository, tag, &manifest(layer)).await.expect(201, "");
+        let answer = self
+            .put(repository, tag, &manifest(layer))
+            .await
+            .expect(201, "");
         answer.header("docker-content-digest").parse().unwrap()
     }
 
     async fn pull(&self, repository: &str, reference: &str) {
-        let answer = self.call(&format!("GET /v2/{repository}/manifests/{reference}")).await.expect(200, "");
+        let answer = self
+            .call(&format!("GET /v2/{repository}/manifests/{reference}"))
+            .await
+            .expect(200, "");
         for blob in Manifest::parse(&answer.body, None).unwrap().blobs() {
-            let answer =
-                self.call(&format!("GET /v2/{repository}/blobs/{}", blob.digest)).await.expect(200, "");
+            let answer = self
+                .call(&format!("GET /v2/{repository}/blobs/{}", blob.digest))
+                .await
+                .expect(200, "");
             assert_eq!(Digest::of(&answer.body), blob.digest);
         }
     }
 
     async fn image(&self, repository: &str) -> Image {
-        self.registry.objects.image(&ImageName::from_path(repository).unwrap()).await.unwrap()
+        self.registry
+            .objects
+            .image(&ImageName::from_path(repository).unwrap())
+            .await
+            .unwrap()
     }
 
     /// Returns the reasons of the conditions `Available` and `Replicated`.
     async fn reasons(&self, repository: &str) -> String {
         let conditions = self.image(repository).await.status.conditions;
-        conditions.iter().map(|condition| condition["reason"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
+        conditions
+            .iter()
+            .map(|condition| condition["reason"].as_str().unwrap())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 

@@ -46,7 +46,11 @@ struct RequestSender {
 // === impl ActionExecutor ===
 
 impl ActionExecutor {
-    pub(crate) fn new(client: Client, recorder: EventRecorder, informers: &InformerFactory) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        recorder: EventRecorder,
+        informers: &InformerFactory,
+    ) -> Self {
         let (sender, results) = mpsc::unbounded_channel();
         let status_updates = Semaphore::new(MAX_CONCURRENT_STATUS_UPDATES);
 
@@ -55,7 +59,12 @@ impl ActionExecutor {
             devices: DeviceChanges::new(informers.clone()),
             metrics: SchedulerMetrics::new(DEFAULT_SCHEDULER_NAME),
             pods: informers.packed_pods(),
-            requests: Arc::new(RequestSender { client, recorder, results: sender, status_updates }),
+            requests: Arc::new(RequestSender {
+                client,
+                recorder,
+                results: sender,
+                status_updates,
+            }),
         }
     }
 
@@ -64,34 +73,52 @@ impl ActionExecutor {
         let requests = || Arc::clone(&self.requests);
 
         match action {
-            SchedulerAction::Bind(request) => spawn(attempt_span(&request.pod), requests().bind(request)),
+            SchedulerAction::Bind(request) => {
+                spawn(attempt_span(&request.pod), requests().bind(request))
+            }
             SchedulerAction::PatchVolume(request) => {
                 spawn(attempt_span(&request.pod), requests().patch_volume(request));
             }
             SchedulerAction::ReserveClaims(request) => {
-                spawn(attempt_span(&request.pod), requests().reserve_claims(request));
+                spawn(
+                    attempt_span(&request.pod),
+                    requests().reserve_claims(request),
+                );
             }
             SchedulerAction::DeleteVictim(deletion) => {
-                spawn(attempt_span(&deletion.preemptor), requests().delete_victim(deletion));
+                spawn(
+                    attempt_span(&deletion.preemptor),
+                    requests().delete_victim(deletion),
+                );
             }
             SchedulerAction::UpdateStatus(update) => {
                 if let Some(cached) = self.pods.find(&update.pod.key) {
-                    spawn(attempt_span(&update.pod), requests().update_status(update, cached));
+                    spawn(
+                        attempt_span(&update.pod),
+                        requests().update_status(update, cached),
+                    );
                 }
             }
             SchedulerAction::WatchDevices => self.devices.start(&self.requests.client),
             SchedulerAction::DeleteStaleClaims { pod, claims } => {
-                spawn(attempt_span(&pod), requests().delete_stale_claims(pod, claims));
+                spawn(
+                    attempt_span(&pod),
+                    requests().delete_stale_claims(pod, claims),
+                );
             }
             SchedulerAction::DeallocateClaims { pod, patches } => {
-                spawn(attempt_span(&pod), requests().deallocate_claims(pod, patches));
+                spawn(
+                    attempt_span(&pod),
+                    requests().deallocate_claims(pod, patches),
+                );
             }
             SchedulerAction::RecordEvent(event) => self.requests.recorder.record(event_info(event)),
             SchedulerAction::RecordAttempt { result, attempts } => {
                 self.metrics.record_attempt(result, attempts)
             }
             SchedulerAction::RecordPreemption { preemption, .. } => {
-                self.metrics.record_preemption(preemption.map(|preemption| preemption.victims.len()));
+                self.metrics
+                    .record_preemption(preemption.map(|preemption| preemption.victims.len()));
             }
         }
     }
@@ -112,7 +139,9 @@ impl RequestSender {
     async fn bind_until_certain(&self, request: &BindRequest) -> Result<(), ClientError> {
         let mut attempt = BindAttempt::new(&request.pod.uid, &request.node);
         loop {
-            let Err(error) = self.write(request.write()).await else { return Ok(()) };
+            let Err(error) = self.write(request.write()).await else {
+                return Ok(());
+            };
 
             let mut next = attempt.failed(&error);
             if next == BindOutcome::Read {
@@ -141,8 +170,13 @@ impl RequestSender {
 
     async fn reserve_claims(self: Arc<Self>, mut request: Box<ClaimsRequest>) {
         let extended = request.extended.take();
-        let result =
-            device_claims::reserve_all(&self.client, &request.pod, extended, &mut request.reservations).await;
+        let result = device_claims::reserve_all(
+            &self.client,
+            &request.pod,
+            extended,
+            &mut request.reservations,
+        )
+        .await;
         self.finish(RequestResult::Claims(request, result.map_err(Into::into)));
     }
 
@@ -159,7 +193,9 @@ impl RequestSender {
     }
 
     async fn update_status(self: Arc<Self>, update: StatusUpdate, cached: Arc<PackedPod>) {
-        let Ok(_permit) = self.status_updates.acquire().await else { return };
+        let Ok(_permit) = self.status_updates.acquire().await else {
+            return;
+        };
 
         // Boxed, so that the many tasks that can wait for a permit have no room for an unpacked pod.
         if let Err(error) = Box::pin(self.write_status(update, &cached)).await
@@ -169,11 +205,17 @@ impl RequestSender {
         }
     }
 
-    async fn write_status(&self, mut update: StatusUpdate, cached: &PackedPod) -> Result<(), ClientError> {
+    async fn write_status(
+        &self,
+        mut update: StatusUpdate,
+        cached: &PackedPod,
+    ) -> Result<(), ClientError> {
         let mut current = cached.unpack();
         while let Some(write) = update.write(&current, clock::now()) {
             match self.write(write).await {
-                Err(error) if update.should_retry(&error) => current = self.read_pod(cached.key()).await?,
+                Err(error) if update.should_retry(&error) => {
+                    current = self.read_pod(cached.key()).await?
+                }
                 result => return result,
             }
         }

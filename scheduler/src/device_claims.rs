@@ -11,7 +11,9 @@ use futures::stream::{BoxStream, SelectAll};
 use futures::{FutureExt as _, StreamExt as _};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use scheduler_core::{ClaimPatch, DeviceChange, ExtendedClaim, PodInfo, Reservation, ReservationError};
+use scheduler_core::{
+    ClaimPatch, DeviceChange, ExtendedClaim, PodInfo, Reservation, ReservationError,
+};
 use serde_json::json;
 use tokio::task::coop::unconstrained;
 
@@ -44,7 +46,11 @@ pub(crate) enum ReserveError {
 
 impl DeviceChanges {
     pub(crate) fn new(shared: InformerFactory) -> Self {
-        Self { shared, own: None, changes: SelectAll::new() }
+        Self {
+            shared,
+            own: None,
+            changes: SelectAll::new(),
+        }
     }
 
     /// Starts the watches, unless they are running.
@@ -54,9 +60,12 @@ impl DeviceChanges {
         }
         let own = InformerFactory::new(client.clone());
         self.changes.push(subscribe(&own, DeviceChange::Claim));
-        self.changes.push(subscribe(&self.shared, DeviceChange::Slice));
-        self.changes.push(subscribe(&self.shared, DeviceChange::Class));
-        self.changes.push(subscribe(&self.shared, DeviceChange::TaintRule));
+        self.changes
+            .push(subscribe(&self.shared, DeviceChange::Slice));
+        self.changes
+            .push(subscribe(&self.shared, DeviceChange::Class));
+        self.changes
+            .push(subscribe(&self.shared, DeviceChange::TaintRule));
         self.own = Some(own);
     }
 
@@ -75,7 +84,11 @@ fn subscribe<K: TypedObject>(
     informers: &InformerFactory,
     variant: fn(CacheChange<K>) -> DeviceChange,
 ) -> BoxStream<'static, DeviceChange> {
-    informers.get::<K>(ListScope::all()).subscribe().map(variant).boxed()
+    informers
+        .get::<K>(ListScope::all())
+        .subscribe()
+        .map(variant)
+        .boxed()
 }
 
 /// Writes the claim for the extended resources of a pod, and its reservations. The error is the message of an event.
@@ -87,7 +100,9 @@ pub(crate) async fn reserve_all(
 ) -> Result<(), String> {
     if let Some(extended) = extended {
         let written = write_pod_status(client, pod, &extended).await;
-        written.map_err(|error| format!("cannot set extendedResourceClaimStatus of the pod: {error}"))?;
+        written.map_err(|error| {
+            format!("cannot set extendedResourceClaimStatus of the pod: {error}")
+        })?;
         if let Some(claim) = &extended.claim {
             let created = client.create::<ResourceClaim>(claim).await;
             created.map_err(|error| {
@@ -97,7 +112,10 @@ pub(crate) async fn reserve_all(
     }
     for reservation in reservations {
         if let Err(error) = reserve(client, reservation).await {
-            return Err(format!("cannot reserve ResourceClaim {}: {error}", reservation.claim));
+            return Err(format!(
+                "cannot reserve ResourceClaim {}: {error}",
+                reservation.claim
+            ));
         }
     }
     Ok(())
@@ -110,8 +128,13 @@ async fn write_pod_status(
     extended: &ExtendedClaim,
 ) -> Result<(), ReserveError> {
     for _ in 0..MAX_PATCHES {
-        let live = read_pending(client, pod).await?.ok_or(ReserveError::NotPending)?;
-        let stored = live.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
+        let live = read_pending(client, pod)
+            .await?
+            .ok_or(ReserveError::NotPending)?;
+        let stored = live
+            .status
+            .as_ref()
+            .and_then(|status| status.extended_resource_claim_status.as_ref());
         if stored == extended.status.as_ref() {
             return Ok(());
         }
@@ -120,7 +143,10 @@ async fn write_pod_status(
             "status": {"extendedResourceClaimStatus": extended.status},
         });
         let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
-        match client.patch::<Pod>(pod.key.namespace_opt(), &pod.key.name, &patch).await {
+        match client
+            .patch::<Pod>(pod.key.namespace_opt(), &pod.key.name, &patch)
+            .await
+        {
             Ok(_) => return Ok(()),
             Err(error) if error.is_conflict() => {}
             Err(error) => return Err(error.into()),
@@ -132,7 +158,9 @@ async fn write_pod_status(
 async fn reserve(client: &Client, reservation: &mut Reservation) -> Result<(), ReserveError> {
     let mut claim = read(client, &reservation.claim).await?;
     for _ in 0..MAX_PATCHES {
-        let Some(patch) = reservation.next_patch(&claim)? else { return Ok(()) };
+        let Some(patch) = reservation.next_patch(&claim)? else {
+            return Ok(());
+        };
         claim = match write(client, patch).await {
             Ok(written) => written,
             Err(error) if error.is_conflict() => read(client, &reservation.claim).await?,
@@ -145,7 +173,9 @@ async fn reserve(client: &Client, reservation: &mut Reservation) -> Result<(), R
         };
     }
     // The last patch may have been applied.
-    reservation.next_patch(&claim)?.map_or(Ok(()), |_| Err(ReserveError::Conflicts))
+    reservation
+        .next_patch(&claim)?
+        .map_or(Ok(()), |_| Err(ReserveError::Conflicts))
 }
 
 /// Deallocates claims of an unschedulable pod, unless the pod has been bound, for example by the previous leader.
@@ -175,7 +205,9 @@ pub(crate) async fn delete_stale(
             if let Some(patch) = ClaimPatch::deallocation(&claim, &pod.uid) {
                 write(client, patch).await?;
             }
-            client.delete::<ResourceClaim>(key.namespace_opt(), &key.name, &DeleteOptions::default()).await?;
+            client
+                .delete::<ResourceClaim>(key.namespace_opt(), &key.name, &DeleteOptions::default())
+                .await?;
         }
     }
     Ok(())
@@ -183,17 +215,27 @@ pub(crate) async fn delete_stale(
 
 /// Returns a pod as the API server has it; `None` if it was bound or replaced.
 async fn read_pending(client: &Client, pod: &PodInfo) -> Result<Option<Pod>, ClientError> {
-    let live = client.get::<Pod>(pod.key.namespace_opt(), &pod.key.name).await?;
+    let live = client
+        .get::<Pod>(pod.key.namespace_opt(), &pod.key.name)
+        .await?;
     Ok(Some(live).filter(|live| live.uid() == pod.uid && node_name(live).is_none()))
 }
 
 async fn read(client: &Client, key: &ObjectKey) -> Result<ResourceClaim, ClientError> {
-    client.get::<ResourceClaim>(key.namespace_opt(), &key.name).await
+    client
+        .get::<ResourceClaim>(key.namespace_opt(), &key.name)
+        .await
 }
 
 async fn write(client: &Client, patch: ClaimPatch) -> Result<ResourceClaim, ClientError> {
-    let ClaimPatch { claim, is_status, body } = patch;
+    let ClaimPatch {
+        claim,
+        is_status,
+        body,
+    } = patch;
     let mut request = Patch::new(PatchType::Strategic, body);
     request.subresource = is_status.then(|| "status".to_owned());
-    client.patch::<ResourceClaim>(claim.namespace_opt(), &claim.name, &request).await
+    client
+        .patch::<ResourceClaim>(claim.namespace_opt(), &claim.name, &request)
+        .await
 }

@@ -67,7 +67,10 @@ impl EventLoop {
         mut sources: WatchSources,
         shutdown: &CancellationToken,
     ) -> Result<(), Error> {
-        shutdown.run_until_cancelled(self.load_pods(&mut sources)).await.transpose()?;
+        shutdown
+            .run_until_cancelled(self.load_pods(&mut sources))
+            .await
+            .transpose()?;
 
         while !shutdown.is_cancelled() {
             self.process_pending_events(&mut sources).await;
@@ -89,7 +92,9 @@ impl EventLoop {
     /// Waits for the bindings in flight.
     pub(crate) async fn wait_for_bindings(&mut self) {
         while self.scheduler.has_requests_in_flight() {
-            let Some(result) = self.executor.results.recv().await else { return };
+            let Some(result) = self.executor.results.recv().await else {
+                return;
+            };
             self.handle(SchedulerEvent::Finished(result));
         }
     }
@@ -150,7 +155,12 @@ impl EventLoop {
         shutdown: &CancellationToken,
     ) -> Result<(), Error> {
         let rebalancing = self.rebalancing.as_ref().map(Rebalancing::poll_timeout);
-        let timeout = self.scheduler.poll_timeout().into_iter().chain(rebalancing).min();
+        let timeout = self
+            .scheduler
+            .poll_timeout()
+            .into_iter()
+            .chain(rebalancing)
+            .min();
 
         tokio::select! {
             change = sources.pod_changes.next() => self.handle_pod(change.ok_or(Error::CacheEnded("pods"))?),
@@ -175,7 +185,10 @@ impl EventLoop {
     /// Reads the usage of the nodes if a decision needs it, and runs the rebalancer if it is due.
     async fn refresh_usage_and_rebalance(&mut self) {
         let now = clock::monotonic_now();
-        let rebalancing = self.rebalancing.as_mut().filter(|it| it.poll_timeout() <= now);
+        let rebalancing = self
+            .rebalancing
+            .as_mut()
+            .filter(|it| it.poll_timeout() <= now);
 
         if self.scheduler.has_due_pods(now) || rebalancing.is_some() {
             self.usage.refresh(&mut self.scheduler).await;
@@ -192,15 +205,21 @@ impl EventLoop {
             if !self.scheduler.schedule_one(start, &mut self.rng) {
                 break;
             }
-            self.executor.metrics.record_algorithm(clock::monotonic_now().saturating_sub(start.moment));
+            self.executor
+                .metrics
+                .record_algorithm(clock::monotonic_now().saturating_sub(start.moment));
             self.execute_actions();
         }
-        self.executor.metrics.set_pending_pods(self.scheduler.queue());
+        self.executor
+            .metrics
+            .set_pending_pods(self.scheduler.queue());
     }
 
     fn handle_pod(&mut self, change: CacheChange<PackedPod>) {
         match change {
-            CacheChange::Applied { new, .. } => self.handle(SchedulerEvent::PodApplied(&new.unpack())),
+            CacheChange::Applied { new, .. } => {
+                self.handle(SchedulerEvent::PodApplied(&new.unpack()))
+            }
             CacheChange::Deleted { last } => self.handle(SchedulerEvent::PodDeleted(last.key())),
             CacheChange::Synced | CacheChange::Relisted { .. } => {}
         }

@@ -68,7 +68,14 @@ async fn run_scheduler(
     let storage = StorageChanges::subscribe(&informers);
 
     // The event loop waits for the pods, and processes them while they are listed.
-    let synced = async { tokio::join!(storage, nodes.synced(), namespaces.synced(), budgets.synced()) };
+    let synced = async {
+        tokio::join!(
+            storage,
+            nodes.synced(),
+            namespaces.synced(),
+            budgets.synced()
+        )
+    };
     let (storage_changes, ..) = tokio::select! {
         synced = synced => synced,
         () = shutdown.cancelled() => return Ok(()),
@@ -82,8 +89,9 @@ async fn run_scheduler(
         pods,
     };
 
-    let rebalancing =
-        config.rebalance.then(|| Rebalancing::new(client.clone(), recorder.clone(), &informers));
+    let rebalancing = config
+        .rebalance
+        .then(|| Rebalancing::new(client.clone(), recorder.clone(), &informers));
     let usage = UsageReader::new(client.clone());
     let executor = ActionExecutor::new(client, recorder.clone(), &informers);
     let mut event_loop = EventLoop::new(executor, usage, rebalancing);

@@ -16,7 +16,9 @@ use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use rand::RngCore;
-use scheduler_core::rebalancer::{POD_METRICS_PATH, PodUpdate, RebalanceAction, Rebalancer, RebalancerInput};
+use scheduler_core::rebalancer::{
+    POD_METRICS_PATH, PodUpdate, RebalanceAction, Rebalancer, RebalancerInput,
+};
 use scheduler_core::state_machine::{DEFAULT_SCHEDULER_NAME, Scheduler};
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -41,7 +43,11 @@ pub(crate) struct Rebalancing {
 
 impl Rebalancing {
     /// Creates a rebalancer. It does not wait for the informer of ReplicaSets: without its ReplicaSet, a pod stays.
-    pub(crate) fn new(client: Client, recorder: EventRecorder, informers: &InformerFactory) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        recorder: EventRecorder,
+        informers: &InformerFactory,
+    ) -> Self {
         Self {
             core: Rebalancer::new(DEFAULT_SCHEDULER_NAME),
             client,
@@ -64,20 +70,30 @@ impl Rebalancing {
         let now = clock::now();
         while self.writes.try_join_next().is_some() {}
         if let Some(list) = self.pod_metrics.try_join_next() {
-            self.core.set_pod_usage(&list.unwrap_or_default(), now.moment);
+            self.core
+                .set_pod_usage(&list.unwrap_or_default(), now.moment);
         }
         let pods = || self.pods.store().iter_shared().collect::<Vec<_>>();
         let replica_sets: Vec<_> = self.replica_sets.store().iter_shared().collect();
         let budgets: Vec<_> = self.budgets.store().iter_shared().collect();
-        let input = RebalancerInput { pods: &pods, replica_sets: &replica_sets, budgets: &budgets, now };
+        let input = RebalancerInput {
+            pods: &pods,
+            replica_sets: &replica_sets,
+            budgets: &budgets,
+            now,
+        };
         for action in scheduler.poll_rebalancer(&mut self.core, &input, rng) {
             let client = self.client.clone();
             let recorder = self.recorder.clone();
             match action {
                 RebalanceAction::ReadPodUsage => self.pod_metrics.spawn(read_pod_metrics(client)),
-                RebalanceAction::Start(update) => {
-                    self.writes.spawn(update_pod(client, recorder, update, EventType::Normal, "Rebalancing"))
-                }
+                RebalanceAction::Start(update) => self.writes.spawn(update_pod(
+                    client,
+                    recorder,
+                    update,
+                    EventType::Normal,
+                    "Rebalancing",
+                )),
                 RebalanceAction::Evict(pod) => self.writes.spawn(evict(client, pod)),
                 RebalanceAction::Cancel(update) => self.writes.spawn(update_pod(
                     client,
@@ -93,13 +109,18 @@ impl Rebalancing {
 
 /// Returns the PodMetricsList of all pods, or `null` after an error.
 async fn read_pod_metrics(client: Client) -> Value {
-    let error = match tokio::time::timeout(REQUEST_TIMEOUT, client.get_path::<Value>(POD_METRICS_PATH)).await
-    {
-        Ok(Ok(list)) => return list,
-        Ok(Err(error)) => error.to_string(),
-        Err(timeout) => timeout.to_string(),
-    };
-    tracing::warn!(error, "cannot read the usage of pods, so none is moved off an overloaded node");
+    let error =
+        match tokio::time::timeout(REQUEST_TIMEOUT, client.get_path::<Value>(POD_METRICS_PATH))
+            .await
+        {
+            Ok(Ok(list)) => return list,
+            Ok(Err(error)) => error.to_string(),
+            Err(timeout) => timeout.to_string(),
+        };
+    tracing::warn!(
+        error,
+        "cannot read the usage of pods, so none is moved off an overloaded node"
+    );
     Value::Null
 }
 
@@ -110,10 +131,17 @@ async fn update_pod(
     kind: EventType,
     reason: &str,
 ) {
-    let PodUpdate { pod, patch, message } = update;
+    let PodUpdate {
+        pod,
+        patch,
+        message,
+    } = update;
     // The subresource allows annotations too. The permission to patch pods would also allow changing their images.
     let patch = Patch::new(PatchType::Merge, patch).with_subresource("status");
-    match client.patch::<Pod>(Some(pod.namespace()), pod.name(), &patch).await {
+    match client
+        .patch::<Pod>(Some(pod.namespace()), pod.name(), &patch)
+        .await
+    {
         Ok(_) => recorder.record(EventInfo {
             regarding: reference(&pod.key(), pod.uid()),
             kind,
@@ -127,8 +155,14 @@ async fn update_pod(
 }
 
 async fn evict(client: Client, pod: Arc<Pod>) {
-    let precondition = Precondition { uid: Some(pod.uid().to_owned()), resource_version: None };
-    let options = DeleteOptions { precondition, ..DeleteOptions::default() };
+    let precondition = Precondition {
+        uid: Some(pod.uid().to_owned()),
+        resource_version: None,
+    };
+    let options = DeleteOptions {
+        precondition,
+        ..DeleteOptions::default()
+    };
     // The rebalancer repeats the eviction, and records an event if it never succeeds.
     if let Err(error) = client.evict(&pod.key(), &options).await {
         tracing::debug!(pod = %pod.key(), %error, "cannot evict a pod to move");

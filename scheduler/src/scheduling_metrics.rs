@@ -4,7 +4,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use client::clock;
-use metrics::{Counter, Counters, Gauge, Gauges, Histogram, Histograms, Labels, exponential_buckets};
+use metrics::{
+    Counter, Counters, Gauge, Gauges, Histogram, Histograms, Labels, exponential_buckets,
+};
 use scheduler_core::state_machine::AttemptResult;
 use scheduler_core::{SchedulingAttempts, SchedulingQueue};
 
@@ -13,7 +15,10 @@ const MAX_ATTEMPTS_LABEL: u32 = 15;
 
 static FAMILIES: LazyLock<Families> = LazyLock::new(|| Families {
     pending_pods: metrics::register("scheduler_pending_pods", "Number of pods in each queue"),
-    attempts: metrics::register("scheduler_schedule_attempts_total", "Attempts to schedule a pod"),
+    attempts: metrics::register(
+        "scheduler_schedule_attempts_total",
+        "Attempts to schedule a pod",
+    ),
     attempt_duration: metrics::register_histograms(
         "scheduler_scheduling_attempt_duration_seconds",
         "Duration of an attempt, including the binding",
@@ -34,7 +39,10 @@ static FAMILIES: LazyLock<Families> = LazyLock::new(|| Families {
         "Number of attempts until a pod was bound",
         exponential_buckets(1.0, 2.0, 5),
     ),
-    preemptions: metrics::register("scheduler_preemption_attempts_total", "Attempts to find pods to preempt"),
+    preemptions: metrics::register(
+        "scheduler_preemption_attempts_total",
+        "Attempts to find pods to preempt",
+    ),
     victims: metrics::register_histogram(
         "scheduler_preemption_victims",
         "Number of pods that a preemption selects",
@@ -64,8 +72,11 @@ pub(crate) struct SchedulerMetrics {
 impl SchedulerMetrics {
     /// Returns the metrics of the scheduler with this name.
     pub(crate) fn new(profile: &str) -> SchedulerMetrics {
-        let pending_pods = ["active", "backoff", "unschedulable", "gated"]
-            .map(|queue| FAMILIES.pending_pods.get_or_create_owned(&Labels::new([("queue", queue)])));
+        let pending_pods = ["active", "backoff", "unschedulable", "gated"].map(|queue| {
+            FAMILIES
+                .pending_pods
+                .get_or_create_owned(&Labels::new([("queue", queue)]))
+        });
         let attempts = ["scheduled", "unschedulable", "error"].map(|result| {
             let labels = Labels::new([("profile", profile), ("result", result)]);
             (
@@ -73,20 +84,29 @@ impl SchedulerMetrics {
                 FAMILIES.attempt_duration.get_or_create_owned(&labels),
             )
         });
-        SchedulerMetrics { pending_pods, attempts }
+        SchedulerMetrics {
+            pending_pods,
+            attempts,
+        }
     }
 
     pub(crate) fn set_pending_pods(&self, queue: &SchedulingQueue) {
         let (active, backoff, unschedulable) = queue.depths();
         for (gauge, count) in
-            self.pending_pods.iter().zip([active, backoff, unschedulable, queue.gated_count()])
+            self.pending_pods
+                .iter()
+                .zip([active, backoff, unschedulable, queue.gated_count()])
         {
             gauge.set(count as i64);
         }
     }
 
     /// Records an attempt that has just ended. `attempts` is `None` if the pod has left the queue.
-    pub(crate) fn record_attempt(&self, result: AttemptResult, attempts: Option<SchedulingAttempts>) {
+    pub(crate) fn record_attempt(
+        &self,
+        result: AttemptResult,
+        attempts: Option<SchedulingAttempts>,
+    ) {
         let (count, duration) = &self.attempts[result as usize];
         count.inc();
         let Some(attempts) = attempts else { return };
@@ -98,7 +118,9 @@ impl SchedulerMetrics {
             } else {
                 format!("{MAX_ATTEMPTS_LABEL}+")
             };
-            let pod_duration = FAMILIES.pod_duration.get_or_create(&Labels::new([("attempts", &label)]));
+            let pod_duration = FAMILIES
+                .pod_duration
+                .get_or_create(&Labels::new([("attempts", &label)]));
             pod_duration.observe(now.saturating_sub(attempts.queued_at).as_secs_f64());
             FAMILIES.pod_attempts.observe(attempts.count.into());
         }
@@ -130,22 +152,42 @@ mod tests {
     #[test]
     fn attempts_are_counted_by_result_and_their_label_is_bounded() {
         let scheduler = SchedulerMetrics::new("test");
-        let attempts =
-            SchedulingAttempts { count: 99, queued_at: Duration::ZERO, started_at: Duration::ZERO };
-        for result in [AttemptResult::Error, AttemptResult::Error, AttemptResult::Scheduled] {
+        let attempts = SchedulingAttempts {
+            count: 99,
+            queued_at: Duration::ZERO,
+            started_at: Duration::ZERO,
+        };
+        for result in [
+            AttemptResult::Error,
+            AttemptResult::Error,
+            AttemptResult::Scheduled,
+        ] {
             scheduler.record_attempt(result, Some(attempts));
         }
         let text = metrics::text();
         for (series, count) in [
-            (r#"scheduler_schedule_attempts_total{profile="test",result="error"}"#, 2.0),
-            (r#"scheduler_schedule_attempts_total{profile="test",result="unschedulable"}"#, 0.0),
+            (
+                r#"scheduler_schedule_attempts_total{profile="test",result="error"}"#,
+                2.0,
+            ),
+            (
+                r#"scheduler_schedule_attempts_total{profile="test",result="unschedulable"}"#,
+                0.0,
+            ),
             (
                 r#"scheduler_scheduling_attempt_duration_seconds_count{profile="test",result="scheduled"}"#,
                 1.0,
             ),
-            (r#"scheduler_pod_scheduling_sli_duration_seconds_count{attempts="15+"}"#, 1.0),
+            (
+                r#"scheduler_pod_scheduling_sli_duration_seconds_count{attempts="15+"}"#,
+                1.0,
+            ),
         ] {
-            assert_eq!(metrics::value_of(&text, series), Some(count), "{series} in {text}");
+            assert_eq!(
+                metrics::value_of(&text, series),
+                Some(count),
+                "{series} in {text}"
+            );
         }
     }
 }

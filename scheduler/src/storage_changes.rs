@@ -36,7 +36,9 @@ impl StorageChanges {
     /// Returns the next change, if there is one.
     pub(crate) fn try_next(&mut self) -> Option<StorageChange> {
         // Without `unconstrained`, a task that has used up its budget would see no further change.
-        self.0.iter_mut().find_map(|changes| unconstrained(changes.next()).now_or_never().flatten())
+        self.0
+            .iter_mut()
+            .find_map(|changes| unconstrained(changes.next()).now_or_never().flatten())
     }
 
     /// Waits for the next change. Cancelling it loses no change.
@@ -53,5 +55,8 @@ async fn synced<K: TypedObject>(
 ) -> BoxStream<'static, StorageChange> {
     let informer = informers.get::<K>(ListScope::all());
     informer.synced().await;
-    informer.subscribe().filter_map(move |change| ready(StorageChange::of(change, variant))).boxed()
+    informer
+        .subscribe()
+        .filter_map(move |change| ready(StorageChange::of(change, variant)))
+        .boxed()
 }

@@ -34,7 +34,12 @@ impl Server {
     ) -> Arc<Server> {
         let objects = Mutex::default();
         let (events, _) = broadcast::channel(64);
-        Arc::new(Server { objects, events, writes, bindings_time_out })
+        Arc::new(Server {
+            objects,
+            events,
+            writes,
+            bindings_time_out,
+        })
     }
 
     fn client(self: &Arc<Self>) -> Client {
@@ -63,7 +68,9 @@ impl Server {
             collection += ", page 2";
         }
         let objects = self.objects.lock();
-        let token = objects.contains_key(&format!("{collection}, page 2")).then_some("next");
+        let token = objects
+            .contains_key(&format!("{collection}, page 2"))
+            .then_some("next");
         let items = objects.get(&collection).cloned().unwrap_or_default();
         json!({"metadata": {"resourceVersion": "1", "continue": token}, "items": items})
     }
@@ -74,16 +81,22 @@ impl Server {
     ) -> http::Response<ResponseBody> {
         let path = request.uri().path().to_owned();
         let query = request.uri().query().unwrap_or_default().to_owned();
-        let full =
-            |value: Value| Full::new(Bytes::from(value.to_string())).map_err(Into::into).boxed_unsync();
+        let full = |value: Value| {
+            Full::new(Bytes::from(value.to_string()))
+                .map_err(Into::into)
+                .boxed_unsync()
+        };
         if request.method() == http::Method::GET {
             let collection = path.rsplit('/').next().unwrap_or_default().to_owned();
             if !query.contains("watch=true") {
-                return http::Response::new(full(self.list(collection, query.contains("continue=")).await));
+                return http::Response::new(full(
+                    self.list(collection, query.contains("continue=")).await,
+                ));
             }
             let events = self.events.subscribe();
-            let lines =
-                futures::stream::unfold((events, collection), |(mut events, collection)| async move {
+            let lines = futures::stream::unfold(
+                (events, collection),
+                |(mut events, collection)| async move {
                     loop {
                         let (about, line) = events.recv().await.ok()?;
                         if about == collection {
@@ -91,7 +104,8 @@ impl Server {
                             return Some((Ok::<_, tower::BoxError>(frame), (events, collection)));
                         }
                     }
-                });
+                },
+            );
             return http::Response::new(StreamBody::new(lines.boxed()).boxed_unsync());
         }
         let body = request.into_body().collect_bytes().await.expect("a body");
@@ -128,18 +142,34 @@ async fn binds_pod_after_node_grows() {
     let client = server.client();
     let informers = InformerFactory::new(client.clone());
     let shutdown = CancellationToken::new();
-    let running = tokio::spawn(run(Config::default(), client, informers.clone(), shutdown.clone()));
+    let running = tokio::spawn(run(
+        Config::default(),
+        client,
+        informers.clone(),
+        shutdown.clone(),
+    ));
     let mut recorded: BTreeMap<String, String> = BTreeMap::new();
     let deadline = default_timeout();
     while recorded.len() < 4 {
-        let (path, body) =
-            tokio::time::timeout(deadline, written.recv()).await.expect("in time").expect("runs");
+        let (path, body) = tokio::time::timeout(deadline, written.recv())
+            .await
+            .expect("in time")
+            .expect("runs");
         record_write(&mut recorded, &path, &body);
     }
     assert_eq!(recorded["small bound"], "n1");
-    assert_eq!(recorded["large condition"], "0/1 nodes are available: 1 Insufficient cpu.");
-    assert_eq!(recorded["event Scheduled"], "Successfully assigned d/small to n1");
-    assert_eq!(recorded["event FailedScheduling"], "0/1 nodes are available: 1 Insufficient cpu.");
+    assert_eq!(
+        recorded["large condition"],
+        "0/1 nodes are available: 1 Insufficient cpu."
+    );
+    assert_eq!(
+        recorded["event Scheduled"],
+        "Successfully assigned d/small to n1"
+    );
+    assert_eq!(
+        recorded["event FailedScheduling"],
+        "0/1 nodes are available: 1 Insufficient cpu."
+    );
     // The watch may not be open yet, so repeat the event until the scheduler reacts.
     while !recorded.contains_key("large bound") {
         server.change("nodes", "MODIFIED", &node("n1", "8"));
@@ -150,7 +180,10 @@ async fn binds_pod_after_node_grows() {
     }
     // An informer that is started only now cannot be synced.
     assert!(informers.packed_pods().is_synced());
-    assert!(!informers.get::<Pod>(client::ListScope::all()).is_synced(), "the pods are cached twice");
+    assert!(
+        !informers.get::<Pod>(client::ListScope::all()).is_synced(),
+        "the pods are cached twice"
+    );
     shutdown.cancel();
     running.await.expect("no panic").expect("a clean end");
 }
@@ -167,10 +200,18 @@ async fn schedules_only_after_the_last_page_of_pods() {
     server.change("pods, page 2", "ADDED", &bound);
     let client = server.client();
     let informers = InformerFactory::new(client.clone());
-    tokio::spawn(run(Config::default(), client, informers, CancellationToken::new()));
+    tokio::spawn(run(
+        Config::default(),
+        client,
+        informers,
+        CancellationToken::new(),
+    ));
     let first = tokio::time::timeout(default_timeout(), written.recv()).await;
     let (path, body) = first.expect("in time").expect("runs");
-    assert!(body.to_string().contains("1 Insufficient cpu"), "{path}: {body}");
+    assert!(
+        body.to_string().contains("1 Insufficient cpu"),
+        "{path}: {body}"
+    );
 }
 
 /// After it has exited, the scheduler must not send further requests with its old leader term.
@@ -182,8 +223,12 @@ async fn retries_binding_with_unknown_result_until_exit() {
     server.change("pods", "ADDED", &pod("small", "500m"));
     let client = server.client();
     let shutdown = CancellationToken::new();
-    let running =
-        tokio::spawn(run(Config::default(), client.clone(), InformerFactory::new(client), shutdown.clone()));
+    let running = tokio::spawn(run(
+        Config::default(),
+        client.clone(),
+        InformerFactory::new(client),
+        shutdown.clone(),
+    ));
     for _ in 0..3 {
         let (path, _) = written.recv().await.expect("runs");
         assert!(path.ends_with("/small/binding"), "{path}");
@@ -193,7 +238,10 @@ async fn retries_binding_with_unknown_result_until_exit() {
     while written.try_recv().is_ok() {}
     // The channel is closed when no task has a client any more.
     drop(server);
-    assert_eq!(tokio::time::timeout(default_timeout(), written.recv()).await, Ok(None));
+    assert_eq!(
+        tokio::time::timeout(default_timeout(), written.recv()).await,
+        Ok(None)
+    );
 }
 
 #[tokio::test]
@@ -207,18 +255,31 @@ async fn binds_pod_after_its_claim() {
     pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
     server.change("nodes", "ADDED", &node("n1", "1"));
     server.change("storageclasses", "ADDED", &class);
-    server.change("persistentvolumes", "ADDED", &json!({"metadata": {"name": "v"}}));
+    server.change(
+        "persistentvolumes",
+        "ADDED",
+        &json!({"metadata": {"name": "v"}}),
+    );
     server.change("persistentvolumeclaims", "ADDED", &claim);
     server.change("pods", "ADDED", &pod);
     let client = server.client();
     let shutdown = CancellationToken::new();
-    let running =
-        tokio::spawn(run(Config::default(), client.clone(), InformerFactory::new(client), shutdown.clone()));
+    let running = tokio::spawn(run(
+        Config::default(),
+        client.clone(),
+        InformerFactory::new(client),
+        shutdown.clone(),
+    ));
     let (path, body) = written.recv().await.expect("runs");
     assert_eq!(path, "/api/v1/namespaces/d/persistentvolumeclaims/data");
-    assert_eq!(body["metadata"]["annotations"]["volume.kubernetes.io/selected-node"], "n1");
+    assert_eq!(
+        body["metadata"]["annotations"]["volume.kubernetes.io/selected-node"],
+        "n1"
+    );
     assert!(
-        tokio::time::timeout(Duration::from_millis(100), written.recv()).await.is_err(),
+        tokio::time::timeout(Duration::from_millis(100), written.recv())
+            .await
+            .is_err(),
         "the pod must wait"
     );
 
@@ -238,14 +299,22 @@ async fn binds_pod_after_its_claim() {
 }
 
 fn record_write(recorded: &mut BTreeMap<String, String>, path: &str, body: &Value) {
-    let text = |pointer: &str| body.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let text = |pointer: &str| {
+        body.pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+            .to_owned()
+    };
     let mut segments = path.rsplit('/');
     match (segments.next(), segments.next()) {
         (Some("binding"), Some(pod)) => {
             recorded.insert(format!("{pod} bound"), text("/target/name"));
         }
         (Some("status"), Some(pod)) => {
-            recorded.insert(format!("{pod} condition"), text("/status/conditions/0/message"));
+            recorded.insert(
+                format!("{pod} condition"),
+                text("/status/conditions/0/message"),
+            );
         }
         (Some("events"), _) => {
             recorded.insert(format!("event {}", text("/reason")), text("/message"));

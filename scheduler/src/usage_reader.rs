@@ -29,16 +29,24 @@ pub(crate) struct UsageReader {
 
 impl UsageReader {
     pub(crate) fn new(client: Client) -> Self {
-        Self { client, request: JoinSet::new(), requested_at: None }
+        Self {
+            client,
+            request: JoinSet::new(),
+            requested_at: None,
+        }
     }
 
     /// Updates the measurements of the scheduler. Waits for at most [`MAX_WAIT`].
     pub(crate) async fn refresh(&mut self, scheduler: &mut Scheduler) {
-        if let (Some(result), Some(requested_at)) = (self.request.try_join_next(), self.requested_at) {
+        if let (Some(result), Some(requested_at)) =
+            (self.request.try_join_next(), self.requested_at)
+        {
             set_usage(scheduler, &result.unwrap_or_default(), requested_at);
         }
         let now = clock::monotonic_now();
-        let elapsed = self.requested_at.map_or(Duration::MAX, |at| now.saturating_sub(at));
+        let elapsed = self
+            .requested_at
+            .map_or(Duration::MAX, |at| now.saturating_sub(at));
         if elapsed < MIN_INTERVAL || !self.request.is_empty() {
             return;
         }
@@ -53,7 +61,13 @@ impl UsageReader {
 }
 
 fn set_usage(scheduler: &mut Scheduler, heartbeats: &[NodeHeartbeat], read_at: MonotonicTime) {
-    scheduler.handle_event(SchedulerEvent::Usage { heartbeats, read_at }, clock::monotonic_now());
+    scheduler.handle_event(
+        SchedulerEvent::Usage {
+            heartbeats,
+            read_at,
+        },
+        clock::monotonic_now(),
+    );
 }
 
 /// Returns the heartbeats; none after an error, so that pods are placed by their requests alone.
@@ -63,6 +77,9 @@ async fn read(client: Client) -> Vec<NodeHeartbeat> {
         Ok(Err(error)) => error.to_string(),
         Err(timeout) => timeout.to_string(),
     };
-    tracing::info!(error, "cannot read the usage of nodes; scoring by requests only");
+    tracing::info!(
+        error,
+        "cannot read the usage of nodes; scoring by requests only"
+    );
     Vec::new()
 }

@@ -75,7 +75,13 @@ pub(crate) fn format(file: &File, identity: &Identity, layout: Layout) -> io::Re
     let blocks = layout.usable_blocks(file.metadata()?.len())?;
     let mut superblock = new_superblock(identity, layout);
     let first = first_group(&superblock);
-    let data_blocks = inodes::write(file, first, layout.journal_blocks, &identity.uuid, identity.created)?;
+    let data_blocks = inodes::write(
+        file,
+        first,
+        layout.journal_blocks,
+        &identity.uuid,
+        identity.created,
+    )?;
     let mut descriptors = Record::zeroed(BLOCK_SIZE);
     let free_blocks = first.initialize(file, blocks, data_blocks, &mut descriptors)?;
     file.write_all_at(&descriptors.0, first.descriptor_offset())?;
@@ -90,7 +96,9 @@ pub(crate) fn layout(file: &File) -> io::Result<Layout> {
     let superblock = read_superblock(file)?;
     let first = first_group(&superblock);
     if !first.is_valid() {
-        return Err(io::Error::other("the superblock of the file system is damaged"));
+        return Err(io::Error::other(
+            "the superblock of the file system is damaged",
+        ));
     }
     Ok(Layout {
         blocks_per_group: first.blocks,
@@ -107,7 +115,9 @@ pub(crate) fn size(file: &File) -> io::Result<u64> {
 
 /// Returns the size in bytes to which the file system in a file can grow.
 pub(crate) fn max_size(file: &File) -> io::Result<u64> {
-    layout(file)?.usable_blocks(file.metadata()?.len()).map(offset_of)
+    layout(file)?
+        .usable_blocks(file.metadata()?.len())
+        .map(offset_of)
 }
 
 /// Grows a file system that is not mounted to the size of its file. Does nothing if its journal must be replayed first.
@@ -153,7 +163,12 @@ fn is_clean(superblock: &Record) -> bool {
 fn first_group(superblock: &Record) -> Group {
     let checksum = Checksum::START.update(&superblock.0[S_UUID..S_UUID + 16]);
     let blocks = superblock.u32(S_BLOCKS_PER_GROUP);
-    Group { number: 0, blocks, inodes: superblock.u32(S_INODES_PER_GROUP), checksum }
+    Group {
+        number: 0,
+        blocks,
+        inodes: superblock.u32(S_INODES_PER_GROUP),
+        checksum,
+    }
 }
 
 fn read_superblock(file: &File) -> io::Result<Record> {
@@ -176,7 +191,11 @@ fn new_superblock(identity: &Identity, layout: Layout) -> Record {
     superblock.set_u32(0x54, RESERVED_INODES + 1); // s_first_ino
     superblock.set_u16(0x58, block_group::INODE_SIZE); // s_inode_size
     superblock.set_u32(0x5C, FEATURES_COMPAT); // s_feature_compat
-    let large_dir = if layout.blocks_per_group < BLOCKS_PER_GROUP { FEATURE_LARGE_DIR } else { 0 };
+    let large_dir = if layout.blocks_per_group < BLOCKS_PER_GROUP {
+        FEATURE_LARGE_DIR
+    } else {
+        0
+    };
     superblock.set_u32(S_FEATURE_INCOMPAT, FEATURES_INCOMPAT | large_dir);
     superblock.set_u32(S_FEATURE_RO_COMPAT, FEATURES_RO_COMPAT);
     superblock.set(S_UUID, &identity.uuid);
@@ -222,7 +241,10 @@ fn add_blocks(file: &File, mut superblock: Record, blocks: u32) -> io::Result<()
     superblock.set_u32(S_OVERHEAD_CLUSTERS, 0);
     let mut write_superblock = |group: u32, offset: u64| {
         superblock.set_u16(S_BLOCK_GROUP_NR, group.min(u16::MAX.into()));
-        superblock.set_u32(S_CHECKSUM, Checksum::START.update(&superblock.0[..S_CHECKSUM]).0);
+        superblock.set_u32(
+            S_CHECKSUM,
+            Checksum::START.update(&superblock.0[..S_CHECKSUM]).0,
+        );
         file.write_all_at(&superblock.0, offset)
     };
     for number in (1..groups).filter(|number| block_group::has_superblock(*number)) {
@@ -242,15 +264,25 @@ pub(crate) mod tests {
 
     use super::*;
 
-    pub(crate) const IDENTITY: Identity =
-        Identity { uuid: [7; 16], hash_seed: [9; 16], created: 1_700_000_000 };
+    pub(crate) const IDENTITY: Identity = Identity {
+        uuid: [7; 16],
+        hash_seed: [9; 16],
+        created: 1_700_000_000,
+    };
 
     /// Checks that `e2fsck` finds nothing but the missing `lost+found`, and returns the size in MiB. `options` select
     /// a backup of the superblock.
     pub(crate) fn check(path: &Path, options: &[&str]) -> u32 {
         let mut e2fsck = Command::new("e2fsck");
-        e2fsck.env("PATH", "/usr/sbin:/sbin:/usr/bin").env("LC_ALL", "C").arg("-fn").args(options).arg(path);
-        let output = e2fsck.output().expect("this test needs e2fsck, of the package e2fsprogs");
+        e2fsck
+            .env("PATH", "/usr/sbin:/sbin:/usr/bin")
+            .env("LC_ALL", "C")
+            .arg("-fn")
+            .args(options)
+            .arg(path);
+        let output = e2fsck
+            .output()
+            .expect("this test needs e2fsck, of the package e2fsprogs");
         let report = String::from_utf8(output.stdout).unwrap();
         let is_expected = |line: &str| {
             line.is_empty()
@@ -260,8 +292,14 @@ pub(crate) mod tests {
                 || line.starts_with("/lost+found not found")
                 || line.starts_with(path.to_str().unwrap())
         };
-        assert!(report.contains("Pass 5") && report.lines().all(is_expected), "{report}");
-        read_superblock(&File::open(path).unwrap()).unwrap().u32(S_BLOCKS_COUNT) / 256
+        assert!(
+            report.contains("Pass 5") && report.lines().all(is_expected),
+            "{report}"
+        );
+        read_superblock(&File::open(path).unwrap())
+            .unwrap()
+            .u32(S_BLOCKS_COUNT)
+            / 256
     }
 
     fn formatted(mib: u64) -> NamedTempFile {
@@ -274,7 +312,14 @@ pub(crate) mod tests {
     #[test]
     #[ignore = "needs e2fsck"]
     fn new_file_systems_are_consistent() {
-        for (mib, usable) in [(16, 16), (128, 128), (131, 128), (138, 138), (1024, 1024), (17_000, 17_000)] {
+        for (mib, usable) in [
+            (16, 16),
+            (128, 128),
+            (131, 128),
+            (138, 138),
+            (1024, 1024),
+            (17_000, 17_000),
+        ] {
             assert_eq!(check(formatted(mib).path(), &[]), usable);
         }
     }
@@ -289,9 +334,10 @@ pub(crate) mod tests {
     #[ignore = "needs e2fsck"]
     fn grown_file_systems_are_consistent() {
         // The second block of descriptors begins with group 64.
-        for (first, sizes) in
-            [(72, [73, 128, 200, 8100, 8192, 8200, 8500]), (17, [21, 34, 60, 1080, 1088, 1095, 1200])]
-        {
+        for (first, sizes) in [
+            (72, [73, 128, 200, 8100, 8192, 8200, 8500]),
+            (17, [21, 34, 60, 1080, 1088, 1095, 1200]),
+        ] {
             let image = formatted(first);
             for mib in sizes {
                 image.as_file().set_len(mib << 20).unwrap();
@@ -305,7 +351,11 @@ pub(crate) mod tests {
     fn doubling_adds_inodes() {
         for mib in [16, 17, 32, 64, 65, 71, 72, 127] {
             let image = formatted(mib);
-            let inodes = || read_superblock(image.as_file()).unwrap().u32(S_INODES_COUNT);
+            let inodes = || {
+                read_superblock(image.as_file())
+                    .unwrap()
+                    .u32(S_INODES_COUNT)
+            };
             let before = inodes();
             image.as_file().set_len(mib << 21).unwrap();
             grow(image.as_file()).unwrap();
@@ -319,7 +369,10 @@ pub(crate) mod tests {
         let image = formatted(20);
         let superblock = read_superblock(image.as_file()).unwrap();
         for mib in [100, 300, 400] {
-            image.as_file().write_all_at(&superblock.0, SUPERBLOCK_OFFSET).unwrap();
+            image
+                .as_file()
+                .write_all_at(&superblock.0, SUPERBLOCK_OFFSET)
+                .unwrap();
             image.as_file().set_len(mib << 20).unwrap();
             grow(image.as_file()).unwrap();
         }
@@ -331,8 +384,14 @@ pub(crate) mod tests {
         let image = formatted(16);
         let mut superblock = read_superblock(image.as_file()).unwrap();
         superblock.set_u32(S_FEATURE_INCOMPAT, FEATURES_INCOMPAT | FEATURE_RECOVER);
-        superblock.set_u32(S_CHECKSUM, Checksum::START.update(&superblock.0[..S_CHECKSUM]).0);
-        image.as_file().write_all_at(&superblock.0, SUPERBLOCK_OFFSET).unwrap();
+        superblock.set_u32(
+            S_CHECKSUM,
+            Checksum::START.update(&superblock.0[..S_CHECKSUM]).0,
+        );
+        image
+            .as_file()
+            .write_all_at(&superblock.0, SUPERBLOCK_OFFSET)
+            .unwrap();
         image.as_file().set_len(32 << 20).unwrap();
         grow(image.as_file()).unwrap();
         assert_eq!(read_superblock(image.as_file()).unwrap().0, superblock.0);

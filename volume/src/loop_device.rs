@@ -69,12 +69,18 @@ impl LoopDevice {
     pub fn attach(backing: &File) -> io::Result<Self> {
         let control = File::open("/dev/loop-control").map_err(|error| {
             let advice = "load the kernel module `loop`; in a container, mount the host's /dev";
-            io::Error::new(error.kind(), format!("cannot open /dev/loop-control: {error}; {advice}"))
+            io::Error::new(
+                error.kind(),
+                format!("cannot open /dev/loop-control: {error}; {advice}"),
+            )
         })?;
         let config = LoopConfig {
             fd: backing.as_raw_fd().cast_unsigned(),
             block_size: SECTOR_SIZE,
-            info: LoopInfo { flags: LO_FLAGS_AUTOCLEAR | LO_FLAGS_DIRECT_IO, ..LoopInfo::default() },
+            info: LoopInfo {
+                flags: LO_FLAGS_AUTOCLEAR | LO_FLAGS_DIRECT_IO,
+                ..LoopInfo::default()
+            },
             ..LoopConfig::default()
         };
         for _ in 0..ATTACH_ATTEMPTS {
@@ -87,12 +93,19 @@ impl LoopDevice {
             };
             // SAFETY: the kernel only reads `config`, which has the layout that it expects.
             match unsafe { ioctl::configure(writable.as_raw_fd(), &config) } {
-                Ok(_) => return Ok(Self { name, file: File::open(path)? }),
+                Ok(_) => {
+                    return Ok(Self {
+                        name,
+                        file: File::open(path)?,
+                    });
+                }
                 Err(Errno::EBUSY) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(io::Error::other("other processes take all free loop devices"))
+        Err(io::Error::other(
+            "other processes take all free loop devices",
+        ))
     }
 
     /// Returns the device whose backing file is at `path`.
@@ -101,7 +114,9 @@ impl LoopDevice {
         for entry in fs::read_dir("/sys/block")? {
             let entry = entry?;
             // Only attached loop devices have this file. Its directory may be that of another mount namespace.
-            let Ok(backing) = fs::read_to_string(entry.path().join("loop/backing_file")) else { continue };
+            let Ok(backing) = fs::read_to_string(entry.path().join("loop/backing_file")) else {
+                continue;
+            };
             if Path::new(backing.trim_end()).file_name() != path.file_name() {
                 continue;
             }
@@ -164,7 +179,11 @@ impl LoopDevice {
     /// setting for the next user of the device.
     pub fn set_discard(&self, is_enabled: bool) -> io::Result<()> {
         let queue = Path::new("/sys/block").join(&self.name).join("queue");
-        let limit = if is_enabled { fs::read(queue.join("discard_max_hw_bytes"))? } else { b"0".into() };
+        let limit = if is_enabled {
+            fs::read(queue.join("discard_max_hw_bytes"))?
+        } else {
+            b"0".into()
+        };
         fs::write(queue.join("discard_max_bytes"), limit)
     }
 

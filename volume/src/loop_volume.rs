@@ -26,10 +26,10 @@ use rustix::fs::{FallocateFlags, IFlags};
 
 use crate::ext4::{self, Identity, Layout};
 use crate::loop_device::LoopDevice;
-use hostfs::mounts;
 use balloon::Balloon;
 use block_copy::BlockCopy;
 pub use freezer::Freezer;
+use hostfs::mounts;
 
 /// Directory of the volumes in the directory of a node.
 const VOLUMES_DIR: &str = "local-volumes";
@@ -67,7 +67,9 @@ fn list_in(dir: &Path) -> io::Result<Vec<LoopVolume>> {
     let mut volumes = Vec::new();
     for entry in atomic_file::entries(dir)? {
         let path = entry.path();
-        let content = Content::ALL.into_iter().find(|it| path.extension() == Some(it.extension().as_ref()));
+        let content = Content::ALL
+            .into_iter()
+            .find(|it| path.extension() == Some(it.extension().as_ref()));
         volumes.extend(content.map(|content| LoopVolume { path, content }));
     }
     Ok(volumes)
@@ -85,16 +87,33 @@ impl LoopVolume {
     }
 
     fn in_dir(dir: &Path, name: &str, content: Content) -> io::Result<Self> {
-        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
-            return Err(io::Error::other(format!("{name:?} is not the name of a local volume")));
+        if name.is_empty()
+            || !name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        {
+            return Err(io::Error::other(format!(
+                "{name:?} is not the name of a local volume"
+            )));
         }
-        Ok(Self { path: dir.join(name).with_extension(content.extension()), content })
+        Ok(Self {
+            path: dir.join(name).with_extension(content.extension()),
+            content,
+        })
     }
 
     /// Returns the name and the content.
     pub fn id(&self) -> ::transfer::VolumeId {
-        let name = self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        ::transfer::VolumeId { name, content: self.content }
+        let name = self
+            .path
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        ::transfer::VolumeId {
+            name,
+            content: self.content,
+        }
     }
 
     /// Returns the path of the file.
@@ -138,7 +157,11 @@ impl LoopVolume {
             resize(file, layout, bytes)?;
             let used = extents::used(&locked, self.content)?;
             BlockCopy::new(source, None, file.try_clone()?)?.update(used, &|| false)?;
-            if layout.is_some() { thin::complete_copy(file) } else { Ok(()) }
+            if layout.is_some() {
+                thin::complete_copy(file)
+            } else {
+                Ok(())
+            }
         })
     }
 
@@ -157,21 +180,37 @@ impl LoopVolume {
     fn create_partial(&self) -> io::Result<File> {
         self.create_dir()?;
         let partial = self.path.with_extension(PARTIAL);
-        File::options().read(true).write(true).create(true).truncate(true).mode(0o600).open(partial)
+        File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(partial)
     }
 
     fn create_dir(&self) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(self.dir())
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(self.dir())
     }
 
     fn sync_dirs(&self) -> io::Result<()> {
-        self.dir().ancestors().take(2).try_for_each(|dir| File::open(dir)?.sync_all())
+        self.dir()
+            .ancestors()
+            .take(2)
+            .try_for_each(|dir| File::open(dir)?.sync_all())
     }
 
     /// Enlarges the file to at least `bytes`. Pods get the space after [`LoopVolume::expand`] or the next mount.
     pub fn extend(&self, bytes: u64) -> io::Result<()> {
         let file = self.open()?;
-        resize(&file, self.thin_layout()?, bytes.max(file.metadata()?.len()))
+        resize(
+            &file,
+            self.thin_layout()?,
+            bytes.max(file.metadata()?.len()),
+        )
     }
 
     /// Returns the size of the holes in a fully allocated volume. A loop device punches one when it is asked to write
@@ -179,7 +218,11 @@ impl LoopVolume {
     pub fn hole_bytes(&self) -> io::Result<u64> {
         let metadata = fs::metadata(&self.path)?;
         let holes = metadata.len().saturating_sub(metadata.blocks() * 512);
-        Ok(if holes > 0 && self.is_thin()? { 0 } else { holes })
+        Ok(if holes > 0 && self.is_thin()? {
+            0
+        } else {
+            holes
+        })
     }
 
     /// Allocates the holes of a fully allocated volume again.
@@ -197,7 +240,9 @@ impl LoopVolume {
     /// `ResourceBusy` while it is attached.
     pub fn delete(&self) -> io::Result<()> {
         for path in [self.path.with_extension(PARTIAL), self.path.clone()] {
-            let Some(file) = atomic_file::if_exists(File::open(&path))? else { continue };
+            let Some(file) = atomic_file::if_exists(File::open(&path))? else {
+                continue;
+            };
             let _locked = lock(file)?;
             fs::remove_file(path)?;
             File::open(self.dir())?.sync_all()?;
@@ -228,7 +273,13 @@ impl LoopVolume {
             // Without `noinit_itable`, the kernel would punch holes in the background after an expansion.
             let options = format!("{options},nodiscard,noinit_itable");
             let flags = flags | MsFlags::MS_NODEV;
-            nix::mount::mount(Some(&device.path()), target, Some("ext4"), flags, Some(options.as_str()))?;
+            nix::mount::mount(
+                Some(&device.path()),
+                target,
+                Some("ext4"),
+                flags,
+                Some(options.as_str()),
+            )?;
         }
 
         if self.is_thin()? {
@@ -245,8 +296,8 @@ impl LoopVolume {
 
         // Everyone who can open a loop device may detach it. A pod could do that, and wait until the device gets the
         // volume of another pod. So a second device, which the pod cannot open, keeps the first one open.
-        let holder =
-            LoopDevice::find(&device.path())?.map_or_else(|| LoopDevice::attach(device.file()), Ok)?;
+        let holder = LoopDevice::find(&device.path())?
+            .map_or_else(|| LoopDevice::attach(device.file()), Ok)?;
         holder.keep_attached()?;
         Ok(device.path())
     }
@@ -257,8 +308,8 @@ impl LoopVolume {
     /// `PermissionDenied` if a file system must grow, and this process does not have `CAP_SYS_RESOURCE`. It then grows
     /// before it is mounted the next time.
     pub fn expand(&self, mount_point: &Path) -> io::Result<()> {
-        let device =
-            LoopDevice::find(&self.path)?.ok_or_else(|| io::Error::other("the volume is not attached"))?;
+        let device = LoopDevice::find(&self.path)?
+            .ok_or_else(|| io::Error::other("the volume is not attached"))?;
         device.update_size()?;
 
         if self.is_thin()? {
@@ -278,7 +329,11 @@ impl LoopVolume {
 
     /// Unmounts the volume from `mount_point`, if there is one, and detaches it as soon as nothing else uses it.
     pub fn release(&self, mount_point: Option<&Path>) -> io::Result<()> {
-        let device = if self.size()?.is_some() { LoopDevice::find(&self.path)? } else { None };
+        let device = if self.size()?.is_some() {
+            LoopDevice::find(&self.path)?
+        } else {
+            None
+        };
         mount_point.map_or(Ok(()), mounts::unmount)?;
         let Some(device) = device else { return Ok(()) };
 
@@ -313,7 +368,9 @@ impl LoopVolume {
 
     fn require(&self, content: Content) -> io::Result<()> {
         if self.content != content {
-            return Err(io::Error::other("the volume was created with another volumeMode"));
+            return Err(io::Error::other(
+                "the volume was created with another volumeMode",
+            ));
         }
         Ok(())
     }
@@ -325,7 +382,10 @@ impl LoopVolume {
     fn open(&self) -> io::Result<File> {
         let opened = File::options().read(true).write(true).open(&self.path);
         opened.map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot open {}: {error}", self.path.display()))
+            io::Error::new(
+                error.kind(),
+                format!("cannot open {}: {error}", self.path.display()),
+            )
         })
     }
 }
@@ -338,7 +398,10 @@ fn disable_copy_on_write(empty: &File) {
 
 /// Enlarges the file of a volume, which has a layout if it is thin.
 fn resize(file: &File, thin_layout: Option<Layout>, bytes: u64) -> io::Result<()> {
-    thin_layout.map_or_else(|| allocate(file, bytes), |layout| thin::extend(file, layout, bytes))
+    thin_layout.map_or_else(
+        || allocate(file, bytes),
+        |layout| thin::extend(file, layout, bytes),
+    )
 }
 
 /// Allocates all blocks of a file up to `bytes`, and only then gives it that size.
@@ -364,7 +427,10 @@ fn lock(file: File) -> io::Result<File> {
             Err(TryLockError::Error(error)) => return Err(error),
         }
     }
-    Err(io::Error::new(ErrorKind::ResourceBusy, "the volume is still in use"))
+    Err(io::Error::new(
+        ErrorKind::ResourceBusy,
+        "the volume is still in use",
+    ))
 }
 
 #[cfg(test)]

@@ -66,7 +66,10 @@ pub fn is_supported(role: Role) -> io::Result<bool> {
         Role::Client => ("nfs4", "/nfsv4.ko"),
         Role::Server => ("nfsd", "/nfsd.ko"),
     };
-    if fs::read_to_string("/proc/filesystems")?.split_whitespace().any(|it| it == file_system) {
+    if fs::read_to_string("/proc/filesystems")?
+        .split_whitespace()
+        .any(|it| it == file_system)
+    {
         return Ok(true);
     }
 
@@ -129,9 +132,18 @@ pub fn stop(dir: &Path) -> io::Result<()> {
 }
 
 /// Mounts the export with `key` at `target`. Operations wait while the server is away, until [`abort`].
-pub fn mount(host: Host<'_>, server: IpAddr, key: u128, target: &Path, flags: MsFlags) -> io::Result<()> {
-    let (name, protocol) =
-        if server.is_ipv6() { (format!("[{server}]"), "tcp6") } else { (server.to_string(), "tcp") };
+pub fn mount(
+    host: Host<'_>,
+    server: IpAddr,
+    key: u128,
+    target: &Path,
+    flags: MsFlags,
+) -> io::Result<()> {
+    let (name, protocol) = if server.is_ipv6() {
+        (format!("[{server}]"), "tcp6")
+    } else {
+        (server.to_string(), "tcp")
+    };
     let source = format!("{name}:/{key:032x}");
     // With its own superblock, a mount can be aborted alone. Without cached failures of lookups, a file that another node
     // has just created is found. `timeo` ends the connection to a server that has vanished after 30 seconds, not 180.
@@ -143,7 +155,13 @@ pub fn mount(host: Host<'_>, server: IpAddr, key: u128, target: &Path, flags: Ms
         // The kernel would try for minutes.
         TcpStream::connect_timeout(&(server, PORT).into(), CONNECT_TIMEOUT)?;
         let flags = flags | MsFlags::MS_NODEV;
-        Ok(nix::mount::mount(Some(source.as_str()), target, Some("nfs4"), flags, Some(options.as_str()))?)
+        Ok(nix::mount::mount(
+            Some(source.as_str()),
+            target,
+            Some("nfs4"),
+            flags,
+            Some(options.as_str()),
+        )?)
     })
 }
 
@@ -167,12 +185,21 @@ pub fn unmount(target: &Path) -> io::Result<()> {
     mounts::unmount(target)?;
 
     // The last user ends the session, and waits minutes for a server that is away.
-    std::thread::Builder::new().name("nfs-unmount".into()).spawn(move || drop(last_use)).map(drop)
+    std::thread::Builder::new()
+        .name("nfs-unmount".into())
+        .spawn(move || drop(last_use))
+        .map(drop)
 }
 
 fn mount_new(file_system: &str, target: &Path, options: &str) -> io::Result<()> {
     fs::create_dir_all(target)?;
-    Ok(nix::mount::mount(Some(file_system), target, Some(file_system), MsFlags::empty(), Some(options))?)
+    Ok(nix::mount::mount(
+        Some(file_system),
+        target,
+        Some(file_system),
+        MsFlags::empty(),
+        Some(options),
+    )?)
 }
 
 /// Starts the threads of the server, unless they run. Changes the root directory of the calling thread.
@@ -199,15 +226,26 @@ fn start(control: &Path) -> io::Result<()> {
 }
 
 fn write_cache(cache: &str, entry: &str) -> io::Result<()> {
-    let written = fs::write(format!("/proc/thread-self/net/rpc/{cache}/channel"), format!("{entry}\n"));
-    written
-        .map_err(|error| io::Error::new(error.kind(), format!("cannot write to the cache {cache}: {error}")))
+    let written = fs::write(
+        format!("/proc/thread-self/net/rpc/{cache}/channel"),
+        format!("{entry}\n"),
+    );
+    written.map_err(|error| {
+        io::Error::new(
+            error.kind(),
+            format!("cannot write to the cache {cache}: {error}"),
+        )
+    })
 }
 
 fn read_clients() -> io::Result<BTreeSet<IpAddr>> {
     let content = fs::read_to_string("/proc/thread-self/net/rpc/auth.unix.ip/content")?;
-    let addresses = content.lines().filter_map(|line| line.strip_prefix("nfsd ")?.strip_suffix(DOMAIN));
-    addresses.map(|address| address.trim().parse().map_err(io::Error::other)).collect()
+    let addresses = content
+        .lines()
+        .filter_map(|line| line.strip_prefix("nfsd ")?.strip_suffix(DOMAIN));
+    addresses
+        .map(|address| address.trim().parse().map_err(io::Error::other))
+        .collect()
 }
 
 fn set_clients(clients: &BTreeSet<IpAddr>) -> io::Result<()> {
@@ -223,16 +261,26 @@ fn set_clients(clients: &BTreeSet<IpAddr>) -> io::Result<()> {
 
 fn add_exports(root: &Path, export: &Path, key: u128) -> io::Result<()> {
     let inode = fs::metadata(export)?.ino();
-    export_entries(root, export, inode, key).iter().try_for_each(|(cache, entry)| write_cache(cache, entry))
+    export_entries(root, export, inode, key)
+        .iter()
+        .try_for_each(|(cache, entry)| write_cache(cache, entry))
 }
 
 /// Returns the entries that export the directory with this inode, each after the name of its cache.
 ///
 /// Every file handle that the kernel can issue needs an entry. For a missing entry the kernel asks `rpc.mountd`, which
 /// does not run, and the client waits forever.
-fn export_entries(root: &Path, export: &Path, inode: u64, key: u128) -> [(&'static str, String); 5] {
-    let encode =
-        |bytes: &[u8]| bytes.iter().fold(r"\x".to_owned(), |text, byte| text + &format!("{byte:02x}"));
+fn export_entries(
+    root: &Path,
+    export: &Path,
+    inode: u64,
+    key: u128,
+) -> [(&'static str, String); 5] {
+    let encode = |bytes: &[u8]| {
+        bytes
+            .iter()
+            .fold(r"\x".to_owned(), |text, byte| text + &format!("{byte:02x}"))
+    };
     let root = encode(root.as_os_str().as_encoded_bytes());
     let export = encode(export.as_os_str().as_encoded_bytes());
     let uuid = encode(&key.to_be_bytes());
@@ -241,15 +289,27 @@ fn export_entries(root: &Path, export: &Path, inode: u64, key: u128) -> [(&'stat
 
     [
         // Clients begin at the export with the number 0.
-        ("nfsd.export", format!("{DOMAIN} {root} {NEVER} {root_flags} {NOBODY} {NOBODY} 0")),
-        ("nfsd.fh", format!(r"{DOMAIN} {FSID_NUM} \x00000000 {NEVER} {root}")),
+        (
+            "nfsd.export",
+            format!("{DOMAIN} {root} {NEVER} {root_flags} {NOBODY} {NOBODY} 0"),
+        ),
+        (
+            "nfsd.fh",
+            format!(r"{DOMAIN} {FSID_NUM} \x00000000 {NEVER} {root}"),
+        ),
         (
             "nfsd.export",
             format!("{DOMAIN} {export} {NEVER} {NO_SUBTREE_CHECK} {NOBODY} {NOBODY} 0 uuid {uuid}"),
         ),
         // The UUID identifies the root of a file system. A subdirectory, as in a thin volume, also needs its inode.
-        ("nfsd.fh", format!("{DOMAIN} {FSID_UUID16} {uuid} {NEVER} {export}")),
-        ("nfsd.fh", format!("{DOMAIN} {FSID_UUID16_INUM} {inode_and_uuid} {NEVER} {export}")),
+        (
+            "nfsd.fh",
+            format!("{DOMAIN} {FSID_UUID16} {uuid} {NEVER} {export}"),
+        ),
+        (
+            "nfsd.fh",
+            format!("{DOMAIN} {FSID_UUID16_INUM} {inode_and_uuid} {NEVER} {export}"),
+        ),
     ]
 }
 
@@ -267,9 +327,12 @@ impl Host<'_> {
             work()
         };
         std::thread::scope(|scope| {
-            let thread =
-                std::thread::Builder::new().name("nfs".into()).spawn_scoped(scope, enter_and_work)?;
-            thread.join().map_err(|_| io::Error::other("the thread for NFS panicked"))?
+            let thread = std::thread::Builder::new()
+                .name("nfs".into())
+                .spawn_scoped(scope, enter_and_work)?;
+            thread
+                .join()
+                .map_err(|_| io::Error::other("the thread for NFS panicked"))?
         })
     }
 }

@@ -64,7 +64,10 @@ pub fn run(arguments: &[String]) -> Result<Vec<String>> {
 /// Runs the compiler for cargo, and appends its CPU time to the log. Returns whether it has succeeded.
 pub fn run_compiler(log: &Path, command: &[OsString]) -> Result<bool> {
     let (compiler, arguments) = command.split_first().context("cargo named no compiler")?;
-    let status = Command::new(compiler).args(arguments).status().context("cannot start the compiler")?;
+    let status = Command::new(compiler)
+        .args(arguments)
+        .status()
+        .context("cannot start the compiler")?;
 
     // Cargo names no package when it only asks the compiler for its version and targets.
     if let Ok(package) = std::env::var("CARGO_PKG_NAME") {
@@ -90,7 +93,8 @@ fn children_cpu_seconds() -> f64 {
 /// Runs `cargo build --release` in the emptied directory `target`.
 fn measure(target: &Path) -> Result<Table> {
     if target.exists() {
-        fs::remove_dir_all(target).with_context(|| format!("cannot remove {}", target.display()))?;
+        fs::remove_dir_all(target)
+            .with_context(|| format!("cannot remove {}", target.display()))?;
     }
     fs::create_dir_all(target).with_context(|| format!("cannot create {}", target.display()))?;
 
@@ -105,9 +109,14 @@ fn measure(target: &Path) -> Result<Table> {
     let seconds = children_cpu_seconds() - before;
 
     let metadata = dependency_rules::metadata()?;
-    let mut packages = parse(&fs::read_to_string(&log).context("cannot read the times of the compiler")?)?;
+    let mut packages =
+        parse(&fs::read_to_string(&log).context("cannot read the times of the compiler")?)?;
     for artifact in &artifacts {
-        let Some(library) = artifact.filenames.iter().find(|it| it.extension() == Some("rlib")) else {
+        let Some(library) = artifact
+            .filenames
+            .iter()
+            .find(|it| it.extension() == Some("rlib"))
+        else {
             continue;
         };
         let name = metadata[&artifact.package_id].name.to_string();
@@ -117,10 +126,17 @@ fn measure(target: &Path) -> Result<Table> {
     let mut table = Table::new();
     for (name, cost) in packages {
         let is_own = name == "orlop" || name.starts_with("orlop-");
-        table.entry(if is_own { name } else { LIBRARIES.to_owned() }).or_default().add(cost);
+        table
+            .entry(if is_own { name } else { LIBRARIES.to_owned() })
+            .or_default()
+            .add(cost);
     }
-    let executable = PathBuf::from(cargo::binary(&artifacts, "orlop").context("cargo did not build orlop")?);
-    let bytes = executable.metadata().with_context(|| format!("cannot read {}", executable.display()))?.len();
+    let executable =
+        PathBuf::from(cargo::binary(&artifacts, "orlop").context("cargo did not build orlop")?);
+    let bytes = executable
+        .metadata()
+        .with_context(|| format!("cannot read {}", executable.display()))?
+        .len();
     table.insert(TOTAL.to_owned(), Cost { seconds, bytes });
     Ok(table)
 }
@@ -133,18 +149,30 @@ fn code_size(library: &Path) -> Result<u64> {
 
     let totals = text.lines().find(|line| line.ends_with("(TOTALS)"));
     let bytes = totals.and_then(|line| line.split_whitespace().next()?.parse().ok());
-    bytes.with_context(|| format!("size {}: {}", library.display(), String::from_utf8_lossy(&output.stderr)))
+    bytes.with_context(|| {
+        format!(
+            "size {}: {}",
+            library.display(),
+            String::from_utf8_lossy(&output.stderr)
+        )
+    })
 }
 
 fn violations(recorded: &Table, measured: &Table) -> Vec<String> {
-    let advice = "reduce it, or run `cargo xtask build-stats --record` and explain it in the commit";
+    let advice =
+        "reduce it, or run `cargo xtask build-stats --record` and explain it in the commit";
     let cost = |table: &Table, name: &str| table.get(name).copied().unwrap_or_default();
 
     let mut found = Vec::new();
     for (name, now) in measured {
         let before = cost(recorded, name).bytes;
-        if now.bytes as f64 > before as f64 * MAX_SIZE_GROWTH && now.bytes > before + NEGLIGIBLE_BYTES {
-            found.push(format!("{name}: the code has grown from {before} to {} bytes; {advice}", now.bytes));
+        if now.bytes as f64 > before as f64 * MAX_SIZE_GROWTH
+            && now.bytes > before + NEGLIGIBLE_BYTES
+        {
+            found.push(format!(
+                "{name}: the code has grown from {before} to {} bytes; {advice}",
+                now.bytes
+            ));
         }
     }
 
@@ -152,11 +180,17 @@ fn violations(recorded: &Table, measured: &Table) -> Vec<String> {
     let relative_time = |table| cost(table, TOTAL).seconds / cost(table, LIBRARIES).seconds;
     let growth = relative_time(measured) / relative_time(recorded);
     if growth > MAX_TIME_GROWTH {
-        found.push(format!("the build takes {:.0} % more CPU time; {advice}", (growth - 1.0) * 100.0));
+        found.push(format!(
+            "the build takes {:.0} % more CPU time; {advice}",
+            (growth - 1.0) * 100.0
+        ));
     }
 
     if cost(measured, TOTAL).bytes > MAX_BYTES {
-        found.push(format!("the executable exceeds its budget of {} MB", MAX_BYTES / 1_000_000));
+        found.push(format!(
+            "the executable exceeds its budget of {} MB",
+            MAX_BYTES / 1_000_000
+        ));
     }
     found
 }
@@ -167,13 +201,22 @@ fn display(table: &Table) -> String {
     rows.sort_by(|(_, a), (_, b)| b.seconds.total_cmp(&a.seconds));
 
     let row = |(name, cost): (&String, &Cost)| {
-        format!("{:7.0} {:8.2}  {name}\n", cost.seconds, cost.bytes as f64 / 1e6)
+        format!(
+            "{:7.0} {:8.2}  {name}\n",
+            cost.seconds,
+            cost.bytes as f64 / 1e6
+        )
     };
-    format!("  CPU s       MB  CRATE\n{}", rows.into_iter().map(row).collect::<String>())
+    format!(
+        "  CPU s       MB  CRATE\n{}",
+        rows.into_iter().map(row).collect::<String>()
+    )
 }
 
 fn serialize(table: &Table) -> String {
-    let rows = table.iter().map(|(name, cost)| format!("{name}\t{:.1}\t{}\n", cost.seconds, cost.bytes));
+    let rows = table
+        .iter()
+        .map(|(name, cost)| format!("{name}\t{:.1}\t{}\n", cost.seconds, cost.bytes));
     format!(
         "# Written by `cargo xtask build-stats --record`: crate, CPU seconds, bytes.\n{}",
         String::from_iter(rows)
@@ -187,9 +230,16 @@ fn parse(text: &str) -> Result<Table> {
         let [name, seconds, bytes] = line.split('\t').collect::<Vec<_>>()[..] else {
             bail!("expected a name, seconds and bytes, found `{line}`");
         };
-        let seconds = seconds.parse().with_context(|| format!("invalid seconds in `{line}`"))?;
-        let bytes = bytes.parse().with_context(|| format!("invalid bytes in `{line}`"))?;
-        table.entry(name.to_owned()).or_default().add(Cost { seconds, bytes });
+        let seconds = seconds
+            .parse()
+            .with_context(|| format!("invalid seconds in `{line}`"))?;
+        let bytes = bytes
+            .parse()
+            .with_context(|| format!("invalid bytes in `{line}`"))?;
+        table
+            .entry(name.to_owned())
+            .or_default()
+            .add(Cost { seconds, bytes });
     }
     ensure!(!table.is_empty(), "there are no figures");
     Ok(table)
@@ -213,13 +263,20 @@ mod tests {
 
     /// Returns the violations of a build whose figures differ from the recorded ones in these places.
     fn check(changes: &[(&str, &str)]) -> Vec<String> {
-        let measured = changes.iter().fold(RECORDED.to_owned(), |text, (from, to)| text.replace(from, to));
+        let measured = changes
+            .iter()
+            .fold(RECORDED.to_owned(), |text, (from, to)| {
+                text.replace(from, to)
+            });
         violations(&parse(RECORDED).unwrap(), &parse(&measured).unwrap())
     }
 
     #[test]
     fn small_growth_and_a_slow_host_are_accepted() {
-        assert_eq!(check(&[("9000000", "9400000"), ("\t900\n", "\t90000\n")]), [""; 0]);
+        assert_eq!(
+            check(&[("9000000", "9400000"), ("\t900\n", "\t90000\n")]),
+            [""; 0]
+        );
         assert_eq!(check(&[("\t600\t", "\t1200\t"), ("1800", "3600")]), [""; 0]);
     }
 
@@ -233,7 +290,10 @@ mod tests {
     #[test]
     fn recording_does_not_raise_the_budget() {
         let table = parse(&RECORDED.replace("100000000", "126000000")).unwrap();
-        assert_eq!(violations(&table, &table), ["the executable exceeds its budget of 125 MB"]);
+        assert_eq!(
+            violations(&table, &table),
+            ["the executable exceeds its budget of 125 MB"]
+        );
     }
 
     #[test]

@@ -4,9 +4,15 @@ use crate::sources::{self, Source};
 
 /// Files and folders that are not checked, with the reason.
 const EXCEPTIONS: &[(&str, &str)] = &[
-    ("api/client/core/src/packed_pod.rs", "stores the times apart from the conditions"),
+    (
+        "api/client/core/src/packed_pod.rs",
+        "stores the times apart from the conditions",
+    ),
     ("api/src/component/condition.rs", "sets conditions in JSON"),
-    ("api/src/kinds/certificates/pod_certificate_request/status.rs", "validates the time"),
+    (
+        "api/src/kinds/certificates/pod_certificate_request/status.rs",
+        "validates the time",
+    ),
     ("api/typed/src/condition.rs", "sets typed conditions"),
     ("api/typed/src/finalizer.rs", "builds the patches"),
     ("cli/kubectl/src/describe/", "prints the time"),
@@ -28,14 +34,26 @@ const BANNED: &[(&str, &str)] = &[
 
 /// Returns all violations, one line each.
 pub fn check(sources: &[Source]) -> Vec<String> {
-    let is_checked = |source: &&Source| !EXCEPTIONS.iter().any(|(path, _)| source.path.starts_with(path));
-    sources::without_tests(sources).into_iter().filter(is_checked).flat_map(violations).collect()
+    let is_checked = |source: &&Source| {
+        !EXCEPTIONS
+            .iter()
+            .any(|(path, _)| source.path.starts_with(path))
+    };
+    sources::without_tests(sources)
+        .into_iter()
+        .filter(is_checked)
+        .flat_map(violations)
+        .collect()
 }
 
 fn violations(source: &Source) -> Vec<String> {
-    let code: String = sources::code_lines(source).flat_map(|(_, line)| line.split_whitespace()).collect();
+    let code: String = sources::code_lines(source)
+        .flat_map(|(_, line)| line.split_whitespace())
+        .collect();
     let found = BANNED.iter().filter(|(text, _)| code.contains(text));
-    found.map(|(text, advice)| format!("{}: contains {text}: {advice}", source.path)).collect()
+    found
+        .map(|(text, advice)| format!("{}: contains {text}: {advice}", source.path))
+        .collect()
 }
 
 #[cfg(test)]
@@ -43,7 +61,11 @@ mod tests {
     use super::*;
 
     fn count(path: &str, text: &str) -> usize {
-        check(&[Source { path: path.to_owned(), text: text.to_owned() }]).len()
+        check(&[Source {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        }])
+        .len()
     }
 
     #[test]
@@ -51,8 +73,13 @@ mod tests {
         let sources = sources::all(&["rs"]).unwrap();
         let sources = sources::without_tests(&sources);
         for (path, _) in EXCEPTIONS {
-            let mut excepted = sources.iter().filter(|source| source.path.starts_with(path));
-            assert!(excepted.any(|source| !violations(source).is_empty()), "{path} needs no exception");
+            let mut excepted = sources
+                .iter()
+                .filter(|source| source.path.starts_with(path));
+            assert!(
+                excepted.any(|source| !violations(source).is_empty()),
+                "{path} needs no exception"
+            );
         }
     }
 
@@ -64,8 +91,22 @@ mod tests {
             "json!({\"metadata\": {\n    \"finalizers\": rest}})",
             r#"body["metadata"]["finalizers"] = json!([name]);"#,
         ] {
-            assert_eq!(count("proxy/src/a.rs", &format!("#[cfg(test)]\nmod tests;\n{code}")), 1, "{code}");
-            assert_eq!(count("proxy/src/a.rs", &format!("#[cfg(test)]\nmod tests {{\n{code}")), 0, "{code}");
+            assert_eq!(
+                count(
+                    "proxy/src/a.rs",
+                    &format!("#[cfg(test)]\nmod tests;\n{code}")
+                ),
+                1,
+                "{code}"
+            );
+            assert_eq!(
+                count(
+                    "proxy/src/a.rs",
+                    &format!("#[cfg(test)]\nmod tests {{\n{code}")
+                ),
+                0,
+                "{code}"
+            );
             assert_eq!(count("api/typed/src/condition.rs", code), 0, "{code}");
         }
     }

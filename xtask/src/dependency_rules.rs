@@ -42,12 +42,24 @@ const BANNED_CRATES: &[&str] = &[
 const BANNED_NAMES: &[(&str, &str)] = &[
     ("::now(", "pass the time as an argument"),
     ("SystemTime", "pass the time as an argument"),
-    ("thread_rng", "pass the random number generator as an argument"),
-    ("rand::rng(", "pass the random number generator as an argument"),
-    ("rand::random", "pass the random number generator as an argument"),
+    (
+        "thread_rng",
+        "pass the random number generator as an argument",
+    ),
+    (
+        "rand::rng(",
+        "pass the random number generator as an argument",
+    ),
+    (
+        "rand::random",
+        "pass the random number generator as an argument",
+    ),
     ("new_v4", "pass IDs as arguments"),
     ("std::fs", "access files in the crate around the core"),
-    ("std::process", "start processes in the crate around the core"),
+    (
+        "std::process",
+        "start processes in the crate around the core",
+    ),
     ("std::thread", "start threads in the crate around the core"),
     ("TcpStream", "use sockets in the crate around the core"),
     ("TcpListener", "use sockets in the crate around the core"),
@@ -63,18 +75,46 @@ const ISOLATED_CRATES: &[&str] = &["scheduler", "controller", "nodeagent", "prox
 const BOUNDARIES: &[(&str, &str, &str)] = &[
     ("store-core", "api", "the store knows no Kubernetes objects"),
     ("store", "api", "the store knows no Kubernetes objects"),
-    ("runtime", "api", "the container runtime knows no Kubernetes objects"),
+    (
+        "runtime",
+        "api",
+        "the container runtime knows no Kubernetes objects",
+    ),
     (
         "runtime",
         "k8s-openapi",
         "the container runtime, its images and its network know no Kubernetes objects",
     ),
-    ("oci", "k8s-openapi", "the formats of images know no Kubernetes objects"),
-    ("image-store", "pod-network", "images can be used without a pod network"),
-    ("pod-network", "image-store", "the pod network can be used without images"),
-    ("nodeagent", "runtime", "the node agent uses container runtimes through the crate cri"),
-    ("nodeagent", "image-store", "the node agent uses images through the crate cri"),
-    ("nodeagent", "pod-network", "the container runtime connects pods to the network"),
+    (
+        "oci",
+        "k8s-openapi",
+        "the formats of images know no Kubernetes objects",
+    ),
+    (
+        "image-store",
+        "pod-network",
+        "images can be used without a pod network",
+    ),
+    (
+        "pod-network",
+        "image-store",
+        "the pod network can be used without images",
+    ),
+    (
+        "nodeagent",
+        "runtime",
+        "the node agent uses container runtimes through the crate cri",
+    ),
+    (
+        "nodeagent",
+        "image-store",
+        "the node agent uses images through the crate cri",
+    ),
+    (
+        "nodeagent",
+        "pod-network",
+        "the container runtime connects pods to the network",
+    ),
 ];
 
 /// Crates of this workspace that need Linux. The clients in `cli/` must not depend on them.
@@ -135,17 +175,24 @@ pub fn short_name(package: &str) -> &str {
 }
 
 fn check_dependencies(metadata: &Metadata) -> Result<Vec<String>> {
-    let resolve = metadata.resolve.as_ref().context("cargo metadata returned no dependency graph")?;
-    let names: BTreeMap<&PackageId, &str> =
-        metadata.packages.iter().map(|package| (&package.id, short_name(&package.name))).collect();
+    let resolve = metadata
+        .resolve
+        .as_ref()
+        .context("cargo metadata returned no dependency graph")?;
+    let names: BTreeMap<&PackageId, &str> = metadata
+        .packages
+        .iter()
+        .map(|package| (&package.id, short_name(&package.name)))
+        .collect();
     let edges: BTreeMap<&PackageId, Vec<&PackageId>> = resolve
         .nodes
         .iter()
         .map(|node| {
-            let normal = node
-                .deps
-                .iter()
-                .filter(|dep| dep.dep_kinds.iter().any(|kind| kind.kind == DependencyKind::Normal));
+            let normal = node.deps.iter().filter(|dep| {
+                dep.dep_kinds
+                    .iter()
+                    .any(|kind| kind.kind == DependencyKind::Normal)
+            });
             (&node.id, normal.map(|dep| &dep.pkg).collect())
         })
         .collect();
@@ -154,14 +201,18 @@ fn check_dependencies(metadata: &Metadata) -> Result<Vec<String>> {
     for member in &metadata.workspace_members {
         let name = names[member];
         let dependencies = transitive_dependencies(member, &edges);
-        let dependencies: BTreeSet<&str> =
-            dependencies.iter().filter_map(|id| names.get(id).copied()).collect();
+        let dependencies: BTreeSet<&str> = dependencies
+            .iter()
+            .filter_map(|id| names.get(id).copied())
+            .collect();
         violations.extend(check_layers(name, &dependencies, &clients));
         if clients.contains(name) {
-            let linux = LINUX_CRATES.iter().filter(|other| dependencies.contains(**other));
-            violations.extend(
-                linux.map(|other| format!("{name}: a client must not depend on {other}, which needs Linux")),
-            );
+            let linux = LINUX_CRATES
+                .iter()
+                .filter(|other| dependencies.contains(**other));
+            violations.extend(linux.map(|other| {
+                format!("{name}: a client must not depend on {other}, which needs Linux")
+            }));
         }
         if is_core(name) {
             violations.extend(BANNED_CRATES.iter().filter(|banned| dependencies.contains(**banned)).map(
@@ -175,7 +226,9 @@ fn check_dependencies(metadata: &Metadata) -> Result<Vec<String>> {
         violations.extend(
             BOUNDARIES
                 .iter()
-                .filter(|(crate_name, other, _)| name == *crate_name && dependencies.contains(other))
+                .filter(|(crate_name, other, _)| {
+                    name == *crate_name && dependencies.contains(other)
+                })
                 .map(|(_, other, reason)| format!("{name}: must not depend on {other}: {reason}")),
         );
         for isolated in ISOLATED_CRATES {
@@ -210,18 +263,25 @@ fn clients(metadata: &Metadata) -> BTreeSet<&str> {
 }
 
 /// Checks that a client or a crate of nodes does not link the control plane, and that the latter links no client.
-fn check_layers(name: &str, dependencies: &BTreeSet<&str>, clients: &BTreeSet<&str>) -> Vec<String> {
+fn check_layers(
+    name: &str,
+    dependencies: &BTreeSet<&str>,
+    clients: &BTreeSet<&str>,
+) -> Vec<String> {
     let runs_on_nodes = NODE_CRATES.contains(&name);
     if !runs_on_nodes && !clients.contains(name) {
         return Vec::new();
     }
 
-    let is_forbidden =
-        |other: &str| CONTROL_PLANE_CRATES.contains(&other) || (runs_on_nodes && clients.contains(other));
+    let is_forbidden = |other: &str| {
+        CONTROL_PLANE_CRATES.contains(&other) || (runs_on_nodes && clients.contains(other))
+    };
     let forbidden = dependencies.iter().filter(|other| is_forbidden(other));
     forbidden
         .map(|other| {
-            format!("{name}: must not depend on {other}; move what both need to api/ or api/explain")
+            format!(
+                "{name}: must not depend on {other}; move what both need to api/ or api/explain"
+            )
         })
         .collect()
 }
@@ -243,11 +303,15 @@ fn transitive_dependencies<'a>(
 }
 
 fn check_names(all: &[Source]) -> Vec<String> {
-    all.iter().filter(|source| in_core(&source.path)).flat_map(banned_names).collect()
+    all.iter()
+        .filter(|source| in_core(&source.path))
+        .flat_map(banned_names)
+        .collect()
 }
 
 fn in_core(path: &str) -> bool {
-    let core = OTHER_CORES.iter().any(|(_, dir)| path.starts_with(dir)) || path.contains("/core/src/");
+    let core =
+        OTHER_CORES.iter().any(|(_, dir)| path.starts_with(dir)) || path.contains("/core/src/");
     core && !path.ends_with("/tests.rs") && !path.contains("/tests/")
 }
 
@@ -260,7 +324,10 @@ fn banned_names(source: &Source) -> Vec<String> {
     });
     matches
         .map(|(number, name, reason)| {
-            format!("{}:{number}: a core crate must not use `{name}`: {reason}", source.path)
+            format!(
+                "{}:{number}: a core crate must not use `{name}`: {reason}",
+                source.path
+            )
         })
         .collect()
 }
@@ -279,13 +346,21 @@ mod tests {
     fn violations_with(metadata: &Metadata, from: &str, to: &str) -> String {
         let id = |name: &str| {
             let packages = metadata.workspace_packages();
-            packages.into_iter().find(|package| short_name(&package.name) == name).unwrap().id.clone()
+            packages
+                .into_iter()
+                .find(|package| short_name(&package.name) == name)
+                .unwrap()
+                .id
+                .clone()
         };
         let mut changed = metadata.clone();
         let nodes = &mut changed.resolve.as_mut().unwrap().nodes;
         let node = nodes.iter_mut().find(|node| node.id == id(from)).unwrap();
 
-        let normal = node.deps.iter().find(|dep| dep.dep_kinds[0].kind == DependencyKind::Normal);
+        let normal = node
+            .deps
+            .iter()
+            .find(|dep| dep.dep_kinds[0].kind == DependencyKind::Normal);
         let mut added = normal.unwrap().clone();
         added.pkg = id(to);
         node.deps.push(added);
@@ -300,11 +375,27 @@ mod tests {
             assert!(violations.contains(expected), "{violations}");
         };
 
-        check("web", "explain-core", "web: must not depend on explain-core;");
-        check("explain-types", "apiserver-core", "deploy: must not depend on apiserver-core;");
-        check("agent-process", "apiserver", "agent-process: must not depend on apiserver;");
+        check(
+            "web",
+            "explain-core",
+            "web: must not depend on explain-core;",
+        );
+        check(
+            "explain-types",
+            "apiserver-core",
+            "deploy: must not depend on apiserver-core;",
+        );
+        check(
+            "agent-process",
+            "apiserver",
+            "agent-process: must not depend on apiserver;",
+        );
         check("config", "kubectl", "upgrade: must not depend on kubectl;");
-        check("admin-types", "atomic-file", "admin-types: a core crate must not depend on atomic-file");
+        check(
+            "admin-types",
+            "atomic-file",
+            "admin-types: a core crate must not depend on atomic-file",
+        );
         assert_eq!(violations_with(&metadata, "server-process", "web"), "");
     }
 
@@ -324,7 +415,10 @@ mod tests {
 
     #[test]
     fn allows_banned_names_outside_of_core_code() {
-        let other = Source { path: "scheduler/src/lib.rs".to_owned(), text: "Timestamp::now();".to_owned() };
+        let other = Source {
+            path: "scheduler/src/lib.rs".to_owned(),
+            text: "Timestamp::now();".to_owned(),
+        };
         let test = Source {
             path: "api/src/quantity.rs".to_owned(),
             text: "#[cfg(test)]\nmod tests { use std::collections::HashMap; }".to_owned(),

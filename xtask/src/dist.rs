@@ -62,11 +62,23 @@ fn run_at(arguments: &[String], time: u64) -> Result<Vec<String>> {
             None => platform.build(&profile)?,
         };
         let binary = fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
-        let contents = packages(&Build { platform, binary, time }, &path)?;
+        let contents = packages(
+            &Build {
+                platform,
+                binary,
+                time,
+            },
+            &path,
+        )?;
         for (name, content) in package_names(platform).iter().zip(contents) {
             let path = out.join(name);
             write(&path, &content)?;
-            println!("{}", path.strip_prefix(std::env::current_dir()?).unwrap_or(&path).display());
+            println!(
+                "{}",
+                path.strip_prefix(std::env::current_dir()?)
+                    .unwrap_or(&path)
+                    .display()
+            );
         }
     }
     release::write_checksums(&out)?;
@@ -84,10 +96,15 @@ fn write(path: &Path, content: &[u8]) -> Result<()> {
 /// Returns the time of the commit, or `SOURCE_DATE_EPOCH` if it is set.
 fn commit_time() -> Result<u64> {
     if let Ok(time) = std::env::var("SOURCE_DATE_EPOCH") {
-        return time.parse().context("SOURCE_DATE_EPOCH is not a number of seconds");
+        return time
+            .parse()
+            .context("SOURCE_DATE_EPOCH is not a number of seconds");
     }
     let mut command = Command::new("git");
-    let output = command.args(["log", "-1", "--format=%ct"]).current_dir(sources::root()).output();
+    let output = command
+        .args(["log", "-1", "--format=%ct"])
+        .current_dir(sources::root())
+        .output();
     let output = output.context("running git")?;
     String::from_utf8_lossy(&output.stdout)
         .trim()
@@ -105,7 +122,10 @@ fn package_names(platform: Platform) -> Vec<String> {
     let name = archive_name(platform);
     let mut names = vec![format!("{name}.tar.gz")];
     if platform.system == System::Linux {
-        names.extend([format!("orlop_{VERSION}_{}.deb", platform.architecture), format!("{name}-image.tar")]);
+        names.extend([
+            format!("orlop_{VERSION}_{}.deb", platform.architecture),
+            format!("{name}-image.tar"),
+        ]);
     }
     names
 }
@@ -131,7 +151,10 @@ fn archive_entries(build: &Build) -> Result<Vec<Entry>> {
     }
     if build.platform.system == System::Linux {
         for part in ["examples", "systemd"] {
-            entries.extend(Entry::copy_folder(&root.join("deploy").join(part), &format!("{folder}/{part}"))?);
+            entries.extend(Entry::copy_folder(
+                &root.join("deploy").join(part),
+                &format!("{folder}/{part}"),
+            )?);
         }
     }
     Ok(entries)

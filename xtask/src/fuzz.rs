@@ -29,18 +29,29 @@ pub fn run(arguments: &[String]) -> Result<Vec<String>> {
     let archive = |name: &str| root.join(CORPUS).join(format!("{name}{SUFFIX}"));
     if let Some(inputs) = option::<String>(arguments, "--add")? {
         let name = only.context("--add needs --only with the name of a target")?;
-        if !root.join(format!("{FUZZ_DIR}/fuzz_targets/{name}.rs")).exists() {
+        if !root
+            .join(format!("{FUZZ_DIR}/fuzz_targets/{name}.rs"))
+            .exists()
+        {
             bail!("unknown target");
         }
         let archive = archive(&name);
-        let mut corpus = if archive.exists() { Corpus::read(&archive)? } else { Corpus::default() };
+        let mut corpus = if archive.exists() {
+            Corpus::read(&archive)?
+        } else {
+            Corpus::default()
+        };
         corpus.add(Path::new(&inputs))?;
         return corpus.write(&archive).map(|()| Vec::new());
     }
     let mut names: Vec<String> = Vec::new();
     for entry in std::fs::read_dir(root.join(CORPUS)).context("listing the targets")? {
         let file = entry.context("listing the targets")?.file_name();
-        names.extend(file.to_string_lossy().strip_suffix(SUFFIX).map(str::to_owned));
+        names.extend(
+            file.to_string_lossy()
+                .strip_suffix(SUFFIX)
+                .map(str::to_owned),
+        );
     }
     names.sort();
     names.retain(|name| only.as_ref().is_none_or(|only| only == name));
@@ -56,7 +67,9 @@ pub fn run(arguments: &[String]) -> Result<Vec<String>> {
         let length = format!("-max_len={MAX_LENGTH}");
         let time = format!("-max_total_time={}", minutes * 60);
         if minutes > 0 && !fuzz(&root, &name, &[&found, &corpus], &[&time, &length])? {
-            failed.push(format!("{name}: found a bug; the input is in {FUZZ_DIR}/artifacts/{name}"));
+            failed.push(format!(
+                "{name}: found a bug; the input is in {FUZZ_DIR}/artifacts/{name}"
+            ));
         }
         match minimize(&root, &name, &corpus, &found, &length)? {
             Some(minimized) => minimized.write(&archive(&name))?,
@@ -68,7 +81,13 @@ pub fn run(arguments: &[String]) -> Result<Vec<String>> {
 
 /// Returns the smallest set of inputs that has the same coverage as the corpus and the new inputs together, or `None` if
 /// libFuzzer fails. Coverage does not include how often code runs.
-fn minimize(root: &Path, name: &str, corpus: &Path, found: &Path, length: &str) -> Result<Option<Corpus>> {
+fn minimize(
+    root: &Path,
+    name: &str,
+    corpus: &Path,
+    found: &Path,
+    length: &str,
+) -> Result<Option<Corpus>> {
     let mut minimized = Corpus::default();
     let folder = found.with_extension("chosen");
     minimized.extract(&folder)?;
@@ -86,10 +105,21 @@ fn fuzz(root: &Path, name: &str, folders: &[&Path], flags: &[&str]) -> Result<bo
         .current_dir(root)
         // cargo-fuzz needs unstable compiler flags for its instrumentation.
         .env("RUSTC_BOOTSTRAP", "1")
-        .args(["fuzz", "run", "--fuzz-dir", FUZZ_DIR, "--sanitizer", "none", "--debug-assertions", name])
+        .args([
+            "fuzz",
+            "run",
+            "--fuzz-dir",
+            FUZZ_DIR,
+            "--sanitizer",
+            "none",
+            "--debug-assertions",
+            name,
+        ])
         .args(folders)
         .arg("--")
         .args(flags);
-    let status = command.status().context("running cargo fuzz; `cargo install cargo-fuzz` installs it")?;
+    let status = command
+        .status()
+        .context("running cargo fuzz; `cargo install cargo-fuzz` installs it")?;
     Ok(status.success())
 }

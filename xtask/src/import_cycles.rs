@@ -19,7 +19,11 @@ pub fn check() -> Result<Vec<String>> {
     for root in sources.iter().filter(|source| is_root(&source.path)) {
         let (folder, _) = root.path.rsplit_once("/src/").unwrap_or_default();
         let imports = imports(folder, root, &sources);
-        found.extend(cycles(&imports).iter().map(|cycle| describe(folder, cycle, &imports)));
+        found.extend(
+            cycles(&imports)
+                .iter()
+                .map(|cycle| describe(folder, cycle, &imports)),
+        );
     }
     Ok(found)
 }
@@ -44,8 +48,14 @@ fn imports(folder: &str, root: &Source, sources: &[&Source]) -> Imports {
     let mut imports = Imports::new();
     let prefix = format!("{folder}/src/");
     for source in sources {
-        let Some(path) = source.path.strip_prefix(&prefix) else { continue };
-        let module = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
+        let Some(path) = source.path.strip_prefix(&prefix) else {
+            continue;
+        };
+        let module = path
+            .split('/')
+            .next()
+            .unwrap_or_default()
+            .trim_end_matches(".rs");
         if !modules.contains(module) {
             continue;
         }
@@ -54,7 +64,9 @@ fn imports(folder: &str, root: &Source, sources: &[&Source]) -> Imports {
             let used = modules.get(name).or_else(|| exports.get(name));
             if let Some(used) = used.filter(|used| **used != module) {
                 let files = imports.entry(module.to_owned()).or_default();
-                files.entry((*used).to_owned()).or_insert_with(|| source.path.clone());
+                files
+                    .entry((*used).to_owned())
+                    .or_insert_with(|| source.path.clone());
             }
         }
     }
@@ -68,16 +80,27 @@ fn used_names(code: &str, depth: usize) -> Vec<&str> {
     let through_crate =
         syntax::occurrences(code, "crate").filter_map(|at| code[at..].strip_prefix("crate::"));
     let through_super = syntax::occurrences(code, "super").filter_map(|at| {
-        let depth = depth + inline_modules.iter().filter(|body| body.contains(&at)).count();
+        let depth = depth
+            + inline_modules
+                .iter()
+                .filter(|body| body.contains(&at))
+                .count();
         code[at..].strip_prefix(&"super::".repeat(depth))
     });
-    through_crate.chain(through_super).flat_map(first_segments).collect()
+    through_crate
+        .chain(through_super)
+        .flat_map(first_segments)
+        .collect()
 }
 
 /// Returns the first segment of the path at the start of a text, or that of each path in its braces.
 fn first_segments(text: &str) -> Vec<&str> {
     if !text.starts_with('{') {
-        return words(text).next().filter(|word| text.starts_with(word)).into_iter().collect();
+        return words(text)
+            .next()
+            .filter(|word| text.starts_with(word))
+            .into_iter()
+            .collect();
     }
     let mut names = Vec::new();
     let mut at = 0;
@@ -91,14 +114,20 @@ fn first_segments(text: &str) -> Vec<&str> {
 
 /// Returns the sets of modules that all use each other, directly or through others.
 fn cycles(imports: &Imports) -> Vec<BTreeSet<String>> {
-    let reachable: BTreeMap<&String, BTreeSet<String>> =
-        imports.keys().map(|module| (module, reachable(module, imports))).collect();
+    let reachable: BTreeMap<&String, BTreeSet<String>> = imports
+        .keys()
+        .map(|module| (module, reachable(module, imports)))
+        .collect();
     let mut found: Vec<BTreeSet<String>> = Vec::new();
     for (module, reached) in &reachable {
         if !reached.contains(*module) || found.iter().any(|cycle| cycle.contains(*module)) {
             continue;
         }
-        let is_mutual = |other: &&String| reachable.get(other).is_some_and(|back| back.contains(*module));
+        let is_mutual = |other: &&String| {
+            reachable
+                .get(other)
+                .is_some_and(|back| back.contains(*module))
+        };
         found.push(reached.iter().filter(is_mutual).cloned().collect());
     }
     found
@@ -121,8 +150,11 @@ fn reachable(from: &str, imports: &Imports) -> BTreeSet<String> {
 fn describe(folder: &str, cycle: &BTreeSet<String>, imports: &Imports) -> String {
     let mut uses = Vec::new();
     for module in cycle {
-        for (used, file) in
-            imports.get(module).into_iter().flatten().filter(|(used, _)| cycle.contains(*used))
+        for (used, file) in imports
+            .get(module)
+            .into_iter()
+            .flatten()
+            .filter(|(used, _)| cycle.contains(*used))
         {
             uses.push(format!("{module} uses {used} ({file})"));
         }
@@ -146,9 +178,14 @@ mod tests {
     #[test]
     fn each_way_to_reach_another_module_is_found() {
         let check = |path: &str, text: &str, expected: bool| {
-            let source =
-                |path: &str, text: &str| Source { path: format!("a/src/{path}"), text: text.to_owned() };
-            let root = source("lib.rs", "#[cfg(test)]\nmod fake;\nmod one;\nmod two;\nuse self::two::Two;\n");
+            let source = |path: &str, text: &str| Source {
+                path: format!("a/src/{path}"),
+                text: text.to_owned(),
+            };
+            let root = source(
+                "lib.rs",
+                "#[cfg(test)]\nmod fake;\nmod one;\nmod two;\nuse self::two::Two;\n",
+            );
             assert_eq!(
                 imports("a", &root, &[&source(path, text)]).contains_key("one"),
                 expected,
@@ -168,17 +205,35 @@ mod tests {
 
     #[test]
     fn cycle_is_described_with_its_files() {
-        let source = |path: &str, text: &str| Source { path: format!("a/src/{path}"), text: text.to_owned() };
+        let source = |path: &str, text: &str| Source {
+            path: format!("a/src/{path}"),
+            text: text.to_owned(),
+        };
         let sources = [
-            source("lib.rs", "//! A.\nmod one;\npub mod two;\nmod three;\npub use two::{Two, Other};\n"),
+            source(
+                "lib.rs",
+                "//! A.\nmod one;\npub mod two;\nmod three;\npub use two::{Two, Other};\n",
+            ),
             source("one.rs", "use crate::{three::{x, y}, Two};\n"),
-            source("two/part.rs", "use crate::one::One;\n// use crate::three;\n"),
-            source("three.rs", "fn f() {}\n#[cfg(test)]\nmod tests { use crate::one; }\n"),
+            source(
+                "two/part.rs",
+                "use crate::one::One;\n// use crate::three;\n",
+            ),
+            source(
+                "three.rs",
+                "fn f() {}\n#[cfg(test)]\nmod tests { use crate::one; }\n",
+            ),
         ];
         let imports = imports("a", &sources[0], &sources::without_tests(&sources));
         let found = cycles(&imports);
-        assert_eq!(found, [BTreeSet::from(["one".to_owned(), "two".to_owned()])]);
+        assert_eq!(
+            found,
+            [BTreeSet::from(["one".to_owned(), "two".to_owned()])]
+        );
         let text = describe("a", &found[0], &imports);
-        assert!(text.contains("one uses two (a/src/one.rs), two uses one (a/src/two/part.rs)"), "{text}");
+        assert!(
+            text.contains("one uses two (a/src/one.rs), two uses one (a/src/two/part.rs)"),
+            "{text}"
+        );
     }
 }

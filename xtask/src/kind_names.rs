@@ -13,35 +13,85 @@ const TOOLS: &[&str] = &["e2e/", "xtask/"];
 
 /// Files and folders that may compare names, with the reason.
 const EXCEPTIONS: &[(&str, &str)] = &[
-    ("api/src/quota_usage/scope.rs", "the names of scopes look like kinds"),
-    ("apiserver/core/src/admission/limit_ranger.rs", "the types of limits look like kinds"),
-    ("apiserver/core/src/admission/node_restriction.rs", "pods refer to objects by plural names"),
-    ("apiserver/core/src/authz/node.rs", "rules for nodes name resources, as RBAC roles do"),
-    ("apiserver/core/src/bootstrap/api_services.rs", "APIServices order the API groups"),
-    ("apiserver/core/src/cluster_state/admission_policies.rs", "the index reads storage keys"),
-    ("apiserver/core/src/cluster_state/rbac.rs", "the index reads storage keys, and rules name resources"),
-    ("apiserver/core/src/request/path.rs", "the paths of namespaced objects contain `namespaces`"),
-    ("controller/core/src/network/gateway/gateway_api/address.rs", "a type of addresses looks like a kind"),
+    (
+        "api/src/quota_usage/scope.rs",
+        "the names of scopes look like kinds",
+    ),
+    (
+        "apiserver/core/src/admission/limit_ranger.rs",
+        "the types of limits look like kinds",
+    ),
+    (
+        "apiserver/core/src/admission/node_restriction.rs",
+        "pods refer to objects by plural names",
+    ),
+    (
+        "apiserver/core/src/authz/node.rs",
+        "rules for nodes name resources, as RBAC roles do",
+    ),
+    (
+        "apiserver/core/src/bootstrap/api_services.rs",
+        "APIServices order the API groups",
+    ),
+    (
+        "apiserver/core/src/cluster_state/admission_policies.rs",
+        "the index reads storage keys",
+    ),
+    (
+        "apiserver/core/src/cluster_state/rbac.rs",
+        "the index reads storage keys, and rules name resources",
+    ),
+    (
+        "apiserver/core/src/request/path.rs",
+        "the paths of namespaced objects contain `namespaces`",
+    ),
+    (
+        "controller/core/src/network/gateway/gateway_api/address.rs",
+        "a type of addresses looks like a kind",
+    ),
     (
         "cli/kubectl/src/",
         "like kubectl, commands know kinds from discovery, and name those that they support",
     ),
-    ("cli/web/src/streams.rs", "the names of streams look like resources"),
-    ("explain/core/src/", "explanations follow references between kinds, and name permissions as roles do"),
-    ("api/explain/src/", "the status of an App names the kinds of workloads, and risks depend on kinds"),
-    ("nodeagent/src/server/listener.rs", "the kubelet API has the path `/pods`"),
-    ("scheduler/core/src/resources.rs", "nodes have the resource `pods`"),
+    (
+        "cli/web/src/streams.rs",
+        "the names of streams look like resources",
+    ),
+    (
+        "explain/core/src/",
+        "explanations follow references between kinds, and name permissions as roles do",
+    ),
+    (
+        "api/explain/src/",
+        "the status of an App names the kinds of workloads, and risks depend on kinds",
+    ),
+    (
+        "nodeagent/src/server/listener.rs",
+        "the kubelet API has the path `/pods`",
+    ),
+    (
+        "scheduler/core/src/resources.rs",
+        "nodes have the resource `pods`",
+    ),
 ];
 
 /// Returns all violations, one line each.
 pub fn check(sources: &[Source]) -> Vec<String> {
     let names = names(sources);
     let is_checked = |path: &str| {
-        let is_exception = EXCEPTIONS.iter().any(|(exception, _)| path.starts_with(exception));
-        !(path.starts_with(KINDS) || TOOLS.iter().any(|folder| path.starts_with(folder)) || is_exception)
+        let is_exception = EXCEPTIONS
+            .iter()
+            .any(|(exception, _)| path.starts_with(exception));
+        !(path.starts_with(KINDS)
+            || TOOLS.iter().any(|folder| path.starts_with(folder))
+            || is_exception)
     };
-    let checked = sources::without_tests(sources).into_iter().filter(|source| is_checked(&source.path));
-    checked.flat_map(|source| violations(source, &names)).collect()
+    let checked = sources::without_tests(sources)
+        .into_iter()
+        .filter(|source| is_checked(&source.path));
+    checked
+        .flat_map(|source| violations(source, &names))
+        .collect()
 }
 
 /// Returns the groups, kinds and plural names in the definitions of kinds.
@@ -79,8 +129,11 @@ fn compared_literals(line: &str) -> Vec<&str> {
                 || left.ends_with("!=")
                 || after.trim_start().starts_with("==")
                 || after.trim_start().starts_with("!=");
-            let continues_pattern = ["| \"", "| (\""].iter().any(|start| line.trim().starts_with(start));
-            let is_pattern = after.contains("=>") || left.contains("matches!(") || continues_pattern;
+            let continues_pattern = ["| \"", "| (\""]
+                .iter()
+                .any(|start| line.trim().starts_with(start));
+            let is_pattern =
+                after.contains("=>") || left.contains("matches!(") || continues_pattern;
             if is_operand || is_pattern {
                 found.push(*part);
             }
@@ -95,12 +148,16 @@ mod tests {
     use super::*;
 
     fn source(path: &str, text: &str) -> Source {
-        Source { path: path.to_owned(), text: text.to_owned() }
+        Source {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        }
     }
 
     #[test]
     fn each_form_of_comparison_is_found() {
-        let kind = r#"pub const KIND: Kind = Kind { names: Names::new("apps", "Scale", "scales") };"#;
+        let kind =
+            r#"pub const KIND: Kind = Kind { names: Names::new("apps", "Scale", "scales") };"#;
         let code = r#"//! Code.
 if group == "apps" {}
 if "scales" != &*plural {}
@@ -109,9 +166,15 @@ if matches!(kind, "Scale") {}
 let path = object("apps", "scales");
 if version == "v1" {}
 "#;
-        let sources = [source("api/src/kinds/apps/scale.rs", kind), source("api/src/code.rs", code)];
+        let sources = [
+            source("api/src/kinds/apps/scale.rs", kind),
+            source("api/src/code.rs", code),
+        ];
         let found = check(&sources);
-        let lines: Vec<&str> = found.iter().filter_map(|line| line.split(':').nth(1)).collect();
+        let lines: Vec<&str> = found
+            .iter()
+            .filter_map(|line| line.split(':').nth(1))
+            .collect();
         assert_eq!(lines, ["2", "3", "4", "5"]);
     }
 
@@ -122,7 +185,9 @@ if version == "v1" {}
         assert!(names.len() > 100, "{names:?}");
         let sources = sources::without_tests(&sources);
         for (path, _) in EXCEPTIONS {
-            let mut excepted = sources.iter().filter(|source| source.path.starts_with(path));
+            let mut excepted = sources
+                .iter()
+                .filter(|source| source.path.starts_with(path));
             assert!(
                 excepted.any(|source| !violations(source, &names).is_empty()),
                 "{path} needs no exception"

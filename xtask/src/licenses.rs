@@ -9,7 +9,8 @@ use crate::{dependency_rules, sources};
 
 /// Returns all violations, one line each.
 pub fn check() -> Result<Vec<String>> {
-    let rules = std::fs::read_to_string(sources::root().join("deny.toml")).context("reading deny.toml")?;
+    let rules =
+        std::fs::read_to_string(sources::root().join("deny.toml")).context("reading deny.toml")?;
     let allowed = allowed(&rules).context("deny.toml has no list `allow`")?;
     Ok(violations(&dependency_rules::metadata()?, &allowed))
 }
@@ -17,8 +18,15 @@ pub fn check() -> Result<Vec<String>> {
 /// Runs all checks of cargo-deny, which downloads the advisories of RustSec.
 pub fn run_cargo_deny() -> Result<()> {
     let mut command = Command::new("cargo-deny");
-    command.current_dir(sources::root()).args(["--workspace", "--all-features", "--locked", "check"]);
-    let status = command.status().context("running cargo-deny (install it with `.ci/install cargo-deny`)")?;
+    command.current_dir(sources::root()).args([
+        "--workspace",
+        "--all-features",
+        "--locked",
+        "check",
+    ]);
+    let status = command
+        .status()
+        .context("running cargo-deny (install it with `.ci/install cargo-deny`)")?;
     ensure!(status.success(), "cargo-deny failed");
     Ok(())
 }
@@ -32,13 +40,24 @@ fn allowed(rules: &str) -> Option<Vec<&str>> {
 
 fn violations(metadata: &Metadata, allowed: &[&str]) -> Vec<String> {
     let mut found = Vec::new();
-    for Package { name, version, license, source, .. } in &metadata.packages {
+    for Package {
+        name,
+        version,
+        license,
+        source,
+        ..
+    } in &metadata.packages
+    {
         let license = license.as_deref().unwrap_or("none");
         if !is_allowed(license, allowed) {
-            found.push(format!("{name} {version}: license {license} is not allowed in deny.toml"));
+            found.push(format!(
+                "{name} {version}: license {license} is not allowed in deny.toml"
+            ));
         }
         if source.as_ref().is_some_and(|source| !source.is_crates_io()) {
-            found.push(format!("{name} {version}: dependencies must come from crates.io"));
+            found.push(format!(
+                "{name} {version}: dependencies must come from crates.io"
+            ));
         }
     }
     found
@@ -47,7 +66,10 @@ fn violations(metadata: &Metadata, allowed: &[&str]) -> Vec<String> {
 /// Whether an SPDX expression can be satisfied with the allowed licenses. Some packages write `/` for `OR`, and `+` for
 /// later versions.
 fn is_allowed(expression: &str, allowed: &[&str]) -> bool {
-    let expression = expression.replace('/', " OR ").replace('(', " ( ").replace(')', " ) ");
+    let expression = expression
+        .replace('/', " OR ")
+        .replace('(', " ( ")
+        .replace(')', " ) ");
     let words: Vec<&str> = expression.split_whitespace().collect();
     let mut rest = words.as_slice();
     alternatives(&mut rest, allowed) && rest.is_empty()
@@ -112,9 +134,14 @@ mod tests {
         ] {
             assert!(is_allowed(expression, &allowed), "{expression}");
         }
-        for expression in
-            ["none", "", "GPL-3.0", "MIT AND GPL-3.0", "(MIT OR Apache-2.0) AND GPL-3.0", "MIT )"]
-        {
+        for expression in [
+            "none",
+            "",
+            "GPL-3.0",
+            "MIT AND GPL-3.0",
+            "(MIT OR Apache-2.0) AND GPL-3.0",
+            "MIT )",
+        ] {
             assert!(!is_allowed(expression, &allowed), "{expression}");
         }
     }

@@ -67,18 +67,28 @@ fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
     if let Some(log) = std::env::var_os(build_stats::LOG_VARIABLE) {
         let command: Vec<_> = std::env::args_os().skip(1).collect();
-        return exit_code("build-stats", build_stats::run_compiler(log.as_ref(), &command));
+        return exit_code(
+            "build-stats",
+            build_stats::run_compiler(log.as_ref(), &command),
+        );
     }
 
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let task = arguments.first().map(String::as_str).unwrap_or_default();
     let result = match task {
         #[cfg(target_os = "linux")]
-        "test" => return exit_code(task, test_runner::run(arguments.get(1..).unwrap_or_default())),
+        "test" => {
+            return exit_code(
+                task,
+                test_runner::run(arguments.get(1..).unwrap_or_default()),
+            );
+        }
         #[cfg(target_os = "linux")]
         "nightly" => return exit_code(task, nightly::run(arguments.get(1..).unwrap_or_default())),
         #[cfg(target_os = "linux")]
-        "endurance" => return exit_code(task, endurance::run(arguments.get(1..).unwrap_or_default())),
+        "endurance" => {
+            return exit_code(task, endurance::run(arguments.get(1..).unwrap_or_default()));
+        }
         #[cfg(target_os = "linux")]
         "build-stats" => build_stats::run(arguments.get(1..).unwrap_or_default()),
         "test-targets" => test_targets::check(),
@@ -103,7 +113,9 @@ fn main() -> ExitCode {
         }
     };
     let report = |violations: Vec<String>| {
-        violations.iter().for_each(|violation| eprintln!("{violation}"));
+        violations
+            .iter()
+            .for_each(|violation| eprintln!("{violation}"));
         violations.is_empty()
     };
     exit_code(task, result.map(report))

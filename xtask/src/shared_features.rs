@@ -9,7 +9,8 @@ use crate::{cargo, dependency_rules};
 
 const BINARY_REMEDY: &str = "remove what enables them (`cargo tree --workspace --edges features --invert NAME`), or \
                              enable them in orlop/Cargo.toml";
-const TESTS_REMEDY: &str = "run `cargo hakari generate` (to install it: `.ci/install cargo-hakari`)";
+const TESTS_REMEDY: &str =
+    "run `cargo hakari generate` (to install it: `.ci/install cargo-hakari`)";
 
 /// Returns all violations, one line each.
 pub fn check() -> Result<Vec<String>> {
@@ -20,7 +21,9 @@ pub fn check() -> Result<Vec<String>> {
     // All packages would take half a minute. The cores have the fewest dependencies, so they lack a feature first.
     let metadata = dependency_rules::metadata()?;
     let packages = metadata.workspace_packages().into_iter();
-    for package in packages.filter(|it| dependency_rules::is_core(dependency_rules::short_name(&it.name))) {
+    for package in
+        packages.filter(|it| dependency_rules::is_core(dependency_rules::short_name(&it.name)))
+    {
         let tests = tree(&["--package", &package.name, "--edges=normal,build,dev"])?;
         found.extend(violations(
             &tests,
@@ -35,11 +38,26 @@ pub fn check() -> Result<Vec<String>> {
 /// Returns a line `PACKAGE|FEATURE,FEATURE` for each compiled package.
 fn tree(flags: &[&str]) -> Result<String> {
     // Without a target, cargo shows the copy of a package for build scripts only if its own features differ.
-    let format = ["--color=never", "--charset=ascii", "--format={p}|{f}", "--target=host-tuple"];
+    let format = [
+        "--color=never",
+        "--charset=ascii",
+        "--format={p}|{f}",
+        "--target=host-tuple",
+    ];
     let mut command = cargo::command(&["tree", "--locked"]);
-    let output = command.args(format).args(flags).output().context("cannot start cargo")?;
-    ensure!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(flatten(&String::from_utf8_lossy(&output.stdout).replace(" (*)", "")))
+    let output = command
+        .args(format)
+        .args(flags)
+        .output()
+        .context("cannot start cargo")?;
+    ensure!(
+        output.status.success(),
+        "cargo tree: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(flatten(
+        &String::from_utf8_lossy(&output.stdout).replace(" (*)", ""),
+    ))
 }
 
 /// Removes the indentation of `cargo tree`. Build scripts and procedural macros have their own copies of dependencies,
@@ -72,9 +90,12 @@ fn violations(part: &str, workspace: &str, command: &str, remedy: &str) -> Vec<S
     let workspace = packages(workspace);
 
     let violation = |(package, features): &(&str, BTreeSet<&str>)| {
-        let variants = workspace.iter().filter(|(name, more)| name == package && more.is_superset(features));
-        let added: BTreeSet<&str> =
-            variants.flat_map(|(_, more)| more.difference(features).copied()).collect();
+        let variants = workspace
+            .iter()
+            .filter(|(name, more)| name == package && more.is_superset(features));
+        let added: BTreeSet<&str> = variants
+            .flat_map(|(_, more)| more.difference(features).copied())
+            .collect();
         format!("{package}: `{command}` lacks the features {added:?} of the workspace; {remedy}")
     };
     part.difference(&workspace).map(violation).collect()
@@ -82,7 +103,9 @@ fn violations(part: &str, workspace: &str, command: &str, remedy: &str) -> Vec<S
 
 fn packages(tree: &str) -> BTreeSet<(&str, BTreeSet<&str>)> {
     let lines = tree.lines().filter_map(|line| line.split_once('|'));
-    lines.map(|(name, features)| (name, features.split_terminator(',').collect())).collect()
+    lines
+        .map(|(name, features)| (name, features.split_terminator(',').collect()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -98,12 +121,23 @@ mod tests {
     #[test]
     fn copies_for_build_scripts_and_macros_are_packages_of_their_own() {
         let tree = "a|\n|-- m (proc-macro)|\n|   `-- b|x\n`-- b|\n[build-dependencies]\n`-- c|\n[dev-dependencies]\n`-- c|\n";
-        assert_eq!(flatten(tree), "a|\nbuild-time m (proc-macro)|\nbuild-time b|x\nb|\nbuild-time c|\nc|\n");
+        assert_eq!(
+            flatten(tree),
+            "a|\nbuild-time m (proc-macro)|\nbuild-time b|x\nb|\nbuild-time c|\nc|\n"
+        );
     }
 
     #[test]
     fn additional_feature_is_a_violation() {
-        let found = violations("a v1|std\nb v1|\n", "a v1|std\nb v1|alloc\nc v1|std\n", "build", "add it");
-        assert_eq!(found, [r#"b v1: `build` lacks the features {"alloc"} of the workspace; add it"#]);
+        let found = violations(
+            "a v1|std\nb v1|\n",
+            "a v1|std\nb v1|alloc\nc v1|std\n",
+            "build",
+            "add it",
+        );
+        assert_eq!(
+            found,
+            [r#"b v1: `build` lacks the features {"alloc"} of the workspace; add it"#]
+        );
     }
 }

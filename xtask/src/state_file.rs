@@ -17,7 +17,8 @@ pub fn load<T: DeserializeOwned + Default>(name: &str) -> Result<T> {
     }
 
     let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-    serde_json::from_slice(&bytes).with_context(|| format!("cannot parse {}; delete it", path.display()))
+    serde_json::from_slice(&bytes)
+        .with_context(|| format!("cannot parse {}; delete it", path.display()))
 }
 
 /// Replaces a file atomically, so that an interrupted task leaves the previous content.

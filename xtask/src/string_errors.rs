@@ -11,19 +11,30 @@ pub fn check(sources: &[Source]) -> Vec<String> {
         .filter_map(|source| source.path.strip_suffix("lib.rs"))
         .filter(|folder| folder.ends_with("/src/"))
         .collect();
-    let is_in_library = |source: &&Source| libraries.iter().any(|folder| source.path.starts_with(folder));
-    sources::without_tests(sources).into_iter().filter(is_in_library).flat_map(violations).collect()
+    let is_in_library = |source: &&Source| {
+        libraries
+            .iter()
+            .any(|folder| source.path.starts_with(folder))
+    };
+    sources::without_tests(sources)
+        .into_iter()
+        .filter(is_in_library)
+        .flat_map(violations)
+        .collect()
 }
 
 fn violations(source: &Source) -> Vec<String> {
     let code = syntax::code(&source.text);
     let traits = syntax::blocks(&code, "trait");
-    let is_visible = |at: &usize| is_public(&code[..*at]) || traits.iter().any(|body| body.contains(at));
-    let results = syntax::occurrences(&code, "fn").filter(is_visible).filter(|&at| {
-        let signature = &code[at..syntax::find_outside_brackets(&code, at, b";{")];
-        let arrow = syntax::find_outside_brackets(signature, 0, b"-");
-        has_string_error(&signature[arrow..])
-    });
+    let is_visible =
+        |at: &usize| is_public(&code[..*at]) || traits.iter().any(|body| body.contains(at));
+    let results = syntax::occurrences(&code, "fn")
+        .filter(is_visible)
+        .filter(|&at| {
+            let signature = &code[at..syntax::find_outside_brackets(&code, at, b";{")];
+            let arrow = syntax::find_outside_brackets(signature, 0, b"-");
+            has_string_error(&signature[arrow..])
+        });
     // An alias would hide the type from this check.
     let aliases = syntax::occurrences(&code, "type")
         .filter(|at| has_string_error(&code[*at..syntax::find_outside_brackets(&code, *at, b";")]));
@@ -47,7 +58,11 @@ fn is_public(before: &str) -> bool {
 
 /// Whether a type contains a `Result` whose error is `String` or `&str`.
 fn has_string_error(text: &str) -> bool {
-    let text = text.replace("->", "").replace("'static", "").split_whitespace().collect::<String>();
+    let text = text
+        .replace("->", "")
+        .replace("'static", "")
+        .split_whitespace()
+        .collect::<String>();
     text.match_indices("Result<").any(|(at, start)| {
         let mut depth = 1;
         let rest = &text[at + start.len()..];
@@ -66,7 +81,10 @@ mod tests {
 
     #[track_caller]
     fn check_count(path: &str, text: &str, expected: usize) {
-        let found = check(&[Source { path: path.to_owned(), text: text.to_owned() }]);
+        let found = check(&[Source {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        }]);
         assert_eq!(found.len(), expected, "{text}: {found:?}");
     }
 

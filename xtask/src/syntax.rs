@@ -33,13 +33,18 @@ pub fn code(text: &str) -> String {
 }
 
 fn blank(text: &str) -> String {
-    text.bytes().map(|byte| if byte == b'\n' { '\n' } else { ' ' }).collect()
+    text.bytes()
+        .map(|byte| if byte == b'\n' { '\n' } else { ' ' })
+        .collect()
 }
 
 /// Returns the length of the comment, string or character at the start of a text, if there is one.
 fn literal_length(text: &str) -> Option<usize> {
-    let until =
-        |from: usize, end: &str| text[from..].find(end).map_or(text.len(), |at| from + at + end.len());
+    let until = |from: usize, end: &str| {
+        text[from..]
+            .find(end)
+            .map_or(text.len(), |at| from + at + end.len())
+    };
     match text.as_bytes() {
         [b'/', b'/', ..] => Some(until(2, "\n")),
         [b'/', b'*', ..] => Some(until(2, "*/")),
@@ -57,7 +62,11 @@ fn literal_length(text: &str) -> Option<usize> {
         }
         [b'\'', b'\\', escaped, ..] if escaped.is_ascii() => Some(until(3, "'")),
         // Without a closing quote, this is a lifetime.
-        [b'\'', ..] => text.char_indices().nth(2).filter(|(_, letter)| *letter == '\'').map(|(at, _)| at + 1),
+        [b'\'', ..] => text
+            .char_indices()
+            .nth(2)
+            .filter(|(_, letter)| *letter == '\'')
+            .map(|(at, _)| at + 1),
         _ => None,
     }
 }
@@ -68,10 +77,14 @@ pub fn test_items(code: &str) -> Vec<Range<usize>> {
         let from = start + CFG_TEST.len();
         // A comma ends a field or variant, but not the generics or bounds of an item.
         let head = &code[from..find_outside_brackets(code, from, b",;{")];
-        let is_item =
-            words(head).any(|word| matches!(word, "fn" | "impl" | "struct" | "enum" | "const" | "type"));
+        let is_item = words(head)
+            .any(|word| matches!(word, "fn" | "impl" | "struct" | "enum" | "const" | "type"));
         let end = find_outside_brackets(code, from, if is_item { b";{" } else { b",;{" });
-        let end = if code[end..].starts_with('{') { block_end(code, end) } else { end };
+        let end = if code[end..].starts_with('{') {
+            block_end(code, end)
+        } else {
+            end
+        };
         start..code.len().min(end + 1)
     };
     code.match_indices(CFG_TEST).map(item).collect()
@@ -101,7 +114,9 @@ pub fn block_end(code: &str, open: usize) -> usize {
 /// Returns the bodies of the items with a keyword, such as `mod` or `trait`.
 pub fn blocks(code: &str, keyword: &str) -> Vec<Range<usize>> {
     let ends = occurrences(code, keyword).map(|at| find_outside_brackets(code, at, b";{"));
-    ends.filter(|at| code[*at..].starts_with('{')).map(|open| open..block_end(code, open)).collect()
+    ends.filter(|at| code[*at..].starts_with('{'))
+        .map(|open| open..block_end(code, open))
+        .collect()
 }
 
 /// Returns the offsets at which a word occurs, not as part of a longer one.
@@ -114,12 +129,14 @@ pub fn occurrences<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usi
 
 /// Returns the identifiers, keywords and numbers of a text.
 pub fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|letter| !is_in_word(letter)).filter(|word| !word.is_empty())
+    text.split(|letter| !is_in_word(letter))
+        .filter(|word| !word.is_empty())
 }
 
 /// Returns the names of the modules that a text declares and that have a file of their own.
 pub fn file_modules(code: &str) -> impl Iterator<Item = &str> {
-    let declarations = occurrences(code, "mod").map(|at| (at, find_outside_brackets(code, at, b";{")));
+    let declarations =
+        occurrences(code, "mod").map(|at| (at, find_outside_brackets(code, at, b";{")));
     declarations
         .filter(|(_, end)| code[*end..].starts_with(';'))
         .filter_map(|(at, end)| words(&code[at..end]).nth(1))
@@ -136,7 +153,10 @@ mod tests {
     #[track_caller]
     fn check(text: &str, expected: &str) {
         let code = code(text);
-        assert_eq!((code.len(), code.lines().count()), (text.len(), text.lines().count()));
+        assert_eq!(
+            (code.len(), code.lines().count()),
+            (text.len(), text.lines().count())
+        );
         assert_eq!(words(&code).collect::<Vec<_>>().join(" "), expected);
     }
 
@@ -150,8 +170,14 @@ mod tests {
     #[test]
     fn code_continues_after_an_item_for_tests() {
         check("#[cfg(test)]\nmod tests;\nuse a;", "use a");
-        check("#[cfg(test)]\nmod tests { const A: char = '}'; fn b() {} }\nuse c;", "use c");
-        check("#[cfg(test)]\n#[inline]\nfn a<B, C>(d: [u8; 1]) -> E<B, C> { f }\nuse g;", "use g");
+        check(
+            "#[cfg(test)]\nmod tests { const A: char = '}'; fn b() {} }\nuse c;",
+            "use c",
+        );
+        check(
+            "#[cfg(test)]\n#[inline]\nfn a<B, C>(d: [u8; 1]) -> E<B, C> { f }\nuse g;",
+            "use g",
+        );
         check("struct A { #[cfg(test)] b: u8, c: u8 }", "struct A c u8");
     }
 }

@@ -55,7 +55,8 @@ pub fn run(arguments: &[String]) -> Result<bool> {
     let mut options = Options::parse(arguments)?;
     preconditions::timeouts::factor()?;
     let list = fs::read_to_string(sources::root().join(ignored_list::PATH));
-    let list = IgnoredList::parse(&list.with_context(|| format!("cannot read {}", ignored_list::PATH))?)?;
+    let list =
+        IgnoredList::parse(&list.with_context(|| format!("cannot read {}", ignored_list::PATH))?)?;
 
     if let Some(revision) = &options.changed_since {
         let packages = changes::affected_packages(revision)?;
@@ -63,8 +64,15 @@ pub fn run(arguments: &[String]) -> Result<bool> {
             println!("No file has changed since {revision}, so no test was run.");
             return Ok(true);
         }
-        println!("Changes since {revision} affect: {}", Vec::from_iter(packages.clone()).join(" "));
-        options.selection.extend(packages.into_iter().flat_map(|package| ["-p".to_owned(), package]));
+        println!(
+            "Changes since {revision} affect: {}",
+            Vec::from_iter(packages.clone()).join(" ")
+        );
+        options.selection.extend(
+            packages
+                .into_iter()
+                .flat_map(|package| ["-p".to_owned(), package]),
+        );
     }
     let is_complete = options.all && options.filter.is_none();
     let is_quick = options.is_quick();
@@ -94,7 +102,12 @@ pub fn run(arguments: &[String]) -> Result<bool> {
     let started = Instant::now();
     let mut results = run_programs(&programs, &options)?;
     repeat_failed(&programs, &mut results);
-    ensure!(results.iter().any(|it| !it.tests.is_empty() || it.error.is_some()), "no test was selected");
+    ensure!(
+        results
+            .iter()
+            .any(|it| !it.tests.is_empty() || it.error.is_some()),
+        "no test was selected"
+    );
     if std::env::var("CI").is_ok_and(|value| value == "true") {
         list.fail_unlisted(&mut results);
     }
@@ -105,7 +118,10 @@ pub fn run(arguments: &[String]) -> Result<bool> {
     let overview = if is_quick {
         quick::left_out(&results)
     } else {
-        summary::overview(&results, &[("build", build_time), ("tests", started.elapsed())])
+        summary::overview(
+            &results,
+            &[("build", build_time), ("tests", started.elapsed())],
+        )
     };
     print!("{overview}{}", summary::verdict(&results));
     Ok(summary::count(&results).failed == 0)
@@ -113,8 +129,12 @@ pub fn run(arguments: &[String]) -> Result<bool> {
 
 fn select_suites(programs: &[Program], suites: &[String]) -> Result<Vec<Program>> {
     let find = |suite: &String| {
-        let program = programs.iter().find(|program| program.name.strip_prefix("e2e/") == Some(suite));
-        program.cloned().with_context(|| format!("there is no suite {suite}; e2e/tests/main.rs lists them"))
+        let program = programs
+            .iter()
+            .find(|program| program.name.strip_prefix("e2e/") == Some(suite));
+        program
+            .cloned()
+            .with_context(|| format!("there is no suite {suite}; e2e/tests/main.rs lists them"))
     };
     suites.iter().map(find).collect()
 }
@@ -122,10 +142,15 @@ fn select_suites(programs: &[Program], suites: &[String]) -> Result<Vec<Program>
 /// Runs the programs side by side, and records their times. Returns the results, sorted by name.
 fn run_programs(programs: &[Program], options: &Options) -> Result<Vec<ProgramResult>> {
     let filter = options.filter.as_deref();
-    let slots = options.jobs.map_or_else(schedule::default_slots, NonZero::get);
+    let slots = options
+        .jobs
+        .map_or_else(schedule::default_slots, NonZero::get);
     let mut times = RecordedTimes::load()?;
-    let mut parts =
-        programs.iter().map(|program| program.split(filter)).collect::<Result<Vec<_>>>()?.concat();
+    let mut parts = programs
+        .iter()
+        .map(|program| program.split(filter))
+        .collect::<Result<Vec<_>>>()?
+        .concat();
     schedule::sort(&mut parts, &times);
 
     let ended = Mutex::new(Vec::new());
@@ -140,7 +165,12 @@ fn run_programs(programs: &[Program], options: &Options) -> Result<Vec<ProgramRe
 
         let mut ended = ended.lock();
         if result.has_run() {
-            println!("[{:3}/{}] {}", ended.len() + 1, parts.len(), summary::progress(&part.label(), &result));
+            println!(
+                "[{:3}/{}] {}",
+                ended.len() + 1,
+                parts.len(),
+                summary::progress(&part.label(), &result)
+            );
         }
         ended.push((part.label(), result));
     });
@@ -150,8 +180,14 @@ fn run_programs(programs: &[Program], options: &Options) -> Result<Vec<ProgramRe
         if filter.is_none() && result.has_run() && !result.has_failed() {
             times.set(label, result.time);
         }
-        let empty = ProgramResult { name: result.name.clone(), ..ProgramResult::default() };
-        by_name.entry(result.name.clone()).or_insert(empty).merge(result);
+        let empty = ProgramResult {
+            name: result.name.clone(),
+            ..ProgramResult::default()
+        };
+        by_name
+            .entry(result.name.clone())
+            .or_insert(empty)
+            .merge(result);
     }
     times.save()?;
     Ok(by_name.into_values().collect())
@@ -174,7 +210,8 @@ fn repeat_failed(programs: &[Program], results: &mut [ProgramResult]) {
 
 /// Runs the Python tests that have the marker `gate`, if this host can start the lab.
 fn run_python_tests(program: &Program, filter: Option<&str>, slots: usize) -> ProgramResult {
-    let missing = preconditions::missing(&[preconditions::CONTAINERS, preconditions::PYTEST].concat());
+    let missing =
+        preconditions::missing(&[preconditions::CONTAINERS, preconditions::PYTEST].concat());
     if !missing.is_empty() {
         return ProgramResult::skipped(&program.name, preconditions::declaration(&missing));
     }
@@ -186,7 +223,9 @@ fn run_python_tests(program: &Program, filter: Option<&str>, slots: usize) -> Pr
 
     let mut result = process::run(program, "all", &arguments);
     if filter.is_none() && result.tests.is_empty() {
-        result.error.get_or_insert_with(|| "no test has the marker `gate`".to_owned());
+        result
+            .error
+            .get_or_insert_with(|| "no test has the marker `gate`".to_owned());
     }
     result
 }
@@ -201,17 +240,29 @@ fn run_rust_tests(program: &Program, filter: Option<&str>) -> ProgramResult {
 
     let mut runnable = Vec::new();
     for (name, test) in &mut result.tests {
-        let Outcome::Ignored(reason) = &test.outcome else { continue };
-        match preconditions::parse(reason).map(|needs| needs.map(|needs| preconditions::missing(&needs))) {
+        let Outcome::Ignored(reason) = &test.outcome else {
+            continue;
+        };
+        match preconditions::parse(reason)
+            .map(|needs| needs.map(|needs| preconditions::missing(&needs)))
+        {
             Ok(None) => {}
             Ok(Some(missing)) if missing.is_empty() => runnable.push(name.clone()),
-            Ok(Some(missing)) => test.outcome = Outcome::Ignored(preconditions::declaration(&missing)),
+            Ok(Some(missing)) => {
+                test.outcome = Outcome::Ignored(preconditions::declaration(&missing))
+            }
             Err(error) => result.error = Some(format!("{name}: {error}")),
         }
     }
     if !runnable.is_empty() {
-        let flags = ["--ignored", "--exact"].into_iter().chain(runnable.iter().map(String::as_str));
-        result.merge(process::run(program, "with-needs", &flags.collect::<Vec<_>>()));
+        let flags = ["--ignored", "--exact"]
+            .into_iter()
+            .chain(runnable.iter().map(String::as_str));
+        result.merge(process::run(
+            program,
+            "with-needs",
+            &flags.collect::<Vec<_>>(),
+        ));
     }
     result
 }
@@ -225,14 +276,21 @@ pub fn minutes(time: Duration) -> String {
 
 impl Options {
     fn is_quick(&self) -> bool {
-        !self.all && self.selection.is_empty() && self.changed_since.is_none() && self.filter.is_none()
+        !self.all
+            && self.selection.is_empty()
+            && self.changed_since.is_none()
+            && self.filter.is_none()
     }
 
     fn parse(arguments: &[String]) -> Result<Options> {
         let mut options = Options::default();
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
-            let mut value = || arguments.next().with_context(|| format!("{argument} needs a value"));
+            let mut value = || {
+                arguments
+                    .next()
+                    .with_context(|| format!("{argument} needs a value"))
+            };
             match argument.as_str() {
                 "--all" => options.all = true,
                 "--no-run" => options.no_run = true,
@@ -241,10 +299,12 @@ impl Options {
                     options.changed_since = Some(revision.to_owned());
                 }
                 "--suite" => options.suites.push(value()?.clone()),
-                "--jobs" => options.jobs = Some(value()?.parse().context("--jobs needs a positive number")?),
-                "-p" | "--package" | "--test" => {
-                    options.selection.extend([argument, value()?].map(String::clone))
+                "--jobs" => {
+                    options.jobs = Some(value()?.parse().context("--jobs needs a positive number")?)
                 }
+                "-p" | "--package" | "--test" => options
+                    .selection
+                    .extend([argument, value()?].map(String::clone)),
                 filter if !filter.starts_with('-') && options.filter.is_none() => {
                     options.filter = Some(filter.to_owned());
                 }
@@ -276,7 +336,9 @@ mod tests {
 
     #[test]
     fn arguments_are_parsed() {
-        let parse = |line: &str| Options::parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).ok();
+        let parse = |line: &str| {
+            Options::parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).ok()
+        };
         let selection = ["-p", "e2e"].map(str::to_owned).to_vec();
         let expected = Options {
             selection,
@@ -286,7 +348,10 @@ mod tests {
         };
         assert_eq!(parse("-p e2e dns --jobs 1"), Some(expected));
         assert_eq!(parse("--changed").unwrap().changed_since.unwrap(), "main");
-        assert_eq!(parse("--changed=HEAD~2").unwrap().changed_since.unwrap(), "HEAD~2");
+        assert_eq!(
+            parse("--changed=HEAD~2").unwrap().changed_since.unwrap(),
+            "HEAD~2"
+        );
         assert!(parse("--no-run --jobs 2").unwrap().is_quick());
         for selection in ["--all", "dns", "--changed", "--suite web", "-p xtask"] {
             assert!(!parse(selection).unwrap().is_quick(), "{selection}");

@@ -23,9 +23,13 @@ pub fn check() -> Result<Vec<String>> {
             ));
         }
 
-        let paths =
-            package.targets.iter().map(|target| target.src_path.strip_prefix(&metadata.workspace_root));
-        let roots: Vec<&str> = paths.map(|path| Ok(path?.as_str())).collect::<Result<_>>()?;
+        let paths = package
+            .targets
+            .iter()
+            .map(|target| target.src_path.strip_prefix(&metadata.workspace_root));
+        let roots: Vec<&str> = paths
+            .map(|path| Ok(path?.as_str()))
+            .collect::<Result<_>>()?;
         found.extend(undeclared_tests(&folder, &roots, &sources));
 
         let runs_examples = package.targets.iter().any(|target| target.doctest);
@@ -35,20 +39,33 @@ pub fn check() -> Result<Vec<String>> {
 }
 
 fn uses_workspace_hack(package: &Package) -> bool {
-    package.dependencies.iter().any(|it| it.name == WORKSPACE_HACK && it.kind == DependencyKind::Development)
+    package
+        .dependencies
+        .iter()
+        .any(|it| it.name == WORKSPACE_HACK && it.kind == DependencyKind::Development)
 }
 
 /// Finds files in `tests` that are neither the root of a program nor a module of `tests/main.rs`.
 fn undeclared_tests(folder: &str, roots: &[&str], sources: &[Source]) -> Vec<String> {
     let tests = format!("{folder}tests/");
-    let main = sources.iter().find(|source| source.path == format!("{tests}main.rs"));
-    let code = main.map(|main| syntax::without_literals(&main.text)).unwrap_or_default();
+    let main = sources
+        .iter()
+        .find(|source| source.path == format!("{tests}main.rs"));
+    let code = main
+        .map(|main| syntax::without_literals(&main.text))
+        .unwrap_or_default();
     let modules: Vec<&str> = syntax::file_modules(&code).collect();
 
     let violation = |source: &Source| {
         let name = source.path.strip_prefix(&tests)?.strip_suffix(".rs")?;
-        let is_declared = name.contains('/') || modules.contains(&name) || roots.contains(&&*source.path);
-        (!is_declared).then(|| format!("{}: does not run; add `mod {name};` to {tests}main.rs", source.path))
+        let is_declared =
+            name.contains('/') || modules.contains(&name) || roots.contains(&&*source.path);
+        (!is_declared).then(|| {
+            format!(
+                "{}: does not run; add `mod {name};` to {tests}main.rs",
+                source.path
+            )
+        })
     };
     sources.iter().filter_map(violation).collect()
 }
@@ -56,27 +73,32 @@ fn undeclared_tests(folder: &str, roots: &[&str], sources: &[Source]) -> Vec<Str
 /// Checks that rustdoc runs for a package if, and only if, its documentation has examples in Rust.
 fn check_examples(folder: &str, runs_examples: bool, sources: &[Source]) -> Option<String> {
     let code = format!("{folder}src/");
-    let with_example =
-        sources.iter().find(|source| source.path.starts_with(&code) && has_example(&source.text));
+    let with_example = sources
+        .iter()
+        .find(|source| source.path.starts_with(&code) && has_example(&source.text));
     match (with_example, runs_examples) {
         (Some(source), false) => Some(format!(
             "{}: its example does not run; remove `doctest = false` from the package",
             source.path
         )),
-        (None, true) => {
-            Some(format!("{folder}Cargo.toml: there are no examples; add `doctest = false` to [lib]"))
-        }
+        (None, true) => Some(format!(
+            "{folder}Cargo.toml: there are no examples; add `doctest = false` to [lib]"
+        )),
         _ => None,
     }
 }
 
 fn has_example(text: &str) -> bool {
-    let comments =
-        text.lines().map(str::trim).filter_map(|it| it.strip_prefix("//!").or(it.strip_prefix("///")));
+    let comments = text
+        .lines()
+        .map(str::trim)
+        .filter_map(|it| it.strip_prefix("//!").or(it.strip_prefix("///")));
     let fences = comments.filter_map(|line| line.trim().strip_prefix("```"));
 
     // Every second fence begins a block, and may name its language.
-    fences.step_by(2).any(|language| language.is_empty() || language.starts_with("rust"))
+    fences
+        .step_by(2)
+        .any(|language| language.is_empty() || language.starts_with("rust"))
 }
 
 #[cfg(test)]
@@ -84,7 +106,10 @@ mod tests {
     use super::*;
 
     fn source(path: &str, text: &str) -> Source {
-        Source { path: path.to_owned(), text: text.to_owned() }
+        Source {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        }
     }
 
     #[test]
@@ -101,8 +126,12 @@ mod tests {
             source("a/tests/declared/part.rs", ""),
             source("a/tests/forgotten.rs", ""),
         ];
-        let expected = ["a/tests/forgotten.rs: does not run; add `mod forgotten;` to a/tests/main.rs"];
-        assert_eq!(undeclared_tests("a/", &["a/tests/main.rs"], &sources), expected);
+        let expected =
+            ["a/tests/forgotten.rs: does not run; add `mod forgotten;` to a/tests/main.rs"];
+        assert_eq!(
+            undeclared_tests("a/", &["a/tests/main.rs"], &sources),
+            expected
+        );
     }
 
     #[test]
@@ -110,10 +139,12 @@ mod tests {
         let example = [source("a/src/lib.rs", "//! ```\n//! f();\n//! ```\n")];
         let text = [source("a/src/lib.rs", "//! ```text\n//! a | b\n//! ```\n")];
         assert!(
-            check_examples("a/", true, &example).is_none() && check_examples("a/", false, &text).is_none()
+            check_examples("a/", true, &example).is_none()
+                && check_examples("a/", false, &text).is_none()
         );
         assert!(
-            check_examples("a/", false, &example).is_some() && check_examples("a/", true, &text).is_some()
+            check_examples("a/", false, &example).is_some()
+                && check_examples("a/", true, &text).is_some()
         );
     }
 }

@@ -11,7 +11,14 @@ use crate::sources::{self, Source};
 use crate::{conditions_and_finalizers, kind_names, string_errors};
 
 /// File names that do not say what the file contains.
-const BANNED_FILES: &[&str] = &["mod.rs", "utils.rs", "util.rs", "helpers.rs", "common.rs", "misc.rs"];
+const BANNED_FILES: &[&str] = &[
+    "mod.rs",
+    "utils.rs",
+    "util.rs",
+    "helpers.rs",
+    "common.rs",
+    "misc.rs",
+];
 
 /// Private terms, with the usual terms of Kubernetes, Raft and Linux that replace them. Phrases match whole words in
 /// comments, strings and identifiers: `the lead over` also matches `hand_the_lead_over`.
@@ -59,18 +66,29 @@ fn violations(source: &Source) -> Vec<String> {
     let path = &source.path;
     let name = path.rsplit('/').next().unwrap_or(path);
     if BANNED_FILES.contains(&name) {
-        found.push(format!("{path}: choose a file name that says what the file contains"));
+        found.push(format!(
+            "{path}: choose a file name that says what the file contains"
+        ));
     }
     let test = path.ends_with("/tests.rs") || path.contains("/tests/");
     if !test && !source.text.starts_with("//!") {
-        found.push(format!("{path}:1: the first line must say what the file contains (`//! …`)"));
+        found.push(format!(
+            "{path}:1: the first line must say what the file contains (`//! …`)"
+        ));
     }
     // Each word is split into two parts, so that this file does not contain it.
-    let unfinished =
-        [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("unimpl", "emented!"), concat!("to", "do!(")];
+    let unfinished = [
+        concat!("TO", "DO"),
+        concat!("FIX", "ME"),
+        concat!("unimpl", "emented!"),
+        concat!("to", "do!("),
+    ];
     for (index, line) in source.text.lines().enumerate() {
         if let Some(word) = unfinished.iter().find(|word| line.contains(**word)) {
-            found.push(format!("{path}:{}: {word}: finish the work, or describe it in an issue", index + 1));
+            found.push(format!(
+                "{path}:{}: {word}: finish the work, or describe it in an issue",
+                index + 1
+            ));
         }
     }
     found.extend(private_terms(source));
@@ -87,8 +105,14 @@ fn private_terms(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     for (index, line) in source.text.lines().enumerate() {
         let words = words(line);
-        for (term, usual) in PRIVATE_TERMS.iter().filter(|(term, _)| words.contains(&format!(" {term} "))) {
-            found.push(format!("{path}:{}: write \"{usual}\" instead of \"{term}\"", index + 1));
+        for (term, usual) in PRIVATE_TERMS
+            .iter()
+            .filter(|(term, _)| words.contains(&format!(" {term} ")))
+        {
+            found.push(format!(
+                "{path}:{}: write \"{usual}\" instead of \"{term}\"",
+                index + 1
+            ));
         }
     }
     found
@@ -99,7 +123,9 @@ fn words(line: &str) -> String {
     let mut words = " ".to_owned();
     let mut after_lower = false;
     for letter in line.chars() {
-        if (!letter.is_alphanumeric() || after_lower && letter.is_uppercase()) && !words.ends_with(' ') {
+        if (!letter.is_alphanumeric() || after_lower && letter.is_uppercase())
+            && !words.ends_with(' ')
+        {
             words.push(' ');
         }
         if letter.is_alphanumeric() {
@@ -124,14 +150,23 @@ mod tests {
     #[test]
     fn each_rule_can_fail() {
         let text = format!("fn f() {{ {} }}\n", concat!("to", "do!()"));
-        let source = Source { path: "apiserver/store/src/utils.rs".to_owned(), text };
+        let source = Source {
+            path: "apiserver/store/src/utils.rs".to_owned(),
+            text,
+        };
         assert_eq!(violations(&source).len(), 3);
 
         let text =
-            "//! Elections.\nfn first_heir() {}\nstruct NewHeir;\n// The theirs and heirlooms.\n".to_owned();
-        let source = Source { path: "apiserver/store/src/election.rs".to_owned(), text };
+            "//! Elections.\nfn first_heir() {}\nstruct NewHeir;\n// The theirs and heirlooms.\n"
+                .to_owned();
+        let source = Source {
+            path: "apiserver/store/src/election.rs".to_owned(),
+            text,
+        };
         let expected = [2, 3].map(|line| {
-            format!("apiserver/store/src/election.rs:{line}: write \"transferee\" instead of \"heir\"")
+            format!(
+                "apiserver/store/src/election.rs:{line}: write \"transferee\" instead of \"heir\""
+            )
         });
         assert_eq!(violations(&source), expected);
     }

@@ -12,8 +12,9 @@ pub fn check() -> Result<Vec<String>> {
     let metadata = dependency_rules::metadata()?;
     let sources = sources::all(&["rs"])?;
     let packages = metadata.workspace_packages().into_iter();
-    let folders: Vec<String> =
-        packages.map(|it| sources::package_folder(&metadata, it)).collect::<Result<_>>()?;
+    let folders: Vec<String> = packages
+        .map(|it| sources::package_folder(&metadata, it))
+        .collect::<Result<_>>()?;
     Ok(violations(&metadata, &folders, &sources))
 }
 
@@ -25,17 +26,34 @@ fn violations(metadata: &Metadata, folders: &[String], sources: &[Source]) -> Ve
         }
 
         // The folder of a package can contain other packages.
-        let nested: Vec<_> =
-            folders.iter().filter(|other| *other != folder && other.starts_with(folder.as_str())).collect();
+        let nested: Vec<_> = folders
+            .iter()
+            .filter(|other| *other != folder && other.starts_with(folder.as_str()))
+            .collect();
         let own: Vec<&Source> = sources
             .iter()
             .filter(|source| source.path.starts_with(folder.as_str()))
-            .filter(|source| !nested.iter().any(|other| source.path.starts_with(other.as_str())))
+            .filter(|source| {
+                !nested
+                    .iter()
+                    .any(|other| source.path.starts_with(other.as_str()))
+            })
             .collect();
-        for dependency in package.dependencies.iter().filter(|it| it.name != WORKSPACE_HACK) {
-            let name = dependency.rename.as_ref().unwrap_or(&dependency.name).replace('-', "_");
+        for dependency in package
+            .dependencies
+            .iter()
+            .filter(|it| it.name != WORKSPACE_HACK)
+        {
+            let name = dependency
+                .rename
+                .as_ref()
+                .unwrap_or(&dependency.name)
+                .replace('-', "_");
             if !own.iter().any(|source| contains_word(&source.text, &name)) {
-                found.push(format!("{folder}Cargo.toml: {} is not used", dependency.name));
+                found.push(format!(
+                    "{folder}Cargo.toml: {} is not used",
+                    dependency.name
+                ));
             }
         }
     }
@@ -45,8 +63,9 @@ fn violations(metadata: &Metadata, folders: &[String], sources: &[Source]) -> Ve
 /// Whether a text contains a name that is not part of a longer one.
 fn contains_word(text: &str, word: &str) -> bool {
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_';
-    text.match_indices(word)
-        .any(|(at, _)| !text[..at].ends_with(is_part) && !text[at + word.len()..].starts_with(is_part))
+    text.match_indices(word).any(|(at, _)| {
+        !text[..at].ends_with(is_part) && !text[at + word.len()..].starts_with(is_part)
+    })
 }
 
 #[cfg(test)]
@@ -62,6 +81,9 @@ mod tests {
     #[test]
     fn names_are_whole_words() {
         assert!(contains_word("use rand::Rng;", "rand"));
-        assert!(!contains_word("use rand_chacha::ChaCha8Rng; // brand", "rand"));
+        assert!(!contains_word(
+            "use rand_chacha::ChaCha8Rng; // brand",
+            "rand"
+        ));
     }
 }

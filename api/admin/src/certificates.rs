@@ -22,13 +22,31 @@ pub struct NodeCertificate {
 impl NodeCertificate {
     /// Reads a certificate without verifying it. `None` if it is invalid, or its subject is no node.
     pub fn parse(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return None };
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
+            return None;
+        };
         let subject = parsed.subject();
-        let is_node = subject.iter_organization().any(|group| matches!(group.as_str(), Ok("system:nodes")));
+        let is_node = subject
+            .iter_organization()
+            .any(|group| matches!(group.as_str(), Ok("system:nodes")));
         // Error ignored: a name that is no text is not that of a node.
-        let name = subject.iter_common_name().next()?.as_str().ok()?.strip_prefix("system:node:")?;
-        let not_before = parsed.validity().not_before.timestamp().max(0).unsigned_abs();
-        is_node.then(|| Self { name: name.to_owned(), cluster: cluster_of(certificate), not_before })
+        let name = subject
+            .iter_common_name()
+            .next()?
+            .as_str()
+            .ok()?
+            .strip_prefix("system:node:")?;
+        let not_before = parsed
+            .validity()
+            .not_before
+            .timestamp()
+            .max(0)
+            .unsigned_abs();
+        is_node.then(|| Self {
+            name: name.to_owned(),
+            cluster: cluster_of(certificate),
+            not_before,
+        })
     }
 }
 
@@ -41,7 +59,10 @@ pub fn validity(pem: impl AsRef<[u8]>) -> Option<(Timestamp, Timestamp)> {
 
     // The date of RFC 5280 for certificates that do not expire is later than the latest timestamp.
     let time = |at: ASN1Time| Timestamp::from_second(at.timestamp()).unwrap_or(Timestamp::MAX);
-    Some((time(parsed.validity().not_before), time(parsed.validity().not_after)))
+    Some((
+        time(parsed.validity().not_before),
+        time(parsed.validity().not_after),
+    ))
 }
 
 /// Returns the id of the CA in `bundle` that issued a certificate; `None` if none of them did. Both are PEM.
@@ -52,7 +73,9 @@ pub fn issuer_of(certificate: &str, bundle: &str) -> Option<String> {
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).ok()?;
     let cas = certificates(bundle);
     let signed = |ca: &&CertificateDer<'_>| {
-        let Ok((_, ca)) = x509_parser::parse_x509_certificate(ca) else { return false };
+        let Ok((_, ca)) = x509_parser::parse_x509_certificate(ca) else {
+            return false;
+        };
         authority_key_id(&parsed).is_some_and(|id| subject_key_id(&ca) == Some(id))
     };
     cas.iter().find(signed).map(|ca| id(ca))
@@ -78,24 +101,36 @@ pub fn ids(bundle: &str) -> Vec<String> {
 }
 
 fn certificates(bundle: &str) -> Vec<CertificateDer<'static>> {
-    CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten().collect()
+    CertificateDer::pem_slice_iter(bundle.as_bytes())
+        .flatten()
+        .collect()
 }
 
 fn authority_key_id<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
-    certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::AuthorityKeyIdentifier(id) => id.key_identifier.as_ref().map(|id| id.0),
-        _ => None,
-    })
+    certificate
+        .iter_extensions()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(id) => {
+                id.key_identifier.as_ref().map(|id| id.0)
+            }
+            _ => None,
+        })
 }
 
 fn subject_key_id<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
-    certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
-        _ => None,
-    })
+    certificate
+        .iter_extensions()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
+            _ => None,
+        })
 }
 
 /// Returns the id of a CA: the first 8 bytes of its certificate's SHA-256 hash, in hexadecimal.
 pub fn id(certificate: &CertificateDer<'_>) -> String {
-    Sha256::digest(certificate).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    Sha256::digest(certificate)
+        .iter()
+        .take(8)
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }

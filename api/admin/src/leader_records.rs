@@ -99,7 +99,9 @@ impl BackupRecord {
     /// Returns the record of a server with this schedule, with the results of the previous record. The caller sets the
     /// repository and the key file.
     pub fn resumed(previous: Option<Self>, server: &str, schedule: &str, now: Timestamp) -> Self {
-        let unchanged = previous.as_ref().filter(|previous| previous.schedule == schedule);
+        let unchanged = previous
+            .as_ref()
+            .filter(|previous| previous.schedule == schedule);
         let since = unchanged.map_or(now, |previous| previous.since.min(now));
         Self {
             server: server.to_owned(),
@@ -119,18 +121,33 @@ impl BackupRecord {
 
     /// Returns the record after a successful backup by hand; `None` if that changes nothing. It ends a failure, or is the
     /// first success, only if it has used the repository and the key file of the schedule.
-    pub fn after_manual_backup(self, repository: &str, key_file: &str, now: Timestamp) -> Option<Self> {
+    pub fn after_manual_backup(
+        self,
+        repository: &str,
+        key_file: &str,
+        now: Timestamp,
+    ) -> Option<Self> {
         let is_needed = self.error.is_some() || self.last_success.is_none();
         let is_resolved = is_needed && self.repository == repository && self.key_file == key_file;
-        is_resolved.then_some(Self { error: None, last_success: Some(now), ..self })
+        is_resolved.then_some(Self {
+            error: None,
+            last_success: Some(now),
+            ..self
+        })
     }
 
     /// Returns whether the newest backup is to be verified: after the first backup, after the interval, and after each
     /// backup that follows a failed verification.
     pub fn is_verification_due(&self, now: Timestamp) -> bool {
-        let Verification { interval_seconds, last_end, error, .. } = &self.verification;
+        let Verification {
+            interval_seconds,
+            last_end,
+            error,
+            ..
+        } = &self.verification;
         // A time far in the future must not delay it.
-        let has_expired = |end| now.duration_since(end).as_secs().unsigned_abs() >= *interval_seconds;
+        let has_expired =
+            |end| now.duration_since(end).as_secs().unsigned_abs() >= *interval_seconds;
         let is_retried = error.is_some() && self.last_success > *last_end;
         *interval_seconds > 0
             && self.last_success.is_some()
@@ -149,13 +166,17 @@ impl BackupRecord {
             self.warning.take_if(|_| self.verification.error.is_some());
         }
         self.verification.last_end = Some(now);
-        self.verification.error = error.map(|error| error.chars().take(MAX_MESSAGE_CHARS).collect());
+        self.verification.error =
+            error.map(|error| error.chars().take(MAX_MESSAGE_CHARS).collect());
     }
 
     /// Returns the record after the election of a server without a schedule. The record of another server's flags stays,
     /// so that the backups are reported as overdue if only some servers have them.
     pub fn without_schedule(self, server: &str) -> Option<Self> {
-        (self.server != server && !self.is_from_secret()).then_some(Self { running_since: None, ..self })
+        (self.server != server && !self.is_from_secret()).then_some(Self {
+            running_since: None,
+            ..self
+        })
     }
 }
 
@@ -167,15 +188,28 @@ mod tests {
     fn results_outlast_elections_until_the_same_server_drops_the_schedule() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let first = BackupRecord::resumed(None, "a_1", "@daily", at(10));
-        let failed = BackupRecord { error: Some("full".to_owned()), running_since: Some(at(20)), ..first };
+        let failed = BackupRecord {
+            error: Some("full".to_owned()),
+            running_since: Some(at(20)),
+            ..first
+        };
         let second = BackupRecord::resumed(Some(failed), "b_2", "@daily", at(30));
         assert_eq!(
             (second.since, second.running_since, second.error.as_deref()),
             (at(10), None, Some("full"))
         );
-        assert_eq!(BackupRecord::resumed(Some(second.clone()), "b_2", "@hourly", at(40)).since, at(40));
-        assert_eq!(second.clone().without_schedule("c_3").as_ref(), Some(&second));
-        let from_secret = BackupRecord { repository: "/backups".to_owned(), ..second.clone() };
+        assert_eq!(
+            BackupRecord::resumed(Some(second.clone()), "b_2", "@hourly", at(40)).since,
+            at(40)
+        );
+        assert_eq!(
+            second.clone().without_schedule("c_3").as_ref(),
+            Some(&second)
+        );
+        let from_secret = BackupRecord {
+            repository: "/backups".to_owned(),
+            ..second.clone()
+        };
         assert_eq!(from_secret.without_schedule("c_3"), None);
         assert_eq!(second.without_schedule("b_2"), None);
     }
@@ -192,7 +226,10 @@ mod tests {
 
         record.set_verified("", None, at(510));
         let mut record = BackupRecord::resumed(Some(record), "b_2", "@hourly", at(520));
-        assert_eq!([609, 610, 5].map(|now| record.is_verification_due(at(now))), [false, true, true]);
+        assert_eq!(
+            [609, 610, 5].map(|now| record.is_verification_due(at(now))),
+            [false, true, true]
+        );
 
         record.set_verified("", Some("damaged"), at(610));
         assert_eq!(record.verification.last_success, Some(at(510)));
@@ -212,10 +249,20 @@ mod tests {
             error: Some("full".to_owned()),
             ..BackupRecord::resumed(None, "a_1", "@daily", now)
         };
-        assert_eq!(failed.clone().after_manual_backup("/other", "/etc/key", now), None);
-        assert_eq!(failed.clone().after_manual_backup("/backups", "key", now), None);
+        assert_eq!(
+            failed
+                .clone()
+                .after_manual_backup("/other", "/etc/key", now),
+            None
+        );
+        assert_eq!(
+            failed.clone().after_manual_backup("/backups", "key", now),
+            None
+        );
 
-        let resolved = failed.after_manual_backup("/backups", "/etc/key", now).unwrap();
+        let resolved = failed
+            .after_manual_backup("/backups", "/etc/key", now)
+            .unwrap();
         assert_eq!((resolved.error, resolved.last_success), (None, Some(now)));
     }
 }

@@ -112,7 +112,10 @@ pub fn object_name(uid: &str) -> String {
 
 /// Returns how the namespaces of a login for previews begin; `None` for any other user.
 pub fn preview_prefix(user: &str) -> Option<&str> {
-    user.strip_prefix(USER_PREFIX)?.split_once(':')?.0.strip_suffix('*')
+    user.strip_prefix(USER_PREFIX)?
+        .split_once(':')?
+        .0
+        .strip_suffix('*')
 }
 
 // === impl Login ===
@@ -126,9 +129,17 @@ impl Login {
         let (_, parsed) = x509_parser::parse_x509_certificate(&der).ok()?;
 
         let user = parsed.subject().iter_common_name().next()?;
-        let uid = parsed.subject().iter_attributes().find(|it| it.attr_type().to_id_string() == X509_UID)?;
-        let (Ok(user), Ok(uid)) = (user.as_str(), uid.as_str()) else { return None };
-        user.starts_with(USER_PREFIX).then(|| Login { user: user.to_owned(), uid: uid.to_owned() })
+        let uid = parsed
+            .subject()
+            .iter_attributes()
+            .find(|it| it.attr_type().to_id_string() == X509_UID)?;
+        let (Ok(user), Ok(uid)) = (user.as_str(), uid.as_str()) else {
+            return None;
+        };
+        user.starts_with(USER_PREFIX).then(|| Login {
+            user: user.to_owned(),
+            uid: uid.to_owned(),
+        })
     }
 
     /// Returns `NAME`, or `NAMESPACE:NAME` for a CI job.
@@ -143,12 +154,20 @@ impl Login {
 
     /// Returns the group in its certificates.
     pub fn group(&self) -> &'static str {
-        if self.namespace().is_some() { CI } else { ADMINISTRATORS }
+        if self.namespace().is_some() {
+            CI
+        } else {
+            ADMINISTRATORS
+        }
     }
 
     /// Returns the lifetime of its certificates. A CI job starts with the same kubeconfig each time, so it cannot keep a
     /// renewed one.
     pub fn lifetime(&self) -> Duration {
-        if self.namespace().is_some() { LIFETIME * 10 } else { LIFETIME }
+        if self.namespace().is_some() {
+            LIFETIME * 10
+        } else {
+            LIFETIME
+        }
     }
 }

@@ -41,7 +41,11 @@ impl RestoreLock {
     /// Returns the lock of a Namespace. An invalid annotation locks all objects.
     pub fn of(namespace: &Value) -> Option<Self> {
         let text = namespace["metadata"]["annotations"][RESTORING].as_str()?;
-        let invalid = || Self { backup: "ID".to_owned(), all_objects: true, ..Self::default() };
+        let invalid = || Self {
+            backup: "ID".to_owned(),
+            all_objects: true,
+            ..Self::default()
+        };
         // Error ignored: the fallback locks everything.
         Some(serde_json::from_str(text).unwrap_or_else(|_| invalid()))
     }

@@ -41,7 +41,10 @@ pub enum RestoreMode {
 /// Only the servers of restored clusters have `server_name(Some("*"))`. So the hosts of a restored cluster also stay
 /// away from an original of an earlier release, which does not check their cluster.
 pub fn server_name(cluster: Option<&str>) -> String {
-    cluster.map_or_else(|| crate::SERVER_NAME.to_owned(), |id| format!("{id}.restored.orlop.invalid"))
+    cluster.map_or_else(
+        || crate::SERVER_NAME.to_owned(),
+        |id| format!("{id}.restored.orlop.invalid"),
+    )
 }
 
 /// Returns the name of the ConfigMap whose UID is the ID in backups, for a store whose revision was raised so many times.

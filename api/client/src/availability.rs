@@ -43,7 +43,11 @@ impl Availability {
     /// Waits until no server is available.
     pub(crate) async fn unavailable(&self) {
         // This cannot fail, because `self` owns the sender.
-        let _ = self.is_unavailable.subscribe().wait_for(|is_unavailable| *is_unavailable).await;
+        let _ = self
+            .is_unavailable
+            .subscribe()
+            .wait_for(|is_unavailable| *is_unavailable)
+            .await;
     }
 
     /// Returns the notifications about later returns.

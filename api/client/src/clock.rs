@@ -16,7 +16,10 @@ pub fn monotonic_now() -> MonotonicTime {
 
 /// Returns the values of both clocks.
 pub fn now() -> ClockReading {
-    ClockReading { moment: monotonic_now(), wall: jiff::Timestamp::now() }
+    ClockReading {
+        moment: monotonic_now(),
+        wall: jiff::Timestamp::now(),
+    }
 }
 
 /// Sleeps until the given time, or forever if there is none.

@@ -6,7 +6,9 @@ use futures::future::BoxFuture;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
 use crate::Client;
-use crate::credentials::{ConnectError, certificate_auth, install_crypto_provider, parse_ca_certificates};
+use crate::credentials::{
+    ConnectError, certificate_auth, install_crypto_provider, parse_ca_certificates,
+};
 
 // === impl Client ===
 
@@ -22,11 +24,14 @@ impl Client {
     ) -> BoxFuture<'a, Result<Self, ConnectError>> {
         Box::pin(async move {
             install_crypto_provider();
-            let options =
-                KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
+            let options = KubeConfigOptions {
+                context: context.map(str::to_owned),
+                ..KubeConfigOptions::default()
+            };
             let config = match (path, context) {
                 (Some(path), _) => {
-                    kube::Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &options).await?
+                    kube::Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &options)
+                        .await?
                 }
                 (None, Some(_)) => kube::Config::from_kubeconfig(&options).await?,
                 (None, None) => kube::Config::infer().await?,
@@ -63,7 +68,9 @@ impl Client {
 
 /// Returns the first server for the client with this certificate. This spreads the clients over all servers.
 fn first_server<'a>(urls: &'a [String], cert_pem: &str) -> Option<&'a String> {
-    let sum = cert_pem.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+    let sum = cert_pem.bytes().fold(0_usize, |sum, byte| {
+        sum.wrapping_mul(31).wrapping_add(byte.into())
+    });
     urls.get(sum.checked_rem(urls.len())?)
 }
 
@@ -78,8 +85,12 @@ mod tests {
         let urls = ["a", "b", "c"].map(str::to_owned);
         let mut clients = [0; 3];
         for certificate in 0..300 {
-            let first = first_server(&urls, &format!("certificate {certificate}")).expect("a server");
-            clients[urls.iter().position(|url| url == first).expect("one of them")] += 1;
+            let first =
+                first_server(&urls, &format!("certificate {certificate}")).expect("a server");
+            clients[urls
+                .iter()
+                .position(|url| url == first)
+                .expect("one of them")] += 1;
         }
         assert!(clients.iter().all(|count| *count > 50), "{clients:?}");
         assert_eq!(first_server(&[], "certificate"), None);
@@ -98,13 +109,15 @@ mod tests {
             Some("CA certificate is not valid PEM: no certificate found")
         );
         assert!(
-            error_of("not a url", NO_CERTIFICATE).is_some_and(|error| error.starts_with("server address: "))
+            error_of("not a url", NO_CERTIFICATE)
+                .is_some_and(|error| error.starts_with("server address: "))
         );
         assert!(
             error_of("https://127.0.0.1:6443", NO_CERTIFICATE)
                 .is_some_and(|error| error.starts_with("TLS: "))
         );
-        let missing = Client::from_kubeconfig(Some(Path::new("/nonexistent/kubeconfig")), None).await;
+        let missing =
+            Client::from_kubeconfig(Some(Path::new("/nonexistent/kubeconfig")), None).await;
         assert!(matches!(missing, Err(ConnectError::Kubeconfig(_))));
     }
 }

@@ -18,7 +18,9 @@ use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 
 use crate::ConnectError;
 use crate::routes::Routes;
-use crate::watch_connection::{self, PING_INTERVAL, PING_TIMEOUT, Sender, SharedWatch, WatchConnections};
+use crate::watch_connection::{
+    self, PING_INTERVAL, PING_TIMEOUT, Sender, SharedWatch, WatchConnections,
+};
 
 /// Idle time before the first probe. A host that has restarted answers a probe by closing the connection.
 const PROBE_DELAY: Duration = Duration::from_secs(2);
@@ -32,7 +34,8 @@ const MAX_STREAM_PROBES: u32 = 34;
 /// idle connections too.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(15);
 // A PING restarts the timeout of TCP, so its own timeout must end a dead connection in the same time.
-const _: () = assert!(PING_INTERVAL.as_secs() + PING_TIMEOUT.as_secs() <= TCP_USER_TIMEOUT.as_secs());
+const _: () =
+    assert!(PING_INTERVAL.as_secs() + PING_TIMEOUT.as_secs() <= TCP_USER_TIMEOUT.as_secs());
 /// Time after which an unused connection is closed, so that a burst of requests does not occupy the server's memory for
 /// long. It is longer than the interval of an agent's periodic requests.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -48,12 +51,21 @@ pub(crate) fn new_client(
         // kube-client supports some proxies, and returns an error for others.
         return Ok(kube::Client::try_from(config.clone())?);
     }
-    let requests =
-        connections(config, tcp(MAX_PROBES, Some(TCP_USER_TIMEOUT)), IDLE_TIMEOUT, routes.cloned())?;
+    let requests = connections(
+        config,
+        tcp(MAX_PROBES, Some(TCP_USER_TIMEOUT)),
+        IDLE_TIMEOUT,
+        routes.cloned(),
+    )?;
     // Streams have no read and write timeouts, because programs in containers may be silent for hours.
     let mut stream_config = config.clone();
     (stream_config.read_timeout, stream_config.write_timeout) = (None, None);
-    let streams = connections(&stream_config, tcp(MAX_STREAM_PROBES, None), IDLE_TIMEOUT, routes.cloned())?;
+    let streams = connections(
+        &stream_config,
+        tcp(MAX_STREAM_PROBES, None),
+        IDLE_TIMEOUT,
+        routes.cloned(),
+    )?;
     let watch_config = Arc::new(config.clone());
     let watches = WatchConnections::new(move || connect_http2(watch_config.clone()));
     let pools = Arc::new((requests, streams, watches));
@@ -63,14 +75,23 @@ pub(crate) fn new_client(
             let (requests, streams, watches) = &*pools;
             if request.extensions().get::<SharedWatch>().is_some() {
                 let (parts, body) = request.into_parts();
-                if let Some(response) = watches.open(Request::from_parts(parts.clone(), ())).await? {
+                if let Some(response) = watches.open(Request::from_parts(parts.clone(), ())).await?
+                {
                     return Ok(response);
                 }
                 request = Request::from_parts(parts, body);
             }
             let is_stream = request.headers().contains_key(header::UPGRADE);
-            let response = if is_stream { streams.request(request) } else { requests.request(request) };
-            Ok::<_, BoxError>(response.await?.map(|body| body.map_err(BoxError::from).boxed_unsync()))
+            let response = if is_stream {
+                streams.request(request)
+            } else {
+                requests.request(request)
+            };
+            Ok::<_, BoxError>(
+                response
+                    .await?
+                    .map(|body| body.map_err(BoxError::from).boxed_unsync()),
+            )
         }
     });
     let service = ServiceBuilder::new()
@@ -104,13 +125,18 @@ fn connections(
     connector.set_write_timeout(config.write_timeout);
     connector.set_reset_reader_on_write(config.reset_reader_on_write);
     let mut pool = Pool::builder(TokioExecutor::new());
-    Ok(pool.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_timeout).build(connector))
+    Ok(pool
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(idle_timeout)
+        .build(connector))
 }
 
 /// Opens a connection for watches. Returns `None` if the server does not support HTTP/2.
 async fn connect_http2(config: Arc<kube::Config>) -> Result<Option<Sender>, BoxError> {
     let has_tls = config.cluster_url.scheme() == Some(&Scheme::HTTPS);
-    let Some(name) = config.tls_server_name.clone().filter(|_| has_tls) else { return Ok(None) };
+    let Some(name) = config.tls_server_name.clone().filter(|_| has_tls) else {
+        return Ok(None);
+    };
     let name = ServerName::try_from(name)?;
     let mut tls = config.rustls_client_config()?;
     tls.alpn_protocols = vec![HTTP2_PROTOCOL.to_vec(), b"http/1.1".to_vec()];
@@ -119,13 +145,20 @@ async fn connect_http2(config: Arc<kube::Config>) -> Result<Option<Sender>, BoxE
     let url = config.cluster_url.clone();
     let connect = async move {
         let stream = tcp.oneshot(url).await?.into_inner();
-        Ok::<_, BoxError>(TlsConnector::from(Arc::new(tls)).connect(name, stream).await?)
+        Ok::<_, BoxError>(
+            TlsConnector::from(Arc::new(tls))
+                .connect(name, stream)
+                .await?,
+        )
     };
-    let stream = tokio::time::timeout(config.connect_timeout.unwrap_or(Duration::MAX), connect).await??;
+    let stream =
+        tokio::time::timeout(config.connect_timeout.unwrap_or(Duration::MAX), connect).await??;
     if stream.get_ref().1.alpn_protocol() != Some(HTTP2_PROTOCOL) {
         return Ok(None);
     }
-    Ok(Some(watch_connection::handshake(stream, PING_INTERVAL, PING_TIMEOUT).await?))
+    Ok(Some(
+        watch_connection::handshake(stream, PING_INTERVAL, PING_TIMEOUT).await?,
+    ))
 }
 
 /// Returns a TCP connector. `user_timeout` limits how long sent data may stay unacknowledged. It also closes
@@ -157,7 +190,11 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let address = listener.local_addr().expect("address");
         let url: Uri = format!("http://{address}").parse().expect("a URL");
-        let stream = tcp(MAX_PROBES, None).oneshot(url).await.expect("connected").into_inner();
+        let stream = tcp(MAX_PROBES, None)
+            .oneshot(url)
+            .await
+            .expect("connected")
+            .into_inner();
         let socket = TcpSocket::from_std_stream(stream.into_std().expect("a socket"));
         assert!(socket.keepalive().expect("an option of sockets"));
     }
@@ -168,13 +205,22 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().expect("address"));
         crate::credentials::install_crypto_provider();
         let config = kube::Config::new(url.parse().expect("a URL"));
-        let pool =
-            connections(&config, tcp(MAX_PROBES, None), Duration::from_millis(10), None).expect("a pool");
+        let pool = connections(
+            &config,
+            tcp(MAX_PROBES, None),
+            Duration::from_millis(10),
+            None,
+        )
+        .expect("a pool");
         tokio::spawn(pool.request(Request::get(url).body(Body::empty()).expect("a request")));
         let (mut stream, _) = listener.accept().await.expect("a connection");
         stream.read_u8().await.expect("a request");
-        stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("sent");
-        let closed = tokio::time::timeout(default_timeout(), stream.read_to_end(&mut Vec::new())).await;
+        stream
+            .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+            .await
+            .expect("sent");
+        let closed =
+            tokio::time::timeout(default_timeout(), stream.read_to_end(&mut Vec::new())).await;
         assert!(closed.is_ok());
     }
 

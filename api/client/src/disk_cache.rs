@@ -76,7 +76,9 @@ impl DiskCache {
             urgent: Notify::new(),
             writer: Arc::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self {
+            shared: Arc::new(shared),
+        }
     }
 
     /// Deletes the cache in `dir` and its key. Blocks.
@@ -94,12 +96,24 @@ impl DiskCache {
         priority: Priority,
         encode: impl Fn() -> serde_json::Result<Vec<u8>> + Send + 'static,
     ) {
-        self.change(name, Change { priority, encode: Some(Box::new(encode)) });
+        self.change(
+            name,
+            Change {
+                priority,
+                encode: Some(Box::new(encode)),
+            },
+        );
     }
 
     /// Removes an entry soon.
     pub fn remove(&self, name: &str) {
-        self.change(name, Change { priority: Priority::Normal, encode: None });
+        self.change(
+            name,
+            Change {
+                priority: Priority::Normal,
+                encode: None,
+            },
+        );
     }
 
     fn change(&self, name: &str, change: Change) {
@@ -148,7 +162,9 @@ impl DiskCache {
         let shared = self.shared.clone();
         let mut writer = self.shared.writer.clone().lock_owned().await;
         // This fails only if the runtime is shutting down.
-        tokio::task::spawn_blocking(move || shared.write_pending(&mut writer)).await.unwrap_or_default()
+        tokio::task::spawn_blocking(move || shared.write_pending(&mut writer))
+            .await
+            .unwrap_or_default()
     }
 }
 
@@ -201,8 +217,15 @@ mod tests {
         let written = fs::read(dir.join("a")).unwrap();
         assert!(!written.windows(8).any(|bytes| bytes == b"password"));
         save(&cache, "a").await;
-        assert_eq!(fs::read(dir.join("a")).unwrap(), written, "each write has another nonce");
-        assert_eq!(DiskCache::new(dir.clone(), "node").load("a").await.unwrap(), b"password");
+        assert_eq!(
+            fs::read(dir.join("a")).unwrap(),
+            written,
+            "each write has another nonce"
+        );
+        assert_eq!(
+            DiskCache::new(dir.clone(), "node").load("a").await.unwrap(),
+            b"password"
+        );
         cache.remove("a");
         cache.flush().await;
         assert_eq!(cache.load("a").await, None);
@@ -218,7 +241,11 @@ mod tests {
         save(&cache, "a").await;
         assert_eq!(DiskCache::new(dir.clone(), "other").load("a").await, None);
         let written = fs::read(dir.join("a")).unwrap();
-        for (name, content) in [("b", &written[..]), ("a", &written[..written.len() - 1]), ("a", &[][..])] {
+        for (name, content) in [
+            ("b", &written[..]),
+            ("a", &written[..written.len() - 1]),
+            ("a", &[][..]),
+        ] {
             fs::write(dir.join(name), content).unwrap();
             assert_eq!(cache.load(name).await, None);
         }

@@ -75,11 +75,19 @@ impl Client {
         namespace: Option<&str>,
         params: &ListParams,
     ) -> Result<Value, ClientError> {
-        let mut page: Value = self.get_path(&params.append_to(resource.collection_path(namespace))).await?;
-        let items = page.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten();
+        let mut page: Value = self
+            .get_path(&params.append_to(resource.collection_path(namespace)))
+            .await?;
+        let items = page
+            .get_mut("items")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten();
         for item in items.filter_map(Value::as_object_mut) {
-            item.entry("apiVersion").or_insert_with(|| Value::String(resource.api_version()));
-            item.entry("kind").or_insert_with(|| Value::String(resource.kind.to_string()));
+            item.entry("apiVersion")
+                .or_insert_with(|| Value::String(resource.api_version()));
+            item.entry("kind")
+                .or_insert_with(|| Value::String(resource.kind.to_string()));
         }
         Ok(page)
     }
@@ -95,7 +103,13 @@ impl Client {
         object: &Value,
         params: &WriteParams,
     ) -> Result<Value, ClientError> {
-        self.send_document(Method::POST, resource.collection_path(namespace), object, params).await
+        self.send_document(
+            Method::POST,
+            resource.collection_path(namespace),
+            object,
+            params,
+        )
+        .await
     }
 
     /// Replaces an object or one of its subresources.
@@ -109,14 +123,19 @@ impl Client {
         object: &Value,
         params: &WriteParams,
     ) -> Result<Value, ClientError> {
-        self.send_document(Method::PUT, target.path(subresource), object, params).await
+        self.send_document(Method::PUT, target.path(subresource), object, params)
+            .await
     }
 
     /// Patches an object or one of its subresources.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn patch_object(&self, target: &ObjectRef, patch: &Patch) -> Result<Value, ClientError> {
+    pub async fn patch_object(
+        &self,
+        target: &ObjectRef,
+        patch: &Patch,
+    ) -> Result<Value, ClientError> {
         let bytes = self.patch_bytes(target, patch).await?;
         serde_json::from_slice(&bytes).map_err(ClientError::Decode)
     }
@@ -155,26 +174,55 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn write(&self, write: ApiWrite, recorder: &EventRecorder) -> Result<Bytes, ClientError> {
+    pub async fn write(
+        &self,
+        write: ApiWrite,
+        recorder: &EventRecorder,
+    ) -> Result<Bytes, ClientError> {
         let (method, path, object) = match write {
-            ApiWrite::Create { resource, namespace, object } => {
-                (Method::POST, resource.collection_path(Some(&namespace)), object)
-            }
-            ApiWrite::CreateSubresource { target, subresource, object } => {
-                (Method::POST, target.path(Some(subresource)), object)
-            }
-            ApiWrite::ReplaceSubresource { target, subresource, object } => {
-                (Method::PUT, target.path(Some(subresource)), object)
-            }
-            ApiWrite::Patch { target, subresource, precondition, kind, mut body } => {
+            ApiWrite::Create {
+                resource,
+                namespace,
+                object,
+            } => (
+                Method::POST,
+                resource.collection_path(Some(&namespace)),
+                object,
+            ),
+            ApiWrite::CreateSubresource {
+                target,
+                subresource,
+                object,
+            } => (Method::POST, target.path(Some(subresource)), object),
+            ApiWrite::ReplaceSubresource {
+                target,
+                subresource,
+                object,
+            } => (Method::PUT, target.path(Some(subresource)), object),
+            ApiWrite::Patch {
+                target,
+                subresource,
+                precondition,
+                kind,
+                mut body,
+            } => {
                 precondition.add_to_patch(kind, &mut body);
                 let mut patch = Patch::new(kind, body);
                 patch.subresource = subresource.map(str::to_owned);
                 return self.patch_bytes(&target, &patch).await;
             }
-            ApiWrite::Delete { target, precondition, grace_period_seconds, propagation } => {
-                let options =
-                    DeleteOptions { precondition, grace_period_seconds, propagation, dry_run: false };
+            ApiWrite::Delete {
+                target,
+                precondition,
+                grace_period_seconds,
+                propagation,
+            } => {
+                let options = DeleteOptions {
+                    precondition,
+                    grace_period_seconds,
+                    propagation,
+                    dry_run: false,
+                };
                 return self.delete_bytes(&target.path(None), &options).await;
             }
             ApiWrite::Event(event) => {
@@ -182,11 +230,23 @@ impl Client {
                 return Ok(Bytes::new());
             }
         };
-        self.send_bytes(method, path, object.to_string().into_bytes(), &WriteParams::default()).await
+        self.send_bytes(
+            method,
+            path,
+            object.to_string().into_bytes(),
+            &WriteParams::default(),
+        )
+        .await
     }
 
-    pub(crate) fn get_bytes<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Bytes, ClientError>> {
-        Box::pin(async move { self.request_bytes(Self::new_request(Method::GET, path)?).await })
+    pub(crate) fn get_bytes<'a>(
+        &'a self,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<Bytes, ClientError>> {
+        Box::pin(async move {
+            self.request_bytes(Self::new_request(Method::GET, path)?)
+                .await
+        })
     }
 
     pub(crate) fn patch_bytes<'a>(
@@ -195,11 +255,16 @@ impl Client {
         patch: &'a Patch,
     ) -> BoxFuture<'a, Result<Bytes, ClientError>> {
         Box::pin(async move {
-            let mut query = Query::new(target.path(patch.subresource.as_deref()) + &patch.kind.query());
+            let mut query =
+                Query::new(target.path(patch.subresource.as_deref()) + &patch.kind.query());
             patch.params.add_to(&mut query, self.field_manager());
             let body = serde_json::to_vec(&patch.body).map_err(ClientError::request)?;
-            let request =
-                Self::new_request_with_body(Method::PATCH, &query.finish(), patch.kind.content_type(), body)?;
+            let request = Self::new_request_with_body(
+                Method::PATCH,
+                &query.finish(),
+                patch.kind.content_type(),
+                body,
+            )?;
             self.request_bytes(request).await
         })
     }
@@ -211,8 +276,13 @@ impl Client {
     ) -> BoxFuture<'a, Result<Bytes, ClientError>> {
         Box::pin(async move {
             let body = options.to_json().to_string();
-            self.request_bytes(Self::new_request_with_body(Method::DELETE, path, "application/json", body)?)
-                .await
+            self.request_bytes(Self::new_request_with_body(
+                Method::DELETE,
+                path,
+                "application/json",
+                body,
+            )?)
+            .await
         })
     }
 
@@ -226,7 +296,8 @@ impl Client {
         Box::pin(async move {
             let mut query = Query::new(path);
             params.add_to(&mut query, self.field_manager());
-            let request = Self::new_request_with_body(method, &query.finish(), "application/json", body)?;
+            let request =
+                Self::new_request_with_body(method, &query.finish(), "application/json", body)?;
             self.request_bytes(request).await
         })
     }
@@ -238,7 +309,9 @@ impl Client {
         document: &Value,
         params: &WriteParams,
     ) -> Result<Value, ClientError> {
-        let bytes = self.send_bytes(method, path, document.to_string().into_bytes(), params).await?;
+        let bytes = self
+            .send_bytes(method, path, document.to_string().into_bytes(), params)
+            .await?;
         serde_json::from_slice(&bytes).map_err(ClientError::Decode)
     }
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use api_typed::json::ToJson as _;
 use api_typed::object::{ObjectKey, TypedObject};
-use client_core::event_correlator::{CorrelateResult, EventCorrelator, EventInfo, EventRecord, EventType};
+use client_core::event_correlator::{
+    CorrelateResult, EventCorrelator, EventInfo, EventRecord, EventType,
+};
 use client_core::object::{ObjectRef, RestMapping};
 use client_core::writes::PatchType;
 use http::Method;
@@ -66,25 +68,42 @@ impl EventRecorder {
     pub fn new(client: &Client, component: &str, host: Option<&str>) -> Self {
         let shared = RecorderInner {
             client: client.clone(),
-            source: EventSource { component: Some(component.to_owned()), host: host.map(str::to_owned) },
+            source: EventSource {
+                component: Some(component.to_owned()),
+                host: host.map(str::to_owned),
+            },
             runtime: Handle::current(),
             writers: [const { OnceLock::new() }; SHARDS],
         };
-        Self { shared: Some(Arc::new(shared)), dropped: Arc::default() }
+        Self {
+            shared: Some(Arc::new(shared)),
+            dropped: Arc::default(),
+        }
     }
 
     /// Returns a recorder that writes nothing.
     pub fn disabled() -> Self {
-        Self { shared: None, dropped: Arc::default() }
+        Self {
+            shared: None,
+            dropped: Arc::default(),
+        }
     }
 
     /// Records an event. Never waits: the event is dropped if too many are waiting.
     pub fn record(&self, event: EventInfo) {
         let Some(shared) = &self.shared else { return };
         let mut hasher = DefaultHasher::new();
-        (&event.regarding.namespace, &event.regarding.name, &event.regarding.kind).hash(&mut hasher);
+        (
+            &event.regarding.namespace,
+            &event.regarding.name,
+            &event.regarding.kind,
+        )
+            .hash(&mut hasher);
         let writer = usize::try_from(hasher.finish() % SHARDS as u64).unwrap_or_default();
-        let writer = shared.writers.get(writer).map(|writer| writer.get_or_init(|| shared.start()));
+        let writer = shared
+            .writers
+            .get(writer)
+            .map(|writer| writer.get_or_init(|| shared.start()));
         let sent = writer.map(|writer| writer.try_send(RecorderMessage::Event(Box::new(event))));
         if !matches!(sent, Some(Ok(()))) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
@@ -175,20 +194,29 @@ impl EventWriter {
 
     async fn create(&self, record: &EventRecord) -> Result<(), ClientError> {
         let path = RestMapping::of::<Event>().collection_path(Some(namespace(record)));
-        let event = self.object(record).to_json().map_err(ClientError::request)?;
+        let event = self
+            .object(record)
+            .to_json()
+            .map_err(ClientError::request)?;
         let params = WriteParams::default();
-        self.with_retries(|| self.client.send_bytes(Method::POST, path.clone(), event.clone(), &params)).await
+        self.with_retries(|| {
+            self.client
+                .send_bytes(Method::POST, path.clone(), event.clone(), &params)
+        })
+        .await
     }
 
     async fn update(&self, record: &EventRecord) -> Result<(), ClientError> {
-        let target = ObjectRef::of::<Event>(ObjectKey::new(namespace(record), record.name.as_str()));
+        let target =
+            ObjectRef::of::<Event>(ObjectKey::new(namespace(record), record.name.as_str()));
         let body = json!({
             "count": record.count,
             "lastTimestamp": Time(record.last),
             "message": record.event.message,
         });
         let patch = Patch::new(PatchType::Merge, body);
-        self.with_retries(|| self.client.patch_bytes(&target, &patch)).await
+        self.with_retries(|| self.client.patch_bytes(&target, &patch))
+            .await
     }
 
     /// Repeats a request after transient errors.
@@ -232,7 +260,12 @@ impl EventWriter {
             last_timestamp: Some(Time(record.last)),
             source: Some(self.source.clone()),
             reporting_component: self.source.component.clone(),
-            reporting_instance: self.source.host.as_ref().or(self.source.component.as_ref()).cloned(),
+            reporting_instance: self
+                .source
+                .host
+                .as_ref()
+                .or(self.source.component.as_ref())
+                .cloned(),
             ..Event::default()
         }
     }
@@ -240,7 +273,13 @@ impl EventWriter {
 
 /// Returns the namespace of an event. Events about cluster-scoped objects belong to `default`.
 fn namespace(record: &EventRecord) -> &str {
-    record.event.regarding.namespace.as_deref().filter(|namespace| !namespace.is_empty()).unwrap_or("default")
+    record
+        .event
+        .regarding
+        .namespace
+        .as_deref()
+        .filter(|namespace| !namespace.is_empty())
+        .unwrap_or("default")
 }
 
 #[cfg(test)]

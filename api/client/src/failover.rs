@@ -63,11 +63,20 @@ struct RequestAttempt<'a> {
 impl ServerPool {
     /// Creates a pool with the server in the configuration.
     pub(crate) fn new(config: kube::Config, routes: Option<Routes>) -> Result<Self, ConnectError> {
-        let servers = connect(&config, std::slice::from_ref(&config.cluster_url), routes.as_ref())?;
+        let servers = connect(
+            &config,
+            std::slice::from_ref(&config.cluster_url),
+            routes.as_ref(),
+        )?;
         Ok(Self::from_servers(config, routes, servers, 0))
     }
 
-    fn from_servers(config: kube::Config, routes: Option<Routes>, servers: Servers, current: usize) -> Self {
+    fn from_servers(
+        config: kube::Config,
+        routes: Option<Routes>,
+        servers: Servers,
+        current: usize,
+    ) -> Self {
         Self {
             routes,
             config: Mutex::new(config),
@@ -80,7 +89,12 @@ impl ServerPool {
 
     /// Returns new clients with this configuration for the current servers.
     fn reconnect(&self, config: &kube::Config) -> Result<Servers, ConnectError> {
-        let urls: Vec<Uri> = self.servers.load().iter().map(|(url, _)| url.clone()).collect();
+        let urls: Vec<Uri> = self
+            .servers
+            .load()
+            .iter()
+            .map(|(url, _)| url.clone())
+            .collect();
         connect(config, &urls, self.routes.as_ref())
     }
 
@@ -93,7 +107,8 @@ impl ServerPool {
     /// Returns a pool for each server. They share the connections of this pool.
     pub(crate) fn split(&self) -> Vec<Self> {
         let config = self.config.lock();
-        let pool = |server| Self::from_servers(config.clone(), self.routes.clone(), vec![server], 0);
+        let pool =
+            |server| Self::from_servers(config.clone(), self.routes.clone(), vec![server], 0);
         self.servers.load().iter().cloned().map(pool).collect()
     }
 
@@ -102,7 +117,12 @@ impl ServerPool {
         let mut config = self.config.lock().clone();
         config.auth_info = identity;
         let servers = self.reconnect(&config)?;
-        Ok(Self::from_servers(config, self.routes.clone(), servers, self.current.load(Ordering::Relaxed)))
+        Ok(Self::from_servers(
+            config,
+            self.routes.clone(),
+            servers,
+            self.current.load(Ordering::Relaxed),
+        ))
     }
 
     /// Replaces the identity for new requests, and the trusted CAs if given. New connections are used for this.
@@ -124,7 +144,10 @@ impl ServerPool {
 
     /// Replaces the servers for new requests. Connections to known servers are kept.
     pub(crate) fn set_servers(&self, urls: &[String]) -> Result<(), ConnectError> {
-        let urls = urls.iter().map(|url| url.parse()).collect::<Result<Vec<Uri>, _>>()?;
+        let urls = urls
+            .iter()
+            .map(|url| url.parse())
+            .collect::<Result<Vec<Uri>, _>>()?;
         if urls.is_empty() {
             return Err(ConnectError::NoServer);
         }
@@ -140,7 +163,10 @@ impl ServerPool {
                 }
             }
         }
-        let index = next.iter().position(|(url, _)| *url == current_url).unwrap_or(0);
+        let index = next
+            .iter()
+            .position(|(url, _)| *url == current_url)
+            .unwrap_or(0);
         self.servers.store(Arc::new(next));
         self.current.store(index, Ordering::Relaxed);
         Ok(())
@@ -150,9 +176,14 @@ impl ServerPool {
     pub(crate) fn prefer(&self, is_preferred: impl Fn(&str) -> bool) {
         let servers = self.servers.load();
         let current = self.current.load(Ordering::Relaxed);
-        let found = (0..servers.len()).map(|step| current.wrapping_add(step)).find(|index| {
-            servers[index % servers.len()].0.authority().is_some_and(|address| is_preferred(address.as_str()))
-        });
+        let found = (0..servers.len())
+            .map(|step| current.wrapping_add(step))
+            .find(|index| {
+                servers[index % servers.len()]
+                    .0
+                    .authority()
+                    .is_some_and(|address| is_preferred(address.as_str()))
+            });
         if let Some(index) = found {
             self.current.store(index, Ordering::Relaxed);
         }
@@ -190,7 +221,10 @@ impl ServerPool {
         }
     }
 
-    async fn send_with_failover(&self, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
+    async fn send_with_failover(
+        &self,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, kube::Error> {
         let servers = self.servers.load_full();
         let (parts, mut body) = request.into_parts();
         let mut attempts_left = servers.len();
@@ -198,7 +232,11 @@ impl ServerPool {
             attempts_left -= 1;
             let mut attempt = RequestAttempt::new(self);
             let (url, client) = &servers[attempt.server % servers.len()];
-            let body_copy = if attempts_left > 0 { body.try_clone() } else { None };
+            let body_copy = if attempts_left > 0 {
+                body.try_clone()
+            } else {
+                None
+            };
             let response = client.send(Request::from_parts(parts.clone(), body)).await;
             // Error ignored: only for the metrics; the response is handled below.
             let status = response.as_ref().ok().map(Response::status);
@@ -224,13 +262,21 @@ impl ServerPool {
 impl<'a> RequestAttempt<'a> {
     fn new(pool: &'a ServerPool) -> Self {
         let server = pool.current.load(Ordering::Relaxed);
-        Self { pool, server, sent_at: Instant::now(), served: None }
+        Self {
+            pool,
+            server,
+            sent_at: Instant::now(),
+            served: None,
+        }
     }
 }
 
 impl Drop for RequestAttempt<'_> {
     fn drop(&mut self) {
-        if self.served.unwrap_or_else(|| self.sent_at.elapsed() < self.pool.response_timeout) {
+        if self
+            .served
+            .unwrap_or_else(|| self.sent_at.elapsed() < self.pool.response_timeout)
+        {
             return;
         }
         self.pool.availability.report_failure();
@@ -252,7 +298,11 @@ async fn is_available(index: usize, client: kube::Client) -> Option<usize> {
     (!status.is_server_error() && status != StatusCode::UNAUTHORIZED).then_some(index)
 }
 
-fn connect(config: &kube::Config, urls: &[Uri], routes: Option<&Routes>) -> Result<Servers, ConnectError> {
+fn connect(
+    config: &kube::Config,
+    urls: &[Uri],
+    routes: Option<&Routes>,
+) -> Result<Servers, ConnectError> {
     let client = |url: &Uri| {
         let mut config = config.clone();
         config.cluster_url = url.clone();
@@ -261,7 +311,10 @@ fn connect(config: &kube::Config, urls: &[Uri], routes: Option<&Routes>) -> Resu
         if urls.len() > 1 {
             config.connect_timeout = Some(CONNECT_TIMEOUT);
         }
-        Ok((url.clone(), crate::connection_pool::new_client(&config, routes)?))
+        Ok((
+            url.clone(),
+            crate::connection_pool::new_client(&config, routes)?,
+        ))
     };
     urls.iter().map(client).collect()
 }
@@ -316,22 +369,35 @@ mod tests {
     }
 
     fn request() -> Request<Body> {
-        Request::post("/x").body(Body::from(b"hello".to_vec())).expect("a request")
+        Request::post("/x")
+            .body(Body::from(b"hello".to_vec()))
+            .expect("a request")
     }
 
     async fn pool(urls: &[String]) -> ServerPool {
         crate::credentials::install_crypto_provider();
-        let pool = ServerPool::new(kube::Config::new(urls[0].parse().expect("a URL")), None).expect("made");
+        let pool = ServerPool::new(kube::Config::new(urls[0].parse().expect("a URL")), None)
+            .expect("made");
         pool.set_servers(urls).expect("set");
         pool
     }
 
     #[tokio::test]
     async fn unreachable_servers_are_skipped() {
-        let urls = [unreachable_server().await, unreachable_server().await, server("200 OK").await];
+        let urls = [
+            unreachable_server().await,
+            unreachable_server().await,
+            server("200 OK").await,
+        ];
         let pool = pool(&urls).await;
-        let response = pool.send(request()).await.expect("a response of the third server");
-        let body = http_body_util::BodyExt::collect(response.into_body()).await.expect("a body").to_bytes();
+        let response = pool
+            .send(request())
+            .await
+            .expect("a response of the third server");
+        let body = http_body_util::BodyExt::collect(response.into_body())
+            .await
+            .expect("a body")
+            .to_bytes();
         assert_eq!(&body[..], b"hello", "the body is sent again");
         assert_eq!(
             pool.current().0.to_string().trim_end_matches('/'),
@@ -358,8 +424,11 @@ mod tests {
 
     #[tokio::test]
     async fn probe_needs_one_server_that_answers_reads() {
-        let urls =
-            [unreachable_server().await, server("503 Service Unavailable").await, server("200 OK").await];
+        let urls = [
+            unreachable_server().await,
+            server("503 Service Unavailable").await,
+            server("200 OK").await,
+        ];
         assert!(!pool(&urls[..2]).await.probe().await);
         assert!(pool(&urls).await.probe().await);
     }
@@ -368,21 +437,42 @@ mod tests {
     async fn unresponsive_server_is_skipped() {
         // This server accepts connections, but never responds.
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
-        let urls = [format!("http://{}", listener.local_addr().expect("address")), server("200 OK").await];
+        let urls = [
+            format!("http://{}", listener.local_addr().expect("address")),
+            server("200 OK").await,
+        ];
         let mut pool = pool(&urls).await;
         let first = pool.current().0;
         let short_timeout = Duration::from_millis(100);
-        assert!(tokio::time::timeout(short_timeout, pool.send(request())).await.is_err());
-        assert_eq!(pool.current().0, first, "an early cancellation does not count");
+        assert!(
+            tokio::time::timeout(short_timeout, pool.send(request()))
+                .await
+                .is_err()
+        );
+        assert_eq!(
+            pool.current().0,
+            first,
+            "an early cancellation does not count"
+        );
         pool.response_timeout = Duration::from_millis(10);
-        assert!(tokio::time::timeout(short_timeout, pool.send(request())).await.is_err());
+        assert!(
+            tokio::time::timeout(short_timeout, pool.send(request()))
+                .await
+                .is_err()
+        );
         let response = tokio::time::timeout(default_timeout(), pool.send(request())).await;
-        assert_eq!(response.expect("in time").expect("an answer").status(), StatusCode::OK);
+        assert_eq!(
+            response.expect("in time").expect("an answer").status(),
+            StatusCode::OK
+        );
     }
 
     #[tokio::test]
     async fn next_server_is_used_after_service_unavailable() {
-        let urls = [server("503 Service Unavailable").await, server("200 OK").await];
+        let urls = [
+            server("503 Service Unavailable").await,
+            server("200 OK").await,
+        ];
         let pool = pool(&urls).await;
         let unavailable = pool.send(request()).await.expect("an answer");
         assert_eq!(
@@ -390,9 +480,15 @@ mod tests {
             StatusCode::SERVICE_UNAVAILABLE,
             "the request is not repeated, because it may have been applied"
         );
-        assert_eq!(pool.send(request()).await.expect("an answer").status(), StatusCode::OK);
+        assert_eq!(
+            pool.send(request()).await.expect("an answer").status(),
+            StatusCode::OK
+        );
         pool.set_servers(&urls[1..]).expect("set");
-        assert_eq!(pool.send(request()).await.expect("an answer").status(), StatusCode::OK);
+        assert_eq!(
+            pool.send(request()).await.expect("an answer").status(),
+            StatusCode::OK
+        );
         assert!(pool.set_servers(&[]).is_err());
     }
 }

@@ -14,6 +14,9 @@ impl Client {
     /// See [`ClientError`]. The user must be allowed to list nodes. A server without heartbeats responds with 404, or
     /// with 403 to a user who is not an administrator.
     pub async fn node_heartbeats(&self) -> Result<Vec<NodeHeartbeat>, ClientError> {
-        Ok(self.get_path::<NodeHeartbeatList>(HEARTBEATS_PATH).await?.items)
+        Ok(self
+            .get_path::<NodeHeartbeatList>(HEARTBEATS_PATH)
+            .await?
+            .items)
     }
 }

@@ -89,7 +89,10 @@ impl ListScope {
 
     /// Returns the scope of objects with these fields, for example `spec.nodeName=node-1`.
     pub fn fields(selector: impl Into<String>) -> Self {
-        Self { field_selector: Some(selector.into()), ..Self::default() }
+        Self {
+            field_selector: Some(selector.into()),
+            ..Self::default()
+        }
     }
 
     /// Returns the scope of the object with this name.
@@ -100,12 +103,18 @@ impl ListScope {
     /// Returns the scope of all Nodes as other nodes need them: with only their pod CIDRs, internal addresses, and the
     /// conditions `Ready` and `PodNetworkUnreachable` (ADR 062).
     pub fn peers() -> Self {
-        Self { is_peer_view: true, ..Self::default() }
+        Self {
+            is_peer_view: true,
+            ..Self::default()
+        }
     }
 
     /// Returns the scope of one namespace.
     pub fn namespace(namespace: impl Into<String>) -> Self {
-        Self { namespace: Some(namespace.into()), ..Self::default() }
+        Self {
+            namespace: Some(namespace.into()),
+            ..Self::default()
+        }
     }
 
     /// Returns the `Accept` header for objects that are not reduced to their metadata.
@@ -136,7 +145,12 @@ impl InformerFactory {
         };
         // In-process watches cannot lose their server.
         let idle_timeout = client.server_url().is_some().then_some(WATCH_IDLE_TIMEOUT);
-        Self { client, idle_timeout, disk_cache: None, shared: Arc::new(shared) }
+        Self {
+            client,
+            idle_timeout,
+            disk_cache: None,
+            shared: Arc::new(shared),
+        }
     }
 
     /// Sets the disk cache of typed informers that are created later. They save their objects in it, and start from it if
@@ -170,12 +184,22 @@ impl InformerFactory {
     /// Returns the informer of a type, and starts it if necessary. Must be called within a runtime.
     pub fn get<K: TypedObject>(&self, scope: ListScope) -> SharedInformer<K> {
         let encode: Encode = |object| object.typed::<K>().to_json();
-        SharedInformer::new(self.informer(ObjectType::of::<K>(), RestMapping::of::<K>(), scope, Some(encode)))
+        SharedInformer::new(self.informer(
+            ObjectType::of::<K>(),
+            RestMapping::of::<K>(),
+            scope,
+            Some(encode),
+        ))
     }
 
     /// Like [`Self::get`], for a type that is known only at run time. Both return the same cache for the same type. If
     /// this function starts it, it is not saved in the disk cache.
-    pub fn get_any(&self, object_type: ObjectType, resource: RestMapping, scope: ListScope) -> AnyInformer {
+    pub fn get_any(
+        &self,
+        object_type: ObjectType,
+        resource: RestMapping,
+        scope: ListScope,
+    ) -> AnyInformer {
         self.informer(object_type, resource, scope, None)
     }
 
@@ -217,11 +241,22 @@ impl InformerFactory {
             return existing.informer.clone();
         }
 
-        let transform = self.shared.transforms.lock().get(&object_type.id()).copied();
-        let saver = self.disk_cache.as_ref().and_then(|cache| Saver::new(cache, &resource, &scope, encode?));
+        let transform = self
+            .shared
+            .transforms
+            .lock()
+            .get(&object_type.id())
+            .copied();
+        let saver = self
+            .disk_cache
+            .as_ref()
+            .and_then(|cache| Saver::new(cache, &resource, &scope, encode?));
         let informer = AnyInformer::new(object_type, transform, saver);
         let stop = self.shared.stop.child_token();
-        let handle = InformerHandle { informer: informer.clone(), _stop_on_drop: stop.clone().drop_guard() };
+        let handle = InformerHandle {
+            informer: informer.clone(),
+            _stop_on_drop: stop.clone().drop_guard(),
+        };
         caches.insert(id, handle);
 
         let list_watcher = ListWatcher {

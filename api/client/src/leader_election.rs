@@ -17,7 +17,10 @@ use tokio_util::sync::CancellationToken;
 use crate::Client;
 
 static MASTER_STATUS: LazyLock<Gauges> = LazyLock::new(|| {
-    metrics::register("leader_election_master_status", "1 if this process holds the Lease, otherwise 0")
+    metrics::register(
+        "leader_election_master_status",
+        "1 if this process holds the Lease, otherwise 0",
+    )
 });
 
 /// Starts a candidate and returns a channel with its role. On shutdown the candidate releases its Lease; the channel
@@ -84,7 +87,12 @@ fn log_role(lease: &api_typed::object::ObjectKey, before: &LeaderRole, now: &Lea
         (_, LeaderRole::Leader { transitions }) => {
             tracing::info!(target: "orlop::leadership", %lease, transitions, "acquired the Lease");
         }
-        (_, LeaderRole::Follower { leader: Some(holder) }) => {
+        (
+            _,
+            LeaderRole::Follower {
+                leader: Some(holder),
+            },
+        ) => {
             tracing::info!(target: "orlop::leadership", %lease, holder, "another process holds the Lease");
         }
         (LeaderRole::Leader { .. }, LeaderRole::Follower { leader: None }) => {
@@ -94,10 +102,17 @@ fn log_role(lease: &api_typed::object::ObjectKey, before: &LeaderRole, now: &Lea
     }
 }
 
-async fn execute(client: Client, key: api_typed::object::ObjectKey, action: ElectionAction) -> ElectionEvent {
+async fn execute(
+    client: Client,
+    key: api_typed::object::ObjectKey,
+    action: ElectionAction,
+) -> ElectionEvent {
     let written = match action {
         ElectionAction::Read => {
-            return match client.get_opt::<Lease>(key.namespace_opt(), &key.name).await {
+            return match client
+                .get_opt::<Lease>(key.namespace_opt(), &key.name)
+                .await
+            {
                 Ok(lease) => ElectionEvent::Read(lease.map(Box::new)),
                 Err(error) => {
                     tracing::debug!(lease = %key, %error, "cannot read the Lease");

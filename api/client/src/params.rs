@@ -96,7 +96,10 @@ impl ListParams {
     pub(crate) fn add_to(&self, query: &mut Query) {
         query.add_opt("labelSelector", self.label_selector.as_deref());
         query.add_opt("fieldSelector", self.field_selector.as_deref());
-        query.add_opt("limit", self.limit.map(|limit| limit.to_string()).as_deref());
+        query.add_opt(
+            "limit",
+            self.limit.map(|limit| limit.to_string()).as_deref(),
+        );
         query.add_opt("continue", self.continue_token.as_deref());
         query.add_opt("resourceVersion", self.resource_version.as_deref());
     }
@@ -122,7 +125,12 @@ impl WriteParams {
 impl Patch {
     /// Returns a patch of the object itself.
     pub fn new(kind: PatchType, body: Value) -> Self {
-        Self { kind, body, subresource: None, params: WriteParams::default() }
+        Self {
+            kind,
+            body,
+            subresource: None,
+            params: WriteParams::default(),
+        }
     }
 
     /// Applies the patch to a subresource.
@@ -138,7 +146,11 @@ impl Patch {
 impl DeleteOptions {
     /// Returns the `DeleteOptions` object of the API.
     pub(crate) fn to_json(&self) -> Value {
-        let mut options = delete_options(&self.precondition, self.grace_period_seconds, self.propagation);
+        let mut options = delete_options(
+            &self.precondition,
+            self.grace_period_seconds,
+            self.propagation,
+        );
         if self.dry_run {
             options["dryRun"] = serde_json::json!(["All"]);
         }
@@ -180,7 +192,10 @@ mod tests {
     #[test]
     fn queries_are_encoded() {
         let mut query = Query::new("/api/v1/pods".to_owned());
-        ListParams::all().labels("app in (a, b)").fields("spec.nodeName=").add_to(&mut query);
+        ListParams::all()
+            .labels("app in (a, b)")
+            .fields("spec.nodeName=")
+            .add_to(&mut query);
         assert_eq!(
             query.finish(),
             "/api/v1/pods?labelSelector=app%20in%20%28a%2C%20b%29&fieldSelector=spec.nodeName%3D"

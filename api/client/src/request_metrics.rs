@@ -7,7 +7,9 @@ use http::uri::Authority;
 use http::{Method, StatusCode};
 use metrics::{Counter, Counters, Histogram, Histograms, Labels, SeriesCache};
 
-const BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
+const BUCKETS: [f64; 12] = [
+    0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0,
+];
 
 static METRICS: LazyLock<RequestMetrics> = LazyLock::new(|| RequestMetrics {
     requests: metrics::register("rest_client_requests_total", "Requests to the API server"),
@@ -38,16 +40,25 @@ pub(crate) fn record(
     let create = |(status, method, server): &Key| {
         let code = status.as_ref().map_or("<error>", StatusCode::as_str);
         // The authority can begin with credentials.
-        let host =
-            server.as_ref().and_then(|server| server.as_str().rsplit('@').next()).unwrap_or("in-process");
+        let host = server
+            .as_ref()
+            .and_then(|server| server.as_str().rsplit('@').next())
+            .unwrap_or("in-process");
         let requests = Labels::new([("code", code), ("host", host), ("method", method.as_str())]);
         let durations = Labels::new([("host", host), ("verb", method.as_str())]);
-        (METRICS.requests.get_or_create_owned(&requests), METRICS.durations.get_or_create_owned(&durations))
+        (
+            METRICS.requests.get_or_create_owned(&requests),
+            METRICS.durations.get_or_create_owned(&durations),
+        )
     };
-    METRICS.series.record((status, method.clone(), server.cloned()), create, |(requests, duration)| {
-        requests.inc();
-        duration.observe(start.elapsed().as_secs_f64());
-    });
+    METRICS.series.record(
+        (status, method.clone(), server.cloned()),
+        create,
+        |(requests, duration)| {
+            requests.inc();
+            duration.observe(start.elapsed().as_secs_f64());
+        },
+    );
 }
 
 #[cfg(test)]
@@ -62,11 +73,24 @@ mod tests {
         }
         let text = metrics::text();
         for (series, count) in [
-            (r#"rest_client_requests_total{code="200",host="server.test:6443",method="PUT"}"#, 2.0),
-            (r#"rest_client_requests_total{code="<error>",host="server.test:6443",method="PUT"}"#, 1.0),
-            (r#"rest_client_request_duration_seconds_count{host="server.test:6443",verb="PUT"}"#, 3.0),
+            (
+                r#"rest_client_requests_total{code="200",host="server.test:6443",method="PUT"}"#,
+                2.0,
+            ),
+            (
+                r#"rest_client_requests_total{code="<error>",host="server.test:6443",method="PUT"}"#,
+                1.0,
+            ),
+            (
+                r#"rest_client_request_duration_seconds_count{host="server.test:6443",verb="PUT"}"#,
+                3.0,
+            ),
         ] {
-            assert_eq!(metrics::value_of(&text, series), Some(count), "{series} in {text}");
+            assert_eq!(
+                metrics::value_of(&text, series),
+                Some(count),
+                "{series} in {text}"
+            );
         }
     }
 }

@@ -38,19 +38,27 @@ pub(crate) fn connect<T: Send + 'static>(routes: Vec<Route>, open: Open<T>) -> A
         let mut error = None;
         for route in routes {
             let delay = route.delay;
-            if let Ok(Some(connection)) = timeout(delay, first_success(&mut attempts, &mut error)).await {
+            if let Ok(Some(connection)) =
+                timeout(delay, first_success(&mut attempts, &mut error)).await
+            {
                 return Ok(connection);
             }
             attempts.push(attempt(route, open.clone()));
         }
 
         let connection = first_success(&mut attempts, &mut error).await;
-        connection.ok_or_else(|| error.unwrap_or_else(|| BoxError::from("the server list is empty")))
+        connection
+            .ok_or_else(|| error.unwrap_or_else(|| BoxError::from("the server list is empty")))
     })
 }
 
 fn attempt<T: Send + 'static>(route: Route, open: Open<T>) -> Attempt<T> {
-    let Route { timeout: limit, url, on_use, .. } = route;
+    let Route {
+        timeout: limit,
+        url,
+        on_use,
+        ..
+    } = route;
     let connecting = async move {
         let url = url.await?;
         let connection = timeout(limit, open(url)).await??;

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use client_core::leader_election::LeaderTerm;
 use futures::future::BoxFuture;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header,
+};
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use jiff::Timestamp;
@@ -34,8 +36,9 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// Default timeout of all requests except watches and streams.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-type InProcessCall =
-    dyn Fn(Request<Body>) -> BoxFuture<'static, Result<Response<ResponseBody>, BoxError>> + Send + Sync;
+type InProcessCall = dyn Fn(Request<Body>) -> BoxFuture<'static, Result<Response<ResponseBody>, BoxError>>
+    + Send
+    + Sync;
 
 /// Function that is called with the method and URI of each request, its response if there is one, and its duration.
 type ResponseObserver = fn(&Method, &Uri, Option<&Response<ResponseBody>>, Duration);
@@ -93,7 +96,10 @@ impl Client {
                 Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))
             })
         };
-        Self::from_transport(ClientTransport::InProcess(Arc::new(send)), "default".to_owned())
+        Self::from_transport(
+            ClientTransport::InProcess(Arc::new(send)),
+            "default".to_owned(),
+        )
     }
 
     /// Creates a client over the network. Must be called within a runtime.
@@ -109,7 +115,10 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::from_config`].
-    pub fn with_routes(config: kube::Config, routes: Option<Routes>) -> Result<Self, crate::ConnectError> {
+    pub fn with_routes(
+        config: kube::Config,
+        routes: Option<Routes>,
+    ) -> Result<Self, crate::ConnectError> {
         crate::credentials::install_crypto_provider();
         let namespace = config.default_namespace.clone();
         Ok(Self::from_transport(
@@ -129,14 +138,18 @@ impl Client {
             request_timeout: REQUEST_TIMEOUT,
             shares_watches: false,
         };
-        Self { inner: Arc::new(inner) }
+        Self {
+            inner: Arc::new(inner),
+        }
     }
 
     /// Returns a client with the same settings, except for those that `change` sets.
     fn modified(&self, change: impl FnOnce(&mut ClientInner)) -> Self {
         let mut inner = ClientInner::clone(&self.inner);
         change(&mut inner);
-        Self { inner: Arc::new(inner) }
+        Self {
+            inner: Arc::new(inner),
+        }
     }
 
     /// Returns the servers; `None` for in-process clients.
@@ -199,9 +212,14 @@ impl Client {
         cert_pem: &str,
         key_pem: &str,
     ) -> Result<(), crate::ConnectError> {
-        let Some(network) = self.network() else { return Ok(()) };
+        let Some(network) = self.network() else {
+            return Ok(());
+        };
         let identity = crate::credentials::certificate_auth(cert_pem, key_pem)?;
-        network.replace_identity(identity, Some(crate::credentials::parse_ca_certificates(ca_pem)?))
+        network.replace_identity(
+            identity,
+            Some(crate::credentials::parse_ca_certificates(ca_pem)?),
+        )
     }
 
     /// Returns a separate client for the current servers that authenticates only with a bearer token. See
@@ -233,7 +251,8 @@ impl Client {
     /// # Errors
     /// If the list is empty or a URL is invalid. The old servers are kept.
     pub fn set_servers(&self, urls: &[String]) -> Result<(), crate::ConnectError> {
-        self.network().map_or(Ok(()), |network| network.set_servers(urls))
+        self.network()
+            .map_or(Ok(()), |network| network.set_servers(urls))
     }
 
     /// Sends later requests to a server whose `HOST:PORT` is preferred, if there is one. Does nothing for in-process
@@ -256,7 +275,8 @@ impl Client {
 
     /// Whether no server is available. See [`Client::monitor_servers`].
     pub fn servers_are_unavailable(&self) -> bool {
-        self.availability().is_some_and(Availability::is_unavailable)
+        self.availability()
+            .is_some_and(Availability::is_unavailable)
     }
 
     /// Waits until no server is available. See [`Client::monitor_servers`].
@@ -269,7 +289,8 @@ impl Client {
 
     /// Returns notifications about the end of each later outage. See [`Client::monitor_servers`].
     pub fn server_returns(&self) -> ServerReturns {
-        self.availability().map_or_else(|| Availability::default().returns(), Availability::returns)
+        self.availability()
+            .map_or_else(|| Availability::default().returns(), Availability::returns)
     }
 
     pub(crate) fn availability(&self) -> Option<&Availability> {
@@ -278,8 +299,14 @@ impl Client {
 
     /// Returns a client without failover for each current server. They do not follow later changes of the identity.
     pub fn per_server(&self) -> Vec<Self> {
-        let Some(network) = self.network() else { return vec![self.clone()] };
-        network.split().into_iter().map(|pool| self.with_network(pool)).collect()
+        let Some(network) = self.network() else {
+            return vec![self.clone()];
+        };
+        network
+            .split()
+            .into_iter()
+            .map(|pool| self.with_network(pool))
+            .collect()
     }
 
     /// Returns the namespace of the kubeconfig's context, or `default`.
@@ -307,25 +334,52 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Transport`] if there was no response.
-    pub fn send(&self, request: Request<Body>) -> BoxFuture<'_, Result<Response<ResponseBody>, ClientError>> {
+    pub fn send(
+        &self,
+        request: Request<Body>,
+    ) -> BoxFuture<'_, Result<Response<ResponseBody>, ClientError>> {
         Box::pin(self.round_trip(request))
     }
 
-    async fn round_trip(&self, mut request: Request<Body>) -> Result<Response<ResponseBody>, ClientError> {
-        if let Some(leader_term) = self.inner.leader_term.as_ref().filter(|_| !request.method().is_safe()) {
-            request.headers_mut().insert(LEADER_TERM_HEADER, leader_term.clone());
+    async fn round_trip(
+        &self,
+        mut request: Request<Body>,
+    ) -> Result<Response<ResponseBody>, ClientError> {
+        if let Some(leader_term) = self
+            .inner
+            .leader_term
+            .as_ref()
+            .filter(|_| !request.method().is_safe())
+        {
+            request
+                .headers_mut()
+                .insert(LEADER_TERM_HEADER, leader_term.clone());
         }
         if let Some(program) = &self.inner.user_agent {
-            request.headers_mut().insert(header::USER_AGENT, program.clone());
+            request
+                .headers_mut()
+                .insert(header::USER_AGENT, program.clone());
         }
         match &self.inner.transport {
             ClientTransport::Network(network) => {
                 let observed = self.inner.observer.map(|observer| {
-                    Box::new((observer, request.method().clone(), request.uri().clone(), Instant::now()))
+                    Box::new((
+                        observer,
+                        request.method().clone(),
+                        request.uri().clone(),
+                        Instant::now(),
+                    ))
                 });
-                let response = network.send(request).await.map_err(ClientError::transport).map(|response| {
-                    response.map(|body| body.map_err(|error| -> BoxError { Box::new(error) }).boxed_unsync())
-                });
+                let response = network
+                    .send(request)
+                    .await
+                    .map_err(ClientError::transport)
+                    .map(|response| {
+                        response.map(|body| {
+                            body.map_err(|error| -> BoxError { Box::new(error) })
+                                .boxed_unsync()
+                        })
+                    });
                 if let Some((observer, method, uri, start)) = observed.as_deref() {
                     // Error ignored: the response is returned with its error.
                     observer(method, uri, response.as_ref().ok(), start.elapsed());
@@ -337,7 +391,12 @@ impl Client {
                 let start = Instant::now();
                 let response = send(request).await;
                 // Error ignored: the response is returned with its error.
-                request_metrics::record(&method, None, response.as_ref().ok().map(Response::status), start);
+                request_metrics::record(
+                    &method,
+                    None,
+                    response.as_ref().ok().map(Response::status),
+                    start,
+                );
                 response.map_err(ClientError::Transport)
             }
         }
@@ -352,14 +411,18 @@ impl Client {
         request: Request<Body>,
     ) -> BoxFuture<'_, Result<Response<ResponseBody>, ClientError>> {
         Box::pin(async move {
-            let response = tokio::time::timeout(self.inner.request_timeout, self.round_trip(request))
-                .await
-                .map_err(ClientError::transport)??;
+            let response =
+                tokio::time::timeout(self.inner.request_timeout, self.round_trip(request))
+                    .await
+                    .map_err(ClientError::transport)??;
             let code = response.status();
             if code.is_success() || code == StatusCode::SWITCHING_PROTOCOLS {
                 return Ok(response);
             }
-            Err(ClientError::from_response(code, &collect(response.into_body()).await?))
+            Err(ClientError::from_response(
+                code,
+                &collect(response.into_body()).await?,
+            ))
         })
     }
 
@@ -368,7 +431,10 @@ impl Client {
     /// # Errors
     /// [`ClientError::Status`] if the server rejected the request, [`ClientError::Transport`] if it did not respond
     /// in time.
-    pub fn request_bytes(&self, request: Request<Body>) -> BoxFuture<'_, Result<Bytes, ClientError>> {
+    pub fn request_bytes(
+        &self,
+        request: Request<Body>,
+    ) -> BoxFuture<'_, Result<Bytes, ClientError>> {
         Box::pin(async move { Ok(self.exchange(request).await?.1) })
     }
 
@@ -383,7 +449,9 @@ impl Client {
                 Err(ClientError::from_response(parts.status, &body))
             }
         };
-        tokio::time::timeout(self.inner.request_timeout, response).await.map_err(ClientError::transport)?
+        tokio::time::timeout(self.inner.request_timeout, response)
+            .await
+            .map_err(ClientError::transport)?
     }
 
     /// Sends a request and returns the body of a successful response as text.
@@ -405,10 +473,16 @@ impl Client {
     ) -> BoxFuture<'_, Result<(Option<Timestamp>, String), ClientError>> {
         Box::pin(async move {
             let (headers, body) = self.exchange(request).await?;
-            let date = headers.get(header::DATE).and_then(|date| date.to_str().ok());
-            let date =
-                date.and_then(|date| jiff::fmt::rfc2822::parse(date).ok()).map(|date| date.timestamp());
-            Ok((date, String::from_utf8(body.into()).map_err(ClientError::transport)?))
+            let date = headers
+                .get(header::DATE)
+                .and_then(|date| date.to_str().ok());
+            let date = date
+                .and_then(|date| jiff::fmt::rfc2822::parse(date).ok())
+                .map(|date| date.timestamp());
+            Ok((
+                date,
+                String::from_utf8(body.into()).map_err(ClientError::transport)?,
+            ))
         })
     }
 
@@ -430,7 +504,9 @@ async fn collect(mut body: ResponseBody) -> Result<Bytes, ClientError> {
     let mut first = Bytes::new();
     let mut buffer = bytes::BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let Ok(data) = frame.map_err(ClientError::Transport)?.into_data() else { continue };
+        let Ok(data) = frame.map_err(ClientError::Transport)?.into_data() else {
+            continue;
+        };
         if first.is_empty() {
             first = data;
             continue;
@@ -443,13 +519,21 @@ async fn collect(mut body: ResponseBody) -> Result<Bytes, ClientError> {
         }
         buffer.extend_from_slice(&data);
     }
-    Ok(if buffer.is_empty() { first } else { buffer.freeze() })
+    Ok(if buffer.is_empty() {
+        first
+    } else {
+        buffer.freeze()
+    })
 }
 
 /// Removes `USER:PASSWORD@` from a URL.
 fn without_credentials(mut url: String) -> String {
     let start = url.find("://").map_or(0, |at| at + "://".len());
-    if let Some(at) = url[start..].split('/').next().and_then(|authority| authority.rfind('@')) {
+    if let Some(at) = url[start..]
+        .split('/')
+        .next()
+        .and_then(|authority| authority.rfind('@'))
+    {
         url.drain(start..=start + at);
     }
     url
@@ -461,7 +545,13 @@ mod tests {
 
     #[test]
     fn credentials_are_removed_from_urls() {
-        assert_eq!(without_credentials("https://user:s@cret@host:1/a@b".into()), "https://host:1/a@b");
-        assert_eq!(without_credentials("https://host/a@b".into()), "https://host/a@b");
+        assert_eq!(
+            without_credentials("https://user:s@cret@host:1/a@b".into()),
+            "https://host:1/a@b"
+        );
+        assert_eq!(
+            without_credentials("https://host/a@b".into()),
+            "https://host/a@b"
+        );
     }
 }

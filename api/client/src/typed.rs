@@ -38,7 +38,11 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn get<K: TypedObject>(&self, namespace: Option<&str>, name: &str) -> Result<K, ClientError> {
+    pub async fn get<K: TypedObject>(
+        &self,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Result<K, ClientError> {
         let path = RestMapping::of::<K>().object_path(namespace, name, None);
         decode(&self.get_bytes(&path).await?)
     }
@@ -68,7 +72,10 @@ impl Client {
         let mut items = Vec::new();
         let mut add = |json: &str| K::from_json(json).map(|object| items.push(object));
         let resource_version = self.list_items(path, params.clone(), &mut add).await?;
-        Ok(ObjectList { resource_version, items })
+        Ok(ObjectList {
+            resource_version,
+            items,
+        })
     }
 
     /// Calls `add` with the JSON of each object of a collection. Returns its resource version.
@@ -78,12 +85,15 @@ impl Client {
         mut params: ListParams,
         add: &'a mut (dyn FnMut(&str) -> serde_json::Result<()> + Send),
     ) -> BoxFuture<'a, Result<String, ClientError>> {
-        params.limit.get_or_insert(client_core::reflector::PAGE_SIZE);
+        params
+            .limit
+            .get_or_insert(client_core::reflector::PAGE_SIZE);
         Box::pin(async move {
             loop {
                 let request = Self::new_request(Method::GET, &params.append_to(path.clone()))?;
                 let body = self.request_bytes(request).await?;
-                let page: ListPage<'_> = serde_json::from_slice(&body).map_err(ClientError::Decode)?;
+                let page: ListPage<'_> =
+                    serde_json::from_slice(&body).map_err(ClientError::Decode)?;
                 for item in page.items {
                     add(item.get()).map_err(ClientError::Decode)?;
                 }
@@ -102,10 +112,17 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn create<K: TypedObject>(&self, object: &K) -> Result<K, ClientError> {
-        let path = RestMapping::of::<K>()
-            .collection_path(api_typed::object::Object::metadata(object).namespace.as_deref());
+        let path = RestMapping::of::<K>().collection_path(
+            api_typed::object::Object::metadata(object)
+                .namespace
+                .as_deref(),
+        );
         let body = object.to_json().map_err(ClientError::request)?;
-        decode(&self.send_bytes(Method::POST, path, body, &WriteParams::default()).await?)
+        decode(
+            &self
+                .send_bytes(Method::POST, path, body, &WriteParams::default())
+                .await?,
+        )
     }
 
     /// Replaces an object, if its resource version has not changed. Unknown fields are lost, so use this only for
@@ -116,7 +133,11 @@ impl Client {
     pub async fn replace<K: TypedObject>(&self, object: &K) -> Result<K, ClientError> {
         let path = ObjectRef::to(object).path(None);
         let body = object.to_json().map_err(ClientError::request)?;
-        decode(&self.send_bytes(Method::PUT, path, body, &WriteParams::default()).await?)
+        decode(
+            &self
+                .send_bytes(Method::PUT, path, body, &WriteParams::default())
+                .await?,
+        )
     }
 
     /// Patches an object or one of its subresources.
@@ -129,7 +150,11 @@ impl Client {
         name: &str,
         patch: &Patch,
     ) -> Result<K, ClientError> {
-        decode(&self.patch_bytes(&target::<K>(namespace, name), patch).await?)
+        decode(
+            &self
+                .patch_bytes(&target::<K>(namespace, name), patch)
+                .await?,
+        )
     }
 
     /// Deletes an object.
@@ -142,7 +167,9 @@ impl Client {
         name: &str,
         options: &DeleteOptions,
     ) -> Result<(), ClientError> {
-        self.delete_bytes(&target::<K>(namespace, name).path(None), options).await.map(drop)
+        self.delete_bytes(&target::<K>(namespace, name).path(None), options)
+            .await
+            .map(drop)
     }
 
     /// Evicts a pod: deletes it unless a disruption budget forbids that.
@@ -158,7 +185,9 @@ impl Client {
         });
         let path = ObjectRef::of::<Pod>(pod.clone()).path(Some("eviction"));
         let body = eviction.to_string().into_bytes();
-        self.send_bytes(Method::POST, path, body, &WriteParams::default()).await.map(drop)
+        self.send_bytes(Method::POST, path, body, &WriteParams::default())
+            .await
+            .map(drop)
     }
 }
 

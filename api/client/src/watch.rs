@@ -45,7 +45,12 @@ pub struct OwnedRawWatchEvent {
 impl LineStream {
     /// Splits a body into lines.
     pub fn new(body: ResponseBody) -> Self {
-        Self { body, buffer: BytesMut::new(), scanned: 0, ended: false }
+        Self {
+            body,
+            buffer: BytesMut::new(),
+            scanned: 0,
+            ended: false,
+        }
     }
 
     /// Returns the next lines without line feeds, or `None` at the end. Waits for one line, and adds those that have
@@ -60,7 +65,9 @@ impl LineStream {
             self.handle_frame(frame, &mut lines)?;
         }
         while !self.ended && lines.len() < MAX_BATCH_LINES {
-            let Some(frame) = self.body.frame().now_or_never() else { break };
+            let Some(frame) = self.body.frame().now_or_never() else {
+                break;
+            };
             self.handle_frame(frame, &mut lines)?;
         }
         Ok((!lines.is_empty()).then_some(lines))
@@ -108,7 +115,11 @@ impl LineStream {
             return;
         }
         self.buffer.extend_from_slice(&data);
-        while let Some(offset) = self.buffer.get(self.scanned..).and_then(|rest| memchr(b'\n', rest)) {
+        while let Some(offset) = self
+            .buffer
+            .get(self.scanned..)
+            .and_then(|rest| memchr(b'\n', rest))
+        {
             let line = self.buffer.split_to(self.scanned + offset + 1).freeze();
             self.scanned = 0;
             push_line(lines, line);
@@ -132,8 +143,12 @@ impl OwnedRawWatchEvent {
     /// # Errors
     /// [`ClientError::Decode`] if the line is not a watch event.
     pub fn parse(line: &[u8]) -> Result<Self, ClientError> {
-        let envelope: RawWatchEvent<'_> = serde_json::from_slice(line).map_err(ClientError::Decode)?;
-        Ok(Self { kind: envelope.kind.into_owned(), object: envelope.object.to_owned() })
+        let envelope: RawWatchEvent<'_> =
+            serde_json::from_slice(line).map_err(ClientError::Decode)?;
+        Ok(Self {
+            kind: envelope.kind.into_owned(),
+            object: envelope.object.to_owned(),
+        })
     }
 }
 
@@ -152,7 +167,8 @@ impl Client {
         params: &ListParams,
         timeout: Option<std::time::Duration>,
     ) -> Result<LineStream, ClientError> {
-        self.watch_as(resource, namespace, params, timeout, JSON).await
+        self.watch_as(resource, namespace, params, timeout, JSON)
+            .await
     }
 
     /// Opens a watch like [`Client::watch`], with another content type (for example a Table).
@@ -172,7 +188,12 @@ impl Client {
             query.add("watch", "true");
             query.add("allowWatchBookmarks", "true");
             params.add_to(&mut query);
-            query.add_opt("timeoutSeconds", timeout.map(|timeout| timeout.as_secs().to_string()).as_deref());
+            query.add_opt(
+                "timeoutSeconds",
+                timeout
+                    .map(|timeout| timeout.as_secs().to_string())
+                    .as_deref(),
+            );
             let mut request = Self::new_request(Method::GET, &query.finish())?;
             let accept = http::HeaderValue::from_str(accept).map_err(ClientError::request)?;
             request.headers_mut().insert(header::ACCEPT, accept);
@@ -200,7 +221,11 @@ mod tests {
         let mut out = Vec::new();
         futures::executor::block_on(async {
             while let Some(batch) = lines.next_batch().await.expect("no error") {
-                out.extend(batch.iter().map(|line| String::from_utf8_lossy(line).into_owned()));
+                out.extend(
+                    batch
+                        .iter()
+                        .map(|line| String::from_utf8_lossy(line).into_owned()),
+                );
             }
         });
         out
@@ -208,7 +233,10 @@ mod tests {
 
     #[test]
     fn lines_can_span_frames() {
-        assert_eq!(lines_of(&["a\nb\n", "c", "c", "\nd\ne", "e\n\nf"]), ["a", "b", "cc", "d", "ee", "f"]);
+        assert_eq!(
+            lines_of(&["a\nb\n", "c", "c", "\nd\ne", "e\n\nf"]),
+            ["a", "b", "cc", "d", "ee", "f"]
+        );
         assert!(lines_of(&[]).is_empty());
         assert_eq!(lines_of(&["", "x\n"]), ["x"]);
     }

@@ -103,13 +103,26 @@ impl WatchConnections {
     where
         F: Future<Output = Result<Option<Sender>, BoxError>> + Send + 'static,
     {
-        let connect = move || connect().map(|sender| sender.map_err(|it| ConnectFailed(it.into()))).boxed();
-        Self { connect: Box::new(connect), current: Mutex::default() }
+        let connect = move || {
+            connect()
+                .map(|sender| sender.map_err(|it| ConnectFailed(it.into())))
+                .boxed()
+        };
+        Self {
+            connect: Box::new(connect),
+            current: Mutex::default(),
+        }
     }
 
     /// Opens a watch. Returns `None` if the server does not support HTTP/2.
-    pub(crate) async fn open(&self, request: Request<()>) -> Result<Option<Response<WatchBody>>, BoxError> {
-        let last_return = request.extensions().get::<SharedWatch>().and_then(|it| it.last_return);
+    pub(crate) async fn open(
+        &self,
+        request: Request<()>,
+    ) -> Result<Option<Response<WatchBody>>, BoxError> {
+        let last_return = request
+            .extensions()
+            .get::<SharedWatch>()
+            .and_then(|it| it.last_return);
         let mut may_retry = true;
         loop {
             let mut watch = PendingWatch {
@@ -118,8 +131,13 @@ impl WatchConnections {
                 has_response: false,
             };
             may_retry &= watch.connection.sender.peek().is_some();
-            let Some(mut sender) = watch.connection.sender.clone().await? else { return Ok(None) };
-            match sender.send_request(request.clone().map(|()| Body::empty())).await {
+            let Some(mut sender) = watch.connection.sender.clone().await? else {
+                return Ok(None);
+            };
+            match sender
+                .send_request(request.clone().map(|()| Body::empty()))
+                .await
+            {
                 Ok(response) => {
                     watch.has_response = true;
                     let connection = watch.connection.clone();
@@ -127,7 +145,9 @@ impl WatchConnections {
                         let _owned_by_the_body = &connection;
                         BoxError::from(error)
                     };
-                    return Ok(Some(response.map(|body| body.map_err(keep_connection).boxed_unsync())));
+                    return Ok(Some(
+                        response.map(|body| body.map_err(keep_connection).boxed_unsync()),
+                    ));
                 }
                 // Only a request shows that the server has sent GOAWAY on a connection that was already open.
                 Err(_) if may_retry => may_retry = false,
@@ -141,11 +161,16 @@ impl WatchConnections {
         let mut current = self.current.lock();
         let has_room = current.strong_count() < MAX_WATCHES as usize;
         let is_recent = |it: &Connection| last_return.is_none_or(|time| it.started_at >= time);
-        if let Some(connection) = current.upgrade().filter(|it| has_room && is_recent(it) && it.is_usable()) {
+        if let Some(connection) = current
+            .upgrade()
+            .filter(|it| has_room && is_recent(it) && it.is_usable())
+        {
             return connection;
         }
-        let connection =
-            Arc::new(Connection { sender: (self.connect)().shared(), started_at: Instant::now() });
+        let connection = Arc::new(Connection {
+            sender: (self.connect)().shared(),
+            started_at: Instant::now(),
+        });
         *current = Arc::downgrade(&connection);
         connection
     }

@@ -14,7 +14,9 @@ pub struct AuthConfig {
 
 impl std::fmt::Debug for AuthConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AuthConfig").field("username", &self.username).finish_non_exhaustive()
+        f.debug_struct("AuthConfig")
+            .field("username", &self.username)
+            .finish_non_exhaustive()
     }
 }
 
@@ -31,13 +33,22 @@ impl AuthConfig {
         auth: &str,
     ) -> Result<AuthConfig, InvalidAuthField> {
         if auth.is_empty() {
-            return Ok(AuthConfig { username: username.to_owned(), password: password.to_owned() });
+            return Ok(AuthConfig {
+                username: username.to_owned(),
+                password: password.to_owned(),
+            });
         }
         // Like the kubelet, accept line breaks and missing padding.
         let bytes = STANDARD_NO_PAD.decode(auth.replace(['\r', '\n'], "").trim_end_matches('='));
         // Error ignored: it could quote the password, so another one is returned.
-        let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok()).ok_or(InvalidAuthField)?;
+        let text = bytes
+            .ok()
+            .and_then(|bytes| String::from_utf8(bytes).ok())
+            .ok_or(InvalidAuthField)?;
         let (username, password) = text.split_once(':').ok_or(InvalidAuthField)?;
-        Ok(AuthConfig { username: username.to_owned(), password: password.to_owned() })
+        Ok(AuthConfig {
+            username: username.to_owned(),
+            password: password.to_owned(),
+        })
     }
 }

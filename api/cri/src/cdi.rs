@@ -27,6 +27,8 @@ impl CdiDevices {
 
 /// Returns where a path of a node is on the host. `node_dirs` is as in [`CdiDevices::node_dirs`].
 pub fn host_path(node_dirs: &[(PathBuf, PathBuf)], path: &Path) -> PathBuf {
-    let on_host = node_dirs.iter().find_map(|(dir, own)| Some(own.join(path.strip_prefix(dir).ok()?)));
+    let on_host = node_dirs
+        .iter()
+        .find_map(|(dir, own)| Some(own.join(path.strip_prefix(dir).ok()?)));
     on_host.unwrap_or_else(|| path.to_owned())
 }

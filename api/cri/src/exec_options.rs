@@ -28,7 +28,10 @@ impl ExecOptions {
         if *self == Self::default() {
             return Vec::new();
         }
-        vec![Self::PROGRAM.to_owned(), serde_json::json!(self).to_string()]
+        vec![
+            Self::PROGRAM.to_owned(),
+            serde_json::json!(self).to_string(),
+        ]
     }
 
     /// Returns the options of a command, and its other words.

@@ -92,7 +92,8 @@ impl IdMapping {
 
     /// Whether a user or group of the host belongs to the pod.
     pub fn contains_host(self, id: u32) -> bool {
-        id.checked_sub(self.host_id).is_some_and(|id| id < Self::LENGTH)
+        id.checked_sub(self.host_id)
+            .is_some_and(|id| id < Self::LENGTH)
     }
 }
 
@@ -226,7 +227,14 @@ impl Mount {
     /// Returns a bind mount of a path of the node, without propagation and further options.
     pub fn bind(host_path: PathBuf, container_path: PathBuf, read_only: bool) -> Mount {
         let propagation = MountPropagation::None;
-        Mount { host_path, image: None, container_path, read_only, options: Vec::new(), propagation }
+        Mount {
+            host_path,
+            image: None,
+            container_path,
+            read_only,
+            options: Vec::new(),
+            propagation,
+        }
     }
 }
 
@@ -610,7 +618,11 @@ pub trait ContainerRuntime: Send + Sync {
         timeout: Duration,
     ) -> RuntimeFuture<'a, ExecSyncResponse>;
     /// Starts a command with interactive streams.
-    fn exec<'a>(&'a self, id: &'a ContainerId, config: ExecRequest) -> RuntimeFuture<'a, StreamSession>;
+    fn exec<'a>(
+        &'a self,
+        id: &'a ContainerId,
+        config: ExecRequest,
+    ) -> RuntimeFuture<'a, StreamSession>;
     /// Connects to the streams of the container's main process.
     fn attach<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, StreamSession>;
     /// Runs a command of a build: see [`build::BuildPod::run`]. `files` are the pod's `/etc/hosts` and the like. Its
@@ -650,7 +662,11 @@ pub trait ContainerRuntime: Send + Sync {
     /// Returns the image with this name, if the node has it.
     fn image_status<'a>(&'a self, reference: &'a str) -> RuntimeFuture<'a, Option<Image>>;
     /// Pulls an image. Returns the same as [`ContainerRuntime::image_status`].
-    fn pull_image<'a>(&'a self, reference: &'a str, auth: Option<AuthConfig>) -> RuntimeFuture<'a, Image>;
+    fn pull_image<'a>(
+        &'a self,
+        reference: &'a str,
+        auth: Option<AuthConfig>,
+    ) -> RuntimeFuture<'a, Image>;
     /// Lists all images on the node.
     fn list_images(&self) -> RuntimeFuture<'_, Vec<Image>>;
     /// Removes an image that no container uses.

@@ -37,14 +37,25 @@ mod tests {
 
     #[test]
     fn only_safe_sysctls_are_allowed() {
-        let path = |name: &str, host| safe_sysctl_path(name, host).map(|path| path.display().to_string());
+        let path =
+            |name: &str, host| safe_sysctl_path(name, host).map(|path| path.display().to_string());
         let port_start = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
-        assert_eq!(path("net.ipv4.ip_unprivileged_port_start", false).as_deref(), Some(port_start));
-        assert_eq!(path("net/ipv4/ip_unprivileged_port_start", false).as_deref(), Some(port_start));
+        assert_eq!(
+            path("net.ipv4.ip_unprivileged_port_start", false).as_deref(),
+            Some(port_start)
+        );
+        assert_eq!(
+            path("net/ipv4/ip_unprivileged_port_start", false).as_deref(),
+            Some(port_start)
+        );
         assert_eq!(path("net.ipv4.ip_unprivileged_port_start", true), None);
-        for unsafe_name in
-            ["/etc/passwd", "kernel.core_pattern", "net.ipv4../../../../etc/passwd", "vm.swappiness", ""]
-        {
+        for unsafe_name in [
+            "/etc/passwd",
+            "kernel.core_pattern",
+            "net.ipv4../../../../etc/passwd",
+            "vm.swappiness",
+            "",
+        ] {
             assert_eq!(path(unsafe_name, false), None, "{unsafe_name}");
         }
     }

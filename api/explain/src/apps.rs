@@ -26,40 +26,76 @@ pub fn state(app: &App, now: Timestamp) -> Finding {
     if app.is_terminating() {
         return Finding::starting("Terminating", id, "is being deleted");
     }
-    let status =
-        app.status.as_ref().filter(|it| it.observed_generation >= app.metadata.generation.unwrap_or(0));
-    let Some((status, last)) = status.and_then(|status| Some((status, status.revisions.last()?))) else {
-        let writes = app.metadata.managed_fields.iter().flatten().filter_map(|it| Some(it.time.as_ref()?.0));
-        return if now.duration_since(writes.fold(app.creation_timestamp(), Timestamp::max)) < CONTROLLER_DELAY
+    let status = app
+        .status
+        .as_ref()
+        .filter(|it| it.observed_generation >= app.metadata.generation.unwrap_or(0));
+    let Some((status, last)) = status.and_then(|status| Some((status, status.revisions.last()?)))
+    else {
+        let writes = app
+            .metadata
+            .managed_fields
+            .iter()
+            .flatten()
+            .filter_map(|it| Some(it.time.as_ref()?.0));
+        return if now.duration_since(writes.fold(app.creation_timestamp(), Timestamp::max))
+            < CONTROLLER_DELAY
         {
-            Finding::starting("Pending", id, "has a change whose rollout is about to begin")
+            Finding::starting(
+                "Pending",
+                id,
+                "has a change whose rollout is about to begin",
+            )
         } else {
-            Finding::unknown("NoProgress", id, "has a change that the App controller has not seen")
+            Finding::unknown(
+                "NoProgress",
+                id,
+                "has a change that the App controller has not seen",
+            )
         };
     };
     let number = last.number;
     match last.phase {
-        Phase::Progressing | Phase::Observing | Phase::Superseded => rolling_out(app, status, last, now),
+        Phase::Progressing | Phase::Observing | Phase::Superseded => {
+            rolling_out(app, status, last, now)
+        }
         Phase::RollingBack | Phase::RolledBack | Phase::Failed => {
             unfinished(status).fold(failed(id, status, last), Finding::evidence)
         }
-        Phase::Succeeded => match status.conditions.iter().find(|condition| condition.type_ == READY) {
+        Phase::Succeeded => match status
+            .conditions
+            .iter()
+            .find(|condition| condition.type_ == READY)
+        {
             Some(ready) if ready.status == "True" => {
                 let finding = Finding::healthy(SUCCEEDED, id, format!("runs revision {number}"));
                 last.message.iter().fold(finding, Finding::evidence)
             }
             Some(ready) => {
                 // Pods are replaced, or an idle service starts. The workloads say earlier if they are broken.
-                let limit = SignedDuration::from_secs(app.spec.rollout.progress_deadline_seconds.into());
-                let is_overdue =
-                    ready.transition_time().is_some_and(|since| now.duration_since(since) > limit);
-                let verdict = if is_overdue { Verdict::Broken } else { Verdict::Starting };
-                Finding::new(verdict, "NotReady", id, format!("has revision {number}, but is not ready"))
-                    .evidence(&ready.message)
+                let limit =
+                    SignedDuration::from_secs(app.spec.rollout.progress_deadline_seconds.into());
+                let is_overdue = ready
+                    .transition_time()
+                    .is_some_and(|since| now.duration_since(since) > limit);
+                let verdict = if is_overdue {
+                    Verdict::Broken
+                } else {
+                    Verdict::Starting
+                };
+                Finding::new(
+                    verdict,
+                    "NotReady",
+                    id,
+                    format!("has revision {number}, but is not ready"),
+                )
+                .evidence(&ready.message)
             }
-            None => {
-                Finding::unknown("NoCondition", id, format!("has revision {number}, which was not checked"))
-            }
+            None => Finding::unknown(
+                "NoCondition",
+                id,
+                format!("has revision {number}, which was not checked"),
+            ),
         },
     }
 }
@@ -69,22 +105,49 @@ fn rolling_out(app: &App, status: &AppStatus, last: &Revision, now: Timestamp) -
     let number = last.number;
     let policy = &app.spec.rollout;
     let (reason, message, since, seconds) = if last.phase == Phase::Observing {
-        let message = format!("runs revision {number}, which is still observed for crashes and errors");
-        ("Observing", message, last.ready_at.as_ref(), policy.observation_seconds)
+        let message =
+            format!("runs revision {number}, which is still observed for crashes and errors");
+        (
+            "Observing",
+            message,
+            last.ready_at.as_ref(),
+            policy.observation_seconds,
+        )
     } else {
-        let started = status.workloads.iter().map(|it| it.started_at.as_ref()).max().flatten();
+        let started = status
+            .workloads
+            .iter()
+            .map(|it| it.started_at.as_ref())
+            .max()
+            .flatten();
         let message = format!("is rolling out revision {number}");
-        let has_job =
-            status.workloads.iter().any(|it| it.kind == "Job" && it.state == WorkloadState::Progressing);
-        let seconds = if has_job { policy.job_deadline_seconds() } else { policy.progress_deadline_seconds };
-        ("Progressing", message, started.max(last.started_at.as_ref()), seconds)
+        let has_job = status
+            .workloads
+            .iter()
+            .any(|it| it.kind == "Job" && it.state == WorkloadState::Progressing);
+        let seconds = if has_job {
+            policy.job_deadline_seconds()
+        } else {
+            policy.progress_deadline_seconds
+        };
+        (
+            "Progressing",
+            message,
+            started.max(last.started_at.as_ref()),
+            seconds,
+        )
     };
     let limit = SignedDuration::from_secs(seconds.into()) + CONTROLLER_DELAY;
-    let finding = if now.duration_since(since.map_or(app.creation_timestamp(), |time| time.0)) > limit {
-        Finding::unknown("NoProgress", id, format!("{message}, for longer than its limit of {seconds} s"))
-    } else {
-        Finding::starting(reason, id, message)
-    };
+    let finding =
+        if now.duration_since(since.map_or(app.creation_timestamp(), |time| time.0)) > limit {
+            Finding::unknown(
+                "NoProgress",
+                id,
+                format!("{message}, for longer than its limit of {seconds} s"),
+            )
+        } else {
+            Finding::starting(reason, id, message)
+        };
     unfinished(status).fold(finding, Finding::evidence)
 }
 
@@ -93,19 +156,40 @@ pub fn failed(id: ObjectId, status: &AppStatus, revision: &Revision) -> Finding 
     let number = revision.number;
     let target = status.target_revision;
     let outcome = match revision.phase {
-        _ if status.revisions.last().is_some_and(|last| last.number != number) => "was replaced".to_owned(),
+        _ if status
+            .revisions
+            .last()
+            .is_some_and(|last| last.number != number) =>
+        {
+            "was replaced".to_owned()
+        }
         Phase::RollingBack => format!("is being rolled back to revision {target}"),
         Phase::RolledBack => format!("was rolled back to revision {target}"),
         _ if target == number => "was not rolled back".to_owned(),
         _ => format!("could not be rolled back to revision {target}"),
     };
 
-    let cause = revision.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+    let cause = revision
+        .reason
+        .as_ref()
+        .map(|reason| format!(" ({reason})"))
+        .unwrap_or_default();
     let message = format!("has failed in revision {number}{cause}, and {outcome}");
     let finding = Finding::broken(REVISION_FAILED, id, message);
-    let change = revision.change_cause.as_ref().map(|cause| format!("the change was: {cause}"));
-    let kept = status.kept_services().filter(|_| status.revisions.last() == Some(revision));
-    revision.message.clone().into_iter().chain(kept).chain(change).fold(finding, Finding::evidence)
+    let change = revision
+        .change_cause
+        .as_ref()
+        .map(|cause| format!("the change was: {cause}"));
+    let kept = status
+        .kept_services()
+        .filter(|_| status.revisions.last() == Some(revision));
+    revision
+        .message
+        .clone()
+        .into_iter()
+        .chain(kept)
+        .chain(change)
+        .fold(finding, Finding::evidence)
 }
 
 /// Describes the workloads that are neither ready nor complete, in the order in which they start.
@@ -114,20 +198,44 @@ fn unfinished(status: &AppStatus) -> impl Iterator<Item = String> {
         .workloads
         .iter()
         .filter(|it| !matches!(it.state, WorkloadState::Ready | WorkloadState::Completed));
-    open.map(|it| format!("{}/{} ({:?}): {}", it.kind.to_lowercase(), it.name, it.state, it.message))
+    open.map(|it| {
+        format!(
+            "{}/{} ({:?}): {}",
+            it.kind.to_lowercase(),
+            it.name,
+            it.state,
+            it.message
+        )
+    })
 }
 
 /// Returns the identity of a workload in the status of an App.
 pub fn workload_id(app: &App, kind: &str, name: &str) -> ObjectId {
-    ObjectId::new(if kind == "Job" { "batch" } else { "apps" }, kind, app.namespace(), name)
+    ObjectId::new(
+        if kind == "Job" { "batch" } else { "apps" },
+        kind,
+        app.namespace(),
+        name,
+    )
 }
 
 /// Returns the objects of an App: those that its controller has written, its claims, and the Jobs that still matter.
 pub fn objects(app: &App) -> BTreeSet<ObjectId> {
-    let written = app.status.iter().flat_map(|status| status.objects.iter().cloned());
-    let claims = app.spec.objects.iter().map(app::ObjectId::of).filter(app::ObjectId::is_claim);
-    let ids = written.chain(claims).map(|id| ObjectId::new(&id.group, &id.kind, app.namespace(), &id.name));
-    ids.chain(active_workloads(app).map(|it| workload_id(app, &it.kind, &it.name))).collect()
+    let written = app
+        .status
+        .iter()
+        .flat_map(|status| status.objects.iter().cloned());
+    let claims = app
+        .spec
+        .objects
+        .iter()
+        .map(app::ObjectId::of)
+        .filter(app::ObjectId::is_claim);
+    let ids = written
+        .chain(claims)
+        .map(|id| ObjectId::new(&id.group, &id.kind, app.namespace(), &id.name));
+    ids.chain(active_workloads(app).map(|it| workload_id(app, &it.kind, &it.name)))
+        .collect()
 }
 
 /// Returns the workloads of the target revision that are applied, except Jobs that have completed or do not run.

@@ -58,7 +58,10 @@ mod tests {
         ] {
             let end = now + SignedDuration::from_hours(hours_left);
             let start = end - SignedDuration::from_hours(lifetime_days * 24);
-            assert_eq!((verdict(start, end, now), text(end, now).as_str()), (expected, expected_text));
+            assert_eq!(
+                (verdict(start, end, now), text(end, now).as_str()),
+                (expected, expected_text)
+            );
         }
         assert_eq!(text(Timestamp::MAX, now), "does not expire");
     }

@@ -63,7 +63,11 @@ pub struct Finding {
 impl Verdict {
     /// Returns the worst verdict of the findings; `Healthy` if there are none.
     pub fn of(findings: &[Finding]) -> Self {
-        findings.iter().map(|finding| finding.verdict).max().unwrap_or(Self::Healthy)
+        findings
+            .iter()
+            .map(|finding| finding.verdict)
+            .max()
+            .unwrap_or(Self::Healthy)
     }
 }
 
@@ -71,8 +75,19 @@ impl Verdict {
 
 impl Finding {
     /// Returns a finding without evidence, causes and fixes.
-    pub fn new(verdict: Verdict, reason: &str, object: ObjectId, message: impl Into<String>) -> Self {
-        Self { verdict, reason: reason.into(), object, message: message.into(), ..Self::default() }
+    pub fn new(
+        verdict: Verdict,
+        reason: &str,
+        object: ObjectId,
+        message: impl Into<String>,
+    ) -> Self {
+        Self {
+            verdict,
+            reason: reason.into(),
+            object,
+            message: message.into(),
+            ..Self::default()
+        }
     }
 
     /// Returns a finding with [`Verdict::Healthy`].
@@ -101,8 +116,19 @@ impl Finding {
     }
 
     /// Returns a finding that is as bad as its worst cause, and [`Verdict::Starting`] without any.
-    pub fn waiting(reason: &str, object: ObjectId, message: impl Into<String>, causes: Vec<Finding>) -> Self {
-        Self::new(Verdict::of(&causes).max(Verdict::Starting), reason, object, message).because(causes)
+    pub fn waiting(
+        reason: &str,
+        object: ObjectId,
+        message: impl Into<String>,
+        causes: Vec<Finding>,
+    ) -> Self {
+        Self::new(
+            Verdict::of(&causes).max(Verdict::Starting),
+            reason,
+            object,
+            message,
+        )
+        .because(causes)
     }
 
     /// Names the responsible field.
@@ -156,7 +182,10 @@ impl Finding {
     /// Adds causes. Healthy findings are ignored, and equal findings about several pods become one.
     #[must_use]
     pub fn because(mut self, causes: impl IntoIterator<Item = Finding>) -> Self {
-        for cause in causes.into_iter().filter(|cause| cause.verdict != Verdict::Healthy) {
+        for cause in causes
+            .into_iter()
+            .filter(|cause| cause.verdict != Verdict::Healthy)
+        {
             self.add_cause(cause);
         }
         self
@@ -168,12 +197,16 @@ impl Finding {
             return vec![vec![self]];
         }
         let tails = self.causes.iter().flat_map(Finding::chains);
-        tails.map(|tail| std::iter::once(self).chain(tail).collect()).collect()
+        tails
+            .map(|tail| std::iter::once(self).chain(tail).collect())
+            .collect()
     }
 
     /// Returns this finding and all its causes, each before its own causes.
     pub fn all(&self) -> Vec<&Finding> {
-        std::iter::once(self).chain(self.causes.iter().flat_map(Finding::all)).collect()
+        std::iter::once(self)
+            .chain(self.causes.iter().flat_map(Finding::all))
+            .collect()
     }
 
     /// Calls `change` with this finding and all its causes.
@@ -191,7 +224,9 @@ impl Finding {
             }
             return;
         }
-        let position = self.causes.partition_point(|known| known.verdict >= cause.verdict);
+        let position = self
+            .causes
+            .partition_point(|known| known.verdict >= cause.verdict);
         self.causes.insert(position, cause);
         if self.causes.len() > MAX_CAUSES {
             self.causes.pop();
@@ -206,9 +241,14 @@ impl Finding {
             self.object.is::<Pod>() && other.object.is::<Pod>()
         };
         same_subject
-            && (self.verdict, &self.reason, &self.field) == (other.verdict, &other.reason, &other.field)
+            && (self.verdict, &self.reason, &self.field)
+                == (other.verdict, &other.reason, &other.field)
             && self.causes.len() == other.causes.len()
-            && self.causes.iter().zip(&other.causes).all(|(own, other)| own.is_like(other))
+            && self
+                .causes
+                .iter()
+                .zip(&other.causes)
+                .all(|(own, other)| own.is_like(other))
     }
 }
 
@@ -225,8 +265,11 @@ mod tests {
             Finding::broken("Crashes", pod("c"), "has crashed 3 times"),
             Finding::broken("Crashes", pod("d"), "has crashed 4 times"),
         ]);
-        let causes: Vec<_> =
-            finding.causes.iter().map(|cause| (&*cause.object.name, cause.similar)).collect();
+        let causes: Vec<_> = finding
+            .causes
+            .iter()
+            .map(|cause| (&*cause.object.name, cause.similar))
+            .collect();
         assert_eq!(causes, [("c", 1), ("b", 0)]);
     }
 }

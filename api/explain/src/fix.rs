@@ -145,17 +145,26 @@ impl Fix {
     /// Before it is shown, it is tried on a copy of the state. It is dropped if it does not work there, and becomes a
     /// guess if it cannot be tried.
     pub fn simulated(summary: impl Into<String>) -> Self {
-        Self { confidence: Confidence::Simulated, ..Self::guess(summary) }
+        Self {
+            confidence: Confidence::Simulated,
+            ..Self::guess(summary)
+        }
     }
 
     /// Returns a fix that matches an observation.
     pub fn observed(summary: impl Into<String>) -> Self {
-        Self { confidence: Confidence::Observed, ..Self::guess(summary) }
+        Self {
+            confidence: Confidence::Observed,
+            ..Self::guess(summary)
+        }
     }
 
     /// Returns a fix that depends on what a program does: memory limits, probes, images.
     pub fn guess(summary: impl Into<String>) -> Self {
-        Self { summary: summary.into(), ..Self::default() }
+        Self {
+            summary: summary.into(),
+            ..Self::default()
+        }
     }
 
     /// Returns the requests as a text without the time of a restart. Equal texts of two answers mean equal changes.
@@ -164,7 +173,10 @@ impl Fix {
             Change::Set { field, value } if field.ends_with(RESTARTED_AT) => value.as_str(),
             _ => None,
         });
-        times.fold(serde_json::json!(self.requests).to_string(), |text, time| text.replace(time, ""))
+        times.fold(
+            serde_json::json!(self.requests).to_string(),
+            |text, time| text.replace(time, ""),
+        )
     }
 
     /// Adds a write.
@@ -201,9 +213,22 @@ impl Fix {
 
 impl WriteRequest {
     /// Returns a request without a description of its changes.
-    pub fn new(object: ObjectId, method: &str, path: String, content_type: &str, body: Value) -> Self {
+    pub fn new(
+        object: ObjectId,
+        method: &str,
+        path: String,
+        content_type: &str,
+        body: Value,
+    ) -> Self {
         let method = method.to_owned();
-        Self { object, method, path, content_type: content_type.to_owned(), body, changes: Vec::new() }
+        Self {
+            object,
+            method,
+            path,
+            content_type: content_type.to_owned(),
+            body,
+            changes: Vec::new(),
+        }
     }
 
     /// Whether the request may fail, or undo something, if it is sent after `earlier`.
@@ -212,14 +237,23 @@ impl WriteRequest {
             return false;
         }
         // Only the body of a JSON patch is a list.
-        let (Some(own), Some(others)) = (self.body.as_array(), earlier.body.as_array()) else { return true };
+        let (Some(own), Some(others)) = (self.body.as_array(), earlier.body.as_array()) else {
+            return true;
+        };
 
-        let path = |operation: &Value| format!("{}/", operation["path"].as_str().unwrap_or_default());
-        let mut changed: Vec<String> = others.iter().filter(|it| it["op"] != "test").map(path).collect();
+        let path =
+            |operation: &Value| format!("{}/", operation["path"].as_str().unwrap_or_default());
+        let mut changed: Vec<String> = others
+            .iter()
+            .filter(|it| it["op"] != "test")
+            .map(path)
+            .collect();
         changed.extend(["/metadata/generation/", "/metadata/resourceVersion/"].map(str::to_owned));
 
         let overlap = |a: &str, b: &str| a.starts_with(b) || b.starts_with(a);
-        own.iter().map(path).any(|used| changed.iter().any(|other| overlap(&used, other)))
+        own.iter()
+            .map(path)
+            .any(|used| changed.iter().any(|other| overlap(&used, other)))
     }
 }
 
@@ -228,22 +262,39 @@ impl WriteRequest {
 impl Write {
     /// Returns a [`Change::Set`].
     pub fn set(object: ObjectId, field: impl Into<String>, value: impl Into<Value>) -> Self {
-        Self { object, change: Change::Set { field: field.into(), value: value.into() } }
+        Self {
+            object,
+            change: Change::Set {
+                field: field.into(),
+                value: value.into(),
+            },
+        }
     }
 
     /// Returns a [`Change::Remove`].
     pub fn remove(object: ObjectId, field: impl Into<String>) -> Self {
-        Self { object, change: Change::Remove { field: field.into() } }
+        Self {
+            object,
+            change: Change::Remove {
+                field: field.into(),
+            },
+        }
     }
 
     /// Returns a [`Change::Create`].
     pub fn create(object: ObjectId, manifest: Value) -> Self {
-        Self { object, change: Change::Create(manifest) }
+        Self {
+            object,
+            change: Change::Create(manifest),
+        }
     }
 
     /// Returns a [`Change::Delete`].
     pub fn delete(object: ObjectId) -> Self {
-        Self { object, change: Change::Delete }
+        Self {
+            object,
+            change: Change::Delete,
+        }
     }
 }
 
@@ -281,8 +332,15 @@ pub fn evident_risk(write: &Write) -> Option<Risk> {
 fn a_later_restart_is_the_same_change() {
     let text = |field: &str, time: &str| {
         let fix = Fix::guess("restart").write(Write::set(ObjectId::default(), field, time));
-        let request = WriteRequest { body: time.into(), ..WriteRequest::default() };
-        Fix { requests: vec![request], ..fix }.requests_without_time()
+        let request = WriteRequest {
+            body: time.into(),
+            ..WriteRequest::default()
+        };
+        Fix {
+            requests: vec![request],
+            ..fix
+        }
+        .requests_without_time()
     };
     let first = "2026-01-01T00:00:00Z";
     let second = "2026-01-01T00:00:09Z";

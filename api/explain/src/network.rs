@@ -67,6 +67,11 @@ impl Network {
         pairs.sort_by_key(|pair| std::cmp::Reverse(pair.state));
         let (quorum, mut findings) = quorum::evaluate(&reports, voters);
         findings.extend(findings::all(&reports, &pairs));
-        Self { hosts: hosts.collect(), pairs, quorum, findings }
+        Self {
+            hosts: hosts.collect(),
+            pairs,
+            quorum,
+            findings,
+        }
     }
 }

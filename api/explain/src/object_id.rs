@@ -9,11 +9,28 @@ use crate::shell::quote;
 /// API group of the parts of a cluster that are no API objects, such as `server/a`.
 const PART_GROUP: &str = "orlop.dev";
 /// Kinds of these parts.
-const PART_KINDS: [&str; 7] = ["Alerting", "Backup", "Cluster", "Component", "Key", "Server", "Upgrade"];
+const PART_KINDS: [&str; 7] = [
+    "Alerting",
+    "Backup",
+    "Cluster",
+    "Component",
+    "Key",
+    "Server",
+    "Upgrade",
+];
 
 /// Kind, namespace and name of an object, which need not exist. It is displayed as `deployment/web`.
 #[derive(
-    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+    Clone,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
 #[serde(default)]
 #[display("{}/{name}", kind.to_lowercase())]
@@ -33,7 +50,12 @@ pub struct ObjectId {
 impl ObjectId {
     /// Returns the identity of an object whose kind has no type.
     pub fn new(group: &str, kind: &str, namespace: &str, name: &str) -> Self {
-        Self { group: group.into(), kind: kind.into(), namespace: namespace.into(), name: name.into() }
+        Self {
+            group: group.into(),
+            kind: kind.into(),
+            namespace: namespace.into(),
+            name: name.into(),
+        }
     }
 
     /// Returns the identity of an object.
@@ -53,10 +75,15 @@ impl ObjectId {
 
     /// Returns the part that a user means with a resource, such as `server` or `servers.orlop.dev`, and a name.
     pub fn parse_part(resource: &str, name: &str) -> Option<Self> {
-        let resource =
-            resource.strip_suffix(PART_GROUP).and_then(|it| it.strip_suffix('.')).unwrap_or(resource);
+        let resource = resource
+            .strip_suffix(PART_GROUP)
+            .and_then(|it| it.strip_suffix('.'))
+            .unwrap_or(resource);
         let singular = resource.strip_suffix('s').unwrap_or(resource);
-        PART_KINDS.iter().find(|kind| kind.eq_ignore_ascii_case(singular)).map(|kind| Self::part(kind, name))
+        PART_KINDS
+            .iter()
+            .find(|kind| kind.eq_ignore_ascii_case(singular))
+            .map(|kind| Self::part(kind, name))
     }
 
     /// Returns the identity of an owner in the namespace of its dependent.
@@ -77,17 +104,34 @@ impl ObjectId {
         // A kind must not become a flag, and a custom one must not be taken for a built-in one of the same name.
         let kind = self.kind.trim_start_matches('-').to_lowercase();
         let is_custom = self.group.contains('.') && !self.group.ends_with(".k8s.io");
-        let resource = if is_custom { format!("{kind}.{}", self.group) } else { kind };
+        let resource = if is_custom {
+            format!("{kind}.{}", self.group)
+        } else {
+            kind
+        };
         let object = quote(&format!("{resource}/{}", self.name));
-        if self.namespace.is_empty() { object } else { format!("{object} -n {}", quote(&self.namespace)) }
+        if self.namespace.is_empty() {
+            object
+        } else {
+            format!("{object} -n {}", quote(&self.namespace))
+        }
     }
 }
 
 #[test]
 fn arguments_name_one_object_and_nothing_else() {
     let arguments = |group, kind, name| ObjectId::new(group, kind, "shop", name).arguments();
-    assert_eq!(arguments("apps", "Deployment", "web"), "deployment/web -n shop");
-    assert_eq!(arguments("", "Role", "a --all;$(id)"), "'role/a --all;$(id)' -n shop");
+    assert_eq!(
+        arguments("apps", "Deployment", "web"),
+        "deployment/web -n shop"
+    );
+    assert_eq!(
+        arguments("", "Role", "a --all;$(id)"),
+        "'role/a --all;$(id)' -n shop"
+    );
     assert_eq!(arguments("", "--server=evil", "a"), "server=evil/a -n shop");
-    assert_eq!(arguments("example.com", "Service", "web"), "service.example.com/web -n shop");
+    assert_eq!(
+        arguments("example.com", "Service", "web"),
+        "service.example.com/web -n shop"
+    );
 }

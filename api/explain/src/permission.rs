@@ -34,7 +34,12 @@ impl Permission {
 
 impl fmt::Display for Permission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { verb, resource, namespace, .. } = self;
+        let Self {
+            verb,
+            resource,
+            namespace,
+            ..
+        } = self;
         if namespace.is_empty() {
             write!(f, "{verb} {resource} in the whole cluster")
         } else {

@@ -149,6 +149,8 @@ pub struct Quorum {
 impl PlanSpec {
     /// Returns the node that is drained or lost.
     pub fn node(&self) -> Option<&str> {
-        [self.drain.as_str(), self.lose.as_str()].into_iter().find(|name| !name.is_empty())
+        [self.drain.as_str(), self.lose.as_str()]
+            .into_iter()
+            .find(|name| !name.is_empty())
     }
 }

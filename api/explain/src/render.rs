@@ -29,7 +29,10 @@ pub fn render(answer: &Answer) -> String {
         None => problem_list(answer),
     };
     lines.extend(gaps(answer).into_iter().map(|text| Line { rank: 0, text }));
-    fit(lines).into_iter().map(|line| printable(&line, usize::MAX) + "\n").collect()
+    fit(lines)
+        .into_iter()
+        .map(|line| printable(&line, usize::MAX) + "\n")
+        .collect()
 }
 
 /// Returns the lines of a fix: what it does, how sure it is, its risks, its changes, and its command.
@@ -39,7 +42,11 @@ pub fn fix_lines(fix: &Fix) -> Vec<String> {
         Confidence::Observed => "matches an observation",
         Confidence::Guess => "a guess",
     };
-    let caveat = if fix.caveat.is_empty() { String::new() } else { format!("; {}", fix.caveat) };
+    let caveat = if fix.caveat.is_empty() {
+        String::new()
+    } else {
+        format!("; {}", fix.caveat)
+    };
     let mut headline = format!("Fix ({confidence}{caveat}): {}.", fix.summary);
     for risk in fix.risks.iter().rev() {
         headline.push_str(match risk {
@@ -59,7 +66,10 @@ pub fn fix_lines(fix: &Fix) -> Vec<String> {
     details.extend((!fix.command.is_empty()).then(|| fix.command.clone()));
 
     let details = details.into_iter().map(|line| format!("  {line}"));
-    std::iter::once(headline).chain(details).map(|line| printable(&line, usize::MAX)).collect()
+    std::iter::once(headline)
+        .chain(details)
+        .map(|line| printable(&line, usize::MAX))
+        .collect()
 }
 
 /// Returns a text as one line that cannot control a terminal (CVE-2021-25743), cut after `max_chars` characters.
@@ -75,7 +85,11 @@ pub fn printable(text: &str, max_chars: usize) -> String {
             '\n' | '\t' => line.write_char(' '),
             control if control.is_control() => write!(line, "\\x{:02x}", u32::from(control)),
             // These break lines, or change the direction of the text.
-            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            '\u{61c}'
+            | '\u{200e}'
+            | '\u{200f}'
+            | '\u{2028}'..='\u{202e}'
+            | '\u{2066}'..='\u{2069}' => {
                 write!(line, "\\u{:04x}", u32::from(character))
             }
             other => line.write_char(other),
@@ -86,8 +100,12 @@ pub fn printable(text: &str, max_chars: usize) -> String {
 
 /// Returns a root cause and its effects in one line.
 pub fn problem_line(problem: &Problem) -> String {
-    let line =
-        format!("{}: {} {}", label(problem.verdict), name(&problem.cause.object, ""), problem_text(problem));
+    let line = format!(
+        "{}: {} {}",
+        label(problem.verdict),
+        name(&problem.cause.object, ""),
+        problem_text(problem)
+    );
     printable(&line, MAX_LINE_CHARS)
 }
 
@@ -98,7 +116,10 @@ pub fn problem_text(problem: &Problem) -> String {
     let others: Vec<String> = others.map(|id| name(id, &cause.object.namespace)).collect();
     let mut text = predicate(cause);
     if !others.is_empty() {
-        text = format!("{text} Affects {}.", enumerate(&others, problem.omitted_affected));
+        text = format!(
+            "{text} Affects {}.",
+            enumerate(&others, problem.omitted_affected)
+        );
     }
     printable(&text, MAX_LINE_CHARS)
 }
@@ -106,7 +127,11 @@ pub fn problem_text(problem: &Problem) -> String {
 /// Returns the line that names the namespaces that were not checked completely, if there are any.
 pub fn unchecked_line(namespaces: &[String]) -> Option<String> {
     let describe = |name: &String| {
-        if name.is_empty() { "the cluster scope".to_owned() } else { format!("namespace {name}") }
+        if name.is_empty() {
+            "the cluster scope".to_owned()
+        } else {
+            format!("namespace {name}")
+        }
     };
     let names: Vec<String> = namespaces.iter().map(describe).collect();
     (!names.is_empty()).then(|| {
@@ -122,19 +147,37 @@ pub fn gaps(answer: &Answer) -> Vec<String> {
     let mut lines = Vec::from_iter(unchecked_line(&answer.unchecked_namespaces));
     let shown = answer.findings.iter().flat_map(Finding::all);
     let shown: Vec<&str> = shown.map(|finding| finding.message.as_str()).collect();
-    let mut permissions: Vec<String> = answer.missing_permissions.iter().map(ToString::to_string).collect();
+    let mut permissions: Vec<String> = answer
+        .missing_permissions
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     permissions.retain(|permission| !shown.iter().any(|message| message.contains(permission)));
     // Those in a namespace are the ones that the caller can hope to get.
-    permissions
-        .sort_by_key(|permission| (!permission.contains("/log"), !permission.contains(" in namespace ")));
+    permissions.sort_by_key(|permission| {
+        (
+            !permission.contains("/log"),
+            !permission.contains(" in namespace "),
+        )
+    });
     if !permissions.is_empty() {
-        lines.push(format!("Not everything was checked: you may not {}.", enumerate(&permissions, 0)));
+        lines.push(format!(
+            "Not everything was checked: you may not {}.",
+            enumerate(&permissions, 0)
+        ));
     }
     if let Some((first, others)) = answer.missing_observations.split_first() {
-        let more = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+        let more = if others.is_empty() {
+            String::new()
+        } else {
+            format!(" (and {} more)", others.len())
+        };
         lines.push(format!("Not observed: {first}{more}."));
     }
-    lines.iter().map(|line| printable(line, MAX_LINE_CHARS)).collect()
+    lines
+        .iter()
+        .map(|line| printable(line, MAX_LINE_CHARS))
+        .collect()
 }
 
 fn explanation(answer: &Answer, subject: &ObjectId) -> Vec<Line> {
@@ -145,28 +188,54 @@ fn explanation(answer: &Answer, subject: &ObjectId) -> Vec<Line> {
     }
     let fixes = answer.recommended_fixes();
     for (index, fix) in fixes.iter().take(MAX_FIXES).enumerate() {
-        lines.extend(fix_lines(fix).into_iter().map(|text| Line { rank: index * 4, text }));
+        lines.extend(fix_lines(fix).into_iter().map(|text| Line {
+            rank: index * 4,
+            text,
+        }));
     }
-    let all = answer.findings.iter().flat_map(Finding::all).flat_map(|finding| &finding.fixes);
-    let mut alternatives = all.filter(|fix| !fixes.iter().any(|shown| shown.summary == fix.summary));
+    let all = answer
+        .findings
+        .iter()
+        .flat_map(Finding::all)
+        .flat_map(|finding| &finding.fixes);
+    let mut alternatives =
+        all.filter(|fix| !fixes.iter().any(|shown| shown.summary == fix.summary));
     if let Some(fix) = alternatives.next().filter(|_| fixes.len() < MAX_FIXES) {
-        let texts = fix_lines(fix).into_iter().map(|text| text.replacen("Fix (", "Other fix (", 1));
+        let texts = fix_lines(fix)
+            .into_iter()
+            .map(|text| text.replacen("Fix (", "Other fix (", 1));
         lines.extend(texts.map(|text| Line { rank: 9, text }));
     }
     lines
 }
 
 /// Adds a finding and its causes. `chains` counts the root causes so far: earlier chains are more important.
-fn push_finding(lines: &mut Vec<Line>, finding: &Finding, namespace: &str, depth: usize, chains: &mut usize) {
+fn push_finding(
+    lines: &mut Vec<Line>,
+    finding: &Finding,
+    namespace: &str,
+    depth: usize,
+    chains: &mut usize,
+) {
     let indent = "  ".repeat(depth);
     let is_root = finding.causes.is_empty();
-    let start = if depth == 0 { format!("{}:", label(finding.verdict)) } else { "because".to_owned() };
+    let start = if depth == 0 {
+        format!("{}:", label(finding.verdict))
+    } else {
+        "because".to_owned()
+    };
     let rank = *chains * 2;
-    let text = printable(&format!("{indent}{start} {}", statement(finding, namespace)), MAX_LINE_CHARS);
+    let text = printable(
+        &format!("{indent}{start} {}", statement(finding, namespace)),
+        MAX_LINE_CHARS,
+    );
     lines.push(Line { rank, text });
     for (index, evidence) in finding.evidence.iter().enumerate() {
         let rank = rank + 1 + index + if is_root { 0 } else { 2 };
-        lines.push(Line { rank, text: format!("{indent}  - {evidence}") });
+        lines.push(Line {
+            rank,
+            text: format!("{indent}  - {evidence}"),
+        });
     }
     for cause in &finding.causes {
         push_finding(lines, cause, namespace, depth + 1, chains);
@@ -189,12 +258,21 @@ fn problem_list(answer: &Answer) -> Vec<Line> {
         (1, _) => "1 problem:".to_owned(),
         _ => format!("{count} problems, by root cause:"),
     };
-    let mut lines = vec![Line { rank: 0, text: headline }];
+    let mut lines = vec![Line {
+        rank: 0,
+        text: headline,
+    }];
     for (index, problem) in answer.problems.iter().enumerate() {
-        lines.push(Line { rank: 1 + index, text: problem_line(problem) });
+        lines.push(Line {
+            rank: 1 + index,
+            text: problem_line(problem),
+        });
         if let Some(id) = problem.affected.first() {
             let text = format!("  details and fix: orlop why {}", id.arguments());
-            lines.push(Line { rank: if index == 0 { 1 } else { 1 + count + index }, text });
+            lines.push(Line {
+                rank: if index == 0 { 1 } else { 1 + count + index },
+                text,
+            });
         }
     }
     lines
@@ -211,7 +289,10 @@ fn fit(mut lines: Vec<Line>) -> Vec<String> {
         // The start of a very long chain matters less than its end.
         let excess = lines.len().saturating_sub(MAX_LINES - 1);
         lines.drain(..excess);
-        let text = format!("({} more lines; -o json shows everything)", total - lines.len());
+        let text = format!(
+            "({} more lines; -o json shows everything)",
+            total - lines.len()
+        );
         lines.push(Line { rank: 0, text });
     }
     lines.into_iter().map(|line| line.text).collect()
@@ -228,14 +309,25 @@ fn label(verdict: Verdict) -> &'static str {
 }
 
 fn statement(finding: &Finding, namespace: &str) -> String {
-    format!("{} {}", name(&finding.object, namespace), predicate(finding))
+    format!(
+        "{} {}",
+        name(&finding.object, namespace),
+        predicate(finding)
+    )
 }
 
 /// Returns the part of a statement that follows its object.
 fn predicate(finding: &Finding) -> String {
-    let similar =
-        if finding.similar == 0 { String::new() } else { format!("(and {} more) ", finding.similar) };
-    let field = if finding.field.is_empty() { String::new() } else { format!(" ({})", finding.field) };
+    let similar = if finding.similar == 0 {
+        String::new()
+    } else {
+        format!("(and {} more) ", finding.similar)
+    };
+    let field = if finding.field.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", finding.field)
+    };
     format!("{similar}{}{field}.", finding.message.trim_end_matches('.'))
 }
 
@@ -265,21 +357,39 @@ mod tests {
         let id = |name: &str| ObjectId::new("", "Service", "shop", name);
         let cause = |number: usize| {
             let finding = Finding::broken("Wrong", id(&format!("s{number}")), "is wrong");
-            let finding = (0..20).fold(finding, |finding, line| finding.evidence(format!("line {line}")));
-            finding.fix(Fix::guess(format!("repair s{number}")).command(format!("orlop repair s{number}")))
+            let finding = (0..20).fold(finding, |finding, line| {
+                finding.evidence(format!("line {line}"))
+            });
+            finding.fix(
+                Fix::guess(format!("repair s{number}")).command(format!("orlop repair s{number}")),
+            )
         };
-        let findings = vec![Finding::broken("Down", id("web"), "is down").because((0..20).map(cause))];
-        let text = render(&Answer { subject: Some(id("web")), findings, ..Answer::default() });
+        let findings =
+            vec![Finding::broken("Down", id("web"), "is down").because((0..20).map(cause))];
+        let text = render(&Answer {
+            subject: Some(id("web")),
+            findings,
+            ..Answer::default()
+        });
         assert!(text.lines().count() <= MAX_LINES, "{text}");
         let start = "Broken: service/web is down.\n  because service/s0 is wrong.\n    - line 0\n";
         assert!(text.starts_with(start), "{text}");
-        assert!(text.contains("Fix (a guess): repair s0.\n  orlop repair s0\n"), "{text}");
-        assert!(text.ends_with("more lines; -o json shows everything)\n"), "{text}");
+        assert!(
+            text.contains("Fix (a guess): repair s0.\n  orlop repair s0\n"),
+            "{text}"
+        );
+        assert!(
+            text.ends_with("more lines; -o json shows everything)\n"),
+            "{text}"
+        );
     }
 
     #[test]
     fn no_text_controls_the_terminal_or_starts_a_line() {
-        assert_eq!(printable("a\x1b[2J\r\nb\u{9b}\u{202e}", 100), r"a\x1b[2J\x0d b\x9b\u202e");
+        assert_eq!(
+            printable("a\x1b[2J\r\nb\u{9b}\u{202e}", 100),
+            r"a\x1b[2J\x0d b\x9b\u202e"
+        );
         assert_eq!(printable("äöü", 2), "äö...");
     }
 }

@@ -75,7 +75,12 @@ impl Replica {
 
     /// Returns one line: `shop/data: node-1 → node-2, 3 s behind, manual failover`.
     pub fn line(&self) -> String {
-        let Self { namespace, name, primary, .. } = self;
+        let Self {
+            namespace,
+            name,
+            primary,
+            ..
+        } = self;
         let Some(replica) = &self.replica else {
             return format!("{namespace}/{name}: {primary}, no replica");
         };
@@ -83,21 +88,32 @@ impl Replica {
         let progress = match (self.state, self.lag_seconds) {
             (State::TakingOver, _) => "changing its primary".to_owned(),
             // Only a primary that answers knows what is left.
-            (State::Copying, _) if self.remaining_bytes == 0 => "first copy not complete".to_owned(),
+            (State::Copying, _) if self.remaining_bytes == 0 => {
+                "first copy not complete".to_owned()
+            }
             (State::Copying, _) => format!("first copy, {} left", human_size(self.remaining_bytes)),
             (_, Some(seconds)) => format!("{seconds} s behind"),
             (_, None) => "lag unknown".to_owned(),
         };
-        let mode = if self.is_automatic { "automatic" } else { "manual" };
+        let mode = if self.is_automatic {
+            "automatic"
+        } else {
+            "manual"
+        };
         format!("{namespace}/{name}: {primary} → {replica}, {progress}, {mode} failover")
     }
 
     /// Returns what a failover does: `shop/data moves to node-2, and loses at most the writes of the last 3 s`.
     pub fn failover_line(&self) -> String {
-        let lost = self.lag_seconds.map_or("the writes of an unknown time".to_owned(), |it| {
-            format!("at most the writes of the last {it} s")
-        });
+        let lost = self
+            .lag_seconds
+            .map_or("the writes of an unknown time".to_owned(), |it| {
+                format!("at most the writes of the last {it} s")
+            });
         let node = self.replica.as_deref().unwrap_or("its replica");
-        format!("{}/{} moves to {node}, and loses {lost}", self.namespace, self.name)
+        format!(
+            "{}/{} moves to {node}, and loses {lost}",
+            self.namespace, self.name
+        )
     }
 }

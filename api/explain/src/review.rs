@@ -121,20 +121,27 @@ pub struct Problem {
 impl Answer {
     /// Whether the summary has a finding about an upgrade.
     pub fn has_upgrade(&self) -> bool {
-        self.summary.iter().flat_map(|it| &it.findings).any(|it| it.object.kind == "Upgrade")
+        self.summary
+            .iter()
+            .flat_map(|it| &it.findings)
+            .any(|it| it.object.kind == "Upgrade")
     }
 
     /// Whether all was checked, and nothing is broken, unknown or starting, apart from tolerated problems and those with
     /// the reason `except`.
     pub fn is_settled(&self, except: &str) -> bool {
-        let is_bad =
-            |it: &Problem| it.verdict >= Verdict::Unknown && !it.is_tolerated && it.cause.reason != except;
-        let is_quiet =
-            |it: &Summary| it.omitted == 0 && it.findings.iter().all(|it| it.verdict != Verdict::Starting);
+        let is_bad = |it: &Problem| {
+            it.verdict >= Verdict::Unknown && !it.is_tolerated && it.cause.reason != except
+        };
+        let is_quiet = |it: &Summary| {
+            it.omitted == 0 && it.findings.iter().all(|it| it.verdict != Verdict::Starting)
+        };
         let is_complete = self.omitted_problems == 0
             && self.unchecked_namespaces.is_empty()
             && self.missing_permissions.is_empty();
-        is_complete && self.summary.as_ref().is_some_and(is_quiet) && !self.problems.iter().any(is_bad)
+        is_complete
+            && self.summary.as_ref().is_some_and(is_quiet)
+            && !self.problems.iter().any(is_bad)
     }
 
     /// Returns the fix to recommend for each root cause of the findings, without duplicates.
@@ -143,11 +150,22 @@ impl Answer {
     pub fn recommended_fixes(&self) -> Vec<&Fix> {
         let mut recommended: Vec<&Fix> = Vec::new();
         for chain in self.findings.iter().flat_map(Finding::chains) {
-            let fixes = || chain.iter().rev().copied().flat_map(|finding| &finding.fixes);
-            let best = fixes().find(|fix| !fix.requests.is_empty()).or_else(|| fixes().next());
-            let is_same =
-                |a: &Fix, b: &Fix| a.writes == b.writes && (!a.writes.is_empty() || a.summary == b.summary);
-            if let Some(fix) = best.filter(|fix| !recommended.iter().any(|known| is_same(known, fix))) {
+            let fixes = || {
+                chain
+                    .iter()
+                    .rev()
+                    .copied()
+                    .flat_map(|finding| &finding.fixes)
+            };
+            let best = fixes()
+                .find(|fix| !fix.requests.is_empty())
+                .or_else(|| fixes().next());
+            let is_same = |a: &Fix, b: &Fix| {
+                a.writes == b.writes && (!a.writes.is_empty() || a.summary == b.summary)
+            };
+            if let Some(fix) =
+                best.filter(|fix| !recommended.iter().any(|known| is_same(known, fix)))
+            {
                 recommended.push(fix);
             }
         }
@@ -159,8 +177,11 @@ impl Answer {
         let mut fixes: Vec<&Fix> = Vec::new();
         for fix in self.recommended_fixes().into_iter().take(MAX_FIXES) {
             let mut earlier = fixes.iter().flat_map(|fix| &fix.requests);
-            let conflicts =
-                earlier.any(|earlier| fix.requests.iter().any(|request| request.conflicts_with(earlier)));
+            let conflicts = earlier.any(|earlier| {
+                fix.requests
+                    .iter()
+                    .any(|request| request.conflicts_with(earlier))
+            });
             if !fix.requests.is_empty() && !conflicts {
                 fixes.push(fix);
             }
@@ -172,9 +193,16 @@ impl Answer {
 #[test]
 fn unknown_and_starting_are_not_settled() {
     let answer = |verdict, is_tolerated| Answer {
-        problems: vec![Problem { verdict, is_tolerated, ..Problem::default() }],
+        problems: vec![Problem {
+            verdict,
+            is_tolerated,
+            ..Problem::default()
+        }],
         summary: Some(Summary {
-            findings: vec![Finding { verdict, ..Finding::default() }],
+            findings: vec![Finding {
+                verdict,
+                ..Finding::default()
+            }],
             ..Summary::default()
         }),
         ..Answer::default()

@@ -29,7 +29,9 @@ pub struct Members {
 impl Members {
     /// Iterates over the members that have answered.
     pub fn reachable(&self) -> impl Iterator<Item = &MemberInfo> {
-        self.list.iter().filter(|member| member.applied_index.is_some())
+        self.list
+            .iter()
+            .filter(|member| member.applied_index.is_some())
     }
 
     /// Returns the leader, if it has answered.
@@ -39,12 +41,16 @@ impl Members {
 
     /// Whether a member has answered, but has not applied what it should have.
     pub fn is_lagging(&self, member: &MemberInfo) -> bool {
-        member.applied_index.is_some_and(|index| index < self.expected_index)
+        member
+            .applied_index
+            .is_some_and(|index| index < self.expected_index)
     }
 
     /// Returns the number of further voters that can fail without the loss of the quorum.
     pub fn fault_tolerance(&self) -> usize {
-        let in_sync = self.reachable().filter(|member| is_voter(member) && !self.is_lagging(member));
+        let in_sync = self
+            .reachable()
+            .filter(|member| is_voter(member) && !self.is_lagging(member));
         in_sync.count().saturating_sub(self.voters() / 2 + 1)
     }
 
@@ -54,15 +60,23 @@ impl Members {
         let voters = self.voters();
         let reachable = self.reachable().filter(|member| is_voter(member)).count();
         if voters > 0 && reachable * 2 <= voters {
-            let silent = self.list.iter().filter(|member| member.applied_index.is_none());
+            let silent = self
+                .list
+                .iter()
+                .filter(|member| member.applied_index.is_none());
             let names = Vec::from_iter(silent.map(|member| member.name.as_str())).join(", ");
             let message = format!("has no quorum: {reachable} of {voters} voters are reachable");
             let advice = format!(
                 "start {names}, or repair the network between the servers; if they are lost permanently, see \
                  `orlop member recover --help`"
             );
-            let effect = "running pods go on, but nothing can be changed, and no failed pod is replaced";
-            return Some(Finding::broken(NO_QUORUM, id, message).evidence(effect).advice(advice));
+            let effect =
+                "running pods go on, but nothing can be changed, and no failed pod is replaced";
+            return Some(
+                Finding::broken(NO_QUORUM, id, message)
+                    .evidence(effect)
+                    .advice(advice),
+            );
         }
 
         let advice = "read the logs of the servers, and check that their disks accept writes";
@@ -80,7 +94,8 @@ impl Members {
 
         if self.list.len() == 2 && self.voters() == 2 {
             let id = ObjectId::part("Cluster", "servers");
-            let finding = Finding::notice("TwoVoters", id, "needs both of its servers for a quorum");
+            let finding =
+                Finding::notice("TwoVoters", id, "needs both of its servers for a quorum");
             findings.push(finding.advice("add a third server"));
         }
         findings
@@ -104,10 +119,18 @@ impl Members {
         };
 
         if !is_voter(member) {
-            Finding::starting("Learner", id, "is a learner, which does not count for the quorum yet")
+            Finding::starting(
+                "Learner",
+                id,
+                "is a learner, which does not count for the quorum yet",
+            )
         } else if self.is_lagging(member) {
-            let message = format!("lags behind by {} log entries", self.expected_index - applied);
-            Finding::broken("Lagging", id, message).advice(format!("check the disk and the log of {name}"))
+            let message = format!(
+                "lags behind by {} log entries",
+                self.expected_index - applied
+            );
+            Finding::broken("Lagging", id, message)
+                .advice(format!("check the disk and the log of {name}"))
         } else {
             Finding::healthy("InSync", id, "answers, and has applied the log")
         }
@@ -119,8 +142,16 @@ fn is_voter(member: &MemberInfo) -> bool {
 }
 
 fn full_disk(member: &MemberInfo) -> Option<Finding> {
-    let available = human_size(member.available_bytes.filter(|bytes| *bytes < MIN_AVAILABLE_BYTES)?);
-    let message = format!("has {available} available on the disk of its store, so writes fail or soon will");
-    let fix = Fix::guess(format!("free space on the disk with the data directory of {}", member.name));
+    let available = human_size(
+        member
+            .available_bytes
+            .filter(|bytes| *bytes < MIN_AVAILABLE_BYTES)?,
+    );
+    let message =
+        format!("has {available} available on the disk of its store, so writes fail or soon will");
+    let fix = Fix::guess(format!(
+        "free space on the disk with the data directory of {}",
+        member.name
+    ));
     Some(Finding::broken("DiskFull", ObjectId::part(KIND, &member.name), message).fix(fix))
 }

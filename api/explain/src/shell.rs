@@ -3,7 +3,9 @@
 /// Returns a text as one word of a POSIX shell, or of fish.
 pub fn quote(word: &str) -> String {
     let is_plain = !word.is_empty()
-        && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:=,@".contains(&byte));
+        && word
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_./:=,@".contains(&byte));
     if is_plain {
         return word.to_owned();
     }

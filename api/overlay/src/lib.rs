@@ -18,7 +18,11 @@ pub fn is_public(address: std::net::IpAddr) -> bool {
         std::net::IpAddr::V4(ip) => {
             // 100.64.0.0/10, for the NAT of carriers (RFC 6598).
             let is_shared = ip.to_bits() >> 22 == 0x191;
-            !(is_shared || ip.is_private() || ip.is_loopback() || ip.is_link_local() || ip.is_unspecified())
+            !(is_shared
+                || ip.is_private()
+                || ip.is_loopback()
+                || ip.is_link_local()
+                || ip.is_unspecified())
         }
         // 2000::/3
         std::net::IpAddr::V6(ip) => ip.segments()[0] >> 13 == 1,

@@ -17,7 +17,9 @@ pub const MAX_ENDPOINTS: usize = 12;
 pub type HostId = u32;
 
 /// Public key of WireGuard. Its text is base64, as for `wg`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Debug)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Debug,
+)]
 #[serde(try_from = "String", into = "String")]
 #[debug("{}", String::from(*self))]
 pub struct PublicKey(pub [u8; 32]);
@@ -100,7 +102,10 @@ impl TryFrom<String> for PublicKey {
 
     fn try_from(text: String) -> Result<PublicKey, Self::Error> {
         // Error ignored: the next line returns a clearer one.
-        let bytes = STANDARD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
+        let bytes = STANDARD
+            .decode(text)
+            .ok()
+            .and_then(|bytes| bytes.try_into().ok());
         bytes.map(PublicKey).ok_or("expected 32 bytes in base64")
     }
 }
@@ -116,13 +121,19 @@ impl From<PublicKey> for String {
 impl Host {
     /// Returns the networks that are routed to this host, and from which it may send.
     pub fn allowed_ips(&self) -> impl Iterator<Item = IpNet> {
-        self.addresses.iter().map(|address| IpNet::from(*address)).chain(self.pod_cidrs.iter().copied())
+        self.addresses
+            .iter()
+            .map(|address| IpNet::from(*address))
+            .chain(self.pod_cidrs.iter().copied())
     }
 
     /// Returns the address of the host's API server in the overlay network, if it has one.
     pub fn api_address(&self) -> Option<SocketAddr> {
         self.server.as_ref()?;
-        Some(SocketAddr::new(*self.addresses.first()?, self.registration.api_port?))
+        Some(SocketAddr::new(
+            *self.addresses.first()?,
+            self.registration.api_port?,
+        ))
     }
 }
 
@@ -143,22 +154,37 @@ impl PeerList {
 
     /// Returns the update from `earlier` to this list.
     pub fn changes_since(&self, earlier: &PeerList) -> PeerListUpdate {
-        let differing = self.hosts.iter().filter(|(name, host)| earlier.hosts.get(*name) != Some(*host));
+        let differing = self
+            .hosts
+            .iter()
+            .filter(|(name, host)| earlier.hosts.get(*name) != Some(*host));
         PeerListUpdate {
             changed: PeerList {
                 revision: self.revision,
                 key_generation: self.key_generation,
                 servers: self.servers.clone(),
-                hosts: differing.map(|(name, host)| (name.clone(), host.clone())).collect(),
+                hosts: differing
+                    .map(|(name, host)| (name.clone(), host.clone()))
+                    .collect(),
             },
-            removed: earlier.hosts.keys().filter(|name| !self.hosts.contains_key(*name)).cloned().collect(),
+            removed: earlier
+                .hosts
+                .keys()
+                .filter(|name| !self.hosts.contains_key(*name))
+                .cloned()
+                .collect(),
             is_linearizable: false,
         }
     }
 
     /// Applies an update of [`PeerList::changes_since`].
     pub fn apply(&mut self, update: PeerListUpdate) {
-        let PeerList { revision, key_generation, servers, hosts } = update.changed;
+        let PeerList {
+            revision,
+            key_generation,
+            servers,
+            hosts,
+        } = update.changed;
         (self.revision, self.key_generation, self.servers) = (revision, key_generation, servers);
         for name in &update.removed {
             self.hosts.remove(name);
@@ -173,11 +199,24 @@ mod tests {
 
     fn list(revision: u64, hosts: &[(&str, u8)]) -> PeerList {
         let host = |key| {
-            let registration = Registration { keys: vec![PublicKey([key; 32])], ..Registration::default() };
-            Host { registration, ..Host::default() }
+            let registration = Registration {
+                keys: vec![PublicKey([key; 32])],
+                ..Registration::default()
+            };
+            Host {
+                registration,
+                ..Host::default()
+            }
         };
-        let hosts = hosts.iter().map(|(name, key)| ((*name).to_owned(), host(*key))).collect();
-        PeerList { revision, hosts, ..PeerList::default() }
+        let hosts = hosts
+            .iter()
+            .map(|(name, key)| ((*name).to_owned(), host(*key)))
+            .collect();
+        PeerList {
+            revision,
+            hosts,
+            ..PeerList::default()
+        }
     }
 
     #[test]

@@ -103,7 +103,8 @@ pub fn decode<M: DeserializeOwned>(frame: &[u8]) -> Option<Frame<'_, M>> {
         (&MESSAGE, json) => serde_json::from_slice(json).ok().map(Frame::Message),
         (&PACKET, rest) => {
             let (host, packet) = rest.split_first_chunk()?;
-            (packet.len() <= MAX_PACKET).then(|| Frame::Packet(HostId::from_be_bytes(*host), packet))
+            (packet.len() <= MAX_PACKET)
+                .then(|| Frame::Packet(HostId::from_be_bytes(*host), packet))
         }
         _ => None,
     }
@@ -115,13 +116,29 @@ mod tests {
 
     #[test]
     fn unknown_and_malformed_frames_are_ignored() {
-        let hello = ToServer::Hello { version: "9".to_owned(), protocol: 0, relays: true };
+        let hello = ToServer::Hello {
+            version: "9".to_owned(),
+            protocol: 0,
+            relays: true,
+        };
         let later_hello = b"\0{\"hello\": {\"version\": \"9\", \"relays\": true, \"later\": 1}}";
         assert_eq!(decode(later_hello), Some(Frame::Message(hello)));
-        assert_eq!(decode(&encode_message(&ToServer::KeepAlive)), Some(Frame::Message(ToServer::KeepAlive)));
-        assert_eq!(decode::<ToServer>(&encode_packet(7, b"data")), Some(Frame::Packet(7, &b"data"[..])));
+        assert_eq!(
+            decode(&encode_message(&ToServer::KeepAlive)),
+            Some(Frame::Message(ToServer::KeepAlive))
+        );
+        assert_eq!(
+            decode::<ToServer>(&encode_packet(7, b"data")),
+            Some(Frame::Packet(7, &b"data"[..]))
+        );
         let too_large = encode_packet(7, &[0; MAX_PACKET + 1]);
-        for frame in [&b""[..], b"\0{\"later\": {}}", b"\x01\0\0", b"\x02", &too_large] {
+        for frame in [
+            &b""[..],
+            b"\0{\"later\": {}}",
+            b"\x01\0\0",
+            b"\x02",
+            &too_large,
+        ] {
             assert_eq!(decode::<ToServer>(frame), None);
         }
     }

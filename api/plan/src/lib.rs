@@ -127,22 +127,39 @@ impl Default for Plan {
 impl Plan {
     /// Returns the lines about the cluster and the files from outside, which precede the rest of the text form.
     pub fn header(&self) -> Vec<String> {
-        let cluster = self.cluster.iter().map(|Cluster { context, server }| match context.as_str() {
-            "" => format!("Cluster: {server}"),
-            _ => format!("Cluster: {context} ({server})"),
-        });
+        let cluster =
+            self.cluster
+                .iter()
+                .map(|Cluster { context, server }| match context.as_str() {
+                    "" => format!("Cluster: {server}"),
+                    _ => format!("Cluster: {context} ({server})"),
+                });
         cluster
-            .chain(self.outside_files.iter().map(|path| format!("From outside the project: {path}")))
+            .chain(
+                self.outside_files
+                    .iter()
+                    .map(|path| format!("From outside the project: {path}")),
+            )
             .collect()
     }
 
     /// Returns the text form for commands that have none of their own: one line for each entry.
     pub fn lines(&self) -> Vec<String> {
         let steps = self.steps.iter().map(|step| step.message.clone());
-        let interruptions = self.interruptions.iter().map(|impact| impact.line("interruption"));
+        let interruptions = self
+            .interruptions
+            .iter()
+            .map(|impact| impact.line("interruption"));
         let data_loss = self.data_loss.iter().map(|impact| impact.line("data loss"));
-        let warnings = self.warnings.iter().map(|warning| format!("warning: {warning}"));
-        steps.chain(interruptions).chain(data_loss).chain(warnings).collect()
+        let warnings = self
+            .warnings
+            .iter()
+            .map(|warning| format!("warning: {warning}"));
+        steps
+            .chain(interruptions)
+            .chain(data_loss)
+            .chain(warnings)
+            .collect()
     }
 }
 
@@ -151,7 +168,12 @@ impl Plan {
 impl Step {
     /// Creates a step without fields.
     pub fn new(action: Action, object: Object, message: String) -> Self {
-        Self { action, object, fields: Vec::new(), message }
+        Self {
+            action,
+            object,
+            fields: Vec::new(),
+            message,
+        }
     }
 }
 
@@ -160,7 +182,11 @@ impl Step {
 impl Object {
     /// Creates a reference to an object.
     pub fn new(kind: &str, namespace: &str, name: &str) -> Self {
-        Self { kind: kind.to_owned(), namespace: namespace.to_owned(), name: name.to_owned() }
+        Self {
+            kind: kind.to_owned(),
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        }
     }
 
     /// Creates a reference to the object with the key `NAMESPACE/NAME`, or `NAME` if it has no namespace.
@@ -175,7 +201,10 @@ impl Object {
 impl Impact {
     /// Creates an entry of [`Plan::interruptions`] or [`Plan::data_loss`].
     pub fn new(object: &Object, reason: &str) -> Self {
-        Self { object: object.clone(), reason: reason.to_owned() }
+        Self {
+            object: object.clone(),
+            reason: reason.to_owned(),
+        }
     }
 
     /// Returns the entry as a line that begins with a label, such as `data loss`.
@@ -203,11 +232,27 @@ mod tests {
 
     #[test]
     fn cluster_and_outside_files_are_in_json_and_text() {
-        let cluster = Cluster { context: "prod".into(), server: "https://a:6443".into() };
-        let plan = Plan { cluster: Some(cluster), outside_files: vec!["/etc/key".into()], ..Plan::default() };
+        let cluster = Cluster {
+            context: "prod".into(),
+            server: "https://a:6443".into(),
+        };
+        let plan = Plan {
+            cluster: Some(cluster),
+            outside_files: vec!["/etc/key".into()],
+            ..Plan::default()
+        };
 
-        assert_eq!(plan.header(), ["Cluster: prod (https://a:6443)", "From outside the project: /etc/key"]);
-        assert_eq!(json!(plan)["cluster"], json!({"context": "prod", "server": "https://a:6443"}));
+        assert_eq!(
+            plan.header(),
+            [
+                "Cluster: prod (https://a:6443)",
+                "From outside the project: /etc/key"
+            ]
+        );
+        assert_eq!(
+            json!(plan)["cluster"],
+            json!({"context": "prod", "server": "https://a:6443"})
+        );
         assert_eq!(json!(plan)["outsideFiles"], json!(["/etc/key"]));
     }
 
@@ -215,7 +260,11 @@ mod tests {
     fn json_and_text_have_the_same_entries() {
         let web = Object::with_key("Deployment", "shop/web");
         let plan = Plan {
-            steps: vec![Step::new(Action::Cordon, Object::with_key("Node", "a"), "cordon Node/a".into())],
+            steps: vec![Step::new(
+                Action::Cordon,
+                Object::with_key("Node", "a"),
+                "cordon Node/a".into(),
+            )],
             interruptions: vec![Impact::new(&web, "it stops")],
             data_loss: vec![Impact::new(
                 &Object::new("PersistentVolumeClaim", "shop", "db"),

@@ -54,18 +54,26 @@ impl Permission {
                 };
                 subresources.iter().map(review).collect()
             }
-            Permission::Path(path) => vec![json!({"nonResourceAttributes": {"verb": "get", "path": path}})],
+            Permission::Path(path) => {
+                vec![json!({"nonResourceAttributes": {"verb": "get", "path": path}})]
+            }
         }
     }
 
     fn refusal(&self, user: &str) -> Refusal {
         let needed = match self {
             Permission::Node { subresources, .. } => {
-                format!("resource=nodes, subresource(s)=[{}]", subresources.join(" "))
+                format!(
+                    "resource=nodes, subresource(s)=[{}]",
+                    subresources.join(" ")
+                )
             }
             Permission::Path(path) => format!("path={path}"),
         };
-        (StatusCode::FORBIDDEN, format!("Forbidden (user={user}, verb=get, {needed})\n"))
+        (
+            StatusCode::FORBIDDEN,
+            format!("Forbidden (user={user}, verb=get, {needed})\n"),
+        )
     }
 }
 
@@ -74,7 +82,11 @@ impl Permission {
 impl DelegatingAuth {
     /// Creates the check. The user of `client` must be allowed to create both kinds of reviews.
     pub fn new(client: Client) -> Self {
-        Self { client, granted: Mutex::default(), reviews: Semaphore::new(MAX_REVIEWS) }
+        Self {
+            client,
+            granted: Mutex::default(),
+            reviews: Semaphore::new(MAX_REVIEWS),
+        }
     }
 
     /// Checks that the bearer token of a request has a permission.
@@ -87,13 +99,19 @@ impl DelegatingAuth {
         permission: Permission,
     ) -> BoxFuture<'a, Result<(), Refusal>> {
         Box::pin(async move {
-            let credentials =
-                headers.get(header::AUTHORIZATION).and_then(|it| it.to_str().ok()?.split_once(' '));
+            let credentials = headers
+                .get(header::AUTHORIZATION)
+                .and_then(|it| it.to_str().ok()?.split_once(' '));
             let (_, token) = credentials
                 .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
                 .ok_or_else(unauthorized)?;
             let key = (token.to_owned(), permission);
-            if self.granted.lock().get(&key).is_some_and(|at| at.elapsed() < CACHE_TTL) {
+            if self
+                .granted
+                .lock()
+                .get(&key)
+                .is_some_and(|at| at.elapsed() < CACHE_TTL)
+            {
                 return Ok(());
             }
             let _permit = self.reviews.acquire().await;
@@ -106,7 +124,13 @@ impl DelegatingAuth {
     }
 
     async fn authorize(&self, token: &str, permission: &Permission) -> Result<(), Refusal> {
-        let status = self.review("authentication.k8s.io/v1", "TokenReview", json!({"token": token})).await?;
+        let status = self
+            .review(
+                "authentication.k8s.io/v1",
+                "TokenReview",
+                json!({"token": token}),
+            )
+            .await?;
         if status["authenticated"] != true {
             return Err(unauthorized());
         }
@@ -116,7 +140,11 @@ impl DelegatingAuth {
             for field in ["uid", "groups", "extra"] {
                 spec[field] = user[field].clone();
             }
-            if self.review("authorization.k8s.io/v1", "SubjectAccessReview", spec).await?["allowed"] == true {
+            if self
+                .review("authorization.k8s.io/v1", "SubjectAccessReview", spec)
+                .await?["allowed"]
+                == true
+            {
                 return Ok(());
             }
         }
@@ -134,8 +162,8 @@ impl DelegatingAuth {
         };
         let path = format!("/apis/{api_version}/{}s", kind.to_lowercase());
         let body = json!({"apiVersion": api_version, "kind": kind, "spec": spec}).to_string();
-        let request =
-            Client::new_request_with_body(Method::POST, &path, "application/json", body).map_err(failed)?;
+        let request = Client::new_request_with_body(Method::POST, &path, "application/json", body)
+            .map_err(failed)?;
         let response: Value = self.client.request(request).await.map_err(failed)?;
         Ok(response["status"].clone())
     }
@@ -166,10 +194,15 @@ mod tests {
                 "allowed": spec["user"] == "prometheus" && spec["resourceAttributes"]["subresource"] == "metrics"
                     || spec["user"] == "monitoring" && spec["nonResourceAttributes"]["path"] == "/metrics",
             }});
-            Ok::<_, Infallible>(http::Response::new(Full::new(Bytes::from(review.to_string()))))
+            Ok::<_, Infallible>(http::Response::new(Full::new(Bytes::from(
+                review.to_string(),
+            ))))
         });
         let auth = DelegatingAuth::new(Client::in_process(api_server, |_| {}));
-        let node = |subresources| Permission::Node { name: "n".into(), subresources };
+        let node = |subresources| Permission::Node {
+            name: "n".into(),
+            subresources,
+        };
         for (credentials, permission, expected) in [
             ("Bearer prometheus", node(&["metrics"]), 200),
             ("Bearer prometheus", node(&["pods", "proxy"]), 403),
@@ -179,7 +212,8 @@ mod tests {
             ("Bearer forged", node(&["metrics"]), 401),
             ("", node(&["healthz"]), 401),
         ] {
-            let headers = HeaderMap::from_iter([(header::AUTHORIZATION, credentials.parse().unwrap())]);
+            let headers =
+                HeaderMap::from_iter([(header::AUTHORIZATION, credentials.parse().unwrap())]);
             let status = auth
                 .check(&headers, permission.clone())
                 .await

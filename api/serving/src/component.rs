@@ -21,7 +21,13 @@ struct ComponentEndpoint {
 /// token with permission for this non-resource URL, which `client` reviews.
 pub fn serve_secure(address: SocketAddr, client: Client) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        serve(address, ComponentEndpoint { auth: Some(DelegatingAuth::new(client)) }).await;
+        serve(
+            address,
+            ComponentEndpoint {
+                auth: Some(DelegatingAuth::new(client)),
+            },
+        )
+        .await;
     })
 }
 
@@ -34,7 +40,11 @@ pub fn serve_insecure(address: SocketAddr) -> BoxFuture<'static, ()> {
 
 impl Endpoint for ComponentEndpoint {
     fn flag(&self) -> &'static str {
-        if self.auth.is_some() { "--secure-port" } else { "--metrics-bind-address" }
+        if self.auth.is_some() {
+            "--secure-port"
+        } else {
+            "--metrics-bind-address"
+        }
     }
 
     fn tls_name(&self) -> Option<&str> {
@@ -50,9 +60,14 @@ impl Endpoint for ComponentEndpoint {
             "/healthz" | "/livez" | "/readyz" => Ok(respond(StatusCode::OK, TEXT, "ok".into())),
             "/metrics" => {
                 if let Some(auth) = &self.auth {
-                    auth.check(&request.headers, Permission::Path("/metrics")).await?;
+                    auth.check(&request.headers, Permission::Path("/metrics"))
+                        .await?;
                 }
-                Ok(respond(StatusCode::OK, metrics::CONTENT_TYPE, metrics::text()))
+                Ok(respond(
+                    StatusCode::OK,
+                    metrics::CONTENT_TYPE,
+                    metrics::text(),
+                ))
             }
             _ => Err((
                 StatusCode::NOT_FOUND,

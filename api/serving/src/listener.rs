@@ -63,7 +63,9 @@ enum ListenError {
 pub fn respond(status: StatusCode, content_type: &'static str, text: String) -> Response {
     let mut response = Response::new(Full::new(text.into()));
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
@@ -105,7 +107,11 @@ pub async fn serve(address: SocketAddr, endpoint: impl Endpoint) {
 /// Returns a permit that counts in `sources` until it is dropped; `None` if `source` has too many connections.
 fn admit(sources: &mut Vec<Weak<IpAddr>>, source: IpAddr) -> Option<Arc<IpAddr>> {
     sources.retain(|permit| permit.strong_count() > 0);
-    let open = sources.iter().filter_map(Weak::upgrade).filter(|address| **address == source).count();
+    let open = sources
+        .iter()
+        .filter_map(Weak::upgrade)
+        .filter(|address| **address == source)
+        .count();
     if open >= MAX_CONNECTIONS_PER_SOURCE {
         return None;
     }
@@ -120,12 +126,16 @@ async fn listen(
     address: SocketAddr,
 ) -> Result<(TcpListener, Option<TlsAcceptor>), ListenError> {
     let listener = endpoint.listen(address).await?;
-    let Some(name) = endpoint.tls_name() else { return Ok((listener, None)) };
+    let Some(name) = endpoint.tls_name() else {
+        return Ok((listener, None));
+    };
     let identity = rcgen::generate_simple_self_signed([name.to_owned(), address.ip().to_string()])?;
-    let tls = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_no_client_auth()
-        .with_single_cert(vec![identity.cert.into()], identity.signing_key.into())?;
+    let tls = rustls::ServerConfig::builder_with_provider(Arc::new(
+        rustls::crypto::ring::default_provider(),
+    ))
+    .with_safe_default_protocol_versions()?
+    .with_no_client_auth()
+    .with_single_cert(vec![identity.cert.into()], identity.signing_key.into())?;
     Ok((listener, Some(TlsAcceptor::from(Arc::new(tls)))))
 }
 
@@ -137,7 +147,11 @@ async fn serve_connection(
     stream.set_nodelay(true)?;
     match tls {
         Some(tls) => {
-            serve_http(tokio::time::timeout(IDLE_TIMEOUT, tls.accept(stream)).await??, endpoint).await
+            serve_http(
+                tokio::time::timeout(IDLE_TIMEOUT, tls.accept(stream)).await??,
+                endpoint,
+            )
+            .await
         }
         None => serve_http(stream, endpoint).await,
     }
@@ -151,15 +165,21 @@ async fn serve_http(stream: impl hosthttp::Stream, endpoint: Arc<impl Endpoint>)
             response.unwrap_or_else(|(status, message)| {
                 // A client without permission must not keep one of the connections.
                 let mut response = respond(status, TEXT, message);
-                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                response
+                    .headers_mut()
+                    .insert(header::CONNECTION, HeaderValue::from_static("close"));
                 response
             })
         }
     };
 
     let mut settings = hosthttp::settings_with_timer();
-    settings.header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
-    hosthttp::serve(&settings, stream, handle).await.map_err(io::Error::other)
+    settings
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(MAX_HEADER_BYTES);
+    hosthttp::serve(&settings, stream, handle)
+        .await
+        .map_err(io::Error::other)
 }
 
 #[cfg(test)]
@@ -170,7 +190,9 @@ mod tests {
     fn connections_are_limited_per_source() {
         let mut sources = Vec::new();
         let source = IpAddr::from([10, 0, 0, 1]);
-        let permits: Vec<_> = (0..MAX_CONNECTIONS).filter_map(|_| admit(&mut sources, source)).collect();
+        let permits: Vec<_> = (0..MAX_CONNECTIONS)
+            .filter_map(|_| admit(&mut sources, source))
+            .collect();
         assert_eq!(permits.len(), MAX_CONNECTIONS_PER_SOURCE);
         assert!(admit(&mut sources, IpAddr::from([10, 0, 0, 2])).is_some());
         drop(permits);

@@ -141,9 +141,11 @@ impl Expr {
     pub fn qualified(&self) -> Option<String> {
         match &self.kind {
             ExprKind::Ident(name) => Some(name.to_string()),
-            ExprKind::Select { operand, name, access: Access::Value } => {
-                Some(format!("{}.{name}", operand.qualified()?))
-            }
+            ExprKind::Select {
+                operand,
+                name,
+                access: Access::Value,
+            } => Some(format!("{}.{name}", operand.qualified()?)),
             _ => None,
         }
     }
@@ -159,17 +161,21 @@ impl ExprKind {
         match self {
             ExprKind::Literal(_) | ExprKind::Ident(_) => 0,
             ExprKind::Select { operand, .. } => operand.depth,
-            ExprKind::Call { target, arguments, .. } => {
-                deepest(target.as_deref().into_iter().chain(arguments))
-            }
+            ExprKind::Call {
+                target, arguments, ..
+            } => deepest(target.as_deref().into_iter().chain(arguments)),
             ExprKind::List(items) => deepest(items.iter().map(|item| &item.value)),
-            ExprKind::Map(entries) => deepest(entries.iter().flat_map(|(key, value)| [&key.value, value])),
+            ExprKind::Map(entries) => {
+                deepest(entries.iter().flat_map(|(key, value)| [&key.value, value]))
+            }
             ExprKind::Struct { fields, .. } => deepest(fields.iter().map(|(_, item)| &item.value)),
             ExprKind::Logic { terms, .. } => deepest(terms),
             ExprKind::Conditional(operands) => deepest(operands.iter()),
-            ExprKind::Comprehension(comprehension) => {
-                deepest([&comprehension.range, &comprehension.body].into_iter().chain(&comprehension.filter))
-            }
+            ExprKind::Comprehension(comprehension) => deepest(
+                [&comprehension.range, &comprehension.body]
+                    .into_iter()
+                    .chain(&comprehension.filter),
+            ),
             ExprKind::OptionalMap { operand, body, .. } => deepest([&**operand, &**body]),
         }
     }

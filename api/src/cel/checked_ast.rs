@@ -66,25 +66,35 @@ impl CheckedExpr {
     /// Clears the types: evaluation does not need them, and the types of large schemas use much memory.
     pub fn forget_types(&mut self) {
         self.result = CelType::Dyn;
-        self.children().into_iter().for_each(CheckedExpr::forget_types);
+        self.children()
+            .into_iter()
+            .for_each(CheckedExpr::forget_types);
     }
 
     fn children(&mut self) -> Vec<&mut CheckedExpr> {
         match &mut self.kind {
-            CheckedExprKind::Literal(_) | CheckedExprKind::Global(_) | CheckedExprKind::Local(_) => {
-                Vec::new()
-            }
+            CheckedExprKind::Literal(_)
+            | CheckedExprKind::Global(_)
+            | CheckedExprKind::Local(_) => Vec::new(),
             CheckedExprKind::Select { operand, .. } => vec![&mut **operand],
             CheckedExprKind::Call { arguments, .. } => arguments.iter_mut().collect(),
             CheckedExprKind::List(items) => items.iter_mut().map(|(_, item)| item).collect(),
-            CheckedExprKind::Map(entries) => {
-                entries.iter_mut().flat_map(|(_, key, value)| [key, value]).collect()
+            CheckedExprKind::Map(entries) => entries
+                .iter_mut()
+                .flat_map(|(_, key, value)| [key, value])
+                .collect(),
+            CheckedExprKind::Struct { fields, .. } => {
+                fields.iter_mut().map(|(_, _, field)| field).collect()
             }
-            CheckedExprKind::Struct { fields, .. } => fields.iter_mut().map(|(_, _, field)| field).collect(),
             CheckedExprKind::Logic { terms, .. } => terms.iter_mut().collect(),
             CheckedExprKind::Conditional(operands) => operands.iter_mut().collect(),
             CheckedExprKind::Comprehension(comprehension) => {
-                let CheckedComprehension { range, filter, body, .. } = &mut **comprehension;
+                let CheckedComprehension {
+                    range,
+                    filter,
+                    body,
+                    ..
+                } = &mut **comprehension;
                 [range, body].into_iter().chain(filter).collect()
             }
             CheckedExprKind::OptionalMap { operand, body, .. } => vec![&mut **operand, &mut **body],

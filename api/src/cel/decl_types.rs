@@ -17,11 +17,20 @@ const MAX_DEPTH: usize = 12;
 
 /// Returns the type that a schema declares; `None` if expressions cannot access such values. `name` is for error
 /// messages; `is_resource` adds the fields of an API object.
-pub(crate) fn schema_decl_type(node: &StructuralSchema, name: &str, is_resource: bool) -> Option<DeclType> {
-    let max_length = node.validation.as_ref().and_then(|validation| validation.length.max);
+pub(crate) fn schema_decl_type(
+    node: &StructuralSchema,
+    name: &str,
+    is_resource: bool,
+) -> Option<DeclType> {
+    let max_length = node
+        .validation
+        .as_ref()
+        .and_then(|validation| validation.length.max);
     if node.int_or_string {
         return Some(sized(
-            max_length.map_or(MAX_REQUEST_BYTES - 2, |max_elements| max_elements.saturating_mul(4)),
+            max_length.map_or(MAX_REQUEST_BYTES - 2, |max_elements| {
+                max_elements.saturating_mul(4)
+            }),
             1,
             CelType::Dyn,
         ));
@@ -30,25 +39,46 @@ pub(crate) fn schema_decl_type(node: &StructuralSchema, name: &str, is_resource:
         JsonType::Array => {
             let items = node.items.as_deref()?;
             let items = schema_decl_type(items, &format!("{name}.@idx"), items.embedded_resource)?;
-            let max_elements = node.validation.as_ref().and_then(|validation| validation.item_count.max);
-            let max_elements = max_elements.unwrap_or_else(|| max_list_elements(items.min_serialized_size));
+            let max_elements = node
+                .validation
+                .as_ref()
+                .and_then(|validation| validation.item_count.max);
+            let max_elements =
+                max_elements.unwrap_or_else(|| max_list_elements(items.min_serialized_size));
             let kind = items.kind.clone().list();
-            DeclType { kind, max_elements, min_serialized_size: 2, items: Some(Arc::new(items)) }
+            DeclType {
+                kind,
+                max_elements,
+                min_serialized_size: 2,
+                items: Some(Arc::new(items)),
+            }
         }
         JsonType::Object => match &node.additional_properties {
             AdditionalProperties::Of(values) => {
-                let values = schema_decl_type(values, &format!("{name}.@elem"), values.embedded_resource)?;
-                let max_elements =
-                    node.validation.as_ref().and_then(|validation| validation.property_count.max);
+                let values =
+                    schema_decl_type(values, &format!("{name}.@elem"), values.embedded_resource)?;
+                let max_elements = node
+                    .validation
+                    .as_ref()
+                    .and_then(|validation| validation.property_count.max);
                 let max_elements =
                     max_elements.unwrap_or_else(|| max_map_entries(values.min_serialized_size));
                 let kind = values.kind.clone().map();
-                DeclType { kind, max_elements, min_serialized_size: 2, items: Some(Arc::new(values)) }
+                DeclType {
+                    kind,
+                    max_elements,
+                    min_serialized_size: 2,
+                    items: Some(Arc::new(values)),
+                }
             }
             _ => object(node, name, is_resource || node.embedded_resource),
         },
         JsonType::String => match node.format() {
-            Some("byte") => sized(max_length.unwrap_or(MAX_REQUEST_BYTES - 2), 2, CelType::Bytes),
+            Some("byte") => sized(
+                max_length.unwrap_or(MAX_REQUEST_BYTES - 2),
+                2,
+                CelType::Bytes,
+            ),
             Some("duration") => sized(32, 3, CelType::Duration),
             Some("date") => sized(12, 12, CelType::Timestamp),
             Some("date-time") => sized(32, 21, CelType::Timestamp),
@@ -62,7 +92,12 @@ pub(crate) fn schema_decl_type(node: &StructuralSchema, name: &str, is_resource:
 
 /// Returns a type without elements.
 fn sized(max_elements: u64, min_serialized_size: u64, kind: CelType) -> DeclType {
-    DeclType { kind, max_elements, min_serialized_size, items: None }
+    DeclType {
+        kind,
+        max_elements,
+        min_serialized_size,
+        items: None,
+    }
 }
 
 /// Returns the maximum size of a string; a character may take four bytes.
@@ -70,17 +105,28 @@ fn max_string_elements(node: &StructuralSchema, max_length: Option<u64>) -> u64 
     if let Some(max_length) = max_length {
         return max_length.saturating_mul(4);
     }
-    let enum_values = node.validation.iter().flat_map(|validation| &validation.enum_values);
-    let longest = enum_values.map(|value| value.as_str().map_or(0, |text| text.len() as u64)).max();
+    let enum_values = node
+        .validation
+        .iter()
+        .flat_map(|validation| &validation.enum_values);
+    let longest = enum_values
+        .map(|value| value.as_str().map_or(0, |text| text.len() as u64))
+        .max();
     longest.unwrap_or(MAX_REQUEST_BYTES - 2)
 }
 
 fn object(node: &StructuralSchema, name: &str, is_resource: bool) -> DeclType {
     let mut fields = BTreeMap::new();
     let mut min_serialized_size = 2;
-    let required = node.validation.as_ref().map(|validation| &*validation.required).unwrap_or_default();
+    let required = node
+        .validation
+        .as_ref()
+        .map(|validation| &*validation.required)
+        .unwrap_or_default();
     for (field, schema) in node.properties.iter() {
-        let Some(declared) = schema_decl_type(schema, &format!("{name}.{field}"), false) else { continue };
+        let Some(declared) = schema_decl_type(schema, &format!("{name}.{field}"), false) else {
+            continue;
+        };
         if required.iter().any(|name| **name == *field) && schema.default.is_none() {
             min_serialized_size += field.len() as u64 + declared.min_serialized_size + 4;
         }
@@ -91,16 +137,26 @@ fn object(node: &StructuralSchema, name: &str, is_resource: bool) -> DeclType {
     if is_resource {
         add_object_meta_fields(&mut fields, name);
     }
-    let kind = CelType::Object(Arc::new(CelObjectType { name: name.into(), fields }));
-    DeclType { kind, max_elements: 0, min_serialized_size, items: None }
+    let kind = CelType::Object(Arc::new(CelObjectType {
+        name: name.into(),
+        fields,
+    }));
+    DeclType {
+        kind,
+        max_elements: 0,
+        min_serialized_size,
+        items: None,
+    }
 }
 
 /// Adds the fields that every API object has.
 fn add_object_meta_fields(fields: &mut BTreeMap<Box<str>, Arc<DeclType>>, name: &str) {
     let text = || Arc::new(sized(MAX_REQUEST_BYTES - 2, 2, CelType::String));
     let names = ["name", "generateName"].map(|field| (Box::from(field), text()));
-    let mut metadata =
-        CelObjectType { name: format!("{name}.metadata").into(), fields: BTreeMap::from(names) };
+    let mut metadata = CelObjectType {
+        name: format!("{name}.metadata").into(),
+        fields: BTreeMap::from(names),
+    };
     if let Some(CelType::Object(declared)) = fields.get("metadata").map(|declared| &declared.kind) {
         metadata.fields.extend(declared.fields.clone());
     }
@@ -136,15 +192,23 @@ fn builtin_type(schemas: &Schemas, id: TypeId, name: &str, depth: usize) -> CelT
     let fields = schemas.get(id).fields.iter().filter_map(|field| {
         let path = format!("{name}.{}", field.name);
         let kind = field_type(schemas, &field.kind, &path, depth + 1);
-        Some((escape_field_name(&field.name)?.into(), Arc::new(DeclType::plain(kind))))
+        Some((
+            escape_field_name(&field.name)?.into(),
+            Arc::new(DeclType::plain(kind)),
+        ))
     });
     let mut fields: BTreeMap<Box<str>, Arc<DeclType>> = fields.collect();
     if depth == 0 {
         for field in ["apiVersion", "kind"] {
-            fields.entry(field.into()).or_insert_with(|| Arc::new(DeclType::plain(CelType::String)));
+            fields
+                .entry(field.into())
+                .or_insert_with(|| Arc::new(DeclType::plain(CelType::String)));
         }
     }
-    CelType::Object(Arc::new(CelObjectType { name: name.into(), fields }))
+    CelType::Object(Arc::new(CelObjectType {
+        name: name.into(),
+        fields,
+    }))
 }
 
 fn field_type(schemas: &Schemas, kind: &FieldType, name: &str, depth: usize) -> CelType {

@@ -31,10 +31,15 @@ impl DeviceSelector {
             ("driver", CelType::String),
             ("allowMultipleAllocations", CelType::Bool),
             ("attributes", CelType::Dyn.map().map()),
-            ("capacity", CelType::Opaque("kubernetes.Quantity").map().map()),
+            (
+                "capacity",
+                CelType::Opaque("kubernetes.Quantity").map().map(),
+            ),
         ];
         let device = DeclType::plain(CelObjectType::of("kubernetes.DRADevice", fields));
-        let program = Environment::new().with("device", device).compile(expression)?;
+        let program = Environment::new()
+            .with("device", device)
+            .compile(expression)?;
         match program.result() {
             CelType::Bool | CelType::Dyn => Ok(Self(program)),
             other => Err(CompileError {
@@ -52,7 +57,9 @@ impl DeviceSelector {
         let (result, cost) = self.0.evaluate(variables.as_slice(), PER_CALL_LIMIT);
         let result = result.and_then(|value| match value {
             CelValue::Bool(matches) => Ok(matches),
-            other => Err(EvalError::Other(format!("the result {other} is not a bool"))),
+            other => Err(EvalError::Other(format!(
+                "the result {other} is not a bool"
+            ))),
         });
         (result, cost)
     }
@@ -70,19 +77,37 @@ fn key(name: &str) -> CelKey {
 fn variable<'a>(driver: &str, device: &Value) -> EvalResult<'a> {
     Ok(CelValue::map(BTreeMap::from([
         (key("driver"), CelValue::text(driver)),
-        (key("allowMultipleAllocations"), CelValue::Bool(device["allowMultipleAllocations"] == true)),
-        (key("attributes"), by_domain(driver, &device["attributes"], attribute)?),
-        (key("capacity"), by_domain(driver, &device["capacity"], capacity)?),
+        (
+            key("allowMultipleAllocations"),
+            CelValue::Bool(device["allowMultipleAllocations"] == true),
+        ),
+        (
+            key("attributes"),
+            by_domain(driver, &device["attributes"], attribute)?,
+        ),
+        (
+            key("capacity"),
+            by_domain(driver, &device["capacity"], capacity)?,
+        ),
     ])))
 }
 
-fn by_domain<'a>(driver: &str, values: &Value, convert: fn(&Value) -> EvalResult<'a>) -> EvalResult<'a> {
+fn by_domain<'a>(
+    driver: &str,
+    values: &Value,
+    convert: fn(&Value) -> EvalResult<'a>,
+) -> EvalResult<'a> {
     let mut domains: BTreeMap<&str, BTreeMap<CelKey, CelValue<'a>>> = BTreeMap::new();
     for (name, value) in entries(values) {
         let (domain, id) = qualify(name, driver);
-        domains.entry(domain).or_default().insert(key(id), convert(value)?);
+        domains
+            .entry(domain)
+            .or_default()
+            .insert(key(id), convert(value)?);
     }
-    let domains = domains.into_iter().map(|(domain, values)| (key(domain), CelValue::map(values)));
+    let domains = domains
+        .into_iter()
+        .map(|(domain, values)| (key(domain), CelValue::map(values)));
     Ok(CelValue::Map(CelMap::OfMaps(Arc::new(domains.collect()))))
 }
 
@@ -98,7 +123,9 @@ fn attribute<'a>(value: &Value) -> EvalResult<'a> {
 
 fn capacity<'a>(value: &Value) -> EvalResult<'a> {
     // Error ignored: the API server has validated the quantity.
-    Ok(CelValue::Opaque(OpaqueValue::Quantity(Quantity::from_json(&value["value"]).unwrap_or_default())))
+    Ok(CelValue::Opaque(OpaqueValue::Quantity(
+        Quantity::from_json(&value["value"]).unwrap_or_default(),
+    )))
 }
 
 #[cfg(test)]
@@ -113,7 +140,12 @@ mod tests {
             "attributes": {"model": {"string": "a"}, "other.io/cuda": {"version": "12.1.0"}},
             "capacity": {"memory": {"value": "8Gi"}},
         });
-        let run = |text: &str| DeviceSelector::compile(text).unwrap().matches("gpu.io", &device).0;
+        let run = |text: &str| {
+            DeviceSelector::compile(text)
+                .unwrap()
+                .matches("gpu.io", &device)
+                .0
+        };
         for expression in [
             "device.driver == 'gpu.io' && device.attributes['gpu.io'].model == 'a'",
             "device.attributes['other.io'].cuda.isGreaterThan(semver('12.0.0'))",
@@ -123,7 +155,10 @@ mod tests {
         ] {
             assert_eq!(run(expression), Ok(true), "{expression}");
         }
-        assert_eq!(run("device.attributes['gpu.io'].fast"), Err(EvalError::NoKey("fast".to_owned())));
+        assert_eq!(
+            run("device.attributes['gpu.io'].fast"),
+            Err(EvalError::NoKey("fast".to_owned()))
+        );
         assert!(DeviceSelector::compile("device.driver").is_err());
     }
 }

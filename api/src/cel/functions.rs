@@ -69,7 +69,10 @@ pub(super) enum Cost {
 /// Cost of functions that take constant time.
 const ONE: Cost = Cost::Fixed(1);
 /// Cost of functions that traverse their first argument once.
-const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
+const TRAVERSE: Cost = Cost::Traverse {
+    argument: 0,
+    times: 1.0,
+};
 
 /// One overload of a function.
 #[derive(Debug)]
@@ -107,7 +110,10 @@ static OVERLOADS: LazyLock<BTreeMap<&'static str, Vec<Overload>>> = LazyLock::ne
             functions.entry(overload.name).or_default().push(overload);
         }
     }
-    for overload in operators::comparisons().into_iter().chain(lists::typed_overloads()) {
+    for overload in operators::comparisons()
+        .into_iter()
+        .chain(lists::typed_overloads())
+    {
         functions.entry(overload.name).or_default().push(overload);
     }
     functions
@@ -133,7 +139,14 @@ impl Overload {
         for argument in split_list(inner) {
             arguments.push(parse_type(argument)?);
         }
-        Some(Overload { name, is_member, arguments, result: parse_type(result)?, cost, run })
+        Some(Overload {
+            name,
+            is_member,
+            arguments,
+            result: parse_type(result)?,
+            cost,
+            run,
+        })
     }
 }
 
@@ -184,7 +197,9 @@ fn parse_type(text: &str) -> Option<CelType> {
         "null" => CelType::Null,
         "timestamp" => CelType::Timestamp,
         "duration" => CelType::Duration,
-        "dyn" | "bool" | "int" | "uint" | "double" | "string" | "bytes" | "type" => CelType::named(text)?,
+        "dyn" | "bool" | "int" | "uint" | "double" | "string" | "bytes" | "type" => {
+            CelType::named(text)?
+        }
         _ => CelType::Opaque(OPAQUE.iter().find(|(word, _)| *word == text)?.1),
     })
 }
@@ -226,7 +241,10 @@ mod tests {
     #[test]
     fn all_signatures_parse() {
         for (signature, cost, run) in TABLES.iter().copied().flatten() {
-            assert!(Overload::read(signature, *cost, *run).is_some(), "{signature}");
+            assert!(
+                Overload::read(signature, *cost, *run).is_some(),
+                "{signature}"
+            );
         }
     }
 }

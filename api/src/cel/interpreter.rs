@@ -19,7 +19,9 @@ pub trait Activation<'a> {
 
 impl<'a> Activation<'a> for [CelValue<'a>] {
     fn get(&self, index: usize, _: &mut u64, _: u64) -> EvalResult<'a> {
-        <[CelValue<'a>]>::get(self, index).cloned().ok_or(EvalError::NoOverload)
+        <[CelValue<'a>]>::get(self, index)
+            .cloned()
+            .ok_or(EvalError::NoOverload)
     }
 }
 
@@ -87,8 +89,16 @@ pub(super) struct Evaluator<'e, 'a> {
 impl<'a> Evaluator<'_, 'a> {
     fn add_cost(&mut self, cost: u64) -> Result<(), EvalError> {
         self.cost = self.cost.saturating_add(cost);
-        work::charge(usize::try_from(cost).unwrap_or(usize::MAX).saturating_mul(WORK_PER_COST));
-        if self.cost > self.limit { Err(EvalError::OverBudget) } else { Ok(()) }
+        work::charge(
+            usize::try_from(cost)
+                .unwrap_or(usize::MAX)
+                .saturating_mul(WORK_PER_COST),
+        );
+        if self.cost > self.limit {
+            Err(EvalError::OverBudget)
+        } else {
+            Ok(())
+        }
     }
 
     pub fn value(&mut self, expr: &CheckedExpr) -> EvalResult<'a> {
@@ -102,13 +112,22 @@ impl<'a> Evaluator<'_, 'a> {
                 self.add_cost(1)?;
                 Ok(self.locals[*at].clone())
             }
-            CheckedExprKind::Select { operand, key, access } => self.select(operand, key, *access),
-            CheckedExprKind::Call { overloads, arguments } => self.call(overloads, arguments),
+            CheckedExprKind::Select {
+                operand,
+                key,
+                access,
+            } => self.select(operand, key, *access),
+            CheckedExprKind::Call {
+                overloads,
+                arguments,
+            } => self.call(overloads, arguments),
             CheckedExprKind::List(items) => self.list(items),
             CheckedExprKind::Map(entries) => self.map(entries),
             CheckedExprKind::Struct { name, fields } => self.struct_literal(name, fields),
             CheckedExprKind::Logic { is_or, terms } => {
-                self.logic(*is_or, terms.iter(), |evaluator, term| evaluator.value(term))
+                self.logic(*is_or, terms.iter(), |evaluator, term| {
+                    evaluator.value(term)
+                })
             }
             CheckedExprKind::Conditional(operands) => match self.value(&operands[0])? {
                 CelValue::Bool(true) => self.value(&operands[1]),
@@ -116,7 +135,11 @@ impl<'a> Evaluator<'_, 'a> {
                 _ => Err(EvalError::NoOverload),
             },
             CheckedExprKind::Comprehension(comprehension) => self.comprehension(comprehension),
-            CheckedExprKind::OptionalMap { operand, body, flat } => self.optional_map(operand, body, *flat),
+            CheckedExprKind::OptionalMap {
+                operand,
+                body,
+                flat,
+            } => self.optional_map(operand, body, *flat),
         }
     }
 
@@ -134,7 +157,9 @@ impl<'a> Evaluator<'_, 'a> {
             CelValue::Optional(Some(inner)) => (&**inner, true),
             other => (other, access == Access::Optional),
         };
-        let CelValue::Map(map) = operand else { return Err(EvalError::NoOverload) };
+        let CelValue::Map(map) = operand else {
+            return Err(EvalError::NoOverload);
+        };
         let found = map.get(key).ok_or_else(|| match key {
             CelKey::String(name) => EvalError::NoKey(name.to_string()),
             other => EvalError::NoKey(other.value().to_string()),
@@ -150,7 +175,10 @@ impl<'a> Evaluator<'_, 'a> {
         let mut arguments = Vec::with_capacity(exprs.len());
         for expr in exprs {
             // `or` and `orValue` evaluate the alternative only if they need it.
-            match (overloads.first().map(|overload| overload.name), arguments.first()) {
+            match (
+                overloads.first().map(|overload| overload.name),
+                arguments.first(),
+            ) {
                 (Some("or"), Some(present @ CelValue::Optional(Some(_)))) => {
                     return Ok(CelValue::clone(present));
                 }
@@ -167,11 +195,16 @@ impl<'a> Evaluator<'_, 'a> {
                 .zip(&arguments)
                 .all(|(expected, found)| matches_overload(expected, found))
         };
-        let overload = overloads.iter().find(is_match).ok_or(EvalError::NoOverload)?;
+        let overload = overloads
+            .iter()
+            .find(is_match)
+            .ok_or(EvalError::NoOverload)?;
         self.add_cost(cost(overload.cost, &arguments))?;
         let result = (overload.run)(&arguments)?;
         match overload.cost {
-            Cost::Result { times } => self.add_cost(traversal_cost(result.size() as f64 * times))?,
+            Cost::Result { times } => {
+                self.add_cost(traversal_cost(result.size() as f64 * times))?
+            }
             Cost::NewList => self.add_cost(new_list_cost(result.size()))?,
             _ => {}
         }
@@ -179,7 +212,11 @@ impl<'a> Evaluator<'_, 'a> {
     }
 
     /// Evaluates an element of a literal; `None` for an optional element without a value.
-    fn item(&mut self, optional: bool, expr: &CheckedExpr) -> Result<Option<CelValue<'a>>, EvalError> {
+    fn item(
+        &mut self,
+        optional: bool,
+        expr: &CheckedExpr,
+    ) -> Result<Option<CelValue<'a>>, EvalError> {
         let value = self.value(expr)?;
         match value {
             CelValue::Optional(inner) if optional => Ok(inner.map(|inner| (*inner).clone())),
@@ -201,9 +238,11 @@ impl<'a> Evaluator<'_, 'a> {
         let mut map = BTreeMap::new();
         for (optional, key, value) in entries {
             let key = self.value(key)?;
-            let key =
-                CelKey::from_value(&key).ok_or_else(|| EvalError::Other("unsupported key type".into()))?;
-            let Some(value) = self.item(*optional, value)? else { continue };
+            let key = CelKey::from_value(&key)
+                .ok_or_else(|| EvalError::Other("unsupported key type".into()))?;
+            let Some(value) = self.item(*optional, value)? else {
+                continue;
+            };
             insert(&mut map, key, value)?;
         }
         self.add_cost(MAP)?;
@@ -245,7 +284,12 @@ impl<'a> Evaluator<'_, 'a> {
         error.map_or(Ok(CelValue::Bool(!is_or)), Err)
     }
 
-    fn optional_map(&mut self, operand: &CheckedExpr, body: &CheckedExpr, flat: bool) -> EvalResult<'a> {
+    fn optional_map(
+        &mut self,
+        operand: &CheckedExpr,
+        body: &CheckedExpr,
+        flat: bool,
+    ) -> EvalResult<'a> {
         let operand = self.value(operand)?;
         let inner = match operand {
             CelValue::Optional(None) => return Ok(CelValue::Optional(None)),
@@ -255,7 +299,11 @@ impl<'a> Evaluator<'_, 'a> {
         self.locals.push(inner);
         let value = self.value(body);
         self.locals.pop();
-        if flat { value } else { value.map(CelValue::some) }
+        if flat {
+            value
+        } else {
+            value.map(CelValue::some)
+        }
     }
 
     fn comprehension(&mut self, comprehension: &CheckedComprehension) -> EvalResult<'a> {
@@ -263,22 +311,32 @@ impl<'a> Evaluator<'_, 'a> {
         self.add_cost(comprehension_cost(comprehension.kind))?;
         // With two variables, the key and the element; otherwise only the element.
         let entries: Vec<(Option<CelValue<'a>>, CelValue<'a>)> = match &range {
-            CelValue::List(list) if comprehension.two_variables => {
-                list.iter().enumerate().map(|(at, item)| (Some(CelValue::Int(at as i64)), item)).collect()
-            }
+            CelValue::List(list) if comprehension.two_variables => list
+                .iter()
+                .enumerate()
+                .map(|(at, item)| (Some(CelValue::Int(at as i64)), item))
+                .collect(),
             CelValue::List(list) => list.iter().map(|item| (None, item)).collect(),
-            CelValue::Map(map) if comprehension.two_variables => {
-                map.keys().iter().filter_map(|key| Some((Some(key.value()), map.get(key)?))).collect()
-            }
+            CelValue::Map(map) if comprehension.two_variables => map
+                .keys()
+                .iter()
+                .filter_map(|key| Some((Some(key.value()), map.get(key)?)))
+                .collect(),
             CelValue::Map(map) => map.keys().iter().map(|key| (None, key.value())).collect(),
             _ => return Err(EvalError::NoOverload),
         };
 
         let kind = comprehension.kind;
         if matches!(kind, ComprehensionKind::All | ComprehensionKind::Exists) {
-            return self.logic(kind == ComprehensionKind::Exists, entries.into_iter(), |evaluator, entry| {
-                evaluator.iteration(comprehension, entry.0, entry.1)?.ok_or(EvalError::NoOverload)
-            });
+            return self.logic(
+                kind == ComprehensionKind::Exists,
+                entries.into_iter(),
+                |evaluator, entry| {
+                    evaluator
+                        .iteration(comprehension, entry.0, entry.1)?
+                        .ok_or(EvalError::NoOverload)
+                },
+            );
         }
         if kind == ComprehensionKind::SortBy {
             self.add_cost(sort_cost(range.size()))?;
@@ -288,15 +346,23 @@ impl<'a> Evaluator<'_, 'a> {
         let mut with_sort_keys = Vec::new();
         let mut map = BTreeMap::new();
         for (key, item) in entries {
-            let Some(result) = self.iteration(comprehension, key.clone(), item.clone())? else { continue };
+            let Some(result) = self.iteration(comprehension, key.clone(), item.clone())? else {
+                continue;
+            };
             match (kind, result) {
-                (ComprehensionKind::ExistsOne | ComprehensionKind::Filter, CelValue::Bool(is_match)) => {
+                (
+                    ComprehensionKind::ExistsOne | ComprehensionKind::Filter,
+                    CelValue::Bool(is_match),
+                ) => {
                     values.extend(is_match.then_some(item));
                 }
                 (ComprehensionKind::Map, value) => values.push(value),
                 (ComprehensionKind::SortBy, sort_key) => with_sort_keys.push((sort_key, item)),
                 (ComprehensionKind::TransformMap, value) => {
-                    let key = key.as_ref().and_then(CelKey::from_value).ok_or(EvalError::NoOverload)?;
+                    let key = key
+                        .as_ref()
+                        .and_then(CelKey::from_value)
+                        .ok_or(EvalError::NoOverload)?;
                     insert(&mut map, key, value)?;
                 }
                 (ComprehensionKind::TransformMapEntry, CelValue::Map(entry)) => {
@@ -312,7 +378,9 @@ impl<'a> Evaluator<'_, 'a> {
         match kind {
             ComprehensionKind::ExistsOne => Ok(CelValue::Bool(values.len() == 1)),
             ComprehensionKind::SortBy => sort_by_keys(with_sort_keys),
-            ComprehensionKind::TransformMap | ComprehensionKind::TransformMapEntry => Ok(CelValue::map(map)),
+            ComprehensionKind::TransformMap | ComprehensionKind::TransformMapEntry => {
+                Ok(CelValue::map(map))
+            }
             _ => Ok(CelValue::list(values)),
         }
     }
@@ -329,7 +397,11 @@ impl<'a> Evaluator<'_, 'a> {
         self.locals.extend(key);
         self.locals.push(item);
 
-        let result = match comprehension.filter.as_ref().map(|filter| self.value(filter)) {
+        let result = match comprehension
+            .filter
+            .as_ref()
+            .map(|filter| self.value(filter))
+        {
             None | Some(Ok(CelValue::Bool(true))) => self.value(&comprehension.body).map(Some),
             Some(Ok(CelValue::Bool(false))) => Ok(None),
             Some(Ok(_)) => Err(EvalError::NoOverload),
@@ -348,7 +420,9 @@ fn insert<'a>(
     let key_text = key.value().to_string();
     match map.insert(key, value) {
         None => Ok(()),
-        Some(_) => Err(EvalError::Other(format!("insert failed: key {key_text} already exists"))),
+        Some(_) => Err(EvalError::Other(format!(
+            "insert failed: key {key_text} already exists"
+        ))),
     }
 }
 
@@ -380,14 +454,18 @@ fn cost(cost: Cost, arguments: &[CelValue<'_>]) -> u64 {
             CelValue::List(list) => list
                 .iter()
                 .map(|item| match item {
-                    CelValue::String(_) | CelValue::Bytes(_) => 1 + traversal_cost(item.size() as f64),
+                    CelValue::String(_) | CelValue::Bytes(_) => {
+                        1 + traversal_cost(item.size() as f64)
+                    }
                     _ => 1,
                 })
                 .sum(),
             other => other.size(),
         },
         Cost::Search => traversal_cost(size(0) as f64) * traversal_cost(size(1) as f64),
-        Cost::Regex => traversal_cost(size(0) as f64 + 1.0) * ((size(1) as f64 * 0.25).ceil() as u64),
+        Cost::Regex => {
+            traversal_cost(size(0) as f64 + 1.0) * ((size(1) as f64 * 0.25).ceil() as u64)
+        }
         Cost::Pairs { times } => (size(0).saturating_mul(size(1)) as f64 * times) as u64,
         Cost::Addresses { times, extra } => {
             let text = match arguments.get(1) {

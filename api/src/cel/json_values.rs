@@ -26,8 +26,10 @@ pub(super) fn escape_field_name(name: &str) -> Option<String> {
         out = out.replace(*ch, escape);
     }
     let is_name = |ch: char| ch.is_ascii_alphanumeric() || ch == '_';
-    (!out.is_empty() && out.chars().all(is_name) && !out.starts_with(|first: char| first.is_ascii_digit()))
-        .then_some(out)
+    (!out.is_empty()
+        && out.chars().all(is_name)
+        && !out.starts_with(|first: char| first.is_ascii_digit()))
+    .then_some(out)
 }
 
 /// Whether a field name is a reserved word, which is escaped as `__word__`.
@@ -37,7 +39,9 @@ fn is_keyword(word: &str) -> bool {
 
 /// Reverses [`escape_field_name`].
 fn unescape_field_name(name: &str) -> String {
-    let word = name.strip_prefix("__").and_then(|rest| rest.strip_suffix("__"));
+    let word = name
+        .strip_prefix("__")
+        .and_then(|rest| rest.strip_suffix("__"));
     if let Some(word) = word.filter(|word| is_keyword(word)) {
         return word.to_owned();
     }
@@ -46,7 +50,9 @@ fn unescape_field_name(name: &str) -> String {
     while let Some(at) = rest.find("__") {
         out.push_str(&rest[..at]);
         rest = &rest[at..];
-        let known = ESCAPES.iter().find_map(|(escape, ch)| Some((rest.strip_prefix(escape)?, *ch)));
+        let known = ESCAPES
+            .iter()
+            .find_map(|(escape, ch)| Some((rest.strip_prefix(escape)?, *ch)));
         if let Some((after, ch)) = known {
             out.push(ch);
             rest = after;
@@ -63,7 +69,10 @@ fn unescape_field_name(name: &str) -> String {
 
 /// Whether a field exists in every API object or in its metadata, whatever the schema declares.
 fn is_object_meta_field(name: &str) -> bool {
-    matches!(name, "apiVersion" | "kind" | "metadata" | "name" | "generateName")
+    matches!(
+        name,
+        "apiVersion" | "kind" | "metadata" | "name" | "generateName"
+    )
 }
 
 // === impl ContainerSchema ===
@@ -71,21 +80,33 @@ fn is_object_meta_field(name: &str) -> bool {
 impl<'a> ContainerSchema<'a> {
     /// Whether any field name is allowed, so that names are not escaped.
     pub(super) fn allows_any_name(&self) -> bool {
-        self.0.is_none_or(|node| !matches!(node.additional_properties, AdditionalProperties::Nothing))
+        self.0
+            .is_none_or(|node| !matches!(node.additional_properties, AdditionalProperties::Nothing))
     }
 
     /// Returns the field that an expression refers to by `name`.
-    pub(super) fn member(&self, entries: &'a JsonMap<String, Json>, name: &str) -> Option<CelValue<'a>> {
+    pub(super) fn member(
+        &self,
+        entries: &'a JsonMap<String, Json>,
+        name: &str,
+    ) -> Option<CelValue<'a>> {
         if self.allows_any_name() {
             return entries
                 .get(name)
                 .map(|value| CelValue::read(value, self.0.and_then(|node| node.member(name))));
         }
-        let name = if name.contains("__") { unescape_field_name(name) } else { name.to_owned() };
+        let name = if name.contains("__") {
+            unescape_field_name(name)
+        } else {
+            name.to_owned()
+        };
         self.visible_name(&name)?;
         // A field that is null counts as absent.
         let value = entries.get(&name).filter(|value| !value.is_null())?;
-        Some(CelValue::read(value, self.0.and_then(|node| node.member(&name))))
+        Some(CelValue::read(
+            value,
+            self.0.and_then(|node| node.member(&name)),
+        ))
     }
 
     /// Returns the name of a field in expressions; `None` if expressions cannot access it.
@@ -93,7 +114,11 @@ impl<'a> ContainerSchema<'a> {
         match self.0 {
             Some(node) if !self.allows_any_name() => {
                 let is_declared = node.properties.contains(name) || is_object_meta_field(name);
-                if is_declared { escape_field_name(name) } else { None }
+                if is_declared {
+                    escape_field_name(name)
+                } else {
+                    None
+                }
             }
             _ => Some(name.to_owned()),
         }
@@ -143,14 +168,20 @@ impl<'a> CelValue<'a> {
             CelValue::Bytes(bytes) => STANDARD.encode(bytes).into(),
             CelValue::Timestamp(time) => time.to_string().into(),
             CelValue::Duration(span) => conversions::duration_text(*span).into(),
-            CelValue::List(list) => {
-                Json::Array(list.iter().map(|item| item.to_json()).collect::<Option<_>>()?)
-            }
+            CelValue::List(list) => Json::Array(
+                list.iter()
+                    .map(|item| item.to_json())
+                    .collect::<Option<_>>()?,
+            ),
             CelValue::Map(CelMap::Json(entries, _)) => Json::Object((*entries).clone()),
-            CelValue::Map(CelMap::Owned(entries) | CelMap::OfMaps(entries) | CelMap::Struct(_, entries)) => {
+            CelValue::Map(
+                CelMap::Owned(entries) | CelMap::OfMaps(entries) | CelMap::Struct(_, entries),
+            ) => {
                 let mut object = JsonMap::new();
                 for (key, value) in entries.iter() {
-                    let CelKey::String(name) = key else { return None };
+                    let CelKey::String(name) = key else {
+                        return None;
+                    };
                     object.insert(name.to_string(), value.to_json()?);
                 }
                 Json::Object(object)
@@ -168,7 +199,9 @@ fn number<'a>(found: &Number, schema: SchemaRef<'_>) -> CelValue<'a> {
         Some(JsonType::Integer) => match found.as_i64() {
             Some(whole) => CelValue::Int(whole),
             // JSON allows an integer to be written with a zero fraction, such as `2.0`.
-            None => found.as_f64().map_or(CelValue::Null, |number| CelValue::Int(number as i64)),
+            None => found
+                .as_f64()
+                .map_or(CelValue::Null, |number| CelValue::Int(number as i64)),
         },
         _ => found
             .as_i64()
@@ -180,10 +213,14 @@ fn number<'a>(found: &Number, schema: SchemaRef<'_>) -> CelValue<'a> {
 
 /// Converts a string by its schema format, for example to a timestamp.
 fn string<'a>(text: &'a str, schema: SchemaRef<'a>) -> CelValue<'a> {
-    let format = schema.filter(|node| node.kind == Some(JsonType::String)).and_then(StructuralSchema::format);
+    let format = schema
+        .filter(|node| node.kind == Some(JsonType::String))
+        .and_then(StructuralSchema::format);
     let converted = match format {
         Some("date-time") => conversions::timestamp(text).map(CelValue::Timestamp),
-        Some("date") => conversions::timestamp(&format!("{text}T00:00:00Z")).map(CelValue::Timestamp),
+        Some("date") => {
+            conversions::timestamp(&format!("{text}T00:00:00Z")).map(CelValue::Timestamp)
+        }
         Some("duration") => formats::units::parse_signed_duration(text).map(CelValue::Duration),
         // Error ignored: the value stays a string, and validation reports its format.
         Some("byte") => STANDARD.decode(text).ok().map(CelValue::bytes),
@@ -219,7 +256,9 @@ impl<'a> CelList<'a> {
             let same = match kind {
                 ListType::Atomic => None,
                 ListType::Set => items.iter().position(|known| known.equals(&item)),
-                ListType::Map => items.iter().position(|known| is_same_item(known, &item, keys)),
+                ListType::Map => items
+                    .iter()
+                    .position(|known| is_same_item(known, &item, keys)),
             };
             match same {
                 Some(at) => items[at] = item,
@@ -232,7 +271,9 @@ impl<'a> CelList<'a> {
 
 /// Whether two elements of a list of type map have the same keys.
 fn is_same_item(a: &CelValue<'_>, b: &CelValue<'_>, keys: &[Box<str>]) -> bool {
-    let (CelValue::Map(a), CelValue::Map(b)) = (a, b) else { return false };
+    let (CelValue::Map(a), CelValue::Map(b)) = (a, b) else {
+        return false;
+    };
     keys.iter().all(|name| {
         let key = CelKey::String(escape_field_name(name).unwrap_or_default().into());
         match (a.get(&key), b.get(&key)) {

@@ -28,8 +28,8 @@ const INVALID_ESCAPE: &str = "Syntax error: unable to unescape string";
 
 /// Symbols that start with another symbol come first.
 const SYMBOLS: &[&str] = &[
-    "&&", "||", "==", "!=", "<=", ">=", "(", ")", "[", "]", "{", "}", ".", ",", ":", "?", "!", "-", "+", "*",
-    "/", "%", "<", ">",
+    "&&", "||", "==", "!=", "<=", ">=", "(", ")", "[", "]", "{", "}", ".", ",", ":", "?", "!", "-",
+    "+", "*", "/", "%", "<", ">",
 ];
 
 /// Returns the tokens of an expression, ending with [`TokenKind::End`].
@@ -50,7 +50,10 @@ pub(super) fn tokens(text: &str) -> Result<Vec<CelToken>, Issue> {
         tokens.push(CelToken { at, kind });
         at += length;
     }
-    tokens.push(CelToken { at: text.len(), kind: TokenKind::End });
+    tokens.push(CelToken {
+        at: text.len(),
+        kind: TokenKind::End,
+    });
     Ok(tokens)
 }
 
@@ -59,11 +62,15 @@ fn token(rest: &str) -> Result<(TokenKind, usize), String> {
     if let Some(found) = quoted(rest)? {
         return Ok(found);
     }
-    if first.is_ascii_digit() || (first == b'.' && rest.as_bytes().get(1).is_some_and(u8::is_ascii_digit)) {
+    if first.is_ascii_digit()
+        || (first == b'.' && rest.as_bytes().get(1).is_some_and(u8::is_ascii_digit))
+    {
         return number(rest);
     }
     if first.is_ascii_alphabetic() || first == b'_' {
-        let end = rest.find(|ch: char| !ch.is_ascii_alphanumeric() && ch != '_').unwrap_or(rest.len());
+        let end = rest
+            .find(|ch: char| !ch.is_ascii_alphanumeric() && ch != '_')
+            .unwrap_or(rest.len());
         let word = &rest[..end];
         let kind = match word {
             "true" => TokenKind::Literal(CelValue::Bool(true)),
@@ -75,9 +82,13 @@ fn token(rest: &str) -> Result<(TokenKind, usize), String> {
         return Ok((kind, end));
     }
     // A field name in backticks, such as a label key.
-    if let Some((name, _)) = rest.strip_prefix('`').and_then(|inner| inner.split_once('`'))
+    if let Some((name, _)) = rest
+        .strip_prefix('`')
+        .and_then(|inner| inner.split_once('`'))
         && !name.is_empty()
-        && name.chars().all(|ch| ch.is_ascii_alphanumeric() || "_.-/ ".contains(ch))
+        && name
+            .chars()
+            .all(|ch| ch.is_ascii_alphanumeric() || "_.-/ ".contains(ch))
     {
         return Ok((TokenKind::Ident(name.into()), name.len() + 2));
     }
@@ -100,7 +111,8 @@ fn number(rest: &str) -> Result<(TokenKind, usize), String> {
     }
     let mut end = digits(rest);
     let mut fraction = false;
-    if rest[end..].starts_with('.') && rest.as_bytes().get(end + 1).is_some_and(u8::is_ascii_digit) {
+    if rest[end..].starts_with('.') && rest.as_bytes().get(end + 1).is_some_and(u8::is_ascii_digit)
+    {
         end += 1 + digits(&rest[end + 1..]);
         fraction = true;
     }
@@ -113,7 +125,9 @@ fn number(rest: &str) -> Result<(TokenKind, usize), String> {
         }
     }
     if fraction {
-        let parsed = rest[..end].parse::<f64>().map_err(|_| "invalid double literal")?;
+        let parsed = rest[..end]
+            .parse::<f64>()
+            .map_err(|_| "invalid double literal")?;
         return Ok((TokenKind::Literal(CelValue::Double(parsed)), end));
     }
     integer(rest[..end].parse::<u64>().ok(), &rest[end..], end)
@@ -128,7 +142,9 @@ fn integer(parsed: Option<u64>, after: &str, length: usize) -> Result<(TokenKind
     const MIN_MAGNITUDE: u64 = 1 << 63;
     match parsed {
         Some(MIN_MAGNITUDE) => Ok((TokenKind::Literal(CelValue::Int(i64::MIN)), length)),
-        Some(value) if value < MIN_MAGNITUDE => Ok((TokenKind::Literal(CelValue::Int(value as i64)), length)),
+        Some(value) if value < MIN_MAGNITUDE => {
+            Ok((TokenKind::Literal(CelValue::Int(value as i64)), length))
+        }
         _ => Err("invalid int literal".to_owned()),
     }
 }
@@ -142,7 +158,11 @@ fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, String> {
         _ => return Ok(None),
     };
     let triple: String = [quote; 3].iter().collect();
-    let delimiter = if body.starts_with(&triple) { triple } else { quote.to_string() };
+    let delimiter = if body.starts_with(&triple) {
+        triple
+    } else {
+        quote.to_string()
+    };
     let raw = prefix.contains(['r', 'R']);
     let bytes = prefix.contains(['b', 'B']);
     let inner = &body[delimiter.len()..];
@@ -155,7 +175,8 @@ fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, String> {
         (true, false) => CelValue::text(content),
         (false, true) => CelValue::bytes(unescaped(&content, true)?),
         (false, false) => {
-            let text = String::from_utf8(unescaped(&content, false)?).map_err(|_| "invalid unicode")?;
+            let text =
+                String::from_utf8(unescaped(&content, false)?).map_err(|_| "invalid unicode")?;
             CelValue::text(text)
         }
     };

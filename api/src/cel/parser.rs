@@ -37,10 +37,15 @@ pub(super) const RESERVED: &[&str] = &[
 pub(super) fn parse(text: &str) -> Result<Expr, Issue> {
     let length = text.chars().count();
     if length > MAX_LENGTH {
-        let message = format!("expression code point size exceeds limit: size: {length}, limit {MAX_LENGTH}");
+        let message =
+            format!("expression code point size exceeds limit: size: {length}, limit {MAX_LENGTH}");
         return Err(Issue { at: 0, message });
     }
-    let mut parser = Parser { tokens: tokens(text)?, next: 0, depth: 0 };
+    let mut parser = Parser {
+        tokens: tokens(text)?,
+        next: 0,
+        depth: 0,
+    };
     let expr = parser.expression()?;
     match parser.peek() {
         TokenKind::End => Ok(expr),
@@ -90,7 +95,11 @@ impl Parser {
     }
 
     fn expect(&mut self, symbol: &str) -> Result<(), Issue> {
-        if self.accept(symbol) { Ok(()) } else { Err(self.mismatch(&format!("'{symbol}'"))) }
+        if self.accept(symbol) {
+            Ok(())
+        } else {
+            Err(self.mismatch(&format!("'{symbol}'")))
+        }
     }
 
     fn mismatch(&self, expected: &str) -> Issue {
@@ -109,7 +118,11 @@ impl Parser {
     /// Creates an expression unless it is nested too deeply.
     fn new_expr(&self, at: usize, kind: ExprKind) -> Parsed {
         let expr = Expr::new(at, kind);
-        if expr.depth > MAX_DEPTH { Err(too_deep(at)) } else { Ok(expr) }
+        if expr.depth > MAX_DEPTH {
+            Err(too_deep(at))
+        } else {
+            Ok(expr)
+        }
     }
 
     fn expression(&mut self) -> Parsed {
@@ -136,8 +149,11 @@ impl Parser {
         let mut left = self.unary()?;
         loop {
             let at = self.at();
-            let &TokenKind::Symbol(symbol) = self.peek() else { return Ok(left) };
-            let Some(precedence) = precedence(symbol).filter(|found| *found >= min_precedence) else {
+            let &TokenKind::Symbol(symbol) = self.peek() else {
+                return Ok(left);
+            };
+            let Some(precedence) = precedence(symbol).filter(|found| *found >= min_precedence)
+            else {
                 return Ok(left);
             };
             self.next += 1;
@@ -150,7 +166,13 @@ impl Parser {
         let is_or = symbol == "||";
         match (symbol, left.kind) {
             // Flatten chains of the same operator, so that many operands do not increase the depth.
-            ("||" | "&&", ExprKind::Logic { is_or: known, mut terms }) if known == is_or => {
+            (
+                "||" | "&&",
+                ExprKind::Logic {
+                    is_or: known,
+                    mut terms,
+                },
+            ) if known == is_or => {
                 terms.push(right);
                 self.new_expr(left.at, ExprKind::Logic { is_or, terms })
             }
@@ -159,9 +181,20 @@ impl Parser {
                 self.new_expr(at, ExprKind::Logic { is_or, terms })
             }
             (_, kind) => {
-                let name = if symbol == "in" { "@in".into() } else { format!("_{symbol}_").into() };
+                let name = if symbol == "in" {
+                    "@in".into()
+                } else {
+                    format!("_{symbol}_").into()
+                };
                 let arguments = vec![Expr { kind, ..left }, right];
-                self.new_expr(at, ExprKind::Call { name, target: None, arguments })
+                self.new_expr(
+                    at,
+                    ExprKind::Call {
+                        name,
+                        target: None,
+                        arguments,
+                    },
+                )
             }
         }
     }
@@ -185,7 +218,10 @@ impl Parser {
         if count % 2 == 0 {
             return Ok(operand);
         }
-        self.new_expr(at, operator(if symbol == "!" { "!_" } else { "-_" }, vec![operand]))
+        self.new_expr(
+            at,
+            operator(if symbol == "!" { "!_" } else { "-_" }, vec![operand]),
+        )
     }
 
     fn member(&mut self) -> Parsed {
@@ -200,8 +236,19 @@ impl Parser {
                     let arguments = self.items(")", Parser::expression)?;
                     self.call(open, name, Some(expr), arguments)?
                 } else {
-                    let access = if optional { Access::Optional } else { Access::Value };
-                    self.new_expr(at, ExprKind::Select { operand: Box::new(expr), name, access })?
+                    let access = if optional {
+                        Access::Optional
+                    } else {
+                        Access::Value
+                    };
+                    self.new_expr(
+                        at,
+                        ExprKind::Select {
+                            operand: Box::new(expr),
+                            name,
+                            access,
+                        },
+                    )?
                 };
             } else if self.accept("[") {
                 let name = if self.accept("?") { "_[?_]" } else { "_[_]" };
@@ -221,9 +268,10 @@ impl Parser {
     fn primary(&mut self) -> Parsed {
         let at = self.at();
         match self.peek().clone() {
-            TokenKind::Literal(CelValue::Int(i64::MIN)) => {
-                Err(Issue { at, message: "invalid int literal".into() })
-            }
+            TokenKind::Literal(CelValue::Int(i64::MIN)) => Err(Issue {
+                at,
+                message: "invalid int literal".into(),
+            }),
             TokenKind::Literal(value) => {
                 self.next += 1;
                 self.new_expr(at, ExprKind::Literal(value))
@@ -281,9 +329,10 @@ impl Parser {
     fn name(&mut self, after_dot: bool) -> Result<Arc<str>, Issue> {
         let at = self.at();
         match self.peek().clone() {
-            TokenKind::Ident(word) if !after_dot && RESERVED.contains(&&*word) => {
-                Err(Issue { at, message: format!("reserved identifier: {word}") })
-            }
+            TokenKind::Ident(word) if !after_dot && RESERVED.contains(&&*word) => Err(Issue {
+                at,
+                message: format!("reserved identifier: {word}"),
+            }),
             TokenKind::Ident(word) => {
                 self.next += 1;
                 Ok(word)
@@ -310,7 +359,10 @@ impl Parser {
 
     fn item(&mut self) -> Result<LiteralItem, Issue> {
         let optional = self.accept("?");
-        Ok(LiteralItem { optional, value: self.expression()? })
+        Ok(LiteralItem {
+            optional,
+            value: self.expression()?,
+        })
     }
 
     fn struct_literal(&mut self, at: usize, name: Arc<str>) -> Parsed {
@@ -325,46 +377,90 @@ impl Parser {
                 _ => parser.name(true)?,
             };
             parser.expect(":")?;
-            Ok((field, LiteralItem { optional, value: parser.expression()? }))
+            Ok((
+                field,
+                LiteralItem {
+                    optional,
+                    value: parser.expression()?,
+                },
+            ))
         })?;
         self.new_expr(at, ExprKind::Struct { name, fields })
     }
 
     /// Creates a call, or expands a macro.
-    fn call(&mut self, at: usize, name: Arc<str>, target: Option<Expr>, mut arguments: Vec<Expr>) -> Parsed {
+    fn call(
+        &mut self,
+        at: usize,
+        name: Arc<str>,
+        target: Option<Expr>,
+        mut arguments: Vec<Expr>,
+    ) -> Parsed {
         let kind = match (&*name, target) {
             ("has", None) if arguments.len() == 1 => {
                 let argument = arguments.remove(0);
-                let ExprKind::Select { operand, name, access: Access::Value } = argument.kind else {
-                    return Err(Issue { at: argument.at, message: "invalid argument to has() macro".into() });
+                let ExprKind::Select {
+                    operand,
+                    name,
+                    access: Access::Value,
+                } = argument.kind
+                else {
+                    return Err(Issue {
+                        at: argument.at,
+                        message: "invalid argument to has() macro".into(),
+                    });
                 };
-                ExprKind::Select { operand, name, access: Access::Presence }
-            }
-            ("bind", Some(Expr { kind: ExprKind::Ident(namespace), .. }))
-                if &*namespace == "cel" && arguments.len() == 3 =>
-            {
-                self.bind(at, arguments)?
-            }
-            (_, Some(target)) => match (comprehension_kind(&name, arguments.len()), arguments.len()) {
-                (Some(kind), _) => {
-                    ExprKind::Comprehension(Box::new(comprehension(kind, &name, target, arguments)?))
+                ExprKind::Select {
+                    operand,
+                    name,
+                    access: Access::Presence,
                 }
-                (None, 2) if matches!(&*name, "optMap" | "optFlatMap") => {
-                    let body = Box::new(arguments.remove(1));
-                    let variable = variable(&arguments[0])?;
-                    let flat = &*name == "optFlatMap";
-                    ExprKind::OptionalMap { operand: Box::new(target), variable, body, flat }
+            }
+            (
+                "bind",
+                Some(Expr {
+                    kind: ExprKind::Ident(namespace),
+                    ..
+                }),
+            ) if &*namespace == "cel" && arguments.len() == 3 => self.bind(at, arguments)?,
+            (_, Some(target)) => {
+                match (comprehension_kind(&name, arguments.len()), arguments.len()) {
+                    (Some(kind), _) => ExprKind::Comprehension(Box::new(comprehension(
+                        kind, &name, target, arguments,
+                    )?)),
+                    (None, 2) if matches!(&*name, "optMap" | "optFlatMap") => {
+                        let body = Box::new(arguments.remove(1));
+                        let variable = variable(&arguments[0])?;
+                        let flat = &*name == "optFlatMap";
+                        ExprKind::OptionalMap {
+                            operand: Box::new(target),
+                            variable,
+                            body,
+                            flat,
+                        }
+                    }
+                    _ => ExprKind::Call {
+                        name,
+                        target: Some(Box::new(target)),
+                        arguments,
+                    },
                 }
-                _ => ExprKind::Call { name, target: Some(Box::new(target)), arguments },
+            }
+            (_, None) => ExprKind::Call {
+                name,
+                target: None,
+                arguments,
             },
-            (_, None) => ExprKind::Call { name, target: None, arguments },
         };
         self.new_expr(at, kind)
     }
 
     /// Expands `cel.bind(name, value, body)` to `[value].map(name, body)[0]`.
     fn bind(&self, at: usize, mut arguments: Vec<Expr>) -> Result<ExprKind, Issue> {
-        let value = LiteralItem { optional: false, value: arguments.remove(1) };
+        let value = LiteralItem {
+            optional: false,
+            value: arguments.remove(1),
+        };
         let values = self.new_expr(at, ExprKind::List(vec![value]))?;
         let map = comprehension(ComprehensionKind::Map, "map", values, arguments)?;
         let results = self.new_expr(at, ExprKind::Comprehension(Box::new(map)))?;
@@ -375,7 +471,11 @@ impl Parser {
 
 /// Returns the call of an operator, such as `_[_]`.
 fn operator(name: &str, arguments: Vec<Expr>) -> ExprKind {
-    ExprKind::Call { name: name.into(), target: None, arguments }
+    ExprKind::Call {
+        name: name.into(),
+        target: None,
+        arguments,
+    }
 }
 
 /// Returns the precedence of a binary operator.
@@ -391,7 +491,10 @@ fn precedence(symbol: &str) -> Option<u8> {
 }
 
 fn too_deep(at: usize) -> Issue {
-    Issue { at, message: format!("expression recursion limit exceeded: {MAX_DEPTH}") }
+    Issue {
+        at,
+        message: format!("expression recursion limit exceeded: {MAX_DEPTH}"),
+    }
 }
 
 /// Returns the kind of a comprehension macro, given its name and number of arguments.
@@ -418,24 +521,46 @@ fn comprehension(
     // With three or more arguments the second one is a variable, except for `map(x, filter, body)`.
     let two_variables = arguments.len() > 2 && name != "map";
     let mut arguments = arguments.into_iter();
-    let mut next = || arguments.next().ok_or(Issue { at: range.at, message: "argument is missing".into() });
+    let mut next = || {
+        arguments.next().ok_or(Issue {
+            at: range.at,
+            message: "argument is missing".into(),
+        })
+    };
     let first = variable(&next()?)?;
-    let second = if two_variables { Some(variable(&next()?)?) } else { None };
+    let second = if two_variables {
+        Some(variable(&next()?)?)
+    } else {
+        None
+    };
     if second.as_ref() == Some(&first) {
         let message = format!("duplicate variable name: {first}");
-        return Err(Issue { at: range.at, message });
+        return Err(Issue {
+            at: range.at,
+            message,
+        });
     }
     let body = next()?;
     let (filter, body) = match next() {
         Ok(last) => (Some(body), last),
         Err(_) => (None, body),
     };
-    Ok(Comprehension { kind, range, variable: first, second, filter, body })
+    Ok(Comprehension {
+        kind,
+        range,
+        variable: first,
+        second,
+        filter,
+        body,
+    })
 }
 
 fn variable(expr: &Expr) -> Result<Arc<str>, Issue> {
     match &expr.kind {
         ExprKind::Ident(name) => Ok(name.clone()),
-        _ => Err(Issue { at: expr.at, message: "argument must be a simple name".into() }),
+        _ => Err(Issue {
+            at: expr.at,
+            message: "argument must be a simple name".into(),
+        }),
     }
 }

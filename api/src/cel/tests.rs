@@ -48,8 +48,9 @@ fn evaluate(text: &str) -> String {
     let object = object();
     let node = StructuralSchema::read(&schema);
     let decl_type = schema_decl_type(&node, "self", false).unwrap();
-    let environment =
-        Environment::new().with("self", decl_type).with("object", DeclType::plain(CelType::Dyn));
+    let environment = Environment::new()
+        .with("self", decl_type)
+        .with("object", DeclType::plain(CelType::Dyn));
     let program = match environment.compile(text) {
         Ok(program) => program,
         Err(error) => {
@@ -59,7 +60,10 @@ fn evaluate(text: &str) -> String {
             return format!("compile error:{message}");
         }
     };
-    let variables = [CelValue::read(&object, Some(&node)), CelValue::read(&object, None)];
+    let variables = [
+        CelValue::read(&object, Some(&node)),
+        CelValue::read(&object, None),
+    ];
     match program.evaluate(variables.as_slice(), PER_CALL_LIMIT).0 {
         Ok(value) => value.to_string(),
         Err(error) => format!("error: {error}"),
@@ -81,16 +85,26 @@ fn expressions_have_the_expected_results() {
             found == expected
         };
         if !fits {
-            wrong.push(format!("{text}\n    expected {expected}\n    found    {found}"));
+            wrong.push(format!(
+                "{text}\n    expected {expected}\n    found    {found}"
+            ));
         }
     }
-    assert!(wrong.is_empty(), "{} lines:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} lines:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
 }
 
 #[test]
 fn compile_errors_show_line_and_column() {
     let environment = Environment::new().with("x", DeclType::plain(CelType::Int));
-    let errors = environment.compile("x > 1 &&\n  y == 2").unwrap_err().to_string();
+    let errors = environment
+        .compile("x > 1 &&\n  y == 2")
+        .unwrap_err()
+        .to_string();
     assert_eq!(
         errors,
         "ERROR: <input>:2:3: undeclared reference to 'y' (in container '')\n |   y == 2\n | ..^"
@@ -127,7 +141,9 @@ fn rejects_deeply_nested_expressions() {
 #[test]
 fn evaluation_stops_at_the_cost_limit() {
     let environment = Environment::new().with("list", DeclType::plain(CelType::Dyn));
-    let program = environment.compile("list.all(a, list.all(b, list.all(c, a + b + c >= 0)))").unwrap();
+    let program = environment
+        .compile("list.all(a, list.all(b, list.all(c, a + b + c >= 0)))")
+        .unwrap();
     let list = CelValue::list((0..200).map(CelValue::Int).collect());
     let (result, cost) = program.evaluate([list].as_slice(), PER_CALL_LIMIT);
     assert!(matches!(result, Err(EvalError::OverBudget)));
@@ -137,7 +153,11 @@ fn evaluation_stops_at_the_cost_limit() {
 /// Returns the worst-case cost of an expression.
 fn max_cost(schema: Json, text: &str) -> u64 {
     let decl_type = schema_decl_type(&StructuralSchema::read(&schema), "self", false).unwrap();
-    Environment::new().with("self", decl_type).compile(text).unwrap().max_cost()
+    Environment::new()
+        .with("self", decl_type)
+        .compile(text)
+        .unwrap()
+        .max_cost()
 }
 
 #[test]
@@ -178,17 +198,31 @@ fn estimates_keep_limits_through_operations() {
         "dyn(x.a)",
         "[x.a.min(), url(x.s).getHost()]",
     ] {
-        let cost = max_cost(schema.clone(), &format!("[self[0]].all(x, {list}.all(k, k.contains('a')))"));
+        let cost = max_cost(
+            schema.clone(),
+            &format!("[self[0]].all(x, {list}.all(k, k.contains('a')))"),
+        );
         assert!(cost < 1000, "{list}: {cost}");
     }
-    assert!(max_cost(schema, "type(self[0].s) == string && ip(self[0].s) == ip('::1')") < 100);
+    assert!(
+        max_cost(
+            schema,
+            "type(self[0].s) == string && ip(self[0].s) == ip('::1')"
+        ) < 100
+    );
 }
 
 #[test]
 fn elements_of_computed_lists_have_the_size_of_self_as_in_kubernetes() {
     let texts = json!({"type": "array", "maxItems": 10, "items": {"type": "string"}});
     let schema = json!({"type": "object", "properties": {"a": texts}});
-    assert_eq!(max_cost(schema, "(has(self.a) ? self.a : []).all(k, k.contains('/'))"), 52);
+    assert_eq!(
+        max_cost(
+            schema,
+            "(has(self.a) ? self.a : []).all(k, k.contains('/'))"
+        ),
+        52
+    );
 }
 
 proptest! {

@@ -58,21 +58,35 @@ impl Checker<'_> {
             ExprKind::Ident(name) => match self.variable(name) {
                 Some(found) => found,
                 None => {
-                    self.report(at, format!("undeclared reference to '{name}' (in container '')"));
+                    self.report(
+                        at,
+                        format!("undeclared reference to '{name}' (in container '')"),
+                    );
                     (CheckedExprKind::Literal(CelValue::Null), CelType::Dyn)
                 }
             },
-            ExprKind::Select { operand, name, access } => self.select(expr, operand, name, *access),
-            ExprKind::Call { name, target, arguments } => self.call(at, name, target.as_deref(), arguments),
+            ExprKind::Select {
+                operand,
+                name,
+                access,
+            } => self.select(expr, operand, name, *access),
+            ExprKind::Call {
+                name,
+                target,
+                arguments,
+            } => self.call(at, name, target.as_deref(), arguments),
             ExprKind::List(items) => self.list(items),
             ExprKind::Map(entries) => self.map(entries),
             ExprKind::Struct { name, fields } => self.struct_literal(at, name, fields),
             ExprKind::Logic { is_or, terms } => self.logic(at, *is_or, terms),
             ExprKind::Conditional(operands) => self.choice(at, operands),
             ExprKind::Comprehension(comprehension) => self.comprehension(comprehension),
-            ExprKind::OptionalMap { operand, variable, body, flat } => {
-                self.optional_map(operand, variable, body, *flat)
-            }
+            ExprKind::OptionalMap {
+                operand,
+                variable,
+                body,
+                flat,
+            } => self.optional_map(operand, variable, body, *flat),
         };
         let result = self.resolve(&result);
         CheckedExpr { kind, result }
@@ -83,11 +97,24 @@ impl Checker<'_> {
         if let Some(at) = self.locals.iter().rposition(|(known, _)| **known == *name) {
             return Some((CheckedExprKind::Local(at), self.locals[at].1.clone()));
         }
-        if let Some(at) = self.environment.variables.iter().position(|(known, _)| **known == *name) {
+        if let Some(at) = self
+            .environment
+            .variables
+            .iter()
+            .position(|(known, _)| **known == *name)
+        {
             self.used_variables.insert(at);
-            return Some((CheckedExprKind::Global(at), self.environment.variables[at].1.kind.clone()));
+            return Some((
+                CheckedExprKind::Global(at),
+                self.environment.variables[at].1.kind.clone(),
+            ));
         }
-        CelType::named(name).map(|kind| (CheckedExprKind::Literal(CelValue::Type(kind)), CelType::Type))
+        CelType::named(name).map(|kind| {
+            (
+                CheckedExprKind::Literal(CelValue::Type(kind)),
+                CelType::Type,
+            )
+        })
     }
 
     fn is_local(&self, name: &str) -> bool {
@@ -102,7 +129,9 @@ impl Checker<'_> {
         name: &Arc<str>,
         access: Access,
     ) -> (CheckedExprKind, CelType) {
-        let qualified = expr.qualified().filter(|qualified| !self.is_local(qualified));
+        let qualified = expr
+            .qualified()
+            .filter(|qualified| !self.is_local(qualified));
         if let Some(found) = qualified.and_then(|qualified| self.variable(&qualified)) {
             return found;
         }
@@ -117,7 +146,11 @@ impl Checker<'_> {
             (Access::Optional, _) => member.optional(),
         };
         (
-            CheckedExprKind::Select { operand: Box::new(operand), key: CelKey::String(name.clone()), access },
+            CheckedExprKind::Select {
+                operand: Box::new(operand),
+                key: CelKey::String(name.clone()),
+                access,
+            },
             result,
         )
     }
@@ -130,7 +163,10 @@ impl Checker<'_> {
             },
             CelType::Map(_, value) => return (**value).clone(),
             CelType::Dyn | CelType::TypeVar(_) | CelType::Struct(_) => {}
-            other => self.report(at, format!("type '{other}' does not support field selection")),
+            other => self.report(
+                at,
+                format!("type '{other}' does not support field selection"),
+            ),
         }
         CelType::Dyn
     }
@@ -142,8 +178,11 @@ impl Checker<'_> {
         target: Option<&Expr>,
         arguments: &[Expr],
     ) -> (CheckedExprKind, CelType) {
-        let qualified = target.and_then(Expr::qualified).filter(|qualified| !self.is_local(qualified));
-        let namespaced = qualified.map(|qualified| functions::overloads(&format!("{qualified}.{name}")));
+        let qualified = target
+            .and_then(Expr::qualified)
+            .filter(|qualified| !self.is_local(qualified));
+        let namespaced =
+            qualified.map(|qualified| functions::overloads(&format!("{qualified}.{name}")));
         let (candidates, is_member_call) = match namespaced.filter(|found| !found.is_empty()) {
             Some(found) => (found, false),
             None => (functions::overloads(name), target.is_some()),
@@ -151,14 +190,23 @@ impl Checker<'_> {
         let target = target.filter(|_| is_member_call);
         let outside = self.allows_mixed_literals;
         self.allows_mixed_literals |= name == "format";
-        let mut checked_exprs: Vec<CheckedExpr> =
-            target.into_iter().chain(arguments).map(|one| self.check(one)).collect();
+        let mut checked_exprs: Vec<CheckedExpr> = target
+            .into_iter()
+            .chain(arguments)
+            .map(|one| self.check(one))
+            .collect();
         self.allows_mixed_literals = outside;
         if candidates.is_empty() {
-            self.report(at, format!("undeclared reference to '{name}' (in container '')"));
+            self.report(
+                at,
+                format!("undeclared reference to '{name}' (in container '')"),
+            );
             return (CheckedExprKind::Literal(CelValue::Null), CelType::Dyn);
         }
-        let kinds: Vec<CelType> = checked_exprs.iter().map(|checked| self.resolve(&checked.result)).collect();
+        let kinds: Vec<CelType> = checked_exprs
+            .iter()
+            .map(|checked| self.resolve(&checked.result))
+            .collect();
         let mut results: Vec<CelType> = Vec::new();
         let mut overloads = Vec::new();
         for overload in candidates
@@ -171,7 +219,9 @@ impl Checker<'_> {
                 .arguments
                 .iter()
                 .zip(&kinds)
-                .all(|(expected, found)| self.is_assignable(&instantiate(expected, &parameters), found));
+                .all(|(expected, found)| {
+                    self.is_assignable(&instantiate(expected, &parameters), found)
+                });
             if !is_match {
                 self.substitutions = before;
                 continue;
@@ -188,11 +238,28 @@ impl Checker<'_> {
                 true => format!("{}.({})", shown[0], shown[1..].join(", ")),
                 false => format!("({})", shown.join(", ")),
             };
-            self.report(at, format!("found no matching overload for '{name}' applied to '{applied}'"));
+            self.report(
+                at,
+                format!("found no matching overload for '{name}' applied to '{applied}'"),
+            );
         }
-        self.check_literals(name, target.into_iter().chain(arguments), &mut checked_exprs);
-        let result = if results.len() == 1 { results.remove(0) } else { CelType::Dyn };
-        (CheckedExprKind::Call { overloads, arguments: checked_exprs }, result)
+        self.check_literals(
+            name,
+            target.into_iter().chain(arguments),
+            &mut checked_exprs,
+        );
+        let result = if results.len() == 1 {
+            results.remove(0)
+        } else {
+            CelType::Dyn
+        };
+        (
+            CheckedExprKind::Call {
+                overloads,
+                arguments: checked_exprs,
+            },
+            result,
+        )
     }
 
     /// Checks literal regular expressions, timestamps and durations at compile time.
@@ -203,13 +270,16 @@ impl Checker<'_> {
         checked_exprs: &mut [CheckedExpr],
     ) {
         for (at, expr) in exprs.enumerate() {
-            let ExprKind::Literal(CelValue::String(text)) = &expr.kind else { continue };
+            let ExprKind::Literal(CelValue::String(text)) = &expr.kind else {
+                continue;
+            };
             let is_valid = match (name, at) {
                 ("matches" | "find" | "findAll", 1) => {
                     let pattern = CelString::pattern(text);
                     let is_valid = pattern.is_some();
                     if let Some(pattern) = pattern {
-                        checked_exprs[at].kind = CheckedExprKind::Literal(CelValue::String(pattern));
+                        checked_exprs[at].kind =
+                            CheckedExprKind::Literal(CelValue::String(pattern));
                     }
                     is_valid
                 }
@@ -255,7 +325,10 @@ impl Checker<'_> {
                 } else if !fits {
                     let expected = self.resolve(&expected);
                     let found = self.resolve(&found);
-                    self.report(at, format!("expected type '{expected}' but found '{found}'"));
+                    self.report(
+                        at,
+                        format!("expected type '{expected}' but found '{found}'"),
+                    );
                 }
             }
         }
@@ -280,14 +353,20 @@ impl Checker<'_> {
         for (key, value) in entries {
             let of_key = self.check(&key.value);
             self.unify_element(key.value.at, &mut keys, of_key.result.clone());
-            let item = LiteralItem { optional: key.optional, value: value.clone() };
+            let item = LiteralItem {
+                optional: key.optional,
+                value: value.clone(),
+            };
             let (of_value, found) = self.item(&item);
             self.unify_element(value.at, &mut values, found);
             checked_exprs.push((key.optional, of_key, of_value));
         }
         let keys = keys.unwrap_or_else(|| self.new_type_var());
         let values = values.unwrap_or_else(|| self.new_type_var());
-        (CheckedExprKind::Map(checked_exprs), CelType::Map(Arc::new(keys), Arc::new(values)))
+        (
+            CheckedExprKind::Map(checked_exprs),
+            CelType::Map(Arc::new(keys), Arc::new(values)),
+        )
     }
 
     fn struct_literal(
@@ -297,10 +376,14 @@ impl Checker<'_> {
         fields: &[(Arc<str>, LiteralItem)],
     ) -> (CheckedExprKind, CelType) {
         let known = self.environment.structs.iter().any(|root| {
-            name.strip_prefix(*root).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+            name.strip_prefix(*root)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
         });
         if !known {
-            self.report(at, format!("undeclared reference to '{name}' (in container '')"));
+            self.report(
+                at,
+                format!("undeclared reference to '{name}' (in container '')"),
+            );
         }
         let mut checked_exprs = Vec::with_capacity(fields.len());
         for (field, item) in fields {
@@ -308,7 +391,13 @@ impl Checker<'_> {
             self.check_nested(item.value.at, name, field, &found);
             checked_exprs.push((field.clone(), item.optional, checked));
         }
-        (CheckedExprKind::Struct { name: name.clone(), fields: checked_exprs }, CelType::Struct(name.clone()))
+        (
+            CheckedExprKind::Struct {
+                name: name.clone(),
+                fields: checked_exprs,
+            },
+            CelType::Struct(name.clone()),
+        )
     }
 
     /// Checks the type of a struct field: the field `spec` of `Object` must be an `Object.spec{}`.
@@ -324,15 +413,19 @@ impl Checker<'_> {
         let expected = format!("{name}.{field}");
         let is_patch = name == "JSONPatch" && field == "value";
         if !is_patch && **nested != *expected {
-            let message =
-                format!("expected type of field '{field}' is '{expected}' but provided type is '{nested}'");
+            let message = format!(
+                "expected type of field '{field}' is '{expected}' but provided type is '{nested}'"
+            );
             self.report(at, message);
         }
     }
 
     fn logic(&mut self, at: usize, is_or: bool, terms: &[Expr]) -> (CheckedExprKind, CelType) {
         let checked_exprs: Vec<CheckedExpr> = terms.iter().map(|term| self.check(term)).collect();
-        let kinds: Vec<CelType> = checked_exprs.iter().map(|checked| checked.result.clone()).collect();
+        let kinds: Vec<CelType> = checked_exprs
+            .iter()
+            .map(|checked| checked.result.clone())
+            .collect();
         for (index, kind) in kinds.iter().enumerate() {
             if !self.is_assignable(&CelType::Bool, kind) {
                 let sign = if is_or { "||" } else { "&&" };
@@ -340,27 +433,52 @@ impl Checker<'_> {
                     0 => format!("{kind}, {}", kinds[1]),
                     _ => format!("bool, {kind}"),
                 };
-                self.report(at, format!("found no matching overload for '_{sign}_' applied to '({pair})'"));
+                self.report(
+                    at,
+                    format!("found no matching overload for '_{sign}_' applied to '({pair})'"),
+                );
                 break;
             }
         }
-        (CheckedExprKind::Logic { is_or, terms: checked_exprs }, CelType::Bool)
+        (
+            CheckedExprKind::Logic {
+                is_or,
+                terms: checked_exprs,
+            },
+            CelType::Bool,
+        )
     }
 
     fn choice(&mut self, at: usize, operands: &[Expr; 3]) -> (CheckedExprKind, CelType) {
-        let checked_exprs = [self.check(&operands[0]), self.check(&operands[1]), self.check(&operands[2])];
+        let checked_exprs = [
+            self.check(&operands[0]),
+            self.check(&operands[1]),
+            self.check(&operands[2]),
+        ];
         let kinds = [0, 1, 2].map(|index| self.resolve(&checked_exprs[index].result));
         let [condition, yes, no] = &kinds;
         let is_match = self.is_assignable(yes, no);
-        let result = if is_match && *yes != CelType::Null { yes.clone() } else { no.clone() };
+        let result = if is_match && *yes != CelType::Null {
+            yes.clone()
+        } else {
+            no.clone()
+        };
         if !is_match || !self.is_assignable(&CelType::Bool, condition) {
-            let message =
-                format!("found no matching overload for '_?_:_' applied to '({condition}, {yes}, {no})'");
+            let message = format!(
+                "found no matching overload for '_?_:_' applied to '({condition}, {yes}, {no})'"
+            );
             self.report(at, message);
         }
         // If one branch is `dyn`, the result is `dyn`.
-        let result = if *yes == CelType::Dyn || *no == CelType::Dyn { CelType::Dyn } else { result };
-        (CheckedExprKind::Conditional(Box::new(checked_exprs)), result)
+        let result = if *yes == CelType::Dyn || *no == CelType::Dyn {
+            CelType::Dyn
+        } else {
+            result
+        };
+        (
+            CheckedExprKind::Conditional(Box::new(checked_exprs)),
+            result,
+        )
     }
 
     fn comprehension(&mut self, comprehension: &ast::Comprehension) -> (CheckedExprKind, CelType) {
@@ -379,13 +497,19 @@ impl Checker<'_> {
         };
         let outer = self.locals.len();
         match &comprehension.second {
-            None => self.locals.push((comprehension.variable.clone(), single.clone())),
+            None => self
+                .locals
+                .push((comprehension.variable.clone(), single.clone())),
             Some(second) => {
-                self.locals.push((comprehension.variable.clone(), key.clone()));
+                self.locals
+                    .push((comprehension.variable.clone(), key.clone()));
                 self.locals.push((second.clone(), item));
             }
         }
-        let filter = comprehension.filter.as_ref().map(|filter| self.condition(filter));
+        let filter = comprehension
+            .filter
+            .as_ref()
+            .map(|filter| self.condition(filter));
         let is_condition = matches!(
             comprehension.kind,
             ComprehensionKind::All
@@ -393,8 +517,11 @@ impl Checker<'_> {
                 | ComprehensionKind::ExistsOne
                 | ComprehensionKind::Filter
         );
-        let body =
-            if is_condition { self.condition(&comprehension.body) } else { self.check(&comprehension.body) };
+        let body = if is_condition {
+            self.condition(&comprehension.body)
+        } else {
+            self.check(&comprehension.body)
+        };
         self.locals.truncate(outer);
         let result = match comprehension.kind {
             ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => {
@@ -402,7 +529,9 @@ impl Checker<'_> {
             }
             ComprehensionKind::Map => body.result.clone().list(),
             ComprehensionKind::Filter | ComprehensionKind::SortBy => single.list(),
-            ComprehensionKind::TransformMap => CelType::Map(Arc::new(key), Arc::new(body.result.clone())),
+            ComprehensionKind::TransformMap => {
+                CelType::Map(Arc::new(key), Arc::new(body.result.clone()))
+            }
             ComprehensionKind::TransformMapEntry => body.result.clone(),
         };
         let two_variables = comprehension.second.is_some();
@@ -421,7 +550,10 @@ impl Checker<'_> {
     fn condition(&mut self, expr: &Expr) -> CheckedExpr {
         let checked = self.check(expr);
         if !self.is_assignable(&CelType::Bool, &checked.result) {
-            self.report(expr.at, format!("expected type 'bool' but found '{}'", checked.result));
+            self.report(
+                expr.at,
+                format!("expected type 'bool' but found '{}'", checked.result),
+            );
         }
         checked
     }
@@ -439,15 +571,29 @@ impl Checker<'_> {
             CelType::Optional(inner) => (**inner).clone(),
             CelType::Dyn | CelType::TypeVar(_) => CelType::Dyn,
             other => {
-                self.report(at, format!("found no matching overload for 'hasValue' applied to '{other}.()'"));
+                self.report(
+                    at,
+                    format!("found no matching overload for 'hasValue' applied to '{other}.()'"),
+                );
                 CelType::Dyn
             }
         };
         self.locals.push((variable.clone(), inner));
         let body = self.check(body);
         self.locals.pop();
-        let result = if flat { body.result.clone() } else { body.result.clone().optional() };
-        (CheckedExprKind::OptionalMap { operand: Box::new(operand), body: Box::new(body), flat }, result)
+        let result = if flat {
+            body.result.clone()
+        } else {
+            body.result.clone().optional()
+        };
+        (
+            CheckedExprKind::OptionalMap {
+                operand: Box::new(operand),
+                body: Box::new(body),
+                flat,
+            },
+            result,
+        )
     }
 
     // Type inference.
@@ -514,9 +660,10 @@ fn instantiate(kind: &CelType, parameters: &[CelType; 3]) -> CelType {
         CelType::Parameter(at) => parameters[usize::from(*at)].clone(),
         CelType::List(inner) => instantiate(inner, parameters).list(),
         CelType::Optional(inner) => instantiate(inner, parameters).optional(),
-        CelType::Map(key, value) => {
-            CelType::Map(Arc::new(instantiate(key, parameters)), Arc::new(instantiate(value, parameters)))
-        }
+        CelType::Map(key, value) => CelType::Map(
+            Arc::new(instantiate(key, parameters)),
+            Arc::new(instantiate(value, parameters)),
+        ),
         other => other.clone(),
     }
 }
@@ -525,12 +672,17 @@ fn contains_type_var(kind: &CelType, type_var: usize) -> bool {
     match kind {
         CelType::TypeVar(at) => *at == type_var,
         CelType::List(inner) | CelType::Optional(inner) => contains_type_var(inner, type_var),
-        CelType::Map(key, value) => contains_type_var(key, type_var) || contains_type_var(value, type_var),
+        CelType::Map(key, value) => {
+            contains_type_var(key, type_var) || contains_type_var(value, type_var)
+        }
         _ => false,
     }
 }
 
 /// Returns the declared type of a variable.
 pub(super) fn variable_type(environment: &Environment, at: usize) -> Option<&Arc<DeclType>> {
-    environment.variables.get(at).map(|(_, decl_type)| decl_type)
+    environment
+        .variables
+        .get(at)
+        .map(|(_, decl_type)| decl_type)
 }

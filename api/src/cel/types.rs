@@ -127,7 +127,12 @@ impl CelType {
             "optional_type" => CelType::Optional(any()),
             "google.protobuf.Timestamp" => CelType::Timestamp,
             "google.protobuf.Duration" => CelType::Duration,
-            _ => CelType::Opaque(OPAQUE.iter().map(|(_, name)| *name).find(|known| *known == name)?),
+            _ => CelType::Opaque(
+                OPAQUE
+                    .iter()
+                    .map(|(_, name)| *name)
+                    .find(|known| *known == name)?,
+            ),
         })
     }
 
@@ -182,7 +187,12 @@ impl PartialEq for CelObjectType {
 impl DeclType {
     /// Creates a type without size limits.
     pub fn plain(kind: CelType) -> DeclType {
-        DeclType { kind, max_elements: 0, min_serialized_size: 1, items: None }
+        DeclType {
+            kind,
+            max_elements: 0,
+            min_serialized_size: 1,
+            items: None,
+        }
     }
 
     /// Returns the declared type of a field.
@@ -197,13 +207,20 @@ impl DeclType {
 impl CelObjectType {
     /// Returns a field by its escaped name. Reserved words may also be written without escaping.
     pub(super) fn field(&self, name: &str) -> Option<&Arc<DeclType>> {
-        self.fields.get(name).or_else(|| self.fields.get(&*escape_field_name(name)?))
+        self.fields
+            .get(name)
+            .or_else(|| self.fields.get(&*escape_field_name(name)?))
     }
 
     /// Creates an object type whose fields have no size limits.
     pub fn of<'f>(name: &str, fields: impl IntoIterator<Item = (&'f str, CelType)>) -> CelType {
-        let fields =
-            fields.into_iter().map(|(name, kind)| (name.into(), Arc::new(DeclType::plain(kind)))).collect();
-        CelType::Object(Arc::new(CelObjectType { name: name.into(), fields }))
+        let fields = fields
+            .into_iter()
+            .map(|(name, kind)| (name.into(), Arc::new(DeclType::plain(kind))))
+            .collect();
+        CelType::Object(Arc::new(CelObjectType {
+            name: name.into(),
+            fields,
+        }))
     }
 }

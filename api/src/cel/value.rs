@@ -155,13 +155,18 @@ impl CelString<'_> {
     /// Returns a regular expression literal; `None` if it does not compile.
     pub(super) fn pattern(text: &str) -> Option<CelString<'static>> {
         compile_regex(text).ok()?;
-        Some(CelString::Pattern(Arc::new(RegexLiteral { text: text.into(), compiled: OnceLock::new() })))
+        Some(CelString::Pattern(Arc::new(RegexLiteral {
+            text: text.into(),
+            compiled: OnceLock::new(),
+        })))
     }
 }
 
 impl RegexLiteral {
     pub(super) fn compiled(&self) -> Option<&Regex> {
-        self.compiled.get_or_init(|| compile_regex(&self.text).ok()).as_ref()
+        self.compiled
+            .get_or_init(|| compile_regex(&self.text).ok())
+            .as_ref()
     }
 }
 
@@ -179,7 +184,9 @@ impl CelKey {
         Some(match value {
             CelValue::Bool(flag) => CelKey::Bool(*flag),
             CelValue::Int(number) => CelKey::Int(*number),
-            CelValue::Uint(number) => i64::try_from(*number).map_or(CelKey::Uint(*number), CelKey::Int),
+            CelValue::Uint(number) => {
+                i64::try_from(*number).map_or(CelKey::Uint(*number), CelKey::Int)
+            }
             CelValue::Double(number) if number.fract() == 0.0 && number.abs() < 9e15 => {
                 CelKey::Int(*number as i64)
             }
@@ -234,7 +241,9 @@ impl<'a> CelList<'a> {
 impl<'a> CelMap<'a> {
     pub(super) fn len(&self) -> usize {
         match self {
-            CelMap::Owned(entries) | CelMap::OfMaps(entries) | CelMap::Struct(_, entries) => entries.len(),
+            CelMap::Owned(entries) | CelMap::OfMaps(entries) | CelMap::Struct(_, entries) => {
+                entries.len()
+            }
             CelMap::Json(entries, schema) if schema.allows_any_name() => entries.len(),
             CelMap::Json(..) => self.keys().len(),
         }
@@ -244,9 +253,12 @@ impl<'a> CelMap<'a> {
     pub(super) fn get(&self, key: &CelKey) -> Option<CelValue<'a>> {
         match (self, key) {
             (CelMap::Owned(entries) | CelMap::Struct(_, entries), key) => entries.get(key).cloned(),
-            (CelMap::OfMaps(entries), key) => {
-                Some(entries.get(key).cloned().unwrap_or_else(|| CelValue::map(BTreeMap::new())))
-            }
+            (CelMap::OfMaps(entries), key) => Some(
+                entries
+                    .get(key)
+                    .cloned()
+                    .unwrap_or_else(|| CelValue::map(BTreeMap::new())),
+            ),
             (CelMap::Json(entries, schema), CelKey::String(name)) => schema.member(entries, name),
             (CelMap::Json(..), _) => None,
         }
@@ -360,7 +372,10 @@ impl<'a> CelValue<'a> {
     }
 
     fn is_number(&self) -> bool {
-        matches!(self, CelValue::Int(_) | CelValue::Uint(_) | CelValue::Double(_))
+        matches!(
+            self,
+            CelValue::Int(_) | CelValue::Uint(_) | CelValue::Double(_)
+        )
     }
 
     /// Compares two values; `None` if their types have no order.
@@ -392,7 +407,11 @@ fn compare_double(a: f64, b: i128) -> Option<Ordering> {
         return None;
     }
     if a.abs() >= 1e30 {
-        return Some(if a > 0.0 { Ordering::Greater } else { Ordering::Less });
+        return Some(if a > 0.0 {
+            Ordering::Greater
+        } else {
+            Ordering::Less
+        });
     }
     let integer_order = (a.trunc() as i128).cmp(&b);
     Some(integer_order.then(a.fract().partial_cmp(&0.0).unwrap_or(Ordering::Equal)))
@@ -407,11 +426,17 @@ impl fmt::Display for CelValue<'_> {
             CelValue::Bool(flag) => write!(f, "{flag}"),
             CelValue::Int(number) => write!(f, "{number}"),
             CelValue::Uint(number) => write!(f, "{number}u"),
-            CelValue::Double(number) => f.write_str(&super::functions::conversions::double_text(*number)),
+            CelValue::Double(number) => {
+                f.write_str(&super::functions::conversions::double_text(*number))
+            }
             CelValue::Bytes(bytes) => write!(f, "b\"{}\"", String::from_utf8_lossy(bytes)),
             CelValue::Timestamp(time) => write!(f, "timestamp(\"{time}\")"),
             CelValue::Duration(span) => {
-                write!(f, "duration(\"{}\")", super::functions::conversions::duration_text(*span))
+                write!(
+                    f,
+                    "duration(\"{}\")",
+                    super::functions::conversions::duration_text(*span)
+                )
             }
             CelValue::List(list) => {
                 let items: Vec<String> = list.iter().map(|item| item.to_string()).collect();

@@ -19,6 +19,9 @@ pub fn check(annotations: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) 
         size += key.len() + text(value).len();
     }
     if size > MAX_ANNOTATIONS_BYTES {
-        errors.add(FieldError::too_long(path.to_string(), MAX_ANNOTATIONS_BYTES));
+        errors.add(FieldError::too_long(
+            path.to_string(),
+            MAX_ANNOTATIONS_BYTES,
+        ));
     }
 }

@@ -13,8 +13,12 @@ const SCHEMA_LIMIT: u64 = 100_000_000;
 const MAX_REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 /// Maximum number of expensive rules to report if a schema exceeds its cost limit.
 const MAX_REPORTED_RULES: usize = 4;
-const REASONS: &[&str] =
-    &["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
+const REASONS: &[&str] = &[
+    "FieldValueDuplicate",
+    "FieldValueForbidden",
+    "FieldValueInvalid",
+    "FieldValueRequired",
+];
 
 /// Estimated costs of the rules in a schema.
 #[derive(Default)]
@@ -38,37 +42,64 @@ struct NodeContext {
 /// Checks all rules of a schema.
 pub fn check(schema: Field<'_, '_>, errors: &mut ErrorList) {
     let mut costs = RuleCosts::default();
-    let context = NodeContext { max_count: Some(1), uncorrelated: None, is_root: true };
+    let context = NodeContext {
+        max_count: Some(1),
+        uncorrelated: None,
+        is_root: true,
+    };
     check_node(schema, &context, &mut costs, errors);
     if costs.total <= SCHEMA_LIMIT {
         return;
     }
-    costs.expressions.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
-    for (_, field_path) in
-        costs.expressions.iter().take(MAX_REPORTED_RULES).filter(|(cost, _)| *cost >= SCHEMA_LIMIT / 100)
+    costs
+        .expressions
+        .sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
+    for (_, field_path) in costs
+        .expressions
+        .iter()
+        .take(MAX_REPORTED_RULES)
+        .filter(|(cost, _)| *cost >= SCHEMA_LIMIT / 100)
     {
-        let detail =
-            "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
-        errors.add(crate::field_error::FieldError::forbidden(field_path.clone(), detail));
+        let detail = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
+        errors.add(crate::field_error::FieldError::forbidden(
+            field_path.clone(),
+            detail,
+        ));
     }
     let subject = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
     errors.forbidden(&schema, cost_error(subject, costs.total, SCHEMA_LIMIT));
 }
 
-fn check_node(schema: Field<'_, '_>, context: &NodeContext, costs: &mut RuleCosts, errors: &mut ErrorList) {
+fn check_node(
+    schema: Field<'_, '_>,
+    context: &NodeContext,
+    costs: &mut RuleCosts,
+    errors: &mut ErrorList,
+) {
     if is_set(&schema.value["x-kubernetes-validations"]) {
         check_rules(schema, context, costs, errors);
     }
-    let field = NodeContext { is_root: false, ..context.clone() };
+    let field = NodeContext {
+        is_root: false,
+        ..context.clone()
+    };
     for (_, property) in schema.get("properties").entries() {
         check_node(property, &field, costs, errors);
     }
     let item_context = |max_field: &str| {
         let counts = context.max_count.zip(schema.value[max_field].as_u64());
-        NodeContext { max_count: counts.map(|(outer, inner)| outer.saturating_mul(inner)), ..field.clone() }
+        NodeContext {
+            max_count: counts.map(|(outer, inner)| outer.saturating_mul(inner)),
+            ..field.clone()
+        }
     };
     if schema.value["additionalProperties"].is_object() {
-        check_node(schema.get("additionalProperties"), &item_context("maxProperties"), costs, errors);
+        check_node(
+            schema.get("additionalProperties"),
+            &item_context("maxProperties"),
+            costs,
+            errors,
+        );
     }
     if schema.value["items"].is_object() {
         let mut inner = item_context("maxItems");
@@ -79,7 +110,12 @@ fn check_node(schema: Field<'_, '_>, context: &NodeContext, costs: &mut RuleCost
     }
 }
 
-fn check_rules(schema: Field<'_, '_>, context: &NodeContext, costs: &mut RuleCosts, errors: &mut ErrorList) {
+fn check_rules(
+    schema: Field<'_, '_>,
+    context: &NodeContext,
+    costs: &mut RuleCosts,
+    errors: &mut ErrorList,
+) {
     let node = StructuralSchema::read(schema.value);
     // These nodes have `apiVersion`, `kind` and `metadata`.
     let is_resource = context.is_root || schema.value["x-kubernetes-embedded-resource"] == true;
@@ -88,7 +124,8 @@ fn check_rules(schema: Field<'_, '_>, context: &NodeContext, costs: &mut RuleCos
         let message = rule.get("messageExpression");
         rule.get("reason").empty_or_one_of(REASONS, errors);
         if rule.text_of("message").contains('\n') {
-            rule.get("message").invalid("message must not contain line breaks", errors);
+            rule.get("message")
+                .invalid("message must not contain line breaks", errors);
         }
         if is_set(message.value) && message.text().trim().is_empty() {
             errors.required(&message, "messageExpression must be non-empty if specified");
@@ -98,12 +135,18 @@ fn check_rules(schema: Field<'_, '_>, context: &NodeContext, costs: &mut RuleCos
             errors.required(&expression, "rule is not specified");
             continue;
         }
-        let Some(parsed) = ValidationRule::read(rule.value) else { continue };
+        let Some(parsed) = ValidationRule::read(rule.value) else {
+            continue;
+        };
         match validation_rules::compile(&parsed, &node, is_resource) {
             Err(RuleError::Rule(error)) => expression.invalid(error, errors),
             Err(RuleError::Message(error)) => message.invalid(error, errors),
             Ok(compiled) => {
-                if let Some(list) = context.uncorrelated.as_ref().filter(|_| compiled.is_transition) {
+                if let Some(list) = context
+                    .uncorrelated
+                    .as_ref()
+                    .filter(|_| compiled.is_transition)
+                {
                     let detail = format!(
                         "oldSelf cannot be used on the uncorrelatable portion of the schema within {list}"
                     );
@@ -122,10 +165,16 @@ fn check_cost(
     costs: &mut RuleCosts,
     errors: &mut ErrorList,
 ) {
-    let max_count = context.max_count.unwrap_or(MAX_REQUEST_BYTES / (compiled.min_serialized_size + 1));
+    let max_count = context
+        .max_count
+        .unwrap_or(MAX_REQUEST_BYTES / (compiled.min_serialized_size + 1));
     let (rule, message) = compiled.max_cost();
     let both = [
-        Some((rule.saturating_mul(max_count), rule_path, "estimated rule cost")),
+        Some((
+            rule.saturating_mul(max_count),
+            rule_path,
+            "estimated rule cost",
+        )),
         message.map(|cost| (cost, message_path, "estimated messageExpression cost")),
     ];
     for (cost, field_path, subject) in both.into_iter().flatten() {

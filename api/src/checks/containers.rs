@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::volumes::Volumes;
-use super::{ErrorList, Field, environment, pod_security_context, probes, resources, volume_mounts};
+use super::{
+    ErrorList, Field, environment, pod_security_context, probes, resources, volume_mounts,
+};
 use crate::json::fields::is_set;
 use crate::names;
 
@@ -12,7 +14,12 @@ pub const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
 const MAX_RESTART_RULES: usize = 20;
 const MAX_EXIT_CODES: usize = 255;
 /// Fields that only containers have which run as long as their pod.
-const HOOKS_AND_PROBES: [&str; 4] = ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"];
+const HOOKS_AND_PROBES: [&str; 4] = [
+    "lifecycle",
+    "livenessProbe",
+    "readinessProbe",
+    "startupProbe",
+];
 
 /// The parts of a pod that its containers refer to.
 pub struct PodContext<'a> {
@@ -31,7 +38,12 @@ pub fn check(pod: &PodContext<'_>, errors: &mut ErrorList) {
         check_common(pod, container, &mut names, errors);
         probes::check(container, pod.spec.value, errors);
         check_restart_policy(container, errors);
-        check_host_ports(container, pod.spec.value["hostNetwork"] == true, &mut host_ports, errors);
+        check_host_ports(
+            container,
+            pod.spec.value["hostNetwork"] == true,
+            &mut host_ports,
+            errors,
+        );
     }
     for container in pod.spec.get("initContainers").items() {
         check_common(pod, container, &mut names, errors);
@@ -59,41 +71,66 @@ fn check_common<'v>(
     let name = container.get("name");
     name.check_required(names::dns1123_label, errors);
     container.get("image").require(errors);
-    container.get("terminationMessagePolicy").require_one_of(&["File", "FallbackToLogsOnError"], errors);
+    container
+        .get("terminationMessagePolicy")
+        .require_one_of(&["File", "FallbackToLogsOnError"], errors);
     check_ports(container.get("ports"), errors);
     environment::check(container, &pod.volumes, errors);
     volume_mounts::check(container, &pod.volumes, errors);
-    container.get("imagePullPolicy").require_one_of(&PULL_POLICIES, errors);
+    container
+        .get("imagePullPolicy")
+        .require_one_of(&PULL_POLICIES, errors);
     resources::check_container(container.get("resources"), pod.claims, errors);
-    check_resize_policy(container.get("resizePolicy"), pod.spec.text_of("restartPolicy"), errors);
+    check_resize_policy(
+        container.get("resizePolicy"),
+        pod.spec.text_of("restartPolicy"),
+        errors,
+    );
     pod_security_context::check_container(container.get("securityContext"), pod.spec.value, errors);
     name.unique(used_names, errors);
 }
 
 /// Checks an init container that is not a sidecar.
 fn check_init(container: Field<'_, '_>, errors: &mut ErrorList) {
-    for field in HOOKS_AND_PROBES.iter().filter_map(|name| container.find(name)) {
-        errors.forbidden(&field, "may not be set for init containers without restartPolicy=Always");
+    for field in HOOKS_AND_PROBES
+        .iter()
+        .filter_map(|name| container.find(name))
+    {
+        errors.forbidden(
+            &field,
+            "may not be set for init containers without restartPolicy=Always",
+        );
     }
     for policy in container.get("resizePolicy").items() {
         if policy.text_of("restartPolicy") == "RestartContainer" {
-            policy
-                .get("restartPolicy")
-                .invalid("must not be set to 'RestartContainer' for non-sidecar initContainers", errors);
+            policy.get("restartPolicy").invalid(
+                "must not be set to 'RestartContainer' for non-sidecar initContainers",
+                errors,
+            );
         }
     }
 }
 
 fn check_ephemeral(container: Field<'_, '_>, targets: &BTreeSet<&str>, errors: &mut ErrorList) {
     const DETAIL: &str = "cannot be set for an Ephemeral Container";
-    if let Some(target) =
-        container.find("targetContainerName").filter(|target| !targets.contains(target.text()))
+    if let Some(target) = container
+        .find("targetContainerName")
+        .filter(|target| !targets.contains(target.text()))
     {
         target.not_found("", errors);
     }
-    let forbidden = ["ports", "resources", "resizePolicy", "restartPolicy", "restartPolicyRules"];
+    let forbidden = [
+        "ports",
+        "resources",
+        "resizePolicy",
+        "restartPolicy",
+        "restartPolicyRules",
+    ];
     for name in forbidden.into_iter().chain(HOOKS_AND_PROBES) {
-        if container.find(name).is_some_and(|field| name != "resources" || is_set(field.value)) {
+        if container
+            .find(name)
+            .is_some_and(|field| name != "resources" || is_set(field.value))
+        {
             errors.forbidden(&container.field(name), DETAIL);
         }
     }
@@ -117,7 +154,8 @@ fn check_ports(ports: Field<'_, '_>, errors: &mut ErrorList) {
         if port.value["hostPort"] != 0 {
             errors.port(&port.field("hostPort"), &port.value["hostPort"]);
         }
-        port.get("protocol").require_one_of(&["SCTP", "TCP", "UDP"], errors);
+        port.get("protocol")
+            .require_one_of(&["SCTP", "TCP", "UDP"], errors);
     }
 }
 
@@ -128,13 +166,23 @@ fn check_host_ports(
     errors: &mut ErrorList,
 ) {
     for port in container.get("ports").items() {
-        let Some(host) = port.find("hostPort").filter(|host| *host.value != 0) else { continue };
-        let key = format!("{}/{}/{}", port.text_of("protocol"), port.text_of("hostIP"), host.value);
+        let Some(host) = port.find("hostPort").filter(|host| *host.value != 0) else {
+            continue;
+        };
+        let key = format!(
+            "{}/{}/{}",
+            port.text_of("protocol"),
+            port.text_of("hostIP"),
+            host.value
+        );
         if let Some(key) = used.replace(key) {
             errors.duplicate(&host, key);
         }
         if host_network && port.value["containerPort"] != *host.value {
-            host.invalid("must match `containerPort` when `hostNetwork` is true", errors);
+            host.invalid(
+                "must match `containerPort` when `hostNetwork` is true",
+                errors,
+            );
         }
     }
 }
@@ -142,12 +190,21 @@ fn check_host_ports(
 fn check_resize_policy(policies: Field<'_, '_>, pod_restart_policy: &str, errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
     for policy in policies.items() {
-        policy.get("resourceName").at(&policy).unique(&mut seen, errors);
-        policy.get("resourceName").at(&policies).require_one_of(&["cpu", "memory"], errors);
+        policy
+            .get("resourceName")
+            .at(&policy)
+            .unique(&mut seen, errors);
+        policy
+            .get("resourceName")
+            .at(&policies)
+            .require_one_of(&["cpu", "memory"], errors);
         let restart = policy.get("restartPolicy").at(&policies);
         restart.require_one_of(&["NotRequired", "RestartContainer"], errors);
         if pod_restart_policy == "Never" && restart.text() != "NotRequired" {
-            restart.invalid("must be 'NotRequired' when pod `restartPolicy` is 'Never'", errors);
+            restart.invalid(
+                "must be 'NotRequired' when pod `restartPolicy` is 'Never'",
+                errors,
+            );
         }
     }
 }
@@ -157,17 +214,25 @@ fn check_restart_policy(container: Field<'_, '_>, errors: &mut ErrorList) {
     let policy = container.get("restartPolicy");
     let rules = container.get("restartPolicyRules");
     if policy.value.is_null() && is_set(rules.value) {
-        errors.required(&policy, "must specify restartPolicy when restart rules are used");
+        errors.required(
+            &policy,
+            "must specify restartPolicy when restart rules are used",
+        );
     }
     policy.one_of(&["Always", "Never", "OnFailure"], errors);
     rules.max_items(MAX_RESTART_RULES, errors);
     for rule in rules.items() {
-        rule.get("action").or_empty().one_of(&["Restart", "RestartAllContainers"], errors);
+        rule.get("action")
+            .or_empty()
+            .one_of(&["Restart", "RestartAllContainers"], errors);
         let Some(codes) = rule.find("exitCodes") else {
             errors.required(&rule.field("exitCodes"), "must be specified");
             continue;
         };
-        codes.get("operator").or_empty().one_of(&["In", "NotIn"], errors);
+        codes
+            .get("operator")
+            .or_empty()
+            .one_of(&["In", "NotIn"], errors);
         codes.get("values").max_items(MAX_EXIT_CODES, errors);
     }
 }

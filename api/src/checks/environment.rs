@@ -18,8 +18,13 @@ const ENV_FIELDS: &[&str] = &[
     "status.podIPs",
 ];
 /// Other pod fields that the downward API knows.
-const OTHER_FIELDS: &[&str] =
-    &["metadata.annotations", "metadata.labels", "spec.restartPolicy", "spec.schedulerName", "status.phase"];
+const OTHER_FIELDS: &[&str] = &[
+    "metadata.annotations",
+    "metadata.labels",
+    "spec.restartPolicy",
+    "spec.schedulerName",
+    "status.phase",
+];
 const RESOURCES: &[&str] = &[
     "limits.cpu",
     "limits.ephemeral-storage",
@@ -28,22 +33,29 @@ const RESOURCES: &[&str] = &[
     "requests.ephemeral-storage",
     "requests.memory",
 ];
-const BYTE_DIVISORS: &[&str] =
-    &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
+const BYTE_DIVISORS: &[&str] = &[
+    "1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei",
+];
 const SEVERAL_SOURCES: &str = "may not have more than one field specified at a time";
 
 /// Checks `env` and `envFrom`.
 pub fn check(container: Field<'_, '_>, volumes: &Volumes<'_>, errors: &mut ErrorList) {
     const NO_SOURCE: &str = "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`";
     for variable in container.get("env").items() {
-        variable.get("name").check_required(names::env_var_name, errors);
-        let Some(source) = variable.find("valueFrom") else { continue };
+        variable
+            .get("name")
+            .check_required(names::env_var_name, errors);
+        let Some(source) = variable.find("valueFrom") else {
+            continue;
+        };
         check_source(source, volumes, errors);
         match source.value.as_object().map_or(0, serde_json::Map::len) {
             0 => errors.invalid(&source, "", NO_SOURCE),
-            _ if variable.has("value") => {
-                errors.invalid(&source, "", "may not be specified when `value` is not empty")
-            }
+            _ if variable.has("value") => errors.invalid(
+                &source,
+                "",
+                "may not be specified when `value` is not empty",
+            ),
             1 => {}
             _ => errors.invalid(&source, "", SEVERAL_SOURCES),
         }
@@ -51,13 +63,20 @@ pub fn check(container: Field<'_, '_>, volumes: &Volumes<'_>, errors: &mut Error
     let sources = container.get("envFrom");
     for source in sources.items() {
         source.get("prefix").check(names::env_var_name, errors);
-        for reference in ["configMapRef", "secretRef"].iter().filter_map(|name| source.find(name)) {
-            reference.get("name").check_required(subdomain_prefix, errors);
+        for reference in ["configMapRef", "secretRef"]
+            .iter()
+            .filter_map(|name| source.find(name))
+        {
+            reference
+                .get("name")
+                .check_required(subdomain_prefix, errors);
         }
         match (source.has("configMapRef"), source.has("secretRef")) {
-            (false, false) => {
-                errors.invalid(&sources, "", "must specify one of: `configMapRef` or `secretRef`")
-            }
+            (false, false) => errors.invalid(
+                &sources,
+                "",
+                "must specify one of: `configMapRef` or `secretRef`",
+            ),
             (true, true) => errors.invalid(&sources, "", SEVERAL_SOURCES),
             _ => {}
         }
@@ -79,15 +98,27 @@ fn check_source(source: Field<'_, '_>, volumes: &Volumes<'_>, errors: &mut Error
     if let Some(reference) = source.find("resourceFieldRef") {
         check_resource_ref(reference, errors);
     }
-    for reference in ["configMapKeyRef", "secretKeyRef"].iter().filter_map(|name| source.find(name)) {
-        reference.get("name").or_empty().check(names::dns1123_subdomain, errors);
-        reference.get("key").check_required(names::config_map_key, errors);
+    for reference in ["configMapKeyRef", "secretKeyRef"]
+        .iter()
+        .filter_map(|name| source.find(name))
+    {
+        reference
+            .get("name")
+            .or_empty()
+            .check(names::dns1123_subdomain, errors);
+        reference
+            .get("key")
+            .check_required(names::config_map_key, errors);
     }
     if let Some(reference) = source.find("fileKeyRef") {
         let name = reference.get("volumeName");
-        reference.get("key").check_required(names::env_var_name, errors);
+        reference
+            .get("key")
+            .check_required(names::env_var_name, errors);
         name.check_required(names::dns1123_label, errors);
-        reference.get("path").check_required(names::path_without_backsteps, errors);
+        reference
+            .get("path")
+            .check_required(names::path_without_backsteps, errors);
         match volumes.get(name.text()) {
             None => name.not_found("", errors),
             Some(volume) if volume["emptyDir"].is_null() => {
@@ -104,12 +135,23 @@ pub fn check_field_ref(reference: Field<'_, '_>, accepted: &[&str], errors: &mut
     if !field.require(errors) {
         return;
     }
-    let name = if field.text() == "spec.host" { "spec.nodeName" } else { field.text() };
+    let name = if field.text() == "spec.host" {
+        "spec.nodeName"
+    } else {
+        field.text()
+    };
     let version = reference.text_of("apiVersion");
-    let problem = match name.strip_suffix("']").and_then(|rest| rest.split_once("['")) {
+    let problem = match name
+        .strip_suffix("']")
+        .and_then(|rest| rest.split_once("['"))
+    {
         _ if version != "v1" => format!("unsupported pod version: {version}"),
         Some((map @ ("metadata.labels" | "metadata.annotations"), key)) => {
-            let key = if map == "metadata.labels" { key.to_owned() } else { key.to_lowercase() };
+            let key = if map == "metadata.labels" {
+                key.to_owned()
+            } else {
+                key.to_lowercase()
+            };
             return errors.reasons(&reference, &key, names::qualified_name(&key));
         }
         Some(_) => format!("field label does not support subscript: {name}"),

@@ -11,7 +11,8 @@ use crate::json::fields::{entries, is_set, items, text};
 use crate::quantity::Quantity;
 
 /// Lists of containers in a pod spec, in the order in which Kubernetes visits them.
-pub(crate) const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+pub(crate) const CONTAINER_LISTS: [&str; 3] =
+    ["initContainers", "containers", "ephemeralContainers"];
 
 /// Value in an object, and its path. The value of a missing field is null.
 #[derive(Clone, Copy, Debug, derive_more::Deref)]
@@ -30,12 +31,18 @@ impl<'v, 'p> Field<'v, 'p> {
 
     /// Returns a whole object. Its path is empty.
     pub fn root(object: &'v Value) -> Self {
-        Self { value: object, path: FieldPath::Root("") }
+        Self {
+            value: object,
+            path: FieldPath::Root(""),
+        }
     }
 
     /// Returns the `spec` of a whole object.
     pub fn spec(object: &'v Value) -> Self {
-        Self { value: &object["spec"], path: FieldPath::Root("spec") }
+        Self {
+            value: &object["spec"],
+            path: FieldPath::Root("spec"),
+        }
     }
 
     /// Returns a field of this object.
@@ -45,7 +52,10 @@ impl<'v, 'p> Field<'v, 'p> {
         } else {
             self.path.field(name)
         };
-        Field { value: &self.value[name], path }
+        Field {
+            value: &self.value[name],
+            path,
+        }
     }
 
     /// Returns a field of this object if it exists.
@@ -61,7 +71,14 @@ impl<'v, 'p> Field<'v, 'p> {
     /// Returns an empty string instead of a missing one, so that checks do not skip it.
     pub fn or_empty(self) -> Self {
         static EMPTY: Value = Value::String(String::new());
-        if self.value.is_null() { Self { value: &EMPTY, ..self } } else { self }
+        if self.value.is_null() {
+            Self {
+                value: &EMPTY,
+                ..self
+            }
+        } else {
+            self
+        }
     }
 
     /// Iterates over the items of this list.
@@ -69,12 +86,23 @@ impl<'v, 'p> Field<'v, 'p> {
         items(self.value)
             .iter()
             .enumerate()
-            .map(|(index, value)| Field { value, path: self.path.index(index) })
+            .map(|(index, value)| Field {
+                value,
+                path: self.path.index(index),
+            })
     }
 
     /// Iterates over the entries of this map.
     pub fn entries(&self) -> impl Iterator<Item = (&'v str, Field<'v, '_>)> {
-        entries(self.value).map(|(key, value)| (key, Field { value, path: self.path.entry(key) }))
+        entries(self.value).map(|(key, value)| {
+            (
+                key,
+                Field {
+                    value,
+                    path: self.path.entry(key),
+                },
+            )
+        })
     }
 
     /// Visits all containers of this pod spec.
@@ -103,7 +131,12 @@ impl<'v, 'p> Field<'v, 'p> {
     }
 
     pub fn not_found(&self, detail: &str, errors: &mut ErrorList) {
-        errors.add(FieldError::new(ErrorKind::NotFound, self.to_string(), self.text(), detail));
+        errors.add(FieldError::new(
+            ErrorKind::NotFound,
+            self.to_string(),
+            self.text(),
+            detail,
+        ));
     }
 
     /// Checks that the field does not exist.
@@ -156,8 +189,16 @@ impl<'v, 'p> Field<'v, 'p> {
 
     /// Checks that a string is one of the `accepted` values, if it exists.
     pub fn one_of(&self, accepted: &[&str], errors: &mut ErrorList) {
-        if self.value.as_str().is_some_and(|text| !accepted.contains(&text)) {
-            errors.add(FieldError::not_supported_in_order(self.to_string(), self.text(), accepted));
+        if self
+            .value
+            .as_str()
+            .is_some_and(|text| !accepted.contains(&text))
+        {
+            errors.add(FieldError::not_supported_in_order(
+                self.to_string(),
+                self.text(),
+                accepted,
+            ));
         }
     }
 
@@ -176,7 +217,11 @@ impl<'v, 'p> Field<'v, 'p> {
 
     /// Checks that a number is in a range, if it exists.
     pub fn in_range(&self, range: RangeInclusive<i64>, detail: &str, errors: &mut ErrorList) {
-        if self.value.as_i64().is_some_and(|number| !range.contains(&number)) {
+        if self
+            .value
+            .as_i64()
+            .is_some_and(|number| !range.contains(&number))
+        {
             self.invalid(detail, errors);
         }
     }
@@ -197,7 +242,11 @@ impl<'v, 'p> Field<'v, 'p> {
 
     /// Checks a user or group ID, if it exists.
     pub fn check_id(&self, errors: &mut ErrorList) {
-        self.in_range(0..=i32::MAX.into(), "must be between 0 and 2147483647, inclusive", errors);
+        self.in_range(
+            0..=i32::MAX.into(),
+            "must be between 0 and 2147483647, inclusive",
+            errors,
+        );
     }
 
     pub fn max_bytes(&self, max: usize, errors: &mut ErrorList) {
@@ -208,7 +257,11 @@ impl<'v, 'p> Field<'v, 'p> {
 
     pub fn max_items(&self, max: usize, errors: &mut ErrorList) {
         if items(self.value).len() > max {
-            errors.add(FieldError::too_many(self.to_string(), items(self.value).len(), max));
+            errors.add(FieldError::too_many(
+                self.to_string(),
+                items(self.value).len(),
+                max,
+            ));
         }
     }
 }

@@ -8,7 +8,8 @@ const IMMUTABLE: &str = "field is immutable";
 
 /// Checks that the value at a path is unchanged.
 pub fn check_same(new: &Value, old: &Value, path: &[&str], errors: &mut ErrorList) {
-    let [now, before] = [new, old].map(|object| path.iter().fold(object, |value, field| &value[*field]));
+    let [now, before] =
+        [new, old].map(|object| path.iter().fold(object, |value, field| &value[*field]));
     if now != before {
         errors.invalid(&FieldPath::root(&path.join(".")), now.clone(), IMMUTABLE);
     }
@@ -18,6 +19,9 @@ pub fn check_same(new: &Value, old: &Value, path: &[&str], errors: &mut ErrorLis
 /// Adds an error for each changed field, with the message that Kubernetes uses for StorageClasses.
 pub fn forbid_changes(new: &Value, old: &Value, fields: &[&str], errors: &mut ErrorList) {
     for field in fields.iter().filter(|field| new[**field] != old[**field]) {
-        errors.forbidden(&FieldPath::root(field), format!("updates to {field} are forbidden."));
+        errors.forbidden(
+            &FieldPath::root(field),
+            format!("updates to {field} are forbidden."),
+        );
     }
 }

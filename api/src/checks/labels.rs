@@ -19,8 +19,14 @@ pub fn check_selector(selector: &Value, path: &FieldPath<'_>, errors: &mut Error
     check(&selector["matchLabels"], &path.field("matchLabels"), errors);
     for expression in Field::new(selector, path).get("matchExpressions").items() {
         check_operator(expression, errors);
-        expression.get("key").or_empty().check(names::qualified_name, errors);
-        expression.get("values").items().for_each(|value| value.check(names::label_value, errors));
+        expression
+            .get("key")
+            .or_empty()
+            .check(names::qualified_name, errors);
+        expression
+            .get("values")
+            .items()
+            .for_each(|value| value.check(names::label_value, errors));
     }
 }
 
@@ -29,12 +35,16 @@ pub fn check_operator(expression: Field<'_, '_>, errors: &mut ErrorList) {
     let values = expression.get("values");
     match (expression.text_of("operator"), items(values.value).len()) {
         ("In" | "NotIn", 1..) | ("Exists" | "DoesNotExist", 0) => {}
-        ("In" | "NotIn", _) => {
-            errors.required(&values, "must be specified when `operator` is 'In' or 'NotIn'")
-        }
-        ("Exists" | "DoesNotExist", _) => {
-            errors.forbidden(&values, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
-        }
-        _ => expression.get("operator").invalid("not a valid selector operator", errors),
+        ("In" | "NotIn", _) => errors.required(
+            &values,
+            "must be specified when `operator` is 'In' or 'NotIn'",
+        ),
+        ("Exists" | "DoesNotExist", _) => errors.forbidden(
+            &values,
+            "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
+        ),
+        _ => expression
+            .get("operator")
+            .invalid("not a valid selector operator", errors),
     }
 }

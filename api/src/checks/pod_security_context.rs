@@ -11,18 +11,37 @@ use crate::names;
 /// Maximum length of the name of an AppArmor profile: that of a path.
 const MAX_PROFILE_BYTES: usize = 4095;
 /// Sysctls below `kernel` that belong to the IPC namespace.
-const IPC_SYSCTLS: &[&str] =
-    &["msg", "msgmax", "msgmnb", "msgmni", "sem", "shm", "shm_rmid_forced", "shmall", "shmmax", "shmmni"];
+const IPC_SYSCTLS: &[&str] = &[
+    "msg",
+    "msgmax",
+    "msgmnb",
+    "msgmni",
+    "sem",
+    "shm",
+    "shm_rmid_forced",
+    "shmall",
+    "shmmax",
+    "shmmni",
+];
 
 /// Checks the `securityContext` of a pod spec.
 pub fn check_pod(spec: Field<'_, '_>, errors: &mut ErrorList) {
     let context = spec.get("securityContext");
     context.get("fsGroup").check_id(errors);
     check_common(context, errors);
-    context.get("supplementalGroups").items().for_each(|group| group.check_id(errors));
-    context.get("fsGroupChangePolicy").one_of(&["Always", "OnRootMismatch"], errors);
-    context.get("supplementalGroupsPolicy").one_of(&["Merge", "Strict"], errors);
-    context.get("seLinuxChangePolicy").one_of(&["MountOption", "Recursive"], errors);
+    context
+        .get("supplementalGroups")
+        .items()
+        .for_each(|group| group.check_id(errors));
+    context
+        .get("fsGroupChangePolicy")
+        .one_of(&["Always", "OnRootMismatch"], errors);
+    context
+        .get("supplementalGroupsPolicy")
+        .one_of(&["Merge", "Strict"], errors);
+    context
+        .get("seLinuxChangePolicy")
+        .one_of(&["MountOption", "Recursive"], errors);
     let mut seen = BTreeSet::new();
     for sysctl in context.get("sysctls").items() {
         let name = sysctl.get("name");
@@ -35,7 +54,10 @@ pub fn check_pod(spec: Field<'_, '_>, errors: &mut ErrorList) {
             _ => continue,
         };
         if spec.value[host_namespace] == true {
-            name.invalid(format!("may not be specified when '{host_namespace}' is true"), errors);
+            name.invalid(
+                format!("may not be specified when '{host_namespace}' is true"),
+                errors,
+            );
         }
     }
 }
@@ -51,10 +73,15 @@ pub fn check_container(context: Field<'_, '_>, spec: &Value, errors: &mut ErrorL
     }
     if context.value["allowPrivilegeEscalation"] == false {
         if context.value["privileged"] == true {
-            context
-                .invalid("cannot set `allowPrivilegeEscalation` to false and `privileged` to true", errors);
+            context.invalid(
+                "cannot set `allowPrivilegeEscalation` to false and `privileged` to true",
+                errors,
+            );
         }
-        if items(&context.value["capabilities"]["add"]).iter().any(|name| name == "CAP_SYS_ADMIN") {
+        if items(&context.value["capabilities"]["add"])
+            .iter()
+            .any(|name| name == "CAP_SYS_ADMIN")
+        {
             context.invalid(
                 "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN",
                 errors,
@@ -70,11 +97,13 @@ fn check_common(context: Field<'_, '_>, errors: &mut ErrorList) {
         check_profile_type(profile, "seccompProfile", errors);
         let file = profile.get("localhostProfile");
         match (profile.text_of("type"), file.value.as_str()) {
-            ("Localhost", None) => errors.required(&file, "must be set when seccomp type is Localhost"),
-            ("Localhost", Some(_)) => file.check(names::relative_path, errors),
-            (_, Some(_)) => {
-                profile.at(&file).invalid("can only be set when seccomp type is Localhost", errors)
+            ("Localhost", None) => {
+                errors.required(&file, "must be set when seccomp type is Localhost")
             }
+            ("Localhost", Some(_)) => file.check(names::relative_path, errors),
+            (_, Some(_)) => profile
+                .at(&file)
+                .invalid("can only be set when seccomp type is Localhost", errors),
             (_, None) => {}
         }
     }

@@ -24,11 +24,16 @@ pub fn check_pod(pod: &Value, errors: &mut ErrorList) {
     let spec = pod.get("spec");
     pod_annotations::check(metadata.get("annotations"), spec, errors);
     check_spec(spec, metadata.value, errors);
-    for volume in spec.get("volumes").items().filter(|_| !spec.has("serviceAccountName")) {
+    for volume in spec
+        .get("volumes")
+        .items()
+        .filter(|_| !spec.has("serviceAccountName"))
+    {
         for source in volume.get("projected").get("sources").items() {
-            source
-                .get("serviceAccountToken")
-                .forbid("must not be specified when serviceAccountName is not set", errors);
+            source.get("serviceAccountToken").forbid(
+                "must not be specified when serviceAccountName is not set",
+                errors,
+            );
         }
     }
     spec.each_container(|container| {
@@ -51,32 +56,51 @@ pub fn check_template(template: &Value, path: &FieldPath<'_>, errors: &mut Error
     pod_annotations::check(annotations, spec, errors);
     check_spec(spec, &Value::Null, errors);
     pod_annotations::check_profiles_match(template, errors);
-    spec.get("ephemeralContainers").forbid("ephemeral containers not allowed in pod template", errors);
+    spec.get("ephemeralContainers")
+        .forbid("ephemeral containers not allowed in pod template", errors);
 }
 
 /// Checks a spec. `metadata` is that of the pod, and null for a template.
 fn check_spec(spec: Field<'_, '_>, metadata: &Value, errors: &mut ErrorList) {
     let volumes = volumes::check(spec.get("volumes"), text(&metadata["name"]), errors);
     let claims = resources::check_pod_claims(spec.get("resourceClaims"), metadata, errors);
-    containers::check(&containers::PodContext { spec, volumes, claims: &claims }, errors);
+    containers::check(
+        &containers::PodContext {
+            spec,
+            volumes,
+            claims: &claims,
+        },
+        errors,
+    );
     resources::check_pod_level(spec, &claims, errors);
-    spec.get("restartPolicy").require_one_of(&["Always", "OnFailure", "Never"], errors);
-    spec.get("dnsPolicy")
-        .require_one_of(&["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"], errors);
+    spec.get("restartPolicy")
+        .require_one_of(&["Always", "OnFailure", "Never"], errors);
+    spec.get("dnsPolicy").require_one_of(
+        &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"],
+        errors,
+    );
     pod_security_context::check_pod(spec, errors);
     scheduling::check(spec, errors);
     check_dns(spec, errors);
     for gate in spec.get("readinessGates").items() {
-        gate.get("conditionType").check(names::qualified_name, errors);
+        gate.get("conditionType")
+            .check(names::qualified_name, errors);
     }
     let mut gates = BTreeSet::new();
     for gate in spec.get("schedulingGates").items() {
-        gate.get("name").at(&gate).check(names::qualified_name, errors);
+        gate.get("name")
+            .at(&gate)
+            .check(names::qualified_name, errors);
         gate.get("name").at(&gate).unique(&mut gates, errors);
     }
     check_host_namespaces(spec, errors);
     check_host_names(spec, errors);
-    for name in ["serviceAccountName", "nodeName", "priorityClassName", "runtimeClassName"] {
+    for name in [
+        "serviceAccountName",
+        "nodeName",
+        "priorityClassName",
+        "runtimeClassName",
+    ] {
         spec.get(name).check(names::dns1123_subdomain, errors);
     }
     spec.get("activeDeadlineSeconds").in_range(
@@ -96,20 +120,36 @@ fn check_dns(spec: Field<'_, '_>, errors: &mut ErrorList) {
     let searches = config.get("searches");
     if spec.text_of("dnsPolicy") == "None" && !is_set(servers.value) {
         return match config.value {
-            Value::Null => errors.required(&config, "must provide `dnsConfig` when `dnsPolicy` is None"),
-            _ => {
-                errors.required(&servers, "must provide at least one DNS nameserver when `dnsPolicy` is None")
+            Value::Null => {
+                errors.required(&config, "must provide `dnsConfig` when `dnsPolicy` is None")
             }
+            _ => errors.required(
+                &servers,
+                "must provide at least one DNS nameserver when `dnsPolicy` is None",
+            ),
         };
     }
     if items(servers.value).len() > MAX_NAMESERVERS {
-        servers.invalid(format!("must not have more than {MAX_NAMESERVERS} nameservers"), errors);
+        servers.invalid(
+            format!("must not have more than {MAX_NAMESERVERS} nameservers"),
+            errors,
+        );
     }
-    servers.items().for_each(|server| check_ip(server.value, &server, errors));
+    servers
+        .items()
+        .for_each(|server| check_ip(server.value, &server, errors));
     if items(searches.value).len() > MAX_SEARCH_PATHS {
-        searches.invalid(format!("must not have more than {MAX_SEARCH_PATHS} search paths"), errors);
+        searches.invalid(
+            format!("must not have more than {MAX_SEARCH_PATHS} search paths"),
+            errors,
+        );
     }
-    if searches.items().map(|search| search.text().len() + 1).sum::<usize>() > MAX_SEARCH_LIST_BYTES + 1 {
+    if searches
+        .items()
+        .map(|search| search.text().len() + 1)
+        .sum::<usize>()
+        > MAX_SEARCH_LIST_BYTES + 1
+    {
         let detail = format!(
             "must not have more than {MAX_SEARCH_LIST_BYTES} characters (including spaces) in the search list"
         );
@@ -119,7 +159,11 @@ fn check_dns(spec: Field<'_, '_>, errors: &mut ErrorList) {
         let domain = search.text().strip_suffix('.').unwrap_or(search.text());
         errors.reasons(&search, domain, names::dns_search_domain(domain));
     }
-    for option in config.get("options").items().filter(|option| !option.has("name")) {
+    for option in config
+        .get("options")
+        .items()
+        .filter(|option| !option.has("name"))
+    {
         errors.required(&option, "must not be empty");
     }
 }
@@ -142,14 +186,20 @@ pub fn check_ip(value: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
 /// Checks which namespaces of the host the pod uses. As in Kubernetes, two fields are reported with a capital letter.
 fn check_host_namespaces(spec: Field<'_, '_>, errors: &mut ErrorList) {
     if spec.value["hostPID"] == true && spec.value["shareProcessNamespace"] == true {
-        spec.get("shareProcessNamespace")
-            .invalid("ShareProcessNamespace and HostPID cannot both be enabled", errors);
+        spec.get("shareProcessNamespace").invalid(
+            "ShareProcessNamespace and HostPID cannot both be enabled",
+            errors,
+        );
     }
     if spec.value["hostUsers"] != false {
         return;
     }
     let detail = "when `hostUsers` is false";
-    for (name, shown) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
+    for (name, shown) in [
+        ("hostNetwork", "hostNetwork"),
+        ("hostPID", "HostPID"),
+        ("hostIPC", "HostIPC"),
+    ] {
         if spec.value[name] == true {
             errors.forbidden(&spec.field(shown), detail);
         }
@@ -161,8 +211,9 @@ fn check_host_namespaces(spec: Field<'_, '_>, errors: &mut ErrorList) {
 
 fn check_host_names(spec: Field<'_, '_>, errors: &mut ErrorList) {
     if let Some(name) = spec.find("hostnameOverride") {
-        for other in
-            ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|other| spec.value[other] == true)
+        for other in ["setHostnameAsFQDN", "hostNetwork"]
+            .into_iter()
+            .filter(|other| spec.value[other] == true)
         {
             errors.forbidden(&name, format!("may not be specified when {other} is true"));
         }
@@ -173,6 +224,9 @@ fn check_host_names(spec: Field<'_, '_>, errors: &mut ErrorList) {
     spec.get("subdomain").check(names::dns1123_label, errors);
     for alias in spec.get("hostAliases").items() {
         check_ip(&alias.value["ip"], &alias.field("ip"), errors);
-        alias.get("hostnames").items().for_each(|name| name.check(names::dns1123_subdomain, errors));
+        alias
+            .get("hostnames")
+            .items()
+            .for_each(|name| name.check(names::dns1123_subdomain, errors));
     }
 }

@@ -19,7 +19,8 @@ use crate::{names, work};
 const LIMIT: usize = 64;
 const NULL_SELECTOR: &str = "a null labelSelector results in matching no pod";
 const USE_SYSCTLS: &str = r#"non-functional in v1.11+; use the "sysctls" field instead"#;
-const USE_SECCOMP_PROFILE: &str = r#"non-functional in v1.27+; use the "seccompProfile" field instead"#;
+const USE_SECCOMP_PROFILE: &str =
+    r#"non-functional in v1.27+; use the "seccompProfile" field instead"#;
 
 struct Warnings(Vec<String>);
 
@@ -29,10 +30,16 @@ pub fn of(pod: Field<'_, '_>) -> Vec<String> {
     let spec = pod.get("spec");
     warnings.node_labels(spec);
     warnings.annotations(pod);
-    spec.get("volumes").items().for_each(|volume| warnings.volume(volume));
+    spec.get("volumes")
+        .items()
+        .for_each(|volume| warnings.volume(volume));
     warnings.duplicates(spec.get("hostAliases"), "ip");
     warnings.duplicates(spec.get("imagePullSecrets"), "name");
-    for secret in spec.get("imagePullSecrets").items().filter(|secret| !secret.has("name")) {
+    for secret in spec
+        .get("imagePullSecrets")
+        .items()
+        .filter(|secret| !secret.has("name"))
+    {
         warnings.add(&secret.field("name"), r#"invalid empty name """#);
     }
     warnings.fractional_bytes(spec.get("overhead"));
@@ -40,11 +47,19 @@ pub fn of(pod: Field<'_, '_>) -> Vec<String> {
     warnings.ports(spec);
     let grace_period = spec.get("terminationGracePeriodSeconds");
     if grace_period.value.as_i64().is_some_and(i64::is_negative) {
-        warnings.add(&grace_period, "must be >= 0; negative values are invalid and will be treated as 1");
+        warnings.add(
+            &grace_period,
+            "must be >= 0; negative values are invalid and will be treated as 1",
+        );
     }
     scheduling::each_pod_term(spec.get("affinity"), |term| warnings.null_selector(term));
-    spec.get("dnsConfig").get("nameservers").items().for_each(|server| warnings.address(server));
-    spec.get("hostAliases").items().for_each(|alias| warnings.address(alias.get("ip")));
+    spec.get("dnsConfig")
+        .get("nameservers")
+        .items()
+        .for_each(|server| warnings.address(server));
+    spec.get("hostAliases")
+        .items()
+        .for_each(|alias| warnings.address(alias.get("ip")));
     warnings.0
 }
 
@@ -60,9 +75,14 @@ pub fn of_workload_name(workload: &Value) -> Vec<String> {
 
 fn of_name(object: &Value, used_in: &str) -> Vec<String> {
     const ADVICE: &str = "which can result in surprising behavior; a DNS label is recommended";
-    match names::dns1123_label(text(&object["metadata"]["name"])).join(" ").as_str() {
+    match names::dns1123_label(text(&object["metadata"]["name"]))
+        .join(" ")
+        .as_str()
+    {
         "" => Vec::new(),
-        reasons => vec![format!("metadata.name: this is used in {used_in}, {ADVICE}: [{reasons}]")],
+        reasons => vec![format!(
+            "metadata.name: this is used in {used_in}, {ADVICE}: [{reasons}]"
+        )],
     }
 }
 
@@ -83,7 +103,9 @@ fn node_label_deprecation(key: &str) -> Option<&'static str> {
         "scheduler.alpha.kubernetes.io/preferAvoidPods" => {
             "deprecated since v1.22; use Taints and Tolerations instead"
         }
-        "node-role.kubernetes.io/master" => r#"use "node-role.kubernetes.io/control-plane" instead"#,
+        "node-role.kubernetes.io/master" => {
+            r#"use "node-role.kubernetes.io/control-plane" instead"#
+        }
         _ => return None,
     })
 }
@@ -117,8 +139,15 @@ impl Warnings {
         }
         let affinity = spec.get("affinity");
         let affinity = affinity.get("nodeAffinity");
-        affinity.get(REQUIRED).get("nodeSelectorTerms").items().for_each(|term| self.node_term(term));
-        affinity.get(PREFERRED).items().for_each(|weighted| self.node_term(weighted.get("preference")));
+        affinity
+            .get(REQUIRED)
+            .get("nodeSelectorTerms")
+            .items()
+            .for_each(|term| self.node_term(term));
+        affinity
+            .get(PREFERRED)
+            .items()
+            .for_each(|weighted| self.node_term(weighted.get("preference")));
         for constraint in spec.get("topologySpreadConstraints").items() {
             self.node_label(constraint.get("topologyKey"));
             self.null_selector(constraint);
@@ -130,7 +159,10 @@ impl Warnings {
             self.node_label(expression.get("key"));
             for value in expression.get("values").items() {
                 for reason in names::label_value(value.text()) {
-                    self.add(&value, format_args!("{} is invalid, {reason}", value.text()));
+                    self.add(
+                        &value,
+                        format_args!("{} is invalid, {reason}", value.text()),
+                    );
                 }
             }
         }
@@ -151,7 +183,9 @@ impl Warnings {
     fn annotations(&mut self, pod: Field<'_, '_>) {
         let metadata = pod.get("metadata");
         let spec = pod.get("spec");
-        let Some(annotations) = metadata.find("annotations") else { return };
+        let Some(annotations) = metadata.find("annotations") else {
+            return;
+        };
         let mut deprecated = |key: &str, message: &str| {
             if annotations.has(key) {
                 self.add(&annotations.entry(key), message);
@@ -189,7 +223,11 @@ impl Warnings {
     fn volume(&mut self, volume: Field<'_, '_>) {
         for (kind, source) in entries(volume.value) {
             let title = || {
-                format!("volume {} ({})", quote(volume.text_of("name")), volume_files::describe(kind, source))
+                format!(
+                    "volume {} ({})",
+                    quote(volume.text_of("name")),
+                    volume_files::describe(kind, source)
+                )
             };
             if let Some(message) = volume_deprecation(kind) {
                 self.add(&volume.field(kind), message);
@@ -219,19 +257,27 @@ impl Warnings {
                     .map(move |(path, content)| (path.trim_end_matches('/'), content, source))
             })
             .collect();
-        let describe = |&(path, content, (kind, source)): &(&str, Option<&str>, (&str, &Value))| match content
-        {
-            _ if kind.is_empty() => quote(path),
-            Some(content) => format!("{} ({} {content})", quote(path), volume_files::describe(kind, source)),
-            None => format!("{} ({})", quote(path), volume_files::describe(kind, source)),
-        };
+        let describe =
+            |&(path, content, (kind, source)): &(&str, Option<&str>, (&str, &Value))| match content
+            {
+                _ if kind.is_empty() => quote(path),
+                Some(content) => format!(
+                    "{} ({} {content})",
+                    quote(path),
+                    volume_files::describe(kind, source)
+                ),
+                None => format!("{} ({})", quote(path), volume_files::describe(kind, source)),
+            };
         let contains = |outer: &str, inner: &str| {
-            inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            inner
+                .strip_prefix(outer)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
         for (index, file) in files.iter().enumerate() {
             work::charge(index.min(LIMIT) * work::COMPARISON);
             for other in &files[..index.min(LIMIT)] {
-                if self.0.len() < LIMIT && (contains(file.0, other.0) || contains(other.0, file.0)) {
+                if self.0.len() < LIMIT && (contains(file.0, other.0) || contains(other.0, file.0))
+                {
                     self.0.push(format!(
                         "{}: overlapping paths: {} with {}",
                         title(),
@@ -246,7 +292,10 @@ impl Warnings {
     fn duplicates(&mut self, items: Field<'_, '_>, key: &str) {
         let mut seen = BTreeSet::new();
         for item in items.items().filter(|item| !seen.insert(item.text_of(key))) {
-            self.add(&item.field(key), format_args!("duplicate {key} {}", quote(item.text_of(key))));
+            self.add(
+                &item.field(key),
+                format_args!("duplicate {key} {}", quote(item.text_of(key))),
+            );
         }
     }
 
@@ -262,7 +311,9 @@ impl Warnings {
             {
                 self.add(
                     &amounts.entry(name),
-                    format_args!("fractional byte value \"{amount}\" is invalid, must be an integer"),
+                    format_args!(
+                        "fractional byte value \"{amount}\" is invalid, must be an integer"
+                    ),
                 );
             }
         }
@@ -271,7 +322,10 @@ impl Warnings {
     fn container(&mut self, container: Field<'_, '_>) {
         self.resources(container);
         let mut seen = BTreeSet::new();
-        for variable in container.get("env").items().filter(|variable| !seen.insert(variable.text_of("name")))
+        for variable in container
+            .get("env")
+            .items()
+            .filter(|variable| !seen.insert(variable.text_of("name")))
         {
             let name = variable.text_of("name");
             let value = variable.text_of("value");
@@ -329,10 +383,16 @@ impl Warnings {
 
     fn address(&mut self, address: Field<'_, '_>) {
         let text = address.text();
-        if let Some(ip) = text.parse::<Ipv6Addr>().ok().filter(|ip| ip.to_string() != text) {
+        if let Some(ip) = text
+            .parse::<Ipv6Addr>()
+            .ok()
+            .filter(|ip| ip.to_string() != text)
+        {
             self.add(
                 &address,
-                format_args!("IPv6 address \"{text}\" should be in RFC 5952 canonical format (\"{ip}\")"),
+                format_args!(
+                    "IPv6 address \"{text}\" should be in RFC 5952 canonical format (\"{ip}\")"
+                ),
             );
         }
     }

@@ -53,7 +53,11 @@ fn check_container_name(name: &str, path: &FieldPath<'_>, errors: &mut ErrorList
 
 fn check_pod_level_name(name: &str, path: &FieldPath<'_>, errors: &mut ErrorList) {
     if check_name(name, path, errors) && !is_pod_level(name) {
-        errors.add(FieldError::not_supported(path.to_string(), name, &["cpu", HUGE_PAGES, "memory"]));
+        errors.add(FieldError::not_supported(
+            path.to_string(),
+            name,
+            &["cpu", HUGE_PAGES, "memory"],
+        ));
     }
 }
 
@@ -76,21 +80,27 @@ fn check_requirements(
         let can_overcommit = is_native(name) && !name.starts_with(HUGE_PAGES);
         match limits.get(name) {
             Some(limit) if request > limit || (!can_overcommit && request != limit) => {
-                let relation = if can_overcommit { "less than or equal" } else { "equal" };
+                let relation = if can_overcommit {
+                    "less than or equal"
+                } else {
+                    "equal"
+                };
                 errors.invalid(
                     &requests_path,
                     request.to_string(),
                     format!("must be {relation} to {name} limit of {limit}"),
                 );
             }
-            None if !can_overcommit => {
-                errors.required(&limits_path, "Limit must be set for non overcommitable resources")
-            }
+            None if !can_overcommit => errors.required(
+                &limits_path,
+                "Limit must be set for non overcommitable resources",
+            ),
             _ => {}
         }
     }
     let all = || limits.keys().chain(requests.keys());
-    if all().any(|name| name.starts_with(HUGE_PAGES)) && !all().any(|name| matches!(*name, "cpu" | "memory"))
+    if all().any(|name| name.starts_with(HUGE_PAGES))
+        && !all().any(|name| matches!(*name, "cpu" | "memory"))
     {
         errors.forbidden(&resources, "HugePages require cpu or memory");
     }
@@ -98,13 +108,21 @@ fn check_requirements(
 
 fn check_amount(name: &str, amount: &Quantity, path: &FieldPath<'_>, errors: &mut ErrorList) {
     if amount.is_negative() {
-        errors.invalid(path, amount.to_string(), "must be greater than or equal to 0");
+        errors.invalid(
+            path,
+            amount.to_string(),
+            "must be greater than or equal to 0",
+        );
     }
     if is_extended(name) && !amount.is_whole() {
         errors.invalid(path, amount.to_string(), "must be an integer");
     }
-    let divides = |size: Quantity| size.is_whole() && size.value() > 0 && amount.value() % size.value() == 0;
-    if name.strip_prefix(HUGE_PAGES).is_some_and(|size| !size.parse().is_ok_and(divides)) {
+    let divides =
+        |size: Quantity| size.is_whole() && size.value() > 0 && amount.value() % size.value() == 0;
+    if name
+        .strip_prefix(HUGE_PAGES)
+        .is_some_and(|size| !size.parse().is_ok_and(divides))
+    {
         errors.invalid(
             path,
             amount.to_string(),
@@ -122,12 +140,17 @@ pub fn check_pod_level(spec: Field<'_, '_>, claims: &BTreeSet<&str>, errors: &mu
             errors,
         );
     }
-    let Some(resources) = spec.find("resources") else { return };
+    let Some(resources) = spec.find("resources") else {
+        return;
+    };
     if spec.value["os"]["name"] == "windows" {
         return errors.forbidden(&resources, "may not be set for a windows pod");
     }
     if let Some(references) = resources.find("claims") {
-        errors.forbidden(&references, "claims may not be set for Resources at pod-level");
+        errors.forbidden(
+            &references,
+            "claims may not be set for Resources at pod-level",
+        );
         check_claim_references(references, claims, errors);
     }
     check_requirements(resources, check_pod_level_name, errors);
@@ -138,19 +161,36 @@ pub fn check_pod_level(spec: Field<'_, '_>, claims: &BTreeSet<&str>, errors: &mu
         for (name, total) in all.desired_by_containers() {
             // The limits of containers can add up to more than the limit of the pod, except for huge pages.
             let must_fit = kind == ResourceKind::Requests || name.starts_with(HUGE_PAGES);
-            if let Some(amount) = all.pod_level.get(name).filter(|amount| must_fit && **amount < total) {
-                let detail =
-                    format!("must be greater than or equal to aggregate container {list} of {total}");
-                errors.invalid(&resources.field(list).entry(name), amount.to_string(), detail);
+            if let Some(amount) = all
+                .pod_level
+                .get(name)
+                .filter(|amount| must_fit && **amount < total)
+            {
+                let detail = format!(
+                    "must be greater than or equal to aggregate container {list} of {total}"
+                );
+                errors.invalid(
+                    &resources.field(list).entry(name),
+                    amount.to_string(),
+                    detail,
+                );
             }
         }
     }
     let pod_limits = amounts(&resources.value["limits"]);
-    for container in spec.get("containers").at(&resources.field("containers")).items() {
+    for container in spec
+        .get("containers")
+        .at(&resources.field("containers"))
+        .items()
+    {
         for (name, limit) in amounts(&container.value["resources"]["limits"]) {
             if let Some(pod_limit) = pod_limits.get(name).filter(|pod_limit| **pod_limit < limit) {
                 let detail = format!("must be less than or equal to pod limits of {pod_limit}");
-                errors.invalid(&container.entry(name).field("limits"), limit.to_string(), detail);
+                errors.invalid(
+                    &container.entry(name).field("limits"),
+                    limit.to_string(),
+                    detail,
+                );
             }
         }
     }
@@ -164,7 +204,10 @@ pub fn check_pod_claims<'v>(
 ) -> BTreeSet<&'v str> {
     let mut seen = BTreeSet::new();
     for claim in claims.items() {
-        if metadata["annotations"].get(pod_annotations::MIRROR).is_some() {
+        if metadata["annotations"]
+            .get(pod_annotations::MIRROR)
+            .is_some()
+        {
             errors.forbidden(&claim, "static pods do not support resource claims");
         }
         match claim.get("name") {
@@ -184,13 +227,19 @@ pub fn check_pod_claims<'v>(
             }
             _ => {}
         }
-        sources.iter().for_each(|source| claim.get(source).check(names::dns1123_subdomain, errors));
+        sources
+            .iter()
+            .for_each(|source| claim.get(source).check(names::dns1123_subdomain, errors));
     }
     seen
 }
 
 /// Checks that a container uses claims of its pod, and each request of a claim only once.
-fn check_claim_references(references: Field<'_, '_>, claims: &BTreeSet<&str>, errors: &mut ErrorList) {
+fn check_claim_references(
+    references: Field<'_, '_>,
+    claims: &BTreeSet<&str>,
+    errors: &mut ErrorList,
+) {
     // The empty name stands for all requests of a claim.
     let mut used: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for reference in references.items() {
@@ -213,7 +262,11 @@ fn check_claim_references(references: Field<'_, '_>, claims: &BTreeSet<&str>, er
                 .skip(1)
                 .take(MAX_LISTED_BYTES)
                 .collect();
-            let separator = if claims.is_empty() { " which is empty" } else { ":" };
+            let separator = if claims.is_empty() {
+                " which is empty"
+            } else {
+                ":"
+            };
             name.not_found(
                 &format!("must be one of the names in pod.spec.resourceClaims{separator}{listed}"),
                 errors,

@@ -17,11 +17,17 @@ const INVALID_OPERATOR: &str = "not a valid selector operator";
 
 /// Checks the scheduling constraints of a pod spec.
 pub fn check(spec: Field<'_, '_>, errors: &mut ErrorList) {
-    labels::check(&spec.value["nodeSelector"], &spec.field("nodeSelector"), errors);
+    labels::check(
+        &spec.value["nodeSelector"],
+        &spec.field("nodeSelector"),
+        errors,
+    );
     let affinity = spec.get("affinity");
     for kind in ["nodeAffinity", "podAffinity", "podAntiAffinity"] {
         for weighted in affinity.get(kind).get(PREFERRED).items() {
-            weighted.get("weight").in_range(1..=100, "must be in the range 1-100", errors);
+            weighted
+                .get("weight")
+                .in_range(1..=100, "must be in the range 1-100", errors);
         }
     }
     check_node_affinity(affinity.get("nodeAffinity"), errors);
@@ -45,8 +51,16 @@ pub fn check(spec: Field<'_, '_>, errors: &mut ErrorList) {
 /// Visits all terms of pod affinity and anti-affinity.
 pub fn each_pod_term(affinity: Field<'_, '_>, mut visit: impl FnMut(Field<'_, '_>)) {
     for kind in ["podAffinity", "podAntiAffinity"] {
-        affinity.get(kind).get(REQUIRED).items().for_each(&mut visit);
-        affinity.get(kind).get(PREFERRED).items().for_each(|weighted| visit(weighted.get("podAffinityTerm")));
+        affinity
+            .get(kind)
+            .get(REQUIRED)
+            .items()
+            .for_each(&mut visit);
+        affinity
+            .get(kind)
+            .get(PREFERRED)
+            .items()
+            .for_each(|weighted| visit(weighted.get("podAffinityTerm")));
     }
 }
 
@@ -64,21 +78,30 @@ fn check_node_affinity(affinity: Field<'_, '_>, errors: &mut ErrorList) {
 pub fn check_node_selector(selector: Field<'_, '_>, errors: &mut ErrorList) {
     let terms = selector.get("nodeSelectorTerms");
     terms.require_with("must have at least one node selector term", errors);
-    terms.items().for_each(|term| check_node_term(term, names::label_value, errors));
+    terms
+        .items()
+        .for_each(|term| check_node_term(term, names::label_value, errors));
 }
 
-fn check_node_term(term: Field<'_, '_>, check_value: fn(&str) -> Vec<String>, errors: &mut ErrorList) {
+fn check_node_term(
+    term: Field<'_, '_>,
+    check_value: fn(&str) -> Vec<String>,
+    errors: &mut ErrorList,
+) {
     for requirement in term.get("matchExpressions").items() {
         let values = requirement.get("values");
         match (requirement.text_of("operator"), items(values.value).len()) {
             ("Gt" | "Lt", 1) => {}
-            ("Gt" | "Lt", _) => {
-                errors.required(&values, "must be specified single value when `operator` is 'Lt' or 'Gt'")
-            }
+            ("Gt" | "Lt", _) => errors.required(
+                &values,
+                "must be specified single value when `operator` is 'Lt' or 'Gt'",
+            ),
             _ => labels::check_operator(requirement, errors),
         }
         requirement.get("key").check(names::qualified_name, errors);
-        values.items().for_each(|value| value.check(check_value, errors));
+        values
+            .items()
+            .for_each(|value| value.check(check_value, errors));
     }
     for requirement in term.get("matchFields").items() {
         let values = requirement.get("values");
@@ -88,20 +111,32 @@ fn check_node_term(term: Field<'_, '_>, check_value: fn(&str) -> Vec<String>, er
                 &values,
                 "must be only one value when `operator` is 'In' or 'NotIn' for node field selector",
             ),
-            _ => requirement.get("operator").invalid(INVALID_OPERATOR, errors),
+            _ => requirement
+                .get("operator")
+                .invalid(INVALID_OPERATOR, errors),
         }
         match requirement.text_of("key") {
-            "metadata.name" => values.items().for_each(|value| value.check(names::dns1123_subdomain, errors)),
-            _ => requirement.get("key").invalid("not a valid field selector key", errors),
+            "metadata.name" => values
+                .items()
+                .for_each(|value| value.check(names::dns1123_subdomain, errors)),
+            _ => requirement
+                .get("key")
+                .invalid("not a valid field selector key", errors),
         }
     }
 }
 
 fn check_pod_term(term: Field<'_, '_>, errors: &mut ErrorList) {
     check_pod_selection(term, errors);
-    labels::check_selector(&term.value["namespaceSelector"], &term.field("namespaceSelector"), errors);
+    labels::check_selector(
+        &term.value["namespaceSelector"],
+        &term.field("namespaceSelector"),
+        errors,
+    );
     for namespace in term.get("namespaces").items() {
-        namespace.at(&term.field("namespace")).check(names::dns1123_label, errors);
+        namespace
+            .at(&term.field("namespace"))
+            .check(names::dns1123_label, errors);
     }
     term.get("topologyKey").check(names::qualified_name, errors);
 }
@@ -110,36 +145,52 @@ fn check_pod_term(term: Field<'_, '_>, errors: &mut ErrorList) {
 fn check_pod_selection(term: Field<'_, '_>, errors: &mut ErrorList) {
     let selector = term.get("labelSelector");
     labels::check_selector(selector.value, &selector, errors);
-    for keys in ["matchLabelKeys", "mismatchLabelKeys"].iter().filter_map(|name| term.find(name)) {
+    for keys in ["matchLabelKeys", "mismatchLabelKeys"]
+        .iter()
+        .filter_map(|name| term.find(name))
+    {
         match selector.value {
-            Value::Null => errors.forbidden(&keys, "must not be specified when labelSelector is not set"),
-            _ => keys.items().for_each(|key| key.check(names::qualified_name, errors)),
+            Value::Null => {
+                errors.forbidden(&keys, "must not be specified when labelSelector is not set")
+            }
+            _ => keys
+                .items()
+                .for_each(|key| key.check(names::qualified_name, errors)),
         }
     }
     // The selector of a pod already has one expression for each of its `matchLabelKeys`.
-    let mut selected: BTreeSet<&str> = entries(&selector.value["matchLabels"]).map(|(key, _)| key).collect();
+    let mut selected: BTreeSet<&str> = entries(&selector.value["matchLabels"])
+        .map(|(key, _)| key)
+        .collect();
     let repeated: BTreeSet<&str> = selector
         .get("matchExpressions")
         .items()
         .map(|expression| expression.text_of("key"))
         .filter(|key| !selected.insert(*key))
         .collect();
-    let mismatched: BTreeSet<&str> = items(&term.value["mismatchLabelKeys"]).iter().map(text).collect();
+    let mismatched: BTreeSet<&str> = items(&term.value["mismatchLabelKeys"])
+        .iter()
+        .map(text)
+        .collect();
     for (index, key) in term.get("matchLabelKeys").items().enumerate() {
         if repeated.contains(key.text()) {
-            key.at(&term.index(index)).invalid("exists in both matchLabelKeys and labelSelector", errors);
+            key.at(&term.index(index))
+                .invalid("exists in both matchLabelKeys and labelSelector", errors);
         }
         if mismatched.contains(key.text()) {
-            key.invalid("exists in both matchLabelKeys and mismatchLabelKeys", errors);
+            key.invalid(
+                "exists in both matchLabelKeys and mismatchLabelKeys",
+                errors,
+            );
         }
     }
-    term.get("topologyKey").require_with("can not be empty", errors);
+    term.get("topologyKey")
+        .require_with("can not be empty", errors);
 }
 
 /// Checks a list of tolerations.
 pub fn check_tolerations(tolerations: Field<'_, '_>, errors: &mut ErrorList) {
-    const EMPTY_KEY: &str =
-        "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
+    const EMPTY_KEY: &str = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
     for toleration in tolerations.items() {
         let operator = toleration.get("operator").or_empty();
         let effect = toleration.get("effect");
@@ -148,7 +199,10 @@ pub fn check_tolerations(tolerations: Field<'_, '_>, errors: &mut ErrorList) {
             operator.invalid(EMPTY_KEY, errors);
         }
         if toleration.has("tolerationSeconds") && effect.text() != "NoExecute" {
-            effect.or_empty().invalid("effect must be 'NoExecute' when `tolerationSeconds` is set", errors);
+            effect.or_empty().invalid(
+                "effect must be 'NoExecute' when `tolerationSeconds` is set",
+                errors,
+            );
         }
         let value = toleration.get("value").at(&operator);
         match operator.text() {
@@ -164,13 +218,21 @@ pub fn check_tolerations(tolerations: Field<'_, '_>, errors: &mut ErrorList) {
 
 fn check_spread(constraint: Field<'_, '_>, errors: &mut ErrorList) {
     for name in ["maxSkew", "minDomains"] {
-        constraint.get(name).in_range(1..=i64::MAX, "must be greater than zero", errors);
+        constraint
+            .get(name)
+            .in_range(1..=i64::MAX, "must be greater than zero", errors);
     }
     let action = constraint.get("whenUnsatisfiable");
     action.one_of(&["DoNotSchedule", "ScheduleAnyway"], errors);
-    if let Some(domains) = constraint.find("minDomains").filter(|_| action.text() != "DoNotSchedule") {
+    if let Some(domains) = constraint
+        .find("minDomains")
+        .filter(|_| action.text() != "DoNotSchedule")
+    {
         domains.invalid(
-            format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {}", action.text()),
+            format!(
+                "can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {}",
+                action.text()
+            ),
             errors,
         );
     }
@@ -184,8 +246,14 @@ fn check_spread(constraint: Field<'_, '_>, errors: &mut ErrorList) {
 pub fn check_taints(taints: Field<'_, '_>, errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
     for taint in taints.items() {
-        taint.get("key").or_empty().check(names::qualified_name, errors);
-        taint.get("value").or_empty().check(names::label_value, errors);
+        taint
+            .get("key")
+            .or_empty()
+            .check(names::qualified_name, errors);
+        taint
+            .get("value")
+            .or_empty()
+            .check(names::label_value, errors);
         errors.one_of(&taint.field("effect"), &taint.value["effect"], &EFFECTS);
         if !seen.insert((taint.text_of("key"), taint.text_of("effect"))) {
             errors.duplicate(&taint, taint.value.clone());

@@ -17,18 +17,33 @@ pub fn check_signer(signer: &str, path: &FieldPath<'_>, errors: &mut ErrorList) 
     if signer.is_empty() {
         return errors.required(path, "");
     }
-    let Some((domain, name)) = signer.split_once('/').filter(|(_, name)| !name.contains('/')) else {
+    let Some((domain, name)) = signer
+        .split_once('/')
+        .filter(|(_, name)| !name.contains('/'))
+    else {
         return errors.invalid(
             path,
             signer,
             "must be a fully qualified domain and path of the form 'example.com/signer-name'",
         );
     };
-    errors.reasons(path, domain, first_invalid_label(domain, names::dns1123_label));
+    errors.reasons(
+        path,
+        domain,
+        first_invalid_label(domain, names::dns1123_label),
+    );
     if !domain.contains('.') {
-        errors.invalid(path, domain, "should be a domain with at least two segments separated by dots");
+        errors.invalid(
+            path,
+            domain,
+            "should be a domain with at least two segments separated by dots",
+        );
     }
-    errors.reasons(path, name, first_invalid_label(name, names::dns1123_subdomain));
+    errors.reasons(
+        path,
+        name,
+        first_invalid_label(name, names::dns1123_subdomain),
+    );
     for (text, max) in [(domain, MAX_DOMAIN_BYTES), (signer, MAX_BYTES)] {
         if text.len() > max {
             errors.add(FieldError::too_long(path.to_string(), max));
@@ -37,19 +52,32 @@ pub fn check_signer(signer: &str, path: &FieldPath<'_>, errors: &mut ErrorList) 
 }
 
 fn first_invalid_label(text: &str, rule: fn(&str) -> Vec<String>) -> Vec<String> {
-    let Some(label) = text.split('.').find(|label| !rule(label).is_empty()) else { return Vec::new() };
-    rule(label).iter().map(|reason| format!("validating label {}: {reason}", quote(label))).collect()
+    let Some(label) = text.split('.').find(|label| !rule(label).is_empty()) else {
+        return Vec::new();
+    };
+    rule(label)
+        .iter()
+        .map(|reason| format!("validating label {}: {reason}", quote(label)))
+        .collect()
 }
 
 /// Returns the longest lifetime of a pod certificate that can be requested from a signer.
 pub fn max_expiration_seconds(signer: &str) -> i64 {
-    if names::is_in_domain(signer, "kubernetes.io") { DAY_SECONDS } else { 91 * DAY_SECONDS }
+    if names::is_in_domain(signer, "kubernetes.io") {
+        DAY_SECONDS
+    } else {
+        91 * DAY_SECONDS
+    }
 }
 
 /// Checks the annotations that a pod passes to a signer.
 pub fn check_user_annotations(annotations: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     annotations::check(annotations, path, errors);
     for (key, _) in entries(annotations).filter(|(key, _)| !key.contains('/')) {
-        errors.invalid(path, key.to_lowercase(), "must be a domain-prefixed key (such as \"acme.io/foo\")");
+        errors.invalid(
+            path,
+            key.to_lowercase(),
+            "must be a domain-prefixed key (such as \"acme.io/foo\")",
+        );
     }
 }

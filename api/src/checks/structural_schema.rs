@@ -33,7 +33,11 @@ pub fn check(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     match schema.text_of("type") {
         "object" => {}
         "" => return errors.required(&path.field("type"), "must not be empty at the root"),
-        _ => return schema.get("type").invalid("must be object at the root", errors),
+        _ => {
+            return schema
+                .get("type")
+                .invalid("must be object at the root", errors);
+        }
     }
     let error_count = errors.0.len();
     check_node(schema, "object fields", errors);
@@ -50,15 +54,21 @@ fn check_node(schema: Field<'_, '_>, position: &str, errors: &mut ErrorList) {
     check_lists(schema, errors);
     check_pattern(schema, errors);
     check_default(schema, errors);
-    schema.get("x-kubernetes-map-type").empty_or_one_of(MAP_TYPES, errors);
-    if schema.value["x-kubernetes-embedded-resource"] == true && schema.text_of("type") != "object" {
+    schema
+        .get("x-kubernetes-map-type")
+        .empty_or_one_of(MAP_TYPES, errors);
+    if schema.value["x-kubernetes-embedded-resource"] == true && schema.text_of("type") != "object"
+    {
         let detail = "must be object if x-kubernetes-embedded-resource is true";
         schema.get("type").or_empty().invalid(detail, errors);
     }
     for (_, property) in schema.get("properties").entries() {
         check_node(property, "object fields", errors);
     }
-    for (name, position) in [("additionalProperties", "object fields"), ("items", "array items")] {
+    for (name, position) in [
+        ("additionalProperties", "object fields"),
+        ("items", "array items"),
+    ] {
         if schema.value[name].is_object() {
             check_node(schema.get(name), position, errors);
         }
@@ -82,8 +92,13 @@ fn check_type(schema: Field<'_, '_>, position: &str, errors: &mut ErrorList) {
     let preserves_unknown = schema.value["x-kubernetes-preserve-unknown-fields"] == true;
     match kind.text() {
         "" if is_int_or_string(schema.value) || preserves_unknown => {}
-        "" => errors.required(&kind, &format!("must not be empty for specified {position}")),
-        "array" if !schema.has("items") => errors.required(&schema.field("items"), "must be specified"),
+        "" => errors.required(
+            &kind,
+            &format!("must not be empty for specified {position}"),
+        ),
+        "array" if !schema.has("items") => {
+            errors.required(&schema.field("items"), "must be specified")
+        }
         _ => kind.one_of(TYPES, errors),
     }
 }
@@ -93,21 +108,35 @@ fn check_forbidden(schema: Field<'_, '_>, errors: &mut ErrorList) {
         errors.forbidden(&schema.field("$ref"), "$ref is not supported");
     }
     if schema.value["uniqueItems"] == true {
-        let detail = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
+        let detail =
+            "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
         errors.forbidden(&schema.field("uniqueItems"), detail);
     }
-    for name in ["definitions", "dependencies", "patternProperties", "additionalItems", "id"] {
-        schema.get(name).forbid(format!("{name} is not supported"), errors);
+    for name in [
+        "definitions",
+        "dependencies",
+        "patternProperties",
+        "additionalItems",
+        "id",
+    ] {
+        schema
+            .get(name)
+            .forbid(format!("{name} is not supported"), errors);
     }
     let additional = schema.get("additionalProperties");
     if schema.value["additionalProperties"] == false {
         errors.forbidden(&additional, "additionalProperties cannot be set to false");
     }
     if is_set(&schema.value["properties"]) && !additional.value.is_null() {
-        errors.forbidden(&additional, "additionalProperties and properties are mutual exclusive");
+        errors.forbidden(
+            &additional,
+            "additionalProperties and properties are mutual exclusive",
+        );
     }
     if schema.value["x-kubernetes-preserve-unknown-fields"] == false {
-        schema.get("x-kubernetes-preserve-unknown-fields").invalid("must be true or undefined", errors);
+        schema
+            .get("x-kubernetes-preserve-unknown-fields")
+            .invalid("must be true or undefined", errors);
     }
 }
 
@@ -120,13 +149,18 @@ fn check_pattern(schema: Field<'_, '_>, errors: &mut ErrorList) {
 
 /// Checks that a default is valid for its schema and has no unknown fields.
 fn check_default(schema: Field<'_, '_>, errors: &mut ErrorList) {
-    let Some(default) = schema.find("default") else { return };
+    let Some(default) = schema.find("default") else {
+        return;
+    };
     let node = StructuralSchema::read(schema.value);
     let mut pruned = default.value.clone();
     let mut unknown = Vec::new();
     node.prune(&mut pruned, &mut unknown);
     if !unknown.is_empty() {
-        default.invalid(format!("must not have unknown fields, found {}", unknown.join(", ")), errors);
+        default.invalid(
+            format!("must not have unknown fields, found {}", unknown.join(", ")),
+            errors,
+        );
     }
     for error in Validator::new(&node).check(&node, default.value, None) {
         errors.invalid(&default, error.value, error.detail);
@@ -137,12 +171,18 @@ fn check_lists(schema: Field<'_, '_>, errors: &mut ErrorList) {
     let kind = schema.get("x-kubernetes-list-type").or_empty();
     kind.empty_or_one_of(LIST_TYPES, errors);
     if !kind.text().is_empty() && schema.text_of("type") != "array" {
-        schema.get("type").or_empty().invalid("must be array if x-kubernetes-list-type is specified", errors);
+        schema.get("type").or_empty().invalid(
+            "must be array if x-kubernetes-list-type is specified",
+            errors,
+        );
     }
     let keys = schema.get("x-kubernetes-list-map-keys");
     if kind.text() != "map" {
         if is_set(keys.value) {
-            kind.invalid("must be map if x-kubernetes-list-map-keys is non-empty", errors);
+            kind.invalid(
+                "must be map if x-kubernetes-list-map-keys is non-empty",
+                errors,
+            );
         }
         return;
     }
@@ -156,9 +196,14 @@ fn check_lists(schema: Field<'_, '_>, errors: &mut ErrorList) {
         let property = &item.value["properties"][key.text()];
         if property.is_null() {
             key.invalid("entries must all be names of item properties", errors);
-        } else if property["default"].is_null() && !items(&item.value["required"]).contains(key.value) {
+        } else if property["default"].is_null()
+            && !items(&item.value["required"]).contains(key.value)
+        {
             let detail = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
-            errors.required(&item.field("properties").entry(key.text()).field("default"), detail);
+            errors.required(
+                &item.field("properties").entry(key.text()).field("default"),
+                detail,
+            );
         }
     }
 }
@@ -190,10 +235,14 @@ mod tests {
     /// Checks a schema with 100 properties within a limit that allows for only a few compilations. Returns the number
     /// of errors.
     fn check_with_limit(property: impl Fn(usize) -> Value) -> Result<usize, LimitExceeded> {
-        let properties: Map<String, Value> = (0..100).map(|at| (format!("p{at}"), property(at))).collect();
+        let properties: Map<String, Value> = (0..100)
+            .map(|at| (format!("p{at}"), property(at)))
+            .collect();
         let schema = json!({"type": "object", "properties": properties});
         let mut errors = ErrorList::default();
-        work::limited(200_000, || check(&schema, &FieldPath::root("schema"), &mut errors))?;
+        work::limited(200_000, || {
+            check(&schema, &FieldPath::root("schema"), &mut errors)
+        })?;
         Ok(errors.0.len())
     }
 
@@ -212,7 +261,8 @@ mod tests {
 
     #[test]
     fn compiles_only_distinct_patterns() {
-        let with_pattern = |number: usize| json!({"type": "string", "pattern": format!("^a{number}$")});
+        let with_pattern =
+            |number: usize| json!({"type": "string", "pattern": format!("^a{number}$")});
         assert_eq!(check_with_limit(|_| json!({"type": "string"})), Ok(0));
         assert_eq!(check_with_limit(|at| with_pattern(at % 3)), Ok(0));
         assert_eq!(check_with_limit(with_pattern), Err(LimitExceeded));

@@ -11,11 +11,19 @@ use crate::json::fields::{entries, items, text};
 use crate::names;
 
 /// Pod fields that a file can contain.
-const FIELDS: &[&str] =
-    &["metadata.name", "metadata.namespace", "metadata.labels", "metadata.annotations", "metadata.uid"];
+const FIELDS: &[&str] = &[
+    "metadata.name",
+    "metadata.namespace",
+    "metadata.labels",
+    "metadata.annotations",
+    "metadata.uid",
+];
 /// Fields of a `podCertificate` that name a file, and its content.
-const CERTIFICATE_FILES: [(&str, &str); 3] =
-    [("certificateChainPath", "chain"), ("keyPath", "key"), ("credentialBundlePath", "credential bundle")];
+const CERTIFICATE_FILES: [(&str, &str); 3] = [
+    ("certificateChainPath", "chain"),
+    ("keyPath", "key"),
+    ("credentialBundlePath", "credential bundle"),
+];
 
 /// Checks the files of a ConfigMap or Secret.
 pub fn check_keys(source: Field<'_, '_>, errors: &mut ErrorList) {
@@ -37,7 +45,9 @@ pub fn check_downward_api(source: Field<'_, '_>, errors: &mut ErrorList) {
                 resource.get("containerName").require(errors);
                 environment::check_resource_ref(resource, errors);
             }
-            (None, None) => errors.required(&item, "one of fieldRef and resourceFieldRef is required"),
+            (None, None) => {
+                errors.required(&item, "one of fieldRef and resourceFieldRef is required")
+            }
             _ => errors.invalid(
                 &item,
                 "resource",
@@ -80,32 +90,50 @@ pub fn check_projected(projected: Field<'_, '_>, errors: &mut ErrorList) {
                 }
                 _ => {}
             }
-            let duplicates: Vec<_> =
-                files(value).map(|(path, _)| path).filter(|path| !paths.insert(*path)).collect();
+            let duplicates: Vec<_> = files(value)
+                .map(|(path, _)| path)
+                .filter(|path| !paths.insert(*path))
+                .collect();
             if let Some(path) = duplicates.first() {
-                let shown =
-                    if matches!(kind, "configMap" | "secret") { projection.text_of("name") } else { path };
+                let shown = if matches!(kind, "configMap" | "secret") {
+                    projection.text_of("name")
+                } else {
+                    path
+                };
                 errors.invalid(&projected, shown, "conflicting duplicate paths");
             }
         }
         if entries(source.value).count() > 1 {
-            errors.forbidden(&source, "may not specify more than 1 volume type per source");
+            errors.forbidden(
+                &source,
+                "may not specify more than 1 volume type per source",
+            );
         }
     }
 }
 
 /// Returns the paths of the files of a source. Those of a `podCertificate` come with their content.
 pub fn files(source: &Value) -> impl Iterator<Item = (&str, Option<&'static str>)> {
-    let plain = items(&source["items"]).iter().chain([source]).map(|item| (text(&item["path"]), None));
-    let certificates = CERTIFICATE_FILES.map(|(field, content)| (text(&source[field]), Some(content)));
-    plain.chain(certificates).filter(|(path, _)| !path.is_empty())
+    let plain = items(&source["items"])
+        .iter()
+        .chain([source])
+        .map(|item| (text(&item["path"]), None));
+    let certificates =
+        CERTIFICATE_FILES.map(|(field, content)| (text(&source[field]), Some(content)));
+    plain
+        .chain(certificates)
+        .filter(|(path, _)| !path.is_empty())
 }
 
 /// Describes a source for messages, such as `ConfigMap "settings"`.
 pub fn describe(kind: &str, source: &Value) -> String {
     let (first, rest) = kind.split_at_checked(1).unwrap_or_default();
-    let name = ["name", "secretName", "signerName"].iter().find_map(|field| source[field].as_str());
-    let name = name.filter(|_| kind != "podCertificate").map(|name| format!(" {}", quote(name)));
+    let name = ["name", "secretName", "signerName"]
+        .iter()
+        .find_map(|field| source[field].as_str());
+    let name = name
+        .filter(|_| kind != "podCertificate")
+        .map(|name| format!(" {}", quote(name)));
     format!("{}{rest}{}", first.to_uppercase(), name.unwrap_or_default())
 }
 
@@ -121,7 +149,10 @@ fn check_trust_bundle(bundle: Field<'_, '_>, errors: &mut ErrorList) {
                 .rsplit_once(':')
                 .filter(|(signer, _)| !signer.is_empty() && !signer.contains('/'));
             for reason in names::dns1123_subdomain(parts.map_or(name.text(), |(_, rest)| rest)) {
-                name.invalid(format!("not a valid clustertrustbundlename: {reason}"), errors);
+                name.invalid(
+                    format!("not a valid clustertrustbundlename: {reason}"),
+                    errors,
+                );
             }
             if !selector.value.is_null() {
                 selector.invalid("labelSelector must be unset if name is specified", errors);
@@ -141,13 +172,33 @@ fn check_certificate(certificate: Field<'_, '_>, errors: &mut ErrorList) {
     check_signer(signer.text(), &signer, errors);
     check_user_annotations(annotations.value, &annotations, errors);
     check_permissions(certificate, errors);
-    let key_types = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
-    certificate.get("keyType").or_empty().one_of(&key_types, errors);
+    let key_types = [
+        "RSA3072",
+        "RSA4096",
+        "ECDSAP256",
+        "ECDSAP384",
+        "ECDSAP521",
+        "ED25519",
+    ];
+    certificate
+        .get("keyType")
+        .or_empty()
+        .one_of(&key_types, errors);
     let seconds = certificate.get("maxExpirationSeconds");
     let max = max_expiration_seconds(signer.text());
-    seconds.in_range(3600..=i64::MAX, "if provided, maxExpirationSeconds must be >= 3600", errors);
-    seconds.in_range(i64::MIN..=max, &format!("if provided, maxExpirationSeconds must be <= {max}"), errors);
-    CERTIFICATE_FILES.iter().for_each(|(field, _)| certificate.get(field).check(file_path, errors));
+    seconds.in_range(
+        3600..=i64::MAX,
+        "if provided, maxExpirationSeconds must be >= 3600",
+        errors,
+    );
+    seconds.in_range(
+        i64::MIN..=max,
+        &format!("if provided, maxExpirationSeconds must be <= {max}"),
+        errors,
+    );
+    CERTIFICATE_FILES
+        .iter()
+        .for_each(|(field, _)| certificate.get(field).check(file_path, errors));
     if files(certificate.value).next().is_none() {
         errors.required(
             &certificate,

@@ -14,9 +14,15 @@ pub fn check(container: Field<'_, '_>, volumes: &Volumes<'_>, errors: &mut Error
     check_names_and_paths(container, as_mount, as_device, volumes, errors);
     for mount in mounts.items() {
         if mount.has("subPath") && mount.has("subPathExpr") {
-            mount.get("subPathExpr").invalid("subPathExpr and subPath are mutually exclusive", errors);
+            mount
+                .get("subPathExpr")
+                .invalid("subPathExpr and subPath are mutually exclusive", errors);
         }
-        check_options(mount.at(&mounts), container.value["securityContext"]["privileged"] == true, errors);
+        check_options(
+            mount.at(&mounts),
+            container.value["securityContext"]["privileged"] == true,
+            errors,
+        );
         mount
             .get("bindMountOptions")
             .items()
@@ -30,10 +36,9 @@ pub fn check(container: Field<'_, '_>, volumes: &Volumes<'_>, errors: &mut Error
         if !seen.insert(name.text()) {
             name.invalid("must be unique", errors);
         }
-        if volumes
-            .get(name.text())
-            .is_some_and(|volume| volume["persistentVolumeClaim"].is_null() && volume["ephemeral"].is_null())
-        {
+        if volumes.get(name.text()).is_some_and(|volume| {
+            volume["persistentVolumeClaim"].is_null() && volume["ephemeral"].is_null()
+        }) {
             name.invalid(
                 "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode",
                 errors,
@@ -74,7 +79,10 @@ fn check_names_and_paths(
             name.invalid(format!("must not already exist in {other_list}"), errors);
         }
         if other_paths.contains(path.text()) {
-            path.invalid(format!("must not already exist as a path in {other_list}"), errors);
+            path.invalid(
+                format!("must not already exist as a path in {other_list}"),
+                errors,
+            );
         }
     }
 }
@@ -96,7 +104,11 @@ fn check_options(mount: Field<'_, '_>, is_privileged: bool, errors: &mut ErrorLi
         if mount.value["readOnly"] != true {
             errors.forbidden(&recursive, "may only be specified when readOnly is true");
         }
-        if propagation.value.as_str().is_some_and(|mode| mode != "None") {
+        if propagation
+            .value
+            .as_str()
+            .is_some_and(|mode| mode != "None")
+        {
             errors.forbidden(
                 &recursive,
                 "may only be specified when mountPropagation is None or not specified",

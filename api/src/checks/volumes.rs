@@ -16,7 +16,11 @@ use crate::names;
 pub type Volumes<'v> = BTreeMap<&'v str, &'v Value>;
 
 /// Name of a volume type, its required fields, and its other checks.
-type VolumeType = (&'static str, &'static [&'static str], fn(Field<'_, '_>, &mut ErrorList));
+type VolumeType = (
+    &'static str,
+    &'static [&'static str],
+    fn(Field<'_, '_>, &mut ErrorList),
+);
 
 /// All volume types. If a volume has several, the first one counts and the others are reported.
 const TYPES: &[VolumeType] = &[
@@ -26,7 +30,11 @@ const TYPES: &[VolumeType] = &[
         source.get("directory").check(names::relative_path, errors)
     }),
     ("gcePersistentDisk", &["pdName"], drivers::check_partition),
-    ("awsElasticBlockStore", &["volumeID"], drivers::check_partition),
+    (
+        "awsElasticBlockStore",
+        &["volumeID"],
+        drivers::check_partition,
+    ),
     ("secret", &["secretName"], files::check_keys),
     ("nfs", &["server", "path"], drivers::check_nfs),
     ("iscsi", &["targetPortal"], drivers::check_iscsi),
@@ -45,14 +53,20 @@ const TYPES: &[VolumeType] = &[
     ("vsphereVolume", &["volumePath"], |_, _| {}),
     ("photonPersistentDisk", &["pdID"], |_, _| {}),
     ("portworxVolume", &["volumeID"], |_, _| {}),
-    ("azureDisk", &["diskName", "diskURI"], drivers::check_azure_disk),
+    (
+        "azureDisk",
+        &["diskName", "diskURI"],
+        drivers::check_azure_disk,
+    ),
     ("storageos", &["volumeName"], drivers::check_storage_os),
     ("projected", &[], files::check_projected),
     ("scaleIO", &["gateway", "system", "volumeName"], |_, _| {}),
     ("csi", &[], drivers::check_csi),
     ("ephemeral", &["volumeClaimTemplate"], check_ephemeral),
     ("image", &["reference"], |source, errors| {
-        source.get("pullPolicy").require_one_of(&containers::PULL_POLICIES, errors)
+        source
+            .get("pullPolicy")
+            .require_one_of(&containers::PULL_POLICIES, errors)
     }),
 ];
 
@@ -68,7 +82,9 @@ pub fn check<'v>(volumes: Field<'v, '_>, pod_name: &str, errors: &mut ErrorList)
         }
     }
     if names::is_dns1123_subdomain(pod_name) {
-        volumes.items().for_each(|volume| check_claim_name(volume, pod_name, &by_name, errors));
+        volumes
+            .items()
+            .for_each(|volume| check_claim_name(volume, pod_name, &by_name, errors));
     }
     by_name
 }
@@ -81,7 +97,10 @@ fn check_source(volume: Field<'_, '_>, errors: &mut ErrorList) {
     let source = volume.get(name);
     check_type(name, source, errors);
     types.for_each(|(other, ..)| {
-        errors.forbidden(&volume.field(other), "may not specify more than 1 volume type")
+        errors.forbidden(
+            &volume.field(other),
+            "may not specify more than 1 volume type",
+        )
     });
     if source.has("initiatorName")
         && volume.text_of("name").len() + source.text_of("targetPortal").len() >= 64
@@ -93,7 +112,9 @@ fn check_source(volume: Field<'_, '_>, errors: &mut ErrorList) {
 
 /// Checks the source of a volume of the type `name`.
 pub fn check_type(name: &str, source: Field<'_, '_>, errors: &mut ErrorList) {
-    let Some((_, required, check)) = TYPES.iter().find(|(known, ..)| *known == name) else { return };
+    let Some((_, required, check)) = TYPES.iter().find(|(known, ..)| *known == name) else {
+        return;
+    };
     for field in *required {
         source.get(field).require(errors);
     }
@@ -101,7 +122,12 @@ pub fn check_type(name: &str, source: Field<'_, '_>, errors: &mut ErrorList) {
 }
 
 /// Checks `POD-VOLUME`, the name of the claim of an ephemeral volume: it must be valid, and no other volume can use it.
-fn check_claim_name(volume: Field<'_, '_>, pod_name: &str, all: &Volumes<'_>, errors: &mut ErrorList) {
+fn check_claim_name(
+    volume: Field<'_, '_>,
+    pod_name: &str,
+    all: &Volumes<'_>,
+    errors: &mut ErrorList,
+) {
     let name = volume.get("name");
     if volume.has("ephemeral") && !name.text().is_empty() {
         let claim = format!("{pod_name}-{}", name.text());
@@ -110,18 +136,24 @@ fn check_claim_name(volume: Field<'_, '_>, pod_name: &str, all: &Volumes<'_>, er
         }
     }
     let source = volume.get("persistentVolumeClaim");
-    let owner =
-        source.text_of("claimName").strip_prefix(pod_name).and_then(|rest| all.get(rest.strip_prefix('-')?));
+    let owner = source
+        .text_of("claimName")
+        .strip_prefix(pod_name)
+        .and_then(|rest| all.get(rest.strip_prefix('-')?));
     if owner.is_some_and(|owner| owner["ephemeral"].is_object()) {
-        source
-            .get("claimName")
-            .invalid("must not reference a PVC that gets created for an ephemeral volume", errors);
+        source.get("claimName").invalid(
+            "must not reference a PVC that gets created for an ephemeral volume",
+            errors,
+        );
     }
 }
 
 fn check_empty_dir(source: Field<'_, '_>, errors: &mut ErrorList) {
     if source.text_of("sizeLimit").starts_with('-') {
-        errors.forbidden(&source.field("sizeLimit"), "SizeLimit field must be a valid resource quantity");
+        errors.forbidden(
+            &source.field("sizeLimit"),
+            "SizeLimit field must be a valid resource quantity",
+        );
     }
     source.get("mode").in_range(
         0..=0o1777,
@@ -131,14 +163,26 @@ fn check_empty_dir(source: Field<'_, '_>, errors: &mut ErrorList) {
 }
 
 fn check_host_path(source: Field<'_, '_>, errors: &mut ErrorList) {
-    source.get("path").check(names::path_without_backsteps, errors);
-    let types =
-        ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
+    source
+        .get("path")
+        .check(names::path_without_backsteps, errors);
+    let types = [
+        "",
+        "BlockDevice",
+        "CharDevice",
+        "Directory",
+        "DirectoryOrCreate",
+        "File",
+        "FileOrCreate",
+        "Socket",
+    ];
     source.get("type").one_of(&types, errors);
 }
 
 fn check_ephemeral(source: Field<'_, '_>, errors: &mut ErrorList) {
-    let Some(template) = source.find("volumeClaimTemplate") else { return };
+    let Some(template) = source.find("volumeClaimTemplate") else {
+        return;
+    };
     let metadata = template.get("metadata");
     for (name, value) in entries(metadata.value) {
         match name {

@@ -11,7 +11,8 @@ use x509_parser::oid_registry::{
     OID_X509_STATE_OR_PROVINCE_NAME,
 };
 use x509_parser::prelude::{
-    AttributeTypeAndValue, FromDer, GeneralName, ParsedExtension, X509CertificationRequest, parse_x509_pem,
+    AttributeTypeAndValue, FromDer, GeneralName, ParsedExtension, X509CertificationRequest,
+    parse_x509_pem,
 };
 
 /// Signer of client certificates for the API server.
@@ -127,14 +128,18 @@ impl CertificateRequest {
 
     fn read(pem: &[u8], verify: bool) -> Result<Self, ParseError> {
         let (_, pem) = parse_x509_pem(pem).map_err(ParseError::Pem)?;
-        let (_, request) = X509CertificationRequest::from_der(&pem.contents).map_err(ParseError::Der)?;
+        let (_, request) =
+            X509CertificationRequest::from_der(&pem.contents).map_err(ParseError::Der)?;
         if verify {
             request.verify_signature().map_err(ParseError::Signature)?;
         }
         let info = &request.certification_request_info;
         // An unknown string type is an error: a signer might be able to read it.
         let text = |value: &AttributeTypeAndValue<'_>| {
-            value.as_str().map(str::to_owned).map_err(ParseError::Subject)
+            value
+                .as_str()
+                .map(str::to_owned)
+                .map_err(ParseError::Subject)
         };
         let others = [
             OID_X509_COUNTRY_NAME,
@@ -142,19 +147,37 @@ impl CertificateRequest {
             OID_X509_LOCALITY_NAME,
             OID_X509_ORGANIZATIONAL_UNIT,
         ];
-        let others =
-            info.subject.iter_attributes().filter(|attribute| others.contains(attribute.attr_type()));
-        let names =
-            request.requested_extensions().into_iter().flatten().flat_map(|extension| match extension {
+        let others = info
+            .subject
+            .iter_attributes()
+            .filter(|attribute| others.contains(attribute.attr_type()));
+        let names = request
+            .requested_extensions()
+            .into_iter()
+            .flatten()
+            .flat_map(|extension| match extension {
                 ParsedExtension::SubjectAlternativeName(names) => names.general_names.as_slice(),
                 _ => &[],
             });
         Ok(Self {
-            common_name: info.subject.iter_common_name().last().map(text).transpose()?.unwrap_or_default(),
-            organizations: info.subject.iter_organization().map(text).collect::<Result<_, _>>()?,
+            common_name: info
+                .subject
+                .iter_common_name()
+                .last()
+                .map(text)
+                .transpose()?
+                .unwrap_or_default(),
+            organizations: info
+                .subject
+                .iter_organization()
+                .map(text)
+                .collect::<Result<_, _>>()?,
             other_attributes: others
                 .filter_map(|attribute| {
-                    Some((attribute.attr_type().iter()?.collect(), text(attribute).ok()?))
+                    Some((
+                        attribute.attr_type().iter()?.collect(),
+                        text(attribute).ok()?,
+                    ))
                 })
                 .collect(),
             alternative_names: names.filter_map(AlternativeName::of).collect(),
@@ -179,12 +202,16 @@ impl CertificateRequest {
         if let Some(usage) = usages.iter().find(|usage| !is_allowed(usage)) {
             return Err(SignerError::UsageNotAllowed(usage.clone()));
         }
-        if let Some(usage) = required.iter().find(|required| !usages.iter().any(|usage| usage == *required)) {
+        if let Some(usage) = required
+            .iter()
+            .find(|required| !usages.iter().any(|usage| usage == *required))
+        {
             return Err(SignerError::UsageRequired(usage));
         }
         let names = &self.alternative_names;
-        let is_host =
-            |name: &AlternativeName| matches!(name, AlternativeName::Dns(_) | AlternativeName::Ip(_));
+        let is_host = |name: &AlternativeName| {
+            matches!(name, AlternativeName::Dns(_) | AlternativeName::Ip(_))
+        };
         match signer {
             CLIENT_SIGNER => Ok(()),
             _ if self.organizations != ["system:nodes"] => Err(SignerError::NodeOrganization),

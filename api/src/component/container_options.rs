@@ -134,14 +134,27 @@ pub enum InvalidOptions {
 pub fn signal_number(name: &str) -> Option<i32> {
     let name = name.to_ascii_uppercase();
     let name = name.strip_prefix("SIG").unwrap_or(&name);
-    let offset = |text: &str| if text.is_empty() { Some(0) } else { text.parse::<i8>().ok().map(i32::from) };
+    let offset = |text: &str| {
+        if text.is_empty() {
+            Some(0)
+        } else {
+            text.parse::<i8>().ok().map(i32::from)
+        }
+    };
     let real_time = match (name.strip_prefix("RTMIN"), name.strip_prefix("RTMAX")) {
         (Some(rest), _) => RTMIN + offset(rest)?,
         (_, Some(rest)) => RTMAX + offset(rest)?,
         _ => {
-            let named =
-                SIGNALS.split(' ').zip(1..).find(|(known, _)| *known == name).map(|(_, number)| number);
-            return named.or_else(|| name.parse().ok().filter(|number| (1..=RTMAX).contains(number)));
+            let named = SIGNALS
+                .split(' ')
+                .zip(1..)
+                .find(|(known, _)| *known == name)
+                .map(|(_, number)| number);
+            return named.or_else(|| {
+                name.parse()
+                    .ok()
+                    .filter(|number| (1..=RTMAX).contains(number))
+            });
         }
     };
     (RTMIN..=RTMAX).contains(&real_time).then_some(real_time)
@@ -155,8 +168,8 @@ impl PodOptions {
     /// # Errors
     /// If it has an unknown option, or one that is out of range.
     pub fn parse(text: &str) -> Result<PodOptions, InvalidOptions> {
-        let options: PodOptions =
-            serde_json::from_str(text).map_err(|error| InvalidOptions::Syntax(error.to_string()))?;
+        let options: PodOptions = serde_json::from_str(text)
+            .map_err(|error| InvalidOptions::Syntax(error.to_string()))?;
         options.check_each(|_, container| container.problem())?;
         Ok(options)
     }
@@ -196,10 +209,15 @@ impl PodOptions {
         &self,
         problem: impl Fn(&str, &ContainerOptions) -> Option<String>,
     ) -> Result<(), InvalidOptions> {
-        self.0.iter().try_for_each(|(name, options)| match problem(name, options) {
-            Some(problem) => Err(InvalidOptions::Container { container: name.clone(), problem }),
-            None => Ok(()),
-        })
+        self.0
+            .iter()
+            .try_for_each(|(name, options)| match problem(name, options) {
+                Some(problem) => Err(InvalidOptions::Container {
+                    container: name.clone(),
+                    problem,
+                }),
+                None => Ok(()),
+            })
     }
 }
 
@@ -218,51 +236,82 @@ fn find<'a>(list: &'a Value, key: &str, value: &str) -> Option<&'a Value> {
 impl ContainerOptions {
     /// Returns what is wrong with the first option that is out of range, beginning with its name.
     pub fn problem(&self) -> Option<String> {
-        let is_name =
-            |name: &str| !name.is_empty() && !name.contains(|it: char| it == ':' || it.is_control());
-        if let Some(user) = self.user.as_ref().filter(|user| !user.splitn(2, ':').all(is_name)) {
+        let is_name = |name: &str| {
+            !name.is_empty() && !name.contains(|it: char| it == ':' || it.is_control())
+        };
+        if let Some(user) = self
+            .user
+            .as_ref()
+            .filter(|user| !user.splitn(2, ':').all(is_name))
+        {
             return Some(format!("user {user:?} must be USER or USER:GROUP"));
         }
         if let Some(group) = self.groups.iter().find(|group| !is_name(group)) {
             return Some(format!("groups: {group:?} must be a name or a number"));
         }
-        if let Some(signal) = self.stop_signal.as_ref().filter(|signal| signal_number(signal).is_none()) {
-            return Some(format!("stopSignal {signal:?} is no signal of Linux, such as SIGTERM"));
+        if let Some(signal) = self
+            .stop_signal
+            .as_ref()
+            .filter(|signal| signal_number(signal).is_none())
+        {
+            return Some(format!(
+                "stopSignal {signal:?} is no signal of Linux, such as SIGTERM"
+            ));
         }
         if self.pids_limit.is_some_and(|limit| limit < 1) {
             return Some("pidsLimit must be at least 1; leave it out for no limit".to_owned());
         }
-        if self.oom_score_adj.is_some_and(|score| !(-1000..=1000).contains(&score)) {
+        if self
+            .oom_score_adj
+            .is_some_and(|score| !(-1000..=1000).contains(&score))
+        {
             return Some("oomScoreAdj must be between -1000 and 1000".to_owned());
         }
         for (path, HostDevice { permissions, .. }) in &self.devices {
             if !path.starts_with('/') || path.split('/').any(|part| part == "..") {
-                return Some(format!("devices: {path:?} must be an absolute path without .."));
+                return Some(format!(
+                    "devices: {path:?} must be an absolute path without .."
+                ));
             }
             if permissions.is_empty() || !permissions.chars().all(|letter| "rwm".contains(letter)) {
-                return Some(format!("devices: the permissions {permissions:?} must be some of r, w and m"));
+                return Some(format!(
+                    "devices: the permissions {permissions:?} must be some of r, w and m"
+                ));
             }
         }
         self.ulimits.iter().find_map(|(name, limit)| {
             if !ULIMITS.contains(&name.as_str()) {
-                Some(format!("ulimits: {name:?} is none of {}", ULIMITS.join(", ")))
+                Some(format!(
+                    "ulimits: {name:?} is none of {}",
+                    ULIMITS.join(", ")
+                ))
             } else if limit.soft.min(limit.hard) < Ulimit::UNLIMITED {
-                Some(format!("ulimits: {name} must not be negative, except for -1 (unlimited)"))
+                Some(format!(
+                    "ulimits: {name} must not be negative, except for -1 (unlimited)"
+                ))
             } else {
                 let (soft, hard) = limit.values();
-                (soft > hard).then(|| format!("ulimits: the soft limit of {name} exceeds its hard limit"))
+                (soft > hard)
+                    .then(|| format!("ulimits: the soft limit of {name} exceeds its hard limit"))
             }
         })
     }
 
     /// Returns the conflict with `securityContext`. Admission policies rely on its fields, so no option overrides them.
     fn identity_conflict(&self, spec: &Value, container: &Value) -> Option<String> {
-        let is_set = |field: &str| [spec, container].iter().any(|it| !it["securityContext"][field].is_null());
+        let is_set = |field: &str| {
+            [spec, container]
+                .iter()
+                .any(|it| !it["securityContext"][field].is_null())
+        };
         let conflict = if self.user.is_some() && is_set("runAsUser") {
             "user cannot be set together with runAsUser"
-        } else if self.user.as_ref().is_some_and(|user| user.contains(':')) && is_set("runAsGroup") {
+        } else if self.user.as_ref().is_some_and(|user| user.contains(':')) && is_set("runAsGroup")
+        {
             "user cannot have a group together with runAsGroup"
-        } else if !self.groups.is_empty() && spec["securityContext"]["supplementalGroupsPolicy"] == "Strict" {
+        } else if !self.groups.is_empty()
+            && spec["securityContext"]["supplementalGroupsPolicy"] == "Strict"
+        {
             "groups cannot be set together with supplementalGroupsPolicy: Strict"
         } else {
             return None;
@@ -272,10 +321,17 @@ impl ContainerOptions {
 
     /// Returns which `hostPath` volume is missing. They keep devices from the pods that Pod Security restricts.
     fn device_conflict(&self, spec: &Value) -> Option<String> {
-        let is_host_path =
-            |name: &str| find(&spec["volumes"], "name", name).is_some_and(|it| it["hostPath"].is_object());
-        let device = self.devices.values().find(|device| !is_host_path(&device.volume))?;
-        Some(format!("devices: {:?} is not a hostPath volume of the pod", device.volume))
+        let is_host_path = |name: &str| {
+            find(&spec["volumes"], "name", name).is_some_and(|it| it["hostPath"].is_object())
+        };
+        let device = self
+            .devices
+            .values()
+            .find(|device| !is_host_path(&device.volume))?;
+        Some(format!(
+            "devices: {:?} is not a hostPath volume of the pod",
+            device.volume
+        ))
     }
 
     fn seed_conflict(&self, spec: &Value, container: &Value) -> Option<String> {
@@ -309,7 +365,10 @@ impl Ulimit {
 
     /// Returns a limit whose soft and hard values are the same.
     pub fn both(value: i64) -> Ulimit {
-        Ulimit { soft: value, hard: value }
+        Ulimit {
+            soft: value,
+            hard: value,
+        }
     }
 
     /// Returns the soft and the hard value, with `u64::MAX` for no limit.
@@ -334,7 +393,9 @@ mod tests {
             seed: [("/data".to_owned(), Seed::default())].into(),
             ..ContainerOptions::default()
         };
-        let pod = PodOptions::default().with("db", options).with("plain", ContainerOptions::default());
+        let pod = PodOptions::default()
+            .with("db", options)
+            .with("plain", ContainerOptions::default());
         let text = r#"{"db":{"user":"postgres:1","ulimits":{"memlock":{"soft":-1,"hard":-1}},"init":true,"seed":{"/data":{}}}}"#;
         assert_eq!(pod.to_annotation().as_deref(), Some(text));
         assert_eq!(PodOptions::parse(text), Ok(pod));
@@ -343,9 +404,14 @@ mod tests {
 
     #[test]
     fn signals_are_names_or_numbers() {
-        for (name, number) in
-            [("SIGQUIT", 3), ("term", 15), ("SIGSYS", 31), ("9", 9), ("SIGRTMIN+3", 37), ("RTMAX", 64)]
-        {
+        for (name, number) in [
+            ("SIGQUIT", 3),
+            ("term", 15),
+            ("SIGSYS", 31),
+            ("9", 9),
+            ("SIGRTMIN+3", 37),
+            ("RTMAX", 64),
+        ] {
             assert_eq!(signal_number(name), Some(number), "{name}");
         }
         for name in ["", "0", "65", "SIGFOO", "RTMIN-1", "RTMAX+1"] {
@@ -370,10 +436,16 @@ mod tests {
             ],
         });
         let check = |options: Value| PodOptions::parse(&options.to_string())?.check_against(&spec);
-        assert_eq!(check(json!({"a": {"user": "web", "seed": {"/data": {"volume": "files"}}}})), Ok(()));
+        assert_eq!(
+            check(json!({"a": {"user": "web", "seed": {"/data": {"volume": "files"}}}})),
+            Ok(())
+        );
         for (options, expected) in [
             (json!([]), "must be a JSON object"),
-            (json!({"a": {"privileged": true}}), "unknown field `privileged`"),
+            (
+                json!({"a": {"privileged": true}}),
+                "unknown field `privileged`",
+            ),
             (json!({"b": {}}), "no such container"),
             (json!({"a": {"user": "web:"}}), "USER:GROUP"),
             (json!({"fixed": {"user": "root"}}), "runAsUser"),
@@ -382,17 +454,38 @@ mod tests {
             (json!({"a": {"stopSignal": "SIGFOO"}}), "no signal"),
             (json!({"a": {"pidsLimit": 0}}), "at least 1"),
             (json!({"a": {"oomScoreAdj": 1001}}), "between"),
-            (json!({"a": {"ulimits": {"files": {"soft": 1, "hard": 1}}}}), "is none of"),
-            (json!({"a": {"ulimits": {"nofile": {"soft": -1, "hard": 1}}}}), "exceeds"),
-            (json!({"a": {"ulimits": {"nofile": {"soft": -2, "hard": -1}}}}), "negative"),
-            (json!({"a": {"devices": {"/dev/a": {"volume": "data", "permissions": "r"}}}}), "not a hostPath"),
-            (json!({"a": {"devices": {"/dev/a": {"volume": "host", "permissions": "x"}}}}), "some of r, w"),
-            (json!({"a": {"devices": {"/../a": {"volume": "host", "permissions": "r"}}}}), "absolute path"),
+            (
+                json!({"a": {"ulimits": {"files": {"soft": 1, "hard": 1}}}}),
+                "is none of",
+            ),
+            (
+                json!({"a": {"ulimits": {"nofile": {"soft": -1, "hard": 1}}}}),
+                "exceeds",
+            ),
+            (
+                json!({"a": {"ulimits": {"nofile": {"soft": -2, "hard": -1}}}}),
+                "negative",
+            ),
+            (
+                json!({"a": {"devices": {"/dev/a": {"volume": "data", "permissions": "r"}}}}),
+                "not a hostPath",
+            ),
+            (
+                json!({"a": {"devices": {"/dev/a": {"volume": "host", "permissions": "x"}}}}),
+                "some of r, w",
+            ),
+            (
+                json!({"a": {"devices": {"/../a": {"volume": "host", "permissions": "r"}}}}),
+                "absolute path",
+            ),
             (json!({"a": {"seed": {"/none": {}}}}), "not the mountPath"),
             (json!({"a": {"seed": {"/host": {}}}}), "must be an emptyDir"),
             (json!({"a": {"seed": {"/shm": {}}}}), "on disk"),
             (json!({"a": {"seed": {"/frozen": {}}}}), "without readOnly"),
-            (json!({"a": {"seed": {"/data": {"volume": "host"}}}}), "not an image volume"),
+            (
+                json!({"a": {"seed": {"/data": {"volume": "host"}}}}),
+                "not an image volume",
+            ),
         ] {
             let error = check(options.clone()).unwrap_err().to_string();
             assert!(error.contains(expected), "{options}: {error}");

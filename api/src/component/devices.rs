@@ -38,15 +38,25 @@ pub struct DeviceId<'a> {
 impl<'a> DeviceId<'a> {
     /// Returns the device of an allocation result or of an entry in `status.devices`.
     pub fn of(entry: &'a Value) -> Self {
-        Self { driver: text(&entry["driver"]), pool: text(&entry["pool"]), device: text(&entry["device"]) }
+        Self {
+            driver: text(&entry["driver"]),
+            pool: text(&entry["pool"]),
+            device: text(&entry["device"]),
+        }
     }
 
     /// Whether a DeviceTaintRule applies to the device. A rule without a selector applies to none.
     pub fn is_selected_by(&self, rule: &Value) -> bool {
         let selector = &rule["spec"]["deviceSelector"];
-        let fields = [("driver", self.driver), ("pool", self.pool), ("device", self.device)];
+        let fields = [
+            ("driver", self.driver),
+            ("pool", self.pool),
+            ("device", self.device),
+        ];
         selector.is_object()
-            && fields.iter().all(|(field, own)| selector[*field].as_str().is_none_or(|name| name == *own))
+            && fields
+                .iter()
+                .all(|(field, own)| selector[*field].as_str().is_none_or(|name| name == *own))
     }
 }
 
@@ -58,8 +68,13 @@ pub fn is_extended_resource(name: &str) -> bool {
 /// Returns the extended resources that stand for the devices of a class: the implicit one, and `extendedResourceName`.
 /// `class` is null if the class does not exist.
 pub fn extended_resources(name: &str, class: &Value) -> Vec<String> {
-    let explicit = class["spec"]["extendedResourceName"].as_str().map(str::to_owned);
-    explicit.into_iter().chain([format!("{CLASS_RESOURCE_PREFIX}{name}")]).collect()
+    let explicit = class["spec"]["extendedResourceName"]
+        .as_str()
+        .map(str::to_owned);
+    explicit
+        .into_iter()
+        .chain([format!("{CLASS_RESOURCE_PREFIX}{name}")])
+        .collect()
 }
 
 /// Returns the allocated devices in `status.allocation` of a claim.
@@ -89,11 +104,24 @@ pub fn qualify<'a>(name: &'a str, driver: &'a str) -> (&'a str, &'a str) {
 }
 
 /// Returns those of the tolerations that match a taint of a device.
-pub fn matching_tolerations<'a>(tolerations: &'a Value, taint: &'a Value) -> impl Iterator<Item = &'a Value> {
-    let taint =
-        Taint { key: text(&taint["key"]), value: text(&taint["value"]), effect: text(&taint["effect"]) };
+pub fn matching_tolerations<'a>(
+    tolerations: &'a Value,
+    taint: &'a Value,
+) -> impl Iterator<Item = &'a Value> {
+    let taint = Taint {
+        key: text(&taint["key"]),
+        value: text(&taint["value"]),
+        effect: text(&taint["effect"]),
+    };
     items(tolerations).iter().filter(move |one| {
-        let [key, operator, value, effect] = ["key", "operator", "value", "effect"].map(|it| text(&one[it]));
-        Toleration { key, operator, value, effect }.tolerates(&taint)
+        let [key, operator, value, effect] =
+            ["key", "operator", "value", "effect"].map(|it| text(&one[it]));
+        Toleration {
+            key,
+            operator,
+            value,
+            effect,
+        }
+        .tolerates(&taint)
     })
 }

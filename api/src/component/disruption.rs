@@ -21,7 +21,12 @@ pub const SURGE_UNTIL: &str = "orlop.dev/surge-until";
 pub const REPLACES: &str = "orlop.dev/replaces";
 
 /// Returns the pod condition [`DISRUPTION_TARGET`]. `generation` is that of the pod (KEP-5067).
-pub fn disruption_target(reason: &str, message: &str, generation: Option<i64>, now: Timestamp) -> Value {
+pub fn disruption_target(
+    reason: &str,
+    message: &str,
+    generation: Option<i64>,
+    now: Timestamp,
+) -> Value {
     let mut target = json!({
         "type": DISRUPTION_TARGET,
         "status": "True",

@@ -19,7 +19,10 @@ impl HostPort {
         Some(Self {
             port: port.filter(|port| *port > 0)?,
             protocol: protocol.unwrap_or("TCP").to_owned(),
-            ip: ip.filter(|ip| !matches!(*ip, "0.0.0.0" | "::")).unwrap_or_default().to_owned(),
+            ip: ip
+                .filter(|ip| !matches!(*ip, "0.0.0.0" | "::"))
+                .unwrap_or_default()
+                .to_owned(),
         })
     }
 
@@ -45,7 +48,11 @@ mod tests {
             (port(80, Some("UDP"), None), false),
             (port(81, None, None), false),
         ] {
-            assert_eq!((web.conflicts(&other), other.conflicts(&web)), (expected, expected), "{other:?}");
+            assert_eq!(
+                (web.conflicts(&other), other.conflicts(&web)),
+                (expected, expected),
+                "{other:?}"
+            );
         }
         assert!(!port(80, None, Some("10.0.0.1")).conflicts(&port(80, None, Some("10.0.0.2"))));
         assert_eq!(HostPort::new(Some(0), None, None), None);

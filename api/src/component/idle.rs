@@ -29,7 +29,9 @@ pub struct InvalidIdleAfter(String);
 /// If it is not a duration in Go's format, or less than a second.
 pub fn parse_idle_after(text: &str) -> Result<Duration, InvalidIdleAfter> {
     let duration = formats::units::parse_duration(text);
-    duration.filter(|it| it.as_secs() >= 1).ok_or_else(|| InvalidIdleAfter(text.chars().take(40).collect()))
+    duration
+        .filter(|it| it.as_secs() >= 1)
+        .ok_or_else(|| InvalidIdleAfter(text.chars().take(40).collect()))
 }
 
 impl ScaledToZero {
@@ -38,7 +40,9 @@ impl ScaledToZero {
     pub fn of(replicas: Option<i64>, annotation: Option<&str>) -> Option<ScaledToZero> {
         let annotation = annotation.filter(|_| replicas == Some(0))?;
         // Error ignored: without a valid record, the Deployment counts as scaled to zero by a user.
-        serde_json::from_str(annotation).ok().filter(|it: &ScaledToZero| it.replicas > 0)
+        serde_json::from_str(annotation)
+            .ok()
+            .filter(|it: &ScaledToZero| it.replicas > 0)
     }
 }
 

@@ -10,7 +10,9 @@ use crate::quantity::Quantity;
 
 /// Returns the owner reference of the object's controller.
 pub fn controller_of(object: &Value) -> Option<&Value> {
-    items(&object["metadata"]["ownerReferences"]).iter().find(|owner| owner["controller"] == true)
+    items(&object["metadata"]["ownerReferences"])
+        .iter()
+        .find(|owner| owner["controller"] == true)
 }
 
 /// Returns a condition of an object.
@@ -25,7 +27,9 @@ pub fn is_ready(object: &Value) -> bool {
 
 /// Returns whether a pod has finished.
 pub fn is_terminal(pod: &Value) -> bool {
-    pod["status"]["phase"].as_str().is_some_and(pod_status::is_terminal)
+    pod["status"]["phase"]
+        .as_str()
+        .is_some_and(pod_status::is_terminal)
 }
 
 /// Returns whether an init container is a sidecar.
@@ -35,9 +39,16 @@ pub fn is_sidecar(container: &Value) -> bool {
 
 /// Returns the QoS class of a pod with this spec.
 pub fn qos_class(spec: &Value) -> QosClass {
-    let pod_level = spec.get("resources").filter(|resources| resources.is_object());
-    let containers = items(&spec["initContainers"]).iter().chain(items(&spec["containers"]));
-    qos::qos_class(pod_level.map(compute), containers.map(|container| compute(&container["resources"])))
+    let pod_level = spec
+        .get("resources")
+        .filter(|resources| resources.is_object());
+    let containers = items(&spec["initContainers"])
+        .iter()
+        .chain(items(&spec["containers"]));
+    qos::qos_class(
+        pod_level.map(compute),
+        containers.map(|container| compute(&container["resources"])),
+    )
 }
 
 /// Returns the requests or limits of a pod.
@@ -64,7 +75,9 @@ fn container_resources<'a>(
 ) -> ContainerResources<'a> {
     let statuses = ["containerStatuses", "initContainerStatuses"].into_iter();
     let mut statuses = statuses.flat_map(|field| items(&pod_status[field]));
-    let status = statuses.find(|status| status["name"] == container["name"]).unwrap_or(&Value::Null);
+    let status = statuses
+        .find(|status| status["name"] == container["name"])
+        .unwrap_or(&Value::Null);
     let reported = |list: &'a Value| list.is_object().then(|| amounts(list));
     ContainerResources {
         is_sidecar: is_sidecar(container),
@@ -79,7 +92,9 @@ fn container_resources<'a>(
 
 /// Parses a map of quantities. Skips invalid ones.
 pub fn amounts(list: &Value) -> ResourceList<'_> {
-    entries(list).filter_map(|(name, value)| Some((name, Quantity::from_json(value)?))).collect()
+    entries(list)
+        .filter_map(|(name, value)| Some((name, Quantity::from_json(value)?)))
+        .collect()
 }
 
 fn compute(resources: &Value) -> ComputeResources {

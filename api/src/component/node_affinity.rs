@@ -50,16 +50,28 @@ impl NodeSelectorTerm {
             let operator = SelectorOperator::from_name(one.operator)?;
             let is_valid = one.key == "metadata.name"
                 && matches!(operator, SelectorOperator::In | SelectorOperator::NotIn);
-            is_valid.then(|| Requirement { key: one.key.to_owned(), operator, values: one.values.to_vec() })
+            is_valid.then(|| Requirement {
+                key: one.key.to_owned(),
+                operator,
+                values: one.values.to_vec(),
+            })
         });
-        let term = Self { labels: labels.collect::<Option<_>>()?, names: names.collect::<Option<_>>()? };
+        let term = Self {
+            labels: labels.collect::<Option<_>>()?,
+            names: names.collect::<Option<_>>()?,
+        };
         (!term.labels.is_empty() || !term.names.is_empty()).then_some(term)
     }
 
     /// Returns whether a node matches.
     pub fn matches(&self, name: &str, labels: &(impl LabelSource + ?Sized)) -> bool {
-        self.labels.iter().all(|requirement| requirement.matches(labels))
-            && self.names.iter().all(|requirement| requirement.matches_value(Some(name)))
+        self.labels
+            .iter()
+            .all(|requirement| requirement.matches(labels))
+            && self
+                .names
+                .iter()
+                .all(|requirement| requirement.matches_value(Some(name)))
     }
 }
 
@@ -68,13 +80,20 @@ impl NodeSelectorTerm {
 impl RequiredNodeAffinity {
     /// Returns whether a node matches.
     pub fn matches(&self, name: &str, labels: &(impl LabelSource + ?Sized)) -> bool {
-        self.node_selector.iter().all(|(key, value)| labels.label(key) == Some(value))
-            && self.terms.as_ref().is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)))
+        self.node_selector
+            .iter()
+            .all(|(key, value)| labels.label(key) == Some(value))
+            && self
+                .terms
+                .as_ref()
+                .is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)))
     }
 
     /// Returns the name of the only node that can match, if one term names it, as for the pods of a DaemonSet.
     pub fn only_node(&self) -> Option<&str> {
-        let [term] = self.terms.as_deref()? else { return None };
+        let [term] = self.terms.as_deref()? else {
+            return None;
+        };
         term.names.iter().find_map(Requirement::required_value)
     }
 }
@@ -86,16 +105,28 @@ mod tests {
     type OwnedRequirement = (String, String, Vec<String>);
 
     fn borrow(all: &[OwnedRequirement]) -> impl Iterator<Item = NodeSelectorRequirement<'_>> {
-        all.iter().map(|(key, operator, values)| NodeSelectorRequirement { key, operator, values })
+        all.iter()
+            .map(|(key, operator, values)| NodeSelectorRequirement {
+                key,
+                operator,
+                values,
+            })
     }
 
     /// Parses `KEY OPERATOR VALUES…`, separated by `;`.
     fn requirements(text: &str) -> Vec<OwnedRequirement> {
         let parse = |one: &str| {
             let mut words = one.split_whitespace().map(str::to_owned);
-            (words.next().expect("a key"), words.next().expect("an operator"), words.collect())
+            (
+                words.next().expect("a key"),
+                words.next().expect("an operator"),
+                words.collect(),
+            )
         };
-        text.split(';').filter(|one| !one.is_empty()).map(parse).collect()
+        text.split(';')
+            .filter(|one| !one.is_empty())
+            .map(parse)
+            .collect()
     }
 
     /// Checks a term against the node `n1` with the labels `size=5` and `disk=ssd`.
@@ -104,7 +135,8 @@ mod tests {
         let expressions = requirements(expressions);
         let fields = requirements(fields);
         let term = NodeSelectorTerm::new(borrow(&expressions), borrow(&fields));
-        let labels = [("size", "5"), ("disk", "ssd")].map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let labels =
+            [("size", "5"), ("disk", "ssd")].map(|(key, value)| (key.to_owned(), value.to_owned()));
         let matches = term.is_some_and(|term| term.matches("n1", &BTreeMap::from(labels)));
         assert_eq!(matches, expected, "{expressions:?} {fields:?}");
     }
@@ -142,22 +174,34 @@ mod tests {
         let term = |value: &str| {
             let values = [value.to_owned()];
             NodeSelectorTerm::new(
-                [NodeSelectorRequirement { key: "disk", operator: "In", values: &values }],
+                [NodeSelectorRequirement {
+                    key: "disk",
+                    operator: "In",
+                    values: &values,
+                }],
                 [],
             )
             .expect("a valid term")
         };
-        let check =
-            |node_selector: &BTreeMap<String, String>, terms: Option<Vec<NodeSelectorTerm>>, expected| {
-                let affinity = RequiredNodeAffinity { node_selector: node_selector.clone(), terms };
-                assert_eq!(affinity.matches("n1", &labels), expected, "{affinity:?}");
+        let check = |node_selector: &BTreeMap<String, String>,
+                     terms: Option<Vec<NodeSelectorTerm>>,
+                     expected| {
+            let affinity = RequiredNodeAffinity {
+                node_selector: node_selector.clone(),
+                terms,
             };
+            assert_eq!(affinity.matches("n1", &labels), expected, "{affinity:?}");
+        };
         let none = BTreeMap::new();
         check(&none, None, true);
         check(&none, Some(vec![term("hdd"), term("ssd")]), true);
         check(&none, Some(vec![term("hdd")]), false);
         check(&none, Some(Vec::new()), false);
         check(&labels, None, true);
-        check(&BTreeMap::from([("disk".to_owned(), "hdd".to_owned())]), None, false);
+        check(
+            &BTreeMap::from([("disk".to_owned(), "hdd".to_owned())]),
+            None,
+            false,
+        );
     }
 }

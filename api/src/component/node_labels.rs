@@ -18,12 +18,14 @@ const OWN_LABEL_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.i
 
 /// Returns whether a node may set the label with this key on itself.
 pub fn node_may_set_label(label: &str) -> bool {
-    let Some((domain, _)) = label.split_once('/') else { return true };
+    let Some((domain, _)) = label.split_once('/') else {
+        return true;
+    };
     let within = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));
     if !within("kubernetes.io") && !within("k8s.io") {
         return true;
     }
-    let restricted =
-        domain == "node-restriction.kubernetes.io" || domain.ends_with(".node-restriction.kubernetes.io");
+    let restricted = domain == "node-restriction.kubernetes.io"
+        || domain.ends_with(".node-restriction.kubernetes.io");
     !restricted && (OWN_LABELS.contains(&label) || OWN_LABEL_DOMAINS.iter().any(|own| within(own)))
 }

@@ -11,7 +11,9 @@ pub const ARCHITECTURES: &str = "orlop.dev/architectures";
 
 /// Returns whether a value of [`ARCHITECTURES`] names an architecture.
 pub fn supports(architectures: &str, architecture: &str) -> bool {
-    architectures.split(',').any(|name| name.trim() == architecture)
+    architectures
+        .split(',')
+        .any(|name| name.trim() == architecture)
 }
 
 /// Converts Rust's architecture name to Go's.
@@ -30,7 +32,11 @@ pub fn of_build() -> String {
 }
 
 fn platform(os: &str, arch: &str) -> String {
-    format!("{}/{}", if os == "macos" { "darwin" } else { os }, go_arch(arch))
+    format!(
+        "{}/{}",
+        if os == "macos" { "darwin" } else { os },
+        go_arch(arch)
+    )
 }
 
 #[cfg(test)]

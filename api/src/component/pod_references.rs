@@ -28,7 +28,11 @@ const VOLUME_REFERENCES: &[(&str, &[&str], &str)] = &[
     ("flexVolume", &["secretRef", "name"], "secrets"),
     ("glusterfs", &["endpoints"], "endpoints"),
     ("iscsi", &["secretRef", "name"], "secrets"),
-    ("persistentVolumeClaim", &["claimName"], "persistentvolumeclaims"),
+    (
+        "persistentVolumeClaim",
+        &["claimName"],
+        "persistentvolumeclaims",
+    ),
     ("rbd", &["secretRef", "name"], "secrets"),
     ("scaleIO", &["secretRef", "name"], "secrets"),
     ("secret", &["secretName"], "secrets"),
@@ -54,7 +58,9 @@ const ENV_REFERENCES: &[(&str, &str)] = &[
 
 /// Whether this is a mirror pod, which represents a static pod of its node.
 pub fn is_mirror(pod: &Value) -> bool {
-    pod["metadata"]["annotations"].get("kubernetes.io/config.mirror").is_some()
+    pod["metadata"]["annotations"]
+        .get("kubernetes.io/config.mirror")
+        .is_some()
 }
 
 /// Returns all API objects that a pod refers to.
@@ -69,7 +75,9 @@ pub fn references(pod: &Value) -> Vec<PodReference<'_>> {
     }
     for field in ["containers", "initContainers", "ephemeralContainers"] {
         for container in items(&spec[field]) {
-            let variables = items(&container["env"]).iter().map(|variable| &variable["valueFrom"]);
+            let variables = items(&container["env"])
+                .iter()
+                .map(|variable| &variable["valueFrom"]);
             for source in variables.chain(items(&container["envFrom"])) {
                 for (field, resource) in ENV_REFERENCES {
                     add(&mut found, resource, &source[*field]["name"]);
@@ -78,41 +86,63 @@ pub fn references(pod: &Value) -> Vec<PodReference<'_>> {
         }
     }
     for claim in items(&spec["resourceClaims"]) {
-        found.push(PodReference { resource: "resourceclaims", name: resource_claim(pod, claim).into() });
+        found.push(PodReference {
+            resource: "resourceclaims",
+            name: resource_claim(pod, claim).into(),
+        });
     }
-    add(&mut found, "resourceclaims", &pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"]);
+    add(
+        &mut found,
+        "resourceclaims",
+        &pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"],
+    );
     for volume in items(&spec["volumes"]) {
         add_volume(&mut found, pod, volume);
     }
     // Error ignored: with an invalid annotation, the node reads no definition.
-    let networks =
-        cni_core::selections(text(&pod["metadata"]["annotations"][cni_core::NETWORKS])).unwrap_or_default();
-    found.extend(
-        networks.into_iter().map(|it| PodReference { resource: cni_core::RESOURCE, name: it.name.into() }),
-    );
+    let networks = cni_core::selections(text(&pod["metadata"]["annotations"][cni_core::NETWORKS]))
+        .unwrap_or_default();
+    found.extend(networks.into_iter().map(|it| PodReference {
+        resource: cni_core::RESOURCE,
+        name: it.name.into(),
+    }));
     found
 }
 
 /// Adds a reference, unless the name is missing.
 fn add<'a>(found: &mut Vec<PodReference<'a>>, resource: &'static str, name: &'a Value) {
     if let Some(name) = name.as_str().filter(|name| !name.is_empty()) {
-        found.push(PodReference { resource, name: name.into() });
+        found.push(PodReference {
+            resource,
+            name: name.into(),
+        });
     }
 }
 
 fn add_volume<'a>(found: &mut Vec<PodReference<'a>>, pod: &'a Value, volume: &'a Value) {
     for (source, path, resource) in VOLUME_REFERENCES {
-        add(found, resource, path.iter().fold(&volume[*source], |value, field| &value[*field]));
+        add(
+            found,
+            resource,
+            path.iter()
+                .fold(&volume[*source], |value, field| &value[*field]),
+        );
     }
     if volume["ephemeral"].is_object() {
         let name = ephemeral_claim_name(text(&pod["metadata"]["name"]), text(&volume["name"]));
-        found.push(PodReference { resource: "persistentvolumeclaims", name: name.into() });
+        found.push(PodReference {
+            resource: "persistentvolumeclaims",
+            name: name.into(),
+        });
     }
     for source in items(&volume["projected"]["sources"]) {
         for (field, resource) in PROJECTED_REFERENCES {
             if source[*field].is_object() {
                 let name = source[*field]["name"].as_str().unwrap_or_default();
-                found.push(PodReference { resource, name: name.into() });
+                found.push(PodReference {
+                    resource,
+                    name: name.into(),
+                });
             }
         }
     }
@@ -122,10 +152,15 @@ fn add_volume<'a>(found: &mut Vec<PodReference<'a>>, pod: &'a Value, volume: &'a
 fn resource_claim<'a>(pod: &'a Value, claim: &'a Value) -> &'a str {
     let of_status = || {
         let statuses = items(&pod["status"]["resourceClaimStatuses"]);
-        let status = statuses.iter().find(|status| status["name"] == claim["name"])?;
+        let status = statuses
+            .iter()
+            .find(|status| status["name"] == claim["name"])?;
         status["resourceClaimName"].as_str()
     };
-    claim["resourceClaimName"].as_str().or_else(of_status).unwrap_or_default()
+    claim["resourceClaimName"]
+        .as_str()
+        .or_else(of_status)
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -144,11 +179,18 @@ mod tests {
 
     #[test]
     fn finds_references_in_every_field() {
-        check(json!({"serviceAccountName": "a"}), &[("serviceaccounts", "a")]);
+        check(
+            json!({"serviceAccountName": "a"}),
+            &[("serviceaccounts", "a")],
+        );
         check(json!({"serviceAccount": "a"}), &[("serviceaccounts", "a")]);
-        check(json!({"imagePullSecrets": [{"name": "a"}]}), &[("secrets", "a")]);
+        check(
+            json!({"imagePullSecrets": [{"name": "a"}]}),
+            &[("secrets", "a")],
+        );
         for field in ["containers", "initContainers", "ephemeralContainers"] {
-            let env = json!([{"env": [{"valueFrom": {"secretKeyRef": {"name": "a", "key": "k"}}}]}]);
+            let env =
+                json!([{"env": [{"valueFrom": {"secretKeyRef": {"name": "a", "key": "k"}}}]}]);
             check(json!({field: env}), &[("secrets", "a")]);
             let env_from = json!([{"envFrom": [{"configMapRef": {"name": "a"}}]}]);
             check(json!({field: env_from}), &[("configmaps", "a")]);
@@ -161,8 +203,14 @@ mod tests {
             json!({"volumes": [{"projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}}]}),
             &[("serviceaccounts", "")],
         );
-        check(json!({"resourceClaims": [{"resourceClaimName": "a"}]}), &[("resourceclaims", "a")]);
-        check(json!({"volumes": [{"emptyDir": {}}, {"hostPath": {"path": "/"}}]}), &[]);
+        check(
+            json!({"resourceClaims": [{"resourceClaimName": "a"}]}),
+            &[("resourceclaims", "a")],
+        );
+        check(
+            json!({"volumes": [{"emptyDir": {}}, {"hostPath": {"path": "/"}}]}),
+            &[],
+        );
     }
 
     /// Finds fields that a new version of Kubernetes has added.
@@ -171,17 +219,32 @@ mod tests {
         let schemas = schema::builtin();
         let fields_of = |name: &str| &schemas.get(schemas.by_name(name).expect("a type")).fields;
         let mut tried = 0;
-        for (parent, list) in [("core.v1.Volume", false), ("core.v1.VolumeProjection", true)] {
+        for (parent, list) in [
+            ("core.v1.Volume", false),
+            ("core.v1.VolumeProjection", true),
+        ] {
             for source in fields_of(parent) {
-                let Some(source_type) = source.kind.object() else { continue };
+                let Some(source_type) = source.kind.object() else {
+                    continue;
+                };
                 for field in &schemas.get(source_type).fields {
-                    let value = match field.kind.object().map(|id| schemas.get(id).short_name().to_owned()) {
+                    let value = match field
+                        .kind
+                        .object()
+                        .map(|id| schemas.get(id).short_name().to_owned())
+                    {
                         Some(kind) if kind.ends_with("Reference") => json!({"name": "a"}),
-                        None if field.name.ends_with("secretName") || field.name == "claimName" => json!("a"),
+                        None if field.name.ends_with("secretName") || field.name == "claimName" => {
+                            json!("a")
+                        }
                         _ => continue,
                     };
                     let volume = json!({&*source.name: {&*field.name: value}});
-                    let volume = if list { json!({"projected": {"sources": [volume]}}) } else { volume };
+                    let volume = if list {
+                        json!({"projected": {"sources": [volume]}})
+                    } else {
+                        volume
+                    };
                     let pod = json!({"spec": {"volumes": [volume]}});
                     assert!(!references(&pod).is_empty(), "{pod}");
                     tried += 1;
@@ -190,7 +253,9 @@ mod tests {
         }
         assert!(tried >= 10, "the schema has only {tried} references");
         for source in fields_of("core.v1.VolumeProjection") {
-            let is_known = PROJECTED_REFERENCES.iter().any(|(field, _)| *field == source.name);
+            let is_known = PROJECTED_REFERENCES
+                .iter()
+                .any(|(field, _)| *field == source.name);
             assert!(is_known || source.name == "downwardAPI", "{}", source.name);
         }
     }

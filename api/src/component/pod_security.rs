@@ -17,15 +17,21 @@ pub fn violations(standard: LevelVersion, pod: &Value) -> Vec<Violation> {
         SecurityVersion::Latest => u32::MAX,
         SecurityVersion::Minor(minor) => minor,
     };
-    let pod = PodView { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"], minor };
+    let pod = PodView {
+        annotations: &pod["metadata"]["annotations"],
+        spec: &pod["spec"],
+        minor,
+    };
     checks::violations(standard.level, &pod)
 }
 
 /// Describes violations as the messages of Kubernetes do.
 pub fn details(violations: &[Violation]) -> String {
-    let words = violations.iter().map(|violation| match violation.detail.as_str() {
-        "" => violation.reason.to_owned(),
-        detail => format!("{} ({detail})", violation.reason),
-    });
+    let words = violations
+        .iter()
+        .map(|violation| match violation.detail.as_str() {
+            "" => violation.reason.to_owned(),
+            detail => format!("{} ({detail})", violation.reason),
+        });
     words.collect::<Vec<_>>().join(", ")
 }

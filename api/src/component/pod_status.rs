@@ -29,12 +29,14 @@ impl ReadyCondition {
             return Some(Timestamp::MIN);
         }
         let delay = SignedDuration::from_secs(i64::from(min_ready_seconds));
-        self.last_transition.map(|since| since.saturating_add(delay).unwrap_or(Timestamp::MAX))
+        self.last_transition
+            .map(|since| since.saturating_add(delay).unwrap_or(Timestamp::MAX))
     }
 
     /// Returns whether the pod has been ready for `min_ready_seconds`.
     pub fn is_available(self, min_ready_seconds: i32, now: Timestamp) -> bool {
-        self.available_at(min_ready_seconds).is_some_and(|at| at <= now)
+        self.available_at(min_ready_seconds)
+            .is_some_and(|at| at <= now)
     }
 }
 
@@ -51,12 +53,33 @@ mod tests {
         };
         for (condition, min_ready_seconds, expected) in [
             (ReadyCondition::default(), 0, false),
-            (ReadyCondition { is_ready: false, ..ready(0) }, 0, false),
+            (
+                ReadyCondition {
+                    is_ready: false,
+                    ..ready(0)
+                },
+                0,
+                false,
+            ),
             (ready(100), 0, true),
             (ready(91), 10, false),
             (ready(90), 10, true),
-            (ReadyCondition { is_ready: true, last_transition: None }, 0, true),
-            (ReadyCondition { is_ready: true, last_transition: None }, 10, false),
+            (
+                ReadyCondition {
+                    is_ready: true,
+                    last_transition: None,
+                },
+                0,
+                true,
+            ),
+            (
+                ReadyCondition {
+                    is_ready: true,
+                    last_transition: None,
+                },
+                10,
+                false,
+            ),
         ] {
             assert_eq!(
                 condition.is_available(min_ready_seconds, now),

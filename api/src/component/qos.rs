@@ -42,20 +42,30 @@ pub fn qos_class(
 }
 
 fn class_of(resources: ComputeResources) -> QosClass {
-    common_class(resources.into_iter().map(|RequestAndLimit { request, limit }| {
-        let limit = limit.unwrap_or_default();
-        match request.unwrap_or(limit) {
-            request if request != limit => QosClass::Burstable,
-            request if request.is_zero() => QosClass::BestEffort,
-            _ => QosClass::Guaranteed,
-        }
-    }))
+    common_class(
+        resources
+            .into_iter()
+            .map(|RequestAndLimit { request, limit }| {
+                let limit = limit.unwrap_or_default();
+                match request.unwrap_or(limit) {
+                    request if request != limit => QosClass::Burstable,
+                    request if request.is_zero() => QosClass::BestEffort,
+                    _ => QosClass::Guaranteed,
+                }
+            }),
+    )
 }
 
 /// Returns the class that all parts have in common. Different classes make `Burstable`.
 fn common_class(classes: impl Iterator<Item = QosClass>) -> QosClass {
     classes
-        .reduce(|one, other| if one == other { one } else { QosClass::Burstable })
+        .reduce(|one, other| {
+            if one == other {
+                one
+            } else {
+                QosClass::Burstable
+            }
+        })
         .unwrap_or(QosClass::BestEffort)
 }
 
@@ -69,7 +79,9 @@ impl QosClass {
 
     /// Parses the name.
     pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Guaranteed, Self::Burstable, Self::BestEffort].into_iter().find(|class| class.as_str() == name)
+        [Self::Guaranteed, Self::Burstable, Self::BestEffort]
+            .into_iter()
+            .find(|class| class.as_str() == name)
     }
 }
 
@@ -88,20 +100,22 @@ mod tests {
     /// Checks a pod with one container for each element of `resources`.
     #[track_caller]
     fn check_containers(resources: &[Value], expected: QosClass) {
-        let containers: Vec<Value> =
-            resources.iter().map(|resources| json!({ "resources": resources })).collect();
+        let containers: Vec<Value> = resources
+            .iter()
+            .map(|resources| json!({ "resources": resources }))
+            .collect();
         check(json!({ "containers": containers }), expected);
     }
 
     #[test]
     fn class_depends_on_cpu_and_memory_of_all_containers() {
-        let full =
-            json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1000m", "memory": "1Gi"}});
+        let full = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1000m", "memory": "1Gi"}});
         let limits = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
         let only_cpu = json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1"}});
         let gpu = json!({"limits": {"example.com/gpu": "1"}});
         let zero = json!({"limits": {"cpu": "0"}, "requests": {"memory": "0"}});
-        let zero_request = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "0"}});
+        let zero_request =
+            json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "0"}});
         check(json!({}), QosClass::BestEffort);
         check_containers(&[json!({})], QosClass::BestEffort);
         check_containers(&[gpu, zero], QosClass::BestEffort);
@@ -109,7 +123,10 @@ mod tests {
         check_containers(&[full.clone(), json!({})], QosClass::Burstable);
         check_containers(&[only_cpu], QosClass::Burstable);
         check_containers(&[zero_request], QosClass::Burstable);
-        check_containers(&[json!({"requests": {"memory": "1Gi"}})], QosClass::Burstable);
+        check_containers(
+            &[json!({"requests": {"memory": "1Gi"}})],
+            QosClass::Burstable,
+        );
         let init = json!({"initContainers": [{"name": "i"}], "containers": [{"resources": full}]});
         check(init, QosClass::Burstable);
     }

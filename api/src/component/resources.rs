@@ -69,7 +69,9 @@ impl<'a> ContainerResources<'a> {
 
     /// Returns the desired amounts if the status has none, unless the node can never grant them.
     fn allocated(&self, pod: &PodResources<'a>) -> Option<&ResourceList<'a>> {
-        self.allocated.as_ref().or_else(|| (!pod.is_resize_infeasible).then_some(&self.desired))
+        self.allocated
+            .as_ref()
+            .or_else(|| (!pod.is_resize_infeasible).then_some(&self.desired))
     }
 
     fn actuated(&self, pod: &PodResources<'a>) -> Option<&ResourceList<'a>> {
@@ -94,7 +96,11 @@ impl<'a> PodResources<'a> {
     /// size frees nothing before it has taken effect.
     pub fn effective(&self) -> ResourceList<'a> {
         let mut total = self.total(self.effective_by_containers());
-        for (name, actuated) in self.actuated.iter().filter(|(name, _)| self.pod_level.contains_key(*name)) {
+        for (name, actuated) in self
+            .actuated
+            .iter()
+            .filter(|(name, _)| self.pod_level.contains_key(*name))
+        {
             let amount = total.entry(name).or_default();
             if self.is_resize_infeasible || *amount < *actuated {
                 *amount = *actuated;
@@ -119,8 +125,11 @@ impl<'a> PodResources<'a> {
     /// Sets the amounts of containers that do not specify these resources.
     pub fn set_defaults(&mut self, defaults: &ResourceList<'a>) {
         for container in self.containers.iter_mut().chain(&mut self.init_containers) {
-            let lists =
-                [Some(&mut container.desired), container.allocated.as_mut(), container.actuated.as_mut()];
+            let lists = [
+                Some(&mut container.desired),
+                container.allocated.as_mut(),
+                container.actuated.as_mut(),
+            ];
             for list in lists.into_iter().flatten() {
                 for (name, amount) in defaults {
                     list.entry(name).or_insert(*amount);
@@ -132,7 +141,10 @@ impl<'a> PodResources<'a> {
     /// Returns the sum of all containers and sidecars, or the peak during initialization if that is more.
     fn sum(
         &self,
-        amounts: for<'s> fn(&'s ContainerResources<'a>, &PodResources<'a>) -> Option<&'s ResourceList<'a>>,
+        amounts: for<'s> fn(
+            &'s ContainerResources<'a>,
+            &PodResources<'a>,
+        ) -> Option<&'s ResourceList<'a>>,
     ) -> ResourceList<'a> {
         let mut running = ResourceList::new();
         for container in &self.containers {
@@ -156,7 +168,8 @@ impl<'a> PodResources<'a> {
 
     /// Applies the pod-level amounts and the overhead. The overhead does not count where there is no limit.
     fn total(&self, mut sum: ResourceList<'a>) -> ResourceList<'a> {
-        let is_supported = |name: &str| matches!(name, "cpu" | "memory") || name.starts_with("hugepages-");
+        let is_supported =
+            |name: &str| matches!(name, "cpu" | "memory") || name.starts_with("hugepages-");
         sum.extend(self.pod_level.iter().filter(|(name, _)| is_supported(name)));
         for (name, overhead) in &self.overhead {
             match self.kind {
@@ -206,7 +219,10 @@ mod tests {
 
     /// Formats amounts as `cpu=1,memory=2Gi`.
     fn text(amounts: &ResourceList<'_>) -> String {
-        let parts: Vec<String> = amounts.iter().map(|(name, amount)| format!("{name}={amount}")).collect();
+        let parts: Vec<String> = amounts
+            .iter()
+            .map(|(name, amount)| format!("{name}={amount}"))
+            .collect();
         parts.join(",")
     }
 
@@ -226,7 +242,10 @@ mod tests {
         let pod = json!({ "spec": spec });
         let total = |kind| text(&json::pod_resources(&pod, kind).effective());
         assert_eq!(
-            (total(ResourceKind::Requests).as_str(), total(ResourceKind::Limits).as_str()),
+            (
+                total(ResourceKind::Requests).as_str(),
+                total(ResourceKind::Limits).as_str()
+            ),
             (requests, limits)
         );
     }
@@ -234,8 +253,15 @@ mod tests {
     #[test]
     fn total_is_sum_or_peak_during_initialization() {
         let cpu = |amount: &str| json!({ "cpu": amount });
-        let containers = [container("a", json!({"cpu": "1", "memory": "1Gi"})), container("b", cpu("500m"))];
-        check(json!({"containers": containers}), "cpu=1500m,memory=1Gi", "cpu=1500m,memory=1Gi");
+        let containers = [
+            container("a", json!({"cpu": "1", "memory": "1Gi"})),
+            container("b", cpu("500m")),
+        ];
+        check(
+            json!({"containers": containers}),
+            "cpu=1500m,memory=1Gi",
+            "cpu=1500m,memory=1Gi",
+        );
         check(
             json!({"containers": containers, "initContainers": [container("i", cpu("2")), container("j", cpu("1"))]}),
             "cpu=2,memory=1Gi",
@@ -250,7 +276,11 @@ mod tests {
             "cpu=3",
             "cpu=3",
         );
-        check(json!({"containers": [containers[1]], "initContainers": [init, late]}), "cpu=2", "cpu=2");
+        check(
+            json!({"containers": [containers[1]], "initContainers": [init, late]}),
+            "cpu=2",
+            "cpu=2",
+        );
         check(
             json!({"containers": [containers[1]], "initContainers": [early, late]}),
             "cpu=1750m",
@@ -260,7 +290,10 @@ mod tests {
 
     #[test]
     fn pod_level_resources_replace_sum_and_overhead_is_added() {
-        let containers = [container("a", json!({"cpu": "1", "example.com/gpu": "1"})), json!({"name": "b"})];
+        let containers = [
+            container("a", json!({"cpu": "1", "example.com/gpu": "1"})),
+            json!({"name": "b"}),
+        ];
         let overhead = json!({"cpu": "100m", "memory": "10Mi"});
         check(
             json!({"containers": containers, "overhead": overhead}),
@@ -286,7 +319,11 @@ mod tests {
                 "status": {"containerStatuses": [status],
                     "conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}]}});
             let requests = json::pod_resources(&pod, ResourceKind::Requests);
-            assert_eq!(text(&requests.effective()), format!("cpu={expected}"), "{pod}");
+            assert_eq!(
+                text(&requests.effective()),
+                format!("cpu={expected}"),
+                "{pod}"
+            );
             assert_eq!(text(&requests.desired()), format!("cpu={desired}"), "{pod}");
         };
         let status = |allocated: &str, actuated: &str| json!({"allocatedResources": {"cpu": allocated}, "resources": {"requests": {"cpu": actuated}}});
@@ -305,7 +342,11 @@ mod tests {
                 "status": {"resources": {"requests": {"cpu": "2100m"}},
                     "conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}]}});
             let requests = json::pod_resources(&pod, ResourceKind::Requests);
-            assert_eq!(text(&requests.effective()), format!("cpu={expected}"), "{pod}");
+            assert_eq!(
+                text(&requests.effective()),
+                format!("cpu={expected}"),
+                "{pod}"
+            );
         };
         check("2", "", "2100m");
         check("1", "", "2100m");

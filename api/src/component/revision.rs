@@ -76,8 +76,9 @@ mod tests {
 
     #[test]
     fn hash_depends_on_content_and_collision_count() {
-        let hash =
-            |image: &str, count| revision_hash(&json!({"spec": {"image": image, "args": ["a"]}}), count);
+        let hash = |image: &str, count| {
+            revision_hash(&json!({"spec": {"image": image, "args": ["a"]}}), count)
+        };
         // A different hash for the same template would replace all pods after an upgrade.
         assert_eq!(hash("a", None), "65cb84796c");
         assert_ne!(hash("a", None), hash("b", None));

@@ -19,7 +19,11 @@ pub const TERMINATING: &str = "Terminating";
 
 /// Returns the ranges in `spec.cidrs`, which has at most one for each IP family.
 pub fn ranges<'a>(cidrs: impl IntoIterator<Item = &'a str>) -> Vec<IpNet> {
-    cidrs.into_iter().filter_map(cidr::parse).map(|range| range.trunc()).collect()
+    cidrs
+        .into_iter()
+        .filter_map(cidr::parse)
+        .map(|range| range.trunc())
+        .collect()
 }
 
 /// Returns the address of the cluster DNS in a range of the default ServiceCIDR: the tenth, as with kubeadm.

@@ -12,16 +12,23 @@ use crate::json::fields::items;
 /// and has this access mode.
 pub fn warning(workload: &Value, is_read_write_once: impl Fn(&str) -> bool) -> Option<String> {
     let spec = &workload["spec"];
-    let claim = written_claims(&spec["template"]["spec"]).find(|claim| is_read_write_once(claim))?;
+    let claim =
+        written_claims(&spec["template"]["spec"]).find(|claim| is_read_write_once(claim))?;
     let surges = |strategy: &Value| {
         let max_surge = IntOrString::from_value(&strategy["rollingUpdate"]["maxSurge"]);
         strategy["type"] == "RollingUpdate"
             && max_surge.is_some_and(|it| it.scaled(1, true).is_some_and(|pods| pods > 0))
     };
     let (cause, advice) = if spec["replicas"].as_i64() > Some(1) {
-        ("its replicas", "`replicas: 1` and `strategy: Recreate`, or a StatefulSet")
+        (
+            "its replicas",
+            "`replicas: 1` and `strategy: Recreate`, or a StatefulSet",
+        )
     } else if surges(&spec["strategy"]) {
-        ("the old and the new pod of a rolling update", "`strategy: Recreate` (spec.strategy.type)")
+        (
+            "the old and the new pod of a rolling update",
+            "`strategy: Recreate` (spec.strategy.type)",
+        )
     } else if surges(&spec["updateStrategy"]) {
         (
             "the old and the new pod of a rolling update",
@@ -40,15 +47,24 @@ pub fn warning(workload: &Value, is_read_write_once: impl Fn(&str) -> bool) -> O
 fn written_claims(pod: &Value) -> impl Iterator<Item = &str> {
     items(&pod["volumes"]).iter().filter_map(move |volume| {
         let source = &volume["persistentVolumeClaim"];
-        let claim = source["claimName"].as_str().filter(|_| source["readOnly"] != true)?;
-        writable_mounts(pod).any(|it| it["name"] == volume["name"]).then_some(claim)
+        let claim = source["claimName"]
+            .as_str()
+            .filter(|_| source["readOnly"] != true)?;
+        writable_mounts(pod)
+            .any(|it| it["name"] == volume["name"])
+            .then_some(claim)
     })
 }
 
 /// Returns the `volumeMounts` and `volumeDevices` of the containers in the spec of a pod that are not read-only.
 pub fn writable_mounts(pod: &Value) -> impl Iterator<Item = &Value> {
-    let containers = items(&pod["containers"]).iter().chain(items(&pod["initContainers"]));
-    let mounts =
-        containers.flat_map(|it| items(&it["volumeMounts"]).iter().chain(items(&it["volumeDevices"])));
+    let containers = items(&pod["containers"])
+        .iter()
+        .chain(items(&pod["initContainers"]));
+    let mounts = containers.flat_map(|it| {
+        items(&it["volumeMounts"])
+            .iter()
+            .chain(items(&it["volumeDevices"]))
+    });
     mounts.filter(|mount| mount["readOnly"] != true)
 }

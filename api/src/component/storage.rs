@@ -22,8 +22,10 @@ pub const BETA_STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 /// Annotation of an expanded volume: the size of its file system, until a node has expanded that too.
 pub const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 /// Annotations of a StorageClass. With the value `true`, each makes it a default class.
-pub const IS_DEFAULT_CLASS: &[&str] =
-    &["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+pub const IS_DEFAULT_CLASS: &[&str] = &[
+    "storageclass.kubernetes.io/is-default-class",
+    "storageclass.beta.kubernetes.io/is-default-class",
+];
 /// Default StorageClasses of k3s, and of kind, minikube and GKE. Unless they exist, they stand for the default class.
 pub const DEFAULT_CLASS_ALIASES: [&str; 2] = ["local-path", "standard"];
 /// Annotation of a StorageClass that a controller has created for one of these aliases: the class that it has copied.
@@ -41,8 +43,14 @@ pub const VAC_PROTECTION: &str = "kubernetes.io/vac-protection";
 
 /// Deprecated topology labels of nodes and volumes, each with the label that replaces it.
 pub const BETA_TOPOLOGY_LABELS: [(&str, &str); 2] = [
-    ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
-    ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
+    (
+        "failure-domain.beta.kubernetes.io/zone",
+        "topology.kubernetes.io/zone",
+    ),
+    (
+        "failure-domain.beta.kubernetes.io/region",
+        "topology.kubernetes.io/region",
+    ),
 ];
 
 /// Returns whether access modes allow writing on one node, and do not declare that the volume is shared.
@@ -69,7 +77,9 @@ pub fn split_unique_volume_name(name: &str) -> Option<(&str, &str)> {
 /// Returns the name of the VolumeAttachment of a CSI volume on a node.
 pub fn attachment_name(handle: &str, driver: &str, node: &str) -> String {
     let digest = Sha256::digest(format!("{handle}{driver}{node}"));
-    digest.iter().fold("csi-".to_owned(), |name, byte| format!("{name}{byte:02x}"))
+    digest
+        .iter()
+        .fold("csi-".to_owned(), |name, byte| format!("{name}{byte:02x}"))
 }
 
 #[cfg(test)]

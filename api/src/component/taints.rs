@@ -44,8 +44,9 @@ pub struct Toleration<S> {
 impl<S: AsRef<str>> Toleration<S> {
     /// Returns whether this tolerates the taint.
     pub fn tolerates<T: AsRef<str>>(&self, taint: &Taint<T>) -> bool {
-        let is_selected =
-            |selected: &S, actual: &T| selected.as_ref().is_empty() || selected.as_ref() == actual.as_ref();
+        let is_selected = |selected: &S, actual: &T| {
+            selected.as_ref().is_empty() || selected.as_ref() == actual.as_ref()
+        };
         if !is_selected(&self.effect, &taint.effect) || !is_selected(&self.key, &taint.key) {
             return false;
         }
@@ -69,10 +70,21 @@ mod tests {
     /// Checks a toleration (`KEY OPERATOR VALUE EFFECT`, `-` for a missing field) against the taint `size=5:NoSchedule`.
     #[track_caller]
     fn check(toleration: &str, expected: bool) {
-        let mut fields = toleration.split(' ').map(|field| if field == "-" { "" } else { field });
+        let mut fields = toleration
+            .split(' ')
+            .map(|field| if field == "-" { "" } else { field });
         let mut next = || fields.next().expect("four fields");
-        let toleration = Toleration { key: next(), operator: next(), value: next(), effect: next() };
-        let taint = Taint { key: "size", value: "5", effect: NO_SCHEDULE };
+        let toleration = Toleration {
+            key: next(),
+            operator: next(),
+            value: next(),
+            effect: next(),
+        };
+        let taint = Taint {
+            key: "size",
+            value: "5",
+            effect: NO_SCHEDULE,
+        };
         assert_eq!(toleration.tolerates(&taint), expected, "{toleration:?}");
     }
 

@@ -22,10 +22,24 @@ pub struct CrdNames {
 impl CrdNames {
     /// Collects the names of an object such as `status.acceptedNames`.
     pub fn of(names: &Value) -> CrdNames {
-        let name = |field: &str| Some(text(&names[field])).filter(|name| !name.is_empty()).map(Into::into);
-        let mut resources: BTreeSet<Box<str>> = ["plural", "singular"].into_iter().filter_map(name).collect();
-        resources.extend(items(&names["shortNames"]).iter().map(|name| text(name).into()));
-        CrdNames { resources, kinds: ["kind", "listKind"].into_iter().filter_map(name).collect() }
+        let name = |field: &str| {
+            Some(text(&names[field]))
+                .filter(|name| !name.is_empty())
+                .map(Into::into)
+        };
+        let mut resources: BTreeSet<Box<str>> = ["plural", "singular"]
+            .into_iter()
+            .filter_map(name)
+            .collect();
+        resources.extend(
+            items(&names["shortNames"])
+                .iter()
+                .map(|name| text(name).into()),
+        );
+        CrdNames {
+            resources,
+            kinds: ["kind", "listKind"].into_iter().filter_map(name).collect(),
+        }
     }
 
     /// Adds the names of another CRD.
@@ -66,7 +80,10 @@ pub fn accept_names(definition: &mut Value, taken: &CrdNames, time: &str) {
         let mut used = names.iter().filter(|name| taken_names.contains(**name));
         match used.next() {
             Some(name) if accepted[field] != requested[field] => {
-                conflict = Some((reason, format!("{} is already in use", crate::field_error::quote(name))));
+                conflict = Some((
+                    reason,
+                    format!("{} is already in use", crate::field_error::quote(name)),
+                ));
             }
             _ => set_or_remove(&mut accepted, field, requested[field].clone()),
         }
@@ -77,13 +94,27 @@ pub fn accept_names(definition: &mut Value, taken: &CrdNames, time: &str) {
         Some((reason, message)) => ("False", reason, message),
     };
     let accepted_all = status == "True";
-    set_condition(definition, "NamesAccepted", (status, reason, &message), time);
+    set_condition(
+        definition,
+        "NamesAccepted",
+        (status, reason, &message),
+        time,
+    );
     if let Some((status, reason, message)) = Approval::of(definition).condition() {
-        set_condition(definition, "KubernetesAPIApprovalPolicyConformant", (status, reason, &message), time);
+        set_condition(
+            definition,
+            "KubernetesAPIApprovalPolicyConformant",
+            (status, reason, &message),
+            time,
+        );
     }
     if !is_condition_true(definition, "Established") {
         let state = match accepted_all {
-            true => ("True", "InitialNamesAccepted", "the initial names have been accepted"),
+            true => (
+                "True",
+                "InitialNamesAccepted",
+                "the initial names have been accepted",
+            ),
             false => ("False", "NotAccepted", "not all names are accepted"),
         };
         set_condition(definition, "Established", state, time);
@@ -93,8 +124,14 @@ pub fn accept_names(definition: &mut Value, taken: &CrdNames, time: &str) {
 
 /// Sets the condition `Terminating` of a CRD that is being deleted.
 pub fn set_terminating(definition: &mut Value, time: &str) {
-    let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
-    set_condition(definition, "Terminating", ("True", "InstanceDeletionPending", message), time);
+    let message =
+        "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
+    set_condition(
+        definition,
+        "Terminating",
+        ("True", "InstanceDeletionPending", message),
+        time,
+    );
 }
 
 fn set_or_remove(names: &mut Value, field: &str, value: Value) {

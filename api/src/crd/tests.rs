@@ -40,35 +40,55 @@ fn established() -> Value {
 }
 
 fn widgets() -> Vec<Arc<Resource>> {
-    Crd::read(&established().to_string().into(), 7).expect("a CRD").resources
+    Crd::read(&established().to_string().into(), 7)
+        .expect("a CRD")
+        .resources
 }
 
 #[test]
 fn established_crd_is_served() {
     let resources = widgets();
-    let versions: Vec<(&str, bool)> =
-        resources.iter().map(|resource| (&*resource.version, resource.stored_as.is_some())).collect();
+    let versions: Vec<(&str, bool)> = resources
+        .iter()
+        .map(|resource| (&*resource.version, resource.stored_as.is_some()))
+        .collect();
     assert_eq!(versions, [("v1", false), ("v1beta1", true)]);
     let widgets = &resources[0];
-    assert_eq!((&*widgets.plural, &*widgets.kind, widgets.namespaced()), ("widgets", "Widget", true));
+    assert_eq!(
+        (&*widgets.plural, &*widgets.kind, widgets.namespaced()),
+        ("widgets", "Widget", true)
+    );
     let subresources: Vec<&str> = widgets.subresources.iter().map(|sub| &*sub.name).collect();
     assert_eq!(subresources, ["scale", "status"]);
     let not_established = definition().to_string().into();
-    assert!(Crd::read(&not_established, 7).expect("a CRD").resources.is_empty());
+    assert!(
+        Crd::read(&not_established, 7)
+            .expect("a CRD")
+            .resources
+            .is_empty()
+    );
 }
 
 #[test]
 fn conflicting_names_are_not_accepted() {
     let mut second = definition();
-    let taken = Crd::read(&established().to_string().into(), 7).expect("a CRD").accepted_names;
+    let taken = Crd::read(&established().to_string().into(), 7)
+        .expect("a CRD")
+        .accepted_names;
     accept_names(&mut second, &taken, "2026-01-01T00:00:00Z");
     let conditions = &second["status"]["conditions"];
     assert_eq!(conditions[0]["reason"], "ListKindConflict");
-    assert_eq!((&conditions[0]["status"], &conditions[1]["status"]), (&json!("False"), &json!("False")));
+    assert_eq!(
+        (&conditions[0]["status"], &conditions[1]["status"]),
+        (&json!("False"), &json!("False"))
+    );
     // The names are accepted once the other CRD no longer uses them.
     accept_names(&mut second, &CrdNames::default(), "2026-01-01T00:00:09Z");
     let conditions = &second["status"]["conditions"];
-    assert_eq!((&conditions[0]["status"], &conditions[1]["status"]), (&json!("True"), &json!("True")));
+    assert_eq!(
+        (&conditions[0]["status"], &conditions[1]["status"]),
+        (&json!("True"), &json!("True"))
+    );
     let before = second.clone();
     accept_names(&mut second, &CrdNames::default(), "2026-01-01T00:01:00Z");
     assert_eq!(second, before);
@@ -86,7 +106,10 @@ fn tables_have_additional_printer_columns() {
         .collect();
     assert_eq!(names, ["Name", "Replicas", "Since"]);
     let object = json!({"metadata": {"name": "a"}, "spec": {"replicas": 3}, "status": {"since": "2026-01-01T00:00:00Z"}});
-    assert_eq!(printers::row(widgets, &object, now)["cells"], json!(["a", 3, "60m"]));
+    assert_eq!(
+        printers::row(widgets, &object, now)["cells"],
+        json!(["a", 3, "60m"])
+    );
     assert_eq!(
         printers::row(widgets, &json!({"metadata": {"name": "a"}}), now)["cells"],
         json!(["a", null, null])
@@ -106,8 +129,7 @@ fn apply_spec(
         api_version: "example.com/v1",
         time: "2026-01-01T00:00:00Z",
     };
-    let config =
-        json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": spec});
+    let config = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": spec});
     let done = apply(&BuiltinVersions, widgets, live, &config, &writer, false)?;
     let mut object = done.object;
     crate::defaults::apply(widgets, &mut object).expect("small defaults");
@@ -117,21 +139,41 @@ fn apply_spec(
 
 #[test]
 fn apply_merges_list_items_and_unknown_fields_by_owner() {
-    let first = apply_spec(None, "one", json!({"parts": [{"id": "a", "n": 1}], "free": {"x": {"y": 1}}}))
-        .expect("applies");
-    let reapplied =
-        apply_spec(Some(&first), "one", json!({"parts": [{"id": "a", "n": 1}], "free": {"x": {"y": 1}}}));
+    let first = apply_spec(
+        None,
+        "one",
+        json!({"parts": [{"id": "a", "n": 1}], "free": {"x": {"y": 1}}}),
+    )
+    .expect("applies");
+    let reapplied = apply_spec(
+        Some(&first),
+        "one",
+        json!({"parts": [{"id": "a", "n": 1}], "free": {"x": {"y": 1}}}),
+    );
     assert_eq!(reapplied.expect("applies"), first);
-    let both = apply_spec(Some(&first), "two", json!({"parts": [{"id": "b"}], "free": {"x": {"z": 2}}}))
-        .expect("applies");
-    assert_eq!(both["spec"]["parts"], json!([{"id": "a", "n": 1}, {"id": "b"}]));
+    let both = apply_spec(
+        Some(&first),
+        "two",
+        json!({"parts": [{"id": "b"}], "free": {"x": {"z": 2}}}),
+    )
+    .expect("applies");
+    assert_eq!(
+        both["spec"]["parts"],
+        json!([{"id": "a", "n": 1}, {"id": "b"}])
+    );
     assert_eq!(both["spec"]["free"], json!({"x": {"y": 1, "z": 2}}));
-    apply_spec(Some(&both), "two", json!({"parts": [{"id": "a", "n": 5}]})).expect_err("a conflict");
+    apply_spec(Some(&both), "two", json!({"parts": [{"id": "a", "n": 5}]}))
+        .expect_err("a conflict");
     let remaining = apply_spec(Some(&both), "one", json!({})).expect("applies");
     assert_eq!(remaining["spec"]["parts"], json!([{"id": "b"}]));
     assert_eq!(remaining["spec"]["free"], json!({"x": {"z": 2}}));
     let error = apply_spec(None, "one", json!({"nothing": 1})).expect_err("no such field");
-    assert!(error.to_string().contains(".spec.nothing: field not declared in schema"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains(".spec.nothing: field not declared in schema"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -144,10 +186,14 @@ fn openapi_documents_contain_custom_types() {
         widget["x-kubernetes-group-version-kind"],
         json!([{"group": "example.com", "kind": "Widget", "version": "v1"}])
     );
-    assert_eq!(widget["properties"]["spec"]["properties"]["color"]["type"], "string");
+    assert_eq!(
+        widget["properties"]["spec"]["properties"]["color"]["type"],
+        "string"
+    );
     assert!(schemas["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"].is_object());
     assert!(
-        document["paths"]["/apis/example.com/v1/namespaces/{namespace}/widgets/{name}/scale"].is_object()
+        document["paths"]["/apis/example.com/v1/namespaces/{namespace}/widgets/{name}/scale"]
+            .is_object()
     );
     let v2 = schema::builtin().openapi_v2(
         crate::registry::ResourceRegistry::builtin(),

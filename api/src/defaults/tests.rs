@@ -17,9 +17,17 @@ fn image_pull_policy_depends_on_tag() {
     ] {
         let input = json!({"spec": {"containers": [{"image": image}]}});
         let mut object = input;
-        apply(ResourceRegistry::builtin().resource("", "v1", "pods").expect("pods"), &mut object)
-            .expect("small defaults");
-        assert_eq!(object["spec"]["containers"][0]["imagePullPolicy"], policy, "{image}");
+        apply(
+            ResourceRegistry::builtin()
+                .resource("", "v1", "pods")
+                .expect("pods"),
+            &mut object,
+        )
+        .expect("small defaults");
+        assert_eq!(
+            object["spec"]["containers"][0]["imagePullPolicy"], policy,
+            "{image}"
+        );
     }
 }
 

@@ -15,7 +15,10 @@ pub(super) struct Ring<const WIDTH: usize, const SLOTS: u64> {
 impl<const WIDTH: usize, const SLOTS: u64> Ring<WIDTH, SLOTS> {
     pub(super) fn get(&self, slot: u64) -> Option<[f32; WIDTH]> {
         let index = usize::try_from(slot.checked_sub(self.first)?).ok()?;
-        self.values.get(index).copied().filter(|value| !value[0].is_nan())
+        self.values
+            .get(index)
+            .copied()
+            .filter(|value| !value[0].is_nan())
     }
 
     /// Sets a slot, unless it precedes the first one.
@@ -24,12 +27,16 @@ impl<const WIDTH: usize, const SLOTS: u64> Ring<WIDTH, SLOTS> {
         if self.values.is_empty() {
             self.first = slot;
         }
-        let Some(index) = slot.checked_sub(self.first).map(|index| index as usize) else { return };
+        let Some(index) = slot.checked_sub(self.first).map(|index| index as usize) else {
+            return;
+        };
         if index >= self.values.capacity() {
             let capacity = (index + 1 + index.min(GROWTH)).min(SLOTS as usize);
-            self.values.reserve_exact(capacity.saturating_sub(self.values.len()));
+            self.values
+                .reserve_exact(capacity.saturating_sub(self.values.len()));
         }
-        self.values.resize(self.values.len().max(index + 1), [f32::NAN; WIDTH]);
+        self.values
+            .resize(self.values.len().max(index + 1), [f32::NAN; WIDTH]);
         self.values[index] = value;
     }
 
@@ -66,7 +73,10 @@ mod tests {
         for slot in [0, 1, 3, 4] {
             ring.set(slot, [slot as f32]);
         }
-        assert_eq!([0, 1, 2, 4, 5].map(|slot| ring.get(slot)), [None, Some([1.0]), None, Some([4.0]), None]);
+        assert_eq!(
+            [0, 1, 2, 4, 5].map(|slot| ring.get(slot)),
+            [None, Some([1.0]), None, Some([4.0]), None]
+        );
         ring.set(1 << 60, [7.0]);
         assert_eq!((ring.get(4), ring.get(1 << 60)), (None, Some([7.0])));
         ring.expire(1 << 61);

@@ -52,11 +52,18 @@ impl History {
         let series = self.series(now, subject, metric);
         series.fine.set(now / FINE_STEP, [value]);
         let previous = series.coarse.get(now / COARSE_STEP);
-        series.samples = if previous.is_some() { series.samples.saturating_add(1) } else { 1 };
+        series.samples = if previous.is_some() {
+            series.samples.saturating_add(1)
+        } else {
+            1
+        };
         let point = match previous {
             None => [value, value],
             Some([sum, peak]) if metric.is_count() => [sum + value, peak.max(value)],
-            Some([mean, peak]) => [mean + (value - mean) / f32::from(series.samples), peak.max(value)],
+            Some([mean, peak]) => [
+                mean + (value - mean) / f32::from(series.samples),
+                peak.max(value),
+            ],
         };
         series.coarse.set(now / COARSE_STEP, point);
     }
@@ -68,8 +75,14 @@ impl History {
             self.evictions.insert(String::new(), report.now);
         }
         for (subject, metric, points) in report.series {
-            let Some(newest) = points.iter().position(Option::is_some) else { continue };
-            let series = self.series(report.now.saturating_sub(newest as u64 * COARSE_STEP), subject, metric);
+            let Some(newest) = points.iter().position(Option::is_some) else {
+                continue;
+            };
+            let series = self.series(
+                report.now.saturating_sub(newest as u64 * COARSE_STEP),
+                subject,
+                metric,
+            );
             for (age, point) in points.into_iter().enumerate().rev() {
                 let slot = (report.now / COARSE_STEP).checked_sub(age as u64);
                 if let (Some(slot), Some((value, peak))) = (slot, point) {
@@ -102,30 +115,64 @@ impl History {
 
     /// Returns the used memory.
     pub fn bytes(&self) -> usize {
-        self.subjects.iter().map(|(subject, entry)| entry.bytes(subject)).sum()
+        self.subjects
+            .iter()
+            .map(|(subject, entry)| entry.bytes(subject))
+            .sum()
     }
 
     /// Returns the selected series. [`Report::run`] is left to the caller.
     pub fn query(&self, now: u64, query: &Query) -> Report {
         let mut totals = Totals::default();
-        for (subject, entry) in self.subjects.iter().filter(|(subject, _)| query.matches(subject)) {
-            for series in
-                entry.series.iter().filter(|it| query.histogram || it.metric <= Metric::SlowRequests)
+        for (subject, entry) in self
+            .subjects
+            .iter()
+            .filter(|(subject, _)| query.matches(subject))
+        {
+            for series in entry
+                .series
+                .iter()
+                .filter(|it| query.histogram || it.metric <= Metric::SlowRequests)
             {
                 let points = self.points(series, now, query);
                 if !points.is_empty() {
-                    let container = if query.containers { subject.container.clone() } else { String::new() };
-                    totals.add((Subject { container, ..subject.clone() }, series.metric), points, false);
+                    let container = if query.containers {
+                        subject.container.clone()
+                    } else {
+                        String::new()
+                    };
+                    totals.add(
+                        (
+                            Subject {
+                                container,
+                                ..subject.clone()
+                            },
+                            series.metric,
+                        ),
+                        points,
+                        false,
+                    );
                 }
             }
         }
         let evicted = self.evictions.iter().any(|(namespace, at)| {
             now.saturating_sub(*at) <= query.seconds
                 && query.scope != Some(Scope::Node)
-                && (namespace.is_empty() || query.namespace.is_empty() || *namespace == query.namespace)
+                && (namespace.is_empty()
+                    || query.namespace.is_empty()
+                    || *namespace == query.namespace)
         });
-        let series = totals.series.into_iter().map(|((subject, metric), points)| (subject, metric, points));
-        Report { run: 0, now, series: series.collect(), truncated: totals.truncated, evicted }
+        let series = totals
+            .series
+            .into_iter()
+            .map(|((subject, metric), points)| (subject, metric, points));
+        Report {
+            run: 0,
+            now,
+            series: series.collect(),
+            truncated: totals.truncated,
+            evicted,
+        }
     }
 
     fn points(&self, series: &Series, now: u64, query: &Query) -> Points {
@@ -142,7 +189,12 @@ impl History {
             }
         };
         let mut points: Points = slots.map(point).collect();
-        points.truncate(points.iter().rposition(Option::is_some).map_or(0, |oldest| oldest + 1));
+        points.truncate(
+            points
+                .iter()
+                .rposition(Option::is_some)
+                .map_or(0, |oldest| oldest + 1),
+        );
         points
     }
 
@@ -151,25 +203,46 @@ impl History {
         const SLOTS: u64 = COARSE_STEP / FINE_STEP;
         let last = self.latest / FINE_STEP;
         let [value, peak] = series.coarse.get(slot / SLOTS).filter(|_| slot <= last)?;
-        let shares = if series.metric.is_count() { (last - slot / SLOTS * SLOTS + 1).min(SLOTS) } else { 1 };
+        let shares = if series.metric.is_count() {
+            (last - slot / SLOTS * SLOTS + 1).min(SLOTS)
+        } else {
+            1
+        };
         Some((value / shares as f32, peak))
     }
 
     fn series(&mut self, now: u64, subject: Subject, metric: Metric) -> &mut Series {
         let entry = self.subjects.entry(subject).or_default();
         entry.latest = entry.latest.max(now);
-        let index = entry.series.iter().position(|it| it.metric == metric).unwrap_or(entry.series.len());
+        let index = entry
+            .series
+            .iter()
+            .position(|it| it.metric == metric)
+            .unwrap_or(entry.series.len());
         if index == entry.series.len() {
             entry.series.reserve_exact(1);
-            entry.series.push(Series { metric, samples: 0, fine: Ring::default(), coarse: Ring::default() });
+            entry.series.push(Series {
+                metric,
+                samples: 0,
+                fine: Ring::default(),
+                coarse: Ring::default(),
+            });
         }
         &mut entry.series[index]
     }
 
     fn evict(&mut self, mut bytes: usize) {
-        let mut candidates: Vec<_> = self.subjects.iter().filter(|it| it.0.scope != Scope::Node).collect();
+        let mut candidates: Vec<_> = self
+            .subjects
+            .iter()
+            .filter(|it| it.0.scope != Scope::Node)
+            .collect();
         candidates.sort_by_key(|(subject, entry)| {
-            Reverse((entry.latest >= self.latest, subject.scope != Scope::Pod, entry.latest))
+            Reverse((
+                entry.latest >= self.latest,
+                subject.scope != Scope::Pod,
+                entry.latest,
+            ))
         });
         let mut namespaces: BTreeMap<&str, (usize, Vec<_>)> = BTreeMap::new();
         for (subject, entry) in candidates {
@@ -190,7 +263,14 @@ impl History {
             self.subjects.remove(&subject);
             let fits = self.evictions.len() < MAX_EVICTION_RECORDS
                 || self.evictions.contains_key(&subject.namespace);
-            let at = self.evictions.entry(if fits { subject.namespace } else { String::new() }).or_default();
+            let at = self
+                .evictions
+                .entry(if fits {
+                    subject.namespace
+                } else {
+                    String::new()
+                })
+                .or_default();
             *at = latest.max(*at);
         }
     }
@@ -200,13 +280,23 @@ impl History {
 
 impl Entry {
     fn bytes(&self, subject: &Subject) -> usize {
-        let texts = [&subject.namespace, &subject.name, &subject.owner, &subject.container];
-        let rings = self.series.iter().flat_map(|it| [it.fine.bytes(), it.coarse.bytes()]);
+        let texts = [
+            &subject.namespace,
+            &subject.name,
+            &subject.owner,
+            &subject.container,
+        ];
+        let rings = self
+            .series
+            .iter()
+            .flat_map(|it| [it.fine.bytes(), it.coarse.bytes()]);
         let allocations = texts.into_iter().map(String::capacity).chain(rings);
         // The nodes of a B-tree can be half empty.
         2 * size_of::<(Subject, Entry)>()
             + self.series.capacity() * size_of::<Series>()
-            + allocations.map(|bytes| bytes + ALLOCATION_OVERHEAD).sum::<usize>()
+            + allocations
+                .map(|bytes| bytes + ALLOCATION_OVERHEAD)
+                .sum::<usize>()
     }
 }
 
@@ -215,7 +305,12 @@ mod tests {
     use super::*;
 
     fn pod(namespace: &str, name: &str) -> Subject {
-        Subject { scope: Scope::Pod, namespace: namespace.into(), name: name.into(), ..Subject::default() }
+        Subject {
+            scope: Scope::Pod,
+            namespace: namespace.into(),
+            name: name.into(),
+            ..Subject::default()
+        }
     }
 
     #[test]
@@ -225,9 +320,22 @@ mod tests {
             history.record(now, Subject::node("n"), Metric::CpuCores, value);
             history.record(now, Subject::node("n"), Metric::Restarts, value);
         }
-        let report = history.query(250, &Query { coarse: true, seconds: DAY, ..Query::default() });
-        assert_eq!(report.series[0].2, [Some((2.0, 2.0)), None, Some((3.0, 5.0))]);
-        assert_eq!(report.series[1].2, [Some((2.0, 2.0)), None, Some((6.0, 5.0))]);
+        let report = history.query(
+            250,
+            &Query {
+                coarse: true,
+                seconds: DAY,
+                ..Query::default()
+            },
+        );
+        assert_eq!(
+            report.series[0].2,
+            [Some((2.0, 2.0)), None, Some((3.0, 5.0))]
+        );
+        assert_eq!(
+            report.series[1].2,
+            [Some((2.0, 2.0)), None, Some((6.0, 5.0))]
+        );
         history.trim(DAY + 400, usize::MAX);
         assert_eq!(history.bytes(), 0);
     }
@@ -238,13 +346,24 @@ mod tests {
         history.record(0, pod("quiet", "ended"), Metric::CpuCores, 1.0);
         for round in 1..200 {
             history.record(round * 10, pod("busy", "running"), Metric::CpuCores, 1.0);
-            history.record(round * 10, pod("busy", &round.to_string()), Metric::CpuCores, 1.0);
+            history.record(
+                round * 10,
+                pod("busy", &round.to_string()),
+                Metric::CpuCores,
+                1.0,
+            );
             history.trim(round * 10, 20_000);
         }
         let query = |namespace: &str, name: &str| {
             let namespace = namespace.to_owned();
             let name = name.to_owned();
-            let query = Query { scope: Some(Scope::Pod), namespace, name, seconds: HOUR, ..Query::default() };
+            let query = Query {
+                scope: Some(Scope::Pod),
+                namespace,
+                name,
+                seconds: HOUR,
+                ..Query::default()
+            };
             let report = history.query(1990, &query);
             (report.series.first().map(|it| it.2.len()), report.evicted)
         };

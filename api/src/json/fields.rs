@@ -29,7 +29,11 @@ pub fn number_at(value: &Value, pointer: &str) -> i64 {
 
 /// Iterates over the entries of an object. Empty if the value is not an object.
 pub fn entries(value: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    value.as_object().into_iter().flatten().map(|(key, value)| (key.as_str(), value))
+    value
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| (key.as_str(), value))
 }
 
 /// Whether a value exists and is not empty.
@@ -57,7 +61,10 @@ pub(crate) fn set_default(map: &mut JsonObject, name: &str, value: impl Into<Val
 
 /// Sets a field if it is missing, empty or 0. For fields without `omitempty`: Go clients send their zero values.
 pub(crate) fn set_default_if_zero(map: &mut JsonObject, name: &str, value: impl Into<Value>) {
-    if map.get(name).is_none_or(|found| !is_set(found) || *found == 0) {
+    if map
+        .get(name)
+        .is_none_or(|found| !is_set(found) || *found == 0)
+    {
         map.insert(name.to_owned(), value.into());
     }
 }
@@ -71,7 +78,10 @@ pub(crate) fn child<'a>(map: &'a mut JsonObject, name: &str) -> Option<&'a mut J
 }
 
 /// Returns the object in a field, if it exists.
-pub(crate) fn existing_child<'a>(map: &'a mut JsonObject, name: &str) -> Option<&'a mut JsonObject> {
+pub(crate) fn existing_child<'a>(
+    map: &'a mut JsonObject,
+    name: &str,
+) -> Option<&'a mut JsonObject> {
     map.get_mut(name)?.as_object_mut()
 }
 
@@ -90,7 +100,10 @@ pub fn object_in<'a>(map: &'a mut JsonObject, name: &str) -> &'a mut JsonObject 
 /// Calls `visit` for each object of the list in a field.
 pub(crate) fn each(map: &mut JsonObject, name: &str, mut visit: impl FnMut(&mut JsonObject)) {
     if let Some(Value::Array(items)) = map.get_mut(name) {
-        items.iter_mut().filter_map(Value::as_object_mut).for_each(&mut visit);
+        items
+            .iter_mut()
+            .filter_map(Value::as_object_mut)
+            .for_each(&mut visit);
     }
 }
 

@@ -12,7 +12,11 @@ const ELLIPSIS: &str = "…";
 /// Adds a path unless the list is full.
 pub(crate) fn push_path(paths: &mut Vec<String>, path: &str) {
     if paths.len() < MAX_PATHS {
-        paths.push(if path.len() > MAX_PATH { ELLIPSIS.to_owned() } else { path.to_owned() });
+        paths.push(if path.len() > MAX_PATH {
+            ELLIPSIS.to_owned()
+        } else {
+            path.to_owned()
+        });
     }
 }
 

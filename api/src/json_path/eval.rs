@@ -19,7 +19,8 @@ pub(super) fn render(nodes: &[TemplateNode], value: &Value, out: &mut String) ->
         match node {
             TemplateNode::Text(text) => out.push_str(text),
             TemplateNode::Path(steps) => {
-                let found: Vec<String> = walk(steps, vec![value])?.into_iter().map(text_of).collect();
+                let found: Vec<String> =
+                    walk(steps, vec![value])?.into_iter().map(text_of).collect();
                 out.push_str(&found.join(" "));
             }
             TemplateNode::Range(steps, body) => {
@@ -34,7 +35,9 @@ pub(super) fn render(nodes: &[TemplateNode], value: &Value, out: &mut String) ->
 
 pub(super) fn require_fields(nodes: &[TemplateNode], value: &Value) -> Result<()> {
     for node in nodes {
-        let (TemplateNode::Path(steps) | TemplateNode::Range(steps, _)) = node else { continue };
+        let (TemplateNode::Path(steps) | TemplateNode::Range(steps, _)) = node else {
+            continue;
+        };
         let mut values = vec![value];
         for step in steps {
             let had_values = !values.is_empty();
@@ -47,7 +50,9 @@ pub(super) fn require_fields(nodes: &[TemplateNode], value: &Value) -> Result<()
             }
         }
         if let TemplateNode::Range(_, body) = node {
-            values.into_iter().try_for_each(|found| require_fields(body, found))?;
+            values
+                .into_iter()
+                .try_for_each(|found| require_fields(body, found))?;
         }
     }
     Ok(())
@@ -74,17 +79,28 @@ fn apply<'a>(step: &PathSegment, value: &'a Value, next: &mut Vec<&'a Value>) ->
         PathSegment::Wildcard => children(value, next),
         PathSegment::Recursive => descend(value, next),
         PathSegment::Index(index) => {
-            let Value::Array(items) = value else { return Ok(()) };
+            let Value::Array(items) = value else {
+                return Ok(());
+            };
             let position = from_start(*index, items.len());
             let found = usize::try_from(position).ok().and_then(|at| items.get(at));
             let length = items.len();
-            let missing =
-                || eval_error(&format!("array index out of bounds: index {index}, length {length}"));
+            let missing = || {
+                eval_error(&format!(
+                    "array index out of bounds: index {index}, length {length}"
+                ))
+            };
             next.push(found.ok_or_else(missing)?);
         }
         PathSegment::Slice(from, to, step) => {
-            let Value::Array(items) = value else { return Ok(()) };
-            let clamp = |at: i64| usize::try_from(at.max(0)).unwrap_or(usize::MAX).min(items.len());
+            let Value::Array(items) = value else {
+                return Ok(());
+            };
+            let clamp = |at: i64| {
+                usize::try_from(at.max(0))
+                    .unwrap_or(usize::MAX)
+                    .min(items.len())
+            };
             let from = clamp(from_start(from.unwrap_or(0), items.len()));
             let to = to.map_or(items.len(), |to| clamp(from_start(to, items.len())));
             let step = usize::try_from(*step).unwrap_or(1).max(1);
@@ -92,7 +108,9 @@ fn apply<'a>(step: &PathSegment, value: &'a Value, next: &mut Vec<&'a Value>) ->
         }
         PathSegment::Union(steps) => steps.iter().try_for_each(|step| apply(step, value, next))?,
         PathSegment::Filter(left, comparison) => {
-            let Value::Array(items) = value else { return Ok(()) };
+            let Value::Array(items) = value else {
+                return Ok(());
+            };
             for item in items {
                 if matches(left, comparison.as_ref(), item)? {
                     next.push(item);
@@ -105,7 +123,11 @@ fn apply<'a>(step: &PathSegment, value: &'a Value, next: &mut Vec<&'a Value>) ->
 
 /// Converts a negative index, which counts from the end.
 fn from_start(index: i64, length: usize) -> i64 {
-    if index < 0 { index.saturating_add(i64::try_from(length).unwrap_or(i64::MAX)) } else { index }
+    if index < 0 {
+        index.saturating_add(i64::try_from(length).unwrap_or(i64::MAX))
+    } else {
+        index
+    }
 }
 
 fn children<'a>(value: &'a Value, next: &mut Vec<&'a Value>) {
@@ -129,9 +151,13 @@ fn descend<'a>(value: &'a Value, next: &mut Vec<&'a Value>) {
 
 fn matches(left: &Operand, comparison: Option<&(&str, Operand)>, item: &Value) -> Result<bool> {
     let left = operand(left, item)?;
-    let Some((operator, right)) = comparison else { return Ok(left.is_some()) };
+    let Some((operator, right)) = comparison else {
+        return Ok(left.is_some());
+    };
     let right = operand(right, item)?;
-    let (Some(left), Some(right)) = (left, right) else { return Ok(false) };
+    let (Some(left), Some(right)) = (left, right) else {
+        return Ok(false);
+    };
     Ok(match compare(left, right) {
         Some(Ordering::Less) => matches!(*operator, "<" | "<=" | "!="),
         Some(Ordering::Equal) => matches!(*operator, "==" | "<=" | ">="),

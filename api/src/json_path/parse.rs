@@ -43,7 +43,11 @@ pub(super) fn template(text: &str) -> Result<Vec<TemplateNode>, String> {
             _ => nodes.append(&mut action_nodes(inside)?),
         }
     }
-    if open.is_empty() { Ok(nodes) } else { Err("unclosed range: {end} is missing".to_owned()) }
+    if open.is_empty() {
+        Ok(nodes)
+    } else {
+        Err("unclosed range: {end} is missing".to_owned())
+    }
 }
 
 /// Parses a text that is one path.
@@ -107,7 +111,9 @@ impl<'a> Cursor<'a> {
     }
 
     fn consume(&mut self, prefix: &str) -> bool {
-        let Some(rest) = self.rest.strip_prefix(prefix) else { return false };
+        let Some(rest) = self.rest.strip_prefix(prefix) else {
+            return false;
+        };
         self.rest = rest;
         true
     }
@@ -119,7 +125,11 @@ impl<'a> Cursor<'a> {
     fn expect_end(&mut self) -> Result<(), String> {
         self.skip_blanks();
         let rest = self.rest;
-        if rest.is_empty() { Ok(()) } else { Err(format!("unrecognized text in action: {rest:?}")) }
+        if rest.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("unrecognized text in action: {rest:?}"))
+        }
     }
 
     /// Parses a path up to a blank or an operator.
@@ -145,9 +155,10 @@ impl<'a> Cursor<'a> {
             }
         }
         match self.peek() {
-            Some(c) if steps.is_empty() && !rooted && !terminates(c) => {
-                Err(format!("unrecognized character in action: U+{:04X} '{c}'", u32::from(c)))
-            }
+            Some(c) if steps.is_empty() && !rooted && !terminates(c) => Err(format!(
+                "unrecognized character in action: U+{:04X} '{c}'",
+                u32::from(c)
+            )),
             _ => Ok(steps),
         }
     }
@@ -204,9 +215,15 @@ impl<'a> Cursor<'a> {
         let end = bracket_end(self.rest).ok_or("unterminated array")?;
         let inside = self.rest.get(1..end).unwrap_or_default();
         self.rest = self.rest.get(end + 1..).unwrap_or_default();
-        let parts = split_commas(inside).into_iter().map(|part| subscript(part, self.depth));
+        let parts = split_commas(inside)
+            .into_iter()
+            .map(|part| subscript(part, self.depth));
         let mut steps = parts.collect::<Result<Vec<PathSegment>, String>>()?;
-        Ok(if steps.len() == 1 { steps.remove(0) } else { PathSegment::Union(steps) })
+        Ok(if steps.len() == 1 {
+            steps.remove(0)
+        } else {
+            PathSegment::Union(steps)
+        })
     }
 
     fn filter(&mut self) -> Result<PathSegment, String> {
@@ -215,12 +232,18 @@ impl<'a> Cursor<'a> {
         }
         let end = bracket_end(self.rest).ok_or("unterminated filter")?;
         let inside = self.rest.get(3..end).unwrap_or_default();
-        let inside = inside.trim_end().strip_suffix(')').ok_or("unterminated filter")?;
+        let inside = inside
+            .trim_end()
+            .strip_suffix(')')
+            .ok_or("unterminated filter")?;
         self.rest = self.rest.get(end + 1..).unwrap_or_default();
         let mut cursor = Cursor::new(inside, self.depth + 1);
         let left = cursor.operand()?;
         cursor.skip_blanks();
-        let Some(operator) = OPERATORS.into_iter().find(|operator| cursor.consume(operator)) else {
+        let Some(operator) = OPERATORS
+            .into_iter()
+            .find(|operator| cursor.consume(operator))
+        else {
             cursor.expect_end()?;
             return Ok(PathSegment::Filter(left, None));
         };
@@ -232,7 +255,9 @@ impl<'a> Cursor<'a> {
     fn operand(&mut self) -> Result<Operand, String> {
         self.skip_blanks();
         match self.peek() {
-            Some('"' | '\'') => self.quoted().map(|text| Operand::Literal(Value::String(text))),
+            Some('"' | '\'') => self
+                .quoted()
+                .map(|text| Operand::Literal(Value::String(text))),
             Some('@' | '$' | '.' | '[') => self.path().map(Operand::Path),
             _ => {
                 let end = self
@@ -243,7 +268,9 @@ impl<'a> Cursor<'a> {
                 self.rest = rest;
                 // Error ignored: the next line returns a syntax error.
                 let literal: Option<Value> = serde_json::from_str(word).ok();
-                literal.map(Operand::Literal).ok_or_else(|| format!("unrecognized identifier {word:?}"))
+                literal
+                    .map(Operand::Literal)
+                    .ok_or_else(|| format!("unrecognized identifier {word:?}"))
             }
         }
     }

@@ -37,11 +37,20 @@ fn paths() {
         "{.items[*]['metadata.name','status']}",
         "{\"conditions\":[{\"status\":\"True\",\"type\":\"Ready\"},{\"status\":\"False\",\"type\":\"Initialized\"}],\"n\":3,\"phase\":\"Running\"} {\"conditions\":[],\"n\":10,\"phase\":\"Pending\"} {\"n\":7.5,\"ok\":true,\"phase\":\"Running\"}",
     );
-    check("{.items[0].metadata.labels.app\\.kubernetes\\.io/name}", "web");
-    check("{.items[0].metadata.labels['app\\.kubernetes\\.io/name']}", "web");
+    check(
+        "{.items[0].metadata.labels.app\\.kubernetes\\.io/name}",
+        "web",
+    );
+    check(
+        "{.items[0].metadata.labels['app\\.kubernetes\\.io/name']}",
+        "web",
+    );
     check("{..name}", "a b c");
     check("{.missing.deep}", "");
-    check("{.items[0].metadata.labels}", "{\"app.kubernetes.io/name\":\"web\",\"x\":\"1\"}");
+    check(
+        "{.items[0].metadata.labels}",
+        "{\"app.kubernetes.io/name\":\"web\",\"x\":\"1\"}",
+    );
     check("{.items[*].status.n}", "3 10 7.5");
     check("{.kind}{'\\n'}", "List\n");
     check("{.kind} {\"}\"}", "List }");
@@ -61,20 +70,31 @@ fn ranges() {
 
 #[test]
 fn filters() {
-    check("{.items[?(@.status.phase==\"Running\")].metadata.name}", "a c");
+    check(
+        "{.items[?(@.status.phase==\"Running\")].metadata.name}",
+        "a c",
+    );
     check("{.items[?(@.status.phase!='Running')].metadata.name}", "b");
     check("{.items[?(@.status.n>5)].metadata.name}", "b c");
     check("{.items[?(@.status.n<=7.5)].metadata.name}", "a c");
     check("{.items[?(@.status.ok==true)].metadata.name}", "c");
     check("{.items[?(@.status.ok)].metadata.name}", "c");
-    check("{.items[0].status.conditions[?(@.type==\"Ready\")].status}", "True");
-    check("{.items[?(@.metadata.labels['x']==\"1\")].metadata.name}", "a");
+    check(
+        "{.items[0].status.conditions[?(@.type==\"Ready\")].status}",
+        "True",
+    );
+    check(
+        "{.items[?(@.metadata.labels['x']==\"1\")].metadata.name}",
+        "a",
+    );
 }
 
 #[test]
 fn invalid_templates_are_rejected() {
     let value = pod_list();
-    let out = Template::parse("{.items[7].metadata}").expect("a template").render(&value);
+    let out = Template::parse("{.items[7].metadata}")
+        .expect("a template")
+        .render(&value);
     assert_eq!(
         out.expect_err("too far").to_string(),
         "error executing jsonpath: array index out of bounds: index 7, length 3"
@@ -95,7 +115,12 @@ fn invalid_templates_are_rejected() {
 
 #[test]
 fn paths_without_braces_or_dot_are_accepted() {
-    for text in [".metadata.name", "metadata.name", "{.metadata.name}", "{metadata.name}"] {
+    for text in [
+        ".metadata.name",
+        "metadata.name",
+        "{.metadata.name}",
+        "{metadata.name}",
+    ] {
         let found = Template::relaxed(text).expect(text);
         let value = json!({"metadata": {"name": "x"}});
         assert_eq!(found.find(&value).expect("found"), [&json!("x")], "{text}");
@@ -108,7 +133,11 @@ fn check_first(path: &str, expected: Value) {
         "metadata": {"annotations": {"example.com/a": "b"}},
         "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     let path = JsonPath::parse(path).expect("a path");
-    assert_eq!(path.first(&object).cloned().unwrap_or_default(), expected, "{path:?}");
+    assert_eq!(
+        path.first(&object).cloned().unwrap_or_default(),
+        expected,
+        "{path:?}"
+    );
 }
 
 #[test]
@@ -119,8 +148,14 @@ fn paths_of_crds_select_values() {
     check_first(".spec['a.b']", json!(1));
     check_first(r".spec.a\.b", json!(1));
     check_first(r".metadata.annotations.example\.com/a", json!("b"));
-    check_first(r#".status.conditions[?(@.type=="Ready")].status"#, json!("True"));
-    check_first(r#".status.conditions[?(@.type=='Done')].status"#, Value::Null);
+    check_first(
+        r#".status.conditions[?(@.type=="Ready")].status"#,
+        json!("True"),
+    );
+    check_first(
+        r#".status.conditions[?(@.type=='Done')].status"#,
+        Value::Null,
+    );
     check_first(".spec.list[?(@.n>=2)].name", json!("y"));
     check_first(".spec.list[?(@.name)].n", json!(1));
     check_first("{.spec.list[0].name}", json!("x"));
@@ -131,7 +166,14 @@ fn paths_of_crds_select_values() {
 
 #[test]
 fn invalid_paths_of_crds_are_rejected() {
-    for text in [".spec[", ".spec..x", ".spec[x]", ".spec[?(name)]", ".spec[0,0]", ".spec[?(@..x)]"] {
+    for text in [
+        ".spec[",
+        ".spec..x",
+        ".spec[x]",
+        ".spec[?(name)]",
+        ".spec[0,0]",
+        ".spec[?(@..x)]",
+    ] {
         assert_eq!(JsonPath::parse(text), None, "{text}");
     }
 }

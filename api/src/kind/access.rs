@@ -24,13 +24,28 @@ pub enum DefaultRole {
 
 impl Access {
     /// Only administrators of the cluster.
-    pub const RESTRICTED: Access = Access { read: None, write: None };
+    pub const RESTRICTED: Access = Access {
+        read: None,
+        write: None,
+    };
     /// `view` may read, and only administrators of the cluster may write.
-    pub const VIEW: Access = Access { read: Some(DefaultRole::View), write: None };
+    pub const VIEW: Access = Access {
+        read: Some(DefaultRole::View),
+        write: None,
+    };
     /// `view` may read, and `edit` may write.
-    pub const EDIT: Access = Access { read: Some(DefaultRole::View), write: Some(DefaultRole::Edit) };
+    pub const EDIT: Access = Access {
+        read: Some(DefaultRole::View),
+        write: Some(DefaultRole::Edit),
+    };
     /// `edit` may read and write. For content that gives power, such as Secrets and shells.
-    pub const SENSITIVE: Access = Access { read: Some(DefaultRole::Edit), write: Some(DefaultRole::Edit) };
+    pub const SENSITIVE: Access = Access {
+        read: Some(DefaultRole::Edit),
+        write: Some(DefaultRole::Edit),
+    };
     /// `admin` may read and write.
-    pub const ADMIN: Access = Access { read: Some(DefaultRole::Admin), write: Some(DefaultRole::Admin) };
+    pub const ADMIN: Access = Access {
+        read: Some(DefaultRole::Admin),
+        write: Some(DefaultRole::Admin),
+    };
 }

@@ -100,8 +100,12 @@ pub enum Action {
 }
 
 /// Fields that a write of the status does not change.
-const FIXED_BY_STATUS: &[&str] =
-    &["spec", "metadata.ownerReferences", "metadata.finalizers", "metadata.deletionTimestamp"];
+const FIXED_BY_STATUS: &[&str] = &[
+    "spec",
+    "metadata.ownerReferences",
+    "metadata.finalizers",
+    "metadata.deletionTimestamp",
+];
 
 /// `status` of an object.
 pub(crate) const STATUS: Subresource = Subresource {
@@ -194,6 +198,9 @@ impl Action {
 
     /// Whether the request is forwarded to another HTTP server.
     pub fn is_proxy(self) -> bool {
-        matches!(self, Action::PodProxy | Action::ServiceProxy | Action::NodeProxy)
+        matches!(
+            self,
+            Action::PodProxy | Action::ServiceProxy | Action::NodeProxy
+        )
     }
 }

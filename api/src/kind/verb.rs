@@ -1,7 +1,9 @@
 //! API verbs that a resource can support.
 
 /// API verb of a resource. The variants are in the order of discovery documents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr, strum::VariantArray)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr, strum::VariantArray,
+)]
 #[strum(serialize_all = "lowercase")]
 pub enum ResourceVerb {
     /// POST of a new object.

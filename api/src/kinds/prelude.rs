@@ -15,8 +15,9 @@ pub(crate) use crate::json::fields::{
     set_default_if_zero, text, text_in,
 };
 pub(crate) use crate::kind::{
-    Access, Action, Allocation, CreateContext, Deletion, Generation, Kind, Names, PROXY_VERBS, ResourceScope,
-    ResourceVerb, SCALE, STATUS, STATUS_ONLY, SelectableField, ServedVersion, Subresource, WORKLOAD_STATUS,
+    Access, Action, Allocation, CreateContext, Deletion, Generation, Kind, Names, PROXY_VERBS,
+    ResourceScope, ResourceVerb, SCALE, STATUS, STATUS_ONLY, SelectableField, ServedVersion,
+    Subresource, WORKLOAD_STATUS,
 };
 pub(crate) use crate::names;
 pub(crate) use crate::pod_defaults;

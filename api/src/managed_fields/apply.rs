@@ -70,7 +70,9 @@ impl ApplyError {
     pub fn to_status(&self) -> Status {
         match self {
             Self::Kind(_) | Self::ManagedFields => Status::bad_request(self.to_string()),
-            Self::SchemaErrors { .. } | Self::Conversion(_) => Status::unknown_reason(self.to_string()),
+            Self::SchemaErrors { .. } | Self::Conversion(_) => {
+                Status::unknown_reason(self.to_string())
+            }
             Self::Conflicts(conflicts) => conflict::status(conflicts),
         }
     }
@@ -98,40 +100,67 @@ pub fn apply(
     check(resource, config)?;
     let schemas = resource.schemas();
     let merge_type = MergeType::of_resource(resource);
-    let versions = Versions { converter, requested: resource };
+    let versions = Versions {
+        converter,
+        requested: resource,
+    };
     let mut entries = entries_of(live);
     let live = live.map(without_entries);
     if let (true, Some(live)) = (entries.is_empty(), &live) {
         entries = entries_before_first_apply(versions, live, writer);
     }
     versions.reconcile(&mut entries);
-    let previous = entries.extract_if(.., |entry| is_applied_by(entry, writer)).last();
+    let previous = entries
+        .extract_if(.., |entry| is_applied_by(entry, writer))
+        .last();
 
     let mut applied = remove_unowned(typed_value::fields(schemas, merge_type, config));
-    field_set::remove(&mut applied, &strategy::reset_fields(resource, writer.subresource));
-    let mut object = merge::merge(schemas, merge_type, live.as_ref().unwrap_or(&Value::Null), config);
+    field_set::remove(
+        &mut applied,
+        &strategy::reset_fields(resource, writer.subresource),
+    );
+    let mut object = merge::merge(
+        schemas,
+        merge_type,
+        live.as_ref().unwrap_or(&Value::Null),
+        config,
+    );
     if let Some(previous) = &previous {
         object = prune::prune(versions, object, &applied, previous, &entries)?;
     }
     let changes = versions.changes(&entries, writer.subresource, live.as_ref(), &object)?;
     if !force {
         let from_client_side = live.as_ref().filter(|_| writer.manager == KUBECTL);
-        check_conflicts(&entries, &changes, || client_side_fields(resource, from_client_side?))?;
+        check_conflicts(&entries, &changes, || {
+            client_side_fields(resource, from_client_side?)
+        })?;
     }
     release_fields(&mut entries, &changes);
     if !applied.is_empty() {
         // The time is that of the manager's last change. A manager that has never changed the object has none.
         let time = match live.as_ref() == Some(&object) {
-            true => previous.as_ref().map_or("", |previous| text_in(previous, "time")),
+            true => previous
+                .as_ref()
+                .map_or("", |previous| text_in(previous, "time")),
             false => writer.time,
         };
-        add_fields(&mut entries, applied, &ManagerInfo { time, ..writer.clone() });
+        add_fields(
+            &mut entries,
+            applied,
+            &ManagerInfo {
+                time,
+                ..writer.clone()
+            },
+        );
     }
     super::sort(&mut entries);
     if writer.manager == KUBECTL {
         update_last_applied(&mut object, config);
     }
-    Ok(ApplyOutcome { object, entries: entries.into_iter().map(Value::Object).collect() })
+    Ok(ApplyOutcome {
+        object,
+        entries: entries.into_iter().map(Value::Object).collect(),
+    })
 }
 
 fn check(resource: &Resource, config: &Value) -> Result<(), ApplyError> {
@@ -171,10 +200,19 @@ fn entries_before_first_apply(
     live: &Value,
     writer: &ManagerInfo<'_>,
 ) -> Vec<ManagedFieldsEntry> {
-    let writer =
-        ManagerInfo { manager: BEFORE_FIRST_APPLY, operation: ManagerOperation::Update, ..writer.clone() };
+    let writer = ManagerInfo {
+        manager: BEFORE_FIRST_APPLY,
+        operation: ManagerOperation::Update,
+        ..writer.clone()
+    };
     let mut tracked = live.clone();
-    super::update(versions.converter, versions.requested, None, &mut tracked, &writer);
+    super::update(
+        versions.converter,
+        versions.requested,
+        None,
+        &mut tracked,
+        &writer,
+    );
     entries_of(Some(&tracked))
 }
 
@@ -187,23 +225,34 @@ fn check_conflicts(
     let allowed = std::cell::LazyCell::new(|| allowed().unwrap_or_default());
     let mut conflicts = Vec::new();
     for entry in others {
-        let Some(changes) = changes.get(text_in(entry, "apiVersion")) else { continue };
+        let Some(changes) = changes.get(text_in(entry, "apiVersion")) else {
+            continue;
+        };
         let fields = field_set::intersection(&fields_of(entry), &changes.changed);
         if !fields.is_empty() {
-            conflicts.extend(conflict::conflicts_of(entry, &field_set::difference(&fields, &allowed)));
+            conflicts.extend(conflict::conflicts_of(
+                entry,
+                &field_set::difference(&fields, &allowed),
+            ));
         }
     }
-    if conflicts.is_empty() { Ok(()) } else { Err(ApplyError::Conflicts(conflicts)) }
+    if conflicts.is_empty() {
+        Ok(())
+    } else {
+        Err(ApplyError::Conflicts(conflicts))
+    }
 }
 
 /// Returns the fields of kubectl's last client-side apply that have not changed since; `None` if there was none.
 fn client_side_fields(resource: &Resource, live: &Value) -> Option<FieldsV1> {
     // Error ignored: without these fields, the apply reports its conflicts.
-    let last: Value = serde_json::from_str(live["metadata"]["annotations"][LAST_APPLIED].as_str()?).ok()?;
+    let last: Value =
+        serde_json::from_str(live["metadata"]["annotations"][LAST_APPLIED].as_str()?).ok()?;
     if last["apiVersion"] != *resource.api_version() {
         return None;
     }
-    let mut fields = typed_value::fields(resource.schemas(), MergeType::of_resource(resource), &last);
+    let mut fields =
+        typed_value::fields(resource.schemas(), MergeType::of_resource(resource), &last);
     let changes = diff::changes(resource.schemas(), resource.schema, Some(&last), live);
     field_set::subtract(&mut fields, &changes.changed);
     field_set::remove(&mut fields, &changes.removed);
@@ -212,14 +261,24 @@ fn client_side_fields(resource: &Resource, live: &Value) -> Option<FieldsV1> {
 
 /// Updates the annotation of kubectl's client-side apply, if the object has one.
 fn update_last_applied(object: &mut Value, config: &Value) {
-    let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) else {
+    let Some(annotations) = object
+        .pointer_mut("/metadata/annotations")
+        .and_then(Value::as_object_mut)
+    else {
         return;
     };
-    if annotations.get(LAST_APPLIED).and_then(Value::as_str).is_none_or(str::is_empty) {
+    if annotations
+        .get(LAST_APPLIED)
+        .and_then(Value::as_str)
+        .is_none_or(str::is_empty)
+    {
         return;
     }
     let mut config = config.clone();
-    if let Some(own) = config.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+    if let Some(own) = config
+        .pointer_mut("/metadata/annotations")
+        .and_then(Value::as_object_mut)
+    {
         own.remove(LAST_APPLIED);
     }
     // Same format as Go: with a trailing newline, and with escaped HTML characters.

@@ -16,12 +16,21 @@ pub struct Conflict {
 }
 
 /// Returns a conflict for each member of `fields`, which belong to the owner of `entry`.
-pub(super) fn conflicts_of(entry: &Map<String, Value>, fields: &Map<String, Value>) -> Vec<Conflict> {
+pub(super) fn conflicts_of(
+    entry: &Map<String, Value>,
+    fields: &Map<String, Value>,
+) -> Vec<Conflict> {
     let owner = owner(entry);
     let mut conflicts = Vec::new();
     field_set::for_each_member(fields, &mut Vec::new(), &mut |path| {
-        let path = path.iter().map(|element| merge_type::format_element(element)).collect();
-        conflicts.push(Conflict { owner: owner.clone(), path });
+        let path = path
+            .iter()
+            .map(|element| merge_type::format_element(element))
+            .collect();
+        conflicts.push(Conflict {
+            owner: owner.clone(),
+            path,
+        });
     });
     conflicts
 }
@@ -29,7 +38,10 @@ pub(super) fn conflicts_of(entry: &Map<String, Value>, fields: &Map<String, Valu
 fn owner(entry: &Map<String, Value>) -> String {
     let mut owner = format!("{:?}", text_in(entry, "manager"));
     if !text_in(entry, "subresource").is_empty() {
-        owner.push_str(&format!(" with subresource {:?}", text_in(entry, "subresource")));
+        owner.push_str(&format!(
+            " with subresource {:?}",
+            text_in(entry, "subresource")
+        ));
     }
     if text_in(entry, "operation") == "Update" {
         owner.push_str(&format!(" using {}", text_in(entry, "apiVersion")));
@@ -49,9 +61,15 @@ pub(super) fn status(conflicts: &[Conflict]) -> Status {
 
 fn message(conflicts: &[Conflict]) -> String {
     if let [only] = conflicts {
-        return format!("Apply failed with 1 conflict: conflict with {}: {}", only.owner, only.path);
+        return format!(
+            "Apply failed with 1 conflict: conflict with {}: {}",
+            only.owner, only.path
+        );
     }
-    let mut owners: Vec<&str> = conflicts.iter().map(|conflict| conflict.owner.as_str()).collect();
+    let mut owners: Vec<&str> = conflicts
+        .iter()
+        .map(|conflict| conflict.owner.as_str())
+        .collect();
     owners.sort_unstable();
     owners.dedup();
     let mut lines = Vec::new();
@@ -60,5 +78,9 @@ fn message(conflicts: &[Conflict]) -> String {
         let of_owner = conflicts.iter().filter(|conflict| conflict.owner == owner);
         lines.extend(of_owner.map(|conflict| format!("- {}", conflict.path)));
     }
-    format!("Apply failed with {} conflicts: {}", conflicts.len(), lines.join("\n"))
+    format!(
+        "Apply failed with {} conflicts: {}",
+        conflicts.len(),
+        lines.join("\n")
+    )
 }

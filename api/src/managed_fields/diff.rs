@@ -55,18 +55,34 @@ const UNMANAGED: [&str; 8] = [
 ];
 
 /// Returns the difference between `old` and `new`.
-pub(super) fn changes(schemas: &Schemas, id: TypeId, old: Option<&Value>, new: &Value) -> FieldDiff {
+pub(super) fn changes(
+    schemas: &Schemas,
+    id: TypeId,
+    old: Option<&Value>,
+    new: &Value,
+) -> FieldDiff {
     let walker = Walker { schemas };
-    let node =
-        walker.object(schemas.get(id), old.map_or(OldValue::Zero, OldValue::Value), new, Position::Root);
+    let node = walker.object(
+        schemas.get(id),
+        old.map_or(OldValue::Zero, OldValue::Value),
+        new,
+        Position::Root,
+    );
     let set = |set: Option<Map<String, Value>>| remove_unowned(set.unwrap_or_default());
-    FieldDiff { changed: set(node.changed), removed: set(node.removed) }
+    FieldDiff {
+        changed: set(node.changed),
+        removed: set(node.removed),
+    }
 }
 
 /// Removes the fields that have no owner: `apiVersion`, `kind` and some metadata.
 pub(super) fn remove_unowned(mut set: Map<String, Value>) -> Map<String, Value> {
     let retain_owned = |set: &mut Map<String, Value>, position: Position| {
-        set.retain(|element, _| element.strip_prefix("f:").is_none_or(|name| position.has_owner(name)));
+        set.retain(|element, _| {
+            element
+                .strip_prefix("f:")
+                .is_none_or(|name| position.has_owner(name))
+        });
     };
     retain_owned(&mut set, Position::Root);
     if let Some(Value::Object(metadata)) = set.get_mut("f:metadata") {
@@ -123,20 +139,29 @@ impl Position {
 
 impl NodeDiff {
     fn leaf() -> Self {
-        Self { changed: Some(Map::new()), removed: None }
+        Self {
+            changed: Some(Map::new()),
+            removed: None,
+        }
     }
 
     fn add_child(&mut self, element: impl Fn() -> String, child: NodeDiff) {
         if let Some(changed) = child.changed {
-            self.changed.get_or_insert_default().insert(element(), Value::Object(changed));
+            self.changed
+                .get_or_insert_default()
+                .insert(element(), Value::Object(changed));
         }
         if let Some(removed) = child.removed {
-            self.removed.get_or_insert_default().insert(element(), Value::Object(removed));
+            self.removed
+                .get_or_insert_default()
+                .insert(element(), Value::Object(removed));
         }
     }
 
     fn add_removed(&mut self, element: String) {
-        self.removed.get_or_insert_default().insert(element, Value::Object(Map::new()));
+        self.removed
+            .get_or_insert_default()
+            .insert(element, Value::Object(Map::new()));
     }
 
     /// Adds the container itself if it did not exist before.
@@ -165,7 +190,10 @@ impl Walker<'_> {
         let Value::Object(new) = new else { return node };
         for (name, value) in new.iter().filter(|(name, _)| position.has_owner(name)) {
             let field = object_type.field(name);
-            let old_value = match (old.field(name, field), field.and_then(|field| field.zero.as_ref())) {
+            let old_value = match (
+                old.field(name, field),
+                field.and_then(|field| field.zero.as_ref()),
+            ) {
                 (OldValue::Absent, Some(zero)) if !old.is_absent() => OldValue::Value(zero),
                 (old_value, _) => old_value,
             };
@@ -175,13 +203,18 @@ impl Walker<'_> {
                     self.object(metadata, old_value, value, Position::Metadata)
                 }
                 Some(merge_type) => self.value_diff(merge_type, old_value, value),
-                None if object_type.preserve_unknown => self.value_diff(MergeType::Open, old_value, value),
+                None if object_type.preserve_unknown => {
+                    self.value_diff(MergeType::Open, old_value, value)
+                }
                 None => leaf(old_value, value),
             };
             node.add_child(|| element("f:", name), child);
         }
         if let OldValue::Value(Value::Object(old)) = old {
-            for name in old.keys().filter(|name| position.has_owner(name) && !new.contains_key(*name)) {
+            for name in old
+                .keys()
+                .filter(|name| position.has_owner(name) && !new.contains_key(*name))
+            {
                 node.add_removed(element("f:", name));
             }
         }
@@ -190,17 +223,20 @@ impl Walker<'_> {
 
     fn value_diff(&self, merge_type: MergeType<'_>, old: OldValue<'_>, new: &Value) -> NodeDiff {
         match (merge_type, new) {
-            (MergeType::Struct(object_type), Value::Object(_)) => {
-                self.object(object_type, old, new, Position::Other).with_self_if(old.is_absent())
-            }
+            (MergeType::Struct(object_type), Value::Object(_)) => self
+                .object(object_type, old, new, Position::Other)
+                .with_self_if(old.is_absent()),
             (MergeType::Map(inner), Value::Object(new)) => self.map(inner, old, new),
             (MergeType::Open, Value::Object(new)) => self.map(&FieldType::Open, old, new),
-            (MergeType::Keyed(field, inner), Value::Array(items)) => self.keyed(field, inner, old, items),
+            (MergeType::Keyed(field, inner), Value::Array(items)) => {
+                self.keyed(field, inner, old, items)
+            }
             (MergeType::Set, Value::Array(items)) => set(old, items),
             // The entries of a replaced object lose their owners.
-            (MergeType::Open, _) => {
-                NodeDiff { removed: self.map(&FieldType::Open, old, &Map::new()).removed, ..leaf(old, new) }
-            }
+            (MergeType::Open, _) => NodeDiff {
+                removed: self.map(&FieldType::Open, old, &Map::new()).removed,
+                ..leaf(old, new)
+            },
             _ => leaf(old, new),
         }
     }
@@ -213,7 +249,10 @@ impl Walker<'_> {
                 OldValue::Value(old) => old.get(key).map_or(OldValue::Absent, OldValue::Value),
                 _ => OldValue::Absent,
             };
-            node.add_child(|| element("f:", key), self.value_diff(merge_type, old_value, value));
+            node.add_child(
+                || element("f:", key),
+                self.value_diff(merge_type, old_value, value),
+            );
         }
         if let OldValue::Value(Value::Object(old)) = old {
             for key in old.keys().filter(|key| !new.contains_key(*key)) {
@@ -231,12 +270,21 @@ impl Walker<'_> {
     ) -> BTreeMap<String, Vec<&'v Value>> {
         let mut groups: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
         for item in items {
-            groups.entry(item_key(self.schemas, field, inner, item)).or_default().push(item);
+            groups
+                .entry(item_key(self.schemas, field, inner, item))
+                .or_default()
+                .push(item);
         }
         groups
     }
 
-    fn keyed(&self, field: &FieldDef, inner: &FieldType, old: OldValue<'_>, items: &[Value]) -> NodeDiff {
+    fn keyed(
+        &self,
+        field: &FieldDef,
+        inner: &FieldType,
+        old: OldValue<'_>,
+        items: &[Value],
+    ) -> NodeDiff {
         let mut node = NodeDiff::default();
         let mut old_items = match old {
             OldValue::Value(Value::Array(old)) => self.by_key(field, inner, old),
@@ -278,9 +326,10 @@ fn leaf(old: OldValue<'_>, new: &Value) -> NodeDiff {
 fn set(old: OldValue<'_>, items: &[Value]) -> NodeDiff {
     let mut node = NodeDiff::default();
     let mut old_elements: BTreeSet<String> = match old {
-        OldValue::Value(Value::Array(old)) => {
-            old.iter().map(|item| element("v:", &item.to_string())).collect()
-        }
+        OldValue::Value(Value::Array(old)) => old
+            .iter()
+            .map(|item| element("v:", &item.to_string()))
+            .collect(),
         _ => BTreeSet::new(),
     };
     let mut seen = BTreeSet::new();

@@ -30,7 +30,9 @@ pub(super) fn put_member(
 pub(super) fn intersection(a: &Map<String, Value>, b: &Map<String, Value>) -> Map<String, Value> {
     let mut both = Map::new();
     for (element, left) in a {
-        let (Value::Object(left), Some(Value::Object(right))) = (left, b.get(element)) else { continue };
+        let (Value::Object(left), Some(Value::Object(right))) = (left, b.get(element)) else {
+            continue;
+        };
         if element != SELF {
             put_member(
                 &mut both,
@@ -80,7 +82,9 @@ fn empty_node() -> Value {
 /// Adds the members of `other`.
 pub(super) fn union(set: &mut Map<String, Value>, other: Map<String, Value>) {
     for (element, child) in other {
-        let Value::Object(child) = child else { continue };
+        let Value::Object(child) = child else {
+            continue;
+        };
         match set.get_mut(&element) {
             Some(Value::Object(existing)) => {
                 let member = is_member(existing) || is_member(&child);
@@ -101,7 +105,8 @@ pub(super) fn union(set: &mut Map<String, Value>, other: Map<String, Value>) {
 /// Removes the members of `other`. Members below them stay.
 pub(super) fn subtract(set: &mut Map<String, Value>, other: &Map<String, Value>) {
     for (element, child) in other {
-        let (Some(Value::Object(existing)), Value::Object(child)) = (set.get_mut(element), child) else {
+        let (Some(Value::Object(existing)), Value::Object(child)) = (set.get_mut(element), child)
+        else {
             continue;
         };
         let member = is_member(existing) && !is_member(child);
@@ -114,12 +119,16 @@ pub(super) fn subtract(set: &mut Map<String, Value>, other: &Map<String, Value>)
 /// Removes the members of `other`, and everything below the leaves of `other`.
 pub(super) fn remove(set: &mut Map<String, Value>, other: &Map<String, Value>) {
     for (element, child) in other {
-        let Value::Object(child) = child else { continue };
+        let Value::Object(child) = child else {
+            continue;
+        };
         if child.is_empty() {
             set.remove(element);
             continue;
         }
-        let Some(Value::Object(existing)) = set.get_mut(element) else { continue };
+        let Some(Value::Object(existing)) = set.get_mut(element) else {
+            continue;
+        };
         let member = is_member(existing);
         existing.remove(SELF);
         remove(existing, child);
@@ -130,7 +139,9 @@ pub(super) fn remove(set: &mut Map<String, Value>, other: &Map<String, Value>) {
 /// Restores the canonical form of a node after a change: leaf, or inner node with or without `.`; removes it if
 /// empty.
 fn normalize(set: &mut Map<String, Value>, element: &str, member: bool) {
-    let Some(Value::Object(node)) = set.get_mut(element) else { return };
+    let Some(Value::Object(node)) = set.get_mut(element) else {
+        return;
+    };
     match (node.is_empty(), member) {
         (true, false) => {
             set.remove(element);

@@ -8,12 +8,19 @@ use super::merge_type::MergeType;
 use crate::schema::Schemas;
 
 /// Merges `config` into `live`. Fields that `config` does not contain stay.
-pub(super) fn merge(schemas: &Schemas, merge_type: MergeType<'_>, live: &Value, config: &Value) -> Value {
+pub(super) fn merge(
+    schemas: &Schemas,
+    merge_type: MergeType<'_>,
+    live: &Value,
+    config: &Value,
+) -> Value {
     match (merge_type, live, config) {
         (MergeType::Atomic, _, config) => config.clone(),
         // Null does not remove parts that have their own owners.
         (_, Value::Object(parts), Value::Null) if !parts.is_empty() => live.clone(),
-        (MergeType::Set | MergeType::Keyed(..), Value::Array(parts), Value::Null) if !parts.is_empty() => {
+        (MergeType::Set | MergeType::Keyed(..), Value::Array(parts), Value::Null)
+            if !parts.is_empty() =>
+        {
             live.clone()
         }
         (
@@ -55,12 +62,22 @@ struct KeyedItems<'v> {
 
 impl<'v> KeyedItems<'v> {
     fn new(schemas: &Schemas, merge_type: MergeType<'_>, items: &'v [Value]) -> KeyedItems<'v> {
-        let elements: Vec<String> = items.iter().map(|item| merge_type.element(schemas, item)).collect();
+        let elements: Vec<String> = items
+            .iter()
+            .map(|item| merge_type.element(schemas, item))
+            .collect();
         let mut by_element = BTreeMap::new();
         for (element, item) in elements.iter().zip(items) {
-            by_element.entry(element.clone()).and_modify(|found| *found = &Value::Null).or_insert(item);
+            by_element
+                .entry(element.clone())
+                .and_modify(|found| *found = &Value::Null)
+                .or_insert(item);
         }
-        KeyedItems { items, elements, by_element }
+        KeyedItems {
+            items,
+            elements,
+            by_element,
+        }
     }
 
     fn has(&self, element: &str) -> bool {
@@ -70,27 +87,41 @@ impl<'v> KeyedItems<'v> {
 
 /// Merges two lists. Items of the configuration keep its order. Items that are only in the live list stay behind
 /// their previous neighbors where possible.
-fn merge_lists(schemas: &Schemas, merge_type: MergeType<'_>, live: &[Value], config: &[Value]) -> Vec<Value> {
+fn merge_lists(
+    schemas: &Schemas,
+    merge_type: MergeType<'_>,
+    live: &[Value],
+    config: &[Value],
+) -> Vec<Value> {
     let live = KeyedItems::new(schemas, merge_type, live);
     let config = KeyedItems::new(schemas, merge_type, config);
     let merge_item = |element: &str| {
-        let config_item = config.by_element.get(element).copied().unwrap_or(&Value::Null);
+        let config_item = config
+            .by_element
+            .get(element)
+            .copied()
+            .unwrap_or(&Value::Null);
         match live.by_element.get(element) {
             Some(live) => merge(schemas, merge_type.item(schemas), live, config_item),
             None => config_item.clone(),
         }
     };
-    let mut shared: VecDeque<&str> =
-        config.elements.iter().map(String::as_str).filter(|element| live.has(element)).collect();
+    let mut shared: VecDeque<&str> = config
+        .elements
+        .iter()
+        .map(String::as_str)
+        .filter(|element| live.has(element))
+        .collect();
     let mut next_shared = shared.pop_front();
     let mut merged = BTreeSet::new();
     let mut out = Vec::with_capacity(live.items.len() + config.items.len());
     let mut live_index = 0;
     let mut config_index = 0;
     while live_index < live.items.len() || config_index < config.items.len() {
-        if let (Some(live_element), Some(config_element)) =
-            (live.elements.get(live_index), config.elements.get(config_index))
-        {
+        if let (Some(live_element), Some(config_element)) = (
+            live.elements.get(live_index),
+            config.elements.get(config_index),
+        ) {
             if live_element == config_element {
                 merged.insert(live_element.as_str());
                 out.push(merge_item(live_element));
@@ -133,12 +164,21 @@ mod tests {
     use crate::schema;
 
     fn check(live: &[&str], config: &[&str], expected: &[&str]) {
-        let named = |names: &[&str]| -> Value { names.iter().map(|name| json!({"name": name})).collect() };
+        let named =
+            |names: &[&str]| -> Value { names.iter().map(|name| json!({"name": name})).collect() };
         let schemas = schema::builtin();
         let pod = schemas.get(schemas.by_name("core.v1.PodSpec").expect("pod spec"));
         let live = json!({"containers": named(live), "restartPolicy": "Always"});
-        let merged = merge(schemas, MergeType::Struct(pod), &live, &json!({"containers": named(config)}));
-        assert_eq!(merged, json!({"containers": named(expected), "restartPolicy": "Always"}));
+        let merged = merge(
+            schemas,
+            MergeType::Struct(pod),
+            &live,
+            &json!({"containers": named(config)}),
+        );
+        assert_eq!(
+            merged,
+            json!({"containers": named(expected), "restartPolicy": "Always"})
+        );
     }
 
     #[test]

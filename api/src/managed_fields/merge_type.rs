@@ -62,8 +62,14 @@ impl<'s> MergeType<'s> {
     pub fn child(self, schemas: &'s Schemas, name: &str) -> MergeType<'s> {
         match self {
             MergeType::Struct(object_type) => {
-                let unknown = if object_type.preserve_unknown { MergeType::Open } else { MergeType::Atomic };
-                object_type.field(name).map_or(unknown, |field| MergeType::of_field(schemas, field))
+                let unknown = if object_type.preserve_unknown {
+                    MergeType::Open
+                } else {
+                    MergeType::Atomic
+                };
+                object_type
+                    .field(name)
+                    .map_or(unknown, |field| MergeType::of_field(schemas, field))
             }
             MergeType::Open => MergeType::Open,
             MergeType::Map(inner) => MergeType::of_kind(schemas, inner),
@@ -98,10 +104,17 @@ pub(super) fn element(prefix: &str, name: &str) -> String {
 
 /// Returns the path element of a list item: its keys with their values, sorted. A missing or null key has its
 /// declared default.
-pub(super) fn item_key(schemas: &Schemas, field: &FieldDef, inner: &FieldType, item: &Value) -> String {
+pub(super) fn item_key(
+    schemas: &Schemas,
+    field: &FieldDef,
+    inner: &FieldType,
+    item: &Value,
+) -> String {
     if let [key] = field.list_keys.as_slice()
         && let Some(Value::String(text)) = item.get(&**key)
-        && text.bytes().all(|byte| (b' '..=b'~').contains(&byte) && byte != b'"' && byte != b'\\')
+        && text
+            .bytes()
+            .all(|byte| (b' '..=b'~').contains(&byte) && byte != b'"' && byte != b'\\')
     {
         return ["k:{\"", key, "\":\"", text, "\"}"].concat();
     }
@@ -109,7 +122,10 @@ pub(super) fn item_key(schemas: &Schemas, field: &FieldDef, inner: &FieldType, i
     for key in &field.list_keys {
         let written = item.get(&**key);
         let non_null = written.filter(|value| !value.is_null());
-        if let Some(value) = non_null.or_else(|| key_default(schemas, inner, key)).or(written) {
+        if let Some(value) = non_null
+            .or_else(|| key_default(schemas, inner, key))
+            .or(written)
+        {
             keys.insert(key.clone().into_owned(), value.clone());
         }
     }
@@ -117,7 +133,11 @@ pub(super) fn item_key(schemas: &Schemas, field: &FieldDef, inner: &FieldType, i
 }
 
 /// Returns the declared default of a key.
-pub(super) fn key_default<'s>(schemas: &'s Schemas, inner: &FieldType, key: &str) -> Option<&'s Value> {
+pub(super) fn key_default<'s>(
+    schemas: &'s Schemas,
+    inner: &FieldType,
+    key: &str,
+) -> Option<&'s Value> {
     schemas.get(inner.object()?).field(key)?.default.as_ref()
 }
 
@@ -127,7 +147,10 @@ pub(super) fn format_element(element: &str) -> String {
         Some(("f", name)) => format!(".{name}"),
         Some(("k", keys)) => match serde_json::from_str(keys) {
             Ok(Value::Object(keys)) => {
-                let pairs: Vec<String> = keys.iter().map(|(key, value)| format!("{key}={value}")).collect();
+                let pairs: Vec<String> = keys
+                    .iter()
+                    .map(|(key, value)| format!("{key}={value}"))
+                    .collect();
                 format!("[{}]", pairs.join(","))
             }
             _ => format!("[{keys}]"),

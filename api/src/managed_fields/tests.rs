@@ -6,7 +6,13 @@ use crate::registry::ResourceRegistry;
 const TIME: &str = "2024-01-01T00:00:00Z";
 
 fn writer<'a>(manager: &'a str, subresource: &'a str, time: &'a str) -> ManagerInfo<'a> {
-    ManagerInfo { manager, operation: ManagerOperation::Update, subresource, api_version: "v1", time }
+    ManagerInfo {
+        manager,
+        operation: ManagerOperation::Update,
+        subresource,
+        api_version: "v1",
+        time,
+    }
 }
 
 fn fields(object: &Value, at: usize) -> &Value {
@@ -14,7 +20,9 @@ fn fields(object: &Value, at: usize) -> &Value {
 }
 
 fn write(plural: &str, old: Option<&Value>, mut new: Value, writer: &ManagerInfo<'_>) -> Value {
-    let pods = ResourceRegistry::builtin().resource("", "v1", plural).expect(plural);
+    let pods = ResourceRegistry::builtin()
+        .resource("", "v1", plural)
+        .expect(plural);
     update(&BuiltinVersions, pods, old, &mut new, writer);
     new
 }
@@ -55,7 +63,12 @@ fn changed_fields_get_a_new_owner_and_removed_fields_lose_theirs() {
     let mut next = created.clone();
     next["spec"]["containers"][0]["image"] = json!("j");
     next["metadata"]["labels"] = json!({"tier": "x"});
-    let updated = write("pods", Some(&created), next, &writer("two", "", "2024-01-01T00:00:01Z"));
+    let updated = write(
+        "pods",
+        Some(&created),
+        next,
+        &writer("two", "", "2024-01-01T00:00:01Z"),
+    );
     assert_eq!(
         fields(&updated, 1),
         &json!({"f:metadata": {"f:labels": {"f:tier": {}}},
@@ -63,14 +76,22 @@ fn changed_fields_get_a_new_owner_and_removed_fields_lose_theirs() {
     );
     let first = fields(&updated, 0);
     assert_eq!(first["f:metadata"]["f:labels"], json!({}));
-    assert!(first["f:spec"]["f:containers"]["k:{\"name\":\"c\"}"].get("f:image").is_none());
+    assert!(
+        first["f:spec"]["f:containers"]["k:{\"name\":\"c\"}"]
+            .get("f:image")
+            .is_none()
+    );
 }
 
 #[test]
 fn write_without_changes_keeps_the_entries() {
     let created = write("pods", None, pod(), &writer("one", "", TIME));
-    let unchanged =
-        write("pods", Some(&created), created.clone(), &writer("two", "", "2024-01-01T00:00:01Z"));
+    let unchanged = write(
+        "pods",
+        Some(&created),
+        created.clone(),
+        &writer("two", "", "2024-01-01T00:00:01Z"),
+    );
     assert_eq!(unchanged, created);
 }
 
@@ -80,7 +101,12 @@ fn duplicate_items_keep_their_owner() {
     twice["metadata"]["finalizers"] = json!(["x/y", "x/y"]);
     twice["spec"]["containers"] = json!([{"name": "c", "image": "i"}, {"name": "c", "image": "j"}]);
     let created = write("pods", None, twice, &writer("one", "", TIME));
-    let unchanged = write("pods", Some(&created), created.clone(), &writer("two", "", TIME));
+    let unchanged = write(
+        "pods",
+        Some(&created),
+        created.clone(),
+        &writer("two", "", TIME),
+    );
     assert_eq!(unchanged, created);
 }
 
@@ -88,8 +114,14 @@ fn duplicate_items_keep_their_owner() {
 fn status_has_its_own_entry() {
     let created = write("pods", None, pod(), &writer("one", "", TIME));
     let mut next = created.clone();
-    next["status"] = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
-    let updated = write("pods", Some(&created), next, &writer("kubelet", "status", TIME));
+    next["status"] =
+        json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+    let updated = write(
+        "pods",
+        Some(&created),
+        next,
+        &writer("kubelet", "status", TIME),
+    );
     let entry = updated["metadata"]["managedFields"]
         .as_array()
         .expect("entries")
@@ -117,11 +149,21 @@ fn oldest_entries_are_merged_above_the_limit() {
         next["data"][format!("k{at}")] = json!("1");
         let manager = format!("m{at:02}");
         let time = format!("2024-01-01T00:00:{at:02}Z");
-        object = write("configmaps", Some(&object), next, &writer(&manager, "", &time));
+        object = write(
+            "configmaps",
+            Some(&object),
+            next,
+            &writer(&manager, "", &time),
+        );
     }
-    let entries = object["metadata"]["managedFields"].as_array().expect("entries");
+    let entries = object["metadata"]["managedFields"]
+        .as_array()
+        .expect("entries");
     assert_eq!(entries.len(), MAX_UPDATE_MANAGERS);
-    let ancient = entries.iter().find(|entry| entry["manager"] == ANCIENT_CHANGES).expect("bucket");
+    let ancient = entries
+        .iter()
+        .find(|entry| entry["manager"] == ANCIENT_CHANGES)
+        .expect("bucket");
     assert_eq!(ancient["fieldsV1"]["f:data"]["f:k3"], json!({}));
 }
 

@@ -18,15 +18,22 @@ pub(super) fn fields(schemas: &Schemas, merge_type: MergeType<'_>, value: &Value
         (MergeType::Struct(_) | MergeType::Map(_) | MergeType::Open, Value::Object(map)) => {
             for (name, value) in map {
                 let child = merge_type.child(schemas, name);
-                let is_declared =
-                    matches!(merge_type, MergeType::Struct(object_type) if object_type.field(name).is_some());
+                let is_declared = matches!(merge_type, MergeType::Struct(object_type) if object_type.field(name).is_some());
                 let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
                 let member = !is_declared || empty || matches!(child, MergeType::Atomic);
-                put_member(&mut node, element("f:", name), member, fields(schemas, child, value));
+                put_member(
+                    &mut node,
+                    element("f:", name),
+                    member,
+                    fields(schemas, child, value),
+                );
             }
         }
         (MergeType::Set | MergeType::Keyed(..), Value::Array(items)) => {
-            let elements: Vec<String> = items.iter().map(|item| merge_type.element(schemas, item)).collect();
+            let elements: Vec<String> = items
+                .iter()
+                .map(|item| merge_type.element(schemas, item))
+                .collect();
             let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
             for element in &elements {
                 *counts.entry(element).or_default() += 1;
@@ -54,7 +61,9 @@ pub(super) fn with_declared_parents(
 ) -> FieldsV1 {
     let mut out = FieldsV1::new();
     for (element, child) in set {
-        let Value::Object(child) = child else { continue };
+        let Value::Object(child) = child else {
+            continue;
+        };
         let name = element.strip_prefix("f:");
         let is_declared = match (merge_type, name) {
             (MergeType::Struct(object_type), Some(name)) => object_type.field(name).is_some(),
@@ -66,7 +75,12 @@ pub(super) fn with_declared_parents(
         };
         if element != "." {
             let children = with_declared_parents(schemas, inner, child);
-            put_member(&mut out, element.clone(), is_declared || is_member(child), children);
+            put_member(
+                &mut out,
+                element.clone(),
+                is_declared || is_member(child),
+                children,
+            );
         }
     }
     out
@@ -84,7 +98,9 @@ pub(super) fn remove_fields(
             let mut remaining = FieldsV1::new();
             for (name, value) in map {
                 let child = merge_type.child(schemas, name);
-                if let Some(value) = remove_if_member(schemas, child, value, set.get(&element("f:", name))) {
+                if let Some(value) =
+                    remove_if_member(schemas, child, value, set.get(&element("f:", name)))
+                {
                     remaining.insert(name.clone(), value);
                 }
             }
@@ -93,7 +109,12 @@ pub(super) fn remove_fields(
         (MergeType::Set | MergeType::Keyed(..), Value::Array(items)) => {
             let inner = merge_type.item(schemas);
             let remaining = items.iter().filter_map(|item| {
-                remove_if_member(schemas, inner, item, set.get(&merge_type.element(schemas, item)))
+                remove_if_member(
+                    schemas,
+                    inner,
+                    item,
+                    set.get(&merge_type.element(schemas, item)),
+                )
             });
             remaining.collect()
         }
@@ -118,9 +139,14 @@ fn remove_if_member(
 /// structured-merge-diff).
 pub(super) fn collapse_atomic(schemas: &Schemas, merge_type: MergeType<'_>, set: &mut FieldsV1) {
     for (element, child) in set {
-        let Value::Object(child) = child else { continue };
+        let Value::Object(child) = child else {
+            continue;
+        };
         let name = element.strip_prefix("f:");
-        match name.map_or_else(|| merge_type.item(schemas), |name| merge_type.child(schemas, name)) {
+        match name.map_or_else(
+            || merge_type.item(schemas),
+            |name| merge_type.child(schemas, name),
+        ) {
             MergeType::Atomic => child.clear(),
             MergeType::Open => {}
             inner => collapse_atomic(schemas, inner, child),
@@ -130,7 +156,11 @@ pub(super) fn collapse_atomic(schemas: &Schemas, merge_type: MergeType<'_>, set:
 
 /// Returns the schema errors of an applied configuration, at most 100.
 pub(super) fn check_config(schemas: &Schemas, id: TypeId, value: &Value) -> Vec<String> {
-    let mut checker = ConfigChecker { schemas, path: String::new(), errors: Vec::new() };
+    let mut checker = ConfigChecker {
+        schemas,
+        path: String::new(),
+        errors: Vec::new(),
+    };
     checker.check(&FieldType::Object(id), MergeType::Atomic, value);
     checker.errors
 }
@@ -167,7 +197,9 @@ impl ConfigChecker<'_> {
                 let object_type = schemas.get(*id);
                 for (name, value) in map {
                     self.below(&[".", name], |this| match object_type.field(name) {
-                        Some(field) => this.check(&field.kind, MergeType::of_field(schemas, field), value),
+                        Some(field) => {
+                            this.check(&field.kind, MergeType::of_field(schemas, field), value)
+                        }
                         None if object_type.preserve_unknown => {}
                         None => this.report("field not declared in schema"),
                     });
@@ -175,10 +207,14 @@ impl ConfigChecker<'_> {
             }
             (FieldType::Map(inner), Value::Object(map)) => {
                 for (name, value) in map {
-                    self.below(&[".", name], |this| this.check(inner, MergeType::Atomic, value));
+                    self.below(&[".", name], |this| {
+                        this.check(inner, MergeType::Atomic, value)
+                    });
                 }
             }
-            (FieldType::List(inner), Value::Array(items)) => self.check_items(inner, merge_type, items),
+            (FieldType::List(inner), Value::Array(items)) => {
+                self.check_items(inner, merge_type, items)
+            }
             (FieldType::Object(_) | FieldType::Map(_), other) => {
                 self.report(&format!("expected map, got &{{{}}}", format_go(other)));
             }
@@ -193,7 +229,9 @@ impl ConfigChecker<'_> {
         let mut seen = BTreeSet::new();
         for (at, item) in items.iter().enumerate() {
             if let Some(problem) = key_problem(self.schemas, merge_type, item) {
-                self.report(&format!("element {at}: associative list with keys {problem}"));
+                self.report(&format!(
+                    "element {at}: associative list with keys {problem}"
+                ));
                 continue;
             }
             let segment = match merge_type {
@@ -206,15 +244,21 @@ impl ConfigChecker<'_> {
                 }
                 _ => format!("[{at}]"),
             };
-            self.below(&[&segment], |this| this.check(kind, MergeType::Atomic, item));
+            self.below(&[&segment], |this| {
+                this.check(kind, MergeType::Atomic, item)
+            });
         }
     }
 }
 
 /// Returns why an item of a list of type map has no key. Some of several key fields may be missing.
 fn key_problem(schemas: &Schemas, merge_type: MergeType<'_>, item: &Value) -> Option<String> {
-    let MergeType::Keyed(field, inner) = merge_type else { return None };
-    let Value::Object(map) = item else { return Some("may not have non-map elements".to_owned()) };
+    let MergeType::Keyed(field, inner) = merge_type else {
+        return None;
+    };
+    let Value::Object(map) = item else {
+        return Some("may not have non-map elements".to_owned());
+    };
     if field
         .list_keys
         .iter()
@@ -233,10 +277,15 @@ fn format_go(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".to_owned(),
         Value::String(text) => text.clone(),
-        Value::Array(items) => format!("[{}]", items.iter().map(format_go).collect::<Vec<_>>().join(" ")),
+        Value::Array(items) => format!(
+            "[{}]",
+            items.iter().map(format_go).collect::<Vec<_>>().join(" ")
+        ),
         Value::Object(map) => {
-            let entries: Vec<String> =
-                map.iter().map(|(key, value)| format!("{key}:{}", format_go(value))).collect();
+            let entries: Vec<String> = map
+                .iter()
+                .map(|(key, value)| format!("{key}:{}", format_go(value)))
+                .collect();
             format!("map[{}]", entries.join(" "))
         }
         other => other.to_string(),

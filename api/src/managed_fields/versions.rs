@@ -21,7 +21,12 @@ pub trait VersionConverter {
     fn version(&self, resource: &Resource, api_version: &str) -> Option<&Resource>;
 
     /// Converts an object, which may be incomplete. Sets no defaults.
-    fn convert(&self, object: &Value, from: &Resource, to: &Resource) -> Result<Value, NotConverted>;
+    fn convert(
+        &self,
+        object: &Value,
+        from: &Resource,
+        to: &Resource,
+    ) -> Result<Value, NotConverted>;
 }
 
 /// A conversion has no result. The [`VersionConverter`] knows why.
@@ -47,7 +52,12 @@ impl VersionConverter for BuiltinVersions {
         ResourceRegistry::builtin().by_type(api_version, &resource.kind)
     }
 
-    fn convert(&self, object: &Value, from: &Resource, to: &Resource) -> Result<Value, NotConverted> {
+    fn convert(
+        &self,
+        object: &Value,
+        from: &Resource,
+        to: &Resource,
+    ) -> Result<Value, NotConverted> {
         let mut object = object.clone();
         conversion::to_storage_version(from, &mut object);
         conversion::from_storage_version(to, &mut object);
@@ -83,9 +93,17 @@ impl<'a> Versions<'a> {
     /// atomic to the owners of its parts.
     pub fn reconcile(self, entries: &mut Vec<Map<String, Value>>) {
         entries.retain_mut(|entry| {
-            let Some(version) = self.get(text_in(entry, "apiVersion")) else { return false };
-            if let (Some(_), Some(Value::Object(set))) = (&version.crd_version, entry.get_mut("fieldsV1")) {
-                typed_value::collapse_atomic(version.schemas(), MergeType::of_resource(version), set);
+            let Some(version) = self.get(text_in(entry, "apiVersion")) else {
+                return false;
+            };
+            if let (Some(_), Some(Value::Object(set))) =
+                (&version.crd_version, entry.get_mut("fieldsV1"))
+            {
+                typed_value::collapse_atomic(
+                    version.schemas(),
+                    MergeType::of_resource(version),
+                    set,
+                );
             }
             true
         });
@@ -101,9 +119,12 @@ impl<'a> Versions<'a> {
         new: &Value,
     ) -> Result<BTreeMap<String, FieldDiff>, NotConverted> {
         let changes_in = |version: &Resource| {
-            let old = old.map(|old| self.convert(old, self.requested, version)).transpose()?;
+            let old = old
+                .map(|old| self.convert(old, self.requested, version))
+                .transpose()?;
             let new = self.convert(new, self.requested, version)?;
-            let mut changes = diff::changes(version.schemas(), version.schema, old.as_deref(), &new);
+            let mut changes =
+                diff::changes(version.schemas(), version.schema, old.as_deref(), &new);
             let reset = strategy::reset_fields(version, subresource);
             field_set::remove(&mut changes.changed, &reset);
             field_set::remove(&mut changes.removed, &reset);

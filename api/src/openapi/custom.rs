@@ -12,7 +12,11 @@ const V3_ONLY: [&str; 6] = ["allOf", "anyOf", "oneOf", "not", "nullable", "defau
 const RESTRICTING: [&str; 4] = ["type", "properties", "items", "additionalProperties"];
 
 /// Returns the schema of a custom resource.
-pub(super) fn definition(resource: &Resource, custom: &CrdVersion, openapi_version: OpenApiVersion) -> Value {
+pub(super) fn definition(
+    resource: &Resource,
+    custom: &CrdVersion,
+    openapi_version: OpenApiVersion,
+) -> Value {
     let mut schema = match custom.schema() {
         Value::Object(schema) => schema,
         _ => Map::new(),
@@ -28,7 +32,10 @@ pub(super) fn definition(resource: &Resource, custom: &CrdVersion, openapi_versi
     }
     let type_meta = kind(&resource.group, &resource.version, &resource.kind);
     schema.insert("type".to_owned(), "object".into());
-    schema.insert("x-kubernetes-group-version-kind".to_owned(), json!([type_meta]));
+    schema.insert(
+        "x-kubernetes-group-version-kind".to_owned(),
+        json!([type_meta]),
+    );
     Value::Object(schema)
 }
 
@@ -79,16 +86,25 @@ fn complete_embedded_resources(schema: &mut Map<String, Value>, openapi_version:
 
 /// Removes what OpenAPI v2 does not support. The result is less strict, but never contradicts the original schema.
 fn convert_to_v2(schema: &mut Map<String, Value>) {
-    let is = |schema: &Map<String, Value>, keyword: &str| schema.get(keyword) == Some(&Value::Bool(true));
+    let is = |schema: &Map<String, Value>, keyword: &str| {
+        schema.get(keyword) == Some(&Value::Bool(true))
+    };
     if is(schema, "nullable") || is(schema, "x-kubernetes-preserve-unknown-fields") {
-        RESTRICTING.iter().for_each(|keyword| drop(schema.remove(*keyword)));
+        RESTRICTING
+            .iter()
+            .for_each(|keyword| drop(schema.remove(*keyword)));
     }
     if is(schema, "x-kubernetes-int-or-string") {
         schema.remove("type");
     }
-    V3_ONLY.iter().for_each(|keyword| drop(schema.remove(*keyword)));
+    V3_ONLY
+        .iter()
+        .for_each(|keyword| drop(schema.remove(*keyword)));
     if let Some(Value::Object(properties)) = schema.get_mut("properties") {
-        properties.values_mut().filter_map(Value::as_object_mut).for_each(convert_to_v2);
+        properties
+            .values_mut()
+            .filter_map(Value::as_object_mut)
+            .for_each(convert_to_v2);
     }
     for keyword in ["items", "additionalProperties"] {
         if let Some(Value::Object(value)) = schema.get_mut(keyword) {

@@ -25,7 +25,9 @@ pub(super) fn full_name(name: &str) -> String {
         name if name.starts_with("apiextensions.") => {
             format!("io.k8s.apiextensions-apiserver.pkg.apis.{name}")
         }
-        name if name.starts_with("apiregistration.") => format!("io.k8s.kube-aggregator.pkg.apis.{name}"),
+        name if name.starts_with("apiregistration.") => {
+            format!("io.k8s.kube-aggregator.pkg.apis.{name}")
+        }
         name => format!("io.k8s.api.{name}"),
     }
 }
@@ -67,11 +69,17 @@ pub(super) fn all(
         }
     }
     shared_kinds(schemas, resources, &mut kinds);
-    let mut writer =
-        SchemaWriter { schemas, openapi_version, descriptions: schemas.descriptions(), out: Map::new() };
+    let mut writer = SchemaWriter {
+        schemas,
+        openapi_version,
+        descriptions: schemas.descriptions(),
+        out: Map::new(),
+    };
     for id in reachable(schemas, roots) {
         let definition = writer.definition(schemas.get(id), kinds.get(&id));
-        writer.out.insert(full_name(&schemas.get(id).name), definition);
+        writer
+            .out
+            .insert(full_name(&schemas.get(id).name), definition);
     }
     for resource in resources {
         if let Some(custom) = &resource.crd_version {
@@ -79,7 +87,10 @@ pub(super) fn all(
             writer.out.insert(type_name(schemas, resource), definition);
         }
     }
-    for resource in resources.iter().filter(|resource| resource.verbs.contains(&ResourceVerb::List)) {
+    for resource in resources
+        .iter()
+        .filter(|resource| resource.verbs.contains(&ResourceVerb::List))
+    {
         let definition = writer.list(resource);
         writer.out.insert(list_name(schemas, resource), definition);
     }
@@ -92,14 +103,21 @@ pub(super) fn kind(group: &str, version: &str, kind: &str) -> Value {
 }
 
 /// `DeleteOptions` belongs to every group and version, `Status` to the core group.
-fn shared_kinds(schemas: &Schemas, resources: &[&Resource], kinds: &mut BTreeMap<TypeId, Vec<Value>>) {
+fn shared_kinds(
+    schemas: &Schemas,
+    resources: &[&Resource],
+    kinds: &mut BTreeMap<TypeId, Vec<Value>>,
+) {
     if let Some(id) = schemas.by_name("meta.v1.DeleteOptions") {
-        let versions: BTreeSet<(&str, &str)> =
-            resources.iter().map(|resource| (&*resource.group, &*resource.version)).collect();
-        kinds
-            .entry(id)
-            .or_default()
-            .extend(versions.into_iter().map(|(group, version)| kind(group, version, "DeleteOptions")));
+        let versions: BTreeSet<(&str, &str)> = resources
+            .iter()
+            .map(|resource| (&*resource.group, &*resource.version))
+            .collect();
+        kinds.entry(id).or_default().extend(
+            versions
+                .into_iter()
+                .map(|(group, version)| kind(group, version, "DeleteOptions")),
+        );
     }
     if let Some(id) = schemas.by_name("meta.v1.Status") {
         kinds.insert(id, vec![kind("", "v1", "Status")]);
@@ -112,7 +130,13 @@ fn reachable(schemas: &Schemas, roots: &BTreeSet<TypeId>) -> BTreeSet<TypeId> {
     pending.extend(roots);
     while let Some(id) = pending.pop() {
         if reached.insert(id) {
-            pending.extend(schemas.get(id).fields.iter().filter_map(|field| field.kind.object()));
+            pending.extend(
+                schemas
+                    .get(id)
+                    .fields
+                    .iter()
+                    .filter_map(|field| field.kind.object()),
+            );
         }
     }
     reached
@@ -121,7 +145,9 @@ fn reachable(schemas: &Schemas, roots: &BTreeSet<TypeId>) -> BTreeSet<TypeId> {
 /// Returns the declared default or the zero value. Kubernetes publishes none for types with an encoding of their own.
 fn published_default(field: &FieldDef) -> Option<&Value> {
     match field.kind {
-        FieldType::Time | FieldType::MicroTime | FieldType::Quantity | FieldType::IntOrString => None,
+        FieldType::Time | FieldType::MicroTime | FieldType::Quantity | FieldType::IntOrString => {
+            None
+        }
         _ => field.default.as_ref().or(field.zero.as_ref()),
     }
 }
@@ -141,7 +167,10 @@ impl SchemaWriter<'_> {
         self.describe(&mut schema, object_type.doc);
         let mut properties = Map::new();
         for (at, field) in object_type.fields.iter().enumerate() {
-            properties.insert(field.name.clone().into_owned(), self.field(field, object_type.doc + 1 + at));
+            properties.insert(
+                field.name.clone().into_owned(),
+                self.field(field, object_type.doc + 1 + at),
+            );
         }
         if !properties.is_empty() {
             schema.insert("properties".to_owned(), properties.into());
@@ -160,7 +189,10 @@ impl SchemaWriter<'_> {
             schema.insert("x-kubernetes-map-type".to_owned(), "atomic".into());
         }
         if let Some(kinds) = kinds {
-            schema.insert("x-kubernetes-group-version-kind".to_owned(), kinds.clone().into());
+            schema.insert(
+                "x-kubernetes-group-version-kind".to_owned(),
+                kinds.clone().into(),
+            );
         }
         Value::Object(schema)
     }
@@ -179,11 +211,13 @@ impl SchemaWriter<'_> {
             schema.insert("allOf".to_owned(), json!([{"$ref": reference}]));
         }
         self.describe(&mut schema, doc);
-        if let Some(default) = published_default(field).filter(|_| self.openapi_version == OpenApiVersion::V3)
+        if let Some(default) =
+            published_default(field).filter(|_| self.openapi_version == OpenApiVersion::V3)
         {
             schema.insert("default".to_owned(), default.clone());
         }
-        let mut extension = |name: &str, value: Value| schema.insert(format!("x-kubernetes-{name}"), value);
+        let mut extension =
+            |name: &str, value: Value| schema.insert(format!("x-kubernetes-{name}"), value);
         if matches!(field.kind, FieldType::List(_)) {
             let list_type = match field.list_type {
                 ListType::Map => "map",
@@ -192,7 +226,14 @@ impl SchemaWriter<'_> {
             };
             extension("list-type", list_type.into());
             if matches!(field.list_type, ListType::Map) {
-                extension("list-map-keys", field.list_keys.iter().map(|key| Value::from(&**key)).collect());
+                extension(
+                    "list-map-keys",
+                    field
+                        .list_keys
+                        .iter()
+                        .map(|key| Value::from(&**key))
+                        .collect(),
+                );
             }
         }
         if field.atomic_map {
@@ -203,7 +244,11 @@ impl SchemaWriter<'_> {
             (field.strategy.retain_keys, "retainKeys"),
             (field.strategy.replace, "replace"),
         ];
-        let strategy: Vec<&str> = strategy.iter().filter(|(set, _)| *set).map(|(_, word)| *word).collect();
+        let strategy: Vec<&str> = strategy
+            .iter()
+            .filter(|(set, _)| *set)
+            .map(|(_, word)| *word)
+            .collect();
         if !strategy.is_empty() {
             extension("patch-strategy", strategy.join(",").into());
         }
@@ -292,15 +337,31 @@ impl SchemaWriter<'_> {
             schema["description"] = text.into();
             self.out.insert(name.to_owned(), schema);
         };
-        add(INT_OR_STRING, &int_or_string, "IntOrString is a type that can hold an int32 or a string.");
+        add(
+            INT_OR_STRING,
+            &int_or_string,
+            "IntOrString is a type that can hold an int32 or a string.",
+        );
         add(
             QUANTITY,
             &quantity,
             "Quantity is a fixed-point number with an optional suffix, such as 100m or 1Gi.",
         );
-        add(&format!("{META}.Time"), &time, "RFC 3339 timestamp with second precision.");
-        add(&format!("{META}.MicroTime"), &time, "RFC 3339 timestamp with microsecond precision.");
-        add(&format!("{META}.FieldsV1"), &object, "Set of field paths, as stored in managedFields.");
+        add(
+            &format!("{META}.Time"),
+            &time,
+            "RFC 3339 timestamp with second precision.",
+        );
+        add(
+            &format!("{META}.MicroTime"),
+            &time,
+            "RFC 3339 timestamp with microsecond precision.",
+        );
+        add(
+            &format!("{META}.FieldsV1"),
+            &object,
+            "Set of field paths, as stored in managedFields.",
+        );
         add(RAW_EXTENSION, &object, "Any object.");
         add(ANY_JSON, &json!({}), "Any JSON value.");
     }

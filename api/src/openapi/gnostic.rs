@@ -13,8 +13,16 @@ pub fn encode_v2(document: &Value) -> Vec<u8> {
     put_string(&mut info, 1, &document["info"]["title"]);
     put_string(&mut info, 2, &document["info"]["version"]);
     put_bytes(&mut out, 2, &info);
-    put_bytes(&mut out, 8, &named_messages(&document["paths"], 2, path_item));
-    put_bytes(&mut out, 9, &named_messages(&document["definitions"], 1, schema));
+    put_bytes(
+        &mut out,
+        8,
+        &named_messages(&document["paths"], 2, path_item),
+    );
+    put_bytes(
+        &mut out,
+        9,
+        &named_messages(&document["definitions"], 1, schema),
+    );
     out
 }
 
@@ -25,7 +33,9 @@ fn put_string(out: &mut Vec<u8>, number: u32, value: &Value) {
 }
 
 fn put_strings(out: &mut Vec<u8>, number: u32, value: &Value) {
-    items(value).iter().for_each(|text| put_string(out, number, text));
+    items(value)
+        .iter()
+        .for_each(|text| put_string(out, number, text));
 }
 
 fn put_flag(out: &mut Vec<u8>, number: u32, value: &Value) {
@@ -70,7 +80,13 @@ fn extensions(out: &mut Vec<u8>, number: u32, value: &Value) {
 
 fn path_item(item: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    for (number, method) in [(2, "get"), (3, "put"), (4, "post"), (5, "delete"), (8, "patch")] {
+    for (number, method) in [
+        (2, "get"),
+        (3, "put"),
+        (4, "post"),
+        (5, "delete"),
+        (8, "patch"),
+    ] {
         if let Some(value) = item.get(method) {
             put_bytes(&mut out, number, &operation(value));
         }
@@ -86,7 +102,11 @@ fn operation(operation: &Value) -> Vec<u8> {
     put_strings(&mut out, 6, &operation["produces"]);
     put_strings(&mut out, 7, &operation["consumes"]);
     parameters(&mut out, 8, &operation["parameters"]);
-    put_bytes(&mut out, 9, &named_messages(&operation["responses"], 1, response));
+    put_bytes(
+        &mut out,
+        9,
+        &named_messages(&operation["responses"], 1, response),
+    );
     extensions(&mut out, 13, operation);
     out
 }
@@ -154,7 +174,11 @@ fn schema(value: &Value) -> Vec<u8> {
         put_bytes(&mut out, 23, &message(1, &schema(items)));
     }
     if value["properties"].is_object() {
-        put_bytes(&mut out, 25, &named_messages(&value["properties"], 1, schema));
+        put_bytes(
+            &mut out,
+            25,
+            &named_messages(&value["properties"], 1, schema),
+        );
     }
     extensions(&mut out, 31, value);
     out

@@ -33,8 +33,12 @@ struct PathOperation {
     id: String,
 }
 
-const WRITE: &[(&str, &str)] =
-    &[("dryRun", "string"), ("fieldManager", "string"), ("fieldValidation", "string"), ("pretty", "string")];
+const WRITE: &[(&str, &str)] = &[
+    ("dryRun", "string"),
+    ("fieldManager", "string"),
+    ("fieldValidation", "string"),
+    ("pretty", "string"),
+];
 const PATCH: &[(&str, &str)] = &[
     ("dryRun", "string"),
     ("fieldManager", "string"),
@@ -65,10 +69,19 @@ const DELETE: &[(&str, &str)] = &[
 const GET: &[(&str, &str)] = &[("pretty", "string")];
 
 /// Returns the paths of all resources.
-pub(super) fn all(schemas: &Schemas, resources: &[&Resource], openapi_version: OpenApiVersion) -> Value {
+pub(super) fn all(
+    schemas: &Schemas,
+    resources: &[&Resource],
+    openapi_version: OpenApiVersion,
+) -> Value {
     let mut paths = Map::new();
     for resource in resources {
-        PathWriter { schemas, resource, openapi_version }.resource(&mut paths);
+        PathWriter {
+            schemas,
+            resource,
+            openapi_version,
+        }
+        .resource(&mut paths);
     }
     Value::Object(paths)
 }
@@ -109,7 +122,11 @@ impl PathWriter<'_> {
     }
 
     fn operation(&self, method: &'static str, action: &'static str, suffix: &str) -> PathOperation {
-        let scope = if self.resource.namespaced() { "Namespaced" } else { "" };
+        let scope = if self.resource.namespaced() {
+            "Namespaced"
+        } else {
+            ""
+        };
         let verb = match action {
             "post" => "create",
             "put" => "replace",
@@ -120,27 +137,52 @@ impl PathWriter<'_> {
         PathOperation {
             method,
             action,
-            kind: kind(&self.resource.group, &self.resource.version, &self.resource.kind),
+            kind: kind(
+                &self.resource.group,
+                &self.resource.version,
+                &self.resource.kind,
+            ),
             body: None,
             response: self.own_type(),
             query: GET,
-            id: format!("{verb}{}{scope}{}{suffix}", self.id_prefix(), self.resource.kind),
+            id: format!(
+                "{verb}{}{scope}{}{suffix}",
+                self.id_prefix(),
+                self.resource.kind
+            ),
         }
     }
 
     fn id_prefix(&self) -> String {
-        let group = self.resource.group.split('.').next().filter(|group| !group.is_empty()).unwrap_or("core");
-        [group, &self.resource.version].into_iter().map(capitalize).collect()
+        let group = self
+            .resource
+            .group
+            .split('.')
+            .next()
+            .filter(|group| !group.is_empty())
+            .unwrap_or("core");
+        [group, &self.resource.version]
+            .into_iter()
+            .map(capitalize)
+            .collect()
     }
 
     fn list(&self, suffix: &str) -> PathOperation {
         let response = Some(list_name(self.schemas, self.resource));
-        PathOperation { response, query: LIST, ..self.operation("get", "list", suffix) }
+        PathOperation {
+            response,
+            query: LIST,
+            ..self.operation("get", "list", suffix)
+        }
     }
 
     /// Returns an operation whose request body is an object of the resource.
     fn write(&self, method: &'static str, suffix: &str) -> PathOperation {
-        PathOperation { body: self.own_type(), query: WRITE, ..self.operation(method, method, suffix) }
+        PathOperation {
+            body: self.own_type(),
+            query: WRITE,
+            ..self.operation(method, method, suffix)
+        }
     }
 
     fn delete(&self, action: &'static str) -> PathOperation {
@@ -186,7 +228,11 @@ impl PathWriter<'_> {
         }
         if verbs.contains(&ResourceVerb::Patch) {
             let patch = self.operation("patch", "patch", suffix);
-            operations.push(PathOperation { body: meta_type("Patch"), query: PATCH, ..patch });
+            operations.push(PathOperation {
+                body: meta_type("Patch"),
+                query: PATCH,
+                ..patch
+            });
         }
         operations
     }
@@ -195,11 +241,22 @@ impl PathWriter<'_> {
         let suffix = capitalize(&sub.name);
         let connect = matches!(&*sub.name, "attach" | "exec" | "portforward" | "proxy");
         let subresource_kind = kind(&sub.group, &sub.version, &sub.kind);
-        let own = || self.resource.crd_version.as_ref().and_then(|_| self.own_type());
-        let body = sub.schema.map(|id| full_name(&self.schemas.get(id).name)).or_else(own);
+        let own = || {
+            self.resource
+                .crd_version
+                .as_ref()
+                .and_then(|_| self.own_type())
+        };
+        let body = sub
+            .schema
+            .map(|id| full_name(&self.schemas.get(id).name))
+            .or_else(own);
         let mut operations = self.read_write(&sub.verbs, &suffix);
         if sub.verbs.contains(&ResourceVerb::Create) {
-            operations.push(PathOperation { body: body.clone(), ..self.write("post", &suffix) });
+            operations.push(PathOperation {
+                body: body.clone(),
+                ..self.write("post", &suffix)
+            });
         }
         for operation in &mut operations {
             operation.kind = subresource_kind.clone();
@@ -219,7 +276,12 @@ impl PathWriter<'_> {
         operations
     }
 
-    fn add_path(&self, paths: &mut Map<String, Value>, path: String, operations: Vec<PathOperation>) {
+    fn add_path(
+        &self,
+        paths: &mut Map<String, Value>,
+        path: String,
+        operations: Vec<PathOperation>,
+    ) {
         if operations.is_empty() {
             return;
         }
@@ -262,8 +324,15 @@ impl PathWriter<'_> {
         let reference = |name: &String| json!({"$ref": self.openapi_version.reference(name)});
         let patch = operation.action == "patch";
         let any = json!({"type": "object"});
-        let body = operation.body.as_ref().map(|name| if patch { any.clone() } else { reference(name) });
-        let tag = if self.resource.group.is_empty() { "core" } else { &*self.resource.group };
+        let body = operation
+            .body
+            .as_ref()
+            .map(|name| if patch { any.clone() } else { reference(name) });
+        let tag = if self.resource.group.is_empty() {
+            "core"
+        } else {
+            &*self.resource.group
+        };
         let mut rendered = json!({
             "operationId": operation.id,
             "tags": [format!("{}_{}", tag.split('.').next().unwrap_or(tag), self.resource.version)],
@@ -294,8 +363,10 @@ impl PathWriter<'_> {
             }
             OpenApiVersion::V3 => {
                 if let Some(schema) = body {
-                    let content: Map<String, Value> =
-                        types.iter().map(|media| ((*media).to_owned(), json!({"schema": schema}))).collect();
+                    let content: Map<String, Value> = types
+                        .iter()
+                        .map(|media| ((*media).to_owned(), json!({"schema": schema})))
+                        .collect();
                     rendered["requestBody"] = json!({"content": content, "required": required});
                 }
                 if let Some(response) = &operation.response {
@@ -317,5 +388,10 @@ fn meta_type(name: &str) -> Option<String> {
 
 fn capitalize(word: &str) -> String {
     let mut chars = word.chars();
-    chars.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(chars).collect()
+    chars
+        .next()
+        .map(|first| first.to_ascii_uppercase())
+        .into_iter()
+        .chain(chars)
+        .collect()
 }

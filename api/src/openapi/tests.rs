@@ -4,7 +4,9 @@ use super::*;
 use crate::schema;
 
 fn v3(group: &str) -> Value {
-    let resources: Vec<_> = ResourceRegistry::builtin().of_version(group, "v1").collect();
+    let resources: Vec<_> = ResourceRegistry::builtin()
+        .of_version(group, "v1")
+        .collect();
     schema::builtin().openapi_v3(&resources, "v1.37.0+orlop")
 }
 
@@ -14,11 +16,17 @@ fn check_references(document: &Value, at: &Value) {
         Value::Object(map) => {
             if let Some(Value::String(reference)) = map.get("$ref") {
                 let pointer = reference.trim_start_matches('#');
-                assert!(document.pointer(pointer).is_some(), "{reference} does not exist");
+                assert!(
+                    document.pointer(pointer).is_some(),
+                    "{reference} does not exist"
+                );
             }
-            map.values().for_each(|value| check_references(document, value));
+            map.values()
+                .for_each(|value| check_references(document, value));
         }
-        Value::Array(items) => items.iter().for_each(|value| check_references(document, value)),
+        Value::Array(items) => items
+            .iter()
+            .for_each(|value| check_references(document, value)),
         _ => {}
     }
 }
@@ -39,11 +47,16 @@ fn all_references_can_be_resolved() {
 #[test]
 fn contains_the_extensions_that_kubectl_needs() {
     let document = v3("apps");
-    let patch = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
+    let patch =
+        &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
     let deployment = json!({"group": "apps", "version": "v1", "kind": "Deployment"});
     assert_eq!(patch["x-kubernetes-group-version-kind"], deployment);
     let parameters = patch["parameters"].as_array().expect("parameters");
-    assert!(parameters.iter().any(|parameter| parameter["name"] == "fieldValidation"));
+    assert!(
+        parameters
+            .iter()
+            .any(|parameter| parameter["name"] == "fieldValidation")
+    );
     let schemas = &document["components"]["schemas"];
     assert_eq!(
         schemas["io.k8s.api.apps.v1.Deployment"]["x-kubernetes-group-version-kind"],
@@ -52,7 +65,11 @@ fn contains_the_extensions_that_kubectl_needs() {
     let containers = &schemas["io.k8s.api.core.v1.PodSpec"]["properties"]["containers"];
     assert_eq!(containers["x-kubernetes-patch-merge-key"], "name");
     assert_eq!(containers["x-kubernetes-list-map-keys"], json!(["name"]));
-    assert!(containers["description"].as_str().is_some_and(|text| text.contains("containers")));
+    assert!(
+        containers["description"]
+            .as_str()
+            .is_some_and(|text| text.contains("containers"))
+    );
     let list = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments"]["get"];
     assert_eq!(list["x-kubernetes-action"], "list");
 }
@@ -76,10 +93,20 @@ fn encodes_v2_as_protobuf() {
 #[test]
 fn has_the_required_fields_defaults_and_enums_of_kubernetes() {
     let document = v3("");
-    let schema = |name: &str| &document["components"]["schemas"][format!("io.k8s.api.core.v1.{name}")];
+    let schema =
+        |name: &str| &document["components"]["schemas"][format!("io.k8s.api.core.v1.{name}")];
     assert_eq!(schema("ConfigMapKeySelector")["required"], json!(["key"]));
-    assert_eq!(schema("ConfigMapKeySelector")["properties"]["name"]["default"], "");
-    assert_eq!(schema("ContainerPort")["properties"]["containerPort"]["default"], 0);
-    assert_eq!(schema("ContainerPort")["properties"]["protocol"]["enum"], json!(["SCTP", "TCP", "UDP"]));
+    assert_eq!(
+        schema("ConfigMapKeySelector")["properties"]["name"]["default"],
+        ""
+    );
+    assert_eq!(
+        schema("ContainerPort")["properties"]["containerPort"]["default"],
+        0
+    );
+    assert_eq!(
+        schema("ContainerPort")["properties"]["protocol"]["enum"],
+        json!(["SCTP", "TCP", "UDP"])
+    );
     assert!(schema("ServiceSpec")["properties"]["ipFamilies"]["items"]["enum"].is_array());
 }

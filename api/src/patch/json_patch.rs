@@ -16,7 +16,9 @@ const MOVE_WORK: usize = 2;
 /// Applies a JSON patch (RFC 6902). If it fails, `document` may be partly changed, so pass a copy.
 pub fn json(document: &mut Value, patch: &Value) -> Result<(), PatchError> {
     let Value::Array(operations) = patch else {
-        return Err(PatchError::Malformed("a JSON patch must be a list of operations".to_owned()));
+        return Err(PatchError::Malformed(
+            "a JSON patch must be a list of operations".to_owned(),
+        ));
     };
     if operations.len() > MAX_OPERATIONS {
         let count = operations.len();
@@ -31,13 +33,27 @@ pub fn json(document: &mut Value, patch: &Value) -> Result<(), PatchError> {
     Ok(())
 }
 
-fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) -> Result<(), PatchError> {
+fn apply_operation(
+    document: &mut Value,
+    operation: &Value,
+    copied: &mut usize,
+) -> Result<(), PatchError> {
     let text = |name: &str| operation.get(name).and_then(Value::as_str);
     let op = text("op").unwrap_or_default();
-    let path =
-        || text("path").ok_or_else(|| failed(format!("{op} operation failed to decode path: missing value")));
-    let from =
-        || text("from").ok_or_else(|| failed(format!("{op} operation failed to decode from: missing value")));
+    let path = || {
+        text("path").ok_or_else(|| {
+            failed(format!(
+                "{op} operation failed to decode path: missing value"
+            ))
+        })
+    };
+    let from = || {
+        text("from").ok_or_else(|| {
+            failed(format!(
+                "{op} operation failed to decode from: missing value"
+            ))
+        })
+    };
     let value = || operation.get("value").cloned().unwrap_or(Value::Null);
     match op {
         "add" => add(document, path()?, value(), "add"),
@@ -46,15 +62,22 @@ fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) 
         "move" => {
             let from = from()?;
             let path = path()?;
-            if path.strip_prefix(from).is_some_and(|rest| rest.starts_with('/')) {
-                return Err(failed(format!("move operation does not apply: {path} is below {from}")));
+            if path
+                .strip_prefix(from)
+                .is_some_and(|rest| rest.starts_with('/'))
+            {
+                return Err(failed(format!(
+                    "move operation does not apply: {path} is below {from}"
+                )));
             }
             let moved = remove(document, from, "move")?;
             add(document, path, moved, "move")
         }
         "copy" => {
             let from = from()?;
-            let value = find(document, from).cloned().ok_or_else(|| missing("copy", "from path", from))?;
+            let value = find(document, from)
+                .cloned()
+                .ok_or_else(|| missing("copy", "from path", from))?;
             let bytes = size(&value);
             work::charge(bytes);
             *copied += bytes;
@@ -70,7 +93,9 @@ fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) 
             let actual = find(document, path).map_or(&Value::Null, |found| &*found);
             match *actual == value() {
                 true => Ok(()),
-                false => Err(PatchError::TestFailed(format!("testing value {path} failed: test failed"))),
+                false => Err(PatchError::TestFailed(format!(
+                    "testing value {path} failed: test failed"
+                ))),
             }
         }
         other => Err(failed(format!("Unexpected kind: {other}"))),
@@ -82,14 +107,18 @@ fn failed(message: String) -> PatchError {
 }
 
 fn missing(op: &str, target: &str, path: &str) -> PatchError {
-    failed(format!("{op} operation does not apply: doc is missing {target}: {path:?}: missing value"))
+    failed(format!(
+        "{op} operation does not apply: doc is missing {target}: {path:?}: missing value"
+    ))
 }
 
 /// Rejects an operation that would nest the document too deeply. Without this limit, operations could move values
 /// into each other until the document cannot be traversed any more.
 fn check_depth(path: &str, value: &Value) -> Result<(), PatchError> {
     match path.matches('/').count() + depth(value) > MAX_DEPTH {
-        true => Err(failed(format!("the patch nests the document deeper than {MAX_DEPTH} levels"))),
+        true => Err(failed(format!(
+            "the patch nests the document deeper than {MAX_DEPTH} levels"
+        ))),
         false => Ok(()),
     }
 }
@@ -117,14 +146,16 @@ fn find<'a>(document: &'a mut Value, path: &str) -> Option<&'a mut Value> {
     if path.is_empty() {
         return Some(document);
     }
-    path.strip_prefix('/')?.split('/').try_fold(document, |value, segment| match value {
-        Value::Object(map) => map.get_mut(&unescape(segment)),
-        Value::Array(items) => {
-            let at = index(segment, items.len())?;
-            items.get_mut(at)
-        }
-        _ => None,
-    })
+    path.strip_prefix('/')?
+        .split('/')
+        .try_fold(document, |value, segment| match value {
+            Value::Object(map) => map.get_mut(&unescape(segment)),
+            Value::Array(items) => {
+                let at = index(segment, items.len())?;
+                items.get_mut(at)
+            }
+            _ => None,
+        })
 }
 
 fn add(document: &mut Value, path: &str, value: Value, op: &str) -> Result<(), PatchError> {
@@ -149,7 +180,9 @@ fn add(document: &mut Value, path: &str, value: Value, op: &str) -> Result<(), P
                 items.insert(at, value);
                 Ok(())
             }
-            _ => Err(failed(format!("Unable to access invalid index: {last}: invalid index referenced"))),
+            _ => Err(failed(format!(
+                "Unable to access invalid index: {last}: invalid index referenced"
+            ))),
         },
         _ => Err(missing(op, "path", path)),
     }
@@ -158,15 +191,19 @@ fn add(document: &mut Value, path: &str, value: Value, op: &str) -> Result<(), P
 fn remove(document: &mut Value, path: &str, op: &str) -> Result<Value, PatchError> {
     let (parent, last) = split(path).ok_or_else(|| missing(op, "path", path))?;
     match find(document, parent) {
-        Some(Value::Object(map)) => map
-            .remove(&last)
-            .ok_or_else(|| failed(format!("Unable to remove nonexistent key: {last}: missing value"))),
+        Some(Value::Object(map)) => map.remove(&last).ok_or_else(|| {
+            failed(format!(
+                "Unable to remove nonexistent key: {last}: missing value"
+            ))
+        }),
         Some(Value::Array(items)) => match index(&last, items.len()) {
             Some(at) if at < items.len() => {
                 work::charge((items.len() - at) * MOVE_WORK);
                 Ok(items.remove(at))
             }
-            _ => Err(failed(format!("Unable to access invalid index: {last}: invalid index referenced"))),
+            _ => Err(failed(format!(
+                "Unable to access invalid index: {last}: invalid index referenced"
+            ))),
         },
         _ => Err(missing(op, "path", path)),
     }

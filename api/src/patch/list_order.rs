@@ -43,8 +43,17 @@ pub(super) fn enforce(
         let identity = identity(&item, key);
         let server_position = in_server.get(&identity).copied();
         match in_patch.get(&identity) {
-            Some(position) => patched.push((*position, PositionedItem { item, server_position })),
-            None => server_only.push(PositionedItem { item, server_position }),
+            Some(position) => patched.push((
+                *position,
+                PositionedItem {
+                    item,
+                    server_position,
+                },
+            )),
+            None => server_only.push(PositionedItem {
+                item,
+                server_position,
+            }),
         }
     }
     patched.sort_by_key(|(position, _)| *position);
@@ -52,11 +61,19 @@ pub(super) fn enforce(
 
     let mut ordered = Vec::with_capacity(patched.len() + server_only.len());
     let mut server_only = server_only.into_iter().peekable();
-    for (_, PositionedItem { item, server_position }) in patched {
+    for (
+        _,
+        PositionedItem {
+            item,
+            server_position,
+        },
+    ) in patched
+    {
         let was_before = |other: &PositionedItem| {
             other.server_position.is_some() && other.server_position < server_position
         };
-        ordered.extend(std::iter::from_fn(|| server_only.next_if(was_before)).map(|other| other.item));
+        ordered
+            .extend(std::iter::from_fn(|| server_only.next_if(was_before)).map(|other| other.item));
         ordered.push(item);
     }
     ordered.extend(server_only.map(|other| other.item));

@@ -36,9 +36,15 @@ pub fn strategic(
     patch: &Value,
 ) -> Result<(), PatchError> {
     let (Value::Object(original), Value::Object(patch)) = (document, patch) else {
-        return Err(malformed("a strategic merge patch must be an object".to_owned()));
+        return Err(malformed(
+            "a strategic merge patch must be an object".to_owned(),
+        ));
     };
-    PatchContext { schemas, id: Some(id) }.merge_map(original, patch.clone())
+    PatchContext {
+        schemas,
+        id: Some(id),
+    }
+    .merge_map(original, patch.clone())
 }
 
 fn malformed(message: String) -> PatchError {
@@ -59,7 +65,10 @@ impl<'s> PatchContext<'s> {
             FieldType::List(inner) => inner.object(),
             _ => None,
         });
-        PatchContext { schemas: self.schemas, id }
+        PatchContext {
+            schemas: self.schemas,
+            id,
+        }
     }
 
     fn list_rule(&self, name: &str) -> ListRule<'s> {
@@ -116,13 +125,17 @@ impl<'s> PatchContext<'s> {
             original.remove(&name);
             return Ok(());
         }
-        let replace = self.field(&name).is_some_and(|field| field.strategy.replace);
+        let replace = self
+            .field(&name)
+            .is_some_and(|field| field.strategy.replace);
         match (original.get_mut(&name), value) {
             (Some(Value::Object(current)), Value::Object(value)) if !replace => {
                 self.child(&name).merge_map(current, value)
             }
             (Some(Value::Array(current)), Value::Array(value)) => {
-                let merged = self.list_rule(&name).merge(std::mem::take(current), value)?;
+                let merged = self
+                    .list_rule(&name)
+                    .merge(std::mem::take(current), value)?;
                 *current = merged;
                 Ok(())
             }
@@ -140,7 +153,11 @@ impl<'s> PatchContext<'s> {
         original: &mut Map<String, Value>,
         patch: &mut Map<String, Value>,
     ) -> Result<(), PatchError> {
-        let orders: Vec<String> = patch.keys().filter(|name| name.starts_with(SET_ORDER)).cloned().collect();
+        let orders: Vec<String> = patch
+            .keys()
+            .filter(|name| name.starts_with(SET_ORDER))
+            .cloned()
+            .collect();
         for directive in orders {
             let Some(Value::Array(order)) = patch.remove(&directive) else {
                 return Err(malformed(format!("{directive} must be a list")));
@@ -185,13 +202,18 @@ impl ListRule<'_> {
         let key = match self.key {
             Some(key) if objects => key,
             None if objects => {
-                return Err(malformed("cannot merge lists of objects without a merge key".to_owned()));
+                return Err(malformed(
+                    "cannot merge lists of objects without a merge key".to_owned(),
+                ));
             }
             _ => {
                 let mut known = list_order::positions(&original, None);
                 let mut merged = original.clone();
                 for item in &patch {
-                    if known.insert(list_order::identity(item, None), merged.len()).is_none() {
+                    if known
+                        .insert(list_order::identity(item, None), merged.len())
+                        .is_none()
+                    {
                         merged.push(item.clone());
                     }
                 }
@@ -212,7 +234,9 @@ impl ListRule<'_> {
         let mut deleted = BTreeSet::new();
         for mut item in patch {
             let Value::Object(map) = &mut item else {
-                return Err(malformed(format!("expected an object with merge key {key:?}, found {item}")));
+                return Err(malformed(format!(
+                    "expected an object with merge key {key:?}, found {item}"
+                )));
             };
             match map.get(DIRECTIVE).and_then(Value::as_str) {
                 None => items.push(item),
@@ -243,9 +267,13 @@ impl ListRule<'_> {
         let mut known = list_order::positions(&original, Some(key));
         for item in items {
             if item.get(key).is_none() {
-                return Err(malformed(format!("map: {item} does not contain declared merge key: {key}")));
+                return Err(malformed(format!(
+                    "map: {item} does not contain declared merge key: {key}"
+                )));
             }
-            let found = known.entry(list_order::identity(&item, Some(key))).or_insert(original.len());
+            let found = known
+                .entry(list_order::identity(&item, Some(key)))
+                .or_insert(original.len());
             match (original.get_mut(*found), item) {
                 (Some(Value::Object(current)), Value::Object(item)) => {
                     self.context.merge_map(current, item)?
@@ -256,7 +284,12 @@ impl ListRule<'_> {
                 }
             }
         }
-        Ok(list_order::enforce(original, &order, &server_items, Some(key)))
+        Ok(list_order::enforce(
+            original,
+            &order,
+            &server_items,
+            Some(key),
+        ))
     }
 }
 
@@ -264,7 +297,8 @@ impl ListRule<'_> {
 fn check_order(items: &[Value], order: &[Value], key: Option<&str>) -> Result<(), PatchError> {
     let mut ordered = order.iter().map(|item| list_order::identity(item, key));
     let mut remaining = items.iter().filter(|item| is_in_result(item));
-    match remaining.all(|item| ordered.any(|expected| expected == list_order::identity(item, key))) {
+    match remaining.all(|item| ordered.any(|expected| expected == list_order::identity(item, key)))
+    {
         true => Ok(()),
         false => Err(malformed(format!(
             "The order in patch list:\n{}\n doesn't match {} list:\n{}\n",
@@ -285,7 +319,10 @@ fn retain_keys(
     };
     let retained: BTreeSet<&str> = retained.iter().filter_map(Value::as_str).collect();
     let is_retained = |name: &str| retained.contains(name);
-    if patch.iter().any(|(name, value)| !value.is_null() && !name.starts_with('$') && !is_retained(name)) {
+    if patch
+        .iter()
+        .any(|(name, value)| !value.is_null() && !name.starts_with('$') && !is_retained(name))
+    {
         return Err(malformed(RETAIN_KEYS_ERROR.to_owned()));
     }
     original.retain(|name, _| is_retained(name));
@@ -298,10 +335,15 @@ fn delete_primitives(
     values: &Value,
 ) -> Result<(), PatchError> {
     let Value::Array(values) = values else {
-        return Err(malformed(format!("{DELETE_PRIMITIVE}{name} must be a list")));
+        return Err(malformed(format!(
+            "{DELETE_PRIMITIVE}{name} must be a list"
+        )));
     };
     if let Some(Value::Array(items)) = original.get_mut(name) {
-        let values: BTreeSet<String> = values.iter().map(|value| list_order::identity(value, None)).collect();
+        let values: BTreeSet<String> = values
+            .iter()
+            .map(|value| list_order::identity(value, None))
+            .collect();
         items.retain(|item| !values.contains(&list_order::identity(item, None)));
     }
     Ok(())
@@ -332,5 +374,8 @@ fn remove_item_directives(items: &mut Vec<Value>) {
 
 /// Whether an item of a patch is data, and not only a directive.
 fn is_in_result(item: &Value) -> bool {
-    !matches!(item.get(DIRECTIVE).and_then(Value::as_str), Some("delete" | "replace"))
+    !matches!(
+        item.get(DIRECTIVE).and_then(Value::as_str),
+        Some("delete" | "replace")
+    )
 }

@@ -6,13 +6,21 @@ use crate::schema;
 fn check(kind: &str, document: Value, patch: Value, expected: Value) {
     let schemas = schema::builtin();
     let mut patched = document;
-    strategic(schemas, schemas.by_name(kind).expect(kind), &mut patched, &patch).expect("patch applies");
+    strategic(
+        schemas,
+        schemas.by_name(kind).expect(kind),
+        &mut patched,
+        &patch,
+    )
+    .expect("patch applies");
     assert_eq!(patched, expected);
 }
 
 fn check_json(document: Value, patch: Value, expected: Result<Value, &str>) {
     let mut patched = document;
-    let outcome = json(&mut patched, &patch).map(|()| patched).map_err(|error| error.to_string());
+    let outcome = json(&mut patched, &patch)
+        .map(|()| patched)
+        .map_err(|error| error.to_string());
     assert_eq!(outcome, expected.map_err(str::to_owned));
 }
 
@@ -53,7 +61,11 @@ fn applies_json_patch() {
         json!([{"op": "add", "path": "/x/y", "value": 1}]),
         Err("add operation does not apply: doc is missing path: \"/x/y\": missing value"),
     );
-    check_json(json!({}), json!([{"op": "frob", "path": "/x"}]), Err("Unexpected kind: frob"));
+    check_json(
+        json!({}),
+        json!([{"op": "frob", "path": "/x"}]),
+        Err("Unexpected kind: frob"),
+    );
 }
 
 #[test]
@@ -69,7 +81,11 @@ fn json_patch_replaces_a_missing_member() {
 #[test]
 fn applies_merge_patch() {
     let mut document = json!({"a": {"b": 1, "c": 2}, "l": [1, 2]});
-    merge(&mut document, &json!({"a": {"b": null, "d": {"e": null, "f": 1}}, "l": [3]})).expect("applies");
+    merge(
+        &mut document,
+        &json!({"a": {"b": null, "d": {"e": null, "f": 1}}, "l": [3]}),
+    )
+    .expect("applies");
     assert_eq!(document, json!({"a": {"c": 2, "d": {"f": 1}}, "l": [3]}));
 }
 
@@ -118,7 +134,9 @@ fn retain_keys_replaces_a_volume_source() {
     check(
         "core.v1.Pod",
         pod(json!([{"name": "v", "emptyDir": {}}, {"name": "w", "emptyDir": {}}])),
-        pod(json!([{"$retainKeys": ["name", "configMap"], "name": "v", "configMap": {"name": "c"}}])),
+        pod(
+            json!([{"$retainKeys": ["name", "configMap"], "name": "v", "configMap": {"name": "c"}}]),
+        ),
         pod(json!([{"name": "v", "configMap": {"name": "c"}}, {"name": "w", "emptyDir": {}}])),
     );
     // A null value deletes the field, so its key may be missing in `$retainKeys`.
@@ -135,13 +153,19 @@ fn merges_nested_lists_by_their_keys() {
     let pod = |container: Value| json!({"spec": {"containers": [container]}});
     check(
         "core.v1.Pod",
-        pod(json!({"name": "c", "ports": [{"containerPort": 80}, {"containerPort": 81}],
-            "env": [{"name": "A", "value": "1"}, {"name": "B", "value": "2"}]})),
-        pod(json!({"name": "c", "ports": [{"containerPort": 81, "$patch": "delete"}, {"containerPort": 82}],
+        pod(
+            json!({"name": "c", "ports": [{"containerPort": 80}, {"containerPort": 81}],
+            "env": [{"name": "A", "value": "1"}, {"name": "B", "value": "2"}]}),
+        ),
+        pod(
+            json!({"name": "c", "ports": [{"containerPort": 81, "$patch": "delete"}, {"containerPort": 82}],
             "$setElementOrder/env": [{"name": "C"}, {"name": "A"}],
-            "env": [{"name": "C", "value": "3"}, {"name": "B", "$patch": "delete"}]})),
-        pod(json!({"name": "c", "ports": [{"containerPort": 82}, {"containerPort": 80}],
-            "env": [{"name": "C", "value": "3"}, {"name": "A", "value": "1"}]})),
+            "env": [{"name": "C", "value": "3"}, {"name": "B", "$patch": "delete"}]}),
+        ),
+        pod(
+            json!({"name": "c", "ports": [{"containerPort": 82}, {"containerPort": 80}],
+            "env": [{"name": "C", "value": "3"}, {"name": "A", "value": "1"}]}),
+        ),
     );
     // Directives for an existing item and for a whole map.
     check(
@@ -164,15 +188,20 @@ fn merges_nested_lists_by_their_keys() {
 fn rejects_inconsistent_directives() {
     let schemas = schema::builtin();
     let deployment = schemas.by_name("apps.v1.Deployment").expect("deployment");
-    let mut document = json!({"metadata": {"finalizers": ["a"]}, "spec": {"strategy": {"type": "Recreate"}}});
-    let patch = json!({"spec": {"strategy": {"$retainKeys": ["rollingUpdate"], "type": "RollingUpdate"}}});
+    let mut document =
+        json!({"metadata": {"finalizers": ["a"]}, "spec": {"strategy": {"type": "Recreate"}}});
+    let patch =
+        json!({"spec": {"strategy": {"$retainKeys": ["rollingUpdate"], "type": "RollingUpdate"}}});
     let error = strategic(schemas, deployment, &mut document, &patch).expect_err("refused");
     assert_eq!(error.to_string(), "invalid patch format of retainKeys");
     let orders = json!({"metadata": {"$setElementOrder/finalizers": "x"}});
     assert!(strategic(schemas, deployment, &mut document, &orders).is_err());
     let other = json!({"metadata": {"$setElementOrder/finalizers": ["a"], "finalizers": ["b"]}});
     let error = strategic(schemas, deployment, &mut document, &other).expect_err("refused");
-    assert!(error.to_string().starts_with("The order in patch list"), "{error}");
+    assert!(
+        error.to_string().starts_with("The order in patch list"),
+        "{error}"
+    );
     let primitives = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": "x"}});
     assert!(strategic(schemas, deployment, &mut document, &primitives).is_err());
 }
@@ -220,7 +249,12 @@ fn reports_missing_merge_key_and_unknown_directive() {
     let schemas = schema::builtin();
     let pod = schemas.by_name("core.v1.Pod").expect("pod");
     let mut document = json!({"spec": {"containers": [{"name": "a"}]}});
-    let error = strategic(schemas, pod, &mut document, &json!({"spec": {"containers": [{"image": "x"}]}}));
+    let error = strategic(
+        schemas,
+        pod,
+        &mut document,
+        &json!({"spec": {"containers": [{"image": "x"}]}}),
+    );
     let message = "map: {\"image\":\"x\"} does not contain declared merge key: name";
     assert_eq!(error.expect_err("no key").to_string(), message);
     assert!(strategic(schemas, pod, &mut document, &json!({"$patch": "frob"})).is_err());

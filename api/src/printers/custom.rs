@@ -11,8 +11,10 @@ pub(super) fn columns(version: &CrdVersion) -> Value {
         "description": "Name must be unique within a namespace. Is required when creating resources, although some resources may allow a client to request the generation of an appropriate name automatically. Name is primarily intended for creation idempotence and configuration definition. Cannot be updated. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/names#names"});
     let mut columns = vec![name];
     if version.columns.is_empty() {
-        columns.push(json!({"name": "Age", "type": "date", "format": "", "priority": 0,
-            "description": "The time since the object was created."}));
+        columns.push(
+            json!({"name": "Age", "type": "date", "format": "", "priority": 0,
+            "description": "The time since the object was created."}),
+        );
     }
     columns.extend(version.columns.iter().map(|column| {
         let description = match &*column.description {
@@ -30,10 +32,15 @@ pub(super) fn row(version: &CrdVersion, object: &Value, now: Timestamp) -> Value
     if version.columns.is_empty() {
         cells.push(cell::age(object, now));
     }
-    cells.extend(version.columns.iter().map(|column| match column.path.first(object) {
-        Some(value) => format_value(&column.kind, value, now),
-        None => Value::Null,
-    }));
+    cells.extend(
+        version
+            .columns
+            .iter()
+            .map(|column| match column.path.first(object) {
+                Some(value) => format_value(&column.kind, value, now),
+                None => Value::Null,
+            }),
+    );
     json!({"cells": cells})
 }
 
@@ -43,9 +50,10 @@ fn format_value(kind: &str, value: &Value, now: Timestamp) -> Value {
         (_, Value::Null) => Value::Null,
         ("string", Value::String(_)) => value.clone(),
         ("string", other) => other.to_string().into(),
-        ("integer", Value::Number(number)) => {
-            number.as_i64().or_else(|| number.as_f64().map(|number| number as i64)).into()
-        }
+        ("integer", Value::Number(number)) => number
+            .as_i64()
+            .or_else(|| number.as_f64().map(|number| number as i64))
+            .into(),
         ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => value.clone(),
         ("date", Value::String(text)) => match text.parse::<Timestamp>() {
             Ok(_) => cell::since(value, now).into(),

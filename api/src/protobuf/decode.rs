@@ -80,7 +80,11 @@ impl Decoder<'_> {
     ) -> Result<(), ProtobufError> {
         let object_type = self.schemas.get(id);
         self.fields(object_type, &object_type.wire, bytes, map, depth)?;
-        map.retain(|name, value| object_type.field(name).is_none_or(|field| !field.omits(value)));
+        map.retain(|name, value| {
+            object_type
+                .field(name)
+                .is_none_or(|field| !field.omits(value))
+        });
         Ok(())
     }
 
@@ -97,10 +101,18 @@ impl Decoder<'_> {
         }
         let mut reader = ProtoReader::new(bytes);
         while let Some((number, item)) = reader.next()? {
-            let Ok(at) = wire.binary_search_by_key(&number, |(number, _)| *number) else { continue };
+            let Ok(at) = wire.binary_search_by_key(&number, |(number, _)| *number) else {
+                continue;
+            };
             match &wire[at].1 {
                 ProtoField::Inline(inner) => {
-                    self.fields(object_type, inner, item.bytes(&object_type.name)?, map, depth + 1)?;
+                    self.fields(
+                        object_type,
+                        inner,
+                        item.bytes(&object_type.name)?,
+                        map,
+                        depth + 1,
+                    )?;
                 }
                 ProtoField::Field(index) => {
                     if let Some(field) = object_type.fields.get(*index) {
@@ -122,20 +134,26 @@ impl Decoder<'_> {
         let slot = || field.name.clone().into_owned();
         match &field.kind {
             FieldType::List(inner) => {
-                let list = map.entry(slot()).or_insert_with(|| Value::Array(Vec::new()));
+                let list = map
+                    .entry(slot())
+                    .or_insert_with(|| Value::Array(Vec::new()));
                 if let Value::Array(items) = list {
                     self.push(inner, field, item, items, depth)?;
                 }
             }
             FieldType::Map(inner) => {
-                let entries = map.entry(slot()).or_insert_with(|| Value::Object(Map::new()));
+                let entries = map
+                    .entry(slot())
+                    .or_insert_with(|| Value::Object(Map::new()));
                 if let Value::Object(entries) = entries {
                     let (key, value) = self.entry(inner, field, item, depth)?;
                     entries.insert(key, value);
                 }
             }
             FieldType::Object(id) => {
-                let child = map.entry(slot()).or_insert_with(|| Value::Object(Map::new()));
+                let child = map
+                    .entry(slot())
+                    .or_insert_with(|| Value::Object(Map::new()));
                 if let Value::Object(child) = child {
                     self.object(*id, item.bytes(&field.name)?, child, depth + 1)?;
                 }
@@ -215,17 +233,21 @@ impl Decoder<'_> {
                 WireValue::Fixed64(bits) => crate::json::float(f64::from_bits(bits)),
                 other => return Err(other.mismatch(name)),
             },
-            FieldType::Bytes => base64::engine::general_purpose::STANDARD.encode(item.bytes(name)?).into(),
+            FieldType::Bytes => base64::engine::general_purpose::STANDARD
+                .encode(item.bytes(name)?)
+                .into(),
             FieldType::IntOrString => int_or_string(name, item.bytes(name)?)?,
             FieldType::Quantity => match wrapped_value(item.bytes(name)?)? {
                 Some(text) => text.text(name)?.into(),
                 None => Value::from("0"),
             },
             FieldType::Time | FieldType::MicroTime => timestamp(kind, name, item.bytes(name)?)?,
-            FieldType::Fields | FieldType::Raw | FieldType::Open => match wrapped_value(item.bytes(name)?)? {
-                Some(raw) => self.raw(name, raw.bytes(name)?, depth)?,
-                None => Value::Null,
-            },
+            FieldType::Fields | FieldType::Raw | FieldType::Open => {
+                match wrapped_value(item.bytes(name)?)? {
+                    Some(raw) => self.raw(name, raw.bytes(name)?, depth)?,
+                    None => Value::Null,
+                }
+            }
             FieldType::Object(id) => {
                 let mut map = Map::new();
                 self.object(*id, item.bytes(name)?, &mut map, depth + 1)?;
@@ -241,7 +263,9 @@ impl Decoder<'_> {
                 }
                 Value::Array(items)
             }
-            FieldType::SchemaOr(id, other) => self.schema_or(*id, other, field, item.bytes(name)?, depth)?,
+            FieldType::SchemaOr(id, other) => {
+                self.schema_or(*id, other, field, item.bytes(name)?, depth)?
+            }
             FieldType::Map(_) => return Err(item.mismatch(name)),
         })
     }
@@ -270,7 +294,11 @@ impl Decoder<'_> {
                 }
             }
         }
-        Ok(if items.is_empty() { schema.unwrap_or(flag.into()) } else { items.into() })
+        Ok(if items.is_empty() {
+            schema.unwrap_or(flag.into())
+        } else {
+            items.into()
+        })
     }
 
     /// Decodes an embedded object, which is either JSON or has its own envelope.
@@ -282,7 +310,8 @@ impl Decoder<'_> {
             if depth > MAX_DEPTH {
                 return Err(ProtobufError::Depth);
             }
-            return super::decode_document(self.schemas, bytes, depth + 1).map(|object| object.value);
+            return super::decode_document(self.schemas, bytes, depth + 1)
+                .map(|object| object.value);
         }
         serde_json::from_slice(bytes).map_err(|_| ProtobufError::Json(name.to_owned()))
     }
@@ -313,7 +342,11 @@ fn int_or_string(name: &str, bytes: &[u8]) -> Result<Value, ProtobufError> {
             _ => {}
         }
     }
-    Ok(if is_string { text.into() } else { number.into() })
+    Ok(if is_string {
+        text.into()
+    } else {
+        number.into()
+    })
 }
 
 /// Decodes a timestamp. An empty message is null; the zero value would be 1970-01-01.

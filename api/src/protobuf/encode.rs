@@ -52,7 +52,9 @@ impl Encoder<'_> {
     fn field(&self, number: u32, kind: &FieldType, value: &Value, out: &mut Vec<u8>) {
         match (kind, value) {
             (FieldType::List(inner), Value::Array(items)) => {
-                items.iter().for_each(|item| self.value(number, inner, item, out));
+                items
+                    .iter()
+                    .for_each(|item| self.value(number, inner, item, out));
             }
             (FieldType::Map(inner), Value::Object(map)) => {
                 for (key, value) in map {
@@ -73,7 +75,9 @@ impl Encoder<'_> {
                 put_number(out, number, n.as_i64().unwrap_or_default() as u64);
             }
             (FieldType::Bool, Value::Bool(flag)) => put_number(out, number, u64::from(*flag)),
-            (FieldType::Double, Value::Number(n)) => put_double(out, number, n.as_f64().unwrap_or_default()),
+            (FieldType::Double, Value::Number(n)) => {
+                put_double(out, number, n.as_f64().unwrap_or_default())
+            }
             (FieldType::Bytes, Value::String(text)) => {
                 if let Ok(bytes) = base64::engine::general_purpose::STANDARD.decode(text) {
                     put_bytes(out, number, &bytes);
@@ -100,7 +104,11 @@ impl Encoder<'_> {
                 self.field(
                     other_number,
                     other,
-                    if value.is_object() { &Value::Bool(true) } else { value },
+                    if value.is_object() {
+                        &Value::Bool(true)
+                    } else {
+                        value
+                    },
                     &mut inner,
                 );
                 self.value(schema_number, &FieldType::Object(*id), value, &mut inner);
@@ -119,7 +127,9 @@ impl Encoder<'_> {
             }
             (FieldType::Wrapped(inner), Value::Array(items)) => {
                 let mut nested = Vec::new();
-                items.iter().for_each(|item| self.value(1, inner, item, &mut nested));
+                items
+                    .iter()
+                    .for_each(|item| self.value(1, inner, item, &mut nested));
                 put_bytes(out, number, &nested);
             }
             _ => {}

@@ -37,7 +37,10 @@ fn decodes_objects_of_go_clients() {
     wire::put_bytes(&mut bytes, 1, &type_meta);
     wire::put_bytes(&mut bytes, 2, &namespace);
     let document = decode_object(&bytes).expect("decodes");
-    assert_eq!((document.api_version.as_str(), document.kind.as_str()), ("v1", "Namespace"));
+    assert_eq!(
+        (document.api_version.as_str(), document.kind.as_str()),
+        ("v1", "Namespace")
+    );
     assert_eq!(
         document.value,
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "demo"}, "spec": {}, "status": {}})
@@ -99,11 +102,22 @@ fn every_field_of_every_kind_has_a_number() {
     }
     for (_, declared) in schema::builtin().types() {
         let missing = declared.fields.len() - count(&declared.wire);
-        let has_envelope = declared.field("apiVersion").and(declared.field("kind")).is_some();
-        assert!(missing == 0 || (has_envelope && missing == 2), "{}", declared.name);
+        let has_envelope = declared
+            .field("apiVersion")
+            .and(declared.field("kind"))
+            .is_some();
+        assert!(
+            missing == 0 || (has_envelope && missing == 2),
+            "{}",
+            declared.name
+        );
     }
     for resource in crate::registry::ResourceRegistry::builtin().resources() {
-        assert!(MessageType::of_type(schema::builtin(), resource.schema).is_some(), "{}", resource.kind);
+        assert!(
+            MessageType::of_type(schema::builtin(), resource.schema).is_some(),
+            "{}",
+            resource.kind
+        );
     }
 }
 
@@ -134,16 +148,25 @@ fn limits_nesting_of_json_schemas() {
 #[ignore = "long tier: cargo xtask nightly --only conformance"]
 fn agrees_with_the_test_data_of_kubernetes() {
     let directories = std::env::var("GO_TESTDATA").expect("GO_TESTDATA");
-    for entry in std::env::split_paths(&directories).flat_map(|path| path.read_dir().expect("a directory")) {
+    for entry in
+        std::env::split_paths(&directories).flat_map(|path| path.read_dir().expect("a directory"))
+    {
         let path = entry.expect("an entry").path();
         if path.extension().is_none_or(|e| e != "pb") {
             continue;
         }
         let expected: Value =
             serde_json::from_slice(&std::fs::read(path.with_extension("json")).unwrap()).unwrap();
-        let Some(own) = encode_document(schema::builtin(), &expected) else { continue };
+        let Some(own) = encode_document(schema::builtin(), &expected) else {
+            continue;
+        };
         for bytes in [own, std::fs::read(&path).unwrap()] {
-            assert_eq!(decode_object(&bytes).unwrap().value, expected, "{}", path.display());
+            assert_eq!(
+                decode_object(&bytes).unwrap().value,
+                expected,
+                "{}",
+                path.display()
+            );
         }
     }
 }
@@ -151,8 +174,14 @@ fn agrees_with_the_test_data_of_kubernetes() {
 #[test]
 fn rejects_invalid_input() {
     assert_eq!(decode_object(b"{}"), Err(ProtobufError::Magic));
-    assert_eq!(decode_object(b"k8s\0\x12\xff\xff\xff\xff\x0f"), Err(ProtobufError::Truncated));
-    assert!(matches!(decode_object(b"k8s\0\x0a\x02\x0a\x00"), Err(ProtobufError::UnknownKind { .. })));
+    assert_eq!(
+        decode_object(b"k8s\0\x12\xff\xff\xff\xff\x0f"),
+        Err(ProtobufError::Truncated)
+    );
+    assert!(matches!(
+        decode_object(b"k8s\0\x0a\x02\x0a\x00"),
+        Err(ProtobufError::UnknownKind { .. })
+    ));
     assert_eq!(
         decode_object(b"k8s\0\x80\x80\x80\x80\x80\x80\x80\x80\x80\x80\x01"),
         Err(ProtobufError::Overflow)
@@ -162,7 +191,9 @@ fn rejects_invalid_input() {
 #[test]
 fn limits_nesting_of_embedded_objects() {
     let schemas = schema::builtin();
-    let revision = schemas.by_name("apps.v1.ControllerRevision").expect("revision");
+    let revision = schemas
+        .by_name("apps.v1.ControllerRevision")
+        .expect("revision");
     let mut bytes = br#"{"a":1}"#.to_vec();
     for _ in 0..200 {
         let mut raw = Vec::new();
@@ -212,16 +243,21 @@ fn encodes_lists_partial_metadata_and_watch_frames() {
         "items": [object("a"), object("b")]});
     let bytes = encode_document(schemas, &list).expect("a list");
     let envelope = decode::envelope(&bytes[4..]).expect("an envelope");
-    assert_eq!((envelope.api_version, envelope.kind), ("v1", "ConfigMapList"));
+    assert_eq!(
+        (envelope.api_version, envelope.kind),
+        ("v1", "ConfigMapList")
+    );
     let fields = message_fields(envelope.raw);
-    assert_eq!(fields.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [1, 2, 2]);
+    assert_eq!(
+        fields.iter().map(|(number, _)| *number).collect::<Vec<_>>(),
+        [1, 2, 2]
+    );
     assert_eq!(message_fields(&fields[0].1), [(2, b"7".to_vec())]);
     let config_map = schemas.by_name("core.v1.ConfigMap").expect("a type");
     let second = decode::message(schemas, config_map, &fields[2].1, 0).expect("an item");
     assert_eq!(Value::Object(second), object("b"));
 
-    let partial =
-        json!({"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata", "metadata": {"name": "a"}});
+    let partial = json!({"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata", "metadata": {"name": "a"}});
     let bytes = encode_document(schemas, &partial).expect("metadata");
     let raw = message_fields(decode::envelope(&bytes[4..]).expect("an envelope").raw);
     assert_eq!(message_fields(&raw[0].1), [(1, b"a".to_vec())]);
@@ -231,5 +267,11 @@ fn encodes_lists_partial_metadata_and_watch_frames() {
     let event = message_fields(&frame[4..]);
     assert_eq!(event[0], (1, b"ADDED".to_vec()));
     assert_eq!(message_fields(&event[1].1), [(1, bytes)]);
-    assert!(encode_document(schemas, &json!({"apiVersion": "meta.k8s.io/v1", "kind": "Table"})).is_none());
+    assert!(
+        encode_document(
+            schemas,
+            &json!({"apiVersion": "meta.k8s.io/v1", "kind": "Table"})
+        )
+        .is_none()
+    );
 }

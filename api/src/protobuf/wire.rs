@@ -33,7 +33,10 @@ impl<'a> WireValue<'a> {
     }
 
     pub(crate) fn mismatch(self, field: &str) -> ProtobufError {
-        ProtobufError::WireType { field: field.to_owned(), wire_type: self.wire_type() }
+        ProtobufError::WireType {
+            field: field.to_owned(),
+            wire_type: self.wire_type(),
+        }
     }
 
     pub(crate) fn bytes(self, field: &str) -> Result<&'a [u8], ProtobufError> {
@@ -68,13 +71,16 @@ impl<'a> ProtoReader<'a> {
             return Ok(None);
         }
         let tag = self.varint()?;
-        let number =
-            u32::try_from(tag >> 3).ok().filter(|number| *number > 0).ok_or(ProtobufError::Tag(tag))?;
+        let number = u32::try_from(tag >> 3)
+            .ok()
+            .filter(|number| *number > 0)
+            .ok_or(ProtobufError::Tag(tag))?;
         let item = match tag & 7 {
             0 => WireValue::Varint(self.varint()?),
             1 => WireValue::Fixed64(u64::from_le_bytes(self.array()?)),
             2 => {
-                let length = usize::try_from(self.varint()?).map_err(|_| ProtobufError::Overflow)?;
+                let length =
+                    usize::try_from(self.varint()?).map_err(|_| ProtobufError::Overflow)?;
                 WireValue::Bytes(self.take(length)?)
             }
             5 => {
@@ -88,7 +94,11 @@ impl<'a> ProtoReader<'a> {
 
     /// Returns the next varint of a packed list.
     pub(crate) fn next_packed(&mut self) -> Result<Option<u64>, ProtobufError> {
-        if self.rest.is_empty() { Ok(None) } else { self.varint().map(Some) }
+        if self.rest.is_empty() {
+            Ok(None)
+        } else {
+            self.varint().map(Some)
+        }
     }
 
     fn varint(&mut self) -> Result<u64, ProtobufError> {
@@ -107,13 +117,19 @@ impl<'a> ProtoReader<'a> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], ProtobufError> {
-        let (taken, rest) = self.rest.split_at_checked(length).ok_or(ProtobufError::Truncated)?;
+        let (taken, rest) = self
+            .rest
+            .split_at_checked(length)
+            .ok_or(ProtobufError::Truncated)?;
         self.rest = rest;
         Ok(taken)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], ProtobufError> {
-        let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or(ProtobufError::Truncated)?;
+        let (taken, rest) = self
+            .rest
+            .split_first_chunk::<N>()
+            .ok_or(ProtobufError::Truncated)?;
         self.rest = rest;
         Ok(*taken)
     }

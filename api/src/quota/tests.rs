@@ -4,11 +4,20 @@ use serde_json::json;
 
 use super::*;
 
-const PODS: QuotaResource<'static> = QuotaResource { group: "", plural: "pods" };
+const PODS: QuotaResource<'static> = QuotaResource {
+    group: "",
+    plural: "pods",
+};
 
 fn format_usage(resource: QuotaResource<'_>, object: &Value) -> String {
     let now = "2026-01-01T00:01:00Z".parse().expect("time");
-    format_list(&resource.usage(object, now).into_iter().filter(|(_, amount)| !amount.is_zero()).collect())
+    format_list(
+        &resource
+            .usage(object, now)
+            .into_iter()
+            .filter(|(_, amount)| !amount.is_zero())
+            .collect(),
+    )
 }
 
 #[test]
@@ -39,8 +48,15 @@ fn finished_pod_counts_only_as_object() {
 
 #[test]
 fn services_and_claims_have_extra_usage() {
-    let service =
-        |spec: Value| format_usage(QuotaResource { group: "", plural: "services" }, &json!({"spec": spec}));
+    let service = |spec: Value| {
+        format_usage(
+            QuotaResource {
+                group: "",
+                plural: "services",
+            },
+            &json!({"spec": spec}),
+        )
+    };
     assert_eq!(
         service(json!({"type": "LoadBalancer", "ports": [{}, {}]})),
         "count/services=1,services=1,services.loadbalancers=1,services.nodeports=2"
@@ -53,12 +69,24 @@ fn services_and_claims_have_extra_usage() {
     );
     let claim = json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1.5"}}}});
     assert_eq!(
-        format_usage(QuotaResource { group: "", plural: "persistentvolumeclaims" }, &claim),
+        format_usage(
+            QuotaResource {
+                group: "",
+                plural: "persistentvolumeclaims"
+            },
+            &claim
+        ),
         "count/persistentvolumeclaims=1,gold.storageclass.storage.k8s.io/persistentvolumeclaims=1,\
          gold.storageclass.storage.k8s.io/requests.storage=2,persistentvolumeclaims=1,requests.storage=2"
     );
     assert_eq!(
-        format_usage(QuotaResource { group: "apps", plural: "deployments" }, &json!({})),
+        format_usage(
+            QuotaResource {
+                group: "apps",
+                plural: "deployments"
+            },
+            &json!({})
+        ),
         "count/deployments.apps=1"
     );
 }
@@ -70,15 +98,24 @@ fn counts_only_matching_resources() {
     assert!(!check("", "pods", "requests.storage"));
     assert!(!check("", "pods", "services"));
     assert!(check("apps", "deployments", "count/deployments.apps"));
-    assert!(!check("extensions", "deployments", "count/deployments.apps"));
+    assert!(!check(
+        "extensions",
+        "deployments",
+        "count/deployments.apps"
+    ));
     assert!(check("", "secrets", "secrets"));
     assert!(!check("example.com", "secrets", "secrets"));
-    assert!(check("", "persistentvolumeclaims", "gold.storageclass.storage.k8s.io/requests.storage"));
+    assert!(check(
+        "",
+        "persistentvolumeclaims",
+        "gold.storageclass.storage.k8s.io/requests.storage"
+    ));
 }
 
 /// Whether a pod quota with the spec `quota` counts a pod with the spec `pod`.
 fn covers(quota: Value, pod: Value) -> bool {
-    Quota::of(&json!({"spec": quota, "status": {"hard": {"pods": "1"}}})).covers(PODS, &json!({"spec": pod}))
+    Quota::of(&json!({"spec": quota, "status": {"hard": {"pods": "1"}}}))
+        .covers(PODS, &json!({"spec": pod}))
 }
 
 #[test]
@@ -97,13 +134,25 @@ fn scopes_select_pods() {
     let class = || json!({"priorityClassName": "high"});
     assert!(covers(scope("PriorityClass", "In", &["high"]), class()));
     assert!(!covers(scope("PriorityClass", "NotIn", &["high"]), class()));
-    assert!(covers(scope("PriorityClass", "NotIn", &["high"]), json!({})));
+    assert!(covers(
+        scope("PriorityClass", "NotIn", &["high"]),
+        json!({})
+    ));
     assert!(!covers(scope("PriorityClass", "Exists", &[]), json!({})));
-    assert!(covers(scope("PriorityClass", "DoesNotExist", &[]), json!({})));
+    assert!(covers(
+        scope("PriorityClass", "DoesNotExist", &[]),
+        json!({})
+    ));
     let affinity = json!({"affinity": {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
         {"weight": 1, "podAffinityTerm": {"namespaceSelector": {}, "topologyKey": "zone"}}]}}});
-    assert!(covers(json!({"scopes": ["CrossNamespacePodAffinity"]}), affinity));
-    assert!(!covers(json!({"scopes": ["CrossNamespacePodAffinity"]}), json!({})));
+    assert!(covers(
+        json!({"scopes": ["CrossNamespacePodAffinity"]}),
+        affinity
+    ));
+    assert!(!covers(
+        json!({"scopes": ["CrossNamespacePodAffinity"]}),
+        json!({})
+    ));
 }
 
 #[test]
@@ -132,11 +181,24 @@ fn claim_counts_as_extended_resources_except_for_what_its_pod_is_charged() {
             "metadata": {"name": name, "ownerReferences": [{"name": "p", "uid": "u", "controller": true}]},
             "spec": {"devices": {"requests": [{"exactly": {"deviceClassName": "gpu", "count": 3}}]}},
         });
-        let resource = QuotaResource { group: "resource.k8s.io", plural: "resourceclaims" };
+        let resource = QuotaResource {
+            group: "resource.k8s.io",
+            plural: "resourceclaims",
+        };
         let now = Timestamp::UNIX_EPOCH;
         let mut usage = resource.usage(&claim, now);
-        add_extended_resources(&claim, &|_| class.clone(), &|_| pod.clone(), now, &mut usage);
+        add_extended_resources(
+            &claim,
+            &|_| class.clone(),
+            &|_| pod.clone(),
+            now,
+            &mut usage,
+        );
         assert_eq!(usage["requests.d.io/gpu"].value(), explicit, "{name}");
-        assert_eq!(usage["requests.deviceclass.resource.kubernetes.io/gpu"].value(), implicit, "{name}");
+        assert_eq!(
+            usage["requests.deviceclass.resource.kubernetes.io/gpu"].value(),
+            implicit,
+            "{name}"
+        );
     }
 }

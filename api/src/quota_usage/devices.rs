@@ -12,7 +12,10 @@ pub(crate) const PER_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
 
 /// Whether claims count towards the quota resource `name`.
 pub(crate) fn counts_as(name: &str) -> bool {
-    name.ends_with(PER_CLASS) || name.strip_prefix("requests.").is_some_and(is_extended_resource)
+    name.ends_with(PER_CLASS)
+        || name
+            .strip_prefix("requests.")
+            .is_some_and(is_extended_resource)
 }
 
 /// Adds the devices in the `usage` of a claim under the extended resources of their classes, so that a claim cannot
@@ -28,8 +31,9 @@ pub fn add_extended_resources(
     usage: &mut ResourceList,
 ) {
     let mut charged = ResourceList::new();
-    if let Some(owner) =
-        items(&claim["metadata"]["ownerReferences"]).iter().find(|it| it["controller"] == true)
+    if let Some(owner) = items(&claim["metadata"]["ownerReferences"])
+        .iter()
+        .find(|it| it["controller"] == true)
     {
         let owning = pod(text(&owner["name"]));
         let named = &owning["status"]["extendedResourceClaimStatus"]["resourceClaimName"];
@@ -39,7 +43,9 @@ pub fn add_extended_resources(
     }
     let mut extended = ResourceList::new();
     for (name, count) in usage.iter() {
-        let Some(name) = name.strip_suffix(PER_CLASS) else { continue };
+        let Some(name) = name.strip_suffix(PER_CLASS) else {
+            continue;
+        };
         for resource in extended_resources(name, &class(name)) {
             *extended.entry(format!("requests.{resource}")).or_default() += *count;
         }

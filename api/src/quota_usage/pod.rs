@@ -26,13 +26,22 @@ const NAMES: &[&str] = &[
 ];
 
 /// Resources that each container must specify if a quota limits them.
-const MANDATORY: &[&str] =
-    &["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
+const MANDATORY: &[&str] = &[
+    "cpu",
+    "memory",
+    "requests.cpu",
+    "requests.memory",
+    "limits.cpu",
+    "limits.memory",
+];
 
 const STANDARD: &[&str] = &["cpu", "memory", "ephemeral-storage"];
 
-pub(crate) const USAGE: MeasuredUsage =
-    MeasuredUsage { counts_as, add: usage, is_in_scope: |scope, pod| scope.matches_pod(pod) };
+pub(crate) const USAGE: MeasuredUsage = MeasuredUsage {
+    counts_as,
+    add: usage,
+    is_in_scope: |scope, pod| scope.matches_pod(pod),
+};
 
 /// Whether pods count towards the quota resource `name`.
 fn counts_as(name: &str) -> bool {
@@ -49,7 +58,11 @@ fn usage(pod: &Value, now: Timestamp, usage: &mut ResourceList) {
         return;
     }
     let total = |kind| json::pod_resources(pod, kind).effective();
-    add_by_quota_name(&total(ResourceKind::Requests), &total(ResourceKind::Limits), usage);
+    add_by_quota_name(
+        &total(ResourceKind::Requests),
+        &total(ResourceKind::Limits),
+        usage,
+    );
     usage.insert("pods".to_owned(), quantity_of(1));
 }
 
@@ -92,24 +105,41 @@ pub fn counted_until(pod: &Value) -> Option<Timestamp> {
 /// Returns an error message if containers do not specify all resources in `limited`, which quotas limit.
 pub fn missing_requests<'n>(pod: &Value, limited: impl Iterator<Item = &'n str>) -> Option<String> {
     let spec = &pod["spec"];
-    let has_resources = |list: &str| spec["resources"][list].as_object().is_some_and(|map| !map.is_empty());
+    let has_resources = |list: &str| {
+        spec["resources"][list]
+            .as_object()
+            .is_some_and(|map| !map.is_empty())
+    };
     if has_resources("requests") || has_resources("limits") {
         return None;
     }
     let limited: BTreeSet<&str> = limited.filter(|name| MANDATORY.contains(name)).collect();
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for container in items(&spec["containers"]).iter().chain(items(&spec["initContainers"])) {
+    for container in items(&spec["containers"])
+        .iter()
+        .chain(items(&spec["initContainers"]))
+    {
         let mut usage = ResourceList::new();
         let resources = &container["resources"];
-        add_by_quota_name(&amounts(&resources["requests"]), &amounts(&resources["limits"]), &mut usage);
+        add_by_quota_name(
+            &amounts(&resources["requests"]),
+            &amounts(&resources["limits"]),
+            &mut usage,
+        );
         for name in limited.iter().filter(|name| !usage.contains_key(**name)) {
-            missing.entry(name).or_default().insert(container["name"].as_str().unwrap_or_default());
+            missing
+                .entry(name)
+                .or_default()
+                .insert(container["name"].as_str().unwrap_or_default());
         }
     }
     let parts: Vec<String> = missing
         .into_iter()
         .map(|(name, containers)| {
-            format!("{name} for: {}", containers.into_iter().collect::<Vec<_>>().join(","))
+            format!(
+                "{name} for: {}",
+                containers.into_iter().collect::<Vec<_>>().join(",")
+            )
         })
         .collect();
     (!parts.is_empty()).then(|| format!("must specify {}", parts.join("; ")))

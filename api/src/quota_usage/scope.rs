@@ -20,14 +20,20 @@ pub struct QuotaScope {
 
 /// Returns the scopes of a quota: those in `scopes` and those in `scopeSelector`.
 pub(crate) fn from_spec(spec: &Value) -> Vec<QuotaScope> {
-    let named =
-        items(&spec["scopes"]).iter().map(|scope| QuotaScope::exists(text(scope))).collect::<Vec<_>>();
+    let named = items(&spec["scopes"])
+        .iter()
+        .map(|scope| QuotaScope::exists(text(scope)))
+        .collect::<Vec<_>>();
     let selected = items(&spec["scopeSelector"]["matchExpressions"]);
     let selected = selected.iter().map(|expression| QuotaScope {
         name: text(&expression["scopeName"]).to_owned(),
         operator: SelectorOperator::from_name(text(&expression["operator"]))
             .unwrap_or(SelectorOperator::Exists),
-        values: items(&expression["values"]).iter().map(text).map(str::to_owned).collect(),
+        values: items(&expression["values"])
+            .iter()
+            .map(text)
+            .map(str::to_owned)
+            .collect(),
     });
     named.into_iter().chain(selected).collect()
 }
@@ -36,7 +42,11 @@ pub(crate) fn from_spec(spec: &Value) -> Vec<QuotaScope> {
 
 impl QuotaScope {
     fn exists(name: &str) -> QuotaScope {
-        QuotaScope { name: name.to_owned(), operator: SelectorOperator::Exists, values: Vec::new() }
+        QuotaScope {
+            name: name.to_owned(),
+            operator: SelectorOperator::Exists,
+            values: Vec::new(),
+        }
     }
 
     /// Whether a pod is in this scope.
@@ -49,7 +59,9 @@ impl QuotaScope {
             "NotBestEffort" => !is_best_effort(pod),
             "CrossNamespacePodAffinity" => uses_cross_namespace_affinity(&spec["affinity"]),
             "PriorityClass" => {
-                let class = spec["priorityClassName"].as_str().filter(|class| !class.is_empty());
+                let class = spec["priorityClassName"]
+                    .as_str()
+                    .filter(|class| !class.is_empty());
                 self.compare(class.as_slice())
             }
             _ => false,
@@ -69,7 +81,9 @@ impl QuotaScope {
 }
 
 fn is_terminating(spec: &Value) -> bool {
-    spec["activeDeadlineSeconds"].as_i64().is_some_and(|seconds| seconds >= 0)
+    spec["activeDeadlineSeconds"]
+        .as_i64()
+        .is_some_and(|seconds| seconds >= 0)
 }
 
 fn is_best_effort(pod: &Value) -> bool {
@@ -79,11 +93,14 @@ fn is_best_effort(pod: &Value) -> bool {
 /// Whether a pod has affinity or anti-affinity terms for pods of other namespaces.
 fn uses_cross_namespace_affinity(affinity: &Value) -> bool {
     let is_cross_namespace = |term: &Value| {
-        !items(&term["namespaces"]).is_empty() || term.get("namespaceSelector").is_some_and(Value::is_object)
+        !items(&term["namespaces"]).is_empty()
+            || term.get("namespaceSelector").is_some_and(Value::is_object)
     };
     ["podAffinity", "podAntiAffinity"].into_iter().any(|kind| {
         let terms = &affinity[kind];
-        items(&terms["requiredDuringSchedulingIgnoredDuringExecution"]).iter().any(is_cross_namespace)
+        items(&terms["requiredDuringSchedulingIgnoredDuringExecution"])
+            .iter()
+            .any(is_cross_namespace)
             || items(&terms["preferredDuringSchedulingIgnoredDuringExecution"])
                 .iter()
                 .any(|term| is_cross_namespace(&term["podAffinityTerm"]))

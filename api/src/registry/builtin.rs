@@ -8,9 +8,13 @@ use crate::schema::{self, CowStr};
 /// Returns all built-in resources. A kind with several versions has one in each; those in which it is not stored come
 /// last in discovery.
 pub(super) fn resources() -> impl Iterator<Item = Resource> {
-    let stored = kinds::ALL.iter().map(|kind| resource(kind, (kind.names.group, kind.names.version)));
+    let stored = kinds::ALL
+        .iter()
+        .map(|kind| resource(kind, (kind.names.group, kind.names.version)));
     let others = kinds::ALL.iter().flat_map(|kind| {
-        kind.other_versions.iter().map(|other| resource(kind, (other.group, other.version)))
+        kind.other_versions
+            .iter()
+            .map(|other| resource(kind, (other.group, other.version)))
     });
     stored.chain(others)
 }
@@ -28,7 +32,9 @@ fn resource(kind: &'static Kind, (group, version): (&'static str, &'static str))
             .iter()
             .map(|sub| subresource(sub, (group, version, names.kind)))
             .collect(),
-        schema: schema::builtin().type_of(group, version, names.kind).unwrap_or_default(),
+        schema: schema::builtin()
+            .type_of(group, version, names.kind)
+            .unwrap_or_default(),
         stored_as: ((group, version) != stored).then(|| (stored.0.into(), stored.1.into())),
         deprecation: kind.deprecation.map(CowStr::Borrowed),
         ..Resource::new((group, version), names.kind, names.plural, kind)
@@ -59,8 +65,14 @@ mod tests {
     #[test]
     fn every_kind_has_a_schema() {
         for resource in resources() {
-            let found = schema::builtin().type_of(&resource.group, &resource.version, &resource.kind);
-            assert!(found.is_some(), "no schema for {} {}", resource.api_version(), resource.kind);
+            let found =
+                schema::builtin().type_of(&resource.group, &resource.version, &resource.kind);
+            assert!(
+                found.is_some(),
+                "no schema for {} {}",
+                resource.api_version(),
+                resource.kind
+            );
         }
     }
 }

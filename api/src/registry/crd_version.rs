@@ -91,7 +91,8 @@ impl CrdVersion {
                 .map(|field| text(&field["jsonPath"]).trim_start_matches('.').into())
                 .collect(),
             since,
-            conversion_webhook: (conversion["strategy"] == "Webhook").then(|| conversion["webhook"].clone()),
+            conversion_webhook: (conversion["strategy"] == "Webhook")
+                .then(|| conversion["webhook"].clone()),
             stored: stored.clone(),
             version: index,
             type_name: type_name(text(&spec["group"]), text(&version["name"]), kind),
@@ -105,14 +106,17 @@ impl CrdVersion {
         if self.schemas.get().is_none() {
             work::charge(self.stored.len() * BUILD_WORK);
         }
-        self.schemas.get_or_init(|| Schemas::custom(self.type_name.clone(), &self.schema()))
+        self.schemas
+            .get_or_init(|| Schemas::custom(self.type_name.clone(), &self.schema()))
     }
 
     /// Parses the stored CRD again and returns its `openAPIV3Schema`.
     pub(crate) fn schema(&self) -> Value {
         // Error ignored: these bytes were parsed before.
         let definition: Value = serde_json::from_slice(&self.stored).unwrap_or_default();
-        let Value::Object(mut definition) = definition else { return Value::Null };
+        let Value::Object(mut definition) = definition else {
+            return Value::Null;
+        };
         let mut spec = definition.remove("spec").unwrap_or_default();
         spec["versions"][self.version]["schema"]["openAPIV3Schema"].take()
     }
@@ -124,8 +128,12 @@ impl CrdVersion {
 
     /// Validates an object against the schema and its validation rules; `old` is the existing object in an update.
     pub(crate) fn check(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let Some(root) = self.schemas().structural_schema(Schemas::first_custom()) else { return Vec::new() };
-        self.rules.get_or_init(|| Validator::new(root)).check(root, object, old)
+        let Some(root) = self.schemas().structural_schema(Schemas::first_custom()) else {
+            return Vec::new();
+        };
+        self.rules
+            .get_or_init(|| Validator::new(root))
+            .check(root, object, old)
     }
 
     /// Prunes and defaults an object that was written with an older schema.
@@ -167,7 +175,12 @@ impl ScalePaths {
     fn read(scale: &Value) -> Option<ScalePaths> {
         let path = |name: &str| {
             let path = JsonPath::parse(scale[name].as_str()?)?;
-            Some(path.fields()?.into_iter().map(Into::into).collect::<Vec<Box<str>>>())
+            Some(
+                path.fields()?
+                    .into_iter()
+                    .map(Into::into)
+                    .collect::<Vec<Box<str>>>(),
+            )
         };
         Some(ScalePaths {
             spec: path("specReplicasPath")?,

@@ -27,7 +27,10 @@ impl Schemas {
             return;
         }
         for field in &object_type.fields {
-            let default = field.default.as_ref().filter(|default| !field.omits(default));
+            let default = field
+                .default
+                .as_ref()
+                .filter(|default| !field.omits(default));
             if let Some(value) = default.or(field.zero.as_ref())
                 && map
                     .get(&*field.name)
@@ -35,7 +38,10 @@ impl Schemas {
             {
                 map.insert(field.name.clone().into_owned(), value.clone());
             }
-            if field.kind.object().is_some_and(|inner| self.get(inner).defaults_below)
+            if field
+                .kind
+                .object()
+                .is_some_and(|inner| self.get(inner).defaults_below)
                 && let Some(value) = map.get_mut(&*field.name)
             {
                 self.default_kind(&field.kind, value);
@@ -52,18 +58,23 @@ impl Schemas {
             (FieldType::Object(id), Value::Object(map)) => {
                 for field in &self.get(*id).fields {
                     if field.required && field.zero == Some(Value::Null) {
-                        self.set_required_times(&field.kind, map.entry(&*field.name).or_insert(Value::Null));
-                    } else if let Some(value) = map.get_mut(&*field.name).filter(|value| !value.is_null()) {
+                        self.set_required_times(
+                            &field.kind,
+                            map.entry(&*field.name).or_insert(Value::Null),
+                        );
+                    } else if let Some(value) =
+                        map.get_mut(&*field.name).filter(|value| !value.is_null())
+                    {
                         self.set_required_times(&field.kind, value);
                     }
                 }
             }
-            (FieldType::List(inner), Value::Array(items)) => {
-                items.iter_mut().for_each(|item| self.set_required_times(inner, item))
-            }
-            (FieldType::Map(inner), Value::Object(map)) => {
-                map.values_mut().for_each(|value| self.set_required_times(inner, value))
-            }
+            (FieldType::List(inner), Value::Array(items)) => items
+                .iter_mut()
+                .for_each(|item| self.set_required_times(inner, item)),
+            (FieldType::Map(inner), Value::Object(map)) => map
+                .values_mut()
+                .for_each(|value| self.set_required_times(inner, value)),
             _ => {}
         }
     }
@@ -72,10 +83,13 @@ impl Schemas {
         match (kind, value) {
             (FieldType::Object(id), Value::Object(map)) => self.default_object(*id, map),
             (FieldType::List(inner) | FieldType::Wrapped(inner), Value::Array(items)) => {
-                items.iter_mut().for_each(|item| self.default_kind(inner, item));
+                items
+                    .iter_mut()
+                    .for_each(|item| self.default_kind(inner, item));
             }
             (FieldType::Map(inner), Value::Object(map)) => {
-                map.values_mut().for_each(|value| self.default_kind(inner, value));
+                map.values_mut()
+                    .for_each(|value| self.default_kind(inner, value));
             }
             _ => {}
         }

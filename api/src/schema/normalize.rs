@@ -40,7 +40,11 @@ pub enum TypeError {
 
 /// Names what a value is decoded into, as Go does.
 fn go_target(owner: &str, path: &str) -> String {
-    if owner.is_empty() { "value".to_owned() } else { format!("struct field {owner}.{path}") }
+    if owner.is_empty() {
+        "value".to_owned()
+    } else {
+        format!("struct field {owner}.{path}")
+    }
 }
 
 // === impl DecodeReport ===
@@ -59,7 +63,10 @@ impl DecodeReport {
     fn under_field(&mut self, counts: (usize, usize), owner: &ObjectType, name: &str) {
         path_list::prepend(&mut self.unknown[counts.0..], &name);
         for error in &mut self.errors[counts.1..] {
-            if let TypeError::Mismatch { owner: inner, path, .. } = error {
+            if let TypeError::Mismatch {
+                owner: inner, path, ..
+            } = error
+            {
                 if inner.is_empty() {
                     *inner = owner.short_name().to_owned();
                     *path = name.to_owned();
@@ -87,7 +94,12 @@ impl DecodeReport {
         };
         let owner = String::new();
         let path = String::new();
-        self.add_error(TypeError::Mismatch { found, owner, path, expected: expected.into() });
+        self.add_error(TypeError::Mismatch {
+            found,
+            owner,
+            path,
+            expected: expected.into(),
+        });
     }
 }
 
@@ -118,8 +130,12 @@ impl Schemas {
         decoded: &mut DecodeReport,
     ) {
         schema.prune(value, &mut decoded.unknown);
-        let Some(field) = object_type.field("metadata") else { return };
-        let Some(metadata) = value.get_mut("metadata") else { return };
+        let Some(field) = object_type.field("metadata") else {
+            return;
+        };
+        let Some(metadata) = value.get_mut("metadata") else {
+            return;
+        };
         let counts = decoded.counts();
         self.value(&field.kind, field, metadata, decoded);
         if decoded.counts() != counts {
@@ -137,7 +153,12 @@ impl Schemas {
         self.decode(id, &mut value.clone()).errors
     }
 
-    fn object(&self, object_type: &ObjectType, map: &mut Map<String, Value>, report: &mut DecodeReport) {
+    fn object(
+        &self,
+        object_type: &ObjectType,
+        map: &mut Map<String, Value>,
+        report: &mut DecodeReport,
+    ) {
         map.retain(|name, value| {
             let Some(field) = object_type.field(name) else {
                 path_list::push_path(&mut report.unknown, name);
@@ -155,13 +176,19 @@ impl Schemas {
         });
     }
 
-    fn value(&self, kind: &FieldType, field: &FieldDef, value: &mut Value, report: &mut DecodeReport) {
+    fn value(
+        &self,
+        kind: &FieldType,
+        field: &FieldDef,
+        value: &mut Value,
+        report: &mut DecodeReport,
+    ) {
         match (kind, &mut *value) {
             (FieldType::String, Value::String(_))
             | (FieldType::Bool, Value::Bool(_))
             | (FieldType::Raw | FieldType::Open, _) => {}
-            (FieldType::Fields, Value::Object(_)) | (FieldType::Time | FieldType::MicroTime, Value::Null) => {
-            }
+            (FieldType::Fields, Value::Object(_))
+            | (FieldType::Time | FieldType::MicroTime, Value::Null) => {}
             (FieldType::Double, Value::Number(number)) => {
                 if let Some(float) = number.as_f64().filter(|_| number.is_f64()) {
                     *value = crate::json::float(float);
@@ -182,7 +209,10 @@ impl Schemas {
                     let counts = report.counts();
                     self.element(inner, field, item, report);
                     if report.counts() != counts {
-                        path_list::prepend(&mut report.unknown[counts.0..], &format_args!("[{at}]"));
+                        path_list::prepend(
+                            &mut report.unknown[counts.0..],
+                            &format_args!("[{at}]"),
+                        );
                     }
                 }
             }
@@ -195,7 +225,10 @@ impl Schemas {
                     }
                 }
             }
-            (FieldType::Int32 | FieldType::Int64 | FieldType::IntOrString, Value::Number(number)) => {
+            (
+                FieldType::Int32 | FieldType::Int64 | FieldType::IntOrString,
+                Value::Number(number),
+            ) => {
                 integer(kind, field, number, report);
             }
             (FieldType::IntOrString, Value::String(_)) => {}
@@ -213,7 +246,13 @@ impl Schemas {
     }
 
     /// Decodes a list element or map value; null becomes the zero value.
-    fn element(&self, kind: &FieldType, field: &FieldDef, value: &mut Value, report: &mut DecodeReport) {
+    fn element(
+        &self,
+        kind: &FieldType,
+        field: &FieldDef,
+        value: &mut Value,
+        report: &mut DecodeReport,
+    ) {
         if value.is_null() {
             *value = match kind {
                 FieldType::String | FieldType::Bytes => Value::String(String::new()),
@@ -229,10 +268,17 @@ impl Schemas {
     }
 }
 
-fn integer(kind: &FieldType, field: &FieldDef, number: &serde_json::Number, report: &mut DecodeReport) {
+fn integer(
+    kind: &FieldType,
+    field: &FieldDef,
+    number: &serde_json::Number,
+    report: &mut DecodeReport,
+) {
     let is_in_range = match kind {
         FieldType::Int64 => number.as_i64().is_some(),
-        _ => number.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
+        _ => number
+            .as_i64()
+            .is_some_and(|number| i32::try_from(number).is_ok()),
     };
     if !is_in_range {
         let expected = match kind {
@@ -241,11 +287,20 @@ fn integer(kind: &FieldType, field: &FieldDef, number: &serde_json::Number, repo
         };
         let owner = String::new();
         let path = String::new();
-        report.add_error(TypeError::Mismatch { found: format!("number {number}"), owner, path, expected });
+        report.add_error(TypeError::Mismatch {
+            found: format!("number {number}"),
+            owner,
+            path,
+            expected,
+        });
     }
 }
 
-fn set_time(normal: Result<Option<String>, time::TimeError>, text: &mut String, report: &mut DecodeReport) {
+fn set_time(
+    normal: Result<Option<String>, time::TimeError>,
+    text: &mut String,
+    report: &mut DecodeReport,
+) {
     match normal {
         Ok(None) => {}
         Ok(Some(normal)) => *text = normal,
@@ -274,14 +329,19 @@ fn bytes(text: &mut String, report: &mut DecodeReport) {
     if text.contains(['\n', '\r']) {
         text.retain(|ch| ch != '\n' && ch != '\r');
     }
-    if base64::engine::general_purpose::STANDARD.decode(text.as_bytes()).is_ok() {
+    if base64::engine::general_purpose::STANDARD
+        .decode(text.as_bytes())
+        .is_ok()
+    {
         return;
     }
     let at = text
         .bytes()
         .position(|byte| !byte.is_ascii_alphanumeric() && byte != b'+' && byte != b'/')
         .unwrap_or(text.len() / 4 * 4);
-    report.add_error(TypeError::Malformed(format!("illegal base64 data at input byte {at}")));
+    report.add_error(TypeError::Malformed(format!(
+        "illegal base64 data at input byte {at}"
+    )));
 }
 
 /// Returns the expected type in Go's notation.
@@ -299,8 +359,10 @@ fn element_type(kind: &FieldType, field: &FieldDef) -> String {
     if *kind == field.kind && !field.go_type.is_empty() {
         return go_type(&field.go_type);
     }
-    let element =
-        field.go_type.strip_prefix("[]").or_else(|| field.go_type.split_once(']').map(|(_, value)| value));
+    let element = field
+        .go_type
+        .strip_prefix("[]")
+        .or_else(|| field.go_type.split_once(']').map(|(_, value)| value));
     match (element, kind) {
         (Some(element), _) if !element.is_empty() => go_type(element),
         (_, FieldType::String) => "string".to_owned(),
@@ -324,7 +386,10 @@ fn go_type(go: &str) -> String {
             element => format!("[]{}", go_element(element)),
         };
     }
-    if let Some((key, value)) = go.strip_prefix("map[").and_then(|rest| rest.split_once(']')) {
+    if let Some((key, value)) = go
+        .strip_prefix("map[")
+        .and_then(|rest| rest.split_once(']'))
+    {
         return format!("map[{}]{}", go_type(key), go_element(value));
     }
     match go.split_once('.') {

@@ -151,7 +151,9 @@ impl RegexPattern {
 
 /// Returns the error of an invalid regular expression.
 pub(crate) fn regex_error(text: &str) -> Option<String> {
-    with_cached_regex(text, |_| ()).err().map(|error| error.to_string())
+    with_cached_regex(text, |_| ())
+        .err()
+        .map(|error| error.to_string())
 }
 
 /// Calls `apply` with a regular expression, which is compiled unless this thread has used it recently.
@@ -173,7 +175,9 @@ fn with_cached_regex<T>(text: &str, apply: impl FnOnce(&Regex) -> T) -> Result<T
 
 /// Compiles a regular expression with Go's syntax.
 pub(crate) fn compile_regex(text: &str) -> Result<Regex, regex::Error> {
-    regex::RegexBuilder::new(&with_ascii_classes(text)).size_limit(MAX_REGEX_BYTES).build()
+    regex::RegexBuilder::new(&with_ascii_classes(text))
+        .size_limit(MAX_REGEX_BYTES)
+        .build()
 }
 
 /// Replaces character classes such as `\d` by their ASCII ranges, as Go defines them.
@@ -214,12 +218,19 @@ impl StructuralSchema {
             .filter_map(ValidationRule::read)
             .collect();
         let mut node = StructuralSchema {
-            kind: text("type").parse::<JsonType>().ok().filter(|_| !int_or_string),
+            kind: text("type")
+                .parse::<JsonType>()
+                .ok()
+                .filter(|_| !int_or_string),
             nullable: is("nullable"),
             preserve_unknown_fields: is("x-kubernetes-preserve-unknown-fields"),
             embedded_resource: is("x-kubernetes-embedded-resource"),
             int_or_string,
-            default: schema.get("default").filter(|default| !default.is_null()).cloned().map(Box::new),
+            default: schema
+                .get("default")
+                .filter(|default| !default.is_null())
+                .cloned()
+                .map(Box::new),
             properties: entries(&schema["properties"])
                 .map(|(name, schema)| (name.into(), StructuralSchema::read(schema)))
                 .collect(),
@@ -230,7 +241,9 @@ impl StructuralSchema {
                 ))),
                 _ => AdditionalProperties::Nothing,
             },
-            items: schema["items"].is_object().then(|| Box::new(StructuralSchema::read(&schema["items"]))),
+            items: schema["items"]
+                .is_object()
+                .then(|| Box::new(StructuralSchema::read(&schema["items"]))),
             list_type: match text("x-kubernetes-list-type") {
                 "map" => ListType::Map,
                 "set" => ListType::Set,
@@ -242,8 +255,14 @@ impl StructuralSchema {
             has_validation_rules: !validation_rules.is_empty(),
             validation_rules,
         };
-        node.has_validation_rules |= node.properties.iter().any(|(_, schema)| schema.has_validation_rules)
-            || node.items.as_ref().is_some_and(|items| items.has_validation_rules)
+        node.has_validation_rules |= node
+            .properties
+            .iter()
+            .any(|(_, schema)| schema.has_validation_rules)
+            || node
+                .items
+                .as_ref()
+                .is_some_and(|items| items.has_validation_rules)
             || matches!(&node.additional_properties, AdditionalProperties::Of(schema) if schema.has_validation_rules);
         node
     }
@@ -255,10 +274,12 @@ impl StructuralSchema {
 
     /// Returns the schema of an object's field: its property, or `additionalProperties`.
     pub fn member(&self, name: &str) -> Option<&StructuralSchema> {
-        self.properties.get(name).or(match &self.additional_properties {
-            AdditionalProperties::Of(node) => Some(node),
-            AdditionalProperties::Nothing | AdditionalProperties::Anything => None,
-        })
+        self.properties
+            .get(name)
+            .or(match &self.additional_properties {
+                AdditionalProperties::Of(node) => Some(node),
+                AdditionalProperties::Nothing | AdditionalProperties::Anything => None,
+            })
     }
 }
 
@@ -291,15 +312,24 @@ impl ValueValidation {
         }
         let bound = |limit: &str, exclusive: &str| {
             let limit = schema[limit].as_f64()?;
-            Some(Bound { limit, exclusive: schema[exclusive] == true })
+            Some(Bound {
+                limit,
+                exclusive: schema[exclusive] == true,
+            })
         };
         let range = |suffix: &str| CountRange {
             min: schema[format!("min{suffix}").as_str()].as_u64(),
             max: schema[format!("max{suffix}").as_str()].as_u64(),
         };
         let text = |name: &str| schema[name].as_str().filter(|text| !text.is_empty());
-        let nodes =
-            |name: &str| schema[name].as_array().into_iter().flatten().map(StructuralSchema::read).collect();
+        let nodes = |name: &str| {
+            schema[name]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(StructuralSchema::read)
+                .collect()
+        };
         Some(ValueValidation {
             minimum: bound("minimum", "exclusiveMinimum"),
             maximum: bound("maximum", "exclusiveMaximum"),
@@ -315,13 +345,21 @@ impl ValueValidation {
             all_of: nodes("allOf"),
             any_of: nodes("anyOf"),
             one_of: nodes("oneOf"),
-            not: schema["not"].is_object().then(|| Box::new(StructuralSchema::read(&schema["not"]))),
+            not: schema["not"]
+                .is_object()
+                .then(|| Box::new(StructuralSchema::read(&schema["not"]))),
         })
     }
 }
 
 fn strings(value: &Value) -> Vec<Box<str>> {
-    value.as_array().into_iter().flatten().filter_map(Value::as_str).map(Into::into).collect()
+    value
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .map(Into::into)
+        .collect()
 }
 
 #[cfg(test)]

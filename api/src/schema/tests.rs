@@ -7,21 +7,38 @@ fn check(kind: &str, input: Value, expected: Value, expected_errors: &[&str]) {
     let id = schemas.by_name(kind).expect(kind);
     let mut value = input;
     let decoded = schemas.decode(id, &mut value);
-    let mut found: Vec<String> = decoded.unknown.iter().map(|path| format!("unknown {path}")).collect();
+    let mut found: Vec<String> = decoded
+        .unknown
+        .iter()
+        .map(|path| format!("unknown {path}"))
+        .collect();
     found.extend(decoded.errors.iter().map(ToString::to_string));
     assert_eq!(found, expected_errors);
     assert_eq!(value, expected);
-    assert!(schemas.decode(id, &mut value).unknown.is_empty(), "nothing unknown stays");
+    assert!(
+        schemas.decode(id, &mut value).unknown.is_empty(),
+        "nothing unknown stays"
+    );
 }
 
 #[test]
 fn loads_all_types_and_fields() {
     let text = include_str!("../../schemas.txt");
-    let fields: usize = builtin().types().map(|(_, declared)| declared.fields.len()).sum();
-    assert_eq!(fields, text.lines().filter(|line| line.starts_with(' ')).count());
+    let fields: usize = builtin()
+        .types()
+        .map(|(_, declared)| declared.fields.len())
+        .sum();
+    assert_eq!(
+        fields,
+        text.lines().filter(|line| line.starts_with(' ')).count()
+    );
     assert_eq!(builtin().descriptions().len(), text.lines().count() + 1);
     for (_, declared) in builtin().types() {
-        assert!(declared.fields.is_sorted_by(|a, b| a.name < b.name), "{} is not sorted", declared.name);
+        assert!(
+            declared.fields.is_sorted_by(|a, b| a.name < b.name),
+            "{} is not sorted",
+            declared.name
+        );
     }
 }
 
@@ -66,15 +83,24 @@ fn reports_type_errors_in_the_wording_of_go() {
 
 #[test]
 fn reports_document_that_is_not_an_object() {
-    let decoded = builtin().decode(builtin().by_name("core.v1.Pod").expect("pod"), &mut json!([]));
-    assert_eq!(decoded.errors[0].to_string(), "json: cannot unmarshal array into Go value of type v1.Pod");
+    let decoded = builtin().decode(
+        builtin().by_name("core.v1.Pod").expect("pod"),
+        &mut json!([]),
+    );
+    assert_eq!(
+        decoded.errors[0].to_string(),
+        "json: cannot unmarshal array into Go value of type v1.Pod"
+    );
 }
 
 #[test]
 fn sets_declared_defaults() {
     let mut service = json!({"spec": {"ports": [{"port": 80}]}});
     builtin()
-        .default(builtin().by_name("core.v1.Service").expect("service"), &mut service)
+        .default(
+            builtin().by_name("core.v1.Service").expect("service"),
+            &mut service,
+        )
         .expect("small defaults");
     assert_eq!(service["spec"]["ports"][0]["protocol"], "TCP");
 }
@@ -82,11 +108,28 @@ fn sets_declared_defaults() {
 #[test]
 fn sets_the_zero_values_that_go_writes() {
     let mut slice = json!({"endpoints": [{}]});
-    builtin().default(builtin().by_name("discovery.v1.EndpointSlice").unwrap(), &mut slice).unwrap();
-    assert_eq!(slice, json!({"metadata": {}, "addressType": "", "endpoints": [{"conditions": {}}]}));
+    builtin()
+        .default(
+            builtin().by_name("discovery.v1.EndpointSlice").unwrap(),
+            &mut slice,
+        )
+        .unwrap();
+    assert_eq!(
+        slice,
+        json!({"metadata": {}, "addressType": "", "endpoints": [{"conditions": {}}]})
+    );
     let mut status = json!({"conditions": [{"type": "X", "status": "True", "reason": "R"}]});
-    builtin().default(builtin().by_name("core.v1.ServiceStatus").unwrap(), &mut status).unwrap();
-    let condition =
-        json!({"type": "X", "status": "True", "reason": "R", "message": "", "lastTransitionTime": null});
-    check("core.v1.ServiceStatus", status, json!({"conditions": [condition], "loadBalancer": {}}), &[]);
+    builtin()
+        .default(
+            builtin().by_name("core.v1.ServiceStatus").unwrap(),
+            &mut status,
+        )
+        .unwrap();
+    let condition = json!({"type": "X", "status": "True", "reason": "R", "message": "", "lastTransitionTime": null});
+    check(
+        "core.v1.ServiceStatus",
+        status,
+        json!({"conditions": [condition], "loadBalancer": {}}),
+        &[],
+    );
 }

@@ -14,14 +14,25 @@ use crate::schema::CowStr;
 
 /// Parses the table. Malformed lines are skipped; a test compares the counts.
 pub(super) fn load(text: &'static str) -> Schemas {
-    let mut schemas =
-        Schemas { base: None, types: Vec::new(), by_name: Default::default(), docs: None, root: None };
+    let mut schemas = Schemas {
+        base: None,
+        types: Vec::new(),
+        by_name: Default::default(),
+        docs: None,
+        root: None,
+    };
     for line in text.lines().filter(|line| !line.starts_with(' ')) {
         let mut words = line.split(' ');
         let name = CowStr::Borrowed(words.next().unwrap_or_default());
         let atomic = words.any(|word| word == "map-type=atomic");
-        schemas.by_name.insert(name.clone(), TypeId(schemas.types.len() as u32));
-        schemas.types.push(ObjectType { name, atomic, ..ObjectType::default() });
+        schemas
+            .by_name
+            .insert(name.clone(), TypeId(schemas.types.len() as u32));
+        schemas.types.push(ObjectType {
+            name,
+            atomic,
+            ..ObjectType::default()
+        });
     }
     let mut current = 0usize;
     let mut in_type = false;
@@ -43,7 +54,10 @@ pub(super) fn load(text: &'static str) -> Schemas {
             }
         }
     }
-    schemas.types.iter_mut().for_each(|object_type| object_type.fields.shrink_to_fit());
+    schemas
+        .types
+        .iter_mut()
+        .for_each(|object_type| object_type.fields.shrink_to_fit());
     mark_defaults(&mut schemas);
     schemas
 }
@@ -56,7 +70,10 @@ fn field(schemas: &Schemas, line: &'static str) -> Option<(FieldDef, Vec<u32>)> 
     let mut field = FieldDef::new(name, kind);
     for word in words {
         if let Some(path) = word.strip_prefix('#') {
-            numbers = path.split('.').filter_map(|number| number.parse().ok()).collect();
+            numbers = path
+                .split('.')
+                .filter_map(|number| number.parse().ok())
+                .collect();
             continue;
         }
         let (key, value) = word.split_once('=').unwrap_or((word, ""));
@@ -69,7 +86,9 @@ fn field(schemas: &Schemas, line: &'static str) -> Option<(FieldDef, Vec<u32>)> 
             ("enum", json) => field.enum_json = json,
             ("list-type", "map") => field.list_type = ListType::Map,
             ("list-type", "set") => field.list_type = ListType::Set,
-            ("list-map-keys", keys) => field.list_keys = keys.split(',').map(CowStr::Borrowed).collect(),
+            ("list-map-keys", keys) => {
+                field.list_keys = keys.split(',').map(CowStr::Borrowed).collect()
+            }
             ("map-type", "atomic") => field.atomic_map = true,
             ("patch-merge-key", key) => field.merge_key = Some(CowStr::Borrowed(key)),
             ("patch-strategy", words) => {
@@ -133,11 +152,17 @@ fn kind(schemas: &Schemas, word: &str) -> Option<FieldType> {
 
 /// Adds field `at` under its protobuf field numbers.
 fn insert_proto_field(wire: &mut Vec<(u32, ProtoField)>, numbers: &[u32], at: usize) {
-    let Some((&first, rest)) = numbers.split_first() else { return };
+    let Some((&first, rest)) = numbers.split_first() else {
+        return;
+    };
     let slot = match wire.binary_search_by_key(&first, |(number, _)| *number) {
         Ok(slot) => slot,
         Err(slot) => {
-            let entry = if rest.is_empty() { ProtoField::Field(at) } else { ProtoField::Inline(Vec::new()) };
+            let entry = if rest.is_empty() {
+                ProtoField::Field(at)
+            } else {
+                ProtoField::Inline(Vec::new())
+            };
             wire.insert(slot, (first, entry));
             slot
         }
@@ -157,7 +182,10 @@ fn mark_defaults(schemas: &mut Schemas) {
                     && object_type.fields.iter().any(|field| {
                         field.default.is_some()
                             || field.zero.is_some()
-                            || field.kind.object().is_some_and(|inner| schemas.get(inner).defaults_below)
+                            || field
+                                .kind
+                                .object()
+                                .is_some_and(|inner| schemas.get(inner).defaults_below)
                     })
             })
             .collect();

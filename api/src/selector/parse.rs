@@ -67,7 +67,10 @@ impl<'a> Tokens<'a> {
                 return token;
             }
         }
-        let end = self.rest.find(|ch| " \t\r\n=!(),<>".contains(ch)).unwrap_or(self.rest.len());
+        let end = self
+            .rest
+            .find(|ch| " \t\r\n=!(),<>".contains(ch))
+            .unwrap_or(self.rest.len());
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest;
         SelectorToken::Word(word)
@@ -80,7 +83,9 @@ impl<'a> Tokens<'a> {
 
 fn unexpected(found: &SelectorToken<'_>, expected: &str) -> SelectorError {
     let found = found.text();
-    SelectorError(format!("unable to parse requirement: found '{found}', expected: {expected}"))
+    SelectorError(format!(
+        "unable to parse requirement: found '{found}', expected: {expected}"
+    ))
 }
 
 /// Parses the requirements of a label selector.
@@ -113,7 +118,9 @@ fn requirement(tokens: &mut Tokens<'_>) -> Result<Requirement, SelectorError> {
         SelectorToken::Not => (true, tokens.next()),
         token => (false, token),
     };
-    let SelectorToken::Word(key) = key else { return Err(unexpected(&key, "identifier")) };
+    let SelectorToken::Word(key) = key else {
+        return Err(unexpected(&key, "identifier"));
+    };
     check_key(key)?;
     if negated {
         return Requirement::new(key, SelectorOperator::DoesNotExist, Vec::new());
@@ -130,7 +137,11 @@ fn requirement(tokens: &mut Tokens<'_>) -> Result<Requirement, SelectorError> {
         SelectorToken::Word("notin") => (SelectorOperator::NotIn, true),
         found => return Err(unexpected(&found, "in, notin, =, ==, !=, gt, lt")),
     };
-    let values = if set { set_values(tokens)? } else { vec![exact_value(tokens)?] };
+    let values = if set {
+        set_values(tokens)?
+    } else {
+        vec![exact_value(tokens)?]
+    };
     Requirement::new(key, operator, values)
 }
 
@@ -184,16 +195,25 @@ fn set_values(tokens: &mut Tokens<'_>) -> Result<Vec<String>, SelectorError> {
 /// Parses the requirements of a field selector.
 pub(super) fn field_requirements(text: &str) -> Result<Vec<FieldRequirement>, SelectorError> {
     let mut requirements = Vec::new();
-    for term in split_terms(text).into_iter().filter(|term| !term.is_empty()) {
+    for term in split_terms(text)
+        .into_iter()
+        .filter(|term| !term.is_empty())
+    {
         let found = [("!=", false), ("==", true), ("=", true)]
             .into_iter()
             .filter_map(|(operator, equal)| term.find(operator).map(|at| (at, operator, equal)))
             .min_by_key(|(at, operator, _)| (*at, usize::MAX - operator.len()));
         let Some((at, operator, equal)) = found else {
-            return Err(SelectorError(format!("invalid selector: '{text}'; can't understand '{term}'")));
+            return Err(SelectorError(format!(
+                "invalid selector: '{text}'; can't understand '{term}'"
+            )));
         };
         let value = unescape(&term[at + operator.len()..])?;
-        requirements.push(FieldRequirement { field: term[..at].to_owned(), equal, value });
+        requirements.push(FieldRequirement {
+            field: term[..at].to_owned(),
+            equal,
+            value,
+        });
     }
     Ok(requirements)
 }
@@ -241,5 +261,7 @@ fn unescape(text: &str) -> Result<String, SelectorError> {
 
 /// Escapes commas, equals signs and backslashes.
 pub(super) fn escape(text: &str) -> String {
-    text.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=")
+    text.replace('\\', "\\\\")
+        .replace(',', "\\,")
+        .replace('=', "\\=")
 }

@@ -39,17 +39,41 @@ fn matches_labels() {
 #[test]
 fn reports_syntax_errors() {
     for (selector, message) in [
-        ("app=web,", "unable to parse requirement: found '', expected: identifier after ','"),
-        ("app in web", "unable to parse requirement: found 'web', expected: '('"),
-        ("app web", "unable to parse requirement: found 'web', expected: in, notin, =, ==, !=, gt, lt"),
-        ("=x", "unable to parse requirement: found '=', expected: !, identifier, or 'end of string'"),
+        (
+            "app=web,",
+            "unable to parse requirement: found '', expected: identifier after ','",
+        ),
+        (
+            "app in web",
+            "unable to parse requirement: found 'web', expected: '('",
+        ),
+        (
+            "app web",
+            "unable to parse requirement: found 'web', expected: in, notin, =, ==, !=, gt, lt",
+        ),
+        (
+            "=x",
+            "unable to parse requirement: found '=', expected: !, identifier, or 'end of string'",
+        ),
     ] {
-        assert_eq!(LabelSelector::parse(selector).expect_err(selector).to_string(), message);
+        assert_eq!(
+            LabelSelector::parse(selector)
+                .expect_err(selector)
+                .to_string(),
+            message
+        );
     }
-    let error = LabelSelector::parse("a b/c=x").expect_err("bad key").to_string();
+    let error = LabelSelector::parse("a b/c=x")
+        .expect_err("bad key")
+        .to_string();
     assert!(error.starts_with("unable to parse requirement"), "{error}");
-    let error = LabelSelector::parse("app=-x").expect_err("bad value").to_string();
-    assert!(error.starts_with("values[0][app]: Invalid value: \"-x\": a valid label must be"), "{error}");
+    let error = LabelSelector::parse("app=-x")
+        .expect_err("bad value")
+        .to_string();
+    assert!(
+        error.starts_with("values[0][app]: Invalid value: \"-x\": a valid label must be"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -59,14 +83,21 @@ fn parses_label_selector_objects() {
     let selector = LabelSelector::from_object(&selector).expect("selector");
     assert!(selector.matches(&json!({"app": "web", "tier": "b"})));
     assert!(!selector.matches(&json!({"app": "web", "tier": "b", "old": ""})));
-    assert!(!LabelSelector::from_object(&Value::Null).expect("nothing").matches(&json!({})));
-    assert!(LabelSelector::from_object(&json!({})).expect("everything").is_everything());
+    assert!(
+        !LabelSelector::from_object(&Value::Null)
+            .expect("nothing")
+            .matches(&json!({}))
+    );
+    assert!(
+        LabelSelector::from_object(&json!({}))
+            .expect("everything")
+            .is_everything()
+    );
 }
 
 #[test]
 fn matches_fields() {
-    let pod =
-        json!({"metadata": {"name": "a,b"}, "status": {"phase": "Running"}, "spec": {"hostNetwork": true}});
+    let pod = json!({"metadata": {"name": "a,b"}, "status": {"phase": "Running"}, "spec": {"hostNetwork": true}});
     for (selector, expected) in [
         ("", true),
         ("metadata.name=a\\,b", true),
@@ -79,6 +110,8 @@ fn matches_fields() {
         let parsed = FieldSelector::parse(selector).expect(selector);
         assert_eq!(parsed.matches_object(&pod), expected, "{selector}");
     }
-    let error = FieldSelector::parse("a=1,b").expect_err("no operator").to_string();
+    let error = FieldSelector::parse("a=1,b")
+        .expect_err("no operator")
+        .to_string();
     assert_eq!(error, "invalid selector: 'a=1,b'; can't understand 'b'");
 }

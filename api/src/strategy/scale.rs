@@ -8,18 +8,30 @@ use crate::selector::LabelSelector;
 pub fn of(object: &Value) -> Value {
     let metadata = &object["metadata"];
     let mut scale_metadata = Map::new();
-    for name in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
+    for name in [
+        "name",
+        "namespace",
+        "uid",
+        "resourceVersion",
+        "creationTimestamp",
+    ] {
         if let Some(value) = metadata.get(name) {
             scale_metadata.insert(name.to_owned(), value.clone());
         }
     }
     let mut spec = Map::new();
-    let replicas = object["spec"].get("replicas").and_then(Value::as_i64).unwrap_or_default();
+    let replicas = object["spec"]
+        .get("replicas")
+        .and_then(Value::as_i64)
+        .unwrap_or_default();
     if replicas != 0 {
         spec.insert("replicas".to_owned(), replicas.into());
     }
     let mut status = Map::new();
-    let observed = object["status"].get("replicas").and_then(Value::as_i64).unwrap_or_default();
+    let observed = object["status"]
+        .get("replicas")
+        .and_then(Value::as_i64)
+        .unwrap_or_default();
     status.insert("replicas".to_owned(), observed.into());
     let selector = &object["spec"]["selector"];
     if let Ok(selector) = LabelSelector::from_object(selector)
@@ -32,7 +44,10 @@ pub fn of(object: &Value) -> Value {
 
 /// Sets `spec.replicas` to that of a `Scale` object. A missing value means 0.
 pub fn apply(object: &mut Value, scale: &Value) {
-    let replicas = scale["spec"].get("replicas").cloned().unwrap_or_else(|| 0.into());
+    let replicas = scale["spec"]
+        .get("replicas")
+        .cloned()
+        .unwrap_or_else(|| 0.into());
     if let Some(Value::Object(spec)) = object.get_mut("spec") {
         spec.insert("replicas".to_owned(), replicas);
     }

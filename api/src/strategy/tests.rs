@@ -5,10 +5,15 @@ use serde_json::json;
 use super::*;
 use crate::registry::ResourceRegistry;
 
-const CONTEXT: CreateContext<'static> = CreateContext { uid: "u", time: "2024-01-01T00:00:00Z" };
+const CONTEXT: CreateContext<'static> = CreateContext {
+    uid: "u",
+    time: "2024-01-01T00:00:00Z",
+};
 
 fn resource(group: &str, plural: &str) -> &'static Resource {
-    ResourceRegistry::builtin().resource(group, "v1", plural).expect(plural)
+    ResourceRegistry::builtin()
+        .resource(group, "v1", plural)
+        .expect(plural)
 }
 
 #[test]
@@ -16,11 +21,16 @@ fn update_increments_generation_and_restores_status() {
     let deployments = resource("apps", "deployments");
     let old = json!({"metadata": {"name": "a", "uid": "u", "generation": 3}, "spec": {"replicas": 1},
         "status": {"replicas": 1}});
-    let mut new = json!({"metadata": {"name": "a", "uid": "x", "generation": 9}, "spec": {"replicas": 2}});
+    let mut new =
+        json!({"metadata": {"name": "a", "uid": "x", "generation": 9}, "spec": {"replicas": 2}});
     update(deployments, &mut new, &old, "");
-    assert_eq!(new["metadata"], json!({"name": "a", "uid": "u", "generation": 4}));
+    assert_eq!(
+        new["metadata"],
+        json!({"name": "a", "uid": "u", "generation": 4})
+    );
     assert_eq!(new["status"], json!({"replicas": 1}));
-    let mut same = json!({"metadata": {"name": "a", "labels": {"a": "b"}}, "spec": {"replicas": 1}});
+    let mut same =
+        json!({"metadata": {"name": "a", "labels": {"a": "b"}}, "spec": {"replicas": 1}});
     update(deployments, &mut same, &old, "");
     assert_eq!(same["metadata"]["generation"], 3);
 }
@@ -28,8 +38,7 @@ fn update_increments_generation_and_restores_status() {
 #[test]
 fn status_update_does_not_change_spec() {
     let old = json!({"metadata": {"name": "a", "labels": {"a": "b"}}, "spec": {"x": 1}, "status": {"phase": "Pending"}});
-    let mut new =
-        json!({"metadata": {"name": "a", "labels": {}}, "spec": {"x": 2}, "status": {"phase": "Running"}});
+    let mut new = json!({"metadata": {"name": "a", "labels": {}}, "spec": {"x": 2}, "status": {"phase": "Running"}});
     let deployments = resource("apps", "deployments");
     let status = deployments.subresource("status").expect("status").behavior;
     subresource_update(deployments, status, &mut new, &old, CONTEXT.time);

@@ -29,7 +29,10 @@ pub(super) fn check(resource: &Resource, object: &Value, errors: &mut ErrorList)
             errors.invalid(&path.index(index), name, detail);
         }
     }
-    if [ORPHAN, FOREGROUND].iter().all(|standard| names_of(object).any(|name| name == *standard)) {
+    if [ORPHAN, FOREGROUND]
+        .iter()
+        .all(|standard| names_of(object).any(|name| name == *standard))
+    {
         let detail = format!("finalizer {ORPHAN} and {FOREGROUND} cannot be both set");
         errors.invalid(&path, object["metadata"]["finalizers"].clone(), detail);
     }
@@ -43,7 +46,11 @@ pub fn warnings(resource: &Resource, new: &Value, old: Option<&Value>) -> Vec<St
     let existing: BTreeSet<&str> = old.into_iter().flat_map(names_of).collect();
     let added = names_of(new).filter(|name| is_unqualified(name) && !existing.contains(name));
     let warning = |name: &str| {
-        let hint = if name.contains('.') { " including a path (/)" } else { "" };
+        let hint = if name.contains('.') {
+            " including a path (/)"
+        } else {
+            ""
+        };
         format!(
             "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name{hint} to avoid accidental conflicts with other finalizer writers"
         )

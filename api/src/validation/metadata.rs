@@ -14,28 +14,45 @@ pub fn check(resource: &Resource, object: &Value, errors: &mut ErrorList) {
     let metadata = &object["metadata"];
     match text(&metadata["name"]) {
         "" => errors.required(&root.field("name"), "name or generateName is required"),
-        name => errors.reasons(&root.field("name"), name, (resource.behavior.check_name)(name)),
+        name => errors.reasons(
+            &root.field("name"),
+            name,
+            (resource.behavior.check_name)(name),
+        ),
     }
     if resource.namespaced() {
         match text(&metadata["namespace"]) {
             "" => errors.required(&root.field("namespace"), ""),
-            namespace => errors.reasons(&root.field("namespace"), namespace, names::dns1123_label(namespace)),
+            namespace => errors.reasons(
+                &root.field("namespace"),
+                namespace,
+                names::dns1123_label(namespace),
+            ),
         }
     } else if is_set(&metadata["namespace"]) {
         errors.forbidden(&root.field("namespace"), "not allowed on this type");
     }
     labels::check(&metadata["labels"], &root.field("labels"), errors);
     annotations::check(&metadata["annotations"], &root.field("annotations"), errors);
-    check_owners(&metadata["ownerReferences"], &root.field("ownerReferences"), errors);
+    check_owners(
+        &metadata["ownerReferences"],
+        &root.field("ownerReferences"),
+        errors,
+    );
     super::finalizers::check(resource, object, errors);
 }
 
 /// Checks the immutable metadata fields, and that a deleted object gets no new finalizers.
 pub fn check_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("metadata");
-    for field in
-        ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"]
-    {
+    for field in [
+        "name",
+        "namespace",
+        "uid",
+        "creationTimestamp",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+    ] {
         let new = &new["metadata"][field];
         let old = &old["metadata"][field];
         if new != old {
@@ -64,7 +81,11 @@ fn check_owners(owners: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
         let field_path = path.index(index);
         for field in ["apiVersion", "kind", "name", "uid"] {
             if text(&owner[field]).is_empty() {
-                errors.invalid(&field_path.field(field), "", format!("{field} must not be empty"));
+                errors.invalid(
+                    &field_path.field(field),
+                    "",
+                    format!("{field} must not be empty"),
+                );
             }
         }
         if owner["controller"] == true {

@@ -37,7 +37,11 @@ const VALID_POD: &str = r#"{"spec":{"containers":[{"name":"c","image":"i"}]}}"#;
 fn accepts_valid_objects() {
     check("Pod", VALID_POD, &[]);
     check("ConfigMap", r#"{"data":{"a.b":"1"}}"#, &[]);
-    check("Service", r#"{"spec":{"ports":[{"port":80}],"selector":{"app":"web"}}}"#, &[]);
+    check(
+        "Service",
+        r#"{"spec":{"ports":[{"port":80}],"selector":{"app":"web"}}}"#,
+        &[],
+    );
     check(
         "Deployment",
         r#"{"spec":{"selector":{"matchLabels":{"a":"b"}},"template":{"metadata":{"labels":{"a":"b"}},
@@ -59,7 +63,9 @@ fn checks_names_and_labels() {
     check(
         "ConfigMap",
         r#"{"metadata":{"name":"Bad_Name"}}"#,
-        &[&format!(r#"metadata.name: Invalid value: "Bad_Name": {message}"#)],
+        &[&format!(
+            r#"metadata.name: Invalid value: "Bad_Name": {message}"#
+        )],
     );
     check(
         "ConfigMap",
@@ -78,15 +84,27 @@ fn checks_names_and_labels() {
 #[test]
 fn unchanged_invalid_template_does_not_prevent_updates() {
     let template = |name: &str| {
-        object("PodTemplate", &format!(r#"{{"template":{{"spec":{{"containers":[{{"name":"{name}"}}]}}}}}}"#))
+        object(
+            "PodTemplate",
+            &format!(r#"{{"template":{{"spec":{{"containers":[{{"name":"{name}"}}]}}}}}}"#),
+        )
     };
-    assert_eq!(update(resource("PodTemplate"), &template("a"), &template("a")), []);
-    assert_eq!(update(resource("PodTemplate"), &template("b"), &template("a")).len(), 1);
+    assert_eq!(
+        update(resource("PodTemplate"), &template("a"), &template("a")),
+        []
+    );
+    assert_eq!(
+        update(resource("PodTemplate"), &template("b"), &template("a")).len(),
+        1
+    );
 }
 
 #[test]
 fn warns_about_templates_of_new_generations() {
-    let new = object("Deployment", r#"{"spec":{"template":{"spec":{"imagePullSecrets":[{}]}}}}"#);
+    let new = object(
+        "Deployment",
+        r#"{"spec":{"template":{"spec":{"imagePullSecrets":[{}]}}}}"#,
+    );
     let expected = r#"spec.template.spec.imagePullSecrets[0].name: invalid empty name """#;
     assert_eq!(warnings(resource("Deployment"), &new, None), [expected]);
     assert!(warnings(resource("Deployment"), &new, Some(&new)).is_empty());

@@ -80,22 +80,37 @@ pub(crate) fn compile(
         true => Arc::new(with_type(&decl_type, decl_type.kind.clone().optional())),
         false => decl_type.clone(),
     };
-    let environment = Environment::new().with("self", decl_type).with("oldSelf", old);
-    let compile = |text: &str, expected: CelType, type_error: &str| match environment.compile(text) {
+    let environment = Environment::new()
+        .with("self", decl_type)
+        .with("oldSelf", old);
+    let compile = |text: &str, expected: CelType, type_error: &str| match environment.compile(text)
+    {
         Err(error) => Err(format!("compilation failed: {error}")),
         Ok(program) if *program.result() != expected && *program.result() != CelType::Dyn => {
             Err(type_error.to_owned())
         }
         Ok(program) => Ok(program),
     };
-    let program = compile(&rule.text, CelType::Bool, "cel expression must evaluate to a bool");
+    let program = compile(
+        &rule.text,
+        CelType::Bool,
+        "cel expression must evaluate to a bool",
+    );
     let program = program.map_err(RuleError::Rule)?;
     let not_string = "messageExpression must evaluate to a string";
-    let message = rule.message_expression.as_ref().map(|text| compile(text, CelType::String, not_string));
+    let message = rule
+        .message_expression
+        .as_ref()
+        .map(|text| compile(text, CelType::String, not_string));
     let message = message.transpose().map_err(|error| {
         RuleError::Message(error.replacen("compilation", "messageExpression compilation", 1))
     })?;
-    Ok(CompiledRule { is_transition: program.uses_variable(OLD), program, message, min_serialized_size })
+    Ok(CompiledRule {
+        is_transition: program.uses_variable(OLD),
+        program,
+        message,
+        min_serialized_size,
+    })
 }
 
 /// Evaluates a rule for a value. The first call compiles it into `slot`.
@@ -126,9 +141,15 @@ pub(super) fn check(
         return invalid(OUT_OF_BUDGET.to_owned());
     }
     let variables = variables(rule, node, input);
-    let (result, cost) = compiled.program.evaluate(variables.as_slice(), PER_CALL_LIMIT);
+    let (result, cost) = compiled
+        .program
+        .evaluate(variables.as_slice(), PER_CALL_LIMIT);
     budget.cost += cost;
-    let shown = if rule.message.is_empty() { rule.text.trim() } else { &rule.message };
+    let shown = if rule.message.is_empty() {
+        rule.text.trim()
+    } else {
+        &rule.message
+    };
     match result {
         Ok(cel::CelValue::Bool(true)) => return None,
         Ok(_) => {}
@@ -190,7 +211,9 @@ fn variables<'a>(
 /// Returns the path of the field to report.
 fn reported_path(rule: &ValidationRule, path: &str) -> String {
     match path {
-        NO_FIELD if !rule.field_path.is_empty() => rule.field_path.trim_start_matches('.').to_owned(),
+        NO_FIELD if !rule.field_path.is_empty() => {
+            rule.field_path.trim_start_matches('.').to_owned()
+        }
         path => format!("{path}{}", rule.field_path),
     }
 }
@@ -200,7 +223,10 @@ fn reported_path(rule: &ValidationRule, path: &str) -> String {
 impl CompiledRule {
     /// Returns the worst-case cost of the rule and of its message expression.
     pub(crate) fn max_cost(&self) -> (u64, Option<u64>) {
-        (self.program.max_cost(), self.message.as_ref().map(Program::max_cost))
+        (
+            self.program.max_cost(),
+            self.message.as_ref().map(Program::max_cost),
+        )
     }
 }
 
@@ -217,5 +243,6 @@ fn with_type(decl_type: &DeclType, kind: CelType) -> DeclType {
 /// Returns a valid message: a single line that is neither empty nor too long.
 fn valid_message(text: &str) -> Option<String> {
     let text = text.trim();
-    (!text.is_empty() && !text.contains('\n') && text.len() <= MAX_MESSAGE_BYTES).then(|| text.to_owned())
+    (!text.is_empty() && !text.contains('\n') && text.len() <= MAX_MESSAGE_BYTES)
+        .then(|| text.to_owned())
 }

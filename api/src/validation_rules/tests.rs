@@ -28,20 +28,44 @@ fn accepts(rule: &str, spec: Value) {
 
 #[test]
 fn accepts_values_that_match_the_rule() {
-    accepts("self.min <= self.max && self.min + 1 > 0", json!({"min": 1, "max": 2}));
-    accepts("self.ratio > 0.5 && self.ratio + 1.0 < 3.0", json!({"ratio": 1}));
+    accepts(
+        "self.min <= self.max && self.min + 1 > 0",
+        json!({"min": 1, "max": 2}),
+    );
+    accepts(
+        "self.ratio > 0.5 && self.ratio + 1.0 < 3.0",
+        json!({"ratio": 1}),
+    );
     accepts("!has(self.max) || self.max > 1", json!({}));
-    accepts("self.names.all(n, n.startsWith('a') && n.size() < 4)", json!({"names": ["a", "ab"]}));
-    accepts("self.names.exists_one(n, n == 'a') && self.names.isSorted()", json!({"names": ["a", "ab"]}));
+    accepts(
+        "self.names.all(n, n.startsWith('a') && n.size() < 4)",
+        json!({"names": ["a", "ab"]}),
+    );
+    accepts(
+        "self.names.exists_one(n, n == 'a') && self.names.isSorted()",
+        json!({"names": ["a", "ab"]}),
+    );
     accepts("self.my__dash__name == 'x'", json!({"my-name": "x"}));
-    accepts("type(self.port) == int ? self.port > 10 : self.port == 'http'", json!({"port": 80}));
+    accepts(
+        "type(self.port) == int ? self.port > 10 : self.port == 'http'",
+        json!({"port": 80}),
+    );
     accepts(
         "self.labels.all(k, self.labels[k] != '') && 'a-b' in self.labels",
         json!({"labels": {"a-b": "c"}}),
     );
-    accepts("self.names.map(n, n.upperAscii()).join(',') == 'A,B'", json!({"names": ["a", "b"]}));
-    accepts("isURL('https://x/') && isIP('::1') && isCIDR('10.0.0.0/8') && isQuantity('100Mi')", json!({}));
-    accepts("'abc 123'.find('[0-9]+') == '123' && [1, 2].sum() == 3", json!({}));
+    accepts(
+        "self.names.map(n, n.upperAscii()).join(',') == 'A,B'",
+        json!({"names": ["a", "b"]}),
+    );
+    accepts(
+        "isURL('https://x/') && isIP('::1') && isCIDR('10.0.0.0/8') && isQuantity('100Mi')",
+        json!({}),
+    );
+    accepts(
+        "'abc 123'.find('[0-9]+') == '123' && [1, 2].sum() == 3",
+        json!({}),
+    );
 }
 
 #[test]
@@ -69,7 +93,9 @@ fn reports_failed_rules_in_the_wording_of_kubernetes() {
         json!({"rule": rule}),
         json!({"min": 3}),
         None,
-        &[r#"spec: Invalid value: "object": no such key: max evaluating rule: self.min <= self.max"#],
+        &[
+            r#"spec: Invalid value: "object": no such key: max evaluating rule: self.min <= self.max"#,
+        ],
     );
 }
 
@@ -77,12 +103,22 @@ fn reports_failed_rules_in_the_wording_of_kubernetes() {
 fn evaluates_transition_rules_only_for_updates() {
     let rule = json!({"rule": "self.min >= oldSelf.min", "message": "must grow"});
     check(rule.clone(), json!({"min": 1}), None, &[]);
-    check(rule.clone(), json!({"min": 3}), Some(json!({"min": 2})), &[]);
-    check(rule, json!({"min": 1}), Some(json!({"min": 2})), &["spec: Invalid value: must grow"]);
-    let rule =
-        json!({"rule": "!oldSelf.hasValue() || self.min >= oldSelf.value().min", "optionalOldSelf": true});
+    check(
+        rule.clone(),
+        json!({"min": 3}),
+        Some(json!({"min": 2})),
+        &[],
+    );
+    check(
+        rule,
+        json!({"min": 1}),
+        Some(json!({"min": 2})),
+        &["spec: Invalid value: must grow"],
+    );
+    let rule = json!({"rule": "!oldSelf.hasValue() || self.min >= oldSelf.value().min", "optionalOldSelf": true});
     check(rule.clone(), json!({"min": 1}), None, &[]);
-    let failed = "spec: Invalid value: failed rule: !oldSelf.hasValue() || self.min >= oldSelf.value().min";
+    let failed =
+        "spec: Invalid value: failed rule: !oldSelf.hasValue() || self.min >= oldSelf.value().min";
     check(rule, json!({"min": 1}), Some(json!({"min": 2})), &[failed]);
 }
 
@@ -101,14 +137,19 @@ fn rules_see_the_name_but_no_null_fields() {
         "x-kubernetes-validations": [{"rule": "self.metadata.name == 'a' && !has(self.note) && self == self"}],
         "properties": {"metadata": {"type": "object"}, "note": {"type": "string", "nullable": true}}}));
     assert_eq!(
-        Validator::new(&node).check(&node, &json!({"metadata": {"name": "a"}, "note": null}), None),
+        Validator::new(&node).check(
+            &node,
+            &json!({"metadata": {"name": "a"}, "note": null}),
+            None
+        ),
         []
     );
 }
 
 #[test]
 fn evaluates_the_rules_of_list_items_and_map_values() {
-    let number = |rule: &str| json!({"type": "integer", "x-kubernetes-validations": [{"rule": rule}]});
+    let number =
+        |rule: &str| json!({"type": "integer", "x-kubernetes-validations": [{"rule": rule}]});
     let node = StructuralSchema::read(&json!({"type": "object", "properties": {
         "list": {"type": "array", "items": number("self > 0")},
         "map": {"type": "object", "additionalProperties": number("self < 0")}}}));
@@ -125,7 +166,9 @@ fn evaluates_the_rules_of_list_items_and_map_values() {
 
 #[test]
 fn reports_compile_errors() {
-    let node = StructuralSchema::read(&json!({"type": "object", "properties": {"min": {"type": "integer"}}}));
+    let node = StructuralSchema::read(
+        &json!({"type": "object", "properties": {"min": {"type": "integer"}}}),
+    );
     let compile_error =
         |rule: Value| compile(&ValidationRule::read(&rule).unwrap(), &node, false).unwrap_err();
     assert_eq!(
@@ -146,8 +189,7 @@ fn reports_compile_errors() {
 
 #[test]
 fn stops_nested_comprehensions_at_the_cost_limit() {
-    let rule =
-        "self.names.all(a, self.names.all(b, self.names.all(c, self.names.all(d, a + b + c + d != ''))))";
+    let rule = "self.names.all(a, self.names.all(b, self.names.all(c, self.names.all(d, a + b + c + d != ''))))";
     let names: Vec<String> = (0..200).map(|number| number.to_string()).collect();
     check(
         json!({"rule": rule}),
@@ -165,7 +207,11 @@ fn items_of_a_changed_set_are_not_ratcheted() {
     let node = StructuralSchema::read(&json!({"type": "object", "properties": {"set": set}}));
     let old = json!({"set": ["a"]});
     let paths = |new: Value| -> Vec<String> {
-        Validator::new(&node).check(&node, &new, Some(&old)).into_iter().map(|error| error.path).collect()
+        Validator::new(&node)
+            .check(&node, &new, Some(&old))
+            .into_iter()
+            .map(|error| error.path)
+            .collect()
     };
     assert!(paths(json!({"set": ["a"], "other": 1})).is_empty());
     assert_eq!(paths(json!({"set": ["a", "bb"]})), ["set[0]"]);

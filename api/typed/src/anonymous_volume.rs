@@ -25,17 +25,35 @@ const SCRATCH_DIRECTORIES: [&str; 13] = [
 /// Returns whether an absolute path is one for caches, logs, temporary files or dependencies: it ends with such a
 /// directory, or is below one in `/` or `/var`.
 pub fn is_scratch(path: &str) -> bool {
-    let mut names = path.strip_prefix("/var/").unwrap_or(path).split('/').filter(|name| !name.is_empty());
+    let mut names = path
+        .strip_prefix("/var/")
+        .unwrap_or(path)
+        .split('/')
+        .filter(|name| !name.is_empty());
     let ends = [names.next(), names.next_back()];
-    ends.into_iter().flatten().any(|name| SCRATCH_DIRECTORIES.contains(&name))
+    ends.into_iter()
+        .flatten()
+        .any(|name| SCRATCH_DIRECTORIES.contains(&name))
 }
 
 #[test]
 fn only_the_ends_of_a_path_make_it_scratch() {
-    for path in ["/tmp", "/var/log/nginx", "/var/cache/a/b", "/run/mysqld", "/app/node_modules"] {
+    for path in [
+        "/tmp",
+        "/var/log/nginx",
+        "/var/cache/a/b",
+        "/run/mysqld",
+        "/app/node_modules",
+    ] {
         assert!(is_scratch(path), "{path}");
     }
-    for path in ["/data", "/var", "/var/lib/mysql", "/home/run/data", "/datalog"] {
+    for path in [
+        "/data",
+        "/var",
+        "/var/lib/mysql",
+        "/home/run/data",
+        "/datalog",
+    ] {
         assert!(!is_scratch(path), "{path}");
     }
 }

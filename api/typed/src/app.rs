@@ -22,11 +22,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::lifecycle::{RESTARTED_AT, STOPPED, is_stopped, restart, runs_of, skip_after_rollback, stop};
+pub use self::lifecycle::{
+    RESTARTED_AT, STOPPED, is_stopped, restart, runs_of, skip_after_rollback, stop,
+};
 pub use self::locations::{Location, overlap, stops_first, written_locations, written_mounts};
 pub use self::objects::{
-    ObjectId, WorkloadKind, desired_object, digest, entry_digest, is_headless, job_name, keep_live_fields,
-    owning_app, template_owner,
+    ObjectId, WorkloadKind, desired_object, digest, entry_digest, is_headless, job_name,
+    keep_live_fields, owning_app, template_owner,
 };
 pub use self::one_shots::{JobInputs, as_job, has_completed};
 pub use self::provenance::{CHANGED_BY, Commit, PROVENANCE, Provenance};
@@ -77,7 +79,11 @@ const JOB_DEADLINE_SECONDS: u32 = 3600;
 /// Desired state of the application. Each change is a revision.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 #[kube(group = "orlop.dev", version = "v1", kind = "App", namespaced)]
-#[kube(status = "AppStatus", derive = "Default", doc = "Application that is rolled out and back as a whole.")]
+#[kube(
+    status = "AppStatus",
+    derive = "Default",
+    doc = "Application that is rolled out and back as a whole."
+)]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
 pub struct AppSpec {
@@ -146,7 +152,11 @@ impl Default for RolloutPolicy {
 impl RolloutPolicy {
     /// Returns the seconds within which a Job that is running must complete.
     pub fn job_deadline_seconds(&self) -> u32 {
-        let least = if self.adaptive_deadline { JOB_DEADLINE_SECONDS } else { 0 };
+        let least = if self.adaptive_deadline {
+            JOB_DEADLINE_SECONDS
+        } else {
+            0
+        };
         self.progress_deadline_seconds.max(least)
     }
 }
@@ -340,7 +350,10 @@ impl App {
     /// Returns whether the revision of the `spec` may be waiting for a running Job of an earlier one.
     pub fn may_wait_for_jobs(&self) -> bool {
         let generation = self.metadata.generation.unwrap_or(0);
-        let status = self.status.as_ref().filter(|status| status.observed_generation >= generation);
+        let status = self
+            .status
+            .as_ref()
+            .filter(|status| status.observed_generation >= generation);
         let last = status.and_then(|status| status.revisions.last());
         !self.spec.stop_jobs && last.is_none_or(|last| last.phase == Phase::Progressing)
     }
@@ -360,16 +373,26 @@ impl AppSpec {
 impl AppStatus {
     /// Returns a kept revision.
     pub fn revision(&self, number: i64) -> Option<&Revision> {
-        self.revisions.iter().find(|revision| revision.number == number)
+        self.revisions
+            .iter()
+            .find(|revision| revision.number == number)
     }
 
     /// Returns the revision that a failure of revision `number` returns to: the last successful one before it, or else
     /// the last one that was superseded while it was ready.
     pub fn fallback(&self, number: i64) -> Option<&Revision> {
-        let earlier = || self.revisions.iter().rev().filter(|revision| revision.number < number);
-        let was_ready =
-            |revision: &&Revision| revision.phase == Phase::Superseded && revision.ready_at.is_some();
-        earlier().find(|revision| revision.phase == Phase::Succeeded).or_else(|| earlier().find(was_ready))
+        let earlier = || {
+            self.revisions
+                .iter()
+                .rev()
+                .filter(|revision| revision.number < number)
+        };
+        let was_ready = |revision: &&Revision| {
+            revision.phase == Phase::Superseded && revision.ready_at.is_some()
+        };
+        earlier()
+            .find(|revision| revision.phase == Phase::Succeeded)
+            .or_else(|| earlier().find(was_ready))
     }
 }
 
@@ -380,7 +403,9 @@ impl Revision {
     /// this record: whoever may write ControllerRevisions must not decide what the controller applies.
     pub fn verified_spec(&self, data: &Value) -> Option<AppSpec> {
         // Error ignored: data that is no spec does not have the digest either.
-        AppSpec::deserialize(data).ok().filter(|spec| spec.digest() == self.digest)
+        AppSpec::deserialize(data)
+            .ok()
+            .filter(|spec| spec.digest() == self.digest)
     }
 
     /// Like [`Revision::verified_spec`], for a typed ControllerRevision.

@@ -36,5 +36,7 @@ pub fn condition(claim: &PersistentVolumeClaim) -> PersistentVolumeClaimConditio
 
 /// Whether a node has asked to double the current request of a claim.
 pub fn is_needed(claim: &PersistentVolumeClaim) -> bool {
-    claim.condition(EXPANSION_NEEDED).is_some_and(|stored| stored.message == condition(claim).message)
+    claim
+        .condition(EXPANSION_NEEDED)
+        .is_some_and(|stored| stored.message == condition(claim).message)
 }

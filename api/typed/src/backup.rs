@@ -38,13 +38,19 @@ pub fn is_excluded(claim: &PersistentVolumeClaim) -> bool {
 
 /// Returns the numbers of the last restores that have replaced the data of a claim. The latest is the last.
 pub fn restore_numbers(claim: &ObjectMeta) -> Vec<&str> {
-    let numbers = claim.annotation(RESTORE_NUMBERS).or(claim.annotation(DATA_REPLACED));
+    let numbers = claim
+        .annotation(RESTORE_NUMBERS)
+        .or(claim.annotation(DATA_REPLACED));
     numbers.into_iter().flat_map(|it| it.split(',')).collect()
 }
 
 /// Returns a text that changes when a claim is created again, or gets other data from a restore.
 pub fn data_identity(claim: &ObjectMeta) -> String {
-    [claim.uid(), claim.annotation(DATA_REPLACED).unwrap_or_default()].concat()
+    [
+        claim.uid(),
+        claim.annotation(DATA_REPLACED).unwrap_or_default(),
+    ]
+    .concat()
 }
 
 /// Returns the state in the condition of a claim; `None` if it has none, or is excluded.

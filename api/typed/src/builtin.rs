@@ -15,7 +15,13 @@ fn with_required_times(type_name: &str, json: &str) -> Result<String, serde_json
 
 macro_rules! type_name {
     ($group:ident, $version:ident, $kind:ident) => {
-        concat!(stringify!($group), ".", stringify!($version), ".", stringify!($kind))
+        concat!(
+            stringify!($group),
+            ".",
+            stringify!($version),
+            ".",
+            stringify!($kind)
+        )
     };
 }
 
@@ -79,14 +85,17 @@ mod tests {
     fn example(kind: &FieldType, depth: usize, scalar: fn(&FieldType) -> Value) -> Value {
         match kind {
             FieldType::Object(id) => {
-                let fields = builtin()
-                    .get(*id)
-                    .fields
-                    .iter()
-                    .filter(|field| depth > 0 && !matches!(&*field.name, "apiVersion" | "kind"));
-                fields.map(|field| (&*field.name, example(&field.kind, depth - 1, scalar))).collect()
+                let fields =
+                    builtin().get(*id).fields.iter().filter(|field| {
+                        depth > 0 && !matches!(&*field.name, "apiVersion" | "kind")
+                    });
+                fields
+                    .map(|field| (&*field.name, example(&field.kind, depth - 1, scalar)))
+                    .collect()
             }
-            FieldType::List(inner) | FieldType::Wrapped(inner) => json!([example(inner, depth, scalar)]),
+            FieldType::List(inner) | FieldType::Wrapped(inner) => {
+                json!([example(inner, depth, scalar)])
+            }
             FieldType::Map(inner) => json!({"key": example(inner, depth, scalar)}),
             other => scalar(other),
         }

@@ -1,7 +1,9 @@
 //! Adapter from the types of `k8s-openapi` to the rules in [`api::component`].
 
 use api::component::host_ports::HostPort;
-use api::component::node_affinity::{NodeSelectorRequirement, NodeSelectorTerm, RequiredNodeAffinity};
+use api::component::node_affinity::{
+    NodeSelectorRequirement, NodeSelectorTerm, RequiredNodeAffinity,
+};
 use api::component::qos::{self, COMPUTE, ComputeResources, QosClass, RequestAndLimit};
 use api::component::resources::{ContainerResources, PodResources, ResourceKind, ResourceList};
 use api::component::taints;
@@ -17,13 +19,20 @@ type ApiResourceList = std::collections::BTreeMap<String, ApiQuantity>;
 
 /// Compiles a label selector. `None` and a selector that the API server would reject match nothing.
 pub fn label_selector(selector: Option<&meta::LabelSelector>) -> LabelSelector {
-    let Some(selector) = selector else { return LabelSelector::nothing() };
+    let Some(selector) = selector else {
+        return LabelSelector::nothing();
+    };
     let labels = selector.match_labels.iter().flatten();
     let expressions = selector.match_expressions.iter().flatten();
     let compiled = LabelSelector::new(
         labels.map(|(key, value)| (key.as_str(), value.as_str())),
-        expressions
-            .map(|one| (one.key.as_str(), one.operator.as_str(), one.values.clone().unwrap_or_default())),
+        expressions.map(|one| {
+            (
+                one.key.as_str(),
+                one.operator.as_str(),
+                one.values.clone().unwrap_or_default(),
+            )
+        }),
     );
     compiled.unwrap_or_else(|_| LabelSelector::nothing())
 }
@@ -33,11 +42,13 @@ pub fn node_selector_term(term: &core::NodeSelectorTerm) -> Option<NodeSelectorT
     fn requirements(
         list: Option<&Vec<core::NodeSelectorRequirement>>,
     ) -> impl Iterator<Item = NodeSelectorRequirement<'_>> {
-        list.into_iter().flatten().map(|one| NodeSelectorRequirement {
-            key: &one.key,
-            operator: &one.operator,
-            values: one.values.as_deref().unwrap_or_default(),
-        })
+        list.into_iter()
+            .flatten()
+            .map(|one| NodeSelectorRequirement {
+                key: &one.key,
+                operator: &one.operator,
+                values: one.values.as_deref().unwrap_or_default(),
+            })
     }
     NodeSelectorTerm::new(
         requirements(term.match_expressions.as_ref()),
@@ -47,13 +58,24 @@ pub fn node_selector_term(term: &core::NodeSelectorTerm) -> Option<NodeSelectorT
 
 /// Compiles the node selector and the required node affinity of a pod.
 pub fn required_node_affinity(spec: &core::PodSpec) -> RequiredNodeAffinity {
-    let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-    let required =
-        affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
+    let affinity = spec
+        .affinity
+        .as_ref()
+        .and_then(|affinity| affinity.node_affinity.as_ref());
+    let required = affinity.and_then(|affinity| {
+        affinity
+            .required_during_scheduling_ignored_during_execution
+            .as_ref()
+    });
     RequiredNodeAffinity {
         node_selector: spec.node_selector.clone().unwrap_or_default(),
-        terms: required
-            .map(|selector| selector.node_selector_terms.iter().filter_map(node_selector_term).collect()),
+        terms: required.map(|selector| {
+            selector
+                .node_selector_terms
+                .iter()
+                .filter_map(node_selector_term)
+                .collect()
+        }),
     }
 }
 
@@ -82,23 +104,48 @@ pub fn untolerated_taint<'a>(
     tolerations: &[core::Toleration],
     effects: &[&str],
 ) -> Option<&'a core::Taint> {
-    let mut relevant =
-        crate::node::taints(node).iter().filter(|taint| effects.contains(&taint.effect.as_str()));
-    relevant.find(|one| !tolerations.iter().any(|other| toleration(other).tolerates(&taint(one))))
+    let mut relevant = crate::node::taints(node)
+        .iter()
+        .filter(|taint| effects.contains(&taint.effect.as_str()));
+    relevant.find(|one| {
+        !tolerations
+            .iter()
+            .any(|other| toleration(other).tolerates(&taint(one)))
+    })
 }
 
 /// Returns the host ports of a pod's containers and sidecars.
 pub fn host_ports(spec: &core::PodSpec) -> impl Iterator<Item = HostPort> {
-    let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
-    let ports = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
-    ports.filter_map(|port| HostPort::new(port.host_port, port.protocol.as_deref(), port.host_ip.as_deref()))
+    let sidecars = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .filter(|container| is_sidecar(container));
+    let ports = spec
+        .containers
+        .iter()
+        .chain(sidecars)
+        .flat_map(|container| container.ports.iter().flatten());
+    ports.filter_map(|port| {
+        HostPort::new(
+            port.host_port,
+            port.protocol.as_deref(),
+            port.host_ip.as_deref(),
+        )
+    })
 }
 
 /// Returns the QoS class of a pod with this spec.
 pub fn qos_class(spec: &core::PodSpec) -> QosClass {
-    let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
+    let containers = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .chain(&spec.containers);
     qos::qos_class(
-        spec.resources.as_ref().map(|resources| compute(Some(resources))),
+        spec.resources
+            .as_ref()
+            .map(|resources| compute(Some(resources))),
         containers.map(|container| compute(container.resources.as_ref())),
     )
 }
@@ -106,7 +153,10 @@ pub fn qos_class(spec: &core::PodSpec) -> QosClass {
 fn compute(resources: Option<&core::ResourceRequirements>) -> ComputeResources {
     COMPUTE.map(|name| {
         let amount = |kind| resource_list(resources, kind)?.get(name)?.0.parse().ok();
-        RequestAndLimit { request: amount(ResourceKind::Requests), limit: amount(ResourceKind::Limits) }
+        RequestAndLimit {
+            request: amount(ResourceKind::Requests),
+            limit: amount(ResourceKind::Limits),
+        }
     })
 }
 
@@ -140,7 +190,8 @@ fn container_resources<'a>(
     pod_status: Option<&'a core::PodStatus>,
     kind: ResourceKind,
 ) -> ContainerResources<'a> {
-    let lists = |status: &'a core::PodStatus| [&status.container_statuses, &status.init_container_statuses];
+    let lists =
+        |status: &'a core::PodStatus| [&status.container_statuses, &status.init_container_statuses];
     let mut statuses = pod_status.into_iter().flat_map(lists).flatten().flatten();
     let status = statuses.find(|status| status.name == container.name);
     let allocated = status.and_then(|status| status.allocated_resources.as_ref());
@@ -149,7 +200,9 @@ fn container_resources<'a>(
     ContainerResources {
         is_sidecar: is_sidecar(container),
         desired: amounts(resource_list(container.resources.as_ref(), kind)),
-        allocated: allocated.filter(|_| kind == ResourceKind::Requests).map(|list| amounts(Some(list))),
+        allocated: allocated
+            .filter(|_| kind == ResourceKind::Requests)
+            .map(|list| amounts(Some(list))),
         actuated: actuated.map(|list| amounts(Some(list))),
     }
 }
@@ -167,7 +220,9 @@ fn resource_list(
 /// Parses a resource list. Skips invalid quantities.
 pub fn amounts(list: Option<&ApiResourceList>) -> ResourceList<'_> {
     let entries = list.into_iter().flatten();
-    entries.filter_map(|(name, amount)| Some((name.as_str(), amount.0.parse().ok()?))).collect()
+    entries
+        .filter_map(|(name, amount)| Some((name.as_str(), amount.0.parse().ok()?)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -208,7 +263,10 @@ mod tests {
         let document = pod();
         let typed: core::Pod = serde_json::from_value(document.clone()).expect("a pod");
         for kind in [ResourceKind::Requests, ResourceKind::Limits] {
-            assert_eq!(pod_resources(&typed, kind), json::pod_resources(&document, kind));
+            assert_eq!(
+                pod_resources(&typed, kind),
+                json::pod_resources(&document, kind)
+            );
         }
         let spec = typed.spec.as_ref().expect("a spec");
         assert_eq!(qos_class(spec), json::qos_class(&document["spec"]));
@@ -219,9 +277,13 @@ mod tests {
     #[test]
     fn untolerated_taint_has_one_of_the_effects() {
         let taint = |key: &str, effect: &str| json!({"key": key, "effect": effect});
-        let taints = [taint("a", "PreferNoSchedule"), taint("b", "NoSchedule"), taint("c", "NoExecute")];
-        let node =
-            serde_json::from_value(json!({"metadata": {}, "spec": {"taints": taints}})).expect("a node");
+        let taints = [
+            taint("a", "PreferNoSchedule"),
+            taint("b", "NoSchedule"),
+            taint("c", "NoExecute"),
+        ];
+        let node = serde_json::from_value(json!({"metadata": {}, "spec": {"taints": taints}}))
+            .expect("a node");
         let tolerations = [core::Toleration {
             key: Some("b".into()),
             operator: Some("Exists".into()),

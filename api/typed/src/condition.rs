@@ -57,13 +57,17 @@ pub trait HasConditions {
 
     /// Returns the condition with this type, if its status is `True`.
     fn true_condition(&self, kind: &str) -> Option<&Self::Condition> {
-        self.conditions().iter().find(|condition| condition.type_() == kind && condition.is_true())
+        self.conditions()
+            .iter()
+            .find(|condition| condition.type_() == kind && condition.is_true())
     }
 }
 
 /// Returns the condition with this type in a list.
 pub fn find<'a, C: Condition>(conditions: &'a [C], kind: &str) -> Option<&'a C> {
-    conditions.iter().find(|condition| condition.type_() == kind)
+    conditions
+        .iter()
+        .find(|condition| condition.type_() == kind)
 }
 
 /// Adds a condition to a list, or replaces the one of its type in place. See [`Condition::replacing`] for the time.
@@ -75,7 +79,10 @@ pub fn set<C: Condition>(conditions: &mut Vec<C>, condition: C, now: Timestamp) 
 
 /// Like [`set`], for a condition that has its transition time.
 pub fn insert<C: Condition>(conditions: &mut Vec<C>, condition: C) {
-    match conditions.iter_mut().find(|previous| previous.type_() == condition.type_()) {
+    match conditions
+        .iter_mut()
+        .find(|previous| previous.type_() == condition.type_())
+    {
         Some(previous) => *previous = condition,
         None => conditions.push(condition),
     }
@@ -89,7 +96,9 @@ pub fn set_last<C: Condition>(conditions: &mut Vec<C>, condition: C, now: Timest
 
 /// Removes the conditions with this type from a list, and returns the first.
 pub fn remove<C: Condition>(conditions: &mut Vec<C>, kind: &str) -> Option<C> {
-    conditions.extract_if(.., |condition| condition.type_() == kind).reduce(|first, _| first)
+    conditions
+        .extract_if(.., |condition| condition.type_() == kind)
+        .reduce(|first, _| first)
 }
 
 /// Returns a condition of the type that Services and newer kinds share. That type requires a transition time, which is
@@ -180,21 +189,36 @@ mod tests {
     fn typed_and_json_conditions_get_the_same_times() {
         let mut typed = Vec::<apps::DeploymentCondition>::new();
         let mut documents = Vec::new();
-        for (second, kind, status) in
-            [(1, "A", "True"), (2, "B", "True"), (3, "A", "True"), (4, "B", "False")]
-        {
+        for (second, kind, status) in [
+            (1, "A", "True"),
+            (2, "B", "True"),
+            (3, "A", "True"),
+            (4, "B", "False"),
+        ] {
             let condition = json!({"type": kind, "status": status, "reason": second.to_string()});
-            set(&mut typed, from_value(condition.clone()).unwrap(), at(second));
-            api::component::condition::set(&mut documents, condition, &api::time::format(at(second)));
+            set(
+                &mut typed,
+                from_value(condition.clone()).unwrap(),
+                at(second),
+            );
+            api::component::condition::set(
+                &mut documents,
+                condition,
+                &api::time::format(at(second)),
+            );
         }
-        let times: Vec<_> = typed.iter().map(|it| (it.type_(), it.transition_time())).collect();
+        let times: Vec<_> = typed
+            .iter()
+            .map(|it| (it.type_(), it.transition_time()))
+            .collect();
         assert_eq!(times, [("A", Some(at(1))), ("B", Some(at(4)))]);
         assert_eq!(json!(typed), Value::from(documents));
     }
 
     #[test]
     fn true_condition_is_found_behind_a_false_one_of_its_type() {
-        let conditions = ["False", "True"].map(|status| json!({"type": "Complete", "status": status}));
+        let conditions =
+            ["False", "True"].map(|status| json!({"type": "Complete", "status": status}));
         let job: k8s_openapi::api::batch::v1::Job =
             from_value(json!({"status": {"conditions": conditions}})).unwrap();
         assert!(job.true_condition("Complete").is_some());
@@ -204,9 +228,16 @@ mod tests {
     fn condition_keeps_its_time_when_it_moves_to_the_end() {
         let mut conditions = Vec::new();
         for (second, kind) in [(1, "A"), (2, "B"), (3, "A")] {
-            set_last(&mut conditions, standard(kind, "True", "Reason", String::new()), at(second));
+            set_last(
+                &mut conditions,
+                standard(kind, "True", "Reason", String::new()),
+                at(second),
+            );
         }
-        let times: Vec<_> = conditions.iter().map(|it| (it.type_(), it.transition_time())).collect();
+        let times: Vec<_> = conditions
+            .iter()
+            .map(|it| (it.type_(), it.transition_time()))
+            .collect();
         assert_eq!(times, [("B", Some(at(2))), ("A", Some(at(1)))]);
     }
 }

@@ -17,7 +17,12 @@ use crate::anonymous_volume::is_scratch;
 /// # Errors
 /// If the annotation is invalid. The pod was then created before the API server checked it.
 pub fn of_container(pod: &Pod, container: &str) -> Result<ContainerOptions, InvalidOptions> {
-    let Some(text) = pod.metadata.annotations.as_ref().and_then(|all| all.get(CONTAINER_OPTIONS)) else {
+    let Some(text) = pod
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(CONTAINER_OPTIONS))
+    else {
         return Ok(ContainerOptions::default());
     };
     let mut options = PodOptions::parse(text)?;
@@ -28,19 +33,33 @@ pub fn of_container(pod: &Pod, container: &str) -> Result<ContainerOptions, Inva
 /// Returns the anonymous volumes that are lost with the pod, except those for caches, logs and the like: each
 /// `emptyDir` on disk that is filled from the image of its container.
 pub fn anonymous_data_mounts(pod: &Pod) -> Vec<(&Container, &VolumeMount)> {
-    let text = pod.metadata.annotations.as_ref().and_then(|all| all.get(CONTAINER_OPTIONS));
+    let text = pod
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(CONTAINER_OPTIONS));
     // With an invalid annotation, no container runs.
-    let (Some(Ok(options)), Some(spec)) = (text.map(|text| PodOptions::parse(text)), &pod.spec) else {
+    let (Some(Ok(options)), Some(spec)) = (text.map(|text| PodOptions::parse(text)), &pod.spec)
+    else {
         return Vec::new();
     };
 
     let mut found = Vec::new();
     for container in &spec.containers {
-        let Some(options) = options.0.get(&container.name) else { continue };
+        let Some(options) = options.0.get(&container.name) else {
+            continue;
+        };
         for mount in container.volume_mounts.iter().flatten() {
-            let is_seeded = options.seed.get(&mount.mount_path).is_some_and(|seed| seed.volume.is_none());
+            let is_seeded = options
+                .seed
+                .get(&mount.mount_path)
+                .is_some_and(|seed| seed.volume.is_none());
             let has_data = is_seeded && !is_scratch(&mount.mount_path);
-            let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name);
+            let volume = spec
+                .volumes
+                .iter()
+                .flatten()
+                .find(|volume| volume.name == mount.name);
             let source = volume.and_then(|volume| volume.empty_dir.as_ref());
             if has_data && source.is_some_and(|it| it.medium.as_deref() != Some("Memory")) {
                 found.push((container, mount));

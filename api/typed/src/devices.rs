@@ -20,11 +20,19 @@ pub struct PodDeviceClaim<'a> {
 
 /// Returns the ResourceClaims of a pod, without entries for which its status says that no claim is needed.
 pub fn pod_device_claims(pod: &Pod) -> impl Iterator<Item = PodDeviceClaim<'_>> {
-    let entries = pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten());
+    let entries = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.resource_claims.iter().flatten());
     entries.filter_map(move |entry| {
-        let mut statuses =
-            pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
-        let claim = match (&entry.resource_claim_name, statuses.find(|status| status.name == entry.name)) {
+        let mut statuses = pod
+            .status
+            .iter()
+            .flat_map(|status| status.resource_claim_statuses.iter().flatten());
+        let claim = match (
+            &entry.resource_claim_name,
+            statuses.find(|status| status.name == entry.name),
+        ) {
             (Some(name), _) => Some(name.as_str()),
             (None, Some(status)) => Some(status.resource_claim_name.as_deref()?),
             (None, None) => None,
@@ -39,12 +47,21 @@ pub fn pod_device_claims(pod: &Pod) -> impl Iterator<Item = PodDeviceClaim<'_>> 
 
 /// Returns the name of the ResourceClaim for the extended resources of a pod.
 pub fn extended_claim_name(pod: &Pod) -> Option<&str> {
-    Some(pod.status.as_ref()?.extended_resource_claim_status.as_ref()?.resource_claim_name.as_str())
+    Some(
+        pod.status
+            .as_ref()?
+            .extended_resource_claim_status
+            .as_ref()?
+            .resource_claim_name
+            .as_str(),
+    )
 }
 
 /// Returns the names of all ResourceClaims of a pod, also of the one for its extended resources.
 pub fn pod_claim_names(pod: &Pod) -> impl Iterator<Item = &str> {
-    pod_device_claims(pod).filter_map(|it| it.claim).chain(extended_claim_name(pod))
+    pod_device_claims(pod)
+        .filter_map(|it| it.claim)
+        .chain(extended_claim_name(pod))
 }
 
 /// Whether the claim was created for the extended resources of its owner.
@@ -54,17 +71,25 @@ pub fn is_extended_claim(claim: &ResourceClaim) -> bool {
 
 /// Whether devices are allocated to the claim.
 pub fn is_allocated(claim: &ResourceClaim) -> bool {
-    claim.status.as_ref().is_some_and(|status| status.allocation.is_some())
+    claim
+        .status
+        .as_ref()
+        .is_some_and(|status| status.allocation.is_some())
 }
 
 /// Returns `status.reservedFor`.
 pub fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {
-    claim.status.as_ref().and_then(|status| status.reserved_for.as_deref()).unwrap_or_default()
+    claim
+        .status
+        .as_ref()
+        .and_then(|status| status.reserved_for.as_deref())
+        .unwrap_or_default()
 }
 
 /// Whether a consumer is a pod.
 pub fn is_pod(consumer: &ResourceClaimConsumerReference) -> bool {
-    consumer.resource == Pod::URL_PATH_SEGMENT && consumer.api_group.as_deref().is_none_or(str::is_empty)
+    consumer.resource == Pod::URL_PATH_SEGMENT
+        && consumer.api_group.as_deref().is_none_or(str::is_empty)
 }
 
 /// Whether the claim is reserved for the consumer with this uid.

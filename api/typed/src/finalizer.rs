@@ -7,7 +7,10 @@ use serde_json::{Value, json};
 ///
 /// The patch replaces the whole list, so it must require the resourceVersion that `current` was read at.
 pub fn merge_patch(current: &[impl AsRef<str>], finalizer: &str, is_present: bool) -> Value {
-    let others = current.iter().map(AsRef::as_ref).filter(|each| *each != finalizer);
+    let others = current
+        .iter()
+        .map(AsRef::as_ref)
+        .filter(|each| *each != finalizer);
     let finalizers: Vec<&str> = others.chain(is_present.then_some(finalizer)).collect();
     json!({"metadata": {"finalizers": finalizers}})
 }
@@ -15,7 +18,11 @@ pub fn merge_patch(current: &[impl AsRef<str>], finalizer: &str, is_present: boo
 /// Returns the strategic merge patch that adds or removes `finalizer`. It needs no resourceVersion, but only built-in
 /// kinds accept it.
 pub fn strategic_patch(finalizer: &str, is_present: bool) -> Value {
-    let field = if is_present { "finalizers" } else { "$deleteFromPrimitiveList/finalizers" };
+    let field = if is_present {
+        "finalizers"
+    } else {
+        "$deleteFromPrimitiveList/finalizers"
+    };
     json!({"metadata": {field: [finalizer]}})
 }
 

@@ -34,7 +34,13 @@ impl<K: TypedObject + HasStatus<Status = Value>> GatewayKind for K {
     }
 }
 
-impl_custom_resources!(BackendTlsPolicy, Gateway, GatewayClass, ListenerSet, ReferenceGrant);
+impl_custom_resources!(
+    BackendTlsPolicy,
+    Gateway,
+    GatewayClass,
+    ListenerSet,
+    ReferenceGrant
+);
 
 /// Reference to an object, or to a part of it. Has the fields of all reference types of Gateway API.
 #[serde_with::skip_serializing_none]
@@ -57,7 +63,11 @@ pub struct Reference {
 
 /// Specification of a GatewayClass.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "GatewayClass")]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "GatewayClass"
+)]
 #[kube(status = "Value", doc = "Controller and parameters of Gateways.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
@@ -68,8 +78,16 @@ pub struct GatewayClassSpec {
 
 /// Specification of a Gateway.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "Gateway", namespaced)]
-#[kube(status = "Value", doc = "Addresses and listeners that routes attach to.")]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "Gateway",
+    namespaced
+)]
+#[kube(
+    status = "Value",
+    doc = "Addresses and listeners that routes attach to."
+)]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
 pub struct GatewaySpec {
@@ -147,7 +165,12 @@ pub struct FrontendValidation {
 
 /// Specification of a ListenerSet.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "ListenerSet", namespaced)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "ListenerSet",
+    namespaced
+)]
 #[kube(status = "Value", doc = "Additional listeners of a Gateway.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
@@ -199,7 +222,12 @@ pub struct AllowedNamespaces {
 
 /// Specification of a ReferenceGrant.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "ReferenceGrant", namespaced)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "ReferenceGrant",
+    namespaced
+)]
 #[kube(doc = "Permission for references from other namespaces.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default)]
@@ -212,8 +240,17 @@ pub struct ReferenceGrantSpec {
 
 /// Specification of a BackendTLSPolicy.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "BackendTLSPolicy", namespaced)]
-#[kube(root = "BackendTlsPolicy", status = "Value", doc = "Settings for TLS to the backends of a Service.")]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "BackendTLSPolicy",
+    namespaced
+)]
+#[kube(
+    root = "BackendTlsPolicy",
+    status = "Value",
+    doc = "Settings for TLS to the backends of a Service."
+)]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
 pub struct BackendTlsPolicySpec {
@@ -263,7 +300,8 @@ mod tests {
     fn object_without_a_spec_is_empty_and_a_malformed_one_is_an_error() {
         let grant = ReferenceGrant::from_json(r#"{"metadata": {"name": "a"}}"#).unwrap();
         assert_eq!((grant.name(), grant.spec.from.len()), ("a", 0));
-        let error = Gateway::from_json(r#"{"metadata": {}, "spec": {"listeners": 1}}"#).unwrap_err();
+        let error =
+            Gateway::from_json(r#"{"metadata": {}, "spec": {"listeners": 1}}"#).unwrap_err();
         assert!(error.to_string().contains("expected a sequence"), "{error}");
     }
 }

@@ -86,7 +86,9 @@ impl HeartbeatReach {
     pub fn of(lease: &Lease) -> Self {
         let value = lease.annotation(REACH_ANNOTATION);
         let mut annotated = [Self::SomeServers, Self::AllServers].into_iter();
-        annotated.find(|reach| reach.annotation() == value).unwrap_or_default()
+        annotated
+            .find(|reach| reach.annotation() == value)
+            .unwrap_or_default()
     }
 
     /// Returns the value of [`REACH_ANNOTATION`]; `None` if the Lease does not have it.

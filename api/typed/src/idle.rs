@@ -7,7 +7,10 @@ use crate::object::Object as _;
 
 /// Returns the record of a Deployment that is scaled to zero because it is idle.
 pub fn scaled_to_zero(deployment: &Deployment) -> Option<ScaledToZero> {
-    ScaledToZero::of(deployment.spec.replicas.map(i64::from), deployment.annotation(SCALED_TO_ZERO))
+    ScaledToZero::of(
+        deployment.spec.replicas.map(i64::from),
+        deployment.annotation(SCALED_TO_ZERO),
+    )
 }
 
 /// Returns whether a Deployment is scaled to zero because it is idle. All pods of its current template were available

@@ -22,7 +22,10 @@ pub const RESERVED_PORTS: [(i32, &str); 7] = [
     (22, "SSH"),
     (6443, "the API server"),
     (10250, "the kubelet"),
-    (crate::replication::PORT as i32, "the replication of volumes"),
+    (
+        crate::replication::PORT as i32,
+        "the replication of volumes",
+    ),
     (10257, "the controller manager"),
     (10259, "the scheduler"),
     (51843, "WireGuard"),
@@ -57,7 +60,9 @@ impl AddressSource {
     pub fn of(service: &Service) -> Option<AddressSource> {
         ready_condition(service)?;
         let mode = ingress(service).first()?.ip_mode.as_deref()?;
-        [AddressSource::Nodes, AddressSource::Pool].into_iter().find(|source| source.ip_mode() == mode)
+        [AddressSource::Nodes, AddressSource::Pool]
+            .into_iter()
+            .find(|source| source.ip_mode() == mode)
     }
 }
 
@@ -73,7 +78,11 @@ pub fn is_gateway(service: &Service) -> bool {
 
 /// Returns whether `externalTrafficPolicy` is `Local`.
 pub fn has_local_policy(service: &Service) -> bool {
-    service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local")
+    service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.external_traffic_policy.as_deref())
+        == Some("Local")
 }
 
 /// Returns the condition [`READY_CONDITION`].
@@ -83,8 +92,13 @@ pub fn ready_condition(service: &Service) -> Option<&Condition> {
 
 /// Returns `status.loadBalancer.ingress`.
 pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
-    let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
-    status.and_then(|status| status.ingress.as_deref()).unwrap_or_default()
+    let status = service
+        .status
+        .as_ref()
+        .and_then(|status| status.load_balancer.as_ref());
+    status
+        .and_then(|status| status.ingress.as_deref())
+        .unwrap_or_default()
 }
 
 /// Returns the address of an item of [`ingress`].
@@ -94,7 +108,10 @@ pub fn ingress_address(ingress: &LoadBalancerIngress) -> Option<IpAddr> {
 
 /// Returns protocol and number of the ports that the controller has assigned to a Service.
 pub fn assigned_ports(service: &Service) -> impl Iterator<Item = (&str, i32)> {
-    let ports = ingress(service).first().into_iter().flat_map(|ingress| ingress.ports.iter().flatten());
+    let ports = ingress(service)
+        .first()
+        .into_iter()
+        .flat_map(|ingress| ingress.ports.iter().flatten());
     ports.map(|port| (port.protocol.as_str(), port.port))
 }
 
@@ -106,14 +123,22 @@ pub const OVERLAY_LABEL: &str = "orlop.dev/overlay";
 pub fn overlay_address(node: &Node, family: IpFamily) -> Option<IpAddr> {
     node.label(OVERLAY_LABEL)?;
     // A node has a pod CIDR for each family of the cluster. Its host can also have an address of another family.
-    let families = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref()).map_or(1, Vec::len);
-    internal_ips(node).take(families.max(1)).find(|ip| family.has(*ip))
+    let families = node
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.pod_cidrs.as_ref())
+        .map_or(1, Vec::len);
+    internal_ips(node)
+        .take(families.max(1))
+        .find(|ip| family.has(*ip))
 }
 
 /// Returns the address of a node in the network of its host. Only a host without one has its overlay address.
 pub fn host_address(node: &Node, family: IpFamily) -> Option<IpAddr> {
     let overlay = overlay_address(node, family);
-    internal_ips(node).filter(|ip| family.has(*ip)).min_by_key(|ip| Some(*ip) == overlay)
+    internal_ips(node)
+        .filter(|ip| family.has(*ip))
+        .min_by_key(|ip| Some(*ip) == overlay)
 }
 
 /// Returns a node's first `InternalIP` of a family, from which it connects to pods.
@@ -123,8 +148,13 @@ pub fn node_address(node: &Node, family: IpFamily) -> Option<IpAddr> {
 
 /// Returns the `InternalIP`s of a node.
 pub fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
-    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.filter(|it| it.type_ == "InternalIP").filter_map(|it| it.address.parse().ok())
+    let addresses = node
+        .status
+        .iter()
+        .flat_map(|status| status.addresses.iter().flatten());
+    addresses
+        .filter(|it| it.type_ == "InternalIP")
+        .filter_map(|it| it.address.parse().ok())
 }
 
 /// Returns whether a node is excluded from load balancers by its label.

@@ -179,7 +179,12 @@ pub fn check_class(class: &StorageClass) -> Result<(), Unsupported> {
         FAILOVER_PARAMETER => Settings::parse(None, Some(value)).is_ok(),
         _ => false,
     };
-    match class.parameters.iter().flatten().find(|(key, value)| !is_known(key, value)) {
+    match class
+        .parameters
+        .iter()
+        .flatten()
+        .find(|(key, value)| !is_known(key, value))
+    {
         Some((key, value)) => Err(Unsupported::Parameter {
             class: class.name().to_owned(),
             parameter: format!("{key}={value}"),
@@ -193,11 +198,17 @@ pub fn check_class(class: &StorageClass) -> Result<(), Unsupported> {
 /// # Errors
 /// Returns the first setting that is not supported.
 pub fn check_claim(claim: &PersistentVolumeClaim) -> Result<(), Unsupported> {
-    let Some(spec) = &claim.spec else { return Ok(()) };
+    let Some(spec) = &claim.spec else {
+        return Ok(());
+    };
     if spec.selector.is_some() {
         return Err(Unsupported::Selector);
     }
-    if spec.volume_attributes_class_name.as_ref().is_some_and(|name| !name.is_empty()) {
+    if spec
+        .volume_attributes_class_name
+        .as_ref()
+        .is_some_and(|name| !name.is_empty())
+    {
         return Err(Unsupported::AttributesClass);
     }
     Ok(())
@@ -205,7 +216,9 @@ pub fn check_claim(claim: &PersistentVolumeClaim) -> Result<(), Unsupported> {
 
 /// Returns whether the parameters of a class, or the attributes of a volume, have [`ALLOCATION_FULL`].
 pub fn has_full_allocation(parameters: Option<&BTreeMap<String, String>>) -> bool {
-    parameters.and_then(|it| it.get(ALLOCATION)).is_some_and(|value| value == ALLOCATION_FULL)
+    parameters
+        .and_then(|it| it.get(ALLOCATION))
+        .is_some_and(|value| value == ALLOCATION_FULL)
 }
 
 /// Returns whether the volume for a claim takes its whole size from the disk at once. Block volumes always do.
@@ -220,8 +233,8 @@ pub fn encode(value: &impl Serialize) -> Value {
 
 /// Returns the node of a volume of the built-in provisioner; `None` for other volumes.
 pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
-    let source =
-        storage::csi_source(volume).filter(|it| it.driver == DRIVER && it.volume_handle == volume.name())?;
+    let source = storage::csi_source(volume)
+        .filter(|it| it.driver == DRIVER && it.volume_handle == volume.name())?;
     let node = source.volume_attributes.as_ref()?.get(NODE_ATTRIBUTE)?;
     (volume.annotation(PROVISIONED_BY) == Some(DRIVER)).then_some(node)
 }
@@ -240,8 +253,13 @@ pub fn set_node(spec: &mut Value, node: &Node) {
     let term = |key: &str, value: &str| json!({"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]});
     let mut terms = vec![term(HOSTNAME_LABEL, hostname)];
 
-    let modes = spec["accessModes"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    if has_shared_mode(modes) && spec["volumeMode"] != "Block" && node.label(SERVER_LABEL).is_some() {
+    let modes = spec["accessModes"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str);
+    if has_shared_mode(modes) && spec["volumeMode"] != "Block" && node.label(SERVER_LABEL).is_some()
+    {
         terms.push(term(CLIENT_LABEL, "true"));
     }
     spec["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": terms}});
@@ -258,16 +276,25 @@ impl NodeRequests {
             let decoded = annotations.filter_map(|(key, value)| {
                 // Error ignored: nothing is executed or confirmed for such an entry, and a request that is still wanted
                 // is written again.
-                Some((key.strip_prefix(prefix)?.to_owned(), serde_json::from_str(value).ok()?))
+                Some((
+                    key.strip_prefix(prefix)?.to_owned(),
+                    serde_json::from_str(value).ok()?,
+                ))
             });
             decoded.collect()
         }
-        Self { requests: decode(node, REQUEST_PREFIX), responses: decode(node, RESPONSE_PREFIX) }
+        Self {
+            requests: decode(node, REQUEST_PREFIX),
+            responses: decode(node, RESPONSE_PREFIX),
+        }
     }
 
     /// Returns the result of a request for a volume. `None` if the node has not executed exactly this request.
     pub fn result(&self, volume: &str, request: &Request) -> Option<Result<(), NodeFailure>> {
-        let response = self.responses.get(volume).filter(|response| response.request == *request)?;
+        let response = self
+            .responses
+            .get(volume)
+            .filter(|response| response.request == *request)?;
         (self.requests.get(volume) == Some(request))
             .then(|| response.error.clone().map(NodeFailure).map_or(Ok(()), Err))
     }
@@ -294,6 +321,10 @@ impl Placement {
 
     /// Returns whether the scheduler may select a node.
     pub fn allows(&self, node: &str) -> bool {
-        !self.failed.contains(node) && self.required.as_deref().is_none_or(|required| required == node)
+        !self.failed.contains(node)
+            && self
+                .required
+                .as_deref()
+                .is_none_or(|required| required == node)
     }
 }

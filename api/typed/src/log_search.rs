@@ -20,7 +20,10 @@ pub const RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
 pub fn path(namespace: &str, pod: Option<&str>, query: &Query) -> String {
     let json = serde_json::json!(query).to_string();
     let escaped = api::url_encoding::encode(&json);
-    format!("/api/v1/namespaces/{namespace}/pods/{}/log?{PARAMETER}={escaped}", pod.unwrap_or(ALL_PODS))
+    format!(
+        "/api/v1/namespaces/{namespace}/pods/{}/log?{PARAMETER}={escaped}",
+        pod.unwrap_or(ALL_PODS)
+    )
 }
 
 /// Lines to find. An empty field selects all.
@@ -98,7 +101,9 @@ impl Query {
     /// # Errors
     /// If it is invalid or too large.
     pub fn regex(&self) -> Result<Regex, regex::Error> {
-        RegexBuilder::new(&self.pattern).size_limit(MAX_PATTERN_BYTES).build()
+        RegexBuilder::new(&self.pattern)
+            .size_limit(MAX_PATTERN_BYTES)
+            .build()
     }
 }
 

@@ -30,8 +30,16 @@ pub const INTERFACE_LABEL: &str = "interface.orlop.dev/";
 
 /// Specification of a [`NetworkAttachmentDefinition`].
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "k8s.cni.cncf.io", version = "v1", kind = "NetworkAttachmentDefinition", namespaced)]
-#[kube(plural = "network-attachment-definitions", doc = "Network that the pods of a namespace can join.")]
+#[kube(
+    group = "k8s.cni.cncf.io",
+    version = "v1",
+    kind = "NetworkAttachmentDefinition",
+    namespaced
+)]
+#[kube(
+    plural = "network-attachment-definitions",
+    doc = "Network that the pods of a namespace can join."
+)]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default)]
 pub struct NetworkAttachmentDefinitionSpec {
@@ -51,7 +59,9 @@ pub enum AttachmentError {
     #[error("a pod with hostNetwork cannot have the annotation {NETWORKS}; remove one of them")]
     HostNetwork,
     /// The annotation names a definition in this other namespace, or with an invalid name.
-    #[error("{0:?} is no NetworkAttachmentDefinition of the pod's namespace; a pod can use no others")]
+    #[error(
+        "{0:?} is no NetworkAttachmentDefinition of the pod's namespace; a pod can use no others"
+    )]
     Foreign(String),
     /// No definition has this name.
     #[error("NetworkAttachmentDefinition {0:?} not found; an administrator can create it")]
@@ -63,18 +73,28 @@ pub enum AttachmentError {
 
 /// Returns whether a pod asks for further interfaces.
 pub fn has_networks(pod: &Pod) -> bool {
-    pod.annotation(NETWORKS).is_some_and(|value| !value.trim().is_empty())
+    pod.annotation(NETWORKS)
+        .is_some_and(|value| !value.trim().is_empty())
 }
 
 /// Returns the networks that a pod asks for, each with its namespace.
 pub fn selections(pod: &Pod) -> Result<Vec<Selection>, AttachmentError> {
     let annotation = pod.annotation(NETWORKS).unwrap_or_default();
     let mut all = cni_core::selections(annotation).map_err(AttachmentError::Annotation)?;
-    for Selection { namespace, name, .. } in &mut all {
-        if pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true)) {
+    for Selection {
+        namespace, name, ..
+    } in &mut all
+    {
+        if pod
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.host_network == Some(true))
+        {
             return Err(AttachmentError::HostNetwork);
         }
-        if !["", pod.namespace()].contains(&namespace.as_str()) || !api::names::is_dns1123_subdomain(name) {
+        if !["", pod.namespace()].contains(&namespace.as_str())
+            || !api::names::is_dns1123_subdomain(name)
+        {
             return Err(AttachmentError::Foreign(format!("{namespace}/{name}")));
         }
         pod.namespace().clone_into(namespace);
@@ -90,8 +110,16 @@ pub fn attachments(
     config: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Vec<Attachment>, AttachmentError> {
     let attach = |selection: &Selection| {
-        let Selection { namespace, name, interface, .. } = selection;
-        let hash = Sha256::digest(format!("{cluster}/{namespace}/{}/{interface}", workload(pod)));
+        let Selection {
+            namespace,
+            name,
+            interface,
+            ..
+        } = selection;
+        let hash = Sha256::digest(format!(
+            "{cluster}/{namespace}/{}/{interface}",
+            workload(pod)
+        ));
         // The first byte marks a locally administered unicast address.
         let mac = [0x02, hash[0], hash[1], hash[2], hash[3], hash[4]];
         let config = config(name).ok_or_else(|| AttachmentError::NotFound(name.clone()))?;
@@ -106,11 +134,25 @@ pub fn attachments(
 pub fn scheduling_annotations(
     found: Result<Vec<Attachment>, AttachmentError>,
 ) -> [(&'static str, String); 2] {
-    let Ok(all) = found else { return [(PARENTS, ANY_PARENT.to_owned()), (ADDRESSES, String::new())] };
-    let parents = all.iter().map(|it| if it.parent.is_empty() { ANY_PARENT } else { it.parent.as_str() });
-    let ips = all.iter().flat_map(|it| &it.addresses).map(|it| it.addr().to_string());
+    let Ok(all) = found else {
+        return [(PARENTS, ANY_PARENT.to_owned()), (ADDRESSES, String::new())];
+    };
+    let parents = all.iter().map(|it| {
+        if it.parent.is_empty() {
+            ANY_PARENT
+        } else {
+            it.parent.as_str()
+        }
+    });
+    let ips = all
+        .iter()
+        .flat_map(|it| &it.addresses)
+        .map(|it| it.addr().to_string());
     let addresses = ips.chain(all.iter().map(|it| format_mac(it.mac)));
-    [(PARENTS, Vec::from_iter(parents).join(",")), (ADDRESSES, Vec::from_iter(addresses).join(","))]
+    [
+        (PARENTS, Vec::from_iter(parents).join(",")),
+        (ADDRESSES, Vec::from_iter(addresses).join(",")),
+    ]
 }
 
 /// Returns the first error in a value of [`NETWORK_STATUS`].
@@ -122,20 +164,48 @@ pub fn status_error(annotation: &str) -> Option<String> {
 
 /// Returns a name that the replacement of a pod has too.
 fn workload(pod: &Pod) -> String {
-    let Some(owner) = pod.controller() else { return pod.name().to_owned() };
-    let hash = pod.label("pod-template-hash").map(|hash| format!("-{hash}")).unwrap_or_default();
+    let Some(owner) = pod.controller() else {
+        return pod.name().to_owned();
+    };
+    let hash = pod
+        .label("pod-template-hash")
+        .map(|hash| format!("-{hash}"))
+        .unwrap_or_default();
     match owner.kind.as_str() {
         StatefulSet::KIND => pod.name().to_owned(),
         DaemonSet::KIND => format!("{}/{}", owner.name, daemon_node(pod).unwrap_or_default()),
-        _ => owner.name.strip_suffix(&hash).unwrap_or(&owner.name).to_owned(),
+        _ => owner
+            .name
+            .strip_suffix(&hash)
+            .unwrap_or(&owner.name)
+            .to_owned(),
     }
 }
 
 /// Returns the node that the pod of a DaemonSet is for, also before it is bound.
 fn daemon_node(pod: &Pod) -> Option<&str> {
-    let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
-    let terms = &affinity.required_during_scheduling_ignored_during_execution.as_ref()?.node_selector_terms;
-    Some(terms.first()?.match_fields.as_ref()?.first()?.values.as_ref()?.first()?.as_str())
+    let affinity = pod
+        .spec
+        .as_ref()?
+        .affinity
+        .as_ref()?
+        .node_affinity
+        .as_ref()?;
+    let terms = &affinity
+        .required_during_scheduling_ignored_during_execution
+        .as_ref()?
+        .node_selector_terms;
+    Some(
+        terms
+            .first()?
+            .match_fields
+            .as_ref()?
+            .first()?
+            .values
+            .as_ref()?
+            .first()?
+            .as_str(),
+    )
 }
 
 #[cfg(test)]
@@ -151,12 +221,10 @@ mod tests {
         owner: &str,
         suffix: &str,
     ) -> Result<Vec<Attachment>, AttachmentError> {
-        let reference =
-            json!({"apiVersion": "apps/v1", "kind": kind, "name": owner, "uid": "o", "controller": true});
+        let reference = json!({"apiVersion": "apps/v1", "kind": kind, "name": owner, "uid": "o", "controller": true});
         let labels = json!({"pod-template-hash": owner.rsplit('-').next()});
         let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [suffix]}]});
-        let required =
-            json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}});
+        let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}});
         let pod = json!({
             "metadata": {"namespace": "home", "name": format!("{owner}-{suffix}"), "labels": labels,
                 "annotations": {NETWORKS: networks}, "ownerReferences": [reference]},
@@ -169,9 +237,18 @@ mod tests {
     #[test]
     fn derived_mac_follows_the_workload() {
         let mac = |kind, owner, suffix| attach("lan", kind, owner, suffix).unwrap()[0].mac;
-        assert_eq!(mac("ReplicaSet", "dns-1", "a"), mac("ReplicaSet", "dns-2", "b"));
-        assert_ne!(mac("ReplicaSet", "dns-1", "a"), mac("ReplicaSet", "web-1", "a"));
-        assert_ne!(mac("StatefulSet", "dns", "0"), mac("StatefulSet", "dns", "1"));
+        assert_eq!(
+            mac("ReplicaSet", "dns-1", "a"),
+            mac("ReplicaSet", "dns-2", "b")
+        );
+        assert_ne!(
+            mac("ReplicaSet", "dns-1", "a"),
+            mac("ReplicaSet", "web-1", "a")
+        );
+        assert_ne!(
+            mac("StatefulSet", "dns", "0"),
+            mac("StatefulSet", "dns", "1")
+        );
         assert_ne!(mac("DaemonSet", "dns", "a"), mac("DaemonSet", "dns", "b"));
 
         let both = attach("lan,lan", "Job", "dns", "a").unwrap();
@@ -182,8 +259,14 @@ mod tests {
     fn pod_uses_only_the_definitions_of_its_namespace() {
         let attach = |networks| attach(networks, "Job", "dns", "a");
         assert_eq!(attach("home/lan").unwrap()[0].network, "home/lan");
-        assert!(matches!(attach("other/lan"), Err(AttachmentError::Foreign(_))));
-        assert!(matches!(attach("home/../lan"), Err(AttachmentError::Foreign(_))));
+        assert!(matches!(
+            attach("other/lan"),
+            Err(AttachmentError::Foreign(_))
+        ));
+        assert!(matches!(
+            attach("home/../lan"),
+            Err(AttachmentError::Foreign(_))
+        ));
         assert!(matches!(attach("wan"), Err(AttachmentError::NotFound(_))));
     }
 }

@@ -28,5 +28,8 @@ pub fn is_node_ready(node: &Node) -> bool {
 
 /// Returns the taints of a node.
 pub fn taints(node: &Node) -> &[Taint] {
-    node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
+    node.spec
+        .as_ref()
+        .and_then(|spec| spec.taints.as_deref())
+        .unwrap_or_default()
 }

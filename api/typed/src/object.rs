@@ -21,7 +21,9 @@ pub struct ObjectKey {
 }
 
 /// Accessors for the metadata of an object. As in Kubernetes' `metav1.Object`, a missing string is empty.
-#[diagnostic::on_unimplemented(note = "add built-in kinds to the list in `api/typed/src/builtin.rs`")]
+#[diagnostic::on_unimplemented(
+    note = "add built-in kinds to the list in `api/typed/src/builtin.rs`"
+)]
 pub trait Object: Send + Sync + 'static {
     /// Returns the metadata.
     fn metadata(&self) -> &ObjectMeta;
@@ -50,7 +52,10 @@ pub trait Object: Send + Sync + 'static {
 
     /// Returns the resource version, or an empty string.
     fn resource_version(&self) -> &str {
-        self.metadata().resource_version.as_deref().unwrap_or_default()
+        self.metadata()
+            .resource_version
+            .as_deref()
+            .unwrap_or_default()
     }
 
     /// Returns the resource version as a number, which orders all revisions of a resource.
@@ -60,17 +65,28 @@ pub trait Object: Send + Sync + 'static {
 
     /// Returns the creation time. An object without one counts as the oldest.
     fn creation_timestamp(&self) -> Timestamp {
-        self.metadata().creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0)
+        self.metadata()
+            .creation_timestamp
+            .as_ref()
+            .map_or(Timestamp::UNIX_EPOCH, |time| time.0)
     }
 
     /// Returns the value of a label.
     fn label(&self, key: &str) -> Option<&str> {
-        self.metadata().labels.as_ref()?.get(key).map(String::as_str)
+        self.metadata()
+            .labels
+            .as_ref()?
+            .get(key)
+            .map(String::as_str)
     }
 
     /// Returns the value of an annotation.
     fn annotation(&self, key: &str) -> Option<&str> {
-        self.metadata().annotations.as_ref()?.get(key).map(String::as_str)
+        self.metadata()
+            .annotations
+            .as_ref()?
+            .get(key)
+            .map(String::as_str)
     }
 
     /// Whether the object is being deleted.
@@ -90,7 +106,11 @@ pub trait Object: Send + Sync + 'static {
 
     /// Returns the owner reference of the controller.
     fn controller(&self) -> Option<&OwnerReference> {
-        self.metadata().owner_references.as_ref()?.iter().find(|owner| owner.controller == Some(true))
+        self.metadata()
+            .owner_references
+            .as_ref()?
+            .iter()
+            .find(|owner| owner.controller == Some(true))
     }
 
     /// Whether the owner with this UID is the controller.
@@ -127,7 +147,10 @@ pub trait TypedObject:
 impl ObjectKey {
     /// Returns the key of a namespaced object.
     pub fn new(namespace: impl Into<Arc<str>>, name: impl Into<Arc<str>>) -> Self {
-        Self { namespace: namespace.into(), name: name.into() }
+        Self {
+            namespace: namespace.into(),
+            name: name.into(),
+        }
     }
 
     /// Returns the key of a cluster-scoped object.
@@ -156,7 +179,9 @@ macro_rules! impl_object {
                 &self.metadata
             }
 
-            fn metadata_mut(&mut self) -> &mut k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
+            fn metadata_mut(
+                &mut self,
+            ) -> &mut k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
                 &mut self.metadata
             }
         }
@@ -231,6 +256,9 @@ mod tests {
         };
         assert!(meta.is_controlled_by("u1"));
         assert!(!meta.is_controlled_by("u2"));
-        assert_eq!(meta.controller().map(|owner| owner.api_version.as_str()), Some("apps/v1"));
+        assert_eq!(
+            meta.controller().map(|owner| owner.api_version.as_str()),
+            Some("apps/v1")
+        );
     }
 }

@@ -8,7 +8,9 @@ mod failed_pod;
 mod tests;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, ContainerState, ContainerStateTerminated, ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{
+    Container, ContainerState, ContainerStateTerminated, ContainerStatus, Pod,
+};
 
 pub use self::failed_pod::FailedPod;
 use crate::condition::HasConditions as _;
@@ -62,7 +64,9 @@ pub fn of_container<'a>(
     match (waiting.and_then(|waiting| waiting.reason.as_deref()), last) {
         (Some("CrashLoopBackOff"), Some(exit)) => return Some(ContainerFailure::Crashing(exit)),
         (Some(reason), _) if is_start_failure(reason) && reason != "RestartingAllContainers" => {
-            let message = waiting.and_then(|waiting| waiting.message.as_deref()).unwrap_or(reason);
+            let message = waiting
+                .and_then(|waiting| waiting.message.as_deref())
+                .unwrap_or(reason);
             return Some(ContainerFailure::CannotStart { reason, message });
         }
         _ => {}
@@ -75,8 +79,18 @@ pub fn of_container<'a>(
 
     // Without a state, the run began between the exit and the readiness of the pod.
     let started = state.and_then(|state| Some(state.running.as_ref()?.started_at.as_ref()?.0));
-    let started = started.or_else(|| exit.finished_at.as_ref().map(|time| time.0).max(ready_since(pod)))?;
-    after_restart(pod, status, exit, now.duration_since(started).as_secs().max(0))
+    let started = started.or_else(|| {
+        exit.finished_at
+            .as_ref()
+            .map(|time| time.0)
+            .max(ready_since(pod))
+    })?;
+    after_restart(
+        pod,
+        status,
+        exit,
+        now.duration_since(started).as_secs().max(0),
+    )
 }
 
 /// Returns what a crash means for a container that has been running again for `uptime` seconds.
@@ -86,15 +100,24 @@ fn after_restart<'a>(
     exit: &'a ContainerStateTerminated,
     uptime: i64,
 ) -> Option<ContainerFailure<'a>> {
-    let reported_seconds = if is_oom(exit) { OOM_REPORT_SECONDS } else { STABLE_SECONDS };
+    let reported_seconds = if is_oom(exit) {
+        OOM_REPORT_SECONDS
+    } else {
+        STABLE_SECONDS
+    };
     if uptime >= reported_seconds {
         return None;
     }
 
     // A container can be ready between its crashes, so a probe that passes only shortens the wait.
-    let has_probe = container(pod, &status.name).is_some_and(|(spec, _)| spec.readiness_probe.is_some());
+    let has_probe =
+        container(pod, &status.name).is_some_and(|(spec, _)| spec.readiness_probe.is_some());
     let lasted = run_seconds(exit).unwrap_or(0);
-    let expected = if has_probe && status.ready && !is_oom(exit) { lasted } else { 2 * lasted };
+    let expected = if has_probe && status.ready && !is_oom(exit) {
+        lasted
+    } else {
+        2 * lasted
+    };
     let is_stable = lasted >= STABLE_SECONDS || uptime > expected + MARGIN_SECONDS;
 
     // A program can fail once because it starts before its database. A memory limit strikes again.
@@ -102,7 +125,11 @@ fn after_restart<'a>(
     Some(if recurs && !is_stable {
         ContainerFailure::Crashing(exit)
     } else {
-        ContainerFailure::Restarted { exit, uptime, is_stable }
+        ContainerFailure::Restarted {
+            exit,
+            uptime,
+            is_stable,
+        }
     })
 }
 
@@ -115,11 +142,25 @@ pub fn exits(status: &ContainerStatus) -> Vec<(i32, &ContainerStateTerminated)> 
     let current = exit(status.state.as_ref());
 
     // During the backoff, the last state is that of the current instance.
-    let is_waiting = status.state.as_ref().is_some_and(|state| state.waiting.is_some());
+    let is_waiting = status
+        .state
+        .as_ref()
+        .is_some_and(|state| state.waiting.is_some());
     let is_current = is_waiting && last.is_some_and(|it| it.container_id == status.container_id);
     let restarts = status.restart_count;
-    let last = last.map(|exit| (if is_current { restarts } else { restarts.saturating_sub(1) }, exit));
-    last.into_iter().chain(current.map(|exit| (restarts, exit))).collect()
+    let last = last.map(|exit| {
+        (
+            if is_current {
+                restarts
+            } else {
+                restarts.saturating_sub(1)
+            },
+            exit,
+        )
+    });
+    last.into_iter()
+        .chain(current.map(|exit| (restarts, exit)))
+        .collect()
 }
 
 /// Returns whether an exit of a container is a crash. One that has to keep running has crashed with any code.
@@ -129,7 +170,10 @@ pub fn is_crash(pod: &Pod, name: &str, exit: &ContainerStateTerminated) -> bool 
     let inherited = if container.is_some_and(|(_, is_init)| is_init) {
         "OnFailure"
     } else {
-        pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).unwrap_or("Always")
+        pod.spec
+            .as_ref()
+            .and_then(|spec| spec.restart_policy.as_deref())
+            .unwrap_or("Always")
     };
 
     !is_lost(exit) && (exit.exit_code != 0 || own_policy.unwrap_or(inherited) == "Always")
@@ -147,18 +191,30 @@ pub fn is_lost(exit: &ContainerStateTerminated) -> bool {
 
 /// Returns for how many seconds a container ran.
 pub fn run_seconds(exit: &ContainerStateTerminated) -> Option<i64> {
-    Some(exit.finished_at.as_ref()?.0.duration_since(exit.started_at.as_ref()?.0).as_secs().max(0))
+    Some(
+        exit.finished_at
+            .as_ref()?
+            .0
+            .duration_since(exit.started_at.as_ref()?.0)
+            .as_secs()
+            .max(0),
+    )
 }
 
 /// Returns whether its node has given up a pod. Its phase and its readiness change only when the containers have stopped.
 pub fn is_stopped_by_node(pod: &Pod) -> bool {
-    let reason = pod.status.as_ref().and_then(|status| status.reason.as_deref());
+    let reason = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.reason.as_deref());
     matches!(reason, Some("Evicted" | "DeadlineExceeded"))
 }
 
 /// Returns whether the containers of a pod exit because it is deleted or evicted, or its node shuts down.
 pub fn is_being_stopped(pod: &Pod) -> bool {
-    pod.is_terminating() || is_stopped_by_node(pod) || pod.true_condition("DisruptionTarget").is_some()
+    pod.is_terminating()
+        || is_stopped_by_node(pod)
+        || pod.true_condition("DisruptionTarget").is_some()
 }
 
 /// Returns whether a deleted pod should have been gone by now.
@@ -172,14 +228,24 @@ pub fn has_lost_readiness(pod: &Pod) -> bool {
     let states = container_statuses(pod).filter_map(|status| status.state.as_ref());
     let starts = states.filter_map(|state| Some(state.running.as_ref()?.started_at.as_ref()?.0));
     let ready = ready_condition(pod);
-    let times = starts.max().zip(ready.last_transition.filter(|_| !ready.is_ready));
-    times.is_some_and(|(started, changed)| changed.duration_since(started).as_secs() > REPORT_SECONDS)
+    let times = starts
+        .max()
+        .zip(ready.last_transition.filter(|_| !ready.is_ready));
+    times.is_some_and(|(started, changed)| {
+        changed.duration_since(started).as_secs() > REPORT_SECONDS
+    })
 }
 
 /// Returns the spec of a container, and whether it is an init container.
 fn container<'a>(pod: &'a Pod, name: &str) -> Option<(&'a Container, bool)> {
     let spec = pod.spec.as_ref()?;
     let regular = spec.containers.iter().map(|container| (container, false));
-    let init = spec.init_containers.iter().flatten().map(|container| (container, true));
-    regular.chain(init).find(|(container, _)| container.name == name)
+    let init = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .map(|container| (container, true));
+    regular
+        .chain(init)
+        .find(|(container, _)| container.name == name)
 }

@@ -11,7 +11,12 @@ use crate::custom_resource::impl_custom_resources;
 
 /// Fields of a [`PodIdentity`]. In JSON they are at the top level: the kind has no `spec`.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "networking.orlop.dev", version = "v1", kind = "PodIdentity", namespaced)]
+#[kube(
+    group = "networking.orlop.dev",
+    version = "v1",
+    kind = "PodIdentity",
+    namespaced
+)]
 #[kube(no_spec, doc = "Metadata, labels, addresses and named ports of a pod.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(rename_all = "camelCase", default)]
@@ -49,7 +54,11 @@ impl PodIdentity {
 
     /// Returns the pod IPs, the primary one first.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.spec.ip.iter().chain(&self.spec.secondary_ip).filter_map(|ip| ip.parse().ok())
+        self.spec
+            .ip
+            .iter()
+            .chain(&self.spec.secondary_ip)
+            .filter_map(|ip| ip.parse().ok())
     }
 
     /// Returns the pod IP of a family.

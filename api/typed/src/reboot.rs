@@ -83,7 +83,9 @@ pub fn required_since(node: &Node) -> Option<Timestamp> {
 
 /// Whether a node is cordoned.
 pub fn is_cordoned(node: &Node) -> bool {
-    node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
+    node.spec
+        .as_ref()
+        .is_some_and(|spec| spec.unschedulable == Some(true))
 }
 
 fn boot_id(node: &Node) -> Option<&str> {
@@ -100,13 +102,18 @@ pub fn next_step<'a>(
 ) -> Option<(&'a Node, Step)> {
     let window = settings.and_then(|settings| settings.open_window(now));
     let may_stop = |node: &Node| may_stop_server || node.label(CONTROL_PLANE_LABEL).is_none();
-    if let Some((node, reboot)) = nodes.iter().find_map(|node| Some((node, Reboot::active(node)?))) {
+    if let Some((node, reboot)) = nodes
+        .iter()
+        .find_map(|node| Some((node, Reboot::active(node)?)))
+    {
         let has_rebooted = boot_id(node).is_some_and(|id| id != reboot.boot_id);
         let is_cancelled = settings.is_none() || !is_cordoned(node);
         let step = match reboot.phase {
             _ if is_cancelled || (has_rebooted && is_node_ready(node)) => Step::Enter(Phase::Ended),
             Phase::Rebooting => Step::Wait,
-            _ if window.is_none() || !may_stop(node) || !is_node_ready(node) => Step::Enter(Phase::Ended),
+            _ if window.is_none() || !may_stop(node) || !is_node_ready(node) => {
+                Step::Enter(Phase::Ended)
+            }
             // The pods of the only node have nowhere to go. Its shutdown stops them gracefully.
             _ if drained == Some(node.name()) || nodes.len() == 1 => Step::Enter(Phase::Rebooting),
             _ => Step::Drain,
@@ -116,10 +123,14 @@ pub fn next_step<'a>(
 
     // One attempt in each window, so that a host that always asks does not reboot without end.
     let (start, _) = window?;
-    let next = nodes.iter().filter(|node| required_since(node).is_some()).find(|node| {
-        let was_tried = Reboot::of(node).is_some_and(|last| (start..=now).contains(&last.since));
-        !was_tried && may_stop(node) && is_node_ready(node) && boot_id(node).is_some()
-    });
+    let next = nodes
+        .iter()
+        .filter(|node| required_since(node).is_some())
+        .find(|node| {
+            let was_tried =
+                Reboot::of(node).is_some_and(|last| (start..=now).contains(&last.since));
+            !was_tried && may_stop(node) && is_node_ready(node) && boot_id(node).is_some()
+        });
     Some((next?, Step::Enter(Phase::Draining)))
 }
 
@@ -128,12 +139,20 @@ pub fn next_step<'a>(
 impl Settings {
     /// Returns the start and the end of the window that is open or opens next; `None` if the settings are invalid.
     pub fn next_window(&self, now: Timestamp) -> Option<(Timestamp, Timestamp)> {
-        let (days, times) = self.window.split_once(' ').unwrap_or(("*", self.window.as_str()));
+        let (days, times) = self
+            .window
+            .split_once(' ')
+            .unwrap_or(("*", self.window.as_str()));
         let (from, to) = times.split_once('-')?;
-        let (Ok(from), Ok(to)) = (from.parse::<Time>(), to.parse::<Time>()) else { return None };
-        let length = SignedDuration::from_secs(to.duration_since(from).as_secs().rem_euclid(86_400));
+        let (Ok(from), Ok(to)) = (from.parse::<Time>(), to.parse::<Time>()) else {
+            return None;
+        };
+        let length =
+            SignedDuration::from_secs(to.duration_since(from).as_secs().rem_euclid(86_400));
         let cron = format!("{} {} * * {days}", from.minute(), from.hour());
-        let Ok(schedule) = Schedule::parse(&cron) else { return None };
+        let Ok(schedule) = Schedule::parse(&cron) else {
+            return None;
+        };
 
         let start = schedule.next(now.checked_sub(length).ok()?, &time_zone(&self.time_zone)?)?;
         Some((start, start.checked_add(length).ok()?)).filter(|_| from != to)
@@ -146,7 +165,8 @@ impl Settings {
 
     /// Whether a host has waited for its reboot for over a week.
     pub fn is_overdue(&self, node: &Node, now: Timestamp) -> bool {
-        required_since(node).is_some_and(|since| now.duration_since(since.max(self.since)) > MAX_WAIT)
+        required_since(node)
+            .is_some_and(|since| now.duration_since(since.max(self.since)) > MAX_WAIT)
     }
 }
 
@@ -166,13 +186,26 @@ impl Reboot {
     /// Returns the state of a node that enters a phase.
     pub fn entering(node: &Node, phase: Phase, since: Timestamp) -> Self {
         let boot_id = boot_id(node).unwrap_or_default().to_owned();
-        let first = Self { phase, since, boot_id, was_cordoned: is_cordoned(node) };
-        Self { phase, since, ..Self::active(node).unwrap_or(first) }
+        let first = Self {
+            phase,
+            since,
+            boot_id,
+            was_cordoned: is_cordoned(node),
+        };
+        Self {
+            phase,
+            since,
+            ..Self::active(node).unwrap_or(first)
+        }
     }
 
     /// Whether its phase should have ended. A start far in the future comes from a wrong clock, and hides nothing.
     pub fn is_late(&self, now: Timestamp) -> bool {
-        let limit = if self.phase == Phase::Draining { DRAIN_TIMEOUT * 2 } else { RETURN_TIMEOUT };
+        let limit = if self.phase == Phase::Draining {
+            DRAIN_TIMEOUT * 2
+        } else {
+            RETURN_TIMEOUT
+        };
         now.duration_since(self.since).abs() > limit
     }
 }

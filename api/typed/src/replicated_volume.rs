@@ -36,35 +36,49 @@ pub enum Progress {
 impl<'a> Replicated<'a> {
     /// Returns the state of a volume, if it has a record.
     pub fn of(volume: &'a PersistentVolume, nodes: &'a [Node]) -> Option<Self> {
-        Some(Self { volume, record: Record::of(volume)?, nodes })
+        Some(Self {
+            volume,
+            record: Record::of(volume)?,
+            nodes,
+        })
     }
 
     /// Returns the states of those volumes that have a record and are bound.
     pub fn all(volumes: &'a [PersistentVolume], nodes: &'a [Node]) -> Vec<Self> {
-        let bound = volumes.iter().filter(|volume| storage::volume_phase(volume) == "Bound");
+        let bound = volumes
+            .iter()
+            .filter(|volume| storage::volume_phase(volume) == "Bound");
         bound.filter_map(|volume| Self::of(volume, nodes)).collect()
     }
 
     /// Returns `NAMESPACE/NAME` of its claim.
     pub fn claim(&self) -> String {
-        storage::claim_key(self.volume).map_or_else(|| self.volume.name().to_owned(), |key| key.to_string())
+        storage::claim_key(self.volume)
+            .map_or_else(|| self.volume.name().to_owned(), |key| key.to_string())
     }
 
     /// Returns the node that is ready and has a complete replica, however old that is.
     pub fn usable_replica(&self) -> Option<&str> {
         let node = self.ready_node(self.record.target()?)?;
-        self.record.has_usable_replica(node, self.volume.name()).then(|| node.name())
+        self.record
+            .has_usable_replica(node, self.volume.name())
+            .then(|| node.name())
     }
 
     /// Returns whether the node that has the volume is ready, and does not lack its file.
     pub fn has_source(&self) -> bool {
         let node = self.ready_node(self.record.source());
-        node.is_some_and(|node| Report::of(node, self.volume.name()).is_none_or(|it| it.file == File::Volume))
+        node.is_some_and(|node| {
+            Report::of(node, self.volume.name()).is_none_or(|it| it.file == File::Volume)
+        })
     }
 
     /// Returns whether the replica has all but the last seconds of writes.
     pub fn is_current(&self) -> bool {
-        self.usable_replica().is_some() && self.report(self.record.source()).is_some_and(|it| it.is_current)
+        self.usable_replica().is_some()
+            && self
+                .report(self.record.source())
+                .is_some_and(|it| it.is_current)
     }
 
     /// Returns the node to which the volume and its pods can move at once, without losing a write.
@@ -72,7 +86,11 @@ impl<'a> Replicated<'a> {
         let is_movable = !matches!(self.record.obstacle, Some(Obstacle::Immovable(_)));
         let source = self.ready_node(self.record.source())?;
         let target = self.ready_node(self.record.target()?)?;
-        (is_movable && self.record.can_switch_over(source, target, self.volume.name())).then(|| target.name())
+        (is_movable
+            && self
+                .record
+                .can_switch_over(source, target, self.volume.name()))
+        .then(|| target.name())
     }
 
     /// Returns whether another volume moves together with this one.
@@ -83,7 +101,10 @@ impl<'a> Replicated<'a> {
     /// Returns how far the move to the node `to` has come.
     pub fn progress(&self, to: &str) -> Progress {
         let record = &self.record;
-        if record.primary == to && record.takeover.is_none() && MoveRequest::of(self.volume).is_none() {
+        if record.primary == to
+            && record.takeover.is_none()
+            && MoveRequest::of(self.volume).is_none()
+        {
             return Progress::Done;
         }
         if self.ready_node(to).is_none() {
@@ -97,8 +118,9 @@ impl<'a> Replicated<'a> {
             return Progress::Waiting(reason.clone());
         }
 
-        let problem =
-            [to, record.source()].into_iter().find_map(|node| self.report(node)?.failure().cloned());
+        let problem = [to, record.source()]
+            .into_iter()
+            .find_map(|node| self.report(node)?.failure().cloned());
         let is_receiving = record.target() == Some(to) && self.report(to).is_some();
         match problem {
             Some(problem) => Progress::Waiting(problem.message),
@@ -108,12 +130,15 @@ impl<'a> Replicated<'a> {
     }
 
     fn ready_node(&self, name: &str) -> Option<&'a Node> {
-        self.nodes.iter().find(|node| node.name() == name && is_node_ready(node))
+        self.nodes
+            .iter()
+            .find(|node| node.name() == name && is_node_ready(node))
     }
 
     /// Returns the report of a node that is ready, if it is about the present epoch.
     fn report(&self, node: &str) -> Option<Report> {
-        self.record.report(self.ready_node(node)?, self.volume.name())
+        self.record
+            .report(self.ready_node(node)?, self.volume.name())
     }
 }
 
@@ -127,26 +152,50 @@ mod tests {
     fn node(name: &str, ready: &str, report: Value) -> Node {
         let annotations = json!({format!("{REPORT_PREFIX}v"): report.to_string()});
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
-        from_value(json!({"metadata": {"name": name, "annotations": annotations}, "status": status})).unwrap()
+        from_value(
+            json!({"metadata": {"name": name, "annotations": annotations}, "status": status}),
+        )
+        .unwrap()
     }
 
     #[test]
     fn replica_counts_only_if_it_is_complete_and_reported_for_the_epoch() {
         let record = json!({"epoch": 2, "primary": "a", "replica": "b"}).to_string();
-        let volume = from_value(json!({"metadata": {"name": "v", "annotations": {RECORD: record}}})).unwrap();
+        let volume =
+            from_value(json!({"metadata": {"name": "v", "annotations": {RECORD: record}}}))
+                .unwrap();
         let check = |ready: &str, replica: Value| {
             let primary = json!({"epoch": 2, "file": "Volume", "isCurrent": true});
             let nodes = [node("a", ready, primary), node("b", "True", replica)];
             let state = Replicated::of(&volume, &nodes).unwrap();
             assert_eq!(state.progress("a"), Progress::Done);
             let is_copying = state.progress("b") == Progress::Copying;
-            [state.usable_replica().is_some(), state.switchover_target().is_some(), is_copying]
+            [
+                state.usable_replica().is_some(),
+                state.switchover_target().is_some(),
+                is_copying,
+            ]
         };
 
-        assert_eq!(check("True", json!({"epoch": 2, "file": "Replica"})), [true, true, false]);
-        assert_eq!(check("Unknown", json!({"epoch": 2, "file": "Replica"})), [true, false, false]);
-        assert_eq!(check("True", json!({"epoch": 2, "file": "Partial"})), [false, false, true]);
-        assert_eq!(check("Unknown", json!({"epoch": 2, "file": "Partial"})), [false; 3]);
-        assert_eq!(check("True", json!({"epoch": 1, "file": "Replica"})), [false; 3]);
+        assert_eq!(
+            check("True", json!({"epoch": 2, "file": "Replica"})),
+            [true, true, false]
+        );
+        assert_eq!(
+            check("Unknown", json!({"epoch": 2, "file": "Replica"})),
+            [true, false, false]
+        );
+        assert_eq!(
+            check("True", json!({"epoch": 2, "file": "Partial"})),
+            [false, false, true]
+        );
+        assert_eq!(
+            check("Unknown", json!({"epoch": 2, "file": "Partial"})),
+            [false; 3]
+        );
+        assert_eq!(
+            check("True", json!({"epoch": 1, "file": "Replica"})),
+            [false; 3]
+        );
     }
 }

@@ -251,10 +251,17 @@ pub enum Reason {
 }
 
 /// Reads the annotations of a node that have a prefix, by the names of their volumes.
-fn by_volume<T: DeserializeOwned>(node: &Node, prefix: &str) -> BTreeMap<String, serde_json::Result<T>> {
+fn by_volume<T: DeserializeOwned>(
+    node: &Node,
+    prefix: &str,
+) -> BTreeMap<String, serde_json::Result<T>> {
     let annotations = node.metadata.annotations.iter().flatten();
-    let decoded = annotations
-        .filter_map(|(key, value)| Some((key.strip_prefix(prefix)?.to_owned(), serde_json::from_str(value))));
+    let decoded = annotations.filter_map(|(key, value)| {
+        Some((
+            key.strip_prefix(prefix)?.to_owned(),
+            serde_json::from_str(value),
+        ))
+    });
     decoded.collect()
 }
 
@@ -278,14 +285,19 @@ impl Settings {
     ///
     /// # Errors
     /// If a value is not known.
-    pub fn of(claim: &PersistentVolumeClaim, class: Option<&StorageClass>) -> Result<Self, InvalidSetting> {
+    pub fn of(
+        claim: &PersistentVolumeClaim,
+        class: Option<&StorageClass>,
+    ) -> Result<Self, InvalidSetting> {
         let parameter = |key: &str| Some(class?.parameters.as_ref()?.get(key)?.as_str());
         // `orlop deploy` gives that value to every claim, which must not undo the choice of a class.
         let own = claim.annotation(REPLICATE);
         let chosen = own.filter(|value| *value != Replicate::IfPossible.as_str());
         Self::parse(
             chosen.or_else(|| parameter(REPLICATE_PARAMETER)).or(own),
-            claim.annotation(FAILOVER).or_else(|| parameter(FAILOVER_PARAMETER)),
+            claim
+                .annotation(FAILOVER)
+                .or_else(|| parameter(FAILOVER_PARAMETER)),
         )
     }
 
@@ -307,7 +319,10 @@ impl Settings {
                 .find(|it| it.as_str() == value)
                 .ok_or_else(|| InvalidSetting::Replicate(value.to_owned()))?,
         };
-        Ok(Self { replicate, is_automatic: is_automatic && replicate != Replicate::No })
+        Ok(Self {
+            replicate,
+            is_automatic: is_automatic && replicate != Replicate::No,
+        })
     }
 }
 
@@ -346,16 +361,25 @@ impl Record {
     pub fn has_usable_replica(&self, node: &Node, volume: &str) -> bool {
         self.target() == Some(node.name())
             && is_node_ready(node)
-            && self.report(node, volume).is_some_and(|report| report.file == File::Replica)
+            && self
+                .report(node, volume)
+                .is_some_and(|report| report.file == File::Replica)
     }
 
     /// Returns whether a volume can move from its source to its target at once, without losing a write.
     pub fn can_switch_over(&self, source: &Node, target: &Node, volume: &str) -> bool {
         is_node_ready(source)
-            && self.report(source, volume).is_some_and(|it| it.file == File::Volume && it.is_current)
+            && self
+                .report(source, volume)
+                .is_some_and(|it| it.file == File::Volume && it.is_current)
             && self.has_usable_replica(target, volume)
-            && self.report(target, volume).is_some_and(|report| report.failure().is_none())
-            && target.spec.as_ref().is_none_or(|spec| spec.unschedulable != Some(true))
+            && self
+                .report(target, volume)
+                .is_some_and(|report| report.failure().is_none())
+            && target
+                .spec
+                .as_ref()
+                .is_none_or(|spec| spec.unschedulable != Some(true))
     }
 
     /// Returns whether the nodes get an [`Assignment`]. They get none until the volume has its first replica.
@@ -365,7 +389,11 @@ impl Record {
 
     /// Returns the nodes that have a role, or must clean up.
     pub fn nodes(&self) -> impl Iterator<Item = &str> {
-        [&self.primary].into_iter().chain(&self.replica).chain(&self.former).map(String::as_str)
+        [&self.primary]
+            .into_iter()
+            .chain(&self.replica)
+            .chain(&self.former)
+            .map(String::as_str)
     }
 }
 
@@ -376,11 +404,14 @@ impl MoveRequest {
     /// `lost` has the volume, and `replica` is ready and has a complete replica of it, and its pods need no
     /// unreplicated claim of `lost`.
     pub fn failover(volume: &PersistentVolume, lost: &str, replica: &Node) -> Option<Self> {
-        let record =
-            Record::of(volume).filter(|it| it.source() == lost && it.unreplicated_claim.is_none())?;
+        let record = Record::of(volume)
+            .filter(|it| it.source() == lost && it.unreplicated_claim.is_none())?;
         record
             .has_usable_replica(replica, volume.name())
-            .then(|| Self { to: replica.name().to_owned(), abandon: Some(lost.to_owned()) })
+            .then(|| Self {
+                to: replica.name().to_owned(),
+                abandon: Some(lost.to_owned()),
+            })
     }
 
     /// Reads the annotation of a volume.
@@ -421,7 +452,9 @@ impl Report {
 
     /// Returns the problem, if it keeps the volume from being copied.
     pub fn failure(&self) -> Option<&Problem> {
-        self.problem.as_ref().filter(|problem| problem.reason != Reason::Unfenced)
+        self.problem
+            .as_ref()
+            .filter(|problem| problem.reason != Reason::Unfenced)
     }
 }
 
@@ -436,9 +469,21 @@ mod tests {
         };
         assert_eq!(parse(None, None), Ok((Replicate::No, false)));
         assert_eq!(parse(None, Some("automatic")), Ok((Replicate::Yes, true)));
-        assert_eq!(parse(Some("if-possible"), Some("automatic")), Ok((Replicate::IfPossible, true)));
-        assert_eq!(parse(Some("false"), Some("automatic")), Ok((Replicate::No, false)));
-        assert_eq!(parse(Some("yes"), None), Err(InvalidSetting::Replicate("yes".into())));
-        assert_eq!(parse(None, Some("auto")), Err(InvalidSetting::Failover("auto".into())));
+        assert_eq!(
+            parse(Some("if-possible"), Some("automatic")),
+            Ok((Replicate::IfPossible, true))
+        );
+        assert_eq!(
+            parse(Some("false"), Some("automatic")),
+            Ok((Replicate::No, false))
+        );
+        assert_eq!(
+            parse(Some("yes"), None),
+            Err(InvalidSetting::Replicate("yes".into()))
+        );
+        assert_eq!(
+            parse(None, Some("auto")),
+            Err(InvalidSetting::Failover("auto".into()))
+        );
     }
 }

@@ -13,7 +13,12 @@ use crate::service::cluster_ips;
 
 /// Returns the ranges: at most one for each IP family.
 pub fn ranges(cidr: &ServiceCIDR) -> Vec<IpNet> {
-    service_cidr::ranges(cidr.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten()).map(String::as_str))
+    service_cidr::ranges(
+        cidr.spec
+            .iter()
+            .flat_map(|spec| spec.cidrs.iter().flatten())
+            .map(String::as_str),
+    )
 }
 
 /// Returns the condition `Ready`.
@@ -23,7 +28,8 @@ pub fn ready_condition(cidr: &ServiceCIDR) -> Option<&Condition> {
 
 /// Returns the ranges if Services can have addresses in them: the ServiceCIDR is ready, or was ready until its deletion.
 pub fn served_ranges(cidr: &ServiceCIDR) -> Vec<IpNet> {
-    let is_served = ready_condition(cidr).is_some_and(|ready| ready.is_true() || ready.reason == TERMINATING);
+    let is_served =
+        ready_condition(cidr).is_some_and(|ready| ready.is_true() || ready.reason == TERMINATING);
     if is_served { ranges(cidr) } else { Vec::new() }
 }
 

@@ -45,14 +45,20 @@ pub fn has_shared_mode<'a>(mut modes: impl Iterator<Item = &'a str>) -> bool {
 
 /// Returns whether a volume is a file system for pods on several nodes.
 pub fn is_shared(volume: &PersistentVolume) -> bool {
-    has_shared_mode(crate::storage::volume_access_modes(volume).iter().map(String::as_str))
-        && !crate::storage::is_block(volume)
+    has_shared_mode(
+        crate::storage::volume_access_modes(volume)
+            .iter()
+            .map(String::as_str),
+    ) && !crate::storage::is_block(volume)
 }
 
 /// Returns whether a claim asks for such a volume.
 pub fn requests_shared(claim: &PersistentVolumeClaim) -> bool {
-    has_shared_mode(crate::storage::claim_access_modes(claim).iter().map(String::as_str))
-        && !crate::storage::requests_block(claim)
+    has_shared_mode(
+        crate::storage::claim_access_modes(claim)
+            .iter()
+            .map(String::as_str),
+    ) && !crate::storage::requests_block(claim)
 }
 
 /// Returns whether a pod serves a volume. The controller deletes it after the last client.

@@ -18,7 +18,8 @@ use crate::object::{Object as _, ObjectKey};
 /// API group.
 pub const GROUP: &str = "snapshot.storage.k8s.io";
 /// Finalizer that keeps a content until its data is deleted. Kubernetes' snapshot controller adds the same one.
-pub const CONTENT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
+pub const CONTENT_FINALIZER: &str =
+    "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
 /// Parameter of a class: the maximum time for which pods cannot write.
 const FREEZE_TIMEOUT: &str = "freezeTimeoutSeconds";
 /// Default of [`FREEZE_TIMEOUT`].
@@ -26,7 +27,12 @@ pub const DEFAULT_FREEZE_TIMEOUT_SECONDS: u32 = 30;
 
 /// Specification of a [`VolumeSnapshot`].
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "snapshot.storage.k8s.io", version = "v1", kind = "VolumeSnapshot", namespaced)]
+#[kube(
+    group = "snapshot.storage.k8s.io",
+    version = "v1",
+    kind = "VolumeSnapshot",
+    namespaced
+)]
 #[kube(status = "Value", doc = "Request of a user for a snapshot.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
@@ -45,7 +51,11 @@ pub struct SnapshotSource {
 
 /// Specification of a [`VolumeSnapshotContent`].
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "snapshot.storage.k8s.io", version = "v1", kind = "VolumeSnapshotContent")]
+#[kube(
+    group = "snapshot.storage.k8s.io",
+    version = "v1",
+    kind = "VolumeSnapshotContent"
+)]
 #[kube(
     status = "ContentStatus",
     derive = "Default",
@@ -84,7 +94,11 @@ pub struct ContentStatus {
 
 /// Fields of a [`VolumeSnapshotClass`]. In JSON they are at the top level: the kind has no `spec`.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "snapshot.storage.k8s.io", version = "v1", kind = "VolumeSnapshotClass")]
+#[kube(
+    group = "snapshot.storage.k8s.io",
+    version = "v1",
+    kind = "VolumeSnapshotClass"
+)]
 #[kube(no_spec, doc = "Driver and settings of snapshots.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
@@ -144,8 +158,12 @@ impl VolumeSnapshot {
 impl VolumeSnapshotContent {
     /// Returns the status, or an empty one.
     pub fn status(&self) -> &ContentStatus {
-        static EMPTY: ContentStatus =
-            ContentStatus { creation_time: None, error: None, restore_size: None, snapshot_handle: None };
+        static EMPTY: ContentStatus = ContentStatus {
+            creation_time: None,
+            error: None,
+            restore_size: None,
+            snapshot_handle: None,
+        };
         self.status.as_ref().unwrap_or(&EMPTY)
     }
 
@@ -156,8 +174,13 @@ impl VolumeSnapshotContent {
 
     /// Returns the key of the snapshot for which it is reserved.
     pub fn snapshot_key(&self) -> ObjectKey {
-        let ObjectReference { namespace, name, .. } = &self.spec.volume_snapshot_ref;
-        ObjectKey::new(namespace.as_deref().unwrap_or_default(), name.as_deref().unwrap_or_default())
+        let ObjectReference {
+            namespace, name, ..
+        } = &self.spec.volume_snapshot_ref;
+        ObjectKey::new(
+            namespace.as_deref().unwrap_or_default(),
+            name.as_deref().unwrap_or_default(),
+        )
     }
 
     /// Returns whether its reference has the name and the uid of a snapshot.
@@ -175,7 +198,11 @@ impl VolumeSnapshotContent {
     pub fn pending_volume(&self) -> Option<&str> {
         let is_done = self.status().snapshot_handle.is_some() || self.status().error.is_some();
         let is_pending = self.is_local() && !is_done && !self.is_terminating();
-        self.spec.source.volume_handle.as_deref().filter(|_| is_pending)
+        self.spec
+            .source
+            .volume_handle
+            .as_deref()
+            .filter(|_| is_pending)
     }
 
     /// Returns whether its data is deleted with it.
@@ -193,8 +220,16 @@ impl VolumeSnapshotClass {
     /// If a parameter is unknown or invalid.
     pub fn freeze_timeout(&self) -> Result<u32, ClassError> {
         let class = self.name().to_owned();
-        if let Some(other) = self.spec.parameters.keys().find(|name| *name != FREEZE_TIMEOUT) {
-            return Err(ClassError::UnknownParameter { class, parameter: other.clone() });
+        if let Some(other) = self
+            .spec
+            .parameters
+            .keys()
+            .find(|name| *name != FREEZE_TIMEOUT)
+        {
+            return Err(ClassError::UnknownParameter {
+                class,
+                parameter: other.clone(),
+            });
         }
 
         let Some(text) = self.spec.parameters.get(FREEZE_TIMEOUT) else {
@@ -212,7 +247,8 @@ impl<'a> Handle<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
         let (node, file) = text.split_once('/')?;
         // The name must be valid in an annotation, and must not be that of a volume.
-        let is_valid = file.starts_with(SNAPSHOT_PREFIX) && api::names::dns1123_label(file).is_empty();
+        let is_valid =
+            file.starts_with(SNAPSHOT_PREFIX) && api::names::dns1123_label(file).is_empty();
         (is_valid && !node.is_empty()).then_some(Self { node, file })
     }
 }

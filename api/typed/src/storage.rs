@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 
 use api::component::node_affinity::RequiredNodeAffinity;
 use api::component::storage::{
-    BETA_STORAGE_CLASS, BIND_COMPLETED, BOUND_BY_CONTROLLER, DEFAULT_CLASS_ALIASES, IS_DEFAULT_CLASS,
-    LOCAL_DRIVER, SELECTED_NODE, ephemeral_claim_name, unique_volume_name,
+    BETA_STORAGE_CLASS, BIND_COMPLETED, BOUND_BY_CONTROLLER, DEFAULT_CLASS_ALIASES,
+    IS_DEFAULT_CLASS, LOCAL_DRIVER, SELECTED_NODE, ephemeral_claim_name, unique_volume_name,
 };
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
+    CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
+    Volume,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -63,14 +64,21 @@ pub enum Mismatch {
 
 /// Returns the claims of a pod.
 pub fn pod_claims(pod: &Pod) -> impl Iterator<Item = PodClaim<'_>> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let volumes = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(move |volume| {
         let name = match (&volume.persistent_volume_claim, &volume.ephemeral) {
             (Some(source), _) => Cow::Borrowed(source.claim_name.as_str()),
             (None, Some(_)) => Cow::Owned(ephemeral_claim_name(pod.name(), &volume.name)),
             (None, None) => return None,
         };
-        Some(PodClaim { name, is_ephemeral: volume.ephemeral.is_some(), volume })
+        Some(PodClaim {
+            name,
+            is_ephemeral: volume.ephemeral.is_some(),
+            volume,
+        })
     })
 }
 
@@ -96,7 +104,10 @@ pub fn blocks_deletion(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 
 /// Returns the message for a claim that has the name of a pod's ephemeral volume, but another owner.
 pub fn foreign_claim_message(pod: &ObjectKey, claim: &str) -> String {
-    format!("PVC {}/{claim} was not created for pod {pod} (pod is not owner)", pod.namespace)
+    format!(
+        "PVC {}/{claim} was not created for pod {pod} (pod is not owner)",
+        pod.namespace
+    )
 }
 
 /// Returns whether claims of a class are only bound when a pod that uses them is scheduled.
@@ -105,9 +116,14 @@ pub fn waits_for_first_consumer(class: &StorageClass) -> bool {
 }
 
 /// Returns the newest default class.
-pub fn default_class<'a>(classes: impl Iterator<Item = &'a StorageClass>) -> Option<&'a StorageClass> {
-    let defaults =
-        classes.filter(|class| IS_DEFAULT_CLASS.iter().any(|key| class.annotation(key) == Some("true")));
+pub fn default_class<'a>(
+    classes: impl Iterator<Item = &'a StorageClass>,
+) -> Option<&'a StorageClass> {
+    let defaults = classes.filter(|class| {
+        IS_DEFAULT_CLASS
+            .iter()
+            .any(|key| class.annotation(key) == Some("true"))
+    });
     defaults.min_by_key(|class| Reverse(class.creation_timestamp()))
 }
 
@@ -127,17 +143,23 @@ pub fn find_class<'a>(
         others.push(class);
     }
     let default = default_class(others.into_iter());
-    default.filter(|class| DEFAULT_CLASS_ALIASES.contains(&name) && class.provisioner == LOCAL_DRIVER)
+    default
+        .filter(|class| DEFAULT_CLASS_ALIASES.contains(&name) && class.provisioner == LOCAL_DRIVER)
 }
 
 /// Returns a quantity in bytes, rounded up; 0 if it is invalid.
 pub fn bytes(quantity: &Quantity) -> i64 {
-    quantity.0.parse::<api::quantity::Quantity>().map_or(0, |quantity| quantity.value())
+    quantity
+        .0
+        .parse::<api::quantity::Quantity>()
+        .map_or(0, |quantity| quantity.value())
 }
 
 /// Returns the entry `storage` of a resource list in bytes; 0 if it is missing.
 pub fn storage_bytes(resources: Option<&BTreeMap<String, Quantity>>) -> i64 {
-    resources.and_then(|resources| resources.get("storage")).map_or(0, bytes)
+    resources
+        .and_then(|resources| resources.get("storage"))
+        .map_or(0, bytes)
 }
 
 fn non_empty(text: Option<&str>) -> Option<&str> {
@@ -148,12 +170,19 @@ fn non_empty(text: Option<&str>) -> Option<&str> {
 
 /// Returns the StorageClass of a claim. `Some("")` requests a volume without a class, `None` the default class.
 pub fn claim_class(claim: &PersistentVolumeClaim) -> Option<&str> {
-    claim.annotation(BETA_STORAGE_CLASS).or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
+    claim
+        .annotation(BETA_STORAGE_CLASS)
+        .or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
 }
 
 /// Returns the requested size of a claim.
 pub fn requested_bytes(claim: &PersistentVolumeClaim) -> i64 {
-    storage_bytes(claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()))
+    storage_bytes(
+        claim
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.resources.as_ref()?.requests.as_ref()),
+    )
 }
 
 /// Returns the node for which the volume of a claim must be provisioned.
@@ -173,29 +202,49 @@ pub fn bound_volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
 
 /// Returns the phase of a claim: `Pending`, `Bound` or `Lost`.
 pub fn claim_phase(claim: &PersistentVolumeClaim) -> &str {
-    claim.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
+    claim
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref())
+        .unwrap_or("Pending")
 }
 
 /// Returns the access modes that a claim requests.
 pub fn claim_access_modes(claim: &PersistentVolumeClaim) -> &[String] {
-    claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default()
+    claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.access_modes.as_deref())
+        .unwrap_or_default()
 }
 
 /// Returns whether a claim requests a block device, and not a file system.
 pub fn requests_block(claim: &PersistentVolumeClaim) -> bool {
-    claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some(BLOCK_MODE)
+    claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_mode.as_deref())
+        == Some(BLOCK_MODE)
 }
 
 // === volumes ===
 
 /// Returns whether a volume is a block device, and not a file system.
 pub fn is_block(volume: &PersistentVolume) -> bool {
-    volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some(BLOCK_MODE)
+    volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_mode.as_deref())
+        == Some(BLOCK_MODE)
 }
 
 /// Returns what happens to a volume after its release: `Retain`, `Delete` or `Recycle`.
 pub fn reclaim_policy(volume: &PersistentVolume) -> &str {
-    volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
+    volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref())
+        .unwrap_or("Retain")
 }
 
 /// Returns whether the phase of a volume says that its claim is gone.
@@ -206,7 +255,10 @@ pub fn is_released(volume: &PersistentVolume) -> bool {
 /// Returns the StorageClass of a volume; empty if it has none.
 pub fn volume_class(volume: &PersistentVolume) -> &str {
     let in_spec = || volume.spec.as_ref()?.storage_class_name.as_deref();
-    volume.annotation(BETA_STORAGE_CLASS).or_else(in_spec).unwrap_or_default()
+    volume
+        .annotation(BETA_STORAGE_CLASS)
+        .or_else(in_spec)
+        .unwrap_or_default()
 }
 
 /// Returns the size of a volume.
@@ -216,12 +268,20 @@ pub fn capacity_bytes(volume: &PersistentVolume) -> i64 {
 
 /// Returns the phase of a volume: `Pending`, `Available`, `Bound`, `Released` or `Failed`.
 pub fn volume_phase(volume: &PersistentVolume) -> &str {
-    volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
+    volume
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref())
+        .unwrap_or("Pending")
 }
 
 /// Returns the access modes that a volume supports.
 pub fn volume_access_modes(volume: &PersistentVolume) -> &[String] {
-    volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default()
+    volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.access_modes.as_deref())
+        .unwrap_or_default()
 }
 
 /// Returns the driver and handle of a CSI volume.
@@ -236,9 +296,20 @@ pub fn unique_name(volume: &PersistentVolume) -> Option<String> {
 
 /// Compiles the node affinity of a volume.
 pub fn volume_node_affinity(volume: &PersistentVolume) -> RequiredNodeAffinity {
-    let required = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
-    let terms = required.map(|it| it.node_selector_terms.iter().filter_map(node_selector_term).collect());
-    RequiredNodeAffinity { node_selector: BTreeMap::new(), terms }
+    let required = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
+    let terms = required.map(|it| {
+        it.node_selector_terms
+            .iter()
+            .filter_map(node_selector_term)
+            .collect()
+    });
+    RequiredNodeAffinity {
+        node_selector: BTreeMap::new(),
+        terms,
+    }
 }
 
 /// Returns the reference to the claim for which a volume is reserved.
@@ -269,9 +340,9 @@ pub fn is_available(volume: &PersistentVolume) -> bool {
 
 /// Returns whether `claimRef` of a volume names this claim, with its uid or without one.
 pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    claim_ref(volume)
-        .is_some_and(|it| it.name == claim.metadata.name && it.namespace == claim.metadata.namespace)
-        && claim_uid(volume).is_none_or(|uid| uid == claim.uid())
+    claim_ref(volume).is_some_and(|it| {
+        it.name == claim.metadata.name && it.namespace == claim.metadata.namespace
+    }) && claim_uid(volume).is_none_or(|uid| uid == claim.uid())
 }
 
 /// Returns whether a volume and a claim refer to each other.
@@ -284,30 +355,49 @@ pub fn is_bound_to(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> 
 ///
 /// # Errors
 /// Returns the first requirement that the volume does not meet.
-pub fn check_match(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), Mismatch> {
+pub fn check_match(
+    volume: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+) -> Result<(), Mismatch> {
     let require = |holds: bool, mismatch: Mismatch| if holds { Ok(()) } else { Err(mismatch) };
-    let (Some(offer), Some(request)) = (&volume.spec, &claim.spec) else { return Err(Mismatch::TooSmall) };
+    let (Some(offer), Some(request)) = (&volume.spec, &claim.spec) else {
+        return Err(Mismatch::TooSmall);
+    };
     let is_reserved = is_reserved_for(volume, claim);
     require(!volume.is_terminating(), Mismatch::Terminating)?;
     require(
         is_reserved || volume_class(volume) == claim_class(claim).unwrap_or_default(),
         Mismatch::StorageClass,
     )?;
-    require(capacity_bytes(volume) >= requested_bytes(claim), Mismatch::TooSmall)?;
+    require(
+        capacity_bytes(volume) >= requested_bytes(claim),
+        Mismatch::TooSmall,
+    )?;
     let attributes = non_empty(request.volume_attributes_class_name.as_deref());
     require(
         non_empty(offer.volume_attributes_class_name.as_deref()) == attributes,
         Mismatch::AttributesClass,
     )?;
-    require(offer.volume_mode == request.volume_mode, Mismatch::VolumeMode)?;
+    require(
+        offer.volume_mode == request.volume_mode,
+        Mismatch::VolumeMode,
+    )?;
     let modes = volume_access_modes(volume);
-    require(claim_access_modes(claim).iter().all(|mode| modes.contains(mode)), Mismatch::AccessMode)?;
+    require(
+        claim_access_modes(claim)
+            .iter()
+            .all(|mode| modes.contains(mode)),
+        Mismatch::AccessMode,
+    )?;
     if is_reserved || volume_name(claim).is_some() || request.selector.is_none() {
         return Ok(());
     }
     let no_labels = BTreeMap::new();
     let labels = volume.metadata.labels.as_ref().unwrap_or(&no_labels);
-    require(label_selector(request.selector.as_ref()).matches(labels), Mismatch::Selector)
+    require(
+        label_selector(request.selector.as_ref()).matches(labels),
+        Mismatch::Selector,
+    )
 }
 
 /// Returns the sort key for volumes that satisfy a claim: the best one has the fewest access modes, then the smallest
@@ -318,7 +408,10 @@ pub fn match_rank(volume: &PersistentVolume) -> (usize, i64) {
 
 /// Returns the `claimRef` that reserves a volume for a claim.
 pub fn reference_to(claim: &PersistentVolumeClaim) -> ObjectReference {
-    ObjectReference { resource_version: claim.metadata.resource_version.clone(), ..claim.object_ref(&()) }
+    ObjectReference {
+        resource_version: claim.metadata.resource_version.clone(),
+        ..claim.object_ref(&())
+    }
 }
 
 /// Returns the merge patch that reserves a volume for a claim. Send it with the resourceVersion of the volume, so that

@@ -14,7 +14,12 @@ pub const GROUP: &str = "traefik.io";
 
 /// Specification of a [`Middleware`].
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "traefik.io", version = "v1alpha1", kind = "Middleware", namespaced)]
+#[kube(
+    group = "traefik.io",
+    version = "v1alpha1",
+    kind = "Middleware",
+    namespaced
+)]
 #[kube(doc = "Processing step for the requests of an Ingress.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 pub struct MiddlewareSpec {

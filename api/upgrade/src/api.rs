@@ -193,7 +193,10 @@ pub struct Cluster {
 
 /// Whether a text is a SHA-256 digest, and so is safe as a file name.
 pub fn is_digest(text: &str) -> bool {
-    text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    text.len() == 64
+        && text
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 /// Returns the architecture of a little-endian 64-bit ELF file (`e_machine` in the System V ABI).
@@ -208,22 +211,34 @@ pub fn elf_architecture(file: &[u8]) -> Option<&'static str> {
 
 /// Returns a key that sorts releases by their precedence (Semantic Versioning 2.0.0, item 11).
 fn precedence(release: &str) -> (Vec<Identifier<'_>>, bool, Vec<Identifier<'_>>) {
-    let release = release.split_once('+').map_or(release, |(release, _metadata)| release);
+    let release = release
+        .split_once('+')
+        .map_or(release, |(release, _metadata)| release);
     let (numbers, pre_release) = release.split_once('-').unwrap_or((release, ""));
-    (identifiers(numbers), pre_release.is_empty(), identifiers(pre_release))
+    (
+        identifiers(numbers),
+        pre_release.is_empty(),
+        identifiers(pre_release),
+    )
 }
 
 /// Number or word in a release. Numbers sort before words.
 type Identifier<'a> = Result<u64, &'a str>;
 
 fn identifiers(text: &str) -> Vec<Identifier<'_>> {
-    text.split('.').map(|part| part.parse::<u64>().map_err(|_| part)).collect()
+    text.split('.')
+        .map(|part| part.parse::<u64>().map_err(|_| part))
+        .collect()
 }
 
 impl Build {
     /// Returns the build of a version for an architecture.
     pub fn new(version: version::Version, architecture: &str) -> Build {
-        Build { release: version.release, protocol: version.protocol, architecture: architecture.to_owned() }
+        Build {
+            release: version.release,
+            protocol: version.protocol,
+            architecture: architecture.to_owned(),
+        }
     }
 
     /// Whether this has a lower protocol version than `other`, or the same one and an earlier release.
@@ -249,12 +264,17 @@ impl Order {
 impl Report {
     /// Returns the phase of the host in a rollout, if it knows that one.
     pub fn phase(&self, rollout: &Rollout) -> Option<&Phase> {
-        self.progress.as_ref().filter(|it| it.rollout == rollout.id).map(|it| &it.phase)
+        self.progress
+            .as_ref()
+            .filter(|it| it.rollout == rollout.id)
+            .map(|it| &it.phase)
     }
 
     /// Whether the host may still return to another binary by itself.
     pub fn is_on_trial(&self) -> bool {
-        self.progress.as_ref().is_some_and(|it| matches!(it.phase, Phase::Restarting | Phase::Trying))
+        self.progress
+            .as_ref()
+            .is_some_and(|it| matches!(it.phase, Phase::Restarting | Phase::Trying))
     }
 }
 
@@ -262,7 +282,9 @@ impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Downloading(None) => f.write_str("downloading the binary"),
-            Self::Downloading(Some(error)) => write!(f, "downloading the binary, after an error: {error}"),
+            Self::Downloading(Some(error)) => {
+                write!(f, "downloading the binary, after an error: {error}")
+            }
             Self::Prepared => f.write_str("waiting for its turn"),
             Self::Restarting => f.write_str("restarting"),
             Self::Trying => f.write_str("trying the new binary"),

@@ -29,9 +29,14 @@ pub fn compress(content: &[u8]) -> io::Result<Vec<u8>> {
 /// If it is not in the format, or has more than [`CHUNK_BYTES`].
 pub fn decompress_chunk(compressed: &[u8]) -> io::Result<Vec<u8>> {
     let mut chunk = Vec::new();
-    GzDecoder::new(compressed).take(CHUNK_BYTES as u64 + 1).read_to_end(&mut chunk)?;
+    GzDecoder::new(compressed)
+        .take(CHUNK_BYTES as u64 + 1)
+        .read_to_end(&mut chunk)?;
     if chunk.len() > CHUNK_BYTES {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the chunk is too large"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the chunk is too large",
+        ));
     }
     Ok(chunk)
 }

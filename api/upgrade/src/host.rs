@@ -48,7 +48,9 @@ pub const COMMIT: [CommitStep; 2] = [CommitStep::Replace, CommitStep::RecordDone
 
 /// Decides about an order. A rollout that is done or has failed is never tried again.
 pub fn on_order(progress: Option<&Progress>, order: &Order) -> Action {
-    let Some(progress) = progress else { return Action::Accept };
+    let Some(progress) = progress else {
+        return Action::Accept;
+    };
     match progress.phase {
         Phase::Restarting | Phase::Trying => Action::Wait,
         _ if progress.rollout != order.rollout => Action::Accept,
@@ -65,9 +67,9 @@ pub fn on_start(phase: &Phase, is_replaced: impl FnOnce() -> bool) -> Start {
         Phase::Restarting => Start::Try,
         Phase::Trying if is_replaced() => Start::Record(Phase::Done),
         // The new binary may have brought the host down.
-        Phase::Trying => {
-            Start::Record(Phase::Failed("the host or the service stopped during the trial".to_owned()))
-        }
+        Phase::Trying => Start::Record(Phase::Failed(
+            "the host or the service stopped during the trial".to_owned(),
+        )),
         Phase::Downloading(_) | Phase::Prepared | Phase::Done | Phase::Failed(_) => Start::Run,
     }
 }
@@ -101,18 +103,30 @@ mod tests {
             ("0", Phase::Prepared, true, Action::Accept),
             ("0", Phase::Trying, true, Action::Wait),
         ] {
-            let progress = Progress { rollout: rollout.to_owned(), phase };
-            let order = Order { rollout: "1".to_owned(), may_restart, ..Order::default() };
+            let progress = Progress {
+                rollout: rollout.to_owned(),
+                phase,
+            };
+            let order = Order {
+                rollout: "1".to_owned(),
+                may_restart,
+                ..Order::default()
+            };
             assert_eq!(on_order(Some(&progress), &order), expected, "{progress:?}");
         }
     }
 
     #[test]
     fn trial_without_a_watcher_ends() {
-        for (phase, is_replaced) in
-            [(Phase::Restarting, false), (Phase::Restarting, true), (Phase::Trying, false)]
-        {
-            assert!(matches!(on_unwatched(&phase, || is_replaced), Some(Phase::Failed(_))), "{phase:?}");
+        for (phase, is_replaced) in [
+            (Phase::Restarting, false),
+            (Phase::Restarting, true),
+            (Phase::Trying, false),
+        ] {
+            assert!(
+                matches!(on_unwatched(&phase, || is_replaced), Some(Phase::Failed(_))),
+                "{phase:?}"
+            );
         }
         assert_eq!(on_unwatched(&Phase::Trying, || true), Some(Phase::Done));
         assert_eq!(on_unwatched(&Phase::Prepared, || true), None);

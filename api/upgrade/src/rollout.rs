@@ -17,7 +17,9 @@ pub enum Obstacle {
     #[error("the servers have no leader; see `orlop status`")]
     NoLeader,
     /// A server does not answer.
-    #[error("{0} is unreachable, so restarting another server could lose the quorum; start or remove it")]
+    #[error(
+        "{0} is unreachable, so restarting another server could lose the quorum; start or remove it"
+    )]
     Unreachable(String),
     /// An automatic reboot has begun.
     #[error("the host of node {0} is being rebooted; try again when it has returned")]
@@ -59,8 +61,15 @@ impl Host {
         let name = name.to_owned();
         let binaries = request.binaries();
         let wanted = &request.binary.build;
-        let for_others = request.others.iter().filter(|_| self.member.is_some()).map(|binary| binary.size);
-        let needed = for_others.fold(request.binary.size.saturating_mul(COPIES), u64::saturating_add);
+        let for_others = request
+            .others
+            .iter()
+            .filter(|_| self.member.is_some())
+            .map(|binary| binary.size);
+        let needed = for_others.fold(
+            request.binary.size.saturating_mul(COPIES),
+            u64::saturating_add,
+        );
         if self.member.is_some_and(|member| !member.is_reachable) {
             return Some(Obstacle::Unreachable(name));
         }
@@ -68,13 +77,23 @@ impl Host {
             return Some(Obstacle::Unknown(name));
         };
         let build = &report.build;
-        let space = [self.member.and_then(|member| member.available_bytes), report.available_bytes];
+        let space = [
+            self.member.and_then(|member| member.available_bytes),
+            report.available_bytes,
+        ];
         if !version::are_compatible(build.protocol, wanted.protocol) {
             Some(Obstacle::Skew(name, build.protocol, wanted.protocol))
-        } else if binaries.iter().all(|binary| binary.build.architecture != build.architecture) {
+        } else if binaries
+            .iter()
+            .all(|binary| binary.build.architecture != build.architecture)
+        {
             Some(Obstacle::Architecture(name, build.architecture.clone()))
         } else if wanted.is_older_than(build) && !request.allow_downgrade {
-            Some(Obstacle::Older(name, build.release.clone(), wanted.release.clone()))
+            Some(Obstacle::Older(
+                name,
+                build.release.clone(),
+                wanted.release.clone(),
+            ))
         } else if space.into_iter().flatten().any(|bytes| bytes < needed) {
             Some(Obstacle::Disk(name, needed.div_ceil(1 << 20)))
         } else {
@@ -93,10 +112,18 @@ impl Rollout {
     pub fn order(&self, architecture: &str) -> Order {
         let mut binary = self.binary.clone();
         let mut others = self.others.clone();
-        if let Some(own) = others.iter_mut().find(|other| other.build.architecture == architecture) {
+        if let Some(own) = others
+            .iter_mut()
+            .find(|other| other.build.architecture == architecture)
+        {
             std::mem::swap(own, &mut binary);
         }
-        Order { rollout: self.id.clone(), binary, others, ..Order::default() }
+        Order {
+            rollout: self.id.clone(),
+            binary,
+            others,
+            ..Order::default()
+        }
     }
 
     /// Records that a host is done, if its report says so. Returns whether the rollout has changed.
@@ -122,30 +149,46 @@ impl Cluster {
 
     /// Returns the hosts that a request upgrades.
     fn selected(&self, request: &Request) -> Vec<(&String, &Host)> {
-        let hosts = self.hosts.iter().filter(|(name, _)| !request.skipped.contains(name));
-        hosts.filter(|(name, _)| self.left_out(name, request).is_none()).collect()
+        let hosts = self
+            .hosts
+            .iter()
+            .filter(|(name, _)| !request.skipped.contains(name));
+        hosts
+            .filter(|(name, _)| self.left_out(name, request).is_none())
+            .collect()
     }
 
     /// Returns all reasons why a rollout must not start now.
     pub fn obstacles(&self, request: &Request) -> Vec<Obstacle> {
         let binary = &request.binary;
         let hosts = self.selected(request).into_iter();
-        let mut found: Vec<_> = hosts.filter_map(|(name, host)| host.obstacle(name, request)).collect();
+        let mut found: Vec<_> = hosts
+            .filter_map(|(name, host)| host.obstacle(name, request))
+            .collect();
 
         for name in &request.skipped {
-            if self.hosts.get(name).is_none_or(|host| host.member.is_some()) {
+            if self
+                .hosts
+                .get(name)
+                .is_none_or(|host| host.member.is_some())
+            {
                 found.push(Obstacle::NotSkippable(name.clone()));
             }
         }
 
         let builds = Vec::from_iter(request.binaries().into_iter().map(|binary| &binary.build));
-        let versions = BTreeSet::from_iter(builds.iter().map(|build| (build.protocol, &build.release)));
+        let versions =
+            BTreeSet::from_iter(builds.iter().map(|build| (build.protocol, &build.release)));
         let architectures = BTreeSet::from_iter(builds.iter().map(|build| &build.architecture));
         if versions.len() > 1 || architectures.len() < builds.len() {
             found.push(Obstacle::Mismatch);
         }
 
-        if !self.hosts.values().any(|host| host.member.is_some_and(|member| member.is_leader)) {
+        if !self
+            .hosts
+            .values()
+            .any(|host| host.member.is_some_and(|member| member.is_leader))
+        {
             found.push(Obstacle::NoLeader);
         }
         found.extend(self.rebooting.clone().map(Obstacle::Rebooting));
@@ -165,7 +208,10 @@ impl Cluster {
             binary: request.binary.clone(),
             others: request.others.clone(),
             hosts: hosts.iter().map(|&(name, _)| name.clone()).collect(),
-            ids: hosts.iter().map(|&(name, host)| (name.clone(), host.id.clone())).collect(),
+            ids: hosts
+                .iter()
+                .map(|&(name, host)| (name.clone(), host.id.clone()))
+                .collect(),
             turn: turn.map(str::to_owned),
             ..Rollout::default()
         }
@@ -173,23 +219,38 @@ impl Cluster {
 
     /// Returns the hosts of the rollout that are not done, with their phases. Removed hosts do not count.
     pub fn pending(&self) -> Vec<(&str, Option<&Phase>)> {
-        let Some(rollout) = &self.rollout else { return Vec::new() };
-        let hosts = rollout.hosts.iter().filter_map(|name| Some((name.as_str(), self.hosts.get(name)?)));
-        let hosts =
-            hosts.filter(|(name, host)| rollout.includes(name, host) && !rollout.done.contains(*name));
-        let phases = hosts.map(|(name, host)| (name, host.report.as_ref().and_then(|it| it.phase(rollout))));
-        phases.filter(|(_, phase)| *phase != Some(&Phase::Done)).collect()
+        let Some(rollout) = &self.rollout else {
+            return Vec::new();
+        };
+        let hosts = rollout
+            .hosts
+            .iter()
+            .filter_map(|name| Some((name.as_str(), self.hosts.get(name)?)));
+        let hosts = hosts
+            .filter(|(name, host)| rollout.includes(name, host) && !rollout.done.contains(*name));
+        let phases =
+            hosts.map(|(name, host)| (name, host.report.as_ref().and_then(|it| it.phase(rollout))));
+        phases
+            .filter(|(_, phase)| *phase != Some(&Phase::Done))
+            .collect()
     }
 
     /// Whether a failure has stopped the rollout. That of a node before its turn does not: it has not tried the binary.
     pub fn has_failed(&self) -> bool {
-        let turn = self.rollout.as_ref().and_then(|rollout| rollout.turn.as_deref());
+        let turn = self
+            .rollout
+            .as_ref()
+            .and_then(|rollout| rollout.turn.as_deref());
         let stops = |name: &str| turn == Some(name) || self.is_server(name);
-        self.pending().iter().any(|(name, phase)| matches!(phase, Some(Phase::Failed(_))) && stops(name))
+        self.pending()
+            .iter()
+            .any(|(name, phase)| matches!(phase, Some(Phase::Failed(_))) && stops(name))
     }
 
     fn is_server(&self, name: &str) -> bool {
-        self.hosts.get(name).is_some_and(|host| host.member.is_some())
+        self.hosts
+            .get(name)
+            .is_some_and(|host| host.member.is_some())
     }
 
     /// Returns what keeps the rollout from going on. It needs a person if it lasts longer than [`STALL_TIME`].
@@ -203,8 +264,11 @@ impl Cluster {
 
         // No server restarts while another one is unreachable. The one that has its turn is expected to be.
         pending.iter().find(|(name, _)| self.is_server(name))?;
-        let mut others = self.servers().filter(|(name, _)| self.turn() != Some(name.as_str()));
-        let (name, _) = others.find(|(_, host)| host.member.is_some_and(|member| !member.is_reachable))?;
+        let mut others = self
+            .servers()
+            .filter(|(name, _)| self.turn() != Some(name.as_str()));
+        let (name, _) =
+            others.find(|(_, host)| host.member.is_some_and(|member| !member.is_reachable))?;
         Some(format!("{name} is unreachable"))
     }
 
@@ -224,14 +288,23 @@ impl Cluster {
         if self.has_failed()
             || self.rebooting.is_some()
             || self.turn().is_some_and(|turn| turn != name)
-            || !pending.iter().any(|(host, phase)| *host == name && is_prepared(phase))
+            || !pending
+                .iter()
+                .any(|(host, phase)| *host == name && is_prepared(phase))
         {
             return false;
         }
         let member = |name: &str| self.hosts.get(name).and_then(|host| host.member);
-        let servers: Vec<_> = pending.iter().filter(|(name, _)| member(name).is_some()).collect();
-        let Some(own) = member(name) else { return servers.is_empty() };
-        let all_answer = self.servers().all(|(_, host)| host.member.is_some_and(|it| it.is_reachable));
+        let servers: Vec<_> = pending
+            .iter()
+            .filter(|(name, _)| member(name).is_some())
+            .collect();
+        let Some(own) = member(name) else {
+            return servers.is_empty();
+        };
+        let all_answer = self
+            .servers()
+            .all(|(_, host)| host.member.is_some_and(|it| it.is_reachable));
         // A follower that has its turn can become the leader.
         let is_next = !own.is_leader || servers.len() == 1 || self.turn() == Some(name);
         all_answer && is_next && servers.iter().all(|(_, phase)| is_prepared(phase))
@@ -240,7 +313,10 @@ impl Cluster {
     /// Returns the new cluster version, if all servers have installed a higher one permanently.
     pub fn raised_version(&self) -> Option<u32> {
         let installed = |host: &Host| {
-            host.report.as_ref().filter(|it| !it.is_on_trial()).map_or(0, |it| it.build.protocol)
+            host.report
+                .as_ref()
+                .filter(|it| !it.is_on_trial())
+                .map_or(0, |it| it.build.protocol)
         };
         let lowest = self.servers().map(|(_, host)| installed(host)).min()?;
         // A rollout that is in progress may take the servers back to the previous version.
@@ -256,25 +332,54 @@ mod tests {
     use crate::api::{Binary, Build, Member, Progress};
 
     fn binary(protocol: u32) -> Binary {
-        Binary { size: 1 << 20, build: Build { protocol, ..Build::default() }, ..Binary::default() }
+        Binary {
+            size: 1 << 20,
+            build: Build {
+                protocol,
+                ..Build::default()
+            },
+            ..Binary::default()
+        }
     }
 
     fn request(protocol: u32) -> Request {
-        Request { binary: binary(protocol), allow_downgrade: true, ..Request::default() }
+        Request {
+            binary: binary(protocol),
+            allow_downgrade: true,
+            ..Request::default()
+        }
     }
 
     fn build<'a>(cluster: &'a mut Cluster, name: &str) -> &'a mut Build {
-        &mut cluster.hosts.get_mut(name).unwrap().report.as_mut().unwrap().build
+        &mut cluster
+            .hosts
+            .get_mut(name)
+            .unwrap()
+            .report
+            .as_mut()
+            .unwrap()
+            .build
     }
 
     /// Returns the leader `a`, the followers `b` and `c`, and the nodes `m` and `n`, prepared for version 2.
     fn cluster() -> Cluster {
-        let mut cluster = Cluster { version: 1, ..Cluster::default() };
+        let mut cluster = Cluster {
+            version: 1,
+            ..Cluster::default()
+        };
         for name in ["a", "b", "c", "m", "n"] {
-            let member = Member { is_leader: name == "a", is_reachable: true, available_bytes: None };
-            cluster
-                .hosts
-                .insert(name.to_owned(), Host { member: (name < "m").then_some(member), ..Host::default() });
+            let member = Member {
+                is_leader: name == "a",
+                is_reachable: true,
+                available_bytes: None,
+            };
+            cluster.hosts.insert(
+                name.to_owned(),
+                Host {
+                    member: (name < "m").then_some(member),
+                    ..Host::default()
+                },
+            );
         }
         cluster.rollout = Some(cluster.start("1".to_owned(), &request(2)));
         for name in ["a", "b", "c", "m", "n"] {
@@ -284,30 +389,55 @@ mod tests {
     }
 
     fn report(cluster: &mut Cluster, name: &str, protocol: u32, phase: Phase) {
-        let progress = Some(Progress { rollout: "1".to_owned(), phase });
-        let report = Report { build: binary(protocol).build, progress, ..Report::default() };
+        let progress = Some(Progress {
+            rollout: "1".to_owned(),
+            phase,
+        });
+        let report = Report {
+            build: binary(protocol).build,
+            progress,
+            ..Report::default()
+        };
         cluster.hosts.get_mut(name).unwrap().report = Some(report);
     }
 
     fn member<'a>(cluster: &'a mut Cluster, name: &str) -> &'a mut Member {
-        cluster.hosts.get_mut(name).unwrap().member.as_mut().unwrap()
+        cluster
+            .hosts
+            .get_mut(name)
+            .unwrap()
+            .member
+            .as_mut()
+            .unwrap()
     }
 
     fn allowed(cluster: &Cluster) -> String {
-        cluster.hosts.keys().filter(|name| cluster.may_restart(name)).cloned().collect()
+        cluster
+            .hosts
+            .keys()
+            .filter(|name| cluster.may_restart(name))
+            .cloned()
+            .collect()
     }
 
     #[test]
     fn followers_then_leader_then_nodes_restart_one_at_a_time() {
         let mut cluster = cluster();
-        for (candidates, name, raised) in
-            [("bc", "c", None), ("b", "b", None), ("a", "a", Some(2)), ("mn", "n", None), ("m", "m", None)]
-        {
+        for (candidates, name, raised) in [
+            ("bc", "c", None),
+            ("b", "b", None),
+            ("a", "a", Some(2)),
+            ("mn", "n", None),
+            ("m", "m", None),
+        ] {
             assert_eq!(allowed(&cluster), candidates);
             cluster.rollout.as_mut().unwrap().turn = Some(name.to_owned());
             assert_eq!(allowed(&cluster), name);
             report(&mut cluster, name, 2, Phase::Trying);
-            assert_eq!((allowed(&cluster).as_str(), cluster.raised_version()), ("", None));
+            assert_eq!(
+                (allowed(&cluster).as_str(), cluster.raised_version()),
+                ("", None)
+            );
             report(&mut cluster, name, 2, Phase::Done);
             assert_eq!(cluster.raised_version(), raised);
             cluster.version = raised.unwrap_or(cluster.version);
@@ -335,15 +465,28 @@ mod tests {
         for (name, expected) in [("b", Some("b")), ("n", None)] {
             let mut cluster = cluster();
             cluster.rollout.as_mut().unwrap().turn = Some(name.to_owned());
-            assert_eq!(cluster.start("2".to_owned(), &request(2)).turn.as_deref(), expected);
+            assert_eq!(
+                cluster.start("2".to_owned(), &request(2)).turn.as_deref(),
+                expected
+            );
         }
     }
 
     #[test]
     fn full_disk_of_a_node_is_an_obstacle() {
         let mut cluster = cluster();
-        cluster.hosts.get_mut("n").unwrap().report.as_mut().unwrap().available_bytes = Some(0);
-        assert_eq!(cluster.obstacles(&request(2)), [Obstacle::Disk("n".to_owned(), 3)]);
+        cluster
+            .hosts
+            .get_mut("n")
+            .unwrap()
+            .report
+            .as_mut()
+            .unwrap()
+            .available_bytes = Some(0);
+        assert_eq!(
+            cluster.obstacles(&request(2)),
+            [Obstacle::Disk("n".to_owned(), 3)]
+        );
     }
 
     #[test]
@@ -352,7 +495,10 @@ mod tests {
         build(&mut cluster, "b").architecture = "arm".to_owned();
         let mut arm = binary(2);
         arm.build.architecture = "arm".to_owned();
-        let mut mixed = Request { others: vec![arm.clone()], ..request(2) };
+        let mut mixed = Request {
+            others: vec![arm.clone()],
+            ..request(2)
+        };
         assert_eq!(cluster.obstacles(&mixed), []);
 
         let rollout = cluster.start("2".to_owned(), &mixed);
@@ -368,12 +514,27 @@ mod tests {
         let mut cluster = cluster();
         build(&mut cluster, "m").architecture = "invented".to_owned();
         build(&mut cluster, "n").protocol = 99;
-        let skipping = |name: &str| Request { skipped: vec![name.to_owned()], ..request(2) };
+        let skipping = |name: &str| Request {
+            skipped: vec![name.to_owned()],
+            ..request(2)
+        };
         assert_eq!(cluster.obstacles(&skipping("n")), []);
-        assert_eq!(cluster.start("2".to_owned(), &skipping("n")).hosts, ["a", "b", "c"]);
-        assert!(cluster.obstacles(&skipping("a")).contains(&Obstacle::NotSkippable("a".to_owned())));
+        assert_eq!(
+            cluster.start("2".to_owned(), &skipping("n")).hosts,
+            ["a", "b", "c"]
+        );
+        assert!(
+            cluster
+                .obstacles(&skipping("a"))
+                .contains(&Obstacle::NotSkippable("a".to_owned()))
+        );
 
-        report(&mut cluster, "n", 1, Phase::Failed("cannot execute the new binary".to_owned()));
+        report(
+            &mut cluster,
+            "n",
+            1,
+            Phase::Failed("cannot execute the new binary".to_owned()),
+        );
         assert_eq!(allowed(&cluster), "bc");
         cluster.rollout.as_mut().unwrap().turn = Some("n".to_owned());
         assert_eq!(allowed(&cluster), "");
@@ -381,13 +542,23 @@ mod tests {
 
     #[test]
     fn older_binary_is_installed_only_on_request() {
-        let releases = ["0.9.0", "0.10.0-rc.2", "0.10.0-rc.10", "0.10.0+build", "1.0.0"];
+        let releases = [
+            "0.9.0",
+            "0.10.0-rc.2",
+            "0.10.0-rc.10",
+            "0.10.0+build",
+            "1.0.0",
+        ];
         for pair in releases.windows(2) {
             let mut cluster = cluster();
             let mut older = request(1);
             older.binary.build.release = pair[0].to_owned();
             for name in ["a", "b", "c", "m", "n"] {
-                let release = if name == "a" || name == "n" { pair[1] } else { pair[0] };
+                let release = if name == "a" || name == "n" {
+                    pair[1]
+                } else {
+                    pair[0]
+                };
                 build(&mut cluster, name).release = release.to_owned();
             }
             assert_eq!(cluster.obstacles(&older), []);
@@ -413,7 +584,10 @@ mod tests {
         let mut cluster = cluster();
         assert_eq!(cluster.obstacles(&request(2)), []);
         assert_eq!(cluster.obstacles(&request(0)), [Obstacle::Downgrade(1, 0)]);
-        assert_eq!(cluster.obstacles(&request(3))[0], Obstacle::Skew("a".to_owned(), 1, 3));
+        assert_eq!(
+            cluster.obstacles(&request(3))[0],
+            Obstacle::Skew("a".to_owned(), 1, 3)
+        );
         *member(&mut cluster, "a") = Member::default();
         member(&mut cluster, "b").available_bytes = Some(1 << 20);
         cluster.hosts.get_mut("m").unwrap().report = None;
@@ -441,6 +615,9 @@ mod tests {
         }
         cluster.hosts.get_mut("m").unwrap().report = Some(Report::default());
         cluster.hosts.get_mut("n").unwrap().id = "another".to_owned();
-        assert_eq!(Vec::from_iter(cluster.pending().into_iter().map(|(name, _)| name)), ["a", "b", "c"]);
+        assert_eq!(
+            Vec::from_iter(cluster.pending().into_iter().map(|(name, _)| name)),
+            ["a", "b", "c"]
+        );
     }
 }

@@ -45,16 +45,29 @@ pub fn plan(
     audit: &AuditAnnotations,
 ) -> Result<Option<ForwardedRequest>, ApiError> {
     let info = &request.info;
-    let Some((group, version, query)) = requested_version(info) else { return Ok(None) };
-    let Some(api) = state.derived.aggregated().get(group, version) else { return Ok(None) };
+    let Some((group, version, query)) = requested_version(info) else {
+        return Ok(None);
+    };
+    let Some(api) = state.derived.aggregated().get(group, version) else {
+        return Ok(None);
+    };
 
-    authz::check_audited(state, user, &AuthzAttributes::of(info, &info.method_verb()), audit)?;
+    authz::check_audited(
+        state,
+        user,
+        &AuthzAttributes::of(info, &info.method_verb()),
+        audit,
+    )?;
     check_path(info)?;
 
-    let route = availability::route(state.snapshot, &api.service).ok().filter(|_| api.is_available);
+    let route = availability::route(state.snapshot, &api.service)
+        .ok()
+        .filter(|_| api.is_available);
     let route = route.ok_or_else(|| {
         let name = &api.name;
-        Status::unavailable(format!("service unavailable: see the condition Available of APIService {name}"))
+        Status::unavailable(format!(
+            "service unavailable: see the condition Available of APIService {name}"
+        ))
     })?;
 
     // The other server gets the authenticated user in the headers of a front proxy.
@@ -64,7 +77,12 @@ pub fn plan(
 
     let separator = if query.is_empty() { "" } else { "?" };
     let url = api.service.url(&format!("{}{separator}{query}", info.path));
-    Ok(Some(ForwardedRequest { api: api.clone(), route, url, headers }))
+    Ok(Some(ForwardedRequest {
+        api: api.clone(),
+        route,
+        url,
+        headers,
+    }))
 }
 
 /// Returns the headers of the response to the client. Rejects redirects, which clients could follow with their
@@ -72,7 +90,11 @@ pub fn plan(
 pub fn response_headers(status: StatusCode, received: &HeaderMap) -> Result<HeaderMap, ApiError> {
     if status.is_redirection() && received.contains_key(header::LOCATION) {
         let message = "the backend attempted to redirect this request, which is not permitted";
-        return Err(Box::new(Response::failure(StatusCode::BAD_GATEWAY, "InternalError", message)));
+        return Err(Box::new(Response::failure(
+            StatusCode::BAD_GATEWAY,
+            "InternalError",
+            message,
+        )));
     }
     Ok(headers::forwarded_response_headers(received))
 }
@@ -92,11 +114,23 @@ fn requested_version(info: &RequestInfo) -> Option<(&str, &str, &str)> {
 
 /// Rejects paths in which the other server could find another resource than the one that was authorized.
 fn check_path(info: &RequestInfo) -> Result<(), ApiError> {
-    let authorized = info.path.strip_suffix(&*info.proxy_path).unwrap_or(&info.path).to_ascii_lowercase();
-    let decoded = info.path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/");
-    let has_dots = decoded.split('/').any(|segment| matches!(segment, "." | ".."));
+    let authorized = info
+        .path
+        .strip_suffix(&*info.proxy_path)
+        .unwrap_or(&info.path)
+        .to_ascii_lowercase();
+    let decoded = info
+        .path
+        .to_ascii_lowercase()
+        .replace("%2e", ".")
+        .replace("%2f", "/");
+    let has_dots = decoded
+        .split('/')
+        .any(|segment| matches!(segment, "." | ".."));
     if has_dots || authorized.contains("%2f") || authorized.contains("//") {
-        return Err(errors::bad_request("path segments may not be empty, '.' or '..', or contain '/'"));
+        return Err(errors::bad_request(
+            "path segments may not be empty, '.' or '..', or contain '/'",
+        ));
     }
     Ok(())
 }

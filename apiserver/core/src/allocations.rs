@@ -21,7 +21,9 @@ pub(crate) fn create(
 ) -> Result<(), ApiError> {
     crd_names::check_definition(call, compares)?;
     match call.resource.behavior.allocation {
-        Some(Allocation::ServiceAddresses) => service_allocator::allocate(call, ids, new, None, claims)?,
+        Some(Allocation::ServiceAddresses) => {
+            service_allocator::allocate(call, ids, new, None, claims)?
+        }
         Some(Allocation::CustomResourceNames) => crd_names::assign_names(call, new, claims),
         // Admission assigns the name of a node when it joins.
         Some(Allocation::NodeName) | None => {}
@@ -38,7 +40,9 @@ pub(crate) fn update(
     txn: &mut Txn,
 ) -> Result<(), ApiError> {
     match call.resource.behavior.allocation {
-        Some(Allocation::ServiceAddresses) => service_allocator::allocate(call, ids, new, Some(old), txn)?,
+        Some(Allocation::ServiceAddresses) => {
+            service_allocator::allocate(call, ids, new, Some(old), txn)?
+        }
         Some(Allocation::CustomResourceNames) => crd_names::update(call, new, old, txn),
         Some(Allocation::NodeName) | None => {}
     }
@@ -46,7 +50,12 @@ pub(crate) fn update(
 }
 
 /// Restores the values that a write of the status cannot change.
-pub(crate) fn update_status(call: &RequestContext<'_>, new: &mut Value, old: &Value, txn: &mut Txn) {
+pub(crate) fn update_status(
+    call: &RequestContext<'_>,
+    new: &mut Value,
+    old: &Value,
+    txn: &mut Txn,
+) {
     if call.resource.behavior.allocation == Some(Allocation::CustomResourceNames) {
         crd_names::update_status(call, new, old, txn);
     }
@@ -55,14 +64,19 @@ pub(crate) fn update_status(call: &RequestContext<'_>, new: &mut Value, old: &Va
 /// Returns the transaction that releases what is held under the requested name, although its object does not exist.
 pub(crate) fn release_unused(call: &RequestContext<'_>) -> Option<Txn> {
     let is_node = call.resource.behavior.allocation == Some(Allocation::NodeName);
-    is_node.then(|| node_names::release_unregistered(call.state.snapshot, call.name())).flatten()
+    is_node
+        .then(|| node_names::release_unregistered(call.state.snapshot, call.name()))
+        .flatten()
 }
 
 /// Checks that the values of an object may be released, before its deletion begins.
 pub(crate) fn check_release(call: &RequestContext<'_>, old: &Value) -> Result<(), ApiError> {
     let name = meta(old, "name");
     let is_node = call.resource.behavior.allocation == Some(Allocation::NodeName);
-    call.protected_nodes.get(name).filter(|_| is_node).map_or(Ok(()), |why| Err(call.forbidden(name, why)))
+    call.protected_nodes
+        .get(name)
+        .filter(|_| is_node)
+        .map_or(Ok(()), |why| Err(call.forbidden(name, why)))
 }
 
 /// Releases the values that do not wait for the finalizers of a terminating object: the host of a Node loses its access.

@@ -33,7 +33,9 @@ impl AuditAnnotations {
     /// Adds an annotation unless its key exists: a webhook cannot replace the decision of the authorizer.
     pub(crate) fn add(&self, key: impl Display, value: impl Display) {
         if let Some(mut entries) = self.lock() {
-            entries.entry(key.to_string()).or_insert_with(|| value.to_string());
+            entries
+                .entry(key.to_string())
+                .or_insert_with(|| value.to_string());
         }
     }
 
@@ -46,7 +48,9 @@ impl AuditAnnotations {
 
     /// Returns a copy of all annotations.
     pub fn to_map(&self) -> BTreeMap<String, String> {
-        self.lock().map(|entries| entries.clone()).unwrap_or_default()
+        self.lock()
+            .map(|entries| entries.clone())
+            .unwrap_or_default()
     }
 
     fn lock(&self) -> Option<MutexGuard<'_, BTreeMap<String, String>>> {

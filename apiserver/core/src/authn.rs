@@ -91,7 +91,14 @@ pub fn verify(
     audiences: &[String],
     now: Timestamp,
 ) -> Result<(User, Vec<String>), TokenError> {
-    check_claims(snapshot, config, token, &jwt::verify(&config.signing_keys, token)?, audiences, now)
+    check_claims(
+        snapshot,
+        config,
+        token,
+        &jwt::verify(&config.signing_keys, token)?,
+        audiences,
+        now,
+    )
 }
 
 /// Like [`verify`], for a token with these claims whose signature is known to be valid.
@@ -114,7 +121,10 @@ pub(crate) fn check_claims(
     if now.as_second() >= claims["exp"].as_i64().ok_or(TokenError::Claim("exp"))? {
         return Err(TokenError::Expired);
     }
-    if claims["nbf"].as_i64().is_some_and(|from| now.as_second() + LEEWAY < from) {
+    if claims["nbf"]
+        .as_i64()
+        .is_some_and(|from| now.as_second() + LEEWAY < from)
+    {
         return Err(TokenError::NotYetValid);
     }
     let shared = shared_audiences(&claims["aud"], audiences)?;
@@ -128,8 +138,16 @@ fn shared_audiences(claim: &Value, audiences: &[String]) -> Result<Vec<String>, 
         Value::Array(all) => all.iter().any(|a| a.as_str() == Some(audience)),
         _ => false,
     };
-    let shared: Vec<String> = audiences.iter().filter(|audience| is_for(audience)).cloned().collect();
-    if shared.is_empty() { Err(TokenError::Audience) } else { Ok(shared) }
+    let shared: Vec<String> = audiences
+        .iter()
+        .filter(|audience| is_for(audience))
+        .cloned()
+        .collect();
+    if shared.is_empty() {
+        Err(TokenError::Audience)
+    } else {
+        Ok(shared)
+    }
 }
 
 fn bound_user(snapshot: &Snapshot, claims: &Value, now: Timestamp) -> Result<User, TokenError> {
@@ -137,9 +155,13 @@ fn bound_user(snapshot: &Snapshot, claims: &Value, now: Timestamp) -> Result<Use
         check_bound_object(snapshot, plural, kind, namespace, reference, now)
     };
     let private = &claims["kubernetes.io"];
-    let namespace = private["namespace"].as_str().ok_or(TokenError::Claim("kubernetes.io.namespace"))?;
+    let namespace = private["namespace"]
+        .as_str()
+        .ok_or(TokenError::Claim("kubernetes.io.namespace"))?;
     let account = &private["serviceaccount"];
-    let name = account["name"].as_str().ok_or(TokenError::Claim("kubernetes.io.serviceaccount.name"))?;
+    let name = account["name"]
+        .as_str()
+        .ok_or(TokenError::Claim("kubernetes.io.serviceaccount.name"))?;
     check_bound("serviceaccounts", "service account", namespace, account)?;
     let mut extra = BTreeMap::new();
     if private["pod"].is_object() {
@@ -162,7 +184,11 @@ fn bound_user(snapshot: &Snapshot, claims: &Value, now: Timestamp) -> Result<Use
         extra.insert(EXTRA_CREDENTIAL.into(), vec![format!("JTI={id}")]);
     }
     let uid = account["uid"].as_str().unwrap_or_default().to_owned();
-    Ok(User { uid, extra, ..User::service_account(namespace, name) })
+    Ok(User {
+        uid,
+        extra,
+        ..User::service_account(namespace, name)
+    })
 }
 
 fn add_extra(extra: &mut BTreeMap<String, Vec<String>>, key: &str, value: &Value) {
@@ -181,14 +207,23 @@ fn check_bound_object(
     now: Timestamp,
 ) -> Result<(), TokenError> {
     let name = reference["name"].as_str().unwrap_or_default();
-    let stored = snapshot.get(&storage_keys::object("", plural, namespace, name)).map(|entry| entry.value());
-    let uid = stored.as_ref().and_then(|json| json_scan::text(json, &["metadata", "uid"]));
-    let deletion = stored.as_ref().and_then(|json| json_scan::text(json, &["metadata", "deletionTimestamp"]));
+    let stored = snapshot
+        .get(&storage_keys::object("", plural, namespace, name))
+        .map(|entry| entry.value());
+    let uid = stored
+        .as_ref()
+        .and_then(|json| json_scan::text(json, &["metadata", "uid"]));
+    let deletion = stored
+        .as_ref()
+        .and_then(|json| json_scan::text(json, &["metadata", "deletionTimestamp"]));
     let deleted = deletion
         .and_then(|time| time.parse::<Timestamp>().ok())
         .is_some_and(|time| time.as_second() + LEEWAY < now.as_second());
     match uid {
         Some(uid) if !deleted && reference["uid"].as_str() == Some(&uid) => Ok(()),
-        _ => Err(TokenError::BoundObjectGone { kind, name: name.to_owned() }),
+        _ => Err(TokenError::BoundObjectGone {
+            kind,
+            name: name.to_owned(),
+        }),
     }
 }

@@ -39,19 +39,33 @@ pub enum AuthzDecision {
 impl<'a> AuthzAttributes<'a> {
     /// Returns the attributes of a request for a resource, without a namespace and a name.
     pub fn new(verb: &'a str, group: &'a str, resource: &'a str) -> AuthzAttributes<'a> {
-        AuthzAttributes { verb, is_resource: true, group, resource, ..AuthzAttributes::default() }
+        AuthzAttributes {
+            verb,
+            is_resource: true,
+            group,
+            resource,
+            ..AuthzAttributes::default()
+        }
     }
 
     /// Limits the attributes to a namespace and an object. Both can be empty.
     pub fn at(self, namespace: &'a str, name: &'a str) -> AuthzAttributes<'a> {
-        AuthzAttributes { namespace, name, ..self }
+        AuthzAttributes {
+            namespace,
+            name,
+            ..self
+        }
     }
 
     /// Returns the attributes of a request. `method_verb` is the lower-case HTTP method, the verb of non-resource
     /// requests.
     pub fn of(info: &'a RequestInfo, method_verb: &'a str) -> AuthzAttributes<'a> {
         if !info.is_resource {
-            return AuthzAttributes { verb: method_verb, path: &info.path, ..AuthzAttributes::default() };
+            return AuthzAttributes {
+                verb: method_verb,
+                path: &info.path,
+                ..AuthzAttributes::default()
+            };
         }
         AuthzAttributes {
             verb: info.verb.as_str(),

@@ -16,7 +16,11 @@ pub mod node;
 mod previews;
 
 /// Decides whether a user may make a request.
-pub fn authorize(state: &ClusterState<'_>, user: &User, attributes: &AuthzAttributes<'_>) -> AuthzDecision {
+pub fn authorize(
+    state: &ClusterState<'_>,
+    user: &User,
+    attributes: &AuthzAttributes<'_>,
+) -> AuthzDecision {
     if user.in_group(MASTERS) {
         return AuthzDecision::Allow(String::new());
     }
@@ -59,7 +63,11 @@ pub fn check_audited(
     let (AuthzDecision::Allow(reason) | AuthzDecision::NoOpinion(reason)) = &decision;
     audit_decision(decision.allowed(), audit);
     audit.add(REASON, reason);
-    if decision.allowed() { Ok(()) } else { Err(forbidden(user, attributes, reason)) }
+    if decision.allowed() {
+        Ok(())
+    } else {
+        Err(forbidden(user, attributes, reason))
+    }
 }
 
 /// Records a decision for the audit log. The first one of a request stays.
@@ -74,9 +82,20 @@ pub fn forbidden(user: &User, attributes: &AuthzAttributes<'_>, reason: &str) ->
         why.push_str(": ");
         why.push_str(reason);
     }
-    let (resource, name) =
-        if attributes.is_resource { (attributes.resource, attributes.name) } else { ("", "") };
-    Status::forbidden(GroupResource { group: attributes.group, resource }, name, why).into()
+    let (resource, name) = if attributes.is_resource {
+        (attributes.resource, attributes.name)
+    } else {
+        ("", "")
+    };
+    Status::forbidden(
+        GroupResource {
+            group: attributes.group,
+            resource,
+        },
+        name,
+        why,
+    )
+    .into()
 }
 
 /// Returns the sentence that says what a user cannot do.

@@ -70,14 +70,22 @@ pub fn reconcile_txns(
     now: Timestamp,
     ids: &mut IdGenerator<'_>,
 ) -> Vec<Txn> {
-    let mut planner = BootstrapPlanner { snapshot, now, ids, txns: Vec::new() };
+    let mut planner = BootstrapPlanner {
+        snapshot,
+        now,
+        ids,
+        txns: Vec::new(),
+    };
     planner.common_objects(input.config);
     for (kind, role) in rbac_policy::namespaced::all() {
         planner.role(kind, role);
     }
     planner.api_services(api_services::desired(&input.derived.crds().groups()));
     planner.service_addresses();
-    let mut config_maps = vec![cluster_info::authentication(input.authority, input.front_proxy_authority)];
+    let mut config_maps = vec![cluster_info::authentication(
+        input.authority,
+        input.front_proxy_authority,
+    )];
     config_maps.extend(cluster_info::cluster_info(input.config, input.authority));
     for map in config_maps {
         planner.reconcile("v1", "ConfigMap", map, copy_field("data"));
@@ -93,7 +101,12 @@ pub fn bootstrap_txns(
     now: Timestamp,
     ids: &mut IdGenerator<'_>,
 ) -> Vec<Txn> {
-    let mut planner = BootstrapPlanner { snapshot, now, ids, txns: Vec::new() };
+    let mut planner = BootstrapPlanner {
+        snapshot,
+        now,
+        ids,
+        txns: Vec::new(),
+    };
     planner.common_objects(config);
     for class in priority_classes() {
         planner.create("scheduling.k8s.io/v1", "PriorityClass", class);
@@ -113,7 +126,12 @@ pub fn endpoints(
     now: Timestamp,
     ids: &mut IdGenerator<'_>,
 ) -> Vec<Txn> {
-    let mut planner = BootstrapPlanner { snapshot, now, ids, txns: Vec::new() };
+    let mut planner = BootstrapPlanner {
+        snapshot,
+        now,
+        ids,
+        txns: Vec::new(),
+    };
     planner.endpoints(servers, config.primary_family());
     planner.txns
 }
@@ -160,8 +178,14 @@ impl BootstrapPlanner<'_, '_, '_> {
 
     /// Creates an object if it does not exist.
     fn create(&mut self, api_version: &str, kind: &str, object: Value) {
-        let Some(resource) = ResourceRegistry::builtin().by_type(api_version, kind) else { return };
-        if self.snapshot.get(&system_objects::key(resource, &object)).is_none() {
+        let Some(resource) = ResourceRegistry::builtin().by_type(api_version, kind) else {
+            return;
+        };
+        if self
+            .snapshot
+            .get(&system_objects::key(resource, &object))
+            .is_none()
+        {
             self.add(resource, object);
         }
     }
@@ -169,16 +193,24 @@ impl BootstrapPlanner<'_, '_, '_> {
     /// Plans the creation of an object. While its namespace is being deleted, nothing is planned; a later run
     /// creates the object.
     fn add(&mut self, resource: &Resource, object: Value) {
-        let namespace = storage_keys::object("", "namespaces", "", object::meta(&object, "namespace"));
+        let namespace =
+            storage_keys::object("", "namespaces", "", object::meta(&object, "namespace"));
         let is_terminating = |entry: &KeyValue| {
             json_scan::locate(&entry.value(), &["metadata", "deletionTimestamp"]).is_some()
         };
         if self.snapshot.get(&namespace).is_some_and(is_terminating) {
             return;
         }
-        let compares =
-            vec![Compare { key: system_objects::key(resource, &object), expect: Condition::Absent }];
-        let ops = vec![system_objects::put_object(resource, object, &self.ids.uid(), self.now)];
+        let compares = vec![Compare {
+            key: system_objects::key(resource, &object),
+            expect: Condition::Absent,
+        }];
+        let ops = vec![system_objects::put_object(
+            resource,
+            object,
+            &self.ids.uid(),
+            self.now,
+        )];
         self.txns.push(Txn { compares, ops });
     }
 
@@ -190,10 +222,16 @@ impl BootstrapPlanner<'_, '_, '_> {
         object: Value,
         change: impl Fn(&mut Value, &Value),
     ) {
-        let Some(resource) = ResourceRegistry::builtin().by_type(api_version, kind) else { return };
+        let Some(resource) = ResourceRegistry::builtin().by_type(api_version, kind) else {
+            return;
+        };
         let key = system_objects::key(resource, &object);
-        let Some(entry) = self.snapshot.get(&key) else { return self.add(resource, object) };
-        let Some(old) = object::parse(&entry.value()) else { return };
+        let Some(entry) = self.snapshot.get(&key) else {
+            return self.add(resource, object);
+        };
+        let Some(old) = object::parse(&entry.value()) else {
+            return;
+        };
         let mut new = old.clone();
         change(&mut new, &object);
         // Cannot fail for a built-in resource.
@@ -205,38 +243,58 @@ impl BootstrapPlanner<'_, '_, '_> {
     }
 
     /// Plans the update of an object that is stored at `revision`.
-    fn update(&mut self, resource: &Resource, part: ObjectPart, revision: u64, old: &Value, mut new: Value) {
+    fn update(
+        &mut self,
+        resource: &Resource,
+        part: ObjectPart,
+        revision: u64,
+        old: &Value,
+        mut new: Value,
+    ) {
         resource_ops::before_update(resource, part, &mut new, old, self.now);
         system_objects::update_managed_fields(resource, part, Some(old), &mut new, self.now);
         let key = system_objects::key(resource, old);
-        let compares = vec![Compare { key: key.clone(), expect: Condition::Revision(revision) }];
-        let ops = vec![Op::Put { key, value: object::encode(&mut new), expires_at_ms: None }];
+        let compares = vec![Compare {
+            key: key.clone(),
+            expect: Condition::Revision(revision),
+        }];
+        let ops = vec![Op::Put {
+            key,
+            value: object::encode(&mut new),
+            expires_at_ms: None,
+        }];
         self.txns.push(Txn { compares, ops });
     }
 
     /// Restores missing rules and subjects of a role or binding, and leaves additional ones. Objects with the
     /// annotation `autoupdate: "false"` are not changed.
     fn role(&mut self, kind: &str, role: Value) {
-        self.reconcile("rbac.authorization.k8s.io/v1", kind, role, |stored, desired| {
-            if stored["metadata"]["annotations"][rbac_policy::AUTO_UPDATE] == "false" {
-                return;
-            }
-            for field in ["labels", "annotations"] {
-                if let Some(desired) = desired["metadata"][field].as_object() {
-                    object::map_field_mut(object::meta_mut(stored), field).extend(desired.clone());
+        self.reconcile(
+            "rbac.authorization.k8s.io/v1",
+            kind,
+            role,
+            |stored, desired| {
+                if stored["metadata"]["annotations"][rbac_policy::AUTO_UPDATE] == "false" {
+                    return;
                 }
-            }
-            for list in ["rules", "subjects"] {
-                let missing: Vec<Value> = items(&desired[list])
-                    .iter()
-                    .filter(|item| !items(&stored[list]).contains(item))
-                    .cloned()
-                    .collect();
-                if !missing.is_empty() {
-                    stored[list] = [items(&stored[list]), missing.as_slice()].concat().into();
+                for field in ["labels", "annotations"] {
+                    if let Some(desired) = desired["metadata"][field].as_object() {
+                        object::map_field_mut(object::meta_mut(stored), field)
+                            .extend(desired.clone());
+                    }
                 }
-            }
-        });
+                for list in ["rules", "subjects"] {
+                    let missing: Vec<Value> = items(&desired[list])
+                        .iter()
+                        .filter(|item| !items(&stored[list]).contains(item))
+                        .cloned()
+                        .collect();
+                    if !missing.is_empty() {
+                        stored[list] = [items(&stored[list]), missing.as_slice()].concat().into();
+                    }
+                }
+            },
+        );
     }
 
     /// Creates the service `default/kubernetes` with the first address of the service range, and allocates this
@@ -266,7 +324,11 @@ impl BootstrapPlanner<'_, '_, '_> {
         let ready = json!({"type": service_cidr::READY, "status": "True", "reason": "",
             "message": service_cidr::READY_MESSAGE});
         let ready = condition::changed_at(ready, &api::time::format(self.now));
-        let cidrs: Vec<String> = config.service_cidrs.iter().map(ToString::to_string).collect();
+        let cidrs: Vec<String> = config
+            .service_cidrs
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         self.create(
             "networking.k8s.io/v1",
             "ServiceCIDR",
@@ -280,17 +342,30 @@ impl BootstrapPlanner<'_, '_, '_> {
     fn service_addresses(&mut self) {
         let snapshot = self.snapshot;
         for (claim, entry) in snapshot.prefix(storage_keys::SERVICE_IPS) {
-            let Some(address) = storage_keys::service_ip_of(claim) else { continue };
+            let Some(address) = storage_keys::service_ip_of(claim) else {
+                continue;
+            };
             let key = storage_keys::ip_address(address);
             let owner = entry.value();
             let owner = std::str::from_utf8(&owner).ok().and_then(ServiceRef::parse);
-            let (Some(owner), None) = (owner, snapshot.get(&key)) else { continue };
+            let (Some(owner), None) = (owner, snapshot.get(&key)) else {
+                continue;
+            };
             let compares = vec![
-                Compare { key: claim.clone(), expect: Condition::Revision(entry.mod_revision) },
-                Compare { key, expect: Condition::Absent },
+                Compare {
+                    key: claim.clone(),
+                    expect: Condition::Revision(entry.mod_revision),
+                },
+                Compare {
+                    key,
+                    expect: Condition::Absent,
+                },
             ];
             let ops = service_allocator::ip_address(address, &owner, &self.ids.uid(), self.now);
-            self.txns.push(Txn { compares, ops: ops.into_iter().collect() });
+            self.txns.push(Txn {
+                compares,
+                ops: ops.into_iter().collect(),
+            });
         }
     }
 
@@ -300,9 +375,12 @@ impl BootstrapPlanner<'_, '_, '_> {
         // Keep manual changes to the spec, unless the object is mandatory or has the annotation
         // `apf.kubernetes.io/autoupdate-spec: "true"`.
         let spec = |stored: &mut Value, desired: &Value| {
-            let is_mandatory =
-                flow_control::MANDATORY.iter().any(|name| desired["metadata"]["name"] == *name);
-            if is_mandatory || stored["metadata"]["annotations"][flow_control::AUTO_UPDATE] == "true" {
+            let is_mandatory = flow_control::MANDATORY
+                .iter()
+                .any(|name| desired["metadata"]["name"] == *name);
+            if is_mandatory
+                || stored["metadata"]["annotations"][flow_control::AUTO_UPDATE] == "true"
+            {
                 stored["spec"] = desired["spec"].clone();
             }
         };
@@ -325,13 +403,29 @@ impl BootstrapPlanner<'_, '_, '_> {
         let snapshot = self.snapshot;
         let time = api::time::format(self.now);
         for (_, entry) in snapshot.prefix(storage_keys::FLOW_SCHEMAS) {
-            let Some(old) = object::parse(&entry.value()) else { continue };
-            let level = old["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();
-            let exists = snapshot.get(&[storage_keys::PRIORITY_LEVELS, level.as_bytes()].concat()).is_some();
+            let Some(old) = object::parse(&entry.value()) else {
+                continue;
+            };
+            let level = old["spec"]["priorityLevelConfiguration"]["name"]
+                .as_str()
+                .unwrap_or_default();
+            let exists = snapshot
+                .get(&[storage_keys::PRIORITY_LEVELS, level.as_bytes()].concat())
+                .is_some();
             let mut new = old.clone();
-            condition::set_in_status(&mut new["status"], flow_control::dangling(level, exists), &time);
+            condition::set_in_status(
+                &mut new["status"],
+                flow_control::dangling(level, exists),
+                &time,
+            );
             if new != old {
-                self.update(resource, ObjectPart::Sub("status"), entry.mod_revision, &old, new);
+                self.update(
+                    resource,
+                    ObjectPart::Sub("status"),
+                    entry.mod_revision,
+                    &old,
+                    new,
+                );
             }
         }
     }
@@ -340,21 +434,34 @@ impl BootstrapPlanner<'_, '_, '_> {
     fn api_services(&mut self, desired: Vec<Value>) {
         let snapshot = self.snapshot;
         let label = |object: &Value| object["metadata"]["labels"][api_services::LABEL].clone();
-        let key = |name: &str| storage_keys::object("apiregistration.k8s.io", "apiservices", "", name);
-        let names: BTreeSet<Bytes> = desired.iter().map(|object| key(object::meta(object, "name"))).collect();
+        let key =
+            |name: &str| storage_keys::object("apiregistration.k8s.io", "apiservices", "", name);
+        let names: BTreeSet<Bytes> = desired
+            .iter()
+            .map(|object| key(object::meta(object, "name")))
+            .collect();
         for object in desired {
-            self.reconcile("apiregistration.k8s.io/v1", "APIService", object, |stored, desired| {
-                if label(stored).is_string() {
-                    stored["spec"] = desired["spec"].clone();
-                }
-            });
+            self.reconcile(
+                "apiregistration.k8s.io/v1",
+                "APIService",
+                object,
+                |stored, desired| {
+                    if label(stored).is_string() {
+                        stored["spec"] = desired["spec"].clone();
+                    }
+                },
+            );
         }
-        for (key, entry) in snapshot.prefix(&key("")).filter(|(key, _)| !names.contains(*key)) {
-            let is_ours =
-                object::parse(&entry.value()).is_some_and(|object| label(&object) == api_services::DYNAMIC);
+        for (key, entry) in snapshot
+            .prefix(&key(""))
+            .filter(|(key, _)| !names.contains(*key))
+        {
+            let is_ours = object::parse(&entry.value())
+                .is_some_and(|object| label(&object) == api_services::DYNAMIC);
             if is_ours {
                 let unchanged = Condition::Revision(entry.mod_revision);
-                self.txns.push(Txn::delete(key.clone()).with_condition(key.clone(), unchanged));
+                self.txns
+                    .push(Txn::delete(key.clone()).with_condition(key.clone(), unchanged));
             }
         }
     }
@@ -362,7 +469,11 @@ impl BootstrapPlanner<'_, '_, '_> {
     /// Updates the endpoints of `default/kubernetes`. All addresses of an EndpointSlice have the same port, so
     /// servers with another port than the first one are left out.
     fn endpoints(&mut self, servers: &[(IpAddr, u16)], family: IpFamily) {
-        let Some((_, port)) = servers.iter().find(|(ip, _)| family.has(*ip)).or(servers.first()) else {
+        let Some((_, port)) = servers
+            .iter()
+            .find(|(ip, _)| family.has(*ip))
+            .or(servers.first())
+        else {
             return;
         };
         let mut addresses: Vec<String> = servers
@@ -381,8 +492,10 @@ impl BootstrapPlanner<'_, '_, '_> {
                 "subsets": [{"addresses": ips, "ports": ports}]}),
             copy_field("subsets"),
         );
-        let endpoints: Vec<Value> =
-            addresses.iter().map(|ip| json!({"addresses": [ip], "conditions": {"ready": true}})).collect();
+        let endpoints: Vec<Value> = addresses
+            .iter()
+            .map(|ip| json!({"addresses": [ip], "conditions": {"ready": true}}))
+            .collect();
         self.reconcile(
             "discovery.k8s.io/v1",
             "EndpointSlice",

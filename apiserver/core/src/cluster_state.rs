@@ -69,15 +69,27 @@ pub struct StateIndexes {
 
 impl<'a> ClusterState<'a> {
     /// Returns a built-in or custom resource.
-    pub(crate) fn resource(&self, group: &str, version: &str, plural: &str) -> Option<ServedResource> {
+    pub(crate) fn resource(
+        &self,
+        group: &str,
+        version: &str,
+        plural: &str,
+    ) -> Option<ServedResource> {
         let builtin = || ResourceRegistry::builtin().resource(group, version, plural);
         let computed = || {
             let registries = [metrics_registry::registry(), orlop_registry::registry()];
-            registries.into_iter().find_map(|registry| registry.resource(group, version, plural))
+            registries
+                .into_iter()
+                .find_map(|registry| registry.resource(group, version, plural))
         };
         match builtin().or_else(computed) {
             Some(resource) => Some(ServedResource::Builtin(resource)),
-            None => self.derived.crds.resource(group, version, plural).cloned().map(ServedResource::Custom),
+            None => self
+                .derived
+                .crds
+                .resource(group, version, plural)
+                .cloned()
+                .map(ServedResource::Custom),
         }
     }
 
@@ -88,9 +100,14 @@ impl<'a> ClusterState<'a> {
                 let registry = ResourceRegistry::builtin();
                 let storage = registry.storage_of(resource);
                 let same = |other: &&Resource| {
-                    !std::ptr::eq(*other, *resource) && std::ptr::eq(registry.storage_of(other), storage)
+                    !std::ptr::eq(*other, *resource)
+                        && std::ptr::eq(registry.storage_of(other), storage)
                 };
-                registry.resources().filter(same).map(ServedResource::Builtin).collect()
+                registry
+                    .resources()
+                    .filter(same)
+                    .map(ServedResource::Builtin)
+                    .collect()
             }
             ServedResource::Custom(resource) => {
                 let versions = self.derived.crds.versions_of(resource);
@@ -116,7 +133,10 @@ impl<'a> ClusterState<'a> {
         let builtin = ResourceRegistry::builtin().of_version(group, version);
         let metrics = metrics_registry::registry().of_version(group, version);
         let orlop = orlop_registry::registry().of_version(group, version);
-        builtin.chain(crds.of_version(group, version)).chain(metrics).chain(orlop)
+        builtin
+            .chain(crds.of_version(group, version))
+            .chain(metrics)
+            .chain(orlop)
     }
 
     /// Returns all served groups: of built-in resources, custom resources, aggregated APIs and resource metrics.
@@ -135,7 +155,10 @@ impl<'a> ClusterState<'a> {
 impl StateIndexes {
     /// Builds the indexes of a snapshot.
     pub fn build(snapshot: &Snapshot) -> StateIndexes {
-        let mut indexes = StateIndexes { revision: snapshot.revision(), ..StateIndexes::default() };
+        let mut indexes = StateIndexes {
+            revision: snapshot.revision(),
+            ..StateIndexes::default()
+        };
         let mut rules = RbacIndex::default();
         for (key, entry) in snapshot.prefix(storage_keys::RBAC) {
             rules.put(key, &entry.value());
@@ -162,7 +185,10 @@ impl StateIndexes {
     /// Returns a copy for a simulation. A clone shares the cache of lists, which would then serve simulated objects
     /// when the real store reaches the same revision.
     pub fn fork(&self) -> StateIndexes {
-        StateIndexes { lists: ListCache::default(), ..self.clone() }
+        StateIndexes {
+            lists: ListCache::default(),
+            ..self.clone()
+        }
     }
 
     /// Updates the indexes with store events, in order.
@@ -247,7 +273,9 @@ impl StateIndexes {
         for own in orlop_registry::registry().groups() {
             match groups.iter_mut().find(|group| group.name == own.name) {
                 Some(group) => {
-                    group.versions.retain(|version| !own.versions.contains(version));
+                    group
+                        .versions
+                        .retain(|version| !own.versions.contains(version));
                     group.versions = [own.versions.as_slice(), group.versions.as_slice()].concat();
                 }
                 None => groups.push(own.clone()),
@@ -305,7 +333,11 @@ impl StateIndexes {
     /// Updates the number of objects below "/group/resource/" and, for namespaced objects,
     /// "/group/resource/namespace/".
     fn count(&mut self, key: &Bytes, added: bool) {
-        let slashes = key.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(at, _)| at);
+        let slashes = key
+            .iter()
+            .enumerate()
+            .filter(|(_, byte)| **byte == b'/')
+            .map(|(at, _)| at);
         for slash in slashes.skip(2).take(2) {
             let prefix = &key[..=slash];
             match (self.counts.get_mut(prefix), added) {
@@ -323,7 +355,9 @@ impl StateIndexes {
         if self.node_of_pod.contains_key(key) {
             return;
         }
-        let Some(node) = json_scan::text(value, &["spec", "nodeName"]).filter(|node| !node.is_empty()) else {
+        let Some(node) =
+            json_scan::text(value, &["spec", "nodeName"]).filter(|node| !node.is_empty())
+        else {
             return;
         };
         let node: Arc<str> = node.as_ref().into();

@@ -73,13 +73,21 @@ impl ApiServerConfig {
 
     /// Returns the address of the service `default/kubernetes`: the first of the primary service range.
     pub fn kubernetes_service_ip(&self) -> IpAddr {
-        let primary = self.service_cidrs.first().copied().unwrap_or(DEFAULT_SERVICE_CIDR);
+        let primary = self
+            .service_cidrs
+            .first()
+            .copied()
+            .unwrap_or(DEFAULT_SERVICE_CIDR);
         formats::cidr::nth(primary, 1).unwrap_or(primary.network())
     }
 
     /// Returns the IP families of the cluster, the primary one first.
     pub fn families(&self) -> Vec<IpFamily> {
-        self.service_cidrs.iter().copied().map(IpFamily::of).collect()
+        self.service_cidrs
+            .iter()
+            .copied()
+            .map(IpFamily::of)
+            .collect()
     }
 
     /// Returns the family of Services that ask for none.

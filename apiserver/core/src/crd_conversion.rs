@@ -47,9 +47,14 @@ pub fn convert(
     let Some(resource) = state.resource(path.0, path.1, path.2) else {
         return ConversionStep::Failed(*errors::no_such_path());
     };
-    let pending: Vec<&Bytes> = stored.iter().filter(|stored| needs_conversion(&resource, stored)).collect();
+    let pending: Vec<&Bytes> = stored
+        .iter()
+        .filter(|stored| needs_conversion(&resource, stored))
+        .collect();
     match convert_stored(state, responses, &resource, &pending) {
-        Ok(converted) => ConversionStep::Done(pending.into_iter().cloned().zip(converted).collect()),
+        Ok(converted) => {
+            ConversionStep::Done(pending.into_iter().cloned().zip(converted).collect())
+        }
         Err(PlanError::NeedsWebhooks(calls)) => ConversionStep::NeedsWebhooks(calls),
         Err(PlanError::Rejected(rejection)) => ConversionStep::Failed(*rejection),
     }
@@ -83,7 +88,11 @@ impl RequestContext<'_> {
 
     /// Converts a document to the storage version, if the CRD has a conversion webhook.
     pub fn convert_to_storage_version(&self, object: &mut Value) -> Result<(), PlanError> {
-        let Some((group, version)) = self.resource.stored_as.as_ref().filter(|_| uses_webhook(self.resource))
+        let Some((group, version)) = self
+            .resource
+            .stored_as
+            .as_ref()
+            .filter(|_| uses_webhook(self.resource))
         else {
             return Ok(());
         };
@@ -109,8 +118,13 @@ pub(crate) fn convert_object(
     to: &Resource,
     object: &Value,
 ) -> Result<Value, PlanError> {
-    let mut found =
-        convert_objects(&call.state, call.webhook_responses, to, &to.api_version(), vec![object.clone()])?;
+    let mut found = convert_objects(
+        &call.state,
+        call.webhook_responses,
+        to,
+        &to.api_version(),
+        vec![object.clone()],
+    )?;
     Ok(found.pop().unwrap_or_default())
 }
 
@@ -127,20 +141,32 @@ fn convert_stored(
     stored: &[&Bytes],
 ) -> Result<Vec<Bytes>, PlanError> {
     let mut documents = Vec::new();
-    for bytes in stored.iter().filter(|bytes| needs_conversion(resource, bytes)) {
+    for bytes in stored
+        .iter()
+        .filter(|bytes| needs_conversion(resource, bytes))
+    {
         let document = object::parse(bytes);
-        documents.push(document.ok_or_else(|| errors::internal("a stored object is not valid JSON"))?);
+        documents
+            .push(document.ok_or_else(|| errors::internal("a stored object is not valid JSON"))?);
     }
-    let mut converted =
-        convert_objects(state, responses, resource, &resource.api_version(), documents)?.into_iter();
-    let bytes = stored.iter().map(|bytes| match needs_conversion(resource, bytes) {
-        true => {
-            let mut document = converted.next().unwrap_or_default();
-            apply_current_schema(resource, &mut document);
-            document.to_string().into()
-        }
-        false => (*bytes).clone(),
-    });
+    let mut converted = convert_objects(
+        state,
+        responses,
+        resource,
+        &resource.api_version(),
+        documents,
+    )?
+    .into_iter();
+    let bytes = stored
+        .iter()
+        .map(|bytes| match needs_conversion(resource, bytes) {
+            true => {
+                let mut document = converted.next().unwrap_or_default();
+                apply_current_schema(resource, &mut document);
+                document.to_string().into()
+            }
+            false => (*bytes).clone(),
+        });
     Ok(bytes.collect())
 }
 
@@ -152,9 +178,13 @@ fn convert_objects(
     target_version: &str,
     mut objects: Vec<Value>,
 ) -> Result<Vec<Value>, PlanError> {
-    let outdated: Vec<usize> =
-        (0..objects.len()).filter(|at| objects[*at]["apiVersion"] != *target_version).collect();
-    let Some(converter) = resource.crd_version.as_ref().and_then(|custom| custom.conversion_webhook.as_ref())
+    let outdated: Vec<usize> = (0..objects.len())
+        .filter(|at| objects[*at]["apiVersion"] != *target_version)
+        .collect();
+    let Some(converter) = resource
+        .crd_version
+        .as_ref()
+        .and_then(|custom| custom.conversion_webhook.as_ref())
     else {
         return Ok(objects);
     };
@@ -162,17 +192,27 @@ fn convert_objects(
     for batch in outdated.chunks(BATCH) {
         let first = &objects[batch[0]];
         let invalid = |why: String| {
-            let source = format!("{}, Kind={}", text(&first["apiVersion"]), text(&first["kind"]));
-            PlanError::from(Status::unknown_reason(format!("conversion webhook for {source} {why}")))
+            let source = format!(
+                "{}, Kind={}",
+                text(&first["apiVersion"]),
+                text(&first["kind"])
+            );
+            PlanError::from(Status::unknown_reason(format!(
+                "conversion webhook for {source} {why}"
+            )))
         };
         // The message has no prefix, unlike that of an admission webhook.
         let failed = |error: &WebhookError| {
             let (WebhookError::Call(why) | WebhookError::Response(why)) = error;
             invalid(format!("failed: {why}"))
         };
-        let webhook_call =
-            build_call(state.snapshot, converter, target_version, batch.iter().map(|at| &objects[*at]))
-                .map_err(|error| failed(&error))?;
+        let webhook_call = build_call(
+            state.snapshot,
+            converter,
+            target_version,
+            batch.iter().map(|at| &objects[*at]),
+        )
+        .map_err(|error| failed(&error))?;
         let response = match responses.get(&webhook_call) {
             None => {
                 pending.push(webhook_call);
@@ -199,8 +239,13 @@ fn build_call<'o>(
     target_version: &str,
     objects: impl Iterator<Item = &'o Value>,
 ) -> Result<WebhookCall, WebhookError> {
-    if !items(&converter["conversionReviewVersions"]).iter().any(|version| version == "v1") {
-        return Err(WebhookError::Call("no supported conversion review versions".to_owned()));
+    if !items(&converter["conversionReviewVersions"])
+        .iter()
+        .any(|version| version == "v1")
+    {
+        return Err(WebhookError::Call(
+            "no supported conversion review versions".to_owned(),
+        ));
     }
     let target = WebhookClientConfig::read(&converter["clientConfig"]).target(snapshot, TIMEOUT)?;
     let objects: Vec<&Value> = objects.collect();
@@ -209,7 +254,11 @@ fn build_call<'o>(
 }
 
 /// Returns the converted objects of a response. They keep their metadata, except for labels and annotations.
-fn read(response: &Value, target_version: &str, originals: &[&Value]) -> Result<Vec<Value>, String> {
+fn read(
+    response: &Value,
+    target_version: &str,
+    originals: &[&Value],
+) -> Result<Vec<Value>, String> {
     let result = &response["result"];
     let status = result["status"].as_str().unwrap_or_default();
     if status != "Success" {
@@ -220,25 +269,41 @@ fn read(response: &Value, target_version: &str, originals: &[&Value]) -> Result<
     }
     let converted = items(&response["convertedObjects"]);
     if converted.len() != originals.len() {
-        return Err(format!("returned {} objects, expected {}", converted.len(), originals.len()));
+        return Err(format!(
+            "returned {} objects, expected {}",
+            converted.len(),
+            originals.len()
+        ));
     }
-    let checked = converted.iter().zip(originals).enumerate().map(|(at, (object, original))| {
-        check_converted(object.clone(), original, target_version)
-            .map_err(|why| format!("returned invalid converted object at index {at}: {why}"))
-    });
+    let checked = converted
+        .iter()
+        .zip(originals)
+        .enumerate()
+        .map(|(at, (object, original))| {
+            check_converted(object.clone(), original, target_version)
+                .map_err(|why| format!("returned invalid converted object at index {at}: {why}"))
+        });
     checked.collect()
 }
 
 /// Checks a converted object against the original. Only labels and annotations may differ in the metadata.
-fn check_converted(mut object: Value, original: &Value, target_version: &str) -> Result<Value, String> {
+fn check_converted(
+    mut object: Value,
+    original: &Value,
+    target_version: &str,
+) -> Result<Value, String> {
     let version = object["apiVersion"].as_str().unwrap_or_default();
     if version != target_version {
-        return Err(format!("invalid groupVersion (expected {target_version}, received {version})"));
+        return Err(format!(
+            "invalid groupVersion (expected {target_version}, received {version})"
+        ));
     }
     let expected = text(&original["kind"]);
     let found = text(&object["kind"]);
     if expected != found {
-        return Err(format!("invalid kind (expected {expected}, received {found})"));
+        return Err(format!(
+            "invalid kind (expected {expected}, received {found})"
+        ));
     }
     for (field, word) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
         let expected = meta(original, field);
@@ -250,7 +315,9 @@ fn check_converted(mut object: Value, original: &Value, target_version: &str) ->
     let mut metadata = original["metadata"].clone();
     for field in ["labels", "annotations"] {
         let value = object["metadata"][field].clone();
-        let texts = value.as_object().is_some_and(|map| map.values().all(Value::is_string));
+        let texts = value
+            .as_object()
+            .is_some_and(|map| map.values().all(Value::is_string));
         if !value.is_null() && !texts {
             return Err(format!("metadata.{field} must be a map of strings"));
         }
@@ -278,8 +345,8 @@ mod tests {
     fn check(change: impl FnOnce(&mut Value), expected: Result<Value, &str>) {
         let mut converted = object("v2", "w");
         change(&mut converted);
-        let found =
-            check_converted(converted, &object("v1", "w"), "example.com/v2").map(|it| it["metadata"].clone());
+        let found = check_converted(converted, &object("v1", "w"), "example.com/v2")
+            .map(|it| it["metadata"].clone());
         assert_eq!(found, expected.map_err(str::to_owned));
     }
 
@@ -289,11 +356,20 @@ mod tests {
             |labels: Value| json!({"name": "w", "uid": "1", "finalizers": ["x"], "labels": labels});
         check(|_| {}, Ok(metadata(json!({"a": "b"}))));
         check(
-            |it| it["metadata"] = json!({"name": "w", "uid": "1", "finalizers": [], "labels": {"a": "c"}}),
+            |it| {
+                it["metadata"] =
+                    json!({"name": "w", "uid": "1", "finalizers": [], "labels": {"a": "c"}})
+            },
             Ok(metadata(json!({"a": "c"}))),
         );
-        check(|it| it["metadata"]["uid"] = json!("2"), Err("must have the same UID: 1 != 2"));
-        check(|it| it["metadata"]["name"] = json!("v"), Err("must have the same name: w != v"));
+        check(
+            |it| it["metadata"]["uid"] = json!("2"),
+            Err("must have the same UID: 1 != 2"),
+        );
+        check(
+            |it| it["metadata"]["name"] = json!("v"),
+            Err("must have the same name: w != v"),
+        );
         check(
             |it| it["metadata"]["labels"] = json!({"a": 1}),
             Err("metadata.labels must be a map of strings"),

@@ -25,13 +25,21 @@ pub(crate) fn check_definition(
         && orlop_registry::definition_of(call.resource).is_none()
     {
         let key = storage_keys::object(GROUP, PLURAL, "", &custom.definition);
-        let entry = call.state.snapshot.get(&key).ok_or_else(errors::no_such_path)?;
+        let entry = call
+            .state
+            .snapshot
+            .get(&key)
+            .ok_or_else(errors::no_such_path)?;
         if crate::json_scan::locate(&entry.value(), &["metadata", "deletionTimestamp"]).is_some() {
             let mut status = Status::method_not_allowed(call.resource, "create");
-            status.message = "create not allowed while custom resource definition is terminating".into();
+            status.message =
+                "create not allowed while custom resource definition is terminating".into();
             return Err(status.into());
         }
-        compares.push(Compare { key, expect: Condition::Revision(entry.mod_revision) });
+        compares.push(Compare {
+            key,
+            expect: Condition::Revision(entry.mod_revision),
+        });
     }
     Ok(())
 }
@@ -47,8 +55,16 @@ pub(crate) fn update(call: &RequestContext<'_>, new: &mut Value, old: &Value, tx
 }
 
 /// Restores the names and conditions of a CRD if a write of its status has changed them.
-pub(crate) fn update_status(call: &RequestContext<'_>, new: &mut Value, old: &Value, txn: &mut Txn) {
-    if ["acceptedNames", "conditions"].iter().any(|field| new["status"][field] != old["status"][field]) {
+pub(crate) fn update_status(
+    call: &RequestContext<'_>,
+    new: &mut Value,
+    old: &Value,
+    txn: &mut Txn,
+) {
+    if ["acceptedNames", "conditions"]
+        .iter()
+        .any(|field| new["status"][field] != old["status"][field])
+    {
         object::set_or_remove(
             object::object_field_mut(new, "status"),
             "acceptedNames",
@@ -98,9 +114,18 @@ fn current_crds(call: &RequestContext<'_>) -> CrdIndex {
 fn lock_group_names(call: &RequestContext<'_>, group: &str, txn: &mut Txn) {
     let key = storage_keys::crd_names_lock(group);
     let lock = call.state.snapshot.get(&key);
-    let expect = lock.map_or(Condition::Absent, |entry| Condition::Revision(entry.mod_revision));
-    txn.compares.push(Compare { key: key.clone(), expect });
-    txn.ops.push(Op::Put { key, value: Stored::plain(group.to_owned()), expires_at_ms: None });
+    let expect = lock.map_or(Condition::Absent, |entry| {
+        Condition::Revision(entry.mod_revision)
+    });
+    txn.compares.push(Compare {
+        key: key.clone(),
+        expect,
+    });
+    txn.ops.push(Op::Put {
+        key,
+        value: Stored::plain(group.to_owned()),
+        expires_at_ms: None,
+    });
 }
 
 /// Assigns free names to CRDs that wait for them. `taken` contains the names in use, `except` is the CRD that the
@@ -115,22 +140,40 @@ fn reassign_names(
 ) {
     let time = api::time::format(call.now);
 
-    for (key, waiting) in crds.of_group(group).filter(|(_, one)| one.names_conflict && &*one.name != except) {
-        let Some(entry) = call.state.snapshot.get(key) else { continue };
-        let Some(mut object) = object::parse(&entry.value()) else { continue };
+    for (key, waiting) in crds
+        .of_group(group)
+        .filter(|(_, one)| one.names_conflict && &*one.name != except)
+    {
+        let Some(entry) = call.state.snapshot.get(key) else {
+            continue;
+        };
+        let Some(mut object) = object::parse(&entry.value()) else {
+            continue;
+        };
         let before = object["status"].clone();
         // `taken` may include the names that this CRD already has. Remove them, so that it does not conflict with
         // itself.
         let mut others = taken.clone();
-        others.resources.retain(|name| !waiting.accepted_names.resources.contains(name));
-        others.kinds.retain(|name| !waiting.accepted_names.kinds.contains(name));
+        others
+            .resources
+            .retain(|name| !waiting.accepted_names.resources.contains(name));
+        others
+            .kinds
+            .retain(|name| !waiting.accepted_names.kinds.contains(name));
         accept_names(&mut object, &others, &time);
         if object["status"] == before {
             continue;
         }
         taken.add(&CrdNames::of(&object["status"]["acceptedNames"]));
-        txn.compares.push(Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) });
+        txn.compares.push(Compare {
+            key: key.clone(),
+            expect: Condition::Revision(entry.mod_revision),
+        });
         let value = object::encode(&mut object);
-        txn.ops.push(Op::Put { key: key.clone(), value, expires_at_ms: None });
+        txn.ops.push(Op::Put {
+            key: key.clone(),
+            value,
+            expires_at_ms: None,
+        });
     }
 }

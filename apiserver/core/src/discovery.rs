@@ -15,13 +15,20 @@ use crate::response::Response;
 use crate::response::negotiation::{self, OutputForm};
 
 /// Responds to a request for a path that is not a resource.
-pub(crate) fn respond(state: &ClusterState<'_>, request: &ParsedRequest) -> Result<Response, ApiError> {
+pub(crate) fn respond(
+    state: &ClusterState<'_>,
+    request: &ParsedRequest,
+) -> Result<Response, ApiError> {
     let info = &request.info;
     if !matches!(info.verb, RequestVerb::Get | RequestVerb::Head) {
         return Err(errors::no_such_path());
     }
     let all = state.groups();
-    let parts: Vec<&str> = info.path.split('/').filter(|part| !part.is_empty()).collect();
+    let parts: Vec<&str> = info
+        .path
+        .split('/')
+        .filter(|part| !part.is_empty())
+        .collect();
     let document = match parts.as_slice() {
         ["version"] => version(state),
         ["api"] => match aggregated_form(request)? {
@@ -29,7 +36,11 @@ pub(crate) fn respond(state: &ClusterState<'_>, request: &ParsedRequest) -> Resu
             None => api_versions(state),
         },
         ["apis"] => match aggregated_form(request)? {
-            Some(form) => return Ok(aggregated(state, &all, form, |group| !group.name.is_empty())),
+            Some(form) => {
+                return Ok(aggregated(state, &all, form, |group| {
+                    !group.name.is_empty()
+                }));
+            }
             None => groups(&all),
         },
         ["apis", name] => {
@@ -43,9 +54,17 @@ pub(crate) fn respond(state: &ClusterState<'_>, request: &ParsedRequest) -> Resu
         ["apis", group, version] => resources(state, group, version)?,
         [".well-known", "openid-configuration"] => issuer(state),
         ["openid", "v1", "jwks"] => {
-            let keys: Vec<Value> = state.config.signing_keys.iter().map(|key| key.jwk()).collect();
+            let keys: Vec<Value> = state
+                .config
+                .signing_keys
+                .iter()
+                .map(|key| key.jwk())
+                .collect();
             let response = Response::document(StatusCode::OK, &json!({"keys": keys}));
-            return Ok(Response { content_type: "application/jwk-set+json", ..response });
+            return Ok(Response {
+                content_type: "application/jwk-set+json",
+                ..response
+            });
         }
         [] => paths(&all),
         _ => return Err(errors::no_such_path()),
@@ -81,15 +100,22 @@ fn api_versions(state: &ClusterState<'_>) -> Value {
 }
 
 fn group(group: &ApiGroup) -> Value {
-    let document =
-        |version: &str| json!({"groupVersion": api_version(&group.name, version), "version": version});
-    let versions: Vec<Value> = group.versions.iter().map(|version| document(version)).collect();
+    let document = |version: &str| json!({"groupVersion": api_version(&group.name, version), "version": version});
+    let versions: Vec<Value> = group
+        .versions
+        .iter()
+        .map(|version| document(version))
+        .collect();
     let preferred = versions.first().cloned().unwrap_or_default();
     json!({"name": group.name, "versions": versions, "preferredVersion": preferred})
 }
 
 fn groups(all: &[ApiGroup]) -> Value {
-    let groups: Vec<Value> = all.iter().filter(|group| !group.name.is_empty()).map(group).collect();
+    let groups: Vec<Value> = all
+        .iter()
+        .filter(|group| !group.name.is_empty())
+        .map(group)
+        .collect();
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
@@ -116,8 +142,10 @@ fn resources(state: &ClusterState<'_>, group: &str, version: &str) -> Result<Val
         return Err(errors::no_such_path());
     }
     all.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
-    Ok(json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": api_version(group, version),
-        "resources": all}))
+    Ok(
+        json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": api_version(group, version),
+        "resources": all}),
+    )
 }
 
 fn resource_of(resource: &Resource) -> Value {
@@ -142,7 +170,10 @@ fn verbs(verbs: &[ResourceVerb]) -> Value {
 
 /// Adds the short names and categories of a resource, if it has any.
 fn add_aliases(document: &mut Value, resource: &Resource) {
-    for (field, names) in [("shortNames", &resource.short_names), ("categories", &resource.categories)] {
+    for (field, names) in [
+        ("shortNames", &resource.short_names),
+        ("categories", &resource.categories),
+    ] {
         if !names.is_empty() {
             document[field] = json!(names);
         }
@@ -172,16 +203,26 @@ fn aggregated(
     filter: impl Fn(&ApiGroup) -> bool,
 ) -> Response {
     let (version, content_type) = match form {
-        OutputForm::DiscoveryV2Beta1 => {
-            ("v2beta1", "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList")
-        }
-        _ => ("v2", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"),
+        OutputForm::DiscoveryV2Beta1 => (
+            "v2beta1",
+            "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList",
+        ),
+        _ => (
+            "v2",
+            "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
+        ),
     };
-    let items: Vec<Value> =
-        all.iter().filter(|group| filter(group)).map(|group| group_discovery(state, group)).collect();
+    let items: Vec<Value> = all
+        .iter()
+        .filter(|group| filter(group))
+        .map(|group| group_discovery(state, group))
+        .collect();
     let document = json!({"kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{version}"),
         "metadata": {}, "items": items});
-    Response { content_type, ..Response::document(StatusCode::OK, &document) }
+    Response {
+        content_type,
+        ..Response::document(StatusCode::OK, &document)
+    }
 }
 
 fn group_discovery(state: &ClusterState<'_>, group: &ApiGroup) -> Value {
@@ -192,8 +233,10 @@ fn group_discovery(state: &ClusterState<'_>, group: &ApiGroup) -> Value {
             if let Some(api) = state.derived.aggregated().get(&group.name, version) {
                 return discovered::version_discovery(state.snapshot, api);
             }
-            let resources: Vec<Value> =
-                state.of_version(&group.name, version).map(resource_discovery).collect();
+            let resources: Vec<Value> = state
+                .of_version(&group.name, version)
+                .map(resource_discovery)
+                .collect();
             json!({"version": version, "resources": resources, "freshness": "Current"})
         })
         .collect();
@@ -227,7 +270,12 @@ fn resource_discovery(resource: &Resource) -> Value {
 }
 
 fn issuer(state: &ClusterState<'_>) -> Value {
-    let algorithms: BTreeSet<&str> = state.config.signing_keys.iter().map(|key| key.algorithm()).collect();
+    let algorithms: BTreeSet<&str> = state
+        .config
+        .signing_keys
+        .iter()
+        .map(|key| key.algorithm())
+        .collect();
     let issuer = &state.config.issuer;
     json!({"issuer": issuer, "jwks_uri": format!("{issuer}/openid/v1/jwks"), "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": algorithms})
@@ -250,7 +298,12 @@ fn paths(all: &[ApiGroup]) -> Value {
     .to_vec();
     for group in all.iter().filter(|group| !group.name.is_empty()) {
         paths.push(format!("/apis/{}", group.name));
-        paths.extend(group.versions.iter().map(|version| format!("/apis/{}/{version}", group.name)));
+        paths.extend(
+            group
+                .versions
+                .iter()
+                .map(|version| format!("/apis/{}/{version}", group.name)),
+        );
     }
     paths.sort();
     json!({"paths": paths})

@@ -37,7 +37,8 @@ pub(crate) fn check_leader_term(
         | RequestPlan::Connect(_) => return Ok(plan),
     };
     update_fences(snapshot, txn);
-    txn.compares.extend(term_compare(snapshot, &request.headers)?);
+    txn.compares
+        .extend(term_compare(snapshot, &request.headers)?);
     Ok(plan)
 }
 
@@ -47,14 +48,26 @@ fn update_fences(snapshot: &Snapshot, txn: &mut Txn) {
     for op in &txn.ops {
         match op {
             Op::Put { key, value, .. } => {
-                let Some(fence) = storage_keys::fence_of_lease(key) else { continue };
-                let Some(term) = term(&value.bytes) else { continue };
-                if snapshot.get(&fence).is_none_or(|entry| entry.value() != term.as_bytes()) {
-                    fence_ops.push(Op::Put { key: fence, value: Stored::plain(term), expires_at_ms: None });
+                let Some(fence) = storage_keys::fence_of_lease(key) else {
+                    continue;
+                };
+                let Some(term) = term(&value.bytes) else {
+                    continue;
+                };
+                if snapshot
+                    .get(&fence)
+                    .is_none_or(|entry| entry.value() != term.as_bytes())
+                {
+                    fence_ops.push(Op::Put {
+                        key: fence,
+                        value: Stored::plain(term),
+                        expires_at_ms: None,
+                    });
                 }
             }
             Op::Delete { key } => {
-                let fence = storage_keys::fence_of_lease(key).filter(|fence| snapshot.get(fence).is_some());
+                let fence =
+                    storage_keys::fence_of_lease(key).filter(|fence| snapshot.get(fence).is_some());
                 fence_ops.extend(fence.map(|key| Op::Delete { key }));
             }
         }
@@ -72,7 +85,9 @@ fn term(lease: &[u8]) -> Option<String> {
 
 /// Returns the compare that checks the writer's term.
 fn term_compare(snapshot: &Snapshot, headers: &HeaderMap) -> Result<Option<Compare>, ApiError> {
-    let Some(header) = headers.get(HEADER) else { return Ok(None) };
+    let Some(header) = headers.get(HEADER) else {
+        return Ok(None);
+    };
     let claimed = header.to_str().ok().and_then(|text| {
         let (lease, term) = text.split_once(' ')?;
         let (namespace, name) = lease.split_once('/')?;
@@ -84,9 +99,10 @@ fn term_compare(snapshot: &Snapshot, headers: &HeaderMap) -> Result<Option<Compa
         ));
     };
     match snapshot.get(&key) {
-        Some(entry) if entry.value() == term.as_bytes() => {
-            Ok(Some(Compare { key, expect: Condition::Revision(entry.mod_revision) }))
-        }
+        Some(entry) if entry.value() == term.as_bytes() => Ok(Some(Compare {
+            key,
+            expect: Condition::Revision(entry.mod_revision),
+        })),
         _ => Err(errors::stale_leader(lease)),
     }
 }

@@ -134,7 +134,12 @@ pub fn required_permission() -> AuthzAttributes<'static> {
 
 impl HeartbeatTable {
     /// Keeps the heartbeat of an authenticated node. Returns `false` if the Node does not exist.
-    pub fn record(&mut self, node: &str, mut heartbeat: Heartbeat, server: ServerStatus<'_>) -> bool {
+    pub fn record(
+        &mut self,
+        node: &str,
+        mut heartbeat: Heartbeat,
+        server: ServerStatus<'_>,
+    ) -> bool {
         self.advance(server);
         if !node_exists(server.snapshot, node) {
             self.entries.remove(node);
@@ -142,11 +147,17 @@ impl HeartbeatTable {
         }
 
         // Limit the memory that a node can make the server hold.
-        heartbeat.unreachable_nodes.retain(|name| name.len() <= MAX_NAME_BYTES && name != node);
+        heartbeat
+            .unreachable_nodes
+            .retain(|name| name.len() <= MAX_NAME_BYTES && name != node);
         heartbeat.unreachable_nodes.truncate(MAX_UNREACHABLE_NODES);
         heartbeat.unreachable_nodes.shrink_to_fit();
 
-        let entry = Entry { heartbeat, received_at: server.now, available_at: self.clock.now };
+        let entry = Entry {
+            heartbeat,
+            received_at: server.now,
+            available_at: self.clock.now,
+        };
         if let Some(previous) = self.entries.get_mut(node) {
             *previous = entry;
         } else {
@@ -175,7 +186,9 @@ impl HeartbeatTable {
 
     /// Iterates over the nodes in the order of their names, each with its last heartbeat and the age of that.
     pub fn heartbeats(&self, now: Duration) -> impl Iterator<Item = (&str, &Heartbeat, Duration)> {
-        self.entries.iter().map(move |(node, entry)| (node.as_str(), &entry.heartbeat, entry.age(now)))
+        self.entries
+            .iter()
+            .map(move |(node, entry)| (node.as_str(), &entry.heartbeat, entry.age(now)))
     }
 
     fn list(&self, now: Duration) -> HeartbeatList<'_> {
@@ -185,19 +198,29 @@ impl HeartbeatTable {
             usage: entry.heartbeat.usage,
             unreachable_nodes: &entry.heartbeat.unreachable_nodes,
         });
-        HeartbeatList { items: items.collect() }
+        HeartbeatList {
+            items: items.collect(),
+        }
     }
 
     fn silence(&self, server: ServerStatus<'_>) -> SilenceReport<'_> {
         let since = |time: Duration| self.clock.now.saturating_sub(time).as_millis();
-        let heard = self.entries.iter().filter(|(_, entry)| entry.available_at >= self.clock.up_since);
-        let current = self.entries.values().filter(|entry| entry.age(server.now) <= MAX_CURRENT_AGE);
+        let heard = self
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.available_at >= self.clock.up_since);
+        let current = self
+            .entries
+            .values()
+            .filter(|entry| entry.age(server.now) <= MAX_CURRENT_AGE);
         let unreachable = current.flat_map(|entry| &entry.heartbeat.unreachable_nodes);
 
         SilenceReport {
             has_quorum: server.has_quorum,
             uptime_millis: since(self.clock.up_since),
-            silence_millis: heard.map(|(node, entry)| (node.as_str(), since(entry.available_at))).collect(),
+            silence_millis: heard
+                .map(|(node, entry)| (node.as_str(), since(entry.available_at)))
+                .collect(),
             unreachable_nodes: unreachable.map(String::as_str).collect(),
         }
     }
@@ -227,7 +250,10 @@ impl Entry {
 
 impl AvailabilityClock {
     fn advance(&mut self, now: Duration, has_quorum: bool) {
-        let elapsed = self.updated_at.replace(now).map_or(Duration::ZERO, |last| now.saturating_sub(last));
+        let elapsed = self
+            .updated_at
+            .replace(now)
+            .map_or(Duration::ZERO, |last| now.saturating_sub(last));
         if has_quorum && elapsed <= MAX_GAP {
             self.now += elapsed;
             self.interruption = Duration::ZERO;
@@ -241,5 +267,7 @@ impl AvailabilityClock {
 }
 
 fn node_exists(snapshot: &Snapshot, node: &str) -> bool {
-    snapshot.get(&storage_keys::object("", "nodes", "", node)).is_some()
+    snapshot
+        .get(&storage_keys::object("", "nodes", "", node))
+        .is_some()
 }

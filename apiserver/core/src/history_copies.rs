@@ -35,8 +35,15 @@ impl HistoryCopies {
     pub fn next_query(&self, now: u64, node: &str) -> Query {
         let last = self.0.get(node).and_then(|runs| runs.last());
         // The step that was the latest at the last copy was not complete.
-        let seconds = last.map_or(DAY, |run| now.saturating_sub(run.copied_at) + 2 * COARSE_STEP);
-        Query { coarse: true, histogram: true, seconds, ..Query::default() }
+        let seconds = last.map_or(DAY, |run| {
+            now.saturating_sub(run.copied_at) + 2 * COARSE_STEP
+        });
+        Query {
+            coarse: true,
+            histogram: true,
+            seconds,
+            ..Query::default()
+        }
     }
 
     /// Stores the answer to [`HistoryCopies::next_query`].
@@ -72,10 +79,23 @@ impl HistoryCopies {
     }
 
     /// Returns all that is known of a node: its `answer`, if there is one, and the copies of its other runs.
-    pub fn complete(&self, now: u64, node: &str, query: &Query, answer: Option<Report>) -> Vec<Report> {
+    pub fn complete(
+        &self,
+        now: u64,
+        node: &str,
+        query: &Query,
+        answer: Option<Report>,
+    ) -> Vec<Report> {
         let current = answer.as_ref().map(|report| report.run);
-        let runs = self.0.get(node).into_iter().flatten().filter(|run| Some(run.id) != current);
-        runs.filter_map(|run| run.query(now, query)).chain(answer).collect()
+        let runs = self
+            .0
+            .get(node)
+            .into_iter()
+            .flatten()
+            .filter(|run| Some(run.id) != current);
+        runs.filter_map(|run| run.query(now, query))
+            .chain(answer)
+            .collect()
     }
 
     fn node_bytes(&self) -> usize {
@@ -102,15 +122,16 @@ impl Run {
         let clock = self.clock(now);
         let mut query = query.clone();
         if !query.namespace.is_empty() && !query.coarse && clock > query.seconds {
-            query.seconds =
-                clock.checked_sub((clock - query.seconds).checked_next_multiple_of(COARSE_STEP)?)?;
+            query.seconds = clock
+                .checked_sub((clock - query.seconds).checked_next_multiple_of(COARSE_STEP)?)?;
         }
         Some(self.history.query(clock, &query))
     }
 
     /// Returns the time that the agent's clock would show.
     fn clock(&self, now: u64) -> u64 {
-        self.uptime.saturating_add(now.saturating_sub(self.copied_at))
+        self.uptime
+            .saturating_add(now.saturating_sub(self.copied_at))
     }
 }
 
@@ -130,18 +151,37 @@ mod tests {
             let report = agent.query(uptime, &copies.next_query(1000 + uptime, "n"));
             copies.insert(1000 + uptime, "n", Report { run: 1, ..report });
         }
-        let query = Query { scope: Some(Scope::Node), seconds: HOUR, ..Query::default() };
+        let query = Query {
+            scope: Some(Scope::Node),
+            seconds: HOUR,
+            ..Query::default()
+        };
         let values = |answer: Option<Report>| -> Vec<Vec<f32>> {
             let mut totals = Totals::default();
             totals.add_node(copies.complete(1040, "n", &query, answer));
             let series = totals.series.into_values();
-            series.map(|points| points.iter().map(|it| it.map_or(-1.0, |it| it.0)).collect()).collect()
+            series
+                .map(|points| points.iter().map(|it| it.map_or(-1.0, |it| it.0)).collect())
+                .collect()
         };
-        assert_eq!(values(None), [[-1.0, -1.0, 2.0, 2.0, 2.0], [-1.0, -1.0, 5.0, 5.0, 5.0]]);
-        assert_eq!(values(Some(Report { run: 1, ..agent.query(40, &query) })), values(None));
+        assert_eq!(
+            values(None),
+            [[-1.0, -1.0, 2.0, 2.0, 2.0], [-1.0, -1.0, 5.0, 5.0, 5.0]]
+        );
+        assert_eq!(
+            values(Some(Report {
+                run: 1,
+                ..agent.query(40, &query)
+            })),
+            values(None)
+        );
         let series = vec![(Subject::node("n"), Metric::CpuCores, vec![Some((1.0, 1.0))])];
         assert_eq!(
-            values(Some(Report { run: 2, series, ..Report::default() }))[0],
+            values(Some(Report {
+                run: 2,
+                series,
+                ..Report::default()
+            }))[0],
             [1.0, -1.0, 2.0, 2.0, 2.0]
         );
         copies.expire(1020 + DAY);

@@ -22,16 +22,24 @@ impl<'a> IdGenerator<'a> {
     pub fn uid(&mut self) -> String {
         let mut bytes = [0; 16];
         self.rng.fill_bytes(&mut bytes);
-        uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
+        uuid::Builder::from_random_bytes(bytes)
+            .into_uuid()
+            .to_string()
     }
 
     /// Returns a random suffix of `len` characters that are valid in names.
     pub fn suffix(&mut self, len: usize) -> String {
-        (0..len).map(|_| char::from(ALPHABET[self.random_below(ALPHABET.len())])).collect()
+        (0..len)
+            .map(|_| char::from(ALPHABET[self.random_below(ALPHABET.len())]))
+            .collect()
     }
 
     /// Returns a uniformly distributed number below `bound`, or 0 if `bound` is 0.
     pub fn random_below(&mut self, bound: usize) -> usize {
-        if bound == 0 { 0 } else { self.rng.random_range(0..bound) }
+        if bound == 0 {
+            0
+        } else {
+            self.rng.random_range(0..bound)
+        }
     }
 }

@@ -16,7 +16,10 @@ pub(crate) struct JsonEdits<'a> {
 
 impl<'a> JsonEdits<'a> {
     pub fn new(bytes: &'a [u8]) -> JsonEdits<'a> {
-        JsonEdits { bytes, changes: Vec::new() }
+        JsonEdits {
+            bytes,
+            changes: Vec::new(),
+        }
     }
 
     /// Sets the member at `path` to a JSON value: replaces it, or inserts it in the order of the sorted names.
@@ -47,7 +50,10 @@ impl<'a> JsonEdits<'a> {
             None if is_empty => (b"\"", b""),
             None => (b"\"", b","),
         };
-        self.changes.push((at..at, [lead, name.as_bytes(), b"\":", json, trail].concat()));
+        self.changes.push((
+            at..at,
+            [lead, name.as_bytes(), b"\":", json, trail].concat(),
+        ));
         Some(())
     }
 
@@ -74,16 +80,40 @@ mod tests {
     fn check(object: &str, path: &[&str], expected: Option<&str>) {
         let mut edits = JsonEdits::new(object.as_bytes());
         let edited = edits.set(path, b"7").map(|()| edits.finish());
-        assert_eq!(edited.as_deref(), expected.map(str::as_bytes), "{object} {path:?}");
+        assert_eq!(
+            edited.as_deref(),
+            expected.map(str::as_bytes),
+            "{object} {path:?}"
+        );
     }
 
     #[test]
     fn sets_members_in_sorted_order() {
-        check(r#"{"a":{"c":"}"},"b":1}"#, &["b"], Some(r#"{"a":{"c":"}"},"b":7}"#));
-        check(r#"{"a":{"c":"}"},"b":1}"#, &["a", "c"], Some(r#"{"a":{"c":7},"b":1}"#));
-        check(r#"{"a":{"c":"}"},"b":1}"#, &["a", "b"], Some(r#"{"a":{"b":7,"c":"}"},"b":1}"#));
-        check(r#"{"a":{"c":"}"},"b":1}"#, &["a", "d"], Some(r#"{"a":{"c":"}","d":7},"b":1}"#));
-        check(r#"{"a":{},"b":1}"#, &["a", "d"], Some(r#"{"a":{"d":7},"b":1}"#));
+        check(
+            r#"{"a":{"c":"}"},"b":1}"#,
+            &["b"],
+            Some(r#"{"a":{"c":"}"},"b":7}"#),
+        );
+        check(
+            r#"{"a":{"c":"}"},"b":1}"#,
+            &["a", "c"],
+            Some(r#"{"a":{"c":7},"b":1}"#),
+        );
+        check(
+            r#"{"a":{"c":"}"},"b":1}"#,
+            &["a", "b"],
+            Some(r#"{"a":{"b":7,"c":"}"},"b":1}"#),
+        );
+        check(
+            r#"{"a":{"c":"}"},"b":1}"#,
+            &["a", "d"],
+            Some(r#"{"a":{"c":"}","d":7},"b":1}"#),
+        );
+        check(
+            r#"{"a":{},"b":1}"#,
+            &["a", "d"],
+            Some(r#"{"a":{"d":7},"b":1}"#),
+        );
     }
 
     #[test]

@@ -12,7 +12,9 @@ use memchr::{memchr, memchr2, memmem};
 pub fn locate(bytes: &[u8], path: &[&str]) -> Option<Range<usize>> {
     let mut at = 0;
     for name in path {
-        at = FieldIter::of(bytes, at)?.find(|(key, _)| is_name(key, name))?.1;
+        at = FieldIter::of(bytes, at)?
+            .find(|(key, _)| is_name(key, name))?
+            .1;
     }
     Some(at..skip(bytes, at)?)
 }
@@ -21,7 +23,8 @@ pub fn locate(bytes: &[u8], path: &[&str]) -> Option<Range<usize>> {
 pub fn has_rare_field(bytes: &[u8], path: &[&str]) -> bool {
     let name = path.last().copied().unwrap_or_default();
     // Without escapes, a name can be written in only one way.
-    let may_exist = memmem::find(bytes, name.as_bytes()).is_some() || memchr(b'\\', bytes).is_some();
+    let may_exist =
+        memmem::find(bytes, name.as_bytes()).is_some() || memchr(b'\\', bytes).is_some();
     may_exist && locate(bytes, path).is_some()
 }
 
@@ -44,8 +47,12 @@ pub fn scalar<'a>(bytes: &'a [u8], path: &[&str]) -> Option<Cow<'a, str>> {
 
 /// Returns those members of the object at `path` that are strings.
 pub fn strings<'a>(bytes: &'a [u8], path: &[&str]) -> Vec<(Cow<'a, str>, Cow<'a, str>)> {
-    let Some(range) = locate(bytes, path) else { return Vec::new() };
-    let Some(members) = FieldIter::of(bytes, range.start) else { return Vec::new() };
+    let Some(range) = locate(bytes, path) else {
+        return Vec::new();
+    };
+    let Some(members) = FieldIter::of(bytes, range.start) else {
+        return Vec::new();
+    };
     members
         .filter_map(|(key, at)| {
             let end = skip(bytes, at)?;
@@ -93,7 +100,11 @@ struct FieldIter<'a> {
 impl<'a> FieldIter<'a> {
     fn of(bytes: &'a [u8], at: usize) -> Option<FieldIter<'a>> {
         let at = space(bytes, at);
-        (bytes.get(at) == Some(&b'{')).then_some(FieldIter { bytes, at: Some(at + 1), is_at_value: false })
+        (bytes.get(at) == Some(&b'{')).then_some(FieldIter {
+            bytes,
+            at: Some(at + 1),
+            is_at_value: false,
+        })
     }
 }
 
@@ -102,7 +113,14 @@ impl<'a> Iterator for FieldIter<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let at = self.at.take()?;
-        let mut at = space(self.bytes, if self.is_at_value { skip(self.bytes, at)? } else { at });
+        let mut at = space(
+            self.bytes,
+            if self.is_at_value {
+                skip(self.bytes, at)?
+            } else {
+                at
+            },
+        );
         if self.bytes.get(at) == Some(&b',') {
             at = space(self.bytes, at + 1);
         }
@@ -135,8 +153,9 @@ fn skip(bytes: &[u8], at: usize) -> Option<usize> {
         b'{' | b'[' => skip_nested(bytes, at),
         _ => {
             let rest = &bytes[at..];
-            let len =
-                rest.iter().position(|b| matches!(b, b',' | b'}' | b']' | b' ' | b'\n' | b'\r' | b'\t'));
+            let len = rest
+                .iter()
+                .position(|b| matches!(b, b',' | b'}' | b']' | b' ' | b'\n' | b'\r' | b'\t'));
             Some(at + len.unwrap_or(rest.len()))
         }
     }
@@ -201,7 +220,9 @@ fn is_name(quoted: &[u8], name: &str) -> bool {
     match quoted.len().cmp(&(name.len() + 2)) {
         Ordering::Less => false,
         Ordering::Equal => quoted[1..].starts_with(name.as_bytes()) && !name.contains('\\'),
-        Ordering::Greater => quoted.contains(&b'\\') && unquote(quoted).is_some_and(|text| text == name),
+        Ordering::Greater => {
+            quoted.contains(&b'\\') && unquote(quoted).is_some_and(|text| text == name)
+        }
     }
 }
 
@@ -230,31 +251,56 @@ mod tests {
         assert_eq!(text(POD, &["spec", "nodeName"]).as_deref(), Some("node-1"));
         assert_eq!(text(POD, &["status", "phase"]), None);
         let labels = strings(POD, &["metadata", "labels"]);
-        assert_eq!(labels, [("app".into(), "we\"b".into()), ("x".into(), Cow::Borrowed("}"))]);
+        assert_eq!(
+            labels,
+            [
+                ("app".into(), "we\"b".into()),
+                ("x".into(), Cow::Borrowed("}"))
+            ]
+        );
     }
 
     #[test]
     fn finds_escaped_names_and_values_at_every_offset() {
-        for (length, special) in (0..40).flat_map(|length| ["", "\"", "\\", "é", "#]"].map(|it| (length, it)))
+        for (length, special) in
+            (0..40).flat_map(|length| ["", "\"", "\\", "é", "#]"].map(|it| (length, it)))
         {
             let name = format!("{}{special}", "a".repeat(length));
             let document = serde_json::json!({&name: name, "z": {"y": "x".repeat(20)}}).to_string();
-            assert_eq!(text(document.as_bytes(), &[&name]).as_deref(), Some(&*name), "{document}");
-            assert!(locate(document.as_bytes(), &["z", "y"]).is_some(), "{document}");
+            assert_eq!(
+                text(document.as_bytes(), &[&name]).as_deref(),
+                Some(&*name),
+                "{document}"
+            );
+            assert!(
+                locate(document.as_bytes(), &["z", "y"]).is_some(),
+                "{document}"
+            );
         }
     }
 
     #[test]
     fn finds_rare_fields_only_at_their_paths() {
-        let documents =
-            [r#"{"a":{"b":1}}"#, r#"{"a":{"\u0062":1}}"#, r#"{"a":{"c":"b"},"b":1}"#, r#"{"a":{}}"#];
+        let documents = [
+            r#"{"a":{"b":1}}"#,
+            r#"{"a":{"\u0062":1}}"#,
+            r#"{"a":{"c":"b"},"b":1}"#,
+            r#"{"a":{}}"#,
+        ];
         let found = documents.map(|document| has_rare_field(document.as_bytes(), &["a", "b"]));
         assert_eq!(found, [true, true, false, false]);
     }
 
     #[test]
     fn finds_nothing_in_invalid_json() {
-        for invalid in [&b""[..], b"{", b"{\"metadata", b"[1]", b"{\"metadata\":{\"name\":\"x", b"]"] {
+        for invalid in [
+            &b""[..],
+            b"{",
+            b"{\"metadata",
+            b"[1]",
+            b"{\"metadata\":{\"name\":\"x",
+            b"]",
+        ] {
             assert_eq!(text(invalid, &["metadata", "name"]), None);
         }
     }

@@ -23,7 +23,11 @@ pub(crate) fn value(out: &mut Vec<u8>, document: &Value) {
 }
 
 /// Appends an object. Calls `on_member` with the name of each member, and the offset of its value in `out`.
-pub(crate) fn object(out: &mut Vec<u8>, map: &Map<String, Value>, mut on_member: impl FnMut(&str, usize)) {
+pub(crate) fn object(
+    out: &mut Vec<u8>,
+    map: &Map<String, Value>,
+    mut on_member: impl FnMut(&str, usize),
+) {
     out.push(b'{');
     for (index, (name, member)) in map.iter().enumerate() {
         if index > 0 {
@@ -41,7 +45,10 @@ pub(crate) fn object(out: &mut Vec<u8>, map: &Map<String, Value>, mut on_member:
 pub(crate) fn string(out: &mut Vec<u8>, text: &str) {
     // Without an early exit, the compiler compares many bytes at once.
     let needs_escape = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
-    if text.bytes().fold(false, |found, byte| found | needs_escape(byte)) {
+    if text
+        .bytes()
+        .fold(false, |found, byte| found | needs_escape(byte))
+    {
         // This cannot fail: the buffer is in memory.
         return drop(serde_json::to_writer(out, text));
     }

@@ -6,8 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ring::rand::SecureRandom;
 use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, ED25519, EcdsaKeyPair, Ed25519KeyPair,
-    KeyPair as _, UnparsedPublicKey, VerificationAlgorithm,
+    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, ED25519, EcdsaKeyPair,
+    Ed25519KeyPair, KeyPair as _, UnparsedPublicKey, VerificationAlgorithm,
 };
 use serde_json::{Value, json};
 
@@ -67,7 +67,10 @@ impl SigningKey {
     ) -> Result<SigningKey, JwtError> {
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, private_key, &random)
             .map_err(|_| JwtError::Key)?;
-        Ok(SigningKey::new(KeyPair::Es256(Box::new(pair), Box::new(random))))
+        Ok(SigningKey::new(KeyPair::Es256(
+            Box::new(pair),
+            Box::new(random),
+        )))
     }
 
     /// Creates an Ed25519 key from a 32 byte seed. Its signatures are deterministic.
@@ -77,8 +80,14 @@ impl SigningKey {
     }
 
     fn new(pair: KeyPair) -> SigningKey {
-        let id = BASE64.encode(ring::digest::digest(&ring::digest::SHA256, pair.public_key()));
-        SigningKey { pair: Arc::new(pair), id }
+        let id = BASE64.encode(ring::digest::digest(
+            &ring::digest::SHA256,
+            pair.public_key(),
+        ));
+        SigningKey {
+            pair: Arc::new(pair),
+            id,
+        }
     }
 
     /// Returns the key id, which tokens contain as `kid`.
@@ -101,9 +110,9 @@ impl SigningKey {
         token.push('.');
         BASE64.encode_string(claims.to_string(), &mut token);
         let signature = match &*self.pair {
-            KeyPair::Es256(pair, random) => {
-                pair.sign(&**random, token.as_bytes()).map_err(|_| JwtError::Random)?
-            }
+            KeyPair::Es256(pair, random) => pair
+                .sign(&**random, token.as_bytes())
+                .map_err(|_| JwtError::Random)?,
             KeyPair::EdDsa(pair) => pair.sign(token.as_bytes()),
         };
         token.push('.');
@@ -118,7 +127,9 @@ impl SigningKey {
             // An uncompressed point: one byte for the format, then both coordinates.
             KeyPair::Es256(..) => json!({"kty": "EC", "crv": "P-256",
                 "x": BASE64.encode(&public[1..33]), "y": BASE64.encode(&public[33..])}),
-            KeyPair::EdDsa(_) => json!({"kty": "OKP", "crv": "Ed25519", "x": BASE64.encode(public)}),
+            KeyPair::EdDsa(_) => {
+                json!({"kty": "OKP", "crv": "Ed25519", "x": BASE64.encode(public)})
+            }
         };
         jwk["alg"] = self.algorithm().into();
         jwk["use"] = "sig".into();
@@ -131,7 +142,9 @@ impl SigningKey {
             KeyPair::Es256(..) => &ECDSA_P256_SHA256_FIXED,
             KeyPair::EdDsa(_) => &ED25519,
         };
-        UnparsedPublicKey::new(algorithm, self.pair.public_key()).verify(message, signature).is_ok()
+        UnparsedPublicKey::new(algorithm, self.pair.public_key())
+            .verify(message, signature)
+            .is_ok()
     }
 }
 
@@ -140,8 +153,12 @@ pub fn verify(keys: &[SigningKey], token: &str) -> Result<Value, JwtError> {
     let (message, signature) = token.rsplit_once('.').ok_or(JwtError::Malformed)?;
     let (header, claims) = message.split_once('.').ok_or(JwtError::Malformed)?;
     let decode = |part: &str| BASE64.decode(part).map_err(|_| JwtError::Malformed);
-    let header: Value = serde_json::from_slice(&decode(header)?).map_err(|_| JwtError::Malformed)?;
-    let mut keys = keys.iter().filter(|key| header["alg"] == key.algorithm()).peekable();
+    let header: Value =
+        serde_json::from_slice(&decode(header)?).map_err(|_| JwtError::Malformed)?;
+    let mut keys = keys
+        .iter()
+        .filter(|key| header["alg"] == key.algorithm())
+        .peekable();
     if keys.peek().is_none() {
         return Err(JwtError::Algorithm);
     }

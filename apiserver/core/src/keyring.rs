@@ -144,13 +144,19 @@ impl KeyId for TokenKey {
 impl<K: KeyId + Clone> KeyRotation<K> {
     /// Creates a rotation with only a current key.
     pub fn of(current: K) -> KeyRotation<K> {
-        KeyRotation { current, next: None, retired: Vec::new() }
+        KeyRotation {
+            current,
+            next: None,
+            retired: Vec::new(),
+        }
     }
 
     /// Iterates over all accepted keys, the current one first.
     pub fn trusted_keys(&self) -> impl Iterator<Item = &K> {
         let next = self.next.iter().map(|next| &next.key);
-        std::iter::once(&self.current).chain(next).chain(self.retired.iter().map(|retired| &retired.key))
+        std::iter::once(&self.current)
+            .chain(next)
+            .chain(self.retired.iter().map(|retired| &retired.key))
     }
 
     /// Sets the next key. Returns false if there is one already.
@@ -158,13 +164,18 @@ impl<K: KeyId + Clone> KeyRotation<K> {
         if self.next.is_some() {
             return false;
         }
-        self.next = Some(PendingKey { key, overlap_seconds });
+        self.next = Some(PendingKey {
+            key,
+            overlap_seconds,
+        });
         true
     }
 
     /// Ends the overlap of all retired keys.
     pub fn expire_retired(&mut self, now: Timestamp) {
-        self.retired.iter_mut().for_each(|retired| retired.until = retired.until.min(now));
+        self.retired
+            .iter_mut()
+            .for_each(|retired| retired.until = retired.until.min(now));
     }
 
     /// Takes the next step if it is possible. `all_accept` tells whether all users accept a key, `is_needed`
@@ -177,11 +188,14 @@ impl<K: KeyId + Clone> KeyRotation<K> {
     ) {
         if let Some(next) = self.next.take_if(|next| all_accept(next.key.id())) {
             let overlap = i64::try_from(next.overlap_seconds).unwrap_or(i64::MAX);
-            let until = now.saturating_add(SignedDuration::from_secs(overlap)).unwrap_or(Timestamp::MAX);
+            let until = now
+                .saturating_add(SignedDuration::from_secs(overlap))
+                .unwrap_or(Timestamp::MAX);
             let key = std::mem::replace(&mut self.current, next.key);
             self.retired.insert(0, RetiredKey { key, until });
         }
-        self.retired.retain(|retired| now < retired.until || is_needed(retired.key.id()));
+        self.retired
+            .retain(|retired| now < retired.until || is_needed(retired.key.id()));
     }
 
     fn status(&self, blocked_by: Vec<String>) -> KeyRotationStatus {
@@ -206,14 +220,22 @@ impl Keyring {
     pub fn read(snapshot: &Snapshot) -> Option<(u64, Keyring)> {
         let found = snapshot.get(storage_keys::KEYRING)?;
         // Error ignored: servers keep the keys on their disks, and a rotation does not overwrite the value.
-        Some((found.mod_revision, serde_json::from_slice(&found.value()).ok()?))
+        Some((
+            found.mod_revision,
+            serde_json::from_slice(&found.value()).ok()?,
+        ))
     }
 
     /// Returns the keys after a step of the leader's clock: each overlap keeps its remaining duration.
     pub fn shifted(&self, step: SignedDuration) -> Keyring {
         let mut next = self.clone();
         let of_cas = next.ca.retired.iter_mut().map(|retired| &mut retired.until);
-        for until in of_cas.chain(next.token_key.retired.iter_mut().map(|retired| &mut retired.until)) {
+        for until in of_cas.chain(
+            next.token_key
+                .retired
+                .iter_mut()
+                .map(|retired| &mut retired.until),
+        ) {
             *until = until.saturating_add(step).unwrap_or(*until);
         }
         next
@@ -224,12 +246,25 @@ impl Keyring {
         let mut next = self.clone();
         next.ca.advance(
             now,
-            |id| users.all().all(|report| report.is_some_and(|report| has(&report.trusted_cas, id))),
-            |id| users.all().any(|report| report.is_none_or(|report| report.issuer == id)),
+            |id| {
+                users
+                    .all()
+                    .all(|report| report.is_some_and(|report| has(&report.trusted_cas, id)))
+            },
+            |id| {
+                users
+                    .all()
+                    .any(|report| report.is_none_or(|report| report.issuer == id))
+            },
         );
         next.token_key.advance(
             now,
-            |id| users.servers.iter().all(|server| server.accepts_tokens_of(id)),
+            |id| {
+                users
+                    .servers
+                    .iter()
+                    .all(|server| server.accepts_tokens_of(id))
+            },
             // A retired token key is removed after the overlap. Tokens that it signed become invalid then.
             |_| false,
         );
@@ -241,7 +276,11 @@ impl Keyring {
         let all_users: Vec<&KeyUser> = users.servers.iter().chain(&users.nodes).collect();
         let servers: Vec<&KeyUser> = users.servers.iter().collect();
         let lagging = |lags: &dyn Fn(&KeyUser) -> bool, among: &[&KeyUser]| -> Vec<String> {
-            among.iter().filter(|user| lags(user)).map(|user| user.name.clone()).collect()
+            among
+                .iter()
+                .filter(|user| lags(user))
+                .map(|user| user.name.clone())
+                .collect()
         };
         let ca = match &self.ca.next {
             Some(next) => lagging(&|user| !user.accepts(&next.key.id), &all_users),
@@ -257,8 +296,9 @@ impl Keyring {
             blocked_by: store_key,
             ..KeyRotationStatus::default()
         };
-        let expiry_times =
-            all_users.iter().filter_map(|user| Some((user.name.clone(), user.report.as_ref()?.expires)));
+        let expiry_times = all_users
+            .iter()
+            .filter_map(|user| Some((user.name.clone(), user.report.as_ref()?.expires)));
         let expiry_times = expiry_times.filter(|(_, expires)| *expires < NO_EXPIRY);
         KeyringStatus {
             ca: self.ca.status(ca),
@@ -277,19 +317,27 @@ fn has(ids: &[String], id: &str) -> bool {
 
 impl KeyUser {
     fn accepts(&self, ca: &str) -> bool {
-        self.report.as_ref().is_some_and(|report| has(&report.trusted_cas, ca))
+        self.report
+            .as_ref()
+            .is_some_and(|report| has(&report.trusted_cas, ca))
     }
 
     fn uses_ca(&self, ca: &str) -> bool {
-        self.report.as_ref().is_some_and(|report| report.issuer == ca)
+        self.report
+            .as_ref()
+            .is_some_and(|report| report.issuer == ca)
     }
 
     fn accepts_tokens_of(&self, key: &str) -> bool {
-        self.report.as_ref().is_some_and(|report| has(&report.token_keys, key))
+        self.report
+            .as_ref()
+            .is_some_and(|report| has(&report.token_keys, key))
     }
 
     fn has_store_of(&self, key: u64) -> bool {
-        self.report.as_ref().is_some_and(|report| report.store_keys == [key])
+        self.report
+            .as_ref()
+            .is_some_and(|report| report.store_keys == [key])
     }
 }
 
@@ -303,21 +351,34 @@ impl KeyUsers {
             // Error ignored: a rotation waits for a server without a report.
             serde_json::from_slice(&found.value()).ok()
         };
-        let server =
-            |(id, name): &(u64, String)| KeyUser { name: format!("server {name}"), report: report(*id) };
-        let nodes = snapshot.prefix(storage_keys::prefix("", "nodes").as_bytes()).filter_map(|(_, found)| {
-            // Error ignored: stored objects are valid JSON.
-            let node: Value = serde_json::from_slice(&found.value()).ok()?;
-            let report = node["metadata"]["annotations"][ANNOTATION].as_str()?;
-            let name = node["metadata"]["name"].as_str()?;
-            // Error ignored: a rotation waits for a node whose report is invalid.
-            Some(KeyUser { name: format!("node {name}"), report: serde_json::from_str(report).ok() })
-        });
-        KeyUsers { servers: members.iter().map(server).collect(), nodes: nodes.collect() }
+        let server = |(id, name): &(u64, String)| KeyUser {
+            name: format!("server {name}"),
+            report: report(*id),
+        };
+        let nodes = snapshot
+            .prefix(storage_keys::prefix("", "nodes").as_bytes())
+            .filter_map(|(_, found)| {
+                // Error ignored: stored objects are valid JSON.
+                let node: Value = serde_json::from_slice(&found.value()).ok()?;
+                let report = node["metadata"]["annotations"][ANNOTATION].as_str()?;
+                let name = node["metadata"]["name"].as_str()?;
+                // Error ignored: a rotation waits for a node whose report is invalid.
+                Some(KeyUser {
+                    name: format!("node {name}"),
+                    report: serde_json::from_str(report).ok(),
+                })
+            });
+        KeyUsers {
+            servers: members.iter().map(server).collect(),
+            nodes: nodes.collect(),
+        }
     }
 
     fn all(&self) -> impl Iterator<Item = Option<&KeyReport>> {
-        self.servers.iter().chain(&self.nodes).map(|user| user.report.as_ref())
+        self.servers
+            .iter()
+            .chain(&self.nodes)
+            .map(|user| user.report.as_ref())
     }
 }
 

@@ -1,12 +1,12 @@
 //! Creates the records of logins, and decides whether a login is still valid (ADR 074).
 
+use admin_types::logins::{
+    CREATOR_KEY, Login, LoginRequest, NAMESPACE, PREVIEWS, SECRET_TYPE, USER_KEY, USER_PREFIX,
+    check_name, object_name,
+};
 use api::names::is_dns1123_label;
 use api::registry::ResourceRegistry;
 use api::status::{GroupResource, Status};
-use admin_types::logins::{
-    CREATOR_KEY, Login, LoginRequest, NAMESPACE, PREVIEWS, SECRET_TYPE, USER_KEY, USER_PREFIX, check_name,
-    object_name,
-};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -25,7 +25,9 @@ pub fn is_revoked(snapshot: &Snapshot, user: &User) -> bool {
     if !user.name.starts_with(USER_PREFIX) {
         return false;
     }
-    let Some(entry) = snapshot.get(&record_key(&user.uid)) else { return true };
+    let Some(entry) = snapshot.get(&record_key(&user.uid)) else {
+        return true;
+    };
 
     let record = entry.value();
     json_scan::text(&record, &["metadata", "uid"]).as_deref() != Some(user.uid.as_str())
@@ -55,7 +57,9 @@ pub fn create(
             format!("{USER_PREFIX}{namespace}:{}", request.name)
         }
         Some(_) => {
-            return Err(errors::bad_request("namespace: must be a DNS label that does not begin with kube-"));
+            return Err(errors::bad_request(
+                "namespace: must be a DNS label that does not begin with kube-",
+            ));
         }
     };
 
@@ -67,7 +71,10 @@ pub fn create(
     });
     let secrets = ResourceRegistry::builtin().by_type("v1", "Secret");
     let secrets = secrets.ok_or_else(|| errors::internal("Secrets are not served"))?;
-    let txn = Txn { compares: Vec::new(), ops: vec![system_objects::put_object(secrets, record, &uid, now)] };
+    let txn = Txn {
+        compares: Vec::new(),
+        ops: vec![system_objects::put_object(secrets, record, &uid, now)],
+    };
     let txn = txn.with_condition(record_key(&uid), Condition::Absent);
     Ok((Login { user, uid }, txn))
 }
@@ -78,12 +85,19 @@ pub fn create(
 /// # Errors
 /// If the caller is no valid login.
 pub fn renewable(snapshot: &Snapshot, caller: &User) -> Result<Login, ApiError> {
-    let login = Login { user: caller.name.clone(), uid: caller.uid.clone() };
-    if caller.name.starts_with(USER_PREFIX) && caller.in_group(login.group()) && !is_revoked(snapshot, caller)
+    let login = Login {
+        user: caller.name.clone(),
+        uid: caller.uid.clone(),
+    };
+    if caller.name.starts_with(USER_PREFIX)
+        && caller.in_group(login.group())
+        && !is_revoked(snapshot, caller)
     {
         return Ok(login);
     }
-    Err(forbidden("only a login can renew its certificate; run `orlop login USER@SERVER`"))
+    Err(forbidden(
+        "only a login can renew its certificate; run `orlop login USER@SERVER`",
+    ))
 }
 
 fn record_key(uid: &str) -> Bytes {
@@ -91,7 +105,15 @@ fn record_key(uid: &str) -> Bytes {
 }
 
 fn forbidden(reason: &str) -> ApiError {
-    Status::forbidden(GroupResource { group: "", resource: "" }, "", reason).into()
+    Status::forbidden(
+        GroupResource {
+            group: "",
+            resource: "",
+        },
+        "",
+        reason,
+    )
+    .into()
 }
 
 #[cfg(test)]
@@ -103,7 +125,10 @@ mod tests {
     const KEY: &str = "/core/secrets/kube-system/orlop-login-b";
 
     fn user(name: &str, group: &str) -> User {
-        User { uid: "a-b".to_owned(), ..User::authenticated(name, &[group.to_owned()]) }
+        User {
+            uid: "a-b".to_owned(),
+            ..User::authenticated(name, &[group.to_owned()])
+        }
     }
 
     #[test]
@@ -112,12 +137,24 @@ mod tests {
         for (key, record, expected) in [
             (KEY, r#"{"metadata":{"uid":"a-b"}}"#, false),
             (KEY, r#"{"metadata":{"uid":"created-again"}}"#, true),
-            (KEY, r#"{"metadata":{"deletionTimestamp":"2026-01-01T00:00:00Z","uid":"a-b"}}"#, true),
-            ("/core/secrets/shop/orlop-login-b", r#"{"metadata":{"uid":"a-b"}}"#, true),
+            (
+                KEY,
+                r#"{"metadata":{"deletionTimestamp":"2026-01-01T00:00:00Z","uid":"a-b"}}"#,
+                true,
+            ),
+            (
+                "/core/secrets/shop/orlop-login-b",
+                r#"{"metadata":{"uid":"a-b"}}"#,
+                true,
+            ),
         ] {
             let snapshot = Snapshot::for_tests([(key, record)]);
             assert_eq!(is_revoked(&snapshot, &login), expected, "{key} {record}");
-            assert_eq!(renewable(&snapshot, &login).is_err(), expected, "{key} {record}");
+            assert_eq!(
+                renewable(&snapshot, &login).is_err(),
+                expected,
+                "{key} {record}"
+            );
             assert!(!is_revoked(&snapshot, &user("ada", "team")));
         }
     }
@@ -125,7 +162,11 @@ mod tests {
     #[test]
     fn renewal_gives_no_other_permissions() {
         let snapshot = Snapshot::for_tests([(KEY, r#"{"metadata":{"uid":"a-b"}}"#)]);
-        let group = |name, group| renewable(&snapshot, &user(name, group)).ok().map(|login| login.group());
+        let group = |name, group| {
+            renewable(&snapshot, &user(name, group))
+                .ok()
+                .map(|login| login.group())
+        };
         assert_eq!(group("system:orlop:login:shop:deploy", CI), Some(CI));
         assert_eq!(group("system:orlop:login:ada", CI), None);
         assert_eq!(group("ada", ADMINISTRATORS), None);
@@ -141,15 +182,33 @@ mod tests {
             (ADMINISTRATORS, "deploy", Some("shop"), Some("shop:deploy")),
             (ADMINISTRATORS, "deploy", Some("kube-system"), None),
             (ADMINISTRATORS, "deploy", Some(""), None),
-            (ADMINISTRATORS, "deploy", Some("shop-pr-*"), Some("shop-pr-*:deploy")),
+            (
+                ADMINISTRATORS,
+                "deploy",
+                Some("shop-pr-*"),
+                Some("shop-pr-*:deploy"),
+            ),
             (ADMINISTRATORS, "deploy", Some("kube-pr-*"), None),
             (ADMINISTRATORS, "deploy", Some("*"), None),
         ] {
             let namespace = namespace.map(str::to_owned);
-            let request = LoginRequest { name: name.to_owned(), namespace, csr: String::new() };
-            let created =
-                create(&request, &user("caller", group), "a-b".to_owned(), Timestamp::UNIX_EPOCH).ok();
-            assert_eq!(created.as_ref().map(|(login, _)| login.name()), expected, "{request:?}");
+            let request = LoginRequest {
+                name: name.to_owned(),
+                namespace,
+                csr: String::new(),
+            };
+            let created = create(
+                &request,
+                &user("caller", group),
+                "a-b".to_owned(),
+                Timestamp::UNIX_EPOCH,
+            )
+            .ok();
+            assert_eq!(
+                created.as_ref().map(|(login, _)| login.name()),
+                expected,
+                "{request:?}"
+            );
         }
     }
 }

@@ -57,7 +57,11 @@ impl CertifiedKey {
 
     /// Returns the response to a request that this certificate of `node` does not authenticate.
     pub fn rejection(&self, node: &str, access: NodeAccess, now: Timestamp) -> ApiError {
-        let Self { not_before, not_after, .. } = self;
+        let Self {
+            not_before,
+            not_after,
+            ..
+        } = self;
         let times = format!(
             "the node's certificate is valid from {not_before} to {not_after}, and the server's clock shows {now:.0}"
         );
@@ -65,10 +69,22 @@ impl CertifiedKey {
             let why = format!(
                 "{times}. It cannot be renewed, because the Node was deleted or has another key; delete the Node if it exists, then restart the agent with --join and a new --token"
             );
-            return Status::forbidden(GroupResource { group: "", resource: "nodes" }, node, why).into();
+            return Status::forbidden(
+                GroupResource {
+                    group: "",
+                    resource: "nodes",
+                },
+                node,
+                why,
+            )
+            .into();
         }
         let message = format!("{times}; the agent renews it");
-        Box::new(Response::failure(StatusCode::UNAUTHORIZED, "Unauthorized", &message))
+        Box::new(Response::failure(
+            StatusCode::UNAUTHORIZED,
+            "Unauthorized",
+            &message,
+        ))
     }
 }
 
@@ -85,12 +101,20 @@ impl NodeKeys {
 
     fn write(&self, node: &str) -> Txn {
         // Strings can always be encoded.
-        Txn::put(storage_keys::node_key(node), serde_json::to_vec(self).unwrap_or_default())
+        Txn::put(
+            storage_keys::node_key(node),
+            serde_json::to_vec(self).unwrap_or_default(),
+        )
     }
 }
 
 /// Returns what a node may do with its certificate.
-pub fn access(snapshot: &Snapshot, user: &User, certificate: &CertifiedKey, now: Timestamp) -> NodeAccess {
+pub fn access(
+    snapshot: &Snapshot,
+    user: &User,
+    certificate: &CertifiedKey,
+    now: Timestamp,
+) -> NodeAccess {
     if certificate.is_valid_at(now) {
         return NodeAccess::Full;
     }
@@ -111,7 +135,12 @@ pub fn access(snapshot: &Snapshot, user: &User, certificate: &CertifiedKey, now:
 pub fn record_certified(node: &str, uid: &str, presented: Option<&str>, certified: &str) -> Txn {
     let current = presented.unwrap_or(certified).to_owned();
     let next = presented.map(|_| certified.to_owned());
-    NodeKeys { uid: uid.to_owned(), current, next }.write(node)
+    NodeKeys {
+        uid: uid.to_owned(),
+        current,
+        next,
+    }
+    .write(node)
 }
 
 /// Returns the transaction that makes `key` the only current one, after a node has connected with it and was granted
@@ -120,12 +149,19 @@ pub fn record_use(snapshot: &Snapshot, user: &User, key: &str) -> Option<Txn> {
     let node = claimed_name(snapshot, user)?;
     let (revision, _) =
         NodeKeys::read(snapshot, user).filter(|(_, keys)| keys.next.as_deref() == Some(key))?;
-    let keys = NodeKeys { uid: user.uid.clone(), current: key.to_owned(), next: None };
-    let txn = keys.write(node).with_condition(storage_keys::node_key(node), Condition::Revision(revision));
+    let keys = NodeKeys {
+        uid: user.uid.clone(),
+        current: key.to_owned(),
+        next: None,
+    };
+    let txn = keys
+        .write(node)
+        .with_condition(storage_keys::node_key(node), Condition::Revision(revision));
     Some(txn.with_condition(storage_keys::node_name(node), Condition::Present))
 }
 
 /// Returns the node name of a user that has the claim on it.
 fn claimed_name<'a>(snapshot: &Snapshot, user: &'a User) -> Option<&'a str> {
-    user.node().filter(|node| claimed_by(snapshot, node).is_some_and(|uid| uid == user.uid))
+    user.node()
+        .filter(|node| claimed_by(snapshot, node).is_some_and(|uid| uid == user.uid))
 }

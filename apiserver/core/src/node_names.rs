@@ -26,7 +26,11 @@ pub fn check_name(name: &str) -> Result<(), ApiError> {
         return Ok(());
     }
 
-    Err(Status::bad_request(format!("name: Invalid value: {name:?}: {}", problems.join("; "))).into())
+    Err(Status::bad_request(format!(
+        "name: Invalid value: {name:?}: {}",
+        problems.join("; ")
+    ))
+    .into())
 }
 
 /// Returns the user with which the server `name` joins its own node.
@@ -38,7 +42,11 @@ pub fn server_node_user(name: &str) -> User {
 /// restored server takes over its Node, but never that of another host. Because of `random`, the certificates of an
 /// earlier join are rejected.
 pub fn node_uid(caller: &User, random: String) -> String {
-    match caller.name.strip_prefix(SERVER_NODE_USER).filter(|_| caller.in_group(MASTERS)) {
+    match caller
+        .name
+        .strip_prefix(SERVER_NODE_USER)
+        .filter(|_| caller.in_group(MASTERS))
+    {
         Some(server) => format!("{SERVER_NODE_UID}{server}/{random}"),
         None => random,
     }
@@ -76,7 +84,9 @@ pub fn claim(snapshot: &Snapshot, name: &str, uid: &str) -> Result<Txn, ApiError
         && claimed_by(snapshot, name).as_deref().and_then(server_of) == server_of(uid);
     let annotation = ["metadata", "annotations", PROMOTION_ANNOTATION];
     let is_promoted = server_name(uid) == Some(name)
-        && snapshot.get(&node).is_some_and(|entry| json_scan::text(&entry.value(), &annotation).is_some());
+        && snapshot
+            .get(&node)
+            .is_some_and(|entry| json_scan::text(&entry.value(), &annotation).is_some());
     if let Some(entry) = snapshot.get(&key).filter(|_| is_same_server || is_promoted) {
         return Ok(Txn::put(key.clone(), uid.to_owned())
             .with_condition(key, Condition::Revision(entry.mod_revision)));
@@ -101,13 +111,19 @@ pub fn check_renewal(snapshot: &Snapshot, name: &str, uid: &str) -> Result<NodeR
     // Certificates of the nodes of a local cluster have no UID: the first renewal adds that of the Node.
     let uid = if uid.is_empty() { &node_uid } else { uid };
     match claimed.as_deref() {
-        Some(claimed) if claimed == uid => Ok(NodeRenewal { uid: uid.to_owned(), claim: None }),
+        Some(claimed) if claimed == uid => Ok(NodeRenewal {
+            uid: uid.to_owned(),
+            claim: None,
+        }),
         None if uid == node_uid => {
             let key = storage_keys::node_name(name);
             let claim = Txn::put(key.clone(), node_uid.clone())
                 .with_condition(key, Condition::Absent)
                 .with_condition(node, Condition::Present);
-            Ok(NodeRenewal { uid: node_uid, claim: Some(claim) })
+            Ok(NodeRenewal {
+                uid: node_uid,
+                claim: Some(claim),
+            })
         }
         _ => Err(must_join(name)),
     }
@@ -124,31 +140,43 @@ pub(crate) fn check_registration(
     }
     let key = storage_keys::node_name(name);
     match snapshot.get(&key) {
-        Some(entry) if entry.value() == user.uid.as_bytes() => {
-            Ok(Some(Compare { key, expect: Condition::Revision(entry.mod_revision) }))
-        }
+        Some(entry) if entry.value() == user.uid.as_bytes() => Ok(Some(Compare {
+            key,
+            expect: Condition::Revision(entry.mod_revision),
+        })),
         _ => Err(must_join(name)),
     }
 }
 
 /// Whether the user is a host whose node name another host has taken since.
 pub fn is_replaced(snapshot: &Snapshot, user: &User) -> bool {
-    let Some(node) = user.node().filter(|_| !user.uid.is_empty()) else { return false };
+    let Some(node) = user.node().filter(|_| !user.uid.is_empty()) else {
+        return false;
+    };
     claimed_by(snapshot, node).is_some_and(|uid| uid != user.uid)
 }
 
 /// Returns the operations that delete the claim and the recorded keys of a deleted Node.
 pub(crate) fn release(name: &str) -> [Op; 3] {
-    [storage_keys::node_name, storage_keys::node_key, storage_keys::overlay_host]
-        .map(|key| Op::Delete { key: key(name) })
+    [
+        storage_keys::node_name,
+        storage_keys::node_key,
+        storage_keys::overlay_host,
+    ]
+    .map(|key| Op::Delete { key: key(name) })
 }
 
 /// Returns the transaction that releases the name of a host that has joined, but has no Node. `None` if there is no such host.
 pub(crate) fn release_unregistered(snapshot: &Snapshot, name: &str) -> Option<Txn> {
     let node = node_key(name);
     let key = storage_keys::node_name(name);
-    let claim = snapshot.get(&key).filter(|_| snapshot.get(&node).is_none())?;
-    let txn = Txn { compares: Vec::new(), ops: release(name).into() };
+    let claim = snapshot
+        .get(&key)
+        .filter(|_| snapshot.get(&node).is_none())?;
+    let txn = Txn {
+        compares: Vec::new(),
+        ops: release(name).into(),
+    };
     Some(
         txn.with_condition(key, Condition::Revision(claim.mod_revision))
             .with_condition(node, Condition::Absent),
@@ -163,16 +191,34 @@ fn node_key(name: &str) -> Bytes {
 pub(crate) fn active_node_uid(snapshot: &Snapshot, name: &str) -> Option<String> {
     let node = snapshot.get(&node_key(name))?.value();
     let is_active = json_scan::text(&node, &["metadata", "deletionTimestamp"]).is_none();
-    is_active.then(|| json_scan::text(&node, &["metadata", "uid"]).unwrap_or_default().into_owned())
+    is_active.then(|| {
+        json_scan::text(&node, &["metadata", "uid"])
+            .unwrap_or_default()
+            .into_owned()
+    })
 }
 
 /// Returns the UID of the host that has claimed a node name.
 pub(crate) fn claimed_by(snapshot: &Snapshot, name: &str) -> Option<String> {
-    String::from_utf8(snapshot.get(&storage_keys::node_name(name))?.value().to_vec()).ok()
+    String::from_utf8(
+        snapshot
+            .get(&storage_keys::node_name(name))?
+            .value()
+            .to_vec(),
+    )
+    .ok()
 }
 
 /// Returns the response to a host whose Node was deleted.
 pub(crate) fn must_join(name: &str) -> ApiError {
     let why = "the Node of this host was deleted; restart the agent with --join and a new --token, or restart the server that runs it";
-    Status::forbidden(GroupResource { group: "", resource: "nodes" }, name, why).into()
+    Status::forbidden(
+        GroupResource {
+            group: "",
+            resource: "nodes",
+        },
+        name,
+        why,
+    )
+    .into()
 }

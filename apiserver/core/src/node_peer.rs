@@ -69,17 +69,32 @@ pub fn of(stored: &Bytes) -> Bytes {
 
 /// Returns whether an event of a Node changes more of its view than the resource version.
 pub fn is_changed_by(event: &KvEvent) -> bool {
-    let KvChange::Put { value, previous: Some(previous) } = &event.change else { return true };
-    let (Some(now), Some(mut before)) = (view(value), view(previous)) else { return true };
-    before.metadata.resource_version.clone_from(&now.metadata.resource_version);
+    let KvChange::Put {
+        value,
+        previous: Some(previous),
+    } = &event.change
+    else {
+        return true;
+    };
+    let (Some(now), Some(mut before)) = (view(value), view(previous)) else {
+        return true;
+    };
+    before
+        .metadata
+        .resource_version
+        .clone_from(&now.metadata.resource_version);
     now != before
 }
 
 fn view(stored: &[u8]) -> Option<Node> {
     // Error ignored: the API server has validated the Node.
     let mut node: Node = serde_json::from_slice(stored).ok()?;
-    node.status.addresses.retain(|address| address.r#type == "InternalIP");
-    node.status.conditions.retain(|condition| CONDITIONS.contains(&condition.r#type.as_str()));
+    node.status
+        .addresses
+        .retain(|address| address.r#type == "InternalIP");
+    node.status
+        .conditions
+        .retain(|condition| CONDITIONS.contains(&condition.r#type.as_str()));
     Some(node)
 }
 
@@ -123,7 +138,10 @@ mod tests {
                 ],
             },
         });
-        assert_eq!(serde_json::from_slice::<Value>(&of(&node().to_string().into())).unwrap(), expected);
+        assert_eq!(
+            serde_json::from_slice::<Value>(&of(&node().to_string().into())).unwrap(),
+            expected
+        );
     }
 
     #[test]

@@ -40,7 +40,10 @@ pub fn map_of(document: &mut Value) -> &mut Map<String, Value> {
 }
 
 /// Returns the object in `field` of a map. Creates it if it is missing or has another type.
-pub fn map_field_mut<'a>(map: &'a mut Map<String, Value>, field: &str) -> &'a mut Map<String, Value> {
+pub fn map_field_mut<'a>(
+    map: &'a mut Map<String, Value>,
+    field: &str,
+) -> &'a mut Map<String, Value> {
     map_of(map.entry(field).or_insert(Value::Null))
 }
 
@@ -61,7 +64,11 @@ pub fn append(map: &mut Map<String, Value>, field: &str, added: impl IntoIterato
 
 /// Returns the strings in a list.
 pub fn strings(list: &Value) -> Vec<String> {
-    items(list).iter().filter_map(Value::as_str).map(str::to_owned).collect()
+    items(list)
+        .iter()
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Adds a finalizer, unless the object has it.
@@ -78,11 +85,18 @@ pub fn finalizers(object: &Value) -> &[Value] {
 
 /// Removes repeated owner references. Returns a warning if there were any.
 pub(crate) fn deduplicate_owners(object: &mut Value) -> Option<String> {
-    let owners =
-        meta_mut(object).get_mut("ownerReferences")?.as_array_mut().filter(|owners| owners.len() > 1)?;
+    let owners = meta_mut(object)
+        .get_mut("ownerReferences")?
+        .as_array_mut()
+        .filter(|owners| owners.len() > 1)?;
     let mut seen = BTreeSet::new();
-    let repeated: Vec<Value> = owners.extract_if(.., |owner| !seen.insert(owner.to_string())).collect();
-    let uids: Vec<&str> = repeated.iter().filter_map(|owner| owner["uid"].as_str()).collect();
+    let repeated: Vec<Value> = owners
+        .extract_if(.., |owner| !seen.insert(owner.to_string()))
+        .collect();
+    let uids: Vec<&str> = repeated
+        .iter()
+        .filter_map(|owner| owner["uid"].as_str())
+        .collect();
     (!uids.is_empty()).then(|| {
         format!(
             ".metadata.ownerReferences contains duplicate entries; duplicate UID(s) observed: {}",
@@ -104,8 +118,18 @@ pub fn parse(bytes: &[u8]) -> Option<Value> {
 }
 
 /// Returns a stored object, parsed. `namespace` is empty for cluster-scoped objects.
-pub fn find(snapshot: &Snapshot, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {
-    parse(&snapshot.get(&storage_keys::object(group, plural, namespace, name))?.value())
+pub fn find(
+    snapshot: &Snapshot,
+    group: &str,
+    plural: &str,
+    namespace: &str,
+    name: &str,
+) -> Option<Value> {
+    parse(
+        &snapshot
+            .get(&storage_keys::object(group, plural, namespace, name))?
+            .value(),
+    )
 }
 
 /// Encodes an object for the store, with the offset at which the store inserts the revision.
@@ -121,8 +145,14 @@ pub fn encode_with_raw(object: &mut Value, members: &[(&str, &[u8])]) -> Stored 
     }
     meta_mut(object).insert("resourceVersion".into(), "".into());
     let document = object.as_object().into_iter().flatten();
-    let mut pieces: Vec<_> = document.map(|(name, value)| (name.as_str(), Piece::Document(value))).collect();
-    pieces.extend(members.iter().map(|(name, json)| (*name, Piece::Json(json))));
+    let mut pieces: Vec<_> = document
+        .map(|(name, value)| (name.as_str(), Piece::Document(value)))
+        .collect();
+    pieces.extend(
+        members
+            .iter()
+            .map(|(name, json)| (*name, Piece::Json(json))),
+    );
     pieces.sort_unstable_by_key(|(name, _)| *name);
     let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
     let mut at = None;
@@ -143,14 +173,21 @@ pub fn encode_with_raw(object: &mut Value, members: &[(&str, &[u8])]) -> Stored 
         }
     }
     bytes.push(b'}');
-    Stored { bytes: bytes.into(), revision_offset: at }
+    Stored {
+        bytes: bytes.into(),
+        revision_offset: at,
+    }
 }
 
 /// Returns a value for the store. The resourceVersion in `bytes` must be empty; the store inserts the revision
 /// there.
 pub fn stored(bytes: Bytes) -> Stored {
-    let at = json_scan::locate(&bytes, &["metadata", "resourceVersion"]).map(|range| range.start as u32 + 1);
-    Stored { bytes, revision_offset: at }
+    let at = json_scan::locate(&bytes, &["metadata", "resourceVersion"])
+        .map(|range| range.start as u32 + 1);
+    Stored {
+        bytes,
+        revision_offset: at,
+    }
 }
 
 /// Returns the members of a document.
@@ -175,7 +212,9 @@ pub fn with_revision(object: &Bytes, revision: u64) -> Bytes {
 
 /// Returns the bytes of `value` with its revision, as the store writes them.
 pub fn stored_bytes(value: &Stored, revision: u64) -> Bytes {
-    let Some(at) = value.revision_offset else { return value.bytes.clone() };
+    let Some(at) = value.revision_offset else {
+        return value.bytes.clone();
+    };
     let at = (at as usize).min(value.bytes.len());
     let digits = revision.to_string();
     let mut out = BytesMut::with_capacity(value.bytes.len() + digits.len());
@@ -187,19 +226,30 @@ pub fn stored_bytes(value: &Stored, revision: u64) -> Bytes {
 
 /// Whether the objects are equal except for `managedFields` and `resourceVersion`.
 pub fn is_unchanged(new: &Value, old: &Value) -> bool {
-    let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return false };
+    let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else {
+        return false;
+    };
     new.len() == old.len()
-        && new.iter().all(|(key, value)| match (key.as_str(), old.get(key)) {
-            ("metadata", Some(old)) => same_metadata(value, old),
-            (_, old) => old == Some(value),
-        })
+        && new
+            .iter()
+            .all(|(key, value)| match (key.as_str(), old.get(key)) {
+                ("metadata", Some(old)) => same_metadata(value, old),
+                (_, old) => old == Some(value),
+            })
 }
 
 fn same_metadata(new: &Value, old: &Value) -> bool {
-    let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return false };
+    let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else {
+        return false;
+    };
     let is_compared = |key: &&String| !matches!(key.as_str(), "managedFields" | "resourceVersion");
-    new.keys().filter(is_compared).all(|key| new.get(key) == old.get(key))
-        && old.keys().filter(is_compared).all(|key| new.contains_key(key))
+    new.keys()
+        .filter(is_compared)
+        .all(|key| new.get(key) == old.get(key))
+        && old
+            .keys()
+            .filter(is_compared)
+            .all(|key| new.contains_key(key))
 }
 
 #[cfg(test)]
@@ -208,13 +258,18 @@ mod tests {
 
     #[test]
     fn revision_is_written_to_metadata() {
-        let mut object =
-            json!({"data": {"resourceVersion": "x"}, "metadata": {"name": "a", "resourceVersion": "9"}});
+        let mut object = json!({"data": {"resourceVersion": "x"}, "metadata": {"name": "a", "resourceVersion": "9"}});
         let stored = encode(&mut object);
         let bytes = stored_bytes(&stored, 42);
-        assert_eq!(parse(&bytes).expect("JSON")["metadata"]["resourceVersion"], "42");
+        assert_eq!(
+            parse(&bytes).expect("JSON")["metadata"]["resourceVersion"],
+            "42"
+        );
         let newer = with_revision(&bytes, 43);
-        assert_eq!(parse(&newer).expect("JSON")["metadata"]["resourceVersion"], "43");
+        assert_eq!(
+            parse(&newer).expect("JSON")["metadata"]["resourceVersion"],
+            "43"
+        );
         assert_eq!(parse(&newer).expect("JSON")["data"]["resourceVersion"], "x");
     }
 }

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use overlay::peers::{Host, HostId, MAX_ENDPOINTS, MAX_KEYS, PeerList, Registration, Server};
 use pod_network_core::NetworkConfig;
 use pod_network_core::peers::{NodeClaim, plan_peers};
-use overlay::peers::{Host, HostId, MAX_ENDPOINTS, MAX_KEYS, PeerList, Registration, Server};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use store_core::{Condition, KvChange, KvEvent, Op, Snapshot, Txn};
@@ -42,7 +42,9 @@ pub enum RegistrationError {
     #[error("a host must have 1 to {MAX_KEYS} keys, and at most {MAX_ENDPOINTS} endpoints")]
     Invalid,
     /// Another node has one of its keys.
-    #[error("node {0} has the same WireGuard key; if its disk was copied, run `orlop reset` and join again")]
+    #[error(
+        "node {0} has the same WireGuard key; if its disk was copied, run `orlop reset` and join again"
+    )]
     KeyInUse(String),
     /// All overlay addresses are in use.
     #[error("all addresses of --overlay-cidr are in use; delete the Nodes that no longer exist")]
@@ -60,7 +62,8 @@ struct Record {
 
 /// Returns whether `user` is a node that may be in the overlay network.
 pub fn is_admitted(snapshot: &Snapshot, user: &User) -> bool {
-    user.node().is_some_and(|name| has_name(snapshot, name, &user.uid))
+    user.node()
+        .is_some_and(|name| has_name(snapshot, name, &user.uid))
 }
 
 /// Returns whether the host with this UID is the node `name`. In a local cluster, its first certificate has no UID, and so
@@ -68,7 +71,12 @@ pub fn is_admitted(snapshot: &Snapshot, user: &User) -> bool {
 fn has_name(snapshot: &Snapshot, name: &str, uid: &str) -> bool {
     match node_names::claimed_by(snapshot, name) {
         Some(claim) => claim == uid,
-        None => uid.is_empty() && snapshot.get(&storage_keys::object("", "nodes", "", name)).is_some(),
+        None => {
+            uid.is_empty()
+                && snapshot
+                    .get(&storage_keys::object("", "nodes", "", name))
+                    .is_some()
+        }
     }
 }
 
@@ -83,19 +91,35 @@ pub fn register(
     user: &User,
     registration: &Registration,
 ) -> Result<Option<Txn>, RegistrationError> {
-    let name = user.node().filter(|_| is_admitted(snapshot, user)).ok_or(RegistrationError::Revoked)?;
-    if !(1..=MAX_KEYS).contains(&registration.keys.len()) || registration.endpoints.len() > MAX_ENDPOINTS {
+    let name = user
+        .node()
+        .filter(|_| is_admitted(snapshot, user))
+        .ok_or(RegistrationError::Revoked)?;
+    if !(1..=MAX_KEYS).contains(&registration.keys.len())
+        || registration.endpoints.len() > MAX_ENDPOINTS
+    {
         return Err(RegistrationError::Invalid);
     }
     let key = storage_keys::overlay_host(name);
     let stored: Option<Record> = read(snapshot, &key);
     // Each server stores what it has received, and a connection can be dead for some time before that is noticed.
     let is_obsolete = |it: &Registration| it == registration || it.sequence > registration.sequence;
-    if stored.as_ref().is_some_and(|it| it.uid == user.uid && is_obsolete(&it.registration)) {
+    if stored
+        .as_ref()
+        .is_some_and(|it| it.uid == user.uid && is_obsolete(&it.registration))
+    {
         return Ok(None);
     }
-    let others: Vec<(&str, Record)> = records(snapshot).filter(|(other, _)| *other != name).collect();
-    let has_key = |record: &Record| record.registration.keys.iter().any(|it| registration.keys.contains(it));
+    let others: Vec<(&str, Record)> = records(snapshot)
+        .filter(|(other, _)| *other != name)
+        .collect();
+    let has_key = |record: &Record| {
+        record
+            .registration
+            .keys
+            .iter()
+            .any(|it| registration.keys.contains(it))
+    };
     if let Some((other, _)) = others.iter().find(|(_, record)| has_key(record)) {
         return Err(RegistrationError::KeyInUse((*other).to_owned()));
     }
@@ -106,18 +130,25 @@ pub fn register(
         // An address is not reused at once: other hosts may still have connections to it.
         let used: BTreeSet<HostId> = others.iter().map(|(_, it)| it.id).collect();
         let max = config.max_id();
-        let free = (last_id + 1..=max).chain(1..=last_id.min(max)).find(|id| !used.contains(id));
+        let free = (last_id + 1..=max)
+            .chain(1..=last_id.min(max))
+            .find(|id| !used.contains(id));
         last_id = free.ok_or(RegistrationError::Exhausted)?;
         last_id
     };
-    let record = Record { uid: user.uid.clone(), id, registration: registration.clone() };
+    let record = Record {
+        uid: user.uid.clone(),
+        id,
+        registration: registration.clone(),
+    };
     // A record has no maps, so it can always be encoded.
     let mut txn = Txn::put(key, serde_json::to_vec(&record).unwrap_or_default());
     txn.ops.extend(Txn::put(LAST_ID, last_id.to_string()).ops);
     let claim = storage_keys::node_name(name);
     let claim_is_unchanged = unchanged(snapshot, &claim);
     Ok(Some(
-        txn.with_condition(LAST_ID, unchanged(snapshot, LAST_ID)).with_condition(claim, claim_is_unchanged),
+        txn.with_condition(LAST_ID, unchanged(snapshot, LAST_ID))
+            .with_condition(claim, claim_is_unchanged),
     ))
 }
 
@@ -126,7 +157,13 @@ pub(crate) fn forget_endpoints(snapshot: &Snapshot) -> Vec<Op> {
     let mut ops = Vec::new();
     for (name, mut record) in records(snapshot) {
         record.registration.endpoints.clear();
-        ops.extend(Txn::put(storage_keys::overlay_host(name), serde_json::json!(record).to_string()).ops);
+        ops.extend(
+            Txn::put(
+                storage_keys::overlay_host(name),
+                serde_json::json!(record).to_string(),
+            )
+            .ops,
+        );
     }
     ops
 }
@@ -146,40 +183,80 @@ pub fn key_generation(snapshot: &Snapshot) -> u64 {
 pub fn peer_list(snapshot: &Snapshot, config: &OverlayConfig, servers: Vec<Server>) -> PeerList {
     // A restored server takes over the name of its node, and has a new key.
     let is_current = |(name, record): &(&str, Record)| has_name(snapshot, name, &record.uid);
-    let host = |(name, Record { uid, id, registration }): (&str, Record)| {
+    let host = |(
+        name,
+        Record {
+            uid,
+            id,
+            registration,
+        },
+    ): (&str, Record)| {
         let server = node_names::server_name(&uid).map(str::to_owned);
-        let addresses = config.overlay_cidrs.iter().map(|cidr| address(*cidr, id)).collect();
-        (name.to_owned(), Host { id, server, addresses, pod_cidrs: Vec::new(), registration })
+        let addresses = config
+            .overlay_cidrs
+            .iter()
+            .map(|cidr| address(*cidr, id))
+            .collect();
+        (
+            name.to_owned(),
+            Host {
+                id,
+                server,
+                addresses,
+                pod_cidrs: Vec::new(),
+                registration,
+            },
+        )
     };
-    let mut hosts: BTreeMap<String, Host> = records(snapshot).filter(is_current).map(host).collect();
+    let mut hosts: BTreeMap<String, Host> =
+        records(snapshot).filter(is_current).map(host).collect();
     add_pod_cidrs(snapshot, config, &mut hosts);
-    PeerList { revision: snapshot.revision(), key_generation: key_generation(snapshot), servers, hosts }
+    PeerList {
+        revision: snapshot.revision(),
+        key_generation: key_generation(snapshot),
+        servers,
+        hosts,
+    }
 }
 
 /// Adds the pod CIDRs that are valid. A node can set its own when it registers.
 fn add_pod_cidrs(snapshot: &Snapshot, config: &OverlayConfig, hosts: &mut BTreeMap<String, Host>) {
     let claim = |(name, host): (&String, &Host)| {
-        let node = &snapshot.get(&storage_keys::object("", "nodes", "", name))?.value();
+        let node = &snapshot
+            .get(&storage_keys::object("", "nodes", "", name))?
+            .value();
         let created_at = json_scan::text(node, &["metadata", "creationTimestamp"]);
         let single = json_scan::text(node, &["spec", "podCIDR"]).and_then(|cidr| cidr.parse().ok());
         let all = json_scan::locate(node, &["spec", "podCIDRs"]);
         // Error ignored: only valid CIDRs get routes.
-        let all: Option<Vec<IpNet>> = all.and_then(|range| serde_json::from_slice(&node[range]).ok());
+        let all: Option<Vec<IpNet>> =
+            all.and_then(|range| serde_json::from_slice(&node[range]).ok());
         Some(NodeClaim {
             name: name.clone(),
             created_at: created_at.and_then(|time| time.parse().ok()),
             ips: host.addresses.clone(),
-            pod_cidrs: single.into_iter().chain(all.into_iter().flatten()).collect(),
+            pod_cidrs: single
+                .into_iter()
+                .chain(all.into_iter().flatten())
+                .collect(),
         })
     };
-    let network = NetworkConfig { cluster_cidrs: config.pod_cidrs.clone(), ..NetworkConfig::default() };
-    let mut by_address: BTreeMap<IpAddr, IpNet> = plan_peers(&network, hosts.iter().filter_map(claim))
-        .routes
-        .iter()
-        .map(|it| (it.via, it.cidr))
-        .collect();
+    let network = NetworkConfig {
+        cluster_cidrs: config.pod_cidrs.clone(),
+        ..NetworkConfig::default()
+    };
+    let mut by_address: BTreeMap<IpAddr, IpNet> =
+        plan_peers(&network, hosts.iter().filter_map(claim))
+            .routes
+            .iter()
+            .map(|it| (it.via, it.cidr))
+            .collect();
     for host in hosts.values_mut() {
-        host.pod_cidrs = host.addresses.iter().filter_map(|address| by_address.remove(address)).collect();
+        host.pod_cidrs = host
+            .addresses
+            .iter()
+            .filter_map(|address| by_address.remove(address))
+            .collect();
     }
 }
 
@@ -190,19 +267,21 @@ pub fn affects_peer_list(event: &KvEvent) -> bool {
     }
     let cidr = |node| json_scan::text(node, &["spec", "podCIDR"]);
     match &event.change {
-        KvChange::Put { value, previous } => {
-            previous.as_deref().is_none_or(|previous| cidr(value) != cidr(previous))
-        }
+        KvChange::Put { value, previous } => previous
+            .as_deref()
+            .is_none_or(|previous| cidr(value) != cidr(previous)),
         KvChange::Delete { .. } => true,
     }
 }
 
 fn records(snapshot: &Snapshot) -> impl Iterator<Item = (&str, Record)> {
-    snapshot.prefix(storage_keys::OVERLAY_HOSTS).filter_map(|(key, entry)| {
-        let name = std::str::from_utf8(key.strip_prefix(storage_keys::OVERLAY_HOSTS)?).ok()?;
-        // Error ignored: the host is left out until its next registration replaces the record.
-        Some((name, serde_json::from_slice(&entry.value()).ok()?))
-    })
+    snapshot
+        .prefix(storage_keys::OVERLAY_HOSTS)
+        .filter_map(|(key, entry)| {
+            let name = std::str::from_utf8(key.strip_prefix(storage_keys::OVERLAY_HOSTS)?).ok()?;
+            // Error ignored: the host is left out until its next registration replaces the record.
+            Some((name, serde_json::from_slice(&entry.value()).ok()?))
+        })
 }
 
 fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &[u8]) -> Option<T> {
@@ -211,7 +290,9 @@ fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &[u8]) -> Option<T> {
 }
 
 fn unchanged(snapshot: &Snapshot, key: &[u8]) -> Condition {
-    snapshot.get(key).map_or(Condition::Absent, |entry| Condition::Revision(entry.mod_revision))
+    snapshot.get(key).map_or(Condition::Absent, |entry| {
+        Condition::Revision(entry.mod_revision)
+    })
 }
 
 fn address(cidr: IpNet, id: HostId) -> IpAddr {
@@ -226,7 +307,11 @@ fn address(cidr: IpNet, id: HostId) -> IpAddr {
 impl OverlayConfig {
     /// Returns the highest id for which all CIDRs have an address that is not their last.
     fn max_id(&self) -> HostId {
-        let bits = self.overlay_cidrs.iter().map(|cidr| cidr.max_prefix_len() - cidr.prefix_len()).min();
+        let bits = self
+            .overlay_cidrs
+            .iter()
+            .map(|cidr| cidr.max_prefix_len() - cidr.prefix_len())
+            .min();
         (1_u32 << bits.unwrap_or(0).min(24)).saturating_sub(2)
     }
 }
@@ -245,12 +330,18 @@ mod tests {
 
     fn config() -> OverlayConfig {
         let list = |text: &str| text.split(' ').map(|cidr| cidr.parse().unwrap()).collect();
-        OverlayConfig { overlay_cidrs: list("10.243.0.0/30 fd00::/112"), pod_cidrs: list("10.244.0.0/16") }
+        OverlayConfig {
+            overlay_cidrs: list("10.243.0.0/30 fd00::/112"),
+            pod_cidrs: list("10.244.0.0/16"),
+        }
     }
 
     fn user(name: &str, uid: &str) -> User {
         let groups = [crate::user::NODES.to_owned()];
-        User { uid: uid.to_owned(), ..User::from_certificate(&format!("system:node:{name}"), &groups) }
+        User {
+            uid: uid.to_owned(),
+            ..User::from_certificate(&format!("system:node:{name}"), &groups)
+        }
     }
 
     impl Cluster {
@@ -269,14 +360,27 @@ mod tests {
 
         fn join(&mut self, name: &str, uid: &str, pod_cidr: &str) {
             let created = format!("2026-01-01T00:00:{:02}Z", self.0.len());
-            let node = json!({"metadata": {"creationTimestamp": created}, "spec": {"podCIDR": pod_cidr}});
-            self.0.insert(storage_keys::node_name(name), uid.to_owned().into());
-            self.0.insert(storage_keys::object("", "nodes", "", name), node.to_string().into());
+            let node =
+                json!({"metadata": {"creationTimestamp": created}, "spec": {"podCIDR": pod_cidr}});
+            self.0
+                .insert(storage_keys::node_name(name), uid.to_owned().into());
+            self.0.insert(
+                storage_keys::object("", "nodes", "", name),
+                node.to_string().into(),
+            );
         }
 
-        fn register(&mut self, name: &str, uid: &str, keys: &[u8]) -> Result<bool, RegistrationError> {
+        fn register(
+            &mut self,
+            name: &str,
+            uid: &str,
+            keys: &[u8],
+        ) -> Result<bool, RegistrationError> {
             let keys = keys.iter().map(|key| PublicKey([*key; 32])).collect();
-            let registration = Registration { keys, ..Registration::default() };
+            let registration = Registration {
+                keys,
+                ..Registration::default()
+            };
             let txn = register(&self.snapshot(), &config(), &user(name, uid), &registration)?;
             Ok(txn.map(|txn| self.apply(txn.ops)).is_some())
         }
@@ -284,7 +388,10 @@ mod tests {
         fn hosts(&self) -> Vec<String> {
             let hosts = peer_list(&self.snapshot(), &config(), Vec::new()).hosts;
             let line = |(name, host): (String, Host)| {
-                format!("{name} {:?} {:?} {:?}", host.server, host.addresses, host.pod_cidrs)
+                format!(
+                    "{name} {:?} {:?} {:?}",
+                    host.server, host.addresses, host.pod_cidrs
+                )
             };
             hosts.into_iter().map(line).collect()
         }
@@ -293,31 +400,61 @@ mod tests {
     #[test]
     fn host_keeps_its_address_until_its_node_is_deleted() {
         let mut cluster = Cluster::default();
-        for (name, uid, cidr) in [("a", "server-s/1", "10.244.1.0/24"), ("b", "2", ""), ("c", "3", "")] {
+        for (name, uid, cidr) in [
+            ("a", "server-s/1", "10.244.1.0/24"),
+            ("b", "2", ""),
+            ("c", "3", ""),
+        ] {
             cluster.join(name, uid, cidr);
         }
         assert_eq!(cluster.register("a", "server-s/1", &[1]), Ok(true));
         assert_eq!(cluster.register("b", "2", &[2]), Ok(true));
         assert_eq!(cluster.register("b", "2", &[2]), Ok(false));
         assert_eq!(cluster.register("a", "server-s/1", &[1, 4]), Ok(true));
-        assert_eq!(cluster.register("c", "3", &[3]), Err(RegistrationError::Exhausted));
+        assert_eq!(
+            cluster.register("c", "3", &[3]),
+            Err(RegistrationError::Exhausted)
+        );
         cluster.apply(node_names::release("b"));
-        assert_eq!(cluster.register("b", "2", &[2]), Err(RegistrationError::Revoked));
+        assert_eq!(
+            cluster.register("b", "2", &[2]),
+            Err(RegistrationError::Revoked)
+        );
         assert_eq!(cluster.register("c", "3", &[3]), Ok(true));
-        let expected =
-            [r#"a Some("s") [10.243.0.1, fd00::1] [10.244.1.0/24]"#, "c None [10.243.0.2, fd00::2] []"];
+        let expected = [
+            r#"a Some("s") [10.243.0.1, fd00::1] [10.244.1.0/24]"#,
+            "c None [10.243.0.2, fd00::2] []",
+        ];
         assert_eq!(cluster.hosts(), expected);
     }
 
     #[test]
     fn earlier_registration_does_not_replace_a_later_one() {
         let mut cluster = Cluster::default();
-        for (uid, sequence, is_stored) in [("1", 2, true), ("1", 1, false), ("1", 3, true), ("2", 1, true)] {
+        for (uid, sequence, is_stored) in [
+            ("1", 2, true),
+            ("1", 1, false),
+            ("1", 3, true),
+            ("2", 1, true),
+        ] {
             cluster.join("a", uid, "");
-            let registration =
-                Registration { keys: vec![PublicKey([1; 32])], sequence, ..Registration::default() };
-            let txn = register(&cluster.snapshot(), &config(), &user("a", uid), &registration).unwrap();
-            assert_eq!(txn.map(|txn| cluster.apply(txn.ops)).is_some(), is_stored, "{uid} {sequence}");
+            let registration = Registration {
+                keys: vec![PublicKey([1; 32])],
+                sequence,
+                ..Registration::default()
+            };
+            let txn = register(
+                &cluster.snapshot(),
+                &config(),
+                &user("a", uid),
+                &registration,
+            )
+            .unwrap();
+            assert_eq!(
+                txn.map(|txn| cluster.apply(txn.ops)).is_some(),
+                is_stored,
+                "{uid} {sequence}"
+            );
         }
     }
 
@@ -326,11 +463,20 @@ mod tests {
         let mut cluster = Cluster::default();
         cluster.join("a", "1", "");
         let endpoints = vec!["192.0.2.1:51843".parse().unwrap()];
-        let registration =
-            Registration { keys: vec![PublicKey([1; 32])], endpoints, ..Registration::default() };
+        let registration = Registration {
+            keys: vec![PublicKey([1; 32])],
+            endpoints,
+            ..Registration::default()
+        };
 
         for _ in 0..2 {
-            let txn = register(&cluster.snapshot(), &config(), &user("a", "1"), &registration).unwrap();
+            let txn = register(
+                &cluster.snapshot(),
+                &config(),
+                &user("a", "1"),
+                &registration,
+            )
+            .unwrap();
             cluster.apply(txn.unwrap().ops);
             cluster.apply(forget_endpoints(&cluster.snapshot()));
 
@@ -348,7 +494,10 @@ mod tests {
         assert_eq!(cluster.register("a", "", &[1]), Ok(true));
         assert_eq!(cluster.hosts().len(), 1);
         cluster.0.remove(&node);
-        assert_eq!(cluster.register("a", "", &[1]), Err(RegistrationError::Revoked));
+        assert_eq!(
+            cluster.register("a", "", &[1]),
+            Err(RegistrationError::Revoked)
+        );
         assert!(cluster.hosts().is_empty());
     }
 
@@ -359,16 +508,25 @@ mod tests {
         cluster.join("mallory", "2", "10.244.1.128/25");
         cluster.register("z", "1", &[1]).unwrap();
         for uid in ["2", ""] {
-            assert_eq!(cluster.register("z", uid, &[2]), Err(RegistrationError::Revoked));
+            assert_eq!(
+                cluster.register("z", uid, &[2]),
+                Err(RegistrationError::Revoked)
+            );
         }
         assert_eq!(
             cluster.register("mallory", "2", &[2, 1]),
             Err(RegistrationError::KeyInUse("z".to_owned()))
         );
-        assert_eq!(cluster.register("mallory", "2", &[2, 3, 4]), Err(RegistrationError::Invalid));
+        assert_eq!(
+            cluster.register("mallory", "2", &[2, 3, 4]),
+            Err(RegistrationError::Invalid)
+        );
         cluster.register("mallory", "2", &[2]).unwrap();
         assert_eq!(cluster.hosts()[0], "mallory None [10.243.0.2, fd00::2] []");
         cluster.join("mallory", "3", "");
-        assert_eq!(cluster.hosts(), ["z None [10.243.0.1, fd00::1] [10.244.1.0/24]"]);
+        assert_eq!(
+            cluster.hosts(),
+            ["z None [10.243.0.1, fd00::1] [10.244.1.0/24]"]
+        );
     }
 }

@@ -44,7 +44,9 @@ pub struct PlanProgress {
 
 /// Whether the request opens a stream to a node. The backend of a stream decides about its content type.
 fn is_stream(resource: &Resource, subresource: &str) -> bool {
-    resource.subresource(subresource).is_some_and(|subresource| subresource.behavior.action.is_stream())
+    resource
+        .subresource(subresource)
+        .is_some_and(|subresource| subresource.behavior.action.is_stream())
 }
 
 /// Authorizes and plans a request.
@@ -65,7 +67,11 @@ fn is_protobuf(request: &ParsedRequest) -> bool {
         .headers
         .get_all(http::header::ACCEPT)
         .iter()
-        .any(|value| value.to_str().is_ok_and(|value| value.contains(api::protobuf::MEDIA_TYPE)));
+        .any(|value| {
+            value
+                .to_str()
+                .is_ok_and(|value| value.contains(api::protobuf::MEDIA_TYPE))
+        });
     if !requested || !info.is_resource {
         return false;
     }
@@ -75,7 +81,10 @@ fn is_protobuf(request: &ParsedRequest) -> bool {
         return false;
     }
 
-    let accepted = negotiation::accept(&request.headers, resource.is_some_and(negotiation::has_protobuf));
+    let accepted = negotiation::accept(
+        &request.headers,
+        resource.is_some_and(negotiation::has_protobuf),
+    );
     accepted.is_ok_and(|accepted| accepted.encoding == Encoding::Protobuf)
 }
 
@@ -93,14 +102,24 @@ pub fn resume_request(
     progress: &PlanProgress,
 ) -> RequestPlan {
     let planned = plan(state, request, user, now, ids, progress)
-        .and_then(|prepared| Ok(fencing::check_leader_term(state.snapshot, request, prepared)?))
+        .and_then(|prepared| {
+            Ok(fencing::check_leader_term(
+                state.snapshot,
+                request,
+                prepared,
+            )?)
+        })
         .unwrap_or_else(|stop| match stop {
             PlanError::Rejected(rejection) => RequestPlan::Respond(*rejection),
             PlanError::NeedsWebhooks(webhooks) => RequestPlan::CallWebhooks(webhooks),
         });
 
     let planned = planned.warn(&progress.webhook_responses.warnings());
-    if is_protobuf(request) { planned.into_protobuf() } else { planned }
+    if is_protobuf(request) {
+        planned.into_protobuf()
+    } else {
+        planned
+    }
 }
 
 fn plan(
@@ -118,7 +137,12 @@ fn plan(
         progress.audit.clear();
     }
 
-    authz::check_audited(state, user, &AuthzAttributes::of(info, &method), &progress.audit)?;
+    authz::check_audited(
+        state,
+        user,
+        &AuthzAttributes::of(info, &method),
+        &progress.audit,
+    )?;
     if request.body.len() > state.config.max_body {
         return Err(Status::too_large(state.config.max_body).into());
     }
@@ -130,7 +154,11 @@ fn plan(
 
     // Find the resource that the path names.
     let served = if reads_pod_identities(info) {
-        state.resource(kinds::POD.names.group, kinds::POD.names.version, kinds::POD.names.plural)
+        state.resource(
+            kinds::POD.names.group,
+            kinds::POD.names.version,
+            kinds::POD.names.plural,
+        )
     } else {
         state.resource(&info.group, &info.version, &info.resource)
     };
@@ -169,7 +197,11 @@ fn plan(
         plan_object: object,
     };
 
-    let planned = if info.subresource.is_empty() { object(&call, ids) } else { subresource(&call, ids) };
+    let planned = if info.subresource.is_empty() {
+        object(&call, ids)
+    } else {
+        subresource(&call, ids)
+    };
     match &resource.deprecation {
         Some(warning) => planned.map(|prepared| prepared.warn(&[warning])),
         None => planned,
@@ -188,7 +220,10 @@ fn negotiate(request: &ParsedRequest, resource: &Resource) -> Result<NegotiatedO
     } else {
         return negotiation::accept_for(&request.headers, resource, &info.subresource);
     };
-    Ok(NegotiatedOutput { form, ..NegotiatedOutput::default() })
+    Ok(NegotiatedOutput {
+        form,
+        ..NegotiatedOutput::default()
+    })
 }
 
 /// Whether the request lists or watches all Nodes in the peer view. With a selector it gets whole Nodes, because a change
@@ -198,7 +233,9 @@ fn reads_node_peers(request: &ParsedRequest, resource: &Resource) -> bool {
     let options = &request.info.options;
     matches!(info.verb, RequestVerb::List | RequestVerb::Watch)
         && resource.behavior.is(kinds::NODE)
-        && [&info.name, &options.label_selector, &options.field_selector].iter().all(|it| it.is_empty())
+        && [&info.name, &options.label_selector, &options.field_selector]
+            .iter()
+            .all(|it| it.is_empty())
         && negotiation::requests_peer_view(&request.headers)
 }
 
@@ -219,7 +256,10 @@ fn scope_matches(resource: &Resource, request: &ParsedRequest) -> bool {
     match (resource.namespaced(), info.namespace.is_empty()) {
         // All namespaces: this is only possible for collections.
         (true, true) => {
-            matches!(info.verb, RequestVerb::List | RequestVerb::Watch | RequestVerb::DeleteCollection)
+            matches!(
+                info.verb,
+                RequestVerb::List | RequestVerb::Watch | RequestVerb::DeleteCollection
+            )
         }
         // A Namespace is authorized in itself, but no Namespace is in another namespace.
         (false, false) => resource.behavior.is(kinds::NAMESPACE) && !info.is_in_namespace,
@@ -243,7 +283,11 @@ fn allowed(verb: RequestVerb) -> Option<Allowed> {
 
 fn check_verb(verbs: &[Allowed], verb: RequestVerb) -> Result<(), ApiError> {
     let is_allowed = allowed(verb).is_some_and(|verb| verbs.contains(&verb));
-    if is_allowed { Ok(()) } else { Err(Status::method_not_allowed_here().into()) }
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(Status::method_not_allowed_here().into())
+    }
 }
 
 fn object(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
@@ -253,14 +297,17 @@ fn object(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
         return run(action, call, ids);
     }
 
-    let is_collection = call.name().is_empty() && matches!(verb, RequestVerb::Update | RequestVerb::Patch);
+    let is_collection =
+        call.name().is_empty() && matches!(verb, RequestVerb::Update | RequestVerb::Patch);
     match verb {
         // Collections cannot be replaced or patched.
         _ if is_collection => Err(Status::method_not_allowed_here().into()),
         RequestVerb::Get => read::get(call),
         RequestVerb::List => read::list(call),
         RequestVerb::Watch => watch::plan(call),
-        RequestVerb::Create if !call.name().is_empty() => Err(Status::method_not_allowed_here().into()),
+        RequestVerb::Create if !call.name().is_empty() => {
+            Err(Status::method_not_allowed_here().into())
+        }
         RequestVerb::Create => create::plan(call, ids),
         RequestVerb::Update => update::plan(call, ids),
         RequestVerb::Patch => patch::plan(call, ids),
@@ -276,7 +323,10 @@ fn object(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
 
 fn subresource(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
     let info = &call.request.info;
-    let declared = call.resource.subresource(&info.subresource).ok_or_else(errors::no_such_path)?;
+    let declared = call
+        .resource
+        .subresource(&info.subresource)
+        .ok_or_else(errors::no_such_path)?;
     let action = declared.behavior.action;
     // The backend of a proxy request decides which methods it supports.
     if !action.is_proxy() {
@@ -300,8 +350,12 @@ fn run(action: Action, call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> 
         Action::Eviction => eviction::plan(call),
         Action::Token => token_request::plan(call, ids),
         Action::Finalize => namespace_finalize::plan(call, ids),
-        Action::Log | Action::Exec | Action::Attach | Action::PortForward => pod_connect::plan(call),
-        Action::PodProxy | Action::ServiceProxy | Action::NodeProxy => proxy_request::plan(call, ids, action),
+        Action::Log | Action::Exec | Action::Attach | Action::PortForward => {
+            pod_connect::plan(call)
+        }
+        Action::PodProxy | Action::ServiceProxy | Action::NodeProxy => {
+            proxy_request::plan(call, ids, action)
+        }
         Action::ComponentStatus => component_status::plan(call),
         Action::History if history::scope(call).is_some() => history::plan(call),
         Action::History => route_errors::plan(call),

@@ -82,7 +82,11 @@ enum TemplateKind {
     /// A response that does not depend on the revisions.
     Fixed(Response),
     /// The stored value of the first operation.
-    Stored { value: Value, status: StatusCode, headers: Vec<(HeaderName, HeaderValue)> },
+    Stored {
+        value: Value,
+        status: StatusCode,
+        headers: Vec<(HeaderName, HeaderValue)>,
+    },
     /// A response that is built from the revisions.
     FromRevisions(Finish),
 }
@@ -117,9 +121,13 @@ impl RequestPlan {
     pub(crate) fn into_protobuf(self) -> RequestPlan {
         match self {
             RequestPlan::Respond(response) => RequestPlan::Respond(response.into_protobuf()),
-            RequestPlan::Commit(CommitPlan { txn, reply }) => {
-                RequestPlan::Commit(CommitPlan { txn, reply: ResponseTemplate { protobuf: true, ..reply } })
-            }
+            RequestPlan::Commit(CommitPlan { txn, reply }) => RequestPlan::Commit(CommitPlan {
+                txn,
+                reply: ResponseTemplate {
+                    protobuf: true,
+                    ..reply
+                },
+            }),
             // Nothing to convert: watches and deletecollection encode protobuf themselves, streams are passed
             // through, and resource metrics and explanations have no protobuf form.
             other @ (RequestPlan::DeleteBatch(_)
@@ -159,7 +167,11 @@ impl RequestPlan {
 
 impl ResponseTemplate {
     fn new(kind: TemplateKind) -> ResponseTemplate {
-        ResponseTemplate { kind, protobuf: false, headers: Vec::new() }
+        ResponseTemplate {
+            kind,
+            protobuf: false,
+            headers: Vec::new(),
+        }
     }
 
     /// Returns a response that does not depend on the revisions.
@@ -168,28 +180,51 @@ impl ResponseTemplate {
     }
 
     /// Returns a response with the value that the first operation stores.
-    pub fn stored(value: Value, status: StatusCode, headers: Vec<(HeaderName, HeaderValue)>) -> Self {
-        ResponseTemplate::new(TemplateKind::Stored { value, status, headers })
+    pub fn stored(
+        value: Value,
+        status: StatusCode,
+        headers: Vec<(HeaderName, HeaderValue)>,
+    ) -> Self {
+        ResponseTemplate::new(TemplateKind::Stored {
+            value,
+            status,
+            headers,
+        })
     }
 
     /// Returns a response that is built from the revisions of the operations.
-    pub fn from_revisions(finish: impl FnOnce(&[u64]) -> Response + Send + 'static) -> ResponseTemplate {
+    pub fn from_revisions(
+        finish: impl FnOnce(&[u64]) -> Response + Send + 'static,
+    ) -> ResponseTemplate {
         ResponseTemplate::new(TemplateKind::FromRevisions(Box::new(finish)))
     }
 
     /// Renders the response for the result of the transaction.
     pub fn render(self, outcome: &TxnOutcome) -> CommitResponse {
-        let TxnOutcome::Committed { revisions } = outcome else { return CommitResponse::Retry };
+        let TxnOutcome::Committed { revisions } = outcome else {
+            return CommitResponse::Retry;
+        };
         let mut response = match self.kind {
             TemplateKind::Fixed(response) => response,
             TemplateKind::FromRevisions(finish) => finish(revisions),
-            TemplateKind::Stored { value, status, headers } => {
+            TemplateKind::Stored {
+                value,
+                status,
+                headers,
+            } => {
                 let revision = revisions.first().copied().unwrap_or_default();
-                Response { headers, ..Response::json(status, object::stored_bytes(&value, revision)) }
+                Response {
+                    headers,
+                    ..Response::json(status, object::stored_bytes(&value, revision))
+                }
             }
         };
         response.headers.extend(self.headers);
-        CommitResponse::Respond(if self.protobuf { response.into_protobuf() } else { response })
+        CommitResponse::Respond(if self.protobuf {
+            response.into_protobuf()
+        } else {
+            response
+        })
     }
 }
 
@@ -201,7 +236,9 @@ mod tests {
 
     #[test]
     fn writes_without_transaction_need_fresh_state() {
-        let info = |method| RequestInfo::parse(&method, "/api/v1/namespaces/a/pods/b", "").expect("parsed");
+        let info = |method| {
+            RequestInfo::parse(&method, "/api/v1/namespaces/a/pods/b", "").expect("parsed")
+        };
         let respond = || RequestPlan::Respond(Response::bad_request("no"));
         let commit = RequestPlan::Commit(CommitPlan {
             txn: Txn::default(),
@@ -209,7 +246,10 @@ mod tests {
         });
         let delete = info(Method::DELETE);
         assert!(respond().needs_fresh_state(&delete, Consistency::Any));
-        assert!(!respond().needs_fresh_state(&delete, Consistency::Latest), "planned on the latest state");
+        assert!(
+            !respond().needs_fresh_state(&delete, Consistency::Latest),
+            "planned on the latest state"
+        );
         assert!(!respond().needs_fresh_state(&info(Method::GET), Consistency::Any));
         assert!(!commit.needs_fresh_state(&delete, Consistency::Any));
     }

@@ -26,14 +26,19 @@ pub fn of(stored: &[u8]) -> Vec<u8> {
     let field = |path: &[&str]| -> Value {
         let found = json_scan::locate(stored, path);
         // Error ignored: stored objects are valid JSON.
-        found.and_then(|range| serde_json::from_slice(&stored[range]).ok()).unwrap_or_default()
+        found
+            .and_then(|range| serde_json::from_slice(&stored[range]).ok())
+            .unwrap_or_default()
     };
-    let is_terminal =
-        field(&["status", "phase"]).as_str().is_some_and(api::component::pod_status::is_terminal);
+    let is_terminal = field(&["status", "phase"])
+        .as_str()
+        .is_some_and(api::component::pod_status::is_terminal);
     let has_address = !is_terminal && field(&["spec", "hostNetwork"]) != true;
     let containers = field(&["spec", "containers"]);
     let init_containers = field(&["spec", "initContainers"]);
-    let sidecars = items(&init_containers).iter().filter(|container| container["restartPolicy"] == "Always");
+    let sidecars = items(&init_containers)
+        .iter()
+        .filter(|container| container["restartPolicy"] == "Always");
     let ports: Vec<Value> = items(&containers)
         .iter()
         .chain(sidecars)
@@ -68,15 +73,13 @@ mod tests {
     fn identity(spec: Value, phase: &str) -> Value {
         let metadata = json!({"name": "p", "namespace": "n", "uid": "u", "resourceVersion": "7",
             "labels": {"app": "web"}, "annotations": {"secret": "s"}});
-        let pod =
-            json!({"metadata": metadata, "spec": spec, "status": {"phase": phase, "podIP": "10.244.0.2"}});
+        let pod = json!({"metadata": metadata, "spec": spec, "status": {"phase": phase, "podIP": "10.244.0.2"}});
         serde_json::from_slice(&of(pod.to_string().as_bytes())).unwrap()
     }
 
     #[test]
     fn has_only_labels_address_and_named_ports() {
-        let port =
-            |name: &str, number: u16| json!({"name": name, "containerPort": number, "protocol": "TCP"});
+        let port = |name: &str, number: u16| json!({"name": name, "containerPort": number, "protocol": "TCP"});
         let spec = json!({
             "nodeName": "n1",
             "containers": [{"env": [{"name": "PASSWORD", "value": "s"}], "ports": [port("http", 80), {"containerPort": 81}]}],
@@ -95,15 +98,20 @@ mod tests {
 
     #[test]
     fn dual_stack_pod_has_both_addresses() {
-        let pod =
-            json!({"status": {"podIP": "10.244.0.2", "podIPs": [{"ip": "10.244.0.2"}, {"ip": "fd00::2"}]}});
+        let pod = json!({"status": {"podIP": "10.244.0.2", "podIPs": [{"ip": "10.244.0.2"}, {"ip": "fd00::2"}]}});
         let identity: Value = serde_json::from_slice(&of(pod.to_string().as_bytes())).unwrap();
-        assert_eq!([&identity["ip"], &identity["secondaryIP"]], ["10.244.0.2", "fd00::2"]);
+        assert_eq!(
+            [&identity["ip"], &identity["secondaryIP"]],
+            ["10.244.0.2", "fd00::2"]
+        );
     }
 
     #[test]
     fn finished_and_host_network_pods_have_no_address() {
         assert_eq!(identity(json!({}), "Succeeded")["ip"], Value::Null);
-        assert_eq!(identity(json!({"hostNetwork": true}), "Running")["ip"], Value::Null);
+        assert_eq!(
+            identity(json!({"hostNetwork": true}), "Running")["ip"],
+            Value::Null
+        );
     }
 }

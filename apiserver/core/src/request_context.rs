@@ -72,7 +72,11 @@ impl<'a> RequestContext<'a> {
 
     /// Returns the namespace of the request; empty for cluster-scoped resources.
     pub fn namespace(&self) -> &'a str {
-        if self.resource.namespaced() { &self.request.info.namespace } else { "" }
+        if self.resource.namespaced() {
+            &self.request.info.namespace
+        } else {
+            ""
+        }
     }
 
     pub fn name(&self) -> &'a str {
@@ -84,12 +88,21 @@ impl<'a> RequestContext<'a> {
     }
 
     pub fn key(&self, name: &str) -> Bytes {
-        storage_keys::object(self.resource.storage_group(), &self.resource.plural, self.namespace(), name)
+        storage_keys::object(
+            self.resource.storage_group(),
+            &self.resource.plural,
+            self.namespace(),
+            name,
+        )
     }
 
     /// Returns the key prefix of all objects that a collection request covers.
     pub fn prefix(&self) -> String {
-        storage_keys::namespace_prefix(self.resource.storage_group(), &self.resource.plural, self.namespace())
+        storage_keys::namespace_prefix(
+            self.resource.storage_group(),
+            &self.resource.plural,
+            self.namespace(),
+        )
     }
 
     /// Returns the store entry of the requested object.
@@ -106,7 +119,8 @@ impl<'a> RequestContext<'a> {
 
     /// Parses the document of a stored object.
     pub fn parsed(&self, entry: &KeyValue) -> Result<Value, ApiError> {
-        object::parse(&entry.value()).ok_or_else(|| errors::internal("a stored object is not valid JSON"))
+        object::parse(&entry.value())
+            .ok_or_else(|| errors::internal("a stored object is not valid JSON"))
     }
 
     /// Checks that the object's namespace matches the request path. Sets it if it is missing.
@@ -117,7 +131,11 @@ impl<'a> RequestContext<'a> {
             metadata.remove("namespace");
             return Ok(());
         }
-        match metadata.get("namespace").and_then(Value::as_str).unwrap_or_default() {
+        match metadata
+            .get("namespace")
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+        {
             "" => {
                 metadata.insert("namespace".into(), namespace.into());
                 Ok(())
@@ -153,7 +171,8 @@ impl<'a> RequestContext<'a> {
     pub fn sign_token(&self, claims: &Value) -> Result<String, ApiError> {
         let key = self.state.config.signing_keys.first();
         let key = key.ok_or_else(|| errors::internal("no token signing key is configured"))?;
-        key.sign(claims).map_err(|error| errors::internal(&error.to_string()))
+        key.sign(claims)
+            .map_err(|error| errors::internal(&error.to_string()))
     }
 
     pub fn output(&self) -> ResponseEncoder {
@@ -179,7 +198,11 @@ impl<'a> RequestContext<'a> {
 
     /// Returns the field manager: the option `fieldManager`, or the first word of the user agent.
     pub fn field_manager(&self) -> String {
-        let agent = self.request.headers.get(http::header::USER_AGENT).and_then(|agent| agent.to_str().ok());
+        let agent = self
+            .request
+            .headers
+            .get(http::header::USER_AGENT)
+            .and_then(|agent| agent.to_str().ok());
         api::managed_fields::manager_name(&self.options().field_manager, agent.unwrap_or_default())
     }
 }

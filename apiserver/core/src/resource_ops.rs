@@ -34,7 +34,11 @@ impl ObjectPart {
 /// Sets defaults.
 pub(crate) fn default(resource: &Resource, object: &mut Value) -> Result<(), ApiError> {
     api::defaults::apply(resource, object).map_err(|error| {
-        Status { message: format!("Request entity too large: {error}"), ..Status::too_large(0) }.into()
+        Status {
+            message: format!("Request entity too large: {error}"),
+            ..Status::too_large(0)
+        }
+        .into()
     })
 }
 

@@ -129,7 +129,12 @@ impl BodyChunks {
 impl Response {
     /// Returns a JSON response with these bytes.
     pub fn json(status: StatusCode, body: impl Into<Bytes>) -> Response {
-        Response { status, content_type: JSON, headers: Vec::new(), body: BodyChunks::One(body.into()) }
+        Response {
+            status,
+            content_type: JSON,
+            headers: Vec::new(),
+            body: BodyChunks::One(body.into()),
+        }
     }
 
     /// Returns a JSON response with this document.
@@ -139,7 +144,10 @@ impl Response {
 
     /// Returns a plain text response.
     pub fn text(status: StatusCode, text: impl Into<Bytes>) -> Response {
-        Response { content_type: "text/plain; charset=utf-8", ..Response::json(status, text) }
+        Response {
+            content_type: "text/plain; charset=utf-8",
+            ..Response::json(status, text)
+        }
     }
 
     /// Returns a 400 error with a message.
@@ -163,7 +171,9 @@ impl Response {
             return self;
         }
         let document = object::parse(&self.body.to_bytes());
-        match document.and_then(|document| api::protobuf::encode_document(schema::builtin(), &document)) {
+        match document
+            .and_then(|document| api::protobuf::encode_document(schema::builtin(), &document))
+        {
             Some(bytes) => Response {
                 content_type: api::protobuf::MEDIA_TYPE,
                 body: BodyChunks::One(bytes.into()),
@@ -176,7 +186,10 @@ impl Response {
 
 /// Returns a `Warning` header, if the text is valid in a header.
 pub(crate) fn warning(text: &str) -> Option<(HeaderName, HeaderValue)> {
-    let quoted = text.replace(char::is_control, " ").replace('\\', "\\\\").replace('"', "\\\"");
+    let quoted = text
+        .replace(char::is_control, " ")
+        .replace('\\', "\\\\")
+        .replace('"', "\\\"");
     HeaderValue::from_bytes(format!("299 - \"{quoted}\"").as_bytes())
         .ok()
         .map(|value| (http::header::WARNING, value))
@@ -184,7 +197,10 @@ pub(crate) fn warning(text: &str) -> Option<(HeaderName, HeaderValue)> {
 
 /// Returns the text of a header that [`warning`] has made; `None` for other headers.
 pub(crate) fn warning_text((name, value): &(HeaderName, HeaderValue)) -> Option<String> {
-    let quoted = value.as_bytes().strip_prefix(b"299 - ").filter(|_| name == http::header::WARNING)?;
+    let quoted = value
+        .as_bytes()
+        .strip_prefix(b"299 - ")
+        .filter(|_| name == http::header::WARNING)?;
     // Error ignored: `warning` writes a JSON string, so this is another header.
     serde_json::from_slice(quoted).ok()
 }

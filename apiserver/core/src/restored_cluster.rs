@@ -5,13 +5,13 @@ mod tests;
 
 use std::cmp::Ordering;
 
-use api::component::condition;
-use api::json::fields::{items, text};
-use api::registry::ResourceRegistry;
 use admin_types::leader_records::{BACKUPS, KEY, NAMESPACE};
 use admin_types::restored_cluster::{
     NOT_REPORTED, RECORD, RestoreMode, RestoredCluster, UNFINISHED, id_config_map,
 };
+use api::component::condition;
+use api::json::fields::{items, text};
+use api::registry::ResourceRegistry;
 use api_typed::replication::{self, MOVE_REQUEST, REPORT_PREFIX, Record};
 use jiff::Timestamp;
 use rand::RngCore;
@@ -56,10 +56,15 @@ impl Origin {
 
 /// Whether an administrator has told this cluster to take over the nodes of its backup.
 pub fn takes_over(snapshot: &Snapshot, cluster: &RestoredCluster) -> bool {
-    let Some(map) = object::find(snapshot, "", "configmaps", NAMESPACE, RECORD) else { return false };
+    let Some(map) = object::find(snapshot, "", "configmaps", NAMESPACE, RECORD) else {
+        return false;
+    };
 
     // The record of another cluster does not count, and no record ends a test.
-    let expected = RestoredCluster { id: cluster.id.clone(), mode: RestoreMode::TakeOver };
+    let expected = RestoredCluster {
+        id: cluster.id.clone(),
+        mode: RestoreMode::TakeOver,
+    };
     let record = serde_json::from_str::<RestoredCluster>(text(&map["data"][KEY]));
     !cluster.mode.is_test() && record.is_ok_and(|record| record == expected)
 }
@@ -73,18 +78,35 @@ pub fn restore(
     rng: &mut dyn RngCore,
 ) -> (RestoredCluster, Snapshot) {
     let mut ids = IdGenerator::new(rng);
-    let cluster = RestoredCluster { id: new_id(source, now, &ids.uid()), mode };
+    let cluster = RestoredCluster {
+        id: new_id(source, now, &ids.uid()),
+        mode,
+    };
     let restores = backup.revision() / REVISION_BUMP + 1;
 
     let mut ops = overlay_hosts::forget_endpoints(backup);
-    ops.extend(config_map(RECORD, json!({KEY: json!(cluster).to_string()}), &ids.uid(), now));
-    ops.extend(config_map(&id_config_map(restores), json!({}), &cluster.id, now));
+    ops.extend(config_map(
+        RECORD,
+        json!({KEY: json!(cluster).to_string()}),
+        &ids.uid(),
+        now,
+    ));
+    ops.extend(config_map(
+        &id_config_map(restores),
+        json!({}),
+        &cluster.id,
+        now,
+    ));
 
     // What the original has observed says nothing about this cluster.
     ops.extend(edit(backup, "", "nodes", &|node| disconnect(node, now)));
     ops.extend(edit(backup, "", "persistentvolumes", &stop_takeovers));
-    ops.extend(edit(backup, GROUP, IMAGES, &|image| image["status"]["conditions"] = json!([])));
-    ops.extend(edit(backup, "", "namespaces", &|namespace| renew_preview(namespace, now)));
+    ops.extend(edit(backup, GROUP, IMAGES, &|image| {
+        image["status"]["conditions"] = json!([])
+    }));
+    ops.extend(edit(backup, "", "namespaces", &|namespace| {
+        renew_preview(namespace, now)
+    }));
     if mode.is_test() {
         ops.extend(switch_off(backup));
     }
@@ -94,13 +116,24 @@ pub fn restore(
 
 /// Returns a state with the ConfigMap [`UNFINISHED`].
 pub fn mark_unfinished(state: &Snapshot, now: Timestamp, rng: &mut dyn RngCore) -> Snapshot {
-    apply(state, Vec::from_iter(config_map(UNFINISHED, json!({}), &IdGenerator::new(rng).uid(), now)))
+    apply(
+        state,
+        Vec::from_iter(config_map(
+            UNFINISHED,
+            json!({}),
+            &IdGenerator::new(rng).uid(),
+            now,
+        )),
+    )
 }
 
 fn apply(snapshot: &Snapshot, ops: Vec<Op>) -> Snapshot {
     let mut state = StateMachine::fork(snapshot);
     // A transaction without conditions cannot fail.
-    let _ = state.commit(&Txn { compares: Vec::new(), ops });
+    let _ = state.commit(&Txn {
+        compares: Vec::new(),
+        ops,
+    });
     state.snapshot().clone()
 }
 
@@ -108,20 +141,33 @@ fn apply(snapshot: &Snapshot, ops: Vec<Op>) -> Snapshot {
 fn new_id(source: Option<&RestoredCluster>, now: Timestamp, uid: &str) -> String {
     // Error ignored: a source ID that does not begin with a time sets no lower bound.
     let earlier = source.and_then(|it| i64::from_str_radix(it.id.get(..ORDER_DIGITS)?, 16).ok());
-    let order = now.as_second().max(earlier.map_or(0, |order| order + 1)).min(u32::MAX.into());
+    let order = now
+        .as_second()
+        .max(earlier.map_or(0, |order| order + 1))
+        .min(u32::MAX.into());
     format!("{order:0ORDER_DIGITS$x}{}", &uid[ORDER_DIGITS..])
 }
 
 /// Returns the operations that keep a test restore from acting like its original.
 fn switch_off(backup: &Snapshot) -> Vec<Op> {
-    let mut ops = edit(backup, "batch", "cronjobs", &|cron_job| cron_job["spec"]["suspend"] = true.into());
+    let mut ops = edit(backup, "batch", "cronjobs", &|cron_job| {
+        cron_job["spec"]["suspend"] = true.into()
+    });
     ops.extend(edit(backup, "batch", "jobs", &suspend_unless_ended));
 
     // A node would announce an address of the pool before the controller has withdrawn it.
-    ops.extend(edit(backup, "", "services", &|service| service["status"]["loadBalancer"] = json!({})));
+    ops.extend(edit(backup, "", "services", &|service| {
+        service["status"]["loadBalancer"] = json!({})
+    }));
 
-    for (plural, name) in [("secrets", ALERTS), ("configmaps", ALERTS), ("configmaps", BACKUPS)] {
-        ops.push(Op::Delete { key: storage_keys::object("", plural, NAMESPACE, name) });
+    for (plural, name) in [
+        ("secrets", ALERTS),
+        ("configmaps", ALERTS),
+        ("configmaps", BACKUPS),
+    ] {
+        ops.push(Op::Delete {
+            key: storage_keys::object("", plural, NAMESPACE, name),
+        });
     }
     ops
 }
@@ -143,7 +189,8 @@ fn suspend_unless_ended(job: &mut Value) {
 /// Makes a Node unknown. Of its internal addresses only the first stays: other nodes would probe those of its host.
 fn disconnect(node: &mut Value, now: Timestamp) {
     let message = "the node has not reported since the cluster was restored";
-    let ready = json!({"type": "Ready", "status": "Unknown", "reason": NOT_REPORTED, "message": message});
+    let ready =
+        json!({"type": "Ready", "status": "Unknown", "reason": NOT_REPORTED, "message": message});
     condition::set_in_status(&mut node["status"], ready, &api::time::format(now));
 
     // A new host with its name has none of its replicas.
@@ -153,18 +200,26 @@ fn disconnect(node: &mut Value, now: Timestamp) {
 
     if let Some(Value::Array(addresses)) = node["status"].get_mut("addresses") {
         let mut is_first = true;
-        addresses.retain(|address| address["type"] != "InternalIP" || std::mem::take(&mut is_first));
+        addresses
+            .retain(|address| address["type"] != "InternalIP" || std::mem::take(&mut is_first));
     }
 }
 
 /// Keeps a replica from taking over because of a request or a promise from the time of the backup.
 fn stop_takeovers(volume: &mut Value) {
-    let Some(Value::Object(annotations)) = volume.pointer_mut("/metadata/annotations") else { return };
+    let Some(Value::Object(annotations)) = volume.pointer_mut("/metadata/annotations") else {
+        return;
+    };
     annotations.remove(MOVE_REQUEST);
     if let Some(value) = annotations.get_mut(replication::RECORD)
         && let Ok(record) = serde_json::from_str::<Record>(text(value))
     {
-        *value = json!(Record { is_standby: false, ..record }).to_string().into();
+        *value = json!(Record {
+            is_standby: false,
+            ..record
+        })
+        .to_string()
+        .into();
     }
 }
 
@@ -173,9 +228,15 @@ fn edit(snapshot: &Snapshot, group: &str, plural: &str, change: &dyn Fn(&mut Val
     let mut ops = Vec::new();
     for (key, entry) in snapshot.prefix(storage_keys::prefix(group, plural).as_bytes()) {
         // No component acts on an object that cannot be decoded.
-        let Some(mut object) = object::parse(&entry.value()) else { continue };
+        let Some(mut object) = object::parse(&entry.value()) else {
+            continue;
+        };
         change(&mut object);
-        ops.push(Op::Put { key: key.clone(), value: object::encode(&mut object), expires_at_ms: None });
+        ops.push(Op::Put {
+            key: key.clone(),
+            value: object::encode(&mut object),
+            expires_at_ms: None,
+        });
     }
     ops
 }

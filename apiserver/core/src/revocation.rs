@@ -56,7 +56,11 @@ pub fn check_certificate(
     now: Timestamp,
 ) -> Result<(), Revocation> {
     let Some(node) = user.node().filter(|_| !user.uid.is_empty()) else {
-        return if now > key.not_after { Err(Revocation::Invalid) } else { check_login(snapshot, user) };
+        return if now > key.not_after {
+            Err(Revocation::Invalid)
+        } else {
+            check_login(snapshot, user)
+        };
     };
 
     let access = node_keys::access(snapshot, user, key, now);
@@ -75,7 +79,11 @@ pub fn check_certificate(
 
 /// Checks that the user is no revoked login.
 fn check_login(snapshot: &Snapshot, user: &User) -> Result<(), Revocation> {
-    if logins::is_revoked(snapshot, user) { Err(Revocation::Login) } else { Ok(()) }
+    if logins::is_revoked(snapshot, user) {
+        Err(Revocation::Login)
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether `caller` is still allowed to make a long-running request. `headers` may impersonate another user.
@@ -90,7 +98,10 @@ pub fn is_authorized(
     // Also over a WebSocket, which is opened with GET.
     let needs_create =
         is_for_pods(info) && matches!(attributes.subresource, "exec" | "attach" | "portforward");
-    let create = AuthzAttributes { verb: "create", ..AuthzAttributes::of(info, &method) };
+    let create = AuthzAttributes {
+        verb: "create",
+        ..AuthzAttributes::of(info, &method)
+    };
     let allows = |user: &User| {
         authz::authorize(state, user, &attributes).allowed()
             && (!needs_create || authz::authorize(state, user, &create).allowed())
@@ -112,12 +123,17 @@ fn is_for_pods(info: &RequestInfo) -> bool {
 impl Revocation {
     /// Whether a server can come to this result only because its state lags behind.
     pub fn may_be_stale(self) -> bool {
-        !matches!(self, Self::Invalid | Self::ServerRemoved | Self::NodeOutOfDate(NodeAccess::Renewal))
+        !matches!(
+            self,
+            Self::Invalid | Self::ServerRemoved | Self::NodeOutOfDate(NodeAccess::Renewal)
+        )
     }
 
     /// Whether the user may still make this request, without impersonation.
     pub fn allows(self, user: &User, info: &RequestInfo) -> bool {
-        let Some(node) = user.node().filter(|_| self != Self::Invalid) else { return false };
+        let Some(node) = user.node().filter(|_| self != Self::Invalid) else {
+            return false;
+        };
 
         match self {
             // The CA is public.
@@ -134,19 +150,38 @@ impl Revocation {
     }
 
     /// Returns the response to a request of the user. `certificate` is that of a node.
-    pub fn rejection(self, user: &User, certificate: Option<&CertifiedKey>, now: Timestamp) -> ApiError {
+    pub fn rejection(
+        self,
+        user: &User,
+        certificate: Option<&CertifiedKey>,
+        now: Timestamp,
+    ) -> ApiError {
         let node = user.node().unwrap_or_default();
 
         match (self, certificate) {
-            (Self::NodeOutOfDate(access), Some(certificate)) => certificate.rejection(node, access, now),
+            (Self::NodeOutOfDate(access), Some(certificate)) => {
+                certificate.rejection(node, access, now)
+            }
             (Self::NodeDeleted, _) => node_names::must_join(node),
             (Self::NodeReplaced, _) => {
                 let why = "another host has joined as this node; stop the agent, run `orlop reset`, then start the agent with --join, a new --token and another --node-name";
-                Status::forbidden(GroupResource { group: "", resource: "nodes" }, node, why).into()
+                Status::forbidden(
+                    GroupResource {
+                        group: "",
+                        resource: "nodes",
+                    },
+                    node,
+                    why,
+                )
+                .into()
             }
             (Self::Login, _) => {
                 let message = "this login was revoked; get a new one with `orlop login USER@HOST`";
-                Box::new(Response::failure(StatusCode::UNAUTHORIZED, "Unauthorized", message))
+                Box::new(Response::failure(
+                    StatusCode::UNAUTHORIZED,
+                    "Unauthorized",
+                    message,
+                ))
             }
             _ => Status::unauthorized().into(),
         }
@@ -158,7 +193,10 @@ impl Revocation {
 impl Token {
     /// Wraps a token that has just been verified.
     pub fn new(text: &str) -> Token {
-        Token { text: text.to_owned(), signed: OnceLock::new() }
+        Token {
+            text: text.to_owned(),
+            signed: OnceLock::new(),
+        }
     }
 
     /// Checks a token of the cluster: a bootstrap token, or that of a service account.
@@ -180,18 +218,33 @@ impl Token {
         let is_valid = match signed {
             Some((signer, claims)) => {
                 keys.iter().any(|key| key.id() == signer.as_str())
-                    && authn::check_claims(snapshot, config, &self.text, claims, &config.audiences, now)
-                        .is_ok()
+                    && authn::check_claims(
+                        snapshot,
+                        config,
+                        &self.text,
+                        claims,
+                        &config.audiences,
+                        now,
+                    )
+                    .is_ok()
             }
             None => authn::authenticate(snapshot, config, &self.text, now).is_ok(),
         };
-        if is_valid { Ok(()) } else { Err(Revocation::Invalid) }
+        if is_valid {
+            Ok(())
+        } else {
+            Err(Revocation::Invalid)
+        }
     }
 }
 
 /// Checks the ID token of an OIDC issuer. The server cannot know more than its expiry.
 pub fn check_id_token(token: &str, now: Timestamp) -> Result<(), Revocation> {
-    if oidc::has_expired(token, now) { Err(Revocation::Invalid) } else { Ok(()) }
+    if oidc::has_expired(token, now) {
+        Err(Revocation::Invalid)
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -216,7 +269,11 @@ mod tests {
 
     #[test]
     fn certificate_needs_its_claim_and_its_validity() {
-        let key = CertifiedKey { key: String::new(), not_before: at(10), not_after: at(20) };
+        let key = CertifiedKey {
+            key: String::new(),
+            not_before: at(10),
+            not_after: at(20),
+        };
         let object = storage_keys::object("", "nodes", "", "a");
         let claimed = Snapshot::for_tests([(storage_keys::node_name("a"), "1")]);
         let local = Snapshot::for_tests([(object.clone(), r#"{"metadata":{"uid":"1"}}"#)]);
@@ -229,7 +286,12 @@ mod tests {
         for (snapshot, user, second, expected) in [
             (&claimed, node("1"), 15, Ok(())),
             (&claimed, node("2"), 15, Err(Revocation::NodeReplaced)),
-            (&claimed, node("1"), 25, Err(Revocation::NodeOutOfDate(NodeAccess::Denied))),
+            (
+                &claimed,
+                node("1"),
+                25,
+                Err(Revocation::NodeOutOfDate(NodeAccess::Denied)),
+            ),
             (&local, node("1"), 15, Ok(())),
             (&local, node("2"), 15, Err(Revocation::NodeDeleted)),
             (&terminating, node("1"), 15, Err(Revocation::NodeDeleted)),
@@ -237,14 +299,21 @@ mod tests {
             (&local, jane.clone(), 5, Ok(())),
             (&local, jane.clone(), 25, Err(Revocation::Invalid)),
         ] {
-            assert_eq!(check_certificate(snapshot, &user, &key, at(second)), expected, "{user:?} {second}");
+            assert_eq!(
+                check_certificate(snapshot, &user, &key, at(second)),
+                expected,
+                "{user:?} {second}"
+            );
         }
     }
 
     #[test]
     fn deleted_node_only_lists_its_pods() {
         let allows = |revocation: Revocation, path: &str, query: &str| {
-            revocation.allows(&node("1"), &RequestInfo::parse(&Method::GET, path, query).unwrap())
+            revocation.allows(
+                &node("1"),
+                &RequestInfo::parse(&Method::GET, path, query).unwrap(),
+            )
         };
         let own = "fieldSelector=spec.nodeName%3Da";
 
@@ -257,7 +326,11 @@ mod tests {
 
     #[test]
     fn id_token_ends_at_its_expiry() {
-        let token = format!("{}.{}.", BASE64.encode("{}"), BASE64.encode(r#"{"exp": 20}"#));
+        let token = format!(
+            "{}.{}.",
+            BASE64.encode("{}"),
+            BASE64.encode(r#"{"exp": 20}"#)
+        );
 
         assert_eq!(check_id_token(&token, at(19)), Ok(()));
         assert_eq!(check_id_token(&token, at(20)), Err(Revocation::Invalid));

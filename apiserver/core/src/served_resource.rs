@@ -36,11 +36,15 @@ impl Deref for ServedResource {
 
 /// Whether the CRD of a resource has a conversion webhook.
 pub fn uses_webhook(resource: &Resource) -> bool {
-    resource.crd_version.as_ref().is_some_and(|custom| custom.conversion_webhook.is_some())
+    resource
+        .crd_version
+        .as_ref()
+        .is_some_and(|custom| custom.conversion_webhook.is_some())
 }
 
 /// Whether a webhook must convert a stored object to the version of the resource.
 pub fn needs_conversion(resource: &Resource, stored: &[u8]) -> bool {
     uses_webhook(resource)
-        && json_scan::text(stored, &["apiVersion"]).is_some_and(|version| version != resource.api_version())
+        && json_scan::text(stored, &["apiVersion"])
+            .is_some_and(|version| version != resource.api_version())
 }

@@ -12,8 +12,15 @@ pub type ProtectedNodes = BTreeMap<String, String>;
 
 /// Returns the Nodes whose deletion may cut their server off from another one. `members` are the names of the servers.
 /// `has_all_reports` says that each running WireGuard process has had the time to report.
-pub fn protected(status: &NetworkStatus, members: &[String], has_all_reports: bool) -> ProtectedNodes {
-    let servers = status.hosts.iter().filter_map(|host| Some((host.server.as_ref()?, host)));
+pub fn protected(
+    status: &NetworkStatus,
+    members: &[String],
+    has_all_reports: bool,
+) -> ProtectedNodes {
+    let servers = status
+        .hosts
+        .iter()
+        .filter_map(|host| Some((host.server.as_ref()?, host)));
     // A server without a node has no connection through the overlay network.
     let servers: Vec<_> = servers.filter(|(name, _)| members.contains(name)).collect();
     let refusal = |&(name, host): &(&String, &HostStatus)| {
@@ -34,9 +41,17 @@ pub fn protected(status: &NetworkStatus, members: &[String], has_all_reports: bo
 /// Returns why the server `from`, whose node is `host`, may need the overlay network to reach the server `to`.
 fn problem(from: &str, host: &HostStatus, to: &str, has_all_reports: bool) -> Option<String> {
     let unknown = || format!("it is not known whether {from} reaches {to} without WireGuard");
-    let Some(report) = host.current_report() else { return (!has_all_reports).then(unknown) };
-    match report.servers.iter().find(|server| server.name == to && server.address.is_some()) {
-        Some(server) => server.through_overlay.then(|| format!("{from} reaches {to} only through WireGuard")),
+    let Some(report) = host.current_report() else {
+        return (!has_all_reports).then(unknown);
+    };
+    match report
+        .servers
+        .iter()
+        .find(|server| server.name == to && server.address.is_some())
+    {
+        Some(server) => server
+            .through_overlay
+            .then(|| format!("{from} reaches {to} only through WireGuard")),
         None => Some(format!("{}, because {to} does not answer", unknown())),
     }
 }
@@ -55,8 +70,10 @@ mod tests {
             address: (link != '-').then(String::new),
             through_overlay: link == 'o',
         };
-        let report =
-            HostReport { servers: links.chars().zip('a'..).map(link).collect(), ..HostReport::default() };
+        let report = HostReport {
+            servers: links.chars().zip('a'..).map(link).collect(),
+            ..HostReport::default()
+        };
         HostStatus {
             name: format!("node-{server}"),
             server: Some(server.to_owned()),
@@ -78,11 +95,20 @@ mod tests {
             (["", "", ""], "abc", false, "abc"),
             (["", "", ""], "a", false, ""),
         ] {
-            let hosts =
-                ["a", "b", "c"].into_iter().zip(links).map(|(name, links)| host(name, links)).collect();
+            let hosts = ["a", "b", "c"]
+                .into_iter()
+                .zip(links)
+                .map(|(name, links)| host(name, links))
+                .collect();
             let members = Vec::from_iter(members.chars().map(String::from));
-            let found =
-                protected(&NetworkStatus { hosts, ..NetworkStatus::default() }, &members, has_all_reports);
+            let found = protected(
+                &NetworkStatus {
+                    hosts,
+                    ..NetworkStatus::default()
+                },
+                &members,
+                has_all_reports,
+            );
             assert_eq!(
                 found.into_keys().collect::<String>().replace("node-", ""),
                 expected,

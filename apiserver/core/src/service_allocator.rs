@@ -53,15 +53,31 @@ struct ServiceRange {
 fn ranges(call: &RequestContext<'_>, family: IpFamily) -> impl Iterator<Item = ServiceRange> {
     let configured = family.first(&call.state.config.service_cidrs);
     let snapshot = call.state.snapshot;
-    let additional = snapshot.prefix(SERVICE_CIDRS).filter_map(move |(key, entry)| {
-        let stored = object::parse(&entry.value()).filter(|stored| !object::is_terminating(stored))?;
-        let ready = condition::find(items(&stored["status"]["conditions"]), service_cidr::READY)?;
-        let cidrs = items(&stored["spec"]["cidrs"]).iter().filter_map(Value::as_str);
-        let cidr = family.first(&service_cidr::ranges(cidrs))?;
-        let unchanged = Some(Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) });
-        (ready["status"] == "True" && Some(cidr) != configured).then_some(ServiceRange { cidr, unchanged })
-    });
-    configured.map(|cidr| ServiceRange { cidr, unchanged: None }).into_iter().chain(additional)
+    let additional = snapshot
+        .prefix(SERVICE_CIDRS)
+        .filter_map(move |(key, entry)| {
+            let stored =
+                object::parse(&entry.value()).filter(|stored| !object::is_terminating(stored))?;
+            let ready =
+                condition::find(items(&stored["status"]["conditions"]), service_cidr::READY)?;
+            let cidrs = items(&stored["spec"]["cidrs"])
+                .iter()
+                .filter_map(Value::as_str);
+            let cidr = family.first(&service_cidr::ranges(cidrs))?;
+            let unchanged = Some(Compare {
+                key: key.clone(),
+                expect: Condition::Revision(entry.mod_revision),
+            });
+            (ready["status"] == "True" && Some(cidr) != configured)
+                .then_some(ServiceRange { cidr, unchanged })
+        });
+    configured
+        .map(|cidr| ServiceRange {
+            cidr,
+            unchanged: None,
+        })
+        .into_iter()
+        .chain(additional)
 }
 
 /// Returns the number of addresses that Services can have: all but the first, and in IPv4 the broadcast address.
@@ -73,7 +89,10 @@ fn host_count(range: IpNet) -> u128 {
 
 impl<'a> ServiceRef<'a> {
     fn of(service: &'a Value) -> ServiceRef<'a> {
-        ServiceRef { namespace: meta(service, "namespace"), name: meta(service, "name") }
+        ServiceRef {
+            namespace: meta(service, "namespace"),
+            name: meta(service, "name"),
+        }
     }
 
     pub fn parse(claim: &'a str) -> Option<ServiceRef<'a>> {
@@ -89,7 +108,8 @@ pub(crate) fn release(service: &Value, txn: &mut Txn) {
 
 fn release_claims(claims: BTreeSet<String>, txn: &mut Txn) {
     for claim in claims {
-        let ip_address = storage_keys::service_ip_of(claim.as_bytes()).map(storage_keys::ip_address);
+        let ip_address =
+            storage_keys::service_ip_of(claim.as_bytes()).map(storage_keys::ip_address);
         txn.ops.push(Op::Delete { key: claim.into() });
         txn.ops.extend(ip_address.map(|key| Op::Delete { key }));
     }
@@ -99,22 +119,33 @@ fn release_claims(claims: BTreeSet<String>, txn: &mut Txn) {
 fn claims_of(service: &Value) -> BTreeSet<String> {
     let spec = &service["spec"];
     let key = |bytes: bytes::Bytes| String::from_utf8_lossy(&bytes).into_owned();
-    let addresses = items(&spec["clusterIPs"]).iter().chain([&spec["clusterIP"]]);
+    let addresses = items(&spec["clusterIPs"])
+        .iter()
+        .chain([&spec["clusterIP"]]);
     let addresses = addresses.filter_map(|address| address.as_str()?.parse().ok());
-    let mut claims: BTreeSet<String> = addresses.map(|address| key(address_claim(address))).collect();
+    let mut claims: BTreeSet<String> = addresses
+        .map(|address| key(address_claim(address)))
+        .collect();
     claims.extend(
-        node_ports(spec).chain(health_check_port(spec)).map(|port| key(storage_keys::node_port(port))),
+        node_ports(spec)
+            .chain(health_check_port(spec))
+            .map(|port| key(storage_keys::node_port(port))),
     );
     claims
 }
 
 fn node_ports(spec: &Value) -> impl Iterator<Item = u16> {
-    let ports = items(&spec["ports"]).iter().filter_map(|port| port["nodePort"].as_u64());
+    let ports = items(&spec["ports"])
+        .iter()
+        .filter_map(|port| port["nodePort"].as_u64());
     ports.filter(|port| *port > 0).map(|port| port as u16)
 }
 
 fn health_check_port(spec: &Value) -> Option<u16> {
-    spec["healthCheckNodePort"].as_u64().and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0)
+    spec["healthCheckNodePort"]
+        .as_u64()
+        .and_then(|port| u16::try_from(port).ok())
+        .filter(|port| *port > 0)
 }
 
 /// Returns the claim key of an address. It has the canonical form, because an IPv6 address has many spellings.
@@ -144,7 +175,14 @@ pub(crate) fn allocate(
 ) -> Result<(), ApiError> {
     let held = old.map(claims_of).unwrap_or_default();
     let owner = ServiceRef::of(service).to_string();
-    let mut claims = ServiceAllocation { call, held, owner, txn, taken: BTreeSet::new(), errors: Vec::new() };
+    let mut claims = ServiceAllocation {
+        call,
+        held,
+        owner,
+        txn,
+        taken: BTreeSet::new(),
+        errors: Vec::new(),
+    };
     let malformed = api::kinds::ip_family_errors(&service["spec"]);
     if kind(service) == "ExternalName" {
         remove_addresses(object::object_field_mut(service, "spec"));
@@ -181,7 +219,13 @@ pub(crate) fn allocate(
 }
 
 fn remove_addresses(spec: &mut Map<String, Value>) {
-    for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"] {
+    for field in [
+        "clusterIP",
+        "clusterIPs",
+        "ipFamilies",
+        "ipFamilyPolicy",
+        "internalTrafficPolicy",
+    ] {
         spec.remove(field);
     }
 }
@@ -191,7 +235,11 @@ fn remove_node_ports(spec: &mut Map<String, Value>, old: &Value) {
     let held: BTreeSet<u64> = node_ports(&old["spec"]).map(u64::from).collect();
     if let Some(Value::Array(ports)) = spec.get_mut("ports") {
         for port in ports.iter_mut().filter_map(Value::as_object_mut) {
-            if port.get("nodePort").and_then(Value::as_u64).is_some_and(|p| held.contains(&p)) {
+            if port
+                .get("nodePort")
+                .and_then(Value::as_u64)
+                .is_some_and(|p| held.contains(&p))
+            {
                 port.remove("nodePort");
             }
         }
@@ -221,9 +269,16 @@ impl ServiceAllocation<'_, '_> {
     fn claim(&mut self, key: bytes::Bytes) {
         let text = String::from_utf8_lossy(&key).into_owned();
         if !self.held.contains(&text) {
-            self.txn.compares.push(Compare { key: key.clone(), expect: Condition::Absent });
+            self.txn.compares.push(Compare {
+                key: key.clone(),
+                expect: Condition::Absent,
+            });
             let value = Stored::plain(self.owner.clone());
-            self.txn.ops.push(Op::Put { key, value, expires_at_ms: None });
+            self.txn.ops.push(Op::Put {
+                key,
+                value,
+                expires_at_ms: None,
+            });
         }
         self.taken.insert(text);
     }
@@ -243,8 +298,8 @@ impl ServiceAllocation<'_, '_> {
                 Some(text) => self.check_requested_address(text, family),
                 None => self.free_address(ids, family),
             };
-            let address =
-                address.map_err(|why| FieldError::invalid("spec.clusterIPs", json!(requested), why))?;
+            let address = address
+                .map_err(|why| FieldError::invalid("spec.clusterIPs", json!(requested), why))?;
             if index >= requested.len() {
                 fields.cluster_ips.push(address.to_string());
             }
@@ -253,24 +308,35 @@ impl ServiceAllocation<'_, '_> {
             if self.txn.ops.len() > before
                 && let Some(owner) = ServiceRef::parse(&self.owner)
             {
-                self.txn.ops.extend(ip_address(&address.to_string(), &owner, &ids.uid(), self.call.now));
+                self.txn.ops.extend(ip_address(
+                    &address.to_string(),
+                    &owner,
+                    &ids.uid(),
+                    self.call.now,
+                ));
             }
         }
         Ok(fields)
     }
 
     fn check_requested_address(&mut self, text: &str, family: IpFamily) -> Result<IpAddr, String> {
-        let address = text.parse::<IpAddr>().ok().filter(|address| family.has(*address));
-        let address = address.ok_or_else(|| format!("failed to allocate IP: not an {family} address"))?;
+        let address = text
+            .parse::<IpAddr>()
+            .ok()
+            .filter(|address| family.has(*address));
+        let address =
+            address.ok_or_else(|| format!("failed to allocate IP: not an {family} address"))?;
         let key = address_claim(address);
         // A Service keeps its address while the range is being deleted.
         if !self.held.contains(&*String::from_utf8_lossy(&key)) {
             let is_host = |cidr| {
-                formats::cidr::offset(cidr, address).is_some_and(|at| (1..=host_count(cidr)).contains(&at))
+                formats::cidr::offset(cidr, address)
+                    .is_some_and(|at| (1..=host_count(cidr)).contains(&at))
             };
             let Some(range) = ranges(self.call, family).find(|range| is_host(range.cidr)) else {
-                let valid: Vec<String> =
-                    ranges(self.call, family).map(|range| range.cidr.to_string()).collect();
+                let valid: Vec<String> = ranges(self.call, family)
+                    .map(|range| range.cidr.to_string())
+                    .collect();
                 return Err(format!(
                     "failed to allocate IP {address}: the provided IP is not in the valid range. The range of valid IPs is {}",
                     valid.join(", ")
@@ -279,15 +345,21 @@ impl ServiceAllocation<'_, '_> {
             self.txn.compares.extend(range.unchanged);
         }
         if !self.is_free(&key) {
-            return Err(format!("failed to allocate IP {address}: provided IP is already allocated"));
+            return Err(format!(
+                "failed to allocate IP {address}: provided IP is already allocated"
+            ));
         }
         Ok(address)
     }
 
     /// Returns a free address of the first range that has one.
-    fn free_address(&mut self, ids: &mut IdGenerator<'_>, family: IpFamily) -> Result<IpAddr, String> {
-        let found =
-            ranges(self.call, family).find_map(|range| Some((self.free_address_in(range.cidr, ids)?, range)));
+    fn free_address(
+        &mut self,
+        ids: &mut IdGenerator<'_>,
+        family: IpFamily,
+    ) -> Result<IpAddr, String> {
+        let found = ranges(self.call, family)
+            .find_map(|range| Some((self.free_address_in(range.cidr, ids)?, range)));
         let (address, range) = found.ok_or("failed to allocate a serviceIP: range is full")?;
         self.txn.compares.extend(range.unchanged);
         Ok(address)
@@ -299,7 +371,8 @@ impl ServiceAllocation<'_, '_> {
         let usable = host_count(range).min(MAX_CANDIDATES as u128) as usize;
         let lower = (usable / 16).clamp(16, 256).min(usable);
         let free = |index: usize| {
-            formats::cidr::nth(range, index as u128 + 1).filter(|address| self.is_free(&address_claim(*address)))
+            formats::cidr::nth(range, index as u128 + 1)
+                .filter(|address| self.is_free(&address_claim(*address)))
         };
         (0..RANDOM_TRIES)
             .filter(|_| lower < usable)
@@ -309,17 +382,22 @@ impl ServiceAllocation<'_, '_> {
 
     fn ports(&mut self, ids: &mut IdGenerator<'_>, service: &mut Value) {
         let (first, last) = self.call.state.config.node_ports;
-        let Some(Value::Array(ports)) = object::object_field_mut(service, "spec").get_mut("ports") else {
+        let Some(Value::Array(ports)) = object::object_field_mut(service, "spec").get_mut("ports")
+        else {
             return;
         };
         // Claim the requested ports before allocating others. Ports with the same number but different protocols
         // share one claim.
         let mut by_number: BTreeSet<(u64, String)> = BTreeSet::new();
         for (index, port) in ports.iter().enumerate() {
-            let Some(number) = port["nodePort"].as_u64().filter(|number| *number > 0) else { continue };
+            let Some(number) = port["nodePort"].as_u64().filter(|number| *number > 0) else {
+                continue;
+            };
             let path = format!("spec.ports[{index}].nodePort");
             let protocol = port["protocol"].as_str().unwrap_or("TCP").to_owned();
-            let shared = by_number.iter().any(|(n, p)| *n == number && *p != protocol);
+            let shared = by_number
+                .iter()
+                .any(|(n, p)| *n == number && *p != protocol);
             by_number.insert((number, protocol));
             if number < u64::from(first) || number > u64::from(last) {
                 let why = format!(
@@ -331,7 +409,11 @@ impl ServiceAllocation<'_, '_> {
             } else if self.is_free(&storage_keys::node_port(number as u16)) {
                 self.claim(storage_keys::node_port(number as u16));
             } else {
-                self.errors.push(FieldError::invalid(path, number, "provided port is already allocated"));
+                self.errors.push(FieldError::invalid(
+                    path,
+                    number,
+                    "provided port is already allocated",
+                ));
             }
         }
         for (index, port) in ports.iter_mut().enumerate() {
@@ -360,15 +442,20 @@ impl ServiceAllocation<'_, '_> {
         let (first, last) = self.call.state.config.node_ports;
         let requested = health_check_port(&service["spec"]);
         let port = match requested {
-            None => self.free_port(ids).ok_or("failed to allocate a HealthCheck NodePort: range is full"),
-            Some(port) if !(first..=last).contains(&port) => Err("provided port is not in the valid range"),
+            None => self
+                .free_port(ids)
+                .ok_or("failed to allocate a HealthCheck NodePort: range is full"),
+            Some(port) if !(first..=last).contains(&port) => {
+                Err("provided port is not in the valid range")
+            }
             Some(port) if self.is_free(&storage_keys::node_port(port)) => Ok(port),
             Some(_) => Err("provided port is already allocated"),
         };
         match port {
             Ok(port) => {
                 self.claim(storage_keys::node_port(port));
-                object::object_field_mut(service, "spec").insert("healthCheckNodePort".into(), port.into());
+                object::object_field_mut(service, "spec")
+                    .insert("healthCheckNodePort".into(), port.into());
             }
             Err(why) => {
                 self.errors.push(FieldError::invalid(
@@ -393,7 +480,12 @@ impl ServiceAllocation<'_, '_> {
 }
 
 /// Returns the operation that creates the IPAddress of a service.
-pub(crate) fn ip_address(address: &str, owner: &ServiceRef<'_>, uid: &str, now: Timestamp) -> Option<Op> {
+pub(crate) fn ip_address(
+    address: &str,
+    owner: &ServiceRef<'_>,
+    uid: &str,
+    now: Timestamp,
+) -> Option<Op> {
     let resource = ResourceRegistry::builtin().by_type("networking.k8s.io/v1", "IPAddress")?;
     let family = IpFamily::of(address.parse::<IpAddr>().ok()?);
     let object = serde_json::json!({

@@ -40,12 +40,15 @@ pub(crate) fn parse_reachable_ip(address: &str) -> Option<IpAddr> {
 }
 
 pub(crate) fn as_port(port: Option<u64>) -> Option<u16> {
-    port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0)
+    port.and_then(|port| u16::try_from(port).ok())
+        .filter(|port| *port > 0)
 }
 
 /// Returns the name of the service port with this number; empty if the port has no name.
 pub(crate) fn port_name(service: &Value, number: u64) -> Option<&str> {
-    let port = items(&service["spec"]["ports"]).iter().find(|port| port["port"].as_u64() == Some(number))?;
+    let port = items(&service["spec"]["ports"])
+        .iter()
+        .find(|port| port["port"].as_u64() == Some(number))?;
     Some(port["name"].as_str().unwrap_or_default())
 }
 
@@ -65,13 +68,23 @@ pub(crate) fn slices(snapshot: &Snapshot, namespace: &str, name: &str) -> Vec<Va
 /// An endpoint that refers to a pod counts only if the pod has its address. The server connects to it through the
 /// node of the pod. Users who can write EndpointSlices must not be able to choose other addresses in the network of
 /// that node.
-pub(crate) fn ready_endpoints(snapshot: &Snapshot, namespace: &str, name: &str, port: &str) -> Vec<Endpoint> {
+pub(crate) fn ready_endpoints(
+    snapshot: &Snapshot,
+    namespace: &str,
+    name: &str,
+    port: &str,
+) -> Vec<Endpoint> {
     let mut found = Vec::new();
     for slice in slices(snapshot, namespace, name) {
         let has_name = |it: &&Value| it["name"].as_str().unwrap_or_default() == port;
-        let number = items(&slice["ports"]).iter().find(has_name).and_then(|it| as_port(it["port"].as_u64()));
+        let number = items(&slice["ports"])
+            .iter()
+            .find(has_name)
+            .and_then(|it| as_port(it["port"].as_u64()));
         let Some(port) = number else { continue };
-        let ready = items(&slice["endpoints"]).iter().filter(|it| it["conditions"]["ready"] != false);
+        let ready = items(&slice["endpoints"])
+            .iter()
+            .filter(|it| it["conditions"]["ready"] != false);
         found.extend(ready.filter_map(|endpoint| {
             let (node, ip) = resolve(snapshot, namespace, endpoint)?;
             Some(Endpoint { node, ip, port })
@@ -81,20 +94,30 @@ pub(crate) fn ready_endpoints(snapshot: &Snapshot, namespace: &str, name: &str, 
 }
 
 /// Returns the address of an endpoint and, if it is a pod, the node through which the server connects to it.
-fn resolve(snapshot: &Snapshot, namespace: &str, endpoint: &Value) -> Option<(Option<String>, IpAddr)> {
+fn resolve(
+    snapshot: &Snapshot,
+    namespace: &str,
+    endpoint: &Value,
+) -> Option<(Option<String>, IpAddr)> {
     let target = &endpoint["targetRef"];
     let address = endpoint["addresses"][0].as_str()?;
     if !target.is_object() {
         return Some((None, parse_reachable_ip(address)?));
     }
     if target["kind"] != kinds::POD.names.kind
-        || target["namespace"].as_str().is_some_and(|it| it != namespace)
+        || target["namespace"]
+            .as_str()
+            .is_some_and(|it| it != namespace)
     {
         return None;
     }
     let pod = object::find(snapshot, "", "pods", namespace, target["name"].as_str()?)?;
     let has_address = pod["status"]["podIP"] == address
-        || items(&pod["status"]["podIPs"]).iter().any(|ip| ip["ip"] == address);
-    let node = pod["spec"]["nodeName"].as_str().filter(|node| has_address && !node.is_empty())?;
+        || items(&pod["status"]["podIPs"])
+            .iter()
+            .any(|ip| ip["ip"] == address);
+    let node = pod["spec"]["nodeName"]
+        .as_str()
+        .filter(|node| has_address && !node.is_empty())?;
     Some((Some(node.to_owned()), parse_reachable_ip(address)?))
 }

@@ -105,9 +105,11 @@ pub const RBAC: &[u8] = b"/rbac.authorization.k8s.io/";
 /// Prefix of all admission policies and webhook configurations.
 pub const ADMISSION: &[u8] = b"/admissionregistration.k8s.io/";
 /// Prefix of all MutatingWebhookConfigurations.
-pub const MUTATING_WEBHOOKS: &[u8] = b"/admissionregistration.k8s.io/mutatingwebhookconfigurations/";
+pub const MUTATING_WEBHOOKS: &[u8] =
+    b"/admissionregistration.k8s.io/mutatingwebhookconfigurations/";
 /// Prefix of all ValidatingWebhookConfigurations.
-pub const VALIDATING_WEBHOOKS: &[u8] = b"/admissionregistration.k8s.io/validatingwebhookconfigurations/";
+pub const VALIDATING_WEBHOOKS: &[u8] =
+    b"/admissionregistration.k8s.io/validatingwebhookconfigurations/";
 
 /// Prefix of all CRDs.
 pub const DEFINITIONS: &[u8] = b"/apiextensions.k8s.io/customresourcedefinitions/";

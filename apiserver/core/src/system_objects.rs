@@ -16,7 +16,12 @@ const MANAGER: &str = "orlop-apiserver";
 
 /// Returns the key of an object of a built-in kind.
 pub(crate) fn key(resource: &Resource, object: &Value) -> Bytes {
-    storage_keys::object(&resource.group, &resource.plural, meta(object, "namespace"), meta(object, "name"))
+    storage_keys::object(
+        &resource.group,
+        &resource.plural,
+        meta(object, "namespace"),
+        meta(object, "name"),
+    )
 }
 
 /// Returns the operation that creates an object of a built-in kind, including its status.
@@ -31,7 +36,11 @@ pub(crate) fn put_object(resource: &Resource, mut object: Value, uid: &str, now:
         object["status"] = status;
     }
     update_managed_fields(resource, ObjectPart::Main, None, &mut object, now);
-    Op::Put { key: key(resource, &object), value: object::encode(&mut object), expires_at_ms: None }
+    Op::Put {
+        key: key(resource, &object),
+        value: object::encode(&mut object),
+        expires_at_ms: None,
+    }
 }
 
 /// Updates `managedFields` of a built-in object, of which the server writes `part`.

@@ -37,7 +37,11 @@ pub struct User {
 impl User {
     /// Returns the user for requests without credentials.
     pub fn anonymous() -> User {
-        User { name: ANONYMOUS.into(), groups: vec![UNAUTHENTICATED.into()], ..User::default() }
+        User {
+            name: ANONYMOUS.into(),
+            groups: vec![UNAUTHENTICATED.into()],
+            ..User::default()
+        }
     }
 
     /// Returns the user of a client certificate: the common name and the organizations of its subject.
@@ -51,14 +55,21 @@ impl User {
         if !groups.iter().any(|g| g == AUTHENTICATED) {
             groups.push(AUTHENTICATED.into());
         }
-        User { name: name.into(), groups, ..User::default() }
+        User {
+            name: name.into(),
+            groups,
+            ..User::default()
+        }
     }
 
     /// Returns the user of a service account.
     pub fn service_account(namespace: &str, name: &str) -> User {
         User::authenticated(
             &format!("system:serviceaccount:{namespace}:{name}"),
-            &["system:serviceaccounts".into(), format!("system:serviceaccounts:{namespace}")],
+            &[
+                "system:serviceaccounts".into(),
+                format!("system:serviceaccounts:{namespace}"),
+            ],
         )
     }
 

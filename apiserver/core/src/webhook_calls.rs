@@ -105,12 +105,28 @@ impl ReviewKind {
 impl WebhookCall {
     /// Creates a call with this `request`, which has no uid.
     pub(crate) fn new(review: ReviewKind, target: WebhookTarget, request: &Value) -> WebhookCall {
-        let WebhookTarget { url, route, ca_bundle, timeout } = target;
-        WebhookCall { url, route, ca_bundle, timeout, review, request: request.to_string().into() }
+        let WebhookTarget {
+            url,
+            route,
+            ca_bundle,
+            timeout,
+        } = target;
+        WebhookCall {
+            url,
+            route,
+            ca_bundle,
+            timeout,
+            review,
+            request: request.to_string().into(),
+        }
     }
 
     fn key(&self) -> CallKey {
-        (self.url.clone(), self.ca_bundle.clone(), self.request.clone())
+        (
+            self.url.clone(),
+            self.ca_bundle.clone(),
+            self.request.clone(),
+        )
     }
 
     /// Returns the request body. `uid` identifies this call.
@@ -118,9 +134,10 @@ impl WebhookCall {
         let kind = self.review.kind();
         let api_version = self.review.api_version();
         let rest = self.request.get(1..).unwrap_or_default();
-        let mut body =
-            format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"request\":{{\"uid\":\"{uid}\"")
-                .into_bytes();
+        let mut body = format!(
+            "{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"request\":{{\"uid\":\"{uid}\""
+        )
+        .into_bytes();
         if rest != b"}" {
             body.push(b',');
         }
@@ -131,8 +148,9 @@ impl WebhookCall {
 
     /// Parses the response to a call with this uid.
     pub fn read(&self, uid: &str, body: &[u8]) -> WebhookResponse {
-        let document: Value = serde_json::from_slice(body)
-            .map_err(|error| WebhookError::Call(format!("webhook response is not valid JSON: {error}")))?;
+        let document: Value = serde_json::from_slice(body).map_err(|error| {
+            WebhookError::Call(format!("webhook response is not valid JSON: {error}"))
+        })?;
         let response = &document["response"];
         if !response.is_object() {
             let why = match self.review {
@@ -143,7 +161,9 @@ impl WebhookCall {
         }
         let found = response["uid"].as_str().unwrap_or_default();
         if found != uid {
-            return Err(WebhookError::Response(format!("expected response.uid={uid:?}, got {found:?}")));
+            return Err(WebhookError::Response(format!(
+                "expected response.uid={uid:?}, got {found:?}"
+            )));
         }
         let text = |field: &str| document[field].as_str().unwrap_or_default();
         let api_version = text("apiVersion");
@@ -157,7 +177,9 @@ impl WebhookCall {
         }
         match document {
             Value::Object(mut document) => Ok(document.remove("response").unwrap_or_default()),
-            _ => Err(WebhookError::Response("webhook response was absent".to_owned())),
+            _ => Err(WebhookError::Response(
+                "webhook response was absent".to_owned(),
+            )),
         }
     }
 }
@@ -187,7 +209,10 @@ impl WebhookResponses {
     pub(crate) fn warnings(&self) -> Vec<&str> {
         let mut warnings = Vec::new();
         for response in self.responses.values().flatten() {
-            for warning in items(&response["warnings"]).iter().filter_map(Value::as_str) {
+            for warning in items(&response["warnings"])
+                .iter()
+                .filter_map(Value::as_str)
+            {
                 if !warnings.contains(&warning) {
                     warnings.push(warning);
                 }
@@ -216,15 +241,28 @@ mod tests {
     #[track_caller]
     fn check(response: Value, expected: Result<Value, &str>) {
         let found = webhook_call().read("u", response.to_string().as_bytes());
-        assert_eq!(found.map_err(|error| error.to_string()), expected.map_err(str::to_owned));
+        assert_eq!(
+            found.map_err(|error| error.to_string()),
+            expected.map_err(str::to_owned)
+        );
     }
 
     #[test]
     fn calls_with_different_ca_bundles_have_their_own_responses() {
         let mut responses = WebhookResponses::default();
-        responses.put(&webhook_call(), Err(WebhookError::Call("unknown issuer".to_owned())));
+        responses.put(
+            &webhook_call(),
+            Err(WebhookError::Call("unknown issuer".to_owned())),
+        );
         assert!(responses.get(&webhook_call()).is_some());
-        assert!(responses.get(&WebhookCall { ca_bundle: "PEM".into(), ..webhook_call() }).is_none());
+        assert!(
+            responses
+                .get(&WebhookCall {
+                    ca_bundle: "PEM".into(),
+                    ..webhook_call()
+                })
+                .is_none()
+        );
     }
 
     #[test]
@@ -240,7 +278,10 @@ mod tests {
         let review = |response: Value| json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
         let response = json!({"uid": "u", "allowed": true});
         check(review(response.clone()), Ok(response.clone()));
-        check(review(Value::Null), Err("received invalid webhook response: webhook response was absent"));
+        check(
+            review(Value::Null),
+            Err("received invalid webhook response: webhook response was absent"),
+        );
         check(
             review(json!({"uid": "v"})),
             Err("received invalid webhook response: expected response.uid=\"u\", got \"v\""),

@@ -7,8 +7,8 @@ use std::cell::Cell;
 
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::{
-    ApiServerConfig, ClusterState, IdGenerator, ParsedRequest, RequestInfo, RequestPlan, StateIndexes, User,
-    bootstrap, plan_request,
+    ApiServerConfig, ClusterState, IdGenerator, ParsedRequest, RequestInfo, RequestPlan,
+    StateIndexes, User, bootstrap, plan_request,
 };
 use http::{HeaderMap, HeaderValue, Method, header};
 use jiff::Timestamp;
@@ -55,8 +55,14 @@ impl Cluster {
         let machine = StateMachine::new();
         let mut rng = StdRng::seed_from_u64(1);
         let ids = &mut IdGenerator::new(&mut rng);
-        let txns = bootstrap::bootstrap_txns(machine.snapshot(), &config, Timestamp::UNIX_EPOCH, ids);
-        let mut cluster = Cluster { machine, derived: StateIndexes::default(), config, rng };
+        let txns =
+            bootstrap::bootstrap_txns(machine.snapshot(), &config, Timestamp::UNIX_EPOCH, ids);
+        let mut cluster = Cluster {
+            machine,
+            derived: StateIndexes::default(),
+            config,
+            rng,
+        };
         txns.iter().for_each(|txn| cluster.commit(txn));
         cluster
     }
@@ -69,20 +75,30 @@ impl Cluster {
     /// Executes a request that must succeed. Returns the allocations of parsing and planning it.
     fn allocations(&mut self, method: &Method, path: &str, body: String) -> usize {
         let user = User::from_certificate("admin", &["system:masters".into()]);
-        let headers =
-            HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static("application/json, */*"))]);
-        let state =
-            ClusterState { snapshot: self.machine.snapshot(), derived: &self.derived, config: &self.config };
+        let headers = HeaderMap::from_iter([(
+            header::ACCEPT,
+            HeaderValue::from_static("application/json, */*"),
+        )]);
+        let state = ClusterState {
+            snapshot: self.machine.snapshot(),
+            derived: &self.derived,
+            config: &self.config,
+        };
         let body = body.into();
         let before = ALLOCATIONS.get();
-        let request =
-            ParsedRequest { info: RequestInfo::parse(method, path, "").expect("path"), headers, body };
+        let request = ParsedRequest {
+            info: RequestInfo::parse(method, path, "").expect("path"),
+            headers,
+            body,
+        };
         let ids = &mut IdGenerator::new(&mut self.rng);
         let plan = plan_request(&state, &request, &user, Timestamp::UNIX_EPOCH, ids);
         let allocations = ALLOCATIONS.get() - before;
         match plan {
             RequestPlan::Commit(commit) => self.commit(&commit.txn),
-            plan => assert!(matches!(plan, RequestPlan::Respond(response) if response.status.is_success())),
+            plan => assert!(
+                matches!(plan, RequestPlan::Respond(response) if response.status.is_success())
+            ),
         }
         allocations
     }
@@ -99,5 +115,8 @@ fn create_and_get_need_few_allocations() {
         let create = cluster.allocations(&Method::POST, CONFIG_MAPS, object.to_string());
         (create, cluster.allocations(&Method::GET, &format!("{CONFIG_MAPS}/{name}"), String::new()))
     });
-    assert!(create <= MAX_CREATE_ALLOCATIONS && get <= MAX_GET_ALLOCATIONS, "create: {create}, get: {get}");
+    assert!(
+        create <= MAX_CREATE_ALLOCATIONS && get <= MAX_GET_ALLOCATIONS,
+        "create: {create}, get: {get}"
+    );
 }

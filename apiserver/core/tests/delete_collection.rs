@@ -2,8 +2,9 @@
 
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::{
-    ApiServerConfig, ClusterState, DeletedObjects, DeletionBatch, DeletionCursor, IdGenerator, ParsedRequest,
-    PlanProgress, RequestInfo, RequestPlan, Response, StateIndexes, User, bootstrap, resume_request,
+    ApiServerConfig, ClusterState, DeletedObjects, DeletionBatch, DeletionCursor, IdGenerator,
+    ParsedRequest, PlanProgress, RequestInfo, RequestPlan, Response, StateIndexes, User, bootstrap,
+    resume_request,
 };
 use rand::{SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
@@ -29,14 +30,32 @@ fn plan_batch(
 ) -> DeletionBatch {
     let path = "/api/v1/namespaces/default/configmaps";
     let info = RequestInfo::parse(&http::Method::DELETE, path, "").expect("info");
-    let request = ParsedRequest { info, headers: http::HeaderMap::new(), body: bytes::Bytes::new() };
+    let request = ParsedRequest {
+        info,
+        headers: http::HeaderMap::new(),
+        body: bytes::Bytes::new(),
+    };
     let derived = StateIndexes::default();
-    let state = ClusterState { snapshot: machine.snapshot(), derived: &derived, config };
+    let state = ClusterState {
+        snapshot: machine.snapshot(),
+        derived: &derived,
+        config,
+    };
     let user = User::authenticated("admin", &["system:masters".into()]);
     let now = "2026-01-01T00:00:00Z".parse().expect("time");
     let mut rng = StdRng::seed_from_u64(1);
-    let progress = PlanProgress { deletion_cursor: cursor.cloned(), ..PlanProgress::default() };
-    match resume_request(&state, &request, &user, now, &mut IdGenerator::new(&mut rng), &progress) {
+    let progress = PlanProgress {
+        deletion_cursor: cursor.cloned(),
+        ..PlanProgress::default()
+    };
+    match resume_request(
+        &state,
+        &request,
+        &user,
+        now,
+        &mut IdGenerator::new(&mut rng),
+        &progress,
+    ) {
         RequestPlan::DeleteBatch(batch) => *batch,
         _ => panic!("not a batch"),
     }
@@ -45,7 +64,15 @@ fn plan_batch(
 fn names(response: &Response) -> Vec<String> {
     let list: Value = serde_json::from_slice(&response.body.to_bytes()).expect("JSON");
     let items = list["items"].as_array().expect("items");
-    items.iter().map(|item| item["metadata"]["name"].as_str().unwrap_or_default().to_owned()).collect()
+    items
+        .iter()
+        .map(|item| {
+            item["metadata"]["name"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned()
+        })
+        .collect()
 }
 
 #[test]
@@ -68,7 +95,10 @@ fn large_collection_is_deleted_in_batches() {
     let mut batches = 0;
     let mut conflicts = 0;
     let response = loop {
-        assert!(next.txn.ops.len() < COUNT / 2, "the size of a batch is limited");
+        assert!(
+            next.txn.ops.len() < COUNT / 2,
+            "the size of a batch is limited"
+        );
         if batches == 1 && conflicts == 0 {
             // Another client changes an object of this batch, and creates one that comes later.
             put(&mut machine, "m-0700");
@@ -89,7 +119,14 @@ fn large_collection_is_deleted_in_batches() {
     };
     assert_eq!((batches, conflicts), (3, 1));
     assert_eq!(names(&response), expected, "each object once");
-    let remaining: Vec<_> =
-        machine.snapshot().prefix(key("").as_bytes()).map(|(key, _)| key.clone()).collect();
-    assert_eq!(remaining, [key("z-new")], "objects that were created later stay");
+    let remaining: Vec<_> = machine
+        .snapshot()
+        .prefix(key("").as_bytes())
+        .map(|(key, _)| key.clone())
+        .collect();
+    assert_eq!(
+        remaining,
+        [key("z-new")],
+        "objects that were created later stay"
+    );
 }

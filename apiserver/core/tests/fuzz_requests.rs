@@ -2,8 +2,8 @@
 
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::{
-    ApiServerConfig, ClusterState, IdGenerator, ParsedRequest, RequestInfo, RequestPlan, StateIndexes, User,
-    bootstrap, plan_request,
+    ApiServerConfig, ClusterState, IdGenerator, ParsedRequest, RequestInfo, RequestPlan,
+    StateIndexes, User, bootstrap, plan_request,
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
@@ -45,7 +45,10 @@ fn samples() -> Vec<(&'static str, Value)> {
             "/api/v1/nodes",
             json!({"metadata": {"name": "o"}, "spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}}),
         ),
-        ("/api/v1/namespaces", json!({"metadata": {"name": "o"}, "spec": {"finalizers": ["kubernetes"]}})),
+        (
+            "/api/v1/namespaces",
+            json!({"metadata": {"name": "o"}, "spec": {"finalizers": ["kubernetes"]}}),
+        ),
     ]
 }
 
@@ -89,13 +92,19 @@ fn damaged_objects_do_not_panic() {
     let mut machine = StateMachine::new();
     let now = "2026-01-01T00:00:00Z".parse().expect("time");
     let user = User::authenticated("admin", &["system:masters".into()]);
-    for txn in
-        bootstrap::bootstrap_txns(machine.snapshot(), &config, now, &mut IdGenerator::new(&mut rng.clone()))
-    {
+    for txn in bootstrap::bootstrap_txns(
+        machine.snapshot(),
+        &config,
+        now,
+        &mut IdGenerator::new(&mut rng.clone()),
+    ) {
         machine.commit(&txn);
     }
     let account = json!({"metadata": {"name": "default", "namespace": "default"}}).to_string();
-    machine.commit(&store_core::Txn::put("/core/serviceaccounts/default/default", account));
+    machine.commit(&store_core::Txn::put(
+        "/core/serviceaccounts/default/default",
+        account,
+    ));
     let derived = StateIndexes::default();
     for round in 0..1500 {
         let (path, mut object) = samples().swap_remove(round % samples().len());
@@ -109,17 +118,36 @@ fn damaged_objects_do_not_panic() {
             _ => ("DELETE", format!("{path}/o")),
         };
         let mut headers = http::HeaderMap::new();
-        let media =
-            if method == "PATCH" { "application/strategic-merge-patch+json" } else { "application/json" };
+        let media = if method == "PATCH" {
+            "application/strategic-merge-patch+json"
+        } else {
+            "application/json"
+        };
         headers.insert("content-type", media.parse().expect("header"));
-        let body = if method == "DELETE" { String::new() } else { object.to_string() };
+        let body = if method == "DELETE" {
+            String::new()
+        } else {
+            object.to_string()
+        };
         let info = RequestInfo::parse(&method.parse().expect("method"), &path, "").expect("info");
-        let request = ParsedRequest { info, headers, body: body.into() };
+        let request = ParsedRequest {
+            info,
+            headers,
+            body: body.into(),
+        };
         let snapshot = machine.snapshot().clone();
-        let state = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
-        if let RequestPlan::Commit(commit) =
-            plan_request(&state, &request, &user, now, &mut IdGenerator::new(&mut rng))
-        {
+        let state = ClusterState {
+            snapshot: &snapshot,
+            derived: &derived,
+            config: &config,
+        };
+        if let RequestPlan::Commit(commit) = plan_request(
+            &state,
+            &request,
+            &user,
+            now,
+            &mut IdGenerator::new(&mut rng),
+        ) {
             machine.commit(&commit.txn);
         }
     }

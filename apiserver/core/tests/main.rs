@@ -1,5 +1,10 @@
 //! Tests of requests to the core of the API server.
-#![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used, reason = "a failure here is a failed test")]
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "a failure here is a failed test"
+)]
 
 mod delete_collection;
 mod fuzz_requests;

@@ -210,7 +210,10 @@ fn services_allocate_addresses_and_ports() {
 
 #[test]
 fn services_get_addresses_of_both_families() {
-    harness::check_with_cidrs(&["10.96.0.0/16", "fd00::/48"], include_str!("fixtures/dual_stack.txt"));
+    harness::check_with_cidrs(
+        &["10.96.0.0/16", "fd00::/48"],
+        include_str!("fixtures/dual_stack.txt"),
+    );
 }
 
 #[test]
@@ -271,16 +274,22 @@ fn bootstrap_objects_are_valid() {
         authority: "PEM",
         front_proxy_authority: "PROXY",
     };
-    txns.extend(apiserver_core::bootstrap::reconcile_txns(&snapshot, &input, now, &mut ids));
+    txns.extend(apiserver_core::bootstrap::reconcile_txns(
+        &snapshot, &input, now, &mut ids,
+    ));
     for op in txns.iter().flat_map(|txn| &txn.ops) {
-        let store_core::Op::Put { key, value, .. } = op else { continue };
+        let store_core::Op::Put { key, value, .. } = op else {
+            continue;
+        };
         if key.starts_with(b"/claims/") {
             continue;
         }
         let object: serde_json::Value = serde_json::from_slice(&value.bytes).expect("JSON");
         let text = |field: &str| object[field].as_str().unwrap_or_default().to_owned();
         let registry = api::registry::ResourceRegistry::builtin();
-        let resource = registry.by_type(&text("apiVersion"), &text("kind")).expect("a resource");
+        let resource = registry
+            .by_type(&text("apiVersion"), &text("kind"))
+            .expect("a resource");
         assert_eq!(api::validation::create(resource, &object), [], "{object}");
     }
 }

@@ -2,8 +2,8 @@
 
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::{
-    ApiServerConfig, ClusterState, CommitResponse, IdGenerator, ParsedRequest, RequestInfo, RequestPlan,
-    Response, StateIndexes, User, bootstrap, plan_request,
+    ApiServerConfig, ClusterState, CommitResponse, IdGenerator, ParsedRequest, RequestInfo,
+    RequestPlan, Response, StateIndexes, User, bootstrap, plan_request,
 };
 use jiff::Timestamp;
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -23,8 +23,14 @@ fn samples() -> Vec<(&'static str, Value)> {
             json!({"spec": {"selector": {"matchLabels": {"a": "b"}},
                 "template": {"metadata": {"labels": {"a": "b"}}, "spec": pod["spec"]}}}),
         ),
-        ("/api/v1/nodes/o", json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}})),
-        ("/api/v1/namespaces/default/services/o", json!({"spec": {"ports": [{"port": 80}]}})),
+        (
+            "/api/v1/nodes/o",
+            json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}}),
+        ),
+        (
+            "/api/v1/namespaces/default/services/o",
+            json!({"spec": {"ports": [{"port": 80}]}}),
+        ),
     ]
 }
 
@@ -49,7 +55,9 @@ fn status(rng: &mut StdRng) -> Value {
             status[name] = value;
         }
     };
-    let conditions: Vec<Value> = (0..rng.random_range(0..4)).map(|_| condition(rng)).collect();
+    let conditions: Vec<Value> = (0..rng.random_range(0..4))
+        .map(|_| condition(rng))
+        .collect();
     maybe_set("conditions", conditions.into(), rng);
     maybe_set(
         "phase",
@@ -62,7 +70,11 @@ fn status(rng: &mut StdRng) -> Value {
         json!([{"ip": "10.0.0.1"}, {"ip": format!("fd00::{}", rng.random_range(1..4))}]),
         rng,
     );
-    maybe_set("capacity", json!({"cpu": format!("{}m", rng.random_range(1..9) * 500)}), rng);
+    maybe_set(
+        "capacity",
+        json!({"cpu": format!("{}m", rng.random_range(1..9) * 500)}),
+        rng,
+    );
     maybe_set("replicas", json!(rng.random_range(0..3)), rng);
     maybe_set("observedGeneration", json!(rng.random_range(0..3)), rng);
     maybe_set("loadBalancer", json!({"ingress": [{"ip": "1.2.3.4"}]}), rng);
@@ -73,8 +85,12 @@ fn status(rng: &mut StdRng) -> Value {
 
 fn metadata(uid: &Value, rng: &mut StdRng) -> Option<Value> {
     Some(match rng.random_range(0..8) {
-        0 => json!({"labels": {"l": rng.random_range(0..3).to_string()}, "annotations": {"a": null}}),
-        1 => json!({"annotations": {"a": rng.random_range(0..3).to_string()}, "finalizers": ["a/b"]}),
+        0 => {
+            json!({"labels": {"l": rng.random_range(0..3).to_string()}, "annotations": {"a": null}})
+        }
+        1 => {
+            json!({"annotations": {"a": rng.random_range(0..3).to_string()}, "finalizers": ["a/b"]})
+        }
         2 => json!({"uid": "other"}),
         3 => json!({"name": "other"}),
         4 => json!({"labels": {"-": "x"}, "resourceVersion": "1", "selfLink": "/x"}),
@@ -106,7 +122,12 @@ impl Cluster {
         }
         let account = json!({"metadata": {"name": "default", "namespace": "default"}}).to_string();
         machine.commit(&Txn::put("/core/serviceaccounts/default/default", account));
-        Cluster { derived: StateIndexes::build(machine.snapshot()), machine, config, now }
+        Cluster {
+            derived: StateIndexes::build(machine.snapshot()),
+            machine,
+            config,
+            now,
+        }
     }
 
     fn plan(
@@ -121,10 +142,23 @@ impl Cluster {
         let mut headers = http::HeaderMap::new();
         headers.insert("content-type", media.parse().expect("header"));
         let info = RequestInfo::parse(&method.parse().expect("method"), path, query).expect("info");
-        let request = ParsedRequest { info, headers, body: body.to_string().into() };
-        let state =
-            ClusterState { snapshot: self.machine.snapshot(), derived: &self.derived, config: &self.config };
-        plan_request(&state, &request, user, self.now, &mut IdGenerator::new(&mut StdRng::seed_from_u64(2)))
+        let request = ParsedRequest {
+            info,
+            headers,
+            body: body.to_string().into(),
+        };
+        let state = ClusterState {
+            snapshot: self.machine.snapshot(),
+            derived: &self.derived,
+            config: &self.config,
+        };
+        plan_request(
+            &state,
+            &request,
+            user,
+            self.now,
+            &mut IdGenerator::new(&mut StdRng::seed_from_u64(2)),
+        )
     }
 }
 
@@ -152,17 +186,28 @@ fn partly_parsed_object_has_the_same_result() {
     for (path, mut object) in samples() {
         object["metadata"]["name"] = "o".into();
         let collection = path.rsplit_once('/').expect("a name").0;
-        let created =
-            cluster.plan("POST", collection, "fieldManager=maker", &object, "application/json", &admin);
+        let created = cluster.plan(
+            "POST",
+            collection,
+            "fieldManager=maker",
+            &object,
+            "application/json",
+            &admin,
+        );
         let (txn, response) = render(created);
-        assert!(response.status.is_success(), "{}", String::from_utf8_lossy(&response.body.to_bytes()));
+        assert!(
+            response.status.is_success(),
+            "{}",
+            String::from_utf8_lossy(&response.body.to_bytes())
+        );
         cluster.machine.commit(&txn);
         let created: Value = serde_json::from_slice(&response.body.to_bytes()).expect("JSON");
         let mut committed = 0;
         let mut rejected = 0;
         for round in 0..150 {
             if round == 40 && path == POD {
-                let binding = json!({"metadata": {"name": "o"}, "target": {"kind": "Node", "name": "n"}});
+                let binding =
+                    json!({"metadata": {"name": "o"}, "target": {"kind": "Node", "name": "n"}});
                 let bound = cluster.plan(
                     "POST",
                     &format!("{path}/binding"),
@@ -182,20 +227,37 @@ fn partly_parsed_object_has_the_same_result() {
             whole["kind"] = created["kind"].clone();
             let kind = ["strategic-merge-patch", "merge-patch"][rng.random_range(0..2)];
             let media = format!("application/{kind}+json");
-            let query = ["fieldManager=kubelet", "fieldManager=other", "fieldValidation=Strict"]
-                [rng.random_range(0..3)];
+            let query = [
+                "fieldManager=kubelet",
+                "fieldManager=other",
+                "fieldValidation=Strict",
+            ][rng.random_range(0..3)];
             let user = [&admin, &node][usize::from(rng.random_bool(0.2))];
             let [part, whole] = [patch, whole].map(|patch| {
-                render(cluster.plan("PATCH", &format!("{path}/status"), query, &patch, &media, user))
+                render(cluster.plan(
+                    "PATCH",
+                    &format!("{path}/status"),
+                    query,
+                    &patch,
+                    &media,
+                    user,
+                ))
             });
             assert_eq!(part.0, whole.0, "{path} round {round}");
             assert_eq!(part.1.status, whole.1.status, "{path} round {round}");
             assert_eq!(part.1.headers, whole.1.headers, "{path} round {round}");
-            assert_eq!(part.1.body.to_bytes(), whole.1.body.to_bytes(), "{path} round {round}");
+            assert_eq!(
+                part.1.body.to_bytes(),
+                whole.1.body.to_bytes(),
+                "{path} round {round}"
+            );
             rejected += u32::from(!part.1.status.is_success());
             committed += u32::from(!part.0.ops.is_empty());
             cluster.machine.commit(&part.0);
         }
-        assert!(committed > 20 && rejected > 20, "{path}: {committed} written, {rejected} rejected");
+        assert!(
+            committed > 20 && rejected > 20,
+            "{path}: {committed} written, {rejected} rejected"
+        );
     }
 }

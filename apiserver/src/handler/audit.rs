@@ -31,7 +31,11 @@ pub(super) async fn begin(
     let parse = |query: &str| RequestInfo::parse(&parts.method, parts.uri.path(), query).ok();
     let info = parts.uri.query().and_then(parse).or_else(|| parse(""))?;
     let settings = log.policy.evaluate(user, &info)?;
-    let chosen = parts.headers.get(AUDIT_ID).and_then(|id| id.to_str().ok()).filter(|id| !id.is_empty());
+    let chosen = parts
+        .headers
+        .get(AUDIT_ID)
+        .and_then(|id| id.to_str().ok())
+        .filter(|id| !id.is_empty());
     let chosen = chosen.map(|id| id.get(..MAX_AUDIT_ID).unwrap_or(id));
     let id = chosen.map_or_else(|| IdGenerator::new(&mut rand::rng()).uid(), str::to_owned);
     let request = AuditedRequest {
@@ -41,10 +45,19 @@ pub(super) async fn begin(
         headers: &parts.headers,
         user,
         // Clients in this process have no connection.
-        peer: parts.extensions.get::<PeerAddress>().map_or(Ipv4Addr::LOCALHOST.into(), |peer| peer.0),
+        peer: parts
+            .extensions
+            .get::<PeerAddress>()
+            .map_or(Ipv4Addr::LOCALHOST.into(), |peer| peer.0),
         received: Timestamp::now(),
     };
-    Some(log.begin(HeaderValue::from_str(&id).ok()?, AuditEvent::new(&request, settings)).await)
+    Some(
+        log.begin(
+            HeaderValue::from_str(&id).ok()?,
+            AuditEvent::new(&request, settings),
+        )
+        .await,
+    )
 }
 
 // === impl ServerState ===
@@ -56,14 +69,21 @@ impl ServerState {
             let size = request.body.len();
             let request = request.clone();
             let settings = audit.event().settings().clone();
-            let body =
-                self.decode_body(*user, size, move || AuditedBody::of_request(&request, &settings)).await;
+            let body = self
+                .decode_body(*user, size, move || {
+                    AuditedBody::of_request(&request, &settings)
+                })
+                .await;
             audit.event().set_request(body);
         }
     }
 
     /// Records a response, and adds the header `Audit-ID` to it.
-    pub(super) async fn audit_response(&self, (audit, user): &Audited, response: &mut Response<ServerBody>) {
+    pub(super) async fn audit_response(
+        &self,
+        (audit, user): &Audited,
+        response: &mut Response<ServerBody>,
+    ) {
         response.headers_mut().insert(AUDIT_ID, audit.id.clone());
         let code = response.status().as_u16();
         // The client may disconnect while the body is decoded.
@@ -71,7 +91,10 @@ impl ServerState {
         if response.body().is_stream() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return audit.write(AuditStage::ResponseStarted);
         }
-        let chunks = response.body().chunks().filter(|_| audit.event().needs_response_body(code));
+        let chunks = response
+            .body()
+            .chunks()
+            .filter(|_| audit.event().needs_response_body(code));
         if let Some(chunks) = chunks {
             let size = chunks.len();
             let settings = audit.event().settings().clone();
@@ -95,7 +118,9 @@ impl ServerState {
         }
         // Error ignored: if the server stops or the body is too expensive, the event has no body.
         self.workers
-            .run(user, move || work::limited(MAX_WORK, decode).unwrap_or_default())
+            .run(user, move || {
+                work::limited(MAX_WORK, decode).unwrap_or_default()
+            })
             .await
             .unwrap_or_default()
     }

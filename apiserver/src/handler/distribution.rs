@@ -23,7 +23,8 @@ const API_VERSION: &str = "docker-distribution-api-version";
 
 /// Whether the path belongs to the registry.
 pub(super) fn is_distribution(path: &str) -> bool {
-    path.strip_prefix("/v2").is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    path.strip_prefix("/v2")
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 // === impl ServerState ===
@@ -54,11 +55,14 @@ impl ServerState {
                 "the Node of this host was deleted, or the impersonation is invalid or not allowed",
             ),
         };
-        response.headers_mut().insert(API_VERSION, HeaderValue::from_static("registry/2.0"));
+        response
+            .headers_mut()
+            .insert(API_VERSION, HeaderValue::from_static("registry/2.0"));
         // All paths share their labels, since clients choose the names of repositories.
         if let Ok(mut info) = RequestInfo::parse(&method, "/v2", "") {
             info.subresource = "v2".to_owned();
-            self.metrics.record(&info, response.status().as_u16(), start.elapsed());
+            self.metrics
+                .record(&info, response.status().as_u16(), start.elapsed());
         }
         response
     }
@@ -71,7 +75,11 @@ impl ServerState {
     ) -> Response<ServerBody> {
         // The registry trusts the name of a node without asking the authorizer, which checks this.
         if node_names::is_replaced(&self.store.snapshot(), &user.user) {
-            return failure(StatusCode::FORBIDDEN, "DENIED", "another host has joined as this node");
+            return failure(
+                StatusCode::FORBIDDEN,
+                "DENIED",
+                "another host has joined as this node",
+            );
         }
         let Some(permit) = user.limit.acquire_transfer().await else {
             self.metrics.rejected.inc();
@@ -87,7 +95,11 @@ impl ServerState {
         let node = user.user.node().map(str::to_owned);
         // The audit event is complete, and the permit free, when the body is sent.
         let held = (permit, user.audit.clone());
-        let caller = Caller { name, node, identity: Arc::new(user) };
+        let caller = Caller {
+            name,
+            node,
+            identity: Arc::new(user),
+        };
         let request = Request::from_parts(parts, Body::new(body));
         let handle = async {
             if Builds::serves(request.uri().path()) {
@@ -127,9 +139,10 @@ fn unauthorized() -> Response<ServerBody> {
     let message = "authentication required: log in with any user name, and a valid token as the password, such as one \
         from `orlop create token SERVICEACCOUNT`";
     let mut response = failure(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", message);
-    response
-        .headers_mut()
-        .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"orlop\""));
+    response.headers_mut().insert(
+        header::WWW_AUTHENTICATE,
+        HeaderValue::from_static("Basic realm=\"orlop\""),
+    );
     response
 }
 
@@ -154,7 +167,12 @@ mod tests {
             super::super::bearer_token(&headers).map(str::to_owned)
         };
         assert_eq!(token(&["any:a:b"]).as_deref(), Some("a:b"));
-        for invalid in [&["token"][..], &["any:"], &["any:a\nb"], &["any:a", "any:b"]] {
+        for invalid in [
+            &["token"][..],
+            &["any:"],
+            &["any:a\nb"],
+            &["any:a", "any:b"],
+        ] {
             assert_eq!(token(invalid), None, "{invalid:?}");
         }
     }

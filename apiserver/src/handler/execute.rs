@@ -11,9 +11,9 @@ use apiserver_core::errors::{self, ApiError};
 use apiserver_core::plan_types::explain_plan::ExplainPlan;
 use apiserver_core::request::continue_token;
 use apiserver_core::{
-    BodyChunks, ClusterState, CommitPlan, CommitResponse, Consistency, DeletedObjects, DeletionBatch,
-    IdGenerator, ParsedRequest, PlanProgress, RequestInfo, RequestPlan, Response as CoreResponse, WatchPlan,
-    WebhookCalls, contended_key, resume_request,
+    BodyChunks, ClusterState, CommitPlan, CommitResponse, Consistency, DeletedObjects,
+    DeletionBatch, IdGenerator, ParsedRequest, PlanProgress, RequestInfo, RequestPlan,
+    Response as CoreResponse, WatchPlan, WebhookCalls, contended_key, resume_request,
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
@@ -79,7 +79,10 @@ impl ServerState {
     ) -> Response<ServerBody> {
         match aggregated::plan(self, request, caller) {
             Ok(Some(plan)) => {
-                return Box::pin(aggregated::forward(self, plan, request, parts, body, caller)).await;
+                return Box::pin(aggregated::forward(
+                    self, plan, request, parts, body, caller,
+                ))
+                .await;
             }
             Ok(None) => {}
             Err(error) => return error.into_http(),
@@ -119,7 +122,9 @@ impl ServerState {
 
             // Each arm yields the response, or continues with another plan.
             return match plan {
-                RequestPlan::Respond(response) => self.respond(response, &request.headers, caller, attempt),
+                RequestPlan::Respond(response) => {
+                    self.respond(response, &request.headers, caller, attempt)
+                }
                 RequestPlan::Commit(commit) => {
                     // Other requests may have written the key in the meantime: plan again.
                     if write_lock.is_none()
@@ -130,7 +135,9 @@ impl ServerState {
                         continue;
                     }
 
-                    let Some(response) = self.commit_plan(commit, caller, &attempt).await else { continue };
+                    let Some(response) = self.commit_plan(commit, caller, &attempt).await else {
+                        continue;
+                    };
                     response
                 }
                 RequestPlan::CallWebhooks(calls) => {
@@ -146,29 +153,44 @@ impl ServerState {
                 // The watch would end immediately, and the client would retry.
                 RequestPlan::Watch(_) if self.stop.is_cancelled() => errors::stopping().into_http(),
                 RequestPlan::Watch(plan) => {
-                    let starting = self.start_watch(plan, snapshot.revision(), request, caller, &mut attempt);
+                    let starting =
+                        self.start_watch(plan, snapshot.revision(), request, caller, &mut attempt);
                     let response = match Box::pin(starting).await {
                         Ok(Some(response)) => response,
                         Ok(None) => continue,
                         Err(error) => return error.into_http(),
                     };
                     let headers = &request.headers;
-                    streams::watch::upgrade_if_requested(self, &caller.limit, headers, parts, response)
+                    streams::watch::upgrade_if_requested(
+                        self,
+                        &caller.limit,
+                        headers,
+                        parts,
+                        response,
+                    )
                 }
                 RequestPlan::QueryHistory(plan) => {
-                    Box::pin(self.histories.respond(&self.tunnels, *plan)).await.into_http()
+                    Box::pin(self.histories.respond(&self.tunnels, *plan))
+                        .await
+                        .into_http()
                 }
                 RequestPlan::QueryRouteErrors(plan) => {
-                    Box::pin(crate::route_errors::respond(&self.tunnels, *plan)).await.into_http()
+                    Box::pin(crate::route_errors::respond(&self.tunnels, *plan))
+                        .await
+                        .into_http()
                 }
                 RequestPlan::QueryMetrics(plan) => {
-                    Box::pin(self.stats.respond(&self.tunnels, *plan)).await.into_http()
+                    Box::pin(self.stats.respond(&self.tunnels, *plan))
+                        .await
+                        .into_http()
                 }
                 RequestPlan::Explain(plan) => {
                     Box::pin(self.explain_plan(*plan, snapshot, request, caller, attempt)).await
                 }
                 RequestPlan::Connect(plan) => {
-                    let guard = self.metrics.long_running(&request.info, caller.audit.clone());
+                    let guard = self
+                        .metrics
+                        .long_running(&request.info, caller.audit.clone());
                     parts.headers = std::mem::take(&mut request.headers);
                     Box::pin(streams::serve_stream(self, *plan, parts, body, guard)).await
                 }
@@ -233,7 +255,9 @@ impl ServerState {
         caller: &AuthenticatedUser,
         attempt: &mut AttemptState,
     ) -> Result<Option<Response<ServerBody>>, ApiError> {
-        let guard = self.metrics.long_running(&request.info, caller.audit.clone());
+        let guard = self
+            .metrics
+            .long_running(&request.info, caller.audit.clone());
         let needs_conversion = plan.output.needs_webhook_conversion();
 
         // Catching up on many revisions is expensive.
@@ -242,7 +266,9 @@ impl ServerState {
         }
 
         let hub = self.hub.clone();
-        let started = self.run_like_plan(caller, attempt, move || hub.watch(*plan)).await;
+        let started = self
+            .run_like_plan(caller, attempt, move || hub.watch(*plan))
+            .await;
         let watcher = match started.map_err(|Aborted| errors::stopping())? {
             Ok(watcher) => watcher,
             Err(error) => return Ok(Some(watch_error(error))),
@@ -255,14 +281,20 @@ impl ServerState {
             return Ok(None);
         }
 
-        let watcher = if needs_conversion { watcher.with_converter(self.clone()) } else { watcher };
+        let watcher = if needs_conversion {
+            watcher.with_converter(self.clone())
+        } else {
+            watcher
+        };
         let watcher = watcher
             .with_workers(self.workers.clone(), caller.limit.clone())
             .with_start_permit(attempt.expensive.take())
             .with_stop(self.stop.child_token().cancelled_owned());
         let head = watch_response(watcher.content_type(), Bytes::new());
         // The watch counts as a long-running request until its body is dropped.
-        Ok(Some(head.map(|_| ServerBody::guarded_stream(watcher, guard))))
+        Ok(Some(
+            head.map(|_| ServerBody::guarded_stream(watcher, guard)),
+        ))
     }
 
     /// Deletes a collection in batches.
@@ -280,7 +312,9 @@ impl ServerState {
         loop {
             let txn = std::mem::take(&mut batch.txn);
             let outcome = if txn.ops.is_empty() {
-                TxnOutcome::Committed { revisions: Vec::new() }
+                TxnOutcome::Committed {
+                    revisions: Vec::new(),
+                }
             } else {
                 match self.store.commit(txn).await {
                     Ok(outcome) => outcome,
@@ -296,7 +330,9 @@ impl ServerState {
                     return commit_failure(&CommitError::Unknown).into_http();
                 };
                 if let Some(response) = response {
-                    return response.into_http().map(|body| body.with_expensive_permit(attempt.expensive));
+                    return response
+                        .into_http()
+                        .map(|body| body.with_expensive_permit(attempt.expensive));
                 }
                 deleted = all;
                 position = next.unwrap_or(position);
@@ -310,7 +346,10 @@ impl ServerState {
             attempts += 1;
             attempt.progress.deletion_cursor = Some(position.clone());
             batch = loop {
-                match self.plan(&self.store.snapshot(), request, caller, &mut attempt).await {
+                match self
+                    .plan(&self.store.snapshot(), request, caller, &mut attempt)
+                    .await
+                {
                     RequestPlan::DeleteBatch(batch) => break *batch,
                     RequestPlan::CallWebhooks(calls) => {
                         if !self.call_webhooks(calls, &mut attempt).await {
@@ -318,7 +357,10 @@ impl ServerState {
                         }
                     }
                     RequestPlan::Respond(response) => return response.into_http(),
-                    _ => return errors::internal("unexpected plan while deleting a collection").into_http(),
+                    _ => {
+                        return errors::internal("unexpected plan while deleting a collection")
+                            .into_http();
+                    }
                 }
             };
         }
@@ -331,7 +373,13 @@ impl ServerState {
             return false;
         }
 
-        self.webhooks.call_all(&self.tunnels, calls, &mut attempt.progress.webhook_responses).await;
+        self.webhooks
+            .call_all(
+                &self.tunnels,
+                calls,
+                &mut attempt.progress.webhook_responses,
+            )
+            .await;
         true
     }
 
@@ -343,7 +391,9 @@ impl ServerState {
         caller: &AuthenticatedUser,
         attempt: &mut AttemptState,
     ) -> RequestPlan {
-        if request.info.method == Method::DELETE && request.info.resource == kinds::NODE.names.plural {
+        if request.info.method == Method::DELETE
+            && request.info.resource == kinds::NODE.names.plural
+        {
             attempt.progress.protected_nodes = self.relay.protected_nodes();
         }
 
@@ -368,7 +418,13 @@ impl ServerState {
             return RequestPlan::Respond(*error);
         }
 
-        let input = (self.clone(), snapshot.clone(), request.clone(), caller.clone(), attempt.clone());
+        let input = (
+            self.clone(),
+            snapshot.clone(),
+            request.clone(),
+            caller.clone(),
+            attempt.clone(),
+        );
         let plan = move || {
             let (state, snapshot, request, caller, attempt) = input;
             state.plan_within(MAX_WORK, &snapshot, &request, &caller, &attempt)
@@ -420,13 +476,24 @@ impl ServerState {
     ) -> Result<RequestPlan, LimitExceeded> {
         let derived = self.derived.load();
         let config = self.config.load();
-        let cluster = ClusterState { snapshot, derived: &derived, config: &config };
+        let cluster = ClusterState {
+            snapshot,
+            derived: &derived,
+            config: &config,
+        };
 
         let plan = || {
             let mut rng = StdRng::from_seed(attempt.seed);
             let ids = &mut IdGenerator::new(&mut rng);
             work::limited(limit, || {
-                resume_request(&cluster, request, &caller.user, attempt.now, ids, &attempt.progress)
+                resume_request(
+                    &cluster,
+                    request,
+                    &caller.user,
+                    attempt.now,
+                    ids,
+                    &attempt.progress,
+                )
             })
         };
 
@@ -447,14 +514,21 @@ impl ServerState {
     ) -> Response<ServerBody> {
         let compressed = response.status == StatusCode::OK
             && compression::should_compress(headers, response.body.len())
-            && !caller.audit.as_ref().is_some_and(|audit| audit.event().needs_response_body(200));
+            && !caller
+                .audit
+                .as_ref()
+                .is_some_and(|audit| audit.event().needs_response_body(200));
 
         let response = if compressed {
             let body = std::mem::replace(&mut response.body, BodyChunks::One(Bytes::new()));
             let stream = compression::gzip_stream(body, self.workers.clone(), caller.limit.clone());
             let mut response = response.into_http().map(|_| ServerBody::gzip(stream));
-            response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-            response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+            response
+                .headers_mut()
+                .insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+            response
+                .headers_mut()
+                .insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
             response
         } else {
             response.into_http()
@@ -471,12 +545,15 @@ impl ServerState {
         let (result, revision) = match consistency {
             Consistency::Any => return Ok(self.store.snapshot()),
             Consistency::Latest => (self.store.linearizable_snapshot().await, 0),
-            Consistency::NotOlderThan(revision) | Consistency::Exact(revision) => {
-                (self.store.wait_for_revision(revision, REVISION_TIMEOUT).await, revision)
-            }
+            Consistency::NotOlderThan(revision) | Consistency::Exact(revision) => (
+                self.store
+                    .wait_for_revision(revision, REVISION_TIMEOUT)
+                    .await,
+                revision,
+            ),
         };
-        let current =
-            result.map_err(|error| read_failure(&error, self.store.snapshot().revision(), revision))?;
+        let current = result
+            .map_err(|error| read_failure(&error, self.store.snapshot().revision(), revision))?;
         if !matches!(consistency, Consistency::Exact(_)) {
             return Ok(current);
         }
@@ -487,7 +564,10 @@ impl ServerState {
         let rebuilt = if current.revision() == revision {
             rebuild()
         } else {
-            self.workers.run(caller.limit.user_key(), rebuild).await.map_err(|Aborted| errors::stopping())?
+            self.workers
+                .run(caller.limit.user_key(), rebuild)
+                .await
+                .map_err(|Aborted| errors::stopping())?
         };
         rebuilt.map_err(|_| continue_token::expired(&request.info.options.continue_token))
     }
@@ -498,7 +578,10 @@ impl ServerState {
 impl AttemptState {
     fn new(caller: &AuthenticatedUser) -> AttemptState {
         AttemptState {
-            progress: PlanProgress { audit: caller.audit_annotations(), ..PlanProgress::default() },
+            progress: PlanProgress {
+                audit: caller.audit_annotations(),
+                ..PlanProgress::default()
+            },
             now: Timestamp::now(),
             seed: rand::rng().random(),
             webhook_calls: 0,
@@ -518,12 +601,17 @@ impl AttemptState {
 fn is_server_endpoint(info: &RequestInfo) -> bool {
     let path = &info.path;
     let is_metrics = path == "/metrics" || path == health::METRICS_PATH;
-    !info.is_resource && (is_metrics || openapi::is_openapi(path) || admin_handlers::is_admin_path(path))
+    !info.is_resource
+        && (is_metrics || openapi::is_openapi(path) || admin_handlers::is_admin_path(path))
 }
 
 /// Returns a response with these lines of a watch.
 fn watch_response(content_type: &'static str, lines: Bytes) -> Response<ServerBody> {
-    CoreResponse { content_type, ..CoreResponse::text(StatusCode::OK, lines) }.into_http()
+    CoreResponse {
+        content_type,
+        ..CoreResponse::text(StatusCode::OK, lines)
+    }
+    .into_http()
 }
 
 /// Returns the response for a watch that cannot start.

@@ -36,7 +36,10 @@ impl ServerState {
                 if !self.tls.trusts(chain) {
                     return Err(Revocation::Invalid);
                 }
-                if member.as_ref().is_some_and(|member| self.store.membership().was_removed(member.0)) {
+                if member
+                    .as_ref()
+                    .is_some_and(|member| self.store.membership().was_removed(member.0))
+                {
                     return Err(Revocation::ServerRemoved);
                 }
                 revocation::check_certificate(&snapshot, &credential.user, key, now)
@@ -48,7 +51,9 @@ impl ServerState {
 
     /// Checks the credential that has just authenticated a request.
     pub(crate) fn check_request(&self, caller: &AuthenticatedUser) -> Result<(), Revocation> {
-        let Some(credential) = &caller.credential else { return Ok(()) };
+        let Some(credential) = &caller.credential else {
+            return Ok(());
+        };
 
         if matches!(credential.kind, CredentialKind::Certificate { .. }) {
             self.check_credential(credential)
@@ -66,8 +71,11 @@ impl ServerState {
         caller: &AuthenticatedUser,
         mut revocation: Revocation,
     ) -> Result<Option<Revocation>, ApiError> {
-        let info =
-            RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query().unwrap_or_default())?;
+        let info = RequestInfo::parse(
+            &parts.method,
+            parts.uri.path(),
+            parts.uri.query().unwrap_or_default(),
+        )?;
         let is_allowed = |revocation: Revocation| {
             !impersonation::is_requested(&parts.headers) && revocation.allows(&caller.user, &info)
         };
@@ -76,19 +84,32 @@ impl ServerState {
         // agent that has a token would join again.
         if revocation.may_be_stale() && !is_allowed(revocation) {
             self.latest().await?;
-            let Err(confirmed) = self.check_request(caller) else { return Ok(None) };
+            let Err(confirmed) = self.check_request(caller) else {
+                return Ok(None);
+            };
             revocation = confirmed;
         }
 
         if is_allowed(revocation) {
             return Ok(Some(revocation));
         }
-        Err(revocation.rejection(&caller.user, caller.node_certificate.as_deref(), Timestamp::now()))
+        Err(revocation.rejection(
+            &caller.user,
+            caller.node_certificate.as_deref(),
+            Timestamp::now(),
+        ))
     }
 
     /// Checks the credential of a request again, if its client or a queue has delayed it since `start`.
-    pub(super) fn check_again(&self, caller: &AuthenticatedUser, start: Instant) -> Result<(), ApiError> {
-        let credential = caller.credential.as_ref().filter(|_| start.elapsed() > RECHECK_DELAY);
+    pub(super) fn check_again(
+        &self,
+        caller: &AuthenticatedUser,
+        start: Instant,
+    ) -> Result<(), ApiError> {
+        let credential = caller
+            .credential
+            .as_ref()
+            .filter(|_| start.elapsed() > RECHECK_DELAY);
         match credential.map(|credential| self.check_credential(credential)) {
             Some(Err(revocation)) if Some(revocation) != caller.tolerated => {
                 Err(Status::unauthorized().into())
@@ -126,12 +147,19 @@ impl ServerState {
     ) -> Option<Session> {
         let credential = caller.credential.clone()?;
         let request = request.map(|(info, headers)| {
-            let headers =
-                if impersonation::is_requested(headers) { headers.clone() } else { HeaderMap::new() };
+            let headers = if impersonation::is_requested(headers) {
+                headers.clone()
+            } else {
+                HeaderMap::new()
+            };
             Box::new((info.clone(), headers))
         });
 
-        Some(self.sessions.open(SessionAccess { credential, tolerated: caller.tolerated, request }))
+        Some(self.sessions.open(SessionAccess {
+            credential,
+            tolerated: caller.tolerated,
+            request,
+        }))
     }
 
     /// Ends the sessions whose access was revoked. Never returns.
@@ -146,11 +174,16 @@ impl ServerState {
             // The lock is not held during the checks, so that they delay no request.
             let entries = std::mem::take(&mut *self.sessions.entries.lock());
             for (handle, access) in entries {
-                let Some(session) = handle.upgrade() else { continue };
+                let Some(session) = handle.upgrade() else {
+                    continue;
+                };
                 if self.is_session_valid(&access) {
                     self.sessions.entries.lock().push((handle, access));
                 } else {
-                    tracing::debug!(user = access.credential.user.name, "access revoked, ending a session");
+                    tracing::debug!(
+                        user = access.credential.user.name,
+                        "access revoked, ending a session"
+                    );
                     session.cancel();
                 }
                 tokio::task::coop::consume_budget().await;
@@ -161,10 +194,15 @@ impl ServerState {
     }
 
     fn is_session_valid(&self, access: &SessionAccess) -> bool {
-        if self.check_credential(&access.credential).is_err_and(|it| Some(it) != access.tolerated) {
+        if self
+            .check_credential(&access.credential)
+            .is_err_and(|it| Some(it) != access.tolerated)
+        {
             return false;
         }
-        let Some((info, headers)) = access.request.as_deref() else { return true };
+        let Some((info, headers)) = access.request.as_deref() else {
+            return true;
+        };
 
         self.with_cluster(|cluster| {
             revocation::is_authorized(cluster, &access.credential.user, info, headers)

@@ -28,17 +28,24 @@ impl ServerState {
         let cached = self.conversions.version(path, revision);
         let mut cached = cached.lock().await;
         cached.clear_if_outdated(self.derived.load().crds().revision());
-        let missing: Vec<Bytes> =
-            stored.iter().filter(|stored| !cached.converted.contains_key(*stored)).cloned().collect();
+        let missing: Vec<Bytes> = stored
+            .iter()
+            .filter(|stored| !cached.converted.contains_key(*stored))
+            .cloned()
+            .collect();
         let mut responses = WebhookResponses::default();
         for _ in 0..MAX_WEBHOOK_CALLS {
             match self.with_cluster(|cluster| convert(cluster, path, &missing, &responses)) {
                 ConversionStep::NeedsWebhooks(calls) => {
-                    self.webhooks.call_all(&self.tunnels, calls, &mut responses).await
+                    self.webhooks
+                        .call_all(&self.tunnels, calls, &mut responses)
+                        .await
                 }
                 ConversionStep::Failed(response) => return Err(response),
                 ConversionStep::Done(converted) => {
-                    converted.into_iter().for_each(|(stored, converted)| cached.put(stored, converted));
+                    converted
+                        .into_iter()
+                        .for_each(|(stored, converted)| cached.put(stored, converted));
                     let found = stored.into_iter().filter_map(|stored| {
                         let converted = cached.converted.get(&stored)?.clone();
                         Some((stored, converted))
@@ -47,7 +54,9 @@ impl ServerState {
                 }
             }
         }
-        Err(*errors::internal("the conversion webhook was called too many times for one batch"))
+        Err(*errors::internal(
+            "the conversion webhook was called too many times for one batch",
+        ))
     }
 }
 

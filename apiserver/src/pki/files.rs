@@ -12,7 +12,8 @@ use super::PkiError;
 
 /// Creates a directory that only its owner can access.
 pub(super) fn create_private_dir(dir: &Path) -> Result<(), PkiError> {
-    std::fs::create_dir_all(dir).map_err(|source| file_error(dir, "creating the directory", source))?;
+    std::fs::create_dir_all(dir)
+        .map_err(|source| file_error(dir, "creating the directory", source))?;
     std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o700))
         .map_err(|source| file_error(dir, "setting the mode", source))
 }
@@ -24,10 +25,12 @@ pub(super) fn load_or_create_key(path: &Path, certificate: &Path) -> Result<KeyP
         return KeyPair::from_pem(&pem).map_err(|error| damaged(path, error));
     }
     if certificate.exists() {
-        return Err(PkiError::KeyMissing { path: path.to_owned() });
+        return Err(PkiError::KeyMissing {
+            path: path.to_owned(),
+        });
     }
-    let key =
-        KeyPair::generate().map_err(|source| super::issue_error(&path.display().to_string(), source))?;
+    let key = KeyPair::generate()
+        .map_err(|source| super::issue_error(&path.display().to_string(), source))?;
     write_private(path, Zeroizing::new(key.serialize_pem()).as_bytes())?;
     Ok(key)
 }
@@ -56,8 +59,13 @@ pub(super) fn parse_cert(path: &Path, pem: &str) -> Result<CertificateDer<'stati
 }
 
 /// Checks that a certificate belongs to a private key. A mismatch would otherwise only cause failing handshakes.
-pub(super) fn check_pair(path: &Path, cert: &CertificateDer<'_>, key: &KeyPair) -> Result<(), PkiError> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(cert).map_err(|error| damaged(path, error))?;
+pub(super) fn check_pair(
+    path: &Path,
+    cert: &CertificateDer<'_>,
+    key: &KeyPair,
+) -> Result<(), PkiError> {
+    let (_, parsed) =
+        x509_parser::parse_x509_certificate(cert).map_err(|error| damaged(path, error))?;
     if parsed.public_key().subject_public_key.data.as_ref() == key.public_key_raw() {
         return Ok(());
     }
@@ -66,7 +74,8 @@ pub(super) fn check_pair(path: &Path, cert: &CertificateDer<'_>, key: &KeyPair) 
 
 /// Returns the content of a file; `None` if it does not exist.
 pub(super) fn read_optional(path: &Path) -> Result<Option<Vec<u8>>, PkiError> {
-    atomic_file::if_exists(std::fs::read(path)).map_err(|source| file_error(path, "reading", source))
+    atomic_file::if_exists(std::fs::read(path))
+        .map_err(|source| file_error(path, "reading", source))
 }
 
 /// Deletes a file if it exists.
@@ -91,9 +100,16 @@ pub(super) fn utf8(path: &Path, bytes: Vec<u8>) -> Result<String, PkiError> {
 }
 
 pub(super) fn damaged(path: &Path, reason: impl ToString) -> PkiError {
-    PkiError::Damaged { path: path.to_owned(), reason: reason.to_string() }
+    PkiError::Damaged {
+        path: path.to_owned(),
+        reason: reason.to_string(),
+    }
 }
 
 fn file_error(path: &Path, action: &'static str, source: std::io::Error) -> PkiError {
-    PkiError::File { path: path.to_owned(), action, source }
+    PkiError::File {
+        path: path.to_owned(),
+        action,
+        source,
+    }
 }

@@ -14,7 +14,8 @@ use super::issue::{any_time, client_params, set_common_params};
 use super::{CertificateAuthority, PkiError, Subject, issue_error};
 
 /// Start of an Ed25519 key in PKCS#8 format, followed by the seed (RFC 8410, section 10.3).
-const ED25519_PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+const ED25519_PKCS8_PREFIX: &[u8] =
+    b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// The front proxy CAs of all trusted cluster CAs.
 pub(super) struct FrontProxyCa {
@@ -32,19 +33,31 @@ impl FrontProxyCa {
             bundle.push_str(&params.self_signed(&key)?.pem());
         }
         // The oldest CA issues, so that other servers have the whole overlap of a rotation to read the new bundle.
-        let oldest = cluster_cas.retired.last().map_or(&cluster_cas.current, |retired| &retired.key);
+        let oldest = cluster_cas
+            .retired
+            .last()
+            .map_or(&cluster_cas.current, |retired| &retired.key);
         let (params, key) = derive_one(oldest)?;
-        Ok(FrontProxyCa { issuer: Issuer::new(params, key), bundle })
+        Ok(FrontProxyCa {
+            issuer: Issuer::new(params, key),
+            bundle,
+        })
     }
 }
 
 /// Returns the parameters and key of a CA. With Ed25519 and a fixed validity, its certificate is always the same.
 fn derive_one(ca: &CaKey) -> Result<(CertificateParams, KeyPair), rcgen::Error> {
-    let secret = hmac::Key::new(hmac::HMAC_SHA256, KeyPair::from_pem(&ca.key)?.serialized_der());
+    let secret = hmac::Key::new(
+        hmac::HMAC_SHA256,
+        KeyPair::from_pem(&ca.key)?.serialized_der(),
+    );
     let seed = hmac::sign(&secret, b"orlop front proxy CA");
     let pkcs8 = Zeroizing::new([ED25519_PKCS8_PREFIX, seed.as_ref()].concat());
     let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, format!("orlop-front-proxy-ca@{}", ca.id));
+    params.distinguished_name.push(
+        DnType::CommonName,
+        format!("orlop-front-proxy-ca@{}", ca.id),
+    );
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     Ok((params, KeyPair::try_from(&pkcs8[..])?))
@@ -64,9 +77,22 @@ impl CertificateAuthority {
     ) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), PkiError> {
         let error = |source| issue_error(CLIENT_NAME, source);
         let mut params = client_params();
-        set_common_params(&mut params, &Subject { user: CLIENT_NAME, uid: None, group: None }, any_time());
+        set_common_params(
+            &mut params,
+            &Subject {
+                user: CLIENT_NAME,
+                uid: None,
+                group: None,
+            },
+            any_time(),
+        );
         let key = KeyPair::generate().map_err(error)?;
-        let certificate = params.signed_by(&key, &self.current.load().front_proxy.issuer).map_err(error)?;
-        Ok((certificate.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into())))
+        let certificate = params
+            .signed_by(&key, &self.current.load().front_proxy.issuer)
+            .map_err(error)?;
+        Ok((
+            certificate.der().clone(),
+            PrivateKeyDer::Pkcs8(key.serialize_der().into()),
+        ))
     }
 }

@@ -7,8 +7,8 @@ use admin_types::keys::NO_EXPIRY;
 use admin_types::logins::Login;
 use admin_types::restored_cluster::server_name;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use zeroize::Zeroizing;
@@ -60,12 +60,28 @@ impl CertificateAuthority {
     /// Issues the API server's certificate for `names` (IP addresses or DNS names) and the host names that every cluster uses.
     pub fn issue_server(&self, names: &[String]) -> Result<IssuedCert, PkiError> {
         let subject = "kube-apiserver";
-        let further = names.iter().map(String::as_str).filter(|name| !SERVER_NAMES.contains(name));
-        let mut names: Vec<String> = SERVER_NAMES.into_iter().chain(further).map(String::from).collect();
+        let further = names
+            .iter()
+            .map(String::as_str)
+            .filter(|name| !SERVER_NAMES.contains(name));
+        let mut names: Vec<String> = SERVER_NAMES
+            .into_iter()
+            .chain(further)
+            .map(String::from)
+            .collect();
         names.extend(self.cluster().map(|_| server_name(Some("*"))));
-        let mut params = CertificateParams::new(names).map_err(|source| issue_error(subject, source))?;
+        let mut params =
+            CertificateParams::new(names).map_err(|source| issue_error(subject, source))?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        self.issue(params, &Subject { user: subject, uid: None, group: None }, any_time())
+        self.issue(
+            params,
+            &Subject {
+                user: subject,
+                uid: None,
+                group: None,
+            },
+            any_time(),
+        )
     }
 
     /// Issues a client certificate for `user`, optionally in a group.
@@ -75,19 +91,43 @@ impl CertificateAuthority {
         group: Option<&str>,
         lifetime: Duration,
     ) -> Result<IssuedCert, PkiError> {
-        self.issue(client_params(), &Subject { user, uid: None, group }, from_now(lifetime))
+        self.issue(
+            client_params(),
+            &Subject {
+                user,
+                uid: None,
+                group,
+            },
+            from_now(lifetime),
+        )
     }
 
     /// Issues the administrator's certificate. It expires after [`ADMIN_LIFETIME`], but stays valid when the clock is
     /// set back.
     pub fn issue_administrator(&self, user: &str) -> Result<IssuedCert, PkiError> {
-        let subject = Subject { user, uid: None, group: Some(apiserver_core::user::MASTERS) };
-        self.issue(client_params(), &subject, SystemTime::UNIX_EPOCH..=SystemTime::now() + ADMIN_LIFETIME)
+        let subject = Subject {
+            user,
+            uid: None,
+            group: Some(apiserver_core::user::MASTERS),
+        };
+        self.issue(
+            client_params(),
+            &subject,
+            SystemTime::UNIX_EPOCH..=SystemTime::now() + ADMIN_LIFETIME,
+        )
     }
 
     /// Issues a client certificate that is valid at any time. Its key must not leave the memory of this process.
     pub fn issue_in_memory(&self, user: &str, group: &str) -> Result<IssuedCert, PkiError> {
-        self.issue(client_params(), &Subject { user, uid: None, group: Some(group) }, any_time())
+        self.issue(
+            client_params(),
+            &Subject {
+                user,
+                uid: None,
+                group: Some(group),
+            },
+            any_time(),
+        )
     }
 
     /// Issues a client certificate for the key in a PKCS#10 request (PEM). `subject` is the subject; everything else in
@@ -103,8 +143,16 @@ impl CertificateAuthority {
 
     /// Like [`Self::sign_client`], for a login. The certificate stays valid when the clock is set back.
     pub fn sign_login(&self, request_pem: &str, login: &Login) -> Result<String, PkiError> {
-        let subject = Subject { user: &login.user, uid: Some(&login.uid), group: Some(login.group()) };
-        self.sign(request_pem, &subject, SystemTime::UNIX_EPOCH..=SystemTime::now() + login.lifetime())
+        let subject = Subject {
+            user: &login.user,
+            uid: Some(&login.uid),
+            group: Some(login.group()),
+        };
+        self.sign(
+            request_pem,
+            &subject,
+            SystemTime::UNIX_EPOCH..=SystemTime::now() + login.lifetime(),
+        )
     }
 
     fn sign(
@@ -128,7 +176,9 @@ impl CertificateAuthority {
     /// Adds what [`admin_types::certificates::cluster_of`] reads.
     fn add_cluster(&self, params: &mut CertificateParams) {
         if let Some(id) = self.cluster() {
-            params.distinguished_name.push(DnType::OrganizationalUnitName, id);
+            params
+                .distinguished_name
+                .push(DnType::OrganizationalUnitName, id);
         }
     }
 
@@ -167,7 +217,10 @@ impl IssuedCert {
 
     /// Returns the certificate, followed by the cross-signed CA certificates for clients that trust only a previous CA.
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
-        std::iter::once(&self.cert_der).chain(&self.cross_signed).cloned().collect()
+        std::iter::once(&self.cert_der)
+            .chain(&self.cross_signed)
+            .cloned()
+            .collect()
     }
 }
 
@@ -216,13 +269,19 @@ pub(super) fn ca_params() -> CertificateParams {
     let now = SystemTime::now();
     let mut params = CertificateParams::default();
     let mut name = DistinguishedName::new();
-    let created_ms = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis();
+    let created_ms = now
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_millis();
     name.push(DnType::CommonName, format!("orlop-ca@{created_ms}"));
     params.distinguished_name = name;
     // No path length limit: the CA must be able to cross-sign its successor.
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages =
-        vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
+    params.key_usages = vec![
+        KeyUsagePurpose::KeyCertSign,
+        KeyUsagePurpose::CrlSign,
+        KeyUsagePurpose::DigitalSignature,
+    ];
     params.not_before = (*any_time().start()).into();
     params.not_after = (*any_time().end()).into();
     params.use_authority_key_identifier_extension = true;

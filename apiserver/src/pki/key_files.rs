@@ -37,8 +37,12 @@ pub(super) fn keyring_file(dir: &Path) -> PathBuf {
 /// Reads the keyring; `None` if no key was ever rotated.
 pub(super) fn read_keyring(dir: &Path) -> Result<Option<Keyring>, PkiError> {
     let path = keyring_file(dir);
-    let Some(bytes) = read_optional(&path)?.map(Zeroizing::new) else { return Ok(None) };
-    serde_json::from_slice(&bytes).map(Some).map_err(|error| damaged(&path, error))
+    let Some(bytes) = read_optional(&path)?.map(Zeroizing::new) else {
+        return Ok(None);
+    };
+    serde_json::from_slice(&bytes)
+        .map(Some)
+        .map_err(|error| damaged(&path, error))
 }
 
 /// Reads the separate key files that exist before the first rotation. Missing keys are created, unless all keys existed
@@ -46,21 +50,32 @@ pub(super) fn read_keyring(dir: &Path) -> Result<Option<Keyring>, PkiError> {
 pub(super) fn first_keyring(dir: &Path, was_complete: bool) -> Result<Keyring, PkiError> {
     let cert_path = dir.join("ca.crt");
     if was_complete {
-        let missing: Vec<&str> =
-            ["ca.key", "sa.key", "ca.crt"].into_iter().filter(|file| !dir.join(file).exists()).collect();
+        let missing: Vec<&str> = ["ca.key", "sa.key", "ca.crt"]
+            .into_iter()
+            .filter(|file| !dir.join(file).exists())
+            .collect();
         match missing[..] {
             [] => {}
             // After a rotation, these keys are in the keyring.
-            ["ca.key", "sa.key", ..] => return Err(PkiError::KeyMissing { path: keyring_file(dir) }),
-            [first, ..] => return Err(PkiError::KeyMissing { path: dir.join(first) }),
+            ["ca.key", "sa.key", ..] => {
+                return Err(PkiError::KeyMissing {
+                    path: keyring_file(dir),
+                });
+            }
+            [first, ..] => {
+                return Err(PkiError::KeyMissing {
+                    path: dir.join(first),
+                });
+            }
         }
     }
     let key = load_or_create_key(&dir.join("ca.key"), &cert_path)?;
     let pem = match read_optional(&cert_path)? {
         Some(pem) => utf8(&cert_path, pem)?,
         None => {
-            let certificate =
-                ca_params().self_signed(&key).map_err(|source| issue_error("the CA", source))?;
+            let certificate = ca_params()
+                .self_signed(&key)
+                .map_err(|source| issue_error("the CA", source))?;
             write_private(&cert_path, certificate.pem().as_bytes())?;
             certificate.pem()
         }
@@ -90,7 +105,11 @@ pub(super) fn write_keyring(dir: &Path, keyring: &Keyring) -> Result<(), PkiErro
     let path = keyring_file(dir);
     let text = serde_json::to_vec_pretty(keyring).map_err(|error| damaged(&path, error))?;
     write_private(&path, &Zeroizing::new(text))?;
-    let bundle: String = keyring.ca.trusted_keys().map(|ca| ca.certificate.as_str()).collect();
+    let bundle: String = keyring
+        .ca
+        .trusted_keys()
+        .map(|ca| ca.certificate.as_str())
+        .collect();
     write_private(&dir.join("ca.crt"), bundle.as_bytes())?;
     remove(&dir.join("ca.key"))?;
     remove(&dir.join("sa.key"))
@@ -108,9 +127,15 @@ pub(super) fn store_key_numbers(dir: &Path) -> Vec<u64> {
     let names = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let number = |name: &str| match name {
         "store.key" => Some(0),
-        name => name.strip_prefix("store-")?.strip_suffix(".key")?.parse().ok(),
+        name => name
+            .strip_prefix("store-")?
+            .strip_suffix(".key")?
+            .parse()
+            .ok(),
     };
-    let mut numbers: Vec<u64> = names.filter_map(|entry| number(entry.file_name().to_str()?)).collect();
+    let mut numbers: Vec<u64> = names
+        .filter_map(|entry| number(entry.file_name().to_str()?))
+        .collect();
     numbers.sort_unstable_by(|a, b| b.cmp(a));
     numbers
 }
@@ -119,7 +144,10 @@ pub(super) fn store_keys(dir: &Path) -> Result<Vec<StoreKey>, PkiError> {
     let read = |number: u64| {
         let path = store_key_file(dir, number);
         let bytes = Zeroizing::new(read_optional(&path)?.unwrap_or_default());
-        Ok(StoreKey { number, material: parse_secret(&path, &bytes)? })
+        Ok(StoreKey {
+            number,
+            material: parse_secret(&path, &bytes)?,
+        })
     };
     store_key_numbers(dir).into_iter().map(read).collect()
 }

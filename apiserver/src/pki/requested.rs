@@ -3,12 +3,12 @@
 use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
-use api::component::certificate_request::{AlternativeName, CertificateRequest};
 use admin_types::certificates::validity;
+use api::component::certificate_request::{AlternativeName, CertificateRequest};
 use apiserver_core::user;
 use rcgen::{
-    CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType, SigningKey as _,
-    SubjectPublicKeyInfo,
+    CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType,
+    SigningKey as _, SubjectPublicKeyInfo,
 };
 use yasna::models::ObjectIdentifier;
 
@@ -37,42 +37,63 @@ impl CertificateAuthority {
         period: RangeInclusive<SystemTime>,
     ) -> Result<String, PkiError> {
         if let Some(name) = reserved_name(request) {
-            return Err(PkiError::Reserved { name: name.to_owned() });
+            return Err(PkiError::Reserved {
+                name: name.to_owned(),
+            });
         }
         let error = |source| issue_error(&request.common_name, source);
         let keys = self.current.load();
-        let ca_expiry =
-            validity(&keys.keyring.ca.current.certificate).map_or(*period.end(), |(_, end)| end.into());
+        let ca_expiry = validity(&keys.keyring.ca.current.certificate)
+            .map_or(*period.end(), |(_, end)| end.into());
         let mut params = params(request, usages).map_err(error)?;
         params.not_before = (*period.start()).max(SystemTime::UNIX_EPOCH).into();
         params.not_after = ca_expiry.min(*period.end()).into();
         let key = SubjectPublicKeyInfo::from_der(&request.public_key).map_err(error)?;
         let draft = params.signed_by(&key, &keys.issuer).map_err(error)?;
-        let certificate = with_subject(draft.der(), subject(request), keys.issuer.key()).map_err(error)?;
+        let certificate =
+            with_subject(draft.der(), subject(request), keys.issuer.key()).map_err(error)?;
         let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-        Ok(pem::encode_config(&pem::Pem::new("CERTIFICATE", certificate), config))
+        Ok(pem::encode_config(
+            &pem::Pem::new("CERTIFICATE", certificate),
+            config,
+        ))
     }
 }
 
 /// Returns a user, group or host name of the request that only servers and their administrators may have.
 fn reserved_name(request: &CertificateRequest) -> Option<&str> {
     let is_reserved = |name: &&str| {
-        name.starts_with(RESERVED_PREFIX) || [user::MASTERS, admin_types::SERVER_BOOTSTRAPPERS].contains(name)
+        name.starts_with(RESERVED_PREFIX)
+            || [user::MASTERS, admin_types::SERVER_BOOTSTRAPPERS].contains(name)
     };
-    let mut identities = request.organizations.iter().chain([&request.common_name]).map(String::as_str);
-    let mut hosts = request.alternative_names.iter().filter_map(|name| match name {
-        AlternativeName::Dns(name) => Some(name.as_str()),
-        _ => None,
-    });
+    let mut identities = request
+        .organizations
+        .iter()
+        .chain([&request.common_name])
+        .map(String::as_str);
+    let mut hosts = request
+        .alternative_names
+        .iter()
+        .filter_map(|name| match name {
+            AlternativeName::Dns(name) => Some(name.as_str()),
+            _ => None,
+        });
     let is_server = |host: &&str| {
         host.contains('*')
             || host.to_ascii_lowercase().contains(".orlop.invalid")
-            || SERVER_NAMES.iter().any(|name| name.eq_ignore_ascii_case(host.trim_end_matches('.')))
+            || SERVER_NAMES
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(host.trim_end_matches('.')))
     };
-    identities.find(is_reserved).or_else(|| hosts.find(is_server))
+    identities
+        .find(is_reserved)
+        .or_else(|| hosts.find(is_server))
 }
 
-fn params(request: &CertificateRequest, usages: &[String]) -> Result<CertificateParams, rcgen::Error> {
+fn params(
+    request: &CertificateRequest,
+    usages: &[String],
+) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.serial_number = Some(rand::random::<[u8; 16]>().to_vec().into());
     params.is_ca = IsCa::ExplicitNoCa;
@@ -81,8 +102,12 @@ fn params(request: &CertificateRequest, usages: &[String]) -> Result<Certificate
         match usage.as_str() {
             "digital signature" => params.key_usages.push(KeyUsagePurpose::DigitalSignature),
             "key encipherment" => params.key_usages.push(KeyUsagePurpose::KeyEncipherment),
-            "client auth" => params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth),
-            "server auth" => params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth),
+            "client auth" => params
+                .extended_key_usages
+                .push(ExtendedKeyUsagePurpose::ClientAuth),
+            "server auth" => params
+                .extended_key_usages
+                .push(ExtendedKeyUsagePurpose::ServerAuth),
             // The built-in signers allow no other usages.
             _ => {}
         }
@@ -100,9 +125,17 @@ fn params(request: &CertificateRequest, usages: &[String]) -> Result<Certificate
 
 /// Returns the subject, DER. It is not copied from the request, so that it has only what approvers and signers have seen.
 fn subject(request: &CertificateRequest) -> Vec<u8> {
-    let others = request.other_attributes.iter().map(|(oid, value)| (&oid[..], value));
-    let groups = request.organizations.iter().map(|group| (&ORGANIZATION[..], group));
-    let attributes = others.chain(groups).chain([(&COMMON_NAME[..], &request.common_name)]);
+    let others = request
+        .other_attributes
+        .iter()
+        .map(|(oid, value)| (&oid[..], value));
+    let groups = request
+        .organizations
+        .iter()
+        .map(|group| (&ORGANIZATION[..], group));
+    let attributes = others
+        .chain(groups)
+        .chain([(&COMMON_NAME[..], &request.common_name)]);
     yasna::construct_der(|writer| {
         writer.write_sequence(|writer| {
             for (oid, value) in attributes.filter(|(_, value)| !value.is_empty()) {
@@ -118,24 +151,39 @@ fn subject(request: &CertificateRequest) -> Vec<u8> {
 }
 
 /// Replaces the subject of a certificate, and signs it again. rcgen cannot write a subject with several groups.
-fn with_subject(certificate: &[u8], subject: Vec<u8>, key: &KeyPair) -> Result<Vec<u8>, rcgen::Error> {
+fn with_subject(
+    certificate: &[u8],
+    subject: Vec<u8>,
+    key: &KeyPair,
+) -> Result<Vec<u8>, rcgen::Error> {
     let parsed = yasna::parse_der(certificate, |reader| {
         reader.read_sequence(|reader| {
-            let fields = reader.next().collect_sequence_of(|reader| reader.read_der())?;
+            let fields = reader
+                .next()
+                .collect_sequence_of(|reader| reader.read_der())?;
             Ok((fields, reader.next().read_der()?, reader.next().read_der()?))
         })
     });
-    let (mut fields, algorithm, _signature) = parsed.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
-    *fields.get_mut(SUBJECT_FIELD).ok_or(rcgen::Error::CouldNotParseCertificate)? = subject;
+    let (mut fields, algorithm, _signature) =
+        parsed.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+    *fields
+        .get_mut(SUBJECT_FIELD)
+        .ok_or(rcgen::Error::CouldNotParseCertificate)? = subject;
     let signed = yasna::construct_der(|writer| {
-        writer.write_sequence(|writer| fields.iter().for_each(|field| writer.next().write_der(field)));
+        writer.write_sequence(|writer| {
+            fields
+                .iter()
+                .for_each(|field| writer.next().write_der(field))
+        });
     });
     let signature = key.sign(&signed)?;
     Ok(yasna::construct_der(|writer| {
         writer.write_sequence(|writer| {
             writer.next().write_der(&signed);
             writer.next().write_der(&algorithm);
-            writer.next().write_bitvec_bytes(&signature, signature.len() * 8);
+            writer
+                .next()
+                .write_bitvec_bytes(&signature, signature.len() * 8);
         });
     }))
 }
@@ -172,15 +220,27 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let ca = CertificateAuthority::load_or_create(dir.path()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(ca.roots().unwrap()), provider);
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(ca.roots().unwrap()), provider);
         let verifier = verifier.build().unwrap();
         for (usage, is_accepted) in [("client auth", true), ("server auth", false)] {
             let issued = issue(&ca, &["a", "b", "c"], "host", usage).unwrap();
-            assert_eq!(validity(&issued).unwrap().1, validity(ca.ca_pem()).unwrap().1);
+            assert_eq!(
+                validity(&issued).unwrap().1,
+                validity(ca.ca_pem()).unwrap().1
+            );
             let der = CertificateDer::from(pem::parse(issued).unwrap().into_contents());
-            assert_eq!(verifier.verify_client_cert(&der, &[], UnixTime::now()).is_ok(), is_accepted);
+            assert_eq!(
+                verifier
+                    .verify_client_cert(&der, &[], UnixTime::now())
+                    .is_ok(),
+                is_accepted
+            );
             let subject = crate::tls::certificate_user(&der).unwrap();
-            assert_eq!((&*subject.name, &*subject.groups.join(" ")), ("jane", "a b c system:authenticated"));
+            assert_eq!(
+                (&*subject.name, &*subject.groups.join(" ")),
+                ("jane", "a b c system:authenticated")
+            );
         }
     }
 
@@ -190,11 +250,22 @@ mod tests {
 
         let dir = tempfile::tempdir().unwrap();
         let ca = CertificateAuthority::load_or_create(dir.path()).unwrap();
-        let login = Login { user: "system:orlop:login:ada".to_owned(), uid: "a-b".to_owned() };
-        let request = CertificateRequest { common_name: login.user.clone(), ..CertificateRequest::default() };
-        assert!(matches!(ca.issue_requested(&request, &[], any_time()), Err(PkiError::Reserved { .. })));
+        let login = Login {
+            user: "system:orlop:login:ada".to_owned(),
+            uid: "a-b".to_owned(),
+        };
+        let request = CertificateRequest {
+            common_name: login.user.clone(),
+            ..CertificateRequest::default()
+        };
+        assert!(matches!(
+            ca.issue_requested(&request, &[], any_time()),
+            Err(PkiError::Reserved { .. })
+        ));
 
-        let csr = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
+        let csr = CertificateParams::default()
+            .serialize_request(&KeyPair::generate().unwrap())
+            .unwrap();
         let certificate = ca.sign_login(&csr.pem().unwrap(), &login).unwrap();
         assert_eq!(Login::of_certificate(&certificate), Some(login));
     }
@@ -213,7 +284,10 @@ mod tests {
             ("a", "*.default.svc"),
         ] {
             let issued = issue(&ca, &["a", group], host, "client auth");
-            assert!(matches!(issued, Err(PkiError::Reserved { .. })), "{group} {host}");
+            assert!(
+                matches!(issued, Err(PkiError::Reserved { .. })),
+                "{group} {host}"
+            );
         }
     }
 }

@@ -25,10 +25,12 @@ fn rotation_steps(ca: &CertificateAuthority) -> [Keyring; 3] {
 /// Whether a client that trusts `roots` accepts the certificate of a server.
 fn accepted(roots: &RootCertStore, issued: &IssuedCert) -> bool {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier =
-        rustls::client::WebPkiServerVerifier::builder_with_provider(Arc::new(roots.clone()), provider)
-            .build()
-            .expect("a verifier");
+    let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(
+        Arc::new(roots.clone()),
+        provider,
+    )
+    .build()
+    .expect("a verifier");
     let chain = issued.chain();
     let name = rustls::pki_types::ServerName::try_from("kubernetes").expect("a name");
     let now = rustls::pki_types::UnixTime::now();
@@ -54,8 +56,15 @@ fn clients_that_trust_the_previous_ca_accept_servers_until_it_is_dropped() {
     let [staged, active, dropped] = rotation_steps(&ca);
 
     assert!(ca.apply_keyring(&staged).expect("applied"));
-    assert!(!ca.apply_keyring(&staged).expect("applied"), "nothing has changed");
-    assert_eq!(server().issuer, old_server.issuer, "the next CA is not used yet");
+    assert!(
+        !ca.apply_keyring(&staged).expect("applied"),
+        "nothing has changed"
+    );
+    assert_eq!(
+        server().issuer,
+        old_server.issuer,
+        "the next CA is not used yet"
+    );
     assert_eq!(ca.signing_keys()[0].id(), old_signer);
     assert_eq!(ca.signing_keys().len(), 2);
     let both = ca.roots().expect("roots");
@@ -63,15 +72,27 @@ fn clients_that_trust_the_previous_ca_accept_servers_until_it_is_dropped() {
     ca.apply_keyring(&active).expect("applied");
     let new_server = server();
     assert_eq!(new_server.issuer, active.ca.current.id);
-    assert!(accepted(&before, &new_server), "by the cross-signed certificate");
+    assert!(
+        accepted(&before, &new_server),
+        "by the cross-signed certificate"
+    );
     assert!(accepted(&both, &new_server) && accepted(&both, &old_server));
     assert!(accepted(&ca.roots().expect("roots"), &old_server));
     assert_eq!(ids(&ca.ca_pem()).len(), 2);
-    assert_eq!(issuer_of(&new_server.cert_pem, &ca.ca_pem()), Some(new_server.issuer));
-    assert_eq!(issuer_of(&old_server.cert_pem, &ca.ca_pem()), Some(old_server.issuer.clone()));
+    assert_eq!(
+        issuer_of(&new_server.cert_pem, &ca.ca_pem()),
+        Some(new_server.issuer)
+    );
+    assert_eq!(
+        issuer_of(&old_server.cert_pem, &ca.ca_pem()),
+        Some(old_server.issuer.clone())
+    );
 
     ca.apply_keyring(&dropped).expect("applied");
-    assert!(!accepted(&before, &server()), "the cross-signed certificate is gone");
+    assert!(
+        !accepted(&before, &server()),
+        "the cross-signed certificate is gone"
+    );
     assert!(!accepted(&ca.roots().expect("roots"), &old_server));
     assert!(accepted(&ca.roots().expect("roots"), &server()));
 
@@ -104,16 +125,23 @@ fn reload_applies_changes_of_another_process() {
 fn unused_store_keys_are_deleted_except_the_newest() {
     let dir = tempfile::tempdir().expect("temporary folder");
     let ca = CertificateAuthority::load_or_create(dir.path()).expect("created");
-    let numbers =
-        |ca: &CertificateAuthority| -> Vec<u64> { ca.store_keys().iter().map(|key| key.number).collect() };
+    let numbers = |ca: &CertificateAuthority| -> Vec<u64> {
+        ca.store_keys().iter().map(|key| key.number).collect()
+    };
     ca.make_store_key(2).expect("created");
     assert_eq!(numbers(&ca), [2, 0]);
-    assert_eq!(numbers(&CertificateAuthority::load_or_create(dir.path()).expect("loaded")), [2, 0]);
+    assert_eq!(
+        numbers(&CertificateAuthority::load_or_create(dir.path()).expect("loaded")),
+        [2, 0]
+    );
     ca.drop_store_keys(|_| false).expect("nothing is unused");
     assert_eq!(numbers(&ca), [2, 0]);
     ca.drop_store_keys(|_| true).expect("dropped");
     assert_eq!(numbers(&ca), [2], "the newest is never dropped");
-    assert_eq!(numbers(&CertificateAuthority::load_or_create(dir.path()).expect("loaded")), [2]);
+    assert_eq!(
+        numbers(&CertificateAuthority::load_or_create(dir.path()).expect("loaded")),
+        [2]
+    );
 }
 
 #[test]
@@ -124,9 +152,15 @@ fn second_load_returns_the_same_keys() {
     assert_eq!(first.ca_pem(), second.ca_pem());
     assert_eq!(first.front_proxy_pem(), second.front_proxy_pem());
     assert!(first.keyring() == second.keyring());
-    assert_eq!(first.store_keys()[0].material, second.store_keys()[0].material);
+    assert_eq!(
+        first.store_keys()[0].material,
+        second.store_keys()[0].material
+    );
     for file in ["ca.key", "sa.key", "store.key"] {
-        let mode = std::fs::metadata(dir.path().join(file)).expect("exists").permissions().mode();
+        let mode = std::fs::metadata(dir.path().join(file))
+            .expect("exists")
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o600, "{file}");
     }
 }
@@ -158,7 +192,10 @@ fn missing_key_is_never_created_again() {
                 panic!("a lost {file} was accepted")
             };
             let text = error.to_string();
-            assert!(text.contains(&format!("{reported} is missing")) && text.contains("backup"), "{text}");
+            assert!(
+                text.contains(&format!("{reported} is missing")) && text.contains("backup"),
+                "{text}"
+            );
         }
         assert!(!dir.path().join(file).exists(), "{file}");
     }
@@ -166,7 +203,11 @@ fn missing_key_is_never_created_again() {
 
 #[test]
 fn interrupted_first_start_is_completed() {
-    for files in [&["sa.key", "store.key"][..], &["ca.crt", "sa.key", "store.key"], &["store.key"]] {
+    for files in [
+        &["sa.key", "store.key"][..],
+        &["ca.crt", "sa.key", "store.key"],
+        &["store.key"],
+    ] {
         let dir = tempfile::tempdir().expect("temporary folder");
         CertificateAuthority::load_or_create(dir.path()).expect("created");
         for file in files {
@@ -184,10 +225,22 @@ fn only_the_key_of_a_signing_request_is_used() {
     let mut csr_params = ca_params();
     // A request has no issuer yet.
     csr_params.use_authority_key_identifier_extension = false;
-    csr_params.distinguished_name.push(DnType::OrganizationName, "system:masters");
-    let request = csr_params.serialize_request(&key).expect("request").pem().expect("PEM");
-    let ada = Subject { user: "ada", uid: Some("a-1"), group: Some("crew") };
-    let pem = ca.sign_client(&request, &ada, COMPONENT_LIFETIME).expect("signed");
+    csr_params
+        .distinguished_name
+        .push(DnType::OrganizationName, "system:masters");
+    let request = csr_params
+        .serialize_request(&key)
+        .expect("request")
+        .pem()
+        .expect("PEM");
+    let ada = Subject {
+        user: "ada",
+        uid: Some("a-1"),
+        group: Some("crew"),
+    };
+    let pem = ca
+        .sign_client(&request, &ada, COMPONENT_LIFETIME)
+        .expect("signed");
     let certificate = parse_cert(Path::new("signed"), &pem).expect("PEM");
     let subject = crate::tls::certificate_user(&certificate).expect("parsed");
     assert_eq!((&*subject.name, &*subject.uid), ("ada", "a-1"));
@@ -195,14 +248,19 @@ fn only_the_key_of_a_signing_request_is_used() {
     let (_, parsed) = x509_parser::parse_x509_certificate(&certificate).expect("parsed");
     assert!(!parsed.is_ca());
     assert!(check_pair(Path::new("signed"), &certificate, &key).is_ok());
-    assert!(ca.sign_client("no request", &ada, COMPONENT_LIFETIME).is_err());
+    assert!(
+        ca.sign_client("no request", &ada, COMPONENT_LIFETIME)
+            .is_err()
+    );
 }
 
 #[test]
 fn client_certificate_contains_user_and_group() {
     let dir = tempfile::tempdir().expect("temporary folder");
     let ca = CertificateAuthority::load_or_create(dir.path()).expect("created");
-    let issued = ca.issue_client("ada", Some("crew"), ADMIN_LIFETIME).expect("issued");
+    let issued = ca
+        .issue_client("ada", Some("crew"), ADMIN_LIFETIME)
+        .expect("issued");
     let user = crate::tls::certificate_user(&issued.cert_der).expect("parsed");
     assert_eq!((&*user.name, &*user.uid), ("ada", ""));
     assert_eq!(user.groups, ["crew", "system:authenticated"]);
@@ -216,21 +274,45 @@ fn only_certificates_whose_key_leaves_the_server_depend_on_the_clock() {
     let years = 30 * ADMIN_LIFETIME;
     let check = |pem: &str, expected: [bool; 3]| {
         let (from, until) = validity(pem).expect("a certificate");
-        assert_eq!([now - years, now, now + years].map(|time| (from..=until).contains(&time)), expected);
+        assert_eq!(
+            [now - years, now, now + years].map(|time| (from..=until).contains(&time)),
+            expected
+        );
     };
     check(&ca.ca_pem(), [true; 3]);
-    check(&ca.new_ca().expect("created").cross_signed.expect("cross-signed"), [true; 3]);
+    check(
+        &ca.new_ca()
+            .expect("created")
+            .cross_signed
+            .expect("cross-signed"),
+        [true; 3],
+    );
     check(&ca.issue_server(&[]).expect("issued").cert_pem, [true; 3]);
-    check(&ca.issue_in_memory("peer", "servers").expect("issued").cert_pem, [true; 3]);
-    check(&ca.issue_administrator("admin").expect("issued").cert_pem, [true, true, false]);
-    check(&ca.issue_client("ada", None, ADMIN_LIFETIME).expect("issued").cert_pem, [false, true, false]);
+    check(
+        &ca.issue_in_memory("peer", "servers")
+            .expect("issued")
+            .cert_pem,
+        [true; 3],
+    );
+    check(
+        &ca.issue_administrator("admin").expect("issued").cert_pem,
+        [true, true, false],
+    );
+    check(
+        &ca.issue_client("ada", None, ADMIN_LIFETIME)
+            .expect("issued")
+            .cert_pem,
+        [false, true, false],
+    );
 }
 
 #[test]
 fn server_certificate_has_the_additional_names() {
     let dir = tempfile::tempdir().expect("temporary folder");
     let ca = CertificateAuthority::load_or_create(dir.path()).expect("created");
-    let issued = ca.issue_server(&["192.0.2.1".to_owned(), "api.example".to_owned()]).expect("issued");
+    let issued = ca
+        .issue_server(&["192.0.2.1".to_owned(), "api.example".to_owned()])
+        .expect("issued");
     let parsed = rustls::server::ParsedCertificate::try_from(&issued.cert_der).expect("parsed");
     let has = |name: &str| {
         let name = rustls::pki_types::ServerName::try_from(name).expect("a name");

@@ -51,7 +51,11 @@ struct Connection<'a> {
 }
 
 /// Serves the connection of the node `user` until it ends.
-pub(crate) async fn serve(relay: &Relay, user: &User, stream: TlsStream<TcpStream>) -> io::Result<()> {
+pub(crate) async fn serve(
+    relay: &Relay,
+    user: &User,
+    stream: TlsStream<TcpStream>,
+) -> io::Result<()> {
     let node = user.node().ok_or(io::ErrorKind::PermissionDenied)?;
     // A server that is joining knows no hosts yet. Its own node must connect to another one.
     if relay.store.membership().iter().next().is_none() {
@@ -59,16 +63,28 @@ pub(crate) async fn serve(relay: &Relay, user: &User, stream: TlsStream<TcpStrea
     }
     let observed = stream.get_ref().0.peer_addr()?;
     let observed = SocketAddr::new(observed.ip().to_canonical(), observed.port());
-    let codec = |limit| LengthDelimitedCodec::builder().max_frame_length(limit).new_codec();
+    let codec = |limit| {
+        LengthDelimitedCodec::builder()
+            .max_frame_length(limit)
+            .new_codec()
+    };
     let (read, write) = tokio::io::split(stream);
     let mut reader = FramedRead::new(read, codec(protocol::MAX_FRAME_TO_SERVER));
     let mut writer = FramedWrite::new(write, codec(protocol::MAX_FRAME_TO_HOST));
     let member = relay.store.leadership().borrow().member;
     writer
-        .send(frame(&ToHost::Welcome { version: env!("CARGO_PKG_VERSION").to_owned(), member, observed }))
+        .send(frame(&ToHost::Welcome {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            member,
+            observed,
+        }))
         .await?;
     let hello = next_frame(&mut reader).await?;
-    let Some(Frame::Message(ToServer::Hello { relays, protocol: peer, .. })) = protocol::decode(&hello)
+    let Some(Frame::Message(ToServer::Hello {
+        relays,
+        protocol: peer,
+        ..
+    })) = protocol::decode(&hello)
     else {
         return Err(io::ErrorKind::InvalidData.into());
     };
@@ -78,7 +94,17 @@ pub(crate) async fn serve(relay: &Relay, user: &User, stream: TlsStream<TcpStrea
     }
     let (queue, frames) = mpsc::channel(QUEUE_FRAMES);
     let (id, registration, confirmed, replaced) = Default::default();
-    let connection = Connection { relay, user, node, relays, queue, id, registration, confirmed, replaced };
+    let connection = Connection {
+        relay,
+        user,
+        node,
+        relays,
+        queue,
+        id,
+        registration,
+        confirmed,
+        replaced,
+    };
     tokio::select! {
         ended = connection.read(reader) => return ended,
         ended = connection.write(&mut writer, frames) => return ended,
@@ -104,7 +130,9 @@ async fn send_and_free_buffer(
 }
 
 async fn next_frame(reader: &mut Reader) -> io::Result<BytesMut> {
-    tokio::time::timeout(IDLE_TIMEOUT, reader.next()).await?.ok_or(io::ErrorKind::UnexpectedEof)?
+    tokio::time::timeout(IDLE_TIMEOUT, reader.next())
+        .await?
+        .ok_or(io::ErrorKind::UnexpectedEof)?
 }
 
 // === impl Connection ===
@@ -134,7 +162,10 @@ impl Connection<'_> {
                     self.registration.send_replace(Some(registration));
                 }
                 (Some(Frame::Message(ToServer::Report(report))), Some(_)) => {
-                    self.relay.reports.lock().insert(self.node.to_owned(), (report, Instant::now()));
+                    self.relay
+                        .reports
+                        .lock()
+                        .insert(self.node.to_owned(), (report, Instant::now()));
                     self.relay.check_servers();
                 }
                 _ => {}
@@ -142,7 +173,11 @@ impl Connection<'_> {
         }
     }
 
-    async fn write(&self, writer: &mut Writer, mut frames: mpsc::Receiver<Bytes>) -> io::Result<()> {
+    async fn write(
+        &self,
+        writer: &mut Writer,
+        mut frames: mpsc::Receiver<Bytes>,
+    ) -> io::Result<()> {
         let mut lists = self.relay.peers.subscribe();
         let mut sent = Arc::<PeerList>::default();
         lists.mark_changed();
@@ -162,7 +197,10 @@ impl Connection<'_> {
             let (list, revision) = {
                 // Both change only under the lock of the channel.
                 let list = lists.borrow_and_update();
-                (list.clone(), self.relay.revisions.lock().current.unwrap_or(list.revision))
+                (
+                    list.clone(),
+                    self.relay.revisions.lock().current.unwrap_or(list.revision),
+                )
             };
             if self.is_admitted() {
                 let shared = self.relay.last_update.lock().between(&sent, &list);
@@ -180,7 +218,11 @@ impl Connection<'_> {
         let mut lists = self.relay.peers.subscribe();
         let mut is_confirmed = false;
         loop {
-            let id = lists.borrow_and_update().hosts.get(self.node).map(|host| host.id);
+            let id = lists
+                .borrow_and_update()
+                .hosts
+                .get(self.node)
+                .map(|host| host.id);
             let is_admitted = self.is_admitted();
             self.set_id(id.filter(|_| is_admitted));
             if is_admitted && is_confirmed {
@@ -212,7 +254,9 @@ impl Connection<'_> {
         let mut connections = self.relay.connections.lock();
         let mut queues = self.relay.queues.write();
         if let Some(previous) = previous
-            && connections.get(self.node).is_some_and(|current| Arc::ptr_eq(current, &self.replaced))
+            && connections
+                .get(self.node)
+                .is_some_and(|current| Arc::ptr_eq(current, &self.replaced))
         {
             connections.remove(self.node);
             queues.remove(&previous);
@@ -234,7 +278,9 @@ impl Connection<'_> {
         loop {
             // This connection has the sender.
             let _ = registrations.changed().await;
-            let Some(registration) = registrations.borrow_and_update().clone() else { continue };
+            let Some(registration) = registrations.borrow_and_update().clone() else {
+                continue;
+            };
             let outcome = self.store(&registration).await;
             if outcome != Ok(true) {
                 registrations.mark_changed();
@@ -252,11 +298,16 @@ impl Connection<'_> {
     /// Returns whether the registration is in the store.
     async fn store(&self, registration: &Registration) -> Result<bool, RegistrationError> {
         let Relay { store, config, .. } = self.relay;
-        let Ok(snapshot) = store.linearizable_snapshot().await else { return Ok(false) };
+        let Ok(snapshot) = store.linearizable_snapshot().await else {
+            return Ok(false);
+        };
         let Some(txn) = overlay_hosts::register(&snapshot, config, self.user, registration)? else {
             return Ok(true);
         };
-        Ok(matches!(store.commit(txn).await, Ok(TxnOutcome::Committed { .. })))
+        Ok(matches!(
+            store.commit(txn).await,
+            Ok(TxnOutcome::Committed { .. })
+        ))
     }
 }
 
@@ -273,8 +324,13 @@ mod tests {
     #[tokio::test]
     async fn buffer_does_not_keep_the_size_of_the_peer_list() {
         let mut writer = FramedWrite::new(Vec::new(), LengthDelimitedCodec::new());
-        send_and_free_buffer(&mut writer, vec![0; 100_000].into()).await.expect("sent");
-        writer.send(Bytes::from_static(b"next")).await.expect("sent");
+        send_and_free_buffer(&mut writer, vec![0; 100_000].into())
+            .await
+            .expect("sent");
+        writer
+            .send(Bytes::from_static(b"next"))
+            .await
+            .expect("sent");
         assert_eq!(writer.get_ref().len(), 4 + 100_000 + 4 + 4);
         assert!(!writer.write_buffer_mut().try_reclaim(10_000));
     }

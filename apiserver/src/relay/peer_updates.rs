@@ -46,15 +46,36 @@ impl ListRevisions {
 
 impl LastUpdate {
     /// Returns the update from `earlier` to `later`.
-    pub(super) fn between(&mut self, earlier: &Arc<PeerList>, later: &Arc<PeerList>) -> Arc<PeerListUpdate> {
+    pub(super) fn between(
+        &mut self,
+        earlier: &Arc<PeerList>,
+        later: &Arc<PeerList>,
+    ) -> Arc<PeerListUpdate> {
         if Arc::ptr_eq(earlier, later) {
-            let PeerList { revision, key_generation, ref servers, .. } = **later;
-            let changed = PeerList { revision, key_generation, servers: servers.clone(), hosts: [].into() };
-            return Arc::new(PeerListUpdate { changed, ..PeerListUpdate::default() });
+            let PeerList {
+                revision,
+                key_generation,
+                ref servers,
+                ..
+            } = **later;
+            let changed = PeerList {
+                revision,
+                key_generation,
+                servers: servers.clone(),
+                hosts: [].into(),
+            };
+            return Arc::new(PeerListUpdate {
+                changed,
+                ..PeerListUpdate::default()
+            });
         }
         if !Arc::ptr_eq(earlier, &self.earlier) || !Arc::ptr_eq(later, &self.later) {
             let update = Arc::new(later.changes_since(earlier));
-            *self = LastUpdate { earlier: earlier.clone(), later: later.clone(), update };
+            *self = LastUpdate {
+                earlier: earlier.clone(),
+                later: later.clone(),
+                update,
+            };
         }
         self.update.clone()
     }
@@ -73,7 +94,10 @@ mod tests {
         revisions.current = Some(5);
         assert!(revisions.is_unchanged_at(5));
         revisions.observe(7, false);
-        assert_eq!([4, 7, 8].map(|revision| revisions.is_unchanged_at(revision)), [false, true, false]);
+        assert_eq!(
+            [4, 7, 8].map(|revision| revisions.is_unchanged_at(revision)),
+            [false, true, false]
+        );
         revisions.observe(8, true);
         revisions.observe(9, false);
         assert!(!revisions.is_unchanged_at(9));
@@ -84,8 +108,16 @@ mod tests {
     #[test]
     fn difference_is_computed_once_for_all_connections() {
         let list = |names: &[&str]| {
-            let hosts = names.iter().map(|name| ((*name).to_owned(), Host::default())).collect();
-            Arc::new(PeerList { revision: 3, key_generation: 2, servers: vec![Server::default()], hosts })
+            let hosts = names
+                .iter()
+                .map(|name| ((*name).to_owned(), Host::default()))
+                .collect();
+            Arc::new(PeerList {
+                revision: 3,
+                key_generation: 2,
+                servers: vec![Server::default()],
+                hosts,
+            })
         };
         let lists = [list(&["a"]), list(&["a", "b"]), list(&["c"])];
         let mut last = LastUpdate::default();

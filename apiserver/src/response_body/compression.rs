@@ -64,15 +64,24 @@ pub(crate) fn gzip_stream(body: BodyChunks, pool: Arc<WorkerPool>, user: UserLim
     let chunks = match body {
         BodyChunks::One(bytes) => {
             let part = |at: usize| bytes.slice(at..bytes.len().min(at + PART_BYTES));
-            (0..bytes.len()).step_by(PART_BYTES).map(part).map(BodyChunk::from).collect()
+            (0..bytes.len())
+                .step_by(PART_BYTES)
+                .map(part)
+                .map(BodyChunk::from)
+                .collect()
         }
         BodyChunks::Many(chunks) => chunks,
     };
     let encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    let start = Some(Box::new(CompressionState { chunks, next: 0, encoder }));
+    let start = Some(Box::new(CompressionState {
+        chunks,
+        next: 0,
+        encoder,
+    }));
 
-    let parts =
-        futures::stream::try_unfold(start, move |state| compress_part(state, pool.clone(), user.clone()));
+    let parts = futures::stream::try_unfold(start, move |state| {
+        compress_part(state, pool.clone(), user.clone())
+    });
     Box::pin(parts.try_filter(|part| future::ready(!part.is_empty())))
 }
 
@@ -83,7 +92,9 @@ async fn compress_part(
     user: UserLimit,
 ) -> Result<Option<CompressedPart>, BodyError> {
     let Some(state) = state else { return Ok(None) };
-    Ok(Some(pool.run(user.user_key(), move || state.next_part()).await?))
+    Ok(Some(
+        pool.run(user.user_key(), move || state.next_part()).await?,
+    ))
 }
 
 // === impl CompressionState ===
@@ -116,7 +127,12 @@ mod tests {
 
     #[tokio::test]
     async fn compressed_body_can_be_decompressed() {
-        let chunks = [vec![b'x'; 700_000], b",".to_vec(), vec![b'y'; 100_000], b"end".to_vec()];
+        let chunks = [
+            vec![b'x'; 700_000],
+            b",".to_vec(),
+            vec![b'y'; 100_000],
+            b"end".to_vec(),
+        ];
         let body = BodyChunks::Many(chunks.map(Bytes::from).map(BodyChunk::from).into());
         let pool = Arc::default();
         let user = InflightLimiter::default().user_limit(&User::anonymous());
@@ -127,9 +143,15 @@ mod tests {
             compressed.extend_from_slice(&part);
             parts += 1;
         }
-        assert!(parts > 1 && compressed.len() < 10_000, "{parts} parts, {} bytes", compressed.len());
+        assert!(
+            parts > 1 && compressed.len() < 10_000,
+            "{parts} parts, {} bytes",
+            compressed.len()
+        );
         let mut text = Vec::new();
-        flate2::read::GzDecoder::new(&compressed[..]).read_to_end(&mut text).expect("read");
+        flate2::read::GzDecoder::new(&compressed[..])
+            .read_to_end(&mut text)
+            .expect("read");
         assert_eq!(text, body.to_bytes());
     }
 
@@ -137,8 +159,15 @@ mod tests {
     fn only_clients_that_accept_gzip_get_it() {
         let check = |value: &'static str, expected: bool| {
             let mut headers = HeaderMap::new();
-            headers.insert(header::ACCEPT_ENCODING, http::HeaderValue::from_static(value));
-            assert_eq!(should_compress(&headers, MIN_COMPRESSED_BYTES + 1), expected, "{value}");
+            headers.insert(
+                header::ACCEPT_ENCODING,
+                http::HeaderValue::from_static(value),
+            );
+            assert_eq!(
+                should_compress(&headers, MIN_COMPRESSED_BYTES + 1),
+                expected,
+                "{value}"
+            );
             assert!(!should_compress(&headers, MIN_COMPRESSED_BYTES));
         };
         check("gzip", true);

@@ -20,8 +20,9 @@ pub(crate) fn plan(
     if state.derived.load().aggregated().is_empty() {
         return Ok(None);
     }
-    state
-        .with_cluster(|cluster| aggregator::plan(cluster, request, &caller.user, &caller.audit_annotations()))
+    state.with_cluster(|cluster| {
+        aggregator::plan(cluster, request, &caller.user, &caller.audit_annotations())
+    })
 }
 
 /// Forwards the request and returns the server's response. `streamed` is the body, unless `request` contains it.
@@ -42,15 +43,27 @@ pub(crate) async fn forward(
     if upgrade.is_none() {
         forwarded.headers.remove(header::CONNECTION);
     }
-    let body = if request.body.is_empty() { streamed } else { ServerBody::one(request.body.clone()) };
-    let sent = state.aggregator.send(&state.ca, &state.tunnels, forwarded, parts.method, body);
+    let body = if request.body.is_empty() {
+        streamed
+    } else {
+        ServerBody::one(request.body.clone())
+    };
+    let sent = state
+        .aggregator
+        .send(&state.ca, &state.tunnels, forwarded, parts.method, body);
     let response = match state.stop.run_until_cancelled(sent).await {
         Some(Ok(response)) => response,
         Some(Err(error)) => return unreachable_backend(error),
         None => return unreachable_backend("the server is stopping".into()),
     };
     match aggregator::response_headers(response.status(), response.headers()) {
-        Ok(headers) => relay(state, upgrade, response, headers, Box::new(caller.audit.clone())),
+        Ok(headers) => relay(
+            state,
+            upgrade,
+            response,
+            headers,
+            Box::new(caller.audit.clone()),
+        ),
         Err(error) => error.into_http(),
     }
 }

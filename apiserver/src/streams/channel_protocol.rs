@@ -18,7 +18,11 @@ pub(super) enum ChannelEncoding {
 impl ChannelEncoding {
     /// Returns the encoding of a protocol.
     pub(super) fn from_protocol(protocol: &str) -> ChannelEncoding {
-        if protocol.contains("base64") { ChannelEncoding::Base64 } else { ChannelEncoding::Binary }
+        if protocol.contains("base64") {
+            ChannelEncoding::Base64
+        } else {
+            ChannelEncoding::Binary
+        }
     }
 
     /// Decodes a client's message into channel and data; `None` if the message has no channel.
@@ -36,7 +40,9 @@ impl ChannelEncoding {
         match self {
             ChannelEncoding::Binary => Some((first, data)),
             // Error ignored: an invalid message of a client reaches no stream.
-            ChannelEncoding::Base64 => Some((first.checked_sub(b'0')?, STANDARD.decode(data).ok()?.into())),
+            ChannelEncoding::Base64 => {
+                Some((first.checked_sub(b'0')?, STANDARD.decode(data).ok()?.into()))
+            }
         }
     }
 
@@ -70,20 +76,44 @@ mod tests {
 
     #[test]
     fn text_and_binary_messages_are_decoded_alike() {
-        check(ChannelEncoding::Binary, Message::Binary(Bytes::from_static(b"\x00ls")), Some((0, b"ls")));
-        check(ChannelEncoding::Binary, Message::Text("\u{1}ls".into()), Some((1, b"ls")));
+        check(
+            ChannelEncoding::Binary,
+            Message::Binary(Bytes::from_static(b"\x00ls")),
+            Some((0, b"ls")),
+        );
+        check(
+            ChannelEncoding::Binary,
+            Message::Text("\u{1}ls".into()),
+            Some((1, b"ls")),
+        );
         check(ChannelEncoding::Binary, Message::Binary(Bytes::new()), None);
-        check(ChannelEncoding::Binary, Message::Ping(Bytes::from_static(b"\x00ls")), None);
-        check(ChannelEncoding::Base64, Message::Text("0bHM=".into()), Some((0, b"ls")));
+        check(
+            ChannelEncoding::Binary,
+            Message::Ping(Bytes::from_static(b"\x00ls")),
+            None,
+        );
+        check(
+            ChannelEncoding::Base64,
+            Message::Text("0bHM=".into()),
+            Some((0, b"ls")),
+        );
         check(ChannelEncoding::Base64, Message::Text("0?".into()), None);
-        check(ChannelEncoding::Base64, Message::Text("\u{1}bHM=".into()), None);
+        check(
+            ChannelEncoding::Base64,
+            Message::Text("\u{1}bHM=".into()),
+            None,
+        );
     }
 
     #[test]
     fn encoded_messages_can_be_decoded() {
         for protocol in ["v4.channel.k8s.io", "v4.base64.channel.k8s.io"] {
             let encoding = ChannelEncoding::from_protocol(protocol);
-            check(encoding, encoding.encode(2, b"\x00\xffout"), Some((2, b"\x00\xffout")));
+            check(
+                encoding,
+                encoding.encode(2, b"\x00\xffout"),
+                Some((2, b"\x00\xffout")),
+            );
         }
     }
 }

@@ -43,13 +43,25 @@ pub(super) async fn serve(
 
     let json = serde_json::json!(plan.search).to_string();
     let request = session_request::Request::LogSearch(LogSearch { json });
-    let opening: Vec<_> = plan.nodes.iter().map(|node| state.tunnels.open(node, request.clone())).collect();
+    let opening: Vec<_> = plan
+        .nodes
+        .iter()
+        .map(|node| state.tunnels.open(node, request.clone()))
+        .collect();
     let sessions = future::join_all(opening).await;
 
     let mut sources = Vec::new();
     for (node, session) in plan.nodes.iter().zip(sessions) {
-        let name = plan.visible_nodes.as_ref().is_none_or(|it| it.contains(node)).then(|| node.clone());
-        let mut source = Source { name, session: None, lines: VecDeque::new() };
+        let name = plan
+            .visible_nodes
+            .as_ref()
+            .is_none_or(|it| it.contains(node))
+            .then(|| node.clone());
+        let mut source = Source {
+            name,
+            session: None,
+            lines: VecDeque::new(),
+        };
         match session {
             Ok(session) => source.session = Some(session.split()),
             Err(error) => source.fail(&error.to_string(), &mut first),
@@ -63,7 +75,10 @@ pub(super) async fn serve(
     let frames = frames.take_until(state.stop.clone().cancelled_owned());
 
     let mut response = Response::new(ServerBody::guarded_stream(StreamBody::new(frames), guard));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/x-ndjson"),
+    );
     response
 }
 
@@ -73,7 +88,10 @@ async fn next_chunk(sources: Option<Vec<Source>>) -> Option<(Vec<u8>, Option<Vec
     let mut out = Vec::new();
     loop {
         // The earliest line is known only when each node has sent one, or has ended.
-        if let Some(index) = sources.iter().position(|it| it.session.is_some() && it.lines.is_empty()) {
+        if let Some(index) = sources
+            .iter()
+            .position(|it| it.session.is_some() && it.lines.is_empty())
+        {
             if !out.is_empty() {
                 return Some((out, Some(sources)));
             }
@@ -91,7 +109,10 @@ async fn next_chunk(sources: Option<Vec<Source>>) -> Option<(Vec<u8>, Option<Vec
 
 fn pop_earliest(sources: &mut [Source]) -> Option<Line> {
     let waiting = sources.iter_mut().filter(|it| !it.lines.is_empty());
-    waiting.min_by_key(|it| it.lines.front().map(|line| line.time))?.lines.pop_front()
+    waiting
+        .min_by_key(|it| it.lines.front().map(|line| line.time))?
+        .lines
+        .pop_front()
 }
 
 // === impl Source ===
@@ -99,12 +120,19 @@ fn pop_earliest(sources: &mut [Source]) -> Option<Line> {
 impl Source {
     /// Reads one frame, and writes its notices to `out`. The error says why the answer is incomplete.
     async fn receive(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
-        let Some((_, receiver)) = &mut self.session else { return Ok(()) };
+        let Some((_, receiver)) = &mut self.session else {
+            return Ok(());
+        };
         let data = match tokio::time::timeout(FRAME_TIMEOUT, receiver.next()).await {
             Ok(Ok(Some(frame::Frame::Data(data)))) => data,
             Ok(Ok(Some(frame::Frame::Error(failure)))) => return Err(failure.message),
             Ok(_) => return Err("the connection was closed".to_owned()),
-            Err(_) => return Err(format!("it has sent nothing for {} s", FRAME_TIMEOUT.as_secs())),
+            Err(_) => {
+                return Err(format!(
+                    "it has sent nothing for {} s",
+                    FRAME_TIMEOUT.as_secs()
+                ));
+            }
         };
 
         for record in serde_json::Deserializer::from_slice(&data).into_iter::<Record>() {
@@ -121,7 +149,9 @@ impl Source {
         self.session = None;
         let message = match &self.name {
             Some(name) => format!("lines of node {name} may be missing: {why}"),
-            None => "lines may be missing, because a node did not answer; try again later".to_owned(),
+            None => {
+                "lines may be missing, because a node did not answer; try again later".to_owned()
+            }
         };
         Record::Silent { message }.write(out);
     }

@@ -57,10 +57,14 @@ pub(super) async fn serve_logs(
     parts: Parts,
     guard: LongRunningGuard,
 ) -> Result<Response<ServerBody>, ApiError> {
-    let handshake =
-        websocket::is_requested(&parts.headers).then(|| websocket::accept(&parts.headers, PROTOCOLS));
+    let handshake = websocket::is_requested(&parts.headers)
+        .then(|| websocket::accept(&parts.headers, PROTOCOLS));
     let handshake = handshake.transpose()?;
-    let session = state.tunnels.open(node, request).await.map_err(open_failure)?;
+    let session = state
+        .tunnels
+        .open(node, request)
+        .await
+        .map_err(open_failure)?;
     let (sender, receiver) = session.split();
     let lines = futures::stream::unfold(receiver, |mut receiver| async move {
         let item = match receiver.next().await {
@@ -81,15 +85,27 @@ pub(super) async fn serve_logs(
     }
     // A stopping server ends followed logs.
     let lines = lines.take_until(state.stop.clone().cancelled_owned());
-    let frames = lines.try_filter(|bytes| future::ready(!bytes.is_empty())).map_ok(Frame::data);
+    let frames = lines
+        .try_filter(|bytes| future::ready(!bytes.is_empty()))
+        .map_ok(Frame::data);
     // Dropping the body closes the session.
-    let mut response = Response::new(ServerBody::guarded_stream(StreamBody::new(frames), (sender, guard)));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    let mut response = Response::new(ServerBody::guarded_stream(
+        StreamBody::new(frames),
+        (sender, guard),
+    ));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     Ok(response)
 }
 
 /// Sends the log over a WebSocket, until it ends or the client disconnects.
-async fn send_messages(upgraded: Upgraded, mut lines: Lines, as_base64: bool, _session: SessionSender) {
+async fn send_messages(
+    upgraded: Upgraded,
+    mut lines: Lines,
+    as_base64: bool,
+    _session: SessionSender,
+) {
     let (mut sink, mut incoming) = websocket::socket(upgraded).await.split();
     let message = |bytes: Bytes| match as_base64 {
         true => Message::Text(BASE64.encode(bytes).into()),

@@ -79,9 +79,14 @@ pub(super) fn serve_port_forward(
     guard: LongRunningGuard,
 ) -> Result<Response<ServerBody>, ApiError> {
     let (transport, response) = ForwardTransport::accept(&parts.headers, ports)?;
-    let connector = PodConnector { tunnels: state.tunnels.clone(), pod: Arc::new(pod) };
+    let connector = PodConnector {
+        tunnels: state.tunnels.clone(),
+        pod: Arc::new(pod),
+    };
     let ports = ports.to_vec();
-    super::upgrade(state, parts, guard, move |upgraded| transport.run(upgraded, connector, ports));
+    super::upgrade(state, parts, guard, move |upgraded| {
+        transport.run(upgraded, connector, ports)
+    });
     Ok(response)
 }
 
@@ -89,11 +94,22 @@ pub(super) fn serve_port_forward(
 
 impl ForwardTransport {
     /// Validates the handshake, and returns the transport with the response that completes it.
-    fn accept(headers: &HeaderMap, ports: &[u16]) -> Result<(Self, Response<ServerBody>), ApiError> {
+    fn accept(
+        headers: &HeaderMap,
+        ports: &[u16],
+    ) -> Result<(Self, Response<ServerBody>), ApiError> {
         if spdy_connection::is_requested(headers) {
-            return Ok((ForwardTransport::Spdy, spdy_connection::accept(headers, PROTOCOL)?));
+            return Ok((
+                ForwardTransport::Spdy,
+                spdy_connection::accept(headers, PROTOCOL)?,
+            ));
         }
-        let protocols = [&[TUNNEL_PROTOCOL], &websocket_channels::PROTOCOLS[..], &[PROTOCOL]].concat();
+        let protocols = [
+            &[TUNNEL_PROTOCOL],
+            &websocket_channels::PROTOCOLS[..],
+            &[PROTOCOL],
+        ]
+        .concat();
         let accepted = websocket::accept(headers, &protocols)?;
         if accepted.protocol == TUNNEL_PROTOCOL {
             return Ok((ForwardTransport::Tunnel, accepted.response));
@@ -119,7 +135,13 @@ impl ForwardTransport {
                 spdy::run(BufReader::new(StreamReader::new(read)), write, connector).await;
             }
             ForwardTransport::Channels(encoding) => {
-                websocket_channels::run(websocket::socket(upgraded).await, encoding, connector, ports).await;
+                websocket_channels::run(
+                    websocket::socket(upgraded).await,
+                    encoding,
+                    connector,
+                    ports,
+                )
+                .await;
             }
         }
     }
@@ -129,7 +151,12 @@ impl ForwardTransport {
 
 impl PodConnector {
     async fn dial(&self, port: u16) -> Result<TunnelSession, SessionOpenError> {
-        let PodTarget { node, namespace, name, uid } = &*self.pod;
+        let PodTarget {
+            node,
+            namespace,
+            name,
+            uid,
+        } = &*self.pod;
         let request = session_request::Request::PortForward(PortForward {
             namespace: namespace.clone(),
             pod: name.clone(),

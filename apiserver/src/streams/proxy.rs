@@ -10,7 +10,9 @@ use apiserver_core::errors::ApiError;
 use apiserver_core::plan_types::connect_plan::{ProxyBackend, ProxyRequest};
 use apiserver_core::subresources::proxy_request::headers;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header, request::Parts};
+use http::{
+    HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header, request::Parts,
+};
 use hyper::body::{Body as HttpBody, Frame, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -56,19 +58,34 @@ pub(super) async fn serve_proxy(
     };
     let host = host(&parts);
     let headers = headers::response_headers(backend_response.headers(), &proxied, &host);
-    let response = relay(state, client, backend_response, headers, Box::new((connection, guard)));
-    page::rewrite_links(response, proxied, host).await.unwrap_or_else(unreachable_backend)
+    let response = relay(
+        state,
+        client,
+        backend_response,
+        headers,
+        Box::new((connection, guard)),
+    );
+    page::rewrite_links(response, proxied, host)
+        .await
+        .unwrap_or_else(unreachable_backend)
 }
 
 /// Returns the upgrade that the client requests. Removes the request if its connection cannot be upgraded.
 pub(super) fn take_upgrade(parts: &mut Parts) -> Option<RequestedUpgrade> {
-    let connection = parts.extensions.remove::<OnUpgrade>().filter(|_| parts.version == Version::HTTP_11);
+    let connection = parts
+        .extensions
+        .remove::<OnUpgrade>()
+        .filter(|_| parts.version == Version::HTTP_11);
     let Some(connection) = connection else {
         parts.headers.remove(header::UPGRADE);
         return None;
     };
     let session = parts.extensions.get::<Session>().cloned();
-    Some(RequestedUpgrade { connection, protocol: headers::upgrade(&parts.headers)?.clone(), session })
+    Some(RequestedUpgrade {
+        connection,
+        protocol: headers::upgrade(&parts.headers)?.clone(),
+        session,
+    })
 }
 
 /// Passes a backend's response to the client, with these headers. The connections are joined only if both sides agree
@@ -83,7 +100,11 @@ pub(super) fn relay(
     if backend_response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let status = backend_response.status();
         let stop = state.stop.clone().cancelled_owned();
-        let body = ProxiedBody { body: backend_response.into_body(), stop: Box::pin(stop), _guards: guards };
+        let body = ProxiedBody {
+            body: backend_response.into_body(),
+            stop: Box::pin(stop),
+            _guards: guards,
+        };
         let mut response = Response::new(ServerBody::stream(body));
         *response.status_mut() = status;
         *response.headers_mut() = headers;
@@ -91,7 +112,9 @@ pub(super) fn relay(
     }
     let requested = client.as_ref().map(|client| &client.protocol);
     let accepted = headers::upgrade(backend_response.headers());
-    let protocol = accepted.filter(|accepted| is_same_protocol(requested, accepted)).cloned();
+    let protocol = accepted
+        .filter(|accepted| is_same_protocol(requested, accepted))
+        .cloned();
     let (Some(client), Some(protocol)) = (client, protocol) else {
         return unreachable_backend("backend switched to a protocol that was not requested".into());
     };
@@ -100,24 +123,39 @@ pub(super) fn relay(
     let mut response = Response::new(ServerBody::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = headers;
-    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    response
+        .headers_mut()
+        .insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     response.headers_mut().insert(header::UPGRADE, protocol);
     response
 }
 
 /// Returns the response if the request to a backend has failed.
 pub(super) fn unreachable_backend(error: BodyError) -> Response<ServerBody> {
-    ApiError::from(Status::unavailable(format!("error trying to reach service: {error}"))).into_http()
+    ApiError::from(Status::unavailable(format!(
+        "error trying to reach service: {error}"
+    )))
+    .into_http()
 }
 
 fn is_same_protocol(requested: Option<&HeaderValue>, accepted: &HeaderValue) -> bool {
-    requested.is_some_and(|requested| requested.as_bytes().eq_ignore_ascii_case(accepted.as_bytes()))
+    requested.is_some_and(|requested| {
+        requested
+            .as_bytes()
+            .eq_ignore_ascii_case(accepted.as_bytes())
+    })
 }
 
 /// Returns the host that the client has requested.
 fn host(parts: &Parts) -> String {
-    let header = parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    header.or(parts.uri.authority().map(|authority| authority.as_str())).unwrap_or_default().to_owned()
+    let header = parts
+        .headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
+    header
+        .or(parts.uri.authority().map(|authority| authority.as_str()))
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// Sends the request through a new connection, which is closed when the guard is dropped.
@@ -134,13 +172,17 @@ async fn forward(
     *request.headers_mut() = request_headers(parts, proxied);
     match &proxied.backend {
         ProxyBackend::Agent => {
-            let session =
-                state.tunnels.open(node, session_request::Request::KubeletApi(KubeletApi {})).await?;
+            let session = state
+                .tunnels
+                .open(node, session_request::Request::KubeletApi(KubeletApi {}))
+                .await?;
             send(state, session.into_pipe(), request).await
         }
         ProxyBackend::Address { tls, ip, port } => {
-            let dial =
-                session_request::Request::Connect(Connect { address: ip.to_string(), port: (*port).into() });
+            let dial = session_request::Request::Connect(Connect {
+                address: ip.to_string(),
+                port: (*port).into(),
+            });
             let dialed = state.tunnels.open(node, dial).await;
             let session = dialed.map_err(|error| format!("dial tcp {ip}:{port}: {error}"))?;
             if !*tls {
@@ -150,7 +192,9 @@ async fn forward(
             // The certificate is not verified. The node's tunnel and the pod's address identify the backend, and most
             // backends have self-signed certificates.
             let connector = TlsConnector::from(Arc::new(cert_verifier::for_any_certificate()?));
-            let stream = connector.connect(ServerName::IpAddress((*ip).into()), session.into_pipe()).await?;
+            let stream = connector
+                .connect(ServerName::IpAddress((*ip).into()), session.into_pipe())
+                .await?;
             send(state, stream, request).await
         }
     }
@@ -183,12 +227,24 @@ async fn send(
             () = closed.cancelled() => {}
         }
     });
-    Ok((sender.send_request(request.map(hosthttp::box_body)).await?, guard))
+    Ok((
+        sender.send_request(request.map(hosthttp::box_body)).await?,
+        guard,
+    ))
 }
 
 /// Copies data between two upgraded connections, until one of them ends, the server stops, or the access is revoked.
-fn copy_upgraded(state: &ServerState, client: RequestedUpgrade, backend: OnUpgrade, guards: Box<dyn Send>) {
-    let RequestedUpgrade { connection: client, session, .. } = client;
+fn copy_upgraded(
+    state: &ServerState,
+    client: RequestedUpgrade,
+    backend: OnUpgrade,
+    guards: Box<dyn Send>,
+) {
+    let RequestedUpgrade {
+        connection: client,
+        session,
+        ..
+    } = client;
     let stop = state.stop.clone();
     state.tasks.spawn(async move {
         let _guards = guards;
@@ -197,7 +253,9 @@ fn copy_upgraded(state: &ServerState, client: RequestedUpgrade, backend: OnUpgra
                 Ok((client, backend)) => {
                     let mut client = TokioIo::new(client);
                     let mut backend = TokioIo::new(backend);
-                    if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut backend).await {
+                    if let Err(error) =
+                        tokio::io::copy_bidirectional(&mut client, &mut backend).await
+                    {
                         tracing::debug!(%error, "upgraded connection failed");
                     }
                 }

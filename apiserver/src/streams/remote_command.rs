@@ -29,12 +29,19 @@ pub(super) async fn serve_command(
     guard: LongRunningGuard,
 ) -> Result<Response<ServerBody>, ApiError> {
     let (websocket_protocol, response) = if spdy_connection::is_requested(&parts.headers) {
-        (None, spdy_connection::accept(&parts.headers, spdy::PROTOCOL)?)
+        (
+            None,
+            spdy_connection::accept(&parts.headers, spdy::PROTOCOL)?,
+        )
     } else {
         let accepted = socket::accept(&parts.headers, &websocket::PROTOCOLS)?;
         (Some(accepted.protocol), accepted.response)
     };
-    let session = state.tunnels.open(node, request).await.map_err(open_failure)?;
+    let session = state
+        .tunnels
+        .open(node, request)
+        .await
+        .map_err(open_failure)?;
 
     super::upgrade(state, parts, guard, move |upgraded| async move {
         match websocket_protocol {
@@ -60,7 +67,9 @@ async fn next_output(incoming: &mut SessionReceiver) -> CommandOutput {
             Ok(Some(frame::Frame::Stdout(bytes))) => CommandOutput::Stdout(bytes.into()),
             Ok(Some(frame::Frame::Stderr(bytes))) => CommandOutput::Stderr(bytes.into()),
             Ok(Some(frame::Frame::Exit(exit))) => CommandOutput::Ended(exit_status(exit.code)),
-            Ok(Some(frame::Frame::Error(failure))) => CommandOutput::Ended(failure_status(&failure.message)),
+            Ok(Some(frame::Frame::Error(failure))) => {
+                CommandOutput::Ended(failure_status(&failure.message))
+            }
             Ok(Some(_)) => continue,
             // The agent's last frame contains the exit code. Without it, the result is unknown.
             Ok(None) => CommandOutput::Ended(failure_status(
@@ -84,7 +93,10 @@ struct TerminalSize {
 fn parse_resize(payload: &[u8]) -> Option<Resize> {
     // Error ignored: the terminal keeps its size.
     let size: TerminalSize = serde_json::from_slice(payload).ok()?;
-    Some(Resize { width: size.width.into(), height: size.height.into() })
+    Some(Resize {
+        width: size.width.into(),
+        height: size.height.into(),
+    })
 }
 
 /// Returns the Status for an exit code.
@@ -106,7 +118,8 @@ fn exit_status(code: i32) -> String {
 fn failure_message(status: &str) -> Option<String> {
     // Error ignored: the server has encoded this Status itself.
     let status: Value = serde_json::from_str(status).ok()?;
-    (status["status"] != "Success").then(|| status["message"].as_str().unwrap_or_default().to_owned())
+    (status["status"] != "Success")
+        .then(|| status["message"].as_str().unwrap_or_default().to_owned())
 }
 
 /// Returns the Status for a command that could not be run to its end.
@@ -129,7 +142,10 @@ mod tests {
     #[test]
     fn exit_code_is_a_cause_in_the_status() {
         let status: serde_json::Value = serde_json::from_str(&exit_status(3)).expect("JSON");
-        assert_eq!(status["details"]["causes"][0], json!({"reason": "ExitCode", "message": "3"}));
+        assert_eq!(
+            status["details"]["causes"][0],
+            json!({"reason": "ExitCode", "message": "3"})
+        );
         assert_eq!(exit_status(0), r#"{"metadata":{},"status":"Success"}"#);
     }
 

@@ -23,11 +23,15 @@ const PROTOCOL_HEADER: HeaderName = HeaderName::from_static("x-stream-protocol-v
 
 /// Whether the client requests SPDY.
 pub(super) fn is_requested(headers: &HeaderMap) -> bool {
-    header_has(headers, header::UPGRADE, "SPDY/3.1") && header_has(headers, header::CONNECTION, "upgrade")
+    header_has(headers, header::UPGRADE, "SPDY/3.1")
+        && header_has(headers, header::CONNECTION, "upgrade")
 }
 
 /// Validates the handshake, and returns the response that completes it.
-pub(super) fn accept(headers: &HeaderMap, protocol: &'static str) -> Result<Response<ServerBody>, ApiError> {
+pub(super) fn accept(
+    headers: &HeaderMap,
+    protocol: &'static str,
+) -> Result<Response<ServerBody>, ApiError> {
     if !header_has(headers, PROTOCOL_HEADER, protocol) {
         return Err(errors::bad_request(&format!(
             "unable to negotiate protocol: server supports {protocol}"
@@ -35,16 +39,24 @@ pub(super) fn accept(headers: &HeaderMap, protocol: &'static str) -> Result<Resp
     }
 
     let mut response = switching_protocols("SPDY/3.1");
-    response.headers_mut().insert(PROTOCOL_HEADER, HeaderValue::from_static(protocol));
+    response
+        .headers_mut()
+        .insert(PROTOCOL_HEADER, HeaderValue::from_static(protocol));
     Ok(response)
 }
 
 /// Splits an upgraded connection into its reading and writing halves.
 pub(super) fn split(
     upgraded: Upgraded,
-) -> (impl AsyncRead + Unpin, impl Sink<Bytes, Error = io::Error> + Unpin) {
+) -> (
+    impl AsyncRead + Unpin,
+    impl Sink<Bytes, Error = io::Error> + Unpin,
+) {
     let (read, write) = tokio::io::split(TokioIo::new(upgraded));
-    (BufReader::new(read), FramedWrite::new(write, BytesCodec::new()))
+    (
+        BufReader::new(read),
+        FramedWrite::new(write, BytesCodec::new()),
+    )
 }
 
 /// Writes queued frames until an empty one, or until all senders are dropped.
@@ -56,7 +68,11 @@ pub(super) async fn write_all(
         if frame.is_empty() {
             break;
         }
-        let written = if queue.is_empty() { write.send(frame).await } else { write.feed(frame).await };
+        let written = if queue.is_empty() {
+            write.send(frame).await
+        } else {
+            write.feed(frame).await
+        };
         if written.is_err() {
             return;
         }
@@ -74,7 +90,11 @@ mod tests {
         let mut writer = SpdyWriter::new().expect("a writer");
         let mut bytes = Vec::new();
         bytes.extend_from_slice(&writer.open(1, &[("streamtype", "error")]).expect("a frame"));
-        bytes.extend_from_slice(&writer.open(3, &[("streamtype", "stdin"), ("x", "y")]).expect("a frame"));
+        bytes.extend_from_slice(
+            &writer
+                .open(3, &[("streamtype", "stdin"), ("x", "y")])
+                .expect("a frame"),
+        );
         bytes.extend_from_slice(&frames::data(3, b"hello"));
         bytes.extend_from_slice(&frames::fin(3));
         bytes.extend_from_slice(&frames::pong(7));
@@ -83,7 +103,11 @@ mod tests {
         let header = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         assert_eq!(
             next().await,
-            SpdyFrame::Open { stream: 1, headers: vec![header("streamtype", "error")], fin: false }
+            SpdyFrame::Open {
+                stream: 1,
+                headers: vec![header("streamtype", "error")],
+                fin: false
+            }
         );
         assert_eq!(
             next().await,
@@ -95,9 +119,20 @@ mod tests {
         );
         assert_eq!(
             next().await,
-            SpdyFrame::Data { stream: 3, bytes: Bytes::from_static(b"hello"), fin: false }
+            SpdyFrame::Data {
+                stream: 3,
+                bytes: Bytes::from_static(b"hello"),
+                fin: false
+            }
         );
-        assert_eq!(next().await, SpdyFrame::Data { stream: 3, bytes: Bytes::new(), fin: true });
+        assert_eq!(
+            next().await,
+            SpdyFrame::Data {
+                stream: 3,
+                bytes: Bytes::new(),
+                fin: true
+            }
+        );
         assert_eq!(next().await, SpdyFrame::Ping { id: 7 });
         assert!(reader.next().await.expect("read").is_none());
     }
@@ -113,7 +148,11 @@ mod tests {
         let mut read = Vec::new();
         loop {
             match reader.next().await.expect("read").expect("a frame") {
-                SpdyFrame::Data { stream: 3, bytes, fin } => {
+                SpdyFrame::Data {
+                    stream: 3,
+                    bytes,
+                    fin,
+                } => {
                     read.extend_from_slice(&bytes);
                     assert_eq!(fin, read.len() == data.len());
                 }

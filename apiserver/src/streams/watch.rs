@@ -41,14 +41,18 @@ pub(crate) fn upgrade_if_requested(
         Err(error) => return error.into_http(),
     };
     let Some(user_permit) = limit.try_acquire_websocket_watch() else {
-        let message = "this user has too many watches over WebSocket; close some, or watch over HTTP";
+        let message =
+            "this user has too many watches over WebSocket; close some, or watch over HTTP";
         return ApiError::from(Status::too_many_requests(message, 1)).into_http();
     };
     let Ok(permit) = state.websocket_watches.clone().try_acquire_owned() else {
         let message = "too many watches over WebSocket, please try again later";
         return ApiError::from(Status::too_many_requests(message, 1)).into_http();
     };
-    let is_json = watch.headers().get(header::CONTENT_TYPE).is_some_and(|value| value == JSON);
+    let is_json = watch
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|value| value == JSON);
     let session = parts.extensions.get::<Session>().cloned();
     let upgrade = hyper::upgrade::on(http::Request::from_parts(parts, ()));
     let events = sessions::end_with(session, watch.into_body(), true);
@@ -74,7 +78,11 @@ pub(crate) fn upgrade_if_requested(
 }
 
 /// Sends the events until they end, or the client closes the WebSocket.
-async fn send_events(socket: &mut Socket, mut events: ServerBody, is_json: bool) -> tungstenite::Result<()> {
+async fn send_events(
+    socket: &mut Socket,
+    mut events: ServerBody,
+    is_json: bool,
+) -> tungstenite::Result<()> {
     let timed_out = || tungstenite::Error::Io(std::io::ErrorKind::TimedOut.into());
     let mut heard = Instant::now();
     let mut next_ping = heard + PING_INTERVAL;
@@ -107,7 +115,9 @@ async fn send_events(socket: &mut Socket, mut events: ServerBody, is_json: bool)
             }
             socket.flush().await
         };
-        timeout(CLIENT_TIMEOUT, send).await.map_err(|_| timed_out())??;
+        timeout(CLIENT_TIMEOUT, send)
+            .await
+            .map_err(|_| timed_out())??;
     }
 }
 

@@ -40,7 +40,8 @@ pub(super) struct WebSocketHandshake {
 
 /// Whether the client requests a WebSocket.
 pub(super) fn is_requested(headers: &HeaderMap) -> bool {
-    header_has(headers, header::UPGRADE, "websocket") && header_has(headers, header::CONNECTION, "upgrade")
+    header_has(headers, header::UPGRADE, "websocket")
+        && header_has(headers, header::CONNECTION, "upgrade")
 }
 
 /// Validates the handshake. `protocols` are the supported ones, best first. An empty one accepts clients that name
@@ -57,13 +58,22 @@ pub(super) fn accept(
             false => header_has(headers, header::SEC_WEBSOCKET_PROTOCOL, protocol),
         })
         .ok_or_else(|| {
-            let named: Vec<&str> = protocols.iter().copied().filter(|name| !name.is_empty()).collect();
+            let named: Vec<&str> = protocols
+                .iter()
+                .copied()
+                .filter(|name| !name.is_empty())
+                .collect();
             let supported = named.join(", ");
-            errors::bad_request(&format!("unable to negotiate protocol: server supports {supported}"))
+            errors::bad_request(&format!(
+                "unable to negotiate protocol: server supports {supported}"
+            ))
         })?;
 
     if !protocol.is_empty() {
-        response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
+        response.headers_mut().insert(
+            header::SEC_WEBSOCKET_PROTOCOL,
+            HeaderValue::from_static(protocol),
+        );
     }
     Ok(WebSocketHandshake { response, protocol })
 }
@@ -72,10 +82,19 @@ pub(super) fn accept(
 /// the client's first protocol, because browsers fail if they offer protocols and none is chosen.
 pub(super) fn accept_any(headers: &HeaderMap) -> Result<Response<ServerBody>, ApiError> {
     let mut response = accept_key(headers)?;
-    let offered = headers.get(header::SEC_WEBSOCKET_PROTOCOL).and_then(|value| value.to_str().ok());
-    let first = offered.and_then(|names| names.split(',').map(str::trim).find(|name| !name.is_empty()));
+    let offered = headers
+        .get(header::SEC_WEBSOCKET_PROTOCOL)
+        .and_then(|value| value.to_str().ok());
+    let first = offered.and_then(|names| {
+        names
+            .split(',')
+            .map(str::trim)
+            .find(|name| !name.is_empty())
+    });
     if let Some(protocol) = first.and_then(|name| HeaderValue::from_str(name).ok()) {
-        response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
+        response
+            .headers_mut()
+            .insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
     }
     Ok(response)
 }
@@ -88,14 +107,21 @@ fn accept_key(headers: &HeaderMap) -> Result<Response<ServerBody>, ApiError> {
     let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY) else {
         return Err(errors::bad_request("Sec-WebSocket-Key is missing"));
     };
-    if headers.get(header::SEC_WEBSOCKET_VERSION).is_none_or(|version| version != "13") {
-        return Err(errors::bad_request("unsupported WebSocket version, only 13 is supported"));
+    if headers
+        .get(header::SEC_WEBSOCKET_VERSION)
+        .is_none_or(|version| version != "13")
+    {
+        return Err(errors::bad_request(
+            "unsupported WebSocket version, only 13 is supported",
+        ));
     }
     let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))
         .map_err(|_| errors::bad_request("invalid Sec-WebSocket-Key"))?;
 
     let mut response = switching_protocols("websocket");
-    response.headers_mut().insert(header::SEC_WEBSOCKET_ACCEPT, accept);
+    response
+        .headers_mut()
+        .insert(header::SEC_WEBSOCKET_ACCEPT, accept);
     Ok(response)
 }
 
@@ -118,7 +144,10 @@ pub(super) async fn send_only_socket(upgraded: Upgraded) -> Socket {
 
 /// Sends a close message and closes the connection.
 pub(super) async fn close(mut sink: impl Sink<Message, Error = tungstenite::Error> + Unpin) {
-    let normal = CloseFrame { code: CloseCode::Normal, reason: "".into() };
+    let normal = CloseFrame {
+        code: CloseCode::Normal,
+        reason: "".into(),
+    };
     let closing = async {
         // This only fails if the client has already disconnected.
         let _ = sink.send(Message::Close(Some(normal))).await;
@@ -130,10 +159,17 @@ pub(super) async fn close(mut sink: impl Sink<Message, Error = tungstenite::Erro
 /// Returns the binary messages of both directions as bytes.
 pub(super) fn bytes(
     socket: Socket,
-) -> (impl Sink<Bytes, Error = io::Error> + Unpin, impl Stream<Item = io::Result<Bytes>> + Unpin) {
+) -> (
+    impl Sink<Bytes, Error = io::Error> + Unpin,
+    impl Stream<Item = io::Result<Bytes>> + Unpin,
+) {
     let (sink, stream) = socket.split();
     let sink = sink.sink_map_err(io::Error::other).with(|bytes: Bytes| {
-        let message = if bytes.is_empty() { Message::Close(None) } else { Message::Binary(bytes) };
+        let message = if bytes.is_empty() {
+            Message::Close(None)
+        } else {
+            Message::Binary(bytes)
+        };
         futures::future::ready(Ok(message))
     });
     let stream = stream.filter_map(|message| {

@@ -19,9 +19,17 @@ use super::{MAX_FRAME_BYTES, TunnelSession};
 impl TunnelSession {
     /// Returns the connection that a session with a `Connect` request carries.
     pub(crate) fn into_pipe(self) -> impl AsyncRead + AsyncWrite + Send + Unpin + 'static {
-        let TunnelSession { mut incoming, outgoing } = self;
-        let chunks = futures::stream::poll_fn(move |context| incoming.poll_next_unpin(context).map(to_chunk));
-        let writer = SessionWriter { frames: PollSender::new(outgoing), ended: false };
+        let TunnelSession {
+            mut incoming,
+            outgoing,
+        } = self;
+        let chunks = futures::stream::poll_fn(move |context| {
+            incoming.poll_next_unpin(context).map(to_chunk)
+        });
+        let writer = SessionWriter {
+            frames: PollSender::new(outgoing),
+            ended: false,
+        };
         tokio::io::join(StreamReader::new(chunks.fuse()), writer)
     }
 }
@@ -52,7 +60,9 @@ struct SessionWriter {
 
 impl SessionWriter {
     fn send(&mut self, frame: frame::Frame) -> io::Result<()> {
-        self.frames.send_item(Ok(Frame { frame: Some(frame) })).map_err(|_| broken_pipe())
+        self.frames
+            .send_item(Ok(Frame { frame: Some(frame) }))
+            .map_err(|_| broken_pipe())
     }
 }
 

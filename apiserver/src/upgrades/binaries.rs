@@ -26,8 +26,9 @@ pub(super) async fn handle(
     headers: &HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let parsed =
-        chunk.split_once('/').and_then(|(digest, offset)| Some((digest, offset.parse::<u64>().ok()?)));
+    let parsed = chunk
+        .split_once('/')
+        .and_then(|(digest, offset)| Some((digest, offset.parse::<u64>().ok()?)));
     let Some((digest, offset)) =
         parsed.filter(|(digest, offset)| is_digest(digest) && *offset < MAX_BINARY_BYTES)
     else {
@@ -38,27 +39,46 @@ pub(super) async fn handle(
     let mut response_headers = Vec::new();
     let content = match *method {
         Method::GET if accepts_gzip(headers) => {
-            response_headers.push((header::CONTENT_ENCODING, HeaderValue::from_static(gzip::ENCODING)));
+            response_headers.push((
+                header::CONTENT_ENCODING,
+                HeaderValue::from_static(gzip::ENCODING),
+            ));
             blocking(move || gzip::compress(&read_chunk(&path, offset)?)).await?
         }
         Method::GET => blocking(move || read_chunk(&path, offset)).await?,
         Method::PUT => {
             let is_compressed = headers.contains_key(header::CONTENT_ENCODING);
             let write = move || {
-                let chunk = if is_compressed { Bytes::from(gzip::decompress_chunk(&body)?) } else { body };
+                let chunk = if is_compressed {
+                    Bytes::from(gzip::decompress_chunk(&body)?)
+                } else {
+                    body
+                };
                 write_chunk(&dir, offset, &chunk).map(|()| Vec::new())
             };
             blocking(write).await?
         }
         Method::POST => {
-            complete(dir, Binary { digest: digest.to_owned(), size: offset, ..Binary::default() }).await?;
+            complete(
+                dir,
+                Binary {
+                    digest: digest.to_owned(),
+                    size: offset,
+                    ..Binary::default()
+                },
+            )
+            .await?;
             Vec::new()
         }
         _ => return Err(api::status::Status::method_not_allowed_here().into()),
     };
 
     let response = Response::text(StatusCode::OK, content);
-    Ok(Response { content_type: "application/octet-stream", headers: response_headers, ..response })
+    Ok(Response {
+        content_type: "application/octet-stream",
+        headers: response_headers,
+        ..response
+    })
 }
 
 /// Makes the upload available under its digest, unless the binary is already there.
@@ -96,7 +116,11 @@ fn read_chunk(path: &Path, offset: u64) -> io::Result<Vec<u8>> {
 
 fn write_chunk(dir: &Path, offset: u64, chunk: &[u8]) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    let file = OpenOptions::new().write(true).create(true).truncate(offset == 0).open(dir.join(UPLOAD))?;
+    let file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(offset == 0)
+        .open(dir.join(UPLOAD))?;
     file.write_all_at(chunk, offset)?;
     // Otherwise the next sync of the Raft log could wait for the whole binary.
     file.sync_data()
@@ -105,7 +129,10 @@ fn write_chunk(dir: &Path, offset: u64, chunk: &[u8]) -> io::Result<()> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, ApiError> {
-    let result = tokio::task::spawn_blocking(work).await.map_err(io::Error::other).and_then(|result| result);
+    let result = tokio::task::spawn_blocking(work)
+        .await
+        .map_err(io::Error::other)
+        .and_then(|result| result);
     result.map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => Box::new(Response::failure(
             StatusCode::NOT_FOUND,
@@ -125,15 +152,32 @@ mod tests {
     async fn binary_is_served_only_if_it_matches_its_digest() {
         let folder = tempfile::tempdir().unwrap();
         let dir = || folder.path().to_owned();
-        let binary = Binary { digest: format!("{:x}", Sha256::digest("new")), size: 3, ..Binary::default() };
+        let binary = Binary {
+            digest: format!("{:x}", Sha256::digest("new")),
+            size: 3,
+            ..Binary::default()
+        };
         let chunk = format!("{}/0", binary.digest);
         let plain = HeaderMap::new();
         for (content, is_valid) in [("bad", false), ("new", true)] {
-            assert!(handle(dir(), &Method::PUT, &chunk, &plain, content.into()).await.is_ok());
+            assert!(
+                handle(dir(), &Method::PUT, &chunk, &plain, content.into())
+                    .await
+                    .is_ok()
+            );
             assert_eq!(complete(dir(), binary.clone()).await.is_ok(), is_valid);
-            assert_eq!(handle(dir(), &Method::GET, &chunk, &plain, Bytes::new()).await.is_ok(), is_valid);
+            assert_eq!(
+                handle(dir(), &Method::GET, &chunk, &plain, Bytes::new())
+                    .await
+                    .is_ok(),
+                is_valid
+            );
         }
-        assert!(handle(dir(), &Method::GET, "upload/0", &plain, Bytes::new()).await.is_err());
+        assert!(
+            handle(dir(), &Method::GET, "upload/0", &plain, Bytes::new())
+                .await
+                .is_err()
+        );
     }
 
     #[tokio::test]
@@ -142,12 +186,33 @@ mod tests {
         let dir = || folder.path().to_owned();
         let digest = format!("{:x}", Sha256::digest("new"));
         let start = format!("{digest}/0");
-        let gzip_in = |name| HeaderMap::from_iter([(name, HeaderValue::from_static(gzip::ENCODING))]);
+        let gzip_in =
+            |name| HeaderMap::from_iter([(name, HeaderValue::from_static(gzip::ENCODING))]);
         let plain = HeaderMap::new();
 
         let body = Bytes::from(gzip::compress(b"new").unwrap());
-        assert!(handle(dir(), &Method::PUT, &start, &gzip_in(header::CONTENT_ENCODING), body).await.is_ok());
-        assert!(handle(dir(), &Method::POST, &format!("{digest}/3"), &plain, Bytes::new()).await.is_ok());
+        assert!(
+            handle(
+                dir(),
+                &Method::PUT,
+                &start,
+                &gzip_in(header::CONTENT_ENCODING),
+                body
+            )
+            .await
+            .is_ok()
+        );
+        assert!(
+            handle(
+                dir(),
+                &Method::POST,
+                &format!("{digest}/3"),
+                &plain,
+                Bytes::new()
+            )
+            .await
+            .is_ok()
+        );
 
         for (headers, is_compressed) in [(plain, false), (gzip_in(header::ACCEPT_ENCODING), true)] {
             let response = handle(dir(), &Method::GET, &start, &headers, Bytes::new()).await;

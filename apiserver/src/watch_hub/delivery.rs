@@ -29,7 +29,10 @@ pub(crate) enum HubMessage {
 
 impl WatchHub {
     /// Delivers events until the channel is closed. Events that arrive in the meantime are delivered together.
-    pub(crate) async fn forward_events(self: Arc<Self>, mut messages: UnboundedReceiver<HubMessage>) {
+    pub(crate) async fn forward_events(
+        self: Arc<Self>,
+        mut messages: UnboundedReceiver<HubMessage>,
+    ) {
         let mut received = Vec::new();
         while messages.recv_many(&mut received, usize::MAX).await > 0 {
             let mut events = Vec::new();

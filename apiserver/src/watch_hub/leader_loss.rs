@@ -38,7 +38,11 @@ impl LeaderAbsence {
             return WatchPolicy::Serve;
         }
         let until = *self.since.get_or_insert(now) + NO_LEADER_TIMEOUT;
-        if now < until { WatchPolicy::Wait(until) } else { WatchPolicy::Suspend }
+        if now < until {
+            WatchPolicy::Wait(until)
+        } else {
+            WatchPolicy::Suspend
+        }
     }
 }
 

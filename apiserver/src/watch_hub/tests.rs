@@ -32,12 +32,20 @@ impl EventSource for Log {
         wanted: &dyn Fn(&[u8]) -> bool,
     ) -> Result<EventsSince, HistoryExpired> {
         let events = self.0.lock();
-        if events.first().is_some_and(|first| first.revision > revision + 1) {
+        if events
+            .first()
+            .is_some_and(|first| first.revision > revision + 1)
+        {
             return Err(HistoryExpired);
         }
         let newest = events.last().map_or(revision, |last| last.revision);
-        let found = events.iter().filter(|event| event.revision > revision && wanted(&event.key));
-        Ok(EventsSince { events: found.cloned().collect(), newest })
+        let found = events
+            .iter()
+            .filter(|event| event.revision > revision && wanted(&event.key));
+        Ok(EventsSince {
+            events: found.cloned().collect(),
+            newest,
+        })
     }
 }
 
@@ -45,14 +53,24 @@ fn pod(revision: u64, name: &str, node: &str) -> KvEvent {
     let value = format!(
         r#"{{"metadata":{{"name":"{name}","resourceVersion":"{revision}"}},"spec":{{"nodeName":"{node}"}}}}"#
     );
-    let change = KvChange::Put { value: value.into(), previous: None };
+    let change = KvChange::Put {
+        value: value.into(),
+        previous: None,
+    };
     KvEvent::for_tests(revision, format!("/core/pods/default/{name}"), change)
 }
 
 pub(super) fn plan(after: u64, node: Option<&str>) -> WatchPlan {
-    let resource = ResourceRegistry::builtin().resource("", "v1", "pods").expect("pods are served");
-    let field_selector = node.map(|node| format!("spec.nodeName={node}")).unwrap_or_default();
-    let options = QueryOptions { field_selector, ..QueryOptions::default() };
+    let resource = ResourceRegistry::builtin()
+        .resource("", "v1", "pods")
+        .expect("pods are served");
+    let field_selector = node
+        .map(|node| format!("spec.nodeName={node}"))
+        .unwrap_or_default();
+    let options = QueryOptions {
+        field_selector,
+        ..QueryOptions::default()
+    };
     let accepted = apiserver_core::response::negotiation::accept(&http::HeaderMap::new(), false)
         .unwrap_or_else(|_| panic!("accepted"));
     WatchPlan {
@@ -65,7 +83,8 @@ pub(super) fn plan(after: u64, node: Option<&str>) -> WatchPlan {
         bookmarks: false,
         timeout: Some(Duration::from_secs(600)),
         content_type: "application/json",
-        selector: ObjectSelector::parse(resource, &options).unwrap_or_else(|_| panic!("a selector")),
+        selector: ObjectSelector::parse(resource, &options)
+            .unwrap_or_else(|_| panic!("a selector")),
         output: ResponseEncoder::new(
             ServedResource::Builtin(resource),
             accepted,
@@ -126,7 +145,9 @@ async fn no_gap_and_no_duplicate_over_reconnects_under_writes() {
                 let mut watcher = hub.watch(plan(seen, None)).expect("nothing has expired");
                 connections += 1;
                 for _ in 0..=(reader + connections) % 5 {
-                    let Some(chunk) = next(&mut watcher).await else { break };
+                    let Some(chunk) = next(&mut watcher).await else {
+                        break;
+                    };
                     for revision in revisions(&chunk) {
                         assert_eq!(revision, seen + 1, "reader {reader}");
                         seen = revision;
@@ -142,7 +163,10 @@ async fn no_gap_and_no_duplicate_over_reconnects_under_writes() {
         reader.expect("a reader saw every event once");
     }
     writer.join().expect("written");
-    assert!(hub.subscriptions.lock().watchers.is_empty(), "dropped watches are removed");
+    assert!(
+        hub.subscriptions.lock().watchers.is_empty(),
+        "dropped watches are removed"
+    );
 }
 
 #[tokio::test]
@@ -153,7 +177,10 @@ async fn only_slow_watches_are_closed() {
     let mut quick = hub.watch(plan(0, None)).expect("started");
     for revision in 1..=watch_queue::MAX_EVENTS as u64 + 1 {
         hub.deliver(&[log.push(pod(revision, "p", "a"))]);
-        assert_eq!(revisions(&next(&mut quick).await.expect("a line")), [revision]);
+        assert_eq!(
+            revisions(&next(&mut quick).await.expect("a line")),
+            [revision]
+        );
     }
     assert!(next(&mut slow).await.is_none(), "the stream ends");
 }
@@ -165,7 +192,10 @@ async fn watches_end_when_the_state_is_replaced() {
     let mut early = hub.watch(plan(0, None)).expect("started");
     hub.deliver(&[log.push(pod(1, "p", "a"))]);
     hub.reset(7);
-    assert!(next(&mut early).await.is_none(), "events of the old state are dropped");
+    assert!(
+        next(&mut early).await.is_none(),
+        "events of the old state are dropped"
+    );
     let mut late = hub.watch(plan(7, None)).expect("started");
     hub.deliver(&[log.push(pod(8, "p", "a"))]);
     assert_eq!(revisions(&next(&mut late).await.expect("a line")), [8]);
@@ -175,13 +205,24 @@ async fn watches_end_when_the_state_is_replaced() {
 async fn suspended_watches_end_after_the_delivered_events() {
     let log = Log::default();
     let hub = WatchHub::new(Box::new(log.clone()), 0);
-    let mut watcher = hub.watch(WatchPlan { bookmarks: true, ..plan(0, None) }).expect("started");
+    let mut watcher = hub
+        .watch(WatchPlan {
+            bookmarks: true,
+            ..plan(0, None)
+        })
+        .expect("started");
     hub.deliver(&[log.push(pod(1, "p", "a"))]);
     assert!(hub.suspend());
     assert_eq!(revisions(&next(&mut watcher).await.expect("a line")), [1]);
-    assert_eq!(revisions(&next(&mut watcher).await.expect("a bookmark")), [1]);
+    assert_eq!(
+        revisions(&next(&mut watcher).await.expect("a bookmark")),
+        [1]
+    );
     assert!(next(&mut watcher).await.is_none());
-    assert!(matches!(hub.watch(plan(1, None)), Err(WatchError::NoLeader)));
+    assert!(matches!(
+        hub.watch(plan(1, None)),
+        Err(WatchError::NoLeader)
+    ));
     assert!(hub.resume());
     hub.deliver(&[log.push(pod(2, "p", "a"))]);
     let mut resumed = hub.watch(plan(1, None)).expect("started");
@@ -216,15 +257,23 @@ async fn protobuf_watches_share_encoded_frames() {
     let log = Log::default();
     let hub = WatchHub::new(Box::new(log.clone()), 0);
     let plan = || {
-        let resource = ResourceRegistry::builtin().resource("", "v1", "pods").expect("pods are served");
-        let accepted = NegotiatedOutput { encoding: Encoding::Protobuf, ..NegotiatedOutput::default() };
+        let resource = ResourceRegistry::builtin()
+            .resource("", "v1", "pods")
+            .expect("pods are served");
+        let accepted = NegotiatedOutput {
+            encoding: Encoding::Protobuf,
+            ..NegotiatedOutput::default()
+        };
         let output = ResponseEncoder::new(
             ServedResource::Builtin(resource),
             accepted,
             None,
             jiff::Timestamp::UNIX_EPOCH,
         );
-        WatchPlan { output, ..plan(0, None) }
+        WatchPlan {
+            output,
+            ..plan(0, None)
+        }
     };
     let mut first = hub.watch(plan()).expect("started");
     let mut second = hub.watch(plan()).expect("started");
@@ -234,7 +283,11 @@ async fn protobuf_watches_share_encoded_frames() {
         ),
         previous: None,
     };
-    hub.deliver(&[log.push(KvEvent::for_tests(1, "/core/pods/default/p".to_owned(), change))]);
+    hub.deliver(&[log.push(KvEvent::for_tests(
+        1,
+        "/core/pods/default/p".to_owned(),
+        change,
+    ))]);
     let one = next(&mut first).await.expect("a frame");
     let other = next(&mut second).await.expect("a frame");
     assert_eq!(one.as_ptr(), other.as_ptr());
@@ -249,21 +302,30 @@ async fn watch_of_custom_resources_ends_when_the_crd_changes() {
     let hub = WatchHub::new(Box::new(log.clone()), 0);
     let custom_resource_plan = |after, revision| WatchPlan {
         bookmarks: true,
-        crd: Some(CrdDependency { key: KEY.into(), revision }),
+        crd: Some(CrdDependency {
+            key: KEY.into(),
+            revision,
+        }),
         ..plan(after, None)
     };
     let crd = |versions: &str, status: u8| -> Bytes {
         format!(r#"{{"spec":{{"versions":{versions}}},"status":{status}}}"#).into()
     };
     let put = |revision, value: &Bytes, previous: &Bytes| {
-        let change = KvChange::Put { value: value.clone(), previous: Some(previous.clone()) };
+        let change = KvChange::Put {
+            value: value.clone(),
+            previous: Some(previous.clone()),
+        };
         KvEvent::for_tests(revision, KEY.to_owned(), change)
     };
     let old = crd("[1]", 1);
     let status_changed = crd("[1]", 2);
     let new = crd("[1,2]", 2);
     let mut early = hub.watch(custom_resource_plan(0, 0)).expect("started");
-    hub.deliver(&[log.push(pod(1, "p", "a")), log.push(put(2, &status_changed, &old))]);
+    hub.deliver(&[
+        log.push(pod(1, "p", "a")),
+        log.push(put(2, &status_changed, &old)),
+    ]);
     assert_eq!(revisions(&next(&mut early).await.expect("a line")), [1]);
     hub.deliver(&[
         log.push(pod(3, "p", "a")),
@@ -280,14 +342,23 @@ async fn watch_of_custom_resources_ends_when_the_crd_changes() {
     assert_eq!(revisions(&next(&mut late).await.expect("a line")), [5]);
     // Planned with the old CRD, and started after the change: the watch ends immediately.
     let mut between = hub.watch(custom_resource_plan(3, 3)).expect("started");
-    assert_eq!(revisions(&next(&mut between).await.expect("a bookmark")), [4]);
+    assert_eq!(
+        revisions(&next(&mut between).await.expect("a bookmark")),
+        [4]
+    );
     assert!(next(&mut between).await.is_none());
-    let last = KvChange::Delete { previous: new.clone(), final_value: new };
+    let last = KvChange::Delete {
+        previous: new.clone(),
+        final_value: new,
+    };
     hub.deliver(&[log.push(KvEvent::for_tests(6, KEY.to_owned(), last))]);
     assert_eq!(revisions(&next(&mut late).await.expect("a bookmark")), [6]);
     assert!(next(&mut late).await.is_none());
     drop((early, late, between));
-    assert!(hub.subscriptions.lock().by_crd.is_empty(), "dropped watches are removed");
+    assert!(
+        hub.subscriptions.lock().by_crd.is_empty(),
+        "dropped watches are removed"
+    );
 }
 
 #[tokio::test]
@@ -296,14 +367,29 @@ async fn last_bookmark_is_not_older_than_the_start_revision() {
     let log = Log::default();
     let hub = WatchHub::new(Box::new(log.clone()), 0);
     let crd = Bytes::from_static(br#"{"spec":{"versions":[1]}}"#);
-    let deletion = KvChange::Delete { previous: crd.clone(), final_value: crd };
+    let deletion = KvChange::Delete {
+        previous: crd.clone(),
+        final_value: crd,
+    };
     let deletion = log.push(KvEvent::for_tests(1, KEY.to_owned(), deletion));
     log.push(pod(2, "p", "a"));
     // The watch starts after the deletion, but the hub has not delivered it yet.
-    let crd = Some(CrdDependency { key: KEY.into(), revision: 2 });
-    let mut watcher = hub.watch(WatchPlan { bookmarks: true, crd, ..plan(2, None) }).expect("started");
+    let crd = Some(CrdDependency {
+        key: KEY.into(),
+        revision: 2,
+    });
+    let mut watcher = hub
+        .watch(WatchPlan {
+            bookmarks: true,
+            crd,
+            ..plan(2, None)
+        })
+        .expect("started");
     hub.deliver(&[deletion]);
-    assert_eq!(revisions(&next(&mut watcher).await.expect("a bookmark")), [2]);
+    assert_eq!(
+        revisions(&next(&mut watcher).await.expect("a bookmark")),
+        [2]
+    );
     assert!(next(&mut watcher).await.is_none());
 }
 
@@ -316,7 +402,10 @@ async fn expired_start_revision_is_reported() {
         panic!("a gap was accepted")
     };
     let line: serde_json::Value = serde_json::from_slice(&line).expect("JSON");
-    assert_eq!((&line["type"], &line["object"]["code"]), (&"ERROR".into(), &410.into()));
+    assert_eq!(
+        (&line["type"], &line["object"]["code"]),
+        (&"ERROR".into(), &410.into())
+    );
     assert!(hub.subscriptions.lock().watchers.is_empty());
 }
 
@@ -325,10 +414,20 @@ async fn watch_ends_with_a_bookmark_of_the_last_delivered_revision() {
     let log = Log::default();
     let hub = WatchHub::new(Box::new(log.clone()), 0);
     let timeout = Some(Duration::from_millis(20));
-    let plan = WatchPlan { bookmarks: true, timeout, ..plan(0, Some("quiet")) };
+    let plan = WatchPlan {
+        bookmarks: true,
+        timeout,
+        ..plan(0, Some("quiet"))
+    };
     let mut watcher = hub.watch(plan).expect("started");
-    hub.deliver(&[log.push(pod(1, "p", "elsewhere")), log.push(pod(2, "p", "elsewhere"))]);
-    assert_eq!(revisions(&next(&mut watcher).await.expect("the last bookmark")), [2]);
+    hub.deliver(&[
+        log.push(pod(1, "p", "elsewhere")),
+        log.push(pod(2, "p", "elsewhere")),
+    ]);
+    assert_eq!(
+        revisions(&next(&mut watcher).await.expect("the last bookmark")),
+        [2]
+    );
     assert!(next(&mut watcher).await.is_none());
 }
 
@@ -338,26 +437,44 @@ async fn bookmark_of_resumed_watch_includes_irrelevant_events() {
     let hub = WatchHub::new(Box::new(log.clone()), 0);
     let lease = |revision: u64| {
         let value = format!(r#"{{"metadata":{{"name":"l","resourceVersion":"{revision}"}}}}"#);
-        let change = KvChange::Put { value: value.into(), previous: None };
+        let change = KvChange::Put {
+            value: value.into(),
+            previous: None,
+        };
         KvEvent::for_tests(revision, "/coordination.k8s.io/leases/default/l", change)
     };
     log.push(lease(1));
     log.push(pod(2, "p", "a"));
     log.push(lease(3));
     let timeout = Some(Duration::from_millis(20));
-    let mut watcher = hub.watch(WatchPlan { bookmarks: true, timeout, ..plan(0, None) }).expect("started");
+    let mut watcher = hub
+        .watch(WatchPlan {
+            bookmarks: true,
+            timeout,
+            ..plan(0, None)
+        })
+        .expect("started");
     assert_eq!(revisions(&next(&mut watcher).await.expect("a line")), [2]);
-    assert_eq!(revisions(&next(&mut watcher).await.expect("the last bookmark")), [3]);
+    assert_eq!(
+        revisions(&next(&mut watcher).await.expect("the last bookmark")),
+        [3]
+    );
 }
 
 /// Returns the revisions in each chunk that one of `watches` watches gets, if three events follow each other closely.
 async fn chunks_of_three_events(watches: usize) -> Vec<Vec<u64>> {
     let hub = WatchHub::new(Box::new(Log::default()), 0);
-    let mut watchers: Vec<_> = (0..watches).map(|_| hub.watch(plan(0, None)).expect("started")).collect();
+    let mut watchers: Vec<_> = (0..watches)
+        .map(|_| hub.watch(plan(0, None)).expect("started"))
+        .collect();
     let (sender, receiver) = tokio::sync::mpsc::unbounded_channel();
     let mut delivery = Box::pin(hub.forward_events(receiver));
     for revision in 1..=3 {
-        assert!(sender.send(HubMessage::Applied(vec![Arc::new(pod(revision, "p", "a"))])).is_ok());
+        assert!(
+            sender
+                .send(HubMessage::Applied(vec![Arc::new(pod(revision, "p", "a"))]))
+                .is_ok()
+        );
         // The runtime does not run in between, so no timer fires.
         assert!(futures::FutureExt::now_or_never(&mut delivery).is_none());
     }

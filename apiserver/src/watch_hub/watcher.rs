@@ -85,7 +85,11 @@ struct PendingConversion {
 // === impl WatchStream ===
 
 impl WatchStream {
-    pub(super) fn new(subscription: Subscription, mut plan: WatchPlan, history: EventsSince) -> WatchStream {
+    pub(super) fn new(
+        subscription: Subscription,
+        mut plan: WatchPlan,
+        history: EventsSince,
+    ) -> WatchStream {
         let history_revision = history.newest.max(plan.after);
         let now = Instant::now();
         let initial = std::mem::take(&mut plan.initial);
@@ -111,7 +115,13 @@ impl WatchStream {
 
     /// Returns about how much memory the initial objects and the backlog can hold, if the client does not read them.
     pub(crate) fn start_bytes(&self) -> usize {
-        self.initial.bytes() + self.backlog.as_slice().iter().map(|event| event.size()).sum::<usize>()
+        self.initial.bytes()
+            + self
+                .backlog
+                .as_slice()
+                .iter()
+                .map(|event| event.size())
+                .sum::<usize>()
     }
 
     /// Holds the permit of an expensive request until the initial objects and the backlog are sent.
@@ -146,7 +156,10 @@ impl WatchStream {
     /// Whether the queue is empty.
     #[cfg(test)]
     pub(super) fn is_idle(&self) -> bool {
-        matches!(self.subscription.queue.take(std::task::Waker::noop()), QueueItem::Empty)
+        matches!(
+            self.subscription.queue.take(std::task::Waker::noop()),
+            QueueItem::Empty
+        )
     }
 
     fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
@@ -232,20 +245,27 @@ impl WatchStream {
 
     /// Returns the encoding if the watch gets the same bytes as all others of its topic.
     fn shared_encoding(&self, batch: &EventBatch) -> Option<SharedEncoding> {
-        let whole = self.plan.selector.is_everything() && batch.first_revision() > self.history_revision;
+        let whole =
+            self.plan.selector.is_everything() && batch.first_revision() > self.history_revision;
         self.plan.common().filter(|_| whole)
     }
 
     fn push_batch(&mut self, batch: &EventBatch) {
         let history_revision = self.history_revision;
-        let new = batch.events.iter().filter(|shared| shared.event.revision > history_revision);
+        let new = batch
+            .events
+            .iter()
+            .filter(|shared| shared.event.revision > history_revision);
         if self.converter.is_some() {
             return self.push_events(new.map(|shared| shared.event.clone()).collect());
         }
 
         let encoding = self.plan.common();
         if encoding.is_none() && batch.bytes > MAX_INLINE_BYTES {
-            return self.encode(new.map(|shared| shared.event.clone()).collect(), batch.bytes);
+            return self.encode(
+                new.map(|shared| shared.event.clone()).collect(),
+                batch.bytes,
+            );
         }
         for shared in new {
             self.lines.extend(line(&self.plan, shared, encoding));
@@ -256,7 +276,10 @@ impl WatchStream {
     fn encode(&mut self, events: Vec<Arc<KvEvent>>, bytes: usize) {
         let plan = self.plan.clone();
         self.queue_lines(bytes, move || {
-            events.iter().filter_map(|event| plan.line(event, Timestamp::now())).collect()
+            events
+                .iter()
+                .filter_map(|event| plan.line(event, Timestamp::now()))
+                .collect()
         });
     }
 
@@ -266,7 +289,9 @@ impl WatchStream {
             Some((workers, user)) if bytes > MAX_INLINE_BYTES => {
                 let workers = workers.clone();
                 let user = user.clone();
-                self.encoding = Some(Box::pin(async move { workers.run(user.user_key(), encode).await }));
+                self.encoding = Some(Box::pin(async move {
+                    workers.run(user.user_key(), encode).await
+                }));
             }
             _ => self.lines.extend(encode()),
         }
@@ -282,33 +307,46 @@ impl WatchStream {
 
     /// Queues the lines of events, after converting the objects if necessary.
     fn push_events(&mut self, events: Vec<Arc<KvEvent>>) {
-        let stored: Vec<Bytes> = events.iter().flat_map(|event| self.plan.unconverted(event)).collect();
+        let stored: Vec<Bytes> = events
+            .iter()
+            .flat_map(|event| self.plan.unconverted(event))
+            .collect();
         match &self.converter {
             Some(converter) if !stored.is_empty() => {
                 let converted = converter.convert(self.plan.path(), stored);
                 self.converting = Some(PendingConversion { events, converted });
             }
-            _ => self.lines.extend(events.iter().filter_map(|event| self.plan.line(event, Timestamp::now()))),
+            _ => self.lines.extend(
+                events
+                    .iter()
+                    .filter_map(|event| self.plan.line(event, Timestamp::now())),
+            ),
         }
     }
 
     /// Waits for the conversion. The watch ends if it fails, because later events would hide the missing ones.
     fn poll_converted(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self.stop.as_mut().is_some_and(|stop| stop.as_mut().poll(context).is_ready()) {
+        if self
+            .stop
+            .as_mut()
+            .is_some_and(|stop| stop.as_mut().poll(context).is_ready())
+        {
             self.is_ending = true;
             self.converting = None;
             return Poll::Ready(());
         }
-        let Some(waiting) = &mut self.converting else { return Poll::Ready(()) };
+        let Some(waiting) = &mut self.converting else {
+            return Poll::Ready(());
+        };
         let converted = ready!(waiting.converted.as_mut().poll(context));
         let events = std::mem::take(&mut waiting.events);
         self.converting = None;
         match converted {
             Ok(converted) => {
                 self.lines.extend(
-                    events
-                        .iter()
-                        .filter_map(|event| self.plan.line_with(event, &converted, Timestamp::now())),
+                    events.iter().filter_map(|event| {
+                        self.plan.line_with(event, &converted, Timestamp::now())
+                    }),
                 );
             }
             Err(error) => {
@@ -322,7 +360,10 @@ impl WatchStream {
     /// Sends a bookmark or ends the watch, if it is time for that.
     fn poll_timers(&mut self, revision: u64, context: &mut Context<'_>) -> Poll<()> {
         let revision = revision.max(self.history_revision);
-        let stopped = self.stop.as_mut().is_some_and(|stop| stop.as_mut().poll(context).is_ready());
+        let stopped = self
+            .stop
+            .as_mut()
+            .is_some_and(|stop| stop.as_mut().poll(context).is_ready());
         if stopped || self.end.as_mut().poll(context).is_ready() {
             self.finish(revision);
             return Poll::Ready(());
@@ -331,14 +372,20 @@ impl WatchStream {
             return Poll::Pending;
         }
         ready!(self.bookmark.as_mut().poll(context));
-        self.bookmark.as_mut().reset(Instant::now() + BOOKMARK_INTERVAL);
+        self.bookmark
+            .as_mut()
+            .reset(Instant::now() + BOOKMARK_INTERVAL);
         self.lines.push_back(self.plan.bookmark(revision));
         Poll::Ready(())
     }
 }
 
 /// Returns the line of an event for one watch. Lines in a shared encoding are encoded only once.
-fn line(plan: &WatchPlan, shared: &EncodedEvent, encoding: Option<SharedEncoding>) -> Option<Bytes> {
+fn line(
+    plan: &WatchPlan,
+    shared: &EncodedEvent,
+    encoding: Option<SharedEncoding>,
+) -> Option<Bytes> {
     match encoding {
         Some(encoding) => Some(shared.line(plan.event_type(&shared.event)?, encoding)),
         None => plan.line(&shared.event, Timestamp::now()),
@@ -353,12 +400,17 @@ fn next_chunk(lines: &mut VecDeque<Bytes>) -> Option<Bytes> {
     }
     let mut count = 0;
     let mut length = first.len();
-    while let Some(next) = lines.get(count).filter(|next| length + next.len() <= CHUNK_BYTES) {
+    while let Some(next) = lines
+        .get(count)
+        .filter(|next| length + next.len() <= CHUNK_BYTES)
+    {
         (count, length) = (count + 1, length + next.len());
     }
     let mut out = BytesMut::with_capacity(length);
     out.extend_from_slice(&first);
-    lines.drain(..count).for_each(|line| out.extend_from_slice(&line));
+    lines
+        .drain(..count)
+        .for_each(|line| out.extend_from_slice(&line));
     Some(out.freeze())
 }
 
@@ -375,6 +427,7 @@ impl HttpBody for WatchStream {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        self.poll_chunk(context).map(|chunk| chunk.map(|bytes| Ok(Frame::data(bytes))))
+        self.poll_chunk(context)
+            .map(|chunk| chunk.map(|bytes| Ok(Frame::data(bytes))))
     }
 }

@@ -54,20 +54,34 @@ impl WebhookConnector {
         Client::builder(TokioExecutor::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_timer(TokioTimer::new())
-            .build(WebhookConnector { tunnels: tunnels.clone(), route, tls: Arc::new(tls) })
+            .build(WebhookConnector {
+                tunnels: tunnels.clone(),
+                route,
+                tls: Arc::new(tls),
+            })
     }
 
     async fn connect(self, uri: Uri) -> io::Result<TokioIo<WebhookStream>> {
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        let host = uri
+            .host()
+            .unwrap_or_default()
+            .trim_matches(['[', ']'])
+            .to_owned();
         let port = uri.port_u16().unwrap_or(443);
         let route = self.route.load_full();
         let transport: Box<dyn ByteStream> = match &*route {
             WebhookRoute::Host => Box::new(TcpStream::connect((host.as_str(), port)).await?),
-            WebhookRoute::ExternalName(name) => Box::new(TcpStream::connect((name.as_str(), port)).await?),
+            WebhookRoute::ExternalName(name) => {
+                Box::new(TcpStream::connect((name.as_str(), port)).await?)
+            }
             WebhookRoute::Endpoints(endpoints) => self.connect_to_any(endpoints).await?,
         };
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
-        let stream: WebhookStream = Box::new(TlsConnector::from(self.tls).connect(name, transport).await?);
+        let stream: WebhookStream = Box::new(
+            TlsConnector::from(self.tls)
+                .connect(name, transport)
+                .await?,
+        );
         Ok(TokioIo::new(stream))
     }
 
@@ -87,11 +101,16 @@ impl WebhookConnector {
 
     async fn connect_to_endpoint(&self, endpoint: &Endpoint) -> io::Result<Box<dyn ByteStream>> {
         let Endpoint { node, ip, port } = endpoint;
-        let Some(node) = node else { return Ok(Box::new(TcpStream::connect((*ip, *port)).await?)) };
-        let dial =
-            session_request::Request::Connect(Connect { address: ip.to_string(), port: (*port).into() });
+        let Some(node) = node else {
+            return Ok(Box::new(TcpStream::connect((*ip, *port)).await?));
+        };
+        let dial = session_request::Request::Connect(Connect {
+            address: ip.to_string(),
+            port: (*port).into(),
+        });
         let session = self.tunnels.open(node, dial).await;
-        let session = session.map_err(|error| io::Error::other(format!("dial tcp {ip}:{port}: {error}")))?;
+        let session =
+            session.map_err(|error| io::Error::other(format!("dial tcp {ip}:{port}: {error}")))?;
         Ok(Box::new(session.into_pipe()))
     }
 }

@@ -38,7 +38,10 @@ pub(crate) fn start(
             let _ = requests.send(StoreRequest::RaftEvent(event));
         }
     };
-    match std::thread::Builder::new().name("store-job".into()).spawn(run) {
+    match std::thread::Builder::new()
+        .name("store-job".into())
+        .spawn(run)
+    {
         Ok(handle) => Some(handle),
         Err(error) => {
             tracing::warn!(%error, "cannot start store background job, will retry");

@@ -55,7 +55,11 @@ impl ClusterLog {
                 log(id, member, "member promoted to voter");
             }
         }
-        for (id, member) in self.members.iter().filter(|(id, _)| members.get(*id).is_none()) {
+        for (id, member) in self
+            .members
+            .iter()
+            .filter(|(id, _)| members.get(*id).is_none())
+        {
             log(id, member, "member removed");
         }
     }

@@ -116,8 +116,13 @@ pub struct CallerId(pub u64);
 /// Returns the log index that a learner needs before its promotion: the applied index of the leader. `None` if the
 /// member is not a learner, or the leader is unreachable.
 pub(crate) fn promotion_index(members: &[MemberStatus], id: u64) -> Option<u64> {
-    let is_learner = members.iter().any(|member| member.id == id && member.role == Role::Learner);
-    members.iter().find(|member| member.is_leader && is_learner)?.applied
+    let is_learner = members
+        .iter()
+        .any(|member| member.id == id && member.role == Role::Learner);
+    members
+        .iter()
+        .find(|member| member.is_leader && is_learner)?
+        .applied
 }
 
 /// Returns an error if a learner is unreachable or has not reached the required index.
@@ -126,7 +131,10 @@ pub(crate) fn check_learner_ready(
     id: u64,
     needs: u64,
 ) -> Result<(), MembershipError> {
-    let Some(learner) = members.iter().find(|member| member.id == id && member.role == Role::Learner) else {
+    let Some(learner) = members
+        .iter()
+        .find(|member| member.id == id && member.role == Role::Learner)
+    else {
         return Ok(());
     };
     if learner.applied.is_none() {
@@ -140,13 +148,25 @@ pub(crate) fn check_learner_ready(
 
 /// Returns an error if the cluster would lose its quorum without this voter. An unreachable voter can always be
 /// removed.
-pub(crate) fn check_quorum_without(members: &[MemberStatus], id: u64) -> Result<(), MembershipError> {
-    let (removed, others): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
-        members.iter().filter(|member| member.role == Role::Voter).partition(|member| member.id == id);
-    let reachable = others.iter().filter(|member| member.applied.is_some()).count();
+pub(crate) fn check_quorum_without(
+    members: &[MemberStatus],
+    id: u64,
+) -> Result<(), MembershipError> {
+    let (removed, others): (Vec<&MemberStatus>, Vec<&MemberStatus>) = members
+        .iter()
+        .filter(|member| member.role == Role::Voter)
+        .partition(|member| member.id == id);
+    let reachable = others
+        .iter()
+        .filter(|member| member.applied.is_some())
+        .count();
     let is_reachable = removed.iter().any(|member| member.applied.is_some());
     if is_reachable && !others.is_empty() && reachable * 2 <= others.len() {
-        return Err(MembershipError::QuorumLoss { id, others: others.len(), reachable });
+        return Err(MembershipError::QuorumLoss {
+            id,
+            others: others.len(),
+            reachable,
+        });
     }
     Ok(())
 }
@@ -170,7 +190,11 @@ impl MemberView {
         let matched = node.match_indexes();
         let learners = &node.conf_state().learners;
         let members = node.state().members().iter().map(|(id, member)| {
-            let role = if learners.contains(&id) { Role::Learner } else { Role::Voter };
+            let role = if learners.contains(&id) {
+                Role::Learner
+            } else {
+                Role::Voter
+            };
             (id, member.clone(), role, matched.get(&id).copied())
         });
         Self {
@@ -238,18 +262,35 @@ mod tests {
 
     #[test]
     fn learner_is_promoted_only_if_reachable_and_caught_up() {
-        let check = |applied: Option<u64>, matched: Option<u64>, expected: Result<(), MembershipError>| {
-            let members = [
-                member(1, Role::Voter, true, Some(100), Some(100)),
-                member(2, Role::Learner, false, applied, matched),
-            ];
-            assert_eq!(promotion_index(&members, 2), Some(100));
-            assert_eq!(check_learner_ready(&members, 2, 100), expected, "{applied:?} {matched:?}");
-        };
+        let check =
+            |applied: Option<u64>, matched: Option<u64>, expected: Result<(), MembershipError>| {
+                let members = [
+                    member(1, Role::Voter, true, Some(100), Some(100)),
+                    member(2, Role::Learner, false, applied, matched),
+                ];
+                assert_eq!(promotion_index(&members, 2), Some(100));
+                assert_eq!(
+                    check_learner_ready(&members, 2, 100),
+                    expected,
+                    "{applied:?} {matched:?}"
+                );
+            };
         check(Some(100), Some(100), Ok(()));
         check(Some(90), Some(101), Ok(()));
-        check(Some(7), Some(8), Err(MembershipError::LearnerNotReady { id: 2, has: 8, needs: 100 }));
-        check(None, Some(100), Err(MembershipError::LearnerUnreachable { id: 2 }));
+        check(
+            Some(7),
+            Some(8),
+            Err(MembershipError::LearnerNotReady {
+                id: 2,
+                has: 8,
+                needs: 100,
+            }),
+        );
+        check(
+            None,
+            Some(100),
+            Err(MembershipError::LearnerUnreachable { id: 2 }),
+        );
         let voter = [member(1, Role::Voter, true, Some(100), Some(100))];
         assert_eq!(promotion_index(&voter, 1), None);
         assert_eq!(check_learner_ready(&voter, 1, 1000), Ok(()));
@@ -258,7 +299,9 @@ mod tests {
     #[test]
     fn voter_needed_for_quorum_is_not_removed() {
         let check = |applied: &[Option<u64>], expected: Result<(), MembershipError>| {
-            let voter = |(id, applied): (u64, &Option<u64>)| member(id, Role::Voter, id == 1, *applied, None);
+            let voter = |(id, applied): (u64, &Option<u64>)| {
+                member(id, Role::Voter, id == 1, *applied, None)
+            };
             let mut members: Vec<MemberStatus> = (1..).zip(applied).map(voter).collect();
             members.push(member(9, Role::Learner, false, None, None));
             assert_eq!(check_quorum_without(&members, 2), expected, "{applied:?}");
@@ -269,8 +312,25 @@ mod tests {
         check(&[up, up], Ok(()));
         check(&[up, down, up], Ok(()));
         check(&[up, down, down], Ok(()));
-        check(&[up, up, down], Err(MembershipError::QuorumLoss { id: 2, others: 2, reachable: 1 }));
-        check(&[up, up, up, down, down], Err(MembershipError::QuorumLoss { id: 2, others: 4, reachable: 2 }));
-        assert_eq!(check_quorum_without(&[member(1, Role::Voter, true, up, None)], 1), Ok(()));
+        check(
+            &[up, up, down],
+            Err(MembershipError::QuorumLoss {
+                id: 2,
+                others: 2,
+                reachable: 1,
+            }),
+        );
+        check(
+            &[up, up, up, down, down],
+            Err(MembershipError::QuorumLoss {
+                id: 2,
+                others: 4,
+                reachable: 2,
+            }),
+        );
+        assert_eq!(
+            check_quorum_without(&[member(1, Role::Voter, true, up, None)], 1),
+            Ok(())
+        );
     }
 }

@@ -20,8 +20,14 @@ use crate::{CommitError, ReadError};
 
 /// Finished request: the channel of its caller, and the result.
 pub(crate) enum Completion {
-    Write(oneshot::Sender<Result<TxnOutcome, CommitError>>, Result<TxnOutcome, CommitError>),
-    Read(oneshot::Sender<Result<(), ReadError>>, Result<(), ReadError>),
+    Write(
+        oneshot::Sender<Result<TxnOutcome, CommitError>>,
+        Result<TxnOutcome, CommitError>,
+    ),
+    Read(
+        oneshot::Sender<Result<(), ReadError>>,
+        Result<(), ReadError>,
+    ),
 }
 
 /// Sender side, used by the store thread.
@@ -64,7 +70,10 @@ impl Completion {
 impl CompletionSender {
     /// Creates a sender that delivers results on this runtime, if there is one.
     pub(crate) fn new(runtime: Option<&Handle>) -> Self {
-        Self { pending: Vec::new(), queue: runtime.and_then(|runtime| CompletionQueue::open(runtime).ok()) }
+        Self {
+            pending: Vec::new(),
+            queue: runtime.and_then(|runtime| CompletionQueue::open(runtime).ok()),
+        }
     }
 
     pub(crate) fn push(&mut self, completion: Completion) {
@@ -100,8 +109,12 @@ impl CompletionQueue {
         let eventfd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let _entered = runtime.enter();
         // SAFETY: an `OwnedFd` keeps its descriptor open, and always names the same one.
-        let readiness = unsafe { AsyncFd::register_with_interest(eventfd.try_clone()?, Interest::READABLE)? };
-        let queue = Arc::new(Self { state: Mutex::default(), eventfd });
+        let readiness =
+            unsafe { AsyncFd::register_with_interest(eventfd.try_clone()?, Interest::READABLE)? };
+        let queue = Arc::new(Self {
+            state: Mutex::default(),
+            eventfd,
+        });
         runtime.spawn(run_completions(CompletionTask(queue.clone()), readiness));
         Ok(queue)
     }

@@ -81,7 +81,13 @@ pub(crate) async fn dial(
     addresses: Arc<PeerAddresses>,
     member: u64,
 ) -> io::Result<TlsStream<TcpStream>> {
-    connect(&*connector, &addresses, &Target::Member(member), PEER_PROTOCOL).await
+    connect(
+        &*connector,
+        &addresses,
+        &Target::Member(member),
+        PEER_PROTOCOL,
+    )
+    .await
 }
 
 /// Creates a gRPC channel. It connects on first use.
@@ -101,7 +107,11 @@ pub(crate) fn channel(
         let connector = connector.clone();
         let addresses = addresses.clone();
         let target = target.clone();
-        async move { connect(&*connector, &addresses, &target, GRPC_PROTOCOL).await.map(TokioIo::new) }
+        async move {
+            connect(&*connector, &addresses, &target, GRPC_PROTOCOL)
+                .await
+                .map(TokioIo::new)
+        }
     }))
 }
 
@@ -125,15 +135,22 @@ async fn connect(
             tokio::time::sleep(FIRST_ADDRESS_LEAD).await;
         }
         let (stream, rtt) = connect_to(&address, tls, name).await?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let certificate = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(<[_]>::first);
         // Members in different networks can have the same private address.
         if certificate.is_some_and(|certificate| connector.is_other_member(certificate, member)) {
-            return Err(io::Error::other(format!("{address} is the address of another member")));
+            return Err(io::Error::other(format!(
+                "{address} is the address of another member"
+            )));
         }
         Ok((stream, address, rtt))
     };
     let candidates = addresses.candidates(member, connector.other_addresses(member));
-    let mut attempts: FuturesUnordered<_> = candidates.into_iter().enumerate().map(attempt).collect();
+    let mut attempts: FuturesUnordered<_> =
+        candidates.into_iter().enumerate().map(attempt).collect();
     let mut error = io::ErrorKind::AddrNotAvailable.into();
     while let Some(outcome) = attempts.next().await {
         match outcome {
@@ -155,10 +172,15 @@ async fn connect_to(
 ) -> io::Result<(TlsStream<TcpStream>, Duration)> {
     let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out");
     let start = Instant::now();
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(timed_out)??;
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
+        .await
+        .map_err(timed_out)??;
     let tcp_time = start.elapsed();
     configure_socket(&stream)?;
-    let handshake = timeout(CONNECT_TIMEOUT + tcp_time, tls.connect(name.clone(), stream));
+    let handshake = timeout(
+        CONNECT_TIMEOUT + tcp_time,
+        tls.connect(name.clone(), stream),
+    );
     let stream = handshake.await.map_err(timed_out)??;
     Ok((stream.into(), tcp_time.min(start.elapsed() - tcp_time)))
 }
@@ -171,7 +193,10 @@ fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepidle(socket, TCP_USER_TIMEOUT / 2)?;
     sockopt::set_tcp_keepintvl(socket, TCP_USER_TIMEOUT / 2)?;
     sockopt::set_tcp_keepcnt(socket, 2)?;
-    Ok(sockopt::set_tcp_user_timeout(socket, TCP_USER_TIMEOUT.as_millis() as u32)?)
+    Ok(sockopt::set_tcp_user_timeout(
+        socket,
+        TCP_USER_TIMEOUT.as_millis() as u32,
+    )?)
 }
 
 /// Moves a connection to the runtime of the calling task, by registering its socket there.

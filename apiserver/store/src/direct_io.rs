@@ -53,7 +53,10 @@ impl DirectFile {
     /// Opens a file of `capacity` bytes, a multiple of the block size. The space is reserved, and filled with zeros
     /// up to `filled`. Returns `None` if the file system does not support direct I/O.
     pub(crate) fn open(path: &Path, capacity: u64, filled: u64) -> io::Result<Option<Self>> {
-        let opened = OpenOptions::new().write(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path);
+        let opened = OpenOptions::new()
+            .write(true)
+            .custom_flags(OFlags::DIRECT.bits() as i32)
+            .open(path);
         let direct = match opened {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(None),
             file => file?,
@@ -99,7 +102,10 @@ impl DirectFile {
     /// Fills the next piece of reserved space after `from` with zeros. The caller writes everything before `from`.
     fn zero_fill_after(&mut self, from: u64) -> Result<(), Errno> {
         let end = (from + ZERO_FILL_BYTES).min(self.capacity);
-        if let Some(missing) = end.checked_sub(from.max(self.filled)).filter(|missing| *missing > 0) {
+        if let Some(missing) = end
+            .checked_sub(from.max(self.filled))
+            .filter(|missing| *missing > 0)
+        {
             write_zeros(&self.file, missing as usize, end - missing)?;
         }
         self.filled = self.filled.max(end).max(from);
@@ -201,7 +207,21 @@ mod tests {
         let path = reserved(dir.path(), capacity);
         let mut file = DirectFile::open(&path, capacity, 0).unwrap().unwrap();
         let mut expected = Vec::new();
-        let sizes = [64, 400, 1, 4095, 4096, 4097, 30_000, 0, 300_000, 8, 1 << 20, 70_000, 5];
+        let sizes = [
+            64,
+            400,
+            1,
+            4095,
+            4096,
+            4097,
+            30_000,
+            0,
+            300_000,
+            8,
+            1 << 20,
+            70_000,
+            5,
+        ];
         for (place, size) in sizes.into_iter().enumerate() {
             let data = vec![place as u8 + 1; size];
             file.append(&data);
@@ -210,7 +230,10 @@ mod tests {
                 file.sync().unwrap();
                 let found = std::fs::read(&path).unwrap();
                 assert_eq!(found.len() as u64, capacity);
-                assert!(found[..expected.len()] == expected[..], "after {size} bytes at {place}");
+                assert!(
+                    found[..expected.len()] == expected[..],
+                    "after {size} bytes at {place}"
+                );
                 assert!(
                     found[expected.len()..].iter().all(|byte| *byte == 0),
                     "after {size} bytes at {place}"

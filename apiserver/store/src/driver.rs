@@ -14,7 +14,9 @@ use raft::eraftpb::Message;
 use store_core::checkpoint::CheckpointData;
 use store_core::crypt::EncryptionKey;
 use store_core::membership::Membership;
-use store_core::raft_node::{AppliedBatch, ConfChangeError, ConfChangeRequest, RaftEvent, RequestError};
+use store_core::raft_node::{
+    AppliedBatch, ConfChangeError, ConfChangeRequest, RaftEvent, RequestError,
+};
 use store_core::replica::{Replica, ReplicaFailure, ReplicaOutput, key_ids};
 use store_core::{Txn, TxnOutcome};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
@@ -96,7 +98,9 @@ struct RequestBatch {
 }
 
 fn now_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
@@ -137,11 +141,17 @@ impl StoreThread {
             self.jobs.retain(|job| !job.is_finished());
 
             // When closing, wait for the leadership transfer, but not beyond the deadline.
-            if let Some(closing) = self.closing.take_if(|closing| Instant::now() >= closing.deadline) {
+            if let Some(closing) = self
+                .closing
+                .take_if(|closing| Instant::now() >= closing.deadline)
+            {
                 return Ok(closing.done);
             }
             if self.closing.is_some() && self.may_close() {
-                return Ok(self.closing.take().map_or(Vec::new(), |closing| closing.done));
+                return Ok(self
+                    .closing
+                    .take()
+                    .map_or(Vec::new(), |closing| closing.done));
             }
         }
     }
@@ -153,19 +163,33 @@ impl StoreThread {
             None if batch.closing.is_empty() => {}
             None => {
                 let done = std::mem::take(&mut batch.closing);
-                self.closing = Some(Shutdown { deadline: Instant::now() + SHUTDOWN_TIMEOUT, done });
-                let transferee =
-                    self.replica.node().transferee_candidate().filter(|_| self.replica.node().is_leader());
+                self.closing = Some(Shutdown {
+                    deadline: Instant::now() + SHUTDOWN_TIMEOUT,
+                    done,
+                });
+                let transferee = self
+                    .replica
+                    .node()
+                    .transferee_candidate()
+                    .filter(|_| self.replica.node().is_leader());
                 // The response is not needed: `may_close` checks the leader.
                 let change = transferee.map(ConfChangeRequest::TransferLeader);
-                batch.events.extend(change.map(|change| RaftEvent::Change { request_id: 0, change }));
+                batch.events.extend(change.map(|change| RaftEvent::Change {
+                    request_id: 0,
+                    change,
+                }));
             }
         }
         self.replica.begin(batch.txns, batch.events, now)
     }
 
     /// Work after the sync: reports a slow disk, and rotates the key.
-    fn finish_batch(&mut self, took: Duration, rekey: Vec<Rekey>, now: i64) -> Result<(), ReplicaFailure> {
+    fn finish_batch(
+        &mut self,
+        took: Duration,
+        rekey: Vec<Rekey>,
+        now: i64,
+    ) -> Result<(), ReplicaFailure> {
         let is_slow = took >= SLOW_DISK_THRESHOLD && self.peers.is_some();
         if !is_slow && rekey.is_empty() {
             return Ok(());
@@ -209,8 +233,15 @@ impl StoreThread {
 
         // Sleep until a request arrives, a tick is due, or values are to be packed.
         loop {
-            let until_packing = self.pack_at.map(|at| at.saturating_duration_since(Instant::now()));
-            let Some(left) = self.time_until_tick().into_iter().chain(until_packing).min() else {
+            let until_packing = self
+                .pack_at
+                .map(|at| at.saturating_duration_since(Instant::now()));
+            let Some(left) = self
+                .time_until_tick()
+                .into_iter()
+                .chain(until_packing)
+                .min()
+            else {
                 return Some(waiting.recv().await.unwrap_or_else(close_request));
             };
             timer.set(left);
@@ -233,7 +264,8 @@ impl StoreThread {
 
         let pause = self.replica.pack_values();
         if pause.is_some() {
-            self.shared_state.replace_with_packed(self.replica.snapshot());
+            self.shared_state
+                .replace_with_packed(self.replica.snapshot());
         }
         self.pack_at = pause.map(|pause| Instant::now() + pause);
     }
@@ -243,7 +275,11 @@ impl StoreThread {
         let at = self.replica.node().poll_timeout()?;
         let left = u64::try_from(at.saturating_sub(now_ms())).unwrap_or(0);
         // At most one tick, in case the clock is set back.
-        Some(Duration::from_millis(if self.peers.is_some() { left.min(TICK_MS) } else { left }))
+        Some(Duration::from_millis(if self.peers.is_some() {
+            left.min(TICK_MS)
+        } else {
+            left
+        }))
     }
 
     /// Collects the first request and all waiting ones into a batch.
@@ -262,8 +298,13 @@ impl StoreThread {
             batch.events.push(RaftEvent::Tick);
         }
 
-        while batch.bytes < BATCH_BYTES && batch.txns.len() < BATCH_COUNT && batch.closing.is_empty() {
-            let Ok(request) = waiting.try_recv() else { break };
+        while batch.bytes < BATCH_BYTES
+            && batch.txns.len() < BATCH_COUNT
+            && batch.closing.is_empty()
+        {
+            let Ok(request) = waiting.try_recv() else {
+                break;
+            };
             self.add_request(request, &mut batch);
         }
         batch
@@ -273,7 +314,10 @@ impl StoreThread {
     fn is_due(&self) -> bool {
         let now = now_ms();
         let is_too_late = |at: i64| self.peers.is_some() && at > now + TICK_MS.cast_signed();
-        self.replica.node().poll_timeout().is_some_and(|at| at <= now || is_too_late(at))
+        self.replica
+            .node()
+            .poll_timeout()
+            .is_some_and(|at| at <= now || is_too_late(at))
     }
 
     fn add_request(&mut self, request: StoreRequest, batch: &mut RequestBatch) {
@@ -304,7 +348,11 @@ impl StoreThread {
             // An error means that the caller has stopped waiting.
             StoreRequest::Status { reply } => {
                 let available_bytes = real_disk::available_bytes(&self.dir);
-                drop(reply.send(MemberView::of(self.member, self.replica.node(), available_bytes)));
+                drop(reply.send(MemberView::of(
+                    self.member,
+                    self.replica.node(),
+                    available_bytes,
+                )));
             }
             StoreRequest::CheckpointData { reply } => {
                 drop(reply.send(Box::new(self.replica.node().checkpoint_data())))
@@ -313,7 +361,9 @@ impl StoreThread {
                 drop(reply.send(self.replica.receiver(version)))
             }
             StoreRequest::Rekey { key, reply } => batch.rekey.push((key, reply)),
-            StoreRequest::KeyIds { reply } => drop(reply.send(key_ids(self.replica.disk().as_ref()))),
+            StoreRequest::KeyIds { reply } => {
+                drop(reply.send(key_ids(self.replica.disk().as_ref())))
+            }
             StoreRequest::RaftEvent(event) => batch.events.push(event),
             StoreRequest::Close { done } => batch.closing.push(done),
         }
@@ -325,12 +375,12 @@ impl StoreThread {
         for output in outputs {
             match output {
                 ReplicaOutput::Publish(batch) => self.publish(batch, now_ms),
-                ReplicaOutput::Confirm(request_ids) => {
-                    request_ids.iter().for_each(|request_id| self.answer_read(*request_id, Ok(())))
-                }
-                ReplicaOutput::Refuse(rejected) => {
-                    rejected.into_iter().for_each(|(request_id, error)| self.reject(request_id, error))
-                }
+                ReplicaOutput::Confirm(request_ids) => request_ids
+                    .iter()
+                    .for_each(|request_id| self.answer_read(*request_id, Ok(()))),
+                ReplicaOutput::Refuse(rejected) => rejected
+                    .into_iter()
+                    .for_each(|(request_id, error)| self.reject(request_id, error)),
                 ReplicaOutput::DiskFull(request_ids) => {
                     request_ids
                         .iter()
@@ -349,18 +399,20 @@ impl StoreThread {
                         peers.send(messages);
                     }
                 }
-                ReplicaOutput::SendSnapshot { message, checkpoint } => {
-                    self.send_snapshot(&message, *checkpoint)
-                }
-                ReplicaOutput::Job(job) => {
-                    self.jobs.extend(background_jobs::start(job, self.requests.clone()))
-                }
+                ReplicaOutput::SendSnapshot {
+                    message,
+                    checkpoint,
+                } => self.send_snapshot(&message, *checkpoint),
+                ReplicaOutput::Job(job) => self
+                    .jobs
+                    .extend(background_jobs::start(job, self.requests.clone())),
             }
         }
 
         self.completions.deliver();
         self.publish_membership();
-        self.shared_state.set_up_to_date(self.replica.node().is_up_to_date());
+        self.shared_state
+            .set_up_to_date(self.replica.node().is_up_to_date());
         sends
     }
 
@@ -368,7 +420,10 @@ impl StoreThread {
         match &self.peers {
             Some(peers) => peers.send_snapshot(message, checkpoint),
             None => {
-                let failed = RaftEvent::SnapshotSent { member: message.to, ok: false };
+                let failed = RaftEvent::SnapshotSent {
+                    member: message.to,
+                    ok: false,
+                };
                 // Cannot fail: this is the store thread, which owns the receiver.
                 let _ = self.requests.send(StoreRequest::RaftEvent(failed));
             }
@@ -389,8 +444,10 @@ impl StoreThread {
             leader_transfers,
             members: members.iter().count(),
         };
-        self.leadership.send_if_modified(|current| std::mem::replace(current, status) != status);
-        self.cluster_log.update(status, members, &node.conf_state().learners);
+        self.leadership
+            .send_if_modified(|current| std::mem::replace(current, status) != status);
+        self.cluster_log
+            .update(status, members, &node.conf_state().learners);
 
         if **self.members.load() != *members {
             self.members.store(Arc::new(members.clone()));
@@ -403,7 +460,8 @@ impl StoreThread {
 
     fn publish(&mut self, batch: AppliedBatch, now_ms: i64) {
         if !batch.events.is_empty() {
-            self.shared_state.publish(batch.snapshot, &batch.events, now_ms);
+            self.shared_state
+                .publish(batch.snapshot, &batch.events, now_ms);
         }
         for (request_id, outcome) in batch.outcomes {
             self.reply(request_id, Ok(outcome));

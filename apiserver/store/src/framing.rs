@@ -27,7 +27,10 @@ pub(crate) struct FrameReader<R> {
 }
 
 /// Appends a frame to `out`. `write` appends the body. If it fails, `out` stays unchanged.
-pub(crate) fn put<E>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<(), E> {
+pub(crate) fn put<E>(
+    out: &mut Vec<u8>,
+    write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+) -> Result<(), E> {
     let start = out.len();
     out.extend_from_slice(&[0; HEAD]);
     if let Err(error) = write(out) {
@@ -43,7 +46,10 @@ pub(crate) fn put<E>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> Resu
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(crate) fn new(from: R) -> Self {
-        Self { from, read: BytesMut::new() }
+        Self {
+            from,
+            read: BytesMut::new(),
+        }
     }
 
     /// Returns the body of the next frame, or `None` if the stream has ended. Cancel-safe.
@@ -70,7 +76,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     fn take(&mut self) -> io::Result<Option<Bytes>> {
-        let Some(head) = self.read.first_chunk::<HEAD>() else { return Ok(None) };
+        let Some(head) = self.read.first_chunk::<HEAD>() else {
+            return Ok(None);
+        };
         let len = u32::from_le_bytes(*head) as usize;
         if len > MESSAGE_LIMIT {
             return Err(io::Error::new(
@@ -110,8 +118,9 @@ mod tests {
         for piece in [1, 3, 100, sent.len()] {
             let (mut write, read) = tokio::io::duplex(piece);
             let sent = sent.clone();
-            let writing =
-                tokio::spawn(async move { tokio::io::AsyncWriteExt::write_all(&mut write, &sent).await });
+            let writing = tokio::spawn(async move {
+                tokio::io::AsyncWriteExt::write_all(&mut write, &sent).await
+            });
             let mut frames = FrameReader::new(read);
             for body in requests {
                 assert_eq!(frames.next().await.unwrap().as_deref(), Some(body));
@@ -124,7 +133,10 @@ mod tests {
     #[tokio::test]
     async fn truncated_or_too_large_frame_is_an_error() {
         let cut = framed(&[b"hello"]);
-        let error = FrameReader::new(&cut[..cut.len() - 1]).next().await.unwrap_err();
+        let error = FrameReader::new(&cut[..cut.len() - 1])
+            .next()
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
         let error = FrameReader::new(&[0xff; 8][..]).next().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);

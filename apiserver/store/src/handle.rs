@@ -56,10 +56,25 @@ impl Store {
     pub fn open(options: Options) -> Result<Self, OpenError> {
         let max_txn_bytes = options.max_txn_bytes;
         let connector = options.peers.clone();
-        let StoreHandles { shared_state, requests, leadership, service, addresses } = driver::start(options)?;
-        let inner =
-            Inner { shared_state, requests, max_txn_bytes, leadership, service, connector, addresses };
-        Ok(Self { inner: Arc::new(inner) })
+        let StoreHandles {
+            shared_state,
+            requests,
+            leadership,
+            service,
+            addresses,
+        } = driver::start(options)?;
+        let inner = Inner {
+            shared_state,
+            requests,
+            max_txn_bytes,
+            leadership,
+            service,
+            connector,
+            addresses,
+        };
+        Ok(Self {
+            inner: Arc::new(inner),
+        })
     }
 
     /// Returns the newest applied state of this member. Never waits.
@@ -72,7 +87,9 @@ impl Store {
     pub async fn linearizable_snapshot(&self) -> Result<Arc<Snapshot>, ReadError> {
         // In a single-member cluster, writes are published before they are acknowledged.
         if !self.inner.shared_state.confirmed() {
-            self.request(|reply| StoreRequest::Read { reply }).await.map_err(|_| ReadError::Closed)??;
+            self.request(|reply| StoreRequest::Read { reply })
+                .await
+                .map_err(|_| ReadError::Closed)??;
         }
         Ok(self.snapshot())
     }
@@ -114,7 +131,10 @@ impl Store {
             return Err(CommitError::TooLarge { size, limit });
         }
         let (reply, response) = oneshot::channel();
-        self.inner.requests.send(StoreRequest::Commit { txn, reply }).map_err(|_| CommitError::Closed)?;
+        self.inner
+            .requests
+            .send(StoreRequest::Commit { txn, reply })
+            .map_err(|_| CommitError::Closed)?;
         // A dropped channel means that the thread stopped while the transaction was in flight.
         response.await.unwrap_or(Err(CommitError::Unknown))
     }
@@ -125,8 +145,12 @@ impl Store {
     }
 
     /// Returns the events after `after_revision`, oldest first.
-    pub fn events_since(&self, after_revision: u64) -> Result<Vec<Arc<store_core::KvEvent>>, CompactedError> {
-        self.matching_events_since(after_revision, |_| true).map(|recent| recent.events)
+    pub fn events_since(
+        &self,
+        after_revision: u64,
+    ) -> Result<Vec<Arc<store_core::KvEvent>>, CompactedError> {
+        self.matching_events_since(after_revision, |_| true)
+            .map(|recent| recent.events)
     }
 
     /// Returns the events after `after_revision` whose keys match. `matches` must be fast, because it can delay
@@ -136,14 +160,18 @@ impl Store {
         after_revision: u64,
         matches: impl Fn(&[u8]) -> bool,
     ) -> Result<EventsSince, CompactedError> {
-        self.inner.shared_state.events_since(after_revision, matches)
+        self.inner
+            .shared_state
+            .events_since(after_revision, matches)
     }
 
     /// Returns the complete state for a backup, with all writes acknowledged before the call. Cheap: it shares its
     /// memory with the current state.
     pub async fn checkpoint_data(&self) -> Result<Box<CheckpointData>, ReadError> {
         self.linearizable_snapshot().await?;
-        self.request(|reply| StoreRequest::CheckpointData { reply }).await.map_err(|_| ReadError::Closed)
+        self.request(|reply| StoreRequest::CheckpointData { reply })
+            .await
+            .map_err(|_| ReadError::Closed)
     }
 
     /// Uses this key for new files and starts a checkpoint. The caller must have stored the key durably before.
@@ -152,7 +180,9 @@ impl Store {
     /// # Errors
     /// Returns an error if the store is closed.
     pub async fn rotate_key(&self, key: EncryptionKey) -> Result<(), RekeyError> {
-        self.request(|reply| StoreRequest::Rekey { key, reply }).await.map_err(|_| RekeyError::Closed)
+        self.request(|reply| StoreRequest::Rekey { key, reply })
+            .await
+            .map_err(|_| RekeyError::Closed)
     }
 
     /// Returns the ids of the keys that this member's files are encrypted with.
@@ -160,7 +190,10 @@ impl Store {
     /// # Errors
     /// Returns an error if a file cannot be read, or the store is closed.
     pub async fn key_ids(&self) -> Result<BTreeSet<u64>, RekeyError> {
-        Ok(self.request(|reply| StoreRequest::KeyIds { reply }).await.map_err(|_| RekeyError::Closed)??)
+        Ok(self
+            .request(|reply| StoreRequest::KeyIds { reply })
+            .await
+            .map_err(|_| RekeyError::Closed)??)
     }
 
     /// Returns the gRPC service for other members. The server must only accept members, and add the caller's
@@ -172,7 +205,12 @@ impl Store {
     /// Accepts a Raft message stream from another member: a connection with the ALPN protocol
     /// [`PEER_PROTOCOL`](crate::PEER_PROTOCOL). The caller must have identified the member by its client certificate,
     /// and must not have read from the stream. The stream is closed when `revoked` completes.
-    pub fn accept_peer(&self, peer: CallerId, stream: TlsStream<TcpStream>, revoked: BoxFuture<'static, ()>) {
+    pub fn accept_peer(
+        &self,
+        peer: CallerId,
+        stream: TlsStream<TcpStream>,
+        revoked: BoxFuture<'static, ()>,
+    ) {
         self.inner.service.take_stream(peer, stream, revoked);
     }
 
@@ -183,8 +221,13 @@ impl Store {
 
     /// Returns the names of the voters, as this member knows them. Queries no other member.
     pub async fn voter_names(&self) -> Vec<String> {
-        let Ok(view) = self.request(|reply| StoreRequest::Status { reply }).await else { return Vec::new() };
-        let voters = view.members.into_iter().filter(|(_, _, role, _)| *role == Role::Voter);
+        let Ok(view) = self.request(|reply| StoreRequest::Status { reply }).await else {
+            return Vec::new();
+        };
+        let voters = view
+            .members
+            .into_iter()
+            .filter(|(_, _, role, _)| *role == Role::Voter);
         voters.map(|(_, member, ..)| member.name).collect()
     }
 
@@ -194,24 +237,39 @@ impl Store {
     }
 
     async fn member_statuses(&self) -> Vec<MemberStatus> {
-        let Ok(view) = self.request(|reply| StoreRequest::Status { reply }).await else { return Vec::new() };
-        let others = view.members.iter().map(|(id, ..)| *id).filter(|id| *id != view.member);
+        let Ok(view) = self.request(|reply| StoreRequest::Status { reply }).await else {
+            return Vec::new();
+        };
+        let others = view
+            .members
+            .iter()
+            .map(|(id, ..)| *id)
+            .filter(|id| *id != view.member);
         let replies = futures::future::join_all(others.map(|id| self.fetch_status(id))).await;
         let replies: Vec<_> = replies.into_iter().flatten().collect();
         let matched = |id: u64, local: Option<u64>| {
-            let leader = replies.iter().find(|reply| Some(reply.member) == view.leader);
-            let reported = leader.and_then(|reply| reply.members.iter().find(|member| member.id == id));
+            let leader = replies
+                .iter()
+                .find(|reply| Some(reply.member) == view.leader);
+            let reported =
+                leader.and_then(|reply| reply.members.iter().find(|member| member.id == id));
             local.or(reported.and_then(|member| member.match_index))
         };
         let applied = |id: u64| match id == view.member {
             true => Some(view.applied),
-            false => replies.iter().find(|reply| reply.member == id).map(|reply| reply.applied_index),
+            false => replies
+                .iter()
+                .find(|reply| reply.member == id)
+                .map(|reply| reply.applied_index),
         };
         let available_bytes = |id: u64| {
             if id == view.member {
                 view.available_bytes
             } else {
-                replies.iter().find(|reply| reply.member == id).and_then(|reply| reply.available_bytes)
+                replies
+                    .iter()
+                    .find(|reply| reply.member == id)
+                    .and_then(|reply| reply.available_bytes)
             }
         };
         let status = |(id, member, role, local): &(u64, Member, _, Option<u64>)| MemberStatus {
@@ -230,14 +288,20 @@ impl Store {
     /// Returns the addresses (`HOST:PORT`) at which Raft tries to reach a member. The one that has last worked comes
     /// first. Use these to connect to another server: the address that it advertises is private behind NAT.
     pub fn addresses_of(&self, member: u64) -> Vec<String> {
-        let others = self.inner.connector.iter().flat_map(|connector| connector.other_addresses(member));
+        let others = self
+            .inner
+            .connector
+            .iter()
+            .flat_map(|connector| connector.other_addresses(member));
         self.inner.addresses.candidates(member, others.collect())
     }
 
     /// Uses `address` for the member that answers there, unless that member also answers at its known address. Does
     /// nothing if no member of this cluster answers.
     pub async fn suggest_peer_address(&self, address: String) {
-        let Some(connector) = &self.inner.connector else { return };
+        let Some(connector) = &self.inner.connector else {
+            return;
+        };
         let status = peer_client::fetch_status(
             connector,
             &self.inner.addresses,
@@ -246,7 +310,12 @@ impl Store {
         );
         let Some(reply) = status.await else { return };
         let is_own = reply.member == self.inner.leadership.borrow().member;
-        if !is_own && self.fetch_status(reply.member).await.is_none_or(|known| known.member != reply.member) {
+        if !is_own
+            && self
+                .fetch_status(reply.member)
+                .await
+                .is_none_or(|known| known.member != reply.member)
+        {
             tracing::info!(target: "orlop::membership", member = reply.member, address, "member found at another address");
             self.inner.addresses.set_reported(reply.member, address);
         }
@@ -264,9 +333,17 @@ impl Store {
                 return vec![None];
             };
 
-            let others = view.members.iter().map(|(id, ..)| *id).filter(|id| *id != view.member);
+            let others = view
+                .members
+                .iter()
+                .map(|(id, ..)| *id)
+                .filter(|id| *id != view.member);
             let requests = others.map(|id| self.ask(id, StatusRequest { with_report: true }));
-            futures::future::join_all(requests).await.into_iter().map(|reply| reply?.report).collect()
+            futures::future::join_all(requests)
+                .await
+                .into_iter()
+                .map(|reply| reply?.report)
+                .collect()
         })
     }
 
@@ -276,7 +353,13 @@ impl Store {
 
     async fn ask(&self, id: u64, request: StatusRequest) -> Option<StatusResponse> {
         let connector = self.inner.connector.as_ref()?;
-        peer_client::fetch_status(connector, &self.inner.addresses, Target::Member(id), request).await
+        peer_client::fetch_status(
+            connector,
+            &self.inner.addresses,
+            Target::Member(id),
+            request,
+        )
+        .await
     }
 
     /// Adds a member as a learner and returns its new id. The member itself must start with
@@ -287,7 +370,11 @@ impl Store {
         name: impl Into<String>,
         address: impl Into<String>,
     ) -> Result<u64, MembershipError> {
-        self.change(ConfChangeRequest::Add(Member { name: name.into(), address: address.into() })).await
+        self.change(ConfChangeRequest::Add(Member {
+            name: name.into(),
+            address: address.into(),
+        }))
+        .await
     }
 
     /// Removes a member permanently. It stops when it learns of this. If it is the leader, it transfers leadership
@@ -309,16 +396,23 @@ impl Store {
             tokio::time::sleep(STATUS_RECHECK_DELAY).await;
             cluster_status::check_learner_ready(&self.members().await, id, target)?;
         }
-        self.change(ConfChangeRequest::Promote(id)).await.map(|_| ())
+        self.change(ConfChangeRequest::Promote(id))
+            .await
+            .map(|_| ())
     }
 
     /// Transfers leadership to a voter. Returns when this member knows the new leader.
     pub async fn transfer_leader(&self, id: u64) -> Result<(), MembershipError> {
-        self.change(ConfChangeRequest::TransferLeader(id)).await.map(|_| ())
+        self.change(ConfChangeRequest::TransferLeader(id))
+            .await
+            .map(|_| ())
     }
 
     async fn change(&self, change: ConfChangeRequest) -> Result<u64, MembershipError> {
-        let response = self.request(|reply| StoreRequest::Change { change: change.clone(), reply });
+        let response = self.request(|reply| StoreRequest::Change {
+            change: change.clone(),
+            reply,
+        });
         let result = response.await.map_err(|_| MembershipError::Closed)?;
         result.map_err(|error| MembershipError::of(error, &change))
     }
@@ -337,7 +431,10 @@ impl Store {
     }
 
     /// Sends a request to the store thread, and returns the receiver of its response.
-    fn request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> StoreRequest) -> oneshot::Receiver<T> {
+    fn request<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> StoreRequest,
+    ) -> oneshot::Receiver<T> {
         let (reply, response) = oneshot::channel();
         // If the store is closed, `reply` is dropped, and the receiver returns an error.
         let _ = self.inner.requests.send(request(reply));

@@ -36,4 +36,6 @@ pub use peer_service::PeerService;
 pub use shared_state::Observer;
 pub use store_core::crypt::{EncryptionKey, EncryptionKeys};
 pub use store_core::history::{CompactedError, HistoryLimits};
-pub use store_core::{Compare, Condition, KeyValue, KvChange, KvEvent, Op, Snapshot, Txn, TxnOutcome, Value};
+pub use store_core::{
+    Compare, Condition, KeyValue, KvChange, KvEvent, Op, Snapshot, Txn, TxnOutcome, Value,
+};

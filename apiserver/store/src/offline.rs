@@ -21,11 +21,21 @@ use crate::real_disk::RealDisk;
 /// Returns an error if a process uses the directory, or its data is corrupt.
 pub fn read_data_dir(dir: &Path, keys: &EncryptionKeys) -> Result<CheckpointData, OpenError> {
     let (disk, _lock) = RealDisk::open(dir)?;
-    let recovery_error = |reason: String| OpenError::Recovery { dir: dir.to_owned(), reason };
-    if disk.list()?.iter().all(|name| !name.starts_with("checkpoint-")) {
-        return Err(recovery_error("no checkpoint found in the data directory".to_owned()));
+    let recovery_error = |reason: String| OpenError::Recovery {
+        dir: dir.to_owned(),
+        reason,
+    };
+    if disk
+        .list()?
+        .iter()
+        .all(|name| !name.starts_with("checkpoint-"))
+    {
+        return Err(recovery_error(
+            "no checkpoint found in the data directory".to_owned(),
+        ));
     }
-    let recovered = recovery::salvage(&disk, keys).map_err(|error| recovery_error(error.to_string()))?;
+    let recovered =
+        recovery::salvage(&disk, keys).map_err(|error| recovery_error(error.to_string()))?;
     force_new_cluster::replay(recovered).map_err(|error| recovery_error(error.to_string()))
 }
 
@@ -41,13 +51,22 @@ pub fn create_from_state(
     member: Member,
 ) -> Result<(), OpenError> {
     let (disk, _lock) = RealDisk::open(dir)?;
-    if disk.list()?.iter().any(|name| name.starts_with("checkpoint-") || name.starts_with("log-")) {
+    if disk
+        .list()?
+        .iter()
+        .any(|name| name.starts_with("checkpoint-") || name.starts_with("log-"))
+    {
         let reason = "the data directory already contains a store".to_owned();
-        return Err(OpenError::Recovery { dir: dir.to_owned(), reason });
+        return Err(OpenError::Recovery {
+            dir: dir.to_owned(),
+            reason,
+        });
     }
     let mut rng = ChaCha20Rng::from_seed(rand::random());
     let checkpoint = force_new_cluster::force_new_cluster(checkpoint, id, member);
-    checkpoint::write(&disk, keys, &mut rng, checkpoint)
-        .map_err(|error| OpenError::Recovery { dir: dir.to_owned(), reason: error.to_string() })?;
+    checkpoint::write(&disk, keys, &mut rng, checkpoint).map_err(|error| OpenError::Recovery {
+        dir: dir.to_owned(),
+        reason: error.to_string(),
+    })?;
     Ok(())
 }

@@ -77,7 +77,10 @@ pub struct Options {
 impl InitialCluster {
     pub(crate) fn member(&self) -> Member {
         let (Self::New { name, address } | Self::Join { name, address }) = self;
-        Member { name: name.clone(), address: address.clone() }
+        Member {
+            name: name.clone(),
+            address: address.clone(),
+        }
     }
 }
 
@@ -91,7 +94,10 @@ impl Options {
             key,
             retired_keys: Vec::new(),
             member: 1,
-            start: InitialCluster::New { name: String::new(), address: String::new() },
+            start: InitialCluster::New {
+                name: String::new(),
+                address: String::new(),
+            },
             peers: None,
             history: HistoryLimits::default(),
             segment_bytes: 16 << 20,

@@ -19,9 +19,15 @@ pub(crate) struct PeerAddresses {
 
 impl PeerAddresses {
     pub(crate) fn set_from_log(&self, members: &Membership) {
-        let addresses = members.iter().map(|(id, member)| (id, member.address.clone()));
-        *self.from_log.lock() = addresses.filter(|(_, address)| !address.is_empty()).collect();
-        self.reached.lock().retain(|member, _| !members.was_removed(*member));
+        let addresses = members
+            .iter()
+            .map(|(id, member)| (id, member.address.clone()));
+        *self.from_log.lock() = addresses
+            .filter(|(_, address)| !address.is_empty())
+            .collect();
+        self.reached
+            .lock()
+            .retain(|member, _| !members.was_removed(*member));
     }
 
     pub(crate) fn set_reported(&self, member: u64, address: String) {
@@ -32,7 +38,9 @@ impl PeerAddresses {
 
     pub(crate) fn set_reached(&self, member: u64, address: &str, rtt: Duration) {
         let mut reached = self.reached.lock();
-        let earlier = reached.get(&member).filter(|(earlier, _)| earlier == address);
+        let earlier = reached
+            .get(&member)
+            .filter(|(earlier, _)| earlier == address);
         let rtt = earlier.map_or(rtt, |(_, earlier)| rtt.min(*earlier));
         reached.insert(member, (address.to_owned(), rtt));
     }
@@ -59,7 +67,12 @@ impl PeerAddresses {
 
     /// Returns the round-trip time to the most distant member.
     pub(crate) fn longest_rtt(&self) -> Duration {
-        self.reached.lock().values().map(|(_, rtt)| *rtt).max().unwrap_or_default()
+        self.reached
+            .lock()
+            .values()
+            .map(|(_, rtt)| *rtt)
+            .max()
+            .unwrap_or_default()
     }
 }
 
@@ -70,13 +83,23 @@ mod tests {
     #[test]
     fn address_that_has_worked_is_tried_first_while_it_is_a_candidate() {
         let addresses = PeerAddresses::default();
-        let others = || ["public", "announced", "overlay"].map(str::to_owned).to_vec();
+        let others = || {
+            ["public", "announced", "overlay"]
+                .map(str::to_owned)
+                .to_vec()
+        };
         addresses.set_reported(2, "announced".to_owned());
-        assert_eq!(addresses.candidates(2, others()), ["announced", "public", "overlay"]);
+        assert_eq!(
+            addresses.candidates(2, others()),
+            ["announced", "public", "overlay"]
+        );
         for millis in [900, 200, 300] {
             addresses.set_reached(2, "overlay", Duration::from_millis(millis));
         }
-        assert_eq!(addresses.candidates(2, others()), ["overlay", "announced", "public"]);
+        assert_eq!(
+            addresses.candidates(2, others()),
+            ["overlay", "announced", "public"]
+        );
         assert_eq!(addresses.candidates(2, Vec::new()), ["announced"]);
         assert_eq!(addresses.longest_rtt(), Duration::from_millis(200));
     }

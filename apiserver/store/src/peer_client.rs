@@ -121,8 +121,18 @@ impl PeerClients {
         requests: UnboundedSender<StoreRequest>,
         runtimes: StoreRuntimes,
     ) -> Self {
-        let context = PeerContext { member, address, connector, addresses, requests, runtimes };
-        Self { context, connections: BTreeMap::new() }
+        let context = PeerContext {
+            member,
+            address,
+            connector,
+            addresses,
+            requests,
+            runtimes,
+        };
+        Self {
+            context,
+            connections: BTreeMap::new(),
+        }
     }
 
     /// Queues messages for sending. They are sent when the store thread runs its other tasks.
@@ -136,7 +146,8 @@ impl PeerClients {
                 .or_insert_with(|| PeerConnection::start(context.clone(), message.to));
             if !connection.queue.put(&message) && lost != Some(message.to) {
                 lost = Some(message.to);
-                self.context.send_event(RaftEvent::Unreachable { member: message.to });
+                self.context
+                    .send_event(RaftEvent::Unreachable { member: message.to });
             }
         }
     }
@@ -149,8 +160,11 @@ impl PeerClients {
         self.context.runtimes.shared.spawn(async move {
             let sent = match message {
                 Ok(message) => {
-                    tokio::time::timeout(SNAPSHOT_TIMEOUT, context.send_snapshot(member, message, checkpoint))
-                        .await
+                    tokio::time::timeout(
+                        SNAPSHOT_TIMEOUT,
+                        context.send_snapshot(member, message, checkpoint),
+                    )
+                    .await
                 }
                 Err(_) => Ok(Err(Status::internal("cannot encode the message"))),
             };
@@ -161,13 +175,17 @@ impl PeerClients {
                     tracing::warn!(member, %status, "sending the snapshot failed, will retry")
                 }
             }
-            context.send_event(RaftEvent::SnapshotSent { member, ok: sent.is_ok() });
+            context.send_event(RaftEvent::SnapshotSent {
+                member,
+                ok: sent.is_ok(),
+            });
         });
     }
 
     /// Closes the connections to removed members.
     pub(crate) fn retain(&mut self, members: &Membership) {
-        self.connections.retain(|member, _| !members.was_removed(*member));
+        self.connections
+            .retain(|member, _| !members.was_removed(*member));
     }
 }
 
@@ -190,7 +208,11 @@ pub(crate) async fn fetch_status(
 impl PeerConnection {
     fn start(context: PeerContext, member: u64) -> Self {
         let queue = Arc::new(SendQueue::default());
-        context.runtimes.own.clone().spawn(run_peer(context, member, queue.clone()));
+        context
+            .runtimes
+            .own
+            .clone()
+            .spawn(run_peer(context, member, queue.clone()));
         Self { queue }
     }
 }
@@ -271,7 +293,10 @@ impl PeerOutage {
     /// Records the end of a connection. Returns `true` once per outage, when it has lasted for [`UNREACHABLE_AFTER`].
     fn should_warn(&mut self, started: Instant, ended: Instant) -> bool {
         if ended.duration_since(started) > STABLE_AFTER {
-            *self = Self { since: Some(ended), warned: false };
+            *self = Self {
+                since: Some(ended),
+                warned: false,
+            };
         }
         let since = *self.since.get_or_insert(started);
         let should_warn = !self.warned && ended.duration_since(since) >= UNREACHABLE_AFTER;
@@ -295,7 +320,11 @@ impl PeerContext {
             Err(error) => return StreamEnd::Broken(error.to_string()),
         };
         let protocol = version::own().protocol;
-        let header = StreamHeader { member: self.member, address: self.address.clone(), protocol };
+        let header = StreamHeader {
+            member: self.member,
+            address: self.address.clone(),
+            protocol,
+        };
         let mut first = Vec::new();
         // Encoding into a `Vec` cannot fail.
         let _ = framing::put(&mut first, |out| header.encode(out));
@@ -326,7 +355,12 @@ impl PeerContext {
     /// Opens a connection and moves it to the runtime of the store thread.
     async fn dial(&self, member: u64) -> io::Result<TlsStream<TcpStream>> {
         let dialing = connector::dial(self.connector.clone(), self.addresses.clone(), member);
-        let mut stream = self.runtimes.shared.spawn(dialing).await.map_err(io::Error::other)??;
+        let mut stream = self
+            .runtimes
+            .shared
+            .spawn(dialing)
+            .await
+            .map_err(io::Error::other)??;
         let millis = i64::try_from(self.addresses.longest_rtt().as_millis()).unwrap_or(i64::MAX);
         self.send_event(RaftEvent::RoundTripTime { millis });
         connector::move_to_runtime(&mut stream)?;
@@ -342,13 +376,21 @@ impl PeerContext {
         let channel = connector::channel(&self.connector, &self.addresses, Target::Member(member));
         let mut client = RaftPeerClient::new(channel);
         let (chunks, stream) = mpsc::channel(MAX_QUEUED_CHUNKS);
-        let head = SnapshotHeader { member: self.member, message, version: checkpoint::VERSION };
+        let head = SnapshotHeader {
+            member: self.member,
+            message,
+            version: checkpoint::VERSION,
+        };
         tokio::task::spawn_blocking(move || {
             let mut head = Some(head);
             let mut encoder = ChunkEncoder::new(checkpoint);
             while let Some(data) = encoder.next_chunk(Vec::new()) {
                 let checksum = crc32fast::hash(&data);
-                let chunk = SnapshotChunk { header: head.take(), data: data.into(), checksum };
+                let chunk = SnapshotChunk {
+                    header: head.take(),
+                    data: data.into(),
+                    checksum,
+                };
                 if chunks.blocking_send(chunk).is_err() {
                     return;
                 }
@@ -400,7 +442,11 @@ mod tests {
             (3718, 3718, true),
         ] {
             let at = |seconds: u64| start + Duration::from_secs(seconds);
-            assert_eq!(outage.should_warn(at(started), at(ended)), expected, "{started} to {ended}");
+            assert_eq!(
+                outage.should_warn(at(started), at(ended)),
+                expected,
+                "{started} to {ended}"
+            );
         }
     }
 }

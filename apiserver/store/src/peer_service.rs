@@ -63,8 +63,18 @@ impl PeerService {
     ) -> Self {
         let snapshot_permit = Semaphore::new(1);
         let reporter = ArcSwapOption::empty();
-        let inner = Inner { member, requests, members, addresses, runtime, snapshot_permit, reporter };
-        Self { inner: Arc::new(inner) }
+        let inner = Inner {
+            member,
+            requests,
+            members,
+            addresses,
+            runtime,
+            snapshot_permit,
+            reporter,
+        };
+        Self {
+            inner: Arc::new(inner),
+        }
     }
 
     pub(crate) fn set_reporter(&self, reporter: Reporter) {
@@ -94,7 +104,9 @@ impl PeerService {
         if !self.inner.members.load().was_removed(caller) {
             return Ok(());
         }
-        Err(Status::failed_precondition(format!("member {caller} was removed from the cluster")))
+        Err(Status::failed_precondition(format!(
+            "member {caller} was removed from the cluster"
+        )))
     }
 
     pub(crate) fn send_request(&self, request: StoreRequest) -> Result<(), Status> {
@@ -103,7 +115,11 @@ impl PeerService {
 
     /// Decodes a message. Checks that it is addressed to this member, and that the caller sent it. Forwarded requests
     /// may come from a third member.
-    pub(crate) fn decode_message(&self, caller: u64, bytes: &Bytes) -> Result<Box<Message>, Status> {
+    pub(crate) fn decode_message(
+        &self,
+        caller: u64,
+        bytes: &Bytes,
+    ) -> Result<Box<Message>, Status> {
         let message = Message::parse_from_carllerche_bytes(bytes)
             .map_err(|error| Status::invalid_argument(format!("invalid message: {error}")))?;
         let is_forwarded = matches!(
@@ -139,7 +155,9 @@ impl PeerService {
         revoked: BoxFuture<'static, ()>,
     ) {
         let receive = Box::pin(self.clone().receive(caller, stream));
-        self.inner.runtime.spawn(async move { drop(select(receive, revoked).await) });
+        self.inner
+            .runtime
+            .spawn(async move { drop(select(receive, revoked).await) });
     }
 
     async fn receiver(&self, version: u32) -> Result<SnapshotReceiver, Status> {
@@ -167,11 +185,17 @@ impl RaftPeer for PeerService {
     ) -> Result<Response<InstallSnapshotResponse>, Status> {
         let caller = self.authenticate(&call)?;
         let Ok(_one) = self.inner.snapshot_permit.try_acquire() else {
-            return Err(Status::unavailable("another snapshot is already being received"));
+            return Err(Status::unavailable(
+                "another snapshot is already being received",
+            ));
         };
         let mut stream = call.into_inner();
         let first = stream.message().await?.unwrap_or_default();
-        let Some(header) = first.header.as_ref().filter(|header| header.member == caller) else {
+        let Some(header) = first
+            .header
+            .as_ref()
+            .filter(|header| header.member == caller)
+        else {
             return Err(Status::permission_denied(
                 "member id in the snapshot header does not match the client certificate",
             ));
@@ -195,10 +219,15 @@ impl RaftPeer for PeerService {
         }
         // Mark the end. Without it, the writer treats the snapshot as incomplete.
         let _ = chunks.send(None).await;
-        let result = writing.await.map_err(|error| Status::internal(error.to_string()))?;
+        let result = writing
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?;
         match result {
             Ok(Some(received)) => {
-                self.send_request(StoreRequest::RaftEvent(RaftEvent::InstallSnapshot { message, received }))?
+                self.send_request(StoreRequest::RaftEvent(RaftEvent::InstallSnapshot {
+                    message,
+                    received,
+                }))?
             }
             Ok(None) => return Err(Status::aborted("snapshot transfer ended early")),
             Err(error) => return Err(Status::internal(error.to_string())),
@@ -212,8 +241,15 @@ impl RaftPeer for PeerService {
         self.send_request(StoreRequest::Status { reply })?;
         let view = response.await.map_err(|_| closed())?;
 
-        let reporter = self.inner.reporter.load_full().filter(|_| call.get_ref().with_report);
-        Ok(Response::new(status_response(view, reporter.map(|reporter| reporter()))))
+        let reporter = self
+            .inner
+            .reporter
+            .load_full()
+            .filter(|_| call.get_ref().with_report);
+        Ok(Response::new(status_response(
+            view,
+            reporter.map(|reporter| reporter()),
+        )))
     }
 }
 
@@ -232,10 +268,17 @@ fn write_chunks(
 }
 
 fn status_response(view: MemberView, report: Option<Bytes>) -> StatusResponse {
-    let member = |(id, member, role, matched): (u64, store_core::membership::Member, Role, Option<u64>)| {
-        let voter = role == Role::Voter;
-        WireMember { id, name: member.name, address: member.address, voter, match_index: matched }
-    };
+    let member =
+        |(id, member, role, matched): (u64, store_core::membership::Member, Role, Option<u64>)| {
+            let voter = role == Role::Voter;
+            WireMember {
+                id,
+                name: member.name,
+                address: member.address,
+                voter,
+                match_index: matched,
+            }
+        };
     StatusResponse {
         report,
         available_bytes: view.available_bytes,

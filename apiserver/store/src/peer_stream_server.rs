@@ -41,13 +41,18 @@ impl PeerService {
             return;
         }
         let mut frames = FrameReader::new(stream);
-        let Err(error) = self.handle_frames(caller, &mut frames).await else { return };
+        let Err(error) = self.handle_frames(caller, &mut frames).await else {
+            return;
+        };
         tracing::debug!(member = caller, %error, "peer stream closed");
         if let StreamError::Rejected(status) = error {
-            let rejection =
-                StreamRejected { removed: is_removal(&status), reason: status.message().to_owned() };
+            let rejection = StreamRejected {
+                removed: is_removal(&status),
+                reason: status.message().to_owned(),
+            };
             // If this fails, the member learns the reason when it connects again.
-            let _ = tokio::time::timeout(REJECT_TIMEOUT, send_rejection(&mut frames, &rejection)).await;
+            let _ =
+                tokio::time::timeout(REJECT_TIMEOUT, send_rejection(&mut frames, &rejection)).await;
         }
     }
 
@@ -56,7 +61,9 @@ impl PeerService {
         caller: u64,
         frames: &mut FrameReader<TlsStream<TcpStream>>,
     ) -> Result<(), StreamError> {
-        let Some(header) = frames.next().await? else { return Ok(()) };
+        let Some(header) = frames.next().await? else {
+            return Ok(());
+        };
         self.check(caller)?;
         let header = StreamHeader::decode(header)?;
         if header.member != caller {
@@ -75,7 +82,9 @@ impl PeerService {
 
     fn handle_message(&self, caller: u64, message: &Bytes) -> Result<(), Status> {
         self.check(caller)?;
-        self.send_request(StoreRequest::RaftEvent(RaftEvent::Message(self.decode_message(caller, message)?)))
+        self.send_request(StoreRequest::RaftEvent(RaftEvent::Message(
+            self.decode_message(caller, message)?,
+        )))
     }
 }
 

@@ -56,29 +56,54 @@ struct RealReader {
 impl RealDisk {
     /// Opens and locks a directory. Creates it if it does not exist.
     pub(crate) fn open(dir: &Path) -> Result<(Self, DirLock), OpenError> {
-        let failed = |source| OpenError::Directory { dir: dir.to_owned(), source };
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
+        let failed = |source| OpenError::Directory {
+            dir: dir.to_owned(),
+            source,
+        };
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir)
+            .map_err(failed)?;
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true).mode(0o600);
         let file = options.open(dir.join(LOCK)).map_err(failed)?;
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => return Err(OpenError::Locked { dir: dir.to_owned() }),
+            Err(Errno::WOULDBLOCK) => {
+                return Err(OpenError::Locked {
+                    dir: dir.to_owned(),
+                });
+            }
             Err(error) => return Err(failed(error.into())),
         }
         let handle = File::open(dir).map_err(failed)?;
-        Ok((Self { dir: dir.to_owned(), handle, spare: Arc::default() }, DirLock { _file: file }))
+        Ok((
+            Self {
+                dir: dir.to_owned(),
+                handle,
+                spare: Arc::default(),
+            },
+            DirLock { _file: file },
+        ))
     }
 
     /// Holds up to `bytes` of the disk for the time when it is full.
     pub(crate) fn keep_spare_space(&mut self, bytes: u64) -> Result<(), OpenError> {
-        let failed = |source| OpenError::Directory { dir: self.dir.clone(), source };
+        let failed = |source| OpenError::Directory {
+            dir: self.dir.clone(),
+            source,
+        };
         self.spare = Arc::new(SpareSpace::open(&self.dir, bytes).map_err(failed)?);
         Ok(())
     }
 
     fn file(&self, file: WriteMode, name: &str) -> Box<dyn DiskFile> {
-        Box::new(RealFile { file, name: name.to_owned(), spare: self.spare.clone() })
+        Box::new(RealFile {
+            file,
+            name: name.to_owned(),
+            spare: self.spare.clone(),
+        })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -93,7 +118,11 @@ impl Disk for RealDisk {
         for entry in entries {
             let entry = entry.map_err(disk_error("list", ""))?;
             names.extend(
-                entry.file_name().into_string().ok().filter(|name| name != LOCK && name != spare_space::NAME),
+                entry
+                    .file_name()
+                    .into_string()
+                    .ok()
+                    .filter(|name| name != LOCK && name != spare_space::NAME),
             );
         }
         names.sort_unstable();
@@ -113,9 +142,14 @@ impl Disk for RealDisk {
             return Ok(self.file(WriteMode::Cached(file), name));
         }
         let capacity = reserve.next_multiple_of(BLOCK as u64);
-        let reserved = self.spare.retry(Purpose::Log, || preallocate(&mut file, capacity));
+        let reserved = self
+            .spare
+            .retry(Purpose::Log, || preallocate(&mut file, capacity));
         match reserved.and_then(|filled| DirectFile::open(&path, capacity, filled)) {
-            Ok(direct) => Ok(self.file(direct.map_or(WriteMode::Cached(file), WriteMode::Direct), name)),
+            Ok(direct) => Ok(self.file(
+                direct.map_or(WriteMode::Cached(file), WriteMode::Direct),
+                name,
+            )),
             Err(error) => {
                 // Delete the file, so that the next attempt can create it.
                 let _ = std::fs::remove_file(&path);
@@ -128,7 +162,11 @@ impl Disk for RealDisk {
     fn open(&self, name: &str) -> Result<Box<dyn DiskReader>, DiskError> {
         let file = File::open(self.path(name)).map_err(disk_error("open", name))?;
         let len = file.metadata().map_err(disk_error("open", name))?.len();
-        Ok(Box::new(RealReader { file, name: name.to_owned(), len }))
+        Ok(Box::new(RealReader {
+            file,
+            name: name.to_owned(),
+            len,
+        }))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
@@ -142,9 +180,13 @@ impl Disk for RealDisk {
     }
 
     fn truncate(&self, name: &str, len: u64) -> Result<(), DiskError> {
-        let file =
-            OpenOptions::new().write(true).open(self.path(name)).map_err(disk_error("truncate", name))?;
-        file.set_len(len).and_then(|()| file.sync_all()).map_err(disk_error("truncate", name))?;
+        let file = OpenOptions::new()
+            .write(true)
+            .open(self.path(name))
+            .map_err(disk_error("truncate", name))?;
+        file.set_len(len)
+            .and_then(|()| file.sync_all())
+            .map_err(disk_error("truncate", name))?;
         self.spare.refill();
         Ok(())
     }
@@ -155,14 +197,18 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
-        self.handle.sync_all().map_err(disk_error("sync", "directory"))
+        self.handle
+            .sync_all()
+            .map_err(disk_error("sync", "directory"))
     }
 }
 
 /// Returns the available space of the file system with `dir` in bytes, as `df` shows it. Returns `None` if the file system
 /// reports no size.
 pub(crate) fn available_bytes(dir: &Path) -> Option<u64> {
-    let stat = rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_blocks > 0)?;
+    let stat = rustix::fs::statvfs(dir)
+        .ok()
+        .filter(|stat| stat.f_blocks > 0)?;
     Some(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
@@ -193,7 +239,11 @@ fn disk_error(operation: &'static str, name: &str) -> impl FnOnce(io::Error) -> 
         _ if is_full(&error) => DiskError::Full,
         io::ErrorKind::NotFound => DiskError::NotFound { name },
         io::ErrorKind::AlreadyExists => DiskError::Exists { name },
-        _ => DiskError::Io { operation, name, reason: error.to_string() },
+        _ => DiskError::Io {
+            operation,
+            name,
+            reason: error.to_string(),
+        },
     }
 }
 
@@ -202,9 +252,9 @@ fn disk_error(operation: &'static str, name: &str) -> impl FnOnce(io::Error) -> 
 impl DiskFile for RealFile {
     fn append(&mut self, data: &[u8]) -> Result<(), DiskError> {
         match &mut self.file {
-            WriteMode::Cached(file) => {
-                SpareWriter(file, &self.spare).write_all(data).map_err(disk_error("append", &self.name))
-            }
+            WriteMode::Cached(file) => SpareWriter(file, &self.spare)
+                .write_all(data)
+                .map_err(disk_error("append", &self.name)),
             WriteMode::Direct(file) => {
                 file.append(data);
                 Ok(())

@@ -16,7 +16,11 @@ pub(crate) struct RecoveryThreads {
 impl RecoveryThreads {
     /// Returns an executor with a thread for each core that the process may use.
     pub(crate) fn for_host() -> Self {
-        Self { count: thread::available_parallelism().map_or(1, NonZero::get).min(MAX_THREADS) }
+        Self {
+            count: thread::available_parallelism()
+                .map_or(1, NonZero::get)
+                .min(MAX_THREADS),
+        }
     }
 }
 
@@ -25,7 +29,9 @@ impl Executor for RecoveryThreads {
         thread::scope(|scope| {
             for _ in 1..self.count.min(max_threads) {
                 // If a thread cannot be started, the others do its work.
-                let _ = thread::Builder::new().name("store-recovery".into()).spawn_scoped(scope, work);
+                let _ = thread::Builder::new()
+                    .name("store-recovery".into())
+                    .spawn_scoped(scope, work);
             }
             work();
         });
@@ -56,14 +62,19 @@ mod tests {
 
     #[test]
     fn checkpoint_that_several_threads_read_is_complete() {
-        let snapshot = Snapshot::for_tests((0..20_u8).map(|number| (vec![number], vec![number; 256 << 10])));
-        let data = CheckpointData { snapshot: snapshot.clone(), ..CheckpointData::default() };
+        let snapshot =
+            Snapshot::for_tests((0..20_u8).map(|number| (vec![number], vec![number; 256 << 10])));
+        let data = CheckpointData {
+            snapshot: snapshot.clone(),
+            ..CheckpointData::default()
+        };
         let dir = tempfile::tempdir().unwrap();
         let (disk, _lock) = RealDisk::open(dir.path()).unwrap();
         let keys = EncryptionKeys::new(EncryptionKey::new(1, [1; 32]), Vec::new());
         checkpoint::write(&disk, &keys, &mut rand::rng(), data).unwrap();
         let mut file = disk.open(&checkpoint::name(0)).unwrap();
-        let (_, found) = checkpoint::read_with(&mut *file, &keys, &RecoveryThreads { count: 2 }).unwrap();
+        let (_, found) =
+            checkpoint::read_with(&mut *file, &keys, &RecoveryThreads { count: 2 }).unwrap();
         assert!(found.snapshot.prefix(b"").eq(snapshot.prefix(b"")));
         assert_eq!(found.snapshot.data_bytes(), snapshot.data_bytes());
     }

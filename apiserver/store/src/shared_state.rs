@@ -82,7 +82,10 @@ impl SharedState {
         };
         if slice.rebuilt_bytes(&live) > MAX_REBUILT_BYTES {
             // Listing the objects again needs less memory.
-            return Err(CompactedError { requested: revision, oldest: live.revision() });
+            return Err(CompactedError {
+                requested: revision,
+                oldest: live.revision(),
+            });
         }
         Ok(slice.recent(&live))
     }
@@ -99,7 +102,10 @@ impl SharedState {
         let current = self.snapshot();
         let floor = self.history.lock().compacted_revision();
         if revision < floor {
-            return Err(CompactedError { requested: revision, oldest: floor });
+            return Err(CompactedError {
+                requested: revision,
+                oldest: floor,
+            });
         }
         if revision >= current.revision() {
             return Ok(current);
@@ -107,8 +113,13 @@ impl SharedState {
         let nearest = {
             let mut rewound = self.rewound.lock();
             rewound.retain(|snapshot| snapshot.revision() >= floor);
-            let newer = rewound.iter().filter(|snapshot| snapshot.revision() >= revision);
-            newer.min_by_key(|snapshot| snapshot.revision()).unwrap_or(&current).clone()
+            let newer = rewound
+                .iter()
+                .filter(|snapshot| snapshot.revision() >= revision);
+            newer
+                .min_by_key(|snapshot| snapshot.revision())
+                .unwrap_or(&current)
+                .clone()
         };
         if nearest.revision() == revision {
             return Ok(nearest);
@@ -149,9 +160,12 @@ impl SharedState {
         let current = self.snapshot();
         let floor = current.compacted_revision();
         if current.revision() == packed.revision() {
-            self.current.store(Arc::new(packed.clone().with_compacted_revision(floor)));
+            self.current
+                .store(Arc::new(packed.clone().with_compacted_revision(floor)));
         }
-        self.rewound.lock().retain(|snapshot| snapshot.revision() >= floor);
+        self.rewound
+            .lock()
+            .retain(|snapshot| snapshot.revision() >= floor);
     }
 
     /// Publishes a batch: first the snapshot and the history together, then to the observers, then to callers that

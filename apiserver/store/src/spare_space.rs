@@ -38,13 +38,22 @@ impl SpareSpace {
     /// Holds up to `bytes` in a directory, as far as the disk has them.
     pub(crate) fn open(dir: &Path, bytes: u64) -> io::Result<Self> {
         let mut options = OpenOptions::new();
-        let file = match options.create(true).truncate(false).write(true).mode(0o600).open(dir.join(NAME)) {
+        let file = match options
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .mode(0o600)
+            .open(dir.join(NAME))
+        {
             Err(error) if is_full(&error) => return Ok(Self::default()),
             file => file?,
         };
         let disk = fstatvfs(&file)?;
         let wanted_bytes = bytes.min(disk.f_blocks.saturating_mul(disk.f_frsize) / DISK_FRACTION);
-        let spare = Self { file: Mutex::new(Some(file)), wanted_bytes };
+        let spare = Self {
+            file: Mutex::new(Some(file)),
+            wanted_bytes,
+        };
         spare.refill();
         Ok(spare)
     }
@@ -52,7 +61,9 @@ impl SpareSpace {
     /// Takes free space of the disk until the file has its size again.
     pub(crate) fn refill(&self) {
         let guard = self.file.lock();
-        let Some((file, metadata)) = guard.as_ref().and_then(|file| Some((file, file.metadata().ok()?)))
+        let Some((file, metadata)) = guard
+            .as_ref()
+            .and_then(|file| Some((file, file.metadata().ok()?)))
         else {
             return;
         };
@@ -86,7 +97,9 @@ impl SpareSpace {
     /// Frees one step. Returns `false` if the file has no more than `kept_bytes`.
     fn shrink(&self, kept_bytes: u64) -> io::Result<bool> {
         let guard = self.file.lock();
-        let Some(file) = guard.as_ref() else { return Ok(false) };
+        let Some(file) = guard.as_ref() else {
+            return Ok(false);
+        };
         let size = file.metadata()?.len();
         if size > kept_bytes {
             file.set_len(size.saturating_sub(STEP_BYTES))?;
@@ -97,7 +110,10 @@ impl SpareSpace {
 
 /// Returns whether an operation has failed because the disk is full.
 pub(crate) fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+    matches!(
+        error.kind(),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+    )
 }
 
 #[cfg(test)]
@@ -112,7 +128,11 @@ mod tests {
         let write = |purpose, fits_at_mib: u64| {
             spare
                 .retry(purpose, || {
-                    if mib() <= fits_at_mib { Ok(()) } else { Err(ErrorKind::StorageFull.into()) }
+                    if mib() <= fits_at_mib {
+                        Ok(())
+                    } else {
+                        Err(ErrorKind::StorageFull.into())
+                    }
                 })
                 .is_ok()
         };

@@ -14,14 +14,36 @@ use crate::{CommitError, ReadError};
 
 /// Request to the store thread.
 pub(crate) enum StoreRequest {
-    Commit { txn: Txn, reply: oneshot::Sender<Result<TxnOutcome, CommitError>> },
-    Read { reply: oneshot::Sender<Result<(), ReadError>> },
-    Change { change: ConfChangeRequest, reply: oneshot::Sender<Result<u64, ConfChangeError>> },
-    Status { reply: oneshot::Sender<MemberView> },
-    CheckpointData { reply: oneshot::Sender<Box<CheckpointData>> },
-    ReceiveSnapshot { version: u32, reply: oneshot::Sender<Result<SnapshotReceiver, CheckpointError>> },
-    Rekey { key: EncryptionKey, reply: oneshot::Sender<()> },
-    KeyIds { reply: oneshot::Sender<Result<BTreeSet<u64>, DiskError>> },
+    Commit {
+        txn: Txn,
+        reply: oneshot::Sender<Result<TxnOutcome, CommitError>>,
+    },
+    Read {
+        reply: oneshot::Sender<Result<(), ReadError>>,
+    },
+    Change {
+        change: ConfChangeRequest,
+        reply: oneshot::Sender<Result<u64, ConfChangeError>>,
+    },
+    Status {
+        reply: oneshot::Sender<MemberView>,
+    },
+    CheckpointData {
+        reply: oneshot::Sender<Box<CheckpointData>>,
+    },
+    ReceiveSnapshot {
+        version: u32,
+        reply: oneshot::Sender<Result<SnapshotReceiver, CheckpointError>>,
+    },
+    Rekey {
+        key: EncryptionKey,
+        reply: oneshot::Sender<()>,
+    },
+    KeyIds {
+        reply: oneshot::Sender<Result<BTreeSet<u64>, DiskError>>,
+    },
     RaftEvent(RaftEvent),
-    Close { done: oneshot::Sender<()> },
+    Close {
+        done: oneshot::Sender<()>,
+    },
 }

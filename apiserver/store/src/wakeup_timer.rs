@@ -54,6 +54,9 @@ mod tests {
         timer.set(Duration::ZERO);
         timer.fired().await;
         timer.set(4 * MINUTE);
-        assert!(timer.0.deadline() > start + 3 * MINUTE, "can be set again after it has fired");
+        assert!(
+            timer.0.deadline() > start + 3 * MINUTE,
+            "can be set again after it has fired"
+        );
     }
 }

@@ -1,5 +1,10 @@
 //! Tests of the store with real disks, sockets and processes.
-#![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used, reason = "a failure here is a failed test")]
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "a failure here is a failed test"
+)]
 
 mod replication;
 mod sigkill;

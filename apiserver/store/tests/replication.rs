@@ -16,7 +16,10 @@ use preconditions::wait::until;
 use store::{InitialCluster, KvEvent, MembershipError, Observer, Role, Snapshot, Txn, TxnOutcome};
 
 async fn put(store: &store::Store, key: &str, value: &str) -> u64 {
-    match store.commit(Txn::put(key.to_owned(), value.to_owned())).await {
+    match store
+        .commit(Txn::put(key.to_owned(), value.to_owned()))
+        .await
+    {
         Ok(TxnOutcome::Committed { revisions }) => revisions[0],
         other => panic!("{key}: {other:?}"),
     }
@@ -27,11 +30,15 @@ struct RecordingObserver(Arc<Mutex<Vec<String>>>);
 
 impl Observer for RecordingObserver {
     fn on_apply(&self, events: &[Arc<KvEvent>], _: &Arc<Snapshot>) {
-        self.0.lock().extend(events.iter().map(|event| event.revision.to_string()));
+        self.0
+            .lock()
+            .extend(events.iter().map(|event| event.revision.to_string()));
     }
 
     fn reset(&self, snapshot: &Arc<Snapshot>) {
-        self.0.lock().push(format!("replaced {}", snapshot.revision()));
+        self.0
+            .lock()
+            .push(format!("replaced {}", snapshot.revision()));
     }
 }
 
@@ -40,13 +47,23 @@ async fn all_members_accept_writes_and_reads() {
     let cluster = TestCluster::start().await;
     for writer in 1..=3 {
         let revision = put(cluster.store(writer), "k", &writer.to_string()).await;
-        assert_eq!(cluster.store(writer).snapshot().revision(), revision, "a member reads its own writes");
+        assert_eq!(
+            cluster.store(writer).snapshot().revision(),
+            revision,
+            "a member reads its own writes"
+        );
         for reader in 1..=3 {
             let snapshot = cluster.store(reader).linearizable_snapshot().await.unwrap();
-            assert_eq!(&snapshot.get(b"k").unwrap().value()[..], writer.to_string().as_bytes());
+            assert_eq!(
+                &snapshot.get(b"k").unwrap().value()[..],
+                writer.to_string().as_bytes()
+            );
         }
     }
-    until("the members report the same cluster state", async || have_consistent_status(&cluster).await).await;
+    until("the members report the same cluster state", async || {
+        have_consistent_status(&cluster).await
+    })
+    .await;
 }
 
 /// Returns whether all members report the same leader and the progress of all members. On a busy machine a response
@@ -55,14 +72,22 @@ async fn have_consistent_status(cluster: &TestCluster) -> bool {
     let mut leaders = BTreeSet::new();
     for member in cluster.members.values() {
         let members = member.store.members().await;
-        assert_eq!(members.iter().map(|member| member.id).collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(
+            members.iter().map(|member| member.id).collect::<Vec<_>>(),
+            [1, 2, 3]
+        );
         for status in &members {
             assert_eq!(status.address, cluster.addresses[status.id as usize - 1]);
             if status.applied.is_none() || status.match_index.is_none() {
                 return false;
             }
         }
-        leaders.insert(members.iter().find(|member| member.is_leader).map(|leader| leader.id));
+        leaders.insert(
+            members
+                .iter()
+                .find(|member| member.is_leader)
+                .map(|leader| leader.id),
+        );
     }
     leaders.len() == 1 && !leaders.contains(&None)
 }
@@ -75,12 +100,19 @@ async fn closing_leader_transfers_leadership() {
         let other = leader % 3 + 1;
         let mut leadership = cluster.store(other).leadership();
         cluster.members.remove(&leader).unwrap().stop().await;
-        let next = leadership.wait_for(|now| now.leader.is_some_and(|id| id != leader)).await.unwrap().leader;
+        let next = leadership
+            .wait_for(|now| now.leader.is_some_and(|id| id != leader))
+            .await
+            .unwrap()
+            .leader;
         assert!(next.is_some());
         put(cluster.store(other), "k", &round.to_string()).await;
         cluster.open(leader, cluster.join_options(leader)).await;
         let snapshot = cluster.store(leader).linearizable_snapshot().await.unwrap();
-        assert_eq!(&snapshot.get(b"k").unwrap().value()[..], round.to_string().as_bytes());
+        assert_eq!(
+            &snapshot.get(b"k").unwrap().value()[..],
+            round.to_string().as_bytes()
+        );
     }
 }
 
@@ -97,23 +129,52 @@ async fn lagging_member_gets_snapshot_and_resets_observers() {
     }
     cluster.open(lagging, cluster.join_options(lagging)).await;
     let seen = RecordingObserver::default();
-    let begin = cluster.store(lagging).observe(Box::new(seen.clone())).revision();
-    cluster.store(lagging).wait_for_revision(last, default_timeout()).await.unwrap();
+    let begin = cluster
+        .store(lagging)
+        .observe(Box::new(seen.clone()))
+        .revision();
+    cluster
+        .store(lagging)
+        .wait_for_revision(last, default_timeout())
+        .await
+        .unwrap();
     let seen = seen.0.lock().clone();
     if begin < last {
         assert!(seen[0].starts_with("replaced "), "{seen:?}");
     }
-    assert!(cluster.store(lagging).events_since(2).is_err(), "older events are compacted");
+    assert!(
+        cluster.store(lagging).events_since(2).is_err(),
+        "older events are compacted"
+    );
     put(cluster.store(lagging), "k", "v").await;
-    let hash = cluster.store(leader).linearizable_snapshot().await.unwrap().hash();
-    assert_eq!(cluster.store(lagging).linearizable_snapshot().await.unwrap().hash(), hash);
+    let hash = cluster
+        .store(leader)
+        .linearizable_snapshot()
+        .await
+        .unwrap()
+        .hash();
+    assert_eq!(
+        cluster
+            .store(lagging)
+            .linearizable_snapshot()
+            .await
+            .unwrap()
+            .hash(),
+        hash
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_member_is_rejected_and_can_be_replaced() {
     let mut cluster = TestCluster::start().await;
     let removed_id = cluster.leader().await;
-    assert_eq!(cluster.store(removed_id % 3 + 1).remove_member(removed_id).await, Ok(()));
+    assert_eq!(
+        cluster
+            .store(removed_id % 3 + 1)
+            .remove_member(removed_id)
+            .await,
+        Ok(())
+    );
     let removed = cluster.members.remove(&removed_id).unwrap();
     let mut closed = removed.store.leadership();
     while closed.changed().await.is_ok() {}
@@ -123,10 +184,15 @@ async fn removed_member_is_rejected_and_can_be_replaced() {
         cluster.store(rest).promote_member(removed_id).await,
         Err(MembershipError::Removed { id: removed_id })
     );
-    assert_eq!(cluster.store(rest).remove_member(77).await, Err(MembershipError::NoSuchMember { id: 77 }));
+    assert_eq!(
+        cluster.store(rest).remove_member(77).await,
+        Err(MembershipError::NoSuchMember { id: 77 })
+    );
 
     // Restart it with its old data. It learns that it was removed, and stops.
-    cluster.open(removed_id, cluster.join_options(removed_id)).await;
+    cluster
+        .open(removed_id, cluster.join_options(removed_id))
+        .await;
     let mut closed = cluster.store(removed_id).leadership();
     while closed.changed().await.is_ok() {}
     cluster.members.remove(&removed_id).unwrap().stop().await;
@@ -135,7 +201,9 @@ async fn removed_member_is_rejected_and_can_be_replaced() {
     put(cluster.store(4), "k", "v").await;
     let members = cluster.store(rest).members().await;
     assert!(
-        members.iter().all(|member| member.id != removed_id && member.role == Role::Voter),
+        members
+            .iter()
+            .all(|member| member.id != removed_id && member.role == Role::Voter),
         "{members:?}"
     );
 }
@@ -143,14 +211,33 @@ async fn removed_member_is_rejected_and_can_be_replaced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn member_with_certificate_of_other_ca_cannot_join() {
     let mut cluster = TestCluster::start().await;
-    let added = cluster.store(1).add_member("other-ca", cluster.addresses[3].clone()).await;
+    let added = cluster
+        .store(1)
+        .add_member("other-ca", cluster.addresses[3].clone())
+        .await;
     assert_eq!(added, Ok(4));
     let other_ca = Authority::new();
     let start = cluster.join_options(4);
-    let member = Member::start(&other_ca, 4, cluster.dir(4), cluster.addresses[3].clone(), start, None).await;
-    assert!(member.store.linearizable_snapshot().await.is_err(), "it cannot join");
+    let member = Member::start(
+        &other_ca,
+        4,
+        cluster.dir(4),
+        cluster.addresses[3].clone(),
+        start,
+        None,
+    )
+    .await;
+    assert!(
+        member.store.linearizable_snapshot().await.is_err(),
+        "it cannot join"
+    );
     let members = cluster.store(1).members().await;
-    assert!(members.iter().any(|member| member.id == 4 && member.role == Role::Learner), "{members:?}");
+    assert!(
+        members
+            .iter()
+            .any(|member| member.id == 4 && member.role == Role::Learner),
+        "{members:?}"
+    );
     member.stop().await;
     put(cluster.store(2), "k", "v").await;
     drop(cluster.members.remove(&1));
@@ -161,8 +248,23 @@ async fn changed_member_name_is_published() {
     let mut cluster = TestCluster::start().await;
     cluster.members.remove(&2).unwrap().stop().await;
     let address = cluster.addresses[1].clone();
-    cluster.open(2, InitialCluster::Join { name: "renamed".into(), address }).await;
-    let is_renamed = async || cluster.store(1).members().await.iter().any(|member| member.name == "renamed");
+    cluster
+        .open(
+            2,
+            InitialCluster::Join {
+                name: "renamed".into(),
+                address,
+            },
+        )
+        .await;
+    let is_renamed = async || {
+        cluster
+            .store(1)
+            .members()
+            .await
+            .iter()
+            .any(|member| member.name == "renamed")
+    };
     until("the member has its new name", is_renamed).await;
 }
 
@@ -177,12 +279,23 @@ async fn force_leader_transfer(cluster: &TestCluster) -> u64 {
         cluster.delays[&leader].store(190, Ordering::Relaxed);
         let began = Instant::now();
         // Keep the slow disk busy until there is another leader.
-        while cluster.store(other).leadership().borrow().leader.is_none_or(|now| now == leader) {
+        while cluster
+            .store(other)
+            .leadership()
+            .borrow()
+            .leader
+            .is_none_or(|now| now == leader)
+        {
             put(cluster.store(other), "slow", "v").await;
-            assert!(began.elapsed() < default_timeout(), "writes wait for the slow disk");
+            assert!(
+                began.elapsed() < default_timeout(),
+                "writes wait for the slow disk"
+            );
         }
         let mut leadership = cluster.store(leader).leadership();
-        let status = leadership.wait_for(|now| now.leader.is_some_and(|now| now != leader)).await;
+        let status = leadership
+            .wait_for(|now| now.leader.is_some_and(|now| now != leader))
+            .await;
         if status.unwrap().leader_transfers > before {
             return leader;
         }
@@ -204,15 +317,28 @@ async fn leader_with_slow_disk_transfers_leadership() {
             break;
         }
         // On a busy machine an election can make it leader again, but not every time.
-        assert!(round < 5, "the member with the slow disk becomes leader again");
+        assert!(
+            round < 5,
+            "the member with the slow disk becomes leader again"
+        );
         cluster.delays[&leader].store(0, Ordering::Relaxed);
         leader = force_leader_transfer(&cluster).await;
     }
     let other = leader % 3 + 1;
     cluster.delays[&leader].store(0, Ordering::Relaxed);
-    let hash = cluster.store(other).linearizable_snapshot().await.unwrap().hash();
+    let hash = cluster
+        .store(other)
+        .linearizable_snapshot()
+        .await
+        .unwrap()
+        .hash();
     assert_eq!(
-        cluster.store(leader).linearizable_snapshot().await.unwrap().hash(),
+        cluster
+            .store(leader)
+            .linearizable_snapshot()
+            .await
+            .unwrap()
+            .hash(),
         hash,
         "it still catches up"
     );

@@ -20,7 +20,10 @@ fn options(dir: impl Into<std::path::PathBuf>) -> Options {
 #[ignore = "not a test of its own: the process that `acknowledged_writes_survive_kill_9` starts and kills"]
 fn writer() {
     let dir = std::env::var(DIR).expect("the directory");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime");
     runtime.block_on(async {
         let store = Store::open(options(dir)).expect("the store opens");
         let mut number = store.snapshot().revision();
@@ -36,7 +39,9 @@ fn writer() {
             }
             number += 8;
             let mut out = std::io::stdout();
-            writeln!(out, "\nacknowledged {number}").and_then(|()| out.flush()).expect("the test listens");
+            writeln!(out, "\nacknowledged {number}")
+                .and_then(|()| out.flush())
+                .expect("the test listens");
         }
     });
 }
@@ -56,20 +61,40 @@ async fn acknowledged_writes_survive_kill_9() {
             .spawn()
             .expect("the writer starts");
         let lines = BufReader::new(child.stdout.take().expect("its output")).lines();
-        let acknowledged =
-            lines.filter_map(|line| line.ok()?.strip_prefix("acknowledged ")?.parse::<u64>().ok());
-        highest = acknowledged.take(20 + 17 * round as usize).last().expect("writes were acknowledged");
+        let acknowledged = lines.filter_map(|line| {
+            line.ok()?
+                .strip_prefix("acknowledged ")?
+                .parse::<u64>()
+                .ok()
+        });
+        highest = acknowledged
+            .take(20 + 17 * round as usize)
+            .last()
+            .expect("writes were acknowledged");
         child.kill().expect("kill -9");
         child.wait().expect("it ended");
 
         let store = Store::open(options(&path)).expect("the store opens");
         let snapshot = store.snapshot();
-        assert!(snapshot.revision() >= highest, "{} < {highest}", snapshot.revision());
+        assert!(
+            snapshot.revision() >= highest,
+            "{} < {highest}",
+            snapshot.revision()
+        );
         for number in highest.saturating_sub(90).max(1)..highest {
-            let entry = snapshot.get(format!("k{}", number % 100).as_bytes()).expect("the key is there");
+            let entry = snapshot
+                .get(format!("k{}", number % 100).as_bytes())
+                .expect("the key is there");
             let text = String::from_utf8_lossy(&entry.value()).into_owned();
-            let found: u64 = text.split(':').next().and_then(|found| found.parse().ok()).expect("a number");
-            assert!(found >= number, "{number} was acknowledged, {found} is there");
+            let found: u64 = text
+                .split(':')
+                .next()
+                .and_then(|found| found.parse().ok())
+                .expect("a number");
+            assert!(
+                found >= number,
+                "{number} was acknowledged, {found} is there"
+            );
         }
         store.close().await;
     }

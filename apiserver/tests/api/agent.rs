@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use proto::tunnel::{
-    Exit, Frame, Heartbeat, SessionError, SessionRequest, frame, session_request, tunnel_client::TunnelClient,
+    Exit, Frame, Heartbeat, SessionError, SessionRequest, frame, session_request,
+    tunnel_client::TunnelClient,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -72,16 +73,27 @@ pub async fn register(
     node: &str,
 ) -> (tonic::Streaming<SessionRequest>, mpsc::Sender<Heartbeat>) {
     let (heartbeats, stream) = mpsc::channel(1);
-    heartbeats.send(Heartbeat { node: node.into() }).await.expect("sent");
+    heartbeats
+        .send(Heartbeat { node: node.into() })
+        .await
+        .expect("sent");
     let response = client.register(outgoing(stream)).await.expect("registered");
     (response.into_inner(), heartbeats)
 }
 
-fn outgoing<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl futures::Stream<Item = T> + Send {
-    futures::stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) })
+fn outgoing<T: Send + 'static>(
+    receiver: mpsc::Receiver<T>,
+) -> impl futures::Stream<Item = T> + Send {
+    futures::stream::unfold(receiver, |mut receiver| async move {
+        Some((receiver.recv().await?, receiver))
+    })
 }
 
-async fn serve(client: Client, mut requests: tonic::Streaming<SessionRequest>, backend: SocketAddr) {
+async fn serve(
+    client: Client,
+    mut requests: tonic::Streaming<SessionRequest>,
+    backend: SocketAddr,
+) {
     while let Ok(Some(request)) = requests.message().await {
         tokio::spawn(session(client.clone(), request, backend));
     }
@@ -90,9 +102,16 @@ async fn serve(client: Client, mut requests: tonic::Streaming<SessionRequest>, b
 async fn session(mut client: Client, session_request: SessionRequest, backend: SocketAddr) {
     let (frames, stream) = mpsc::channel(16);
     let mut request = Request::new(outgoing(stream));
-    request.metadata_mut().insert("orlop-session", session_request.session.into());
+    request
+        .metadata_mut()
+        .insert("orlop-session", session_request.session.into());
     let send = async |frame| drop(frames.send(Frame { frame: Some(frame) }).await);
-    let error = |message: &str| frame::Frame::Error(SessionError { code: 400, message: message.into() });
+    let error = |message: &str| {
+        frame::Frame::Error(SessionError {
+            code: 400,
+            message: message.into(),
+        })
+    };
     let dialed = match &session_request.request {
         Some(session_request::Request::Connect(_) | session_request::Request::KubeletApi(_)) => {
             Some(TcpStream::connect(backend).await)
@@ -103,7 +122,9 @@ async fn session(mut client: Client, session_request: SessionRequest, backend: S
     // The agent may send the first frame before the server responds.
     match &session_request.request {
         _ if matches!(dialed, Some(Err(_))) => send(error("connection refused")).await,
-        Some(session_request::Request::PortForward(forward)) if forward.port == u32::from(REFUSED) => {
+        Some(session_request::Request::PortForward(forward))
+            if forward.port == u32::from(REFUSED) =>
+        {
             send(error("connection refused")).await
         }
         Some(session_request::Request::Exec(exec)) if exec.command == ["refuse"] => {
@@ -111,7 +132,9 @@ async fn session(mut client: Client, session_request: SessionRequest, backend: S
         }
         _ => send(frame::Frame::Ready(true)).await,
     }
-    let Ok(response) = client.session(request).await else { return };
+    let Ok(response) = client.session(request).await else {
+        return;
+    };
     let mut incoming = response.into_inner();
     match session_request.request {
         Some(session_request::Request::Exec(exec))
@@ -119,7 +142,11 @@ async fn session(mut client: Client, session_request: SessionRequest, backend: S
         {
             send(frame::Frame::Stdout(b"out\n".to_vec())).await;
             send(frame::Frame::Stderr(b"err\n".to_vec())).await;
-            let code = exec.command.get(1).and_then(|code| code.parse().ok()).unwrap_or(0);
+            let code = exec
+                .command
+                .get(1)
+                .and_then(|code| code.parse().ok())
+                .unwrap_or(0);
             send(frame::Frame::Exit(Exit { code })).await;
         }
         // Echo the input until it ends.
@@ -148,7 +175,9 @@ async fn session(mut client: Client, session_request: SessionRequest, backend: S
             }
         }
         // Echo the input until it ends, then say "bye".
-        Some(session_request::Request::PortForward(forward)) if forward.port != u32::from(REFUSED) => {
+        Some(session_request::Request::PortForward(forward))
+            if forward.port != u32::from(REFUSED) =>
+        {
             while let Ok(Some(Frame { frame: Some(input) })) = incoming.message().await {
                 match input {
                     frame::Frame::Data(bytes) => send(frame::Frame::Data(bytes)).await,
@@ -177,7 +206,11 @@ async fn session(mut client: Client, session_request: SessionRequest, backend: S
 }
 
 /// Copies data between a connection and a session, until the server closes the session.
-async fn join(stream: TcpStream, mut incoming: tonic::Streaming<Frame>, frames: &mpsc::Sender<Frame>) {
+async fn join(
+    stream: TcpStream,
+    mut incoming: tonic::Streaming<Frame>,
+    frames: &mpsc::Sender<Frame>,
+) {
     let (mut read, mut write) = stream.into_split();
     let outbound = async {
         let mut chunk = vec![0; 4096];
@@ -187,7 +220,11 @@ async fn join(stream: TcpStream, mut incoming: tonic::Streaming<Frame>, frames: 
                 return;
             }
         }
-        let _ = frames.send(Frame { frame: Some(frame::Frame::End(true)) }).await;
+        let _ = frames
+            .send(Frame {
+                frame: Some(frame::Frame::End(true)),
+            })
+            .await;
         std::future::pending().await
     };
     let inbound = async {

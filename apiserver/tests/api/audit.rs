@@ -23,7 +23,11 @@ async fn requests_are_logged_with_the_levels_and_stages_of_the_policy() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
     let policy = AuditPolicy::parse(POLICY).unwrap();
-    let audit = AuditOptions { policy, path: path.clone(), rotation: LogRotation::default() };
+    let audit = AuditOptions {
+        policy,
+        path: path.clone(),
+        rotation: LogRotation::default(),
+    };
     let cluster = Cluster::start_with(|options| options.audit = Some(audit)).await;
     let mut admin = cluster.admin_client().await;
     let object = json!({"metadata": {"name": "a"}, "data": {"key": "c2VjcmV0"}});
@@ -32,8 +36,11 @@ async fn requests_are_logged_with_the_levels_and_stages_of_the_policy() {
     admin.post(CONFIG_MAPS, &object).await;
     cluster.client(None).await.get(CONFIG_MAPS).await;
     let mut request = admin.request(Method::POST, CONFIG_MAPS, object.to_string());
-    for (name, value) in [("impersonate-user", "ann"), ("audit-id", "mine"), ("x-forwarded-for", "192.0.2.1")]
-    {
+    for (name, value) in [
+        ("impersonate-user", "ann"),
+        ("audit-id", "mine"),
+        ("x-forwarded-for", "192.0.2.1"),
+    ] {
         request.headers_mut().insert(name, value.parse().unwrap());
     }
     assert_eq!(admin.send(request).await.headers()["audit-id"], "mine");
@@ -43,9 +50,16 @@ async fn requests_are_logged_with_the_levels_and_stages_of_the_policy() {
     cluster.stop().await;
 
     let log = std::fs::read_to_string(path).unwrap();
-    let events: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let events: Vec<Value> = log
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
     let summary = |event: &Value| {
-        format!("{} {} {}", event["verb"], event["stage"], event["responseStatus"]["code"]).replace('"', "")
+        format!(
+            "{} {} {}",
+            event["verb"], event["stage"], event["responseStatus"]["code"]
+        )
+        .replace('"', "")
     };
     assert_eq!(
         events.iter().map(summary).collect::<Vec<_>>(),

@@ -25,7 +25,10 @@ async fn api_services_follow_crds_and_deleted_objects_are_re_created() {
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     // The APIService of a built-in group exists from the start.
     let (status, apps) = admin.get(&format!("{services}/v1.apps")).await;
-    assert_eq!((status, &apps["status"]["conditions"][0]["status"]), (StatusCode::OK, &json!("True")));
+    assert_eq!(
+        (status, &apps["status"]["conditions"][0]["status"]),
+        (StatusCode::OK, &json!("True"))
+    );
 
     let crds = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let crd = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
@@ -34,7 +37,12 @@ async fn api_services_follow_crds_and_deleted_objects_are_re_created() {
                 "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
     let (status, response) = admin.post(crds, &crd).await;
     assert_eq!(status, StatusCode::CREATED, "{response}");
-    wait_for_status(&mut admin, &format!("{services}/v1.example.com"), StatusCode::OK).await;
+    wait_for_status(
+        &mut admin,
+        &format!("{services}/v1.example.com"),
+        StatusCode::OK,
+    )
+    .await;
 
     let crd_path = format!("{crds}/widgets.example.com");
     admin.json(Method::DELETE, &crd_path, &Value::Null).await;
@@ -42,7 +50,12 @@ async fn api_services_follow_crds_and_deleted_objects_are_re_created() {
     // The test does the work of the controller: remove the finalizer.
     deleted_crd["metadata"]["finalizers"] = json!([]);
     admin.json(Method::PUT, &crd_path, &deleted_crd).await;
-    wait_for_status(&mut admin, &format!("{services}/v1.example.com"), StatusCode::NOT_FOUND).await;
+    wait_for_status(
+        &mut admin,
+        &format!("{services}/v1.example.com"),
+        StatusCode::NOT_FOUND,
+    )
+    .await;
 
     let config_map = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     let (_, before) = admin.get(config_map).await;

@@ -22,13 +22,23 @@ async fn server_can_join_again_after_an_incomplete_join() {
     assert_ne!(ids[0], ids[1], "member ids are not reused");
     let (_, members) = admin.get("/orlop/v1/members").await;
     assert!(members[0]["availableBytes"].is_u64(), "{members}");
-    let members_named_s2 = members.as_array().expect("a list").iter().filter(|member| member["name"] == "s2");
-    let members_named_s2: Vec<(Option<u64>, Option<&str>)> =
-        members_named_s2.map(|member| (member["id"].as_u64(), member["role"].as_str())).collect();
+    let members_named_s2 = members
+        .as_array()
+        .expect("a list")
+        .iter()
+        .filter(|member| member["name"] == "s2");
+    let members_named_s2: Vec<(Option<u64>, Option<&str>)> = members_named_s2
+        .map(|member| (member["id"].as_u64(), member["role"].as_str()))
+        .collect();
     assert_eq!(members_named_s2, [(Some(ids[1]), Some("learner"))]);
 
     // The server never connected. As a voter, it would block the quorum.
-    let (status, error) = admin.post(&format!("/orlop/v1/members/{}/promote", ids[1]), &Value::Null).await;
+    let (status, error) = admin
+        .post(
+            &format!("/orlop/v1/members/{}/promote", ids[1]),
+            &Value::Null,
+        )
+        .await;
     assert_eq!(status, StatusCode::CONFLICT, "{error}");
     let message = error["message"].as_str().unwrap_or_default();
     assert!(message.contains("is unreachable"), "{message}");
@@ -36,7 +46,11 @@ async fn server_can_join_again_after_an_incomplete_join() {
 }
 
 /// Waits until the key status satisfies `condition`.
-async fn wait_for_keys(client: &mut Client, description: &str, condition: impl Fn(&Value) -> bool) -> Value {
+async fn wait_for_keys(
+    client: &mut Client,
+    description: &str,
+    condition: impl Fn(&Value) -> bool,
+) -> Value {
     let mut keys = Value::Null;
     until(description, async || {
         keys = client.get(KEYS).await.1;
@@ -63,19 +77,40 @@ async fn ca_is_rotated_without_breaking_clients_that_trust_only_the_previous_one
 
     // New connections work with the old CA and certificate, and with the new ones.
     let mut old = cluster.client_trusting(roots.clone(), Some(&before)).await;
-    assert_eq!(old.get("/api/v1/namespaces/default").await.0, StatusCode::OK);
+    assert_eq!(
+        old.get("/api/v1/namespaces/default").await.0,
+        StatusCode::OK
+    );
     let mut new = cluster.admin_client().await;
-    assert_eq!(new.get("/api/v1/namespaces/default").await.0, StatusCode::OK);
+    assert_eq!(
+        new.get("/api/v1/namespaces/default").await.0,
+        StatusCode::OK
+    );
     let (_, bundle) = new.text(Method::GET, "/orlop/v1/ca", "").await;
     assert_eq!(admin_types::certificates::ids(&bundle).len(), 2);
 
     let (status, _) = new.post(&format!("{KEYS}/ca/prune"), &Value::Null).await;
     assert_eq!(status, StatusCode::OK);
-    wait_for_keys(&mut new, "the old CA is dropped", |keys| keys["ca"]["retired"].is_null()).await;
+    wait_for_keys(&mut new, "the old CA is dropped", |keys| {
+        keys["ca"]["retired"].is_null()
+    })
+    .await;
     // The server applies the new keys with a delay.
-    let is_rejected = async || cluster.try_connect(roots.clone(), Some(&before)).await.is_err();
-    until("clients that trust only the old CA are rejected", is_rejected).await;
-    assert_eq!(cluster.admin_client().await.get("/api").await.0, StatusCode::OK);
+    let is_rejected = async || {
+        cluster
+            .try_connect(roots.clone(), Some(&before))
+            .await
+            .is_err()
+    };
+    until(
+        "clients that trust only the old CA are rejected",
+        is_rejected,
+    )
+    .await;
+    assert_eq!(
+        cluster.admin_client().await.get("/api").await.0,
+        StatusCode::OK
+    );
     cluster.stop().await;
 }
 
@@ -84,15 +119,25 @@ async fn tokens_are_valid_until_their_signing_key_is_dropped() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin_client().await;
     let account = "/api/v1/namespaces/default/serviceaccounts";
-    let (status, created) = admin.post(account, &json!({"metadata": {"name": "robot"}})).await;
+    let (status, created) = admin
+        .post(account, &json!({"metadata": {"name": "robot"}}))
+        .await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
     let token_path = format!("{account}/robot/token");
-    let token = |response: &Value| response["status"]["token"].as_str().expect("a token").to_owned();
+    let token = |response: &Value| {
+        response["status"]["token"]
+            .as_str()
+            .expect("a token")
+            .to_owned()
+    };
     let old = token(&admin.post(&token_path, &json!({"spec": {}})).await.1);
     let rotate = format!("{KEYS}/service-account/rotate");
     let body = json!({"overlapSeconds": 3600});
     assert_eq!(admin.post(&rotate, &body).await.0, StatusCode::OK);
-    wait_for_keys(&mut admin, "the new key signs", |keys| !keys["tokenKey"]["retired"].is_null()).await;
+    wait_for_keys(&mut admin, "the new key signs", |keys| {
+        !keys["tokenKey"]["retired"].is_null()
+    })
+    .await;
     // The server applies the new keys with a delay.
     let signer = |token: &str| token.split('.').next().unwrap_or_default().to_owned();
     let mut new = String::new();
@@ -105,10 +150,22 @@ async fn tokens_are_valid_until_their_signing_key_is_dropped() {
         let mut robot = cluster.client(None).await.with_token(token);
         assert_eq!(robot.get("/api").await.0, StatusCode::OK, "{name}");
     }
-    assert_eq!(admin.post(&format!("{KEYS}/service-account/prune"), &Value::Null).await.0, StatusCode::OK);
-    wait_for_keys(&mut admin, "the old key is dropped", |keys| keys["tokenKey"]["retired"].is_null()).await;
+    assert_eq!(
+        admin
+            .post(&format!("{KEYS}/service-account/prune"), &Value::Null)
+            .await
+            .0,
+        StatusCode::OK
+    );
+    wait_for_keys(&mut admin, "the old key is dropped", |keys| {
+        keys["tokenKey"]["retired"].is_null()
+    })
+    .await;
     let mut robot = cluster.client(None).await.with_token(&old);
-    until("the old token is rejected", async || robot.get("/api").await.0 == StatusCode::UNAUTHORIZED).await;
+    until("the old token is rejected", async || {
+        robot.get("/api").await.0 == StatusCode::UNAUTHORIZED
+    })
+    .await;
     let mut robot = cluster.client(None).await.with_token(&new);
     assert_eq!(robot.get("/api").await.0, StatusCode::OK);
     cluster.stop().await;
@@ -128,7 +185,12 @@ async fn store_encryption_key_is_rotated_and_the_old_one_deleted() {
     assert_eq!(cluster.store.key_ids().await.expect("read"), [2].into());
     let pki_dir = cluster.dir.path().join("pki");
     assert!(!pki_dir.join("store.key").exists() && pki_dir.join("store-1.key").exists());
-    let (status, _) = admin.post(&format!("{KEYS}/nothing/rotate"), &json!({"overlapSeconds": 0})).await;
+    let (status, _) = admin
+        .post(
+            &format!("{KEYS}/nothing/rotate"),
+            &json!({"overlapSeconds": 0}),
+        )
+        .await;
     assert_eq!(status, StatusCode::NOT_FOUND);
     cluster.stop().await;
 }

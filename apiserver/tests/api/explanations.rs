@@ -11,39 +11,73 @@ use crate::support::Cluster;
 async fn everyone_may_ask_and_learns_only_what_they_may_read() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin_client().await;
-    let user = cluster.ca.issue_client("ann", None, COMPONENT_LIFETIME).expect("issued");
+    let user = cluster
+        .ca
+        .issue_client("ann", None, COMPONENT_LIFETIME)
+        .expect("issued");
     let mut user = cluster.client(Some(&user)).await;
     let question = json!({"spec": {"resource": "cm", "namespace": "default", "name": "setings"}});
 
     let before = user.post(PATH, &question).await;
     assert_eq!(before.0, StatusCode::CREATED, "{}", before.1);
     assert_eq!(before.1["status"]["verdict"], "Unknown");
-    assert_eq!(before.1["status"]["missingPermissions"][0]["resource"], "configmaps");
+    assert_eq!(
+        before.1["status"]["missingPermissions"][0]["resource"],
+        "configmaps"
+    );
 
     let map = json!({"metadata": {"name": "settings"}});
-    assert_eq!(admin.post("/api/v1/namespaces/default/configmaps", &map).await.0, StatusCode::CREATED);
+    assert_eq!(
+        admin
+            .post("/api/v1/namespaces/default/configmaps", &map)
+            .await
+            .0,
+        StatusCode::CREATED
+    );
     assert_eq!(user.post(PATH, &question).await, before);
     let (_, answer) = admin.post(PATH, &question).await;
     assert_eq!(answer["kind"], "Explanation");
     assert_eq!(answer["status"]["findings"][0]["reason"], "NotFound");
-    assert!(answer["status"]["findings"][0]["evidence"].to_string().contains("settings"), "{answer}");
+    assert!(
+        answer["status"]["findings"][0]["evidence"]
+            .to_string()
+            .contains("settings"),
+        "{answer}"
+    );
 
     assert_eq!(admin.post(PATH, &json!({})).await.0, StatusCode::CREATED);
-    for spec in [json!({"resource": "nothing", "name": "a"}), json!({"name": "a"}), json!(7)] {
-        assert_eq!(admin.post(PATH, &json!({"spec": spec})).await.0, StatusCode::BAD_REQUEST, "{spec}");
+    for spec in [
+        json!({"resource": "nothing", "name": "a"}),
+        json!({"name": "a"}),
+        json!(7),
+    ] {
+        assert_eq!(
+            admin.post(PATH, &json!({"spec": spec})).await.0,
+            StatusCode::BAD_REQUEST,
+            "{spec}"
+        );
     }
     assert_eq!(admin.get(PATH).await.0, StatusCode::METHOD_NOT_ALLOWED);
     let (_, resources) = user.get("/apis/orlop.dev/v1").await;
-    assert!(resources["resources"].to_string().contains("explanations"), "{resources}");
+    assert!(
+        resources["resources"].to_string().contains("explanations"),
+        "{resources}"
+    );
     cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_plan_writes_nothing_and_needs_permissions() {
-    let role = api::rbac::ComponentRole { service_account: "service-account-controller", rules: &[] };
+    let role = api::rbac::ComponentRole {
+        service_account: "service-account-controller",
+        rules: &[],
+    };
     let cluster = Cluster::start_with(|options| options.config.component_roles = vec![role]).await;
     let mut admin = cluster.admin_client().await;
-    let user = cluster.ca.issue_client("ann", None, COMPONENT_LIFETIME).expect("issued");
+    let user = cluster
+        .ca
+        .issue_client("ann", None, COMPONENT_LIFETIME)
+        .expect("issued");
     let mut user = cluster.client(Some(&user)).await;
     let plans = explain_types::plan::PATH;
     let secrets = "/api/v1/namespaces/default/secrets";
@@ -53,12 +87,29 @@ async fn a_plan_writes_nothing_and_needs_permissions() {
 
     let (code, answer) = admin.post(plans, &plan).await;
     assert_eq!(code, StatusCode::CREATED, "{answer}");
-    assert_eq!(answer["status"]["changes"][0]["action"], "Created", "{answer}");
+    assert_eq!(
+        answer["status"]["changes"][0]["action"], "Created",
+        "{answer}"
+    );
     assert!(!answer.to_string().contains("c2VjcmV0"), "{answer}");
-    assert_eq!(admin.get(&format!("{secrets}/key")).await.0, StatusCode::NOT_FOUND);
-    assert_eq!(user.post(plans, &plan).await.1["status"]["verdict"], "Unknown");
-    for spec in [json!({"drain": "nowhere"}), json!({"drain": "a", "lose": "a"}), json!({"drian": "a"})] {
-        assert_eq!(admin.post(plans, &json!({"spec": spec})).await.0, StatusCode::BAD_REQUEST, "{spec}");
+    assert_eq!(
+        admin.get(&format!("{secrets}/key")).await.0,
+        StatusCode::NOT_FOUND
+    );
+    assert_eq!(
+        user.post(plans, &plan).await.1["status"]["verdict"],
+        "Unknown"
+    );
+    for spec in [
+        json!({"drain": "nowhere"}),
+        json!({"drain": "a", "lose": "a"}),
+        json!({"drian": "a"}),
+    ] {
+        assert_eq!(
+            admin.post(plans, &json!({"spec": spec})).await.0,
+            StatusCode::BAD_REQUEST,
+            "{spec}"
+        );
     }
     cluster.stop().await;
 }

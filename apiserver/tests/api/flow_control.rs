@@ -22,25 +22,45 @@ async fn level_without_seats_rejects_the_user_of_its_flow_schema() {
         admin.get(&path).await.1["status"]["conditions"][0]["status"] == "True"
     })
     .await;
-    let greedy = cluster.ca.issue_client("greedy", None, apiserver::pki::COMPONENT_LIFETIME).expect("issued");
+    let greedy = cluster
+        .ca
+        .issue_client("greedy", None, apiserver::pki::COMPONENT_LIFETIME)
+        .expect("issued");
     let mut greedy = cluster.client(Some(&greedy)).await;
-    assert_eq!(greedy.get("/version").await.0, StatusCode::OK, "a dangling FlowSchema is ignored");
+    assert_eq!(
+        greedy.get("/version").await.0,
+        StatusCode::OK,
+        "a dangling FlowSchema is ignored"
+    );
 
     let level = json!({"metadata": {"name": "none"}, "spec": {"type": "Limited", "limited":
         {"nominalConcurrencyShares": 0, "borrowingLimitPercent": 0, "limitResponse": {"type": "Reject"}}}});
-    let (status, level) = admin.post(&format!("{API}/prioritylevelconfigurations"), &level).await;
+    let (status, level) = admin
+        .post(&format!("{API}/prioritylevelconfigurations"), &level)
+        .await;
     assert_eq!(status, StatusCode::CREATED, "{level}");
     until("the FlowSchema has its priority level", async || {
         admin.get(&path).await.1["status"]["conditions"][0]["status"] == "False"
     })
     .await;
-    let response = greedy.send(greedy.request(Method::GET, "/version", "")).await;
+    let response = greedy
+        .send(greedy.request(Method::GET, "/version", ""))
+        .await;
     assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
     let header = |name: &str| response.headers()[name].to_str().ok();
     assert_eq!(header("retry-after"), Some("1"));
-    assert_eq!(header("x-kubernetes-pf-flowschema-uid"), schema["metadata"]["uid"].as_str());
-    assert_eq!(header("x-kubernetes-pf-prioritylevel-uid"), level["metadata"]["uid"].as_str());
+    assert_eq!(
+        header("x-kubernetes-pf-flowschema-uid"),
+        schema["metadata"]["uid"].as_str()
+    );
+    assert_eq!(
+        header("x-kubernetes-pf-prioritylevel-uid"),
+        level["metadata"]["uid"].as_str()
+    );
     let (_, text) = admin.text(Method::GET, "/metrics", "").await;
-    assert!(text.contains("apiserver_flowcontrol_nominal_limit_seats{priority_level=\"none\"} 0"), "{text}");
+    assert!(
+        text.contains("apiserver_flowcontrol_nominal_limit_seats{priority_level=\"none\"} 0"),
+        "{text}"
+    );
     cluster.stop().await;
 }

@@ -26,11 +26,17 @@ async fn certificate(
     path: &str,
 ) -> (StatusCode, Value, Option<Client>) {
     let key = KeyPair::generate().expect("a key");
-    let request = CertificateParams::default().serialize_request(&key).expect("a request");
+    let request = CertificateParams::default()
+        .serialize_request(&key)
+        .expect("a request");
     let body = json!({"name": "n1", "csr": request.pem().expect("PEM")});
     let (status, response) = client.post(path, &body).await;
     let client = match response["certificate"].as_str() {
-        Some(certificate) => Some(cluster.client_with_key(certificate, &key.serialize_pem()).await),
+        Some(certificate) => Some(
+            cluster
+                .client_with_key(certificate, &key.serialize_pem())
+                .await,
+        ),
         None => None,
     };
     (status, response, client)
@@ -38,7 +44,10 @@ async fn certificate(
 
 async fn register(client: &mut Client) -> (StatusCode, Value) {
     client
-        .post("/api/v1/nodes", &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}}))
+        .post(
+            "/api/v1/nodes",
+            &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}}),
+        )
         .await
 }
 
@@ -79,7 +88,9 @@ async fn host_joins_again_after_its_node_was_deleted() {
     let (status, response) = register(&mut host).await;
     assert_must_join(status, &response);
     // The agent must see that its pods were deleted, and stop them.
-    let (status, pods) = host.get("/api/v1/pods?fieldSelector=spec.nodeName%3Dn1").await;
+    let (status, pods) = host
+        .get("/api/v1/pods?fieldSelector=spec.nodeName%3Dn1")
+        .await;
     assert_eq!(status, StatusCode::OK, "{pods}");
 
     // Another host takes the name.
@@ -92,9 +103,18 @@ async fn host_joins_again_after_its_node_was_deleted() {
     let (status, error) = host.get(NODE).await;
     assert_eq!(status, StatusCode::FORBIDDEN, "{error}");
     let message = error["message"].as_str().unwrap_or_default();
-    assert!(message.contains("another host has joined as this node"), "{message}");
-    assert_eq!(certificate(&cluster, &mut host, RENEW).await.0, StatusCode::FORBIDDEN);
-    assert_eq!(certificate(&cluster, &mut other, RENEW).await.0, StatusCode::OK);
+    assert!(
+        message.contains("another host has joined as this node"),
+        "{message}"
+    );
+    assert_eq!(
+        certificate(&cluster, &mut host, RENEW).await.0,
+        StatusCode::FORBIDDEN
+    );
+    assert_eq!(
+        certificate(&cluster, &mut other, RENEW).await.0,
+        StatusCode::OK
+    );
     cluster.stop().await;
 }
 
@@ -117,7 +137,10 @@ async fn certificate_without_uid_gets_one_when_it_is_renewed() {
     let (status, response, renewed) = certificate(&cluster, &mut host, RENEW).await;
     assert_eq!(status, StatusCode::OK, "{response}");
     let mut renewed = renewed.expect("a certificate");
-    assert_eq!(certificate(&cluster, &mut renewed, RENEW).await.0, StatusCode::OK);
+    assert_eq!(
+        certificate(&cluster, &mut renewed, RENEW).await.0,
+        StatusCode::OK
+    );
     assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
     let (status, response) = register(&mut cluster.reconnect(&renewed).await).await;
     assert_must_join(status, &response);
@@ -127,9 +150,15 @@ async fn certificate_without_uid_gets_one_when_it_is_renewed() {
 /// Joins as `n1` or renews the certificate, and returns the new key.
 async fn certify(client: &mut Client, path: &str) -> KeyPair {
     let key = KeyPair::generate().expect("a key");
-    let request = CertificateParams::default().serialize_request(&key).expect("a request");
-    let (status, response) =
-        client.post(path, &json!({"name": "n1", "csr": request.pem().expect("PEM")})).await;
+    let request = CertificateParams::default()
+        .serialize_request(&key)
+        .expect("a request");
+    let (status, response) = client
+        .post(
+            path,
+            &json!({"name": "n1", "csr": request.pem().expect("PEM")}),
+        )
+        .await;
     assert_eq!(status, StatusCode::OK, "{response}");
     key
 }
@@ -137,16 +166,27 @@ async fn certify(client: &mut Client, path: &str) -> KeyPair {
 /// Connects as the host `uid` with a certificate that is valid for a day from `start`.
 async fn connect(cluster: &Cluster, uid: &str, key: &KeyPair, start: SystemTime) -> Client {
     let ca = cluster.ca.keyring().ca.current;
-    let issuer = Issuer::from_ca_cert_pem(&ca.certificate, KeyPair::from_pem(&ca.key).expect("a key"));
+    let issuer =
+        Issuer::from_ca_cert_pem(&ca.certificate, KeyPair::from_pem(&ca.key).expect("a key"));
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
-    params.distinguished_name.push(DnType::CommonName, "system:node:n1");
-    params.distinguished_name.push(DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 57683, 2]), uid);
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, "system:nodes");
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "system:node:n1");
+    params
+        .distinguished_name
+        .push(DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 57683, 2]), uid);
     params.not_before = start.into();
     params.not_after = (start + Duration::from_secs(86_400)).into();
-    let certificate = params.signed_by(key, &issuer.expect("the CA")).expect("signed");
-    cluster.client_with_key(&certificate.pem(), &key.serialize_pem()).await
+    let certificate = params
+        .signed_by(key, &issuer.expect("the CA"))
+        .expect("signed");
+    cluster
+        .client_with_key(&certificate.pem(), &key.serialize_pem())
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,16 +196,35 @@ async fn expired_certificate_allows_only_the_renewal_and_only_with_the_current_k
     let now = SystemTime::now() - Duration::from_secs(60);
     let weeks = Duration::from_secs(35 * 86_400);
     let first = certify(&mut admin, JOIN).await;
-    let claim = cluster.store.snapshot().get(b"/claims/nodename/n1").expect("a claim").value();
+    let claim = cluster
+        .store
+        .snapshot()
+        .get(b"/claims/nodename/n1")
+        .expect("a claim")
+        .value();
     let uid = std::str::from_utf8(&claim).expect("a UID");
-    assert_eq!(register(&mut connect(&cluster, uid, &first, now).await).await.0, StatusCode::CREATED);
-    assert_eq!(connect(&cluster, uid, &first, now + weeks).await.get(NODE).await.0, StatusCode::OK);
+    assert_eq!(
+        register(&mut connect(&cluster, uid, &first, now).await)
+            .await
+            .0,
+        StatusCode::CREATED
+    );
+    assert_eq!(
+        connect(&cluster, uid, &first, now + weeks)
+            .await
+            .get(NODE)
+            .await
+            .0,
+        StatusCode::OK
+    );
 
     let mut expired = connect(&cluster, uid, &first, now - weeks).await;
     let (status, error) = expired.get(NODE).await;
     assert_eq!(status, StatusCode::UNAUTHORIZED, "{error}");
     assert!(
-        error["message"].as_str().is_some_and(|message| message.contains("the server's clock")),
+        error["message"]
+            .as_str()
+            .is_some_and(|message| message.contains("the server's clock")),
         "{error}"
     );
     // The response to the first renewal could be lost.
@@ -175,18 +234,31 @@ async fn expired_certificate_allows_only_the_renewal_and_only_with_the_current_k
     assert_eq!(host.get(NODE).await.0, StatusCode::OK);
     until("the use of the key is recorded", async || {
         let snapshot = cluster.store.snapshot();
-        let keys = snapshot.get(b"/claims/nodekey/n1").expect("the keys").value();
+        let keys = snapshot
+            .get(b"/claims/nodekey/n1")
+            .expect("the keys")
+            .value();
         serde_json::from_slice::<Value>(&keys).expect("JSON")["next"].is_null()
     })
     .await;
-    for (key, start) in [(&first, now - weeks), (&first, now + weeks), (&lost, now - weeks)] {
+    for (key, start) in [
+        (&first, now - weeks),
+        (&first, now + weeks),
+        (&lost, now - weeks),
+    ] {
         let mut stale = connect(&cluster, uid, key, start).await;
-        assert_eq!(certificate(&cluster, &mut stale, RENEW).await.0, StatusCode::FORBIDDEN);
+        assert_eq!(
+            certificate(&cluster, &mut stale, RENEW).await.0,
+            StatusCode::FORBIDDEN
+        );
     }
 
     assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
     let mut deleted = connect(&cluster, uid, &second, now - weeks).await;
-    assert_eq!(certificate(&cluster, &mut deleted, RENEW).await.0, StatusCode::FORBIDDEN);
+    assert_eq!(
+        certificate(&cluster, &mut deleted, RENEW).await.0,
+        StatusCode::FORBIDDEN
+    );
     cluster.stop().await;
 }
 
@@ -195,17 +267,32 @@ async fn restored_server_takes_over_only_its_own_node() {
     let cluster = Cluster::start().await;
     let join_as = async |server: &str| {
         let user = apiserver::node_names::server_node_user(server);
-        let issued = cluster.ca.issue_client(&user.name, Some("system:masters"), Duration::from_secs(3600));
-        certificate(&cluster, &mut cluster.client(Some(&issued.expect("issued"))).await, JOIN).await
+        let issued = cluster.ca.issue_client(
+            &user.name,
+            Some("system:masters"),
+            Duration::from_secs(3600),
+        );
+        certificate(
+            &cluster,
+            &mut cluster.client(Some(&issued.expect("issued"))).await,
+            JOIN,
+        )
+        .await
     };
     let mut before = join_as("s1").await.2.expect("a certificate");
     assert_eq!(register(&mut before).await.0, StatusCode::CREATED);
     assert_eq!(join_as("s2").await.0, StatusCode::CONFLICT);
     let mut restored = join_as("s1").await.2.expect("a certificate");
-    assert_eq!(certificate(&cluster, &mut restored, RENEW).await.0, StatusCode::OK);
+    assert_eq!(
+        certificate(&cluster, &mut restored, RENEW).await.0,
+        StatusCode::OK
+    );
     let mut before = cluster.reconnect(&before).await;
     assert!(
-        certificate(&cluster, &mut before, RENEW).await.0.is_client_error(),
+        certificate(&cluster, &mut before, RENEW)
+            .await
+            .0
+            .is_client_error(),
         "the previous host is rejected"
     );
     cluster.stop().await;
@@ -217,22 +304,49 @@ async fn annotated_node_passes_only_to_the_server_of_its_name() {
     let mut admin = cluster.admin_client().await;
     let join_as = async |server: &str| {
         let user = apiserver::node_names::server_node_user(server);
-        let issued = cluster.ca.issue_client(&user.name, Some("system:masters"), Duration::from_secs(3600));
-        certificate(&cluster, &mut cluster.client(Some(&issued.expect("issued"))).await, JOIN).await
+        let issued = cluster.ca.issue_client(
+            &user.name,
+            Some("system:masters"),
+            Duration::from_secs(3600),
+        );
+        certificate(
+            &cluster,
+            &mut cluster.client(Some(&issued.expect("issued"))).await,
+            JOIN,
+        )
+        .await
     };
     let node = |metadata: Value| json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata});
     let labelled = node(json!({"name": "n1", "labels": {"disk": "ssd"}}));
 
-    let mut agent = certificate(&cluster, &mut admin, JOIN).await.2.expect("a certificate");
-    assert_eq!(agent.post("/api/v1/nodes", &labelled).await.1["metadata"]["labels"], json!({"disk": "ssd"}));
+    let mut agent = certificate(&cluster, &mut admin, JOIN)
+        .await
+        .2
+        .expect("a certificate");
+    assert_eq!(
+        agent.post("/api/v1/nodes", &labelled).await.1["metadata"]["labels"],
+        json!({"disk": "ssd"})
+    );
     assert_eq!(join_as("n1").await.0, StatusCode::CONFLICT);
     assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
 
-    let mut agent = certificate(&cluster, &mut admin, JOIN).await.2.expect("a certificate");
+    let mut agent = certificate(&cluster, &mut admin, JOIN)
+        .await
+        .2
+        .expect("a certificate");
     let annotated = node(json!({"name": "n1", "annotations": {"orlop.dev/promote-to-server": ""}}));
-    assert_eq!(agent.post("/api/v1/nodes", &annotated).await.0, StatusCode::FORBIDDEN);
-    assert_eq!(admin.post("/api/v1/nodes", &annotated).await.0, StatusCode::CREATED);
-    assert_eq!(certificate(&cluster, &mut admin, JOIN).await.0, StatusCode::CONFLICT);
+    assert_eq!(
+        agent.post("/api/v1/nodes", &annotated).await.0,
+        StatusCode::FORBIDDEN
+    );
+    assert_eq!(
+        admin.post("/api/v1/nodes", &annotated).await.0,
+        StatusCode::CREATED
+    );
+    assert_eq!(
+        certificate(&cluster, &mut admin, JOIN).await.0,
+        StatusCode::CONFLICT
+    );
     assert_eq!(join_as("s1").await.0, StatusCode::CONFLICT);
     assert_eq!(join_as("n1").await.0, StatusCode::OK);
     assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
@@ -240,7 +354,10 @@ async fn annotated_node_passes_only_to_the_server_of_its_name() {
     // Only the Node of a server is created with a role.
     let mut server = join_as("n1").await.2.expect("a certificate");
     let created = server.post("/api/v1/nodes", &labelled).await.1;
-    assert_eq!(created["metadata"]["labels"]["node-role.kubernetes.io/control-plane"], "", "{created}");
+    assert_eq!(
+        created["metadata"]["labels"]["node-role.kubernetes.io/control-plane"], "",
+        "{created}"
+    );
     cluster.stop().await;
 }
 
@@ -252,25 +369,50 @@ async fn connect_to_relay(
     report: HostReport,
 ) -> AbortOnDropHandle<()> {
     let user = apiserver::node_names::server_node_user(server);
-    let issued = cluster.ca.issue_client(&user.name, Some("system:masters"), Duration::from_secs(3600));
+    let issued = cluster.ca.issue_client(
+        &user.name,
+        Some("system:masters"),
+        Duration::from_secs(3600),
+    );
     let pair = KeyPair::generate().expect("a key");
-    let csr = CertificateParams::default().serialize_request(&pair).expect("a request").pem().expect("PEM");
+    let csr = CertificateParams::default()
+        .serialize_request(&pair)
+        .expect("a request")
+        .pem()
+        .expect("PEM");
     let mut client = cluster.client(Some(&issued.expect("issued"))).await;
-    let (_, response) = client.post(JOIN, &json!({"name": server, "csr": csr})).await;
+    let (_, response) = client
+        .post(JOIN, &json!({"name": server, "csr": csr}))
+        .await;
     let certificate = response["certificate"].as_str().expect("a certificate");
     let protocol = std::str::from_utf8(ALPN).expect("text");
-    let mut stream = cluster.connect_with_key(certificate, &pair.serialize_pem(), protocol).await;
-    let registration = Registration { keys: vec![PublicKey([key; 32])], ..Registration::default() };
+    let mut stream = cluster
+        .connect_with_key(certificate, &pair.serialize_pem(), protocol)
+        .await;
+    let registration = Registration {
+        keys: vec![PublicKey([key; 32])],
+        ..Registration::default()
+    };
     let mut messages = vec![
-        ToServer::Hello { version: String::new(), protocol: 0, relays: true },
+        ToServer::Hello {
+            version: String::new(),
+            protocol: 0,
+            relays: true,
+        },
         ToServer::Register(registration),
     ];
     // A report counts only once the host is in the peer list.
     AbortOnDropHandle::new(tokio::spawn(async move {
         loop {
             for frame in messages.iter().map(encode_message) {
-                let length = u32::try_from(frame.len()).expect("a small frame").to_be_bytes();
-                if stream.write_all(&[&length[..], &frame].concat()).await.and(stream.flush().await).is_err()
+                let length = u32::try_from(frame.len())
+                    .expect("a small frame")
+                    .to_be_bytes();
+                if stream
+                    .write_all(&[&length[..], &frame].concat())
+                    .await
+                    .and(stream.flush().await)
+                    .is_err()
                 {
                     return;
                 }
@@ -292,18 +434,32 @@ async fn wait_for_hosts(admin: &mut Client, count: usize) {
 }
 
 async fn cluster_with_overlay() -> Cluster {
-    Cluster::start_with(|options| options.overlay.overlay_cidrs = vec!["10.243.0.0/16".parse().unwrap()])
-        .await
+    Cluster::start_with(|options| {
+        options.overlay.overlay_cidrs = vec!["10.243.0.0/16".parse().unwrap()]
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_that_a_member_needs_is_deleted_only_after_the_member() {
     let cluster = cluster_with_overlay().await;
     let mut admin = cluster.admin_client().await;
-    cluster.store.add_member("public", "127.0.0.1:2").await.expect("a learner");
-    let member = cluster.store.add_member("n1", "127.0.0.1:1").await.expect("a learner");
+    cluster
+        .store
+        .add_member("public", "127.0.0.1:2")
+        .await
+        .expect("a learner");
+    let member = cluster
+        .store
+        .add_member("n1", "127.0.0.1:1")
+        .await
+        .expect("a learner");
     let report = |name: &str, through_overlay| HostReport {
-        servers: vec![ServerReport { name: name.to_owned(), address: Some(String::new()), through_overlay }],
+        servers: vec![ServerReport {
+            name: name.to_owned(),
+            address: Some(String::new()),
+            through_overlay,
+        }],
         ..HostReport::default()
     };
     let _public = connect_to_relay(&cluster, "public", 1, report("n1", true)).await;
@@ -313,7 +469,10 @@ async fn node_that_a_member_needs_is_deleted_only_after_the_member() {
     for path in [NODE, "/api/v1/nodes"] {
         let (status, error) = admin.text(Method::DELETE, path, "").await;
         assert_eq!(status, StatusCode::FORBIDDEN, "{error}");
-        assert!(error.contains("reaches n1 only through WireGuard; remove the server"), "{error}");
+        assert!(
+            error.contains("reaches n1 only through WireGuard; remove the server"),
+            "{error}"
+        );
     }
     cluster.store.remove_member(member).await.expect("removed");
     assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
@@ -327,14 +486,24 @@ async fn deleting_the_missing_node_of_a_host_revokes_its_key() {
     let _host = connect_to_relay(&cluster, "n1", 1, HostReport::default()).await;
     wait_for_hosts(&mut admin, 1).await;
     let mut other = cluster.client(Some(&cluster.node_certificate("n2"))).await;
-    assert_eq!(other.text(Method::DELETE, NODE, "").await.0, StatusCode::FORBIDDEN);
+    assert_eq!(
+        other.text(Method::DELETE, NODE, "").await.0,
+        StatusCode::FORBIDDEN
+    );
     for (options, expected) in [
-        (r#"{"preconditions": {"uid": "earlier"}}"#, StatusCode::NOT_FOUND),
+        (
+            r#"{"preconditions": {"uid": "earlier"}}"#,
+            StatusCode::NOT_FOUND,
+        ),
         (r#"{"dryRun": ["All"]}"#, StatusCode::OK),
         ("", StatusCode::OK),
         ("", StatusCode::NOT_FOUND),
     ] {
-        assert_eq!(admin.text(Method::DELETE, NODE, options).await.0, expected, "{options}");
+        assert_eq!(
+            admin.text(Method::DELETE, NODE, options).await.0,
+            expected,
+            "{options}"
+        );
     }
     wait_for_hosts(&mut admin, 0).await;
     cluster.stop().await;
@@ -345,7 +514,11 @@ async fn token_for_a_single_use_joins_one_host() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin_client().await;
     let key = KeyPair::generate().expect("a key");
-    let csr = CertificateParams::default().serialize_request(&key).expect("a request").pem().expect("PEM");
+    let csr = CertificateParams::default()
+        .serialize_request(&key)
+        .expect("a request")
+        .pem()
+        .expect("PEM");
     let node = (JOIN, NODE_BOOTSTRAPPERS, "csr", csr.as_str());
     let server = (JOIN_SERVER, SERVER_BOOTSTRAPPERS, "address", "127.0.0.1:1");
     for (id, (path, group, field, value), is_single_use, second) in [
@@ -357,15 +530,28 @@ async fn token_for_a_single_use_joins_one_host() {
             "usage-bootstrap-authentication": "true", (bootstrap_token::SINGLE_USE): is_single_use.to_string()});
         let secret = json!({"metadata": {"name": format!("bootstrap-token-{id}")}, "type": bootstrap_token::SECRET_TYPE, "stringData": data});
         assert_eq!(
-            admin.post("/api/v1/namespaces/kube-system/secrets", &secret).await.0,
+            admin
+                .post("/api/v1/namespaces/kube-system/secrets", &secret)
+                .await
+                .0,
             StatusCode::CREATED
         );
-        let mut host = cluster.client(None).await.with_token(&format!("{id}.0123456789abcdef"));
+        let mut host = cluster
+            .client(None)
+            .await
+            .with_token(&format!("{id}.0123456789abcdef"));
         // A join that fails does not count.
-        assert!(host.post(path, &json!({"name": "-", (field): value})).await.0.is_client_error());
+        assert!(
+            host.post(path, &json!({"name": "-", (field): value}))
+                .await
+                .0
+                .is_client_error()
+        );
         for (name, expected) in [("first", StatusCode::OK), ("second", second)] {
             assert_eq!(
-                host.post(path, &json!({"name": name, (field): value})).await.0,
+                host.post(path, &json!({"name": name, (field): value}))
+                    .await
+                    .0,
                 expected,
                 "{id} {name}"
             );
@@ -381,20 +567,34 @@ async fn learners_are_no_quorum_that_depends_on_a_relay() {
     let mut connections = Vec::new();
     // With the server of this test, which has no node and no name, these would be three voters.
     for (key, name, other) in [(1, "n1", "n2"), (2, "n2", "n1")] {
-        cluster.store.add_member(name, format!("127.0.0.1:{key}")).await.expect("a learner");
+        cluster
+            .store
+            .add_member(name, format!("127.0.0.1:{key}"))
+            .await
+            .expect("a learner");
         let report = json!({"servers": [{"name": "", "address": ""}],
             "peers": [{"name": other, "path": {"type": "Relayed", "server": ""}, "reason": "NoAnswer", "mtu": 1280}]});
-        connections
-            .push(connect_to_relay(&cluster, name, key, serde_json::from_value(report).unwrap()).await);
+        connections.push(
+            connect_to_relay(&cluster, name, key, serde_json::from_value(report).unwrap()).await,
+        );
         let node = json!({"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-        assert_eq!(admin.post("/api/v1/nodes", &node).await.0, StatusCode::CREATED);
+        assert_eq!(
+            admin.post("/api/v1/nodes", &node).await.0,
+            StatusCode::CREATED
+        );
     }
     wait_for_hosts(&mut admin, 2).await;
     let answer = admin
-        .post(explain_types::review::PATH, &json!({"spec": {"resource": "nodes", "name": "n1"}}))
+        .post(
+            explain_types::review::PATH,
+            &json!({"spec": {"resource": "nodes", "name": "n1"}}),
+        )
         .await
         .1
         .to_string();
-    assert!(answer.contains("only through a relay") && !answer.contains("QuorumDependsOnRelay"), "{answer}");
+    assert!(
+        answer.contains("only through a relay") && !answer.contains("QuorumDependsOnRelay"),
+        "{answer}"
+    );
     cluster.stop().await;
 }

@@ -44,12 +44,18 @@ impl<'a> Kubectl<'a> {
     }
 
     async fn run(&self, arguments: &[&str]) -> Output {
-        self.command(arguments).output().await.expect("kubectl runs")
+        self.command(arguments)
+            .output()
+            .await
+            .expect("kubectl runs")
     }
 
     async fn run_with_input(&self, arguments: &[&str], input: &[u8]) -> Output {
         let mut command = self.command(arguments);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut child = command.spawn().expect("kubectl runs");
         let mut stdin = child.stdin.take().expect("a pipe");
         stdin.write_all(input).await.expect("written");
@@ -71,9 +77,20 @@ async fn kubectl_creates_reads_applies_and_deletes() {
     let cluster = Cluster::start().await;
     let kubectl = Kubectl::new(kubectl(), &cluster);
     let namespaces = Kubectl::stdout(&kubectl.run(&["get", "ns"]).await);
-    assert!(namespaces.contains("default") && namespaces.contains("Active"), "{namespaces}");
-    Kubectl::stdout(&kubectl.run(&["create", "configmap", "words", "--from-literal=one=1"]).await);
-    let one = Kubectl::stdout(&kubectl.run(&["get", "cm", "words", "-o", "jsonpath={.data.one}"]).await);
+    assert!(
+        namespaces.contains("default") && namespaces.contains("Active"),
+        "{namespaces}"
+    );
+    Kubectl::stdout(
+        &kubectl
+            .run(&["create", "configmap", "words", "--from-literal=one=1"])
+            .await,
+    );
+    let one = Kubectl::stdout(
+        &kubectl
+            .run(&["get", "cm", "words", "-o", "jsonpath={.data.one}"])
+            .await,
+    );
     assert_eq!(one, "1");
     let manifest = cluster.dir.path().join("deployment.yaml");
     std::fs::write(
@@ -89,13 +106,26 @@ async fn kubectl_creates_reads_applies_and_deletes() {
     let shown = Kubectl::stdout(&kubectl.run(&["get", "deploy"]).await);
     assert!(shown.contains("READY") && shown.contains("0/2"), "{shown}");
     let described = Kubectl::stdout(&kubectl.run(&["describe", "deploy", "web"]).await);
-    assert!(described.contains("RollingUpdateStrategy:  25% max unavailable, 25% max surge"), "{described}");
+    assert!(
+        described.contains("RollingUpdateStrategy:  25% max unavailable, 25% max surge"),
+        "{described}"
+    );
     let explained = Kubectl::stdout(&kubectl.run(&["explain", "deployment.spec.replicas"]).await);
-    assert!(explained.contains("FIELD: replicas <integer>"), "{explained}");
+    assert!(
+        explained.contains("FIELD: replicas <integer>"),
+        "{explained}"
+    );
     let rejected = kubectl.run(&["create", "configmap", "words"]).await;
     let error = String::from_utf8_lossy(&rejected.stderr).into_owned();
-    assert!(error.contains(r#"configmaps "words" already exists"#), "{error}");
-    Kubectl::stdout(&kubectl.run(&["delete", "-f", manifest, "--wait=false"]).await);
+    assert!(
+        error.contains(r#"configmaps "words" already exists"#),
+        "{error}"
+    );
+    Kubectl::stdout(
+        &kubectl
+            .run(&["delete", "-f", manifest, "--wait=false"])
+            .await,
+    );
     cluster.stop().await;
 }
 
@@ -109,7 +139,8 @@ async fn kubectl_shows_webhook_results() {
         _ => json!({"allowed": false, "warnings": ["look at the rules"], "status": {"message": "not today"}}),
     })
     .await;
-    let rules = "[{operations: [CREATE], apiGroups: [''], apiVersions: [v1], resources: [RESOURCE]}]";
+    let rules =
+        "[{operations: [CREATE], apiGroups: [''], apiVersions: [v1], resources: [RESOURCE]}]";
     let manifest = |kind: &str, path: &str, resource: &str| {
         format!(
             "apiVersion: admissionregistration.k8s.io/v1\nkind: {kind}\nmetadata: {{name: test}}\nwebhooks:\n- name: test.example.com\n  clientConfig: {{url: '{}{path}', caBundle: {}}}\n  rules: {}\n  sideEffects: None\n  admissionReviewVersions: [v1]\n",
@@ -122,14 +153,26 @@ async fn kubectl_shows_webhook_results() {
         manifest("MutatingWebhookConfiguration", "/mutate", "configmaps"),
         manifest("ValidatingWebhookConfiguration", "/validate", "secrets"),
     ] {
-        let applied = kubectl.run_with_input(&["apply", "-f", "-"], text.as_bytes()).await;
-        assert_eq!(String::from_utf8_lossy(&applied.stderr), "", "there are no warnings");
+        let applied = kubectl
+            .run_with_input(&["apply", "-f", "-"], text.as_bytes())
+            .await;
+        assert_eq!(
+            String::from_utf8_lossy(&applied.stderr),
+            "",
+            "there are no warnings"
+        );
         assert!(Kubectl::stdout(&applied).contains("created"));
     }
     Kubectl::stdout(&kubectl.run(&["create", "configmap", "words"]).await);
-    let from = Kubectl::stdout(&kubectl.run(&["get", "cm", "words", "-o", "jsonpath={.data.from}"]).await);
+    let from = Kubectl::stdout(
+        &kubectl
+            .run(&["get", "cm", "words", "-o", "jsonpath={.data.from}"])
+            .await,
+    );
     assert_eq!(from, "webhook");
-    let rejected = kubectl.run(&["create", "secret", "generic", "hidden"]).await;
+    let rejected = kubectl
+        .run(&["create", "secret", "generic", "hidden"])
+        .await;
     let error = String::from_utf8_lossy(&rejected.stderr).into_owned();
     assert!(error.contains("Warning: look at the rules"), "{error}");
     assert!(
@@ -148,10 +191,17 @@ async fn kubectl_exec_and_logs_work() {
     // Depending on its version, kubectl uses WebSocket or SPDY.
     let output = kubectl.run(&["exec", "web", "--", "exit", "3"]).await;
     let error = String::from_utf8_lossy(&output.stderr);
-    assert_eq!((output.status.code(), &output.stdout[..]), (Some(3), &b"out\n"[..]), "{error}");
+    assert_eq!(
+        (output.status.code(), &output.stdout[..]),
+        (Some(3), &b"out\n"[..]),
+        "{error}"
+    );
     assert!(error.contains("err\n"), "{error}");
-    let echoed =
-        Kubectl::stdout(&kubectl.run_with_input(&["exec", "-i", "web", "--", "cat"], b"to and fro\n").await);
+    let echoed = Kubectl::stdout(
+        &kubectl
+            .run_with_input(&["exec", "-i", "web", "--", "cat"], b"to and fro\n")
+            .await,
+    );
     assert_eq!(echoed, "to and fro\n");
     let logs = Kubectl::stdout(&kubectl.run(&["logs", "web", "--tail=2"]).await);
     assert_eq!(logs, "line 0\nline 1\n");

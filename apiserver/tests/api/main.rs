@@ -1,5 +1,10 @@
 //! Tests of the API server over the network, with TLS, a store and a simulated node agent.
-#![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used, reason = "helpers of tests")]
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "helpers of tests"
+)]
 
 mod agent;
 mod aggregation;

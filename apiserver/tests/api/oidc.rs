@@ -31,23 +31,30 @@ pub struct Issuer {
 
 fn new_key() -> EcdsaKeyPair {
     let random = SystemRandom::new();
-    let document = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).expect("a key");
-    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, document.as_ref(), &random).expect("a key")
+    let document =
+        EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).expect("a key");
+    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, document.as_ref(), &random)
+        .expect("a key")
 }
 
 impl Issuer {
     /// Starts an HTTPS server with the issuer's documents, which runs until the test ends.
     async fn start(ca: &CertificateAuthority) -> Arc<Issuer> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .await
+            .expect("a port");
         let address: SocketAddr = listener.local_addr().expect("an address");
-        let issued = ca.issue_server(&[Ipv4Addr::LOCALHOST.to_string()]).expect("a certificate");
-        let config =
-            rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()
-                .expect("versions")
-                .with_no_client_auth()
-                .with_single_cert(vec![issued.cert_der.clone()], issued.key_der())
-                .expect("a certificate");
+        let issued = ca
+            .issue_server(&[Ipv4Addr::LOCALHOST.to_string()])
+            .expect("a certificate");
+        let config = rustls::ServerConfig::builder_with_provider(Arc::new(
+            rustls::crypto::ring::default_provider(),
+        ))
+        .with_safe_default_protocol_versions()
+        .expect("versions")
+        .with_no_client_auth()
+        .with_single_cert(vec![issued.cert_der.clone()], issued.key_der())
+        .expect("a certificate");
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let issuer = Arc::new(Issuer {
             url: format!("https://{address}"),
@@ -57,7 +64,9 @@ impl Issuer {
         let served = issuer.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let Ok(stream) = acceptor.accept(stream).await else { continue };
+                let Ok(stream) = acceptor.accept(stream).await else {
+                    continue;
+                };
                 let issuer = served.clone();
                 let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
                     let document = issuer.document(request.uri().path());
@@ -88,11 +97,18 @@ impl Issuer {
 
     pub fn token(&self, user: &str, seconds: i64) -> String {
         let key = self.key.lock();
-        let header = json!({"alg": "ES256", "kid": BASE64.encode(&key.public_key().as_ref()[1..9])});
+        let header =
+            json!({"alg": "ES256", "kid": BASE64.encode(&key.public_key().as_ref()[1..9])});
         let claims = json!({"iss": self.url, "aud": "cluster", "sub": user, "groups": ["dev"],
             "exp": jiff::Timestamp::now().as_second() + seconds});
-        let message = format!("{}.{}", BASE64.encode(header.to_string()), BASE64.encode(claims.to_string()));
-        let signature = key.sign(&SystemRandom::new(), message.as_bytes()).expect("a signature");
+        let message = format!(
+            "{}.{}",
+            BASE64.encode(header.to_string()),
+            BASE64.encode(claims.to_string())
+        );
+        let signature = key
+            .sign(&SystemRandom::new(), message.as_bytes())
+            .expect("a signature");
         format!("{message}.{}", BASE64.encode(signature.as_ref()))
     }
 }
@@ -113,7 +129,10 @@ pub async fn cluster_with_issuer() -> (Cluster, Arc<Issuer>) {
         ..OidcOptions::default()
     };
     let trusted = flags.issuer().expect("an issuer");
-    (Cluster::start_with(|options| options.issuers = vec![trusted]).await, issuer)
+    (
+        Cluster::start_with(|options| options.issuers = vec![trusted]).await,
+        issuer,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -123,19 +142,31 @@ async fn oidc_tokens_authenticate_users() {
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
 
     // The first token is accepted even if the keys have not been fetched yet.
-    let mut client = cluster.client(None).await.with_token(&issuer.token("jane", 60));
+    let mut client = cluster
+        .client(None)
+        .await
+        .with_token(&issuer.token("jane", 60));
     let (status, response) = client.post(path, &review).await;
     assert_eq!(status, StatusCode::CREATED, "{response}");
     assert_eq!(response["status"]["userInfo"]["username"], "corp:jane");
     assert!(
-        response["status"]["userInfo"]["groups"].as_array().expect("groups").contains(&"corp:dev".into())
+        response["status"]["userInfo"]["groups"]
+            .as_array()
+            .expect("groups")
+            .contains(&"corp:dev".into())
     );
 
     // The user has no permissions by default.
     let (status, _) = client.get("/api/v1/namespaces/default/pods").await;
     assert_eq!(status, StatusCode::FORBIDDEN);
-    let mut expired = cluster.client(None).await.with_token(&issuer.token("jane", -1));
-    assert_eq!(expired.post(path, &review).await.0, StatusCode::UNAUTHORIZED);
+    let mut expired = cluster
+        .client(None)
+        .await
+        .with_token(&issuer.token("jane", -1));
+    assert_eq!(
+        expired.post(path, &review).await.0,
+        StatusCode::UNAUTHORIZED
+    );
 
     // Tokens with unpublished keys are rejected, and the issuer is not called for each of them.
     let published_key = std::mem::replace(&mut *issuer.key.lock(), new_key());
@@ -143,7 +174,10 @@ async fn oidc_tokens_authenticate_users() {
     *issuer.key.lock() = published_key;
     for _ in 0..5 {
         let mut client = cluster.client(None).await.with_token(&forged);
-        assert_eq!(client.text(Method::GET, "/api", "").await.0, StatusCode::UNAUTHORIZED);
+        assert_eq!(
+            client.text(Method::GET, "/api", "").await.0,
+            StatusCode::UNAUTHORIZED
+        );
     }
     let fetches = issuer.fetches.load(Ordering::SeqCst);
     assert!(fetches <= 2, "fetched {fetches} times");

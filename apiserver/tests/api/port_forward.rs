@@ -63,13 +63,18 @@ impl Spdy {
         }
         let response = String::from_utf8_lossy(&response).to_ascii_lowercase();
         assert!(response.starts_with("http/1.1 101 "), "{response}");
-        assert!(response.contains("x-stream-protocol-version: portforward.k8s.io"), "{response}");
+        assert!(
+            response.contains("x-stream-protocol-version: portforward.k8s.io"),
+            "{response}"
+        );
         Spdy::new(Transport::Plain(Box::new(stream)))
     }
 
     async fn tunnelled(cluster: &Cluster) -> Spdy {
         let path = format!("{POD}/portforward");
-        let socket = socket(cluster, &path, "SPDY/3.1+portforward.k8s.io").await.expect("a socket");
+        let socket = socket(cluster, &path, "SPDY/3.1+portforward.k8s.io")
+            .await
+            .expect("a socket");
         Spdy::new(Transport::Tunnel(Box::new(socket)))
     }
 
@@ -80,20 +85,28 @@ impl Spdy {
                 // Message boundaries have no meaning.
                 let (first, rest) = bytes.split_at(bytes.len() / 2);
                 for part in [first, rest] {
-                    socket.send(Message::Binary(part.to_vec().into())).await.expect("sent");
+                    socket
+                        .send(Message::Binary(part.to_vec().into()))
+                        .await
+                        .expect("sent");
                 }
             }
         }
     }
 
     async fn open(&mut self, stream: u32, headers: &[(&str, &str)]) {
-        let mut plain = u32::try_from(headers.len()).expect("few").to_be_bytes().to_vec();
+        let mut plain = u32::try_from(headers.len())
+            .expect("few")
+            .to_be_bytes()
+            .to_vec();
         for text in headers.iter().flat_map(|(name, value)| [name, value]) {
             plain.extend_from_slice(&u32::try_from(text.len()).expect("short").to_be_bytes());
             plain.extend_from_slice(text.as_bytes());
         }
         let mut compressed = Vec::with_capacity(plain.len() + 128);
-        self.headers.compress_vec(&plain, &mut compressed, FlushCompress::Sync).expect("compressed");
+        self.headers
+            .compress_vec(&plain, &mut compressed, FlushCompress::Sync)
+            .expect("compressed");
         let mut payload = stream.to_be_bytes().to_vec();
         payload.extend_from_slice(&[0; 6]);
         payload.extend_from_slice(&compressed);
@@ -104,7 +117,15 @@ impl Spdy {
     async fn connect(&mut self, stream: u32, port: u16, request: &str) {
         let port = port.to_string();
         for (stream, kind) in [(stream, "error"), (stream + 2, "data")] {
-            self.open(stream, &[("streamtype", kind), ("port", &port), ("requestid", request)]).await;
+            self.open(
+                stream,
+                &[
+                    ("streamtype", kind),
+                    ("port", &port),
+                    ("requestid", request),
+                ],
+            )
+            .await;
         }
     }
 
@@ -141,7 +162,11 @@ impl Spdy {
                     _ => Vec::new(),
                 },
             };
-            assert!(!more.is_empty(), "the connection ended; until then: {:?}", self.received);
+            assert!(
+                !more.is_empty(),
+                "the connection ended; until then: {:?}",
+                self.received
+            );
             self.unread.extend_from_slice(&more);
             self.parse_frames();
         }
@@ -149,8 +174,9 @@ impl Spdy {
 
     fn parse_frames(&mut self) {
         while self.unread.len() >= 8 {
-            let word =
-                |offset: usize| u32::from_be_bytes(self.unread[offset..offset + 4].try_into().expect("four"));
+            let word = |offset: usize| {
+                u32::from_be_bytes(self.unread[offset..offset + 4].try_into().expect("four"))
+            };
             let first = word(0);
             let second = word(4);
             let end = 8 + (second & 0x00ff_ffff) as usize;
@@ -179,7 +205,9 @@ impl Spdy {
     }
 
     fn ended(&self, streams: &[u32]) -> bool {
-        streams.iter().all(|stream| self.received.get(stream).is_some_and(|(_, ended)| *ended))
+        streams
+            .iter()
+            .all(|stream| self.received.get(stream).is_some_and(|(_, ended)| *ended))
     }
 }
 
@@ -189,7 +217,10 @@ async fn check_forwarding(mut client: Spdy) {
     client.data(3, b"hello ", 0).await;
     client.read_until(|it| it.ended(&[5, 7])).await;
     let (error, _) = client.received(5);
-    assert!(error.starts_with("error forwarding port 1 to pod web, uid "), "{error}");
+    assert!(
+        error.starts_with("error forwarding port 1 to pod web, uid "),
+        "{error}"
+    );
     assert!(error.ends_with(": connection refused"), "{error}");
     // A refused connection does not affect the others, or later ones.
     client.connect(9, 8081, "2").await;
@@ -198,15 +229,27 @@ async fn check_forwarding(mut client: Spdy) {
     client.read_until(|it| it.ended(&[1, 3, 9, 11])).await;
     assert_eq!(client.received(3).0, "hello world bye");
     assert_eq!(client.received(11).0, "secondbye");
-    assert_eq!((client.received(1).0, client.received(9).0), (String::new(), String::new()));
+    assert_eq!(
+        (client.received(1).0, client.received(9).0),
+        (String::new(), String::new())
+    );
     // Clients without request ids open the error stream first, then the data stream.
-    client.open(13, &[("streamtype", "error"), ("port", "80")]).await;
-    client.open(15, &[("streamtype", "data"), ("port", "80")]).await;
+    client
+        .open(13, &[("streamtype", "error"), ("port", "80")])
+        .await;
+    client
+        .open(15, &[("streamtype", "data"), ("port", "80")])
+        .await;
     let large = vec![b'x'; 200 << 10];
     client.data(15, &large, FIN).await;
     client.read_until(|it| it.ended(&[13, 15])).await;
     assert_eq!(client.received(15).0.len(), large.len() + 3);
-    client.open(17, &[("streamtype", "data"), ("port", "0"), ("requestid", "9")]).await;
+    client
+        .open(
+            17,
+            &[("streamtype", "data"), ("port", "0"), ("requestid", "9")],
+        )
+        .await;
     client.control(PING, &7_u32.to_be_bytes()).await;
     client.read_until(|it| it.pings == [7]).await;
     assert_eq!(client.resets, [17]);
@@ -231,9 +274,14 @@ async fn many_connections_are_forwarded_concurrently() {
         client.connect(*stream, 8080, &stream.to_string()).await;
     }
     for stream in &first {
-        client.data(stream + 2, stream.to_string().as_bytes(), FIN).await;
+        client
+            .data(stream + 2, stream.to_string().as_bytes(), FIN)
+            .await;
     }
-    let all: Vec<u32> = first.iter().flat_map(|stream| [*stream, stream + 2]).collect();
+    let all: Vec<u32> = first
+        .iter()
+        .flat_map(|stream| [*stream, stream + 2])
+        .collect();
     client.read_until(|it| it.ended(&all)).await;
     for stream in first {
         assert_eq!(client.received(stream + 2).0, format!("{stream}bye"));
@@ -246,33 +294,48 @@ async fn websocket_channels_forward_each_port() {
     let cluster = cluster_with_pod().await;
     let _agent = Agent::start(&cluster, "node-1").await;
     let path = format!("{POD}/portforward?ports=8080&ports={REFUSED}");
-    let mut socket = socket(&cluster, &path, "v4.channel.k8s.io").await.expect("a socket");
+    let mut socket = socket(&cluster, &path, "v4.channel.k8s.io")
+        .await
+        .expect("a socket");
     let mut channels: [Vec<u8>; 4] = Default::default();
-    let is_complete = |channels: &[Vec<u8>; 4]| channels[3].len() > 2 && channels[0].ends_with(b"hi");
-    socket.send(Message::Binary(b"\x00hi".to_vec().into())).await.expect("sent");
+    let is_complete =
+        |channels: &[Vec<u8>; 4]| channels[3].len() > 2 && channels[0].ends_with(b"hi");
+    socket
+        .send(Message::Binary(b"\x00hi".to_vec().into()))
+        .await
+        .expect("sent");
     while !is_complete(&channels) {
         if let Message::Binary(bytes) = socket.next().await.expect("a message").expect("read") {
             channels[usize::from(bytes[0])].extend_from_slice(&bytes[1..]);
         }
     }
     assert_eq!(channels[0], b"\x90\x1fhi");
-    assert_eq!((&channels[1][..], &channels[2][..]), (&b"\x90\x1f"[..], &b"\x01\x00"[..]));
+    assert_eq!(
+        (&channels[1][..], &channels[2][..]),
+        (&b"\x90\x1f"[..], &b"\x01\x00"[..])
+    );
     let error = String::from_utf8_lossy(&channels[3][2..]);
-    assert!(error.starts_with("error forwarding port 1 to pod web, uid "), "{error}");
+    assert!(
+        error.starts_with("error forwarding port 1 to pod web, uid "),
+        "{error}"
+    );
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_without_port_or_known_protocol_is_rejected() {
     let cluster = cluster_with_pod().await;
-    for (protocol, message) in
-        [("v4.channel.k8s.io", "is required"), ("v9.channel.k8s.io", "unable to negotiate")]
-    {
-        let Err(Error::Http(response)) = socket(&cluster, &format!("{POD}/portforward"), protocol).await
+    for (protocol, message) in [
+        ("v4.channel.k8s.io", "is required"),
+        ("v9.channel.k8s.io", "unable to negotiate"),
+    ] {
+        let Err(Error::Http(response)) =
+            socket(&cluster, &format!("{POD}/portforward"), protocol).await
         else {
             panic!("a socket was opened")
         };
-        let body = String::from_utf8_lossy(response.body().as_deref().unwrap_or_default()).into_owned();
+        let body =
+            String::from_utf8_lossy(response.body().as_deref().unwrap_or_default()).into_owned();
         assert_eq!(response.status(), StatusCode::BAD_REQUEST, "{body}");
         assert!(body.contains(message), "{body}");
     }

@@ -29,7 +29,8 @@ async fn start_backend() -> SocketAddr {
     let address = listener.local_addr().expect("an address");
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let service = service_fn(|request| async { Ok::<_, Infallible>(respond(request).await) });
+            let service =
+                service_fn(|request| async { Ok::<_, Infallible>(respond(request).await) });
             let connection = server::Builder::new().serve_connection(TokioIo::new(stream), service);
             tokio::spawn(connection.with_upgrades());
         }
@@ -38,7 +39,9 @@ async fn start_backend() -> SocketAddr {
 }
 
 pub fn full_body(text: impl Into<Bytes>) -> BoxBody<Bytes, hyper::Error> {
-    Full::new(text.into()).map_err(|never| match never {}).boxed()
+    Full::new(text.into())
+        .map_err(|never| match never {})
+        .boxed()
 }
 
 pub async fn respond(mut request: Request<Incoming>) -> BackendResponse {
@@ -46,29 +49,50 @@ pub async fn respond(mut request: Request<Incoming>) -> BackendResponse {
     match request.uri().path() {
         "/moved" => {
             *response.status_mut() = StatusCode::FOUND;
-            response.headers_mut().insert(header::LOCATION, "/elsewhere".parse().expect("a value"));
+            response
+                .headers_mut()
+                .insert(header::LOCATION, "/elsewhere".parse().expect("a value"));
         }
         // Echo the body as an HTML page. The query is its encoding.
         "/page" => {
             let headers = response.headers_mut();
-            headers.insert(header::CONTENT_TYPE, "text/html; charset=utf-8".parse().expect("a value"));
-            let encoding = request.uri().query().map(|query| query.parse().expect("a value"));
+            headers.insert(
+                header::CONTENT_TYPE,
+                "text/html; charset=utf-8".parse().expect("a value"),
+            );
+            let encoding = request
+                .uri()
+                .query()
+                .map(|query| query.parse().expect("a value"));
             headers.extend(encoding.map(|encoding| (header::CONTENT_ENCODING, encoding)));
-            *response.body_mut() = full_body(request.into_body().collect().await.expect("a body").to_bytes());
+            *response.body_mut() = full_body(
+                request
+                    .into_body()
+                    .collect()
+                    .await
+                    .expect("a body")
+                    .to_bytes(),
+            );
         }
         // Echo the body as a stream.
         "/stream" => *response.body_mut() = request.into_body().boxed(),
         "/shout" => {
             *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-            response.headers_mut().insert(header::CONNECTION, "Upgrade".parse().expect("a value"));
-            response.headers_mut().insert(header::UPGRADE, "shout".parse().expect("a value"));
+            response
+                .headers_mut()
+                .insert(header::CONNECTION, "Upgrade".parse().expect("a value"));
+            response
+                .headers_mut()
+                .insert(header::UPGRADE, "shout".parse().expect("a value"));
             let upgrade = hyper::upgrade::on(&mut request);
             tokio::spawn(async move {
                 let Ok(upgraded) = upgrade.await else { return };
                 let mut io = TokioIo::new(upgraded);
                 let mut input = [0; 5];
                 io.read_exact(&mut input).await.expect("read");
-                io.write_all(&input.to_ascii_uppercase()).await.expect("written");
+                io.write_all(&input.to_ascii_uppercase())
+                    .await
+                    .expect("written");
                 io.shutdown().await.expect("closed");
             });
         }
@@ -95,8 +119,7 @@ pub async fn cluster_with_running_pod() -> Cluster {
 pub async fn with_running_pod(cluster: Cluster) -> Cluster {
     let cluster = with_pod(cluster).await;
     let mut admin = cluster.admin_client().await;
-    let status =
-        json!({"status": {"phase": "Running", "podIP": "10.244.0.5", "podIPs": [{"ip": "10.244.0.5"}]}});
+    let status = json!({"status": {"phase": "Running", "podIP": "10.244.0.5", "podIPs": [{"ip": "10.244.0.5"}]}});
     let mut request = admin.request(Method::PATCH, &format!("{POD}/status"), status.to_string());
     let patch = "application/merge-patch+json".parse().expect("a value");
     request.headers_mut().insert(header::CONTENT_TYPE, patch);
@@ -115,22 +138,44 @@ async fn proxied_request_has_no_credentials() {
     let (cluster, _agent) = cluster_with_backend().await;
     let mut admin = cluster.admin_client().await.with_token("secret");
     let body = "x".repeat(100_000);
-    let (status, echoed) = admin.text(Method::PUT, &format!("{POD}/proxy/a//b?c=%zz"), body.clone()).await;
+    let (status, echoed) = admin
+        .text(
+            Method::PUT,
+            &format!("{POD}/proxy/a//b?c=%zz"),
+            body.clone(),
+        )
+        .await;
     assert_eq!(status, StatusCode::OK, "{echoed}");
     let echoed: Value = serde_json::from_str(&echoed).expect("JSON");
-    assert_eq!((&echoed["method"], &echoed["target"]), (&json!("PUT"), &json!("/a//b?c=%zz")));
+    assert_eq!(
+        (&echoed["method"], &echoed["target"]),
+        (&json!("PUT"), &json!("/a//b?c=%zz"))
+    );
     assert_eq!(echoed["body"], body);
     assert_eq!(echoed["headers"]["host"], "kubernetes");
-    assert_eq!(echoed["headers"]["x-forwarded-uri"], format!("{POD}/proxy/a//b"));
+    assert_eq!(
+        echoed["headers"]["x-forwarded-uri"],
+        format!("{POD}/proxy/a//b")
+    );
     assert!(echoed["headers"].get("authorization").is_none(), "{echoed}");
 
-    let response = admin.send(admin.request(Method::GET, &format!("{POD}/proxy/moved"), "")).await;
+    let response = admin
+        .send(admin.request(Method::GET, &format!("{POD}/proxy/moved"), ""))
+        .await;
     assert_eq!(response.status(), StatusCode::FOUND);
-    assert_eq!(response.headers()[header::LOCATION], format!("{POD}/proxy/elsewhere"));
-    let response = admin.send(admin.request(Method::HEAD, &format!("{POD}/proxy/"), "")).await;
+    assert_eq!(
+        response.headers()[header::LOCATION],
+        format!("{POD}/proxy/elsewhere")
+    );
+    let response = admin
+        .send(admin.request(Method::HEAD, &format!("{POD}/proxy/"), ""))
+        .await;
     assert_eq!(response.status(), StatusCode::OK);
     let (_, echoed) = admin.get("/api/v1/nodes/node-1/proxy/stats/summary").await;
-    assert_eq!(echoed["target"], "/stats/summary", "the kubelet API has its own session type");
+    assert_eq!(
+        echoed["target"], "/stats/summary",
+        "the kubelet API has its own session type"
+    );
     cluster.stop().await;
 }
 
@@ -142,16 +187,28 @@ async fn bodies_are_streamed() {
     tokio::spawn(connection);
     let (chunks, body) = futures::channel::mpsc::unbounded::<Bytes>();
     let body = StreamBody::new(body.map(|bytes| Ok::<_, Infallible>(Frame::data(bytes))));
-    let request =
-        Request::post(format!("{POD}/proxy/stream")).header(header::HOST, "k").body(body).expect("a request");
+    let request = Request::post(format!("{POD}/proxy/stream"))
+        .header(header::HOST, "k")
+        .body(body)
+        .expect("a request");
     chunks.unbounded_send("one".into()).expect("sent");
-    let mut response = sender.send_request(request).await.expect("an answer").into_body();
+    let mut response = sender
+        .send_request(request)
+        .await
+        .expect("an answer")
+        .into_body();
     // Each chunk comes back before the next one is sent, so nothing waits for the end of a body.
     for chunk in ["one", "two", "three"] {
         if chunk != "one" {
             chunks.unbounded_send(chunk.into()).expect("sent");
         }
-        let frame = response.frame().await.expect("a frame").expect("read").into_data().expect("data");
+        let frame = response
+            .frame()
+            .await
+            .expect("a frame")
+            .expect("read")
+            .into_data()
+            .expect("data");
         assert_eq!(frame, chunk);
     }
     drop(chunks);
@@ -171,20 +228,31 @@ pub async fn exchange(cluster: &Cluster, text: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upgrades_need_the_consent_of_both_sides() {
     let (cluster, _agent) = cluster_with_backend().await;
-    let head = |path: &str, more: &str| format!("GET {POD}/proxy{path} HTTP/1.1\r\nhost: k\r\n{more}\r\n");
+    let head =
+        |path: &str, more: &str| format!("GET {POD}/proxy{path} HTTP/1.1\r\nhost: k\r\n{more}\r\n");
     let upgrade = "connection: Upgrade\r\nupgrade: shout\r\n";
     let next = "GET /version HTTP/1.1\r\nhost: k\r\nconnection: close\r\n\r\n";
 
     let response = exchange(&cluster, &format!("{}hello", head("/shout", upgrade))).await;
-    assert!(response.starts_with("HTTP/1.1 101 ") && response.ends_with("\r\n\r\nHELLO"), "{response}");
+    assert!(
+        response.starts_with("HTTP/1.1 101 ") && response.ends_with("\r\n\r\nHELLO"),
+        "{response}"
+    );
     // The backend does not upgrade: the next request is for this server, and does not reach the backend.
     let response = exchange(&cluster, &format!("{}{next}", head("/plain", upgrade))).await;
     assert_eq!(response.matches("HTTP/1.1 200 ").count(), 2, "{response}");
     assert!(response.contains("gitVersion"), "{response}");
     // The backend switches to a protocol that was not requested: the client's connection remains HTTP.
     for other_headers in ["", "connection: Upgrade\r\nupgrade: whisper\r\n"] {
-        let response = exchange(&cluster, &format!("{}{next}", head("/shout", other_headers))).await;
-        assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("gitVersion"), "{response}");
+        let response = exchange(
+            &cluster,
+            &format!("{}{next}", head("/shout", other_headers)),
+        )
+        .await;
+        assert!(
+            response.starts_with("HTTP/1.1 503 ") && response.contains("gitVersion"),
+            "{response}"
+        );
     }
     cluster.stop().await;
 }
@@ -198,15 +266,29 @@ async fn unreachable_backend_is_unavailable() {
         tokio::task::yield_now().await;
     }
     let (status, body) = admin.get(&format!("{POD}/proxy/")).await;
-    assert_eq!((status, &body["reason"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("ServiceUnavailable")));
+    assert_eq!(
+        (status, &body["reason"]),
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            &json!("ServiceUnavailable")
+        )
+    );
     assert!(
-        body["message"].as_str().is_some_and(|it| it.starts_with("error trying to reach service: ")),
+        body["message"]
+            .as_str()
+            .is_some_and(|it| it.starts_with("error trying to reach service: ")),
         "{body}"
     );
     // Unauthorized users do not learn whether the backend exists.
-    let unprivileged =
-        cluster.ca.issue_client("nobody", None, apiserver::pki::COMPONENT_LIFETIME).expect("issued");
-    let (status, _) = cluster.client(Some(&unprivileged)).await.get(&format!("{POD}/proxy/")).await;
+    let unprivileged = cluster
+        .ca
+        .issue_client("nobody", None, apiserver::pki::COMPONENT_LIFETIME)
+        .expect("issued");
+    let (status, _) = cluster
+        .client(Some(&unprivileged))
+        .await
+        .get(&format!("{POD}/proxy/"))
+        .await;
     assert_eq!(status, StatusCode::FORBIDDEN);
     cluster.stop().await;
 }
@@ -220,10 +302,18 @@ async fn links_in_pages_lead_through_the_proxy() {
     let mut compressed = Vec::new();
     let mut encoder = flate2::read::GzEncoder::new(page.as_bytes(), flate2::Compression::fast());
     encoder.read_to_end(&mut compressed).expect("compressed");
-    for (query, body, expected) in
-        [("", page.into(), &*rewritten), ("?gzip", compressed, &rewritten), ("?br", page.into(), page)]
-    {
-        assert_eq!(admin.text(Method::POST, &format!("{POD}/proxy/page{query}"), body).await.1, expected);
+    for (query, body, expected) in [
+        ("", page.into(), &*rewritten),
+        ("?gzip", compressed, &rewritten),
+        ("?br", page.into(), page),
+    ] {
+        assert_eq!(
+            admin
+                .text(Method::POST, &format!("{POD}/proxy/page{query}"), body)
+                .await
+                .1,
+            expected
+        );
     }
     cluster.stop().await;
 }

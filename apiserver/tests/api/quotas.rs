@@ -17,7 +17,9 @@ async fn concurrent_requests_use_exactly_the_quota() {
     assert_eq!(status, StatusCode::CREATED, "{quota}");
     // The test does the work of the controller.
     quota["status"] = json!({"hard": {"configmaps": "20"}, "used": {"configmaps": "0"}});
-    let (status, body) = admin.json(Method::PUT, &format!("{quotas}/q/status"), &quota).await;
+    let (status, body) = admin
+        .json(Method::PUT, &format!("{quotas}/q/status"), &quota)
+        .await;
     assert_eq!(status, StatusCode::OK, "{body}");
 
     let sender = cluster.http2(Some(&cluster.admin())).await;
@@ -46,7 +48,9 @@ async fn concurrent_requests_use_exactly_the_quota() {
             StatusCode::FORBIDDEN => {
                 let message = body["message"].as_str().unwrap_or_default();
                 assert!(
-                    message.contains("exceeded quota: q, requested: configmaps=1, used: configmaps=20"),
+                    message.contains(
+                        "exceeded quota: q, requested: configmaps=1, used: configmaps=20"
+                    ),
                     "{message}"
                 );
                 rejected += 1;

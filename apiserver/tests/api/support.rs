@@ -46,14 +46,21 @@ impl Cluster {
     /// Starts a cluster with changed options.
     pub async fn start_with(change: impl FnOnce(&mut ServerOptions)) -> Cluster {
         let dir = tempfile::tempdir().expect("temporary folder");
-        let ca = Arc::new(CertificateAuthority::load_or_create(&dir.path().join("pki")).expect("a CA"));
+        let ca =
+            Arc::new(CertificateAuthority::load_or_create(&dir.path().join("pki")).expect("a CA"));
         let key = store::EncryptionKey::new(1, *ca.store_keys()[0].material);
-        let store = Store::open(store::Options::new(dir.path().join("store"), key)).expect("a store");
+        let store =
+            Store::open(store::Options::new(dir.path().join("store"), key)).expect("a store");
         let listen = vec![SocketAddr::from(([127, 0, 0, 1], 0))];
         let mut options = ServerOptions::new(listen, store.clone(), ca.clone());
         change(&mut options);
         let server = Server::start(options).await.expect("started");
-        Cluster { server, store, ca, dir }
+        Cluster {
+            server,
+            store,
+            ca,
+            dir,
+        }
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -61,18 +68,32 @@ impl Cluster {
     }
 
     pub fn admin(&self) -> IssuedCert {
-        self.ca.issue_client("kubernetes-admin", Some("system:masters"), COMPONENT_LIFETIME).expect("issued")
+        self.ca
+            .issue_client(
+                "kubernetes-admin",
+                Some("system:masters"),
+                COMPONENT_LIFETIME,
+            )
+            .expect("issued")
     }
 
     pub fn node_certificate(&self, node: &str) -> IssuedCert {
         let user = format!("system:node:{node}");
-        self.ca.issue_client(&user, Some("system:nodes"), COMPONENT_LIFETIME).expect("issued")
+        self.ca
+            .issue_client(&user, Some("system:nodes"), COMPONENT_LIFETIME)
+            .expect("issued")
     }
 
     /// Opens a TLS connection, optionally with a client certificate.
-    pub async fn connect(&self, identity: Option<&IssuedCert>, protocol: &str) -> TlsStream<TcpStream> {
+    pub async fn connect(
+        &self,
+        identity: Option<&IssuedCert>,
+        protocol: &str,
+    ) -> TlsStream<TcpStream> {
         let roots = self.ca.roots().expect("roots");
-        self.try_connect_as(roots, identity, protocol).await.expect("a TLS session")
+        self.try_connect_as(roots, identity, protocol)
+            .await
+            .expect("a TLS session")
     }
 
     /// Opens a TLS connection of a client that trusts only `roots`.
@@ -95,17 +116,30 @@ impl Cluster {
     }
 
     pub async fn client(&self, identity: Option<&IssuedCert>) -> Client {
-        self.client_trusting(self.ca.roots().expect("roots"), identity).await
+        self.client_trusting(self.ca.roots().expect("roots"), identity)
+            .await
     }
 
-    pub async fn client_trusting(&self, roots: RootCertStore, identity: Option<&IssuedCert>) -> Client {
-        Client::new(self.try_connect(roots, identity).await.expect("a TLS session")).await
+    pub async fn client_trusting(
+        &self,
+        roots: RootCertStore,
+        identity: Option<&IssuedCert>,
+    ) -> Client {
+        Client::new(
+            self.try_connect(roots, identity)
+                .await
+                .expect("a TLS session"),
+        )
+        .await
     }
 
     /// Connects with a client certificate and its key, both PEM.
     pub async fn client_with_key(&self, certificate: &str, key: &str) -> Client {
         let client = Client::new(self.connect_with_key(certificate, key, "http/1.1").await).await;
-        Client { identity: Some((certificate.to_owned(), key.to_owned())), ..client }
+        Client {
+            identity: Some((certificate.to_owned(), key.to_owned())),
+            ..client
+        }
     }
 
     /// Connects again as a client of [`Self::client_with_key`]. A revocation closes the previous connection.
@@ -121,12 +155,15 @@ impl Cluster {
         key: &str,
         protocol: &str,
     ) -> TlsStream<TcpStream> {
-        let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).expect("a certificate");
+        let certificate =
+            CertificateDer::from_pem_slice(certificate.as_bytes()).expect("a certificate");
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("a key");
         let stream = TcpStream::connect(self.address()).await;
         let roots = self.ca.roots().expect("roots");
         let identity = Some((certificate, key));
-        session_with_key(stream.expect("connected"), roots, identity, protocol).await.expect("a TLS session")
+        session_with_key(stream.expect("connected"), roots, identity, protocol)
+            .await
+            .expect("a TLS session")
     }
 
     pub async fn admin_client(&self) -> Client {
@@ -135,7 +172,9 @@ impl Cluster {
 
     pub async fn http2(&self, identity: Option<&IssuedCert>) -> http2::SendRequest<Full<Bytes>> {
         let io = TokioIo::new(self.connect(identity, "h2").await);
-        let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await.expect("HTTP/2");
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), io)
+            .await
+            .expect("HTTP/2");
         tokio::spawn(connection);
         sender
     }
@@ -170,21 +209,27 @@ async fn session_with_key(
         .expect("versions")
         .with_root_certificates(roots);
     let mut config = match identity {
-        Some((certificate, key)) => {
-            config.with_client_auth_cert(vec![certificate], key).expect("a client certificate")
-        }
+        Some((certificate, key)) => config
+            .with_client_auth_cert(vec![certificate], key)
+            .expect("a client certificate"),
         None => config.with_no_client_auth(),
     };
     config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
     let name = ServerName::try_from("kubernetes.default.svc").expect("a name");
-    TlsConnector::from(Arc::new(config)).connect(name, stream).await
+    TlsConnector::from(Arc::new(config))
+        .connect(name, stream)
+        .await
 }
 
 impl Client {
     async fn new(session: TlsStream<TcpStream>) -> Client {
         let (sender, connection) = http1::handshake(TokioIo::new(session)).await.expect("HTTP");
         tokio::spawn(connection.with_upgrades());
-        Client { sender, token: None, identity: None }
+        Client {
+            sender,
+            token: None,
+            identity: None,
+        }
     }
 
     pub fn with_token(mut self, token: &str) -> Client {
@@ -192,7 +237,12 @@ impl Client {
         self
     }
 
-    pub fn request(&self, method: Method, path: &str, body: impl Into<Bytes>) -> Request<Full<Bytes>> {
+    pub fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: impl Into<Bytes>,
+    ) -> Request<Full<Bytes>> {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -206,22 +256,41 @@ impl Client {
 
     pub async fn send(&mut self, request: Request<Full<Bytes>>) -> Response<Incoming> {
         self.sender.ready().await.expect("connected");
-        let response =
-            tokio::time::timeout(scaled(Duration::from_secs(30)), self.sender.send_request(request));
+        let response = tokio::time::timeout(
+            scaled(Duration::from_secs(30)),
+            self.sender.send_request(request),
+        );
         response.await.expect("in time").expect("an answer")
     }
 
-    pub async fn text(&mut self, method: Method, path: &str, body: impl Into<Bytes>) -> (StatusCode, String) {
+    pub async fn text(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: impl Into<Bytes>,
+    ) -> (StatusCode, String) {
         let response = self.send(self.request(method, path, body)).await;
         let status = response.status();
-        let bytes = response.into_body().collect().await.expect("a body").to_bytes();
+        let bytes = response
+            .into_body()
+            .collect()
+            .await
+            .expect("a body")
+            .to_bytes();
         (status, String::from_utf8_lossy(&bytes).into_owned())
     }
 
     pub async fn json(&mut self, method: Method, path: &str, body: &Value) -> (StatusCode, Value) {
-        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
         let (status, text) = self.text(method, path, body).await;
-        (status, serde_json::from_str(&text).unwrap_or_else(|_| panic!("{status}: not JSON: {text}")))
+        (
+            status,
+            serde_json::from_str(&text).unwrap_or_else(|_| panic!("{status}: not JSON: {text}")),
+        )
     }
 
     pub async fn get(&mut self, path: &str) -> (StatusCode, Value) {
@@ -241,8 +310,11 @@ pub async fn cluster_with_pod() -> Cluster {
 /// Creates [`POD`] and its node.
 pub async fn with_pod(cluster: Cluster) -> Cluster {
     let mut admin = cluster.admin_client().await;
-    let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
-    admin.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
+    let account =
+        json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
+    admin
+        .post("/api/v1/namespaces/default/serviceaccounts", &account)
+        .await;
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "node-1"}});
     let (status, body) = admin.post("/api/v1/nodes", &node).await;
     assert_eq!(status, StatusCode::CREATED, "{body}");

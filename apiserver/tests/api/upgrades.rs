@@ -27,12 +27,22 @@ async fn body_of_a_rejected_upgrade_is_not_a_request() {
     let cluster = cluster_with_pod().await;
     let mut stream = cluster.connect(Some(&cluster.admin()), "http/1.1").await;
     let body = "GET /api/v1/namespaces HTTP/1.1\r\nhost: k\r\n\r\n";
-    let rejected = upgrade("exec?command=true", "unknown", &format!("content-length: {}\r\n", body.len()));
-    stream.write_all(format!("{rejected}{body}{NEXT}").as_bytes()).await.expect("sent");
+    let rejected = upgrade(
+        "exec?command=true",
+        "unknown",
+        &format!("content-length: {}\r\n", body.len()),
+    );
+    stream
+        .write_all(format!("{rejected}{body}{NEXT}").as_bytes())
+        .await
+        .expect("sent");
     let responses = read_to_end(stream).await;
     assert_eq!(responses.matches("HTTP/1.1 ").count(), 2, "{responses}");
     assert!(responses.starts_with("HTTP/1.1 400 "), "{responses}");
-    assert!(responses.contains("gitVersion") && !responses.contains("NamespaceList"), "{responses}");
+    assert!(
+        responses.contains("gitVersion") && !responses.contains("NamespaceList"),
+        "{responses}"
+    );
     cluster.stop().await;
 }
 
@@ -41,8 +51,15 @@ async fn data_after_an_upgrade_is_not_a_request() {
     let cluster = cluster_with_pod().await;
     let _agent = Agent::start(&cluster, "node-1").await;
     let mut stream = cluster.connect(Some(&cluster.admin()), "http/1.1").await;
-    let accepted = upgrade("attach?container=main&stdin=true&stdout=true", "v4.channel.k8s.io", "");
-    stream.write_all(format!("{accepted}{NEXT}").as_bytes()).await.expect("sent");
+    let accepted = upgrade(
+        "attach?container=main&stdin=true&stdout=true",
+        "v4.channel.k8s.io",
+        "",
+    );
+    stream
+        .write_all(format!("{accepted}{NEXT}").as_bytes())
+        .await
+        .expect("sent");
     let responses = read_to_end(stream).await;
     assert!(responses.starts_with("HTTP/1.1 101 "), "{responses}");
     assert_eq!(responses.matches("HTTP/1.1 ").count(), 1, "{responses}");
@@ -56,11 +73,24 @@ async fn second_upgrade_works_after_a_rejected_one() {
     let _agent = Agent::start(&cluster, "node-1").await;
     let mut stream = cluster.connect(Some(&cluster.admin()), "http/1.1").await;
     let rejected = upgrade("exec?command=refuse", "v4.channel.k8s.io", "");
-    let accepted = upgrade("exec?command=exit&command=0&stdout=true", "v4.channel.k8s.io", "");
-    stream.write_all(format!("{rejected}{accepted}").as_bytes()).await.expect("sent");
+    let accepted = upgrade(
+        "exec?command=exit&command=0&stdout=true",
+        "v4.channel.k8s.io",
+        "",
+    );
+    stream
+        .write_all(format!("{rejected}{accepted}").as_bytes())
+        .await
+        .expect("sent");
     let responses = read_to_end(stream).await;
     assert_eq!(responses.matches("HTTP/1.1 ").count(), 2, "{responses}");
-    assert!(responses.contains("no such command") && responses.contains("HTTP/1.1 101 "), "{responses}");
-    assert!(responses.contains("\u{1}out\n") && responses.contains("\"Success\""), "{responses}");
+    assert!(
+        responses.contains("no such command") && responses.contains("HTTP/1.1 101 "),
+        "{responses}"
+    );
+    assert!(
+        responses.contains("\u{1}out\n") && responses.contains("\"Success\""),
+        "{responses}"
+    );
     cluster.stop().await;
 }

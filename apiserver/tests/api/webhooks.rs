@@ -83,19 +83,29 @@ impl Webhook {
                 let respond = respond.clone();
                 let (calls, connections) = counts.clone();
                 tokio::spawn(async move {
-                    let Ok(stream) = acceptor.accept(stream).await else { return };
+                    let Ok(stream) = acceptor.accept(stream).await else {
+                        return;
+                    };
                     connections.fetch_add(1, Ordering::SeqCst);
                     let service = service_fn(move |request| {
                         calls.fetch_add(1, Ordering::SeqCst);
                         review(request, respond.clone())
                     });
-                    let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+                    let _ = http1::Builder::new()
+                        .serve_connection(TokioIo::new(stream), service)
+                        .await;
                 });
             }
         });
         let url = format!("https://{address}");
         let ca_bundle = BASE64.encode(ca);
-        Webhook { url, address, ca_bundle, calls, connections }
+        Webhook {
+            url,
+            address,
+            ca_bundle,
+            calls,
+            connections,
+        }
     }
 
     fn calls(&self) -> usize {
@@ -107,7 +117,11 @@ impl Webhook {
 fn certificate(
     signer: Signer,
     name: &str,
-) -> (rustls::pki_types::CertificateDer<'static>, PrivateKeyDer<'static>, String) {
+) -> (
+    rustls::pki_types::CertificateDer<'static>,
+    PrivateKeyDer<'static>,
+    String,
+) {
     let key = KeyPair::generate().expect("a key");
     let mut leaf_params = CertificateParams::new(vec![name.to_owned()]).expect("a name");
     let private = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
@@ -120,7 +134,9 @@ fn certificate(
     ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca_key = KeyPair::generate().expect("a key");
     let ca = ca_params.self_signed(&ca_key).expect("signed");
-    let certificate = leaf_params.signed_by(&key, &Issuer::new(ca_params, ca_key)).expect("signed");
+    let certificate = leaf_params
+        .signed_by(&key, &Issuer::new(ca_params, ca_key))
+        .expect("signed");
     (certificate.der().clone(), private, ca.pem())
 }
 
@@ -129,7 +145,12 @@ async fn review(
     respond: Arc<Respond>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let path = request.uri().path().to_owned();
-    let body = request.into_body().collect().await.expect("a body").to_bytes();
+    let body = request
+        .into_body()
+        .collect()
+        .await
+        .expect("a body")
+        .to_bytes();
     let review: Value = serde_json::from_slice(&body).expect("a review");
     let mut response = respond(&path, &review["request"]);
     if let Some(millis) = response["sleep"].as_u64() {
@@ -141,7 +162,8 @@ async fn review(
         return Ok(error);
     }
     response["uid"] = review["request"]["uid"].clone();
-    let review = json!({"kind": review["kind"], "apiVersion": review["apiVersion"], "response": response});
+    let review =
+        json!({"kind": review["kind"], "apiVersion": review["apiVersion"], "response": response});
     Ok(Response::new(Full::new(review.to_string().into())))
 }
 
@@ -159,13 +181,19 @@ async fn configure(admin: &mut Client, kind: &str, client: Value, extra_fields: 
         hook[field] = value.clone();
     }
     let path = format!("{CONFIGURATIONS}/{}s", kind.to_lowercase());
-    let (status, response) =
-        admin.post(&path, &json!({"metadata": {"name": "test"}, "webhooks": [hook]})).await;
+    let (status, response) = admin
+        .post(
+            &path,
+            &json!({"metadata": {"name": "test"}, "webhooks": [hook]}),
+        )
+        .await;
     assert_eq!(status, StatusCode::CREATED, "{response}");
 }
 
 async fn create(admin: &mut Client, name: &str) -> (StatusCode, Value) {
-    admin.post(CONFIG_MAPS, &json!({"metadata": {"name": name}})).await
+    admin
+        .post(CONFIG_MAPS, &json!({"metadata": {"name": name}}))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -175,10 +203,20 @@ async fn mutating_webhook_is_called_over_reused_connections() {
     let add = json!([{"op": "add", "path": "/data", "value": {"from": "webhook"}}]);
     let hook = Webhook::start("127.0.0.1", move |_, _| patch(&add)).await;
     let client = json!({"url": format!("{}/mutate?x=1", hook.url), "caBundle": hook.ca_bundle});
-    configure(&mut admin, "MutatingWebhookConfiguration", client, Value::Null).await;
+    configure(
+        &mut admin,
+        "MutatingWebhookConfiguration",
+        client,
+        Value::Null,
+    )
+    .await;
     for number in 0..10 {
         let (status, object) = create(&mut admin, &format!("m{number}")).await;
-        assert_eq!((status, &object["data"]["from"]), (StatusCode::CREATED, &json!("webhook")), "{object}");
+        assert_eq!(
+            (status, &object["data"]["from"]),
+            (StatusCode::CREATED, &json!("webhook")),
+            "{object}"
+        );
     }
     assert_eq!(hook.calls(), 10);
     // A connection becomes reusable shortly after the response, so some calls may open another one.
@@ -195,13 +233,22 @@ async fn webhook_certificates_are_verified() {
     let good = Webhook::start("127.0.0.1", |_, _| json!({"allowed": true})).await;
     let self_signed = Webhook::signed_by(Signer::SelfSigned, "127.0.0.1", allow.clone()).await;
     let wrong_name = Webhook::start("hook.example", |_, _| json!({"allowed": true})).await;
-    let self_signed_wrong_name = Webhook::signed_by(Signer::SelfSigned, "hook.example", allow).await;
+    let self_signed_wrong_name =
+        Webhook::signed_by(Signer::SelfSigned, "hook.example", allow).await;
     for (index, (hook, bundle, expected_error)) in [
         (&good, Some(&good), None),
         (&self_signed, Some(&self_signed), None),
         (&good, Some(&self_signed), Some("invalid peer certificate")),
-        (&wrong_name, Some(&wrong_name), Some("certificate not valid for name")),
-        (&self_signed_wrong_name, Some(&self_signed_wrong_name), Some("certificate not valid for name")),
+        (
+            &wrong_name,
+            Some(&wrong_name),
+            Some("certificate not valid for name"),
+        ),
+        (
+            &self_signed_wrong_name,
+            Some(&self_signed_wrong_name),
+            Some("certificate not valid for name"),
+        ),
         // This machine trusts no CA that has signed the certificate.
         (&good, None, Some("invalid peer certificate")),
     ]
@@ -212,19 +259,35 @@ async fn webhook_certificates_are_verified() {
         if let Some(bundle) = bundle {
             client["caBundle"] = bundle.ca_bundle.clone().into();
         }
-        configure(&mut admin, "ValidatingWebhookConfiguration", client, Value::Null).await;
+        configure(
+            &mut admin,
+            "ValidatingWebhookConfiguration",
+            client,
+            Value::Null,
+        )
+        .await;
         let (status, response) = create(&mut admin, &format!("m{index}")).await;
         match expected_error {
             None => assert_eq!(status, StatusCode::CREATED, "{index}: {response}"),
             Some(error) => {
                 let message = response["message"].as_str().unwrap_or_default();
-                assert_eq!(status, StatusCode::INTERNAL_SERVER_ERROR, "{index}: {response}");
+                assert_eq!(
+                    status,
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    "{index}: {response}"
+                );
                 let begin = r#"Internal error occurred: failed calling webhook "test.example.com": failed to call webhook: Post "https://127.0.0.1"#;
-                assert!(message.starts_with(begin) && message.contains(error), "{index}: {message}");
+                assert!(
+                    message.starts_with(begin) && message.contains(error),
+                    "{index}: {message}"
+                );
             }
         }
         let path = format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test");
-        assert_eq!(admin.json(Method::DELETE, &path, &Value::Null).await.0, StatusCode::OK);
+        assert_eq!(
+            admin.json(Method::DELETE, &path, &Value::Null).await.0,
+            StatusCode::OK
+        );
     }
     cluster.stop().await;
 }
@@ -240,7 +303,13 @@ async fn failure_policy_applies_to_slow_and_broken_webhooks() {
     .await;
     let slow = json!({"url": format!("{}/slow", hook.url), "caBundle": hook.ca_bundle});
     let extra_fields = json!({"timeoutSeconds": 1, "failurePolicy": "Ignore"});
-    configure(&mut admin, "MutatingWebhookConfiguration", slow, extra_fields).await;
+    configure(
+        &mut admin,
+        "MutatingWebhookConfiguration",
+        slow,
+        extra_fields,
+    )
+    .await;
     let start = Instant::now();
     let (status, response) = create(&mut admin, "a").await;
     assert_eq!(status, StatusCode::CREATED, "{response}");
@@ -250,12 +319,24 @@ async fn failure_policy_applies_to_slow_and_broken_webhooks() {
         start.elapsed()
     );
     let path = format!("{CONFIGURATIONS}/mutatingwebhookconfigurations/test");
-    assert_eq!(admin.json(Method::DELETE, &path, &Value::Null).await.0, StatusCode::OK);
+    assert_eq!(
+        admin.json(Method::DELETE, &path, &Value::Null).await.0,
+        StatusCode::OK
+    );
     let broken = json!({"url": format!("{}/broken", hook.url), "caBundle": hook.ca_bundle});
-    configure(&mut admin, "ValidatingWebhookConfiguration", broken, Value::Null).await;
+    configure(
+        &mut admin,
+        "ValidatingWebhookConfiguration",
+        broken,
+        Value::Null,
+    )
+    .await;
     let (status, response) = create(&mut admin, "b").await;
     let expected = r#"Internal error occurred: failed calling webhook "test.example.com": failed to call webhook: an error on the server ("it broke") has prevented the request from succeeding"#;
-    assert_eq!((status.as_u16(), response["message"].as_str()), (500, Some(expected)));
+    assert_eq!(
+        (status.as_u16(), response["message"].as_str()),
+        (500, Some(expected))
+    );
     cluster.stop().await;
 }
 
@@ -270,9 +351,10 @@ async fn service_webhook_is_called_through_the_node_of_its_pod() {
     .await;
     let _agent = Agent::start_with_backend(&cluster, "node-1", hook.address).await;
     let client = json!({"service": {"namespace": "default", "name": "hook", "path": "/check"}, "caBundle": hook.ca_bundle});
-    let service =
-        json!({"metadata": {"name": "hook"}, "spec": {"ports": [{"port": 443, "targetPort": 8443}]}});
-    let (status, response) = admin.post("/api/v1/namespaces/default/services", &service).await;
+    let service = json!({"metadata": {"name": "hook"}, "spec": {"ports": [{"port": 443, "targetPort": 8443}]}});
+    let (status, response) = admin
+        .post("/api/v1/namespaces/default/services", &service)
+        .await;
     assert_eq!(status, StatusCode::CREATED, "{response}");
     let slice = json!({"metadata": {"name": "hook-1", "labels": {"kubernetes.io/service-name": "hook"}},
         "addressType": "IPv4", "ports": [{"name": "", "port": 8443}], "endpoints": [{"addresses": ["10.244.0.5"],
@@ -280,16 +362,24 @@ async fn service_webhook_is_called_through_the_node_of_its_pod() {
     let path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
     let (status, response) = admin.post(path, &slice).await;
     assert_eq!(status, StatusCode::CREATED, "{response}");
-    let running =
-        json!({"status": {"phase": "Running", "podIP": "10.244.0.5", "podIPs": [{"ip": "10.244.0.5"}]}});
+    let running = json!({"status": {"phase": "Running", "podIP": "10.244.0.5", "podIPs": [{"ip": "10.244.0.5"}]}});
     let mut request = admin.request(Method::PATCH, &format!("{POD}/status"), running.to_string());
     let merge = "application/merge-patch+json".parse().expect("a value");
     request.headers_mut().insert(header::CONTENT_TYPE, merge);
     assert_eq!(admin.send(request).await.status(), StatusCode::OK);
-    configure(&mut admin, "ValidatingWebhookConfiguration", client, Value::Null).await;
+    configure(
+        &mut admin,
+        "ValidatingWebhookConfiguration",
+        client,
+        Value::Null,
+    )
+    .await;
     let (status, response) = create(&mut admin, "a").await;
     let expected = r#"admission webhook "test.example.com" denied the request: called at /check"#;
-    assert_eq!((status.as_u16(), response["message"].as_str()), (400, Some(expected)));
+    assert_eq!(
+        (status.as_u16(), response["message"].as_str()),
+        (400, Some(expected))
+    );
     cluster.stop().await;
 }
 
@@ -309,8 +399,10 @@ fn convert(request: &Value) -> Value {
                     json!({"hostPort": format!("{}:{}", text("host"), text("port"))})
                 }
                 _ => {
-                    let (host, port) =
-                        spec["hostPort"].as_str().and_then(|it| it.split_once(':')).expect("both");
+                    let (host, port) = spec["hostPort"]
+                        .as_str()
+                        .and_then(|it| it.split_once(':'))
+                        .expect("both");
                     json!({"host": host, "port": port})
                 }
             };
@@ -344,7 +436,10 @@ async fn watch_events_are_converted_once_for_all_watches_of_a_version() {
     let v1 = "/apis/example.com/v1/namespaces/default/routes";
     let v2 = "/apis/example.com/v2/namespaces/default/routes";
     let route = |name: &str, host: &str| json!({"metadata": {"name": name}, "spec": {"hostPort": format!("{host}:80")}});
-    assert_eq!(admin.post(v1, &route("a", "one")).await.0, StatusCode::CREATED);
+    assert_eq!(
+        admin.post(v1, &route("a", "one")).await.0,
+        StatusCode::CREATED
+    );
     let mut one = cluster.admin_client().await;
     let mut other = cluster.admin_client().await;
     let mut watches = [
@@ -353,10 +448,17 @@ async fn watch_events_are_converted_once_for_all_watches_of_a_version() {
     ];
     for lines in &mut watches {
         let event = lines.next().await.expect("an event");
-        assert_eq!((&event["type"], &event["object"]["spec"]["host"]), (&json!("ADDED"), &json!("one")));
+        assert_eq!(
+            (&event["type"], &event["object"]["spec"]["host"]),
+            (&json!("ADDED"), &json!("one"))
+        );
     }
     let before = hook.calls();
-    let mut changed = admin.request(Method::PATCH, &format!("{v1}/a"), r#"{"spec":{"hostPort":"two:80"}}"#);
+    let mut changed = admin.request(
+        Method::PATCH,
+        &format!("{v1}/a"),
+        r#"{"spec":{"hostPort":"two:80"}}"#,
+    );
     let merge = "application/merge-patch+json".parse().expect("a value");
     changed.headers_mut().insert(header::CONTENT_TYPE, merge);
     let response = admin.send(changed).await;
@@ -368,13 +470,29 @@ async fn watch_events_are_converted_once_for_all_watches_of_a_version() {
             (&event["type"], &event["object"]["apiVersion"]),
             (&json!("MODIFIED"), &json!("example.com/v2"))
         );
-        assert_eq!(event["object"]["spec"], json!({"host": "two", "port": "80"}));
+        assert_eq!(
+            event["object"]["spec"],
+            json!({"host": "two", "port": "80"})
+        );
     }
-    assert_eq!(hook.calls() - before, 1, "the conversion is shared between watches");
-    assert_eq!(admin.json(Method::DELETE, &format!("{v1}/a"), &Value::Null).await.0, StatusCode::OK);
+    assert_eq!(
+        hook.calls() - before,
+        1,
+        "the conversion is shared between watches"
+    );
+    assert_eq!(
+        admin
+            .json(Method::DELETE, &format!("{v1}/a"), &Value::Null)
+            .await
+            .0,
+        StatusCode::OK
+    );
     for lines in &mut watches {
         let event = lines.next().await.expect("an event");
-        assert_eq!((&event["type"], &event["object"]["spec"]["host"]), (&json!("DELETED"), &json!("two")));
+        assert_eq!(
+            (&event["type"], &event["object"]["spec"]["host"]),
+            (&json!("DELETED"), &json!("two"))
+        );
     }
     cluster.stop().await;
 }
@@ -383,9 +501,11 @@ async fn watch_events_are_converted_once_for_all_watches_of_a_version() {
 async fn watch_ends_with_an_error_if_conversion_fails() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin_client().await;
-    let hook =
-        Webhook::start("127.0.0.1", |_, _| json!({"result": {"status": "Failure", "message": "no way"}}))
-            .await;
+    let hook = Webhook::start(
+        "127.0.0.1",
+        |_, _| json!({"result": {"status": "Failure", "message": "no way"}}),
+    )
+    .await;
     define_routes(&mut admin, &hook).await;
     let v1 = "/apis/example.com/v1/namespaces/default/routes";
     let v2 = "/apis/example.com/v2/namespaces/default/routes";
@@ -396,7 +516,10 @@ async fn watch_ends_with_an_error_if_conversion_fails() {
     let event = lines.next().await.expect("an event");
     assert_eq!(event["type"], "ERROR");
     let message = "conversion webhook for example.com/v1, Kind=Route failed: no way";
-    assert_eq!((&event["object"]["code"], &event["object"]["message"]), (&json!(500), &json!(message)));
+    assert_eq!(
+        (&event["object"]["code"], &event["object"]["message"]),
+        (&json!(500), &json!(message))
+    );
     assert_eq!(lines.next().await, None);
     cluster.stop().await;
 }

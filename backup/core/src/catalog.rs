@@ -30,9 +30,9 @@ pub enum NewestError {
 /// the `time` of the snapshot, unless that is not later.
 pub fn next_position(previous: Option<Timestamp>, time: Timestamp) -> Timestamp {
     match previous {
-        Some(previous) if previous >= time => {
-            previous.checked_add(SignedDuration::from_secs(1)).unwrap_or(Timestamp::MAX)
-        }
+        Some(previous) if previous >= time => previous
+            .checked_add(SignedDuration::from_secs(1))
+            .unwrap_or(Timestamp::MAX),
         _ => time,
     }
 }
@@ -46,23 +46,37 @@ pub fn next_position(previous: Option<Timestamp>, time: Timestamp) -> Timestamp 
 /// # Errors
 /// When there is no backup, or the user has to choose between clusters.
 pub fn newest(backups: &[&Manifest], wanted: Wanted) -> Result<usize, NewestError> {
-    let closeness = |backup: &Manifest| wanted.cluster.map(|it| (backup.is_related_to(it), backup.is_of(it)));
+    let closeness = |backup: &Manifest| {
+        wanted
+            .cluster
+            .map(|it| (backup.is_related_to(it), backup.is_of(it)))
+    };
     let closest = backups.iter().map(|backup| closeness(backup)).max();
     let competes = |backup: &Manifest| {
-        let names = backup.volumes.values().map(|data| &data.claim).chain(backup.images.keys());
+        let names = backup
+            .volumes
+            .values()
+            .map(|data| &data.claim)
+            .chain(backup.images.keys());
         let mut namespaces = names.filter_map(|name| name.split_once('/'));
         wanted.cluster.is_none_or(|it| !backup.is_related_to(it))
             && namespaces.any(|(namespace, _)| Some(namespace) == wanted.namespace)
     };
-    let candidates =
-        backups.iter().enumerate().filter(|(_, it)| Some(closeness(it)) == closest || competes(it));
-    let by_cluster: BTreeMap<_, _> = candidates.map(|(index, backup)| (&backup.cluster, index)).collect();
+    let candidates = backups
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| Some(closeness(it)) == closest || competes(it));
+    let by_cluster: BTreeMap<_, _> = candidates
+        .map(|(index, backup)| (&backup.cluster, index))
+        .collect();
     let mut newest: Vec<_> = by_cluster.into_values().collect();
     newest.sort_unstable();
     match newest[..] {
         [] => Err(NewestError::Empty),
         [index] => Ok(index),
-        [.., index] if wanted.cluster.is_none() && succeeds_all(&backups[index].cluster, backups) => {
+        [.., index]
+            if wanted.cluster.is_none() && succeeds_all(&backups[index].cluster, backups) =>
+        {
             Ok(index)
         }
         _ => Err(NewestError::SeveralClusters(newest)),
@@ -84,14 +98,23 @@ mod tests {
     fn positions_increase_whatever_the_clock_says() {
         let at = |second| Timestamp::from_second(second).unwrap();
         assert_eq!(next_position(None, at(5)), at(5));
-        assert_eq!([1, 5, 9].map(|time| next_position(Some(at(5)), at(time))), [6, 6, 9].map(at));
+        assert_eq!(
+            [1, 5, 9].map(|time| next_position(Some(at(5)), at(time))),
+            [6, 6, 9].map(at)
+        );
     }
 
     #[test]
     fn default_is_never_a_guess_between_clusters() {
         let newest = |backups: &str, running: Option<&str>, namespace| {
             let cluster = running.map(cluster);
-            newest(&Vec::from_iter(&manifests(backups)), Wanted { cluster: cluster.as_ref(), namespace })
+            newest(
+                &Vec::from_iter(&manifests(backups)),
+                Wanted {
+                    cluster: cluster.as_ref(),
+                    namespace,
+                },
+            )
         };
         let several = |indexes: &[usize]| Err(NewestError::SeveralClusters(indexes.to_vec()));
         assert_eq!(newest("", None, None), Err(NewestError::Empty));
@@ -103,9 +126,15 @@ mod tests {
         assert_eq!(newest("a, a2, b", Some("a"), None), Ok(0));
         assert_eq!(newest("a, b", Some("a2"), None), Ok(0));
         assert_eq!(newest("a, a3", Some("a2"), None), several(&[0, 1]));
-        assert_eq!(newest("a db=1, b db=2", Some("b"), Some("shop")), several(&[0, 1]));
+        assert_eq!(
+            newest("a db=1, b db=2", Some("b"), Some("shop")),
+            several(&[0, 1])
+        );
         assert_eq!(newest("a db=1, b db=2", Some("b"), Some("blog")), Ok(1));
-        assert_eq!(newest("a blog/web=1, b", Some("b"), Some("blog")), several(&[0, 1]));
+        assert_eq!(
+            newest("a blog/web=1, b", Some("b"), Some("blog")),
+            several(&[0, 1])
+        );
         assert_eq!(newest("a db=1, a2 db=2", Some("a2"), Some("shop")), Ok(1));
     }
 }

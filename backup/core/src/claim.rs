@@ -39,7 +39,9 @@ pub enum ClaimAction<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimRefusal {
     /// The claim in the cluster is being deleted.
-    #[error("the claim is being deleted, and with it its data; delete its pods, and wait until it is gone")]
+    #[error(
+        "the claim is being deleted, and with it its data; delete its pods, and wait until it is gone"
+    )]
     Terminating,
     /// The claim in the cluster has this other volume.
     #[error(
@@ -77,10 +79,16 @@ pub enum ClaimRefusal {
 /// # Errors
 /// When the claim would not be bound to its data.
 pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusal> {
-    let ClaimState { stored, present, volumes, .. } = *state;
+    let ClaimState {
+        stored,
+        present,
+        volumes,
+        ..
+    } = *state;
     let find = |name: &str| volumes.iter().find(|volume| volume.name() == name);
     let named = present.and_then(storage::volume_name);
-    let is_replaced = state.choice.wants_backup() && !state.skips_data && !selection::is_excluded(stored);
+    let is_replaced =
+        state.choice.wants_backup() && !state.skips_data && !selection::is_excluded(stored);
     let Some(name) = storage::volume_name(stored) else {
         let has_newer_data = is_replaced && named.is_some();
         return if has_newer_data {
@@ -104,7 +112,9 @@ pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusa
     if selection::is_excluded(stored) && (other.is_some() || is_gone) {
         return Ok(ClaimAction::WithoutData("it is excluded from backups"));
     }
-    if present.is_some_and(|claim| storage::requests_block(claim) != storage::requests_block(stored)) {
+    if present
+        .is_some_and(|claim| storage::requests_block(claim) != storage::requests_block(stored))
+    {
         return Err(ClaimRefusal::Incompatible);
     }
     let volume = find(other.unwrap_or(name));
@@ -136,7 +146,10 @@ mod tests {
 
     use super::*;
 
-    const OVERWRITE: Choice = Choice { adopt: false, overwrite: true };
+    const OVERWRITE: Choice = Choice {
+        adopt: false,
+        overwrite: true,
+    };
 
     fn claim(volume: &str) -> PersistentVolumeClaim {
         from_value(json!({"metadata": {"namespace": "shop", "name": "data"}, "spec": {"volumeName": volume}}))
@@ -144,7 +157,8 @@ mod tests {
     }
 
     fn volume(name: &str, claim: &str, restored_from: &str) -> PersistentVolume {
-        let annotations = json!({"pv.kubernetes.io/provisioned-by": DRIVER, RESTORED_FROM: restored_from});
+        let annotations =
+            json!({"pv.kubernetes.io/provisioned-by": DRIVER, RESTORED_FROM: restored_from});
         from_value(json!({
             "metadata": {"name": name, "annotations": annotations},
             "spec": {
@@ -169,15 +183,46 @@ mod tests {
             skips_data: false,
             choice: Choice::default(),
         };
-        assert_eq!(decide(&state), Err(ClaimRefusal::OtherVolume("empty".into())));
-        assert_eq!(decide(&ClaimState { choice: OVERWRITE, ..state }), Ok(ClaimAction::Replace(&empty[0])));
-        assert!(matches!(decide(&ClaimState { skips_data: true, ..state }), Ok(ClaimAction::WithoutData(_))));
-        let repeated = ClaimState { volumes: &filled, ..state };
+        assert_eq!(
+            decide(&state),
+            Err(ClaimRefusal::OtherVolume("empty".into()))
+        );
+        assert_eq!(
+            decide(&ClaimState {
+                choice: OVERWRITE,
+                ..state
+            }),
+            Ok(ClaimAction::Replace(&empty[0]))
+        );
+        assert!(matches!(
+            decide(&ClaimState {
+                skips_data: true,
+                ..state
+            }),
+            Ok(ClaimAction::WithoutData(_))
+        ));
+        let repeated = ClaimState {
+            volumes: &filled,
+            ..state
+        };
         assert_eq!(decide(&repeated), Ok(ClaimAction::Bind(Some(&filled[0]))));
-        assert_eq!(decide(&ClaimState { present: Some(&pending), ..state }), Ok(ClaimAction::Bind(None)));
+        assert_eq!(
+            decide(&ClaimState {
+                present: Some(&pending),
+                ..state
+            }),
+            Ok(ClaimAction::Bind(None))
+        );
         let taken = [volume("original", "other", "")];
         let refusal = ClaimRefusal::VolumeTaken("original".into());
-        assert_eq!(decide(&ClaimState { present: None, volumes: &taken, ..state }), Err(refusal));
+        assert_eq!(
+            decide(&ClaimState {
+                present: None,
+                volumes: &taken,
+                ..state
+            }),
+            Err(refusal)
+        );
     }
 
     #[test]
@@ -194,23 +239,44 @@ mod tests {
         assert_eq!(decide(&state), Ok(ClaimAction::Replace(&local[0])));
 
         let mut excluded = stored.clone();
-        excluded.metadata.annotations = Some([(selection::EXCLUDE.to_owned(), "true".to_owned())].into());
+        excluded.metadata.annotations =
+            Some([(selection::EXCLUDE.to_owned(), "true".to_owned())].into());
         assert_eq!(
-            decide(&ClaimState { stored: &excluded, ..state }),
+            decide(&ClaimState {
+                stored: &excluded,
+                ..state
+            }),
             Ok(ClaimAction::Bind(Some(&local[0])))
         );
 
         let mut foreign = local.clone();
         foreign[0].metadata.annotations = None;
-        assert_eq!(decide(&ClaimState { volumes: &foreign, ..state }), Err(ClaimRefusal::NotLocal));
-        assert_eq!(decide(&ClaimState { stored: &claim(""), ..state }), Err(ClaimRefusal::NotLocal));
+        assert_eq!(
+            decide(&ClaimState {
+                volumes: &foreign,
+                ..state
+            }),
+            Err(ClaimRefusal::NotLocal)
+        );
+        assert_eq!(
+            decide(&ClaimState {
+                stored: &claim(""),
+                ..state
+            }),
+            Err(ClaimRefusal::NotLocal)
+        );
     }
 
     #[test]
     fn claim_that_would_wait_for_ever_is_not_skipped() {
         let mut stored = claim("original");
-        stored.metadata.annotations =
-            Some([("volume.kubernetes.io/storage-provisioner".to_owned(), DRIVER.to_owned())].into());
+        stored.metadata.annotations = Some(
+            [(
+                "volume.kubernetes.io/storage-provisioner".to_owned(),
+                DRIVER.to_owned(),
+            )]
+            .into(),
+        );
         let state = ClaimState {
             stored: &stored,
             present: Some(&stored),
@@ -218,8 +284,23 @@ mod tests {
             skips_data: true,
             choice: Choice::default(),
         };
-        assert_eq!(decide(&state), Err(ClaimRefusal::WaitsForData("original".into())));
-        assert!(decide(&ClaimState { present: None, ..state }).is_ok());
-        assert!(decide(&ClaimState { volumes: &[volume("original", "data", "")], ..state }).is_ok());
+        assert_eq!(
+            decide(&state),
+            Err(ClaimRefusal::WaitsForData("original".into()))
+        );
+        assert!(
+            decide(&ClaimState {
+                present: None,
+                ..state
+            })
+            .is_ok()
+        );
+        assert!(
+            decide(&ClaimState {
+                volumes: &[volume("original", "data", "")],
+                ..state
+            })
+            .is_ok()
+        );
     }
 }

@@ -31,16 +31,28 @@ pub fn after_backup(
     let stored = claim.condition(BACKED_UP);
     let (reason, why, last_good) = match outcome {
         _ if is_excluded(claim) => (EXCLUDED, format!("it is annotated with {EXCLUDE}"), None),
-        _ if !is_local(volume) => {
-            (NOT_LOCAL, "backups contain only the data of local volumes".to_owned(), None)
+        _ if !is_local(volume) => (
+            NOT_LOCAL,
+            "backups contain only the data of local volumes".to_owned(),
+            None,
+        ),
+        Outcome::Failed(why) => (
+            FAILED,
+            why.to_owned(),
+            state_of(claim).and_then(|it| it.last_good),
+        ),
+        Outcome::Created(id, manifest) => {
+            match (manifest.failed.get(volume), manifest.volumes.get(volume)) {
+                (Some(why), data) => (FAILED, why.clone(), data.map(|it| it.time)),
+                (None, Some(data)) => (
+                    BACKED_UP,
+                    format!("backup {id} has its data"),
+                    Some(data.time),
+                ),
+                // It was bound during the backup.
+                (None, None) => return None,
+            }
         }
-        Outcome::Failed(why) => (FAILED, why.to_owned(), state_of(claim).and_then(|it| it.last_good)),
-        Outcome::Created(id, manifest) => match (manifest.failed.get(volume), manifest.volumes.get(volume)) {
-            (Some(why), data) => (FAILED, why.clone(), data.map(|it| it.time)),
-            (None, Some(data)) => (BACKED_UP, format!("backup {id} has its data"), Some(data.time)),
-            // It was bound during the backup.
-            (None, None) => return None,
-        },
     };
     let condition = PersistentVolumeClaimCondition {
         type_: BACKED_UP.to_owned(),
@@ -72,17 +84,37 @@ mod tests {
             let condition = after_backup(&claim, |_| is_local, outcome, Timestamp::UNIX_EPOCH)?;
             claim.status.as_mut().unwrap().conditions = Some(vec![condition.clone()]);
             let state = state_of(&claim).unwrap();
-            Some(format!("{} {} {}", condition.reason.unwrap(), state.is_current, state.last_good.is_some()))
+            Some(format!(
+                "{} {} {}",
+                condition.reason.unwrap(),
+                state.is_current,
+                state.last_good.is_some()
+            ))
         };
         let good = manifests("a db=1").remove(0);
         let mut partial = manifests("a").remove(0);
         assert_eq!(apply(true, Outcome::Created("1", &partial)), None);
-        assert_eq!(apply(true, Outcome::Failed("full")).unwrap(), "BackupFailed false false");
-        assert_eq!(apply(true, Outcome::Created("2", &good)).unwrap(), "BackedUp true true");
-        assert_eq!(apply(true, Outcome::Failed("full")).unwrap(), "BackupFailed false true");
+        assert_eq!(
+            apply(true, Outcome::Failed("full")).unwrap(),
+            "BackupFailed false false"
+        );
+        assert_eq!(
+            apply(true, Outcome::Created("2", &good)).unwrap(),
+            "BackedUp true true"
+        );
+        assert_eq!(
+            apply(true, Outcome::Failed("full")).unwrap(),
+            "BackupFailed false true"
+        );
         assert_eq!(apply(true, Outcome::Failed("full")), None);
         partial.add_failure("db", "the node is down", &[&good]);
-        assert_eq!(apply(true, Outcome::Created("3", &partial)).unwrap(), "BackupFailed false true");
-        assert_eq!(apply(false, Outcome::Created("4", &good)).unwrap(), "NotLocal false false");
+        assert_eq!(
+            apply(true, Outcome::Created("3", &partial)).unwrap(),
+            "BackupFailed false true"
+        );
+        assert_eq!(
+            apply(false, Outcome::Created("4", &good)).unwrap(),
+            "NotLocal false false"
+        );
     }
 }

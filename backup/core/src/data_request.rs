@@ -84,8 +84,12 @@ pub fn select(
     present: Option<&App>,
 ) -> Result<Selection, SelectError> {
     let namespace = request.namespace.as_str();
-    let own: Vec<&StoredObject> = objects.iter().filter(|it| it.namespace() == namespace).collect();
-    let missing = |kind: &str, name: &str| SelectError::Missing(format!("{kind} {namespace}/{name}"));
+    let own: Vec<&StoredObject> = objects
+        .iter()
+        .filter(|it| it.namespace() == namespace)
+        .collect();
+    let missing =
+        |kind: &str, name: &str| SelectError::Missing(format!("{kind} {namespace}/{name}"));
     let mut selection = Selection {
         namespace: request.to_namespace.clone(),
         source_namespace: namespace.to_owned(),
@@ -94,9 +98,16 @@ pub fn select(
 
     let mut claims = Vec::new();
     for name in &request.claims {
-        let claim = own.iter().copied().find(|it| it.is_claim() && it.name() == name);
+        let claim = own
+            .iter()
+            .copied()
+            .find(|it| it.is_claim() && it.name() == name);
         let claim = claim.ok_or_else(|| missing("claim", name))?;
-        if claim.why_left_out().is_some() || !manifest.volumes.contains_key(claim.text("/spec/volumeName")) {
+        if claim.why_left_out().is_some()
+            || !manifest
+                .volumes
+                .contains_key(claim.text("/spec/volumeName"))
+        {
             return Err(SelectError::NoData(name.clone()));
         }
         claims.push(claim);
@@ -106,9 +117,14 @@ pub fn select(
         let stored = own.iter().find(|it| it.is_app() && it.name() == name);
         let app = App::deserialize(&stored.ok_or_else(|| missing("App", name))?.object)?;
         let spec = running_spec(&app, &own)?;
-        let is_own =
-            |claim: &str| has_claim(&spec, claim) || present.is_some_and(|it| has_claim(&it.spec, claim));
-        claims.extend(own.iter().copied().filter(|it| it.is_claim() && is_own(it.name())));
+        let is_own = |claim: &str| {
+            has_claim(&spec, claim) || present.is_some_and(|it| has_claim(&it.spec, claim))
+        };
+        claims.extend(
+            own.iter()
+                .copied()
+                .filter(|it| it.is_claim() && is_own(it.name())),
+        );
 
         if request.to_namespace != namespace {
             selection.copied_app = Some(name.clone());
@@ -122,38 +138,65 @@ pub fn select(
         }
     }
 
-    let stored_namespace = objects.iter().filter(|it| it.is_core(Namespace::KIND) && it.name() == namespace);
+    let stored_namespace = objects
+        .iter()
+        .filter(|it| it.is_core(Namespace::KIND) && it.name() == namespace);
     stored_namespace.for_each(|stored| copy::add_namespace(&mut selection, stored));
     for claim in claims {
-        let mut volumes = objects.iter().filter(|it| it.is_core(PersistentVolume::KIND));
+        let mut volumes = objects
+            .iter()
+            .filter(|it| it.is_core(PersistentVolume::KIND));
         let volume = volumes.find(|it| it.name() == claim.text("/spec/volumeName"));
-        copy::add_claim(&mut selection, claim, volume, request.to_claim.as_deref().unwrap_or(claim.name()));
+        copy::add_claim(
+            &mut selection,
+            claim,
+            volume,
+            request.to_claim.as_deref().unwrap_or(claim.name()),
+        );
     }
     Ok(selection)
 }
 
 /// Returns whether an App declares or uses a claim.
 pub fn has_claim(spec: &AppSpec, claim: &str) -> bool {
-    spec.entry(&ObjectId::new("", "PersistentVolumeClaim", claim)).is_some()
+    spec.entry(&ObjectId::new("", "PersistentVolumeClaim", claim))
+        .is_some()
         || spec.objects.iter().any(|entry| uses_claim(entry, claim))
 }
 
 /// Returns whether a pod of a workload uses a claim, or would with more replicas.
 pub fn uses_claim(workload: &Value, claim: &str) -> bool {
     let is_of_replica = |template: &Value| {
-        let prefix =
-            format!("{}-{}-", text(&template["metadata"]["name"]), text(&workload["metadata"]["name"]));
-        claim.strip_prefix(&prefix).is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
+        let prefix = format!(
+            "{}-{}-",
+            text(&template["metadata"]["name"]),
+            text(&workload["metadata"]["name"])
+        );
+        claim
+            .strip_prefix(&prefix)
+            .is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
     };
-    let pod = workload.pointer(pod_spec_pointer(workload)).unwrap_or(&Value::Null);
-    items(&pod["volumes"]).iter().any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim)
-        || items(&workload["spec"]["volumeClaimTemplates"]).iter().any(is_of_replica)
+    let pod = workload
+        .pointer(pod_spec_pointer(workload))
+        .unwrap_or(&Value::Null);
+    items(&pod["volumes"])
+        .iter()
+        .any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim)
+        || items(&workload["spec"]["volumeClaimTemplates"])
+            .iter()
+            .any(is_of_replica)
 }
 
 /// Returns where a CronJob, another workload or a pod has the spec of its pods.
 fn pod_spec_pointer(workload: &Value) -> &'static str {
-    let templates = ["/spec/jobTemplate/spec/template/spec", "/spec/template/spec"];
-    templates.into_iter().find(|pointer| workload.pointer(pointer).is_some()).unwrap_or("/spec")
+    let templates = [
+        "/spec/jobTemplate/spec/template/spec",
+        "/spec/template/spec",
+    ];
+    templates
+        .into_iter()
+        .find(|pointer| workload.pointer(pointer).is_some())
+        .unwrap_or("/spec")
 }
 
 /// Returns the content that an App of a backup was running. After a rollback, that is not its `spec`.
@@ -163,10 +206,15 @@ fn running_spec(app: &App, objects: &[&StoredObject]) -> Result<AppSpec, SelectE
     };
 
     let mut revisions = Vec::new();
-    for stored in objects.iter().filter(|it| it.resource == ControllerRevision::URL_PATH_SEGMENT) {
+    for stored in objects
+        .iter()
+        .filter(|it| it.resource == ControllerRevision::URL_PATH_SEGMENT)
+    {
         revisions.push(ControllerRevision::deserialize(&stored.object)?);
     }
-    Ok(app.target_spec(status, &|name| revisions.iter().find(|it| it.name() == name))?)
+    Ok(app.target_spec(status, &|name| {
+        revisions.iter().find(|it| it.name() == name)
+    })?)
 }
 
 /// Returns warnings about what does not go back with the claims of an App. `spec` is what the `stored` one was running.
@@ -180,7 +228,9 @@ fn what_stays(stored: &App, mut spec: AppSpec, present: Option<&App>) -> Vec<Str
     };
 
     let locations = present.spec.objects.iter().flat_map(written_locations);
-    let others: BTreeSet<Location> = locations.filter(|it| !matches!(it, Location::Claim(_))).collect();
+    let others: BTreeSet<Location> = locations
+        .filter(|it| !matches!(it, Location::Claim(_)))
+        .collect();
     let mut warnings: Vec<String> = others
         .iter()
         .map(|it| format!("app/{name} keeps its files in {it}, which no backup contains"))
@@ -188,11 +238,17 @@ fn what_stays(stored: &App, mut spec: AppSpec, present: Option<&App>) -> Vec<Str
 
     spec.keep_stops_and_restarts(&present.spec);
     if stored.spec != present.spec && spec.objects != present.spec.objects {
-        let then = stored.status.as_ref().and_then(|status| status.revision(status.target_revision));
+        let then = stored
+            .status
+            .as_ref()
+            .and_then(|status| status.revision(status.target_revision));
         let mut revisions = present.status.iter().flat_map(|status| &status.revisions);
         let advice = match revisions.find(|it| then.is_some_and(|then| then.digest == it.digest)) {
             Some(it) => {
-                format!("run `orlop rollout undo app/{name} -n {namespace} --to-revision {}`", it.number)
+                format!(
+                    "run `orlop rollout undo app/{name} -n {namespace} --to-revision {}`",
+                    it.number
+                )
             }
             None => "deploy that one again".to_owned(),
         };
@@ -216,7 +272,11 @@ impl DataRequest {
         if self.to_namespace != self.namespace {
             words.push(format!("--to-namespace={}", self.to_namespace));
         }
-        words.extend(self.to_claim.iter().map(|name| format!("--to-claim={name}")));
+        words.extend(
+            self.to_claim
+                .iter()
+                .map(|name| format!("--to-claim={name}")),
+        );
         words
     }
 }

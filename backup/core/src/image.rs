@@ -52,18 +52,43 @@ pub fn select(stored: &StoredObject) -> Result<Option<Selected>, serde_json::Err
         return Ok(None);
     }
     let image = Image::deserialize(&stored.object)?;
-    let Some(name) = image.name().filter(|_| !image.status.blobs.is_empty()) else { return Ok(None) };
-    let ImageStatus { tags, manifests, blobs, .. } = image.status;
-    let blobs =
-        blobs.into_iter().map(|(digest, it)| (digest, BlobEntry { size: it.size, ..BlobEntry::default() }));
-    let content = ImageStatus { tags, manifests, blobs: blobs.collect(), ..ImageStatus::default() };
+    let Some(name) = image.name().filter(|_| !image.status.blobs.is_empty()) else {
+        return Ok(None);
+    };
+    let ImageStatus {
+        tags,
+        manifests,
+        blobs,
+        ..
+    } = image.status;
+    let blobs = blobs.into_iter().map(|(digest, it)| {
+        (
+            digest,
+            BlobEntry {
+                size: it.size,
+                ..BlobEntry::default()
+            },
+        )
+    });
+    let content = ImageStatus {
+        tags,
+        manifests,
+        blobs: blobs.collect(),
+        ..ImageStatus::default()
+    };
     Ok(Some(Selected { name, content }))
 }
 
 /// Returns the steps that restore the `stored` content into a repository with the `present` one.
 pub fn plan(stored: &ImageStatus, present: &ImageStatus, scope: Scope) -> Plan {
-    let linked = stored.blobs.keys().filter(|digest| present.blobs.contains_key(digest));
-    let mut plan = Plan { blobs: linked.cloned().collect(), ..Plan::default() };
+    let linked = stored
+        .blobs
+        .keys()
+        .filter(|digest| present.blobs.contains_key(digest));
+    let mut plan = Plan {
+        blobs: linked.cloned().collect(),
+        ..Plan::default()
+    };
     for (tag, digest) in &stored.tags {
         match present.tags.get(tag) {
             None if scope == Scope::All => _ = plan.tags.insert(tag.clone(), digest.clone()),
@@ -72,11 +97,20 @@ pub fn plan(stored: &ImageStatus, present: &ImageStatus, scope: Scope) -> Plan {
         }
     }
     if scope == Scope::All {
-        plan.blobs.extend(stored.manifests.values().flat_map(|entry| entry.blobs.iter().cloned()));
-        let missing = stored.manifests.keys().filter(|digest| !present.manifests.contains_key(digest));
+        plan.blobs.extend(
+            stored
+                .manifests
+                .values()
+                .flat_map(|entry| entry.blobs.iter().cloned()),
+        );
+        let missing = stored
+            .manifests
+            .keys()
+            .filter(|digest| !present.manifests.contains_key(digest));
         plan.manifests = missing.cloned().collect();
         // An index has more content than each of its children.
-        plan.manifests.sort_by_cached_key(|digest| stored.content(digest).len());
+        plan.manifests
+            .sort_by_cached_key(|digest| stored.content(digest).len());
     }
     plan
 }
@@ -89,11 +123,22 @@ pub fn newest_intact<'a>(
     cluster: &ClusterId,
     mut is_intact: impl FnMut(&str, &ImageBackup) -> bool,
 ) -> BTreeMap<&'a str, usize> {
-    let own = || backups.iter().copied().enumerate().rev().filter(|(_, backup)| backup.is_of(cluster));
+    let own = || {
+        backups
+            .iter()
+            .copied()
+            .enumerate()
+            .rev()
+            .filter(|(_, backup)| backup.is_of(cluster))
+    };
     let names = own().take(1).flat_map(|(_, newest)| newest.images.keys());
     let find = |name: &'a String| {
-        let found =
-            own().find(|(_, backup)| backup.images.get(name).is_some_and(|data| is_intact(name, data)));
+        let found = own().find(|(_, backup)| {
+            backup
+                .images
+                .get(name)
+                .is_some_and(|data| is_intact(name, data))
+        });
         Some((name.as_str(), found?.0))
     };
     names.filter_map(find).collect()
@@ -113,7 +158,10 @@ mod tests {
     /// Parses `TAG=MANIFEST ...`. Each manifest has a layer, except `index`, whose children are `a` and `b`.
     fn status(text: &str) -> ImageStatus {
         let mut status = ImageStatus::default();
-        for (tag, name) in text.split_whitespace().filter_map(|word| word.split_once('=')) {
+        for (tag, name) in text
+            .split_whitespace()
+            .filter_map(|word| word.split_once('='))
+        {
             let mut entry = ManifestEntry::default();
             if name == "index" {
                 entry.children = vec![digest("a"), digest("b")];
@@ -121,9 +169,13 @@ mod tests {
                 entry.blobs = vec![digest(&format!("layer of {name}"))];
             }
             let blobs = entry.blobs.iter().cloned().chain([digest(name)]);
-            status.blobs.extend(blobs.map(|it| (it, BlobEntry::default())));
+            status
+                .blobs
+                .extend(blobs.map(|it| (it, BlobEntry::default())));
             status.manifests.insert(digest(name), entry);
-            status.tags.extend((!tag.is_empty()).then(|| (tag.to_owned(), digest(name))));
+            status
+                .tags
+                .extend((!tag.is_empty()).then(|| (tag.to_owned(), digest(name))));
         }
         status
     }
@@ -135,12 +187,21 @@ mod tests {
                 "apiVersion": api_version, "kind": "Image", "metadata": {"namespace": "shop", "name": "web"},
                 "spec": {"repository": "web"}, "status": status,
             });
-            select(&StoredObject { resource: "images".to_owned(), object })
+            select(&StoredObject {
+                resource: "images".to_owned(),
+                object,
+            })
         };
         let content = json!({"blobs": {digest("a").as_str(): {"size": 1, "holders": ["node-1"]}}});
         let selected = select("orlop.dev/v1", content.clone()).unwrap().unwrap();
         assert_eq!(selected.name.path(), "shop/web");
-        assert_eq!(selected.content.blobs[&digest("a")], BlobEntry { size: 1, ..BlobEntry::default() });
+        assert_eq!(
+            selected.content.blobs[&digest("a")],
+            BlobEntry {
+                size: 1,
+                ..BlobEntry::default()
+            }
+        );
         assert_eq!(select("example.com/v1", content).unwrap(), None);
         assert_eq!(select("orlop.dev/v1", json!({})).unwrap(), None);
         assert!(select("orlop.dev/v1", json!({"blobs": 1})).is_err());
@@ -148,16 +209,36 @@ mod tests {
 
     #[test]
     fn everything_missing_is_pushed_and_no_tag_is_moved() {
-        let plan = plan(&status("v1=index =a latest=b"), &status("latest=newer"), Scope::All);
-        assert_eq!(plan.blobs, [digest("layer of a"), digest("layer of b")].into());
-        assert_eq!((plan.manifests.len(), plan.manifests.last()), (3, Some(&digest("index"))));
+        let plan = plan(
+            &status("v1=index =a latest=b"),
+            &status("latest=newer"),
+            Scope::All,
+        );
+        assert_eq!(
+            plan.blobs,
+            [digest("layer of a"), digest("layer of b")].into()
+        );
+        assert_eq!(
+            (plan.manifests.len(), plan.manifests.last()),
+            (3, Some(&digest("index")))
+        );
         assert_eq!(plan.tags, [("v1".to_owned(), digest("index"))].into());
         assert_eq!(plan.moved, [("latest".to_owned(), digest("b"))].into());
     }
 
     #[test]
     fn linked_blobs_are_checked_and_deletions_are_not_undone() {
-        let plan = plan(&status("v1=a v2=b"), &status("v2=b v3=newer"), Scope::Linked);
-        assert_eq!(plan, Plan { blobs: [digest("b"), digest("layer of b")].into(), ..Plan::default() });
+        let plan = plan(
+            &status("v1=a v2=b"),
+            &status("v2=b v3=newer"),
+            Scope::Linked,
+        );
+        assert_eq!(
+            plan,
+            Plan {
+                blobs: [digest("b"), digest("layer of b")].into(),
+                ..Plan::default()
+            }
+        );
     }
 }

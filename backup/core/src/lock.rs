@@ -77,27 +77,51 @@ impl Access {
 impl Observer {
     /// Handles a listing of the directory of the locks. `own` is the name of the lock of this process, and `elapsed` is
     /// the time since any fixed moment on the monotonic clock.
-    pub fn observe(&mut self, access: Access, own: &str, files: &[String], elapsed: Duration) -> Conflicts {
+    pub fn observe(
+        &mut self,
+        access: Access,
+        own: &str,
+        files: &[String],
+        elapsed: Duration,
+    ) -> Conflicts {
         let mut listed: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
         for file in files {
             let lock = file.split('.').next().unwrap_or_default();
-            if lock != own && access.waits_for().iter().any(|it| lock.starts_with(it.prefix())) {
+            if lock != own
+                && access
+                    .waits_for()
+                    .iter()
+                    .any(|it| lock.starts_with(it.prefix()))
+            {
                 listed.entry(lock).or_default().insert(file.clone());
             }
         }
-        self.locks.retain(|lock, _| listed.contains_key(lock.as_str()));
+        self.locks
+            .retain(|lock, _| listed.contains_key(lock.as_str()));
         for (lock, files) in listed {
             let previous = self.locks.get(lock);
             if previous.is_none_or(|it| it.files != files) {
-                let watched = Watched { files, unchanged_since: elapsed, was_renewed: previous.is_some() };
+                let watched = Watched {
+                    files,
+                    unchanged_since: elapsed,
+                    was_renewed: previous.is_some(),
+                };
                 self.locks.insert(lock.to_owned(), watched);
             }
         }
-        let live = self.locks.values().filter(|it| elapsed.saturating_sub(it.unchanged_since) < STALE_AFTER);
+        let live = self
+            .locks
+            .values()
+            .filter(|it| elapsed.saturating_sub(it.unchanged_since) < STALE_AFTER);
         match live.map(|it| it.was_renewed).max() {
             Some(true) => Conflicts::Held,
             Some(false) => Conflicts::Undecided,
-            None => Conflicts::Stale(self.locks.values().flat_map(|it| it.files.iter().cloned()).collect()),
+            None => Conflicts::Stale(
+                self.locks
+                    .values()
+                    .flat_map(|it| it.files.iter().cloned())
+                    .collect(),
+            ),
         }
     }
 }
@@ -114,7 +138,12 @@ mod tests {
     fn lock_is_stale_after_a_minute_without_a_renewal() {
         let mut observer = Observer::default();
         let mut observe = |files: &str, second| {
-            observer.observe(Access::Write, "lock-write-a", &names(files), Duration::from_secs(second))
+            observer.observe(
+                Access::Write,
+                "lock-write-a",
+                &names(files),
+                Duration::from_secs(second),
+            )
         };
         assert_eq!(
             observe("reserve lock-write-a lock-write-a.1 lock-read-b", 0),

@@ -113,7 +113,10 @@ impl Manifest {
         data: impl Fn(&'a Self) -> Option<&'a T>,
     ) -> Option<&'a T> {
         let cluster = &self.cluster;
-        let related = earlier.iter().copied().filter(|it| it.is_related_to(cluster) && data(it).is_some());
+        let related = earlier
+            .iter()
+            .copied()
+            .filter(|it| it.is_related_to(cluster) && data(it).is_some());
         // `max_by_key` returns the last of equal elements.
         data(related.max_by_key(|it| it.is_of(cluster))?)
     }
@@ -125,7 +128,10 @@ pub(crate) mod tests {
 
     /// Returns a cluster. `a2` is a restored copy of `a`.
     pub fn cluster(name: &str) -> ClusterId {
-        ClusterId { id: name.to_owned(), origin: name[..1].to_owned() }
+        ClusterId {
+            id: name.to_owned(),
+            origin: name[..1].to_owned(),
+        }
     }
 
     /// Parses `CLUSTER VOLUME=TREE ..., ...`. The volume `scratch` is ephemeral, and a name with a slash
@@ -150,15 +156,35 @@ pub(crate) mod tests {
             )
         };
         let image = |word: &str| {
-            let (name, VolumeBackup { tree, time, bytes, .. }) = volume(word);
-            (name, ImageBackup { tree, time, bytes, tags: 1 })
+            let (
+                name,
+                VolumeBackup {
+                    tree, time, bytes, ..
+                },
+            ) = volume(word);
+            (
+                name,
+                ImageBackup {
+                    tree,
+                    time,
+                    bytes,
+                    tags: 1,
+                },
+            )
         };
         let manifest = |text: &str| {
             let mut words = text.split_whitespace();
             Manifest {
                 cluster: cluster(words.next().unwrap()),
-                images: words.clone().filter(|word| word.contains('/')).map(image).collect(),
-                volumes: words.filter(|word| !word.contains('/')).map(volume).collect(),
+                images: words
+                    .clone()
+                    .filter(|word| word.contains('/'))
+                    .map(image)
+                    .collect(),
+                volumes: words
+                    .filter(|word| !word.contains('/'))
+                    .map(volume)
+                    .collect(),
                 ephemeral: ["scratch".to_owned()].into(),
                 ..Manifest::default()
             }
@@ -170,10 +196,17 @@ pub(crate) mod tests {
     fn failed_volume_keeps_the_newest_data_of_its_own_cluster() {
         let carried = |earlier: &str| {
             let mut manifest = manifests("a2").remove(0);
-            manifest.add_failure("db", "the node is down", &Vec::from_iter(&manifests(earlier)));
+            manifest.add_failure(
+                "db",
+                "the node is down",
+                &Vec::from_iter(&manifests(earlier)),
+            );
             manifest.volumes.remove("db").map(|data| data.tree)
         };
-        assert_eq!(carried("a2 db=1, a2 db=2, a2, a db=3").as_deref(), Some("2"));
+        assert_eq!(
+            carried("a2 db=1, a2 db=2, a2, a db=3").as_deref(),
+            Some("2")
+        );
         assert_eq!(carried("a db=1, b db=2").as_deref(), Some("1"));
         assert_eq!(carried("b db=1, c db=2"), None);
     }

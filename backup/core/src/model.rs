@@ -21,19 +21,50 @@ struct Random(u64);
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Apply,
-    Write { claim: &'static str },
-    DeleteClaim { claim: &'static str },
-    BackUp { keep: usize },
-    Prune { keep: usize },
-    DeleteBackup { pick: usize },
-    Move { claim: &'static str, to: &'static str, choice: Choice },
-    LoseNode { node: &'static str, with_disk: bool },
+    Write {
+        claim: &'static str,
+    },
+    DeleteClaim {
+        claim: &'static str,
+    },
+    BackUp {
+        keep: usize,
+    },
+    Prune {
+        keep: usize,
+    },
+    DeleteBackup {
+        pick: usize,
+    },
+    Move {
+        claim: &'static str,
+        to: &'static str,
+        choice: Choice,
+    },
+    LoseNode {
+        node: &'static str,
+        with_disk: bool,
+    },
     StartNodes,
-    Reinstall { with_disks: bool },
-    RestoreCluster { pick: Option<usize> },
-    RestoreVolumes { pick: Option<usize>, to: &'static str, choice: Choice },
-    RestoreNamespace { pick: Option<usize>, to: &'static str, choice: Choice },
-    ShiftClock { seconds: i64 },
+    Reinstall {
+        with_disks: bool,
+    },
+    RestoreCluster {
+        pick: Option<usize>,
+    },
+    RestoreVolumes {
+        pick: Option<usize>,
+        to: &'static str,
+        choice: Choice,
+    },
+    RestoreNamespace {
+        pick: Option<usize>,
+        to: &'static str,
+        choice: Choice,
+    },
+    ShiftClock {
+        seconds: i64,
+    },
 }
 
 impl Random {
@@ -51,7 +82,10 @@ impl Random {
     fn step(&mut self) -> Step {
         let claim = CLAIMS[self.below(CLAIMS.len())];
         let node = NODES[self.below(NODES.len())];
-        let choice = Choice { adopt: self.one_in(4), overwrite: self.one_in(4) };
+        let choice = Choice {
+            adopt: self.one_in(4),
+            overwrite: self.one_in(4),
+        };
         let keep = 1 + self.below(3);
         let pick = self.one_in(3).then(|| self.below(100));
         match self.below(28) {
@@ -60,15 +94,36 @@ impl Random {
             7 => Step::DeleteClaim { claim },
             8..13 => Step::BackUp { keep },
             13 => Step::Prune { keep },
-            14 => Step::DeleteBackup { pick: self.below(100) },
-            15..18 => Step::Move { claim, to: node, choice },
-            18 => Step::LoseNode { node, with_disk: self.one_in(2) },
+            14 => Step::DeleteBackup {
+                pick: self.below(100),
+            },
+            15..18 => Step::Move {
+                claim,
+                to: node,
+                choice,
+            },
+            18 => Step::LoseNode {
+                node,
+                with_disk: self.one_in(2),
+            },
             19 => Step::StartNodes,
-            20 => Step::Reinstall { with_disks: self.one_in(2) },
+            20 => Step::Reinstall {
+                with_disks: self.one_in(2),
+            },
             21 => Step::RestoreCluster { pick },
-            22..24 => Step::RestoreVolumes { pick, to: node, choice },
-            24..26 => Step::RestoreNamespace { pick, to: node, choice },
-            _ => Step::ShiftClock { seconds: self.below(60 * 86_400) as i64 - 30 * 86_400 },
+            22..24 => Step::RestoreVolumes {
+                pick,
+                to: node,
+                choice,
+            },
+            24..26 => Step::RestoreNamespace {
+                pick,
+                to: node,
+                choice,
+            },
+            _ => Step::ShiftClock {
+                seconds: self.below(60 * 86_400) as i64 - 30 * 86_400,
+            },
         }
     }
 }
@@ -94,12 +149,20 @@ fn execute(world: &mut World, step: Step) -> Outcome {
 
 /// Executes a step, and checks what must hold whether it has succeeded, was refused or has crashed.
 fn execute_and_check(world: &mut World, step: Step) -> Outcome {
-    let moves_data =
-        matches!(step, Step::Move { .. } | Step::RestoreVolumes { .. } | Step::RestoreNamespace { .. });
-    let before = if moves_data { world.surviving() } else { BTreeSet::new() };
+    let moves_data = matches!(
+        step,
+        Step::Move { .. } | Step::RestoreVolumes { .. } | Step::RestoreNamespace { .. }
+    );
+    let before = if moves_data {
+        world.surviving()
+    } else {
+        BTreeSet::new()
+    };
     let outcome = execute(world, step);
     if moves_data && !before.is_subset(&world.surviving()) {
-        return Err(Stop::Violation("a command has deleted the only copy of some data"));
+        return Err(Stop::Violation(
+            "a command has deleted the only copy of some data",
+        ));
     }
     world.check_backups().and(outcome)
 }
@@ -112,7 +175,10 @@ fn no_sequence_loses_data_or_reports_a_false_success() {
         let mut random = Random(seed);
         let mut world = World::new();
         let mut history = Vec::new();
-        for step in [Step::Apply].into_iter().chain(Vec::from_iter((0..STEPS).map(|_| random.step()))) {
+        for step in [Step::Apply]
+            .into_iter()
+            .chain(Vec::from_iter((0..STEPS).map(|_| random.step())))
+        {
             world.effects_until_crash = random.one_in(4).then(|| random.below(5));
             let outcome = execute_and_check(&mut world, step);
             history.push((step, outcome));

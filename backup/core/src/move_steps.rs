@@ -93,7 +93,9 @@ pub fn start(
         (_, Some(file)) if choice.overwrite || compare(file.summary, present) == Age::Same => {
             Ok(Start::Replace)
         }
-        (_, Some(file)) => Err(MoveRefusal::Differs(file.describe(present, "the present one"))),
+        (_, Some(file)) => Err(MoveRefusal::Differs(
+            file.describe(present, "the present one"),
+        )),
     }
 }
 
@@ -118,15 +120,26 @@ pub fn add_to_plan(plan: &mut Plan, claim: &str, to: &str, start: Option<Start>)
     let object = Object::with_key("PersistentVolumeClaim", claim);
     let Some(start) = start else {
         let summary = format!("keep {claim} on node {to}");
-        return plan.steps.push(command_plan::Step::new(Action::Keep, object, summary));
+        return plan
+            .steps
+            .push(command_plan::Step::new(Action::Keep, object, summary));
     };
 
-    plan.interruptions
-        .push(Impact::new(&object, &format!("its pods are stopped until its data is on node {to}")));
+    plan.interruptions.push(Impact::new(
+        &object,
+        &format!("its pods are stopped until its data is on node {to}"),
+    ));
     if start == Start::Adopt {
-        plan.data_loss.push(Impact::new(&object, &format!("it gets the file that node {to} has")));
+        plan.data_loss.push(Impact::new(
+            &object,
+            &format!("it gets the file that node {to} has"),
+        ));
     }
-    plan.steps.push(command_plan::Step::new(Action::Update, object, format!("move {claim} to node {to}")));
+    plan.steps.push(command_plan::Step::new(
+        Action::Update,
+        object,
+        format!("move {claim} to node {to}"),
+    ));
 }
 
 #[cfg(test)]
@@ -142,36 +155,91 @@ mod tests {
         add_to_plan(&mut plan, "shop/copied", "b", Some(Start::Copy));
         add_to_plan(&mut plan, "shop/adopted", "b", Some(Start::Adopt));
 
-        let names = |impacts: &[Impact]| impacts.iter().map(|it| it.object.name.clone()).collect::<Vec<_>>();
+        let names = |impacts: &[Impact]| {
+            impacts
+                .iter()
+                .map(|it| it.object.name.clone())
+                .collect::<Vec<_>>()
+        };
         assert_eq!(names(&plan.interruptions), ["copied", "adopted"]);
         assert_eq!(names(&plan.data_loss), ["adopted"]);
-        assert_eq!(plan.lines()[..2], ["keep shop/here on node b", "move shop/copied to node b"]);
+        assert_eq!(
+            plan.lines()[..2],
+            ["keep shop/here on node b", "move shop/copied to node b"]
+        );
     }
 
     #[test]
     fn source_is_deleted_only_by_the_command_that_has_copied_it() {
         let step = |source, is_at_destination, is_copied| {
-            next_step(MoveState { source, is_at_destination, is_copied })
+            next_step(MoveState {
+                source,
+                is_at_destination,
+                is_copied,
+            })
         };
         assert_eq!(step(SourceFile::Usable, true, false), Ok(Step::Stop));
         assert_eq!(step(SourceFile::Renamed, false, false), Ok(Step::Copy));
-        assert_eq!(step(SourceFile::Renamed, true, true), Ok(Step::DeleteSource));
-        assert_eq!(step(SourceFile::Renamed, true, false), Ok(Step::SetSourceAside));
-        assert_eq!(step(SourceFile::Missing, false, false), Err(MoveRefusal::NoData));
+        assert_eq!(
+            step(SourceFile::Renamed, true, true),
+            Ok(Step::DeleteSource)
+        );
+        assert_eq!(
+            step(SourceFile::Renamed, true, false),
+            Ok(Step::SetSourceAside)
+        );
+        assert_eq!(
+            step(SourceFile::Missing, false, false),
+            Err(MoveRefusal::NoData)
+        );
     }
 
     #[test]
     fn file_on_the_new_node_needs_a_choice() {
         let [older, newer] = [1, 2].map(|second| {
-            let summary = Summary { modified: Timestamp::from_second(second).unwrap(), ..Summary::default() };
-            FoundFile { node: format!("node-{second}"), summary: Some(summary) }
+            let summary = Summary {
+                modified: Timestamp::from_second(second).unwrap(),
+                ..Summary::default()
+            };
+            FoundFile {
+                node: format!("node-{second}"),
+                summary: Some(summary),
+            }
         });
         let none = Choice::default();
-        let adopt = Choice { adopt: true, overwrite: false };
-        let refusal = start(Some(&older), Some(&newer), none).unwrap_err().to_string();
-        assert!(refusal.starts_with("node node-2 has a file of the volume that is newer"), "{refusal}");
-        assert_eq!(start(Some(&older), Some(&newer), Choice { overwrite: true, ..none }), Ok(Start::Replace));
+        let adopt = Choice {
+            adopt: true,
+            overwrite: false,
+        };
+        let refusal = start(Some(&older), Some(&newer), none)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            refusal.starts_with("node node-2 has a file of the volume that is newer"),
+            "{refusal}"
+        );
+        assert_eq!(
+            start(
+                Some(&older),
+                Some(&newer),
+                Choice {
+                    overwrite: true,
+                    ..none
+                }
+            ),
+            Ok(Start::Replace)
+        );
         assert_eq!(start(None, Some(&newer), adopt), Ok(Start::Adopt));
-        assert!(start(None, Some(&newer), Choice { overwrite: true, ..none }).is_err());
+        assert!(
+            start(
+                None,
+                Some(&newer),
+                Choice {
+                    overwrite: true,
+                    ..none
+                }
+            )
+            .is_err()
+        );
     }
 }

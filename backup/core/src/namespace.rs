@@ -12,8 +12,8 @@ use client_core::object::{ObjectRef, RestMapping};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Endpoints, Event, Namespace, PersistentVolume, PersistentVolumeClaim, Pod, ResourceQuota,
-    Secret, Service, ServiceAccount,
+    ConfigMap, Endpoints, Event, Namespace, PersistentVolume, PersistentVolumeClaim, Pod,
+    ResourceQuota, Secret, Service, ServiceAccount,
 };
 use registry_core::build::pod::LABEL as BUILD_LABEL;
 use serde_json::{Value, json};
@@ -61,15 +61,26 @@ pub struct StoredObject {
 /// Objects are created before their owners, so that an operator finds the Secret with its password instead of creating
 /// another one.
 pub fn creation_order<'a>(objects: &'a [StoredObject], namespace: &str) -> Vec<&'a StoredObject> {
-    let all: Vec<_> = objects.iter().filter(|it| it.namespace() == namespace).collect();
+    let all: Vec<_> = objects
+        .iter()
+        .filter(|it| it.namespace() == namespace)
+        .collect();
     let by_uid: BTreeMap<_, _> = all.iter().map(|it| (it.uid(), *it)).collect();
-    let mut restored: Vec<_> =
-        all.iter().copied().filter(|it| it.why_left_out().is_none() && !it.is_claim()).collect();
+    let mut restored: Vec<_> = all
+        .iter()
+        .copied()
+        .filter(|it| it.why_left_out().is_none() && !it.is_claim())
+        .collect();
     restored.sort_by_cached_key(|it| {
         // A quota refuses new objects until its usage is calculated.
         let is_last = it.resource == ResourceQuota::URL_PATH_SEGMENT;
         let first = FIRST.iter().position(|resource| *resource == it.resource);
-        (is_last, it.is_app(), first.unwrap_or(FIRST.len()), std::cmp::Reverse(it.ancestors(&by_uid).count()))
+        (
+            is_last,
+            it.is_app(),
+            first.unwrap_or(FIRST.len()),
+            std::cmp::Reverse(it.ancestors(&by_uid).count()),
+        )
     });
     restored
 }
@@ -101,7 +112,10 @@ impl StoredObject {
 
     /// Returns the string at a JSON pointer; empty if there is none.
     pub fn text(&self, pointer: &str) -> &str {
-        self.object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+        self.object
+            .pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
     }
 
     /// Returns where the API has the object.
@@ -110,14 +124,24 @@ impl StoredObject {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let is_namespaced = !self.namespace().is_empty();
         ObjectRef {
-            resource: RestMapping::new(group, version, self.text("/kind"), &self.resource, is_namespaced),
+            resource: RestMapping::new(
+                group,
+                version,
+                self.text("/kind"),
+                &self.resource,
+                is_namespaced,
+            ),
             key: ObjectKey::new(self.namespace(), self.name()),
         }
     }
 
     /// Returns whether it is a PersistentVolumeClaim.
     pub fn is_claim(&self) -> bool {
-        self.kind() == (PersistentVolumeClaim::API_VERSION, PersistentVolumeClaim::KIND)
+        self.kind()
+            == (
+                PersistentVolumeClaim::API_VERSION,
+                PersistentVolumeClaim::KIND,
+            )
     }
 
     /// Returns whether it is an Image of the cluster's registry.
@@ -157,38 +181,54 @@ impl StoredObject {
     /// Returns why it is not restored; `None` if it is.
     pub fn why_left_out(&self) -> Option<&'static str> {
         const DERIVED: Option<&str> = Some("a controller creates it again");
-        let is_controlled = self.owners().iter().any(|owner| owner["controller"] == true);
+        let is_controlled = self
+            .owners()
+            .iter()
+            .any(|owner| owner["controller"] == true);
         match self.kind() {
             (Event::API_VERSION | "events.k8s.io/v1", Event::KIND) => {
                 Some("events describe previous objects")
             }
             (registry_core::API_VERSION, "Build") => Some("it is the record of a previous build"),
-            (Pod::API_VERSION, Pod::KIND) if self.object["metadata"]["labels"][BUILD_LABEL].is_string() => {
+            (Pod::API_VERSION, Pod::KIND)
+                if self.object["metadata"]["labels"][BUILD_LABEL].is_string() =>
+            {
                 Some("its build has ended")
             }
             ("coordination.k8s.io/v1", _) => Some("its holder creates it again"),
-            (Pod::API_VERSION, Pod::KIND) if matches!(self.text("/status/phase"), "Succeeded" | "Failed") => {
+            (Pod::API_VERSION, Pod::KIND)
+                if matches!(self.text("/status/phase"), "Succeeded" | "Failed") =>
+            {
                 Some("it had finished, and must not run again")
             }
             (Pod::API_VERSION, Pod::KIND) | ("discovery.k8s.io/v1", _) if is_controlled => DERIVED,
-            (PersistentVolumeClaim::API_VERSION, PersistentVolumeClaim::KIND) if self.is_ephemeral() => {
+            (PersistentVolumeClaim::API_VERSION, PersistentVolumeClaim::KIND)
+                if self.is_ephemeral() =>
+            {
                 Some("it is an ephemeral volume of a pod")
             }
             // A claim that was deleted by mistake stays for as long as its pod runs, and has the data of that pod.
             (Pod::API_VERSION, PersistentVolumeClaim::KIND | Namespace::KIND) => None,
             (Endpoints::API_VERSION, Endpoints::KIND)
-                if !self.text("/metadata/labels/endpoints.kubernetes.io~1managed-by").is_empty() =>
+                if !self
+                    .text("/metadata/labels/endpoints.kubernetes.io~1managed-by")
+                    .is_empty() =>
             {
                 DERIVED
             }
             ("networking.k8s.io/v1", _)
                 if is_controlled
-                    && self.object["spec"]["podSelector"]["matchLabels"][SERVER_POD_LABEL].is_string() =>
+                    && self.object["spec"]["podSelector"]["matchLabels"][SERVER_POD_LABEL]
+                        .is_string() =>
             {
                 DERIVED
             }
-            (ConfigMap::API_VERSION, ConfigMap::KIND) if self.name() == "kube-root-ca.crt" => DERIVED,
-            ("snapshot.storage.k8s.io/v1", _) => Some("backups do not contain the data of snapshots"),
+            (ConfigMap::API_VERSION, ConfigMap::KIND) if self.name() == "kube-root-ca.crt" => {
+                DERIVED
+            }
+            ("snapshot.storage.k8s.io/v1", _) => {
+                Some("backups do not contain the data of snapshots")
+            }
             _ => self.is_terminating().then_some("it was being deleted"),
         }
     }
@@ -202,25 +242,35 @@ impl StoredObject {
             (content, self.dns_settings(&object.object))
         };
         match present {
-            None if self.is_terminating() => (Outcome::Restored, "it was being deleted, but still existed"),
-            None => (Outcome::Restored, "it was missing"),
-            Some(present) if self.completion_of(present).is_some() => {
-                (Outcome::Restored, "a controller had created it without its settings")
+            None if self.is_terminating() => {
+                (Outcome::Restored, "it was being deleted, but still existed")
             }
+            None => (Outcome::Restored, "it was missing"),
+            Some(present) if self.completion_of(present).is_some() => (
+                Outcome::Restored,
+                "a controller had created it without its settings",
+            ),
             Some(present)
-                if content(&Self { resource: String::new(), object: present.clone() }) == content(self) =>
+                if content(&Self {
+                    resource: String::new(),
+                    object: present.clone(),
+                }) == content(self) =>
             {
                 (Outcome::Kept, "it exists, with the same content")
             }
-            Some(_) => (Outcome::Kept, "it exists, and differs from the backup; delete it to restore it"),
+            Some(_) => (
+                Outcome::Kept,
+                "it exists, and differs from the backup; delete it to restore it",
+            ),
         }
     }
 
     /// Returns the annotations that configure the cluster DNS in a state of this object, if it is the Service for that.
     fn dns_settings(&self, state: &Value) -> BTreeMap<&'static str, Value> {
-        let is_dns =
-            self.is_core(Service::KIND) && (self.namespace(), self.name()) == ("kube-system", "kube-dns");
-        let setting = |key: &'static str| Some((key, state["metadata"]["annotations"].get(key)?.clone()));
+        let is_dns = self.is_core(Service::KIND)
+            && (self.namespace(), self.name()) == ("kube-system", "kube-dns");
+        let setting =
+            |key: &'static str| Some((key, state["metadata"]["annotations"].get(key)?.clone()));
         ["orlop.dev/hosts", "orlop.dev/stub-domains"]
             .into_iter()
             .filter(|_| is_dns)
@@ -234,7 +284,9 @@ impl StoredObject {
         let annotations = self.dns_settings(&self.object);
         if !annotations.is_empty() && self.dns_settings(present).is_empty() {
             let version = &present["metadata"]["resourceVersion"];
-            return Some(json!({"metadata": {"resourceVersion": version, "annotations": annotations}}));
+            return Some(
+                json!({"metadata": {"resourceVersion": version, "annotations": annotations}}),
+            );
         }
         const SETTINGS: [&str; 5] = [
             "/imagePullSecrets",
@@ -243,8 +295,11 @@ impl StoredObject {
             "/metadata/labels",
             "/metadata/annotations",
         ];
-        let has_settings =
-            |account: &Value| SETTINGS.iter().any(|pointer| account.pointer(pointer).is_some());
+        let has_settings = |account: &Value| {
+            SETTINGS
+                .iter()
+                .any(|pointer| account.pointer(pointer).is_some())
+        };
         let is_default = self.is_core(ServiceAccount::KIND) && self.name() == "default";
         (is_default && has_settings(&self.object) && !has_settings(present)).then(|| {
             let mut patch = self.object.clone();
@@ -284,12 +339,20 @@ impl StoredObject {
                 if object["type"] == "kubernetes.io/service-account-token" =>
             {
                 remove(&mut object, "", &["data"]);
-                remove(&mut object, "/metadata/annotations", &["kubernetes.io/service-account.uid"]);
+                remove(
+                    &mut object,
+                    "/metadata/annotations",
+                    &["kubernetes.io/service-account.uid"],
+                );
             }
             (PersistentVolume::API_VERSION, PersistentVolume::KIND) => {
                 remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]);
                 // No node has a replica of the new file, or serves it.
-                remove(&mut object, "/metadata/annotations", &[RECORD, MOVE_REQUEST, EXPORT]);
+                remove(
+                    &mut object,
+                    "/metadata/annotations",
+                    &[RECORD, MOVE_REQUEST, EXPORT],
+                );
             }
             (PersistentVolumeClaim::API_VERSION, PersistentVolumeClaim::KIND) => {
                 let binding = [
@@ -324,9 +387,14 @@ impl StoredObject {
     fn is_ephemeral(&self) -> bool {
         // A StatefulSet that is scaled down makes a pod the owner of its claim, but a claim is named after its pod only
         // if it is ephemeral.
-        let is_named_after =
-            |owner: &Value| owner["name"].as_str().is_some_and(|pod| self.name().starts_with(pod));
-        self.owners().iter().any(|owner| owner["kind"] == Pod::KIND && is_named_after(owner))
+        let is_named_after = |owner: &Value| {
+            owner["name"]
+                .as_str()
+                .is_some_and(|pod| self.name().starts_with(pod))
+        };
+        self.owners()
+            .iter()
+            .any(|owner| owner["kind"] == Pod::KIND && is_named_after(owner))
     }
 
     /// Returns its first owner, the first owner of that, and so on.
@@ -341,7 +409,9 @@ impl StoredObject {
     }
 
     fn owners(&self) -> &[Value] {
-        self.object["metadata"]["ownerReferences"].as_array().map_or(&[], Vec::as_slice)
+        self.object["metadata"]["ownerReferences"]
+            .as_array()
+            .map_or(&[], Vec::as_slice)
     }
 }
 
@@ -349,11 +419,23 @@ impl StoredObject {
 mod tests {
     use super::*;
 
-    pub(super) fn stored(api_version: &str, kind: &str, name: &str, owner: Option<&str>) -> StoredObject {
-        let owners: Vec<_> = owner.iter().map(|uid| json!({"uid": uid, "controller": true})).collect();
-        let metadata = json!({"namespace": "shop", "name": name, "uid": name, "ownerReferences": owners});
+    pub(super) fn stored(
+        api_version: &str,
+        kind: &str,
+        name: &str,
+        owner: Option<&str>,
+    ) -> StoredObject {
+        let owners: Vec<_> = owner
+            .iter()
+            .map(|uid| json!({"uid": uid, "controller": true}))
+            .collect();
+        let metadata =
+            json!({"namespace": "shop", "name": name, "uid": name, "ownerReferences": owners});
         let object = json!({"apiVersion": api_version, "kind": kind, "metadata": metadata});
-        StoredObject { resource: format!("{}s", kind.to_lowercase()), object }
+        StoredObject {
+            resource: format!("{}s", kind.to_lowercase()),
+            object,
+        }
     }
 
     #[test]
@@ -369,8 +451,21 @@ mod tests {
             stored("v1", "Secret", "password", Some("database")),
             finished,
         ];
-        let names: Vec<_> = creation_order(&objects, "shop").into_iter().map(StoredObject::name).collect();
-        assert_eq!(names, ["password", "pooler-1", "pooler", "database", "migration", "quota"]);
+        let names: Vec<_> = creation_order(&objects, "shop")
+            .into_iter()
+            .map(StoredObject::name)
+            .collect();
+        assert_eq!(
+            names,
+            [
+                "password",
+                "pooler-1",
+                "pooler",
+                "database",
+                "migration",
+                "quota"
+            ]
+        );
         assert!(creation_order(&objects, "other").is_empty());
     }
 
@@ -381,16 +476,30 @@ mod tests {
         image.object["status"] = json!({"tagList": "v1"});
         pod.object["metadata"]["labels"] = json!({BUILD_LABEL: "b"});
         assert!(image.for_creation()["status"].is_null());
-        assert!(creation_order(&[stored("orlop.dev/v1", "Build", "b", None), pod], "shop").is_empty());
+        assert!(
+            creation_order(&[stored("orlop.dev/v1", "Build", "b", None), pod], "shop").is_empty()
+        );
     }
 
     #[test]
     fn server_of_a_shared_volume_is_left_out() {
-        let mut policy = stored("networking.k8s.io/v1", "NetworkPolicy", "nfs-v", Some("claim"));
+        let mut policy = stored(
+            "networking.k8s.io/v1",
+            "NetworkPolicy",
+            "nfs-v",
+            Some("claim"),
+        );
         assert_eq!(policy.why_left_out(), None);
 
-        policy.object["spec"] = json!({"podSelector": {"matchLabels": {SERVER_POD_LABEL: "claim"}}});
-        assert!(creation_order(&[stored("v1", "Pod", "nfs-v", Some("claim")), policy], "shop").is_empty());
+        policy.object["spec"] =
+            json!({"podSelector": {"matchLabels": {SERVER_POD_LABEL: "claim"}}});
+        assert!(
+            creation_order(
+                &[stored("v1", "Pod", "nfs-v", Some("claim")), policy],
+                "shop"
+            )
+            .is_empty()
+        );
     }
 
     #[test]
@@ -400,7 +509,10 @@ mod tests {
             stored.object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
             stored
         });
-        assert_eq!((claim.why_left_out(), secret.why_left_out()), (None, Some("it was being deleted")));
+        assert_eq!(
+            (claim.why_left_out(), secret.why_left_out()),
+            (None, Some("it was being deleted"))
+        );
         assert!(claim.for_creation()["metadata"]["deletionTimestamp"].is_null());
     }
 
@@ -411,7 +523,10 @@ mod tests {
         let mut changed = account.object.clone();
         account.object["imagePullSecrets"] = json!([{"name": "registry"}]);
         changed["automountServiceAccountToken"] = json!(false);
-        assert_eq!(account.completion_of(&created).unwrap()["imagePullSecrets"][0]["name"], "registry");
+        assert_eq!(
+            account.completion_of(&created).unwrap()["imagePullSecrets"][0]["name"],
+            "registry"
+        );
         assert_eq!(account.completion_of(&changed), None);
         assert!(account.compare(Some(&changed)).1.contains("differs"));
         assert!(account.compare(Some(&account.object)).1.contains("same"));
@@ -426,7 +541,10 @@ mod tests {
         let annotations = json!({"orlop.dev/hosts": "192.0.2.10 nas"});
         service.object["metadata"]["annotations"] = annotations.clone();
         changed["metadata"]["annotations"] = json!({"orlop.dev/hosts": "192.0.2.11 nas"});
-        assert_eq!(service.completion_of(&created).unwrap()["metadata"]["annotations"], annotations);
+        assert_eq!(
+            service.completion_of(&created).unwrap()["metadata"]["annotations"],
+            annotations
+        );
         assert!(service.compare(Some(&changed)).1.contains("differs"));
         assert!(service.compare(Some(&service.object)).1.contains("same"));
     }
@@ -439,6 +557,9 @@ mod tests {
             json!({"namespace": "shop", "name": "password", "annotations": {OWNERS_PENDING: "true"}})
         );
         assert!(secret.owner_references(&BTreeMap::new()).is_empty());
-        assert_eq!(secret.owner_references(&[("old".into(), "new".into())].into())[0]["uid"], "new");
+        assert_eq!(
+            secret.owner_references(&[("old".into(), "new".into())].into())[0]["uid"],
+            "new"
+        );
     }
 }

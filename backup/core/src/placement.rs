@@ -25,33 +25,56 @@ pub fn choose(
     let mut groups = BTreeMap::<_, Vec<&PersistentVolume>>::new();
     for (volume, node) in volumes.iter().filter_map(|it| Some((it, node_of(it)?))) {
         let namespace = storage::claim_key(volume).map(|key| key.namespace);
-        groups.entry((node.to_owned(), namespace)).or_default().push(volume);
+        groups
+            .entry((node.to_owned(), namespace))
+            .or_default()
+            .push(volume);
     }
     let mut occupied = BTreeSet::from_iter(groups.keys().cloned());
     let mut lost = Vec::from_iter(groups.into_iter().filter(|((node, _), _)| is_lost(node)));
     lost.sort_by_key(|(_, group)| Reverse(size(group)));
 
     let room_of = |node: &Node| i128::from(Space::of(node).map_or(0, |it| it.available_bytes));
-    let mut ready = Vec::from_iter(nodes.iter().filter(|it| is_node_ready(it)).map(|it| (it, room_of(it))));
+    let mut ready = Vec::from_iter(
+        nodes
+            .iter()
+            .filter(|it| is_node_ready(it))
+            .map(|it| (it, room_of(it))),
+    );
     let mut chosen = BTreeMap::new();
     for ((_, namespace), group) in lost {
         let best = ready.iter_mut().max_by_key(|(node, room)| {
-            let was_chosen = group.iter().any(|it| it.annotation(RESTORING_TO) == Some(node.name()));
+            let was_chosen = group
+                .iter()
+                .any(|it| it.annotation(RESTORING_TO) == Some(node.name()));
             let is_apart = !occupied.contains(&(node.name().to_owned(), namespace.clone()));
-            (was_chosen, taints(node).is_empty(), *room >= size(&group), is_apart, *room)
+            (
+                was_chosen,
+                taints(node).is_empty(),
+                *room >= size(&group),
+                is_apart,
+                *room,
+            )
         });
         let Some((node, room)) = best else { break };
 
         *room -= size(&group);
         occupied.insert((node.name().to_owned(), namespace));
-        chosen.extend(group.iter().map(|it| (it.name().to_owned(), node.name().to_owned())));
+        chosen.extend(
+            group
+                .iter()
+                .map(|it| (it.name().to_owned(), node.name().to_owned())),
+        );
     }
     chosen
 }
 
 /// Returns the space that volumes take when they are full.
 fn size(volumes: &[&PersistentVolume]) -> i128 {
-    volumes.iter().map(|it| i128::from(storage::capacity_bytes(it))).sum()
+    volumes
+        .iter()
+        .map(|it| i128::from(storage::capacity_bytes(it)))
+        .sum()
 }
 
 #[cfg(test)]
@@ -65,13 +88,15 @@ mod tests {
     fn check(volumes: &[&str]) -> String {
         let volume = |text: &&str| -> PersistentVolume {
             let words = Vec::from_iter(text.split(' '));
-            let annotations = json!({"pv.kubernetes.io/provisioned-by": DRIVER, RESTORING_TO: words[4]});
-            let csi =
-                json!({"driver": DRIVER, "volumeHandle": words[0], "volumeAttributes": {"node": words[2]}});
+            let annotations =
+                json!({"pv.kubernetes.io/provisioned-by": DRIVER, RESTORING_TO: words[4]});
+            let csi = json!({"driver": DRIVER, "volumeHandle": words[0], "volumeAttributes": {"node": words[2]}});
             let claim = json!({"namespace": words[1], "name": words[0]});
             let spec = json!({"csi": csi, "capacity": {"storage": words[3]}, "claimRef": claim});
-            from_value(json!({"metadata": {"name": words[0], "annotations": annotations}, "spec": spec}))
-                .unwrap()
+            from_value(
+                json!({"metadata": {"name": words[0], "annotations": annotations}, "spec": spec}),
+            )
+            .unwrap()
         };
         let nodes = [("x", 100), ("y", 90)].map(|(name, bytes)| -> Node {
             let space = json!({"capacityBytes": bytes, "availableBytes": bytes}).to_string();
@@ -81,12 +106,17 @@ mod tests {
         });
 
         let volumes = Vec::from_iter(volumes.iter().map(volume));
-        choose(&volumes, &nodes, &|node| node.starts_with("lost")).into_values().collect()
+        choose(&volumes, &nodes, &|node| node.starts_with("lost"))
+            .into_values()
+            .collect()
     }
 
     #[test]
     fn volumes_stay_together_and_apart_as_they_were_if_there_is_room() {
-        assert_eq!(check(&["a shop lost 30 -", "b shop lost 30 -", "c blog lost 50 -"]), "xxy");
+        assert_eq!(
+            check(&["a shop lost 30 -", "b shop lost 30 -", "c blog lost 50 -"]),
+            "xxy"
+        );
         assert_eq!(check(&["a shop lost-1 2 -", "b shop lost-2 1 -"]), "xy");
         assert_eq!(check(&["a shop x 1 -", "b shop lost 1 -"]), "y");
         assert_eq!(check(&["a shop x 1 -", "b shop lost 95 -"]), "x");

@@ -74,7 +74,11 @@ impl Outcome {
 impl Subject {
     /// Returns the subject for an object, given its name for users.
     pub fn object(name: String, object: Object) -> Self {
-        Self { name, object, claim: None }
+        Self {
+            name,
+            object,
+            claim: None,
+        }
     }
 
     /// Returns the subject for the data of a volume. `claim` is `NAMESPACE/NAME`, or the volume's name if it has none.
@@ -82,7 +86,9 @@ impl Subject {
         Self {
             name: format!("volume {volume} of {claim}"),
             object: Object::new(PersistentVolume::KIND, "", volume),
-            claim: claim.contains('/').then(|| Object::with_key(PersistentVolumeClaim::KIND, claim)),
+            claim: claim
+                .contains('/')
+                .then(|| Object::with_key(PersistentVolumeClaim::KIND, claim)),
         }
     }
 
@@ -107,7 +113,14 @@ impl Subject {
 impl Report {
     /// Records an outcome, instead of an earlier one for the same subject.
     pub fn set(&mut self, subject: Subject, outcome: Outcome, reason: impl Into<String>) {
-        self.entries.insert(subject.name.clone(), Entry { subject, outcome, reason: reason.into() });
+        self.entries.insert(
+            subject.name.clone(),
+            Entry {
+                subject,
+                outcome,
+                reason: reason.into(),
+            },
+        );
     }
 
     /// Returns whether a subject has an outcome.
@@ -117,13 +130,20 @@ impl Report {
 
     /// Returns the names and reasons of the failures.
     pub fn failures(&self) -> impl Iterator<Item = (&str, &str)> {
-        let failed = self.entries.values().filter(|entry| entry.outcome == Outcome::Failed);
+        let failed = self
+            .entries
+            .values()
+            .filter(|entry| entry.outcome == Outcome::Failed);
         failed.map(|entry| (entry.subject.name.as_str(), entry.reason.as_str()))
     }
 
     /// Leaves out everything that was planned to be restored, for this reason.
     pub fn cancel(&mut self, reason: &str) {
-        for entry in self.entries.values_mut().filter(|entry| entry.outcome == Outcome::Restored) {
+        for entry in self
+            .entries
+            .values_mut()
+            .filter(|entry| entry.outcome == Outcome::Restored)
+        {
             entry.outcome = Outcome::LeftOut;
             entry.reason = reason.to_owned();
         }
@@ -132,18 +152,35 @@ impl Report {
     /// Returns name, outcome and reason of all entries. Failures are last.
     pub fn rows(&self, is_plan: bool) -> Vec<[&str; 3]> {
         let entries = self.by_outcome().into_iter();
-        entries.map(|entry| [&entry.subject.name, entry.outcome.text(is_plan), &entry.reason]).collect()
+        entries
+            .map(|entry| {
+                [
+                    &entry.subject.name,
+                    entry.outcome.text(is_plan),
+                    &entry.reason,
+                ]
+            })
+            .collect()
     }
 
     /// Returns the report of a dry run as a plan, with one step for each of its [rows](Self::rows).
     pub fn plan(&self) -> Plan {
-        let mut plan = Plan { warnings: self.warnings.clone(), ..Plan::default() };
-        for Entry { subject, outcome, reason } in self.by_outcome() {
+        let mut plan = Plan {
+            warnings: self.warnings.clone(),
+            ..Plan::default()
+        };
+        for Entry {
+            subject,
+            outcome,
+            reason,
+        } in self.by_outcome()
+        {
             let mut message = format!("{} {}", outcome.text(true), subject.name);
             if !reason.is_empty() {
                 message.push_str(&format!(": {reason}"));
             }
-            plan.steps.push(Step::new(outcome.action(), subject.object.clone(), message));
+            plan.steps
+                .push(Step::new(outcome.action(), subject.object.clone(), message));
 
             if let (Outcome::Restored, Some(claim)) = (outcome, &subject.claim) {
                 let impact = Impact::new(claim, &format!("it is restored {reason}"));
@@ -157,10 +194,21 @@ impl Report {
     /// Returns the number of entries with each outcome, as text.
     pub fn totals(&self, is_plan: bool) -> String {
         let total = |outcome: Outcome| {
-            let count = self.entries.values().filter(|entry| entry.outcome == outcome).count();
+            let count = self
+                .entries
+                .values()
+                .filter(|entry| entry.outcome == outcome)
+                .count();
             format!("{} {count}", outcome.text(is_plan))
         };
-        [Outcome::Restored, Outcome::Kept, Outcome::LeftOut, Outcome::Failed].map(total).join(", ")
+        [
+            Outcome::Restored,
+            Outcome::Kept,
+            Outcome::LeftOut,
+            Outcome::Failed,
+        ]
+        .map(total)
+        .join(", ")
     }
 
     fn by_outcome(&self) -> Vec<&Entry> {
@@ -178,12 +226,32 @@ mod tests {
     fn only_claims_that_get_the_data_of_the_backup_lose_theirs() {
         let mut report = Report::default();
         let claim = Object::new("PersistentVolumeClaim", "shop", "new");
-        report.set(Subject::object("persistentvolumeclaims/new".to_owned(), claim), Outcome::Restored, "");
-        report.set(Subject::data("a", "shop/db"), Outcome::Restored, "on node n");
-        report.set(Subject::data("b", "shop/files"), Outcome::Kept, "node n has its file");
+        report.set(
+            Subject::object("persistentvolumeclaims/new".to_owned(), claim),
+            Outcome::Restored,
+            "",
+        );
+        report.set(
+            Subject::data("a", "shop/db"),
+            Outcome::Restored,
+            "on node n",
+        );
+        report.set(
+            Subject::data("b", "shop/files"),
+            Outcome::Kept,
+            "node n has its file",
+        );
         report.set(Subject::data("c", "c"), Outcome::Restored, "on node n");
-        report.set(Subject::data("d", "shop/logs"), Outcome::Failed, "it does not fit");
-        report.set(Subject::image("shop/web"), Outcome::LeftOut, "it no longer exists");
+        report.set(
+            Subject::data("d", "shop/logs"),
+            Outcome::Failed,
+            "it does not fit",
+        );
+        report.set(
+            Subject::image("shop/web"),
+            Outcome::LeftOut,
+            "it no longer exists",
+        );
 
         let plan = report.plan();
         let expected = [
@@ -199,6 +267,9 @@ mod tests {
         assert_eq!(plan.lines(), expected);
         assert_eq!(plan.steps[0].action, Action::Skip);
         assert_eq!(plan.steps[0].object, Object::new("Image", "shop", "web"));
-        assert_eq!(report.rows(true)[3], ["volume a of shop/db", "restore", "on node n"]);
+        assert_eq!(
+            report.rows(true)[3],
+            ["volume a of shop/db", "restore", "on node n"]
+        );
     }
 }

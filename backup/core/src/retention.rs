@@ -51,7 +51,11 @@ pub fn decide(
 ) -> Vec<Verdict> {
     let mut verdicts = vec![Verdict::OtherCluster; backups.len()];
     let mut covered = BTreeSet::new();
-    let own = backups.iter().enumerate().rev().filter(|(_, backup)| backup.is_of(cluster));
+    let own = backups
+        .iter()
+        .enumerate()
+        .rev()
+        .filter(|(_, backup)| backup.is_of(cluster));
     for (newer, (index, backup)) in own.enumerate() {
         let mut last = Vec::new();
         for (name, data) in &backup.volumes {
@@ -80,11 +84,19 @@ pub fn decide(
 /// Periods are counted in the order of creation, and never compared with the present. So a clock that was wrong for a
 /// while takes the place of one period of each kind, and a pause of the backups expires nothing.
 pub fn keep_periods(times: &[Timestamp], retention: Retention, verdicts: &mut [Verdict]) {
-    let own = times.iter().zip(verdicts).rev().filter(|(_, verdict)| **verdict != Verdict::OtherCluster);
+    let own = times
+        .iter()
+        .zip(verdicts)
+        .rev()
+        .filter(|(_, verdict)| **verdict != Verdict::OtherCluster);
     let mut newest = None;
     let mut kept: [BTreeSet<(i16, i16)>; 3] = Default::default();
     for (time, verdict) in own {
-        let hours = newest.get_or_insert(*time).duration_since(*time).as_hours().unsigned_abs();
+        let hours = newest
+            .get_or_insert(*time)
+            .duration_since(*time)
+            .as_hours()
+            .unsigned_abs();
         let mut stays = hours < retention.hours as u64;
 
         let date = time.to_zoned(TimeZone::UTC).date();
@@ -111,20 +123,32 @@ pub fn losses(
     selected: &BTreeSet<usize>,
     mut is_intact: impl FnMut(&str, &VolumeBackup) -> bool,
 ) -> Vec<String> {
-    let clusters: BTreeSet<_> =
-        selected.iter().filter_map(|it| backups.get(*it)).map(|it| &it.cluster).collect();
+    let clusters: BTreeSet<_> = selected
+        .iter()
+        .filter_map(|it| backups.get(*it))
+        .map(|it| &it.cluster)
+        .collect();
     let mut losses = Vec::new();
     for cluster in clusters {
-        let own = || backups.iter().enumerate().rev().filter(|(_, backup)| backup.cluster == *cluster);
-        let remaining: Vec<_> =
-            own().filter(|(index, _)| !selected.contains(index)).map(|(_, it)| it).collect();
+        let own = || {
+            backups
+                .iter()
+                .enumerate()
+                .rev()
+                .filter(|(_, backup)| backup.cluster == *cluster)
+        };
+        let remaining: Vec<_> = own()
+            .filter(|(index, _)| !selected.contains(index))
+            .map(|(_, it)| it)
+            .collect();
         if remaining.is_empty() {
             losses.push(format!("the last backup of cluster {}", cluster.short()));
         }
         let mut seen = BTreeSet::new();
         for (_, backup) in own() {
             for (name, data) in &backup.volumes {
-                if seen.contains(name) || backup.ephemeral.contains(name) || !is_intact(name, data) {
+                if seen.contains(name) || backup.ephemeral.contains(name) || !is_intact(name, data)
+                {
                     continue;
                 }
                 seen.insert(name);
@@ -149,7 +173,9 @@ pub fn keep_images(
     for (name, index) in newest_intact(backups, cluster, is_intact) {
         match verdicts.get_mut(index) {
             Some(Verdict::LastData(names)) => names.push(format!("image {name}")),
-            Some(verdict @ Verdict::Expired) => *verdict = Verdict::LastData(vec![format!("image {name}")]),
+            Some(verdict @ Verdict::Expired) => {
+                *verdict = Verdict::LastData(vec![format!("image {name}")])
+            }
             _ => {}
         }
     }
@@ -161,14 +187,17 @@ pub fn image_losses(
     selected: &BTreeSet<usize>,
     mut is_intact: impl FnMut(&str, &ImageBackup) -> bool,
 ) -> Vec<String> {
-    let clusters: BTreeSet<_> =
-        selected.iter().filter_map(|it| backups.get(*it)).map(|it| &it.cluster).collect();
+    let clusters: BTreeSet<_> = selected
+        .iter()
+        .filter_map(|it| backups.get(*it))
+        .map(|it| &it.cluster)
+        .collect();
     let mut losses = Vec::new();
     for cluster in clusters {
         for (name, newest) in newest_intact(backups, cluster, &mut is_intact) {
             let tree = |index: usize| Some(&backups.get(index)?.images.get(name)?.tree);
-            let mut remaining =
-                (0..backups.len()).filter(|it| !selected.contains(it) && backups[*it].is_of(cluster));
+            let mut remaining = (0..backups.len())
+                .filter(|it| !selected.contains(it) && backups[*it].is_of(cluster));
             if !remaining.any(|index| tree(index) == tree(newest)) {
                 losses.push(format!("the newest data of image {name}"));
             }
@@ -180,9 +209,17 @@ pub fn image_losses(
 /// Returns the trees of the snapshots of volumes and images that these backups need. They must be all backups of all
 /// clusters, and no backup may be running.
 pub fn needed_trees<'a>(backups: &[&'a Manifest]) -> BTreeSet<&'a str> {
-    let volumes = backups.iter().flat_map(|backup| backup.volumes.values()).map(|data| data.tree.as_str());
+    let volumes = backups
+        .iter()
+        .flat_map(|backup| backup.volumes.values())
+        .map(|data| data.tree.as_str());
     volumes
-        .chain(backups.iter().flat_map(|backup| backup.images.values()).map(|data| data.tree.as_str()))
+        .chain(
+            backups
+                .iter()
+                .flat_map(|backup| backup.images.values())
+                .map(|data| data.tree.as_str()),
+        )
         .collect()
 }
 
@@ -190,11 +227,23 @@ pub fn needed_trees<'a>(backups: &[&'a Manifest]) -> BTreeSet<&'a str> {
 
 impl Retention {
     /// Retention of `orlop backup enable`.
-    pub const DEFAULT: Self = Self { last: NonZeroUsize::MIN, hours: 24, daily: 7, weekly: 4, monthly: 6 };
+    pub const DEFAULT: Self = Self {
+        last: NonZeroUsize::MIN,
+        hours: 24,
+        daily: 7,
+        weekly: 4,
+        monthly: 6,
+    };
 
     /// Returns the flags of `orlop backup create` that select it.
     pub fn flags(self) -> Vec<String> {
-        let Self { last, hours, daily, weekly, monthly } = self;
+        let Self {
+            last,
+            hours,
+            daily,
+            weekly,
+            monthly,
+        } = self;
         let counts = [
             ("", last.get()),
             ("-hours", hours),
@@ -212,7 +261,13 @@ impl Retention {
 
 impl From<NonZeroUsize> for Retention {
     fn from(last: NonZeroUsize) -> Self {
-        Self { last, hours: 0, daily: 0, weekly: 0, monthly: 0 }
+        Self {
+            last,
+            hours: 0,
+            daily: 0,
+            weekly: 0,
+            monthly: 0,
+        }
     }
 }
 
@@ -227,7 +282,9 @@ mod tests {
         let keep = keep.try_into().unwrap();
         let backups = Vec::from_iter(&backups);
         let mut verdicts = decide(&backups, &cluster("a"), keep, |_, data| data.tree != "bad");
-        keep_images(&backups, &cluster("a"), &mut verdicts, |_, data| data.tree != "bad");
+        keep_images(&backups, &cluster("a"), &mut verdicts, |_, data| {
+            data.tree != "bad"
+        });
         let words = verdicts.iter().map(|verdict| match verdict {
             Verdict::OtherCluster => "other".to_owned(),
             Verdict::Recent => "recent".to_owned(),
@@ -241,34 +298,61 @@ mod tests {
     fn only_backups_of_the_cluster_are_counted_and_deleted() {
         check("a db=1, a db=2, a db=3", 2, "expired recent recent");
         check("b db=1, a", 1, "other recent");
-        check("a db=1, a2 db=2, c, a db=3, b", 1, "expired other other recent other");
+        check(
+            "a db=1, a2 db=2, c, a db=3, b",
+            1,
+            "expired other other recent other",
+        );
     }
 
     /// Checks which backups stay. Each is a word with its UTC time, after `+` if it stays and `-` if it expires.
     fn check_periods([hours, daily, weekly, monthly]: [usize; 4], backups: &str) {
-        let time = |word: &str| format!("{}:00:00Z", &word[1..]).parse::<Timestamp>().unwrap();
+        let time = |word: &str| {
+            format!("{}:00:00Z", &word[1..])
+                .parse::<Timestamp>()
+                .unwrap()
+        };
         let times = Vec::from_iter(backups.split(' ').map(time));
         let mut verdicts = vec![Verdict::Expired; times.len()];
         keep_periods(
             &times,
-            Retention { last: NonZeroUsize::MIN, hours, daily, weekly, monthly },
+            Retention {
+                last: NonZeroUsize::MIN,
+                hours,
+                daily,
+                weekly,
+                monthly,
+            },
             &mut verdicts,
         );
 
         for (word, verdict) in backups.split(' ').zip(verdicts) {
-            assert_eq!(verdict == Verdict::Recent, word.starts_with('+'), "{word} of {backups}");
+            assert_eq!(
+                verdict == Verdict::Recent,
+                word.starts_with('+'),
+                "{word} of {backups}"
+            );
         }
     }
 
     #[test]
     fn last_backup_of_each_period_stays() {
-        check_periods([24, 0, 0, 0], "-2026-03-01T06 +2026-03-01T07 +2026-03-02T06");
+        check_periods(
+            [24, 0, 0, 0],
+            "-2026-03-01T06 +2026-03-01T07 +2026-03-02T06",
+        );
         check_periods(
             [0, 2, 0, 0],
             "-2026-01-01T06 -2026-02-01T06 +2026-02-01T18 -2026-03-02T00 +2026-03-02T06",
         );
-        check_periods([0, 0, 2, 0], "-2025-12-27T06 +2025-12-28T06 -2025-12-29T06 +2026-01-02T06");
-        check_periods([0, 1, 0, 2], "-2025-02-28T06 +2025-03-31T06 -2026-03-01T06 +2026-03-02T06");
+        check_periods(
+            [0, 0, 2, 0],
+            "-2025-12-27T06 +2025-12-28T06 -2025-12-29T06 +2026-01-02T06",
+        );
+        check_periods(
+            [0, 1, 0, 2],
+            "-2025-02-28T06 +2025-03-31T06 -2026-03-01T06 +2026-03-02T06",
+        );
     }
 
     #[test]
@@ -277,7 +361,10 @@ mod tests {
             [0, 3, 0, 0],
             "-2026-03-01T06 +2026-03-02T06 +2026-03-03T06 -2036-01-01T00 +2036-01-01T06",
         );
-        check_periods([24, 2, 0, 0], "-2036-01-01T06 +1970-01-01T00 +2026-03-02T06");
+        check_periods(
+            [24, 2, 0, 0],
+            "-2036-01-01T06 +1970-01-01T00 +2026-03-02T06",
+        );
     }
 
     #[test]
@@ -285,7 +372,10 @@ mod tests {
         let mut verdicts = [Verdict::Expired, Verdict::OtherCluster];
         keep_periods(
             &[Timestamp::UNIX_EPOCH; 2],
-            Retention { hours: 0, ..Retention::DEFAULT },
+            Retention {
+                hours: 0,
+                ..Retention::DEFAULT
+            },
             &mut verdicts,
         );
         assert_eq!(verdicts, [Verdict::Recent, Verdict::OtherCluster]);
@@ -293,14 +383,26 @@ mod tests {
 
     #[test]
     fn last_intact_data_of_each_volume_stays() {
-        check("a db=1 web=1, a db=2 web=2, a web=3", 1, "expired shop/db recent");
-        check("a db=1, a db=2, a db=bad, a db=bad", 1, "expired shop/db shop/db recent");
+        check(
+            "a db=1 web=1, a db=2 web=2, a web=3",
+            1,
+            "expired shop/db recent",
+        );
+        check(
+            "a db=1, a db=2, a db=bad, a db=bad",
+            1,
+            "expired shop/db shop/db recent",
+        );
         check("a scratch=1, a", 1, "expired recent");
     }
 
     #[test]
     fn last_intact_data_of_an_image_stays_unless_it_was_deleted() {
-        check("a shop/web=1, a shop/web=2, a shop/web=bad", 1, "expired image shop/web recent");
+        check(
+            "a shop/web=1, a shop/web=2, a shop/web=bad",
+            1,
+            "expired image shop/web recent",
+        );
         check("a shop/web=1, a", 1, "expired recent");
     }
 
@@ -311,16 +413,26 @@ mod tests {
             let selected = selected.iter().copied().collect();
             let backups = Vec::from_iter(&backups);
             let mut losses = losses(&backups, &selected, |_, data| data.tree != "bad");
-            losses.extend(image_losses(&backups, &selected, |_, data| data.tree != "bad"));
+            losses.extend(image_losses(&backups, &selected, |_, data| {
+                data.tree != "bad"
+            }));
             assert_eq!(losses.join("; "), expected);
         };
         check("a db=1, a db=2", &[0], "");
         check("a db=1, a db=1", &[1], "");
         check("a shop/web=1, a shop/web=1", &[1], "");
-        check("a shop/web=1, a shop/web=2", &[1], "the newest data of image shop/web");
+        check(
+            "a shop/web=1, a shop/web=2",
+            &[1],
+            "the newest data of image shop/web",
+        );
         check("a db=1, a db=bad", &[1], "");
         check("a db=1, a db=2", &[1], "the newest data of shop/db");
         check("a db=1, a db=bad", &[0], "the newest data of shop/db");
-        check("a db=1, b db=1", &[0], "the last backup of cluster a; the newest data of shop/db");
+        check(
+            "a db=1, b db=1",
+            &[0],
+            "the last backup of cluster a; the newest data of shop/db",
+        );
     }
 }

@@ -26,8 +26,15 @@ pub fn is_being_deleted(volume: &PersistentVolume) -> bool {
 
 /// Returns the names of the volumes whose claim is deleted with its pod.
 pub fn ephemeral(claims: &[PersistentVolumeClaim]) -> BTreeSet<String> {
-    let owned = claims.iter().filter(|claim| claim.controller().is_some_and(|owner| owner.kind == Pod::KIND));
-    owned.filter_map(storage::volume_name).map(str::to_owned).collect()
+    let owned = claims.iter().filter(|claim| {
+        claim
+            .controller()
+            .is_some_and(|owner| owner.kind == Pod::KIND)
+    });
+    owned
+        .filter_map(storage::volume_name)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Returns the local volumes to back up. File systems that a pod uses together are in one group, so that for example a
@@ -37,21 +44,37 @@ pub fn groups<'a>(
     claims: &[PersistentVolumeClaim],
     pods: &[Pod],
 ) -> Vec<Group<'a>> {
-    let excluded: BTreeSet<_> =
-        claims.iter().filter(|it| is_excluded(it)).filter_map(storage::volume_name).collect();
-    let selected = volumes.iter().filter(|it| !excluded.contains(it.name()) && !is_being_deleted(it));
-    let mut groups: Vec<_> =
-        selected.filter_map(|volume| Some(Group { node: node_of(volume)?, volumes: vec![volume] })).collect();
+    let excluded: BTreeSet<_> = claims
+        .iter()
+        .filter(|it| is_excluded(it))
+        .filter_map(storage::volume_name)
+        .collect();
+    let selected = volumes
+        .iter()
+        .filter(|it| !excluded.contains(it.name()) && !is_being_deleted(it));
+    let mut groups: Vec<_> = selected
+        .filter_map(|volume| {
+            Some(Group {
+                node: node_of(volume)?,
+                volumes: vec![volume],
+            })
+        })
+        .collect();
     for pod in pods {
         let keys: BTreeSet<ObjectKey> = storage::pod_claim_keys(pod).collect();
         let node = node_name(pod);
         let is_used = |volume: &&PersistentVolume| {
-            !storage::is_block(volume) && storage::claim_key(volume).is_some_and(|key| keys.contains(&key))
+            !storage::is_block(volume)
+                && storage::claim_key(volume).is_some_and(|key| keys.contains(&key))
         };
         if keys.len() > 1 {
-            let used =
-                groups.extract_if(.., |group| Some(group.node) == node && group.volumes.iter().any(is_used));
-            let merged = used.reduce(|a, b| Group { node: a.node, volumes: [a.volumes, b.volumes].concat() });
+            let used = groups.extract_if(.., |group| {
+                Some(group.node) == node && group.volumes.iter().any(is_used)
+            });
+            let merged = used.reduce(|a, b| Group {
+                node: a.node,
+                volumes: [a.volumes, b.volumes].concat(),
+            });
             groups.extend(merged);
         }
     }
@@ -78,17 +101,18 @@ mod tests {
             }))
             .unwrap()
         });
-        let claim =
-            json!({"metadata": {"annotations": {EXCLUDE: "true"}}, "spec": {"volumeName": "excluded"}});
+        let claim = json!({"metadata": {"annotations": {EXCLUDE: "true"}}, "spec": {"volumeName": "excluded"}});
         let pods = [["a", "b"], ["b", "c"]].map(|claims| {
-            let volumes =
-                claims.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+            let volumes = claims
+                .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
             let spec = json!({"nodeName": "n", "containers": [], "volumes": volumes});
             from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap()
         });
         let groups = groups(&volumes, &[from_value(claim).unwrap()], &pods);
-        let names: Vec<BTreeSet<_>> =
-            groups.iter().map(|it| it.volumes.iter().map(|it| it.name()).collect()).collect();
+        let names: Vec<BTreeSet<_>> = groups
+            .iter()
+            .map(|it| it.volumes.iter().map(|it| it.name()).collect())
+            .collect();
         assert_eq!(names, [["alone"].into(), ["a", "b", "c"].into()]);
     }
 }

@@ -120,7 +120,9 @@ pub enum FileRefusal {
     #[error("{0}. Use the newest file with --adopt, or the present one with --overwrite")]
     DiffersWithoutBackup(String),
     /// Only another node than the expected one has data.
-    #[error("its data is not in the backup, but node {0} has a file of the volume; use it with --adopt")]
+    #[error(
+        "its data is not in the backup, but node {0} has a file of the volume; use it with --adopt"
+    )]
     OnlyOnNode(String),
     /// Nothing has data.
     #[error(
@@ -146,9 +148,15 @@ pub fn compare(data: Option<Summary>, other: Option<Summary>) -> Age {
 pub fn decide(state: &VolumeState, choice: Choice) -> Result<FileAction, FileRefusal> {
     let own = state.files.iter().find(|file| file.node == state.target);
     // The last of several equal files wins, which is that of the target.
-    let newest = state.files.iter().chain(own).max_by_key(|file| file.summary.map(|it| it.modified));
+    let newest = state
+        .files
+        .iter()
+        .chain(own)
+        .max_by_key(|file| file.summary.map(|it| it.modified));
     let backup = match (state.backup, own) {
-        (_, Some(own)) if state.assignment == Assignment::Bound => return decide_in_use(state, own, choice),
+        (_, Some(own)) if state.assignment == Assignment::Bound => {
+            return decide_in_use(state, own, choice);
+        }
         (BackedUp::Data(summary), _) => Some(summary),
         (BackedUp::Excluded, Some(own)) => return decide_among_files(own, newest, choice),
         (BackedUp::Missing, Some(own)) if state.assignment == Assignment::Unbound => {
@@ -157,7 +165,9 @@ pub fn decide(state: &VolumeState, choice: Choice) -> Result<FileAction, FileRef
         _ => return decide_without_backup(state.backup, newest, choice),
     };
     let age = |file: &FoundFile| compare(file.summary, backup);
-    if let Some(file) = newest.filter(|file| choice.adopt && !(choice.overwrite && age(file) == Age::Older)) {
+    if let Some(file) =
+        newest.filter(|file| choice.adopt && !(choice.overwrite && age(file) == Age::Older))
+    {
         return Ok(FileAction::Use(file.clone()));
     }
     let is_usable = |file: &&FoundFile| match age(file) {
@@ -174,21 +184,41 @@ pub fn decide(state: &VolumeState, choice: Choice) -> Result<FileAction, FileRef
             matches!(compare(file.summary, used), Age::Newer | Age::Unknown)
         }
     };
-    match (newest.into_iter().chain(state.files).find(is_in_doubt), usable) {
+    match (
+        newest.into_iter().chain(state.files).find(is_in_doubt),
+        usable,
+    ) {
         (Some(file), _) if !choice.overwrite => {
             Err(FileRefusal::Differs(file.describe(backup, "the backup")))
         }
         (_, Some(file)) => Ok(FileAction::Use(file.clone())),
-        (_, None) => Ok(FileAction::Upload { replace: own.is_some() }),
+        (_, None) => Ok(FileAction::Upload {
+            replace: own.is_some(),
+        }),
     }
 }
 
 /// Keeps the file of a bound volume, unless another node may have writes that it lacks.
-fn decide_in_use(state: &VolumeState, own: &FoundFile, choice: Choice) -> Result<FileAction, FileRefusal> {
-    let backup = if let BackedUp::Data(summary) = state.backup { Some(summary) } else { None };
+fn decide_in_use(
+    state: &VolumeState,
+    own: &FoundFile,
+    choice: Choice,
+) -> Result<FileAction, FileRefusal> {
+    let backup = if let BackedUp::Data(summary) = state.backup {
+        Some(summary)
+    } else {
+        None
+    };
     let are_others_given_up = choice.wants_backup();
-    for file in state.files.iter().filter(|file| file.node != own.node && !are_others_given_up) {
-        let description = match (compare(file.summary, own.summary), compare(file.summary, backup)) {
+    for file in state
+        .files
+        .iter()
+        .filter(|file| file.node != own.node && !are_others_given_up)
+    {
+        let description = match (
+            compare(file.summary, own.summary),
+            compare(file.summary, backup),
+        ) {
             (Age::Newer, _) | (Age::Unknown, Age::Newer | Age::Unknown) => {
                 file.describe(own.summary, "the one in use")
             }
@@ -196,7 +226,10 @@ fn decide_in_use(state: &VolumeState, own: &FoundFile, choice: Choice) -> Result
             (Age::Older, Age::Newer) if !choice.adopt => file.describe(backup, "the backup"),
             _ => continue,
         };
-        return Err(FileRefusal::InUse { node: file.node.clone(), description });
+        return Err(FileRefusal::InUse {
+            node: file.node.clone(),
+            description,
+        });
     }
     Ok(FileAction::Use(own.clone()))
 }
@@ -209,9 +242,9 @@ fn decide_among_files(
 ) -> Result<FileAction, FileRefusal> {
     match newest.filter(|file| file.node != own.node) {
         Some(file) if choice.adopt => Ok(FileAction::Use(file.clone())),
-        Some(file) if !choice.overwrite => {
-            Err(FileRefusal::DiffersWithoutBackup(file.describe(own.summary, "the present one")))
-        }
+        Some(file) if !choice.overwrite => Err(FileRefusal::DiffersWithoutBackup(
+            file.describe(own.summary, "the present one"),
+        )),
         _ => Ok(FileAction::Use(own.clone())),
     }
 }
@@ -264,11 +297,17 @@ impl FoundFile {
         };
         let times = match (self.summary, other) {
             (Some(own), Some(other)) if own != other => {
-                format!(" (last modified {:.0}, and {name} {:.0})", own.modified, other.modified)
+                format!(
+                    " (last modified {:.0}, and {name} {:.0})",
+                    own.modified, other.modified
+                )
             }
             _ => String::new(),
         };
-        format!("node {} has a file of the volume that {relation}{times}", self.node)
+        format!(
+            "node {} has a file of the volume that {relation}{times}",
+            self.node
+        )
     }
 }
 
@@ -284,14 +323,30 @@ mod tests {
     }
 
     /// Decides for the target `a`. The backup is from second 5, and a file from second 0 cannot be listed.
-    fn decision(backup: BackedUp, assignment: Assignment, files: &[(&str, i64)], flags: &str) -> String {
+    fn decision(
+        backup: BackedUp,
+        assignment: Assignment,
+        files: &[(&str, i64)],
+        flags: &str,
+    ) -> String {
         let found = |(node, second): &(&str, i64)| FoundFile {
             node: (*node).to_owned(),
             summary: (*second > 0).then(|| summary(*second)),
         };
         let files: Vec<_> = files.iter().map(found).collect();
-        let choice = Choice { adopt: flags.contains("adopt"), overwrite: flags.contains("overwrite") };
-        match decide(&VolumeState { target: "a", assignment, files: &files, backup }, choice) {
+        let choice = Choice {
+            adopt: flags.contains("adopt"),
+            overwrite: flags.contains("overwrite"),
+        };
+        match decide(
+            &VolumeState {
+                target: "a",
+                assignment,
+                files: &files,
+                backup,
+            },
+            choice,
+        ) {
             Ok(FileAction::Use(file)) => format!("use {}", file.node),
             Ok(action) => format!("{action:?}"),
             Err(refusal) => refusal.to_string(),
@@ -306,7 +361,12 @@ mod tests {
         };
         check(Elsewhere, &[], "", "replace: false");
         check(Elsewhere, &[], "adopt", "replace: false");
-        check(Elsewhere, &[("a", 9)], "", "node a has a file of the volume that is newer than the backup");
+        check(
+            Elsewhere,
+            &[("a", 9)],
+            "",
+            "node a has a file of the volume that is newer than the backup",
+        );
         check(Elsewhere, &[("a", 9)], "adopt", "use a");
         check(Elsewhere, &[("a", 9)], "overwrite", "replace: true");
         check(Elsewhere, &[("a", 9)], "adopt overwrite", "use a");
@@ -320,7 +380,12 @@ mod tests {
         check(Unbound, &[("a", 7), ("b", 9)], "", "node b has");
         check(Bound, &[("a", 0)], "overwrite", "use a");
         // The volume was moved after the backup, and the store was restored.
-        check(Bound, &[("b", 9)], "", "node b has a file of the volume that is newer");
+        check(
+            Bound,
+            &[("b", 9)],
+            "",
+            "node b has a file of the volume that is newer",
+        );
         check(Bound, &[("b", 9)], "adopt", "use b");
         check(Bound, &[("b", 1)], "", "replace: false");
     }
@@ -328,10 +393,18 @@ mod tests {
     #[test]
     fn only_an_excluded_volume_is_created_empty() {
         assert_eq!(decision(BackedUp::Excluded, Bound, &[], ""), "CreateEmpty");
-        assert_eq!(decision(BackedUp::Excluded, Unbound, &[("a", 1)], "overwrite"), "use a");
+        assert_eq!(
+            decision(BackedUp::Excluded, Unbound, &[("a", 1)], "overwrite"),
+            "use a"
+        );
         assert!(decision(BackedUp::Missing, Bound, &[], "overwrite").contains("--skip-data"));
-        assert!(decision(BackedUp::Missing, Elsewhere, &[("a", 1)], "overwrite").contains("--adopt"));
-        assert_eq!(decision(BackedUp::Missing, Elsewhere, &[("a", 1)], "adopt"), "use a");
+        assert!(
+            decision(BackedUp::Missing, Elsewhere, &[("a", 1)], "overwrite").contains("--adopt")
+        );
+        assert_eq!(
+            decision(BackedUp::Missing, Elsewhere, &[("a", 1)], "adopt"),
+            "use a"
+        );
     }
 
     #[test]
@@ -341,7 +414,13 @@ mod tests {
             assert!(actual.contains(expected), "{a} {b} {flags}: {actual}");
         };
         let data = BackedUp::Data(summary(5));
-        check(data, Bound, [7, 9], "", "node b has a file of the volume that is newer than the one in use");
+        check(
+            data,
+            Bound,
+            [7, 9],
+            "",
+            "node b has a file of the volume that is newer than the one in use",
+        );
         check(data, Bound, [7, 9], "adopt", "--to-node b --adopt");
         check(data, Bound, [7, 9], "overwrite", "use a");
         check(data, Bound, [9, 7], "", "is newer than the backup");

@@ -42,10 +42,20 @@ pub(crate) fn back_up(
     let added = attempts.iter().map(Archived::added_bytes).sum();
     let line = match read {
         Ok(tree) => {
-            let bytes = image.content.blobs.values().fold(0, |sum, blob| blob.size.saturating_add(sum));
-            manifest
-                .images
-                .insert(name.clone(), ImageBackup { tree, time, bytes, tags: image.content.tags.len() });
+            let bytes = image
+                .content
+                .blobs
+                .values()
+                .fold(0, |sum, blob| blob.size.saturating_add(sum));
+            manifest.images.insert(
+                name.clone(),
+                ImageBackup {
+                    tree,
+                    time,
+                    bytes,
+                    tags: image.content.tags.len(),
+                },
+            );
             format!("backed up image {name}: {} added", human_size(added))
         }
         Err(why) => {
@@ -53,7 +63,10 @@ pub(crate) fn back_up(
             format!("cannot back up image {name}: {why}")
         }
     };
-    repository.delete_attempts(&attempts, &Vec::from_iter(manifest.images.get(&name).map(|it| &*it.tree)))?;
+    repository.delete_attempts(
+        &attempts,
+        &Vec::from_iter(manifest.images.get(&name).map(|it| &*it.tree)),
+    )?;
     if added >= RELOAD_BYTES {
         repository.reload()?;
     }
@@ -73,7 +86,12 @@ fn read(
         let registry = registry.clone();
         let error = error.clone();
         let archived = repository.write_image(image, time, move |blob| {
-            Box::new(BlobReader { registry: registry.clone(), blob, download: None, error: error.clone() })
+            Box::new(BlobReader {
+                registry: registry.clone(),
+                blob,
+                download: None,
+                error: error.clone(),
+            })
         })?;
         let tree = archived.is_complete.then(|| archived.tree());
         attempts.push(archived);
@@ -83,7 +101,9 @@ fn read(
         repository.reload()?;
     }
     let why = error.lock().take();
-    Ok(Err(why.unwrap_or_else(|| "a blob was not stored".to_owned())))
+    Ok(Err(
+        why.unwrap_or_else(|| "a blob was not stored".to_owned())
+    ))
 }
 
 impl BlobReader {
@@ -103,7 +123,9 @@ impl BlobReader {
 impl Read for BlobReader {
     fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
         self.read_download(output).map_err(|error| {
-            self.error.lock().get_or_insert_with(|| format!("blob {}: {error:#}", self.blob.digest.short()));
+            self.error
+                .lock()
+                .get_or_insert_with(|| format!("blob {}: {error:#}", self.blob.digest.short()));
             io::Error::other(error)
         })
     }

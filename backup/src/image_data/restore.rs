@@ -27,13 +27,21 @@ pub(super) struct ImageRestore<'a> {
 pub(crate) fn add_linked_images(restore: &Restore, report: &mut Report) -> Result<()> {
     let cluster = restore.cluster;
     let manifest = &restore.backup.manifest;
-    let stored: BTreeSet<_> = manifest.images.keys().chain(manifest.failed_images.keys()).collect();
+    let stored: BTreeSet<_> = manifest
+        .images
+        .keys()
+        .chain(manifest.failed_images.keys())
+        .collect();
     for name in &stored {
         let reason = "it no longer exists; use `orlop backup restore-namespace`";
         report.set(Subject::image(name), Outcome::LeftOut, reason);
     }
     let present = cluster.block_on(image_commands::list_images(&cluster.client, None))?;
-    for name in present.iter().filter(|it| !it.status.blobs.is_empty()).filter_map(|it| it.name()) {
+    for name in present
+        .iter()
+        .filter(|it| !it.status.blobs.is_empty())
+        .filter_map(|it| it.name())
+    {
         let (outcome, reason) = restore_image(restore, &name, &name, None);
         report.set(Subject::image(&name.path()), outcome, reason);
     }
@@ -53,7 +61,8 @@ pub(crate) fn restore_image(
     }
     let registry = ClusterRegistry::new(restore.cluster, name);
     let image = ImageRestore::open(&registry, source, restore.repository, restore.backup);
-    let result = image.and_then(|image| ImageRestore { name, ..image }.run(object, restore.dry_run));
+    let result =
+        image.and_then(|image| ImageRestore { name, ..image }.run(object, restore.dry_run));
     result.unwrap_or_else(|error| (Outcome::Failed, format!("{error:#}")))
 }
 
@@ -64,13 +73,27 @@ impl<'a> ImageRestore<'a> {
         repository: &'a Repository,
         Backup { manifest, .. }: &'a Backup,
     ) -> Result<Self> {
-        let stored = manifest.images.get(&name.path()).map(|data| repository.read_image(name, data));
-        let stored = stored.transpose().context("cannot read it from the backup")?;
-        Ok(Self { registry, name, stored, failure: manifest.failed_images.get(&name.path()) })
+        let stored = manifest
+            .images
+            .get(&name.path())
+            .map(|data| repository.read_image(name, data));
+        let stored = stored
+            .transpose()
+            .context("cannot read it from the backup")?;
+        Ok(Self {
+            registry,
+            name,
+            stored,
+            failure: manifest.failed_images.get(&name.path()),
+        })
     }
 
     pub fn run(&self, object: Option<&ImageStatus>, dry_run: bool) -> Result<(Outcome, String)> {
-        let scope = if object.is_some() { Scope::All } else { Scope::Linked };
+        let scope = if object.is_some() {
+            Scope::All
+        } else {
+            Scope::Linked
+        };
         let mut plan = self.plan(scope)?;
         let mut uploads = 0;
         for digest in &plan.blobs {
@@ -93,37 +116,63 @@ impl<'a> ImageRestore<'a> {
         }
         let mut present = self.registry.status()?;
         for (digest, blob) in &present.blobs {
-            uploads += usize::from(self.check(&Descriptor::new("", digest.clone(), blob.size), dry_run)?);
+            uploads +=
+                usize::from(self.check(&Descriptor::new("", digest.clone(), blob.size), dry_run)?);
         }
         if dry_run {
             present.tags.extend(plan.tags.clone());
         }
         for (tag, digest) in object.iter().flat_map(|object| &object.tags) {
             let is_moved = plan.moved.get(tag) == Some(digest);
-            ensure!(is_moved || present.tags.get(tag) == Some(digest), self.lacks(&format!("tag {tag}")));
+            ensure!(
+                is_moved || present.tags.get(tag) == Some(digest),
+                self.lacks(&format!("tag {tag}"))
+            );
         }
         Ok(self.describe(&plan, uploads, scope))
     }
 
     fn plan(&self, scope: Scope) -> Result<Plan> {
-        let Some(stored) = &self.stored else { return Ok(Plan::default()) };
-        Ok(image::plan(&stored.content, &self.registry.status()?, scope))
+        let Some(stored) = &self.stored else {
+            return Ok(Plan::default());
+        };
+        Ok(image::plan(
+            &stored.content,
+            &self.registry.status()?,
+            scope,
+        ))
     }
 
     /// Reads a blob, and uploads it if that fails: only a read finds a corrupt copy. Returns whether it has uploaded it.
     fn check(&self, blob: &Descriptor, dry_run: bool) -> Result<bool> {
         let what = format!("blob {}", blob.digest.short());
-        let is_stored = self.stored.as_ref().is_some_and(|it| it.content.blobs.contains_key(&blob.digest));
+        let is_stored = self
+            .stored
+            .as_ref()
+            .is_some_and(|it| it.content.blobs.contains_key(&blob.digest));
         if dry_run {
-            ensure!(is_stored || self.registry.has_blob(&blob.digest)?, self.lacks(&what));
+            ensure!(
+                is_stored || self.registry.has_blob(&blob.digest)?,
+                self.lacks(&what)
+            );
             return Ok(false);
         }
-        let read = || -> Result<u64> { Ok(io::copy(&mut self.registry.download(blob)?, &mut io::sink())?) };
+        let read = || -> Result<u64> {
+            Ok(io::copy(
+                &mut self.registry.download(blob)?,
+                &mut io::sink(),
+            )?)
+        };
         let Err(error) = read() else { return Ok(false) };
         if !is_stored {
             // The node has deleted a corrupt copy by now, and garbage collection may have unlinked the blob.
-            let is_needless = read().is_ok() || !self.registry.status()?.blobs.contains_key(&blob.digest);
-            return if is_needless { Ok(false) } else { Err(error.context(self.lacks(&what))) };
+            let is_needless =
+                read().is_ok() || !self.registry.status()?.blobs.contains_key(&blob.digest);
+            return if is_needless {
+                Ok(false)
+            } else {
+                Err(error.context(self.lacks(&what)))
+            };
         }
         self.upload(&blob.digest)?;
         read().with_context(|| format!("cannot read {what} after its upload"))?;
@@ -132,15 +181,23 @@ impl<'a> ImageRestore<'a> {
 
     fn upload(&self, digest: &Digest) -> Result<()> {
         let what = format!("blob {}", digest.short());
-        let found = self.stored.as_ref().and_then(|it| Some((it, it.content.blobs.get(digest)?.size)));
+        let found = self
+            .stored
+            .as_ref()
+            .and_then(|it| Some((it, it.content.blobs.get(digest)?.size)));
         let (stored, size) = found.with_context(|| self.lacks(&what))?;
         let blob = Descriptor::new("", digest.clone(), size);
-        let uploaded = self.registry.upload(&blob, &|output| stored.read_blob(digest, output));
+        let uploaded = self
+            .registry
+            .upload(&blob, &|output| stored.read_blob(digest, output));
         uploaded.with_context(|| format!("cannot upload {what}"))
     }
 
     fn put_manifest(&self, reference: &Reference, digest: &Digest) -> Result<()> {
-        let found = self.stored.as_ref().and_then(|it| Some((it, it.content.manifests.get(digest)?)));
+        let found = self
+            .stored
+            .as_ref()
+            .and_then(|it| Some((it, it.content.manifests.get(digest)?)));
         let (stored, entry) = found.with_context(|| self.lacks(digest.as_str()))?;
         let mut bytes = Vec::new();
         stored.read_blob(digest, &mut bytes)?;
@@ -150,7 +207,9 @@ impl<'a> ImageRestore<'a> {
 
     /// Returns the message for a part of the image that neither the cluster nor the backup has.
     fn lacks(&self, what: &str) -> String {
-        let cause = self.failure.map(|why| format!(", because it could not read the image ({why})"));
+        let cause = self
+            .failure
+            .map(|why| format!(", because it could not read the image ({why})"));
         format!(
             "the backup does not have {what}{}; choose another one with --backup, or build or push the image again",
             cause.unwrap_or_default()
@@ -170,10 +229,14 @@ impl<'a> ImageRestore<'a> {
         };
         if let Some((tag, digest)) = plan.moved.first_key_value() {
             let tags = Vec::from_iter(plan.moved.keys().map(String::as_str)).join(", ");
-            reason.push_str(&format!("; tags that were moved since the backup stay as they are: {tags}"));
+            reason.push_str(&format!(
+                "; tags that were moved since the backup stay as they are: {tags}"
+            ));
             if scope == Scope::All {
                 let name = self.name;
-                reason.push_str(&format!("; to move one back: orlop image tag {name}@{digest} {name}:{tag}"));
+                reason.push_str(&format!(
+                    "; to move one back: orlop image tag {name}@{digest} {name}:{tag}"
+                ));
             }
         }
         (outcome, reason)

@@ -31,16 +31,26 @@ struct MemoryRegistry {
 impl MemoryRegistry {
     fn add(&self, bytes: &[u8]) -> Descriptor {
         let blob = Descriptor::of(media_type::OCI_CONFIG, bytes);
-        let replicas = Replicas { digest: blob.digest.clone(), size: blob.size, holders: [].into() };
+        let replicas = Replicas {
+            digest: blob.digest.clone(),
+            size: blob.size,
+            holders: [].into(),
+        };
         link_blob(&mut self.status.lock(), &replicas, Timestamp::UNIX_EPOCH);
-        self.files.lock().insert(blob.digest.clone(), Some(bytes.to_vec()));
+        self.files
+            .lock()
+            .insert(blob.digest.clone(), Some(bytes.to_vec()));
         blob
     }
 
     fn push(&self, tag: &str, config: &str) {
         let manifest = oci::Manifest::image(self.add(config.as_bytes()), vec![self.add(b"")]);
-        let entry = ManifestEntry { media_type: manifest.media_type.clone(), ..ManifestEntry::default() };
-        self.put_manifest(&tag.parse().unwrap(), &entry, manifest.to_bytes().into()).unwrap();
+        let entry = ManifestEntry {
+            media_type: manifest.media_type.clone(),
+            ..ManifestEntry::default()
+        };
+        self.put_manifest(&tag.parse().unwrap(), &entry, manifest.to_bytes().into())
+            .unwrap();
     }
 }
 
@@ -66,11 +76,27 @@ impl Registry for MemoryRegistry {
         Ok(())
     }
 
-    fn put_manifest(&self, reference: &Reference, entry: &ManifestEntry, bytes: Bytes) -> Result<()> {
+    fn put_manifest(
+        &self,
+        reference: &Reference,
+        entry: &ManifestEntry,
+        bytes: Bytes,
+    ) -> Result<()> {
         let manifest = oci::Manifest::parse(&bytes, Some(&entry.media_type))?;
         let digest = self.add(&bytes).digest;
-        let tags = if let Reference::Tag(tag) = reference { vec![tag.clone()] } else { vec![] };
-        Ok(link_manifest(&mut self.status.lock(), &digest, &manifest, None, &tags, Timestamp::UNIX_EPOCH)?)
+        let tags = if let Reference::Tag(tag) = reference {
+            vec![tag.clone()]
+        } else {
+            vec![]
+        };
+        Ok(link_manifest(
+            &mut self.status.lock(),
+            &digest,
+            &manifest,
+            None,
+            &tags,
+            Timestamp::UNIX_EPOCH,
+        )?)
     }
 }
 
@@ -79,23 +105,48 @@ fn name() -> ImageName {
 }
 
 fn cluster() -> ClusterId {
-    ClusterId { id: "a".to_owned(), origin: "a".to_owned() }
+    ClusterId {
+        id: "a".to_owned(),
+        origin: "a".to_owned(),
+    }
 }
 
 fn create() -> (tempfile::TempDir, Repository, Arc<MemoryRegistry>) {
     let directory = tempfile::tempdir().unwrap();
-    let target = crate::Target::new(directory.path().to_str().unwrap().parse().unwrap(), "key".to_owned());
-    (directory, Repository::open(&target, Mode::Create, |_| {}).unwrap(), Arc::default())
+    let target = crate::Target::new(
+        directory.path().to_str().unwrap().parse().unwrap(),
+        "key".to_owned(),
+    );
+    (
+        directory,
+        Repository::open(&target, Mode::Create, |_| {}).unwrap(),
+        Arc::default(),
+    )
 }
 
 fn back_up(repository: &mut Repository, registry: &Arc<MemoryRegistry>) -> Backup {
-    let image = Selected { name: name(), content: registry.status().unwrap() };
+    let image = Selected {
+        name: name(),
+        content: registry.status().unwrap(),
+    };
     let time = Timestamp::now();
-    let mut manifest = Manifest { cluster: cluster(), ..Manifest::default() };
+    let mut manifest = Manifest {
+        cluster: cluster(),
+        ..Manifest::default()
+    };
     let catalog = repository.catalog();
     let registry: Arc<dyn Registry> = registry.clone();
-    super::back_up(&registry, repository, (&image, time), &mut manifest, &catalog.manifests()).unwrap();
-    let backup = repository.write_backup("state".into(), manifest, time).unwrap();
+    super::back_up(
+        &registry,
+        repository,
+        (&image, time),
+        &mut manifest,
+        &catalog.manifests(),
+    )
+    .unwrap();
+    let backup = repository
+        .write_backup("state".into(), manifest, time)
+        .unwrap();
     repository.reload().unwrap();
     backup
 }
@@ -120,7 +171,9 @@ fn images_are_incremental_and_come_back_after_a_prune() {
     registry.push("v1", "two");
     let backup = back_up(&mut repository, &registry);
     assert_eq!(*registry.downloads.lock(), 5, "each blob is read once");
-    repository.apply_retention(&cluster(), NonZeroUsize::MIN.into()).unwrap();
+    repository
+        .apply_retention(&cluster(), NonZeroUsize::MIN.into())
+        .unwrap();
     assert_eq!(repository.catalog().backups.len(), 1);
     assert!(repository.verify().unwrap().is_empty());
     let source = (&repository, &backup);
@@ -129,18 +182,33 @@ fn images_are_incremental_and_come_back_after_a_prune() {
 
     // After a restore of the cluster, the Image links blobs that no node has.
     *registry.files.lock() = [(Digest::of(b"one"), None)].into();
-    assert_eq!(restore(source, &registry, None, true).unwrap().0, Outcome::Restored);
+    assert_eq!(
+        restore(source, &registry, None, true).unwrap().0,
+        Outcome::Restored
+    );
     assert_eq!(registry.files.lock().len(), 1, "a dry run uploads nothing");
-    assert_eq!(restore(source, &registry, None, false).unwrap().1, "5 blobs were missing");
+    assert_eq!(
+        restore(source, &registry, None, false).unwrap().1,
+        "5 blobs were missing"
+    );
     assert_eq!(*registry.files.lock(), files);
-    assert_eq!(restore(source, &registry, None, false).unwrap().0, Outcome::Kept);
+    assert_eq!(
+        restore(source, &registry, None, false).unwrap().0,
+        Outcome::Kept
+    );
 
     let other = MemoryRegistry::default();
     other.push("v2", "newer");
     let newer = other.status().unwrap().tags["v2"].clone();
     let (outcome, reason) = restore(source, &other, Some(&object), false).unwrap();
-    assert!(outcome == Outcome::Restored && reason.contains("stay as they are: v2"), "{reason}");
-    assert_eq!(Vec::from_iter(other.status().unwrap().tags.values()), [&object.tags["v1"], &newer]);
+    assert!(
+        outcome == Outcome::Restored && reason.contains("stay as they are: v2"),
+        "{reason}"
+    );
+    assert_eq!(
+        Vec::from_iter(other.status().unwrap().tags.values()),
+        [&object.tags["v1"], &newer]
+    );
     assert!(files.keys().all(|digest| other.has_blob(digest).unwrap()));
 }
 
@@ -154,17 +222,26 @@ fn unreadable_image_keeps_its_previous_data_and_fails_its_restore() {
     let second = back_up(&mut repository, &registry);
     assert!(second.manifest.failed_images["shop/team/web"].contains("no node has it"));
     assert_eq!(second.manifest.images, first.manifest.images);
-    repository.apply_retention(&cluster(), NonZeroUsize::MIN.into()).unwrap();
+    repository
+        .apply_retention(&cluster(), NonZeroUsize::MIN.into())
+        .unwrap();
     assert!(repository.verify().unwrap().is_empty());
 
     let source = (&repository, &second);
     let object = registry.status().unwrap();
     let empty = MemoryRegistry::default();
-    for (registry, object, dry_run) in
-        [(&*registry, None, true), (&*registry, None, false), (&empty, Some(&object), false)]
-    {
-        let error = restore(source, registry, object, dry_run).unwrap_err().to_string();
-        assert!(error.contains("because it could not read the image"), "{error}");
+    for (registry, object, dry_run) in [
+        (&*registry, None, true),
+        (&*registry, None, false),
+        (&empty, Some(&object), false),
+    ] {
+        let error = restore(source, registry, object, dry_run)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("because it could not read the image"),
+            "{error}"
+        );
     }
     assert_eq!(Vec::from_iter(empty.status().unwrap().tags.keys()), ["v1"]);
 }

@@ -57,7 +57,8 @@ impl Repository {
         let unused: Vec<_> = (attempts.iter().map(|it| &it.snapshot))
             .filter(|it| !it.id.is_null() && !used.contains(&tree_of(it).as_str()))
             .collect();
-        self.snapshots.retain(|snapshot| unused.iter().all(|it| it.id != snapshot.id));
+        self.snapshots
+            .retain(|snapshot| unused.iter().all(|it| it.id != snapshot.id));
         self.delete(unused.into_iter())
     }
 
@@ -68,9 +69,13 @@ impl Repository {
         time: Timestamp,
         files: Files,
     ) -> Result<Archived> {
-        let mut snapshot = SnapshotFile { time: time.to_zoned(TimeZone::UTC), ..SnapshotFile::default() };
+        let mut snapshot = SnapshotFile {
+            time: time.to_zoned(TimeZone::UTC),
+            ..SnapshotFile::default()
+        };
         snapshot.hostname = HOST.to_owned();
-        tag.into_iter().for_each(|tag| snapshot.tags.add(tag.to_owned()));
+        tag.into_iter()
+            .for_each(|tag| snapshot.tags.add(tag.to_owned()));
         let position = next_position(self.snapshots_of(path).last().map(super::position), time);
         if position != time {
             snapshot.label = position.to_string();
@@ -78,24 +83,45 @@ impl Repository {
 
         // Files with the size and time of those in the parent are not read. That suits volumes, but the time of a
         // cluster's files is only that of the backup, and says nothing about their content.
-        let parent = self.snapshots_of(path).last().map(|parent| parent.id.to_hex().to_string());
+        let parent = self
+            .snapshots_of(path)
+            .last()
+            .map(|parent| parent.id.to_hex().to_string());
         let parent = parent.filter(|_| path != CLUSTER_DIR);
         // In rustic_core 0.13, `ignore_inode` has the opposite effect: it compares inode numbers. Without that, files
         // with the same size and times are mistaken for each other after their directories were swapped.
-        let parents =
-            ParentOptions::default().force(parent.is_none()).ignore_inode(true).skip_if_unchanged(true);
-        let options =
-            BackupOptions::default().no_scan(true).parent_opts(parents.parents(Vec::from_iter(parent)));
+        let parents = ParentOptions::default()
+            .force(parent.is_none())
+            .ignore_inode(true)
+            .skip_if_unchanged(true);
+        let options = BackupOptions::default()
+            .no_scan(true)
+            .parent_opts(parents.parents(Vec::from_iter(parent)));
 
-        let others = files.entries.iter().filter(|entry| entry.file_type() != FileType::Directory);
-        let expected =
-            others.fold((0, 0), |(count, bytes), entry| (count + 1, entry.size.saturating_add(bytes)));
-        let source = Source { root: path.into(), files: Arc::new(files) };
-        let snapshot = self.inner.archive(&options, &source, snapshot, &[path.into()]).map_err(failed);
+        let others = files
+            .entries
+            .iter()
+            .filter(|entry| entry.file_type() != FileType::Directory);
+        let expected = others.fold((0, 0), |(count, bytes), entry| {
+            (count + 1, entry.size.saturating_add(bytes))
+        });
+        let source = Source {
+            root: path.into(),
+            files: Arc::new(files),
+        };
+        let snapshot = self
+            .inner
+            .archive(&options, &source, snapshot, &[path.into()])
+            .map_err(failed);
         let snapshot = self.check_writes().and(snapshot)?;
-        let written =
-            snapshot.summary.as_ref().map(|it| (it.total_files_processed, it.total_bytes_processed));
-        Ok(Archived { is_complete: written == Some(expected), snapshot })
+        let written = snapshot
+            .summary
+            .as_ref()
+            .map(|it| (it.total_files_processed, it.total_bytes_processed));
+        Ok(Archived {
+            is_complete: written == Some(expected),
+            snapshot,
+        })
     }
 }
 
@@ -109,7 +135,10 @@ impl Archived {
 
     /// Returns the number of bytes that it has added to the repository.
     pub fn added_bytes(&self) -> u64 {
-        self.snapshot.summary.as_ref().map_or(0, |summary| summary.data_added_packed)
+        self.snapshot
+            .summary
+            .as_ref()
+            .map_or(0, |summary| summary.data_added_packed)
     }
 }
 
@@ -130,7 +159,11 @@ impl ReadSource for Source {
             let entry = &files.entries[index];
             let path: PathBuf = root.components().chain(entry.path().components()).collect();
             let node = to_node(path.file_name().unwrap_or_default(), entry);
-            Ok(ReadSourceEntry { path, node, open: Some((files.open)(index)) })
+            Ok(ReadSourceEntry {
+                path,
+                node,
+                open: Some((files.open)(index)),
+            })
         }))
     }
 }

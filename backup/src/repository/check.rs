@@ -41,7 +41,9 @@ impl Repository {
                     "it lacks a file that another server has just written; all servers need the same storage there"
                 ),
                 Check::Create if exists => backend.set_mark(None)?,
-                Check::Create => Self::open(target, Mode::Create, |_| {})?.backend.set_mark(None)?,
+                Check::Create => Self::open(target, Mode::Create, |_| {})?
+                    .backend
+                    .set_mark(None)?,
             }
             backend.probe()
         };

@@ -43,32 +43,66 @@ impl Repository {
         open: impl Fn(Descriptor) -> Box<dyn Read + Send> + Send + Sync + 'static,
     ) -> Result<Archived> {
         let json = Bytes::from(serde_json::to_vec(content)?);
-        let blobs =
-            Vec::from_iter(content.blobs.iter().map(|(it, blob)| Descriptor::new("", it.clone(), blob.size)));
+        let blobs = Vec::from_iter(
+            content
+                .blobs
+                .iter()
+                .map(|(it, blob)| Descriptor::new("", it.clone(), blob.size)),
+        );
         let file = |name: &str, size| Entry {
             path: name.as_bytes().to_vec(),
             mode: FileType::RegularFile.as_raw_mode() | 0o600,
             size,
             ..Entry::default()
         };
-        let mut entries = vec![Entry { mode: FileType::Directory.as_raw_mode() | 0o700, ..Entry::default() }];
+        let mut entries = vec![Entry {
+            mode: FileType::Directory.as_raw_mode() | 0o700,
+            ..Entry::default()
+        }];
         entries.extend(blobs.iter().map(|blob| file(blob.digest.hex(), blob.size)));
         // A file is read again only if its metadata has changed, and a moved tag does not change the size.
         let inode = u64::from_str_radix(&Digest::of(&json).hex()[..16], 16)? | 1;
-        entries.push(Entry { inode, ..file(CONTENT_FILE, json.len() as u64) });
-        let open = move |entry: usize| match entry.checked_sub(1).and_then(|index| blobs.get(index)) {
+        entries.push(Entry {
+            inode,
+            ..file(CONTENT_FILE, json.len() as u64)
+        });
+        let open = move |entry: usize| match entry.checked_sub(1).and_then(|index| blobs.get(index))
+        {
             Some(blob) => open(blob.clone()),
             None => Box::new(Cursor::new(json.clone())),
         };
-        self.archive(&image_path(name), None, time, Files { entries, open: Box::new(open) })
+        self.archive(
+            &image_path(name),
+            None,
+            time,
+            Files {
+                entries,
+                open: Box::new(open),
+            },
+        )
     }
 
     /// Opens the data of an image.
-    pub(crate) fn read_image(&self, name: &ImageName, data: &ImageBackup) -> Result<StoredImage<'_>> {
+    pub(crate) fn read_image(
+        &self,
+        name: &ImageName,
+        data: &ImageBackup,
+    ) -> Result<StoredImage<'_>> {
         let root = self.node(data.tree.parse().map_err(failed)?, &image_path(name))?;
-        let tree = self.inner.get_tree(&root.subtree.context("it is not a directory")?).map_err(failed)?;
-        let files = tree.nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
-        let mut image = StoredImage { repository: self, content: ImageStatus::default(), files };
+        let tree = self
+            .inner
+            .get_tree(&root.subtree.context("it is not a directory")?)
+            .map_err(failed)?;
+        let files = tree
+            .nodes
+            .into_iter()
+            .map(|node| (node.name.clone(), node))
+            .collect();
+        let mut image = StoredImage {
+            repository: self,
+            content: ImageStatus::default(),
+            files,
+        };
         let mut json = Vec::new();
         image.dump(CONTENT_FILE, &mut json)?;
         image.content = serde_json::from_slice(&json)?;
@@ -85,7 +119,10 @@ impl StoredImage<'_> {
     }
 
     fn dump(&self, name: &str, output: &mut dyn Write) -> Result<()> {
-        let node = self.files.get(name).with_context(|| format!("the backup has no file {name}"))?;
+        let node = self
+            .files
+            .get(name)
+            .with_context(|| format!("the backup has no file {name}"))?;
         self.repository.dump(node, output)
     }
 }

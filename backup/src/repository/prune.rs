@@ -26,26 +26,42 @@ impl Repository {
     /// When one does not exist, or the repository cannot be written. Without `force`, also when one of them is the last
     /// backup of its cluster, has the newest data of a volume or an image, or cannot be read.
     pub fn delete_backups(&mut self, ids: &[String], force: bool) -> Result<()> {
-        let snapshots = ids.iter().map(|id| self.snapshot_with(id)).collect::<Result<Vec<_>>>()?;
+        let snapshots = ids
+            .iter()
+            .map(|id| self.snapshot_with(id))
+            .collect::<Result<Vec<_>>>()?;
         let selected: BTreeSet<_> = snapshots.iter().map(|it| it.id).collect();
         if !force {
             let catalog = self.catalog();
             let mut verifier = Verifier::new(self)?;
-            let readable =
-                catalog.backups.iter().enumerate().filter(|(_, it)| selected.contains(&it.snapshot.id));
+            let readable = catalog
+                .backups
+                .iter()
+                .enumerate()
+                .filter(|(_, it)| selected.contains(&it.snapshot.id));
             let indexes: BTreeSet<_> = readable.map(|(index, _)| index).collect();
             let mut losses = retention::losses(&catalog.manifests(), &indexes, |name, data| {
                 verifier.volume(name, data).is_ok()
             });
             let is_intact = |name: &str, data: &_| verifier.image(name, data).is_ok();
-            losses.extend(retention::image_losses(&catalog.manifests(), &indexes, is_intact));
+            losses.extend(retention::image_losses(
+                &catalog.manifests(),
+                &indexes,
+                is_intact,
+            ));
             if indexes.len() < selected.len() {
                 losses.push("a backup that cannot be read".to_owned());
             }
-            ensure!(losses.is_empty(), "this would delete {}; confirm that with --force", losses.join(", "));
+            ensure!(
+                losses.is_empty(),
+                "this would delete {}; confirm that with --force",
+                losses.join(", ")
+            );
         }
         self.delete(self.snapshots.iter().filter(|it| selected.contains(&it.id)))?;
-        selected.iter().for_each(|id| (self.report)(&format!("deleted backup {id}")));
+        selected
+            .iter()
+            .for_each(|id| (self.report)(&format!("deleted backup {id}")));
         self.free_space()
     }
 
@@ -63,8 +79,9 @@ impl Repository {
             result => return result,
         };
         (self.report)(&format!("{refused:#}; freeing space"));
-        let freed =
-            keep.map_or(Ok(()), |keep| self.delete_expired(cluster, keep)).and_then(|()| self.free_space());
+        let freed = keep
+            .map_or(Ok(()), |keep| self.delete_expired(cluster, keep))
+            .and_then(|()| self.free_space());
         freed.map_err(|error| anyhow!("{refused:#}; {error:#}"))?;
         let refused = match write(self) {
             Err(error) if self.check_writes().is_err() => error,
@@ -72,7 +89,9 @@ impl Repository {
         };
         // Other programs may need the space that the attempt has taken. If this fails, the next backup frees it.
         let _ = self.free_space();
-        Err(anyhow!("{refused:#}; if it is full, use a smaller --keep or `orlop backup delete`"))
+        Err(anyhow!(
+            "{refused:#}; if it is full, use a smaller --keep or `orlop backup delete`"
+        ))
     }
 
     fn delete_expired(&mut self, cluster: &ClusterId, keep: Retention) -> Result<()> {
@@ -90,7 +109,10 @@ impl Repository {
         for (backup, verdict) in catalog.backups.iter().zip(verdicts) {
             match verdict {
                 Verdict::Expired if self.needed_by_restores.contains(&backup.id) => {
-                    (self.report)(&format!("kept backup {}: its restore has not finished", backup.id));
+                    (self.report)(&format!(
+                        "kept backup {}: its restore has not finished",
+                        backup.id
+                    ));
                 }
                 Verdict::Expired => expired.push(&backup.snapshot),
                 Verdict::OtherCluster => others += 1,
@@ -128,7 +150,10 @@ impl Repository {
             }
             let pruned = backend.exclusively(report, || {
                 let needed = retention::needed_trees(&catalog.manifests());
-                let volumes = self.snapshots.iter().filter(|it| !it.paths.contains(CLUSTER_DIR));
+                let volumes = self
+                    .snapshots
+                    .iter()
+                    .filter(|it| !it.paths.contains(CLUSTER_DIR));
                 self.delete(volumes.filter(|it| !needed.contains(tree_of(it).as_str())))?;
                 backend.delete_partial_packs()?;
                 self.prune()
@@ -146,7 +171,9 @@ impl Repository {
 
     fn prune(&self) -> Result<()> {
         let run = |max_repack: LimitOption| {
-            let options = PruneOptions::default().instant_delete(true).max_repack(max_repack);
+            let options = PruneOptions::default()
+                .instant_delete(true)
+                .max_repack(max_repack);
             let plan = self
                 .inner
                 .prune_plan(&options)

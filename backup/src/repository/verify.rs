@@ -34,14 +34,22 @@ pub(crate) struct Verifier<'a> {
 }
 
 fn first_line(finding: &impl ToString) -> String {
-    finding.to_string().lines().next().unwrap_or_default().to_owned()
+    finding
+        .to_string()
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 // === impl Damage ===
 
 impl Damage {
     pub(super) fn new(backup: String, error: &anyhow::Error) -> Self {
-        Self { backup, problem: format!("{error:#}") }
+        Self {
+            backup,
+            problem: format!("{error:#}"),
+        }
     }
 }
 
@@ -50,14 +58,31 @@ impl Damage {
 impl<'a> Verifier<'a> {
     /// Returns a verifier that checks that data is in the index and that its packs are complete, without reading it.
     pub fn new(repository: &'a Repository) -> Result<Self> {
-        let sizes = BTreeMap::from_iter(repository.backend.list_with_size(FileType::Pack).map_err(failed)?);
+        let sizes = BTreeMap::from_iter(
+            repository
+                .backend
+                .list_with_size(FileType::Pack)
+                .map_err(failed)?,
+        );
         let mut packs = BTreeSet::new();
-        for file in repository.inner.stream_files::<IndexFile>().map_err(failed)? {
+        for file in repository
+            .inner
+            .stream_files::<IndexFile>()
+            .map_err(failed)?
+        {
             let (_, index) = file.map_err(failed)?;
-            let complete = index.packs.iter().filter(|pack| sizes.get(&*pack.id) == Some(&pack.pack_size()));
+            let complete = index
+                .packs
+                .iter()
+                .filter(|pack| sizes.get(&*pack.id) == Some(&pack.pack_size()));
             packs.extend(complete.map(|pack| pack.id));
         }
-        Ok(Self { repository, packs, intact_trees: BTreeSet::new(), blobs: None })
+        Ok(Self {
+            repository,
+            packs,
+            intact_trees: BTreeSet::new(),
+            blobs: None,
+        })
     }
 
     /// Checks the data of a volume.
@@ -71,17 +96,28 @@ impl<'a> Verifier<'a> {
     }
 
     fn snapshot(&mut self, path: &str, tree: &str) -> Result<()> {
-        ensure!(self.repository.snapshots_of(path).any(|it| tree_of(it) == tree), "its snapshot was deleted");
+        ensure!(
+            self.repository
+                .snapshots_of(path)
+                .any(|it| tree_of(it) == tree),
+            "its snapshot was deleted"
+        );
         self.tree(tree.parse().map_err(failed)?)
     }
 
     fn backup(&mut self, backup: &Backup) -> Vec<Damage> {
         let mut results = vec![self.tree(backup.snapshot.tree).context("objects")];
         for (name, data) in &backup.manifest.volumes {
-            results.push(self.volume(name, data).with_context(|| format!("volume of {}", data.claim)));
+            results.push(
+                self.volume(name, data)
+                    .with_context(|| format!("volume of {}", data.claim)),
+            );
         }
         for (name, data) in &backup.manifest.images {
-            results.push(self.image(name, data).with_context(|| format!("image {name}")));
+            results.push(
+                self.image(name, data)
+                    .with_context(|| format!("image {name}")),
+            );
         }
         results
             .into_iter()
@@ -99,8 +135,17 @@ impl<'a> Verifier<'a> {
             }
             for node in self.repository.inner.get_tree(&id).map_err(failed)?.nodes {
                 pending.extend(node.subtree);
-                let size = node.content.iter().flatten().map(|blob| self.blob(*blob)).sum::<Result<u64>>()?;
-                ensure!(self.blobs.is_none() || size == node.meta.size, "{:?} has another size", node.name);
+                let size = node
+                    .content
+                    .iter()
+                    .flatten()
+                    .map(|blob| self.blob(*blob))
+                    .sum::<Result<u64>>()?;
+                ensure!(
+                    self.blobs.is_none() || size == node.meta.size,
+                    "{:?} has another size",
+                    node.name
+                );
             }
         }
         self.intact_trees.extend(visited);
@@ -111,13 +156,21 @@ impl<'a> Verifier<'a> {
     fn blob(&mut self, id: DataId) -> Result<u64> {
         let inner = &self.repository.inner;
         let pack = inner.get_index_entry(&id).map_err(failed)?.pack;
-        ensure!(self.packs.contains(&pack), "pack {} is missing or truncated", pack.to_hex().as_str());
-        let Some(blobs) = &mut self.blobs else { return Ok(0) };
+        ensure!(
+            self.packs.contains(&pack),
+            "pack {} is missing or truncated",
+            pack.to_hex().as_str()
+        );
+        let Some(blobs) = &mut self.blobs else {
+            return Ok(0);
+        };
         let read = blobs.entry(id).or_insert_with(|| {
             let data = inner.cat_blob(BlobType::Data, &id.to_hex());
-            data.map(|data| data.len() as u64).map_err(|error| failed(error).to_string())
+            data.map(|data| data.len() as u64)
+                .map_err(|error| failed(error).to_string())
         });
-        read.clone().map_err(|error| anyhow!("cannot read pack {}: {error}", pack.to_hex().as_str()))
+        read.clone()
+            .map_err(|error| anyhow!("cannot read pack {}: {error}", pack.to_hex().as_str()))
     }
 }
 
@@ -129,7 +182,11 @@ impl Repository {
     /// # Errors
     /// When the repository cannot be read.
     pub fn verify_backup(&self, backup: &Backup) -> Result<Vec<Damage>> {
-        Ok(Verifier { blobs: Some(BTreeMap::new()), ..Verifier::new(self)? }.backup(backup))
+        Ok(Verifier {
+            blobs: Some(BTreeMap::new()),
+            ..Verifier::new(self)?
+        }
+        .backup(backup))
     }
 
     /// Reads all data of all backups, and returns the parts of them that cannot be restored.
@@ -137,15 +194,28 @@ impl Repository {
     /// # Errors
     /// When the repository cannot be read, or is damaged in a way that affects no backup yet.
     pub fn verify(&self) -> Result<Vec<Damage>> {
-        let results = self.inner.check(CheckOptions::default().read_data(true)).map_err(failed)?;
+        let results = self
+            .inner
+            .check(CheckOptions::default().read_data(true))
+            .map_err(failed)?;
         let is_intact = results.is_ok().is_ok();
         let mut verifier = Verifier::new(self)?;
         // That check reads whole packs, which is faster, but does not tell which backups need them.
         verifier.blobs = (!is_intact).then(BTreeMap::new);
         let catalog = self.catalog();
         let mut damages = catalog.unreadable;
-        damages.extend(catalog.backups.iter().flat_map(|backup| verifier.backup(backup)));
-        let findings: Vec<_> = results.0.iter().take(MAX_FINDINGS).map(|(_, it)| first_line(it)).collect();
+        damages.extend(
+            catalog
+                .backups
+                .iter()
+                .flat_map(|backup| verifier.backup(backup)),
+        );
+        let findings: Vec<_> = results
+            .0
+            .iter()
+            .take(MAX_FINDINGS)
+            .map(|(_, it)| first_line(it))
+            .collect();
         ensure!(
             is_intact || !damages.is_empty(),
             "the repository is damaged: {}; `restic check --read-data` shows details",

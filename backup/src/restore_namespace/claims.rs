@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
 use admin_types::restore::RestoreLock;
+use anyhow::{Context as _, Result, ensure};
 use api_typed::local_volume::{node_of, set_node};
 use api_typed::object::Object as _;
 use api_typed::storage;
@@ -49,7 +49,10 @@ pub(super) struct ClaimPlan<'a> {
 /// Returns the data of a claim as the subject of an entry in a report.
 pub(super) fn data_subject(claim: &StoredObject) -> Subject {
     let volume = Some(claim.text("/spec/volumeName")).filter(|name| !name.is_empty());
-    Subject::data(volume.unwrap_or("<none>"), &claim.reference().key.to_string())
+    Subject::data(
+        volume.unwrap_or("<none>"),
+        &claim.reference().key.to_string(),
+    )
 }
 
 /// Makes all checks for a claim, given the objects that are restored, the volumes of the cluster, and the lock.
@@ -80,7 +83,8 @@ pub(super) fn plan<'a>(
         data: None,
         needs_lock: true,
         outcome: Outcome::Kept,
-        reason: "its PersistentVolume exists; backups do not contain the data of other drivers".to_owned(),
+        reason: "its PersistentVolume exists; backups do not contain the data of other drivers"
+            .to_owned(),
     };
     match action {
         ClaimAction::WithoutData(reason) => {
@@ -93,7 +97,9 @@ pub(super) fn plan<'a>(
             });
         }
         ClaimAction::Replace(volume) | ClaimAction::Bind(Some(volume)) => {
-            let is_bound = present.as_ref().is_some_and(|claim| storage::is_bound_to(volume, claim));
+            let is_bound = present
+                .as_ref()
+                .is_some_and(|claim| storage::is_bound_to(volume, claim));
             plan.needs_lock = !is_bound;
             if let Some(node) = node_of(volume) {
                 let is_lost = restore.cluster.is_lost(node)?;
@@ -102,9 +108,14 @@ pub(super) fn plan<'a>(
                 }
                 if plan.data.is_none() {
                     let target = restore.to_node.filter(|_| is_lost).unwrap_or(node);
-                    let data =
-                        restore.plan_data(files, (volume, Some(source)), target, (is_bound, is_excluded))?;
-                    plan.needs_lock |= data.node != node || !matches!(data.action, FileAction::Use(_));
+                    let data = restore.plan_data(
+                        files,
+                        (volume, Some(source)),
+                        target,
+                        (is_bound, is_excluded),
+                    )?;
+                    plan.needs_lock |=
+                        data.node != node || !matches!(data.action, FileAction::Use(_));
                     plan.data = Some(data);
                 }
             }
@@ -115,26 +126,40 @@ pub(super) fn plan<'a>(
                 "its PersistentVolume is gone, and backups contain only local volumes; create it with the same name, or go on without it with --skip-data",
             )?;
             let target = restore.to_node.unwrap_or(node);
-            plan.data =
-                Some(restore.plan_data(files, (&volume, Some(source)), target, (false, is_excluded))?);
+            plan.data = Some(restore.plan_data(
+                files,
+                (&volume, Some(source)),
+                target,
+                (false, is_excluded),
+            )?);
             plan.missing_volume = Some(found);
         }
     }
     if let Some(data) = &mut plan.data {
         if let Some((switch, present)) = data.switch.as_mut().zip(present.as_ref()) {
-            data.reason.push_str(plan_expansion(restore.cluster, switch, &typed, present)?);
+            data.reason
+                .push_str(plan_expansion(restore.cluster, switch, &typed, present)?);
         }
-        (plan.volume, plan.outcome, plan.reason) =
-            (Some(data.volume.name().to_owned()), data.outcome, data.reason.clone());
+        (plan.volume, plan.outcome, plan.reason) = (
+            Some(data.volume.name().to_owned()),
+            data.outcome,
+            data.reason.clone(),
+        );
     }
     Ok(plan)
 }
 
 /// Returns the PersistentVolume with a name among the objects that are restored, also decoded.
-fn stored_volume<'a>(selection: &'a Selection, name: &str) -> Result<(&'a StoredObject, PersistentVolume)> {
-    let found = selection.objects.iter().find(|it| it.is_core(PersistentVolume::KIND) && it.name() == name);
-    let found =
-        found.context("its PersistentVolume is not in the backup; go on without it with --skip-data")?;
+fn stored_volume<'a>(
+    selection: &'a Selection,
+    name: &str,
+) -> Result<(&'a StoredObject, PersistentVolume)> {
+    let found = selection
+        .objects
+        .iter()
+        .find(|it| it.is_core(PersistentVolume::KIND) && it.name() == name);
+    let found = found
+        .context("its PersistentVolume is not in the backup; go on without it with --skip-data")?;
     Ok((found, serde_json::from_value(found.object.clone())?))
 }
 
@@ -153,16 +178,25 @@ fn plan_expansion(
     switch.patch = json!({"spec": {"resources": stored.spec.as_ref().map(|spec| &spec.resources)}});
     let mut patch = Patch::new(PatchType::Merge, switch.patch.clone());
     patch.params.dry_run = true;
-    let request =
-        cluster.client.patch::<PersistentVolumeClaim>(Some(present.namespace()), present.name(), &patch);
-    cluster.block_on(request).context("the claim is smaller than in the backup, and cannot be expanded")?;
+    let request = cluster.client.patch::<PersistentVolumeClaim>(
+        Some(present.namespace()),
+        present.name(),
+        &patch,
+    );
+    cluster
+        .block_on(request)
+        .context("the claim is smaller than in the backup, and cannot be expanded")?;
     Ok("; the claim is expanded to its size in the backup")
 }
 
 /// Fails unless each node has room for all the data that it gets, beside the files that it has.
 pub(super) fn require_space(cluster: &Cluster, plans: &[ClaimPlan]) -> Result<()> {
     let mut needed: BTreeMap<&str, u64> = BTreeMap::new();
-    for data in plans.iter().filter_map(|plan| plan.data.as_ref()).filter(|data| data.bytes > 0) {
+    for data in plans
+        .iter()
+        .filter_map(|plan| plan.data.as_ref())
+        .filter(|data| data.bytes > 0)
+    {
         *needed.entry(&data.node).or_default() += data.bytes;
     }
     for (node, bytes) in needed {
@@ -175,7 +209,11 @@ pub(super) fn require_space(cluster: &Cluster, plans: &[ClaimPlan]) -> Result<()
 
 /// Writes the incoming files of all switches, while the pods of their claims still run.
 pub(super) fn write_incoming(restore: &Restore, plans: &[ClaimPlan], number: u64) -> Result<()> {
-    let switches = || plans.iter().filter_map(|plan| plan.data.as_ref().zip(plan.switch()));
+    let switches = || {
+        plans
+            .iter()
+            .filter_map(|plan| plan.data.as_ref().zip(plan.switch()))
+    };
     switches().try_for_each(|(data, switch)| restore.write_incoming(data, switch, number))?;
     switches().try_for_each(|(data, _)| restore.require_unchanged(&data.volume))
 }
@@ -186,7 +224,12 @@ pub(super) fn finish(restore: &Restore, plans: &[ClaimPlan]) -> Result<()> {
         verify(restore, plan).with_context(|| format!("cannot restore {}", plan.stored.name()))?;
         let source = plan.stored.text("/spec/volumeName");
         if let Some(name) = plan.volume.as_deref().filter(|name| *name != source) {
-            restore.cluster.annotate::<PersistentVolume>(None, name, RESTORED_FROM, Some(json!(source)))?;
+            restore.cluster.annotate::<PersistentVolume>(
+                None,
+                name,
+                RESTORED_FROM,
+                Some(json!(source)),
+            )?;
         }
     }
     Ok(())
@@ -207,10 +250,21 @@ pub(super) fn execute_all<'a>(
             Err(error) => failures.push((plan, error)),
         }
     }
-    failures.extend(done.into_iter().filter_map(|plan| Some((plan, verify(restore, plan).err()?))));
+    failures.extend(
+        done.into_iter()
+            .filter_map(|plan| Some((plan, verify(restore, plan).err()?))),
+    );
     for (plan, error) in &failures {
-        report.set(plan.stored.subject(), Outcome::Failed, "it is not bound to its data");
-        report.set(data_subject(plan.stored), Outcome::Failed, format!("{error:#}"));
+        report.set(
+            plan.stored.subject(),
+            Outcome::Failed,
+            "it is not bound to its data",
+        );
+        report.set(
+            data_subject(plan.stored),
+            Outcome::Failed,
+            format!("{error:#}"),
+        );
     }
     failures.is_empty()
 }
@@ -220,7 +274,9 @@ fn execute<'a>(restore: &Restore, created: &mut Objects<'a>, plan: &ClaimPlan<'a
     let stored = plan.stored;
     let mut object = plan.stored.for_creation();
     object["spec"]["volumeName"] = json!(plan.volume);
-    let Some(name) = plan.volume.as_deref() else { return created.create(stored, object).map(drop) };
+    let Some(name) = plan.volume.as_deref() else {
+        return created.create(stored, object).map(drop);
+    };
     let present = get_claim(cluster, stored)?;
     if let Some(claim) = &present {
         require_volume(claim, name)?;
@@ -256,7 +312,9 @@ fn reserve(
     claim: &StoredObject,
     present: Option<&PersistentVolumeClaim>,
 ) -> Result<()> {
-    let volume = cluster.get::<PersistentVolume>(None, name)?.filter(|it| !is_being_deleted(it));
+    let volume = cluster
+        .get::<PersistentVolume>(None, name)?
+        .filter(|it| !is_being_deleted(it));
     let volume = volume.context("its volume was deleted meanwhile; run the command again")?;
     if present.is_some_and(|claim| storage::is_reserved_for(&volume, claim)) {
         return Ok(());
@@ -264,17 +322,19 @@ fn reserve(
     let is_free = storage::claim_key(&volume).is_none_or(|key| key == claim.reference().key);
     ensure!(is_free, "its volume {name} belongs to another claim");
     let reference = json!({"namespace": claim.namespace(), "name": claim.name(), "uid": Value::Null, "resourceVersion": Value::Null});
-    let body =
-        json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": {"claimRef": reference}});
+    let body = json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": {"claimRef": reference}});
     cluster.patch::<PersistentVolume>(None, name, body)
 }
 
 /// Waits until a claim is bound, and checks that its volume has the data.
 fn verify(restore: &Restore, plan: &ClaimPlan) -> Result<()> {
-    let Some(name) = plan.volume.as_deref() else { return Ok(()) };
+    let Some(name) = plan.volume.as_deref() else {
+        return Ok(());
+    };
     let deadline = Instant::now() + BIND_TIMEOUT;
     loop {
-        let claim = get_claim(restore.cluster, plan.stored)?.context("the claim was deleted meanwhile")?;
+        let claim =
+            get_claim(restore.cluster, plan.stored)?.context("the claim was deleted meanwhile")?;
         require_volume(&claim, name)?;
         let volume = restore.cluster.get::<PersistentVolume>(None, name)?;
         if storage::claim_phase(&claim) == "Bound"
@@ -284,15 +344,22 @@ fn verify(restore: &Restore, plan: &ClaimPlan) -> Result<()> {
             let data = plan.data.as_ref().filter(|data| data.switch.is_none());
             return data.map_or(Ok(()), |data| restore.verify_data(data));
         }
-        ensure!(Instant::now() < deadline, "the claim was not bound within {BIND_TIMEOUT:?}; see its events");
+        ensure!(
+            Instant::now() < deadline,
+            "the claim was not bound within {BIND_TIMEOUT:?}; see its events"
+        );
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Fails if another client has deleted a claim, or given it another volume, since the plan was made.
 fn require_volume(claim: &PersistentVolumeClaim, name: &str) -> Result<()> {
-    let is_unchanged = !claim.is_terminating() && storage::volume_name(claim).is_none_or(|it| it == name);
-    ensure!(is_unchanged, "the claim was deleted or has got another volume meanwhile; run the command again");
+    let is_unchanged =
+        !claim.is_terminating() && storage::volume_name(claim).is_none_or(|it| it == name);
+    ensure!(
+        is_unchanged,
+        "the claim was deleted or has got another volume meanwhile; run the command again"
+    );
     Ok(())
 }
 
@@ -310,8 +377,11 @@ impl ClaimPlan<'_> {
     /// Returns whether the claim has a file that a repeated command must not take for the restored one: the file that is
     /// set aside, or that on a lost node, which may return.
     pub fn has_previous_file(&self) -> bool {
-        let Some(data) = self.data.as_ref().filter(|_| self.missing_volume.is_none()) else { return false };
-        let is_set_aside = data.switch.is_some() && data.action == FileAction::Upload { replace: true };
+        let Some(data) = self.data.as_ref().filter(|_| self.missing_volume.is_none()) else {
+            return false;
+        };
+        let is_set_aside =
+            data.switch.is_some() && data.action == FileAction::Upload { replace: true };
         is_set_aside || node_of(&data.volume) != Some(data.node.as_str())
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, Result, ensure};
 use admin_types::restore::{RESTORE, RESTORING, RestoreLock};
+use anyhow::{Context as _, Result, ensure};
 use backup_core::namespace::{OWNERS_PENDING, StoredObject, app};
 use backup_core::report::{Outcome, Report};
 use client::core::writes::PatchType;
@@ -24,12 +24,18 @@ pub(super) struct Objects<'a> {
 
 impl<'a> Objects<'a> {
     pub fn new(cluster: &'a Cluster) -> Self {
-        Self { cluster, uids: BTreeMap::new(), without_owners: Vec::new() }
+        Self {
+            cluster,
+            uids: BTreeMap::new(),
+            without_owners: Vec::new(),
+        }
     }
 
     /// Returns the object of the cluster that has the name of a stored one.
     pub fn get(&self, stored: &StoredObject) -> Result<Option<Value>> {
-        Ok(unless_missing(self.cluster.block_on(self.cluster.client.get_object(&stored.reference())))?)
+        Ok(unless_missing(self.cluster.block_on(
+            self.cluster.client.get_object(&stored.reference()),
+        ))?)
     }
 
     /// Creates an object. Returns the present one if it exists.
@@ -42,13 +48,18 @@ impl<'a> Objects<'a> {
             Some(present) => (present, false),
             None => {
                 let namespace = target.key.namespace_opt();
-                let request = cluster.client.create_object(&target.resource, namespace, &object, &params);
+                let request =
+                    cluster
+                        .client
+                        .create_object(&target.resource, namespace, &object, &params);
                 match cluster.block_on(request) {
                     Err(error) if error.is_already_exists() => {
                         (cluster.block_on(cluster.client.get_object(&target))?, false)
                     }
                     Err(error) if error.is_not_found() => {
-                        anyhow::bail!("{error}; if it is a custom resource, install its definition first")
+                        anyhow::bail!(
+                            "{error}; if it is a custom resource, install its definition first"
+                        )
                     }
                     created => (created?, true),
                 }
@@ -86,8 +97,16 @@ impl<'a> Objects<'a> {
     /// Creates objects in this order, and then sets the owners of all that were created.
     pub fn create_all(&mut self, objects: &[&'a StoredObject], report: &mut Report) {
         for &object in objects {
-            if let Some(part) = object.is_app().then(|| app::failed_part(object, objects, report)).flatten() {
-                report.set(object.subject(), Outcome::Failed, format!("it needs {part}; repeat the command"));
+            if let Some(part) = object
+                .is_app()
+                .then(|| app::failed_part(object, objects, report))
+                .flatten()
+            {
+                report.set(
+                    object.subject(),
+                    Outcome::Failed,
+                    format!("it needs {part}; repeat the command"),
+                );
                 continue;
             }
             match self.restore(object) {
@@ -99,7 +118,11 @@ impl<'a> Objects<'a> {
         let is_final = report.failures().next().is_none();
         for object in &self.without_owners {
             if let Err(error) = self.set_owners(object, is_final) {
-                report.set(object.subject(), Outcome::Failed, format!("cannot set its owners: {error:#}"));
+                report.set(
+                    object.subject(),
+                    Outcome::Failed,
+                    format!("cannot set its owners: {error:#}"),
+                );
             }
         }
     }
@@ -110,9 +133,16 @@ impl<'a> Objects<'a> {
             app::restart_deadlines(&mut object, jiff::Timestamp::now());
         }
         let present = self.create(stored, object)?;
-        if let Some(patch) = present.as_ref().and_then(|present| stored.completion_of(present)) {
+        if let Some(patch) = present
+            .as_ref()
+            .and_then(|present| stored.completion_of(present))
+        {
             let patch = Patch::new(PatchType::Merge, patch);
-            self.cluster.block_on(self.cluster.client.patch_object(&stored.reference(), &patch))?;
+            self.cluster.block_on(
+                self.cluster
+                    .client
+                    .patch_object(&stored.reference(), &patch),
+            )?;
         }
         Ok(stored.compare(present.as_ref()))
     }

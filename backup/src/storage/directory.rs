@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use anyhow::Result;
-use bytes::Bytes;
 use atomic_file::{Access, Durability, if_exists};
+use bytes::Bytes;
 
 use super::Storage;
 use super::timeout::{TIMEOUT, transfer_time};
@@ -21,7 +21,9 @@ fn entries(directory: &Path) -> io::Result<Vec<(String, Option<u64>)>> {
     let mut entries = Vec::new();
     for entry in if_exists(fs::read_dir(directory))?.into_iter().flatten() {
         let entry = entry?;
-        let Some(metadata) = if_exists(fs::metadata(entry.path()))? else { continue };
+        let Some(metadata) = if_exists(fs::metadata(entry.path()))? else {
+            continue;
+        };
         let size = (!entry.file_type()?.is_dir()).then_some(metadata.len());
         entries.push((entry.file_name().to_string_lossy().into_owned(), size));
     }
@@ -60,7 +62,9 @@ impl Storage for Directory {
     }
 
     fn size(&self, path: &str) -> Result<Option<u64>> {
-        Ok(self.in_time(path, 0, |path| if_exists(fs::metadata(path)))?.map(|metadata| metadata.len()))
+        Ok(self
+            .in_time(path, 0, |path| if_exists(fs::metadata(path)))?
+            .map(|metadata| metadata.len()))
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
@@ -87,7 +91,11 @@ impl Storage for Directory {
             builder.recursive(true).create(directory)?;
             atomic_file::write(path, &data, Access::Owner, Durability::Synced)?;
             // Each directory that was created is an entry of its parent.
-            directory.ancestors().skip(1).take(missing).try_for_each(atomic_file::sync_dir)
+            directory
+                .ancestors()
+                .skip(1)
+                .take(missing)
+                .try_for_each(atomic_file::sync_dir)
         })
     }
 

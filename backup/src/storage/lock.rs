@@ -42,12 +42,19 @@ impl Lock {
     pub fn announce(storage: &Arc<dyn Storage>, access: Access) -> Result<Self> {
         let name = access.file_name(rand::random());
         let path = format!("{OWN_DIR}/{name}");
-        storage.write(&path, Bytes::new()).context("cannot create a lock")?;
+        storage
+            .write(&path, Bytes::new())
+            .context("cannot create a lock")?;
         let (sender, dropped) = mpsc::channel();
         let shared = storage.clone();
-        let thread =
-            std::thread::Builder::new().spawn(move || renew_until_dropped(&*shared, &path, &dropped))?;
-        Ok(Self { storage: storage.clone(), access, name, renewer: Some((sender, thread)) })
+        let thread = std::thread::Builder::new()
+            .spawn(move || renew_until_dropped(&*shared, &path, &dropped))?;
+        Ok(Self {
+            storage: storage.clone(),
+            access,
+            name,
+            renewer: Some((sender, thread)),
+        })
     }
 
     /// Waits until no other process holds a conflicting lock. A prune does not wait for a reader that is running: it
@@ -59,11 +66,17 @@ impl Lock {
         let mut observer = Observer::default();
         let mut has_reported = false;
         loop {
-            let files: Vec<_> = storage.list(OWN_DIR)?.into_iter().map(|(name, _)| name).collect();
+            let files: Vec<_> = storage
+                .list(OWN_DIR)?
+                .into_iter()
+                .map(|(name, _)| name)
+                .collect();
             match observer.observe(access, &self.name, &files, start.elapsed()) {
                 Conflicts::Stale(stale) => {
                     for file in stale {
-                        storage.delete(&format!("{OWN_DIR}/{file}")).context("cannot remove a stale lock")?;
+                        storage
+                            .delete(&format!("{OWN_DIR}/{file}"))
+                            .context("cannot remove a stale lock")?;
                     }
                     return Ok(Some(self));
                 }
@@ -85,7 +98,9 @@ impl Lock {
     /// Fails if another process has removed the lock as stale.
     pub fn check(&self) -> Result<()> {
         ensure!(
-            self.storage.size(&format!("{OWN_DIR}/{}", self.name))?.is_some(),
+            self.storage
+                .size(&format!("{OWN_DIR}/{}", self.name))?
+                .is_some(),
             "another command has taken over the repository, because this one did not renew its lock for {STALE_AFTER:?}; try again"
         );
         Ok(())

@@ -50,8 +50,11 @@ pub(super) struct S3 {
 }
 
 fn from_environment() -> super::Credentials {
-    let variable = |name: &str| Some((name.to_owned(), std::env::var(name).ok()?.trim().to_owned()));
-    let variables = [KEY_ID, SECRET_KEY, SESSION_TOKEN, REGION].into_iter().filter_map(variable);
+    let variable =
+        |name: &str| Some((name.to_owned(), std::env::var(name).ok()?.trim().to_owned()));
+    let variables = [KEY_ID, SECRET_KEY, SESSION_TOKEN, REGION]
+        .into_iter()
+        .filter_map(variable);
     variables.filter(|(_, value)| !value.is_empty()).collect()
 }
 
@@ -65,7 +68,10 @@ pub(super) fn credentials_for_servers(
         return Ok(known);
     }
 
-    ensure!(given.contains_key(KEY_ID) && given.contains_key(SECRET_KEY), NO_CREDENTIALS);
+    ensure!(
+        given.contains_key(KEY_ID) && given.contains_key(SECRET_KEY),
+        NO_CREDENTIALS
+    );
     report("using the credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
     if given.contains_key(SESSION_TOKEN) {
         report(
@@ -81,7 +87,10 @@ fn body_of((status, body): (StatusCode, Bytes)) -> Result<Bytes> {
         return Ok(body);
     }
     let text = String::from_utf8_lossy(&body);
-    match text.split_once("<Message>").and_then(|(_, rest)| rest.split_once("</Message>")) {
+    match text
+        .split_once("<Message>")
+        .and_then(|(_, rest)| rest.split_once("</Message>"))
+    {
         Some((message, _)) => bail!("{status}: {message}"),
         None => bail!("{status}"),
     }
@@ -98,9 +107,16 @@ impl FromStr for Address {
         let (scheme, rest) = text.split_once("://").unwrap_or(("https", text));
         let mut parts = rest.split('/').filter(|part| !part.is_empty());
         let (host, bucket) = parts.next().zip(parts.next()).context(EXPECTED)?;
-        ensure!(matches!(scheme, "http" | "https") && !host.contains('@'), EXPECTED);
+        ensure!(
+            matches!(scheme, "http" | "https") && !host.contains('@'),
+            EXPECTED
+        );
         let endpoint = format!("{scheme}://{host}").parse().context(EXPECTED)?;
-        Ok(Self { endpoint, bucket: bucket.to_owned(), prefix: parts.flat_map(|part| [part, "/"]).collect() })
+        Ok(Self {
+            endpoint,
+            bucket: bucket.to_owned(),
+            prefix: parts.flat_map(|part| [part, "/"]).collect(),
+        })
     }
 }
 
@@ -108,19 +124,43 @@ impl FromStr for Address {
 
 impl S3 {
     pub fn new(address: &Address, given: &super::Credentials) -> Result<Self> {
-        let Address { endpoint, bucket, prefix } = address.clone();
-        let mut values = if given.contains_key(KEY_ID) { given.clone() } else { from_environment() };
-        let (id, secret) = values.remove(KEY_ID).zip(values.remove(SECRET_KEY)).context(NO_CREDENTIALS)?;
+        let Address {
+            endpoint,
+            bucket,
+            prefix,
+        } = address.clone();
+        let mut values = if given.contains_key(KEY_ID) {
+            given.clone()
+        } else {
+            from_environment()
+        };
+        let (id, secret) = values
+            .remove(KEY_ID)
+            .zip(values.remove(SECRET_KEY))
+            .context(NO_CREDENTIALS)?;
         let credentials = match values.remove(SESSION_TOKEN) {
             Some(token) => Credentials::new_with_token(id, secret, token),
             None => Credentials::new(id, secret),
         };
 
-        let in_host = endpoint.domain().and_then(|it| it.strip_prefix("s3.")?.strip_suffix(".amazonaws.com"));
-        let region = values.remove(REGION).unwrap_or(in_host.unwrap_or("us-east-1").to_owned());
-        let client = hosthttp::builder().timeout(REQUEST_TIMEOUT).connect_timeout(CONNECT_TIMEOUT).build()?;
+        let in_host = endpoint
+            .domain()
+            .and_then(|it| it.strip_prefix("s3.")?.strip_suffix(".amazonaws.com"));
+        let region = values
+            .remove(REGION)
+            .unwrap_or(in_host.unwrap_or("us-east-1").to_owned());
+        let client = hosthttp::builder()
+            .timeout(REQUEST_TIMEOUT)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .build()?;
         let bucket = Bucket::new(endpoint, UrlStyle::Path, bucket, region)?;
-        Ok(Self { bucket, prefix, credentials, client, runtime: Handle::current() })
+        Ok(Self {
+            bucket,
+            prefix,
+            credentials,
+            client,
+            runtime: Handle::current(),
+        })
     }
 
     fn key(&self, path: &str) -> String {
@@ -128,12 +168,16 @@ impl S3 {
     }
 
     fn get(&self, path: &str, range: Option<Range<u64>>) -> Result<(StatusCode, Bytes)> {
-        let url = self.bucket.get_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
+        let url = self
+            .bucket
+            .get_object(Some(&self.credentials), &self.key(path))
+            .sign(SIGNATURE_LIFETIME);
         let request = self.client.get(url);
         self.send(match range {
-            Some(range) => {
-                request.header(header::RANGE, format!("bytes={}-{}", range.start, range.end.max(1) - 1))
-            }
+            Some(range) => request.header(
+                header::RANGE,
+                format!("bytes={}-{}", range.start, range.end.max(1) - 1),
+            ),
             None => request,
         })
     }
@@ -147,8 +191,9 @@ impl S3 {
             let result = self.runtime.block_on(self.exchange(attempt));
             timeouts += u32::from(result.as_ref().is_err_and(is_timeout));
 
-            let is_final =
-                |status: StatusCode| !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS;
+            let is_final = |status: StatusCode| {
+                !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS
+            };
             let is_last = retries == RETRIES || timeouts == SILENT_ATTEMPTS;
             if is_last || result.as_ref().is_ok_and(|(status, _)| is_final(*status)) {
                 return result;
@@ -161,13 +206,17 @@ impl S3 {
     /// Sends a request once. Errors lack the URL, which contains the signature.
     async fn exchange(&self, request: reqwest::Request) -> Result<(StatusCode, Bytes)> {
         let silence = TIMEOUT / SILENT_ATTEMPTS;
-        let sent = request.body().and_then(reqwest::Body::as_bytes).map_or(0, |body| body.len() as u64);
+        let sent = request
+            .body()
+            .and_then(reqwest::Body::as_bytes)
+            .map_or(0, |body| body.len() as u64);
         let response = timeout(silence + transfer_time(sent), self.client.execute(request)).await?;
         let mut response = response.map_err(reqwest::Error::without_url)?;
 
         let mut body = Vec::new();
-        while let Some(chunk) =
-            timeout(silence, response.chunk()).await?.map_err(reqwest::Error::without_url)?
+        while let Some(chunk) = timeout(silence, response.chunk())
+            .await?
+            .map_err(reqwest::Error::without_url)?
         {
             body.extend_from_slice(&chunk);
         }
@@ -185,10 +234,19 @@ impl Storage for S3 {
             let page = ListObjectsV2::parse_response(std::str::from_utf8(&body)?)?;
             for object in page.contents {
                 // Some services encode the slashes.
-                let name = object.key.replace("%2F", "/").rsplit('/').next().unwrap_or_default().to_owned();
+                let name = object
+                    .key
+                    .replace("%2F", "/")
+                    .rsplit('/')
+                    .next()
+                    .unwrap_or_default()
+                    .to_owned();
                 files.push((name, object.size.context("the listing has no sizes")?));
             }
-            match page.next_continuation_token.filter(|token| !token.is_empty()) {
+            match page
+                .next_continuation_token
+                .filter(|token| !token.is_empty())
+            {
                 Some(token) => action.with_continuation_token(token),
                 None => return Ok(files),
             }
@@ -208,15 +266,23 @@ impl Storage for S3 {
     }
 
     fn write(&self, path: &str, data: Bytes) -> Result<()> {
-        let url = self.bucket.put_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
+        let url = self
+            .bucket
+            .put_object(Some(&self.credentials), &self.key(path))
+            .sign(SIGNATURE_LIFETIME);
         // The HTTP client omits the length of an empty body, but S3 requires it.
-        let request = self.client.request(Method::PUT, url).header(header::CONTENT_LENGTH, data.len());
+        let request = self
+            .client
+            .request(Method::PUT, url)
+            .header(header::CONTENT_LENGTH, data.len());
         body_of(self.send(request.body(data))?).map(drop)
     }
 
     fn delete(&self, path: &str) -> Result<()> {
-        let url =
-            self.bucket.delete_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
+        let url = self
+            .bucket
+            .delete_object(Some(&self.credentials), &self.key(path))
+            .sign(SIGNATURE_LIFETIME);
         match self.send(self.client.request(Method::DELETE, url))? {
             (StatusCode::NOT_FOUND, _) => Ok(()),
             response => body_of(response).map(drop),

@@ -9,8 +9,8 @@ use std::process::Stdio;
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bytes::Bytes;
 use atomic_file::{Access, Durability};
+use bytes::Bytes;
 use russh_sftp::client::error::Error;
 use russh_sftp::client::{Config, SftpSession};
 use russh_sftp::protocol::StatusCode;
@@ -71,11 +71,19 @@ impl FromStr for Address {
         };
 
         // `ssh` can pass user and host to a shell, for example in a ProxyCommand.
-        let is_plain = host.chars().all(|it| it.is_ascii_alphanumeric() || "-_.+@:[]".contains(it));
+        let is_plain = host
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "-_.+@:[]".contains(it));
         let is_option = host.split('@').any(|part| part.starts_with('-'));
-        ensure!(!host.is_empty() && is_plain && !is_option && !path.is_empty(), EXPECTED);
+        ensure!(
+            !host.is_empty() && is_plain && !is_option && !path.is_empty(),
+            EXPECTED
+        );
 
-        let (host, port) = match host.rsplit_once(':').filter(|(_, port)| !port.contains(']')) {
+        let (host, port) = match host
+            .rsplit_once(':')
+            .filter(|(_, port)| !port.contains(']'))
+        {
             Some((host, port)) => (host, Some(port.parse().context(EXPECTED)?)),
             None => (host, None),
         };
@@ -91,7 +99,9 @@ impl Address {
     /// Returns the last arguments of `ssh`. Its own URLs cannot have an IPv6 address.
     fn arguments(&self) -> Vec<String> {
         let port = self.port.map(|port| format!("-p{port}"));
-        port.into_iter().chain(["--".to_owned(), self.destination.clone()]).collect()
+        port.into_iter()
+            .chain(["--".to_owned(), self.destination.clone()])
+            .collect()
     }
 }
 
@@ -99,15 +109,23 @@ impl Address {
 
 impl Sftp {
     pub fn connect(address: &Address, credentials: &Credentials) -> Result<Self> {
-        let Some(key) = credentials.get(KEY) else { return Self::start(address, &[]) };
-        let host_keys =
-            credentials.get(HOST_KEYS).with_context(|| format!("the credentials lack {HOST_KEYS}"))?;
+        let Some(key) = credentials.get(KEY) else {
+            return Self::start(address, &[]);
+        };
+        let host_keys = credentials
+            .get(HOST_KEYS)
+            .with_context(|| format!("the credentials lack {HOST_KEYS}"))?;
 
         // The files exist only until the login has ended.
         let directory = tempfile::tempdir()?;
         let key_file = directory.path().join("key");
         let hosts_file = directory.path().join("known_hosts");
-        atomic_file::write(&key_file, format!("{key}\n").as_bytes(), Access::Owner, Durability::Unsynced)?;
+        atomic_file::write(
+            &key_file,
+            format!("{key}\n").as_bytes(),
+            Access::Owner,
+            Durability::Unsynced,
+        )?;
         let hosts = String::from_iter(host_keys.lines().map(|line| format!("repository {line}\n")));
         std::fs::write(&hosts_file, hosts)?;
 
@@ -122,12 +140,28 @@ impl Sftp {
         let arguments = address.arguments();
         let log = tempfile::NamedTempFile::new()?;
         let mut command = Command::new("ssh");
-        command.args(options).args(OPTIONS).arg("-E").arg(log.path());
-        command.arg("-s").args(&arguments).arg("sftp").stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .args(options)
+            .args(OPTIONS)
+            .arg("-E")
+            .arg(log.path());
+        command
+            .arg("-s")
+            .args(&arguments)
+            .arg("sftp")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut ssh = command.kill_on_drop(true).spawn().context(NOT_INSTALLED)?;
 
-        let (output, input) = ssh.stdout.take().zip(ssh.stdin.take()).context("ssh has no pipes")?;
-        let config = Config { request_timeout_secs: TIMEOUT.as_secs(), ..Config::default() };
+        let (output, input) = ssh
+            .stdout
+            .take()
+            .zip(ssh.stdin.take())
+            .context("ssh has no pipes")?;
+        let config = Config {
+            request_timeout_secs: TIMEOUT.as_secs(),
+            ..Config::default()
+        };
         let session = runtime.block_on(async {
             tokio::select! {
                 session = SftpSession::new_with_config(tokio::io::join(output, input), config) => Some(session),
@@ -135,12 +169,24 @@ impl Sftp {
             }
         });
         match session {
-            Some(Ok(session)) => Ok(Self { session, root: address.path.clone(), runtime, _ssh: ssh }),
+            Some(Ok(session)) => Ok(Self {
+                session,
+                root: address.path.clone(),
+                runtime,
+                _ssh: ssh,
+            }),
             Some(Err(Error::Timeout)) => bail!(TIMED_OUT),
             Some(Err(_)) | None => {
                 let log = std::fs::read_to_string(log.path())?;
-                let reason = log.lines().last().unwrap_or("no SFTP session").trim_end_matches(['.', '\r']);
-                bail!("cannot connect: {reason}; check that `ssh {}` works", arguments.join(" "))
+                let reason = log
+                    .lines()
+                    .last()
+                    .unwrap_or("no SFTP session")
+                    .trim_end_matches(['.', '\r']);
+                bail!(
+                    "cannot connect: {reason}; check that `ssh {}` works",
+                    arguments.join(" ")
+                )
             }
         }
     }
@@ -152,7 +198,10 @@ impl Sftp {
 
 impl Storage for Sftp {
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
-        let entries = if_found(self.runtime.block_on(self.session.read_dir(self.path(directory))))?;
+        let entries = if_found(
+            self.runtime
+                .block_on(self.session.read_dir(self.path(directory))),
+        )?;
         let mut files = Vec::new();
         for entry in entries.into_iter().flatten() {
             match entry.file_type().is_dir() {
@@ -164,12 +213,18 @@ impl Storage for Sftp {
     }
 
     fn size(&self, path: &str) -> Result<Option<u64>> {
-        Ok(if_found(self.runtime.block_on(self.session.metadata(self.path(path))))?.map(|it| it.len()))
+        Ok(if_found(
+            self.runtime
+                .block_on(self.session.metadata(self.path(path))),
+        )?
+        .map(|it| it.len()))
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
         self.runtime.block_on(async {
-            let Some(range) = range else { return Ok(self.session.read(self.path(path)).await?.into()) };
+            let Some(range) = range else {
+                return Ok(self.session.read(self.path(path)).await?.into());
+            };
             let mut file = self.session.open(self.path(path)).await?;
             let mut data = vec![0; (range.end - range.start) as usize];
             file.seek(SeekFrom::Start(range.start)).await?;
@@ -208,6 +263,10 @@ impl Storage for Sftp {
     }
 
     fn delete(&self, path: &str) -> Result<()> {
-        if_found(self.runtime.block_on(self.session.remove_file(self.path(path)))).map(drop)
+        if_found(
+            self.runtime
+                .block_on(self.session.remove_file(self.path(path))),
+        )
+        .map(drop)
     }
 }

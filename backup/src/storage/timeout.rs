@@ -33,8 +33,12 @@ pub(super) fn transfer_time(bytes: u64) -> Duration {
 pub(super) fn is_timeout(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         cause.is::<tokio::time::error::Elapsed>()
-            || cause.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == ErrorKind::TimedOut)
-            || cause.downcast_ref::<reqwest::Error>().is_some_and(reqwest::Error::is_timeout)
+            || cause
+                .downcast_ref::<io::Error>()
+                .is_some_and(|it| it.kind() == ErrorKind::TimedOut)
+            || cause
+                .downcast_ref::<reqwest::Error>()
+                .is_some_and(reqwest::Error::is_timeout)
             || matches!(cause.downcast_ref::<SftpError>(), Some(SftpError::Timeout))
     })
 }
@@ -43,7 +47,10 @@ pub(super) fn is_timeout(error: &anyhow::Error) -> bool {
 
 impl FailFast {
     pub fn new(storage: Box<dyn Storage>) -> Self {
-        Self { storage, has_timed_out: AtomicBool::new(false) }
+        Self {
+            storage,
+            has_timed_out: AtomicBool::new(false),
+        }
     }
 
     fn request<T>(&self, request: impl FnOnce() -> Result<T>) -> Result<T> {
@@ -93,7 +100,13 @@ mod tests {
         assert_eq!(storage.size("missing").unwrap(), None);
 
         let timeout = anyhow::Error::from(SftpError::Timeout).context("cannot write");
-        assert_eq!(storage.request::<()>(|| Err(timeout)).unwrap_err().to_string(), TIMED_OUT);
+        assert_eq!(
+            storage
+                .request::<()>(|| Err(timeout))
+                .unwrap_err()
+                .to_string(),
+            TIMED_OUT
+        );
         assert_eq!(storage.size("missing").unwrap_err().to_string(), TIMED_OUT);
     }
 }

@@ -71,18 +71,34 @@ pub fn run(arguments: &AlertsArgs) -> RunningCommand<'_> {
 
 async fn add(client: &Client, name: &str, url: &str) -> Result<()> {
     let secret = client.get_opt::<Secret>(Some(NAMESPACE), NAME).await?;
-    let previous = secret.as_ref().and_then(|secret| secret.data.as_ref()?.get(name).cloned());
+    let previous = secret
+        .as_ref()
+        .and_then(|secret| secret.data.as_ref()?.get(name).cloned());
     let value = ByteString(url.as_bytes().to_vec());
 
     // Nothing is written that the server would reject.
-    let known_errors = secret.as_ref().map(|secret| Config::of(secret).errors).unwrap_or_default();
+    let known_errors = secret
+        .as_ref()
+        .map(|secret| Config::of(secret).errors)
+        .unwrap_or_default();
     let mut changed = secret.clone().unwrap_or_default();
-    changed.data.get_or_insert_default().insert(name.to_owned(), value.clone());
+    changed
+        .data
+        .get_or_insert_default()
+        .insert(name.to_owned(), value.clone());
     let config = Config::of(&changed);
-    if let Some(error) = config.errors.iter().find(|error| !known_errors.contains(error)) {
+    if let Some(error) = config
+        .errors
+        .iter()
+        .find(|error| !known_errors.contains(error))
+    {
         return message(format!("cannot add the receiver: {error}"));
     }
-    if !config.receivers.iter().any(|receiver| receiver.name == name) {
+    if !config
+        .receivers
+        .iter()
+        .any(|receiver| receiver.name == name)
+    {
         return message(format!(
             "{name} is no receiver; use ntfy, slack, alertmanager, webhook or heartbeat"
         ));
@@ -104,14 +120,18 @@ async fn add(client: &Client, name: &str, url: &str) -> Result<()> {
         return print_line(&format!("{name}: added, and has accepted the test"));
     };
     set_key(client, name, previous).await?;
-    message(format!("cannot send the test to {name}: {failure}; nothing was changed"))
+    message(format!(
+        "cannot send the test to {name}: {failure}; nothing was changed"
+    ))
 }
 
 async fn remove(client: &Client, name: &str) -> Result<()> {
     let secret = client.get_opt::<Secret>(Some(NAMESPACE), NAME).await?;
     let keys = secret.and_then(|secret| secret.data).unwrap_or_default();
     if !keys.contains_key(name) {
-        return message(format!("there is no receiver {name}; `orlop status` lists the receivers"));
+        return message(format!(
+            "there is no receiver {name}; `orlop status` lists the receivers"
+        ));
     }
 
     set_key(client, name, None).await?;
@@ -123,27 +143,52 @@ async fn set_key(client: &Client, name: &str, value: Option<ByteString>) -> Resu
     let patch = Patch::new(PatchType::Merge, json!({"data": {name: value}}));
     let secret: Secret = client.patch(Some(NAMESPACE), NAME, &patch).await?;
     if secret.data.is_none_or(|data| data.is_empty()) {
-        client.delete::<Secret>(Some(NAMESPACE), NAME, &DeleteOptions::default()).await?;
+        client
+            .delete::<Secret>(Some(NAMESPACE), NAME, &DeleteOptions::default())
+            .await?;
     }
     Ok(())
 }
 
-fn print_test(Record { receivers, errors, test, .. }: Record) -> Result<()> {
-    for name in receivers.iter().filter(|name| !test.errors.contains_key(*name)) {
+fn print_test(
+    Record {
+        receivers,
+        errors,
+        test,
+        ..
+    }: Record,
+) -> Result<()> {
+    for name in receivers
+        .iter()
+        .filter(|name| !test.errors.contains_key(*name))
+    {
         print_line(&format!("{name}: accepted"))?;
     }
 
-    let failures = test.errors.iter().map(|(name, error)| format!("cannot send the test to {name}: {error}"));
+    let failures = test
+        .errors
+        .iter()
+        .map(|(name, error)| format!("cannot send the test to {name}: {error}"));
     let errors: Vec<String> = failures.chain(errors).collect();
-    if errors.is_empty() { Ok(()) } else { message(errors.join("; ")) }
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        message(errors.join("; "))
+    }
 }
 
 /// Requests a test message, and returns the record with its result.
 pub async fn request_test(client: &Client, timeout: Duration) -> Result<Record> {
     let id = format!("{:016x}", rand::random::<u64>());
-    let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": {TEST_ANNOTATION: id}}}));
-    let patched = client::unless_missing(client.patch::<Secret>(Some(NAMESPACE), NAME, &patch).await)?;
-    let Some(secret) = patched else { return message(NO_RECEIVER) };
+    let patch = Patch::new(
+        PatchType::Merge,
+        json!({"metadata": {"annotations": {TEST_ANNOTATION: id}}}),
+    );
+    let patched =
+        client::unless_missing(client.patch::<Secret>(Some(NAMESPACE), NAME, &patch).await)?;
+    let Some(secret) = patched else {
+        return message(NO_RECEIVER);
+    };
     let config = Config::of(&secret);
     if config.receivers.is_empty() {
         return message(config.errors.join("; "));
@@ -156,12 +201,17 @@ pub async fn request_test(client: &Client, timeout: Duration) -> Result<Record> 
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    message(format!("no server has made the test within {timeout:?}; `orlop status` shows their health"))
+    message(format!(
+        "no server has made the test within {timeout:?}; `orlop status` shows their health"
+    ))
 }
 
 /// Reads the health of alerting; `None` until a server has written it.
 pub async fn read_record(client: &Client) -> Result<Option<Record>> {
     let map = client.get_opt::<ConfigMap>(Some(NAMESPACE), NAME).await?;
     let text = map.and_then(|map| map.data?.remove(KEY));
-    Ok(text.map(|text| serde_json::from_str::<Record>(&text)).transpose().map_err(ClientError::Decode)?)
+    Ok(text
+        .map(|text| serde_json::from_str::<Record>(&text))
+        .transpose()
+        .map_err(ClientError::Decode)?)
 }

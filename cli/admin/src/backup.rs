@@ -20,14 +20,14 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use api::flag_duration::parse_duration;
 use admin_types::{BACKUP, BackupRequest};
+use api::flag_duration::parse_duration;
 use api_typed::size::human_size;
+use atomic_file::{Access, AtomicFile, Durability};
 use backup::{Backup, Mode, Repository};
 use backup_core::catalog::Wanted;
 use clap::{Args, Subcommand};
 use client::Client;
-use atomic_file::{Access, AtomicFile, Durability};
 use http::Method;
 use http_body_util::BodyExt as _;
 use rand::Rng as _;
@@ -177,21 +177,36 @@ pub fn run(command: &BackupCommand) -> RunningCommand<'_> {
             BackupCommand::Check(arguments) => blocking(arguments, maintenance::check).await,
             BackupCommand::Verify(arguments) => verify::run(arguments).await,
             BackupCommand::Delete(arguments) => blocking(arguments, maintenance::delete).await,
-            BackupCommand::RestoreCluster(arguments) => Box::pin(restore_cluster::run(arguments)).await,
-            BackupCommand::Inspect(it) if it.describe => blocking(&it.source, description::print).await,
+            BackupCommand::RestoreCluster(arguments) => {
+                Box::pin(restore_cluster::run(arguments)).await
+            }
+            BackupCommand::Inspect(it) if it.describe => {
+                blocking(&it.source, description::print).await
+            }
             BackupCommand::Inspect(arguments) => blocking(&arguments.source, inspect).await,
-            BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
-            BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,
+            BackupCommand::RestoreVolumes(arguments) => {
+                repository::restore_volumes(arguments).await
+            }
+            BackupCommand::RestoreNamespace(arguments) => {
+                repository::restore_namespace(arguments).await
+            }
             BackupCommand::RestoreData(arguments) => restore_data::run(arguments).await,
         }
     })
 }
 
 /// Runs `orlop backup create FILE`.
-pub(crate) async fn create_file(file: PathBuf, key_file: PathBuf, connection: &GlobalArgs) -> Result<()> {
+pub(crate) async fn create_file(
+    file: PathBuf,
+    key_file: PathBuf,
+    connection: &GlobalArgs,
+) -> Result<()> {
     let arguments = BackupCreateArgs {
         file: Some(file),
-        source: RepositoryArgs { key_file: Some(key_file), ..RepositoryArgs::default() },
+        source: RepositoryArgs {
+            key_file: Some(key_file),
+            ..RepositoryArgs::default()
+        },
         connection: connection.clone(),
         ..BackupCreateArgs::default()
     };
@@ -203,7 +218,12 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
     if let Some(file) = arguments.file.as_ref().filter(|file| file.exists()) {
         return Err(Error::Message(format!("{} already exists", file.display())));
     }
-    if let Some(key_file) = arguments.source.key_file.as_ref().filter(|file| !file.exists()) {
+    if let Some(key_file) = arguments
+        .source
+        .key_file
+        .as_ref()
+        .filter(|file| !file.exists())
+    {
         to_repository::require_new(arguments, key_file).await?;
         let key: [u8; 32] = rand::rng().random();
         backup_key::write(key_file, key).map_err(local_error)?;
@@ -212,7 +232,9 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
             key_file.display()
         );
     }
-    let Some(file) = &arguments.file else { return to_repository::create(&session, arguments).await };
+    let Some(file) = &arguments.file else {
+        return to_repository::create(&session, arguments).await;
+    };
     atomic_file::remove_leftovers(file);
     let mut partial = AtomicFile::create(file, Access::Umask)?;
     let path = partial.temporary_path().to_owned();
@@ -232,14 +254,21 @@ async fn download(
     path: &Path,
     file: &mut impl Write,
 ) -> Result<BackupContents> {
-    let options = BackupRequest { key: key.to_owned(), format: arguments.format_version };
+    let options = BackupRequest {
+        key: key.to_owned(),
+        format: arguments.format_version,
+    };
     let body = serde_json::to_vec(&options).map_err(local_error)?;
     let request = Client::new_request_with_body(Method::POST, BACKUP, "application/json", body)?;
-    let response =
-        session.client.stream(request).await.map_err(|error| session.connection_error(error.into()))?;
+    let response = session
+        .client
+        .stream(request)
+        .await
+        .map_err(|error| session.connection_error(error.into()))?;
     let mut body = response.into_body();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Error::Message(format!("the backup was interrupted: {error}")))?;
+        let frame = frame
+            .map_err(|error| Error::Message(format!("the backup was interrupted: {error}")))?;
         if let Ok(data) = frame.into_data() {
             file.write_all(&data)?;
         }
@@ -262,7 +291,10 @@ pub fn open(
     }
     let repository = source.repository.open(mode)?;
     let backup = repository.find(source.backup.as_deref(), Wanted::default())?;
-    Ok((contents::read(&repository, &backup)?, Some((repository, backup))))
+    Ok((
+        contents::read(&repository, &backup)?,
+        Some((repository, backup)),
+    ))
 }
 
 /// Returns the size, revision and time of a backup, for a message.
@@ -291,7 +323,11 @@ fn inspect(arguments: SourceArgs) -> anyhow::Result<()> {
     }
     let mut name = arguments.file.unwrap_or_default().display().to_string();
     if let Some((repository, backup)) = stored {
-        if let Some(damage) = repository.verify()?.iter().find(|it| it.backup == backup.id) {
+        if let Some(damage) = repository
+            .verify()?
+            .iter()
+            .find(|it| it.backup == backup.id)
+        {
             anyhow::bail!("{damage}; `orlop backup verify` shows all backups");
         }
         text.push_str(&repository::volume_table(&backup));

@@ -14,15 +14,20 @@ pub const TARGET_VARIABLE: &str = "ORLOP_INTERNAL_BACKUP_TARGET";
 /// The current directory is often a project, from which a key would reach a commit or an image.
 pub(crate) fn default_directory(flag: &str) -> Result<PathBuf> {
     let home = std::env::home_dir().filter(|home| home.is_absolute());
-    let home = home.with_context(|| format!("cannot find your home directory; give a path with {flag}"))?;
+    let home =
+        home.with_context(|| format!("cannot find your home directory; give a path with {flag}"))?;
     let directory = home.join(".orlop");
 
     let mut builder = std::fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     let created = builder.recursive(true).create(&directory);
-    created
-        .with_context(|| format!("cannot create {}; give another path with {flag}", directory.display()))?;
+    created.with_context(|| {
+        format!(
+            "cannot create {}; give another path with {flag}",
+            directory.display()
+        )
+    })?;
     Ok(directory)
 }
 
@@ -31,8 +36,8 @@ pub(crate) fn default_directory(flag: &str) -> Result<PathBuf> {
 /// # Errors
 /// When the file cannot be read, or contains anything else.
 pub fn read(path: &Path) -> Result<String> {
-    let text =
-        std::fs::read_to_string(path).with_context(|| format!("reading the key file {}", path.display()))?;
+    let text = std::fs::read_to_string(path)
+        .with_context(|| format!("reading the key file {}", path.display()))?;
     to_bytes(text.trim()).with_context(|| format!("invalid key file {}", path.display()))?;
     Ok(text.trim().to_owned())
 }
@@ -43,7 +48,9 @@ pub fn read(path: &Path) -> Result<String> {
 /// When it is not 64 hexadecimal digits.
 pub fn to_bytes(key: &str) -> Result<[u8; 32]> {
     // Error ignored: it could quote the key, so the next line returns another one.
-    let bytes = hex::decode(key).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
+    let bytes = hex::decode(key)
+        .ok()
+        .and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
     bytes.context("expected a key of 64 hexadecimal digits")
 }
 

@@ -5,9 +5,9 @@ mod wireguard;
 
 use std::time::Duration;
 
-use api::flag_duration::parse_duration;
 use admin_types::keys::{KeyRotationStatus, KeyringStatus};
 use admin_types::{KEYRING, RotateKeyRequest};
+use api::flag_duration::parse_duration;
 use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
 use http::Method;
@@ -114,9 +114,14 @@ async fn list(connection: &GlobalArgs) -> Result<()> {
     let status = status(&session).await?;
     let mut text = "KEY\tCURRENT\tNEXT\tPREVIOUS (VALID UNTIL)\tWAITING FOR\n".to_owned();
     for key in [KeyType::Ca, KeyType::ServiceAccount, KeyType::Encryption] {
-        let Some(rotation) = key.rotation_status(&status) else { continue };
-        let previous: Vec<String> =
-            rotation.retired.iter().map(|(id, until)| format!("{id} ({until:.0})")).collect();
+        let Some(rotation) = key.rotation_status(&status) else {
+            continue;
+        };
+        let previous: Vec<String> = rotation
+            .retired
+            .iter()
+            .map(|(id, until)| format!("{id} ({until:.0})"))
+            .collect();
         let next = rotation.next.as_deref().unwrap_or_default();
         let previous = previous.join(", ");
         let blocked_by = rotation.blocked_by.join(", ");
@@ -128,7 +133,11 @@ async fn list(connection: &GlobalArgs) -> Result<()> {
 }
 
 async fn status(session: &CliSession) -> Result<KeyringStatus> {
-    session.client.get_path(KEYRING).await.map_err(|error| session.connection_error(error.into()))
+    session
+        .client
+        .get_path(KEYRING)
+        .await
+        .map_err(|error| session.connection_error(error.into()))
 }
 
 async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
@@ -139,11 +148,15 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
     let Some(before) = key.rotation_status(&before) else {
         return wireguard::rotate(&session, arguments.wait).await;
     };
-    let request = RotateKeyRequest { overlap_seconds: arguments.overlap.as_secs() };
+    let request = RotateKeyRequest {
+        overlap_seconds: arguments.overlap.as_secs(),
+    };
     let body = serde_json::to_vec(&request).map_err(|error| Error::Message(error.to_string()))?;
     post(&session, &format!("{KEYRING}/{name}/rotate"), body).await?;
     if key == KeyType::Ca {
-        kubectl::report!("logins of CI jobs end with the previous CA; replace them after the rotation");
+        kubectl::report!(
+            "logins of CI jobs end with the previous CA; replace them after the rotation"
+        );
     }
     if !arguments.wait {
         kubectl::report!("rotation of the {name} key started; `orlop key list` shows its progress");
@@ -156,8 +169,14 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
         if let Ok(status) = status(&session).await
             && let Some(rotation) = key.rotation_status(&status)
         {
-            if rotation.current != *old_key && rotation.next.is_none() && rotation.blocked_by.is_empty() {
-                kubectl::report!("the {name} key was rotated; the current key is {}", rotation.current);
+            if rotation.current != *old_key
+                && rotation.next.is_none()
+                && rotation.blocked_by.is_empty()
+            {
+                kubectl::report!(
+                    "the {name} key was rotated; the current key is {}",
+                    rotation.current
+                );
                 return Ok(());
             }
             let blocked_by = rotation.blocked_by.join(", ");
@@ -179,10 +198,14 @@ async fn prune(arguments: &KeyPruneArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let name = arguments.key.name();
     if matches!(arguments.key, KeyType::Encryption | KeyType::Wireguard) {
-        return Err(Error::Message(format!("old {name} keys are removed automatically")));
+        return Err(Error::Message(format!(
+            "old {name} keys are removed automatically"
+        )));
     }
     post(&session, &format!("{KEYRING}/{name}/prune"), Vec::new()).await?;
-    kubectl::report!("previous {name} keys will be removed as soon as no certificate depends on them");
+    kubectl::report!(
+        "previous {name} keys will be removed as soon as no certificate depends on them"
+    );
     Ok(())
 }
 

@@ -50,7 +50,12 @@ pub async fn blocking<A: Clone + Send + 'static>(
 fn run_blocking(
     command: Box<dyn FnOnce() -> anyhow::Result<()> + Send>,
 ) -> BoxFuture<'static, Result<(), Error>> {
-    Box::pin(async { tokio::task::spawn_blocking(command).await.map_err(local_error)?.map_err(local_error) })
+    Box::pin(async {
+        tokio::task::spawn_blocking(command)
+            .await
+            .map_err(local_error)?
+            .map_err(local_error)
+    })
 }
 
 /// Prints lines whose cells are separated by tabs, as a table.

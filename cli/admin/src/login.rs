@@ -64,8 +64,14 @@ pub fn run(arguments: &LoginArgs) -> RunningCommand<'_> {
 /// Returns a session, all logins, and the one that the session uses.
 async fn read(connection: &GlobalArgs) -> Result<(CliSession, Vec<Record>, Option<Login>)> {
     let session = CliSession::open(connection, "orlop").await?;
-    let all = login_records::list(&session.client).await.map_err(|error| session.connection_error(error))?;
-    let own = connection.client_certificate().await?.as_deref().and_then(Login::of_certificate);
+    let all = login_records::list(&session.client)
+        .await
+        .map_err(|error| session.connection_error(error))?;
+    let own = connection
+        .client_certificate()
+        .await?
+        .as_deref()
+        .and_then(Login::of_certificate);
     Ok((session, all, own))
 }
 
@@ -73,21 +79,35 @@ async fn list(connection: &GlobalArgs) -> Result<()> {
     let (_, all, own) = read(connection).await?;
 
     let mut text = "ID\tNAME\tNAMESPACE\tCREATED\tCREATED BY\tCURRENT\n".to_owned();
-    for Record { login, creator, created } in &all {
+    for Record {
+        login,
+        creator,
+        created,
+    } in &all
+    {
         let namespace = login.namespace().unwrap_or("<all>");
         let creator = creator.strip_prefix(logins::USER_PREFIX).unwrap_or(creator);
         let current = if own.as_ref() == Some(login) { "*" } else { "" };
         let id = logins::id(&login.uid);
-        text.push_str(&format!("{id}\t{}\t{namespace}\t{created}\t{creator}\t{current}\n", login.name()));
+        text.push_str(&format!(
+            "{id}\t{}\t{namespace}\t{created}\t{creator}\t{current}\n",
+            login.name()
+        ));
     }
-    tabwriter::align(&text, tabwriter::TABLE).lines().try_for_each(print_line)
+    tabwriter::align(&text, tabwriter::TABLE)
+        .lines()
+        .try_for_each(print_line)
 }
 
 async fn revoke(arguments: &LoginRevokeArgs) -> Result<()> {
     let (session, all, own) = read(&arguments.connection).await?;
     for login in select(&all, &arguments.logins, own.as_ref())? {
         login_records::revoke(&session.client, login).await?;
-        report!("login {} ({}) revoked", logins::id(&login.uid), login.name());
+        report!(
+            "login {} ({}) revoked",
+            logins::id(&login.uid),
+            login.name()
+        );
     }
 
     report!(
@@ -103,7 +123,10 @@ fn is_named(login: &Login, word: &str) -> bool {
 /// Returns the logins that `words` name. The caller's own one is last, because no request succeeds after it is revoked.
 fn select<'a>(all: &'a [Record], words: &[String], own: Option<&Login>) -> Result<Vec<&'a Login>> {
     let mut selected: Vec<&Login> = all.iter().map(|record| &record.login).collect();
-    if let Some(unknown) = words.iter().find(|word| !selected.iter().any(|login| is_named(login, word))) {
+    if let Some(unknown) = words
+        .iter()
+        .find(|word| !selected.iter().any(|login| is_named(login, word)))
+    {
         return message(format!(
             "there is no login {unknown:?}, so none was revoked; see `orlop login list`"
         ));
@@ -129,9 +152,18 @@ mod tests {
     #[test]
     fn first_word_is_a_destination_or_a_subcommand() {
         let parse = |line: &str| Cli::try_parse_from(line.split(' ')).map(|cli| cli.login.command);
-        assert!(matches!(parse("login root@a --name ada --address b"), Ok(None)));
-        assert!(matches!(parse("login list --context a"), Ok(Some(LoginCommand::List { .. }))));
-        assert!(matches!(parse("login ci a -n shop"), Ok(Some(LoginCommand::Ci(_)))));
+        assert!(matches!(
+            parse("login root@a --name ada --address b"),
+            Ok(None)
+        ));
+        assert!(matches!(
+            parse("login list --context a"),
+            Ok(Some(LoginCommand::List { .. }))
+        ));
+        assert!(matches!(
+            parse("login ci a -n shop"),
+            Ok(Some(LoginCommand::Ci(_)))
+        ));
         assert!(
             matches!(parse("login ci a -n shop --previews"), Ok(Some(LoginCommand::Ci(it))) if it.previews)
         );
@@ -141,14 +173,22 @@ mod tests {
     #[test]
     fn name_selects_all_its_logins_and_the_own_one_last() {
         let all = [("ada", "0-a"), ("ada", "0-b"), ("shop:ada", "0-c")].map(|(name, uid)| Record {
-            login: Login { user: format!("{}{name}", logins::USER_PREFIX), uid: uid.to_owned() },
+            login: Login {
+                user: format!("{}{name}", logins::USER_PREFIX),
+                uid: uid.to_owned(),
+            },
             creator: String::new(),
             created: String::new(),
         });
         let check = |words: &str| {
             let words: Vec<String> = words.split(' ').map(str::to_owned).collect();
             let selected = select(&all, &words, Some(&all[0].login)).ok()?;
-            Some(selected.iter().map(|login| logins::id(&login.uid)).collect::<String>())
+            Some(
+                selected
+                    .iter()
+                    .map(|login| logins::id(&login.uid))
+                    .collect::<String>(),
+            )
         };
 
         assert_eq!(check("ada").as_deref(), Some("ba"));

@@ -1,6 +1,8 @@
 //! Reads and deletes the records of logins.
 
-use admin_types::logins::{CREATOR_KEY, Login, NAMESPACE, PREVIEWS, SECRET_TYPE, USER_KEY, id, object_name};
+use admin_types::logins::{
+    CREATOR_KEY, Login, NAMESPACE, PREVIEWS, SECRET_TYPE, USER_KEY, id, object_name,
+};
 use api_typed::object::ObjectKey;
 use client::core::object::{ObjectRef, RestMapping};
 use client::params::DeleteOptions;
@@ -24,16 +26,26 @@ pub struct Record {
 
 /// Returns all logins that are not revoked.
 pub async fn list(client: &Client) -> Result<Vec<Record>> {
-    Ok(secrets::of_type(client, SECRET_TYPE).await?.iter().filter_map(Record::of).collect())
+    Ok(secrets::of_type(client, SECRET_TYPE)
+        .await?
+        .iter()
+        .filter_map(Record::of)
+        .collect())
 }
 
 /// Revokes a login, unless it is revoked already, and deletes the RoleBinding of a CI job.
 pub async fn revoke(client: &Client, login: &Login) -> Result<()> {
     let name = object_name(&login.uid);
     let options = DeleteOptions::default();
-    unless_missing(client.delete::<Secret>(Some(NAMESPACE), &name, &options).await)?;
+    unless_missing(
+        client
+            .delete::<Secret>(Some(NAMESPACE), &name, &options)
+            .await,
+    )?;
 
-    let Some(binding) = binding_of(login) else { return Ok(()) };
+    let Some(binding) = binding_of(login) else {
+        return Ok(());
+    };
     unless_missing(client.delete_object(&binding, &options).await)?;
     Ok(())
 }
@@ -43,12 +55,17 @@ pub async fn revoke(client: &Client, login: &Login) -> Result<()> {
 pub async fn revoke_unbound(client: &Client, new: &Login) -> Result<()> {
     for Record { login, .. } in list(client).await? {
         let is_other = login.user == new.user && login.uid != new.uid;
-        let Some(binding) = binding_of(&login).filter(|_| is_other) else { continue };
+        let Some(binding) = binding_of(&login).filter(|_| is_other) else {
+            continue;
+        };
 
         if unless_missing(client.get_object(&binding).await)?.is_none() {
             revoke(client, &login).await?;
             let name = login.name();
-            report!("login {} ({name}) revoked, because its RoleBinding was deleted", id(&login.uid));
+            report!(
+                "login {} ({name}) revoked, because its RoleBinding was deleted",
+                id(&login.uid)
+            );
         }
     }
     Ok(())
@@ -56,9 +73,14 @@ pub async fn revoke_unbound(client: &Client, new: &Login) -> Result<()> {
 
 /// Returns the RoleBinding of a CI job; `None` for a person, and for a login for previews.
 fn binding_of(login: &Login) -> Option<ObjectRef> {
-    let key =
-        ObjectKey::new(login.namespace().filter(|it| !it.ends_with(PREVIEWS))?, object_name(&login.uid));
-    Some(ObjectRef { resource: RestMapping::of::<RoleBinding>(), key })
+    let key = ObjectKey::new(
+        login.namespace().filter(|it| !it.ends_with(PREVIEWS))?,
+        object_name(&login.uid),
+    );
+    Some(ObjectRef {
+        resource: RestMapping::of::<RoleBinding>(),
+        key,
+    })
 }
 
 // === impl Record ===
@@ -73,7 +95,10 @@ impl Record {
         }
 
         Some(Record {
-            login: Login { user: secrets::text(secret, USER_KEY)?, uid },
+            login: Login {
+                user: secrets::text(secret, USER_KEY)?,
+                uid,
+            },
             creator: secrets::text(secret, CREATOR_KEY)?,
             created: metadata.creation_timestamp.as_ref()?.0.to_string(),
         })

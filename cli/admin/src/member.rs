@@ -49,22 +49,31 @@ pub fn run(command: &MemberCommand) -> RunningCommand<'_> {
         match command {
             MemberCommand::List(arguments) => list(arguments).await,
             MemberCommand::Remove(member) => {
-                let done =
-                    "removed; before you delete its data directory, move the local volumes of its node";
+                let done = "removed; before you delete its data directory, move the local volumes of its node";
                 change(member, Method::DELETE, "", done).await
             }
             MemberCommand::Promote(member) => {
                 change(member, Method::POST, "/promote", "is now a voter").await
             }
             MemberCommand::TransferLeader(member) => {
-                change(member, Method::POST, "/transfer-leader", "is now the leader").await
+                change(
+                    member,
+                    Method::POST,
+                    "/transfer-leader",
+                    "is now the leader",
+                )
+                .await
             }
         }
     })
 }
 
 async fn members(session: &CliSession) -> Result<Vec<MemberInfo>> {
-    session.client.get_path(MEMBERS).await.map_err(|error| session.connection_error(error.into()))
+    session
+        .client
+        .get_path(MEMBERS)
+        .await
+        .map_err(|error| session.connection_error(error.into()))
 }
 
 async fn list(arguments: &MemberListArgs) -> Result<()> {
@@ -75,7 +84,9 @@ async fn list(arguments: &MemberListArgs) -> Result<()> {
     }
     let mut text = "ID\tNAME\tROLE\tLEADER\tADDRESS\tAPPLIED\n".to_owned();
     for member in members {
-        let applied = member.applied_index.map_or("<unreachable>".to_owned(), |index| index.to_string());
+        let applied = member
+            .applied_index
+            .map_or("<unreachable>".to_owned(), |index| index.to_string());
         let leader = if member.leader { "yes" } else { "" };
         text.push_str(&format!(
             "{}\t{}\t{}\t{leader}\t{}\t{applied}\n",
@@ -91,11 +102,20 @@ async fn change(arguments: &MemberIdArgs, method: Method, action: &str, done: &s
     let members = members(&session).await?;
     let matching: Vec<&MemberInfo> = members
         .iter()
-        .filter(|member| member.name == arguments.member || member.id.to_string() == arguments.member)
+        .filter(|member| {
+            member.name == arguments.member || member.id.to_string() == arguments.member
+        })
         .collect();
     let [member] = matching[..] else {
-        let problem = if matching.is_empty() { "there is no server" } else { "several servers are named" };
-        return Err(Error::Message(format!("{problem} {:?}; see `orlop member list`", arguments.member)));
+        let problem = if matching.is_empty() {
+            "there is no server"
+        } else {
+            "several servers are named"
+        };
+        return Err(Error::Message(format!(
+            "{problem} {:?}; see `orlop member list`",
+            arguments.member
+        )));
     };
     let path = format!("{MEMBERS}/{}{action}", member.id);
     let request = Client::new_request_with_body(method, &path, "application/json", "")?;

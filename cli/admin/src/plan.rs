@@ -49,12 +49,17 @@ pub fn run(arguments: &PlanArgs) -> RunningCommand<'_> {
 }
 
 async fn print_plan(arguments: &PlanArgs) -> Result<()> {
-    let documents = if arguments.files.is_empty() { None } else { Some(arguments.files.read()?) };
+    let documents = if arguments.files.is_empty() {
+        None
+    } else {
+        Some(arguments.files.read()?)
+    };
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let mut spec = arguments.spec();
     if let Some(documents) = documents {
         for object in manifest::resolve(&session, documents).await? {
-            spec.writes.push(apply_request(&session.client, &object).await?);
+            spec.writes
+                .push(apply_request(&session.client, &object).await?);
         }
         if spec.writes.is_empty() {
             return message("no objects passed to plan");
@@ -84,7 +89,11 @@ impl PlanArgs {
     fn spec(&self) -> PlanSpec {
         let drain = self.drain.clone().unwrap_or_default();
         let lose = self.lose.clone().unwrap_or_default();
-        PlanSpec { writes: Vec::new(), drain, lose }
+        PlanSpec {
+            writes: Vec::new(),
+            drain,
+            lose,
+        }
     }
 }
 
@@ -100,38 +109,67 @@ async fn build_apply_request(client: &Client, manifest: &ManifestObject) -> Resu
     let resource = &manifest.target.resource;
     let key = &manifest.target.key;
     if key.name.is_empty() {
-        return message(format!("a {} in {} has no name", resource.kind, manifest.source));
+        return message(format!(
+            "a {} in {} has no name",
+            resource.kind, manifest.source
+        ));
     }
     let modified = apply::with_last_applied(&manifest.value);
     let (method, path, content_type, body) = match client.get_object(&manifest.target).await {
-        Err(error) if error.is_not_found() => {
-            ("POST", resource.collection_path(key.namespace_opt()), JSON, modified)
-        }
+        Err(error) if error.is_not_found() => (
+            "POST",
+            resource.collection_path(key.namespace_opt()),
+            JSON,
+            modified,
+        ),
         live => {
             // An empty patch makes the report list the object as unchanged.
             let (kind, body) =
                 apply::patch(manifest, &modified, &live?).unwrap_or((PatchType::Merge, json!({})));
-            ("PATCH", manifest.target.path(None), kind.content_type(), body)
+            (
+                "PATCH",
+                manifest.target.path(None),
+                kind.content_type(),
+                body,
+            )
         }
     };
     let object = ObjectId::new(&resource.group, &resource.kind, &key.namespace, &key.name);
-    Ok(WriteRequest::new(object, method, format!("{path}?{APPLY_QUERY}"), content_type, body))
+    Ok(WriteRequest::new(
+        object,
+        method,
+        format!("{path}?{APPLY_QUERY}"),
+        content_type,
+        body,
+    ))
 }
 
 /// Returns the server's report about a scenario.
-pub fn ask<'a>(client: &'a Client, spec: &'a PlanSpec) -> BoxFuture<'a, Result<Report, ClientError>> {
+pub fn ask<'a>(
+    client: &'a Client,
+    spec: &'a PlanSpec,
+) -> BoxFuture<'a, Result<Report, ClientError>> {
     Box::pin(async move {
         let body = json!({"apiVersion": "orlop.dev/v1", "kind": "Plan", "spec": spec}).to_string();
-        let mut plan: Value =
-            client.request(Client::new_request_with_body(Method::POST, PATH, JSON, body)?).await?;
+        let mut plan: Value = client
+            .request(Client::new_request_with_body(
+                Method::POST,
+                PATH,
+                JSON,
+                body,
+            )?)
+            .await?;
         let status = plan.get_mut("status").map(Value::take).unwrap_or_default();
         let mut report: Report = serde_json::from_value(status).map_err(ClientError::Decode)?;
         if !report.failovers.is_empty() {
             let lags = crate::volume::lags(client).await;
             for replica in &mut report.failovers {
-                let lag = lags.get(&format!("{}/{}", replica.namespace, replica.name)).copied();
+                let lag = lags
+                    .get(&format!("{}/{}", replica.namespace, replica.name))
+                    .copied();
                 // The node can also be lost just before the next copy.
-                replica.lag_seconds = lag.map(|lag| lag.max(api_typed::replication::CUT_INTERVAL.as_secs()));
+                replica.lag_seconds =
+                    lag.map(|lag| lag.max(api_typed::replication::CUT_INTERVAL.as_secs()));
             }
         }
         Ok(report)
@@ -145,8 +183,9 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Option<(String, String)> {
-        let matches =
-            PlanArgs::augment_args(clap::Command::new("plan")).try_get_matches_from(line.split(' ')).ok()?;
+        let matches = PlanArgs::augment_args(clap::Command::new("plan"))
+            .try_get_matches_from(line.split(' '))
+            .ok()?;
         let spec = PlanArgs::from_arg_matches(&matches).ok()?.spec();
         Some((spec.drain, spec.lose))
     }
@@ -154,9 +193,17 @@ mod tests {
     #[test]
     fn there_is_exactly_one_scenario() {
         assert_eq!(parse("plan --drain a"), Some(("a".into(), String::new())));
-        assert_eq!(parse("plan --lose a -o json"), Some((String::new(), "a".into())));
+        assert_eq!(
+            parse("plan --lose a -o json"),
+            Some((String::new(), "a".into()))
+        );
         assert!(parse("plan -f a.yaml -f b.yaml").is_some());
-        for line in ["plan", "plan --drain=", "plan --drain a --lose b", "plan -f a.yaml --lose b"] {
+        for line in [
+            "plan",
+            "plan --drain=",
+            "plan --drain a --lose b",
+            "plan -f a.yaml --lose b",
+        ] {
             assert_eq!(parse(line), None, "{line}");
         }
     }

@@ -15,16 +15,26 @@ use crate::local_error;
 
 /// Returns the record of a restored cluster, with its ConfigMap.
 async fn read(session: &CliSession) -> Result<Option<(RestoredCluster, ConfigMap)>> {
-    let map = session.client.get_opt::<ConfigMap>(Some(NAMESPACE), RECORD).await;
-    let Some(map) = map.map_err(|error| session.connection_error(error.into()))? else { return Ok(None) };
+    let map = session
+        .client
+        .get_opt::<ConfigMap>(Some(NAMESPACE), RECORD)
+        .await;
+    let Some(map) = map.map_err(|error| session.connection_error(error.into()))? else {
+        return Ok(None);
+    };
 
     Ok(Some((parse(&map)?, map)))
 }
 
 /// Returns the content of the ConfigMap [`RECORD`].
 pub(crate) fn parse(map: &ConfigMap) -> Result<RestoredCluster> {
-    let text = map.data.as_ref().and_then(|data| data.get(KEY)).map_or("", String::as_str);
-    serde_json::from_str(text).map_err(|error| Error::Message(format!("invalid ConfigMap {RECORD}: {error}")))
+    let text = map
+        .data
+        .as_ref()
+        .and_then(|data| data.get(KEY))
+        .map_or("", String::as_str);
+    serde_json::from_str(text)
+        .map_err(|error| Error::Message(format!("invalid ConfigMap {RECORD}: {error}")))
 }
 
 /// Returns whether the cluster is a test restore.
@@ -38,7 +48,11 @@ pub(crate) async fn is_test(session: &CliSession) -> Result<bool> {
 
 /// Returns whether the cluster has the ConfigMap [`UNFINISHED`].
 pub(crate) async fn is_unfinished(session: &CliSession) -> Result<bool> {
-    match session.client.get_opt::<ConfigMap>(Some(NAMESPACE), UNFINISHED).await {
+    match session
+        .client
+        .get_opt::<ConfigMap>(Some(NAMESPACE), UNFINISHED)
+        .await
+    {
         // As in `is_test`.
         Err(error) if error.code() == Some(403) => Ok(false),
         map => Ok(map?.is_some()),
@@ -54,11 +68,19 @@ pub(crate) async fn take_over(connection: &GlobalArgs) -> Result<()> {
         );
     };
     if cluster.mode.is_test() {
-        return message("a test restore cannot take over nodes; restore the backup again, without --test");
+        return message(
+            "a test restore cannot take over nodes; restore the backup again, without --test",
+        );
     }
 
     cluster.mode = RestoreMode::TakeOver;
-    map.data = Some([(KEY.to_owned(), serde_json::to_string(&cluster).map_err(local_error)?)].into());
+    map.data = Some(
+        [(
+            KEY.to_owned(),
+            serde_json::to_string(&cluster).map_err(local_error)?,
+        )]
+        .into(),
+    );
     session.client.replace(&map).await?;
 
     kubectl::report!(

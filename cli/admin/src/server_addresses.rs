@@ -18,11 +18,19 @@ pub(crate) fn join_addresses(
     let mut members = Vec::from_iter(members.iter().filter(|member| !member.address.is_empty()));
     members.sort_by_key(|member| !member.leader);
     let uri = url.parse::<http::Uri>().unwrap_or_default();
-    let used = uri.host().map(|host| format!("{host}:{}", uri.port_u16().unwrap_or(443)));
+    let used = uri
+        .host()
+        .map(|host| format!("{host}:{}", uri.port_u16().unwrap_or(443)));
     let mut all = Vec::from_iter(used.filter(|used| members.is_empty() || !is_loopback(used)));
     all.extend(members.iter().map(|member| member.address.clone()));
-    let further = members.iter().flat_map(|member| addresses_of(member, network));
-    all.extend(further.filter(|it| is_wanted(it.ip())).map(|it| it.to_string()));
+    let further = members
+        .iter()
+        .flat_map(|member| addresses_of(member, network));
+    all.extend(
+        further
+            .filter(|it| is_wanted(it.ip()))
+            .map(|it| it.to_string()),
+    );
     let mut seen = BTreeSet::new();
     all.retain(|address| seen.insert(address.clone()));
     all
@@ -30,7 +38,10 @@ pub(crate) fn join_addresses(
 
 /// Whether `HOST:PORT` leads to the host that uses it.
 pub(crate) fn is_loopback(address: &str) -> bool {
-    address.starts_with("localhost:") || address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback())
+    address.starts_with("localhost:")
+        || address
+            .parse()
+            .is_ok_and(|it: SocketAddr| it.ip().is_loopback())
 }
 
 #[cfg(test)]
@@ -62,6 +73,9 @@ mod tests {
         let known = "192.168.1.2:6443,172.31.0.2:6443,203.0.113.2:6443,[2001:db8::2]:6443";
         assert_eq!(join("https://127.0.0.1:6443/"), known);
         assert_eq!(join("https://192.168.1.2:6443/"), known);
-        assert_eq!(join("https://cluster.example/"), format!("cluster.example:443,{known}"));
+        assert_eq!(
+            join("https://cluster.example/"),
+            format!("cluster.example:443,{known}")
+        );
     }
 }

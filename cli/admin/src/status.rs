@@ -55,12 +55,19 @@ pub fn run(arguments: &StatusArgs) -> RunningCommand<'_> {
 async fn print_status(arguments: &StatusArgs) -> Result<()> {
     let timeout = arguments.connection.request_timeout;
     // The reader limits each request itself. A read timeout of the connection would end idle watches.
-    let connection = GlobalArgs { request_timeout: Duration::ZERO, ..arguments.connection.clone() };
+    let connection = GlobalArgs {
+        request_timeout: Duration::ZERO,
+        ..arguments.connection.clone()
+    };
     let session = CliSession::open(&connection, "orlop").await?;
     let reader = Reader {
         client: session.client,
         namespace: connection.namespace.clone(),
-        timeout: if timeout.is_zero() { REQUEST_TIMEOUT } else { timeout },
+        timeout: if timeout.is_zero() {
+            REQUEST_TIMEOUT
+        } else {
+            timeout
+        },
         own_certificate: connection.client_certificate().await?,
     };
     if arguments.watch {
@@ -80,7 +87,10 @@ async fn print_status(arguments: &StatusArgs) -> Result<()> {
 impl StatusArgs {
     fn report(&self, observation: &Observation) -> Report {
         let mut report = sections::report(observation);
-        let nodes = report.sections.iter_mut().find(|named| named.key == sections::nodes::KEY);
+        let nodes = report
+            .sections
+            .iter_mut()
+            .find(|named| named.key == sections::nodes::KEY);
         if let Some(nodes) = nodes.filter(|_| !self.all_nodes) {
             sections::nodes::shorten(&mut nodes.section);
         }

@@ -7,8 +7,8 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use admin_client::JoinToken;
-use api::flag_duration::parse_duration;
 use admin_types::bootstrap_token;
+use api::flag_duration::parse_duration;
 use clap::{Args, Subcommand};
 use client::Client;
 use client::core::object::RestMapping;
@@ -101,8 +101,16 @@ async fn create(arguments: &TokenCreateArgs) -> Result<()> {
         writeln!(out, "{token}")?;
         return Ok(());
     }
-    let role = if arguments.for_server { "server" } else { "agent" };
-    writeln!(out, "orlop {role} --join {} --token {token}", server_addresses(&session).await?)?;
+    let role = if arguments.for_server {
+        "server"
+    } else {
+        "agent"
+    };
+    writeln!(
+        out,
+        "orlop {role} --join {} --token {token}",
+        server_addresses(&session).await?
+    )?;
     Ok(())
 }
 
@@ -110,31 +118,58 @@ async fn create(arguments: &TokenCreateArgs) -> Result<()> {
 ///
 /// # Errors
 /// When `ttl` is too large, or the server rejects a request.
-pub fn create_token(client: &Client, for_server: bool, ttl: Duration) -> BoxFuture<'_, Result<JoinToken>> {
+pub fn create_token(
+    client: &Client,
+    for_server: bool,
+    ttl: Duration,
+) -> BoxFuture<'_, Result<JoinToken>> {
     Box::pin(async move {
         let token = generate_token(client).await?;
-        store_token(client, &token, TokenOptions { for_server, is_single_use: false, ttl }).await?;
+        store_token(
+            client,
+            &token,
+            TokenOptions {
+                for_server,
+                is_single_use: false,
+                ttl,
+            },
+        )
+        .await?;
         Ok(token)
     })
 }
 
 /// Returns a random join token for the cluster. It is not valid before [`store_token`].
 pub(crate) async fn generate_token(client: &Client) -> Result<JoinToken> {
-    let ca_bundle = client.request_text(Client::new_request(Method::GET, admin_types::CA)?).await?;
+    let ca_bundle = client
+        .request_text(Client::new_request(Method::GET, admin_types::CA)?)
+        .await?;
     let bearer = format!("{}.{}", random_text(6), random_text(16));
     JoinToken::new(bearer, &ca_bundle).map_err(|error| Error::Message(error.to_string()))
 }
 
 /// Makes a join token valid.
-pub(crate) async fn store_token(client: &Client, token: &JoinToken, options: TokenOptions) -> Result<()> {
-    let TokenOptions { for_server, is_single_use, ttl } = options;
+pub(crate) async fn store_token(
+    client: &Client,
+    token: &JoinToken,
+    options: TokenOptions,
+) -> Result<()> {
+    let TokenOptions {
+        for_server,
+        is_single_use,
+        ttl,
+    } = options;
     let expiration = SignedDuration::try_from(ttl)
         .ok()
         .and_then(|ttl| Timestamp::now().checked_add(ttl).ok())
         .ok_or_else(|| Error::Message("--ttl is too large".to_owned()))?;
     let id = token.id();
     let secret = token.secret();
-    let group = if for_server { admin_types::SERVER_BOOTSTRAPPERS } else { admin_types::NODE_BOOTSTRAPPERS };
+    let group = if for_server {
+        admin_types::SERVER_BOOTSTRAPPERS
+    } else {
+        admin_types::NODE_BOOTSTRAPPERS
+    };
     let mut object = json!({
         "apiVersion": "v1",
         "kind": "Secret",
@@ -152,22 +187,32 @@ pub(crate) async fn store_token(client: &Client, token: &JoinToken, options: Tok
         object["stringData"][bootstrap_token::SINGLE_USE] = "true".into();
     }
     let resource = RestMapping::of::<Secret>();
-    client.create_object(&resource, Some(NAMESPACE), &object, &WriteParams::default()).await?;
+    client
+        .create_object(&resource, Some(NAMESPACE), &object, &WriteParams::default())
+        .await?;
     Ok(())
 }
 
 /// Revokes the join token with this ID.
 pub(crate) async fn revoke_token(client: &Client, id: &str) -> Result<()> {
     let name = format!("{}{id}", bootstrap_token::SECRET_PREFIX);
-    Ok(client.delete::<Secret>(Some(NAMESPACE), &name, &DeleteOptions::default()).await?)
+    Ok(client
+        .delete::<Secret>(Some(NAMESPACE), &name, &DeleteOptions::default())
+        .await?)
 }
 
 /// Returns the value of `--join`.
 async fn server_addresses(session: &CliSession) -> Result<String> {
-    let members: Vec<admin_types::MemberInfo> = session.client.get_path(admin_types::MEMBERS).await?;
-    let network =
-        session.client.get_path::<NetworkStatus>(overlay::status::PATH).await.unwrap_or_else(|error| {
-            kubectl::report!("warning: --join has only the addresses that the servers announce: {error}");
+    let members: Vec<admin_types::MemberInfo> =
+        session.client.get_path(admin_types::MEMBERS).await?;
+    let network = session
+        .client
+        .get_path::<NetworkStatus>(overlay::status::PATH)
+        .await
+        .unwrap_or_else(|error| {
+            kubectl::report!(
+                "warning: --join has only the addresses that the servers announce: {error}"
+            );
             NetworkStatus::default()
         });
     let url = session.client.server_url().unwrap_or_default();
@@ -178,7 +223,9 @@ async fn server_addresses(session: &CliSession) -> Result<String> {
 pub(crate) fn random_text(length: usize) -> String {
     const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
     let mut rng = rand::rng();
-    (0..length).map(|_| char::from(ALPHABET[rng.random_range(0..ALPHABET.len())])).collect()
+    (0..length)
+        .map(|_| char::from(ALPHABET[rng.random_range(0..ALPHABET.len())]))
+        .collect()
 }
 
 async fn list(connection: &GlobalArgs) -> Result<()> {
@@ -195,7 +242,11 @@ async fn list(connection: &GlobalArgs) -> Result<()> {
             other => other,
         };
         let expires = data("expiration");
-        let expires = if expires.is_empty() { "never" } else { &expires };
+        let expires = if expires.is_empty() {
+            "never"
+        } else {
+            &expires
+        };
         text.push_str(&format!("{}\t{role}\t{expires}\n", data("token-id")));
     }
     crate::print_table(&text)

@@ -66,26 +66,52 @@ async fn create_backup(arguments: &UpgradeArgs) -> Result<()> {
     };
     let key_file = match &arguments.key_file {
         Some(file) => file.clone(),
-        None => backup_key::default_directory("--key-file").map_err(local_error)?.join("backup.key"),
+        None => backup_key::default_directory("--key-file")
+            .map_err(local_error)?
+            .join("backup.key"),
     };
 
-    let name = format!("before-upgrade-{}.backup", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"));
+    let name = format!(
+        "before-upgrade-{}.backup",
+        jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ")
+    );
     backup::create_file(directory.join(name), key_file, &arguments.connection).await
 }
 
 async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
-    let first = arguments.binary.first().cloned().map_or_else(std::env::current_exe, Ok)?;
+    let first = arguments
+        .binary
+        .first()
+        .cloned()
+        .map_or_else(std::env::current_exe, Ok)?;
     let (binary, content) = read(&first)?;
-    let others = arguments.binary.iter().skip(1).map(|path| read(path)).collect::<Result<Vec<_>>>()?;
-    let request = new_request(arguments, binary, others.iter().map(|(binary, _)| binary.clone()).collect());
+    let others = arguments
+        .binary
+        .iter()
+        .skip(1)
+        .map(|path| read(path))
+        .collect::<Result<Vec<_>>>()?;
+    let request = new_request(
+        arguments,
+        binary,
+        others.iter().map(|(binary, _)| binary.clone()).collect(),
+    );
 
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let client = &session.client;
-    let cluster: Cluster =
-        client.get_path(PATH).await.map_err(|error| session.connection_error(error.into()))?;
+    let cluster: Cluster = client
+        .get_path(PATH)
+        .await
+        .map_err(|error| session.connection_error(error.into()))?;
     check(&cluster, &request)?;
 
-    if cluster.hosts.values().filter(|host| host.member.is_some()).count() < 3 {
+    if cluster
+        .hosts
+        .values()
+        .filter(|host| host.member.is_some())
+        .count()
+        < 3
+    {
         report!(
             "with fewer than three servers, the API is unavailable while one restarts; pods keep running"
         );
@@ -95,7 +121,9 @@ async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
     // A server has room for one unfinished upload. The start of the rollout ends the last one.
     for (binary, content) in others {
         upload(client, &binary, &content).await?;
-        client.request_text(Client::new_request(Method::POST, &end_path(&binary))?).await?;
+        client
+            .request_text(Client::new_request(Method::POST, &end_path(&binary))?)
+            .await?;
     }
     upload(client, &request.binary, &content).await?;
     drop(content);
@@ -107,21 +135,43 @@ async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
 
 /// Returns the request to install these binaries as the flags say.
 fn new_request(arguments: &UpgradeArgs, binary: Binary, others: Vec<Binary>) -> Request {
-    let skipped = arguments.skip_node.iter().map(|name| format!("node/{name}")).collect();
-    Request { binary, others, skipped, allow_downgrade: arguments.allow_downgrade }
+    let skipped = arguments
+        .skip_node
+        .iter()
+        .map(|name| format!("node/{name}"))
+        .collect();
+    Request {
+        binary,
+        others,
+        skipped,
+        allow_downgrade: arguments.allow_downgrade,
+    }
 }
 
 /// Fails if the rollout must not start. Warns of the nodes that it leaves out.
 fn check(cluster: &Cluster, request: &Request) -> Result<()> {
-    let obstacles: String =
-        cluster.obstacles(request).iter().map(|obstacle| format!("\n  {obstacle}")).collect();
+    let obstacles: String = cluster
+        .obstacles(request)
+        .iter()
+        .map(|obstacle| format!("\n  {obstacle}"))
+        .collect();
     if !obstacles.is_empty() {
         let can_skip = obstacles.contains("\n  node/");
-        let advice = if can_skip { "\nTo upgrade without a node, add --skip-node NAME" } else { "" };
-        return message(format!("cannot upgrade; nothing was changed:{obstacles}{advice}"));
+        let advice = if can_skip {
+            "\nTo upgrade without a node, add --skip-node NAME"
+        } else {
+            ""
+        };
+        return message(format!(
+            "cannot upgrade; nothing was changed:{obstacles}{advice}"
+        ));
     }
 
-    for reason in cluster.hosts.keys().filter_map(|name| cluster.left_out(name, request)) {
+    for reason in cluster
+        .hosts
+        .keys()
+        .filter_map(|name| cluster.left_out(name, request))
+    {
         report!("warning: a node keeps its binary: {reason}");
     }
     Ok(())
@@ -134,19 +184,31 @@ fn end_path(binary: &Binary) -> String {
 
 /// Sends a binary to the server, unless that has it from an earlier attempt. The other hosts fetch it from there.
 async fn upload(client: &Client, binary: &Binary, content: &[u8]) -> Result<()> {
-    let stored = client.request_text(Client::new_request(Method::GET, &end_path(binary))?).await;
+    let stored = client
+        .request_text(Client::new_request(Method::GET, &end_path(binary))?)
+        .await;
     if unless_missing(stored)?.is_some() {
         return Ok(());
     }
 
-    let Build { release, protocol, architecture } = &binary.build;
-    report!("uploading {release} for {architecture} (protocol version {protocol}, sha256:{})", binary.digest);
+    let Build {
+        release,
+        protocol,
+        architecture,
+    } = &binary.build;
+    report!(
+        "uploading {release} for {architecture} (protocol version {protocol}, sha256:{})",
+        binary.digest
+    );
     for (index, chunk) in content.chunks(CHUNK_BYTES).enumerate() {
         let path = format!("{BINARIES}{}/{}", binary.digest, index * CHUNK_BYTES);
         let body = gzip::compress(chunk)?;
         let mut request =
             Client::new_request_with_body(Method::PUT, &path, "application/octet-stream", body)?;
-        request.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static(gzip::ENCODING));
+        request.headers_mut().insert(
+            header::CONTENT_ENCODING,
+            HeaderValue::from_static(gzip::ENCODING),
+        );
         client.request_text(request).await?;
     }
     Ok(())
@@ -160,23 +222,35 @@ fn read(path: &Path) -> Result<(Binary, Vec<u8>)> {
 }
 
 fn describe(path: &Path, content: &[u8]) -> Result<Binary> {
-    let Some((architecture, version)) = elf_architecture(content).zip(version::find(content)) else {
+    let Some((architecture, version)) = elf_architecture(content).zip(version::find(content))
+    else {
         return message(format!(
             "{} is not a Linux binary of Orlop; select one with --binary",
             path.display()
         ));
     };
     if elf_length(content).is_none_or(|length| length > content.len() as u64) {
-        return message(format!("{} is shorter than its header says; download it again", path.display()));
+        return message(format!(
+            "{} is shorter than its header says; download it again",
+            path.display()
+        ));
     }
     let build = Build::new(version, architecture);
-    Ok(Binary { digest: hex::encode(Sha256::digest(content)), size: content.len() as u64, build })
+    Ok(Binary {
+        digest: hex::encode(Sha256::digest(content)),
+        size: content.len() as u64,
+        build,
+    })
 }
 
 /// Returns the minimum length in bytes of a little-endian 64-bit ELF file: the end of its section headers, which linkers
 /// write last (`e_shoff`, `e_shentsize` and `e_shnum` in the System V ABI).
 fn elf_length(file: &[u8]) -> Option<u64> {
-    let number = |at: usize| Some(u64::from(u16::from_le_bytes(*file.get(at..)?.first_chunk()?)));
+    let number = |at: usize| {
+        Some(u64::from(u16::from_le_bytes(
+            *file.get(at..)?.first_chunk()?,
+        )))
+    };
     u64::from_le_bytes(*file.get(40..)?.first_chunk()?).checked_add(number(58)? * number(60)?)
 }
 
@@ -197,7 +271,12 @@ fn is_progress(previous: Option<&Phase>, phase: &Phase) -> bool {
 }
 
 /// Shows the progress until all hosts run the binary, one has failed, or nothing happens any more.
-async fn wait(client: &Client, request: &Request, rollout: &Rollout, timeout: Duration) -> Result<()> {
+async fn wait(
+    client: &Client,
+    request: &Request,
+    rollout: &Rollout,
+    timeout: Duration,
+) -> Result<()> {
     let mut shown: BTreeMap<String, Phase> = BTreeMap::new();
     let mut changed_at = Instant::now();
     loop {
@@ -209,11 +288,25 @@ async fn wait(client: &Client, request: &Request, rollout: &Rollout, timeout: Du
             Err(_) if changed_at.elapsed() < timeout => continue,
             Err(error) => return message(format!("the result of the upgrade is unknown: {error}")),
         };
-        if cluster.rollout.as_ref().is_none_or(|current| current.id != rollout.id) {
+        if cluster
+            .rollout
+            .as_ref()
+            .is_none_or(|current| current.id != rollout.id)
+        {
             return message("another upgrade has replaced this one; see `orlop status`");
         }
-        for (name, host) in cluster.hosts.iter().filter(|(name, host)| rollout.includes(name, host)) {
-            let Some(phase) = host.report.as_ref().and_then(|report| report.phase(rollout)) else { continue };
+        for (name, host) in cluster
+            .hosts
+            .iter()
+            .filter(|(name, host)| rollout.includes(name, host))
+        {
+            let Some(phase) = host
+                .report
+                .as_ref()
+                .and_then(|report| report.phase(rollout))
+            else {
+                continue;
+            };
             let previous = shown.insert(name.clone(), phase.clone());
             if previous.as_ref() != Some(phase) {
                 report!("{name}: {phase}");
@@ -224,8 +317,11 @@ async fn wait(client: &Client, request: &Request, rollout: &Rollout, timeout: Du
         }
         if let Some(result) = result(&cluster, request, rollout, changed_at.elapsed(), timeout) {
             result.map_err(Error::Message)?;
-            let hosts =
-                if request.skipped.is_empty() { "all hosts" } else { "all hosts that were not skipped" };
+            let hosts = if request.skipped.is_empty() {
+                "all hosts"
+            } else {
+                "all hosts that were not skipped"
+            };
             report!(
                 "{hosts} run {}; the cluster version is {}",
                 rollout.binary.build.release,
@@ -249,17 +345,26 @@ fn result(
         Some(reason) => format!("\n  {reason}"),
         None => format!("\n  {name}: is not part of this upgrade; repeat the command"),
     };
-    let wanted = cluster.hosts.iter().filter(|(name, _)| !request.skipped.contains(name));
-    let outside =
-        wanted.filter(|(name, host)| !rollout.includes(name, host)).map(|(name, _)| why_outside(name));
+    let wanted = cluster
+        .hosts
+        .iter()
+        .filter(|(name, _)| !request.skipped.contains(name));
+    let outside = wanted
+        .filter(|(name, host)| !rollout.includes(name, host))
+        .map(|(name, _)| why_outside(name));
     let hosts: String = pending
         .iter()
         .map(|(name, phase)| format!("\n  {name}: {}", state(*phase, cluster.has_failed())))
         .chain(outside)
         .collect();
-    let running =
-        Vec::from_iter(pending.iter().filter(|(_, phase)| !matches!(phase, Some(Phase::Failed(_)))));
-    let are_off = running.iter().all(|(name, phase)| name.starts_with("node/") && phase.is_none());
+    let running = Vec::from_iter(
+        pending
+            .iter()
+            .filter(|(_, phase)| !matches!(phase, Some(Phase::Failed(_)))),
+    );
+    let are_off = running
+        .iter()
+        .all(|(name, phase)| name.starts_with("node/") && phase.is_none());
 
     let summary = if hosts.is_empty() {
         if cluster.version >= rollout.binary.build.protocol {
@@ -297,7 +402,11 @@ mod tests {
     }
 
     fn request_of(line: &str) -> Request {
-        new_request(&Line::parse_from(line.split(' ')).upgrade, Binary::default(), Vec::new())
+        new_request(
+            &Line::parse_from(line.split(' ')).upgrade,
+            Binary::default(),
+            Vec::new(),
+        )
     }
 
     #[test]
@@ -309,30 +418,65 @@ mod tests {
     #[test]
     fn only_named_nodes_are_skipped() {
         assert!(request_of("upgrade").skipped.is_empty());
-        assert_eq!(request_of("upgrade --skip-node a --skip-node b").skipped, ["node/a", "node/b"]);
+        assert_eq!(
+            request_of("upgrade --skip-node a --skip-node b").skipped,
+            ["node/a", "node/b"]
+        );
     }
 
     #[test]
     fn command_succeeds_only_if_every_host_is_done() {
-        let timeout = Line::parse_from(["upgrade", "--timeout", "60s"]).upgrade.timeout;
+        let timeout = Line::parse_from(["upgrade", "--timeout", "60s"])
+            .upgrade
+            .timeout;
         for (phase, idle, expected) in [
             (Some(Phase::Done), 0, Some(true)),
             (Some(Phase::Failed("full".to_owned())), 0, Some(false)),
             (Some(Phase::Trying), 59, None),
             (Some(Phase::Trying), 60, Some(false)),
-            (Some(Phase::Downloading(Some("timeout".to_owned()))), 59, None),
-            (Some(Phase::Downloading(Some("timeout".to_owned()))), 60, Some(false)),
+            (
+                Some(Phase::Downloading(Some("timeout".to_owned()))),
+                59,
+                None,
+            ),
+            (
+                Some(Phase::Downloading(Some("timeout".to_owned()))),
+                60,
+                Some(false),
+            ),
             (None, 29, None),
             (None, 30, Some(false)),
         ] {
-            let progress = phase.map(|phase| Progress { rollout: String::new(), phase });
-            let host = Host { report: Some(Report { progress, ..Report::default() }), ..Host::default() };
-            let mut cluster = Cluster { hosts: [("node/a".to_owned(), host)].into(), ..Cluster::default() };
+            let progress = phase.map(|phase| Progress {
+                rollout: String::new(),
+                phase,
+            });
+            let host = Host {
+                report: Some(Report {
+                    progress,
+                    ..Report::default()
+                }),
+                ..Host::default()
+            };
+            let mut cluster = Cluster {
+                hosts: [("node/a".to_owned(), host)].into(),
+                ..Cluster::default()
+            };
             let rollout = cluster.start(String::new(), &Request::default());
             cluster.rollout = Some(rollout.clone());
-            let result = result(&cluster, &Request::default(), &rollout, Duration::from_secs(idle), timeout);
+            let result = result(
+                &cluster,
+                &Request::default(),
+                &rollout,
+                Duration::from_secs(idle),
+                timeout,
+            );
             assert_eq!(result.as_ref().map(|it| it.is_ok()), expected, "{result:?}");
-            assert!(result.and_then(|it| it.err()).is_none_or(|message| message.contains("node/a")));
+            assert!(
+                result
+                    .and_then(|it| it.err())
+                    .is_none_or(|message| message.contains("node/a"))
+            );
         }
     }
 
@@ -341,7 +485,10 @@ mod tests {
         let mut rollout = Rollout::default();
         rollout.binary.build.protocol = 2;
         for (version, idle, expected) in [(1, 0, None), (1, 60, Some(false)), (2, 0, Some(true))] {
-            let cluster = Cluster { version, ..Cluster::default() };
+            let cluster = Cluster {
+                version,
+                ..Cluster::default()
+            };
             let result = result(
                 &cluster,
                 &Request::default(),
@@ -356,7 +503,10 @@ mod tests {
     #[test]
     fn another_error_is_no_progress() {
         let failing = |error: &str| Phase::Downloading(Some(error.to_owned()));
-        assert!(!is_progress(Some(&failing("timeout")), &failing("connection refused")));
+        assert!(!is_progress(
+            Some(&failing("timeout")),
+            &failing("connection refused")
+        ));
         assert!(is_progress(Some(&failing("timeout")), &Phase::Prepared));
         assert!(is_progress(None, &failing("timeout")));
     }
@@ -368,13 +518,20 @@ mod tests {
 
     #[test]
     fn truncated_binary_is_refused() {
-        let mut file =
-            [b"\x7fELF\x02\x01".as_slice(), &[0; 58], b"orlop-version-", b"marker:0001:1.0.0;"].concat();
+        let mut file = [
+            b"\x7fELF\x02\x01".as_slice(),
+            &[0; 58],
+            b"orlop-version-",
+            b"marker:0001:1.0.0;",
+        ]
+        .concat();
         // x86_64, with one section header of 64 bytes at offset 128.
         (file[18], file[40], file[58], file[60]) = (62, 128, 64, 1);
         file.resize(192, 0);
         assert!(describe(Path::new("orlop"), &file).is_ok());
-        let error = describe(Path::new("orlop"), &file[..191]).unwrap_err().to_string();
+        let error = describe(Path::new("orlop"), &file[..191])
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("shorter"), "{error}");
     }
 }

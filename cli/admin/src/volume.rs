@@ -88,16 +88,28 @@ pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
         let namespace = session.namespace.clone();
         match &arguments.command {
             VolumeCommand::Move(arguments) => {
-                let lags = if arguments.adopt { lags(&session.client).await } else { Lags::new() };
-                blocking(arguments, move |arguments| move_volumes(&cluster, &namespace, arguments, &lags))
-                    .await
+                let lags = if arguments.adopt {
+                    lags(&session.client).await
+                } else {
+                    Lags::new()
+                };
+                blocking(arguments, move |arguments| {
+                    move_volumes(&cluster, &namespace, arguments, &lags)
+                })
+                .await
             }
             VolumeCommand::Failover(arguments) => {
                 let lags = lags(&session.client).await;
-                blocking(arguments, move |arguments| fail_over(&cluster, &arguments, &lags)).await
+                blocking(arguments, move |arguments| {
+                    fail_over(&cluster, &arguments, &lags)
+                })
+                .await
             }
             VolumeCommand::Recover(arguments) => {
-                blocking(arguments, move |arguments| recover(&cluster, &namespace, arguments)).await
+                blocking(arguments, move |arguments| {
+                    recover(&cluster, &namespace, arguments)
+                })
+                .await
             }
         }
     })
@@ -105,10 +117,21 @@ pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
 
 /// Asks how far the replicas are behind. A failover must also work without an answer: its plan then calls that unknown.
 pub(crate) async fn lags(client: &Client) -> Lags {
-    let question = Question { with_summary: true, without_logs: true, ..Question::default() };
-    let Ok(answer) = kubectl::explanation::ask(client, &question).await else { return Lags::new() };
-    let replicas = answer.summary.into_iter().flat_map(|summary| summary.replicas);
-    replicas.filter_map(|it| Some((format!("{}/{}", it.namespace, it.name), it.lag_seconds?))).collect()
+    let question = Question {
+        with_summary: true,
+        without_logs: true,
+        ..Question::default()
+    };
+    let Ok(answer) = kubectl::explanation::ask(client, &question).await else {
+        return Lags::new();
+    };
+    let replicas = answer
+        .summary
+        .into_iter()
+        .flat_map(|summary| summary.replicas);
+    replicas
+        .filter_map(|it| Some((format!("{}/{}", it.namespace, it.name), it.lag_seconds?)))
+        .collect()
 }
 
 fn move_volumes(
@@ -117,38 +140,83 @@ fn move_volumes(
     arguments: VolumeMoveArgs,
     lags: &Lags,
 ) -> anyhow::Result<()> {
-    let VolumeMoveArgs { claims, to_node, overwrite, adopt, dry_run, plan_output } = arguments;
-    if let Some(moves) = backup::check_replica_moves(cluster, namespace, &claims, &to_node, adopt, lags)? {
-        return if dry_run { Ok(plan_output.print(&moves.plan)?) } else { moves.execute(cluster) };
+    let VolumeMoveArgs {
+        claims,
+        to_node,
+        overwrite,
+        adopt,
+        dry_run,
+        plan_output,
+    } = arguments;
+    if let Some(moves) =
+        backup::check_replica_moves(cluster, namespace, &claims, &to_node, adopt, lags)?
+    {
+        return if dry_run {
+            Ok(plan_output.print(&moves.plan)?)
+        } else {
+            moves.execute(cluster)
+        };
     }
 
-    let checked = backup::check_move(cluster, namespace, &claims, &to_node, Choice { adopt, overwrite })?;
-    if dry_run { Ok(plan_output.print(&checked.plan())?) } else { checked.execute() }
+    let checked = backup::check_move(
+        cluster,
+        namespace,
+        &claims,
+        &to_node,
+        Choice { adopt, overwrite },
+    )?;
+    if dry_run {
+        Ok(plan_output.print(&checked.plan())?)
+    } else {
+        checked.execute()
+    }
 }
 
 fn fail_over(cluster: &Cluster, arguments: &VolumeFailoverArgs, lags: &Lags) -> anyhow::Result<()> {
     let moves = backup::check_failover(cluster, &arguments.node, lags)?;
-    if arguments.dry_run { Ok(arguments.plan_output.print(&moves.plan)?) } else { moves.execute(cluster) }
+    if arguments.dry_run {
+        Ok(arguments.plan_output.print(&moves.plan)?)
+    } else {
+        moves.execute(cluster)
+    }
 }
 
 fn recover(cluster: &Cluster, namespace: &str, arguments: VolumeRecoverArgs) -> anyhow::Result<()> {
     let claims = BTreeSet::from_iter(arguments.claims);
     match arguments.file {
-        Some(number) if arguments.delete => backup::delete_kept_files(cluster, namespace, &claims, number),
+        Some(number) if arguments.delete => {
+            backup::delete_kept_files(cluster, namespace, &claims, number)
+        }
         Some(number) => backup::recover_volumes(cluster, namespace, &claims, number),
-        None => claims.iter().try_for_each(|claim| list_replaced(cluster, namespace, claim)),
+        None => claims
+            .iter()
+            .try_for_each(|claim| list_replaced(cluster, namespace, claim)),
     }
 }
 
 fn list_replaced(cluster: &Cluster, namespace: &str, claim: &str) -> anyhow::Result<()> {
     let files = backup::replaced_files(cluster, namespace, claim)?;
-    anyhow::ensure!(!files.is_empty(), "no node has a replaced file of claim {namespace}/{claim}");
+    anyhow::ensure!(
+        !files.is_empty(),
+        "no node has a replaced file of claim {namespace}/{claim}"
+    );
     let mut text = "FILE\tNODE\tREPLACED\tCLAIM\tKEPT\n".to_owned();
     for file in files {
-        let time = i64::try_from(file.number).ok().and_then(|it| Timestamp::from_second(it).ok());
-        let kept = if file.is_kept { "until it is deleted" } else { "for a day if space allows" };
-        let time = time.filter(|_| file.has_time()).map_or("<unknown>".to_owned(), |it| it.to_string());
-        text.push_str(&format!("{}\t{}\t{time}\t{claim}\t{kept}\n", file.number, file.node));
+        let time = i64::try_from(file.number)
+            .ok()
+            .and_then(|it| Timestamp::from_second(it).ok());
+        let kept = if file.is_kept {
+            "until it is deleted"
+        } else {
+            "for a day if space allows"
+        };
+        let time = time
+            .filter(|_| file.has_time())
+            .map_or("<unknown>".to_owned(), |it| it.to_string());
+        text.push_str(&format!(
+            "{}\t{}\t{time}\t{claim}\t{kept}\n",
+            file.number, file.node
+        ));
     }
     crate::print_table(&text)?;
     kubectl::report!("nothing was changed; use one of these files with --file");

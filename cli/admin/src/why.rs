@@ -58,7 +58,11 @@ async fn explain(arguments: &WhyArgs) -> Result<()> {
     let question = Question {
         resource: resource.to_owned(),
         name: name.to_owned(),
-        namespace: if is_cluster_wide { String::new() } else { session.namespace.clone() },
+        namespace: if is_cluster_wide {
+            String::new()
+        } else {
+            session.namespace.clone()
+        },
         to: arguments.to.clone().unwrap_or_default(),
         ..Question::default()
     };
@@ -88,10 +92,19 @@ async fn explain(arguments: &WhyArgs) -> Result<()> {
 async fn outage(client: &Client) -> Option<Answer> {
     // Error ignored: the caller reports the failure of the question itself.
     let list = client.get_path(admin_types::MEMBERS).await.ok()?;
-    let finding = Members { list, ..Members::default() }.outage()?;
+    let finding = Members {
+        list,
+        ..Members::default()
+    }
+    .outage()?;
 
     let subject = Some(finding.object.clone());
-    Some(Answer { verdict: finding.verdict, subject, findings: vec![finding], ..Answer::default() })
+    Some(Answer {
+        verdict: finding.verdict,
+        subject,
+        findings: vec![finding],
+        ..Answer::default()
+    })
 }
 
 /// Returns resource and name; both are empty without arguments.

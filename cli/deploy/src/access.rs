@@ -27,7 +27,11 @@ fn added_privileges(deployment: &Deployment<'_>, objects: &[Value]) -> Result<BT
         return Ok(needs);
     }
 
-    let running = state.running.as_ref().map(|spec| security.needs(&spec.objects)).unwrap_or_default();
+    let running = state
+        .running
+        .as_ref()
+        .map(|spec| security.needs(&spec.objects))
+        .unwrap_or_default();
     let added = &needs - &running;
     let is_forbidden = !security.is_managed && security.enforced.level != SecurityLevel::Privileged;
     if is_forbidden && let Some(need) = added.first() {
@@ -44,15 +48,28 @@ fn added_privileges(deployment: &Deployment<'_>, objects: &[Value]) -> Result<BT
 /// upload. A dry run only checks.
 pub async fn confirm(deployment: &mut Deployment<'_>, objects: &[Value]) -> Result<()> {
     let privileges = added_privileges(deployment, objects)?;
-    let Deployment { target, state, record, directory, flags, watcher, .. } = deployment;
+    let Deployment {
+        target,
+        state,
+        record,
+        directory,
+        flags,
+        watcher,
+        ..
+    } = deployment;
     if flags.dry_run {
         return Ok(());
     }
 
-    let must_raise = !privileges.is_empty() && state.pod_security.enforced.level == SecurityLevel::Baseline;
+    let must_raise =
+        !privileges.is_empty() && state.pod_security.enforced.level == SecurityLevel::Baseline;
     let files = watcher.unnamed_outside(directory).into_iter();
-    let files = files.map(|path| format!("the project reads {path}, which is outside its directory"));
-    let running = state.running.as_ref().map_or(&[][..], |spec| spec.objects.as_slice());
+    let files =
+        files.map(|path| format!("the project reads {path}, which is outside its directory"));
+    let running = state
+        .running
+        .as_ref()
+        .map_or(&[][..], |spec| spec.objects.as_slice());
     let grants = &pod_security::level_grants(objects) - &pod_security::level_grants(running);
     let needed: BTreeSet<String> = files.chain(privileges).chain(grants).collect();
     let causes = &needed - &record.allowed;
@@ -68,7 +85,11 @@ pub async fn confirm(deployment: &mut Deployment<'_>, objects: &[Value]) -> Resu
         );
     }
     if !flags.consent.yes {
-        confirmation::confirm("Allow this?", &format!("app/{} was not changed", target.name)).await?;
+        confirmation::confirm(
+            "Allow this?",
+            &format!("app/{} was not changed", target.name),
+        )
+        .await?;
     }
 
     if record.allowed.len() >= MAX_REMEMBERED {

@@ -24,9 +24,17 @@ pub async fn print(client: &Client, previous: Option<&App>, written: &App, flags
 }
 
 fn has_volume(spec: &AppSpec) -> bool {
-    let claims = spec.objects.iter().filter(|object| ObjectId::of(object).is_claim());
-    let templates = spec.objects.iter().flat_map(|object| items(&object["spec"]["volumeClaimTemplates"]));
-    claims.chain(templates).any(|claim: &Value| claim["metadata"]["annotations"][EXCLUDE] != "true")
+    let claims = spec
+        .objects
+        .iter()
+        .filter(|object| ObjectId::of(object).is_claim());
+    let templates = spec
+        .objects
+        .iter()
+        .flat_map(|object| items(&object["spec"]["volumeClaimTemplates"]));
+    claims
+        .chain(templates)
+        .any(|claim: &Value| claim["metadata"]["annotations"][EXCLUDE] != "true")
 }
 
 #[cfg(test)]
@@ -37,11 +45,18 @@ mod tests {
 
     #[test]
     fn claims_and_their_templates_count_unless_they_are_excluded() {
-        let has = |object: Value| has_volume(&AppSpec { objects: vec![object], ..AppSpec::default() });
+        let has = |object: Value| {
+            has_volume(&AppSpec {
+                objects: vec![object],
+                ..AppSpec::default()
+            })
+        };
         let claim = |metadata: Value| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
         assert!(has(claim(json!({"name": "data"}))));
         assert!(!has(claim(json!({"annotations": {EXCLUDE: "true"}}))));
-        assert!(has(json!({"kind": "StatefulSet", "spec": {"volumeClaimTemplates": [{}]}})));
+        assert!(has(
+            json!({"kind": "StatefulSet", "spec": {"volumeClaimTemplates": [{}]}})
+        ));
         assert!(!has(json!({"kind": "Deployment", "spec": {}})));
     }
 }

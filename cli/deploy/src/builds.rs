@@ -56,11 +56,25 @@ pub struct Builds(Vec<Scanned>);
 
 /// Returns the tags with hashes that a repository no longer needs once it has the tag `current`.
 fn outdated_tags<'a>(image: &'a Image, current: &str) -> Vec<&'a String> {
-    let tags = image.status.tags.iter().filter(|(tag, _)| tag.starts_with(TAG_PREFIX) && *tag != current);
-    let mut tags: Vec<_> =
-        tags.map(|(tag, digest)| (image.status.manifests.get(digest).map(|it| it.push_time), tag)).collect();
+    let tags = image
+        .status
+        .tags
+        .iter()
+        .filter(|(tag, _)| tag.starts_with(TAG_PREFIX) && *tag != current);
+    let mut tags: Vec<_> = tags
+        .map(|(tag, digest)| {
+            (
+                image.status.manifests.get(digest).map(|it| it.push_time),
+                tag,
+            )
+        })
+        .collect();
     tags.sort();
-    tags.into_iter().rev().skip(KEPT_TAGS - 1).map(|(_, tag)| tag).collect()
+    tags.into_iter()
+        .rev()
+        .skip(KEPT_TAGS - 1)
+        .map(|(_, tag)| tag)
+        .collect()
 }
 
 // === impl Builds ===
@@ -78,13 +92,27 @@ impl Builds {
             // Builds that read the same files share one scan.
             let outline = request.outline();
             let directories = (request.context.clone(), request.contexts.named.clone());
-            let key = (directories, request.dockerfile.path.clone(), outline.paths.clone());
+            let key = (
+                directories,
+                request.dockerfile.path.clone(),
+                outline.paths.clone(),
+            );
             let context = match contexts.get(&key) {
                 Some(context) => context.clone(),
-                None => Rc::new(request.scan(&outline, excluded).await.with_context(failed)?),
+                None => Rc::new(
+                    request
+                        .scan(&outline, excluded)
+                        .await
+                        .with_context(failed)?,
+                ),
             };
             contexts.insert(key, context.clone());
-            scanned.push(Scanned { outline, build, context, digest: None });
+            scanned.push(Scanned {
+                outline,
+                build,
+                context,
+                digest: None,
+            });
         }
 
         Ok(Self(scanned))
@@ -96,7 +124,10 @@ impl Builds {
         for index in (0..self.0.len()).cycle().take(self.0.len().pow(2)) {
             let request = &self.0[index].build.request;
             if self.0[index].digest.is_none() && !request.no_cache && !request.pull {
-                let hashed = self.runnable(index, images).map(|runnable| runnable.hashed).unwrap_or_default();
+                let hashed = self
+                    .runnable(index, images)
+                    .map(|runnable| runnable.hashed)
+                    .unwrap_or_default();
                 self.0[index].digest = hashed.iter().find_map(|name| lookup::find(images, name));
             }
         }
@@ -104,13 +135,22 @@ impl Builds {
 
     /// Returns the labels of the builds that must run.
     pub fn pending(&self) -> Vec<&str> {
-        self.0.iter().filter(|it| it.digest.is_none()).map(|it| it.build.label.as_str()).collect()
+        self.0
+            .iter()
+            .filter(|it| it.digest.is_none())
+            .map(|it| it.build.label.as_str())
+            .collect()
     }
 
     /// Returns the base images of the builds that must run.
     pub fn pending_bases(&self) -> Vec<String> {
-        let pending = self.0.iter().filter(|it| it.digest.is_none() && !it.build.request.pull);
-        pending.flat_map(|it| it.outline.base_images.iter().cloned()).collect()
+        let pending = self
+            .0
+            .iter()
+            .filter(|it| it.digest.is_none() && !it.build.request.pull);
+        pending
+            .flat_map(|it| it.outline.base_images.iter().cloned())
+            .collect()
     }
 
     /// Returns each reference with its repository, which has the digest if that is known, and the outline of its build.
@@ -118,7 +158,14 @@ impl Builds {
         self.0.iter().flat_map(|it| {
             let repositories = it.build.repositories.iter();
             repositories.map(|(key, name)| {
-                (key, ImageName { digest: it.digest.clone(), ..name.clone() }, &it.outline)
+                (
+                    key,
+                    ImageName {
+                        digest: it.digest.clone(),
+                        ..name.clone()
+                    },
+                    &it.outline,
+                )
             })
         })
     }
@@ -132,25 +179,36 @@ impl Builds {
         mode: ProgressMode,
     ) -> Result<Vec<String>> {
         for index in 0..self.0.len() {
-            if let Some((digest, runnable)) = self.0[index].digest.as_ref().zip(self.runnable(index, images))
+            if let Some((digest, runnable)) = self.0[index]
+                .digest
+                .as_ref()
+                .zip(self.runnable(index, images))
             {
                 runnable.add_missing_names(target, images, digest).await?;
             }
         }
 
         // Run the other builds in parallel, each as soon as the images that it uses exist.
-        let mut waiting: Vec<usize> =
-            (0..self.0.len()).filter(|index| self.0[*index].digest.is_none()).collect();
+        let mut waiting: Vec<usize> = (0..self.0.len())
+            .filter(|index| self.0[*index].digest.is_none())
+            .collect();
         let has_several = waiting.len() > 1;
         let mut tags = Vec::new();
         let mut running = FuturesUnordered::new();
         loop {
             waiting.retain(|&index| {
-                let Some(runnable) = self.runnable(index, images).filter(|_| running.len() < PARALLEL_BUILDS)
+                let Some(runnable) = self
+                    .runnable(index, images)
+                    .filter(|_| running.len() < PARALLEL_BUILDS)
                 else {
                     return true;
                 };
-                let Scanned { build, context, outline, .. } = &self.0[index];
+                let Scanned {
+                    build,
+                    context,
+                    outline,
+                    ..
+                } = &self.0[index];
                 let label = build.label.clone();
                 let context = context.clone();
                 announce(&label, &context, outline.reads_all_files(), mode);
@@ -158,22 +216,36 @@ impl Builds {
                 running.push(async move {
                     let prefix = has_several.then_some(label.as_str());
                     let built = runnable.run(target, images, &context, mode, prefix).await;
-                    (index, built.with_context(|| format!("cannot build {label}")))
+                    (
+                        index,
+                        built.with_context(|| format!("cannot build {label}")),
+                    )
                 });
                 false
             });
 
-            let Some((index, digest)) = running.next().await else { break };
+            let Some((index, digest)) = running.next().await else {
+                break;
+            };
             self.0[index].digest = Some(digest?);
         }
 
-        ensure!(waiting.is_empty(), "the builds of {} use each other's images", self.pending().join(" and "));
+        ensure!(
+            waiting.is_empty(),
+            "the builds of {} use each other's images",
+            self.pending().join(" and ")
+        );
         Ok(build_names(target, &tags).await)
     }
 
     /// Returns a build with the digests of the other builds that it uses, or `None` while one of them is unknown.
     fn runnable(&self, index: usize, images: &[Image]) -> Option<Runnable> {
-        let Scanned { build, context, outline, .. } = &self.0[index];
+        let Scanned {
+            build,
+            context,
+            outline,
+            ..
+        } = &self.0[index];
         let mut request = build.request.clone();
 
         // Pin the images of other builds that this one uses. Without their digests, it must wait.
@@ -190,15 +262,24 @@ impl Builds {
             name.tag = Some(name.tag_or_default().to_owned());
             // An image that is built on its own tag would never be up to date.
             let is_own = request.tags.contains(&name.to_string());
-            Some((base.clone(), lookup::find(images, &name).filter(|_| !is_own)?))
+            Some((
+                base.clone(),
+                lookup::find(images, &name).filter(|_| !is_own)?,
+            ))
         });
 
         // Derive the tag from a hash of all inputs.
         let hash = request.inputs_hash(context, &bases.collect());
         let tag = Some(format!("{TAG_PREFIX}{}", &hash.hex()[..32]));
 
-        let mut hashed: Vec<_> =
-            build.repositories.values().map(|name| ImageName { tag: tag.clone(), ..name.clone() }).collect();
+        let mut hashed: Vec<_> = build
+            .repositories
+            .values()
+            .map(|name| ImageName {
+                tag: tag.clone(),
+                ..name.clone()
+            })
+            .collect();
         hashed.sort();
         hashed.dedup();
         Some(Runnable { request, hashed })
@@ -211,14 +292,23 @@ async fn build_names(target: &Target, tags: &[String]) -> Vec<String> {
         return Vec::new();
     }
 
-    let path = format!("/apis/{}/namespaces/{}/builds", registry_core::API_VERSION, target.namespace);
-    let list = target.client.get_path::<Value>(&path).await.unwrap_or_else(|error| {
-        report!("warning: cannot list the Builds, so the revision does not name them: {error}");
-        Value::Null
-    });
+    let path = format!(
+        "/apis/{}/namespaces/{}/builds",
+        registry_core::API_VERSION,
+        target.namespace
+    );
+    let list = target
+        .client
+        .get_path::<Value>(&path)
+        .await
+        .unwrap_or_else(|error| {
+            report!("warning: cannot list the Builds, so the revision does not name them: {error}");
+            Value::Null
+        });
     let newest = |tag: &String| {
-        let own =
-            items(&list["items"]).iter().filter(|it| items(&it["spec"]["tags"]).iter().any(|it| it == tag));
+        let own = items(&list["items"])
+            .iter()
+            .filter(|it| items(&it["spec"]["tags"]).iter().any(|it| it == tag));
         let build = own.max_by_key(|&it| text(&it["metadata"]["creationTimestamp"]))?;
         Some(text(&build["metadata"]["name"]).to_owned())
     };
@@ -229,11 +319,14 @@ fn announce(label: &str, context: &ScannedContext, reads_all_files: bool, mode: 
     if mode != ProgressMode::Quiet {
         report!("Building {label}");
     }
-    for (path, harm) in
-        [(".git", "each commit and each checkout builds again"), (".env", "the image can contain it")]
-    {
+    for (path, harm) in [
+        (".git", "each commit and each checkout builds again"),
+        (".env", "the image can contain it"),
+    ] {
         if reads_all_files && context.contains(path) {
-            report!("warning: the build of {label} reads {path}, so {harm}; add it to .dockerignore");
+            report!(
+                "warning: the build of {label} reads {path}, so {harm}; add it to .dockerignore"
+            );
         }
     }
 }
@@ -251,9 +344,17 @@ impl Runnable {
         label: Option<&str>,
     ) -> Result<Digest> {
         let client = &target.client;
-        self.request.tags.splice(..0, self.hashed.iter().map(ToString::to_string));
-        let build =
-            image_commands::build::build_scanned(client, &target.namespace, &self.request, context, mode, label);
+        self.request
+            .tags
+            .splice(..0, self.hashed.iter().map(ToString::to_string));
+        let build = image_commands::build::build_scanned(
+            client,
+            &target.namespace,
+            &self.request,
+            context,
+            mode,
+            label,
+        );
         let (built, lacks_files) = build.await?;
 
         for name in &self.hashed {
@@ -263,13 +364,26 @@ impl Runnable {
                 // Asking for the manifest starts its grace period. Without a tag, it could be pruned before the App names it.
                 repository.has_blob(&built.digest).await?;
                 // The hash lacks files that a base image has made the build read, so it must not prevent a build.
-                repository.delete_manifest(&Reference::Tag(tag.to_owned())).await?;
+                repository
+                    .delete_manifest(&Reference::Tag(tag.to_owned()))
+                    .await?;
             }
 
-            let image = images.iter().find(|image| image.spec.repository == name.repository);
-            for tag in image.map(|image| outdated_tags(image, tag)).unwrap_or_default() {
-                if let Err(error) = repository.delete_manifest(&Reference::Tag(tag.clone())).await {
-                    report!("warning: cannot remove the outdated tag {}:{tag}: {error:#}", name.repository);
+            let image = images
+                .iter()
+                .find(|image| image.spec.repository == name.repository);
+            for tag in image
+                .map(|image| outdated_tags(image, tag))
+                .unwrap_or_default()
+            {
+                if let Err(error) = repository
+                    .delete_manifest(&Reference::Tag(tag.clone()))
+                    .await
+                {
+                    report!(
+                        "warning: cannot remove the outdated tag {}:{tag}: {error:#}",
+                        name.repository
+                    );
                 }
             }
         }
@@ -278,12 +392,28 @@ impl Runnable {
     }
 
     /// Gives an image that was found all names of the build, such as that of a service that was added.
-    async fn add_missing_names(&self, target: &Target, images: &[Image], digest: &Digest) -> Result<()> {
+    async fn add_missing_names(
+        &self,
+        target: &Target,
+        images: &[Image],
+        digest: &Digest,
+    ) -> Result<()> {
         let has_image = |name: &&ImageName| lookup::find(images, name).as_ref() == Some(digest);
-        let Some(source) = self.hashed.iter().find(has_image) else { return Ok(()) };
-        let further: Vec<ImageName> =
-            self.request.tags.iter().map(|tag| tag.parse()).collect::<Result<_, _>>()?;
-        for name in self.hashed.iter().chain(&further).filter(|name| !has_image(name)) {
+        let Some(source) = self.hashed.iter().find(has_image) else {
+            return Ok(());
+        };
+        let further: Vec<ImageName> = self
+            .request
+            .tags
+            .iter()
+            .map(|tag| tag.parse())
+            .collect::<Result<_, _>>()?;
+        for name in self
+            .hashed
+            .iter()
+            .chain(&further)
+            .filter(|name| !has_image(name))
+        {
             let copied = lookup::copy_in_cluster(&target.client, source, name).await;
             copied.with_context(|| format!("cannot tag {name}"))?;
         }
@@ -305,18 +435,27 @@ mod tests {
             let digest = Digest::of(tag.as_bytes());
             let time = format!("2026-01-01T00:00:0{second}Z");
             status["tags"][*tag] = json!(digest);
-            status["manifests"][digest.as_str()] = json!({"mediaType": "", "size": 1, "pushTime": time});
-            status["blobs"][digest.as_str()] = json!({"size": 1, "linkTime": time, "holders": ["node"]});
+            status["manifests"][digest.as_str()] =
+                json!({"mediaType": "", "size": 1, "pushTime": time});
+            status["blobs"][digest.as_str()] =
+                json!({"size": 1, "linkTime": time, "holders": ["node"]});
         }
         let empty = Image::new(&ImageName::new("shop", repository).unwrap());
-        Image { status: serde_json::from_value(status).unwrap(), ..empty }
+        Image {
+            status: serde_json::from_value(status).unwrap(),
+            ..empty
+        }
     }
 
     fn build(name: &str, text: &str, context: &std::path::Path) -> Build {
         let mut request = BuildRequest {
             context: context.to_owned(),
             contexts: Default::default(),
-            dockerfile: Dockerfile { name: name.into(), text: text.into(), path: None },
+            dockerfile: Dockerfile {
+                name: name.into(),
+                text: text.into(),
+                path: None,
+            },
             tags: Vec::new(),
             options: Default::default(),
             secrets: BTreeMap::new(),
@@ -325,19 +464,30 @@ mod tests {
             pod: Default::default(),
         };
         if name == "web" {
-            request.options.named_contexts.insert("other".into(), "reference-of-base".into());
+            request
+                .options
+                .named_contexts
+                .insert("other".into(), "reference-of-base".into());
         }
-        let repositories =
-            BTreeMap::from([(format!("reference-of-{name}"), ImageName::new("shop", name).unwrap())]);
-        Build { label: name.into(), repositories, request }
+        let repositories = BTreeMap::from([(
+            format!("reference-of-{name}"),
+            ImageName::new("shop", name).unwrap(),
+        )]);
+        Build {
+            label: name.into(),
+            repositories,
+            request,
+        }
     }
 
     #[tokio::test]
     async fn build_is_needed_if_it_or_an_image_that_it_uses_has_changed() {
         let dir = tempfile::tempdir().unwrap();
         let find = async |images: &[Image], no_cache: bool| {
-            let mut all =
-                vec![build("web", "FROM other", dir.path()), build("base", "FROM debian:12", dir.path())];
+            let mut all = vec![
+                build("web", "FROM other", dir.path()),
+                build("base", "FROM debian:12", dir.path()),
+            ];
             all[0].request.no_cache = no_cache;
             let mut builds = Builds::scan(all, &[]).await.unwrap();
             builds.find(images);
@@ -354,7 +504,11 @@ mod tests {
         assert!(find(&images, false).await.pending().is_empty());
         assert_eq!(find(&images, true).await.pending(), ["web"]);
         let mut lost = images.clone();
-        lost[2].status.blobs.values_mut().for_each(|blob| blob.holders.clear());
+        lost[2]
+            .status
+            .blobs
+            .values_mut()
+            .for_each(|blob| blob.holders.clear());
         assert_eq!(find(&lost, false).await.pending(), ["web"]);
         images[0] = image("debian", &["13"]);
         images[0].status.tags.insert("12".into(), Digest::of(b"13"));
@@ -363,7 +517,12 @@ mod tests {
 
     #[test]
     fn only_the_newest_hashes_are_kept() {
-        let image = image("web", &["inputs-e", "v1", "inputs-d", "inputs-c", "inputs-b", "inputs-a"]);
+        let image = image(
+            "web",
+            &[
+                "inputs-e", "v1", "inputs-d", "inputs-c", "inputs-b", "inputs-a",
+            ],
+        );
         assert_eq!(outdated_tags(&image, "inputs-d"), ["inputs-c", "inputs-e"]);
     }
 }

@@ -58,15 +58,24 @@ pub struct State {
 }
 
 /// Returns the objects of a namespace or of all, or `None` if the user may not list them.
-pub async fn list<K: TypedObject>(client: &Client, namespace: Option<&str>) -> Result<Option<Vec<K>>> {
+pub async fn list<K: TypedObject>(
+    client: &Client,
+    namespace: Option<&str>,
+) -> Result<Option<Vec<K>>> {
     let listed = unless_forbidden(client.list::<K>(namespace, &ListParams::all()).await);
-    Ok(listed.with_context(|| format!("cannot list {}", K::plural(&())))?.map(|list| list.items))
+    Ok(listed
+        .with_context(|| format!("cannot list {}", K::plural(&())))?
+        .map(|list| list.items))
 }
 
 /// Returns the Images of a namespace, or none if the user may not list them.
 pub async fn list_images(client: &Client, namespace: &str) -> Result<Vec<Image>> {
     match image_commands::list_images(client, Some(namespace)).await {
-        Err(error) if error.downcast_ref().is_some_and(|it: &ClientError| it.code() == Some(403)) => {
+        Err(error)
+            if error
+                .downcast_ref()
+                .is_some_and(|it: &ClientError| it.code() == Some(403)) =>
+        {
             Ok(Vec::new())
         }
         listed => listed,
@@ -78,12 +87,16 @@ pub async fn list_images(client: &Client, namespace: &str) -> Result<Vec<Image>>
 impl State {
     /// Returns whether the next revision has values that are derived from `hash_key`.
     pub fn has_generated_variables(&self) -> bool {
-        self.variables.as_ref().is_some_and(|it| !it.generated.is_empty())
+        self.variables
+            .as_ref()
+            .is_some_and(|it| !it.generated.is_empty())
     }
 
     /// Returns the content that runs, for a revision that keeps a part of it.
     pub fn known_running(&self) -> Result<&AppSpec> {
-        self.running.as_ref().context("the revision that runs is damaged; deploy all services again")
+        self.running
+            .as_ref()
+            .context("the revision that runs is damaged; deploy all services again")
     }
 }
 
@@ -115,8 +128,15 @@ impl Target {
         );
         let app = app.map_err(kubectl::error::Error::from)?;
         let namespace = unless_forbidden(namespace).context("cannot read the namespace")?;
-        if namespace.iter().flatten().any(|namespace| namespace.is_terminating()) {
-            bail!("the namespace {} is being deleted; deploy again when it is gone", self.namespace);
+        if namespace
+            .iter()
+            .flatten()
+            .any(|namespace| namespace.is_terminating())
+        {
+            bail!(
+                "the namespace {} is being deleted; deploy again when it is gone",
+                self.namespace
+            );
         }
         ensure!(
             !app.as_ref().is_some_and(|app| app.is_terminating()),
@@ -125,9 +145,9 @@ impl Target {
         );
         let key = key?;
         let running = match &app {
-            Some(app) => {
-                running_spec(&self.client, app).await.context("cannot read the revision that runs")?
-            }
+            Some(app) => running_spec(&self.client, app)
+                .await
+                .context("cannot read the revision that runs")?,
             None => Some(AppSpec::default()),
         };
         Ok(State {
@@ -138,7 +158,10 @@ impl Target {
                 Some(None) => PodSecurity::NEW,
                 None => PodSecurity::UNKNOWN,
             },
-            is_preview: namespace.iter().flatten().any(|found| preview::ttl(found).is_some()),
+            is_preview: namespace
+                .iter()
+                .flatten()
+                .any(|found| preview::ttl(found).is_some()),
             has_namespace: namespace.is_none_or(|found| found.is_some()),
             has_hash_key: key.is_some(),
             hash_key: key.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec()),
@@ -151,15 +174,28 @@ impl Target {
     /// Creates the namespace and the key of the hashes, if they are missing. Another deployment may do that first. Sets the
     /// Pod Security level that the user has confirmed, and renews a preview.
     pub async fn prepare(&self, state: &mut State, ttl: Option<Duration>) -> Result<()> {
-        let named = |name: &str| ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
+        let named = |name: &str| ObjectMeta {
+            name: Some(name.to_owned()),
+            ..ObjectMeta::default()
+        };
         if !state.has_namespace {
             let mut metadata = ObjectMeta {
                 name: Some(self.namespace.clone()),
                 ..pod_security::metadata(pod_security::BASELINE)
             };
             let lifetime = ttl.map(|ttl| (preview::TTL.to_owned(), ttl.as_secs().to_string()));
-            metadata.annotations.get_or_insert_default().extend(lifetime);
-            match self.client.create(&Namespace { metadata, ..Default::default() }).await {
+            metadata
+                .annotations
+                .get_or_insert_default()
+                .extend(lifetime);
+            match self
+                .client
+                .create(&Namespace {
+                    metadata,
+                    ..Default::default()
+                })
+                .await
+            {
                 Ok(_) => kubectl::report!("namespace/{} created", self.namespace),
                 Err(error) if error.is_already_exists() => {}
                 Err(error) => return Err(error).context("cannot create the namespace"),
@@ -176,15 +212,23 @@ impl Target {
         }
         let name = key_name(&self.name);
         let secret = Secret {
-            metadata: ObjectMeta { namespace: Some(self.namespace.clone()), ..named(&name) },
-            data: Some(BTreeMap::from([(KEY_ENTRY.to_owned(), ByteString(state.hash_key.clone()))])),
+            metadata: ObjectMeta {
+                namespace: Some(self.namespace.clone()),
+                ..named(&name)
+            },
+            data: Some(BTreeMap::from([(
+                KEY_ENTRY.to_owned(),
+                ByteString(state.hash_key.clone()),
+            )])),
             immutable: Some(true),
             ..Secret::default()
         };
         match self.client.create(&secret).await {
             Err(error) if error.is_already_exists() => {
-                let key =
-                    self.hash_key().await?.context("the key of the hashes was deleted; deploy again")?;
+                let key = self
+                    .hash_key()
+                    .await?
+                    .context("the key of the hashes was deleted; deploy again")?;
                 ensure!(
                     key == state.hash_key || !state.has_generated_variables(),
                     "another deployment has generated the passwords at the same time; deploy again"
@@ -192,7 +236,9 @@ impl Target {
                 state.hash_key = key;
                 Ok(())
             }
-            created => created.map(drop).with_context(|| format!("cannot create the Secret {name}")),
+            created => created
+                .map(drop)
+                .with_context(|| format!("cannot create the Secret {name}")),
         }
     }
 
@@ -203,12 +249,17 @@ impl Target {
             annotations[preview::TTL] = ttl.as_secs().to_string().into();
         }
 
-        let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations}}));
+        let patch = Patch::new(
+            PatchType::Merge,
+            json!({"metadata": {"annotations": annotations}}),
+        );
         let name = &self.namespace;
         match self.client.patch::<Namespace>(None, name, &patch).await {
             Ok(_) => kubectl::report!("namespace/{name} is a preview, and its lifetime starts now"),
             Err(error) if ttl.is_none() && error.code() == Some(403) => {
-                kubectl::report!("warning: namespace/{name} is a preview, and you may not renew it");
+                kubectl::report!(
+                    "warning: namespace/{name} is a preview, and you may not renew it"
+                );
             }
             Err(error) => return Err(error).context("cannot renew the preview"),
         }
@@ -217,11 +268,22 @@ impl Target {
 
     async fn hash_key(&self) -> Result<Option<Vec<u8>>> {
         let name = key_name(&self.name);
-        let secret = self.client.get_opt::<Secret>(Some(&self.namespace), &name).await;
+        let secret = self
+            .client
+            .get_opt::<Secret>(Some(&self.namespace), &name)
+            .await;
         let Some(secret) = secret.with_context(|| format!("cannot read the Secret {name}"))? else {
             return Ok(None);
         };
-        let key = secret.data.and_then(|mut data| data.remove(KEY_ENTRY)).filter(|key| !key.0.is_empty());
-        Ok(Some(key.with_context(|| format!("the Secret {name} has no entry {KEY_ENTRY:?}; delete it"))?.0))
+        let key = secret
+            .data
+            .and_then(|mut data| data.remove(KEY_ENTRY))
+            .filter(|key| !key.0.is_empty());
+        Ok(Some(
+            key.with_context(|| {
+                format!("the Secret {name} has no entry {KEY_ENTRY:?}; delete it")
+            })?
+            .0,
+        ))
     }
 }

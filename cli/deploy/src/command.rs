@@ -14,11 +14,20 @@ use crate::source::Selection;
 use crate::source::dockerfile::ServiceArgs;
 
 const EXAMPLES: &[(&str, &str)] = &[
-    ("Deploy this directory, and serve it with a certificate", "orlop deploy --host shop.example.com"),
+    (
+        "Deploy this directory, and serve it with a certificate",
+        "orlop deploy --host shop.example.com",
+    ),
     ("Show what would change", "orlop deploy --dry-run"),
     ("Deploy whenever a file is saved", "orlop deploy --watch"),
-    ("Deploy a preview that is deleted after three days", "orlop deploy -n shop-pr-12 --ttl 72h"),
-    ("Deploy manifests as the App shop", "orlop deploy -f k8s --name shop"),
+    (
+        "Deploy a preview that is deleted after three days",
+        "orlop deploy -n shop-pr-12 --ttl 72h",
+    ),
+    (
+        "Deploy manifests as the App shop",
+        "orlop deploy -f k8s --name shop",
+    ),
 ];
 
 /// Deploy a directory with a Compose file, manifests or a Dockerfile
@@ -45,6 +54,20 @@ pub struct DeployArgs {
 
 /// Runs `orlop deploy`.
 pub fn run(arguments: &DeployArgs) -> RunningCommand<'_> {
-    let DeployArgs { directory, project, service, rollout, connection } = arguments;
-    Box::pin(release::run(Selection { project, directory: Some(directory), service }, rollout, connection))
+    let DeployArgs {
+        directory,
+        project,
+        service,
+        rollout,
+        connection,
+    } = arguments;
+    Box::pin(release::run(
+        Selection {
+            project,
+            directory: Some(directory),
+            service,
+        },
+        rollout,
+        connection,
+    ))
 }

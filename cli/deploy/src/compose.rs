@@ -65,25 +65,40 @@ pub fn run(arguments: &ComposeArgs) -> RunningCommand<'_> {
         let project = &arguments.project;
         let connection = &arguments.connection;
         let operate = |operation, arguments| {
-            Box::pin(lifecycle::run(operation, arguments, project, connection)).map_err(command_error)
+            Box::pin(lifecycle::run(operation, arguments, project, connection))
+                .map_err(command_error)
         };
         let get_images = |arguments, build| {
             Box::pin(prepare::run(arguments, build, project, connection)).map_err(command_error)
         };
         match &arguments.command {
-            ComposeCommand::Up(arguments) => Box::pin(up::run(arguments, project, connection)).await,
-            ComposeCommand::Down(arguments) => Box::pin(down::run(arguments, project, connection)).await,
+            ComposeCommand::Up(arguments) => {
+                Box::pin(up::run(arguments, project, connection)).await
+            }
+            ComposeCommand::Down(arguments) => {
+                Box::pin(down::run(arguments, project, connection)).await
+            }
             ComposeCommand::Restart(arguments) => operate(Operation::Restart, arguments).await,
             ComposeCommand::Stop(arguments) => operate(Operation::Stop, arguments).await,
             ComposeCommand::Start(arguments) => operate(Operation::Start, arguments).await,
             ComposeCommand::Build(build) => get_images(&build.common, Some(build)).await,
             ComposeCommand::Pull(arguments) => get_images(arguments, None).await,
             ComposeCommand::Ls(arguments) => Box::pin(ls::run(arguments, connection)).await,
-            ComposeCommand::Ps(arguments) => Box::pin(ps::run(arguments, project, connection)).await,
-            ComposeCommand::Logs(arguments) => Box::pin(logs::run(arguments, project, connection)).await,
-            ComposeCommand::Exec(arguments) => Box::pin(exec::run(arguments, project, connection)).await,
-            ComposeCommand::Run(arguments) => Box::pin(run::run(arguments, project, connection)).await,
-            ComposeCommand::Cp(arguments) => Box::pin(cp::run(arguments, project, connection)).await,
+            ComposeCommand::Ps(arguments) => {
+                Box::pin(ps::run(arguments, project, connection)).await
+            }
+            ComposeCommand::Logs(arguments) => {
+                Box::pin(logs::run(arguments, project, connection)).await
+            }
+            ComposeCommand::Exec(arguments) => {
+                Box::pin(exec::run(arguments, project, connection)).await
+            }
+            ComposeCommand::Run(arguments) => {
+                Box::pin(run::run(arguments, project, connection)).await
+            }
+            ComposeCommand::Cp(arguments) => {
+                Box::pin(cp::run(arguments, project, connection)).await
+            }
             ComposeCommand::Config(arguments) => config::run(arguments, project),
             ComposeCommand::Convert(arguments) => convert::run(arguments, project, connection),
         }
@@ -98,20 +113,44 @@ mod tests {
     #[test]
     fn flags_of_docker_and_of_the_connection_are_not_confused() {
         let check = |line: &str| {
-            let ComposeArgs { command, connection, .. } = parse(line);
-            (format!("{command:?}"), connection.verbosity, connection.user, connection.namespace)
+            let ComposeArgs {
+                command,
+                connection,
+                ..
+            } = parse(line);
+            (
+                format!("{command:?}"),
+                connection.verbosity,
+                connection.user,
+                connection.namespace,
+            )
         };
         let (down, verbosity, ..) = check("-v 6 down");
-        assert!(down.contains("volumes: false") && verbosity == Some(6), "{down}");
+        assert!(
+            down.contains("volumes: false") && verbosity == Some(6),
+            "{down}"
+        );
         let (down, verbosity, _, namespace) = check("down -v -n test");
-        assert!(down.contains("volumes: true") && verbosity.is_none() && namespace.is_some(), "{down}");
+        assert!(
+            down.contains("volumes: true") && verbosity.is_none() && namespace.is_some(),
+            "{down}"
+        );
         for line in ["logs -n 5 --namespace test", "-n test logs -n 5"] {
             let (logs, _, _, namespace) = check(line);
-            assert!(logs.contains("tail: 5") && namespace.as_deref() == Some("test"), "{logs}");
+            assert!(
+                logs.contains("tail: 5") && namespace.as_deref() == Some("test"),
+                "{logs}"
+            );
         }
         let (run, _, user, namespace) = check("--user admin run web echo -n x");
-        assert!(run.contains("user: None") && user.is_some() && namespace.is_none(), "{run}");
+        assert!(
+            run.contains("user: None") && user.is_some() && namespace.is_none(),
+            "{run}"
+        );
         let (run, _, user, _) = check("run --user root web");
-        assert!(run.contains(r#"user: Some("root")"#) && user.is_none(), "{run}");
+        assert!(
+            run.contains(r#"user: Some("root")"#) && user.is_none(),
+            "{run}"
+        );
     }
 }

@@ -69,11 +69,21 @@ pub struct Images {
 
 /// Returns the image that the translation uses before the build has run.
 fn placeholder(name: ImageName, outline: &Outline) -> Image {
-    let digest = name.digest.clone().unwrap_or_else(|| Digest::from_hash([0; 32]));
+    let digest = name
+        .digest
+        .clone()
+        .unwrap_or_else(|| Digest::from_hash([0; 32]));
     // Without EXPOSE in the Dockerfile, the ports are those of the base image, and so unknown.
-    let config = outline.config.as_ref().filter(|config| config["config"]["ExposedPorts"].is_object());
+    let config = outline
+        .config
+        .as_ref()
+        .filter(|config| config["config"]["ExposedPorts"].is_object());
     Image {
-        reference: ImageName { digest: Some(digest), ..name }.to_string(),
+        reference: ImageName {
+            digest: Some(digest),
+            ..name
+        }
+        .to_string(),
         config: config.and_then(|config| pins::parse_config(config).ok()),
     }
 }
@@ -88,18 +98,39 @@ impl<'a> Deployment<'a> {
         flags: &'a RolloutArgs,
         watcher: &'a Watcher,
     ) -> Result<Self> {
-        let target = Target { client: session.client.clone(), name, namespace: session.namespace.clone() };
+        let target = Target {
+            client: session.client.clone(),
+            name,
+            namespace: session.namespace.clone(),
+        };
         let state = target.state().await?;
         let record = Record::of(state.app.as_ref())?;
         let provenance = Provenance::default();
-        Ok(Self { target, state, record, provenance, directory: String::new(), review: None, flags, watcher })
+        Ok(Self {
+            target,
+            state,
+            record,
+            provenance,
+            directory: String::new(),
+            review: None,
+            flags,
+            watcher,
+        })
     }
 
     /// Returns the options of the translation.
     pub fn options(&self) -> Result<Options> {
-        let Target { name, namespace, .. } = self.target.clone();
+        let Target {
+            name, namespace, ..
+        } = self.target.clone();
         let hosts = self.record.host_options()?;
-        Ok(Options { name, namespace, hosts, issuer: self.record.issuer.clone(), plain: false })
+        Ok(Options {
+            name,
+            namespace,
+            hosts,
+            issuer: self.record.issuer.clone(),
+            plain: false,
+        })
     }
 }
 
@@ -108,12 +139,15 @@ impl<'a> Deployment<'a> {
 impl Draft {
     /// Adds the variables of the deployment. An App that has none gets their Secret only together with another change.
     pub fn with_variables(mut self, app: &str, state: &State) -> Self {
-        let Some(variables) = &state.variables else { return self };
+        let Some(variables) = &state.variables else {
+            return self;
+        };
         let is_unchanged = state.running.as_ref().is_some_and(|running| {
             running.objects == self.spec.objects && running.secrets == self.spec.secrets
         });
         if !is_unchanged || !variables.set.is_empty() || !variables.generated.is_empty() {
-            self.secrets.push(variables.attach(&mut self.spec, app, &state.hash_key));
+            self.secrets
+                .push(variables.attach(&mut self.spec, app, &state.hash_key));
         }
         self
     }
@@ -140,7 +174,8 @@ impl Draft {
         compose_core::replicate_by_default(&mut self.spec);
         let now = jiff::Timestamp::now().to_string();
         self.spec = selected.revision(state.app.as_ref(), running, self.spec, recreated, &now);
-        self.secrets.retain(|secret| self.spec.secrets.contains(&secret.name));
+        self.secrets
+            .retain(|secret| self.spec.secrets.contains(&secret.name));
         Ok(self)
     }
 }
@@ -154,18 +189,30 @@ impl Images {
         mut builds: Vec<Build>,
         wanted: &BTreeMap<String, PullPolicy>,
     ) -> Result<Self> {
-        let Deployment { target, state, record, flags, .. } = deployment;
+        let Deployment {
+            target,
+            state,
+            record,
+            flags,
+            ..
+        } = deployment;
         let is_pull = flags.pull == Some(Pull::Always);
         let mut wanted = wanted.clone();
         match flags.pull {
-            Some(Pull::Missing) => wanted.values_mut().for_each(|policy| *policy = PullPolicy::Missing),
-            Some(Pull::Never) => wanted.values_mut().for_each(|policy| *policy = PullPolicy::Never),
+            Some(Pull::Missing) => wanted
+                .values_mut()
+                .for_each(|policy| *policy = PullPolicy::Missing),
+            Some(Pull::Never) => wanted
+                .values_mut()
+                .for_each(|policy| *policy = PullPolicy::Never),
             Some(Pull::Always) | None => {}
         }
         for build in &mut builds {
             build.request.no_cache |= flags.no_cache;
             build.request.pull |= is_pull;
-            flags.builds.apply(&mut build.request, &|name| std::env::var_os(name))?;
+            flags
+                .builds
+                .apply(&mut build.request, &|name| std::env::var_os(name))?;
         }
         let excluded: &[&str] = if flags.watch { &EDITOR_FILES } else { &[] };
         let (mut builds, mut pins) = tokio::try_join!(
@@ -187,9 +234,18 @@ impl Images {
     /// Returns what [`Self::store`] would do in a namespace, in one step for each image.
     pub fn pending(&self, namespace: &str) -> Vec<Step> {
         let build = |label| {
-            Step::new(Action::Build, Object::new("Image", namespace, label), format!("build {label}"))
+            Step::new(
+                Action::Build,
+                Object::new("Image", namespace, label),
+                format!("build {label}"),
+            )
         };
-        self.builds.pending().into_iter().map(build).chain(self.pins.pending(namespace)).collect()
+        self.builds
+            .pending()
+            .into_iter()
+            .map(build)
+            .chain(self.pins.pending(namespace))
+            .collect()
     }
 
     /// Returns the images by their references, as far as they are known before [`Self::store`].
@@ -199,39 +255,67 @@ impl Images {
             // The repository of a service that was added lacks an image that others share with it.
             let found = match name.digest {
                 // Error ignored: until the image is stored, a placeholder stands for it.
-                Some(_) => pins::in_cluster(&deployment.target, &deployment.record, &name).await.ok(),
+                Some(_) => pins::in_cluster(&deployment.target, &deployment.record, &name)
+                    .await
+                    .ok(),
                 None => None,
             };
-            images.insert(reference.clone(), found.unwrap_or_else(|| placeholder(name, outline)));
+            images.insert(
+                reference.clone(),
+                found.unwrap_or_else(|| placeholder(name, outline)),
+            );
         }
 
         // An image that is not stored yet is expected to keep its VOLUMEs. Otherwise their data would count as lost.
         let unknown = Digest::from_hash([0; 32]);
         for (reference, image) in &mut images {
             if (image.config.is_none() || image.reference.ends_with(unknown.as_str()))
-                && let Some(last) = pins::last_config(&deployment.state, &deployment.record, reference)
+                && let Some(last) =
+                    pins::last_config(&deployment.state, &deployment.record, reference)
                 && !last.volumes.is_empty()
             {
-                image.config.get_or_insert_with(|| last.clone()).volumes.extend(last.volumes);
+                image
+                    .config
+                    .get_or_insert_with(|| last.clone())
+                    .volumes
+                    .extend(last.volumes);
             }
         }
         images
     }
 
     /// Creates the namespace, builds and fetches what is missing, and returns all images by their references.
-    pub async fn store(mut self, deployment: &mut Deployment<'_>) -> Result<BTreeMap<String, Image>> {
-        let Deployment { target, state, record, provenance, flags, .. } = deployment;
+    pub async fn store(
+        mut self,
+        deployment: &mut Deployment<'_>,
+    ) -> Result<BTreeMap<String, Image>> {
+        let Deployment {
+            target,
+            state,
+            record,
+            provenance,
+            flags,
+            ..
+        } = deployment;
         target.prepare(state, flags.ttl).await?;
         let has_missing = !self.pins.pending(&target.namespace).is_empty();
         self.pins.store_missing(target, record, flags).await?;
         // The digests of base images in the namespace are inputs of the builds.
-        if pins::copy_public_bases(target, state, &self.builds.pending_bases()).await? || has_missing {
+        if pins::copy_public_bases(target, state, &self.builds.pending_bases()).await?
+            || has_missing
+        {
             state.images = cluster::list_images(&target.client, &target.namespace).await?;
             self.builds.find(&state.images);
         }
-        provenance.builds = self.builds.run(target, &state.images, flags.progress).await?;
+        provenance.builds = self
+            .builds
+            .run(target, &state.images, flags.progress)
+            .await?;
         let built = self.builds.results().map(async |(reference, name, _)| {
-            anyhow::Ok((reference.clone(), pins::in_cluster(target, record, &name).await?))
+            anyhow::Ok((
+                reference.clone(),
+                pins::in_cluster(target, record, &name).await?,
+            ))
         });
         let mut images = self.pins.images.clone();
         images.extend(try_join_all(built).await?);

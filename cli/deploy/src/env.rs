@@ -24,8 +24,14 @@ use crate::watch::Watcher;
 use crate::{follow, review, revision, variables};
 
 const EXAMPLES: &[(&str, &str)] = &[
-    ("Keep the variables of this folder in the cluster", "orlop env set --from-file .env"),
-    ("Change a variable of the App shop", "orlop env set -p shop LOG_LEVEL=debug"),
+    (
+        "Keep the variables of this folder in the cluster",
+        "orlop env set --from-file .env",
+    ),
+    (
+        "Change a variable of the App shop",
+        "orlop env set -p shop LOG_LEVEL=debug",
+    ),
     ("Read a value from stdin", "orlop env set API_KEY < key.txt"),
 ];
 
@@ -87,27 +93,40 @@ pub fn run(arguments: &EnvArgs) -> RunningCommand<'_> {
 }
 
 async fn execute(arguments: &EnvArgs) -> Result<()> {
-    let project = ProjectArgs { name: arguments.project.clone(), ..ProjectArgs::default() };
+    let project = ProjectArgs {
+        name: arguments.project.clone(),
+        ..ProjectArgs::default()
+    };
     let (session, name) = project.open(&arguments.connection).await?;
     let (changes, verb): (Changes, _) = match &arguments.command {
         EnvCommand::List { show_values } => return list(&session, &name, *show_values).await,
-        EnvCommand::Set { variables, from_file } => {
-            (values(&project, variables, from_file.as_deref())?, "set")
-        }
-        EnvCommand::Unset { names } => (names.iter().map(|name| (name.clone(), None)).collect(), "unset"),
+        EnvCommand::Set {
+            variables,
+            from_file,
+        } => (values(&project, variables, from_file.as_deref())?, "set"),
+        EnvCommand::Unset { names } => (
+            names.iter().map(|name| (name.clone(), None)).collect(),
+            "unset",
+        ),
     };
     check_changes(&changes)?;
 
     let mut flags = RolloutArgs::defaults()?;
     flags.wait = arguments.wait;
-    flags.message = Some(format!("orlop env {verb} {}", Vec::from_iter(changes.keys().cloned()).join(" ")));
+    flags.message = Some(format!(
+        "orlop env {verb} {}",
+        Vec::from_iter(changes.keys().cloned()).join(" ")
+    ));
     flags.consent.yes = arguments.yes;
 
     let watcher = Watcher::disabled();
     let confirmed = RefCell::default();
     let mut deployment = Deployment::open(&session, name, &flags, &watcher).await?;
-    deployment.review =
-        Some(Review { cluster: session.cluster(), origin_change: None, confirmed: &confirmed });
+    deployment.review = Some(Review {
+        cluster: session.cluster(),
+        origin_change: None,
+        confirmed: &confirmed,
+    });
     change(deployment, &changes, arguments.stage).await
 }
 
@@ -115,11 +134,14 @@ async fn execute(arguments: &EnvArgs) -> Result<()> {
 fn values(project: &ProjectArgs, words: &[String], file: Option<&Path>) -> Result<Changes> {
     let mut changes = Changes::new();
     if let Some(path) = file {
-        let (found, warnings) = compose_model::read_env_file(path, &project.options(None)?, &Disk(&|_| ()))?;
+        let (found, warnings) =
+            compose_model::read_env_file(path, &project.options(None)?, &Disk(&|_| ()))?;
         print_warnings(&warnings);
         for (name, value) in found {
             if name.starts_with("COMPOSE_") {
-                report!("warning: {name} is skipped, because it selects the project; keep it in the file");
+                report!(
+                    "warning: {name} is skipped, because it selects the project; keep it in the file"
+                );
             } else {
                 changes.insert(name, Some(value));
             }
@@ -132,71 +154,137 @@ fn values(project: &ProjectArgs, words: &[String], file: Option<&Path>) -> Resul
             continue;
         }
 
-        ensure!(words.len() == 1, "stdin can have the value of only one variable; write NAME=VALUE");
+        ensure!(
+            words.len() == 1,
+            "stdin can have the value of only one variable; write NAME=VALUE"
+        );
         report!("Reading the value from stdin");
         let text = String::from_utf8(read_limited(Path::new("-"), MAX_FILE_SIZE)?)
             .context("the value is not UTF-8")?;
-        ensure!(!text.is_empty(), "stdin is empty; for an empty value, write NAME=");
-        let value = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(&text);
+        ensure!(
+            !text.is_empty(),
+            "stdin is empty; for an empty value, write NAME="
+        );
+        let value = text
+            .strip_suffix("\r\n")
+            .or(text.strip_suffix('\n'))
+            .unwrap_or(&text);
         changes.insert(word.clone(), Some(value.to_owned()));
     }
-    ensure!(!changes.is_empty(), "the file has no variables; write NAME=VALUE in it");
+    ensure!(
+        !changes.is_empty(),
+        "the file has no variables; write NAME=VALUE in it"
+    );
     Ok(changes)
 }
 
 async fn list(session: &CliSession, name: &str, show_values: bool) -> Result<()> {
-    let app = session.client.get_opt::<App>(Some(&session.namespace), name).await?;
-    let all = Stored::read(&session.client, &session.namespace, name, app.as_ref()).await?.list();
+    let app = session
+        .client
+        .get_opt::<App>(Some(&session.namespace), name)
+        .await?;
+    let all = Stored::read(&session.client, &session.namespace, name, app.as_ref())
+        .await?
+        .list();
     let Some(width) = all.iter().map(|it| it.name.len().max(4)).max() else {
-        report!("The cluster has no variables for app/{name} in the namespace {}", session.namespace);
+        report!(
+            "The cluster has no variables for app/{name} in the namespace {}",
+            session.namespace
+        );
         return Ok(());
     };
 
     print_result(&format!("{:width$}   {:14}   VALUE", "NAME", "STATE"));
     for variable in all {
-        let value = if show_values { variable.value.as_str() } else { "(hidden)" };
-        print_result(&format!("{:width$}   {:14}   {value}", variable.name, variable.state));
+        let value = if show_values {
+            variable.value.as_str()
+        } else {
+            "(hidden)"
+        };
+        print_result(&format!(
+            "{:width$}   {:14}   {value}",
+            variable.name, variable.state
+        ));
     }
     Ok(())
 }
 
 async fn change(mut deployment: Deployment<'_>, changes: &Changes, stage: bool) -> Result<()> {
-    let Deployment { target, state, record, flags, .. } = &mut deployment;
-    let has_manifests = record.origin.as_ref().is_some_and(|origin| origin.kind == Kind::Manifests);
+    let Deployment {
+        target,
+        state,
+        record,
+        flags,
+        ..
+    } = &mut deployment;
+    let has_manifests = record
+        .origin
+        .as_ref()
+        .is_some_and(|origin| origin.kind == Kind::Manifests);
     ensure!(
         !has_manifests,
         "app/{} is deployed from manifests, which have no variables; change those",
         target.name
     );
-    let stored = Stored::read(&target.client, &target.namespace, &target.name, state.app.as_ref()).await?;
+    let stored = Stored::read(
+        &target.client,
+        &target.namespace,
+        &target.name,
+        state.app.as_ref(),
+    )
+    .await?;
     for (name, value) in changes {
         let exists = stored.set.contains_key(name) || stored.staged.contains_key(name);
-        ensure!(value.is_some() || exists, "{name} is not set in the cluster; nothing was changed");
+        ensure!(
+            value.is_some() || exists,
+            "{name} is not set in the cluster; nothing was changed"
+        );
         if value.is_some() && stored.running.as_ref().is_some_and(|it| !it.uses(name)) {
-            report!("warning: nothing uses {name}; add it to the `environment` of a service, and deploy");
+            report!(
+                "warning: nothing uses {name}; add it to the `environment` of a service, and deploy"
+            );
         }
     }
 
     if state.app.is_none() {
-        report!("warning: {} does not exist; unless it is new, correct -p or -n", target.argument());
+        report!(
+            "warning: {} does not exist; unless it is new, correct -p or -n",
+            target.argument()
+        );
         // A name that has variables already is no typing error.
         if !stored.has_staging && !flags.consent.yes {
-            confirm("Store the variables for its first deployment?", "nothing was changed").await?;
+            confirm(
+                "Store the variables for its first deployment?",
+                "nothing was changed",
+            )
+            .await?;
         }
     }
     let Some(app) = state.app.as_ref().filter(|_| !stage) else {
         target.prepare(state, None).await?;
         variables::write(target, &stored, changes, true).await?;
-        print_result(&format!("Staged for {}; the next `orlop deploy` applies it", target.argument()));
+        print_result(&format!(
+            "Staged for {}; the next `orlop deploy` applies it",
+            target.argument()
+        ));
         return Ok(());
     };
 
     let (spec, secrets) = stored.revision(&target.client, app, changes).await?;
-    let draft = Draft { spec, secrets, pending: Vec::new() };
+    let draft = Draft {
+        spec,
+        secrets,
+        pending: Vec::new(),
+    };
     let change = review::before_write(&mut deployment, &draft).await?;
     let written = revision::write(&deployment, &change, &draft.secrets).await?;
     variables::write(&deployment.target, &stored, changes, false).await?;
-    Box::pin(follow::until_done(&deployment.target, &written, deployment.flags)).await
+    Box::pin(follow::until_done(
+        &deployment.target,
+        &written,
+        deployment.flags,
+    ))
+    .await
 }
 
 #[cfg(test)]
@@ -207,12 +295,22 @@ mod tests {
     #[test]
     fn messages_about_a_file_quote_no_value() {
         let read = |text: &str| {
-            let files = std::collections::BTreeMap::from([(PathBuf::from("/env"), text.to_owned())]);
-            compose_model::read_env_file(Path::new("/env"), &compose_model::Options::default(), &files)
+            let files =
+                std::collections::BTreeMap::from([(PathBuf::from("/env"), text.to_owned())]);
+            compose_model::read_env_file(
+                Path::new("/env"),
+                &compose_model::Options::default(),
+                &files,
+            )
         };
 
         assert!(!read("PW=pa$word").unwrap().1[0].message.contains("word"));
-        assert!(!read("PW=pa${word?word}").unwrap_err().message.contains("word"));
+        assert!(
+            !read("PW=pa${word?word}")
+                .unwrap_err()
+                .message
+                .contains("word")
+        );
     }
 
     #[test]
@@ -222,10 +320,19 @@ mod tests {
         std::fs::write(&path, "A=1\nB='$x'\nCOMPOSE_FILE=a.yaml").unwrap();
         let line = format!("set A=$y=z --stage -p shop --from-file {}", path.display());
         let arguments = parse::<EnvArgs>(&line);
-        let EnvCommand::Set { variables, from_file } = arguments.command else { panic!() };
+        let EnvCommand::Set {
+            variables,
+            from_file,
+        } = arguments.command
+        else {
+            panic!()
+        };
 
         let changes = values(&ProjectArgs::default(), &variables, from_file.as_deref()).unwrap();
-        assert_eq!(serde_json::json!(changes), serde_json::json!({"A": "$y=z", "B": "$x"}));
+        assert_eq!(
+            serde_json::json!(changes),
+            serde_json::json!({"A": "$y=z", "B": "$x"})
+        );
         assert!(arguments.stage);
         assert_eq!(arguments.wait, Wait::Succeeded);
         assert_eq!(parse::<EnvArgs>("unset A --wait=ready").wait, Wait::Ready);

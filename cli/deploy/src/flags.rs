@@ -67,7 +67,12 @@ pub struct RolloutArgs {
     #[arg(short, long, value_name = "TEXT")]
     pub message: Option<String>,
     /// How to show the progress
-    #[arg(long, value_name = "MODE", default_value = "auto", env = "BUILDKIT_PROGRESS")]
+    #[arg(
+        long,
+        value_name = "MODE",
+        default_value = "auto",
+        env = "BUILDKIT_PROGRESS"
+    )]
     pub progress: ProgressMode,
     /// Flags of the builds.
     #[command(flatten)]
@@ -132,7 +137,9 @@ fn check_host(text: &str) -> Result<String, InvalidHost> {
 }
 
 fn parse_scale(text: &str) -> anyhow::Result<(String, u32)> {
-    let (service, count) = text.split_once('=').context("write SERVICE=N, such as web=3")?;
+    let (service, count) = text
+        .split_once('=')
+        .context("write SERVICE=N, such as web=3")?;
     Ok((service.to_owned(), count.parse()?))
 }
 
@@ -141,7 +148,9 @@ fn parse_scale(text: &str) -> anyhow::Result<(String, u32)> {
 impl RolloutArgs {
     /// Returns the flags of a command line that has none.
     pub fn defaults() -> Result<Self, clap::Error> {
-        Self::from_arg_matches(&Self::augment_args(Command::new("orlop")).try_get_matches_from(["orlop"])?)
+        Self::from_arg_matches(
+            &Self::augment_args(Command::new("orlop")).try_get_matches_from(["orlop"])?,
+        )
     }
 }
 
@@ -158,5 +167,8 @@ impl StopTimeoutArgs {
 
 #[test]
 fn ttl_is_a_duration() {
-    assert_eq!(crate::test_arguments::parse::<RolloutArgs>("--ttl 2h").ttl, Some(Duration::from_secs(7200)));
+    assert_eq!(
+        crate::test_arguments::parse::<RolloutArgs>("--ttl 2h").ttl,
+        Some(Duration::from_secs(7200))
+    );
 }

@@ -60,10 +60,14 @@ async fn watch_app(
     loop {
         let check = |object: Option<&serde_json::Value>| {
             let app = object.map(App::deserialize).transpose();
-            let app = app.map_err(|error| Error::Message(format!("the App is invalid: {error}")))?;
+            let app =
+                app.map_err(|error| Error::Message(format!("the App is invalid: {error}")))?;
             let (stage, lines) = tracker.handle(app.as_ref());
             for line in lines {
-                progress(flags, &format!("{:>6.1}s  {line}", start.elapsed().as_secs_f64()));
+                progress(
+                    flags,
+                    &format!("{:>6.1}s  {line}", start.elapsed().as_secs_f64()),
+                );
             }
             sender.send_replace(stage);
             outage = None;
@@ -72,7 +76,9 @@ async fn watch_app(
 
         match watch_until(&target.client, &reference, Some(WATCH_TIME), check).await {
             Ok(_) if *sender.borrow() == Stage::Unseen => {
-                report!("The App controller has not begun yet; `orlop status` shows whether it runs");
+                report!(
+                    "The App controller has not begun yet; `orlop status` shows whether it runs"
+                );
             }
             Ok(_) => {}
             Err(Error::Server(error)) if error.is_transient() || error.is_outcome_unknown() => {
@@ -92,11 +98,18 @@ async fn watch_app(
 }
 
 fn unknown_result(target: &Target) -> String {
-    format!("the result of the rollout is unknown (see `orlop rollout status {}`)", target.argument())
+    format!(
+        "the result of the rollout is unknown (see `orlop rollout status {}`)",
+        target.argument()
+    )
 }
 
 async fn wait_for(stages: &watch::Receiver<Stage>, condition: impl FnMut(&Stage) -> bool) -> Stage {
-    let found = stages.clone().wait_for(condition).await.map(|stage| stage.clone());
+    let found = stages
+        .clone()
+        .wait_for(condition)
+        .await
+        .map(|stage| stage.clone());
     match found {
         Ok(stage) => stage,
         // The watch has ended, and so does the caller.
@@ -124,8 +137,13 @@ async fn conclude(
             "app/{name}: revision {number} is ready, and still observed; `orlop rollout status {argument}` has the result"
         )),
         Stage::Succeeded(number, warning) => {
-            warning.iter().for_each(|warning| report!("warning: {warning}"));
-            ensure!(are_reachable, "app/{name}: revision {number} has succeeded, {unanswered}");
+            warning
+                .iter()
+                .for_each(|warning| report!("warning: {warning}"));
+            ensure!(
+                are_reachable,
+                "app/{name}: revision {number} has succeeded, {unanswered}"
+            );
             print_result(&format!("app/{name}: revision {number} has succeeded"));
         }
         Stage::Observing(number) => bail!("app/{name}: revision {number} is ready, {unanswered}"),
@@ -141,7 +159,9 @@ async fn conclude(
             diagnosis.print(None).await;
             bail!("app/{name}: {message}");
         }
-        Stage::Replaced(message) => bail!("app/{name}: {message}; see `orlop rollout history {argument}`"),
+        Stage::Replaced(message) => {
+            bail!("app/{name}: {message}; see `orlop rollout history {argument}`")
+        }
         Stage::Unseen | Stage::Progressing => bail!("{}", unknown_result(target)),
     }
     Ok(())
@@ -155,7 +175,12 @@ async fn wait(
     stages: &watch::Receiver<Stage>,
 ) -> (Stage, bool) {
     let is_applied = |stage: &Stage| !matches!(stage, Stage::Unseen | Stage::Progressing);
-    let is_bad = |stage: &Stage| matches!(stage, Stage::Failed(_) | Stage::NotReady(_) | Stage::Replaced(_));
+    let is_bad = |stage: &Stage| {
+        matches!(
+            stage,
+            Stage::Failed(_) | Stage::NotReady(_) | Stage::Replaced(_)
+        )
+    };
 
     // The check of a URL starts an idle service, which is then not ready for a moment.
     if let succeeded @ Stage::Succeeded(..) = wait_for(stages, is_applied).await {
@@ -176,8 +201,16 @@ async fn wait(
         let seconds = app.spec.rollout.observation_seconds;
         progress(
             flags,
-            &format!("Observing it for crashes and errors, for {seconds}s; that goes on after Ctrl+C"),
+            &format!(
+                "Observing it for crashes and errors, for {seconds}s; that goes on after Ctrl+C"
+            ),
         );
     }
-    (wait_for(stages, |stage| is_bad(stage) || matches!(stage, Stage::Succeeded(..))).await, are_reachable)
+    (
+        wait_for(stages, |stage| {
+            is_bad(stage) || matches!(stage, Stage::Succeeded(..))
+        })
+        .await,
+        are_reachable,
+    )
 }

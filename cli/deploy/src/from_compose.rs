@@ -12,8 +12,8 @@ use build_protocol::{MAX_SECRET_BYTES, PodOptions, Secret};
 use builder_core::BuildOptions;
 use command_plan::{Action, Object, Step};
 use compose_core::{
-    BuildSecret, Cluster, Inputs, LocalPath, MountSource, PACKED_FILE, Refused, Requirements, Selected,
-    Translation, object_name, service_label,
+    BuildSecret, Cluster, Inputs, LocalPath, MountSource, PACKED_FILE, Refused, Requirements,
+    Selected, Translation, object_name, service_label,
 };
 use compose_model::Project;
 use image_commands::build::{BuildRequest, Contexts, Dockerfile};
@@ -55,18 +55,27 @@ pub async fn draft(
     let project = &scaled(project, &flags.up.scale)?;
     let selected = Selected::new(project, &flags.up.services, !flags.up.no_deps);
     let mut required = match service {
-        Some(service) => compose_core::service_requirements(project, &options, service).map_err(refusal)?,
+        Some(service) => {
+            compose_core::service_requirements(project, &options, service).map_err(refusal)?
+        }
         None => compose_core::requirements(project, &options).map_err(refusal)?,
     };
     selected.restrict(project, &mut required);
 
     // Variables from a file can be part of the URL of a context or of the name of an image, which are requested next.
     access::confirm(deployment, &[]).await?;
-    required.files.iter().for_each(|path| deployment.watcher.track(Root::File(path.clone())));
+    required
+        .files
+        .iter()
+        .for_each(|path| deployment.watcher.track(Root::File(path.clone())));
     let mut builds = Vec::new();
     for wanted in &required.builds {
         let failed = || format!("cannot build {}", wanted.services.join(", "));
-        builds.push(build(deployment, project, wanted).await.with_context(failed)?);
+        builds.push(
+            build(deployment, project, wanted)
+                .await
+                .with_context(failed)?,
+        );
     }
     let (images, cluster) = tokio::try_join!(
         Images::find(deployment, builds, &required.images),
@@ -75,22 +84,41 @@ pub async fn draft(
     let (paths, uploads) = pack_mounts(deployment, &required.mounts, &cluster).await?;
     let mut inputs = Inputs {
         images: images.expected(deployment).await,
-        files: required.files.iter().map(|path| (path.clone(), read_secret(path))).collect(),
+        files: required
+            .files
+            .iter()
+            .map(|path| (path.clone(), read_secret(path)))
+            .collect(),
         paths,
         hash_key: deployment.state.hash_key.clone(),
         cluster,
     };
     let mut translation = compose_core::translate(project, &options, &inputs).map_err(refusal)?;
-    let upload_steps = uploads.iter().map(|upload| upload_step(&options.namespace, &upload.path));
-    let pending = images.pending(&options.namespace).into_iter().chain(upload_steps).collect();
+    let upload_steps = uploads
+        .iter()
+        .map(|upload| upload_step(&options.namespace, &upload.path));
+    let pending = images
+        .pending(&options.namespace)
+        .into_iter()
+        .chain(upload_steps)
+        .collect();
 
-    let recreated = flags.up.force_recreate.then(|| Selected::new(project, &flags.up.services, false));
+    let recreated = flags
+        .up
+        .force_recreate
+        .then(|| Selected::new(project, &flags.up.services, false));
     let draft = |translation: &Translation, state: &State, pending| {
-        let draft = Draft { spec: translation.spec.clone(), secrets: translation.secrets.clone(), pending };
+        let draft = Draft {
+            spec: translation.spec.clone(),
+            secrets: translation.secrets.clone(),
+            pending,
+        };
         if service.is_some() {
             return anyhow::Ok(draft);
         }
-        Ok(draft.with_running(state, &selected, recreated.as_ref())?.with_variables(&options.name, state))
+        Ok(draft
+            .with_running(state, &selected, recreated.as_ref())?
+            .with_variables(&options.name, state))
     };
     let predicted = draft(&translation, &deployment.state, pending)?;
     review::before_changes(deployment, &predicted).await?;
@@ -112,14 +140,20 @@ pub async fn draft(
         translation = compose_core::translate(project, &options, &inputs).map_err(refusal)?;
     }
     if let Some(service) = service {
-        translation.warnings.retain(|warning| warning.message.starts_with(&format!("services.{service}")));
+        translation
+            .warnings
+            .retain(|warning| warning.message.starts_with(&format!("services.{service}")));
     }
     print_warnings(&translation.warnings);
     draft(&translation, &deployment.state, Vec::new())
 }
 
 /// Gets the confirmation of [`access::confirm`] for a draft, or only for the pod of one service.
-async fn confirm_access(deployment: &mut Deployment<'_>, draft: &Draft, service: Option<&str>) -> Result<()> {
+async fn confirm_access(
+    deployment: &mut Deployment<'_>,
+    draft: &Draft,
+    service: Option<&str>,
+) -> Result<()> {
     let mut objects = draft.spec.objects.clone();
     if let Some(label) = service.map(service_label) {
         objects.retain(|it| {
@@ -134,11 +168,20 @@ fn scaled(project: &Project, scale: &[(String, u32)]) -> Result<Project> {
     let mut project = project.clone();
     for (name, replicas) in scale {
         let service = project.services.get_mut(name);
-        let service =
-            service.with_context(|| format!("--scale: the project has no active service {name}"))?;
-        let is_global = service.deploy.as_ref().is_some_and(|it| it.mode.as_deref() == Some("global"));
-        let is_joined = service.network_mode.as_ref().is_some_and(|mode| mode.starts_with("service:"));
-        ensure!(!is_global && !is_joined, "--scale: {name} is global, or runs in the pod of another service");
+        let service = service
+            .with_context(|| format!("--scale: the project has no active service {name}"))?;
+        let is_global = service
+            .deploy
+            .as_ref()
+            .is_some_and(|it| it.mode.as_deref() == Some("global"));
+        let is_joined = service
+            .network_mode
+            .as_ref()
+            .is_some_and(|mode| mode.starts_with("service:"));
+        ensure!(
+            !is_global && !is_joined,
+            "--scale: {name} is global, or runs in the pod of another service"
+        );
         service.scale = Some(i64::from(*replicas));
     }
     Ok(project)
@@ -146,7 +189,11 @@ fn scaled(project: &Project, scale: &[(String, u32)]) -> Result<Project> {
 
 fn upload_step(namespace: &str, path: &Path) -> Step {
     let path = path.display().to_string();
-    Step::new(Action::Upload, Object::new("Image", namespace, &path), format!("upload {path}"))
+    Step::new(
+        Action::Upload,
+        Object::new("Image", namespace, &path),
+        format!("upload {path}"),
+    )
 }
 
 /// Returns a Compose project, and sets the directory of the deployment.
@@ -154,8 +201,9 @@ pub async fn compose_project(
     deployment: &mut Deployment<'_>,
     options: &compose_model::Options,
 ) -> Result<Project> {
-    let load =
-        |options: &compose_model::Options, disk: &Disk<'_>| anyhow::Ok(compose_model::load(options, disk)?);
+    let load = |options: &compose_model::Options, disk: &Disk<'_>| {
+        anyhow::Ok(compose_model::load(options, disk)?)
+    };
     let project = variables::load(deployment, options.clone(), &load).await?;
     deployment.directory = own_directory(&project, options);
     Ok(project)
@@ -163,7 +211,10 @@ pub async fn compose_project(
 
 /// Returns the error for a project that cannot be translated.
 pub fn refusal(refused: Refused) -> anyhow::Error {
-    let lines = refused.refusals.iter().map(|it| kubectl::error::Error::Message(it.to_string()));
+    let lines = refused
+        .refusals
+        .iter()
+        .map(|it| kubectl::error::Error::Message(it.to_string()));
     anyhow!(kubectl::error::Error::Many(lines.collect()))
 }
 
@@ -210,7 +261,10 @@ pub async fn build(
     wanted: &compose_core::Build,
 ) -> Result<Build> {
     let mut contexts = Contexts::default();
-    let path = wanted.dockerfile_inline.is_none().then_some(wanted.dockerfile.as_path());
+    let path = wanted
+        .dockerfile_inline
+        .is_none()
+        .then_some(wanted.dockerfile.as_path());
     let context = open_context(deployment.watcher, &mut contexts, &wanted.context, path).await?;
     for (name, location) in &wanted.directories {
         let directory = open_context(deployment.watcher, &mut contexts, location, None).await?;
@@ -220,7 +274,11 @@ pub async fn build(
     // In a Git repository, the path of the Dockerfile begins with the URL.
     let path = path.map(|path| context.join(path.strip_prefix(&wanted.context).unwrap_or(path)));
     let dockerfile = match &wanted.dockerfile_inline {
-        Some(text) => Dockerfile { name: "dockerfile_inline".to_owned(), text: text.clone(), path: None },
+        Some(text) => Dockerfile {
+            name: "dockerfile_inline".to_owned(),
+            text: text.clone(),
+            path: None,
+        },
         None => contexts.read_dockerfile(&context, path.as_deref())?,
     };
     let mut secrets = BTreeMap::new();
@@ -239,18 +297,30 @@ pub async fn build(
                     .into_bytes()
             }
         };
-        ensure!(bytes.len() <= MAX_SECRET_BYTES, "secret {id}: it has more than {MAX_SECRET_BYTES} bytes");
+        ensure!(
+            bytes.len() <= MAX_SECRET_BYTES,
+            "secret {id}: it has more than {MAX_SECRET_BYTES} bytes"
+        );
         secrets.insert(id.clone(), Secret(bytes));
     }
     let mut repositories = BTreeMap::new();
     let mut tags = Vec::new();
     for tag in &wanted.tags {
         let name: ImageName = tag.parse()?;
-        let is_of_service = wanted.services.iter().any(|service| object_name(service) == name.repository);
+        let is_of_service = wanted
+            .services
+            .iter()
+            .any(|service| object_name(service) == name.repository);
         if is_of_service && name.tag.as_deref() == Some(DEFAULT_TAG) {
             repositories.insert(tag.clone(), ImageName { tag: None, ..name });
         } else {
-            tags.push(ImageName { tag: Some(name.tag_or_default().to_owned()), ..name }.to_string());
+            tags.push(
+                ImageName {
+                    tag: Some(name.tag_or_default().to_owned()),
+                    ..name
+                }
+                .to_string(),
+            );
         }
     }
     let request = BuildRequest {
@@ -275,7 +345,11 @@ pub async fn build(
             ..Default::default()
         },
     };
-    Ok(Build { label: wanted.services.join(", "), repositories, request })
+    Ok(Build {
+        label: wanted.services.join(", "),
+        repositories,
+        request,
+    })
 }
 
 /// Packs the sources of relative mounts. Returns what each is, and the images that the cluster lacks.
@@ -293,15 +367,23 @@ async fn pack_mounts(
             deployment.watcher.track(Root::Tree(path.clone()));
         }
         let mut local = local_path(&path)?;
-        let entry = if matches!(local, LocalPath::File(_)) { PACKED_FILE } else { "" };
+        let entry = if matches!(local, LocalPath::File(_)) {
+            PACKED_FILE
+        } else {
+            ""
+        };
         if let (LocalPath::File(reference) | LocalPath::Directory(reference), true) =
             (&mut local, needs_image)
         {
             let source = path.clone();
-            let image = tokio::task::spawn_blocking(move || PackedImage::new(&source, entry)).await?;
+            let image =
+                tokio::task::spawn_blocking(move || PackedImage::new(&source, entry)).await?;
             let image = image.with_context(|| format!("cannot mount {}", path.display()))?;
             let name = ImageName::new(&deployment.target.namespace, &mount.repository)?;
-            let pinned = ImageName { digest: Some(image.digest().clone()), ..name.clone() };
+            let pinned = ImageName {
+                digest: Some(image.digest().clone()),
+                ..name.clone()
+            };
             *reference = Some(pinned.to_string());
             if lookup::find(&deployment.state.images, &pinned).is_none() {
                 if let Some(private) = &image.private_file {
@@ -311,7 +393,11 @@ async fn pack_mounts(
                         private.display()
                     );
                 }
-                uploads.push(Upload { path: path.clone(), name, image });
+                uploads.push(Upload {
+                    path: path.clone(),
+                    name,
+                    image,
+                });
             }
         }
         paths.insert(path, local);
@@ -322,7 +408,9 @@ async fn pack_mounts(
 async fn read_cluster(deployment: &Deployment<'_>, required: &Requirements) -> Result<Cluster> {
     async fn all_if<K: TypedObject>(is_needed: bool, target: &Target) -> Result<Vec<K>> {
         Ok(if is_needed {
-            cluster::list(&target.client, None).await?.unwrap_or_default()
+            cluster::list(&target.client, None)
+                .await?
+                .unwrap_or_default()
         } else {
             Vec::new()
         })
@@ -331,7 +419,11 @@ async fn read_cluster(deployment: &Deployment<'_>, required: &Requirements) -> R
     let secret_keys = |secret: core::Secret| secret.data.unwrap_or_default().into_keys().collect();
     let config_keys = |map: ConfigMap| {
         let binary = map.binary_data.unwrap_or_default().into_keys();
-        map.data.unwrap_or_default().into_keys().chain(binary).collect()
+        map.data
+            .unwrap_or_default()
+            .into_keys()
+            .chain(binary)
+            .collect()
     };
     let (claims, services, ingresses, nodes, volumes, secrets, config_maps) = tokio::try_join!(
         cluster::list(&target.client, Some(&target.namespace)),
@@ -342,10 +434,14 @@ async fn read_cluster(deployment: &Deployment<'_>, required: &Requirements) -> R
         keys(target, &required.external_secrets, secret_keys),
         keys(target, &required.external_config_maps, config_keys),
     )?;
-    let is_own =
-        |it: &Ingress| it.namespace() == target.namespace && it.label(APP_LABEL) == Some(&target.name);
+    let is_own = |it: &Ingress| {
+        it.namespace() == target.namespace && it.label(APP_LABEL) == Some(&target.name)
+    };
     Ok(Cluster {
-        previous: state.app.as_ref().map(|app| state.running.as_ref().unwrap_or(&app.spec).clone()),
+        previous: state
+            .app
+            .as_ref()
+            .map(|app| state.running.as_ref().unwrap_or(&app.spec).clone()),
         is_restricted: state.pod_security.enforced.level == SecurityLevel::Restricted,
         claims,
         services,
@@ -365,8 +461,15 @@ async fn keys<K: TypedObject>(
 ) -> Result<Option<BTreeMap<String, BTreeSet<String>>>> {
     let mut found = BTreeMap::new();
     for name in names {
-        let read = unless_forbidden(target.client.get_opt::<K>(Some(&target.namespace), name).await);
-        let Some(object) = read.with_context(|| format!("cannot read the {} {name}", K::kind(&())))? else {
+        let read = unless_forbidden(
+            target
+                .client
+                .get_opt::<K>(Some(&target.namespace), name)
+                .await,
+        );
+        let Some(object) =
+            read.with_context(|| format!("cannot read the {} {name}", K::kind(&())))?
+        else {
             return Ok(None);
         };
         found.extend(object.map(|object| (name.clone(), keys_of(object))));

@@ -61,21 +61,39 @@ pub struct Repository {
 
 /// Returns the way from a directory to a path, with `/` on all operating systems. A relative path stays as it is.
 fn relative(path: &Path, directory: &Path) -> String {
-    let common = directory.iter().zip(path).take_while(|(ours, theirs)| ours == theirs).count();
+    let common = directory
+        .iter()
+        .zip(path)
+        .take_while(|(ours, theirs)| ours == theirs)
+        .count();
     if common == 0 {
         return path.display().to_string();
     }
 
     let mut parts = vec!["..".to_owned(); directory.iter().count() - common];
-    parts.extend(path.iter().skip(common).map(|part| part.to_string_lossy().into_owned()));
-    if parts.is_empty() { ".".to_owned() } else { parts.join("/") }
+    parts.extend(
+        path.iter()
+            .skip(common)
+            .map(|part| part.to_string_lossy().into_owned()),
+    );
+    if parts.is_empty() {
+        ".".to_owned()
+    } else {
+        parts.join("/")
+    }
 }
 
 /// Returns `OWNER/NAME` for the URL of a remote. Protocol, host and credentials differ among colleagues.
 fn remote_name(url: &str) -> String {
     let address = url.rsplit_once('@').map_or(url, |(_, address)| address);
-    let parts: Vec<_> = address.trim_end_matches('/').trim_end_matches(".git").split(['/', ':']).collect();
-    parts[parts.len().saturating_sub(2)..].join("/").to_lowercase()
+    let parts: Vec<_> = address
+        .trim_end_matches('/')
+        .trim_end_matches(".git")
+        .split(['/', ':'])
+        .collect();
+    parts[parts.len().saturating_sub(2)..]
+        .join("/")
+        .to_lowercase()
 }
 
 // === impl Repository ===
@@ -88,14 +106,33 @@ impl Repository {
 
         // This fails for a directory that is not committed, such as one in a home directory that is a repository.
         let path = work_tree.project.clone();
-        let tree = if path == "." { "HEAD".to_owned() } else { format!("HEAD:{path}") };
-        let is_complete = git(&["rev-parse", "--is-shallow-repository", &tree])?.starts_with("false");
+        let tree = if path == "." {
+            "HEAD".to_owned()
+        } else {
+            format!("HEAD:{path}")
+        };
+        let is_complete =
+            git(&["rev-parse", "--is-shallow-repository", &tree])?.starts_with("false");
 
-        let first_commit =
-            is_complete.then(|| git(&["rev-list", "--first-parent", "--max-parents=0", "HEAD", "--"]));
+        let first_commit = is_complete.then(|| {
+            git(&[
+                "rev-list",
+                "--first-parent",
+                "--max-parents=0",
+                "HEAD",
+                "--",
+            ])
+        });
         let urls = git(&["config", "--get-regexp", r"^remote\..*\.url$"]).unwrap_or_default();
-        let remotes = urls.lines().filter_map(|line| Some(remote_name(line.split_once(' ')?.1))).collect();
-        Some(Self { path, first_commit: first_commit.flatten(), remotes })
+        let remotes = urls
+            .lines()
+            .filter_map(|line| Some(remote_name(line.split_once(' ')?.1)))
+            .collect();
+        Some(Self {
+            path,
+            first_commit: first_commit.flatten(),
+            remotes,
+        })
     }
 
     /// Returns whether both are checkouts of one project, or `None` if there is nothing to compare.
@@ -109,7 +146,10 @@ impl Repository {
         let same_commit = commits.map(|(ours, theirs)| ours == theirs);
         let have_remotes = !self.remotes.is_empty() && !other.remotes.is_empty();
         let same_remote = have_remotes.then(|| !self.remotes.is_disjoint(&other.remotes));
-        [same_commit, same_remote].into_iter().flatten().reduce(|first, second| first || second)
+        [same_commit, same_remote]
+            .into_iter()
+            .flatten()
+            .reduce(|first, second| first || second)
     }
 }
 
@@ -119,14 +159,21 @@ impl Origin {
     /// Returns the origin of the files in a project directory, without profiles and services.
     pub fn new(kind: Kind, directory: &Path, files: &[PathBuf], options: &Options) -> Self {
         let in_project = |path: &PathBuf| relative(path, directory);
-        let named = options.named_env_files().into_iter().map(|path| options.current_directory.join(path));
+        let named = options
+            .named_env_files()
+            .into_iter()
+            .map(|path| options.current_directory.join(path));
         let env_files: Vec<String> = named.map(|path| in_project(&path)).collect();
         Self {
             kind,
             directory: directory.display().to_string(),
             repository: Repository::of(directory),
             files: files.iter().map(in_project).collect(),
-            env_files: if env_files == [".env"] { Vec::new() } else { env_files },
+            env_files: if env_files == [".env"] {
+                Vec::new()
+            } else {
+                env_files
+            },
             ..Self::default()
         }
     }
@@ -135,9 +182,22 @@ impl Origin {
     pub fn of_project(project: &Project, options: &Options) -> Self {
         let profiles = options.named_profiles(&project.environment).into_iter();
         Self {
-            profiles: profiles.filter(|name| !name.is_empty()).map(str::to_owned).collect(),
-            services: project.services.keys().chain(&project.disabled_services).cloned().collect(),
-            ..Self::new(Kind::Compose, &project.directory, &project.compose_files, options)
+            profiles: profiles
+                .filter(|name| !name.is_empty())
+                .map(str::to_owned)
+                .collect(),
+            services: project
+                .services
+                .keys()
+                .chain(&project.disabled_services)
+                .cloned()
+                .collect(),
+            ..Self::new(
+                Kind::Compose,
+                &project.directory,
+                &project.compose_files,
+                options,
+            )
         }
     }
 
@@ -149,7 +209,11 @@ impl Origin {
         let (id, subject) = head.split_once(' ').unwrap_or((head.as_str(), ""));
 
         let subject = subject.chars().take(MAX_SUBJECT).collect();
-        Some(Commit { id: id.to_owned(), subject, is_dirty: work_tree.has_changes()? })
+        Some(Commit {
+            id: id.to_owned(),
+            subject,
+            is_dirty: work_tree.has_changes()?,
+        })
     }
 
     /// Returns a warning if the App `name` was last deployed from what looks like another project.
@@ -171,11 +235,16 @@ impl Origin {
     pub fn change_since(&self, last: &Self, name: &str, target_flags: &str) -> Option<String> {
         // A file outside of the project has another place on each computer.
         let portable = |path: &str| {
-            path.rsplit_once('/').filter(|_| path.starts_with("../")).map_or(path, |it| it.1).to_owned()
+            path.rsplit_once('/')
+                .filter(|_| path.starts_with("../"))
+                .map_or(path, |it| it.1)
+                .to_owned()
         };
         let (warning, directory) = match self.other_project(last, name) {
             Some(warning) => (warning, &last.directory),
-            None if self.kind == last.kind && self.flags(&portable) == last.flags(&portable) => return None,
+            None if self.kind == last.kind && self.flags(&portable) == last.flags(&portable) => {
+                return None;
+            }
             None => {
                 let describe = |it: &Self| format!("{:?}{}", it.kind, it.flags(&str::to_owned));
                 let warning = format!(
@@ -210,8 +279,14 @@ impl Origin {
     /// Returns the flags for the files and profiles, each after a blank. `locate` gives the path that a file has in them.
     fn flags(&self, locate: &dyn Fn(&str) -> String) -> String {
         let files = self.files.iter().map(|file| ("-f", locate(file)));
-        let env_files = self.env_files.iter().map(|file| ("--env-file", locate(file)));
-        let profiles = self.profiles.iter().map(|profile| ("--profile", profile.clone()));
+        let env_files = self
+            .env_files
+            .iter()
+            .map(|file| ("--env-file", locate(file)));
+        let profiles = self
+            .profiles
+            .iter()
+            .map(|profile| ("--profile", profile.clone()));
         files
             .chain(env_files)
             .chain(profiles)
@@ -224,7 +299,11 @@ impl Origin {
         // Error ignored: the warning is of use without the command.
         let current = std::env::current_dir().ok()?;
         let locate = |file: &str| relative(&directory.join(file), &current);
-        let has_files = self.files.iter().chain(&self.env_files).all(|file| directory.join(file).exists());
+        let has_files = self
+            .files
+            .iter()
+            .chain(&self.env_files)
+            .all(|file| directory.join(file).exists());
         let place = match self.kind {
             Kind::Compose if !self.files.first()?.contains('/') => String::new(),
             Kind::Compose => format!(" --project-directory {}", quote(&locate("."))),
@@ -248,18 +327,29 @@ mod tests {
     }
 
     fn project(directory: &str, services: &str) -> Origin {
-        Origin { directory: directory.into(), services: words(services), ..Origin::default() }
+        Origin {
+            directory: directory.into(),
+            services: words(services),
+            ..Origin::default()
+        }
     }
 
     fn checkout(path: &str, first_commit: Option<&str>, urls: &str) -> Origin {
         let remotes = urls.split_whitespace().map(remote_name).collect();
-        let repository =
-            Repository { path: path.into(), first_commit: first_commit.map(Into::into), remotes };
-        Origin { repository: Some(repository), ..project("/ci/shop", "web db") }
+        let repository = Repository {
+            path: path.into(),
+            first_commit: first_commit.map(Into::into),
+            remotes,
+        };
+        Origin {
+            repository: Some(repository),
+            ..project("/ci/shop", "web db")
+        }
     }
 
     fn is_same(first: &Origin, second: &Origin) -> bool {
-        first.other_project(second, "shop").is_none() && second.other_project(first, "shop").is_none()
+        first.other_project(second, "shop").is_none()
+            && second.other_project(first, "shop").is_none()
     }
 
     #[test]
@@ -267,16 +357,25 @@ mod tests {
         let laptop = checkout("docker", Some("1"), "git@work:Acme/shop.git");
         let shallow = checkout("docker", None, "https://ci:token@example.com/acme/shop/");
         let fork = checkout("docker", Some("1"), "https://example.com/bob/shop");
-        let renamed = Origin { services: words("api postgres"), ..laptop.clone() };
+        let renamed = Origin {
+            services: words("api postgres"),
+            ..laptop.clone()
+        };
         let archive = project("/tmp/docker", "web db");
         for other in [&shallow, &fork, &renamed, &archive] {
             assert!(is_same(&laptop, other), "{other:?}");
         }
 
         assert!(!is_same(&laptop, &checkout("docker", Some("2"), "")));
-        assert!(!is_same(&laptop, &checkout("docker", None, "git@work:other/shop.git")));
+        assert!(!is_same(
+            &laptop,
+            &checkout("docker", None, "git@work:other/shop.git")
+        ));
         assert!(!is_same(&laptop, &checkout("blog/docker", Some("1"), "")));
-        assert_eq!(remote_name("https://ci:token@example.com/shop.git"), "example.com/shop");
+        assert_eq!(
+            remote_name("https://ci:token@example.com/shop.git"),
+            "example.com/shop"
+        );
     }
 
     #[test]
@@ -284,7 +383,10 @@ mod tests {
         let shop = project("/ann/shop", "web db");
         assert!(is_same(&shop, &project("/bob/shop", "web db worker cache")));
         assert!(is_same(&shop, &project("/ann/shop", "web postgres")));
-        assert!(is_same(&project("/ann/shop", "db"), &project("/ann/shop", "postgres")));
+        assert!(is_same(
+            &project("/ann/shop", "db"),
+            &project("/ann/shop", "postgres")
+        ));
         assert!(!is_same(&shop, &project("/bob/shop", "wiki db")));
         assert!(!is_same(&shop, &project("/ann/shop", "wiki search")));
         assert!(!is_same(&shop, &project("/ann/shop/production", "web db")));
@@ -295,8 +397,15 @@ mod tests {
         let text = "services: {web: {image: a}, debug: {image: a, profiles: [debug]}}";
         let load = |directory: &str, options: Options| {
             let file = |name: &str, text: &str| (Path::new(directory).join(name), text.to_owned());
-            let files = BTreeMap::from([file("a.yaml", text), file("b.yaml", text), file("prod.env", "")]);
-            let options = Options { current_directory: directory.into(), ..options };
+            let files = BTreeMap::from([
+                file("a.yaml", text),
+                file("b.yaml", text),
+                file("prod.env", ""),
+            ]);
+            let options = Options {
+                current_directory: directory.into(),
+                ..options
+            };
             Origin::of_project(&compose_model::load(&options, &files).unwrap(), &options)
         };
         let flags = Options {
@@ -310,27 +419,67 @@ mod tests {
             ("COMPOSE_ENV_FILES", "prod.env"),
             ("COMPOSE_PROFILES", "debug"),
         ];
-        let environment = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let environment = variables
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
 
         let last = load("/ann/shop", flags.clone());
         let change = |options| load("/bob/shop", options).change_since(&last, "shop", "");
-        assert_eq!(last.flags(&str::to_owned), " -f a.yaml -f b.yaml --env-file prod.env --profile debug");
-        assert_eq!(change(Options { environment, ..Options::default() }), None);
-        assert!(change(Options { profiles: Vec::new(), ..flags.clone() }).is_some());
-        assert!(change(Options { env_files: Vec::new(), ..flags.clone() }).is_some());
-        assert!(change(Options { files: vec!["b.yaml".into(), "a.yaml".into()], ..flags }).is_some());
+        assert_eq!(
+            last.flags(&str::to_owned),
+            " -f a.yaml -f b.yaml --env-file prod.env --profile debug"
+        );
+        assert_eq!(
+            change(Options {
+                environment,
+                ..Options::default()
+            }),
+            None
+        );
+        assert!(
+            change(Options {
+                profiles: Vec::new(),
+                ..flags.clone()
+            })
+            .is_some()
+        );
+        assert!(
+            change(Options {
+                env_files: Vec::new(),
+                ..flags.clone()
+            })
+            .is_some()
+        );
+        assert!(
+            change(Options {
+                files: vec!["b.yaml".into(), "a.yaml".into()],
+                ..flags
+            })
+            .is_some()
+        );
     }
 
     #[test]
     fn warning_has_the_last_command_if_its_files_exist() {
         let directory = std::env::current_dir().unwrap().display().to_string();
-        let with = |files: &str| Origin { files: words(files), ..project(&directory, "web") };
-        let change = |last: &str, now: &str| with(now).change_since(&with(last), "shop", " -n prod");
+        let with = |files: &str| Origin {
+            files: words(files),
+            ..project(&directory, "web")
+        };
+        let change =
+            |last: &str, now: &str| with(now).change_since(&with(last), "shop", " -n prod");
 
         let expected = "app/shop was deployed from \"Compose -f Cargo.toml\", and this is \"Compose -f a.yaml\". To \
                         deploy as last time, run: `orlop deploy -f Cargo.toml -n prod`";
         assert_eq!(change("Cargo.toml", "a.yaml").unwrap(), expected);
-        assert!(!change("gone.yaml", "a.yaml").unwrap().contains("orlop deploy"));
-        assert_eq!(change("a.yaml ../prod.yaml", "a.yaml ../../etc/prod.yaml"), None);
+        assert!(
+            !change("gone.yaml", "a.yaml")
+                .unwrap()
+                .contains("orlop deploy")
+        );
+        assert_eq!(
+            change("a.yaml ../prod.yaml", "a.yaml ../../etc/prod.yaml"),
+            None
+        );
     }
 }

@@ -53,13 +53,31 @@ pub struct Pins {
 pub fn parse_config(config: &Value) -> Result<ContainerConfig> {
     let all: Option<ContainerConfig> = serde_json::from_value(config["config"].clone())
         .context("the configuration of the image is invalid")?;
-    let ContainerConfig { exposed_ports, volumes, healthcheck, shell, cmd, .. } = all.unwrap_or_default();
-    Ok(ContainerConfig { exposed_ports, volumes, healthcheck, shell, cmd, ..ContainerConfig::default() })
+    let ContainerConfig {
+        exposed_ports,
+        volumes,
+        healthcheck,
+        shell,
+        cmd,
+        ..
+    } = all.unwrap_or_default();
+    Ok(ContainerConfig {
+        exposed_ports,
+        volumes,
+        healthcheck,
+        shell,
+        cmd,
+        ..ContainerConfig::default()
+    })
 }
 
 /// Returns an image of the cluster, whose name has a digest.
 pub async fn in_cluster(target: &Target, record: &Record, name: &ImageName) -> Result<Image> {
-    let reference = ImageName { tag: None, ..name.clone() }.to_string();
+    let reference = ImageName {
+        tag: None,
+        ..name.clone()
+    }
+    .to_string();
     let config = match known_config(record, &reference) {
         Some(config) => config,
         None => {
@@ -67,13 +85,20 @@ pub async fn in_cluster(target: &Target, record: &Record, name: &ImageName) -> R
             parse_config(&config.with_context(|| format!("cannot read {reference}"))?)?
         }
     };
-    Ok(Image { reference, config: Some(config) })
+    Ok(Image {
+        reference,
+        config: Some(config),
+    })
 }
 
 /// Copies those base images into the namespace that only `kube-public` has. Returns whether there were any.
 pub async fn copy_public_bases(target: &Target, state: &State, bases: &[String]) -> Result<bool> {
-    let names = bases.iter().filter_map(|base| ImageName::parse_short(base, &target.namespace).ok());
-    let mut names: Vec<_> = names.filter(|name| lookup::find(&state.images, name).is_none()).collect();
+    let names = bases
+        .iter()
+        .filter_map(|base| ImageName::parse_short(base, &target.namespace).ok());
+    let mut names: Vec<_> = names
+        .filter(|name| lookup::find(&state.images, name).is_none())
+        .collect();
     names.retain(|name| name.namespace == target.namespace && name.digest.is_none());
     names.sort();
     names.dedup();
@@ -83,24 +108,47 @@ pub async fn copy_public_bases(target: &Target, state: &State, bases: &[String])
     let public = cluster::list_images(&target.client, PUBLIC_NAMESPACE).await?;
     names.retain(|name| lookup::find(&public, name).is_some());
     for name in &names {
-        copy_public(target, &ImageName { namespace: PUBLIC_NAMESPACE.to_owned(), ..name.clone() }).await?;
+        copy_public(
+            target,
+            &ImageName {
+                namespace: PUBLIC_NAMESPACE.to_owned(),
+                ..name.clone()
+            },
+        )
+        .await?;
     }
     Ok(!names.is_empty())
 }
 
 async fn copy_public(target: &Target, source: &ImageName) -> Result<ImageName> {
-    let name = ImageName { namespace: target.namespace.clone(), digest: None, ..source.clone() };
+    let name = ImageName {
+        namespace: target.namespace.clone(),
+        digest: None,
+        ..source.clone()
+    };
     let digest = lookup::copy_in_cluster(&target.client, source, &name).await;
     let digest = digest.with_context(|| format!("cannot copy {source}"))?;
     report!("Copied {source} into the namespace");
-    Ok(ImageName { digest: Some(digest), ..name })
+    Ok(ImageName {
+        digest: Some(digest),
+        ..name
+    })
 }
 
 /// Returns the configuration of the image that the App has for a reference, or else for another tag of its repository.
 pub fn last_config(state: &State, record: &Record, reference: &str) -> Option<ContainerConfig> {
     let pinned = &state.app.as_ref()?.spec.images;
-    let repository = reference.rsplit_once(':').map_or(reference, |(repository, _)| repository);
-    let other_tag = || Some(pinned.iter().find(|(other, _)| other.starts_with(&format!("{repository}:")))?.1);
+    let repository = reference
+        .rsplit_once(':')
+        .map_or(reference, |(repository, _)| repository);
+    let other_tag = || {
+        Some(
+            pinned
+                .iter()
+                .find(|(other, _)| other.starts_with(&format!("{repository}:")))?
+                .1,
+        )
+    };
     known_config(record, pinned.get(reference).or_else(other_tag)?)
 }
 
@@ -122,7 +170,10 @@ async fn in_registry(reference: &str) -> Result<Image> {
     let found = tokio::time::timeout(REGISTRY_TIMEOUT, lookup::in_registry(reference)).await;
     let (digest, config) = found.map_err(|_| anyhow!("the registry does not respond"))??;
     let name = reference.split('@').next().unwrap_or(reference);
-    Ok(Image { reference: format!("{name}@{digest}"), config: Some(parse_config(&config)?) })
+    Ok(Image {
+        reference: format!("{name}@{digest}"),
+        config: Some(parse_config(&config)?),
+    })
 }
 
 /// Returns the image of `compose pull` or of the last deployment, unless it is gone.
@@ -133,13 +184,21 @@ async fn remembered(
     reference: &str,
 ) -> Result<Option<Image>> {
     let app = state.app.as_ref();
-    let running = state.running.as_ref().filter(|_| app.is_some_and(App::has_rejected_image));
-    let deployed = running.or(app.map(|app| &app.spec)).and_then(|spec| spec.images.get(reference));
+    let running = state
+        .running
+        .as_ref()
+        .filter(|_| app.is_some_and(App::has_rejected_image));
+    let deployed = running
+        .or(app.map(|app| &app.spec))
+        .and_then(|spec| spec.images.get(reference));
 
     // A followed tag may have moved on since `compose pull`.
     let tag = app.and_then(|app| app.tag_states().remove(reference));
     let is_outdated = |image: &str| tag.as_ref().is_some_and(|tag| tag.has_tried(image));
-    let pulled = record.pulled.get(reference).filter(|image| !is_outdated(image));
+    let pulled = record
+        .pulled
+        .get(reference)
+        .filter(|image| !is_outdated(image));
     let Some(pinned) = pulled.or(deployed) else {
         return Ok(None);
     };
@@ -153,35 +212,57 @@ async fn remembered(
     if config.is_none() && pinned.contains('@') {
         // After `rollout undo` or a followed tag, the record has the configurations of another revision.
         let warn = |error: &anyhow::Error| {
-            report!("warning: {reference} is resolved again, because {pinned} cannot be read: {error:#}");
+            report!(
+                "warning: {reference} is resolved again, because {pinned} cannot be read: {error:#}"
+            );
         };
         return Ok(in_registry(pinned).await.inspect_err(warn).ok());
     }
-    Ok(Some(Image { reference: pinned.clone(), config }))
+    Ok(Some(Image {
+        reference: pinned.clone(),
+        config,
+    }))
 }
 
 /// Lets a node store an image in the namespace, as the result of a build without steps.
 async fn fetch(target: &Target, reference: &str, flags: &RolloutArgs) -> Result<ImageName> {
     let name = lookup::name_in_namespace(reference, &target.namespace)?;
-    let name = ImageName { repository: format!("{FETCHED_PREFIX}/{}", name.repository), ..name };
+    let name = ImageName {
+        repository: format!("{FETCHED_PREFIX}/{}", name.repository),
+        ..name
+    };
     let context = tempfile::tempdir().context("cannot create a temporary directory")?;
     let text = format!("FROM {reference}\n");
     let mut request = BuildRequest {
         context: context.path().to_owned(),
-        dockerfile: Dockerfile { name: reference.to_owned(), text, path: None },
+        dockerfile: Dockerfile {
+            name: reference.to_owned(),
+            text,
+            path: None,
+        },
         tags: vec![name.to_string()],
         pull: true,
         ..BuildRequest::default()
     };
     flags.builds.apply_to_pod(&mut request.pod);
-    let built = image_commands::build::build(&target.client, &target.namespace, &request, flags.progress).await?;
-    Ok(ImageName { digest: Some(built.digest), ..name })
+    let built =
+        image_commands::build::build(&target.client, &target.namespace, &request, flags.progress)
+            .await?;
+    Ok(ImageName {
+        digest: Some(built.digest),
+        ..name
+    })
 }
 
 /// Returns whether a node lists an image, as it does after `orlop image load --local`.
 async fn is_on_a_node(target: &Target, reference: &str) -> Result<bool> {
-    let nodes = cluster::list::<Node>(&target.client, None).await?.unwrap_or_default();
-    let images = nodes.iter().filter_map(|node| node.status.as_ref()?.images.as_ref()).flatten();
+    let nodes = cluster::list::<Node>(&target.client, None)
+        .await?
+        .unwrap_or_default();
+    let images = nodes
+        .iter()
+        .filter_map(|node| node.status.as_ref()?.images.as_ref())
+        .flatten();
     Ok(images
         .flat_map(|image| image.names.iter().flatten())
         .any(|name| lookup::is_same_name(name, reference)))
@@ -199,15 +280,25 @@ impl Pins {
         is_pull: bool,
     ) -> Result<Self> {
         let public = tokio::sync::OnceCell::new();
-        let find = async |reference: &String, policy: PullPolicy| -> Result<(Result<Image, Missing>, bool)> {
+        let find = async |reference: &String,
+                          policy: PullPolicy|
+               -> Result<(Result<Image, Missing>, bool)> {
             let name = if is_in_cluster(reference) {
                 reference.parse()?
             } else {
-                let digest = reference.split_once('@').map(|(_, digest)| digest.parse()).transpose()?;
-                ImageName { digest, ..lookup::name_in_namespace(reference, &target.namespace)? }
+                let digest = reference
+                    .split_once('@')
+                    .map(|(_, digest)| digest.parse())
+                    .transpose()?;
+                ImageName {
+                    digest,
+                    ..lookup::name_in_namespace(reference, &target.namespace)?
+                }
             };
             if name.namespace != target.namespace {
-                bail!("pods cannot use the images of another namespace; copy it with `orlop image tag`");
+                bail!(
+                    "pods cannot use the images of another namespace; copy it with `orlop image tag`"
+                );
             }
             if let Some(digest) = lookup::find(&state.images, &name) {
                 if is_pull && !is_in_cluster(reference) {
@@ -216,7 +307,15 @@ impl Pins {
                          image with `orlop image pull` or `load`"
                     );
                 }
-                let image = in_cluster(target, record, &ImageName { digest: Some(digest), ..name }).await?;
+                let image = in_cluster(
+                    target,
+                    record,
+                    &ImageName {
+                        digest: Some(digest),
+                        ..name
+                    },
+                )
+                .await?;
                 return Ok((Ok(image), false));
             }
             let age = record
@@ -228,14 +327,24 @@ impl Pins {
             {
                 return Ok((Ok(image), false));
             }
-            let public =
-                public.get_or_try_init(|| cluster::list_images(&target.client, PUBLIC_NAMESPACE)).await?;
+            let public = public
+                .get_or_try_init(|| cluster::list_images(&target.client, PUBLIC_NAMESPACE))
+                .await?;
             if lookup::find(public, &name).is_some() {
-                let source = ImageName { namespace: PUBLIC_NAMESPACE.into(), ..name };
+                let source = ImageName {
+                    namespace: PUBLIC_NAMESPACE.into(),
+                    ..name
+                };
                 return Ok((Err(Missing::Public(source)), false));
             }
             if policy == PullPolicy::Never && is_on_a_node(target, reference).await? {
-                return Ok((Ok(Image { reference: reference.clone(), config: None }), false));
+                return Ok((
+                    Ok(Image {
+                        reference: reference.clone(),
+                        config: None,
+                    }),
+                    false,
+                ));
             }
             if policy == PullPolicy::Never || is_in_cluster(reference) {
                 bail!(
@@ -243,13 +352,19 @@ impl Pins {
                 );
             }
             let image = in_registry(reference).await;
-            Ok((image.map_err(|error| Missing::Unreachable(format!("{error:#}"))), true))
+            Ok((
+                image.map_err(|error| Missing::Unreachable(format!("{error:#}"))),
+                true,
+            ))
         };
         let all = wanted.iter().map(async |(reference, policy)| {
-            find(reference, *policy).await.with_context(|| format!("cannot use the image {reference}"))
+            find(reference, *policy)
+                .await
+                .with_context(|| format!("cannot use the image {reference}"))
         });
         let mut pins = Self::default();
-        for ((reference, policy), (found, is_fresh)) in wanted.iter().zip(try_join_all(all).await?) {
+        for ((reference, policy), (found, is_fresh)) in wanted.iter().zip(try_join_all(all).await?)
+        {
             if is_fresh && matches!(policy, PullPolicy::After(_)) {
                 pins.fresh.push(reference.clone());
             }
@@ -263,9 +378,20 @@ impl Pins {
 
     /// Returns the images, and an entry without a configuration for each that is missing.
     pub fn expected(&self) -> BTreeMap<String, Image> {
-        let unknown =
-            |reference: &String| (reference.clone(), Image { reference: reference.clone(), config: None });
-        self.missing.keys().map(unknown).chain(self.images.clone()).collect()
+        let unknown = |reference: &String| {
+            (
+                reference.clone(),
+                Image {
+                    reference: reference.clone(),
+                    config: None,
+                },
+            )
+        };
+        self.missing
+            .keys()
+            .map(unknown)
+            .chain(self.images.clone())
+            .collect()
     }
 
     /// Returns what [`Self::store_missing`] would do in a namespace, in one step for each image.
@@ -277,7 +403,11 @@ impl Pins {
                     format!("let a node fetch {reference}, which this host cannot: {reason}")
                 }
             };
-            Step::new(Action::Copy, Object::new("Image", namespace, reference), message)
+            Step::new(
+                Action::Copy,
+                Object::new("Image", namespace, reference),
+                message,
+            )
         };
         self.missing.iter().map(step).collect()
     }
@@ -286,7 +416,10 @@ impl Pins {
     pub fn keep_others(&mut self, running: &AppSpec, record: &Record) {
         for (reference, pinned) in &running.images {
             if !self.images.contains_key(reference) && !self.missing.contains_key(reference) {
-                let image = Image { reference: pinned.clone(), config: known_config(record, pinned) };
+                let image = Image {
+                    reference: pinned.clone(),
+                    config: known_config(record, pinned),
+                };
                 self.images.insert(reference.clone(), image);
                 self.kept.push(reference.clone());
             }
@@ -325,26 +458,47 @@ impl Pins {
                                  VOLUME and HEALTHCHECK are unknown; store it with `orlop image load -n {}`",
                                 target.namespace
                             );
-                            self.images.insert(reference.clone(), Image { reference, config: None });
+                            self.images.insert(
+                                reference.clone(),
+                                Image {
+                                    reference,
+                                    config: None,
+                                },
+                            );
                             continue;
                         }
-                        Err(error) => return Err(error.context(format!("cannot get the image {reference}"))),
+                        Err(error) => {
+                            return Err(error.context(format!("cannot get the image {reference}")));
+                        }
                     }
                 }
             };
-            self.images.insert(reference, in_cluster(target, record, &name).await?);
+            self.images
+                .insert(reference, in_cluster(target, record, &name).await?);
         }
         Ok(())
     }
 
     /// Records the configurations of `images`, which are all of the application, and when tags were resolved.
     pub fn record(&self, images: &BTreeMap<String, Image>, record: &mut Record) {
-        let entry =
-            |image: &Image| Some((image.reference.split_once('@')?.1.to_owned(), image.config.clone()?));
+        let entry = |image: &Image| {
+            Some((
+                image.reference.split_once('@')?.1.to_owned(),
+                image.config.clone()?,
+            ))
+        };
         record.configs = images.values().filter_map(entry).collect();
-        record.pulled.retain(|reference, _| self.kept.contains(reference));
-        record.resolved.retain(|reference, _| images.contains_key(reference));
-        record.resolved.extend(self.fresh.iter().map(|reference| (reference.clone(), Timestamp::now())));
+        record
+            .pulled
+            .retain(|reference, _| self.kept.contains(reference));
+        record
+            .resolved
+            .retain(|reference, _| images.contains_key(reference));
+        record.resolved.extend(
+            self.fresh
+                .iter()
+                .map(|reference| (reference.clone(), Timestamp::now())),
+        );
     }
 }
 
@@ -365,7 +519,11 @@ mod tests {
             (PullPolicy::After(hour), false, Some(day), false),
             (PullPolicy::After(day), false, None, false),
         ] {
-            assert_eq!(is_reused(policy, is_pull, age), expected, "{policy:?} {is_pull} {age:?}");
+            assert_eq!(
+                is_reused(policy, is_pull, age),
+                expected,
+                "{policy:?} {is_pull} {age:?}"
+            );
         }
     }
 }

@@ -14,17 +14,33 @@ pub fn lines(name: &str, change: &Change, plan: &Plan) -> Vec<String> {
     };
 
     // The heading tells of a retry, and the steps of what is deleted.
-    let steps = plan.steps.iter().filter(|step| step.action != Action::Retry);
+    let steps = plan
+        .steps
+        .iter()
+        .filter(|step| step.action != Action::Retry);
     let steps = steps.map(|step| format!("  {}", step.message));
     let warnings = plan.warnings.iter().map(|warning| format!("  ({warning})"));
     let is_deleted = |it: &&Impact| {
-        plan.steps.iter().any(|step| step.action == Action::Delete && step.object == it.object)
+        plan.steps
+            .iter()
+            .any(|step| step.action == Action::Delete && step.object == it.object)
     };
-    let line = |label: &str, Impact { object, reason }: &Impact| format!("  {label} of {object}: {reason}");
-    let interruptions =
-        plan.interruptions.iter().filter(|it| !is_deleted(it)).map(|it| line("interruption", it));
+    let line = |label: &str, Impact { object, reason }: &Impact| {
+        format!("  {label} of {object}: {reason}")
+    };
+    let interruptions = plan
+        .interruptions
+        .iter()
+        .filter(|it| !is_deleted(it))
+        .map(|it| line("interruption", it));
     let losses = plan.data_loss.iter().map(|it| line("data loss", it));
-    [heading].into_iter().chain(steps).chain(interruptions).chain(losses).chain(warnings).collect()
+    [heading]
+        .into_iter()
+        .chain(steps)
+        .chain(interruptions)
+        .chain(losses)
+        .chain(warnings)
+        .collect()
 }
 
 #[cfg(test)]
@@ -45,17 +61,28 @@ mod tests {
 
     #[test]
     fn plan_names_changed_fields_without_values_and_keeps_claims() {
-        let plain = |kind, name| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
+        let plain =
+            |kind, name| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
         let spec = |value, more: &[Value]| {
             let both = [
                 workload("apps/v1", "Deployment", "web", value),
                 workload("batch/v1", "Job", "migrate", value),
             ];
-            AppSpec { objects: [&both, more].concat(), ..AppSpec::default() }
+            AppSpec {
+                objects: [&both, more].concat(),
+                ..AppSpec::default()
+            }
         };
-        let old = [plain("PersistentVolumeClaim", "data"), plain("Service", "old"), plain("Service", "web")];
+        let old = [
+            plain("PersistentVolumeClaim", "data"),
+            plain("Service", "old"),
+            plain("Service", "web"),
+        ];
         let app = app(&spec("1", &old), json!({}));
-        let change = Change::Revision(spec("2", &[plain("Service", "new"), plain("Service", "web")]));
+        let change = Change::Revision(spec(
+            "2",
+            &[plain("Service", "new"), plain("Service", "web")],
+        ));
         let expected = [
             "Plan for shop:",
             "  build web",
@@ -69,13 +96,25 @@ mod tests {
             "shop",
             "shop",
             Some(&app),
-            &Current { applied: app.spec.clone(), ..Current::default() },
+            &Current {
+                applied: app.spec.clone(),
+                ..Current::default()
+            },
             &change,
         );
-        plan.steps
-            .insert(0, Step::new(Action::Build, Object::new("Image", "shop", "web"), "build web".into()));
+        plan.steps.insert(
+            0,
+            Step::new(
+                Action::Build,
+                Object::new("Image", "shop", "web"),
+                "build web".into(),
+            ),
+        );
         assert_eq!(lines("shop", &change, &plan), expected);
-        assert_eq!(lines("shop", &Change::None, &Plan::default()), ["No changes for shop"]);
+        assert_eq!(
+            lines("shop", &Change::None, &Plan::default()),
+            ["No changes for shop"]
+        );
     }
 
     #[test]
@@ -83,7 +122,10 @@ mod tests {
         let retry = Change::Retry(AppSpec::default());
         let mut plan = compose_core::plan("shop", "shop", None, &Current::default(), &retry);
         plan.warnings.push("a remark".to_owned());
-        let expected = ["No changes for shop, but what has failed is tried again", "  (a remark)"];
+        let expected = [
+            "No changes for shop, but what has failed is tried again",
+            "  (a remark)",
+        ];
         assert_eq!(lines("shop", &retry, &plan), expected);
     }
 }

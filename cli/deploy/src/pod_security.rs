@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result};
-use api::component::pod_security::policy::{LevelVersion, NamespacePolicy, PRIVILEGED_LATEST, SecurityLevel};
+use api::component::pod_security::policy::{
+    LevelVersion, NamespacePolicy, PRIVILEGED_LATEST, SecurityLevel,
+};
 use api::component::pod_security::{details, violations};
 use api::json::fields::items;
 use api::registry::ResourceRegistry;
@@ -48,9 +50,17 @@ pub fn metadata(level: &str) -> ObjectMeta {
 
 /// Gives a namespace the level `privileged`.
 pub async fn raise(client: &Client, namespace: &str) -> Result<()> {
-    let patch = Patch::new(PatchType::Merge, json!({"metadata": metadata("privileged")}));
+    let patch = Patch::new(
+        PatchType::Merge,
+        json!({"metadata": metadata("privileged")}),
+    );
     let patched = client.patch::<Namespace>(None, namespace, &patch).await;
-    patched.map(drop).with_context(|| format!("cannot change the Pod Security level; {}", advice(namespace)))
+    patched.map(drop).with_context(|| {
+        format!(
+            "cannot change the Pod Security level; {}",
+            advice(namespace)
+        )
+    })
 }
 
 /// Says how a namespace gets the level `privileged`.
@@ -62,19 +72,31 @@ pub fn advice(namespace: &str) -> String {
 
 /// Returns the pod template of a workload, or else the object itself, which may be a pod.
 fn pod_of(object: &Value) -> Option<&Value> {
-    let resource =
-        ResourceRegistry::builtin().by_type(text_at(object, "/apiVersion"), text_at(object, "/kind"))?;
-    let pod = resource.behavior.pod_template.iter().fold(object, |value, field| &value[*field]);
+    let resource = ResourceRegistry::builtin()
+        .by_type(text_at(object, "/apiVersion"), text_at(object, "/kind"))?;
+    let pod = resource
+        .behavior
+        .pod_template
+        .iter()
+        .fold(object, |value, field| &value[*field]);
     pod["spec"]["containers"].is_array().then_some(pod)
 }
 
 /// Returns a line for each Role and RoleBinding with which a pod may be able to change the level of its own namespace.
 pub fn level_grants(objects: &[Value]) -> BTreeSet<String> {
-    let has =
-        |list: &Value, names: &[&str]| items(list).iter().any(|it| names.iter().any(|name| it == *name));
+    let has = |list: &Value, names: &[&str]| {
+        items(list)
+            .iter()
+            .any(|it| names.iter().any(|name| it == *name))
+    };
     let allows_change = |rule: &Value| {
-        has(&rule["resources"], &["*", "namespaces", "roles", "clusterroles"])
-            && has(&rule["verbs"], &["*", "patch", "update", "bind", "escalate"])
+        has(
+            &rule["resources"],
+            &["*", "namespaces", "roles", "clusterroles"],
+        ) && has(
+            &rule["verbs"],
+            &["*", "patch", "update", "bind", "escalate"],
+        )
     };
 
     let mut lines = BTreeSet::new();
@@ -84,7 +106,9 @@ pub fn level_grants(objects: &[Value]) -> BTreeSet<String> {
         let binds_cluster_role = text_at(object, "/roleRef/kind") == ClusterRole::KIND;
         let is_unknown = binds_cluster_role && !["view", "edit", "admin"].contains(&role);
         if id.is_grant() && (is_unknown || items(&object["rules"]).iter().any(allows_change)) {
-            lines.insert(format!("{id} may allow a change of the namespace's Pod Security level"));
+            lines.insert(format!(
+                "{id} may allow a change of the namespace's Pod Security level"
+            ));
         }
     }
     lines
@@ -95,19 +119,27 @@ pub fn level_grants(objects: &[Value]) -> BTreeSet<String> {
 impl PodSecurity {
     /// That of a namespace which the deployment creates.
     pub const NEW: Self = Self {
-        enforced: LevelVersion { level: SecurityLevel::Baseline, ..PRIVILEGED_LATEST },
+        enforced: LevelVersion {
+            level: SecurityLevel::Baseline,
+            ..PRIVILEGED_LATEST
+        },
         is_managed: true,
         must_raise: false,
     };
     /// That of a namespace which the user may not read. The server may refuse pods that the user has confirmed.
-    pub const UNKNOWN: Self = Self { enforced: PRIVILEGED_LATEST, is_managed: false, must_raise: false };
+    pub const UNKNOWN: Self = Self {
+        enforced: PRIVILEGED_LATEST,
+        is_managed: false,
+        must_raise: false,
+    };
 
     /// Returns that of an existing namespace.
     pub fn of(namespace: &Namespace) -> Self {
         let (policy, _) = NamespacePolicy::of(&json!(namespace));
         let enforced = policy.enforce;
-        let is_own =
-            namespace.annotation(SET_LEVEL).is_some_and(|level| namespace.label(ENFORCE) == Some(level));
+        let is_own = namespace
+            .annotation(SET_LEVEL)
+            .is_some_and(|level| namespace.label(ENFORCE) == Some(level));
         Self {
             enforced,
             is_managed: is_own && enforced.level != SecurityLevel::Restricted,
@@ -118,19 +150,25 @@ impl PodSecurity {
     /// Returns a line for each violation of `baseline` in the objects, and for each path of a node that they mount.
     pub fn needs(&self, objects: &[Value]) -> BTreeSet<String> {
         let mut lines = BTreeSet::new();
-        let baseline = LevelVersion { level: SecurityLevel::Baseline, ..self.enforced };
+        let baseline = LevelVersion {
+            level: SecurityLevel::Baseline,
+            ..self.enforced
+        };
         for object in objects {
             let Some(pod) = pod_of(object) else { continue };
             let id = ObjectId::of(object);
-            let violated = violations(baseline, pod).into_iter().map(|violation| details(&[violation]));
+            let violated = violations(baseline, pod)
+                .into_iter()
+                .map(|violation| details(&[violation]));
 
             // A violation has only the name of a volume, which can stay the same when its path changes.
-            let paths =
-                items(&pod["spec"]["volumes"]).iter().filter_map(|it| it["hostPath"]["path"].as_str());
+            let paths = items(&pod["spec"]["volumes"])
+                .iter()
+                .filter_map(|it| it["hostPath"]["path"].as_str());
             let needs = violated.chain(paths.map(|path| format!("the path {path} of the node")));
-            lines.extend(
-                needs.map(|need| format!("{id} needs more than the Pod Security level baseline: {need}")),
-            );
+            lines.extend(needs.map(|need| {
+                format!("{id} needs more than the Pod Security level baseline: {need}")
+            }));
         }
         lines
     }
@@ -142,11 +180,20 @@ mod tests {
 
     #[test]
     fn only_a_level_that_a_deployment_has_set_is_managed() {
-        let is_managed = |metadata| PodSecurity::of(&Namespace { metadata, ..Default::default() }).is_managed;
+        let is_managed = |metadata| {
+            PodSecurity::of(&Namespace {
+                metadata,
+                ..Default::default()
+            })
+            .is_managed
+        };
 
         assert!(is_managed(metadata(BASELINE)));
         assert!(!is_managed(ObjectMeta::default()));
-        assert!(!is_managed(ObjectMeta { labels: metadata(BASELINE).labels, ..metadata("privileged") }));
+        assert!(!is_managed(ObjectMeta {
+            labels: metadata(BASELINE).labels,
+            ..metadata("privileged")
+        }));
     }
 
     #[test]
@@ -160,20 +207,40 @@ mod tests {
         ];
 
         assert_eq!(PodSecurity::NEW.needs(&objects).len(), 2);
-        assert_eq!(PodSecurity::of(&Namespace::default()).needs(&objects).len(), 2);
+        assert_eq!(
+            PodSecurity::of(&Namespace::default()).needs(&objects).len(),
+            2
+        );
     }
 
     #[test]
     fn grants_that_reach_the_namespace_are_found() {
         let is_found = |kind: &str, field: &str, value: Value| {
-            let object = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, field: value});
+            let object =
+                json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, field: value});
             !level_grants(&[object]).is_empty()
         };
 
-        assert!(is_found("RoleBinding", "roleRef", json!({"kind": "ClusterRole", "name": "cluster-admin"})));
-        assert!(!is_found("RoleBinding", "roleRef", json!({"kind": "ClusterRole", "name": "view"})));
-        assert!(is_found("Role", "rules", json!([{"resources": ["namespaces"], "verbs": ["patch"]}])));
-        assert!(!is_found("Role", "rules", json!([{"resources": ["namespaces"], "verbs": ["get"]}])));
+        assert!(is_found(
+            "RoleBinding",
+            "roleRef",
+            json!({"kind": "ClusterRole", "name": "cluster-admin"})
+        ));
+        assert!(!is_found(
+            "RoleBinding",
+            "roleRef",
+            json!({"kind": "ClusterRole", "name": "view"})
+        ));
+        assert!(is_found(
+            "Role",
+            "rules",
+            json!([{"resources": ["namespaces"], "verbs": ["patch"]}])
+        ));
+        assert!(!is_found(
+            "Role",
+            "rules",
+            json!([{"resources": ["namespaces"], "verbs": ["get"]}])
+        ));
     }
 
     #[test]

@@ -28,7 +28,12 @@ pub struct ProjectArgs {
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     pub files: Vec<PathBuf>,
     /// Name of the project, which is that of its App and its namespace. Default: `name` in the file, or the directory
-    #[arg(short = 'p', long = "project-name", visible_alias = "name", value_name = "NAME")]
+    #[arg(
+        short = 'p',
+        long = "project-name",
+        visible_alias = "name",
+        value_name = "NAME"
+    )]
     pub name: Option<String>,
     /// Also use the services of this profile; can be repeated
     #[arg(long = "profile", value_name = "PROFILE")]
@@ -49,8 +54,11 @@ pub struct Disk<'a>(pub &'a dyn Fn(&Path));
 
 /// Reads a file, and stops after more than `limit` bytes.
 pub fn read_limited(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
-    let input: Box<dyn Read> =
-        if path == Path::new("-") { Box::new(io::stdin().lock()) } else { Box::new(File::open(path)?) };
+    let input: Box<dyn Read> = if path == Path::new("-") {
+        Box::new(io::stdin().lock())
+    } else {
+        Box::new(File::open(path)?)
+    };
     let mut bytes = Vec::new();
     input.take(limit as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
@@ -58,7 +66,9 @@ pub fn read_limited(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
 
 /// Prints warnings about a project.
 pub fn print_warnings(warnings: &[Diagnostic]) {
-    warnings.iter().for_each(|warning| report!("warning: {warning}"));
+    warnings
+        .iter()
+        .for_each(|warning| report!("warning: {warning}"));
 }
 
 /// Returns the name of the App for a directory without a Compose file.
@@ -72,7 +82,11 @@ pub fn own_directory(project: &Project, options: &Options) -> String {
     let is_users_choice = !options.files.is_empty()
         || options.project_directory.is_some()
         || project.environment.get("COMPOSE_FILE") == options.environment.get("COMPOSE_FILE");
-    let directory = if is_users_choice { &project.directory } else { &options.current_directory };
+    let directory = if is_users_choice {
+        &project.directory
+    } else {
+        &options.current_directory
+    };
     directory.display().to_string()
 }
 
@@ -85,7 +99,11 @@ impl Files for Disk<'_> {
             return read_limited(path, MAX_FILE_SIZE);
         }
 
-        let rest = if STDIN.get().is_none() { read_limited(path, MAX_FILE_SIZE)? } else { Vec::new() };
+        let rest = if STDIN.get().is_none() {
+            read_limited(path, MAX_FILE_SIZE)?
+        } else {
+            Vec::new()
+        };
         Ok(STDIN.get_or_init(|| rest).clone())
     }
 
@@ -129,14 +147,20 @@ impl ProjectArgs {
 
     /// Loads the project, and prints its warnings. If services are named, it has only them and their dependencies.
     pub fn load(&self, services: &[String]) -> Result<Project> {
-        let options = Options { services: services.to_vec(), ..self.options(None)? };
+        let options = Options {
+            services: services.to_vec(),
+            ..self.options(None)?
+        };
         let project = compose_model::load(&options, &Disk(&|_| ()))?;
         print_warnings(&project.warnings);
         Ok(project)
     }
 
     /// Returns a session in the namespace of the project, and the name of its App. It needs no Compose file.
-    pub async fn open(&self, connection: &GlobalArgs) -> kubectl::error::Result<(CliSession, String)> {
+    pub async fn open(
+        &self,
+        connection: &GlobalArgs,
+    ) -> kubectl::error::Result<(CliSession, String)> {
         let name = self.app_name().map_err(command_error)?;
         let mut session = CliSession::open(connection, FIELD_MANAGER).await?;
         if !session.namespace_given {
@@ -164,7 +188,10 @@ impl ProjectArgs {
         let disk = Disk(&|_| ());
         if compose_model::find_files(&options, &disk)?.is_empty() {
             return Ok(directory_name(
-                options.project_directory.as_ref().unwrap_or(&options.current_directory),
+                options
+                    .project_directory
+                    .as_ref()
+                    .unwrap_or(&options.current_directory),
             ));
         }
         Ok(object_name(&compose_model::project_name(&options, &disk)?))

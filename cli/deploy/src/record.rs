@@ -55,13 +55,22 @@ pub struct Record {
 
 /// Replaces or removes the copy of the record. A failure is only a warning, because the command has done its work.
 pub async fn store_copy(target: &Target, record: Option<&Record>) {
-    let without_images =
-        |record: &Record| Record { configs: BTreeMap::new(), resolved: BTreeMap::new(), ..record.clone() };
+    let without_images = |record: &Record| Record {
+        configs: BTreeMap::new(),
+        resolved: BTreeMap::new(),
+        ..record.clone()
+    };
     let text = record.map(|record| json!(without_images(record)).to_string());
-    let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": {ANNOTATION: text}}}));
+    let patch = Patch::new(
+        PatchType::Merge,
+        json!({"metadata": {"annotations": {ANNOTATION: text}}}),
+    );
 
     let name = key_name(&target.name);
-    if let Err(error) = target.client.patch::<Secret>(Some(&target.namespace), &name, &patch).await
+    if let Err(error) = target
+        .client
+        .patch::<Secret>(Some(&target.namespace), &name, &patch)
+        .await
         && !error.is_not_found()
     {
         report!(
@@ -75,7 +84,9 @@ pub async fn store_copy(target: &Target, record: Option<&Record>) {
 impl Record {
     /// Returns the record of an App.
     pub fn of(app: Option<&App>) -> Result<Self> {
-        let Some(text) = app.and_then(|app| app.annotation(ANNOTATION)) else { return Ok(Self::default()) };
+        let Some(text) = app.and_then(|app| app.annotation(ANNOTATION)) else {
+            return Ok(Self::default());
+        };
         serde_json::from_str(text).with_context(|| {
             format!("the annotation {ANNOTATION} of the App is invalid; remove it, and give --host again")
         })
@@ -88,9 +99,18 @@ impl Record {
         }
 
         let name = key_name(&target.name);
-        let secret = unless_forbidden(target.client.get_opt::<Secret>(Some(&target.namespace), &name).await);
-        let secret = secret.with_context(|| format!("cannot read the Secret {name}"))?.flatten();
-        let text = secret.as_ref().and_then(|secret| secret.annotation(ANNOTATION));
+        let secret = unless_forbidden(
+            target
+                .client
+                .get_opt::<Secret>(Some(&target.namespace), &name)
+                .await,
+        );
+        let secret = secret
+            .with_context(|| format!("cannot read the Secret {name}"))?
+            .flatten();
+        let text = secret
+            .as_ref()
+            .and_then(|secret| secret.annotation(ANNOTATION));
         serde_json::from_str(text.unwrap_or("{}")).with_context(|| {
             format!("the annotation {ANNOTATION} of the Secret {name} is invalid; remove it")
         })
@@ -108,11 +128,21 @@ impl Record {
             (self.hosts, self.issuer) = (Vec::new(), None);
         }
         if !flags.hosts.hosts.is_empty() {
-            let name = |flag: &String| flag.rsplit('=').next().unwrap_or_default().to_ascii_lowercase();
-            for host in
-                self.hosts.iter().filter(|old| flags.hosts.hosts.iter().all(|new| name(new) != name(old)))
+            let name = |flag: &String| {
+                flag.rsplit('=')
+                    .next()
+                    .unwrap_or_default()
+                    .to_ascii_lowercase()
+            };
+            for host in self
+                .hosts
+                .iter()
+                .filter(|old| flags.hosts.hosts.iter().all(|new| name(new) != name(old)))
             {
-                warnings.push(format!("the host {} is removed; to keep it, add --host {host}", name(host)));
+                warnings.push(format!(
+                    "the host {} is removed; to keep it, add --host {host}",
+                    name(host)
+                ));
             }
             self.hosts.clone_from(&flags.hosts.hosts);
         }
@@ -131,7 +161,11 @@ impl Record {
 
     /// Returns the parsed hosts.
     pub fn host_options(&self) -> Result<Vec<HostOption>> {
-        Ok(self.hosts.iter().map(|host| host.parse()).collect::<Result<_, _>>()?)
+        Ok(self
+            .hosts
+            .iter()
+            .map(|host| host.parse())
+            .collect::<Result<_, _>>()?)
     }
 }
 
@@ -144,7 +178,8 @@ mod tests {
     fn null_in_a_stored_configuration_is_empty() {
         let config = r#"{"ExposedPorts":null,"Volumes":null,"Shell":null,"Cmd":["a"],
             "Healthcheck":{"Test":null,"Interval":5,"Timeout":0,"StartPeriod":0,"Retries":0}}"#;
-        let record: Record = serde_json::from_str(&format!(r#"{{"configs":{{"a":{config}}}}}"#)).unwrap();
+        let record: Record =
+            serde_json::from_str(&format!(r#"{{"configs":{{"a":{config}}}}}"#)).unwrap();
 
         let stored = serde_json::to_string(&record.configs["a"]).unwrap();
         assert_eq!(stored, r#"{"Cmd":["a"],"Healthcheck":{"Interval":5}}"#);
@@ -156,12 +191,21 @@ mod tests {
         let mut deploy = |line: &str, ports: &[String], variables: &[&str]| {
             let variables = variables.iter().map(|name| (*name).to_owned()).collect();
             let warnings = record.update(&parse(line), ports, variables).join("; ");
-            (format!("{:?} {:?} {:?}", record.hosts, record.issuer, record.ports), warnings)
+            (
+                format!("{:?} {:?} {:?}", record.hosts, record.issuer, record.ports),
+                warnings,
+            )
         };
         let first = deploy("--host a.org --issuer none", &["80".into()], &["KEY"]);
-        assert_eq!(first, (r#"["a.org"] Some("none") ["80"]"#.into(), String::new()));
+        assert_eq!(
+            first,
+            (r#"["a.org"] Some("none") ["80"]"#.into(), String::new())
+        );
         let second = deploy("", &[], &[]);
-        assert!(second.0 == first.0 && second.1.contains("--env KEY"), "{second:?}");
+        assert!(
+            second.0 == first.0 && second.1.contains("--env KEY"),
+            "{second:?}"
+        );
         assert_eq!(deploy("--host web=a.org --host b.org", &[], &[]).1, "");
         assert_eq!(
             deploy("--host b.org", &[], &[]).1,

@@ -44,7 +44,11 @@ pub async fn run(
     flags: &RolloutArgs,
     connection: &GlobalArgs,
 ) -> kubectl::error::Result<()> {
-    let watcher = if flags.watch { Watcher::new() } else { Watcher::disabled() };
+    let watcher = if flags.watch {
+        Watcher::new()
+    } else {
+        Watcher::disabled()
+    };
     let watcher = watcher.with_named(selection.project.named_files());
     let command = Command {
         selection,
@@ -57,7 +61,13 @@ pub async fn run(
     };
 
     let mut signals = Signals::new()?;
-    let work = async { if flags.watch { command.watch().await } else { command.once().await } };
+    let work = async {
+        if flags.watch {
+            command.watch().await
+        } else {
+            command.once().await
+        }
+    };
     tokio::select! {
         result = Box::pin(work) => result.map_err(|error| command.error(error)),
         () = tokio::time::sleep(flags.timeout), if !flags.timeout.is_zero() => {
@@ -112,16 +122,29 @@ impl Command<'_> {
     /// Builds what is missing, and writes the App if it changes. Returns `None` after a dry run.
     async fn write(&self) -> Result<Option<(Target, App)>> {
         let flags = self.flags;
-        ensure!(flags.ttl.is_none_or(|ttl| ttl.as_secs() > 0), "--ttl must be at least 1s");
+        ensure!(
+            flags.ttl.is_none_or(|ttl| ttl.as_secs() > 0),
+            "--ttl must be at least 1s"
+        );
         self.watcher.begin_deployment();
         let source = self.selection.load(&self.watcher)?;
-        let session =
-            self.session.get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER)).await?;
+        let session = self
+            .session
+            .get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER))
+            .await?;
         if !session.namespace_given {
             self.selection.project.check_namespace(&source.namespace)?;
         }
-        let namespace = if session.namespace_given { session.namespace.clone() } else { source.namespace };
-        let target = Target { client: session.client.clone(), name: source.name, namespace };
+        let namespace = if session.namespace_given {
+            session.namespace.clone()
+        } else {
+            source.namespace
+        };
+        let target = Target {
+            client: session.client.clone(),
+            name: source.name,
+            namespace,
+        };
 
         // Read the current state, and apply the flags to its record.
         let state = target.state().await?;
@@ -129,7 +152,11 @@ impl Command<'_> {
         let may_expire = session.namespace_given && (state.is_preview || !state.has_namespace);
         let is_allowed = may_expire || flags.ttl.is_none();
         let advice = "leave out --ttl, or name one that does not exist yet with -n";
-        ensure!(is_allowed, "the namespace {} cannot become a preview; {advice}", target.namespace);
+        ensure!(
+            is_allowed,
+            "the namespace {} cannot become a preview; {advice}",
+            target.namespace
+        );
         let mut record = Record::last(&target, state.app.as_ref()).await?;
         let service = self.selection.service;
         for warning in record.update(flags, &service.ports, service.variable_names()) {
@@ -146,16 +173,26 @@ impl Command<'_> {
             flags,
             watcher: &self.watcher,
         };
-        let draft = self.draft(&mut deployment, session, source.content, source.origin).await?;
+        let draft = self
+            .draft(&mut deployment, session, source.content, source.origin)
+            .await?;
 
         if flags.dry_run {
             let (change, mut plan) = review::compare(&deployment, &draft).await?;
-            plan.warnings.extend(deployment.review.as_ref().and_then(|it| it.origin_change.clone()));
+            plan.warnings.extend(
+                deployment
+                    .review
+                    .as_ref()
+                    .and_then(|it| it.origin_change.clone()),
+            );
 
             // Text helps to understand a refusal. A program must not get a plan that the server refuses.
             if !flags.plan_output.is_json() {
                 let lines = plan::lines(&deployment.target.argument(), &change, &plan);
-                plan.header().iter().chain(&lines).for_each(|line| print_result(line));
+                plan.header()
+                    .iter()
+                    .chain(&lines)
+                    .for_each(|line| print_result(line));
             }
             revision::dry_run(&deployment, &change, &session.namespace).await?;
             if flags.plan_output.is_json() {
@@ -169,7 +206,13 @@ impl Command<'_> {
         self.written.get_or_init(|| deployment.target.argument());
         let app = revision::write(&deployment, &change, &draft.secrets).await?;
         record::store_copy(&deployment.target, Some(&deployment.record)).await;
-        backup_hint::print(&deployment.target.client, deployment.state.app.as_ref(), &app, flags).await;
+        backup_hint::print(
+            &deployment.target.client,
+            deployment.state.app.as_ref(),
+            &app,
+            flags,
+        )
+        .await;
         Ok(Some((deployment.target, app)))
     }
 
@@ -191,7 +234,9 @@ impl Command<'_> {
             Content::Dockerfile(options) => {
                 let name = deployment.target.name.clone();
                 let ports = deployment.record.ports.clone();
-                let load = |options: &Options, disk: &Disk<'_>| service.project(&name, &ports, options, disk);
+                let load = |options: &Options, disk: &Disk<'_>| {
+                    service.project(&name, &ports, options, disk)
+                };
                 let project = variables::load(deployment, *options, &load).await?;
                 self.begin_review(deployment, session, origin);
                 from_compose::draft(deployment, &project, None).await
@@ -204,26 +249,45 @@ impl Command<'_> {
     }
 
     /// Records the origin of a deployment, and notes what the user must confirm about it.
-    fn begin_review<'a>(&'a self, deployment: &mut Deployment<'a>, session: &CliSession, origin: Origin) {
+    fn begin_review<'a>(
+        &'a self,
+        deployment: &mut Deployment<'a>,
+        session: &CliSession,
+        origin: Origin,
+    ) {
         let flags = self.target_flags();
         deployment.provenance.commit = origin.commit();
         let record = &mut deployment.record;
-        let last_deployer = std::mem::replace(&mut record.deployer, variables::deployer(&origin.directory));
+        let last_deployer =
+            std::mem::replace(&mut record.deployer, variables::deployer(&origin.directory));
         let last_origin = record.origin.replace(origin.clone());
 
         let changes = [
-            last_origin.and_then(|last| origin.change_since(&last, &deployment.target.name, &flags)),
+            last_origin
+                .and_then(|last| origin.change_since(&last, &deployment.target.name, &flags)),
             variables::foreign_change(deployment, &last_deployer, &flags),
         ];
-        let origin_change =
-            changes.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"));
-        deployment.review =
-            Some(Review { cluster: session.cluster(), origin_change, confirmed: &self.confirmed });
+        let origin_change = changes
+            .into_iter()
+            .flatten()
+            .reduce(|first, second| format!("{first}; {second}"));
+        deployment.review = Some(Review {
+            cluster: session.cluster(),
+            origin_change,
+            confirmed: &self.confirmed,
+        });
     }
 
     /// Returns the flags that select the App and its cluster, as they were given, without credentials.
     fn target_flags(&self) -> String {
-        let GlobalArgs { namespace, context, cluster, server, kubeconfig, .. } = self.connection;
+        let GlobalArgs {
+            namespace,
+            context,
+            cluster,
+            server,
+            kubeconfig,
+            ..
+        } = self.connection;
         let kubeconfig = kubeconfig.as_ref().map(|path| path.display().to_string());
         let flags = [
             ("-p", &self.selection.project.name),
@@ -243,13 +307,19 @@ impl Command<'_> {
         follow::until_done(target, app, self.flags).await?;
 
         // After a failure, staged variables stay for the next attempt. So they do while other services lack them.
-        if self.flags.up.services.is_empty() { variables::store_copy(target).await } else { Ok(()) }
+        if self.flags.up.services.is_empty() {
+            variables::store_copy(target).await
+        } else {
+            Ok(())
+        }
     }
 
     fn state_after_stop(&self) -> String {
         match self.written.get() {
             Some(app) => {
-                format!("a rollout that has begun goes on, and `orlop rollout status {app}` shows it")
+                format!(
+                    "a rollout that has begun goes on, and `orlop rollout status {app}` shows it"
+                )
             }
             None => "the App was not changed".to_owned(),
         }

@@ -13,15 +13,26 @@ use crate::{cluster, plan, pod_security, revision};
 
 /// Compares a draft with what runs.
 pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Change, Plan)> {
-    let Deployment { target, state, flags, watcher, .. } = deployment;
-    draft.spec.validate().map_err(|error| anyhow!("cannot deploy app/{}: {error}", target.name))?;
+    let Deployment {
+        target,
+        state,
+        flags,
+        watcher,
+        ..
+    } = deployment;
+    draft
+        .spec
+        .validate()
+        .map_err(|error| anyhow!("cannot deploy app/{}: {error}", target.name))?;
 
     let app = state.app.as_ref();
     let change = revision::change(app, draft.spec.clone(), flags.consent.stop_jobs);
     let current = match change.spec() {
-        Some(spec) => kubectl::rollout::current(&target.client, &target.namespace, app, spec, &draft.secrets)
-            .await
-            .context("cannot read what runs")?,
+        Some(spec) => {
+            kubectl::rollout::current(&target.client, &target.namespace, app, spec, &draft.secrets)
+                .await
+                .context("cannot read what runs")?
+        }
         None => Current::default(),
     };
 
@@ -30,10 +41,14 @@ pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Chan
     if let Some(review) = &deployment.review {
         plan.cluster = Some(review.cluster.clone());
         plan.outside_files = watcher.used_outside(&deployment.directory);
-        plan.warnings.extend(state.pod_security.needs(&draft.spec.objects));
-        plan.warnings.extend(pod_security::level_grants(&draft.spec.objects));
+        plan.warnings
+            .extend(state.pod_security.needs(&draft.spec.objects));
+        plan.warnings
+            .extend(pod_security::level_grants(&draft.spec.objects));
 
-        let remarks = change.spec().map(|spec| compose_core::replica_remarks(&current.applied, spec));
+        let remarks = change
+            .spec()
+            .map(|spec| compose_core::replica_remarks(&current.applied, spec));
         if let Some(remarks) = remarks.filter(|it| !it.is_empty()) {
             let nodes = cluster::list::<Node>(&target.client, None).await?;
             if nodes.is_none_or(|nodes| nodes.len() > 1) {
@@ -51,7 +66,9 @@ pub async fn before_changes(deployment: &Deployment<'_>, draft: &Draft) -> Resul
     }
 
     let (change, plan) = compare(deployment, draft).await?;
-    plan.header().iter().for_each(|line| progress(deployment.flags, line));
+    plan.header()
+        .iter()
+        .for_each(|line| progress(deployment.flags, line));
     confirm_plan(deployment, &change, &plan).await.map(drop)
 }
 
@@ -70,12 +87,21 @@ pub async fn before_write(deployment: &mut Deployment<'_>, draft: &Draft) -> Res
 
 fn show(deployment: &Deployment<'_>, change: &Change, plan: &Plan) {
     let lines = plan::lines(&deployment.target.argument(), change, plan);
-    lines.iter().for_each(|line| progress(deployment.flags, line));
+    lines
+        .iter()
+        .for_each(|line| progress(deployment.flags, line));
 }
 
 /// Gets a confirmation for what the user has not confirmed yet. Returns whether there was any such cause.
 async fn confirm_plan(deployment: &Deployment<'_>, change: &Change, plan: &Plan) -> Result<bool> {
-    let Some(Review { origin_change, confirmed, .. }) = &deployment.review else { return Ok(false) };
+    let Some(Review {
+        origin_change,
+        confirmed,
+        ..
+    }) = &deployment.review
+    else {
+        return Ok(false);
+    };
     let losses = plan.data_loss.iter().map(|impact| impact.line("data loss"));
     let mut causes: Vec<String> = origin_change.iter().cloned().chain(losses).collect();
     causes.retain(|cause| !confirmed.borrow().contains(cause));
@@ -89,7 +115,11 @@ async fn confirm_plan(deployment: &Deployment<'_>, change: &Change, plan: &Plan)
     }
     causes.iter().for_each(|cause| report!("warning: {cause}"));
     if must_ask {
-        confirm("Continue?", &format!("app/{} was not changed", deployment.target.name)).await?;
+        confirm(
+            "Continue?",
+            &format!("app/{} was not changed", deployment.target.name),
+        )
+        .await?;
     }
     confirmed.borrow_mut().extend(causes);
     Ok(true)

@@ -58,16 +58,24 @@ pub enum Content {
 /// Returns whether a file is meant to have manifests, even if they are invalid. Other tools have YAML and JSON files too.
 fn has_manifests(path: &Path) -> bool {
     // Skipping an unreadable file would prune its objects. The caller reports the error when it reads the file.
-    let Ok(text) = read_limited(path, MAX_FILE_SIZE) else { return !path.is_dir() };
+    let Ok(text) = read_limited(path, MAX_FILE_SIZE) else {
+        return !path.is_dir();
+    };
     let text = String::from_utf8_lossy(&text);
     let text = text.trim_start_matches('\u{feff}').to_lowercase();
     let has_key = |key: &str| {
         let is_flow = |line: &str| line.starts_with('{') && line.contains(&format!("{key}:"));
         (text.trim_start().starts_with('{') && text.contains(&format!("\"{key}\"")))
-            || text.lines().any(|line| line.starts_with(&format!("{key}:")) || is_flow(line))
+            || text
+                .lines()
+                .any(|line| line.starts_with(&format!("{key}:")) || is_flow(line))
     };
     // A manifest with a misspelt or missing key must be an error.
-    ["apiversion", "kind", "metadata", "spec"].into_iter().filter(|key| has_key(key)).count() >= 2
+    ["apiversion", "kind", "metadata", "spec"]
+        .into_iter()
+        .filter(|key| has_key(key))
+        .count()
+        >= 2
 }
 
 /// Reads a file with manifests, a directory of them, or a kustomization.
@@ -79,18 +87,29 @@ fn read_manifests(path: &Path, watcher: &Watcher) -> Result<Vec<Document>> {
 
     if KUSTOMIZATIONS.iter().any(|name| path.join(name).is_file()) {
         watcher.track(Root::Tree(path.to_owned()));
-        return Ok(FilenameArgs { kustomize: Some(path.display().to_string()), ..Default::default() }.read()?);
+        return Ok(FilenameArgs {
+            kustomize: Some(path.display().to_string()),
+            ..Default::default()
+        }
+        .read()?);
     }
 
     watcher.track(Root::Manifests(path.to_owned()));
-    let listed = path.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut files: Vec<PathBuf> = listed.with_context(|| format!("cannot read {}", path.display()))?;
+    let listed = path
+        .read_dir()
+        .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut files: Vec<PathBuf> =
+        listed.with_context(|| format!("cannot read {}", path.display()))?;
     files.retain(|file| Root::is_manifest(file));
     files.sort();
 
-    let (files, skipped): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| has_manifests(file));
+    let (files, skipped): (Vec<_>, Vec<_>) =
+        files.into_iter().partition(|file| has_manifests(file));
     for file in skipped.iter().filter(|_| !files.is_empty()) {
-        report!("warning: {} is skipped, because it has no apiVersion and kind", file.display());
+        report!(
+            "warning: {} is skipped, because it has no apiVersion and kind",
+            file.display()
+        );
     }
 
     let mut documents = Vec::new();
@@ -104,7 +123,9 @@ fn read_manifests(path: &Path, watcher: &Watcher) -> Result<Vec<Document>> {
 
 /// Returns the namespace of manifests, if all that name one name the same.
 fn common_namespace(documents: &[Document]) -> Option<String> {
-    let mut named = documents.iter().filter_map(|document| document.value["metadata"]["namespace"].as_str());
+    let mut named = documents
+        .iter()
+        .filter_map(|document| document.value["metadata"]["namespace"].as_str());
     let first = named.next()?;
     let is_own = !first.is_empty() && !first.starts_with("kube-");
     (is_own && named.all(|other| other == first)).then(|| first.to_owned())
@@ -115,11 +136,19 @@ fn common_namespace(documents: &[Document]) -> Option<String> {
 impl Selection<'_> {
     /// Reads the description of the application.
     pub fn load(&self, watcher: &Watcher) -> Result<Source> {
-        let Some(given) = self.directory else { return self.compose(&self.project.options(None)?, watcher) };
-        ensure!(given.is_dir(), "{} is not a directory; name a file with -f", given.display());
+        let Some(given) = self.directory else {
+            return self.compose(&self.project.options(None)?, watcher);
+        };
+        ensure!(
+            given.is_dir(),
+            "{} is not a directory; name a file with -f",
+            given.display()
+        );
 
         // Unlike `canonicalize`, this keeps the name of a link, as Compose does.
-        let mut directory = std::path::absolute(given)?.components().collect::<PathBuf>();
+        let mut directory = std::path::absolute(given)?
+            .components()
+            .collect::<PathBuf>();
         if directory.iter().any(|part| part == "..") {
             directory = directory.canonicalize()?;
         }
@@ -127,8 +156,10 @@ impl Selection<'_> {
         // A Compose file takes precedence over manifests, and manifests over a Dockerfile.
         let options = self.project.options(Some(&directory))?;
         let named = &options.files;
-        let manifests =
-            named.iter().filter(|path| path.is_dir() || (path.is_file() && has_manifests(path))).count();
+        let manifests = named
+            .iter()
+            .filter(|path| path.is_dir() || (path.is_file() && has_manifests(path)))
+            .count();
         ensure!(
             manifests == 0 || manifests == named.len(),
             "-f names both manifests and other files; deploy them separately"
@@ -137,29 +168,57 @@ impl Selection<'_> {
             return self.compose(&options, watcher);
         }
 
-        ensure!(self.project.profiles.is_empty(), "--profile needs a Compose file");
-        ensure!(self.project.project_directory.is_none(), "--project-directory needs a Compose file");
+        ensure!(
+            self.project.profiles.is_empty(),
+            "--profile needs a Compose file"
+        );
+        ensure!(
+            self.project.project_directory.is_none(),
+            "--project-directory needs a Compose file"
+        );
 
         let mut documents = Vec::new();
-        let paths = if named.is_empty() { std::slice::from_ref(&directory) } else { named };
+        let paths = if named.is_empty() {
+            std::slice::from_ref(&directory)
+        } else {
+            named
+        };
         for path in paths {
             documents.extend(read_manifests(path, watcher)?);
         }
 
         let has_dockerfile = Dockerfile::find(&directory).is_some();
-        let name = self.project.name.as_deref().map_or_else(|| directory_name(&directory), object_name);
+        let name = self
+            .project
+            .name
+            .as_deref()
+            .map_or_else(|| directory_name(&directory), object_name);
         if !documents.is_empty() {
             ensure!(
                 self.service.is_empty() && options.env_files.is_empty(),
                 "--port, --env and --env-file do not apply to manifests; change those instead"
             );
             let own = common_namespace(&documents).filter(|_| self.project.name.is_none());
-            let ids = documents.iter().map(|document| ObjectId::of(&document.value));
-            let services = ids.filter(|id| id.workload_kind().is_some()).map(|id| id.name).collect();
-            let origin = Origin { services, ..Origin::new(Kind::Manifests, &directory, paths, &options) };
+            let ids = documents
+                .iter()
+                .map(|document| ObjectId::of(&document.value));
+            let services = ids
+                .filter(|id| id.workload_kind().is_some())
+                .map(|id| id.name)
+                .collect();
+            let origin = Origin {
+                services,
+                ..Origin::new(Kind::Manifests, &directory, paths, &options)
+            };
             let content = Content::Manifests(documents, has_dockerfile.then_some(directory));
             let namespace = own.unwrap_or_else(|| name.clone());
-            return Ok(Source { namespace, name, content, directory: origin.directory.clone(), origin });
+            return Ok(Source {
+                namespace,
+                name,
+                content,
+                directory: origin.directory.clone(),
+                origin,
+            });
         }
 
         ensure!(named.is_empty(), "-f names no manifests");
@@ -170,7 +229,13 @@ impl Selection<'_> {
         );
         let origin = Origin::new(Kind::Dockerfile, &directory, &[], &options);
         let content = Content::Dockerfile(Box::new(options));
-        Ok(Source { namespace: name.clone(), name, content, directory: origin.directory.clone(), origin })
+        Ok(Source {
+            namespace: name.clone(),
+            name,
+            content,
+            directory: origin.directory.clone(),
+            origin,
+        })
     }
 
     /// Returns whether the directory itself has or names a Compose file. That of a parent is another application.
@@ -201,7 +266,13 @@ impl Selection<'_> {
         let name = object_name(&compose_model::project_name(options, &disk)?);
         let content = Content::Compose(Box::new(options.clone()));
         let origin = Origin::default();
-        Ok(Source { namespace: name.clone(), name, content, directory: String::new(), origin })
+        Ok(Source {
+            namespace: name.clone(),
+            name,
+            content,
+            directory: String::new(),
+            origin,
+        })
     }
 }
 
@@ -212,19 +283,32 @@ mod tests {
 
     const COMPOSE: (&str, &str) = ("compose.yaml", "services: {web: {image: a}}");
     const DOCKERFILE: (&str, &str) = ("Dockerfile", "FROM a");
-    const MANIFEST: (&str, &str) = ("web.yaml", "apiVersion: v1\nkind: Service\nmetadata: {name: web}");
+    const MANIFEST: (&str, &str) = (
+        "web.yaml",
+        "apiVersion: v1\nkind: Service\nmetadata: {name: web}",
+    );
 
     /// Returns what is found in the directory `my_shop` with these files.
     fn check(files: &[(&str, &str)], flags: &str, service: &str) -> String {
         let parent = tempfile::tempdir().unwrap();
         let directory = parent.path().join("my_shop");
         std::fs::create_dir_all(directory.join("k8s")).unwrap();
-        files.iter().for_each(|(name, text)| std::fs::write(directory.join(name), text).unwrap());
+        files
+            .iter()
+            .for_each(|(name, text)| std::fs::write(directory.join(name), text).unwrap());
         let project = parse(&flags.replace("DIR", directory.to_str().unwrap()));
-        let selection =
-            Selection { project: &project, directory: Some(&directory), service: &parse(service) };
+        let selection = Selection {
+            project: &project,
+            directory: Some(&directory),
+            service: &parse(service),
+        };
         match selection.load(&Watcher::disabled()) {
-            Ok(Source { name, namespace, content, .. }) => match content {
+            Ok(Source {
+                name,
+                namespace,
+                content,
+                ..
+            }) => match content {
                 Content::Compose(options) => {
                     let project = compose_model::load(&options, &Disk(&|_| ())).unwrap();
                     format!("{namespace}/{name}: {} services", project.services.len())
@@ -240,10 +324,23 @@ mod tests {
 
     #[test]
     fn compose_file_precedes_manifests_and_these_a_dockerfile() {
-        assert_eq!(check(&[COMPOSE, MANIFEST, DOCKERFILE], "", ""), "my-shop/my-shop: 1 services");
-        assert_eq!(check(&[MANIFEST, DOCKERFILE], "--name x", ""), "x/x: 1 true");
-        let others = [DOCKERFILE, ("package.json", "{\"name\": 1}"), ("../compose.yaml", COMPOSE.1)];
-        assert_eq!(check(&others, "--project-name x", "--port 80"), "x/x: Dockerfile");
+        assert_eq!(
+            check(&[COMPOSE, MANIFEST, DOCKERFILE], "", ""),
+            "my-shop/my-shop: 1 services"
+        );
+        assert_eq!(
+            check(&[MANIFEST, DOCKERFILE], "--name x", ""),
+            "x/x: 1 true"
+        );
+        let others = [
+            DOCKERFILE,
+            ("package.json", "{\"name\": 1}"),
+            ("../compose.yaml", COMPOSE.1),
+        ];
+        assert_eq!(
+            check(&others, "--project-name x", "--port 80"),
+            "x/x: Dockerfile"
+        );
         assert_eq!(
             check(&[COMPOSE, ("k8s/a.yaml", MANIFEST.1)], "--file DIR/k8s", ""),
             "my-shop/my-shop: 1 false"
@@ -253,12 +350,24 @@ mod tests {
 
     #[test]
     fn manifests_can_name_their_namespace_and_must_be_valid() {
-        let named = ("a.yaml", "{apiVersion: v1, kind: Secret, metadata: {name: a, namespace: prod}}");
+        let named = (
+            "a.yaml",
+            "{apiVersion: v1, kind: Secret, metadata: {name: a, namespace: prod}}",
+        );
         assert_eq!(check(&[named, MANIFEST], "", ""), "prod/my-shop: 2 false");
-        let with_mark = ("b.yaml", "\u{feff}apiVersion: v1\nkind: Secret\nmetadata: {name: a}");
-        assert_eq!(check(&[with_mark, MANIFEST], "", ""), "my-shop/my-shop: 2 false");
+        let with_mark = (
+            "b.yaml",
+            "\u{feff}apiVersion: v1\nkind: Secret\nmetadata: {name: a}",
+        );
+        assert_eq!(
+            check(&[with_mark, MANIFEST], "", ""),
+            "my-shop/my-shop: 2 false"
+        );
         assert!(has_manifests(Path::new("cannot/be/read.yaml")));
-        let misspelt = ("b.yaml", "apiVersion: v1\nKind: Secret\nmetadata: {name: a}");
+        let misspelt = (
+            "b.yaml",
+            "apiVersion: v1\nKind: Secret\nmetadata: {name: a}",
+        );
         assert!(!check(&[misspelt, MANIFEST], "", "").starts_with("my-shop"));
         let broken = ("b.yaml", "apiVersion: v1\nkind: Service\n\tspec: [");
         assert!(check(&[broken, MANIFEST, DOCKERFILE], "", "").contains("error parsing"));
@@ -272,10 +381,16 @@ mod tests {
         std::fs::write(parent.path().join("other.yaml"), COMPOSE.1).unwrap();
         std::fs::write(directory.join(".env"), "COMPOSE_FILE=../other.yaml").unwrap();
 
-        let project = ProjectArgs { name: Some("shop".to_owned()), ..ProjectArgs::default() };
+        let project = ProjectArgs {
+            name: Some("shop".to_owned()),
+            ..ProjectArgs::default()
+        };
         let options = project.options(Some(&directory)).unwrap();
         let loaded = compose_model::load(&options, &Disk(&|_| ())).unwrap();
-        assert_eq!(Path::new(&crate::project::own_directory(&loaded, &options)), directory);
+        assert_eq!(
+            Path::new(&crate::project::own_directory(&loaded, &options)),
+            directory
+        );
     }
 
     #[test]
@@ -283,6 +398,9 @@ mod tests {
         assert!(check(&[COMPOSE], "", "--env A=b").starts_with("--port and --env do not apply"));
         assert!(check(&[MANIFEST], "", "--port 80").contains("do not apply to manifests"));
         assert!(check(&[DOCKERFILE], "--profile a", "").starts_with("--profile needs"));
-        assert!(check(&[DOCKERFILE], "--project-directory DIR", "").starts_with("--project-directory needs"));
+        assert!(
+            check(&[DOCKERFILE], "--project-directory DIR", "")
+                .starts_with("--project-directory needs")
+        );
     }
 }

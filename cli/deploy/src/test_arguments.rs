@@ -13,7 +13,11 @@ pub fn parse<A: clap::Args>(line: &str) -> A {
 
 /// Returns the options of the App `shop`.
 pub fn shop() -> compose_core::Options {
-    compose_core::Options { name: "shop".into(), namespace: "shop".into(), ..Default::default() }
+    compose_core::Options {
+        name: "shop".into(),
+        namespace: "shop".into(),
+        ..Default::default()
+    }
 }
 
 /// Returns the App `shop` in its second generation.

@@ -29,18 +29,38 @@ pub async fn load(
     load: &dyn Fn(&Options, &Disk<'_>) -> Result<Project>,
 ) -> Result<Project> {
     let app = deployment.options()?;
-    let Deployment { target, state, flags, watcher, .. } = deployment;
+    let Deployment {
+        target,
+        state,
+        flags,
+        watcher,
+        ..
+    } = deployment;
     let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
     let disk = Disk(&track);
-    let stored = Stored::read(&target.client, &target.namespace, &target.name, state.app.as_ref()).await?;
+    let stored = Stored::read(
+        &target.client,
+        &target.namespace,
+        &target.name,
+        state.app.as_ref(),
+    )
+    .await?;
     options.overrides = with_changes(&stored.set, &stored.staged);
     state.running_variables = stored.running;
     let running = state.running_variables.clone().unwrap_or_default();
     let names = compose_model::generated_variables(&options, &Disk(&|_| ()));
 
     // Data may depend on a generated password, and the next deployment from another shell would change it back.
-    for (name, kept) in stored.generated.iter().filter(|(name, _)| names.contains(*name) && is_kept(name)) {
-        if options.environment.get(name).is_some_and(|value| value != kept) {
+    for (name, kept) in stored
+        .generated
+        .iter()
+        .filter(|(name, _)| names.contains(*name) && is_kept(name))
+    {
+        if options
+            .environment
+            .get(name)
+            .is_some_and(|value| value != kept)
+        {
             options.environment.insert(name.clone(), kept.clone());
             report!(
                 "warning: {name} of the shell is ignored, as the App keeps its value; use `orlop env set`"
@@ -49,8 +69,13 @@ pub async fn load(
     }
 
     if state.app.is_none() && stored.generated.is_empty() && names.iter().any(|it| is_kept(it)) {
-        let claims = cluster::list::<PersistentVolumeClaim>(&target.client, Some(&target.namespace)).await?;
-        if claims.iter().flatten().any(|claim| claim.label(APP_LABEL) == Some(&target.name)) {
+        let claims =
+            cluster::list::<PersistentVolumeClaim>(&target.client, Some(&target.namespace)).await?;
+        if claims
+            .iter()
+            .flatten()
+            .any(|claim| claim.label(APP_LABEL) == Some(&target.name))
+        {
             report!(
                 "warning: the volumes exist, but no record of their passwords; set those with `orlop env set`"
             );
@@ -58,8 +83,12 @@ pub async fn load(
     }
 
     let domain = domain(target, &names, &running.generated).await?;
-    let generator =
-        Generator { options: &app, key: &state.hash_key, earlier: &stored.generated, domain: &domain };
+    let generator = Generator {
+        options: &app,
+        key: &state.hash_key,
+        earlier: &stored.generated,
+        domain: &domain,
+    };
     options.fallbacks = generator.values(&names, &Project::default());
     let mut project = load(&options, &disk)?;
 
@@ -69,7 +98,11 @@ pub async fn load(
         options.fallbacks = generator.values(&names, &project);
 
         // A local password is kept like a generated one, because the next deployment may lack it.
-        let local = project.usage.values.iter().filter(|(name, _)| names.contains(*name) && is_kept(name));
+        let local = project
+            .usage
+            .values
+            .iter()
+            .filter(|(name, _)| names.contains(*name) && is_kept(name));
         for (name, value) in local {
             ensure!(
                 stored.generated.get(name).is_none_or(|kept| kept == value),
@@ -99,20 +132,33 @@ async fn domain(
         return Ok(String::new());
     }
 
-    let nodes = cluster::list::<Node>(&target.client, None).await?.unwrap_or_default();
-    let mut addresses =
-        Vec::from_iter(nodes.iter().filter_map(|it| it.status.as_ref()?.addresses.as_ref()).flatten());
+    let nodes = cluster::list::<Node>(&target.client, None)
+        .await?
+        .unwrap_or_default();
+    let mut addresses = Vec::from_iter(
+        nodes
+            .iter()
+            .filter_map(|it| it.status.as_ref()?.addresses.as_ref())
+            .flatten(),
+    );
     addresses.sort_by_key(|it| it.type_ != "ExternalIP");
     // Error ignored: names and IPv6 addresses are skipped.
-    let domains =
-        Vec::from_iter(addresses.iter().filter_map(|it| it.address.parse().ok()).map(wildcard_domain));
+    let domains = Vec::from_iter(
+        addresses
+            .iter()
+            .filter_map(|it| it.address.parse().ok())
+            .map(wildcard_domain),
+    );
 
     let last = earlier
         .values()
         .filter_map(|value| Some(value.split_once('.')?.1))
         .find(|it| it.starts_with("orlop-"));
     let last = last.filter(|last| domains.is_empty() || domains.iter().any(|it| it == last));
-    Ok(last.or(domains.first().map(String::as_str)).unwrap_or("localhost").to_owned())
+    Ok(last
+        .or(domains.first().map(String::as_str))
+        .unwrap_or("localhost")
+        .to_owned())
 }
 
 /// Returns a warning if local files change variables that were last deployed from another place.
@@ -122,7 +168,10 @@ pub fn foreign_change(
     target_flags: &str,
 ) -> Option<String> {
     let Deployment { state, record, .. } = deployment;
-    let changed = state.variables.as_ref()?.changed_by_files(state.running_variables.as_ref()?);
+    let changed = state
+        .variables
+        .as_ref()?
+        .changed_by_files(state.running_variables.as_ref()?);
     (!changed.is_empty() && last_deployer != record.deployer).then(|| {
         format!(
             "your .env or env_file changes {}, and the last deployment was made by {last_deployer}. To keep the right \
@@ -137,38 +186,70 @@ pub fn deployer(directory: &str) -> String {
     // Error ignored: without a name, the other parts tell the places apart.
     let first = |names: [&str; 2]| names.into_iter().find_map(|name| std::env::var(name).ok());
     // Error ignored: as above.
-    let host = std::fs::read_to_string("/etc/hostname").ok().or_else(|| first(["COMPUTERNAME", "HOSTNAME"]));
+    let host = std::fs::read_to_string("/etc/hostname")
+        .ok()
+        .or_else(|| first(["COMPUTERNAME", "HOSTNAME"]));
     let user = first(["USER", "USERNAME"]).unwrap_or_default();
     format!("{user}@{}:{directory}", host.unwrap_or_default().trim())
 }
 
 /// Writes the Secret that outlasts the App: see [`Stored::staging`].
-pub async fn write(target: &Target, stored: &Stored, changes: &Changes, are_staged: bool) -> Result<()> {
-    let Some(secret) = stored.staging(&target.name, changes, are_staged) else { return Ok(()) };
+pub async fn write(
+    target: &Target,
+    stored: &Stored,
+    changes: &Changes,
+    are_staged: bool,
+) -> Result<()> {
+    let Some(secret) = stored.staging(&target.name, changes, are_staged) else {
+        return Ok(());
+    };
     let name = staging_name(&target.name);
     let namespace = Some(target.namespace.as_str());
 
     let written = if stored.has_staging {
-        target.client.patch::<Secret>(namespace, &name, &Patch::new(PatchType::Merge, secret)).await.map(drop)
+        target
+            .client
+            .patch::<Secret>(namespace, &name, &Patch::new(PatchType::Merge, secret))
+            .await
+            .map(drop)
     } else {
         let resource = RestMapping::of::<Secret>();
-        target.client.create_object(&resource, namespace, &secret, &WriteParams::default()).await.map(drop)
+        target
+            .client
+            .create_object(&resource, namespace, &secret, &WriteParams::default())
+            .await
+            .map(drop)
     };
-    written.with_context(|| format!("cannot write the Secret {name}, which keeps the variables; try again"))
+    written.with_context(|| {
+        format!("cannot write the Secret {name}, which keeps the variables; try again")
+    })
 }
 
 /// Records the generated values of the next revision. A pod can write them into a volume also if that revision fails.
 pub async fn store_generated(target: &Target, state: &State) -> Result<()> {
-    let Some(next) = state.variables.as_ref().filter(|it| !it.generated.is_empty()) else { return Ok(()) };
-    let mut stored =
-        Stored::read(&target.client, &target.namespace, &target.name, state.app.as_ref()).await?;
+    let Some(next) = state
+        .variables
+        .as_ref()
+        .filter(|it| !it.generated.is_empty())
+    else {
+        return Ok(());
+    };
+    let mut stored = Stored::read(
+        &target.client,
+        &target.namespace,
+        &target.name,
+        state.app.as_ref(),
+    )
+    .await?;
     stored.generated.extend(next.generated.clone());
     write(target, &stored, &Changes::new(), false).await
 }
 
 /// Copies the variables that run, for the time without the App, and removes the staged changes that they have.
 pub async fn store_copy(target: &Target) -> Result<()> {
-    let Some(app) = target.app().await? else { return Ok(()) };
+    let Some(app) = target.app().await? else {
+        return Ok(());
+    };
     if Variables::secret_name(&app.spec).is_none() {
         return Ok(());
     }

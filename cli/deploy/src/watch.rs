@@ -70,8 +70,13 @@ struct Notifier {
 }
 
 fn add(snapshot: &mut Snapshot, path: &Path, metadata: &Metadata) {
-    let state =
-        (!metadata.is_dir()).then(|| (metadata.len(), metadata.modified().ok(), metadata.permissions()));
+    let state = (!metadata.is_dir()).then(|| {
+        (
+            metadata.len(),
+            metadata.modified().ok(),
+            metadata.permissions(),
+        )
+    });
     snapshot.insert(path.to_owned(), state);
 }
 
@@ -80,11 +85,13 @@ fn add(snapshot: &mut Snapshot, path: &Path, metadata: &Metadata) {
 impl Root {
     /// Returns whether the name of a file is that of a manifest.
     pub fn is_manifest(path: &Path) -> bool {
-        path.extension().is_some_and(|extension| ["yaml", "yml", "json"].iter().any(|it| extension == *it))
+        path.extension()
+            .is_some_and(|extension| ["yaml", "yml", "json"].iter().any(|it| extension == *it))
     }
 
     fn path(&self) -> &PathBuf {
-        let (Self::File(path) | Self::Tree(path) | Self::Manifests(path) | Self::Context(path, _)) = self;
+        let (Self::File(path) | Self::Tree(path) | Self::Manifests(path) | Self::Context(path, _)) =
+            self;
         path
     }
 
@@ -93,8 +100,12 @@ impl Root {
         let root = self.path();
         let mut snapshot = Snapshot::new();
         // Editors replace files, so their directories are watched.
-        root.parent().into_iter().for_each(|parent| notifier.watch(parent));
-        let Ok(metadata) = root.metadata() else { return snapshot };
+        root.parent()
+            .into_iter()
+            .for_each(|parent| notifier.watch(parent));
+        let Ok(metadata) = root.metadata() else {
+            return snapshot;
+        };
         add(&mut snapshot, root, &metadata);
         if !metadata.is_dir() || matches!(self, Self::File(_)) {
             return snapshot;
@@ -112,7 +123,9 @@ impl Root {
                 {
                     continue;
                 }
-                let Ok(metadata) = entry.metadata() else { continue };
+                let Ok(metadata) = entry.metadata() else {
+                    continue;
+                };
                 if !is_excluded {
                     add(&mut snapshot, &path, &metadata);
                 }
@@ -127,12 +140,18 @@ impl Root {
     fn ignore_rules(&self) -> IgnoreRules {
         let of_context = match self {
             Self::Context(context, path) => {
-                let dockerfile = Dockerfile { name: String::new(), text: String::new(), path: path.clone() };
+                let dockerfile = Dockerfile {
+                    name: String::new(),
+                    text: String::new(),
+                    path: path.clone(),
+                };
                 dockerfile.ignore_rules_with(context, &EDITOR_FILES).ok()
             }
             _ => None,
         };
-        of_context.or_else(|| IgnoreRules::new(EDITOR_FILES).ok()).unwrap_or_default()
+        of_context
+            .or_else(|| IgnoreRules::new(EDITOR_FILES).ok())
+            .unwrap_or_default()
     }
 }
 
@@ -141,12 +160,20 @@ impl Root {
 impl Watcher {
     /// Returns a watcher without files.
     pub fn new() -> Self {
-        Self { notifier: Some(Notifier::new()), ..Self::disabled() }
+        Self {
+            notifier: Some(Notifier::new()),
+            ..Self::disabled()
+        }
     }
 
     /// Returns a watcher that ignores all changes.
     pub fn disabled() -> Self {
-        Self { notifier: None, snapshots: RefCell::default(), used: RefCell::default(), named: Vec::new() }
+        Self {
+            notifier: None,
+            snapshots: RefCell::default(),
+            used: RefCell::default(),
+            named: Vec::new(),
+        }
     }
 
     /// Returns the watcher for a command whose flags name these paths.
@@ -166,7 +193,10 @@ impl Watcher {
     pub fn track(&self, root: Root) {
         self.used.borrow_mut().insert(root.path().clone());
         if let Some(notifier) = &self.notifier {
-            self.snapshots.borrow_mut().entry(root).or_insert_with_key(|root| root.scan(notifier));
+            self.snapshots
+                .borrow_mut()
+                .entry(root)
+                .or_insert_with_key(|root| root.scan(notifier));
         }
     }
 
@@ -174,8 +204,13 @@ impl Watcher {
     pub fn track_build(&self, context: &Path, dockerfile: Option<&Path>) {
         // These two count also if they are ignored.
         self.track(Root::File(context.join(".dockerignore")));
-        dockerfile.into_iter().for_each(|path| self.track(Root::File(path.to_owned())));
-        self.track(Root::Context(context.to_owned(), dockerfile.map(Path::to_owned)));
+        dockerfile
+            .into_iter()
+            .for_each(|path| self.track(Root::File(path.to_owned())));
+        self.track(Root::Context(
+            context.to_owned(),
+            dockerfile.map(Path::to_owned),
+        ));
     }
 
     /// Forgets which paths the last deployment has used. They are still watched.
@@ -188,15 +223,32 @@ impl Watcher {
         // Error ignored: what does not exist is not taken, and the deployment reports what it cannot read.
         let real = |path: &Path| path.canonicalize().ok();
         let project = real(Path::new(directory));
-        let mut paths: BTreeSet<PathBuf> = self.used.borrow().iter().filter_map(|path| real(path)).collect();
-        paths.retain(|path| project.as_ref().is_none_or(|project| !path.starts_with(project)));
-        paths.iter().map(|path| path.display().to_string()).collect()
+        let mut paths: BTreeSet<PathBuf> = self
+            .used
+            .borrow()
+            .iter()
+            .filter_map(|path| real(path))
+            .collect();
+        paths.retain(|path| {
+            project
+                .as_ref()
+                .is_none_or(|project| !path.starts_with(project))
+        });
+        paths
+            .iter()
+            .map(|path| path.display().to_string())
+            .collect()
     }
 
     /// Like [`Self::used_outside`], without what the user has named.
     pub fn unnamed_outside(&self, directory: &str) -> Vec<String> {
         let mut paths = self.used_outside(directory);
-        paths.retain(|path| !self.named.iter().any(|named| Path::new(path).starts_with(named)));
+        paths.retain(|path| {
+            !self
+                .named
+                .iter()
+                .any(|named| Path::new(path).starts_with(named))
+        });
         paths
     }
 
@@ -207,7 +259,9 @@ impl Watcher {
 
     /// Waits until files differ from when they were tracked or this function last returned. Returns one of them.
     pub async fn changed(&self) -> PathBuf {
-        let Some(notifier) = &self.notifier else { return std::future::pending().await };
+        let Some(notifier) = &self.notifier else {
+            return std::future::pending().await;
+        };
         loop {
             let start = Instant::now();
             let mut current = self.scan(notifier);
@@ -231,13 +285,24 @@ impl Watcher {
     }
 
     fn scan(&self, notifier: &Notifier) -> BTreeMap<Root, Snapshot> {
-        self.snapshots.borrow().keys().map(|root| (root.clone(), root.scan(notifier))).collect()
+        self.snapshots
+            .borrow()
+            .keys()
+            .map(|root| (root.clone(), root.scan(notifier)))
+            .collect()
     }
 
     fn difference(&self, current: &BTreeMap<Root, Snapshot>) -> Option<PathBuf> {
-        self.snapshots.borrow().values().zip(current.values()).find_map(|(old, new)| {
-            old.keys().chain(new.keys()).find(|path| old.get(*path) != new.get(*path)).cloned()
-        })
+        self.snapshots
+            .borrow()
+            .values()
+            .zip(current.values())
+            .find_map(|(old, new)| {
+                old.keys()
+                    .chain(new.keys())
+                    .find(|path| old.get(*path) != new.get(*path))
+                    .cloned()
+            })
     }
 }
 
@@ -246,7 +311,11 @@ impl Watcher {
 impl Notifier {
     /// Waits for a hint. Comparisons that take `scan_time` use at most a fraction of a processor.
     async fn wait(&self, scan_time: Duration) {
-        let interval = if self.is_complete.get() { NOTIFIED_SCAN_INTERVAL } else { SCAN_INTERVAL };
+        let interval = if self.is_complete.get() {
+            NOTIFIED_SCAN_INTERVAL
+        } else {
+            SCAN_INTERVAL
+        };
         tokio::time::sleep(scan_time).await;
         tokio::select! {
             Some(()) = self.event() => {}
@@ -261,14 +330,23 @@ impl Notifier {
         use rustix::fs::inotify::{CreateFlags, init};
         let file = init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok();
         // SAFETY: an `OwnedFd` keeps its descriptor open, and always names the same one.
-        let inotify = file.and_then(|file| unsafe { tokio::io::unix::AsyncFd::register(file) }.ok());
-        Self { is_complete: Cell::new(inotify.is_some()), inotify }
+        let inotify =
+            file.and_then(|file| unsafe { tokio::io::unix::AsyncFd::register(file) }.ok());
+        Self {
+            is_complete: Cell::new(inotify.is_some()),
+            inotify,
+        }
     }
 
     fn watch(&self, directory: &Path) {
         use rustix::fs::inotify::{WatchFlags as Flags, add_watch};
-        let flags = Flags::CLOSE_WRITE | Flags::CREATE | Flags::DELETE | Flags::MOVE | Flags::ATTRIB;
-        if self.inotify.as_ref().is_some_and(|inotify| add_watch(inotify, directory, flags).is_err()) {
+        let flags =
+            Flags::CLOSE_WRITE | Flags::CREATE | Flags::DELETE | Flags::MOVE | Flags::ATTRIB;
+        if self
+            .inotify
+            .as_ref()
+            .is_some_and(|inotify| add_watch(inotify, directory, flags).is_err())
+        {
             self.is_complete.set(false);
         }
     }
@@ -286,7 +364,9 @@ impl Notifier {
 #[cfg(not(target_os = "linux"))]
 impl Notifier {
     fn new() -> Self {
-        Self { is_complete: Cell::new(false) }
+        Self {
+            is_complete: Cell::new(false),
+        }
     }
 
     fn watch(&self, _directory: &Path) {}
@@ -308,7 +388,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let home = dir.path().canonicalize().unwrap();
         fs::create_dir(home.join("shop")).unwrap();
-        ["key", "shop.env", "shop/.env"].iter().for_each(|name| fs::write(home.join(name), "").unwrap());
+        ["key", "shop.env", "shop/.env"]
+            .iter()
+            .for_each(|name| fs::write(home.join(name), "").unwrap());
         std::os::unix::fs::symlink("../key", home.join("shop/theme")).unwrap();
         std::os::unix::fs::symlink("shop", home.join("link")).unwrap();
         let project = home.join("link").display().to_string();
@@ -329,7 +411,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
             let path = dir.path().join(name);
-            fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, text)).unwrap();
+            fs::create_dir_all(path.parent().unwrap())
+                .and_then(|()| fs::write(path, text))
+                .unwrap();
         };
         write("app/.dockerignore", "logs\n*.md");
         write("app/src/a.py", "1");
@@ -337,9 +421,16 @@ mod tests {
         watcher.track(Root::Context(dir.path().join("app"), None));
         watcher.track(Root::File(dir.path().join(".env")));
         let differs = || watcher.difference(&watcher.scan(watcher.notifier.as_ref().unwrap()));
-        for name in
-            ["logs/a", "a.md", "src/.a.py.swp", "src/4913", "src/a.py~", "src/#a.py#", ".git/index", "../b"]
-        {
+        for name in [
+            "logs/a",
+            "a.md",
+            "src/.a.py.swp",
+            "src/4913",
+            "src/a.py~",
+            "src/#a.py#",
+            ".git/index",
+            "../b",
+        ] {
             write(&format!("app/{name}"), "x");
             assert_eq!(differs(), None, "{name}");
         }
@@ -351,8 +442,12 @@ mod tests {
             write("new", "22");
             fs::rename(dir.path().join("new"), dir.path().join("app/src/a.py")).unwrap();
         };
-        let changed = tokio::time::timeout(NOTIFIED_SCAN_INTERVAL - SCAN_INTERVAL, watcher.changed());
-        assert_eq!(tokio::join!(changed, save).0.unwrap(), dir.path().join("app/src/a.py"));
+        let changed =
+            tokio::time::timeout(NOTIFIED_SCAN_INTERVAL - SCAN_INTERVAL, watcher.changed());
+        assert_eq!(
+            tokio::join!(changed, save).0.unwrap(),
+            dir.path().join("app/src/a.py")
+        );
         assert_eq!(differs(), None);
     }
 }

@@ -80,7 +80,11 @@ pub fn build<'a>(
         request.names(namespace)?;
         request.check()?;
         let context = request.scan(&request.outline(), &[]).await?;
-        Ok(build_scanned(client, namespace, request, &context, mode, None).await?.0)
+        Ok(
+            build_scanned(client, namespace, request, &context, mode, None)
+                .await?
+                .0,
+        )
     })
 }
 
@@ -147,7 +151,12 @@ async fn try_build(
     match session::run(connection, start, files, &mut display).await? {
         Err(failure) if failure.message == INCOMPLETE_CONTEXT => Ok(None),
         Ok(image) => Ok(Some(image)),
-        Err(Failure { message, line, step, .. }) => {
+        Err(Failure {
+            message,
+            line,
+            step,
+            ..
+        }) => {
             display.failed(step);
             request.fail(line.map(|line| line as usize), &message)
         }
@@ -163,23 +172,30 @@ impl BuildRequest {
     /// If the Dockerfile is invalid, or uses what is not supported.
     pub fn check(&self) -> Result<()> {
         // The node sends the warnings.
-        let check =
-            |platform| builder_core::check(&self.dockerfile.text, &self.options_for(platform)).map(drop);
+        let check = |platform| {
+            builder_core::check(&self.dockerfile.text, &self.options_for(platform)).map(drop)
+        };
         let checked = match &self.pod.platform {
             Some(platform) => check(platform.clone()),
             // `FROM --platform` may name the architecture of the cluster, which is not known yet.
-            None => {
-                check(Platform::default()).or_else(|error| check(Platform::linux("arm64")).map_err(|_| error))
-            }
+            None => check(Platform::default())
+                .or_else(|error| check(Platform::linux("arm64")).map_err(|_| error)),
         };
         checked.or_else(|error| self.fail(error.line, &error.message))
     }
 
     /// Returns the full names of the image, and their namespace.
     fn names(&self, default_namespace: &str) -> Result<(String, Vec<ImageName>)> {
-        let tags: Vec<ImageName> =
-            self.tags.iter().map(|tag| names::target(tag, default_namespace)).collect::<Result<_>>()?;
-        let namespace = tags.first().context("the image needs a name")?.namespace.clone();
+        let tags: Vec<ImageName> = self
+            .tags
+            .iter()
+            .map(|tag| names::target(tag, default_namespace))
+            .collect::<Result<_>>()?;
+        let namespace = tags
+            .first()
+            .context("the image needs a name")?
+            .namespace
+            .clone();
         ensure!(
             tags.iter().all(|tag| tag.namespace == namespace),
             "all names of a build must be in one namespace"
@@ -193,15 +209,21 @@ impl BuildRequest {
             secret_ids: self.secrets.keys().cloned().collect(),
             ..self.options.clone()
         };
-        let directories =
-            self.contexts.named.keys().map(|name| (name.clone(), format!("{DIRECTORY_PREFIX}{name}")));
+        let directories = self
+            .contexts
+            .named
+            .keys()
+            .map(|name| (name.clone(), format!("{DIRECTORY_PREFIX}{name}")));
         options.named_contexts.extend(directories);
         options
     }
 
     fn fail<T>(&self, line: Option<usize>, message: &str) -> Result<T> {
         let Some(line) = line else { bail!("{message}") };
-        self.dockerfile.excerpt(line).iter().for_each(|line| kubectl::report!("{line}"));
+        self.dockerfile
+            .excerpt(line)
+            .iter()
+            .for_each(|line| kubectl::report!("{line}"));
         bail!("{}:{line}: {message}", self.dockerfile.name)
     }
 }

@@ -16,7 +16,11 @@ use crate::tree::{ImageTree, Source};
 /// Number of blobs that are copied at the same time.
 const PARALLEL_BLOBS: usize = 3;
 /// Delays before the retries for a blob.
-const RETRY_DELAYS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(2), Duration::from_secs(8)];
+const RETRY_DELAYS: [Duration; 3] = [
+    Duration::ZERO,
+    Duration::from_secs(2),
+    Duration::from_secs(8),
+];
 
 /// Copies an image or index to a name in the cluster, and adds that to the report.
 pub async fn copy_into_cluster(
@@ -29,7 +33,10 @@ pub async fn copy_into_cluster(
 ) -> Result<()> {
     let target = Repository::in_cluster(client, name);
     let copied = copy(source, root, &target, name.tag_or_default(), progress).await;
-    report.stored(name, &copied.with_context(|| format!("cannot store {name}"))?);
+    report.stored(
+        name,
+        &copied.with_context(|| format!("cannot store {name}"))?,
+    );
     Ok(())
 }
 
@@ -50,13 +57,20 @@ pub async fn copy(
             original.short()
         ));
     }
-    let blobs =
-        futures::stream::iter(tree.blobs()).map(|blob| copy_with_retries(source, blob, target, progress));
-    blobs.buffer_unordered(PARALLEL_BLOBS).try_collect::<()>().await?;
+    let blobs = futures::stream::iter(tree.blobs())
+        .map(|blob| copy_with_retries(source, blob, target, progress));
+    blobs
+        .buffer_unordered(PARALLEL_BLOBS)
+        .try_collect::<()>()
+        .await?;
     for child in &tree.children {
-        target.put_manifest(&Reference::Digest(child.descriptor.digest.clone()), child).await?;
+        target
+            .put_manifest(&Reference::Digest(child.descriptor.digest.clone()), child)
+            .await?;
     }
-    target.put_manifest(&Reference::Tag(tag.to_owned()), &tree.root).await?;
+    target
+        .put_manifest(&Reference::Tag(tag.to_owned()), &tree.root)
+        .await?;
     progress.line(&format!("Digest: {digest}"));
     Ok(digest)
 }
@@ -71,12 +85,21 @@ async fn copy_with_retries(
     let id = blob.digest.short();
     let mut result = copy_blob(source, blob, target, progress).await;
     for delay in RETRY_DELAYS {
-        let Some(error) = result.as_ref().err().filter(|error| error.is::<Transient>()) else { break };
+        let Some(error) = result
+            .as_ref()
+            .err()
+            .filter(|error| error.is::<Transient>())
+        else {
+            break;
+        };
         progress.line(&format!("{id}: Retrying: {error:#}"));
         tokio::time::sleep(delay).await;
         result = copy_blob(source, blob, target, progress).await;
     }
-    progress.line(&format!("{id}: {}", result.with_context(|| format!("cannot copy blob {id}"))?));
+    progress.line(&format!(
+        "{id}: {}",
+        result.with_context(|| format!("cannot copy blob {id}"))?
+    ));
     Ok(())
 }
 
@@ -90,14 +113,26 @@ async fn copy_blob(
     if target.has_blob(&blob.digest).await? {
         return Ok("Already exists");
     }
-    let Some(location) = target.start_upload(&blob.digest, source.mount_from()).await? else {
+    let Some(location) = target
+        .start_upload(&blob.digest, source.mount_from())
+        .await?
+    else {
         return Ok("Mounted");
     };
-    let bar = progress.bar(&format!("{}: Copying", blob.digest.short()), Some(blob.size));
+    let bar = progress.bar(
+        &format!("{}: Copying", blob.digest.short()),
+        Some(blob.size),
+    );
     let chunks = verified(source.content(&blob.digest).await?, blob);
     let counter = bar.clone();
     target
-        .upload(location, blob, chunks.inspect_ok(move |chunk| counter.inc(chunk.len() as u64)).boxed_local())
+        .upload(
+            location,
+            blob,
+            chunks
+                .inspect_ok(move |chunk| counter.inc(chunk.len() as u64))
+                .boxed_local(),
+        )
         .await?;
     Ok("Copied")
 }

@@ -4,7 +4,11 @@ use kubectl::error::Error;
 
 /// Converts an error to a message with its causes. An error of kubectl without context stays as it is.
 pub fn command_error(error: anyhow::Error) -> Error {
-    if error.chain().next().is_some_and(|outermost| outermost.is::<Error>()) {
+    if error
+        .chain()
+        .next()
+        .is_some_and(|outermost| outermost.is::<Error>())
+    {
         return error.downcast().unwrap_or_else(command_message);
     }
     command_message(error)

@@ -12,5 +12,12 @@ pub fn mode_and_inode(metadata: &Metadata) -> (u32, (u64, u64)) {
 /// Returns the mode that Docker uses on Windows, and no inode.
 #[cfg(not(unix))]
 pub fn mode_and_inode(metadata: &Metadata) -> (u32, (u64, u64)) {
-    (if metadata.permissions().readonly() { 0o555 } else { 0o755 }, (0, 0))
+    (
+        if metadata.permissions().readonly() {
+            0o555
+        } else {
+            0o755
+        },
+        (0, 0),
+    )
 }

@@ -33,7 +33,10 @@ type Task<'a> = LocalBoxFuture<'a, anyhow::Result<()>>;
 
 /// Subcommands of `orlop image`, except `load`, to which the binary adds flags.
 #[derive(Subcommand, Debug)]
-#[allow(missing_docs, reason = "the description of a command belongs to its arguments")]
+#[allow(
+    missing_docs,
+    reason = "the description of a command belongs to its arguments"
+)]
 pub enum ImageCommand {
     #[command(visible_alias = "list")]
     Ls(ls::LsArgs),
@@ -84,20 +87,42 @@ fn print_report(report: Report, output: OutputArgs, result: Result<()>) -> Resul
 
 impl ImageCommand {
     /// Returns the format of the result, and the task that adds the result to `report`.
-    fn prepare<'a>(&'a self, session: &'a CliSession, report: &'a mut Report) -> (OutputArgs, Task<'a>) {
+    fn prepare<'a>(
+        &'a self,
+        session: &'a CliSession,
+        report: &'a mut Report,
+    ) -> (OutputArgs, Task<'a>) {
         match self {
             Self::Ls(args) => (args.output, ls::run(args, session, report).boxed_local()),
-            Self::Inspect(args) => (args.output, inspect::run(args, session, report).boxed_local()),
-            Self::History(args) => (args.output, history::run(args, session, report).boxed_local()),
+            Self::Inspect(args) => (
+                args.output,
+                inspect::run(args, session, report).boxed_local(),
+            ),
+            Self::History(args) => (
+                args.output,
+                history::run(args, session, report).boxed_local(),
+            ),
             Self::Tag(args) => (args.output, tag::run(args, session, report).boxed_local()),
             Self::Rm(args) => (args.output, rm::run(args, session, report).boxed_local()),
             Self::Prune(args) => (args.output, prune::run(args, session, report).boxed_local()),
             Self::Pull(args) => (args.output, pull::run(args, session, report).boxed_local()),
             Self::Push(args) => (args.output, push::run(args, session, report).boxed_local()),
-            Self::Import(args) => (args.output, import::run(args, session, report).boxed_local()),
-            Self::Export(args) => (OutputArgs::default(), export::run(args, session).boxed_local()),
-            Self::Commit(args) => (args.output, commit::run(args, session, report).boxed_local()),
-            Self::Save(args) => (OutputArgs::default(), save::run(args, session).boxed_local()),
+            Self::Import(args) => (
+                args.output,
+                import::run(args, session, report).boxed_local(),
+            ),
+            Self::Export(args) => (
+                OutputArgs::default(),
+                export::run(args, session).boxed_local(),
+            ),
+            Self::Commit(args) => (
+                args.output,
+                commit::run(args, session, report).boxed_local(),
+            ),
+            Self::Save(args) => (
+                OutputArgs::default(),
+                save::run(args, session).boxed_local(),
+            ),
         }
     }
 }

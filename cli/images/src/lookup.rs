@@ -15,7 +15,9 @@ use crate::{copy, names, tree};
 
 /// Returns the digest that a name has among the Images of its namespace, unless no node has its content any more.
 pub fn find(images: &[Image], name: &ImageName) -> Option<Digest> {
-    let image = images.iter().find(|image| image.spec.repository == name.repository)?;
+    let image = images
+        .iter()
+        .find(|image| image.spec.repository == name.repository)?;
     let (digest, _) = image.status.resolve(&name.reference())?;
     (Health::of(image, digest).copies != Some(0)).then(|| digest.clone())
 }
@@ -24,7 +26,10 @@ pub fn find(images: &[Image], name: &ImageName) -> Option<Digest> {
 ///
 /// # Errors
 /// If it cannot be read.
-pub fn config_in_cluster<'a>(client: &'a Client, name: &'a ImageName) -> LocalBoxFuture<'a, Result<Value>> {
+pub fn config_in_cluster<'a>(
+    client: &'a Client,
+    name: &'a ImageName,
+) -> LocalBoxFuture<'a, Result<Value>> {
     Box::pin(async move {
         let repository = Repository::in_cluster(client, name);
         config(&repository, &repository.manifest(&name.reference()).await?).await
@@ -41,10 +46,16 @@ pub fn in_registry(reference: &str) -> LocalBoxFuture<'_, Result<(Digest, Value)
 
 async fn read_from_registry(reference: &str) -> Result<(Digest, Value)> {
     let name = names::remote(reference)?;
-    let flags = RemoteArgs { docker_config: std::env::var_os("DOCKER_CONFIG"), ..RemoteArgs::default() };
+    let flags = RemoteArgs {
+        docker_config: std::env::var_os("DOCKER_CONFIG"),
+        ..RemoteArgs::default()
+    };
     let repository = Repository::remote(&name, "pull", &flags).await?;
     let root = repository.manifest(&name.reference()).await?;
-    Ok((root.descriptor.digest.clone(), config(&repository, &root).await?))
+    Ok((
+        root.descriptor.digest.clone(),
+        config(&repository, &root).await?,
+    ))
 }
 
 /// Copies an image of the cluster to another name, and returns its digest.
@@ -60,12 +71,23 @@ pub fn copy_in_cluster<'a>(
         let source = Repository::in_cluster(client, from);
         let target = Repository::in_cluster(client, to);
         let root = source.manifest(&from.reference()).await?;
-        copy::copy(&source, root, &target, to.tag_or_default(), &Progress::new(true)).await
+        copy::copy(
+            &source,
+            root,
+            &target,
+            to.tag_or_default(),
+            &Progress::new(true),
+        )
+        .await
     })
 }
 
 async fn config(repository: &Repository, root: &Document) -> Result<Value> {
-    tree::configuration(repository, &tree::single_image(repository, root, None).await?).await
+    tree::configuration(
+        repository,
+        &tree::single_image(repository, root, None).await?,
+    )
+    .await
 }
 
 /// Returns whether two references name the same image of another registry, such as `nginx` and

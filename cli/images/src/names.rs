@@ -9,7 +9,9 @@ use oci::{ImageName, NameError, QualifiedName};
 pub fn existing(text: &str, namespace: &str) -> Result<ImageName> {
     let mut name = match ImageName::parse_short(text, namespace) {
         Err(error @ NameError::OtherRegistry(_)) => {
-            bail!("{error}, or NAME; `orlop image pull` and `push` copy images from and to other registries")
+            bail!(
+                "{error}, or NAME; `orlop image pull` and `push` copy images from and to other registries"
+            )
         }
         parsed => parsed?,
     };
@@ -33,10 +35,16 @@ pub fn target(text: &str, namespace: &str) -> Result<ImageName> {
 pub fn adopted(text: &str, namespace: &str) -> Result<ImageName> {
     if is_in_cluster(text) {
         let name = existing(text, namespace)?;
-        return Ok(ImageName { tag: name.tag, ..ImageName::new(namespace, &name.repository)? });
+        return Ok(ImageName {
+            tag: name.tag,
+            ..ImageName::new(namespace, &name.repository)?
+        });
     }
     let name = remote(text)?;
-    let official = name.repository.strip_prefix(OFFICIAL_PREFIX).filter(|_| name.registry == DOCKER_HUB);
+    let official = name
+        .repository
+        .strip_prefix(OFFICIAL_PREFIX)
+        .filter(|_| name.registry == DOCKER_HUB);
     Ok(ImageName {
         tag: name.tag.clone(),
         ..ImageName::new(namespace, official.unwrap_or(&name.repository))?
@@ -49,7 +57,8 @@ pub fn remote(text: &str) -> Result<QualifiedName> {
         !is_in_cluster(text),
         "{text} is an image of the cluster; `orlop image tag` gives it another name"
     );
-    text.parse().with_context(|| format!("invalid image name {text:?}"))
+    text.parse()
+        .with_context(|| format!("invalid image name {text:?}"))
 }
 
 #[cfg(test)]
@@ -64,13 +73,21 @@ mod tests {
             ("localhost:5000/library/a:1", "library/a:1"),
             ("cluster.local/other/a/b:1", "a/b:1"),
         ] {
-            assert_eq!(adopted(text, "shop").unwrap().to_string(), format!("cluster.local/shop/{expected}"));
+            assert_eq!(
+                adopted(text, "shop").unwrap().to_string(),
+                format!("cluster.local/shop/{expected}")
+            );
         }
     }
 
     #[test]
     fn names_of_the_wrong_registry_are_refused() {
-        assert!(existing("ghcr.io/a/b", "shop").unwrap_err().to_string().contains("orlop image pull"));
+        assert!(
+            existing("ghcr.io/a/b", "shop")
+                .unwrap_err()
+                .to_string()
+                .contains("orlop image pull")
+        );
         assert!(remote("cluster.local/a/b").is_err());
         assert!(target(&format!("a@{}", oci::Digest::of(b"")), "shop").is_err());
     }

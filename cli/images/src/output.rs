@@ -56,21 +56,31 @@ impl OutputArgs {
 impl Report {
     /// Adds an image that was stored under a name.
     pub fn stored(&mut self, name: &impl ToString, digest: &Digest) {
-        self.items.push(json!({"name": name.to_string(), "digest": digest}));
+        self.items
+            .push(json!({"name": name.to_string(), "digest": digest}));
         self.lines.push(name.to_string());
     }
 
     /// Adds a table, whose first row has the headings.
     pub fn table(&mut self, rows: Vec<Vec<String>>) {
         let line = |row: &Vec<String>| {
-            row.iter().map(|cell| escape_cell(cell)).collect::<Vec<_>>().join("\t") + "\n"
+            row.iter()
+                .map(|cell| escape_cell(cell))
+                .collect::<Vec<_>>()
+                .join("\t")
+                + "\n"
         };
         let text = tabwriter::align(&rows.iter().map(line).collect::<String>(), tabwriter::TABLE);
-        self.lines.extend(text.lines().map(|line| line.trim_end().to_owned()));
+        self.lines
+            .extend(text.lines().map(|line| line.trim_end().to_owned()));
     }
 }
 
 /// Returns the name of a repository with only this digest.
 pub fn by_digest(name: &ImageName, digest: &Digest) -> ImageName {
-    ImageName { tag: None, digest: Some(digest.clone()), ..name.clone() }
+    ImageName {
+        tag: None,
+        digest: Some(digest.clone()),
+        ..name.clone()
+    }
 }

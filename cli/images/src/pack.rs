@@ -58,13 +58,25 @@ impl PackedImage {
     /// # Errors
     /// If a file cannot be read or is a recovery file, or there are too many files.
     pub fn new(source: &Path, name: &str) -> Result<Self> {
-        let metadata = fs::metadata(source).with_context(|| format!("cannot read {}", source.display()))?;
-        let owner = if metadata.is_dir() { DIRECTORY_OWNER } else { 0 };
+        let metadata =
+            fs::metadata(source).with_context(|| format!("cannot read {}", source.display()))?;
+        let owner = if metadata.is_dir() {
+            DIRECTORY_OWNER
+        } else {
+            0
+        };
         let mut private_file = None;
         let mut write = |mtime| {
             Slice::temporary()?.append(|spool| {
                 let tar = Builder::new(BufWriter::with_capacity(1 << 18, spool));
-                let mut packer = Packer { tar, owner, mtime, files: 0, bytes: 0, private_file: None };
+                let mut packer = Packer {
+                    tar,
+                    owner,
+                    mtime,
+                    files: 0,
+                    bytes: 0,
+                    private_file: None,
+                };
                 packer.add(source, if name.is_empty() { "." } else { name }, &metadata)?;
                 private_file = packer.private_file;
                 Ok(packer.tar.into_inner()?.flush()?)
@@ -81,9 +93,16 @@ impl PackedImage {
             "rootfs": {"type": "layers", "diff_ids": [descriptor.digest]},
         });
         let mut blobs = LocalBlobs(BTreeMap::from([(descriptor.digest.clone(), layer)]));
-        let config =
-            blobs.add(&mut Slice::temporary()?, media_type::OCI_CONFIG, config.to_string().as_bytes())?;
-        Ok(Self { root: Document::encode(Manifest::image(config, vec![descriptor])), blobs, private_file })
+        let config = blobs.add(
+            &mut Slice::temporary()?,
+            media_type::OCI_CONFIG,
+            config.to_string().as_bytes(),
+        )?;
+        Ok(Self {
+            root: Document::encode(Manifest::image(config, vec![descriptor])),
+            blobs,
+            private_file,
+        })
     }
 
     /// Returns the digest of the manifest.
@@ -95,11 +114,23 @@ impl PackedImage {
     ///
     /// # Errors
     /// If it is not known to be stored.
-    pub fn push<'a>(&'a self, client: &'a Client, name: &'a ImageName) -> LocalBoxFuture<'a, Result<()>> {
+    pub fn push<'a>(
+        &'a self,
+        client: &'a Client,
+        name: &'a ImageName,
+    ) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let target = Repository::in_cluster(client, name);
             let progress = Progress::new(true);
-            copy(&self.blobs, self.root.clone(), &target, name.tag_or_default(), &progress).await.map(drop)
+            copy(
+                &self.blobs,
+                self.root.clone(),
+                &target,
+                name.tag_or_default(),
+                &progress,
+            )
+            .await
+            .map(drop)
         })
     }
 }
@@ -110,14 +141,21 @@ impl<W: Write> Packer<W> {
     fn add(&mut self, path: &Path, name: &str, metadata: &Metadata) -> Result<()> {
         let failed = || format!("cannot read {}", path.display());
         self.files += 1;
-        ensure!(self.files <= MAX_FILES, "it has more than {MAX_FILES} files; use a volume");
+        ensure!(
+            self.files <= MAX_FILES,
+            "it has more than {MAX_FILES} files; use a volume"
+        );
         let (permissions, _) = mode_and_inode(metadata);
         let is_private = !metadata.is_symlink() && permissions & 0o004 == 0;
         if is_private || path.ends_with(".env") {
             self.private_file.get_or_insert_with(|| path.to_owned());
         }
         let mut header = Header::new_gnu();
-        let mode = if metadata.is_dir() || permissions & 0o100 != 0 { 0o755 } else { 0o644 };
+        let mode = if metadata.is_dir() || permissions & 0o100 != 0 {
+            0o755
+        } else {
+            0o644
+        };
         header.set_mode(mode);
         header.set_mtime(self.mtime);
         header.set_uid(self.owner);
@@ -126,21 +164,24 @@ impl<W: Write> Packer<W> {
         if metadata.is_dir() {
             header.set_entry_type(EntryType::Directory);
             self.tar.append_data(&mut header, name, io::empty())?;
-            let listed = fs::read_dir(path).and_then(|listed| listed.map(|it| Ok(it?.file_name())).collect());
+            let listed = fs::read_dir(path)
+                .and_then(|listed| listed.map(|it| Ok(it?.file_name())).collect());
             let children: BTreeSet<_> = listed.with_context(failed)?;
             for child in children {
                 let path = path.join(&child);
                 let Some(child) = child.to_str() else {
                     bail!("the name of {} is not UTF-8", path.display())
                 };
-                let metadata =
-                    path.symlink_metadata().with_context(|| format!("cannot read {}", path.display()))?;
+                let metadata = path
+                    .symlink_metadata()
+                    .with_context(|| format!("cannot read {}", path.display()))?;
                 self.add(&path, &format!("{name}/{child}"), &metadata)?;
             }
         } else if metadata.is_symlink() {
             header.set_entry_type(EntryType::Symlink);
             header.set_mode(0o777);
-            self.tar.append_link(&mut header, name, path.read_link().with_context(failed)?)?;
+            self.tar
+                .append_link(&mut header, name, path.read_link().with_context(failed)?)?;
         } else {
             ensure!(
                 metadata.is_file(),
@@ -148,13 +189,24 @@ impl<W: Write> Packer<W> {
                 path.display()
             );
             self.bytes = self.bytes.saturating_add(metadata.len());
-            ensure!(self.bytes <= MAX_BYTES, "it has more than {} GiB; use a volume", MAX_BYTES >> 30);
+            ensure!(
+                self.bytes <= MAX_BYTES,
+                "it has more than {} GiB; use a volume",
+                MAX_BYTES >> 30
+            );
             header.set_entry_type(EntryType::Regular);
             header.set_size(metadata.len());
-            let mut content = BufReader::new(File::open(path).with_context(failed)?).take(metadata.len());
+            let mut content =
+                BufReader::new(File::open(path).with_context(failed)?).take(metadata.len());
             recovery_file::refuse(path, content.fill_buf().with_context(failed)?)?;
-            self.tar.append_data(&mut header, name, &mut content).with_context(failed)?;
-            ensure!(content.limit() == 0, "{} has changed while it was read; try again", path.display());
+            self.tar
+                .append_data(&mut header, name, &mut content)
+                .with_context(failed)?;
+            ensure!(
+                content.limit() == 0,
+                "{} has changed while it was read; try again",
+                path.display()
+            );
         }
         Ok(())
     }
@@ -174,10 +226,15 @@ mod tests {
         fs::set_permissions(dir.path().join("sub/a"), fs::Permissions::from_mode(mode)).unwrap();
         std::os::unix::fs::symlink("/etc/passwd", dir.path().join("link")).unwrap();
         let image = PackedImage::new(dir.path(), "").unwrap();
-        let mut archive = tar::Archive::new(image.blobs.0[&image.root.manifest.layers[0].digest].clone());
+        let mut archive =
+            tar::Archive::new(image.blobs.0[&image.root.manifest.layers[0].digest].clone());
         let entries = archive.entries().unwrap().map(|entry| {
             let header = entry.unwrap().header().clone();
-            (header.path().unwrap().display().to_string(), header.mode().unwrap(), header.mtime().unwrap())
+            (
+                header.path().unwrap().display().to_string(),
+                header.mode().unwrap(),
+                header.mtime().unwrap(),
+            )
         });
         (image.digest().clone(), entries.collect())
     }
@@ -185,21 +242,36 @@ mod tests {
     #[test]
     fn file_that_others_cannot_read_is_reported() {
         let dir = tempfile::tempdir().unwrap();
-        for (name, mode, is_reported) in [("a", 0o644, false), ("key", 0o600, true), (".env", 0o644, true)] {
+        for (name, mode, is_reported) in [
+            ("a", 0o644, false),
+            ("key", 0o600, true),
+            (".env", 0o644, true),
+        ] {
             let path = dir.path().join(name);
             fs::write(&path, "x").unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            assert_eq!(PackedImage::new(&path, "file").unwrap().private_file, is_reported.then_some(path));
+            assert_eq!(
+                PackedImage::new(&path, "file").unwrap().private_file,
+                is_reported.then_some(path)
+            );
         }
     }
 
     #[test]
     fn recovery_file_is_refused_under_any_name() {
         let dir = tempfile::tempdir().unwrap();
-        for (prefix, is_refused) in [("", true), ("\u{feff}\r\n  ", true), ("The file begins with ", false)] {
+        for (prefix, is_refused) in [
+            ("", true),
+            ("\u{feff}\r\n  ", true),
+            ("The file begins with ", false),
+        ] {
             let text = format!("{prefix}{}\nkey: ab\n", recovery_file::RECOVERY_FILE_TITLE);
             fs::write(dir.path().join("notes"), text).unwrap();
-            assert_eq!(PackedImage::new(dir.path(), "").is_err(), is_refused, "{prefix:?}");
+            assert_eq!(
+                PackedImage::new(dir.path(), "").is_err(),
+                is_refused,
+                "{prefix:?}"
+            );
         }
     }
 
@@ -214,7 +286,12 @@ mod tests {
     #[test]
     fn every_user_can_read_the_files_and_their_time_follows_the_content() {
         let modes = Vec::from_iter(pack("a", 0o600).1.into_iter().map(|it| (it.0, it.1)));
-        let expected = [(".", 0o755), ("link", 0o777), ("sub", 0o755), ("sub/a", 0o644)];
+        let expected = [
+            (".", 0o755),
+            ("link", 0o777),
+            ("sub", 0o755),
+            ("sub/a", 0o644),
+        ];
         assert_eq!(modes, expected.map(|(name, mode)| (name.to_owned(), mode)));
         assert_ne!(pack("a", 0o644).1[3].2, pack("b", 0o644).1[3].2);
     }

@@ -56,15 +56,27 @@ async fn send_to_cluster(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response> {
-    let mut request = http::Request::builder().method(method).uri(path).body(body.into())?;
+    let mut request = http::Request::builder()
+        .method(method)
+        .uri(path)
+        .body(body.into())?;
     *request.headers_mut() = headers;
     let server = client.server_url().unwrap_or_default();
-    Ok(client.send(request).await.map_err(|error| Transient(format!("API server {server}: {error}")))?)
+    Ok(client
+        .send(request)
+        .await
+        .map_err(|error| Transient(format!("API server {server}: {error}")))?)
 }
 
 /// Returns the successful response of the API server for a path below `/v2/`.
 pub async fn call_cluster(client: &Client, method: Method, path: &str) -> Result<Response> {
-    let response = response::in_time(send_to_cluster(client, method, path, HeaderMap::new(), Bytes::new()));
+    let response = response::in_time(send_to_cluster(
+        client,
+        method,
+        path,
+        HeaderMap::new(),
+        Bytes::new(),
+    ));
     response::check(response.await?, CLUSTER_ADVICE).await
 }
 
@@ -72,19 +84,33 @@ pub async fn call_cluster(client: &Client, method: Method, path: &str) -> Result
 pub fn verified(chunks: Chunks, expected: &Descriptor) -> Chunks {
     let next = |(mut chunks, mut hash, left, digest): (Chunks, Sha256, u64, Digest)| async move {
         let Some(chunk) = chunks.next().await.transpose()? else {
-            ensure!(left == 0, Transient(format!("the last {left} bytes of {digest} are missing")));
+            ensure!(
+                left == 0,
+                Transient(format!("the last {left} bytes of {digest} are missing"))
+            );
             let found = Digest::from_hash(hash.finalize().into());
-            ensure!(found == digest, "the content of {digest} is corrupt: it has the digest {found}");
+            ensure!(
+                found == digest,
+                "the content of {digest} is corrupt: it has the digest {found}"
+            );
             return Ok(None);
         };
         let left = left.checked_sub(chunk.len() as u64);
-        let left =
-            left.with_context(|| format!("the content of {digest} is longer than its manifest says"))?;
+        let left = left
+            .with_context(|| format!("the content of {digest} is longer than its manifest says"))?;
         hash.update(&chunk);
         Ok(Some((chunk, (chunks, hash, left, digest))))
     };
-    futures::stream::try_unfold((chunks, Sha256::new(), expected.size, expected.digest.clone()), next)
-        .boxed_local()
+    futures::stream::try_unfold(
+        (
+            chunks,
+            Sha256::new(),
+            expected.size,
+            expected.digest.clone(),
+        ),
+        next,
+    )
+    .boxed_local()
 }
 
 // === impl Document ===
@@ -93,13 +119,21 @@ impl Document {
     /// Parses a manifest or an index.
     pub fn parse(bytes: Bytes, content_type: Option<&str>) -> Result<Self> {
         let manifest = Manifest::parse(&bytes, content_type)?;
-        Ok(Self { descriptor: Descriptor::of(&manifest.media_type, &bytes), bytes, manifest })
+        Ok(Self {
+            descriptor: Descriptor::of(&manifest.media_type, &bytes),
+            bytes,
+            manifest,
+        })
     }
 
     /// Encodes a manifest or an index.
     pub fn encode(manifest: Manifest) -> Self {
         let bytes = Bytes::from(manifest.to_bytes());
-        Self { descriptor: Descriptor::of(&manifest.media_type, &bytes), bytes, manifest }
+        Self {
+            descriptor: Descriptor::of(&manifest.media_type, &bytes),
+            bytes,
+            manifest,
+        }
     }
 }
 
@@ -108,14 +142,20 @@ impl Document {
 impl Repository {
     /// Returns a repository of the cluster.
     pub fn in_cluster(client: &Client, name: &ImageName) -> Self {
-        Self { transport: Transport::Cluster(client.clone()), path: name.path() }
+        Self {
+            transport: Transport::Cluster(client.clone()),
+            path: name.path(),
+        }
     }
 
     /// Connects to a repository of another registry. `actions` is `pull` or `pull,push`.
     pub async fn remote(name: &QualifiedName, actions: &str, flags: &RemoteArgs) -> Result<Self> {
         let scope = format!("repository:{}:{actions}", name.repository);
         let remote = Remote::connect(&name.registry, scope, flags).await?;
-        Ok(Self { transport: Transport::Remote(Box::new(remote)), path: name.repository.clone() })
+        Ok(Self {
+            transport: Transport::Remote(Box::new(remote)),
+            path: name.repository.clone(),
+        })
     }
 
     /// Returns `NAMESPACE/REPOSITORY` if this is a repository of the cluster.
@@ -127,15 +167,26 @@ impl Repository {
     pub async fn manifest(&self, reference: &Reference) -> Result<Document> {
         let accept = HeaderValue::try_from(media_type::MANIFESTS.join(", "))?;
         let headers = HeaderMap::from_iter([(ACCEPT, accept)]);
-        let response =
-            self.send(Method::GET, &self.url("manifests", reference), headers, Bytes::new()).await?;
+        let response = self
+            .send(
+                Method::GET,
+                &self.url("manifests", reference),
+                headers,
+                Bytes::new(),
+            )
+            .await?;
         let response = self.check(response).await?;
         let content_type = header(&response, CONTENT_TYPE.as_str()).map(str::to_owned);
         let expected = match reference {
             Reference::Digest(digest) => Some(digest.clone()),
-            Reference::Tag(_) => header(&response, DIGEST_HEADER).and_then(|digest| digest.parse().ok()),
+            Reference::Tag(_) => {
+                header(&response, DIGEST_HEADER).and_then(|digest| digest.parse().ok())
+            }
         };
-        let document = Document::parse(response::read_document(response).await?, content_type.as_deref())?;
+        let document = Document::parse(
+            response::read_document(response).await?,
+            content_type.as_deref(),
+        )?;
         let found = &document.descriptor.digest;
         if let Some(expected) = expected.filter(|expected| expected != found) {
             bail!("the manifest {expected} is corrupt: it has the digest {found}");
@@ -145,7 +196,8 @@ impl Repository {
 
     /// Stores a manifest or an index. All that it refers to must be stored already.
     pub async fn put_manifest(&self, reference: &Reference, document: &Document) -> Result<()> {
-        self.put_document(&self.url("manifests", reference), document).await
+        self.put_document(&self.url("manifests", reference), document)
+            .await
     }
 
     /// Like [`Self::put_manifest`], for a manifest from a backup: it keeps its push time, and its tag does not expire.
@@ -155,16 +207,27 @@ impl Repository {
         document: &Document,
         push_time: jiff::Timestamp,
     ) -> Result<()> {
-        let url = format!("{}?restoredPushTime={push_time}", self.url("manifests", reference));
+        let url = format!(
+            "{}?restoredPushTime={push_time}",
+            self.url("manifests", reference)
+        );
         self.put_document(&url, document).await
     }
 
     async fn put_document(&self, url: &str, document: &Document) -> Result<()> {
-        let Descriptor { media_type, digest, .. } = &document.descriptor;
+        let Descriptor {
+            media_type, digest, ..
+        } = &document.descriptor;
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::try_from(media_type)?)]);
-        let response =
-            self.check(self.send(Method::PUT, url, headers, document.bytes.clone()).await?).await?;
-        if let Some(stored) = header(&response, DIGEST_HEADER).filter(|stored| *stored != digest.as_str()) {
+        let response = self
+            .check(
+                self.send(Method::PUT, url, headers, document.bytes.clone())
+                    .await?,
+            )
+            .await?;
+        if let Some(stored) =
+            header(&response, DIGEST_HEADER).filter(|stored| *stored != digest.as_str())
+        {
             bail!("the registry has changed the manifest {digest} to {stored}");
         }
         Ok(())
@@ -172,19 +235,27 @@ impl Repository {
 
     /// Deletes a tag, or a manifest with its tags.
     pub async fn delete_manifest(&self, reference: &Reference) -> Result<()> {
-        let response = self.request(Method::DELETE, &self.url("manifests", reference)).await?;
+        let response = self
+            .request(Method::DELETE, &self.url("manifests", reference))
+            .await?;
         self.check(response).await.map(drop)
     }
 
     /// Returns whether the repository has a blob.
     pub async fn has_blob(&self, digest: &Digest) -> Result<bool> {
         // Whatever else is wrong, the upload reports it with a message, which this response lacks.
-        Ok(self.request(Method::HEAD, &self.url("blobs", digest)).await?.status() == StatusCode::OK)
+        Ok(self
+            .request(Method::HEAD, &self.url("blobs", digest))
+            .await?
+            .status()
+            == StatusCode::OK)
     }
 
     /// Returns the content of a blob, which is not verified.
     pub async fn blob(&self, digest: &Digest) -> Result<Chunks> {
-        let response = self.request(Method::GET, &self.url("blobs", digest)).await?;
+        let response = self
+            .request(Method::GET, &self.url("blobs", digest))
+            .await?;
         Ok(response::chunks(self.check(response).await?))
     }
 
@@ -193,7 +264,8 @@ impl Repository {
     }
 
     async fn request(&self, method: Method, target: &str) -> Result<Response> {
-        self.send(method, target, HeaderMap::new(), Bytes::new()).await
+        self.send(method, target, HeaderMap::new(), Bytes::new())
+            .await
     }
 
     async fn send(
@@ -211,7 +283,9 @@ impl Repository {
             Transport::Cluster(client) => {
                 response::in_time(send_to_cluster(client, method, target, headers, body)).await
             }
-            Transport::Remote(remote) => response::in_time(remote.send(method, target, headers, body)).await,
+            Transport::Remote(remote) => {
+                response::in_time(remote.send(method, target, headers, body)).await
+            }
         }
     }
 

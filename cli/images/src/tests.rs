@@ -61,7 +61,9 @@ pub fn tar(files: &[(&str, &[u8])]) -> Vec<u8> {
         if let Some(target) = content.strip_prefix(b"-> ") {
             header.set_entry_type(tar::EntryType::Symlink);
             header.set_size(0);
-            archive.append_link(&mut header, path, str::from_utf8(target).unwrap()).unwrap();
+            archive
+                .append_link(&mut header, path, str::from_utf8(target).unwrap())
+                .unwrap();
         } else {
             header.set_size(content.len() as u64);
             archive.append_data(&mut header, path, *content).unwrap();
@@ -71,8 +73,11 @@ pub fn tar(files: &[(&str, &[u8])]) -> Vec<u8> {
 }
 
 fn reply(status: u16, headers: &[(&str, &str)], body: impl Into<Body>) -> Response<Body> {
-    let response =
-        headers.iter().fold(Response::builder(), |response, (name, value)| response.header(*name, *value));
+    let response = headers
+        .iter()
+        .fold(Response::builder(), |response, (name, value)| {
+            response.header(*name, *value)
+        });
     response.status(status).body(body.into()).unwrap()
 }
 
@@ -82,10 +87,15 @@ impl FakeRegistry {
         let shared = state.clone();
         let handle = move |request: Request<Body>| async move {
             let (parts, body) = request.into_parts();
-            let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
+            let body = axum::body::to_bytes(body, usize::MAX)
+                .await
+                .unwrap_or_default();
             shared.lock().handle(&parts, body)
         };
-        Self { host: serve(axum::Router::new().fallback(handle)).await, state }
+        Self {
+            host: serve(axum::Router::new().fallback(handle)).await,
+            state,
+        }
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
@@ -93,44 +103,74 @@ impl FakeRegistry {
     }
 
     pub fn set(&self, path: &str, value: Value) {
-        self.state().paths.insert(path.to_owned(), value.to_string().into());
+        self.state()
+            .paths
+            .insert(path.to_owned(), value.to_string().into());
     }
 
     pub fn manifest(&self, repository: &str, reference: &str) -> Option<(Digest, Manifest)> {
-        let bytes = self.state().paths.get(&format!("/v2/{repository}/manifests/{reference}"))?.clone();
+        let bytes = self
+            .state()
+            .paths
+            .get(&format!("/v2/{repository}/manifests/{reference}"))?
+            .clone();
         Some((Digest::of(&bytes), Manifest::parse(&bytes, None).unwrap()))
     }
 
     pub fn config(&self, repository: &str, tag: &str) -> Value {
-        let digest = self.manifest(repository, tag).unwrap().1.config.unwrap().digest;
-        serde_json::from_slice(&self.state().paths[&format!("/v2/{repository}/blobs/{digest}")]).unwrap()
+        let digest = self
+            .manifest(repository, tag)
+            .unwrap()
+            .1
+            .config
+            .unwrap()
+            .digest;
+        serde_json::from_slice(&self.state().paths[&format!("/v2/{repository}/blobs/{digest}")])
+            .unwrap()
     }
 
     /// Adds an index with the tag `v1`, and an image with one layer for each architecture.
     pub fn add_index(&self, repository: &str, architectures: &[&str]) -> Digest {
         let add = |collection: &str, media_type: &str, bytes: Vec<u8>| {
             let descriptor = Descriptor::of(media_type, &bytes);
-            self.state()
-                .paths
-                .insert(format!("/v2/{repository}/{collection}/{}", descriptor.digest), bytes.into());
+            self.state().paths.insert(
+                format!("/v2/{repository}/{collection}/{}", descriptor.digest),
+                bytes.into(),
+            );
             descriptor
         };
         let image = |architecture: &&str| {
-            let layer = add("blobs", media_type::OCI_LAYER, tar(&[(architecture, &[7; 3000])]));
+            let layer = add(
+                "blobs",
+                media_type::OCI_LAYER,
+                tar(&[(architecture, &[7; 3000])]),
+            );
             let history = json!([{"created_by": format!("RUN {}", "x".repeat(50))}, {"created_by": "CMD", "empty_layer": true}]);
             let config = json!({
                 "os": "linux", "architecture": architecture, "config": {"Cmd": ["app"], "OnBuild": ["RUN x"]},
                 "rootfs": {"type": "layers", "diff_ids": [layer.digest]}, "history": history,
             });
             let config = add("blobs", media_type::OCI_CONFIG, config.to_string().into());
-            let manifest =
-                add("manifests", media_type::OCI_MANIFEST, Manifest::image(config, vec![layer]).to_bytes());
-            let platform =
-                Platform { os: "linux".into(), architecture: (*architecture).into(), variant: String::new() };
-            Descriptor { platform: Some(platform), ..manifest }
+            let manifest = add(
+                "manifests",
+                media_type::OCI_MANIFEST,
+                Manifest::image(config, vec![layer]).to_bytes(),
+            );
+            let platform = Platform {
+                os: "linux".into(),
+                architecture: (*architecture).into(),
+                variant: String::new(),
+            };
+            Descriptor {
+                platform: Some(platform),
+                ..manifest
+            }
         };
         let index = Manifest::index(architectures.iter().map(image).collect()).to_bytes();
-        self.state().paths.insert(format!("/v2/{repository}/manifests/v1"), index.clone().into());
+        self.state().paths.insert(
+            format!("/v2/{repository}/manifests/v1"),
+            index.clone().into(),
+        );
         add("manifests", media_type::OCI_INDEX, index).digest
     }
 }
@@ -140,8 +180,13 @@ impl State {
         let method = request.method.as_str();
         let path = request.uri.path();
         self.requests.push(format!("{method} {}", request.uri));
-        let header =
-            |name: &str| request.headers.get(name).map(|value| value.to_str().unwrap()).unwrap_or_default();
+        let header = |name: &str| {
+            request
+                .headers
+                .get(name)
+                .map(|value| value.to_str().unwrap())
+                .unwrap_or_default()
+        };
         let query: BTreeMap<_, _> =
             url::form_urlencoded::parse(request.uri.query().unwrap_or("").as_bytes()).collect();
         if path == self.forbidden {
@@ -152,12 +197,23 @@ impl State {
             );
         }
         if path == "/token" {
-            return reply(if header("authorization") == BASIC { 200 } else { 401 }, &[], r#"{"token": "t"}"#);
+            return reply(
+                if header("authorization") == BASIC {
+                    200
+                } else {
+                    401
+                },
+                &[],
+                r#"{"token": "t"}"#,
+            );
         }
         if self.needs_token && header("authorization") != "Bearer t" {
             return reply(
                 401,
-                &[("www-authenticate", &format!(r#"Bearer realm="http://{}/token""#, header("host")))],
+                &[(
+                    "www-authenticate",
+                    &format!(r#"Bearer realm="http://{}/token""#, header("host")),
+                )],
                 "",
             );
         }
@@ -166,14 +222,27 @@ impl State {
             "POST" if path.starts_with("/v2/_prune/") => reply(200, &[], self.paths[path].clone()),
             "POST" => {
                 let mounted = query.get("mount").and_then(|digest| {
-                    Some((digest, self.paths.get(&format!("/v2/{}/blobs/{digest}", query["from"]))?.clone()))
+                    Some((
+                        digest,
+                        self.paths
+                            .get(&format!("/v2/{}/blobs/{digest}", query["from"]))?
+                            .clone(),
+                    ))
                 });
                 if let Some((digest, bytes)) = mounted {
-                    self.paths.insert(format!("{repository}/blobs/{digest}"), bytes);
+                    self.paths
+                        .insert(format!("{repository}/blobs/{digest}"), bytes);
                     return reply(201, &[], "");
                 }
                 self.uploads.push(Vec::new());
-                reply(202, &[("location", &format!("{path}{}?state=1", self.uploads.len() - 1))], "")
+                reply(
+                    202,
+                    &[(
+                        "location",
+                        &format!("{path}{}?state=1", self.uploads.len() - 1),
+                    )],
+                    "",
+                )
             }
             "PATCH" => {
                 let content = &mut self.uploads[upload.parse::<usize>().unwrap()];
@@ -194,10 +263,21 @@ impl State {
                 if Digest::of(&content).as_str() != query["digest"] {
                     return reply(400, &[], "");
                 }
-                self.paths.insert(format!("{repository}/blobs/{}", query["digest"]), content.into());
+                self.paths.insert(
+                    format!("{repository}/blobs/{}", query["digest"]),
+                    content.into(),
+                );
                 reply(201, &[], "")
             }
-            "DELETE" => reply(if self.paths.remove(path).is_some() { 202 } else { 404 }, &[], ""),
+            "DELETE" => reply(
+                if self.paths.remove(path).is_some() {
+                    202
+                } else {
+                    404
+                },
+                &[],
+                "",
+            ),
             _ => match self.paths.get(path) {
                 Some(bytes) => reply(200, &[], bytes.clone()),
                 None => reply(404, &[], r#"{"errors": [{"message": "unknown"}]}"#),
@@ -208,13 +288,23 @@ impl State {
     fn put_manifest(&mut self, path: &str, body: Bytes) -> Response<Body> {
         let repository = path.split_once("/manifests/").unwrap().0;
         let manifest = Manifest::parse(&body, None).unwrap();
-        let blobs = manifest.blobs().map(|blob| format!("{repository}/blobs/{}", blob.digest));
-        let children =
-            manifest.manifests.iter().map(|child| format!("{repository}/manifests/{}", child.digest));
-        if !blobs.chain(children).all(|path| self.paths.contains_key(&path)) {
+        let blobs = manifest
+            .blobs()
+            .map(|blob| format!("{repository}/blobs/{}", blob.digest));
+        let children = manifest
+            .manifests
+            .iter()
+            .map(|child| format!("{repository}/manifests/{}", child.digest));
+        if !blobs
+            .chain(children)
+            .all(|path| self.paths.contains_key(&path))
+        {
             return reply(400, &[], "");
         }
-        self.paths.insert(format!("{repository}/manifests/{}", Digest::of(&body)), body.clone());
+        self.paths.insert(
+            format!("{repository}/manifests/{}", Digest::of(&body)),
+            body.clone(),
+        );
         self.paths.insert(path.to_owned(), body);
         reply(201, &[], "")
     }

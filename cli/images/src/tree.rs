@@ -44,7 +44,11 @@ pub struct ImageTree {
 /// Reads the configuration of an image.
 pub async fn configuration(source: &impl Source, image: &Document) -> Result<Value> {
     let digest = &image.descriptor.digest;
-    let config = image.manifest.config.as_ref().filter(|config| media_type::is_config(&config.media_type));
+    let config = image
+        .manifest
+        .config
+        .as_ref()
+        .filter(|config| media_type::is_config(&config.media_type));
     let config = config.with_context(|| format!("{digest} is not a container image"))?;
     let bytes = response::collect(verified(source.content(&config.digest).await?, config)).await?;
     // Error ignored: the next line returns one that names the image.
@@ -61,10 +65,17 @@ pub async fn images(source: &impl Source, root: &Document) -> Result<Vec<(Platfo
         if !seen.insert(entry.digest.clone()) {
             continue;
         }
-        ensure!(seen.len() <= MAX_MANIFESTS, "the image has more than {MAX_MANIFESTS} manifests");
+        ensure!(
+            seen.len() <= MAX_MANIFESTS,
+            "the image has more than {MAX_MANIFESTS} manifests"
+        );
         if entry.platform.is_none() || media_type::is_index(&entry.media_type) {
             let is_root = entry.digest == root.descriptor.digest;
-            let document = if is_root { root.clone() } else { source.document(&entry.digest).await? };
+            let document = if is_root {
+                root.clone()
+            } else {
+                source.document(&entry.digest).await?
+            };
             pending.extend(document.manifest.manifests.iter().rev().cloned());
             let config = document.manifest.config.as_ref();
             if !config.is_some_and(|config| media_type::is_config(&config.media_type)) {
@@ -73,15 +84,25 @@ pub async fn images(source: &impl Source, root: &Document) -> Result<Vec<(Platfo
             // Error ignored: a configuration without a platform is not that of a container image.
             entry.platform = serde_json::from_value(configuration(source, &document).await?).ok();
         }
-        let platform =
-            entry.platform.as_ref().and_then(|platform| platform.to_string().parse::<Platform>().ok());
-        images.extend(platform.filter(|platform| platform.os != "unknown").map(|platform| (platform, entry)));
+        let platform = entry
+            .platform
+            .as_ref()
+            .and_then(|platform| platform.to_string().parse::<Platform>().ok());
+        images.extend(
+            platform
+                .filter(|platform| platform.os != "unknown")
+                .map(|platform| (platform, entry)),
+        );
     }
     Ok(images)
 }
 
 /// Returns the manifest for one platform, or an index of those for several. Without platforms, returns `root`.
-pub async fn select(source: &impl Source, root: Document, platforms: &[Platform]) -> Result<Document> {
+pub async fn select(
+    source: &impl Source,
+    root: Document,
+    platforms: &[Platform],
+) -> Result<Document> {
     if platforms.is_empty() {
         return Ok(root);
     }
@@ -89,7 +110,10 @@ pub async fn select(source: &impl Source, root: Document, platforms: &[Platform]
     let mut selected = Vec::new();
     for platform in platforms {
         let Some((_, image)) = images.iter().find(|(found, _)| found == platform) else {
-            bail!("the image is not available for {platform}; its platforms are: {}", platform_list(&images));
+            bail!(
+                "the image is not available for {platform}; its platforms are: {}",
+                platform_list(&images)
+            );
         };
         if !selected.contains(image) {
             selected.push(image.clone());
@@ -113,14 +137,26 @@ pub async fn single_image(
     }
     let images = images(source, root).await?;
     let own = Platform::host();
-    let image = images.iter().find(|(platform, _)| *platform == own).or(images.first());
-    source.document(&image.context("the index has no container images")?.1.digest).await
+    let image = images
+        .iter()
+        .find(|(platform, _)| *platform == own)
+        .or(images.first());
+    source
+        .document(&image.context("the index has no container images")?.1.digest)
+        .await
 }
 
 /// Returns the platforms of images, for a message.
 pub fn platform_list(images: &[(Platform, Descriptor)]) -> String {
-    let names: BTreeSet<String> = images.iter().map(|(platform, _)| platform.to_string()).collect();
-    if names.is_empty() { "none".to_owned() } else { Vec::from_iter(names).join(", ") }
+    let names: BTreeSet<String> = images
+        .iter()
+        .map(|(platform, _)| platform.to_string())
+        .collect();
+    if names.is_empty() {
+        "none".to_owned()
+    } else {
+        Vec::from_iter(names).join(", ")
+    }
 }
 
 /// Reads the manifests of an index into `children`. Returns the index without those that the source lacks.
@@ -130,24 +166,41 @@ async fn read_children(
     children: &mut Vec<Document>,
     depth: usize,
 ) -> Result<Document> {
-    ensure!(depth <= MAX_DEPTH, "the indexes of the image are nested too deeply");
+    ensure!(
+        depth <= MAX_DEPTH,
+        "the indexes of the image are nested too deeply"
+    );
     let mut entries = Vec::new();
     for entry in &index.manifest.manifests {
-        if children.iter().any(|known| known.descriptor.digest == entry.digest) {
+        if children
+            .iter()
+            .any(|known| known.descriptor.digest == entry.digest)
+        {
             entries.push(entry.clone());
         } else if !source.lacks(&entry.digest).await {
-            ensure!(children.len() < MAX_MANIFESTS, "the image has more than {MAX_MANIFESTS} manifests");
+            ensure!(
+                children.len() < MAX_MANIFESTS,
+                "the image has more than {MAX_MANIFESTS} manifests"
+            );
             let child = source.document(&entry.digest).await?;
             let child = Box::pin(read_children(source, child, children, depth + 1)).await?;
             let Descriptor { digest, size, .. } = child.descriptor.clone();
-            entries.push(Descriptor { digest, size, ..entry.clone() });
+            entries.push(Descriptor {
+                digest,
+                size,
+                ..entry.clone()
+            });
             children.push(child);
         }
     }
     if entries == index.manifest.manifests {
         return Ok(index);
     }
-    ensure!(!entries.is_empty(), "no image of the index {} is complete", index.descriptor.digest);
+    ensure!(
+        !entries.is_empty(),
+        "no image of the index {} is complete",
+        index.descriptor.digest
+    );
     let mut manifest = index.manifest;
     manifest.manifests = entries;
     Ok(Document::encode(manifest))
@@ -171,9 +224,13 @@ impl ImageTree {
     /// Returns the configurations and layers, each once. Layers that must not be distributed are left out.
     pub fn blobs(&self) -> Vec<&Descriptor> {
         let mut seen = BTreeSet::new();
-        let blobs = self.documents().flat_map(|document| document.manifest.blobs());
+        let blobs = self
+            .documents()
+            .flat_map(|document| document.manifest.blobs());
         blobs
-            .filter(|blob| !media_type::is_non_distributable(&blob.media_type) && seen.insert(&blob.digest))
+            .filter(|blob| {
+                !media_type::is_non_distributable(&blob.media_type) && seen.insert(&blob.digest)
+            })
             .collect()
     }
 }

@@ -52,26 +52,49 @@ pub async fn api_resources(arguments: &ApiResourcesArgs) -> Result<()> {
         .resources
         .iter()
         .filter(|known| known.preferred && !known.verbs.is_empty())
-        .filter(|known| arguments.api_group.as_ref().is_none_or(|group| *group == known.resource.group))
-        .filter(|known| arguments.namespaced.is_none_or(|namespaced| namespaced == known.resource.namespaced))
+        .filter(|known| {
+            arguments
+                .api_group
+                .as_ref()
+                .is_none_or(|group| *group == known.resource.group)
+        })
+        .filter(|known| {
+            arguments
+                .namespaced
+                .is_none_or(|namespaced| namespaced == known.resource.namespaced)
+        })
         .filter(|known| arguments.verbs.iter().all(|verb| known.supports(verb)))
-        .filter(|known| arguments.categories.iter().all(|category| known.categories.contains(category)))
+        .filter(|known| {
+            arguments
+                .categories
+                .iter()
+                .all(|category| known.categories.contains(category))
+        })
         .collect();
     match arguments.sort_by.as_deref() {
         Some("kind") => found.sort_by_key(|known| known.resource.kind.to_string()),
         Some("name") => found.sort_by_key(|known| known.resource.plural.to_string()),
         Some(_) => return message("--sort-by accepts only name or kind"),
-        None => {
-            found.sort_by_key(|known| (known.resource.group.to_string(), known.resource.plural.to_string()))
-        }
+        None => found.sort_by_key(|known| {
+            (
+                known.resource.group.to_string(),
+                known.resource.plural.to_string(),
+            )
+        }),
     }
     let wide = match arguments.output.as_deref() {
         None => false,
         Some("wide") => true,
         Some("name") => {
-            return found.iter().try_for_each(|known| print_line(&known.qualified_plural()));
+            return found
+                .iter()
+                .try_for_each(|known| print_line(&known.qualified_plural()));
         }
-        Some(other) => return message(format!("--output {other} is not available in api-resources")),
+        Some(other) => {
+            return message(format!(
+                "--output {other} is not available in api-resources"
+            ));
+        }
     };
     let mut text = String::new();
     if !arguments.no_headers {
@@ -89,7 +112,11 @@ pub async fn api_resources(arguments: &ApiResourcesArgs) -> Result<()> {
             resource.kind
         ));
         if wide {
-            text.push_str(&format!("\t{}\t{}", known.verbs.join(","), known.categories.join(",")));
+            text.push_str(&format!(
+                "\t{}\t{}",
+                known.verbs.join(","),
+                known.categories.join(",")
+            ));
         }
         text.push('\n');
     }
@@ -101,7 +128,10 @@ pub async fn api_resources(arguments: &ApiResourcesArgs) -> Result<()> {
 pub async fn api_versions(arguments: &ApiVersionsArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
     let resources = &session.discovery().await?.resources;
-    let mut versions: Vec<String> = resources.iter().map(|known| known.resource.api_version()).collect();
+    let mut versions: Vec<String> = resources
+        .iter()
+        .map(|known| known.resource.api_version())
+        .collect();
     versions.sort();
     versions.dedup();
     versions.iter().try_for_each(|version| print_line(version))

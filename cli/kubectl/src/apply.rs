@@ -121,14 +121,22 @@ pub async fn run(arguments: &ApplyArgs) -> Result<()> {
         return message("no objects passed to apply");
     }
     for resolved in &objects {
-        let applier = Applier { session: &session, arguments, params: &params };
+        let applier = Applier {
+            session: &session,
+            arguments,
+            params: &params,
+        };
         let result = match new_kinds.wait(&session, resolved, arguments.dry_run).await {
             Ok(()) => applier.apply(resolved).await,
             Err(error) => Err(error),
         };
         match result.inspect(|_| new_kinds.record_written(&resolved.value)) {
             Ok((object, verb)) if output.is_table() => {
-                print_line(&format!("{} {verb}{}", name_of(&object), arguments.dry_run.suffix()))?;
+                print_line(&format!(
+                    "{} {verb}{}",
+                    name_of(&object),
+                    arguments.dry_run.suffix()
+                ))?;
             }
             Ok((object, _)) => applied.push(object),
             Err(error) => errors.push(session.connection_error(error)),
@@ -140,7 +148,11 @@ pub async fn run(arguments: &ApplyArgs) -> Result<()> {
     if !new_kinds.is_empty() {
         session.reset_discovery();
     }
-    for object in arguments.prune.find(&session, &objects, arguments.selector.as_deref()).await? {
+    for object in arguments
+        .prune
+        .find(&session, &objects, arguments.selector.as_deref())
+        .await?
+    {
         let options = arguments.recreate.graceful_options()?;
         if let Some(pruned) = prune::delete(&session, object, arguments.dry_run, &options).await? {
             output.print_result(pruned, &format!("pruned{}", arguments.dry_run.suffix()))?;
@@ -154,7 +166,10 @@ pub async fn run(arguments: &ApplyArgs) -> Result<()> {
 impl ApplyArgs {
     fn validate(&self) -> Result<()> {
         let prunes = self.prune.prune;
-        let has_selector = self.selector.as_ref().is_some_and(|selector| !selector.trim().is_empty());
+        let has_selector = self
+            .selector
+            .as_ref()
+            .is_some_and(|selector| !selector.trim().is_empty());
         let has_flags = [
             prunes,
             has_selector,
@@ -174,24 +189,42 @@ impl ApplyArgs {
                 prunes && !self.all && !has_selector,
                 "all resources selected for prune without explicitly passing --all. To prune all resources, pass the --all flag. If you did not mean to prune all resources, specify a label selector",
             ),
-            (self.force_conflicts && !self.server_side, "--force-conflicts only works with --server-side"),
-            (self.force && self.server_side, "--force cannot be used with --server-side"),
-            (self.force && self.dry_run == DryRun::Server, "--dry-run=server cannot be used with --force"),
-            (!self.overwrite && self.server_side, "--overwrite=false cannot be used with --server-side"),
+            (
+                self.force_conflicts && !self.server_side,
+                "--force-conflicts only works with --server-side",
+            ),
+            (
+                self.force && self.server_side,
+                "--force cannot be used with --server-side",
+            ),
+            (
+                self.force && self.dry_run == DryRun::Server,
+                "--dry-run=server cannot be used with --force",
+            ),
+            (
+                !self.overwrite && self.server_side,
+                "--overwrite=false cannot be used with --server-side",
+            ),
             (prunes && self.force, "--force cannot be used with --prune"),
             (
                 prunes && self.server_side,
                 "--prune does not work with --server-side, which writes no last-applied annotation",
             ),
-            (self.action.is_some() && has_flags.contains(&true), "flags must follow the subcommand"),
+            (
+                self.action.is_some() && has_flags.contains(&true),
+                "flags must follow the subcommand",
+            ),
         ];
-        problems.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, text)| message(text))
+        problems
+            .into_iter()
+            .find(|(applies, _)| *applies)
+            .map_or(Ok(()), |(_, text)| message(text))
     }
 }
 
 fn matches_labels(selector: &api::selector::LabelSelector, value: &Value) -> bool {
-    let labels =
-        entries(&value["metadata"]["labels"]).map(|(key, value)| (key.to_owned(), text(value).to_owned()));
+    let labels = entries(&value["metadata"]["labels"])
+        .map(|(key, value)| (key.to_owned(), text(value).to_owned()));
     selector.matches(&labels.collect::<std::collections::BTreeMap<String, String>>())
 }
 
@@ -223,9 +256,9 @@ impl Applier<'_> {
         for attempt in 1.. {
             let live = match client.get_object(&resolved.target).await {
                 Err(error) if error.is_not_found() => return self.create(resolved, modified).await,
-                live => {
-                    live.map_err(|source| resolved.error("retrieving current configuration of", source))?
-                }
+                live => live.map_err(|source| {
+                    resolved.error("retrieving current configuration of", source)
+                })?,
             };
             if live["metadata"]["annotations"].get(LAST_APPLIED).is_none() {
                 report!(
@@ -247,14 +280,22 @@ impl Applier<'_> {
             }
             if self.arguments.dry_run == DryRun::Client {
                 let found = ResourceInfo::new(&resolved.api, live);
-                let patched = found.patch(self.session, &Patch::new(kind, body), DryRun::Client).await;
+                let patched = found
+                    .patch(self.session, &Patch::new(kind, body), DryRun::Client)
+                    .await;
                 // Error ignored: without the server's defaulting and admission, the result is only an estimate.
                 return Ok((patched.unwrap_or(found.value), "configured"));
             }
-            let patch = Patch { params: self.params.clone(), ..Patch::new(kind, body) };
+            let patch = Patch {
+                params: self.params.clone(),
+                ..Patch::new(kind, body)
+            };
             match client.patch_object(&resolved.target, &patch).await {
                 Err(error) if error.is_conflict() && attempt < MAX_ATTEMPTS => {}
-                Err(error) if self.arguments.force && (error.is_conflict() || error.code() == Some(422)) => {
+                Err(error)
+                    if self.arguments.force
+                        && (error.is_conflict() || error.code() == Some(422)) =>
+                {
                     return self.replace(resolved, modified, live).await;
                 }
                 Err(source) => return Err(resolved.error("applying patch from", source)),
@@ -264,12 +305,21 @@ impl Applier<'_> {
         message("conflict: the resource keeps changing; try again")
     }
 
-    async fn create(&self, resolved: &ManifestObject, modified: Value) -> Result<(Value, &'static str)> {
+    async fn create(
+        &self,
+        resolved: &ManifestObject,
+        modified: Value,
+    ) -> Result<(Value, &'static str)> {
         if self.arguments.dry_run == DryRun::Client {
             return Ok((modified, "created"));
         }
-        let created = resolved.create(&self.session.client, &modified, self.params).await;
-        Ok((created.map_err(|source| resolved.error("creating", source))?, "created"))
+        let created = resolved
+            .create(&self.session.client, &modified, self.params)
+            .await;
+        Ok((
+            created.map_err(|source| resolved.error("creating", source))?,
+            "created",
+        ))
     }
 
     /// Deletes `live` and creates `modified`. If the server rejects that, creates `live` again.
@@ -279,7 +329,10 @@ impl Applier<'_> {
         modified: Value,
         mut live: Value,
     ) -> Result<(Value, &'static str)> {
-        self.arguments.recreate.delete(self.session, &resolved.target, self.params.dry_run).await?;
+        self.arguments
+            .recreate
+            .delete(self.session, &resolved.target, self.params.dry_run)
+            .await?;
         let error = match self.create(resolved, modified).await {
             Ok((object, _)) => return Ok((object, "configured")),
             Err(error) => error,
@@ -289,7 +342,10 @@ impl Applier<'_> {
         let outcome = match self.create(resolved, live).await {
             Ok(_) => format!("{name} was deleted, and has been created again as it was"),
             Err(failure) => {
-                format!("{name} was deleted, and cannot be created again: {}", failure.lines().join(" "))
+                format!(
+                    "{name} was deleted, and cannot be created again: {}",
+                    failure.lines().join(" ")
+                )
             }
         };
         Err(Error::Many(vec![error, Error::Message(outcome)]))
@@ -303,9 +359,19 @@ impl Applier<'_> {
         }
         let mut patch = Patch::new(PatchType::Apply, resolved.value.clone());
         patch.subresource.clone_from(&self.arguments.subresource);
-        patch.params = WriteParams { force: self.arguments.force_conflicts, ..self.params.clone() };
-        let applied = self.session.client.patch_object(&resolved.target, &patch).await;
-        Ok((applied.map_err(|source| resolved.error("applying patch from", source))?, "serverside-applied"))
+        patch.params = WriteParams {
+            force: self.arguments.force_conflicts,
+            ..self.params.clone()
+        };
+        let applied = self
+            .session
+            .client
+            .patch_object(&resolved.target, &patch)
+            .await;
+        Ok((
+            applied.map_err(|source| resolved.error("applying patch from", source))?,
+            "serverside-applied",
+        ))
     }
 }
 
@@ -323,7 +389,11 @@ pub fn with_last_applied(value: &Value) -> Value {
 }
 
 fn annotations_of(value: &mut Value) -> Option<&mut serde_json::Map<String, Value>> {
-    let metadata = value.as_object_mut()?.entry("metadata").or_insert_with(|| json!({})).as_object_mut()?;
+    let metadata = value
+        .as_object_mut()?
+        .entry("metadata")
+        .or_insert_with(|| json!({}))
+        .as_object_mut()?;
     let annotations = metadata.entry("annotations").or_insert_with(|| json!({}));
     if annotations.is_null() {
         *annotations = json!({});
@@ -333,14 +403,22 @@ fn annotations_of(value: &mut Value) -> Option<&mut serde_json::Map<String, Valu
 
 /// Removes the status, and the metadata that the server sets.
 pub fn without_server_fields(object: &mut Value) {
-    let metadata = ["uid", "resourceVersion", "generation", "creationTimestamp", "managedFields"];
+    let metadata = [
+        "uid",
+        "resourceVersion",
+        "generation",
+        "creationTimestamp",
+        "managedFields",
+    ];
     remove_fields(object, "", &["status"]);
     remove_fields(object, "/metadata", &metadata);
 }
 
 /// Returns the last applied configuration, which is empty without the annotation.
 fn original_of(live: &Value) -> Value {
-    let text = live["metadata"]["annotations"][LAST_APPLIED].as_str().filter(|text| !text.is_empty());
+    let text = live["metadata"]["annotations"][LAST_APPLIED]
+        .as_str()
+        .filter(|text| !text.is_empty());
     serde_json::from_str(text.unwrap_or("{}")).unwrap_or_else(|error| {
         report!(
             "Warning: the annotation {LAST_APPLIED} of {} is invalid ({error}); fields that were removed from the manifest remain",
@@ -355,14 +433,31 @@ fn overwritten_field(resolved: &ManifestObject, body: &Value, live: &Value) -> O
     let original = original_of(live);
     let mut live = live.clone();
     annotations_of(&mut live)?.remove(LAST_APPLIED);
-    let (_, theirs) =
-        merge(&resolved.api, MergeInput { original: &original, modified: &live, current: &original })?;
+    let (_, theirs) = merge(
+        &resolved.api,
+        MergeInput {
+            original: &original,
+            modified: &live,
+            current: &original,
+        },
+    )?;
     three_way_merge::conflict(body, &theirs)
 }
 
 /// Computes the patch from `live` to the manifest. Returns `None` if nothing changes.
-pub fn patch(resolved: &ManifestObject, modified: &Value, live: &Value) -> Option<(PatchType, Value)> {
-    merge(&resolved.api, MergeInput { original: &original_of(live), modified, current: live })
+pub fn patch(
+    resolved: &ManifestObject,
+    modified: &Value,
+    live: &Value,
+) -> Option<(PatchType, Value)> {
+    merge(
+        &resolved.api,
+        MergeInput {
+            original: &original_of(live),
+            modified,
+            current: live,
+        },
+    )
 }
 
 pub(crate) fn merge(api: &ApiResource, documents: MergeInput<'_>) -> Option<(PatchType, Value)> {
@@ -372,7 +467,10 @@ pub(crate) fn merge(api: &ApiResource, documents: MergeInput<'_>) -> Option<(Pat
     // Custom resources do not support strategic merge patches.
     let is_builtin = !resource.group.contains('.') || resource.group.ends_with(".k8s.io");
     match id.filter(|_| is_builtin) {
-        Some(id) => Some((PatchType::Strategic, three_way_merge::strategic(schemas, id, documents)?)),
+        Some(id) => Some((
+            PatchType::Strategic,
+            three_way_merge::strategic(schemas, id, documents)?,
+        )),
         None => Some((PatchType::Merge, three_way_merge::json_merge(documents)?)),
     }
 }

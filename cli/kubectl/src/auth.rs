@@ -57,12 +57,29 @@ pub async fn run(arguments: &AuthArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
     match &arguments.action {
         AuthCommand::Reconcile(arguments) => reconcile::run(&session, arguments).await,
-        AuthCommand::CanI { list: true, no_headers, .. } => list_permissions(&session, *no_headers).await,
-        AuthCommand::CanI { words, subresource, all_namespaces, quiet, .. } => {
-            let namespace = if *all_namespaces { "" } else { &session.namespace };
+        AuthCommand::CanI {
+            list: true,
+            no_headers,
+            ..
+        } => list_permissions(&session, *no_headers).await,
+        AuthCommand::CanI {
+            words,
+            subresource,
+            all_namespaces,
+            quiet,
+            ..
+        } => {
+            let namespace = if *all_namespaces {
+                ""
+            } else {
+                &session.namespace
+            };
             let spec = review_spec(&session, words, subresource.as_deref(), namespace).await?;
             let response = review(&session, AUTHORIZATION, "SelfSubjectAccessReview", spec).await?;
-            let allowed = response.pointer("/status/allowed").and_then(Value::as_bool).unwrap_or(false);
+            let allowed = response
+                .pointer("/status/allowed")
+                .and_then(Value::as_bool)
+                .unwrap_or(false);
             if !quiet {
                 let reason = match text_at(&response, "/status/reason") {
                     "" => String::new(),
@@ -75,14 +92,25 @@ pub async fn run(arguments: &AuthArgs) -> Result<()> {
         }
         AuthCommand::Whoami(print) => {
             let output = print.printer()?;
-            let response = review(&session, "authentication.k8s.io", "SelfSubjectReview", json!({})).await?;
+            let response = review(
+                &session,
+                "authentication.k8s.io",
+                "SelfSubjectReview",
+                json!({}),
+            )
+            .await?;
             if !output.is_table() {
                 return output.print(response);
             }
-            let groups: Vec<&str> =
-                items(&response["status"]["userInfo"]["groups"]).iter().filter_map(Value::as_str).collect();
+            let groups: Vec<&str> = items(&response["status"]["userInfo"]["groups"])
+                .iter()
+                .filter_map(Value::as_str)
+                .collect();
             let user = text_at(&response, "/status/userInfo/username");
-            let text = format!("ATTRIBUTE\tVALUE\nUsername\t{user}\nGroups\t[{}]\n", groups.join(" "));
+            let text = format!(
+                "ATTRIBUTE\tVALUE\nUsername\t{user}\nGroups\t[{}]\n",
+                groups.join(" ")
+            );
             print_line(tabwriter::align(&text, tabwriter::TABLE).trim_end())
         }
     }
@@ -96,7 +124,9 @@ async fn review_spec(
     namespace: &str,
 ) -> Result<Value> {
     let [verb, resource] = words else {
-        return message("you must specify two arguments: verb resource or verb resource/resourceName");
+        return message(
+            "you must specify two arguments: verb resource or verb resource/resourceName",
+        );
     };
     if resource.starts_with('/') {
         return Ok(json!({"nonResourceAttributes": {"verb": verb, "path": resource}}));
@@ -105,7 +135,10 @@ async fn review_spec(
     let (group, plural) = match word {
         "*" => ("*".to_owned(), "*".to_owned()),
         word => match session.discovery().await?.find(word) {
-            Ok(api) => (api.resource.group.to_string(), api.resource.plural.to_string()),
+            Ok(api) => (
+                api.resource.group.to_string(),
+                api.resource.plural.to_string(),
+            ),
             Err(_) => {
                 report!("Warning: the server doesn't have a resource type '{word}'\n");
                 let (plural, group) = word.split_once('.').unwrap_or((word, ""));
@@ -127,8 +160,15 @@ async fn review(session: &CliSession, group: &str, kind: &str, spec: Value) -> R
     }
     let plural = format!("{}s", kind.to_lowercase());
     let resource = client::core::object::RestMapping::new(group, "v1", kind, plural, false);
-    let response =
-        session.client.create_object(&resource, None, &body, &client::params::WriteParams::default()).await;
+    let response = session
+        .client
+        .create_object(
+            &resource,
+            None,
+            &body,
+            &client::params::WriteParams::default(),
+        )
+        .await;
     response.map_err(|error| session.connection_error(error.into()))
 }
 
@@ -136,10 +176,14 @@ async fn list_permissions(session: &CliSession, no_headers: bool) -> Result<()> 
     let spec = json!({"namespace": session.namespace});
     let response = review(session, AUTHORIZATION, "SelfSubjectRulesReview", spec).await?;
 
-    let mut text =
-        String::from(if no_headers { "" } else { "Resources\tNon-Resource URLs\tResource Names\tVerbs\n" });
-    let rules =
-        ["resourceRules", "nonResourceRules"].into_iter().flat_map(|list| items(&response["status"][list]));
+    let mut text = String::from(if no_headers {
+        ""
+    } else {
+        "Resources\tNon-Resource URLs\tResource Names\tVerbs\n"
+    });
+    let rules = ["resourceRules", "nonResourceRules"]
+        .into_iter()
+        .flat_map(|list| items(&response["status"][list]));
     text.extend(rules.flat_map(rule_rows).map(|row| row + "\n"));
     print_line(tabwriter::align(&text, tabwriter::TABLE).trim_end())
 }

@@ -55,9 +55,12 @@ pub async fn run(arguments: &AutoscaleArgs) -> Result<()> {
         let kind = &target.resource.kind;
         let name = &*target.key.name;
         // Other errors do not matter: creating an autoscaler needs no permission for the scale.
-        let scale: std::result::Result<Value, _> = session.client.get_path(&target.path(Some("scale"))).await;
+        let scale: std::result::Result<Value, _> =
+            session.client.get_path(&target.path(Some("scale"))).await;
         if scale.is_err_and(|error| error.is_not_found()) {
-            return message(format!("cannot autoscale a {kind}: it has no scale subresource"));
+            return message(format!(
+                "cannot autoscale a {kind}: it has no scale subresource"
+            ));
         }
         spec["scaleTargetRef"] =
             json!({"apiVersion": target.resource.api_version(), "kind": kind, "name": name});
@@ -67,7 +70,10 @@ pub async fn run(arguments: &AutoscaleArgs) -> Result<()> {
         }
         let value = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
             "metadata": metadata, "spec": spec});
-        documents.push(Document { value, source: String::new() });
+        documents.push(Document {
+            value,
+            source: String::new(),
+        });
     }
     create_all(&session, documents, &arguments.options, "autoscaled").await
 }
@@ -76,7 +82,9 @@ pub async fn run(arguments: &AutoscaleArgs) -> Result<()> {
 fn spec(arguments: &AutoscaleArgs) -> Result<Value> {
     let max = arguments.max;
     if max < 1 {
-        return message(format!("--max=MAXPODS is required and must be at least 1, max: {max}"));
+        return message(format!(
+            "--max=MAXPODS is required and must be at least 1, max: {max}"
+        ));
     }
     let mut spec = json!({"maxReplicas": max});
     if let Some(min) = arguments.min.filter(|min| *min > 0) {
@@ -87,10 +95,16 @@ fn spec(arguments: &AutoscaleArgs) -> Result<Value> {
         }
         spec["minReplicas"] = min.into();
     }
-    let percent = arguments.cpu_percent.filter(|percent| *percent > 0).map(|percent| format!("{percent}%"));
+    let percent = arguments
+        .cpu_percent
+        .filter(|percent| *percent > 0)
+        .map(|percent| format!("{percent}%"));
     let cpu = arguments.cpu.as_ref().or(percent.as_ref());
     let mut metrics = Vec::new();
-    for (name, text, unit) in [("cpu", cpu, "m"), ("memory", arguments.memory.as_ref(), "Mi")] {
+    for (name, text, unit) in [
+        ("cpu", cpu, "m"),
+        ("memory", arguments.memory.as_ref(), "Mi"),
+    ] {
         let Some(text) = text else { continue };
         let Some(target) = parse_target(text.trim(), unit) else {
             return message(format!(
@@ -108,10 +122,17 @@ fn spec(arguments: &AutoscaleArgs) -> Result<Value> {
 /// Parses a percentage or a quantity. `unit` applies to a plain number.
 fn parse_target(text: &str, unit: &str) -> Option<Value> {
     if let Some(percent) = text.strip_suffix('%') {
-        return Some(json!({"type": "Utilization", "averageUtilization": percent.parse::<u32>().ok()?}));
+        return Some(
+            json!({"type": "Utilization", "averageUtilization": percent.parse::<u32>().ok()?}),
+        );
     }
-    let with_unit = text.parse::<f64>().map_or_else(|_| text.to_owned(), |number| format!("{number}{unit}"));
-    let amount = with_unit.parse::<Quantity>().ok().filter(|amount| amount.milli_value() > 0)?;
+    let with_unit = text
+        .parse::<f64>()
+        .map_or_else(|_| text.to_owned(), |number| format!("{number}{unit}"));
+    let amount = with_unit
+        .parse::<Quantity>()
+        .ok()
+        .filter(|amount| amount.milli_value() > 0)?;
     Some(json!({"type": "AverageValue", "averageValue": amount.to_string()}))
 }
 
@@ -124,6 +145,10 @@ mod tests {
         assert_eq!(parse_target("70%", "m").unwrap()["averageUtilization"], 70);
         assert_eq!(parse_target("500", "m").unwrap()["averageValue"], "500m");
         assert_eq!(parse_target("1Gi", "Mi").unwrap()["averageValue"], "1Gi");
-        assert!(["", "-1%", "0", "much"].iter().all(|text| parse_target(text, "m").is_none()));
+        assert!(
+            ["", "-1%", "0", "much"]
+                .iter()
+                .all(|text| parse_target(text, "m").is_none())
+        );
     }
 }

@@ -25,15 +25,27 @@ pub fn normalize(cli: &Command, arguments: Vec<OsString>) -> Vec<OsString> {
             out.push(argument);
             break;
         }
-        let Some(flag) = commands.iter().rev().copied().find_map(|command| find_flag(command, &text)) else {
-            let subcommand = commands.last().copied().and_then(|command| command.find_subcommand(&text));
+        let Some(flag) = commands
+            .iter()
+            .rev()
+            .copied()
+            .find_map(|command| find_flag(command, &text))
+        else {
+            let subcommand = commands
+                .last()
+                .copied()
+                .and_then(|command| command.find_subcommand(&text));
             commands.extend(subcommand);
             out.push(argument);
             continue;
         };
         // A repeated flag keeps its value, which is an error: `--force --force=false` must not force.
-        let is_plain = matches!(flag.get_action(), ArgAction::SetTrue) && !given.contains(&flag.get_id());
-        match text.split_once('=').filter(|(name, _)| is_plain && name.starts_with("--")) {
+        let is_plain =
+            matches!(flag.get_action(), ArgAction::SetTrue) && !given.contains(&flag.get_id());
+        match text
+            .split_once('=')
+            .filter(|(name, _)| is_plain && name.starts_with("--"))
+        {
             Some((_, "false" | "False" | "FALSE" | "f" | "F" | "0")) => continue,
             Some((name, "true" | "True" | "TRUE" | "t" | "T" | "1")) => out.push(name.into()),
             _ => out.push(argument),
@@ -55,14 +67,26 @@ mod tests {
     fn check(line: &str, expected: &str) {
         let cli = KubectlCommand::augment_subcommands(Command::new("orlop"));
         let found = normalize(&cli, line.split(' ').map(OsString::from).collect());
-        assert_eq!(found.join(std::ffi::OsStr::new(" ")), OsString::from(expected));
+        assert_eq!(
+            found.join(std::ffi::OsStr::new(" ")),
+            OsString::from(expected)
+        );
     }
 
     #[test]
     fn only_flags_without_a_value_are_changed() {
-        check("orlop delete --force=true --now=false --wait=false", "orlop delete --force --wait=false");
-        check("orlop config view --raw=false --minify=1", "orlop config view --minify");
-        check("orlop create cm a --save-config=true", "orlop create cm a --save-config");
+        check(
+            "orlop delete --force=true --now=false --wait=false",
+            "orlop delete --force --wait=false",
+        );
+        check(
+            "orlop config view --raw=false --minify=1",
+            "orlop config view --minify",
+        );
+        check(
+            "orlop create cm a --save-config=true",
+            "orlop create cm a --save-config",
+        );
         for line in [
             "orlop delete --force --force=false",
             "orlop delete --force=maybe",

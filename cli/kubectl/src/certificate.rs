@@ -44,7 +44,9 @@ struct DecisionArgs {
 /// Runs `certificate`.
 pub async fn run(arguments: &CertificateArgs) -> Result<()> {
     let (decision, verb, condition, reason) = match &arguments.action {
-        CertificateCommand::Approve(decision) => (decision, "approve", "Approved", "KubectlApprove"),
+        CertificateCommand::Approve(decision) => {
+            (decision, "approve", "Approved", "KubectlApprove")
+        }
         CertificateCommand::Deny(decision) => (decision, "deny", "Denied", "KubectlDeny"),
     };
     if decision.names.is_empty() && decision.files.is_empty() {
@@ -54,21 +56,36 @@ pub async fn run(arguments: &CertificateArgs) -> Result<()> {
     let done = condition.to_lowercase();
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
     let qualify = |name: &String| {
-        if name.contains('/') { name.clone() } else { format!("certificatesigningrequests/{name}") }
+        if name.contains('/') {
+            name.clone()
+        } else {
+            format!("certificatesigningrequests/{name}")
+        }
     };
     let names = ResourceNameArgs {
         words: decision.names.iter().map(qualify).collect(),
         files: decision.files.clone(),
     };
-    for ResourceInfo { target, mut value, .. } in names.find(&session).await? {
+    for ResourceInfo {
+        target, mut value, ..
+    } in names.find(&session).await?
+    {
         if value["kind"] != "CertificateSigningRequest" {
-            return message(format!("{} is not a CertificateSigningRequest", target.key.name));
+            return message(format!(
+                "{} is not a CertificateSigningRequest",
+                target.key.name
+            ));
         }
-        let mut conditions = value["status"]["conditions"].as_array().cloned().unwrap_or_default();
+        let mut conditions = value["status"]["conditions"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
         let is_decided = conditions.iter().any(|known| known["type"] == condition);
         if !is_decided {
             let text = format!("This CSR was {done} by kubectl certificate {verb}.");
-            conditions.push(json!({"type": condition, "status": "True", "reason": reason, "message": text}));
+            conditions.push(
+                json!({"type": condition, "status": "True", "reason": reason, "message": text}),
+            );
         }
         if !is_decided || decision.force {
             value["status"]["conditions"] = Value::Array(conditions);

@@ -9,8 +9,8 @@ mod ssh_tunnel;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use api::flag_duration::parse_duration;
 use admin_types::data_dir::{ADMIN_KUBECONFIG, DATA_DIR, DATA_DIR_VARIABLE};
+use api::flag_duration::parse_duration;
 use api_typed::object::ObjectKey;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -36,31 +36,73 @@ use crate::request_log;
 #[derive(Args, Clone, Debug, Default)]
 pub struct GlobalArgs {
     /// Path to the kubeconfig file
-    #[arg(long, global = true, value_name = "FILE", help_heading = "Global options")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        help_heading = "Global options"
+    )]
     pub kubeconfig: Option<PathBuf>,
     /// Kubeconfig context to use
-    #[arg(long, global = true, value_name = "NAME", help_heading = "Global options")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "NAME",
+        help_heading = "Global options"
+    )]
     pub context: Option<String>,
     /// Kubeconfig cluster to use
-    #[arg(long, global = true, value_name = "NAME", help_heading = "Global options")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "NAME",
+        help_heading = "Global options"
+    )]
     pub cluster: Option<String>,
     /// Namespace to use
-    #[arg(short, long, global = true, value_name = "NAMESPACE", help_heading = "Global options")]
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_name = "NAMESPACE",
+        help_heading = "Global options"
+    )]
     pub namespace: Option<String>,
     /// URL of the API server
-    #[arg(short, long, global = true, value_name = "URL", help_heading = "Global options")]
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_name = "URL",
+        help_heading = "Global options"
+    )]
     pub server: Option<String>,
     /// Bearer token for authentication
-    #[arg(long, global = true, value_name = "TOKEN", help_heading = "Global options")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "TOKEN",
+        help_heading = "Global options"
+    )]
     pub token: Option<String>,
     /// Timeout of a single request; 0 uses the default
     #[arg(long, global = true, value_name = "DURATION", default_value = "0", value_parser = parse_duration, help_heading = "Global options")]
     pub request_timeout: std::time::Duration,
     /// User to impersonate
-    #[arg(long = "as", global = true, value_name = "USER", help_heading = "Global options")]
+    #[arg(
+        long = "as",
+        global = true,
+        value_name = "USER",
+        help_heading = "Global options"
+    )]
     pub impersonate: Option<String>,
     /// Group to impersonate; can be repeated
-    #[arg(long = "as-group", global = true, value_name = "GROUP", help_heading = "Global options")]
+    #[arg(
+        long = "as-group",
+        global = true,
+        value_name = "GROUP",
+        help_heading = "Global options"
+    )]
     pub impersonate_groups: Vec<String>,
     /// UID to impersonate
     #[arg(
@@ -82,25 +124,60 @@ pub struct GlobalArgs {
     pub impersonate_extra: Vec<String>,
     // A subcommand with its own `--user` must give it the ID `user`, and connect with `without_user`.
     /// Kubeconfig user to use
-    #[arg(long, global = true, value_name = "NAME", help_heading = "Global options")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "NAME",
+        help_heading = "Global options"
+    )]
     pub user: Option<String>,
     /// File with the CA certificates that verify the server (PEM)
-    #[arg(long, hide_short_help = true, global = true, value_name = "FILE", help_heading = "Global options")]
+    #[arg(
+        long,
+        hide_short_help = true,
+        global = true,
+        value_name = "FILE",
+        help_heading = "Global options"
+    )]
     pub certificate_authority: Option<PathBuf>,
     /// File with the client certificate (PEM)
-    #[arg(long, hide_short_help = true, global = true, value_name = "FILE", help_heading = "Global options")]
+    #[arg(
+        long,
+        hide_short_help = true,
+        global = true,
+        value_name = "FILE",
+        help_heading = "Global options"
+    )]
     pub client_certificate: Option<PathBuf>,
     /// File with the private key of the client certificate (PEM)
-    #[arg(long, hide_short_help = true, global = true, value_name = "FILE", help_heading = "Global options")]
+    #[arg(
+        long,
+        hide_short_help = true,
+        global = true,
+        value_name = "FILE",
+        help_heading = "Global options"
+    )]
     pub client_key: Option<PathBuf>,
     /// Do not verify the server's certificate; anyone on the network can then read your credentials
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, hide_short_help = true, global = true, value_name = "BOOL", help_heading = "Global options")]
     pub insecure_skip_tls_verify: Option<bool>,
     /// Name that the server's certificate must have; default is the host of the URL
-    #[arg(long, hide_short_help = true, global = true, value_name = "NAME", help_heading = "Global options")]
+    #[arg(
+        long,
+        hide_short_help = true,
+        global = true,
+        value_name = "NAME",
+        help_heading = "Global options"
+    )]
     pub tls_server_name: Option<String>,
     /// User name for basic authentication
-    #[arg(long, hide_short_help = true, global = true, value_name = "NAME", help_heading = "Global options")]
+    #[arg(
+        long,
+        hide_short_help = true,
+        global = true,
+        value_name = "NAME",
+        help_heading = "Global options"
+    )]
     pub username: Option<String>,
     /// Password for basic authentication
     #[arg(
@@ -112,13 +189,29 @@ pub struct GlobalArgs {
     )]
     pub password: Option<String>,
     /// Do not ask for compressed responses
-    #[arg(long, hide_short_help = true, global = true, help_heading = "Global options")]
+    #[arg(
+        long,
+        hide_short_help = true,
+        global = true,
+        help_heading = "Global options"
+    )]
     pub disable_compression: bool,
     /// Exit with status 1 if the server sends a warning
-    #[arg(long, hide_short_help = true, global = true, help_heading = "Global options")]
+    #[arg(
+        long,
+        hide_short_help = true,
+        global = true,
+        help_heading = "Global options"
+    )]
     pub warnings_as_errors: bool,
     /// Verbosity: 6 prints each request, 8 also the headers of its response
-    #[arg(short = 'v', long = "v", global = true, value_name = "LEVEL", help_heading = "Global options")]
+    #[arg(
+        short = 'v',
+        long = "v",
+        global = true,
+        value_name = "LEVEL",
+        help_heading = "Global options"
+    )]
     pub verbosity: Option<u8>,
 }
 
@@ -148,7 +241,11 @@ impl GlobalArgs {
             return vec![path.clone()];
         }
         let from_env: Vec<PathBuf> = std::env::var_os("KUBECONFIG")
-            .map(|paths| std::env::split_paths(&paths).filter(|path| !path.as_os_str().is_empty()).collect())
+            .map(|paths| {
+                std::env::split_paths(&paths)
+                    .filter(|path| !path.as_os_str().is_empty())
+                    .collect()
+            })
             .unwrap_or_default();
         if !from_env.is_empty() {
             return from_env;
@@ -170,7 +267,9 @@ impl GlobalArgs {
             }
             let next = Kubeconfig::read_from(&path).map_err(|error| read_error(&path, error))?;
             merged = Some(match merged {
-                Some(before) => before.merge(next).map_err(|error| read_error(&path, error))?,
+                Some(before) => before
+                    .merge(next)
+                    .map_err(|error| read_error(&path, error))?,
                 None => next,
             });
         }
@@ -188,9 +287,14 @@ impl GlobalArgs {
             user: self.user.clone(),
         };
         if let Some(user) = &self.user
-            && !kubeconfig.iter().flat_map(|file| &file.auth_infos).any(|known| known.name == *user)
+            && !kubeconfig
+                .iter()
+                .flat_map(|file| &file.auth_infos)
+                .any(|known| known.name == *user)
         {
-            return Err(Error::Message(format!("auth info \"{user}\" does not exist")));
+            return Err(Error::Message(format!(
+                "auth info \"{user}\" does not exist"
+            )));
         }
         let selects_entry = self.context.is_some() || self.cluster.is_some() || self.user.is_some();
         let mut config = match (kubeconfig, &self.server) {
@@ -200,10 +304,12 @@ impl GlobalArgs {
             {
                 kube::Config::new(parse_url(server)?)
             }
-            (Some(kubeconfig), _) => match kube::Config::from_custom_kubeconfig(kubeconfig, &options).await {
-                Ok(config) => config,
-                Err(error) => return Err(self.config_error(error)),
-            },
+            (Some(kubeconfig), _) => {
+                match kube::Config::from_custom_kubeconfig(kubeconfig, &options).await {
+                    Ok(config) => config,
+                    Err(error) => return Err(self.config_error(error)),
+                }
+            }
             (None, server) => match (server, kube::Config::incluster()) {
                 (_, Ok(config)) => config,
                 (Some(server), Err(_)) => kube::Config::new(parse_url(server)?),
@@ -232,7 +338,10 @@ impl GlobalArgs {
     /// Returns the same options for a subcommand whose `--user` names a subject, and not a user of the kubeconfig.
     #[must_use]
     pub fn without_user(&self) -> Self {
-        Self { user: None, ..self.clone() }
+        Self {
+            user: None,
+            ..self.clone()
+        }
     }
 
     fn override_tls(&self, config: &mut kube::Config) -> Result<()> {
@@ -242,8 +351,9 @@ impl GlobalArgs {
                     "--certificate-authority and --insecure-skip-tls-verify cannot be used together",
                 );
             }
-            let pem = std::fs::read_to_string(path)
-                .map_err(|error| Error::Message(format!("cannot read {}: {error}", path.display())))?;
+            let pem = std::fs::read_to_string(path).map_err(|error| {
+                Error::Message(format!("cannot read {}: {error}", path.display()))
+            })?;
             config.root_cert = Some(client::parse_ca_certificates(&pem)?);
             config.root_cert_file = None;
             config.accept_invalid_certs = false;
@@ -267,9 +377,12 @@ impl GlobalArgs {
             auth.client_key_data = None;
         }
         // kube-client would silently connect without the certificate.
-        let has_certificate = auth.client_certificate.is_some() || auth.client_certificate_data.is_some();
+        let has_certificate =
+            auth.client_certificate.is_some() || auth.client_certificate_data.is_some();
         let has_key = auth.client_key.is_some() || auth.client_key_data.is_some();
-        if has_certificate != has_key && (self.client_certificate.is_some() || self.client_key.is_some()) {
+        if has_certificate != has_key
+            && (self.client_certificate.is_some() || self.client_key.is_some())
+        {
             return message("--client-certificate and --client-key must be used together");
         }
         match (&self.token, &self.username, &self.password) {
@@ -296,10 +409,15 @@ impl GlobalArgs {
         }
         for pair in &self.impersonate_extra {
             let Some((key, value)) = pair.split_once('=') else {
-                return message(format!("invalid --as-user-extra \"{pair}\": expected KEY=VALUE"));
+                return message(format!(
+                    "invalid --as-user-extra \"{pair}\": expected KEY=VALUE"
+                ));
             };
             let extra = auth.impersonate_user_extra.get_or_insert_default();
-            extra.entry(key.to_owned()).or_default().push(value.to_owned());
+            extra
+                .entry(key.to_owned())
+                .or_default()
+                .push(value.to_owned());
         }
         let has_details = !self.impersonate_groups.is_empty()
             || self.impersonate_uid.is_some()
@@ -314,12 +432,17 @@ impl GlobalArgs {
     pub fn client_certificate(&self) -> BoxFuture<'_, Result<Option<String>>> {
         Box::pin(async move {
             let auth = self.config().await?.auth_info;
-            Ok(match (auth.client_certificate_data, auth.client_certificate) {
-                // Error ignored: creating the client reports an invalid certificate.
-                (Some(data), _) => STANDARD.decode(data).ok().and_then(|pem| String::from_utf8(pem).ok()),
-                (None, Some(path)) => std::fs::read_to_string(path).ok(),
-                (None, None) => None,
-            })
+            Ok(
+                match (auth.client_certificate_data, auth.client_certificate) {
+                    // Error ignored: creating the client reports an invalid certificate.
+                    (Some(data), _) => STANDARD
+                        .decode(data)
+                        .ok()
+                        .and_then(|pem| String::from_utf8(pem).ok()),
+                    (None, Some(path)) => std::fs::read_to_string(path).ok(),
+                    (None, None) => None,
+                },
+            )
         })
     }
 
@@ -362,27 +485,48 @@ fn no_kubeconfig_error() -> Error {
 }
 
 fn read_error(path: &Path, error: kube::config::KubeconfigError) -> Error {
-    Error::Message(format!("error loading config file \"{}\": {error}", path.display()))
+    Error::Message(format!(
+        "error loading config file \"{}\": {error}",
+        path.display()
+    ))
 }
 
 fn parse_url(text: &str) -> Result<http::Uri> {
-    let full = if text.contains("://") { text.to_owned() } else { format!("https://{text}") };
-    full.parse().map_err(|_| Error::Message(format!("invalid server URL \"{text}\"")))
+    let full = if text.contains("://") {
+        text.to_owned()
+    } else {
+        format!("https://{text}")
+    };
+    full.parse()
+        .map_err(|_| Error::Message(format!("invalid server URL \"{text}\"")))
 }
 
 // === impl CliSession ===
 
 impl CliSession {
     /// Opens a session. `field_manager` is the default field manager of writes.
-    pub fn open<'a>(connection: &'a GlobalArgs, field_manager: &'a str) -> BoxFuture<'a, Result<Self>> {
+    pub fn open<'a>(
+        connection: &'a GlobalArgs,
+        field_manager: &'a str,
+    ) -> BoxFuture<'a, Result<Self>> {
         Box::pin(async move {
-            request_log::configure(connection.verbosity.unwrap_or(0), connection.warnings_as_errors);
+            request_log::configure(
+                connection.verbosity.unwrap_or(0),
+                connection.warnings_as_errors,
+            );
             let kubeconfig = connection.read()?;
-            let context = connection.context.clone().or_else(|| kubeconfig.as_ref()?.current_context.clone());
+            let context = connection
+                .context
+                .clone()
+                .or_else(|| kubeconfig.as_ref()?.current_context.clone());
             let config = connection.config_from(kubeconfig.clone()).await?;
             // The current context can change while the command runs.
-            let selected = GlobalArgs { context: context.clone(), ..connection.clone() };
-            let servers = kubeconfig.and_then(|kubeconfig| Servers::new(&selected, &kubeconfig, &config));
+            let selected = GlobalArgs {
+                context: context.clone(),
+                ..connection.clone()
+            };
+            let servers =
+                kubeconfig.and_then(|kubeconfig| Servers::new(&selected, &kubeconfig, &config));
             // Connections through a proxy use no routes, and so start no refresh.
             let is_refreshed = servers.is_some() && config.proxy_url.is_none();
             let client = match servers.clone() {
@@ -430,13 +574,25 @@ impl CliSession {
         config.root_cert = Some(Vec::new());
         let namespace = connection.namespace.as_deref().unwrap_or("default");
         let session = Self::with_client(Client::from_config(config)?, namespace);
-        Ok(Self { namespace_given: connection.namespace.is_some(), is_local, ..session })
+        Ok(Self {
+            namespace_given: connection.namespace.is_some(),
+            is_local,
+            ..session
+        })
     }
 
     /// Returns the context and the server, for a plan.
     pub fn cluster(&self) -> command_plan::Cluster {
-        let server = self.client.server_url().unwrap_or_default().trim_end_matches('/').to_owned();
-        command_plan::Cluster { context: self.context.clone(), server }
+        let server = self
+            .client
+            .server_url()
+            .unwrap_or_default()
+            .trim_end_matches('/')
+            .to_owned();
+        command_plan::Cluster {
+            context: self.context.clone(),
+            server,
+        }
     }
 
     /// Returns the API resources of the server, which are fetched only once.
@@ -457,14 +613,20 @@ impl CliSession {
     /// Replaces a "connection refused" error by kubectl's message with the server's address. Returns other errors
     /// unchanged.
     pub fn connection_error(&self, error: Error) -> Error {
-        let Error::Server(client::ClientError::Transport(source)) = &error else { return error };
+        let Error::Server(client::ClientError::Transport(source)) = &error else {
+            return error;
+        };
         let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(source.as_ref());
         while let Some(error) = cause {
             if let Some(io) = error.downcast_ref::<std::io::Error>()
                 && io.kind() == std::io::ErrorKind::ConnectionRefused
             {
                 let url = self.client.server_url().unwrap_or_default();
-                let host = url.split("://").nth(1).unwrap_or(&url).trim_end_matches('/');
+                let host = url
+                    .split("://")
+                    .nth(1)
+                    .unwrap_or(&url)
+                    .trim_end_matches('/');
                 return Error::Plain(format!(
                     "The connection to the server {host} was refused - did you specify the right host or port?"
                 ));
@@ -476,7 +638,10 @@ impl CliSession {
 
     /// Reads the JSON at an API path. Its errors are those of [`CliSession::connection_error`].
     pub(crate) async fn get_path(&self, path: &str) -> Result<Value> {
-        self.client.get_path(path).await.map_err(|error| self.connection_error(error.into()))
+        self.client
+            .get_path(path)
+            .await
+            .map_err(|error| self.connection_error(error.into()))
     }
 
     /// Returns the API resource for a name such as `po` or `deployments.apps`.
@@ -486,8 +651,15 @@ impl CliSession {
 
     /// Returns the reference to an object by name, in the session's namespace if the resource is namespaced.
     pub fn target(&self, api: &ApiResource, name: &str) -> ObjectRef {
-        let namespace = if api.resource.namespaced { &*self.namespace } else { "" };
-        ObjectRef { resource: api.resource.clone(), key: ObjectKey::new(namespace, name) }
+        let namespace = if api.resource.namespaced {
+            &*self.namespace
+        } else {
+            ""
+        };
+        ObjectRef {
+            resource: api.resource.clone(),
+            key: ObjectKey::new(namespace, name),
+        }
     }
 
     /// Returns the namespace for a list request, or `None` for all namespaces.
@@ -498,7 +670,10 @@ impl CliSession {
 
 /// Returns the string at a JSON pointer such as `/metadata/name`, or an empty string.
 pub fn text_at<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+    value
+        .pointer(pointer)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
 }
 
 #[cfg(all(test, unix))]
@@ -507,9 +682,23 @@ mod tests {
 
     #[tokio::test]
     async fn server_flag_needs_no_context() {
-        let empty = GlobalArgs { kubeconfig: Some("/dev/null".into()), ..GlobalArgs::default() };
+        let empty = GlobalArgs {
+            kubeconfig: Some("/dev/null".into()),
+            ..GlobalArgs::default()
+        };
         assert!(empty.config().await.is_err());
-        let arguments = GlobalArgs { server: Some("http://127.0.0.1:8001".to_owned()), ..empty };
-        assert_eq!(arguments.config().await.expect("a configuration").cluster_url.port_u16(), Some(8001));
+        let arguments = GlobalArgs {
+            server: Some("http://127.0.0.1:8001".to_owned()),
+            ..empty
+        };
+        assert_eq!(
+            arguments
+                .config()
+                .await
+                .expect("a configuration")
+                .cluster_url
+                .port_u16(),
+            Some(8001)
+        );
     }
 }

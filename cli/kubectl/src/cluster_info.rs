@@ -38,11 +38,19 @@ pub async fn run(arguments: &ClusterInfoArgs) -> Result<()> {
 
     let services = RestMapping::new("", "v1", "Service", "services", true);
     let params = ListParams::all().labels("kubernetes.io/cluster-service=true");
-    let list = session.client.list_page(&services, Some("kube-system"), &params).await;
+    let list = session
+        .client
+        .list_page(&services, Some("kube-system"), &params)
+        .await;
     let list = list.map_err(|error| session.connection_error(error.into()))?;
 
     print_line(&format!("Kubernetes control plane is running at {url}"))?;
-    for service in list.get("items").and_then(Value::as_array).into_iter().flatten() {
+    for service in list
+        .get("items")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+    {
         let name = match text_at(service, "/metadata/labels/kubernetes.io~1name") {
             "" => text_at(service, "/metadata/name"),
             name => name,

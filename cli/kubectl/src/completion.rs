@@ -44,10 +44,14 @@ struct CommandLine {
 /// Returns the flag of `command` that a word such as `-n`, `-nweb` or `--namespace=web` names.
 pub(crate) fn find_flag<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     if let Some(long) = word.strip_prefix("--") {
-        return command.get_arguments().find(|flag| flag.get_long() == long.split('=').next());
+        return command
+            .get_arguments()
+            .find(|flag| flag.get_long() == long.split('=').next());
     }
     let short = word.strip_prefix('-')?.chars().next()?;
-    command.get_arguments().find(|flag| flag.get_short() == Some(short))
+    command
+        .get_arguments()
+        .find(|flag| flag.get_short() == Some(short))
 }
 
 /// Whether the word after `word`, which names `flag`, is its value.
@@ -62,10 +66,14 @@ pub fn run(mut root: Command, words: &[String]) -> RunningCommand<'_> {
         root.build();
         let line = parse(&root, words);
         // An error message would garble the command line. The command itself reports it.
-        let Ok(Ok(names)) = tokio::time::timeout(TIMEOUT, candidates(&line)).await else { return Ok(()) };
+        let Ok(Ok(names)) = tokio::time::timeout(TIMEOUT, candidates(&line)).await else {
+            return Ok(());
+        };
         for name in names {
             // Names of roles can have any character, and shells insert candidates without quotes.
-            let is_plain = name.chars().all(|c| c.is_alphanumeric() || "-_.:/@+".contains(c));
+            let is_plain = name
+                .chars()
+                .all(|c| c.is_alphanumeric() || "-_.:/@+".contains(c));
             let candidate = format!("{}{name}", line.prefix);
             if is_plain && candidate.starts_with(words.last().map_or("", String::as_str)) {
                 print_line(&candidate)?;
@@ -77,7 +85,9 @@ pub fn run(mut root: Command, words: &[String]) -> RunningCommand<'_> {
 
 fn parse(root: &Command, words: &[String]) -> CommandLine {
     let globals = <GlobalArgs as clap::Args>::augment_args(Command::new("orlop"));
-    let (last, before) = words.split_last().map_or(("", words), |(last, before)| (last.as_str(), before));
+    let (last, before) = words
+        .split_last()
+        .map_or(("", words), |(last, before)| (last.as_str(), before));
     let mut command = root;
     let mut values = BTreeMap::new();
     let mut positional = Vec::new();
@@ -86,12 +96,21 @@ fn parse(root: &Command, words: &[String]) -> CommandLine {
         if let Some(flag) = pending.take() {
             values.insert(flag.get_id().to_string(), word.clone());
         } else if word == "--" {
-            return CommandLine { values, prefix: String::new(), expected: Expected::Words(Vec::new()) };
+            return CommandLine {
+                values,
+                prefix: String::new(),
+                expected: Expected::Words(Vec::new()),
+            };
         } else if let Some(flag) = find_flag(command, word).or_else(|| find_flag(&globals, word)) {
-            let attached = word.split_once('=').map_or(word.get(2..).unwrap_or_default(), |(_, value)| value);
+            let attached = word
+                .split_once('=')
+                .map_or(word.get(2..).unwrap_or_default(), |(_, value)| value);
             values.insert(flag.get_id().to_string(), attached.to_owned());
             pending = value_follows(flag, word).then_some(flag);
-        } else if let Some(subcommand) = command.find_subcommand(word).filter(|_| positional.is_empty()) {
+        } else if let Some(subcommand) = command
+            .find_subcommand(word)
+            .filter(|_| positional.is_empty())
+        {
             command = subcommand;
         } else if !word.starts_with('-') {
             positional.push(word.as_str());
@@ -106,14 +125,29 @@ fn parse(root: &Command, words: &[String]) -> CommandLine {
         flag_value(flag, &positional)
     } else if last.starts_with('-') {
         let flags = command.get_arguments().filter(|flag| !flag.is_hide_set());
-        Expected::Words(flags.filter_map(Arg::get_long).map(|long| format!("--{long}")).collect())
+        Expected::Words(
+            flags
+                .filter_map(Arg::get_long)
+                .map(|long| format!("--{long}"))
+                .collect(),
+        )
     } else if command.has_subcommands() {
-        let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
-        Expected::Words(visible.map(|subcommand| subcommand.get_name().to_owned()).collect())
+        let visible = command
+            .get_subcommands()
+            .filter(|subcommand| !subcommand.is_hide_set());
+        Expected::Words(
+            visible
+                .map(|subcommand| subcommand.get_name().to_owned())
+                .collect(),
+        )
     } else {
         argument(command, &positional, last, &mut prefix)
     };
-    CommandLine { values, prefix, expected }
+    CommandLine {
+        values,
+        prefix,
+        expected,
+    }
 }
 
 fn flag_value(flag: &Arg, positional: &[&str]) -> Expected {
@@ -124,15 +158,23 @@ fn flag_value(flag: &Arg, positional: &[&str]) -> Expected {
         ("user", _) => Expected::Users,
         ("container", [pod, ..]) => Expected::Containers((*pod).to_owned()),
         _ => Expected::Words(
-            flag.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect(),
+            flag.get_possible_values()
+                .iter()
+                .map(|value| value.get_name().to_owned())
+                .collect(),
         ),
     }
 }
 
 /// Returns what a positional argument is, which the name of its value in the help tells.
 fn argument(command: &Command, before: &[&str], last: &str, prefix: &mut String) -> Expected {
-    let Some(first) = command.get_positionals().next() else { return Expected::Words(Vec::new()) };
-    let value_name = first.get_value_names().and_then(|names| names.first()).map_or("", |name| name.as_str());
+    let Some(first) = command.get_positionals().next() else {
+        return Expected::Words(Vec::new());
+    };
+    let value_name = first
+        .get_value_names()
+        .and_then(|names| names.first())
+        .map_or("", |name| name.as_str());
     if let ("TYPE/NAME" | "POD", Some((kind, _))) = (value_name, last.split_once('/')) {
         *prefix = format!("{kind}/");
         return Expected::Objects(kind.to_owned());
@@ -164,9 +206,21 @@ async fn candidates(line: &CommandLine) -> Result<Vec<String>> {
     let kubeconfig = || connection.read().map(Option::unwrap_or_default);
     Ok(match &line.expected {
         Expected::Words(words) => words.clone(),
-        Expected::Contexts => kubeconfig()?.contexts.into_iter().map(|entry| entry.name).collect(),
-        Expected::Clusters => kubeconfig()?.clusters.into_iter().map(|entry| entry.name).collect(),
-        Expected::Users => kubeconfig()?.auth_infos.into_iter().map(|entry| entry.name).collect(),
+        Expected::Contexts => kubeconfig()?
+            .contexts
+            .into_iter()
+            .map(|entry| entry.name)
+            .collect(),
+        Expected::Clusters => kubeconfig()?
+            .clusters
+            .into_iter()
+            .map(|entry| entry.name)
+            .collect(),
+        Expected::Users => kubeconfig()?
+            .auth_infos
+            .into_iter()
+            .map(|entry| entry.name)
+            .collect(),
         Expected::Types => {
             let session = CliSession::open(&connection, "kubectl").await?;
             let types = session.discovery().await?.resources.iter();
@@ -179,13 +233,26 @@ async fn candidates(line: &CommandLine) -> Result<Vec<String>> {
             let session = CliSession::open(&connection, "kubectl").await?;
             let api = session.find(kind).await?;
             let mut names = Vec::new();
-            let add = |object: serde_json::Value| names.push(text_at(&object, "/metadata/name").to_owned());
-            visit_list(&session, &api.resource, session.scope(false), ListParams::all(), add).await?;
+            let add = |object: serde_json::Value| {
+                names.push(text_at(&object, "/metadata/name").to_owned())
+            };
+            visit_list(
+                &session,
+                &api.resource,
+                session.scope(false),
+                ListParams::all(),
+                add,
+            )
+            .await?;
             names
         }
         Expected::Containers(pod) => {
-            let pod = pod_lookup::one(&CliSession::open(&connection, "kubectl").await?, pod).await?;
-            pod_lookup::containers(&pod).into_iter().map(|(name, _)| name.to_owned()).collect()
+            let pod =
+                pod_lookup::one(&CliSession::open(&connection, "kubectl").await?, pod).await?;
+            pod_lookup::containers(&pod)
+                .into_iter()
+                .map(|(name, _)| name.to_owned())
+                .collect()
         }
     })
 }

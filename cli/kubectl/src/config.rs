@@ -64,16 +64,21 @@ enum ConfigCommand {
 pub async fn run(arguments: &ConfigArgs) -> Result<()> {
     let connection = &arguments.connection;
     match &arguments.action {
-        ConfigCommand::View { raw, minify, flatten, print } => {
-            view(connection, *raw, *minify, *flatten, print)
-        }
+        ConfigCommand::View {
+            raw,
+            minify,
+            flatten,
+            print,
+        } => view(connection, *raw, *minify, *flatten, print),
         ConfigCommand::CurrentContext => match current(&merged(connection)?) {
             "" => message("current-context is not set"),
             name => print_line(name),
         },
-        ConfigCommand::GetContexts { names, output, no_headers } => {
-            get_contexts(connection, names, output.as_deref(), *no_headers)
-        }
+        ConfigCommand::GetContexts {
+            names,
+            output,
+            no_headers,
+        } => get_contexts(connection, names, output.as_deref(), *no_headers),
         ConfigCommand::GetClusters => print_names(connection, "clusters"),
         ConfigCommand::GetUsers => print_names(connection, "users"),
         ConfigCommand::Change(command) => change::run(command, connection),
@@ -97,14 +102,23 @@ fn current(config: &Value) -> &str {
     text_at(config, "/current-context")
 }
 
-fn view(connection: &GlobalArgs, raw: bool, minify: bool, flatten: bool, print: &PrintArgs) -> Result<()> {
+fn view(
+    connection: &GlobalArgs,
+    raw: bool,
+    minify: bool,
+    flatten: bool,
+    print: &PrintArgs,
+) -> Result<()> {
     let mut output = print.printer()?;
     if output.is_table() {
         output.format = OutputFormat::Yaml;
     }
     let mut config = merged(connection)?;
     if minify {
-        let name = connection.context.clone().unwrap_or_else(|| current(&config).to_owned());
+        let name = connection
+            .context
+            .clone()
+            .unwrap_or_else(|| current(&config).to_owned());
         minify_config(&mut config, &name)?;
     }
     if flatten {
@@ -127,13 +141,24 @@ fn embed_files(config: &mut Value) -> Result<()> {
         ("users", "user", "client-certificate"),
         ("users", "user", "client-key"),
     ] {
-        for entry in config.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-            let Some(Value::Object(fields)) = entry.get_mut(section) else { continue };
-            let Some(Value::String(path)) = fields.remove(field) else { continue };
-            let bytes =
-                std::fs::read(&path).or_else(|error| message(format!("cannot read {path}: {error}")))?;
+        for entry in config
+            .get_mut(list)
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            let Some(Value::Object(fields)) = entry.get_mut(section) else {
+                continue;
+            };
+            let Some(Value::String(path)) = fields.remove(field) else {
+                continue;
+            };
+            let bytes = std::fs::read(&path)
+                .or_else(|error| message(format!("cannot read {path}: {error}")))?;
             let data = base64::engine::general_purpose::STANDARD.encode(bytes);
-            fields.entry(format!("{field}-data")).or_insert(Value::String(data));
+            fields
+                .entry(format!("{field}-data"))
+                .or_insert(Value::String(data));
         }
     }
     Ok(())
@@ -141,9 +166,13 @@ fn embed_files(config: &mut Value) -> Result<()> {
 
 /// Removes everything except one context with its cluster and user.
 fn minify_config(config: &mut Value, name: &str) -> Result<()> {
-    let found =
-        file::entries(config, "contexts").iter().find(|context| text_at(context, "/name") == name).cloned();
-    let Some(context) = found else { return message("current-context must exist in order to minify") };
+    let found = file::entries(config, "contexts")
+        .iter()
+        .find(|context| text_at(context, "/name") == name)
+        .cloned();
+    let Some(context) = found else {
+        return message("current-context must exist in order to minify");
+    };
     let retained = [
         ("contexts", name),
         ("clusters", text_at(&context, "/context/cluster")),
@@ -163,7 +192,9 @@ fn redact(value: &mut Value) {
         Value::Object(map) => {
             for (name, value) in map {
                 match name.as_str() {
-                    "certificate-authority-data" | "client-certificate-data" | "client-key-data" => {
+                    "certificate-authority-data"
+                    | "client-certificate-data"
+                    | "client-key-data" => {
                         *value = Value::from("DATA+OMITTED");
                     }
                     "token" | "password" => *value = Value::from("REDACTED"),
@@ -199,19 +230,27 @@ fn get_contexts(
             continue;
         }
         let mark = if name == current { "*" } else { "" };
-        let cells =
-            ["cluster", "user", "namespace"].map(|field| text_at(context, &format!("/context/{field}")));
+        let cells = ["cluster", "user", "namespace"]
+            .map(|field| text_at(context, &format!("/context/{field}")));
         text.push_str(&format!("{mark}\t{name}\t{}\n", cells.join("\t")));
     }
     if output != Some("name") {
         std::io::stdout().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
     }
-    let unknown = names.iter().filter(|name| !all.iter().any(|context| context["name"] == name.as_str()));
-    Error::all(unknown.map(|name| Error::Message(format!("context {name} not found"))).collect())
+    let unknown = names
+        .iter()
+        .filter(|name| !all.iter().any(|context| context["name"] == name.as_str()));
+    Error::all(
+        unknown
+            .map(|name| Error::Message(format!("context {name} not found")))
+            .collect(),
+    )
 }
 
 fn print_names(connection: &GlobalArgs, list: &str) -> Result<()> {
     let config = merged(connection)?;
-    let names = file::entries(&config, list).iter().map(|entry| text_at(entry, "/name"));
+    let names = file::entries(&config, list)
+        .iter()
+        .map(|entry| text_at(entry, "/name"));
     ["NAME"].into_iter().chain(names).try_for_each(print_line)
 }

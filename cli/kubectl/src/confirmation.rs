@@ -9,11 +9,20 @@ use crate::error::{Result, message};
 pub async fn confirm(question: &str, outcome: &str) -> Result<()> {
     // The question is written to stderr, so that must be a terminal too.
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return message(format!("{outcome}: there is no terminal for a confirmation; add --yes to go on"));
+        return message(format!(
+            "{outcome}: there is no terminal for a confirmation; add --yes to go on"
+        ));
     }
 
     report!("{question} [y/N]");
     let read = || io::stdin().lines().next().transpose();
-    let line = tokio::task::spawn_blocking(read).await.map_err(io::Error::other)??.unwrap_or_default();
-    if ["y", "yes"].contains(&line.trim().to_lowercase().as_str()) { Ok(()) } else { message(outcome) }
+    let line = tokio::task::spawn_blocking(read)
+        .await
+        .map_err(io::Error::other)??
+        .unwrap_or_default();
+    if ["y", "yes"].contains(&line.trim().to_lowercase().as_str()) {
+        Ok(())
+    } else {
+        message(outcome)
+    }
 }

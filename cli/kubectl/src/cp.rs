@@ -41,7 +41,12 @@ pub struct CpArgs {
     #[arg(long)]
     no_preserve: bool,
     /// Number of times to resume a copy out of the container after the connection broke; negative for no limit
-    #[arg(long, default_value_t = 0, value_name = "COUNT", allow_negative_numbers = true)]
+    #[arg(
+        long,
+        default_value_t = 0,
+        value_name = "COUNT",
+        allow_negative_numbers = true
+    )]
     retries: i64,
     #[command(flatten)]
     connection: GlobalArgs,
@@ -77,7 +82,9 @@ pub async fn run(arguments: &CpArgs) -> Result<()> {
     let source = FileSpec::parse(&arguments.source)?;
     let destination = FileSpec::parse(&arguments.destination)?;
     let (namespace, pod) = match (source.pod, destination.pod) {
-        (Some(_), Some(_)) => return message("one of src or dest must be a local file specification"),
+        (Some(_), Some(_)) => {
+            return message("one of src or dest must be a local file specification");
+        }
         _ if source.path.is_empty() || destination.path.is_empty() => {
             return message("filepath can not be empty");
         }
@@ -94,42 +101,83 @@ pub async fn run(arguments: &CpArgs) -> Result<()> {
     }
     let pod = pod_lookup::one(&session, pod).await?;
     let name = pod_lookup::container(&pod, arguments.container.as_deref())?;
-    let container = Container { session: &session, pod: &pod, name: &name, prefix: &[] };
+    let container = Container {
+        session: &session,
+        pod: &pod,
+        name: &name,
+        prefix: &[],
+    };
     if source.pod.is_none() {
-        return upload(&container, source.path, destination.path, arguments.no_preserve).await;
+        return upload(
+            &container,
+            source.path,
+            destination.path,
+            arguments.no_preserve,
+        )
+        .await;
     }
 
     let prefix = source.path.to_owned();
     let destination = PathBuf::from(destination.path);
     let unpack: Unpack = Box::new(move |input| {
-        archive::unpack(input, &prefix, &destination, |warning| report!("warning: {warning}"))
+        archive::unpack(input, &prefix, &destination, |warning| {
+            report!("warning: {warning}")
+        })
     });
-    container.download(&["tar", "cf", "-", source.path], arguments.retries, unpack).await
+    container
+        .download(&["tar", "cf", "-", source.path], arguments.retries, unpack)
+        .await
 }
 
-async fn upload(container: &Container<'_>, source: &str, destination: &str, no_preserve: bool) -> Result<()> {
+async fn upload(
+    container: &Container<'_>,
+    source: &str,
+    destination: &str,
+    no_preserve: bool,
+) -> Result<()> {
     // Error ignored: without the program `test`, the destination is the name of the copy, as in kubectl.
     let is_directory = container.test("-d", destination).await.unwrap_or(false);
-    let (directory, name) =
-        if is_directory { (destination, split_path(source).1) } else { split_path(destination) };
-    let flags: &[&str] = if no_preserve { &["--no-same-permissions", "--no-same-owner"] } else { &[] };
+    let (directory, name) = if is_directory {
+        (destination, split_path(source).1)
+    } else {
+        split_path(destination)
+    };
+    let flags: &[&str] = if no_preserve {
+        &["--no-same-permissions", "--no-same-owner"]
+    } else {
+        &[]
+    };
     let command = [&["tar"], flags, &["-xmf", "-", "-C", directory]].concat();
 
     let source = PathBuf::from(source);
     let name = PathBuf::from(name);
-    container.upload(&command, Box::new(move |output| archive::pack(&source, &name, false, output))).await
+    container
+        .upload(
+            &command,
+            Box::new(move |output| archive::pack(&source, &name, false, output)),
+        )
+        .await
 }
 
 fn output(stdout: Box<dyn AsyncWrite + Unpin>) -> Output {
-    Output { stdout, received: 0, escapes_errors: true }
+    Output {
+        stdout,
+        received: 0,
+        escapes_errors: true,
+    }
 }
 
 /// Returns the directory and the last component of a path.
 pub fn split_path(path: &str) -> (&str, &str) {
     let start = if path.starts_with('/') { "/" } else { "." };
-    let (directory, name) =
-        path.trim_end_matches('/').rsplit_once('/').unwrap_or((start, path.trim_matches('/')));
-    (if directory.is_empty() { "/" } else { directory }, if matches!(name, "" | "..") { "." } else { name })
+    let (directory, name) = path
+        .trim_end_matches('/')
+        .rsplit_once('/')
+        .unwrap_or((start, path.trim_matches('/')));
+    (
+        if directory.is_empty() { "/" } else { directory },
+        if matches!(name, "" | "..") { "." } else { name },
+    )
 }
 
 // === impl FileSpec ===
@@ -137,14 +185,23 @@ pub fn split_path(path: &str) -> (&str, &str) {
 impl<'a> FileSpec<'a> {
     fn parse(argument: &'a str) -> Result<Self> {
         let Some((pod, path)) = argument.split_once(':') else {
-            return Ok(Self { pod: None, path: argument });
+            return Ok(Self {
+                pod: None,
+                path: argument,
+            });
         };
-        let (namespace, name) =
-            pod.split_once('/').map_or((None, pod), |(namespace, name)| (Some(namespace), name));
+        let (namespace, name) = pod
+            .split_once('/')
+            .map_or((None, pod), |(namespace, name)| (Some(namespace), name));
         if name.is_empty() || name.contains('/') {
-            return message("filespec must match the canonical format: [[namespace/]pod:]file/path");
+            return message(
+                "filespec must match the canonical format: [[namespace/]pod:]file/path",
+            );
         }
-        Ok(Self { pod: Some((namespace.filter(|namespace| !namespace.is_empty()), name)), path })
+        Ok(Self {
+            pod: Some((namespace.filter(|namespace| !namespace.is_empty()), name)),
+            path,
+        })
     }
 }
 
@@ -152,10 +209,16 @@ impl<'a> FileSpec<'a> {
 
 impl Container<'_> {
     /// Returns the result of the container's program `test` for a path, with an operator such as `-d`.
-    pub fn test<'a>(&'a self, operator: &'a str, path: &'a str) -> LocalBoxFuture<'a, Result<bool>> {
+    pub fn test<'a>(
+        &'a self,
+        operator: &'a str,
+        path: &'a str,
+    ) -> LocalBoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let mut output = output(Box::new(tokio::io::sink()));
-            let status = self.run(&["test", operator, path], Input::default(), &mut output).await?;
+            let status = self
+                .run(&["test", operator, path], Input::default(), &mut output)
+                .await?;
             match exec::check_exit_status(status, true) {
                 Err(Error::Exit(1)) => Ok(false),
                 result => result.map(|()| true),
@@ -169,8 +232,13 @@ impl Container<'_> {
             let (writer, reader) = tokio::io::duplex(BUFFER_BYTES);
             let mut writer = SyncIoBridge::new(writer);
             let packing = tokio::task::spawn_blocking(move || pack(&mut writer));
-            let input = Input { stdin: Some(Box::new(reader)), ..Input::default() };
-            let status = self.run(command, input, &mut output(Box::new(tokio::io::sink()))).await;
+            let input = Input {
+                stdin: Some(Box::new(reader)),
+                ..Input::default()
+            };
+            let status = self
+                .run(command, input, &mut output(Box::new(tokio::io::sink())))
+                .await;
 
             match packing.await.map_err(io::Error::from)? {
                 Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
@@ -195,7 +263,9 @@ impl Container<'_> {
                 // tar pads the archive, and can only exit after it has written that.
                 io::copy(&mut reader, &mut io::sink()).map(drop)
             });
-            let received = self.receive(command, retries, output(Box::new(writer))).await;
+            let received = self
+                .receive(command, retries, output(Box::new(writer)))
+                .await;
 
             match (received, unpacking.await.map_err(io::Error::from)?) {
                 (Err(error), _) if !error.is_broken_pipe() => Err(error),
@@ -208,20 +278,42 @@ impl Container<'_> {
         let mut attempt = 0;
         loop {
             let script = format!("\"$@\" | tail -c+{}", output.received + 1);
-            let resume: &[&str] = if output.received == 0 { &[] } else { &["sh", "-c", &script, "sh"] };
-            let status = self.run(&[resume, command].concat(), Input::default(), &mut output).await?;
+            let resume: &[&str] = if output.received == 0 {
+                &[]
+            } else {
+                &["sh", "-c", &script, "sh"]
+            };
+            let status = self
+                .run(&[resume, command].concat(), Input::default(), &mut output)
+                .await?;
             if status.is_some() || attempt == retries {
                 return exec::check_exit_status(status, false);
             }
             attempt += 1;
-            report!("Resuming copy at {} bytes, retry {attempt}/{retries}", output.received);
+            report!(
+                "Resuming copy at {} bytes, retry {attempt}/{retries}",
+                output.received
+            );
         }
     }
 
-    async fn run(&self, command: &[&str], input: Input, output: &mut Output) -> Result<Option<Status>> {
+    async fn run(
+        &self,
+        command: &[&str],
+        input: Input,
+        output: &mut Output,
+    ) -> Result<Option<Status>> {
         let mut words = self.prefix.to_vec();
         words.extend(command.iter().map(|word| (*word).to_owned()));
-        connection::communicate(self.session, self.pod, self.name, Some(&words), input, output).await
+        connection::communicate(
+            self.session,
+            self.pod,
+            self.name,
+            Some(&words),
+            input,
+            output,
+        )
+        .await
     }
 }
 
@@ -231,18 +323,32 @@ mod tests {
 
     #[test]
     fn file_specs_name_a_pod_before_the_first_colon() {
-        let parse = |argument| FileSpec::parse(argument).ok().map(|spec| (spec.pod, spec.path));
+        let parse = |argument| {
+            FileSpec::parse(argument)
+                .ok()
+                .map(|spec| (spec.pod, spec.path))
+        };
         assert_eq!(parse("dir/file"), Some((None, "dir/file")));
         assert_eq!(parse("web:/a:b"), Some((Some((None, "web")), "/a:b")));
-        assert_eq!(parse("shop/web:a"), Some((Some((Some("shop"), "web")), "a")));
+        assert_eq!(
+            parse("shop/web:a"),
+            Some((Some((Some("shop"), "web")), "a"))
+        );
         assert_eq!([parse(":a"), parse("a/b/c:d")], [None, None]);
     }
 
     #[test]
     fn paths_are_split_into_directory_and_name() {
         let paths = ["/tmp/a", "/a", "a", "a/", "a/b//", "a/.", ".."];
-        let expected =
-            [("/tmp", "a"), ("/", "a"), (".", "a"), (".", "a"), ("a", "b"), ("a", "."), (".", ".")];
+        let expected = [
+            ("/tmp", "a"),
+            ("/", "a"),
+            (".", "a"),
+            (".", "a"),
+            ("a", "b"),
+            ("a", "."),
+            (".", "."),
+        ];
         assert_eq!(paths.map(split_path), expected);
         assert_eq!(split_path("/"), ("/", "."));
     }

@@ -138,19 +138,31 @@ pub async fn run(arguments: &CreateArgs) -> Result<()> {
         _ => arguments.options.connection.clone(),
     };
     if let Some(path) = &arguments.raw {
-        return super::raw_request::send(&connection, http::Method::POST, path, &arguments.files.filename)
-            .await;
+        return super::raw_request::send(
+            &connection,
+            http::Method::POST,
+            path,
+            &arguments.files.filename,
+        )
+        .await;
     }
     let session = CliSession::open(&connection, "kubectl-create").await?;
     let documents = match &arguments.kind {
         None => read_manifests(arguments)?,
-        Some(_) if arguments.edit || arguments.selector.is_some() || !arguments.files.is_empty() => {
+        Some(_)
+            if arguments.edit || arguments.selector.is_some() || !arguments.files.is_empty() =>
+        {
             return message("-f, -k, --selector and --edit cannot precede a subcommand");
         }
-        Some(CreateCommand::Token(token)) => return create_token(&session, token, &arguments.options).await,
+        Some(CreateCommand::Token(token)) => {
+            return create_token(&session, token, &arguments.options).await;
+        }
         Some(kind) => {
             let value = generate(&session, kind).await?;
-            vec![Document { value, source: String::new() }]
+            vec![Document {
+                value,
+                source: String::new(),
+            }]
         }
     };
     create_all(&session, documents, &arguments.options, "created").await
@@ -166,14 +178,23 @@ fn read_manifests(arguments: &CreateArgs) -> Result<Vec<Document>> {
             continue;
         }
         if arguments.edit {
-            let text =
-                editor::with_line_endings(yaml::to_string(&document.value), arguments.windows_line_endings);
-            documents.extend(manifest::parse(editor::edit_text(&text)?.as_bytes(), &document.source)?);
+            let text = editor::with_line_endings(
+                yaml::to_string(&document.value),
+                arguments.windows_line_endings,
+            );
+            documents.extend(manifest::parse(
+                editor::edit_text(&text)?.as_bytes(),
+                &document.source,
+            )?);
         } else {
             documents.push(document);
         }
     }
-    if documents.is_empty() { message("no objects passed to create") } else { Ok(documents) }
+    if documents.is_empty() {
+        message("no objects passed to create")
+    } else {
+        Ok(documents)
+    }
 }
 
 /// Requests a token, and prints it or, with `--output`, the response.
@@ -197,7 +218,9 @@ async fn create_token(
 async fn generate(session: &CliSession, kind: &CreateCommand) -> Result<Value> {
     match kind {
         CreateCommand::Namespace { name } => Ok(generators::named_object("v1", "Namespace", name)),
-        CreateCommand::Serviceaccount { name } => Ok(generators::named_object("v1", "ServiceAccount", name)),
+        CreateCommand::Serviceaccount { name } => {
+            Ok(generators::named_object("v1", "ServiceAccount", name))
+        }
         CreateCommand::Deployment(deployment) => Ok(deployment.object()),
         CreateCommand::Job(job) => job.object(session).await,
         CreateCommand::Cronjob(cron_job) => Ok(cron_job.object()),
@@ -242,7 +265,9 @@ pub(crate) async fn create_all(
             errors.push(session.connection_error(error));
             continue;
         }
-        let has_last_applied = resolved.value["metadata"]["annotations"].get(LAST_APPLIED).is_some();
+        let has_last_applied = resolved.value["metadata"]["annotations"]
+            .get(LAST_APPLIED)
+            .is_some();
         if options.save_config || has_last_applied {
             resolved.value = with_last_applied(&resolved.value);
         }
@@ -251,15 +276,19 @@ pub(crate) async fn create_all(
             show(&output, options, resolved.value, "created")?;
             continue;
         }
-        match resolved.create(&session.client, &resolved.value, &params).await {
+        match resolved
+            .create(&session.client, &resolved.value, &params)
+            .await
+        {
             Ok(object) => {
                 new_kinds.record_written(&resolved.value);
                 show(&output, options, object, operation)?;
             }
-            Err(source) if resolved.source.is_empty() => {
-                errors.push(session.connection_error(flags_error(source, &resolved.api.resource.kind)))
+            Err(source) if resolved.source.is_empty() => errors
+                .push(session.connection_error(flags_error(source, &resolved.api.resource.kind))),
+            Err(source) => {
+                errors.push(session.connection_error(resolved.error("creating", source)))
             }
-            Err(source) => errors.push(session.connection_error(resolved.error("creating", source))),
         }
     }
     Error::all(errors)
@@ -281,7 +310,10 @@ fn show_generated(
             )
             && let Some(Value::Object(metadata)) = value.get_mut("metadata")
         {
-            metadata.insert("namespace".to_owned(), Value::String(session.namespace.clone()));
+            metadata.insert(
+                "namespace".to_owned(),
+                Value::String(session.namespace.clone()),
+            );
         }
         if options.save_config {
             value = with_last_applied(&value);
@@ -302,6 +334,11 @@ fn flags_error(error: client::ClientError, kind: &str) -> Error {
     }
 }
 
-fn show(output: &ObjectPrinter, options: &CreateOptions, object: Value, operation: &str) -> Result<()> {
+fn show(
+    output: &ObjectPrinter,
+    options: &CreateOptions,
+    object: Value,
+    operation: &str,
+) -> Result<()> {
     output.print_result(object, &format!("{operation}{}", options.dry_run.suffix()))
 }

@@ -130,20 +130,35 @@ pub async fn run(arguments: &DebugArgs) -> Result<()> {
         ))?;
     }
     let session = CliSession::open(&arguments.connection, "kubectl-debug").await?;
-    let qualify = |name: &String| if name.contains('/') { name.clone() } else { format!("pods/{name}") };
+    let qualify = |name: &String| {
+        if name.contains('/') {
+            name.clone()
+        } else {
+            format!("pods/{name}")
+        }
+    };
     let resources = ResourceNameArgs {
         words: arguments.names.iter().map(qualify).collect(),
-        files: FilenameArgs { filename: arguments.filename.clone(), recursive: false, kustomize: None },
+        files: FilenameArgs {
+            filename: arguments.filename.clone(),
+            recursive: false,
+            kustomize: None,
+        },
     };
     let resources = resources.find(&session).await?;
     for ResourceInfo { target, value, .. } in resources {
-        let (pod, container) =
-            match (&*target.resource.group, &*target.resource.kind, &arguments.copy.copy_to) {
-                ("", "Node", _) => debug_node(&session, arguments, &value).await?,
-                ("", "Pod", Some(name)) => debug_copy(&session, arguments, &value, name).await?,
-                ("", "Pod", None) => debug_pod(&session, arguments, &value).await?,
-                (_, kind, _) => return message(format!("cannot debug a {kind}: specify a pod or a node")),
-            };
+        let (pod, container) = match (
+            &*target.resource.group,
+            &*target.resource.kind,
+            &arguments.copy.copy_to,
+        ) {
+            ("", "Node", _) => debug_node(&session, arguments, &value).await?,
+            ("", "Pod", Some(name)) => debug_copy(&session, arguments, &value, name).await?,
+            ("", "Pod", None) => debug_pod(&session, arguments, &value).await?,
+            (_, kind, _) => {
+                return message(format!("cannot debug a {kind}: specify a pod or a node"));
+            }
+        };
         if let Some(container) = container.filter(|_| arguments.attach.unwrap_or(arguments.stdin)) {
             attach(&session, arguments, &pod, container).await?;
         }
@@ -158,9 +173,18 @@ async fn debug_pod(session: &CliSession, arguments: &DebugArgs, pod: &Value) -> 
     let name = arguments.container_name(pod)?;
     let container = spec::ephemeral_container(arguments, &name)?;
     warn_about_non_root_user(pod, &container);
-    let patch = Patch::new(PatchType::Strategic, json!({"spec": {"ephemeralContainers": [container]}}));
+    let patch = Patch::new(
+        PatchType::Strategic,
+        json!({"spec": {"ephemeralContainers": [container]}}),
+    );
     let patch = patch.with_subresource("ephemeralcontainers");
-    Ok((session.client.patch_object(&pod_lookup::target(pod), &patch).await?, Some(name)))
+    Ok((
+        session
+            .client
+            .patch_object(&pod_lookup::target(pod), &patch)
+            .await?,
+        Some(name),
+    ))
 }
 
 async fn debug_copy(
@@ -170,7 +194,9 @@ async fn debug_copy(
     name: &str,
 ) -> Result<Debugged> {
     let has_container = arguments.image.is_some() || arguments.container.is_some();
-    let container = has_container.then(|| arguments.container_name(pod)).transpose()?;
+    let container = has_container
+        .then(|| arguments.container_name(pod))
+        .transpose()?;
     let (copy, container) = spec::pod_copy(arguments, pod, name, container.as_deref())?;
     let container = container.map(|container| {
         warn_about_non_root_user(&copy, &container);
@@ -178,8 +204,14 @@ async fn debug_copy(
     });
     let created = create(session, text_at(pod, "/metadata/namespace"), &copy).await?;
     if arguments.copy.replace {
-        let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
-        session.client.delete_object(&pod_lookup::target(pod), &options).await?;
+        let options = DeleteOptions {
+            grace_period_seconds: Some(0),
+            ..DeleteOptions::default()
+        };
+        session
+            .client
+            .delete_object(&pod_lookup::target(pod), &options)
+            .await?;
     }
     Ok((created, container))
 }
@@ -188,39 +220,64 @@ async fn debug_node(session: &CliSession, arguments: &DebugArgs, node: &Value) -
     let node = text_at(node, "/metadata/name");
     let name = api::generate_name(&format!("node-debugger-{node}-"), &mut rand::rng());
     let container = arguments.container.as_deref().unwrap_or("debugger");
-    arguments.inform(&format!("Creating debugging pod {name} with container {container} on node {node}."))?;
+    arguments.inform(&format!(
+        "Creating debugging pod {name} with container {container} on node {node}."
+    ))?;
     let pod = spec::node_pod(arguments, node, &name, container)?;
-    Ok((create(session, &session.namespace, &pod).await?, Some(container.to_owned())))
+    Ok((
+        create(session, &session.namespace, &pod).await?,
+        Some(container.to_owned()),
+    ))
 }
 
 async fn create(session: &CliSession, namespace: &str, pod: &Value) -> Result<Value> {
     let pods = pod_lookup::resource();
-    Ok(session.client.create_object(&pods, Some(namespace), pod, &WriteParams::default()).await?)
+    Ok(session
+        .client
+        .create_object(&pods, Some(namespace), pod, &WriteParams::default())
+        .await?)
 }
 
 /// Waits until the container has started, and attaches to it. Prints its log if it has already exited.
-async fn attach(session: &CliSession, arguments: &DebugArgs, pod: &Value, container: String) -> Result<()> {
+async fn attach(
+    session: &CliSession,
+    arguments: &DebugArgs,
+    pod: &Value,
+    container: String,
+) -> Result<()> {
     let mut last_warning = String::new();
     let target = pod_lookup::target(pod);
     let is_running = watch_until(&session.client, &target, None, |pod| {
-        let Some(pod) = pod else { return message("the pod was deleted before its container started") };
+        let Some(pod) = pod else {
+            return message("the pod was deleted before its container started");
+        };
         let state = &pod_lookup::container_status(pod, &container)["state"];
         let warning = text_at(state, "/waiting/message");
         if !arguments.quiet && !warning.is_empty() && warning != last_warning {
             report!("Warning: container {container}: {warning}");
             last_warning = warning.to_owned();
         }
-        match (state["running"].is_object(), state["terminated"].is_object()) {
-            (false, false) if api::component::json::is_terminal(pod) => {
-                message("the pod has finished, and starts no containers; debug a copy of it with --copy-to")
-            }
+        match (
+            state["running"].is_object(),
+            state["terminated"].is_object(),
+        ) {
+            (false, false) if api::component::json::is_terminal(pod) => message(
+                "the pod has finished, and starts no containers; debug a copy of it with --copy-to",
+            ),
             (false, false) => Ok(None),
             (is_running, _) => Ok(Some(is_running)),
         }
     });
     if is_running.await? == Some(true) {
-        let DebugArgs { stdin, tty, quiet, .. } = *arguments;
-        let streams = StreamArgs { container: Some(container.clone()), stdin, tty, quiet };
+        let DebugArgs {
+            stdin, tty, quiet, ..
+        } = *arguments;
+        let streams = StreamArgs {
+            container: Some(container.clone()),
+            stdin,
+            tty,
+            quiet,
+        };
         match exec::attach_to(session, pod, &streams, &exec::DetachKeys::default()).await {
             Err(error @ Error::Stream(_)) => report!(
                 "warning: couldn't attach to pod/{}, falling back to streaming logs: {error}",
@@ -236,7 +293,8 @@ async fn attach(session: &CliSession, arguments: &DebugArgs, pod: &Value, contai
 fn warn_about_non_root_user(pod: &Value, container: &Value) {
     let user = &pod["spec"]["securityContext"]["runAsUser"];
     let context = &container["securityContext"];
-    let has_privileges = context["privileged"] == true || !context["capabilities"]["add"][0].is_null();
+    let has_privileges =
+        context["privileged"] == true || !context["capabilities"]["add"][0].is_null();
     if has_privileges && user.as_i64().is_some_and(|user| user != 0) && context["runAsUser"] != 0 {
         report!(
             "Warning: the pod runs as a non-root user, so the capabilities of the profile may have no effect. Set securityContext.runAsUser to 0 with --custom."
@@ -245,7 +303,9 @@ fn warn_about_non_root_user(pod: &Value, container: &Value) {
 }
 
 fn parse_pair(text: &str) -> Result<(String, String)> {
-    let Some((name, value)) = text.split_once('=') else { return message("must be formatted as key=value") };
+    let Some((name, value)) = text.split_once('=') else {
+        return message("must be formatted as key=value");
+    };
     Ok((name.to_owned(), value.to_owned()))
 }
 
@@ -275,25 +335,49 @@ impl DebugArgs {
                 "you must specify --container or create a new container using --image in order to attach.",
             ),
             (
-                is_copy && self.image.is_none() && copy.set_image.is_empty() && self.command.is_empty(),
+                is_copy
+                    && self.image.is_none()
+                    && copy.set_image.is_empty()
+                    && self.command.is_empty(),
                 "you must specify --image, --set-image or command arguments.",
             ),
             (
                 is_copy && !self.command.is_empty() && !has_container,
                 "you must specify an existing container or a new image when specifying args.",
             ),
-            (!is_copy && copy.replace, "--replace may only be used with --copy-to."),
-            (!is_copy && copy.same_node, "--same-node may only be used with --copy-to."),
-            (!is_copy && !copy.set_image.is_empty(), "--set-image may only be used with --copy-to."),
-            (!is_copy && self.image.is_none(), "you must specify --image when not using --copy-to."),
-            (self.names.is_empty() && self.filename.is_empty(), "NAME or filename is required for debug"),
+            (
+                !is_copy && copy.replace,
+                "--replace may only be used with --copy-to.",
+            ),
+            (
+                !is_copy && copy.same_node,
+                "--same-node may only be used with --copy-to.",
+            ),
+            (
+                !is_copy && !copy.set_image.is_empty(),
+                "--set-image may only be used with --copy-to.",
+            ),
+            (
+                !is_copy && self.image.is_none(),
+                "you must specify --image when not using --copy-to.",
+            ),
+            (
+                self.names.is_empty() && self.filename.is_empty(),
+                "NAME or filename is required for debug",
+            ),
             (
                 is_copy && self.target.is_some(),
                 "--target is incompatible with --copy-to. Use --share-processes instead.",
             ),
-            (self.tty && !self.stdin, "-i/--stdin is required for containers with -t/--tty=true"),
+            (
+                self.tty && !self.stdin,
+                "-i/--stdin is required for containers with -t/--tty=true",
+            ),
         ];
-        problems.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, text)| message(text))
+        problems
+            .into_iter()
+            .find(|(applies, _)| *applies)
+            .map_or(Ok(()), |(_, text)| message(text))
     }
 
     /// Returns the name of the container: the requested one, or a random one that the pod does not have.
@@ -303,7 +387,10 @@ impl DebugArgs {
         }
         loop {
             let name = api::generate_name("debugger-", &mut rand::rng());
-            if pod_lookup::containers(pod).iter().all(|(existing, _)| *existing != name) {
+            if pod_lookup::containers(pod)
+                .iter()
+                .all(|(existing, _)| *existing != name)
+            {
                 self.inform(&format!("Defaulting debug container name to {name}."))?;
                 return Ok(name);
             }

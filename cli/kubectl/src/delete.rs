@@ -84,7 +84,8 @@ pub async fn run(arguments: &DeleteArgs) -> Result<()> {
         return print_line("deletion is cancelled");
     }
     let selectors = &arguments.selection.selectors;
-    let ignore_not_found = arguments.ignore_not_found || selectors.all || selectors.selector.is_some();
+    let ignore_not_found =
+        arguments.ignore_not_found || selectors.all || selectors.selector.is_some();
     let mut errors = Vec::new();
     let mut deleted = Vec::new();
     for (api, target) in targets {
@@ -101,8 +102,8 @@ pub async fn run(arguments: &DeleteArgs) -> Result<()> {
         let timeout = (!arguments.timeout.is_zero()).then_some(arguments.timeout);
         let deadline = timeout.map(|timeout| tokio::time::Instant::now() + timeout);
         for (target, uid) in deleted {
-            let remaining =
-                deadline.map(|deadline| deadline.saturating_duration_since(tokio::time::Instant::now()));
+            let remaining = deadline
+                .map(|deadline| deadline.saturating_duration_since(tokio::time::Instant::now()));
             wait_until_deleted(&session, &target, uid.as_deref(), remaining).await?;
         }
     }
@@ -111,7 +112,10 @@ pub async fn run(arguments: &DeleteArgs) -> Result<()> {
 
 /// Lists the objects and asks the user whether to delete them.
 fn confirm(targets: &[(ApiResource, ObjectRef)]) -> Result<bool> {
-    report!("You are about to delete the following {} resource(s):", targets.len());
+    report!(
+        "You are about to delete the following {} resource(s):",
+        targets.len()
+    );
     for (api, target) in targets {
         report!("{}/{}", api.qualified_kind(), target.key.name);
     }
@@ -159,7 +163,12 @@ impl RecreateArgs {
     }
 
     /// Deletes an object if it exists, and waits until it is gone.
-    pub async fn delete(&self, session: &CliSession, target: &ObjectRef, dry_run: bool) -> Result<()> {
+    pub async fn delete(
+        &self,
+        session: &CliSession,
+        target: &ObjectRef,
+        dry_run: bool,
+    ) -> Result<()> {
         let options = DeleteOptions {
             precondition: Precondition::none(),
             grace_period_seconds: (self.grace_period >= 0).then_some(self.grace_period),
@@ -186,7 +195,9 @@ pub fn wait_until_deleted<'a>(
         let deleted = watch_until::watch_until(&session.client, target, timeout, |object| {
             Ok(match object {
                 None => Some(()),
-                Some(object) => uid.is_some_and(|uid| uid != text_at(object, "/metadata/uid")).then_some(()),
+                Some(object) => uid
+                    .is_some_and(|uid| uid != text_at(object, "/metadata/uid"))
+                    .then_some(()),
             })
         });
         match deleted.await? {
@@ -210,7 +221,9 @@ impl DeleteArgs {
             }
             (true, _, _) => Some(1),
             (false, true, seconds) if seconds > 0 => {
-                return message("--force and --grace-period greater than 0 cannot be specified together");
+                return message(
+                    "--force and --grace-period greater than 0 cannot be specified together",
+                );
             }
             (false, true, _) => Some(0),
             // A grace period of 0 needs --force, because the object is then removed before its containers have stopped.
@@ -248,8 +261,16 @@ impl DeleteArgs {
         if self.output.as_deref() == Some("name") {
             return print_line(&format!("{}/{}", api.qualified_kind(), target.key.name));
         }
-        let action = if self.force { "force deleted" } else { "deleted" };
+        let action = if self.force {
+            "force deleted"
+        } else {
+            "deleted"
+        };
         let suffix = self.dry_run.suffix();
-        print_line(&format!("{} \"{}\" {action}{suffix}", api.qualified_kind(), target.key.name))
+        print_line(&format!(
+            "{} \"{}\" {action}{suffix}",
+            api.qualified_kind(),
+            target.key.name
+        ))
     }
 }

@@ -8,7 +8,9 @@ use serde_json::Value;
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
-use super::resource_builder::{self, PAGE_SIZE, ParsedResources, ResourceArgs, ResourceInfo, visit_list};
+use super::resource_builder::{
+    self, PAGE_SIZE, ParsedResources, ResourceArgs, ResourceInfo, visit_list,
+};
 use super::{flag_help, pod_lookup, tabwriter};
 use crate::help::examples;
 
@@ -95,7 +97,9 @@ pub async fn run(arguments: &DescribeArgs) -> Result<()> {
             super::printers::print_line("\n")?;
         }
         let text = describe(&info, &related, Timestamp::now());
-        super::printers::print_line(tabwriter::align(&text, tabwriter::DESCRIPTION).trim_end_matches('\n'))?;
+        super::printers::print_line(
+            tabwriter::align(&text, tabwriter::DESCRIPTION).trim_end_matches('\n'),
+        )?;
     }
     Error::all(errors)
 }
@@ -110,15 +114,25 @@ async fn find(
     if !selection.names.files.is_empty() {
         return selection.find(session).await;
     }
-    let words = resource_builder::parse_resources(session.discovery().await?, &selection.names.words)?;
-    let scope = session.scope(selection.selectors.all_namespaces).map(str::to_owned);
+    let words =
+        resource_builder::parse_resources(session.discovery().await?, &selection.names.words)?;
+    let scope = session
+        .scope(selection.selectors.all_namespaces)
+        .map(str::to_owned);
     let params = arguments.list_params();
     let mut found = Vec::new();
     match words {
         ParsedResources::Types(types) => {
             for api in types {
                 let add = |value: Value| found.push(ResourceInfo::new(&api, value));
-                visit_list(session, &api.resource, scope.as_deref(), params.clone(), add).await?;
+                visit_list(
+                    session,
+                    &api.resource,
+                    scope.as_deref(),
+                    params.clone(),
+                    add,
+                )
+                .await?;
             }
             if found.is_empty() {
                 resource_builder::report_none(scope.as_deref());
@@ -136,7 +150,14 @@ async fn find(
                                 found.push(ResourceInfo::new(&api, value));
                             }
                         };
-                        visit_list(session, &api.resource, scope.as_deref(), params.clone(), add).await?;
+                        visit_list(
+                            session,
+                            &api.resource,
+                            scope.as_deref(),
+                            params.clone(),
+                            add,
+                        )
+                        .await?;
                         if found.len() == before {
                             errors.push(error.into());
                         }
@@ -159,7 +180,10 @@ async fn related_objects(
     let namespace = info.target.key.namespace_opt();
     let mut related = RelatedObjects::default();
     let kind_has_events = info.api.resource.group != RBAC
-        && !matches!(&*info.api.resource.kind, "Namespace" | "Secret" | "ResourceQuota" | "LimitRange");
+        && !matches!(
+            &*info.api.resource.kind,
+            "Namespace" | "Secret" | "ResourceQuota" | "LimitRange"
+        );
     if with_events && kind_has_events {
         related.events = Some(events::of(session, info).await);
     }
@@ -181,38 +205,69 @@ async fn related_objects(
             }
         }
         "Namespace" => {
-            for (kind, plural) in [("ResourceQuota", "resourcequotas"), ("LimitRange", "limitranges")] {
+            for (kind, plural) in [
+                ("ResourceQuota", "resourcequotas"),
+                ("LimitRange", "limitranges"),
+            ] {
                 let resource = RestMapping::new("", "v1", kind, plural, true);
-                related
-                    .objects
-                    .extend(list(session, &resource, Some(&*info.target.key.name), ListParams::all()).await);
+                related.objects.extend(
+                    list(
+                        session,
+                        &resource,
+                        Some(&*info.target.key.name),
+                        ListParams::all(),
+                    )
+                    .await,
+                );
             }
         }
         "Ingress" => {
             let services = RestMapping::new("", "v1", "Service", "services", true);
-            let slices = RestMapping::new("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices", true);
+            let slices = RestMapping::new(
+                "discovery.k8s.io",
+                "v1",
+                "EndpointSlice",
+                "endpointslices",
+                true,
+            );
             related.objects = list(session, &services, namespace, ListParams::all()).await;
-            related.objects.extend(list(session, &slices, namespace, ListParams::all()).await);
+            related
+                .objects
+                .extend(list(session, &slices, namespace, ListParams::all()).await);
         }
         "ReplicaSet" | "ReplicationController" | "DaemonSet" | "StatefulSet" => {
-            let mut pods = pod_lookup::of(session, value).await.unwrap_or_else(without_pods);
+            let mut pods = pod_lookup::of(session, value)
+                .await
+                .unwrap_or_else(without_pods);
             pods.retain(|pod| owned_by(pod, value));
             related.objects = pods;
         }
         "Deployment" => {
             let sets = RestMapping::new("apps", "v1", "ReplicaSet", "replicasets", true);
-            let params = ListParams { label_selector: pod_lookup::selector_of(value), ..ListParams::all() };
+            let params = ListParams {
+                label_selector: pod_lookup::selector_of(value),
+                ..ListParams::all()
+            };
             related.objects = list(session, &sets, namespace, params).await;
             related.objects.retain(|set| owned_by(set, value));
         }
         "PersistentVolumeClaim" => {
-            related.objects =
-                pod_lookup::list(session, namespace, ListParams::all()).await.unwrap_or_else(without_pods);
+            related.objects = pod_lookup::list(session, namespace, ListParams::all())
+                .await
+                .unwrap_or_else(without_pods);
         }
         "Service" => {
-            let slices = RestMapping::new("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices", true);
-            let params =
-                ListParams::all().labels(format!("kubernetes.io/service-name={}", info.target.key.name));
+            let slices = RestMapping::new(
+                "discovery.k8s.io",
+                "v1",
+                "EndpointSlice",
+                "endpointslices",
+                true,
+            );
+            let params = ListParams::all().labels(format!(
+                "kubernetes.io/service-name={}",
+                info.target.key.name
+            ));
             related.objects = list(session, &slices, namespace, params).await;
         }
         _ => {}
@@ -230,7 +285,10 @@ async fn list(
     match session.client.list_page(resource, namespace, &params).await {
         Ok(mut page) => resource_builder::take_items(&mut page),
         Err(error) => {
-            report!("Warning: the description lacks {}: {error}", resource.plural);
+            report!(
+                "Warning: the description lacks {}: {error}",
+                resource.plural
+            );
             Vec::new()
         }
     }
@@ -245,8 +303,13 @@ fn without_pods(error: Error) -> Vec<Value> {
 /// Whether an object has an owner reference to `owner`.
 pub(crate) fn owned_by(object: &Value, owner: &Value) -> bool {
     let uid = text_at(owner, "/metadata/uid");
-    let owners = object.pointer("/metadata/ownerReferences").and_then(Value::as_array);
-    owners.into_iter().flatten().any(|reference| text_at(reference, "/uid") == uid)
+    let owners = object
+        .pointer("/metadata/ownerReferences")
+        .and_then(Value::as_array);
+    owners
+        .into_iter()
+        .flatten()
+        .any(|reference| text_at(reference, "/uid") == uid)
 }
 
 /// Returns the description, with tabs between the cells.
@@ -275,7 +338,9 @@ fn describe(info: &ResourceInfo, related: &RelatedObjects, now: Timestamp) -> St
         }
         ("policy", "PodDisruptionBudget") => policy::disruption_budget(&mut text, value),
         ("scheduling.k8s.io", "PriorityClass") => policy::priority_class(&mut text, value),
-        ("certificates.k8s.io", "CertificateSigningRequest") => policy::signing_request(&mut text, value),
+        ("certificates.k8s.io", "CertificateSigningRequest") => {
+            policy::signing_request(&mut text, value)
+        }
         ("resource.k8s.io", "ResourceClaim") => devices::claim(&mut text, value),
         ("", "ServiceAccount") => generic::service_account(&mut text, value),
         ("", "PersistentVolume") => storage::persistent_volume(&mut text, value, now),

@@ -77,7 +77,11 @@ impl ApiResource {
 
 /// Returns `name.group`, or only the name for the core group.
 pub fn qualified(name: &str, group: &str) -> String {
-    if group.is_empty() { name.to_owned() } else { format!("{name}.{group}") }
+    if group.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{name}.{group}")
+    }
 }
 
 // === impl Discovery ===
@@ -86,7 +90,8 @@ impl Discovery {
     /// Fetches the resource types from the server.
     pub fn fetch(client: &Client) -> BoxFuture<'_, Result<Self>> {
         Box::pin(async move {
-            let (core, groups) = futures::try_join!(fetch_root(client, "/api"), fetch_root(client, "/apis"))?;
+            let (core, groups) =
+                futures::try_join!(fetch_root(client, "/api"), fetch_root(client, "/apis"))?;
             let mut discovery = Self::default();
             for (root, response) in [("/api", core), ("/apis", groups)] {
                 if response.get("kind").and_then(Value::as_str) == Some("APIGroupDiscoveryList") {
@@ -102,14 +107,25 @@ impl Discovery {
     /// Adds the resources of an `APIGroupDiscoveryList`.
     pub fn add_aggregated(&mut self, response: &Value) {
         for group in items(&response["items"]) {
-            let name = group.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
+            let name = group
+                .pointer("/metadata/name")
+                .and_then(Value::as_str)
+                .unwrap_or_default();
             for version in items(&group["versions"]) {
                 let version_name = text(&version["version"]);
                 for entry in items(&version["resources"]) {
-                    let kind = entry.get("responseKind").map(|kind| text(&kind["kind"])).unwrap_or_default();
+                    let kind = entry
+                        .get("responseKind")
+                        .map(|kind| text(&kind["kind"]))
+                        .unwrap_or_default();
                     let namespaced = text(&entry["scope"]) == "Namespaced";
-                    let resource =
-                        RestMapping::new(name, version_name, kind, text(&entry["resource"]), namespaced);
+                    let resource = RestMapping::new(
+                        name,
+                        version_name,
+                        kind,
+                        text(&entry["resource"]),
+                        namespaced,
+                    );
                     self.add(resource, entry, "singularResource");
                 }
             }
@@ -117,14 +133,25 @@ impl Discovery {
     }
 
     /// Adds the resources of an unaggregated response, with one more request per group and version.
-    async fn add_unaggregated(&mut self, client: &Client, root: &str, response: &Value) -> Result<()> {
+    async fn add_unaggregated(
+        &mut self,
+        client: &Client,
+        root: &str,
+        response: &Value,
+    ) -> Result<()> {
         let mut versions: Vec<(String, String)> = Vec::new();
-        for version in items(&response["versions"]).iter().filter_map(Value::as_str) {
+        for version in items(&response["versions"])
+            .iter()
+            .filter_map(Value::as_str)
+        {
             versions.push((String::new(), version.to_owned()));
         }
         for group in items(&response["groups"]) {
             for version in items(&group["versions"]) {
-                versions.push((text(&group["name"]).to_owned(), text(&version["version"]).to_owned()));
+                versions.push((
+                    text(&group["name"]).to_owned(),
+                    text(&version["version"]).to_owned(),
+                ));
             }
         }
         for (group, version) in versions {
@@ -134,11 +161,17 @@ impl Discovery {
                 format!("{root}/{group}/{version}")
             };
             // Skip groups whose server is unavailable, such as an aggregated API.
-            let Ok(resources) = client.get_path::<Value>(&path).await else { continue };
-            for entry in
-                items(&resources["resources"]).iter().filter(|entry| !text(&entry["name"]).contains('/'))
+            let Ok(resources) = client.get_path::<Value>(&path).await else {
+                continue;
+            };
+            for entry in items(&resources["resources"])
+                .iter()
+                .filter(|entry| !text(&entry["name"]).contains('/'))
             {
-                let namespaced = entry.get("namespaced").and_then(Value::as_bool).unwrap_or(false);
+                let namespaced = entry
+                    .get("namespaced")
+                    .and_then(Value::as_bool)
+                    .unwrap_or(false);
                 let resource = RestMapping::new(
                     &*group,
                     &*version,
@@ -153,11 +186,16 @@ impl Discovery {
     }
 
     fn add(&mut self, resource: RestMapping, entry: &Value, singular: &str) {
-        let words = |name| items(&entry[name]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
-        let preferred = !self
-            .resources
-            .iter()
-            .any(|known| known.resource.group == resource.group && known.resource.plural == resource.plural);
+        let words = |name| {
+            items(&entry[name])
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect()
+        };
+        let preferred = !self.resources.iter().any(|known| {
+            known.resource.group == resource.group && known.resource.plural == resource.plural
+        });
         let singular = match text(&entry[singular]) {
             "" => resource.kind.to_lowercase(),
             name => name.to_owned(),
@@ -174,28 +212,40 @@ impl Discovery {
 
     /// Returns the resource for a name: `po`, `Pod`, `deployments.apps` or `deployments.v1.apps`.
     pub fn find(&self, word: &str) -> Result<&ApiResource> {
-        self.lookup(word)
-            .ok_or_else(|| Error::Message(format!("the server doesn't have a resource type \"{word}\"")))
+        self.lookup(word).ok_or_else(|| {
+            Error::Message(format!(
+                "the server doesn't have a resource type \"{word}\""
+            ))
+        })
     }
 
     fn lookup(&self, word: &str) -> Option<&ApiResource> {
         // If several groups have a resource of this name, the server's order decides.
-        if let Some(found) = self.resources.iter().find(|known| known.preferred && known.has_name(word)) {
+        if let Some(found) = self
+            .resources
+            .iter()
+            .find(|known| known.preferred && known.has_name(word))
+        {
             return Some(found);
         }
         let (name, rest) = word.split_once('.')?;
         let (version, group) = rest.split_once('.').unwrap_or((rest, ""));
         let named = || self.resources.iter().filter(|known| known.has_name(name));
-        let in_version =
-            |known: &&ApiResource| known.resource.version == version && known.resource.group == group;
-        named().find(|known| known.resource.group == rest).or_else(|| named().find(in_version))
+        let in_version = |known: &&ApiResource| {
+            known.resource.version == version && known.resource.group == group
+        };
+        named()
+            .find(|known| known.resource.group == rest)
+            .or_else(|| named().find(in_version))
     }
 
     /// Returns the resource for `apiVersion` and `kind` of a manifest.
     pub fn by_kind(&self, api_version: &str, kind: &str) -> Option<&ApiResource> {
         let (group, version) = api::registry::split_api_version(api_version);
         self.resources.iter().find(|known| {
-            known.resource.kind == kind && known.resource.version == version && known.resource.group == group
+            known.resource.kind == kind
+                && known.resource.version == version
+                && known.resource.group == group
         })
     }
 
@@ -214,7 +264,11 @@ impl Discovery {
         let mut found: Vec<&ApiResource> = Vec::new();
         for word in words.split(',').filter(|word| !word.is_empty()) {
             let category = self.category(word);
-            let more = if category.is_empty() { vec![self.find(word)?] } else { category };
+            let more = if category.is_empty() {
+                vec![self.find(word)?]
+            } else {
+                category
+            };
             for resource in more {
                 if !found.contains(&resource) {
                     found.push(resource);
@@ -230,7 +284,9 @@ impl Discovery {
 
 async fn fetch_root(client: &Client, path: &str) -> Result<Value> {
     let mut request = Client::new_request(http::Method::GET, path)?;
-    request.headers_mut().insert(header::ACCEPT, http::HeaderValue::from_static(ACCEPT));
+    request
+        .headers_mut()
+        .insert(header::ACCEPT, http::HeaderValue::from_static(ACCEPT));
     Ok(client.request(request).await?)
 }
 
@@ -291,7 +347,9 @@ mod tests {
         let discovery = discovery();
         let all = discovery.find_all("all,po").expect("resources");
         assert_eq!(
-            all.iter().map(|found| found.qualified_kind()).collect::<Vec<_>>(),
+            all.iter()
+                .map(|found| found.qualified_kind())
+                .collect::<Vec<_>>(),
             ["pod", "deployment.apps"]
         );
     }

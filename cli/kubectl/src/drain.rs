@@ -126,7 +126,9 @@ async fn set_all_unschedulable(arguments: &NodeArgs, unschedulable: bool) -> Res
     let session = CliSession::open(&arguments.connection, "kubectl-drain").await?;
     let mut errors = Vec::new();
     for node in find_nodes(arguments, &session).await? {
-        if let Err(error) = set_unschedulable(&session, &node, unschedulable, arguments.dry_run).await {
+        if let Err(error) =
+            set_unschedulable(&session, &node, unschedulable, arguments.dry_run).await
+        {
             errors.push(session.connection_error(error));
         }
     }
@@ -149,7 +151,11 @@ pub async fn drain(arguments: &DrainArgs) -> Result<()> {
         } else {
             volumes::announce(&session.client, name, &pods).await?;
             for pod in &pods {
-                print_line(&format!("evicting pod {}{}", namespaced_name(pod), dry_run.suffix()))?;
+                print_line(&format!(
+                    "evicting pod {}{}",
+                    namespaced_name(pod),
+                    dry_run.suffix()
+                ))?;
             }
         }
         if dry_run == DryRun::Server {
@@ -162,17 +168,28 @@ pub async fn drain(arguments: &DrainArgs) -> Result<()> {
 
 async fn find_nodes(arguments: &NodeArgs, session: &CliSession) -> Result<Vec<ResourceInfo>> {
     if arguments.names.is_empty() && arguments.selector.is_none() {
-        return message("USAGE: cordon|uncordon|drain NODE [flags]: a node or a selector is required");
+        return message(
+            "USAGE: cordon|uncordon|drain NODE [flags]: a node or a selector is required",
+        );
     }
     let mut words = arguments.names.clone();
     if !words.iter().any(|word| word.contains('/')) {
         words.insert(0, "nodes".to_owned());
     }
     let selection = ResourceArgs {
-        names: ResourceNameArgs { words, ..ResourceNameArgs::default() },
-        selectors: SelectorArgs { selector: arguments.selector.clone(), ..SelectorArgs::default() },
+        names: ResourceNameArgs {
+            words,
+            ..ResourceNameArgs::default()
+        },
+        selectors: SelectorArgs {
+            selector: arguments.selector.clone(),
+            ..SelectorArgs::default()
+        },
     };
-    selection.find(session).await.map_err(|error| session.connection_error(error))
+    selection
+        .find(session)
+        .await
+        .map_err(|error| session.connection_error(error))
 }
 
 async fn set_unschedulable(
@@ -182,20 +199,35 @@ async fn set_unschedulable(
     dry_run: DryRun,
 ) -> Result<()> {
     let name = &node.target.key.name;
-    let current = node.value.pointer("/spec/unschedulable").and_then(Value::as_bool).unwrap_or(false);
-    let state = if unschedulable { "cordoned" } else { "uncordoned" };
+    let current = node
+        .value
+        .pointer("/spec/unschedulable")
+        .and_then(Value::as_bool)
+        .unwrap_or(false);
+    let state = if unschedulable {
+        "cordoned"
+    } else {
+        "uncordoned"
+    };
     if current == unschedulable {
         return print_line(&format!("node/{name} already {state}{}", dry_run.suffix()));
     }
     if dry_run != DryRun::Client {
         let body = json!({"spec": {"unschedulable": if unschedulable { json!(true) } else { Value::Null }}});
-        session.client.patch_object(&node.target, &dry_run.patch(PatchType::Strategic, body)).await?;
+        session
+            .client
+            .patch_object(&node.target, &dry_run.patch(PatchType::Strategic, body))
+            .await?;
     }
     print_line(&format!("node/{name} {state}{}", dry_run.suffix()))
 }
 
 fn namespaced_name(pod: &Value) -> String {
-    format!("{}/{}", text_at(pod, "/metadata/namespace"), text_at(pod, "/metadata/name"))
+    format!(
+        "{}/{}",
+        text_at(pod, "/metadata/namespace"),
+        text_at(pod, "/metadata/name")
+    )
 }
 
 // === impl DrainArgs ===
@@ -245,10 +277,19 @@ impl DrainArgs {
     }
 
     async fn select_pods(&self, session: &CliSession, node: &str) -> Result<Vec<Value>> {
-        let params = ListParams { label_selector: self.pod_selector.clone(), ..ListParams::all() };
+        let params = ListParams {
+            label_selector: self.pod_selector.clone(),
+            ..ListParams::all()
+        };
         let params = params.fields(format!("spec.nodeName={node}"));
-        let (pods, _) =
-            list_in_chunks(session, &pod_lookup::resource(), None, params, self.chunk_size).await?;
+        let (pods, _) = list_in_chunks(
+            session,
+            &pod_lookup::resource(),
+            None,
+            params,
+            self.chunk_size,
+        )
+        .await?;
         let mut to_evict = Vec::new();
         // Names of pods, by reason.
         let mut refused: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -262,13 +303,17 @@ impl DrainArgs {
                     to_evict.push(pod);
                 }
                 PodDeleteStatus::Skip(None) => {}
-                PodDeleteStatus::Skip(Some(reason)) => warnings.entry(reason).or_default().push(name),
+                PodDeleteStatus::Skip(Some(reason)) => {
+                    warnings.entry(reason).or_default().push(name)
+                }
                 PodDeleteStatus::Error(reason) => refused.entry(reason).or_default().push(name),
             }
         }
 
         let by_reason = |groups: &BTreeMap<&str, Vec<String>>| {
-            let texts = groups.iter().map(|(reason, pods)| format!("{reason}: {}", pods.join(", ")));
+            let texts = groups
+                .iter()
+                .map(|(reason, pods)| format!("{reason}: {}", pods.join(", ")));
             texts.collect::<Vec<_>>().join("; ")
         };
         if !refused.is_empty() {
@@ -284,12 +329,17 @@ impl DrainArgs {
     }
 
     fn delete_status(&self, pod: &Value) -> PodDeleteStatus {
-        if pod["metadata"]["annotations"].get(MIRROR_POD_ANNOTATION).is_some() {
+        if pod["metadata"]["annotations"]
+            .get(MIRROR_POD_ANNOTATION)
+            .is_some()
+        {
             return PodDeleteStatus::Skip(None);
         }
         let due = text_at(pod, "/metadata/deletionTimestamp").parse::<jiff::Timestamp>();
         let limit = i64::from(self.skip_wait_for_delete_timeout);
-        if limit > 0 && due.is_ok_and(|due| jiff::Timestamp::now().duration_since(due).as_secs() > limit) {
+        if limit > 0
+            && due.is_ok_and(|due| jiff::Timestamp::now().duration_since(due).as_secs() > limit)
+        {
             return PodDeleteStatus::Skip(Some("ignoring Pods that are stuck in termination"));
         }
         let finished = component::json::is_terminal(pod);
@@ -297,14 +347,17 @@ impl DrainArgs {
         if controller == Some("DaemonSet") && !finished {
             return match self.ignore_daemonsets {
                 true => PodDeleteStatus::Skip(Some("ignoring DaemonSet-managed Pods")),
-                false => PodDeleteStatus::Error("DaemonSet-managed Pods (use --ignore-daemonsets to ignore)"),
+                false => PodDeleteStatus::Error(
+                    "DaemonSet-managed Pods (use --ignore-daemonsets to ignore)",
+                ),
             };
         }
         if finished {
             return PodDeleteStatus::Evict;
         }
-        let has_empty_dir =
-            items(&pod["spec"]["volumes"]).iter().any(|volume| volume.get("emptyDir").is_some());
+        let has_empty_dir = items(&pod["spec"]["volumes"])
+            .iter()
+            .any(|volume| volume.get("emptyDir").is_some());
         if has_empty_dir && !self.delete_emptydir_data {
             return PodDeleteStatus::Error(
                 "Pods with local storage (use --delete-emptydir-data to override)",
@@ -312,7 +365,9 @@ impl DrainArgs {
         }
         match (controller, self.force) {
             (Some(_), _) => PodDeleteStatus::Evict,
-            (None, true) => PodDeleteStatus::EvictWithWarning("deleting Pods that declare no controller"),
+            (None, true) => {
+                PodDeleteStatus::EvictWithWarning("deleting Pods that declare no controller")
+            }
             (None, false) => {
                 PodDeleteStatus::Error("Pods that declare no controller (use --force to override)")
             }
@@ -330,9 +385,11 @@ impl DrainArgs {
             self.evict(session, pod, deadline).await?;
         }
         for pod in pods {
-            let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            let remaining =
+                deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let uid = text_at(pod, "/metadata/uid");
-            delete::wait_until_deleted(session, &pod_lookup::target(pod), Some(uid), remaining).await?;
+            delete::wait_until_deleted(session, &pod_lookup::target(pod), Some(uid), remaining)
+                .await?;
             print_line(&format!("pod/{} evicted", text_at(pod, "/metadata/name")))?;
         }
         volumes::wait(&session.client, &switchovers, deadline).await
@@ -343,8 +400,10 @@ impl DrainArgs {
         let mut errors = Vec::new();
         for pod in pods {
             if let Err(error) = self.request_eviction(session, pod).await {
-                errors
-                    .push(Error::Message(format!("cannot evict pod {} now: {error}", namespaced_name(pod))));
+                errors.push(Error::Message(format!(
+                    "cannot evict pod {} now: {error}",
+                    namespaced_name(pod)
+                )));
             }
         }
         Error::all(errors)
@@ -359,13 +418,25 @@ impl DrainArgs {
         Box::pin(self.evict_or_delete(session, pod))
     }
 
-    async fn evict_or_delete(&self, session: &CliSession, pod: &Value) -> Result<(), client::ClientError> {
+    async fn evict_or_delete(
+        &self,
+        session: &CliSession,
+        pod: &Value,
+    ) -> Result<(), client::ClientError> {
         let target = pod_lookup::target(pod);
         let grace_period_seconds = (self.grace_period >= 0).then_some(self.grace_period);
         let dry_run = self.nodes.dry_run == DryRun::Server;
-        let options = DeleteOptions { grace_period_seconds, dry_run, ..DeleteOptions::default() };
+        let options = DeleteOptions {
+            grace_period_seconds,
+            dry_run,
+            ..DeleteOptions::default()
+        };
         let result = if self.disable_eviction {
-            session.client.delete_object(&target, &options).await.map(drop)
+            session
+                .client
+                .delete_object(&target, &options)
+                .await
+                .map(drop)
         } else {
             session.client.evict(&target.key, &options).await
         };
@@ -377,13 +448,20 @@ impl DrainArgs {
     }
 
     /// Requests the eviction of a pod, and retries while a PodDisruptionBudget does not allow it.
-    async fn evict(&self, session: &CliSession, pod: &Value, deadline: Option<Instant>) -> Result<()> {
+    async fn evict(
+        &self,
+        session: &CliSession,
+        pod: &Value,
+        deadline: Option<Instant>,
+    ) -> Result<()> {
         let target = pod_lookup::target(pod);
         loop {
             match self.request_eviction(session, pod).await {
                 Ok(()) => return Ok(()),
                 Err(error) if error.code() == Some(429) => {
-                    if deadline.is_some_and(|deadline| Instant::now() + EVICTION_RETRY_INTERVAL > deadline) {
+                    if deadline
+                        .is_some_and(|deadline| Instant::now() + EVICTION_RETRY_INTERVAL > deadline)
+                    {
                         return message(format!("global timeout reached: {:?}", self.timeout));
                     }
                     report!(
@@ -426,8 +504,7 @@ mod tests {
 
     #[test]
     fn delete_status_depends_on_controller_volumes_and_flags() {
-        let owned =
-            |kind: &str| json!({"metadata": {"ownerReferences": [{"kind": kind, "controller": true}]}});
+        let owned = |kind: &str| json!({"metadata": {"ownerReferences": [{"kind": kind, "controller": true}]}});
         check(owned("ReplicaSet"), [false; 3], PodDeleteStatus::Evict);
         check(
             owned("DaemonSet"),
@@ -450,8 +527,16 @@ mod tests {
             PodDeleteStatus::EvictWithWarning("deleting Pods that declare no controller"),
         );
         let stuck = json!({"metadata": {"deletionTimestamp": "2000-01-01T00:00:00Z"}});
-        check(stuck, [false; 3], PodDeleteStatus::Skip(Some("ignoring Pods that are stuck in termination")));
-        check(json!({"status": {"phase": "Failed"}}), [false; 3], PodDeleteStatus::Evict);
+        check(
+            stuck,
+            [false; 3],
+            PodDeleteStatus::Skip(Some("ignoring Pods that are stuck in termination")),
+        );
+        check(
+            json!({"status": {"phase": "Failed"}}),
+            [false; 3],
+            PodDeleteStatus::Evict,
+        );
         check(
             json!({"metadata": {"annotations": {MIRROR_POD_ANNOTATION: "x"}}}),
             [false; 3],
@@ -461,7 +546,9 @@ mod tests {
         check(
             volume,
             [false, false, true],
-            PodDeleteStatus::Error("Pods with local storage (use --delete-emptydir-data to override)"),
+            PodDeleteStatus::Error(
+                "Pods with local storage (use --delete-emptydir-data to override)",
+            ),
         );
     }
 }

@@ -107,15 +107,29 @@ impl Error {
             Self::Message(text) => vec![format!("error: {text}")],
             Self::Plain(text) => vec![text.clone()],
             Self::Server(client::ClientError::Status(status)) => vec![status_line(status, None)],
-            Self::Sourced { action, source_name, source: client::ClientError::Status(status) } => {
-                vec![status_line(status, Some(&format!("error when {action} \"{source_name}\": ")))]
+            Self::Sourced {
+                action,
+                source_name,
+                source: client::ClientError::Status(status),
+            } => {
+                vec![status_line(
+                    status,
+                    Some(&format!("error when {action} \"{source_name}\": ")),
+                )]
             }
             Self::Server(error) | Self::Sourced { source: error, .. } => {
                 let cause = with_causes(error);
-                vec![format!("Unable to connect to the server: {cause}{}", certificate_advice(&cause))]
+                vec![format!(
+                    "Unable to connect to the server: {cause}{}",
+                    certificate_advice(&cause)
+                )]
             }
             Self::Stream(kube::Error::Api(status)) => {
-                let reason = if status.reason.is_empty() { "Unknown" } else { &status.reason };
+                let reason = if status.reason.is_empty() {
+                    "Unknown"
+                } else {
+                    &status.reason
+                };
                 vec![format!("Error from server ({reason}): {self}")]
             }
             Self::Stream(_) => vec![format!("error: {self}")],
@@ -149,13 +163,17 @@ fn status_line(status: &Status, prefix: Option<&str>) -> String {
         Some("Unauthorized") if prefix.is_empty() => {
             format!("error: You must be logged in to the server ({text})")
         }
-        Some(reason) if !reason.is_empty() => format!("Error from server ({reason}): {prefix}{text}"),
+        Some(reason) if !reason.is_empty() => {
+            format!("Error from server ({reason}): {prefix}{text}")
+        }
         _ => format!("Error from server: {prefix}{text}"),
     }
 }
 
 fn invalid(status: &Status, text: &str) -> String {
-    let Some(details) = &status.details else { return format!("The request is invalid: {text}") };
+    let Some(details) = &status.details else {
+        return format!("The request is invalid: {text}");
+    };
     let kind = details.kind.as_deref().unwrap_or_default();
     let name = details.name.as_deref().unwrap_or_default();
     let causes: Vec<String> = details
@@ -178,7 +196,9 @@ fn invalid(status: &Status, text: &str) -> String {
     match causes.as_slice() {
         [] => head,
         [one] => format!("{head}: {one}"),
-        many => many.iter().fold(format!("{head}: "), |text, cause| format!("{text}\n* {cause}")),
+        many => many.iter().fold(format!("{head}: "), |text, cause| {
+            format!("{text}\n* {cause}")
+        }),
     }
 }
 
@@ -208,8 +228,10 @@ mod tests {
 
     #[test]
     fn errors_about_the_validity_of_certificates_name_the_clock() {
-        for (cause, names_clock) in [("received fatal alert: CertificateExpired", true), ("timed out", false)]
-        {
+        for (cause, names_clock) in [
+            ("received fatal alert: CertificateExpired", true),
+            ("timed out", false),
+        ] {
             let lines = Error::Server(client::ClientError::transport(cause)).lines();
             assert_eq!(lines[0].contains("clock"), names_clock, "{lines:?}");
         }
@@ -217,7 +239,10 @@ mod tests {
 
     #[test]
     fn errors_about_a_pruned_ca_name_the_login_command() {
-        for cause in ["invalid peer certificate: UnknownIssuer", "received fatal alert: UnknownCA"] {
+        for cause in [
+            "invalid peer certificate: UnknownIssuer",
+            "received fatal alert: UnknownCA",
+        ] {
             let lines = Error::Server(client::ClientError::transport(cause)).lines();
             assert!(lines[0].contains("`orlop login "), "{lines:?}");
         }
@@ -251,12 +276,17 @@ mod tests {
 
     #[test]
     fn errors_of_libraries_have_no_dumps_or_links() {
-        let status =
-            json!({"status": "Failure", "reason": "BadRequest", "message": "not running", "code": 400});
-        let error = Error::from(kube::Error::Api(serde_json::from_value(status).expect("a status")));
+        let status = json!({"status": "Failure", "reason": "BadRequest", "message": "not running", "code": 400});
+        let error = Error::from(kube::Error::Api(
+            serde_json::from_value(status).expect("a status"),
+        ));
         assert_eq!(with_causes(&error), "not running");
-        let lost = "peer closed connection without sending TLS close_notify: https://docs.rs/rustls/#eof";
+        let lost =
+            "peer closed connection without sending TLS close_notify: https://docs.rs/rustls/#eof";
         let error = Error::Server(client::ClientError::transport(lost));
-        assert_eq!(error.to_string(), "request failed: the connection was closed unexpectedly");
+        assert_eq!(
+            error.to_string(),
+            "request failed: the connection was closed unexpectedly"
+        );
     }
 }

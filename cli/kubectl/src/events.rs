@@ -50,16 +50,27 @@ pub async fn run(arguments: &EventsArgs) -> Result<()> {
             return message("--for must be in resource/name form");
         };
         let api = session.find(kind).await?;
-        params =
-            params.fields(format!("involvedObject.kind={},involvedObject.name={name}", api.resource.kind));
+        params = params.fields(format!(
+            "involvedObject.kind={},involvedObject.name={name}",
+            api.resource.kind
+        ));
     }
     let resource = event::resource();
     let scope = session.scope(arguments.all_namespaces);
-    let (mut events, version) =
-        list_in_chunks(&session, &resource, scope, params.clone(), arguments.chunk_size).await?;
+    let (mut events, version) = list_in_chunks(
+        &session,
+        &resource,
+        scope,
+        params.clone(),
+        arguments.chunk_size,
+    )
+    .await?;
     let has_requested_type = |event: &Value| {
         arguments.types.is_empty()
-            || arguments.types.iter().any(|kind| kind.eq_ignore_ascii_case(text_at(event, "/type")))
+            || arguments
+                .types
+                .iter()
+                .any(|kind| kind.eq_ignore_ascii_case(text_at(event, "/type")))
     };
     events.retain(has_requested_type);
     events.sort_by_key(|event| event::last_seen(event).to_owned());
@@ -85,7 +96,10 @@ pub async fn run(arguments: &EventsArgs) -> Result<()> {
         return Ok(());
     }
     params.resource_version = Some(version);
-    let mut lines = session.client.watch(&resource, scope, &params, None).await?;
+    let mut lines = session
+        .client
+        .watch(&resource, scope, &params, None)
+        .await?;
     while let Some(batch) = lines.next_batch().await? {
         for line in batch {
             let change = OwnedRawWatchEvent::parse(&line)?;
@@ -104,8 +118,13 @@ pub async fn run(arguments: &EventsArgs) -> Result<()> {
 impl EventsArgs {
     fn print(&self, events: &[Value], with_header: bool) -> Result<()> {
         let now = Timestamp::now();
-        let namespace_cell =
-            |text: &str| if self.all_namespaces { format!("{text}\t") } else { String::new() };
+        let namespace_cell = |text: &str| {
+            if self.all_namespaces {
+                format!("{text}\t")
+            } else {
+                String::new()
+            }
+        };
         let mut text = String::new();
         if with_header {
             text.push_str(&format!(

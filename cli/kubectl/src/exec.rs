@@ -86,9 +86,15 @@ pub async fn run(arguments: &ExecArgs) -> Result<()> {
         return message("you must specify at least one command for the container");
     }
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
-    let files = FilenameArgs { filename: arguments.filename.clone(), recursive: false, kustomize: None };
+    let files = FilenameArgs {
+        filename: arguments.filename.clone(),
+        recursive: false,
+        kustomize: None,
+    };
     let pod = match (&arguments.pod, files.is_empty()) {
-        (Some(name), _) => pod_lookup::one_within(&session, name, arguments.pod_running_timeout).await?,
+        (Some(name), _) => {
+            pod_lookup::one_within(&session, name, arguments.pod_running_timeout).await?
+        }
         (None, false) => {
             let objects = super::manifest::resolve(&session, files.read()?).await?;
             match objects.as_slice() {
@@ -117,7 +123,8 @@ pub fn execute<'a>(
 /// Runs `attach`.
 pub async fn attach(arguments: &AttachArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
-    let pod = pod_lookup::one_within(&session, &arguments.pod, arguments.pod_running_timeout).await?;
+    let pod =
+        pod_lookup::one_within(&session, &arguments.pod, arguments.pod_running_timeout).await?;
     attach_to(&session, &pod, &arguments.streams, &arguments.detach_keys).await
 }
 
@@ -148,11 +155,19 @@ async fn connect(
         tty = false;
     }
 
-    let mut input = Input { stdin: None, tty, keys: keys.filter(|_| tty) };
+    let mut input = Input {
+        stdin: None,
+        tty,
+        keys: keys.filter(|_| tty),
+    };
     if streams.stdin {
         input.stdin = Some(Box::new(tokio::io::stdin()));
     }
-    let mut output = Output { stdout: Box::new(tokio::io::stdout()), received: 0, escapes_errors: false };
+    let mut output = Output {
+        stdout: Box::new(tokio::io::stdout()),
+        received: 0,
+        escapes_errors: false,
+    };
     match connection::communicate(session, pod, &container, command, input, &mut output).await {
         // Other commands succeed after this error, but here the result of the process is unknown.
         Err(error) if error.is_broken_pipe() => Err(Error::Exit(BROKEN_PIPE)),
@@ -174,17 +189,28 @@ pub fn check_exit_status(status: Option<Status>, is_quiet: bool) -> Result<()> {
         if !is_quiet {
             report!("command terminated with exit code {code}");
         }
-        return Err(Error::Exit(u8::try_from(code.clamp(1, MAX_EXIT_STATUS)).unwrap_or(1)));
+        return Err(Error::Exit(
+            u8::try_from(code.clamp(1, MAX_EXIT_STATUS)).unwrap_or(1),
+        ));
     }
-    message(status.message.unwrap_or_else(|| "connection to the container closed unexpectedly".to_owned()))
+    message(
+        status
+            .message
+            .unwrap_or_else(|| "connection to the container closed unexpectedly".to_owned()),
+    )
 }
 
 fn exit_code(status: &Status) -> Option<i64> {
     if status.reason.as_deref() != Some("NonZeroExitCode") {
         return None;
     }
-    let causes = status.details.as_ref().and_then(|details| details.causes.as_ref())?;
-    let cause = causes.iter().find(|cause| cause.reason.as_deref() == Some("ExitCode"))?;
+    let causes = status
+        .details
+        .as_ref()
+        .and_then(|details| details.causes.as_ref())?;
+    let cause = causes
+        .iter()
+        .find(|cause| cause.reason.as_deref() == Some("ExitCode"))?;
     cause.message.as_deref()?.parse().ok()
 }
 
@@ -196,7 +222,9 @@ mod tests {
 
     fn check(status: Value, expected: Option<u8>) {
         let status: Status = serde_json::from_value(status).expect("a status");
-        let code = check_exit_status(Some(status), true).err().map(|error| error.exit_code());
+        let code = check_exit_status(Some(status), true)
+            .err()
+            .map(|error| error.exit_code());
         assert_eq!(code, expected);
     }
 
@@ -207,7 +235,10 @@ mod tests {
             json!({"status": "Failure", "reason": "NonZeroExitCode", "details": {"causes": [{"reason": "ExitCode", "message": "42"}]}}),
             Some(42),
         );
-        check(json!({"status": "Failure", "reason": "InternalError", "message": "no such file"}), Some(1));
+        check(
+            json!({"status": "Failure", "reason": "InternalError", "message": "no such file"}),
+            Some(1),
+        );
         assert!(check_exit_status(None, true).is_err());
     }
 }

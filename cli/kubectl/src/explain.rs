@@ -57,8 +57,15 @@ pub async fn run(arguments: &ExplainArgs) -> Result<()> {
     let word = words.next().unwrap_or_default();
     let api = find(&session, word, arguments.api_version.as_deref()).await?;
     let group_version = api.resource.api_version();
-    let root = if api.resource.group.is_empty() { "api" } else { "apis" };
-    let document: Value = session.client.get_path(&format!("/openapi/v3/{root}/{group_version}")).await?;
+    let root = if api.resource.group.is_empty() {
+        "api"
+    } else {
+        "apis"
+    };
+    let document: Value = session
+        .client
+        .get_path(&format!("/openapi/v3/{root}/{group_version}"))
+        .await?;
     let fields: Vec<&str> = words.collect();
     let text = explanation(&document, &api, &fields, depth)?;
     crate::printers::print_line(text.strip_suffix('\n').unwrap_or(&text))?;
@@ -67,15 +74,29 @@ pub async fn run(arguments: &ExplainArgs) -> Result<()> {
 
 async fn find(session: &CliSession, word: &str, version: Option<&str>) -> Result<ApiResource> {
     let found = session.find(word).await?;
-    let Some(version) = version else { return Ok(found) };
-    match session.discovery().await?.by_kind(version, &found.resource.kind) {
+    let Some(version) = version else {
+        return Ok(found);
+    };
+    match session
+        .discovery()
+        .await?
+        .by_kind(version, &found.resource.kind)
+    {
         Some(other) => Ok(other.clone()),
-        None => message(format!("couldn't find resource for \"{version}, Kind={}\"", found.resource.kind)),
+        None => message(format!(
+            "couldn't find resource for \"{version}, Kind={}\"",
+            found.resource.kind
+        )),
     }
 }
 
 /// Returns the text to print. With `depth`, it has that many levels of fields, without descriptions.
-fn explanation(document: &Value, api: &ApiResource, fields: &[&str], depth: Option<usize>) -> Result<String> {
+fn explanation(
+    document: &Value,
+    api: &ApiResource,
+    fields: &[&str],
+    depth: Option<usize>,
+) -> Result<String> {
     let schemas = Schemas(&document["components"]["schemas"]);
     let resource = &api.resource;
     let Some(kind) = schemas.kind(&resource.group, &resource.version, &resource.kind) else {
@@ -84,7 +105,10 @@ fn explanation(document: &Value, api: &ApiResource, fields: &[&str], depth: Opti
     };
     let mut node = schemas.node(kind);
     for name in fields {
-        match schemas.fields(node.element).find(|(other, _)| other == name) {
+        match schemas
+            .fields(node.element)
+            .find(|(other, _)| other == name)
+        {
             Some((_, field)) => node = schemas.node(field),
             None => return message(format!("field \"{name}\" does not exist")),
         }
@@ -96,16 +120,30 @@ fn explanation(document: &Value, api: &ApiResource, fields: &[&str], depth: Opti
     line(&mut out, format_args!("KIND:       {}", resource.kind));
     line(&mut out, format_args!("VERSION:    {}\n", resource.version));
     if let Some(name) = fields.last() {
-        line(&mut out, format_args!("FIELD: {name} <{}>\n", schemas.type_of(node.field)));
+        line(
+            &mut out,
+            format_args!("FIELD: {name} <{}>\n", schemas.type_of(node.field)),
+        );
         enum_values(&mut out, node.field, "");
     }
     line(&mut out, format_args!("DESCRIPTION:"));
     let of_field = text(&node.field["description"]);
     let of_type = text(&node.element["description"]);
-    let descriptions =
-        if of_field.is_empty() || of_field == of_type { vec![of_type] } else { vec![of_field, of_type] };
+    let descriptions = if of_field.is_empty() || of_field == of_type {
+        vec![of_type]
+    } else {
+        vec![of_field, of_type]
+    };
     for text in descriptions {
-        wrap(&mut out, if text.is_empty() && of_field.is_empty() { "<empty>" } else { text }, "    ");
+        wrap(
+            &mut out,
+            if text.is_empty() && of_field.is_empty() {
+                "<empty>"
+            } else {
+                text
+            },
+            "    ",
+        );
     }
     line(&mut out, format_args!("    "));
     if schemas.fields(node.element).next().is_some() {
@@ -126,7 +164,9 @@ impl<'a> Schemas<'a> {
     fn kind(&self, group: &str, version: &str, kind: &str) -> Option<&'a Value> {
         let has_kind = |schema: &&Value| {
             let mut kinds = items(&schema["x-kubernetes-group-version-kind"]).iter();
-            kinds.any(|one| one["group"] == group && one["version"] == version && one["kind"] == kind)
+            kinds.any(|one| {
+                one["group"] == group && one["version"] == version && one["kind"] == kind
+            })
         };
         self.0.as_object()?.values().find(has_kind)
     }
@@ -135,19 +175,24 @@ impl<'a> Schemas<'a> {
     fn node(&self, field: &'a Value) -> SchemaNode<'a> {
         let mut element = field;
         loop {
-            element =
-                match (self.referenced_type(element), &element["items"], &element["additionalProperties"]) {
-                    (Some((_, target)), ..) => target,
-                    (None, items, _) if items.is_object() => items,
-                    (None, _, values) if values.is_object() => values,
-                    _ => return SchemaNode { field, element },
-                };
+            element = match (
+                self.referenced_type(element),
+                &element["items"],
+                &element["additionalProperties"],
+            ) {
+                (Some((_, target)), ..) => target,
+                (None, items, _) if items.is_object() => items,
+                (None, _, values) if values.is_object() => values,
+                _ => return SchemaNode { field, element },
+            };
         }
     }
 
     /// Returns name and schema of the type that a schema references.
     fn referenced_type(&self, schema: &'a Value) -> Option<(&'a str, &'a Value)> {
-        let reference = schema["$ref"].as_str().or_else(|| schema["allOf"][0]["$ref"].as_str())?;
+        let reference = schema["$ref"]
+            .as_str()
+            .or_else(|| schema["allOf"][0]["$ref"].as_str())?;
         let name = reference.rsplit('/').next()?;
         self.0.get(name).map(|target| (name, target))
     }
@@ -165,7 +210,10 @@ impl<'a> Schemas<'a> {
         match text(&schema["type"]) {
             "array" => format!("[]{}", self.type_of(&schema["items"])),
             "object" if schema["additionalProperties"].is_object() => {
-                format!("map[string]{}", self.type_of(&schema["additionalProperties"]))
+                format!(
+                    "map[string]{}",
+                    self.type_of(&schema["additionalProperties"])
+                )
             }
             "" if schema["x-kubernetes-int-or-string"] == true => "IntOrString".to_owned(),
             "" | "object" => "Object".to_owned(),
@@ -176,13 +224,28 @@ impl<'a> Schemas<'a> {
     /// Writes the fields of a type with their descriptions.
     fn write_fields(&self, out: &mut String, schema: &'a Value) {
         for (name, field) in self.fields(schema) {
-            line(out, format_args!("  {name}\t<{}>{}", self.type_of(field), required(schema, name)));
+            line(
+                out,
+                format_args!(
+                    "  {name}\t<{}>{}",
+                    self.type_of(field),
+                    required(schema, name)
+                ),
+            );
             enum_values(out, field, "  ");
             let mut description = text(&field["description"]);
             if description.is_empty() {
                 description = text(&self.node(field).element["description"]);
             }
-            wrap(out, if description.is_empty() { "<no description>" } else { description }, "    ");
+            wrap(
+                out,
+                if description.is_empty() {
+                    "<no description>"
+                } else {
+                    description
+                },
+                "    ",
+            );
             line(out, format_args!(""));
         }
     }
@@ -201,24 +264,40 @@ impl<'a> Schemas<'a> {
         }
         parents.push(schema);
         for (name, field) in self.fields(schema) {
-            line(out, format_args!("{indent}{name}\t<{}>{}", self.type_of(field), required(schema, name)));
+            line(
+                out,
+                format_args!(
+                    "{indent}{name}\t<{}>{}",
+                    self.type_of(field),
+                    required(schema, name)
+                ),
+            );
             enum_values(out, field, indent);
-            self.write_tree(out, self.node(field).element, &format!("{indent}  "), depth, parents);
+            self.write_tree(
+                out,
+                self.node(field).element,
+                &format!("{indent}  "),
+                depth,
+                parents,
+            );
         }
         parents.pop();
     }
 }
 
 fn required(schema: &Value, name: &str) -> &'static str {
-    let required = schema["required"].as_array().is_some_and(|names| names.iter().any(|one| one == name));
+    let required = schema["required"]
+        .as_array()
+        .is_some_and(|names| names.iter().any(|one| one == name));
     if required { " -required-" } else { "" }
 }
 
 /// Writes the allowed values of a field, if its schema has an enum.
 fn enum_values(out: &mut String, field: &Value, indent: &str) {
     let values = field["enum"].as_array().into_iter().flatten();
-    let values: Vec<String> =
-        values.map(|value| value.as_str().map_or(value.to_string(), str::to_owned)).collect();
+    let values: Vec<String> = values
+        .map(|value| value.as_str().map_or(value.to_string(), str::to_owned))
+        .collect();
     if !values.is_empty() {
         line(out, format_args!("{indent}enum: {}", values.join(", ")));
     }
@@ -309,6 +388,10 @@ mod tests {
     fn long_lines_are_wrapped() {
         let mut out = String::new();
         wrap(&mut out, &"word ".repeat(40), "    ");
-        assert!(out.lines().all(|line| line.len() <= LINE_WIDTH && line.starts_with("    word")), "{out}");
+        assert!(
+            out.lines()
+                .all(|line| line.len() <= LINE_WIDTH && line.starts_with("    word")),
+            "{out}"
+        );
     }
 }

@@ -67,12 +67,21 @@ pub struct ExposeArgs {
 
 /// Runs `expose`.
 pub async fn run(arguments: &ExposeArgs) -> Result<()> {
-    let ExposeArgs { resources, generated, .. } = arguments;
+    let ExposeArgs {
+        resources,
+        generated,
+        ..
+    } = arguments;
     let printer = generated.print.printer()?;
     let session = CliSession::open(&arguments.connection, &arguments.field_manager).await?;
     // The objects of manifests need not exist yet.
     let objects: Vec<Value> = if resources.files.is_empty() {
-        resources.find(&session).await?.into_iter().map(|found| found.value).collect()
+        resources
+            .find(&session)
+            .await?
+            .into_iter()
+            .map(|found| found.value)
+            .collect()
     } else {
         let resolved = manifest::resolve(&session, resources.files.read()?).await?;
         resolved.into_iter().map(|found| found.value).collect()
@@ -83,7 +92,9 @@ pub async fn run(arguments: &ExposeArgs) -> Result<()> {
         if generated.dry_run != DryRun::Client || namespace != session.namespace {
             service["metadata"]["namespace"] = json!(namespace);
         }
-        let service = generated.create(&session, &services(), generated.with_overrides(service)?).await?;
+        let service = generated
+            .create(&session, &services(), generated.with_overrides(service)?)
+            .await?;
         printer.print_result(service, &format!("exposed{}", generated.dry_run.suffix()))?;
     }
     Ok(())
@@ -95,12 +106,26 @@ impl ExposeArgs {
     /// Returns the Service for a resource.
     fn service(&self, object: &Value) -> Result<Value> {
         let kind = text_at(object, "/kind");
-        if !["Pod", "Service", "ReplicationController", "Deployment", "ReplicaSet"].contains(&kind) {
+        if ![
+            "Pod",
+            "Service",
+            "ReplicationController",
+            "Deployment",
+            "ReplicaSet",
+        ]
+        .contains(&kind)
+        {
             let (group, _) = api::registry::split_api_version(text_at(object, "/apiVersion"));
-            return message(format!("cannot expose a {}", super::discovery::qualified(kind, group)));
+            return message(format!(
+                "cannot expose a {}",
+                super::discovery::qualified(kind, group)
+            ));
         }
-        let selector =
-            if self.selector.is_empty() { selector_of(object)? } else { pairs("selector", &self.selector)? };
+        let selector = if self.selector.is_empty() {
+            selector_of(object)?
+        } else {
+            pairs("selector", &self.selector)?
+        };
         let mut spec = json!({"selector": selector});
         let ports = self.ports(object);
         if !ports.is_empty() {
@@ -121,7 +146,12 @@ impl ExposeArgs {
         if let Some(address) = &self.external_ip {
             spec["externalIPs"] = json!([address]);
         }
-        let own_name = || text_at(object, "/metadata/name").chars().take(MAX_NAME_CHARS).collect::<String>();
+        let own_name = || {
+            text_at(object, "/metadata/name")
+                .chars()
+                .take(MAX_NAME_CHARS)
+                .collect::<String>()
+        };
         let mut metadata = json!({"name": self.name.clone().unwrap_or_else(own_name)});
         if !self.labels.is_empty() {
             metadata["labels"] = pairs("label", &self.labels)?;
@@ -142,17 +172,24 @@ impl ExposeArgs {
         }
         let mut ports = Vec::new();
         for (number, position) in numbers.iter().zip(1_usize..) {
-            let own =
-                declared.iter().filter(|(declared, _)| declared == number).map(|(_, protocol)| *protocol);
-            let mut protocols: Vec<&str> =
-                self.protocol.as_deref().map_or_else(|| own.collect(), |given| vec![given]);
+            let own = declared
+                .iter()
+                .filter(|(declared, _)| declared == number)
+                .map(|(_, protocol)| *protocol);
+            let mut protocols: Vec<&str> = self
+                .protocol
+                .as_deref()
+                .map_or_else(|| own.collect(), |given| vec![given]);
             protocols.sort_unstable();
             protocols.dedup();
             if protocols.is_empty() {
                 protocols.push("TCP");
             }
             for protocol in &protocols {
-                let target = self.target_port.as_deref().map_or_else(|| json!(number), number_or_name);
+                let target = self
+                    .target_port
+                    .as_deref()
+                    .map_or_else(|| json!(number), number_or_name);
                 let mut port = json!({"port": number, "protocol": protocol, "targetPort": target});
                 if protocols.len() > 1 {
                     port["name"] = json!(format!("port-{position}-{}", protocol.to_lowercase()));
@@ -173,7 +210,11 @@ fn selector_of(object: &Value) -> Result<Value> {
         "Pod" => &object["metadata"]["labels"],
         "Service" | "ReplicationController" => selector,
         _ if selector["matchExpressions"][0].is_null() => &selector["matchLabels"],
-        _ => return message("a Service cannot have the matchExpressions of this selector; use --selector"),
+        _ => {
+            return message(
+                "a Service cannot have the matchExpressions of this selector; use --selector",
+            );
+        }
     };
     if labels.as_object().is_none_or(Map::is_empty) {
         return message(
@@ -185,9 +226,14 @@ fn selector_of(object: &Value) -> Result<Value> {
 
 /// Returns the numbers and protocols of the ports of a Service, or of the containers of a pod or workload.
 fn declared_ports(object: &Value) -> Vec<(u64, &str)> {
-    let spec = object.pointer("/spec/template/spec").unwrap_or(&object["spec"]);
+    let spec = object
+        .pointer("/spec/template/spec")
+        .unwrap_or(&object["spec"]);
     let containers = spec["containers"].as_array().into_iter().flatten();
-    let ports = containers.chain([spec]).filter_map(|owner| owner["ports"].as_array()).flatten();
+    let ports = containers
+        .chain([spec])
+        .filter_map(|owner| owner["ports"].as_array())
+        .flatten();
     ports
         .filter_map(|port| {
             let number = port["containerPort"].as_u64().or(port["port"].as_u64())?;
@@ -208,17 +254,22 @@ mod tests {
 
     #[test]
     fn ports_selector_and_labels_come_from_the_resource() {
-        let ports =
-            json!([{"containerPort": 53}, {"containerPort": 53, "protocol": "UDP"}, {"containerPort": 80}]);
+        let ports = json!([{"containerPort": 53}, {"containerPort": 53, "protocol": "UDP"}, {"containerPort": 80}]);
         let found = service("", ports).unwrap();
-        assert_eq!(found["metadata"], json!({"name": "dns", "labels": {"a": "b"}}));
+        assert_eq!(
+            found["metadata"],
+            json!({"name": "dns", "labels": {"a": "b"}})
+        );
         let expected = json!({"selector": {"app": "dns"}, "ports": [
             {"name": "port-1-tcp", "port": 53, "protocol": "TCP", "targetPort": 53},
             {"name": "port-1-udp", "port": 53, "protocol": "UDP", "targetPort": 53},
             {"name": "port-2", "port": 80, "protocol": "TCP", "targetPort": 80}]});
         assert_eq!(found["spec"], expected);
         service("", json!([])).expect_err("no port");
-        assert_eq!(service("--cluster-ip=None", json!([])).unwrap()["spec"]["clusterIP"], "None");
+        assert_eq!(
+            service("--cluster-ip=None", json!([])).unwrap()["spec"]["clusterIP"],
+            "None"
+        );
     }
 
     #[test]
@@ -226,7 +277,10 @@ mod tests {
         let flags = "--name=n --labels=l=1 --selector=s=1 --port=1 --target-port=dns --protocol=UDP --type=LoadBalancer \
             --external-ip=192.0.2.1 --load-balancer-ip=192.0.2.2 --session-affinity=ClientIP";
         let found = service(flags, json!([{"containerPort": 53}])).unwrap();
-        assert_eq!(found["metadata"], json!({"name": "n", "labels": {"l": "1"}}));
+        assert_eq!(
+            found["metadata"],
+            json!({"name": "n", "labels": {"l": "1"}})
+        );
         let expected = json!({"selector": {"s": "1"}, "ports": [{"port": 1, "protocol": "UDP", "targetPort": "dns"}],
             "type": "LoadBalancer", "externalIPs": ["192.0.2.1"], "loadBalancerIP": "192.0.2.2", "sessionAffinity": "ClientIP"});
         assert_eq!(found["spec"], expected);

@@ -8,8 +8,7 @@ pub const CONTAINER: &str = "Container name; default is the pod's default contai
 pub const DRY_RUN: &str =
     "Preview only: `client` prints the result locally, `server` validates it without saving";
 /// `--field-selector`.
-pub const FIELD_SELECTOR: &str =
-    "Field selector, such as status.phase=Running; supports =, == and !=. The fields depend on the type";
+pub const FIELD_SELECTOR: &str = "Field selector, such as status.phase=Running; supports =, == and !=. The fields depend on the type";
 /// `-f`, `--filename`.
 pub const FILENAME: &str = "Manifest file, directory or URL, or - for stdin; can be repeated";
 /// `--field-manager`.
@@ -21,13 +20,15 @@ pub const CHUNK_SIZE: &str = "Page size of list requests; 0 disables paging";
 /// `--pod-running-timeout`.
 pub const POD_RUNNING_TIMEOUT: &str = "Time to wait until a workload or service has a pod";
 /// `--grace-period`.
-pub const GRACE_PERIOD: &str = "Seconds for graceful termination; negative uses the pod's own value";
+pub const GRACE_PERIOD: &str =
+    "Seconds for graceful termination; negative uses the pod's own value";
 /// `--ignore-not-found`.
 pub const IGNORE_NOT_FOUND: &str = "Succeed if a resource does not exist";
 /// `--no-headers`.
 pub const NO_HEADERS: &str = "Omit the header line";
 /// `-o`, `--output`, of commands that print resources.
-pub const OUTPUT: &str = "Output format: json, yaml, name, wide, jsonpath=…, go-template=…, custom-columns=…";
+pub const OUTPUT: &str =
+    "Output format: json, yaml, name, wide, jsonpath=…, go-template=…, custom-columns=…";
 /// `-o`, `--output`, of commands that can only print names instead of their usual message.
 pub const OUTPUT_NAME: &str = "Output format: name";
 /// `--overwrite`.

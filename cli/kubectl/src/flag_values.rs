@@ -7,7 +7,8 @@ use super::error::{Error, Result, message};
 
 /// Returns an IntOrString.
 pub fn number_or_name(text: &str) -> Value {
-    text.parse::<i32>().map_or_else(|_| json!(text), |number| json!(number))
+    text.parse::<i32>()
+        .map_or_else(|_| json!(text), |number| json!(number))
 }
 
 /// Returns a map from `KEY=VALUE` pairs. `noun` names a pair in errors.
@@ -16,7 +17,9 @@ pub fn pairs(noun: &str, texts: &[String]) -> Result<Value> {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), json!(value))),
         _ => message(format!("invalid {noun} \"{text}\": expected KEY=VALUE")),
     });
-    entries.collect::<Result<Map<String, Value>>>().map(Value::Object)
+    entries
+        .collect::<Result<Map<String, Value>>>()
+        .map(Value::Object)
 }
 
 /// Parses a label selector. An empty one selects everything.
@@ -43,7 +46,11 @@ pub fn label_selector(text: &str) -> Result<Value> {
             (SelectorOperator::Exists | SelectorOperator::DoesNotExist, _) => {
                 expressions.push(json!({"key": key, "operator": operator}));
             }
-            _ => return message(format!("invalid selector \"{text}\": objects cannot contain < or >")),
+            _ => {
+                return message(format!(
+                    "invalid selector \"{text}\": objects cannot contain < or >"
+                ));
+            }
         }
     }
     if !expressions.is_empty() {

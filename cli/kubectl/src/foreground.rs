@@ -37,17 +37,23 @@ async fn watch_start(
     let target = pod_lookup::target(pod);
     let mut reason = String::new();
     let started = watch_until(&session.client, &target, timeout, |pod| {
-        let Some(pod) = pod else { return message("the pod was deleted before its container started") };
+        let Some(pod) = pod else {
+            return message("the pod was deleted before its container started");
+        };
         let status = container_status(pod, container);
         if status["state"]["running"].is_object() {
             return Ok(Some(true));
         }
-        if status["state"]["terminated"].is_object() || status["lastState"]["terminated"].is_object() {
+        if status["state"]["terminated"].is_object()
+            || status["lastState"]["terminated"].is_object()
+        {
             return Ok(Some(false));
         }
         if api::component::json::is_terminal(pod) {
             let cause = text_at(pod, "/status/message");
-            return message(format!("the pod failed before its container started: {cause}"));
+            return message(format!(
+                "the pod failed before its container started: {cause}"
+            ));
         }
         let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
         let mut sources = [&status["state"]["waiting"]].into_iter().chain(conditions);
@@ -59,7 +65,8 @@ async fn watch_start(
     })
     .await?;
     let name = &target.key.name;
-    started.ok_or_else(|| Error::Message(format!("timed out waiting for pod {name} to start{reason}")))
+    started
+        .ok_or_else(|| Error::Message(format!("timed out waiting for pod {name} to start{reason}")))
 }
 
 /// Prints what a running container has written so far, and attaches to it.
@@ -82,7 +89,9 @@ pub fn attach<'a>(
         match exec::attach_to(session, pod, streams, keys).await {
             Err(error @ Error::Stream(_)) => {
                 let name = text_at(pod, "/metadata/name");
-                report!("warning: couldn't attach to pod/{name}, falling back to streaming logs: {error}");
+                report!(
+                    "warning: couldn't attach to pod/{name}, falling back to streaming logs: {error}"
+                );
                 logs::continue_container(session, pod, &container, true, &mut printed).await
             }
             result => result,
@@ -115,7 +124,11 @@ pub fn run<'a>(
 }
 
 /// Waits until the pod has finished, and fails with the exit status of the container unless it has succeeded.
-pub fn wait_for_exit<'a>(session: &'a CliSession, pod: &'a Value, container: &'a str) -> RunningCommand<'a> {
+pub fn wait_for_exit<'a>(
+    session: &'a CliSession,
+    pod: &'a Value,
+    container: &'a str,
+) -> RunningCommand<'a> {
     Box::pin(async move {
         let target = pod_lookup::target(pod);
         let finished = watch_until(&session.client, &target, None, |pod| match pod {
@@ -127,10 +140,21 @@ pub fn wait_for_exit<'a>(session: &'a CliSession, pod: &'a Value, container: &'a
             return Ok(());
         }
         let terminated = &container_status(&pod, container)["state"]["terminated"];
-        let reason = terminated["reason"].as_str().unwrap_or(text_at(&pod, "/status/reason"));
-        let cause = terminated["message"].as_str().map(|text| format!(": {text}")).unwrap_or_default();
-        report!("pod {}/{} terminated ({reason}){cause}", target.key.namespace, target.key.name);
-        let code = terminated["exitCode"].as_u64().and_then(|code| u8::try_from(code).ok());
+        let reason = terminated["reason"]
+            .as_str()
+            .unwrap_or(text_at(&pod, "/status/reason"));
+        let cause = terminated["message"]
+            .as_str()
+            .map(|text| format!(": {text}"))
+            .unwrap_or_default();
+        report!(
+            "pod {}/{} terminated ({reason}){cause}",
+            target.key.namespace,
+            target.key.name
+        );
+        let code = terminated["exitCode"]
+            .as_u64()
+            .and_then(|code| u8::try_from(code).ok());
         Err(Error::Exit(code.unwrap_or(1).max(1)))
     })
 }

@@ -38,7 +38,10 @@ pub fn services() -> RestMapping {
 
 /// Returns the reference to an object that the server has created.
 pub fn reference(resource: RestMapping, object: &Value) -> ObjectRef {
-    let key = ObjectKey::new(text_at(object, "/metadata/namespace"), text_at(object, "/metadata/name"));
+    let key = ObjectKey::new(
+        text_at(object, "/metadata/namespace"),
+        text_at(object, "/metadata/name"),
+    );
     ObjectRef { resource, key }
 }
 
@@ -47,16 +50,23 @@ pub fn reference(resource: RestMapping, object: &Value) -> ObjectRef {
 impl GeneratedArgs {
     /// Applies `--overrides` to an object of the core group.
     pub fn with_overrides(&self, mut object: Value) -> Result<Value> {
-        let Some(text) = self.overrides.as_deref().filter(|text| !text.is_empty()) else { return Ok(object) };
+        let Some(text) = self.overrides.as_deref().filter(|text| !text.is_empty()) else {
+            return Ok(object);
+        };
         let invalid = |reason: String| Error::Message(format!("invalid --overrides: {reason}"));
         let patch = yaml::parse(text.as_bytes())
             .map_err(|error| invalid(error.to_string()))?
             .pop()
             .unwrap_or_default();
         let schemas = api::schema::builtin();
-        let result = match (self.override_type, schemas.type_of("", "v1", text_at(&object, "/kind"))) {
+        let result = match (
+            self.override_type,
+            schemas.type_of("", "v1", text_at(&object, "/kind")),
+        ) {
             (PatchTypeArg::Json, _) => api::patch::json(&mut object, &patch),
-            (PatchTypeArg::Strategic, Some(id)) => api::patch::strategic(schemas, id, &mut object, &patch),
+            (PatchTypeArg::Strategic, Some(id)) => {
+                api::patch::strategic(schemas, id, &mut object, &patch)
+            }
             _ => api::patch::merge(&mut object, &patch),
         };
         result.map_err(|error| invalid(error.to_string()))?;
@@ -86,8 +96,10 @@ impl GeneratedArgs {
         if self.dry_run == DryRun::Client {
             return Ok(object);
         }
-        let created =
-            session.client.create_object(resource, Some(&namespace), &object, &self.dry_run.params()).await;
+        let created = session
+            .client
+            .create_object(resource, Some(&namespace), &object, &self.dry_run.params())
+            .await;
         created.map_err(|error| session.connection_error(error.into()))
     }
 }
@@ -99,8 +111,7 @@ mod tests {
     use super::*;
 
     fn containers(flags: &str) -> Result<Value> {
-        let pod =
-            json!({"kind": "Pod", "metadata": {}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
+        let pod = json!({"kind": "Pod", "metadata": {}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
         Ok(crate::test_arguments::parse::<GeneratedArgs>(flags).with_overrides(pod)?["spec"]["containers"]
             .take())
     }
@@ -108,8 +119,14 @@ mod tests {
     #[test]
     fn overrides_are_patches() {
         let flag = r#"--overrides={"spec":{"containers":[{"name":"a","tty":true}]}}"#;
-        assert_eq!(containers(flag).unwrap(), json!([{"name": "a", "tty": true}]));
-        assert_eq!(containers(&format!("{flag} --override-type=strategic")).unwrap()[0]["image"], "i");
+        assert_eq!(
+            containers(flag).unwrap(),
+            json!([{"name": "a", "tty": true}])
+        );
+        assert_eq!(
+            containers(&format!("{flag} --override-type=strategic")).unwrap()[0]["image"],
+            "i"
+        );
         containers("--overrides=[1]").expect_err("no object");
     }
 }

@@ -94,7 +94,10 @@ struct GetTarget {
 pub async fn run(arguments: &GetArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
     if let Some(path) = &arguments.raw {
-        let text = session.client.request_bytes(Client::new_request(Method::GET, path)?).await;
+        let text = session
+            .client
+            .request_bytes(Client::new_request(Method::GET, path)?)
+            .await;
         let text = text.map_err(|error| session.connection_error(error.into()))?;
         std::io::stdout().write_all(&StreamFilter::for_stdout().finish(&text))?;
         return Ok(());
@@ -103,20 +106,31 @@ pub async fn run(arguments: &GetArgs) -> Result<()> {
     let output = printer.format;
     let show_managed_fields = printer.show_managed_fields;
     if arguments.output_watch_events && !arguments.watch && !arguments.watch_only {
-        return message("--output-watch-events option can only be used with --watch or --watch-only");
+        return message(
+            "--output-watch-events option can only be used with --watch or --watch-only",
+        );
     }
     let targets = targets(arguments, &session).await?;
     if arguments.subresource.is_some() && targets.iter().any(|target| target.name.is_none()) {
         return message("--subresource needs the names of the objects");
     }
-    let get = GetOperation { arguments, session: &session, output: &output, show_managed_fields };
+    let get = GetOperation {
+        arguments,
+        session: &session,
+        output: &output,
+        show_managed_fields,
+    };
     if arguments.watch || arguments.watch_only {
         return match targets.as_slice() {
             [target] => get.watch(target).await,
             _ => message("you may only specify a single resource type"),
         };
     }
-    if output.is_table() { get.print_tables(&targets).await } else { get.print_objects(&targets).await }
+    if output.is_table() {
+        get.print_tables(&targets).await
+    } else {
+        get.print_objects(&targets).await
+    }
 }
 
 async fn targets(arguments: &GetArgs, session: &CliSession) -> Result<Vec<GetTarget>> {
@@ -135,9 +149,14 @@ async fn targets(arguments: &GetArgs, session: &CliSession) -> Result<Vec<GetTar
     }
     let scope = session.scope(selectors.all_namespaces).map(str::to_owned);
     match resource_builder::parse_resources(session.discovery().await?, &names.words)? {
-        ParsedResources::Types(types) => {
-            Ok(types.into_iter().map(|api| GetTarget { api, namespace: scope.clone(), name: None }).collect())
-        }
+        ParsedResources::Types(types) => Ok(types
+            .into_iter()
+            .map(|api| GetTarget {
+                api,
+                namespace: scope.clone(),
+                name: None,
+            })
+            .collect()),
         ParsedResources::Names(_) if selectors.selector.is_some() => {
             message("name cannot be provided when a selector is specified")
         }
@@ -146,7 +165,11 @@ async fn targets(arguments: &GetArgs, session: &CliSession) -> Result<Vec<GetTar
         }
         ParsedResources::Names(pairs) => Ok(pairs
             .into_iter()
-            .map(|(api, name)| GetTarget { api, namespace: scope.clone(), name: Some(name) })
+            .map(|(api, name)| GetTarget {
+                api,
+                namespace: scope.clone(),
+                name: Some(name),
+            })
             .collect()),
     }
 }
@@ -164,7 +187,8 @@ impl GetOperation<'_> {
     fn print_options(&self, with_kind: Option<String>, api: &ApiResource) -> PrintOptions {
         PrintOptions {
             wide: matches!(self.output, OutputFormat::Table { wide: true }),
-            with_namespace: self.arguments.selection.selectors.all_namespaces && api.resource.namespaced,
+            with_namespace: self.arguments.selection.selectors.all_namespaces
+                && api.resource.namespaced,
             with_kind: with_kind.or_else(|| self.arguments.show_kind.then(|| api.qualified_kind())),
             show_labels: self.arguments.show_labels,
             label_columns: self.arguments.label_columns.clone(),
@@ -173,7 +197,11 @@ impl GetOperation<'_> {
     }
 
     fn accept(&self) -> &'static str {
-        if self.output.is_table() && self.arguments.server_print { ACCEPT_TABLE } else { "application/json" }
+        if self.output.is_table() && self.arguments.server_print {
+            ACCEPT_TABLE
+        } else {
+            "application/json"
+        }
     }
 
     /// With `--output-watch-events`, adds a first column with the type of the change.
@@ -199,12 +227,16 @@ impl GetOperation<'_> {
     async fn print_tables(&self, targets: &[GetTarget]) -> Result<()> {
         let mut errors = Vec::new();
         let mut printed = false;
-        let several_types =
-            targets.first().is_some_and(|first| targets.iter().any(|target| target.api != first.api));
+        let several_types = targets
+            .first()
+            .is_some_and(|first| targets.iter().any(|target| target.api != first.api));
         // Consecutive targets of the same type share a table.
         for group in targets.chunk_by(|left, right| left.api == right.api) {
             let Some(first) = group.first() else { continue };
-            let options = self.print_options(several_types.then(|| first.api.qualified_kind()), &first.api);
+            let options = self.print_options(
+                several_types.then(|| first.api.qualified_kind()),
+                &first.api,
+            );
             let mut printer = TablePrinter::default();
             for target in group {
                 match self.add_rows(target, &options, &mut printer).await {
@@ -231,7 +263,10 @@ impl GetOperation<'_> {
     fn print_no_resources(&self, targets: &[GetTarget]) {
         let namespaced = targets.iter().any(|target| target.api.resource.namespaced);
         if namespaced && !self.arguments.selection.selectors.all_namespaces {
-            report!("No resources found in {} namespace.", self.session.namespace);
+            report!(
+                "No resources found in {} namespace.",
+                self.session.namespace
+            );
         } else {
             report!("No resources found");
         }
@@ -245,7 +280,12 @@ impl GetOperation<'_> {
         printer: &mut TablePrinter,
     ) -> Result<()> {
         let mut params = self.list_params(target);
-        let sort = self.arguments.sort_by.as_deref().map(Template::relaxed).transpose()?;
+        let sort = self
+            .arguments
+            .sort_by
+            .as_deref()
+            .map(Template::relaxed)
+            .transpose()?;
         // Rows can only be sorted when all pages have arrived.
         let mut unsorted: Option<Table> = None;
         loop {
@@ -283,12 +323,16 @@ impl GetOperation<'_> {
                 "{}?includeObject={include}",
                 resource.object_path(namespace, name, self.arguments.subresource.as_deref())
             ),
-            None => {
-                params.append_to(format!("{}?includeObject={include}", resource.collection_path(namespace)))
-            }
+            None => params.append_to(format!(
+                "{}?includeObject={include}",
+                resource.collection_path(namespace)
+            )),
         };
         let mut request = Client::new_request(Method::GET, &path)?;
-        request.headers_mut().insert(header::ACCEPT, http::HeaderValue::from_static(self.accept()));
+        request.headers_mut().insert(
+            header::ACCEPT,
+            http::HeaderValue::from_static(self.accept()),
+        );
         let bytes = self.session.client.request_bytes(request).await?;
         let table: Table = serde_json::from_slice(&bytes).map_err(client::ClientError::Decode)?;
         if table.column_definitions.is_empty() && table.rows.is_empty() {
@@ -308,9 +352,19 @@ impl GetOperation<'_> {
             }
         }
         let single = targets.len() == 1 && targets.iter().all(|target| target.name.is_some());
-        if let Some(path) = self.arguments.sort_by.as_deref().map(Template::relaxed).transpose()? {
+        if let Some(path) = self
+            .arguments
+            .sort_by
+            .as_deref()
+            .map(Template::relaxed)
+            .transpose()?
+        {
             items.sort_by(|left: &Value, right| {
-                let key = |value| path.find(value).ok().and_then(|found: Vec<&Value>| found.first().copied());
+                let key = |value| {
+                    path.find(value)
+                        .ok()
+                        .and_then(|found: Vec<&Value>| found.first().copied())
+                };
                 table::compare(key(left), key(right))
             });
         }
@@ -327,7 +381,9 @@ impl GetOperation<'_> {
             let mut out = std::io::BufWriter::new(std::io::stdout().lock());
             match self.output {
                 OutputFormat::CustomColumns(columns) => {
-                    out.write_all(in_columns(columns, &value, !self.arguments.no_headers)?.as_bytes())?;
+                    out.write_all(
+                        in_columns(columns, &value, !self.arguments.no_headers)?.as_bytes(),
+                    )?;
                 }
                 output => output.print(&value, &mut out)?,
             }
@@ -344,7 +400,10 @@ impl GetOperation<'_> {
             items.push(self.session.client.get_path(&path).await?);
         } else {
             let params = self.list_params(target);
-            visit_list(self.session, resource, namespace, params, |item| items.push(item)).await?;
+            visit_list(self.session, resource, namespace, params, |item| {
+                items.push(item)
+            })
+            .await?;
         }
         Ok(())
     }
@@ -353,24 +412,40 @@ impl GetOperation<'_> {
     async fn watch(&self, target: &GetTarget) -> Result<()> {
         let options = self.print_options(None, &target.api);
         let mut printer = TablePrinter::default();
-        let params = ListParams { limit: None, ..self.list_params(target) };
-        let mut version = self.print_initial_list(target, &params, &options, &mut printer).await?;
+        let params = ListParams {
+            limit: None,
+            ..self.list_params(target)
+        };
+        let mut version = self
+            .print_initial_list(target, &params, &options, &mut printer)
+            .await?;
         loop {
-            let params = ListParams { resource_version: Some(version.clone()), ..params.clone() };
+            let params = ListParams {
+                resource_version: Some(version.clone()),
+                ..params.clone()
+            };
             let accept = self.accept();
             let resource = &target.api.resource;
-            let watch =
-                self.session.client.watch_as(resource, target.namespace.as_deref(), &params, None, accept);
+            let watch = self.session.client.watch_as(
+                resource,
+                target.namespace.as_deref(),
+                &params,
+                None,
+                accept,
+            );
             let mut lines = watch.await?;
             while let Some(batch) = lines.next_batch().await? {
                 for line in batch {
                     let event = OwnedRawWatchEvent::parse(&line)?;
                     if event.kind == "ERROR" {
                         // Error ignored: the event was parsed, so its object is valid JSON.
-                        let status: Value = serde_json::from_str(event.object.get()).unwrap_or_default();
+                        let status: Value =
+                            serde_json::from_str(event.object.get()).unwrap_or_default();
                         return message(text_at(&status, "/message"));
                     }
-                    if let Some(current) = self.print_event(&event, &target.api, &options, &mut printer)? {
+                    if let Some(current) =
+                        self.print_event(&event, &target.api, &options, &mut printer)?
+                    {
                         version = current;
                     }
                 }
@@ -394,7 +469,11 @@ impl GetOperation<'_> {
             let _: Value = self.session.client.get_path(&path).await?;
         }
         if self.output.is_table() {
-            let list = GetTarget { api: target.api.clone(), namespace: target.namespace.clone(), name: None };
+            let list = GetTarget {
+                api: target.api.clone(),
+                namespace: target.namespace.clone(),
+                name: None,
+            };
             let mut page = self.fetch_table(&list, params, false).await?;
             let version = std::mem::take(&mut page.metadata.resource_version);
             if self.arguments.watch_only {
@@ -407,9 +486,18 @@ impl GetOperation<'_> {
             }
             return Ok(version);
         }
-        let list = self.session.client.list_page(&target.api.resource, namespace, params).await?;
+        let list = self
+            .session
+            .client
+            .list_page(&target.api.resource, namespace, params)
+            .await?;
         if !self.arguments.watch_only {
-            for item in list.get("items").and_then(Value::as_array).into_iter().flatten() {
+            for item in list
+                .get("items")
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten()
+            {
                 self.print_object(item.clone(), &target.api, "ADDED")?;
             }
         }
@@ -443,10 +531,17 @@ impl GetOperation<'_> {
         options: &PrintOptions,
         printer: &mut TablePrinter,
     ) -> Result<Option<String>> {
-        let object: Value = serde_json::from_str(event.object.get()).map_err(client::ClientError::Decode)?;
-        let pointers = ["/metadata/resourceVersion", "/rows/0/object/metadata/resourceVersion"];
+        let object: Value =
+            serde_json::from_str(event.object.get()).map_err(client::ClientError::Decode)?;
+        let pointers = [
+            "/metadata/resourceVersion",
+            "/rows/0/object/metadata/resourceVersion",
+        ];
         let versions = pointers.map(|pointer| text_at(&object, pointer));
-        let version = versions.into_iter().find(|version| !version.is_empty()).map(str::to_owned);
+        let version = versions
+            .into_iter()
+            .find(|version| !version.is_empty())
+            .map(str::to_owned);
         if event.kind == "BOOKMARK" {
             return Ok(version);
         }
@@ -465,21 +560,28 @@ impl GetOperation<'_> {
 fn table_of_names(bytes: &[u8]) -> Result<Table> {
     let response: Value = serde_json::from_slice(bytes).map_err(client::ClientError::Decode)?;
     if text_at(&response, "/kind") == "Table" {
-        return serde_json::from_value(response).map_err(|error| client::ClientError::Decode(error).into());
+        return serde_json::from_value(response)
+            .map_err(|error| client::ClientError::Decode(error).into());
     }
-    let metadata: Option<_> =
-        serde_json::from_value(response["metadata"].clone()).map_err(client::ClientError::Decode)?;
+    let metadata: Option<_> = serde_json::from_value(response["metadata"].clone())
+        .map_err(client::ClientError::Decode)?;
     let now = jiff::Timestamp::now();
     let rows = super::printers::items(&response).into_iter().map(|item| {
         let age = super::describe::age_of(text_at(item, "/metadata/creationTimestamp"), now);
         table::Row {
-            cells: vec![Value::from(text_at(item, "/metadata/name")), Value::from(age)],
+            cells: vec![
+                Value::from(text_at(item, "/metadata/name")),
+                Value::from(age),
+            ],
             object: item.clone(),
         }
     });
     Ok(Table {
         column_definitions: ["Name", "Age"]
-            .map(|name| table::Column { name: name.to_owned(), priority: 0 })
+            .map(|name| table::Column {
+                name: name.to_owned(),
+                priority: 0,
+            })
             .to_vec(),
         rows: rows.collect(),
         event: None,

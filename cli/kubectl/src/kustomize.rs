@@ -65,7 +65,12 @@ pub fn build(directory: &str) -> Result<Vec<u8>> {
 
 fn execute(directory: &str, flags: &[String], stdout: Stdio) -> Result<Vec<u8>> {
     let mut command = Command::new("kustomize");
-    command.arg("build").args(flags).args(["--", directory]).stdout(stdout).stderr(Stdio::inherit());
+    command
+        .arg("build")
+        .args(flags)
+        .args(["--", directory])
+        .stdout(stdout)
+        .stderr(Stdio::inherit());
     let output = command.output().map_err(|error| {
         Error::Message(match error.kind() {
             std::io::ErrorKind::NotFound => format!(
@@ -75,7 +80,10 @@ fn execute(directory: &str, flags: &[String], stdout: Stdio) -> Result<Vec<u8>> 
         })
     })?;
     if !output.status.success() {
-        return message(format!("kustomize could not build \"{directory}\" ({})", output.status));
+        return message(format!(
+            "kustomize could not build \"{directory}\" ({})",
+            output.status
+        ));
     }
     Ok(output.stdout)
 }
@@ -92,8 +100,11 @@ impl KustomizeArgs {
             ("helm-debug", self.helm_debug),
             ("network", self.network),
         ];
-        let mut flags: Vec<String> =
-            switches.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| format!("--{name}")).collect();
+        let mut flags: Vec<String> = switches
+            .iter()
+            .filter(|(_, is_set)| *is_set)
+            .map(|(name, _)| format!("--{name}"))
+            .collect();
         for (name, values) in [
             ("env", self.env.as_slice()),
             ("helm-api-versions", self.helm_api_versions.as_slice()),
@@ -119,6 +130,11 @@ mod tests {
         let line = "--as-current-user --enable-alpha-plugins --enable-helm --helm-debug --network --env=A \
             --helm-api-versions=v1 --helm-command=h --helm-kube-version=1 --load-restrictor=r --mount=m \
             --network-name=n --output=o";
-        assert_eq!(crate::test_arguments::parse::<KustomizeArgs>(line).flags().join(" "), line);
+        assert_eq!(
+            crate::test_arguments::parse::<KustomizeArgs>(line)
+                .flags()
+                .join(" "),
+            line
+        );
     }
 }

@@ -71,9 +71,16 @@ struct MetadataField {
     manager: &'static str,
 }
 
-const LABELS: MetadataField = MetadataField { field: "labels", done: "labeled", manager: "kubectl-label" };
-const ANNOTATIONS: MetadataField =
-    MetadataField { field: "annotations", done: "annotated", manager: "kubectl-annotate" };
+const LABELS: MetadataField = MetadataField {
+    field: "labels",
+    done: "labeled",
+    manager: "kubectl-label",
+};
+const ANNOTATIONS: MetadataField = MetadataField {
+    field: "annotations",
+    done: "annotated",
+    manager: "kubectl-annotate",
+};
 
 /// Runs `label`.
 pub async fn label(arguments: &LabelArgs) -> Result<()> {
@@ -88,12 +95,16 @@ pub async fn annotate(arguments: &AnnotateArgs) -> Result<()> {
 async fn run(arguments: &MetadataArgs, kind: MetadataField) -> Result<()> {
     let (selection, changes) = arguments.selection.split_changes(is_change);
     if changes.is_empty() && !arguments.list {
-        return message(format!("at least one {} update is required", kind.field.trim_end_matches('s')));
+        return message(format!(
+            "at least one {} update is required",
+            kind.field.trim_end_matches('s')
+        ));
     }
     let changes = parse(&changes)?;
     let output = arguments.print.printer()?;
     let manager = arguments.field_manager.as_deref().unwrap_or(kind.manager);
-    let session = CliSession::open_unless_local(&arguments.connection, manager, arguments.local).await?;
+    let session =
+        CliSession::open_unless_local(&arguments.connection, manager, arguments.local).await?;
     let mut errors = Vec::new();
     for found in selection.find(&session).await? {
         if let Err(error) = change(arguments, kind, &session, &found, &changes, &output).await {
@@ -135,7 +146,10 @@ async fn change(
     changes: &[(String, Option<String>)],
     output: &ObjectPrinter,
 ) -> Result<()> {
-    let current = found.value.pointer(&format!("/metadata/{}", kind.field)).and_then(Value::as_object);
+    let current = found
+        .value
+        .pointer(&format!("/metadata/{}", kind.field))
+        .and_then(Value::as_object);
     if arguments.list {
         for (key, value) in current.into_iter().flatten() {
             print_line(&format!("{key}={}", value.as_str().unwrap_or_default()))?;
@@ -214,7 +228,8 @@ mod tests {
     fn check(words: &[&str], overwrite: bool, expected: Result<Value, &str>) {
         let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
         let current = json!({"a": "1", "b": "2"});
-        let found = parse(&words).and_then(|changes| patch(current.as_object(), &changes, overwrite, LABELS));
+        let found = parse(&words)
+            .and_then(|changes| patch(current.as_object(), &changes, overwrite, LABELS));
         match (found, expected) {
             (Ok(found), Ok(expected)) => assert_eq!(Value::Object(found), expected),
             (Err(error), Err(expected)) => assert_eq!(error.to_string(), expected),
@@ -227,7 +242,15 @@ mod tests {
         check(&["c=3", "a-"], false, Ok(json!({"c": "3", "a": null})));
         check(&["a=1", "x-"], false, Ok(json!({})));
         check(&["a=2"], true, Ok(json!({"a": "2"})));
-        check(&["a=2"], false, Err("'a' already has a value (1), and --overwrite is false"));
-        check(&["c=1", "c-"], false, Err("cannot modify \"c\" twice in the same command"));
+        check(
+            &["a=2"],
+            false,
+            Err("'a' already has a value (1), and --overwrite is false"),
+        );
+        check(
+            &["c=1", "c-"],
+            false,
+            Err("cannot modify \"c\" twice in the same command"),
+        );
     }
 }

@@ -140,7 +140,10 @@ pub type RunningCommand<'a> = Pin<Box<dyn Future<Output = Result<()>> + 'a>>;
 
 /// Runs a client command to completion, prints its errors and returns its exit status.
 pub fn block_on(command: RunningCommand<'_>) -> ExitCode {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    let runtime = match tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+    {
         Ok(runtime) => runtime,
         Err(error) => {
             report!("error: {error}");
@@ -148,9 +151,14 @@ pub fn block_on(command: RunningCommand<'_>) -> ExitCode {
         }
     };
 
-    let result = runtime.block_on(command).and_then(|()| request_log::check_warnings());
+    let result = runtime
+        .block_on(command)
+        .and_then(|()| request_log::check_warnings());
     runtime.block_on(client_config::finish_refresh());
-    if result.as_ref().is_err_and(|error| !error.is_not_found() && !error.is_broken_pipe()) {
+    if result
+        .as_ref()
+        .is_err_and(|error| !error.is_not_found() && !error.is_broken_pipe())
+    {
         runtime.block_on(client_config::leave_unready_server());
     }
     // Do not wait for threads that still read the terminal.
@@ -172,7 +180,8 @@ pub fn reorder_global_flags(arguments: impl IntoIterator<Item = OsString>) -> Ve
     let mut out: Vec<OsString> = arguments.next().into_iter().collect();
 
     // Collect the global flags up to the first other argument.
-    let globals = <client_config::GlobalArgs as clap::Args>::augment_args(clap::Command::new("orlop"));
+    let globals =
+        <client_config::GlobalArgs as clap::Args>::augment_args(clap::Command::new("orlop"));
     let mut flags = Vec::new();
     while let Some(argument) = arguments.next() {
         let text = argument.to_string_lossy();
@@ -198,7 +207,10 @@ mod tests {
 
     fn check(line: &str, expected: &str) {
         let found = reorder_global_flags(line.split(' ').map(OsString::from));
-        let found: Vec<_> = found.iter().map(|argument| argument.to_string_lossy()).collect();
+        let found: Vec<_> = found
+            .iter()
+            .map(|argument| argument.to_string_lossy())
+            .collect();
         assert_eq!(found.join(" "), expected);
     }
 
@@ -212,22 +224,36 @@ mod tests {
     fn flags_do_not_conflict() {
         use clap::{CommandFactory as _, Parser as _};
         TestCli::command().debug_assert();
-        let cli =
-            TestCli::parse_from(["orlop", "create", "rolebinding", "b", "--role=r", "--user=u", "-n", "x"]);
+        let cli = TestCli::parse_from([
+            "orlop",
+            "create",
+            "rolebinding",
+            "b",
+            "--role=r",
+            "--user=u",
+            "-n",
+            "x",
+        ]);
         assert!(matches!(cli.command, KubectlCommand::Create(_)));
     }
 
     #[test]
     fn global_flags_before_the_command_are_moved_behind_it() {
         check("orlop -n web get pods", "orlop get -n web pods");
-        check("orlop --context=x -nweb get pods -o yaml", "orlop get --context=x -nweb pods -o yaml");
+        check(
+            "orlop --context=x -nweb get pods -o yaml",
+            "orlop get --context=x -nweb pods -o yaml",
+        );
         check("orlop exec -it x -- sh -n y", "orlop exec -it x -- sh -n y");
         check("orlop up --nodes 3", "orlop up --nodes 3");
         check(
             "orlop -v6 --insecure-skip-tls-verify --user a get x",
             "orlop get -v6 --insecure-skip-tls-verify --user a x",
         );
-        check("orlop --warnings-as-errors -v 6 get x", "orlop get --warnings-as-errors -v 6 x");
+        check(
+            "orlop --warnings-as-errors -v 6 get x",
+            "orlop get --warnings-as-errors -v 6 x",
+        );
         check("orlop --help", "orlop --help");
         check("orlop", "orlop");
     }

@@ -138,7 +138,8 @@ pub async fn run(arguments: &LogsArgs) -> Result<()> {
             ignores_errors: arguments.ignore_errors,
             ..pods
         };
-        if purpose != Purpose::Unneeded && Box::pin(arguments.search(&session, pods.clone(), purpose)).await?
+        if purpose != Purpose::Unneeded
+            && Box::pin(arguments.search(&session, pods.clone(), purpose)).await?
         {
             return Ok(());
         }
@@ -156,8 +157,12 @@ pub async fn run(arguments: &LogsArgs) -> Result<()> {
         logs.extend(arguments.container_logs(pod)?);
     }
     if arguments.follow && logs.len() > 1 {
-        pod_set::check_stream_limit(logs.len(), arguments.max_log_requests.unwrap_or(MAX_LOG_REQUESTS))?;
-        let mut streams: FuturesUnordered<_> = logs.iter().map(|log| print(&session, log)).collect();
+        pod_set::check_stream_limit(
+            logs.len(),
+            arguments.max_log_requests.unwrap_or(MAX_LOG_REQUESTS),
+        )?;
+        let mut streams: FuturesUnordered<_> =
+            logs.iter().map(|log| print(&session, log)).collect();
         while let Some(result) = streams.next().await {
             arguments.ignore_if_requested(result)?;
         }
@@ -184,18 +189,34 @@ impl LogsArgs {
     }
 
     fn tail_lines(&self) -> Option<u64> {
-        self.tail.or(self.selector.is_some().then_some(10)).and_then(|tail| u64::try_from(tail).ok())
+        self.tail
+            .or(self.selector.is_some().then_some(10))
+            .and_then(|tail| u64::try_from(tail).ok())
     }
 
     /// Returns the pods that the arguments name, and whether to search them; `None` for other forms of arguments.
     async fn selection(&self, session: &CliSession) -> Result<Option<(Selection, Purpose)>> {
         let has_filter = self.until.is_some() || self.grep.is_some();
         let has_range = self.since.is_some() || self.since_time.is_some() || self.all_pods;
-        let unfiltered = if has_range { Purpose::Preferred } else { Purpose::Unneeded };
-        let purpose = if has_filter { Purpose::Required } else { unfiltered };
+        let unfiltered = if has_range {
+            Purpose::Preferred
+        } else {
+            Purpose::Unneeded
+        };
+        let purpose = if has_filter {
+            Purpose::Required
+        } else {
+            unfiltered
+        };
         let word = match (&self.selector, self.words.as_slice(), &self.container) {
             (Some(labels), [], _) => {
-                return Ok(Some((Selection { labels: labels.clone(), ..Selection::default() }, purpose)));
+                return Ok(Some((
+                    Selection {
+                        labels: labels.clone(),
+                        ..Selection::default()
+                    },
+                    purpose,
+                )));
             }
             (None, [word], _) | (None, [word, _], None) => word,
             (None, [_, _], Some(_)) if self.follow || has_filter => return message(TWO_CONTAINERS),
@@ -224,10 +245,17 @@ impl LogsArgs {
     }
 
     /// Prints the result of a search. Returns whether the command is done.
-    async fn search(&self, session: &CliSession, pods: Selection, purpose: Purpose) -> Result<bool> {
+    async fn search(
+        &self,
+        session: &CliSession,
+        pods: Selection,
+        purpose: Purpose,
+    ) -> Result<bool> {
         if self.previous || self.limit_bytes.is_some() {
             return match purpose {
-                Purpose::Required => message("a search has neither --previous nor --limit-bytes; use --tail"),
+                Purpose::Required => {
+                    message("a search has neither --previous nor --limit-bytes; use --tail")
+                }
                 _ => Ok(false),
             };
         }
@@ -235,11 +263,19 @@ impl LogsArgs {
             return message("the log of a build cannot be followed; remove --follow");
         }
 
-        let since_time = self.since_time.as_deref().map(str::parse::<Timestamp>).transpose();
-        let since_time = since_time.or_else(|error| message(format!("invalid --since-time: {error}")))?;
+        let since_time = self
+            .since_time
+            .as_deref()
+            .map(str::parse::<Timestamp>)
+            .transpose();
+        let since_time =
+            since_time.or_else(|error| message(format!("invalid --since-time: {error}")))?;
         let has_prefix = self.prefix || (pods.pod.is_none() && !pods.is_build);
         let search = Search {
-            pods: Selection { tail: self.tail.and_then(|tail| u64::try_from(tail).ok()), ..pods.clone() },
+            pods: Selection {
+                tail: self.tail.and_then(|tail| u64::try_from(tail).ok()),
+                ..pods.clone()
+            },
             containers: Vec::from_iter(self.words.get(1).or(self.container.as_ref()).cloned()),
             since: self.since.map(ago).max(since_time),
             until: self.until,
@@ -257,27 +293,50 @@ impl LogsArgs {
         let has_colors = pod_set::allows_color();
         let prefix = |pod: &str, container: &str| {
             let color = has_colors.then(|| pod_set::color_of(pod));
-            if has_prefix { pod_set::prefix(pod, container, color) } else { String::new() }
+            if has_prefix {
+                pod_set::prefix(pod, container, color)
+            } else {
+                String::new()
+            }
         };
-        match (search.print(session, self.timestamps, &prefix).await?, purpose) {
+        match (
+            search.print(session, self.timestamps, &prefix).await?,
+            purpose,
+        ) {
             (None, Purpose::Required) => message(UNSUPPORTED),
             (None, _) | (Some(0), Purpose::NoPod) => Ok(false),
-            (Some(0), _) => self.unknown_container(session, &pods).await?.map_or(Ok(true), message),
+            (Some(0), _) => self
+                .unknown_container(session, &pods)
+                .await?
+                .map_or(Ok(true), message),
             (Some(_), _) => Ok(true),
         }
     }
 
     /// Returns a message if a container is requested that none of the existing pods has.
-    async fn unknown_container(&self, session: &CliSession, pods: &Selection) -> Result<Option<String>> {
-        let Some(wanted) = self.words.get(1).or(self.container.as_ref()) else { return Ok(None) };
-        let mut found = pod_lookup::list(session, Some(&session.namespace), pods.list_params()).await?;
+    async fn unknown_container(
+        &self,
+        session: &CliSession,
+        pods: &Selection,
+    ) -> Result<Option<String>> {
+        let Some(wanted) = self.words.get(1).or(self.container.as_ref()) else {
+            return Ok(None);
+        };
+        let mut found =
+            pod_lookup::list(session, Some(&session.namespace), pods.list_params()).await?;
         found.retain(|pod| pods.includes(text_at(pod, "/metadata/name")));
 
-        let names: BTreeSet<&str> =
-            found.iter().flat_map(pod_lookup::containers).map(|(name, _)| name).collect();
+        let names: BTreeSet<&str> = found
+            .iter()
+            .flat_map(pod_lookup::containers)
+            .map(|(name, _)| name)
+            .collect();
         let is_unknown = !names.is_empty() && !names.contains(wanted.as_str());
         let known = Vec::from_iter(names).join(", ");
-        Ok(is_unknown.then(|| format!("no pod has the container {wanted}; choose one of: {known}")))
+        Ok(
+            is_unknown
+                .then(|| format!("no pod has the container {wanted}; choose one of: {known}")),
+        )
     }
 
     /// Prints the new lines of a changing set of pods.
@@ -291,8 +350,12 @@ impl LogsArgs {
             sink: None,
         };
         let container = self.words.get(1).or(self.container.as_ref()).cloned();
-        let pods =
-            Selection { container, all_containers: self.all_containers, tail: self.tail_lines(), ..pods };
+        let pods = Selection {
+            container,
+            all_containers: self.all_containers,
+            tail: self.tail_lines(),
+            ..pods
+        };
         pod_set::follow(session, &pods, &options).await
     }
 
@@ -325,14 +388,22 @@ impl LogsArgs {
             && let Some((kind, name)) = word.split_once('/')
         {
             let api = session.find(kind).await?;
-            let object = session.client.get_object(&session.target(&api, name)).await?;
+            let object = session
+                .client
+                .get_object(&session.target(&api, name))
+                .await?;
             return pod_lookup::of(session, &object).await;
         }
         Ok(vec![self.find_pod(session, &word, None).await?])
     }
 
     /// Finds one pod. An inline container name becomes its default container.
-    async fn find_pod(&self, session: &CliSession, word: &str, container: Option<&str>) -> Result<Value> {
+    async fn find_pod(
+        &self,
+        session: &CliSession,
+        word: &str,
+        container: Option<&str>,
+    ) -> Result<Value> {
         let mut pod = match pod_lookup::one_within(session, word, self.pod_running_timeout).await {
             Err(error) if error.is_not_found() && !word.contains('/') => {
                 return message(format!(
@@ -368,17 +439,30 @@ impl LogsArgs {
             ("follow", flag(self.follow)),
             ("previous", flag(self.previous)),
             ("timestamps", flag(self.timestamps)),
-            ("insecureSkipTLSVerifyBackend", flag(self.insecure_skip_tls_verify_backend)),
-            ("sinceSeconds", self.since.map(|since| since.as_secs().max(1).to_string())),
+            (
+                "insecureSkipTLSVerifyBackend",
+                flag(self.insecure_skip_tls_verify_backend),
+            ),
+            (
+                "sinceSeconds",
+                self.since.map(|since| since.as_secs().max(1).to_string()),
+            ),
             ("sinceTime", self.since_time.clone()),
             ("tailLines", self.tail_lines().map(|tail| tail.to_string())),
-            ("limitBytes", self.limit_bytes.map(|limit| limit.to_string())),
+            (
+                "limitBytes",
+                self.limit_bytes.map(|limit| limit.to_string()),
+            ),
         ]);
 
         let pod_name = text_at(pod, "/metadata/name");
         let logs = names.into_iter().map(|name| ContainerLog {
             path: format!("{}{query}", log_path(pod, &name)),
-            prefix: if self.prefix { format!("[pod/{pod_name}/{name}] ") } else { String::new() },
+            prefix: if self.prefix {
+                format!("[pod/{pod_name}/{name}] ")
+            } else {
+                String::new()
+            },
         });
         Ok(logs.collect())
     }
@@ -386,7 +470,14 @@ impl LogsArgs {
 
 /// Prints the log that a container has written so far.
 pub async fn print_container(session: &CliSession, pod: &Value, container: &str) -> Result<()> {
-    print(session, &ContainerLog { path: log_path(pod, container), prefix: String::new() }).await
+    print(
+        session,
+        &ContainerLog {
+            path: log_path(pod, container),
+            prefix: String::new(),
+        },
+    )
+    .await
 }
 
 /// Prints the log of a container, except its first `printed` bytes, and adds the others to that number. With `follow`,
@@ -399,13 +490,29 @@ pub fn continue_container<'a>(
     printed: &'a mut usize,
 ) -> RunningCommand<'a> {
     Box::pin(async move {
-        let path = format!("{}{}", log_path(pod, container), if follow { "&follow=true" } else { "" });
-        print_rest(session, &ContainerLog { path, prefix: String::new() }, printed).await
+        let path = format!(
+            "{}{}",
+            log_path(pod, container),
+            if follow { "&follow=true" } else { "" }
+        );
+        print_rest(
+            session,
+            &ContainerLog {
+                path,
+                prefix: String::new(),
+            },
+            printed,
+        )
+        .await
     })
 }
 
 fn log_path(pod: &Value, container: &str) -> String {
-    format!("{}?container={}", pod_lookup::target(pod).path(Some("log")), url_encoding::encode(container))
+    format!(
+        "{}?container={}",
+        pod_lookup::target(pod).path(Some("log")),
+        url_encoding::encode(container)
+    )
 }
 
 /// Prints a log while it is received.
@@ -423,15 +530,20 @@ fn skip_bytes<'a>(data: &'a [u8], skip: &mut usize) -> &'a [u8] {
 async fn print_rest(session: &CliSession, log: &ContainerLog, printed: &mut usize) -> Result<()> {
     let mut skip = *printed;
     let request = Client::new_request(Method::GET, &log.path)?;
-    let response =
-        session.client.stream(request).await.map_err(|error| session.connection_error(error.into()))?;
+    let response = session
+        .client
+        .stream(request)
+        .await
+        .map_err(|error| session.connection_error(error.into()))?;
     let mut body = response.into_body();
     // With a prefix, only complete lines are printed. The incomplete one waits here.
     let mut incomplete: Vec<u8> = Vec::new();
     let mut filter = StreamFilter::for_stdout();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Error::Server(client::ClientError::Transport(error)))?;
-        let Ok(data) = frame.into_data() else { continue };
+        let Ok(data) = frame.into_data() else {
+            continue;
+        };
         let data = skip_bytes(&data, &mut skip);
         *printed = printed.saturating_add(data.len());
         let data = filter.push(data);
@@ -440,7 +552,10 @@ async fn print_rest(session: &CliSession, log: &ContainerLog, printed: &mut usiz
             out.write_all(&data)?;
         } else {
             incomplete.extend_from_slice(&data);
-            let complete = incomplete.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+            let complete = incomplete
+                .iter()
+                .rposition(|byte| *byte == b'\n')
+                .map_or(0, |end| end + 1);
             let lines: Vec<u8> = incomplete.drain(..complete).collect();
             for line in lines.split_inclusive(|byte| *byte == b'\n') {
                 out.write_all(log.prefix.as_bytes())?;
@@ -463,7 +578,10 @@ async fn print_rest(session: &CliSession, log: &ContainerLog, printed: &mut usiz
 fn search_flags_are_parsed() {
     let arguments =
         crate::test_arguments::parse::<LogsArgs>("app/shop --until 1970-01-01T00:00:00Z --grep -x");
-    assert_eq!((arguments.until, arguments.grep.as_deref()), (Some(Timestamp::UNIX_EPOCH), Some("-x")));
+    assert_eq!(
+        (arguments.until, arguments.grep.as_deref()),
+        (Some(Timestamp::UNIX_EPOCH), Some("-x"))
+    );
 }
 
 #[test]

@@ -67,12 +67,23 @@ impl ManifestObject {
         value: &Value,
         params: &WriteParams,
     ) -> Result<Value, ClientError> {
-        client.create_object(&self.api.resource, self.target.key.namespace_opt(), value, params).await
+        client
+            .create_object(
+                &self.api.resource,
+                self.target.key.namespace_opt(),
+                value,
+                params,
+            )
+            .await
     }
 
     /// Returns the error of a request, with the path of the manifest. `action` is a word such as `creating`.
     pub(crate) fn error(&self, action: &'static str, source: ClientError) -> Error {
-        Error::Sourced { action, source_name: self.source.clone(), source }
+        Error::Sourced {
+            action,
+            source_name: self.source.clone(),
+            source,
+        }
     }
 }
 
@@ -86,7 +97,11 @@ impl FilenameArgs {
 
     /// Fails unless a file was given.
     pub fn require(&self) -> Result<()> {
-        if self.is_empty() { message("must specify one of -f and -k") } else { Ok(()) }
+        if self.is_empty() {
+            message("must specify one of -f and -k")
+        } else {
+            Ok(())
+        }
     }
 
     /// Reads all objects of all files.
@@ -97,7 +112,10 @@ impl FilenameArgs {
         }
         for name in &self.filename {
             if name == "-" {
-                documents.append(&mut parse(&read_limited(std::io::stdin().lock(), "STDIN")?, "STDIN")?);
+                documents.append(&mut parse(
+                    &read_limited(std::io::stdin().lock(), "STDIN")?,
+                    "STDIN",
+                )?);
                 continue;
             }
             if download::is_url(name) {
@@ -126,7 +144,11 @@ impl FilenameArgs {
         while let Some(directory) = directories.pop() {
             let name = directory.display().to_string();
             let mut entries: Vec<PathBuf> = std::fs::read_dir(&directory)
-                .and_then(|entries| entries.map(|entry| entry.map(|entry| entry.path())).collect())
+                .and_then(|entries| {
+                    entries
+                        .map(|entry| entry.map(|entry| entry.path()))
+                        .collect()
+                })
                 .map_err(|error| file_error(&name, &error))?;
             entries.sort();
             for path in entries {
@@ -152,16 +174,24 @@ impl FilenameArgs {
 
 fn file_error(source: &str, error: &std::io::Error) -> Error {
     match error.kind() {
-        std::io::ErrorKind::NotFound => Error::Message(format!("the path \"{source}\" does not exist")),
+        std::io::ErrorKind::NotFound => {
+            Error::Message(format!("the path \"{source}\" does not exist"))
+        }
         _ => Error::Message(format!("the path \"{source}\" cannot be accessed: {error}")),
     }
 }
 
 fn read_limited(reader: impl std::io::Read, source: &str) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    reader.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| file_error(source, &error))?;
+    reader
+        .take(MAX_FILE_BYTES + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|error| file_error(source, &error))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return message(format!("{source}: larger than {} MiB", MAX_FILE_BYTES >> 20));
+        return message(format!(
+            "{source}: larger than {} MiB",
+            MAX_FILE_BYTES >> 20
+        ));
     }
     Ok(bytes)
 }
@@ -175,8 +205,8 @@ pub fn read_file(path: &Path) -> Result<Vec<Document>> {
 
 /// Parses the objects of one file.
 pub fn parse(bytes: &[u8], source: &str) -> Result<Vec<Document>> {
-    let values =
-        yaml::parse(bytes).map_err(|error| Error::Message(format!("error parsing {source}: {error}")))?;
+    let values = yaml::parse(bytes)
+        .map_err(|error| Error::Message(format!("error parsing {source}: {error}")))?;
     documents_of(values, source)
 }
 
@@ -198,15 +228,21 @@ fn flatten_list(mut value: Value, source: &str, documents: &mut Vec<Document>) -
     }
     let kind = text_at(&value, "/kind").to_owned();
     if kind.is_empty() {
-        return message(format!("error validating \"{source}\": error validating data: kind not set"));
+        return message(format!(
+            "error validating \"{source}\": error validating data: kind not set"
+        ));
     }
     if text_at(&value, "/apiVersion").is_empty() {
-        return message(format!("error validating \"{source}\": error validating data: apiVersion not set"));
+        return message(format!(
+            "error validating \"{source}\": error validating data: apiVersion not set"
+        ));
     }
     if kind.ends_with("List")
         && let Some(Value::Array(items)) = value.get_mut("items").map(Value::take)
     {
-        return items.into_iter().try_for_each(|item| flatten_list(item, source, documents));
+        return items
+            .into_iter()
+            .try_for_each(|item| flatten_list(item, source, documents));
     }
     for field in ["name", "generateName", "namespace"] {
         let found = &value["metadata"][field];
@@ -216,19 +252,27 @@ fn flatten_list(mut value: Value, source: &str, documents: &mut Vec<Document>) -
             ));
         }
     }
-    documents.push(Document { value, source: source.to_owned() });
+    documents.push(Document {
+        value,
+        source: source.to_owned(),
+    });
     Ok(())
 }
 
 /// Finds the API resource of each object and sets its namespace.
-pub fn resolve(session: &CliSession, documents: Vec<Document>) -> BoxFuture<'_, Result<Vec<ManifestObject>>> {
+pub fn resolve(
+    session: &CliSession,
+    documents: Vec<Document>,
+) -> BoxFuture<'_, Result<Vec<ManifestObject>>> {
     Box::pin(async move {
         let discovery = session.discovery().await?;
         documents
             .into_iter()
             .map(|document| {
-                let api = discovery
-                    .by_kind(text_at(&document.value, "/apiVersion"), text_at(&document.value, "/kind"));
+                let api = discovery.by_kind(
+                    text_at(&document.value, "/apiVersion"),
+                    text_at(&document.value, "/kind"),
+                );
                 resolve_one(session, document, api)
             })
             .collect()
@@ -256,8 +300,16 @@ pub(crate) fn resolve_one(
     {
         metadata.insert("namespace".to_owned(), Value::String(namespace.clone()));
     }
-    let target = ObjectRef { resource: api.resource.clone(), key: ObjectKey::new(&*namespace, &*name) };
-    Ok(ManifestObject { value, source, api, target })
+    let target = ObjectRef {
+        resource: api.resource.clone(),
+        key: ObjectKey::new(&*namespace, &*name),
+    };
+    Ok(ManifestObject {
+        value,
+        source,
+        api,
+        target,
+    })
 }
 
 fn effective_namespace(session: &CliSession, api: &ApiResource, namespace: &str) -> Result<String> {
@@ -280,25 +332,52 @@ mod tests {
     fn lists_are_flattened() {
         let text = "apiVersion: v1\nkind: List\nitems:\n- {apiVersion: v1, kind: Pod, metadata: {name: a}}\n- {apiVersion: v1, kind: Pod, metadata: {name: b}}\n---\napiVersion: v1\nkind: Service\nmetadata: {name: c}\n";
         let found = parse(text.as_bytes(), "f").expect("documents");
-        let names: Vec<_> = found.iter().map(|document| text_at(&document.value, "/metadata/name")).collect();
+        let names: Vec<_> = found
+            .iter()
+            .map(|document| text_at(&document.value, "/metadata/name"))
+            .collect();
         assert_eq!(names, ["a", "b", "c"]);
     }
 
     fn check(text: &str, expected: &str) {
         let error = parse(text.as_bytes(), "f.yaml").expect_err("an error");
-        assert_eq!(error.lines().join("\n").split(": ").take(4).collect::<Vec<_>>().join(": "), expected);
+        assert_eq!(
+            error
+                .lines()
+                .join("\n")
+                .split(": ")
+                .take(4)
+                .collect::<Vec<_>>()
+                .join(": "),
+            expected
+        );
     }
 
     #[test]
     fn invalid_manifests_are_reported_with_their_file() {
-        check("a: 1\n", "error: error validating \"f.yaml\": error validating data: kind not set");
-        check("kind: Pod\n", "error: error validating \"f.yaml\": error validating data: apiVersion not set");
+        check(
+            "a: 1\n",
+            "error: error validating \"f.yaml\": error validating data: kind not set",
+        );
+        check(
+            "kind: Pod\n",
+            "error: error validating \"f.yaml\": error validating data: apiVersion not set",
+        );
         check(
             "{apiVersion: v1, kind: Pod, metadata: {name: true}}",
             "error: error validating \"f.yaml\": metadata.name must be a string, not true; quote numbers and words such as y, n, on and off",
         );
-        check("- 1\n", "error: error parsing f.yaml: a document is not an object with apiVersion and kind");
-        let text = parse(b"kind: Pod\n\tx: 1\n", "f.yaml").expect_err("a tab").lines().join("");
-        assert!(text.starts_with("error: error parsing f.yaml: line 1, column 7: "), "{text}");
+        check(
+            "- 1\n",
+            "error: error parsing f.yaml: a document is not an object with apiVersion and kind",
+        );
+        let text = parse(b"kind: Pod\n\tx: 1\n", "f.yaml")
+            .expect_err("a tab")
+            .lines()
+            .join("");
+        assert!(
+            text.starts_with("error: error parsing f.yaml: line 1, column 7: "),
+            "{text}"
+        );
     }
 }

@@ -48,7 +48,11 @@ impl NewKinds {
         for (position, document) in documents.iter().enumerate() {
             for api in defined_by(&document.value) {
                 if !is_served(discovery, &api) {
-                    kinds.push(NewKind { api, position, state: State::NotWritten });
+                    kinds.push(NewKind {
+                        api,
+                        position,
+                        state: State::NotWritten,
+                    });
                 }
             }
         }
@@ -56,15 +60,23 @@ impl NewKinds {
         for (position, document) in documents.into_iter().enumerate() {
             let version = text_at(&document.value, "/apiVersion");
             let kind = text_at(&document.value, "/kind");
-            let defined = kinds
-                .iter()
-                .find(|known| known.api.resource.kind == kind && known.api.resource.api_version() == version);
-            let api = defined.map(|known| &known.api).or(discovery.by_kind(version, kind));
-            let order = (defined.map_or(position, |known| known.position.max(position)), defined.is_some());
+            let defined = kinds.iter().find(|known| {
+                known.api.resource.kind == kind && known.api.resource.api_version() == version
+            });
+            let api = defined
+                .map(|known| &known.api)
+                .or(discovery.by_kind(version, kind));
+            let order = (
+                defined.map_or(position, |known| known.position.max(position)),
+                defined.is_some(),
+            );
             objects.push((order, resolve_one(session, document, api)?));
         }
         objects.sort_by_key(|(order, _)| *order);
-        Ok((Self(kinds), objects.into_iter().map(|(_, object)| object).collect()))
+        Ok((
+            Self(kinds),
+            objects.into_iter().map(|(_, object)| object).collect(),
+        ))
     }
 
     /// Whether the server already has all kinds.
@@ -87,7 +99,9 @@ impl NewKinds {
         object: &ManifestObject,
         dry_run: DryRun,
     ) -> Result<()> {
-        let Some(kind) = self.0.iter_mut().find(|kind| kind.api == object.api) else { return Ok(()) };
+        let Some(kind) = self.0.iter_mut().find(|kind| kind.api == object.api) else {
+            return Ok(());
+        };
         if dry_run == DryRun::None && kind.state == State::Written {
             // API discovery lists a CRD once it is established, and needs no permission to read CRDs.
             let deadline = Instant::now() + TIMEOUT;
@@ -104,8 +118,12 @@ impl NewKinds {
         let problem = match (kind.state, dry_run) {
             (State::NotWritten, _) => "has failed or is not selected",
             (State::Established, _) | (_, DryRun::Client) => return Ok(()),
-            (_, DryRun::Server) => "is not installed by a dry run; install it first, or use --dry-run=client",
-            (_, DryRun::None) => "was not established in time; see its conditions with `orlop describe crd`",
+            (_, DryRun::Server) => {
+                "is not installed by a dry run; install it first, or use --dry-run=client"
+            }
+            (_, DryRun::None) => {
+                "was not established in time; see its conditions with `orlop describe crd`"
+            }
         };
         message(format!(
             "cannot create {}/{} from \"{}\": the CRD {} {problem}",
@@ -118,12 +136,16 @@ impl NewKinds {
 }
 
 fn is_served(discovery: &Discovery, api: &ApiResource) -> bool {
-    discovery.by_kind(&api.resource.api_version(), &api.resource.kind).is_some()
+    discovery
+        .by_kind(&api.resource.api_version(), &api.resource.kind)
+        .is_some()
 }
 
 /// Returns the resources that a CRD serves; none for other objects.
 fn defined_by(object: &Value) -> Vec<ApiResource> {
-    if object["apiVersion"] != "apiextensions.k8s.io/v1" || object["kind"] != "CustomResourceDefinition" {
+    if object["apiVersion"] != "apiextensions.k8s.io/v1"
+        || object["kind"] != "CustomResourceDefinition"
+    {
         return Vec::new();
     }
     let group = text_at(object, "/spec/group");

@@ -14,6 +14,9 @@ pub struct OptionsArgs {}
 /// Runs `options`.
 pub async fn run(_: &OptionsArgs) -> Result<()> {
     let command = GlobalArgs::augment_args(Command::new("orlop"));
-    let help = command.disable_help_flag(true).help_template("{all-args}").render_help();
+    let help = command
+        .disable_help_flag(true)
+        .help_template("{all-args}")
+        .render_help();
     Ok(write!(std::io::stdout(), "{help}")?)
 }

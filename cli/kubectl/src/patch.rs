@@ -122,13 +122,20 @@ pub async fn run(arguments: &PatchArgs) -> Result<()> {
     let text = match (&arguments.patch, &arguments.patch_file) {
         (Some(text), None) => text.clone().into_bytes(),
         (None, Some(path)) => std::fs::read(path)?,
-        _ => return message("must specify --patch or --patch-file containing the contents of the patch"),
+        _ => {
+            return message(
+                "must specify --patch or --patch-file containing the contents of the patch",
+            );
+        }
     };
     let body = match yaml::parse(&text) {
         Ok(mut documents) if documents.len() == 1 => documents.remove(0),
         Ok(_) => return message("unable to parse patch: it must be one document"),
         Err(error) => {
-            return message(format!("unable to parse \"{}\": {error}", String::from_utf8_lossy(&text)));
+            return message(format!(
+                "unable to parse \"{}\": {error}",
+                String::from_utf8_lossy(&text)
+            ));
         }
     };
     let kind = match arguments.patch_type {
@@ -137,23 +144,38 @@ pub async fn run(arguments: &PatchArgs) -> Result<()> {
         PatchTypeArg::Strategic => PatchType::Strategic,
     };
     let output = arguments.print.printer()?;
-    let session =
-        CliSession::open_unless_local(&arguments.connection, &arguments.field_manager, arguments.local)
-            .await?;
+    let session = CliSession::open_unless_local(
+        &arguments.connection,
+        &arguments.field_manager,
+        arguments.local,
+    )
+    .await?;
     let mut errors = Vec::new();
     let mut patched = Vec::new();
     for found in arguments.resources.find(&session).await? {
         let ResourceInfo { api, target, value } = &found;
-        let mut patch = Request { params: arguments.dry_run.params(), ..Request::new(kind, body.clone()) };
+        let mut patch = Request {
+            params: arguments.dry_run.params(),
+            ..Request::new(kind, body.clone())
+        };
         patch.subresource.clone_from(&arguments.subresource);
         match found.patch(&session, &patch, arguments.dry_run).await {
             Ok(object) if output.is_table() => {
                 let same_version = text_at(&object, "/metadata/resourceVersion")
                     == text_at(value, "/metadata/resourceVersion");
-                let unchanged = same_version && !arguments.local && arguments.dry_run == DryRun::None;
-                let result = if unchanged { "patched (no change)" } else { "patched" };
+                let unchanged =
+                    same_version && !arguments.local && arguments.dry_run == DryRun::None;
+                let result = if unchanged {
+                    "patched (no change)"
+                } else {
+                    "patched"
+                };
                 let suffix = arguments.dry_run.suffix();
-                print_line(&format!("{}/{} {result}{suffix}", api.qualified_kind(), target.key.name))?;
+                print_line(&format!(
+                    "{}/{} {result}{suffix}",
+                    api.qualified_kind(),
+                    target.key.name
+                ))?;
             }
             Ok(object) => patched.push(object),
             Err(error) => errors.push(session.connection_error(error)),
@@ -168,7 +190,8 @@ pub async fn replace(arguments: &ReplaceArgs) -> Result<()> {
     arguments.files.require()?;
     if let Some(path) = &arguments.raw {
         let files = &arguments.files.filename;
-        return super::raw_request::send(&arguments.connection, http::Method::PUT, path, files).await;
+        return super::raw_request::send(&arguments.connection, http::Method::PUT, path, files)
+            .await;
     }
     let output = arguments.print.printer()?;
     let documents = arguments.files.read()?;
@@ -188,17 +211,32 @@ pub async fn replace(arguments: &ReplaceArgs) -> Result<()> {
                 return Ok::<Value, Error>(manifest.value.clone());
             }
             if arguments.force {
-                arguments.recreate.delete(&session, &manifest.target, params.dry_run).await?;
-                return Ok(manifest.create(&session.client, &manifest.value, &params).await?);
+                arguments
+                    .recreate
+                    .delete(&session, &manifest.target, params.dry_run)
+                    .await?;
+                return Ok(manifest
+                    .create(&session.client, &manifest.value, &params)
+                    .await?);
             }
             let subresource = arguments.subresource.as_deref();
-            let request =
-                session.client.replace_object(&manifest.target, subresource, &manifest.value, &params);
-            request.await.map_err(|source| manifest.error("replacing", source))
+            let request = session.client.replace_object(
+                &manifest.target,
+                subresource,
+                &manifest.value,
+                &params,
+            );
+            request
+                .await
+                .map_err(|source| manifest.error("replacing", source))
         };
         match result.await {
             Ok(object) if output.is_table() => {
-                print_line(&format!("{} replaced{}", name_of(&object), arguments.dry_run.suffix()))?;
+                print_line(&format!(
+                    "{} replaced{}",
+                    name_of(&object),
+                    arguments.dry_run.suffix()
+                ))?;
             }
             Ok(object) => replaced.push(object),
             Err(error) => errors.push(session.connection_error(error)),
@@ -214,14 +252,22 @@ pub async fn edit(arguments: &EditArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, &arguments.field_manager).await?;
     for found in arguments.resources.find_or_all(&session).await? {
         let mut original: Value = match &arguments.subresource {
-            Some(name) => session.client.get_path(&found.target.path(Some(name.as_str()))).await?,
+            Some(name) => {
+                session
+                    .client
+                    .get_path(&found.target.path(Some(name.as_str())))
+                    .await?
+            }
             None => found.value.clone(),
         };
         if !arguments.show_managed_fields {
             without_managed_fields(&mut original);
         }
-        let original_text =
-            if arguments.output == "json" { format!("{original:#}\n") } else { yaml::to_string(&original) };
+        let original_text = if arguments.output == "json" {
+            format!("{original:#}\n")
+        } else {
+            yaml::to_string(&original)
+        };
         let original_text = with_line_endings(original_text, arguments.windows_line_endings);
         let edited_text = edit_text(&original_text)?;
         if edited_text == original_text || edited_text.trim().is_empty() {
@@ -253,12 +299,27 @@ pub async fn edit(arguments: &EditArgs) -> Result<()> {
         patch.subresource.clone_from(&arguments.subresource);
         patch.params.field_validation = Some(validation.to_owned());
         session.client.patch_object(&found.target, &patch).await?;
-        print_line(&format!("{}/{} edited", found.api.qualified_kind(), found.target.key.name))?;
+        print_line(&format!(
+            "{}/{} edited",
+            found.api.qualified_kind(),
+            found.target.key.name
+        ))?;
     }
     Ok(())
 }
 
 /// Returns the patch that turns `original` into `edited`; `None` if they are equal.
-pub fn edit_patch(api: &ApiResource, original: &Value, edited: &Value) -> Option<(PatchType, Value)> {
-    merge(api, MergeInput { original, modified: edited, current: original })
+pub fn edit_patch(
+    api: &ApiResource,
+    original: &Value,
+    edited: &Value,
+) -> Option<(PatchType, Value)> {
+    merge(
+        api,
+        MergeInput {
+            original,
+            modified: edited,
+            current: original,
+        },
+    )
 }

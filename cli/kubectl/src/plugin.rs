@@ -45,15 +45,26 @@ pub fn dispatch(cli: &Command, arguments: &[OsString]) -> Option<ExitCode> {
     let arguments = arguments.get(1..)?;
     let words: Vec<&str> = arguments
         .iter()
-        .map_while(|word| word.to_str().filter(|word| !word.starts_with('-') && !word.contains(['/', '\\'])))
+        .map_while(|word| {
+            word.to_str()
+                .filter(|word| !word.starts_with('-') && !word.contains(['/', '\\']))
+        })
         .collect();
     let first = *words.first()?;
     if first == "plugin" {
-        BUILT_IN.get_or_init(|| cli.get_subcommands().map(|command| command.get_name().to_owned()).collect());
+        BUILT_IN.get_or_init(|| {
+            cli.get_subcommands()
+                .map(|command| command.get_name().to_owned())
+                .collect()
+        });
     }
     let min_words = match cli.find_subcommand(first) {
         None if first != "help" => 1,
-        Some(command) if first == EXTENSIBLE && command.find_subcommand(words.get(1)?).is_none() => 2,
+        Some(command)
+            if first == EXTENSIBLE && command.find_subcommand(words.get(1)?).is_none() =>
+        {
+            2
+        }
         _ => return None,
     };
     let (path, used) = find(&directories(), &words, min_words)?;
@@ -68,19 +79,29 @@ pub fn dispatch(cli: &Command, arguments: &[OsString]) -> Option<ExitCode> {
 /// Runs `plugin`.
 pub async fn run(arguments: &PluginArgs) -> Result<()> {
     let PluginCommand::List { name_only } = arguments.action;
-    let plugins = list(&directories(), BUILT_IN.get().map(Vec::as_slice).unwrap_or_default());
+    let plugins = list(
+        &directories(),
+        BUILT_IN.get().map(Vec::as_slice).unwrap_or_default(),
+    );
     if plugins.is_empty() {
         return message("unable to find any kubectl plugins in your PATH");
     }
     print_line("The following compatible plugins are available:\n")?;
     for (path, warning) in &plugins {
-        let shown = path.file_name().filter(|_| name_only).unwrap_or(path.as_os_str());
+        let shown = path
+            .file_name()
+            .filter(|_| name_only)
+            .unwrap_or(path.as_os_str());
         print_line(&shown.to_string_lossy())?;
         if let Some(warning) = warning {
             report!("  - warning: {warning}");
         }
     }
-    match plugins.iter().filter(|(_, warning)| warning.is_some()).count() {
+    match plugins
+        .iter()
+        .filter(|(_, warning)| warning.is_some())
+        .count()
+    {
         0 => Ok(()),
         1 => message("one plugin warning was found"),
         count => message(format!("{count} plugin warnings were found")),
@@ -101,12 +122,21 @@ fn directories() -> Vec<PathBuf> {
 /// Returns the plugin with the longest name that `words` start with, and the number of words in that name.
 fn find(directories: &[PathBuf], words: &[&str], min_words: usize) -> Option<(PathBuf, usize)> {
     (min_words..=words.len()).rev().find_map(|count| {
-        let name: Vec<String> = words.iter().take(count).map(|word| word.replace('-', "_")).collect();
-        let files =
-            PREFIXES.map(|prefix| format!("{prefix}{}{}", name.join("-"), std::env::consts::EXE_SUFFIX));
-        let mut paths =
-            files.iter().flat_map(|file| directories.iter().map(move |directory| directory.join(file)));
-        paths.find(|path| is_executable(path)).map(|path| (path, count))
+        let name: Vec<String> = words
+            .iter()
+            .take(count)
+            .map(|word| word.replace('-', "_"))
+            .collect();
+        let files = PREFIXES
+            .map(|prefix| format!("{prefix}{}{}", name.join("-"), std::env::consts::EXE_SUFFIX));
+        let mut paths = files.iter().flat_map(|file| {
+            directories
+                .iter()
+                .map(move |directory| directory.join(file))
+        });
+        paths
+            .find(|path| is_executable(path))
+            .map(|path| (path, count))
     })
 }
 
@@ -121,8 +151,12 @@ fn list(directories: &[PathBuf], built_in: &[String]) -> Vec<(PathBuf, Option<St
             let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
             paths.sort();
             for path in paths {
-                let name = path.file_name().and_then(|name| name.to_str()?.strip_prefix(prefix));
-                let Some(name) = name.filter(|_| !path.is_dir()).map(str::to_owned) else { continue };
+                let name = path
+                    .file_name()
+                    .and_then(|name| name.to_str()?.strip_prefix(prefix));
+                let Some(name) = name.filter(|_| !path.is_dir()).map(str::to_owned) else {
+                    continue;
+                };
                 let command = name.split('-').next().unwrap_or_default().replace('_', "-");
                 let extends = command == EXTENSIBLE && name != EXTENSIBLE;
                 let warning = if !is_executable(&path) {
@@ -131,7 +165,9 @@ fn list(directories: &[PathBuf], built_in: &[String]) -> Vec<(PathBuf, Option<St
                         path.display()
                     ))
                 } else if built_in.contains(&command) && !extends {
-                    Some(format!("{prefix}{name} overwrites existing command: \"orlop {command}\""))
+                    Some(format!(
+                        "{prefix}{name} overwrites existing command: \"orlop {command}\""
+                    ))
                 } else if let Some(other) = usable.get(&name) {
                     Some(format!(
                         "{} is overshadowed by a similarly named plugin: {}",
@@ -152,7 +188,8 @@ fn list(directories: &[PathBuf], built_in: &[String]) -> Vec<(PathBuf, Option<St
 #[cfg(unix)]
 fn is_executable(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt as _;
-    std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    std::fs::metadata(path)
+        .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
 #[cfg(not(unix))]
@@ -168,7 +205,9 @@ fn execute(mut command: std::process::Command) -> std::io::Result<ExitCode> {
 #[cfg(not(unix))]
 fn execute(mut command: std::process::Command) -> std::io::Result<ExitCode> {
     let code = command.status()?.code();
-    Ok(ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
+    Ok(ExitCode::from(
+        code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1),
+    ))
 }
 
 #[cfg(test)]
@@ -181,7 +220,13 @@ mod tests {
     #[test]
     fn longest_name_wins_and_unusable_plugins_are_reported() {
         let directory = tempfile::tempdir().unwrap();
-        for name in ["kubectl-a", "orlop-a", "kubectl-a-b_c", "kubectl-get", "kubectl-text"] {
+        for name in [
+            "kubectl-a",
+            "orlop-a",
+            "kubectl-a-b_c",
+            "kubectl-get",
+            "kubectl-text",
+        ] {
             let path = directory.path().join(name);
             std::fs::write(&path, "").unwrap();
             let mode = if name == "kubectl-text" { 0o644 } else { 0o755 };
@@ -189,13 +234,22 @@ mod tests {
         }
         let directories = [directory.path().to_owned()];
         let found = |name: &str, count: usize| Some((directory.path().join(name), count));
-        assert_eq!(find(&directories, &["a", "b-c", "d"], 1), found("kubectl-a-b_c", 2));
+        assert_eq!(
+            find(&directories, &["a", "b-c", "d"], 1),
+            found("kubectl-a-b_c", 2)
+        );
         assert_eq!(find(&directories, &["a", "b"], 1), found("orlop-a", 1));
         assert_eq!(find(&directories, &["text"], 1), None);
-        let warnings: Vec<String> =
-            list(&directories, &["get".to_owned()]).into_iter().filter_map(|(_, warning)| warning).collect();
+        let warnings: Vec<String> = list(&directories, &["get".to_owned()])
+            .into_iter()
+            .filter_map(|(_, warning)| warning)
+            .collect();
         assert_eq!(warnings.len(), 3);
-        for (warning, word) in warnings.iter().zip(["overshadowed", "existing command", "not executable"]) {
+        for (warning, word) in
+            warnings
+                .iter()
+                .zip(["overshadowed", "existing command", "not executable"])
+        {
             assert!(warning.contains(word), "{warning}");
         }
     }

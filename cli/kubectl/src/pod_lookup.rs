@@ -31,8 +31,11 @@ pub async fn one_within(session: &CliSession, word: &str, timeout: Duration) -> 
     let (kind, name) = word.split_once('/').unwrap_or(("pods", word));
     let api = session.find(kind).await?;
     let target = session.target(&api, name);
-    let object =
-        session.client.get_object(&target).await.map_err(|error| session.connection_error(error.into()))?;
+    let object = session
+        .client
+        .get_object(&target)
+        .await
+        .map_err(|error| session.connection_error(error.into()))?;
     if api.resource.kind == "Pod" && api.resource.group.is_empty() {
         return Ok(object);
     }
@@ -52,18 +55,28 @@ pub async fn one_within(session: &CliSession, word: &str, timeout: Duration) -> 
 /// Sorts running pods first, then ready pods, then older pods.
 fn sort_key(pod: &Value) -> (bool, bool, String) {
     let created = text_at(pod, "/metadata/creationTimestamp").to_owned();
-    (text_at(pod, "/status/phase") != "Running", condition(pod, "Ready") != "True", created)
+    (
+        text_at(pod, "/status/phase") != "Running",
+        condition(pod, "Ready") != "True",
+        created,
+    )
 }
 
 /// Returns the status of a condition, such as `True`; empty if the object does not have it.
 pub fn condition<'a>(object: &'a Value, kind: &str) -> &'a str {
-    api::component::json::condition(object, kind).map_or("", |condition| text_at(condition, "/status"))
+    api::component::json::condition(object, kind)
+        .map_or("", |condition| text_at(condition, "/status"))
 }
 
 /// Returns the pods that a workload or service selects.
 pub async fn of(session: &CliSession, object: &Value) -> Result<Vec<Value>> {
     let selector = required_selector(object)?;
-    list(session, Some(text_at(object, "/metadata/namespace")), ListParams::all().labels(selector)).await
+    list(
+        session,
+        Some(text_at(object, "/metadata/namespace")),
+        ListParams::all().labels(selector),
+    )
+    .await
 }
 
 /// Returns the selector of a workload or service as text, or an error if it has none.
@@ -71,22 +84,32 @@ pub fn required_selector(object: &Value) -> Result<String> {
     let kind = text_at(object, "/kind");
     let selector = if kind == "Service" {
         let labels = entries(&object["spec"]["selector"]);
-        let pairs: Vec<String> = labels.map(|(key, value)| format!("{key}={}", text(value))).collect();
+        let pairs: Vec<String> = labels
+            .map(|(key, value)| format!("{key}={}", text(value)))
+            .collect();
         (!pairs.is_empty()).then(|| pairs.join(","))
     } else {
         selector_of(object)
     };
-    selector.map_or_else(|| message(format!("{} has no selector for pods", kind.to_lowercase())), Ok)
+    selector.map_or_else(
+        || message(format!("{} has no selector for pods", kind.to_lowercase())),
+        Ok,
+    )
 }
 
 /// Returns the selector of a workload as text.
 pub fn selector_of(object: &Value) -> Option<String> {
     let selector = object.pointer("/spec/selector")?;
     if text_at(object, "/kind") == "ReplicationController" {
-        let labels = selector.as_object()?.iter().map(|(key, value)| (key.as_str(), text(value)));
+        let labels = selector
+            .as_object()?
+            .iter()
+            .map(|(key, value)| (key.as_str(), text(value)));
         return Some(api::selector::LabelSelector::from_map(labels).to_string());
     }
-    api::selector::LabelSelector::from_object(selector).ok().map(|selector| selector.to_string())
+    api::selector::LabelSelector::from_object(selector)
+        .ok()
+        .map(|selector| selector.to_string())
 }
 
 /// Lists pods.
@@ -96,7 +119,10 @@ pub fn list<'a>(
     params: ListParams,
 ) -> LocalBoxFuture<'a, Result<Vec<Value>>> {
     Box::pin(async move {
-        let page = session.client.list_page(&resource(), namespace, &params).await;
+        let page = session
+            .client
+            .list_page(&resource(), namespace, &params)
+            .await;
         let mut page = page.map_err(|error| session.connection_error(error.into()))?;
         Ok(take_items(&mut page))
     })
@@ -104,15 +130,24 @@ pub fn list<'a>(
 
 /// Returns the reference to a pod.
 pub fn target(pod: &Value) -> ObjectRef {
-    let key = ObjectKey::new(text_at(pod, "/metadata/namespace"), text_at(pod, "/metadata/name"));
-    ObjectRef { resource: resource(), key }
+    let key = ObjectKey::new(
+        text_at(pod, "/metadata/namespace"),
+        text_at(pod, "/metadata/name"),
+    );
+    ObjectRef {
+        resource: resource(),
+        key,
+    }
 }
 
 /// Returns the names of all containers, each with a suffix for messages that marks init and ephemeral containers.
 pub fn containers(pod: &Value) -> Vec<(&str, &'static str)> {
     let names = |list: &str, suffix: &'static str| {
         let containers = pod.pointer(list).and_then(Value::as_array);
-        containers.into_iter().flatten().map(move |container| (text_at(container, "/name"), suffix))
+        containers
+            .into_iter()
+            .flatten()
+            .map(move |container| (text_at(container, "/name"), suffix))
     };
     names("/spec/containers", "")
         .chain(names("/spec/initContainers", " (init)"))
@@ -122,9 +157,18 @@ pub fn containers(pod: &Value) -> Vec<(&str, &'static str)> {
 
 /// Returns the status of a container of any type, or null if it has none.
 pub fn container_status<'a>(pod: &'a Value, container: &str) -> &'a Value {
-    let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
-    let mut statuses = lists.into_iter().filter_map(|list| pod["status"][list].as_array()).flatten();
-    statuses.find(|status| status["name"] == container).unwrap_or(&Value::Null)
+    let lists = [
+        "containerStatuses",
+        "initContainerStatuses",
+        "ephemeralContainerStatuses",
+    ];
+    let mut statuses = lists
+        .into_iter()
+        .filter_map(|list| pod["status"][list].as_array())
+        .flatten();
+    statuses
+        .find(|status| status["name"] == container)
+        .unwrap_or(&Value::Null)
 }
 
 /// Returns the container to use: the requested one, the default one, or the first one. Prints a message if it is the
@@ -142,10 +186,18 @@ pub fn container(pod: &Value, requested: Option<&str>) -> Result<String> {
     if all.iter().any(|(known, _)| *known == default) {
         return Ok(default.to_owned());
     }
-    let Some((first, _)) = all.first() else { return message(format!("pod {pod_name} has no containers")) };
+    let Some((first, _)) = all.first() else {
+        return message(format!("pod {pod_name} has no containers"));
+    };
     if all.len() > 1 {
-        let names: Vec<String> = all.iter().map(|(name, suffix)| format!("{name}{suffix}")).collect();
-        report!("Defaulted container \"{first}\" out of: {}", names.join(", "));
+        let names: Vec<String> = all
+            .iter()
+            .map(|(name, suffix)| format!("{name}{suffix}"))
+            .collect();
+        report!(
+            "Defaulted container \"{first}\" out of: {}",
+            names.join(", ")
+        );
     }
     Ok((*first).to_owned())
 }

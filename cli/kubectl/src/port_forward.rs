@@ -58,12 +58,19 @@ struct ForwardTarget {
 
 /// Runs `port-forward`.
 pub async fn run(arguments: &PortForwardArgs) -> Result<()> {
-    let mappings = arguments.ports.iter().map(|text| text.parse()).collect::<Result<Vec<PortMapping>>>()?;
+    let mappings = arguments
+        .ports
+        .iter()
+        .map(|text| text.parse())
+        .collect::<Result<Vec<PortMapping>>>()?;
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
-    let pod = pod_lookup::one_within(&session, &arguments.pod, arguments.pod_running_timeout).await?;
+    let pod =
+        pod_lookup::one_within(&session, &arguments.pod, arguments.pod_running_timeout).await?;
     let phase = text_at(&pod, "/status/phase");
     if phase != "Running" {
-        return message(format!("unable to forward port because pod is not running. Current status={phase}"));
+        return message(format!(
+            "unable to forward port because pod is not running. Current status={phase}"
+        ));
     }
     let service = find_service(&session, &arguments.pod).await?;
     let Some(client) = session.client.kube() else {
@@ -77,10 +84,19 @@ pub async fn run(arguments: &PortForwardArgs) -> Result<()> {
             Some(service) => target_port(service, &pod, &mapping.remote)?,
             None => container_port(&pod, &mapping.remote)?,
         };
-        let local = mapping.local.unwrap_or_else(|| mapping.remote.parse().unwrap_or(remote));
+        let local = mapping
+            .local
+            .unwrap_or_else(|| mapping.remote.parse().unwrap_or(remote));
         for listener in listeners(&arguments.address, local).await? {
-            print_line(&format!("Forwarding from {} -> {remote}", listener.local_addr()?))?;
-            let target = ForwardTarget { pods: pods.clone(), name: name.to_owned(), remote };
+            print_line(&format!(
+                "Forwarding from {} -> {remote}",
+                listener.local_addr()?
+            ))?;
+            let target = ForwardTarget {
+                pods: pods.clone(),
+                name: name.to_owned(),
+                remote,
+            };
             forwards.spawn(accept(listener, target));
         }
     }
@@ -95,13 +111,17 @@ pub async fn run(arguments: &PortForwardArgs) -> Result<()> {
 
 /// Returns the service if the argument is `service/NAME`.
 async fn find_service(session: &CliSession, word: &str) -> Result<Option<Value>> {
-    let Some((kind, name)) = word.split_once('/') else { return Ok(None) };
+    let Some((kind, name)) = word.split_once('/') else {
+        return Ok(None);
+    };
     let api = session.find(kind).await?;
     if api.resource.kind != "Service" || !api.resource.group.is_empty() {
         return Ok(None);
     }
     let object = session.client.get_object(&session.target(&api, name)).await;
-    object.map(Some).map_err(|error| session.connection_error(error.into()))
+    object
+        .map(Some)
+        .map_err(|error| session.connection_error(error.into()))
 }
 
 /// Listens on all addresses. With port 0, all listeners use the port that the first one gets.
@@ -109,7 +129,10 @@ async fn listeners(addresses: &[String], mut port: u16) -> Result<Vec<TcpListene
     let mut out = Vec::new();
     for address in addresses {
         let ips: Vec<IpAddr> = match (address.as_str(), address.parse()) {
-            ("localhost", _) => vec![IpAddr::from([127, 0, 0, 1]), IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])],
+            ("localhost", _) => vec![
+                IpAddr::from([127, 0, 0, 1]),
+                IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1]),
+            ],
             (_, Ok(ip)) => vec![ip],
             (_, Err(_)) => return message(format!("{address} is not a valid IP")),
         };
@@ -143,7 +166,10 @@ async fn accept(listener: TcpListener, target: ForwardTarget) -> Result<()> {
         let target = target.clone();
         connections.spawn(async move {
             if let Err(error) = forward(stream, &target).await {
-                report!("error: an error occurred forwarding {local} -> {}: {error}", target.remote);
+                report!(
+                    "error: an error occurred forwarding {local} -> {}: {error}",
+                    target.remote
+                );
             }
         });
     }
@@ -151,8 +177,13 @@ async fn accept(listener: TcpListener, target: ForwardTarget) -> Result<()> {
 
 /// Forwards one connection.
 async fn forward(mut stream: TcpStream, target: &ForwardTarget) -> Result<()> {
-    let mut forwarder = target.pods.portforward(&target.name, &[target.remote]).await?;
-    let Some(mut pod_stream) = forwarder.take_stream(target.remote) else { return Ok(()) };
+    let mut forwarder = target
+        .pods
+        .portforward(&target.name, &[target.remote])
+        .await?;
+    let Some(mut pod_stream) = forwarder.take_stream(target.remote) else {
+        return Ok(());
+    };
     let error_stream = forwarder.take_error(target.remote);
     // Resolves when the pod's side is closed, with the error if there is one.
     let remote_error = async {
@@ -195,19 +226,31 @@ impl FromStr for PortMapping {
 
     fn from_str(text: &str) -> Result<PortMapping> {
         let invalid = || Error::Message(format!("invalid port format '{text}'"));
-        let (local, remote) = text.split_once(':').map_or((None, text), |(local, rest)| (Some(local), rest));
+        let (local, remote) = text
+            .split_once(':')
+            .map_or((None, text), |(local, rest)| (Some(local), rest));
         let valid = !remote.is_empty() && !remote.contains(':') && remote != "0";
         let local = match local {
             None => None,
             Some("") => Some(0),
             Some(port) => Some(port.parse().map_err(|_| invalid())?),
         };
-        if valid { Ok(PortMapping { local, remote: remote.to_owned() }) } else { Err(invalid()) }
+        if valid {
+            Ok(PortMapping {
+                local,
+                remote: remote.to_owned(),
+            })
+        } else {
+            Err(invalid())
+        }
     }
 }
 
 fn number(value: &Value, pointer: &str) -> Option<u16> {
-    value.pointer(pointer).and_then(Value::as_u64).and_then(|port| u16::try_from(port).ok())
+    value
+        .pointer(pointer)
+        .and_then(Value::as_u64)
+        .and_then(|port| u16::try_from(port).ok())
 }
 
 /// Returns the number of a container port, given by number or name.
@@ -215,13 +258,16 @@ fn container_port(pod: &Value, port: &str) -> Result<u16> {
     if let Ok(port) = port.parse() {
         return Ok(port);
     }
-    let mut ports = items(&pod["spec"]["containers"]).iter().flat_map(|container| items(&container["ports"]));
+    let mut ports = items(&pod["spec"]["containers"])
+        .iter()
+        .flat_map(|container| items(&container["ports"]));
     let found = ports.find(|declared| text_at(declared, "/name") == port);
     match found.and_then(|declared| number(declared, "/containerPort")) {
         Some(port) => Ok(port),
-        None => {
-            message(format!("Pod '{}' does not have a named port '{port}'", text_at(pod, "/metadata/name")))
-        }
+        None => message(format!(
+            "Pod '{}' does not have a named port '{port}'",
+            text_at(pod, "/metadata/name")
+        )),
     }
 }
 
@@ -233,18 +279,24 @@ fn target_port(service: &Value, pod: &Value, port: &str) -> Result<u16> {
     };
     let Some(declared) = items(&service["spec"]["ports"]).iter().find(matches) else {
         // Clients in the cluster reach each port of the pods of such a service.
-        if service["metadata"]["annotations"][ALL_PORTS] == "true" || service["spec"]["clusterIP"] == "None" {
+        if service["metadata"]["annotations"][ALL_PORTS] == "true"
+            || service["spec"]["clusterIP"] == "None"
+        {
             return container_port(pod, port);
         }
         let name = text_at(service, "/metadata/name");
-        return message(format!("Service {name} does not have a service port {port}"));
+        return message(format!(
+            "Service {name} does not have a service port {port}"
+        ));
     };
     let target = match declared.pointer("/targetPort") {
         Some(Value::String(name)) => return container_port(pod, name),
         _ if text_at(service, "/spec/clusterIP") == "None" => None,
         _ => number(declared, "/targetPort"),
     };
-    target.or(number(declared, "/port")).map_or_else(|| container_port(pod, port), Ok)
+    target
+        .or(number(declared, "/port"))
+        .map_or_else(|| container_port(pod, port), Ok)
 }
 
 #[cfg(test)]
@@ -258,7 +310,10 @@ mod tests {
         let found: Option<PortMapping> = text.parse().ok();
         assert_eq!(
             found,
-            expected.map(|(local, remote)| PortMapping { local, remote: remote.to_owned() }),
+            expected.map(|(local, remote)| PortMapping {
+                local,
+                remote: remote.to_owned()
+            }),
             "{text}"
         );
     }
@@ -279,11 +334,15 @@ mod tests {
 
     #[test]
     fn service_ports_are_mapped_to_container_ports() {
-        let pod = json!({"spec": {"containers": [{"ports": [{"name": "http", "containerPort": 8080}]}]}});
+        let pod =
+            json!({"spec": {"containers": [{"ports": [{"name": "http", "containerPort": 8080}]}]}});
         let service = json!({"metadata": {"name": "s"}, "spec": {"clusterIP": "10.96.0.9", "ports": [
             {"name": "web", "port": 80, "targetPort": "http"}, {"name": "plain", "port": 81, "targetPort": 9090}]}});
         let port = |name: &str| target_port(&service, &pod, name).ok();
-        assert_eq!((port("80"), port("web"), port("81")), (Some(8080), Some(8080), Some(9090)));
+        assert_eq!(
+            (port("80"), port("web"), port("81")),
+            (Some(8080), Some(8080), Some(9090))
+        );
         assert_eq!(port("82"), None);
         for open in [
             json!({"metadata": {"annotations": {ALL_PORTS: "true"}}}),
@@ -292,7 +351,10 @@ mod tests {
             assert_eq!(target_port(&open, &pod, "82").ok(), Some(82));
         }
         assert_eq!(
-            (container_port(&pod, "http").ok(), container_port(&pod, "7").ok()),
+            (
+                container_port(&pod, "http").ok(),
+                container_port(&pod, "7").ok()
+            ),
             (Some(8080), Some(7))
         );
         assert!(container_port(&pod, "nothing").is_err());

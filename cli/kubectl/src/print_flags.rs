@@ -42,7 +42,9 @@ pub struct ObjectPrinter {
 /// Makes a flag of [`PrintArgs`] valid in subcommands, too. Returns other flags unchanged. For `mut_args`.
 pub fn in_subcommands(flag: clap::Arg) -> clap::Arg {
     match flag.get_id().as_str() {
-        "output" | "template" | "allow_missing_template_keys" | "show_managed_fields" => flag.global(true),
+        "output" | "template" | "allow_missing_template_keys" | "show_managed_fields" => {
+            flag.global(true)
+        }
         _ => flag,
     }
 }
@@ -54,8 +56,12 @@ impl PrintArgs {
     pub fn printer(&self) -> Result<ObjectPrinter> {
         let allow_missing_keys = self.allow_missing_template_keys.unwrap_or(true);
         let template = self.template.as_deref();
-        let format = OutputFormat::with_template(self.output.as_deref(), template, allow_missing_keys)?;
-        Ok(ObjectPrinter { format, show_managed_fields: self.show_managed_fields })
+        let format =
+            OutputFormat::with_template(self.output.as_deref(), template, allow_missing_keys)?;
+        Ok(ObjectPrinter {
+            format,
+            show_managed_fields: self.show_managed_fields,
+        })
     }
 }
 

@@ -62,7 +62,10 @@ impl OutputFormat {
         template: Option<&str>,
         allow_missing_keys: bool,
     ) -> Result<Self> {
-        let Some(text) = text.filter(|text| !text.is_empty()).or(template.map(|_| "go-template")) else {
+        let Some(text) = text
+            .filter(|text| !text.is_empty())
+            .or(template.map(|_| "go-template"))
+        else {
             return Ok(Self::Table { wide: false });
         };
         let (format, argument) = text.split_once('=').unwrap_or((text, ""));
@@ -82,7 +85,10 @@ impl OutputFormat {
                 allow_missing_keys,
             }),
             "go-template" | "go-template-file" | "template" | "templatefile" => {
-                Ok(Self::GoTemplate { template: GoTemplate::parse(&source()?)?, allow_missing_keys })
+                Ok(Self::GoTemplate {
+                    template: GoTemplate::parse(&source()?)?,
+                    allow_missing_keys,
+                })
             }
             "custom-columns" => columns(argument),
             "custom-columns-file" => columns_file(&read_template(argument)?),
@@ -99,11 +105,19 @@ impl OutputFormat {
 
     /// Prints an object or a list.
     pub fn print(&self, value: &Value, out: &mut impl Write) -> Result<()> {
-        if let Self::JsonPath { template, allow_missing_keys: false, .. } = self {
+        if let Self::JsonPath {
+            template,
+            allow_missing_keys: false,
+            ..
+        } = self
+        {
             template.require_fields(value)?;
         }
         match self {
-            Self::GoTemplate { template, allow_missing_keys } => {
+            Self::GoTemplate {
+                template,
+                allow_missing_keys,
+            } => {
                 let text = template.render(value, *allow_missing_keys)?;
                 out.write_all(&StreamFilter::for_stdout().finish(text.as_bytes()))?;
             }
@@ -114,13 +128,25 @@ impl OutputFormat {
             }
             Self::Json => write_json(value, out)?,
             Self::Yaml => out.write_all(yaml::to_string(value).as_bytes())?,
-            Self::JsonPath { template, as_json: false, .. } => {
-                out.write_all(&StreamFilter::for_stdout().finish(template.render(value)?.as_bytes()))?;
+            Self::JsonPath {
+                template,
+                as_json: false,
+                ..
+            } => {
+                out.write_all(
+                    &StreamFilter::for_stdout().finish(template.render(value)?.as_bytes()),
+                )?;
             }
-            Self::JsonPath { template, as_json: true, .. } => {
+            Self::JsonPath {
+                template,
+                as_json: true,
+                ..
+            } => {
                 write_json(&json!(template.find(value)?), out)?;
             }
-            Self::CustomColumns(columns) => out.write_all(in_columns(columns, value, true)?.as_bytes())?,
+            Self::CustomColumns(columns) => {
+                out.write_all(in_columns(columns, value, true)?.as_bytes())?
+            }
         }
         Ok(())
     }
@@ -180,7 +206,9 @@ fn columns(text: &str) -> Result<OutputFormat> {
         Some((title, path)) if !title.is_empty() && !path.is_empty() => {
             Ok((title.to_owned(), Template::relaxed(path)?))
         }
-        _ => message(format!("unexpected custom-columns spec: {part}, expected <header>:<json-path-expr>")),
+        _ => message(format!(
+            "unexpected custom-columns spec: {part}, expected <header>:<json-path-expr>"
+        )),
     });
     Ok(OutputFormat::CustomColumns(parsed.collect::<Result<_>>()?))
 }
@@ -188,7 +216,11 @@ fn columns(text: &str) -> Result<OutputFormat> {
 fn columns_file(text: &str) -> Result<OutputFormat> {
     let mut lines = text.lines();
     let titles = lines.next().unwrap_or_default().split_whitespace();
-    let paths: Vec<&str> = lines.next().unwrap_or_default().split_whitespace().collect();
+    let paths: Vec<&str> = lines
+        .next()
+        .unwrap_or_default()
+        .split_whitespace()
+        .collect();
     let titles: Vec<&str> = titles.collect();
     if titles.is_empty() || titles.len() != paths.len() {
         return message(format!(
@@ -197,8 +229,10 @@ fn columns_file(text: &str) -> Result<OutputFormat> {
             paths.len()
         ));
     }
-    let parsed =
-        titles.into_iter().zip(paths).map(|(title, path)| Ok((title.to_owned(), Template::relaxed(path)?)));
+    let parsed = titles
+        .into_iter()
+        .zip(paths)
+        .map(|(title, path)| Ok((title.to_owned(), Template::relaxed(path)?)));
     Ok(OutputFormat::CustomColumns(parsed.collect::<Result<_>>()?))
 }
 
@@ -214,7 +248,11 @@ pub fn in_columns(columns: &[(String, Template)], value: &Value, headers: bool) 
         let mut cells = Vec::new();
         for (_, path) in columns {
             let found: Vec<String> = path.find(item)?.into_iter().map(column_text).collect();
-            cells.push(if found.is_empty() { "<none>".to_owned() } else { found.join(",") });
+            cells.push(if found.is_empty() {
+                "<none>".to_owned()
+            } else {
+                found.join(",")
+            });
         }
         text.push_str(&cells.join("\t"));
         text.push('\n');
@@ -224,7 +262,13 @@ pub fn in_columns(columns: &[(String, Template)], value: &Value, headers: bool) 
 
 /// Formats a value like kubectl, which prints maps and lists in Go's format.
 fn column_text(value: &Value) -> String {
-    go_format(value, |scalar| if scalar.is_null() { "<none>".to_owned() } else { json_path::text_of(scalar) })
+    go_format(value, |scalar| {
+        if scalar.is_null() {
+            "<none>".to_owned()
+        } else {
+            json_path::text_of(scalar)
+        }
+    })
 }
 
 /// Writes JSON like kubectl: indented by four blanks, and with escaped HTML characters.
@@ -232,7 +276,9 @@ pub fn write_json(value: &Value, out: &mut impl Write) -> Result<()> {
     let mut json = Vec::new();
     let formatter = PrettyFormatter::with_indent(b"    ");
     let mut serializer = serde_json::Serializer::with_formatter(&mut json, formatter);
-    value.serialize(&mut serializer).map_err(std::io::Error::from)?;
+    value
+        .serialize(&mut serializer)
+        .map_err(std::io::Error::from)?;
 
     // Also escapes the control characters that JSON allows in strings. None of these occur outside of strings.
     let mut escaped = String::with_capacity(json.len());
@@ -252,7 +298,10 @@ mod tests {
 
     fn check(format: &str, value: &Value, expected: &str) {
         let mut out = Vec::new();
-        OutputFormat::parse(Some(format)).expect(format).print(value, &mut out).expect("printed");
+        OutputFormat::parse(Some(format))
+            .expect(format)
+            .print(value, &mut out)
+            .expect("printed");
         assert_eq!(String::from_utf8_lossy(&out), expected);
     }
 
@@ -271,8 +320,16 @@ mod tests {
             &json!({"a": "<b>&", "n": [], "o": {}, "l": [1]}),
             "{\n    \"a\": \"\\u003cb\\u003e\\u0026\",\n    \"l\": [\n        1\n    ],\n    \"n\": [],\n    \"o\": {}\n}\n",
         );
-        check("json", &json!("\u{1b}\u{7f}\u{9b}"), "\"\\u001b\\u007f\\u009b\"\n");
-        check("custom-columns=A:.a", &json!({"a": "\u{1b}[2J"}), "A\n^[[2J\n");
+        check(
+            "json",
+            &json!("\u{1b}\u{7f}\u{9b}"),
+            "\"\\u001b\\u007f\\u009b\"\n",
+        );
+        check(
+            "custom-columns=A:.a",
+            &json!({"a": "\u{1b}[2J"}),
+            "A\n^[[2J\n",
+        );
         let list = list_of(vec![object.clone(), object]);
         check("name", &list, "deployment.apps/web\ndeployment.apps/web\n");
         check("jsonpath={.items[*].metadata.name}", &list, "web web");

@@ -71,17 +71,28 @@ struct Proxy {
 
 /// Runs `proxy`.
 pub async fn run(arguments: &ProxyArgs) -> Result<()> {
-    let mut client = CliSession::open(&arguments.connection, "kubectl").await?.client;
+    let mut client = CliSession::open(&arguments.connection, "kubectl")
+        .await?
+        .client;
     let url = client.server_url().unwrap_or_default();
     let origin = url.split('/').take(3).collect::<Vec<_>>().join("/");
     if !arguments.append_server_path && origin != url.trim_end_matches('/') {
-        report!("Warning: the server's URL has a path, which is only used with --append-server-path");
+        report!(
+            "Warning: the server's URL has a path, which is only used with --append-server-path"
+        );
         let mut connection = arguments.connection.clone();
         connection.server = Some(origin);
         client = CliSession::open(&connection, "kubectl").await?.client;
     }
-    if let Some(directory) = arguments.www.as_ref().filter(|directory| !directory.is_dir()) {
-        return Err(Error::Message(format!("--www: {} is not a directory", directory.display())));
+    if let Some(directory) = arguments
+        .www
+        .as_ref()
+        .filter(|directory| !directory.is_dir())
+    {
+        return Err(Error::Message(format!(
+            "--www: {} is not a directory",
+            directory.display()
+        )));
     }
     let proxy = Arc::new(Proxy {
         client,
@@ -94,7 +105,9 @@ pub async fn run(arguments: &ProxyArgs) -> Result<()> {
         return serve_socket(&proxy, path).await;
     }
     if arguments.filter.disable_filter {
-        report!("Warning: without the filter, every web page that you open can use your credentials");
+        report!(
+            "Warning: without the filter, every web page that you open can use your credentials"
+        );
     }
     let address = arguments.address.trim_matches(['[', ']']);
     let port = arguments.port;
@@ -119,8 +132,8 @@ async fn serve_socket(proxy: &Arc<Proxy>, path: &Path) -> Result<()> {
     let umask = rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let listener = tokio::net::UnixListener::bind(path);
     rustix::process::umask(umask);
-    let listener =
-        listener.map_err(|error| Error::Message(format!("cannot listen on {}: {error}", path.display())))?;
+    let listener = listener
+        .map_err(|error| Error::Message(format!("cannot listen on {}: {error}", path.display())))?;
     print_line(&format!("Starting to serve on {}", path.display()))?;
     loop {
         serve(proxy, listener.accept().await.map(|(stream, _)| stream)).await;
@@ -129,7 +142,9 @@ async fn serve_socket(proxy: &Arc<Proxy>, path: &Path) -> Result<()> {
 
 #[cfg(not(unix))]
 async fn serve_socket(_: &Arc<Proxy>, _: &Path) -> Result<()> {
-    Err(Error::Message("--unix-socket is not supported on this operating system; use --port".to_owned()))
+    Err(Error::Message(
+        "--unix-socket is not supported on this operating system; use --port".to_owned(),
+    ))
 }
 
 /// Starts a task that serves an accepted connection.
@@ -164,37 +179,65 @@ impl Proxy {
         if let (Some(root), Some(path)) = (&self.www, below(uri.path(), &self.www_prefix))
             && (api_path.is_none() || self.www_prefix.len() > self.api_prefix.len())
         {
-            return static_files::get(root, path).await.unwrap_or_else(not_found);
+            return static_files::get(root, path)
+                .await
+                .unwrap_or_else(not_found);
         }
-        let Some(path) = api_path else { return not_found() };
+        let Some(path) = api_path else {
+            return not_found();
+        };
         // As in kubectl, a prefix that starts with /api selects a part of the API instead of moving all of it.
-        let path = if self.api_prefix.starts_with("/api") { uri.path() } else { path };
-        let host =
-            request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+        let path = if self.api_prefix.starts_with("/api") {
+            uri.path()
+        } else {
+            path
+        };
+        let host = request
+            .headers()
+            .get(header::HOST)
+            .and_then(|host| host.to_str().ok())
+            .unwrap_or_default();
         if !self.filter.accepts(request.method().as_str(), host, path) {
             return text(StatusCode::FORBIDDEN, "Forbidden");
         }
         // The origin is removed, because the API server would compare it with its own address.
         let origin = request.headers_mut().remove(header::ORIGIN);
-        let is_cross_site = request.headers().get("sec-fetch-site").is_some_and(|site| site == "cross-site");
+        let is_cross_site = request
+            .headers()
+            .get("sec-fetch-site")
+            .is_some_and(|site| site == "cross-site");
         // Browsers send no origin for links and images. It then counts as `null`.
-        let origin =
-            origin.as_ref().map(http::HeaderValue::as_bytes).or(is_cross_site.then_some("null".as_bytes()));
+        let origin = origin
+            .as_ref()
+            .map(http::HeaderValue::as_bytes)
+            .or(is_cross_site.then_some("null".as_bytes()));
         if origin.is_some_and(|origin| !self.filter.accepts_origin(origin)) {
-            return text(StatusCode::FORBIDDEN, "Forbidden: the origin does not match --accept-hosts");
+            return text(
+                StatusCode::FORBIDDEN,
+                "Forbidden: the origin does not match --accept-hosts",
+            );
         }
-        let target = uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+        let target = uri
+            .query()
+            .map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
         self.forward(request, &target).await
     }
 
-    async fn forward(&self, mut request: Request<Incoming>, target: &str) -> Response<ResponseBody> {
+    async fn forward(
+        &self,
+        mut request: Request<Incoming>,
+        target: &str,
+    ) -> Response<ResponseBody> {
         let downstream = hyper::upgrade::on(&mut request);
         let (mut parts, body) = request.into_parts();
         let Ok(uri) = target.parse::<http::Uri>() else {
             return text(StatusCode::BAD_REQUEST, "invalid path");
         };
         let Some(body) = read_body(body).await else {
-            return text(StatusCode::PAYLOAD_TOO_LARGE, "the body is incomplete or too large");
+            return text(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "the body is incomplete or too large",
+            );
         };
         parts.uri = uri;
         parts.version = http::Version::HTTP_11;
@@ -202,15 +245,21 @@ impl Proxy {
         parts.headers.remove(header::HOST);
         parts.headers.remove(header::EXPECT);
         remove_hop_by_hop_headers(&mut parts.headers);
-        let mut response =
-            match self.client.send(Request::from_parts(parts, kube::client::Body::from(body))).await {
-                Ok(response) => response,
-                Err(error) => {
-                    let reason = format!("error while proxying request: {}", hosthttp::with_causes(&error));
-                    report!("{reason}");
-                    return text(StatusCode::BAD_GATEWAY, &reason);
-                }
-            };
+        let mut response = match self
+            .client
+            .send(Request::from_parts(parts, kube::client::Body::from(body)))
+            .await
+        {
+            Ok(response) => response,
+            Err(error) => {
+                let reason = format!(
+                    "error while proxying request: {}",
+                    hosthttp::with_causes(&error)
+                );
+                report!("{reason}");
+                return text(StatusCode::BAD_GATEWAY, &reason);
+            }
+        };
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let upstream = hyper::upgrade::on(&mut response);
             tokio::spawn(async move {
@@ -229,17 +278,30 @@ impl Proxy {
 
 async fn read_body(body: Incoming) -> Option<Bytes> {
     // Error ignored: the caller refuses a request whose body cannot be read.
-    Some(Limited::new(body, MAX_BODY_BYTES).collect().await.ok()?.to_bytes())
+    Some(
+        Limited::new(body, MAX_BODY_BYTES)
+            .collect()
+            .await
+            .ok()?
+            .to_bytes(),
+    )
 }
 
 /// Returns the rest of a path after a prefix of whole segments, starting with a slash.
 fn below<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
-    path.strip_prefix(prefix).filter(|rest| rest.starts_with('/'))
+    path.strip_prefix(prefix)
+        .filter(|rest| rest.starts_with('/'))
 }
 
 /// Removes the headers that concern only one connection (RFC 9110, section 7.6.1), except those of an upgrade.
 fn remove_hop_by_hop_headers(headers: &mut HeaderMap) {
-    for name in ["keep-alive", "proxy-authorization", "proxy-connection", "te", "transfer-encoding"] {
+    for name in [
+        "keep-alive",
+        "proxy-authorization",
+        "proxy-connection",
+        "te",
+        "transfer-encoding",
+    ] {
         headers.remove(name);
     }
     if !headers.contains_key(header::UPGRADE) {

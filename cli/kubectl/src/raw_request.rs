@@ -10,12 +10,21 @@ use super::terminal_text::StreamFilter;
 
 /// Returns `&key=value` for each query parameter that has a value.
 pub fn query_suffix(parameters: &[(&str, Option<String>)]) -> String {
-    let present = parameters.iter().filter_map(|(key, value)| Some((key, value.as_deref()?)));
-    present.map(|(key, value)| format!("&{key}={}", api::url_encoding::encode(value))).collect()
+    let present = parameters
+        .iter()
+        .filter_map(|(key, value)| Some((key, value.as_deref()?)));
+    present
+        .map(|(key, value)| format!("&{key}={}", api::url_encoding::encode(value)))
+        .collect()
 }
 
 /// Sends a request and prints the response. `files` has the file with the body, which only DELETE may lack.
-pub async fn send(connection: &GlobalArgs, method: http::Method, path: &str, files: &[String]) -> Result<()> {
+pub async fn send(
+    connection: &GlobalArgs,
+    method: http::Method,
+    path: &str,
+    files: &[String],
+) -> Result<()> {
     let mut body = Vec::new();
     match files {
         [] if method == http::Method::DELETE => {}

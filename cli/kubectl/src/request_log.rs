@@ -22,8 +22,11 @@ struct RequestLog {
     warnings: BTreeSet<String>,
 }
 
-static LOG: Mutex<RequestLog> =
-    Mutex::new(RequestLog { verbosity: 0, warnings_as_errors: false, warnings: BTreeSet::new() });
+static LOG: Mutex<RequestLog> = Mutex::new(RequestLog {
+    verbosity: 0,
+    warnings_as_errors: false,
+    warnings: BTreeSet::new(),
+});
 
 /// Sets the values of `-v` and `--warnings-as-errors`.
 pub fn configure(verbosity: u8, warnings_as_errors: bool) {
@@ -36,12 +39,23 @@ pub fn configure(verbosity: u8, warnings_as_errors: bool) {
 pub fn observe<B>(method: &Method, uri: &Uri, response: Option<&Response<B>>, elapsed: Duration) {
     let mut log = LOG.lock();
     if log.verbosity >= REQUESTS_LEVEL {
-        let status = response.map_or_else(|| "failed".to_owned(), |response| response.status().to_string());
-        report!("{method} {uri} {status} in {} milliseconds", elapsed.as_millis());
+        let status = response.map_or_else(
+            || "failed".to_owned(),
+            |response| response.status().to_string(),
+        );
+        report!(
+            "{method} {uri} {status} in {} milliseconds",
+            elapsed.as_millis()
+        );
     }
-    let Some(headers) = response.map(Response::headers) else { return };
+    let Some(headers) = response.map(Response::headers) else {
+        return;
+    };
     if log.verbosity >= HEADERS_LEVEL {
-        for (name, value) in headers.iter().filter(|(name, _)| **name != header::SET_COOKIE) {
+        for (name, value) in headers
+            .iter()
+            .filter(|(name, _)| **name != header::SET_COOKIE)
+        {
             report!("    {name}: {}", String::from_utf8_lossy(value.as_bytes()));
         }
     }
@@ -93,7 +107,10 @@ mod tests {
 
     #[test]
     fn warning_headers_are_parsed() {
-        assert_eq!(warning_texts(r#"299 - "a \"b\", c", 110 - "stale", 299 - "d""#), ["a \"b\", c", "d"]);
+        assert_eq!(
+            warning_texts(r#"299 - "a \"b\", c", 110 - "stale", 299 - "d""#),
+            ["a \"b\", c", "d"]
+        );
         assert!(warning_texts("299 - ").is_empty());
     }
 }

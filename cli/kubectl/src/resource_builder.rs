@@ -98,7 +98,9 @@ pub fn parse_resources(discovery: &Discovery, words: &[String]) -> Result<Parsed
     if rest.is_empty() {
         return Ok(ParsedResources::Types(types));
     }
-    let pairs = types.iter().flat_map(|api| rest.iter().map(|name| (api.clone(), name.clone())));
+    let pairs = types
+        .iter()
+        .flat_map(|api| rest.iter().map(|name| (api.clone(), name.clone())));
     Ok(ParsedResources::Names(pairs.collect()))
 }
 
@@ -107,12 +109,22 @@ pub fn parse_resources(discovery: &Discovery, words: &[String]) -> Result<Parsed
 impl ResourceNameArgs {
     /// Reads the objects from the server.
     pub async fn find(&self, session: &CliSession) -> Result<Vec<ResourceInfo>> {
-        ResourceArgs { names: self.clone(), selectors: SelectorArgs::default() }.find(session).await
+        ResourceArgs {
+            names: self.clone(),
+            selectors: SelectorArgs::default(),
+        }
+        .find(session)
+        .await
     }
 
     /// Reads the objects like [`ResourceArgs::find_or_all`].
     pub(crate) async fn find_or_all(&self, session: &CliSession) -> Result<Vec<ResourceInfo>> {
-        ResourceArgs { names: self.clone(), selectors: SelectorArgs::default() }.find_or_all(session).await
+        ResourceArgs {
+            names: self.clone(),
+            selectors: SelectorArgs::default(),
+        }
+        .find_or_all(session)
+        .await
     }
 }
 
@@ -151,7 +163,12 @@ impl ResourceArgs {
 
     /// Splits the positional arguments into resources and changes, such as `KEY=VALUE`.
     pub(crate) fn split_changes(&self, is_change: fn(&str) -> bool) -> (ResourceArgs, Vec<String>) {
-        let (changes, words) = self.names.words.iter().cloned().partition(|word: &String| is_change(word));
+        let (changes, words) = self
+            .names
+            .words
+            .iter()
+            .cloned()
+            .partition(|word: &String| is_change(word));
         (self.with_words(words), changes)
     }
 
@@ -160,7 +177,10 @@ impl ResourceArgs {
     pub async fn targets(&self, session: &CliSession) -> Result<Vec<(ApiResource, ObjectRef)>> {
         if !self.names.files.is_empty() {
             let resolved = manifest::resolve(session, self.names.files.read()?).await?;
-            return Ok(resolved.into_iter().map(|object| (object.api, object.target)).collect());
+            return Ok(resolved
+                .into_iter()
+                .map(|object| (object.api, object.target))
+                .collect());
         }
         match parse_resources(session.discovery().await?, &self.names.words)? {
             ParsedResources::Names(_) if self.selectors.has_selector() => {
@@ -178,7 +198,10 @@ impl ResourceArgs {
                 .collect()),
             ParsedResources::Types(types) => {
                 let mut targets = Vec::new();
-                self.visit(session, &types, |found| targets.push((found.api, found.target))).await?;
+                self.visit(session, &types, |found| {
+                    targets.push((found.api, found.target))
+                })
+                .await?;
                 Ok(targets)
             }
         }
@@ -209,7 +232,8 @@ impl ResourceArgs {
     /// Reads all objects like [`ResourceArgs::find`], but a type without a name needs no `--all`. Says so if there is none.
     pub(crate) async fn find_or_all(&self, session: &CliSession) -> Result<Vec<ResourceInfo>> {
         let mut arguments = self.clone();
-        arguments.selectors.all |= matches!(self.names.words.as_slice(), [word] if !word.contains('/'));
+        arguments.selectors.all |=
+            matches!(self.names.words.as_slice(), [word] if !word.contains('/'));
         let found = arguments.find(session).await?;
         if found.is_empty() {
             report_none(session.scope(self.selectors.all_namespaces));
@@ -230,7 +254,13 @@ impl ResourceArgs {
             let (group, version) = api::registry::split_api_version(text_at(&value, "/apiVersion"));
             let kind = text_at(&value, "/kind");
             // Only API discovery knows the plural. It appears in messages, but in no request.
-            let api = ApiResource::new(RestMapping::new(group, version, kind, kind.to_lowercase(), true));
+            let api = ApiResource::new(RestMapping::new(
+                group,
+                version,
+                kind,
+                kind.to_lowercase(),
+                true,
+            ));
             ResourceInfo::new(&api, value)
         };
         Ok(self.names.files.read()?.into_iter().map(info).collect())
@@ -255,8 +285,14 @@ impl ResourceArgs {
         let namespace = session.scope(self.selectors.all_namespaces);
         for api in types {
             let add = |value: Value| callback(ResourceInfo::new(api, value));
-            let listed =
-                visit_list(session, &api.resource, namespace, self.selectors.list_params(), add).await;
+            let listed = visit_list(
+                session,
+                &api.resource,
+                namespace,
+                self.selectors.list_params(),
+                add,
+            )
+            .await;
             listed.map_err(|error| session.connection_error(error))?;
         }
         Ok(())
@@ -273,14 +309,19 @@ pub(crate) fn report_none(namespace: Option<&str>) {
 
 /// Takes the items out of a list.
 pub(crate) fn take_items(list: &mut Value) -> Vec<Value> {
-    list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default()
+    list.get_mut("items")
+        .and_then(Value::as_array_mut)
+        .map(std::mem::take)
+        .unwrap_or_default()
 }
 
 /// Adds `apiVersion` and `kind`, which the items of a list can lack.
 pub(crate) fn set_type(item: &mut Value, resource: &RestMapping) {
     if let Value::Object(map) = item {
-        map.entry("apiVersion").or_insert_with(|| Value::String(resource.api_version()));
-        map.entry("kind").or_insert_with(|| Value::String(resource.kind.to_string()));
+        map.entry("apiVersion")
+            .or_insert_with(|| Value::String(resource.api_version()));
+        map.entry("kind")
+            .or_insert_with(|| Value::String(resource.kind.to_string()));
     }
 }
 
@@ -292,10 +333,19 @@ pub async fn list_in_chunks(
     params: ListParams,
     chunk_size: u32,
 ) -> Result<(Vec<Value>, String)> {
-    let params = ListParams { limit: (chunk_size > 0).then_some(chunk_size), ..params };
+    let params = ListParams {
+        limit: (chunk_size > 0).then_some(chunk_size),
+        ..params
+    };
     let mut items = Vec::new();
-    let version = visit_list(session, resource, namespace, params, |item| items.push(item)).await;
-    Ok((items, version.map_err(|error| session.connection_error(error))?))
+    let version = visit_list(session, resource, namespace, params, |item| {
+        items.push(item)
+    })
+    .await;
+    Ok((
+        items,
+        version.map_err(|error| session.connection_error(error))?,
+    ))
 }
 
 /// Lists objects page by page, calls `callback` for each, and returns the resource version of the list. Adds
@@ -308,7 +358,10 @@ pub async fn visit_list(
     mut callback: impl FnMut(Value),
 ) -> Result<String> {
     loop {
-        let mut page = session.client.list_page(resource, namespace, &params).await?;
+        let mut page = session
+            .client
+            .list_page(resource, namespace, &params)
+            .await?;
         let token = text_at(&page, "/metadata/continue").to_owned();
         for mut item in take_items(&mut page) {
             set_type(&mut item, resource);
@@ -347,12 +400,18 @@ impl DryRun {
 
     /// Returns the parameters of a write request.
     pub fn params(self) -> WriteParams {
-        WriteParams { dry_run: self == Self::Server, ..WriteParams::default() }
+        WriteParams {
+            dry_run: self == Self::Server,
+            ..WriteParams::default()
+        }
     }
 
     /// Returns a patch with these parameters.
     pub fn patch(self, kind: PatchType, body: Value) -> Patch {
-        Patch { params: self.params(), ..Patch::new(kind, body) }
+        Patch {
+            params: self.params(),
+            ..Patch::new(kind, body)
+        }
     }
 }
 
@@ -361,14 +420,31 @@ impl DryRun {
 impl ResourceInfo {
     /// Returns an object of the type `api`, with the reference that its metadata give.
     pub fn new(api: &ApiResource, value: Value) -> Self {
-        let key = ObjectKey::new(text_at(&value, "/metadata/namespace"), text_at(&value, "/metadata/name"));
-        Self { api: api.clone(), target: ObjectRef { resource: api.resource.clone(), key }, value }
+        let key = ObjectKey::new(
+            text_at(&value, "/metadata/namespace"),
+            text_at(&value, "/metadata/name"),
+        );
+        Self {
+            api: api.clone(),
+            target: ObjectRef {
+                resource: api.resource.clone(),
+                key,
+            },
+            value,
+        }
     }
 
     /// Patches the object and returns the result. With `--local` and `--dry-run=client`, only a copy is patched.
-    pub async fn patch(&self, session: &CliSession, patch: &Patch, dry_run: DryRun) -> Result<Value> {
+    pub async fn patch(
+        &self,
+        session: &CliSession,
+        patch: &Patch,
+        dry_run: DryRun,
+    ) -> Result<Value> {
         if session.is_local && dry_run == DryRun::Server {
-            return message("cannot specify --local and --dry-run=server - did you mean --dry-run=client?");
+            return message(
+                "cannot specify --local and --dry-run=server - did you mean --dry-run=client?",
+            );
         }
         if !session.is_local && dry_run != DryRun::Client {
             return Ok(session.client.patch_object(&self.target, patch).await?);
@@ -376,15 +452,24 @@ impl ResourceInfo {
         let mut value = self.value.clone();
         let schemas = api::schema::builtin();
         let resource = &self.api.resource;
-        let result = match (&patch.kind, schemas.type_of(&resource.group, &resource.version, &resource.kind))
-        {
+        let result = match (
+            &patch.kind,
+            schemas.type_of(&resource.group, &resource.version, &resource.kind),
+        ) {
             (PatchType::Json, _) => api::patch::json(&mut value, &patch.body),
-            (PatchType::Strategic, Some(id)) => api::patch::strategic(schemas, id, &mut value, &patch.body),
+            (PatchType::Strategic, Some(id)) => {
+                api::patch::strategic(schemas, id, &mut value, &patch.body)
+            }
             (PatchType::Strategic, None) => {
-                return message(format!("{} has no strategic merge patch; use --type merge", resource.kind));
+                return message(format!(
+                    "{} has no strategic merge patch; use --type merge",
+                    resource.kind
+                ));
             }
             _ => api::patch::merge(&mut value, &patch.body),
         };
-        result.map(|()| value).or_else(|error| message(format!("cannot apply the patch: {error}")))
+        result
+            .map(|()| value)
+            .or_else(|error| message(format!("cannot apply the patch: {error}")))
     }
 }

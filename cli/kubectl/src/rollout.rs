@@ -132,16 +132,24 @@ async fn run_action(
     output: &ObjectPrinter,
 ) -> Result<()> {
     match action {
-        RolloutCommand::Status { watch, timeout, revision, .. } => {
-            status(session, found, *watch, *timeout, *revision).await
-        }
+        RolloutCommand::Status {
+            watch,
+            timeout,
+            revision,
+            ..
+        } => status(session, found, *watch, *timeout, *revision).await,
         RolloutCommand::History { revision, .. } if app::is_app(&found.value) => {
             app::show(session, found, *revision, output).await
         }
-        RolloutCommand::History { revision, .. } => history::show(session, found, *revision, output).await,
-        RolloutCommand::Undo { to_revision, dry_run, consent, .. } => {
-            history::undo(session, found, *to_revision, *dry_run, *consent, output).await
+        RolloutCommand::History { revision, .. } => {
+            history::show(session, found, *revision, output).await
         }
+        RolloutCommand::Undo {
+            to_revision,
+            dry_run,
+            consent,
+            ..
+        } => history::undo(session, found, *to_revision, *dry_run, *consent, output).await,
         RolloutCommand::Pause(_) => pause(session, found, true, output).await,
         RolloutCommand::Resume(_) => pause(session, found, false, output).await,
         RolloutCommand::Restart(_) => restart(session, found, output).await,
@@ -158,7 +166,9 @@ async fn status(
     let timeout = (!timeout.is_zero()).then_some(timeout);
     let mut last_text = String::new();
     let done = watch_until::watch_until(&session.client, &found.target, timeout, |object| {
-        let Some(object) = object else { return message("object has been deleted") };
+        let Some(object) = object else {
+            return message("object has been deleted");
+        };
         let progress = status_viewer::of(&found.api.resource.kind, object, revision)?;
         if progress.text != last_text {
             print_line(&progress.text)?;
@@ -183,23 +193,47 @@ async fn pause(
         let verb = if paused { "pausing" } else { "resuming" };
         return message(format!("{name} {verb} is not supported"));
     }
-    let current = found.value.pointer("/spec/paused").and_then(Value::as_bool).unwrap_or(false);
+    let current = found
+        .value
+        .pointer("/spec/paused")
+        .and_then(Value::as_bool)
+        .unwrap_or(false);
     if current == paused {
-        let state = if paused { "already paused" } else { "not paused" };
-        return message(format!("{} \"{}\" is {state}", found.api.qualified_plural(), found.target.key.name));
+        let state = if paused {
+            "already paused"
+        } else {
+            "not paused"
+        };
+        return message(format!(
+            "{} \"{}\" is {state}",
+            found.api.qualified_plural(),
+            found.target.key.name
+        ));
     }
     let body = json!({"spec": {"paused": if paused { json!(true) } else { Value::Null }}});
-    output.print_result(patch(session, found, body).await?, if paused { "paused" } else { "resumed" })
+    output.print_result(
+        patch(session, found, body).await?,
+        if paused { "paused" } else { "resumed" },
+    )
 }
 
 async fn restart(session: &CliSession, found: &ResourceInfo, output: &ObjectPrinter) -> Result<()> {
-    output.print_result(patch(session, found, restart_patch(found)?).await?, "restarted")
+    output.print_result(
+        patch(session, found, restart_patch(found)?).await?,
+        "restarted",
+    )
 }
 
 /// Returns the strategic merge patch that replaces the pods of a workload. Fails for other kinds, and if it is paused.
 pub fn restart_patch(found: &ResourceInfo) -> Result<Value> {
-    if !matches!(&*found.api.resource.kind, "Deployment" | "DaemonSet" | "StatefulSet") {
-        return message(format!("{} restarting is not supported", found.api.qualified_plural()));
+    if !matches!(
+        &*found.api.resource.kind,
+        "Deployment" | "DaemonSet" | "StatefulSet"
+    ) {
+        return message(format!(
+            "{} restarting is not supported",
+            found.api.qualified_plural()
+        ));
     }
     if found.value.pointer("/spec/paused").and_then(Value::as_bool) == Some(true) {
         return message("can't restart paused deployment (run rollout resume first)");
@@ -211,11 +245,21 @@ pub fn restart_patch(found: &ResourceInfo) -> Result<Value> {
 }
 
 async fn patch(session: &CliSession, found: &ResourceInfo, body: Value) -> Result<Value> {
-    found.patch(session, &DryRun::None.patch(PatchType::Strategic, body), DryRun::None).await
+    found
+        .patch(
+            session,
+            &DryRun::None.patch(PatchType::Strategic, body),
+            DryRun::None,
+        )
+        .await
 }
 
 /// Prints the server's explanation of a revision of an App or a Deployment, if there is one that has `failed`.
-async fn print_failure(session: &CliSession, found: &ResourceInfo, failed: Option<i64>) -> Result<()> {
+async fn print_failure(
+    session: &CliSession,
+    found: &ResourceInfo,
+    failed: Option<i64>,
+) -> Result<()> {
     let Some(number) = failed else { return Ok(()) };
     let question = Question {
         resource: found.api.qualified_kind(),
@@ -226,9 +270,13 @@ async fn print_failure(session: &CliSession, found: &ResourceInfo, failed: Optio
     };
 
     match explanation::ask(&session.client, &question).await {
-        Ok(answer) => format!("\n{}", render(&answer)).lines().try_for_each(print_line),
+        Ok(answer) => format!("\n{}", render(&answer))
+            .lines()
+            .try_for_each(print_line),
         Err(error) => {
-            crate::report!("warning: cannot ask the server why revision {number} has failed: {error}");
+            crate::report!(
+                "warning: cannot ask the server why revision {number} has failed: {error}"
+            );
             Ok(())
         }
     }
@@ -236,5 +284,10 @@ async fn print_failure(session: &CliSession, found: &ResourceInfo, failed: Optio
 
 /// Returns the revision of a Deployment or ReplicaSet, or 0.
 pub fn revision_of(object: &Value) -> i64 {
-    text_at(object, "/metadata/annotations/deployment.kubernetes.io~1revision").parse().unwrap_or(0)
+    text_at(
+        object,
+        "/metadata/annotations/deployment.kubernetes.io~1revision",
+    )
+    .parse()
+    .unwrap_or(0)
 }

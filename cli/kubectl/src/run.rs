@@ -126,7 +126,8 @@ pub async fn run(arguments: &RunArgs) -> Result<()> {
     let mut pod = generated.with_overrides(spec::pod(arguments)?)?;
     let is_local = generated.dry_run == DryRun::Client;
     let session =
-        CliSession::open_unless_local(&arguments.connection, &arguments.field_manager, is_local).await?;
+        CliSession::open_unless_local(&arguments.connection, &arguments.field_manager, is_local)
+            .await?;
     if arguments.attaches() && !arguments.leave_stdin_open {
         request_foreground(&session, &mut pod).await?;
     }
@@ -134,10 +135,17 @@ pub async fn run(arguments: &RunArgs) -> Result<()> {
         let mut created = Vec::new();
         let result = start(&session, arguments, pod, &mut created).await;
         for (_, object) in created.iter().rev().filter(|_| !arguments.attaches()) {
-            printer.print_result(object.clone(), &format!("created{}", generated.dry_run.suffix()))?;
+            printer.print_result(
+                object.clone(),
+                &format!("created{}", generated.dry_run.suffix()),
+            )?;
         }
         let pod = result?;
-        return if arguments.attaches() { attach(&session, arguments, &pod).await } else { Ok(()) };
+        return if arguments.attaches() {
+            attach(&session, arguments, &pod).await
+        } else {
+            Ok(())
+        };
     }
     // Signals are caught from here on, but do not cancel the creation: its result says what must be deleted.
     let mut signals = Signals::new()?;
@@ -153,7 +161,12 @@ pub async fn run(arguments: &RunArgs) -> Result<()> {
         removed = remove(&session, arguments, &created) => removed,
         _ = signals.next() => message(format!("interrupted; pod {} may still exist", arguments.name)),
     };
-    Error::all([result, removed].into_iter().filter_map(Result::err).collect())
+    Error::all(
+        [result, removed]
+            .into_iter()
+            .filter_map(Result::err)
+            .collect(),
+    )
 }
 
 /// Lets the node keep the output of a container that runs once, until the command attaches. Only Orlop can do that.
@@ -172,7 +185,10 @@ async fn request_foreground(session: &CliSession, pod: &mut Value) -> Result<()>
 }
 
 fn foreground_options(container: &str) -> String {
-    let options = ContainerOptions { foreground: true, ..ContainerOptions::default() };
+    let options = ContainerOptions {
+        foreground: true,
+        ..ContainerOptions::default()
+    };
     PodOptions::default().with(container, options).to_string()
 }
 
@@ -184,10 +200,16 @@ async fn start(
     created: &mut Vec<(ObjectRef, Value)>,
 ) -> Result<Value> {
     let service = (arguments.expose == Some(true)).then(|| spec::service(arguments, &pod));
-    let pod = arguments.generated.create(session, &pod_lookup::resource(), pod).await?;
+    let pod = arguments
+        .generated
+        .create(session, &pod_lookup::resource(), pod)
+        .await?;
     created.push((pod_lookup::target(&pod), pod.clone()));
     if let Some(service) = service {
-        let service = arguments.generated.create(session, &services(), service).await?;
+        let service = arguments
+            .generated
+            .create(session, &services(), service)
+            .await?;
         created.push((reference(services(), &service), service));
     }
     Ok(pod)
@@ -197,11 +219,21 @@ async fn start(
 async fn attach(session: &CliSession, arguments: &RunArgs, pod: &Value) -> Result<()> {
     let container = pod_lookup::container(pod, None)?;
     let timeout = Some(arguments.pod_running_timeout).filter(|timeout| !timeout.is_zero());
-    let RunArgs { stdin, tty, quiet, .. } = *arguments;
-    let streams = StreamArgs { container: Some(container.clone()), stdin, tty, quiet };
+    let RunArgs {
+        stdin, tty, quiet, ..
+    } = *arguments;
+    let streams = StreamArgs {
+        container: Some(container.clone()),
+        stdin,
+        tty,
+        quiet,
+    };
     if pod["metadata"]["annotations"][CONTAINER_OPTIONS] == foreground_options(&container) {
         // No prompt is missed, so the hint to press enter is not needed.
-        let streams = StreamArgs { quiet: true, ..streams };
+        let streams = StreamArgs {
+            quiet: true,
+            ..streams
+        };
         return foreground::run(session, pod, &streams, &arguments.detach_keys, timeout).await;
     }
 
@@ -219,7 +251,11 @@ async fn attach(session: &CliSession, arguments: &RunArgs, pod: &Value) -> Resul
 }
 
 /// Deletes the created objects, but no others that have replaced them.
-async fn remove(session: &CliSession, arguments: &RunArgs, created: &[(ObjectRef, Value)]) -> Result<()> {
+async fn remove(
+    session: &CliSession,
+    arguments: &RunArgs,
+    created: &[(ObjectRef, Value)],
+) -> Result<()> {
     let removal = &arguments.removal;
     let propagation = delete::parse_cascade(&removal.cascade)?;
     // As in `delete`, a grace period of 0 needs --force.
@@ -229,7 +265,10 @@ async fn remove(session: &CliSession, arguments: &RunArgs, created: &[(ObjectRef
     for (target, object) in created {
         let uid = text_at(object, "/metadata/uid");
         let options = DeleteOptions {
-            precondition: Precondition { uid: Some(uid.to_owned()), resource_version: None },
+            precondition: Precondition {
+                uid: Some(uid.to_owned()),
+                resource_version: None,
+            },
             grace_period_seconds: if removal.force { Some(0) } else { grace_period },
             propagation: Some(propagation),
             dry_run: false,
@@ -242,7 +281,11 @@ async fn remove(session: &CliSession, arguments: &RunArgs, created: &[(ObjectRef
     }
     for (target, uid) in deleted {
         if !arguments.quiet {
-            print_line(&format!("{} \"{}\" deleted", target.resource.kind.to_lowercase(), target.key.name))?;
+            print_line(&format!(
+                "{} \"{}\" deleted",
+                target.resource.kind.to_lowercase(),
+                target.key.name
+            ))?;
         }
         if removal.wait == Some(true) {
             let timeout = Some(removal.timeout).filter(|timeout| !timeout.is_zero());
@@ -261,8 +304,14 @@ impl RunArgs {
 
     fn validate(&self) -> Result<()> {
         let problems = [
-            (self.tty && !self.stdin, "-i/--stdin is required for containers with -t/--tty=true"),
-            (self.expose == Some(true) && self.port.is_none(), "--port must be set when exposing a service"),
+            (
+                self.tty && !self.stdin,
+                "-i/--stdin is required for containers with -t/--tty=true",
+            ),
+            (
+                self.expose == Some(true) && self.port.is_none(),
+                "--port must be set when exposing a service",
+            ),
             (
                 self.removal.rm == Some(true) && !self.attaches(),
                 "--rm should only be used for attached containers",
@@ -272,6 +321,9 @@ impl RunArgs {
                 "--dry-run=[server|client] can't be used with attached containers options (--attach, --stdin, or --tty)",
             ),
         ];
-        problems.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, text)| message(text))
+        problems
+            .into_iter()
+            .find(|(applies, _)| *applies)
+            .map_or(Ok(()), |(_, text)| message(text))
     }
 }

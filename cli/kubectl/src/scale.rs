@@ -70,7 +70,11 @@ pub async fn run(arguments: &ScaleArgs) -> Result<()> {
             }
             Ok(()) => {
                 let suffix = arguments.dry_run.suffix();
-                print_line(&format!("{}/{} scaled{suffix}", api.qualified_kind(), target.key.name))?;
+                print_line(&format!(
+                    "{}/{} scaled{suffix}",
+                    api.qualified_kind(),
+                    target.key.name
+                ))?;
             }
             Err(error) => errors.push(session.connection_error(error)),
         }
@@ -88,15 +92,27 @@ async fn scale(
     let conditional = arguments.current_replicas.is_some() || arguments.resource_version.is_some();
     if conditional || arguments.dry_run == DryRun::Client {
         let current: Value = session.client.get_path(&path).await?;
-        let replicas = current.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(0);
-        if let Some(expected) = arguments.current_replicas.filter(|expected| i64::from(*expected) != replicas)
+        let replicas = current
+            .pointer("/spec/replicas")
+            .and_then(Value::as_i64)
+            .unwrap_or(0);
+        if let Some(expected) = arguments
+            .current_replicas
+            .filter(|expected| i64::from(*expected) != replicas)
         {
-            return message(format!("Expected replicas to be {expected}, was {replicas}"));
+            return message(format!(
+                "Expected replicas to be {expected}, was {replicas}"
+            ));
         }
         let version = super::client_config::text_at(&current, "/metadata/resourceVersion");
-        if let Some(expected) = arguments.resource_version.as_deref().filter(|expected| *expected != version)
+        if let Some(expected) = arguments
+            .resource_version
+            .as_deref()
+            .filter(|expected| *expected != version)
         {
-            return message(format!("Expected resource version to be {expected}, was {version}"));
+            return message(format!(
+                "Expected resource version to be {expected}, was {version}"
+            ));
         }
         if conditional {
             body["metadata"] = json!({"resourceVersion": version});
@@ -105,7 +121,10 @@ async fn scale(
     if arguments.dry_run == DryRun::Client {
         return Ok(());
     }
-    let patch = arguments.dry_run.patch(PatchType::Merge, body).with_subresource("scale");
+    let patch = arguments
+        .dry_run
+        .patch(PatchType::Merge, body)
+        .with_subresource("scale");
     session.client.patch_object(target, &patch).await?;
     if arguments.timeout.is_zero() || arguments.dry_run == DryRun::Server {
         return Ok(());
@@ -114,13 +133,19 @@ async fn scale(
     let deadline = tokio::time::Instant::now() + arguments.timeout;
     loop {
         let current: Value = session.client.get_path(&path).await?;
-        if current.pointer("/status/replicas").and_then(Value::as_i64).unwrap_or(0)
+        if current
+            .pointer("/status/replicas")
+            .and_then(Value::as_i64)
+            .unwrap_or(0)
             == i64::from(arguments.replicas)
         {
             return Ok(());
         }
         if tokio::time::Instant::now() >= deadline {
-            return message(format!("timed out waiting for \"{}\" to be synced", target.key.name));
+            return message(format!(
+                "timed out waiting for \"{}\" to be synced",
+                target.key.name
+            ));
         }
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
     }

@@ -91,14 +91,26 @@ pub async fn run(arguments: &SetArgs) -> Result<()> {
                 return message("at least one image update is required");
             }
             let session = change.options.open(&arguments.connection).await?;
-            patch_each(&session, &selection, &change.options, "image updated", |object| {
-                image_patch(object, &pairs)
-            })
+            patch_each(
+                &session,
+                &selection,
+                &change.options,
+                "image updated",
+                |object| image_patch(object, &pairs),
+            )
             .await
         }
-        SetCommand::Env { change, sources } => env::run(change, sources, &arguments.connection).await,
+        SetCommand::Env { change, sources } => {
+            env::run(change, sources, &arguments.connection).await
+        }
         SetCommand::Field(command) => fields::run(command, &arguments.connection).await,
-        SetCommand::Resources { selection, requests, limits, containers, options } => {
+        SetCommand::Resources {
+            selection,
+            requests,
+            limits,
+            containers,
+            options,
+        } => {
             if requests.is_empty() && limits.is_empty() {
                 return message(
                     "you must specify an update to requests or limits (in the form of --requests/--limits)",
@@ -107,16 +119,22 @@ pub async fn run(arguments: &SetArgs) -> Result<()> {
             let requests = parse_quantities(requests)?;
             let limits = parse_quantities(limits)?;
             let session = options.open(&arguments.connection).await?;
-            patch_each(&session, selection, options, "resource requirements updated", |object| {
-                let patch = containers_patch(object, |container| {
-                    is_selected(containers, text_at(container, "/name"))
-                        .then(|| json!({"resources": {"requests": requests, "limits": limits}}))
-                });
-                if patch.is_none() {
-                    return message(format!("unable to find container named {containers}"));
-                }
-                Ok(patch)
-            })
+            patch_each(
+                &session,
+                selection,
+                options,
+                "resource requirements updated",
+                |object| {
+                    let patch = containers_patch(object, |container| {
+                        is_selected(containers, text_at(container, "/name"))
+                            .then(|| json!({"resources": {"requests": requests, "limits": limits}}))
+                    });
+                    if patch.is_none() {
+                        return message(format!("unable to find container named {containers}"));
+                    }
+                    Ok(patch)
+                },
+            )
             .await
         }
     }
@@ -137,7 +155,9 @@ fn parse_quantities(pairs: &[String]) -> Result<Map<String, Value>> {
             Some((name, amount)) if amount.parse::<api::quantity::Quantity>().is_ok() => {
                 Ok((name.to_owned(), json!(amount)))
             }
-            _ => message(format!("invalid argument syntax {pair}, expected <resource>=<value>")),
+            _ => message(format!(
+                "invalid argument syntax {pair}, expected <resource>=<value>"
+            )),
         })
         .collect()
 }
@@ -155,12 +175,19 @@ async fn patch_each(
     let mut errors = Vec::new();
     for found in selection.find(session).await? {
         let result = async {
-            let Some(body) = change(&found.value)? else { return Ok(None) };
-            found.patch(session, &dry_run.patch(PatchType::Strategic, body), dry_run).await.map(Some)
+            let Some(body) = change(&found.value)? else {
+                return Ok(None);
+            };
+            found
+                .patch(session, &dry_run.patch(PatchType::Strategic, body), dry_run)
+                .await
+                .map(Some)
         }
         .await;
         match result {
-            Ok(Some(object)) => output.print_result(object, &format!("{done}{}", dry_run.suffix()))?,
+            Ok(Some(object)) => {
+                output.print_result(object, &format!("{done}{}", dry_run.suffix()))?
+            }
             // A pipeline must not lose the objects that are already up to date.
             Ok(None) if !output.is_table() => output.print(found.value)?,
             Ok(None) => {}
@@ -172,10 +199,14 @@ async fn patch_each(
 
 /// Returns the JSON pointer and value of the pod spec in a pod, workload or CronJob.
 fn pod_spec(object: &Value) -> Option<(&'static str, &Value)> {
-    ["/spec/template/spec", "/spec/jobTemplate/spec/template/spec", "/spec"]
-        .into_iter()
-        .find_map(|pointer| Some((pointer, object.pointer(pointer)?)))
-        .filter(|(_, spec)| spec.get("containers").is_some())
+    [
+        "/spec/template/spec",
+        "/spec/jobTemplate/spec/template/spec",
+        "/spec",
+    ]
+    .into_iter()
+    .find_map(|pointer| Some((pointer, object.pointer(pointer)?)))
+    .filter(|(_, spec)| spec.get("containers").is_some())
 }
 
 /// Returns a strategic merge patch with the containers for which `change` returns one.
@@ -183,7 +214,11 @@ fn containers_patch(object: &Value, change: impl Fn(&Value) -> Option<Value>) ->
     let (pointer, spec) = pod_spec(object)?;
     let mut patch = Map::new();
     for kind in ["initContainers", "containers"] {
-        let containers = spec.get(kind).and_then(Value::as_array).into_iter().flatten();
+        let containers = spec
+            .get(kind)
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
         let changes: Vec<Value> = containers
             .filter_map(|container| {
                 let mut change = change(container)?;
@@ -207,9 +242,13 @@ fn is_selected(pattern: &str, name: &str) -> bool {
 }
 
 fn matches_wildcards(pattern: &str, name: &str) -> bool {
-    let Some((prefix, pattern)) = pattern.split_once('*') else { return pattern == name };
+    let Some((prefix, pattern)) = pattern.split_once('*') else {
+        return pattern == name;
+    };
     name.strip_prefix(prefix).is_some_and(|rest| {
-        (0..=rest.len()).filter_map(|start| rest.get(start..)).any(|rest| matches_wildcards(pattern, rest))
+        (0..=rest.len())
+            .filter_map(|start| rest.get(start..))
+            .any(|rest| matches_wildcards(pattern, rest))
     })
 }
 
@@ -217,13 +256,16 @@ fn image_patch(object: &Value, pairs: &[String]) -> Result<Option<Value>> {
     if pod_spec(object).is_none() {
         return message("the object has no pod template");
     }
-    let names: Vec<&str> =
-        env::containers(object, "*").map(|container| text_at(container, "/name")).collect();
+    let names: Vec<&str> = env::containers(object, "*")
+        .map(|container| text_at(container, "/name"))
+        .collect();
     let mut images = Vec::new();
     for pair in pairs {
         let (name, image) = pair.split_once('=').unwrap_or((pair, ""));
         if image.is_empty() {
-            return message(format!("invalid image of container {name}: it must not be empty"));
+            return message(format!(
+                "invalid image of container {name}: it must not be empty"
+            ));
         }
         if name != "*" && !names.contains(&name) {
             return message(format!("unable to find container named \"{name}\""));
@@ -258,7 +300,10 @@ mod tests {
 
     #[test]
     fn image_patch_changes_named_or_all_containers() {
-        check(&["a=a:2"], json!({"containers": [{"name": "a", "image": "a:2"}]}));
+        check(
+            &["a=a:2"],
+            json!({"containers": [{"name": "a", "image": "a:2"}]}),
+        );
         check(
             &["*=x", "i=i:2"],
             json!({"initContainers": [{"name": "i", "image": "i:2"}], "containers": [{"name": "a", "image": "x"}, {"name": "b", "image": "x"}]}),
@@ -273,7 +318,9 @@ mod tests {
 
     #[test]
     fn containers_are_selected_with_wildcards() {
-        assert!(is_selected("*", "web") && is_selected("db,w*b", "web") && is_selected("*e*", "web"));
+        assert!(
+            is_selected("*", "web") && is_selected("db,w*b", "web") && is_selected("*e*", "web")
+        );
         assert!(!is_selected("we", "web") && !is_selected("*e", "web"));
     }
 }

@@ -8,7 +8,13 @@ use std::str::FromStr;
 pub const ANNOTATION: &str = api_typed::annotations::SSH_DESTINATION;
 
 /// Options that take precedence over the user's: the host gets no access to this machine, and runs no other command.
-pub const FIXED_OPTIONS: [&str; 5] = ["-T", "-a", "-x", "-oClearAllForwardings=yes", "-oRemoteCommand=none"];
+pub const FIXED_OPTIONS: [&str; 5] = [
+    "-T",
+    "-a",
+    "-x",
+    "-oClearAllForwardings=yes",
+    "-oRemoteCommand=none",
+];
 
 /// `[ssh://][USER@]HOST[:PORT]`. An IPv6 address needs brackets only before a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,18 +27,26 @@ pub struct Destination {
 
 /// Error for text that is not a [`Destination`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected [USER@]HOST[:PORT], such as root@203.0.113.7, admin@host-1:2222 or root@[2001:db8::7]")]
+#[error(
+    "expected [USER@]HOST[:PORT], such as root@203.0.113.7, admin@host-1:2222 or root@[2001:db8::7]"
+)]
 pub struct InvalidDestination;
 
 /// Returns `HOST:PORT`, with brackets around an IPv6 address.
 pub fn with_port(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }
 
 /// Whether a name is safe as an argument, and in a `ProxyCommand`, into which ssh copies it without quotes.
 fn is_plain(name: &str, punctuation: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '_')
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 
 // === impl Destination ===
@@ -45,9 +59,17 @@ impl Destination {
 
     /// Returns the last arguments of `ssh` before the command.
     pub fn arguments(&self) -> Vec<String> {
-        let user = self.user.iter().flat_map(|user| ["-l".to_owned(), user.clone()]);
-        let port = self.port.iter().flat_map(|port| ["-p".to_owned(), port.to_string()]);
-        user.chain(port).chain(["--".to_owned(), self.host.clone()]).collect()
+        let user = self
+            .user
+            .iter()
+            .flat_map(|user| ["-l".to_owned(), user.clone()]);
+        let port = self
+            .port
+            .iter()
+            .flat_map(|port| ["-p".to_owned(), port.to_string()]);
+        user.chain(port)
+            .chain(["--".to_owned(), self.host.clone()])
+            .collect()
     }
 }
 
@@ -56,18 +78,33 @@ impl FromStr for Destination {
 
     fn from_str(text: &str) -> Result<Self, InvalidDestination> {
         let text = text.strip_prefix("ssh://").unwrap_or(text);
-        let (user, address) = text.rsplit_once('@').map_or((None, text), |(user, rest)| (Some(user), rest));
+        let (user, address) = text
+            .rsplit_once('@')
+            .map_or((None, text), |(user, rest)| (Some(user), rest));
         let is_ipv6 = |host: &str| host.parse::<Ipv6Addr>().is_ok();
         let (host, port) = match address.rsplit_once(':') {
-            Some((host, port)) if !is_ipv6(address) && !address.ends_with(']') => {
-                (host, Some(port.parse::<std::num::NonZeroU16>().map_err(|_| InvalidDestination)?.get()))
-            }
+            Some((host, port)) if !is_ipv6(address) && !address.ends_with(']') => (
+                host,
+                Some(
+                    port.parse::<std::num::NonZeroU16>()
+                        .map_err(|_| InvalidDestination)?
+                        .get(),
+                ),
+            ),
             _ => (address, None),
         };
-        let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let in_brackets = host
+            .strip_prefix('[')
+            .and_then(|host| host.strip_suffix(']'));
         let host = in_brackets.filter(|host| is_ipv6(host)).unwrap_or(host);
-        if (is_ipv6(host) || is_plain(host, "._-")) && user.is_none_or(|user| is_plain(user, "._-@")) {
-            Ok(Self { user: user.map(str::to_owned), host: host.to_owned(), port })
+        if (is_ipv6(host) || is_plain(host, "._-"))
+            && user.is_none_or(|user| is_plain(user, "._-@"))
+        {
+            Ok(Self {
+                user: user.map(str::to_owned),
+                host: host.to_owned(),
+                port,
+            })
         } else {
             Err(InvalidDestination)
         }
@@ -94,8 +131,14 @@ mod tests {
     fn destinations_become_separate_arguments() {
         for (text, expected) in [
             ("my_alias", "-- my_alias"),
-            ("ssh://root@host-1.example.com:2222", "-l root -p 2222 -- host-1.example.com"),
-            ("ann@corp.example@10.0.0.1", "-l ann@corp.example -- 10.0.0.1"),
+            (
+                "ssh://root@host-1.example.com:2222",
+                "-l root -p 2222 -- host-1.example.com",
+            ),
+            (
+                "ann@corp.example@10.0.0.1",
+                "-l ann@corp.example -- 10.0.0.1",
+            ),
             ("root@2001:db8::22", "-l root -- 2001:db8::22"),
             ("[2001:db8::1]", "-- 2001:db8::1"),
             ("[2001:db8::1]:22", "-p 22 -- 2001:db8::1"),
@@ -119,8 +162,15 @@ mod tests {
             "a\nb",
             "a%h",
         ];
-        for text in hostile.into_iter().chain(["", "@a", "a@", "a:0", "a:x", "[a]", "[::1"]) {
-            assert_eq!(text.parse::<Destination>(), Err(InvalidDestination), "{text:?}");
+        for text in hostile
+            .into_iter()
+            .chain(["", "@a", "a@", "a:0", "a:x", "[a]", "[::1"])
+        {
+            assert_eq!(
+                text.parse::<Destination>(),
+                Err(InvalidDestination),
+                "{text:?}"
+            );
         }
     }
 }

@@ -95,11 +95,18 @@ impl TablePrinter {
         if !table.column_definitions.is_empty() && self.columns.is_empty() {
             self.columns = table.column_definitions;
             let event = table.event.iter().map(|_| "EVENT".to_owned());
-            self.titles =
-                (!options.no_headers).then(|| event.chain(titles(&self.columns, options)).collect());
+            self.titles = (!options.no_headers)
+                .then(|| event.chain(titles(&self.columns, options)).collect());
         }
         for row in table.rows {
-            self.rows.push(table.event.iter().cloned().chain(cells(&self.columns, &row, options)).collect());
+            self.rows.push(
+                table
+                    .event
+                    .iter()
+                    .cloned()
+                    .chain(cells(&self.columns, &row, options))
+                    .collect(),
+            );
         }
     }
 
@@ -114,11 +121,13 @@ impl TablePrinter {
         if let Some(titles) = self.titles.take() {
             rows.insert(0, titles);
         }
-        rows.iter_mut().flatten().for_each(|cell| *cell = escape_cell(cell));
+        rows.iter_mut()
+            .flatten()
+            .for_each(|cell| *cell = escape_cell(cell));
         for row in &rows {
             for (at, cell) in row.iter().enumerate() {
-                let cell_width =
-                    (tabwriter::width(cell) + tabwriter::TABLE.padding).max(tabwriter::TABLE.minimum);
+                let cell_width = (tabwriter::width(cell) + tabwriter::TABLE.padding)
+                    .max(tabwriter::TABLE.minimum);
                 match self.widths.get_mut(at) {
                     Some(width) => *width = (*width).max(cell_width),
                     None => self.widths.push(cell_width),
@@ -174,7 +183,10 @@ fn visible_columns<'a>(
     columns: &'a [Column],
     options: &'a PrintOptions,
 ) -> impl Iterator<Item = (usize, &'a Column)> {
-    columns.iter().enumerate().filter(move |(_, column)| options.wide || column.priority == 0)
+    columns
+        .iter()
+        .enumerate()
+        .filter(move |(_, column)| options.wide || column.priority == 0)
 }
 
 fn titles(columns: &[Column], options: &PrintOptions) -> Vec<String> {
@@ -196,7 +208,12 @@ fn cells(columns: &[Column], row: &Row, options: &PrintOptions) -> Vec<String> {
     let metadata = |name: &str| row.object.pointer(&format!("/metadata/{name}"));
     let mut out = Vec::new();
     if options.with_namespace {
-        out.push(metadata("namespace").and_then(Value::as_str).unwrap_or_default().to_owned());
+        out.push(
+            metadata("namespace")
+                .and_then(Value::as_str)
+                .unwrap_or_default()
+                .to_owned(),
+        );
     }
     for (at, _) in visible_columns(columns, options) {
         let cell = row.cells.get(at).map(cell_text).unwrap_or_default();
@@ -207,13 +224,22 @@ fn cells(columns: &[Column], row: &Row, options: &PrintOptions) -> Vec<String> {
     }
     let labels = metadata("labels").and_then(Value::as_object);
     for label in &options.label_columns {
-        let value = labels.and_then(|labels| labels.get(label)).and_then(Value::as_str);
+        let value = labels
+            .and_then(|labels| labels.get(label))
+            .and_then(Value::as_str);
         out.push(value.unwrap_or_default().to_owned());
     }
     if options.show_labels {
-        let pairs: Vec<String> =
-            labels.into_iter().flatten().map(|(key, value)| format!("{key}={}", text(value))).collect();
-        out.push(if pairs.is_empty() { "<none>".to_owned() } else { pairs.join(",") });
+        let pairs: Vec<String> = labels
+            .into_iter()
+            .flatten()
+            .map(|(key, value)| format!("{key}={}", text(value)))
+            .collect();
+        out.push(if pairs.is_empty() {
+            "<none>".to_owned()
+        } else {
+            pairs.join(",")
+        });
     }
     out
 }
@@ -237,9 +263,13 @@ mod tests {
 
     #[test]
     fn titles_and_cells_are_escaped() {
-        let table = json!({"columnDefinitions": [{"name": "a\u{7}"}], "rows": [{"cells": ["\u{1b}[2J"]}]});
+        let table =
+            json!({"columnDefinitions": [{"name": "a\u{7}"}], "rows": [{"cells": ["\u{1b}[2J"]}]});
         let mut printer = TablePrinter::default();
-        printer.add(serde_json::from_value(table).expect("a table"), &PrintOptions::default());
+        printer.add(
+            serde_json::from_value(table).expect("a table"),
+            &PrintOptions::default(),
+        );
         assert_eq!(printer.take(), "A^G\n^[[2J\n");
     }
 
@@ -262,9 +292,16 @@ mod tests {
 
     #[test]
     fn options_select_columns() {
-        check(&PrintOptions::default(), "NAME     READY\nweb-10   1/1\nweb-9    0/1...\n");
         check(
-            &PrintOptions { wide: true, with_namespace: true, ..PrintOptions::default() },
+            &PrintOptions::default(),
+            "NAME     READY\nweb-10   1/1\nweb-9    0/1...\n",
+        );
+        check(
+            &PrintOptions {
+                wide: true,
+                with_namespace: true,
+                ..PrintOptions::default()
+            },
             "NAMESPACE     NAME     READY    IP\ndefault       web-10   1/1      10.0.0.1\nkube-system   web-9    0/1...   <none>\n",
         );
         check(
@@ -285,7 +322,10 @@ mod tests {
         printer.add(table(), &PrintOptions::default());
         printer.take();
         let later = json!({"rows": [{"cells": ["a", "b", "c"], "object": {}}]});
-        printer.add(serde_json::from_value(later).expect("a table"), &PrintOptions::default());
+        printer.add(
+            serde_json::from_value(later).expect("a table"),
+            &PrintOptions::default(),
+        );
         assert_eq!(printer.take(), "a        b\n");
     }
 
@@ -294,12 +334,15 @@ mod tests {
         let sorted = |path: &str| {
             let mut rows = table().rows;
             sort(&mut rows, &Template::relaxed(path).expect("a path")).expect("sorted");
-            rows.iter().map(|row| row.cells[0].as_str().unwrap_or_default().to_owned()).collect::<Vec<_>>()
+            rows.iter()
+                .map(|row| row.cells[0].as_str().unwrap_or_default().to_owned())
+                .collect::<Vec<_>>()
         };
         assert_eq!(sorted(".metadata.name"), ["web-10", "web-9"]);
         assert_eq!(sorted(".n"), ["web-10", "web-9"]);
         assert_eq!(sorted(".metadata.labels.app"), ["web-9", "web-10"]);
         let mut rows = table().rows;
-        sort(&mut rows, &Template::relaxed(".nowhere").expect("a path")).expect_err("no such field");
+        sort(&mut rows, &Template::relaxed(".nowhere").expect("a path"))
+            .expect_err("no such field");
     }
 }

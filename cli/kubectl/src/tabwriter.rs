@@ -13,15 +13,24 @@ pub struct TabwriterOptions {
 }
 
 /// Options for tables, as in `get`.
-pub const TABLE: TabwriterOptions = TabwriterOptions { minimum: 6, padding: 3 };
+pub const TABLE: TabwriterOptions = TabwriterOptions {
+    minimum: 6,
+    padding: 3,
+};
 /// Options for `describe`.
-pub const DESCRIPTION: TabwriterOptions = TabwriterOptions { minimum: 0, padding: 2 };
+pub const DESCRIPTION: TabwriterOptions = TabwriterOptions {
+    minimum: 0,
+    padding: 2,
+};
 
 /// Aligns lines whose cells are separated by tabs. Other control characters are escaped.
 pub fn align(text: &str, options: TabwriterOptions) -> String {
     let text = text.replace("\r\n", "\n");
     let text = escape(&text);
-    let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split('\t').collect()).collect();
+    let lines: Vec<Vec<&str>> = text
+        .lines()
+        .map(|line| line.split('\t').collect())
+        .collect();
     let mut out = String::with_capacity(text.len() * 2);
     align_block(&lines, options, &mut Vec::new(), &mut out);
     out
@@ -29,19 +38,29 @@ pub fn align(text: &str, options: TabwriterOptions) -> String {
 
 /// Aligns lines that share the columns in `widths`. Consecutive lines with one more column share that column's width,
 /// too.
-fn align_block(lines: &[Vec<&str>], options: TabwriterOptions, widths: &mut Vec<usize>, out: &mut String) {
+fn align_block(
+    lines: &[Vec<&str>],
+    options: TabwriterOptions,
+    widths: &mut Vec<usize>,
+    out: &mut String,
+) {
     let column = widths.len();
     let has_cell = |line: &Vec<&str>| column + 1 < line.len();
     let mut rest = lines;
     while !rest.is_empty() {
         let without = rest.iter().take_while(|line| !has_cell(line)).count();
         let (lines_without, rest_with) = rest.split_at(without);
-        lines_without.iter().for_each(|line| write_line(line, widths, out));
+        lines_without
+            .iter()
+            .for_each(|line| write_line(line, widths, out));
         let with = rest_with.iter().take_while(|line| has_cell(line)).count();
         let (lines_with, remaining) = rest_with.split_at(with);
         if !lines_with.is_empty() {
             let cells = lines_with.iter().filter_map(|line| line.get(column));
-            let widest = cells.map(|cell| width(cell) + options.padding).max().unwrap_or(0);
+            let widest = cells
+                .map(|cell| width(cell) + options.padding)
+                .max()
+                .unwrap_or(0);
             widths.push(widest.max(options.minimum));
             align_block(lines_with, options, widths, out);
             widths.pop();
@@ -73,7 +92,8 @@ mod tests {
 
     #[test]
     fn consecutive_lines_share_column_widths() {
-        let text = "Name:\tweb\nNamespace:\tdefault\nLabels:\t<none>\n  a\tb\tc\n  long one\tx\ty\nend\n";
+        let text =
+            "Name:\tweb\nNamespace:\tdefault\nLabels:\t<none>\n  a\tb\tc\n  long one\tx\ty\nend\n";
         let expected = "Name:       web\nNamespace:  default\nLabels:     <none>\n  a         b  c\n  long one  x  y\nend\n";
         assert_eq!(align(text, DESCRIPTION), expected);
         assert_eq!(align("A\tB\n\nx\tyy\n", TABLE), "A     B\n\nx     yy\n");
@@ -82,6 +102,9 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped_before_widths_are_measured() {
-        assert_eq!(align("\x1b[2J\ta\r\u{9b}\nb\tc\n", TABLE), "^[[2J   a\\r\\u009b\nb       c\n");
+        assert_eq!(
+            align("\x1b[2J\ta\r\u{9b}\nb\tc\n", TABLE),
+            "^[[2J   a\\r\\u009b\nb       c\n"
+        );
     }
 }

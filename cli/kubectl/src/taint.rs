@@ -52,7 +52,10 @@ pub async fn run(arguments: &TaintArgs) -> Result<()> {
     if changes.is_empty() {
         return message("at least one taint update is required");
     }
-    let changes: Vec<TaintChange> = changes.iter().map(|text| parse(text)).collect::<Result<_>>()?;
+    let changes: Vec<TaintChange> = changes
+        .iter()
+        .map(|text| parse(text))
+        .collect::<Result<_>>()?;
     let session = CliSession::open(&arguments.connection, &arguments.field_manager).await?;
     let mut errors = Vec::new();
     for found in selection.find(&session).await? {
@@ -77,12 +80,18 @@ async fn taint(
             found.api.resource.plural
         ));
     }
-    let current = found.value.pointer("/spec/taints").and_then(Value::as_array).cloned().unwrap_or_default();
+    let current = found
+        .value
+        .pointer("/spec/taints")
+        .and_then(Value::as_array)
+        .cloned()
+        .unwrap_or_default();
     let (taints, result) = apply_changes(&current, changes, arguments.overwrite, name)?;
     let version = text_at(&found.value, "/metadata/resourceVersion");
     let body = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
     let mut patch = arguments.dry_run.patch(PatchType::Merge, body);
-    patch.params.field_validation = Some(super::apply::field_validation(&arguments.validate)?.to_owned());
+    patch.params.field_validation =
+        Some(super::apply::field_validation(&arguments.validate)?.to_owned());
     let node = found.patch(session, &patch, arguments.dry_run).await?;
     output.print_result(node, &format!("{result}{}", arguments.dry_run.suffix()))
 }
@@ -101,7 +110,12 @@ fn parse(text: &str) -> Result<TaintChange> {
     if !effect.is_empty() && !EFFECTS.contains(&effect) {
         return message(format!("{}, unsupported taint effect", invalid()));
     }
-    Ok(TaintChange { key: key.to_owned(), value: value.to_owned(), effect: effect.to_owned(), remove })
+    Ok(TaintChange {
+        key: key.to_owned(),
+        value: value.to_owned(),
+        effect: effect.to_owned(),
+        remove,
+    })
 }
 
 /// Applies the changes. Returns the new taints, and what was done, such as `tainted`.
@@ -174,7 +188,10 @@ mod tests {
             .and_then(|changes| apply_changes(&current, &changes, false, "n"));
         let text = match outcome {
             Ok((taints, word)) => {
-                let taints: Vec<String> = taints.iter().map(crate::describe::node::taint_text).collect();
+                let taints: Vec<String> = taints
+                    .iter()
+                    .map(crate::describe::node::taint_text)
+                    .collect();
                 format!("{word}: {}", taints.join(" "))
             }
             Err(error) => error.to_string(),
@@ -184,7 +201,10 @@ mod tests {
 
     #[test]
     fn taints_are_set_and_removed() {
-        check(&["b=1:NoSchedule"], "tainted: a:NoSchedule a=v:NoExecute b=1:NoSchedule");
+        check(
+            &["b=1:NoSchedule"],
+            "tainted: a:NoSchedule a=v:NoExecute b=1:NoSchedule",
+        );
         check(&["a-"], "untainted: ");
         check(&["a:NoExecute-"], "untainted: a:NoSchedule");
         check(
@@ -192,7 +212,10 @@ mod tests {
             "node n already has a taint(s) with same effect(s) and --overwrite is false",
         );
         check(&["b-"], "taint \"b\" not found");
-        check(&["b=1:Never"], "invalid taint spec: b=1:Never, unsupported taint effect");
+        check(
+            &["b=1:Never"],
+            "invalid taint spec: b=1:Never, unsupported taint effect",
+        );
         check(&["b"], "invalid taint spec: b");
     }
 }

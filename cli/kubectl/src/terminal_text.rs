@@ -67,12 +67,18 @@ pub struct StreamFilter {
 impl StreamFilter {
     /// Returns a filter that is always enabled.
     pub fn enabled() -> Self {
-        Self { enabled: true, pending: Vec::new() }
+        Self {
+            enabled: true,
+            pending: Vec::new(),
+        }
     }
 
     /// Returns a filter that changes nothing unless stdout is a terminal.
     pub fn for_stdout() -> Self {
-        Self { enabled: std::io::stdout().is_terminal(), pending: Vec::new() }
+        Self {
+            enabled: std::io::stdout().is_terminal(),
+            pending: Vec::new(),
+        }
     }
 
     /// Returns the bytes to print for the next chunk.
@@ -81,7 +87,9 @@ impl StreamFilter {
             return Cow::Borrowed(chunk);
         }
         self.pending.extend_from_slice(chunk);
-        let rest = self.pending.split_off(self.pending.len() - incomplete_bytes(&self.pending));
+        let rest = self
+            .pending
+            .split_off(self.pending.len() - incomplete_bytes(&self.pending));
         Cow::Owned(filter(&std::mem::replace(&mut self.pending, rest)))
     }
 
@@ -98,11 +106,15 @@ impl StreamFilter {
 /// Returns the length of an incomplete colour sequence, line ending or UTF-8 character at the end of `bytes`.
 fn incomplete_bytes(bytes: &[u8]) -> usize {
     let tail = &bytes[bytes.len().saturating_sub(MAX_COLOR_BYTES)..];
-    let start = tail.iter().rposition(|byte| matches!(byte, 0x1b | b'\r' | 0xc0..));
+    let start = tail
+        .iter()
+        .rposition(|byte| matches!(byte, 0x1b | b'\r' | 0xc0..));
     let end = &tail[start.unwrap_or(tail.len())..];
     let is_incomplete = match end {
         [b'\r'] | [0x1b] => true,
-        [0x1b, b'[', parameters @ ..] => parameters.iter().all(|byte| is_color_parameter(char::from(*byte))),
+        [0x1b, b'[', parameters @ ..] => parameters
+            .iter()
+            .all(|byte| is_color_parameter(char::from(*byte))),
         _ => std::str::from_utf8(end).is_err_and(|error| error.error_len().is_none()),
     };
     if is_incomplete { end.len() } else { 0 }
@@ -117,7 +129,10 @@ fn filter(bytes: &[u8]) -> Vec<u8> {
     let mut parts = text.split("\x1b[");
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        match part.trim_start_matches(is_color_parameter).strip_prefix('m') {
+        match part
+            .trim_start_matches(is_color_parameter)
+            .strip_prefix('m')
+        {
             Some(rest) => plain.push_str(rest),
             None => plain.extend(["\x1b[", part]),
         }
@@ -141,12 +156,20 @@ mod tests {
 
     #[test]
     fn streams_are_filtered_wherever_a_chunk_ends() {
-        let log = ["\x1b[1;31mgrößer\x1b[0m\r\n\x1b[2J\u{9b}".as_bytes(), b"\x9b\x1b"].concat();
+        let log = [
+            "\x1b[1;31mgrößer\x1b[0m\r\n\x1b[2J\u{9b}".as_bytes(),
+            b"\x9b\x1b",
+        ]
+        .concat();
         for at in 0..=log.len() {
             let mut filter = StreamFilter::enabled();
             let mut out = filter.push(&log[..at]).into_owned();
             out.extend_from_slice(&filter.finish(&log[at..]));
-            assert_eq!(String::from_utf8(out).unwrap(), "größer\n^[[2J\\u009b\u{fffd}^[", "{at}");
+            assert_eq!(
+                String::from_utf8(out).unwrap(),
+                "größer\n^[[2J\\u009b\u{fffd}^[",
+                "{at}"
+            );
         }
     }
 }

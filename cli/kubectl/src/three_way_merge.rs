@@ -36,21 +36,26 @@ pub fn conflict(left: &Value, right: &Value) -> Option<String> {
     if fields.get("$patch") != others.get("$patch") {
         return Some(String::new());
     }
-    fields.iter().filter(|(name, _)| !name.starts_with('$')).find_map(|(name, value)| {
-        let other = others.get(name)?;
-        let order = format!("$setElementOrder/{name}");
-        let Some(first) =
-            left[&order].get(0).or(right[&order].get(0)).filter(|_| value.is_array() && other.is_array())
-        else {
-            return conflict(value, other).map(|path| format!(".{name}{path}"));
-        };
-        // The order names the merge key. Sets of scalars have none, and no conflicts.
-        let key = first.as_object()?.keys().next()?;
-        items(value).iter().find_map(|item| {
-            let same = items(other).iter().find(|same| same[key] == item[key])?;
-            conflict(item, same).map(|path| format!(".{name}[{key}={}]{path}", item[key]))
+    fields
+        .iter()
+        .filter(|(name, _)| !name.starts_with('$'))
+        .find_map(|(name, value)| {
+            let other = others.get(name)?;
+            let order = format!("$setElementOrder/{name}");
+            let Some(first) = left[&order]
+                .get(0)
+                .or(right[&order].get(0))
+                .filter(|_| value.is_array() && other.is_array())
+            else {
+                return conflict(value, other).map(|path| format!(".{name}{path}"));
+            };
+            // The order names the merge key. Sets of scalars have none, and no conflicts.
+            let key = first.as_object()?.keys().next()?;
+            items(value).iter().find_map(|item| {
+                let same = items(other).iter().find(|same| same[key] == item[key])?;
+                conflict(item, same).map(|path| format!(".{name}[{key}={}]{path}", item[key]))
+            })
         })
-    })
 }
 
 type Schema<'a> = Option<(&'a Schemas, TypeId)>;
@@ -71,7 +76,11 @@ fn object(schema: Schema<'_>, documents: MergeInput<'_>) -> Option<Value> {
             }
             Some(live) => {
                 let last_applied = original.get(name).unwrap_or(&Value::Null);
-                let documents = MergeInput { original: last_applied, modified: new, current: live };
+                let documents = MergeInput {
+                    original: last_applied,
+                    modified: new,
+                    current: live,
+                };
                 object_field(schema, field, name, documents, &mut patch);
             }
         }
@@ -92,7 +101,9 @@ fn object_field(
     documents: MergeInput<'_>,
     patch: &mut Map<String, Value>,
 ) {
-    let MergeInput { modified, current, .. } = documents;
+    let MergeInput {
+        modified, current, ..
+    } = documents;
     let merged_list = schema.zip(field).filter(|(_, field)| field.strategy.merge);
     match (modified, current, merged_list) {
         (Value::Object(new), Value::Object(_), _) => {
@@ -111,7 +122,9 @@ fn object_field(
         }
         (Value::Array(_), Value::Array(_), Some(((schemas, _), field))) => {
             match (&field.merge_key, field.kind.object()) {
-                (Some(key), Some(id)) => keyed_list((schemas, id), field, key, name, documents, patch),
+                (Some(key), Some(id)) => {
+                    keyed_list((schemas, id), field, key, name, documents, patch)
+                }
                 _ => scalar_list(name, documents, patch),
             }
         }
@@ -143,7 +156,13 @@ fn keyed_list(
         return;
     }
     let find = |list: &[Value], item: &Value| -> Option<Value> {
-        list.iter().find(|other| other.get(key).is_some_and(|value| Some(value) == item.get(key))).cloned()
+        list.iter()
+            .find(|other| {
+                other
+                    .get(key)
+                    .is_some_and(|value| Some(value) == item.get(key))
+            })
+            .cloned()
     };
     let mut changes = Vec::new();
     for item in new {
@@ -152,7 +171,11 @@ fn keyed_list(
             continue;
         };
         let last_applied_item = find(last_applied, item).unwrap_or(Value::Null);
-        let documents = MergeInput { original: &last_applied_item, modified: item, current: &live_item };
+        let documents = MergeInput {
+            original: &last_applied_item,
+            modified: item,
+            current: &live_item,
+        };
         if let Some(Value::Object(mut change)) = object(Some((schemas, id)), documents) {
             if let Some(value) = item.get(key) {
                 change.insert(key.to_owned(), value.clone());
@@ -172,11 +195,17 @@ fn keyed_list(
         }
     }
     let new_order: Vec<&Value> = new.iter().filter_map(|item| item.get(key)).collect();
-    let live_order: Vec<&Value> =
-        live.iter().filter_map(|item| item.get(key)).filter(|value| new_order.contains(value)).collect();
+    let live_order: Vec<&Value> = live
+        .iter()
+        .filter_map(|item| item.get(key))
+        .filter(|value| new_order.contains(value))
+        .collect();
     let reordered = live_order.len() == new_order.len() && live_order != new_order;
     if !changes.is_empty() || reordered {
-        let order: Vec<Value> = new_order.iter().map(|value| json!({ key: value })).collect();
+        let order: Vec<Value> = new_order
+            .iter()
+            .map(|value| json!({ key: value }))
+            .collect();
         patch.insert(format!("$setElementOrder/{name}"), Value::Array(order));
     }
     if !changes.is_empty() {
@@ -190,8 +219,10 @@ fn scalar_list(name: &str, documents: MergeInput<'_>, patch: &mut Map<String, Va
     let live = items(documents.current);
     let last_applied = items(documents.original);
     let added: Vec<&Value> = new.iter().filter(|value| !live.contains(value)).collect();
-    let removed: Vec<&Value> =
-        last_applied.iter().filter(|value| !new.contains(value) && live.contains(value)).collect();
+    let removed: Vec<&Value> = last_applied
+        .iter()
+        .filter(|value| !new.contains(value) && live.contains(value))
+        .collect();
     if added.is_empty() && removed.is_empty() {
         return;
     }
@@ -207,13 +238,21 @@ fn scalar_list(name: &str, documents: MergeInput<'_>, patch: &mut Map<String, Va
 /// Whether two values are equal. `1` equals `1.0`.
 fn equal(left: &Value, right: &Value) -> bool {
     match (left, right) {
-        (Value::Number(left), Value::Number(right)) => left == right || left.as_f64() == right.as_f64(),
+        (Value::Number(left), Value::Number(right)) => {
+            left == right || left.as_f64() == right.as_f64()
+        }
         (Value::Array(left), Value::Array(right)) => {
-            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| equal(left, right))
+            left.len() == right.len()
+                && left
+                    .iter()
+                    .zip(right)
+                    .all(|(left, right)| equal(left, right))
         }
         (Value::Object(left), Value::Object(right)) => {
             left.len() == right.len()
-                && left.iter().all(|(name, value)| right.get(name).is_some_and(|other| equal(value, other)))
+                && left
+                    .iter()
+                    .all(|(name, value)| right.get(name).is_some_and(|other| equal(value, other)))
         }
         _ => left == right,
     }

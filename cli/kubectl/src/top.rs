@@ -126,15 +126,22 @@ pub async fn run(arguments: &TopArgs) -> Result<()> {
 
 async fn nodes(session: &CliSession, arguments: &TopNodeArgs) -> Result<()> {
     let common = &arguments.common;
-    let metrics = common.fetch(session, "nodes", arguments.name.as_deref(), "").await?;
+    let metrics = common
+        .fetch(session, "nodes", arguments.name.as_deref(), "")
+        .await?;
     if metrics.is_empty() {
         return message("metrics not available yet");
     }
     let resource = RestMapping::new("", "v1", "Node", "nodes", false);
-    let nodes = session.client.list_page(&resource, None, &ListParams::all()).await;
+    let nodes = session
+        .client
+        .list_page(&resource, None, &ListParams::all())
+        .await;
     let nodes = nodes.map_err(|error| session.connection_error(error.into()))?;
     let capacity = |name: &str| {
-        let node = items(&nodes["items"]).iter().find(|node| text_at(node, "/metadata/name") == name);
+        let node = items(&nodes["items"])
+            .iter()
+            .find(|node| text_at(node, "/metadata/name") == name);
         node.and_then(|node| node_capacity(node, arguments))
     };
     let mut rows: Vec<(Usage, Vec<String>)> = metrics
@@ -146,12 +153,19 @@ async fn nodes(session: &CliSession, arguments: &TopNodeArgs) -> Result<()> {
         })
         .collect();
     common.sort(&mut rows);
-    common.print(&["NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)"], rows)
+    common.print(
+        &["NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)"],
+        rows,
+    )
 }
 
 /// Returns the resources of a node that percentages refer to.
 fn node_capacity(node: &Value, arguments: &TopNodeArgs) -> Option<Usage> {
-    let field = if arguments.show_capacity { "/status/capacity" } else { "/status/allocatable" };
+    let field = if arguments.show_capacity {
+        "/status/capacity"
+    } else {
+        "/status/allocatable"
+    };
     node.pointer(field).map(Usage::parse)
 }
 
@@ -175,22 +189,34 @@ async fn pods(session: &CliSession, arguments: &TopPodArgs) -> Result<()> {
     let all_namespaces = arguments.all_namespaces && arguments.name.is_none();
     let resource = match all_namespaces {
         true => "pods".to_owned(),
-        false => format!("namespaces/{}/pods", url_encoding::encode(&session.namespace)),
+        false => format!(
+            "namespaces/{}/pods",
+            url_encoding::encode(&session.namespace)
+        ),
     };
     let fields = arguments.field_selector.as_deref().unwrap_or_default();
-    let metrics = common.fetch(session, &resource, arguments.name.as_deref(), fields).await?;
+    let metrics = common
+        .fetch(session, &resource, arguments.name.as_deref(), fields)
+        .await?;
     if metrics.is_empty() {
-        let scope =
-            if all_namespaces { "cluster".to_owned() } else { format!("{} namespace", session.namespace) };
+        let scope = if all_namespaces {
+            "cluster".to_owned()
+        } else {
+            format!("{} namespace", session.namespace)
+        };
         report!("No resources found in {scope}.");
         return Ok(());
     }
-    let mut rows: Vec<(Usage, Vec<String>)> =
-        metrics.iter().flat_map(|pod| pod_rows(pod, all_namespaces, arguments.containers)).collect();
+    let mut rows: Vec<(Usage, Vec<String>)> = metrics
+        .iter()
+        .flat_map(|pod| pod_rows(pod, all_namespaces, arguments.containers))
+        .collect();
     common.sort(&mut rows);
     let name_columns = usize::from(all_namespaces) + 1 + usize::from(arguments.containers);
     if arguments.sum {
-        let total = rows.iter().fold(Usage::default(), |sum, (usage, _)| sum.plus(*usage));
+        let total = rows
+            .iter()
+            .fold(Usage::default(), |sum, (usage, _)| sum.plus(*usage));
         let blanks = vec![String::new(); name_columns];
         let separator = [blanks.clone(), vec!["________".into(), "________".into()]].concat();
         let sum = [blanks, vec![total.cpu(), total.memory()]].concat();
@@ -214,16 +240,29 @@ fn pod_rows(pod: &Value, with_namespace: bool, per_container: bool) -> Vec<(Usag
     }
     let usages: Vec<(&str, Usage)> = items(&pod["containers"])
         .iter()
-        .map(|container| (text_at(container, "/name"), Usage::parse(&container["usage"])))
+        .map(|container| {
+            (
+                text_at(container, "/name"),
+                Usage::parse(&container["usage"]),
+            )
+        })
         .collect();
     let row = |name: Option<&str>, usage: Usage| {
         let cells = pod_cells.iter().cloned().chain(name.map(str::to_owned));
         (usage, cells.chain([usage.cpu(), usage.memory()]).collect())
     };
     if per_container {
-        return usages.into_iter().map(|(name, usage)| row(Some(name), usage)).collect();
+        return usages
+            .into_iter()
+            .map(|(name, usage)| row(Some(name), usage))
+            .collect();
     }
-    vec![row(None, usages.iter().fold(Usage::default(), |sum, (_, usage)| sum.plus(*usage)))]
+    vec![row(
+        None,
+        usages
+            .iter()
+            .fold(Usage::default(), |sum, (_, usage)| sum.plus(*usage)),
+    )]
 }
 
 // === impl TopCommonArgs ===
@@ -250,7 +289,11 @@ impl TopCommonArgs {
             ),
         };
         let mut response = session.get_path(&path).await?;
-        Ok(if name.is_some() { vec![response] } else { take_items(&mut response) })
+        Ok(if name.is_some() {
+            vec![response]
+        } else {
+            take_items(&mut response)
+        })
     }
 
     fn sort(&self, rows: &mut [(Usage, Vec<String>)]) {
@@ -263,7 +306,9 @@ impl TopCommonArgs {
 
     fn print(&self, titles: &[&str], rows: Vec<(Usage, Vec<String>)>) -> Result<()> {
         let header = (!self.no_headers).then(|| titles.join("\t"));
-        let lines = header.into_iter().chain(rows.into_iter().map(|(_, cells)| cells.join("\t")));
+        let lines = header
+            .into_iter()
+            .chain(rows.into_iter().map(|(_, cells)| cells.join("\t")));
         let text: String = lines.map(|line| line + "\t\n").collect();
         std::io::stdout().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
         Ok(())
@@ -274,7 +319,12 @@ impl TopCommonArgs {
 
 impl Usage {
     fn parse(list: &Value) -> Usage {
-        let quantity = |name: &str| list.get(name).and_then(Value::as_str)?.parse::<Quantity>().ok();
+        let quantity = |name: &str| {
+            list.get(name)
+                .and_then(Value::as_str)?
+                .parse::<Quantity>()
+                .ok()
+        };
         Usage {
             cpu: quantity("cpu").map_or(0, |cpu| cpu.milli_value()),
             memory: quantity("memory").map_or(0, |memory| memory.value()),
@@ -282,7 +332,10 @@ impl Usage {
     }
 
     fn plus(self, other: Usage) -> Usage {
-        Usage { cpu: self.cpu.saturating_add(other.cpu), memory: self.memory.saturating_add(other.memory) }
+        Usage {
+            cpu: self.cpu.saturating_add(other.cpu),
+            memory: self.memory.saturating_add(other.memory),
+        }
     }
 
     fn cpu(self) -> String {
@@ -310,14 +363,23 @@ mod tests {
             rows.into_iter().map(|(_, cells)| cells.join(" ")).collect()
         };
         assert_eq!(cells(pod_rows(&pod, false, false)), ["p 252m 5Mi"]);
-        assert_eq!(cells(pod_rows(&pod, true, true)), ["d p a 2m 2Mi", "d p b 250m 3Mi"]);
+        assert_eq!(
+            cells(pod_rows(&pod, true, true)),
+            ["d p a 2m 2Mi", "d p b 250m 3Mi"]
+        );
     }
 
     #[test]
     fn node_percentages_are_relative_to_its_capacity() {
         let capacity = Usage::parse(&json!({"cpu": "2", "memory": "4Gi"}));
-        let usage = Usage { cpu: 500, memory: 1 << 30 };
-        assert_eq!(node_row("n", usage, Some(capacity)), ["n", "500m", "25%", "1024Mi", "25%"]);
+        let usage = Usage {
+            cpu: 500,
+            memory: 1 << 30,
+        };
+        assert_eq!(
+            node_row("n", usage, Some(capacity)),
+            ["n", "500m", "25%", "1024Mi", "25%"]
+        );
         assert_eq!(node_row("n", usage, None)[2], "<unknown>");
     }
 
@@ -329,7 +391,9 @@ mod tests {
             node: TopNodeArgs,
         }
         let node = json!({"status": {"capacity": {"cpu": "4"}, "allocatable": {"cpu": "3"}}});
-        let cpu = |line: &[&str]| node_capacity(&node, &Line::parse_from(line).node).map(|usage| usage.cpu);
+        let cpu = |line: &[&str]| {
+            node_capacity(&node, &Line::parse_from(line).node).map(|usage| usage.cpu)
+        };
         assert_eq!(cpu(&["node"]), Some(3000));
         assert_eq!(cpu(&["node", "--show-capacity"]), Some(4000));
     }

@@ -50,11 +50,17 @@ pub async fn run(arguments: &VersionArgs) -> Result<()> {
             Err(error) => (None, Err(error)),
         }
     };
-    let Build { profile, is_optimised, commit } =
-        BUILD.get().copied().unwrap_or(Build { profile: "unknown", is_optimised: true, commit: "unknown" });
+    let Build {
+        profile,
+        is_optimised,
+        commit,
+    } = BUILD.get().copied().unwrap_or(Build {
+        profile: "unknown",
+        is_optimised: true,
+        commit: "unknown",
+    });
     let platform = platform::of_build();
-    let client =
-        json!({"gitVersion": client_version, "gitCommit": commit, "platform": platform, "profile": profile});
+    let client = json!({"gitVersion": client_version, "gitCommit": commit, "platform": platform, "profile": profile});
     let mut versions = json!({"clientVersion": client});
     if let Some(server) = &server {
         versions["serverVersion"] = server.clone();
@@ -66,9 +72,14 @@ pub async fn run(arguments: &VersionArgs) -> Result<()> {
         None => {
             print_line(&format!("Client Version: {client_version}"))?;
             let speed = if is_optimised { "" } else { " (not optimised)" };
-            print_line(&format!("Client Build: profile {profile}{speed}, commit {commit}, {platform}"))?;
+            print_line(&format!(
+                "Client Build: profile {profile}{speed}, commit {commit}, {platform}"
+            ))?;
             match &server {
-                Some(server) => print_line(&format!("Server Version: {}", text_at(server, "/gitVersion"))),
+                Some(server) => print_line(&format!(
+                    "Server Version: {}",
+                    text_at(server, "/gitVersion")
+                )),
                 None => Ok(()),
             }
         }
@@ -77,5 +88,8 @@ pub async fn run(arguments: &VersionArgs) -> Result<()> {
 }
 
 async fn server_version(connection: &GlobalArgs) -> Result<Value> {
-    CliSession::open(connection, "kubectl").await?.get_path("/version").await
+    CliSession::open(connection, "kubectl")
+        .await?
+        .get_path("/version")
+        .await
 }

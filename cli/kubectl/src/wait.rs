@@ -32,7 +32,12 @@ pub struct WaitArgs {
     #[arg(long = "for", value_name = "CONDITION")]
     condition: String,
     /// Time to wait before giving up; negative means one week
-    #[arg(long, value_name = "DURATION", default_value = "30s", allow_hyphen_values = true)]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        default_value = "30s",
+        allow_hyphen_values = true
+    )]
     timeout: String,
     #[command(flatten)]
     print: PrintArgs,
@@ -58,7 +63,9 @@ pub async fn run(arguments: &WaitArgs) -> Result<()> {
     let condition = parse(&arguments.condition)?;
     let timeout = match arguments.timeout.starts_with('-') {
         true => ONE_WEEK,
-        false => parse_duration(&arguments.timeout).map_err(|error| Error::Message(error.to_string()))?,
+        false => {
+            parse_duration(&arguments.timeout).map_err(|error| Error::Message(error.to_string()))?
+        }
     };
     let output = arguments.print.printer()?;
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
@@ -88,12 +95,20 @@ pub async fn run(arguments: &WaitArgs) -> Result<()> {
             &session.client,
             &target,
             Some(remaining.max(Duration::from_millis(200))),
-            |object| condition.met(object).map(|met| met.then(|| object.cloned())),
+            |object| {
+                condition
+                    .met(object)
+                    .map(|met| met.then(|| object.cloned()))
+            },
         );
         match met.await {
             Ok(Some(Some(object))) if !output.is_table() => output.print(object)?,
-            Ok(Some(_)) if condition == WaitCondition::Deleted => print_line(&format!("{name} deleted"))?,
-            Ok(Some(_)) if condition == WaitCondition::Created => print_line(&format!("{name} created"))?,
+            Ok(Some(_)) if condition == WaitCondition::Deleted => {
+                print_line(&format!("{name} deleted"))?
+            }
+            Ok(Some(_)) if condition == WaitCondition::Created => {
+                print_line(&format!("{name} created"))?
+            }
             Ok(Some(_)) => print_line(&format!("{name} condition met"))?,
             Ok(None) => {
                 let plural = &target.resource.plural;
@@ -121,16 +136,24 @@ fn parse(text: &str) -> Result<WaitCondition> {
     }
     if let Some(rest) = text.strip_prefix("jsonpath=") {
         // The value follows the brace that closes the path, or the last equals sign.
-        let (path, value) = match rest.find("}=").or_else(|| rest.find("}'=").map(|at| at + 1)) {
+        let (path, value) = match rest
+            .find("}=")
+            .or_else(|| rest.find("}'=").map(|at| at + 1))
+        {
             Some(at) => rest.split_at(at + 1),
             None if rest.ends_with('}') => (rest, ""),
             None => rest.rfind('=').map_or((rest, ""), |at| rest.split_at(at)),
         };
-        let value = value.strip_prefix('=').map(|value| value.trim_matches(['"', '\'']).to_owned());
+        let value = value
+            .strip_prefix('=')
+            .map(|value| value.trim_matches(['"', '\'']).to_owned());
         if value.as_deref() == Some("") {
             return message("jsonpath wait has to have a value after equal sign");
         }
-        return Ok(WaitCondition::Path(Template::relaxed(path.trim_matches('\''))?, value));
+        return Ok(WaitCondition::Path(
+            Template::relaxed(path.trim_matches('\''))?,
+            value,
+        ));
     }
     message(format!("unrecognized condition: \"{text}\""))
 }
@@ -139,16 +162,24 @@ fn parse(text: &str) -> Result<WaitCondition> {
 
 impl WaitCondition {
     fn met(&self, object: Option<&Value>) -> Result<bool> {
-        let Some(object) = object else { return Ok(*self == Self::Deleted) };
+        let Some(object) = object else {
+            return Ok(*self == Self::Deleted);
+        };
         match self {
             Self::Deleted => Ok(false),
             Self::Created => Ok(true),
             Self::Condition(name, value) => {
-                let generation = object.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or(0);
-                let mut conditions = api::json::fields::items(&object["status"]["conditions"]).iter();
-                let condition =
-                    conditions.find(|condition| text_at(condition, "/type").eq_ignore_ascii_case(name));
-                let Some(condition) = condition else { return Ok(false) };
+                let generation = object
+                    .pointer("/metadata/generation")
+                    .and_then(Value::as_i64)
+                    .unwrap_or(0);
+                let mut conditions =
+                    api::json::fields::items(&object["status"]["conditions"]).iter();
+                let condition = conditions
+                    .find(|condition| text_at(condition, "/type").eq_ignore_ascii_case(name));
+                let Some(condition) = condition else {
+                    return Ok(false);
+                };
                 let observed = condition
                     .get("observedGeneration")
                     .or_else(|| object.pointer("/status/observedGeneration"))
@@ -177,7 +208,11 @@ mod tests {
 
     fn check(condition: &str, object: Option<Value>, expected: bool) {
         let condition = parse(condition).expect(condition);
-        assert_eq!(condition.met(object.as_ref()).expect("decided"), expected, "{condition:?}");
+        assert_eq!(
+            condition.met(object.as_ref()).expect("decided"),
+            expected,
+            "{condition:?}"
+        );
     }
 
     #[test]
@@ -189,7 +224,11 @@ mod tests {
         check("condition=Ready", Some(stale), false);
         check("condition=Other", Some(pod.clone()), false);
         check("jsonpath={.status.phase}=Running", Some(pod.clone()), true);
-        check("jsonpath='{.status.phase}'=Pending", Some(pod.clone()), false);
+        check(
+            "jsonpath='{.status.phase}'=Pending",
+            Some(pod.clone()),
+            false,
+        );
         check("jsonpath=.status.phase=Running", Some(pod.clone()), true);
         check("jsonpath={.status.phase}", Some(pod.clone()), true);
         check("jsonpath={.status.nothing}", Some(pod.clone()), false);

@@ -32,7 +32,9 @@ pub async fn watch_until<T: Send>(
     };
 
     let watch = run(client, target, &mut is_met);
-    let Some(timeout) = timeout else { return watch.await.map(|()| found) };
+    let Some(timeout) = timeout else {
+        return watch.await.map(|()| found);
+    };
     match tokio::time::timeout(timeout, watch).await {
         Ok(result) => result.map(|()| found),
         Err(_) => Ok(None),
@@ -49,14 +51,24 @@ fn run<'a>(
         let selector = format!("metadata.name={}", target.key.name);
         loop {
             let params = ListParams::all().fields(selector.as_str());
-            let list = match client.list_page(&target.resource, target.key.namespace_opt(), &params).await {
+            let list = match client
+                .list_page(&target.resource, target.key.namespace_opt(), &params)
+                .await
+            {
                 // The resource is gone with all its objects, as after the deletion of a CRD.
                 Err(error) if error.is_not_found() => {
-                    return if is_met(None)? { Ok(()) } else { Err(error.into()) };
+                    return if is_met(None)? {
+                        Ok(())
+                    } else {
+                        Err(error.into())
+                    };
                 }
                 list => list?,
             };
-            let item = list.get("items").and_then(Value::as_array).and_then(|items| items.first());
+            let item = list
+                .get("items")
+                .and_then(Value::as_array)
+                .and_then(|items| items.first());
             if is_met(item)? {
                 return Ok(());
             }
@@ -81,14 +93,18 @@ async fn watch_once(
     params: &ListParams,
     is_met: &mut Condition<'_>,
 ) -> Result<bool> {
-    let watch = client.watch(&target.resource, target.key.namespace_opt(), params, None).await;
+    let watch = client
+        .watch(&target.resource, target.key.namespace_opt(), params, None)
+        .await;
     let mut lines = match watch {
         Err(error) if error.is_expired() || error.is_not_found() => return Ok(false),
         watch => watch?,
     };
     while let Ok(Some(batch)) = lines.next_batch().await {
         for line in batch {
-            let Ok(event) = OwnedRawWatchEvent::parse(&line) else { continue };
+            let Ok(event) = OwnedRawWatchEvent::parse(&line) else {
+                continue;
+            };
             let is_done = match &*event.kind {
                 "ADDED" | "MODIFIED" => match serde_json::from_str::<Value>(event.object.get()) {
                     Ok(object) => is_met(Some(&object))?,

@@ -77,7 +77,11 @@ struct Prepared {
 
 impl Prepared {
     fn new(command: String, writes: impl Into<Vec<WriteRequest>>) -> Self {
-        Self { command, writes: writes.into(), ..Self::default() }
+        Self {
+            command,
+            writes: writes.into(),
+            ..Self::default()
+        }
     }
 }
 
@@ -89,14 +93,23 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
         _ => {}
     }
 
-    let Some(action) = ACTIONS.iter().find(|action| action.name == stream.text("name")) else {
+    let Some(action) = ACTIONS
+        .iter()
+        .find(|action| action.name == stream.text("name"))
+    else {
         return message("there is no such action; reload the page");
     };
     let session = Arc::clone(&stream.session);
 
     // The first preparation only names the objects. The requests must not be older than the states that guard them.
     let before = writes::desired_states(&session, &(action.prepare)(stream).await?.writes).await?;
-    let Prepared { command, writes, risks, summary, drain } = (action.prepare)(stream).await?;
+    let Prepared {
+        command,
+        writes,
+        risks,
+        summary,
+        drain,
+    } = (action.prepare)(stream).await?;
 
     // Try the writes as dry runs.
     let mut objects = Vec::new();
@@ -106,14 +119,29 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
     }
 
     let spec = match &drain {
-        Some(drain) => PlanSpec { drain: drain.node.clone(), ..PlanSpec::default() },
-        None => PlanSpec { writes: writes.clone(), ..PlanSpec::default() },
+        Some(drain) => PlanSpec {
+            drain: drain.node.clone(),
+            ..PlanSpec::default()
+        },
+        None => PlanSpec {
+            writes: writes.clone(),
+            ..PlanSpec::default()
+        },
     };
     // A cluster that is too busy for a plan may need the action most.
     let plan = match admin_commands::plan::ask(&session.client, &spec).await {
         // Dry runs do not add up, so only the plan finds that a later write exceeds a quota.
-        Ok(report) if report.changes.iter().skip(1).any(|change| change.action == Outcome::Refused) => {
-            return message(format!("only a part of this could be applied: {}", report.problems.join("; ")));
+        Ok(report)
+            if report
+                .changes
+                .iter()
+                .skip(1)
+                .any(|change| change.action == Outcome::Refused) =>
+        {
+            return message(format!(
+                "only a part of this could be applied: {}",
+                report.problems.join("; ")
+            ));
         }
         Ok(report) => json!(report),
         Err(error) => json!({"verdict": "Unknown", "incomplete": error_text(&error.into())}),
@@ -127,7 +155,9 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
 
     // Closing the tab must not leave half of the writes undone.
     let sending = async move { writes::send_all(&session, &writes, before).await };
-    tokio::spawn(sending).await.map_err(admin_commands::local_error)??;
+    tokio::spawn(sending)
+        .await
+        .map_err(admin_commands::local_error)??;
 
     match drain {
         Some(drain) => drain.evict(stream).await,
@@ -138,7 +168,11 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
 /// Shows a preview. Fails unless the user confirms it.
 async fn confirm(stream: &mut Stream, preview: Value) -> Result<()> {
     stream.output.send(&json!({"preview": preview})).await;
-    if stream.input.recv().await == Some(json!("confirm")) { Ok(()) } else { message("nothing was changed") }
+    if stream.input.recv().await == Some(json!("confirm")) {
+        Ok(())
+    } else {
+        message("nothing was changed")
+    }
 }
 
 /// Parses the YAML documents that a user has sent.
@@ -154,7 +188,12 @@ fn id_of(found: &ResourceInfo) -> ObjectId {
 }
 
 /// Returns the request that patches an object or its subresource.
-fn patch(found: &ResourceInfo, subresource: Option<&str>, kind: PatchType, body: Value) -> WriteRequest {
+fn patch(
+    found: &ResourceInfo,
+    subresource: Option<&str>,
+    kind: PatchType,
+    body: Value,
+) -> WriteRequest {
     let path = format!("{}?fieldValidation=Strict", found.target.path(subresource));
     WriteRequest::new(id_of(found), "PATCH", path, kind.content_type(), body)
 }

@@ -105,7 +105,9 @@ async fn serve_page(arguments: &UiArgs) -> Result<()> {
     let arguments = arguments.clone();
     // Commands have one thread, on which the work for one user would delay all others.
     let start = move || tokio::runtime::Runtime::new()?.block_on(dispatch(&arguments));
-    tokio::task::spawn_blocking(start).await.map_err(local_error)?
+    tokio::task::spawn_blocking(start)
+        .await
+        .map_err(local_error)?
 }
 
 async fn dispatch(arguments: &UiArgs) -> Result<()> {
@@ -119,7 +121,9 @@ async fn dispatch(arguments: &UiArgs) -> Result<()> {
     if matches!(arguments.command, Some(UiCommand::Serve(_)))
         && connection.namespace.replace("default".to_owned()).is_some()
     {
-        return message("--namespace does not restrict the page: each user sees what RBAC allows; remove it");
+        return message(
+            "--namespace does not restrict the page: each user sees what RBAC allows; remove it",
+        );
     }
     let mut cli = CliSession::open(&connection, "orlop-ui").await?;
     cli.client = cli.client.with_user_agent("orlop-ui");
@@ -138,7 +142,11 @@ async fn serve_locally(arguments: &UiArgs, cli: CliSession) -> Result<()> {
     let session = Arc::new(session);
     // The cluster is read while the browser starts.
     session.model(&session.namespace)?;
-    let listener = bind((IpAddr::from(Ipv4Addr::LOCALHOST), arguments.port).into(), "--port").await?;
+    let listener = bind(
+        (IpAddr::from(Ipv4Addr::LOCALHOST), arguments.port).into(),
+        "--port",
+    )
+    .await?;
     let origin = Url::parse(&format!("http://{}", listener.local_addr()?)).map_err(local_error)?;
     let server = Arc::new(Server::new(&origin, Logins::new(None), None));
     let link = server.link(Arc::clone(&session))?;
@@ -168,27 +176,61 @@ fn is_background_job() -> bool {
 
 /// Returns the flags that select the cluster, each after a space.
 fn cluster_flags(connection: &GlobalArgs) -> String {
-    let GlobalArgs { kubeconfig, context, cluster, server, .. } = connection;
+    let GlobalArgs {
+        kubeconfig,
+        context,
+        cluster,
+        server,
+        ..
+    } = connection;
     let kubeconfig = kubeconfig.as_ref().map(|path| path.display().to_string());
-    let flags = [("kubeconfig", &kubeconfig), ("context", context), ("cluster", cluster), ("server", server)];
-    flags.iter().filter_map(|(name, value)| Some(format!(" --{name} {}", quote(value.as_ref()?)))).collect()
+    let flags = [
+        ("kubeconfig", &kubeconfig),
+        ("context", context),
+        ("cluster", cluster),
+        ("server", server),
+    ];
+    flags
+        .iter()
+        .filter_map(|(name, value)| Some(format!(" --{name} {}", quote(value.as_ref()?))))
+        .collect()
 }
 
 async fn serve_team(arguments: &ServeArgs, cli: &CliSession) -> Result<()> {
     // `kubectl proxy` would add the credentials of its owner to the requests of all users.
-    if !cli.client.server_url().is_some_and(|url| url.starts_with("https://")) {
+    if !cli
+        .client
+        .server_url()
+        .is_some_and(|url| url.starts_with("https://"))
+    {
         return message(
             "the URL of the API server must start with https://, because it gets the tokens of users",
         );
     }
-    let files = arguments.tls_cert_file.clone().zip(arguments.tls_private_key_file.clone());
+    let files = arguments
+        .tls_cert_file
+        .clone()
+        .zip(arguments.tls_private_key_file.clone());
     let tls = files.map(|(certificate, key)| TlsFiles { certificate, key });
     tls.as_ref().map(TlsFiles::load).transpose()?;
-    let oidc = Provider::discover(&arguments.oidc, &arguments.url).await?.map(Arc::new);
-    let team = Team { without_credentials: cli.client.with_token("none")?, oidc };
+    let oidc = Provider::discover(&arguments.oidc, &arguments.url)
+        .await?
+        .map(Arc::new);
+    let team = Team {
+        without_credentials: cli.client.with_token("none")?,
+        oidc,
+    };
     let listener = bind(arguments.listen, "--listen").await?;
-    print_line(&format!("Serving {} on {}", arguments.url, listener.local_addr()?))?;
-    let server = Server::new(&arguments.url, Logins::new(Some(Team::LOGIN_TIME)), Some(team));
+    print_line(&format!(
+        "Serving {} on {}",
+        arguments.url,
+        listener.local_addr()?
+    ))?;
+    let server = Server::new(
+        &arguments.url,
+        Logins::new(Some(Team::LOGIN_TIME)),
+        Some(team),
+    );
     match listener::serve(listener, tls, Arc::new(server).router()).await {}
 }
 
@@ -197,13 +239,20 @@ async fn print_link(arguments: &LinkArgs, cli: &CliSession) -> Result<()> {
         return message("--duration is too long: a login lasts at most 24h");
     }
     let accounts = RestMapping::of::<ServiceAccount>();
-    let path = accounts.object_path(Some(&cli.namespace), &arguments.service_account, Some("token"));
+    let path = accounts.object_path(
+        Some(&cli.namespace),
+        &arguments.service_account,
+        Some("token"),
+    );
     let body = json!({"spec": {"expirationSeconds": arguments.duration.as_secs()}}).to_string();
     let request = Client::new_request_with_body(Method::POST, &path, "application/json", body)?;
     let issued: Value = cli.client.request(request).await?;
     let request = https::client(arguments.url_ca_file.as_deref())?
         .post(format!("{}login/link", arguments.url))
-        .header(http::header::ORIGIN, arguments.url.origin().ascii_serialization())
+        .header(
+            http::header::ORIGIN,
+            arguments.url.origin().ascii_serialization(),
+        )
         .body(json!({"token": issued["status"]["token"]}).to_string());
     let link: String = https::json(request).await?;
     print_line(&link)?;
@@ -213,13 +262,18 @@ async fn print_link(arguments: &LinkArgs, cli: &CliSession) -> Result<()> {
 }
 
 async fn bind(address: SocketAddr, flag: &str) -> Result<TcpListener> {
-    let failure = |error| format!("cannot listen on {address}: {error}; choose another port with {flag}");
-    TcpListener::bind(address).await.map_err(|error| Error::Message(failure(error)))
+    let failure =
+        |error| format!("cannot listen on {address}: {error}; choose another port with {flag}");
+    TcpListener::bind(address)
+        .await
+        .map_err(|error| Error::Message(failure(error)))
 }
 
 fn parse_origin(text: &str) -> Result<Url, &'static str> {
     let is_origin = |url: &Url| url.as_str() == format!("{}/", url.origin().ascii_serialization());
-    let url = Url::parse(text).ok().filter(|url| url.scheme() == "https" && is_origin(url));
+    let url = Url::parse(text)
+        .ok()
+        .filter(|url| url.scheme() == "https" && is_origin(url));
     url.ok_or(
         "expected https://HOST[:PORT] without a path: other pages of the same host could read the logins",
     )
@@ -227,8 +281,16 @@ fn parse_origin(text: &str) -> Result<Url, &'static str> {
 
 #[test]
 fn the_page_has_an_https_origin_of_its_own() {
-    assert!(parse_origin("https://ui.example.com").is_ok() && parse_origin("https://[::1]:8443/").is_ok());
-    for url in ["http://ui.example.com", "https://example.com/ui", "https://a@example.com", "example.com"] {
+    assert!(
+        parse_origin("https://ui.example.com").is_ok()
+            && parse_origin("https://[::1]:8443/").is_ok()
+    );
+    for url in [
+        "http://ui.example.com",
+        "https://example.com/ui",
+        "https://a@example.com",
+        "example.com",
+    ] {
         assert!(parse_origin(url).is_err(), "{url}");
     }
 }

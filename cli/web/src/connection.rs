@@ -64,14 +64,18 @@ type Running = BTreeMap<u64, (mpsc::Sender<Value>, AbortOnDropHandle<()>)>;
 /// Serves a tab until it is closed or its login ends. All its streams end with it.
 pub async fn serve(upgraded: Upgraded, login: Login) {
     let limit = Some(MAX_MESSAGE_BYTES);
-    let config = WebSocketConfig::default().max_message_size(limit).max_frame_size(limit);
-    let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
+    let config = WebSocketConfig::default()
+        .max_message_size(limit)
+        .max_frame_size(limit);
+    let socket =
+        WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
     let (mut sink, mut source) = socket.split();
     let (sender, mut outgoing) = mpsc::channel::<String>(4);
     let write = async {
         while let Some(text) = outgoing.recv().await
             && let Ok(Ok(())) = timeout(SEND_TIMEOUT, sink.send(Message::text(text))).await
-        {}
+        {
+        }
     };
     let read = async {
         let mut running = Running::new();
@@ -104,27 +108,50 @@ fn parse(text: &str) -> Option<Request> {
             _ => {}
         }
     }
-    let request: Request = (values <= MAX_VALUES).then(|| serde_json::from_str(text))?.ok()?;
+    let request: Request = (values <= MAX_VALUES)
+        .then(|| serde_json::from_str(text))?
+        .ok()?;
     (text.len() <= MAX_SMALL_BYTES || request.open.as_deref() == Some("action")).then_some(request)
 }
 
-async fn handle(request: Request, login: &Login, sender: &mpsc::Sender<String>, running: &mut Running) {
-    let Request { id, open, params, input } = request;
-    let output = Output { id, sender: sender.clone() };
+async fn handle(
+    request: Request,
+    login: &Login,
+    sender: &mpsc::Sender<String>,
+    running: &mut Running,
+) {
+    let Request {
+        id,
+        open,
+        params,
+        input,
+    } = request;
+    let output = Output {
+        id,
+        sender: sender.clone(),
+    };
     running.retain(|_, (_, task)| !task.is_finished());
     match (open, input) {
         (Some(_), _) if running.len() >= MAX_STREAMS => {
             output.end(message("too many streams are open")).await
         }
         (Some(name), _) => {
-            let permit =
-                streams::has_input(&name).then(|| Arc::clone(&login.quota.with_input).try_acquire_owned());
+            let permit = streams::has_input(&name)
+                .then(|| Arc::clone(&login.quota.with_input).try_acquire_owned());
             let Ok(permit) = permit.transpose() else {
-                return output.end(message("too many actions and terminals are open; close one")).await;
+                return output
+                    .end(message(
+                        "too many actions and terminals are open; close one",
+                    ))
+                    .await;
             };
             let (inputs, input) = mpsc::channel(if permit.is_some() { MAX_INPUTS } else { 1 });
-            let stream =
-                Stream { session: Arc::clone(&login.session), params, output: output.clone(), input };
+            let stream = Stream {
+                session: Arc::clone(&login.session),
+                params,
+                output: output.clone(),
+                input,
+            };
             let task = tokio::spawn(async move {
                 output.end(streams::run(&name, stream).await).await;
                 drop(permit);
@@ -133,7 +160,10 @@ async fn handle(request: Request, login: &Login, sender: &mpsc::Sender<String>, 
         }
         (None, Some(input)) => {
             // Input with a gap could be another command.
-            if running.get(&id).is_some_and(|(inputs, _)| inputs.try_send(input).is_err()) {
+            if running
+                .get(&id)
+                .is_some_and(|(inputs, _)| inputs.try_send(input).is_err())
+            {
                 running.remove(&id);
                 output.end(message("the input is not being read")).await;
             }
@@ -144,7 +174,12 @@ async fn handle(request: Request, login: &Login, sender: &mpsc::Sender<String>, 
 
 /// Reports the state of the API server until the login has expired, or its token is no longer accepted.
 async fn send_heartbeats(login: &Login, sender: &mpsc::Sender<String>) {
-    let Session { client, user, namespace, .. } = &*login.session;
+    let Session {
+        client,
+        user,
+        namespace,
+        ..
+    } = &*login.session;
     let hello = json!({"user": user, "namespace": namespace, "server": client.server_url()});
     // The receiver outlives this future.
     let _ = sender.send(json!({"hello": hello}).to_string()).await;
@@ -160,7 +195,11 @@ async fn send_heartbeats(login: &Login, sender: &mpsc::Sender<String>) {
             Err(_) => json!({"outage": "The API server does not respond."}),
         };
         // A browser that does not read must not delay the next check of its login.
-        let _ = timeout(HEARTBEAT_INTERVAL, sender.send(json!({"heartbeat": heartbeat}).to_string())).await;
+        let _ = timeout(
+            HEARTBEAT_INTERVAL,
+            sender.send(json!({"heartbeat": heartbeat}).to_string()),
+        )
+        .await;
         sleep(HEARTBEAT_INTERVAL).await;
     }
 }
@@ -168,7 +207,10 @@ async fn send_heartbeats(login: &Login, sender: &mpsc::Sender<String>) {
 /// Checks that the server is ready and accepts the credentials, and returns its time.
 async fn probe(client: &Client) -> Result<Option<jiff::Timestamp>, ClientError> {
     let get = |path| async move {
-        match client.request_with_date(Client::new_request(Method::GET, path)?).await {
+        match client
+            .request_with_date(Client::new_request(Method::GET, path)?)
+            .await
+        {
             Err(error) if error.code() == Some(403) => Ok(None),
             response => Ok::<_, ClientError>(response?.0),
         }
@@ -179,8 +221,9 @@ async fn probe(client: &Client) -> Result<Option<jiff::Timestamp>, ClientError> 
 
 #[test]
 fn only_the_text_of_an_action_is_large() {
-    let accepts =
-        |open, value| parse(&json!({"id": 1, "open": open, "params": {"yaml": value}}).to_string()).is_some();
+    let accepts = |open, value| {
+        parse(&json!({"id": 1, "open": open, "params": {"yaml": value}}).to_string()).is_some()
+    };
     let text = json!("\"[,".repeat(MAX_SMALL_BYTES));
     assert!(accepts("action", text.clone()) && accepts("state", json!([0, 0])));
     assert!(!accepts("state", text) && !accepts("action", json!(vec![0; MAX_VALUES])));

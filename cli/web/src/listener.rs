@@ -35,14 +35,17 @@ impl TlsFiles {
     /// Reads the files. Fails if they are invalid or do not belong together.
     pub fn load(&self) -> Result<TlsAcceptor> {
         let load = || -> Result<_, Box<dyn std::error::Error>> {
-            let chain = CertificateDer::pem_file_iter(&self.certificate)?.collect::<Result<_, _>>()?;
+            let chain =
+                CertificateDer::pem_file_iter(&self.certificate)?.collect::<Result<_, _>>()?;
             let builder = rustls::ServerConfig::builder().with_no_client_auth();
             Ok(builder.with_single_cert(chain, PrivateKeyDer::from_pem_file(&self.key)?)?)
         };
         let certificate = self.certificate.display();
         let key = self.key.display();
         let failure = |error| {
-            Error::Message(format!("cannot load the certificate {certificate} with the key {key}: {error}"))
+            Error::Message(format!(
+                "cannot load the certificate {certificate} with the key {key}: {error}"
+            ))
         };
         Ok(Arc::new(load().map_err(failure)?).into())
     }
@@ -76,7 +79,9 @@ pub async fn serve(listener: TcpListener, tls: Option<TlsFiles>, router: Router)
         }
         let router = router.clone();
         unauthenticated.push(tokio::spawn(async move {
-            let Some(acceptor) = acceptor else { return serve_http(stream, router).await };
+            let Some(acceptor) = acceptor else {
+                return serve_http(stream, router).await;
+            };
             if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                 serve_http(stream, router).await;
             }

@@ -66,7 +66,10 @@ fn hash(secret: &str) -> String {
 
 impl Default for Quota {
     fn default() -> Self {
-        Self { connections: Arc::new(Semaphore::new(32)), with_input: Arc::new(Semaphore::new(8)) }
+        Self {
+            connections: Arc::new(Semaphore::new(32)),
+            with_input: Arc::new(Semaphore::new(8)),
+        }
     }
 }
 
@@ -80,7 +83,11 @@ impl Login {
 
 impl Logins {
     pub fn new(login_time: Option<Duration>) -> Self {
-        Self { login_time, codes: Table::default(), tokens: Table::default() }
+        Self {
+            login_time,
+            codes: Table::default(),
+            tokens: Table::default(),
+        }
     }
 
     /// Returns a one-time code for a session.
@@ -104,12 +111,19 @@ impl Logins {
     /// Returns the login of a token, unless it has ended.
     pub fn get(&self, token: &str) -> Option<Login> {
         let key = hash(token);
-        self.tokens.valid().iter().find(|(each, _)| *each == key).map(|(_, login)| login.clone())
+        self.tokens
+            .valid()
+            .iter()
+            .find(|(each, _)| *each == key)
+            .map(|(_, login)| login.clone())
     }
 
     /// Ends a login and its streams. Returns whether there was one.
     pub fn end(&self, token: &str) -> bool {
-        self.tokens.remove(token).inspect(|login| login.ended.cancel()).is_some()
+        self.tokens
+            .remove(token)
+            .inspect(|login| login.ended.cancel())
+            .is_some()
     }
 }
 
@@ -124,8 +138,15 @@ impl Table {
 
     fn add(&self, session: Arc<Session>, time: Option<Duration>) -> Result<String> {
         let mut entries = self.valid();
-        let mut own = entries.iter().rev().filter(|(_, login)| login.session.owner() == session.owner());
-        let quota = own.clone().next().map(|(_, login)| login.quota.clone()).unwrap_or_default();
+        let mut own = entries
+            .iter()
+            .rev()
+            .filter(|(_, login)| login.session.owner() == session.owner());
+        let quota = own
+            .clone()
+            .next()
+            .map(|(_, login)| login.quota.clone())
+            .unwrap_or_default();
         if let Some((_, oldest)) = own.nth(MAX_PER_OWNER - 1) {
             oldest.ended.cancel();
         } else if entries.len() >= MAX_TOTAL {
@@ -133,7 +154,15 @@ impl Table {
         }
         let secret = random_secret();
         let expires = time.map(|time| Instant::now() + time);
-        entries.push((hash(&secret), Login { session, quota, ended: CancellationToken::new(), expires }));
+        entries.push((
+            hash(&secret),
+            Login {
+                session,
+                quota,
+                ended: CancellationToken::new(),
+                expires,
+            },
+        ));
         Ok(secret)
     }
 

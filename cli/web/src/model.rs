@@ -99,10 +99,17 @@ impl Model {
         let mut seen = BTreeSet::new();
         let nodes = self.nodes.iter().flatten().map(|node| &node.item);
         let pods = self.pods.iter().flatten().map(|pod| &pod.item);
-        let parts = self.applications.iter().flat_map(applications::Application::items);
+        let parts = self
+            .applications
+            .iter()
+            .flat_map(applications::Application::items);
         let images = self.images.iter().flatten().map(|image| &image.item);
         let apps = self.apps.iter().flatten().map(|app| &app.item);
-        apps.chain(parts).chain(nodes).chain(pods).chain(images).filter(move |item| seen.insert(&item.id))
+        apps.chain(parts)
+            .chain(nodes)
+            .chain(pods)
+            .chain(images)
+            .filter(move |item| seen.insert(&item.id))
     }
 }
 
@@ -115,7 +122,12 @@ impl shortlist::HasHealth for Item {
 impl Item {
     /// Returns the text in which a filter looks for its words.
     pub fn search_text(&self) -> String {
-        let Self { id, detail, message, .. } = self;
+        let Self {
+            id,
+            detail,
+            message,
+            ..
+        } = self;
         format!("{} {id} {detail} {message} ", id.namespace)
     }
 }
@@ -126,20 +138,30 @@ impl<'a> Marks<'a> {
     fn new(observation: &'a Observation) -> Self {
         let summary = observation.summary().ok();
         let mut findings = BTreeMap::new();
-        for found in summary.iter().flat_map(|summary| summary.findings.iter().chain(&summary.pods)) {
+        for found in summary
+            .iter()
+            .flat_map(|summary| summary.findings.iter().chain(&summary.pods))
+        {
             // The worst is first.
-            findings.entry(&found.object).or_insert_with(|| Finding::from(found));
+            findings
+                .entry(&found.object)
+                .or_insert_with(|| Finding::from(found));
         }
 
         let is_complete = summary.is_some_and(|summary| summary.omitted == 0);
-        Self { findings, answer: observation.answer().ok().filter(|_| is_complete) }
+        Self {
+            findings,
+            answer: observation.answer().ok().filter(|_| is_complete),
+        }
     }
 
     /// Returns an object with its health. Without a finding it is healthy only if the server has checked it.
     fn item(&self, id: ObjectId, detail: String) -> Item {
         let is_checked = self.answer.is_some_and(|answer| {
-            let has_kind =
-                answer.summary.as_ref().is_some_and(|summary| summary.counts.contains_key(&id.kind));
+            let has_kind = answer
+                .summary
+                .as_ref()
+                .is_some_and(|summary| summary.counts.contains_key(&id.kind));
             has_kind && !answer.unchecked_namespaces.contains(&id.namespace)
         });
         let (health, message) = match self.findings.get(&id) {
@@ -147,15 +169,28 @@ impl<'a> Marks<'a> {
             None if is_checked => (Health::Healthy, String::new()),
             None => (Health::Unknown, "could not be checked".to_owned()),
         };
-        Item { id, health, message, detail }
+        Item {
+            id,
+            health,
+            message,
+            detail,
+        }
     }
 }
 
 fn id_of(source: Source, object: &Value) -> ObjectId {
-    ObjectId::new(source.group, source.kind, fields::namespace(object), fields::name(object))
+    ObjectId::new(
+        source.group,
+        source.kind,
+        fields::namespace(object),
+        fields::name(object),
+    )
 }
 
 /// Returns the objects of a source; none if it could not be read, which the caller has to report.
 fn readable(observation: &Observation, source: Source) -> impl Iterator<Item = &Value> {
-    observation.objects(source).into_iter().flat_map(BTreeMap::values)
+    observation
+        .objects(source)
+        .into_iter()
+        .flat_map(BTreeMap::values)
 }

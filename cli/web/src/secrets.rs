@@ -20,7 +20,11 @@ pub fn displayed(object: &Value) -> Value {
     if is_secret(&object) {
         // kubectl and other tools copy the whole manifest into an annotation.
         for map in ["/data", "/metadata/annotations"] {
-            let values = object.pointer_mut(map).and_then(Value::as_object_mut).into_iter().flatten();
+            let values = object
+                .pointer_mut(map)
+                .and_then(Value::as_object_mut)
+                .into_iter()
+                .flatten();
             values.for_each(|(_, value)| *value = HIDDEN.into());
         }
     }
@@ -29,11 +33,17 @@ pub fn displayed(object: &Value) -> Value {
 
 /// Refuses a manifest or patch of a Secret that would store the replacement of a value.
 pub fn check_values(written: &Value) -> Result<()> {
-    let maps = ["/data", "/stringData", "/metadata/annotations"].map(|map| written.pointer(map)?.as_object());
-    match maps.into_iter().flatten().flatten().find(|(_, value)| *value == HIDDEN) {
-        Some((key, _)) => {
-            message(format!("the key {key} would be set to the text {HIDDEN}; enter its real value"))
-        }
+    let maps = ["/data", "/stringData", "/metadata/annotations"]
+        .map(|map| written.pointer(map)?.as_object());
+    match maps
+        .into_iter()
+        .flatten()
+        .flatten()
+        .find(|(_, value)| *value == HIDDEN)
+    {
+        Some((key, _)) => message(format!(
+            "the key {key} would be set to the text {HIDDEN}; enter its real value"
+        )),
         None => Ok(()),
     }
 }

@@ -36,7 +36,10 @@ const DEFAULT_HEADERS: &[(&str, &str)] = &[
 ];
 /// Further default headers, which mean nothing for scripts and style sheets.
 const DOCUMENT_HEADERS: &[(&str, &str)] = &[
-    ("content-security-policy", "default-src 'none'; frame-ancestors 'none'"),
+    (
+        "content-security-policy",
+        "default-src 'none'; frame-ancestors 'none'",
+    ),
     ("cross-origin-opener-policy", "same-origin"),
     ("referrer-policy", "same-origin"),
 ];
@@ -78,7 +81,11 @@ impl Team {
 
 impl Server {
     pub fn new(url: &Url, logins: Logins, team: Option<Team>) -> Self {
-        Self { origin: url.origin().ascii_serialization(), logins, team }
+        Self {
+            origin: url.origin().ascii_serialization(),
+            logins,
+            team,
+        }
     }
 
     pub fn router(self: Arc<Self>) -> Router {
@@ -93,7 +100,11 @@ impl Server {
 
     /// Returns a one-time link. Its code is in the fragment, which reaches neither proxies nor link previews.
     pub fn link(&self, session: Arc<Session>) -> Result<String> {
-        Ok(format!("{}/#code={}", self.origin, self.logins.add_code(session)?))
+        Ok(format!(
+            "{}/#code={}",
+            self.origin,
+            self.logins.add_code(session)?
+        ))
     }
 
     async fn login_step(&self, step: &str, body: &Value) -> Result<Value> {
@@ -123,14 +134,26 @@ async fn guard(State(server): State<Arc<Server>>, request: Request, next: Next) 
     let mut response = if is_from_origin(&server.origin, request.method(), request.headers()) {
         next.run(request).await
     } else {
-        (StatusCode::FORBIDDEN, "Forbidden: use the address that `orlop ui` has printed\n").into_response()
+        (
+            StatusCode::FORBIDDEN,
+            "Forbidden: use the address that `orlop ui` has printed\n",
+        )
+            .into_response()
     };
-    let media_type =
-        response.headers().get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok()?.split(';').next());
-    let further =
-        if matches!(media_type, Some("text/javascript" | "text/css")) { &[] } else { DOCUMENT_HEADERS };
+    let media_type = response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .and_then(|it| it.to_str().ok()?.split(';').next());
+    let further = if matches!(media_type, Some("text/javascript" | "text/css")) {
+        &[]
+    } else {
+        DOCUMENT_HEADERS
+    };
     for &(name, value) in DEFAULT_HEADERS.iter().chain(further) {
-        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+        response
+            .headers_mut()
+            .entry(name)
+            .or_insert(HeaderValue::from_static(value));
     }
     response
 }
@@ -140,22 +163,36 @@ fn is_from_origin(origin: &str, method: &Method, headers: &HeaderMap) -> bool {
     let host = origin.split_once("://").map_or(origin, |(_, host)| host);
     let only_reads_a_file = method.is_safe() && !headers.contains_key(header::UPGRADE);
     headers.get(header::HOST).is_some_and(|it| it == host)
-        && headers.get(header::ORIGIN).map_or(only_reads_a_file, |it| it == origin)
+        && headers
+            .get(header::ORIGIN)
+            .map_or(only_reads_a_file, |it| it == origin)
 }
 
-async fn login(State(server): State<Arc<Server>>, Path(step): Path<String>, body: Bytes) -> Response {
+async fn login(
+    State(server): State<Arc<Server>>,
+    Path(step): Path<String>,
+    body: Bytes,
+) -> Response {
     let Ok(body) = serde_json::from_slice(&body) else {
         return (StatusCode::BAD_REQUEST, "the body is not JSON").into_response();
     };
     match server.login_step(&step, &body).await {
-        Ok(value) => ([(header::CONTENT_TYPE, "application/json")], value.to_string()).into_response(),
+        Ok(value) => (
+            [(header::CONTENT_TYPE, "application/json")],
+            value.to_string(),
+        )
+            .into_response(),
         Err(error) => (StatusCode::FORBIDDEN, error_text(&error)).into_response(),
     }
 }
 
 async fn socket(State(server): State<Arc<Server>>, mut request: Request) -> Response {
-    let offered = request.headers().get(header::SEC_WEBSOCKET_PROTOCOL).and_then(|it| it.to_str().ok());
-    let Some(login) = offered.and_then(|it| server.logins.get(it.rsplit(',').next()?.trim())) else {
+    let offered = request
+        .headers()
+        .get(header::SEC_WEBSOCKET_PROTOCOL)
+        .and_then(|it| it.to_str().ok());
+    let Some(login) = offered.and_then(|it| server.logins.get(it.rsplit(',').next()?.trim()))
+    else {
         return (StatusCode::FORBIDDEN, "not logged in").into_response();
     };
     let Ok(permit) = Arc::clone(&login.quota.connections).try_acquire_owned() else {
@@ -164,7 +201,10 @@ async fn socket(State(server): State<Arc<Server>>, mut request: Request) -> Resp
     let Ok(mut response) = create_response_with_body(&request, Body::empty) else {
         return (StatusCode::BAD_REQUEST, "expected a WebSocket handshake").into_response();
     };
-    response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(SUBPROTOCOL));
+    response.headers_mut().insert(
+        header::SEC_WEBSOCKET_PROTOCOL,
+        HeaderValue::from_static(SUBPROTOCOL),
+    );
     let upgrade = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
@@ -178,14 +218,36 @@ async fn socket(State(server): State<Arc<Server>>, mut request: Request) -> Resp
 #[test]
 fn other_hosts_and_origins_are_refused() {
     let allows = |method, headers: &[(&'static str, &'static str)]| {
-        let header = |&(name, value)| (http::HeaderName::from_static(name), HeaderValue::from_static(value));
-        is_from_origin("http://127.0.0.1:81", &method, &headers.iter().map(header).collect())
+        let header = |&(name, value)| {
+            (
+                http::HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            )
+        };
+        is_from_origin(
+            "http://127.0.0.1:81",
+            &method,
+            &headers.iter().map(header).collect(),
+        )
     };
     let host = ("host", "127.0.0.1:81");
-    assert!(allows(Method::GET, &[host]) && allows(Method::POST, &[host, ("origin", "http://127.0.0.1:81")]));
+    assert!(
+        allows(Method::GET, &[host])
+            && allows(Method::POST, &[host, ("origin", "http://127.0.0.1:81")])
+    );
     assert!(!allows(Method::GET, &[]) && !allows(Method::GET, &[("host", "rebound.example:81")]));
-    assert!(!allows(Method::POST, &[host]) && !allows(Method::GET, &[host, ("upgrade", "websocket")]));
-    for origin in ["null", "http://127.0.0.1:810", "http://127.0.0.1", "https://127.0.0.1:81"] {
-        assert!(!allows(Method::GET, &[host, ("origin", origin)]), "{origin}");
+    assert!(
+        !allows(Method::POST, &[host]) && !allows(Method::GET, &[host, ("upgrade", "websocket")])
+    );
+    for origin in [
+        "null",
+        "http://127.0.0.1:810",
+        "http://127.0.0.1",
+        "https://127.0.0.1:81",
+    ] {
+        assert!(
+            !allows(Method::GET, &[host, ("origin", origin)]),
+            "{origin}"
+        );
     }
 }

@@ -83,21 +83,39 @@ impl Access {
 impl Session {
     pub fn new(client: Client, user: String) -> Self {
         let (namespace, own_certificate, flags, models, discovery) = Default::default();
-        Self { client, user, namespace, own_certificate, flags, is_pod: false, models, discovery }
+        Self {
+            client,
+            user,
+            namespace,
+            own_certificate,
+            flags,
+            is_pod: false,
+            models,
+            discovery,
+        }
     }
 
     /// Asks the API server who the user is. Without `namespace`, the page starts with all that the user may see.
     pub async fn open(client: Client, namespace: Option<String>) -> Result<Self> {
         let mut session = Self::new(client, String::new());
-        let review = session.review("authentication.k8s.io/v1/selfsubjectreviews", json!({})).await?;
+        let review = session
+            .review("authentication.k8s.io/v1/selfsubjectreviews", json!({}))
+            .await?;
         session.user = text_at(&review, "/userInfo/username").to_owned();
-        session.is_pod = review["userInfo"]["extra"]["authentication.kubernetes.io/pod-name"].is_array();
+        session.is_pod =
+            review["userInfo"]["extra"]["authentication.kubernetes.io/pod-name"].is_array();
         session.namespace = match namespace {
             Some(namespace) => namespace,
-            None if session.may(&Access::to_all("list", &pod_lookup::resource(), "", "")).await? => {
+            None if session
+                .may(&Access::to_all("list", &pod_lookup::resource(), "", ""))
+                .await? =>
+            {
                 String::new()
             }
-            None => session.account_namespace().unwrap_or(session.client.default_namespace()).to_owned(),
+            None => session
+                .account_namespace()
+                .unwrap_or(session.client.default_namespace())
+                .to_owned(),
         };
         Ok(session)
     }
@@ -109,27 +127,43 @@ impl Session {
     }
 
     fn account_namespace(&self) -> Option<&str> {
-        Some(self.user.strip_prefix("system:serviceaccount:")?.split_once(':')?.0)
+        Some(
+            self.user
+                .strip_prefix("system:serviceaccount:")?
+                .split_once(':')?
+                .0,
+        )
     }
 
     /// Returns the status of a review. `path` follows `/apis/`.
     pub async fn review(&self, path: &str, body: Value) -> Result<Value> {
         let path = format!("/apis/{path}");
-        let request =
-            Client::new_request_with_body(Method::POST, &path, "application/json", body.to_string())?;
+        let request = Client::new_request_with_body(
+            Method::POST,
+            &path,
+            "application/json",
+            body.to_string(),
+        )?;
         let mut review: Value = self.client.request(request).await?;
-        Ok(review.get_mut("status").map(Value::take).unwrap_or_default())
+        Ok(review
+            .get_mut("status")
+            .map(Value::take)
+            .unwrap_or_default())
     }
 
     /// Whether the user is allowed a request now.
     pub async fn may(&self, access: &Access) -> Result<bool> {
-        self.is_allowed(json!({"resourceAttributes": access.0})).await
+        self.is_allowed(json!({"resourceAttributes": access.0}))
+            .await
     }
 
     /// Returns the decision of an access review with this `spec`.
     pub async fn is_allowed(&self, spec: Value) -> Result<bool> {
         let body = json!({"spec": spec});
-        Ok(self.review("authorization.k8s.io/v1/selfsubjectaccessreviews", body).await?["allowed"] == true)
+        Ok(self
+            .review("authorization.k8s.io/v1/selfsubjectaccessreviews", body)
+            .await?["allowed"]
+            == true)
     }
 
     /// Whether the user is allowed all of the requests now.
@@ -150,7 +184,10 @@ impl Session {
     /// Returns the API resources.
     pub async fn discovery(&self) -> Result<Arc<Discovery>> {
         let mut cached = self.discovery.lock().await;
-        if let Some((_, discovery)) = cached.as_ref().filter(|(time, _)| time.elapsed() < DISCOVERY_TIME) {
+        if let Some((_, discovery)) = cached
+            .as_ref()
+            .filter(|(time, _)| time.elapsed() < DISCOVERY_TIME)
+        {
             return Ok(Arc::clone(discovery));
         }
         let discovery = Arc::new(Discovery::fetch(&self.client).await?);
@@ -161,11 +198,13 @@ impl Session {
     /// Returns the preferred version of a kind.
     pub async fn resource(&self, group: &str, kind: &str) -> Result<ApiResource> {
         let discovery = self.discovery().await?;
-        let found =
-            discovery.resources.iter().find(|api| api.resource.group == group && api.resource.kind == kind);
-        found
-            .cloned()
-            .ok_or_else(|| Error::Message(format!("the server has no kind {}", qualified(kind, group))))
+        let found = discovery
+            .resources
+            .iter()
+            .find(|api| api.resource.group == group && api.resource.kind == kind);
+        found.cloned().ok_or_else(|| {
+            Error::Message(format!("the server has no kind {}", qualified(kind, group)))
+        })
     }
 
     /// Reads an object.
@@ -176,7 +215,11 @@ impl Session {
             check_path_segment(&id.namespace)?;
         }
         let target = self.cli(&id.namespace).target(&api, &id.name);
-        Ok(ResourceInfo { value: self.client.get_object(&target).await?, api, target })
+        Ok(ResourceInfo {
+            value: self.client.get_object(&target).await?,
+            api,
+            target,
+        })
     }
 
     /// Returns the model of a namespace, or with an empty name that of the cluster, and starts its watches if needed.
@@ -203,11 +246,21 @@ impl Session {
         let sender = current.clone();
         let task = tokio::spawn(async move {
             // After a panic, the last model must not stay on the page.
-            let _ = AssertUnwindSafe(update_while_used(reader, &sender)).catch_unwind().await;
+            let _ = AssertUnwindSafe(update_while_used(reader, &sender))
+                .catch_unwind()
+                .await;
             // A stream that has subscribed meanwhile fails, and the page opens it again.
-            session.upgrade().map(|session| session.models.lock().remove(&key));
+            session
+                .upgrade()
+                .map(|session| session.models.lock().remove(&key));
         });
-        models.insert(namespace.to_owned(), WatchedModel { current, _task: AbortOnDropHandle::new(task) });
+        models.insert(
+            namespace.to_owned(),
+            WatchedModel {
+                current,
+                _task: AbortOnDropHandle::new(task),
+            },
+        );
         Ok(receiver)
     }
 }
@@ -216,8 +269,9 @@ async fn update_while_used(reader: Reader, current: &watch::Sender<CurrentModel>
     let mut watcher = Watcher::start(reader, &model::ADDITIONAL_SOURCES);
     let mut used = Instant::now();
     while used.elapsed() < IDLE_TIME
-        && let Some(model) =
-            watcher.next(|observation| tokio::task::block_in_place(|| Model::of(observation))).await
+        && let Some(model) = watcher
+            .next(|observation| tokio::task::block_in_place(|| Model::of(observation)))
+            .await
     {
         current.send_replace(Some(Arc::new(model)));
         if current.receiver_count() > 0 {
@@ -228,7 +282,11 @@ async fn update_while_used(reader: Reader, current: &watch::Sender<CurrentModel>
 
 /// Returns the namespace of a list; `None` for the empty name, which stands for all.
 pub fn selected_namespace(namespace: &str) -> Result<Option<&str>> {
-    if namespace.is_empty() { Ok(None) } else { check_path_segment(namespace).map(|()| Some(namespace)) }
+    if namespace.is_empty() {
+        Ok(None)
+    } else {
+        check_path_segment(namespace).map(|()| Some(namespace))
+    }
 }
 
 /// Appends flags to each of the commands that `&&` joins.
@@ -259,5 +317,8 @@ fn a_name_is_one_segment_of_a_path() {
 
 #[test]
 fn flags_are_not_added_within_quotes() {
-    assert_eq!(with_flags(r"a 'x'\'' && y' && b", " -f"), r"a 'x'\'' && y' -f && b -f");
+    assert_eq!(
+        with_flags(r"a 'x'\'' && y' && b", " -f"),
+        r"a 'x'\'' && y' -f && b -f"
+    );
 }

@@ -68,13 +68,23 @@ pub fn error_text(error: &Error) -> String {
     match error {
         Error::Message(text) => text.clone(),
         Error::Server(error) if error.status().is_some() => error.to_string(),
-        other => other.lines().join("\n").trim_start_matches("error: ").to_owned(),
+        other => other
+            .lines()
+            .join("\n")
+            .trim_start_matches("error: ")
+            .to_owned(),
     }
 }
 
 /// Returns a field selector. The name of a role can contain its separators.
 pub fn field_equals(field: &str, value: &str) -> String {
-    format!("{field}={}", value.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\="))
+    format!(
+        "{field}={}",
+        value
+            .replace('\\', r"\\")
+            .replace(',', r"\,")
+            .replace('=', r"\=")
+    )
 }
 
 /// Decodes the parameters of a stream or an action.
@@ -92,7 +102,9 @@ pub async fn while_allowed(session: &Session, accesses: &[Access]) -> Result<()>
         };
         if !is_allowed? {
             let text = b"you no longer have the permission for this";
-            return Err(client::ClientError::from_response(http::StatusCode::FORBIDDEN, text).into());
+            return Err(
+                client::ClientError::from_response(http::StatusCode::FORBIDDEN, text).into(),
+            );
         }
     }
 }
@@ -119,7 +131,10 @@ impl Stream {
             if let Some(value) = model.map(|model| select(&model)) {
                 self.output.send_changed(&mut sent, value?).await;
             }
-            models.changed().await.or_else(|_| message("the watches have stopped"))?;
+            models
+                .changed()
+                .await
+                .or_else(|_| message("the watches have stopped"))?;
         }
     }
 
@@ -132,7 +147,8 @@ impl Stream {
         loop {
             let started = Instant::now();
             let result = timeout(READ_TIMEOUT, read()).await;
-            let (value, refresh) = result.or_else(|_| message("the API server does not respond"))??;
+            let (value, refresh) =
+                result.or_else(|_| message("the API server does not respond"))??;
             let pause = (3 * started.elapsed()).clamp(MIN_PAUSE, REFRESH_INTERVAL);
             self.output.send_changed(&mut sent, value).await;
             tokio::join!(sleep(pause), refresh.wait(&self.session));
@@ -144,14 +160,19 @@ impl Stream {
 
 impl Output {
     pub async fn send(&self, data: &Value) {
-        self.write(format!(r#"{{"id":{},"data":{data}}}"#, self.id)).await;
+        self.write(format!(r#"{{"id":{},"data":{data}}}"#, self.id))
+            .await;
     }
 
     pub async fn end(&self, result: Result<()>) {
         let last = match &result {
             Ok(()) => json!({"id": self.id, "end": true}),
             Err(error) => {
-                let code = if let Error::Server(error) = error { error.code() } else { None };
+                let code = if let Error::Server(error) = error {
+                    error.code()
+                } else {
+                    None
+                };
                 json!({"id": self.id, "error": error_text(error), "code": code})
             }
         };
@@ -176,33 +197,64 @@ impl Refresh {
     /// Refreshes when an object changes.
     pub fn with_object(found: &ResourceInfo) -> Self {
         // The version of an object can be too old to start a watch at.
-        let params =
-            Box::new(ListParams::all().fields(field_equals("metadata.name", &found.target.key.name)));
+        let params = Box::new(
+            ListParams::all().fields(field_equals("metadata.name", &found.target.key.name)),
+        );
         let version = text_at(&found.value, "/metadata/resourceVersion").to_owned();
         let resource = found.api.resource.clone();
         let namespace = found.target.key.namespace.to_string();
-        Self::OnChange { resource, namespace, params, version }
+        Self::OnChange {
+            resource,
+            namespace,
+            params,
+            version,
+        }
     }
 
     /// Refreshes when a list changes that was read with `params`.
-    pub fn with_list(resource: RestMapping, namespace: &str, params: ListParams, list: &Value) -> Self {
+    pub fn with_list(
+        resource: RestMapping,
+        namespace: &str,
+        params: ListParams,
+        list: &Value,
+    ) -> Self {
         let version = text_at(list, "/metadata/resourceVersion").to_owned();
-        let params = Box::new(ListParams { resource_version: Some(version.clone()), limit: None, ..params });
-        Self::OnChange { resource, namespace: namespace.to_owned(), params, version }
+        let params = Box::new(ListParams {
+            resource_version: Some(version.clone()),
+            limit: None,
+            ..params
+        });
+        Self::OnChange {
+            resource,
+            namespace: namespace.to_owned(),
+            params,
+            version,
+        }
     }
 
     async fn wait(self, session: &Session) {
         let (resource, namespace, params, version) = match self {
             Self::After(time) => return sleep(time).await,
-            Self::OnChange { resource, namespace, params, version } => (resource, namespace, params, version),
+            Self::OnChange {
+                resource,
+                namespace,
+                params,
+                version,
+            } => (resource, namespace, params, version),
         };
         let is_change = |event: Value| {
-            event["type"] != "BOOKMARK" && text_at(&event, "/object/metadata/resourceVersion") != version
+            event["type"] != "BOOKMARK"
+                && text_at(&event, "/object/metadata/resourceVersion") != version
         };
         let change = async {
-            let mut lines = session.client.watch(&resource, Some(&namespace), &params, None).await?;
+            let mut lines = session
+                .client
+                .watch(&resource, Some(&namespace), &params, None)
+                .await?;
             while let Some(batch) = lines.next_batch().await?
-                && !batch.iter().any(|line| serde_json::from_slice(line).is_ok_and(is_change))
+                && !batch
+                    .iter()
+                    .any(|line| serde_json::from_slice(line).is_ok_and(is_change))
             {}
             Ok::<(), client::ClientError>(())
         };
@@ -225,7 +277,9 @@ impl Paging {
     ) -> Value {
         let filter = self.filter.to_lowercase();
         let matches = |text: String| filter.split_whitespace().all(|word| text.contains(word));
-        let items = items.into_iter().filter(|item| filter.is_empty() || matches(text(item).to_lowercase()));
+        let items = items
+            .into_iter()
+            .filter(|item| filter.is_empty() || matches(text(item).to_lowercase()));
         let items: Vec<T> = items.collect();
         let page = self.page.min(items.len().saturating_sub(1) / size);
         json!({"total": items.len(), "page": page, "size": size, "items": items.chunks(size).nth(page).unwrap_or(&[])})
@@ -235,7 +289,11 @@ impl Paging {
 #[test]
 fn the_filter_applies_to_all_pages() {
     let select = |filter: &str, page| {
-        Paging { filter: filter.into(), page }.select(2, ["a", "b", "Web a"], |it| it.to_string())["items"]
+        Paging {
+            filter: filter.into(),
+            page,
+        }
+        .select(2, ["a", "b", "Web a"], |it| it.to_string())["items"]
             .take()
     };
     assert_eq!(select("", 0), json!(["a", "b"]));

@@ -73,7 +73,11 @@ impl FakeCluster {
 
     pub fn with(settings: &ControllerSettings, seed: u64, controllers: &[&'static str]) -> Self {
         let manager = crate::registry::manager(settings);
-        let names: Vec<&str> = manager.controllers().iter().map(|controller| controller.name).collect();
+        let names: Vec<&str> = manager
+            .controllers()
+            .iter()
+            .map(|controller| controller.name)
+            .collect();
         for name in controllers {
             assert!(names.contains(name), "{name} is not in registry.rs");
         }
@@ -99,40 +103,62 @@ impl FakeCluster {
     /// Stores an object like the API server, and updates the controller cache.
     pub fn put(&mut self, plural: &str, mut object: Value) {
         self.revision += 1;
-        let meta = object.as_object_mut().unwrap().entry("metadata").or_insert_with(|| json!({}));
+        let meta = object
+            .as_object_mut()
+            .unwrap()
+            .entry("metadata")
+            .or_insert_with(|| json!({}));
         let meta = meta.as_object_mut().unwrap();
         let revision = self.revision.to_string();
-        meta.entry("uid").or_insert_with(|| json!(format!("uid-{revision}")));
-        meta.entry("creationTimestamp").or_insert_with(|| json!(self.now.to_string()));
+        meta.entry("uid")
+            .or_insert_with(|| json!(format!("uid-{revision}")));
+        meta.entry("creationTimestamp")
+            .or_insert_with(|| json!(self.now.to_string()));
         meta.insert("resourceVersion".into(), json!(revision));
         if self.is_namespaced(plural) {
             meta.entry("namespace").or_insert_with(|| json!("default"));
         }
         let key = key_of(&object);
-        let old = self.objects.insert((plural.to_owned(), key), object.clone());
+        let old = self
+            .objects
+            .insert((plural.to_owned(), key), object.clone());
         let is_created = old.is_none();
         let spec_changed = old.as_ref().is_none_or(|old| old["spec"] != object["spec"]);
         if spec_changed {
-            let generation = old.and_then(|old| old["metadata"]["generation"].as_i64()).unwrap_or(0) + 1;
+            let generation = old
+                .and_then(|old| old["metadata"]["generation"].as_i64())
+                .unwrap_or(0)
+                + 1;
             object["metadata"]["generation"] = json!(generation);
-            self.objects.insert((plural.to_owned(), key_of(&object)), object.clone());
+            self.objects
+                .insert((plural.to_owned(), key_of(&object)), object.clone());
         }
         self.notify(plural, &object, is_created, false);
     }
 
     fn is_namespaced(&self, plural: &str) -> bool {
-        self.manager.watched_kind(plural).is_none_or(|(resource, _)| resource.namespaced)
+        self.manager
+            .watched_kind(plural)
+            .is_none_or(|(resource, _)| resource.namespaced)
     }
 
     /// Returns an object of the namespace `default`, or a cluster-scoped one.
     pub fn get(&self, plural: &str, name: &str) -> &Value {
-        let namespace = if self.is_namespaced(plural) { "default" } else { "" };
+        let namespace = if self.is_namespaced(plural) {
+            "default"
+        } else {
+            ""
+        };
         &self.objects[&(plural.to_owned(), Key::new(namespace, name))]
     }
 
     /// Returns the names of all objects, separated by spaces.
     pub fn names(&self, plural: &str) -> String {
-        self.list(plural).iter().map(|object| text(&object["metadata"]["name"])).collect::<Vec<_>>().join(" ")
+        self.list(plural)
+            .iter()
+            .map(|object| text(&object["metadata"]["name"]))
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     /// Applies a merge patch to an object of the namespace `default`.
@@ -147,7 +173,10 @@ impl FakeCluster {
     pub fn delete(&mut self, plural: &str, name: &str) {
         let mut object = self.get(plural, name).clone();
         let is_running = object["spec"]["nodeName"].is_string()
-            && !matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+            && !matches!(
+                object["status"]["phase"].as_str(),
+                Some("Succeeded" | "Failed")
+            );
         object["metadata"]["deletionTimestamp"] = json!(self.now.to_string());
         object["metadata"]["deletionGracePeriodSeconds"] = json!(if is_running { 30 } else { 0 });
         self.put_or_complete_deletion(plural, object);
@@ -178,7 +207,9 @@ impl FakeCluster {
             if pending.is_empty() {
                 pending.extend(self.plan::<C>(key).actions().cloned());
             }
-            let Some(write) = pending.pop_front() else { break };
+            let Some(write) = pending.pop_front() else {
+                break;
+            };
             self.apply(write);
         }
         self.restart();
@@ -194,7 +225,12 @@ impl FakeCluster {
     /// Updates the cache like the informers: a metadata informer reports objects that have no typed one.
     fn notify(&mut self, plural: &str, object: &Value, is_created: bool, is_deleted: bool) {
         let watched = self.manager.watched_kind(plural);
-        let served = || Some((self.served.iter().find(|it| it.plural == plural)?.clone(), false));
+        let served = || {
+            Some((
+                self.served.iter().find(|it| it.plural == plural)?.clone(),
+                false,
+            ))
+        };
         let Some((resource, is_complete)) = watched.clone().or_else(served) else {
             panic!("no controller watches {plural}")
         };
@@ -205,8 +241,15 @@ impl FakeCluster {
             if !is_complete {
                 let new = Arc::new(serde_json::from_value(object.clone()).unwrap());
                 let old = (!is_created).then(|| Arc::clone(&new));
-                let applied = CacheChange::Applied { new: Arc::clone(&new), old };
-                let change = if is_deleted { CacheChange::Deleted { last: new } } else { applied };
+                let applied = CacheChange::Applied {
+                    new: Arc::clone(&new),
+                    old,
+                };
+                let change = if is_deleted {
+                    CacheChange::Deleted { last: new }
+                } else {
+                    applied
+                };
                 cache.apply_metadata(&resource, change);
             }
         });
@@ -220,19 +263,27 @@ impl FakeCluster {
         let verbs = ["delete", "list", "watch"].map(str::to_owned);
         self.served = resources.to_vec();
         let mut served = ApiResources::default();
-        resources.iter().for_each(|resource| served.add(resource.clone(), &verbs, true));
-        let _ = self.manager.update(self.now, |cache| cache.set_api_resources(served));
+        resources
+            .iter()
+            .for_each(|resource| served.add(resource.clone(), &verbs, true));
+        let _ = self
+            .manager
+            .update(self.now, |cache| cache.set_api_resources(served));
     }
 
     /// Passes on the result of a poll for heartbeats.
     pub fn poll_heartbeats(&mut self, poll: &HeartbeatPoll) {
-        let _ = self.manager.update(self.now, |cache| cache.observe_heartbeats(poll, self.clock().moment));
+        let _ = self.manager.update(self.now, |cache| {
+            cache.observe_heartbeats(poll, self.clock().moment)
+        });
     }
 
     /// Reconciles until the queues are empty.
     pub fn settle(&mut self) {
         for _ in 0..10_000 {
-            let Some((index, key)) = self.next_key() else { return };
+            let Some((index, key)) = self.next_key() else {
+                return;
+            };
             self.handle(index, &key);
         }
         panic!(
@@ -244,12 +295,17 @@ impl FakeCluster {
     fn next_key(&self) -> Option<(ControllerIndex, Key)> {
         let controllers = self.manager.controllers().iter().enumerate();
         let mut running = controllers.filter(|(_, each)| self.controllers.contains(&each.name));
-        running.find_map(|(index, _)| Some((index, self.manager.next_key(index, self.clock().moment).0?)))
+        running.find_map(|(index, _)| {
+            Some((index, self.manager.next_key(index, self.clock().moment).0?))
+        })
     }
 
     fn clock(&self) -> ClockReading {
         let elapsed = self.now.as_second() - START - self.wall_offset;
-        ClockReading { moment: Duration::from_secs(elapsed.try_into().unwrap()), wall: self.now }
+        ClockReading {
+            moment: Duration::from_secs(elapsed.try_into().unwrap()),
+            wall: self.now,
+        }
     }
 
     /// Reconciles one key. A second plan may only update the status; the third plan must be empty.
@@ -261,13 +317,28 @@ impl FakeCluster {
             let name = self.manager.controllers()[index].name;
             self.execute(index, &plan);
             let second = self.plan_at(index, key);
-            let only_status = second.steps.iter().all(|step| matches!(step, Step::Finally(_)));
-            assert!(only_status, "{name} is not idempotent for {key}: {second:#?}");
+            let only_status = second
+                .steps
+                .iter()
+                .all(|step| matches!(step, Step::Finally(_)));
+            assert!(
+                only_status,
+                "{name} is not idempotent for {key}: {second:#?}"
+            );
             self.execute(index, &second);
             let third = self.plan_at(index, key);
-            assert!(third.is_empty(), "{name} is not idempotent for {key}: {third:#?}");
+            assert!(
+                third.is_empty(),
+                "{name} is not idempotent for {key}: {third:#?}"
+            );
         }
-        self.manager.release(index, key, &ReconcileResult::Done, plan.requeue_at, self.clock());
+        self.manager.release(
+            index,
+            key,
+            &ReconcileResult::Done,
+            plan.requeue_at,
+            self.clock(),
+        );
     }
 
     fn execute(&mut self, index: ControllerIndex, plan: &Plan) {
@@ -301,9 +372,14 @@ impl FakeCluster {
     ) {
         let controller = &self.manager.controllers()[index];
         let plural = &resource.plural;
-        let path = subresource.map_or(plural.to_string(), |subresource| format!("{plural}/{subresource}"));
+        let path = subresource.map_or(plural.to_string(), |subresource| {
+            format!("{plural}/{subresource}")
+        });
         assert!(
-            controller.rules.iter().any(|rule| rule.allows(verb, &resource.group, &path)),
+            controller
+                .rules
+                .iter()
+                .any(|rule| rule.allows(verb, &resource.group, &path)),
             "{} must not {verb} {path}: add it to its RULES",
             controller.name
         );
@@ -312,7 +388,9 @@ impl FakeCluster {
     /// Returns the plan of a controller for a key.
     pub fn plan<C: Controller>(&mut self, key: &Key) -> Plan {
         let mut controllers = self.manager.controllers().iter();
-        let index = controllers.position(|controller| controller.name == C::NAME).unwrap();
+        let index = controllers
+            .position(|controller| controller.name == C::NAME)
+            .unwrap();
         self.plan_at(index, key)
     }
 
@@ -328,15 +406,20 @@ impl FakeCluster {
             };
             let plan = self.manager.plan(index, key, &mut cx);
             if plan.live_reads.is_empty() {
-                self.events
-                    .extend(plan.events.iter().map(|event| format!("{}: {}", event.reason, event.message)));
+                self.events.extend(
+                    plan.events
+                        .iter()
+                        .map(|event| format!("{}: {}", event.reason, event.message)),
+                );
                 return plan;
             }
             for read in plan.live_reads {
                 live_reads.insert(read.clone(), self.live_read(&read));
                 let (verb, resource, subresource) = match &read {
                     LiveRead::Path(_) | LiveRead::AccessReview(_) => continue,
-                    LiveRead::Get(target) | LiveRead::GetObject(target) => ("get", &target.resource, None),
+                    LiveRead::Get(target) | LiveRead::GetObject(target) => {
+                        ("get", &target.resource, None)
+                    }
                     LiveRead::GetScale(target) => ("get", &target.resource, Some("scale")),
                     LiveRead::List(resource, _) => ("list", resource, None),
                 };
@@ -346,7 +429,9 @@ impl FakeCluster {
     }
 
     fn live_read(&self, live_read: &LiveRead) -> LiveReadResult {
-        let meta = |object: &Value| serde_json::from_value::<ObjectMeta>(object["metadata"].clone()).unwrap();
+        let meta = |object: &Value| {
+            serde_json::from_value::<ObjectMeta>(object["metadata"].clone()).unwrap()
+        };
         match live_read {
             _ if !self.server_available => LiveReadResult::Failed("server unavailable".into()),
             LiveRead::Path(path) => match self.documents.get(path) {
@@ -357,24 +442,33 @@ impl FakeCluster {
                 let spec: Value = serde_json::from_str(spec).unwrap();
                 let user = &spec["user"];
                 let subresource = &spec["resourceAttributes"]["subresource"];
-                let allowed = self.permissions.iter().any(|each| user == each.0 && subresource == each.1);
+                let allowed = self
+                    .permissions
+                    .iter()
+                    .any(|each| user == each.0 && subresource == each.1);
                 LiveReadResult::Document(Box::new(json!({"status": {"allowed": allowed}})))
             }
             LiveRead::Get(target) => {
-                match self.objects.get(&(target.resource.plural.to_string(), target.key.clone())) {
+                match self
+                    .objects
+                    .get(&(target.resource.plural.to_string(), target.key.clone()))
+                {
                     Some(object) => LiveReadResult::Found(Box::new(meta(object))),
                     None => LiveReadResult::Absent,
                 }
             }
             LiveRead::GetObject(target) | LiveRead::GetScale(target) => {
-                let found = self.objects.get(&(target.resource.plural.to_string(), target.key.clone()));
+                let found = self
+                    .objects
+                    .get(&(target.resource.plural.to_string(), target.key.clone()));
                 found.map_or(LiveReadResult::Absent, |object| {
                     LiveReadResult::Document(Box::new(object.clone()))
                 })
             }
             LiveRead::List(resource, namespace) => {
                 let listed = self.objects.iter().filter(|((plural, key), _)| {
-                    *plural == *resource.plural && (namespace.is_empty() || *key.namespace == **namespace)
+                    *plural == *resource.plural
+                        && (namespace.is_empty() || *key.namespace == **namespace)
                 });
                 LiveReadResult::Listed(listed.map(|(_, object)| meta(object)).collect())
             }
@@ -383,25 +477,41 @@ impl FakeCluster {
 
     pub fn apply(&mut self, action: PlannedWrite) {
         if let Some(event) = &action.succeeded {
-            self.log.push(format!("{}: {}", event.reason, event.message));
+            self.log
+                .push(format!("{}: {}", event.reason, event.message));
         }
         match action.write {
-            ApiWrite::Create { resource, object, .. } => {
+            ApiWrite::Create {
+                resource, object, ..
+            } => {
                 let key = (resource.plural.to_string(), key_of(&object));
                 assert!(!self.objects.contains_key(&key), "{key:?} already exists");
                 self.put(&resource.plural, object);
             }
             // The field manager is taken to own all but the status and what the API server sets.
-            ApiWrite::Patch { target, kind: PatchType::ForcedApply(_), mut body, .. } => {
+            ApiWrite::Patch {
+                target,
+                kind: PatchType::ForcedApply(_),
+                mut body,
+                ..
+            } => {
                 let plural = target.resource.plural.to_string();
                 if let Some(current) = self.objects.get(&(plural.clone(), target.key)) {
                     let fields = ["uid", "creationTimestamp", "generation"];
-                    fields.iter().for_each(|it| body["metadata"][it] = current["metadata"][it].clone());
+                    fields
+                        .iter()
+                        .for_each(|it| body["metadata"][it] = current["metadata"][it].clone());
                     merge(&mut body, &json!({"status": current["status"]}));
                 }
                 self.put(&plural, body);
             }
-            ApiWrite::Patch { target, precondition, kind, body, .. } => {
+            ApiWrite::Patch {
+                target,
+                precondition,
+                kind,
+                body,
+                ..
+            } => {
                 let plural = target.resource.plural.to_string();
                 let Some(current) = self.objects.get(&(plural.clone(), target.key.clone())) else {
                     assert!(action.ignore_missing_or_existing, "{target:?} not found");
@@ -422,9 +532,15 @@ impl FakeCluster {
                 }
                 self.put_or_complete_deletion(&plural, next);
             }
-            ApiWrite::Delete { target, grace_period_seconds, .. } => {
+            ApiWrite::Delete {
+                target,
+                grace_period_seconds,
+                ..
+            } => {
                 let plural = target.resource.plural.to_string();
-                let Some(object) = self.objects.get(&(plural.clone(), target.key.clone())) else { return };
+                let Some(object) = self.objects.get(&(plural.clone(), target.key.clone())) else {
+                    return;
+                };
                 let is_scheduled = object["spec"]["nodeName"].is_string();
                 let is_immediate = plural != "pods" || grace_period_seconds == Some(0);
                 if is_immediate && !object["metadata"]["finalizers"][0].is_null() {
@@ -448,7 +564,10 @@ impl FakeCluster {
     }
 
     pub fn advance(&mut self, seconds: i64) {
-        self.now = self.now.checked_add(SignedDuration::from_secs(seconds)).unwrap();
+        self.now = self
+            .now
+            .checked_add(SignedDuration::from_secs(seconds))
+            .unwrap();
     }
 
     /// Sets the wall clock forward or back. The monotonic clock does not change.
@@ -469,8 +588,11 @@ impl FakeCluster {
 
     /// Simulates scheduler and kubelets: each pod makes its next step with a probability of `chance` percent.
     pub fn run_pods(&mut self, chance: u32, becomes_ready: impl Fn(&Value) -> bool) {
-        let nodes: Vec<String> =
-            self.list("nodes").iter().map(|node| text(&node["metadata"]["name"])).collect();
+        let nodes: Vec<String> = self
+            .list("nodes")
+            .iter()
+            .map(|node| text(&node["metadata"]["name"]))
+            .collect();
         for mut pod in self.list("pods") {
             if self.rng.random_range(0..100) >= chance {
                 continue;
@@ -480,7 +602,8 @@ impl FakeCluster {
             } else if !pod["spec"]["nodeName"].is_string() {
                 let typed: Pod = serde_json::from_value(pod.clone()).unwrap();
                 let target_node =
-                    crate::workloads::daemon_set::node_eligibility::target_node(&typed).map(str::to_owned);
+                    crate::workloads::daemon_set::node_eligibility::target_node(&typed)
+                        .map(str::to_owned);
                 let default_node = || nodes.first().cloned().unwrap_or_else(|| "node".into());
                 pod["spec"]["nodeName"] = json!(target_node.unwrap_or_else(default_node));
                 self.put("pods", pod);
@@ -503,7 +626,10 @@ pub fn text(value: &Value) -> String {
 }
 
 fn key_of(object: &Value) -> Key {
-    Key::new(text(&object["metadata"]["namespace"]), text(&object["metadata"]["name"]))
+    Key::new(
+        text(&object["metadata"]["namespace"]),
+        text(&object["metadata"]["name"]),
+    )
 }
 
 fn merge(target: &mut Value, patch: &Value) {
@@ -561,7 +687,11 @@ fn strategic_merge(target: &mut Value, patch: &Value) {
             }
             let list = target.as_array_mut().unwrap();
             for item in items {
-                let field = if item["type"].is_string() { "type" } else { "uid" };
+                let field = if item["type"].is_string() {
+                    "type"
+                } else {
+                    "uid"
+                };
                 let position = list.iter().position(|each| each[field] == item[field]);
                 match position {
                     Some(position) if item["$patch"] == "delete" => {
@@ -587,16 +717,24 @@ mod tests {
     fn missing_permission_fails() {
         let mut cluster = FakeCluster::new(1, &[ReplicaSetController::NAME]);
         let controllers = cluster.manager.controllers();
-        let index = controllers.iter().position(|each| each.name == ReplicaSetController::NAME).unwrap();
+        let index = controllers
+            .iter()
+            .position(|each| each.name == ReplicaSetController::NAME)
+            .unwrap();
         let mut plan = Plan::default();
-        plan.push_sequential(delete::<k8s_openapi::api::core::v1::Node>(&ObjectMeta::default()));
+        plan.push_sequential(delete::<k8s_openapi::api::core::v1::Node>(
+            &ObjectMeta::default(),
+        ));
         cluster.execute(index, &plan);
     }
 
     #[test]
     #[should_panic(expected = "reads pods, but does not watch it")]
     fn reading_an_undeclared_kind_fails() {
-        let readable = ReadableKinds { controller: "some-controller", ..ReadableKinds::default() };
+        let readable = ReadableKinds {
+            controller: "some-controller",
+            ..ReadableKinds::default()
+        };
         Cache::new(&CacheSnapshot::default(), &readable).get::<Pod>(&Key::cluster("x"));
     }
 }

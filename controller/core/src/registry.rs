@@ -27,7 +27,9 @@ pub fn manager(settings: &ControllerSettings) -> ControllerManager {
     manager.add(network::endpoint_slice::EndpointSliceController::default());
     manager.add(network::scale_to_zero::ScaleToZeroController::default());
     manager.add(network::dns_service::DnsServiceController);
-    manager.add(network::load_balancer::LoadBalancerController::new(settings));
+    manager.add(network::load_balancer::LoadBalancerController::new(
+        settings,
+    ));
     manager.add(network::network_attachment::NetworkAttachmentController);
     manager.add(network::gateway::classes::ClassController);
     manager.add(network::gateway::ingress::IngressController::default());
@@ -36,7 +38,9 @@ pub fn manager(settings: &ControllerSettings) -> ControllerManager {
     manager.add(cluster::namespace::NamespaceController);
     manager.add(cluster::crd_finalizer::CrdFinalizer::default());
     manager.add(cluster::garbage_collector::GarbageCollector::default());
-    manager.add(cluster::node_lifecycle::NodeLifecycleController::new(settings));
+    manager.add(cluster::node_lifecycle::NodeLifecycleController::new(
+        settings,
+    ));
     manager.add(cluster::taint_eviction::TaintEvictionController::default());
     manager.add(workloads::disruption::DisruptionController);
     manager.add(workloads::stale_disruption::StaleDisruptionController);
@@ -44,7 +48,9 @@ pub fn manager(settings: &ControllerSettings) -> ControllerManager {
     manager.add(cluster::certificate_signing_request::CertificateController::new(settings));
     manager.add(cluster::pod_certificate_cleaner::PodCertificateCleaner);
     manager.add(cluster::service_account::ServiceAccountController);
-    manager.add(cluster::service_account_token::TokenController::new(settings));
+    manager.add(cluster::service_account_token::TokenController::new(
+        settings,
+    ));
     manager.add(cluster::root_ca::RootCaPublisher::new(settings));
     manager.add(network::node_ipam::NodeIpamController::new(settings));
     manager.add(network::service_cidr::ServiceCidrController::new(settings));
@@ -71,7 +77,10 @@ pub fn roles() -> Vec<ComponentRole> {
     manager
         .controllers()
         .iter()
-        .map(|it| ComponentRole { service_account: it.name, rules: it.rules })
+        .map(|it| ComponentRole {
+            service_account: it.name,
+            rules: it.rules,
+        })
         .collect()
 }
 
@@ -93,7 +102,8 @@ mod tests {
             for resource in manager.kinds_of(index) {
                 for verb in ["list", "watch"] {
                     let mut rules = controller.rules.iter();
-                    let is_allowed = rules.any(|rule| rule.allows(verb, &resource.group, &resource.plural));
+                    let is_allowed =
+                        rules.any(|rule| rule.allows(verb, &resource.group, &resource.plural));
                     assert!(
                         is_allowed,
                         "{name} watches {resource}, but its RULES do not allow it to {verb} them"

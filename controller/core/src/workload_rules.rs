@@ -30,17 +30,26 @@ pub fn rollout(deployment: &Deployment, sets: Vec<Arc<ReplicaSet>>) -> Rollout {
 }
 
 /// Returns the JSON of the pod that a controller creates from a template.
-pub fn pod_from_template<O: TypedObject>(owner: &O, template: &PodTemplateSpec, name: &str) -> Value {
+pub fn pod_from_template<O: TypedObject>(
+    owner: &O,
+    template: &PodTemplateSpec,
+    name: &str,
+) -> Value {
     replica_set::pod_from_template(owner, Some(template), name)
 }
 
 /// Returns the nodes that should run a pod of a DaemonSet with this template.
 pub fn daemon_nodes<'a>(spec: &PodSpec, nodes: &'a [Arc<Node>]) -> Vec<&'a Arc<Node>> {
     let requirements = NodeRequirements::of(spec);
-    nodes.iter().filter(|node| requirements.eligibility(node).should_run).collect()
+    nodes
+        .iter()
+        .filter(|node| requirements.eligibility(node).should_run)
+        .collect()
 }
 
 /// Returns why an autoscaler cannot compute the utilization of a resource by a pod or one of its containers.
 pub fn missing_request(pod: &Pod, resource: &str, container: Option<&str>) -> Option<String> {
-    request_of(pod, resource, container).err().map(|error| error.to_string())
+    request_of(pod, resource, container)
+        .err()
+        .map(|error| error.to_string())
 }

@@ -13,7 +13,9 @@ use api_typed::object::{ObjectKey, TypedObject};
 use client_core::clock::{ClockReading, MonotonicTime};
 use client_core::packed_object::{Packed, PackedObject};
 use client_core::packed_pod::PackedPod;
-use client_core::reflector::{CacheChange, CacheObject, ObjectPage, Reflector, ReflectorEvent, WatchEvent};
+use client_core::reflector::{
+    CacheChange, CacheObject, ObjectPage, Reflector, ReflectorEvent, WatchEvent,
+};
 use controller_core::framework::attempt::Attempt;
 use controller_core::framework::cache::CachedKind;
 use controller_core::framework::manager::ControllerManager;
@@ -84,7 +86,10 @@ impl Server {
             slices: synced(),
             manager: controller_core::registry::manager(&ControllerSettings::default()),
             rng: StdRng::seed_from_u64(1),
-            now: ClockReading { moment: MonotonicTime::ZERO, wall: Timestamp::UNIX_EPOCH },
+            now: ClockReading {
+                moment: MonotonicTime::ZERO,
+                wall: Timestamp::UNIX_EPOCH,
+            },
         }
     }
 
@@ -99,15 +104,25 @@ impl Server {
     /// Adds the objects of applications, without pods. Returns the bytes in use afterwards.
     fn add_applications(&mut self, numbers: std::ops::Range<usize>) -> usize {
         for number in numbers {
-            let [deployment, set, service, endpoints, slice] = application(number).map(|it| it.to_string());
-            add_packed::<Deployment, PackedObject<_>>(&self.manager, &mut self.deployments, &deployment);
+            let [deployment, set, service, endpoints, slice] =
+                application(number).map(|it| it.to_string());
+            add_packed::<Deployment, PackedObject<_>>(
+                &self.manager,
+                &mut self.deployments,
+                &deployment,
+            );
             add_packed::<ReplicaSet, PackedObject<_>>(&self.manager, &mut self.replica_sets, &set);
-            add_packed::<Endpoints, PackedObject<_>>(&self.manager, &mut self.endpoints, &endpoints);
+            add_packed::<Endpoints, PackedObject<_>>(
+                &self.manager,
+                &mut self.endpoints,
+                &endpoints,
+            );
             add_packed::<EndpointSlice, PackedObject<_>>(&self.manager, &mut self.slices, &slice);
             // A server caches a clone, which has no unused capacity.
             let service = Service::clone(&Service::from_json(&service).expect("a Service"));
             let change = watched(&mut self.services, service);
-            self.manager.update(self.now.wall, |cache| cache.apply(change));
+            self.manager
+                .update(self.now.wall, |cache| cache.apply(change));
         }
         self.idle_bytes()
     }
@@ -128,7 +143,11 @@ impl Server {
         self.manager.update(self.now.wall, |cache| {
             cache.apply::<ReplicaSet>(CacheChange::Applied { new, old: None })
         });
-        let index = self.manager.controllers().iter().position(|it| it.name == "replicaset-controller");
+        let index = self
+            .manager
+            .controllers()
+            .iter()
+            .position(|it| it.name == "replicaset-controller");
         let index = index.expect("the controller");
         let key = ObjectKey::new("shop", "web");
         let before = ALLOCATED_BYTES.load(Ordering::Relaxed);
@@ -144,7 +163,12 @@ fn synced() -> Reflector {
     informer.poll_action(MonotonicTime::ZERO, &mut rng);
     let items = Vec::new();
     let undecodable = Vec::new();
-    let page = ObjectPage { resource_version: "1".into(), continue_token: None, items, undecodable };
+    let page = ObjectPage {
+        resource_version: "1".into(),
+        continue_token: None,
+        items,
+        undecodable,
+    };
     informer.handle(ReflectorEvent::Page(page), MonotonicTime::ZERO, &mut rng);
     informer.poll_action(MonotonicTime::ZERO, &mut rng);
     assert!(matches!(informer.poll_change(), Some(CacheChange::Synced)));
@@ -165,7 +189,9 @@ fn add_packed<K: TypedObject, P: Packed<K> + CacheObject + FromJson>(
 ) {
     let change = watched(informer, P::from_json(json).expect("an object"));
     let kind = CachedKind::of::<K>().packed_if_numerous();
-    manager.update(Timestamp::UNIX_EPOCH, |cache| cache.apply_any(&kind, change.into_any()));
+    manager.update(Timestamp::UNIX_EPOCH, |cache| {
+        cache.apply_any(&kind, change.into_any())
+    });
 }
 
 /// Returns the pod template of `bench scale`, with the defaults of the API server.
@@ -203,9 +229,9 @@ fn application(number: usize) -> [Value; 5] {
         json!({"name": name, "namespace": "load", "uid": uid(index), "resourceVersion": (number + 2).to_string(),
             "creationTimestamp": time, "generation": 1, "labels": labels, "ownerReferences": owners})
     };
-    let spec =
-        json!({"replicas": 5, "selector": {"matchLabels": {"app": name}}, "template": template(&labels)});
-    let status = json!({"replicas": 5, "readyReplicas": 5, "availableReplicas": 5, "observedGeneration": 1});
+    let spec = json!({"replicas": 5, "selector": {"matchLabels": {"app": name}}, "template": template(&labels)});
+    let status =
+        json!({"replicas": 5, "readyReplicas": 5, "availableReplicas": 5, "observedGeneration": 1});
     let pod = |index: usize| json!({"kind": "Pod", "namespace": "load", "name": format!("{name}-5d78c9869d-{index:05}"), "uid": uid(index)});
     let addresses =
         (10..15).map(|it| json!({"ip": "10.128.1.1", "nodeName": "node-1", "targetRef": pod(it)}));
@@ -260,10 +286,17 @@ fn caches_need_little_memory() {
 fn check_applications() {
     let mut server = Server::new();
     let before = server.add_applications(0..FIRST_APPLICATIONS);
-    let after = server.add_applications(FIRST_APPLICATIONS..FIRST_APPLICATIONS + COUNTED_APPLICATIONS);
+    let after =
+        server.add_applications(FIRST_APPLICATIONS..FIRST_APPLICATIONS + COUNTED_APPLICATIONS);
     let each = (after - before) / COUNTED_APPLICATIONS;
-    println!("{each} bytes per application; {} with decoded copies", before / FIRST_APPLICATIONS);
-    assert!(each <= MAX_BYTES_PER_APPLICATION, "{each} bytes per application");
+    println!(
+        "{each} bytes per application; {} with decoded copies",
+        before / FIRST_APPLICATIONS
+    );
+    assert!(
+        each <= MAX_BYTES_PER_APPLICATION,
+        "{each} bytes per application"
+    );
 }
 
 fn check_replicas() {
@@ -275,10 +308,16 @@ fn check_replicas() {
 
     let first = server.reconcile(1);
     let second = server.reconcile(2);
-    assert!(second < first / 4, "a large workload stays unpacked: {first} bytes, then {second}");
+    assert!(
+        second < first / 4,
+        "a large workload stays unpacked: {first} bytes, then {second}"
+    );
 
     server.now.wall += Duration::from_secs(11);
     server.manager.update(server.now.wall, |_| {});
     let per_pod = (LIVE_BYTES.load(Ordering::Relaxed) - before) / PODS;
-    assert!(per_pod <= MAX_BYTES_PER_POD, "{per_pod} bytes per pod, some time after a reconcile");
+    assert!(
+        per_pod <= MAX_BYTES_PER_POD,
+        "{per_pod} bytes per pod, some time after a reconcile"
+    );
 }

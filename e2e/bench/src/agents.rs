@@ -51,11 +51,21 @@ pub struct Arguments {
 /// Runs the benchmark.
 pub async fn run(orlop: &Orlop, arguments: Arguments, report: &mut Report) -> Result<()> {
     let sizes: Vec<usize> = arguments.sizes.iter().copied().map(usize::from).collect();
-    let [first, .., last] = sizes[..] else { bail!("--sizes needs at least two numbers") };
-    ensure!(sizes.is_sorted_by(|a, b| a < b), "--sizes must be in ascending order");
-    ensure!(!arguments.no_probes || first > MAX_ALWAYS_ACTIVE + 1, "--no-probes needs sizes above 65");
+    let [first, .., last] = sizes[..] else {
+        bail!("--sizes needs at least two numbers")
+    };
+    ensure!(
+        sizes.is_sorted_by(|a, b| a < b),
+        "--sizes must be in ascending order"
+    );
+    ensure!(
+        !arguments.no_probes || first > MAX_ALWAYS_ACTIVE + 1,
+        "--no-probes needs sizes above 65"
+    );
 
-    let agents: Vec<String> = (1..=last).map(|number| format!("agent-{number:03}")).collect();
+    let agents: Vec<String> = (1..=last)
+        .map(|number| format!("agent-{number:03}"))
+        .collect();
     let lab = Lab::with_site(&format!("server,{}=large", agents.join(","))).await?;
     let measured = async {
         let mut cluster = Cluster::start(orlop, &lab, first, arguments.no_probes).await?;
@@ -80,7 +90,10 @@ async fn measure(
     for &size in sizes {
         let before = Counters::read(cluster).await?;
         grow(cluster, size, usages.is_empty(), arguments, report).await?;
-        if usages.last().is_some_and(|last| last.agents == cluster.size()) {
+        if usages
+            .last()
+            .is_some_and(|last| last.agents == cluster.size())
+        {
             break;
         }
 
@@ -97,7 +110,10 @@ async fn measure(
         usage.rows().for_each(|row| report.add(row));
         // The growing load of the probes would hide the cost of the joins.
         if let Some(previous) = usages.last().filter(|_| arguments.no_probes) {
-            usage.join_rows(previous, &settled.since(&before)).into_iter().for_each(|row| report.add(row));
+            usage
+                .join_rows(previous, &settled.since(&before))
+                .into_iter()
+                .for_each(|row| report.add(row));
         }
         usages.push(usage);
         if cluster.size() < size {
@@ -105,11 +121,16 @@ async fn measure(
         }
     }
 
-    let [first, .., last] = &usages[..] else { bail!("only the first size fits on this machine") };
+    let [first, .., last] = &usages[..] else {
+        bail!("only the first size fits on this machine")
+    };
     last.slopes(first).for_each(|row| report.add(row));
     rollouts::run(cluster, last, report).await?;
     cluster.check_nodes().await?;
-    report.add(Row::note("nodes that became NotReady, or cannot reach a pod", "none"));
+    report.add(Row::note(
+        "nodes that became NotReady, or cannot reach a pod",
+        "none",
+    ));
     Ok(())
 }
 
@@ -124,7 +145,10 @@ async fn grow(
     while cluster.size() < size {
         if !is_required && !has_room(arguments.max_busy).await? {
             let reason = format!("the machine is more than {}% busy", arguments.max_busy);
-            report.add(Row::note(format!("stopped at {} of {size} agents", cluster.size()), reason));
+            report.add(Row::note(
+                format!("stopped at {} of {size} agents", cluster.size()),
+                reason,
+            ));
             break;
         }
         cluster.join(BATCH.min(size - cluster.size())).await?;

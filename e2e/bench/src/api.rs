@@ -51,50 +51,105 @@ struct Load {
 }
 
 const fn secondary(name: &'static str) -> Load {
-    Load { name, deliveries: 1, targets: &[], in_chart: false }
+    Load {
+        name,
+        deliveries: 1,
+        targets: &[],
+        in_chart: false,
+    }
 }
 
 const fn primary(name: &'static str, targets: Targets) -> Load {
-    Load { name, deliveries: 1, targets, in_chart: true }
+    Load {
+        name,
+        deliveries: 1,
+        targets,
+        in_chart: true,
+    }
 }
 
 const GET: Load = primary("GET, 64 clients", &[(Role::Baseline, 0.9)]);
 const LIST: Load = primary("LIST of 1,000 objects, 8 clients", &[(Role::Baseline, 0.8)]);
 const CACHED_LIST: Load = secondary("LIST with resourceVersion=0, 8 clients");
-const WATCH: Load =
-    Load { deliveries: WATCHERS, ..primary("100 watches, one writer", &[(Role::Kubernetes, 4.0)]) };
-const BUSY_WATCH: Load =
-    Load { deliveries: WATCHERS, targets: &[(Role::Baseline, 0.5)], ..secondary("100 watches, 8 writers") };
+const WATCH: Load = Load {
+    deliveries: WATCHERS,
+    ..primary("100 watches, one writer", &[(Role::Kubernetes, 4.0)])
+};
+const BUSY_WATCH: Load = Load {
+    deliveries: WATCHERS,
+    targets: &[(Role::Baseline, 0.5)],
+    ..secondary("100 watches, 8 writers")
+};
 const SINGLE_CREATE: Load = secondary("create, one client");
-const CREATE: Load = primary("create, 64 clients", &[(Role::Kubernetes, 15.0), (Role::Baseline, 0.35)]);
+const CREATE: Load = primary(
+    "create, 64 clients",
+    &[(Role::Kubernetes, 15.0), (Role::Baseline, 0.35)],
+);
 const DELETE: Load = secondary("delete, 64 clients");
 
 /// Measures all peers.
 pub async fn run(peers: &Peers, loads: Loads) -> Result<Vec<Row>> {
-    peers.compare(None, async |role, server| measure(role, server, loads).await).await
+    peers
+        .compare(None, async |role, server| {
+            measure(role, server, loads).await
+        })
+        .await
 }
 
 async fn measure(role: Role, server: &Server, loads: Loads) -> Result<Vec<Measurement>> {
     let target = &server.target;
-    let long = Limit { count: loads.requests, time: Duration::from_secs(loads.seconds) };
-    let short = Limit { time: long.time / 3, ..long };
+    let long = Limit {
+        count: loads.requests,
+        time: Duration::from_secs(loads.seconds),
+    };
+    let short = Limit {
+        time: long.time / 3,
+        ..long
+    };
     let mut connection = target.connect().await?;
     for namespace in ["read", "watch", "write"] {
         objects::create_namespace(&mut connection, namespace).await?;
     }
-    let [read, watch, write] = ["read", "watch", "write"].map(|name| objects::core(name, "configmaps"));
+    let [read, watch, write] =
+        ["read", "watch", "write"].map(|name| objects::core(name, "configmaps"));
     load::run(target, 64, LISTED - 1, create(&read, "bench")).await?;
     server.settle(QUIET, START_SETTLE_TIMEOUT).await;
-    let mut all = Recorder { server, measurements: Vec::new() };
-    all.record(GET, load::run_until(target, 64, long, named(Method::GET, &read, LISTED - 1))).await?;
-    all.record(LIST, load::run_until(target, 8, long, list(read.clone()))).await?;
+    let mut all = Recorder {
+        server,
+        measurements: Vec::new(),
+    };
+    all.record(
+        GET,
+        load::run_until(target, 64, long, named(Method::GET, &read, LISTED - 1)),
+    )
+    .await?;
+    all.record(LIST, load::run_until(target, 8, long, list(read.clone())))
+        .await?;
     let cached = list(format!("{read}?resourceVersion=0"));
-    all.record(CACHED_LIST, load::run_until(target, 8, short, cached)).await?;
-    all.record(WATCH, watchers::run(target, WATCHERS, 1, long, &watch, create(&watch, "one"))).await?;
-    all.record(SINGLE_CREATE, load::run_until(target, 1, short, create(&write, "single"))).await?;
-    let count = all.record(CREATE, load::run_until(target, 64, long, create(&write, "bench"))).await?;
+    all.record(CACHED_LIST, load::run_until(target, 8, short, cached))
+        .await?;
+    all.record(
+        WATCH,
+        watchers::run(target, WATCHERS, 1, long, &watch, create(&watch, "one")),
+    )
+    .await?;
+    all.record(
+        SINGLE_CREATE,
+        load::run_until(target, 1, short, create(&write, "single")),
+    )
+    .await?;
+    let count = all
+        .record(
+            CREATE,
+            load::run_until(target, 64, long, create(&write, "bench")),
+        )
+        .await?;
     let delete = named(Method::DELETE, &write, count);
-    all.record(DELETE, load::run_until(target, 64, Limit { count, ..short }, delete)).await?;
+    all.record(
+        DELETE,
+        load::run_until(target, 64, Limit { count, ..short }, delete),
+    )
+    .await?;
     // kube-apiserver ends watches that lag, and cannot keep up with this load on two cores. It must be the last one,
     // because measurements are matched by their position.
     if role != Role::Kubernetes {
@@ -106,7 +161,11 @@ async fn measure(role: Role, server: &Server, loads: Loads) -> Result<Vec<Measur
 
 impl Recorder<'_> {
     /// Runs a load, records its rate and CPU time, and returns its number of requests.
-    async fn record(&mut self, load: Load, run: impl Future<Output = Result<LoadStats>>) -> Result<u64> {
+    async fn record(
+        &mut self,
+        load: Load,
+        run: impl Future<Output = Result<LoadStats>>,
+    ) -> Result<u64> {
         let cpu = || [self.server.cpu_seconds(), cpu_seconds(std::process::id())];
         let before = cpu();
         let stats = run.await.context(load.name)?;
@@ -114,9 +173,14 @@ impl Recorder<'_> {
         let after = cpu();
         let results = (stats.requests * load.deliveries as u64) as f64;
         let each = |index: usize| (after[index] - before[index]) * 1e6 / results;
-        let unit = if load.deliveries > 1 { "events/s" } else { "/s" };
+        let unit = if load.deliveries > 1 {
+            "events/s"
+        } else {
+            "/s"
+        };
         let rate = Measurement::rate(load.name, results / stats.elapsed.as_secs_f64(), unit);
-        self.measurements.push(rate.with(load.targets, load.in_chart));
+        self.measurements
+            .push(rate.with(load.targets, load.in_chart));
         if load.in_chart {
             self.measurements.extend([
                 Measurement::detail("… CPU of the server", each(0), "µs each"),
@@ -145,7 +209,13 @@ fn create(path: &str, prefix: &'static str) -> Request {
 /// Returns requests for each of the `count` ConfigMaps with the prefix `bench` in turn.
 fn named(method: Method, path: &str, count: u64) -> Request {
     let path = path.to_owned();
-    Arc::new(move |number| (method.clone(), format!("{path}/bench-{}", number % count), Bytes::new()))
+    Arc::new(move |number| {
+        (
+            method.clone(),
+            format!("{path}/bench-{}", number % count),
+            Bytes::new(),
+        )
+    })
 }
 
 fn list(path: String) -> Request {

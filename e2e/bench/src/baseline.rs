@@ -46,7 +46,9 @@ pub async fn start(folder: &Path) -> Result<Server> {
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let pid = child.id().context("the baseline server exited immediately")?;
+    let pid = child
+        .id()
+        .context("the baseline server exited immediately")?;
     let stdout = child.stdout.take().context("no standard output")?;
     let address = BufReader::new(stdout)
         .lines()
@@ -54,23 +56,27 @@ pub async fn start(folder: &Path) -> Result<Server> {
         .await?
         .context("the baseline server printed no address")?;
     let ca = std::fs::read(folder.join("baseline.crt"))?;
-    Ok(Server::new(Target::new(address, pid, &ca, None)?, vec![child]))
+    Ok(Server::new(
+        Target::new(address, pid, &ca, None)?,
+        vec![child],
+    ))
 }
 
 /// Prints the server's address and serves requests until the process is killed.
 pub async fn serve(folder: &Path) -> Result<()> {
     let key = KeyPair::generate()?;
-    let certificate =
-        CertificateParams::new(vec!["127.0.0.1".to_owned(), "localhost".to_owned()])?.self_signed(&key)?;
+    let certificate = CertificateParams::new(vec!["127.0.0.1".to_owned(), "localhost".to_owned()])?
+        .self_signed(&key)?;
     std::fs::write(folder.join("baseline.crt"), certificate.pem())?;
-    let mut tls =
-        rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
-            .with_single_cert(
-                vec![certificate.der().clone()],
-                PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes())?,
-            )?;
+    let mut tls = rustls::ServerConfig::builder_with_provider(Arc::new(
+        rustls::crypto::ring::default_provider(),
+    ))
+    .with_safe_default_protocol_versions()?
+    .with_no_client_auth()
+    .with_single_cert(
+        vec![certificate.der().clone()],
+        PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes())?,
+    )?;
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -104,15 +110,25 @@ fn router() -> Router {
         line: format!("{}\n", json(OBJECT_BYTES)).into(),
         notify: broadcast::channel(1 << 16).0,
     };
-    Router::new().fallback(respond).with_state(Arc::new(constant))
+    Router::new()
+        .fallback(respond)
+        .with_state(Arc::new(constant))
 }
 
 /// Responds to the same requests as an API server. Each POST is an event for all watches.
-async fn respond(State(constant): State<Arc<Constant>>, method: Method, uri: Uri, _body: Bytes) -> Body {
+async fn respond(
+    State(constant): State<Arc<Constant>>,
+    method: Method,
+    uri: Uri,
+    _body: Bytes,
+) -> Body {
     if method == Method::POST {
         // Fails if there are no watchers, as in most runs.
         constant.notify.send(()).ok();
-    } else if uri.query().is_some_and(|query| query.starts_with("watch=true")) {
+    } else if uri
+        .query()
+        .is_some_and(|query| query.starts_with("watch=true"))
+    {
         return watch(&constant);
     } else if uri.path().ends_with("/configmaps") {
         return constant.list.clone().into();
@@ -121,9 +137,10 @@ async fn respond(State(constant): State<Arc<Constant>>, method: Method, uri: Uri
 }
 
 fn watch(constant: &Constant) -> Body {
-    let notified = futures::stream::unfold(constant.notify.subscribe(), |mut receiver| async move {
-        receiver.recv().await.ok().map(|()| ((), receiver))
-    });
+    let notified =
+        futures::stream::unfold(constant.notify.subscribe(), |mut receiver| async move {
+            receiver.recv().await.ok().map(|()| ((), receiver))
+        });
     let line = constant.line.clone();
     Body::from_stream(notified.map(move |()| Ok::<_, std::convert::Infallible>(line.clone())))
 }

@@ -16,7 +16,10 @@ const ROW_HEIGHT: usize = 28;
 
 /// Writes the chart of all rows that have a bar.
 pub fn write(rows: &[Row], file: &Path) -> Result<()> {
-    let bars: Vec<_> = rows.iter().filter_map(|row| Some((row.bar.as_deref()?, row.value))).collect();
+    let bars: Vec<_> = rows
+        .iter()
+        .filter_map(|row| Some((row.bar.as_deref()?, row.value)))
+        .collect();
     ensure!(
         !bars.is_empty(),
         "cannot draw a chart without results of Kubernetes; run `compare --kubernetes DIR`"
@@ -34,7 +37,10 @@ fn svg(bars: &[(&str, f64)]) -> String {
             bottom + 24
         ),
         format!("<title>{title}</title>"),
-        format!(r#"<text x="{}" y="18" text-anchor="middle" font-weight="bold">{title}</text>"#, WIDTH / 2),
+        format!(
+            r#"<text x="{}" y="18" text-anchor="middle" font-weight="bold">{title}</text>"#,
+            WIDTH / 2
+        ),
     ];
     for (index, (label, ratio)) in bars.iter().enumerate() {
         let top = TOP + index * ROW_HEIGHT;
@@ -42,8 +48,13 @@ fn svg(bars: &[(&str, f64)]) -> String {
         let text = top + 15;
         let label = label.replace('&', "&amp;").replace('<', "&lt;");
         lines.extend([
-            format!(r#"<text x="{}" y="{text}" text-anchor="end">{label}</text>"#, LEFT - 8.0),
-            format!(r##"<rect x="{LEFT}" y="{top}" width="{length:.1}" height="20" fill="#2f81d6"/>"##),
+            format!(
+                r#"<text x="{}" y="{text}" text-anchor="end">{label}</text>"#,
+                LEFT - 8.0
+            ),
+            format!(
+                r##"<rect x="{LEFT}" y="{top}" width="{length:.1}" height="20" fill="#2f81d6"/>"##
+            ),
             format!(
                 r#"<text x="{:.1}" y="{text}" font-weight="bold">{ratio:.1}×</text>"#,
                 LEFT + length + 6.0
@@ -52,8 +63,14 @@ fn svg(bars: &[(&str, f64)]) -> String {
     }
     let one = LEFT + scale;
     lines.extend([
-        format!(r##"<path d="M{one:.1} {}V{bottom}" stroke="#d9730d" stroke-width="2"/>"##, TOP - 6),
-        format!(r#"<text x="{one:.1}" y="{}" text-anchor="middle">Kubernetes = 1</text>"#, bottom + 16),
+        format!(
+            r##"<path d="M{one:.1} {}V{bottom}" stroke="#d9730d" stroke-width="2"/>"##,
+            TOP - 6
+        ),
+        format!(
+            r#"<text x="{one:.1}" y="{}" text-anchor="middle">Kubernetes = 1</text>"#,
+            bottom + 16
+        ),
         "</svg>\n".to_owned(),
     ]);
     lines.join("\n")
@@ -66,7 +83,13 @@ mod tests {
     #[test]
     fn bars_are_proportional_and_begin_at_zero() {
         let chart = svg(&[("a < b", 20.0), ("c", 5.0)]);
-        for part in [r#"width="340.0""#, r#"width="85.0""#, "M297.0 ", "a &lt; b", "5.0×"] {
+        for part in [
+            r#"width="340.0""#,
+            r#"width="85.0""#,
+            "M297.0 ",
+            "a &lt; b",
+            "5.0×",
+        ] {
             assert!(chart.contains(part), "{part} is not in {chart}");
         }
         assert!(write(&[Row::plain("rate", 1.0, "")], Path::new("/dev/null")).is_err());

@@ -48,13 +48,19 @@ pub struct Arguments {
 /// Runs the benchmark. Fails if a request fails, the controllers do not finish the work of a cycle, or a target is missed.
 pub async fn run(orlop: &Orlop, arguments: Arguments, report: &mut Report) -> Result<()> {
     let Arguments { duration, interval } = arguments;
-    ensure!(duration.is_positive() && interval.is_positive(), "--duration and --interval must be positive");
+    ensure!(
+        duration.is_positive() && interval.is_positive(),
+        "--duration and --interval must be positive"
+    );
     let folder = tempfile::tempdir()?;
     let data_dir = folder.path().join("data");
     let server = Server::start(orlop, &data_dir).await?;
     eprintln!("the server has process ID {}", server.target.pid);
     let _hollow = HollowNodes::start(orlop, &data_dir, folder.path(), HOLLOW_NODES).await?;
-    Tracker::start(&server.target, NODES, "", tracker::is_usable).await?.wait_for(HOLLOW_NODES).await?;
+    Tracker::start(&server.target, NODES, "", tracker::is_usable)
+        .await?
+        .wait_for(HOLLOW_NODES)
+        .await?;
     let mut cycles = 0;
     let [memory, disk] = tokio::select! {
         samples = sample(&server, &data_dir, duration.unsigned_abs()) => samples?,
@@ -62,26 +68,44 @@ pub async fn run(orlop: &Orlop, arguments: Arguments, report: &mut Report) -> Re
     };
     // A server that gets slower would get less load, and its memory could level off for that reason.
     let share = cycles as f64 * interval.as_secs_f64() / duration.as_secs_f64();
-    report.add(Row::plain(format!("churn for {duration:#}: cycles"), cycles as f64, ""));
-    report.add(Row::at_least("… share of the planned cycles", share, 0.95, ""));
+    report.add(Row::plain(
+        format!("churn for {duration:#}: cycles"),
+        cycles as f64,
+        "",
+    ));
+    report.add(Row::at_least(
+        "… share of the planned cycles",
+        share,
+        0.95,
+        "",
+    ));
     report.add(Row::plain(
         "… CPU of the server per cycle",
         server.cpu_seconds() * 1000.0 / cycles as f64,
         "ms",
     ));
-    for (what, samples) in [("anonymous memory of the server", memory), ("data directory", disk)] {
+    for (what, samples) in [
+        ("anonymous memory of the server", memory),
+        ("data directory", disk),
+    ] {
         let last = samples.last().map_or(f64::NAN, |sample| sample.value);
         report.add(Row::plain(format!("{what} at the end"), last, "MB"));
         report.add(match trend::growth_per_hour(&samples) {
-            Some(growth) => {
-                Row::at_most("… levels off: growth", growth * 100.0, trend::LEVEL * 100.0, "% per hour")
-            }
+            Some(growth) => Row::at_most(
+                "… levels off: growth",
+                growth * 100.0,
+                trend::LEVEL * 100.0,
+                "% per hour",
+            ),
             None => Row::note("… levels off", "unknown: the run is too short"),
         });
     }
 
     let mut targets = report.rows.iter().filter_map(|row| row.target.as_ref());
-    ensure!(targets.all(|target| target.reached), "a target was missed; the table shows which");
+    ensure!(
+        targets.all(|target| target.reached),
+        "a target was missed; the table shows which"
+    );
     Ok(())
 }
 
@@ -104,7 +128,10 @@ async fn sample(server: &Server, data_dir: &Path, duration: Duration) -> Result<
             );
         }
         // PSS falls when the kernel reclaims pages of the executable, which would hide a leak.
-        memory.push(Sample { at, value: used.anonymous });
+        memory.push(Sample {
+            at,
+            value: used.anonymous,
+        });
         disk.push(Sample { at, value: size });
     }
     Ok([memory, disk])
@@ -119,7 +146,9 @@ fn allocated_bytes(path: &Path) -> std::io::Result<u64> {
     if !metadata.is_dir() {
         return Ok(metadata.blocks() * 512);
     }
-    std::fs::read_dir(path)?.map(|entry| allocated_bytes(&entry?.path())).sum()
+    std::fs::read_dir(path)?
+        .map(|entry| allocated_bytes(&entry?.path()))
+        .sum()
 }
 
 /// Runs cycles until one fails, and counts them in `cycles`.
@@ -132,19 +161,27 @@ async fn repeat(target: &Target, interval: Duration, cycles: &mut u64) -> Result
     loop {
         tick.tick().await;
         let number = *cycles;
-        cycle(api, number).await.with_context(|| format!("cycle {number}"))?;
+        cycle(api, number)
+            .await
+            .with_context(|| format!("cycle {number}"))?;
         *cycles += 1;
     }
 }
 
 async fn cycle(api: &mut Connection, number: u64) -> Result<()> {
-    let aged = |age: u64| number.checked_sub(age).map(|number| format!("churn-{number}"));
+    let aged = |age: u64| {
+        number
+            .checked_sub(age)
+            .map(|number| format!("churn-{number}"))
+    };
     create(api, &format!("churn-{number}")).await?;
     if let Some(name) = aged(LIFETIME / 2) {
-        let patch = json!({"spec": {"template": {"metadata": {"labels": {"release": name}}}}}).to_string();
+        let patch =
+            json!({"spec": {"template": {"metadata": {"labels": {"release": name}}}}}).to_string();
         for namespace in [PERMANENT, &name] {
             let path = format!("{}/{name}", objects::deployments(namespace));
-            api.send(&Method::PATCH, &path, patch.clone().into()).await?;
+            api.send(&Method::PATCH, &path, patch.clone().into())
+                .await?;
         }
     }
     if let Some(name) = aged(LIFETIME) {
@@ -164,9 +201,21 @@ async fn create(api: &mut Connection, name: &str) -> Result<()> {
     node["spec"] = json!({"unschedulable": true});
     api.create(NODES, &node).await?;
     for namespace in [PERMANENT, name] {
-        api.create(&objects::core(namespace, "configmaps"), &objects::config_map(name)).await?;
-        api.create(&objects::core(namespace, "services"), &objects::service(name)).await?;
-        api.create(&objects::deployments(namespace), &objects::deployment(name, 3)).await?;
+        api.create(
+            &objects::core(namespace, "configmaps"),
+            &objects::config_map(name),
+        )
+        .await?;
+        api.create(
+            &objects::core(namespace, "services"),
+            &objects::service(name),
+        )
+        .await?;
+        api.create(
+            &objects::deployments(namespace),
+            &objects::deployment(name, 3),
+        )
+        .await?;
         api.create(&jobs(namespace), &job(name)).await?;
     }
     Ok(())
@@ -176,7 +225,9 @@ async fn create(api: &mut Connection, name: &str) -> Result<()> {
 async fn delete(api: &mut Connection, name: &str) -> Result<()> {
     for namespace in [PERMANENT, name] {
         retry::within(CONTROLLER_TIMEOUT, async || {
-            let deployment = api.get(&format!("{}/{name}", objects::deployments(namespace))).await?;
+            let deployment = api
+                .get(&format!("{}/{name}", objects::deployments(namespace)))
+                .await?;
             ensure!(
                 objects::is_rolled_out(&deployment),
                 "the rollout of {namespace}/{name} has not finished"
@@ -192,9 +243,14 @@ async fn delete(api: &mut Connection, name: &str) -> Result<()> {
     }
     let [config_maps, services] =
         ["configmaps", "services"].map(|resource| objects::core(PERMANENT, resource));
-    for collection in
-        [&config_maps, &services, &objects::deployments(PERMANENT), &jobs(PERMANENT), NODES, NAMESPACES]
-    {
+    for collection in [
+        &config_maps,
+        &services,
+        &objects::deployments(PERMANENT),
+        &jobs(PERMANENT),
+        NODES,
+        NAMESPACES,
+    ] {
         let path = format!("{collection}/{name}?propagationPolicy=Background");
         api.send(&Method::DELETE, &path, Bytes::new()).await?;
     }
@@ -205,12 +261,21 @@ async fn delete(api: &mut Connection, name: &str) -> Result<()> {
 async fn wait_until_removed(api: &mut Connection, name: &str) -> Result<()> {
     let lists = [
         format!("{NAMESPACES}?fieldSelector=metadata.name%3D{name}"),
-        format!("{}?labelSelector=app%3D{name}", objects::core(PERMANENT, "pods")),
-        format!("{}?labelSelector=job-name%3D{name}", objects::core(PERMANENT, "pods")),
+        format!(
+            "{}?labelSelector=app%3D{name}",
+            objects::core(PERMANENT, "pods")
+        ),
+        format!(
+            "{}?labelSelector=job-name%3D{name}",
+            objects::core(PERMANENT, "pods")
+        ),
     ];
     for path in lists {
         retry::within(CONTROLLER_TIMEOUT, async || {
-            ensure!(api.get(&path).await?["items"] == json!([]), "{path} still has deleted objects");
+            ensure!(
+                api.get(&path).await?["items"] == json!([]),
+                "{path} still has deleted objects"
+            );
             Ok(())
         })
         .await?;

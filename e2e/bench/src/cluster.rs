@@ -36,7 +36,10 @@ impl Orlop {
     /// Returns a command that runs the binary without input.
     pub fn command(&self) -> Result<Command> {
         if !self.binary.exists() {
-            bail!("{} is missing: run `cargo xtask dist` first", self.binary.display());
+            bail!(
+                "{} is missing: run `cargo xtask dist` first",
+                self.binary.display()
+            );
         }
         let mut command = Command::new(&self.binary);
         command.stdin(Stdio::null());
@@ -51,7 +54,12 @@ impl Cluster {
         let mut child = orlop
             .command()?
             .arg("up")
-            .args(["--data-dir", &data_dir.to_string_lossy(), "--port", &orlop.port.to_string()])
+            .args([
+                "--data-dir",
+                &data_dir.to_string_lossy(),
+                "--port",
+                &orlop.port.to_string(),
+            ])
             .args(arguments)
             .stdout(Stdio::piped())
             .spawn()
@@ -63,7 +71,10 @@ impl Cluster {
             loop {
                 if let Ok(target) = Target::from_kubeconfig(&kubeconfig, pid)
                     && let Ok(mut connection) = target.connect().await
-                    && connection.expect(&http::Method::GET, "/readyz", bytes::Bytes::new()).await.is_ok()
+                    && connection
+                        .expect(&http::Method::GET, "/readyz", bytes::Bytes::new())
+                        .await
+                        .is_ok()
                 {
                     return (target, started.elapsed());
                 }
@@ -82,7 +93,12 @@ impl Cluster {
                 .context("orlop up was not ready within 120 s")?;
         line.context("orlop up exited before it was ready")?;
         tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
-        Ok(Cluster { child, target, api_ready, ready })
+        Ok(Cluster {
+            child,
+            target,
+            api_ready,
+            ready,
+        })
     }
 
     /// Stops the cluster with SIGINT and waits until it exits.

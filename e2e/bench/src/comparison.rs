@@ -59,22 +59,39 @@ pub struct Measurement {
 impl Measurement {
     /// Value without ratios.
     pub fn detail(what: impl Into<String>, value: f64, unit: &'static str) -> Measurement {
-        Measurement { what: what.into(), value, unit, better: None, targets: &[], in_chart: false }
+        Measurement {
+            what: what.into(),
+            value,
+            unit,
+            better: None,
+            targets: &[],
+            in_chart: false,
+        }
     }
 
     /// Value of which more is better.
     pub fn rate(what: impl Into<String>, value: f64, unit: &'static str) -> Measurement {
-        Measurement { better: Some(Better::Higher), ..Measurement::detail(what, value, unit) }
+        Measurement {
+            better: Some(Better::Higher),
+            ..Measurement::detail(what, value, unit)
+        }
     }
 
     /// Value of which less is better.
     pub fn cost(what: impl Into<String>, value: f64, unit: &'static str) -> Measurement {
-        Measurement { better: Some(Better::Lower), ..Measurement::detail(what, value, unit) }
+        Measurement {
+            better: Some(Better::Lower),
+            ..Measurement::detail(what, value, unit)
+        }
     }
 
     /// Sets the targets, and whether the chart shows the ratio to Kubernetes.
     pub fn with(self, targets: Targets, in_chart: bool) -> Measurement {
-        Measurement { targets, in_chart, ..self }
+        Measurement {
+            targets,
+            in_chart,
+            ..self
+        }
     }
 }
 
@@ -85,41 +102,86 @@ pub type Rounds = BTreeMap<Role, Vec<Vec<Measurement>>>;
 /// activity on the host than a ratio of medians.
 pub fn rows(rounds: &Rounds) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (index, measurement) in rounds.values().flatten().next().into_iter().flatten().enumerate() {
+    for (index, measurement) in rounds
+        .values()
+        .flatten()
+        .next()
+        .into_iter()
+        .flatten()
+        .enumerate()
+    {
         let values = |role: Role| -> Option<Vec<f64>> {
-            rounds.get(&role)?.iter().map(|round| Some(round.get(index)?.value)).collect()
+            rounds
+                .get(&role)?
+                .iter()
+                .map(|round| Some(round.get(index)?.value))
+                .collect()
         };
-        for (role, values) in rounds.keys().filter_map(|role| Some((role, values(*role)?))) {
+        for (role, values) in rounds
+            .keys()
+            .filter_map(|role| Some((role, values(*role)?)))
+        {
             let what = format!("{}: {}", measurement.what, role.name());
             let row = Row::plain(what, median(&values), measurement.unit);
-            rows.push(Row { rounds: values, ..row });
+            rows.push(Row {
+                rounds: values,
+                ..row
+            });
         }
         if let Some(orlop) = values(Role::Orlop) {
-            let others = [Role::Earlier, Role::Kubernetes, Role::Docker, Role::Baseline].into_iter();
-            rows.extend(others.filter_map(|role| ratio_row(measurement, &orlop, role, values(role))));
+            let others = [
+                Role::Earlier,
+                Role::Kubernetes,
+                Role::Docker,
+                Role::Baseline,
+            ]
+            .into_iter();
+            rows.extend(
+                others.filter_map(|role| ratio_row(measurement, &orlop, role, values(role))),
+            );
         }
     }
     rows
 }
 
 /// Returns the ratio of Orlop to another server. A target for a server that did not run is neither met nor missed.
-fn ratio_row(measurement: &Measurement, orlop: &[f64], role: Role, other: Option<Vec<f64>>) -> Option<Row> {
+fn ratio_row(
+    measurement: &Measurement,
+    orlop: &[f64],
+    role: Role,
+    other: Option<Vec<f64>>,
+) -> Option<Row> {
     let better = measurement.better?;
     let what = match better {
         Better::Higher => format!("… Orlop / {}", role.name()),
         Better::Lower => format!("… {} / Orlop", role.name()),
     };
-    let target = measurement.targets.iter().find(|(other, _)| *other == role).map(|(_, least)| *least);
-    let Some(other) = other else { return target.map(|_| Row::note(what, "not measured")) };
-    let ratio =
-        |(orlop, other): (&f64, f64)| if better == Better::Higher { orlop / other } else { other / orlop };
+    let target = measurement
+        .targets
+        .iter()
+        .find(|(other, _)| *other == role)
+        .map(|(_, least)| *least);
+    let Some(other) = other else {
+        return target.map(|_| Row::note(what, "not measured"));
+    };
+    let ratio = |(orlop, other): (&f64, f64)| {
+        if better == Better::Higher {
+            orlop / other
+        } else {
+            other / orlop
+        }
+    };
     let ratios: Vec<f64> = orlop.iter().zip(other).map(ratio).collect();
     let row = match target.or((role == Role::Earlier).then_some(NO_REGRESSION)) {
         Some(least) => Row::at_least(what, median(&ratios), least, "×"),
         None => Row::plain(what, median(&ratios), "×"),
     };
     let bar = (measurement.in_chart && role == Role::Kubernetes).then(|| measurement.what.clone());
-    Some(Row { rounds: ratios, bar, ..row })
+    Some(Row {
+        rounds: ratios,
+        bar,
+        ..row
+    })
 }
 
 /// Returns the median, which is not a number without values.
@@ -148,14 +210,25 @@ mod tests {
     #[test]
     fn ratios_are_medians_of_rounds_and_a_missing_peer_meets_no_target() {
         let all = Rounds::from([
-            (Role::Orlop, rounds(&[(100.0, 10.0), (400.0, 10.0), (240.0, 10.0)])),
-            (Role::Kubernetes, rounds(&[(10.0, 120.0), (10.0, 90.0), (20.0, 110.0)])),
+            (
+                Role::Orlop,
+                rounds(&[(100.0, 10.0), (400.0, 10.0), (240.0, 10.0)]),
+            ),
+            (
+                Role::Kubernetes,
+                rounds(&[(10.0, 120.0), (10.0, 90.0), (20.0, 110.0)]),
+            ),
         ]);
         let rows = rows(&all);
         let actual: Vec<_> = rows
             .iter()
             .map(|row| {
-                (&*row.what, &*row.figure, row.target.as_ref().map(|it| it.reached), row.bar.is_some())
+                (
+                    &*row.what,
+                    &*row.figure,
+                    row.target.as_ref().map(|it| it.reached),
+                    row.bar.is_some(),
+                )
             })
             .collect();
         let expected = [

@@ -29,7 +29,11 @@ pub async fn run(orlop: &Orlop, definitions: usize, objects: usize) -> Result<Ve
         let began = Instant::now();
         connection.create(CRDS, &crd(number)).await?;
         let path = path(number);
-        while connection.expect(&Method::GET, &path, Bytes::new()).await.is_err() {
+        while connection
+            .expect(&Method::GET, &path, Bytes::new())
+            .await
+            .is_err()
+        {
             if began.elapsed() > Duration::from_secs(10) {
                 bail!("{path} is not served 10 s after the CRD was created");
             }

@@ -50,7 +50,11 @@ pub struct Arguments {
 /// Runs the benchmark.
 pub async fn run(orlop: &Orlop, arguments: Arguments) -> Result<Vec<Row>> {
     let mut engines = vec![(Role::Orlop, Engine::Orlop(orlop.binary.clone()))];
-    engines.extend(arguments.earlier.map(|binary| (Role::Earlier, Engine::Orlop(binary))));
+    engines.extend(
+        arguments
+            .earlier
+            .map(|binary| (Role::Earlier, Engine::Orlop(binary))),
+    );
     let mut programs = vec!["wrk"];
     if !arguments.no_docker {
         engines.push((Role::Docker, Engine::Docker));
@@ -58,8 +62,9 @@ pub async fn run(orlop: &Orlop, arguments: Arguments) -> Result<Vec<Row>> {
     }
     for program in programs {
         let found = output(Command::new("which").arg(program)).await;
-        found
-            .with_context(|| format!("{program} is not on the PATH; see docs/contributing/benchmarks.md"))?;
+        found.with_context(|| {
+            format!("{program} is not on the PATH; see docs/contributing/benchmarks.md")
+        })?;
     }
     let images = output(&mut Command::new(format!("{E2E}/endurance/images/make"))).await?;
     let agents = &AGENTS[..arguments.agents.into()];
@@ -78,27 +83,44 @@ pub async fn run(orlop: &Orlop, arguments: Arguments) -> Result<Vec<Row>> {
                 }
             }
             lab.down().await?;
-            rounds.entry(*role).or_default().push(measured.context(name)?);
+            rounds
+                .entry(*role)
+                .or_default()
+                .push(measured.context(name)?);
         }
         engines.reverse();
     }
     Ok(comparison::rows(&rounds))
 }
 
-async fn measure(lab: &Lab, engine: &Engine, agents: &[&str], images: &str) -> Result<Vec<Measurement>> {
+async fn measure(
+    lab: &Lab,
+    engine: &Engine,
+    agents: &[&str],
+    images: &str,
+) -> Result<Vec<Measurement>> {
     let host = lab.host("host").await?;
     let client = lab.host("client").await?;
     let agents = futures::future::try_join_all(agents.iter().map(|name| lab.host(name))).await?;
     serve_images(lab, &client, images, std::iter::once(&host).chain(&agents)).await?;
-    let client = Client { host: &client, server: format!("{}:8080", host.address).parse()? };
+    let client = Client {
+        host: &client,
+        server: format!("{}:8080", host.address).parse()?,
+    };
 
     engine.start(lab, &host, &agents).await?;
     let mut measured = memory(&host, "idle memory", HALF_OF_DOCKER).await?.to_vec();
 
     // The first deployment must not wait for the writeback of the images.
     engine.pull(&host, &agents).await?;
-    host.run(&format!("cp -r '{E2E}/bench/src/docker/project' ~/shop; sync --file-system ~")).await?;
-    let deploy = async |file| host.run(&format!("cd ~/shop; {}", engine.deploy_command(file))).await;
+    host.run(&format!(
+        "cp -r '{E2E}/bench/src/docker/project' ~/shop; sync --file-system ~"
+    ))
+    .await?;
+    let deploy = async |file| {
+        host.run(&format!("cd ~/shop; {}", engine.deploy_command(file)))
+            .await
+    };
     let first = client.observe(deploy("compose.yaml"), "version 0").await?;
 
     let mut changes = Vec::new();
@@ -106,23 +128,32 @@ async fn measure(lab: &Lab, engine: &Engine, agents: &[&str], images: &str) -> R
     let mut rates = Vec::new();
     for version in 1..=REPETITIONS {
         rates.push(client.request_rate().await?);
-        host.run(&format!("sed -i 's/version [0-9]/version {version}/' ~/shop/web/app.py")).await?;
-        let change = client.observe(deploy("compose.yaml"), &format!("version {version}")).await?;
+        host.run(&format!(
+            "sed -i 's/version [0-9]/version {version}/' ~/shop/web/app.py"
+        ))
+        .await?;
+        let change = client
+            .observe(deploy("compose.yaml"), &format!("version {version}"))
+            .await?;
         changes.push(change.seconds);
         failures += change.failures;
     }
     measured.extend([
-        Measurement::cost("first deployment", first.seconds, "s").with(&[(Role::Docker, 1.25)], false),
-        Measurement::cost("one changed line", median(&changes), "s").with(&[(Role::Docker, 2.5)], false),
+        Measurement::cost("first deployment", first.seconds, "s")
+            .with(&[(Role::Docker, 1.25)], false),
+        Measurement::cost("one changed line", median(&changes), "s")
+            .with(&[(Role::Docker, 2.5)], false),
         Measurement::detail("failed requests during the changes", failures.into(), ""),
-        Measurement::rate("requests to the published port", median(&rates), "/s").with(AS_DOCKER, false),
+        Measurement::rate("requests to the published port", median(&rates), "/s")
+            .with(AS_DOCKER, false),
     ]);
     measured.extend(memory(&host, "memory with the project", HALF_OF_DOCKER).await?);
 
     let started = Instant::now();
     deploy("replicas.yaml").await?;
     let seconds = started.elapsed().as_secs_f64();
-    measured.push(Measurement::cost("30 replicas", seconds, "s").with(&[(Role::Docker, 5.0)], false));
+    measured
+        .push(Measurement::cost("30 replicas", seconds, "s").with(&[(Role::Docker, 5.0)], false));
     Ok(measured)
 }
 
@@ -137,18 +168,27 @@ async fn serve_images(
     let address = &server.address;
     let identity = rcgen::generate_simple_self_signed([REGISTRY.to_owned()])?;
     std::fs::write(format!("{directory}/hub.crt"), identity.cert.pem())?;
-    std::fs::write(format!("{directory}/hub.key"), identity.signing_key.serialize_pem())?;
+    std::fs::write(
+        format!("{directory}/hub.key"),
+        identity.signing_key.serialize_pem(),
+    )?;
     let mirror = format!(
         "cd {directory}; '{E2E}/endurance/images/mirror.py' '{images}' {address}:443 hub.crt hub.key"
     );
     lab.start(server, "hub", &mirror).await?;
 
     for host in hosts {
-        host.run(&format!("echo {address} {REGISTRY} >> /etc/hosts")).await?;
-        host.run(&format!("cat {directory}/hub.crt >> /etc/ssl/certs/ca-certificates.crt")).await?;
+        host.run(&format!("echo {address} {REGISTRY} >> /etc/hosts"))
+            .await?;
+        host.run(&format!(
+            "cat {directory}/hub.crt >> /etc/ssl/certs/ca-certificates.crt"
+        ))
+        .await?;
     }
     let connect = format!("bash -c '</dev/tcp/{address}/443'");
-    retry::within(START_TIMEOUT, async || server.run(&connect).await).await.map(drop)
+    retry::within(START_TIMEOUT, async || server.run(&connect).await)
+        .await
+        .map(drop)
 }
 
 /// Returns the memory of the engine without the containers' programs: the lowest of some samples, because a healthcheck
@@ -161,7 +201,10 @@ async fn memory(host: &Host, what: &str, targets: Targets) -> Result<[Measuremen
         tokio::time::sleep(Duration::from_millis(150)).await;
     }
 
-    let lowest = samples.into_iter().min_by(|a, b| a.pss.total_cmp(&b.pss)).context("no sample")?;
+    let lowest = samples
+        .into_iter()
+        .min_by(|a, b| a.pss.total_cmp(&b.pss))
+        .context("no sample")?;
     Ok([
         Measurement::cost(format!("{what}, PSS"), lowest.pss, "MB").with(targets, false),
         Measurement::cost(format!("{what}, anonymous"), lowest.anonymous, "MB"),

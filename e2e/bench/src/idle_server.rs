@@ -50,8 +50,23 @@ pub async fn run(orlop: &Orlop, arguments: Arguments) -> Result<Vec<Row>> {
     let folder = tempfile::tempdir()?;
     let data_dir = folder.path().join("data");
     let mut command = Command::new("unshare");
-    command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-ec", HOST]);
-    command.arg(&orlop.binary).arg(&data_dir).stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
+    command.args([
+        "--net",
+        "--mount",
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "--mount-proc",
+        "sh",
+        "-ec",
+        HOST,
+    ]);
+    command
+        .arg(&orlop.binary)
+        .arg(&data_dir)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .kill_on_drop(true);
     let mut host = command.spawn().context("cannot start unshare")?;
     let pid = host.id().context("unshare exited immediately")?;
     let input = host.stdin.take();
@@ -62,26 +77,43 @@ pub async fn run(orlop: &Orlop, arguments: Arguments) -> Result<Vec<Row>> {
     drop(input);
     let status = host.wait().await?;
     let rows = measured?;
-    ensure!(status.success(), "cannot stop and remove the server: {status}");
+    ensure!(
+        status.success(),
+        "cannot stop and remove the server: {status}"
+    );
     Ok(rows)
 }
 
 /// Measures the descendants of the process `unshare`.
-async fn measure(orlop: &Orlop, unshare: u32, data_dir: &Path, arguments: Arguments) -> Result<Vec<Row>> {
+async fn measure(
+    orlop: &Orlop,
+    unshare: u32,
+    data_dir: &Path,
+    arguments: Arguments,
+) -> Result<Vec<Row>> {
     let check_node = async || {
         let mut get = Command::new("nsenter");
         get.arg(format!("--net=/proc/{unshare}/ns/net"))
             .arg(&orlop.binary)
             .args(["get", "nodes", "-o", "json"]);
-        let list: Value =
-            serde_json::from_str(&output(get.env("KUBECONFIG", data_dir.join("kubeconfig"))).await?)?;
-        ensure!(nodes::is_ready(&list["items"][0], 0), "the node of the server is not Ready");
+        let list: Value = serde_json::from_str(
+            &output(get.env("KUBECONFIG", data_dir.join("kubeconfig"))).await?,
+        )?;
+        ensure!(
+            nodes::is_ready(&list["items"][0], 0),
+            "the node of the server is not Ready"
+        );
         Ok(())
     };
     retry::within(START_TIMEOUT, &check_node).await?;
     tokio::time::sleep(Duration::from_secs(arguments.settle_seconds)).await;
     // The time of a process that exits moves to its parent, so the sum also has processes that ran only briefly.
-    let cpu = || process_tree(unshare).into_iter().map(cpu_seconds).sum::<f64>();
+    let cpu = || {
+        process_tree(unshare)
+            .into_iter()
+            .map(cpu_seconds)
+            .sum::<f64>()
+    };
     let before = cpu();
     let started = Instant::now();
     tokio::time::sleep(Duration::from_secs(arguments.idle_seconds)).await;
@@ -90,15 +122,23 @@ async fn measure(orlop: &Orlop, unshare: u32, data_dir: &Path, arguments: Argume
     let processes: Vec<u32> = process_tree(unshare).into_iter().skip(2).collect();
     let memory = Memory::of(&processes)?;
     let mut rows = vec![
-        Row::at_most("idle server with one node: CPU, share of a core", share * 100.0, 0.5, "%"),
+        Row::at_most(
+            "idle server with one node: CPU, share of a core",
+            share * 100.0,
+            0.5,
+            "%",
+        ),
         Row::at_most("… memory of all processes (PSS)", memory.pss, 50.0, "MB"),
         Row::plain("… of it anonymous", memory.anonymous, "MB"),
     ];
     for pid in processes {
         let memory = Memory::of(&[pid])?;
         let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline"))?;
-        let words: Vec<&str> =
-            command.split('\0').skip(1).take_while(|word| !word.starts_with(['-', '/', '{'])).collect();
+        let words: Vec<&str> = command
+            .split('\0')
+            .skip(1)
+            .take_while(|word| !word.starts_with(['-', '/', '{']))
+            .collect();
         let figure = format!("{:.1} MB, {:.1} MB anonymous", memory.pss, memory.anonymous);
         rows.push(Row::note(format!("… orlop {}", words.join(" ")), figure));
     }

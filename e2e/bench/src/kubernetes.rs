@@ -12,7 +12,8 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use http::Method;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair,
 };
 use serde_json::json;
 use tokio::process::{Child, Command};
@@ -38,8 +39,13 @@ impl Kubernetes {
     /// Finds each program in the first of the directories that has it.
     pub fn find(directories: &[PathBuf]) -> Result<Kubernetes> {
         let find = |name: &str| -> Result<PathBuf> {
-            let path = directories.iter().map(|directory| directory.join(name)).find(|path| path.is_file());
-            Ok(std::path::absolute(path.with_context(|| format!("cannot find {name}"))?)?)
+            let path = directories
+                .iter()
+                .map(|directory| directory.join(name))
+                .find(|path| path.is_file());
+            Ok(std::path::absolute(
+                path.with_context(|| format!("cannot find {name}"))?,
+            )?)
         };
         Ok(Kubernetes {
             apiserver: find("kube-apiserver")?,
@@ -53,14 +59,20 @@ impl Kubernetes {
     pub async fn versions(&self) -> Result<Vec<Row>> {
         let version = async |program: &Path| -> Result<String> {
             let text = output(Command::new(program).arg("--version")).await?;
-            let last_word = text.lines().next().and_then(|line| line.split_whitespace().last());
+            let last_word = text
+                .lines()
+                .next()
+                .and_then(|line| line.split_whitespace().last());
             Ok(last_word.unwrap_or("unknown").to_owned())
         };
         let mut etcd = version(&self.etcd).await?;
         if !has_watch_progress(&etcd) {
             etcd.push_str(", too old for consistent lists from the watch cache");
         }
-        Ok(vec![Row::note("Kubernetes", version(&self.apiserver).await?), Row::note("etcd", etcd)])
+        Ok(vec![
+            Row::note("Kubernetes", version(&self.apiserver).await?),
+            Row::note("etcd", etcd),
+        ])
     }
 
     /// Starts all four programs with their files in `folder`, and waits until the API server is ready.
@@ -73,31 +85,56 @@ impl Kubernetes {
         };
         let mut processes = vec![spawn(&self.etcd, folder, &etcd_flags(&etcd[0], &etcd[1]))?];
         let mut apiserver = spawn(&self.apiserver, folder, &apiserver_flags(&etcd[0], port))?;
-        let pid = apiserver.id().context("kube-apiserver exited immediately")?;
+        let pid = apiserver
+            .id()
+            .context("kube-apiserver exited immediately")?;
         let read = |name: &str| std::fs::read(folder.join(name));
         let certificate = read("admin.crt")?;
         let key = read("admin.key")?;
-        let target =
-            Target::new(format!("127.0.0.1:{port}"), pid, &read("ca.crt")?, Some((&certificate, &key)))?;
+        let target = Target::new(
+            format!("127.0.0.1:{port}"),
+            pid,
+            &read("ca.crt")?,
+            Some((&certificate, &key)),
+        )?;
         let ready = retry::within(START_TIMEOUT, async || {
-            target.connect().await?.send(&Method::GET, "/readyz", Bytes::new()).await
+            target
+                .connect()
+                .await?
+                .send(&Method::GET, "/readyz", Bytes::new())
+                .await
         });
         let ready = tokio::select! {
             ready = ready => ready,
             status = apiserver.wait() => Err(anyhow::anyhow!("it exited with {}", status?)),
         };
-        ready
-            .with_context(|| format!("kube-apiserver is not ready; the logs end with:\n{}", logs(folder)))?;
+        ready.with_context(|| {
+            format!(
+                "kube-apiserver is not ready; the logs end with:\n{}",
+                logs(folder)
+            )
+        })?;
         processes.push(apiserver);
-        processes.push(spawn(&self.controller_manager, folder, &controller_manager_flags())?);
-        processes.push(spawn(&self.scheduler, folder, "--config=scheduler.json --secure-port=0")?);
+        processes.push(spawn(
+            &self.controller_manager,
+            folder,
+            &controller_manager_flags(),
+        )?);
+        processes.push(spawn(
+            &self.scheduler,
+            folder,
+            "--config=scheduler.json --secure-port=0",
+        )?);
         Ok(Server::new(target, processes))
     }
 }
 
 /// Whether kube-apiserver serves consistent lists from its cache with this version of etcd (KEP-2340).
 fn has_watch_progress(version: &str) -> bool {
-    let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
+    let numbers: Vec<u32> = version
+        .split('.')
+        .map_while(|number| number.parse().ok())
+        .collect();
     match numbers[..] {
         [3, 4, patch] => patch >= 31,
         [major, minor, patch] => (major, minor, patch) >= (3, 5, 13),
@@ -135,11 +172,23 @@ fn controller_manager_flags() -> String {
 
 /// Starts a program in `folder`, and writes its output to a log there.
 fn spawn(program: &Path, folder: &Path, flags: &str) -> Result<Child> {
-    let log = File::create(folder.join(program.file_name().unwrap_or_default()).with_extension("log"))?;
+    let log = File::create(
+        folder
+            .join(program.file_name().unwrap_or_default())
+            .with_extension("log"),
+    )?;
     let mut command = Command::new(program);
-    command.args(flags.split_whitespace()).current_dir(folder).kill_on_drop(true);
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    command.spawn().with_context(|| format!("cannot start {}", program.display()))
+    command
+        .args(flags.split_whitespace())
+        .current_dir(folder)
+        .kill_on_drop(true);
+    command
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log);
+    command
+        .spawn()
+        .with_context(|| format!("cannot start {}", program.display()))
 }
 
 /// Returns the last lines of the log of each program.
@@ -152,7 +201,14 @@ pub fn logs(folder: &Path) -> String {
             .map(|line| format!("{name}: {line}\n"))
             .collect::<String>()
     };
-    ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"].map(tail).concat()
+    [
+        "etcd",
+        "kube-apiserver",
+        "kube-controller-manager",
+        "kube-scheduler",
+    ]
+    .map(tail)
+    .concat()
 }
 
 /// Writes the CA, the key of service accounts, and a certificate and a configuration for each component.
@@ -175,14 +231,17 @@ fn write_credentials(folder: &Path, port: u16) -> Result<()> {
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()])?;
         params.distinguished_name.push(DnType::CommonName, user);
         if let Some(group) = group {
-            params.distinguished_name.push(DnType::OrganizationName, group);
+            params
+                .distinguished_name
+                .push(DnType::OrganizationName, group);
         }
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         write(&format!("{name}.crt"), params.signed_by(&key, &ca)?.pem())?;
         write(&format!("{name}.key"), key.serialize_pem())?;
-        let cluster =
-            json!({"server": format!("https://127.0.0.1:{port}"), "certificate-authority": "ca.crt"});
+        let cluster = json!({"server": format!("https://127.0.0.1:{port}"), "certificate-authority": "ca.crt"});
         let user = json!({"client-certificate": format!("{name}.crt"), "client-key": format!("{name}.key")});
         let kubeconfig = json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "bench",
@@ -207,6 +266,9 @@ mod tests {
     #[test]
     fn old_versions_of_etcd_are_noted() {
         let versions = ["3.3.27", "3.4.16", "3.4.31", "3.5.12", "3.5.13", "3.6.0"];
-        assert_eq!(versions.map(has_watch_progress), [false, false, true, false, true, true]);
+        assert_eq!(
+            versions.map(has_watch_progress),
+            [false, false, true, false, true, true]
+        );
     }
 }

@@ -37,9 +37,16 @@ impl Lab {
     /// Creates a lab with one site, in the syntax of `e2e/hosts up`. Needs root.
     pub async fn with_site(site: &str) -> Result<Lab> {
         // `/tmp` can be in memory.
-        let directory = tempfile::Builder::new().prefix("orlop-bench-").tempdir_in("/var/tmp")?.keep();
+        let directory = tempfile::Builder::new()
+            .prefix("orlop-bench-")
+            .tempdir_in("/var/tmp")?
+            .keep();
         let lab = Lab { directory };
-        output(lab.command().args(["up", "--owner", &std::process::id().to_string(), site])).await?;
+        output(
+            lab.command()
+                .args(["up", "--owner", &std::process::id().to_string(), site]),
+        )
+        .await?;
         Ok(lab)
     }
 
@@ -52,13 +59,20 @@ impl Lab {
     pub fn command(&self) -> Command {
         let mut command = Command::new(format!("{E2E}/hosts"));
         // A host trusts the certificates in its own `/etc`.
-        command.env("LAB_DIR", &self.directory).env_remove("SSL_CERT_FILE").stdin(Stdio::null());
+        command
+            .env("LAB_DIR", &self.directory)
+            .env_remove("SSL_CERT_FILE")
+            .stdin(Stdio::null());
         command
     }
 
     /// Returns a host.
     pub async fn host(&self, name: &str) -> Result<Host> {
-        self.hosts().await?.into_iter().find(|host| host.name == name).context("the lab lacks a host")
+        self.hosts()
+            .await?
+            .into_iter()
+            .find(|host| host.name == name)
+            .context("the lab lacks a host")
     }
 
     /// Returns all hosts, in the order of their creation.
@@ -68,15 +82,33 @@ impl Lab {
                 bail!("unexpected row of `e2e/hosts hosts`: {row}");
             };
             let init = std::fs::read_to_string(self.directory.join(name).join("init"))?;
-            let init = init.split_whitespace().next().context("the host is off")?.parse()?;
-            Ok(Host { name: name.to_owned(), address: address.to_owned(), init })
+            let init = init
+                .split_whitespace()
+                .next()
+                .context("the host is off")?
+                .parse()?;
+            Ok(Host {
+                name: name.to_owned(),
+                address: address.to_owned(),
+                init,
+            })
         };
-        output(self.command().arg("hosts")).await?.lines().skip(1).map(host).collect()
+        output(self.command().arg("hosts"))
+            .await?
+            .lines()
+            .skip(1)
+            .map(host)
+            .collect()
     }
 
     /// Starts a shell script in the background. Its output is in the file `HOST/NAME.log` of the lab.
     pub async fn start(&self, host: &Host, name: &str, script: &str) -> Result<()> {
-        output(self.command().args(["start", &host.name, name, "sh", "-ec", script])).await.map(drop)
+        output(
+            self.command()
+                .args(["start", &host.name, name, "sh", "-ec", script]),
+        )
+        .await
+        .map(drop)
     }
 
     /// Ends all processes, and removes all data.
@@ -91,9 +123,14 @@ impl Host {
     /// Runs a shell script, and returns its output. Unlike `e2e/hosts run`, this adds no time worth measuring.
     pub async fn run(&self, script: &str) -> Result<String> {
         let mut command = Command::new("nsenter");
-        command.arg(format!("--target={}", self.init)).args(["--net", "--uts", "--ipc", "--mount", "--pid"]);
+        command
+            .arg(format!("--target={}", self.init))
+            .args(["--net", "--uts", "--ipc", "--mount", "--pid"]);
         command.args(["sh", "-ec", script]);
-        command.env_remove("KUBECONFIG").env_remove("SSL_CERT_FILE").env("HOME", "/var/lib/root");
+        command
+            .env_remove("KUBECONFIG")
+            .env_remove("SSL_CERT_FILE")
+            .env("HOME", "/var/lib/root");
         command.env("PATH", format!("/usr/local/bin:{}", std::env::var("PATH")?));
         output(command.stdin(Stdio::null()).kill_on_drop(true)).await
     }
@@ -106,10 +143,18 @@ impl Host {
     /// Returns the bytes that the host has received and sent so far, including all headers.
     pub fn traffic(&self) -> Result<(f64, f64)> {
         let devices = std::fs::read_to_string(format!("/proc/{}/net/dev", self.init))?;
-        let counters = devices.lines().find_map(|line| line.trim_start().strip_prefix("eth0:"));
-        let counters: Vec<&str> = counters.context("the host lacks eth0")?.split_whitespace().collect();
+        let counters = devices
+            .lines()
+            .find_map(|line| line.trim_start().strip_prefix("eth0:"));
+        let counters: Vec<&str> = counters
+            .context("the host lacks eth0")?
+            .split_whitespace()
+            .collect();
         let counter = |column: usize| -> Result<f64> {
-            Ok(counters.get(column).context("/proc/net/dev lacks a column")?.parse()?)
+            Ok(counters
+                .get(column)
+                .context("/proc/net/dev lacks a column")?
+                .parse()?)
         };
         Ok((counter(0)?, counter(8)?))
     }
@@ -124,6 +169,9 @@ impl Host {
                     .is_ok_and(|name| !["sh", "sleep"].contains(&name.trim()))
         };
         let entries = std::fs::read_dir("/proc")?.flatten();
-        Ok(entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_daemon).collect())
+        Ok(entries
+            .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+            .filter(is_daemon)
+            .collect())
     }
 }

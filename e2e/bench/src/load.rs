@@ -40,13 +40,32 @@ pub struct Limit {
 pub type Request = Arc<dyn Fn(u64) -> (Method, String, Bytes) + Send + Sync>;
 
 /// Sends `count` requests over `clients` connections.
-pub async fn run(target: &Target, clients: usize, count: u64, request: Request) -> Result<LoadStats> {
-    run_until(target, clients, Limit { count, time: Duration::MAX }, request).await
+pub async fn run(
+    target: &Target,
+    clients: usize,
+    count: u64,
+    request: Request,
+) -> Result<LoadStats> {
+    run_until(
+        target,
+        clients,
+        Limit {
+            count,
+            time: Duration::MAX,
+        },
+        request,
+    )
+    .await
 }
 
 /// Sends requests over `clients` connections, and fails if one fails. Opening the connections is not part of the
 /// measured time.
-pub async fn run_until(target: &Target, clients: usize, limit: Limit, request: Request) -> Result<LoadStats> {
+pub async fn run_until(
+    target: &Target,
+    clients: usize,
+    limit: Limit,
+    request: Request,
+) -> Result<LoadStats> {
     let connections = futures::future::try_join_all((0..clients).map(|_| target.connect())).await?;
     let next = Arc::new(AtomicU64::new(0));
     let started = Instant::now();
@@ -64,8 +83,11 @@ pub async fn run_until(target: &Target, clients: usize, limit: Limit, request: R
                     break;
                 }
                 let (method, path, body) = request(number);
-                let response = tokio::time::timeout(REQUEST_TIMEOUT, connection.send(&method, &path, body));
-                bytes += response.await.with_context(|| format!("{method} {path} has no response"))??;
+                let response =
+                    tokio::time::timeout(REQUEST_TIMEOUT, connection.send(&method, &path, body));
+                bytes += response
+                    .await
+                    .with_context(|| format!("{method} {path} has no response"))??;
                 let now = Instant::now();
                 latencies.push(now - std::mem::replace(&mut sent, now));
             }
@@ -96,7 +118,9 @@ pub async fn run_until(target: &Target, clients: usize, limit: Limit, request: R
 pub fn quantile_ms(sorted: &[Duration], share: f64) -> f64 {
     let last = sorted.len().saturating_sub(1);
     let index = ((last as f64) * share).round() as usize;
-    sorted.get(index.min(last)).map_or(0.0, |sample| sample.as_secs_f64() * 1000.0)
+    sorted
+        .get(index.min(last))
+        .map_or(0.0, |sample| sample.as_secs_f64() * 1000.0)
 }
 
 #[cfg(test)]
@@ -106,7 +130,10 @@ mod tests {
     #[test]
     fn computes_quantiles() {
         let samples: Vec<Duration> = (0..=100).map(Duration::from_millis).collect();
-        assert_eq!((quantile_ms(&samples, 0.5), quantile_ms(&samples, 0.99)), (50.0, 99.0));
+        assert_eq!(
+            (quantile_ms(&samples, 0.5), quantile_ms(&samples, 0.99)),
+            (50.0, 99.0)
+        );
         assert_eq!(quantile_ms(&[], 0.5), 0.0);
     }
 }

@@ -178,12 +178,22 @@ async fn main() -> Result<()> {
         None => std::env::current_exe()?.with_file_name("orlop"),
     };
     let mut report = Report::default();
-    let result = run(arguments.benchmark, &Orlop { binary, port: arguments.port }, &mut report).await;
+    let result = run(
+        arguments.benchmark,
+        &Orlop {
+            binary,
+            port: arguments.port,
+        },
+        &mut report,
+    )
+    .await;
     if !report.rows.is_empty() {
         report::print(&report.rows, arguments.json)?;
     }
     result?;
-    arguments.chart.map_or(Ok(()), |file| chart::write(&report.rows, &file))
+    arguments
+        .chart
+        .map_or(Ok(()), |file| chart::write(&report.rows, &file))
 }
 
 async fn run(benchmark: Benchmark, orlop: &Orlop, report: &mut Report) -> Result<()> {
@@ -191,10 +201,14 @@ async fn run(benchmark: Benchmark, orlop: &Orlop, report: &mut Report) -> Result
         Benchmark::BaselineServer { folder } => return baseline::serve(&folder).await,
         Benchmark::BackendServer => return network::backend::serve().await,
         Benchmark::StoreMember(arguments) => return store_bench::member::run(arguments).await,
-        Benchmark::Store { seconds, only, rounds } => {
-            store_bench::measure::run(seconds, &only, rounds).await?
+        Benchmark::Store {
+            seconds,
+            only,
+            rounds,
+        } => store_bench::measure::run(seconds, &only, rounds).await?,
+        Benchmark::StoreSize { objects, with_etcd } => {
+            store_bench::size::run(objects, with_etcd).await?
         }
-        Benchmark::StoreSize { objects, with_etcd } => store_bench::size::run(objects, with_etcd).await?,
         Benchmark::Failover { kills } => store_bench::failover::run(kills).await?,
         Benchmark::Baseline(loads) => until_signal(api::run(&Peers::baseline(), loads)).await?,
         Benchmark::Api { peers, loads } => {
@@ -205,26 +219,37 @@ async fn run(benchmark: Benchmark, orlop: &Orlop, report: &mut Report) -> Result
         }
         Benchmark::Compare { peers, loads, size } => {
             let peers = peers.find(orlop, report).await?;
-            report.rows.extend(until_signal(api::run(&peers, loads)).await?);
+            report
+                .rows
+                .extend(until_signal(api::run(&peers, loads)).await?);
             until_signal(schedule::run(&peers, size)).await?
         }
         Benchmark::Docker(arguments) => until_signal(docker::run(orlop, arguments)).await?,
         Benchmark::Build(arguments) => until_signal(docker::build::run(orlop, arguments)).await?,
-        Benchmark::Scale(arguments) => return until_signal(scale::run(orlop, arguments, report)).await,
-        Benchmark::Agents(arguments) => return until_signal(agents::run(orlop, arguments, report)).await,
-        Benchmark::Churn(arguments) => return until_signal(churn::run(orlop, arguments, report)).await,
+        Benchmark::Scale(arguments) => {
+            return until_signal(scale::run(orlop, arguments, report)).await;
+        }
+        Benchmark::Agents(arguments) => {
+            return until_signal(agents::run(orlop, arguments, report)).await;
+        }
+        Benchmark::Churn(arguments) => {
+            return until_signal(churn::run(orlop, arguments, report)).await;
+        }
         Benchmark::Gateway(length) => network::gateway::run(orlop, length).await?,
         Benchmark::Service(length) => network::service::run(orlop, length).await?,
-        Benchmark::ServiceChanges { services } => network::service_changes::run(orlop, services).await?,
+        Benchmark::ServiceChanges { services } => {
+            network::service_changes::run(orlop, services).await?
+        }
         Benchmark::Startup(idle) => {
             report.rows.extend(nodes::startup_and_idle(orlop).await?);
             until_signal(idle_server::run(orlop, idle)).await?
         }
         Benchmark::Idle(idle) => until_signal(idle_server::run(orlop, idle)).await?,
         Benchmark::Pods => nodes::pods(orlop).await?,
-        Benchmark::CustomResources { definitions, objects } => {
-            custom_resources::run(orlop, definitions, objects).await?
-        }
+        Benchmark::CustomResources {
+            definitions,
+            objects,
+        } => custom_resources::run(orlop, definitions, objects).await?,
     };
     report.rows.extend(rows);
     Ok(())

@@ -42,9 +42,23 @@ pub async fn startup_and_idle(orlop: &Orlop) -> Result<Vec<Row>> {
     let idle = (cpu() - before) / window.as_secs_f64() * 100.0;
     let memory = processes.iter().map(|pid| pss_kib(*pid)).sum::<u64>() as f64 * 1024.0 / 1e6;
     let rows = vec![
-        Row::at_most("API ready after exec", cluster.api_ready.as_secs_f64() * 1000.0, 150.0, "ms"),
-        Row::plain("`up` prints ready after exec", cluster.ready.as_secs_f64() * 1000.0, "ms"),
-        Row::at_most("three nodes Ready after exec", nodes_ready.as_secs_f64() * 1000.0, 1000.0, "ms"),
+        Row::at_most(
+            "API ready after exec",
+            cluster.api_ready.as_secs_f64() * 1000.0,
+            150.0,
+            "ms",
+        ),
+        Row::plain(
+            "`up` prints ready after exec",
+            cluster.ready.as_secs_f64() * 1000.0,
+            "ms",
+        ),
+        Row::at_most(
+            "three nodes Ready after exec",
+            nodes_ready.as_secs_f64() * 1000.0,
+            1000.0,
+            "ms",
+        ),
         Row::plain("processes", processes.len() as f64, ""),
         Row::at_most("idle memory of all processes (PSS)", memory, 100.0, "MB"),
         Row::at_most("idle CPU, share of a core", idle, 1.0, "%"),
@@ -64,9 +78,9 @@ async fn wait_for_nodes(target: &Target, count: usize, since: i64) -> Result<()>
     loop {
         let list: Value =
             serde_json::from_slice(&connection.expect(&Method::GET, NODES, Bytes::new()).await?)?;
-        let ready = list["items"]
-            .as_array()
-            .map_or(0, |nodes| nodes.iter().filter(|node| is_ready(node, since)).count());
+        let ready = list["items"].as_array().map_or(0, |nodes| {
+            nodes.iter().filter(|node| is_ready(node, since)).count()
+        });
         if ready >= count {
             return Ok(());
         }
@@ -80,12 +94,15 @@ async fn wait_for_nodes(target: &Target, count: usize, since: i64) -> Result<()>
 /// Whether a node is Ready, with a heartbeat at or after the Unix time `since`.
 pub fn is_ready(node: &Value, since: i64) -> bool {
     let is_recent = |one: &Value| {
-        let time = one["lastHeartbeatTime"].as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok());
+        let time = one["lastHeartbeatTime"]
+            .as_str()
+            .and_then(|text| text.parse::<jiff::Timestamp>().ok());
         time.is_some_and(|time| time.as_second() >= since)
     };
     let conditions = node["status"]["conditions"].as_array();
     conditions.is_some_and(|all| {
-        all.iter().any(|one| one["type"] == "Ready" && one["status"] == "True" && is_recent(one))
+        all.iter()
+            .any(|one| one["type"] == "Ready" && one["status"] == "True" && is_recent(one))
     })
 }
 
@@ -111,9 +128,23 @@ async fn pods_on(target: &Target) -> Result<Vec<Row>> {
     single.sort_unstable();
     let burst = measure_creation(target, 30, |number| real_pod(&format!("many-{number}"))).await?;
     Ok(vec![
-        Row::at_most("one pod created → Running, p50", quantile_ms(&single, 0.5), 100.0, "ms"),
-        Row::plain("one pod created → Running, slowest of 14", quantile_ms(&single, 1.0), "ms"),
-        Row::at_most("30 pods at once, all Running", burst.as_secs_f64() * 1000.0, 2000.0, "ms"),
+        Row::at_most(
+            "one pod created → Running, p50",
+            quantile_ms(&single, 0.5),
+            100.0,
+            "ms",
+        ),
+        Row::plain(
+            "one pod created → Running, slowest of 14",
+            quantile_ms(&single, 1.0),
+            "ms",
+        ),
+        Row::at_most(
+            "30 pods at once, all Running",
+            burst.as_secs_f64() * 1000.0,
+            2000.0,
+            "ms",
+        ),
     ])
 }
 
@@ -134,6 +165,9 @@ async fn measure_creation(
     let expected = running.count() + count;
     let request: Request = Arc::new(move |number| (Method::POST, PODS.to_owned(), pod(number)));
     let started = Instant::now();
-    tokio::try_join!(load::run(target, count, count as u64, request), running.wait_for(expected))?;
+    tokio::try_join!(
+        load::run(target, count, count as u64, request),
+        running.wait_for(expected)
+    )?;
     Ok(started.elapsed())
 }

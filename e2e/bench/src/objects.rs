@@ -30,7 +30,9 @@ pub async fn create_namespace(connection: &mut Connection, name: &str) -> Result
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     connection.create(NAMESPACES, &namespace).await?;
     for object in ["serviceaccounts/default", "configmaps/kube-root-ca.crt"] {
-        let added = retry::within(NAMESPACE_TIMEOUT, async || connection.get(&core(name, object)).await);
+        let added = retry::within(NAMESPACE_TIMEOUT, async || {
+            connection.get(&core(name, object)).await
+        });
         added.await.context("the controllers do not run")?;
     }
     Ok(())
@@ -38,11 +40,15 @@ pub async fn create_namespace(connection: &mut Connection, name: &str) -> Result
 
 /// Creates the ConfigMap and the Secret to which the pods of a [`deployment`] refer.
 pub async fn create_settings(connection: &mut Connection, namespace: &str) -> Result<()> {
-    connection.create(&core(namespace, "configmaps"), &config_map("settings")).await?;
+    connection
+        .create(&core(namespace, "configmaps"), &config_map("settings"))
+        .await?;
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "database"}, "stringData": {"password": "bench"},
     });
-    connection.create(&core(namespace, "secrets"), &secret).await
+    connection
+        .create(&core(namespace, "secrets"), &secret)
+        .await
 }
 
 /// Returns a ConfigMap with 1 KiB of data.
@@ -53,7 +59,9 @@ pub fn config_map(name: &str) -> Value {
 /// Returns a Ready node, without an agent.
 pub fn node(name: &str) -> Value {
     let resources = json!({"cpu": "32", "memory": "64Gi", "pods": "110"});
-    let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let now = jiff::Timestamp::now()
+        .strftime("%Y-%m-%dT%H:%M:%SZ")
+        .to_string();
     json!({
         "apiVersion": "v1", "kind": "Node",
         "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name, "kubernetes.io/os": "linux"}},
@@ -112,5 +120,7 @@ pub fn is_rolled_out(deployment: &Value) -> bool {
     let status = &deployment["status"];
     let replicas = &deployment["spec"]["replicas"];
     status["observedGeneration"] == deployment["metadata"]["generation"]
-        && ["replicas", "updatedReplicas", "availableReplicas"].iter().all(|field| status[field] == *replicas)
+        && ["replicas", "updatedReplicas", "availableReplicas"]
+            .iter()
+            .all(|field| status[field] == *replicas)
 }

@@ -35,7 +35,11 @@ struct Pool {
 impl Pool {
     async fn send(&self, request: &Request, number: u64) -> Result<()> {
         let _permit = self.permits.acquire().await?;
-        let idle = self.idle.lock().pop().filter(|connection| !connection.is_closed());
+        let idle = self
+            .idle
+            .lock()
+            .pop()
+            .filter(|connection| !connection.is_closed());
         let mut connection = match idle {
             Some(connection) => connection,
             None => self.target.connect().await?,
@@ -50,7 +54,11 @@ impl Pool {
 /// Sends `count` requests, evenly spread over `duration`, and waits for all responses.
 pub async fn run(target: &Target, count: u64, duration: Duration, request: Request) -> Outcome {
     let permits = Semaphore::new(MAX_CONNECTIONS);
-    let pool = Arc::new(Pool { target: target.clone(), idle: Mutex::default(), permits });
+    let pool = Arc::new(Pool {
+        target: target.clone(),
+        idle: Mutex::default(),
+        permits,
+    });
     on_schedule(count, duration, move |number| {
         let pool = pool.clone();
         let request = request.clone();
@@ -70,7 +78,13 @@ where
         tokio::time::sleep_until(due).await;
         let response = tokio::time::timeout(REQUEST_TIMEOUT, send(number));
         tasks.spawn(async move {
-            (response.await.context("no response").and_then(|result| result), due.elapsed())
+            (
+                response
+                    .await
+                    .context("no response")
+                    .and_then(|result| result),
+                due.elapsed(),
+            )
         });
     }
     let mut outcome = Outcome::default();

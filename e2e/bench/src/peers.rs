@@ -44,11 +44,14 @@ pub struct Peers {
 impl PeerArguments {
     /// Finds the programs, and adds notes with the version of Kubernetes or the reason for its absence.
     pub async fn find(self, orlop: &Orlop, report: &mut Report) -> Result<Peers> {
-        let mut programs =
-            vec![(Role::Baseline, Program::Baseline), (Role::Orlop, Program::Orlop(orlop.clone()))];
+        let mut programs = vec![
+            (Role::Baseline, Program::Baseline),
+            (Role::Orlop, Program::Orlop(orlop.clone())),
+        ];
         if let Some(binary) = self.earlier {
-            let binary =
-                binary.canonicalize().with_context(|| format!("cannot find {}", binary.display()))?;
+            let binary = binary
+                .canonicalize()
+                .with_context(|| format!("cannot find {}", binary.display()))?;
             programs.push((Role::Earlier, Program::Orlop(Orlop { binary, ..*orlop })));
         }
         let path: Vec<PathBuf> =
@@ -56,16 +59,27 @@ impl PeerArguments {
         let kubernetes = match self.kubernetes {
             Some(directory) => Ok(Kubernetes::find(&[directory]).context("invalid --kubernetes")?),
             None if self.no_kubernetes => Err("--no-kubernetes".to_owned()),
-            None => Kubernetes::find(&path).map_err(|error| format!("{error} on PATH; set --kubernetes")),
+            None => Kubernetes::find(&path)
+                .map_err(|error| format!("{error} on PATH; set --kubernetes")),
         };
         match kubernetes {
             Ok(kubernetes) => {
-                kubernetes.versions().await?.into_iter().for_each(|row| report.add(row));
-                programs.push((Role::Kubernetes, Program::Kubernetes(kubernetes, orlop.port)));
+                kubernetes
+                    .versions()
+                    .await?
+                    .into_iter()
+                    .for_each(|row| report.add(row));
+                programs.push((
+                    Role::Kubernetes,
+                    Program::Kubernetes(kubernetes, orlop.port),
+                ));
             }
             Err(reason) => report.add(Row::note("Kubernetes", format!("not measured: {reason}"))),
         }
-        Ok(Peers { programs, rounds: self.rounds })
+        Ok(Peers {
+            programs,
+            rounds: self.rounds,
+        })
     }
 }
 
@@ -82,7 +96,10 @@ impl Program {
 impl Peers {
     /// Returns only the baseline server, for one round.
     pub fn baseline() -> Peers {
-        Peers { programs: vec![(Role::Baseline, Program::Baseline)], rounds: 1 }
+        Peers {
+            programs: vec![(Role::Baseline, Program::Baseline)],
+            rounds: 1,
+        }
     }
 
     /// Calls `measure` for a newly started server of each role except `without`, in each round. One runs at a time.
@@ -91,7 +108,11 @@ impl Peers {
         without: Option<Role>,
         measure: impl AsyncFn(Role, &Server) -> Result<Vec<Measurement>>,
     ) -> Result<Vec<Row>> {
-        let mut programs: Vec<_> = self.programs.iter().filter(|(role, _)| Some(*role) != without).collect();
+        let mut programs: Vec<_> = self
+            .programs
+            .iter()
+            .filter(|(role, _)| Some(*role) != without)
+            .collect();
         let mut rounds = Rounds::new();
         for round in 1..=self.rounds {
             for (role, program) in &programs {
@@ -104,7 +125,10 @@ impl Peers {
                 if measured.is_err() {
                     eprint!("{}", kubernetes::logs(folder.path()));
                 }
-                rounds.entry(*role).or_default().push(measured.with_context(|| run.clone())?);
+                rounds
+                    .entry(*role)
+                    .or_default()
+                    .push(measured.with_context(|| run.clone())?);
                 eprintln!("{run}: done after {} s", started.elapsed().as_secs());
             }
             programs.reverse();

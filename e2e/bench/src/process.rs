@@ -8,10 +8,14 @@ use anyhow::{Context, Result};
 pub fn cpu_seconds(pid: u32) -> f64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The command name may contain spaces. The other fields begin after its closing parenthesis.
-    let fields: Vec<&str> =
-        text.rsplit_once(')').map(|(_, rest)| rest.split_whitespace().collect()).unwrap_or_default();
-    let ticks: f64 =
-        [11, 12, 13, 14].iter().filter_map(|index| fields.get(*index)?.parse::<f64>().ok()).sum();
+    let fields: Vec<&str> = text
+        .rsplit_once(')')
+        .map(|(_, rest)| rest.split_whitespace().collect())
+        .unwrap_or_default();
+    let ticks: f64 = [11, 12, 13, 14]
+        .iter()
+        .filter_map(|index| fields.get(*index)?.parse::<f64>().ok())
+        .sum();
     // USER_HZ is 100 on every Linux that Rust supports.
     ticks / 100.0
 }
@@ -37,10 +41,18 @@ pub fn process_tree(pid: u32) -> Vec<u32> {
     let mut found = vec![pid];
     let mut next = 0;
     while let Some(parent) = found.get(next).copied() {
-        let tasks = std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
+        let tasks = std::fs::read_dir(format!("/proc/{parent}/task"))
+            .into_iter()
+            .flatten()
+            .flatten();
         for task in tasks {
-            let children = std::fs::read_to_string(task.path().join("children")).unwrap_or_default();
-            found.extend(children.split_whitespace().filter_map(|child| child.parse::<u32>().ok()));
+            let children =
+                std::fs::read_to_string(task.path().join("children")).unwrap_or_default();
+            found.extend(
+                children
+                    .split_whitespace()
+                    .filter_map(|child| child.parse::<u32>().ok()),
+            );
         }
         next += 1;
     }
@@ -80,8 +92,9 @@ impl Memory {
     pub fn of(pids: &[u32]) -> Result<Memory> {
         let sum = |file, field| -> Result<f64> {
             let read = |pid: &u32| {
-                field_kib(*pid, file, field)
-                    .with_context(|| format!("cannot read the memory of process {pid}; it may have exited"))
+                field_kib(*pid, file, field).with_context(|| {
+                    format!("cannot read the memory of process {pid}; it may have exited")
+                })
             };
             Ok(pids.iter().map(read).sum::<Result<u64>>()? as f64 * 1024.0 / 1e6)
         };

@@ -34,33 +34,63 @@ pub struct Target {
 impl Row {
     /// Result without a target.
     pub fn plain(what: impl Into<String>, value: f64, unit: &str) -> Row {
-        Row { value, ..Row::note(what, format_value(value, unit)) }
+        Row {
+            value,
+            ..Row::note(what, format_value(value, unit))
+        }
     }
 
     /// Text instead of a value, such as "not measured".
     pub fn note(what: impl Into<String>, text: impl Into<String>) -> Row {
         let what = what.into();
         let figure = text.into();
-        Row { what, figure, value: f64::NAN, target: None, rounds: Vec::new(), bar: None }
+        Row {
+            what,
+            figure,
+            value: f64::NAN,
+            target: None,
+            rounds: Vec::new(),
+            bar: None,
+        }
     }
 
     /// Result that should be at least `least`.
     pub fn at_least(what: impl Into<String>, value: f64, least: f64, unit: &str) -> Row {
-        let target = Target { text: format!("≥ {}", format_value(least, unit)), reached: value >= least };
-        Row { target: Some(target), ..Row::plain(what, value, unit) }
+        let target = Target {
+            text: format!("≥ {}", format_value(least, unit)),
+            reached: value >= least,
+        };
+        Row {
+            target: Some(target),
+            ..Row::plain(what, value, unit)
+        }
     }
 
     /// Result that should be at most `most`.
     pub fn at_most(what: impl Into<String>, value: f64, most: f64, unit: &str) -> Row {
-        let target = Target { text: format!("≤ {}", format_value(most, unit)), reached: value <= most };
-        Row { target: Some(target), ..Row::plain(what, value, unit) }
+        let target = Target {
+            text: format!("≤ {}", format_value(most, unit)),
+            reached: value <= most,
+        };
+        Row {
+            target: Some(target),
+            ..Row::plain(what, value, unit)
+        }
     }
 }
 
 fn format_value(value: f64, unit: &str) -> String {
     let is_whole = value.abs() >= 100.0 || value.fract() == 0.0;
-    let number = if is_whole { format!("{value:.0}") } else { format!("{value:.2}") };
-    if unit.is_empty() { number } else { format!("{number} {unit}") }
+    let number = if is_whole {
+        format!("{value:.0}")
+    } else {
+        format!("{value:.2}")
+    };
+    if unit.is_empty() {
+        number
+    } else {
+        format!("{number} {unit}")
+    }
 }
 
 /// Rows of a long benchmark. They are printed even if a later step fails.
@@ -86,14 +116,39 @@ pub fn print(rows: &[Row], json: bool) -> anyhow::Result<()> {
     }
     let width = |length: fn(&Row) -> usize| rows.iter().map(length).max().unwrap_or(0);
     let what = width(|row| row.what.chars().count());
-    let figure = width(|row| if row.value.is_nan() { 0 } else { row.figure.chars().count() });
+    let figure = width(|row| {
+        if row.value.is_nan() {
+            0
+        } else {
+            row.figure.chars().count()
+        }
+    });
     for row in rows {
         let target = row.target.as_ref().map_or(String::new(), |target| {
-            format!("{} {}", target.text, if target.reached { "✓ met" } else { "✗ missed" })
+            format!(
+                "{} {}",
+                target.text,
+                if target.reached {
+                    "✓ met"
+                } else {
+                    "✗ missed"
+                }
+            )
         });
-        let rounds: Vec<String> = row.rounds.iter().map(|value| format_value(*value, "")).collect();
-        let rounds = if rounds.len() > 1 { format!("({})", rounds.join(", ")) } else { String::new() };
-        let line = format!("{:<what$}  {:>figure$}  {target:<18}  {rounds}", row.what, row.figure);
+        let rounds: Vec<String> = row
+            .rounds
+            .iter()
+            .map(|value| format_value(*value, ""))
+            .collect();
+        let rounds = if rounds.len() > 1 {
+            format!("({})", rounds.join(", "))
+        } else {
+            String::new()
+        };
+        let line = format!(
+            "{:<what$}  {:>figure$}  {target:<18}  {rounds}",
+            row.what, row.figure
+        );
         println!("{}", line.trim_end());
     }
     Ok(())
@@ -107,8 +162,14 @@ mod tests {
     fn row_compares_value_with_target() {
         let reached = |row: Row| row.target.map(|target| target.reached);
         assert_eq!(reached(Row::at_least("share", 0.61, 0.6, "")), Some(true));
-        assert_eq!(reached(Row::at_most("idle", 120.0, 100.0, "MB")), Some(false));
-        assert_eq!(reached(Row::at_most("unknown", f64::NAN, 100.0, "MB")), Some(false));
+        assert_eq!(
+            reached(Row::at_most("idle", 120.0, 100.0, "MB")),
+            Some(false)
+        );
+        assert_eq!(
+            reached(Row::at_most("unknown", f64::NAN, 100.0, "MB")),
+            Some(false)
+        );
         assert_eq!(Row::plain("rate", 15000.4, "/s").figure, "15000 /s");
     }
 }

@@ -7,7 +7,10 @@ use anyhow::{Result, anyhow};
 const INTERVAL: Duration = Duration::from_millis(50);
 
 /// Calls `attempt` until it succeeds. After `timeout`, returns its last error.
-pub async fn within<T>(timeout: Duration, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+pub async fn within<T>(
+    timeout: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
     let mut last = anyhow!("no response");
     let attempts = async {
         loop {

@@ -40,7 +40,11 @@ pub struct Size {
 
 /// Measures all peers that have a scheduler.
 pub async fn run(peers: &Peers, size: Size) -> Result<Vec<Row>> {
-    peers.compare(Some(Role::Baseline), async |_, server| measure(server, size).await).await
+    peers
+        .compare(Some(Role::Baseline), async |_, server| {
+            measure(server, size).await
+        })
+        .await
 }
 
 async fn measure(server: &Server, size: Size) -> Result<Vec<Measurement>> {
@@ -50,7 +54,13 @@ async fn measure(server: &Server, size: Size) -> Result<Vec<Measurement>> {
     let idle = Measurement::cost("memory, idle", server.memory()?.pss, "MB").with(&[], true);
     let count = size.nodes as u64;
     load::run(target, 16, count, post(LEASES.to_owned(), "node", lease)).await?;
-    load::run(target, 16, count, post(NODES.to_owned(), "node", objects::node)).await?;
+    load::run(
+        target,
+        16,
+        count,
+        post(NODES.to_owned(), "node", objects::node),
+    )
+    .await?;
     Ok([bind(server, size).await?, vec![idle]].concat())
 }
 
@@ -61,26 +71,41 @@ async fn bind(server: &Server, size: Size) -> Result<Vec<Measurement>> {
     nodes.wait_for(size.nodes).await?;
     // One pod shows that the scheduler has started.
     let mut pods = Tracker::start(target, &path, BOUND, tracker::is_bound).await?;
-    target.connect().await?.create(&path, &objects::small_pod("first")).await?;
+    target
+        .connect()
+        .await?
+        .create(&path, &objects::small_pod("first"))
+        .await?;
     pods.wait_for(1).await?;
     server.settle(QUIET, SETTLE_TIMEOUT).await;
 
     let cpu_before = server.cpu_seconds();
     let started = Instant::now();
-    let create = load::run(target, 64, size.pods as u64, post(path, "pod", objects::small_pod));
+    let create = load::run(
+        target,
+        64,
+        size.pods as u64,
+        post(path, "pod", objects::small_pod),
+    );
     let wait = async {
         let all = pods.wait_for(size.pods + 1);
-        tokio::time::timeout(Duration::from_secs(size.bind_seconds), all).await.unwrap_or(Ok(()))?;
+        tokio::time::timeout(Duration::from_secs(size.bind_seconds), all)
+            .await
+            .unwrap_or(Ok(()))?;
         Ok((pods.count().saturating_sub(1), started.elapsed()))
     };
     let (_, (bound, elapsed)) = tokio::try_join!(create, wait)?;
     ensure!(bound > 0, "no pod was bound");
     if bound < size.pods {
-        eprintln!("warning: only {bound} of {} pods were bound in time; see --bind-seconds", size.pods);
+        eprintln!(
+            "warning: only {bound} of {} pods were bound in time; see --bind-seconds",
+            size.pods
+        );
     } else {
         server.settle(QUIET, SETTLE_TIMEOUT).await;
     }
-    let cpu_ms = (server.cpu_seconds() - cpu_before) * 1000.0 / pods.count().saturating_sub(1) as f64;
+    let cpu_ms =
+        (server.cpu_seconds() - cpu_before) * 1000.0 / pods.count().saturating_sub(1) as f64;
     let memory = server.memory()?;
     let failed = nodes.state().left.len();
     ensure!(failed == 0, "{failed} nodes became NotReady");
@@ -100,7 +125,13 @@ async fn bind(server: &Server, size: Size) -> Result<Vec<Measurement>> {
 fn post(path: String, prefix: &'static str, object: fn(&str) -> Value) -> Request {
     let template = object("NAME").to_string();
     Arc::new(move |number| {
-        (Method::POST, path.clone(), template.replace("NAME", &format!("{prefix}-{number}")).into())
+        (
+            Method::POST,
+            path.clone(),
+            template
+                .replace("NAME", &format!("{prefix}-{number}"))
+                .into(),
+        )
     })
 }
 

@@ -39,9 +39,17 @@ pub struct HollowNodes(Child);
 
 /// Returns the standard output of a command. Fails if the command does.
 pub async fn output(command: &mut Command) -> Result<String> {
-    let output = command.output().await.with_context(|| format!("cannot run {:?}", command.as_std()))?;
+    let output = command
+        .output()
+        .await
+        .with_context(|| format!("cannot run {:?}", command.as_std()))?;
     let message = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{:?} failed: {}", command.as_std(), message.trim());
+    ensure!(
+        output.status.success(),
+        "{:?} failed: {}",
+        command.as_std(),
+        message.trim()
+    );
     Ok(String::from_utf8(output.stdout)?)
 }
 
@@ -55,11 +63,17 @@ impl Server {
 
     /// Starts `orlop server` without a node, and waits until it is ready.
     pub async fn start(orlop: &Orlop, data_dir: &Path) -> Result<Server> {
-        let mut process = Server::command(orlop, data_dir)?.spawn().context("cannot start orlop server")?;
+        let mut process = Server::command(orlop, data_dir)?
+            .spawn()
+            .context("cannot start orlop server")?;
         let pid = process.id().context("orlop server exited immediately")?;
         let ready = retry::within(START_TIMEOUT, async || {
             let target = Target::from_kubeconfig(&data_dir.join("kubeconfig"), pid)?;
-            target.connect().await?.send(&Method::GET, "/readyz", Bytes::new()).await?;
+            target
+                .connect()
+                .await?
+                .send(&Method::GET, "/readyz", Bytes::new())
+                .await?;
             Ok(target)
         });
         let target = tokio::select! {
@@ -82,12 +96,25 @@ impl Server {
 
     fn command(orlop: &Orlop, data_dir: &Path) -> Result<Command> {
         let port = orlop.port;
-        TcpListener::bind(("127.0.0.1", port))
-            .with_context(|| format!("cannot listen on port {port}; choose another one with --port"))?;
+        TcpListener::bind(("127.0.0.1", port)).with_context(|| {
+            format!("cannot listen on port {port}; choose another one with --port")
+        })?;
         let mut command = orlop.command()?;
-        command.args(["server", "--bind-address", "127.0.0.1", "--port", &port.to_string()]);
-        command.args(["--cluster-cidr", CLUSTER_CIDR]).arg("--data-dir").arg(data_dir);
-        command.arg("--disable-agent").stdout(Stdio::null()).kill_on_drop(true);
+        command.args([
+            "server",
+            "--bind-address",
+            "127.0.0.1",
+            "--port",
+            &port.to_string(),
+        ]);
+        command
+            .args(["--cluster-cidr", CLUSTER_CIDR])
+            .arg("--data-dir")
+            .arg(data_dir);
+        command
+            .arg("--disable-agent")
+            .stdout(Stdio::null())
+            .kill_on_drop(true);
         Ok(command)
     }
 
@@ -136,9 +163,21 @@ impl Server {
 
 impl HollowNodes {
     /// Starts `count` hollow nodes for the server in `data_dir`. Their files are written to `folder`.
-    pub async fn start(orlop: &Orlop, data_dir: &Path, folder: &Path, count: usize) -> Result<HollowNodes> {
+    pub async fn start(
+        orlop: &Orlop,
+        data_dir: &Path,
+        folder: &Path,
+        count: usize,
+    ) -> Result<HollowNodes> {
         let mut issue = orlop.command()?;
-        issue.args(["kubeconfig", "--client-name", "system:hollow-nodes", "--data-dir"]).arg(data_dir);
+        issue
+            .args([
+                "kubeconfig",
+                "--client-name",
+                "system:hollow-nodes",
+                "--data-dir",
+            ])
+            .arg(data_dir);
         let credentials = Credentials::from_kubeconfig(&output(&mut issue).await?)?;
         let write = |name: &str, content: &[u8]| {
             let path = folder.join(name);
@@ -157,10 +196,17 @@ impl HollowNodes {
             "role": {"Hollow": {"names": names}},
         });
         let mut agent = orlop.command()?;
-        agent.args(["internal", "agent"]).arg(write("agent.json", config.to_string().as_bytes())?);
+        agent
+            .args(["internal", "agent"])
+            .arg(write("agent.json", config.to_string().as_bytes())?);
         // The process exits at the end of its input.
-        agent.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
-        Ok(HollowNodes(agent.spawn().context("cannot start the hollow nodes")?))
+        agent
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .kill_on_drop(true);
+        Ok(HollowNodes(
+            agent.spawn().context("cannot start the hollow nodes")?,
+        ))
     }
 
     /// Returns the CPU seconds of the process so far.

@@ -85,11 +85,23 @@ impl Credentials {
     pub fn from_kubeconfig(text: &str) -> Result<Credentials> {
         let config: Kubeconfig =
             serde_saphyr::from_str(text).map_err(|error| anyhow!("kubeconfig: {error}"))?;
-        let cluster = &config.clusters.first().context("kubeconfig contains no cluster")?.cluster;
-        let user = &config.users.first().context("kubeconfig contains no user")?.user;
+        let cluster = &config
+            .clusters
+            .first()
+            .context("kubeconfig contains no cluster")?
+            .cluster;
+        let user = &config
+            .users
+            .first()
+            .context("kubeconfig contains no user")?
+            .user;
         let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text.trim());
         Ok(Credentials {
-            address: cluster.server.trim_start_matches("https://").trim_end_matches('/').to_owned(),
+            address: cluster
+                .server
+                .trim_start_matches("https://")
+                .trim_end_matches('/')
+                .to_owned(),
             ca: decode(&cluster.certificate_authority_data)?,
             certificate: decode(&user.client_certificate_data)?,
             key: decode(&user.client_key_data)?,
@@ -100,13 +112,24 @@ impl Credentials {
 impl Target {
     /// Reads address and credentials from a kubeconfig with one cluster and one user.
     pub fn from_kubeconfig(path: &std::path::Path, pid: u32) -> Result<Target> {
-        let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
-        let Credentials { address, ca, certificate, key } = Credentials::from_kubeconfig(&text)?;
+        let text =
+            std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
+        let Credentials {
+            address,
+            ca,
+            certificate,
+            key,
+        } = Credentials::from_kubeconfig(&text)?;
         Target::new(address, pid, &ca, Some((&certificate, &key)))
     }
 
     /// Target whose certificate is signed by the CA `ca_pem`. `identity` is the client's certificate and key in PEM.
-    pub fn new(address: String, pid: u32, ca_pem: &[u8], identity: Option<(&[u8], &[u8])>) -> Result<Target> {
+    pub fn new(
+        address: String,
+        pid: u32,
+        ca_pem: &[u8],
+        identity: Option<(&[u8], &[u8])>,
+    ) -> Result<Target> {
         let mut roots = rustls::RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(ca_pem) {
             roots.add(certificate?)?;
@@ -117,30 +140,49 @@ impl Target {
             .with_root_certificates(roots);
         let config = match identity {
             Some((certificate, key)) => {
-                let chain = CertificateDer::pem_slice_iter(certificate).collect::<Result<Vec<_>, _>>()?;
+                let chain =
+                    CertificateDer::pem_slice_iter(certificate).collect::<Result<Vec<_>, _>>()?;
                 builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key)?)?
             }
             None => builder.with_no_client_auth(),
         };
-        Ok(Target { address, pid, netns: None, tls: Arc::new(config) })
+        Ok(Target {
+            address,
+            pid,
+            netns: None,
+            tls: Arc::new(config),
+        })
     }
 
     /// Opens a connection.
     pub async fn connect(&self) -> Result<Connection> {
-        let stream = self.connect_tcp().await.with_context(|| format!("connecting to {}", self.address))?;
+        let stream = self
+            .connect_tcp()
+            .await
+            .with_context(|| format!("connecting to {}", self.address))?;
         stream.set_nodelay(true)?;
-        let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
+        let host = self
+            .address
+            .rsplit_once(':')
+            .map_or(self.address.as_str(), |(host, _)| host);
         let name = ServerName::try_from(host.to_owned())?;
-        let stream =
-            TlsConnector::from(self.tls.clone()).connect(name, stream).await.context("TLS handshake")?;
+        let stream = TlsConnector::from(self.tls.clone())
+            .connect(name, stream)
+            .await
+            .context("TLS handshake")?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
         // The task ends when the sender is dropped. The next request reports errors of the connection.
         tokio::spawn(async move { connection.await.ok() });
-        Ok(Connection { sender, host: self.address.parse()? })
+        Ok(Connection {
+            sender,
+            host: self.address.parse()?,
+        })
     }
 
     async fn connect_tcp(&self) -> Result<TcpStream> {
-        let Some(netns) = &self.netns else { return Ok(TcpStream::connect(&self.address).await?) };
+        let Some(netns) = &self.netns else {
+            return Ok(TcpStream::connect(&self.address).await?);
+        };
         let socket = hostnet::netns::run_in(Some(netns), TcpSocket::new_v4)??;
         Ok(socket.connect(self.address.parse()?).await?)
     }
@@ -154,7 +196,11 @@ impl Connection {
         path: &str,
         body: Bytes,
     ) -> Result<http::Response<hyper::body::Incoming>> {
-        let content_type = if method == http::Method::PATCH { "application/merge-patch+json" } else { JSON };
+        let content_type = if method == http::Method::PATCH {
+            "application/merge-patch+json"
+        } else {
+            JSON
+        };
         let request = http::Request::builder()
             .method(method)
             .uri(path)
@@ -180,10 +226,18 @@ impl Connection {
     }
 
     /// Like [`Connection::request`], but returns an error unless the status is 2xx.
-    pub async fn expect(&mut self, method: &http::Method, path: &str, body: Bytes) -> Result<Bytes> {
+    pub async fn expect(
+        &mut self,
+        method: &http::Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Bytes> {
         let (status, response) = self.request(method, path, body).await?;
         if !status.is_success() {
-            return Err(anyhow!("{method} {path}: {status}: {}", String::from_utf8_lossy(&response)));
+            return Err(anyhow!(
+                "{method} {path}: {status}: {}",
+                String::from_utf8_lossy(&response)
+            ));
         }
         Ok(response)
     }
@@ -195,7 +249,10 @@ impl Connection {
         let mut body = response.into_body();
         if !status.is_success() {
             let message = body.collect().await?.to_bytes();
-            return Err(anyhow!("{method} {path}: {status}: {}", String::from_utf8_lossy(&message)));
+            return Err(anyhow!(
+                "{method} {path}: {status}: {}",
+                String::from_utf8_lossy(&message)
+            ));
         }
         let mut size = 0;
         while let Some(frame) = body.frame().await {
@@ -206,12 +263,16 @@ impl Connection {
 
     /// Returns the object or list at `path`.
     pub async fn get(&mut self, path: &str) -> Result<Value> {
-        Ok(serde_json::from_slice(&self.expect(&http::Method::GET, path, Bytes::new()).await?)?)
+        Ok(serde_json::from_slice(
+            &self.expect(&http::Method::GET, path, Bytes::new()).await?,
+        )?)
     }
 
     /// Creates an object in the collection at `path`.
     pub async fn create(&mut self, path: &str, object: &Value) -> Result<()> {
-        self.send(&http::Method::POST, path, object.to_string().into()).await.map(drop)
+        self.send(&http::Method::POST, path, object.to_string().into())
+            .await
+            .map(drop)
     }
 
     /// Whether the server has closed the connection.

@@ -94,12 +94,18 @@ pub fn is_bound(pod: &Object<'_>) -> bool {
 /// Whether a pod or node is Ready and not being deleted.
 pub fn is_ready(object: &Object<'_>) -> bool {
     object.metadata.deletion_timestamp.is_none()
-        && object.status.conditions.iter().any(|one| one.r#type == "Ready" && one.status == "True")
+        && object
+            .status
+            .conditions
+            .iter()
+            .any(|one| one.r#type == "Ready" && one.status == "True")
 }
 
 /// Whether a node is Ready, has a pod CIDR, and has no taint.
 pub fn is_usable(node: &Object<'_>) -> bool {
-    is_ready(node) && !node.spec.pod_cidr.is_empty() && node.spec.taints.as_ref().is_none_or(Vec::is_empty)
+    is_ready(node)
+        && !node.spec.pod_cidr.is_empty()
+        && node.spec.taints.as_ref().is_none_or(Vec::is_empty)
 }
 
 impl Object<'_> {
@@ -127,7 +133,8 @@ impl State {
     }
 
     fn replace(&mut self, matching: HashSet<String>) {
-        self.left.extend(self.matching.difference(&matching).cloned());
+        self.left
+            .extend(self.matching.difference(&matching).cloned());
         self.matching = matching;
     }
 }
@@ -153,15 +160,29 @@ struct Reflector {
 
 impl Tracker {
     /// Lists the objects at `path`, and then watches them. `fields` is a URL-encoded field selector, or empty.
-    pub async fn start(target: &Target, path: &str, fields: &str, predicate: Predicate) -> Result<Tracker> {
+    pub async fn start(
+        target: &Target,
+        path: &str,
+        fields: &str,
+        predicate: Predicate,
+    ) -> Result<Tracker> {
         let (sender, state) = watch::channel(State::default());
         let query = format!("{path}?fieldSelector={fields}");
-        let mut reflector =
-            Reflector { target: target.clone(), query, predicate, state: sender, revision: None };
+        let mut reflector = Reflector {
+            target: target.clone(),
+            query,
+            predicate,
+            state: sender,
+            revision: None,
+        };
         reflector.list().await?;
         let mut task = JoinSet::new();
         task.spawn(reflector.run());
-        Ok(Tracker { path: path.to_owned(), state, _task: task })
+        Ok(Tracker {
+            path: path.to_owned(),
+            state,
+            _task: task,
+        })
     }
 
     /// Returns the current state. The task waits until it is dropped.
@@ -186,7 +207,9 @@ impl Tracker {
         let numbers = |state: &State| (state.matching.len(), state.left.len());
         loop {
             let before = numbers(&self.state());
-            let changed = self.state.wait_for(|state| done(state) || numbers(state) != before);
+            let changed = self
+                .state
+                .wait_for(|state| done(state) || numbers(state) != before);
             let Ok(state) = tokio::time::timeout(STALL_TIMEOUT, changed).await else {
                 bail!(
                     "{}: {} objects are as expected, and no more for {STALL_TIMEOUT:?}",
@@ -234,13 +257,23 @@ impl Reflector {
             let path = format!("{}&limit={PAGE_SIZE}&continue={token}", self.query);
             let body = connection.expect(&Method::GET, &path, Bytes::new()).await?;
             let list: List<'_> = serde_json::from_slice(&body)?;
-            matching.extend(list.items.iter().filter(|object| (self.predicate)(object)).map(Object::key));
+            matching.extend(
+                list.items
+                    .iter()
+                    .filter(|object| (self.predicate)(object))
+                    .map(Object::key),
+            );
             if list.metadata.next_page.is_empty() {
                 self.revision = Some(list.metadata.resource_version.to_owned());
                 self.state.send_modify(|state| state.replace(matching));
                 return Ok(());
             }
-            token = list.metadata.next_page.bytes().map(|byte| format!("%{byte:02X}")).collect();
+            token = list
+                .metadata
+                .next_page
+                .bytes()
+                .map(|byte| format!("%{byte:02X}"))
+                .collect();
         }
     }
 
@@ -256,7 +289,9 @@ impl Reflector {
         let mut buffer = Vec::new();
         while let Some(frame) = body.frame().await {
             buffer.extend_from_slice(&frame?.into_data().unwrap_or_default());
-            let Some(end) = buffer.iter().rposition(|byte| *byte == b'\n') else { continue };
+            let Some(end) = buffer.iter().rposition(|byte| *byte == b'\n') else {
+                continue;
+            };
             self.apply(&buffer[..end])?;
             buffer.drain(..=end);
         }
@@ -266,9 +301,17 @@ impl Reflector {
     /// Applies complete lines of a watch. After an ERROR event, whose object is a Status, a list is needed.
     fn apply(&mut self, lines: &[u8]) -> Result<()> {
         self.revision = None;
-        let events: Result<Vec<Event<'_>>, _> =
-            serde_json::Deserializer::from_slice(lines).into_iter().collect();
-        let last = || String::from_utf8_lossy(lines.rsplit(|byte| *byte == b'\n').next().unwrap_or_default());
+        let events: Result<Vec<Event<'_>>, _> = serde_json::Deserializer::from_slice(lines)
+            .into_iter()
+            .collect();
+        let last = || {
+            String::from_utf8_lossy(
+                lines
+                    .rsplit(|byte| *byte == b'\n')
+                    .next()
+                    .unwrap_or_default(),
+            )
+        };
         let events = events.with_context(|| format!("unexpected event {}", last()))?;
         self.state.send_modify(|state| {
             for event in &events {
@@ -278,7 +321,9 @@ impl Reflector {
                 );
             }
         });
-        self.revision = events.last().map(|event| event.object.metadata.resource_version.to_owned());
+        self.revision = events
+            .last()
+            .map(|event| event.object.metadata.resource_version.to_owned());
         Ok(())
     }
 }
@@ -289,21 +334,31 @@ mod tests {
 
     #[test]
     fn objects_that_stop_matching_are_remembered() {
-        let keys = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect::<HashSet<_>>();
+        let keys = |keys: &[&str]| {
+            keys.iter()
+                .map(|key| (*key).to_owned())
+                .collect::<HashSet<_>>()
+        };
         let mut state = State::default();
-        for (key, matches) in
-            [("new", false), ("flaps", true), ("flaps", false), ("flaps", true), ("lost", true)]
-        {
+        for (key, matches) in [
+            ("new", false),
+            ("flaps", true),
+            ("flaps", false),
+            ("flaps", true),
+            ("lost", true),
+        ] {
             state.observe(key.to_owned(), matches);
         }
         state.replace(keys(&["flaps", "new"]));
-        assert_eq!((state.matching, state.left), (keys(&["flaps", "new"]), keys(&["flaps", "lost"])));
+        assert_eq!(
+            (state.matching, state.left),
+            (keys(&["flaps", "new"]), keys(&["flaps", "lost"]))
+        );
     }
 
     #[test]
     fn error_event_is_not_taken_for_an_object() {
-        let event =
-            r#"{"type":"ERROR","object":{"kind":"Status","metadata":{},"status":"Failure","code":410}}"#;
+        let event = r#"{"type":"ERROR","object":{"kind":"Status","metadata":{},"status":"Failure","code":410}}"#;
         assert!(serde_json::from_str::<Event<'_>>(event).is_err());
     }
 }

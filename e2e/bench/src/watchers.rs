@@ -26,15 +26,25 @@ pub async fn run(
     path: &str,
     create: Request,
 ) -> Result<LoadStats> {
-    let list = target.connect().await?.get(&format!("{path}?limit=1")).await?;
-    let revision = list["metadata"]["resourceVersion"].as_str().context("the list has no resourceVersion")?;
+    let list = target
+        .connect()
+        .await?
+        .get(&format!("{path}?limit=1"))
+        .await?;
+    let revision = list["metadata"]["resourceVersion"]
+        .as_str()
+        .context("the list has no resourceVersion")?;
     let path = format!("{path}?watch=true&resourceVersion={revision}");
     let (total, expected) = watch::channel(u64::MAX);
     let mut tasks = JoinSet::new();
     for _ in 0..watchers {
         let mut connection = target.connect().await?;
         let response = connection.open(&Method::GET, &path, Bytes::new()).await?;
-        ensure!(response.status().is_success(), "GET {path}: {}", response.status());
+        ensure!(
+            response.status().is_success(),
+            "GET {path}: {}",
+            response.status()
+        );
         let events = receive(response.into_body(), expected.clone());
         tasks.spawn(async move { events.await.map(|()| connection) });
     }
@@ -43,7 +53,10 @@ pub async fn run(
     total.send_replace(created.requests);
     let received = tokio::time::timeout(DELIVERY_TIMEOUT, tasks.join_all()).await;
     let elapsed = created.elapsed + written.elapsed();
-    received.context("a watch has not received all events")?.into_iter().try_for_each(|one| one.map(drop))?;
+    received
+        .context("a watch has not received all events")?
+        .into_iter()
+        .try_for_each(|one| one.map(drop))?;
     Ok(LoadStats { elapsed, ..created })
 }
 
@@ -63,12 +76,19 @@ async fn receive(mut body: Incoming, mut expected: watch::Receiver<u64>) -> Resu
             value = &mut known, if total == u64::MAX => total = value?,
         }
     }
-    ensure!(received == total, "a watch has received {received} events for {total} writes");
+    ensure!(
+        received == total,
+        "a watch has received {received} events for {total} writes"
+    );
     Ok(())
 }
 
 /// Counts line ends. Sums of single bytes let the compiler use wide vector instructions.
 fn count_lines(data: &[u8]) -> u64 {
-    let count = |chunk: &[u8]| chunk.iter().fold(0u8, |sum, byte| sum.wrapping_add(u8::from(*byte == b'\n')));
+    let count = |chunk: &[u8]| {
+        chunk
+            .iter()
+            .fold(0u8, |sum, byte| sum.wrapping_add(u8::from(*byte == b'\n')))
+    };
     data.chunks(128).map(|chunk| u64::from(count(chunk))).sum()
 }

@@ -48,14 +48,23 @@ impl Ended<'_> {
     pub fn violations(&self) -> Vec<Violation> {
         let mut violations = self.check_plan();
         if self.revision.phase == Phase::Succeeded {
-            violations.extend(Role::ALL.into_iter().filter_map(|role| self.check_service(role)));
+            violations.extend(
+                Role::ALL
+                    .into_iter()
+                    .filter_map(|role| self.check_service(role)),
+            );
             violations.extend(self.check_migration());
         } else if self.is_sound {
             let reason = self.revision.reason.as_deref().unwrap_or("no reason");
-            let workload = self.revision.workload.as_deref().and_then(|it| Role::of(it.split_once('/')?.1));
+            let workload = self
+                .revision
+                .workload
+                .as_deref()
+                .and_then(|it| Role::of(it.split_once('/')?.1));
             let workload = workload.map_or("the App", Role::name);
-            violations
-                .push(Promise::Result.violated(format!("a sound release fails: {reason} of {workload}")));
+            violations.push(
+                Promise::Result.violated(format!("a sound release fails: {reason} of {workload}")),
+            );
         }
 
         // An interruption ends, also if it was announced, unless there is only a broken revision to run.
@@ -63,25 +72,34 @@ impl Ended<'_> {
         // Only the user may stop a database under a migration, which the rollback of its rename would have to do.
         let needs_user = self.advises_stop_jobs && self.cluster.programs.has_stuck_migration();
         // A web service that starts while its database is gone does not get ready either.
-        let mut deleted =
-            self.plans.iter().flat_map(|plan| &plan.steps).filter(|it| it.action == Action::Delete);
-        let is_database_deleted = deleted.any(|it| Role::of(&it.object.name) == Some(Role::Database));
-        let is_excused = |role: &Role| needs_user && (*role == Role::Database || is_database_deleted);
+        let mut deleted = self
+            .plans
+            .iter()
+            .flat_map(|plan| &plan.steps)
+            .filter(|it| it.action == Action::Delete);
+        let is_database_deleted =
+            deleted.any(|it| Role::of(&it.object.name) == Some(Role::Database));
+        let is_excused =
+            |role: &Role| needs_user && (*role == Role::Database || is_database_deleted);
         let outage = self.client.outage.filter(|role| !is_excused(role));
         if let Some(role) = outage.filter(|_| self.client.was_served && must_serve) {
-            violations.push(Promise::Uptime.violated(format!("{role} stays down after the rollout")));
+            violations
+                .push(Promise::Uptime.violated(format!("{role} stays down after the rollout")));
         }
         violations
     }
 
     fn programs(&self, role: Role) -> impl Iterator<Item = &Program> {
         let processes = self.cluster.programs.processes.values();
-        processes.map(|process| &process.program).filter(move |program| program.role == role)
+        processes
+            .map(|process| &process.program)
+            .filter(move |program| program.role == role)
     }
 
     /// Checks that a service runs as the project says, and nothing else of its role.
     fn check_service(&self, role: Role) -> Option<Violation> {
-        let violated = |text| Some(Promise::Result.violated(format!("a revision has succeeded, but {text}")));
+        let violated =
+            |text| Some(Promise::Result.violated(format!("a revision has succeeded, but {text}")));
         let Some(service) = self.project.services.get(&role) else {
             // A rollback lets a migration end.
             let may_run = role == Role::Migration && self.is_undo;
@@ -93,7 +111,11 @@ impl Ended<'_> {
         };
 
         let name = service.name(role);
-        let is_reported = self.revision.message.as_ref().is_some_and(|it| it.contains(&format!("/{name}")));
+        let is_reported = self
+            .revision
+            .message
+            .as_ref()
+            .is_some_and(|it| it.contains(&format!("/{name}")));
         if role == Role::Migration || is_reported {
             return None;
         }
@@ -112,7 +134,11 @@ impl Ended<'_> {
 
     /// Checks that the migration has run on the files of the database. An undo runs none.
     fn check_migration(&self) -> Option<Violation> {
-        let migration = self.project.services.get(&Role::Migration).filter(|_| !self.is_undo)?;
+        let migration = self
+            .project
+            .services
+            .get(&Role::Migration)
+            .filter(|_| !self.is_undo)?;
         // Without a condition, the user has not asked to wait for its end.
         if migration.plain && self.programs(Role::Migration).next().is_some() {
             return None;
@@ -134,17 +160,28 @@ impl Ended<'_> {
         };
 
         let is_announced = |name: &String| named.contains(name) || self.unfinished.contains(name);
-        let unnamed = self.cluster.replaced.iter().filter(|name| !is_announced(name) && !self.undoes_failure);
-        let mut violations: Vec<_> =
-            unnamed.map(|name| violated(name, "pods are replaced that the plan does not name")).collect();
+        let unnamed = self
+            .cluster
+            .replaced
+            .iter()
+            .filter(|name| !is_announced(name) && !self.undoes_failure);
+        let mut violations: Vec<_> = unnamed
+            .map(|name| violated(name, "pods are replaced that the plan does not name"))
+            .collect();
 
         // A rollout that fails or is superseded stops early. A Job may have no pod to delete, and an undo runs none.
         if self.revision.phase == Phase::Succeeded && self.plans.len() == 1 {
-            let is_exempt =
-                |it: &Step| it.object.kind == "Job" && (self.is_undo || it.action == Action::Delete);
-            let kept = workloads.iter().filter(|step| !is_exempt(step)).map(|step| &step.object.name);
+            let is_exempt = |it: &Step| {
+                it.object.kind == "Job" && (self.is_undo || it.action == Action::Delete)
+            };
+            let kept = workloads
+                .iter()
+                .filter(|step| !is_exempt(step))
+                .map(|step| &step.object.name);
             let kept = kept.filter(|name| !self.cluster.replaced.contains(*name));
-            violations.extend(kept.map(|name| violated(name, "the plan names pods that are not replaced")));
+            violations.extend(
+                kept.map(|name| violated(name, "the plan names pods that are not replaced")),
+            );
         }
         violations
     }
@@ -152,9 +189,10 @@ impl Ended<'_> {
 
 fn replaces_pods(step: &Step) -> bool {
     match (step.object.kind.as_str(), step.action) {
-        ("Deployment", Action::Update) => {
-            step.fields.iter().any(|it| !WORKLOAD_FIELDS.contains(&it.as_str()))
-        }
+        ("Deployment", Action::Update) => step
+            .fields
+            .iter()
+            .any(|it| !WORKLOAD_FIELDS.contains(&it.as_str())),
         ("Deployment" | "Job", Action::Create | Action::Run | Action::Delete) => true,
         _ => false,
     }

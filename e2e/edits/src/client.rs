@@ -28,13 +28,20 @@ impl Client {
 
     /// Sends a request to each endpoint. `plans` are those of the commands whose rollout has not ended, and `failure`
     /// is what the last revision says about its rollback.
-    pub fn request(&mut self, programs: &Programs, plans: &[Plan], failure: &str) -> Vec<Violation> {
+    pub fn request(
+        &mut self,
+        programs: &Programs,
+        plans: &[Plan],
+        failure: &str,
+    ) -> Vec<Violation> {
         let served = match serving_programs(programs) {
             Ok(served) => served,
             Err((role, service)) => {
                 self.outage = Some(role);
                 // The next answer can come after the rollout of these plans.
-                self.written.values_mut().for_each(|all| all.retain(|it| !is_announced(it, plans, failure)));
+                self.written
+                    .values_mut()
+                    .for_each(|all| all.retain(|it| !is_announced(it, plans, failure)));
 
                 let mut interruptions = plans.iter().flat_map(|plan| &plan.interruptions);
                 let is_announced = interruptions.any(|it| service == Some(it.object.name.as_str()));
@@ -50,10 +57,17 @@ impl Client {
         let mut violations = Vec::new();
         for role in [Role::Web, Role::Database] {
             let programs = served.iter().filter(|program| program.role == role);
-            let in_use: BTreeSet<_> = programs.filter_map(|program| program.directory.clone()).collect();
-            let before = self.written.insert(role, in_use.clone()).into_iter().flatten();
-            let lost = before
-                .filter(|directory| !in_use.contains(directory) && !is_announced(directory, plans, failure));
+            let in_use: BTreeSet<_> = programs
+                .filter_map(|program| program.directory.clone())
+                .collect();
+            let before = self
+                .written
+                .insert(role, in_use.clone())
+                .into_iter()
+                .flatten();
+            let lost = before.filter(|directory| {
+                !in_use.contains(directory) && !is_announced(directory, plans, failure)
+            });
             violations.extend(lost.map(|directory| loss(role, &directory)));
         }
         violations
@@ -61,14 +75,18 @@ impl Client {
 }
 
 /// Returns the programs that serve requests. If one can fail, returns the role and name of the service that is down.
-fn serving_programs<'a>(programs: &'a Programs) -> Result<Vec<&'a Program>, (Role, Option<&'a str>)> {
+fn serving_programs<'a>(
+    programs: &'a Programs,
+) -> Result<Vec<&'a Program>, (Role, Option<&'a str>)> {
     let behind = |role, host: Option<&'a str>| {
         let host = host.ok_or((role, None))?;
         let endpoints: Vec<_> = programs.endpoints(host).collect();
         if endpoints.is_empty() || !endpoints.iter().all(|(pod, _)| programs.answers(pod)) {
             return Err((role, programs.selected(host).or(Some(host))));
         }
-        Ok(Vec::from_iter(endpoints.into_iter().map(|(_, process)| &process.program)))
+        Ok(Vec::from_iter(
+            endpoints.into_iter().map(|(_, process)| &process.program),
+        ))
     };
 
     let mut served = behind(Role::Web, programs.published())?;
@@ -84,7 +102,10 @@ fn is_announced(directory: &Directory, plans: &[Plan], failure: &str) -> bool {
         Directory::Host(_, path) => Location::Host(path.clone()),
         Directory::Pod(_) => return false,
     };
-    let mut reasons = plans.iter().flat_map(|plan| &plan.data_loss).map(|impact| impact.reason.as_str());
+    let mut reasons = plans
+        .iter()
+        .flat_map(|plan| &plan.data_loss)
+        .map(|impact| impact.reason.as_str());
     let is_left = |text: &str, end: &str| text.contains(&format!("{location} {end}"));
     reasons.any(|reason| is_left(reason, "is kept") || is_left(reason, "at "))
         || is_left(failure, "is no longer used")
@@ -96,5 +117,7 @@ fn loss(role: Role, directory: &Directory) -> Violation {
         Directory::Host(..) => "a host path",
         Directory::Pod(_) => "an anonymous volume",
     };
-    Promise::Data.violated(format!("writes to {place} are lost, and the plan does not say so ({role})"))
+    Promise::Data.violated(format!(
+        "writes to {place} are lost, and the plan does not say so ({role})"
+    ))
 }

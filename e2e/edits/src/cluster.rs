@@ -74,7 +74,9 @@ impl Cluster {
         };
 
         cluster.deliver()?;
-        cluster.scheduler.handle_event(SchedulerEvent::Synced, Duration::ZERO);
+        cluster
+            .scheduler
+            .handle_event(SchedulerEvent::Synced, Duration::ZERO);
         Ok(cluster)
     }
 
@@ -114,7 +116,12 @@ impl Cluster {
             if !has_worked {
                 self.programs.connect_migrations(self.store.now);
                 let scheduler = self.scheduler.poll_timeout().map(whole_seconds);
-                let timers = [self.controllers.timer, scheduler, self.kubelet.timer(), self.programs.timer()];
+                let timers = [
+                    self.controllers.timer,
+                    scheduler,
+                    self.kubelet.timer(),
+                    self.programs.timer(),
+                ];
                 return Ok(timers.into_iter().flatten().min());
             }
         }
@@ -126,36 +133,54 @@ impl Cluster {
         while let Some(event) = self.store.events.pop_front() {
             let object = event.object.as_ref();
             let now = self.store.clock().moment;
-            let storage = |object| SchedulerEvent::Storage(StorageChange { object, is_deleted: false });
+            let storage = |object| {
+                SchedulerEvent::Storage(StorageChange {
+                    object,
+                    is_deleted: false,
+                })
+            };
             match event.resource.kind.as_ref() {
                 "App" => self.deliver_app(&event)?,
                 "ControllerRevision" => {
                     let revision = self.cache::<ControllerRevision>(&event)?;
-                    self.revisions.retain(|other| other.name() != revision.name());
-                    self.revisions.extend((!event.is_deleted).then(|| ControllerRevision::clone(&revision)));
+                    self.revisions
+                        .retain(|other| other.name() != revision.name());
+                    self.revisions
+                        .extend((!event.is_deleted).then(|| ControllerRevision::clone(&revision)));
                 }
                 "Deployment" => drop(self.cache::<Deployment>(&event)?),
                 "Job" => drop(self.cache::<Job>(&event)?),
                 "ReplicaSet" => drop(self.cache::<ReplicaSet>(&event)?),
                 "Pod" => self.deliver_pod(&event)?,
-                "Namespace" => self.scheduler.handle_event(SchedulerEvent::Namespace(change(&event)?.1), now),
-                "Node" => self.scheduler.handle_event(SchedulerEvent::Node(change(&event)?.1), now),
+                "Namespace" => self
+                    .scheduler
+                    .handle_event(SchedulerEvent::Namespace(change(&event)?.1), now),
+                "Node" => self
+                    .scheduler
+                    .handle_event(SchedulerEvent::Node(change(&event)?.1), now),
                 "StorageClass" => {
-                    self.scheduler
-                        .handle_event(storage(StorageObject::Class(Arc::new(decode(object)?))), now);
+                    self.scheduler.handle_event(
+                        storage(StorageObject::Class(Arc::new(decode(object)?))),
+                        now,
+                    );
                 }
                 "PersistentVolume" => {
-                    self.scheduler
-                        .handle_event(storage(StorageObject::Volume(Arc::new(decode(object)?))), now);
+                    self.scheduler.handle_event(
+                        storage(StorageObject::Volume(Arc::new(decode(object)?))),
+                        now,
+                    );
                 }
                 "PersistentVolumeClaim" => {
-                    self.scheduler
-                        .handle_event(storage(StorageObject::Claim(Arc::new(decode(object)?))), now);
+                    self.scheduler.handle_event(
+                        storage(StorageObject::Claim(Arc::new(decode(object)?))),
+                        now,
+                    );
                     self.cache_metadata(&event)?;
                     scheduling::provision(&mut self.store, store::name(object)?)?;
                 }
                 "Service" => {
-                    self.programs.observe_service(&decode(object)?, event.is_deleted);
+                    self.programs
+                        .observe_service(&decode(object)?, event.is_deleted);
                     self.cache_metadata(&event)?;
                 }
                 _ => self.cache_metadata(&event)?,
@@ -166,9 +191,12 @@ impl Cluster {
 
     fn deliver_app(&mut self, event: &Event) -> Result<()> {
         // The App is the largest object and changes most often, so it is not converted to text first.
-        let app = Arc::new(App::deserialize(event.object.as_ref()).context("cannot decode the App")?);
+        let app =
+            Arc::new(App::deserialize(event.object.as_ref()).context("cannot decode the App")?);
         let change = change_of(event, Arc::clone(&app));
-        self.controllers.manager.update(self.store.clock().wall, |cache| cache.apply(change));
+        self.controllers
+            .manager
+            .update(self.store.clock().wall, |cache| cache.apply(change));
         self.app = Some(app);
         Ok(())
     }
@@ -177,32 +205,44 @@ impl Cluster {
         // As in production, controllers do not get all fields.
         let pod = Arc::new(decode::<Pod>(&event.object)?);
         let cached = change_of(event, Arc::new(PackedPod::from(Pod::clone(&pod)).unpack()));
-        self.controllers.manager.update(self.store.clock().wall, |cache| cache.apply(cached));
+        self.controllers
+            .manager
+            .update(self.store.clock().wall, |cache| cache.apply(cached));
 
         let is_stopped = pod.is_terminating() && self.terminating.insert(pod.uid().to_owned());
         if event.is_created || is_stopped && !is_terminal(&pod) {
-            self.replaced.insert(pod.label(SERVICE_LABEL).context("a pod has no service")?.to_owned());
+            self.replaced.insert(
+                pod.label(SERVICE_LABEL)
+                    .context("a pod has no service")?
+                    .to_owned(),
+            );
         }
 
         let now = self.store.clock().moment;
         if event.is_deleted {
-            self.scheduler.handle_event(SchedulerEvent::PodDeleted(&pod.key()), now);
+            self.scheduler
+                .handle_event(SchedulerEvent::PodDeleted(&pod.key()), now);
             return Ok(());
         }
-        self.scheduler.handle_event(SchedulerEvent::PodApplied(&pod), now);
+        self.scheduler
+            .handle_event(SchedulerEvent::PodApplied(&pod), now);
         self.kubelet.observe(&pod, self.store.now)
     }
 
     fn cache<K: TypedObject>(&self, event: &Event) -> Result<Arc<K>> {
         let (object, change) = change::<K>(event)?;
-        self.controllers.manager.update(self.store.clock().wall, |cache| cache.apply(change));
+        self.controllers
+            .manager
+            .update(self.store.clock().wall, |cache| cache.apply(change));
         Ok(object)
     }
 
     fn cache_metadata(&self, event: &Event) -> Result<()> {
         let (_, change) = change(event)?;
         let now = self.store.clock().wall;
-        self.controllers.manager.update(now, |cache| cache.apply_metadata(&event.resource, change));
+        self.controllers
+            .manager
+            .update(now, |cache| cache.apply_metadata(&event.resource, change));
         Ok(())
     }
 }
@@ -217,7 +257,10 @@ fn change_of<K>(event: &Event, object: Arc<K>) -> CacheChange<K> {
     if event.is_deleted {
         CacheChange::Deleted { last: object }
     } else {
-        CacheChange::Applied { old: (!event.is_created).then(|| Arc::clone(&object)), new: object }
+        CacheChange::Applied {
+            old: (!event.is_created).then(|| Arc::clone(&object)),
+            new: object,
+        }
     }
 }
 

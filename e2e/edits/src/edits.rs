@@ -30,25 +30,68 @@ const WITH_DATA: &[Role] = &[Web, Database];
 pub static EDITS: &[EditKind] = &[
     kind("add", OPTIONAL, (12, 6), add),
     kind("remove", OPTIONAL, (0, 6), remove),
-    kind("rename", &Role::ALL, (0, 5), |project, role| change(project, role, |it| it.name += 1)),
+    kind("rename", &Role::ALL, (0, 5), |project, role| {
+        change(project, role, |it| it.name += 1)
+    }),
     // This upgrades the database, and adds a step to the migration.
-    kind("image", &Role::ALL, (0, 12), |project, role| change(project, role, |it| it.image += 1)),
-    kind("variable", &Role::ALL, (0, 3), |project, role| change(project, role, |it| it.variable += 1)),
-    kind("command", &Role::ALL, (0, 3), |project, role| change(project, role, |it| it.command += 1)),
-    kind("named-volume", WITH_DATA, (5, 2), |project, role| store(project, role, "named")),
-    kind("host-path", WITH_DATA, (3, 1), |project, role| store(project, role, "host")),
-    kind("anonymous-volume", WITH_DATA, (1, 1), |project, role| store(project, role, "anonymous")),
-    kind("image-volume", WITH_DATA, (1, 1), |project, role| store(project, role, "image")),
-    kind("remove-volume", &[Web], (0, 1), |project, role| store(project, role, "none")),
+    kind("image", &Role::ALL, (0, 12), |project, role| {
+        change(project, role, |it| it.image += 1)
+    }),
+    kind("variable", &Role::ALL, (0, 3), |project, role| {
+        change(project, role, |it| it.variable += 1)
+    }),
+    kind("command", &Role::ALL, (0, 3), |project, role| {
+        change(project, role, |it| it.command += 1)
+    }),
+    kind("named-volume", WITH_DATA, (5, 2), |project, role| {
+        store(project, role, "named")
+    }),
+    kind("host-path", WITH_DATA, (3, 1), |project, role| {
+        store(project, role, "host")
+    }),
+    kind("anonymous-volume", WITH_DATA, (1, 1), |project, role| {
+        store(project, role, "anonymous")
+    }),
+    kind("image-volume", WITH_DATA, (1, 1), |project, role| {
+        store(project, role, "image")
+    }),
+    kind("remove-volume", &[Web], (0, 1), |project, role| {
+        store(project, role, "none")
+    }),
     kind("rename-volume", WITH_DATA, (0, 2), rename_volume),
-    kind("healthcheck", &[Web, Database, Cache, Worker], (3, 1), toggle_healthcheck),
-    kind("restart", &Role::ALL, (3, 1), |project, role| change(project, role, |it| it.restart ^= true)),
-    kind("start-first", &[Web], (2, 1), |project, role| change(project, role, |it| it.start_first ^= true)),
-    kind("plain-depends-on", &[Database, Migration], (3, 1), toggle_condition),
-    kind("slow", WITH_DATA, (1, 1), |project, role| behave(project, role, "slow")),
-    kind("crash", &Role::ALL, (0, 4), |project, role| behave(project, role, "crashes")),
-    kind("hang", &[Web, Database, Migration], (0, 2), |project, role| behave(project, role, "hangs")),
-    kind(FIX, &Role::ALL, (0, 0), |project, role| behave(project, role, "sound")),
+    kind(
+        "healthcheck",
+        &[Web, Database, Cache, Worker],
+        (3, 1),
+        toggle_healthcheck,
+    ),
+    kind("restart", &Role::ALL, (3, 1), |project, role| {
+        change(project, role, |it| it.restart ^= true)
+    }),
+    kind("start-first", &[Web], (2, 1), |project, role| {
+        change(project, role, |it| it.start_first ^= true)
+    }),
+    kind(
+        "plain-depends-on",
+        &[Database, Migration],
+        (3, 1),
+        toggle_condition,
+    ),
+    kind("slow", WITH_DATA, (1, 1), |project, role| {
+        behave(project, role, "slow")
+    }),
+    kind("crash", &Role::ALL, (0, 4), |project, role| {
+        behave(project, role, "crashes")
+    }),
+    kind(
+        "hang",
+        &[Web, Database, Migration],
+        (0, 2),
+        |project, role| behave(project, role, "hangs"),
+    ),
+    kind(FIX, &Role::ALL, (0, 0), |project, role| {
+        behave(project, role, "sound")
+    }),
 ];
 
 /// Name of the edit that repairs a broken service.
@@ -56,7 +99,9 @@ pub const FIX: &str = "fix";
 
 impl Edit {
     pub fn named(name: &str, role: Role) -> Option<Self> {
-        let kind = EDITS.iter().find(|kind| kind.name == name && kind.roles.contains(&role))?;
+        let kind = EDITS
+            .iter()
+            .find(|kind| kind.name == name && kind.roles.contains(&role))?;
         Some(Self { kind, role })
     }
 
@@ -74,7 +119,12 @@ const fn kind(
     weights: (u32, u32),
     apply: fn(&mut Project, Role) -> Option<()>,
 ) -> EditKind {
-    EditKind { name, roles, weights, apply }
+    EditKind {
+        name,
+        roles,
+        weights,
+        apply,
+    }
 }
 
 fn change(project: &mut Project, role: Role, edit: impl FnOnce(&mut Service)) -> Option<()> {
@@ -85,7 +135,10 @@ fn add(project: &mut Project, role: Role) -> Option<()> {
     if role == Migration && !project.services.contains_key(&Database) {
         return None;
     }
-    project.services.entry(role).or_insert_with(|| Service::new(role));
+    project
+        .services
+        .entry(role)
+        .or_insert_with(|| Service::new(role));
     Some(())
 }
 
@@ -101,7 +154,10 @@ fn store(project: &mut Project, role: Role, storage: &'static str) -> Option<()>
 }
 
 fn rename_volume(project: &mut Project, role: Role) -> Option<()> {
-    let service = project.services.get_mut(&role).filter(|service| service.storage == "named")?;
+    let service = project
+        .services
+        .get_mut(&role)
+        .filter(|service| service.storage == "named")?;
     service.volume += 1;
     Some(())
 }

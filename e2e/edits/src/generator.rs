@@ -38,16 +38,25 @@ pub fn run_seed(seed: u64, known: &[KnownFailure]) -> Result<Outcome> {
     Ok(Outcome { script, violations })
 }
 
-fn generate(rng: &mut ChaCha8Rng, known: &[KnownFailure], script: &mut Script) -> Result<Vec<Violation>> {
+fn generate(
+    rng: &mut ChaCha8Rng,
+    known: &[KnownFailure],
+    script: &mut Script,
+) -> Result<Vec<Violation>> {
     let mut run = Run::new(known, Mutations::default())?;
     for index in 0..RELEASES {
-        let after = OVERLAPS.choose(rng).copied().filter(|_| index > 0 && rng.random_ratio(1, 3));
+        let after = OVERLAPS
+            .choose(rng)
+            .copied()
+            .filter(|_| index > 0 && rng.random_ratio(1, 3));
         run.wait(after)?;
         if !run.violations.is_empty() {
             break;
         }
 
-        let Some((release, prepared)) = draw(rng, &run, index == 0, after)? else { break };
+        let Some((release, prepared)) = draw(rng, &run, index == 0, after)? else {
+            break;
+        };
         script.releases.push(release.clone());
         run.execute(&release, prepared)?;
     }
@@ -63,7 +72,11 @@ fn draw(
     after: Option<u64>,
 ) -> Result<Option<(Release, Prepared)>> {
     for _ in 0..MAX_DRAWS {
-        let edits = if is_first { Some(shape(rng)?) } else { changes(rng, &run.project)? };
+        let edits = if is_first {
+            Some(shape(rng)?)
+        } else {
+            changes(rng, &run.project)?
+        };
         let release = Release { after, edits };
         if let Some(prepared) = run.prepare(&release)? {
             return Ok(Some((release, prepared)));
@@ -83,7 +96,9 @@ fn shape(rng: &mut ChaCha8Rng) -> Result<Vec<Edit>> {
     }
 
     let count = rng.random_range(0..=4);
-    extend(rng, &Project::default(), edits, count, |kind| kind.weights.0)
+    extend(rng, &Project::default(), edits, count, |kind| {
+        kind.weights.0
+    })
 }
 
 /// Returns the edits of a later release, or `None` for an undo.
@@ -93,11 +108,17 @@ fn changes(rng: &mut ChaCha8Rng, project: &Project) -> Result<Option<Vec<Edit>>>
     }
 
     // Most broken releases are fixed by the next one.
-    let broken =
-        project.services.iter().filter(|(_, service)| service.is_broken() && rng.random_ratio(9, 10));
-    let fixes: Vec<Edit> = broken.filter_map(|(&role, _)| Edit::named(FIX, role)).collect();
-    let count =
-        *[1, 1, 1, 2, 2, 3].choose(rng).context("there is no count")? - usize::from(!fixes.is_empty());
+    let broken = project
+        .services
+        .iter()
+        .filter(|(_, service)| service.is_broken() && rng.random_ratio(9, 10));
+    let fixes: Vec<Edit> = broken
+        .filter_map(|(&role, _)| Edit::named(FIX, role))
+        .collect();
+    let count = *[1, 1, 1, 2, 2, 3]
+        .choose(rng)
+        .context("there is no count")?
+        - usize::from(!fixes.is_empty());
     extend(rng, project, fixes, count, |kind| kind.weights.1).map(Some)
 }
 
@@ -109,13 +130,18 @@ fn extend(
     count: usize,
     weight: fn(&EditKind) -> u32,
 ) -> Result<Vec<Edit>> {
-    let edited = edits.iter().try_fold(project.clone(), |project, edit| edit.applied_to(&project));
+    let edited = edits
+        .iter()
+        .try_fold(project.clone(), |project, edit| edit.applied_to(&project));
     let mut project = edited.context("an edit is impossible")?;
 
     let length = edits.len() + count;
     while edits.len() < length {
         let kind = EDITS.choose_weighted(rng, weight)?;
-        let edit = Edit { kind, role: *kind.roles.choose(rng).context("an edit has no roles")? };
+        let edit = Edit {
+            kind,
+            role: *kind.roles.choose(rng).context("an edit has no roles")?,
+        };
         if let Some(edited) = edit.applied_to(&project) {
             project = edited;
             edits.push(edit);

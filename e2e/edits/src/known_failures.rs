@@ -38,8 +38,8 @@ impl KnownFailure {
         for entry in std::fs::read_dir(directory).context("cannot list the known failures")? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            let text =
-                std::fs::read_to_string(entry.path()).with_context(|| format!("cannot read {name}"))?;
+            let text = std::fs::read_to_string(entry.path())
+                .with_context(|| format!("cannot read {name}"))?;
             all.push(Self::parse(&name, &text).with_context(|| format!("cannot parse {name}"))?);
         }
         all.sort_by(|a, b| a.name.cmp(&b.name));
@@ -48,7 +48,8 @@ impl KnownFailure {
 
     /// Returns whether a violation is the expected one.
     pub fn is(&self, violation: &Violation) -> bool {
-        violation.promise == self.expected.promise && violation.text.starts_with(&self.expected.text)
+        violation.promise == self.expected.promise
+            && violation.text.starts_with(&self.expected.text)
     }
 
     pub(crate) fn avoids(&self, facts: &Facts) -> bool {
@@ -56,30 +57,48 @@ impl KnownFailure {
     }
 
     pub(crate) fn tolerates(&self, violation: &Violation, facts: &Facts) -> bool {
-        self.is(violation) && self.tolerate.iter().any(|condition| facts.satisfy(condition))
+        self.is(violation)
+            && self
+                .tolerate
+                .iter()
+                .any(|condition| facts.satisfy(condition))
     }
 
     fn parse(name: &str, text: &str) -> Result<Self> {
-        let (header, script) = text.split_once("\n\n").context("expected an empty line before the script")?;
+        let (header, script) = text
+            .split_once("\n\n")
+            .context("expected an empty line before the script")?;
         // An indented line continues the previous one.
         let header = header.replace("\n  ", " ");
-        let fields = header.lines().map(|line| line.split_once(": ").context("expected KEY: VALUE"));
+        let fields = header
+            .lines()
+            .map(|line| line.split_once(": ").context("expected KEY: VALUE"));
         let fields: Vec<(&str, &str)> = fields.collect::<Result<_>>()?;
         let keys = ["promise", "text", "cause", "avoid", "tolerate"];
         if let Some((key, _)) = fields.iter().find(|(key, _)| !keys.contains(key)) {
             bail!("the key {key} is unknown");
         }
 
-        let all =
-            |key: &str| Vec::from_iter(fields.iter().filter(|it| it.0 == key).map(|it| it.1.to_owned()));
+        let all = |key: &str| {
+            Vec::from_iter(
+                fields
+                    .iter()
+                    .filter(|it| it.0 == key)
+                    .map(|it| it.1.to_owned()),
+            )
+        };
         let one = |key: &str| all(key).pop().with_context(|| format!("{key} is missing"));
         one("cause")?;
         let promise = one("promise")?;
-        let promise = Promise::ALL.into_iter().find(|it| format!("{it:?}") == promise);
+        let promise = Promise::ALL
+            .into_iter()
+            .find(|it| format!("{it:?}") == promise);
         Ok(Self {
             name: name.to_owned(),
             script: script.parse()?,
-            expected: promise.context("the promise is unknown")?.violated(one("text")?),
+            expected: promise
+                .context("the promise is unknown")?
+                .violated(one("text")?),
             avoid: all("avoid"),
             tolerate: all("tolerate"),
         })

@@ -99,22 +99,42 @@ impl Program {
     pub fn of(pod: &Pod) -> Result<Self> {
         let spec = pod.spec.as_ref().context("a pod has no spec")?;
         let container = spec.containers.first().context("a pod has no container")?;
-        let image = container.image.clone().context("a container has no image")?;
-        let version = image.split([':', '-']).nth(1).context("an image has no tag")?.parse()?;
+        let image = container
+            .image
+            .clone()
+            .context("a container has no image")?;
+        let version = image
+            .split([':', '-'])
+            .nth(1)
+            .context("an image has no tag")?
+            .parse()?;
 
-        let mount = container.volume_mounts.iter().flatten().find(|mount| mount.mount_path == DATA_PATH);
-        let volume =
-            spec.volumes.iter().flatten().find(|it| mount.is_some_and(|mount| mount.name == it.name));
+        let mount = container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .find(|mount| mount.mount_path == DATA_PATH);
+        let volume = spec
+            .volumes
+            .iter()
+            .flatten()
+            .find(|it| mount.is_some_and(|mount| mount.name == it.name));
         let node = spec.node_name.clone().context("a pod has no node")?;
-        let directory = volume.map(|volume| match (&volume.persistent_volume_claim, &volume.host_path) {
-            (Some(claim), _) => Directory::Claim(claim.claim_name.clone()),
-            (None, Some(host)) => Directory::Host(node, host.path.clone()),
-            (None, None) => Directory::Pod(pod.name().to_owned()),
-        });
+        let directory =
+            volume.map(
+                |volume| match (&volume.persistent_volume_claim, &volume.host_path) {
+                    (Some(claim), _) => Directory::Claim(claim.claim_name.clone()),
+                    (None, Some(host)) => Directory::Host(node, host.path.clone()),
+                    (None, None) => Directory::Pod(pod.name().to_owned()),
+                },
+            );
 
         Ok(Self {
             role: Role::of(&image).context("an image is unknown")?,
-            service: pod.label(SERVICE_LABEL).context("a pod has no service")?.to_owned(),
+            service: pod
+                .label(SERVICE_LABEL)
+                .context("a pod has no service")?
+                .to_owned(),
             arguments: container.args.iter().flatten().cloned().collect(),
             has_variables: container.env_from.iter().flatten().next().is_some(),
             image,
@@ -140,7 +160,9 @@ impl Programs {
         };
 
         let load_balancer = spec.filter(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
-        let mut ports = load_balancer.into_iter().flat_map(|spec| spec.ports.iter().flatten());
+        let mut ports = load_balancer
+            .into_iter()
+            .flat_map(|spec| spec.ports.iter().flatten());
         if !ports.any(|port| port.port == i32::from(WEB_PORT)) {
             self.published.retain(|other| *other != name);
         } else if !self.published.contains(&name) {
@@ -161,15 +183,23 @@ impl Programs {
     /// Returns the pods and processes to which a Service sends requests.
     pub fn endpoints(&self, host: &str) -> impl Iterator<Item = (&String, &Process)> {
         let selected = self.selected(host);
-        self.processes.iter().filter(move |(_, it)| it.is_endpoint && selected == Some(&it.program.service))
+        self.processes
+            .iter()
+            .filter(move |(_, it)| it.is_endpoint && selected == Some(&it.program.service))
     }
 
     /// Returns whether a migration hangs, or waits for a database that does. A process that is already stopping does
     /// not count while another migration works: `--stop-jobs` would stop that one too.
     pub fn has_stuck_migration(&self) -> bool {
-        let is_migrating = self.processes.values().any(|it| matches!(it.state, State::Migrating(_)));
+        let is_migrating = self
+            .processes
+            .values()
+            .any(|it| matches!(it.state, State::Migrating(_)));
         let has = |role, state: State| {
-            let mut relevant = self.processes.values().filter(|it| it.stops_at.is_none() || !is_migrating);
+            let mut relevant = self
+                .processes
+                .values()
+                .filter(|it| it.stops_at.is_none() || !is_migrating);
             relevant.any(|it| it.program.role == role && it.state == state)
         };
         has(Role::Migration, State::Hanging)
@@ -178,12 +208,18 @@ impl Programs {
 
     /// Returns whether the process of a deleted pod still has the directory of a program. Nodes wait for its end.
     pub fn has_stopping_writer(&self, program: &Program) -> bool {
-        let mut stopping = self.processes.values().filter(|process| process.stops_at.is_some());
-        program.directory.is_some() && stopping.any(|process| process.program.directory == program.directory)
+        let mut stopping = self
+            .processes
+            .values()
+            .filter(|process| process.stops_at.is_some());
+        program.directory.is_some()
+            && stopping.any(|process| process.program.directory == program.directory)
     }
 
     pub fn answers(&self, pod: &str) -> bool {
-        self.processes.get(pod).is_some_and(|process| process.state == State::Answering)
+        self.processes
+            .get(pod)
+            .is_some_and(|process| process.state == State::Answering)
     }
 
     pub fn start(&mut self, pod: &str, program: Program, now: u64) {
@@ -198,8 +234,16 @@ impl Programs {
             Role::Web | Role::Worker | Role::Database => (State::Starting, Some(START_SECONDS)),
         };
         let due = seconds.map(|seconds| now + seconds);
-        self.processes
-            .insert(pod.to_owned(), Process { program, state, due, stops_at: None, is_endpoint: false });
+        self.processes.insert(
+            pod.to_owned(),
+            Process {
+                program,
+                state,
+                due,
+                stops_at: None,
+                is_endpoint: false,
+            },
+        );
     }
 
     /// Sends the stop signal at a time. The pod stops being an endpoint at once.
@@ -222,25 +266,41 @@ impl Programs {
 
     /// Returns the next time at which a process changes.
     pub fn timer(&self) -> Option<u64> {
-        self.processes.values().flat_map(|process| [process.due, process.stops_at]).flatten().min()
+        self.processes
+            .values()
+            .flat_map(|process| [process.due, process.stops_at])
+            .flatten()
+            .min()
     }
 
     /// Makes the changes that are due. Databases come first, so that a tie is no failure.
     pub fn advance(&mut self, now: u64) {
         let is_due = |time: Option<u64>| time.is_some_and(|time| time <= now);
-        let due = self.processes.iter().filter(|(_, it)| is_due(it.due) || is_due(it.stops_at));
-        let mut due: Vec<_> = due.map(|(pod, it)| (it.program.role != Role::Database, pod.clone())).collect();
+        let due = self
+            .processes
+            .iter()
+            .filter(|(_, it)| is_due(it.due) || is_due(it.stops_at));
+        let mut due: Vec<_> = due
+            .map(|(pod, it)| (it.program.role != Role::Database, pod.clone()))
+            .collect();
         due.sort();
 
         for (_, pod) in due {
-            let Some(mut process) = self.processes.remove(&pod) else { continue };
-            let exit = if is_due(process.due) { self.proceed(&mut process) } else { None };
+            let Some(mut process) = self.processes.remove(&pod) else {
+                continue;
+            };
+            let exit = if is_due(process.due) {
+                self.proceed(&mut process)
+            } else {
+                None
+            };
             let Some(code) = exit.or(is_due(process.stops_at).then_some(TERMINATED)) else {
                 self.processes.insert(pod, process);
                 continue;
             };
             if code == TERMINATED && matches!(process.state, State::Migrating(_)) {
-                self.violations.push(Promise::Data.violated("a running migration is killed"));
+                self.violations
+                    .push(Promise::Data.violated("a running migration is killed"));
             }
             self.exits.insert(pod, code);
         }
@@ -248,8 +308,12 @@ impl Programs {
 
     /// Lets the migrations begin whose database answers.
     pub fn connect_migrations(&mut self, now: u64) {
-        let waiting = self.processes.iter().filter(|(_, process)| process.state == State::Connecting);
-        let connection = |(pod, it): (&String, &Process)| Some((pod.clone(), self.connect(&it.program)?));
+        let waiting = self
+            .processes
+            .iter()
+            .filter(|(_, process)| process.state == State::Connecting);
+        let connection =
+            |(pod, it): (&String, &Process)| Some((pod.clone(), self.connect(&it.program)?));
         for (pod, database) in waiting.filter_map(connection).collect::<Vec<_>>() {
             if let Some(process) = self.processes.get_mut(&pod) {
                 process.state = State::Migrating(database);
@@ -261,7 +325,9 @@ impl Programs {
     /// Returns the pod of a database that answers a program.
     fn connect(&self, program: &Program) -> Option<String> {
         let mut endpoints = self.endpoints(program.database()?);
-        endpoints.find(|(_, process)| process.state == State::Answering).map(|(pod, _)| pod.clone())
+        endpoints
+            .find(|(_, process)| process.state == State::Answering)
+            .map(|(pod, _)| pod.clone())
     }
 
     /// Ends the current state of a process. Returns its exit code if it exits.
@@ -275,11 +341,18 @@ impl Programs {
             }
             State::Migrating(database) => {
                 let Some(database) = self.processes.get(database) else {
-                    self.violations.push(Promise::Data.violated("db is stopped under a running migration"));
+                    self.violations
+                        .push(Promise::Data.violated("db is stopped under a running migration"));
                     return Some(1);
                 };
-                let files = database.program.directory.as_ref().and_then(|it| self.files.get_mut(it));
-                files.into_iter().for_each(|files| files.migrations.extend([program.version]));
+                let files = database
+                    .program
+                    .directory
+                    .as_ref()
+                    .and_then(|it| self.files.get_mut(it));
+                files
+                    .into_iter()
+                    .for_each(|files| files.migrations.extend([program.version]));
                 Some(0)
             }
             _ => Some(1),
@@ -288,7 +361,9 @@ impl Programs {
 
     /// Opens and upgrades the files of a database. Returns `false` if they are of a later version.
     fn open_files(&mut self, program: &Program) -> bool {
-        let Some(directory) = &program.directory else { return true };
+        let Some(directory) = &program.directory else {
+            return true;
+        };
         let files = self.files.entry(directory.clone()).or_default();
         if files.format > program.version {
             return false;
@@ -301,7 +376,8 @@ impl Programs {
             has_opened && other.program.directory == program.directory
         };
         if self.processes.values().any(is_writer) {
-            self.violations.push(Promise::Data.violated("two databases have one directory"));
+            self.violations
+                .push(Promise::Data.violated("two databases have one directory"));
         }
         true
     }

@@ -53,8 +53,14 @@ pub struct Project {
 // === impl Role ===
 
 impl Role {
-    pub const ALL: [Self; 6] =
-        [Self::Web, Self::Database, Self::Cache, Self::Worker, Self::Migration, Self::Backup];
+    pub const ALL: [Self; 6] = [
+        Self::Web,
+        Self::Database,
+        Self::Cache,
+        Self::Worker,
+        Self::Migration,
+        Self::Backup,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -69,7 +75,9 @@ impl Role {
 
     /// Returns the role whose name begins the name of a service, a workload or an image.
     pub fn of(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|role| name.starts_with(role.name()))
+        Self::ALL
+            .into_iter()
+            .find(|role| name.starts_with(role.name()))
     }
 
     fn dependencies(self) -> &'static [Self] {
@@ -97,7 +105,11 @@ impl Service {
             variable: 0,
             command: 0,
             volume: 0,
-            storage: if role == Role::Database { "named" } else { "none" },
+            storage: if role == Role::Database {
+                "named"
+            } else {
+                "none"
+            },
             behavior: "sound",
             healthcheck: role == Role::Database,
             restart: role != Role::Migration,
@@ -133,7 +145,11 @@ impl Service {
 
     /// Returns the reference of the image, which determines what the program does: `ROLE:TAG-BEHAVIOR[-volume]`.
     pub fn image(&self, role: Role) -> String {
-        let volume = if self.storage == "image" { "-volume" } else { "" };
+        let volume = if self.storage == "image" {
+            "-volume"
+        } else {
+            ""
+        };
         format!("{role}:{}-{}{volume}", self.image, self.behavior)
     }
 
@@ -151,7 +167,9 @@ impl Service {
 
 impl Default for Project {
     fn default() -> Self {
-        Self { services: BTreeMap::from([(Role::Web, Service::new(Role::Web))]) }
+        Self {
+            services: BTreeMap::from([(Role::Web, Service::new(Role::Web))]),
+        }
     }
 }
 
@@ -159,18 +177,30 @@ impl Project {
     /// Returns whether `docker compose up` would run all services, given files that the database can read.
     pub fn is_sound(&self) -> bool {
         // A worker exits if its database does not answer yet, so it must wait for that, or be restarted.
-        let may_be_early = self.services.get(&Role::Database).is_some_and(|it| it.plain || !it.healthcheck);
-        let stays_down = may_be_early && self.services.get(&Role::Worker).is_some_and(|it| !it.restart);
+        let may_be_early = self
+            .services
+            .get(&Role::Database)
+            .is_some_and(|it| it.plain || !it.healthcheck);
+        let stays_down = may_be_early
+            && self
+                .services
+                .get(&Role::Worker)
+                .is_some_and(|it| !it.restart);
         !stays_down && !self.services.values().any(Service::is_broken)
     }
 
     /// Returns whether both projects have a service, with the same settings and arguments.
     pub fn has_same(&self, role: Role, other: &Self) -> bool {
-        let (Some(own), Some(others)) = (self.services.get(&role), other.services.get(&role)) else {
+        let (Some(own), Some(others)) = (self.services.get(&role), other.services.get(&role))
+        else {
             return false;
         };
         // `plain` is written in the services that depend on this one.
-        let has_same_settings = *own == Service { plain: own.plain, ..others.clone() };
+        let has_same_settings = *own
+            == Service {
+                plain: own.plain,
+                ..others.clone()
+            };
         has_same_settings && self.command(role, own) == other.command(role, others)
     }
 
@@ -189,20 +219,43 @@ impl Project {
 
     /// Returns the definition of a service in the Compose file, or null.
     fn definition(&self, role: Role) -> Value {
-        let Some(service) = self.services.get(&role) else { return Value::Null };
-        let mut definition = json!({"image": service.image(role), "command": self.command(role, service)});
+        let Some(service) = self.services.get(&role) else {
+            return Value::Null;
+        };
+        let mut definition =
+            json!({"image": service.image(role), "command": self.command(role, service)});
 
         let mounts = self.mounts(role, service);
         let dependencies = self.dependencies(role);
-        let restart = if role == Role::Migration { "on-failure" } else { "unless-stopped" };
+        let restart = if role == Role::Migration {
+            "on-failure"
+        } else {
+            "unless-stopped"
+        };
         let optional = [
             ("volumes", !mounts.is_empty(), json!(mounts)),
             ("depends_on", !dependencies.is_empty(), dependencies.into()),
-            ("ports", role == Role::Web, json!([format!("{WEB_PORT}:{WEB_PORT}")])),
-            ("environment", service.variable > 0, json!({"SETTING": service.variable})),
-            ("healthcheck", service.healthcheck, json!({"test": ["CMD", "check"]})),
+            (
+                "ports",
+                role == Role::Web,
+                json!([format!("{WEB_PORT}:{WEB_PORT}")]),
+            ),
+            (
+                "environment",
+                service.variable > 0,
+                json!({"SETTING": service.variable}),
+            ),
+            (
+                "healthcheck",
+                service.healthcheck,
+                json!({"test": ["CMD", "check"]}),
+            ),
             ("restart", service.restart, restart.into()),
-            ("deploy", service.start_first, json!({"update_config": {"order": "start-first"}})),
+            (
+                "deploy",
+                service.start_first,
+                json!({"update_config": {"order": "start-first"}}),
+            ),
         ];
         for (key, _, value) in optional.into_iter().filter(|(_, is_set, _)| *is_set) {
             definition[key] = value;
@@ -215,13 +268,17 @@ impl Project {
         let database = self.services.get(&Role::Database);
         let database = database.filter(|_| role.dependencies().contains(&Role::Database));
         let host = database.map(|database| database.name(Role::Database));
-        [numbered("run", service.command)].into_iter().chain(host).collect()
+        [numbered("run", service.command)]
+            .into_iter()
+            .chain(host)
+            .collect()
     }
 
     fn mounts(&self, role: Role, service: &Service) -> Vec<String> {
         if role == Role::Backup {
-            let mount =
-                |(&role, other): (&Role, &Service)| Some(format!("{}:/{role}:ro", other.source(role)?));
+            let mount = |(&role, other): (&Role, &Service)| {
+                Some(format!("{}:/{role}:ro", other.source(role)?))
+            };
             return self.services.iter().filter_map(mount).collect();
         }
 
@@ -248,5 +305,9 @@ impl Project {
 }
 
 fn numbered(name: &str, number: u32) -> String {
-    if number == 0 { name.to_owned() } else { format!("{name}{number}") }
+    if number == 0 {
+        name.to_owned()
+    } else {
+        format!("{name}{number}")
+    }
 }

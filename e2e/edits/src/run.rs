@@ -78,7 +78,9 @@ pub fn replay(
     let mut run = Run::new(known, mutations)?;
     for release in &script.releases {
         run.wait(release.after)?;
-        let prepared = run.prepare(release)?.with_context(|| format!("`{release}` is impossible"))?;
+        let prepared = run
+            .prepare(release)?
+            .with_context(|| format!("`{release}` is impossible"))?;
         run.execute(release, prepared)?;
     }
     run.wait(None)?;
@@ -89,7 +91,10 @@ pub fn replay(
 
 impl Default for Mutations {
     fn default() -> Self {
-        Self { plan: |_| {}, write: |_| {} }
+        Self {
+            plan: |_| {},
+            write: |_| {},
+        }
     }
 }
 
@@ -117,33 +122,59 @@ impl<'a> Run<'a> {
     /// Returns the project and the facts of a release. `None` if it is impossible, or a known failure avoids it.
     pub fn prepare(&self, release: &Release) -> Result<Option<Prepared>> {
         let (project, undone) = if let Some(edits) = &release.edits {
-            let edited =
-                edits.iter().try_fold(self.project.clone(), |project, edit| edit.applied_to(&project));
-            let Some(project) = edited else { return Ok(None) };
+            let edited = edits
+                .iter()
+                .try_fold(self.project.clone(), |project, edit| {
+                    edit.applied_to(&project)
+                });
+            let Some(project) = edited else {
+                return Ok(None);
+            };
             (project, None)
         } else {
             // The developer also reverts the files.
-            let Some((number, spec)) = commands::undo(&self.cluster)? else { return Ok(None) };
-            (self.revisions.get(&number).context("a revision is unknown")?.clone(), Some(spec))
+            let Some((number, spec)) = commands::undo(&self.cluster)? else {
+                return Ok(None);
+            };
+            (
+                self.revisions
+                    .get(&number)
+                    .context("a revision is unknown")?
+                    .clone(),
+                Some(spec),
+            )
         };
 
         let mut facts = Facts::of(&self.running, &project);
         facts.add_if(undone.is_some(), "undo");
         facts.add_if(!self.plans.is_empty(), "overlap");
         facts.add_if(!self.is_sound(&project), "unsound");
-        facts.add_if(self.last_revision().is_some_and(|last| last.phase.has_failed()), "after-failure");
         facts.add_if(
-            self.cluster.app.as_ref().is_some_and(|app| app.spec.rollback_to.is_some()),
+            self.last_revision()
+                .is_some_and(|last| last.phase.has_failed()),
+            "after-failure",
+        );
+        facts.add_if(
+            self.cluster
+                .app
+                .as_ref()
+                .is_some_and(|app| app.spec.rollback_to.is_some()),
             "after-undo",
         );
         for role in Role::ALL {
-            let is_repeated = self.revisions.values().any(|earlier| earlier.has_same(role, &project));
+            let is_repeated = self
+                .revisions
+                .values()
+                .any(|earlier| earlier.has_same(role, &project));
             facts.add_if(is_repeated, &format!("repeated.{role}"));
 
             for process in self.cluster.programs.processes.values() {
                 let has_role = process.program.role == role;
                 facts.add_if(has_role, &format!("running.{role}"));
-                facts.add_if(has_role && process.stops_at.is_some(), &format!("stopping.{role}"));
+                facts.add_if(
+                    has_role && process.stops_at.is_some(),
+                    &format!("stopping.{role}"),
+                );
             }
         }
 
@@ -156,12 +187,22 @@ impl<'a> Run<'a> {
             Some(spec) => Some((spec, Vec::new())),
             None => commands::translate(&self.cluster, &project)?,
         };
-        Ok(content.map(|(spec, secrets)| Prepared { facts, project, spec, secrets }))
+        Ok(content.map(|(spec, secrets)| Prepared {
+            facts,
+            project,
+            spec,
+            secrets,
+        }))
     }
 
     /// Runs the command of a release, without waiting for its rollout.
     pub fn execute(&mut self, release: &Release, prepared: Prepared) -> Result<()> {
-        let Prepared { facts, project, mut spec, secrets } = prepared;
+        let Prepared {
+            facts,
+            project,
+            mut spec,
+            secrets,
+        } = prepared;
         self.project = project;
 
         // The developer gives up a migration that does nothing.
@@ -175,9 +216,14 @@ impl<'a> Run<'a> {
         (self.mutate_plan)(&mut plan);
         self.log(format!("{release}\n{}", plan.lines().join("\n")));
 
-        let Some(spec) = change.spec() else { return Ok(()) };
+        let Some(spec) = change.spec() else {
+            return Ok(());
+        };
         self.cluster.write_app(spec, secrets)?;
-        self.revisions.insert(self.last_revision().map_or(1, |last| last.number + 1), self.project.clone());
+        self.revisions.insert(
+            self.last_revision().map_or(1, |last| last.number + 1),
+            self.project.clone(),
+        );
         self.running.push(self.project.clone());
         if self.plans.is_empty() {
             self.client.begin_command();
@@ -198,7 +244,10 @@ impl<'a> Run<'a> {
         let limit = self.cluster.store.now + seconds.unwrap_or(MAX_ROLLOUT_SECONDS);
         let has_ended = |run: &Self| {
             let phase = run.last_revision().map(|last| last.phase);
-            matches!(phase, Some(Phase::Succeeded | Phase::RolledBack | Phase::Failed))
+            matches!(
+                phase,
+                Some(Phase::Succeeded | Phase::RolledBack | Phase::Failed)
+            )
         };
         if self.run_until(limit, has_ended)? {
             self.run_until(self.cluster.store.now + STOP_SECONDS, |_| false)?;
@@ -217,8 +266,14 @@ impl<'a> Run<'a> {
 
             // Nothing changes until the next timer, so one request stands for those of each second until then.
             let mut violations = std::mem::take(&mut self.cluster.programs.violations);
-            let failure = self.last_revision().and_then(|last| last.message.clone()).unwrap_or_default();
-            violations.extend(self.client.request(&self.cluster.programs, &self.plans, &failure));
+            let failure = self
+                .last_revision()
+                .and_then(|last| last.message.clone())
+                .unwrap_or_default();
+            violations.extend(
+                self.client
+                    .request(&self.cluster.programs, &self.plans, &failure),
+            );
             self.report(violations);
 
             let now = self.cluster.store.now;
@@ -234,9 +289,15 @@ impl<'a> Run<'a> {
         let status = app.status.as_ref().context("the App has no status")?;
         let revision = status.revisions.last().context("the App has no revision")?;
         let message = revision.message.as_deref().unwrap_or("no message");
-        self.log(format!("revision {}: {:?}: {message}", revision.number, revision.phase));
+        self.log(format!(
+            "revision {}: {:?}: {message}",
+            revision.number, revision.phase
+        ));
 
-        let project = self.revisions.get(&revision.number).context("a revision is unknown")?;
+        let project = self
+            .revisions
+            .get(&revision.number)
+            .context("a revision is unknown")?;
         // A database that hangs cannot be told from one that converts its files, so a rollback leaves it alone.
         let is_broken = |kept: &KeptService| {
             let service = Role::of(&kept.service)
@@ -244,9 +305,16 @@ impl<'a> Run<'a> {
             service.is_some_and(|service| service.behavior == "hangs" && !service.healthcheck)
         };
         // For the same reason, a revision with such a database can succeed, and be the one to return to.
-        let target = KeptService { service: Role::Database.to_string(), revision: status.target_revision };
-        let keeps_database = status.kept.iter().any(|it| Role::of(&it.service) == Some(Role::Database));
-        let runs_broken = status.kept.iter().any(is_broken) || !keeps_database && is_broken(&target);
+        let target = KeptService {
+            service: Role::Database.to_string(),
+            revision: status.target_revision,
+        };
+        let keeps_database = status
+            .kept
+            .iter()
+            .any(|it| Role::of(&it.service) == Some(Role::Database));
+        let runs_broken =
+            status.kept.iter().any(is_broken) || !keeps_database && is_broken(&target);
         let ended = Ended {
             cluster: &self.cluster,
             client: &self.client,
@@ -257,33 +325,52 @@ impl<'a> Run<'a> {
             is_undo: app.spec.rollback_to.is_some(),
             is_rolled_back: status.target_revision != revision.number && !runs_broken,
             undoes_failure: status.revisions.iter().any(|it| {
-                it.phase == Phase::Failed && (status.target_revision..revision.number).contains(&it.number)
+                it.phase == Phase::Failed
+                    && (status.target_revision..revision.number).contains(&it.number)
             }),
             is_sound: self.is_sound(project),
-            advises_stop_jobs: status.conditions.iter().any(|it| it.message.contains("--stop-jobs")),
+            advises_stop_jobs: status
+                .conditions
+                .iter()
+                .any(|it| it.message.contains("--stop-jobs")),
         };
         self.report(ended.violations());
 
-        let applied =
-            status.workloads.iter().filter(|it| it.kind == "Deployment" && it.applied_digest.is_none());
-        let unready =
-            applied.filter(|it| revision.phase == Phase::Failed && it.state != WorkloadState::Ready);
+        let applied = status
+            .workloads
+            .iter()
+            .filter(|it| it.kind == "Deployment" && it.applied_digest.is_none());
+        let unready = applied
+            .filter(|it| revision.phase == Phase::Failed && it.state != WorkloadState::Ready);
         self.unfinished = unready.map(|it| it.service.clone()).collect();
         // After a rollback, the status has no state for what only the failed revision has.
         let programs = &self.cluster.programs;
         let is_unfinished = |id: &&ObjectId| {
-            let mut pods = programs.processes.iter().filter(|(_, it)| it.program.service == id.name);
+            let mut pods = programs
+                .processes
+                .iter()
+                .filter(|(_, it)| it.program.service == id.name);
             id.kind == "Deployment"
                 && status.workloads.iter().all(|it| it.name != id.name)
                 && !pods.any(|(pod, _)| programs.answers(pod))
         };
-        self.unfinished.extend(status.objects.iter().filter(is_unfinished).map(|id| id.name.clone()));
+        self.unfinished.extend(
+            status
+                .objects
+                .iter()
+                .filter(is_unfinished)
+                .map(|id| id.name.clone()),
+        );
 
         if revision.phase != Phase::Failed {
             self.running = Vec::from_iter(self.revisions.get(&status.target_revision).cloned());
         }
         if revision.phase == Phase::Failed && status.target_revision == revision.number {
-            self.confirmed = self.plans.iter().flat_map(|plan| plan.data_loss.clone()).collect();
+            self.confirmed = self
+                .plans
+                .iter()
+                .flat_map(|plan| plan.data_loss.clone())
+                .collect();
         }
         self.plans.clear();
         self.facts.clear();
@@ -296,7 +383,13 @@ impl<'a> Run<'a> {
 
     /// Returns whether a project is sound, and its database is not older than any files.
     fn is_sound(&self, project: &Project) -> bool {
-        let format = self.cluster.programs.files.values().map(|files| files.format).max();
+        let format = self
+            .cluster
+            .programs
+            .files
+            .values()
+            .map(|files| files.format)
+            .max();
         let database = project.services.get(&Role::Database);
         project.is_sound() && database.is_none_or(|database| Some(database.image) >= format)
     }

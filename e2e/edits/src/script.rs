@@ -31,13 +31,20 @@ pub struct Release {
 impl Script {
     /// Returns the text of each beginning of the script, up to the whole one.
     pub fn prefixes(&self) -> impl Iterator<Item = String> {
-        (1..=self.releases.len()).map(|end| Self { releases: self.releases[..end].to_vec() }.to_string())
+        (1..=self.releases.len()).map(|end| {
+            Self {
+                releases: self.releases[..end].to_vec(),
+            }
+            .to_string()
+        })
     }
 }
 
 impl fmt::Display for Script {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.releases.iter().try_for_each(|release| writeln!(f, "{release}"))
+        self.releases
+            .iter()
+            .try_for_each(|release| writeln!(f, "{release}"))
     }
 }
 
@@ -46,8 +53,13 @@ impl FromStr for Script {
 
     fn from_str(text: &str) -> Result<Self> {
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-        let releases = lines.map(|line| line.parse().with_context(|| format!("cannot parse {line:?}")));
-        Ok(Self { releases: releases.collect::<Result<_>>()? })
+        let releases = lines.map(|line| {
+            line.parse()
+                .with_context(|| format!("cannot parse {line:?}"))
+        });
+        Ok(Self {
+            releases: releases.collect::<Result<_>>()?,
+        })
     }
 }
 
@@ -59,8 +71,13 @@ impl fmt::Display for Release {
             write!(f, "after {seconds}s ")?;
         }
 
-        let Some(edits) = &self.edits else { return f.write_str("undo") };
-        let edits: Vec<_> = edits.iter().map(|edit| format!(" {} {}", edit.kind.name, edit.role)).collect();
+        let Some(edits) = &self.edits else {
+            return f.write_str("undo");
+        };
+        let edits: Vec<_> = edits
+            .iter()
+            .map(|edit| format!(" {} {}", edit.kind.name, edit.role))
+            .collect();
         write!(f, "deploy:{}", edits.join(","))
     }
 }
@@ -69,7 +86,10 @@ impl FromStr for Release {
     type Err = Error;
 
     fn from_str(line: &str) -> Result<Self> {
-        let (after, command) = match line.strip_prefix("after ").and_then(|rest| rest.split_once("s ")) {
+        let (after, command) = match line
+            .strip_prefix("after ")
+            .and_then(|rest| rest.split_once("s "))
+        {
             Some((seconds, command)) => (Some(seconds.parse()?), command),
             None => (None, line),
         };
@@ -77,13 +97,24 @@ impl FromStr for Release {
             return Ok(Self { after, edits: None });
         }
 
-        let edits = command.strip_prefix("deploy:").context("expected `deploy:` or `undo`")?;
-        let edits = edits.split(',').map(str::trim).filter(|edit| !edit.is_empty()).map(parse_edit);
-        Ok(Self { after, edits: Some(edits.collect::<Result<_>>()?) })
+        let edits = command
+            .strip_prefix("deploy:")
+            .context("expected `deploy:` or `undo`")?;
+        let edits = edits
+            .split(',')
+            .map(str::trim)
+            .filter(|edit| !edit.is_empty())
+            .map(parse_edit);
+        Ok(Self {
+            after,
+            edits: Some(edits.collect::<Result<_>>()?),
+        })
     }
 }
 
 fn parse_edit(text: &str) -> Result<Edit> {
-    let edit = text.split_once(' ').and_then(|(name, role)| Edit::named(name, Role::of(role)?));
+    let edit = text
+        .split_once(' ')
+        .and_then(|(name, role)| Edit::named(name, Role::of(role)?));
     edit.with_context(|| format!("there is no edit {text:?}"))
 }

@@ -17,7 +17,8 @@ pub fn shrink(
     // A script that cannot run does not have the violation.
     let fails = |script: &Script| {
         has_possible_edits(script)
-            && replay(script, known, mutations).is_ok_and(|(violations, _)| violations.contains(violation))
+            && replay(script, known, mutations)
+                .is_ok_and(|(violations, _)| violations.contains(violation))
     };
 
     // After a success, the search continues at the same position: earlier candidates would mostly fail again.
@@ -52,7 +53,10 @@ fn simpler(script: &Script) -> Vec<Script> {
         without_release.push(shorter.clone());
 
         // The next release can make the edits instead.
-        let next = shorter.releases.get_mut(index).and_then(|next| next.edits.as_mut());
+        let next = shorter
+            .releases
+            .get_mut(index)
+            .and_then(|next| next.edits.as_mut());
         if let Some((next, edits)) = next.zip(release.edits.as_ref()) {
             next.splice(..0, edits.iter().copied());
             without_release.push(shorter);
@@ -76,16 +80,31 @@ fn simpler(script: &Script) -> Vec<Script> {
 /// Returns the edits without one, and without two of one service, of which the second may need or revert the first.
 fn fewer(edits: &[Edit]) -> Vec<Vec<Edit>> {
     let without = |removed: [usize; 2]| {
-        let kept = edits.iter().enumerate().filter(|(position, _)| !removed.contains(position));
+        let kept = edits
+            .iter()
+            .enumerate()
+            .filter(|(position, _)| !removed.contains(position));
         kept.map(|(_, edit)| *edit).collect()
     };
 
-    let pairs = (0..edits.len()).flat_map(|first| (first..edits.len()).map(move |second| [first, second]));
-    pairs.filter(|[first, second]| edits[*first].role == edits[*second].role).map(without).collect()
+    let pairs =
+        (0..edits.len()).flat_map(|first| (first..edits.len()).map(move |second| [first, second]));
+    pairs
+        .filter(|[first, second]| edits[*first].role == edits[*second].role)
+        .map(without)
+        .collect()
 }
 
 /// Rejects most impossible scripts without running them. The project after an undo is not known here.
 fn has_possible_edits(script: &Script) -> bool {
-    let mut edits = script.releases.iter().map_while(|release| release.edits.as_ref()).flatten();
-    edits.try_fold(Project::default(), |project, edit| edit.applied_to(&project)).is_some()
+    let mut edits = script
+        .releases
+        .iter()
+        .map_while(|release| release.edits.as_ref())
+        .flatten();
+    edits
+        .try_fold(Project::default(), |project, edit| {
+            edit.applied_to(&project)
+        })
+        .is_some()
 }

@@ -28,7 +28,10 @@ impl Promise {
     pub(crate) const ALL: [Self; 4] = [Self::Data, Self::Uptime, Self::Result, Self::Plan];
 
     pub(crate) fn violated(self, text: impl Into<String>) -> Violation {
-        Violation { promise: self, text: text.into() }
+        Violation {
+            promise: self,
+            text: text.into(),
+        }
     }
 }
 

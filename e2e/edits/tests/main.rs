@@ -18,8 +18,12 @@ fn known_failures() -> Result<Vec<KnownFailure>> {
 }
 
 fn number(variable: &str, default: u64) -> Result<u64> {
-    let Some(text) = std::env::var_os(variable) else { return Ok(default) };
-    text.to_string_lossy().parse().with_context(|| format!("{variable} must be a number"))
+    let Some(text) = std::env::var_os(variable) else {
+        return Ok(default);
+    };
+    text.to_string_lossy()
+        .parse()
+        .with_context(|| format!("{variable} must be a number"))
 }
 
 /// Runs seeds on two threads.
@@ -35,7 +39,9 @@ fn run_seeds(first: u64, count: u64, known: &[KnownFailure]) -> Result<BTreeMap<
     std::thread::scope(|scope| {
         let other = scope.spawn(work);
         let own = work()?;
-        let other = other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        let other = other
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         Ok(own.into_iter().chain(other).collect())
     })
 }
@@ -43,25 +49,53 @@ fn run_seeds(first: u64, count: u64, known: &[KnownFailure]) -> Result<BTreeMap<
 /// README.md describes the variables.
 #[test]
 fn random_edits_keep_the_promises() -> Result<()> {
-    let known = if number("ORLOP_EDITS_AVOID", 1)? == 0 { Vec::new() } else { known_failures()? };
-    let outcomes =
-        run_seeds(number("ORLOP_EDITS_FIRST_SEED", 0)?, number("ORLOP_EDITS_SEEDS", SEEDS)?, &known)?;
-    let sequences: BTreeSet<String> = outcomes.values().flat_map(|it| it.script.prefixes()).collect();
-    println!("{} distinct sequences of {} seeds", sequences.len(), outcomes.len());
+    let known = if number("ORLOP_EDITS_AVOID", 1)? == 0 {
+        Vec::new()
+    } else {
+        known_failures()?
+    };
+    let outcomes = run_seeds(
+        number("ORLOP_EDITS_FIRST_SEED", 0)?,
+        number("ORLOP_EDITS_SEEDS", SEEDS)?,
+        &known,
+    )?;
+    let sequences: BTreeSet<String> = outcomes
+        .values()
+        .flat_map(|it| it.script.prefixes())
+        .collect();
+    println!(
+        "{} distinct sequences of {} seeds",
+        sequences.len(),
+        outcomes.len()
+    );
 
     let mut seeds = BTreeMap::<&Violation, Vec<u64>>::new();
     for (seed, outcome) in &outcomes {
-        outcome.violations.iter().for_each(|violation| seeds.entry(violation).or_default().push(*seed));
+        outcome
+            .violations
+            .iter()
+            .for_each(|violation| seeds.entry(violation).or_default().push(*seed));
     }
     for (violation, seeds) in &seeds {
-        let seed = seeds.iter().min_by_key(|seed| outcomes[seed].script.prefixes().count()).unwrap();
+        let seed = seeds
+            .iter()
+            .min_by_key(|seed| outcomes[seed].script.prefixes().count())
+            .unwrap();
         println!("\n{violation}\nseed {seed}, of {seeds:?}");
         if number("ORLOP_EDITS_SHRINK", 1)? == 0 {
             println!("{}", outcomes[seed].script);
             continue;
         }
-        let script = shrink(&outcomes[seed].script, violation, &known, Mutations::default());
-        println!("{script}\n{}", replay(&script, &known, Mutations::default())?.1.join("\n"));
+        let script = shrink(
+            &outcomes[seed].script,
+            violation,
+            &known,
+            Mutations::default(),
+        );
+        println!(
+            "{script}\n{}",
+            replay(&script, &known, Mutations::default())?.1.join("\n")
+        );
     }
     ensure!(seeds.is_empty(), "{} different violations", seeds.len());
     Ok(())
@@ -70,7 +104,9 @@ fn random_edits_keep_the_promises() -> Result<()> {
 #[test]
 #[ignore = "runs the script in ORLOP_EDITS_SCRIPT"]
 fn script() -> Result<()> {
-    let script = std::env::var("ORLOP_EDITS_SCRIPT")?.replace(';', "\n").parse()?;
+    let script = std::env::var("ORLOP_EDITS_SCRIPT")?
+        .replace(';', "\n")
+        .parse()?;
     let (violations, timeline) = replay(&script, &[], Mutations::default())?;
     println!("{}", timeline.join("\n"));
     ensure!(violations.is_empty(), "the script violates promises");
@@ -85,10 +121,18 @@ fn known_failures_fail() -> Result<()> {
         let (violations, timeline) =
             replay(&known.script, &[], Mutations::default()).context(name.clone())?;
         if !violations.iter().any(|violation| known.is(violation)) {
-            passing.push(format!("{name} lacks `{}`:\n{}", known.expected, timeline.join("\n")));
+            passing.push(format!(
+                "{name} lacks `{}`:\n{}",
+                known.expected,
+                timeline.join("\n")
+            ));
         }
     }
-    ensure!(passing.is_empty(), "delete the files of faults that are fixed\n{}", passing.join("\n"));
+    ensure!(
+        passing.is_empty(),
+        "delete the files of faults that are fixed\n{}",
+        passing.join("\n")
+    );
     Ok(())
 }
 
@@ -98,8 +142,11 @@ fn scripts_keep_the_promises() -> Result<()> {
     let mut failures = Vec::new();
     for block in include_str!("scripts.txt").split("\n\n") {
         let (name, script) = block.split_once('\n').context("a script has no name")?;
-        failures
-            .extend(check(script, Mutations::default(), &[]).err().map(|error| format!("{name}: {error:#}")));
+        failures.extend(
+            check(script, Mutations::default(), &[])
+                .err()
+                .map(|error| format!("{name}: {error:#}")),
+        );
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
     Ok(())
@@ -109,22 +156,34 @@ fn scripts_keep_the_promises() -> Result<()> {
 fn check(script: &str, mutations: Mutations, expected: &[&str]) -> Result<()> {
     let (violations, timeline) = replay(&script.parse()?, &[], mutations)?;
     let found: Vec<String> = violations.iter().map(ToString::to_string).collect();
-    ensure!(found == expected, "expected {expected:?}:\n{}", timeline.join("\n"));
+    ensure!(
+        found == expected,
+        "expected {expected:?}:\n{}",
+        timeline.join("\n")
+    );
     Ok(())
 }
 
 fn in_plan(plan: fn(&mut Plan)) -> Mutations {
-    Mutations { plan, ..Mutations::default() }
+    Mutations {
+        plan,
+        ..Mutations::default()
+    }
 }
 
 fn in_writes(write: fn(&mut ApiWrite)) -> Mutations {
-    Mutations { write, ..Mutations::default() }
+    Mutations {
+        write,
+        ..Mutations::default()
+    }
 }
 
 /// Returns the value at a JSON pointer in the body of a write.
 fn field<'a>(write: &'a mut ApiWrite, pointer: &str) -> Option<&'a mut Value> {
     match write {
-        ApiWrite::Patch { body, .. } | ApiWrite::Create { object: body, .. } => body.pointer_mut(pointer),
+        ApiWrite::Patch { body, .. } | ApiWrite::Create { object: body, .. } => {
+            body.pointer_mut(pointer)
+        }
         _ => None,
     }
 }
@@ -141,17 +200,26 @@ fn only_announced_data_loss_is_excused() -> Result<()> {
     check(script, Mutations::default(), &[])?;
 
     let silent = in_plan(|plan| plan.data_loss.clear());
-    check(script, silent, &["Data: writes to a claim are lost, and the plan does not say so (web)"])
+    check(
+        script,
+        silent,
+        &["Data: writes to a claim are lost, and the plan does not say so (web)"],
+    )
 }
 
 #[test]
 fn rolling_update_of_a_database_has_two_writers() -> Result<()> {
     let write = |write: &mut ApiWrite| {
-        if let Some(strategy) = field(write, "/spec/strategy").filter(|it| it["type"] == "Recreate") {
+        if let Some(strategy) = field(write, "/spec/strategy").filter(|it| it["type"] == "Recreate")
+        {
             strategy["type"] = "RollingUpdate".into();
         }
     };
-    check("deploy: add db\ndeploy: command db", in_writes(write), &["Data: two databases have one directory"])
+    check(
+        "deploy: add db\ndeploy: command db",
+        in_writes(write),
+        &["Data: two databases have one directory"],
+    )
 }
 
 #[test]
@@ -175,18 +243,34 @@ fn wrong_images_are_wrong_results() -> Result<()> {
     )?;
 
     let crashing = in_writes(|write| replace_image(write, "web:1-sound", "web:1-crashes"));
-    check("deploy:", crashing, &["Result: a sound release fails: Crashed of web"])
+    check(
+        "deploy:",
+        crashing,
+        &["Result: a sound release fails: Crashed of web"],
+    )
 }
 
 #[test]
 fn plan_must_name_exactly_the_replaced_pods() -> Result<()> {
     let empty = in_plan(|plan| plan.steps.clear());
-    check("deploy:", empty, &["Plan: pods are replaced that the plan does not name (web)"])?;
+    check(
+        "deploy:",
+        empty,
+        &["Plan: pods are replaced that the plan does not name (web)"],
+    )?;
 
     let surplus = in_plan(|plan| {
-        plan.steps.push(Step::new(Action::Create, Object::new("Deployment", "shop", "db"), String::new()));
+        plan.steps.push(Step::new(
+            Action::Create,
+            Object::new("Deployment", "shop", "db"),
+            String::new(),
+        ));
     });
-    check("deploy:", surplus, &["Plan: the plan names pods that are not replaced (db)"])
+    check(
+        "deploy:",
+        surplus,
+        &["Plan: the plan names pods that are not replaced (db)"],
+    )
 }
 
 #[test]
@@ -197,6 +281,9 @@ fn scripts_are_shrunk_and_can_be_parsed_again() -> Result<()> {
 
     let outdated = in_writes(|write| replace_image(write, "web:2-sound", "web:1-sound"));
     let (violations, _) = replay(&script, &[], outdated)?;
-    assert_eq!(shrink(&script, &violations[0], &[], outdated).to_string(), "deploy: image web\n");
+    assert_eq!(
+        shrink(&script, &violations[0], &[], outdated).to_string(),
+        "deploy: image web\n"
+    );
     Ok(())
 }

@@ -7,8 +7,8 @@ use annotations_core::class::Dialect;
 use annotations_core::reading;
 use gateway_core::forwarded::TrustedProxies;
 use gateway_core::model::{
-    AcmeChallenges, Backend, Config, Filter, HeaderModifier, Listener, Match, PathMatch, Protocol, Route,
-    VirtualHost,
+    AcmeChallenges, Backend, Config, Filter, HeaderModifier, Listener, Match, PathMatch, Protocol,
+    Route, VirtualHost,
 };
 use gateway_core::plan::{Action, Check, Connection, Context, plan_request};
 use gateway_core::proxy_protocol::{self, Parsed};
@@ -20,26 +20,51 @@ const LISTENER: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::UNSP
 
 /// Routes to the service `open`, except for `/admin`, which removes the header `X-Role` and goes to `protected`.
 static ROUTER: LazyLock<Router> = LazyLock::new(|| {
-    let admin = Match { path: PathMatch::Prefix("/admin".into()), ..Match::default() };
-    let filter =
-        Filter::RequestHeaders(HeaderModifier { remove: vec!["x-role".into()], ..Default::default() });
-    router(vec![route_to("open", Match::default(), Vec::new()), route_to("protected", admin, vec![filter])])
+    let admin = Match {
+        path: PathMatch::Prefix("/admin".into()),
+        ..Match::default()
+    };
+    let filter = Filter::RequestHeaders(HeaderModifier {
+        remove: vec!["x-role".into()],
+        ..Default::default()
+    });
+    router(vec![
+        route_to("open", Match::default(), Vec::new()),
+        route_to("protected", admin, vec![filter]),
+    ])
 });
 
 /// Plans a request, whose first line is its target and whose other lines are headers. It must neither reach `/admin`
 /// unprotected, nor forge a header.
 pub fn request(input: &[u8]) {
-    let Some(mut request) = parse_request(input) else { return };
-    let Some(service) = plan(&ROUTER, &mut request) else { return };
+    let Some(mut request) = parse_request(input) else {
+        return;
+    };
+    let Some(service) = plan(&ROUTER, &mut request) else {
+        return;
+    };
     let path = request.uri.path();
     let is_admin = (0..32).any(|quirks| first_segment(path, quirks).eq_ignore_ascii_case(b"admin"));
-    assert!(service == "protected" || !is_admin, "{path} is not protected");
+    assert!(
+        service == "protected" || !is_admin,
+        "{path} is not protected"
+    );
     // The names that CGI gives to the headers.
-    let variables =
-        request.headers.iter().map(|(name, _)| name.as_str().replace(|it: char| !it.is_alphanumeric(), "_"));
+    let variables = request
+        .headers
+        .iter()
+        .map(|(name, _)| name.as_str().replace(|it: char| !it.is_alphanumeric(), "_"));
     let variables = Vec::from_iter(variables);
-    let count = |name: &str| variables.iter().filter(|variable| *variable == name).count();
-    assert_eq!((count("x_forwarded_for"), count("x_real_ip"), count("proxy")), (1, 1, 0));
+    let count = |name: &str| {
+        variables
+            .iter()
+            .filter(|variable| *variable == name)
+            .count()
+    };
+    assert_eq!(
+        (count("x_forwarded_for"), count("x_real_ip"), count("proxy")),
+        (1, 1, 0)
+    );
     assert_eq!(request.headers["x-forwarded-for"], "192.0.2.1");
     assert!(service == "open" || count("x_role") == 0);
 }
@@ -47,7 +72,9 @@ pub fn request(input: &[u8]) {
 /// Compiles a match and filters, which are JSON in the first line, and plans the request in the other lines.
 pub fn route(input: &[u8]) {
     let mut parts = input.splitn(2, |byte| *byte == b'\n');
-    let Ok((conditions, filters)) = serde_json::from_slice(parts.next().unwrap_or_default()) else { return };
+    let Ok((conditions, filters)) = serde_json::from_slice(parts.next().unwrap_or_default()) else {
+        return;
+    };
     let router = router(vec![route_to("web", conditions, filters)]);
     if let Some(mut request) = parts.next().and_then(parse_request) {
         plan(&router, &mut request);
@@ -68,20 +95,42 @@ pub fn annotations(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let annotations = || text.lines().filter_map(|line| line.split_once('='));
     for dialect in [Dialect::Orlop, Dialect::Nginx, Dialect::Traefik] {
-        for read in [reading::read(annotations(), dialect), reading::read_service(annotations(), dialect)] {
-            assert!(read.findings.iter().all(|finding| !finding.reason.is_empty()));
+        for read in [
+            reading::read(annotations(), dialect),
+            reading::read_service(annotations(), dialect),
+        ] {
+            assert!(
+                read.findings
+                    .iter()
+                    .all(|finding| !finding.reason.is_empty())
+            );
         }
     }
 }
 
 fn route_to(service: &str, conditions: Match, filters: Vec<Filter>) -> Route {
-    let backends = vec![Backend { service: Some(service.into()), weight: 1, ..Backend::default() }];
-    Route { matches: vec![conditions], filters, backends, ..Route::default() }
+    let backends = vec![Backend {
+        service: Some(service.into()),
+        weight: 1,
+        ..Backend::default()
+    }];
+    Route {
+        matches: vec![conditions],
+        filters,
+        backends,
+        ..Route::default()
+    }
 }
 
 fn router(routes: Vec<Route>) -> Router {
-    let listener = Listener { address: LISTENER, hosts: vec![VirtualHost::new("", Protocol::Http(routes))] };
-    Router::new(&Config { listeners: vec![listener], ..Config::default() })
+    let listener = Listener {
+        address: LISTENER,
+        hosts: vec![VirtualHost::new("", Protocol::Http(routes))],
+    };
+    Router::new(&Config {
+        listeners: vec![listener],
+        ..Config::default()
+    })
 }
 
 fn parse_request(input: &[u8]) -> Option<Parts> {
@@ -94,7 +143,10 @@ fn parse_request(input: &[u8]) -> Option<Parts> {
         }
     }
     let (mut request, ()) = request.body(()).ok()?.into_parts();
-    request.headers.entry("host").or_insert(http::HeaderValue::from_static("a.test"));
+    request
+        .headers
+        .entry("host")
+        .or_insert(http::HeaderValue::from_static("a.test"));
     Some(request)
 }
 
@@ -102,8 +154,18 @@ fn parse_request(input: &[u8]) -> Option<Parts> {
 fn plan(router: &Router, request: &mut Parts) -> Option<String> {
     let acme = &AcmeChallenges::default();
     let trusted_proxies = &TrustedProxies::default();
-    let connection = Connection { listener: LISTENER, peer: IpAddr::from([192, 0, 2, 1]).into(), tls: None };
-    let context = Context { router, acme, trusted_proxies, services: &Default::default(), unix_time: || 0 };
+    let connection = Connection {
+        listener: LISTENER,
+        peer: IpAddr::from([192, 0, 2, 1]).into(),
+        tls: None,
+    };
+    let context = Context {
+        router,
+        acme,
+        trusted_proxies,
+        services: &Default::default(),
+        unix_time: || 0,
+    };
     let mut plan = plan_request(context, &connection, request, &mut || 0);
     // All checks pass, so that the filters after them run too.
     while let Some(pending) = plan.take_pending() {
@@ -122,14 +184,33 @@ fn plan(router: &Router, request: &mut Parts) -> Option<String> {
 /// Returns the first segment of a path as a backend reads it. Each bit of `quirks` selects one way in which backends
 /// differ. This is written independently of the gateway's own readings.
 fn first_segment(path: &str, quirks: u8) -> Vec<u8> {
-    let [has_parameters, decodes_first, has_backslash, merges, resolves] =
-        [1, 2, 4, 8, 16].map(|bit| quirks & bit != 0);
+    let [
+        has_parameters,
+        decodes_first,
+        has_backslash,
+        merges,
+        resolves,
+    ] = [1, 2, 4, 8, 16].map(|bit| quirks & bit != 0);
     let decode = |bytes: &[u8]| Vec::from_iter(percent_encoding::percent_decode(bytes));
-    let path = if decodes_first { decode(path.as_bytes()) } else { path.into() };
+    let path = if decodes_first {
+        decode(path.as_bytes())
+    } else {
+        path.into()
+    };
     let mut segments = Vec::new();
-    for segment in path.split(|byte| *byte == b'/' || has_backslash && *byte == b'\\').skip(1) {
-        let segment = segment.split(|byte| has_parameters && *byte == b';').next().unwrap_or_default();
-        let segment = if decodes_first { segment.to_vec() } else { decode(segment) };
+    for segment in path
+        .split(|byte| *byte == b'/' || has_backslash && *byte == b'\\')
+        .skip(1)
+    {
+        let segment = segment
+            .split(|byte| has_parameters && *byte == b';')
+            .next()
+            .unwrap_or_default();
+        let segment = if decodes_first {
+            segment.to_vec()
+        } else {
+            decode(segment)
+        };
         match &segment[..] {
             b"" if merges => {}
             b"." if resolves => {}

@@ -7,7 +7,11 @@
 //!
 //! When you fix a bug, add the input that found it: `cargo xtask fuzz --only TARGET --add FILE`.
 
-#![allow(clippy::expect_used, clippy::panic, reason = "a target fails by a panic")]
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a target fails by a panic"
+)]
 
 mod compose;
 mod dockerfile;
@@ -26,19 +30,58 @@ pub struct Target {
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
-    Target { name: "decode", run: targets::decode },
-    Target { name: "patch", run: targets::patch },
-    Target { name: "apply", run: targets::apply },
-    Target { name: "selector", run: targets::selector },
-    Target { name: "cel", run: targets::cel },
-    Target { name: "protobuf", run: targets::protobuf },
-    Target { name: "spdy", run: targets::spdy },
-    Target { name: "request", run: gateway::request },
-    Target { name: "route", run: gateway::route },
-    Target { name: "proxy_header", run: gateway::proxy_header },
-    Target { name: "annotations", run: gateway::annotations },
-    Target { name: "dockerfile", run: dockerfile::dockerfile },
-    Target { name: "compose", run: compose::compose },
+    Target {
+        name: "decode",
+        run: targets::decode,
+    },
+    Target {
+        name: "patch",
+        run: targets::patch,
+    },
+    Target {
+        name: "apply",
+        run: targets::apply,
+    },
+    Target {
+        name: "selector",
+        run: targets::selector,
+    },
+    Target {
+        name: "cel",
+        run: targets::cel,
+    },
+    Target {
+        name: "protobuf",
+        run: targets::protobuf,
+    },
+    Target {
+        name: "spdy",
+        run: targets::spdy,
+    },
+    Target {
+        name: "request",
+        run: gateway::request,
+    },
+    Target {
+        name: "route",
+        run: gateway::route,
+    },
+    Target {
+        name: "proxy_header",
+        run: gateway::proxy_header,
+    },
+    Target {
+        name: "annotations",
+        run: gateway::annotations,
+    },
+    Target {
+        name: "dockerfile",
+        run: dockerfile::dockerfile,
+    },
+    Target {
+        name: "compose",
+        run: compose::compose,
+    },
 ];
 
 /// Runs one input with the target `name`.

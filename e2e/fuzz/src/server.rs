@@ -4,8 +4,8 @@ use std::sync::OnceLock;
 
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::{
-    ApiServerConfig, ClusterState, CommitResponse, IdGenerator, ParsedRequest, RequestInfo, RequestPlan,
-    StateIndexes, User, bootstrap, plan_request,
+    ApiServerConfig, ClusterState, CommitResponse, IdGenerator, ParsedRequest, RequestInfo,
+    RequestPlan, StateIndexes, User, bootstrap, plan_request,
 };
 use jiff::Timestamp;
 use rand::SeedableRng;
@@ -75,12 +75,19 @@ impl Server {
             now: "2026-01-01T00:00:00Z".parse().expect("a time"),
         };
         let mut ids = IdGenerator::new(&mut server.rng);
-        for txn in bootstrap::bootstrap_txns(server.machine.snapshot(), config(), server.now, &mut ids) {
+        for txn in
+            bootstrap::bootstrap_txns(server.machine.snapshot(), config(), server.now, &mut ids)
+        {
             server.commit(&txn);
         }
         let account = json!({"metadata": {"name": "default"}}).to_string();
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
-        assert_eq!(server.request("POST", accounts, "application/json", account.as_bytes()).status, 201);
+        assert_eq!(
+            server
+                .request("POST", accounts, "application/json", account.as_bytes())
+                .status,
+            201
+        );
         for (path, object) in OBJECTS {
             let response = server.request("POST", path, "application/json", object.as_bytes());
             assert_eq!(response.status, 201, "{path}: {}", response.body);
@@ -95,7 +102,13 @@ impl Server {
     }
 
     /// Sends a request as administrator. `target` is a path, optionally with a query.
-    pub fn request(&mut self, method: &str, target: &str, media_type: &str, body: &[u8]) -> Response {
+    pub fn request(
+        &mut self,
+        method: &str,
+        target: &str,
+        media_type: &str,
+        body: &[u8],
+    ) -> Response {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let method = method.parse().expect("a method");
         let info = match RequestInfo::parse(&method, path, query) {
@@ -104,12 +117,26 @@ impl Server {
         };
         let mut headers = http::HeaderMap::new();
         headers.insert("content-type", media_type.parse().expect("a media type"));
-        let request = ParsedRequest { info, headers, body: body.to_vec().into() };
+        let request = ParsedRequest {
+            info,
+            headers,
+            body: body.to_vec().into(),
+        };
         let user = User::authenticated("admin", &["system:masters".into()]);
         for _ in 0..ATTEMPTS {
             let snapshot = self.machine.snapshot().clone();
-            let state = ClusterState { snapshot: &snapshot, derived: &self.derived, config: config() };
-            match plan_request(&state, &request, &user, self.now, &mut IdGenerator::new(&mut self.rng)) {
+            let state = ClusterState {
+                snapshot: &snapshot,
+                derived: &self.derived,
+                config: config(),
+            };
+            match plan_request(
+                &state,
+                &request,
+                &user,
+                self.now,
+                &mut IdGenerator::new(&mut self.rng),
+            ) {
                 RequestPlan::Respond(response) => return from_api_response(&response),
                 RequestPlan::Commit(commit) => {
                     let outcome = self.commit(&commit.txn);
@@ -118,7 +145,12 @@ impl Server {
                     }
                 }
                 // Watches and streams do not change the state.
-                _ => return Response { status: 200, body: Value::Null },
+                _ => {
+                    return Response {
+                        status: 200,
+                        body: Value::Null,
+                    };
+                }
             }
         }
         panic!("{method} {target}: conflict without concurrent requests");
@@ -127,10 +159,14 @@ impl Server {
 
 fn config() -> &'static ApiServerConfig {
     static CONFIG: OnceLock<ApiServerConfig> = OnceLock::new();
-    CONFIG.get_or_init(|| ApiServerConfig::new(vec![SigningKey::from_seed(&[7; 32]).expect("a key")]))
+    CONFIG
+        .get_or_init(|| ApiServerConfig::new(vec![SigningKey::from_seed(&[7; 32]).expect("a key")]))
 }
 
 fn from_api_response(response: &apiserver_core::Response) -> Response {
     let body = serde_json::from_slice(&response.body.to_bytes()).unwrap_or(Value::Null);
-    Response { status: response.status.as_u16(), body }
+    Response {
+        status: response.status.as_u16(),
+        body,
+    }
 }

@@ -61,7 +61,8 @@ const WORDS: &[&str] = &[
 /// Returns the inputs in the archive of a target, with their names.
 fn corpus(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("corpus/{name}.tar.gz"));
-    let file = File::open(&path).unwrap_or_else(|error| panic!("cannot open {}: {error}", path.display()));
+    let file =
+        File::open(&path).unwrap_or_else(|error| panic!("cannot open {}: {error}", path.display()));
     let mut archive = tar::Archive::new(GzDecoder::new(file));
     let inputs = archive.entries().expect("archive").map(|entry| {
         let mut entry = entry.expect("entry of the archive");
@@ -87,7 +88,8 @@ fn mutate(input: &mut Vec<u8>, others: &[(PathBuf, Vec<u8>)], rng: &mut StdRng) 
                 input.extend(&other[from..]);
             }
             _ => {
-                let piece: Vec<u8> = input[at..(at + rng.random_range(0..64)).min(input.len())].to_vec();
+                let piece: Vec<u8> =
+                    input[at..(at + rng.random_range(0..64)).min(input.len())].to_vec();
                 drop(input.splice(at..at, piece));
             }
         }
@@ -100,7 +102,11 @@ fn check_target(name: &str) {
     assert!(!inputs.is_empty(), "corpus/{name}.tar.gz is empty");
     for (path, input) in &inputs {
         let run = catch_unwind(AssertUnwindSafe(|| fuzz::run(name, input)));
-        assert!(run.is_ok(), "{} in corpus/{name}.tar.gz fails", path.display());
+        assert!(
+            run.is_ok(),
+            "{} in corpus/{name}.tar.gz fails",
+            path.display()
+        );
     }
     let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..MUTATIONS {

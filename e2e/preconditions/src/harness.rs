@@ -39,17 +39,30 @@ impl Test {
         needs: &[Need],
         run: impl FnOnce() -> Result<(), Failed> + Send + 'static,
     ) -> Test {
-        Test { name: name.to_owned(), needs: needs.to_vec(), ignored: None, run: Box::new(run) }
+        Test {
+            name: name.to_owned(),
+            needs: needs.to_vec(),
+            ignored: None,
+            run: Box::new(run),
+        }
     }
 
     /// Makes the test run only with `--ignored` or `--include-ignored`. It then fails if a need is not met.
     #[must_use]
     pub fn ignored(self, reason: &'static str) -> Test {
-        Test { ignored: Some(reason), ..self }
+        Test {
+            ignored: Some(reason),
+            ..self
+        }
     }
 
     fn into_trial(self, arguments: &Arguments) -> Trial {
-        let Test { name, needs, ignored, run } = self;
+        let Test {
+            name,
+            needs,
+            ignored,
+            run,
+        } = self;
         let is_requested = ignored.is_some() && (arguments.ignored || arguments.include_ignored);
         let is_json = arguments.format == Some(FormatSetting::Json);
         let trial = Trial::ignorable_test(name.clone(), move || {
@@ -81,13 +94,21 @@ impl Test {
 
 /// Runs the tests that the command line selects, and returns the exit status of the program.
 pub fn run(threads: Threads, tests: impl IntoIterator<Item = Test>) -> ExitCode {
-    run_with(std::env::args_os().collect(), threads, tests.into_iter().collect())
+    run_with(
+        std::env::args_os().collect(),
+        threads,
+        tests.into_iter().collect(),
+    )
 }
 
 /// Like [`run`], for a program with several suites, whose first argument names one of them.
 pub fn run_suite(threads: Threads, tests: impl IntoIterator<Item = Test>) -> ExitCode {
     // The name of the suite takes the place of that of the program.
-    run_with(std::env::args_os().skip(1).collect(), threads, tests.into_iter().collect())
+    run_with(
+        std::env::args_os().skip(1).collect(),
+        threads,
+        tests.into_iter().collect(),
+    )
 }
 
 fn run_with(command_line: Vec<OsString>, threads: Threads, tests: Vec<Test>) -> ExitCode {
@@ -97,12 +118,19 @@ fn run_with(command_line: Vec<OsString>, threads: Threads, tests: Vec<Test>) -> 
     }
 
     // `cargo xtask test` passes this flag of Rust's harness to all programs.
-    let mut arguments = Arguments::from_iter(command_line.into_iter().filter(|flag| flag != "--report-time"));
+    let mut arguments = Arguments::from_iter(
+        command_line
+            .into_iter()
+            .filter(|flag| flag != "--report-time"),
+    );
     arguments.test_threads = match threads {
         Threads::One => Some(1),
         Threads::Default(count) => arguments.test_threads.or(Some(count)),
         Threads::PerCore => arguments.test_threads,
     };
-    let trials = tests.into_iter().map(|test| test.into_trial(&arguments)).collect();
+    let trials = tests
+        .into_iter()
+        .map(|test| test.into_trial(&arguments))
+        .collect();
     libtest_mimic::run(&arguments, trials).exit_code()
 }

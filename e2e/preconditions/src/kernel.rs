@@ -37,7 +37,10 @@ pub fn unshare_network() -> io::Result<()> {
     let mut ifr_name = [0; libc::IFNAMSIZ];
     ifr_name[..2].copy_from_slice(&b"lo".map(|byte| byte as libc::c_char));
     // SAFETY: zero is a valid value for all fields of the request.
-    let mut request = libc::ifreq { ifr_name, ..unsafe { std::mem::zeroed() } };
+    let mut request = libc::ifreq {
+        ifr_name,
+        ..unsafe { std::mem::zeroed() }
+    };
     request.ifr_ifru.ifru_flags = libc::IFF_UP as libc::c_short;
 
     let socket = UnixDatagram::unbound()?;
@@ -66,7 +69,8 @@ pub(crate) fn is_root() -> bool {
 }
 
 pub(crate) fn has_loop_devices() -> bool {
-    let has_ext4 = fs::read_to_string("/proc/filesystems").is_ok_and(|names| names.contains("\text4\n"));
+    let has_ext4 =
+        fs::read_to_string("/proc/filesystems").is_ok_and(|names| names.contains("\text4\n"));
     has_ext4 && File::open("/dev/loop-control").is_ok()
 }
 
@@ -80,7 +84,9 @@ pub(crate) fn has_cgroup_v1() -> bool {
 
 pub(crate) fn has_cgroups() -> bool {
     let root = Path::new(CGROUPS).join(if has_cgroup_v1() { "memory" } else { "" });
-    in_new_directory(&root, |cgroup| cgroup.join("cgroup.procs").metadata().map(drop))
+    in_new_directory(&root, |cgroup| {
+        cgroup.join("cgroup.procs").metadata().map(drop)
+    })
 }
 
 pub(crate) fn has_overlayfs() -> bool {
@@ -88,8 +94,14 @@ pub(crate) fn has_overlayfs() -> bool {
         unshare_mounts()?;
         // The working directory belongs to this thread now.
         std::env::set_current_dir(directory)?;
-        ["lower", "upper", "work", "merged"].into_iter().try_for_each(fs::create_dir)?;
-        mount(c"overlay", c"merged", c"lowerdir=lower,upperdir=upper,workdir=work")?;
+        ["lower", "upper", "work", "merged"]
+            .into_iter()
+            .try_for_each(fs::create_dir)?;
+        mount(
+            c"overlay",
+            c"merged",
+            c"lowerdir=lower,upperdir=upper,workdir=work",
+        )?;
         let merged = CString::new(directory.join("merged").as_os_str().as_bytes())?;
         // SAFETY: the argument is a C string.
         check(unsafe { libc::umount(merged.as_ptr()) })
@@ -104,8 +116,13 @@ pub(crate) fn has_direct_io() -> bool {
 
     in_new_directory(&std::env::temp_dir(), |directory| {
         let mut options = File::options();
-        options.write(true).create_new(true).custom_flags(libc::O_DIRECT);
-        options.open(directory.join("file"))?.write_all(&Block([0; 4096]).0)
+        options
+            .write(true)
+            .create_new(true)
+            .custom_flags(libc::O_DIRECT);
+        options
+            .open(directory.join("file"))?
+            .write_all(&Block([0; 4096]).0)
     })
 }
 
@@ -121,13 +138,21 @@ pub(crate) fn has_nf_tables() -> bool {
         // SAFETY: the descriptor is open, and has no other owner.
         let mut socket = unsafe { File::from_raw_fd(descriptor) };
         let flags = libc::NLM_F_REQUEST as u16;
-        let request =
-            [&20u32.to_ne_bytes()[..], &NFT_MSG_GETGEN.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 12]];
+        let request = [
+            &20u32.to_ne_bytes()[..],
+            &NFT_MSG_GETGEN.to_ne_bytes(),
+            &flags.to_ne_bytes(),
+            &[0; 12],
+        ];
         socket.write_all(&request.concat())?;
         let mut header = [0; 6];
         socket.read_exact(&mut header)?;
         let is_error = i32::from(u16::from_ne_bytes([header[4], header[5]])) == libc::NLMSG_ERROR;
-        if is_error { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) }
+        if is_error {
+            Err(io::ErrorKind::Unsupported.into())
+        } else {
+            Ok(())
+        }
     })
 }
 
@@ -146,7 +171,8 @@ pub(crate) fn has_user_namespaces() -> bool {
 /// Whether a probe succeeds in a new directory below `parent`, on a thread of its own.
 fn in_new_directory(parent: &Path, probe: impl FnOnce(&Path) -> io::Result<()> + Send) -> bool {
     let directory: PathBuf = parent.join(format!("precondition-{}", std::process::id()));
-    let succeeded = fs::create_dir_all(&directory).is_ok() && succeeds_on_thread(|| probe(&directory));
+    let succeeded =
+        fs::create_dir_all(&directory).is_ok() && succeeds_on_thread(|| probe(&directory));
     // The files of a cgroup cannot be deleted. A directory that remains does not change the result.
     let _ = fs::remove_dir(&directory).or_else(|_| fs::remove_dir_all(&directory));
     succeeded
@@ -163,5 +189,9 @@ fn unshare(namespaces: libc::c_int) -> io::Result<()> {
 }
 
 fn check(result: libc::c_int) -> io::Result<()> {
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    if result < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(())
+    }
 }

@@ -194,7 +194,9 @@ impl Need {
     pub fn is_met(&self) -> bool {
         static KNOWN: Mutex<BTreeMap<&str, bool>> = Mutex::new(BTreeMap::new());
         let mut known = KNOWN.lock();
-        *known.entry(self.name).or_insert_with(|| (self.probe)(self.name))
+        *known
+            .entry(self.name)
+            .or_insert_with(|| (self.probe)(self.name))
     }
 }
 
@@ -208,7 +210,11 @@ impl PartialEq for Need {
 
 impl fmt::Display for UnknownNeed {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "unknown precondition {:?}; e2e/preconditions/src/lib.rs has the names", self.0)
+        write!(
+            out,
+            "unknown precondition {:?}; e2e/preconditions/src/lib.rs has the names",
+            self.0
+        )
     }
 }
 
@@ -222,12 +228,23 @@ pub fn missing(needs: &[Need]) -> Vec<Need> {
     if needs.contains(&ROOT) && !ROOT.is_met() {
         return vec![ROOT];
     }
-    needs.iter().filter(|need| !need.is_met()).copied().collect()
+    needs
+        .iter()
+        .filter(|need| !need.is_met())
+        .copied()
+        .collect()
 }
 
 /// Returns the declaration of needs, such as `needs root, nft`.
 pub fn declaration(needs: &[Need]) -> String {
-    format!("{PREFIX}{}", needs.iter().map(|need| need.name).collect::<Vec<_>>().join(", "))
+    format!(
+        "{PREFIX}{}",
+        needs
+            .iter()
+            .map(|need| need.name)
+            .collect::<Vec<_>>()
+            .join(", ")
+    )
 }
 
 /// Parses the reason why a test is ignored. Returns `None` if it is not a declaration of needs.
@@ -236,9 +253,15 @@ pub fn declaration(needs: &[Need]) -> String {
 /// If the declaration has an unknown name.
 pub fn parse(reason: &str) -> Result<Option<Vec<Need>>, UnknownNeed> {
     let find = |name: &str| {
-        ALL.iter().find(|need| need.name == name).copied().ok_or_else(|| UnknownNeed(name.to_owned()))
+        ALL.iter()
+            .find(|need| need.name == name)
+            .copied()
+            .ok_or_else(|| UnknownNeed(name.to_owned()))
     };
-    reason.strip_prefix(PREFIX).map(|names| names.split(", ").map(find).collect()).transpose()
+    reason
+        .strip_prefix(PREFIX)
+        .map(|names| names.split(", ").map(find).collect())
+        .transpose()
 }
 
 #[cfg(test)]
@@ -248,14 +271,27 @@ mod tests {
     #[test]
     fn declarations_are_parsed() {
         assert_eq!(parse(&declaration(ALL)), Ok(Some(ALL.to_vec())));
-        assert_eq!(parse("needs root, loop devices"), Ok(Some(vec![ROOT, LOOP_DEVICES])));
-        assert_eq!(parse("needs root and nft"), Err(UnknownNeed("root and nft".to_owned())));
+        assert_eq!(
+            parse("needs root, loop devices"),
+            Ok(Some(vec![ROOT, LOOP_DEVICES]))
+        );
+        assert_eq!(
+            parse("needs root and nft"),
+            Err(UnknownNeed("root and nft".to_owned()))
+        );
         assert_eq!(parse("long tier"), Ok(None));
     }
 
     #[test]
     fn only_absent_programs_are_missing() {
-        let program = |name| Need { name, remedy: "", probe: programs::is_installed };
-        assert_eq!(missing(&[program("sh"), program("no-such-program")]), [program("no-such-program")]);
+        let program = |name| Need {
+            name,
+            remedy: "",
+            probe: programs::is_installed,
+        };
+        assert_eq!(
+            missing(&[program("sh"), program("no-such-program")]),
+            [program("no-such-program")]
+        );
     }
 }

@@ -49,7 +49,11 @@ fn parse(value: &OsStr) -> Result<u32, InvalidFactor> {
 
 impl fmt::Display for InvalidFactor {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "invalid {VARIABLE} {:?}: it must be an integer from 1 to 65535", self.0)
+        write!(
+            out,
+            "invalid {VARIABLE} {:?}: it must be an integer from 1 to 65535",
+            self.0
+        )
     }
 }
 

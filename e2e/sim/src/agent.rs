@@ -22,7 +22,9 @@ use futures::future::select;
 use http::Method;
 use k8s_openapi::api::core::v1::{Node, NodeSystemInfo, Pod};
 use nodeagent_core::PodStateMachine;
-use nodeagent_core::lifecycle::{Cause, NodeSettings, PodAction, PodEvent, PodWorkerState, StatusPatchError};
+use nodeagent_core::lifecycle::{
+    Cause, NodeSettings, PodAction, PodEvent, PodWorkerState, StatusPatchError,
+};
 use nodeagent_core::node_status::{self, MachineInfo, NodeHealth};
 use nodeagent_core::pod_worker::PodWorker;
 use nodeagent_core::probe_worker::ProbeResult;
@@ -126,7 +128,8 @@ impl SimKubelet {
         }
         let process_id = self.sim().new_process();
         self.process.set(Some(process_id));
-        self.sim().trace(format_args!("agent of {} starts", self.name));
+        self.sim()
+            .trace(format_args!("agent of {} starts", self.name));
         self.sim().spawn(process_id, run_node(self.clone()));
         self.sim().spawn(process_id, volumes::run(self.clone()));
         let source = InformerConfig {
@@ -140,7 +143,10 @@ impl SimKubelet {
         *self.cache.borrow_mut() = Some(cache.clone());
         let agent = self.clone();
         let existing: BTreeSet<String> = self.runtime.pods().into_iter().collect();
-        self.sim().spawn(process_id, cache.run(move |change| agent.handle_change(change, &existing)));
+        self.sim().spawn(
+            process_id,
+            cache.run(move |change| agent.handle_change(change, &existing)),
+        );
         let agent = self.clone();
         self.sim().spawn(process_id, async move {
             loop {
@@ -154,7 +160,8 @@ impl SimKubelet {
     /// Kills the agent. Its containers keep running.
     pub fn kill(&self) {
         if let Some(process_id) = self.process.take() {
-            self.sim().trace(format_args!("agent of {} is killed", self.name));
+            self.sim()
+                .trace(format_args!("agent of {} is killed", self.name));
             self.sim().kill(process_id);
             self.pod_workers.borrow_mut().clear();
             *self.cache.borrow_mut() = None;
@@ -165,19 +172,30 @@ impl SimKubelet {
     pub fn cut_power(&self) {
         self.sim().trace(format_args!("{} loses power", self.name));
         self.kill();
-        for sandbox in self.runtime.pods().iter().flat_map(|uid| self.runtime.sandboxes_of(uid)) {
+        for sandbox in self
+            .runtime
+            .pods()
+            .iter()
+            .flat_map(|uid| self.runtime.sandboxes_of(uid))
+        {
             self.runtime.stop_sandbox(&sandbox, self.clock.wall());
         }
     }
 
     /// Pauses the agent's requests and watches.
     pub fn pause(&self) {
-        self.process.get().into_iter().for_each(|process_id| self.sim().pause(process_id));
+        self.process
+            .get()
+            .into_iter()
+            .for_each(|process_id| self.sim().pause(process_id));
     }
 
     /// Ends [`SimKubelet::pause`].
     pub fn resume(&self) {
-        self.process.get().into_iter().for_each(|process_id| self.sim().resume(process_id));
+        self.process
+            .get()
+            .into_iter()
+            .for_each(|process_id| self.sim().resume(process_id));
     }
 
     /// Whether the agent is running.
@@ -204,7 +222,8 @@ impl SimKubelet {
 
     /// Lets a container of a pod exit with code 1.
     pub fn crash(self: &Rc<Self>, uid: &str, id: &cri::ContainerId) {
-        self.sim().trace(format_args!("{}: container {} exits", self.name, id.0));
+        self.sim()
+            .trace(format_args!("{}: container {} exits", self.name, id.0));
         self.runtime.stop(id, 1, self.clock.wall());
         self.observe(uid);
     }
@@ -237,7 +256,8 @@ impl SimKubelet {
 
     fn add(self: &Rc<Self>, new: Arc<Pod>, uid: &str) {
         let rejection = self.admit(&new).err();
-        let state_machine = PodStateMachine::new(new, self.node_settings.clone(), self.clock.wall());
+        let state_machine =
+            PodStateMachine::new(new, self.node_settings.clone(), self.clock.wall());
         let worker = Rc::new(SimPodWorker {
             state_machine: RefCell::new(state_machine),
             inbox: RefCell::default(),
@@ -246,15 +266,22 @@ impl SimKubelet {
         });
         self.pod_workers.borrow_mut().insert(uid.to_owned(), worker);
         if let Some(rejection) = rejection {
-            self.sim().trace(format_args!("{} rejects {uid}: {}", self.name, rejection.message));
+            self.sim().trace(format_args!(
+                "{} rejects {uid}: {}",
+                self.name, rejection.message
+            ));
             self.send_event(uid, PodEvent::Rejected(rejection));
         }
     }
 
     fn admit(&self, new: &Pod) -> Result<(), admission::AdmitRejection> {
-        let is_admitted = pod::status(new).start_time.is_some() || new.metadata.deletion_timestamp.is_some();
+        let is_admitted =
+            pod::status(new).start_time.is_some() || new.metadata.deletion_timestamp.is_some();
         let node = self.node.borrow();
-        let Some(node) = node.as_ref().filter(|_| !is_admitted && !pod::is_terminal(new)) else {
+        let Some(node) = node
+            .as_ref()
+            .filter(|_| !is_admitted && !pod::is_terminal(new))
+        else {
             return Ok(());
         };
         let others: Vec<_> = self
@@ -263,8 +290,16 @@ impl SimKubelet {
             .values()
             .map(|worker| worker.state_machine.borrow().pod().clone())
             .collect();
-        let others = others.iter().map(|it| &**it).filter(|it| !pod::is_terminal(it));
-        admission::admit(new, node, &node_status::allocatable(&self.machine_info()), others)
+        let others = others
+            .iter()
+            .map(|it| &**it)
+            .filter(|it| !pod::is_terminal(it));
+        admission::admit(
+            new,
+            node,
+            &node_status::allocatable(&self.machine_info()),
+            others,
+        )
     }
 
     fn observe(self: &Rc<Self>, uid: &str) {
@@ -285,7 +320,9 @@ impl SimKubelet {
 
     /// Adds an event for a pod's state machine, and schedules its worker.
     fn send_event(self: &Rc<Self>, uid: &str, event: PodEvent) {
-        let Some(worker) = self.pod_workers.borrow().get(uid).cloned() else { return };
+        let Some(worker) = self.pod_workers.borrow().get(uid).cloned() else {
+            return;
+        };
         worker.inbox.borrow_mut().push(event);
         if worker.woken.replace(true) {
             return;
@@ -301,11 +338,18 @@ impl SimKubelet {
     }
 
     fn is_current(&self, uid: &str, worker: &Rc<SimPodWorker>) -> bool {
-        self.pod_workers.borrow().get(uid).is_some_and(|known| Rc::ptr_eq(known, worker))
+        self.pod_workers
+            .borrow()
+            .get(uid)
+            .is_some_and(|known| Rc::ptr_eq(known, worker))
     }
 
     fn advance(self: &Rc<Self>, uid: &str, worker: &Rc<SimPodWorker>) {
-        let (state, wake) = PodWorkerRef { agent: self, worker }.sync_pod(worker.inbox.take());
+        let (state, wake) = PodWorkerRef {
+            agent: self,
+            worker,
+        }
+        .sync_pod(worker.inbox.take());
         if state == PodWorkerState::Removed {
             self.pod_workers.borrow_mut().remove(uid);
         } else if let Some(wake) = wake {
@@ -333,14 +377,20 @@ impl SimKubelet {
     /// Executes an action. Runtime actions take some time, and complete even if the agent is killed in the meantime.
     fn start_action(self: &Rc<Self>, target: &Arc<Pod>, action: PodAction) {
         match action {
-            PodAction::PatchStatus(body) => self.in_process(patch_status(self.clone(), target.clone(), body)),
-            PodAction::DeletePod { uid } => self.in_process(delete_pod(self.clone(), target.clone(), uid)),
+            PodAction::PatchStatus(body) => {
+                self.in_process(patch_status(self.clone(), target.clone(), body))
+            }
+            PodAction::DeletePod { uid } => {
+                self.in_process(delete_pod(self.clone(), target.clone(), uid))
+            }
             PodAction::RecordEvent(_) => {}
             PodAction::MountVolumes if pod_claims(target).next().is_some() => {
                 self.in_process(volumes::mount(self.clone(), target.clone()));
             }
             // These actions have no work in the simulation. Complete some of them immediately.
-            PodAction::MountVolumes | PodAction::UnmountVolumes | PodAction::WaitForEndpointDrain
+            PodAction::MountVolumes
+            | PodAction::UnmountVolumes
+            | PodAction::WaitForEndpointDrain
                 if self.sim().chance(0.5) =>
             {
                 if let Some(event) = self.execute(target, action) {
@@ -351,8 +401,11 @@ impl SimKubelet {
                 let agent = self.clone();
                 let target = target.clone();
                 let process_id = self.process.get();
-                let longest =
-                    if matches!(action, PodAction::StopContainer { .. }) { 2000 * MS } else { 200 * MS };
+                let longest = if matches!(action, PodAction::StopContainer { .. }) {
+                    2000 * MS
+                } else {
+                    200 * MS
+                };
                 self.sim().after(self.sim().between(MS, longest), move || {
                     let event = agent.execute(&target, action);
                     if let Some(event) = event.filter(|_| agent.process.get() == process_id) {
@@ -377,7 +430,10 @@ impl SimKubelet {
             PodAction::UnmountVolumes => PodEvent::Unmounted(Ok(())),
             PodAction::PullImage { container } => {
                 let image = image(target, &container);
-                PodEvent::ImagePulled { container, outcome: Ok((image, None)) }
+                PodEvent::ImagePulled {
+                    container,
+                    outcome: Ok((image, None)),
+                }
             }
             PodAction::RunSandbox { attempt } => {
                 PodEvent::SandboxStarted(Ok(self.runtime.run_sandbox(target, attempt, now)))
@@ -390,31 +446,64 @@ impl SimKubelet {
                 self.runtime.remove_sandbox(&id);
                 PodEvent::SandboxRemoved(id, Ok(()))
             }
-            PodAction::CreateContainer { container, attempt, sandbox, image, .. } => {
-                let id = self.runtime.create(target, &container, attempt, &sandbox.id, &image);
-                PodEvent::Created { container, outcome: Ok(id) }
+            PodAction::CreateContainer {
+                container,
+                attempt,
+                sandbox,
+                image,
+                ..
+            } => {
+                let id = self
+                    .runtime
+                    .create(target, &container, attempt, &sandbox.id, &image);
+                PodEvent::Created {
+                    container,
+                    outcome: Ok(id),
+                }
             }
             PodAction::StartContainer { container, id } => {
                 let count = self.runtime.start(&id, now);
-                self.sim().trace(format_args!("{} starts {}", self.name, id.0));
-                self.cluster.checkers.pods.started(&self.name, target.uid(), &container, count);
-                self.cluster.checkers.stateful_sets.started(target, &self.runtime);
+                self.sim()
+                    .trace(format_args!("{} starts {}", self.name, id.0));
+                self.cluster
+                    .checkers
+                    .pods
+                    .started(&self.name, target.uid(), &container, count);
+                self.cluster
+                    .checkers
+                    .stateful_sets
+                    .started(target, &self.runtime);
                 self.finish_later(target, id);
-                PodEvent::Started { container, outcome: Ok(()) }
+                PodEvent::Started {
+                    container,
+                    outcome: Ok(()),
+                }
             }
             PodAction::StopContainer { id, .. } => {
                 self.runtime.stop(&id, 0, now);
-                PodEvent::Stopped { id, outcome: Ok(()) }
+                PodEvent::Stopped {
+                    id,
+                    outcome: Ok(()),
+                }
             }
             PodAction::RemoveContainer { id } => {
                 self.runtime.remove(&id);
                 return None;
             }
-            PodAction::RunHook { id, hook, .. } => PodEvent::HookFinished { id, hook, outcome: Ok(()) },
-            PodAction::Probe { id, kind, .. } => {
-                PodEvent::ProbeFinished { id, kind, outcome: ProbeResult::Success }
-            }
-            PodAction::Resize { id, .. } => PodEvent::Resized { id, outcome: Ok(()) },
+            PodAction::RunHook { id, hook, .. } => PodEvent::HookFinished {
+                id,
+                hook,
+                outcome: Ok(()),
+            },
+            PodAction::Probe { id, kind, .. } => PodEvent::ProbeFinished {
+                id,
+                kind,
+                outcome: ProbeResult::Success,
+            },
+            PodAction::Resize { id, .. } => PodEvent::Resized {
+                id,
+                outcome: Ok(()),
+            },
             PodAction::WaitForEndpointDrain => PodEvent::EndpointsDrained,
             PodAction::PatchStatus(_) | PodAction::DeletePod { .. } | PodAction::RecordEvent(_) => {
                 return None;
@@ -424,15 +513,23 @@ impl SimKubelet {
 
     /// Lets the container of a Job exit after a short time, usually with success.
     fn finish_later(self: &Rc<Self>, target: &Pod, id: cri::ContainerId) {
-        if target.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) != Some("Never") {
+        if target
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.restart_policy.as_deref())
+            != Some("Never")
+        {
             return;
         }
         let agent = self.clone();
         let uid = target.uid().to_owned();
-        self.sim().after(self.sim().between(10 * MS, 4 * SECOND), move || {
-            agent.runtime.stop(&id, agent.sim().chance(0.15).into(), agent.clock.wall());
-            agent.observe(&uid);
-        });
+        self.sim()
+            .after(self.sim().between(10 * MS, 4 * SECOND), move || {
+                agent
+                    .runtime
+                    .stop(&id, agent.sim().chance(0.15).into(), agent.clock.wall());
+                agent.observe(&uid);
+            });
     }
 
     fn machine_info(&self) -> MachineInfo {
@@ -443,7 +540,10 @@ impl SimKubelet {
             disk_bytes: 100 << 30,
             max_pods: 30,
             addresses: self.node_settings.host_ips.clone(),
-            info: NodeSystemInfo { architecture: "amd64".into(), ..NodeSystemInfo::default() },
+            info: NodeSystemInfo {
+                architecture: "amd64".into(),
+                ..NodeSystemInfo::default()
+            },
             ..MachineInfo::default()
         }
     }
@@ -470,7 +570,9 @@ impl PodWorker for PodWorkerRef<'_> {
 }
 
 fn image(target: &Pod, container: &str) -> Image {
-    let name = pod::container(target, container).and_then(|it| it.image.clone()).unwrap_or_default();
+    let name = pod::container(target, container)
+        .and_then(|it| it.image.clone())
+        .unwrap_or_default();
     Image {
         id: format!("hollow:{name}"),
         tags: vec![name],
@@ -486,10 +588,16 @@ fn image(target: &Pod, container: &str) -> Image {
 
 async fn patch_status(agent: Rc<SimKubelet>, target: Arc<Pod>, body: Value) {
     let path = ObjectRef::to(&*target).path(Some("status"));
-    let outcome = match agent.client.patch(&path, PatchType::Strategic.content_type(), &body).await {
+    let outcome = match agent
+        .client
+        .patch(&path, PatchType::Strategic.content_type(), &body)
+        .await
+    {
         Ok(response) => {
             let response: Value = serde_json::from_slice(&response).unwrap_or_default();
-            let version = response["metadata"]["resourceVersion"].as_str().and_then(|it| it.parse().ok());
+            let version = response["metadata"]["resourceVersion"]
+                .as_str()
+                .and_then(|it| it.parse().ok());
             Ok(version.unwrap_or(u64::MAX))
         }
         Err(error) if error.is_not_found() => Err(StatusPatchError::Gone),
@@ -499,9 +607,16 @@ async fn patch_status(agent: Rc<SimKubelet>, target: Arc<Pod>, body: Value) {
 }
 
 async fn delete_pod(agent: Rc<SimKubelet>, target: Arc<Pod>, uid: String) {
-    let precondition = Precondition { uid: Some(uid), resource_version: None };
+    let precondition = Precondition {
+        uid: Some(uid),
+        resource_version: None,
+    };
     let options = delete_options(&precondition, Some(0), None);
-    let outcome: Result<(), Cause> = match agent.client.delete(&ObjectRef::to(&*target), &options).await {
+    let outcome: Result<(), Cause> = match agent
+        .client
+        .delete(&ObjectRef::to(&*target), &options)
+        .await
+    {
         Ok(_) => Ok(()),
         Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
         Err(error) => Err(Arc::new(error)),
@@ -533,17 +648,31 @@ async fn run_node(agent: Rc<SimKubelet>) {
                 ));
             }
             let old = node.status.as_ref();
-            let status = node_status::status(&machine, &NodeHealth::default(), &[], old, agent.clock.wall());
+            let status = node_status::status(
+                &machine,
+                &NodeHealth::default(),
+                &[],
+                old,
+                agent.clock.wall(),
+            );
             if !status_sent || old.is_none_or(|old| node_status::status_changed(old, &status)) {
                 let body = json!({ "status": status });
                 let sent = agent
                     .client
-                    .patch(&format!("{path}/status"), PatchType::Strategic.content_type(), &body)
+                    .patch(
+                        &format!("{path}/status"),
+                        PatchType::Strategic.content_type(),
+                        &body,
+                    )
                     .await;
                 status_sent = sent.is_ok();
             }
             *agent.node.borrow_mut() = Some(node);
-            select(std::pin::pin!(acks.reconnected.wait()), sim.sleep(10 * SECOND)).await;
+            select(
+                std::pin::pin!(acks.reconnected.wait()),
+                sim.sleep(10 * SECOND),
+            )
+            .await;
         } else {
             sim.sleep(SECOND).await;
         }
@@ -557,6 +686,10 @@ async fn register(agent: &SimKubelet, machine: &MachineInfo) -> Option<Node> {
         "metadata": {"name": agent.name, "labels": node_status::labels(&agent.name, "amd64")},
         "status": node_status::status(machine, &NodeHealth::default(), &[], None, agent.clock.wall()),
     });
-    let created = agent.client.send_object(Method::POST, "/api/v1/nodes", &wanted).await.ok()?;
+    let created = agent
+        .client
+        .send_object(Method::POST, "/api/v1/nodes", &wanted)
+        .await
+        .ok()?;
     serde_json::from_value(created).ok()
 }

@@ -58,17 +58,26 @@ impl ApiClient {
 
     /// Returns the same client with another user.
     pub fn acting_as(&self, user: User) -> Self {
-        Self { user: Rc::new(user), ..self.clone() }
+        Self {
+            user: Rc::new(user),
+            ..self.clone()
+        }
     }
 
     /// Returns the same client for use inside a server process: it does not try other servers.
     pub fn in_process(self) -> Self {
-        Self { attempts: 1, ..self }
+        Self {
+            attempts: 1,
+            ..self
+        }
     }
 
     /// Returns the same client with a leader term, which it sends with each write.
     pub fn fenced(&self, held: &LeaderTerm) -> Self {
-        Self { fence: Some(held.fence().into()), ..self.clone() }
+        Self {
+            fence: Some(held.fence().into()),
+            ..self.clone()
+        }
     }
 
     /// Sends a request. Tries other servers only if the request was certainly not executed.
@@ -79,7 +88,8 @@ impl ApiClient {
         content_type: &'static str,
         body: Bytes,
     ) -> Result<Bytes, ClientError> {
-        self.send_accepting(JSON, method, target, content_type, body).await
+        self.send_accepting(JSON, method, target, content_type, body)
+            .await
     }
 
     async fn send_accepting(
@@ -136,7 +146,8 @@ impl ApiClient {
     /// Sends a GET request with this `Accept` header and returns the raw body. Tries other servers like
     /// [`ApiClient::send`].
     pub async fn read(&self, target: &str, accept: &'static str) -> Result<Bytes, ClientError> {
-        self.send_accepting(accept, Method::GET, target, JSON, Bytes::new()).await
+        self.send_accepting(accept, Method::GET, target, JSON, Bytes::new())
+            .await
     }
 
     /// Sends a GET request to one server, with this `Accept` header, and returns the raw body.
@@ -201,7 +212,11 @@ impl ApiClient {
         target: &str,
         send_object: &Value,
     ) -> Result<Value, ClientError> {
-        decode(&self.send(method, target, JSON, send_object.to_string().into()).await?)
+        decode(
+            &self
+                .send(method, target, JSON, send_object.to_string().into())
+                .await?,
+        )
     }
 
     /// Sends a PATCH request.
@@ -211,28 +226,69 @@ impl ApiClient {
         content_type: &'static str,
         body: &Value,
     ) -> Result<Bytes, ClientError> {
-        self.send(Method::PATCH, target, content_type, body.to_string().into()).await
+        self.send(Method::PATCH, target, content_type, body.to_string().into())
+            .await
     }
 
     /// Executes a write of a controller. Kubernetes events are not simulated.
     pub async fn write(&self, write: ApiWrite) -> Result<Bytes, ClientError> {
         match write {
-            ApiWrite::Create { resource, namespace, object } => {
+            ApiWrite::Create {
+                resource,
+                namespace,
+                object,
+            } => {
                 let path = resource.collection_path(Some(&namespace));
-                self.send(Method::POST, &path, JSON, object.to_string().into()).await
-            }
-            ApiWrite::CreateSubresource { target, subresource, object } => {
-                self.send(Method::POST, &target.path(Some(subresource)), JSON, object.to_string().into())
+                self.send(Method::POST, &path, JSON, object.to_string().into())
                     .await
             }
-            ApiWrite::ReplaceSubresource { target, subresource, object } => {
-                self.send(Method::PUT, &target.path(Some(subresource)), JSON, object.to_string().into()).await
+            ApiWrite::CreateSubresource {
+                target,
+                subresource,
+                object,
+            } => {
+                self.send(
+                    Method::POST,
+                    &target.path(Some(subresource)),
+                    JSON,
+                    object.to_string().into(),
+                )
+                .await
             }
-            ApiWrite::Patch { target, subresource, precondition, kind, mut body } => {
+            ApiWrite::ReplaceSubresource {
+                target,
+                subresource,
+                object,
+            } => {
+                self.send(
+                    Method::PUT,
+                    &target.path(Some(subresource)),
+                    JSON,
+                    object.to_string().into(),
+                )
+                .await
+            }
+            ApiWrite::Patch {
+                target,
+                subresource,
+                precondition,
+                kind,
+                mut body,
+            } => {
                 precondition.add_to_patch(kind, &mut body);
-                self.patch(&(target.path(subresource) + &kind.query()), kind.content_type(), &body).await
+                self.patch(
+                    &(target.path(subresource) + &kind.query()),
+                    kind.content_type(),
+                    &body,
+                )
+                .await
             }
-            ApiWrite::Delete { target, precondition, grace_period_seconds, propagation } => {
+            ApiWrite::Delete {
+                target,
+                precondition,
+                grace_period_seconds,
+                propagation,
+            } => {
                 let options = delete_options(&precondition, grace_period_seconds, propagation);
                 self.delete(&target, &options).await
             }
@@ -242,7 +298,13 @@ impl ApiClient {
 
     /// Sends a DELETE request.
     pub async fn delete(&self, target: &ObjectRef, options: &Value) -> Result<Bytes, ClientError> {
-        self.send(Method::DELETE, &target.path(None), JSON, options.to_string().into()).await
+        self.send(
+            Method::DELETE,
+            &target.path(None),
+            JSON,
+            options.to_string().into(),
+        )
+        .await
     }
 
     /// Records the revision in a response: later lists must not be older.
@@ -280,7 +342,10 @@ impl ApiClient {
             Some(ApiResponse::Watch(_)) => 200,
             None => -1,
         };
-        sim.trace(format_args!("{line} -> {status} from server {}", self.preferred_server.get()));
+        sim.trace(format_args!(
+            "{line} -> {status} from server {}",
+            self.preferred_server.get()
+        ));
         response
     }
 }
@@ -295,5 +360,8 @@ fn no_response() -> ClientError {
 }
 
 fn api_error(code: u16, body: &[u8]) -> ClientError {
-    ClientError::from_response(StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), body)
+    ClientError::from_response(
+        StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+        body,
+    )
 }

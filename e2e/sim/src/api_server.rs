@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use apiserver_core::request::RequestVerb;
 use apiserver_core::{
-    ClusterState, CommitResponse, Consistency, DeletedObjects, DeletionBatch, DeletionCursor, IdGenerator,
-    ParsedRequest, PlanProgress, RequestInfo, RequestPlan, User, authz, bootstrap, fencing, heartbeats,
-    resume_request,
+    ClusterState, CommitResponse, Consistency, DeletedObjects, DeletionBatch, DeletionCursor,
+    IdGenerator, ParsedRequest, PlanProgress, RequestInfo, RequestPlan, User, authz, bootstrap,
+    fencing, heartbeats, resume_request,
 };
 use bytes::Bytes;
 use futures::channel::mpsc;
@@ -69,7 +69,10 @@ pub async fn handle_request(
         return unavailable("the server is not ready");
     }
 
-    let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
+    let (path, query) = request
+        .target
+        .split_once('?')
+        .unwrap_or((&request.target, ""));
     let info = match RequestInfo::parse(&request.method, path, query) {
         Ok(info) => info,
         Err(response) => return respond(&response),
@@ -79,11 +82,17 @@ pub async fn handle_request(
     }
     if heartbeats::is_heartbeat_path(path) {
         let response = read_heartbeats(&cluster, &server, &info, &request.user);
-        return response
-            .map_or_else(|| unavailable("the server is shutting down"), |response| respond(&response));
+        return response.map_or_else(
+            || unavailable("the server is shutting down"),
+            |response| respond(&response),
+        );
     }
 
-    let core = ParsedRequest { info, headers: headers_of(&request), body: request.body.clone() };
+    let core = ParsedRequest {
+        info,
+        headers: headers_of(&request),
+        body: request.body.clone(),
+    };
 
     let mut consistency = core.required_consistency();
     for _ in 0..MAX_PLANS {
@@ -101,8 +110,15 @@ pub async fn handle_request(
         match prepared {
             RequestPlan::Respond(response) => return respond(&response),
             RequestPlan::Commit(commit) => {
-                cluster.checkers.fences.planned(request.fence.as_deref(), &commit.txn);
-                match server.commit(commit.txn).await.unwrap_or(Err(CommitError::Unknown)) {
+                cluster
+                    .checkers
+                    .fences
+                    .planned(request.fence.as_deref(), &commit.txn);
+                match server
+                    .commit(commit.txn)
+                    .await
+                    .unwrap_or(Err(CommitError::Unknown))
+                {
                     Ok(outcome) => match commit.reply.render(&outcome) {
                         CommitResponse::Respond(response) => return respond(&response),
                         CommitResponse::Retry => {}
@@ -115,9 +131,13 @@ pub async fn handle_request(
                     return failure(410, "Expired", "the resourceVersion is too old");
                 };
                 let host_id = server.host_id();
-                let lines =
-                    server.watchers(|watchers| watchers.add(&cluster.network, host_id, from, *plan, &past));
-                return lines.map_or_else(|| unavailable("the server is shutting down"), ApiResponse::Watch);
+                let lines = server.watchers(|watchers| {
+                    watchers.add(&cluster.network, host_id, from, *plan, &past)
+                });
+                return lines.map_or_else(
+                    || unavailable("the server is shutting down"),
+                    ApiResponse::Watch,
+                );
             }
             RequestPlan::DeleteBatch(batch) => {
                 return delete_in_batches(&cluster, &server, &core, &request, *batch).await;
@@ -130,7 +150,11 @@ pub async fn handle_request(
             | RequestPlan::QueryRouteErrors(_)
             | RequestPlan::QueryMetrics(_)
             | RequestPlan::Connect(_) => {
-                return failure(501, "NotImplemented", "webhooks and connections to nodes are not simulated");
+                return failure(
+                    501,
+                    "NotImplemented",
+                    "webhooks and connections to nodes are not simulated",
+                );
             }
         }
     }
@@ -140,8 +164,15 @@ pub async fn handle_request(
 fn headers_of(request: &ApiRequest) -> HeaderMap {
     let mut headers = HeaderMap::new();
     headers.insert(header::ACCEPT, HeaderValue::from_static(request.accept));
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(request.content_type));
-    if let Some(term) = request.fence.as_deref().and_then(|term| HeaderValue::from_str(term).ok()) {
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static(request.content_type),
+    );
+    if let Some(term) = request
+        .fence
+        .as_deref()
+        .and_then(|term| HeaderValue::from_str(term).ok())
+    {
         headers.insert(fencing::HEADER, term);
     }
     headers
@@ -155,8 +186,11 @@ fn read_heartbeats(
     user: &User,
 ) -> Option<apiserver_core::Response> {
     let view = server.view()?;
-    let state =
-        ClusterState { snapshot: &view.snapshot, derived: &view.derived, config: cluster.config.as_ref()? };
+    let state = ClusterState {
+        snapshot: &view.snapshot,
+        derived: &view.derived,
+        config: cluster.config.as_ref()?,
+    };
     match authz::check(&state, user, &heartbeats::required_permission()) {
         Ok(()) => server.heartbeats(info),
         Err(forbidden) => Some(*forbidden),
@@ -176,10 +210,19 @@ async fn delete_in_batches(
     let mut attempts = 1;
     loop {
         let txn = std::mem::take(&mut batch.txn);
-        cluster.checkers.fences.planned(request.fence.as_deref(), &txn);
+        cluster
+            .checkers
+            .fences
+            .planned(request.fence.as_deref(), &txn);
         let outcome = match txn.ops.is_empty() {
-            true => TxnOutcome::Committed { revisions: Vec::new() },
-            false => match server.commit(txn).await.unwrap_or(Err(CommitError::Unknown)) {
+            true => TxnOutcome::Committed {
+                revisions: Vec::new(),
+            },
+            false => match server
+                .commit(txn)
+                .await
+                .unwrap_or(Err(CommitError::Unknown))
+            {
                 Ok(outcome) => outcome,
                 Err(error) => return commit_failure(error),
             },
@@ -195,8 +238,17 @@ async fn delete_in_batches(
             return failure(409, "Conflict", "too many conflicts");
         }
         attempts += 1;
-        let Some(view) = server.view() else { return unavailable("the server is shutting down") };
-        batch = match plan(cluster, server, &view.snapshot, core, &request.user, Some(&cursor)) {
+        let Some(view) = server.view() else {
+            return unavailable("the server is shutting down");
+        };
+        batch = match plan(
+            cluster,
+            server,
+            &view.snapshot,
+            core,
+            &request.user,
+            Some(&cursor),
+        ) {
             Some(RequestPlan::DeleteBatch(batch)) => *batch,
             Some(RequestPlan::Respond(response)) => return respond(&response),
             _ => return unavailable("the server is shutting down"),
@@ -221,19 +273,38 @@ fn plan(
     cursor: Option<&DeletionCursor>,
 ) -> Option<RequestPlan> {
     let view = server.view()?;
-    let state = ClusterState { snapshot, derived: &view.derived, config: cluster.config.as_ref()? };
+    let state = ClusterState {
+        snapshot,
+        derived: &view.derived,
+        config: cluster.config.as_ref()?,
+    };
     let now = server.clock.wall();
-    let progress = PlanProgress { deletion_cursor: cursor.cloned(), ..PlanProgress::default() };
-    Some(
-        cluster
-            .sim
-            .rng(|rng| resume_request(&state, request, user, now, &mut IdGenerator::new(rng), &progress)),
-    )
+    let progress = PlanProgress {
+        deletion_cursor: cursor.cloned(),
+        ..PlanProgress::default()
+    };
+    Some(cluster.sim.rng(|rng| {
+        resume_request(
+            &state,
+            request,
+            user,
+            now,
+            &mut IdGenerator::new(rng),
+            &progress,
+        )
+    }))
 }
 
-async fn snapshot(server: &Rc<SimServer>, consistency: Consistency) -> Result<Snapshot, ApiResponse> {
-    let current =
-        || server.view().map(|view| view.snapshot).ok_or_else(|| unavailable("the server is shutting down"));
+async fn snapshot(
+    server: &Rc<SimServer>,
+    consistency: Consistency,
+) -> Result<Snapshot, ApiResponse> {
+    let current = || {
+        server
+            .view()
+            .map(|view| view.snapshot)
+            .ok_or_else(|| unavailable("the server is shutting down"))
+    };
     match consistency {
         Consistency::Any => current(),
         Consistency::Latest => match server.confirm().await {
@@ -256,7 +327,10 @@ async fn snapshot(server: &Rc<SimServer>, consistency: Consistency) -> Result<Sn
 }
 
 fn respond(response: &apiserver_core::Response) -> ApiResponse {
-    ApiResponse::Response { code: response.status.as_u16(), body: response.body.to_bytes() }
+    ApiResponse::Response {
+        code: response.status.as_u16(),
+        body: response.body.to_bytes(),
+    }
 }
 
 fn unavailable(message: &str) -> ApiResponse {
@@ -272,13 +346,22 @@ fn failure(code: u16, reason: &str, message: &str) -> ApiResponse {
 pub fn serve(cluster: &Rc<SimCluster>) {
     let weak = Rc::downgrade(cluster);
     cluster.on_start(move |server, process_id| {
-        let Some(cluster) = weak.upgrade() else { return };
+        let Some(cluster) = weak.upgrade() else {
+            return;
+        };
         let sim = cluster.sim.clone();
-        sim.spawn(process_id, create_bootstrap_objects(cluster, server.clone(), process_id));
+        sim.spawn(
+            process_id,
+            create_bootstrap_objects(cluster, server.clone(), process_id),
+        );
     });
 }
 
-async fn create_bootstrap_objects(cluster: Rc<SimCluster>, server: Rc<SimServer>, process_id: ProcessId) {
+async fn create_bootstrap_objects(
+    cluster: Rc<SimCluster>,
+    server: Rc<SimServer>,
+    process_id: ProcessId,
+) {
     loop {
         if server.confirm().await == Ok(true)
             && let (Some(view), Some(config)) = (server.view(), cluster.config.as_ref())
@@ -297,7 +380,10 @@ async fn create_bootstrap_objects(cluster: Rc<SimCluster>, server: Rc<SimServer>
             continue;
         }
         // A member without quorum may start serving if its local state shows that the bootstrap objects exist.
-        if server.view().is_some_and(|view| view.snapshot.get(b"/core/namespaces/kube-system").is_some()) {
+        if server
+            .view()
+            .is_some_and(|view| view.snapshot.get(b"/core/namespaces/kube-system").is_some())
+        {
             break;
         }
         cluster.sim.sleep(SECOND / 2).await;

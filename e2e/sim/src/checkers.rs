@@ -108,16 +108,26 @@ impl Checkers {
                 self.jobs.applied(event);
                 self.one_shots.applied(event);
             }
-            () if event.key.starts_with(b"/apps/deployments/default/db") => self.one_shots.database(event),
+            () if event.key.starts_with(b"/apps/deployments/default/db") => {
+                self.one_shots.database(event)
+            }
             () if event.key.starts_with(b"/core/nodes/") => {
                 self.capacity.node(event);
                 self.volumes.node(event);
             }
-            () if event.key.starts_with(b"/core/persistentvolumeclaims/") => self.volumes.claim(event),
+            () if event.key.starts_with(b"/core/persistentvolumeclaims/") => {
+                self.volumes.claim(event)
+            }
             () if event.key.starts_with(b"/core/persistentvolumes/") => self.volumes.volume(event),
             () if event.key.starts_with(b"/core/services/") => self.services.applied(event),
-            () if let (Some(name), None) = (event.key.strip_prefix(b"/core/namespaces/"), value) => {
-                garbage::check_deleted_namespace(&self.sim, &self.replicas.event_log().newest(), name);
+            () if let (Some(name), None) =
+                (event.key.strip_prefix(b"/core/namespaces/"), value) =>
+            {
+                garbage::check_deleted_namespace(
+                    &self.sim,
+                    &self.replicas.event_log().newest(),
+                    name,
+                );
             }
             () => {}
         }

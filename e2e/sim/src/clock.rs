@@ -25,7 +25,11 @@ pub struct Clock {
 impl Clock {
     /// Creates clocks that are correct.
     pub fn new(sim: &Sim) -> Self {
-        Self { sim: sim.clone(), offset_ms: Cell::new(0), drift: Cell::new(0) }
+        Self {
+            sim: sim.clone(),
+            offset_ms: Cell::new(0),
+            drift: Cell::new(0),
+        }
     }
 
     /// Sets the error of the wall clock.

@@ -76,7 +76,11 @@ impl SimCluster {
 
     /// Returns the server with this member ID.
     pub fn server(&self, member: u64) -> Option<Rc<SimServer>> {
-        self.servers.borrow().iter().find(|server| server.member == member).cloned()
+        self.servers
+            .borrow()
+            .iter()
+            .find(|server| server.member == member)
+            .cloned()
     }
 
     /// Registers a function that is called whenever a server process starts.
@@ -107,7 +111,10 @@ impl SimCluster {
     /// Ends all partitions after a random time of at most `within`.
     pub fn heal_later(self: &Rc<Self>, within: Time) {
         let cluster = self.clone();
-        self.sim.after(self.sim.between(SECOND / 2, within), move || cluster.network.heal());
+        self.sim
+            .after(self.sim.between(SECOND / 2, within), move || {
+                cluster.network.heal()
+            });
     }
 
     /// Sends a request to a server over the network. Returns `None` if there is no response; then the outcome is
@@ -127,7 +134,9 @@ impl SimCluster {
             match self.network.delay_in_order(from, host_id) {
                 Some(delay) => {
                     let cluster = self.clone();
-                    sim.after(delay, move || cluster.serve(from, &server, deadline, serve, sender));
+                    sim.after(delay, move || {
+                        cluster.serve(from, &server, deadline, serve, sender)
+                    });
                 }
                 // Keep the channel open until the client's timeout.
                 None => sim.at(deadline, move || drop(sender)),
@@ -189,7 +198,10 @@ impl Environment for SimCluster {
     }
 
     fn started(&self, server: &Rc<SimServer>, process_id: ProcessId) {
-        self.on_start.borrow().iter().for_each(|run| run(server, process_id));
+        self.on_start
+            .borrow()
+            .iter()
+            .for_each(|run| run(server, process_id));
     }
 
     fn config_applied(&self, member: u64, applied: u64, config: &ConfState) {
@@ -211,8 +223,15 @@ impl Environment for SimCluster {
     fn restart_after_failure(&self, server: &Rc<SimServer>) {
         server.cut_power();
         let server = server.clone();
-        let longest = if self.sim.chance(0.5) { SECOND } else { 10 * SECOND };
-        self.sim.after(self.sim.between(SECOND / 100, longest), move || server.start());
+        let longest = if self.sim.chance(0.5) {
+            SECOND
+        } else {
+            10 * SECOND
+        };
+        self.sim
+            .after(self.sim.between(SECOND / 100, longest), move || {
+                server.start()
+            });
     }
 
     fn isolate(self: Rc<Self>, server: &SimServer, within: Time) {

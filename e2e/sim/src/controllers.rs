@@ -54,7 +54,11 @@ struct ControllerContext {
 }
 
 /// Starts all controllers in a process. `caches` is the client for the informers.
-pub fn start(caches: &ApiClient, clock: &Rc<Clock>, process_id: ProcessId) -> Rc<SimControllerManager> {
+pub fn start(
+    caches: &ApiClient,
+    clock: &Rc<Clock>,
+    process_id: ProcessId,
+) -> Rc<SimControllerManager> {
     let sim = caches.cluster.sim.clone();
     let settings = ControllerSettings {
         cluster_cidrs: CidrSet::new("10.200.0.0/16", 24).into_iter().collect(),
@@ -62,8 +66,14 @@ pub fn start(caches: &ApiClient, clock: &Rc<Clock>, process_id: ProcessId) -> Rc
         ..ControllerSettings::default()
     };
     let manager = controller_core::registry::manager(&settings);
-    let users = manager.controllers().iter().map(|each| User::service_account("kube-system", each.name));
-    let context = |user: User| ControllerContext { added: Rc::default(), client: caches.acting_as(user) };
+    let users = manager
+        .controllers()
+        .iter()
+        .map(|each| User::service_account("kube-system", each.name));
+    let context = |user: User| ControllerContext {
+        added: Rc::default(),
+        client: caches.acting_as(user),
+    };
     let manager = Rc::new(SimControllerManager {
         sim: sim.clone(),
         clock: clock.clone(),
@@ -96,7 +106,10 @@ async fn follow_clock(manager: Rc<SimControllerManager>) {
         let now = manager.clock.now();
         if detector.observe(now).is_some() {
             manager.manager.observe_clock(now);
-            manager.contexts.iter().for_each(|context| context.added.notify_all());
+            manager
+                .contexts
+                .iter()
+                .for_each(|context| context.added.notify_all());
         }
         manager.sim.sleep(2 * crate::event_loop::SECOND).await;
     }
@@ -140,14 +153,32 @@ fn start_informers(
         }
         // Simulated clusters have no CRDs.
         if !watched.is_custom() || resource.is::<App>() {
-            let selection =
-                selector.map_or(Selection::All, |selector| Selection::Field(selector.path, selector.value));
-            start_informer(manager, caches, process_id, resource.clone(), selection, Some(watched.kind()));
+            let selection = selector.map_or(Selection::All, |selector| {
+                Selection::Field(selector.path, selector.value)
+            });
+            start_informer(
+                manager,
+                caches,
+                process_id,
+                resource.clone(),
+                selection,
+                Some(watched.kind()),
+            );
         }
     }
 
-    for resource in watchable.iter().filter(|resource| !complete.contains(resource)) {
-        start_informer(manager, caches, process_id, resource.clone(), Selection::All, None);
+    for resource in watchable
+        .iter()
+        .filter(|resource| !complete.contains(resource))
+    {
+        start_informer(
+            manager,
+            caches,
+            process_id,
+            resource.clone(),
+            Selection::All,
+            None,
+        );
     }
 }
 
@@ -171,14 +202,20 @@ fn start_informer(
     let object_type = kind.map_or(ObjectType::of::<CompactMeta>(), |kind| kind.object_type());
     let cache = Informer::<dyn CacheObject>::of_type(source, object_type);
     let checked = cache.clone();
-    manager.caches.borrow_mut().push(Box::new(move || checked.check()));
+    manager
+        .caches
+        .borrow_mut()
+        .push(Box::new(move || checked.check()));
     let changed = {
         let manager = manager.clone();
         move |change: AnyCacheChange| {
             if matches!(change, CacheChange::Synced) {
                 manager.pending.set(manager.pending.get().saturating_sub(1));
                 if manager.pending.get() == 0 {
-                    manager.contexts.iter().for_each(|context| context.added.notify_all());
+                    manager
+                        .contexts
+                        .iter()
+                        .for_each(|context| context.added.notify_all());
                 }
             }
             manager.change(|cache| match &kind {
@@ -199,7 +236,10 @@ impl SimControllerManager {
     }
 
     fn wake(&self, controllers: &[ControllerIndex]) {
-        for context in controllers.iter().filter_map(|controller| self.contexts.get(*controller)) {
+        for context in controllers
+            .iter()
+            .filter_map(|controller| self.contexts.get(*controller))
+        {
             context.added.notify_all();
         }
     }
@@ -220,7 +260,9 @@ impl SimControllerManager {
             }
             // Kubernetes events are not simulated.
             attempt.take_events();
-            let Some((id, response)) = responses.next().await else { break };
+            let Some((id, response)) = responses.next().await else {
+                break;
+            };
             self.wake(&attempt.handle_response(id, response, self.clock.wall()));
         }
         attempt.finish(self.clock.now());
@@ -248,7 +290,8 @@ impl SimControllerManager {
 async fn poll_heartbeats(manager: Rc<SimControllerManager>, client: ApiClient) {
     loop {
         if manager.pending.get() == 0 {
-            let poll = HeartbeatPoll::from_response(client.read(SILENCE_PATH, JSON).await.as_deref());
+            let poll =
+                HeartbeatPoll::from_response(client.read(SILENCE_PATH, JSON).await.as_deref());
             manager.change(|cache| cache.observe_heartbeats(&poll, manager.clock.now().moment));
         }
         manager.sim.sleep(POLL_INTERVAL.as_micros() as Time).await;
@@ -256,19 +299,24 @@ async fn poll_heartbeats(manager: Rc<SimControllerManager>, client: ApiClient) {
 }
 
 async fn run_worker(manager: Rc<SimControllerManager>, controller: ControllerIndex) {
-    let Some(context) = manager.contexts.get(controller) else { return };
+    let Some(context) = manager.contexts.get(controller) else {
+        return;
+    };
     loop {
         // Do not reconcile before all informers have synced.
         let (key, wake_at) = match manager.pending.get() {
-            0 => manager.manager.next_key(controller, manager.clock.now().moment),
+            0 => manager
+                .manager
+                .next_key(controller, manager.clock.now().moment),
             _ => (None, None),
         };
         if let Some(key) = key {
             manager.reconcile(controller, context, key).await;
             continue;
         }
-        let wait = wake_at
-            .map_or(3600 * SECOND, |at| at.saturating_sub(manager.clock.now().moment).as_micros() as Time);
+        let wait = wake_at.map_or(3600 * SECOND, |at| {
+            at.saturating_sub(manager.clock.now().moment).as_micros() as Time
+        });
         let added = std::pin::pin!(context.added.wait());
         select(added, manager.sim.sleep(wait.max(MS))).await;
     }

@@ -62,7 +62,9 @@ async fn sync(client: &ApiClient) -> Result<(), ClientError> {
             && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
         {
             let path = format!("{VOLUMES}/{}", text(&volume["metadata"]["name"]));
-            client.send_object(Method::DELETE, &path, &json!({})).await?;
+            client
+                .send_object(Method::DELETE, &path, &json!({}))
+                .await?;
         }
     }
     Ok(())
@@ -80,7 +82,12 @@ async fn sync_attachment(client: &ApiClient, attachment: &Value) -> Result<(), C
         storage.detach(volume, node);
         merge_patch(client, &path, &set_finalizers(Value::Null)).await?;
     } else if attachment["status"]["attached"] != true {
-        merge_patch(client, &path, &set_finalizers(json!(["external-attacher/sim-orlop-dev"]))).await?;
+        merge_patch(
+            client,
+            &path,
+            &set_finalizers(json!(["external-attacher/sim-orlop-dev"])),
+        )
+        .await?;
         storage.attach(volume, node);
         let body = json!({"metadata": {"uid": metadata["uid"]}, "status": {"attached": true}});
         merge_patch(client, &format!("{path}/status"), &body).await?;
@@ -95,13 +102,21 @@ async fn provision(client: &ApiClient, claim: &Value) -> Result<(), ClientError>
     let name = text(&metadata["name"]);
     if metadata["annotations"][SELECTED_NODE].is_string() && client.cluster.sim.chance(0.2) {
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
-        return merge_patch(client, &path, &json!({"metadata": {"annotations": {SELECTED_NODE: null}}}))
-            .await;
+        return merge_patch(
+            client,
+            &path,
+            &json!({"metadata": {"annotations": {SELECTED_NODE: null}}}),
+        )
+        .await;
     }
-    let mut volume = volume(&format!("pvc-{}", text(&metadata["uid"])), &claim["spec"]["storageClassName"]);
+    let mut volume = volume(
+        &format!("pvc-{}", text(&metadata["uid"])),
+        &claim["spec"]["storageClassName"],
+    );
     volume["metadata"]["annotations"] = json!({PROVISIONED_BY: DRIVER});
     volume["spec"]["persistentVolumeReclaimPolicy"] = "Delete".into();
-    volume["spec"]["claimRef"] = json!({"namespace": namespace, "name": name, "uid": metadata["uid"]});
+    volume["spec"]["claimRef"] =
+        json!({"namespace": namespace, "name": name, "uid": metadata["uid"]});
     match client.send_object(Method::POST, VOLUMES, &volume).await {
         Err(error) if !error.is_already_exists() => Err(error),
         _ => Ok(()),
@@ -109,5 +124,8 @@ async fn provision(client: &ApiClient, claim: &Value) -> Result<(), ClientError>
 }
 
 async fn merge_patch(client: &ApiClient, path: &str, body: &Value) -> Result<(), ClientError> {
-    client.patch(path, PatchType::Merge.content_type(), body).await.map(drop)
+    client
+        .patch(path, PatchType::Merge.content_type(), body)
+        .await
+        .map(drop)
 }

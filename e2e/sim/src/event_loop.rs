@@ -146,7 +146,11 @@ impl Sim {
 
     /// Returns a random number in `from..to`, or `from` if the range is empty.
     pub fn between(&self, from: u64, to: u64) -> u64 {
-        if to <= from { from } else { self.rng(|rng| rng.random_range(from..to)) }
+        if to <= from {
+            from
+        } else {
+            self.rng(|rng| rng.random_range(from..to))
+        }
     }
 
     /// Returns a random index of a list with `len` elements.
@@ -169,13 +173,20 @@ impl Sim {
     /// Calls `run` at a time, or immediately if the time has passed.
     pub fn at(&self, at: Time, run: impl FnOnce() + 'static) {
         let number = self.next_id();
-        self.0.timers.borrow_mut().insert((at.max(self.now()), number), Box::new(run));
+        self.0
+            .timers
+            .borrow_mut()
+            .insert((at.max(self.now()), number), Box::new(run));
     }
 
     /// Creates a process without tasks.
     pub fn new_process(&self) -> ProcessId {
         let process_id = ProcessId(self.next_id());
-        self.0.tasks.borrow_mut().alive.insert(process_id, BTreeSet::new());
+        self.0
+            .tasks
+            .borrow_mut()
+            .alive
+            .insert(process_id, BTreeSet::new());
         process_id
     }
 
@@ -184,9 +195,13 @@ impl Sim {
         let task = self.next_id();
         {
             let mut tasks = self.0.tasks.borrow_mut();
-            let Some(alive) = tasks.alive.get_mut(&process_id) else { return };
+            let Some(alive) = tasks.alive.get_mut(&process_id) else {
+                return;
+            };
             alive.insert(task);
-            tasks.futures.insert(task, (process_id, Some(Box::pin(future))));
+            tasks
+                .futures
+                .insert(task, (process_id, Some(Box::pin(future))));
         }
         self.enqueue(task);
     }
@@ -197,7 +212,10 @@ impl Sim {
             let mut tasks = self.0.tasks.borrow_mut();
             tasks.paused.remove(&process_id);
             let killed = tasks.alive.remove(&process_id).unwrap_or_default();
-            killed.iter().filter_map(|task| tasks.futures.remove(task)).collect()
+            killed
+                .iter()
+                .filter_map(|task| tasks.futures.remove(task))
+                .collect()
         };
         // Release the borrow first: the destructors of the tasks may use the event loop.
         drop(dropped);
@@ -210,18 +228,33 @@ impl Sim {
 
     /// Pauses a process, like SIGSTOP: its tasks are not polled until it is resumed.
     pub fn pause(&self, process_id: ProcessId) {
-        self.0.tasks.borrow_mut().paused.entry(process_id).or_default();
+        self.0
+            .tasks
+            .borrow_mut()
+            .paused
+            .entry(process_id)
+            .or_default();
     }
 
     /// Resumes a paused process, like SIGCONT.
     pub fn resume(&self, process_id: ProcessId) {
-        let waiting = self.0.tasks.borrow_mut().paused.remove(&process_id).unwrap_or_default();
+        let waiting = self
+            .0
+            .tasks
+            .borrow_mut()
+            .paused
+            .remove(&process_id)
+            .unwrap_or_default();
         waiting.into_iter().for_each(|task| self.enqueue(task));
     }
 
     /// Returns a future that completes after `delay`.
     pub fn sleep(&self, delay: Time) -> Sleep {
-        Sleep { sim: self.clone(), until: self.now() + delay, timer_is_set: false }
+        Sleep {
+            sim: self.clone(),
+            until: self.now() + delay,
+            timer_is_set: false,
+        }
     }
 
     fn enqueue(&self, task: u64) {
@@ -256,7 +289,9 @@ impl Sim {
     fn poll(&self, task: u64) {
         let mut future = {
             let mut tasks = self.0.tasks.borrow_mut();
-            let Some((process_id, future)) = tasks.futures.get_mut(&task) else { return };
+            let Some((process_id, future)) = tasks.futures.get_mut(&task) else {
+                return;
+            };
             let process_id = *process_id;
             let future = future.take();
             if let Some(waiting) = tasks.paused.get_mut(&process_id) {
@@ -270,7 +305,10 @@ impl Sim {
             future
         };
         self.0.steps.set(self.steps() + 1);
-        let waker = Waker::from(Arc::new(TaskWaker { task, ready: self.0.ready.clone() }));
+        let waker = Waker::from(Arc::new(TaskWaker {
+            task,
+            ready: self.0.ready.clone(),
+        }));
         let poll = future.as_mut().poll(&mut Context::from_waker(&waker));
         let mut tasks = self.0.tasks.borrow_mut();
         let finished = match (tasks.futures.get_mut(&task), poll) {
@@ -331,7 +369,11 @@ impl Sim {
     pub fn report_violation(&self, checker: &'static str, message: String) {
         self.trace(format_args!("VIOLATED {checker}: {message}"));
         let at = self.now();
-        self.0.violation.borrow_mut().get_or_insert(Violation { checker, message, at });
+        self.0.violation.borrow_mut().get_or_insert(Violation {
+            checker,
+            message,
+            at,
+        });
     }
 
     /// Returns the first violation, if any.

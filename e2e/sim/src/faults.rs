@@ -117,7 +117,11 @@ const ALL: [Fault; 26] = [
 pub fn start(targets: &FaultTargets, process_id: ProcessId, profile: Option<FaultProfile>) {
     let sim = &targets.cluster.sim;
     let profile = profile.unwrap_or_else(|| FaultProfile::select(sim, !targets.agents.is_empty()));
-    let FaultSchedule { kinds, interval, bias } = profile.schedule(sim);
+    let FaultSchedule {
+        kinds,
+        interval,
+        bias,
+    } = profile.schedule(sim);
     sim.trace(format_args!(
         "fault profile {profile:?}: {kinds:?}, bias {bias:?}, about every {} ms",
         interval / MS
@@ -140,12 +144,19 @@ fn select_server(targets: &FaultTargets, bias: FaultBias) -> Option<Rc<SimServer
     let cluster = &targets.cluster;
     let preferred = match bias {
         FaultBias::Anyone => None,
-        FaultBias::Leader => cluster.servers().into_iter().find(|server| server.is_leader()),
-        FaultBias::Manager => {
-            targets.managers.iter().find(|it| it.is_active()).and_then(|it| cluster.server(it.number))
-        }
+        FaultBias::Leader => cluster
+            .servers()
+            .into_iter()
+            .find(|server| server.is_leader()),
+        FaultBias::Manager => targets
+            .managers
+            .iter()
+            .find(|it| it.is_active())
+            .and_then(|it| cluster.server(it.number)),
     };
-    preferred.filter(|_| cluster.sim.chance(0.6)).or_else(|| cluster.any())
+    preferred
+        .filter(|_| cluster.sim.chance(0.6))
+        .or_else(|| cluster.any())
 }
 
 /// Ends all faults and starts all processes.
@@ -172,7 +183,12 @@ pub fn heal(targets: &FaultTargets) {
 }
 
 /// Injects one fault. If it affects a server, then this one.
-pub(crate) fn inject(targets: &FaultTargets, process_id: ProcessId, fault: Fault, server: Rc<SimServer>) {
+pub(crate) fn inject(
+    targets: &FaultTargets,
+    process_id: ProcessId,
+    fault: Fault,
+    server: Rc<SimServer>,
+) {
     let cluster = &targets.cluster;
     let sim = &cluster.sim;
     sim.trace(format_args!("fault {fault:?}, server {}", server.member));
@@ -180,9 +196,10 @@ pub(crate) fn inject(targets: &FaultTargets, process_id: ProcessId, fault: Fault
         Fault::Partition => partition(targets),
         Fault::OneWay => one_way(cluster, &server),
         Fault::Isolate => cluster.cut_off(&server, 20 * SECOND),
-        Fault::FullPartition => {
-            cluster.servers().iter().for_each(|server| cluster.cut_off(server, 20 * SECOND))
-        }
+        Fault::FullPartition => cluster
+            .servers()
+            .iter()
+            .for_each(|server| cluster.cut_off(server, 20 * SECOND)),
         Fault::LossyNetwork => lossy_network(cluster),
         Fault::Kill | Fault::PowerCut => {
             if fault == Fault::Kill {
@@ -195,7 +212,10 @@ pub(crate) fn inject(targets: &FaultTargets, process_id: ProcessId, fault: Fault
         Fault::CrashAfterSend => crash_after_send(sim, &server),
         Fault::CrashAfterVote => {
             let vote = MessageType::MsgRequestVoteResponse;
-            cluster.servers().iter().for_each(|server| server.crash_on_send(vote, CrashTrigger::PowerCut));
+            cluster
+                .servers()
+                .iter()
+                .for_each(|server| server.crash_on_send(vote, CrashTrigger::PowerCut));
         }
         Fault::CrashLoop => sim.spawn(process_id, crash_loop(sim.clone(), server)),
         Fault::PowerLossAll => {
@@ -213,10 +233,14 @@ pub(crate) fn inject(targets: &FaultTargets, process_id: ProcessId, fault: Fault
         Fault::ClockJump => clock_jump(targets, &server),
         Fault::Pause => {
             server.pause();
-            sim.after(sim.between(SECOND / 10, 15 * SECOND), move || server.resume());
+            sim.after(sim.between(SECOND / 10, 15 * SECOND), move || {
+                server.resume()
+            });
         }
         Fault::Checkpoint => server.checkpoint(),
-        Fault::Transfer | Fault::Join | Fault::Leave | Fault::Replace => members(cluster, fault, &server),
+        Fault::Transfer | Fault::Join | Fault::Leave | Fault::Replace => {
+            members(cluster, fault, &server)
+        }
         Fault::Overload => overload(cluster),
         Fault::Agent => agent(targets),
         Fault::Container => {
@@ -231,11 +255,20 @@ pub(crate) fn inject(targets: &FaultTargets, process_id: ProcessId, fault: Fault
 fn disk(sim: &Sim, fault: Fault, server: Rc<SimServer>) {
     let soon = Some(server.disk.operations() + sim.between(0, 40));
     let faults = match fault {
-        Fault::TornWrite => DiskFaults { cut_at: soon, ..DiskFaults::default() },
-        Fault::SyncFails => DiskFaults { fail_sync_from: soon, ..DiskFaults::default() },
+        Fault::TornWrite => DiskFaults {
+            cut_at: soon,
+            ..DiskFaults::default()
+        },
+        Fault::SyncFails => DiskFaults {
+            fail_sync_from: soon,
+            ..DiskFaults::default()
+        },
         _ => {
             let capacity = Some(server.disk.used() + sim.between(0, 100_000));
-            DiskFaults { capacity, ..DiskFaults::default() }
+            DiskFaults {
+                capacity,
+                ..DiskFaults::default()
+            }
         }
     };
     server.set_disk_faults(faults);
@@ -255,7 +288,11 @@ fn crash_after_send(sim: &Sim, server: &SimServer) {
         MessageType::MsgPropose,
         MessageType::MsgPropose,
     ];
-    let trigger = if sim.chance(0.6) { CrashTrigger::PowerCut } else { CrashTrigger::CutOff };
+    let trigger = if sim.chance(0.6) {
+        CrashTrigger::PowerCut
+    } else {
+        CrashTrigger::CutOff
+    };
     server.crash_on_send(KINDS[sim.index(KINDS.len())], trigger);
 }
 
@@ -279,7 +316,10 @@ async fn crash_loop(sim: Sim, server: Rc<SimServer>) {
 
 fn set_clock(sim: &Sim, server: &SimServer) {
     let offset = random_clock_error(sim);
-    sim.trace(format_args!("the clock of server {} is wrong by {offset} ms", server.member));
+    sim.trace(format_args!(
+        "the clock of server {} is wrong by {offset} ms",
+        server.member
+    ));
     server.clock.jump(offset);
 }
 
@@ -289,9 +329,11 @@ fn members(cluster: &Rc<SimCluster>, fault: Fault, server: &Rc<SimServer>) {
     // A separate process: membership changes must complete even if the faults end.
     let process_id = sim.new_process();
     match fault {
-        Fault::Transfer => {
-            drop(cluster.any().map(|other| other.change(ConfChangeRequest::TransferLeader(server.member))))
-        }
+        Fault::Transfer => drop(
+            cluster
+                .any()
+                .map(|other| other.change(ConfChangeRequest::TransferLeader(server.member))),
+        ),
         Fault::Join if count < 6 => sim.spawn(process_id, cluster.clone().add()),
         Fault::Leave if count > 2 => sim.spawn(process_id, cluster.clone().remove(server.member)),
         Fault::Replace => sim.spawn(process_id, cluster.clone().replace(server.member)),
@@ -302,7 +344,13 @@ fn members(cluster: &Rc<SimCluster>, fault: Fault, server: &Rc<SimServer>) {
 fn agent(targets: &FaultTargets) {
     let sim = &targets.cluster.sim;
     let network = &targets.cluster.network;
-    let Some(agent) = targets.agents.get(sim.index(targets.agents.len().max(1))).cloned() else { return };
+    let Some(agent) = targets
+        .agents
+        .get(sim.index(targets.agents.len().max(1)))
+        .cloned()
+    else {
+        return;
+    };
     if sim.chance(0.5) {
         agent.kill();
         sim.after(sim.between(SECOND, 60 * SECOND), move || agent.start());
@@ -317,16 +365,28 @@ fn agent(targets: &FaultTargets) {
 
 fn manager(targets: &FaultTargets) {
     let sim = &targets.cluster.sim;
-    let active = targets.managers.iter().find(|manager| manager.is_active()).filter(|_| sim.chance(0.6));
-    let any = || targets.managers.get(sim.index(targets.managers.len().max(1)));
-    let Some(manager) = active.or_else(any).cloned() else { return };
+    let active = targets
+        .managers
+        .iter()
+        .find(|manager| manager.is_active())
+        .filter(|_| sim.chance(0.6));
+    let any = || {
+        targets
+            .managers
+            .get(sim.index(targets.managers.len().max(1)))
+    };
+    let Some(manager) = active.or_else(any).cloned() else {
+        return;
+    };
     if sim.chance(0.5) {
         if sim.chance(0.5) {
             manager.kill();
         } else {
             manager.terminate();
         }
-        sim.after(sim.between(SECOND / 10, 20 * SECOND), move || manager.start());
+        sim.after(sim.between(SECOND / 10, 20 * SECOND), move || {
+            manager.start()
+        });
     } else {
         manager.pause();
         // Often long enough for another process to become leader.
@@ -339,14 +399,20 @@ fn restart(sim: &Sim, server: Rc<SimServer>) {
     let longest = if sim.chance(0.5) { SECOND } else { 10 * SECOND };
     sim.after(sim.between(SECOND / 20, longest), move || server.start());
     // Start it again later, in case the first start failed.
-    sim.after(sim.between(10 * SECOND, 15 * SECOND), move || server_again.start());
+    sim.after(sim.between(10 * SECOND, 15 * SECOND), move || {
+        server_again.start()
+    });
 }
 
 /// Returns a random error of a wall clock in milliseconds.
 fn random_clock_error(sim: &Sim) -> i64 {
     let max = [SECOND, 60 * SECOND, 3600 * SECOND, 86_400 * SECOND][sim.index(4)];
     let offset = sim.between(0, max) / MS;
-    if sim.chance(0.5) { offset.cast_signed() } else { -offset.cast_signed() }
+    if sim.chance(0.5) {
+        offset.cast_signed()
+    } else {
+        -offset.cast_signed()
+    }
 }
 
 fn clock_jump(targets: &FaultTargets, server: &SimServer) {
@@ -354,13 +420,23 @@ fn clock_jump(targets: &FaultTargets, server: &SimServer) {
     let offset = random_clock_error(sim);
     if sim.chance(0.3) {
         // As if the servers used the same wrong time server.
-        sim.trace(format_args!("the clocks of all servers are wrong by {offset} ms"));
-        targets.cluster.servers().iter().for_each(|server| server.clock.jump(offset));
+        sim.trace(format_args!(
+            "the clocks of all servers are wrong by {offset} ms"
+        ));
+        targets
+            .cluster
+            .servers()
+            .iter()
+            .for_each(|server| server.clock.jump(offset));
         return;
     }
     let index = sim.index(1 + targets.managers.len() + targets.agents.len());
-    let manager = index.checked_sub(1).and_then(|index| targets.managers.get(index));
-    let agent = index.checked_sub(1 + targets.managers.len()).and_then(|index| targets.agents.get(index));
+    let manager = index
+        .checked_sub(1)
+        .and_then(|index| targets.managers.get(index));
+    let agent = index
+        .checked_sub(1 + targets.managers.len())
+        .and_then(|index| targets.agents.get(index));
     let (name, clock) = match (manager, agent) {
         (Some(manager), _) => (format!("manager {}", manager.number), &*manager.clock),
         (None, Some(agent)) => (agent.name.clone(), &*agent.clock),
@@ -374,7 +450,9 @@ fn partition(targets: &FaultTargets) {
     let cluster = &targets.cluster;
     let sim = &cluster.sim;
     let servers = cluster.servers().into_iter().map(|server| server.host_id());
-    let places: Vec<HostId> = servers.chain(targets.agents.iter().map(|agent| agent.host_id())).collect();
+    let places: Vec<HostId> = servers
+        .chain(targets.agents.iter().map(|agent| agent.host_id()))
+        .collect();
     let sides: Vec<bool> = places.iter().map(|_| sim.chance(0.5)).collect();
     for (from, side) in places.iter().zip(&sides) {
         for (to, other) in places.iter().zip(&sides) {
@@ -389,8 +467,11 @@ fn partition(targets: &FaultTargets) {
 fn one_way(cluster: &Rc<SimCluster>, server: &SimServer) {
     let outgoing = cluster.sim.chance(0.5);
     for other in cluster.servers() {
-        let (from, to) =
-            if outgoing { (server.host_id(), other.host_id()) } else { (other.host_id(), server.host_id()) };
+        let (from, to) = if outgoing {
+            (server.host_id(), other.host_id())
+        } else {
+            (other.host_id(), server.host_id())
+        };
         cluster.network.cut(from, to);
     }
     cluster.heal_later(20 * SECOND);
@@ -418,5 +499,7 @@ fn overload(cluster: &Rc<SimCluster>) {
     sim.trace(format_args!("servers reject {share} of all requests"));
     cluster.set_rejection_rate(share);
     let healed = cluster.clone();
-    sim.after(sim.between(SECOND, 20 * SECOND), move || healed.set_rejection_rate(0.0));
+    sim.after(sim.between(SECOND, 20 * SECOND), move || {
+        healed.set_rejection_rate(0.0)
+    });
 }

@@ -60,7 +60,12 @@ impl<T: CacheObject + FromJson> Informer<T> {
 
     /// Returns an object from the cache.
     pub fn find(&self, key: &ObjectKey) -> Option<std::sync::Arc<T>> {
-        self.reflector.borrow().store().get(key).cloned().map(<dyn CacheObject>::into_typed)
+        self.reflector
+            .borrow()
+            .store()
+            .get(key)
+            .cloned()
+            .map(<dyn CacheObject>::into_typed)
     }
 
     /// Updates the cache and calls `changed` for each change, until the process is killed.
@@ -72,7 +77,12 @@ impl<T: CacheObject + FromJson> Informer<T> {
 impl<T: ?Sized> Informer<T> {
     /// Like [`Informer::new`], for a type that is known only at run time.
     pub fn of_type(config: InformerConfig, object_type: ObjectType) -> Rc<Self> {
-        Rc::new(Self { config, object_type, reflector: RefCell::default(), objects: PhantomData })
+        Rc::new(Self {
+            config,
+            object_type,
+            reflector: RefCell::default(),
+            objects: PhantomData,
+        })
     }
 
     /// Like [`Informer::run`], without the type of the objects.
@@ -82,13 +92,19 @@ impl<T: ?Sized> Informer<T> {
         loop {
             let action = self.advance(std::mem::take(&mut events), &mut changed);
             match action {
-                Some(ReflectorAction::List { limit, continue_token }) => {
+                Some(ReflectorAction::List {
+                    limit,
+                    continue_token,
+                }) => {
                     events.push(match self.page(limit, continue_token).await {
                         Ok(page) => ReflectorEvent::Page(page),
                         Err(failure) => ReflectorEvent::Failed(reflector_error(&failure)),
                     });
                 }
-                Some(ReflectorAction::Watch { resource_version, timeout }) => {
+                Some(ReflectorAction::Watch {
+                    resource_version,
+                    timeout,
+                }) => {
                     events = self.watch(&resource_version, timeout, &mut changed).await;
                 }
                 None => {
@@ -127,7 +143,11 @@ impl<T: ?Sized> Informer<T> {
             target.push_str("&continue=");
             target.push_str(&token);
         }
-        let accept = if self.config.partial { METADATA_LIST } else { JSON };
+        let accept = if self.config.partial {
+            METADATA_LIST
+        } else {
+            JSON
+        };
         let floor = self.config.client.cluster.checkers.store.acknowledged();
         let body = self.config.client.get_as(&target, accept).await?;
         let page = decode_page(self.object_type, &body, IGNORED_FIELDS, &mut |_, error| {
@@ -135,8 +155,11 @@ impl<T: ?Sized> Informer<T> {
         })
         .map_err(ClientError::Decode)?;
         if is_first && page.continue_token.is_none() {
-            let shown =
-                page.items.iter().map(|item| (item.identity(), item.version().into_owned())).collect();
+            let shown = page
+                .items
+                .iter()
+                .map(|item| (item.identity(), item.version().into_owned()))
+                .collect();
             let checkers = &self.config.client.cluster.checkers;
             let event_log = checkers.replicas.event_log();
             checkers.watch.listed(
@@ -169,27 +192,46 @@ impl<T: ?Sized> Informer<T> {
             Err(failure) => return vec![ReflectorEvent::Failed(reflector_error(&failure))],
         };
         let checkers = &self.config.client.cluster.checkers;
-        let mut stream = Stream::new(&self.config.resource, self.config.selection.clone(), version);
+        let mut stream = Stream::new(
+            &self.config.resource,
+            self.config.selection.clone(),
+            version,
+        );
         loop {
             match lines.next().await {
                 Some(Line::Event(line)) => {
-                    let event =
-                        match decode_watch_event(self.object_type, &line, IGNORED_FIELDS, &mut |_, error| {
-                            self.report_undecodable(&error)
-                        }) {
-                            Ok(event) => event,
-                            Err(failure) => return vec![ReflectorEvent::Failed(failure)],
-                        };
+                    let event = match decode_watch_event(
+                        self.object_type,
+                        &line,
+                        IGNORED_FIELDS,
+                        &mut |_, error| self.report_undecodable(&error),
+                    ) {
+                        Ok(event) => event,
+                        Err(failure) => return vec![ReflectorEvent::Failed(failure)],
+                    };
                     let (kind, version) = event_type_and_version(&line, &event);
-                    checkers.watch.line(&checkers.replicas.event_log(), &mut stream, &kind, &version);
-                    if let Some(action) = self.advance(vec![ReflectorEvent::Watch(event)], changed) {
-                        let message = format!("the reflector requests {action:?} while its watch is open");
-                        self.config.client.cluster.sim.report_violation("watch-exact", message);
+                    checkers.watch.line(
+                        &checkers.replicas.event_log(),
+                        &mut stream,
+                        &kind,
+                        &version,
+                    );
+                    if let Some(action) = self.advance(vec![ReflectorEvent::Watch(event)], changed)
+                    {
+                        let message =
+                            format!("the reflector requests {action:?} while its watch is open");
+                        self.config
+                            .client
+                            .cluster
+                            .sim
+                            .report_violation("watch-exact", message);
                     }
                 }
                 Some(Line::End) => return vec![ReflectorEvent::Failed(ReflectorError::Ended)],
                 None => {
-                    return vec![ReflectorEvent::Failed(ReflectorError::Other("connection lost".into()))];
+                    return vec![ReflectorEvent::Failed(ReflectorError::Other(
+                        "connection lost".into(),
+                    ))];
                 }
             }
         }
@@ -197,15 +239,25 @@ impl<T: ?Sized> Informer<T> {
 
     /// Reports an object that cannot be decoded, which is always a bug.
     fn report_undecodable(&self, error: &serde_json::Error) {
-        let message = format!("cannot decode an object of {}: {error}", self.config.resource.plural);
-        self.config.client.cluster.sim.report_violation("watch-exact", message);
+        let message = format!(
+            "cannot decode an object of {}: {error}",
+            self.config.resource.plural
+        );
+        self.config
+            .client
+            .cluster
+            .sim
+            .report_violation("watch-exact", message);
     }
 
     /// Returns the resourceVersion of the cache, and all objects with their versions.
     pub fn contents(&self) -> (String, Vec<(ObjectKey, String)>) {
         let reflector = self.reflector.borrow();
         let store = reflector.store();
-        let objects = store.iter().map(|object| (object.identity(), object.version().into_owned())).collect();
+        let objects = store
+            .iter()
+            .map(|object| (object.identity(), object.version().into_owned()))
+            .collect();
         (store.resource_version().to_owned(), objects)
     }
 
@@ -227,7 +279,11 @@ impl<T: ?Sized> Informer<T> {
 }
 
 fn reflector_error(error: &ClientError) -> ReflectorError {
-    if error.is_expired() { ReflectorError::Expired } else { ReflectorError::Other(error.to_string()) }
+    if error.is_expired() {
+        ReflectorError::Expired
+    } else {
+        ReflectorError::Other(error.to_string())
+    }
 }
 
 /// Returns the type of a watch event, and its resourceVersion.

@@ -39,7 +39,15 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    let Arguments { seed: first, seeds, level, duration, faults, action, trace } = Arguments::parse();
+    let Arguments {
+        seed: first,
+        seeds,
+        level,
+        duration,
+        faults,
+        action,
+        trace,
+    } = Arguments::parse();
     let mut simulated = 0;
     let mut steps = 0;
     let mut operations = 0;
@@ -48,14 +56,25 @@ fn main() -> ExitCode {
     let mut preemptions = 0;
     let mut failed = None;
     for seed in first..first.saturating_add(seeds) {
-        let options = Options { seed, level, duration, faults, action, trace };
+        let options = Options {
+            seed,
+            level,
+            duration,
+            faults,
+            action,
+            trace,
+        };
         let report = run(options);
         runs += 1;
         simulated += report.simulated;
         steps += report.steps;
         operations += report.operations;
         preemptions += report.preemptions;
-        hash = if seed == first { report.hash } else { report.hash ^ u64::rotate_left(hash, 1) };
+        hash = if seed == first {
+            report.hash
+        } else {
+            report.hash ^ u64::rotate_left(hash, 1)
+        };
         if report.violation.is_some() {
             failed = Some((options, report));
             break;
@@ -69,20 +88,39 @@ fn main() -> ExitCode {
     let simulated = simulated / SECOND;
     println!("simulated {simulated} s in {steps} steps, {operations} operations served");
     println!("preempted {preemptions} pods");
-    println!("spent {:.2} CPU s: {hours:.0} cluster-hours per CPU hour", spent.as_secs_f64());
+    println!(
+        "spent {:.2} CPU s: {hours:.0} cluster-hours per CPU hour",
+        spent.as_secs_f64()
+    );
     println!("ran {runs} seeds");
     println!("trace {hash:016x}");
-    if failed.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    if failed.is_some() {
+        ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
+    }
 }
 
 /// Prints the violation, and the command that repeats the run.
 fn print_violation(options: Options, report: &Report) {
-    let Some(violation) = &report.violation else { return };
+    let Some(violation) = &report.violation else {
+        return;
+    };
     report.last_lines.iter().for_each(|line| println!("{line}"));
-    let Options { seed, level, duration, faults, action, .. } = options;
+    let Options {
+        seed,
+        level,
+        duration,
+        faults,
+        action,
+        ..
+    } = options;
     let faults = format_flag("--faults", faults);
     let action = format_flag("--action", action);
-    println!("seed {seed} breaks {}: {}", violation.checker, violation.message);
+    println!(
+        "seed {seed} breaks {}: {}",
+        violation.checker, violation.message
+    );
     println!("commit {}", commit());
     println!(
         "replay: cargo run --profile sim -p sim -- --seed {seed} --level {} --duration {duration}{faults}{action}",
@@ -93,17 +131,35 @@ fn print_violation(options: Options, report: &Report) {
 /// Formats an optional flag for the command line.
 fn format_flag(name: &str, value: Option<impl ValueEnum>) -> String {
     let value = value.and_then(|value| value.to_possible_value());
-    value.map_or(String::new(), |value| format!(" {name} {}", value.get_name()))
+    value.map_or(String::new(), |value| {
+        format!(" {name} {}", value.get_name())
+    })
 }
 
 /// Current commit, with the suffix `-dirty` if there are uncommitted changes.
 fn commit() -> String {
-    let describe = ["-C", env!("CARGO_MANIFEST_DIR"), "describe", "--always", "--dirty", "--abbrev=40"];
-    let output = Command::new("git").args(describe).output().ok().filter(|output| output.status.success());
-    output.map_or("unknown".to_owned(), |output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    let describe = [
+        "-C",
+        env!("CARGO_MANIFEST_DIR"),
+        "describe",
+        "--always",
+        "--dirty",
+        "--abbrev=40",
+    ];
+    let output = Command::new("git")
+        .args(describe)
+        .output()
+        .ok()
+        .filter(|output| output.status.success());
+    output.map_or("unknown".to_owned(), |output| {
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    })
 }
 
 fn cpu_time() -> Duration {
     let spent = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    Duration::new(spent.tv_sec.cast_unsigned(), u32::try_from(spent.tv_nsec).unwrap_or(0))
+    Duration::new(
+        spent.tv_sec.cast_unsigned(),
+        u32::try_from(spent.tv_nsec).unwrap_or(0),
+    )
 }

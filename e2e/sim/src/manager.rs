@@ -94,7 +94,9 @@ impl ElectedManager {
     /// Sends SIGTERM: the process stops controllers and scheduler, and releases the lease.
     pub fn terminate(&self) {
         if self.process.get().is_some() && !self.is_terminating.replace(true) {
-            self.cluster.sim.trace(format_args!("manager {} receives SIGTERM", self.number));
+            self.cluster
+                .sim
+                .trace(format_args!("manager {} receives SIGTERM", self.number));
             self.termination.notify_all();
         }
     }
@@ -104,7 +106,9 @@ impl ElectedManager {
         self.is_terminating.set(false);
         self.stop_components();
         if let Some(process_id) = self.process.take() {
-            self.cluster.sim.trace(format_args!("manager {} exits", self.number));
+            self.cluster
+                .sim
+                .trace(format_args!("manager {} exits", self.number));
             self.cluster.sim.kill(process_id);
         }
     }
@@ -125,7 +129,8 @@ impl ElectedManager {
             sim.resume(components_process);
         }
         if let Some(process) = self.process.get() {
-            sim.clone().after(sim.between(0, SECOND / 2), move || sim.resume(process));
+            sim.clone()
+                .after(sim.between(0, SECOND / 2), move || sim.resume(process));
         }
     }
 
@@ -151,9 +156,17 @@ impl ElectedManager {
         let sim = &self.cluster.sim;
         let process_id = sim.new_process();
         self.components_process.set(Some(process_id));
-        sim.trace(format_args!("manager {} becomes leader: {}", self.number, held.fence()));
+        sim.trace(format_args!(
+            "manager {} becomes leader: {}",
+            self.number,
+            held.fence()
+        ));
         let host_id = HostId::Server(self.number);
-        let caches = ApiClient::new(&self.cluster, host_id, User::authenticated(INFORMER_USER, &[]));
+        let caches = ApiClient::new(
+            &self.cluster,
+            host_id,
+            User::authenticated(INFORMER_USER, &[]),
+        );
         let caches = caches.in_process().fenced(held);
         *self.components.borrow_mut() = Some(ManagerComponents {
             controllers: controllers::start(&caches, &self.clock, process_id),
@@ -163,7 +176,9 @@ impl ElectedManager {
 
     fn stop_components(&self) {
         if let Some(process_id) = self.components_process.take() {
-            self.cluster.sim.trace(format_args!("manager {} is no longer leader", self.number));
+            self.cluster
+                .sim
+                .trace(format_args!("manager {} is no longer leader", self.number));
             self.cluster.sim.kill(process_id);
             *self.components.borrow_mut() = None;
         }
@@ -205,8 +220,12 @@ async fn run_election(manager: Rc<ElectedManager>) {
 }
 
 /// Waits for the response to the current request. Never completes if there is no request.
-async fn response(request: &mut Option<impl Future<Output = ElectionEvent> + Unpin>) -> ElectionEvent {
-    let Some(pending) = request else { return std::future::pending().await };
+async fn response(
+    request: &mut Option<impl Future<Output = ElectionEvent> + Unpin>,
+) -> ElectionEvent {
+    let Some(pending) = request else {
+        return std::future::pending().await;
+    };
     let event = pending.await;
     *request = None;
     event
@@ -233,15 +252,18 @@ fn timeout_or_termination(
 }
 
 fn next_timeout(sim: &Sim, clock: &Clock, election: &LeaderElector) -> crate::event_loop::Sleep {
-    let wait = election
-        .poll_timeout()
-        .map_or(3600 * SECOND, |at| at.saturating_sub(clock.now().moment).as_micros() as Time);
+    let wait = election.poll_timeout().map_or(3600 * SECOND, |at| {
+        at.saturating_sub(clock.now().moment).as_micros() as Time
+    });
     sim.sleep(wait.max(MS))
 }
 
 fn handle_event(manager: &Rc<ElectedManager>, election: &mut LeaderElector, event: ElectionEvent) {
     let now = manager.clock.now();
-    manager.cluster.sim.rng(|rng| election.handle(event, now, rng));
+    manager
+        .cluster
+        .sim
+        .rng(|rng| election.handle(event, now, rng));
     let held = match election.role() {
         LeaderRole::Leader { transitions } => Some(LeaderTerm {
             lease: manager.lease.clone(),
@@ -263,14 +285,21 @@ async fn perform(client: &ApiClient, key: &ObjectKey, action: ElectionAction) ->
     let written = match action {
         ElectionAction::Read => {
             return match client.get(&path).await {
-                Ok(lease) => serde_json::from_value(lease)
-                    .map_or(ElectionEvent::Failed, |lease| ElectionEvent::Read(Some(lease))),
+                Ok(lease) => serde_json::from_value(lease).map_or(ElectionEvent::Failed, |lease| {
+                    ElectionEvent::Read(Some(lease))
+                }),
                 Err(failure) if failure.is_not_found() => ElectionEvent::Read(None),
                 Err(_) => ElectionEvent::Failed,
             };
         }
         ElectionAction::Create(lease) => {
-            write(client, Method::POST, &resource.collection_path(key.namespace_opt()), &*lease).await
+            write(
+                client,
+                Method::POST,
+                &resource.collection_path(key.namespace_opt()),
+                &*lease,
+            )
+            .await
         }
         ElectionAction::Update(lease) => write(client, Method::PUT, &path, &*lease).await,
     };

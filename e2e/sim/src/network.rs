@@ -38,8 +38,12 @@ pub struct Network {
 
 impl NetworkConditions {
     /// No loss, duplicates or delays.
-    pub const RELIABLE: NetworkConditions =
-        NetworkConditions { loss: 0.0, duplicates: 0.0, slow: 0.0, slowest: 0 };
+    pub const RELIABLE: NetworkConditions = NetworkConditions {
+        loss: 0.0,
+        duplicates: 0.0,
+        slow: 0.0,
+        slowest: 0,
+    };
 }
 
 // === impl Network ===
@@ -90,7 +94,11 @@ impl Network {
         if self.is_cut(from, to) || self.sim.chance(conditions.loss) {
             return Vec::new();
         }
-        let copies = if self.sim.chance(conditions.duplicates) { 2 } else { 1 };
+        let copies = if self.sim.chance(conditions.duplicates) {
+            2
+        } else {
+            1
+        };
         (0..copies).map(|_| self.delay(conditions)).collect()
     }
 
@@ -104,7 +112,11 @@ impl Network {
         if self.is_cut(from, to) || self.sim.chance(conditions.loss / 20.0) {
             return None;
         }
-        let retransmission = if self.sim.chance(conditions.loss) { 200 * MS } else { 0 };
+        let retransmission = if self.sim.chance(conditions.loss) {
+            200 * MS
+        } else {
+            0
+        };
         Some(self.delay(conditions) + retransmission)
     }
 

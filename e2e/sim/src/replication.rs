@@ -120,10 +120,12 @@ impl ReplicatingNode {
         let mut states = BTreeMap::new();
         for (volume, saved) in self.saved.borrow().iter() {
             match serde_json::from_value::<Saved>(saved.clone()) {
-                Ok(saved) => _ = states.insert(*volume, ReplicatedVolume::new(self.name, saved, self.now())),
-                Err(error) => {
-                    self.sim().report_violation("converges", format!("cannot read {saved}: {error}"))
+                Ok(saved) => {
+                    _ = states.insert(*volume, ReplicatedVolume::new(self.name, saved, self.now()))
                 }
+                Err(error) => self
+                    .sim()
+                    .report_violation("converges", format!("cannot read {saved}: {error}")),
             }
         }
 
@@ -136,9 +138,11 @@ impl ReplicatingNode {
         });
         let process_id = self.sim().new_process();
         self.sim().spawn(process_id, informer.clone().run(|_| {}));
-        self.sim().spawn(process_id, reconcile_periodically(self.clone()));
+        self.sim()
+            .spawn(process_id, reconcile_periodically(self.clone()));
         self.sim().spawn(process_id, send_reports(self.clone()));
-        self.sim().spawn(process_id, send_cuts(self.clone(), nodes.to_vec()));
+        self.sim()
+            .spawn(process_id, send_cuts(self.clone(), nodes.to_vec()));
         *self.agent.borrow_mut() = Some(Agent {
             process_id,
             informer,
@@ -161,22 +165,36 @@ impl ReplicatingNode {
     pub fn cut_power(&self) {
         self.kubelet.cut_power();
         self.kill();
-        *self.kernel.borrow_mut() = Kernel { booted_at: self.sim().now(), ..Kernel::default() };
+        *self.kernel.borrow_mut() = Kernel {
+            booted_at: self.sim().now(),
+            ..Kernel::default()
+        };
     }
 
     fn files(&self, agent: &Agent, volume: &ReplicatedFiles) -> Files {
-        let target = agent.states.get(volume.name).and_then(ReplicatedVolume::sends_to);
+        let target = agent
+            .states
+            .get(volume.name)
+            .and_then(ReplicatedVolume::sends_to);
         let is_copied = !self.kernel.borrow().is_pod_running
-            && agent.copied.get(volume.name).is_some_and(|(peer, content)| {
-                Some(*peer) == target && volume.content(self.name).as_ref() == Some(content)
-            });
-        Files { is_copied, ..volume.files(self.name) }
+            && agent
+                .copied
+                .get(volume.name)
+                .is_some_and(|(peer, content)| {
+                    Some(*peer) == target && volume.content(self.name).as_ref() == Some(content)
+                });
+        Files {
+            is_copied,
+            ..volume.files(self.name)
+        }
     }
 
     /// Applies the assignments: saves and enforces them, and only then changes files and reports.
     fn reconcile(&self) {
         let mut running = self.agent.borrow_mut();
-        let Some(agent) = running.as_mut() else { return };
+        let Some(agent) = running.as_mut() else {
+            return;
+        };
         let now = self.now();
 
         let listed = agent.informer.find(&ObjectKey::cluster(self.name));
@@ -189,24 +207,36 @@ impl ReplicatingNode {
             state.handle_tick(can_fence, now);
         }
 
-        *self.saved.borrow_mut() = agent.states.iter().map(|(name, it)| (*name, json!(it.saved()))).collect();
+        *self.saved.borrow_mut() = agent
+            .states
+            .iter()
+            .map(|(name, it)| (*name, json!(it.saved())))
+            .collect();
         self.enforce_access(agent);
         self.start_or_stop_pod(agent, now);
 
         agent.reports.clear();
         for volume in &self.volumes {
-            let Some(state) = agent.states.get(volume.name) else { continue };
+            let Some(state) = agent.states.get(volume.name) else {
+                continue;
+            };
             if let Some(step) = state.next_step(self.files(agent, volume), now) {
-                let is_busy =
-                    self.kernel.borrow().is_pod_running && matches!(step, Step::Demote | Step::KeepVolume);
+                let is_busy = self.kernel.borrow().is_pod_running
+                    && matches!(step, Step::Demote | Step::KeepVolume);
                 if !is_busy {
                     volume.execute(self.name, step, state.record());
                 }
             }
 
-            let problem = Problem { reason: Reason::Unreachable, message: "the cut has failed".to_owned() };
+            let problem = Problem {
+                reason: Reason::Unreachable,
+                message: "the cut has failed".to_owned(),
+            };
             let problem = (agent.has_cut_failed && state.sends_to().is_some()).then_some(problem);
-            let report = Report { problem, ..state.report(self.files(agent, volume)) };
+            let report = Report {
+                problem,
+                ..state.report(self.files(agent, volume))
+            };
             agent.reports.insert(volume.name, report);
         }
     }
@@ -220,7 +250,10 @@ impl ReplicatingNode {
             let create = || ReplicatedVolume::new(self.name, Saved::default(), now);
             let state = agent.states.entry(volume.name).or_insert_with(create);
             if state.saved().assignment != assignment {
-                self.sim().trace(format_args!("{}: {} has {:?}", self.name, volume.name, assignment.record));
+                self.sim().trace(format_args!(
+                    "{}: {} has {:?}",
+                    self.name, volume.name, assignment.record
+                ));
             }
             state.handle_assignment(assignment);
         }
@@ -243,18 +276,26 @@ impl ReplicatingNode {
         let mut kernel = self.kernel.borrow_mut();
         if kernel.is_pod_running {
             // The controller deletes the pod of a previous primary. It takes a while to stop.
-            let is_deleted =
-                agent.states.values().map(ReplicatedVolume::record).any(|record| {
+            let is_deleted = agent
+                .states
+                .values()
+                .map(ReplicatedVolume::record)
+                .any(|record| {
                     record.primary != self.name || record.takeover == Some(Takeover::Switchover)
                 });
             if is_deleted && self.sim().chance(0.3) {
-                self.sim().trace(format_args!("{} stops the pod", self.name));
+                self.sim()
+                    .trace(format_args!("{} stops the pod", self.name));
                 kernel.is_pod_running = false;
             }
-        } else if self.volumes.iter().all(|volume| volume.files(self.name).has_volume)
+        } else if self
+            .volumes
+            .iter()
+            .all(|volume| volume.files(self.name).has_volume)
             && agent.states.values().all(|state| state.may_mount(now))
         {
-            self.sim().trace(format_args!("{} starts the pod", self.name));
+            self.sim()
+                .trace(format_args!("{} starts the pod", self.name));
             check_mount(self.sim(), self.name, &self.volumes);
             kernel.is_pod_running = true;
         }
@@ -268,12 +309,16 @@ impl ReplicatingNode {
 
         let mut annotations = Map::new();
         if Space::of(&node).is_none() {
-            let space =
-                Space { capacity_bytes: 100 << 30, available_bytes: self.sim().between(10, 100) << 30 };
+            let space = Space {
+                capacity_bytes: 100 << 30,
+                available_bytes: self.sim().between(10, 100) << 30,
+            };
             annotations.insert(SPACE.to_owned(), encode(&space));
         }
         for (volume, report) in &agent.reports {
-            if Assignment::of(&node, volume).is_some() && Report::of(&node, volume).as_ref() != Some(report) {
+            if Assignment::of(&node, volume).is_some()
+                && Report::of(&node, volume).as_ref() != Some(report)
+            {
                 annotations.insert(format!("{REPORT_PREFIX}{volume}"), encode(report));
             }
         }
@@ -289,7 +334,9 @@ impl ReplicatingNode {
         let mut cuts: BTreeMap<(String, String), Cut> = BTreeMap::new();
         let running = self.agent.borrow();
         for volume in &self.volumes {
-            if let Some(state) = running.as_ref().and_then(|agent| agent.states.get(volume.name))
+            if let Some(state) = running
+                .as_ref()
+                .and_then(|agent| agent.states.get(volume.name))
                 && let Some(peer) = state.sends_to()
                 && let Some(content) = volume.content(self.name)
             {
@@ -303,19 +350,29 @@ impl ReplicatingNode {
     /// Receives a cut. Returns whether it is acknowledged. A first copy takes two cuts.
     fn receive(&self, peer: &str, cut: &Cut) -> bool {
         let mut running = self.agent.borrow_mut();
-        let Some(agent) = running.as_mut() else { return false };
+        let Some(agent) = running.as_mut() else {
+            return false;
+        };
         let is_accepted = cut.iter().all(|(volume, _)| {
-            agent.states.get(volume.name).is_some_and(|state| state.accepts(peer, volume.files(self.name)))
+            agent
+                .states
+                .get(volume.name)
+                .is_some_and(|state| state.accepts(peer, volume.files(self.name)))
         });
         if !is_accepted {
             return false;
         }
-        if cut.iter().any(|(volume, _)| volume.files(self.name).replica == File::Missing) {
-            cut.iter().for_each(|(volume, _)| volume.begin_copy(self.name));
+        if cut
+            .iter()
+            .any(|(volume, _)| volume.files(self.name).replica == File::Missing)
+        {
+            cut.iter()
+                .for_each(|(volume, _)| volume.begin_copy(self.name));
             return false;
         }
 
-        cut.iter().for_each(|(volume, content)| volume.apply(self.name, content.clone()));
+        cut.iter()
+            .for_each(|(volume, content)| volume.apply(self.name, content.clone()));
         cut.iter().all(|(volume, _)| {
             let state = agent.states.get_mut(volume.name);
             state.is_some_and(|state| state.acknowledge(peer, volume.files(self.name), self.now()))
@@ -324,7 +381,9 @@ impl ReplicatingNode {
 
     fn handle_acknowledgement(&self, peer: &'static str, cut: Cut, cut_at: Duration) {
         let mut running = self.agent.borrow_mut();
-        let Some(agent) = running.as_mut() else { return };
+        let Some(agent) = running.as_mut() else {
+            return;
+        };
         for (volume, content) in cut {
             if let Some(state) = agent.states.get_mut(volume.name) {
                 state.handle_acknowledgement(peer, cut_at, self.now());
@@ -341,7 +400,9 @@ async fn run_pod(node: Rc<ReplicatingNode>) {
         let now = node.now();
         let kernel = node.kernel.borrow();
         if kernel.is_pod_running && kernel.leases.values().all(|until| now < *until) {
-            node.volumes.iter().for_each(|volume| volume.write(node.name));
+            node.volumes
+                .iter()
+                .for_each(|volume| volume.write(node.name));
         }
     }
 }
@@ -359,7 +420,10 @@ async fn send_reports(node: Rc<ReplicatingNode>) {
         node.sim().sleep(TICK).await;
         if let Some(body) = node.patch() {
             // The next round repeats what has failed.
-            let _ = node.client.patch(&path, PatchType::Merge.content_type(), &body).await;
+            let _ = node
+                .client
+                .patch(&path, PatchType::Merge.content_type(), &body)
+                .await;
         }
     }
 }
@@ -370,8 +434,13 @@ async fn send_cuts(node: Rc<ReplicatingNode>, nodes: Vec<Rc<ReplicatingNode>>) {
         let cut_at = node.now();
         let mut has_failed = false;
         for ((_, name), cut) in node.cuts() {
-            let Some(peer) = nodes.iter().find(|it| it.name == name) else { continue };
-            if transmit(&node, peer).await && peer.receive(node.name, &cut) && transmit(peer, &node).await {
+            let Some(peer) = nodes.iter().find(|it| it.name == name) else {
+                continue;
+            };
+            if transmit(&node, peer).await
+                && peer.receive(node.name, &cut)
+                && transmit(peer, &node).await
+            {
                 node.handle_acknowledgement(peer.name, cut, cut_at);
             } else {
                 has_failed = true;
@@ -388,7 +457,12 @@ async fn send_cuts(node: Rc<ReplicatingNode>, nodes: Vec<Rc<ReplicatingNode>>) {
 /// Waits for the time that a message takes. Returns whether it arrives.
 async fn transmit(from: &ReplicatingNode, to: &ReplicatingNode) -> bool {
     let sim = from.sim();
-    let delay = from.client.cluster.network.delay_in_order(from.host_id(), to.host_id());
-    sim.sleep(delay.map_or(SECOND, |delay| delay + sim.between(0, 500 * MS))).await;
+    let delay = from
+        .client
+        .cluster
+        .network
+        .delay_in_order(from.host_id(), to.host_id());
+    sim.sleep(delay.map_or(SECOND, |delay| delay + sim.between(0, 500 * MS)))
+        .await;
     delay.is_some()
 }

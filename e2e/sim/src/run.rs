@@ -104,7 +104,9 @@ pub fn run(options: Options) -> Report {
     // A panic in a core crate is a bug too.
     let operations = catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("unknown reason");
+        let text = text
+            .or(panic.downcast_ref::<&str>().copied())
+            .unwrap_or("unknown reason");
         sim.report_violation("does-not-panic", format!("panic in a core crate: {text}"));
         0
     });
@@ -115,7 +117,11 @@ pub fn run(options: Options) -> Report {
         steps: sim.steps(),
         operations,
         preemptions: sim.preemptions(),
-        last_lines: if violation.is_some() { sim.last_lines() } else { Vec::new() },
+        last_lines: if violation.is_some() {
+            sim.last_lines()
+        } else {
+            Vec::new()
+        },
         violation,
     };
     if report.violation.is_none() {
@@ -133,7 +139,11 @@ fn store(sim: &Sim, options: Options) -> u64 {
     let clients = sim.new_process();
     let done = registers::start(&cluster, clients, sim.between(2, 8));
     let injector = sim.new_process();
-    let targets = FaultTargets { cluster: cluster.clone(), agents: Vec::new(), managers: Vec::new() };
+    let targets = FaultTargets {
+        cluster: cluster.clone(),
+        agents: Vec::new(),
+        managers: Vec::new(),
+    };
     faults::start(&targets, injector, options.faults);
     sim.run_until(sim.now() + options.duration * SECOND, never);
 
@@ -152,7 +162,10 @@ fn converge(sim: &Sim, cluster: &Rc<SimCluster>) {
     let process_id = sim.new_process();
     let task = registers::write_to_all(cluster.clone(), TIMEOUT_SECONDS);
     let slot = result.clone();
-    sim.spawn(process_id, async move { *slot.borrow_mut() = Some(task.await) });
+    sim.spawn(
+        process_id,
+        async move { *slot.borrow_mut() = Some(task.await) },
+    );
     let stop = {
         let result = result.clone();
         move || result.borrow().is_some()
@@ -176,8 +189,9 @@ fn converge(sim: &Sim, cluster: &Rc<SimCluster>) {
         let revision = server.view().map(|view| view.snapshot.revision());
         if revision.is_none_or(|revision| revision < newest) {
             let member = server.member;
-            let message =
-                format!("member {member} remains at revision {revision:?}, the others are at {newest}");
+            let message = format!(
+                "member {member} remains at revision {revision:?}, the others are at {newest}"
+            );
             sim.report_violation("converges", message);
         }
     }

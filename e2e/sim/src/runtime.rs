@@ -24,7 +24,12 @@ pub struct Runtime {
 impl Runtime {
     /// Creates a runtime without containers.
     pub fn new(node: u8) -> Self {
-        Self { node, next_ip: Cell::new(1), sandboxes: RefCell::default(), containers: RefCell::default() }
+        Self {
+            node,
+            next_ip: Cell::new(1),
+            sandboxes: RefCell::default(),
+            containers: RefCell::default(),
+        }
     }
 
     /// Creates a sandbox, or returns the existing one.
@@ -54,8 +59,11 @@ impl Runtime {
         if let Some(sandbox) = self.sandboxes.borrow_mut().get_mut(id) {
             sandbox.ready = false;
         }
-        for (_, status) in
-            self.containers.borrow_mut().values_mut().filter(|(_, status)| status.sandbox == *id)
+        for (_, status) in self
+            .containers
+            .borrow_mut()
+            .values_mut()
+            .filter(|(_, status)| status.sandbox == *id)
         {
             exit(status, 137, now);
         }
@@ -64,7 +72,9 @@ impl Runtime {
     /// Removes a sandbox and its containers.
     pub fn remove_sandbox(&self, id: &SandboxId) {
         self.sandboxes.borrow_mut().remove(id);
-        self.containers.borrow_mut().retain(|_, (_, status)| status.sandbox != *id);
+        self.containers
+            .borrow_mut()
+            .retain(|_, (_, status)| status.sandbox != *id);
     }
 
     /// Creates a container, if it does not exist.
@@ -89,7 +99,10 @@ impl Runtime {
             log_path: PathBuf::new(),
             labels: BTreeMap::new(),
         };
-        self.containers.borrow_mut().entry(id.clone()).or_insert((uid, status));
+        self.containers
+            .borrow_mut()
+            .entry(id.clone())
+            .or_insert((uid, status));
         id
     }
 
@@ -97,14 +110,18 @@ impl Runtime {
     /// counts twice.
     pub fn start(&self, id: &ContainerId, now: Timestamp) -> usize {
         let mut containers = self.containers.borrow_mut();
-        let Some((uid, status)) = containers.get_mut(id) else { return 0 };
+        let Some((uid, status)) = containers.get_mut(id) else {
+            return 0;
+        };
         let already_running = usize::from(is_running(status));
         if status.state == ContainerState::Created {
             status.state = ContainerState::Running { started_at: now };
         }
         let uid = uid.clone();
         let name = status.name.clone();
-        let same = containers.values().filter(|(pod_uid, status)| *pod_uid == uid && status.name == name);
+        let same = containers
+            .values()
+            .filter(|(pod_uid, status)| *pod_uid == uid && status.name == name);
         same.filter(|(_, status)| is_running(status)).count() + already_running
     }
 
@@ -123,13 +140,22 @@ impl Runtime {
     /// Returns the running containers with the UIDs of their pods.
     pub fn running(&self) -> Vec<(String, ContainerId)> {
         let containers = self.containers.borrow();
-        let running = containers.iter().filter(|(_, (_, status))| is_running(status));
-        running.map(|(id, (uid, _))| (uid.clone(), id.clone())).collect()
+        let running = containers
+            .iter()
+            .filter(|(_, (_, status))| is_running(status));
+        running
+            .map(|(id, (uid, _))| (uid.clone(), id.clone()))
+            .collect()
     }
 
     /// Returns the UIDs of all pods that have a sandbox.
     pub fn pods(&self) -> Vec<String> {
-        let mut uids: Vec<String> = self.sandboxes.borrow().values().map(|it| it.pod_uid.clone()).collect();
+        let mut uids: Vec<String> = self
+            .sandboxes
+            .borrow()
+            .values()
+            .map(|it| it.pod_uid.clone())
+            .collect();
         uids.sort();
         uids.dedup();
         uids
@@ -138,7 +164,11 @@ impl Runtime {
     /// Returns the sandboxes of a pod.
     pub fn sandboxes_of(&self, uid: &str) -> Vec<SandboxId> {
         let sandboxes = self.sandboxes.borrow();
-        sandboxes.values().filter(|it| it.pod_uid == uid).map(|it| it.id.clone()).collect()
+        sandboxes
+            .values()
+            .filter(|it| it.pod_uid == uid)
+            .map(|it| it.id.clone())
+            .collect()
     }
 
     /// Returns the sandboxes and containers of a pod.
@@ -147,7 +177,11 @@ impl Runtime {
         let containers = self.containers.borrow();
         RuntimePodStatus {
             began,
-            sandboxes: sandboxes.values().filter(|it| it.pod_uid == uid).cloned().collect(),
+            sandboxes: sandboxes
+                .values()
+                .filter(|it| it.pod_uid == uid)
+                .cloned()
+                .collect(),
             containers: containers
                 .values()
                 .filter(|(pod_uid, _)| pod_uid == uid)

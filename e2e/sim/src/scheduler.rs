@@ -61,12 +61,24 @@ pub fn start(caches: &ApiClient, clock: &Rc<Clock>, process_id: ProcessId) -> Rc
     });
 
     scheduler.watch(scheduler.pods.clone(), SimScheduler::handle_pod);
-    scheduler.watch(scheduler.nodes.clone(), |it, change| it.handle(SchedulerEvent::Node(change)));
-    scheduler.watch(informer(caches, clock), |it, change| it.handle(SchedulerEvent::Namespace(change)));
-    scheduler.watch(informer(caches, clock), |it, change| it.handle(SchedulerEvent::Budget(change)));
-    scheduler.watch(informer(caches, clock), |it, change| it.handle_storage(change, StorageObject::Claim));
-    scheduler.watch(informer(caches, clock), |it, change| it.handle_storage(change, StorageObject::Volume));
-    scheduler.watch(informer(caches, clock), |it, change| it.handle_storage(change, StorageObject::Class));
+    scheduler.watch(scheduler.nodes.clone(), |it, change| {
+        it.handle(SchedulerEvent::Node(change))
+    });
+    scheduler.watch(informer(caches, clock), |it, change| {
+        it.handle(SchedulerEvent::Namespace(change))
+    });
+    scheduler.watch(informer(caches, clock), |it, change| {
+        it.handle(SchedulerEvent::Budget(change))
+    });
+    scheduler.watch(informer(caches, clock), |it, change| {
+        it.handle_storage(change, StorageObject::Claim)
+    });
+    scheduler.watch(informer(caches, clock), |it, change| {
+        it.handle_storage(change, StorageObject::Volume)
+    });
+    scheduler.watch(informer(caches, clock), |it, change| {
+        it.handle_storage(change, StorageObject::Class)
+    });
 
     sim.spawn(process_id, scheduler.clone().run());
     scheduler
@@ -91,9 +103,15 @@ impl SimScheduler {
     }
 
     /// Runs an informer, and passes its changes to `handle`.
-    fn watch<K: TypedObject>(self: &Rc<Self>, informer: Rc<Informer<K>>, handle: fn(&Self, CacheChange<K>)) {
+    fn watch<K: TypedObject>(
+        self: &Rc<Self>,
+        informer: Rc<Informer<K>>,
+        handle: fn(&Self, CacheChange<K>),
+    ) {
         let checked = informer.clone();
-        self.cache_checks.borrow_mut().push(Box::new(move || checked.check()));
+        self.cache_checks
+            .borrow_mut()
+            .push(Box::new(move || checked.check()));
         self.unsynced.set(self.unsynced.get() + 1);
 
         let scheduler = self.clone();
@@ -126,7 +144,9 @@ impl SimScheduler {
     }
 
     fn handle(&self, event: SchedulerEvent<'_>) {
-        self.core.borrow_mut().handle_event(event, self.clock.now().moment);
+        self.core
+            .borrow_mut()
+            .handle_event(event, self.clock.now().moment);
         self.changed.notify_all();
     }
 
@@ -135,8 +155,14 @@ impl SimScheduler {
             let timeout = self.step();
 
             let now = self.clock.now().moment;
-            let wait = timeout.map_or(3600 * SECOND, |at| at.saturating_sub(now).as_micros() as Time);
-            select(std::pin::pin!(self.changed.wait()), self.sim.sleep(wait.max(MS))).await;
+            let wait = timeout.map_or(3600 * SECOND, |at| {
+                at.saturating_sub(now).as_micros() as Time
+            });
+            select(
+                std::pin::pin!(self.changed.wait()),
+                self.sim.sleep(wait.max(MS)),
+            )
+            .await;
         }
     }
 
@@ -156,30 +182,44 @@ impl SimScheduler {
     fn execute(self: &Rc<Self>, action: SchedulerAction) {
         match action {
             SchedulerAction::Bind(request) => {
-                self.client.cluster.checkers.preemptions.selected(&request.pod.uid, &request.node);
+                self.client
+                    .cluster
+                    .checkers
+                    .preemptions
+                    .selected(&request.pod.uid, &request.node);
                 self.sim.spawn(self.process_id, self.clone().bind(request));
             }
             SchedulerAction::PatchVolume(request) => {
-                self.sim.spawn(self.process_id, self.clone().patch_volume(request));
+                self.sim
+                    .spawn(self.process_id, self.clone().patch_volume(request));
             }
             SchedulerAction::DeleteVictim(deletion) => {
-                self.sim.spawn(self.process_id, self.clone().delete_victim(deletion));
+                self.sim
+                    .spawn(self.process_id, self.clone().delete_victim(deletion));
             }
             SchedulerAction::UpdateStatus(update) => {
-                self.sim.spawn(self.process_id, self.clone().update_status(update));
+                self.sim
+                    .spawn(self.process_id, self.clone().update_status(update));
             }
-            SchedulerAction::RecordPreemption { preemptor, preemption: Some(preemption) } => {
+            SchedulerAction::RecordPreemption {
+                preemptor,
+                preemption: Some(preemption),
+            } => {
                 self.check_preemption(&preemptor, &preemption);
             }
-            SchedulerAction::RecordPreemption { preemption: None, .. }
+            SchedulerAction::RecordPreemption {
+                preemption: None, ..
+            }
             | SchedulerAction::RecordAttempt { .. }
             | SchedulerAction::RecordEvent(_) => {}
             SchedulerAction::WatchDevices
             | SchedulerAction::ReserveClaims(_)
             | SchedulerAction::DeleteStaleClaims { .. }
             | SchedulerAction::DeallocateClaims { .. } => {
-                self.sim
-                    .report_violation("converges", format!("no pod has devices, but there is {action:?}"));
+                self.sim.report_violation(
+                    "converges",
+                    format!("no pod has devices, but there is {action:?}"),
+                );
             }
         }
     }
@@ -187,22 +227,34 @@ impl SimScheduler {
     /// Passes a decision to the checker, with the objects on which it is based.
     fn check_preemption(&self, preemptor: &PodInfo, preemption: &Preemption) {
         let (_, keys) = self.pods.contents();
-        let pods: Vec<Arc<Pod>> = keys.iter().filter_map(|(key, _)| self.pods.find(key)).collect();
+        let pods: Vec<Arc<Pod>> = keys
+            .iter()
+            .filter_map(|(key, _)| self.pods.find(key))
+            .collect();
         let node = self.nodes.find(&ObjectKey::new("", &*preemption.node));
 
-        self.client.cluster.checkers.preemptions.decided(preemptor, preemption, node.as_deref(), &pods);
+        self.client.cluster.checkers.preemptions.decided(
+            preemptor,
+            preemption,
+            node.as_deref(),
+            &pods,
+        );
     }
 
     async fn bind(self: Rc<Self>, request: BindRequest) {
         let result = self.bind_until_certain(&request).await;
-        self.handle(SchedulerEvent::Finished(RequestResult::Bind(request, result)));
+        self.handle(SchedulerEvent::Finished(RequestResult::Bind(
+            request, result,
+        )));
     }
 
     /// Sends a binding. Retries until it is certain whether the pod is bound.
     async fn bind_until_certain(&self, request: &BindRequest) -> Result<(), ClientError> {
         let mut attempt = BindAttempt::new(&request.pod.uid, &request.node);
         loop {
-            let Err(error) = self.client.write(request.write()).await else { return Ok(()) };
+            let Err(error) = self.client.write(request.write()).await else {
+                return Ok(());
+            };
 
             let mut next = attempt.failed(&error);
             if next == BindOutcome::Read {
@@ -219,7 +271,9 @@ impl SimScheduler {
 
     async fn patch_volume(self: Rc<Self>, request: Box<VolumeRequest>) {
         let result = self.client.write(request.write()).await.map(drop);
-        self.handle(SchedulerEvent::Finished(RequestResult::Volume(request, result)));
+        self.handle(SchedulerEvent::Finished(RequestResult::Volume(
+            request, result,
+        )));
     }
 
     /// Deletes a preempted pod. If this fails, the next attempt repeats it.
@@ -236,18 +290,25 @@ impl SimScheduler {
     async fn update_status(self: Rc<Self>, mut update: StatusUpdate) {
         let mut current = self.pods.find(&update.pod.key);
         while let Some(write) = current.and_then(|pod| update.write(&pod, self.clock.now())) {
-            let Err(error) = self.client.write(write).await else { return };
+            let Err(error) = self.client.write(write).await else {
+                return;
+            };
             if !update.should_retry(&error) {
                 return;
             }
 
-            let Ok(pod) = self.read_pod(&update.pod.key).await else { return };
+            let Ok(pod) = self.read_pod(&update.pod.key).await else {
+                return;
+            };
             current = Some(Arc::new(pod));
         }
     }
 
     async fn read_pod(&self, key: &ObjectKey) -> Result<Pod, ClientError> {
-        let pod = self.client.get(&ObjectRef::of::<Pod>(key.clone()).path(None)).await?;
+        let pod = self
+            .client
+            .get(&ObjectRef::of::<Pod>(key.clone()).path(None))
+            .await?;
         serde_json::from_value(pod).map_err(ClientError::Decode)
     }
 }

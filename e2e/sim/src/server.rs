@@ -15,7 +15,9 @@ use apiserver_core::heartbeats::HeartbeatTable;
 use futures::channel::oneshot;
 use raft::eraftpb::MessageType;
 use store_core::history::{EventHistory, HistoryLimits};
-use store_core::raft_node::{AppliedBatch, ConfChangeError, ConfChangeRequest, RaftEvent, RequestError};
+use store_core::raft_node::{
+    AppliedBatch, ConfChangeError, ConfChangeRequest, RaftEvent, RequestError,
+};
 use store_core::recovery::Bootstrap;
 use store_core::replica::{BackgroundJob, Replica, ReplicaFailure, ReplicaOutput};
 use store_core::{Snapshot, Txn, TxnOutcome};
@@ -28,7 +30,10 @@ use crate::sim_disk::SimDisk;
 use crate::watch_hub::Watchers;
 
 /// Limits of the event history.
-const HISTORY: HistoryLimits = HistoryLimits { bytes: 1 << 20, age_ms: 120_000 };
+const HISTORY: HistoryLimits = HistoryLimits {
+    bytes: 1 << 20,
+    age_ms: 120_000,
+};
 
 /// Maximum time between two ticks of the store.
 const TICK_MS: u64 = 50;
@@ -109,7 +114,12 @@ pub enum CommitError {
 
 impl SimServer {
     /// Creates a server with an empty disk. Its process is not started.
-    pub fn new(sim: &Sim, cluster: Weak<dyn Environment>, member: u64, start: Bootstrap) -> Rc<Self> {
+    pub fn new(
+        sim: &Sim,
+        cluster: Weak<dyn Environment>,
+        member: u64,
+        start: Bootstrap,
+    ) -> Rc<Self> {
         Rc::new(Self {
             member,
             disk: SimDisk::new(),
@@ -135,7 +145,10 @@ impl SimServer {
 
     /// Returns the ID of the process if it is running.
     pub fn process_id(&self) -> Option<ProcessId> {
-        self.running.borrow().as_ref().map(|running| running.process_id)
+        self.running
+            .borrow()
+            .as_ref()
+            .map(|running| running.process_id)
     }
 
     /// Whether the process serves the API. It does so when the bootstrap objects exist.
@@ -155,24 +168,39 @@ impl SimServer {
 
     /// Whether the server considers itself the leader.
     pub fn is_leader(&self) -> bool {
-        self.running.borrow().as_ref().is_some_and(|running| running.replica.node().is_leader())
+        self.running
+            .borrow()
+            .as_ref()
+            .is_some_and(|running| running.replica.node().is_leader())
     }
 
     /// Returns the applied log index, or 0 if the process is not running.
     pub fn applied(&self) -> u64 {
-        self.running.borrow().as_ref().map_or(0, |running| running.replica.node().state().applied().index)
+        self.running
+            .borrow()
+            .as_ref()
+            .map_or(0, |running| running.replica.node().state().applied().index)
     }
 
     /// Returns the published state, or `None` if the process is not running.
     pub fn view(&self) -> Option<View> {
-        self.running.borrow().as_ref().map(|running| running.published.clone())
+        self.running
+            .borrow()
+            .as_ref()
+            .map(|running| running.published.clone())
     }
 
     /// Returns the events after a revision, or `None` if they were compacted.
     pub fn past(&self, after: u64) -> Option<Vec<Arc<store_core::KvEvent>>> {
         let running = self.running.borrow();
         let running = running.as_ref()?;
-        Some(running.history.since(after).ok()?.events(&running.published.snapshot))
+        Some(
+            running
+                .history
+                .since(after)
+                .ok()?
+                .events(&running.published.snapshot),
+        )
     }
 
     /// Returns the snapshot at a revision, or `None` if it was compacted.
@@ -189,7 +217,10 @@ impl SimServer {
 
     /// Calls `with` with the watchers of this server.
     pub fn watchers<T>(&self, with: impl FnOnce(&mut Watchers) -> T) -> Option<T> {
-        self.running.borrow_mut().as_mut().map(|running| with(&mut running.watchers))
+        self.running
+            .borrow_mut()
+            .as_mut()
+            .map(|running| with(&mut running.watchers))
     }
 
     // --- requests to the store ---
@@ -211,7 +242,8 @@ impl SimServer {
         }
         if first {
             let server = self.clone();
-            self.sim.after(self.sim.between(0, MS / 2), move || server.flush());
+            self.sim
+                .after(self.sim.between(0, MS / 2), move || server.flush());
         }
         receiver
     }
@@ -285,7 +317,9 @@ impl SimServer {
     fn drive(self: &Rc<Self>, step: impl FnOnce(&mut Replica, i64) -> Result<(), ReplicaFailure>) {
         let outcome = {
             let mut running = self.running.borrow_mut();
-            let Some(running) = running.as_mut() else { return };
+            let Some(running) = running.as_mut() else {
+                return;
+            };
             let result = step(&mut running.replica, self.clock.wall_ms());
             // Even a failed replica may have outputs, such as responses to earlier requests.
             (result, running.replica.take_outputs())
@@ -302,18 +336,27 @@ impl SimServer {
     }
 
     fn handle_failure(self: &Rc<Self>, failure: &ReplicaFailure) {
-        self.sim.trace(format_args!("server {} fails: {failure}", self.member));
+        self.sim
+            .trace(format_args!("server {} fails: {failure}", self.member));
         let cluster = self.cluster.upgrade();
         if let ReplicaFailure::Halted { reason } = failure {
-            if cluster.as_ref().is_some_and(|cluster| cluster.retire_if_leaving(self)) {
+            if cluster
+                .as_ref()
+                .is_some_and(|cluster| cluster.retire_if_leaving(self))
+            {
                 return;
             }
             // A joining member that was never contacted by the group may give up, and is restarted.
-            let is_joining =
-                self.running.borrow().as_ref().is_some_and(|it| !it.replica.node().is_initialized());
+            let is_joining = self
+                .running
+                .borrow()
+                .as_ref()
+                .is_some_and(|it| !it.replica.node().is_initialized());
             if !is_joining {
-                self.sim
-                    .report_violation("member-recovers", format!("member {} stops: {reason}", self.member));
+                self.sim.report_violation(
+                    "member-recovers",
+                    format!("member {} stops: {reason}", self.member),
+                );
             }
         }
         self.kill();
@@ -326,8 +369,12 @@ impl SimServer {
     fn schedule_tick(self: &Rc<Self>) {
         let (process_id, at) = {
             let mut running = self.running.borrow_mut();
-            let Some(running) = running.as_mut() else { return };
-            let Some(at) = running.replica.node().poll_timeout() else { return };
+            let Some(running) = running.as_mut() else {
+                return;
+            };
+            let Some(at) = running.replica.node().poll_timeout() else {
+                return;
+            };
             let wait = u64::try_from(at.saturating_sub(self.clock.wall_ms())).unwrap_or(0);
             // Limit the wait, in case the clock was set back.
             let wait = wait.min(TICK_MS);
@@ -357,9 +404,9 @@ impl SimServer {
         for output in outputs {
             match output {
                 ReplicaOutput::Publish(batch) => self.publish(batch),
-                ReplicaOutput::Confirm(request_ids) => {
-                    request_ids.iter().for_each(|request_id| self.respond_read(*request_id, true))
-                }
+                ReplicaOutput::Confirm(request_ids) => request_ids
+                    .iter()
+                    .for_each(|request_id| self.respond_read(*request_id, true)),
                 ReplicaOutput::Refuse(refused) => {
                     for (request_id, reason) in refused {
                         self.respond_read(request_id, false);
@@ -371,23 +418,27 @@ impl SimServer {
                     }
                 }
                 ReplicaOutput::DiskFull(request_ids) => {
-                    request_ids
-                        .iter()
-                        .for_each(|request_id| self.sender(*request_id, Err(CommitError::DiskFull)));
+                    request_ids.iter().for_each(|request_id| {
+                        self.sender(*request_id, Err(CommitError::DiskFull))
+                    });
                 }
                 ReplicaOutput::ResetState(snapshot) => self.replace(snapshot),
                 ReplicaOutput::ConfChangeDone { request_id, result } => {
-                    let waiters =
-                        self.running.borrow_mut().as_mut().and_then(|it| it.changes.remove(&request_id));
+                    let waiters = self
+                        .running
+                        .borrow_mut()
+                        .as_mut()
+                        .and_then(|it| it.changes.remove(&request_id));
                     if let Some(waiters) = waiters {
                         // Fails if the caller has timed out.
                         let _ = waiters.send(result);
                     }
                 }
                 ReplicaOutput::Send(messages) => self.send(messages),
-                ReplicaOutput::SendSnapshot { message, checkpoint } => {
-                    self.send_snapshot(message, *checkpoint)
-                }
+                ReplicaOutput::SendSnapshot {
+                    message,
+                    checkpoint,
+                } => self.send_snapshot(message, *checkpoint),
                 ReplicaOutput::Job(job) => self.start_job(job),
             }
         }
@@ -415,24 +466,38 @@ impl SimServer {
 
     /// Replaces the state with a snapshot of the leader. Its events are unknown, so all watches end.
     fn replace(&self, snapshot: Snapshot) {
-        let Some(cluster) = self.cluster.upgrade() else { return };
+        let Some(cluster) = self.cluster.upgrade() else {
+            return;
+        };
         let mut running = self.running.borrow_mut();
-        let Some(running) = running.as_mut() else { return };
+        let Some(running) = running.as_mut() else {
+            return;
+        };
         let revision = snapshot.revision();
-        self.sim.trace(format_args!("server {} installs a snapshot at revision {revision}", self.member));
+        self.sim.trace(format_args!(
+            "server {} installs a snapshot at revision {revision}",
+            self.member
+        ));
         let snapshot = snapshot.with_compacted_revision(revision);
         cluster.checkers().replicas.state(self.member, &snapshot);
         running.history = EventHistory::new(revision, HISTORY);
         running.watchers = Watchers::default();
-        running.published = View { derived: StateIndexes::build(&snapshot), snapshot };
+        running.published = View {
+            derived: StateIndexes::build(&snapshot),
+            snapshot,
+        };
         running.wake_waiting(revision);
     }
 
     fn publish(self: &Rc<Self>, batch: AppliedBatch) {
-        let Some(cluster) = self.cluster.upgrade() else { return };
+        let Some(cluster) = self.cluster.upgrade() else {
+            return;
+        };
         if !batch.events.is_empty() {
             let mut running = self.running.borrow_mut();
-            let Some(running) = running.as_mut() else { return };
+            let Some(running) = running.as_mut() else {
+                return;
+            };
             running.history.push(&batch.events, self.clock.wall_ms());
             let floor = running.history.compacted_revision();
             let snapshot = batch.snapshot.with_compacted_revision(floor);
@@ -442,8 +507,12 @@ impl SimServer {
                 running.published.derived.apply(new.map(|event| &**event));
                 running.published.snapshot = snapshot.clone();
             }
-            cluster.checkers().published(self.member, &batch.events, &snapshot);
-            running.watchers.deliver(cluster.network(), self.host_id(), &batch.events);
+            cluster
+                .checkers()
+                .published(self.member, &batch.events, &snapshot);
+            running
+                .watchers
+                .deliver(cluster.network(), self.host_id(), &batch.events);
             let revision = snapshot.revision();
             running.wake_waiting(revision);
         }
@@ -453,8 +522,11 @@ impl SimServer {
     }
 
     fn sender(&self, request_id: u64, result: Result<TxnOutcome, CommitError>) {
-        let writer =
-            self.running.borrow_mut().as_mut().and_then(|running| running.writers.remove(&request_id));
+        let writer = self
+            .running
+            .borrow_mut()
+            .as_mut()
+            .and_then(|running| running.writers.remove(&request_id));
         if let Some(writer) = writer {
             // Fails if the caller has timed out.
             let _ = writer.send(result);
@@ -462,8 +534,11 @@ impl SimServer {
     }
 
     fn respond_read(&self, request_id: u64, confirmed: bool) {
-        let reader =
-            self.running.borrow_mut().as_mut().and_then(|running| running.readers.remove(&request_id));
+        let reader = self
+            .running
+            .borrow_mut()
+            .as_mut()
+            .and_then(|running| running.readers.remove(&request_id));
         if let Some(reader) = reader {
             // Fails if the caller has timed out.
             let _ = reader.send(confirmed);
@@ -479,7 +554,10 @@ impl SimServer {
             }
             let done = job.run();
             if let Some(error) = done.error {
-                server.sim.trace(format_args!("server {}: background job failed: {error}", server.member));
+                server.sim.trace(format_args!(
+                    "server {}: background job failed: {error}",
+                    server.member
+                ));
             }
             if let Some(event) = done.event {
                 server.handle_event(event);
@@ -494,7 +572,9 @@ impl SimServer {
         self.sim.spawn(process_id, async move {
             loop {
                 sim.sleep(SECOND).await;
-                let Some(cluster) = server.cluster.upgrade() else { return };
+                let Some(cluster) = server.cluster.upgrade() else {
+                    return;
+                };
                 server.watchers(|watchers| watchers.tick(cluster.network(), server.host_id()));
             }
         });
@@ -505,7 +585,10 @@ impl SimServer {
 
 impl ServerProcess {
     fn wake_waiting(&mut self, revision: u64) {
-        for (_, waiter) in self.waiters.extract_if(.., |(wanted, _)| *wanted <= revision) {
+        for (_, waiter) in self
+            .waiters
+            .extract_if(.., |(wanted, _)| *wanted <= revision)
+        {
             // Fails if the caller has timed out.
             let _ = waiter.send(());
         }

@@ -58,7 +58,9 @@ impl Watchers {
         let (lines, receiver) = mpsc::unbounded();
         let now = network.sim().now();
         let default_timeout = network.sim().between(60, 120) * SECOND;
-        let timeout = plan.timeout.map_or(default_timeout, |timeout| timeout.as_micros() as Time);
+        let timeout = plan
+            .timeout
+            .map_or(default_timeout, |timeout| timeout.as_micros() as Time);
         let initial = std::mem::take(&mut plan.initial).encode(&plan.output);
         let mut watcher = Watcher {
             known: plan.after,
@@ -70,8 +72,11 @@ impl Watchers {
             arrives: now,
             broken: false,
         };
-        initial.into_iter().for_each(|line| watcher.send(network, server, Line::Event(line)));
-        past.iter().for_each(|event| watcher.handle(network, server, event));
+        initial
+            .into_iter()
+            .for_each(|line| watcher.send(network, server, Line::Event(line)));
+        past.iter()
+            .for_each(|event| watcher.handle(network, server, event));
         self.all.push(watcher);
         receiver
     }
@@ -79,7 +84,9 @@ impl Watchers {
     /// Sends events to the watches that select them.
     pub fn deliver(&mut self, network: &Network, server: HostId, events: &[Arc<KvEvent>]) {
         for watcher in &mut self.all {
-            events.iter().for_each(|event| watcher.handle(network, server, event));
+            events
+                .iter()
+                .for_each(|event| watcher.handle(network, server, event));
         }
         self.all.retain(|watcher| !watcher.broken);
     }
@@ -99,7 +106,8 @@ impl Watchers {
                 watcher.broken = true;
             }
         }
-        self.all.retain(|watcher| !watcher.broken && !watcher.lines.is_closed());
+        self.all
+            .retain(|watcher| !watcher.broken && !watcher.lines.is_closed());
     }
 }
 
@@ -134,7 +142,11 @@ impl Watcher {
             None => {
                 self.broken = true;
                 // Keep the channel open until the client notices the broken connection.
-                network.sim().at(self.arrives.max(now + DEAD_CONNECTION_TIMEOUT), move || drop(lines));
+                network
+                    .sim()
+                    .at(self.arrives.max(now + DEAD_CONNECTION_TIMEOUT), move || {
+                        drop(lines)
+                    });
             }
         }
     }

@@ -3,8 +3,19 @@
 use sim::run::{Level, Options, run};
 
 fn hash(level: Level, seed: u64) -> u64 {
-    let report = run(Options { seed, level, duration: 15, faults: None, action: None, trace: false });
-    assert_eq!(report.violation, None, "seed {seed}: {:#?}", report.last_lines);
+    let report = run(Options {
+        seed,
+        level,
+        duration: 15,
+        faults: None,
+        action: None,
+        trace: false,
+    });
+    assert_eq!(
+        report.violation, None,
+        "seed {seed}: {:#?}",
+        report.last_lines
+    );
     assert!(report.operations > 0);
     report.hash
 }

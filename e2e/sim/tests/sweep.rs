@@ -6,7 +6,14 @@ use sim::run::{Level, Options, run};
 fn sweep(level: Level, seeds: std::ops::Range<u64>, duration: u64) -> u64 {
     let mut preemptions = 0;
     for seed in seeds {
-        let report = run(Options { seed, level, duration, faults: None, action: None, trace: false });
+        let report = run(Options {
+            seed,
+            level,
+            duration,
+            faults: None,
+            action: None,
+            trace: false,
+        });
         let name = level.name();
         assert_eq!(
             report.violation, None,
@@ -30,7 +37,10 @@ fn cluster_has_no_violations() {
         let first_half = scope.spawn(|| sweep(Level::Cluster, 100..104, 40));
         sweep(Level::Cluster, 104..108, 40) + first_half.join().expect("no violation")
     });
-    assert!(preemptions > 0, "no pod was preempted, so the checker of preemptions had nothing to check");
+    assert!(
+        preemptions > 0,
+        "no pod was preempted, so the checker of preemptions had nothing to check"
+    );
 }
 
 #[test]
@@ -62,8 +72,9 @@ fn replicated_volumes_fail_over_and_switch_over() {
 /// `ORLOP_PLAN_SEEDS=10000` runs more seeds, from `ORLOP_PLAN_FIRST_SEED` on. At most one in a thousand may differ.
 #[test]
 fn plans_predict_the_simulated_cluster() {
-    let number =
-        |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
+    let number = |name, default: u64| {
+        std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
+    };
     let first = number("ORLOP_PLAN_FIRST_SEED", 0);
     let seeds = number("ORLOP_PLAN_SEEDS", 4);
     let mut differences = 0;

@@ -32,7 +32,13 @@ fn check(kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) -> Result<()> {
     let issuer = json!({"apiVersion": "cert-manager.io/v1", "kind": "ClusterIssuer", "metadata": {"name": "pebble"},
         "spec": {"acme": acme}});
     kubectl.apply(&issuer.to_string())?;
-    kubectl.ok(&["create", "secret", "generic", "users", "--from-literal=auth=jane:{PLAIN}secret"])?;
+    kubectl.ok(&[
+        "create",
+        "secret",
+        "generic",
+        "users",
+        "--from-literal=auth=jane:{PLAIN}secret",
+    ])?;
     kubectl.ok(&["create", "service", "clusterip", "web", "--tcp=80"])?;
     for name in NAMES {
         kubectl.apply(&ingress(name))?;
@@ -41,8 +47,15 @@ fn check(kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) -> Result<()> {
         }
     }
     // The solver's path is in an Ingress of its own for the first name, and in that of the application for the second.
-    kubectl.ok(&["annotate", "ingress/blog", "acme.cert-manager.io/http01-edit-in-place=true"])?;
-    let annotations = ["cert-manager.io/cluster-issuer=pebble", "kubernetes.io/tls-acme=true"];
+    kubectl.ok(&[
+        "annotate",
+        "ingress/blog",
+        "acme.cert-manager.io/http01-edit-in-place=true",
+    ])?;
+    let annotations = [
+        "cert-manager.io/cluster-issuer=pebble",
+        "kubernetes.io/tls-acme=true",
+    ];
     kubectl.ok(&[&["annotate", "ingress", "--all"][..], &annotations].concat())?;
     for name in NAMES {
         for address in addresses {
@@ -73,13 +86,28 @@ fn ingress(name: &str) -> String {
 }
 
 /// Waits until a node responds with a status. With HTTPS, its certificate must be one of Pebble.
-fn wait_for_status(pebble: &Pebble, scheme: &str, name: &str, address: &str, expected: &str) -> Result<()> {
+fn wait_for_status(
+    pebble: &Pebble,
+    scheme: &str,
+    name: &str,
+    address: &str,
+    expected: &str,
+) -> Result<()> {
     let root = pebble.file("root");
     let node = format!("::{address}:");
     let url = format!("{scheme}://{name}.example");
     eventually_within(TIMEOUT, "the node responds with the status", || {
-        let status =
-            curl(&["--cacert", &root, "--connect-to", &node, "-o", "/dev/null", "-w", "%{http_code}", &url])?;
+        let status = curl(&[
+            "--cacert",
+            &root,
+            "--connect-to",
+            &node,
+            "-o",
+            "/dev/null",
+            "-w",
+            "%{http_code}",
+            &url,
+        ])?;
         ensure!(status == expected, "{url} at {address}: {status}");
         Ok(())
     })

@@ -46,13 +46,24 @@ fn check(_: &Cluster, kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) ->
         kubectl.namespaced("kube-system").apply(&secret.to_string())
     };
     issuer("default", settings.clone())?;
-    kubectl.apply(&ingress("shop", &["*.shop.example", "shop.example"], "kubernetes.io/tls-acme", "true"))?;
+    kubectl.apply(&ingress(
+        "shop",
+        &["*.shop.example", "shop.example"],
+        "kubernetes.io/tls-acme",
+        "true",
+    ))?;
     for address in addresses {
         for name in ["shop.example", "www.shop.example"] {
             let resolve = format!("{name}:443:{address}");
             let url = format!("https://{name}");
             eventually_within(TIMEOUT, "the node serves the certificate", || {
-                curl(&["--cacert", &pebble.file("root"), "--resolve", &resolve, &url])
+                curl(&[
+                    "--cacert",
+                    &pebble.file("root"),
+                    "--resolve",
+                    &resolve,
+                    &url,
+                ])
             })?;
         }
     }
@@ -63,7 +74,12 @@ fn check(_: &Cluster, kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) ->
     })?;
 
     let other = kubectl.create_namespace("other")?;
-    other.apply(&ingress("login", &["login.shop.example"], "kubernetes.io/tls-acme", "true"))?;
+    other.apply(&ingress(
+        "login",
+        &["login.shop.example"],
+        "kubernetes.io/tls-acme",
+        "true",
+    ))?;
     wait_for_event(&other, "CertificateHostnameConflict", "Ingress shop/shop")?;
     let orders = pebble.log().matches("Added order").count();
     ensure!(orders == 1, "{orders} orders");
@@ -71,8 +87,17 @@ fn check(_: &Cluster, kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) ->
     let mut wrong = settings;
     wrong["tsig-secret"] = json!("d3Jvbmc=");
     issuer("wrong", wrong)?;
-    kubectl.apply(&ingress("blog", &["*.blog.example"], "orlop.dev/acme-issuer", "wrong"))?;
-    wait_for_event(kubectl, "CertificateOrderFailed", "does not accept the TSIG key")
+    kubectl.apply(&ingress(
+        "blog",
+        &["*.blog.example"],
+        "orlop.dev/acme-issuer",
+        "wrong",
+    ))?;
+    wait_for_event(
+        kubectl,
+        "CertificateOrderFailed",
+        "does not accept the TSIG key",
+    )
 }
 
 fn ingress(name: &str, hosts: &[&str], annotation: &str, value: &str) -> String {
@@ -84,16 +109,25 @@ fn ingress(name: &str, hosts: &[&str], annotation: &str, value: &str) -> String 
 
 fn wait_for_event(kubectl: &Kubectl, reason: &str, text: &str) -> Result<()> {
     eventually_within(TIMEOUT, "an event has the reason", || {
-        let events = kubectl.ok(&["get", "events", &format!("--field-selector=reason={reason}")])?;
+        let events = kubectl.ok(&[
+            "get",
+            "events",
+            &format!("--field-selector=reason={reason}"),
+        ])?;
         ensure!(events.contains(text), "{events}");
         Ok(())
     })
 }
 
 fn dig(name: &str, kind: &str) -> Result<String> {
-    let output = Command::new("dig").args(["+short", "@127.0.0.1", name, kind]).output()?;
+    let output = Command::new("dig")
+        .args(["+short", "@127.0.0.1", name, kind])
+        .output()?;
     let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    ensure!(output.status.success() && !text.is_empty(), "no record: {text}");
+    ensure!(
+        output.status.success() && !text.is_empty(),
+        "no record: {text}"
+    );
     Ok(text)
 }
 

@@ -20,7 +20,9 @@ pub fn test() -> Result<()> {
     let version = output(&kubectl, &["version", "--client"])?;
     let mut listed = BTreeSet::new();
     for line in LEFT_OUT.lines().filter(|line| !line.starts_with('#')) {
-        let entry = line.split_once('\t').filter(|(_, reason)| !reason.trim().is_empty());
+        let entry = line
+            .split_once('\t')
+            .filter(|(_, reason)| !reason.trim().is_empty());
         let (name, rest) = entry.with_context(|| format!("no reason in {line:?}"))?;
         if rest
             .split_once('\t')
@@ -40,12 +42,21 @@ pub fn test() -> Result<()> {
 
 /// Returns stdout and stderr. `PATH` is empty, so that no plugin counts.
 fn output(program: &Path, arguments: &[&str]) -> Result<String> {
-    let output = Command::new(program).args(arguments).env("PATH", "").env("LC_ALL", "C").output()?;
+    let output = Command::new(program)
+        .args(arguments)
+        .env("PATH", "")
+        .env("LC_ALL", "C")
+        .output()?;
     Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
 /// Adds what `orlop` lacks of a command and its subcommands.
-fn compare(kubectl: &Path, orlop: &Path, command: &[&str], missing: &mut BTreeSet<String>) -> Result<()> {
+fn compare(
+    kubectl: &Path,
+    orlop: &Path,
+    command: &[&str],
+    missing: &mut BTreeSet<String>,
+) -> Result<()> {
     let with_help = [command, &["--help"]].concat();
     let help = output(kubectl, &with_help)?;
     let own_help = output(orlop, &with_help)?;
@@ -56,7 +67,11 @@ fn compare(kubectl: &Path, orlop: &Path, command: &[&str], missing: &mut BTreeSe
         missing.insert(name);
         return Ok(());
     }
-    missing.extend(missing_flags(&help, orlop, command)?.iter().map(|flag| format!("{name} {flag}")));
+    missing.extend(
+        missing_flags(&help, orlop, command)?
+            .iter()
+            .map(|flag| format!("{name} {flag}")),
+    );
     let mut in_commands = false;
     for line in help.lines() {
         match line.split_whitespace().next() {
@@ -76,7 +91,10 @@ fn compare(kubectl: &Path, orlop: &Path, command: &[&str], missing: &mut BTreeSe
 fn missing_flags(help: &str, orlop: &Path, command: &[&str]) -> Result<Vec<String>> {
     let own_help = output(orlop, &[command, &["--help"]].concat())?;
     let mut missing = Vec::new();
-    for line in help.lines().filter(|line| line.starts_with("    -") && line.ends_with(':')) {
+    for line in help
+        .lines()
+        .filter(|line| line.starts_with("    -") && line.ends_with(':'))
+    {
         // For example `-o, --output`.
         let names = line.trim_start().split('=').next().unwrap_or_default();
         let is_shown = own_help
@@ -88,7 +106,9 @@ fn missing_flags(help: &str, orlop: &Path, command: &[&str]) -> Result<Vec<Strin
         }
         // The flag can be hidden.
         for name in names.split(", ") {
-            if output(orlop, &[command, &[name, "--help"]].concat())?.contains("unexpected argument") {
+            if output(orlop, &[command, &[name, "--help"]].concat())?
+                .contains("unexpected argument")
+            {
                 missing.extend(names.rsplit(' ').next().map(str::to_owned));
                 break;
             }

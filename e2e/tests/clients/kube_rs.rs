@@ -11,7 +11,9 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::api::{AttachParams, DeleteParams, ListParams, LogParams, Patch, PatchParams, PostParams};
+use kube::api::{
+    AttachParams, DeleteParams, ListParams, LogParams, Patch, PatchParams, PostParams,
+};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config, CustomResourceExt as _, Resource as _, ResourceExt as _};
 use kube_derive::CustomResource;
@@ -33,9 +35,19 @@ const FINALIZER: &str = "kube-rs.example.com/done";
 
 /// A window with a number of panes.
 #[derive(CustomResource, Clone, Debug, PartialEq, Deserialize, Serialize, JsonSchema)]
-#[kube(group = "kube-rs.example.com", version = "v1", kind = "Window", namespaced, status = "WindowStatus")]
+#[kube(
+    group = "kube-rs.example.com",
+    version = "v1",
+    kind = "Window",
+    namespaced,
+    status = "WindowStatus"
+)]
 #[kube(crates(kube = "kube_derive"))]
-#[kube(shortname = "win", category = "all", validation = "self.spec.panes < 10")]
+#[kube(
+    shortname = "win",
+    category = "all",
+    validation = "self.spec.panes < 10"
+)]
 #[kube(printcolumn = r#"{"name":"Panes","type":"integer","jsonPath":".spec.panes"}"#)]
 #[kube(scale = r#"{"specReplicasPath":".spec.panes","statusReplicasPath":".status.panes"}"#)]
 pub struct WindowSpec {
@@ -65,13 +77,18 @@ fn clear() -> String {
 
 /// Runs all steps on the cluster of a kubeconfig.
 pub fn test(kubeconfig: &Path) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     runtime.block_on(async {
         let read = Kubeconfig::read_from(kubeconfig)?;
         let config = Config::from_custom_kubeconfig(read, &KubeConfigOptions::default()).await?;
         let client = Client::try_from(config)?;
         let namespace = serde_json::from_value(json!({"metadata": {"name": NAMESPACE}}))?;
-        Api::<Namespace>::all(client.clone()).create(&PostParams::default(), &namespace).await?;
+        Api::<Namespace>::all(client.clone())
+            .create(&PostParams::default(), &namespace)
+            .await?;
         create_crd(&client).await.context("creating the CRD")?;
         let controller = tokio::spawn(run_controller(client.clone()));
         test_reconciliation(&client).await.context("reconciling")?;
@@ -85,7 +102,9 @@ pub fn test(kubeconfig: &Path) -> Result<()> {
 }
 
 async fn within<T>(what: &str, future: impl Future<Output = T>) -> Result<T> {
-    timeout(default_timeout(), future).await.with_context(|| format!("{what}: timed out"))
+    timeout(default_timeout(), future)
+        .await
+        .with_context(|| format!("{what}: timed out"))
 }
 
 /// HTTP status code of an API error, otherwise 0.
@@ -99,7 +118,12 @@ fn code(error: &kube::Error) -> u16 {
 async fn create_crd(client: &Client) -> Result<()> {
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let name = Window::crd_name();
-    crds.patch(name, &PatchParams::apply(MANAGER), &Patch::Apply(Window::crd())).await?;
+    crds.patch(
+        name,
+        &PatchParams::apply(MANAGER),
+        &Patch::Apply(Window::crd()),
+    )
+    .await?;
     let established = await_condition(crds, name, conditions::is_crd_established());
     within("the CRD is established", established).await??;
     Ok(())
@@ -110,7 +134,13 @@ async fn create_crd(client: &Client) -> Result<()> {
 async fn run_controller(client: Client) {
     let windows: Api<Window> = Api::namespaced(client.clone(), NAMESPACE);
     let owned: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE);
-    let recorder = Recorder::new(client.clone(), Reporter { controller: MANAGER.into(), instance: None });
+    let recorder = Recorder::new(
+        client.clone(),
+        Reporter {
+            controller: MANAGER.into(),
+            instance: None,
+        },
+    );
     Controller::new(windows, watcher::Config::default())
         .owns(owned, watcher::Config::default())
         .run(
@@ -138,7 +168,11 @@ async fn reconcile(
 }
 
 /// Applies a ConfigMap for each pane, and the status.
-async fn apply(windows: &Api<Window>, window: &Window, context: &Context) -> Result<Action, kube::Error> {
+async fn apply(
+    windows: &Api<Window>,
+    window: &Window,
+    context: &Context,
+) -> Result<Action, kube::Error> {
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), NAMESPACE);
     for pane in 0..window.spec.panes {
         let name = format!("{}-{pane}", window.name_any());
@@ -146,12 +180,25 @@ async fn apply(windows: &Api<Window>, window: &Window, context: &Context) -> Res
             "metadata": {"name": name, "labels": {"pane-of": window.name_any()},
                 "ownerReferences": window.controller_owner_ref(&())}});
         let map = with_list(map, "ownerReferences");
-        maps.patch(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(map)).await?;
+        maps.patch(
+            &name,
+            &PatchParams::apply(MANAGER).force(),
+            &Patch::Apply(map),
+        )
+        .await?;
     }
-    if window.status.as_ref().is_none_or(|status| status.panes != window.spec.panes) {
+    if window
+        .status
+        .as_ref()
+        .is_none_or(|status| status.panes != window.spec.panes)
+    {
         let status = json!({"apiVersion": "kube-rs.example.com/v1", "kind": "Window", "status": {"panes": window.spec.panes}});
         windows
-            .patch_status(&window.name_any(), &PatchParams::apply(MANAGER).force(), &Patch::Apply(status))
+            .patch_status(
+                &window.name_any(),
+                &PatchParams::apply(MANAGER).force(),
+                &Patch::Apply(status),
+            )
             .await?;
         let event = EventRecord {
             type_: EventType::Normal,
@@ -160,7 +207,10 @@ async fn apply(windows: &Api<Window>, window: &Window, context: &Context) -> Res
             action: "Glaze".into(),
             secondary: None,
         };
-        context.recorder.publish(&event, &window.object_ref(&())).await?;
+        context
+            .recorder
+            .publish(&event, &window.object_ref(&()))
+            .await?;
     }
     Ok(Action::await_change())
 }
@@ -175,7 +225,12 @@ fn with_list(mut map: Value, field: &str) -> Value {
 async fn clean_up(window: &Window, context: &Context) -> Result<Action, kube::Error> {
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), NAMESPACE);
     let marker = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "cleaned", "labels": {"of": window.name_any()}}});
-    maps.patch("cleaned", &PatchParams::apply(MANAGER).force(), &Patch::Apply(marker)).await?;
+    maps.patch(
+        "cleaned",
+        &PatchParams::apply(MANAGER).force(),
+        &Patch::Apply(marker),
+    )
+    .await?;
     Ok(Action::await_change())
 }
 
@@ -187,42 +242,88 @@ async fn test_reconciliation(client: &Client) -> Result<()> {
     let created = windows
         .create(
             &PostParams::default(),
-            &Window::new("front", WindowSpec { panes: 2, color: clear(), note: None }),
+            &Window::new(
+                "front",
+                WindowSpec {
+                    panes: 2,
+                    color: clear(),
+                    note: None,
+                },
+            ),
         )
         .await?;
-    ensure!(created.spec.color == "clear" && created.meta().generation == Some(1), "{created:?}");
+    ensure!(
+        created.spec.color == "clear" && created.meta().generation == Some(1),
+        "{created:?}"
+    );
     let has = |panes: i32| {
         move |window: Option<&Window>| {
-            window.is_some_and(|window| window.status.as_ref().is_some_and(|status| status.panes == panes))
+            window.is_some_and(|window| {
+                window
+                    .status
+                    .as_ref()
+                    .is_some_and(|status| status.panes == panes)
+            })
         }
     };
-    within("the status", await_condition(windows.clone(), "front", has(2))).await??;
+    within(
+        "the status",
+        await_condition(windows.clone(), "front", has(2)),
+    )
+    .await??;
     let panes = ListParams::default().labels("pane-of=front");
     ensure!(maps.list(&panes).await?.items.len() == 2);
     // 10 violates the validation rule and 0 the schema. Scaling to 3 is valid.
     let merge = |panes: i32| Patch::Merge(json!({"spec": {"panes": panes}}));
     for wrong in [10, 0] {
-        let refused = windows.patch("front", &PatchParams::default(), &merge(wrong)).await;
-        ensure!(refused.as_ref().is_err_and(|error| code(error) == 422), "{refused:?}");
+        let refused = windows
+            .patch("front", &PatchParams::default(), &merge(wrong))
+            .await;
+        ensure!(
+            refused.as_ref().is_err_and(|error| code(error) == 422),
+            "{refused:?}"
+        );
     }
     windows
-        .patch_scale("front", &PatchParams::default(), &Patch::Merge(json!({"spec": {"replicas": 3}})))
+        .patch_scale(
+            "front",
+            &PatchParams::default(),
+            &Patch::Merge(json!({"spec": {"replicas": 3}})),
+        )
         .await?;
-    within("the new status", await_condition(windows.clone(), "front", has(3))).await??;
+    within(
+        "the new status",
+        await_condition(windows.clone(), "front", has(3)),
+    )
+    .await??;
     ensure!(maps.list(&panes).await?.items.len() == 3);
     // The controller re-creates an owned object.
     maps.delete("front-0", &DeleteParams::default()).await?;
-    within("the pane is re-created", await_condition(maps.clone(), "front-0", conditions::is_created()))
-        .await??;
+    within(
+        "the pane is re-created",
+        await_condition(maps.clone(), "front-0", conditions::is_created()),
+    )
+    .await??;
     // Another manager gets a conflict if it applies a field that the controller owns.
     let other = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"color": "red"}});
-    let conflict = maps.patch("front-0", &PatchParams::apply("other"), &Patch::Apply(other)).await;
+    let conflict = maps
+        .patch(
+            "front-0",
+            &PatchParams::apply("other"),
+            &Patch::Apply(other),
+        )
+        .await;
     ensure!(
-        conflict.as_ref().is_err_and(|error| code(error) == 409 && error.to_string().contains(MANAGER)),
+        conflict
+            .as_ref()
+            .is_err_and(|error| code(error) == 409 && error.to_string().contains(MANAGER)),
         "{conflict:?}"
     );
-    let events: Api<k8s_openapi::api::events::v1::Event> = Api::namespaced(client.clone(), NAMESPACE);
-    let glazed = events.list(&ListParams::default().fields("reason=Glazed")).await?;
+    let events: Api<k8s_openapi::api::events::v1::Event> =
+        Api::namespaced(client.clone(), NAMESPACE);
+    let glazed = events
+        .list(&ListParams::default().fields("reason=Glazed"))
+        .await?;
     ensure!(!glazed.items.is_empty());
     Ok(())
 }
@@ -231,8 +332,13 @@ async fn test_reconciliation(client: &Client) -> Result<()> {
 async fn test_watch(client: &Client) -> Result<()> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE);
     let (reader, writer) = reflector::store();
-    let config = watcher::Config::default().streaming_lists().labels("pane-of");
-    let stream = watcher(maps.clone(), config).default_backoff().reflect(writer).applied_objects();
+    let config = watcher::Config::default()
+        .streaming_lists()
+        .labels("pane-of");
+    let stream = watcher(maps.clone(), config)
+        .default_backoff()
+        .reflect(writer)
+        .applied_objects();
     let reflector_task = tokio::spawn(stream.try_for_each(|_| std::future::ready(Ok(()))));
     within("the reflector is ready", reader.wait_until_ready()).await??;
     ensure!(reader.state().len() == 3, "{} panes", reader.state().len());
@@ -244,7 +350,10 @@ async fn test_watch(client: &Client) -> Result<()> {
     .await?;
     let key = reflector::ObjectRef::new("front-1").within(NAMESPACE);
     let change = async {
-        while reader.get(&key).is_none_or(|map| !map.labels().contains_key("seen")) {
+        while reader
+            .get(&key)
+            .is_none_or(|map| !map.labels().contains_key("seen"))
+        {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -258,7 +367,16 @@ async fn test_watch(client: &Client) -> Result<()> {
         .entry("front")
         .await?
         .and_modify(|window| window.spec.note = Some("seen".into()))
-        .or_insert(|| Window::new("front", WindowSpec { panes: 1, color: clear(), note: None }));
+        .or_insert(|| {
+            Window::new(
+                "front",
+                WindowSpec {
+                    panes: 1,
+                    color: clear(),
+                    note: None,
+                },
+            )
+        });
     // The controller may have updated the object at the same time.
     match entry.commit(&PostParams::default()).await {
         Ok(()) | Err(kube::api::entry::CommitError::Save(_)) => Ok(()),
@@ -276,12 +394,22 @@ async fn test_lease(client: &Client) -> Result<()> {
     let first: Lease = serde_json::from_value(lease("a"))?;
     let held = leases.create(&PostParams::default(), &first).await?;
     let duplicate = leases.create(&PostParams::default(), &first).await;
-    ensure!(duplicate.as_ref().is_err_and(|error| code(error) == 409), "{duplicate:?}");
+    ensure!(
+        duplicate.as_ref().is_err_and(|error| code(error) == 409),
+        "{duplicate:?}"
+    );
     let mut renewed = held.clone();
     renewed.spec.get_or_insert_default().holder_identity = Some("b".into());
-    leases.replace("leader", &PostParams::default(), &renewed).await?;
-    let stale = leases.replace("leader", &PostParams::default(), &held).await;
-    ensure!(stale.as_ref().is_err_and(|error| code(error) == 409), "{stale:?}");
+    leases
+        .replace("leader", &PostParams::default(), &renewed)
+        .await?;
+    let stale = leases
+        .replace("leader", &PostParams::default(), &held)
+        .await;
+    ensure!(
+        stale.as_ref().is_err_and(|error| code(error) == 409),
+        "{stale:?}"
+    );
     Ok(())
 }
 
@@ -303,14 +431,37 @@ async fn test_pod_streams(client: &Client) -> Result<()> {
         Ok(())
     };
     within("the pod is created", created).await??;
-    within("the pod runs", await_condition(pods.clone(), "server", conditions::is_pod_running())).await??;
-    let mut process = pods.exec("server", ["/tool", "echo", "hello"], &AttachParams::default()).await?;
+    within(
+        "the pod runs",
+        await_condition(pods.clone(), "server", conditions::is_pod_running()),
+    )
+    .await??;
+    let mut process = pods
+        .exec(
+            "server",
+            ["/tool", "echo", "hello"],
+            &AttachParams::default(),
+        )
+        .await?;
     let mut stdout = String::new();
-    process.stdout().context("no output")?.read_to_string(&mut stdout).await?;
-    let status = process.take_status().context("no status")?.await.context("no status came")?;
-    ensure!(stdout == "hello\n" && status.status.as_deref() == Some("Success"), "{stdout:?} {status:?}");
+    process
+        .stdout()
+        .context("no output")?
+        .read_to_string(&mut stdout)
+        .await?;
+    let status = process
+        .take_status()
+        .context("no status")?
+        .await
+        .context("no status came")?;
+    ensure!(
+        stdout == "hello\n" && status.status.as_deref() == Some("Success"),
+        "{stdout:?} {status:?}"
+    );
     let mut forward = pods.portforward("server", &[8080]).await?;
-    let mut stream = forward.take_stream(8080).ok_or_else(|| anyhow!("no stream"))?;
+    let mut stream = forward
+        .take_stream(8080)
+        .ok_or_else(|| anyhow!("no stream"))?;
     tokio::io::AsyncWriteExt::write_all(
         &mut stream,
         b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n",
@@ -320,7 +471,11 @@ async fn test_pod_streams(client: &Client) -> Result<()> {
     within("the response", stream.read_to_string(&mut response)).await??;
     ensure!(response.starts_with("HTTP/1.1 200 OK"), "{response}");
     let logs = async {
-        while !pods.logs("server", &LogParams::default()).await?.contains("listens on 8080") {
+        while !pods
+            .logs("server", &LogParams::default())
+            .await?
+            .contains("listens on 8080")
+        {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         Ok::<(), kube::Error>(())
@@ -335,12 +490,23 @@ async fn test_deletion(client: &Client) -> Result<()> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE);
     let uid = windows.get("front").await?.uid().context("no uid")?;
     windows.delete("front", &DeleteParams::foreground()).await?;
-    within("the window is deleted", await_condition(windows, "front", conditions::is_deleted(&uid)))
-        .await??;
-    ensure!(maps.get_opt("cleaned").await?.is_some(), "the finalizer did not run");
+    within(
+        "the window is deleted",
+        await_condition(windows, "front", conditions::is_deleted(&uid)),
+    )
+    .await??;
+    ensure!(
+        maps.get_opt("cleaned").await?.is_some(),
+        "the finalizer did not run"
+    );
     let panes_deleted = async {
         loop {
-            if maps.list(&ListParams::default().labels("pane-of=front")).await?.items.is_empty() {
+            if maps
+                .list(&ListParams::default().labels("pane-of=front"))
+                .await?
+                .items
+                .is_empty()
+            {
                 return Ok::<(), kube::Error>(());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -348,7 +514,10 @@ async fn test_deletion(client: &Client) -> Result<()> {
     };
     within("the panes are deleted", panes_deleted).await??;
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
-    match crds.delete(Window::crd_name(), &DeleteParams::default()).await {
+    match crds
+        .delete(Window::crd_name(), &DeleteParams::default())
+        .await
+    {
         Ok(_) => Ok(()),
         Err(error) => bail!("cannot delete the CRD: {error}"),
     }

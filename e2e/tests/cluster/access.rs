@@ -18,9 +18,21 @@ pub const TESTS: &[Test] = &[
 fn create_pod_reader(ctx: &TestContext, account: &str) -> Result<()> {
     let kubectl = &ctx.kubectl;
     kubectl.ok(&["create", "serviceaccount", account])?;
-    kubectl.ok(&["create", "role", "pod-reader", "--verb=get,list,watch", "--resource=pods"])?;
+    kubectl.ok(&[
+        "create",
+        "role",
+        "pod-reader",
+        "--verb=get,list,watch",
+        "--resource=pods",
+    ])?;
     let subject = format!("--serviceaccount={}:{account}", kubectl.namespace());
-    kubectl.ok(&["create", "rolebinding", "read-pods", "--role=pod-reader", &subject])?;
+    kubectl.ok(&[
+        "create",
+        "rolebinding",
+        "read-pods",
+        "--role=pod-reader",
+        &subject,
+    ])?;
     Ok(())
 }
 
@@ -28,17 +40,31 @@ fn can_i(ctx: &TestContext) -> Result<()> {
     create_pod_reader(ctx, "robot")?;
     let kubectl = &ctx.kubectl;
     let robot = format!("--as=system:serviceaccount:{}:robot", kubectl.namespace());
-    ensure!(kubectl.ok(&["auth", "can-i", "create", "deployments"])?.trim() == "yes");
-    ensure!(kubectl.ok(&["auth", "can-i", "list", "pods", &robot])?.trim() == "yes");
+    ensure!(
+        kubectl
+            .ok(&["auth", "can-i", "create", "deployments"])?
+            .trim()
+            == "yes"
+    );
+    ensure!(
+        kubectl
+            .ok(&["auth", "can-i", "list", "pods", &robot])?
+            .trim()
+            == "yes"
+    );
     let no = kubectl.run(&["auth", "can-i", "delete", "pods", &robot])?;
     ensure!(no.code == 1 && no.stdout.trim() == "no", "{no:?}");
     let list = kubectl.ok(&["auth", "can-i", "--list", &robot])?;
     ensure!(
-        list.lines().any(|line| line.starts_with("pods ") && line.contains("[get list watch]")),
+        list.lines()
+            .any(|line| line.starts_with("pods ") && line.contains("[get list watch]")),
         "{list}"
     );
     let me = kubectl.ok(&["auth", "whoami"])?;
-    ensure!(me.contains("kubernetes-admin") && me.contains("system:masters"), "{me}");
+    ensure!(
+        me.contains("kubernetes-admin") && me.contains("system:masters"),
+        "{me}"
+    );
     let refused = kubectl.fails(&["get", "secrets", &robot])?;
     let wanted = format!(
         "Error from server (Forbidden): secrets is forbidden: User \"system:serviceaccount:{0}:robot\" cannot list resource \"secrets\" \
@@ -46,8 +72,13 @@ fn can_i(ctx: &TestContext) -> Result<()> {
         kubectl.namespace()
     );
     ensure!(refused.starts_with(&wanted), "{refused}");
-    let node =
-        kubectl.fails(&["get", "secrets", "-A", "--as=system:node:node-1", "--as-group=system:nodes"])?;
+    let node = kubectl.fails(&[
+        "get",
+        "secrets",
+        "-A",
+        "--as=system:node:node-1",
+        "--as-group=system:nodes",
+    ])?;
     ensure!(node.contains("forbidden"), "{node}");
     Ok(())
 }
@@ -62,10 +93,22 @@ fn token(ctx: &TestContext) -> Result<()> {
     let pods = api.get(&format!("/api/v1/namespaces/{namespace}/pods"))?;
     ensure!(pods.status == 200, "{}", pods.text());
     let secrets = api.get(&format!("/api/v1/namespaces/{namespace}/secrets"))?;
-    ensure!(secrets.status == 403 && secrets.json()?["reason"] == "Forbidden", "{}", secrets.text());
+    ensure!(
+        secrets.status == 403 && secrets.json()?["reason"] == "Forbidden",
+        "{}",
+        secrets.text()
+    );
     ensure!(api.get("/api/v1/namespaces/default/pods")?.status == 403);
-    let broken = ctx.api.anonymous()?.with_token(&format!("{}x", token.trim())).get("/api/v1/nodes")?;
-    ensure!(broken.status == 401 && broken.json()?["reason"] == "Unauthorized", "{}", broken.text());
+    let broken = ctx
+        .api
+        .anonymous()?
+        .with_token(&format!("{}x", token.trim()))
+        .get("/api/v1/nodes")?;
+    ensure!(
+        broken.status == 401 && broken.json()?["reason"] == "Unauthorized",
+        "{}",
+        broken.text()
+    );
     kubectl.ok(&["delete", "serviceaccount", "robot"])?;
     eventually("the token of a deleted service account is rejected", || {
         let rejected = api.get(&format!("/api/v1/namespaces/{namespace}/pods"))?;
@@ -86,8 +129,14 @@ fn from_pod(ctx: &TestContext) -> Result<()> {
     let log = kubectl.log_of_finished("client")?;
     let mut lines = log.lines();
     let own = lines.next().context("no response")?;
-    ensure!(own.starts_with("200 ") && own.contains("\"name\":\"client\""), "{log}");
-    ensure!(lines.next().is_some_and(|line| line.starts_with("403 ")), "{log}");
+    ensure!(
+        own.starts_with("200 ") && own.contains("\"name\":\"client\""),
+        "{log}"
+    );
+    ensure!(
+        lines.next().is_some_and(|line| line.starts_with("403 ")),
+        "{log}"
+    );
     ensure!(lines.next() == Some(namespace), "{log}");
     Ok(())
 }
@@ -96,7 +145,12 @@ fn anonymous(ctx: &TestContext) -> Result<()> {
     let client: RawClient = ctx.api.anonymous()?;
     ensure!(client.get("/version")?.status == 200);
     ensure!(client.get("/healthz")?.status == 200);
-    for path in ["/api/v1/pods", "/apis/apps/v1/deployments", "/metrics", "/openapi/v2"] {
+    for path in [
+        "/api/v1/pods",
+        "/apis/apps/v1/deployments",
+        "/metrics",
+        "/openapi/v2",
+    ] {
         let response = client.get(path)?;
         ensure!(
             response.status == 401 || response.status == 403,
@@ -136,8 +190,18 @@ fn escalation(ctx: &TestContext) -> Result<()> {
         "-p",
         r#"[{"op":"replace","path":"/rules/0/verbs","value":["get","create","update"]}]"#,
     ])?;
-    let refused = kubectl.fails(&["create", "role", "thief", "--verb=get", "--resource=secrets", &clerk])?;
-    ensure!(refused.contains("attempting to grant RBAC permissions not currently held"), "{refused}");
+    let refused = kubectl.fails(&[
+        "create",
+        "role",
+        "thief",
+        "--verb=get",
+        "--resource=secrets",
+        &clerk,
+    ])?;
+    ensure!(
+        refused.contains("attempting to grant RBAC permissions not currently held"),
+        "{refused}"
+    );
     let refused = kubectl.fails(&[
         "create",
         "rolebinding",
@@ -146,6 +210,9 @@ fn escalation(ctx: &TestContext) -> Result<()> {
         &format!("--serviceaccount={namespace}:clerk"),
         &clerk,
     ])?;
-    ensure!(refused.contains("attempting to grant RBAC permissions not currently held"), "{refused}");
+    ensure!(
+        refused.contains("attempting to grant RBAC permissions not currently held"),
+        "{refused}"
+    );
     Ok(())
 }

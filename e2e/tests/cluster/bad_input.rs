@@ -23,7 +23,10 @@ fn path(ctx: &TestContext, plural: &str) -> String {
 }
 
 fn deployments(ctx: &TestContext) -> String {
-    format!("/apis/apps/v1/namespaces/{}/deployments", ctx.kubectl.namespace())
+    format!(
+        "/apis/apps/v1/namespaces/{}/deployments",
+        ctx.kubectl.namespace()
+    )
 }
 
 /// Checks that a response is a failure `Status` with this code and reason, and these words in its message.
@@ -48,9 +51,10 @@ fn check_status(response: &Response, code: u16, reason: &str, words: &[&str]) ->
 /// Checks that the server still works.
 fn check_server(ctx: &TestContext) -> Result<()> {
     ensure!(ctx.api.get("/readyz")?.text() == "ok");
-    let created = ctx
-        .api
-        .post(&path(ctx, "configmaps"), json!({"metadata": {"generateName": "check-"}}).to_string())?;
+    let created = ctx.api.post(
+        &path(ctx, "configmaps"),
+        json!({"metadata": {"generateName": "check-"}}).to_string(),
+    )?;
     ensure!(created.status == 201, "{}", created.text());
     Ok(())
 }
@@ -72,23 +76,39 @@ fn broken(ctx: &TestContext) -> Result<()> {
         "{\"metadata\":{\"name\":\"\\ud800\"}}",
     ] {
         let response = ctx.api.post(&maps, body)?;
-        check_status(&response, 400, "BadRequest", &[]).with_context(|| format!("the body {body:?}"))?;
+        check_status(&response, 400, "BadRequest", &[])
+            .with_context(|| format!("the body {body:?}"))?;
     }
-    let invalid = ctx.api.post(&maps, b"{\"metadata\":{\"name\":\"\xff\xfe\"}}")?;
-    ensure!(invalid.status == 400 || invalid.status == 422, "{}", invalid.text());
-    let yaml = ctx.api.send("POST", &maps, "application/yaml", b"a: [1\nb: {")?;
+    let invalid = ctx
+        .api
+        .post(&maps, b"{\"metadata\":{\"name\":\"\xff\xfe\"}}")?;
+    ensure!(
+        invalid.status == 400 || invalid.status == 422,
+        "{}",
+        invalid.text()
+    );
+    let yaml = ctx
+        .api
+        .send("POST", &maps, "application/yaml", b"a: [1\nb: {")?;
     check_status(&yaml, 400, "BadRequest", &[])?;
-    let protobuf =
-        ctx.api.send("POST", &maps, "application/vnd.kubernetes.protobuf", b"k8s\0\xff\xff\xff\xff\xff")?;
+    let protobuf = ctx.api.send(
+        "POST",
+        &maps,
+        "application/vnd.kubernetes.protobuf",
+        b"k8s\0\xff\xff\xff\xff\xff",
+    )?;
     check_status(&protobuf, 400, "BadRequest", &[])?;
     let html = ctx.api.send("POST", &maps, "text/html", b"<html>")?;
     check_status(&html, 415, "UnsupportedMediaType", &["application/json"])?;
-    let other = ctx
-        .api
-        .post(&maps, json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "x"}}).to_string())?;
+    let other = ctx.api.post(
+        &maps,
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "x"}}).to_string(),
+    )?;
     check_status(&other, 400, "BadRequest", &["Secret"])?;
-    let elsewhere =
-        ctx.api.post(&maps, json!({"metadata": {"name": "x", "namespace": "kube-system"}}).to_string())?;
+    let elsewhere = ctx.api.post(
+        &maps,
+        json!({"metadata": {"name": "x", "namespace": "kube-system"}}).to_string(),
+    )?;
     check_status(
         &elsewhere,
         400,
@@ -110,11 +130,26 @@ fn manifests(ctx: &TestContext) -> Result<()> {
         "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\n data: b\n",
         &["line ", "did not find expected key"],
     )?;
-    refused("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: [}\n", &["yaml"])?;
-    refused("{\"apiVersion\": \"v1\", \"kind\": \"ConfigMap\", \"metadata\": {\"name\": }}", &["error"])?;
-    refused("kind: ConfigMap\nmetadata: {name: a}\n", &["apiVersion not set"])?;
-    refused("apiVersion: v1\nkind: Gadget\nmetadata: {name: a}\n", &["error"])?;
-    refused("apiVersion: apps/v9\nkind: Deployment\nmetadata: {name: a}\n", &["error"])?;
+    refused(
+        "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: [}\n",
+        &["yaml"],
+    )?;
+    refused(
+        "{\"apiVersion\": \"v1\", \"kind\": \"ConfigMap\", \"metadata\": {\"name\": }}",
+        &["error"],
+    )?;
+    refused(
+        "kind: ConfigMap\nmetadata: {name: a}\n",
+        &["apiVersion not set"],
+    )?;
+    refused(
+        "apiVersion: v1\nkind: Gadget\nmetadata: {name: a}\n",
+        &["error"],
+    )?;
+    refused(
+        "apiVersion: apps/v9\nkind: Deployment\nmetadata: {name: a}\n",
+        &["error"],
+    )?;
     refused("apiVersion: v1\nkind: ConfigMap\nmetadata: {}\n", &["name"])?;
     check_server(ctx)
 }
@@ -130,7 +165,10 @@ fn unknown_fields(ctx: &TestContext) -> Result<()> {
         &manifest.replace("{replica: 1,", "{replicas: 0, replica: 1,"),
     )?;
     ensure!(
-        warned.code == 0 && warned.stderr.contains("Warning: unknown field \"spec.replica\""),
+        warned.code == 0
+            && warned
+                .stderr
+                .contains("Warning: unknown field \"spec.replica\""),
         "{warned:?}"
     );
     ensure!(kubectl.path("deployment/d", "{.spec.replica}")?.is_empty());
@@ -138,12 +176,21 @@ fn unknown_fields(ctx: &TestContext) -> Result<()> {
         &format!("{}?fieldValidation=Ignore", path(ctx, "configmaps")),
         r#"{"metadata":{"name":"m"},"dat":{}}"#,
     )?;
-    ensure!(silent.status == 201 && !silent.head.to_lowercase().contains("warning:"), "{}", silent.head);
+    ensure!(
+        silent.status == 201 && !silent.head.to_lowercase().contains("warning:"),
+        "{}",
+        silent.head
+    );
     let twice = ctx.api.post(
         &format!("{}?fieldValidation=Strict", path(ctx, "configmaps")),
         r#"{"metadata":{"name":"n","name":"o"}}"#,
     )?;
-    check_status(&twice, 400, "BadRequest", &["duplicate field \"metadata.name\""])?;
+    check_status(
+        &twice,
+        400,
+        "BadRequest",
+        &["duplicate field \"metadata.name\""],
+    )?;
     let mode = ctx.api.post(
         &format!("{}?fieldValidation=Maybe", path(ctx, "configmaps")),
         r#"{"metadata":{"name":"n"}}"#,
@@ -170,12 +217,28 @@ fn wrong_types(ctx: &TestContext) -> Result<()> {
     };
     let maps = path(ctx, "configmaps");
     let pods = path(ctx, "pods");
-    check(&maps, json!({"metadata": {"name": "a"}, "data": {"x": 1}}), "data")?;
-    check(&maps, json!({"metadata": {"name": "a"}, "data": ["x"]}), "data")?;
+    check(
+        &maps,
+        json!({"metadata": {"name": "a"}, "data": {"x": 1}}),
+        "data",
+    )?;
+    check(
+        &maps,
+        json!({"metadata": {"name": "a"}, "data": ["x"]}),
+        "data",
+    )?;
     check(&maps, json!({"metadata": "a"}), "metadata")?;
     check(&maps, json!({"metadata": {"name": 7}}), "name")?;
-    check(&maps, json!({"metadata": {"name": "a", "labels": {"x": true}}}), "labels")?;
-    check(&maps, json!({"metadata": {"name": "a"}, "binaryData": {"x": "not base64!"}}), "base64")?;
+    check(
+        &maps,
+        json!({"metadata": {"name": "a", "labels": {"x": true}}}),
+        "labels",
+    )?;
+    check(
+        &maps,
+        json!({"metadata": {"name": "a"}, "binaryData": {"x": "not base64!"}}),
+        "base64",
+    )?;
     let container = |more: Value| {
         let mut container = json!({"name": "c", "image": "i"});
         if let (Some(fields), Some(more)) = (container.as_object_mut(), more.as_object()) {
@@ -183,11 +246,27 @@ fn wrong_types(ctx: &TestContext) -> Result<()> {
         }
         json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}})
     };
-    check(&pods, container(json!({"ports": [{"containerPort": "eighty"}]})), "containerPort")?;
-    check(&pods, container(json!({"ports": [{"containerPort": 1e300}]})), "containerPort")?;
+    check(
+        &pods,
+        container(json!({"ports": [{"containerPort": "eighty"}]})),
+        "containerPort",
+    )?;
+    check(
+        &pods,
+        container(json!({"ports": [{"containerPort": 1e300}]})),
+        "containerPort",
+    )?;
     check(&pods, container(json!({"command": "sh"})), "command")?;
-    check(&pods, container(json!({"resources": {"limits": {"memory": "lots"}}})), "quantities must match")?;
-    check(&deployments(ctx), json!({"metadata": {"name": "d"}, "spec": {"replicas": "three"}}), "replicas")?;
+    check(
+        &pods,
+        container(json!({"resources": {"limits": {"memory": "lots"}}})),
+        "quantities must match",
+    )?;
+    check(
+        &deployments(ctx),
+        json!({"metadata": {"name": "d"}, "spec": {"replicas": "three"}}),
+        "replicas",
+    )?;
     check(
         &deployments(ctx),
         json!({"metadata": {"name": "d"}, "spec": {"replicas": 99_999_999_999_u64}}),
@@ -207,16 +286,33 @@ fn bad_values(ctx: &TestContext) -> Result<()> {
         let value = check_status(&response, 422, "Invalid", &[words])?;
         let causes = value["details"]["causes"].as_array().context("no causes")?;
         ensure!(
-            causes.iter().any(|cause| cause["field"].as_str().unwrap_or_default() == field),
+            causes
+                .iter()
+                .any(|cause| cause["field"].as_str().unwrap_or_default() == field),
             "no cause at {field:?} in {value}"
         );
         Ok(())
     };
     let maps = path(ctx, "configmaps");
     let long = "a".repeat(254);
-    check(&maps, &json!({"metadata": {"name": long}}), "metadata.name", "must be no more than 253")?;
-    check(&maps, &json!({"metadata": {"name": "Upper"}}), "metadata.name", "lowercase RFC 1123 subdomain")?;
-    check(&maps, &json!({"metadata": {}}), "metadata.name", "name or generateName is required")?;
+    check(
+        &maps,
+        &json!({"metadata": {"name": long}}),
+        "metadata.name",
+        "must be no more than 253",
+    )?;
+    check(
+        &maps,
+        &json!({"metadata": {"name": "Upper"}}),
+        "metadata.name",
+        "lowercase RFC 1123 subdomain",
+    )?;
+    check(
+        &maps,
+        &json!({"metadata": {}}),
+        "metadata.name",
+        "name or generateName is required",
+    )?;
     let huge = "v".repeat(100_000);
     check(
         &maps,
@@ -252,10 +348,16 @@ fn bad_values(ctx: &TestContext) -> Result<()> {
         "spec.template.metadata.labels",
         "`selector` does not match template `labels`",
     )?;
-    let body = json!({"metadata": {"name": "d"}, "spec": {"template": template(json!({"a": "c"}))}});
+    let body =
+        json!({"metadata": {"name": "d"}, "spec": {"template": template(json!({"a": "c"}))}});
     check(&deployments(ctx), &body, "spec.selector", "Required value")?;
     let body = json!({"metadata": {"name": "d"}, "spec": {"replicas": -1, "selector": {"matchLabels": {"a": "c"}}, "template": template(json!({"a": "c"}))}});
-    check(&deployments(ctx), &body, "spec.replicas", "must be greater than or equal to 0")?;
+    check(
+        &deployments(ctx),
+        &body,
+        "spec.replicas",
+        "must be greater than or equal to 0",
+    )?;
     let pods = path(ctx, "pods");
     check(
         &pods,
@@ -272,7 +374,12 @@ fn bad_values(ctx: &TestContext) -> Result<()> {
     let twice = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}, {"name": "c", "image": "i"}]}});
     check(&pods, &twice, "spec.containers[1].name", "Duplicate value")?;
     let mount = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}]}});
-    check(&pods, &mount, "spec.containers[0].volumeMounts[0].name", "Not found")?;
+    check(
+        &pods,
+        &mount,
+        "spec.containers[0].volumeMounts[0].name",
+        "Not found",
+    )?;
     let policy = json!({"metadata": {"name": "p"}, "spec": {"restartPolicy": "Sometimes", "containers": [{"name": "c", "image": "i"}]}});
     check(&pods, &policy, "spec.restartPolicy", "Unsupported value")?;
     let services = path(ctx, "services");
@@ -300,10 +407,17 @@ fn bad_values(ctx: &TestContext) -> Result<()> {
 fn too_large(ctx: &TestContext) -> Result<()> {
     let maps = path(ctx, "configmaps");
     for megabytes in [4, 10] {
-        let body =
-            format!(r#"{{"metadata":{{"name":"big"}},"data":{{"x":"{}"}}}}"#, "v".repeat(megabytes << 20));
+        let body = format!(
+            r#"{{"metadata":{{"name":"big"}},"data":{{"x":"{}"}}}}"#,
+            "v".repeat(megabytes << 20)
+        );
         let response = ctx.api.post(&maps, body)?;
-        check_status(&response, 413, "RequestEntityTooLarge", &["limit is 3145728"])?;
+        check_status(
+            &response,
+            413,
+            "RequestEntityTooLarge",
+            &["limit is 3145728"],
+        )?;
     }
     let stderr = {
         let manifest = format!(
@@ -315,7 +429,9 @@ fn too_large(ctx: &TestContext) -> Result<()> {
     ensure!(stderr.contains("Request entity too large"), "{stderr}");
     // The server reads at most 64 KiB of headers. Exceed this only slightly: a client that is still sending when the
     // server closes the connection does not receive the response.
-    let query = ctx.api.get(&format!("{maps}?labelSelector={}", "a".repeat(66_000)))?;
+    let query = ctx
+        .api
+        .get(&format!("{maps}?labelSelector={}", "a".repeat(66_000)))?;
     ensure!((400..500).contains(&query.status), "{}", query.status);
     check_server(ctx)
 }
@@ -335,8 +451,11 @@ fn deep(ctx: &TestContext) -> Result<()> {
             response.status,
             response.text()
         );
-        let body =
-            format!(r#"{{"metadata":{{"name":"deep"}},"data":{}{}}}"#, "[".repeat(depth), "]".repeat(depth));
+        let body = format!(
+            r#"{{"metadata":{{"name":"deep"}},"data":{}{}}}"#,
+            "[".repeat(depth),
+            "]".repeat(depth)
+        );
         let response = ctx.api.post(&maps, &body)?;
         ensure!(
             response.status == 400 || response.status == 413,
@@ -345,15 +464,19 @@ fn deep(ctx: &TestContext) -> Result<()> {
             response.text()
         );
     }
-    let mut bomb = "metadata: {name: bomb}\ndata:\n  a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
+    let mut bomb =
+        "metadata: {name: bomb}\ndata:\n  a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
     for level in 1..12 {
         let aliases = vec![format!("*a{}", level - 1); 10].join(", ");
         bomb.push_str(&format!("  a{level}: &a{level} [{aliases}]\n"));
     }
-    let response = ctx.api.send("POST", &maps, "application/yaml", bomb.as_bytes())?;
+    let response = ctx
+        .api
+        .send("POST", &maps, "application/yaml", bomb.as_bytes())?;
     check_status(&response, 400, "BadRequest", &[])?;
-    let patch: Vec<Value> =
-        (0..20_000).map(|_| json!({"op": "test", "path": "/kind", "value": "ConfigMap"})).collect();
+    let patch: Vec<Value> = (0..20_000)
+        .map(|_| json!({"op": "test", "path": "/kind", "value": "ConfigMap"}))
+        .collect();
     ctx.api.post(&maps, r#"{"metadata":{"name":"patched"}}"#)?;
     let response = ctx.api.send(
         "PATCH",
@@ -378,27 +501,53 @@ fn odd_requests(ctx: &TestContext) -> Result<()> {
     ensure!(api.get("/apis/none/v1")?.status == 404);
     ensure!(api.get("/nothing")?.status == 404);
     ensure!(api.get("/api/v1/namespaces/../../x")?.status >= 400);
-    check_status(&api.send("PUT", &maps, "application/json", b"{}")?, 405, "MethodNotAllowed", &[])?;
+    check_status(
+        &api.send("PUT", &maps, "application/json", b"{}")?,
+        405,
+        "MethodNotAllowed",
+        &[],
+    )?;
     let limit = api.get(&format!("{maps}?limit=many"))?;
     ensure!(limit.status == 400, "{}", limit.text());
-    check_status(&api.get(&format!("{maps}?resourceVersion=soon"))?, 400, "BadRequest", &["resourceVersion"])
-        .or_else(|_| {
-            check_status(
-                &api.get(&format!("{maps}?resourceVersion=soon"))?,
-                422,
-                "Invalid",
-                &["resourceVersion"],
-            )
-        })?;
+    check_status(
+        &api.get(&format!("{maps}?resourceVersion=soon"))?,
+        400,
+        "BadRequest",
+        &["resourceVersion"],
+    )
+    .or_else(|_| {
+        check_status(
+            &api.get(&format!("{maps}?resourceVersion=soon"))?,
+            422,
+            "Invalid",
+            &["resourceVersion"],
+        )
+    })?;
     let future = api.get(&format!("{maps}?resourceVersion=999999999"))?;
     check_status(&future, 504, "Timeout", &["Too large resource version"])?;
-    let absent = api.post("/api/v1/namespaces/absent/configmaps", r#"{"metadata":{"name":"a"}}"#)?;
-    check_status(&absent, 404, "NotFound", &["namespaces \"absent\" not found"])?;
-    let patch = api.send("PATCH", &format!("{maps}/absent"), "application/merge-patch+json", b"{}")?;
+    let absent = api.post(
+        "/api/v1/namespaces/absent/configmaps",
+        r#"{"metadata":{"name":"a"}}"#,
+    )?;
+    check_status(
+        &absent,
+        404,
+        "NotFound",
+        &["namespaces \"absent\" not found"],
+    )?;
+    let patch = api.send(
+        "PATCH",
+        &format!("{maps}/absent"),
+        "application/merge-patch+json",
+        b"{}",
+    )?;
     check_status(&patch, 404, "NotFound", &[])?;
     let kind = api.send("PATCH", &format!("{maps}/absent"), "text/plain", b"{}")?;
     check_status(&kind, 415, "UnsupportedMediaType", &[])?;
-    let dry = api.post(&format!("{maps}?dryRun=Some"), r#"{"metadata":{"name":"a"}}"#)?;
+    let dry = api.post(
+        &format!("{maps}?dryRun=Some"),
+        r#"{"metadata":{"name":"a"}}"#,
+    )?;
     ensure!(dry.status == 400 || dry.status == 422, "{}", dry.text());
     check_server(ctx)
 }
@@ -417,10 +566,14 @@ fn immutable(ctx: &TestContext) -> Result<()> {
         selector.contains("field is immutable") || selector.contains("`selector` does not match"),
         "{selector}"
     );
-    kubectl
-        .apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: fixed}, immutable: true, data: {a: b}}")?;
+    kubectl.apply(
+        "{apiVersion: v1, kind: ConfigMap, metadata: {name: fixed}, immutable: true, data: {a: b}}",
+    )?;
     let fixed = kubectl.fails(&["patch", "configmap", "fixed", "-p", r#"{"data":{"a":"c"}}"#])?;
-    ensure!(fixed.contains("field is immutable when `immutable` is set"), "{fixed}");
+    ensure!(
+        fixed.contains("field is immutable when `immutable` is set"),
+        "{fixed}"
+    );
     kubectl.ok(&["create", "service", "clusterip", "s", "--tcp=80"])?;
     let address = kubectl.fails(&[
         "patch",
@@ -434,9 +587,24 @@ fn immutable(ctx: &TestContext) -> Result<()> {
         "{address}"
     );
     kubectl.ok(&["run", "p", "--image=orlop.dev/e2e-tool:v1"])?;
-    let pod = kubectl.fails(&["patch", "pod", "p", "-p", r#"{"spec":{"restartPolicy":"Never"}}"#])?;
-    ensure!(pod.contains("pod updates may not change fields other than"), "{pod}");
-    let name = kubectl.fails(&["patch", "configmap", "fixed", "-p", r#"{"metadata":{"name":"other"}}"#])?;
+    let pod = kubectl.fails(&[
+        "patch",
+        "pod",
+        "p",
+        "-p",
+        r#"{"spec":{"restartPolicy":"Never"}}"#,
+    ])?;
+    ensure!(
+        pod.contains("pod updates may not change fields other than"),
+        "{pod}"
+    );
+    let name = kubectl.fails(&[
+        "patch",
+        "configmap",
+        "fixed",
+        "-p",
+        r#"{"metadata":{"name":"other"}}"#,
+    ])?;
     ensure!(
         name.contains("the name of the object (other) does not match the name on the URL (fixed)"),
         "{name}"

@@ -77,8 +77,9 @@ fn executed(built: &Built) -> Vec<&str> {
         Some((id, rest.split_once("] ")?.1.split(' ').next()?))
     });
     let is_cached = |id: &str| built.log.contains(&format!("\n{id} CACHED\n"));
-    let mut steps: Vec<_> =
-        steps.filter(|(id, word)| ["RUN", "COPY"].contains(word) && !is_cached(id)).collect();
+    let mut steps: Vec<_> = steps
+        .filter(|(id, word)| ["RUN", "COPY"].contains(word) && !is_cached(id))
+        .collect();
     steps.sort_by_key(|(id, word)| (*word, *id));
     steps.dedup();
     steps.into_iter().map(|(_, word)| word).collect()
@@ -94,14 +95,28 @@ fn multi_stage(ctx: &TestContext) -> Result<()> {
 
     let first = project.build(BUILD_NODE, &[])?;
     let log = &first.log;
-    ensure!(executed(&first) == ALL_STEPS && log.contains("cache--found"), "{log}");
-    ensure!(log.contains("token-****-found") && !log.contains(&project.secret), "{log}");
-    ensure!(first.sent_bytes > LARGE_FILE_BYTES as u64, "{} bytes were sent", first.sent_bytes);
+    ensure!(
+        executed(&first) == ALL_STEPS && log.contains("cache--found"),
+        "{log}"
+    );
+    ensure!(
+        log.contains("token-****-found") && !log.contains(&project.secret),
+        "{log}"
+    );
+    ensure!(
+        first.sent_bytes > LARGE_FILE_BYTES as u64,
+        "{} bytes were sent",
+        first.sent_bytes
+    );
     let files = project.run("app:v1", OTHER_NODE, CHECK_FILES)?;
     ensure!(files == FILES, "{files}");
 
     let cached = project.build(BUILD_NODE, &[])?;
-    ensure!(executed(&cached).is_empty() && cached.digest == first.digest, "{log}\n{}", cached.log);
+    ensure!(
+        executed(&cached).is_empty() && cached.digest == first.digest,
+        "{log}\n{}",
+        cached.log
+    );
 
     project.write("src/main.txt", "second version\n")?;
     let changed = project.build(BUILD_NODE, &[])?;
@@ -110,15 +125,25 @@ fn multi_stage(ctx: &TestContext) -> Result<()> {
         executed(&changed) == ["COPY", "COPY", "RUN", "RUN"] && log.contains("cache-warm-found"),
         "{log}"
     );
-    ensure!(changed.digest != first.digest && changed.sent_bytes < 100_000, "{log}");
+    ensure!(
+        changed.digest != first.digest && changed.sent_bytes < 100_000,
+        "{log}"
+    );
 
     let flags = ["--no-cache", "--build-arg", "SOURCE_DATE_EPOCH=1700000000"];
     let one = project.build(BUILD_NODE, &flags)?;
     // As in another checkout, the file is newer.
     project.write("src/main.txt", "second version\n")?;
     let other = project.build(BUILD_NODE, &flags)?;
-    ensure!(executed(&other) == ALL_STEPS && one.digest == other.digest, "{}\n{}", one.log, other.log);
-    let created = project.orlop.ok(&["image", "inspect", "app:v1", "--format", "{{.Created}}"])?;
+    ensure!(
+        executed(&other) == ALL_STEPS && one.digest == other.digest,
+        "{}\n{}",
+        one.log,
+        other.log
+    );
+    let created = project
+        .orlop
+        .ok(&["image", "inspect", "app:v1", "--format", "{{.Created}}"])?;
     ensure!(created == "2023-11-14T22:13:20Z\n", "{created}");
     project.check_secret_is_on_no_disk()
 }
@@ -127,23 +152,46 @@ fn failures(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     let project = Project::new(ctx.cluster, &ctx.kubectl, &[])?;
     project.dockerfile("FROM @base\nRUN --mount=type=ssh,required true\n")?;
-    project.build_fails(BUILD_NODE, &[], &["Dockerfile:2: ", "--mount=type=ssh is not supported"])?;
-    ensure!(kubectl.path("builds.orlop.dev", "{.items}")? == "[]", "a refused Dockerfile has a Build");
+    project.build_fails(
+        BUILD_NODE,
+        &[],
+        &["Dockerfile:2: ", "--mount=type=ssh is not supported"],
+    )?;
+    ensure!(
+        kubectl.path("builds.orlop.dev", "{.items}")? == "[]",
+        "a refused Dockerfile has a Build"
+    );
 
     project.dockerfile("FROM @base\n\nRUN echo no rule for $((6 * 7)) >&2; exit 3\n")?;
-    project.build_fails(BUILD_NODE, &[], &["Dockerfile:3: ", "exit code: 3", "no rule for 42"])?;
+    project.build_fails(
+        BUILD_NODE,
+        &[],
+        &["Dockerfile:3: ", "exit code: 3", "no rule for 42"],
+    )?;
     let builds = kubectl.json(&["builds.orlop.dev"])?;
     let build = &builds["items"][0];
-    ensure!(build["status"]["phase"] == "Failed" && build["status"]["failure"]["line"] == 3, "{builds}");
+    ensure!(
+        build["status"]["phase"] == "Failed" && build["status"]["failure"]["line"] == 3,
+        "{builds}"
+    );
     let name = build["metadata"]["name"].as_str().context("no name")?;
     let answer = project.orlop.run(&["why", &format!("build/{name}")])?;
-    for text in ["line 3", "exit code: 3", "RUN echo", "with secrets is not stored"] {
+    for text in [
+        "line 3",
+        "exit code: 3",
+        "RUN echo",
+        "with secrets is not stored",
+    ] {
         ensure!(answer.stdout.contains(text), "no {text:?} in {answer:?}");
     }
 
     project.dockerfile("FROM @base\nRUN true\n")?;
     kubectl.ok(&["create", "quota", "builds", "--hard=limits.memory=256Mi"])?;
-    kubectl.until("resourcequota/builds", r"{.status.hard.limits\.memory}", "256Mi")?;
+    kubectl.until(
+        "resourcequota/builds",
+        r"{.status.hard.limits\.memory}",
+        "256Mi",
+    )?;
     project.build_fails(BUILD_NODE, &[], &["failed quota", "--memory"])?;
     project.build_fails(BUILD_NODE, &["--memory=1Gi"], &["exceeded quota"])?;
     kubectl.fails(&["get", "images.orlop.dev/app"])?;
@@ -194,20 +242,37 @@ fn hostile(ctx: &TestContext) -> Result<()> {
 
     dockerfile(HOSTILE_STEPS)?;
     let log = project.build(BUILD_NODE, &[])?.log;
-    let visible: Vec<&str> = log.lines().filter_map(|line| Some(line.split_once(" visible=/")?.1)).collect();
-    let inside = ["bound", "cache", "first", "fourth", "second", "secret", "third", "tmpfs", "work"];
+    let visible: Vec<&str> = log
+        .lines()
+        .filter_map(|line| Some(line.split_once(" visible=/")?.1))
+        .collect();
+    let inside = [
+        "bound", "cache", "first", "fourth", "second", "secret", "third", "tmpfs", "work",
+    ];
     let inside = inside.map(|name| format!("{}/{name}", host.trim_start_matches('/')));
     ensure!(
-        visible == [&inside[..], &["mnt/root/file".to_owned(), "mnt/up/file".to_owned()]].concat(),
+        visible
+            == [
+                &inside[..],
+                &["mnt/root/file".to_owned(), "mnt/up/file".to_owned()]
+            ]
+            .concat(),
         "{log}"
     );
 
-    for source in ["root@host/private", "up@host/private", "--from=links /to-host/private"] {
+    for source in [
+        "root@host/private",
+        "up@host/private",
+        "--from=links /to-host/private",
+    ] {
         dockerfile(&format!("FROM scratch\nCOPY {source} /stolen\n"))?;
         project.build_fails(BUILD_NODE, &[], &["Dockerfile:5: ", "not found"])?;
     }
     let names = names_in(host_dir.path());
-    ensure!(names == ["empty", "private"], "the directory of the host has {names:?}");
+    ensure!(
+        names == ["empty", "private"],
+        "the directory of the host has {names:?}"
+    );
     Ok(())
 }
 

@@ -16,7 +16,8 @@ fn options(ctx: &TestContext) -> Result<()> {
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}},
     });
     ctx.kubectl.apply(&claim.to_string())?;
-    ctx.kubectl.ok(&["create", "service", "clusterip", "peer", "--tcp=80"])?;
+    ctx.kubectl
+        .ok(&["create", "service", "clusterip", "peer", "--tcp=80"])?;
     let options = json!({"main": {
         "user": "app", "init": true, "ulimits": {"nofile": {"soft": 321, "hard": 321}},
         "seed": {"/copy": {"path": "/etc"}},
@@ -38,16 +39,25 @@ fn options(ctx: &TestContext) -> Result<()> {
         },
     });
     ctx.kubectl.apply(&pod.to_string())?;
-    ctx.kubectl.until("pod/main", "{.status.phase}", "Running")?;
+    ctx.kubectl
+        .until("pod/main", "{.status.phase}", "Running")?;
 
-    let tool = |words: &[&str]| ctx.kubectl.ok(&[&["exec", "main", "--", "/tool"], words].concat());
+    let tool = |words: &[&str]| {
+        ctx.kubectl
+            .ok(&[&["exec", "main", "--", "/tool"], words].concat())
+    };
     let shown = tool(&["cat", "/proc/1/status", "/proc/1/limits", "/copy/passwd"])?;
     for part in ["orlop-init", "Uid:\t1000", " 321 ", "app:x:1000"] {
         ensure!(shown.contains(part), "no {part:?} in {shown}");
     }
     let address = ctx.kubectl.path("service/peer", "{.spec.clusterIP}")?;
-    let resolved = eventually("127.0.0.11 resolves a short name", || tool(&["resolve", "peer"]))?;
+    let resolved = eventually("127.0.0.11 resolves a short name", || {
+        tool(&["resolve", "peer"])
+    })?;
     ensure!(resolved.trim() == address, "{resolved}");
-    ctx.kubectl.until("pvc/data", "{.spec.resources.requests.storage}", "128Mi")?;
-    ctx.kubectl.ok(&["delete", "pod/main", "pvc/data"]).map(drop)
+    ctx.kubectl
+        .until("pvc/data", "{.spec.resources.requests.storage}", "128Mi")?;
+    ctx.kubectl
+        .ok(&["delete", "pod/main", "pvc/data"])
+        .map(drop)
 }

@@ -27,7 +27,8 @@ fn create_crd(ctx: &TestContext, plural: &str) -> Result<()> {
     ))?;
     let crd = format!("crd/{plural}.e2e.example.com");
     // No timeout: the CRD is established as soon as it is created.
-    ctx.kubectl.ok(&["wait", "--for=condition=established", &crd, "--timeout=0"])?;
+    ctx.kubectl
+        .ok(&["wait", "--for=condition=established", &crd, "--timeout=0"])?;
     Ok(())
 }
 
@@ -42,17 +43,29 @@ fn lifecycle(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     create_crd(ctx, "alphas")?;
     let explained = kubectl.ok(&["explain", "alpha.spec"])?;
-    ensure!(explained.contains("What is wanted.") && explained.contains("most"), "{explained}");
+    ensure!(
+        explained.contains("What is wanted.") && explained.contains("most"),
+        "{explained}"
+    );
     ensure!(kubectl.ok(&["api-resources"])?.contains("alphas"));
     kubectl.apply(&object("alphas", "a", ""))?;
     kubectl.ok(&["scale", "alpha/a", "--replicas=3"])?;
     let table = kubectl.ok(&["get", "alphas"])?;
     ensure!(
-        table.contains("SIZE") && table.lines().any(|line| line.starts_with('a') && line.contains('3')),
+        table.contains("SIZE")
+            && table
+                .lines()
+                .any(|line| line.starts_with('a') && line.contains('3')),
         "{table}"
     );
-    let refused =
-        kubectl.fails(&["patch", "alpha", "a", "--type=merge", "-p", "{\"spec\":{\"size\":10}}"])?;
+    let refused = kubectl.fails(&[
+        "patch",
+        "alpha",
+        "a",
+        "--type=merge",
+        "-p",
+        "{\"spec\":{\"size\":10}}",
+    ])?;
     ensure!(refused.contains("size is above most"), "{refused}");
     kubectl.ok(&["delete", "crd", "alphas.e2e.example.com", "--timeout=30s"])?;
     Ok(())
@@ -85,7 +98,14 @@ fn ownership(ctx: &TestContext) -> Result<()> {
     ))?;
     kubectl.ok(&["delete", "gamma", "owner"])?;
     eventually("the owned object is deleted", || {
-        let left = kubectl.ok(&["get", "configmap", "owned", "--ignore-not-found", "-o", "name"])?;
+        let left = kubectl.ok(&[
+            "get",
+            "configmap",
+            "owned",
+            "--ignore-not-found",
+            "-o",
+            "name",
+        ])?;
         ensure!(left.is_empty(), "{left}");
         Ok(())
     })?;
@@ -101,7 +121,10 @@ fn crd_deletion(ctx: &TestContext) -> Result<()> {
     }
     kubectl.ok(&["delete", "crd", "deltas.e2e.example.com", "--timeout=30s"])?;
     let error = kubectl.fails(&["get", "deltas"])?;
-    ensure!(error.contains("doesn't have a resource type") || error.contains("could not find"), "{error}");
+    ensure!(
+        error.contains("doesn't have a resource type") || error.contains("could not find"),
+        "{error}"
+    );
     create_crd(ctx, "deltas")?;
     ensure!(
         kubectl.ok(&["get", "deltas", "-o", "name"])?.is_empty(),

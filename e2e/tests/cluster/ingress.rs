@@ -74,11 +74,15 @@ pub fn connect(node: Ipv4Addr, port: u16) -> Result<TcpStream> {
 fn connect_tls(node: Ipv4Addr, certificate: &CertificateDer<'static>) -> Result<impl Read + Write> {
     let mut roots = RootCertStore::empty();
     roots.add(certificate.clone())?;
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(StreamOwned::new(ClientConnection::new(Arc::new(config), HOST.try_into()?)?, connect(node, 443)?))
+    let config =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+    Ok(StreamOwned::new(
+        ClientConnection::new(Arc::new(config), HOST.try_into()?)?,
+        connect(node, 443)?,
+    ))
 }
 
 /// Sends a request on a connection that stays open. Returns the release of the pod that has responded.
@@ -90,9 +94,14 @@ fn get(stream: &mut (impl Read + Write)) -> Result<String> {
         let length = stream.read(&mut buffer)?;
         ensure!(length > 0, "the connection was closed after {response:?}");
         response += &String::from_utf8_lossy(&buffer[..length]);
-        let Some((head, body)) = response.split_once("\r\n\r\n") else { continue };
+        let Some((head, body)) = response.split_once("\r\n\r\n") else {
+            continue;
+        };
         ensure!(head.starts_with("HTTP/1.1 200"), "{response}");
-        if let Some((_pod, release)) = body.strip_suffix('\n').and_then(|line| line.split_once(' ')) {
+        if let Some((_pod, release)) = body
+            .strip_suffix('\n')
+            .and_then(|line| line.split_once(' '))
+        {
             return Ok(release.to_owned());
         }
     }
@@ -101,8 +110,8 @@ fn get(stream: &mut (impl Read + Write)) -> Result<String> {
 /// Writes a new certificate to the Secret `tls`.
 fn issue_certificate(ctx: &TestContext) -> Result<CertificateDer<'static>> {
     let issued = rcgen::generate_simple_self_signed([HOST.to_owned()])?;
-    let [certificate, key] =
-        [issued.cert.pem(), issued.signing_key.serialize_pem()].map(|pem| BASE64_STANDARD.encode(pem));
+    let [certificate, key] = [issued.cert.pem(), issued.signing_key.serialize_pem()]
+        .map(|pem| BASE64_STANDARD.encode(pem));
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "tls"}, "type": "kubernetes.io/tls",
         "data": {"tls.crt": certificate, "tls.key": key},
@@ -123,31 +132,52 @@ pub fn addresses(ctx: &TestContext, object: &str, path: &str) -> Result<Vec<Ipv4
 
 fn start_shop(ctx: &TestContext) -> Result<()> {
     ctx.kubectl.apply(SHOP)?;
-    ctx.kubectl.ok(&["rollout", "status", "deployment/shop", "--timeout=90s"]).map(drop)
+    ctx.kubectl
+        .ok(&["rollout", "status", "deployment/shop", "--timeout=90s"])
+        .map(drop)
 }
 
 fn ingress(ctx: &TestContext) -> Result<()> {
     start_shop(ctx)?;
     let certificate = issue_certificate(ctx)?;
-    ctx.kubectl.ok(&["create", "ingress", "shop", &format!("--rule={HOST}/*=shop:80,tls=tls")])?;
+    ctx.kubectl.ok(&[
+        "create",
+        "ingress",
+        "shop",
+        &format!("--rule={HOST}/*=shop:80,tls=tls"),
+    ])?;
     let nodes = addresses(ctx, "ingress/shop", "{.status.loadBalancer.ingress[*].ip}")?;
     for node in &nodes {
         eventually("the node serves HTTP", || get(&mut connect(*node, 80)?))?;
-        eventually("the node serves TLS", || get(&mut connect_tls(*node, &certificate)?))?;
+        eventually("the node serves TLS", || {
+            get(&mut connect_tls(*node, &certificate)?)
+        })?;
     }
 
     roll_out_under_requests(ctx, &nodes, &certificate)?;
 
     let renewed = issue_certificate(ctx)?;
     for node in &nodes {
-        eventually("the node serves the new certificate", || get(&mut connect_tls(*node, &renewed)?))?;
+        eventually("the node serves the new certificate", || {
+            get(&mut connect_tls(*node, &renewed)?)
+        })?;
     }
-    let as_node = ["get", "secret", "tls", "--as=system:node:node-1", "--as-group=system:nodes"];
+    let as_node = [
+        "get",
+        "secret",
+        "tls",
+        "--as=system:node:node-1",
+        "--as-group=system:nodes",
+    ];
     ensure!(ctx.kubectl.fails(&as_node)?.contains("Forbidden"));
 
     ctx.kubectl.ok(&["delete", "ingress", "shop"])?;
     eventually("the ports are closed", || {
-        ensure!(nodes.iter().all(|node| connect(*node, 80).is_err() && connect(*node, 443).is_err()));
+        ensure!(
+            nodes
+                .iter()
+                .all(|node| connect(*node, 80).is_err() && connect(*node, 443).is_err())
+        );
         Ok(())
     })
 }
@@ -166,20 +196,34 @@ fn roll_out_under_requests(
             get(&mut connect(node, 80)?).context("on a new connection")?;
             std::thread::sleep(Duration::from_millis(10));
         }
-        ensure!(get(&mut kept)? == "v2", "a pod of the old release has responded");
+        ensure!(
+            get(&mut kept)? == "v2",
+            "a pod of the old release has responded"
+        );
         Ok(())
     };
     let roll_out = || {
-        ctx.kubectl.ok(&["set", "image", "deployment/shop", "server=orlop.dev/demo:v2"])?;
-        ctx.kubectl.ok(&["rollout", "status", "deployment/shop", "--timeout=90s"])?;
+        ctx.kubectl.ok(&[
+            "set",
+            "image",
+            "deployment/shop",
+            "server=orlop.dev/demo:v2",
+        ])?;
+        ctx.kubectl
+            .ok(&["rollout", "status", "deployment/shop", "--timeout=90s"])?;
         eventually("the old pods are gone", || {
-            let images = ctx.kubectl.path("pods", "{.items[*].spec.containers[0].image}")?;
+            let images = ctx
+                .kubectl
+                .path("pods", "{.items[*].spec.containers[0].image}")?;
             ensure!(!images.contains(":v1"), "{images}");
             Ok(())
         })
     };
     std::thread::scope(|scope| {
-        let clients: Vec<_> = nodes.iter().map(|node| scope.spawn(|| send_requests(*node))).collect();
+        let clients: Vec<_> = nodes
+            .iter()
+            .map(|node| scope.spawn(|| send_requests(*node)))
+            .collect();
         let result = roll_out();
         is_over.store(true, Ordering::Relaxed);
         clients
@@ -191,9 +235,15 @@ fn roll_out_under_requests(
 
 fn gateway_api(ctx: &TestContext) -> Result<()> {
     start_shop(ctx)?;
-    ctx.kubectl.apply(&gateway_api_crd("GatewayClass", "gatewayclasses", "Cluster"))?;
-    ctx.kubectl.apply(&gateway_api_crd("Gateway", "gateways", "Namespaced"))?;
-    ctx.kubectl.apply(&gateway_api_crd("HTTPRoute", "httproutes", "Namespaced"))?;
+    ctx.kubectl.apply(&gateway_api_crd(
+        "GatewayClass",
+        "gatewayclasses",
+        "Cluster",
+    ))?;
+    ctx.kubectl
+        .apply(&gateway_api_crd("Gateway", "gateways", "Namespaced"))?;
+    ctx.kubectl
+        .apply(&gateway_api_crd("HTTPRoute", "httproutes", "Namespaced"))?;
     eventually("the kinds are served", || ctx.kubectl.apply(GATEWAY))?;
     let nodes = addresses(ctx, "gateway/edge", "{.status.addresses[*].value}")?;
     let wait_until_served = || {
@@ -202,19 +252,30 @@ fn gateway_api(ctx: &TestContext) -> Result<()> {
         })
     };
     wait_until_served()?;
-    ctx.kubectl.until("httproute/shop", "{.status.parents[0].conditions[*].status}", "True True")?;
+    ctx.kubectl.until(
+        "httproute/shop",
+        "{.status.parents[0].conditions[*].status}",
+        "True True",
+    )?;
 
-    ctx.kubectl.ok(&["delete", "crd", "httproutes.gateway.networking.k8s.io"])?;
-    ctx.kubectl.until("gateway/edge", "{.status.listeners[0].attachedRoutes}", "0")?;
-    ctx.kubectl.apply(&gateway_api_crd("HTTPRoute", "httproutes", "Namespaced"))?;
+    ctx.kubectl
+        .ok(&["delete", "crd", "httproutes.gateway.networking.k8s.io"])?;
+    ctx.kubectl
+        .until("gateway/edge", "{.status.listeners[0].attachedRoutes}", "0")?;
+    ctx.kubectl
+        .apply(&gateway_api_crd("HTTPRoute", "httproutes", "Namespaced"))?;
     eventually("the kind is served again", || ctx.kubectl.apply(GATEWAY))?;
-    ctx.kubectl.until("gateway/edge", "{.status.listeners[0].attachedRoutes}", "1")?;
+    ctx.kubectl
+        .until("gateway/edge", "{.status.listeners[0].attachedRoutes}", "1")?;
     wait_until_served()?;
 
     ctx.kubectl.ok(&["delete", "gateway", "edge"])?;
-    eventually("the Service of the Gateway is gone, and its port closed", || {
-        ensure!(ctx.kubectl.ok(&["get", "services", "-o", "name"])? == "service/shop\n");
-        ensure!(nodes.iter().all(|node| connect(*node, 8089).is_err()));
-        Ok(())
-    })
+    eventually(
+        "the Service of the Gateway is gone, and its port closed",
+        || {
+            ensure!(ctx.kubectl.ok(&["get", "services", "-o", "name"])? == "service/shop\n");
+            ensure!(nodes.iter().all(|node| connect(*node, 8089).is_err()));
+            Ok(())
+        },
+    )
 }

@@ -72,19 +72,31 @@ fn start(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     kubectl.apply(SERVERS)?;
     kubectl.ok(&["rollout", "status", "deployment/echo", "--timeout=90s"])?;
-    kubectl.ok(&["wait", "--for=condition=Ready", "pod/client", "--timeout=60s"])?;
+    kubectl.ok(&[
+        "wait",
+        "--for=condition=Ready",
+        "pod/client",
+        "--timeout=60s",
+    ])?;
     Ok(())
 }
 
 /// Runs a command in the pod `client`.
 fn run_in_client(ctx: &TestContext, words: &[&str]) -> Result<String> {
-    ctx.kubectl.ok(&[&["exec", "client", "--", "/tool"], words].concat())
+    ctx.kubectl
+        .ok(&[&["exec", "client", "--", "/tool"], words].concat())
 }
 
 /// Names of the server pods.
 fn servers(ctx: &TestContext) -> Result<BTreeSet<String>> {
-    let names =
-        ctx.kubectl.ok(&["get", "pods", "-l", "app=echo", "-o", "jsonpath={.items[*].metadata.name}"])?;
+    let names = ctx.kubectl.ok(&[
+        "get",
+        "pods",
+        "-l",
+        "app=echo",
+        "-o",
+        "jsonpath={.items[*].metadata.name}",
+    ])?;
     Ok(names.split(' ').map(str::to_owned).collect())
 }
 
@@ -97,8 +109,16 @@ fn wait_for_all_servers(
     let mut seen = BTreeSet::new();
     eventually(what, || {
         let response = request()?;
-        seen.extend(response.split_whitespace().filter(|word| word.starts_with("echo-")).map(str::to_owned));
-        ensure!(seen == *wanted, "responses came from {seen:?} of {wanted:?}; the last one: {response}");
+        seen.extend(
+            response
+                .split_whitespace()
+                .filter(|word| word.starts_with("echo-"))
+                .map(str::to_owned),
+        );
+        ensure!(
+            seen == *wanted,
+            "responses came from {seen:?} of {wanted:?}; the last one: {response}"
+        );
         Ok(())
     })
 }
@@ -110,24 +130,57 @@ fn from_pods(ctx: &TestContext) -> Result<()> {
     let full = format!("echo.{namespace}.svc.cluster.local");
     ensure!(run_in_client(ctx, &["resolve", "echo"])?.trim() == address);
     eventually("the cluster DNS has its own name", || {
-        ensure!(run_in_client(ctx, &["resolve", "kube-dns.kube-system.svc"])?.trim() == "10.96.0.10");
+        ensure!(
+            run_in_client(ctx, &["resolve", "kube-dns.kube-system.svc"])?.trim() == "10.96.0.10"
+        );
         Ok(())
     })?;
-    for host in [&address, "echo", &format!("echo.{namespace}"), &format!("echo.{namespace}.svc"), &full] {
+    for host in [
+        &address,
+        "echo",
+        &format!("echo.{namespace}"),
+        &format!("echo.{namespace}.svc"),
+        &full,
+    ] {
         let url = format!("http://{host}/");
-        wait_for_all_servers(&format!("requests to {url} reach all servers"), &servers(ctx)?, || {
-            run_in_client(ctx, &["fetch", &url, ",", "fetch", &url, ",", "fetch", &url, ",", "fetch", &url])
-        })?;
+        wait_for_all_servers(
+            &format!("requests to {url} reach all servers"),
+            &servers(ctx)?,
+            || {
+                run_in_client(
+                    ctx,
+                    &[
+                        "fetch", &url, ",", "fetch", &url, ",", "fetch", &url, ",", "fetch", &url,
+                    ],
+                )
+            },
+        )?;
     }
-    let variable = run_in_client(ctx, &["env", "KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"])?;
-    ensure!(variable == "KUBERNETES_SERVICE_HOST=10.96.0.1\nKUBERNETES_SERVICE_PORT=443\n", "{variable}");
+    let variable = run_in_client(
+        ctx,
+        &["env", "KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"],
+    )?;
+    ensure!(
+        variable == "KUBERNETES_SERVICE_HOST=10.96.0.1\nKUBERNETES_SERVICE_PORT=443\n",
+        "{variable}"
+    );
     // A service without endpoints rejects connections immediately. Unknown names do not resolve.
-    ctx.kubectl.ok(&["create", "service", "clusterip", "idle", "--tcp=80:80"])?;
-    eventually("the service without endpoints has a DNS name", || run_in_client(ctx, &["resolve", "idle"]))?;
-    let refused = ctx.kubectl.fails(&["exec", "client", "--", "/tool", "fetch", "http://idle/"])?;
+    ctx.kubectl
+        .ok(&["create", "service", "clusterip", "idle", "--tcp=80:80"])?;
+    eventually("the service without endpoints has a DNS name", || {
+        run_in_client(ctx, &["resolve", "idle"])
+    })?;
+    let refused = ctx
+        .kubectl
+        .fails(&["exec", "client", "--", "/tool", "fetch", "http://idle/"])?;
     ensure!(refused.contains("refused"), "{refused}");
-    let unknown = ctx.kubectl.fails(&["exec", "client", "--", "/tool", "resolve", "unknown"])?;
-    ensure!(unknown.contains("not known") || unknown.contains("failed to lookup"), "{unknown}");
+    let unknown = ctx
+        .kubectl
+        .fails(&["exec", "client", "--", "/tool", "resolve", "unknown"])?;
+    ensure!(
+        unknown.contains("not known") || unknown.contains("failed to lookup"),
+        "{unknown}"
+    );
     // A server can reach itself through its own service (hairpin).
     let server = servers(ctx)?.pop_first().context("no server")?;
     wait_for_all_servers("a server reaches its own service", &servers(ctx)?, || {
@@ -148,25 +201,40 @@ fn from_pods(ctx: &TestContext) -> Result<()> {
 fn from_nodes(ctx: &TestContext) -> Result<()> {
     start(ctx)?;
     let wanted = servers(ctx)?;
-    let address: Ipv4Addr = ctx.kubectl.path("service/echo", "{.spec.clusterIP}")?.parse()?;
-    let port: u16 = ctx.kubectl.path("service/node-echo", "{.spec.ports[0].nodePort}")?.parse()?;
+    let address: Ipv4Addr = ctx
+        .kubectl
+        .path("service/echo", "{.spec.clusterIP}")?
+        .parse()?;
+    let port: u16 = ctx
+        .kubectl
+        .path("service/node-echo", "{.spec.ports[0].nodePort}")?
+        .parse()?;
     ensure!((30000..=32767).contains(&port), "node port {port}");
     for number in 1..=3 {
         let node: Ipv4Addr = ctx
             .kubectl
-            .path(&format!("node/node-{number}"), "{.status.addresses[?(@.type==\"InternalIP\")].address}")?
+            .path(
+                &format!("node/node-{number}"),
+                "{.status.addresses[?(@.type==\"InternalIP\")].address}",
+            )?
             .parse()?;
         let netns = ctx.cluster.netns(number)?;
-        wait_for_all_servers(&format!("the cluster IP from node-{number}"), &wanted, || {
-            netns::within(&netns, move || netns::get(address, 80, "/"))
-        })?;
-        wait_for_all_servers(&format!("the node port of node-{number} from the host"), &wanted, || {
-            netns::get(node, port, "/")
-        })?;
+        wait_for_all_servers(
+            &format!("the cluster IP from node-{number}"),
+            &wanted,
+            || netns::within(&netns, move || netns::get(address, 80, "/")),
+        )?;
+        wait_for_all_servers(
+            &format!("the node port of node-{number} from the host"),
+            &wanted,
+            || netns::get(node, port, "/"),
+        )?;
         let other = ctx.cluster.netns(number % 3 + 1)?;
-        wait_for_all_servers(&format!("the node port of node-{number} from another node"), &wanted, || {
-            netns::within(&other, move || netns::get(node, port, "/"))
-        })?;
+        wait_for_all_servers(
+            &format!("the node port of node-{number} from another node"),
+            &wanted,
+            || netns::within(&other, move || netns::get(node, port, "/")),
+        )?;
         let from_pod = run_in_client(ctx, &["fetch", &format!("http://{node}:{port}/")])?;
         ensure!(from_pod.starts_with("echo-"), "{from_pod}");
     }
@@ -176,8 +244,14 @@ fn from_nodes(ctx: &TestContext) -> Result<()> {
 fn headless(ctx: &TestContext) -> Result<()> {
     start(ctx)?;
     let kubectl = &ctx.kubectl;
-    let addresses =
-        kubectl.ok(&["get", "pods", "-l", "app=echo", "-o", "jsonpath={.items[*].status.podIP}"])?;
+    let addresses = kubectl.ok(&[
+        "get",
+        "pods",
+        "-l",
+        "app=echo",
+        "-o",
+        "jsonpath={.items[*].status.podIP}",
+    ])?;
     let wanted: BTreeSet<&str> = addresses.split(' ').collect();
     eventually("the name resolves to all pods", || {
         let found = run_in_client(ctx, &["resolve", "bare"])?;
@@ -189,7 +263,12 @@ fn headless(ctx: &TestContext) -> Result<()> {
         "{apiVersion: v1, kind: Pod, metadata: {name: named, labels: {app: echo}}, spec: {terminationGracePeriodSeconds: 1, hostname: captain, \
          subdomain: bare, containers: [{name: c, image: 'orlop.dev/e2e-tool:v1'}]}}",
     )?;
-    kubectl.ok(&["wait", "--for=condition=Ready", "pod/named", "--timeout=30s"])?;
+    kubectl.ok(&[
+        "wait",
+        "--for=condition=Ready",
+        "pod/named",
+        "--timeout=30s",
+    ])?;
     let address = kubectl.path("pod/named", "{.status.podIP}")?;
     eventually("the pod's own DNS name resolves", || {
         let found = run_in_client(ctx, &["resolve", "captain.bare"])?;
@@ -201,7 +280,14 @@ fn headless(ctx: &TestContext) -> Result<()> {
 fn external(ctx: &TestContext) -> Result<()> {
     start(ctx)?;
     let target = format!("echo.{}.svc.cluster.local", ctx.kubectl.namespace());
-    ctx.kubectl.ok(&["create", "service", "externalname", "alias", "--external-name", &target])?;
+    ctx.kubectl.ok(&[
+        "create",
+        "service",
+        "externalname",
+        "alias",
+        "--external-name",
+        &target,
+    ])?;
     eventually("the alias resolves to the service", || {
         let response = run_in_client(ctx, &["fetch", "http://alias/"])?;
         ensure!(response.starts_with("echo-"), "{response}");
@@ -214,23 +300,38 @@ fn endpoints(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     let mut wanted = servers(ctx)?;
     let unhealthy = wanted.pop_first().context("no server")?;
-    kubectl.ok(&["exec", &unhealthy, "--", "/tool", "write", "/tmp/sick", "yes"])?;
-    eventually("the unhealthy pod is not ready in the EndpointSlice", || {
-        let path = format!("{{.items[*].endpoints[?(@.targetRef.name==\"{unhealthy}\")].conditions.ready}}");
-        let ready = kubectl.ok(&[
-            "get",
-            "endpointslices",
-            "-l",
-            "kubernetes.io/service-name=echo",
-            "-o",
-            &format!("jsonpath={path}"),
-        ])?;
-        ensure!(ready == "false", "{ready:?}");
-        let not_ready =
-            kubectl.path("endpoints/echo", "{.subsets[*].notReadyAddresses[*].targetRef.name}")?;
-        ensure!(not_ready == unhealthy, "{not_ready:?}");
-        Ok(())
-    })?;
+    kubectl.ok(&[
+        "exec",
+        &unhealthy,
+        "--",
+        "/tool",
+        "write",
+        "/tmp/sick",
+        "yes",
+    ])?;
+    eventually(
+        "the unhealthy pod is not ready in the EndpointSlice",
+        || {
+            let path = format!(
+                "{{.items[*].endpoints[?(@.targetRef.name==\"{unhealthy}\")].conditions.ready}}"
+            );
+            let ready = kubectl.ok(&[
+                "get",
+                "endpointslices",
+                "-l",
+                "kubernetes.io/service-name=echo",
+                "-o",
+                &format!("jsonpath={path}"),
+            ])?;
+            ensure!(ready == "false", "{ready:?}");
+            let not_ready = kubectl.path(
+                "endpoints/echo",
+                "{.subsets[*].notReadyAddresses[*].targetRef.name}",
+            )?;
+            ensure!(not_ready == unhealthy, "{not_ready:?}");
+            Ok(())
+        },
+    )?;
     eventually("only healthy pods respond", || {
         let mut seen = BTreeSet::new();
         for _ in 0..3 {
@@ -250,14 +351,22 @@ fn endpoints(ctx: &TestContext) -> Result<()> {
                     "http://echo/",
                 ],
             )?;
-            seen.extend(responses.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned));
+            seen.extend(
+                responses
+                    .lines()
+                    .filter_map(|line| line.split(' ').next())
+                    .map(str::to_owned),
+            );
         }
         ensure!(!seen.contains(&unhealthy), "{unhealthy} still responds");
         Ok(())
     })?;
     kubectl.ok(&["exec", &unhealthy, "--", "/tool", "remove", "/tmp/sick"])?;
     wait_for_all_servers("all pods respond again", &servers(ctx)?, || {
-        run_in_client(ctx, &["fetch", "http://echo/", ",", "fetch", "http://echo/"])
+        run_in_client(
+            ctx,
+            &["fetch", "http://echo/", ",", "fetch", "http://echo/"],
+        )
     })
 }
 
@@ -268,7 +377,10 @@ fn pod_to_pod(ctx: &TestContext) -> Result<()> {
     for pod in pods["items"].as_array().context("no pods")? {
         let address = pod["status"]["podIP"].as_str().context("no address")?;
         let response = run_in_client(ctx, &["fetch", &format!("http://{address}:8080/")])?;
-        let wanted = format!("{} {client_ip}\n", pod["metadata"]["name"].as_str().unwrap_or_default());
+        let wanted = format!(
+            "{} {client_ip}\n",
+            pod["metadata"]["name"].as_str().unwrap_or_default()
+        );
         ensure!(
             response == wanted,
             "the pod responds {response:?}, not {wanted:?}: it must see the IP address of the client pod"

@@ -79,8 +79,9 @@ spec:
 fn first_packet(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     let count = std::env::var(PODS_VARIABLE).map_or(Ok(DEFAULT_PODS), |text| text.parse())?;
-    let host =
-        kubectl.namespaced("default").path("endpointslice/kubernetes", "{.endpoints[0].addresses[0]}")?;
+    let host = kubectl
+        .namespaced("default")
+        .path("endpointslice/kubernetes", "{.endpoints[0].addresses[0]}")?;
     let socket = UdpSocket::bind((host.as_str(), 0))?;
     let receiver = socket.local_addr()?.to_string();
     let policy_and_pod = |number| {
@@ -101,8 +102,13 @@ spec: {{podSelector: {{matchLabels: {{sender: denied-{number}}}}}, policyTypes: 
         Duration::from_secs(60) + Duration::from_secs(2) * count,
         "all pods have sent their packet",
         || {
-            let unfinished =
-                kubectl.ok(&["get", "pods", "--field-selector=status.phase!=Succeeded", "-o", "name"])?;
+            let unfinished = kubectl.ok(&[
+                "get",
+                "pods",
+                "--field-selector=status.phase!=Succeeded",
+                "-o",
+                "name",
+            ])?;
             ensure!(unfinished.trim().is_empty(), "{unfinished}");
             Ok(())
         },
@@ -120,12 +126,24 @@ spec: {{podSelector: {{matchLabels: {{sender: denied-{number}}}}}, policyTypes: 
 fn selectors(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     kubectl.apply(CLIENT_AND_SERVER)?;
-    kubectl.ok(&["wait", "--for=condition=Ready", "pod/client", "pod/server", "--timeout=90s"])?;
+    kubectl.ok(&[
+        "wait",
+        "--for=condition=Ready",
+        "pod/client",
+        "pod/server",
+        "--timeout=90s",
+    ])?;
     // The tool exits with 1 if it cannot connect, and with 99 if it cannot resolve the name.
     let wait_for_exit_code = |what: &str, expected: i32| {
         eventually(what, || {
-            let output = kubectl.run(&["exec", "client", "--", "/tool", "connect", "server:80", "1"])?;
-            ensure!(output.code == expected, "exit code {}: {}", output.code, output.stderr);
+            let output =
+                kubectl.run(&["exec", "client", "--", "/tool", "connect", "server:80", "1"])?;
+            ensure!(
+                output.code == expected,
+                "exit code {}: {}",
+                output.code,
+                output.stderr
+            );
             Ok(())
         })
     };

@@ -21,7 +21,12 @@ const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: shown, labels: {
 fn formats(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     kubectl.apply(POD)?;
-    kubectl.ok(&["wait", "--for=condition=Ready", "pod/shown", "--timeout=30s"])?;
+    kubectl.ok(&[
+        "wait",
+        "--for=condition=Ready",
+        "pod/shown",
+        "--timeout=30s",
+    ])?;
     let check = |format: &str, parts: &[&str]| -> Result<()> {
         let text = kubectl.ok(&["get", "pod", "shown", "-o", format])?;
         for part in parts {
@@ -49,17 +54,28 @@ fn formats(ctx: &TestContext) -> Result<()> {
     )?;
     check(
         "yaml",
-        &["apiVersion: v1\nkind: Pod\nmetadata:\n", "  name: shown\n", "status:\n", "  phase: Running\n"],
+        &[
+            "apiVersion: v1\nkind: Pod\nmetadata:\n",
+            "  name: shown\n",
+            "status:\n",
+            "  phase: Running\n",
+        ],
     )?;
     check("json", &["\"kind\": \"Pod\"", "\"phase\": \"Running\""])?;
     check("name", &["pod/shown\n"])?;
-    check("jsonpath={.metadata.name}/{.spec.containers[0].image}", &["shown/orlop.dev/e2e-tool:v1"])?;
+    check(
+        "jsonpath={.metadata.name}/{.spec.containers[0].image}",
+        &["shown/orlop.dev/e2e-tool:v1"],
+    )?;
     check(
         "jsonpath={range .status.conditions[*]}{.type}={.status};{end}",
         &["Ready=True;", "PodScheduled=True;"],
     )?;
     check("go-template={{.metadata.name}}!", &["shown!"])?;
-    check("custom-columns=NAME:.metadata.name,NODE:.spec.nodeName", &["NAME    NODE", "shown   node-"])?;
+    check(
+        "custom-columns=NAME:.metadata.name,NODE:.spec.nodeName",
+        &["NAME    NODE", "shown   node-"],
+    )?;
     let many = kubectl.ok(&["get", "pods,serviceaccounts,configmaps"])?;
     ensure!(
         many.contains("pod/shown")
@@ -68,13 +84,22 @@ fn formats(ctx: &TestContext) -> Result<()> {
         "{many}"
     );
     let list = kubectl.ok(&["get", "pods", "-o", "yaml"])?;
-    ensure!(list.starts_with("apiVersion: v1\nitems:\n") && list.contains("kind: List"), "{list}");
+    ensure!(
+        list.starts_with("apiVersion: v1\nitems:\n") && list.contains("kind: List"),
+        "{list}"
+    );
     let column = kubectl.ok(&["get", "pods", "-L", "app", "--no-headers"])?;
     ensure!(column.trim_end().ends_with("shown"), "{column}");
     let none = kubectl.run(&["get", "deployments"])?;
-    ensure!(none.code == 0 && none.stderr.starts_with("No resources found in"), "{none:?}");
+    ensure!(
+        none.code == 0 && none.stderr.starts_with("No resources found in"),
+        "{none:?}"
+    );
     let unknown = kubectl.fails(&["get", "gadgets"])?;
-    ensure!(unknown.contains("the server doesn't have a resource type \"gadgets\""), "{unknown}");
+    ensure!(
+        unknown.contains("the server doesn't have a resource type \"gadgets\""),
+        "{unknown}"
+    );
     let all = kubectl.ok(&["get", "pods", "-A"])?;
     ensure!(all.starts_with("NAMESPACE"), "{all}");
     let described = kubectl.ok(&["describe", "pod", "shown"])?;
@@ -85,7 +110,10 @@ fn formats(ctx: &TestContext) -> Result<()> {
         "QoS Class:                   BestEffort",
         "Events:",
     ] {
-        ensure!(part == "Controlled" || described.contains(part), "no {part:?} in\n{described}");
+        ensure!(
+            part == "Controlled" || described.contains(part),
+            "no {part:?} in\n{described}"
+        );
     }
     Ok(())
 }
@@ -93,7 +121,12 @@ fn formats(ctx: &TestContext) -> Result<()> {
 fn sorted(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     for (name, weight) in [("z", "a"), ("y", "c"), ("x", "b")] {
-        kubectl.ok(&["create", "configmap", name, &format!("--from-literal=weight={weight}")])?;
+        kubectl.ok(&[
+            "create",
+            "configmap",
+            name,
+            &format!("--from-literal=weight={weight}"),
+        ])?;
     }
     let names = kubectl.ok(&[
         "get",
@@ -103,17 +136,34 @@ fn sorted(ctx: &TestContext) -> Result<()> {
         "-o",
         "name",
     ])?;
-    ensure!(names == "configmap/z\nconfigmap/x\nconfigmap/y\n", "{names}");
+    ensure!(
+        names == "configmap/z\nconfigmap/x\nconfigmap/y\n",
+        "{names}"
+    );
     let watch = kubectl
-        .command(&["get", "configmap", "x", "--watch", "-o", "jsonpath={.data.weight}{\"\\n\"}"])
+        .command(&[
+            "get",
+            "configmap",
+            "x",
+            "--watch",
+            "-o",
+            "jsonpath={.data.weight}{\"\\n\"}",
+        ])
         .stdout(std::process::Stdio::piped())
         .spawn()?;
     let mut watch = KillOnDrop(watch);
     let out = watch.0.stdout.take();
-    let mut lines =
-        std::io::BufRead::lines(std::io::BufReader::new(out.ok_or_else(|| anyhow::anyhow!("no output"))?));
+    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(
+        out.ok_or_else(|| anyhow::anyhow!("no output"))?,
+    ));
     ensure!(lines.next().transpose()?.as_deref() == Some("b"));
-    kubectl.ok(&["patch", "configmap", "x", "-p", r#"{"data":{"weight":"d"}}"#])?;
+    kubectl.ok(&[
+        "patch",
+        "configmap",
+        "x",
+        "-p",
+        r#"{"data":{"weight":"d"}}"#,
+    ])?;
     ensure!(lines.next().transpose()?.as_deref() == Some("d"));
     Ok(())
 }
@@ -141,50 +191,103 @@ fn explain(ctx: &TestContext) -> Result<()> {
         ensure!(pod.contains(part), "no {part:?} in\n{pod}");
     }
     let deployment = kubectl.ok(&["explain", "deployment.spec.strategy", "--recursive"])?;
-    ensure!(deployment.contains("GROUP:      apps") && deployment.contains("maxSurge"), "{deployment}");
-    for kind in
-        ["service", "configmap", "node", "daemonset", "clusterrole", "endpointslice", "lease", "namespace"]
-    {
+    ensure!(
+        deployment.contains("GROUP:      apps") && deployment.contains("maxSurge"),
+        "{deployment}"
+    );
+    for kind in [
+        "service",
+        "configmap",
+        "node",
+        "daemonset",
+        "clusterrole",
+        "endpointslice",
+        "lease",
+        "namespace",
+    ] {
         ensure!(kubectl.ok(&["explain", kind])?.contains("VERSION:"));
     }
     let unknown = kubectl.fails(&["explain", "pod.spec.nonsense"])?;
-    ensure!(unknown.contains("field \"nonsense\" does not exist"), "{unknown}");
+    ensure!(
+        unknown.contains("field \"nonsense\" does not exist"),
+        "{unknown}"
+    );
     Ok(())
 }
 
 fn discovery(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     let resources = kubectl.ok(&["api-resources"])?;
-    for part in
-        ["configmaps                          cm", "deployments                         deploy", "NAME "]
-    {
+    for part in [
+        "configmaps                          cm",
+        "deployments                         deploy",
+        "NAME ",
+    ] {
         let part: Vec<&str> = part.split_whitespace().collect();
-        let found =
-            resources.lines().any(|line| line.split_whitespace().take(part.len()).eq(part.iter().copied()));
+        let found = resources.lines().any(|line| {
+            line.split_whitespace()
+                .take(part.len())
+                .eq(part.iter().copied())
+        });
         ensure!(found, "no {part:?} in\n{resources}");
     }
-    let named = kubectl.ok(&["api-resources", "--api-group=apps", "-o", "name", "--namespaced=true"])?;
+    let named = kubectl.ok(&[
+        "api-resources",
+        "--api-group=apps",
+        "-o",
+        "name",
+        "--namespaced=true",
+    ])?;
     ensure!(
-        named.lines().collect::<std::collections::BTreeSet<_>>().is_superset(
-            &["deployments.apps", "daemonsets.apps", "replicasets.apps", "controllerrevisions.apps"].into()
-        ),
+        named
+            .lines()
+            .collect::<std::collections::BTreeSet<_>>()
+            .is_superset(
+                &[
+                    "deployments.apps",
+                    "daemonsets.apps",
+                    "replicasets.apps",
+                    "controllerrevisions.apps"
+                ]
+                .into()
+            ),
         "{named}"
     );
     let verbs = kubectl.ok(&["api-resources", "-o", "wide"])?;
-    ensure!(verbs.contains("create,delete,deletecollection,get,list,patch,update,watch"), "{verbs}");
+    ensure!(
+        verbs.contains("create,delete,deletecollection,get,list,patch,update,watch"),
+        "{verbs}"
+    );
     let versions = kubectl.ok(&["api-versions"])?;
-    for version in
-        ["v1", "apps/v1", "rbac.authorization.k8s.io/v1", "discovery.k8s.io/v1", "coordination.k8s.io/v1"]
-    {
-        ensure!(versions.lines().any(|line| line == version), "no {version} in {versions}");
+    for version in [
+        "v1",
+        "apps/v1",
+        "rbac.authorization.k8s.io/v1",
+        "discovery.k8s.io/v1",
+        "coordination.k8s.io/v1",
+    ] {
+        ensure!(
+            versions.lines().any(|line| line == version),
+            "no {version} in {versions}"
+        );
     }
     let cluster = kubectl.ok(&["cluster-info"])?;
     ensure!(cluster.contains("is running at"), "{cluster}");
     let version = kubectl.ok(&["version"])?;
-    ensure!(version.contains("Server Version: v1.") && version.contains("+orlop"), "{version}");
-    ensure!(kubectl.ok(&["config", "view", "--minify"])?.contains("DATA+OMITTED"));
+    ensure!(
+        version.contains("Server Version: v1.") && version.contains("+orlop"),
+        "{version}"
+    );
+    ensure!(
+        kubectl
+            .ok(&["config", "view", "--minify"])?
+            .contains("DATA+OMITTED")
+    );
     ensure!(ctx.api.get("/openapi/v2")?.status == 200);
-    ensure!(ctx.api.get("/openapi/v3")?.json()?["paths"]["apis/apps/v1"]["serverRelativeURL"].is_string());
+    ensure!(
+        ctx.api.get("/openapi/v3")?.json()?["paths"]["apis/apps/v1"]["serverRelativeURL"]
+            .is_string()
+    );
     Ok(())
 }
 
@@ -193,15 +296,20 @@ fn nodes(ctx: &TestContext) -> Result<()> {
     let shown = kubectl.ok(&["get", "nodes", "-o", "wide", "--no-headers"])?;
     ensure!(
         shown.lines().count() == 3
-            && shown
-                .lines()
-                .all(|line| line.contains(" Ready") && line.contains("10.89.") && line.contains("orlop://")),
+            && shown.lines().all(|line| line.contains(" Ready")
+                && line.contains("10.89.")
+                && line.contains("orlop://")),
         "{shown}"
     );
     let described = kubectl.ok(&["describe", "node", "node-1"])?;
-    for part in
-        ["PodCIDR:", "KubeletReady", "Allocatable:", "Non-terminated Pods:", "Allocated resources:", "Lease:"]
-    {
+    for part in [
+        "PodCIDR:",
+        "KubeletReady",
+        "Allocatable:",
+        "Non-terminated Pods:",
+        "Allocated resources:",
+        "Lease:",
+    ] {
         ensure!(described.contains(part), "no {part:?} in\n{described}");
     }
     Ok(())
@@ -210,7 +318,12 @@ fn nodes(ctx: &TestContext) -> Result<()> {
 fn events(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     kubectl.apply(POD)?;
-    kubectl.ok(&["wait", "--for=condition=Ready", "pod/shown", "--timeout=30s"])?;
+    kubectl.ok(&[
+        "wait",
+        "--for=condition=Ready",
+        "pod/shown",
+        "--timeout=30s",
+    ])?;
     eventually("the pod has its events", || {
         let events = kubectl.ok(&[
             "get",
@@ -221,12 +334,23 @@ fn events(ctx: &TestContext) -> Result<()> {
         ])?;
         let mut reasons: Vec<&str> = events.split(' ').collect();
         reasons.sort_unstable();
-        ensure!(reasons == ["Created", "Pulled", "Scheduled", "Started"], "{reasons:?}");
+        ensure!(
+            reasons == ["Created", "Pulled", "Scheduled", "Started"],
+            "{reasons:?}"
+        );
         Ok(())
     })?;
     let listed = kubectl.ok(&["events", "--for=pod/shown", "--types=Normal"])?;
-    ensure!(listed.contains("Successfully assigned") && listed.contains("Scheduled"), "{listed}");
-    let newer = kubectl.ok(&["get", "events.events.k8s.io", "-o", "jsonpath={.items[*].reason}"])?;
+    ensure!(
+        listed.contains("Successfully assigned") && listed.contains("Scheduled"),
+        "{listed}"
+    );
+    let newer = kubectl.ok(&[
+        "get",
+        "events.events.k8s.io",
+        "-o",
+        "jsonpath={.items[*].reason}",
+    ])?;
     ensure!(newer.contains("Scheduled"), "{newer}");
     Ok(())
 }
@@ -234,12 +358,27 @@ fn events(ctx: &TestContext) -> Result<()> {
 fn health(ctx: &TestContext) -> Result<()> {
     for path in ["/healthz", "/livez", "/readyz"] {
         let response = ctx.api.get(path)?;
-        ensure!(response.status == 200 && response.text() == "ok", "{path}: {}", response.text());
+        ensure!(
+            response.status == 200 && response.text() == "ok",
+            "{path}: {}",
+            response.text()
+        );
         let verbose = ctx.api.get(&format!("{path}?verbose"))?.text();
-        ensure!(verbose.contains("[+]ping ok") && verbose.contains("check passed"), "{path}: {verbose}");
+        ensure!(
+            verbose.contains("[+]ping ok") && verbose.contains("check passed"),
+            "{path}: {verbose}"
+        );
     }
     let metrics = ctx.api.get("/metrics")?;
-    ensure!(metrics.status == 200 && metrics.text().contains("apiserver_request"), "{}", metrics.text());
-    ensure!(ctx.kubectl.ok(&["get", "--raw", "/version"])?.contains("gitVersion"));
+    ensure!(
+        metrics.status == 200 && metrics.text().contains("apiserver_request"),
+        "{}",
+        metrics.text()
+    );
+    ensure!(
+        ctx.kubectl
+            .ok(&["get", "--raw", "/version"])?
+            .contains("gitVersion")
+    );
     Ok(())
 }

@@ -13,7 +13,10 @@ pub const TESTS: &[Test] = &[
     ("downward_api", downward),
     ("init_containers_run_in_order", init_containers),
     ("probes_set_readiness_and_restart_container", liveness),
-    ("host_port_on_loopback_is_probed_and_measured", loopback_host_port),
+    (
+        "host_port_on_loopback_is_probed_and_measured",
+        loopback_host_port,
+    ),
     ("log_options_and_previous_container", logs),
     ("logs_are_followed", follow_logs),
     ("exec_returns_output_and_exit_status", exec),
@@ -32,7 +35,13 @@ fn configuration(ctx: &TestContext) -> Result<()> {
         "--from-literal=colour=blue",
         "--from-literal=game.properties=lives=3",
     ])?;
-    kubectl.ok(&["create", "secret", "generic", "login", "--from-literal=password=hunter2"])?;
+    kubectl.ok(&[
+        "create",
+        "secret",
+        "generic",
+        "login",
+        "--from-literal=password=hunter2",
+    ])?;
     kubectl.apply(
         r#"
 apiVersion: v1
@@ -142,9 +151,15 @@ spec:
         "build=\"two\"".to_owned(),
         "skipper".to_owned(),
     ] {
-        ensure!(log.lines().any(|found| found == line), "no line {line:?} in:\n{log}");
+        ensure!(
+            log.lines().any(|found| found == line),
+            "no line {line:?} in:\n{log}"
+        );
     }
-    ensure!(log.contains("127.0.0.1\tlocalhost"), "no hosts file:\n{log}");
+    ensure!(
+        log.contains("127.0.0.1\tlocalhost"),
+        "no hosts file:\n{log}"
+    );
     Ok(())
 }
 
@@ -172,10 +187,14 @@ spec:
     })?;
     eventually("the first init container completes", || {
         // The container may exit before the command returns.
-        let output =
-            kubectl.run(&["exec", "staged", "-c", "first", "--", "/tool", "write", "/work/go", "yes"])?;
+        let output = kubectl.run(&[
+            "exec", "staged", "-c", "first", "--", "/tool", "write", "/work/go", "yes",
+        ])?;
         let shown = kubectl.ok(&["get", "pod", "staged"])?;
-        ensure!(!shown.contains("Init:0/2"), "kubectl shows {shown}: {output:?}");
+        ensure!(
+            !shown.contains("Init:0/2"),
+            "kubectl shows {shown}: {output:?}"
+        );
         Ok(())
     })?;
     ensure!(kubectl.log_of_finished("staged")?.trim_end() == "onetwo");
@@ -186,7 +205,10 @@ spec:
         "Completed Completed",
     )?;
     let shown = kubectl.ok(&["get", "pod", "staged"])?;
-    ensure!(shown.contains("0/1") && shown.contains("Completed"), "kubectl shows {shown}");
+    ensure!(
+        shown.contains("0/1") && shown.contains("Completed"),
+        "kubectl shows {shown}"
+    );
     Ok(())
 }
 
@@ -208,18 +230,49 @@ spec:
       readinessProbe: {exec: {command: [/tool, has, /tmp/ready]}, periodSeconds: 1}
 "#,
     )?;
-    kubectl.until("pod/probed", "{.status.containerStatuses[0].started}", "true")?;
+    kubectl.until(
+        "pod/probed",
+        "{.status.containerStatuses[0].started}",
+        "true",
+    )?;
     ensure!(kubectl.path("pod/probed", "{.status.containerStatuses[0].ready}")? == "false");
-    kubectl.ok(&["exec", "probed", "--", "/tool", "write", "/tmp/ready", "yes"])?;
-    kubectl.ok(&["wait", "--for=condition=Ready", "pod/probed", "--timeout=30s"])?;
+    kubectl.ok(&[
+        "exec",
+        "probed",
+        "--",
+        "/tool",
+        "write",
+        "/tmp/ready",
+        "yes",
+    ])?;
+    kubectl.ok(&[
+        "wait",
+        "--for=condition=Ready",
+        "pod/probed",
+        "--timeout=30s",
+    ])?;
     kubectl.ok(&["exec", "probed", "--", "/tool", "write", "/tmp/sick", "yes"])?;
-    kubectl.until("pod/probed", "{.status.containerStatuses[0].restartCount}", "1")?;
+    kubectl.until(
+        "pod/probed",
+        "{.status.containerStatuses[0].restartCount}",
+        "1",
+    )?;
     // The new container has a new file system without these two files: it is healthy, but not ready.
-    kubectl.until("pod/probed", "{.status.containerStatuses[0].ready}", "false")?;
+    kubectl.until(
+        "pod/probed",
+        "{.status.containerStatuses[0].ready}",
+        "false",
+    )?;
     eventually("the failed probe has events", || {
         let events = kubectl.ok(&["events", "--for=pod/probed"])?;
-        ensure!(events.contains("Liveness probe failed: HTTP probe failed with statuscode: 503"), "{events}");
-        ensure!(events.contains("failed liveness probe, will be restarted"), "{events}");
+        ensure!(
+            events.contains("Liveness probe failed: HTTP probe failed with statuscode: 503"),
+            "{events}"
+        );
+        ensure!(
+            events.contains("failed liveness probe, will be restarted"),
+            "{events}"
+        );
         Ok(())
     })
 }
@@ -231,12 +284,26 @@ fn loopback_host_port(ctx: &TestContext) -> Result<()> {
         "args: [serve], ports: [{containerPort: 8080, hostPort: 18080, hostIP: 127.0.0.1}], \
          readinessProbe: {httpGet: {host: localhost, path: /healthy, port: 18080}, periodSeconds: 1}",
     ))?;
-    kubectl.until("pod/loopback", "{.status.containerStatuses[0].ready}", "true")?;
+    kubectl.until(
+        "pod/loopback",
+        "{.status.containerStatuses[0].ready}",
+        "true",
+    )?;
     let node = kubectl.path("pod/loopback", "{.spec.nodeName}")?;
-    let metrics = kubectl.ok(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/metrics/cadvisor")])?;
-    for name in ["container_cpu_usage_seconds_total", "container_network_receive_bytes_total"] {
+    let metrics = kubectl.ok(&[
+        "get",
+        "--raw",
+        &format!("/api/v1/nodes/{node}/proxy/metrics/cadvisor"),
+    ])?;
+    for name in [
+        "container_cpu_usage_seconds_total",
+        "container_network_receive_bytes_total",
+    ] {
         let mut series = metrics.lines().filter(|line| line.starts_with(name));
-        ensure!(series.any(|line| line.contains("pod=\"loopback\"") && !line.ends_with(" 0")), "{metrics}");
+        ensure!(
+            series.any(|line| line.contains("pod=\"loopback\"") && !line.ends_with(" 0")),
+            "{metrics}"
+        );
     }
     Ok(())
 }
@@ -250,19 +317,38 @@ fn logs(ctx: &TestContext) -> Result<()> {
          args: [count, '20', ',', has, /v/again, ',', echo, second, ',', sleep, '600']}]}}",
     )?;
     // The container exits with 1 after it has printed 20 lines, because the file /v/again does not exist.
-    kubectl.until("pod/talker", "{.status.containerStatuses[0].lastState.terminated.exitCode}", "1")?;
+    kubectl.until(
+        "pod/talker",
+        "{.status.containerStatuses[0].lastState.terminated.exitCode}",
+        "1",
+    )?;
     let previous = kubectl.ok(&["logs", "talker", "--previous"])?;
-    ensure!(previous.lines().count() == 20 && previous.ends_with("line 20\n"), "previous: {previous}");
+    ensure!(
+        previous.lines().count() == 20 && previous.ends_with("line 20\n"),
+        "previous: {previous}"
+    );
     let tail = kubectl.ok(&["logs", "talker", "--previous", "--tail=2"])?;
     ensure!(tail == "line 19\nline 20\n", "tail: {tail}");
     let bytes = kubectl.ok(&["logs", "talker", "--previous", "--limit-bytes=6"])?;
     ensure!(bytes == "line 1", "limited: {bytes}");
     let stamped = kubectl.ok(&["logs", "talker", "--previous", "--timestamps", "--tail=1"])?;
     let (stamp, text) = stamped.split_once(' ').unwrap_or_default();
-    ensure!(text == "line 20\n" && stamp.ends_with('Z') && stamp.len() > 20, "stamped: {stamped}");
-    ensure!(kubectl.ok(&["logs", "talker", "--since=1h", "--previous"])?.lines().count() == 20);
+    ensure!(
+        text == "line 20\n" && stamp.ends_with('Z') && stamp.len() > 20,
+        "stamped: {stamped}"
+    );
+    ensure!(
+        kubectl
+            .ok(&["logs", "talker", "--since=1h", "--previous"])?
+            .lines()
+            .count()
+            == 20
+    );
     let waiting = kubectl.fails(&["logs", "talker", "-c", "nobody"])?;
-    ensure!(waiting.contains("container nobody is not valid for pod talker"), "{waiting}");
+    ensure!(
+        waiting.contains("container nobody is not valid for pod talker"),
+        "{waiting}"
+    );
     Ok(())
 }
 
@@ -273,7 +359,10 @@ fn follow_logs(ctx: &TestContext) -> Result<()> {
         "args: [echo, one, ',', await, /tmp/go, ',', echo, two, ',', sleep, '1', ',', warn, three]",
     ))?;
     kubectl.ok(&["wait", "--for=condition=Ready", "pod/slow", "--timeout=60s"])?;
-    let mut child = kubectl.command(&["logs", "-f", "slow"]).stdout(Stdio::piped()).spawn()?;
+    let mut child = kubectl
+        .command(&["logs", "-f", "slow"])
+        .stdout(Stdio::piped())
+        .spawn()?;
     let mut out = BufReader::new(child.stdout.take().context("no output")?);
     let mut text = String::new();
     out.read_line(&mut text)?;
@@ -281,21 +370,36 @@ fn follow_logs(ctx: &TestContext) -> Result<()> {
     kubectl.run(&["exec", "slow", "--", "/tool", "write", "/tmp/go", "yes"])?;
     out.read_to_string(&mut text)?;
     let status = child.wait()?;
-    ensure!(status.success() && text == "one\ntwo\nthree\n", "{status}: {text}");
+    ensure!(
+        status.success() && text == "one\ntwo\nthree\n",
+        "{status}: {text}"
+    );
     Ok(())
 }
 
 fn exec(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     kubectl.apply(&pod("server", "args: [serve]"))?;
-    kubectl.ok(&["wait", "--for=condition=Ready", "pod/server", "--timeout=30s"])?;
+    kubectl.ok(&[
+        "wait",
+        "--for=condition=Ready",
+        "pod/server",
+        "--timeout=30s",
+    ])?;
     for _ in 0..10 {
-        let output = kubectl
-            .run(&["exec", "server", "--", "/tool", "echo", "out", ",", "warn", "err", ",", "exit", "7"])?;
+        let output = kubectl.run(&[
+            "exec", "server", "--", "/tool", "echo", "out", ",", "warn", "err", ",", "exit", "7",
+        ])?;
         ensure!(output.code == 7, "{output:?}");
-        ensure!(output.stdout == "out\n" && output.stderr.starts_with("err\n"), "{output:?}");
+        ensure!(
+            output.stdout == "out\n" && output.stderr.starts_with("err\n"),
+            "{output:?}"
+        );
     }
-    let upper = kubectl.ok_with(&["exec", "-i", "server", "--", "/tool", "upper"], "hello\nworld\n")?;
+    let upper = kubectl.ok_with(
+        &["exec", "-i", "server", "--", "/tool", "upper"],
+        "hello\nworld\n",
+    )?;
     ensure!(upper == "HELLO\nWORLD\n", "upper: {upper}");
     let long = kubectl.ok(&["exec", "server", "--", "/tool", "count", "50000"])?;
     ensure!(
@@ -304,7 +408,10 @@ fn exec(ctx: &TestContext) -> Result<()> {
         long.lines().count()
     );
     let missing = kubectl.run(&["exec", "server", "--", "/nothing"])?;
-    ensure!(missing.code != 0 && missing.stderr.contains("no such file"), "{missing:?}");
+    ensure!(
+        missing.code != 0 && missing.stderr.contains("no such file"),
+        "{missing:?}"
+    );
     let error = kubectl.fails(&["exec", "absent", "--", "/tool"])?;
     ensure!(error.contains("pods \"absent\" not found"), "{error}");
     Ok(())
@@ -312,20 +419,38 @@ fn exec(ctx: &TestContext) -> Result<()> {
 
 fn failing(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
-    kubectl.apply(&pod("once", "args: [write, /dev/termination-log, it, was, me, ',', exit, '3']"))?;
+    kubectl.apply(&pod(
+        "once",
+        "args: [write, /dev/termination-log, it, was, me, ',', exit, '3']",
+    ))?;
     kubectl.until("pod/once", "{.status.phase}", "Failed")?;
-    kubectl.until("pod/once", "{.status.containerStatuses[0].state.terminated.exitCode}", "3")?;
-    kubectl.until("pod/once", "{.status.containerStatuses[0].state.terminated.message}", "it was me")?;
+    kubectl.until(
+        "pod/once",
+        "{.status.containerStatuses[0].state.terminated.exitCode}",
+        "3",
+    )?;
+    kubectl.until(
+        "pod/once",
+        "{.status.containerStatuses[0].state.terminated.message}",
+        "it was me",
+    )?;
     let shown = kubectl.ok(&["get", "pod", "once"])?;
     ensure!(shown.contains("Error"), "kubectl shows {shown}");
     kubectl.apply(&pod("again", "args: [exit, '1']").replace("Never", "Always"))?;
     eventually("kubectl shows CrashLoopBackOff", || {
         let shown = kubectl.ok(&["get", "pod", "again"])?;
-        if shown.contains("CrashLoopBackOff") { Ok(()) } else { bail!("kubectl shows {shown}") }
+        if shown.contains("CrashLoopBackOff") {
+            Ok(())
+        } else {
+            bail!("kubectl shows {shown}")
+        }
     })?;
     eventually("the back-off has an event", || {
         let described = kubectl.ok(&["describe", "pod", "again"])?;
-        ensure!(described.contains("Back-off restarting failed container"), "{described}");
+        ensure!(
+            described.contains("Back-off restarting failed container"),
+            "{described}"
+        );
         Ok(())
     })
 }
@@ -355,12 +480,20 @@ spec:
         Ok(())
     })?;
     let log = kubectl.ok(&["logs", "pair", "-c", "reader"])?;
-    for part in
-        ["from writer", "Uid:\t1000\t1000", "CapEff:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2"]
-    {
+    for part in [
+        "from writer",
+        "Uid:\t1000\t1000",
+        "CapEff:\t0000000000000000",
+        "NoNewPrivs:\t1",
+        "Seccomp:\t2",
+    ] {
         ensure!(log.contains(part), "no {part:?} in:\n{log}");
     }
-    ensure!(log.lines().any(|line| line.starts_with("Groups:") && line.contains("2000")), "groups:\n{log}");
+    ensure!(
+        log.lines()
+            .any(|line| line.starts_with("Groups:") && line.contains("2000")),
+        "groups:\n{log}"
+    );
     let all = kubectl.ok(&["logs", "pair", "--all-containers", "--prefix"])?;
     ensure!(all.contains("[pod/pair/reader] "), "{all}");
     Ok(())
@@ -369,11 +502,27 @@ spec:
 fn missing_image(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     kubectl.apply(&pod("never", "imagePullPolicy: Never").replace("e2e-tool:v1", "nothing:v9"))?;
-    kubectl.until("pod/never", "{.status.containerStatuses[0].state.waiting.reason}", "ErrImageNeverPull")?;
-    ensure!(kubectl.ok(&["get", "pod", "never"])?.contains("ErrImageNeverPull"));
+    kubectl.until(
+        "pod/never",
+        "{.status.containerStatuses[0].state.waiting.reason}",
+        "ErrImageNeverPull",
+    )?;
+    ensure!(
+        kubectl
+            .ok(&["get", "pod", "never"])?
+            .contains("ErrImageNeverPull")
+    );
     eventually("the event", || {
-        let events = kubectl.ok(&["get", "events", "--field-selector", "involvedObject.name=never"])?;
-        ensure!(events.contains("is not present with pull policy of Never"), "{events}");
+        let events = kubectl.ok(&[
+            "get",
+            "events",
+            "--field-selector",
+            "involvedObject.name=never",
+        ])?;
+        ensure!(
+            events.contains("is not present with pull policy of Never"),
+            "{events}"
+        );
         Ok(())
     })
 }
@@ -398,7 +547,10 @@ fn run_interactively(ctx: &TestContext) -> Result<()> {
         ],
         "typed\n",
     )?;
-    ensure!(output.code == 0 && output.stdout.contains("TYPED"), "{output:?}");
+    ensure!(
+        output.code == 0 && output.stdout.contains("TYPED"),
+        "{output:?}"
+    );
     let error = kubectl.fails(&["get", "pod", "typist"])?;
     ensure!(error.contains("not found"), "{error}");
     Ok(())

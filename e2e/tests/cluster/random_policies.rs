@@ -31,8 +31,14 @@ const CONNECTIONS: usize = 6;
 /// Time for which a packet is awaited. One that must arrive is sent again, so a slow host fails no test.
 const PACKET_TIME: Duration = Duration::from_millis(20);
 /// Namespace, node and label `app` of each pod. The last one uses the network of its node, and is only a client.
-const PODS: [(usize, usize, &str); 6] =
-    [(0, 1, "a"), (0, 1, "b"), (0, 2, "c"), (1, 2, "a"), (1, 1, "b"), (1, 2, "c")];
+const PODS: [(usize, usize, &str); 6] = [
+    (0, 1, "a"),
+    (0, 1, "b"),
+    (0, 2, "c"),
+    (1, 2, "a"),
+    (1, 1, "b"),
+    (1, 2, "c"),
+];
 /// Port that the barrier opens before the first policy. Each policy opens the next one instead.
 const BARRIER_PORT: u16 = 10_000;
 
@@ -67,7 +73,11 @@ fn compare(ctx: &TestContext) -> Result<()> {
     for pod in &pods[..PODS.len() - 1] {
         targets.extend(listen(ctx, pod)?);
     }
-    let mut generator = Generator::new(pods.iter().flat_map(|pod| [pod.address, pod.node_address]).collect());
+    let mut generator = Generator::new(
+        pods.iter()
+            .flat_map(|pod| [pod.address, pod.node_address])
+            .collect(),
+    );
     let mut policies = BTreeMap::new();
     let mut verdicts = BTreeMap::<String, usize>::new();
     for number in 1..=count {
@@ -81,7 +91,8 @@ fn compare(ctx: &TestContext) -> Result<()> {
         for _ in 0..CONNECTIONS {
             let client = generator.pick(&pods);
             let target = generator.pick(&targets);
-            let node_port = SocketAddr::from((generator.pick(&pods).node_address, target.node_port));
+            let node_port =
+                SocketAddr::from((generator.pick(&pods).node_address, target.node_port));
             let to = *generator.pick(&[
                 target.direct,
                 target.direct,
@@ -90,36 +101,69 @@ fn compare(ctx: &TestContext) -> Result<()> {
                 node_port,
             ]);
             let verdict = check(&reader, client, target, to).with_context(|| {
-                let Pod { name, address, node_address, .. } = client;
-                let way =
-                    format!("from {name} ({address} on {node_address}) through {to} to {}", target.direct);
+                let Pod {
+                    name,
+                    address,
+                    node_address,
+                    ..
+                } = client;
+                let way = format!(
+                    "from {name} ({address} on {node_address}) through {to} to {}",
+                    target.direct
+                );
                 format!("policy {number}, {way}, with {}", json!(policies))
             })?;
             *verdicts.entry(verdict).or_default() += 1;
         }
     }
     println!("{count} policies: {verdicts:?}");
-    ensure!(verdicts.contains_key("Healthy") && verdicts.contains_key("Broken"), "only {verdicts:?}");
-    ctx.kubectl.ok(&["delete", "namespace", "--wait=false", NAMESPACES[0], NAMESPACES[1]])?;
+    ensure!(
+        verdicts.contains_key("Healthy") && verdicts.contains_key("Broken"),
+        "only {verdicts:?}"
+    );
+    ctx.kubectl.ok(&[
+        "delete",
+        "namespace",
+        "--wait=false",
+        NAMESPACES[0],
+        NAMESPACES[1],
+    ])?;
     Ok(())
 }
 
 /// Compares the answer about a connection with its packets, and returns the verdict.
 fn check(reader: &RawClient, client: &Pod, target: &Target, to: SocketAddr) -> Result<String> {
-    let scheme = if matches!(target.socket, Socket::Tcp(_)) { "tcp" } else { "udp" };
+    let scheme = if matches!(target.socket, Socket::Tcp(_)) {
+        "tcp"
+    } else {
+        "udp"
+    };
     let spec = json!({"resource": "pods", "namespace": client.namespace, "name": client.name, "to": format!("{scheme}://{to}")});
     let answer = eventually("an answer with all observations", || {
-        let review =
-            reader.post("/apis/orlop.dev/v1/explanations", json!({"spec": spec}).to_string())?.json()?;
-        ensure!(review["status"]["missingObservations"] == json!([]), "{review}");
+        let review = reader
+            .post(
+                "/apis/orlop.dev/v1/explanations",
+                json!({"spec": spec}).to_string(),
+            )?
+            .json()?;
+        ensure!(
+            review["status"]["missingObservations"] == json!([]),
+            "{review}"
+        );
         Ok(review["status"].clone())
     })?;
     let verdict = answer["verdict"].as_str().unwrap_or_default();
     let blames_policy = answer["findings"][0]["causes"][0]["object"]["kind"] == "NetworkPolicy";
     match verdict {
-        "Healthy" => target.socket.await_packet(&client.netns, to).with_context(|| answer.to_string())?,
+        "Healthy" => target
+            .socket
+            .await_packet(&client.netns, to)
+            .with_context(|| answer.to_string())?,
         "Broken" if blames_policy => {
-            ensure!(!target.socket.is_reached(&client.netns, to)?, "it arrives: {answer}")
+            ensure!(
+                !target.socket.is_reached(&client.netns, to)?,
+                "it arrives: {answer}"
+            )
         }
         // The source of a connection that a node forwards depends on the network between the nodes.
         "Unknown" if blames_policy && to.port() == target.node_port => {}
@@ -132,13 +176,22 @@ fn check(reader: &RawClient, client: &Pod, target: &Target, to: SocketAddr) -> R
 fn reader(ctx: &TestContext) -> Result<RawClient> {
     let name = ctx.kubectl.namespace();
     let resources = "--resource=endpoints,events,namespaces,networkpolicies,nodes,pods,services";
-    ctx.kubectl.ok(&["create", "clusterrole", name, "--verb=get,list", resources])?;
+    ctx.kubectl
+        .ok(&["create", "clusterrole", name, "--verb=get,list", resources])?;
     let account = format!("--serviceaccount={name}:default");
-    ctx.kubectl.ok(&["create", "clusterrolebinding", name, "--clusterrole", name, &account])?;
-    Ok(ctx
-        .api
-        .anonymous()?
-        .with_token(ctx.kubectl.ok(&["create", "token", "default", "--duration=24h"])?.trim()))
+    ctx.kubectl.ok(&[
+        "create",
+        "clusterrolebinding",
+        name,
+        "--clusterrole",
+        name,
+        &account,
+    ])?;
+    Ok(ctx.api.anonymous()?.with_token(
+        ctx.kubectl
+            .ok(&["create", "token", "default", "--duration=24h"])?
+            .trim(),
+    ))
 }
 
 /// Returns the [`PODS`], and a pod on each of their nodes to which only the barrier applies.
@@ -151,7 +204,9 @@ fn start_pods(ctx: &TestContext) -> Result<(Vec<Pod>, Vec<Pod>)> {
             &format!("team={namespace}"),
         ])?;
     }
-    let all = PODS.iter().map(|(namespace, node, app)| (NAMESPACES[*namespace], *node, *app));
+    let all = PODS
+        .iter()
+        .map(|(namespace, node, app)| (NAMESPACES[*namespace], *node, *app));
     let all = all.chain([1, 2].map(|node| (ctx.kubectl.namespace(), node, "barrier")));
     let mut created = Vec::new();
     for (index, (namespace, node, app)) in all.enumerate() {
@@ -164,23 +219,30 @@ fn start_pods(ctx: &TestContext) -> Result<(Vec<Pod>, Vec<Pod>)> {
             "name": "main", "image": "orlop.dev/e2e-tool:v1", "args": ["echo", marker, ",", "await-sigterm"],
             "ports": (!is_on_host).then_some(ports),
         });
-        let spec =
-            json!({"nodeName": format!("node-{node}"), "hostNetwork": is_on_host, "containers": [container]});
-        let pod = json!({"metadata": {"name": name, "labels": {"app": app, "name": name}}, "spec": spec});
+        let spec = json!({"nodeName": format!("node-{node}"), "hostNetwork": is_on_host, "containers": [container]});
+        let pod =
+            json!({"metadata": {"name": name, "labels": {"app": app, "name": name}}, "spec": spec});
         create(ctx, namespace, "pods", &pod)?;
         created.push((namespace.to_owned(), name, marker));
     }
     let mut pods = Vec::new();
     for (namespace, name, marker) in created {
         let status = eventually("the pod is ready", || {
-            let status =
-                ctx.api.get(&format!("/api/v1/namespaces/{namespace}/pods/{name}"))?.json()?["status"].take();
+            let status = ctx
+                .api
+                .get(&format!("/api/v1/namespaces/{namespace}/pods/{name}"))?
+                .json()?["status"]
+                .take();
             let mut conditions = status["conditions"].as_array().into_iter().flatten();
-            ensure!(conditions.any(|it| it["type"] == "Ready" && it["status"] == "True"), "{status}");
+            ensure!(
+                conditions.any(|it| it["type"] == "Ready" && it["status"] == "True"),
+                "{status}"
+            );
             Ok(status)
         })?;
         let process = eventually("its program runs", || process_with(&marker))?;
-        let (address, node_address) = serde_json::from_value(json!([status["podIP"], status["hostIP"]]))?;
+        let (address, node_address) =
+            serde_json::from_value(json!([status["podIP"], status["hostIP"]]))?;
         pods.push(Pod {
             namespace,
             name,
@@ -195,16 +257,27 @@ fn start_pods(ctx: &TestContext) -> Result<(Vec<Pod>, Vec<Pod>)> {
 
 /// Opens the ports of a pod, and creates its Service, which swaps them.
 fn listen(ctx: &TestContext, pod: &Pod) -> Result<Vec<Target>> {
-    let ports = [("TCP", PORTS[0], PORTS[1]), ("TCP", PORTS[1], PORTS[0]), ("UDP", PORTS[1], PORTS[0])];
+    let ports = [
+        ("TCP", PORTS[0], PORTS[1]),
+        ("TCP", PORTS[1], PORTS[0]),
+        ("UDP", PORTS[1], PORTS[0]),
+    ];
     let listed = ports.map(|(protocol, port, target)| {
         json!({"name": format!("{protocol}-{port}").to_lowercase(), "protocol": protocol, "port": port, "targetPort": target})
     });
     let spec = json!({"type": "NodePort", "selector": {"name": pod.name}, "ports": listed});
-    let service =
-        create(ctx, &pod.namespace, "services", &json!({"metadata": {"name": pod.name}, "spec": spec}))?;
+    let service = create(
+        ctx,
+        &pod.namespace,
+        "services",
+        &json!({"metadata": {"name": pod.name}, "spec": spec}),
+    )?;
     let mut targets = Vec::new();
     for (index, (protocol, port, target)) in ports.into_iter().enumerate() {
-        let assigned = json!([service["spec"]["clusterIP"], service["spec"]["ports"][index]["nodePort"]]);
+        let assigned = json!([
+            service["spec"]["clusterIP"],
+            service["spec"]["ports"][index]["nodePort"]
+        ]);
         let (cluster_ip, node_port): (Ipv4Addr, u16) = serde_json::from_value(assigned)?;
         let socket = Socket::open(pod, protocol, target)?;
         targets.push(Target {
@@ -218,7 +291,10 @@ fn listen(ctx: &TestContext, pod: &Pod) -> Result<Vec<Target>> {
 }
 
 fn create(ctx: &TestContext, namespace: &str, resource: &str, object: &Value) -> Result<Value> {
-    let response = ctx.api.post(&format!("/api/v1/namespaces/{namespace}/{resource}"), object.to_string())?;
+    let response = ctx.api.post(
+        &format!("/api/v1/namespaces/{namespace}/{resource}"),
+        object.to_string(),
+    )?;
     ensure!(response.status == 201, "{}", response.text());
     response.json()
 }
@@ -226,8 +302,12 @@ fn create(ctx: &TestContext, namespace: &str, resource: &str, object: &Value) ->
 fn set_policy(ctx: &TestContext, namespace: &str, name: &str, spec: &Value) -> Result<()> {
     let path = format!("/apis/networking.k8s.io/v1/namespaces/{namespace}/networkpolicies");
     let policy = json!({"metadata": {"name": name}, "spec": spec}).to_string();
-    let mut response =
-        ctx.api.send("PUT", &format!("{path}/{name}"), "application/json", policy.as_bytes())?;
+    let mut response = ctx.api.send(
+        "PUT",
+        &format!("{path}/{name}"),
+        "application/json",
+        policy.as_bytes(),
+    )?;
     if response.status == 404 {
         response = ctx.api.post(&path, policy)?;
     }
@@ -244,7 +324,8 @@ fn set_barrier(ctx: &TestContext, port: u16) -> Result<()> {
 fn pass_barrier(ctx: &TestContext, pods: &[Pod], port: u16) -> Result<()> {
     set_barrier(ctx, port)?;
     for (client, server) in pods.iter().zip(pods.iter().rev()) {
-        Socket::open(server, "TCP", port)?.await_packet(&client.netns, (server.address, port).into())?;
+        Socket::open(server, "TCP", port)?
+            .await_packet(&client.netns, (server.address, port).into())?;
     }
     Ok(())
 }
@@ -264,7 +345,11 @@ impl Socket {
     }
 
     fn await_packet(&self, client: &Path, to: SocketAddr) -> Result<()> {
-        eventually("a packet arrives", || self.is_reached(client, to)?.then_some(()).context("it is lost"))
+        eventually("a packet arrives", || {
+            self.is_reached(client, to)?
+                .then_some(())
+                .context("it is lost")
+        })
     }
 
     /// Returns whether a new connection from the network namespace `client` arrives at this socket.
@@ -273,13 +358,16 @@ impl Socket {
             Socket::Tcp(listener) => {
                 listener.set_nonblocking(true)?;
                 while listener.accept().is_ok() {}
-                netns::within(client, move || Ok(TcpStream::connect_timeout(&to, PACKET_TIME).is_ok()))
+                netns::within(client, move || {
+                    Ok(TcpStream::connect_timeout(&to, PACKET_TIME).is_ok())
+                })
             }
             Socket::Udp(socket) => {
                 // The text tells this datagram from a late one.
                 let text = format!("{:?}", Instant::now());
                 let mut buffer = [0; 128];
-                let sender = netns::within(client, || Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
+                let sender =
+                    netns::within(client, || Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
                 sender.send_to(text.as_bytes(), to)?;
                 socket.set_read_timeout(Some(PACKET_TIME))?;
                 while let Ok(length) = socket.recv(&mut buffer) {

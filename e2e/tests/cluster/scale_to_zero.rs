@@ -10,9 +10,15 @@ use preconditions::timeouts::default_timeout;
 use super::ingress::{addresses, connect};
 use super::{Test, TestContext};
 
-pub const TESTS: &[Test] = &[("idle_deployment_has_no_pod_until_the_next_request", next_request)];
+pub const TESTS: &[Test] = &[(
+    "idle_deployment_has_no_pod_until_the_next_request",
+    next_request,
+)];
 /// Test that measures time, and takes five minutes.
-pub const LONG_TEST: Test = ("scale_to_zero_is_fast_and_fails_no_request", fast_and_without_failures);
+pub const LONG_TEST: Test = (
+    "scale_to_zero_is_fast_and_fails_no_request",
+    fast_and_without_failures,
+);
 
 /// Limit of the median time from a request at zero to its response.
 const START_LIMIT: Duration = Duration::from_millis(300);
@@ -60,9 +66,14 @@ impl Site<'_> {
     fn with(ctx: &TestContext, test: impl FnOnce(&Site<'_>) -> Result<()>) -> Result<()> {
         let host = format!("{}.example", ctx.kubectl.namespace());
         ctx.kubectl.apply(WEB)?;
-        ctx.kubectl.ok(&["create", "ingress", "web", &format!("--rule={host}/*=web:80")])?;
-        let result =
-            addresses(ctx, "ingress/web", "{.status.loadBalancer.ingress[*].ip}").and_then(|nodes| {
+        ctx.kubectl.ok(&[
+            "create",
+            "ingress",
+            "web",
+            &format!("--rule={host}/*=web:80"),
+        ])?;
+        let result = addresses(ctx, "ingress/web", "{.status.loadBalancer.ingress[*].ip}")
+            .and_then(|nodes| {
                 let site = Site { ctx, host, nodes };
                 site.wait_for_zero()?;
                 test(&site)
@@ -73,34 +84,55 @@ impl Site<'_> {
     }
 
     fn wait_for_zero(&self) -> Result<()> {
-        self.ctx.kubectl.until("deployment/web", "{.spec.replicas}", "0")?;
-        self.ctx.kubectl.until("pods", "{.items[*].metadata.name}", "")
+        self.ctx
+            .kubectl
+            .until("deployment/web", "{.spec.replicas}", "0")?;
+        self.ctx
+            .kubectl
+            .until("pods", "{.items[*].metadata.name}", "")
     }
 
     /// Sends a request, which must succeed. Its number selects the node.
     fn get(&self, number: usize) -> Result<Response> {
         let mut stream = connect(self.nodes[number % self.nodes.len()], 80)?;
         let mut text = String::new();
-        let request = format!("GET / HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", self.host);
+        let request = format!(
+            "GET / HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n",
+            self.host
+        );
         stream.write_all(request.as_bytes())?;
         stream.read_to_string(&mut text)?;
-        let body = text.split_once("\r\n\r\n").filter(|(head, _)| head.starts_with("HTTP/1.1 200"));
+        let body = text
+            .split_once("\r\n\r\n")
+            .filter(|(head, _)| head.starts_with("HTTP/1.1 200"));
         let pod = body.and_then(|(_, body)| body.split(' ').next());
         let pod = pod.with_context(|| format!("request {number} has failed: {text}"))?;
-        Ok(Response { pod: pod.to_owned(), received: Instant::now() })
+        Ok(Response {
+            pod: pod.to_owned(),
+            received: Instant::now(),
+        })
     }
 
     /// Sends requests at the same time, which one pod must answer. Returns the time of the last response.
     fn get_concurrently(&self, count: usize) -> Result<Instant> {
         let responses: Vec<Response> = std::thread::scope(|scope| {
-            let clients: Vec<_> = (0..count).map(|number| scope.spawn(move || self.get(number))).collect();
+            let clients: Vec<_> = (0..count)
+                .map(|number| scope.spawn(move || self.get(number)))
+                .collect();
             clients
                 .into_iter()
                 .map(|it| it.join().map_err(|_| anyhow!("a client panicked"))?)
                 .collect::<Result<_>>()
         })?;
-        ensure!(responses.iter().all(|it| it.pod == responses[0].pod), "several pods have responded");
-        responses.iter().map(|it| it.received).max().context("no request was sent")
+        ensure!(
+            responses.iter().all(|it| it.pod == responses[0].pod),
+            "several pods have responded"
+        );
+        responses
+            .iter()
+            .map(|it| it.received)
+            .max()
+            .context("no request was sent")
     }
 
     /// Waits until a pod is ready. Returns the last time at which none was.
@@ -111,7 +143,10 @@ impl Site<'_> {
         while start.elapsed() < default_timeout() {
             let asked = Instant::now();
             let pods = self.ctx.api.get(&path)?.json()?;
-            let mut conditions = pods["items"][0]["status"]["conditions"].as_array().into_iter().flatten();
+            let mut conditions = pods["items"][0]["status"]["conditions"]
+                .as_array()
+                .into_iter()
+                .flatten();
             if conditions.any(|it| it["type"] == "Ready" && it["status"] == "True") {
                 return Ok(last);
             }
@@ -126,8 +161,10 @@ fn next_request(ctx: &TestContext) -> Result<()> {
     Site::with(ctx, |site| {
         site.get_concurrently(6)?;
         site.wait_for_zero()?;
-        ctx.kubectl.ok(&["annotate", "service/web", "orlop.dev/idle-after-"])?;
-        ctx.kubectl.until("deployment/web", "{.status.availableReplicas}", "1")
+        ctx.kubectl
+            .ok(&["annotate", "service/web", "orlop.dev/idle-after-"])?;
+        ctx.kubectl
+            .until("deployment/web", "{.status.availableReplicas}", "1")
     })
 }
 
@@ -145,14 +182,22 @@ fn fast_and_without_failures(ctx: &TestContext) -> Result<()> {
         let after_ready = std::thread::scope(|scope| -> Result<Duration> {
             let not_ready = scope.spawn(|| site.last_time_without_ready_pod());
             let answered = site.get_concurrently(100)?;
-            Ok(answered
-                .saturating_duration_since(not_ready.join().map_err(|_| anyhow!("a thread panicked"))??))
+            Ok(answered.saturating_duration_since(
+                not_ready
+                    .join()
+                    .map_err(|_| anyhow!("a thread panicked"))??,
+            ))
         })?;
-        println!("100 held requests were answered at most {after_ready:.0?} after the pod was ready");
+        println!(
+            "100 held requests were answered at most {after_ready:.0?} after the pod was ready"
+        );
 
         race(site)?;
         let median = starts[starts.len() / 2];
-        ensure!(median <= START_LIMIT, "the first response takes {median:.0?}");
+        ensure!(
+            median <= START_LIMIT,
+            "the first response takes {median:.0?}"
+        );
         ensure!(
             after_ready <= AFTER_READY_LIMIT,
             "held requests end {after_ready:.0?} after the pod is ready"
@@ -168,13 +213,22 @@ fn race(site: &Site<'_>) -> Result<()> {
     let mut pause_millis = 1000_u64;
     let mut replaced = 0;
     for number in 0..RACES {
-        std::thread::sleep(Duration::from_millis(pause_millis + rand::random_range(0..30_u64)));
+        std::thread::sleep(Duration::from_millis(
+            pause_millis + rand::random_range(0..30_u64),
+        ));
         let next = site.get(number)?.pod;
         let is_replaced = std::mem::replace(&mut pod, next) != pod;
-        pause_millis = if is_replaced { pause_millis - 4 } else { pause_millis + 4 };
+        pause_millis = if is_replaced {
+            pause_millis - 4
+        } else {
+            pause_millis + 4
+        };
         replaced += usize::from(is_replaced);
     }
     println!("{RACES} races without a failure; {replaced} of the requests came after scaling down");
-    ensure!((RACES / 5..=RACES * 4 / 5).contains(&replaced), "the requests did not race with scaling down");
+    ensure!(
+        (RACES / 5..=RACES * 4 / 5).contains(&replaced),
+        "the requests did not race with scaling down"
+    );
     Ok(())
 }

@@ -33,8 +33,14 @@ spec: {selector: {app: web}, ports: [{port: 8080}]}
 
 /// Commands, each with what it must say while the node is silent.
 const QUESTIONS: [(&str, &str); 5] = [
-    ("why pod/web --to web:8080", "the open ports of pod/web on node node-3"),
-    ("why service/web", "the open ports of pod/web on node node-3"),
+    (
+        "why pod/web --to web:8080",
+        "the open ports of pod/web on node node-3",
+    ),
+    (
+        "why service/web",
+        "the open ports of pod/web on node node-3",
+    ),
     ("why pod/failed", "the log of pod/failed on node node-3"),
     ("why", "on node node-3, because there was no answer in time"),
     ("top --history", "node-3"),
@@ -43,15 +49,25 @@ const QUESTIONS: [(&str, &str); 5] = [
 fn silent_node(ctx: &TestContext) -> Result<()> {
     let orlop = ctx.kubectl.with_program(binary::path()?);
     ctx.kubectl.apply(OBJECTS)?;
-    ctx.kubectl.until("pod/failed", "{.status.phase}", "Failed")?;
-    let file = ctx.cluster.kubeconfig().with_file_name("nodes/node-3/agent.json");
+    ctx.kubectl
+        .until("pod/failed", "{.status.phase}", "Failed")?;
+    let file = ctx
+        .cluster
+        .kubeconfig()
+        .with_file_name("nodes/node-3/agent.json");
     let agent = Pid::from_raw(process_with(&file.to_string_lossy())?);
     for (command, missing) in QUESTIONS {
-        let ask =
-            || orlop.run(&Vec::from_iter(command.split(' '))).map(|output| output.stdout + &output.stderr);
+        let ask = || {
+            orlop
+                .run(&Vec::from_iter(command.split(' ')))
+                .map(|output| output.stdout + &output.stderr)
+        };
         eventually("the node answers", || {
             let text = orlop.ok(&["why", "pod/web", "--to", "web:8080"])? + &ask()?;
-            ensure!(text.contains("can reach") && !text.contains(missing), "{text}");
+            ensure!(
+                text.contains("can reach") && !text.contains(missing),
+                "{text}"
+            );
             Ok(())
         })?;
         kill(agent, Signal::SIGSTOP)?;
@@ -61,7 +77,10 @@ fn silent_node(ctx: &TestContext) -> Result<()> {
         kill(agent, Signal::SIGCONT)?;
         let text = text?;
         println!("orlop {command}: {time:.2?}\n{text}");
-        ensure!(text.contains(missing) && time < LIMIT, "orlop {command} took {time:.2?}:\n{text}");
+        ensure!(
+            text.contains(missing) && time < LIMIT,
+            "orlop {command} took {time:.2?}:\n{text}"
+        );
     }
     Ok(())
 }

@@ -55,15 +55,26 @@ spec: {selector: {app: server}, ports: [{name: web, port: 80, targetPort: http},
 
 fn server(ctx: &TestContext) -> Result<()> {
     ctx.kubectl.apply(SERVER)?;
-    ctx.kubectl.ok(&["wait", "--for=condition=Ready", "pod/server", "--timeout=60s"])?;
+    ctx.kubectl.ok(&[
+        "wait",
+        "--for=condition=Ready",
+        "pod/server",
+        "--timeout=60s",
+    ])?;
     Ok(())
 }
 
 /// All installed versions of kubectl, and `orlop`, which has the same commands. The text is the program's path.
 fn every_kubectl(ctx: &TestContext) -> Result<Vec<(String, Kubectl)>> {
-    let programs = kubectl::all().into_iter().chain([binary::path()?.to_owned()]);
-    let named =
-        programs.map(|program| (program.to_string_lossy().into_owned(), ctx.kubectl.with_program(&program)));
+    let programs = kubectl::all()
+        .into_iter()
+        .chain([binary::path()?.to_owned()]);
+    let named = programs.map(|program| {
+        (
+            program.to_string_lossy().into_owned(),
+            ctx.kubectl.with_program(&program),
+        )
+    });
     Ok(named.collect())
 }
 
@@ -71,16 +82,33 @@ fn commands(ctx: &TestContext) -> Result<()> {
     server(ctx)?;
     for (version, kubectl) in every_kubectl(ctx)? {
         let tool = ["exec", "server", "-c", "main", "--", "/tool"];
-        let output =
-            kubectl.run(&[&tool[..], &["echo", "out", ",", "warn", "err", ",", "exit", "7"]].concat())?;
+        let output = kubectl.run(
+            &[
+                &tool[..],
+                &["echo", "out", ",", "warn", "err", ",", "exit", "7"],
+            ]
+            .concat(),
+        )?;
         ensure!(output.code == 7, "{version}: {output:?}");
-        ensure!(output.stdout == "out\n" && output.stderr.starts_with("err\n"), "{version}: {output:?}");
+        ensure!(
+            output.stdout == "out\n" && output.stderr.starts_with("err\n"),
+            "{version}: {output:?}"
+        );
         let typed = "a line\n".repeat(10_000);
-        let upper =
-            kubectl.ok_with(&["exec", "-i", "server", "-c", "main", "--", "/tool", "upper"], &typed)?;
-        ensure!(upper == typed.to_uppercase(), "{version}: {} bytes", upper.len());
+        let upper = kubectl.ok_with(
+            &["exec", "-i", "server", "-c", "main", "--", "/tool", "upper"],
+            &typed,
+        )?;
+        ensure!(
+            upper == typed.to_uppercase(),
+            "{version}: {} bytes",
+            upper.len()
+        );
         let missing = kubectl.run(&["exec", "server", "-c", "main", "--", "/nothing"])?;
-        ensure!(missing.code != 0 && missing.stderr.contains("/nothing"), "{version}: {missing:?}");
+        ensure!(
+            missing.code != 0 && missing.stderr.contains("/nothing"),
+            "{version}: {missing:?}"
+        );
     }
     Ok(())
 }
@@ -96,16 +124,20 @@ fn copy(ctx: &TestContext) -> Result<()> {
         let remote = format!("server:/tmp/copy-{index}");
         kubectl.ok(&["cp", &local("sent"), &remote, "-c", "main"])?;
         kubectl.ok(&["cp", &remote, &local("received"), "-c", "main"])?;
-        ensure!(std::fs::read(local("received/inner/file"))? == contents, "{version}: the copy differs");
+        ensure!(
+            std::fs::read(local("received/inner/file"))? == contents,
+            "{version}: the copy differs"
+        );
     }
     // The tar of the test image fails on these without reading its input.
     let orlop = ctx.kubectl.with_program(binary::path()?);
     let file = NamedTempFile::new()?;
     std::fs::write(&file, &contents)?;
     let file = file.path().to_string_lossy();
-    for arguments in
-        [["cp", "server:/nothing", &file, "--retries=1"], ["cp", &file, "server:/tmp/a", "--no-preserve"]]
-    {
+    for arguments in [
+        ["cp", "server:/nothing", &file, "--retries=1"],
+        ["cp", &file, "server:/tmp/a", "--no-preserve"],
+    ] {
         let output = orlop.run(&arguments)?;
         ensure!(output.code != 0, "{arguments:?}: {output:?}");
     }
@@ -117,22 +149,56 @@ fn debug(ctx: &TestContext) -> Result<()> {
     let orlop = ctx.kubectl.with_program(binary::path()?);
     let debug = |arguments: &[&str], input: &str| {
         orlop.ok_with(
-            &[&["debug", "-q", "--image=orlop.dev/e2e-tool:v1", "--arguments-only"], arguments].concat(),
+            &[
+                &[
+                    "debug",
+                    "-q",
+                    "--image=orlop.dev/e2e-tool:v1",
+                    "--arguments-only",
+                ],
+                arguments,
+            ]
+            .concat(),
             input,
         )
     };
-    debug(&["server", "-c=inspect", "--target=main", "--", "cat", "/proc/1/cmdline"], "")?;
-    eventually("the ephemeral container has seen the process of its target", || {
-        let log = orlop.ok(&["logs", "server", "-c=inspect"])?;
-        ensure!(log.contains("serve"), "{log:?}");
-        Ok(())
-    })?;
+    debug(
+        &[
+            "server",
+            "-c=inspect",
+            "--target=main",
+            "--",
+            "cat",
+            "/proc/1/cmdline",
+        ],
+        "",
+    )?;
+    eventually(
+        "the ephemeral container has seen the process of its target",
+        || {
+            let log = orlop.ok(&["logs", "server", "-c=inspect"])?;
+            ensure!(log.contains("serve"), "{log:?}");
+            Ok(())
+        },
+    )?;
 
-    debug(&["server", "--copy-to=copy", "-c=extra", "--", "serve", "8082"], "")?;
+    debug(
+        &[
+            "server",
+            "--copy-to=copy",
+            "-c=extra",
+            "--",
+            "serve",
+            "8082",
+        ],
+        "",
+    )?;
     orlop.ok(&["wait", "--for=condition=Ready", "pod/copy", "--timeout=60s"])?;
     ensure!(
-        ctx.kubectl.path("pod/copy", "{.metadata.labels.app}{.spec.containers[*].name}")?
-            == "main inner extra"
+        ctx.kubectl.path(
+            "pod/copy",
+            "{.metadata.labels.app}{.spec.containers[*].name}"
+        )? == "main inner extra"
     );
 
     // The command waits for its input, so its output cannot be missed.
@@ -162,12 +228,22 @@ impl Forward {
         let mut line = String::new();
         let mut stderr = BufReader::new(child.stdout.take().context("no output")?);
         stderr.read_line(&mut line)?;
-        let local: Option<u16> =
-            line.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next()?.parse().ok());
-        let forward = Forward { child, port: local.unwrap_or_default(), _stdout: stderr, errors };
+        let local: Option<u16> = line
+            .split("127.0.0.1:")
+            .nth(1)
+            .and_then(|rest| rest.split(' ').next()?.parse().ok());
+        let forward = Forward {
+            child,
+            port: local.unwrap_or_default(),
+            _stdout: stderr,
+            errors,
+        };
         match local {
             Some(_) => Ok(forward),
-            None => bail!("kubectl port-forward printed {line:?}: {}", forward.errors()?),
+            None => bail!(
+                "kubectl port-forward printed {line:?}: {}",
+                forward.errors()?
+            ),
         }
     }
 
@@ -195,10 +271,16 @@ fn forward(ctx: &TestContext) -> Result<()> {
         let forward = Forward::start(&kubectl, "pod/server", 8080).context(version.clone())?;
         let responses: Vec<Result<String>> = std::thread::scope(|scope| {
             let clients: Vec<_> = (0..20).map(|_| scope.spawn(|| forward.get())).collect();
-            clients.into_iter().filter_map(|client| client.join().ok()).collect()
+            clients
+                .into_iter()
+                .filter_map(|client| client.join().ok())
+                .collect()
         });
-        let wrong =
-            |response: &Result<String>| !response.as_ref().is_ok_and(|it| it.contains("server 127.0.0.1"));
+        let wrong = |response: &Result<String>| {
+            !response
+                .as_ref()
+                .is_ok_and(|it| it.contains("server 127.0.0.1"))
+        };
         if let Some(response) = responses.iter().find(|response| wrong(response)) {
             bail!(
                 "{version}: one of {} responses is {response:?}; kubectl: {}",
@@ -219,11 +301,17 @@ fn forward(ctx: &TestContext) -> Result<()> {
         // kubectl prints the error shortly after it has closed the connection.
         eventually("kubectl reports the refused connection", || {
             let stderr = refused.errors()?;
-            ensure!(stderr.contains("error forwarding port 9 to pod server, uid "), "{version}: {stderr}");
+            ensure!(
+                stderr.contains("error forwarding port 9 to pod server, uid "),
+                "{version}: {stderr}"
+            );
             ensure!(stderr.contains("onnection refused"), "{version}: {stderr}");
             Ok(())
         })?;
-        ensure!(forward.get()?.contains("server"), "{version}: the first port-forward has exited");
+        ensure!(
+            forward.get()?.contains("server"),
+            "{version}: the first port-forward has exited"
+        );
     }
     Ok(())
 }
@@ -233,7 +321,11 @@ fn proxy(ctx: &TestContext) -> Result<()> {
     let kubectl = &ctx.kubectl;
     let base = format!("/api/v1/namespaces/{}", kubectl.namespace());
     let raw = |path: &str| kubectl.ok(&["get", "--raw", path]);
-    for path in ["pods/server/proxy/", "pods/server:8080/proxy/a?b=c", "pods/http:server:http/proxy/"] {
+    for path in [
+        "pods/server/proxy/",
+        "pods/server:8080/proxy/a?b=c",
+        "pods/http:server:http/proxy/",
+    ] {
         let response = raw(&format!("{base}/{path}"))?;
         ensure!(response.starts_with("server "), "{path}: {response}");
     }
@@ -248,7 +340,9 @@ fn proxy(ctx: &TestContext) -> Result<()> {
     let response = ctx.api.get(&format!("{base}/services/empty/proxy/"))?;
     ensure!(response.status == 503, "{}", response.text());
     ensure!(
-        response.text().contains("no endpoints available for service \\\"empty\\\""),
+        response
+            .text()
+            .contains("no endpoints available for service \\\"empty\\\""),
         "{}",
         response.text()
     );
@@ -263,7 +357,10 @@ fn proxy(ctx: &TestContext) -> Result<()> {
     let node_proxy = |path: &str| raw(&format!("/api/v1/nodes/{node}/proxy/{path}"));
     ensure!(node_proxy("healthz")? == "ok", "the node is not healthy");
     let running = node_proxy("runningpods")?;
-    ensure!(running.contains(&format!("\"{}\"", kubectl.namespace())), "{running}");
+    ensure!(
+        running.contains(&format!("\"{}\"", kubectl.namespace())),
+        "{running}"
+    );
     let pods: serde_json::Value = serde_json::from_str(&node_proxy("pods")?)?;
     let names: Vec<&str> = pods["items"]
         .as_array()
@@ -272,8 +369,13 @@ fn proxy(ctx: &TestContext) -> Result<()> {
         .filter_map(|pod| pod["metadata"]["name"].as_str())
         .collect();
     ensure!(names.contains(&"server"), "the node runs {names:?}");
-    ensure!(node_proxy("metrics")?.contains("kubelet_running_pods"), "no metrics");
-    let response = ctx.api.get(&format!("/api/v1/nodes/{node}/proxy/unknown/"))?;
+    ensure!(
+        node_proxy("metrics")?.contains("kubelet_running_pods"),
+        "no metrics"
+    );
+    let response = ctx
+        .api
+        .get(&format!("/api/v1/nodes/{node}/proxy/unknown/"))?;
     ensure!(response.status == 404, "{}", response.text());
     Ok(())
 }
@@ -287,7 +389,10 @@ fn open_ports(ctx: &TestContext) -> Result<()> {
     eventually("the answer has what the node has observed", || {
         let output = orlop.run(&["why", "service/closed"])?;
         let text = format!("{output:?}");
-        ensure!(output.code == 1 && text.contains("8080") && !text.contains("the open ports of"), "{text}");
+        ensure!(
+            output.code == 1 && text.contains("8080") && !text.contains("the open ports of"),
+            "{text}"
+        );
         Ok(())
     })?;
     // `nodes/proxy` gives no access to observations.
@@ -301,33 +406,51 @@ fn top(ctx: &TestContext) -> Result<()> {
     for (version, kubectl) in every_kubectl(ctx)? {
         eventually("the metrics API has container metrics", || {
             let pods = kubectl.ok(&["top", "pods", "--containers", "--no-headers"])?;
-            let names: Vec<&str> = pods.lines().filter_map(|line| line.split_whitespace().nth(1)).collect();
+            let names: Vec<&str> = pods
+                .lines()
+                .filter_map(|line| line.split_whitespace().nth(1))
+                .collect();
             ensure!(names == ["inner", "main"], "{version}: {pods}");
             Ok(())
         })?;
         let all = kubectl.ok(&["top", "pods", "-A"])?;
-        ensure!(all.contains("server") && all.contains("MEMORY(bytes)"), "{version}: {all}");
+        ensure!(
+            all.contains("server") && all.contains("MEMORY(bytes)"),
+            "{version}: {all}"
+        );
         eventually("the metrics API has node metrics", || {
             let nodes = kubectl.ok(&["top", "nodes", "--no-headers"])?;
-            ensure!(nodes.lines().count() == 3 && !nodes.contains("unknown"), "{version}: {nodes}");
+            ensure!(
+                nodes.lines().count() == 3 && !nodes.contains("unknown"),
+                "{version}: {nodes}"
+            );
             Ok(())
         })?;
     }
     let memory = ctx.kubectl.ok(&[
         "get",
         "--raw",
-        &format!("/apis/metrics.k8s.io/v1beta1/namespaces/{}/pods/server", ctx.kubectl.namespace()),
+        &format!(
+            "/apis/metrics.k8s.io/v1beta1/namespaces/{}/pods/server",
+            ctx.kubectl.namespace()
+        ),
     ])?;
     let measured: serde_json::Value = serde_json::from_str(&memory)?;
     for container in measured["containers"].as_array().context("no containers")? {
         let memory = container["usage"]["memory"].as_str().unwrap_or_default();
         ensure!(memory.ends_with("Ki") && memory != "0Ki", "{measured}");
     }
-    let path =
-        format!("/apis/history.orlop.dev/v1alpha1/namespaces/{}/podhistories", ctx.kubectl.namespace());
+    let path = format!(
+        "/apis/history.orlop.dev/v1alpha1/namespaces/{}/podhistories",
+        ctx.kubectl.namespace()
+    );
     eventually("the pod has a history", || {
-        let list: serde_json::Value = serde_json::from_str(&ctx.kubectl.ok(&["get", "--raw", &path])?)?;
-        ensure!(list["items"][0]["series"]["memoryBytes"].is_object(), "{list}");
+        let list: serde_json::Value =
+            serde_json::from_str(&ctx.kubectl.ok(&["get", "--raw", &path])?)?;
+        ensure!(
+            list["items"][0]["series"]["memoryBytes"].is_object(),
+            "{list}"
+        );
         Ok(())
     })?;
     Ok(())

@@ -20,7 +20,8 @@ pub const TESTS: &[Test] = &[
 fn create_claim(ctx: &TestContext, name: &str, mode: &str, fields: &str) -> Result<()> {
     let volume = format!("{}-{name}", ctx.kubectl.namespace());
     let common = format!("accessModes: [ReadWriteOnce], volumeMode: {mode}, storageClassName: ''");
-    let term = "{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node-1]}]}";
+    let term =
+        "{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node-1]}]}";
     ctx.kubectl.apply(&format!(
         "{{apiVersion: v1, kind: PersistentVolume, metadata: {{name: {volume}}}, spec: {{{common}, {fields},
           capacity: {{storage: 1Mi}}, nodeAffinity: {{required: {{nodeSelectorTerms: [{term}]}}}}}}}}"
@@ -29,7 +30,8 @@ fn create_claim(ctx: &TestContext, name: &str, mode: &str, fields: &str) -> Resu
         "{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {name}}},
           spec: {{{common}, volumeName: {volume}, resources: {{requests: {{storage: 1Mi}}}}}}}}"
     ))?;
-    ctx.kubectl.until(&format!("pvc/{name}"), "{.status.phase}", "Bound")
+    ctx.kubectl
+        .until(&format!("pvc/{name}"), "{.status.phase}", "Bound")
 }
 
 /// Runs a pod on `node-1` until it has ended in `phase`, and returns its log.
@@ -38,13 +40,18 @@ fn run(ctx: &TestContext, name: &str, phase: &str, container: &str, spec: &str) 
         "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}}}, spec: {{nodeName: node-1, restartPolicy: Never, {spec},
           containers: [{{name: main, image: 'orlop.dev/e2e-tool:v1', {container}}}]}}}}"
     ))?;
-    ctx.kubectl.until(&format!("pod/{name}"), "{.status.phase}", phase)?;
+    ctx.kubectl
+        .until(&format!("pod/{name}"), "{.status.phase}", phase)?;
     ctx.kubectl.ok(&["logs", name])
 }
 
 fn mounts_with(text: &str) -> Result<Vec<String>> {
     let table = fs::read_to_string("/proc/self/mountinfo")?;
-    Ok(table.lines().filter(|line| line.contains(text)).map(str::to_owned).collect())
+    Ok(table
+        .lines()
+        .filter(|line| line.contains(text))
+        .map(str::to_owned)
+        .collect())
 }
 
 fn directories(ctx: &TestContext) -> Result<()> {
@@ -52,29 +59,61 @@ fn directories(ctx: &TestContext) -> Result<()> {
     let local = folder.path().join("local");
     let host = folder.path().join("host");
     fs::create_dir(&local)?;
-    create_claim(ctx, "local", "Filesystem", &format!("local: {{path: {local:?}}}, mountOptions: [noexec]"))?;
-    create_claim(ctx, "host", "Filesystem", &format!("hostPath: {{path: {host:?}}}"))?;
+    create_claim(
+        ctx,
+        "local",
+        "Filesystem",
+        &format!("local: {{path: {local:?}}}, mountOptions: [noexec]"),
+    )?;
+    create_claim(
+        ctx,
+        "host",
+        "Filesystem",
+        &format!("hostPath: {{path: {host:?}}}"),
+    )?;
     let claim = |name: &str, read_only: bool| {
-        format!("{{name: {name}, persistentVolumeClaim: {{claimName: {name}, readOnly: {read_only}}}}}")
+        format!(
+            "{{name: {name}, persistentVolumeClaim: {{claimName: {name}, readOnly: {read_only}}}}}"
+        )
     };
     let spec = format!(
         "securityContext: {{fsGroup: 77}}, volumes: [{}, {}]",
         claim("local", false),
         claim("host", false)
     );
-    let container = "args: [write, /a/file, one, ',', write, /b/file, two, ',', cat, /proc/self/mounts],
+    let container =
+        "args: [write, /a/file, one, ',', write, /b/file, two, ',', cat, /proc/self/mounts],
         volumeMounts: [{name: local, mountPath: /a, subPath: db}, {name: host, mountPath: /b}]";
     let mounts = run(ctx, "writer", "Succeeded", container, &spec)?;
-    ensure!(mounts.lines().any(|line| line.contains(" /a ") && line.contains("noexec")), "{mounts}");
+    ensure!(
+        mounts
+            .lines()
+            .any(|line| line.contains(" /a ") && line.contains("noexec")),
+        "{mounts}"
+    );
     eventually("the completed pod to release its volumes", || {
-        let left = mounts_with(&folder.path().file_name().unwrap_or_default().to_string_lossy())?;
+        let left = mounts_with(
+            &folder
+                .path()
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy(),
+        )?;
         ensure!(left.is_empty(), "{left:?}");
         Ok(())
     })?;
-    let container =
-        "args: [cat, /a/db/file, ',', write, /a/other, x], volumeMounts: [{name: local, mountPath: /a}]";
-    let log = run(ctx, "reader", "Failed", container, &format!("volumes: [{}]", claim("local", true)))?;
-    ensure!(log.contains("one") && log.contains("Read-only file system"), "{log}");
+    let container = "args: [cat, /a/db/file, ',', write, /a/other, x], volumeMounts: [{name: local, mountPath: /a}]";
+    let log = run(
+        ctx,
+        "reader",
+        "Failed",
+        container,
+        &format!("volumes: [{}]", claim("local", true)),
+    )?;
+    ensure!(
+        log.contains("one") && log.contains("Read-only file system"),
+        "{log}"
+    );
     ctx.kubectl.ok(&["delete", "pods", "writer", "reader"])?;
     let group = |path: &Path| fs::metadata(path).map(|file| file.gid());
     ensure!(
@@ -97,20 +136,36 @@ impl Drop for LoopDevice {
 fn block_device(ctx: &TestContext) -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     file.as_file().set_len(4096)?;
-    let output = Command::new("losetup").args(["--find", "--show"]).arg(file.path()).output()?;
-    ensure!(output.status.success(), "losetup: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new("losetup")
+        .args(["--find", "--show"])
+        .arg(file.path())
+        .output()?;
+    ensure!(
+        output.status.success(),
+        "losetup: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let device = LoopDevice(String::from_utf8(output.stdout)?.trim().to_owned());
-    create_claim(ctx, "disk", "Block", &format!("local: {{path: {}}}", device.0))?;
+    create_claim(
+        ctx,
+        "disk",
+        "Block",
+        &format!("local: {{path: {}}}", device.0),
+    )?;
     let volumes = |read_only: bool| {
         format!(
             "volumes: [{{name: disk, persistentVolumeClaim: {{claimName: disk, readOnly: {read_only}}}}}]"
         )
     };
-    let container = "args: [write, /mnt/disk, raw], volumeDevices: [{name: disk, devicePath: /mnt/disk}]";
+    let container =
+        "args: [write, /mnt/disk, raw], volumeDevices: [{name: disk, devicePath: /mnt/disk}]";
     run(ctx, "writer", "Succeeded", container, &volumes(false))?;
     let container = "args: [cat, /dev/xvda, ',', write, /dev/xvda, x], volumeDevices: [{name: disk, devicePath: /dev/xvda}]";
     let log = run(ctx, "reader", "Failed", container, &volumes(true))?;
-    ensure!(log.contains("raw") && log.contains("not permitted"), "{log}");
+    ensure!(
+        log.contains("raw") && log.contains("not permitted"),
+        "{log}"
+    );
     ctx.kubectl.ok(&["delete", "pods", "writer", "reader"])?;
     ensure!(fs::metadata(&device.0).is_ok() && fs::read(file.path())?.starts_with(b"raw"));
     Ok(())
@@ -125,9 +180,20 @@ fn propagation(ctx: &TestContext) -> Result<()> {
     let volumes = "volumes: [{name: plugins, hostPath: {path: /var/lib/kubelet/plugins, type: Directory}},
         {name: pods, hostPath: {path: /var/lib/kubelet/pods}}, {name: dev, hostPath: {path: /dev}}]";
     let mounts = run(ctx, "driver", "Succeeded", container, volumes)?;
-    ensure!(mounts.lines().filter(|line| line.contains(" /dev ")).count() == 2, "{mounts}");
+    ensure!(
+        mounts
+            .lines()
+            .filter(|line| line.contains(" /dev "))
+            .count()
+            == 2,
+        "{mounts}"
+    );
     let node = ctx.cluster.kubeconfig().with_file_name("nodes/node-1");
-    ensure!(node.join("kubelet/plugins/propagated/passwd").exists(), "{:?}", mounts_with("kubelet")?);
+    ensure!(
+        node.join("kubelet/plugins/propagated/passwd").exists(),
+        "{:?}",
+        mounts_with("kubelet")?
+    );
     ensure!(
         !node.join("kubelet/pods/private/passwd").exists(),
         "a mount without propagation has reached the node"

@@ -46,7 +46,9 @@ pub fn test() -> Result<()> {
         hide_host_directories(&root)?;
         follow(&page, &root)
     });
-    thread.join().map_err(|_| anyhow!("the thread in the mount namespace panicked"))?
+    thread
+        .join()
+        .map_err(|_| anyhow!("the thread in the mount namespace panicked"))?
 }
 
 /// Takes locks that keep this test apart from a cluster in the host's `/var/lib/orlop`, and from itself. Their cgroups are
@@ -55,7 +57,8 @@ fn lock_default_cluster() -> Result<Vec<File>> {
     let mut locks = vec![File::open("/var/lib")?];
     locks[0].lock()?;
     if let Ok(lock) = File::open("/var/lib/orlop/lock") {
-        lock.try_lock().context("a cluster is running in /var/lib/orlop; stop it before this test")?;
+        lock.try_lock()
+            .context("a cluster is running in /var/lib/orlop; stop it before this test")?;
         locks.push(lock);
     }
     Ok(locks)
@@ -67,19 +70,37 @@ fn create_files(root: &Path) -> Result<()> {
         std::fs::create_dir_all(root.join(folder))?;
     }
     std::fs::copy(binary::path()?, root.join("checkout").join(BUILT))?;
-    symlink(Path::new(WORKSPACE).join("deploy"), root.join("checkout/deploy"))?;
+    symlink(
+        Path::new(WORKSPACE).join("deploy"),
+        root.join("checkout/deploy"),
+    )?;
     let sudo = root.join("bin/sudo");
     std::fs::write(&sudo, "#!/bin/sh\nexec \"$@\"\n")?;
-    Ok(std::fs::set_permissions(&sudo, Permissions::from_mode(0o755))?)
+    Ok(std::fs::set_permissions(
+        &sudo,
+        Permissions::from_mode(0o755),
+    )?)
 }
 
 /// Moves this thread to a mount namespace in which the directories that the page changes are temporary ones.
 fn hide_host_directories(root: &Path) -> Result<()> {
     unshare(CloneFlags::CLONE_NEWNS).context("cannot create a mount namespace")?;
-    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+    mount(
+        None::<&str>,
+        "/",
+        None::<&str>,
+        MsFlags::MS_REC | MsFlags::MS_PRIVATE,
+        None::<&str>,
+    )?;
     for (source, target) in [("bin", "/usr/local/bin"), ("lib", "/var/lib")] {
-        mount(Some(root.join(source).as_path()), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-            .with_context(|| format!("cannot mount over {target}"))?;
+        mount(
+            Some(root.join(source).as_path()),
+            target,
+            None::<&str>,
+            MsFlags::MS_BIND,
+            None::<&str>,
+        )
+        .with_context(|| format!("cannot mount over {target}"))?;
     }
     Ok(())
 }
@@ -88,11 +109,19 @@ fn hide_host_directories(root: &Path) -> Result<()> {
 fn follow(page: &str, root: &Path) -> Result<()> {
     let checkout = root.join("checkout");
     let environment = [
-        ("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".to_owned()),
+        (
+            "PATH",
+            "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".to_owned(),
+        ),
         ("HOME", root.join("home").display().to_string()),
         wait::factor_variable()?,
     ];
-    let env = TranscriptEnv { folder: &checkout, environment: &environment, version: (0, 0), ignored: "" };
+    let env = TranscriptEnv {
+        folder: &checkout,
+        environment: &environment,
+        version: (0, 0),
+        ignored: "",
+    };
     // Each command has its own shell, so it repeats the exports before it.
     let mut exports = String::new();
     let mut terminals: Vec<Terminal> = Vec::new();
@@ -108,7 +137,12 @@ fn follow(page: &str, root: &Path) -> Result<()> {
                     let output = root.join(format!("output-{}", terminals.len()));
                     terminals.push(Terminal::start(command, &output, &env)?);
                     let command = format!("cat '{}'", output.display());
-                    Step { command, eventually: true, ..step }.run(&env)?;
+                    Step {
+                        command,
+                        eventually: true,
+                        ..step
+                    }
+                    .run(&env)?;
                 } else {
                     Step { command, ..step }.run(&env)?;
                 }
@@ -123,13 +157,18 @@ fn follow(page: &str, root: &Path) -> Result<()> {
             }
         }
     }
-    ensure!(has_stopped_cluster, "the page does not start and stop a cluster");
+    ensure!(
+        has_stopped_cluster,
+        "the page does not start and stop a cluster"
+    );
     Ok(())
 }
 
 /// Parses a code block. Its first line is the rest of the opening fence.
 fn steps(block: &str) -> Result<Vec<Step>> {
-    let (_, code) = block.split_once('\n').context("a code block has no lines")?;
+    let (_, code) = block
+        .split_once('\n')
+        .context("a code block has no lines")?;
     if code.starts_with("$ ") {
         return transcript::parse(code);
     }
@@ -163,8 +202,15 @@ impl Terminal {
         if let Some(status) = self.process.try_wait()? {
             return Ok(status);
         }
-        killpg(Pid::from_raw(i32::try_from(self.process.id())?), Signal::SIGINT)?;
-        wait::eventually(&self.command, || self.process.try_wait()?.context("it still runs after Ctrl-C"))
+        killpg(
+            Pid::from_raw(i32::try_from(self.process.id())?),
+            Signal::SIGINT,
+        )?;
+        wait::eventually(&self.command, || {
+            self.process
+                .try_wait()?
+                .context("it still runs after Ctrl-C")
+        })
     }
 }
 

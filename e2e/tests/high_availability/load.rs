@@ -56,8 +56,11 @@ impl Load {
             });
         }
         let stop = Arc::new(AtomicBool::new(false));
-        let servers: Vec<RawClient> =
-            cluster.apis().iter().map(|api| api.with_timeout(scaled(REQUEST_TIMEOUT))).collect();
+        let servers: Vec<RawClient> = cluster
+            .apis()
+            .iter()
+            .map(|api| api.with_timeout(scaled(REQUEST_TIMEOUT)))
+            .collect();
         let clients = (0..CLIENTS)
             .map(|client| {
                 let servers = servers.clone();
@@ -73,7 +76,13 @@ impl Load {
                 Watcher::start(servers, COLLECTION, start_revision)
             })
             .collect();
-        Ok(Load { history, stop, clients, watchers, start_revision })
+        Ok(Load {
+            history,
+            stop,
+            clients,
+            watchers,
+            start_revision,
+        })
     }
 
     /// Operations so far.
@@ -86,7 +95,13 @@ impl Load {
     /// # Errors
     /// If they are not acknowledged in time.
     pub fn wait_for_writes(&self, count: usize) -> Result<()> {
-        let total = || self.history.acknowledged().values().map(BTreeMap::len).sum::<usize>();
+        let total = || {
+            self.history
+                .acknowledged()
+                .values()
+                .map(BTreeMap::len)
+                .sum::<usize>()
+        };
         let before = total();
         eventually(&format!("{count} more writes are acknowledged"), || {
             let written = total() - before;
@@ -102,7 +117,8 @@ impl Load {
     pub fn exceed_small_disk(&self, cluster: &ThreeServers) -> Result<()> {
         let text = "x".repeat(900 << 10);
         for number in 0..60 {
-            let body = json!({"metadata": {"name": format!("much-{number}")}, "data": {"text": text}});
+            let body =
+                json!({"metadata": {"name": format!("much-{number}")}, "data": {"text": text}});
             let body = body.to_string();
             let name = format!("{COLLECTION}/much-{number}");
             // The server with the small disk may be the leader. It transfers its leadership when the disk is full.
@@ -124,17 +140,24 @@ impl Load {
     pub fn finish(self, cluster: &ThreeServers) -> Result<Summary> {
         self.stop.store(true, Ordering::Relaxed);
         for client in self.clients {
-            client.join().map_err(|_| anyhow::anyhow!("a client panicked"))?;
+            client
+                .join()
+                .map_err(|_| anyhow::anyhow!("a client panicked"))?;
         }
         let summary = self.history.check()?;
         // The watchers stop when they have received this last write.
         let last = eventually("the last write succeeds", || {
             let body = json!({"metadata": {"generateName": "last-"}}).to_string();
-            let response = cluster.api(cluster.leader_or_follower(true)?).post(COLLECTION, body)?;
+            let response = cluster
+                .api(cluster.leader_or_follower(true)?)
+                .post(COLLECTION, body)?;
             ensure!(response.status == 201, "{}", response.text());
             revision(&response)
         })?;
-        let all_events = self.watchers.into_iter().map(|watcher| watcher.finish(last));
+        let all_events = self
+            .watchers
+            .into_iter()
+            .map(|watcher| watcher.finish(last));
         let all_events = all_events.collect::<Result<Vec<WatchEvents>>>()?;
         check_watchers(&all_events, &self.history, self.start_revision, last)?;
         Ok(summary)
@@ -142,11 +165,20 @@ impl Load {
 }
 
 /// Checks that all watchers received the same events, and that these contain every acknowledged write.
-fn check_watchers(all_events: &[WatchEvents], history: &History, from: u64, last: u64) -> Result<()> {
-    let Some(first) = all_events.first() else { bail!("there are no watchers") };
+fn check_watchers(
+    all_events: &[WatchEvents],
+    history: &History,
+    from: u64,
+    last: u64,
+) -> Result<()> {
+    let Some(first) = all_events.first() else {
+        bail!("there are no watchers")
+    };
     for events in all_events {
         ensure!(
-            events.last().is_some_and(|(revision, ..)| *revision == last),
+            events
+                .last()
+                .is_some_and(|(revision, ..)| *revision == last),
             "a watcher did not receive the last write: {:?}",
             events.last()
         );
@@ -174,7 +206,10 @@ fn name(key: usize) -> String {
 
 fn revision(response: &Response) -> Result<u64> {
     let object = response.json()?;
-    Ok(object["metadata"]["resourceVersion"].as_str().context("no resourceVersion")?.parse()?)
+    Ok(object["metadata"]["resourceVersion"]
+        .as_str()
+        .context("no resourceVersion")?
+        .parse()?)
 }
 
 fn run_client(client: usize, servers: &[RawClient], history: &History, stop: &AtomicBool) {
@@ -185,7 +220,13 @@ fn run_client(client: usize, servers: &[RawClient], history: &History, stop: &At
         let key = name(number % KEYS);
         match number % 3 {
             0 => read(&key, servers, client + number, history),
-            _ => write(&key, format!("{client}-{number}"), servers, client + number, history),
+            _ => write(
+                &key,
+                format!("{client}-{number}"),
+                servers,
+                client + number,
+                history,
+            ),
         }
         std::thread::sleep(REQUEST_INTERVAL);
     }
@@ -198,7 +239,12 @@ fn write(key: &str, value: String, servers: &[RawClient], first: usize, history:
     for step in 0..40 {
         let server = &servers[(first + step) % servers.len()];
         let started = Instant::now();
-        let sent = server.send("PATCH", &path, "application/merge-patch+json", body.as_bytes());
+        let sent = server.send(
+            "PATCH",
+            &path,
+            "application/merge-patch+json",
+            body.as_bytes(),
+        );
         let outcome = match &sent {
             Ok(response) if response.status == 200 => revision(response).ok(),
             // These status codes mean that the write was not executed.
@@ -217,22 +263,35 @@ fn write(key: &str, value: String, servers: &[RawClient], first: usize, history:
             println!("write with unknown outcome: {reason}");
         }
         let finished = outcome.map(|_| Instant::now());
-        let operation =
-            Operation { key: key.to_owned(), kind: Kind::Write, started, finished, revision: outcome, value };
+        let operation = Operation {
+            key: key.to_owned(),
+            kind: Kind::Write,
+            started,
+            finished,
+            revision: outcome,
+            value,
+        };
         return history.add(operation);
     }
 }
 
 fn read(key: &str, servers: &[RawClient], first: usize, history: &History) {
     let started = Instant::now();
-    let Ok(response) = servers[first % servers.len()].get(&format!("{COLLECTION}/{key}")) else { return };
-    let (Ok(object), true) = (response.json(), response.status == 200) else { return };
+    let Ok(response) = servers[first % servers.len()].get(&format!("{COLLECTION}/{key}")) else {
+        return;
+    };
+    let (Ok(object), true) = (response.json(), response.status == 200) else {
+        return;
+    };
     history.add(Operation {
         key: key.to_owned(),
         kind: Kind::Read,
         started,
         finished: Some(Instant::now()),
         revision: revision(&response).ok(),
-        value: object["data"]["value"].as_str().unwrap_or_default().to_owned(),
+        value: object["data"]["value"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned(),
     });
 }

@@ -45,7 +45,12 @@ impl ThreeServers {
         let first = hosts.server(1, "s1", None)?;
         let api = RawClient::from_kubeconfig(&hosts.kubeconfig(1, "s1")?)?;
         let names = [1, 2, 3].map(|number| format!("s{number}"));
-        let mut cluster = ThreeServers { hosts, running: [Some(first), None, None], names, api };
+        let mut cluster = ThreeServers {
+            hosts,
+            running: [Some(first), None, None],
+            names,
+            api,
+        };
         for server in [2, 3] {
             cluster.join(server)?;
         }
@@ -71,10 +76,13 @@ impl ThreeServers {
     fn join(&mut self, server: usize) -> Result<()> {
         let other = (1..=3).find(|other| *other != server && self.running[other - 1].is_some());
         let other = other.context("no other server is running")?;
-        let token = self.hosts.token(other, &self.names[other - 1].clone(), true)?;
+        let token = self
+            .hosts
+            .token(other, &self.names[other - 1].clone(), true)?;
         let address = format!("{}:{PORT}", self.hosts.address(other));
         let name = self.names[server - 1].clone();
-        self.running[server - 1] = Some(self.hosts.server(server, &name, Some((&address, &token)))?);
+        self.running[server - 1] =
+            Some(self.hosts.server(server, &name, Some((&address, &token)))?);
         Ok(())
     }
 
@@ -82,10 +90,13 @@ impl ThreeServers {
     fn members(&self) -> Result<Vec<Value>> {
         let mut last = anyhow::anyhow!("no server is running");
         for server in 1..=3 {
-            match self.api(server).get("/orlop/v1/members").and_then(|response| {
-                ensure!(response.status == 200, "{}", response.text());
-                response.json()
-            }) {
+            match self
+                .api(server)
+                .get("/orlop/v1/members")
+                .and_then(|response| {
+                    ensure!(response.status == 200, "{}", response.text());
+                    response.json()
+                }) {
                 Ok(members) => return members.as_array().cloned().context("not a list"),
                 Err(error) => last = error,
             }
@@ -100,14 +111,21 @@ impl ThreeServers {
     pub fn leader_or_follower(&self, leading: bool) -> Result<usize> {
         eventually("there is a leader", || {
             let members = self.members()?;
-            let leader = members.iter().find(|member| member["leader"] == true).context("no leader")?;
+            let leader = members
+                .iter()
+                .find(|member| member["leader"] == true)
+                .context("no leader")?;
             let leader = self
                 .names
                 .iter()
                 .position(|name| leader["name"] == name.as_str())
                 .context("the leader has an unknown name")?
                 + 1;
-            if leading { Ok(leader) } else { Ok(leader % 3 + 1) }
+            if leading {
+                Ok(leader)
+            } else {
+                Ok(leader % 3 + 1)
+            }
         })
     }
 
@@ -119,7 +137,9 @@ impl ThreeServers {
         eventually("there are three voters and a leader", || {
             let members = self.members()?;
             let is_healthy = members.len() == 3
-                && members.iter().all(|one| one["role"] == "voter" && one["appliedIndex"].is_u64())
+                && members
+                    .iter()
+                    .all(|one| one["role"] == "voter" && one["appliedIndex"].is_u64())
                 && members.iter().any(|one| one["leader"] == true);
             ensure!(is_healthy, "{members:?}");
             Ok(())
@@ -136,7 +156,9 @@ impl ThreeServers {
                 .apis()
                 .iter()
                 .map(|api| {
-                    Ok(api.get("/api/v1/namespaces/default/configmaps?resourceVersion=0")?.json()?["items"]
+                    Ok(api
+                        .get("/api/v1/namespaces/default/configmaps?resourceVersion=0")?
+                        .json()?["items"]
                         .take())
                 })
                 .collect::<Result<Vec<Value>>>()?;
@@ -146,7 +168,9 @@ impl ThreeServers {
     }
 
     fn process(&mut self, server: usize) -> Result<Process> {
-        self.running[server - 1].take().context("the server is not running")
+        self.running[server - 1]
+            .take()
+            .context("the server is not running")
     }
 
     /// Kills a server.
@@ -170,7 +194,10 @@ impl ThreeServers {
     /// # Errors
     /// If it is not running.
     pub fn signal(&self, server: usize, signal: Signal) -> Result<()> {
-        self.running[server - 1].as_ref().context("the server is not running")?.signal(signal)
+        self.running[server - 1]
+            .as_ref()
+            .context("the server is not running")?
+            .signal(signal)
     }
 
     /// Number of leadership transfers because of a slow or full disk, from the server's metrics.
@@ -179,8 +206,12 @@ impl ThreeServers {
     /// If the metric is missing.
     pub fn leader_transfers(&self, server: usize) -> Result<u64> {
         let text = self.api(server).get("/metrics")?.text();
-        let line = text.lines().find_map(|line| line.strip_prefix("orlop_store_leader_transfers_total "));
-        Ok(line.with_context(|| format!("the metric is missing in: {text}"))?.parse()?)
+        let line = text
+            .lines()
+            .find_map(|line| line.strip_prefix("orlop_store_leader_transfers_total "));
+        Ok(line
+            .with_context(|| format!("the metric is missing in: {text}"))?
+            .parse()?)
     }
 
     /// Starts a stopped server with its existing data.
@@ -216,7 +247,12 @@ impl ThreeServers {
         let kubeconfig = self.hosts.kubeconfig(other, &self.names[other - 1])?;
         let kubeconfig = kubeconfig.to_string_lossy().into_owned();
         let name = &self.names[server - 1];
-        self.hosts.orlop_ok(other, &["member", "remove", name, "--kubeconfig", &kubeconfig]).map(|_| ())
+        self.hosts
+            .orlop_ok(
+                other,
+                &["member", "remove", name, "--kubeconfig", &kubeconfig],
+            )
+            .map(|_| ())
     }
 
     /// Waits until a server exits, and returns its output.
@@ -234,10 +270,22 @@ impl ThreeServers {
     /// # Errors
     /// If the server does not respond.
     pub fn config_maps(&self, server: usize) -> Result<Vec<String>> {
-        let list = self.api(server).get("/api/v1/namespaces/default/configmaps")?.json()?;
-        let name =
-            |item: &Value| format!("{} {}", item["metadata"]["name"], item["metadata"]["resourceVersion"]);
-        Ok(list["items"].as_array().context("not a list")?.iter().map(name).collect())
+        let list = self
+            .api(server)
+            .get("/api/v1/namespaces/default/configmaps")?
+            .json()?;
+        let name = |item: &Value| {
+            format!(
+                "{} {}",
+                item["metadata"]["name"], item["metadata"]["resourceVersion"]
+            )
+        };
+        Ok(list["items"]
+            .as_array()
+            .context("not a list")?
+            .iter()
+            .map(name)
+            .collect())
     }
 
     /// Runs `orlop member recover`: forces a new cluster with the data of this server. All servers must be stopped.
@@ -245,11 +293,29 @@ impl ThreeServers {
     /// # Errors
     /// If the command fails, or succeeds without `--force-new-cluster`.
     pub fn recover(&self, server: usize) -> Result<()> {
-        let dir = self.hosts.data_dir(&self.names[server - 1]).to_string_lossy().into_owned();
-        let unconfirmed = self.hosts.orlop(server, &["member", "recover", "--data-dir", &dir])?;
-        ensure!(!unconfirmed.status.success(), "member recover does not require --force-new-cluster");
+        let dir = self
+            .hosts
+            .data_dir(&self.names[server - 1])
+            .to_string_lossy()
+            .into_owned();
+        let unconfirmed = self
+            .hosts
+            .orlop(server, &["member", "recover", "--data-dir", &dir])?;
+        ensure!(
+            !unconfirmed.status.success(),
+            "member recover does not require --force-new-cluster"
+        );
         self.hosts
-            .orlop_ok(server, &["member", "recover", "--data-dir", &dir, "--force-new-cluster"])
+            .orlop_ok(
+                server,
+                &[
+                    "member",
+                    "recover",
+                    "--data-dir",
+                    &dir,
+                    "--force-new-cluster",
+                ],
+            )
             .map(|_| ())
     }
 
@@ -258,11 +324,21 @@ impl ThreeServers {
     /// # Errors
     /// If it does not exit, or its exit status is 0.
     pub fn expect_start_failure(&self, server: usize) -> Result<String> {
-        let dir = self.hosts.data_dir(&self.names[server - 1]).to_string_lossy().into_owned();
-        let mut process =
-            self.hosts.start(server, "refused", &["server", "--disable-agent", "--data-dir", &dir])?;
+        let dir = self
+            .hosts
+            .data_dir(&self.names[server - 1])
+            .to_string_lossy()
+            .into_owned();
+        let mut process = self.hosts.start(
+            server,
+            "refused",
+            &["server", "--disable-agent", "--data-dir", &dir],
+        )?;
         let status = process.wait_for_exit()?;
-        ensure!(!status.success(), "the exit status of a removed server is 0");
+        ensure!(
+            !status.success(),
+            "the exit status of a removed server is 0"
+        );
         Ok(process.output())
     }
 
@@ -280,10 +356,16 @@ impl ThreeServers {
     /// # Errors
     /// If the kernel rejects the change.
     pub fn block_outgoing(&self, server: usize, blocked: bool) -> Result<()> {
-        let others: Vec<Ipv4Addr> =
-            (1..=3).filter(|other| *other != server).map(|other| self.hosts.address(other)).collect();
+        let others: Vec<Ipv4Addr> = (1..=3)
+            .filter(|other| *other != server)
+            .map(|other| self.hosts.address(other))
+            .collect();
         let netns = self.hosts.netns(server).to_owned();
-        netns::within(&netns, move || others.iter().try_for_each(|other| netns::blackhole(*other, blocked)))
+        netns::within(&netns, move || {
+            others
+                .iter()
+                .try_for_each(|other| netns::blackhole(*other, blocked))
+        })
     }
 
     /// Moves the store of a stopped server to a small disk.
@@ -292,7 +374,10 @@ impl ThreeServers {
     /// If the files cannot be moved or the disk cannot be mounted.
     pub fn move_to_small_disk(&self, server: usize) -> Result<()> {
         let mount = format!("mount -t tmpfs -o {SMALL_DISK_SIZE} small store");
-        self.in_data_dir(server, &format!("{COPY_ASIDE}; {mount}; cp -a aside/. store; rm -r aside"))
+        self.in_data_dir(
+            server,
+            &format!("{COPY_ASIDE}; {mount}; cp -a aside/. store; rm -r aside"),
+        )
     }
 
     /// Fills the small disk of a server completely.
@@ -319,12 +404,16 @@ impl ThreeServers {
     /// # Errors
     /// If the files cannot be moved.
     pub fn move_from_small_disk(&self, server: usize) -> Result<()> {
-        self.in_data_dir(server, &format!("{COPY_ASIDE}; umount store; rm -r store; mv aside store"))
+        self.in_data_dir(
+            server,
+            &format!("{COPY_ASIDE}; umount store; rm -r store; mv aside store"),
+        )
     }
 
     /// Runs a shell script on the host of a server, in its data directory.
     fn in_data_dir(&self, server: usize, script: &str) -> Result<()> {
         let dir = self.hosts.data_dir(&self.names[server - 1]);
-        self.hosts.shell(server, &format!("cd {}; {script}", dir.display()))
+        self.hosts
+            .shell(server, &format!("cd {}; {script}", dir.display()))
     }
 }

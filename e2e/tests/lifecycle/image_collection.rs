@@ -31,8 +31,15 @@ struct Pushed {
 }
 
 /// Pushes an image or an index with these layers. Without a tag, it is pushed by its digest.
-fn push(repository: &Repository, tag: Option<&str>, layers: &[&[u8]], is_index: bool) -> Result<Pushed> {
-    let config = image::configuration(&json!({}), layers).to_string().into_bytes();
+fn push(
+    repository: &Repository,
+    tag: Option<&str>,
+    layers: &[&[u8]],
+    is_index: bool,
+) -> Result<Pushed> {
+    let config = image::configuration(&json!({}), layers)
+        .to_string()
+        .into_bytes();
     let mut blobs = BTreeSet::new();
     for blob in layers.iter().copied().chain([config.as_slice()]) {
         repository.push_blob(blob)?;
@@ -54,12 +61,18 @@ fn push(repository: &Repository, tag: Option<&str>, layers: &[&[u8]], is_index: 
 }
 
 fn check(repository: &Repository, reference: &str, image: &Pushed) -> Result<()> {
-    let manifest = repository.manifest(reference).with_context(|| format!("{reference} is lost"))?;
-    ensure!(digest(manifest.to_string().as_bytes()) == image.root, "{reference} is another image");
-    image
-        .blobs
-        .iter()
-        .try_for_each(|blob| repository.check_blob(blob).with_context(|| format!("{reference}: {blob}")))
+    let manifest = repository
+        .manifest(reference)
+        .with_context(|| format!("{reference} is lost"))?;
+    ensure!(
+        digest(manifest.to_string().as_bytes()) == image.root,
+        "{reference} is another image"
+    );
+    image.blobs.iter().try_for_each(|blob| {
+        repository
+            .check_blob(blob)
+            .with_context(|| format!("{reference}: {blob}"))
+    })
 }
 
 fn own_layer(pusher: usize, round: usize) -> Vec<u8> {
@@ -74,10 +87,19 @@ fn keep_pushing(repository: &Repository, pusher: usize) -> Result<BTreeMap<Strin
         let reused = format!("layer {} of client {pusher}", round % (5 + 4 * pusher));
         let tag = format!("client-{pusher}-{}", round % 2);
         let own = own_layer(pusher, round);
-        let pushed = push(repository, Some(&tag), &[reused.as_bytes(), &own], round % 3 == 0);
-        tags.insert(tag, pushed.with_context(|| format!("push {round} of client {pusher}"))?);
+        let pushed = push(
+            repository,
+            Some(&tag),
+            &[reused.as_bytes(), &own],
+            round % 3 == 0,
+        );
+        tags.insert(
+            tag,
+            pushed.with_context(|| format!("push {round} of client {pusher}"))?,
+        );
         std::thread::sleep(PAUSE);
-        tags.iter().try_for_each(|(tag, image)| check(repository, tag, image))?;
+        tags.iter()
+            .try_for_each(|(tag, image)| check(repository, tag, image))?;
     }
     Ok(tags)
 }
@@ -85,7 +107,10 @@ fn keep_pushing(repository: &Repository, pusher: usize) -> Result<BTreeMap<Strin
 /// Returns the number of files of each blob on all nodes.
 fn copies(dir: &ClusterDir) -> BTreeMap<String, usize> {
     let mut copies = BTreeMap::new();
-    for name in NODES.iter().flat_map(|node| names_in(&blobs_dir(dir, node))) {
+    for name in NODES
+        .iter()
+        .flat_map(|node| names_in(&blobs_dir(dir, node)))
+    {
         *copies.entry(format!("sha256:{name}")).or_default() += 1;
     }
     copies
@@ -101,24 +126,43 @@ pub fn pushes_during_collection() -> Result<()> {
 
     let tagged = push(repository, Some("old"), &[b"only a tag needs it"], true)?;
     let untagged = push(repository, None, &[b"only a pod template needs it"], true)?;
-    let spec =
-        pod("kept", &format!("cluster.local/shop/app@{}", untagged.root), "node-1", "true")["spec"].clone();
+    let spec = pod(
+        "kept",
+        &format!("cluster.local/shop/app@{}", untagged.root),
+        "node-1",
+        "true",
+    )["spec"]
+        .clone();
     let template = json!({"apiVersion": "v1", "kind": "PodTemplate", "metadata": {"name": "kept"}, "template": {"spec": spec}});
     kubectl.apply(&template.to_string())?;
-    let mut roots = BTreeMap::from([("old".to_owned(), tagged), (untagged.root.clone(), untagged)]);
+    let mut roots = BTreeMap::from([
+        ("old".to_owned(), tagged),
+        (untagged.root.clone(), untagged),
+    ]);
 
     std::thread::scope(|scope| {
-        let pushers =
-            Vec::from_iter((0..PUSHERS).map(|pusher| scope.spawn(move || keep_pushing(repository, pusher))));
+        let pushers = Vec::from_iter(
+            (0..PUSHERS).map(|pusher| scope.spawn(move || keep_pushing(repository, pusher))),
+        );
         for pusher in pushers {
-            roots.extend(pusher.join().map_err(|_| anyhow!("a client has panicked"))??);
+            roots.extend(
+                pusher
+                    .join()
+                    .map_err(|_| anyhow!("a client has panicked"))??,
+            );
         }
         anyhow::Ok(())
     })?;
-    ensure!(!copies(&dir).contains_key(&digest(&own_layer(0, 0))), "nothing was deleted during the pushes");
+    ensure!(
+        !copies(&dir).contains_key(&digest(&own_layer(0, 0))),
+        "nothing was deleted during the pushes"
+    );
 
-    let needed: BTreeMap<String, usize> =
-        roots.values().flat_map(|it| &it.blobs).map(|blob| (blob.clone(), 2)).collect();
+    let needed: BTreeMap<String, usize> = roots
+        .values()
+        .flat_map(|it| &it.blobs)
+        .map(|blob| (blob.clone(), 2))
+        .collect();
     eventually_within(
         COLLECTION_TIMEOUT,
         "the nodes have two copies of what is needed, and nothing else",
@@ -128,6 +172,8 @@ pub fn pushes_during_collection() -> Result<()> {
             Ok(())
         },
     )?;
-    roots.iter().try_for_each(|(reference, image)| check(repository, reference, image))?;
+    roots
+        .iter()
+        .try_for_each(|(reference, image)| check(repository, reference, image))?;
     cluster.stop(Signal::SIGTERM)
 }

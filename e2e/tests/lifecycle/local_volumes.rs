@@ -43,7 +43,8 @@ pub fn start(dir: &ClusterDir) -> Result<(Cluster, Kubectl)> {
 
 /// Creates a claim, and a pod with the same name that has its volume at `/data`. `spec` has further fields of the claim.
 fn create_pod_with_claim(kubectl: &Kubectl, name: &str, size: &str, mut spec: Value) -> Result<()> {
-    let mut container = json!({"name": "main", "image": "orlop.dev/e2e-tool:v1", "args": ["await-sigterm"]});
+    let mut container =
+        json!({"name": "main", "image": "orlop.dev/e2e-tool:v1", "args": ["await-sigterm"]});
     match spec["volumeMode"] == "Block" {
         true => container["volumeDevices"] = json!([{"name": "data", "devicePath": "/data"}]),
         false => container["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]),
@@ -51,10 +52,12 @@ fn create_pod_with_claim(kubectl: &Kubectl, name: &str, size: &str, mut spec: Va
     spec["accessModes"] = json!(["ReadWriteOnce"]);
     spec["resources"] = json!({"requests": {"storage": size}});
     let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": name}});
-    let pod = json!({"containers": [container], "volumes": [volume], "terminationGracePeriodSeconds": 1});
+    let pod =
+        json!({"containers": [container], "volumes": [volume], "terminationGracePeriodSeconds": 1});
     for (kind, spec) in [("PersistentVolumeClaim", spec), ("Pod", pod)] {
         kubectl.apply(
-            &json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "spec": spec}).to_string(),
+            &json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "spec": spec})
+                .to_string(),
         )?;
     }
     Ok(())
@@ -75,7 +78,8 @@ fn fill(kubectl: &Kubectl, pod: &str, path: &str) -> Result<u64> {
 /// Returns the files of the volumes and snapshots on all nodes.
 pub fn files(dir: &ClusterDir) -> Result<Vec<PathBuf>> {
     let nodes = std::fs::read_dir(dir.data_dir().join("nodes"))?.flatten();
-    let dirs = nodes.flat_map(|node| ["local-volumes", "local-snapshots"].map(|dir| node.path().join(dir)));
+    let dirs = nodes
+        .flat_map(|node| ["local-volumes", "local-snapshots"].map(|dir| node.path().join(dir)));
     let entries = dirs.filter_map(|dir| std::fs::read_dir(dir).ok()).flatten();
     Ok(entries.flatten().map(|entry| entry.path()).collect())
 }
@@ -88,14 +92,20 @@ pub fn data_survives_kills() -> Result<()> {
     kubectl.apply(DATABASE)?;
     let check_then_write = |kubectl: &Kubectl, expected: &str, next: &str| -> Result<()> {
         let found = exec(kubectl, "db-0", &["cat", "/data/row"])?;
-        ensure!(found == expected, "the volume has {found:?} instead of {expected:?}");
+        ensure!(
+            found == expected,
+            "the volume has {found:?} instead of {expected:?}"
+        );
         exec(kubectl, "db-0", &["write", "/data/row", next]).map(drop)
     };
     exec(&kubectl, "db-0", &["write", "/data/row", "before the pod"])?;
     kubectl.ok(&["delete", "pod", "db-0", "--force", "--grace-period=0"])?;
     check_then_write(&kubectl, "before the pod", "before the agent")?;
 
-    kill(Pid::from_raw(child_of(cluster.pid(), "agent")?), Signal::SIGKILL)?;
+    kill(
+        Pid::from_raw(child_of(cluster.pid(), "agent")?),
+        Signal::SIGKILL,
+    )?;
     kubectl.ok(&["delete", "pod", "db-0"])?;
     check_then_write(&kubectl, "before the agent", "before the cluster")?;
     create_pod_with_claim(&kubectl, "device", "16Mi", json!({"volumeMode": "Block"}))?;
@@ -136,9 +146,14 @@ pub fn limited_expanded_copied_and_deleted() -> Result<()> {
         r#"{"spec": {"resources": {"requests": {"storage": "64Mi"}}}}"#,
     ])?;
     eventually("the file is expanded", || {
-        let status =
-            kubectl.path("pvc/data-db-0", "{.status.allocatedResourceStatuses} {.status.capacity}")?;
-        ensure!(status.contains("NodeResize") || status.contains("64Mi"), "{status}");
+        let status = kubectl.path(
+            "pvc/data-db-0",
+            "{.status.allocatedResourceStatuses} {.status.capacity}",
+        )?;
+        ensure!(
+            status.contains("NodeResize") || status.contains("64Mi"),
+            "{status}"
+        );
         Ok(())
     })?;
     // Not every host lets a mounted file system grow.
@@ -155,8 +170,14 @@ pub fn limited_expanded_copied_and_deleted() -> Result<()> {
     eventually("the claim that is too large is refused", || {
         let events = kubectl.ok(&["get", "events", "--field-selector=involvedObject.name=huge"])?;
         // The second message is that of a node which had not reported its space yet.
-        let messages = ["node(s) did not have enough free storage", "cannot create the volume on node"];
-        ensure!(messages.iter().any(|message| events.contains(message)), "{events}");
+        let messages = [
+            "node(s) did not have enough free storage",
+            "cannot create the volume on node",
+        ];
+        ensure!(
+            messages.iter().any(|message| events.contains(message)),
+            "{events}"
+        );
         Ok(())
     })?;
     ensure!(kubectl.path("pvc/huge", "{.status.phase}")? == "Pending");
@@ -164,7 +185,11 @@ pub fn limited_expanded_copied_and_deleted() -> Result<()> {
     for file in files(&dir)? {
         eventually("the file is fully allocated", || {
             let metadata = file.metadata().context("reading a volume")?;
-            ensure!(metadata.blocks() * 512 >= metadata.len(), "{} has holes", file.display());
+            ensure!(
+                metadata.blocks() * 512 >= metadata.len(),
+                "{} has holes",
+                file.display()
+            );
             Ok(())
         })?;
     }
@@ -181,7 +206,10 @@ pub fn limited_expanded_copied_and_deleted() -> Result<()> {
     eventually("all volumes are deleted", || {
         let volumes = kubectl.ok(&["get", "pv", "-o=name"])?;
         let files = files(&dir)?;
-        ensure!(volumes.is_empty() && files.is_empty(), "{volumes} {files:?}");
+        ensure!(
+            volumes.is_empty() && files.is_empty(),
+            "{volumes} {files:?}"
+        );
         Ok(())
     })?;
     cluster.stop(Signal::SIGTERM)
@@ -211,9 +239,24 @@ pub fn restored_from_a_snapshot() -> Result<()> {
     const GROUP: &str = "snapshot.storage.k8s.io";
     let dir = ClusterDir::new(2)?;
     let (cluster, kubectl) = start(&dir)?;
-    kubectl.apply(&schemaless_crd(GROUP, "VolumeSnapshotClass", "volumesnapshotclasses", "Cluster"))?;
-    kubectl.apply(&schemaless_crd(GROUP, "VolumeSnapshotContent", "volumesnapshotcontents", "Cluster"))?;
-    kubectl.apply(&schemaless_crd(GROUP, "VolumeSnapshot", "volumesnapshots", "Namespaced"))?;
+    kubectl.apply(&schemaless_crd(
+        GROUP,
+        "VolumeSnapshotClass",
+        "volumesnapshotclasses",
+        "Cluster",
+    ))?;
+    kubectl.apply(&schemaless_crd(
+        GROUP,
+        "VolumeSnapshotContent",
+        "volumesnapshotcontents",
+        "Cluster",
+    ))?;
+    kubectl.apply(&schemaless_crd(
+        GROUP,
+        "VolumeSnapshot",
+        "volumesnapshots",
+        "Namespaced",
+    ))?;
     kubectl.apply(DATABASE)?;
     exec(&kubectl, "db-0", &["write", "/data/row", "before"])?;
     missing_file_is_explained(&dir, &kubectl)?;
@@ -222,10 +265,15 @@ pub fn restored_from_a_snapshot() -> Result<()> {
         "spec": {"source": {"persistentVolumeClaimName": "data-db-0"}},
     });
     kubectl.apply(&snapshot.to_string())?;
-    kubectl.until("volumesnapshot/first", "{.status.readyToUse} {.status.restoreSize}", "true 32Mi")?;
+    kubectl.until(
+        "volumesnapshot/first",
+        "{.status.readyToUse} {.status.restoreSize}",
+        "true 32Mi",
+    )?;
     exec(&kubectl, "db-0", &["write", "/data/row", "after"])?;
 
-    let source = json!({"dataSource": {"apiGroup": GROUP, "kind": "VolumeSnapshot", "name": "first"}});
+    let source =
+        json!({"dataSource": {"apiGroup": GROUP, "kind": "VolumeSnapshot", "name": "first"}});
     create_pod_with_claim(&kubectl, "restored", "48Mi", source)?;
     ensure!(exec(&kubectl, "restored", &["cat", "/data/row"])? == "before");
     ensure!(files(&dir)?.len() == 3);

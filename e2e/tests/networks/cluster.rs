@@ -51,7 +51,15 @@ pub struct Cluster {
 impl Plan {
     /// Describes a cluster with one server, no flags, and only direct paths.
     pub const fn new(sites: &'static str, agents: &'static [&'static str]) -> Plan {
-        Plan { sites, servers: &[], agents, relayed: &[], plain: &[], flags: "", cluster_flags: "" }
+        Plan {
+            sites,
+            servers: &[],
+            agents,
+            relayed: &[],
+            plain: &[],
+            flags: "",
+            cluster_flags: "",
+        }
     }
 
     pub fn nodes(&self) -> Vec<&'static str> {
@@ -78,7 +86,8 @@ impl Plan {
             missed_limits: RefCell::default(),
         };
         let outcome = cluster.start().and_then(|()| test(&cluster));
-        outcome.map_err(|error| anyhow::anyhow!("{}: {error:#}\n{}", self.sites, cluster.logs()))?;
+        outcome
+            .map_err(|error| anyhow::anyhow!("{}: {error:#}\n{}", self.sites, cluster.logs()))?;
         let missed = cluster.missed_limits.take();
         ensure!(missed.is_empty(), "{}", missed.join("\n"));
         Ok(())
@@ -111,14 +120,23 @@ impl Cluster {
 
     fn join_flags(&self, host: &str, token_flags: &str) -> Result<String> {
         let command = self.orlop(&format!("token create {token_flags}"))?;
-        let flag = |name| command.split_whitespace().skip_while(|word| *word != name).nth(1);
-        let (addresses, token) = flag("--join").zip(flag("--token")).context("no join command")?;
+        let flag = |name| {
+            command
+                .split_whitespace()
+                .skip_while(|word| *word != name)
+                .nth(1)
+        };
+        let (addresses, token) = flag("--join")
+            .zip(flag("--token"))
+            .context("no join command")?;
         let server = self.lab.location("a")?;
         let joining = self.lab.location(host)?;
         // A server behind 1:1 NAT cannot know its public address.
-        let public =
-            server.public.filter(|_| server.public != server.address && server.router != joining.router);
-        let addresses = public.map_or_else(|| addresses.to_owned(), |address| format!("{address}:6443"));
+        let public = server
+            .public
+            .filter(|_| server.public != server.address && server.router != joining.router);
+        let addresses =
+            public.map_or_else(|| addresses.to_owned(), |address| format!("{address}:6443"));
         Ok(format!("--join {addresses} --token {token}"))
     }
 
@@ -144,7 +162,9 @@ impl Cluster {
     }
 
     pub fn status(&self) -> Result<NetworkStatus> {
-        Ok(serde_json::from_str(&self.orlop(&format!("get --raw {}", overlay::status::PATH))?)?)
+        Ok(serde_json::from_str(
+            &self.orlop(&format!("get --raw {}", overlay::status::PATH))?,
+        )?)
     }
 
     /// Waits until all nodes report the paths of the plan.
@@ -153,7 +173,8 @@ impl Cluster {
         eventually("all paths are as expected", || {
             let status = self.status()?;
             for (from, to) in pairs(&nodes) {
-                let is_in = |list: &[[&str; 2]]| list.contains(&[from, to]) || list.contains(&[to, from]);
+                let is_in =
+                    |list: &[[&str; 2]]| list.contains(&[from, to]) || list.contains(&[to, from]);
                 let path = path(&status, from, to)?;
                 let is_expected = match path {
                     PathKind::Direct { .. } => !is_in(self.plan.plain),
@@ -169,25 +190,40 @@ impl Cluster {
 
     /// Starts echo servers in the pods, and creates a Service for them.
     pub fn pods(&self) -> Result<Pods> {
-        let ports = ["TCP", "UDP"].map(|it| json!({"name": it.to_lowercase(), "protocol": it, "port": PORT}));
+        let ports = ["TCP", "UDP"]
+            .map(|it| json!({"name": it.to_lowercase(), "protocol": it, "port": PORT}));
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "lab"},
             "spec": {"selector": {"app": "lab"}, "ipFamilyPolicy": "PreferDualStack", "ports": ports}});
-        self.lab.run("a", &format!("echo '{service}' | orlop apply -f -"))?;
-        let service = self.orlop("get service lab -o 'jsonpath={.spec.clusterIP}'")?.trim().parse()?;
+        self.lab
+            .run("a", &format!("echo '{service}' | orlop apply -f -"))?;
+        let service = self
+            .orlop("get service lab -o 'jsonpath={.spec.clusterIP}'")?
+            .trim()
+            .parse()?;
         let list: Value = serde_json::from_str(&self.orlop("get pods -l app=lab -o json")?)?;
         let mut all = Vec::new();
         let mut resolver = String::new();
         for node in self.plan.nodes() {
-            let pod =
-                list["items"].as_array().into_iter().flatten().find(|it| it["spec"]["nodeName"] == node);
-            let address =
-                pod.and_then(|it| it["status"]["podIP"].as_str()).context("no pod with an address")?;
+            let pod = list["items"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .find(|it| it["spec"]["nodeName"] == node);
+            let address = pod
+                .and_then(|it| it["status"]["podIP"].as_str())
+                .context("no pod with an address")?;
             let process = self.lab.process(node, "environ", "LAB_POD=1")?;
             resolver = std::fs::read_to_string(process.join("root/etc/resolv.conf"))?;
             all.push(Pod::serve(node, address.parse()?, process.join("ns/net"))?);
         }
-        let dns = resolver.lines().find_map(|line| line.strip_prefix("nameserver "));
-        let pods = Pods { all, service, dns: dns.context("pods have no name server")?.parse()? };
+        let dns = resolver
+            .lines()
+            .find_map(|line| line.strip_prefix("nameserver "));
+        let pods = Pods {
+            all,
+            service,
+            dns: dns.context("pods have no name server")?.parse()?,
+        };
         for pod in &pods.all {
             eventually("the Service and its name work", || pods.request(pod))?;
         }
@@ -196,7 +232,10 @@ impl Cluster {
 
     /// Prints a duration. In a measurement, the test fails at its end if that is above the limit.
     pub fn record(&self, what: &str, duration: Duration, limit_seconds: u64) {
-        let line = format!("{}: {what}: {duration:.2?} (limit: {limit_seconds} s)", self.plan.sites);
+        let line = format!(
+            "{}: {what}: {duration:.2?} (limit: {limit_seconds} s)",
+            self.plan.sites
+        );
         eprintln!("{line}");
         if self.is_measured && duration > Duration::from_secs(limit_seconds) {
             self.missed_limits.borrow_mut().push(line);
@@ -209,8 +248,11 @@ impl Cluster {
              -exec tail -v -n {LOG_LINES} {{}} +"
         );
         let text = |result: Result<String>| result.unwrap_or_else(|error| format!("{error:#}"));
-        let logs =
-            self.plan.nodes().into_iter().map(|it| format!("--- {it}\n{}", text(self.lab.run(it, &script))));
+        let logs = self
+            .plan
+            .nodes()
+            .into_iter()
+            .map(|it| format!("--- {it}\n{}", text(self.lab.run(it, &script))));
         let status = text(self.orlop(&format!("get --raw {}", overlay::status::PATH)));
         logs.chain([status]).collect::<Vec<_>>().join("\n")
     }
@@ -218,13 +260,22 @@ impl Cluster {
 
 /// Returns all ordered pairs of different hosts.
 pub fn pairs<'a>(hosts: &[&'a str]) -> Vec<(&'a str, &'a str)> {
-    let all = hosts.iter().flat_map(|from| hosts.iter().map(move |to| (*from, *to)));
+    let all = hosts
+        .iter()
+        .flat_map(|from| hosts.iter().map(move |to| (*from, *to)));
     all.filter(|(from, to)| from != to).collect()
 }
 
 /// Returns the path that one node reports to another.
 pub fn path(status: &NetworkStatus, from: &str, to: &str) -> Result<PathKind> {
-    let report = status.hosts.iter().find(|host| host.name == from).and_then(|host| host.current_report());
+    let report = status
+        .hosts
+        .iter()
+        .find(|host| host.name == from)
+        .and_then(|host| host.current_report());
     let peer = report.and_then(|report| report.peers.iter().find(|peer| peer.name == to));
-    Ok(peer.with_context(|| format!("{from} reports no path to {to}"))?.path.clone())
+    Ok(peer
+        .with_context(|| format!("{from} reports no path to {to}"))?
+        .path
+        .clone())
 }

@@ -56,14 +56,24 @@ struct Transfer {
 }
 
 pub fn compare() -> Result<()> {
-    let program = std::env::var(VARIABLE).with_context(|| format!("{VARIABLE} must name wireguard-go"))?;
+    let program =
+        std::env::var(VARIABLE).with_context(|| format!("{VARIABLE} must name wireguard-go"))?;
     Plan::new("a=public b=public", &["b"]).run(|cluster| {
         let lab = &cluster.lab;
-        let address = cluster.status()?.hosts[0].addresses[0].to_string().parse()?;
+        let address = cluster.status()?.hosts[0].addresses[0]
+            .to_string()
+            .parse()?;
         let processes = [lab.wireguard_process("a")?, lab.wireguard_process("b")?];
         std::thread::sleep(Duration::from_secs(10));
         let memory = megabytes(&processes[1])?;
-        let tunnels = [Tunnel { name: "orlop", address, processes }, wireguard_go(lab, &program)?];
+        let tunnels = [
+            Tunnel {
+                name: "orlop",
+                address,
+                processes,
+            },
+            wireguard_go(lab, &program)?,
+        ];
 
         let mut transfers = [Vec::new(), Vec::new()];
         for _ in 0..ROUNDS {
@@ -75,9 +85,18 @@ pub fn compare() -> Result<()> {
         let [own, other] = transfers.map(|transfers| Transfer::median(&transfers));
         let comparison = format!("{own}; wireguard-go: {other}");
         eprintln!("medians: {comparison}. Idle: {memory:.1} MB");
-        ensure!(own.cpu_seconds <= other.cpu_seconds, "too much CPU time: {comparison}");
-        ensure!(own.gigabits_per_second >= other.gigabits_per_second, "too slow: {comparison}");
-        ensure!(memory <= MAX_IDLE_MEGABYTES, "the idle process has {memory:.1} MB");
+        ensure!(
+            own.cpu_seconds <= other.cpu_seconds,
+            "too much CPU time: {comparison}"
+        );
+        ensure!(
+            own.gigabits_per_second >= other.gigabits_per_second,
+            "too slow: {comparison}"
+        );
+        ensure!(
+            memory <= MAX_IDLE_MEGABYTES,
+            "the idle process has {memory:.1} MB"
+        );
         Ok(())
     })
 }
@@ -114,7 +133,9 @@ impl Tunnel {
     /// Sends 1 GB by TCP from `b` to `a`.
     fn transfer(&self, lab: &Lab) -> Result<Transfer> {
         let address = self.address;
-        let listener = netns::within(&lab.netns("a")?, move || Ok(TcpListener::bind((address, PORT))?))?;
+        let listener = netns::within(&lab.netns("a")?, move || {
+            Ok(TcpListener::bind((address, PORT))?)
+        })?;
         let mut sender = traffic::connect(&lab.netns("b")?, address, default_timeout())?;
         let (mut receiver, _) = listener.accept()?;
         receiver.set_read_timeout(Some(default_timeout()))?;
@@ -122,12 +143,18 @@ impl Tunnel {
         let started = Instant::now();
         let mut megabyte = vec![0; 1_000_000];
         let zeros = megabyte.clone();
-        let sending = std::thread::spawn(move || (0..1000).try_for_each(|_| sender.write_all(&zeros)));
+        let sending =
+            std::thread::spawn(move || (0..1000).try_for_each(|_| sender.write_all(&zeros)));
         (0..1000).try_for_each(|_| receiver.read_exact(&mut megabyte))?;
-        sending.join().map_err(|_| anyhow!("the sender has panicked"))??;
+        sending
+            .join()
+            .map_err(|_| anyhow!("the sender has panicked"))??;
 
         let gigabits_per_second = 8.0 / started.elapsed().as_secs_f64();
-        let transfer = Transfer { cpu_seconds: self.cpu_seconds()? - before, gigabits_per_second };
+        let transfer = Transfer {
+            cpu_seconds: self.cpu_seconds()? - before,
+            gigabits_per_second,
+        };
         eprintln!("{}: {transfer}", self.name);
         Ok(transfer)
     }
@@ -137,7 +164,14 @@ impl Tunnel {
         for process in &self.processes {
             let stat = std::fs::read_to_string(process.join("stat"))?;
             // The fields utime and stime.
-            for field in stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(11).take(2) {
+            for field in stat
+                .rsplit(") ")
+                .next()
+                .unwrap_or_default()
+                .split(' ')
+                .skip(11)
+                .take(2)
+            {
                 ticks += field.parse::<f64>()?;
             }
         }
@@ -148,7 +182,14 @@ impl Tunnel {
 fn wireguard_go(lab: &Lab, program: &str) -> Result<Tunnel> {
     let start = |[host, address, private_key, _]: [&str; 4],
                  [peer, peer_address, _, public_key]: [&str; 4]| {
-        lab.command(&["start", host, "wireguard-go", program, "--foreground", "wg0"])?;
+        lab.command(&[
+            "start",
+            host,
+            "wireguard-go",
+            program,
+            "--foreground",
+            "wg0",
+        ])?;
         let socket = lab.init(host)?.join("root/run/wireguard/wg0.sock");
         let mut control = eventually("wireguard-go listens", || Ok(UnixStream::connect(&socket)?))?;
         let endpoint = lab.location(peer)?.public.context("no IPv4 address")?;
@@ -159,18 +200,31 @@ fn wireguard_go(lab: &Lab, program: &str) -> Result<Tunnel> {
         )?;
         let mut response = [0; 8];
         control.read_exact(&mut response)?;
-        ensure!(&response == b"errno=0\n", "wireguard-go: {}", String::from_utf8_lossy(&response));
-        lab.run(host, &format!("ip addr add {address}/30 dev wg0; ip link set wg0 up"))?;
+        ensure!(
+            &response == b"errno=0\n",
+            "wireguard-go: {}",
+            String::from_utf8_lossy(&response)
+        );
+        lab.run(
+            host,
+            &format!("ip addr add {address}/30 dev wg0; ip link set wg0 up"),
+        )?;
         let pid = lab.run(host, "cat \"$LAB_DIR/$(hostname)/wireguard-go.pid\"")?;
         Ok(lab.init(host)?.join("root/proc").join(pid.trim()))
     };
     let processes = [start(ENDS[0], ENDS[1])?, start(ENDS[1], ENDS[0])?];
-    Ok(Tunnel { name: "wireguard-go", address: ENDS[0][1].parse()?, processes })
+    Ok(Tunnel {
+        name: "wireguard-go",
+        address: ENDS[0][1].parse()?,
+        processes,
+    })
 }
 
 /// Returns the proportional set size of a process: it shares the pages of its executable with the agent.
 fn megabytes(process: &Path) -> Result<f64> {
     let sizes = std::fs::read_to_string(process.join("smaps_rollup"))?;
-    let size = sizes.lines().find_map(|line| line.strip_prefix("Pss:")?.strip_suffix("kB"));
+    let size = sizes
+        .lines()
+        .find_map(|line| line.strip_prefix("Pss:")?.strip_suffix("kB"));
     Ok(size.context("no Pss")?.trim().parse::<f64>()? * 1024.0 / 1e6)
 }

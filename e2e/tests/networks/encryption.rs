@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use formats::cidr::IpFamily;
 use e2e::netns;
 use e2e::wait::eventually;
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
+use formats::cidr::IpFamily;
+use nix::sys::socket::{
+    AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt,
+};
 use parking_lot::Mutex;
 use preconditions::timeouts::default_timeout;
 
@@ -39,7 +41,12 @@ struct Capture {
 impl Capture {
     fn start(cluster: &Cluster, machine: &str) -> Result<Capture> {
         let netns = cluster.lab.netns(machine)?;
-        let socket = open(&netns, AddressFamily::Packet, SockType::Datagram, SockProtocol::EthAll)?;
+        let socket = open(
+            &netns,
+            AddressFamily::Packet,
+            SockType::Datagram,
+            SockProtocol::EthAll,
+        )?;
         setsockopt(&socket, sockopt::RcvBufForce, &(32 << 20))?;
         socket.set_read_timeout(Some(Duration::from_millis(200)))?;
         let packets = Arc::new(Mutex::new(Vec::new()));
@@ -51,7 +58,11 @@ impl Capture {
             }
             Ok(())
         });
-        Ok(Capture { packets, netns, _thread: thread })
+        Ok(Capture {
+            packets,
+            netns,
+            _thread: thread,
+        })
     }
 
     /// Returns all packets up to now.
@@ -61,7 +72,10 @@ impl Capture {
         eventually("the capture is complete", || {
             socket.send_to(END, socket.local_addr()?)?;
             let mut packets = self.packets.lock();
-            ensure!(packets.iter().any(|packet| packet.ends_with(END)), "the last packet is missing");
+            ensure!(
+                packets.iter().any(|packet| packet.ends_with(END)),
+                "the last packet is missing"
+            );
             Ok(std::mem::take(&mut *packets))
         })
     }
@@ -75,14 +89,25 @@ pub fn neighbour() -> Result<()> {
 
 pub fn trusted_networks() -> Result<()> {
     let segment = Plan::new("a,b=public c=public", &["b", "c"]);
-    let segment = Plan { flags: "--trusted-network 203.0.113.16/28", plain: &[["a", "b"]], ..segment };
+    let segment = Plan {
+        flags: "--trusted-network 203.0.113.16/28",
+        plain: &[["a", "b"]],
+        ..segment
+    };
     segment.run(|cluster| {
         let pods = cluster.pods()?;
-        ensure!(sees_clear_text(cluster, &pods, "a-router")?, "the trusted network has no clear text");
+        ensure!(
+            sees_clear_text(cluster, &pods, "a-router")?,
+            "the trusted network has no clear text"
+        );
         check_no_clear_text(cluster, &pods, "internet")
     })?;
     // The network drops packets with the addresses of pods, so the probes for plain routes fail.
-    Plan { flags: "--trusted-network 172.31.0.0/24", ..topologies::VPC }.run(|cluster| {
+    Plan {
+        flags: "--trusted-network 172.31.0.0/24",
+        ..topologies::VPC
+    }
+    .run(|cluster| {
         std::thread::sleep(Duration::from_secs(15));
         cluster.wait_for_paths()?;
         check_no_clear_text(cluster, &cluster.pods()?, "a-router")
@@ -91,17 +116,30 @@ pub fn trusted_networks() -> Result<()> {
 
 /// Checks that `machine` cannot read what pods send to each other.
 pub fn check_no_clear_text(cluster: &Cluster, pods: &Pods, machine: &str) -> Result<()> {
-    ensure!(!sees_clear_text(cluster, pods, machine)?, "{machine} sees clear text");
-    ensure!(sees_clear_text(cluster, pods, "a")?, "the capture misses the clear text inside a node");
+    ensure!(
+        !sees_clear_text(cluster, pods, machine)?,
+        "{machine} sees clear text"
+    );
+    ensure!(
+        sees_clear_text(cluster, pods, "a")?,
+        "the capture misses the clear text inside a node"
+    );
     Ok(())
 }
 
 fn sees_clear_text(cluster: &Cluster, pods: &Pods, machine: &str) -> Result<bool> {
     let capture = Capture::start(cluster, machine)?;
     for (from, to) in pairs(&cluster.plan.nodes()) {
-        traffic::echo(&traffic::connect(&pods.on(from)?.netns, pods.on(to)?.address, default_timeout())?)?;
+        traffic::echo(&traffic::connect(
+            &pods.on(from)?.netns,
+            pods.on(to)?.address,
+            default_timeout(),
+        )?)?;
     }
-    Ok(capture.finish()?.iter().any(|packet| contains(packet, SECRET)))
+    Ok(capture
+        .finish()?
+        .iter()
+        .any(|packet| contains(packet, SECRET)))
 }
 
 /// Sends forged and replayed packets to node `a` from a machine on its link, and checks that none has an effect.
@@ -112,7 +150,11 @@ pub fn check_forgery(cluster: &Cluster, pods: &Pods, neighbour: &str) -> Result<
     let address = |host| lab.location(host)?.public.context("no IPv4 address");
     let node = address("a")?;
     let peer_node = address("b")?;
-    let targets = [(ipv4(pod.address)?, PORT), (ipv4(pods.service)?, PORT), (ipv4(pods.dns)?, 53)];
+    let targets = [
+        (ipv4(pod.address)?, PORT),
+        (ipv4(pods.service)?, PORT),
+        (ipv4(pods.dns)?, 53),
+    ];
     let peer_address = ipv4(peer.address)?;
     let forge = |from, (to, port)| {
         udp_packet(
@@ -122,13 +164,20 @@ pub fn check_forgery(cluster: &Cluster, pods: &Pods, neighbour: &str) -> Result<
         )
     };
     let own = Receiver::start(&lab.netns(neighbour)?)?;
-    let received =
-        || -> Vec<_> { pods.all.iter().flat_map(|it| it.receiver.take()).chain(own.take()).collect() };
+    let received = || -> Vec<_> {
+        pods.all
+            .iter()
+            .flat_map(|it| it.receiver.take())
+            .chain(own.take())
+            .collect()
+    };
 
     // The same packets are noticed if a pod sends them.
     for target in targets {
         send(&peer.netns, &[forge(peer_address, target)], 1)?;
-        eventually(&format!("a packet to {target:?} is noticed"), || received().pop().context("none"))?;
+        eventually(&format!("a packet to {target:?} is noticed"), || {
+            received().pop().context("none")
+        })?;
     }
 
     let messages = genuine_messages(cluster, pods, peer_node, node)?;
@@ -137,30 +186,62 @@ pub fn check_forgery(cluster: &Cluster, pods: &Pods, neighbour: &str) -> Result<
         socket.connect((node, PORT))?;
         ipv4(socket.local_addr()?.ip())?
     };
-    let overlay_addresses = cluster.status()?.hosts.into_iter().flat_map(|host| host.addresses);
+    let overlay_addresses = cluster
+        .status()?
+        .hosts
+        .into_iter()
+        .flat_map(|host| host.addresses);
     let mut sources = vec![own_address, peer_node, peer_address, ipv4(pod.address)?];
-    sources.extend(overlay_addresses.filter_map(|address| address.to_string().parse::<Ipv4Addr>().ok()));
-    let plain: Vec<_> = sources.iter().flat_map(|from| targets.map(|to| forge(*from, to))).collect();
+    sources.extend(
+        overlay_addresses.filter_map(|address| address.to_string().parse::<Ipv4Addr>().ok()),
+    );
+    let plain: Vec<_> = sources
+        .iter()
+        .flat_map(|from| targets.map(|to| forge(*from, to)))
+        .collect();
     let inner = forge(peer_address, targets[0]);
     let tunnelled = forged_messages(&messages, &inner, [peer_node, own_address], node);
 
-    let routes = |verb| targets.map(|(to, _)| format!("ip route {verb} {to} via {node}")).join("; ");
+    let routes = |verb| {
+        targets
+            .map(|(to, _)| format!("ip route {verb} {to} via {node}"))
+            .join("; ")
+    };
     let flows = pods.flows(&[("b", "a")])?;
     let arrivals = Capture::start(cluster, "a")?;
     lab.run(neighbour, &routes("add"))?;
     send(&lab.netns(neighbour)?, &plain, FORGED_PACKETS / 2)?;
     send(&lab.netns(neighbour)?, &tunnelled, FORGED_PACKETS / 2)?;
-    cluster.record("longest gap during forgery", traffic::longest_gap(&flows)?, 1);
+    cluster.record(
+        "longest gap during forgery",
+        traffic::longest_gap(&flows)?,
+        1,
+    );
     // The name server has handled all earlier queries when it responds.
     pods.request(pod)?;
     lab.run(neighbour, &routes("del"))?;
 
     let accepted = received();
-    ensure!(accepted.is_empty(), "{} packets were accepted, such as {:?}", accepted.len(), accepted[0]);
-    let sent: BTreeSet<_> = plain.iter().chain(&tunnelled).map(|packet| &packet[12..]).collect();
+    ensure!(
+        accepted.is_empty(),
+        "{} packets were accepted, such as {:?}",
+        accepted.len(),
+        accepted[0]
+    );
+    let sent: BTreeSet<_> = plain
+        .iter()
+        .chain(&tunnelled)
+        .map(|packet| &packet[12..])
+        .collect();
     let arrivals = arrivals.finish()?;
-    let arrived = arrivals.iter().filter(|it| it.get(12..).is_some_and(|rest| sent.contains(rest))).count();
-    ensure!(arrived >= FORGED_PACKETS * 9 / 10, "only {arrived} packets have reached the node");
+    let arrived = arrivals
+        .iter()
+        .filter(|it| it.get(12..).is_some_and(|rest| sent.contains(rest)))
+        .count();
+    ensure!(
+        arrived >= FORGED_PACKETS * 9 / 10,
+        "only {arrived} packets have reached the node"
+    );
     Ok(())
 }
 
@@ -172,7 +253,12 @@ fn ipv4(address: IpAddr) -> Result<Ipv4Addr> {
 }
 
 /// Sends datagrams from the pod of `b` to that of `a`, and returns the WireGuard data messages between the hosts.
-fn genuine_messages(cluster: &Cluster, pods: &Pods, from: Ipv4Addr, to: Ipv4Addr) -> Result<Vec<Vec<u8>>> {
+fn genuine_messages(
+    cluster: &Cluster,
+    pods: &Pods,
+    from: Ipv4Addr,
+    to: Ipv4Addr,
+) -> Result<Vec<Vec<u8>>> {
     let capture = Capture::start(cluster, "internet")?;
     let pod = pods.on("a")?;
     let socket = traffic::udp_socket(&pods.on("b")?.netns, 0, default_timeout())?;
@@ -183,7 +269,10 @@ fn genuine_messages(cluster: &Cluster, pods: &Pods, from: Ipv4Addr, to: Ipv4Addr
     let mut count = 0;
     eventually("the genuine datagrams arrive", || {
         count += pod.receiver.take().len();
-        ensure!(count == usize::from(GENUINE_DATAGRAMS), "{count} have arrived");
+        ensure!(
+            count == usize::from(GENUINE_DATAGRAMS),
+            "{count} have arrived"
+        );
         Ok(())
     })?;
     let is_data = |packet: &&Vec<u8>| {
@@ -191,14 +280,27 @@ fn genuine_messages(cluster: &Cluster, pods: &Pods, from: Ipv4Addr, to: Ipv4Addr
             && (packet[0], packet[9], packet[HEADERS]) == (0x45, 17, 4)
             && packet[12..20] == [from.octets(), to.octets()].concat()
     };
-    let messages: BTreeSet<_> =
-        capture.finish()?.iter().filter(is_data).map(|it| it[HEADERS..].to_vec()).collect();
-    ensure!(messages.len() >= count, "only {} messages were captured", messages.len());
+    let messages: BTreeSet<_> = capture
+        .finish()?
+        .iter()
+        .filter(is_data)
+        .map(|it| it[HEADERS..].to_vec())
+        .collect();
+    ensure!(
+        messages.len() >= count,
+        "only {} messages were captured",
+        messages.len()
+    );
     Ok(messages.into_iter().collect())
 }
 
 /// Returns packets with each message unchanged, with an unused counter, and with `inner` instead of its ciphertext.
-fn forged_messages(messages: &[Vec<u8>], inner: &[u8], sources: [Ipv4Addr; 2], to: Ipv4Addr) -> Vec<Vec<u8>> {
+fn forged_messages(
+    messages: &[Vec<u8>],
+    inner: &[u8],
+    sources: [Ipv4Addr; 2],
+    to: Ipv4Addr,
+) -> Vec<Vec<u8>> {
     let endpoint = |address| SocketAddrV4::new(address, overlay::DEFAULT_PORT);
     let mut packets = Vec::new();
     for message in messages {
@@ -215,16 +317,30 @@ fn forged_messages(messages: &[Vec<u8>], inner: &[u8], sources: [Ipv4Addr; 2], t
 /// Returns an IPv4 packet. The kernel sets the checksum of its header, and that of UDP is optional.
 fn udp_packet(from: SocketAddrV4, to: SocketAddrV4, payload: &[u8]) -> Vec<u8> {
     let length = (HEADERS + payload.len()) as u16;
-    let ip = [0x4500, length, 0, 0, 0x4011, 0].map(u16::to_be_bytes).concat();
-    let udp = [from.port(), to.port(), length - 20, 0].map(u16::to_be_bytes).concat();
-    [&ip[..], &from.ip().octets(), &to.ip().octets(), &udp, payload].concat()
+    let ip = [0x4500, length, 0, 0, 0x4011, 0]
+        .map(u16::to_be_bytes)
+        .concat();
+    let udp = [from.port(), to.port(), length - 20, 0]
+        .map(u16::to_be_bytes)
+        .concat();
+    [
+        &ip[..],
+        &from.ip().octets(),
+        &to.ip().octets(),
+        &udp,
+        payload,
+    ]
+    .concat()
 }
 
 /// Sends `count` of the packets in rotation, slowly enough that no queue drops them.
 fn send(netns: &Path, packets: &[Vec<u8>], count: usize) -> Result<()> {
     let socket = open(netns, AddressFamily::Inet, SockType::Raw, SockProtocol::Raw)?;
     for (index, packet) in packets.iter().cycle().take(count).enumerate() {
-        socket.send_to(packet, (Ipv4Addr::from(<[u8; 4]>::try_from(&packet[16..20])?), 0))?;
+        socket.send_to(
+            packet,
+            (Ipv4Addr::from(<[u8; 4]>::try_from(&packet[16..20])?), 0),
+        )?;
         if index % 20 == 0 {
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -233,6 +349,13 @@ fn send(netns: &Path, packets: &[Vec<u8>], count: usize) -> Result<()> {
 }
 
 /// Opens a socket for whole packets. The methods of [`UdpSocket`] work for it.
-fn open(netns: &Path, family: AddressFamily, kind: SockType, protocol: SockProtocol) -> Result<UdpSocket> {
-    netns::within(netns, move || Ok(socket(family, kind, SockFlag::SOCK_CLOEXEC, protocol)?.into()))
+fn open(
+    netns: &Path,
+    family: AddressFamily,
+    kind: SockType,
+    protocol: SockProtocol,
+) -> Result<UdpSocket> {
+    netns::within(netns, move || {
+        Ok(socket(family, kind, SockFlag::SOCK_CLOEXEC, protocol)?.into())
+    })
 }

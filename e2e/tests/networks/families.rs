@@ -20,19 +20,32 @@ const BLOCKED_AFTER: Duration = Duration::from_millis(500);
 pub fn dual_stack() -> Result<()> {
     let cluster_flags = "--cluster-cidr 10.244.0.0/16,fd00:10:244::/56 --service-cidr 10.96.0.0/16,fd00:10:96::/112 \
                          --load-balancer-pool 203.0.113.28/32,2001:db8:1::100/128";
-    Plan { cluster_flags, ..SITES }.run(|cluster| check(cluster, 2))
+    Plan {
+        cluster_flags,
+        ..SITES
+    }
+    .run(|cluster| check(cluster, 2))
 }
 
 pub fn ipv6_first() -> Result<()> {
     let cluster_flags = "--cluster-cidr fd00:10:244::/56,10.244.0.0/16 --service-cidr fd00:10:96::/112,10.96.0.0/16 \
                          --load-balancer-pool 203.0.113.28/32,2001:db8:1::100/128";
-    Plan { cluster_flags, ..SITES }.run(|cluster| check(cluster, 2))
+    Plan {
+        cluster_flags,
+        ..SITES
+    }
+    .run(|cluster| check(cluster, 2))
 }
 
 pub fn ipv6_alone() -> Result<()> {
     let cluster_flags = "--cluster-cidr fd00:10:244::/56 --service-cidr fd00:10:96::/112 \
                          --load-balancer-pool 2001:db8:1::100/128";
-    Plan { cluster_flags, sites: "a,outsider=ipv6 b=ipv6", ..SITES }.run(|cluster| check(cluster, 1))
+    Plan {
+        cluster_flags,
+        sites: "a,outsider=ipv6 b=ipv6",
+        ..SITES
+    }
+    .run(|cluster| check(cluster, 1))
 }
 
 fn check(cluster: &Cluster, families: usize) -> Result<()> {
@@ -41,14 +54,19 @@ fn check(cluster: &Cluster, families: usize) -> Result<()> {
     for family in 0..families {
         select_family(cluster, &mut pods, family)?;
         for pod in &pods.all {
-            eventually(&format!("{} and its name work", pods.service), || pods.request(pod))?;
+            eventually(&format!("{} and its name work", pods.service), || {
+                pods.request(pod)
+            })?;
         }
         encryption::check_no_clear_text(cluster, &pods, "internet")?;
-        check_outsider(cluster, &pods, family).with_context(|| format!("Service {}", pods.service))?;
+        check_outsider(cluster, &pods, family)
+            .with_context(|| format!("Service {}", pods.service))?;
     }
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "lab"},
         "spec": {"podSelector": {}, "ingress": [{"from": [{"podSelector": {"matchLabels": {"client": "yes"}}}]}]}});
-    cluster.lab.run("a", &format!("echo '{policy}' | orlop apply -f -"))?;
+    cluster
+        .lab
+        .run("a", &format!("echo '{policy}' | orlop apply -f -"))?;
     for (label, is_allowed) in [("no", false), ("yes", true)] {
         cluster.orlop(&format!("label pods --all --overwrite client={label}"))?;
         for family in 0..families {
@@ -67,10 +85,18 @@ fn check(cluster: &Cluster, families: usize) -> Result<()> {
 
 /// Makes `pods` use the addresses of one family; 0 is the primary one.
 fn select_family(cluster: &Cluster, pods: &mut Pods, family: usize) -> Result<()> {
-    pods.service = address(cluster, "service lab", &format!("/spec/clusterIPs/{family}"))?;
+    pods.service = address(
+        cluster,
+        "service lab",
+        &format!("/spec/clusterIPs/{family}"),
+    )?;
     for pod in &mut pods.all {
         let objects = format!("pods --field-selector spec.nodeName={}", pod.node);
-        pod.address = address(cluster, &objects, &format!("/items/0/status/podIPs/{family}/ip"))?;
+        pod.address = address(
+            cluster,
+            &objects,
+            &format!("/items/0/status/podIPs/{family}/ip"),
+        )?;
     }
     Ok(())
 }
@@ -79,17 +105,30 @@ fn select_family(cluster: &Cluster, pods: &mut Pods, family: usize) -> Result<()
 fn check_outsider(cluster: &Cluster, pods: &Pods, family: usize) -> Result<()> {
     let netns = cluster.lab.netns("outsider")?;
     eventually("the load balancer answers", || {
-        let address = address(cluster, "service lab", &format!("/status/loadBalancer/ingress/{family}/ip"))?;
+        let address = address(
+            cluster,
+            "service lab",
+            &format!("/status/loadBalancer/ingress/{family}/ip"),
+        )?;
         traffic::echo(&traffic::connect(&netns, address, scaled(BLOCKED_AFTER))?)
     })?;
-    let node = if pods.service.is_ipv4() { "203.0.113.18" } else { "2001:db8:1::2" };
+    let node = if pods.service.is_ipv4() {
+        "203.0.113.18"
+    } else {
+        "2001:db8:1::2"
+    };
     let socket = traffic::udp_socket(&netns, 0, BLOCKED_AFTER)?;
     for target in pods.all.iter().map(|pod| pod.address).chain([pods.service]) {
-        cluster.lab.run("outsider", &format!("ip route add {target} via {node}"))?;
+        cluster
+            .lab
+            .run("outsider", &format!("ip route add {target} via {node}"))?;
         socket.send_to(b"from outside", (target, PORT))?;
     }
     std::thread::sleep(scaled(BLOCKED_AFTER));
-    ensure!(pods.all.iter().all(|pod| pod.receiver.take().is_empty()), "a neighbour has reached a pod");
+    ensure!(
+        pods.all.iter().all(|pod| pod.receiver.take().is_empty()),
+        "a neighbour has reached a pod"
+    );
     Ok(())
 }
 
@@ -97,5 +136,7 @@ fn check_outsider(cluster: &Cluster, pods: &Pods, family: usize) -> Result<()> {
 fn address(cluster: &Cluster, objects: &str, pointer: &str) -> Result<IpAddr> {
     let found: Value = serde_json::from_str(&cluster.orlop(&format!("get {objects} -o json"))?)?;
     let text = found.pointer(pointer).and_then(Value::as_str);
-    Ok(text.with_context(|| format!("{objects} has no {pointer}"))?.parse()?)
+    Ok(text
+        .with_context(|| format!("{objects} has no {pointer}"))?
+        .parse()?)
 }

@@ -9,9 +9,9 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use formats::cidr::IpFamily;
 use e2e::netns;
 use e2e::wait::eventually;
+use formats::cidr::IpFamily;
 use parking_lot::Mutex;
 use preconditions::timeouts::{default_timeout, scaled};
 
@@ -82,13 +82,20 @@ impl Repeater {
                 }
             }
         });
-        Repeater { stop, thread: Some(thread) }
+        Repeater {
+            stop,
+            thread: Some(thread),
+        }
     }
 
     /// Waits for the current step, and returns the error of any step.
     pub fn finish(mut self) -> Result<()> {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.take().context("no thread")?.join().map_err(|_| anyhow!("a thread has panicked"))?
+        self.thread
+            .take()
+            .context("no thread")?
+            .join()
+            .map_err(|_| anyhow!("a thread has panicked"))?
     }
 }
 
@@ -117,7 +124,10 @@ impl Receiver {
             }
             Ok(())
         });
-        Ok(Receiver { datagrams, _thread: thread })
+        Ok(Receiver {
+            datagrams,
+            _thread: thread,
+        })
     }
 
     /// Returns the datagrams since the previous call.
@@ -130,16 +140,26 @@ impl Receiver {
 
 impl Pod {
     pub fn serve(node: &'static str, address: IpAddr, netns: PathBuf) -> Result<Pod> {
-        let listener = netns::within(&netns, || Ok(TcpListener::bind((Ipv6Addr::UNSPECIFIED, PORT))?))?;
+        let listener = netns::within(&netns, || {
+            Ok(TcpListener::bind((Ipv6Addr::UNSPECIFIED, PORT))?)
+        })?;
         listener.set_nonblocking(true)?;
         let listener = Repeater::start(move || {
             match listener.accept() {
-                Ok((stream, _)) => drop(thread::spawn(move || std::io::copy(&mut &stream, &mut &stream))),
+                Ok((stream, _)) => drop(thread::spawn(move || {
+                    std::io::copy(&mut &stream, &mut &stream)
+                })),
                 Err(_) => thread::sleep(INTERVAL),
             }
             Ok(())
         });
-        Ok(Pod { node, address, receiver: Receiver::start(&netns)?, netns, _listener: listener })
+        Ok(Pod {
+            node,
+            address,
+            receiver: Receiver::start(&netns)?,
+            netns,
+            _listener: listener,
+        })
     }
 }
 
@@ -147,7 +167,10 @@ impl Pod {
 
 impl Pods {
     pub fn on(&self, node: &str) -> Result<&Pod> {
-        self.all.iter().find(|pod| pod.node == node).with_context(|| format!("no pod on {node}"))
+        self.all
+            .iter()
+            .find(|pod| pod.node == node)
+            .with_context(|| format!("no pod on {node}"))
     }
 
     /// Resolves the name of the Service in a pod, and sends a request to it.
@@ -172,7 +195,10 @@ impl Pods {
 
     /// Starts a flow for each pair of nodes.
     pub fn flows(&self, pairs: &[(&str, &str)]) -> Result<Vec<Flow>> {
-        pairs.iter().map(|(from, to)| Flow::start(self.on(from)?, self.on(to)?)).collect()
+        pairs
+            .iter()
+            .map(|(from, to)| Flow::start(self.on(from)?, self.on(to)?))
+            .collect()
     }
 }
 
@@ -197,7 +223,10 @@ impl Pings {
             }
             Ok(())
         });
-        let pings = Pings { replies, _thread: thread };
+        let pings = Pings {
+            replies,
+            _thread: thread,
+        };
         pings.longest_gap()?;
         Ok(pings)
     }
@@ -211,7 +240,11 @@ impl Pings {
         // An earlier reply may have been in flight.
         let after = Instant::now() + 10 * INTERVAL;
         eventually("a datagram returns", || {
-            ensure!(self.last_reply() > after, "none for {:.1?}", self.last_reply().elapsed());
+            ensure!(
+                self.last_reply() > after,
+                "none for {:.1?}",
+                self.last_reply().elapsed()
+            );
             Ok(std::mem::take(&mut self.replies.lock().1))
         })
     }
@@ -224,26 +257,39 @@ impl Flow {
         let name = format!("from {} to {}", from.node, to.node);
         let stream = connect(&from.netns, to.address, default_timeout()).context(name.clone())?;
         let pings = Pings::start(&from.netns, to.address).context(name.clone())?;
-        Ok(Flow { name, stream, pings })
+        Ok(Flow {
+            name,
+            stream,
+            pings,
+        })
     }
 }
 
 /// Checks that the connections still work. Returns the longest interruption of a flow since the previous call.
 pub fn longest_gap(flows: &[Flow]) -> Result<Duration> {
-    let gap =
-        |flow: &Flow| echo(&flow.stream).and_then(|()| flow.pings.longest_gap()).context(flow.name.clone());
-    flows.iter().try_fold(Duration::ZERO, |longest, flow| Ok(longest.max(gap(flow)?)))
+    let gap = |flow: &Flow| {
+        echo(&flow.stream)
+            .and_then(|()| flow.pings.longest_gap())
+            .context(flow.name.clone())
+    };
+    flows
+        .iter()
+        .try_fold(Duration::ZERO, |longest, flow| Ok(longest.max(gap(flow)?)))
 }
 
 /// Opens a socket for both IP families.
 pub fn udp_socket(netns: &Path, port: u16, timeout: Duration) -> Result<UdpSocket> {
-    let socket = netns::within(netns, move || Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port))?))?;
+    let socket = netns::within(netns, move || {
+        Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port))?)
+    })?;
     socket.set_read_timeout(Some(timeout))?;
     Ok(socket)
 }
 
 pub fn connect(netns: &Path, to: IpAddr, timeout: Duration) -> Result<TcpStream> {
-    let stream = netns::within(netns, move || Ok(TcpStream::connect_timeout(&(to, PORT).into(), timeout)?))?;
+    let stream = netns::within(netns, move || {
+        Ok(TcpStream::connect_timeout(&(to, PORT).into(), timeout)?)
+    })?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;
     Ok(stream)
@@ -251,7 +297,10 @@ pub fn connect(netns: &Path, to: IpAddr, timeout: Duration) -> Result<TcpStream>
 
 pub fn echo(mut stream: &TcpStream) -> Result<()> {
     let mut reply = [0; SECRET.len()];
-    stream.write_all(SECRET).and_then(|()| stream.read_exact(&mut reply)).context("no echo by TCP")?;
+    stream
+        .write_all(SECRET)
+        .and_then(|()| stream.read_exact(&mut reply))
+        .context("no echo by TCP")?;
     ensure!(reply == SECRET, "wrong echo");
     Ok(())
 }
@@ -281,6 +330,12 @@ fn request(netns: &Path, dns: IpAddr, service: IpAddr) -> Result<()> {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
-    ensure!(contains(&response[..length], &octets), "the DNS response lacks {service}");
-    echo(&connect(netns, service, scaled(REQUEST_TIMEOUT)).context("cannot connect to the Service")?)
+    ensure!(
+        contains(&response[..length], &octets),
+        "the DNS response lacks {service}"
+    );
+    echo(
+        &connect(netns, service, scaled(REQUEST_TIMEOUT))
+            .context("cannot connect to the Service")?,
+    )
 }

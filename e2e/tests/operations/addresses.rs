@@ -34,7 +34,11 @@ pub fn changed() -> Result<()> {
             [10, 243, 0, 1].into(),
         )?;
         server.shell(&format!("ip address add {balancer}/32 dev lo"))?;
-        server.orlop_ok(&format!("get --raw /readyz --server https://{balancer}:6443")).map(drop)
+        server
+            .orlop_ok(&format!(
+                "get --raw /readyz --server https://{balancer}:6443"
+            ))
+            .map(drop)
     })
 }
 
@@ -45,7 +49,12 @@ fn reboot_with_other_address(machine: &mut Machine) -> Result<()> {
 }
 
 fn wait_for_node_address(server: &Machine, node: &Machine) -> Result<()> {
-    wait_for_field(server, &format!("node/{}", node.name), ".status.addresses[1].address", node.address)
+    wait_for_field(
+        server,
+        &format!("node/{}", node.name),
+        ".status.addresses[1].address",
+        node.address,
+    )
 }
 
 /// Waits until a field of an object has an address.

@@ -25,9 +25,17 @@ pub fn failures() -> Result<()> {
         installation::install_agent(first, first, image)?;
         let (url, messages) = start_receiver()?;
 
-        ensure!(!first.orlop("alerts add webhook http://127.0.0.1:1/")?.status.success());
         ensure!(
-            !first.orlop("get secret orlop-alerts -n kube-system")?.status.success(),
+            !first
+                .orlop("alerts add webhook http://127.0.0.1:1/")?
+                .status
+                .success()
+        );
+        ensure!(
+            !first
+                .orlop("get secret orlop-alerts -n kube-system")?
+                .status
+                .success(),
             "the receiver was kept"
         );
         first.orlop_ok(&format!("alerts add webhook {url}"))?;
@@ -52,15 +60,19 @@ pub fn failures() -> Result<()> {
         expect(&messages, "resolved", "servers")?;
 
         first.orlop_ok("alerts remove webhook")?;
-        ensure!(!first.orlop("alerts test")?.status.success(), "the receiver still exists");
+        ensure!(
+            !first.orlop("alerts test")?.status.success(),
+            "the receiver still exists"
+        );
         Ok(())
     })
 }
 
 /// Checks the status of the next message, and the name of its root cause.
 fn expect(messages: &Receiver<Value>, status: &str, name: &str) -> Result<()> {
-    let message =
-        messages.recv_timeout(scaled(TIMEOUT)).with_context(|| format!("no message about {name}"))?;
+    let message = messages
+        .recv_timeout(scaled(TIMEOUT))
+        .with_context(|| format!("no message about {name}"))?;
     ensure!(
         message["status"] == status && message["object"]["name"] == name,
         "not {status} for {name}: {message}"
@@ -78,7 +90,8 @@ fn start_receiver() -> Result<(String, Receiver<Value>)> {
         loop {
             let (mut stream, _) = listener.accept()?;
             sender.send(read_body(&stream)?)?;
-            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")?;
+            stream
+                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")?;
         }
     });
     Ok((url, messages))

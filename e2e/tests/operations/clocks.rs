@@ -34,7 +34,10 @@ pub fn steps() -> Result<()> {
 
 fn create_pod(host: &Machine, name: &str, arguments: &str) -> Result<()> {
     let spec = format!("{{containers: [{{name: a, image: '{TOOL}', args: [{arguments}]}}]}}");
-    installation::apply(host, &format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec: {spec}"))
+    installation::apply(
+        host,
+        &format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec: {spec}"),
+    )
 }
 
 /// Checks that API server, scheduler, agent and tunnel work.
@@ -50,17 +53,28 @@ fn runs_a_new_pod(host: &Machine, name: &str) -> Result<()> {
 fn backoff_ends_after_a_step_back(host: &Machine) -> Result<()> {
     create_pod(host, "crash", "exit, '1'")?;
     let status = |field: &str| {
-        host.orlop_ok(&format!("get pod crash -o 'jsonpath={{.status.containerStatuses[0].{field}}}'"))
+        host.orlop_ok(&format!(
+            "get pod crash -o 'jsonpath={{.status.containerStatuses[0].{field}}}'"
+        ))
     };
     eventually("the container backs off", || {
-        ensure!(status("state.waiting.reason")? == "CrashLoopBackOff", "it does not");
+        ensure!(
+            status("state.waiting.reason")? == "CrashLoopBackOff",
+            "it does not"
+        );
         Ok(())
     })?;
     let restarts = status("restartCount")?;
     host.set_clock(-3600)?;
-    eventually("the container is restarted after the clock was set back", || {
-        ensure!(status("restartCount")? != restarts, "it still has {restarts} restarts");
-        Ok(())
-    })?;
+    eventually(
+        "the container is restarted after the clock was set back",
+        || {
+            ensure!(
+                status("restartCount")? != restarts,
+                "it still has {restarts} restarts"
+            );
+            Ok(())
+        },
+    )?;
     host.orlop_ok("delete pod crash").map(drop)
 }

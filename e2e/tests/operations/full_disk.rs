@@ -89,23 +89,41 @@ pub fn pgbench() -> Result<()> {
         let directory = format!("{}/directory", machine.disk);
         machine.shell(&format!("mkdir -m 777 {directory}"))?;
         let pgbench = |port: u16, flags: &str| {
-            machine.shell(&format!("pgbench -h 127.0.0.1 -U postgres -p {port} {flags} postgres"))
+            machine.shell(&format!(
+                "pgbench -h 127.0.0.1 -U postgres -p {port} {flags} postgres"
+            ))
         };
-        for (name, port, directory) in [("volume", 5432, None), ("directory", 5433, Some(directory.as_str()))]
-        {
-            deploy(machine, name, &format!("PORT={port}; {POSTGRES}"), &records, directory)?;
-            eventually_within(TIMEOUT, "the tables are created", || pgbench(port, "-i -s 5"))?;
+        for (name, port, directory) in [
+            ("volume", 5432, None),
+            ("directory", 5433, Some(directory.as_str())),
+        ] {
+            deploy(
+                machine,
+                name,
+                &format!("PORT={port}; {POSTGRES}"),
+                &records,
+                directory,
+            )?;
+            eventually_within(TIMEOUT, "the tables are created", || {
+                pgbench(port, "-i -s 5")
+            })?;
         }
         let mut rates = [0.0; 2];
         for _ in 0..5 {
             for (rate, port) in rates.iter_mut().zip([5432, 5433]) {
                 let report = pgbench(port, "-c 4 -T 15")?;
-                let tps = report.split("tps = ").nth(1).and_then(|rest| rest.split(' ').next());
+                let tps = report
+                    .split("tps = ")
+                    .nth(1)
+                    .and_then(|rest| rest.split(' ').next());
                 *rate += tps.context("pgbench reports no rate")?.parse::<f64>()? / 5.0;
             }
         }
         let [volume, host] = rates;
-        println!("pgbench: {volume:.0} tps on a volume, {host:.0} on the host: {:.2}", volume / host);
+        println!(
+            "pgbench: {volume:.0} tps on a volume, {host:.0} on the host: {:.2}",
+            volume / host
+        );
         ensure!(volume / host >= MIN_RATE_RATIO, "the volume is too slow");
         Ok(())
     })
@@ -114,22 +132,35 @@ pub fn pgbench() -> Result<()> {
 fn run_round(machine: &mut Machine, records: &str, round: usize) -> Result<()> {
     let disk = machine.disk.clone();
     let fill = "create unlogged table if not exists filler (text text); alter table filler alter text set storage plain";
-    eventually_within(TIMEOUT, "the table exists", || machine.shell(&format!("{PSQL} '{fill}'")))?;
+    eventually_within(TIMEOUT, "the table exists", || {
+        machine.shell(&format!("{PSQL} '{fill}'"))
+    })?;
     let insert = "insert into filler select repeat('x', 8000) from generate_series(1, 300000)";
     let error = machine.shell(&format!("{PSQL} \"{insert}\" 2>&1 || true"))?;
-    ensure!(error.contains("No space left on device") || error.contains("server closed"), "{error}");
+    ensure!(
+        error.contains("No space left on device") || error.contains("server closed"),
+        "{error}"
+    );
     let left = free_mib(machine)?;
-    ensure!((100..500).contains(&left), "PostgreSQL got ENOSPC with {left} MiB free");
+    ensure!(
+        (100..500).contains(&left),
+        "PostgreSQL got ENOSPC with {left} MiB free"
+    );
     write_to_api(machine, round)?;
 
     // At once, or as fast as the page cache permits. The second command takes what volumes have given back.
-    let first = if round % 4 < 2 { "fallocate -l 2G" } else { "cp /dev/zero" };
+    let first = if round % 4 < 2 {
+        "fallocate -l 2G"
+    } else {
+        "cp /dev/zero"
+    };
     machine.shell(&format!(
         "set +e; {first} {disk}/other-1; sleep 2; cp /dev/zero {disk}/other-2; sync -f {disk}"
     ))?;
     write_to_api(machine, round)?;
-    let logs =
-        machine.shell(&format!("grep -i 'input/output error\\|read-only file' {records}/*.log || true"))?;
+    let logs = machine.shell(&format!(
+        "grep -i 'input/output error\\|read-only file' {records}/*.log || true"
+    ))?;
     ensure!(logs.is_empty(), "{logs}");
     if round.is_multiple_of(2) {
         machine.cut_power()?;
@@ -147,7 +178,10 @@ fn run_round(machine: &mut Machine, records: &str, round: usize) -> Result<()> {
     if round.is_multiple_of(2) {
         start_clients(machine, records)?;
     }
-    let rows = DATABASES.iter().map(|it| check_rows(machine, records, it)).collect::<Result<Vec<_>>>()?;
+    let rows = DATABASES
+        .iter()
+        .map(|it| check_rows(machine, records, it))
+        .collect::<Result<Vec<_>>>()?;
     eventually_within(TIMEOUT, "the volume gives the space back", || {
         ensure!(free_mib(machine)? > 600);
         Ok(())
@@ -167,9 +201,16 @@ fn install(machine: &Machine, archive: &Path) -> Result<String> {
 }
 
 /// Runs a server with a claim of 8Gi at `/data`, or with a `directory` of the host.
-fn deploy(machine: &Machine, name: &str, server: &str, records: &str, directory: Option<&str>) -> Result<()> {
-    let system =
-        ["/usr", "/bin", "/lib", "/lib64", "/etc/passwd"].into_iter().filter(|it| Path::new(it).exists());
+fn deploy(
+    machine: &Machine,
+    name: &str,
+    server: &str,
+    records: &str,
+    directory: Option<&str>,
+) -> Result<()> {
+    let system = ["/usr", "/bin", "/lib", "/lib64", "/etc/passwd"]
+        .into_iter()
+        .filter(|it| Path::new(it).exists());
     let paths = system
         .map(|path| (path, path))
         .chain([(records, "/records")])
@@ -203,16 +244,24 @@ fn deploy(machine: &Machine, name: &str, server: &str, records: &str, directory:
         "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod},
         "volumeClaimTemplates": claims,
     });
-    let set =
-        json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name}, "spec": spec});
+    let set = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name}, "spec": spec});
     installation::apply(machine, &set.to_string())
 }
 
 /// Starts a client for each database, which inserts rows until the power is cut, and records the committed ones.
 fn start_clients(machine: &Machine, records: &str) -> Result<()> {
-    for Database { name, client, create, insert, .. } in &DATABASES {
-        eventually_within(TIMEOUT, &format!("{name} runs"), || machine.shell(&format!("{client} {create}")))
-            .with_context(|| log_ends(records))?;
+    for Database {
+        name,
+        client,
+        create,
+        insert,
+        ..
+    } in &DATABASES
+    {
+        eventually_within(TIMEOUT, &format!("{name} runs"), || {
+            machine.shell(&format!("{client} {create}"))
+        })
+        .with_context(|| log_ends(records))?;
         machine.shell(&format!(
             "(set +e; while :; do
                  id=$(date +%s%N); {client} {insert} && echo $id >>{records}/{name}.rows; sleep 0.5
@@ -224,7 +273,12 @@ fn start_clients(machine: &Machine, records: &str) -> Result<()> {
 
 /// Checks that a database commits rows again, and has all that it ever committed. Returns their number.
 fn check_rows(machine: &Machine, records: &str, database: &Database) -> Result<usize> {
-    let Database { name, client, select, .. } = database;
+    let Database {
+        name,
+        client,
+        select,
+        ..
+    } = database;
     let read = || fs::read_to_string(format!("{records}/{name}.rows")).unwrap_or_default();
     let before = read();
     let (committed, stored) = eventually_within(TIMEOUT, &format!("{name} commits a row"), || {
@@ -233,7 +287,10 @@ fn check_rows(machine: &Machine, records: &str, database: &Database) -> Result<u
         Ok((committed, machine.shell(&format!("{client} {select}"))?))
     })?;
     let stored: BTreeSet<&str> = stored.lines().collect();
-    let lost: Vec<&str> = committed.lines().filter(|id| !stored.contains(id)).collect();
+    let lost: Vec<&str> = committed
+        .lines()
+        .filter(|id| !stored.contains(id))
+        .collect();
     ensure!(lost.is_empty(), "{name} has lost {lost:?}");
     Ok(committed.lines().count())
 }
@@ -267,20 +324,30 @@ fn check_file_systems(machine: &Machine) -> Result<()> {
         ".ext4: ",
         "orlop-thin: ",
     ];
-    let is_expected = |line: &str| line.is_empty() || expected.iter().any(|text| line.contains(text));
+    let is_expected =
+        |line: &str| line.is_empty() || expected.iter().any(|text| line.contains(text));
     let is_clean = report.lines().all(is_expected) && !report.contains("with errors");
-    ensure!(is_clean && report.matches("Pass 5").count() == DATABASES.len(), "{report}");
+    ensure!(
+        is_clean && report.matches("Pass 5").count() == DATABASES.len(),
+        "{report}"
+    );
     Ok(())
 }
 
 fn free_mib(machine: &Machine) -> Result<u64> {
-    Ok(machine.shell(&format!("df -m --output=avail {} | tail -1", machine.disk))?.parse()?)
+    Ok(machine
+        .shell(&format!("df -m --output=avail {} | tail -1", machine.disk))?
+        .parse()?)
 }
 
 fn log_ends(records: &str) -> String {
     let end = |database: &Database| {
-        let log = fs::read_to_string(format!("{records}/{}.log", database.name)).unwrap_or_default();
-        log.lines().skip(log.lines().count().saturating_sub(10)).collect::<Vec<_>>().join("\n")
+        let log =
+            fs::read_to_string(format!("{records}/{}.log", database.name)).unwrap_or_default();
+        log.lines()
+            .skip(log.lines().count().saturating_sub(10))
+            .collect::<Vec<_>>()
+            .join("\n")
     };
     DATABASES.each_ref().map(end).join("\n")
 }

@@ -17,7 +17,9 @@ pub const NODE_PORT: u16 = 30080;
 const LOG_LINES: usize = 25;
 
 /// Runs a test on `N` machines. Its error gets the ends of their logs, and the state of the cluster.
-pub fn on_machines<const N: usize>(test: impl FnOnce(&mut [Machine; N], &Path) -> Result<()>) -> Result<()> {
+pub fn on_machines<const N: usize>(
+    test: impl FnOnce(&mut [Machine; N], &Path) -> Result<()>,
+) -> Result<()> {
     on_machines_with("", test)
 }
 
@@ -26,35 +28,51 @@ pub fn on_machines_with<const N: usize>(
     flags: &str,
     test: impl FnOnce(&mut [Machine; N], &Path) -> Result<()>,
 ) -> Result<()> {
-    let folder = tempfile::Builder::new().prefix("orlop-machines-").tempdir()?;
+    let folder = tempfile::Builder::new()
+        .prefix("orlop-machines-")
+        .tempdir()?;
     let archive = folder.path().join("image.tar");
     image::pack(Path::new(env!("CARGO_BIN_EXE_e2e-tool")), &archive)?;
     let mut machines = machine::boot_machines(flags)?;
     test(&mut machines, &archive).map_err(|error| {
-        let logs: String =
-            machines.iter().flat_map(|it| ["server", "agent"].map(|unit| log_end(it, unit))).collect();
-        let state = machines
+        let logs: String = machines
             .iter()
-            .find_map(|it| it.orlop_ok("get nodes,pods,events -o wide --request-timeout=5s").ok());
+            .flat_map(|it| ["server", "agent"].map(|unit| log_end(it, unit)))
+            .collect();
+        let state = machines.iter().find_map(|it| {
+            it.orlop_ok("get nodes,pods,events -o wide --request-timeout=5s")
+                .ok()
+        });
         anyhow::anyhow!("{error:#}\n{logs}{}", state.unwrap_or_default())
     })
 }
 
 fn log_end(machine: &Machine, unit: &str) -> String {
     let log = machine.log(unit);
-    let lines = log.lines().skip(log.lines().count().saturating_sub(LOG_LINES));
-    lines.map(|line| format!("{} {unit}: {line}\n", machine.name)).collect()
+    let lines = log
+        .lines()
+        .skip(log.lines().count().saturating_sub(LOG_LINES));
+    lines
+        .map(|line| format!("{} {unit}: {line}\n", machine.name))
+        .collect()
 }
 
 /// Starts a server, and waits until it is ready.
 pub fn start_server(machine: &Machine, flags: &str) -> Result<()> {
     machine.start("server", flags)?;
-    eventually("the server is ready", || machine.orlop_ok("get --raw /readyz")).map(drop)
+    eventually("the server is ready", || {
+        machine.orlop_ok("get --raw /readyz")
+    })
+    .map(drop)
 }
 
 /// Returns the flags with which an agent joins `server`.
 pub fn agent_flags(server: &Machine) -> Result<String> {
-    Ok(format!("--join {}:6443 --token {}", server.address, server.orlop_ok("token create --quiet")?))
+    Ok(format!(
+        "--join {}:6443 --token {}",
+        server.address,
+        server.orlop_ok("token create --quiet")?
+    ))
 }
 
 /// Starts three servers with `flags`, and waits until all are voters.
@@ -62,7 +80,10 @@ pub fn install_servers([first, others @ ..]: &[Machine; 3], flags: &str) -> Resu
     start_server(first, flags)?;
     for machine in others {
         let token = first.orlop_ok("token create --quiet --for-server")?;
-        start_server(machine, &format!("{flags} --join {}:6443 --token {token}", first.address))?;
+        start_server(
+            machine,
+            &format!("{flags} --join {}:6443 --token {token}", first.address),
+        )?;
     }
     eventually("all servers are voters", || {
         let members = first.orlop_ok("member list")?;
@@ -75,8 +96,13 @@ pub fn install_servers([first, others @ ..]: &[Machine; 3], flags: &str) -> Resu
 pub fn prepare_node(server: &Machine, machine: &Machine, unit: &str, archive: &Path) -> Result<()> {
     wait_until_ready(server, machine)?;
     let data_dir = format!("{}/{unit}", machine.disk);
-    machine.orlop_ok(&format!("image load --local --data-dir {data_dir} {}", archive.display()))?;
-    machine.shell(&format!("sync -f {}", machine.disk)).map(drop)
+    machine.orlop_ok(&format!(
+        "image load --local --data-dir {data_dir} {}",
+        archive.display()
+    ))?;
+    machine
+        .shell(&format!("sync -f {}", machine.disk))
+        .map(drop)
 }
 
 /// Joins `machine` as a node, and loads the image into it.
@@ -87,20 +113,28 @@ pub fn install_agent(server: &Machine, machine: &Machine, archive: &Path) -> Res
 
 /// Waits until the node of `machine` is ready.
 pub fn wait_until_ready(server: &Machine, machine: &Machine) -> Result<()> {
-    let wait = format!("wait --for=condition=Ready node/{} --timeout=5s", machine.name);
+    let wait = format!(
+        "wait --for=condition=Ready node/{} --timeout=5s",
+        machine.name
+    );
     eventually("the node is ready", || server.orlop_ok(&wait)).map(drop)
 }
 
 /// Applies a manifest.
 pub fn apply(server: &Machine, manifest: &str) -> Result<()> {
-    server.orlop_ok(&format!("apply -f - <<'END'\n{manifest}\nEND")).map(drop)
+    server
+        .orlop_ok(&format!("apply -f - <<'END'\n{manifest}\nEND"))
+        .map(drop)
 }
 
 /// Returns the pods of the Deployment `web` that are not being deleted.
 pub fn web_pods(server: &Machine) -> Result<Vec<Value>> {
     let list: Value = serde_json::from_str(&server.orlop_ok("get pods -l app=web -o json")?)?;
     let pods = list["items"].as_array().context("no list")?.iter();
-    Ok(pods.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()).cloned().collect())
+    Ok(pods
+        .filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
+        .cloned()
+        .collect())
 }
 
 /// Runs the Deployment `web`, spread over the nodes, behind [`NODE_PORT`] and an Ingress. Waits until `entry` serves all
@@ -146,12 +180,15 @@ spec:
 /// Waits until the node port and the Ingress of `entry` respond from `replicas` pods, without a failure in between.
 pub fn wait_until_served(entry: &Machine, replicas: usize) -> Result<()> {
     for port in [NODE_PORT, 80] {
-        eventually(&format!("port {port} of {} serves {replicas} pods", entry.name), || {
-            let responses = (0..replicas * 8).map(|_| requests::pod_at(entry.address, port));
-            let pods = responses.collect::<Result<BTreeSet<String>>>()?;
-            ensure!(pods.len() == replicas, "responses came from {pods:?}");
-            Ok(())
-        })?;
+        eventually(
+            &format!("port {port} of {} serves {replicas} pods", entry.name),
+            || {
+                let responses = (0..replicas * 8).map(|_| requests::pod_at(entry.address, port));
+                let pods = responses.collect::<Result<BTreeSet<String>>>()?;
+                ensure!(pods.len() == replicas, "responses came from {pods:?}");
+                Ok(())
+            },
+        )?;
     }
     Ok(())
 }

@@ -32,8 +32,14 @@ pub fn one_power_cut() -> Result<()> {
         installation::install_agent(server, server, image)?;
         installation::install_agent(server, node, image)?;
         installation::deploy_web(server, REPLICAS, server)?;
-        let survivors = web_pods(server)?.iter().filter(|pod| !is_on(pod, node)).count();
-        ensure!((1..REPLICAS).contains(&survivors), "the pods are not spread over both nodes");
+        let survivors = web_pods(server)?
+            .iter()
+            .filter(|pod| !is_on(pod, node))
+            .count();
+        ensure!(
+            (1..REPLICAS).contains(&survivors),
+            "the pods are not spread over both nodes"
+        );
 
         // While the server is stopped, only the probes between the nodes can take the endpoints out of use.
         server.signal("server", "STOP")?;
@@ -58,10 +64,14 @@ pub fn twenty_power_cuts() -> Result<()> {
             entry.orlop_ok("scale deployment/web --replicas 0")?;
             entry.orlop_ok("wait --for=delete pods -l app=web --timeout=60s")?;
             installation::deploy_web(entry, REPLICAS, entry)?;
-            let lease = "get lease -n kube-system orlop-control-plane -o jsonpath={.spec.holderIdentity}";
+            let lease =
+                "get lease -n kube-system orlop-control-plane -o jsonpath={.spec.holderIdentity}";
             let runs_controllers = entry.orlop_ok(lease)?.starts_with(&victim.name);
             let cost = cut_power(entry, victim, "server")?;
-            println!("round {round}, {} (controllers: {runs_controllers}): {cost:.1?}", victim.name);
+            println!(
+                "round {round}, {} (controllers: {runs_controllers}): {cost:.1?}",
+                victim.name
+            );
             if cost.outage > Duration::from_secs(5) || cost.replacement > Duration::from_secs(30) {
                 misses.push(cost);
             }
@@ -76,7 +86,8 @@ pub fn hour_of_overload() -> Result<()> {
     on_machines(|machines: &mut [Machine; 3], image| {
         install_three(machines, image)?;
         let identities = |pods: Vec<Value>| -> Vec<String> {
-            let restarts = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"].clone();
+            let restarts =
+                |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"].clone();
             pods.iter()
                 .map(|pod| format!("{} restarted {}", pod["metadata"]["name"], restarts(pod)))
                 .collect()
@@ -86,8 +97,10 @@ pub fn hour_of_overload() -> Result<()> {
             machines[0].shell("setsid sh -c 'while :; do :; done' > /dev/null 2>&1 &")?;
         }
         for minute in 0..60 {
-            let stalled =
-                machines.iter().enumerate().filter(|(index, _)| [*index, 3].contains(&(minute % 4)));
+            let stalled = machines
+                .iter()
+                .enumerate()
+                .filter(|(index, _)| [*index, 3].contains(&(minute % 4)));
             let stalls = stalled.map(|(_, machine)| machine.stall_disk(Duration::from_secs(10)));
             let stalls = stalls.collect::<Result<Vec<_>>>()?;
             // A server notices a stall only when it writes.
@@ -112,7 +125,11 @@ fn install_three(machines: &[Machine; 3], image: &std::path::Path) -> Result<()>
 
 /// Cuts the power of `victim` while `entry` gets requests, and boots it again when its pods have been replaced.
 fn cut_power(entry: &Machine, victim: &mut Machine, unit: &str) -> Result<Cost> {
-    ensure!(web_pods(entry)?.iter().any(|pod| is_on(pod, victim)), "{} has no pod", victim.name);
+    ensure!(
+        web_pods(entry)?.iter().any(|pod| is_on(pod, victim)),
+        "{} has no pod",
+        victim.name
+    );
     let load = Load::start((entry.address, NODE_PORT).into())?;
     std::thread::sleep(Duration::from_secs(3));
     let cut_at = Instant::now();
@@ -120,7 +137,10 @@ fn cut_power(entry: &Machine, victim: &mut Machine, unit: &str) -> Result<Cost> 
     wait_for_replacement(entry, victim)?;
     let replacement = cut_at.elapsed();
     boot_again(entry, victim, unit)?;
-    Ok(Cost { outage: load.finish()?.outage, replacement })
+    Ok(Cost {
+        outage: load.finish()?.outage,
+        replacement,
+    })
 }
 
 fn is_on(pod: &Value, machine: &Machine) -> bool {
@@ -134,7 +154,9 @@ fn wait_for_replacement(entry: &Machine, victim: &Machine) -> Result<()> {
         std::thread::sleep(Duration::from_millis(500));
         let pods = web_pods(entry)?;
         let others = pods.iter().filter(|pod| !is_on(pod, victim));
-        let ready = others.filter(|pod| pod["status"]["containerStatuses"][0]["ready"] == true).count();
+        let ready = others
+            .filter(|pod| pod["status"]["containerStatuses"][0]["ready"] == true)
+            .count();
         ensure!(ready == REPLICAS, "{ready} pods are ready on other nodes");
         Ok(())
     })

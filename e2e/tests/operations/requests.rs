@@ -35,10 +35,15 @@ pub fn resolve_web(machine: &Machine, timeout: Duration) -> Result<()> {
         socket.connect("10.96.0.10:53")?;
         socket.send(QUERY)?;
         let mut response = [0; 512];
-        socket.recv(&mut response).context("no response to a DNS query")?;
+        socket
+            .recv(&mut response)
+            .context("no response to a DNS query")?;
         let code = response[3] & 0xf;
         let answers = response[7];
-        ensure!(code == 0 && answers == 1, "DNS response with code {code} and {answers} answers");
+        ensure!(
+            code == 0 && answers == 1,
+            "DNS response with code {code} and {answers} answers"
+        );
         Ok(())
     })
 }
@@ -63,7 +68,9 @@ pub struct Measured {
 impl Load {
     /// Starts sending requests.
     pub fn start(target: SocketAddr) -> Result<Load> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let (stop, mut stopped) = oneshot::channel();
         let send = async move {
             let mut ticks = tokio::time::interval(REQUEST_INTERVAL);
@@ -73,33 +80,57 @@ impl Load {
                 requests.spawn(async move {
                     let started = Instant::now();
                     let result = tokio::time::timeout(REQUEST_TIMEOUT, request(target)).await;
-                    (started, matches!(result, Ok(Ok(()))).then(|| started.elapsed()))
+                    (
+                        started,
+                        matches!(result, Ok(Ok(()))).then(|| started.elapsed()),
+                    )
                 });
             }
             requests.join_all().await
         };
-        Ok(Load { stop, thread: std::thread::spawn(move || runtime.block_on(send)) })
+        Ok(Load {
+            stop,
+            thread: std::thread::spawn(move || runtime.block_on(send)),
+        })
     }
 
     /// Stops the requests.
     pub fn finish(self) -> Result<Measured> {
         drop(self.stop);
-        let requests = self.thread.join().map_err(|_| anyhow!("the load generator panicked"))?;
-        let longest =
-            requests.iter().filter_map(|(_, took)| *took).max().context("no request has succeeded")?;
-        let mut failures: Vec<Instant> =
-            requests.iter().filter(|(_, took)| took.is_none()).map(|(at, _)| *at).collect();
+        let requests = self
+            .thread
+            .join()
+            .map_err(|_| anyhow!("the load generator panicked"))?;
+        let longest = requests
+            .iter()
+            .filter_map(|(_, took)| *took)
+            .max()
+            .context("no request has succeeded")?;
+        let mut failures: Vec<Instant> = requests
+            .iter()
+            .filter(|(_, took)| took.is_none())
+            .map(|(at, _)| *at)
+            .collect();
         failures.sort();
         let gaps = failures.windows(2).map(|pair| pair[1] - pair[0]);
-        Ok(Measured { outage: gaps.filter(|gap| *gap < OUTAGE_GAP).sum(), failures: failures.len(), longest })
+        Ok(Measured {
+            outage: gaps.filter(|gap| *gap < OUTAGE_GAP).sum(),
+            failures: failures.len(),
+            longest,
+        })
     }
 }
 
 async fn request(target: SocketAddr) -> Result<()> {
     let mut stream = tokio::net::TcpStream::connect(target).await?;
-    stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n").await?;
+    stream
+        .write_all(b"GET / HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n")
+        .await?;
     let mut response = Vec::new();
     stream.read_to_end(&mut response).await?;
-    ensure!(response.starts_with(b"HTTP/1.1 200"), "the request has failed");
+    ensure!(
+        response.starts_with(b"HTTP/1.1 200"),
+        "the request has failed"
+    );
     Ok(())
 }

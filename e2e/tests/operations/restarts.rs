@@ -34,7 +34,9 @@ pub fn without_server() -> Result<()> {
 
 /// Sends DNS queries from the signal until the next agent has started. They may wait, but must be answered.
 fn restart_loses_no_query(node: &Machine, signal: &str) -> Result<()> {
-    eventually("the name resolves", || resolve_web(node, scaled(Duration::from_secs(1))))?;
+    eventually("the name resolves", || {
+        resolve_web(node, scaled(Duration::from_secs(1)))
+    })?;
     let starts = || node.log("agent").matches("agent started").count();
     let before = starts();
     let deadline = Instant::now() + default_timeout();
@@ -67,7 +69,10 @@ pub fn stalled_disk() -> Result<()> {
         }
         stall.wait()?;
         wait_until_served(host, 4)?;
-        ensure!(!host.log("server").contains("lost leadership"), "the only server has lost its leadership");
+        ensure!(
+            !host.log("server").contains("lost leadership"),
+            "the only server has lost its leadership"
+        );
         let events = host.orlop_ok("get events")?;
         ensure!(!events.contains("NodeNotReady"), "{events}");
         Ok(())
@@ -92,7 +97,10 @@ pub fn late_server() -> Result<()> {
         eventually("the node has started the second pod", || {
             let pods = installation::web_pods(server)?;
             ensure!(
-                pods.iter().filter(|pod| pod["status"]["phase"] == "Running").count() == 2,
+                pods.iter()
+                    .filter(|pod| pod["status"]["phase"] == "Running")
+                    .count()
+                    == 2,
                 "not running"
             );
             Ok(())

@@ -31,15 +31,19 @@ pub fn failures() -> Result<()> {
             first.orlop_ok("delete events --all --all-namespaces")?;
             let status = wait_for_status(first, false, "2 of 3 reachable")?;
             let printed: Vec<Vec<&str>> = status.lines().map(fixed_words).collect();
-            let missing =
-                example("$ orlop status\n")?.lines().find(|line| !printed.contains(&fixed_words(line)));
+            let missing = example("$ orlop status\n")?
+                .lines()
+                .find(|line| !printed.contains(&fixed_words(line)));
             ensure!(missing.is_none(), "{missing:?} is not in\n{status}");
             Ok(())
         })?;
 
         second.cut_power()?;
         let status = wait_for_status(first, false, "1 of 3 reachable")?;
-        let nodes = status.lines().find(|line| line.starts_with("Nodes")).context("no line about nodes")?;
+        let nodes = status
+            .lines()
+            .find(|line| line.starts_with("Nodes"))
+            .context("no line about nodes")?;
         ensure!(nodes.contains("unknown"), "{status}");
         Ok(())
     })
@@ -47,20 +51,26 @@ pub fn failures() -> Result<()> {
 
 /// Creates a Job, and waits until it has failed.
 pub fn fail_job(server: &Machine, name: &str) -> Result<()> {
-    let pod =
-        format!("{{restartPolicy: Never, containers: [{{name: a, image: '{TOOL}', args: [exit, '1']}}]}}");
+    let pod = format!(
+        "{{restartPolicy: Never, containers: [{{name: a, image: '{TOOL}', args: [exit, '1']}}]}}"
+    );
     let spec = format!("{{backoffLimit: 0, template: {{spec: {pod}}}}}");
     installation::apply(
         server,
         &format!("apiVersion: batch/v1\nkind: Job\nmetadata: {{name: {name}}}\nspec: {spec}"),
     )?;
-    server.orlop_ok(&format!("wait --for=condition=Failed job/{name} --timeout=60s")).map(drop)
+    server
+        .orlop_ok(&format!(
+            "wait --for=condition=Failed job/{name} --timeout=60s"
+        ))
+        .map(drop)
 }
 
 /// Checks that the role in the guide is enough for all sections.
 fn check_role(server: &Machine) -> Result<()> {
     installation::apply(server, example("```yaml\n")?)?;
-    server.orlop_ok("create clusterrolebinding status --clusterrole orlop-status --user monitor")?;
+    server
+        .orlop_ok("create clusterrolebinding status --clusterrole orlop-status --user monitor")?;
     eventually("the role is enough", || {
         let status = server.orlop_ok("status --as monitor")?;
         ensure!(status.contains("Health        healthy"), "{status}");
@@ -70,7 +80,9 @@ fn check_role(server: &Machine) -> Result<()> {
 
 /// Returns the rest of the guide's block of code that has the text `start`.
 fn example(start: &str) -> Result<&'static str> {
-    let (_, rest) = GUIDE.split_once(start).with_context(|| format!("the guide lacks {start:?}"))?;
+    let (_, rest) = GUIDE
+        .split_once(start)
+        .with_context(|| format!("the guide lacks {start:?}"))?;
     Ok(rest.split_once("```").context("the example has no end")?.0)
 }
 

@@ -24,8 +24,11 @@ const MARKER: &str = "orlop-version-marker:";
 fn with_protocol(folder: &Path, protocol: u32) -> Result<PathBuf> {
     let path = folder.join(format!("orlop-{protocol}"));
     fs::copy(e2e::binary::path()?, &path)?;
-    let found =
-        std::process::Command::new("grep").env("LC_ALL", "C").args(["-Fabo", MARKER]).arg(&path).output()?;
+    let found = std::process::Command::new("grep")
+        .env("LC_ALL", "C")
+        .args(["-Fabo", MARKER])
+        .arg(&path)
+        .output()?;
     let found = String::from_utf8(found.stdout)?;
     let file = fs::OpenOptions::new().write(true).open(&path)?;
     ensure!(!found.is_empty(), "the binary has no version marker");
@@ -38,7 +41,14 @@ fn with_protocol(folder: &Path, protocol: u32) -> Result<PathBuf> {
 /// Returns a program that passes all checks, and exits at once.
 fn exiting_binary(folder: &Path) -> Result<PathBuf> {
     let path = folder.join("exiting");
-    fs::write(&path, [fs::read("/bin/true")?, format!("{MARKER}0002:9.9.9;").into_bytes()].concat())?;
+    fs::write(
+        &path,
+        [
+            fs::read("/bin/true")?,
+            format!("{MARKER}0002:9.9.9;").into_bytes(),
+        ]
+        .concat(),
+    )?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
     Ok(path)
 }
@@ -54,7 +64,9 @@ fn upgrade(server: &Machine, binary: &Path) -> Result<(bool, String)> {
 }
 
 fn versions(server: &Machine) -> Result<Value> {
-    Ok(serde_json::from_str(&server.orlop_ok("get --raw /orlop/v1/upgrade")?)?)
+    Ok(serde_json::from_str(
+        &server.orlop_ok("get --raw /orlop/v1/upgrade")?,
+    )?)
 }
 
 /// Waits until `hosts` hosts have reported a protocol version, and the cluster has it.
@@ -62,8 +74,13 @@ fn wait_for_version(server: &Machine, hosts: usize, protocol: u32) -> Result<()>
     eventually(&format!("all hosts have version {protocol}"), || {
         let versions = versions(server)?;
         let reported = versions["hosts"].as_object().context("no hosts")?.values();
-        let count = reported.filter(|host| host["report"]["build"]["protocol"] == protocol).count();
-        ensure!(count == hosts && versions["version"] == protocol, "{versions}");
+        let count = reported
+            .filter(|host| host["report"]["build"]["protocol"] == protocol)
+            .count();
+        ensure!(
+            count == hosts && versions["version"] == protocol,
+            "{versions}"
+        );
         Ok(())
     })
 }
@@ -73,7 +90,13 @@ fn containers(server: &Machine) -> Result<String> {
 }
 
 fn has_binary(machine: &Machine, binary: &Path) -> bool {
-    machine.shell(&format!("cmp {}/bin/orlop {}", machine.disk, binary.display())).is_ok()
+    machine
+        .shell(&format!(
+            "cmp {}/bin/orlop {}",
+            machine.disk,
+            binary.display()
+        ))
+        .is_ok()
 }
 
 /// Waits until the gateway, the WireGuard process and the holder of the DNS sockets run only the installed binary.
@@ -87,19 +110,30 @@ fn wait_for_helpers(machine: &Machine) -> Result<()> {
                done"#,
             machine.disk
         );
-        eventually(&format!("{helper} of {} runs the new binary", machine.name), || {
-            let found = machine.shell(&script)?;
-            // The WireGuard process forks a helper.
-            let expected = if helper == "wireguard" { "new\nnew" } else { "new" };
-            ensure!(found == expected, "processes: {found:?}");
-            Ok(())
-        })?;
+        eventually(
+            &format!("{helper} of {} runs the new binary", machine.name),
+            || {
+                let found = machine.shell(&script)?;
+                // The WireGuard process forks a helper.
+                let expected = if helper == "wireguard" {
+                    "new\nnew"
+                } else {
+                    "new"
+                };
+                ensure!(found == expected, "processes: {found:?}");
+                Ok(())
+            },
+        )?;
     }
     Ok(())
 }
 
 /// Runs `work` while requests and DNS queries go to `entry`. None may fail, and no container may restart.
-fn under_load(server: &Machine, entry: &Machine, work: impl FnOnce() -> Result<()> + Send) -> Result<()> {
+fn under_load(
+    server: &Machine,
+    entry: &Machine,
+    work: impl FnOnce() -> Result<()> + Send,
+) -> Result<()> {
     let before = containers(server)?;
     let load = Load::start((entry.address, 80).into())?;
     let mut longest_query = Duration::ZERO;
@@ -113,7 +147,9 @@ fn under_load(server: &Machine, entry: &Machine, work: impl FnOnce() -> Result<(
         }
         work.join().ok().context("the upgrade has panicked")?
     });
-    let Measured { failures, longest, .. } = load.finish()?;
+    let Measured {
+        failures, longest, ..
+    } = load.finish()?;
     println!(
         "{failures} failed requests; longest request {longest:.2?}, longest DNS query {longest_query:.2?}"
     );
@@ -127,7 +163,9 @@ fn under_load(server: &Machine, entry: &Machine, work: impl FnOnce() -> Result<(
 pub fn server_and_node() -> Result<()> {
     on_machines(|[server, node], image| {
         let folder = image.parent().context("no folder")?;
-        [&*server, &*node].into_iter().try_for_each(Machine::install_binary)?;
+        [&*server, &*node]
+            .into_iter()
+            .try_for_each(Machine::install_binary)?;
         installation::start_server(server, "")?;
         installation::prepare_node(server, server, "server", image)?;
         installation::install_agent(server, node, image)?;
@@ -139,26 +177,41 @@ pub fn server_and_node() -> Result<()> {
             let (succeeded, messages) = upgrade(server, &exiting)?;
             ensure!(
                 !succeeded
-                    && messages.contains("host-1: kept its previous binary: the new binary has exited"),
+                    && messages
+                        .contains("host-1: kept its previous binary: the new binary has exited"),
                 "{messages}"
             );
             wait_for_status(server, false, "host-1 has kept its previous binary")
                 .context("An upgrade has failed on a host")?;
 
             let (succeeded, messages) = upgrade(server, &next)?;
-            ensure!(succeeded && messages.contains("the cluster version is 2"), "{messages}");
-            [&*server, &*node].into_iter().try_for_each(wait_for_helpers)
+            ensure!(
+                succeeded && messages.contains("the cluster version is 2"),
+                "{messages}"
+            );
+            [&*server, &*node]
+                .into_iter()
+                .try_for_each(wait_for_helpers)
         })?;
-        ensure!(has_binary(server, &next) && has_binary(node, &next), "a binary was not replaced");
+        ensure!(
+            has_binary(server, &next) && has_binary(node, &next),
+            "a binary was not replaced"
+        );
         wait_for_version(server, 2, 2)?;
 
         let (succeeded, messages) = upgrade(server, e2e::binary::path()?)?;
-        ensure!(!succeeded && messages.contains("the cluster version is 2"), "{messages}");
+        ensure!(
+            !succeeded && messages.contains("the cluster version is 2"),
+            "{messages}"
+        );
         // A request without the header has protocol version 0.
         let too_old = r#"echo '{"name": "a", "csr": "", "future": 1}' > /run/request"#;
         server.shell(too_old)?;
-        let refused =
-            String::from_utf8(server.orlop("create --raw /orlop/v1/join/node -f /run/request")?.stderr)?;
+        let refused = String::from_utf8(
+            server
+                .orlop("create --raw /orlop/v1/join/node -f /run/request")?
+                .stderr,
+        )?;
         ensure!(refused.contains("only neighbouring versions"), "{refused}");
 
         server.stop("server")?;
@@ -181,7 +234,13 @@ fn break_trial(
 ) -> Result<()> {
     std::thread::scope(|scope| {
         let command = scope.spawn(|| upgrade(server, next));
-        while node.shell(&format!("grep -q trying {}/agent/upgrade/agent.json", node.disk)).is_err() {
+        while node
+            .shell(&format!(
+                "grep -q trying {}/agent/upgrade/agent.json",
+                node.disk
+            ))
+            .is_err()
+        {
             if command.is_finished() {
                 anyhow::bail!("no trial: {:?}", command.join().ok());
             }
@@ -193,8 +252,15 @@ fn break_trial(
         let (succeeded, messages) = command.join().ok().context("the upgrade has panicked")??;
         ensure!(!succeeded && messages.contains(reason), "{messages}");
         println!("{reason}: back after {:.1?}", started.elapsed());
-        ensure!(started.elapsed() < Duration::from_secs(60), "back after {:?}", started.elapsed());
-        ensure!(has_binary(node, e2e::binary::path()?), "the binary was replaced");
+        ensure!(
+            started.elapsed() < Duration::from_secs(60),
+            "back after {:?}",
+            started.elapsed()
+        );
+        ensure!(
+            has_binary(node, e2e::binary::path()?),
+            "the binary was replaced"
+        );
         Ok(())
     })
 }
@@ -203,7 +269,10 @@ fn break_trial(
 pub fn three_servers_and_failures() -> Result<()> {
     on_machines(|machines: &mut [Machine; 4], image| {
         machines.iter().try_for_each(Machine::install_binary)?;
-        let (servers, [node]) = machines.split_first_chunk_mut::<3>().context("no servers")? else {
+        let (servers, [node]) = machines
+            .split_first_chunk_mut::<3>()
+            .context("no servers")?
+        else {
             anyhow::bail!("no node");
         };
         let first = &servers[0];
@@ -215,10 +284,19 @@ pub fn three_servers_and_failures() -> Result<()> {
         node.cut_power()?;
         let (succeeded, messages) = upgrade(first, &next)?;
         println!("{messages}");
-        ensure!(!succeeded && messages.contains("node/host-4: has not answered yet"), "{messages}");
+        ensure!(
+            !succeeded && messages.contains("node/host-4: has not answered yet"),
+            "{messages}"
+        );
         let last = messages.lines().rfind(|line| line.ends_with(": upgraded"));
-        ensure!(last == Some("server/host-1: upgraded"), "the leader was not the last: {messages}");
-        ensure!(servers.iter().all(|server| has_binary(server, &next)), "a binary was not replaced");
+        ensure!(
+            last == Some("server/host-1: upgraded"),
+            "the leader was not the last: {messages}"
+        );
+        ensure!(
+            servers.iter().all(|server| has_binary(server, &next)),
+            "a binary was not replaced"
+        );
         wait_for_version(first, 3, 2)?;
         // The node that is off is a problem of its own.
         wait_for_status(first, false, "has not reached node/host-4 yet")
@@ -226,13 +304,19 @@ pub fn three_servers_and_failures() -> Result<()> {
 
         node.boot()?;
         node.start("agent", "")?;
-        break_trial(first, node, &next, "the new agent was not healthy", |node| {
-            node.shell(&format!(
-                "kill -STOP $(grep -l '^PPid:.{}$' /proc/[0-9]*/status | cut -d/ -f3)",
-                node.pid("agent")?
-            ))
-            .map(drop)
-        })?;
+        break_trial(
+            first,
+            node,
+            &next,
+            "the new agent was not healthy",
+            |node| {
+                node.shell(&format!(
+                    "kill -STOP $(grep -l '^PPid:.{}$' /proc/[0-9]*/status | cut -d/ -f3)",
+                    node.pid("agent")?
+                ))
+                .map(drop)
+            },
+        )?;
         break_trial(first, node, &next, "stopped during the trial", |node| {
             node.cut_power()?;
             node.boot()?;
@@ -240,12 +324,17 @@ pub fn three_servers_and_failures() -> Result<()> {
         })?;
 
         node.cut_power()?;
-        ensure!(!upgrade(first, &next)?.0, "the command has succeeded without the node");
+        ensure!(
+            !upgrade(first, &next)?.0,
+            "the command has succeeded without the node"
+        );
         node.boot()?;
         node.start("agent", "")?;
         wait_for_version(first, 4, 2)?;
         eventually("the node has followed", || {
-            has_binary(node, &next).then_some(()).context("previous binary")
+            has_binary(node, &next)
+                .then_some(())
+                .context("previous binary")
         })
     })
 }

@@ -39,7 +39,10 @@ pub fn lease_ends() -> Result<(), Failed> {
     nodes.restart_agent()?;
     std::thread::sleep(LEASE / 3);
     assert!(!arrives(SILENCE), "the lease has ended");
-    assert!(fetch(nodes.netns(0), ip, 8080, SILENCE).is_err(), "also for the node");
+    assert!(
+        fetch(nodes.netns(0), ip, 8080, SILENCE).is_err(),
+        "also for the node"
+    );
 
     nodes.set_access(PodAccess::Leased(None))?;
     nodes.set_access(long_lease)?;
@@ -48,7 +51,10 @@ pub fn lease_ends() -> Result<(), Failed> {
     nodes.set_access(PodAccess::Leased(Some(Instant::now())))?;
     shell(nodes.netns(0), "nft flush ruleset")?;
     nodes.restore();
-    assert!(fetch(nodes.netns(0), ip, 8080, SILENCE).is_err(), "the rules were restored");
+    assert!(
+        fetch(nodes.netns(0), ip, 8080, SILENCE).is_err(),
+        "the rules were restored"
+    );
 
     nodes.set_access(PodAccess::Unlimited)?;
     assert!(!shell(nodes.netns(0), "nft list tables")?.contains("orlop-fence"));
@@ -60,7 +66,12 @@ pub fn replication_port() -> Result<(), Failed> {
     let nodes = TestNodes::create()?;
     nodes.open_firewalls(&[]);
     let address = nodes.address(1);
-    let port = serve(Some(nodes.netns(1)), address, api_typed::replication::PORT, "replica")?;
+    let port = serve(
+        Some(nodes.netns(1)),
+        address,
+        api_typed::replication::PORT,
+        "replica",
+    )?;
 
     fetch(nodes.netns(0), address, port, default_timeout())?;
     assert!(fetch(&nodes.pods()[0].netns, address, port, SILENCE).is_err());

@@ -12,8 +12,14 @@ use super::nodes::{ADDITIONAL_IP, DNS, TestNodes, check_saved_ruleset, fetch, se
 use super::{Test, check_all};
 
 pub const TESTS: &[Test] = &[
-    ("neighbour_gets_nothing_that_a_firewall_has_closed", behind_firewall),
-    ("neighbour_gets_nothing_through_the_forwarding_of_orlop", without_forwarding),
+    (
+        "neighbour_gets_nothing_that_a_firewall_has_closed",
+        behind_firewall,
+    ),
+    (
+        "neighbour_gets_nothing_through_the_forwarding_of_orlop",
+        without_forwarding,
+    ),
 ];
 
 /// Address of a server in another network of the first node.
@@ -47,15 +53,26 @@ fn check_neighbour(close: fn(&TestNodes) -> Result<(), Failed>) -> Result<(), Fa
     let host = nodes.host_netns();
     let private = nodes.netns(0).with_file_name("private");
     netns::create(&[(CloneFlags::CLONE_NEWNET, &private)], || Ok(()))?;
-    let link = format!("ip link add eth1 up type veth peer name eth0 netns {}", private.display());
-    shell(nodes.netns(0), &format!("{link}; ip address add 192.0.2.1/24 dev eth1"))?;
-    let connect =
-        "ip link set eth0 up; ip address add 192.0.2.2/24 dev eth0; ip route add default via 192.0.2.1";
+    let link = format!(
+        "ip link add eth1 up type veth peer name eth0 netns {}",
+        private.display()
+    );
+    shell(
+        nodes.netns(0),
+        &format!("{link}; ip address add 192.0.2.1/24 dev eth1"),
+    )?;
+    let connect = "ip link set eth0 up; ip address add 192.0.2.2/24 dev eth0; ip route add default via 192.0.2.1";
     shell(&private, connect)?;
     serve(Some(&private), PRIVATE, 80, "private")?;
     netns::remove_pin(&private)?;
 
-    let targets = [(pod.ip, 8080), (pod.service, 80), (ADDITIONAL_IP, 80), (DNS, 53), (PRIVATE, 80)];
+    let targets = [
+        (pod.ip, 8080),
+        (pod.service, 80),
+        (ADDITIONAL_IP, 80),
+        (DNS, 53),
+        (PRIVATE, 80),
+    ];
     let route = |source: &str| {
         let routes = targets.map(|(ip, _)| format!("ip route replace {ip} via {node} {source}"));
         shell(host, &routes.join(";"))
@@ -69,7 +86,10 @@ fn check_neighbour(close: fn(&TestNodes) -> Result<(), Failed>) -> Result<(), Fa
     for source in [String::new(), format!("src {FORGED}")] {
         route(&source)?;
         for (ip, port) in targets {
-            assert!(fetch(host, ip, port, Duration::from_millis(100)).is_err(), "{ip} {source}");
+            assert!(
+                fetch(host, ip, port, Duration::from_millis(100)).is_err(),
+                "{ip} {source}"
+            );
         }
     }
     shell(host, &format!("ip address delete {FORGED}/32 dev lo"))?;

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use hostnet::links::Netlink;
 use hostnet::{Ipv4Net, netns};
+use nix::sched::CloneFlags;
 use pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use pod_network::{ExistingPod, PodNetwork};
 use pod_network_core::NetworkConfig;
 use pod_network_core::peers::PodRoute;
 use pod_network_core::probes::{NetworkHealth, Peer, probe_address};
-use nix::sched::CloneFlags;
 use preconditions::harness::Failed;
 use proxy::{ClusterCidrs, Proxier};
 use proxy_core::services::{Backend, BackendPool, Frontend, Protocol, ServiceRules};
@@ -84,7 +84,10 @@ impl TestNodes {
     /// Creates everything except exceptions in other firewalls.
     pub fn create() -> Result<TestNodes, Failed> {
         let dir = tempfile::tempdir()?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()?;
         let config = LocalNetworkConfig {
             cluster: format!("packets-{}", std::process::id()),
             nodes: vec!["node-1".to_owned(), "node-2".to_owned()],
@@ -96,7 +99,14 @@ impl TestNodes {
         let api_port = serve(None, network.bridge_ip, 0, "host")?;
         let pod_networks = Vec::new();
         let pods = Vec::new();
-        let mut nodes = TestNodes { runtime, network, pod_networks, pods, api_port, _dir: dir };
+        let mut nodes = TestNodes {
+            runtime,
+            network,
+            pod_networks,
+            pods,
+            api_port,
+            _dir: dir,
+        };
         for node in 0..2 {
             nodes.start_node(node)?;
         }
@@ -106,14 +116,22 @@ impl TestNodes {
         }
         for node in 0..2 {
             nodes.apply_services(node)?;
-            serve(Some(nodes.netns(node)), DNS, proxy::dns::DNS_LISTEN_PORT, "dns")?;
+            serve(
+                Some(nodes.netns(node)),
+                DNS,
+                proxy::dns::DNS_LISTEN_PORT,
+                "dns",
+            )?;
         }
         Ok(nodes)
     }
 
     fn start_node(&mut self, node: usize) -> Result<(), Failed> {
         let other = 1 - node;
-        let route = PodRoute { cidr: pod_cidr(other).into(), via: self.address(other).into() };
+        let route = PodRoute {
+            cidr: pod_cidr(other).into(),
+            via: self.address(other).into(),
+        };
         let pod_network = self.runtime.block_on(async {
             let pod_network = PodNetwork::open(Some(self.netns(node)), Vec::new()).await?;
             pod_network.set_pod_cidrs(&[pod_cidr(node).into()]).await?;
@@ -127,20 +145,31 @@ impl TestNodes {
     fn start_pod(&self, number: usize, node: usize) -> Result<TestPod, Failed> {
         let pin = self.netns(node).with_file_name(format!("pod-{number}"));
         let handle = self.runtime.handle();
-        let inside =
-            netns::create(&[(CloneFlags::CLONE_NEWNET, &pin)], || Netlink::in_current_namespace(handle))?;
+        let inside = netns::create(&[(CloneFlags::CLONE_NEWNET, &pin)], || {
+            Netlink::in_current_namespace(handle)
+        })?;
         let sandbox = sandbox(number);
         let pod_network = &self.pod_networks[node];
         let ips = self.runtime.block_on(async {
-            let ips = pod_network.allocate_ips(&sandbox, &Default::default()).await?;
-            pod_network.add_pod(&sandbox, &format!("pod-{number}"), &pin, &inside, &ips).await?;
+            let ips = pod_network
+                .allocate_ips(&sandbox, &Default::default())
+                .await?;
+            pod_network
+                .add_pod(&sandbox, &format!("pod-{number}"), &pin, &inside, &ips)
+                .await?;
             Ok::<_, pod_network::NetworkError>(ips)
         })?;
         let ip = only_ipv4(&ips)?;
         let name = format!("pod-{number}");
         serve(Some(&pin), Ipv4Addr::UNSPECIFIED, 8080, &name)?;
         let service = Ipv4Addr::new(10, 96, 1, number as u8);
-        Ok(TestPod { name, netns: pin, ip, service, node_port: 30080 + number as u16 })
+        Ok(TestPod {
+            name,
+            netns: pin,
+            ip,
+            service,
+            node_port: 30080 + number as u16,
+        })
     }
 
     fn apply_services(&self, node: usize) -> Result<(), Failed> {
@@ -156,10 +185,15 @@ impl TestNodes {
                 exclusive: true,
                 ..BackendPool::default()
             };
-            let frontend =
-                |address: Ipv4Addr, port| Frontend { address: address.into(), protocol: Protocol::Tcp, port };
+            let frontend = |address: Ipv4Addr, port| Frontend {
+                address: address.into(),
+                protocol: Protocol::Tcp,
+                port,
+            };
             rules.insert(frontend(pod.service, 80), pool(false));
-            rules.entry(frontend(ADDITIONAL_IP, 80)).or_insert_with(|| pool(false));
+            rules
+                .entry(frontend(ADDITIONAL_IP, 80))
+                .or_insert_with(|| pool(false));
             rules.insert(frontend(Ipv4Addr::UNSPECIFIED, pod.node_port), pool(true));
         }
         let space = self.netns(node);
@@ -169,7 +203,9 @@ impl TestNodes {
                 .await
                 .map_err(|error| format!("{error:?}"))?;
             let mut proxier = Proxier::open(Some(space), cidrs())?;
-            proxier.apply(vec![("default/pods".to_owned(), rules)]).await?;
+            proxier
+                .apply(vec![("default/pods".to_owned(), rules)])
+                .await?;
             Ok(())
         })
     }
@@ -206,8 +242,10 @@ impl TestNodes {
 
     /// Adds the exceptions in other firewalls. The nodes forward no foreign packets from `closed_links`.
     pub fn open_firewalls(&self, closed_links: &[&str]) {
-        let closed_links =
-            closed_links.iter().map(|link| (hostnet::IpFamily::V4, link.to_string())).collect();
+        let closed_links = closed_links
+            .iter()
+            .map(|link| (hostnet::IpFamily::V4, link.to_string()))
+            .collect();
         self.runtime.block_on(async {
             for (node, pod_network) in self.pod_networks.iter().enumerate() {
                 let config = NetworkConfig {
@@ -220,16 +258,25 @@ impl TestNodes {
                     cluster_dns: vec![DNS.into()],
                     ..NetworkConfig::default()
                 };
-                let route = PodRoute { cidr: pod_cidr(1 - node).into(), via: self.address(1 - node).into() };
-                pod_network.set_firewall(&config, &[route], &closed_links).await.unwrap();
+                let route = PodRoute {
+                    cidr: pod_cidr(1 - node).into(),
+                    via: self.address(1 - node).into(),
+                };
+                pod_network
+                    .set_firewall(&config, &[route], &closed_links)
+                    .await
+                    .unwrap();
             }
-            local_network::firewall_exceptions(&self.network, self.api_port).restore().await;
+            local_network::firewall_exceptions(&self.network, self.api_port)
+                .restore()
+                .await;
         });
     }
 
     /// Waits until the second node answers the probes of the first.
     pub fn check_probes(&self) -> Result<(), Failed> {
-        self.runtime.block_on(check_probes(&self.pod_networks[0], &self.pod_networks[1]))
+        self.runtime
+            .block_on(check_probes(&self.pod_networks[0], &self.pod_networks[1]))
     }
 
     /// Restores the exceptions, like the agents and `orlop up` after a change.
@@ -238,7 +285,9 @@ impl TestNodes {
             for pod_network in &self.pod_networks {
                 pod_network.restore().await.unwrap();
             }
-            local_network::firewall_exceptions(&self.network, self.api_port).restore().await;
+            local_network::firewall_exceptions(&self.network, self.api_port)
+                .restore()
+                .await;
         });
     }
 
@@ -246,7 +295,10 @@ impl TestNodes {
     pub fn close_firewalls(&self) -> Result<(), Failed> {
         self.runtime.block_on(async {
             for pod_network in &self.pod_networks {
-                pod_network.set_firewall(&NetworkConfig::default(), &[], &Default::default()).await.unwrap();
+                pod_network
+                    .set_firewall(&NetworkConfig::default(), &[], &Default::default())
+                    .await
+                    .unwrap();
             }
         });
         Ok(local_network::firewall_exceptions(&self.network, self.api_port).remove()?)
@@ -261,14 +313,20 @@ impl TestNodes {
 
     /// Restarts the agent of the first node.
     pub fn restart_agent(&mut self) -> Result<(), Failed> {
-        let existing = self.pods[..2].iter().enumerate().map(|(number, pod)| ExistingPod {
-            sandbox: sandbox(number),
-            uid: pod.name.clone(),
-            ips: vec![pod.ip.into()],
-        });
-        self.pod_networks[0] =
-            self.runtime.block_on(PodNetwork::open(Some(self.netns(0)), existing.collect()))?;
-        Ok(self.runtime.block_on(self.pod_networks[0].set_pod_cidrs(&[pod_cidr(0).into()]))?)
+        let existing = self.pods[..2]
+            .iter()
+            .enumerate()
+            .map(|(number, pod)| ExistingPod {
+                sandbox: sandbox(number),
+                uid: pod.name.clone(),
+                ips: vec![pod.ip.into()],
+            });
+        self.pod_networks[0] = self
+            .runtime
+            .block_on(PodNetwork::open(Some(self.netns(0)), existing.collect()))?;
+        Ok(self
+            .runtime
+            .block_on(self.pod_networks[0].set_pod_cidrs(&[pod_cidr(0).into()]))?)
     }
 
     /// Gives a pod another address, without the node's consent.
@@ -286,13 +344,20 @@ impl Drop for TestNodes {
         for pod in &self.pods {
             netns::remove_pin(&pod.netns).unwrap();
         }
-        self.runtime.block_on(local_network::down(&self.network)).unwrap();
+        self.runtime
+            .block_on(local_network::down(&self.network))
+            .unwrap();
     }
 }
 
 /// Starts a TCP server that responds to each connection with `response`, and returns its port. It runs until this
 /// program exits.
-pub fn serve(space: Option<&Path>, address: Ipv4Addr, port: u16, response: &str) -> Result<u16, Failed> {
+pub fn serve(
+    space: Option<&Path>,
+    address: Ipv4Addr,
+    port: u16,
+    response: &str,
+) -> Result<u16, Failed> {
     let listener = netns::run_in(space, || TcpListener::bind((address, port)))??;
     let port = listener.local_addr()?.port();
     let response = response.to_owned();
@@ -307,7 +372,9 @@ pub fn serve(space: Option<&Path>, address: Ipv4Addr, port: u16, response: &str)
 
 /// Runs shell commands in a network namespace, and returns their output.
 pub fn shell(space: &Path, commands: &str) -> Result<String, Failed> {
-    let output = netns::run_in(Some(space), || Command::new("sh").args(["-ec", commands]).output())??;
+    let output = netns::run_in(Some(space), || {
+        Command::new("sh").args(["-ec", commands]).output()
+    })??;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         false => Err(format!("{commands}: {}", String::from_utf8_lossy(&output.stderr)).into()),
@@ -317,17 +384,28 @@ pub fn shell(space: &Path, commands: &str) -> Result<String, Failed> {
 /// Waits until `second`, which has the pod CIDR 10.244.1.0/24, answers the probes of `first`.
 pub async fn check_probes(first: &PodNetwork, second: &PodNetwork) -> Result<(), Failed> {
     second.answer_probes().await?;
-    let peer = Peer { address: probe_address(pod_cidr(1).into()), is_ready: true };
+    let peer = Peer {
+        address: probe_address(pod_cidr(1).into()),
+        is_ready: true,
+    };
     let peers = tokio::sync::watch::Sender::new([("second".to_owned(), peer)].into());
     let mut report = first.start_probes(peers.subscribe()).await?;
-    let health = report.wait_for(|report| report.health != NetworkHealth::Pending).await?.health.clone();
+    let health = report
+        .wait_for(|report| report.health != NetworkHealth::Pending)
+        .await?
+        .health
+        .clone();
     assert_eq!(health, NetworkHealth::Healthy);
     Ok(())
 }
 
 /// Checks that `nft` can load what it lists in a network namespace, as it does when a host boots.
 pub fn check_saved_ruleset(space: &Path) -> Result<(), Failed> {
-    shell(space, r#"rules=$(nft list ruleset); echo "$rules" | unshare --net nft --file -"#).map(drop)
+    shell(
+        space,
+        r#"rules=$(nft list ruleset); echo "$rules" | unshare --net nft --file -"#,
+    )
+    .map(drop)
 }
 
 /// Connects from a network namespace and returns the response.
@@ -342,7 +420,12 @@ pub fn fetch(space: &Path, address: Ipv4Addr, port: u16, timeout: Duration) -> i
 }
 
 /// Sends a datagram from the address `source` of one pod to another. Returns whether it arrives in time.
-pub fn exchange(from: &TestPod, source: Ipv4Addr, to: &TestPod, timeout: Duration) -> io::Result<bool> {
+pub fn exchange(
+    from: &TestPod,
+    source: Ipv4Addr,
+    to: &TestPod,
+    timeout: Duration,
+) -> io::Result<bool> {
     let receiver = netns::run_in(Some(&to.netns), || UdpSocket::bind((to.ip, 9999)))??;
     let sender = netns::run_in(Some(&from.netns), || UdpSocket::bind((source, 0)))??;
     sender.send_to(b"datagram", (to.ip, 9999))?;

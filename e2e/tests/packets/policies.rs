@@ -21,7 +21,10 @@ pub const TESTS: &[Test] = &[
     ("egress_policies_filter_packets", egress),
     ("drops_are_recorded_up_to_a_limit", drops),
     ("policies_survive_restart_and_flush", restart_and_flush),
-    ("pod_does_not_inherit_connections_with_its_address", reused_address),
+    (
+        "pod_does_not_inherit_connections_with_its_address",
+        reused_address,
+    ),
 ];
 
 /// The only policy, which selects the pod `one`. Each pod has the label `name`, and the port `web`.
@@ -35,13 +38,18 @@ struct TestPolicy<'a> {
 impl TestPolicy<'_> {
     fn open(nodes: &TestNodes) -> Result<TestPolicy<'_>, Failed> {
         let identity = |pod: &TestPod| {
-            let metadata =
-                json!({"namespace": "x", "name": pod.name, "uid": pod.name, "labels": {"name": pod.name}});
+            let metadata = json!({"namespace": "x", "name": pod.name, "uid": pod.name, "labels": {"name": pod.name}});
             from_value(json!({"metadata": metadata, "ip": pod.ip, "ports": [{"name": "web", "port": 8080}]}))
                 .unwrap()
         };
         let local = |pod: &&TestPod| {
-            (pod.ip.into(), LocalPod { key: ObjectKey::new("x", &*pod.name), uid: pod.name.clone() })
+            (
+                pod.ip.into(),
+                LocalPod {
+                    key: ObjectKey::new("x", &*pod.name),
+                    uid: pod.name.clone(),
+                },
+            )
         };
         let namespace = |name| from_value(json!({"metadata": {"name": name}})).unwrap();
         let input = PolicyInput {
@@ -64,16 +72,18 @@ impl TestPolicy<'_> {
     /// Sets the rules for one direction: `Ingress` or `Egress`.
     fn set(&mut self, direction: &str, rules: Value) -> Result<(), Failed> {
         self.version += 1;
-        let metadata =
-            json!({"namespace": "x", "name": "p", "uid": "p", "resourceVersion": self.version.to_string()});
+        let metadata = json!({"namespace": "x", "name": "p", "uid": "p", "resourceVersion": self.version.to_string()});
         let spec = json!({"podSelector": named(self.nodes.pods()[0]), "policyTypes": [direction], direction.to_lowercase(): rules});
-        self.input.policies =
-            [from_value(json!({"metadata": metadata, "spec": spec}))?].into_iter().collect();
+        self.input.policies = [from_value(json!({"metadata": metadata, "spec": spec}))?]
+            .into_iter()
+            .collect();
         self.apply(None)
     }
 
     fn apply(&mut self, added: Option<Ipv4Addr>) -> Result<(), Failed> {
-        self.filter.apply(&self.input, added.map(Into::into)).map_err(|error| format!("{error:?}").into())
+        self.filter
+            .apply(&self.input, added.map(Into::into))
+            .map_err(|error| format!("{error:?}").into())
     }
 }
 
@@ -83,14 +93,27 @@ fn named(pod: &TestPod) -> Value {
 
 /// A slow host cannot make either check fail.
 fn timeout(is_expected: bool) -> Duration {
-    if is_expected { default_timeout() } else { Duration::from_millis(100) }
+    if is_expected {
+        default_timeout()
+    } else {
+        Duration::from_millis(100)
+    }
 }
 
 #[track_caller]
 fn check(client: &Path, address: Ipv4Addr, port: u16, is_allowed: bool) {
     let response = fetch(client, address, port, timeout(is_allowed));
-    let is_dropped = response.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::TimedOut);
-    assert!(if is_allowed { response.is_ok() } else { is_dropped }, "{address}:{port}: {response:?}");
+    let is_dropped = response
+        .as_ref()
+        .is_err_and(|error| error.kind() == std::io::ErrorKind::TimedOut);
+    assert!(
+        if is_allowed {
+            response.is_ok()
+        } else {
+            is_dropped
+        },
+        "{address}:{port}: {response:?}"
+    );
 }
 
 #[track_caller]
@@ -101,7 +124,9 @@ fn check_datagram(from: &UdpSocket, to: &UdpSocket, is_allowed: bool) {
 }
 
 fn udp_socket(pod: &TestPod, port: u16) -> Result<UdpSocket, Failed> {
-    Ok(netns::run_in(Some(&pod.netns), || UdpSocket::bind((pod.ip, port)))??)
+    Ok(netns::run_in(Some(&pod.netns), || {
+        UdpSocket::bind((pod.ip, port))
+    })??)
 }
 
 fn ingress() -> Result<(), Failed> {
@@ -119,7 +144,10 @@ fn ingress() -> Result<(), Failed> {
     check(&one.netns, one.service, 80, true);
     check(&one.netns, remote.ip, 8080, true);
 
-    policy.set("Ingress", json!([{"from": [{"podSelector": named(remote)}], "ports": [{"port": "web"}]}]))?;
+    policy.set(
+        "Ingress",
+        json!([{"from": [{"podSelector": named(remote)}], "ports": [{"port": "web"}]}]),
+    )?;
     check(&remote.netns, one.service, 80, true);
     check(&remote.netns, one.ip, 8081, false);
     check(&neighbour.netns, one.ip, 8080, false);
@@ -136,9 +164,11 @@ fn ingress() -> Result<(), Failed> {
     check(&neighbour.netns, one.ip, 8080, true);
 
     let block = json!({"cidr": "0.0.0.0/0", "except": [format!("{}/32", neighbour.ip)]});
-    let ports =
-        json!([{"port": 8081, "endPort": 8083}, {"protocol": "UDP", "port": 8080}, {"protocol": "SCTP"}]);
-    policy.set("Ingress", json!([{"from": [{"ipBlock": block}], "ports": ports}]))?;
+    let ports = json!([{"port": 8081, "endPort": 8083}, {"protocol": "UDP", "port": 8080}, {"protocol": "SCTP"}]);
+    policy.set(
+        "Ingress",
+        json!([{"from": [{"ipBlock": block}], "ports": ports}]),
+    )?;
     check(&remote.netns, one.ip, 8081, true);
     check(nodes.netns(1), one.ip, 8081, true);
     check(&remote.netns, one.ip, 8080, false);
@@ -173,22 +203,38 @@ fn check_gateway(node: &Path, pod: &TestPod, is_allowed: bool) {
 fn gateways() -> Result<(), Failed> {
     let nodes = TestNodes::create()?;
     let [one, _, remote] = nodes.pods();
-    let node =
-        |index| GatewayNode { pod_cidr: pod_cidr(index).into(), address: Some(nodes.address(index).into()) };
-    let view =
-        |own: usize| Gateways { local: Some(node(own)), remote: vec![node(1 - own)], ..Gateways::default() };
+    let node = |index| GatewayNode {
+        pod_cidr: pod_cidr(index).into(),
+        address: Some(nodes.address(index).into()),
+    };
+    let view = |own: usize| Gateways {
+        local: Some(node(own)),
+        remote: vec![node(1 - own)],
+        ..Gateways::default()
+    };
     let mut policy = TestPolicy::open(&nodes)?;
     let mut other_filter = PolicyFilter::open(Some(nodes.netns(1)), IpFamily::V4)?;
     policy.input.gateways = view(0);
-    for (peer, is_allowed) in [(json!({"namespaceSelector": {}}), true), (json!({"podSelector": {}}), false)]
-    {
+    for (peer, is_allowed) in [
+        (json!({"namespaceSelector": {}}), true),
+        (json!({"podSelector": {}}), false),
+    ] {
         policy.set("Ingress", json!([{"from": [peer]}]))?;
         let local = [(
             remote.ip.into(),
-            LocalPod { key: ObjectKey::new("x", &*remote.name), uid: remote.name.clone() },
+            LocalPod {
+                key: ObjectKey::new("x", &*remote.name),
+                uid: remote.name.clone(),
+            },
         )];
-        other_filter
-            .apply(&PolicyInput { local: local.into(), gateways: view(1), ..policy.input.clone() }, None)?;
+        other_filter.apply(
+            &PolicyInput {
+                local: local.into(),
+                gateways: view(1),
+                ..policy.input.clone()
+            },
+            None,
+        )?;
         check_gateway(nodes.netns(0), one, is_allowed);
         check_gateway(nodes.netns(1), one, is_allowed);
         check(nodes.netns(0), one.ip, 8080, true);
@@ -215,7 +261,8 @@ fn egress() -> Result<(), Failed> {
     check(&remote.netns, one.ip, 8080, true);
     check(nodes.netns(0), one.ip, 8080, true);
 
-    let dns = json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {"k8s-app": "kube-dns"}}});
+    let dns =
+        json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {"k8s-app": "kube-dns"}}});
     let to_pod = json!({"to": [{"podSelector": named(remote)}], "ports": [{"port": "web"}]});
     let to_host = json!({"to": [{"ipBlock": {"cidr": format!("{api_server}/32")}}]});
     policy.set("Egress", json!([{"to": [dns]}, to_pod, to_host]))?;
@@ -232,7 +279,10 @@ fn drops() -> Result<(), Failed> {
     let [one, neighbour, _] = nodes.pods();
     let recorded = |pod: &TestPod| -> Vec<String> {
         let drops = dropped_packets(Some(nodes.netns(0)), pod.ip.into()).unwrap();
-        drops.iter().map(|it| format!("{} {} {}:{}", it.egress, it.protocol, it.peer, it.port)).collect()
+        drops
+            .iter()
+            .map(|it| format!("{} {} {}:{}", it.egress, it.protocol, it.peer, it.port))
+            .collect()
     };
     let wait_for = |count: usize| {
         let start = std::time::Instant::now();
@@ -277,8 +327,14 @@ fn restart_and_flush() -> Result<(), Failed> {
     shell(nodes.netns(0), "nft flush ruleset")?;
     if !policy.filter.check()? {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
-        let version: Vec<u32> = release.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
-        assert!(version < vec![6, 9], "Linux {release} can protect the table");
+        let version: Vec<u32> = release
+            .split(['.', '-'])
+            .map_while(|part| part.parse().ok())
+            .collect();
+        assert!(
+            version < vec![6, 9],
+            "Linux {release} can protect the table"
+        );
         policy.apply(None)?;
     }
     check(&neighbour.netns, one.ip, 8080, true);
@@ -291,7 +347,8 @@ fn reused_address() -> Result<(), Failed> {
     let [one, _, remote] = nodes.pods();
     let local = udp_socket(one, 9000)?;
     let peer = udp_socket(remote, 9000)?;
-    let establish = |from, to| [(from, to), (to, from)].map(|(from, to)| check_datagram(from, to, true));
+    let establish =
+        |from, to| [(from, to), (to, from)].map(|(from, to)| check_datagram(from, to, true));
     let mut policy = TestPolicy::open(&nodes)?;
 
     establish(&local, &peer);
@@ -299,9 +356,15 @@ fn reused_address() -> Result<(), Failed> {
     policy.apply(Some(one.ip))?;
     check_datagram(&local, &peer, false);
 
-    policy.set("Ingress", json!([{"from": [{"podSelector": named(remote)}]}]))?;
+    policy.set(
+        "Ingress",
+        json!([{"from": [{"podSelector": named(remote)}]}]),
+    )?;
     establish(&peer, &local);
-    policy.input.pods.remove(&ObjectKey::new("x", &*remote.name));
+    policy
+        .input
+        .pods
+        .remove(&ObjectKey::new("x", &*remote.name));
     policy.apply(None)?;
     check_datagram(&peer, &local, false);
     Ok(())

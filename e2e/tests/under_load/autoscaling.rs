@@ -51,24 +51,44 @@ pub fn load_step() -> Result<()> {
         for name in NAMES {
             let service = deploy(cluster, kubectl, name, 1)?;
             loads.push(start_load(cluster, service, BASE_RATE)?);
-            subjects.push(Subject { name, service, step: None, history: Vec::new() });
+            subjects.push(Subject {
+                name,
+                service,
+                step: None,
+                history: Vec::new(),
+            });
         }
-        NAMES.into_iter().try_for_each(|name| autoscale(kubectl, name))?;
+        NAMES
+            .into_iter()
+            .try_for_each(|name| autoscale(kubectl, name))?;
         let started = Instant::now();
         let mut steps = 0;
         while started.elapsed() < STEP_OFFSET * NAMES.len() as u32 + OBSERVATION_TIME {
             if let Some(subject) = subjects.get_mut(steps as usize)
                 && started.elapsed() >= STEP_OFFSET * steps
             {
-                loads.push(start_load(cluster, subject.service, BASE_RATE * (FACTOR - 1))?);
+                loads.push(start_load(
+                    cluster,
+                    subject.service,
+                    BASE_RATE * (FACTOR - 1),
+                )?);
                 subject.step = Some(Instant::now());
                 steps += 1;
             }
-            subjects.iter_mut().try_for_each(|subject| subject.observe(&api))?;
+            subjects
+                .iter_mut()
+                .try_for_each(|subject| subject.observe(&api))?;
             std::thread::sleep(Duration::from_millis(250));
         }
-        let mut results: Vec<Result<()>> = loads.into_iter().map(|load| load.finish(|_| false)).collect();
-        results.extend(subjects.iter().map(|subject| subject.check().context(subject.name)));
+        let mut results: Vec<Result<()>> = loads
+            .into_iter()
+            .map(|load| load.finish(|_| false))
+            .collect();
+        results.extend(
+            subjects
+                .iter()
+                .map(|subject| subject.check().context(subject.name)),
+        );
         results.into_iter().collect()
     })
 }
@@ -76,7 +96,15 @@ pub fn load_step() -> Result<()> {
 /// Starts clients without keep-alive: a Service only distributes connections.
 fn start_load(cluster: &Cluster, service: SocketAddr, rate: u32) -> Result<Load> {
     let clients = vec![Mode::ConnectionPerRequest; rate.div_ceil(BASE_RATE) as usize];
-    Load::start(&cluster.netns(NODES[0])?, Traffic { targets: vec![service], clients, path: "/work", rate })
+    Load::start(
+        &cluster.netns(NODES[0])?,
+        Traffic {
+            targets: vec![service],
+            clients,
+            path: "/work",
+            rate,
+        },
+    )
 }
 
 /// Creates an autoscaler, and waits until it has measured the base load.
@@ -96,7 +124,10 @@ spec:
     ))?;
     eventually("the autoscaler has metrics", || {
         let path = "{.status.currentMetrics[0].resource.current.averageUtilization}";
-        Ok(kubectl.path(&format!("hpa/{name}"), path)?.parse::<u32>().map(drop)?)
+        Ok(kubectl
+            .path(&format!("hpa/{name}"), path)?
+            .parse::<u32>()
+            .map(drop)?)
     })
 }
 
@@ -105,7 +136,8 @@ spec:
 fn stable_replicas() -> RangeInclusive<u64> {
     let millicores = (WORK * BASE_RATE * FACTOR).as_secs_f64() * 1000.0;
     let needed = millicores / f64::from(REQUEST_MILLICORES * TARGET_PERCENT) * 100.0;
-    (needed / (1.0 + TOLERANCE)).ceil() as u64..=(needed / (1.0 - TOLERANCE)).max(needed.ceil()) as u64
+    (needed / (1.0 + TOLERANCE)).ceil() as u64
+        ..=(needed / (1.0 - TOLERANCE)).max(needed.ceil()) as u64
 }
 
 // === impl Subject ===
@@ -113,15 +145,23 @@ fn stable_replicas() -> RangeInclusive<u64> {
 impl Subject {
     fn observe(&mut self, api: &RawClient) -> Result<()> {
         let Some(step) = self.step else { return Ok(()) };
-        let object =
-            api.get(&format!("/apis/apps/v1/namespaces/default/deployments/{}", self.name))?.json()?;
+        let object = api
+            .get(&format!(
+                "/apis/apps/v1/namespaces/default/deployments/{}",
+                self.name
+            ))?
+            .json()?;
         let replicas = Replicas {
             desired: object["spec"]["replicas"]
                 .as_u64()
                 .with_context(|| format!("no replicas in {object}"))?,
             ready: object["status"]["readyReplicas"].as_u64().unwrap_or(0),
         };
-        if self.history.last().is_none_or(|(_, last)| *last != replicas) {
+        if self
+            .history
+            .last()
+            .is_none_or(|(_, last)| *last != replicas)
+        {
             self.history.push((step.elapsed(), replicas));
         }
         Ok(())
@@ -129,18 +169,46 @@ impl Subject {
 
     /// Prints the history, and checks that the replicas have only grown, and were stable and ready in time.
     fn check(&self) -> Result<()> {
-        let mut scalings: Vec<(Duration, u64)> =
-            self.history.iter().map(|(at, it)| (*at, it.desired)).collect();
+        let mut scalings: Vec<(Duration, u64)> = self
+            .history
+            .iter()
+            .map(|(at, it)| (*at, it.desired))
+            .collect();
         scalings.dedup_by_key(|(_, desired)| *desired);
         let (settled, last) = self.history.last().context("no observations")?;
-        let text: Vec<String> = scalings.iter().map(|(at, count)| format!("{count} at {at:.1?}")).collect();
-        println!("{}: replicas {}; {} ready at {settled:.1?}", self.name, text.join(", "), last.ready);
-        ensure!(scalings[0].1 == 1, "the base load needs more than one replica");
-        ensure!(scalings.is_sorted_by_key(|(_, desired)| desired), "the replicas oscillate");
+        let text: Vec<String> = scalings
+            .iter()
+            .map(|(at, count)| format!("{count} at {at:.1?}"))
+            .collect();
+        println!(
+            "{}: replicas {}; {} ready at {settled:.1?}",
+            self.name,
+            text.join(", "),
+            last.ready
+        );
+        ensure!(
+            scalings[0].1 == 1,
+            "the base load needs more than one replica"
+        );
+        ensure!(
+            scalings.is_sorted_by_key(|(_, desired)| desired),
+            "the replicas oscillate"
+        );
         let stable = stable_replicas();
-        ensure!(stable.contains(&last.desired), "{} replicas instead of {stable:?}", last.desired);
-        ensure!(last.ready == last.desired, "only {} replicas are ready", last.ready);
-        ensure!(*settled <= MAX_SETTLING_TIME, "the replicas have settled after {settled:.1?}");
+        ensure!(
+            stable.contains(&last.desired),
+            "{} replicas instead of {stable:?}",
+            last.desired
+        );
+        ensure!(
+            last.ready == last.desired,
+            "only {} replicas are ready",
+            last.ready
+        );
+        ensure!(
+            *settled <= MAX_SETTLING_TIME,
+            "the replicas have settled after {settled:.1?}"
+        );
         Ok(())
     }
 }

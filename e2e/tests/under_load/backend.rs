@@ -13,7 +13,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use super::protocol::{
-    CLIENT_MESSAGE, CONNECTION_CLOSE, Connection, GOING_AWAY, SERVER_MESSAGE, UPGRADE_RESPONSE, read_message,
+    CLIENT_MESSAGE, CONNECTION_CLOSE, Connection, GOING_AWAY, SERVER_MESSAGE, UPGRADE_RESPONSE,
+    read_message,
 };
 
 /// CPU time of a request to `/work`.
@@ -35,7 +36,11 @@ pub async fn serve() -> Result<()> {
             _ = terminate.recv() => break,
         };
         // An error means that the client has disconnected.
-        tokio::spawn(respond(Connection::new(stream), started, stopping.subscribe()));
+        tokio::spawn(respond(
+            Connection::new(stream),
+            started,
+            stopping.subscribe(),
+        ));
     }
     drop(listener);
     stopping.send_replace(true);
@@ -66,10 +71,15 @@ async fn respond(
 }
 
 /// Replies to each message. After SIGTERM, the reply is a close frame.
-async fn serve_websocket(mut connection: Connection, stopping: watch::Receiver<bool>) -> io::Result<()> {
+async fn serve_websocket(
+    mut connection: Connection,
+    stopping: watch::Receiver<bool>,
+) -> io::Result<()> {
     connection.write_all(UPGRADE_RESPONSE.as_bytes()).await?;
     loop {
-        connection.read_exact(&mut [0; CLIENT_MESSAGE.len()]).await?;
+        connection
+            .read_exact(&mut [0; CLIENT_MESSAGE.len()])
+            .await?;
         if *stopping.borrow() {
             return connection.write_all(&GOING_AWAY).await;
         }
@@ -88,5 +98,9 @@ fn work(started: Duration) -> io::Result<()> {
 
 fn cpu_time() -> io::Result<Duration> {
     let usage = getrusage(UsageWho::RUSAGE_SELF)?;
-    Ok(Duration::from_micros((usage.user_time() + usage.system_time()).num_microseconds().unsigned_abs()))
+    Ok(Duration::from_micros(
+        (usage.user_time() + usage.system_time())
+            .num_microseconds()
+            .unsigned_abs(),
+    ))
 }

@@ -44,14 +44,30 @@ pub fn through_service(rate: u32) -> Result<()> {
         let start = |node| {
             let clients = [Mode::ConnectionPerRequest, Mode::KeepAlive].repeat(16);
             let rate = rate.div_ceil(NODES.len() as u32);
-            Load::start(&cluster.netns(node)?, Traffic { targets: vec![service], clients, path: "/", rate })
+            Load::start(
+                &cluster.netns(node)?,
+                Traffic {
+                    targets: vec![service],
+                    clients,
+                    path: "/",
+                    rate,
+                },
+            )
         };
-        let loads = NODES.into_iter().map(start).collect::<Result<Vec<Load>>>()?;
+        let loads = NODES
+            .into_iter()
+            .map(start)
+            .collect::<Result<Vec<Load>>>()?;
         let started = Instant::now();
         for node in NODES {
-            timed(started, &format!("drain of node-{node}"), || drain(kubectl, &format!("node-{node}")))?;
+            timed(started, &format!("drain of node-{node}"), || {
+                drain(kubectl, &format!("node-{node}"))
+            })?;
         }
-        let results: Vec<Result<()>> = loads.into_iter().map(|load| load.finish(|_| false)).collect();
+        let results: Vec<Result<()>> = loads
+            .into_iter()
+            .map(|load| load.finish(|_| false))
+            .collect();
         results.into_iter().collect()
     })
 }
@@ -60,29 +76,49 @@ pub fn through_service(rate: u32) -> Result<()> {
 pub fn through_ingress(rate: u32, counts: Counts) -> Result<()> {
     with_cluster(|cluster, kubectl| {
         deploy(cluster, kubectl, NAME, REPLICAS)?;
-        let nodes = NODES.into_iter().map(|node| node_address(kubectl, node)).collect::<Result<Vec<_>>>()?;
+        let nodes = NODES
+            .into_iter()
+            .map(|node| node_address(kubectl, node))
+            .collect::<Result<Vec<_>>>()?;
         configure_ingress(kubectl, &nodes, 0)?;
-        let clients = [Mode::KeepAlive, Mode::KeepAlive, Mode::KeepAlive, Mode::ConnectionPerRequest];
+        let clients = [
+            Mode::KeepAlive,
+            Mode::KeepAlive,
+            Mode::KeepAlive,
+            Mode::ConnectionPerRequest,
+        ];
         let clients = [clients.repeat(8), vec![Mode::WebSocket; 3]].concat();
         let targets = nodes.iter().map(|node| (*node, 80).into()).collect();
-        let traffic = Traffic { targets, clients, path: "/", rate };
+        let traffic = Traffic {
+            targets,
+            clients,
+            path: "/",
+            rate,
+        };
         let load = Load::start(Path::new("/proc/thread-self/ns/net"), traffic)?;
         let api = cluster.api()?;
         let started = Instant::now();
         let mut crashes = Vec::new();
         for round in 1..=counts.rollouts {
-            let is_due = |count| round * count / counts.rollouts > (round - 1) * count / counts.rollouts;
+            let is_due =
+                |count| round * count / counts.rollouts > (round - 1) * count / counts.rollouts;
             timed(started, "rollout", || roll_out(&api, round))?;
             if is_due(counts.drains) {
                 let node = kubectl.path("pods", "{.items[0].spec.nodeName}")?;
-                timed(started, &format!("drain of {node}"), || drain(kubectl, &node))?;
+                timed(started, &format!("drain of {node}"), || {
+                    drain(kubectl, &node)
+                })?;
             }
             if is_due(counts.reloads) {
-                timed(started, "reload", || configure_ingress(kubectl, &nodes, round))?;
+                timed(started, "reload", || {
+                    configure_ingress(kubectl, &nodes, round)
+                })?;
             }
             if is_due(counts.crashes) {
                 let index = crashes.len() % NODES.len();
-                crashes.push(timed(started, "crash", || crash(cluster, NODES[index], nodes[index], &load))?);
+                crashes.push(timed(started, "crash", || {
+                    crash(cluster, NODES[index], nodes[index], &load)
+                })?);
             }
         }
         load.finish(|failure| crashes.iter().any(|crash| crash.explains(failure)))
@@ -93,22 +129,37 @@ pub fn through_ingress(rate: u32, counts: Counts) -> Result<()> {
 fn timed<T>(origin: Instant, name: &str, step: impl FnOnce() -> Result<T>) -> Result<T> {
     let from = origin.elapsed().as_secs_f64();
     let result = step().with_context(|| name.to_owned());
-    println!("{from:6.1} to {:6.1} s: {name}", origin.elapsed().as_secs_f64());
+    println!(
+        "{from:6.1} to {:6.1} s: {name}",
+        origin.elapsed().as_secs_f64()
+    );
     result
 }
 
 /// Replaces all pods, and waits until the previous ones are gone.
 fn roll_out(api: &RawClient, release: usize) -> Result<()> {
     let release = release.to_string();
-    let patch = json!({"spec": {"template": {"metadata": {"labels": {"release": release}}}}}).to_string();
+    let patch =
+        json!({"spec": {"template": {"metadata": {"labels": {"release": release}}}}}).to_string();
     let path = format!("/apis/apps/v1/namespaces/default/deployments/{NAME}");
-    let response = api.send("PATCH", &path, "application/merge-patch+json", patch.as_bytes())?;
+    let response = api.send(
+        "PATCH",
+        &path,
+        "application/merge-patch+json",
+        patch.as_bytes(),
+    )?;
     ensure!(response.status == 200, "{}", response.text());
     eventually("the previous pods are gone", || {
         let list = api.get("/api/v1/namespaces/default/pods")?.json()?;
         let pods = list["items"].as_array().context("the list has no items")?;
-        let releases: Vec<_> = pods.iter().map(|pod| pod["metadata"]["labels"]["release"].as_str()).collect();
-        ensure!(releases == [Some(&*release); REPLICAS], "the pods have the releases {releases:?}");
+        let releases: Vec<_> = pods
+            .iter()
+            .map(|pod| pod["metadata"]["labels"]["release"].as_str())
+            .collect();
+        ensure!(
+            releases == [Some(&*release); REPLICAS],
+            "the pods have the releases {releases:?}"
+        );
         Ok(())
     })
 }
@@ -125,13 +176,16 @@ fn drain(kubectl: &Kubectl, node: &str) -> Result<()> {
 fn configure_ingress(kubectl: &Kubectl, nodes: &[Ipv4Addr], version: usize) -> Result<()> {
     let marker = format!("/version-{version}");
     let backend = json!({"service": {"name": NAME, "port": {"number": 80}}});
-    let paths = ["/", &marker].map(|path| json!({"path": path, "pathType": "Exact", "backend": backend}));
+    let paths =
+        ["/", &marker].map(|path| json!({"path": path, "pathType": "Exact", "backend": backend}));
     let ingress = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": NAME},
         "spec": {"rules": [{"http": {"paths": paths}}]},
     });
     kubectl.apply(&ingress.to_string())?;
-    nodes.iter().try_for_each(|node| await_response(*node, &marker))
+    nodes
+        .iter()
+        .try_for_each(|node| await_response(*node, &marker))
 }
 
 /// Kills the gateway of a node, and waits until the next one has requests and WebSockets.
@@ -142,17 +196,27 @@ fn crash(cluster: &Cluster, node: usize, address: Ipv4Addr, load: &Load) -> Resu
     kill(pid, Signal::SIGKILL)?;
     // Polls more often than `eventually`, because requests may fail until then.
     while kill(pid, None).is_ok() {
-        ensure!(killed.elapsed() < default_timeout(), "process {pid} does not exit");
+        ensure!(
+            killed.elapsed() < default_timeout(),
+            "process {pid} does not exit"
+        );
         std::thread::sleep(Duration::from_millis(1));
     }
     let exited = Instant::now();
     await_response(address, "/")?;
-    println!("the gateway of node-{node} responds {:.0?} after its crash", killed.elapsed());
+    println!(
+        "the gateway of node-{node} responds {:.0?} after its crash",
+        killed.elapsed()
+    );
     eventually("a WebSocket is opened again", || {
         ensure!(load.outcomes().websockets > websockets);
         Ok(())
     })?;
-    Ok(Crash { node: address, killed, exited })
+    Ok(Crash {
+        node: address,
+        killed,
+        exited,
+    })
 }
 
 /// Returns the gateway process in the network namespace of a node.
@@ -161,9 +225,15 @@ fn gateway_pid(cluster: &Cluster, node: usize) -> Result<Pid> {
     let pid = std::fs::read_dir("/proc")?.flatten().find_map(|process| {
         let name = std::fs::read_to_string(process.path().join("comm")).ok()?;
         let is_on_node = process.path().join("ns/net").metadata().ok()?.ino() == netns;
-        process.file_name().to_str()?.parse().ok().filter(|_| is_on_node && name == "orlop-gateway\n")
+        process
+            .file_name()
+            .to_str()?
+            .parse()
+            .ok()
+            .filter(|_| is_on_node && name == "orlop-gateway\n")
     });
-    pid.map(Pid::from_raw).context("the node has no gateway process")
+    pid.map(Pid::from_raw)
+        .context("the node has no gateway process")
 }
 
 // === impl Crash ===

@@ -19,7 +19,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::protocol::{
-    CLIENT_MESSAGE, CONNECTION_CLOSE, Connection, GOING_AWAY, SERVER_MESSAGE, UPGRADE_REQUEST, exchange,
+    CLIENT_MESSAGE, CONNECTION_CLOSE, Connection, GOING_AWAY, SERVER_MESSAGE, UPGRADE_REQUEST,
+    exchange,
 };
 
 /// Host name in all requests.
@@ -112,11 +113,18 @@ impl Load {
         let shared = Arc::new(Shared::default());
         let rate = traffic.rate;
         let for_clients = shared.clone();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let run = move || runtime.block_on(run_clients(traffic, for_clients));
         // A thread inherits the network namespace of its parent.
         let thread = netns::within(netns, move || Ok(std::thread::spawn(run)))?;
-        Ok(Load { shared, thread: Some(thread), started: Instant::now(), rate })
+        Ok(Load {
+            shared,
+            thread: Some(thread),
+            started: Instant::now(),
+            rate,
+        })
     }
 
     /// Returns the results so far. The clients wait while they are borrowed.
@@ -128,14 +136,27 @@ impl Load {
     pub fn finish(mut self, is_expected: impl Fn(&Failure) -> bool) -> Result<()> {
         let seconds = self.started.elapsed().as_secs_f64();
         self.shared.is_stopped.store(true, Ordering::Relaxed);
-        self.thread.take().map(JoinHandle::join).transpose().map_err(|_| anyhow!("a client panicked"))?;
+        self.thread
+            .take()
+            .map(JoinHandle::join)
+            .transpose()
+            .map_err(|_| anyhow!("a client panicked"))?;
         let mut outcomes = self.outcomes();
         outcomes.latencies.sort();
-        let Outcomes { latencies, connections, websockets, websocket_messages, failures } = &*outcomes;
+        let Outcomes {
+            latencies,
+            connections,
+            websockets,
+            websocket_messages,
+            failures,
+        } = &*outcomes;
         let requests = latencies.len();
         let rate = latencies.len() as f64 / seconds;
         let [median, p99, max] = [50, 99, 100].map(|percent| {
-            latencies.get(requests.saturating_sub(1) * percent / 100).copied().unwrap_or_default()
+            latencies
+                .get(requests.saturating_sub(1) * percent / 100)
+                .copied()
+                .unwrap_or_default()
         });
         println!(
             "{requests} responses on {connections} connections in {seconds:.1} s: {rate:.0}/s of {}/s; \
@@ -145,20 +166,49 @@ impl Load {
         if *websockets > 0 {
             println!("{websocket_messages} messages on {websockets} WebSockets");
         }
-        let [connects, requests, idle, broken] =
-            [Stage::Connect, Stage::Request, Stage::Idle, Stage::WebSocket]
-                .map(|stage| failures.iter().filter(|failure| failure.stage == stage).count());
+        let [connects, requests, idle, broken] = [
+            Stage::Connect,
+            Stage::Request,
+            Stage::Idle,
+            Stage::WebSocket,
+        ]
+        .map(|stage| {
+            failures
+                .iter()
+                .filter(|failure| failure.stage == stage)
+                .count()
+        });
         println!(
             "failed: {connects} connects, {requests} requests, {idle} idle connections, {broken} WebSockets"
         );
-        let unexpected: Vec<&Failure> = failures.iter().filter(|failure| !is_expected(failure)).collect();
-        for Failure { target, stage, since, noticed, error } in unexpected.iter().take(20) {
+        let unexpected: Vec<&Failure> = failures
+            .iter()
+            .filter(|failure| !is_expected(failure))
+            .collect();
+        for Failure {
+            target,
+            stage,
+            since,
+            noticed,
+            error,
+        } in unexpected.iter().take(20)
+        {
             let since = *since - self.started;
             let noticed = *noticed - self.started;
-            println!("unexpected between {since:.3?} and {noticed:.3?}: {stage:?} to {target}: {error}");
+            println!(
+                "unexpected between {since:.3?} and {noticed:.3?}: {stage:?} to {target}: {error}"
+            );
         }
-        ensure!(unexpected.is_empty(), "{} unexpected failures", unexpected.len());
-        ensure!(rate >= f64::from(self.rate) * MIN_RATE_SHARE, "only {rate:.0} of {} requests/s", self.rate);
+        ensure!(
+            unexpected.is_empty(),
+            "{} unexpected failures",
+            unexpected.len()
+        );
+        ensure!(
+            rate >= f64::from(self.rate) * MIN_RATE_SHARE,
+            "only {rate:.0} of {} requests/s",
+            self.rate
+        );
         Ok(())
     }
 }
@@ -169,15 +219,37 @@ impl Drop for Load {
     }
 }
 
-async fn run_clients(Traffic { targets, clients, path, rate }: Traffic, shared: Arc<Shared>) {
-    let senders = targets.len() * clients.iter().filter(|mode| **mode != Mode::WebSocket).count();
+async fn run_clients(
+    Traffic {
+        targets,
+        clients,
+        path,
+        rate,
+    }: Traffic,
+    shared: Arc<Shared>,
+) {
+    let senders = targets.len()
+        * clients
+            .iter()
+            .filter(|mode| **mode != Mode::WebSocket)
+            .count();
     let gap = Duration::from_secs(1) / rate;
     let mut tasks = JoinSet::new();
     let mut first = tokio::time::Instant::now();
     for mode in clients {
         for &target in &targets {
-            let period = if mode == Mode::WebSocket { WEBSOCKET_INTERVAL } else { gap * senders as u32 };
-            let client = Client { shared: shared.clone(), target, mode, path, idle: None };
+            let period = if mode == Mode::WebSocket {
+                WEBSOCKET_INTERVAL
+            } else {
+                gap * senders as u32
+            };
+            let client = Client {
+                shared: shared.clone(),
+                target,
+                mode,
+                path,
+                idle: None,
+            };
             tasks.spawn(client.run(tokio::time::interval_at(first, period)));
             first += gap;
         }
@@ -209,19 +281,40 @@ impl Client {
             Some(connection) => connection,
             None => self.connect().await?,
         };
-        let close = if self.mode == Mode::KeepAlive { "" } else { CONNECTION_CLOSE };
-        let request =
-            format!("{method} {} HTTP/1.1\r\nhost: {HOST}\r\n{close}content-length: 0\r\n\r\n", self.path);
-        let head = self.attempt(Stage::Request, started, expect(&mut connection, &request, "200")).await?;
-        self.shared.outcomes.lock().latencies.push(started.elapsed());
-        self.idle = (!head.contains(CONNECTION_CLOSE) && close.is_empty()).then_some((connection, started));
+        let close = if self.mode == Mode::KeepAlive {
+            ""
+        } else {
+            CONNECTION_CLOSE
+        };
+        let request = format!(
+            "{method} {} HTTP/1.1\r\nhost: {HOST}\r\n{close}content-length: 0\r\n\r\n",
+            self.path
+        );
+        let head = self
+            .attempt(
+                Stage::Request,
+                started,
+                expect(&mut connection, &request, "200"),
+            )
+            .await?;
+        self.shared
+            .outcomes
+            .lock()
+            .latencies
+            .push(started.elapsed());
+        self.idle =
+            (!head.contains(CONNECTION_CLOSE) && close.is_empty()).then_some((connection, started));
         Some(())
     }
 
     /// Returns the open connection, unless the server has closed it. HTTP clients check this before each request.
     fn take_idle(&mut self) -> Option<Connection> {
         let (connection, since) = self.idle.take()?;
-        let error = match recv(connection.get_ref().as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK) {
+        let error = match recv(
+            connection.get_ref().as_raw_fd(),
+            &mut [0],
+            MsgFlags::MSG_PEEK,
+        ) {
             Err(Errno::EAGAIN) => return Some(connection),
             Err(errno) => errno.into(),
             Ok(0) => io::ErrorKind::UnexpectedEof.into(),
@@ -239,7 +332,12 @@ impl Client {
             None => {
                 let mut connection = self.connect().await?;
                 let request = format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n{UPGRADE_REQUEST}\r\n");
-                self.attempt(Stage::Request, started, expect(&mut connection, &request, "101")).await?;
+                self.attempt(
+                    Stage::Request,
+                    started,
+                    expect(&mut connection, &request, "101"),
+                )
+                .await?;
                 self.shared.outcomes.lock().websockets += 1;
                 (connection, started)
             }
@@ -261,7 +359,13 @@ impl Client {
     }
 
     async fn connect(&self) -> Option<Connection> {
-        let stream = self.attempt(Stage::Connect, Instant::now(), TcpStream::connect(self.target)).await?;
+        let stream = self
+            .attempt(
+                Stage::Connect,
+                Instant::now(),
+                TcpStream::connect(self.target),
+            )
+            .await?;
         self.shared.outcomes.lock().connections += 1;
         Some(Connection::new(stream))
     }
@@ -273,13 +377,22 @@ impl Client {
         since: Instant,
         action: impl Future<Output = io::Result<T>>,
     ) -> Option<T> {
-        let result =
-            tokio::time::timeout(TIMEOUT, action).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        result.map_err(|error| self.record_failure(stage, since, error)).ok()
+        let result = tokio::time::timeout(TIMEOUT, action)
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()));
+        result
+            .map_err(|error| self.record_failure(stage, since, error))
+            .ok()
     }
 
     fn record_failure(&self, stage: Stage, since: Instant, error: io::Error) {
-        let failure = Failure { target: self.target, stage, since, noticed: Instant::now(), error };
+        let failure = Failure {
+            target: self.target,
+            stage,
+            since,
+            noticed: Instant::now(),
+            error,
+        };
         self.shared.outcomes.lock().failures.push(failure);
     }
 }

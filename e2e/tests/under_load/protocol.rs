@@ -30,8 +30,12 @@ pub async fn read_message(connection: &mut Connection) -> io::Result<String> {
         }
     }
     head.make_ascii_lowercase();
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    connection.read_exact(&mut vec![0; length.unwrap_or(0)]).await?;
+    let length = head
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    connection
+        .read_exact(&mut vec![0; length.unwrap_or(0)])
+        .await?;
     Ok(head)
 }
 

@@ -24,7 +24,12 @@ pub fn with_cluster(test: impl FnOnce(&Cluster, &Kubectl) -> Result<()>) -> Resu
 
 /// Creates a Deployment with a Service and a PodDisruptionBudget. Returns the address of the Service when it works on
 /// all nodes.
-pub fn deploy(cluster: &Cluster, kubectl: &Kubectl, name: &str, replicas: usize) -> Result<SocketAddr> {
+pub fn deploy(
+    cluster: &Cluster,
+    kubectl: &Kubectl,
+    name: &str,
+    replicas: usize,
+) -> Result<SocketAddr> {
     kubectl.apply(&format!(
         "
 apiVersion: apps/v1
@@ -59,7 +64,9 @@ spec: {{selector: {{matchLabels: {{app: {name}}}}}, maxUnavailable: 1}}
 "
     ))?;
     await_rollout(kubectl, name)?;
-    let address: Ipv4Addr = kubectl.path(&format!("service/{name}"), "{.spec.clusterIP}")?.parse()?;
+    let address: Ipv4Addr = kubectl
+        .path(&format!("service/{name}"), "{.spec.clusterIP}")?
+        .parse()?;
     for node in NODES {
         netns::within(&cluster.netns(node)?, move || await_response(address, "/"))?;
     }
@@ -68,7 +75,9 @@ spec: {{selector: {{matchLabels: {{app: {name}}}}}, maxUnavailable: 1}}
 
 /// Waits until all replicas of a Deployment are updated and available.
 pub fn await_rollout(kubectl: &Kubectl, name: &str) -> Result<()> {
-    kubectl.ok(&["rollout", "status", "deployment", name, "--timeout=90s"]).map(drop)
+    kubectl
+        .ok(&["rollout", "status", "deployment", name, "--timeout=90s"])
+        .map(drop)
 }
 
 /// Waits until port 80 of `address` responds with status 200.
@@ -83,5 +92,8 @@ pub fn await_response(address: Ipv4Addr, path: &str) -> Result<()> {
 /// Returns the address of a node.
 pub fn node_address(kubectl: &Kubectl, node: usize) -> Result<Ipv4Addr> {
     let path = r#"{.status.addresses[?(@.type=="InternalIP")].address}"#;
-    kubectl.path(&format!("node/node-{node}"), path)?.parse().context("parsing the address of a node")
+    kubectl
+        .path(&format!("node/node-{node}"), path)?
+        .parse()
+        .context("parsing the address of a node")
 }

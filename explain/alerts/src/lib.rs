@@ -43,7 +43,10 @@ pub fn run(
 
 async fn follow_config(client: &Client, informers: &InformerFactory, shutdown: &CancellationToken) {
     let field_selector = Some(format!("metadata.name={NAME}"));
-    let informer = informers.get::<Secret>(ListScope { field_selector, ..ListScope::namespace(NAMESPACE) });
+    let informer = informers.get::<Secret>(ListScope {
+        field_selector,
+        ..ListScope::namespace(NAMESPACE)
+    });
     let mut changes = informer.subscribe();
     shutdown.run_until_cancelled(informer.synced()).await;
     let mut rounds: Option<Rounds> = None;
@@ -51,12 +54,19 @@ async fn follow_config(client: &Client, informers: &InformerFactory, shutdown: &
         while changes.try_next().is_some() {}
         let secret = informer.find(&ObjectKey::new(NAMESPACE, NAME));
         let needs_timer = match secret {
-            Some(secret) => rounds.get_or_insert_with(|| Rounds::new(client)).run(secret, shutdown).await,
+            Some(secret) => {
+                rounds
+                    .get_or_insert_with(|| Rounds::new(client))
+                    .run(secret, shutdown)
+                    .await
+            }
             None => {
                 rounds = None;
                 let result = storage::delete_all(client).await;
                 result
-                    .inspect_err(|error| warn!(%error, "cannot delete the state of alerts, will retry"))
+                    .inspect_err(
+                        |error| warn!(%error, "cannot delete the state of alerts, will retry"),
+                    )
                     .is_err()
             }
         };

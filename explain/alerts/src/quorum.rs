@@ -47,7 +47,9 @@ async fn follow_outage(server: &dyn Server, mut secret: Secret) {
     let mut alerter = Alerter::new(Config::of(&secret), State::default());
     loop {
         // A receiver that keeps failing can be replaced as soon as the quorum is back.
-        let Some(current) = server.secret() else { return };
+        let Some(current) = server.secret() else {
+            return;
+        };
         if current != secret {
             secret = current;
             transport = Transport::new(&Config::of(&secret));
@@ -56,14 +58,30 @@ async fn follow_outage(server: &dyn Server, mut secret: Secret) {
 
         // Only the first reachable server fires the alert, to avoid duplicates. That server also resolves it.
         let members = server.members().await;
-        let is_sender =
-            !alerter.is_idle() || members.reachable().next().is_some_and(|it| it.id == server.id());
-        let problems = problem(&members).filter(|_| is_sender).into_iter().collect();
-        alerter.observe(Ok(&Answer { problems, ..Answer::default() }), INTERVAL, Timestamp::now());
+        let is_sender = !alerter.is_idle()
+            || members
+                .reachable()
+                .next()
+                .is_some_and(|it| it.id == server.id());
+        let problems = problem(&members)
+            .filter(|_| is_sender)
+            .into_iter()
+            .collect();
+        alerter.observe(
+            Ok(&Answer {
+                problems,
+                ..Answer::default()
+            }),
+            INTERVAL,
+            Timestamp::now(),
+        );
 
         for (delivery, error) in transport.send(alerter.deliveries(Timestamp::now())).await {
             if let Some(error) = &error {
-                warn!("cannot send the alert about the quorum to {}, will retry: {error}", delivery.receiver);
+                warn!(
+                    "cannot send the alert about the quorum to {}, will retry: {error}",
+                    delivery.receiver
+                );
             }
             alerter.handle_result(&delivery, error);
         }
@@ -81,7 +99,10 @@ fn problem(members: &Members) -> Option<Problem> {
 
     // A removed server that reaches no other one cannot learn of its removal. Recovering it would make a second cluster.
     if let [only] = Vec::from_iter(members.reachable())[..]
-        && let Some(fix) = cause.fixes.first_mut().filter(|_| cause.reason == NO_QUORUM)
+        && let Some(fix) = cause
+            .fixes
+            .first_mut()
+            .filter(|_| cause.reason == NO_QUORUM)
     {
         let name = &only.name;
         fix.summary = format!(
@@ -89,7 +110,12 @@ fn problem(members: &Members) -> Option<Problem> {
             fix.summary
         );
     }
-    Some(Problem { verdict: cause.verdict, source: cause.object.clone(), cause, ..Problem::default() })
+    Some(Problem {
+        verdict: cause.verdict,
+        source: cause.object.clone(),
+        cause,
+        ..Problem::default()
+    })
 }
 
 #[cfg(test)]
@@ -104,17 +130,16 @@ mod tests {
             json!({"id": id, "name": format!("s{id}"), "address": "", "role": "voter", "leader": false,
                 "appliedIndex": (id <= reachable).then_some(1)})
         };
-        let members = serde_json::from_value(json!({"list": Vec::from_iter((1..=5).map(member))})).unwrap();
+        let members =
+            serde_json::from_value(json!({"list": Vec::from_iter((1..=5).map(member))})).unwrap();
         problem(&members).unwrap().cause.fixes.remove(0).summary
     }
 
     #[test]
     fn only_a_server_that_is_alone_may_have_been_removed() {
-        assert!(
-            advice(1).starts_with(
-                "if s1 was removed while it was off, turn its host off again; otherwise start s2"
-            )
-        );
+        assert!(advice(1).starts_with(
+            "if s1 was removed while it was off, turn its host off again; otherwise start s2"
+        ));
         assert!(advice(2).starts_with("start s3, s4, s5"));
     }
 }

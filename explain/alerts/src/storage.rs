@@ -13,7 +13,9 @@ use tracing::warn;
 
 /// Returns the stored state, or an empty one.
 pub(crate) async fn load_state(client: &Client) -> Result<State, ClientError> {
-    let secret = client.get_opt::<Secret>(Some(NAMESPACE), STATE_NAME).await?;
+    let secret = client
+        .get_opt::<Secret>(Some(NAMESPACE), STATE_NAME)
+        .await?;
     let Some(stored) = secret.and_then(|secret| secret.data?.remove(KEY)) else {
         return Ok(State::default());
     };
@@ -27,7 +29,10 @@ pub(crate) async fn load_state(client: &Client) -> Result<State, ClientError> {
 pub(crate) async fn save_state(client: &Client, state: &State) -> Result<(), ClientError> {
     let bytes = serde_json::to_vec(state).map_err(ClientError::request)?;
     let data = Some([(KEY.to_owned(), ByteString(bytes))].into());
-    match client.get_opt::<Secret>(Some(NAMESPACE), STATE_NAME).await? {
+    match client
+        .get_opt::<Secret>(Some(NAMESPACE), STATE_NAME)
+        .await?
+    {
         Some(stored) if stored.data == data => Ok(()),
         Some(stored) => client.replace(&Secret { data, ..stored }).await.map(drop),
         None => create::<Secret>(client, STATE_NAME, json!(data)).await,
@@ -40,7 +45,10 @@ pub(crate) async fn save_record(client: &Client, record: &Record) -> Result<(), 
     let data = Some([(KEY.to_owned(), text)].into());
     match client.get_opt::<ConfigMap>(Some(NAMESPACE), NAME).await? {
         Some(stored) if stored.data == data => Ok(()),
-        Some(stored) => client.replace(&ConfigMap { data, ..stored }).await.map(drop),
+        Some(stored) => client
+            .replace(&ConfigMap { data, ..stored })
+            .await
+            .map(drop),
         None => create::<ConfigMap>(client, NAME, json!(data)).await,
     }
 }
@@ -56,13 +64,23 @@ async fn delete<K: TypedObject>(client: &Client, name: &str) -> Result<(), Clien
     if client.get_opt::<K>(Some(NAMESPACE), name).await?.is_none() {
         return Ok(());
     }
-    client.delete::<K>(Some(NAMESPACE), name, &DeleteOptions::default()).await
+    client
+        .delete::<K>(Some(NAMESPACE), name, &DeleteOptions::default())
+        .await
 }
 
 /// Creates an object with server-side apply, because RBAC cannot limit a POST to one name.
-async fn create<K: TypedObject>(client: &Client, name: &str, data: Value) -> Result<(), ClientError> {
-    let object = json!({"apiVersion": "v1", "kind": K::kind(&()), "metadata": {"name": name}, "data": data});
+async fn create<K: TypedObject>(
+    client: &Client,
+    name: &str,
+    data: Value,
+) -> Result<(), ClientError> {
+    let object =
+        json!({"apiVersion": "v1", "kind": K::kind(&()), "metadata": {"name": name}, "data": data});
     let mut patch = Patch::new(PatchType::Apply, object);
     patch.params.field_manager = Some(NAME.to_owned());
-    client.patch::<K>(Some(NAMESPACE), name, &patch).await.map(drop)
+    client
+        .patch::<K>(Some(NAMESPACE), name, &patch)
+        .await
+        .map(drop)
 }

@@ -23,7 +23,10 @@ pub(crate) struct Transport(Result<reqwest::Client, String>);
 impl Transport {
     /// Returns a client that trusts the CAs of the host and of the configuration.
     pub fn new(config: &Config) -> Self {
-        Self(build(config).map_err(|error| format!("cannot load the trusted CAs: {}", describe(error))))
+        Self(
+            build(config)
+                .map_err(|error| format!("cannot load the trusted CAs: {}", describe(error))),
+        )
     }
 
     /// Whether requests can be sent.
@@ -37,7 +40,11 @@ impl Transport {
         for list in lists {
             running.push(self.send_list(list));
         }
-        futures::future::join_all(running).await.into_iter().flatten().collect()
+        futures::future::join_all(running)
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     async fn send_list(&self, list: Vec<Delivery>) -> Vec<(Delivery, Option<String>)> {
@@ -57,24 +64,35 @@ impl Transport {
         let client = self.0.as_ref().map_err(String::clone)?;
         let url = request.url.as_str();
         let builder = match &request.body {
-            Some((content_type, body)) => {
-                client.post(url).header(CONTENT_TYPE, *content_type).body(body.clone())
-            }
+            Some((content_type, body)) => client
+                .post(url)
+                .header(CONTENT_TYPE, *content_type)
+                .body(body.clone()),
             None => client.get(url),
         };
         // The body is not read: it can repeat the URL.
         let status = builder.send().await.map_err(describe)?.status();
-        if status.is_success() { Ok(()) } else { Err(format!("the response has the status {status}")) }
+        if status.is_success() {
+            Ok(())
+        } else {
+            Err(format!("the response has the status {status}"))
+        }
     }
 }
 
 fn build(config: &Config) -> reqwest::Result<reqwest::Client> {
     // A redirect would turn a POST into a GET, which succeeds without delivering the message.
-    let builder = hosthttp::builder().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT);
+    let builder = hosthttp::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .timeout(TIMEOUT);
     // A receiver may have closed an idle connection since the last round.
     let builder = builder.pool_max_idle_per_host(0);
     let certificates = Certificate::from_pem_bundle(config.ca_pem.as_bytes())?;
-    if config.receivers.iter().any(|receiver| receiver.url.scheme() == "https") {
+    if config
+        .receivers
+        .iter()
+        .any(|receiver| receiver.url.scheme() == "https")
+    {
         builder.tls_certs_merge(certificates).build()
     } else {
         // This also works on a host without CAs.
@@ -85,5 +103,8 @@ fn build(config: &Config) -> reqwest::Result<reqwest::Client> {
 fn describe(error: reqwest::Error) -> String {
     let error = error.without_url();
     let causes = std::iter::successors(error.source(), |&cause| cause.source());
-    printable(&causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}")), MAX_ERROR_CHARS)
+    printable(
+        &causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}")),
+        MAX_ERROR_CHARS,
+    )
 }

@@ -69,7 +69,15 @@ pub struct Delivery {
 impl Alerter {
     /// Continues with a stored state.
     pub fn new(config: Config, state: State) -> Self {
-        Self { config, state, timers: BTreeMap::new(), error: None, omitted: 0, silences: 0, unchecked: None }
+        Self {
+            config,
+            state,
+            timers: BTreeMap::new(),
+            error: None,
+            omitted: 0,
+            silences: 0,
+            unchecked: None,
+        }
     }
 
     /// Replaces the configuration. Receivers that have failed are tried again at once.
@@ -85,7 +93,10 @@ impl Alerter {
 
     /// Returns the question whose answer [`Alerter::observe`] needs.
     pub fn question(&self) -> Question {
-        Question { without_logs: !self.config.includes_logs, ..Question::default() }
+        Question {
+            without_logs: !self.config.includes_logs,
+            ..Question::default()
+        }
     }
 
     /// Starts a round, `elapsed` after the previous one, with the problems of the cluster or the reason why they are
@@ -95,34 +106,61 @@ impl Alerter {
             timers.retry_in = timers.retry_in.saturating_sub(elapsed);
             timers.repeat_in = timers.repeat_in.saturating_sub(elapsed);
         }
-        self.silences = self.config.silences.iter().filter(|silence| now < silence.until).count();
-        self.error = answer.err().map(|error| format!("cannot list the problems: {error}"));
+        self.silences = self
+            .config
+            .silences
+            .iter()
+            .filter(|silence| now < silence.until)
+            .count();
+        self.error = answer
+            .err()
+            .map(|error| format!("cannot list the problems: {error}"));
         if let Ok(answer) = answer {
             self.unchecked = explain_types::render::unchecked_line(&answer.unchecked_namespaces);
             // Nothing is known about a long pause, such as a suspended host.
-            self.omitted = self.state.observe(&self.config, answer, elapsed.min(INTERVAL * 2), now);
+            self.omitted = self
+                .state
+                .observe(&self.config, answer, elapsed.min(INTERVAL * 2), now);
         }
         self.state.remove_delivered(&self.config);
     }
 
     /// Returns the messages that are due, with one list per receiver. A list is sent in order, until the first failure.
     pub fn deliveries(&self, now: Timestamp) -> Vec<Vec<Delivery>> {
-        let is_waiting = |name: &String| self.timers.get(name).is_some_and(|it| !it.retry_in.is_zero());
-        let ready = self.config.message_receivers().filter(|receiver| !is_waiting(&receiver.name));
-        ready.map(|receiver| self.due(receiver, now)).filter(|due| !due.is_empty()).collect()
+        let is_waiting = |name: &String| {
+            self.timers
+                .get(name)
+                .is_some_and(|it| !it.retry_in.is_zero())
+        };
+        let ready = self
+            .config
+            .message_receivers()
+            .filter(|receiver| !is_waiting(&receiver.name));
+        ready
+            .map(|receiver| self.due(receiver, now))
+            .filter(|due| !due.is_empty())
+            .collect()
     }
 
     /// Returns the heartbeats that are due: none unless a problem would be found and reported.
     pub fn heartbeats(&self) -> Vec<Vec<Delivery>> {
-        let is_failing = self.config.message_receivers().any(|receiver| self.error_of(receiver).is_some());
+        let is_failing = self
+            .config
+            .message_receivers()
+            .any(|receiver| self.error_of(receiver).is_some());
         // Without a receiver for messages, the end of the heartbeats is the only way to tell somebody.
         let is_untold = self.config.message_receivers().next().is_none() && self.firing() > 0;
         if is_failing || is_untold || self.error.is_some() || !self.config.errors.is_empty() {
             return Vec::new();
         }
-        let all = self.config.receivers.iter().filter(|receiver| receiver.format == Format::Heartbeat);
+        let all = self
+            .config
+            .receivers
+            .iter()
+            .filter(|receiver| receiver.format == Format::Heartbeat);
         let due = all.filter(|receiver| self.is_repetition_due(receiver));
-        due.map(|receiver| vec![Delivery::new(receiver, message::heartbeat(receiver), &[])]).collect()
+        due.map(|receiver| vec![Delivery::new(receiver, message::heartbeat(receiver), &[])])
+            .collect()
     }
 
     /// Handles the result of a message or heartbeat.
@@ -130,11 +168,24 @@ impl Alerter {
         let timers = self.timers.entry(delivery.receiver.clone()).or_default();
         if error.is_some() {
             let backoff = (timers.backoff * 2).clamp(INTERVAL, MAX_BACKOFF);
-            *timers = Timers { retry_in: backoff, repeat_in: Duration::ZERO, backoff, error };
+            *timers = Timers {
+                retry_in: backoff,
+                repeat_in: Duration::ZERO,
+                backoff,
+                error,
+            };
             return;
         }
-        *timers = Timers { repeat_in: REPEAT_INTERVAL, ..Timers::default() };
-        for alert in self.state.alerts.iter_mut().filter(|alert| delivery.alerts.contains(&alert.number)) {
+        *timers = Timers {
+            repeat_in: REPEAT_INTERVAL,
+            ..Timers::default()
+        };
+        for alert in self
+            .state
+            .alerts
+            .iter_mut()
+            .filter(|alert| delivery.alerts.contains(&alert.number))
+        {
             alert.delivered.insert(delivery.receiver.clone());
         }
         self.state.remove_delivered(&self.config);
@@ -142,8 +193,10 @@ impl Alerter {
 
     /// Returns a test message for each receiver, unless the test `id` was made already.
     pub fn tests(&self, id: &str, now: Timestamp) -> Option<Vec<Vec<Delivery>>> {
-        let test = |to: &Receiver| vec![Delivery::new(to, message::test(&self.config, to, now), &[])];
-        (!id.is_empty() && id != self.state.test.id).then(|| self.config.receivers.iter().map(test).collect())
+        let test =
+            |to: &Receiver| vec![Delivery::new(to, message::test(&self.config, to, now), &[])];
+        (!id.is_empty() && id != self.state.test.id)
+            .then(|| self.config.receivers.iter().map(test).collect())
     }
 
     /// Handles the result of a test.
@@ -155,10 +208,17 @@ impl Alerter {
     pub fn record(&self) -> Record {
         let receivers = &self.config.receivers;
         let failures = receivers.iter().filter_map(|receiver| {
-            Some(format!("cannot send to {}, will retry: {}", receiver.name, self.error_of(receiver)?))
+            Some(format!(
+                "cannot send to {}, will retry: {}",
+                receiver.name,
+                self.error_of(receiver)?
+            ))
         });
         Record {
-            receivers: receivers.iter().map(|receiver| receiver.name.clone()).collect(),
+            receivers: receivers
+                .iter()
+                .map(|receiver| receiver.name.clone())
+                .collect(),
             firing: self.firing(),
             silences: self.silences,
             omitted: self.omitted,
@@ -181,7 +241,11 @@ impl Alerter {
     }
 
     fn firing(&self) -> usize {
-        self.state.alerts.iter().filter(|alert| alert.phase == Phase::Firing).count()
+        self.state
+            .alerts
+            .iter()
+            .filter(|alert| alert.phase == Phase::Firing)
+            .count()
     }
 
     fn error_of(&self, receiver: &Receiver) -> Option<&str> {
@@ -189,25 +253,45 @@ impl Alerter {
     }
 
     fn is_repetition_due(&self, receiver: &Receiver) -> bool {
-        self.timers.get(&receiver.name).is_none_or(|timers| timers.repeat_in.is_zero())
+        self.timers
+            .get(&receiver.name)
+            .is_none_or(|timers| timers.repeat_in.is_zero())
     }
 
     fn due(&self, receiver: &Receiver, now: Timestamp) -> Vec<Delivery> {
         let is_new = |alert: &Alert| !alert.delivered.contains(&receiver.name);
-        let fired = self.state.alerts.iter().filter(|alert| alert.phase != Phase::Pending);
+        let fired = self
+            .state
+            .alerts
+            .iter()
+            .filter(|alert| alert.phase != Phase::Pending);
         if receiver.format != Format::Alertmanager {
             let one = |alert: &Alert| {
-                Delivery::new(receiver, message::alerts(&self.config, receiver, &[alert], now), &[alert])
+                Delivery::new(
+                    receiver,
+                    message::alerts(&self.config, receiver, &[alert], now),
+                    &[alert],
+                )
             };
-            return fired.filter(|alert| is_new(alert)).take(MAX_MESSAGES).map(one).collect();
+            return fired
+                .filter(|alert| is_new(alert))
+                .take(MAX_MESSAGES)
+                .map(one)
+                .collect();
         }
         // Alertmanager stores no alerts, and expects its clients to repeat them.
-        let all: Vec<&Alert> = fired.filter(|alert| alert.phase == Phase::Firing || is_new(alert)).collect();
+        let all: Vec<&Alert> = fired
+            .filter(|alert| alert.phase == Phase::Firing || is_new(alert))
+            .collect();
         let is_due = self.is_repetition_due(receiver) || all.iter().any(|alert| is_new(alert));
         if all.is_empty() || !is_due {
             return Vec::new();
         }
-        vec![Delivery::new(receiver, message::alerts(&self.config, receiver, &all, now), &all)]
+        vec![Delivery::new(
+            receiver,
+            message::alerts(&self.config, receiver, &all, now),
+            &all,
+        )]
     }
 }
 
@@ -216,6 +300,10 @@ impl Alerter {
 impl Delivery {
     fn new(receiver: &Receiver, request: Request, alerts: &[&Alert]) -> Self {
         let alerts = alerts.iter().map(|alert| alert.number).collect();
-        Self { receiver: receiver.name.clone(), request, alerts }
+        Self {
+            receiver: receiver.name.clone(),
+            request,
+            alerts,
+        }
     }
 }

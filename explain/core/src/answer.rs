@@ -69,7 +69,9 @@ pub enum InvalidQuestion {
         hint: String,
     },
     /// The question has a resource, a name or a destination, but names no object.
-    #[error("the question names no object; give both its resource and its name, as in deployment/web")]
+    #[error(
+        "the question names no object; give both its resource and its name, as in deployment/web"
+    )]
     NoObject,
     /// The object of a namespaced resource has no namespace.
     #[error("the object has no namespace; give one with --namespace")]
@@ -120,12 +122,19 @@ pub fn answer_with(
     if input.can_observe && !needed.is_empty() {
         return Ok(Step::Observe(needed));
     }
-    answer.missing_permissions = cx.missing_permissions().into_iter().take(MAX_MISSING).collect();
+    answer.missing_permissions = cx
+        .missing_permissions()
+        .into_iter()
+        .take(MAX_MISSING)
+        .collect();
     answer.missing_observations = missing_observations(input.observations, &needed);
     match &mut answer.summary {
-        Some(summary) => summary.is_sampled = cx.has_skipped_usage() || cx.is_at_observation_limit(),
+        Some(summary) => {
+            summary.is_sampled = cx.has_skipped_usage() || cx.is_at_observation_limit()
+        }
         None => {
-            answer.missing_observations = [skipped_observations(&cx), answer.missing_observations].concat()
+            answer.missing_observations =
+                [skipped_observations(&cx), answer.missing_observations].concat()
         }
     }
     if let Some(error) = cx.failed_read() {
@@ -133,11 +142,17 @@ pub fn answer_with(
     }
     fixes::complete(&cx, input.observations, subject.as_ref(), &mut answer);
     let causes = answer.problems.iter_mut().map(|problem| &mut problem.cause);
-    let summarized = answer.summary.iter_mut().flat_map(|it| it.findings.iter_mut().chain(&mut it.pods));
+    let summarized = answer
+        .summary
+        .iter_mut()
+        .flat_map(|it| it.findings.iter_mut().chain(&mut it.pods));
     for finding in answer.findings.iter_mut().chain(causes).chain(summarized) {
         if question.without_logs {
-            finding
-                .visit_mut(&mut |finding| finding.evidence.retain(|line| !line.starts_with(OUTPUT_PREFIX)));
+            finding.visit_mut(&mut |finding| {
+                finding
+                    .evidence
+                    .retain(|line| !line.starts_with(OUTPUT_PREFIX))
+            });
         }
         finding.visit_mut(&mut neutralize);
     }
@@ -148,32 +163,65 @@ pub fn answer_with(
 
 impl Subject {
     fn of(view: &View<'_>, question: &Question) -> Result<Option<Self>, InvalidQuestion> {
-        let Question { resource, name, namespace, to, .. } = question;
+        let Question {
+            resource,
+            name,
+            namespace,
+            to,
+            ..
+        } = question;
         if resource.is_empty() && name.is_empty() && to.is_empty() {
             return Ok(None);
         }
         if resource.is_empty() || name.is_empty() {
             return Err(InvalidQuestion::NoObject);
         }
-        let resource = match (resolve(view, resource), ObjectId::parse_part(resource, name)) {
+        let resource = match (
+            resolve(view, resource),
+            ObjectId::parse_part(resource, name),
+        ) {
             (Err(_), Some(id)) => {
-                return Ok(Some(Self { id, to: None, image: None, is_part: true, revision: None }));
+                return Ok(Some(Self {
+                    id,
+                    to: None,
+                    image: None,
+                    is_part: true,
+                    revision: None,
+                }));
             }
             (resource, _) => resource?,
         };
         if resource.namespaced() && namespace.is_empty() {
             return Err(InvalidQuestion::NoNamespace);
         }
-        let namespace = if resource.namespaced() { namespace.as_str() } else { "" };
-        let to = if to.is_empty() { None } else { Some(to.parse::<Destination>()?) };
+        let namespace = if resource.namespaced() {
+            namespace.as_str()
+        } else {
+            ""
+        };
+        let to = if to.is_empty() {
+            None
+        } else {
+            Some(to.parse::<Destination>()?)
+        };
         let id = ObjectId::new(&resource.group, &resource.kind, namespace, name);
         let image = image::name_in_question(&id);
         let id = image.as_ref().map_or(id, image::id);
-        Ok(Some(Self { id, to, image, is_part: false, revision: question.revision }))
+        Ok(Some(Self {
+            id,
+            to,
+            image,
+            is_part: false,
+            revision: question.revision,
+        }))
     }
 
     fn explain(&self, cx: &Context<'_>) -> Vec<Finding> {
-        if let Some(finding) = self.image.as_ref().and_then(|name| image::missing_reference(cx, name)) {
+        if let Some(finding) = self
+            .image
+            .as_ref()
+            .and_then(|name| image::missing_reference(cx, name))
+        {
             return vec![finding];
         }
         if let Some(number) = self.revision {
@@ -185,7 +233,11 @@ impl Subject {
             _ => cx.explain_subject(&self.id),
         };
         if findings.is_empty() {
-            findings.push(Finding::healthy("NoProblem", self.id.clone(), "has no known problem"));
+            findings.push(Finding::healthy(
+                "NoProblem",
+                self.id.clone(),
+                "has no known problem",
+            ));
         }
 
         // A question about a connection from a pod is only about the network.
@@ -199,35 +251,55 @@ impl Subject {
 /// Returns the resource for a plural, singular or short name or a kind, with an optional group.
 pub(crate) fn resolve<'a>(view: &View<'a>, text: &str) -> Result<&'a Resource, InvalidQuestion> {
     let lower = text.to_lowercase();
-    let (name, group) =
-        lower.split_once('.').map_or((lower.as_str(), None), |(name, group)| (name, Some(group)));
+    let (name, group) = lower
+        .split_once('.')
+        .map_or((lower.as_str(), None), |(name, group)| (name, Some(group)));
     let in_group = |resource: &&Resource| {
         group.is_none_or(|group| {
             resource.group == group || format!("{}.{}", resource.version, resource.group) == group
         })
     };
     let has_name = |resource: &&Resource| {
-        resource.plural == name || resource.singular == name || resource.kind.eq_ignore_ascii_case(name)
+        resource.plural == name
+            || resource.singular == name
+            || resource.kind.eq_ignore_ascii_case(name)
     };
-    let has_short_name = |resource: &&Resource| resource.short_names.iter().any(|short| *short == name);
+    let has_short_name =
+        |resource: &&Resource| resource.short_names.iter().any(|short| *short == name);
     let candidates = || view.resources().filter(in_group);
-    candidates().find(has_name).or_else(|| candidates().find(has_short_name)).ok_or_else(|| {
-        let similar = near_match::closest(name, view.resources().map(|resource| &*resource.singular));
-        let hint = similar.map(|similar| format!("; did you mean {similar}?")).unwrap_or_default();
-        InvalidQuestion::UnknownResource { resource: text.to_owned(), hint }
-    })
+    candidates()
+        .find(has_name)
+        .or_else(|| candidates().find(has_short_name))
+        .ok_or_else(|| {
+            let similar =
+                near_match::closest(name, view.resources().map(|resource| &*resource.singular));
+            let hint = similar
+                .map(|similar| format!("; did you mean {similar}?"))
+                .unwrap_or_default();
+            InvalidQuestion::UnknownResource {
+                resource: text.to_owned(),
+                hint,
+            }
+        })
 }
 
 fn missing_observations(observations: &Observations, needed: &[ObservationRequest]) -> Vec<String> {
-    let failed = observations.iter().filter_map(|(request, result)| match result {
-        Ok(Observation::Partial(_, reason)) => {
-            Some(format!("some of {}, because {reason}", request.subject()))
-        }
-        Ok(_) => None,
-        Err(error) => Some(format!("{}, because {error}", request.subject())),
-    });
-    let late = needed.iter().map(|request| format!("{}, because the time was up", request.subject()));
-    let mut lines: Vec<String> = failed.chain(late).map(|line| printable(&line, MAX_TEXT_CHARS)).collect();
+    let failed = observations
+        .iter()
+        .filter_map(|(request, result)| match result {
+            Ok(Observation::Partial(_, reason)) => {
+                Some(format!("some of {}, because {reason}", request.subject()))
+            }
+            Ok(_) => None,
+            Err(error) => Some(format!("{}, because {error}", request.subject())),
+        });
+    let late = needed
+        .iter()
+        .map(|request| format!("{}, because the time was up", request.subject()));
+    let mut lines: Vec<String> = failed
+        .chain(late)
+        .map(|line| printable(&line, MAX_TEXT_CHARS))
+        .collect();
     lines.dedup();
     lines.truncate(MAX_MISSING);
     lines
@@ -236,20 +308,29 @@ fn missing_observations(observations: &Observations, needed: &[ObservationReques
 /// Returns the observations that were left out because of the limits of one answer.
 fn skipped_observations(cx: &Context<'_>) -> Vec<String> {
     let skipped = [
-        (cx.is_at_observation_limit(), "some pods, because there are too many; ask about one workload"),
+        (
+            cx.is_at_observation_limit(),
+            "some pods, because there are too many; ask about one workload",
+        ),
         (
             cx.has_skipped_usage(),
             "the throttling and usage of some pods or disks, because there are too many; ask about one object",
         ),
     ];
-    skipped.into_iter().filter(|(applies, _)| *applies).map(|(_, line)| line.to_owned()).collect()
+    skipped
+        .into_iter()
+        .filter(|(applies, _)| *applies)
+        .map(|(_, line)| line.to_owned())
+        .collect()
 }
 
 /// Names a read that has failed. Its object may be the cause of a problem, so the verdict is at best unknown.
 fn add_failed_read(answer: &mut Answer, error: &Unreadable) {
     match &answer.subject {
         Some(subject) if answer.verdict < Verdict::Unknown => {
-            answer.findings.retain(|finding| finding.verdict != Verdict::Healthy);
+            answer
+                .findings
+                .retain(|finding| finding.verdict != Verdict::Healthy);
             answer.findings.insert(0, error.finding(subject.clone()));
         }
         _ => {
@@ -263,12 +344,15 @@ fn add_failed_read(answer: &mut Answer, error: &Unreadable) {
 /// Bounds the texts of a finding, and escapes control characters, so that every client can show them.
 fn neutralize(finding: &mut Finding) {
     finding.evidence.truncate(MAX_EVIDENCE);
-    let summaries = finding
-        .fixes
-        .iter_mut()
-        .flat_map(|fix| [&mut fix.summary, &mut fix.caveat].into_iter().chain(&mut fix.changes));
-    for text in
-        [&mut finding.message, &mut finding.field].into_iter().chain(&mut finding.evidence).chain(summaries)
+    let summaries = finding.fixes.iter_mut().flat_map(|fix| {
+        [&mut fix.summary, &mut fix.caveat]
+            .into_iter()
+            .chain(&mut fix.changes)
+    });
+    for text in [&mut finding.message, &mut finding.field]
+        .into_iter()
+        .chain(&mut finding.evidence)
+        .chain(summaries)
     {
         *text = printable(text, MAX_TEXT_CHARS);
     }

@@ -108,7 +108,8 @@ impl<'a> Context<'a> {
     /// explanation is running has no findings, so explanations may call each other in cycles.
     pub fn explain(&self, id: &ObjectId) -> Vec<Finding> {
         if let Some(findings) = self.explained.borrow().get(id) {
-            self.partial_uses.set(self.partial_uses.get() + usize::from(self.partial.borrow().contains(id)));
+            self.partial_uses
+                .set(self.partial_uses.get() + usize::from(self.partial.borrow().contains(id)));
             return findings.clone();
         }
         if self.depth.get() >= MAX_DEPTH {
@@ -118,7 +119,9 @@ impl<'a> Context<'a> {
         self.partial.borrow_mut().insert(id.clone());
         let partial_uses = self.partial_uses.get();
         let findings = self.nested(id, &|| self.registry.explain(self, id));
-        self.explained.borrow_mut().insert(id.clone(), findings.clone());
+        self.explained
+            .borrow_mut()
+            .insert(id.clone(), findings.clone());
         if self.partial_uses.get() == partial_uses {
             self.partial.borrow_mut().remove(id);
         }
@@ -143,10 +146,18 @@ impl<'a> Context<'a> {
     /// Returns the worst finding of each selected object that was explained so far, unless that is healthy.
     pub(crate) fn worst_findings(&self, is_selected: fn(&ObjectId) -> bool) -> Vec<Finding> {
         let explained = self.explained.borrow();
-        let worst = explained.iter().filter(|(id, _)| is_selected(id)).filter_map(|(id, findings)| {
-            let finding = findings.first().filter(|finding| finding.verdict != Verdict::Healthy)?;
-            Some(Finding { object: id.clone(), ..finding.clone() })
-        });
+        let worst = explained
+            .iter()
+            .filter(|(id, _)| is_selected(id))
+            .filter_map(|(id, findings)| {
+                let finding = findings
+                    .first()
+                    .filter(|finding| finding.verdict != Verdict::Healthy)?;
+                Some(Finding {
+                    object: id.clone(),
+                    ..finding.clone()
+                })
+            });
         worst.collect()
     }
 
@@ -203,8 +214,15 @@ impl<'a> Context<'a> {
         finding.evidence = self.namesakes(id);
         match self.similar_name(id) {
             Some(name) => {
-                let article = if id.kind.starts_with(['A', 'E', 'I', 'O']) { "an" } else { "a" };
-                finding.evidence(format!("{article} {} with a similar name exists: {name}", id.kind))
+                let article = if id.kind.starts_with(['A', 'E', 'I', 'O']) {
+                    "an"
+                } else {
+                    "a"
+                };
+                finding.evidence(format!(
+                    "{article} {} with a similar name exists: {name}",
+                    id.kind
+                ))
             }
             None => finding,
         }
@@ -221,7 +239,9 @@ impl<'a> Context<'a> {
 }
 
 fn too_deep(id: &ObjectId) -> Finding {
-    let message =
-        format!("was not checked, because the chain is too long; run: orlop why {}", id.arguments());
+    let message = format!(
+        "was not checked, because the chain is too long; run: orlop why {}",
+        id.arguments()
+    );
     Finding::unknown("ChainTooLong", id.clone(), message)
 }

@@ -17,13 +17,24 @@ pub type DenialsByUser = BTreeMap<String, Vec<DeniedRequest>>;
 
 /// Returns the requests of a user that any of the servers has denied, each once, the most recent first.
 pub fn merge(servers: &[DenialsByUser], user: &User) -> Vec<DeniedRequest> {
-    let mut all: Vec<&DeniedRequest> = servers.iter().filter_map(|it| it.get(&user.name)).flatten().collect();
+    let mut all: Vec<&DeniedRequest> = servers
+        .iter()
+        .filter_map(|it| it.get(&user.name))
+        .flatten()
+        .collect();
     all.sort_by_key(|request| request.age_seconds);
 
-    let identity = |request: &DeniedRequest| DeniedRequest { count: 0, age_seconds: 0, ..request.clone() };
+    let identity = |request: &DeniedRequest| DeniedRequest {
+        count: 0,
+        age_seconds: 0,
+        ..request.clone()
+    };
     let mut merged: Vec<DeniedRequest> = Vec::new();
     for request in all {
-        match merged.iter_mut().find(|known| identity(known) == identity(request)) {
+        match merged
+            .iter_mut()
+            .find(|known| identity(known) == identity(request))
+        {
             Some(known) => known.count = known.count.saturating_add(request.count),
             None => merged.push(request.clone()),
         }
@@ -38,30 +49,44 @@ pub struct Denials(Recent<String, DeniedRequest, (), MAX_REQUESTS>);
 impl Denials {
     /// Returns what to record about a request that got status 403. `None` if it is not that of a ServiceAccount for a
     /// resource, or was rejected after its authorization.
-    pub fn denied(state: &ClusterState<'_>, user: &User, info: &RequestInfo) -> Option<DeniedRequest> {
+    pub fn denied(
+        state: &ClusterState<'_>,
+        user: &User,
+        info: &RequestInfo,
+    ) -> Option<DeniedRequest> {
         if !info.is_resource || !user.in_group("system:serviceaccounts") {
             return None;
         }
         let attributes = AuthzAttributes::of(info, "");
         let resource = attributes.full_resource();
-        let bytes =
-            user.name.len() + info.group.len() + resource.len() + info.namespace.len() + info.name.len();
-        (bytes <= MAX_BYTES && !authz::authorize(state, user, &attributes).allowed()).then(|| DeniedRequest {
-            verb: attributes.verb.to_owned(),
-            group: info.group.clone(),
-            resource,
-            namespace: info.namespace.clone(),
-            name: info.name.clone(),
-            ..DeniedRequest::default()
+        let bytes = user.name.len()
+            + info.group.len()
+            + resource.len()
+            + info.namespace.len()
+            + info.name.len();
+        (bytes <= MAX_BYTES && !authz::authorize(state, user, &attributes).allowed()).then(|| {
+            DeniedRequest {
+                verb: attributes.verb.to_owned(),
+                group: info.group.clone(),
+                resource,
+                namespace: info.namespace.clone(),
+                name: info.name.clone(),
+                ..DeniedRequest::default()
+            }
         })
     }
 
     /// Whether a user still lacks the permission for a request.
     pub fn is_still_denied(state: &ClusterState<'_>, user: &User, request: &DeniedRequest) -> bool {
-        let (resource, subresource) =
-            request.resource.split_once('/').unwrap_or((request.resource.as_str(), ""));
+        let (resource, subresource) = request
+            .resource
+            .split_once('/')
+            .unwrap_or((request.resource.as_str(), ""));
         let attributes = AuthzAttributes::new(&request.verb, &request.group, resource);
-        let attributes = AuthzAttributes { subresource, ..attributes.at(&request.namespace, &request.name) };
+        let attributes = AuthzAttributes {
+            subresource,
+            ..attributes.at(&request.namespace, &request.name)
+        };
         !authz::authorize(state, user, &attributes).allowed()
     }
 
@@ -75,10 +100,17 @@ impl Denials {
         let requests = |user: &String| {
             let events = self.0.of(now, user);
             events
-                .map(|it| DeniedRequest { count: it.count, age_seconds: it.age(now), ..it.key.clone() })
+                .map(|it| DeniedRequest {
+                    count: it.count,
+                    age_seconds: it.age(now),
+                    ..it.key.clone()
+                })
                 .collect()
         };
-        self.0.owners().map(|user| (user.clone(), requests(user))).collect()
+        self.0
+            .owners()
+            .map(|user| (user.clone(), requests(user)))
+            .collect()
     }
 }
 
@@ -96,13 +128,31 @@ mod tests {
         let server = |time: u64, verbs: &[&str]| {
             let mut denials = Denials::default();
             for verb in verbs {
-                denials.record(time, &user, DeniedRequest { verb: (*verb).to_owned(), ..Default::default() });
+                denials.record(
+                    time,
+                    &user,
+                    DeniedRequest {
+                        verb: (*verb).to_owned(),
+                        ..Default::default()
+                    },
+                );
             }
             denials.by_user(9)
         };
 
-        let merged = merge(&[server(1, &["get", "list"]), server(0, &[]), server(5, &["list"])], &user);
-        let found = Vec::from_iter(merged.iter().map(|it| (it.verb.as_str(), it.count, it.age_seconds)));
+        let merged = merge(
+            &[
+                server(1, &["get", "list"]),
+                server(0, &[]),
+                server(5, &["list"]),
+            ],
+            &user,
+        );
+        let found = Vec::from_iter(
+            merged
+                .iter()
+                .map(|it| (it.verb.as_str(), it.count, it.age_seconds)),
+        );
         assert_eq!(found, [("list", 2, 4), ("get", 1, 8)]);
     }
 
@@ -114,16 +164,25 @@ mod tests {
         let binding = json!({"metadata": metadata, "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": "logs"},
             "subjects": [{"kind": "ServiceAccount", "namespace": "shop", "name": "reader"}]});
         let objects = [
-            ("clusterroles", json!({"metadata": metadata, "rules": rules})),
+            (
+                "clusterroles",
+                json!({"metadata": metadata, "rules": rules}),
+            ),
             ("clusterrolebindings", binding),
         ];
-        let snapshot =
-            Snapshot::for_tests(objects.iter().map(|(plural, object)| {
-                (storage_keys::object(group, plural, "", "logs"), object.to_string())
-            }));
+        let snapshot = Snapshot::for_tests(objects.iter().map(|(plural, object)| {
+            (
+                storage_keys::object(group, plural, "", "logs"),
+                object.to_string(),
+            )
+        }));
         let derived = StateIndexes::build(&snapshot);
         let config = ApiServerConfig::new(Vec::new());
-        let state = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
+        let state = ClusterState {
+            snapshot: &snapshot,
+            derived: &derived,
+            config: &config,
+        };
         let denied = |user: &User, pod: &str| {
             let path = format!("/api/v1/namespaces/shop/pods/{pod}/log");
             let info = RequestInfo::parse(&"GET".parse().unwrap(), &path, "").unwrap();
@@ -144,7 +203,11 @@ mod tests {
         assert_eq!(request.resource, "pods/log");
         assert_eq!(
             merge(&[denials.by_user(5)], &web),
-            [DeniedRequest { count: 2, age_seconds: 3, ..request }]
+            [DeniedRequest {
+                count: 2,
+                age_seconds: 3,
+                ..request
+            }]
         );
         assert!(merge(&[denials.by_user(5)], &reader).is_empty());
     }

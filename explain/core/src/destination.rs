@@ -30,7 +30,12 @@ pub struct InvalidDestination;
 impl Destination {
     /// Returns the destination of a TCP connection.
     pub fn tcp(host: &str, port: u16) -> Self {
-        Self { scheme: String::new(), host: host.to_lowercase(), port, path: String::new() }
+        Self {
+            scheme: String::new(),
+            host: host.to_lowercase(),
+            port,
+            path: String::new(),
+        }
     }
 
     /// Returns the protocol, as ports of Services spell it.
@@ -48,26 +53,51 @@ impl FromStr for Destination {
 
     fn from_str(text: &str) -> Result<Self, InvalidDestination> {
         let is_url = text.contains("://");
-        let url = if is_url { Url::parse(text) } else { Url::parse(&format!("tcp://{text}")) };
+        let url = if is_url {
+            Url::parse(text)
+        } else {
+            Url::parse(&format!("tcp://{text}"))
+        };
         let url = url.map_err(|_| InvalidDestination)?;
         let host = match url.host().ok_or(InvalidDestination)? {
             Host::Ipv6(address) => address.to_string(),
             other => other.to_string().to_lowercase(),
         };
-        let port = url.port_or_known_default().filter(|port| *port != 0).ok_or(InvalidDestination)?;
-        let scheme = if is_url { url.scheme().to_owned() } else { String::new() };
+        let port = url
+            .port_or_known_default()
+            .filter(|port| *port != 0)
+            .ok_or(InvalidDestination)?;
+        let scheme = if is_url {
+            url.scheme().to_owned()
+        } else {
+            String::new()
+        };
         let path = url[url::Position::BeforePath..url::Position::AfterQuery].to_owned();
-        Ok(Self { scheme, host, port, path })
+        Ok(Self {
+            scheme,
+            host,
+            port,
+            path,
+        })
     }
 }
 
 impl fmt::Display for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { scheme, host, port, path } = self;
+        let Self {
+            scheme,
+            host,
+            port,
+            path,
+        } = self;
         if !scheme.is_empty() {
             write!(f, "{scheme}://")?;
         }
-        if host.contains(':') { write!(f, "[{host}]:{port}{path}") } else { write!(f, "{host}:{port}{path}") }
+        if host.contains(':') {
+            write!(f, "[{host}]:{port}{path}")
+        } else {
+            write!(f, "{host}:{port}{path}")
+        }
     }
 }
 
@@ -77,7 +107,11 @@ mod tests {
 
     #[test]
     fn parses_hosts_with_ports_and_urls() {
-        let parse = |text: &str| text.parse::<Destination>().ok().map(|destination| destination.to_string());
+        let parse = |text: &str| {
+            text.parse::<Destination>()
+                .ok()
+                .map(|destination| destination.to_string())
+        };
         assert_eq!(parse("API.shop:80").as_deref(), Some("api.shop:80"));
         assert_eq!(parse("[fd00::1]:53").as_deref(), Some("[fd00::1]:53"));
         assert_eq!(

@@ -95,9 +95,10 @@ impl Cluster {
                 self.put(object);
             }
             "delete" => return self.objects.remove(&self.id(first)).is_some(),
-            "observe" => {
-                self.observed.push((first.into(), serde_json::from_value(yaml(rest)).expect("observation")))
-            }
+            "observe" => self.observed.push((
+                first.into(),
+                serde_json::from_value(yaml(rest)).expect("observation"),
+            )),
             "without-logs" => self.without_logs = true,
             "revision" => self.revision = Some(text.parse().expect("number")),
             "allow" => self.allow(first, rest),
@@ -111,12 +112,15 @@ impl Cluster {
                 let all = self.answer.findings.iter().flat_map(Finding::all);
                 let mut all = all.chain(self.answer.problems.iter().map(|problem| &problem.cause));
                 return all.any(|found| {
-                    found.causes.is_empty() && found.reason == first && found.object.to_string() == rest
+                    found.causes.is_empty()
+                        && found.reason == first
+                        && found.object.to_string() == rest
                 });
             }
             "says" => return render(&self.answer).contains(text),
             "never" => {
-                return !(render(&self.answer) + json!(self.answer).to_string().as_str()).contains(text);
+                return !(render(&self.answer) + json!(self.answer).to_string().as_str())
+                    .contains(text);
             }
             _ => panic!("unknown step"),
         }
@@ -125,16 +129,26 @@ impl Cluster {
     }
 
     fn put(&mut self, mut object: Value) {
-        let text = |value: &Value| value.as_str().expect("apiVersion, kind and name").to_owned();
+        let text = |value: &Value| {
+            value
+                .as_str()
+                .expect("apiVersion, kind and name")
+                .to_owned()
+        };
         let version = text(&object["apiVersion"]);
         let kind = text(&object["kind"]);
         let name = text(&object["metadata"]["name"]);
         let resource = ResourceRegistry::builtin().by_type(&version, &kind);
-        let is_namespaced = resource.map_or(!kind.ends_with("Class"), |resource| resource.namespaced());
+        let is_namespaced =
+            resource.map_or(!kind.ends_with("Class"), |resource| resource.namespaced());
 
         let metadata = object["metadata"].as_object_mut().expect("metadata");
-        metadata.entry("uid").or_insert(format!("uid-{}-{name}", kind.to_lowercase()).into());
-        metadata.entry("creationTimestamp").or_insert("2026-01-01T00:00:00Z".into());
+        metadata
+            .entry("uid")
+            .or_insert(format!("uid-{}-{name}", kind.to_lowercase()).into());
+        metadata
+            .entry("creationTimestamp")
+            .or_insert("2026-01-01T00:00:00Z".into());
         if is_namespaced {
             metadata.entry("namespace").or_insert("default".into());
         }
@@ -145,7 +159,10 @@ impl Cluster {
             None => self.define(&version, &kind, is_namespaced),
         }
         let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
-        self.objects.insert(ObjectId::new(split_api_version(&version).0, &kind, namespace, &name), object);
+        self.objects.insert(
+            ObjectId::new(split_api_version(&version).0, &kind, namespace, &name),
+            object,
+        );
     }
 
     /// Adds the CRD of a kind.
@@ -155,10 +172,13 @@ impl Cluster {
         let name = format!("{plural}.{group}");
 
         let names = json!({"kind": kind, "plural": plural, "singular": kind.to_lowercase()});
-        let schema =
-            json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
         let version = json!({"name": version, "served": true, "storage": true, "schema": schema, "subresources": {"status": {}}});
-        let scope = if is_namespaced { "Namespaced" } else { "Cluster" };
+        let scope = if is_namespaced {
+            "Namespaced"
+        } else {
+            "Cluster"
+        };
 
         let definition = json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": name},
@@ -166,8 +186,15 @@ impl Cluster {
             "status": {"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]},
         });
 
-        self.objects
-            .insert(ObjectId::new("apiextensions.k8s.io", "CustomResourceDefinition", "", &name), definition);
+        self.objects.insert(
+            ObjectId::new(
+                "apiextensions.k8s.io",
+                "CustomResourceDefinition",
+                "",
+                &name,
+            ),
+            definition,
+        );
     }
 
     fn allow(&mut self, verbs: &str, text: &str) {
@@ -197,62 +224,106 @@ impl Cluster {
     fn with_state<T>(&self, read: impl FnOnce(ClusterState<'_>, &User) -> T) -> T {
         let objects = self.objects.iter().map(|(id, object)| {
             let plural = plural(object["apiVersion"].as_str().expect("version"), &id.kind);
-            (storage_keys::object(&id.group, &plural, &id.namespace, &id.name), object.to_string())
+            (
+                storage_keys::object(&id.group, &plural, &id.namespace, &id.name),
+                object.to_string(),
+            )
         });
         let snapshot = Snapshot::for_tests(objects);
         let derived = StateIndexes::build(&snapshot);
 
         let mut config = ApiServerConfig::new(Vec::new());
         // As in a cluster, the default ServiceCIDR has the configured ranges.
-        if let Some(default) =
-            self.objects.get(&ObjectId::new("networking.k8s.io", "ServiceCIDR", "", "kubernetes"))
-        {
-            let cidrs = default["spec"]["cidrs"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        if let Some(default) = self.objects.get(&ObjectId::new(
+            "networking.k8s.io",
+            "ServiceCIDR",
+            "",
+            "kubernetes",
+        )) {
+            let cidrs = default["spec"]["cidrs"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_str);
             config.service_cidrs = api::component::service_cidr::ranges(cidrs);
         }
 
-        let groups =
-            if self.is_restricted { Vec::new() } else { vec![apiserver_core::user::MASTERS.to_owned()] };
+        let groups = if self.is_restricted {
+            Vec::new()
+        } else {
+            vec![apiserver_core::user::MASTERS.to_owned()]
+        };
         read(
-            ClusterState { snapshot: &snapshot, derived: &derived, config: &config },
+            ClusterState {
+                snapshot: &snapshot,
+                derived: &derived,
+                config: &config,
+            },
             &User::authenticated("caller", &groups),
         )
     }
 
     fn id(&self, text: &str) -> ObjectId {
-        let Question { resource, namespace, name, .. } = question(text, "");
+        let Question {
+            resource,
+            namespace,
+            name,
+            ..
+        } = question(text, "");
         self.with_state(|state, user| {
             let resource = answer::resolve(&View::new(state, user), &resource).expect("resource");
             ObjectId::new(
                 &resource.group,
                 &resource.kind,
-                if resource.namespaced() { &namespace } else { "" },
+                if resource.namespaced() {
+                    &namespace
+                } else {
+                    ""
+                },
                 &name,
             )
         })
     }
 
     fn ask(&self, registry: &Registry, subject: &str, to: &str) -> Answer {
-        let question =
-            Question { without_logs: self.without_logs, revision: self.revision, ..question(subject, to) };
+        let question = Question {
+            without_logs: self.without_logs,
+            revision: self.revision,
+            ..question(subject, to)
+        };
         let answer = self.ask_with(&self.cache, registry, &question);
         let uncached = self.ask_with(&Arc::default(), registry, &question);
         assert_eq!(answer, uncached, "the cache changes the answer");
         answer
     }
 
-    fn ask_with(&self, cache: &Arc<ObjectCache>, registry: &Registry, question: &Question) -> Answer {
+    fn ask_with(
+        &self,
+        cache: &Arc<ObjectCache>,
+        registry: &Registry,
+        question: &Question,
+    ) -> Answer {
         self.with_state(|state, user| {
             let now = NOW.parse().expect("time");
             let mut observations = Observations::new();
 
             loop {
-                let input = Input { state, user, now, observations: &observations, can_observe: true, cache };
+                let input = Input {
+                    state,
+                    user,
+                    now,
+                    observations: &observations,
+                    can_observe: true,
+                    cache,
+                };
                 match answer::answer_with(registry, input, question).expect("valid question") {
                     Step::Done(answer) => return *answer,
                     Step::Observe(requests) => {
-                        observations
-                            .extend(requests.iter().map(|request| (request.clone(), self.observe(request))));
+                        observations.extend(
+                            requests
+                                .iter()
+                                .map(|request| (request.clone(), self.observe(request))),
+                        );
                     }
                 }
             }
@@ -263,7 +334,8 @@ impl Cluster {
         let variant = |debug: String| debug.split(['(', ' ']).next().map(str::to_owned);
         let (_, name) = request.permission();
         let is_named = |other: &str| match request {
-            ObservationRequest::Log { container, .. } | ObservationRequest::TimedLog { container, .. } => {
+            ObservationRequest::Log { container, .. }
+            | ObservationRequest::TimedLog { container, .. } => {
                 other == name || other == format!("{name}/{container}")
             }
             ObservationRequest::GatewayErrors => other == "gateways",
@@ -273,30 +345,42 @@ impl Cluster {
         };
 
         let found = self.observed.iter().rev().find(|(other, observation)| {
-            is_named(other) && variant(format!("{observation:?}")) == variant(format!("{request:?}"))
+            is_named(other)
+                && variant(format!("{observation:?}")) == variant(format!("{request:?}"))
         });
         let default = match request {
-            ObservationRequest::Network => {
-                Some(Observation::Network { status: Default::default(), servers: Vec::new() })
-            }
+            ObservationRequest::Network => Some(Observation::Network {
+                status: Default::default(),
+                servers: Vec::new(),
+            }),
             ObservationRequest::TimedLog { .. } => Some(Observation::TimedLog(Vec::new())),
             ObservationRequest::Heartbeats => Some(Observation::Heartbeats(Vec::new())),
             ObservationRequest::ControlPlane => Some(Observation::ControlPlane(Box::default())),
             _ => None,
         };
-        found.map(|(_, observation)| observation.clone()).or(default).ok_or(Unavailable::Timeout)
+        found
+            .map(|(_, observation)| observation.clone())
+            .or(default)
+            .ok_or(Unavailable::Timeout)
     }
 
     fn fix(&mut self) -> bool {
-        let requests: Vec<_> =
-            self.answer.recommended_fixes().iter().flat_map(|fix| fix.requests.clone()).collect();
+        let requests: Vec<_> = self
+            .answer
+            .recommended_fixes()
+            .iter()
+            .flat_map(|fix| fix.requests.clone())
+            .collect();
 
         for request in &requests {
             match request.method.as_str() {
                 "POST" => self.put(request.body.clone()),
                 "PATCH" => {
-                    api::patch::json(self.objects.get_mut(&request.object).expect("object"), &request.body)
-                        .expect("patch");
+                    api::patch::json(
+                        self.objects.get_mut(&request.object).expect("object"),
+                        &request.body,
+                    )
+                    .expect("patch");
                 }
                 _ => drop(self.objects.remove(&request.object)),
             }
@@ -323,7 +407,10 @@ fn question(subject: &str, to: &str) -> Question {
 
 fn plural(api_version: &str, kind: &str) -> String {
     let lower = kind.to_lowercase();
-    match (ResourceRegistry::builtin().by_type(api_version, kind), lower.strip_suffix("cy")) {
+    match (
+        ResourceRegistry::builtin().by_type(api_version, kind),
+        lower.strip_suffix("cy"),
+    ) {
         (Some(resource), _) => resource.plural.to_string(),
         (None, Some(stem)) => format!("{stem}cies"),
         (None, None) => format!("{lower}{}", if lower.ends_with('s') { "es" } else { "s" }),

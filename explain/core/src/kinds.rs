@@ -86,7 +86,13 @@ pub fn registry() -> Registry {
     registry.add_amendment(backups::amend_namespace);
     registry.add_for_cluster(backups::check_schedule);
     registry.add(storage_class::explain);
-    registry.add_json(volume_snapshot::GROUP, "VolumeSnapshot", volume_snapshot::explain).only_when_asked();
+    registry
+        .add_json(
+            volume_snapshot::GROUP,
+            "VolumeSnapshot",
+            volume_snapshot::explain,
+        )
+        .only_when_asked();
 
     // Services, routes and connections.
     registry.add(service::explain);
@@ -112,18 +118,33 @@ pub fn registry() -> Registry {
     registry.add(autoscaler::explain);
     registry.add(disruption_budget::explain);
     registry.add_json("", "ResourceQuota", resource_quota::explain);
-    for kind in [webhook_configuration::MUTATING, webhook_configuration::VALIDATING] {
-        registry.add_json(webhook_configuration::GROUP, kind, webhook_configuration::explain);
+    for kind in [
+        webhook_configuration::MUTATING,
+        webhook_configuration::VALIDATING,
+    ] {
+        registry.add_json(
+            webhook_configuration::GROUP,
+            kind,
+            webhook_configuration::explain,
+        );
     }
-    registry.add(rbac::explain_service_account).only_when_asked();
-    registry.add_json(rbac::GROUP, "RoleBinding", rbac::explain_binding).only_when_asked();
-    registry.add_json(rbac::GROUP, "ClusterRoleBinding", rbac::explain_binding).only_when_asked();
+    registry
+        .add(rbac::explain_service_account)
+        .only_when_asked();
+    registry
+        .add_json(rbac::GROUP, "RoleBinding", rbac::explain_binding)
+        .only_when_asked();
+    registry
+        .add_json(rbac::GROUP, "ClusterRoleBinding", rbac::explain_binding)
+        .only_when_asked();
     registry.add(deletion::explain_namespace);
     registry.add_for_terminating(deletion::explain_finalizers);
 
     // Images and builds.
     registry.add_json(orlop_registry::GROUP, image::KIND, image::explain);
-    registry.add_json(orlop_registry::GROUP, build::KIND, build::explain).record_kind(build::is_current);
+    registry
+        .add_json(orlop_registry::GROUP, build::KIND, build::explain)
+        .record_kind(build::is_current);
     registry.add_amendment(template_images::amend);
 
     // Parts of the cluster that are no objects.

@@ -17,9 +17,12 @@ pub struct LabelMismatch<'a> {
 /// Returns the candidate that is most like `wanted` without being equal to it, if any is like it. Of equally near
 /// ones, it is the first.
 pub fn closest<'a>(wanted: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let near = candidates.into_iter().filter(|candidate| *candidate != wanted);
+    let near = candidates
+        .into_iter()
+        .filter(|candidate| *candidate != wanted);
     let near = near.filter_map(|candidate| Some((distance(wanted, candidate)?, candidate)));
-    near.min_by_key(|(distance, _)| *distance).map(|(_, candidate)| candidate)
+    near.min_by_key(|(distance, _)| *distance)
+        .map(|(_, candidate)| candidate)
 }
 
 /// Returns how much two texts differ; `None` if they are not alike.
@@ -34,8 +37,14 @@ pub fn distance(a: &str, b: &str) -> Option<usize> {
     let b = normalize(b);
     let (short, long) = if a.len() <= b.len() { (a, b) } else { (b, a) };
     let extra = long.len() - short.len();
-    let allowed = if long.len() < 3 { 0 } else { (long.len() / 4).clamp(1, 3) };
-    let typing_errors = (extra <= allowed).then(|| edits(&short, &long)).filter(|edits| *edits <= allowed);
+    let allowed = if long.len() < 3 {
+        0
+    } else {
+        (long.len() / 4).clamp(1, 3)
+    };
+    let typing_errors = (extra <= allowed)
+        .then(|| edits(&short, &long))
+        .filter(|edits| *edits <= allowed);
     let is_part = short.len() >= 3 && (long.starts_with(&short) || long.ends_with(&short));
     typing_errors.or(is_part.then_some(3 + extra))
 }
@@ -45,7 +54,9 @@ pub fn label_mismatch<'a>(
     selector: &'a BTreeMap<String, String>,
     labels: &'a BTreeMap<String, String>,
 ) -> Option<LabelMismatch<'a>> {
-    let mut missing = selector.iter().filter(|(key, value)| labels.get(*key) != Some(*value));
+    let mut missing = selector
+        .iter()
+        .filter(|(key, value)| labels.get(*key) != Some(*value));
     let (key, value) = missing.next()?;
     if missing.next().is_some() {
         return None;
@@ -53,15 +64,24 @@ pub fn label_mismatch<'a>(
     let found = match labels.get(key) {
         Some(other) => distance(value, other).map(|_| (key.as_str(), other.as_str()))?,
         None => {
-            let keys = labels.iter().filter(|(_, other)| *other == value).map(|(key, _)| key.as_str());
+            let keys = labels
+                .iter()
+                .filter(|(_, other)| *other == value)
+                .map(|(key, _)| key.as_str());
             (closest(key, keys)?, value.as_str())
         }
     };
-    Some(LabelMismatch { wanted: (key.as_str(), value.as_str()), found })
+    Some(LabelMismatch {
+        wanted: (key.as_str(), value.as_str()),
+        found,
+    })
 }
 
 fn normalize(text: &str) -> Vec<u8> {
-    text.bytes().filter(|byte| !b"-_.".contains(byte)).map(|byte| byte.to_ascii_lowercase()).collect()
+    text.bytes()
+        .filter(|byte| !b"-_.".contains(byte))
+        .map(|byte| byte.to_ascii_lowercase())
+        .collect()
 }
 
 /// Returns the number of insertions, deletions, substitutions and swaps of neighbours between two texts.
@@ -78,7 +98,15 @@ mod tests {
 
     #[test]
     fn finds_typing_errors_and_parts_but_no_other_names() {
-        let names = ["edge", "log-level", "ssd", "api-keys", "postgres", "db", "web"];
+        let names = [
+            "edge",
+            "log-level",
+            "ssd",
+            "api-keys",
+            "postgres",
+            "db",
+            "web",
+        ];
         for (wanted, meant) in [
             ("egde", Some("edge")),
             ("LOG_LEVEL", Some("log-level")),
@@ -96,12 +124,18 @@ mod tests {
     #[test]
     fn finds_the_one_label_that_differs() {
         let labels = |key: &str, value: &str| -> BTreeMap<String, String> {
-            [("app".to_owned(), "shop".to_owned()), (key.to_owned(), value.to_owned())].into()
+            [
+                ("app".to_owned(), "shop".to_owned()),
+                (key.to_owned(), value.to_owned()),
+            ]
+            .into()
         };
         let selector = labels("tier", "frontend");
-        for (key, value, is_near) in
-            [("tier", "front", true), ("teir", "frontend", true), ("tier", "db", false)]
-        {
+        for (key, value, is_near) in [
+            ("tier", "front", true),
+            ("teir", "frontend", true),
+            ("tier", "db", false),
+        ] {
             let labels = labels(key, value);
             let found = label_mismatch(&selector, &labels).map(|mismatch| mismatch.found);
             assert_eq!(found, is_near.then_some((key, value)));

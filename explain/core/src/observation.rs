@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use admin_types::keys::KeyringStatus;
 pub use api_typed::heartbeat::NodeHeartbeat;
 pub use api_typed::observation::{
-    AGENT_METHOD, AGENT_PATH, ContainerRun, ContainerUsage, DeniedRequest, FailedLookup, ListeningSocket,
-    NodeQuery, NodeStorage, PodUsage, PolicyDrop, Shortage, VolumeUsage,
+    AGENT_METHOD, AGENT_PATH, ContainerRun, ContainerUsage, DeniedRequest, FailedLookup,
+    ListeningSocket, NodeQuery, NodeStorage, PodUsage, PolicyDrop, Shortage, VolumeUsage,
 };
 use explain_types::Permission;
 use explain_types::servers::Members;
@@ -198,21 +198,28 @@ impl ObservationRequest {
             Self::Sockets(pod) | Self::PolicyDrops(pod) | Self::Usage(pod) => {
                 ("pods", &pod.namespace, &pod.name)
             }
-            Self::Storage(node) => return (Permission::new("list", "", "nodes", ""), node.as_str()),
-            Self::GatewayErrors => return (Permission::new("list", "", "services", ""), ""),
-            Self::DeniedRequests { namespace, service_account } => {
-                ("serviceaccounts", namespace, service_account)
+            Self::Storage(node) => {
+                return (Permission::new("list", "", "nodes", ""), node.as_str());
             }
+            Self::GatewayErrors => return (Permission::new("list", "", "services", ""), ""),
+            Self::DeniedRequests {
+                namespace,
+                service_account,
+            } => ("serviceaccounts", namespace, service_account),
             Self::Network | Self::ControlPlane | Self::Heartbeats => {
                 return (Permission::new("list", "", "nodes", ""), "");
             }
         };
-        (Permission::new("get", "", resource, namespace), name.as_str())
+        (
+            Permission::new("get", "", resource, namespace),
+            name.as_str(),
+        )
     }
 
     /// Returns what is observed: `the log of pod/web-0`.
     pub fn subject(&self) -> String {
-        let of_pod = |what: &str, pod: &PodRef| format!("{what} of pod/{} on node {}", pod.name, pod.node);
+        let of_pod =
+            |what: &str, pod: &PodRef| format!("{what} of pod/{} on node {}", pod.name, pod.node);
         match self {
             Self::Log { pod, .. } | Self::TimedLog { pod, .. } | Self::KeptLog { pod, .. } => {
                 of_pod("the log", pod)
@@ -223,7 +230,9 @@ impl ObservationRequest {
             Self::Usage(pod) => of_pod("the resource usage", pod),
             Self::Storage(node) => format!("the disk and the volumes on node {node}"),
             Self::GatewayErrors => "the errors at the gateways".to_owned(),
-            Self::DeniedRequests { service_account, .. } => {
+            Self::DeniedRequests {
+                service_account, ..
+            } => {
                 format!("the API requests of serviceaccount/{service_account}")
             }
             Self::Network => "the paths between nodes".to_owned(),
@@ -239,9 +248,13 @@ mod tests {
 
     #[test]
     fn nothing_from_some_sources_is_not_good_news() {
-        let of =
-            |lines: Vec<String>, answered| unless_partial(lines, Observation::Log, answered, 3, "servers");
-        assert!(matches!(of(vec![String::new()], 1), Ok(Observation::Partial(..))));
+        let of = |lines: Vec<String>, answered| {
+            unless_partial(lines, Observation::Log, answered, 3, "servers")
+        };
+        assert!(matches!(
+            of(vec![String::new()], 1),
+            Ok(Observation::Partial(..))
+        ));
         assert_eq!(of(Vec::new(), 3), Ok(Observation::Log(Vec::new())));
         let error = of(Vec::new(), 1).unwrap_err();
         assert_eq!(error.to_string(), "only 1 of 3 servers could be asked");

@@ -8,10 +8,18 @@ use crate::write_request::without_indexes;
 
 /// Returns the controller in the metadata of an object.
 pub(crate) fn controller(metadata: &Value) -> Option<ObjectId> {
-    let owner = metadata["ownerReferences"].as_array()?.iter().find(|owner| owner["controller"] == true)?;
+    let owner = metadata["ownerReferences"]
+        .as_array()?
+        .iter()
+        .find(|owner| owner["controller"] == true)?;
     let (group, _) = api::registry::split_api_version(owner["apiVersion"].as_str()?);
     let namespace = metadata["namespace"].as_str()?;
-    Some(ObjectId::new(group, owner["kind"].as_str()?, namespace, owner["name"].as_str()?))
+    Some(ObjectId::new(
+        group,
+        owner["kind"].as_str()?,
+        namespace,
+        owner["name"].as_str()?,
+    ))
 }
 
 /// Whether somebody other than the App controller has set a field with this name in the spec of an App's object.
@@ -22,5 +30,7 @@ pub(crate) fn is_changed_by_hand(metadata: &Value, field: &str) -> bool {
     let member = format!("\"f:{}\"", path.rsplit('.').next().unwrap_or_default());
 
     let mut managers = metadata["managedFields"].as_array().into_iter().flatten();
-    managers.any(|it| it["manager"] != CONTROLLER && it["fieldsV1"]["f:spec"].to_string().contains(&member))
+    managers.any(|it| {
+        it["manager"] != CONTROLLER && it["fieldsV1"]["f:spec"].to_string().contains(&member)
+    })
 }

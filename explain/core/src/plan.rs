@@ -60,7 +60,11 @@ pub enum InvalidPlan {
 
 /// Simulates a scenario. The report depends on no object that the user may not read.
 pub fn plan(input: Input<'_>, spec: &PlanSpec) -> Result<Report, InvalidPlan> {
-    let scenarios = [!spec.writes.is_empty(), !spec.drain.is_empty(), !spec.lose.is_empty()];
+    let scenarios = [
+        !spec.writes.is_empty(),
+        !spec.drain.is_empty(),
+        !spec.lose.is_empty(),
+    ];
     if scenarios.into_iter().filter(|is_given| *is_given).count() > 1 {
         return Err(InvalidPlan::Ambiguous);
     }
@@ -79,11 +83,16 @@ pub fn plan(input: Input<'_>, spec: &PlanSpec) -> Result<Report, InvalidPlan> {
         });
     }
     if let Some(node) = spec.node()
-        && !view.names("", "Node", "").is_ok_and(|names| names.iter().any(|name| name == node))
+        && !view
+            .names("", "Node", "")
+            .is_ok_and(|names| names.iter().any(|name| name == node))
     {
         return Err(InvalidPlan::NoSuchNode(node.to_owned()));
     }
-    let mut report = Report { assumptions: ASSUMPTIONS.map(str::to_owned).into(), ..Report::default() };
+    let mut report = Report {
+        assumptions: ASSUMPTIONS.map(str::to_owned).into(),
+        ..Report::default()
+    };
     match run(&view, input, spec, &mut report) {
         Ok(()) => {}
         Err(SimulationError::Unreadable(Unreadable::Forbidden(permission))) => {
@@ -104,7 +113,9 @@ fn run(
 ) -> Result<(), SimulationError> {
     let mut cluster = Cluster::start(view, &spec.writes, input.now)?;
     let unsettled = "the cluster does not settle even without the change";
-    cluster.settle().map_err(|_| SimulationError::Unsupported(unsettled.into()))?;
+    cluster
+        .settle()
+        .map_err(|_| SimulationError::Unsupported(unsettled.into()))?;
     cluster.begin_change();
     let before = effects::Baseline::of(&cluster);
     if spec.node().is_some() {
@@ -128,7 +139,9 @@ fn run(
             .push("admission webhooks, which were not called, allow everything unchanged".into());
     }
     if cluster.has_hidden_resources() {
-        report.assumptions.push("resources that you may not list have no owners and use no quota".into());
+        report
+            .assumptions
+            .push("resources that you may not list have no owners and use no quota".into());
     }
     Ok(cluster.check_complete()?)
 }
@@ -149,8 +162,14 @@ fn conclude(report: &mut Report) {
         + truncate(&mut report.failovers)
         + truncate(&mut report.lost_replicas);
 
-    let fields = report.changes.iter_mut().flat_map(|change| &mut change.fields);
-    let reasons = report.workloads.iter_mut().map(|workload| &mut workload.pending_reason);
+    let fields = report
+        .changes
+        .iter_mut()
+        .flat_map(|change| &mut change.fields);
+    let reasons = report
+        .workloads
+        .iter_mut()
+        .map(|workload| &mut workload.pending_reason);
     for text in report.problems.iter_mut().chain(fields).chain(reasons) {
         *text = printable(text, MAX_TEXT_CHARS);
     }

@@ -51,7 +51,11 @@ pub enum SimulationError {
 impl Simulated {
     /// Returns the state.
     pub fn state<'a>(&'a self, config: &'a ApiServerConfig) -> ClusterState<'a> {
-        ClusterState { snapshot: &self.snapshot, derived: &self.indexes, config }
+        ClusterState {
+            snapshot: &self.snapshot,
+            derived: &self.indexes,
+            config,
+        }
     }
 }
 

@@ -17,8 +17,8 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::registry::{Resource, ResourceRegistry};
 use admin_types::leader_records;
+use api::registry::{Resource, ResourceRegistry};
 use api_typed::object::TypedObject;
 use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::{ApiServerConfig, ClusterState, User, storage_keys};
@@ -110,9 +110,15 @@ impl<'a> View<'a> {
     }
 
     /// Returns an object; `None` if it does not exist. `namespace` is empty for cluster-scoped kinds.
-    pub fn get<K: TypedObject>(&self, namespace: &str, name: &str) -> Result<Option<Arc<K>>, Unreadable> {
+    pub fn get<K: TypedObject>(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<K>>, Unreadable> {
         let stored = self.stored(&K::group(&()), &K::plural(&()), namespace, name)?;
-        stored.map(|(key, value)| self.decode((&key, value))).transpose()
+        stored
+            .map(|(key, value)| self.decode((&key, value)))
+            .transpose()
     }
 
     /// Returns the objects of a namespace, ordered by name. An empty `namespace` stands for the whole cluster.
@@ -122,82 +128,142 @@ impl<'a> View<'a> {
 
     /// Returns an object if it is of the kind `K`, exists and can be read. The answer says why if it cannot be read.
     pub fn find<K: TypedObject>(&self, id: &ObjectId) -> Option<Arc<K>> {
-        if id.is::<K>() { self.get(&id.namespace, &id.name).ok()? } else { None }
+        if id.is::<K>() {
+            self.get(&id.namespace, &id.name).ok()?
+        } else {
+            None
+        }
     }
 
     /// Like [`View::get`], for an optional check: the answer names no missing permission.
     pub fn get_if_allowed<K: TypedObject>(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
         let is_allowed = self.may_get(&K::group(&()), &K::plural(&()), namespace, name);
-        if is_allowed { self.get(namespace, name).ok()? } else { None }
+        if is_allowed {
+            self.get(namespace, name).ok()?
+        } else {
+            None
+        }
     }
 
     /// Like [`View::list`], for an optional check: the answer names no missing permission.
     pub fn list_if_allowed<K: TypedObject>(&self, namespace: &str) -> Vec<Arc<K>> {
         let is_allowed = self.may_list(&K::group(&()), &K::plural(&()), namespace);
         // Error ignored: the answer names a read that has failed.
-        if is_allowed { self.list(namespace).unwrap_or_default() } else { Vec::new() }
+        if is_allowed {
+            self.list(namespace).unwrap_or_default()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Returns the objects of all namespaces in which the caller may list them.
     pub fn list_visible<K: TypedObject>(&self) -> Visible<Arc<K>> {
-        let Visible { items: stored, mut incomplete } = self.stored_visible(&K::group(&()), &K::plural(&()));
+        let Visible {
+            items: stored,
+            mut incomplete,
+        } = self.stored_visible(&K::group(&()), &K::plural(&()));
         let decoded = stored.into_iter().map(|stored| self.decode(stored));
-        let items =
-            decoded.filter_map(|object| object.map_err(|error| incomplete = Some(error)).ok()).collect();
+        let items = decoded
+            .filter_map(|object| object.map_err(|error| incomplete = Some(error)).ok())
+            .collect();
         Visible { items, incomplete }
     }
 
     /// Returns the names of the objects of a namespace, without decoding them.
-    pub fn names(&self, group: &str, kind: &str, namespace: &str) -> Result<Vec<String>, Unreadable> {
-        let Some(resource) = self.resource(group, kind) else { return Ok(Vec::new()) };
+    pub fn names(
+        &self,
+        group: &str,
+        kind: &str,
+        namespace: &str,
+    ) -> Result<Vec<String>, Unreadable> {
+        let Some(resource) = self.resource(group, kind) else {
+            return Ok(Vec::new());
+        };
         let stored = self.stored_list(group, &resource.plural, namespace)?;
-        Ok(stored.into_iter().map(|(key, _)| split_key(key).1.to_owned()).collect())
+        Ok(stored
+            .into_iter()
+            .map(|(key, _)| split_key(key).1.to_owned())
+            .collect())
     }
 
     /// Returns an object of any kind; `None` if it or its kind does not exist.
     pub fn get_json(&self, id: &ObjectId) -> Result<Option<Value>, Unreadable> {
-        let Some(resource) = self.resource(&id.group, &id.kind) else { return Ok(None) };
-        let namespace = if resource.namespaced() { id.namespace.as_str() } else { "" };
+        let Some(resource) = self.resource(&id.group, &id.kind) else {
+            return Ok(None);
+        };
+        let namespace = if resource.namespaced() {
+            id.namespace.as_str()
+        } else {
+            ""
+        };
         let stored = self.stored(&id.group, &resource.plural, namespace, &id.name)?;
-        stored.map(|(key, value)| self.parse(resource, (&key, value))).transpose()
+        stored
+            .map(|(key, value)| self.parse(resource, (&key, value)))
+            .transpose()
     }
 
     /// Like [`View::list`], for any kind.
-    pub fn list_json(&self, group: &str, kind: &str, namespace: &str) -> Result<Vec<Value>, Unreadable> {
-        let Some(resource) = self.resource(group, kind) else { return Ok(Vec::new()) };
+    pub fn list_json(
+        &self,
+        group: &str,
+        kind: &str,
+        namespace: &str,
+    ) -> Result<Vec<Value>, Unreadable> {
+        let Some(resource) = self.resource(group, kind) else {
+            return Ok(Vec::new());
+        };
         let stored = self.stored_list(group, &resource.plural, namespace)?;
-        stored.into_iter().map(|stored| self.parse(resource, stored)).collect()
+        stored
+            .into_iter()
+            .map(|stored| self.parse(resource, stored))
+            .collect()
     }
 
     /// Returns a Secret with its values, for code that checks them. They must not become part of a finding.
-    pub fn secret_with_values(&self, namespace: &str, name: &str) -> Result<Option<Secret>, Unreadable> {
+    pub fn secret_with_values(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Secret>, Unreadable> {
         let stored = self.stored("", "secrets", namespace, name)?;
         api::work::charge(stored.as_ref().map_or(0, |(_, value)| value.len()));
-        let secret =
-            stored.map(|(key, json)| api_typed::json::decode(&json.bytes()).map_err(|_| undecodable(&key)));
+        let secret = stored.map(|(key, json)| {
+            api_typed::json::decode(&json.bytes()).map_err(|_| undecodable(&key))
+        });
         secret.transpose().map_err(|error| self.fail(error))
     }
 
     /// Returns one of the [`leader_records`], or the record of the alerts; `None` if it does not exist.
     pub fn record<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Unreadable> {
-        let Some(object) = self.get::<ConfigMap>(leader_records::NAMESPACE, name)? else { return Ok(None) };
-        let text = object.data.as_ref().and_then(|data| data.get(leader_records::KEY));
+        let Some(object) = self.get::<ConfigMap>(leader_records::NAMESPACE, name)? else {
+            return Ok(None);
+        };
+        let text = object
+            .data
+            .as_ref()
+            .and_then(|data| data.get(leader_records::KEY));
         let undecodable = |_| self.fail(Unreadable::Undecodable(format!("the ConfigMap {name}")));
-        serde_json::from_str(text.map_or("", String::as_str)).map(Some).map_err(undecodable)
+        serde_json::from_str(text.map_or("", String::as_str))
+            .map(Some)
+            .map_err(undecodable)
     }
 
     /// Returns the resource of a stored kind, as discovery shows it to everyone.
     pub fn resource(&self, group: &str, kind: &str) -> Option<&'a Resource> {
-        self.resources().find(|resource| resource.kind == kind && resource.group == group)
+        self.resources()
+            .find(|resource| resource.kind == kind && resource.group == group)
     }
 
     /// Iterates over all stored resources: built-in ones in their storage version, custom ones in each version.
     pub fn resources(&self) -> impl Iterator<Item = &'a Resource> + use<'a> {
         let registry: &'a ResourceRegistry = ResourceRegistry::builtin();
-        let builtin =
-            registry.resources().filter(|resource| resource.is_stored() && resource.stored_as.is_none());
+        let builtin = registry
+            .resources()
+            .filter(|resource| resource.is_stored() && resource.stored_as.is_none());
         let own = apiserver_core::cluster_state::orlop_registry::stored();
-        builtin.chain(self.state.derived.crds().resources()).chain(own)
+        builtin
+            .chain(self.state.derived.crds().resources())
+            .chain(own)
     }
 
     /// Whether the caller has a permission, for all objects or for the one with `name`.
@@ -205,7 +271,9 @@ impl<'a> View<'a> {
         let known = self.decisions.borrow().get(permission).copied();
         let for_all = known.unwrap_or_else(|| {
             let allowed = self.authorize(permission, "");
-            self.decisions.borrow_mut().insert(permission.clone(), allowed);
+            self.decisions
+                .borrow_mut()
+                .insert(permission.clone(), allowed);
             allowed
         });
         for_all || (!name.is_empty() && self.authorize(permission, name))
@@ -235,7 +303,9 @@ impl<'a> View<'a> {
     ///
     /// `reads` must cover everything that influences the result of that code. The caller needs all of them.
     pub fn unrestricted(&self, reads: &[Permission]) -> Result<ClusterState<'a>, Unreadable> {
-        reads.iter().try_for_each(|permission| self.require(permission.clone(), ""))?;
+        reads
+            .iter()
+            .try_for_each(|permission| self.require(permission.clone(), ""))?;
         Ok(self.state)
     }
 
@@ -256,10 +326,19 @@ impl<'a> View<'a> {
     }
 
     fn authorize(&self, permission: &Permission, name: &str) -> bool {
-        let Permission { verb, group, resource, namespace } = permission;
+        let Permission {
+            verb,
+            group,
+            resource,
+            namespace,
+        } = permission;
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource.as_str(), ""));
         // A request for a Namespace is authorized in that namespace.
-        let namespace = if group.is_empty() && resource == "namespaces" { name } else { namespace.as_str() };
+        let namespace = if group.is_empty() && resource == "namespaces" {
+            name
+        } else {
+            namespace.as_str()
+        };
         let attributes = AuthzAttributes {
             verb,
             is_resource: true,
@@ -292,7 +371,12 @@ impl<'a> View<'a> {
         Ok(snapshot.get(&key).map(|entry| (key, entry.stored())))
     }
 
-    fn stored_list(&self, group: &str, plural: &str, namespace: &str) -> Result<Vec<Stored<'a>>, Unreadable> {
+    fn stored_list(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+    ) -> Result<Vec<Stored<'a>>, Unreadable> {
         self.require(Permission::new("list", group, plural, namespace), "")?;
         let stored = self.below(&storage_keys::namespace_prefix(group, plural, namespace));
         api::work::charge(stored.len() * WORK_PER_OBJECT);
@@ -300,7 +384,9 @@ impl<'a> View<'a> {
     }
 
     fn stored_visible(&self, group: &str, plural: &str) -> Visible<Stored<'a>> {
-        let incomplete = self.require(Permission::new("list", group, plural, ""), "").err();
+        let incomplete = self
+            .require(Permission::new("list", group, plural, ""), "")
+            .err();
         let mut items = self.below(&storage_keys::prefix(group, plural));
         if incomplete.is_some() {
             items.retain(|(key, _)| self.may_list(group, plural, split_key(key).0));
@@ -311,7 +397,10 @@ impl<'a> View<'a> {
 
     fn below(&self, prefix: &str) -> Vec<Stored<'a>> {
         let snapshot = self.state.snapshot;
-        snapshot.prefix(prefix.as_bytes()).map(|(key, entry)| (key, entry.stored())).collect()
+        snapshot
+            .prefix(prefix.as_bytes())
+            .map(|(key, entry)| (key, entry.stored()))
+            .collect()
     }
 
     /// Decodes only the objects whose JSON passes `filter`.
@@ -321,7 +410,11 @@ impl<'a> View<'a> {
         filter: &dyn Fn(&StoredValue) -> bool,
     ) -> Result<Vec<Arc<K>>, Unreadable> {
         let stored = self.stored_list(&K::group(&()), &K::plural(&()), namespace)?;
-        stored.into_iter().filter(|(_, value)| filter(value)).map(|stored| self.decode(stored)).collect()
+        stored
+            .into_iter()
+            .filter(|(_, value)| filter(value))
+            .map(|stored| self.decode(stored))
+            .collect()
     }
 
     fn parse(&self, resource: &Resource, stored: Stored<'_>) -> Result<Value, Unreadable> {
@@ -343,7 +436,8 @@ impl<'a> View<'a> {
             self.decoded_bytes.set(0);
         }
         decoded.insert(id, object.clone());
-        self.decoded_bytes.set(self.decoded_bytes.get() + stored.1.len());
+        self.decoded_bytes
+            .set(self.decoded_bytes.get() + stored.1.len());
         Ok(object)
     }
 
@@ -373,7 +467,11 @@ fn decode_value<K: TypedObject>(stored: Stored<'_>) -> Result<K, Unreadable> {
 
 /// Returns namespace and name in the key of an object.
 fn split_key(key: &[u8]) -> (&str, &str) {
-    let path = std::str::from_utf8(key).unwrap_or_default().splitn(4, '/').nth(3).unwrap_or_default();
+    let path = std::str::from_utf8(key)
+        .unwrap_or_default()
+        .splitn(4, '/')
+        .nth(3)
+        .unwrap_or_default();
     path.split_once('/').unwrap_or(("", path))
 }
 
@@ -381,9 +479,16 @@ fn undecodable(key: &[u8]) -> Unreadable {
     Unreadable::Undecodable(String::from_utf8_lossy(key).into_owned())
 }
 
-fn served_json(group: &str, version: &str, plural: &str, stored: Stored<'_>) -> Result<Bytes, Unreadable> {
+fn served_json(
+    group: &str,
+    version: &str,
+    plural: &str,
+    stored: Stored<'_>,
+) -> Result<Bytes, Unreadable> {
     match ResourceRegistry::builtin().resource(group, version, plural) {
-        Some(resource) if resource.is("", "secrets") || !api::conversion::is_storage_version(resource) => {
+        Some(resource)
+            if resource.is("", "secrets") || !api::conversion::is_storage_version(resource) =>
+        {
             Ok(served_value(resource, stored)?.to_string().into())
         }
         _ => Ok(stored.1.bytes()),
@@ -394,15 +499,23 @@ fn served_value(resource: &Resource, (key, value): Stored<'_>) -> Result<Value, 
     let mut object: Value = serde_json::from_slice(&value.bytes()).map_err(|_| undecodable(key))?;
     api::conversion::from_storage_version(resource, &mut object);
     if resource.is("", "secrets") {
-        for (key, value) in object.get_mut("data").and_then(Value::as_object_mut).into_iter().flatten() {
+        for (key, value) in object
+            .get_mut("data")
+            .and_then(Value::as_object_mut)
+            .into_iter()
+            .flatten()
+        {
             if !CERTIFICATE_KEYS.contains(&key.as_str()) {
                 *value = "".into();
             }
         }
         // Clients copy the whole manifest into annotations.
-        if let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut)
+        if let Some(annotations) = object
+            .pointer_mut("/metadata/annotations")
+            .and_then(Value::as_object_mut)
         {
-            annotations.retain(|_, value| !value.as_str().is_some_and(|text| text.starts_with('{')));
+            annotations
+                .retain(|_, value| !value.as_str().is_some_and(|text| text.starts_with('{')));
         }
     }
     Ok(object)

@@ -31,9 +31,12 @@ pub enum WriteError {
 
 /// Returns the requests that make the writes. Consecutive changes of one object are one atomic patch.
 pub fn requests(view: &View<'_>, writes: &[Write]) -> Result<Vec<WriteRequest>, WriteError> {
-    let is_patch = |write: &Write| matches!(write.change, Change::Set { .. } | Change::Remove { .. });
+    let is_patch =
+        |write: &Write| matches!(write.change, Change::Set { .. } | Change::Remove { .. });
     let groups = writes.chunk_by(|a, b| a.object == b.object && is_patch(a) && is_patch(b));
-    groups.map(|group| request(view, &group[0], group)).collect()
+    groups
+        .map(|group| request(view, &group[0], group))
+        .collect()
 }
 
 /// Returns the value of a field, whose path is written as in a [`Change`].
@@ -64,7 +67,8 @@ fn request(view: &View<'_>, first: &Write, group: &[Write]) -> Result<WriteReque
         Change::Delete => {
             let object = view.get_json(id)?.ok_or_else(not_found)?;
             let preconditions = json!({"uid": object["metadata"]["uid"]});
-            let options = json!({"preconditions": preconditions, "propagationPolicy": "Background"});
+            let options =
+                json!({"preconditions": preconditions, "propagationPolicy": "Background"});
             ("DELETE", path, JSON, options, vec!["delete".to_owned()])
         }
         Change::Set { .. } | Change::Remove { .. } => {
@@ -72,36 +76,61 @@ fn request(view: &View<'_>, first: &Write, group: &[Write]) -> Result<WriteReque
             ("PATCH", path, JSON_PATCH, patch, changes)
         }
     };
-    Ok(WriteRequest { changes, ..WriteRequest::new(id.clone(), method, path, content_type, body) })
+    Ok(WriteRequest {
+        changes,
+        ..WriteRequest::new(id.clone(), method, path, content_type, body)
+    })
 }
 
 fn sets_data(write: &Write) -> bool {
     match &write.change {
         Change::Set { field, .. } => field.starts_with("data") || field.starts_with("stringData"),
-        Change::Create(manifest) => manifest.get("data").or(manifest.get("stringData")).is_some(),
+        Change::Create(manifest) => manifest
+            .get("data")
+            .or(manifest.get("stringData"))
+            .is_some(),
         Change::Remove { .. } | Change::Delete => false,
     }
 }
 
 fn url_segment(name: &str) -> String {
-    url::form_urlencoded::byte_serialize(name.as_bytes()).collect::<String>().replace('+', "%20")
+    url::form_urlencoded::byte_serialize(name.as_bytes())
+        .collect::<String>()
+        .replace('+', "%20")
 }
 
 fn collection_path(resource: &Resource, namespace: &str) -> String {
-    let root = if resource.group.is_empty() { "api" } else { "apis" };
-    let scope =
-        if resource.namespaced() { format!("/namespaces/{}", url_segment(namespace)) } else { String::new() };
-    format!("/{root}/{}{scope}/{}", resource.api_version(), resource.plural)
+    let root = if resource.group.is_empty() {
+        "api"
+    } else {
+        "apis"
+    };
+    let scope = if resource.namespaced() {
+        format!("/namespaces/{}", url_segment(namespace))
+    } else {
+        String::new()
+    };
+    format!(
+        "/{root}/{}{scope}/{}",
+        resource.api_version(),
+        resource.plural
+    )
 }
 
 fn complete_manifest(resource: &Resource, id: &ObjectId, manifest: &Value) -> Value {
     let mut fields = manifest.as_object().cloned().unwrap_or_default();
-    let mut metadata = manifest["metadata"].as_object().cloned().unwrap_or_default();
+    let mut metadata = manifest["metadata"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
     metadata.insert("name".into(), id.name.as_str().into());
     if resource.namespaced() {
         metadata.insert("namespace".into(), id.namespace.as_str().into());
     }
-    fields.insert("apiVersion".into(), resource.api_version().into_owned().into());
+    fields.insert(
+        "apiVersion".into(),
+        resource.api_version().into_owned().into(),
+    );
     fields.insert("kind".into(), id.kind.as_str().into());
     fields.insert("metadata".into(), metadata.into());
     fields.into()
@@ -118,15 +147,21 @@ fn patch(mut object: Value, writes: &[Write]) -> Result<(Value, Vec<String>), Wr
             Change::Create(_) | Change::Delete => continue,
         };
         let segments = segments(field);
-        let show = |value: Option<&Value>| value.map_or_else(|| "(none)".to_owned(), Value::to_string);
-        changes.push(format!("{field}: {} -> {}", show(object.pointer(&pointer(&segments))), show(value)));
+        let show =
+            |value: Option<&Value>| value.map_or_else(|| "(none)".to_owned(), Value::to_string);
+        changes.push(format!(
+            "{field}: {} -> {}",
+            show(object.pointer(&pointer(&segments))),
+            show(value)
+        ));
         for test in preconditions(&object, &segments) {
             if !operations.contains(&test) {
                 operations.push(test);
             }
         }
         let operation = operation(&object, &segments, value);
-        api::patch::json(&mut object, &json!([operation])).map_err(|_| WriteError::NoField(field.clone()))?;
+        api::patch::json(&mut object, &json!([operation]))
+            .map_err(|_| WriteError::NoField(field.clone()))?;
         operations.push(operation);
     }
     Ok((operations.into(), changes))
@@ -138,26 +173,41 @@ fn preconditions(object: &Value, segments: &[&str]) -> Vec<Value> {
     let mut tests = Vec::new();
     for length in 1..=segments.len() {
         let path = pointer(&segments[..length]);
-        let list = object.pointer(&pointer(&segments[..length - 1])).and_then(Value::as_array);
-        let Some((list, item)) = list.zip(object.pointer(&path)) else { continue };
+        let list = object
+            .pointer(&pointer(&segments[..length - 1]))
+            .and_then(Value::as_array);
+        let Some((list, item)) = list.zip(object.pointer(&path)) else {
+            continue;
+        };
         let name = &item["name"];
         if name.is_string() && list.iter().filter(|other| other["name"] == *name).count() == 1 {
             tests.push(test(&format!("{path}/name"), name));
             continue;
         }
         let versions = ["/metadata/generation", "/metadata/resourceVersion"];
-        let version = versions.into_iter().find_map(|field| Some(test(field, object.pointer(field)?)));
+        let version = versions
+            .into_iter()
+            .find_map(|field| Some(test(field, object.pointer(field)?)));
         let is_large = item.to_string().len() > MAX_TESTED_BYTES;
-        tests.push(version.filter(|_| is_large).unwrap_or_else(|| test(&path, item)));
+        tests.push(
+            version
+                .filter(|_| is_large)
+                .unwrap_or_else(|| test(&path, item)),
+        );
         break;
     }
     tests
 }
 
 fn operation(object: &Value, segments: &[&str], value: Option<&Value>) -> Value {
-    let Some(value) = value else { return json!({"op": "remove", "path": pointer(segments)}) };
-    let exists =
-        |length: &usize| object.pointer(&pointer(&segments[..*length])).is_some_and(|found| !found.is_null());
+    let Some(value) = value else {
+        return json!({"op": "remove", "path": pointer(segments)});
+    };
+    let exists = |length: &usize| {
+        object
+            .pointer(&pointer(&segments[..*length]))
+            .is_some_and(|found| !found.is_null())
+    };
     let existing = (1..=segments.len()).take_while(exists).count();
     if existing == segments.len() {
         return json!({"op": "replace", "path": pointer(segments), "value": value});
@@ -166,7 +216,10 @@ fn operation(object: &Value, segments: &[&str], value: Option<&Value>) -> Value 
         "-" | "0" => Value::Array(vec![inner]),
         key => Value::Object([(key.to_owned(), inner)].into_iter().collect()),
     };
-    let value = segments[existing + 1..].iter().rev().fold(value.clone(), nest);
+    let value = segments[existing + 1..]
+        .iter()
+        .rev()
+        .fold(value.clone(), nest);
     json!({"op": "add", "path": pointer(&segments[..=existing]), "value": value})
 }
 
@@ -185,7 +238,12 @@ fn segments(field: &str) -> Vec<&str> {
 fn pointer(segments: &[&str]) -> String {
     segments
         .iter()
-        .flat_map(|segment| ["/".to_owned(), segment.replace('~', "~0").replace('/', "~1")])
+        .flat_map(|segment| {
+            [
+                "/".to_owned(),
+                segment.replace('~', "~0").replace('/', "~1"),
+            ]
+        })
         .collect()
 }
 
@@ -195,12 +253,16 @@ mod tests {
 
     #[test]
     fn a_patch_fails_if_its_index_means_another_item() {
-        for (first, second) in
-            [(json!({"name": "a"}), json!({"name": "b"})), (json!({"port": 1}), json!({"port": 2}))]
-        {
+        for (first, second) in [
+            (json!({"name": "a"}), json!({"name": "b"})),
+            (json!({"port": 1}), json!({"port": 2})),
+        ] {
             let write = Write::set(ObjectId::default(), "items[1].value", 7);
             let (patch, _) = patch(json!({"items": [first, second]}), &[write]).unwrap();
-            assert!(api::patch::json(&mut json!({"items": [first, second], "other": 1}), &patch).is_ok());
+            assert!(
+                api::patch::json(&mut json!({"items": [first, second], "other": 1}), &patch)
+                    .is_ok()
+            );
             assert!(api::patch::json(&mut json!({"items": [second, first]}), &patch).is_err());
         }
     }
@@ -219,7 +281,10 @@ mod tests {
         let (patch, changes) = patch(object.clone(), &writes).unwrap();
         api::patch::json(&mut object, &patch).unwrap();
         let spec = json!({"ports": [{"port": 8080}], "rules": ["a", "b"]});
-        assert_eq!(object, json!({"metadata": {"labels": {"example.com/team": "shop"}}, "spec": spec}));
+        assert_eq!(
+            object,
+            json!({"metadata": {"labels": {"example.com/team": "shop"}}, "spec": spec})
+        );
         assert_eq!(changes[0], "spec.ports[0].port: 80 -> 8080");
     }
 }

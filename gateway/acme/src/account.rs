@@ -27,7 +27,9 @@ pub(crate) async fn load_or_register(
     let name = issuer.account_name();
     let builder = Account::builder_with_http(Box::new(transport));
     let guard = lock.lock().await;
-    let stored = client.get_opt::<Secret>(Some(storage::NAMESPACE), &name).await;
+    let stored = client
+        .get_opt::<Secret>(Some(storage::NAMESPACE), &name)
+        .await;
     if let Some(secret) = stored.map_err(interrupted("cannot read the account"))? {
         drop(guard);
         // The error could quote the key.
@@ -37,9 +39,12 @@ pub(crate) async fn load_or_register(
                 storage::NAMESPACE
             ))
         };
-        let credentials =
-            serde_json::from_slice(storage::value(&secret, KEY).unwrap_or_default()).map_err(damaged)?;
-        return builder.from_credentials(credentials).await.map_err(failure::of_issuer);
+        let credentials = serde_json::from_slice(storage::value(&secret, KEY).unwrap_or_default())
+            .map_err(damaged)?;
+        return builder
+            .from_credentials(credentials)
+            .await
+            .map_err(failure::of_issuer);
     }
     let contact = issuer.email.as_ref().map(|email| format!("mailto:{email}"));
     let contact = contact.as_deref();
@@ -48,10 +53,16 @@ pub(crate) async fn load_or_register(
         terms_of_service_agreed: true,
         only_return_existing: false,
     };
-    let external = issuer.external_account.as_ref().map(|(id, key)| ExternalAccountKey::new(id.clone(), key));
-    let registered = builder.create(&new, issuer.directory.clone(), external.as_ref()).await;
+    let external = issuer
+        .external_account
+        .as_ref()
+        .map(|(id, key)| ExternalAccountKey::new(id.clone(), key));
+    let registered = builder
+        .create(&new, issuer.directory.clone(), external.as_ref())
+        .await;
     let (account, credentials) = registered.map_err(failure::of_issuer)?;
-    let json = serde_json::to_vec(&credentials).map_err(interrupted("cannot encode the account"))?;
+    let json =
+        serde_json::to_vec(&credentials).map_err(interrupted("cannot encode the account"))?;
     client
         .create(&storage::secret(&name, KEY, json))
         .await
@@ -61,13 +72,19 @@ pub(crate) async fn load_or_register(
 
 /// Returns the failure for an error of a new order. Deletes the account if the issuer does not know it any more, so that
 /// the next attempt registers another one.
-pub(crate) async fn order_failure(client: &Client, issuer: &Issuer, error: instant_acme::Error) -> Failure {
+pub(crate) async fn order_failure(
+    client: &Client,
+    issuer: &Issuer,
+    error: instant_acme::Error,
+) -> Failure {
     if matches!(&error, instant_acme::Error::Api(problem) if problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT))
     {
         let name = issuer.account_name();
         let options = DeleteOptions::default();
         // After an error, the next attempt tries again.
-        let _ = client.delete::<Secret>(Some(storage::NAMESPACE), &name, &options).await;
+        let _ = client
+            .delete::<Secret>(Some(storage::NAMESPACE), &name, &options)
+            .await;
     }
     failure::of_issuer(error)
 }

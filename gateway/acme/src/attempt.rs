@@ -15,7 +15,8 @@ use client::event_recorder::EventRecorder;
 use client::{Client, ClientError};
 use gateway_core::model::AcmeChallenges;
 use instant_acme::{
-    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
+    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order,
+    OrderStatus,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
@@ -63,10 +64,25 @@ pub(crate) async fn run(shared: Arc<Shared>, request: Request) {
 }
 
 async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> {
-    let stored =
-        shared.client.get_opt(Some(storage::NAMESPACE), &record::secret_name(&request.secret)).await?;
-    let record = stored.as_ref().map(Record::decode).unwrap_or_default().for_request(request);
-    let mut attempt = Attempt { shared, request, record, stored, retry_after: RetryAfter::default() };
+    let stored = shared
+        .client
+        .get_opt(
+            Some(storage::NAMESPACE),
+            &record::secret_name(&request.secret),
+        )
+        .await?;
+    let record = stored
+        .as_ref()
+        .map(Record::decode)
+        .unwrap_or_default()
+        .for_request(request);
+    let mut attempt = Attempt {
+        shared,
+        request,
+        record,
+        stored,
+        retry_after: RetryAfter::default(),
+    };
     // The caches of the plan may not have the result of the previous attempt yet.
     if attempt.record.is_backing_off(Timestamp::now()) {
         return Ok(());
@@ -82,13 +98,22 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
         Contents::Foreign => Err(Failure::not_owned()),
         _ => tokio::time::timeout(timeout, attempt.obtain())
             .await
-            .unwrap_or_else(|_| Err(Failure::interrupted("the issuer has not finished the order yet"))),
+            .unwrap_or_else(|_| {
+                Err(Failure::interrupted(
+                    "the issuer has not finished the order yet",
+                ))
+            }),
     };
     match outcome {
         Ok(()) => attempt.record.succeed(request),
         Err(failure) => {
             debug!(secret = %request.secret, ?failure, "ACME order failed");
-            attempt.record.fail(failure, attempt.retry_after.get(), Timestamp::now(), rand::random());
+            attempt.record.fail(
+                failure,
+                attempt.retry_after.get(),
+                Timestamp::now(),
+                rand::random(),
+            );
         }
     }
     // After a failure, a later attempt removes them.
@@ -100,20 +125,41 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
 
 impl Attempt<'_> {
     async fn obtain(&mut self) -> Result<(), Failure> {
-        let Self { shared, request, .. } = *self;
+        let Self {
+            shared, request, ..
+        } = *self;
         let transport = Transport::new(&request.issuer, self.retry_after.clone());
-        let transport = transport.map_err(interrupted("cannot load the CA certificates for the issuer"))?;
-        let account =
-            account::load_or_register(&shared.client, &request.issuer, transport, &shared.account_lock)
-                .await?;
+        let transport = transport.map_err(interrupted(
+            "cannot load the CA certificates for the issuer",
+        ))?;
+        let account = account::load_or_register(
+            &shared.client,
+            &request.issuer,
+            transport,
+            &shared.account_lock,
+        )
+        .await?;
         let (mut order, key) = self.open_order(&account).await?;
         let chain = self.complete(&mut order, &key).await?;
-        tls_secret::check_issued(request, &chain, &key.subject_public_key_info(), Timestamp::now())
-            .map_err(|error| Failure::rejected(error.to_string()))?;
-        let existing = self.tls_secret().await.map_err(interrupted("cannot read it"))?;
+        tls_secret::check_issued(
+            request,
+            &chain,
+            &key.subject_public_key_info(),
+            Timestamp::now(),
+        )
+        .map_err(|error| Failure::rejected(error.to_string()))?;
+        let existing = self
+            .tls_secret()
+            .await
+            .map_err(interrupted("cannot read it"))?;
         let write = tls_secret::write(request, existing.as_ref(), &chain, &key.serialize_pem());
         let write = write.ok_or_else(Failure::not_owned)?;
-        shared.client.write(write, &shared.recorder).await.map(drop).map_err(interrupted("cannot write it"))
+        shared
+            .client
+            .write(write, &shared.recorder)
+            .await
+            .map(drop)
+            .map_err(interrupted("cannot write it"))
     }
 
     /// Returns the pending order or a new one, with the key of its certificate.
@@ -121,21 +167,44 @@ impl Attempt<'_> {
         if let Some(PendingOrder { url, key_pem }) = &self.record.order {
             let key = KeyPair::from_pem(key_pem)
                 .map_err(|_| Failure::rejected("the key of the order is damaged"))?;
-            return Ok((account.order(url.clone()).await.map_err(failure::of_issuer)?, key));
+            return Ok((
+                account
+                    .order(url.clone())
+                    .await
+                    .map_err(failure::of_issuer)?,
+                key,
+            ));
         }
         let key = KeyPair::generate().map_err(interrupted("cannot create a key"))?;
         self.record.count_order(Timestamp::now());
-        self.save().await.map_err(interrupted("cannot record the order"))?;
-        let identifiers: Vec<Identifier> =
-            self.request.hostnames.iter().cloned().map(Identifier::Dns).collect();
+        self.save()
+            .await
+            .map_err(interrupted("cannot record the order"))?;
+        let identifiers: Vec<Identifier> = self
+            .request
+            .hostnames
+            .iter()
+            .cloned()
+            .map(Identifier::Dns)
+            .collect();
         let order = match account.new_order(&NewOrder::new(&identifiers)).await {
             Ok(order) => order,
             Err(error) => {
-                return Err(account::order_failure(&self.shared.client, &self.request.issuer, error).await);
+                return Err(account::order_failure(
+                    &self.shared.client,
+                    &self.request.issuer,
+                    error,
+                )
+                .await);
             }
         };
-        self.record.order = Some(PendingOrder { url: order.url().to_owned(), key_pem: key.serialize_pem() });
-        self.save().await.map_err(interrupted("cannot record the order"))?;
+        self.record.order = Some(PendingOrder {
+            url: order.url().to_owned(),
+            key_pem: key.serialize_pem(),
+        });
+        self.save()
+            .await
+            .map_err(interrupted("cannot record the order"))?;
         Ok((order, key))
     }
 
@@ -146,9 +215,12 @@ impl Attempt<'_> {
         }
         self.poll_while(order, OrderStatus::Pending).await?;
         if order.state().status == OrderStatus::Ready {
-            let request =
-                signing_request(self.request, key).map_err(interrupted("cannot create the request"))?;
-            order.finalize_csr(request.der()).await.map_err(failure::of_issuer)?;
+            let request = signing_request(self.request, key)
+                .map_err(interrupted("cannot create the request"))?;
+            order
+                .finalize_csr(request.der())
+                .await
+                .map_err(failure::of_issuer)?;
         }
         self.poll_while(order, OrderStatus::Processing).await?;
         if order.state().status == OrderStatus::Invalid {
@@ -160,7 +232,9 @@ impl Attempt<'_> {
 
     /// Publishes the responses for all pending authorizations, and then asks the issuer to validate them.
     async fn respond_to_challenges(&mut self, order: &mut Order) -> Result<(), Failure> {
-        let Self { shared, request, .. } = *self;
+        let Self {
+            shared, request, ..
+        } = *self;
         let (kind, name) = match request.challenge {
             Challenge::Http01 => (ChallengeType::Http01, "http-01"),
             Challenge::TlsAlpn01 => (ChallengeType::TlsAlpn01, "tls-alpn-01"),
@@ -173,12 +247,15 @@ impl Attempt<'_> {
             let mut authorization = authorization.map_err(failure::of_issuer)?;
             if authorization.status == AuthorizationStatus::Pending {
                 let challenge = authorization.challenge(kind.clone());
-                let challenge = challenge
-                    .ok_or_else(|| Failure::rejected(format!("the issuer does not offer {name}")))?;
+                let challenge = challenge.ok_or_else(|| {
+                    Failure::rejected(format!("the issuer does not offer {name}"))
+                })?;
                 let subject = (challenge.identifier().to_string(), challenge.token.clone());
                 let key = challenge.key_authorization();
                 match request.dns() {
-                    Some(settings) => records.extend([settings.record(&subject.0, key.dns_value())]),
+                    Some(settings) => {
+                        records.extend([settings.record(&subject.0, key.dns_value())])
+                    }
                     None => challenges::add(&mut responses, request.challenge, subject, &key)
                         .map_err(interrupted("cannot create the response to a challenge"))?,
                 }
@@ -187,7 +264,10 @@ impl Attempt<'_> {
         if let Some(settings) = request.dns() {
             self.add_dns_records(settings, &records).await?;
         } else {
-            let record = self.save().await.map_err(interrupted("cannot record the order"))?;
+            let record = self
+                .save()
+                .await
+                .map_err(interrupted("cannot record the order"))?;
             challenges::publish(&shared.client, record, &responses)
                 .await
                 .map_err(interrupted("cannot publish the challenges"))?;
@@ -213,7 +293,9 @@ impl Attempt<'_> {
         records: &BTreeSet<TxtRecord>,
     ) -> Result<(), Failure> {
         self.record.dns_records.extend(records.iter().cloned());
-        self.save().await.map_err(interrupted("cannot record the order"))?;
+        self.save()
+            .await
+            .map_err(interrupted("cannot record the order"))?;
         for record in records {
             dns::apply(&settings.provider, Change::Add, record).await?;
         }
@@ -226,7 +308,9 @@ impl Attempt<'_> {
         self.record.order = None;
         match self.remove_dns_records().await {
             Ok(()) => self.record.succeed(self.request),
-            Err(failure) => self.record.fail(failure, None, Timestamp::now(), rand::random()),
+            Err(failure) => self
+                .record
+                .fail(failure, None, Timestamp::now(), rand::random()),
         }
         self.save().await.map(drop)
     }
@@ -235,7 +319,12 @@ impl Attempt<'_> {
     async fn remove_dns_records(&mut self) -> Result<(), Failure> {
         let request = self.request;
         let mut result = Ok(());
-        let Some(settings) = request.issuer.dns.as_ref().filter(|_| self.record.order.is_none()) else {
+        let Some(settings) = request
+            .issuer
+            .dns
+            .as_ref()
+            .filter(|_| self.record.order.is_none())
+        else {
             return result;
         };
         for record in std::mem::take(&mut self.record.dns_records) {
@@ -252,8 +341,13 @@ impl Attempt<'_> {
 
     async fn poll_while(&self, order: &mut Order, status: OrderStatus) -> Result<(), Failure> {
         while order.state().status == status {
-            let requested = self.retry_after.get().map(|time| Timestamp::now().duration_until(time));
-            let requested = requested.and_then(|delay| Duration::try_from(delay).ok()).unwrap_or_default();
+            let requested = self
+                .retry_after
+                .get()
+                .map(|time| Timestamp::now().duration_until(time));
+            let requested = requested
+                .and_then(|delay| Duration::try_from(delay).ok())
+                .unwrap_or_default();
             tokio::time::sleep(requested.clamp(POLL_INTERVAL, TIMEOUT)).await;
             order.refresh().await.map_err(failure::of_issuer)?;
         }
@@ -261,7 +355,13 @@ impl Attempt<'_> {
     }
 
     async fn tls_secret(&self) -> Result<Option<Secret>, ClientError> {
-        self.shared.client.get_opt(Some(&self.request.secret.namespace), &self.request.secret.name).await
+        self.shared
+            .client
+            .get_opt(
+                Some(&self.request.secret.namespace),
+                &self.request.secret.name,
+            )
+            .await
     }
 
     /// Writes the record, and returns its Secret. Fails if someone else has changed or deleted it.
@@ -270,7 +370,14 @@ impl Attempt<'_> {
         let secret = self.record.encode();
         let written = match &self.stored {
             Some(stored) if stored.data == secret.data => stored.clone(),
-            Some(stored) => client.replace(&Secret { metadata: stored.metadata.clone(), ..secret }).await?,
+            Some(stored) => {
+                client
+                    .replace(&Secret {
+                        metadata: stored.metadata.clone(),
+                        ..secret
+                    })
+                    .await?
+            }
             None => client.create(&secret).await?,
         };
         Ok(self.stored.insert(written))
@@ -291,7 +398,10 @@ async fn why_invalid(order: &mut Order) -> String {
     let mut authorizations = order.authorizations();
     while let Some(Ok(mut authorization)) = authorizations.next().await {
         if let Ok(state) = authorization.refresh().await
-            && let Some(problem) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref())
+            && let Some(problem) = state
+                .challenges
+                .iter()
+                .find_map(|challenge| challenge.error.as_ref())
         {
             return format!(
                 "the issuer cannot validate {}: {}",
@@ -300,6 +410,10 @@ async fn why_invalid(order: &mut Order) -> String {
             );
         }
     }
-    let reason = order.state().error.as_ref().map_or_else(|| "no reason given".to_owned(), failure::describe);
+    let reason = order
+        .state()
+        .error
+        .as_ref()
+        .map_or_else(|| "no reason given".to_owned(), failure::describe);
     format!("the order is invalid: {reason}")
 }

@@ -38,12 +38,22 @@ pub(crate) fn add(
     if challenge == Challenge::TlsAlpn01 {
         let mut params = CertificateParams::new([hostname.clone()])?;
         let key = KeyPair::generate()?;
-        params.custom_extensions.push(CustomExtension::new_acme_identifier(authorization.digest().as_ref()));
-        let certificate =
-            Certificate { chain_pem: params.self_signed(&key)?.pem(), key_pem: key.serialize_pem() };
+        params
+            .custom_extensions
+            .push(CustomExtension::new_acme_identifier(
+                authorization.digest().as_ref(),
+            ));
+        let certificate = Certificate {
+            chain_pem: params.self_signed(&key)?.pem(),
+            key_pem: key.serialize_pem(),
+        };
         responses.tls_alpn01.insert(hostname, certificate);
     } else {
-        responses.http01.entry(hostname).or_default().insert(token, authorization.as_str().to_owned());
+        responses
+            .http01
+            .entry(hostname)
+            .or_default()
+            .insert(token, authorization.as_str().to_owned());
     }
     Ok(())
 }
@@ -54,11 +64,17 @@ pub(crate) async fn publish(
     record: &Secret,
     responses: &AcmeChallenges,
 ) -> Result<(), ClientError> {
-    let fragment = Fragment { acme: responses.clone(), ..Fragment::default() };
+    let fragment = Fragment {
+        acme: responses.clone(),
+        ..Fragment::default()
+    };
     let json = serde_json::to_vec(&fragment).map_err(ClientError::request)?;
     let mut secret = storage::secret(&secret_name(record), fragment::SECRET_KEY, json);
     secret.type_ = Some(fragment::SECRET_TYPE.to_owned());
-    let owner = OwnerReference { block_owner_deletion: None, ..controller_reference(record) };
+    let owner = OwnerReference {
+        block_owner_deletion: None,
+        ..controller_reference(record)
+    };
     secret.metadata.owner_references = Some(vec![owner]);
     match client.create(&secret).await {
         // An earlier leader has published them.
@@ -70,9 +86,19 @@ pub(crate) async fn publish(
 /// Deletes the responses for an order, if there are any.
 pub(crate) async fn withdraw(client: &Client, record: &Secret) -> Result<(), ClientError> {
     let deleted = client
-        .delete::<Secret>(Some(fragment::NAMESPACE), &secret_name(record), &DeleteOptions::default())
+        .delete::<Secret>(
+            Some(fragment::NAMESPACE),
+            &secret_name(record),
+            &DeleteOptions::default(),
+        )
         .await;
-    deleted.or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
+    deleted.or_else(|error| {
+        if error.is_not_found() {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 fn secret_name(record: &Secret) -> String {
@@ -100,15 +126,33 @@ async fn probe(responses: &AcmeChallenges, address: IpAddr) -> Option<()> {
     if let Some((hostname, certificate)) = responses.tls_alpn01.first_key_value() {
         return tls_alpn::probe(SocketAddr::new(address, 443), hostname, certificate).await;
     }
-    let first =
-        responses.http01.iter().find_map(|(hostname, tokens)| Some((hostname, tokens.first_key_value()?)));
-    let Some((hostname, (token, expected))) = first else { return Some(()) };
-    let client = client_builder().no_proxy().tls_certs_only([]).build().ok()?;
-    let url = format!("http://{}/.well-known/acme-challenge/{token}", SocketAddr::new(address, 80));
+    let first = responses
+        .http01
+        .iter()
+        .find_map(|(hostname, tokens)| Some((hostname, tokens.first_key_value()?)));
+    let Some((hostname, (token, expected))) = first else {
+        return Some(());
+    };
+    let client = client_builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .build()
+        .ok()?;
+    let url = format!(
+        "http://{}/.well-known/acme-challenge/{token}",
+        SocketAddr::new(address, 80)
+    );
     // Error ignored: a failure is the result of this probe.
-    let response = client.get(url).header(http::header::HOST, hostname).send().await.ok()?;
+    let response = client
+        .get(url)
+        .header(http::header::HOST, hostname)
+        .send()
+        .await
+        .ok()?;
     // Until the challenge is served, the response comes from a tenant's pod, and can have any size.
-    response.content_length().filter(|length| *length == expected.len() as u64)?;
+    response
+        .content_length()
+        .filter(|length| *length == expected.len() as u64)?;
     // Error ignored: a failure is the result of this probe.
     (response.bytes().await.ok()? == expected.as_str()).then_some(())
 }

@@ -25,15 +25,28 @@ pub(crate) enum Change {
 }
 
 /// Adds or removes a record.
-pub(crate) async fn apply(provider: &Provider, change: Change, record: &TxtRecord) -> Result<(), Failure> {
+pub(crate) async fn apply(
+    provider: &Provider,
+    change: Change,
+    record: &TxtRecord,
+) -> Result<(), Failure> {
     let result = match provider {
         Provider::Rfc2136 { server, key } => rfc2136::apply(server, key, change, record).await,
         Provider::Cloudflare { url, token } => cloudflare::apply(url, token, change, record).await,
-        Provider::Webhook { url, token } => webhook::apply(url, token.as_deref(), change, record).await,
+        Provider::Webhook { url, token } => {
+            webhook::apply(url, token.as_deref(), change, record).await
+        }
     };
-    let verb = if change == Change::Add { "add" } else { "remove" };
+    let verb = if change == Change::Add {
+        "add"
+    } else {
+        "remove"
+    };
     result.map_err(|failure| {
-        Failure::interrupted(format!("cannot {verb} the TXT record {}: {}", record.name, failure.message))
+        Failure::interrupted(format!(
+            "cannot {verb} the TXT record {}: {}",
+            record.name, failure.message
+        ))
     })
 }
 

@@ -10,7 +10,11 @@ pub(crate) fn of_issuer(error: instant_acme::Error) -> Failure {
     match error {
         instant_acme::Error::Api(problem) => {
             let message = format!("the issuer refused the request: {}", describe(&problem));
-            Failure::of_problem(problem.r#type.as_deref().unwrap_or_default(), problem.status, message)
+            Failure::of_problem(
+                problem.r#type.as_deref().unwrap_or_default(),
+                problem.status,
+                message,
+            )
         }
         error => interrupted("the request to the issuer failed")(error),
     }
@@ -29,7 +33,17 @@ pub(crate) fn interrupted<E: Error + 'static>(what: &str) -> impl Fn(E) -> Failu
 
 /// Returns the details of a problem and its subproblems.
 pub(crate) fn describe(problem: &Problem) -> String {
-    let details = problem.subproblems.iter().filter_map(|problem| problem.detail.as_deref());
-    let summary = problem.detail.as_deref().or(problem.r#type.as_deref()).unwrap_or("no reason given");
-    std::iter::once(summary).chain(details).collect::<Vec<_>>().join("; ")
+    let details = problem
+        .subproblems
+        .iter()
+        .filter_map(|problem| problem.detail.as_deref());
+    let summary = problem
+        .detail
+        .as_deref()
+        .or(problem.r#type.as_deref())
+        .unwrap_or("no reason given");
+    std::iter::once(summary)
+        .chain(details)
+        .collect::<Vec<_>>()
+        .join("; ")
 }

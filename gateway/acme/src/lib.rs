@@ -33,9 +33,21 @@ use crate::watches::Watches;
 pub const ROLE: ComponentRole = ComponentRole {
     service_account: "acme-controller",
     rules: &[
-        Rule { group: "", resources: &["secrets"], verbs: &["create", "delete", "get", "patch", "update"] },
-        Rule { group: "networking.k8s.io", resources: &["ingresses"], verbs: &["patch"] },
-        Rule { group: "gateway.networking.k8s.io", resources: &["gateways/status"], verbs: &["patch"] },
+        Rule {
+            group: "",
+            resources: &["secrets"],
+            verbs: &["create", "delete", "get", "patch", "update"],
+        },
+        Rule {
+            group: "networking.k8s.io",
+            resources: &["ingresses"],
+            verbs: &["patch"],
+        },
+        Rule {
+            group: "gateway.networking.k8s.io",
+            resources: &["gateways/status"],
+            verbs: &["patch"],
+        },
     ],
 };
 
@@ -54,13 +66,19 @@ pub fn run(
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        shutdown.run_until_cancelled(reconcile_forever(client, informers)).await;
+        shutdown
+            .run_until_cancelled(reconcile_forever(client, informers))
+            .await;
     })
 }
 
 async fn reconcile_forever(client: Client, informers: InformerFactory) {
     let recorder = EventRecorder::new(&client, ROLE.service_account, None);
-    let shared = Arc::new(Shared { client, recorder, account_lock: tokio::sync::Mutex::default() });
+    let shared = Arc::new(Shared {
+        client,
+        recorder,
+        account_lock: tokio::sync::Mutex::default(),
+    });
     let mut watches = Watches::start(informers).await;
     let mut attempts = JoinSet::new();
     let mut running: HashMap<task::Id, ObjectKey> = HashMap::new();
@@ -71,20 +89,34 @@ async fn reconcile_forever(client: Client, informers: InformerFactory) {
             let storage = &watches.storage();
             let running = &running.values().cloned().collect::<BTreeSet<_>>();
             plan(
-                &Snapshot { sources: &sources, is_complete, tls_secrets, storage, fragments, running },
+                &Snapshot {
+                    sources: &sources,
+                    is_complete,
+                    tls_secrets,
+                    storage,
+                    fragments,
+                    running,
+                },
                 Timestamp::now(),
             )
         };
         drop(sources);
         for request in plan.attempts {
             let secret = request.secret.clone();
-            running.insert(attempts.spawn(attempt::run(shared.clone(), request)).id(), secret);
+            running.insert(
+                attempts.spawn(attempt::run(shared.clone(), request)).id(),
+                secret,
+            );
         }
-        let mut delay = plan.requeue_at.map(|time| time_until(time).min(MAX_INTERVAL));
+        let mut delay = plan
+            .requeue_at
+            .map(|time| time_until(time).min(MAX_INTERVAL));
         for (write, event) in plan.writes {
             let object = write.key();
             match shared.client.write(write, &shared.recorder).await {
-                Ok(_) => event.into_iter().for_each(|event| shared.recorder.record(event)),
+                Ok(_) => event
+                    .into_iter()
+                    .for_each(|event| shared.recorder.record(event)),
                 // The cache is stale, and its update causes the next plan.
                 Err(error) if error.is_conflict() || error.is_not_found() => {}
                 Err(error) => {
@@ -106,5 +138,8 @@ async fn reconcile_forever(client: Client, informers: InformerFactory) {
 
 /// Returns the time that is left; zero if `time` has passed.
 fn time_until(time: Timestamp) -> Duration {
-    Timestamp::now().duration_until(time).try_into().unwrap_or_default()
+    Timestamp::now()
+        .duration_until(time)
+        .try_into()
+        .unwrap_or_default()
 }

@@ -38,7 +38,10 @@ pub(crate) fn client_builder() -> ClientBuilder {
 /// Parses a `Retry-After` header: seconds or a date (RFC 9110, section 10.2.3).
 fn parse_retry_after(header: &str, now: Timestamp) -> Option<Timestamp> {
     match header.parse() {
-        Ok(seconds) => Some(now.checked_add(Duration::from_secs(seconds)).unwrap_or(Timestamp::MAX)),
+        Ok(seconds) => Some(
+            now.checked_add(Duration::from_secs(seconds))
+                .unwrap_or(Timestamp::MAX),
+        ),
         Err(_) => DateTimeParser::new().parse_timestamp(header).ok(),
     }
 }
@@ -52,7 +55,10 @@ impl Transport {
         if let Some(pem) = &issuer.ca_pem {
             builder = builder.tls_certs_only(Certificate::from_pem_bundle(pem.as_bytes())?);
         }
-        Ok(Self { client: builder.build()?, retry_after })
+        Ok(Self {
+            client: builder.build()?,
+            retry_after,
+        })
     }
 
     async fn send(
@@ -63,10 +69,20 @@ impl Transport {
         let request = http::Request::from_parts(parts, body.collect().await?.to_bytes());
         let response = self.client.execute(request.try_into()?).await?;
         let (parts, body) = http::Response::<reqwest::Body>::from(response).into_parts();
-        let header = parts.headers.get(RETRY_AFTER).and_then(|header| header.to_str().ok());
-        *self.retry_after.0.lock() = header.and_then(|header| parse_retry_after(header, Timestamp::now()));
-        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
-        Ok(BytesResponse { parts, body: Box::new(body) })
+        let header = parts
+            .headers
+            .get(RETRY_AFTER)
+            .and_then(|header| header.to_str().ok());
+        *self.retry_after.0.lock() =
+            header.and_then(|header| parse_retry_after(header, Timestamp::now()));
+        let body = Limited::new(body, MAX_RESPONSE_BYTES)
+            .collect()
+            .await?
+            .to_bytes();
+        Ok(BytesResponse {
+            parts,
+            body: Box::new(body),
+        })
     }
 }
 
@@ -95,8 +111,15 @@ mod tests {
 
     #[test]
     fn retry_after_is_seconds_or_a_date() {
-        let parse = |header| parse_retry_after(header, Timestamp::UNIX_EPOCH).map(Timestamp::as_second);
-        assert_eq!(["90", "Fri, 02 Jan 1970 00:00:00 GMT", "soon"].map(parse), [Some(90), Some(86400), None]);
-        assert_eq!(parse("18446744073709551615"), Some(Timestamp::MAX.as_second()));
+        let parse =
+            |header| parse_retry_after(header, Timestamp::UNIX_EPOCH).map(Timestamp::as_second);
+        assert_eq!(
+            ["90", "Fri, 02 Jan 1970 00:00:00 GMT", "soon"].map(parse),
+            [Some(90), Some(86400), None]
+        );
+        assert_eq!(
+            parse("18446744073709551615"),
+            Some(Timestamp::MAX.as_second())
+        );
     }
 }

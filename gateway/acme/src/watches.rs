@@ -46,8 +46,10 @@ impl Watches {
     /// Starts the informers that are always needed, and waits until they are synced.
     pub async fn start(informers: InformerFactory) -> Self {
         let changed = Arc::new(Notify::new());
-        let stored =
-            ListScope { namespace: Some(storage::NAMESPACE.to_owned()), ..of_type(storage::SECRET_TYPE) };
+        let stored = ListScope {
+            namespace: Some(storage::NAMESPACE.to_owned()),
+            ..of_type(storage::SECRET_TYPE)
+        };
         let crds = RestMapping::new(
             "apiextensions.k8s.io",
             "v1",
@@ -58,8 +60,20 @@ impl Watches {
         let ingresses = Watch::new(informers.get(ListScope::all()), &changed);
         let storage = Watch::new(informers.get(stored), &changed);
         let definitions = Watch::new(informers.metadata(crds, ListScope::all()), &changed);
-        tokio::join!(ingresses.informer.synced(), storage.informer.synced(), definitions.informer.synced());
-        Self { informers, changed, ingresses, storage, definitions, gateways: None, secrets: None }
+        tokio::join!(
+            ingresses.informer.synced(),
+            storage.informer.synced(),
+            definitions.informer.synced()
+        );
+        Self {
+            informers,
+            changed,
+            ingresses,
+            storage,
+            definitions,
+            gateways: None,
+            secrets: None,
+        }
     }
 
     /// Waits until an object has changed since the last call.
@@ -69,7 +83,12 @@ impl Watches {
 
     /// Returns the Ingresses and Gateways, and whether these are all.
     pub async fn sources(&mut self) -> (Vec<Source>, bool) {
-        if self.definitions.informer.find(&ObjectKey::cluster(GATEWAY_DEFINITION)).is_none() {
+        if self
+            .definitions
+            .informer
+            .find(&ObjectKey::cluster(GATEWAY_DEFINITION))
+            .is_none()
+        {
             self.gateways = None;
         } else if self.gateways.is_none() {
             let informers = InformerFactory::new(self.informers.client().clone());
@@ -78,9 +97,16 @@ impl Watches {
             let _ = tokio::time::timeout(GATEWAY_SYNC_TIMEOUT, watch.informer.synced()).await;
             self.gateways = Some((watch, informers));
         }
-        let mut sources: Vec<Source> =
-            self.ingresses.informer.store().iter().map(Source::of_ingress).collect();
-        let Some((gateways, _)) = &self.gateways else { return (sources, true) };
+        let mut sources: Vec<Source> = self
+            .ingresses
+            .informer
+            .store()
+            .iter()
+            .map(Source::of_ingress)
+            .collect();
+        let Some((gateways, _)) = &self.gateways else {
+            return (sources, true);
+        };
         let is_complete = gateways.informer.is_synced();
         sources.extend(gateways.informer.store().iter().map(Source::of_gateway));
         (sources, is_complete)
@@ -128,6 +154,9 @@ impl<T: CacheObject> Watch<T> {
                 changed.notify_one();
             }
         });
-        Self { informer, _task: task }
+        Self {
+            informer,
+            _task: task,
+        }
     }
 }

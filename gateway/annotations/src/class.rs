@@ -63,17 +63,24 @@ pub fn dialect(
     classes: &[Class],
 ) -> Result<Dialect, NotServed> {
     let is_ours = |class: &Class| class.controller == CONTROLLER_NAME;
-    let is_overridden =
-        |name: &&str| annotation.is_some() && classes.iter().any(|it| it.name == *name && is_ours(it));
+    let is_overridden = |name: &&str| {
+        annotation.is_some() && classes.iter().any(|it| it.name == *name && is_ours(it))
+    };
     let field = field.filter(|name| !is_overridden(name));
     let Some(name) = field.or(annotation) else {
         let mut defaults = classes.iter().filter(|class| class.is_default).peekable();
         let is_served = defaults.peek().is_some() && defaults.all(is_ours);
-        return if is_served { Ok(Dialect::Orlop) } else { Err(NotServed::OtherController) };
+        return if is_served {
+            Ok(Dialect::Orlop)
+        } else {
+            Err(NotServed::OtherController)
+        };
     };
     let implicit = IMPLICIT.iter().find(|(class, ..)| *class == name);
     match (classes.iter().find(|class| class.name == name), implicit) {
-        (Some(class), _) if is_ours(class) => Ok(implicit.map_or(Dialect::Orlop, |(.., dialect)| *dialect)),
+        (Some(class), _) if is_ours(class) => {
+            Ok(implicit.map_or(Dialect::Orlop, |(.., dialect)| *dialect))
+        }
         (Some(_), _) => Err(NotServed::OtherController),
         // The usual controller needs no IngressClass of this name to take an Ingress by its annotation.
         (None, Some((_, usual, dialect)))
@@ -91,21 +98,35 @@ mod tests {
 
     #[test]
     fn field_and_annotation_select_the_class() {
-        let classes = [("orlop", CONTROLLER_NAME), ("gitlab-nginx", "k8s.io/ingress-nginx")].map(
-            |(name, controller)| Class {
-                name: name.into(),
-                controller: controller.into(),
-                is_default: false,
-            },
-        );
+        let classes = [
+            ("orlop", CONTROLLER_NAME),
+            ("gitlab-nginx", "k8s.io/ingress-nginx"),
+        ]
+        .map(|(name, controller)| Class {
+            name: name.into(),
+            controller: controller.into(),
+            is_default: false,
+        });
         for (field, annotation, expected) in [
             (Some("nginx"), None, Ok(Dialect::Nginx)),
-            (None, Some("nginx"), Err(NotServed::MissingClass("nginx".into()))),
+            (
+                None,
+                Some("nginx"),
+                Err(NotServed::MissingClass("nginx".into())),
+            ),
             (None, Some("traefik"), Ok(Dialect::Traefik)),
             (Some("orlop"), Some("traefik"), Ok(Dialect::Traefik)),
-            (Some("gitlab-nginx"), Some("traefik"), Err(NotServed::OtherController)),
+            (
+                Some("gitlab-nginx"),
+                Some("traefik"),
+                Err(NotServed::OtherController),
+            ),
         ] {
-            assert_eq!(dialect(field, annotation, &classes), expected, "{field:?} {annotation:?}");
+            assert_eq!(
+                dialect(field, annotation, &classes),
+                expected,
+                "{field:?} {annotation:?}"
+            );
         }
     }
 }

@@ -48,7 +48,10 @@ pub enum Consequence {
 }
 
 /// Reads the annotations of an Ingress whose class has this dialect.
-pub fn read<'a>(annotations: impl IntoIterator<Item = (&'a str, &'a str)>, dialect: Dialect) -> Reading {
+pub fn read<'a>(
+    annotations: impl IntoIterator<Item = (&'a str, &'a str)>,
+    dialect: Dialect,
+) -> Reading {
     let mut reading = Reading::default();
     for (key, value) in relevant(annotations) {
         let prefix = key.split_once('/').map_or("", |(prefix, _)| prefix);
@@ -56,11 +59,14 @@ pub fn read<'a>(annotations: impl IntoIterator<Item = (&'a str, &'a str)>, diale
         let is_traefik = traefik::FAMILY.has_prefix(prefix);
         reading.is_for_nginx |= is_nginx;
         reading.is_for_traefik |= is_traefik;
-        let is_foreign = is_nginx && dialect == Dialect::Traefik || is_traefik && dialect == Dialect::Nginx;
+        let is_foreign =
+            is_nginx && dialect == Dialect::Traefik || is_traefik && dialect == Dialect::Nginx;
         if let Some(mut entry) = families::find(key) {
             if is_foreign && entry.is_class_bound {
-                (entry.handling, entry.note) =
-                    (Handling::Report, "the Ingress has the class of another controller");
+                (entry.handling, entry.note) = (
+                    Handling::Report,
+                    "the Ingress has the class of another controller",
+                );
             }
             reading.apply(key, value, &entry);
         }
@@ -82,8 +88,17 @@ pub fn read_service<'a>(
         if dialect == Dialect::Nginx && !is_service_middlewares(key) {
             continue;
         }
-        if let Some((_, name)) = key.split_once('/').filter(|(it, _)| traefik::SERVICE.has_prefix(it)) {
-            reading.apply(key, value, &traefik::SERVICE.entry(name).unwrap_or_else(|| unknown(name)));
+        if let Some((_, name)) = key
+            .split_once('/')
+            .filter(|(it, _)| traefik::SERVICE.has_prefix(it))
+        {
+            reading.apply(
+                key,
+                value,
+                &traefik::SERVICE
+                    .entry(name)
+                    .unwrap_or_else(|| unknown(name)),
+            );
         } else if let Some(entry) =
             families::find_restriction_at_service(key).filter(|_| dialect == Dialect::Orlop)
         {
@@ -106,16 +121,31 @@ pub fn misplaced<'a>(
             && !value.is_empty()
             && !is_enforced(key, value)
         {
-            reading.apply(key, value, &Entry { is_host_wide: false, ..entry });
+            reading.apply(
+                key,
+                value,
+                &Entry {
+                    is_host_wide: false,
+                    ..entry
+                },
+            );
         }
     }
     reading.findings.into_iter().find(Finding::blocks)
 }
 
 /// Returns the annotations that [`IGNORE`] does not name, sorted by key.
-fn relevant<'a>(annotations: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<(&'a str, &'a str)> {
-    let mut all: Vec<_> = annotations.into_iter().map(|(key, value)| (key, value.trim())).collect();
-    let list = all.iter().find(|(key, _)| *key == IGNORE).map_or("", |(_, list)| *list);
+fn relevant<'a>(
+    annotations: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Vec<(&'a str, &'a str)> {
+    let mut all: Vec<_> = annotations
+        .into_iter()
+        .map(|(key, value)| (key, value.trim()))
+        .collect();
+    let list = all
+        .iter()
+        .find(|(key, _)| *key == IGNORE)
+        .map_or("", |(_, list)| *list);
     let ignored: std::collections::BTreeSet<&str> = items(list).collect();
     all.retain(|(key, _)| !ignored.contains(key));
     all.sort_unstable();
@@ -127,17 +157,33 @@ fn incomplete(settings: &Settings) -> Option<Finding> {
     let access = &settings.access;
     let backend = &settings.backend;
     let wants_certificate = access.client.subject_pattern.is_some()
-        || access.client.verification.is_some_and(|it| it != Verification::Off);
-    let wants_server = access.forward.sign_in.is_some() || !access.forward.response_headers.is_empty();
+        || access
+            .client
+            .verification
+            .is_some_and(|it| it != Verification::Off);
+    let wants_server =
+        access.forward.sign_in.is_some() || !access.forward.response_headers.is_empty();
     let cases = [
-        (access.basic.is_enabled && access.basic.secret.is_none(), "auth-type", "auth-secret is missing"),
-        (!access.basic.is_enabled && access.basic.secret.is_some(), "auth-secret", "auth-type is missing"),
+        (
+            access.basic.is_enabled && access.basic.secret.is_none(),
+            "auth-type",
+            "auth-secret is missing",
+        ),
+        (
+            !access.basic.is_enabled && access.basic.secret.is_some(),
+            "auth-secret",
+            "auth-type is missing",
+        ),
         (
             wants_server && access.forward.url.is_none(),
             "auth-signin or auth-response-headers",
             "auth-url is missing",
         ),
-        (wants_certificate && access.client.secret.is_none(), "auth-tls-*", "auth-tls-secret is missing"),
+        (
+            wants_certificate && access.client.secret.is_none(),
+            "auth-tls-*",
+            "auth-tls-secret is missing",
+        ),
         (
             access.satisfy_any && access.mechanisms() > 1,
             "satisfy",
@@ -150,7 +196,11 @@ fn incomplete(settings: &Settings) -> Option<Finding> {
         ),
     ];
     let (_, name, reason) = cases.into_iter().find(|(applies, ..)| *applies)?;
-    Some(Finding::new(format!("annotation {name}"), reason, Consequence::BlocksIngress))
+    Some(Finding::new(
+        format!("annotation {name}"),
+        reason,
+        Consequence::BlocksIngress,
+    ))
 }
 
 // === impl Reading ===
@@ -158,19 +208,28 @@ fn incomplete(settings: &Settings) -> Option<Finding> {
 impl Reading {
     /// Returns the finding that blocks the most, if any blocks the Ingress.
     pub fn block(&self) -> Option<&Finding> {
-        self.findings.iter().filter(|it| it.blocks()).min_by_key(|it| std::cmp::Reverse(it.consequence))
+        self.findings
+            .iter()
+            .filter(|it| it.blocks())
+            .min_by_key(|it| std::cmp::Reverse(it.consequence))
     }
 
     fn apply(&mut self, key: &str, value: &str, entry: &Entry) {
-        let blocks = if entry.is_host_wide { Consequence::BlocksHosts } else { Consequence::BlocksIngress };
+        let blocks = if entry.is_host_wide {
+            Consequence::BlocksHosts
+        } else {
+            Consequence::BlocksIngress
+        };
         let problem = match entry.handling {
             _ if (entry.is_inert)(value) => None,
             Handling::Harmless => None,
             Handling::Obey(_) if value.is_empty() => None,
-            Handling::Obey(parse) => {
-                parse(&mut self.settings, value).err().map(|it| (it.0, Consequence::Ignored))
-            }
-            Handling::Enforce(parse) => parse(&mut self.settings, value).err().map(|it| (it.0, blocks)),
+            Handling::Obey(parse) => parse(&mut self.settings, value)
+                .err()
+                .map(|it| (it.0, Consequence::Ignored)),
+            Handling::Enforce(parse) => parse(&mut self.settings, value)
+                .err()
+                .map(|it| (it.0, blocks)),
             Handling::Report => Some((entry.note, Consequence::Ignored)),
             Handling::BlockUnless(restricts_nothing) if restricts_nothing(value) => {
                 Some((entry.note, Consequence::Ignored))
@@ -178,7 +237,11 @@ impl Reading {
             Handling::Block | Handling::BlockUnless(_) => Some((entry.note, blocks)),
         };
         if let Some((reason, consequence)) = problem {
-            self.findings.push(Finding::new(format!("annotation {key}"), reason, consequence));
+            self.findings.push(Finding::new(
+                format!("annotation {key}"),
+                reason,
+                consequence,
+            ));
         }
     }
 }
@@ -187,8 +250,16 @@ impl Reading {
 
 impl Finding {
     /// Creates a finding.
-    pub fn new(subject: impl Into<String>, reason: impl fmt::Display, consequence: Consequence) -> Finding {
-        Finding { subject: subject.into(), reason: reason.to_string(), consequence }
+    pub fn new(
+        subject: impl Into<String>,
+        reason: impl fmt::Display,
+        consequence: Consequence,
+    ) -> Finding {
+        Finding {
+            subject: subject.into(),
+            reason: reason.to_string(),
+            consequence,
+        }
     }
 
     /// Returns whether requests get status 503 because of it.

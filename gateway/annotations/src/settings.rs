@@ -296,7 +296,9 @@ impl Access {
     /// Returns the number of mechanisms that `satisfy` of nginx combines.
     pub fn mechanisms(&self) -> usize {
         let has_ranges = !self.allow.is_empty() || !self.deny.is_empty();
-        usize::from(has_ranges) + usize::from(self.basic.is_enabled) + usize::from(self.forward.url.is_some())
+        usize::from(has_ranges)
+            + usize::from(self.basic.is_enabled)
+            + usize::from(self.forward.url.is_some())
     }
 }
 

@@ -15,7 +15,10 @@ const UNRESTRICTIVE_WORDS: &str = "access-log cors secure-backends";
 /// Annotations of one controller.
 pub(crate) struct Family {
     /// Name of the controller.
-    #[cfg_attr(not(test), expect(dead_code, reason = "only the generated reference page uses it"))]
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "only the generated reference page uses it")
+    )]
     pub title: &'static str,
     /// Prefixes of the keys, without the slash, separated by spaces. `*` at the start stands for any text.
     pub prefixes: &'static str,
@@ -84,7 +87,10 @@ pub(crate) fn unknown(name: &str) -> Entry {
     let name = name.to_ascii_lowercase();
     let has_any = |words: &str| words.split_whitespace().any(|word| name.contains(word));
     if has_any(RESTRICTIVE_WORDS) && !has_any(UNRESTRICTIVE_WORDS) {
-        block("", "Orlop does not support it, and its name suggests that it restricts access")
+        block(
+            "",
+            "Orlop does not support it, and its name suggests that it restricts access",
+        )
     } else {
         report("", "Orlop does not support it")
     }
@@ -94,15 +100,28 @@ pub(crate) fn unknown(name: &str) -> Entry {
 
 impl Family {
     pub fn has_prefix(&self, prefix: &str) -> bool {
-        let matches = |own: &str| own.strip_prefix('*').map_or(own == prefix, |end| prefix.ends_with(end));
+        let matches = |own: &str| {
+            own.strip_prefix('*')
+                .map_or(own == prefix, |end| prefix.ends_with(end))
+        };
         self.prefixes.split_whitespace().any(matches)
     }
 
     pub fn entry(&self, name: &str) -> Option<Entry> {
         // Traefik ignores the case of names.
-        let name = if self.prefixes == TRAEFIK_PREFIX { name.to_ascii_lowercase() } else { name.to_owned() };
-        let matches = |own: &str| own.strip_suffix('*').map_or(own == name, |start| name.starts_with(start));
-        self.entries.iter().find(|entry| entry.names.split_whitespace().any(matches)).copied()
+        let name = if self.prefixes == TRAEFIK_PREFIX {
+            name.to_ascii_lowercase()
+        } else {
+            name.to_owned()
+        };
+        let matches = |own: &str| {
+            own.strip_suffix('*')
+                .map_or(own == name, |start| name.starts_with(start))
+        };
+        self.entries
+            .iter()
+            .find(|entry| entry.names.split_whitespace().any(matches))
+            .copied()
     }
 }
 
@@ -110,7 +129,14 @@ impl Family {
 
 impl Entry {
     pub const fn new(names: &'static str, handling: Handling, note: &'static str) -> Entry {
-        Entry { names, handling, note, is_inert: |_| false, is_host_wide: false, is_class_bound: false }
+        Entry {
+            names,
+            handling,
+            note,
+            is_inert: |_| false,
+            is_host_wide: false,
+            is_class_bound: false,
+        }
     }
 
     /// Makes the annotation harmless with the values that `is_inert` accepts.
@@ -119,10 +145,16 @@ impl Entry {
     }
 
     pub const fn class_bound(self) -> Entry {
-        Entry { is_class_bound: true, ..self }
+        Entry {
+            is_class_bound: true,
+            ..self
+        }
     }
 
     pub const fn host_wide(self) -> Entry {
-        Entry { is_host_wide: true, ..self }
+        Entry {
+            is_host_wide: true,
+            ..self
+        }
     }
 }

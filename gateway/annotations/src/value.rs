@@ -27,7 +27,9 @@ pub(crate) fn set<T>(field: &mut T, value: Parsed<T>) -> Parsed {
 pub(crate) fn once<T: PartialEq>(field: &mut Option<T>, value: Parsed<T>) -> Parsed {
     let value = value?;
     if field.as_ref().is_some_and(|earlier| *earlier != value) {
-        return Err(Invalid("another annotation gives this setting a different value; remove one of them"));
+        return Err(Invalid(
+            "another annotation gives this setting a different value; remove one of them",
+        ));
     }
     *field = Some(value);
     Ok(())
@@ -48,7 +50,8 @@ pub(crate) fn is_off(text: &str) -> bool {
 }
 
 pub(crate) fn number<T: FromStr>(text: &str) -> Parsed<T> {
-    text.parse().map_err(|_| Invalid("the value must be a whole number that is not negative"))
+    text.parse()
+        .map_err(|_| Invalid("the value must be a whole number that is not negative"))
 }
 
 /// Parses a single line.
@@ -63,14 +66,18 @@ pub(crate) fn line(text: &str) -> Parsed<String> {
 pub(crate) fn token(text: &str) -> Parsed<String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
     if text.is_empty() || !text.chars().all(is_allowed) {
-        return Err(Invalid("a name is empty, or has a character that HTTP does not allow"));
+        return Err(Invalid(
+            "a name is empty, or has a character that HTTP does not allow",
+        ));
     }
     Ok(text.to_owned())
 }
 
 /// Returns the items of a list with commas.
 pub(crate) fn items(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|item| !item.is_empty())
+    text.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
 }
 
 pub(crate) fn tokens(text: &str) -> Parsed<Vec<String>> {
@@ -78,8 +85,14 @@ pub(crate) fn tokens(text: &str) -> Parsed<Vec<String>> {
 }
 
 /// Returns the value of the choice with this name, in any case.
-pub(crate) fn choice<T: Copy>(text: &str, choices: &[(&str, T)], problem: &'static str) -> Parsed<T> {
-    let found = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
+pub(crate) fn choice<T: Copy>(
+    text: &str,
+    choices: &[(&str, T)],
+    problem: &'static str,
+) -> Parsed<T> {
+    let found = choices
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case(text));
     found.map(|(_, value)| *value).ok_or(Invalid(problem))
 }
 
@@ -96,29 +109,44 @@ pub(crate) fn protocol(text: &str) -> Parsed<Protocol> {
         ("h2c", Protocol::Grpc),
         ("GRPCS", Protocol::Grpcs),
     ];
-    choice(text, &choices, "the supported protocols are HTTP, HTTPS, GRPC and GRPCS")
+    choice(
+        text,
+        &choices,
+        "the supported protocols are HTTP, HTTPS, GRPC and GRPCS",
+    )
 }
 
 /// Parses an absolute URL.
 pub(crate) fn url(text: &str) -> Parsed<String> {
-    let rest = ["http://", "https://", "$scheme://"].iter().find_map(|scheme| text.strip_prefix(scheme));
+    let rest = ["http://", "https://", "$scheme://"]
+        .iter()
+        .find_map(|scheme| text.strip_prefix(scheme));
     if rest.is_none_or(|rest| rest.is_empty() || rest.starts_with('/') || rest.contains(' ')) {
-        return Err(Invalid("the value must be a URL that begins with http:// or https://"));
+        return Err(Invalid(
+            "the value must be a URL that begins with http:// or https://",
+        ));
     }
     line(text)
 }
 
 /// Parses an absolute URL or path.
 pub(crate) fn location(text: &str) -> Parsed<String> {
-    if text.starts_with('/') { line(text) } else { url(text) }
+    if text.starts_with('/') {
+        line(text)
+    } else {
+        url(text)
+    }
 }
 
 /// Parses the name of an object, which can be preceded by its namespace and a slash.
 pub(crate) fn reference(text: &str) -> Parsed<String> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
-    let is_name = |part: &str| part.starts_with(char::is_alphanumeric) && part.chars().all(is_allowed);
+    let is_name =
+        |part: &str| part.starts_with(char::is_alphanumeric) && part.chars().all(is_allowed);
     if !text.splitn(2, '/').all(is_name) {
-        return Err(Invalid("the value must be the name of an object in the namespace of the Ingress"));
+        return Err(Invalid(
+            "the value must be the name of an object in the namespace of the Ingress",
+        ));
     }
     Ok(text.to_owned())
 }
@@ -128,15 +156,26 @@ pub(crate) fn reference(text: &str) -> Parsed<String> {
 /// # Errors
 /// If it is neither.
 pub fn network(text: &str) -> Result<IpNet, Invalid> {
-    let network = text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
+    let network = text
+        .parse::<IpNet>()
+        .ok()
+        .or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
     network
         .map(|network| unmapped(network).unwrap_or(network).trunc())
-        .ok_or(Invalid("an item is no address or network such as 192.0.2.0/24"))
+        .ok_or(Invalid(
+            "an item is no address or network such as 192.0.2.0/24",
+        ))
 }
 
 fn unmapped(network: IpNet) -> Option<IpNet> {
-    let IpAddr::V6(address) = network.addr() else { return None };
-    IpNet::new(IpAddr::V4(address.to_ipv4_mapped()?), network.prefix_len().checked_sub(96)?).ok()
+    let IpAddr::V6(address) = network.addr() else {
+        return None;
+    };
+    IpNet::new(
+        IpAddr::V4(address.to_ipv4_mapped()?),
+        network.prefix_len().checked_sub(96)?,
+    )
+    .ok()
 }
 
 pub(crate) fn networks(text: &str) -> Parsed<Vec<IpNet>> {
@@ -149,7 +188,10 @@ pub(crate) fn allow(lists: &mut Vec<Vec<IpNet>>, text: &str) -> Parsed {
     if list.is_empty() {
         return Err(Invalid("the list is empty"));
     }
-    let has_all = |is_ipv4| list.iter().any(|it| it.prefix_len() == 0 && it.addr().is_ipv4() == is_ipv4);
+    let has_all = |is_ipv4| {
+        list.iter()
+            .any(|it| it.prefix_len() == 0 && it.addr().is_ipv4() == is_ipv4)
+    };
     if !(has_all(true) && has_all(false)) {
         lists.push(list);
     }
@@ -168,7 +210,11 @@ pub(crate) fn nginx_size(text: &str) -> Parsed<u64> {
     let problem = "the value must be a size such as 8m, or 0 for no limit";
     let units = [("", 1_u64), ("k", 1 << 10), ("m", 1 << 20), ("g", 1 << 30)];
     let unit = choice(&text[digits.len()..], &units, problem)?;
-    digits.parse::<u64>().ok().and_then(|count| count.checked_mul(unit)).ok_or(Invalid(problem))
+    digits
+        .parse::<u64>()
+        .ok()
+        .and_then(|count| count.checked_mul(unit))
+        .ok_or(Invalid(problem))
 }
 
 /// Parses a number of bytes in the syntax of Kubernetes, such as `10Mi`.
@@ -176,9 +222,14 @@ pub(crate) fn nginx_size(text: &str) -> Parsed<u64> {
 /// # Errors
 /// If it is no whole number of bytes. So `10m`, which is a size in nginx and 0.01 in Kubernetes, is refused.
 pub fn quantity_bytes(text: &str) -> Result<u64, Invalid> {
-    let size = text.parse::<Quantity>().ok().filter(|_| !text.ends_with(['m', 'u', 'n']));
+    let size = text
+        .parse::<Quantity>()
+        .ok()
+        .filter(|_| !text.ends_with(['m', 'u', 'n']));
     let bytes = size.and_then(|size| u64::try_from(size.value()).ok());
-    bytes.ok_or(Invalid("the value must be a size such as 10Mi, or 0 for no limit"))
+    bytes.ok_or(Invalid(
+        "the value must be a size such as 10Mi, or 0 for no limit",
+    ))
 }
 
 /// Parses a duration such as `1m30s`. A number without a unit is in seconds.
@@ -186,7 +237,10 @@ pub fn quantity_bytes(text: &str) -> Result<u64, Invalid> {
 /// # Errors
 /// If it has another form, or a fraction of a millisecond.
 pub fn duration(text: &str) -> Result<Duration, Invalid> {
-    let in_seconds = text.parse::<u32>().ok().map(|seconds| Duration::from_secs(seconds.into()));
+    let in_seconds = text
+        .parse::<u32>()
+        .ok()
+        .map(|seconds| Duration::from_secs(seconds.into()));
     let duration = in_seconds.or_else(|| formats::units::parse_duration(text));
 
     // The timers of the gateway count milliseconds.
@@ -202,7 +256,10 @@ mod tests {
     fn durations_are_seconds_or_have_the_syntax_of_go() {
         let millis = |text| duration(text).ok().map(|duration| duration.as_millis());
 
-        assert_eq!(["90", "1m30s", "1.5s", "20ms"].map(millis), [90_000, 90_000, 1_500, 20].map(Some));
+        assert_eq!(
+            ["90", "1m30s", "1.5s", "20ms"].map(millis),
+            [90_000, 90_000, 1_500, 20].map(Some)
+        );
         assert_eq!(["", "1m30", "-1s", "500us", "1d"].map(millis), [None; 5]);
     }
 }

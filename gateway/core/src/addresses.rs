@@ -13,9 +13,17 @@ pub const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-bala
 pub fn source_ranges(field: Option<&[String]>, annotation: Option<&str>) -> Option<Vec<IpNet>> {
     let texts: Vec<&str> = match field.filter(|ranges| !ranges.is_empty()) {
         Some(ranges) => ranges.iter().map(String::as_str).collect(),
-        None => annotation.filter(|text| !text.trim().is_empty())?.split(',').collect(),
+        None => annotation
+            .filter(|text| !text.trim().is_empty())?
+            .split(',')
+            .collect(),
     };
-    Some(texts.iter().filter_map(|text| text.trim().parse().ok()).collect())
+    Some(
+        texts
+            .iter()
+            .filter_map(|text| text.trim().parse().ok())
+            .collect(),
+    )
 }
 
 /// Addresses of a node besides its main one.
@@ -39,7 +47,10 @@ pub fn equivalent_sockets(
     } else if socket.ip().is_unspecified() && others.has_ipv6 {
         addresses.push(Ipv6Addr::UNSPECIFIED.into());
     }
-    addresses.into_iter().map(|address| SocketAddr::new(address, socket.port())).collect()
+    addresses
+        .into_iter()
+        .map(|address| SocketAddr::new(address, socket.port()))
+        .collect()
 }
 
 /// Adds the listeners for the `others` addresses of a node to its configuration.
@@ -49,7 +60,10 @@ pub fn add_listeners(config: &mut Config, others: &OtherAddresses) {
     for listener in &config.listeners {
         let sockets = equivalent_sockets(listener.address, config.node_address, others);
         let missing = sockets.into_iter().filter(|socket| taken.insert(*socket));
-        added.extend(missing.map(|address| Listener { address, hosts: listener.hosts.clone() }));
+        added.extend(missing.map(|address| Listener {
+            address,
+            hosts: listener.hosts.clone(),
+        }));
     }
     config.listeners.append(&mut added);
     config.other_node_addresses.clone_from(&others.served);
@@ -64,15 +78,30 @@ mod tests {
         for (served, has_ipv6, expected) in [
             (&["203.0.113.1"][..], false, "203.0.113.1:81"),
             (&[], true, "[::]:80"),
-            (&["203.0.113.1", "2001:db8::1"], true, "[::]:80 203.0.113.1:81 [2001:db8::1]:81"),
+            (
+                &["203.0.113.1", "2001:db8::1"],
+                true,
+                "[::]:80 203.0.113.1:81 [2001:db8::1]:81",
+            ),
         ] {
-            let listener = |address: &str| Listener { address: address.parse().unwrap(), hosts: Vec::new() };
-            let listeners = ["0.0.0.0:80", "10.0.0.1:81", "192.0.2.7:82"].map(listener).into();
-            let mut config =
-                Config { listeners, node_address: Some([10, 0, 0, 1].into()), ..Config::default() };
+            let listener = |address: &str| Listener {
+                address: address.parse().unwrap(),
+                hosts: Vec::new(),
+            };
+            let listeners = ["0.0.0.0:80", "10.0.0.1:81", "192.0.2.7:82"]
+                .map(listener)
+                .into();
+            let mut config = Config {
+                listeners,
+                node_address: Some([10, 0, 0, 1].into()),
+                ..Config::default()
+            };
             let served = served.iter().map(|it| it.parse().unwrap()).collect();
             add_listeners(&mut config, &OtherAddresses { served, has_ipv6 });
-            let added: Vec<String> = config.listeners[3..].iter().map(|it| it.address.to_string()).collect();
+            let added: Vec<String> = config.listeners[3..]
+                .iter()
+                .map(|it| it.address.to_string())
+                .collect();
             assert_eq!(added.join(" "), expected);
         }
     }

@@ -49,18 +49,27 @@ impl Backlog {
 
 /// Returns the connections to close: stalled ones first, and then those of the client with the largest backlog, the newest
 /// first. `connections` has the oldest first. `used` and `limit` are in bytes.
-pub fn select<T>(mut connections: Vec<(Option<ClientKey>, Backlog, T)>, mut used: u64, limit: u64) -> Vec<T> {
+pub fn select<T>(
+    mut connections: Vec<(Option<ClientKey>, Backlog, T)>,
+    mut used: u64,
+    limit: u64,
+) -> Vec<T> {
     connections.retain(|(_, backlog, _)| backlog.bytes() > 0);
     connections.reverse();
     let mut totals = BTreeMap::<_, u64>::new();
     for (client, backlog, _) in &connections {
         *totals.entry(*client).or_default() += backlog.bytes();
     }
-    connections
-        .sort_by_key(|(client, backlog, _)| Reverse((backlog.is_stalled(), totals.get(client).copied())));
+    connections.sort_by_key(|(client, backlog, _)| {
+        Reverse((backlog.is_stalled(), totals.get(client).copied()))
+    });
     let mut selected = Vec::new();
     for (_, backlog, connection) in connections {
-        let percent = if backlog.is_stalled() { STALLED_PERCENT } else { BUSY_PERCENT };
+        let percent = if backlog.is_stalled() {
+            STALLED_PERCENT
+        } else {
+            BUSY_PERCENT
+        };
         if used <= limit / 100 * percent {
             break;
         }
@@ -82,7 +91,10 @@ mod tests {
             idle: Duration::from_secs(seconds),
             ..Backlog::default()
         };
-        let idle = Backlog { idle: Duration::from_secs(9), ..Backlog::default() };
+        let idle = Backlog {
+            idle: Duration::from_secs(9),
+            ..Backlog::default()
+        };
         let connections = [
             (1, download(0), 'a'),
             (1, download(0), 'b'),
@@ -90,8 +102,8 @@ mod tests {
             (3, download(5), 'd'),
             (3, idle, 'e'),
         ];
-        let connections =
-            connections.map(|(host, it, name)| (Some(ClientKey([10, 0, 0, host].into())), it, name));
+        let connections = connections
+            .map(|(host, it, name)| (Some(ClientKey([10, 0, 0, host].into())), it, name));
         let limit = 20 * MAX_BUFFER_BYTES;
         for (percent, expected) in [(69, ""), (75, "d"), (94, "d"), (100, "db"), (120, "dbac")] {
             let selected = select(connections.to_vec(), limit / 100 * percent, limit);

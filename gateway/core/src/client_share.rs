@@ -98,23 +98,54 @@ mod tests {
             ("2001:db8:1:2:3:4:5:6", Some("2001:db8:1:2::")),
         ] {
             let expected = expected.map(|text| ClientKey(text.parse().unwrap()));
-            assert_eq!(ClientKey::new(address.parse().unwrap(), &proxies), expected, "{address}");
+            assert_eq!(
+                ClientKey::new(address.parse().unwrap(), &proxies),
+                expected,
+                "{address}"
+            );
         }
     }
 
     #[test]
     fn share_follows_the_scarcer_resource() {
-        assert_eq!(Limits { memory: 1 << 30, descriptors: 1 << 20 }.share(), 512);
-        assert_eq!(Limits { memory: 1 << 30, descriptors: 1024 }.share(), 256);
+        assert_eq!(
+            Limits {
+                memory: 1 << 30,
+                descriptors: 1 << 20
+            }
+            .share(),
+            512
+        );
+        assert_eq!(
+            Limits {
+                memory: 1 << 30,
+                descriptors: 1024
+            }
+            .share(),
+            256
+        );
     }
 
     #[test]
     fn oldest_connections_that_fit_are_kept() {
-        let limits = Limits { memory: 1 << 30, descriptors: 40 };
-        let connections = [(1, 6, 'a'), (1, 5, 'b'), (1, 4, 'c'), (1, 1, 'd'), (2, 10, 'e'), (3, 11, 'f')];
+        let limits = Limits {
+            memory: 1 << 30,
+            descriptors: 40,
+        };
+        let connections = [
+            (1, 6, 'a'),
+            (1, 5, 'b'),
+            (1, 4, 'c'),
+            (1, 1, 'd'),
+            (2, 10, 'e'),
+            (3, 11, 'f'),
+        ];
         let connections =
             connections.map(|(host, cost, name)| (ClientKey([10, 0, 0, host].into()), cost, name));
-        let surplus: String = limits.surplus(connections.into_iter()).map(|(_, name)| name).collect();
+        let surplus: String = limits
+            .surplus(connections.into_iter())
+            .map(|(_, name)| name)
+            .collect();
         assert_eq!(surplus, "bdf");
     }
 }

@@ -25,12 +25,21 @@ impl CorsPolicy {
     /// Compiles a policy.
     pub(crate) fn new(cors: &Cors) -> Result<CorsPolicy, RouteError> {
         let list = |items: &[String]| {
-            let text = if items.iter().any(|item| item == "*") { "*".to_owned() } else { items.join(", ") };
-            let value = HeaderValue::try_from(&text).map_err(|_| RouteError::CorsList(text.to_owned()))?;
+            let text = if items.iter().any(|item| item == "*") {
+                "*".to_owned()
+            } else {
+                items.join(", ")
+            };
+            let value =
+                HeaderValue::try_from(&text).map_err(|_| RouteError::CorsList(text.to_owned()))?;
             Ok::<_, RouteError>(Some(value).filter(|value| !value.is_empty()))
         };
         Ok(CorsPolicy {
-            origins: cors.allow_origins.iter().map(|origin| origin.to_ascii_lowercase()).collect(),
+            origins: cors
+                .allow_origins
+                .iter()
+                .map(|origin| origin.to_ascii_lowercase())
+                .collect(),
             allow_credentials: cors.allow_credentials,
             methods: list(&cors.allow_methods)?,
             headers: list(&cors.allow_headers)?,
@@ -42,7 +51,10 @@ impl CorsPolicy {
 
     /// Compiles a policy with the meaning that ingress-nginx gives to it.
     pub(crate) fn literal(cors: &Cors) -> Result<CorsPolicy, RouteError> {
-        Ok(CorsPolicy { is_literal: true, ..CorsPolicy::new(cors)? })
+        Ok(CorsPolicy {
+            is_literal: true,
+            ..CorsPolicy::new(cors)?
+        })
     }
 
     /// Returns the `Origin` header of a request, if this origin is allowed.
@@ -53,8 +65,9 @@ impl CorsPolicy {
         let value = request.headers.get(header::ORIGIN)?;
         let origin = value.to_str().ok()?;
         // In ingress-nginx, a wildcard stands for one label.
-        let has_labels =
-            |pattern: &str| !self.is_literal || pattern.matches('.').count() == origin.matches('.').count();
+        let has_labels = |pattern: &str| {
+            !self.is_literal || pattern.matches('.').count() == origin.matches('.').count()
+        };
         self.origins
             .iter()
             .any(|pattern| matches_origin(pattern, origin) && has_labels(pattern))
@@ -79,12 +92,25 @@ impl CorsPolicy {
         }
         let requested_headers = request.headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
         for (name, allowed, requested) in [
-            (header::ACCESS_CONTROL_ALLOW_METHODS, &self.methods, Some(method)),
-            (header::ACCESS_CONTROL_ALLOW_HEADERS, &self.headers, requested_headers),
+            (
+                header::ACCESS_CONTROL_ALLOW_METHODS,
+                &self.methods,
+                Some(method),
+            ),
+            (
+                header::ACCESS_CONTROL_ALLOW_HEADERS,
+                &self.headers,
+                requested_headers,
+            ),
         ] {
             // Browsers take `*` literally if the request has credentials.
-            let value =
-                allowed.as_ref().and_then(|allowed| if allowed == "*" { requested } else { Some(allowed) });
+            let value = allowed.as_ref().and_then(|allowed| {
+                if allowed == "*" {
+                    requested
+                } else {
+                    Some(allowed)
+                }
+            });
             headers.extend(value.map(|value| (name, value.clone())));
         }
         headers.insert(header::ACCESS_CONTROL_MAX_AGE, self.max_age.clone());
@@ -94,7 +120,10 @@ impl CorsPolicy {
     /// Replaces the permissions in a response with those of this policy. `origin` is from [`Self::allowed_origin`].
     pub(crate) fn apply(&self, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
         remove_matching(headers, |name| {
-            matches!(name, "access-control-allow-origin" | "access-control-allow-credentials")
+            matches!(
+                name,
+                "access-control-allow-origin" | "access-control-allow-credentials"
+            )
         });
         headers.append(header::VARY, HeaderValue::from_static("Origin"));
         let Some(origin) = origin else { return };
@@ -119,7 +148,10 @@ impl CorsPolicy {
         }
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
         if self.allow_credentials {
-            headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+            headers.insert(
+                header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+                HeaderValue::from_static("true"),
+            );
         }
     }
 }
@@ -131,14 +163,20 @@ fn matches_origin(pattern: &str, origin: &str) -> bool {
         None => pattern == origin,
         Some(("", "")) => true,
         Some((scheme, suffix)) => {
-            let labels = origin.strip_prefix(scheme).and_then(|host| host.strip_suffix(suffix));
+            let labels = origin
+                .strip_prefix(scheme)
+                .and_then(|host| host.strip_suffix(suffix));
             labels.is_some_and(|labels| !labels.is_empty() && !labels.contains([':', '/']))
         }
     }
 }
 
 fn without_default_port(origin: &str) -> &str {
-    let port = if origin.starts_with("https:") { ":443" } else { ":80" };
+    let port = if origin.starts_with("https:") {
+        ":443"
+    } else {
+        ":80"
+    };
     origin.strip_suffix(port).unwrap_or(origin)
 }
 
@@ -159,7 +197,11 @@ mod tests {
             ("https://*", "https://b.org", true),
             ("https://*", "https://b.org:8443", false),
         ] {
-            assert_eq!(matches_origin(pattern, origin), expected, "{pattern} {origin}");
+            assert_eq!(
+                matches_origin(pattern, origin),
+                expected,
+                "{pattern} {origin}"
+            );
         }
     }
 }

@@ -141,7 +141,10 @@ impl Counts {
 
     /// Returns the requests of all clients.
     pub fn total(&self) -> Tally {
-        Tally { successes: self.successes.total(), errors: self.errors.total() }
+        Tally {
+            successes: self.successes.total(),
+            errors: self.errors.total(),
+        }
     }
 }
 
@@ -159,7 +162,10 @@ impl Tally {
     }
 
     fn record(&mut self, is_error: bool) {
-        self.add(Tally { successes: u64::from(!is_error), errors: u64::from(is_error) });
+        self.add(Tally {
+            successes: u64::from(!is_error),
+            errors: u64::from(is_error),
+        });
     }
 }
 
@@ -169,7 +175,11 @@ impl Summary {
     /// Replaces the addresses of clients with numbers. A client has the same number in all routes and periods.
     pub fn hide_addresses(&mut self) {
         let mut numbers = BTreeMap::new();
-        for counts in self.routes.values_mut().flat_map(|route| [&mut route.before, &mut route.during]) {
+        for counts in self
+            .routes
+            .values_mut()
+            .flat_map(|route| [&mut route.before, &mut route.during])
+        {
             counts.errors.renumber(&mut numbers);
             counts.successes.renumber(&mut numbers);
         }

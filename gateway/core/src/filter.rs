@@ -95,10 +95,19 @@ impl Filter {
         filters: &[model::Filter],
         patterns: &mut Patterns,
     ) -> Result<Vec<Filter>, RouteError> {
-        let blocks =
-            |it: &&model::Filter| matches!(it, model::Filter::Unavailable(_) | model::Filter::Unknown(_));
-        let used = filters.iter().find(blocks).map_or(filters, std::slice::from_ref);
-        used.iter().map(|filter| Filter::new(filter, patterns)).collect()
+        let blocks = |it: &&model::Filter| {
+            matches!(
+                it,
+                model::Filter::Unavailable(_) | model::Filter::Unknown(_)
+            )
+        };
+        let used = filters
+            .iter()
+            .find(blocks)
+            .map_or(filters, std::slice::from_ref);
+        used.iter()
+            .map(|filter| Filter::new(filter, patterns))
+            .collect()
     }
 
     /// Returns the filter that responds with status 503 and this reason.
@@ -112,8 +121,12 @@ impl Filter {
 
     fn new(filter: &model::Filter, patterns: &mut Patterns) -> Result<Filter, RouteError> {
         Ok(match filter {
-            model::Filter::RequestHeaders(changes) => Filter::RequestHeaders(HeaderChanges::new(changes)?),
-            model::Filter::ResponseHeaders(changes) => Filter::ResponseHeaders(HeaderChanges::new(changes)?),
+            model::Filter::RequestHeaders(changes) => {
+                Filter::RequestHeaders(HeaderChanges::new(changes)?)
+            }
+            model::Filter::ResponseHeaders(changes) => {
+                Filter::ResponseHeaders(HeaderChanges::new(changes)?)
+            }
             model::Filter::ComputedHeaders(headers) => {
                 Filter::ComputedHeaders(ComputedHeaders::new(headers)?)
             }
@@ -134,7 +147,9 @@ impl Filter {
             model::Filter::LiteralCors(cors) => Filter::Cors(Box::new(CorsPolicy::literal(cors)?)),
             model::Filter::SourceRanges(ranges) => Filter::SourceRanges(ranges.clone()),
             model::Filter::BasicAuth(auth) => Filter::BasicAuth(Box::new(BasicAuth::new(auth)?)),
-            model::Filter::ForwardAuth(auth) => Filter::ForwardAuth(Box::new(ForwardAuth::new(auth)?)),
+            model::Filter::ForwardAuth(auth) => {
+                Filter::ForwardAuth(Box::new(ForwardAuth::new(auth)?))
+            }
             model::Filter::ClientCertificate(policy) => {
                 Filter::ClientCertificate(Box::new(ClientCertificate::new(policy, patterns)?))
             }
@@ -173,7 +188,11 @@ impl Filter {
 impl SourceRanges {
     /// Returns whether a client is allowed.
     fn contains(&self, client: IpAddr) -> bool {
-        let contains = |networks: &Vec<IpNet>| networks.iter().any(|it| it.contains(&client.to_canonical()));
+        let contains = |networks: &Vec<IpNet>| {
+            networks
+                .iter()
+                .any(|it| it.contains(&client.to_canonical()))
+        };
         self.allow.as_ref().is_none_or(contains) && !contains(&self.deny)
     }
 }
@@ -182,7 +201,9 @@ impl SourceRanges {
 
 impl Page {
     fn new(page: &model::Page) -> Result<Page, RouteError> {
-        let status = StatusCode::from_u16(page.status).ok().filter(|status| !status.is_informational());
+        let status = StatusCode::from_u16(page.status)
+            .ok()
+            .filter(|status| !status.is_informational());
         Ok(Page {
             status: status.ok_or(RouteError::Status(page.status))?,
             content_type: header_value(&page.content_type)?,
@@ -192,8 +213,12 @@ impl Page {
 
     fn response(&self) -> Response<Bytes> {
         let mut response = empty_response(self.status).map(|_| self.body.clone());
-        response.headers_mut().insert(header::CONTENT_TYPE, self.content_type.clone());
-        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, self.content_type.clone());
+        response
+            .headers_mut()
+            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         response
     }
 }

@@ -37,7 +37,10 @@ pub struct Peer {
 impl From<IpAddr> for Peer {
     fn from(address: IpAddr) -> Peer {
         let address = address.to_canonical();
-        Peer { address, header_value: header_value(address) }
+        Peer {
+            address,
+            header_value: header_value(address),
+        }
     }
 }
 
@@ -50,11 +53,15 @@ fn header_value(address: IpAddr) -> HeaderValue {
 impl TrustedProxies {
     /// Whether a connection from `address` begins with a header of the PROXY protocol.
     pub fn sends_proxy_protocol(&self, address: IpAddr) -> bool {
-        self.proxy_protocol.iter().any(|network| network.contains(&address))
+        self.proxy_protocol
+            .iter()
+            .any(|network| network.contains(&address))
     }
 
     pub(crate) fn sends_headers(&self, address: IpAddr) -> bool {
-        self.forwarded_headers.iter().any(|network| network.contains(&address))
+        self.forwarded_headers
+            .iter()
+            .any(|network| network.contains(&address))
     }
 
     /// Sets the headers that describe the original request, and returns the address of the client: the last one in the
@@ -72,7 +79,8 @@ impl TrustedProxies {
         if self.sends_headers(peer.address) {
             // The proxy has replaced only the usual spelling. Any other is from its client.
             remove_matching(headers, |name| {
-                describes_original_request(name) && name.contains(|it| is_punctuation(it) && it != '-')
+                describes_original_request(name)
+                    && name.contains(|it| is_punctuation(it) && it != '-')
             });
             chain.extend(list_items(headers, &X_FORWARDED_FOR).map(str::to_owned));
             for address in chain.iter().rev().map(|item| parse_address(item)) {
@@ -89,13 +97,20 @@ impl TrustedProxies {
             headers.insert(X_REAL_IP, peer.header_value.clone());
         } else {
             let chain = HeaderValue::try_from(format!("{}, {}", chain.join(", "), peer.address));
-            headers.insert(X_FORWARDED_FOR, chain.unwrap_or_else(|_| peer.header_value.clone()));
+            headers.insert(
+                X_FORWARDED_FOR,
+                chain.unwrap_or_else(|_| peer.header_value.clone()),
+            );
             headers.insert(X_REAL_IP, header_value(client));
         }
         let port = original_port(headers, scheme, host, port);
         headers.entry(X_FORWARDED_PORT).or_insert(port);
-        headers.entry(X_FORWARDED_PROTO).or_insert(HeaderValue::from_static(scheme));
-        headers.entry(X_FORWARDED_HOST).or_insert_with(|| host.clone());
+        headers
+            .entry(X_FORWARDED_PROTO)
+            .or_insert(HeaderValue::from_static(scheme));
+        headers
+            .entry(X_FORWARDED_HOST)
+            .or_insert_with(|| host.clone());
         client
     }
 }
@@ -105,17 +120,37 @@ impl TrustedProxies {
 fn parse_address(item: &str) -> IpAddr {
     let with_port = || item.parse::<SocketAddr>().ok().map(|address| address.ip());
     let in_brackets = || item.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
-    item.parse().ok().or_else(with_port).or_else(in_brackets).unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+    item.parse()
+        .ok()
+        .or_else(with_port)
+        .or_else(in_brackets)
+        .unwrap_or(Ipv4Addr::UNSPECIFIED.into())
 }
 
 /// Returns the port to which the client has connected. A NAT or a trusted proxy may use another one than the listener.
-fn original_port(headers: &HeaderMap, scheme: &str, host: &HeaderValue, listener: u16) -> HeaderValue {
+fn original_port(
+    headers: &HeaderMap,
+    scheme: &str,
+    host: &HeaderValue,
+    listener: u16,
+) -> HeaderValue {
     let host = headers.get(X_FORWARDED_HOST).unwrap_or(host);
-    let named = host.to_str().ok().and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
+    let named = host
+        .to_str()
+        .ok()
+        .and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
     // Backends take the default port of the other scheme for a statement about the scheme.
-    let is_https = || headers.get(X_FORWARDED_PROTO).map_or(scheme == "https", |it| it == "https");
+    let is_https = || {
+        headers
+            .get(X_FORWARDED_PROTO)
+            .map_or(scheme == "https", |it| it == "https")
+    };
     let named = named.filter(|port| *port != if is_https() { 80 } else { 443 });
-    let default = || headers.get(X_FORWARDED_PROTO).map(|scheme| if scheme == "https" { 443 } else { 80 });
+    let default = || {
+        headers
+            .get(X_FORWARDED_PROTO)
+            .map(|scheme| if scheme == "https" { 443 } else { 80 })
+    };
     match named.or_else(default).unwrap_or(listener) {
         80 => HeaderValue::from_static("80"),
         443 => HeaderValue::from_static("443"),
@@ -133,7 +168,10 @@ fn describes_original_request(name: &str) -> bool {
     match words.next() {
         Some("forwarded") => words.next().is_none(),
         Some("x") => {
-            matches!((words.next(), words.next()), (Some("forwarded"), _) | (Some("real"), Some("ip")))
+            matches!(
+                (words.next(), words.next()),
+                (Some("forwarded"), _) | (Some("real"), Some("ip"))
+            )
         }
         Some("ssl") => words.next() == Some("client") && words.next().is_some(),
         _ => false,

@@ -9,7 +9,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    AcmeChallenges, Certificate, Config, Listener, Protocol, Route, Service, StreamRoute, VirtualHost,
+    AcmeChallenges, Certificate, Config, Listener, Protocol, Route, Service, StreamRoute,
+    VirtualHost,
 };
 
 /// Namespace of the Secrets with fragments.
@@ -120,8 +121,10 @@ pub fn combine<'a>(
 ) -> Config {
     let mut fragments: Vec<&Fragment> = fragments.into_iter().collect();
     fragments.sort_by_key(|fragment| &fragment.source);
-    let mut attachments: Vec<&Attachment> =
-        fragments.iter().flat_map(|fragment| &fragment.attachments).collect();
+    let mut attachments: Vec<&Attachment> = fragments
+        .iter()
+        .flat_map(|fragment| &fragment.attachments)
+        .collect();
     attachments.sort_by_key(|attachment| attachment.is_fallback);
 
     let hosts = virtual_hosts(&fragments, &attachments);
@@ -136,21 +139,38 @@ pub fn combine<'a>(
     let mut remaining = BTreeMap::<&str, usize>::new();
     for fragment in fragments {
         config.certificates.extend(fragment.certificates.clone());
-        config.acme.tls_alpn01.extend(fragment.acme.tls_alpn01.clone());
+        config
+            .acme
+            .tls_alpn01
+            .extend(fragment.acme.tls_alpn01.clone());
         for (hostname, tokens) in &fragment.acme.http01 {
-            config.acme.http01.entry(hostname.clone()).or_default().extend(tokens.clone());
+            config
+                .acme
+                .http01
+                .entry(hostname.clone())
+                .or_default()
+                .extend(tokens.clone());
         }
         for (hostname, users) in &fragment.hostname_users {
-            config.hostname_users.entry(hostname.clone()).or_default().extend(users.clone());
+            config
+                .hostname_users
+                .entry(hostname.clone())
+                .or_default()
+                .extend(users.clone());
         }
         for (key, port) in &fragment.services {
             config.services.entry(key.clone()).or_insert_with(|| {
-                let remaining = remaining.entry(&port.namespace).or_insert(MAX_ENDPOINTS_PER_NAMESPACE);
+                let remaining = remaining
+                    .entry(&port.namespace)
+                    .or_insert(MAX_ENDPOINTS_PER_NAMESPACE);
                 let mut endpoints = endpoints(port);
                 endpoints.truncate((*remaining).max(1));
                 endpoints.shrink_to_fit();
                 *remaining = remaining.saturating_sub(endpoints.len());
-                Service { endpoints, ..port.service.clone() }
+                Service {
+                    endpoints,
+                    ..port.service.clone()
+                }
             });
         }
     }
@@ -178,8 +198,10 @@ fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Ho
             let is_new = |key: &&String| !first.certificates.contains(key);
             let added: Vec<String> = tls.certificates.iter().filter(is_new).cloned().collect();
             first.certificates.extend(added);
-            first.client_validation =
-                first.client_validation.take().or_else(|| tls.client_validation.clone());
+            first.client_validation = first
+                .client_validation
+                .take()
+                .or_else(|| tls.client_validation.clone());
         }
     }
 
@@ -205,7 +227,9 @@ fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Ho
 
 /// Returns the route tables that virtual hosts refer to.
 fn route_tables(hosts: &[Host], attachments: &[&Attachment]) -> BTreeMap<String, Vec<Route>> {
-    let names = hosts.iter().filter_map(|host| host.host.route_table.clone());
+    let names = hosts
+        .iter()
+        .filter_map(|host| host.host.route_table.clone());
     let mut tables: BTreeMap<_, _> = names.map(|name| (name, Vec::new())).collect();
 
     for attachment in attachments {
@@ -226,7 +250,11 @@ fn listeners(hosts: Vec<Host>, node: IpAddr) -> Vec<Listener> {
     }
 
     // A socket with the node's address receives the connections that the one for all addresses would get.
-    let shadowing: Vec<SocketAddr> = sockets.keys().copied().filter(|socket| socket.ip() == node).collect();
+    let shadowing: Vec<SocketAddr> = sockets
+        .keys()
+        .copied()
+        .filter(|socket| socket.ip() == node)
+        .collect();
     for socket in shadowing {
         let all = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), socket.port());
         for host in sockets.get(&all).cloned().unwrap_or_default() {
@@ -234,14 +262,19 @@ fn listeners(hosts: Vec<Host>, node: IpAddr) -> Vec<Listener> {
         }
     }
 
-    sockets.into_iter().map(|(address, hosts)| Listener { address, hosts }).collect()
+    sockets
+        .into_iter()
+        .map(|(address, hosts)| Listener { address, hosts })
+        .collect()
 }
 
 /// Adds a virtual host to those of a socket, unless the socket could not tell their protocols apart.
 fn add_if_compatible(hosts: &mut Vec<VirtualHost>, host: VirtualHost) {
     let is_compatible = |first: &VirtualHost| match (&first.protocol, &host.protocol) {
         (Protocol::Http(_), Protocol::Http(_)) => true,
-        (Protocol::Http(_) | Protocol::Tcp(_), _) | (_, Protocol::Http(_) | Protocol::Tcp(_)) => false,
+        (Protocol::Http(_) | Protocol::Tcp(_), _) | (_, Protocol::Http(_) | Protocol::Tcp(_)) => {
+            false
+        }
         _ => true,
     };
     if hosts.first().is_none_or(is_compatible) {
@@ -274,7 +307,10 @@ mod tests {
     fn filter_of_a_later_version_is_kept_as_unknown() {
         let filter: Filter = serde_json::from_value(json!({"Captcha": {"key": 1}})).unwrap();
         assert!(matches!(filter, Filter::Unknown(_)));
-        assert_eq!(serde_json::from_value::<Filter>(json!(filter)).unwrap(), filter);
+        assert_eq!(
+            serde_json::from_value::<Filter>(json!(filter)).unwrap(),
+            filter
+        );
     }
 
     #[test]
@@ -282,13 +318,25 @@ mod tests {
         let ports = [("a", "1"), ("a", "2"), ("a", "3"), ("b", "1")].map(|(namespace, name)| {
             (
                 format!("{namespace}/{name}"),
-                ServicePort { namespace: namespace.into(), ..ServicePort::default() },
+                ServicePort {
+                    namespace: namespace.into(),
+                    ..ServicePort::default()
+                },
             )
         });
-        let fragment = Fragment { services: ports.into(), ..Fragment::default() };
+        let fragment = Fragment {
+            services: ports.into(),
+            ..Fragment::default()
+        };
         let node = IpAddr::from([192, 0, 2, 1]);
-        let config = combine([&fragment], node, |_| vec![SocketAddr::new(node, 80); 30_000]);
-        let counts: Vec<usize> = config.services.values().map(|service| service.endpoints.len()).collect();
+        let config = combine([&fragment], node, |_| {
+            vec![SocketAddr::new(node, 80); 30_000]
+        });
+        let counts: Vec<usize> = config
+            .services
+            .values()
+            .map(|service| service.endpoints.len())
+            .collect();
         assert_eq!(counts, [30_000, 20_000, 1, 30_000]);
     }
 }

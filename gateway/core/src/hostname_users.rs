@@ -39,8 +39,12 @@ impl HostnameUsers {
     /// Returns whether `user` may serve a name. Everybody may serve a name without an owner.
     pub(crate) fn allows(&self, name: &str, user: &str) -> bool {
         // The wildcard of an Ingress stands for one label.
-        let mut matching =
-            self.0.matches(name).filter(|(users, several)| !(*several && users.contains(INGRESSES)));
-        matching.next().is_none_or(|(users, _)| users.contains(user))
+        let mut matching = self
+            .0
+            .matches(name)
+            .filter(|(users, several)| !(*several && users.contains(INGRESSES)));
+        matching
+            .next()
+            .is_none_or(|(users, _)| users.contains(user))
     }
 }

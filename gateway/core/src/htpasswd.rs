@@ -44,7 +44,11 @@ enum Scheme {
 /// Returns the hash of each user, or `None` if it is unusable. Of several lines for a user, the first counts.
 pub(crate) fn parse(text: &str) -> BTreeMap<&str, Option<PasswordHash>> {
     let mut users = BTreeMap::new();
-    for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+    for line in text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.starts_with('#'))
+    {
         // A third field is a comment.
         let mut fields = line.split(':');
         if let (Some(user), Some(hash)) = (fields.next(), fields.next()) {
@@ -67,19 +71,28 @@ impl PasswordHash {
     fn new(text: &str) -> Option<PasswordHash> {
         let is_at_most = |number: &str, limit: u32| number.parse().is_ok_and(|it: u32| it <= limit);
         let scheme = match text.split('$').collect::<Vec<_>>()[..] {
-            ["", "2a" | "2b" | "2y", cost, rest] if is_at_most(cost, MAX_BCRYPT_COST) && rest.len() == 53 => {
+            ["", "2a" | "2b" | "2y", cost, rest]
+                if is_at_most(cost, MAX_BCRYPT_COST) && rest.len() == 53 =>
+            {
                 Scheme::Bcrypt
             }
-            ["", "apr1" | "1", salt, digest] if salt.len() <= 8 && digest.len() == 22 => Scheme::Md5Crypt,
+            ["", "apr1" | "1", salt, digest] if salt.len() <= 8 && digest.len() == 22 => {
+                Scheme::Md5Crypt
+            }
             ["", "5" | "6", salt, _] if !salt.starts_with("rounds=") => Scheme::ShaCrypt,
-            ["", "5" | "6", rounds, _, _] if is_at_most(rounds.strip_prefix("rounds=")?, MAX_ROUNDS) => {
+            ["", "5" | "6", rounds, _, _]
+                if is_at_most(rounds.strip_prefix("rounds=")?, MAX_ROUNDS) =>
+            {
                 Scheme::ShaCrypt
             }
             _ if sha1_parts(text).is_some() => Scheme::Sha1,
             _ if text.starts_with("{PLAIN}") => Scheme::Plain,
             _ => return None,
         };
-        Some(PasswordHash { scheme, text: text.into() })
+        Some(PasswordHash {
+            scheme,
+            text: text.into(),
+        })
     }
 
     /// Returns the hash as it is in the file.
@@ -104,9 +117,17 @@ impl PasswordHash {
             Scheme::ShaCrypt => PasswordHashRef::new(text)
                 .is_ok_and(|hash| ShaCrypt::default().verify_password(password, hash).is_ok()),
             Scheme::Sha1 => sha1_parts(text).is_some_and(|(digest, salt)| {
-                is_equal(&Sha1::new().chain_update(password).chain_update(salt).finalize(), &digest)
+                is_equal(
+                    &Sha1::new()
+                        .chain_update(password)
+                        .chain_update(salt)
+                        .finalize(),
+                    &digest,
+                )
             }),
-            Scheme::Plain => text.strip_prefix("{PLAIN}").is_some_and(|it| is_equal(it.as_bytes(), password)),
+            Scheme::Plain => text
+                .strip_prefix("{PLAIN}")
+                .is_some_and(|it| is_equal(it.as_bytes(), password)),
         }
     }
 }
@@ -118,8 +139,15 @@ fn is_equal(first: &[u8], second: &[u8]) -> bool {
 /// Returns the digest and the salt of `{SHA}` or `{SSHA}`.
 fn sha1_parts(text: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     // Error ignored: an invalid hash matches no password.
-    let bytes = STANDARD.decode(text.strip_prefix("{SHA}").or_else(|| text.strip_prefix("{SSHA}"))?).ok()?;
-    bytes.split_at_checked(SHA1_BYTES).map(|(digest, salt)| (digest.to_vec(), salt.to_vec()))
+    let bytes = STANDARD
+        .decode(
+            text.strip_prefix("{SHA}")
+                .or_else(|| text.strip_prefix("{SSHA}"))?,
+        )
+        .ok()?;
+    bytes
+        .split_at_checked(SHA1_BYTES)
+        .map(|(digest, salt)| (digest.to_vec(), salt.to_vec()))
 }
 
 /// Returns the encoded digest of the MD5-based `crypt(3)` of FreeBSD. Apache's variant differs only in `id`.
@@ -129,12 +157,21 @@ fn md5_crypt(password: &[u8], id: &str, salt: &[u8]) -> Vec<u8> {
     input.extend(alternate.iter().cycle().take(password.len()));
     if let Some(&first) = password.first() {
         let bits = 0..=password.len().ilog2();
-        input.extend(bits.map(|bit| if (password.len() >> bit) & 1 == 1 { 0 } else { first }));
+        input.extend(bits.map(|bit| {
+            if (password.len() >> bit) & 1 == 1 {
+                0
+            } else {
+                first
+            }
+        }));
     }
     let mut digest = Md5::digest(input);
     for round in 0..1000_u32 {
-        let (first, last) =
-            if round.is_multiple_of(2) { (&digest[..], password) } else { (password, &digest[..]) };
+        let (first, last) = if round.is_multiple_of(2) {
+            (&digest[..], password)
+        } else {
+            (password, &digest[..])
+        };
         let mut hasher = Md5::new().chain_update(first);
         for (divisor, part) in [(3, salt), (7, password)] {
             if !round.is_multiple_of(divisor) {
@@ -143,10 +180,19 @@ fn md5_crypt(password: &[u8], id: &str, salt: &[u8]) -> Vec<u8> {
         }
         digest = hasher.chain_update(last).finalize();
     }
-    let groups: [&[usize]; 6] = [&[0, 6, 12], &[1, 7, 13], &[2, 8, 14], &[3, 9, 15], &[4, 10, 5], &[11]];
+    let groups: [&[usize]; 6] = [
+        &[0, 6, 12],
+        &[1, 7, 13],
+        &[2, 8, 14],
+        &[3, 9, 15],
+        &[4, 10, 5],
+        &[11],
+    ];
     let mut encoded = Vec::new();
     for group in groups {
-        let value = group.iter().fold(0, |value, &index| (value << 8) | usize::from(digest[index]));
+        let value = group
+            .iter()
+            .fold(0, |value, &index| (value << 8) | usize::from(digest[index]));
         encoded.extend((0..=group.len()).map(|digit| CRYPT_DIGITS[(value >> (6 * digit)) & 63]));
     }
     encoded
@@ -160,10 +206,19 @@ mod tests {
     #[test]
     fn verifies_the_hashes_of_other_tools() {
         for (hash, password) in [
-            ("$apr1$r31.....$vinMeFUHX4JqQX7UdazCn.", "a password of more than 16 bytes"),
+            (
+                "$apr1$r31.....$vinMeFUHX4JqQX7UdazCn.",
+                "a password of more than 16 bytes",
+            ),
             ("$1$abc$iCQ2D3nhptRYi27fDYv2s1", "secret"),
-            ("$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW", "secret"),
-            ("$5$abcdefgh$gruCpC7VkOTspMQTTSAR8mtlO9Upms.fwqE5y16JVM.", "secret"),
+            (
+                "$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW",
+                "secret",
+            ),
+            (
+                "$5$abcdefgh$gruCpC7VkOTspMQTTSAR8mtlO9Upms.fwqE5y16JVM.",
+                "secret",
+            ),
             (
                 "$6$rounds=1000$abcdefgh$nhYjN017qxiYztzyUpZtPnUQcnLy62KsunSLHNeLahp2EHPlAKmFFlrjEwSXGo2kgY5hR2.peKEg2VGUqIJJu1",
                 "secret",
@@ -186,7 +241,10 @@ mod tests {
         let text = line("ann", "a:b ").unwrap();
         let hash = parse(&text).remove("ann").flatten().unwrap();
         assert!(hash.verify(b"a:b ") && !hash.verify(b"a"));
-        assert_eq!(["a:b", "a\nb", "#a"].map(|user| line(user, "c")), [None, None, None]);
+        assert_eq!(
+            ["a:b", "a\nb", "#a"].map(|user| line(user, "c")),
+            [None, None, None]
+        );
     }
 
     #[test]
@@ -197,8 +255,10 @@ mod tests {
             "a".repeat(53)
         );
         let users = parse(&text);
-        let usable: Vec<_> =
-            users.iter().filter_map(|(user, hash)| Some((*user, hash.as_ref()?.as_str()))).collect();
+        let usable: Vec<_> = users
+            .iter()
+            .filter_map(|(user, hash)| Some((*user, hash.as_ref()?.as_str())))
+            .collect();
         assert_eq!((usable, users.len()), (vec![("ok", "{PLAIN}a")], 6));
     }
 }

@@ -12,7 +12,13 @@ const HTTPS_PORT: u16 = 443;
 /// Returns whether the headers of a trusted proxy say that its client uses HTTPS; `None` if they name no scheme.
 pub(crate) fn is_forwarded_https(headers: &HeaderMap) -> Option<bool> {
     // In a chain of proxies, the first one has seen the client.
-    let scheme = headers.get("x-forwarded-proto")?.to_str().ok()?.split(',').next()?.trim();
+    let scheme = headers
+        .get("x-forwarded-proto")?
+        .to_str()
+        .ok()?
+        .split(',')
+        .next()?
+        .trim();
     Some(scheme.eq_ignore_ascii_case("https") || scheme.eq_ignore_ascii_case("wss"))
 }
 
@@ -26,11 +32,16 @@ pub(crate) fn filters<'a>(
 ) -> &'a [Filter] {
     let has_certificate = || {
         let https = router.listener(SocketAddr::new(listener.ip(), HTTPS_PORT));
-        let Some(host) = https.filter(|it| it.uses_tls).and_then(|it| it.host(host_name)) else {
+        let Some(host) = https
+            .filter(|it| it.uses_tls)
+            .and_then(|it| it.host(host_name))
+        else {
             return false;
         };
         // With passthrough, the backend has the certificate.
-        host.tls.and_then(|index| router.server_tls.get(index)).is_none_or(|tls| !tls.certificates.is_empty())
+        host.tls
+            .and_then(|index| router.server_tls.get(index))
+            .is_none_or(|tls| !tls.certificates.is_empty())
     };
     // A proxy that names the scheme terminates TLS itself.
     let applies = || is_forwarded_https.map_or_else(has_certificate, |is_https| !is_https);

@@ -97,7 +97,13 @@ pub fn node_reports<'a>(
 ) -> Reports {
     current.retain(|name, report| report.usage == Usage::Needed || !replaced.contains(name));
     for (name, state) in unrouted {
-        current.insert(name.clone(), Report { round: state.round, usage: Usage::Unrouted });
+        current.insert(
+            name.clone(),
+            Report {
+                round: state.round,
+                usage: Usage::Unrouted,
+            },
+        );
     }
 
     // Limit the number of reports. They are sorted first, so that the least important ones are dropped.
@@ -105,11 +111,17 @@ pub fn node_reports<'a>(
     reports.sort_by_key(|(_, report)| report.usage);
     let mut counts = BTreeMap::<String, usize>::new();
     let is_within_limit = |(name, _): &(String, Report)| {
-        let count = counts.entry(name.split('/').next().unwrap_or_default().to_owned()).or_default();
+        let count = counts
+            .entry(name.split('/').next().unwrap_or_default().to_owned())
+            .or_default();
         *count += 1;
         *count <= MAX_REPORTS_PER_NAMESPACE
     };
-    reports.into_iter().filter(is_within_limit).take(MAX_REPORTS).collect()
+    reports
+        .into_iter()
+        .filter(is_within_limit)
+        .take(MAX_REPORTS)
+        .collect()
 }
 
 #[cfg(test)]
@@ -117,22 +129,46 @@ mod tests {
     use super::*;
 
     fn reports(entries: &[(&str, Usage)]) -> Reports {
-        entries.iter().map(|(name, usage)| ((*name).to_owned(), Report { round: 1, usage: *usage })).collect()
+        entries
+            .iter()
+            .map(|(name, usage)| {
+                (
+                    (*name).to_owned(),
+                    Report {
+                        round: 1,
+                        usage: *usage,
+                    },
+                )
+            })
+            .collect()
     }
 
     #[test]
     fn stream_in_a_replaced_process_keeps_the_service_in_use() {
-        let current =
-            reports(&[("a/idle", Usage::Idle), ("a/needed", Usage::Needed), ("a/other", Usage::Idle)]);
+        let current = reports(&[
+            ("a/idle", Usage::Idle),
+            ("a/needed", Usage::Needed),
+            ("a/other", Usage::Idle),
+        ]);
         let replaced = ["a/idle".to_owned(), "a/needed".to_owned()];
         let merged = node_reports(current, &replaced.iter().collect(), []);
-        assert_eq!(merged, reports(&[("a/needed", Usage::Needed), ("a/other", Usage::Idle)]));
+        assert_eq!(
+            merged,
+            reports(&[("a/needed", Usage::Needed), ("a/other", Usage::Idle)])
+        );
     }
 
     #[test]
     fn one_namespace_cannot_displace_urgent_reports() {
-        let state = State { phase: Phase::Running, round: 1, idle_millis: 1000, slice_revision: 0 };
-        let unrouted: BTreeMap<_, _> = (0..2000).map(|number| (format!("a/{number}"), state)).collect();
+        let state = State {
+            phase: Phase::Running,
+            round: 1,
+            idle_millis: 1000,
+            slice_revision: 0,
+        };
+        let unrouted: BTreeMap<_, _> = (0..2000)
+            .map(|number| (format!("a/{number}"), state))
+            .collect();
         let current = reports(&[("a/z", Usage::Needed), ("b/z", Usage::Idle)]);
         let merged = node_reports(current, &BTreeSet::new(), &unrouted);
         assert_eq!(merged.len(), MAX_REPORTS_PER_NAMESPACE + 1);

@@ -29,8 +29,14 @@ impl Limiter {
         let zone = self.zones.entry(limit.zone.clone()).or_default();
         let client = ClientKey::from(client);
         match limit.quota {
-            Quota::Rate { requests, period, burst } => {
-                let Some(interval) = period.checked_div(requests) else { return false };
+            Quota::Rate {
+                requests,
+                period,
+                burst,
+            } => {
+                let Some(interval) = period.checked_div(requests) else {
+                    return false;
+                };
                 let known = zone.full_at.get(&client).copied();
                 let full_at = known.unwrap_or(now).max(now).saturating_add(interval);
                 if full_at - now > interval.saturating_mul(burst.max(1)) {
@@ -54,7 +60,9 @@ impl Limiter {
 
     /// Records the end of a request in flight.
     pub fn release(&mut self, zone: &str, client: IpAddr) {
-        let Some(zone) = self.zones.get_mut(zone) else { return };
+        let Some(zone) = self.zones.get_mut(zone) else {
+            return;
+        };
         let client = ClientKey::from(client);
         if let Some(count @ 2..) = zone.in_flight.remove(&client) {
             zone.in_flight.insert(client, count - 1);
@@ -75,10 +83,19 @@ mod tests {
     use super::*;
 
     fn limit(quota: Quota) -> Limit {
-        Limit { zone: "a".into(), quota, exempt: Vec::new(), status: 429 }
+        Limit {
+            zone: "a".into(),
+            quota,
+            exempt: Vec::new(),
+            status: 429,
+        }
     }
 
-    const RATE: Quota = Quota::Rate { requests: 2, period: Duration::from_secs(1), burst: 3 };
+    const RATE: Quota = Quota::Rate {
+        requests: 2,
+        period: Duration::from_secs(1),
+        burst: 3,
+    };
 
     #[test]
     fn rate_is_a_token_bucket_for_each_client() {
@@ -86,10 +103,18 @@ mod tests {
         let mut admitted = |client: &str, milliseconds| {
             let client = client.parse().unwrap();
             let now = Duration::from_millis(milliseconds);
-            (0..10).filter(|_| limiter.admit(&limit(RATE), client, now)).count()
+            (0..10)
+                .filter(|_| limiter.admit(&limit(RATE), client, now))
+                .count()
         };
-        assert_eq!([0, 499, 500, 60_000].map(|time| admitted("10.0.0.1", time)), [3, 0, 1, 3]);
-        assert_eq!(["fd00::1", "fd00::2", "fd00:0:0:1::1"].map(|client| admitted(client, 60_000)), [3, 0, 3]);
+        assert_eq!(
+            [0, 499, 500, 60_000].map(|time| admitted("10.0.0.1", time)),
+            [3, 0, 1, 3]
+        );
+        assert_eq!(
+            ["fd00::1", "fd00::2", "fd00:0:0:1::1"].map(|client| admitted(client, 60_000)),
+            [3, 0, 3]
+        );
     }
 
     #[test]
@@ -97,10 +122,16 @@ mod tests {
         let mut limiter = Limiter::default();
         let client = [10, 0, 0, 1].into();
         let limit = limit(Quota::InFlight(2));
-        assert_eq!([0; 3].map(|_| limiter.admit(&limit, client, Duration::ZERO)), [true, true, false]);
+        assert_eq!(
+            [0; 3].map(|_| limiter.admit(&limit, client, Duration::ZERO)),
+            [true, true, false]
+        );
         limiter.sweep(Duration::MAX);
         limiter.release("a", client);
-        assert_eq!([0; 2].map(|_| limiter.admit(&limit, client, Duration::ZERO)), [true, false]);
+        assert_eq!(
+            [0; 2].map(|_| limiter.admit(&limit, client, Duration::ZERO)),
+            [true, false]
+        );
     }
 
     #[test]

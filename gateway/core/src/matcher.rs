@@ -58,30 +58,46 @@ impl Match {
 impl PathMatch {
     /// Returns whether it matches the path of a request. Compiles it.
     pub fn matches(&self, request_path: &str) -> bool {
-        let Ok(matcher) = self.compile() else { return false };
+        let Ok(matcher) = self.compile() else {
+            return false;
+        };
         path::normalize(request_path).is_some_and(|path| matcher.matches_path(&path))
     }
 
     fn compile(&self) -> Result<Matcher, RouteError> {
-        Matcher::new(&Match { path: self.clone(), ..Match::default() }, &mut Patterns::default())
+        Matcher::new(
+            &Match {
+                path: self.clone(),
+                ..Match::default()
+            },
+            &mut Patterns::default(),
+        )
     }
 
     /// Returns whether it matches some of the `paths`, and `other` matches all these with a higher precedence. Compiles both.
     pub fn is_shadowed_by(&self, other: &PathMatch, paths: &[&str]) -> bool {
-        let (Ok(own), Ok(other)) = (self.compile(), other.compile()) else { return false };
+        let (Ok(own), Ok(other)) = (self.compile(), other.compile()) else {
+            return false;
+        };
         other.precedence() > own.precedence()
             && paths.iter().any(|path| own.matches_path(path))
-            && paths.iter().all(|path| !own.matches_path(path) || other.matches_path(path))
+            && paths
+                .iter()
+                .all(|path| !own.matches_path(path) || other.matches_path(path))
     }
 
     /// Returns the regular expression that a node compiles for this condition. Plain text before `.*` needs none.
     pub fn expression(&self) -> Option<&str> {
         match self {
-            PathMatch::Regex(text) if text.ends_with(".*") && pattern::plain_start(text).is_some() => None,
-            PathMatch::RegexPrefix(text) if pattern::plain_start(text).is_some() => None,
-            PathMatch::Regex(text) | PathMatch::RegexPrefix(text) | PathMatch::RegexAnywhere(text) => {
-                Some(text)
+            PathMatch::Regex(text)
+                if text.ends_with(".*") && pattern::plain_start(text).is_some() =>
+            {
+                None
             }
+            PathMatch::RegexPrefix(text) if pattern::plain_start(text).is_some() => None,
+            PathMatch::Regex(text)
+            | PathMatch::RegexPrefix(text)
+            | PathMatch::RegexAnywhere(text) => Some(text),
             PathMatch::Exact(_)
             | PathMatch::Prefix(_)
             | PathMatch::StartsWith(_)
@@ -95,19 +111,28 @@ impl PathMatch {
 impl Matcher {
     /// Compiles a match.
     pub(crate) fn new(conditions: &Match, patterns: &mut Patterns) -> Result<Matcher, RouteError> {
-        let normal = |text: &String| path::normalize(text).map_or_else(|| text.clone(), String::from);
+        let normal =
+            |text: &String| path::normalize(text).map_or_else(|| text.clone(), String::from);
         let start = |text: &str| pattern::plain_start(text).unwrap_or_default().to_owned();
         let is_plain = conditions.path.expression().is_none();
         let path = match &conditions.path {
-            PathMatch::Regex(text) if is_plain => PathMatcher::Whole(ValueMatcher::StartsWith(start(text))),
+            PathMatch::Regex(text) if is_plain => {
+                PathMatcher::Whole(ValueMatcher::StartsWith(start(text)))
+            }
             PathMatch::RegexPrefix(text) if is_plain => {
                 PathMatcher::Start(ValueMatcher::StartsWithAnyCase(start(text)))
             }
             PathMatch::Exact(path) => PathMatcher::Whole(ValueMatcher::Exact(normal(path))),
-            PathMatch::Regex(pattern) => PathMatcher::Whole(ValueMatcher::regex(pattern, patterns)?),
-            PathMatch::Prefix(path) => PathMatcher::Prefix(normal(path).trim_end_matches('/').to_owned()),
+            PathMatch::Regex(pattern) => {
+                PathMatcher::Whole(ValueMatcher::regex(pattern, patterns)?)
+            }
+            PathMatch::Prefix(path) => {
+                PathMatcher::Prefix(normal(path).trim_end_matches('/').to_owned())
+            }
             PathMatch::StartsWith(path) if path == "/" => PathMatcher::Prefix(String::new()),
-            PathMatch::StartsWith(path) => PathMatcher::Start(ValueMatcher::StartsWith(normal(path))),
+            PathMatch::StartsWith(path) => {
+                PathMatcher::Start(ValueMatcher::StartsWith(normal(path)))
+            }
             PathMatch::RegexPrefix(text) => {
                 let pattern = pattern::for_normal_path(text)?;
                 pattern::check(&pattern)?;
@@ -116,7 +141,10 @@ impl Matcher {
             PathMatch::RegexAnywhere(text) => {
                 let pattern = pattern::for_normal_path(text)?;
                 pattern::check(&pattern)?;
-                PathMatcher::Start(ValueMatcher::regex(&format!(".*(?:{pattern}).*"), patterns)?)
+                PathMatcher::Start(ValueMatcher::regex(
+                    &format!(".*(?:{pattern}).*"),
+                    patterns,
+                )?)
             }
             PathMatch::GrpcMethod(method) => PathMatcher::GrpcMethod(method.clone()),
         };
@@ -124,24 +152,44 @@ impl Matcher {
             (_, PathMatcher::Prefix(text)) | (PathMatch::StartsWith(text), _) => {
                 percent_encoding::percent_decode_str(text).collect()
             }
-            (PathMatch::RegexPrefix(text) | PathMatch::RegexAnywhere(text), _) => text.as_bytes().to_vec(),
+            (PathMatch::RegexPrefix(text) | PathMatch::RegexAnywhere(text), _) => {
+                text.as_bytes().to_vec()
+            }
             _ => Vec::new(),
         };
-        let method = |name: &String| name.parse().map_err(|_| RouteError::Method(name.to_owned()));
+        let method = |name: &String| {
+            name.parse()
+                .map_err(|_| RouteError::Method(name.to_owned()))
+        };
         let method = conditions.method.as_ref().map(method).transpose()?;
-        let mut matcher = Matcher { path, prefix_text, method, headers: Vec::new(), query: Vec::new() };
+        let mut matcher = Matcher {
+            path,
+            prefix_text,
+            method,
+            headers: Vec::new(),
+            query: Vec::new(),
+        };
         for (name, value) in &conditions.headers {
-            let name = name.parse().map_err(|_| RouteError::HeaderName(name.to_owned()))?;
-            matcher.headers.push((name, ValueMatcher::new(value, patterns)?));
+            let name = name
+                .parse()
+                .map_err(|_| RouteError::HeaderName(name.to_owned()))?;
+            matcher
+                .headers
+                .push((name, ValueMatcher::new(value, patterns)?));
         }
         for (name, value) in &conditions.query {
-            matcher.query.push((name.clone(), ValueMatcher::new(value, patterns)?));
+            matcher
+                .query
+                .push((name.clone(), ValueMatcher::new(value, patterns)?));
         }
         Ok(matcher)
     }
 
     /// Compiles a match for paths in the form of [`path::fold`].
-    pub(crate) fn lenient(conditions: &Match, patterns: &mut Patterns) -> Result<Matcher, RouteError> {
+    pub(crate) fn lenient(
+        conditions: &Match,
+        patterns: &mut Patterns,
+    ) -> Result<Matcher, RouteError> {
         let fold = |text: &str| path::fold(&path::normalize(text).unwrap_or(text.into()));
         let path = match &conditions.path {
             PathMatch::Exact(text) => PathMatch::Exact(fold(text)),
@@ -149,14 +197,22 @@ impl Matcher {
             PathMatch::StartsWith(text) if text.ends_with('/') => PathMatch::Prefix(fold(text)),
             PathMatch::StartsWith(text) => PathMatch::StartsWith(fold(text)),
             PathMatch::RegexPrefix(_) => conditions.path.clone(),
-            PathMatch::RegexAnywhere(pattern) => PathMatch::RegexAnywhere(format!("(?i:{pattern})")),
+            PathMatch::RegexAnywhere(pattern) => {
+                PathMatch::RegexAnywhere(format!("(?i:{pattern})"))
+            }
             PathMatch::Regex(text) if conditions.path.expression().is_none() => {
                 PathMatch::Regex(text.to_ascii_lowercase())
             }
             PathMatch::Regex(pattern) => PathMatch::Regex(format!("(?i:{pattern})")),
             PathMatch::GrpcMethod(method) => PathMatch::GrpcMethod(method.to_ascii_lowercase()),
         };
-        Matcher::new(&Match { path, ..conditions.clone() }, patterns)
+        Matcher::new(
+            &Match {
+                path,
+                ..conditions.clone()
+            },
+            patterns,
+        )
     }
 
     /// Returns the precedence: of two matchers, the greater wins. As in ingress-nginx, the text decides between an
@@ -170,7 +226,12 @@ impl Matcher {
             PathMatcher::GrpcMethod(_) => 1,
         };
         let path = (kind, self.prefix_text.len(), &self.prefix_text);
-        (path, self.method.is_some(), self.headers.len(), self.query.len())
+        (
+            path,
+            self.method.is_some(),
+            self.headers.len(),
+            self.query.len(),
+        )
     }
 
     /// Returns the number of bytes at the start of a path that a prefix matches. `None` for other kinds of matches.
@@ -194,7 +255,9 @@ impl Matcher {
 
     /// Whether the literal path has a character that only some backends take for a separator.
     pub(crate) fn names_separator(&self) -> bool {
-        let (PathMatcher::Whole(ValueMatcher::Exact(text)) | PathMatcher::Prefix(text)) = &self.path else {
+        let (PathMatcher::Whole(ValueMatcher::Exact(text)) | PathMatcher::Prefix(text)) =
+            &self.path
+        else {
             return false;
         };
         path::readings(text).len() > 1
@@ -215,14 +278,21 @@ impl Matcher {
     /// a repeated query parameter, the first counts.
     pub(crate) fn matches(&self, request: &Parts, path: &str) -> bool {
         let matches_header = |(name, value): &(HeaderName, ValueMatcher)| {
-            request.headers.contains_key(name) && value.matches(&join_values(&request.headers, name, b","))
+            request.headers.contains_key(name)
+                && value.matches(&join_values(&request.headers, name, b","))
         };
         let matches_parameter = |(name, value): &(String, ValueMatcher)| {
-            let mut parameters = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
-            parameters.find(|(key, _)| key == name).is_some_and(|(_, found)| value.matches(found.as_bytes()))
+            let mut parameters =
+                form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
+            parameters
+                .find(|(key, _)| key == name)
+                .is_some_and(|(_, found)| value.matches(found.as_bytes()))
         };
         self.matches_path(path)
-            && self.method.as_ref().is_none_or(|method| method == request.method)
+            && self
+                .method
+                .as_ref()
+                .is_none_or(|method| method == request.method)
             && self.headers.iter().all(matches_header)
             && self.query.iter().all(matches_parameter)
     }
@@ -240,16 +310,18 @@ impl ValueMatcher {
 
     fn regex(pattern: &str, patterns: &mut Patterns) -> Result<ValueMatcher, RouteError> {
         let regex = patterns.compile(&format!("^(?:{pattern})$"));
-        regex.map(ValueMatcher::Regex).map_err(|_| RouteError::Regex(pattern.to_owned()))
+        regex
+            .map(ValueMatcher::Regex)
+            .map_err(|_| RouteError::Regex(pattern.to_owned()))
     }
 
     fn matches(&self, value: &[u8]) -> bool {
         match self {
             ValueMatcher::Exact(text) => text.as_bytes() == value,
             ValueMatcher::StartsWith(text) => value.starts_with(text.as_bytes()),
-            ValueMatcher::StartsWithAnyCase(text) => {
-                value.get(..text.len()).is_some_and(|start| start.eq_ignore_ascii_case(text.as_bytes()))
-            }
+            ValueMatcher::StartsWithAnyCase(text) => value
+                .get(..text.len())
+                .is_some_and(|start| start.eq_ignore_ascii_case(text.as_bytes())),
             ValueMatcher::Regex(regex) => regex.is_match(value),
         }
     }

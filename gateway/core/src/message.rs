@@ -49,7 +49,9 @@ pub enum Failure {
     #[error("the route has an invalid backend or filter; see its status")]
     InvalidRoute,
     /// The request has passed the gateway too often.
-    #[error("the request keeps returning to the gateway; check whether an endpoint of the service is a node")]
+    #[error(
+        "the request keeps returning to the gateway; check whether an endpoint of the service is a node"
+    )]
     Loop,
     /// The response of the backend is not valid HTTP.
     #[error("the backend sent an invalid response")]
@@ -104,7 +106,10 @@ impl Failure {
         }
         let mut response = empty_response(StatusCode::OK);
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/grpc"),
+        );
         headers.insert("grpc-status", HeaderValue::from(grpc_status));
         if let Ok(message) = HeaderValue::try_from(self.to_string()) {
             headers.insert("grpc-message", message);
@@ -121,16 +126,22 @@ pub(crate) fn empty_response(status: StatusCode) -> Response<Bytes> {
 
 pub(crate) fn text_response(status: StatusCode, text: String) -> Response<Bytes> {
     let mut response = empty_response(status).map(|_| Bytes::from(text));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("text/plain; charset=utf-8"),
+    );
     response
 }
 
 /// Whether a request is a call of gRPC.
 pub fn is_grpc(request: &Parts) -> bool {
-    let content_type =
-        || request.headers.get(header::CONTENT_TYPE)?.as_bytes().strip_prefix(b"application/grpc");
+    let content_type = || {
+        request
+            .headers
+            .get(header::CONTENT_TYPE)?
+            .as_bytes()
+            .strip_prefix(b"application/grpc")
+    };
     request.version == Version::HTTP_2 && matches!(content_type(), Some([] | [b'+' | b';', ..]))
 }
 
@@ -146,9 +157,15 @@ pub(crate) fn normalize_request(request: &mut Parts) -> Result<(HeaderValue, Uri
     let host = host(request).ok_or(Failure::BadRequest("it must name exactly one host"))?;
     let headers = &mut request.headers;
     let is_chunked = |coding: &HeaderValue| coding.as_bytes().eq_ignore_ascii_case(b"chunked");
-    let mut framing =
-        headers.get_all(header::TRANSFER_ENCODING).iter().chain(headers.get_all(header::CONTENT_LENGTH));
-    if framing.nth(1).is_some() || !headers.get(header::TRANSFER_ENCODING).is_none_or(is_chunked) {
+    let mut framing = headers
+        .get_all(header::TRANSFER_ENCODING)
+        .iter()
+        .chain(headers.get_all(header::CONTENT_LENGTH));
+    if framing.nth(1).is_some()
+        || !headers
+            .get(header::TRANSFER_ENCODING)
+            .is_none_or(is_chunked)
+    {
         return Err(Failure::BadRequest("the length of the body is ambiguous"));
     }
     let may_upgrade =
@@ -172,7 +189,11 @@ pub(crate) fn normalize_request(request: &mut Parts) -> Result<(HeaderValue, Uri
     join_cookies(headers);
     let invalid_path = Failure::BadRequest("the path is malformed or ambiguous");
     // In an absolute URI, `/` can stand for an empty path.
-    let sent = match (request.uri.scheme(), request.uri.path(), request.uri.query()) {
+    let sent = match (
+        request.uri.scheme(),
+        request.uri.path(),
+        request.uri.query(),
+    ) {
         (Some(_), "/", None) => Some(Uri::default()),
         (Some(_), "/", Some(_)) => with_path(&request.uri, "/".to_owned()),
         _ => request.uri.path_and_query().cloned().map(Uri::from),
@@ -190,12 +211,23 @@ pub(crate) fn normalize_request(request: &mut Parts) -> Result<(HeaderValue, Uri
 fn is_misleading(name: &str) -> bool {
     let is_alias = |other: &&str| name != *other && is_spelling_of(name, other);
     matches!(name, "proxy" | "http2-settings")
-        || ["content-length", "transfer-encoding", "keep-alive", "proxy-connection"].iter().any(is_alias)
+        || [
+            "content-length",
+            "transfer-encoding",
+            "keep-alive",
+            "proxy-connection",
+        ]
+        .iter()
+        .any(is_alias)
 }
 
 /// Notes in a request that it has passed the gateway, or fails if it has done so too often.
 fn record_pass(headers: &mut HeaderMap) -> Result<(), Failure> {
-    if list_items(headers, &CDN_LOOP).filter(|item| *item == PSEUDONYM).count() >= MAX_PASSES {
+    if list_items(headers, &CDN_LOOP)
+        .filter(|item| *item == PSEUDONYM)
+        .count()
+        >= MAX_PASSES
+    {
         return Err(Failure::Loop);
     }
     headers.append(CDN_LOOP, HeaderValue::from_static(PSEUDONYM));
@@ -206,10 +238,14 @@ fn host(request: &Parts) -> Option<HeaderValue> {
     let mut values = request.headers.get_all(header::HOST).iter();
     match (request.uri.authority(), values.next(), values.next()) {
         (None, Some(host), None) => Some(host.clone()),
-        (None, None, _) if request.version == Version::HTTP_10 => Some(HeaderValue::from_static("")),
+        (None, None, _) if request.version == Version::HTTP_10 => {
+            Some(HeaderValue::from_static(""))
+        }
         (Some(authority), host, None)
-            if host
-                .is_none_or(|host| host.as_bytes().eq_ignore_ascii_case(authority.as_str().as_bytes())) =>
+            if host.is_none_or(|host| {
+                host.as_bytes()
+                    .eq_ignore_ascii_case(authority.as_str().as_bytes())
+            }) =>
         {
             HeaderValue::from_str(authority.as_str()).ok()
         }
@@ -220,10 +256,18 @@ fn host(request: &Parts) -> Option<HeaderValue> {
 /// Returns the name in a `Host` header: in lower case, without the port and a final dot. `None` if it is malformed.
 pub(crate) fn host_name(host: &HeaderValue) -> Option<Cow<'_, str>> {
     let host = host.to_str().ok()?;
-    let (name, port) = host.rsplit_once(':').filter(|_| !host.ends_with(']')).unwrap_or((host, ""));
+    let (name, port) = host
+        .rsplit_once(':')
+        .filter(|_| !host.ends_with(']'))
+        .unwrap_or((host, ""));
     let is_valid = match name.strip_prefix('[') {
-        Some(address) => address.strip_suffix(']')?.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
+        Some(address) => address
+            .strip_suffix(']')?
+            .parse::<std::net::Ipv6Addr>()
+            .is_ok(),
+        None => name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
     };
     if !is_valid
         || name.len() > MAX_NAME_LENGTH
@@ -258,12 +302,20 @@ fn join_cookies(headers: &mut HeaderMap) {
 
 /// Returns all values of a header as one.
 pub(crate) fn join_values(headers: &HeaderMap, name: &HeaderName, separator: &[u8]) -> Vec<u8> {
-    headers.get_all(name).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>().join(separator)
+    headers
+        .get_all(name)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect::<Vec<_>>()
+        .join(separator)
 }
 
 /// Whether a header applies to one connection only (RFC 9110, section 7.6.1).
 pub(crate) fn is_hop_by_hop(name: &str) -> bool {
-    matches!(name, "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade")
+    matches!(
+        name,
+        "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
+    )
 }
 
 /// Removes the headers that apply to one connection only, including those that `Connection` names.
@@ -285,7 +337,8 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
 
 /// Whether backends may take two lower-case header names for the same. CGI, WSGI and PHP replace punctuation with `_`.
 pub(crate) fn is_spelling_of(name: &str, other: &str) -> bool {
-    let is_same = |(a, b): (u8, u8)| a == b || !a.is_ascii_alphanumeric() && !b.is_ascii_alphanumeric();
+    let is_same =
+        |(a, b): (u8, u8)| a == b || !a.is_ascii_alphanumeric() && !b.is_ascii_alphanumeric();
     name.len() == other.len() && name.bytes().zip(other.bytes()).all(is_same)
 }
 
@@ -295,7 +348,11 @@ pub fn remove_spellings(headers: &mut HeaderMap, name: &HeaderName) {
 }
 
 pub(crate) fn remove_matching(headers: &mut HeaderMap, matches: impl Fn(&str) -> bool) {
-    let names: Vec<HeaderName> = headers.keys().filter(|name| matches(name.as_str())).cloned().collect();
+    let names: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| matches(name.as_str()))
+        .cloned()
+        .collect();
     for name in names {
         headers.remove(name);
     }
@@ -307,9 +364,13 @@ pub(crate) fn list_items<'a>(
     name: &HeaderName,
 ) -> impl Iterator<Item = &'a str> + use<'a> {
     // Split before decoding, so that bytes from the client cannot hide an item that a proxy has appended.
-    let items =
-        headers.get_all(name).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    items.map(|item| str::from_utf8(item).map_or("unknown", str::trim)).filter(|item| !item.is_empty())
+    let items = headers
+        .get_all(name)
+        .into_iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    items
+        .map(|item| str::from_utf8(item).map_or("unknown", str::trim))
+        .filter(|item| !item.is_empty())
 }
 
 fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {

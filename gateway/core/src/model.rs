@@ -19,16 +19,18 @@ use serde::{Deserialize, Serialize};
 use crate::idle;
 
 pub use access::{
-    AuthDialect, BasicAuth, ClientCertificate, ForwardAuth, Limit, Quota, SourceRanges, Verification,
+    AuthDialect, BasicAuth, ClientCertificate, ForwardAuth, Limit, Quota, SourceRanges,
+    Verification,
 };
 pub use ipnet::IpNet;
 pub use route::{
-    Backend, Cors, Filter, HeaderModifier, Match, Mirror, PathMatch, PathModifier, Redirect, Retry, Rewrite,
-    Route, Timeouts, UnknownFilter, ValueMatch,
+    Backend, Cors, Filter, HeaderModifier, Match, Mirror, PathMatch, PathModifier, Redirect, Retry,
+    Rewrite, Route, Timeouts, UnknownFilter, ValueMatch,
 };
 pub use template::Template;
 pub use traffic::{
-    Canary, Compression, CookieAttributes, Page, RedirectCondition, RedirectTo, RegexRewrite, Session,
+    Canary, Compression, CookieAttributes, Page, RedirectCondition, RedirectTo, RegexRewrite,
+    Session,
 };
 
 /// Application protocol of the TLS-ALPN-01 challenge (RFC 8737).
@@ -210,20 +212,39 @@ pub struct BackendTls {
 impl Config {
     /// Returns the endpoints of all services.
     pub fn endpoints(&self) -> BTreeSet<SocketAddr> {
-        self.services.values().flat_map(|service| &service.endpoints).copied().collect()
+        self.services
+            .values()
+            .flat_map(|service| &service.endpoints)
+            .copied()
+            .collect()
     }
 
     /// Returns the entries of [`Config::idle_services`] that no route uses.
     pub fn unrouted_idle_services(&self) -> impl Iterator<Item = (&String, &idle::State)> {
-        let routed: BTreeSet<_> = self.services.values().filter_map(|it| it.idle_service.as_ref()).collect();
-        self.idle_services.iter().filter(move |(name, _)| !routed.contains(name))
+        let routed: BTreeSet<_> = self
+            .services
+            .values()
+            .filter_map(|it| it.idle_service.as_ref())
+            .collect();
+        self.idle_services
+            .iter()
+            .filter(move |(name, _)| !routed.contains(name))
     }
 
     /// Returns whether both configurations compile to the same [`Router`](crate::router::Router).
     pub fn has_same_routing(&self, other: &Config) -> bool {
         self.other_node_addresses == other.other_node_addresses
-            && (&self.listeners, self.node_address, &self.route_tables, &self.hostname_users)
-                == (&other.listeners, other.node_address, &other.route_tables, &other.hostname_users)
+            && (
+                &self.listeners,
+                self.node_address,
+                &self.route_tables,
+                &self.hostname_users,
+            ) == (
+                &other.listeners,
+                other.node_address,
+                &other.route_tables,
+                &other.hostname_users,
+            )
     }
 }
 
@@ -248,6 +269,10 @@ impl From<ClientCertificate> for ClientValidation {
     /// Returns the validation with this policy.
     fn from(policy: ClientCertificate) -> ClientValidation {
         let insecure_fallback = policy.verification != Verification::Required;
-        ClientValidation { ca_pem: policy.ca_pem.clone(), insecure_fallback, policy: Some(policy) }
+        ClientValidation {
+            ca_pem: policy.ca_pem.clone(),
+            insecure_fallback,
+            policy: Some(policy),
+        }
     }
 }

@@ -16,8 +16,17 @@ pub const SHARE_ANNOTATION: &str = "orlop.dev/share-hostnames-with";
 pub const RECORD_ANNOTATION: &str = "orlop.dev/gateway-claims";
 
 /// Top-level domains that are not in the public DNS. The wildcard of any other one owns no further names.
-pub const PRIVATE_DOMAINS: [&str; 9] =
-    ["corp", "example", "home", "internal", "invalid", "lan", "local", "localhost", "test"];
+pub const PRIVATE_DOMAINS: [&str; 9] = [
+    "corp",
+    "example",
+    "home",
+    "internal",
+    "invalid",
+    "lan",
+    "local",
+    "localhost",
+    "test",
+];
 
 /// Start of the types of a load balancer's conditions for single ports; see [`port_condition`].
 pub const PORT_CONDITION_PREFIX: &str = "orlop.dev/Port-";
@@ -28,7 +37,9 @@ pub fn port_condition(protocol: &str, port: i32) -> String {
 }
 
 /// Something that has an owner.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display)]
+#[derive(
+    Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
 pub enum Name {
     /// DNS name or wildcard, on all ports.
     #[display("the hostname {_0}")]
@@ -138,24 +149,35 @@ fn refusal<'a>(
     is_rival: &dyn Fn(&Holding) -> bool,
 ) -> Option<&'a Holding> {
     let allows = |owner: &[&Holding], namespace: &str, gateway: Option<&str>| {
-        owner.iter().any(|each| each.admits(namespace) || each.has_gateway(gateway))
+        owner
+            .iter()
+            .any(|each| each.admits(namespace) || each.has_gateway(gateway))
     };
     let mut older_owners: Vec<Vec<&Holding>> = Vec::new();
     loop {
         let is_entitled = |rival: &Holding| {
-            older_owners
-                .iter()
-                .all(|it| allows(it, &rival.claimant.namespace, rival.claim.gateway.as_deref()))
+            older_owners.iter().all(|it| {
+                allows(
+                    it,
+                    &rival.claimant.namespace,
+                    rival.claim.gateway.as_deref(),
+                )
+            })
         };
-        let all =
-            levels.iter().enumerate().flat_map(|(index, level)| level.iter().map(move |it| (index, *it)));
-        let rivals = all.clone().filter(|(_, each)| is_rival(each) && is_entitled(each));
+        let all = levels
+            .iter()
+            .enumerate()
+            .flat_map(|(index, level)| level.iter().map(move |it| (index, *it)));
+        let rivals = all
+            .clone()
+            .filter(|(_, each)| is_rival(each) && is_entitled(each));
         let (index, owner) = rivals.min_by_key(|(_, each)| each.age())?;
         if owner.claimant.namespace == namespace {
             return None;
         }
-        let of_owner =
-            all.filter(|(at, each)| *at <= index && each.claimant.namespace == owner.claimant.namespace);
+        let of_owner = all.filter(|(at, each)| {
+            *at <= index && each.claimant.namespace == owner.claimant.namespace
+        });
         let of_owner: Vec<&Holding> = of_owner.map(|(_, each)| each).collect();
         if !allows(&of_owner, namespace, gateway) {
             return Some(owner);
@@ -186,7 +208,9 @@ impl Transport {
     pub fn of(protocol: &Protocol) -> Transport {
         match protocol {
             Protocol::Http(_) => Transport::Http,
-            Protocol::Https(..) | Protocol::TlsPassthrough(_) | Protocol::TlsTerminate(..) => Transport::Tls,
+            Protocol::Https(..) | Protocol::TlsPassthrough(_) | Protocol::TlsTerminate(..) => {
+                Transport::Tls
+            }
             Protocol::Tcp(_) => Transport::Tcp,
         }
     }
@@ -206,7 +230,8 @@ impl Claim {
         let has_all = [self.address, other.address].contains(&Address::All);
         self.address == other.address
             || has_all
-                && (matches!(self.name, Name::Hostname(_)) || self.is_on_nodes() && other.is_on_nodes())
+                && (matches!(self.name, Name::Hostname(_))
+                    || self.is_on_nodes() && other.is_on_nodes())
     }
 }
 
@@ -220,7 +245,8 @@ impl Holding {
     /// Returns whether the holder's namespace is `namespace`, or shares its hostnames with it.
     fn admits(&self, namespace: &str) -> bool {
         let mut shared_with = self.claimant.shared_with.split(',').map(str::trim);
-        self.claimant.namespace == namespace || shared_with.any(|each| each == "*" || each == namespace)
+        self.claimant.namespace == namespace
+            || shared_with.any(|each| each == "*" || each == namespace)
     }
 
     /// Returns whether both claims are served by one Gateway, whose `allowedRoutes` decide then.
@@ -254,30 +280,51 @@ impl Owners {
     ///
     /// # Errors
     /// The object that keeps the claimant from getting the name.
-    pub fn claim(&mut self, claimant: &Claimant, claim: &Claim, rank: i64) -> Result<i64, Conflict> {
-        let rank = self.rank_of(&claimant.namespace, &claim.name).unwrap_or(rank);
+    pub fn claim(
+        &mut self,
+        claimant: &Claimant,
+        claim: &Claim,
+        rank: i64,
+    ) -> Result<i64, Conflict> {
+        let rank = self
+            .rank_of(&claimant.namespace, &claim.name)
+            .unwrap_or(rank);
         let age = (rank, &*claimant.namespace);
-        let is_rival = |other: &Holding| other.age() < age && other.claim.shares_address_with(claim);
+        let is_rival =
+            |other: &Holding| other.age() < age && other.claim.shares_address_with(claim);
         let namespace = &*claimant.namespace;
         let gateway = claim.gateway.as_deref();
         let owner = match &claim.name {
-            Name::Hostname(hostname) => refusal(&self.covering(hostname), namespace, gateway, &is_rival),
+            Name::Hostname(hostname) => {
+                refusal(&self.covering(hostname), namespace, gateway, &is_rival)
+            }
             Name::TlsWildcard(_) => None,
             Name::Port(port, transport) => {
                 let others = [Transport::Http, Transport::Tls, Transport::Tcp].into_iter();
                 let others = others.filter(|other| other != transport);
                 let holdings = others.flat_map(|other| self.holders(&Name::Port(*port, other)));
-                holdings.filter(|other| other.claimant.uid != claimant.uid).find(|other| is_rival(other))
+                holdings
+                    .filter(|other| other.claimant.uid != claimant.uid)
+                    .find(|other| is_rival(other))
             }
             // All Ingresses share one virtual host for these requests.
             Name::OtherHostnames(_) => {
-                let is_rival = |other: &Holding| is_rival(other) && other.claim.gateway != claim.gateway;
-                refusal(&[Vec::from_iter(self.holders(&claim.name))], namespace, gateway, &is_rival)
+                let is_rival =
+                    |other: &Holding| is_rival(other) && other.claim.gateway != claim.gateway;
+                refusal(
+                    &[Vec::from_iter(self.holders(&claim.name))],
+                    namespace,
+                    gateway,
+                    &is_rival,
+                )
             }
         };
         if let Some(owner) = owner {
-            let conflict =
-                if matches!(claim.name, Name::Port(..)) { Conflict::Protocol } else { Conflict::Namespace };
+            let conflict = if matches!(claim.name, Name::Port(..)) {
+                Conflict::Protocol
+            } else {
+                Conflict::Namespace
+            };
             return Err(conflict(owner.claimant.clone()));
         }
         if let Some(other) = self.holder_of_other_kind(claimant, claim) {
@@ -291,13 +338,21 @@ impl Owners {
     pub fn older_ingress_wildcard(&self, hostname: &str, rank: i64) -> Option<&Claimant> {
         let holders = self.covering(hostname).into_iter().nth(1)?.into_iter();
         let older = holders.filter(|each| each.claim.gateway.is_none() && each.rank < rank);
-        older.min_by_key(|each| each.age()).map(|each| &each.claimant)
+        older
+            .min_by_key(|each| each.age())
+            .map(|each| &each.claimant)
     }
 
     /// Returns the rank with which a namespace holds a name of a certificate.
     pub fn certificate_rank(&self, namespace: &str, hostname: &str) -> Option<i64> {
-        let names = [Name::Hostname(hostname.to_owned()), Name::TlsWildcard(hostname.to_owned())];
-        names.iter().filter_map(|name| self.rank_of(namespace, name)).min()
+        let names = [
+            Name::Hostname(hostname.to_owned()),
+            Name::TlsWildcard(hostname.to_owned()),
+        ];
+        names
+            .iter()
+            .filter_map(|name| self.rank_of(namespace, name))
+            .min()
     }
 
     /// Returns the owner because of which a namespace gets no certificate for a hostname. `gateway` is the UID of the
@@ -308,7 +363,9 @@ impl Owners {
         gateway: Option<&str>,
         hostname: &str,
     ) -> Option<&Claimant> {
-        let rank = self.certificate_rank(namespace, hostname).unwrap_or(i64::MAX);
+        let rank = self
+            .certificate_rank(namespace, hostname)
+            .unwrap_or(i64::MAX);
         let is_older = |other: &Holding| other.age() < (rank, namespace);
         let owner = refusal(&self.covering(hostname), namespace, gateway, &is_older).or_else(|| {
             let domain = hostname.strip_prefix("*.")?;
@@ -339,29 +396,44 @@ impl Owners {
         if is_exempt || claim.port.is_none() || !claim.is_on_nodes() {
             return None;
         }
-        self.holders(&claim.name).find(|Holding { claim: other, .. }| {
-            other.gateway.is_some() != is_gateway && other.port == claim.port && other.is_on_nodes()
-        })
+        self.holders(&claim.name)
+            .find(|Holding { claim: other, .. }| {
+                other.gateway.is_some() != is_gateway
+                    && other.port == claim.port
+                    && other.is_on_nodes()
+            })
     }
 
     fn holders(&self, name: &Name) -> std::slice::Iter<'_, Holding> {
-        self.holdings.get(name).map_or(&[][..], Vec::as_slice).iter()
+        self.holdings
+            .get(name)
+            .map_or(&[][..], Vec::as_slice)
+            .iter()
     }
 
     fn rank_of(&self, namespace: &str, name: &Name) -> Option<i64> {
-        self.holders(name).filter(|each| each.claimant.namespace == namespace).map(|each| each.rank).min()
+        self.holders(name)
+            .filter(|each| each.claimant.namespace == namespace)
+            .map(|each| each.rank)
+            .min()
     }
 
     fn hold(&mut self, claimant: &Claimant, claim: &Claim, rank: i64) {
         self.highest_rank = self.highest_rank.max(rank);
         let holdings = self.holdings.entry(claim.name.clone()).or_default();
         holdings.retain(|each| each.claimant.uid != claimant.uid || each.claim != *claim);
-        holdings.push(Holding { claimant: claimant.clone(), claim: claim.clone(), rank });
+        holdings.push(Holding {
+            claimant: claimant.clone(),
+            claim: claim.clone(),
+            rank,
+        });
     }
 
     /// Returns the holders of a hostname, and then those of each wildcard that matches it, the most specific first.
     fn covering(&self, hostname: &str) -> Vec<Vec<&Holding>> {
-        let mut levels = vec![Vec::from_iter(self.holders(&Name::Hostname(hostname.to_owned())))];
+        let mut levels = vec![Vec::from_iter(
+            self.holders(&Name::Hostname(hostname.to_owned())),
+        )];
         for (labels, (dot, _)) in hostname.match_indices('.').enumerate() {
             let domain = &hostname[dot + 1..];
             if !domain.contains('.') && !PRIVATE_DOMAINS.contains(&domain) {
@@ -369,7 +441,11 @@ impl Owners {
             }
             let holders = self.holders(&Name::Hostname(format!("*.{domain}")));
             // The wildcard of an Ingress stands for one label.
-            levels.push(holders.filter(|each| labels == 0 || each.claim.gateway.is_some()).collect());
+            levels.push(
+                holders
+                    .filter(|each| labels == 0 || each.claim.gateway.is_some())
+                    .collect(),
+            );
         }
         levels
     }
@@ -380,14 +456,29 @@ mod tests {
     use super::*;
 
     /// Claims a hostname for a Gateway with the address `192.0.2.HOST`, or for an Ingress if `host` is 0.
-    fn claim(owners: &mut Owners, namespace: &str, shared_with: &str, hostname: &str, host: u8) -> bool {
+    fn claim(
+        owners: &mut Owners,
+        namespace: &str,
+        shared_with: &str,
+        hostname: &str,
+        host: u8,
+    ) -> bool {
         let uid = format!("{namespace}{hostname}{host}");
         let shared_with = shared_with.to_owned();
-        let claimant = Claimant { uid, namespace: namespace.into(), shared_with, ..Claimant::default() };
+        let claimant = Claimant {
+            uid,
+            namespace: namespace.into(),
+            shared_with,
+            ..Claimant::default()
+        };
         let claim = Claim {
             name: Name::Hostname(hostname.into()),
             gateway: (host > 0).then(|| host.to_string()),
-            address: if host > 0 { Address::Floating([192, 0, 2, host].into()) } else { Address::All },
+            address: if host > 0 {
+                Address::Floating([192, 0, 2, host].into())
+            } else {
+                Address::All
+            },
             port: None,
         };
         owners.claim(&claimant, &claim, owners.next_rank()).is_ok()
@@ -406,9 +497,15 @@ mod tests {
             ("infra", "api.example.com", true),
             ("guest", "x.a.example.com", true),
         ] {
-            let gets_certificate = owners.certificate_refusal(namespace, None, hostname).is_none();
+            let gets_certificate = owners
+                .certificate_refusal(namespace, None, hostname)
+                .is_none();
             let is_granted = claim(&mut owners, namespace, "", hostname, 0);
-            assert_eq!((gets_certificate, is_granted), (expected, expected), "{namespace} {hostname}");
+            assert_eq!(
+                (gets_certificate, is_granted),
+                (expected, expected),
+                "{namespace} {hostname}"
+            );
         }
     }
 
@@ -417,7 +514,11 @@ mod tests {
         let mut owners = Owners::default();
         assert!(claim(&mut owners, "infra", "*", "*.example.com", 0));
         for (namespace, expected) in [("first", true), ("second", false), ("infra", true)] {
-            assert_eq!(claim(&mut owners, namespace, "", "a.example.com", 0), expected, "{namespace}");
+            assert_eq!(
+                claim(&mut owners, namespace, "", "a.example.com", 0),
+                expected,
+                "{namespace}"
+            );
         }
     }
 
@@ -425,12 +526,20 @@ mod tests {
     fn wildcard_of_a_public_top_level_domain_owns_only_itself() {
         let mut owners = Owners::default();
         assert!(
-            claim(&mut owners, "evil", "", "*.com", 1) && claim(&mut owners, "evil", "", "*.internal", 1)
+            claim(&mut owners, "evil", "", "*.com", 1)
+                && claim(&mut owners, "evil", "", "*.internal", 1)
         );
-        for (hostname, expected) in
-            [("shop.com", true), ("a.b.com", true), ("*.com", false), ("a.internal", false)]
-        {
-            assert_eq!(claim(&mut owners, "shop", "", hostname, 0), expected, "{hostname}");
+        for (hostname, expected) in [
+            ("shop.com", true),
+            ("a.b.com", true),
+            ("*.com", false),
+            ("a.internal", false),
+        ] {
+            assert_eq!(
+                claim(&mut owners, "shop", "", hostname, 0),
+                expected,
+                "{hostname}"
+            );
         }
     }
 }

@@ -24,7 +24,9 @@ const OPTIONAL_STEPS: [Step; 8] = [
     (&["%25"], decode_again),
     (&["%2F"], |path| path.replace("%2F", "/")),
     (&["%5C"], |path| path.replace("%5C", "/")),
-    (&[";", "%3B"], |path| remove_parameters(&path.replace("%3B", ";"))),
+    (&[";", "%3B"], |path| {
+        remove_parameters(&path.replace("%3B", ";"))
+    }),
     (&["//"], merge_slashes),
     (&["/."], resolve_dot_segments),
 ];
@@ -41,7 +43,9 @@ pub(crate) fn normalize(path: &str) -> Option<Cow<'_, str>> {
         return Some(Cow::Borrowed(path));
     }
     let decoded = normalize_escapes(path)?;
-    let hides_parent = decoded.split('/').any(|segment| segment != ".." && names_parent(segment));
+    let hides_parent = decoded
+        .split('/')
+        .any(|segment| segment != ".." && names_parent(segment));
     (!hides_parent).then(|| Cow::Owned(resolve_dot_segments(&merge_slashes(&decoded))))
 }
 
@@ -60,7 +64,9 @@ pub(crate) fn is_plain(path: &str) -> bool {
 pub(crate) fn readings(path: &str) -> BTreeSet<String> {
     let mut readings = BTreeSet::from_iter(normalize_escapes(path));
     for (triggers, step) in OPTIONAL_STEPS {
-        let affected = readings.iter().filter(|reading| triggers.iter().any(|it| reading.contains(it)));
+        let affected = readings
+            .iter()
+            .filter(|reading| triggers.iter().any(|it| reading.contains(it)));
         let more: Vec<String> = affected.map(|reading| step(reading)).collect();
         readings.extend(more);
         if readings.len() > MAX_READINGS {
@@ -75,9 +81,16 @@ pub(crate) fn readings(path: &str) -> BTreeSet<String> {
 pub(crate) fn has_irregular_parent(path: &str) -> bool {
     let mut depth = Some(0_usize);
     for segment in path.split('/').skip(1).filter(|segment| *segment != ".") {
-        depth = depth.and_then(|it| if segment == ".." { it.checked_sub(1) } else { Some(it + 1) });
+        depth = depth.and_then(|it| {
+            if segment == ".." {
+                it.checked_sub(1)
+            } else {
+                Some(it + 1)
+            }
+        });
     }
-    has_parent_segment(path) && (depth.is_none() || path.contains(['%', ';']) || path.contains("//"))
+    has_parent_segment(path)
+        && (depth.is_none() || path.contains(['%', ';']) || path.contains("//"))
 }
 
 /// Whether a backend may find the segment `..` in a path.
@@ -88,24 +101,38 @@ pub(crate) fn has_parent_segment(path: &str) -> bool {
 /// Returns a path without the differences that lenient backends ignore: case, a trailing slash, dots and white space
 /// around a segment, and all that follows an encoded `?` or `#`. The escapes of `path` must be normalized.
 pub(crate) fn fold(path: &str) -> String {
-    let path = path.split("%3F").next().and_then(|it| it.split("%23").next()).unwrap_or(path);
+    let path = path
+        .split("%3F")
+        .next()
+        .and_then(|it| it.split("%23").next())
+        .unwrap_or(path);
     let mut folded = String::with_capacity(path.len());
     for segment in path.split('/') {
         let text = percent_encoding::percent_decode_str(segment).decode_utf8_lossy();
         let is_padding = |character: char| character.is_whitespace() || character.is_control();
-        let text = text.trim_start_matches(is_padding).trim_end_matches(|it| it == '.' || is_padding(it));
+        let text = text
+            .trim_start_matches(is_padding)
+            .trim_end_matches(|it| it == '.' || is_padding(it));
         if text.is_empty() {
             continue;
         }
         folded.push('/');
         if text.is_ascii() {
-            text.bytes().for_each(|byte| push_encoded(&mut folded, byte.to_ascii_lowercase()));
+            text.bytes()
+                .for_each(|byte| push_encoded(&mut folded, byte.to_ascii_lowercase()));
         } else {
             // Through upper case, because Java and .NET take letters such as the dotless `ı` for those of ASCII.
-            text.to_uppercase().to_lowercase().bytes().for_each(|byte| push_encoded(&mut folded, byte));
+            text.to_uppercase()
+                .to_lowercase()
+                .bytes()
+                .for_each(|byte| push_encoded(&mut folded, byte));
         }
     }
-    if folded.is_empty() { "/".to_owned() } else { folded }
+    if folded.is_empty() {
+        "/".to_owned()
+    } else {
+        folded
+    }
 }
 
 /// Whether the normal form has a character only with percent-encoding.
@@ -146,21 +173,29 @@ fn normalize_escapes(path: &str) -> Option<String> {
 
 fn names_parent(segment: &str) -> bool {
     let mut parts = segment.split("%2F").flat_map(|part| part.split("%5C"));
-    let is_ignored = |rest: &str| rest.is_empty() || IGNORED_SUFFIXES.iter().any(|it| rest.starts_with(it));
+    let is_ignored =
+        |rest: &str| rest.is_empty() || IGNORED_SUFFIXES.iter().any(|it| rest.starts_with(it));
     parts.any(|part| part.strip_prefix("..").is_some_and(is_ignored))
 }
 
 /// Parsers of URLs take what follows two leading slashes for a host.
 fn remove_authority(path: &str) -> String {
     match path.strip_prefix("//") {
-        Some(rest) => format!("/{}", rest.trim_start_matches('/').split_once('/').map_or("", |it| it.1)),
+        Some(rest) => format!(
+            "/{}",
+            rest.trim_start_matches('/')
+                .split_once('/')
+                .map_or("", |it| it.1)
+        ),
         None => path.to_owned(),
     }
 }
 
 /// Servlet containers ignore `;` and the rest of its segment.
 fn remove_parameters(path: &str) -> String {
-    let names = path.split('/').map(|segment| segment.split_once(';').map_or(segment, |it| it.0));
+    let names = path
+        .split('/')
+        .map(|segment| segment.split_once(';').map_or(segment, |it| it.0));
     Vec::from_iter(names).join("/")
 }
 
@@ -169,7 +204,9 @@ fn decode_again(path: &str) -> String {
     let mut parts = path.split("%25");
     let mut decoded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let escape = part.get(..2).and_then(|digits| normalize_escapes(&format!("%{digits}")));
+        let escape = part
+            .get(..2)
+            .and_then(|digits| normalize_escapes(&format!("%{digits}")));
         let rest = if escape.is_some() { &part[2..] } else { part };
         decoded.extend([escape.as_deref().unwrap_or("%25"), rest]);
     }
@@ -178,7 +215,9 @@ fn decode_again(path: &str) -> String {
 
 fn merge_slashes(path: &str) -> String {
     let mut previous = None;
-    path.chars().filter(|character| previous.replace(*character) != Some('/') || *character != '/').collect()
+    path.chars()
+        .filter(|character| previous.replace(*character) != Some('/') || *character != '/')
+        .collect()
 }
 
 /// Implements RFC 3986, section 5.2.4.
@@ -245,7 +284,10 @@ mod tests {
     #[test]
     fn gives_up_on_too_many_readings() {
         let count = readings("//h/a;x/%2541/%2F/%5C/%3Bx//./a").len();
-        assert!((MAX_READINGS + 1..=2 * MAX_READINGS).contains(&count), "{count}");
+        assert!(
+            (MAX_READINGS + 1..=2 * MAX_READINGS).contains(&count),
+            "{count}"
+        );
     }
 
     #[test]

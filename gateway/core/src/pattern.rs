@@ -36,12 +36,18 @@ impl Patterns {
     /// Returns an instance that finds all errors, but compiles the empty expression in place of each valid one.
     /// Controllers validate all routes in each reconcile.
     pub(crate) fn for_validation() -> Patterns {
-        Patterns { only_checks: true, ..Patterns::default() }
+        Patterns {
+            only_checks: true,
+            ..Patterns::default()
+        }
     }
 
     /// Returns an instance that reuses the expressions of `previous`, until [`Self::finish`].
     pub(crate) fn reusing(previous: &Patterns) -> Patterns {
-        Patterns { reusable: previous.compiled.clone(), ..Patterns::default() }
+        Patterns {
+            reusable: previous.compiled.clone(),
+            ..Patterns::default()
+        }
     }
 
     /// Releases the expressions that only the previous configuration has.
@@ -61,7 +67,11 @@ impl Patterns {
             // Paths are ASCII. With Unicode, each `\w` would need tens of kilobytes.
             let mut builder = RegexBuilder::new(if self.only_checks { "" } else { pattern });
             builder.unicode(false).dfa_size_limit(CACHE_LIMIT);
-            Arc::new(builder.build().map_err(|_| RouteError::Regex(pattern.to_owned()))?)
+            Arc::new(
+                builder
+                    .build()
+                    .map_err(|_| RouteError::Regex(pattern.to_owned()))?,
+            )
         };
         self.compiled.insert(pattern.to_owned(), regex.clone());
         Ok(regex)
@@ -73,8 +83,13 @@ pub(crate) fn check(pattern: &str) -> Result<(), RouteError> {
     let mut translator = TranslatorBuilder::new().unicode(false).utf8(false).build();
     let tree = parse(pattern).filter(|tree| size(tree) <= MAX_SIZE);
     let translated = tree.and_then(|tree| translator.translate(pattern, &tree).ok());
-    let is_valid = translated.is_some_and(|it| it.properties().explicit_captures_len() <= MAX_GROUPS);
-    if is_valid { Ok(()) } else { Err(RouteError::Regex(pattern.to_owned())) }
+    let is_valid =
+        translated.is_some_and(|it| it.properties().explicit_captures_len() <= MAX_GROUPS);
+    if is_valid {
+        Ok(())
+    } else {
+        Err(RouteError::Regex(pattern.to_owned()))
+    }
 }
 
 /// Returns a measure of the time and memory that a node needs to compile a regular expression: 50, and about 1 for each
@@ -99,7 +114,9 @@ fn size(tree: &Ast) -> u64 {
         Ast::Group(group) => size(&group.ast).saturating_add(2 * u64::from(group.is_capturing())),
         Ast::Concat(concat) => sum(&concat.asts),
         Ast::Alternation(alternation) => sum(&alternation.asts).saturating_add(1),
-        Ast::ClassBracketed(class) => 1 + (class.span.end.offset - class.span.start.offset) as u64 / 16,
+        Ast::ClassBracketed(class) => {
+            1 + (class.span.end.offset - class.span.start.offset) as u64 / 16
+        }
         Ast::Repetition(repetition) => {
             let copies = match repetition.op.kind {
                 RepetitionKind::Range(
@@ -109,7 +126,9 @@ fn size(tree: &Ast) -> u64 {
                 ) => count.max(1),
                 _ => 1,
             };
-            size(&repetition.ast).saturating_add(1).saturating_mul(u64::from(copies))
+            size(&repetition.ast)
+                .saturating_add(1)
+                .saturating_mul(u64::from(copies))
         }
         _ => 1,
     }
@@ -118,7 +137,10 @@ fn size(tree: &Ast) -> u64 {
 /// Returns the text of an expression that is only plain text, followed by any number of `.*`.
 pub(crate) fn plain_start(pattern: &str) -> Option<&str> {
     let start = pattern.trim_end_matches(".*");
-    start.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_~".contains(&byte)).then_some(start)
+    start
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"/-_~".contains(&byte))
+        .then_some(start)
 }
 
 /// Translates an expression for decoded paths into one for their normal form, in which characters such as a space are
@@ -135,7 +157,11 @@ pub(crate) fn for_normal_path(pattern: &str) -> Result<String, RouteError> {
             (_, Some('s')) if depth == 0 => Some(' '),
             (_, Some(it)) => Some(it).filter(|it| *it != '%'),
             ('[', None) => {
-                is_negated = if depth == 0 { characters.peek() == Some(&'^') } else { is_negated };
+                is_negated = if depth == 0 {
+                    characters.peek() == Some(&'^')
+                } else {
+                    is_negated
+                };
                 depth += 1;
                 None
             }
@@ -194,7 +220,10 @@ mod tests {
     #[test]
     fn uses_of_an_expression_share_it() {
         let mut patterns = Patterns::default();
-        assert!(Arc::ptr_eq(&patterns.compile("a+").unwrap(), &patterns.compile("a+").unwrap()));
+        assert!(Arc::ptr_eq(
+            &patterns.compile("a+").unwrap(),
+            &patterns.compile("a+").unwrap()
+        ));
     }
 
     #[test]
@@ -213,7 +242,10 @@ mod tests {
         for (pattern, expected) in [
             ("/bü?ro 1", Some("/b(?:%C3%BC)?ro(?:%20)1")),
             (r"/a\[\s\.%20", Some(r"/a(?:%5B)(?:%20)\.%20")),
-            (r"^/(?P<a>[^ \]]{1,2}|[[:alpha:]]\d);$", Some(r"^/(?P<a>[^ \]]{1,2}|[[:alpha:]]\d);$")),
+            (
+                r"^/(?P<a>[^ \]]{1,2}|[[:alpha:]]\d);$",
+                Some(r"^/(?P<a>[^ \]]{1,2}|[[:alpha:]]\d);$"),
+            ),
             ("/[a-z ]", None),
         ] {
             assert_eq!(for_normal_path(pattern).ok().as_deref(), expected);

@@ -122,7 +122,12 @@ pub fn plan_request<'a>(
 
 impl<'a> Plan<'a> {
     fn new(client: IpAddr) -> Plan<'a> {
-        Plan { client, route: None, effects: Effects::default(), action: Err(Failure::NoRoute) }
+        Plan {
+            client,
+            route: None,
+            effects: Effects::default(),
+            action: Err(Failure::NoRoute),
+        }
     }
 
     /// Takes the check that the request waits for. Until [`Self::resume`] is called, the action is a failure.
@@ -137,7 +142,12 @@ impl<'a> Plan<'a> {
     }
 
     /// Runs the remaining filters of a request that has passed its check.
-    pub fn resume(&mut self, pending: Pending<'a>, request: &mut Parts, random: &mut impl FnMut() -> u64) {
+    pub fn resume(
+        &mut self,
+        pending: Pending<'a>,
+        request: &mut Parts,
+        random: &mut impl FnMut() -> u64,
+    ) {
         self.action = self.run(pending.cursor, pending.matched, request, random);
     }
 
@@ -149,29 +159,51 @@ impl<'a> Plan<'a> {
         random: &mut impl FnMut() -> u64,
     ) -> Result<Action<'a>, Failure> {
         let (host, sent) = message::normalize_request(request)?;
-        let host_name = message::host_name(&host).ok_or(Failure::BadRequest("the host is malformed"))?;
-        let scheme = if connection.tls.is_some() { "https" } else { "http" };
+        let host_name =
+            message::host_name(&host).ok_or(Failure::BadRequest("the host is malformed"))?;
+        let scheme = if connection.tls.is_some() {
+            "https"
+        } else {
+            "http"
+        };
 
         // Determine the client. Forwarding headers count only if a trusted proxy has sent them.
         let proxies = context.trusted_proxies;
         let port = connection.listener.port();
-        let trusted = proxies.sends_headers(connection.peer.address).then_some(&request.headers);
+        let trusted = proxies
+            .sends_headers(connection.peer.address)
+            .then_some(&request.headers);
         let is_forwarded_https = trusted.and_then(https_redirect::is_forwarded_https);
-        self.client = proxies.set_headers(&mut request.headers, &connection.peer, scheme, &host, port);
+        self.client =
+            proxies.set_headers(&mut request.headers, &connection.peer, scheme, &host, port);
 
         // ACME challenges are answered before any route is considered.
         if let Some(token) = request.uri.path().strip_prefix(ACME_PATH)
-            && let Some(authorization) = context.acme.http01.get(&*host_name).and_then(|it| it.get(token))
+            && let Some(authorization) = context
+                .acme
+                .http01
+                .get(&*host_name)
+                .and_then(|it| it.get(token))
         {
-            return Ok(Action::Respond(message::text_response(StatusCode::OK, authorization.clone())));
+            return Ok(Action::Respond(message::text_response(
+                StatusCode::OK,
+                authorization.clone(),
+            )));
         }
 
         // Select the route.
         let virtual_host = virtual_host(context.router, connection, &host_name)?;
-        let candidate = virtual_host.find(&host_name, request).ok_or(Failure::NoRoute)?;
+        let candidate = virtual_host
+            .find(&host_name, request)
+            .ok_or(Failure::NoRoute)?;
         let route: &'a Route = &candidate.route;
         self.route = Some(route);
-        let selection = Selection { host: virtual_host, host_name: &host_name, request, candidate };
+        let selection = Selection {
+            host: virtual_host,
+            host_name: &host_name,
+            request,
+            candidate,
+        };
         let sent = selection.uri_to_forward(&sent)?;
         let uri = std::mem::replace(&mut request.uri, sent.clone());
 
@@ -185,7 +217,8 @@ impl<'a> Plan<'a> {
 
         let matched = Matched {
             scheme,
-            forwarded_scheme: is_forwarded_https.map(|is_https| if is_https { "https" } else { "http" }),
+            forwarded_scheme: is_forwarded_https
+                .map(|is_https| if is_https { "https" } else { "http" }),
             host: Cow::Borrowed(&host),
             host_name,
             port,
@@ -193,7 +226,10 @@ impl<'a> Plan<'a> {
             sent,
             prefix_length: candidate.matcher.prefix_length(),
             client: self.client,
-            certificate: connection.tls.as_ref().and_then(|handshake| handshake.certificate.clone()),
+            certificate: connection
+                .tls
+                .as_ref()
+                .and_then(|handshake| handshake.certificate.clone()),
         };
 
         // Run the filters of the virtual host, then those of the route.
@@ -230,20 +266,33 @@ impl<'a> Plan<'a> {
                     Some(Stop::Respond(response)) => return Ok(Action::Respond(response)),
                     Some(Stop::Check(check)) => check,
                 };
-                return Ok(Action::Check(Box::new(Pending { check, cursor, matched: matched.into_owned() })));
+                return Ok(Action::Check(Box::new(Pending {
+                    check,
+                    cursor,
+                    matched: matched.into_owned(),
+                })));
             }
             if let Some(backend) = cursor.backend {
                 break backend;
             }
 
             // All filters of the route have passed. Select a backend, and continue with its filters.
-            if route.max_body_bytes.is_some_and(|limit| content_length(request).is_some_and(|it| it > limit))
+            if route
+                .max_body_bytes
+                .is_some_and(|limit| content_length(request).is_some_and(|it| it > limit))
             {
                 return Err(Failure::BodyTooLarge);
             }
-            if let Some(policy) = self.effects.session_policy.filter(|_| !cursor.is_auth_request) {
-                let session =
-                    policy.session(request, matched.client_scheme() == "https", (context.unix_time)());
+            if let Some(policy) = self
+                .effects
+                .session_policy
+                .filter(|_| !cursor.is_auth_request)
+            {
+                let session = policy.session(
+                    request,
+                    matched.client_scheme() == "https",
+                    (context.unix_time)(),
+                );
                 self.effects.session = Some(Box::new(session));
             }
             let backend = if cursor.is_auth_request {
@@ -258,8 +307,12 @@ impl<'a> Plan<'a> {
         };
 
         if request.uri.path() != matched.sent.path() {
-            let selection =
-                Selection { host: cursor.host, host_name: &matched.host_name, request, candidate };
+            let selection = Selection {
+                host: cursor.host,
+                host_name: &matched.host_name,
+                request,
+                candidate,
+            };
             selection.check_rewrite(matched.uri.path())?;
         }
 
@@ -270,7 +323,8 @@ impl<'a> Plan<'a> {
             .fallback_service
             .filter(|_| !cursor.is_auth_request && !context.is_available(service));
         let service = fallback.unwrap_or(service);
-        self.effects.select_endpoint(service, || context.endpoints(service));
+        self.effects
+            .select_endpoint(service, || context.endpoints(service));
         Ok(Action::Forward(service, route))
     }
 
@@ -283,12 +337,20 @@ impl<'a> Plan<'a> {
         random: &mut impl FnMut() -> u64,
     ) -> Option<&'a Backend> {
         let by_session = self.effects.session.as_ref().and_then(|session| {
-            let has_endpoint = |name: &str| session.endpoint(name, context.endpoints(name)).is_some();
-            route.backends.iter().find(|backend| backend.service.as_deref().is_some_and(has_endpoint))
+            let has_endpoint =
+                |name: &str| session.endpoint(name, context.endpoints(name)).is_some();
+            route
+                .backends
+                .iter()
+                .find(|backend| backend.service.as_deref().is_some_and(has_endpoint))
         });
 
-        let is_ready =
-            |backend: &&Backend| backend.service.as_deref().is_some_and(|it| context.is_available(it));
+        let is_ready = |backend: &&Backend| {
+            backend
+                .service
+                .as_deref()
+                .is_some_and(|it| context.is_available(it))
+        };
         by_session
             .or_else(|| route.canary_backend(request, random).filter(is_ready))
             .or_else(|| route.backend(random()))
@@ -299,12 +361,17 @@ impl<'a> Plan<'a> {
 
 impl<'a> Context<'a> {
     fn endpoints(&self, service: &str) -> &'a [SocketAddr] {
-        self.services.get(service).map(|service| service.endpoints.as_slice()).unwrap_or_default()
+        self.services
+            .get(service)
+            .map(|service| service.endpoints.as_slice())
+            .unwrap_or_default()
     }
 
     /// Whether a service has endpoints, or gets some for a request.
     fn is_available(&self, service: &str) -> bool {
-        self.services.get(service).is_some_and(|it| !it.endpoints.is_empty() || it.idle_service.is_some())
+        self.services
+            .get(service)
+            .is_some_and(|it| !it.endpoints.is_empty() || it.idle_service.is_some())
     }
 }
 
@@ -315,10 +382,17 @@ fn virtual_host<'a>(
     connection: &Connection,
     name: &str,
 ) -> Result<&'a VirtualHost, Failure> {
-    let host = router.listener(connection.listener).and_then(|it| it.host(name));
-    let host = host.filter(|host| host.admits(connection.peer.address)).ok_or(Failure::NoRoute)?;
+    let host = router
+        .listener(connection.listener)
+        .and_then(|it| it.host(name));
+    let host = host
+        .filter(|host| host.admits(connection.peer.address))
+        .ok_or(Failure::NoRoute)?;
 
-    let is_same = match (&connection.tls, host.tls.and_then(|index| router.server_tls.get(index))) {
+    let is_same = match (
+        &connection.tls,
+        host.tls.and_then(|index| router.server_tls.get(index)),
+    ) {
         (None, None) => true,
         (Some(handshake), Some(settings)) => {
             handshake.hostname == host.hostname
@@ -326,9 +400,19 @@ fn virtual_host<'a>(
         }
         _ => false,
     };
-    if is_same && host.is_http { Ok(host) } else { Err(Failure::Misdirected) }
+    if is_same && host.is_http {
+        Ok(host)
+    } else {
+        Err(Failure::Misdirected)
+    }
 }
 
 fn content_length(request: &Parts) -> Option<u64> {
-    request.headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+    request
+        .headers
+        .get(header::CONTENT_LENGTH)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
 }

@@ -46,8 +46,12 @@ fn parse_v1(bytes: &[u8]) -> Parsed {
         return Parsed::Complete(None);
     }
     match v1::Header::try_from(bytes).map(|header| header.addresses) {
-        Ok(v1::Addresses::Tcp4(addresses)) => Parsed::Complete(Some(addresses.source_address.into())),
-        Ok(v1::Addresses::Tcp6(addresses)) => Parsed::Complete(Some(addresses.source_address.into())),
+        Ok(v1::Addresses::Tcp4(addresses)) => {
+            Parsed::Complete(Some(addresses.source_address.into()))
+        }
+        Ok(v1::Addresses::Tcp6(addresses)) => {
+            Parsed::Complete(Some(addresses.source_address.into()))
+        }
         Ok(v1::Addresses::Unknown) => Parsed::Complete(None),
         Err(_) => Parsed::Invalid,
     }
@@ -64,8 +68,12 @@ fn parse_v2(bytes: &[u8]) -> Parsed {
     }
     match v2::Header::try_from(bytes.as_slice()) {
         Ok(header) => Parsed::Complete(match (header.protocol, header.addresses) {
-            (v2::Protocol::Stream, v2::Addresses::IPv4(addresses)) => Some(addresses.source_address.into()),
-            (v2::Protocol::Stream, v2::Addresses::IPv6(addresses)) => Some(addresses.source_address.into()),
+            (v2::Protocol::Stream, v2::Addresses::IPv4(addresses)) => {
+                Some(addresses.source_address.into())
+            }
+            (v2::Protocol::Stream, v2::Addresses::IPv6(addresses)) => {
+                Some(addresses.source_address.into())
+            }
             _ => None,
         }),
         Err(v2::ParseError::Incomplete(read)) => Parsed::Incomplete(V2_FIXED_LENGTH - read),
@@ -93,21 +101,45 @@ mod tests {
     fn reads_exactly_the_header() {
         let v2 = |rest: &[u8]| [v2::PROTOCOL_PREFIX, rest].concat();
         for (header, client) in [
-            (b"PROXY TCP4 192.0.2.1 10.0.0.1 50000 443\r\n".to_vec(), Some("192.0.2.1")),
-            (b"PROXY TCP4 192.0.2.1 10.0.0.1 50000 80\r\n".to_vec(), Some("192.0.2.1")),
-            (b"PROXY TCP6 2001:db8::1 ::1 1 2\r\n".to_vec(), Some("2001:db8::1")),
+            (
+                b"PROXY TCP4 192.0.2.1 10.0.0.1 50000 443\r\n".to_vec(),
+                Some("192.0.2.1"),
+            ),
+            (
+                b"PROXY TCP4 192.0.2.1 10.0.0.1 50000 80\r\n".to_vec(),
+                Some("192.0.2.1"),
+            ),
+            (
+                b"PROXY TCP6 2001:db8::1 ::1 1 2\r\n".to_vec(),
+                Some("2001:db8::1"),
+            ),
             (b"PROXY UNKNOWN\r\n".to_vec(), None),
             (b"PROXY UNKNOWN a b c d e\r\n".to_vec(), None),
             (b"PROXY UNKNOWN ::1 ::1 1 2\r\n".to_vec(), None),
-            (v2(&[0x21, 0x11, 0, 15, 192, 0, 2, 1, 10, 0, 0, 1, 0, 1, 0, 2, 4, 0, 0]), Some("192.0.2.1")),
+            (
+                v2(&[
+                    0x21, 0x11, 0, 15, 192, 0, 2, 1, 10, 0, 0, 1, 0, 1, 0, 2, 4, 0, 0,
+                ]),
+                Some("192.0.2.1"),
+            ),
             (v2(&[0x20, 0, 0, 0]), None),
             // LOCAL with an address family, without and with addresses; then UDP.
             (v2(&[0x20, 0x11, 0, 0]), None),
-            (v2(&[0x20, 0x11, 0, 12, 192, 0, 2, 1, 10, 0, 0, 1, 0, 1, 0, 2]), None),
-            (v2(&[0x21, 0x12, 0, 12, 192, 0, 2, 1, 10, 0, 0, 1, 0, 1, 0, 2]), None),
+            (
+                v2(&[0x20, 0x11, 0, 12, 192, 0, 2, 1, 10, 0, 0, 1, 0, 1, 0, 2]),
+                None,
+            ),
+            (
+                v2(&[0x21, 0x12, 0, 12, 192, 0, 2, 1, 10, 0, 0, 1, 0, 1, 0, 2]),
+                None,
+            ),
         ] {
             let expected = Parsed::Complete(client.map(|address| address.parse().unwrap()));
-            assert_eq!(read(&[&header[..], b"GET"].concat()), (expected, &b"GET"[..]), "{header:?}");
+            assert_eq!(
+                read(&[&header[..], b"GET"].concat()),
+                (expected, &b"GET"[..]),
+                "{header:?}"
+            );
         }
     }
 

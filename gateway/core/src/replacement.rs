@@ -21,14 +21,24 @@ pub struct Replacement {
 
 impl Replacement {
     /// Returns the state after a new configuration of the service. `None` if no request waits.
-    pub fn after(previous: Option<Replacement>, service: &Service, now: Duration) -> Option<Replacement> {
+    pub fn after(
+        previous: Option<Replacement>,
+        service: &Service,
+        now: Duration,
+    ) -> Option<Replacement> {
         let stopped = previous.filter(|it| it.is_stopped);
         if service.awaits_pod {
-            stopped.or(Some(Replacement { is_stopped: true, until: now + STOPPED_PERIOD }))
+            stopped.or(Some(Replacement {
+                is_stopped: true,
+                until: now + STOPPED_PERIOD,
+            }))
         } else if service.endpoints.is_empty() {
             None
         } else if stopped.is_some() {
-            Some(Replacement { is_stopped: false, until: now + STARTING_PERIOD })
+            Some(Replacement {
+                is_stopped: false,
+                until: now + STARTING_PERIOD,
+            })
         } else {
             previous.filter(|it| now < it.until)
         }
@@ -42,8 +52,14 @@ mod tests {
     #[test]
     fn each_replacement_holds_requests_for_a_limited_time() {
         let empty = Service::default();
-        let stopped = Service { awaits_pod: true, ..Service::default() };
-        let running = Service { endpoints: vec![([10, 1, 0, 1], 80).into()], ..Service::default() };
+        let stopped = Service {
+            awaits_pod: true,
+            ..Service::default()
+        };
+        let running = Service {
+            endpoints: vec![([10, 1, 0, 1], 80).into()],
+            ..Service::default()
+        };
         let mut state = None;
         for (second, service, expected) in [
             (0, &empty, None),

@@ -8,7 +8,11 @@ use crate::model::Retry;
 
 /// Delays before the retries that need no policy. The first goes to another endpoint at once; the others leave time for
 /// the configuration to follow a rollout.
-const DEFAULT_DELAYS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(50), Duration::from_millis(250)];
+const DEFAULT_DELAYS: [Duration; 3] = [
+    Duration::ZERO,
+    Duration::from_millis(50),
+    Duration::from_millis(250),
+];
 /// Maximum number of retries that a policy can ask for.
 const MAX_RETRIES: u32 = 10;
 
@@ -39,7 +43,12 @@ pub struct Retries<'a> {
 impl<'a> Retries<'a> {
     /// Creates the state for a request with this method.
     pub fn new(policy: Option<&'a Retry>, method: &Method) -> Retries<'a> {
-        Retries { policy, is_idempotent: method.is_idempotent(), by_policy: 0, by_default: 0 }
+        Retries {
+            policy,
+            is_idempotent: method.is_idempotent(),
+            by_policy: 0,
+            by_default: 0,
+        }
     }
 
     /// Returns whether an attempt that fails with [`Outcome::ReusedConnectionLost`] would be followed by another.
@@ -63,8 +72,11 @@ impl<'a> Retries<'a> {
         if outcome == Outcome::Response(StatusCode::LOOP_DETECTED) {
             return None;
         }
-        let policy = self.policy.filter(|policy| self.by_policy < policy.attempts.min(MAX_RETRIES))?;
-        if matches!(outcome, Outcome::Response(status) if !policy.codes.contains(&status.as_u16())) {
+        let policy = self
+            .policy
+            .filter(|policy| self.by_policy < policy.attempts.min(MAX_RETRIES))?;
+        if matches!(outcome, Outcome::Response(status) if !policy.codes.contains(&status.as_u16()))
+        {
             return None;
         }
         self.by_policy += 1;
@@ -80,25 +92,43 @@ mod tests {
     #[track_caller]
     fn check(policy: Option<&Retry>, method: Method, outcome: Outcome, expected: &[u128]) {
         let mut retries = Retries::new(policy, &method);
-        let delays: Vec<u128> =
-            std::iter::from_fn(|| retries.after(outcome)).map(|it| it.as_millis()).collect();
+        let delays: Vec<u128> = std::iter::from_fn(|| retries.after(outcome))
+            .map(|it| it.as_millis())
+            .collect();
         assert_eq!(delays, expected);
     }
 
     #[test]
     fn without_policy_no_request_has_its_effect_twice() {
         check(None, Method::POST, Outcome::NotProcessed, &[0, 50, 250]);
-        check(None, Method::GET, Outcome::ReusedConnectionLost, &[0, 50, 250]);
+        check(
+            None,
+            Method::GET,
+            Outcome::ReusedConnectionLost,
+            &[0, 50, 250],
+        );
         check(None, Method::POST, Outcome::ReusedConnectionLost, &[]);
         check(None, Method::GET, Outcome::Failed, &[]);
-        check(None, Method::GET, Outcome::Response(StatusCode::SERVICE_UNAVAILABLE), &[]);
+        check(
+            None,
+            Method::GET,
+            Outcome::Response(StatusCode::SERVICE_UNAVAILABLE),
+            &[],
+        );
     }
 
     #[test]
     fn policy_limits_attempts_and_doubles_the_delay() {
-        let policy = Retry { attempts: 3, codes: vec![500], backoff: Duration::from_millis(10) };
+        let policy = Retry {
+            attempts: 3,
+            codes: vec![500],
+            backoff: Duration::from_millis(10),
+        };
         let check = |outcome, expected| check(Some(&policy), Method::GET, outcome, expected);
-        check(Outcome::Response(StatusCode::INTERNAL_SERVER_ERROR), &[10, 20, 40]);
+        check(
+            Outcome::Response(StatusCode::INTERNAL_SERVER_ERROR),
+            &[10, 20, 40],
+        );
         check(Outcome::Response(StatusCode::SERVICE_UNAVAILABLE), &[]);
         check(Outcome::ReusedConnectionLost, &[10, 20, 40]);
         check(Outcome::Failed, &[10, 20, 40]);
@@ -106,7 +136,10 @@ mod tests {
 
     #[test]
     fn attempts_of_a_policy_are_bounded() {
-        let policy = Retry { attempts: u32::MAX, ..Retry::default() };
+        let policy = Retry {
+            attempts: u32::MAX,
+            ..Retry::default()
+        };
         check(Some(&policy), Method::GET, Outcome::Failed, &[0; 10]);
     }
 }

@@ -125,20 +125,41 @@ impl Router {
     pub fn reusing(config: &model::Config, previous: &Router) -> Router {
         let patterns = Patterns::reusing(&previous.patterns);
         let hostname_users = Arc::new(HostnameUsers::new(&config.hostname_users));
-        let node_addresses = config.other_node_addresses.iter().copied().chain(config.node_address).collect();
-        let mut router = Router { hostname_users, node_addresses, patterns, ..Router::default() };
-        let tables = config.route_tables.iter().map(|(name, routes)| (name, router.compile_table(routes)));
+        let node_addresses = config
+            .other_node_addresses
+            .iter()
+            .copied()
+            .chain(config.node_address)
+            .collect();
+        let mut router = Router {
+            hostname_users,
+            node_addresses,
+            patterns,
+            ..Router::default()
+        };
+        let tables = config
+            .route_tables
+            .iter()
+            .map(|(name, routes)| (name, router.compile_table(routes)));
         let tables: BTreeMap<_, _> = tables.collect();
         for listener in &config.listeners {
-            let ranges: Option<Vec<_>> =
-                listener.hosts.iter().map(|it| it.source_ranges.as_deref()).collect();
-            let mut compiled =
-                Listener { source_ranges: ranges.map(|all| all.concat()), ..Listener::default() };
+            let ranges: Option<Vec<_>> = listener
+                .hosts
+                .iter()
+                .map(|it| it.source_ranges.as_deref())
+                .collect();
+            let mut compiled = Listener {
+                source_ranges: ranges.map(|all| all.concat()),
+                ..Listener::default()
+            };
             for host in &listener.hosts {
                 compiled.uses_tls |= !matches!(host.protocol, Protocol::Http(_) | Protocol::Tcp(_));
-                compiled.relays |= !matches!(host.protocol, Protocol::Http(_) | Protocol::Https(..));
+                compiled.relays |=
+                    !matches!(host.protocol, Protocol::Http(_) | Protocol::Https(..));
                 let table = host.route_table.as_ref().and_then(|name| tables.get(name));
-                compiled.hosts.entry(&host.hostname, || router.compile_host(host, table));
+                compiled
+                    .hosts
+                    .entry(&host.hostname, || router.compile_host(host, table));
             }
             router.listeners.insert(listener.address, compiled);
         }
@@ -150,7 +171,9 @@ impl Router {
     pub fn listener(&self, address: SocketAddr) -> Option<&Listener> {
         self.listeners.get(&address).or_else(|| {
             let all = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port());
-            self.listeners.get(&all).filter(|_| self.node_addresses.contains(&address.ip()))
+            self.listeners
+                .get(&all)
+                .filter(|_| self.node_addresses.contains(&address.ip()))
         })
     }
 
@@ -158,7 +181,9 @@ impl Router {
     /// the gateway would relay it again.
     pub fn may_loop(&self, client: IpAddr, endpoint: SocketAddr) -> bool {
         self.node_addresses.contains(&client)
-            && self.listener(endpoint).is_some_and(|listener| listener.relays)
+            && self
+                .listener(endpoint)
+                .is_some_and(|listener| listener.relays)
     }
 
     fn compile_table(&mut self, routes: &[model::Route]) -> Arc<RouteTable> {
@@ -168,7 +193,11 @@ impl Router {
             canaries.entry(canary_key(route)).or_insert(route);
         }
         for route in routes.iter().filter(|route| route.canary.is_none()) {
-            let canary = if canaries.is_empty() { None } else { canaries.get(&canary_key(route)).copied() };
+            let canary = if canaries.is_empty() {
+                None
+            } else {
+                canaries.get(&canary_key(route)).copied()
+            };
             self.add_route(route, canary, &mut table);
         }
         for candidates in table.values_mut() {
@@ -178,16 +207,35 @@ impl Router {
         Arc::new(table)
     }
 
-    fn compile_host(&mut self, host: &model::VirtualHost, shared: Option<&Arc<RouteTable>>) -> VirtualHost {
+    fn compile_host(
+        &mut self,
+        host: &model::VirtualHost,
+        shared: Option<&Arc<RouteTable>>,
+    ) -> VirtualHost {
         let (is_http, candidates) = match &host.protocol {
-            Protocol::Http(routes) | Protocol::Https(_, routes) => {
-                (true, shared.cloned().unwrap_or_else(|| self.compile_table(routes)))
-            }
-            Protocol::TlsPassthrough(routes) | Protocol::TlsTerminate(_, routes) | Protocol::Tcp(routes) => {
-                let routes =
-                    routes.iter().cloned().map(|model::StreamRoute { name, hostnames, backends }| {
-                        model::Route { name, hostnames, backends, ..model::Route::default() }
-                    });
+            Protocol::Http(routes) | Protocol::Https(_, routes) => (
+                true,
+                shared
+                    .cloned()
+                    .unwrap_or_else(|| self.compile_table(routes)),
+            ),
+            Protocol::TlsPassthrough(routes)
+            | Protocol::TlsTerminate(_, routes)
+            | Protocol::Tcp(routes) => {
+                let routes = routes.iter().cloned().map(
+                    |model::StreamRoute {
+                         name,
+                         hostnames,
+                         backends,
+                     }| {
+                        model::Route {
+                            name,
+                            hostnames,
+                            backends,
+                            ..model::Route::default()
+                        }
+                    },
+                );
                 (false, self.compile_table(&Vec::from_iter(routes)))
             }
         };
@@ -196,9 +244,16 @@ impl Router {
         if let Protocol::Https(settings, _) | Protocol::TlsTerminate(settings, _) = &host.protocol {
             tls = Some(self.server_tls.len());
             self.server_tls.push(settings.clone());
-            if let Some(policy) = settings.client_validation.as_ref().and_then(|it| it.policy.clone()) {
-                filters = Filter::compile(&[model::Filter::ClientCertificate(policy)], &mut self.patterns)
-                    .unwrap_or_else(|error| vec![Filter::unavailable(&error.to_string())]);
+            if let Some(policy) = settings
+                .client_validation
+                .as_ref()
+                .and_then(|it| it.policy.clone())
+            {
+                filters = Filter::compile(
+                    &[model::Filter::ClientCertificate(policy)],
+                    &mut self.patterns,
+                )
+                .unwrap_or_else(|error| vec![Filter::unavailable(&error.to_string())]);
             }
         }
         VirtualHost {
@@ -225,15 +280,25 @@ impl Router {
             self.add_canary(&mut compiled, canary);
         }
         let compiled = Arc::new(compiled);
-        let is_exact = !route.hostnames.is_empty() && !route.hostnames.iter().any(|it| it.starts_with('*'));
-        let namespace: Option<Arc<str>> = namespace_in(&route.name).filter(|_| !is_exact).map(Arc::from);
+        let is_exact =
+            !route.hostnames.is_empty() && !route.hostnames.iter().any(|it| it.starts_with('*'));
+        let namespace: Option<Arc<str>> = namespace_in(&route.name)
+            .filter(|_| !is_exact)
+            .map(Arc::from);
         let all_requests = [Match::default()];
         let all_hosts = [String::new()];
-        for conditions in if route.matches.is_empty() { &all_requests[..] } else { &route.matches } {
-            let Some(matcher) = self.check(route, |it| Matcher::new(conditions, it)) else { continue };
+        for conditions in if route.matches.is_empty() {
+            &all_requests[..]
+        } else {
+            &route.matches
+        } {
+            let Some(matcher) = self.check(route, |it| Matcher::new(conditions, it)) else {
+                continue;
+            };
             let single_label_wildcard = route.single_label_wildcard;
             let is_protected = compiled.is_closed() || !compiled.protections.is_empty();
-            let lenient = is_protected.then(|| self.check(route, |it| Matcher::lenient(conditions, it)));
+            let lenient =
+                is_protected.then(|| self.check(route, |it| Matcher::lenient(conditions, it)));
             let candidate = Candidate {
                 matcher: Arc::new(matcher),
                 lenient_matcher: lenient.flatten().map(Arc::new),
@@ -243,7 +308,11 @@ impl Router {
                 is_default: route.matches.is_empty(),
                 namespace: namespace.clone(),
             };
-            for hostname in if route.hostnames.is_empty() { &all_hosts[..] } else { &route.hostnames } {
+            for hostname in if route.hostnames.is_empty() {
+                &all_hosts[..]
+            } else {
+                &route.hostnames
+            } {
                 candidates.entry(hostname, Vec::new).push(candidate.clone());
             }
         }
@@ -258,23 +327,41 @@ impl Router {
             cumulative_weight += u64::from(backend.weight);
             let filters = self.check(route, |it| Filter::compile(&backend.filters, it));
             let service = filters.as_ref().and(backend.service.clone());
-            backends.push(Backend { service, cumulative_weight, filters: filters.unwrap_or_default() });
+            backends.push(Backend {
+                service,
+                cumulative_weight,
+                filters: filters.unwrap_or_default(),
+            });
         }
         self.route_names.push(route.name.clone());
-        let all_filters = route.filters.iter().chain(route.backends.iter().flat_map(|it| &it.filters));
+        let all_filters = route
+            .filters
+            .iter()
+            .chain(route.backends.iter().flat_map(|it| &it.filters));
         Route {
             index: self.route_names.len() - 1,
             timeouts: Timeouts {
                 request: route.timeouts.request.filter(|timeout| !timeout.is_zero()),
-                backend_request: route.timeouts.backend_request.filter(|timeout| !timeout.is_zero()),
+                backend_request: route
+                    .timeouts
+                    .backend_request
+                    .filter(|timeout| !timeout.is_zero()),
                 read: route.timeouts.read.filter(|timeout| !timeout.is_zero()),
             },
             retry: route.retry.clone(),
             max_body_bytes: route.max_body_bytes,
             streams_requests: route.streams_requests,
             filters: filters.unwrap_or_default(),
-            protections: all_filters.filter(|filter| filter.is_protection()).cloned().collect(),
-            redirects: route.filters.iter().filter(|filter| filter.always_redirects()).cloned().collect(),
+            protections: all_filters
+                .filter(|filter| filter.is_protection())
+                .cloned()
+                .collect(),
+            redirects: route
+                .filters
+                .iter()
+                .filter(|filter| filter.always_redirects())
+                .cloned()
+                .collect(),
             backends,
             canary: None,
         }
@@ -282,8 +369,13 @@ impl Router {
 
     /// Adds the backend of a canary, unless the primary route is invalid, or has filters that this would avoid.
     fn add_canary(&mut self, primary: &mut Route, canary: &model::Route) {
-        let Some((conditions, backend)) = canary.canary.as_ref().zip(canary.backends.first()) else { return };
-        let Some(cumulative_weight) = primary.backends.last().map(|it| it.cumulative_weight) else { return };
+        let Some((conditions, backend)) = canary.canary.as_ref().zip(canary.backends.first())
+        else {
+            return;
+        };
+        let Some(cumulative_weight) = primary.backends.last().map(|it| it.cumulative_weight) else {
+            return;
+        };
         if primary.forwards()
             && primary.backends.iter().all(|it| it.filters.is_empty())
             && let Some(conditions) = self.check(canary, |it| Canary::new(conditions, it))
@@ -309,12 +401,18 @@ impl Router {
         compile: impl FnOnce(&mut Patterns) -> Result<T, RouteError>,
     ) -> Option<T> {
         let result = compile(&mut self.patterns);
-        result.map_err(|error| self.problems.insert(format!("{}: {error}", route.name))).ok()
+        result
+            .map_err(|error| self.problems.insert(format!("{}: {error}", route.name)))
+            .ok()
     }
 }
 
 fn is_in(ranges: Option<&[model::IpNet]>, client: IpAddr) -> bool {
-    ranges.is_none_or(|ranges| ranges.iter().any(|range| range.contains(&client.to_canonical())))
+    ranges.is_none_or(|ranges| {
+        ranges
+            .iter()
+            .any(|range| range.contains(&client.to_canonical()))
+    })
 }
 
 /// Returns the namespace in the name of a route, which is `KIND/NAMESPACE/NAME`.
@@ -324,17 +422,24 @@ fn namespace_in(name: &str) -> Option<&str> {
 
 /// Returns what a canary and its primary route have in common. Only the latter says whether a path is an expression.
 fn canary_key(route: &model::Route) -> impl Ord + use<'_> {
-    let paths = route.matches.iter().map(|conditions| match &conditions.path {
-        PathMatch::Exact(text) => (true, text),
-        PathMatch::Prefix(text)
-        | PathMatch::StartsWith(text)
-        | PathMatch::Regex(text)
-        | PathMatch::RegexPrefix(text)
-        | PathMatch::RegexAnywhere(text)
-        | PathMatch::GrpcMethod(text) => (false, text),
-    });
+    let paths = route
+        .matches
+        .iter()
+        .map(|conditions| match &conditions.path {
+            PathMatch::Exact(text) => (true, text),
+            PathMatch::Prefix(text)
+            | PathMatch::StartsWith(text)
+            | PathMatch::Regex(text)
+            | PathMatch::RegexPrefix(text)
+            | PathMatch::RegexAnywhere(text)
+            | PathMatch::GrpcMethod(text) => (false, text),
+        });
     // Kind and namespace.
-    (route.name.rsplit_once('/').map(|(owner, _)| owner), &route.hostnames, paths.collect::<Vec<_>>())
+    (
+        route.name.rsplit_once('/').map(|(owner, _)| owner),
+        &route.hostnames,
+        paths.collect::<Vec<_>>(),
+    )
 }
 
 // === impl Listener ===
@@ -347,7 +452,10 @@ impl Listener {
 
     /// Returns the virtual host for a lower-case server name or host, which can be empty.
     pub fn host(&self, name: &str) -> Option<&VirtualHost> {
-        self.hosts.matches(name).map(|(host, _)| host).find(|host| host.may_serve(name))
+        self.hosts
+            .matches(name)
+            .map(|(host, _)| host)
+            .find(|host| host.may_serve(name))
     }
 }
 
@@ -363,7 +471,10 @@ impl VirtualHost {
     fn may_serve(&self, name: &str) -> bool {
         *self.hostname == *name
             || self.users.is_empty()
-            || self.users.iter().any(|user| self.hostname_users.allows(name, user))
+            || self
+                .users
+                .iter()
+                .any(|user| self.hostname_users.allows(name, user))
     }
 
     /// Returns whether the routes of all namespaces may serve a name. A Gateway that gets a name only because its
@@ -375,12 +486,16 @@ impl VirtualHost {
 
     /// Returns whether its own filters allow relaying a whole connection of a client.
     pub fn admits_connection(&self, client: IpAddr) -> bool {
-        self.filters.iter().all(|filter| filter.admits_connection(client))
+        self.filters
+            .iter()
+            .all(|filter| filter.admits_connection(client))
     }
 
     /// Returns the route of a whole connection with this server name, which can be empty.
     pub fn stream_route(&self, server_name: &str) -> Option<&Route> {
-        self.candidates(server_name).next().map(|candidate| &*candidate.route)
+        self.candidates(server_name)
+            .next()
+            .map(|candidate| &*candidate.route)
     }
 
     /// Returns the match with the highest precedence for a normalized request.
@@ -389,17 +504,31 @@ impl VirtualHost {
     }
 
     /// Returns the match that a request would have with this path.
-    pub(crate) fn find_path(&self, host_name: &str, request: &Parts, path: &str) -> Option<&Candidate> {
-        self.candidates(host_name).find(|candidate| candidate.matcher.matches(request, path))
+    pub(crate) fn find_path(
+        &self,
+        host_name: &str,
+        request: &Parts,
+        path: &str,
+    ) -> Option<&Candidate> {
+        self.candidates(host_name)
+            .find(|candidate| candidate.matcher.matches(request, path))
     }
 
     /// Returns the matches for a host, the highest precedence first.
     pub(crate) fn candidates(&self, host_name: &str) -> impl Iterator<Item = &Candidate> {
-        let matching = self.candidates.matches(host_name).flat_map(|(candidates, has_several_labels)| {
-            candidates.iter().filter(move |it| !(has_several_labels && it.single_label_wildcard))
-        });
+        let matching =
+            self.candidates
+                .matches(host_name)
+                .flat_map(|(candidates, has_several_labels)| {
+                    candidates
+                        .iter()
+                        .filter(move |it| !(has_several_labels && it.single_label_wildcard))
+                });
         matching.filter(move |it| {
-            let namespace = it.namespace.as_deref().filter(|_| !self.serves_with_all_routes(host_name));
+            let namespace = it
+                .namespace
+                .as_deref()
+                .filter(|_| !self.serves_with_all_routes(host_name));
             namespace.is_none_or(|namespace| self.hostname_users.allows(host_name, namespace))
         })
     }
@@ -410,7 +539,9 @@ impl VirtualHost {
 impl Route {
     /// Returns the services of the valid backends.
     pub(crate) fn services(&self) -> impl Iterator<Item = &str> {
-        self.backends.iter().filter_map(|backend| backend.service.as_deref())
+        self.backends
+            .iter()
+            .filter_map(|backend| backend.service.as_deref())
     }
 
     pub(crate) fn has_service(&self, name: &str) -> bool {
@@ -434,13 +565,18 @@ impl Route {
         request: &Parts,
         random: &mut impl FnMut() -> u64,
     ) -> Option<&Backend> {
-        self.canary.as_ref().filter(|canary| canary.selects(request, random())).and(self.backends.last())
+        self.canary
+            .as_ref()
+            .filter(|canary| canary.selects(request, random()))
+            .and(self.backends.last())
     }
 
     /// Selects a backend by weight. `None` if none has a weight.
     pub fn backend(&self, random: u64) -> Option<&Backend> {
         let point = random.checked_rem(self.backends.last()?.cumulative_weight)?;
-        self.backends.iter().find(|backend| point < backend.cumulative_weight)
+        self.backends
+            .iter()
+            .find(|backend| point < backend.cumulative_weight)
     }
 }
 
@@ -449,6 +585,8 @@ impl Route {
 impl Backend {
     /// Returns whether the filters allow relaying a whole connection of a client.
     pub fn admits_connection(&self, client: IpAddr) -> bool {
-        self.filters.iter().all(|filter| filter.admits_connection(client))
+        self.filters
+            .iter()
+            .all(|filter| filter.admits_connection(client))
     }
 }

@@ -33,13 +33,18 @@ impl Selection<'_> {
         let needs_normal_form = path::has_parent_segment(sent.path())
             && (!route.protections.is_empty() || path::has_irregular_parent(sent.path()))
             || sent.path().starts_with("//")
-                && route.protections.iter().any(|it| matches!(it, Filter::ForwardAuth(_)));
+                && route
+                    .protections
+                    .iter()
+                    .any(|it| matches!(it, Filter::ForwardAuth(_)));
         if !route.forwards() || !needs_normal_form && self.is_unambiguous(sent.path()) {
             Ok(sent.clone())
         } else if sent.path() != normal.path() && self.is_unambiguous(normal.path()) {
             Ok(normal.clone())
         } else {
-            Err(Failure::BadRequest("a backend may understand the path as that of another route"))
+            Err(Failure::BadRequest(
+                "a backend may understand the path as that of another route",
+            ))
         }
     }
 
@@ -48,16 +53,31 @@ impl Selection<'_> {
         let rewritten = self.request.uri.path();
         // A rewrite can make `..` of a part of a segment: `/static../x` may become `/files/../x`.
         if path::has_parent_segment(rewritten) {
-            return Err(Failure::BadRequest("the rewritten path leads to a parent directory"));
+            return Err(Failure::BadRequest(
+                "the rewritten path leads to a parent directory",
+            ));
         }
         // It can also make a segment of such a part: without `/api`, `/apiadmin` is the same as `/api/admin`.
-        let kept = matched.bytes().rev().zip(rewritten.bytes().rev()).take_while(|(a, b)| a == b).count();
-        let Some((start, rest)) = matched.split_at_checked(matched.len() - kept) else { return Ok(()) };
+        let kept = matched
+            .bytes()
+            .rev()
+            .zip(rewritten.bytes().rev())
+            .take_while(|(a, b)| a == b)
+            .count();
+        let Some((start, rest)) = matched.split_at_checked(matched.len() - kept) else {
+            return Ok(());
+        };
         let is_split = !rest.is_empty()
             && !rest.starts_with('/')
             && rewritten.as_bytes()[..rewritten.len() - kept].ends_with(b"/");
-        if is_split && !all_readings(&format!("{start}/{rest}"), |it| !self.resembles_protected_route(it)) {
-            return Err(Failure::BadRequest("the rewritten path is that of another route"));
+        if is_split
+            && !all_readings(&format!("{start}/{rest}"), |it| {
+                !self.resembles_protected_route(it)
+            })
+        {
+            return Err(Failure::BadRequest(
+                "the rewritten path is that of another route",
+            ));
         }
         Ok(())
     }
@@ -66,18 +86,30 @@ impl Selection<'_> {
         if path::is_plain(path) {
             return !self.resembles_protected_route(path);
         }
-        all_readings(path, |it| self.is_treated_alike(it) && !self.resembles_protected_route(it))
+        all_readings(path, |it| {
+            self.is_treated_alike(it) && !self.resembles_protected_route(it)
+        })
     }
 
     /// Whether the route of a reading has the same backends as the selected one, and no further protection or redirect.
     fn is_treated_alike(&self, reading: &str) -> bool {
         let route = &self.candidate.route;
-        let other = self.host.find_path(self.host_name, self.request, reading).map(|it| &*it.route);
+        let other = self
+            .host
+            .find_path(self.host_name, self.request, reading)
+            .map(|it| &*it.route);
         // A route that names `%2F` or `;` in its own path exposes it on purpose.
-        let is_exposed = other.is_some_and(|other| route.services().all(|it| other.has_service(it)))
+        let is_exposed = other
+            .is_some_and(|other| route.services().all(|it| other.has_service(it)))
             || self.candidate.matcher.names_separator() && !path::has_parent_segment(reading);
-        let has_redirects = |other: &Route| other.redirects.iter().all(|it| route.redirects.contains(it));
-        is_exposed && other.is_none_or(|other| self.has_protections_of(other) && has_redirects(other))
+        let has_redirects = |other: &Route| {
+            other
+                .redirects
+                .iter()
+                .all(|it| route.redirects.contains(it))
+        };
+        is_exposed
+            && other.is_none_or(|other| self.has_protections_of(other) && has_redirects(other))
     }
 
     /// Whether a lenient backend may take a path for that of a route with a higher precedence and a further protection.
@@ -85,20 +117,28 @@ impl Selection<'_> {
     fn resembles_protected_route(&self, path: &str) -> bool {
         let mut folded = None;
         let candidates = self.host.candidates(self.host_name);
-        candidates.take_while(|other| !std::ptr::eq(*other, self.candidate)).any(|other| {
-            let Some(matcher) = &other.lenient_matcher else { return false };
-            let forms = folded.get_or_insert_with(|| {
-                let folded = path::fold(path);
-                [format!("{folded}/"), folded]
-            });
-            forms.iter().any(|form| matcher.matches(self.request, form))
-                && !self.has_protections_of(&other.route)
-        })
+        candidates
+            .take_while(|other| !std::ptr::eq(*other, self.candidate))
+            .any(|other| {
+                let Some(matcher) = &other.lenient_matcher else {
+                    return false;
+                };
+                let forms = folded.get_or_insert_with(|| {
+                    let folded = path::fold(path);
+                    [format!("{folded}/"), folded]
+                });
+                forms.iter().any(|form| matcher.matches(self.request, form))
+                    && !self.has_protections_of(&other.route)
+            })
     }
 
     fn has_protections_of(&self, other: &Route) -> bool {
         let route = &self.candidate.route;
-        !other.is_closed() && other.protections.iter().all(|it| route.protections.contains(it))
+        !other.is_closed()
+            && other
+                .protections
+                .iter()
+                .all(|it| route.protections.contains(it))
     }
 }
 

@@ -47,14 +47,20 @@ impl Watchdog {
     /// Checks a connection. `writes` counts parts of responses. `is_obsolete` says that the client should connect again.
     pub fn check(&mut self, requests: Progress, writes: Progress, is_obsolete: bool) -> Verdict {
         let is_idle = requests.started == self.requests.finished;
-        let is_stalled = writes.started > writes.finished && writes.finished == self.writes.finished;
+        let is_stalled =
+            writes.started > writes.finished && writes.finished == self.writes.finished;
         self.idle_checks = if is_idle { self.idle_checks + 1 } else { 0 };
-        self.stalled_checks = if is_stalled { self.stalled_checks + 1 } else { 0 };
+        self.stalled_checks = if is_stalled {
+            self.stalled_checks + 1
+        } else {
+            0
+        };
         (self.requests, self.writes) = (requests, writes);
         if self.stalled_checks >= MAX_STALLED_CHECKS || self.is_shutting_down && is_idle {
             return Verdict::Close;
         }
-        let should_end = is_obsolete || requests.started == 0 || self.idle_checks >= MAX_IDLE_CHECKS;
+        let should_end =
+            is_obsolete || requests.started == 0 || self.idle_checks >= MAX_IDLE_CHECKS;
         match should_end && !std::mem::replace(&mut self.is_shutting_down, true) {
             true => Verdict::ShutDown,
             false => Verdict::Keep,
@@ -72,8 +78,8 @@ mod tests {
         let mut watchdog = Watchdog::default();
         let mut verdicts = String::new();
         while verdicts.len() < 12 && !verdicts.ends_with('C') {
-            let [requests, writes] =
-                counters(verdicts.len() as u64).map(|(started, finished)| Progress { started, finished });
+            let [requests, writes] = counters(verdicts.len() as u64)
+                .map(|(started, finished)| Progress { started, finished });
             verdicts.push(match watchdog.check(requests, writes, is_obsolete) {
                 Verdict::Keep => '.',
                 Verdict::ShutDown => 'S',
@@ -92,7 +98,11 @@ mod tests {
 
     #[test]
     fn keeps_connections_that_work_or_wait_for_a_backend() {
-        check(false, |time| [(time + 1, time + 1), (time, time)], "............");
+        check(
+            false,
+            |time| [(time + 1, time + 1), (time, time)],
+            "............",
+        );
         check(false, |time| [(1, 0), (time + 1, time)], "............");
         check(false, |_| [(1, 0), (1, 1)], "............");
     }

@@ -31,8 +31,11 @@ impl IdleReports {
     /// [`supervise`](crate::supervise): a process that was replaced accepts no connection, but can have open streams.
     pub fn connect(state_dir: PathBuf, config: &Config) -> BoxFuture<'_, IdleReports> {
         Box::pin(async move {
-            let mut this =
-                IdleReports { state_dir, processes: watch::Sender::default(), tasks: JoinSet::new() };
+            let mut this = IdleReports {
+                state_dir,
+                processes: watch::Sender::default(),
+                tasks: JoinSet::new(),
+            };
             if !config.idle_services.is_empty() {
                 this.connect_to_others().await;
             }
@@ -77,14 +80,19 @@ impl IdleReports {
     async fn connect_to_others(&mut self) {
         while self.tasks.try_join_next().is_some() {}
         // The directory is created with the first process.
-        let Ok(dir) = SocketDir::open(&self.state_dir) else { return };
+        let Ok(dir) = SocketDir::open(&self.state_dir) else {
+            return;
+        };
         for (pid, channel) in dir.connect_all().await {
             let is_known = self.processes.borrow().contains_key(&pid);
-            let Some(channel) = channel.filter(|_| !is_known) else { continue };
+            let Some(channel) = channel.filter(|_| !is_known) else {
+                continue;
+            };
             let processes = self.processes.clone();
             processes.send_modify(|all| drop(all.insert(pid, None)));
             self.tasks.spawn(async move {
-                let record = |status| processes.send_modify(|all| drop(all.insert(pid, Some(status))));
+                let record =
+                    |status| processes.send_modify(|all| drop(all.insert(pid, Some(status))));
                 let error = follow(channel, record).await;
                 debug!(%error, pid, "a gateway process no longer reports idle Services");
                 processes.send_modify(|all| drop(all.remove(&pid)));
@@ -120,7 +128,11 @@ fn merge(config: &Config, processes: &BTreeMap<u32, Option<Status>>) -> (Reports
     // While one process replaces another, neither speaks for the node.
     let current = if let [only] = serving[..] { only } else { None };
     (
-        node_reports(current.cloned().unwrap_or_default(), &replaced, config.unrouted_idle_services()),
+        node_reports(
+            current.cloned().unwrap_or_default(),
+            &replaced,
+            config.unrouted_idle_services(),
+        ),
         current.is_some(),
     )
 }

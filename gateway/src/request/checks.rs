@@ -63,7 +63,10 @@ impl Checks<'_> {
         let address = self.exchange.client_address;
         match &pending.check {
             Check::Limit(limit) => {
-                let is_admitted = state.rate_limits.admit(limit, address, &mut self.exchange.in_flight);
+                let is_admitted =
+                    state
+                        .rate_limits
+                        .admit(limit, address, &mut self.exchange.in_flight);
                 Ok((!is_admitted).then(|| Refusal::Gateway(limit.refusal())))
             }
             Check::Password(password) => {
@@ -89,34 +92,56 @@ impl Checks<'_> {
                 _ => "the connection to it failed",
             })
         };
-        let resumed =
-            hold(self.client, self.snapshot, service, None, self.exchange).await.map_err(unavailable)?;
+        let resumed = hold(self.client, self.snapshot, service, None, self.exchange)
+            .await
+            .map_err(unavailable)?;
         let snapshot = resumed.as_deref().unwrap_or(self.snapshot);
         let forward = Forward {
             client: self.client,
             service,
-            upstream: snapshot.upstream(service).ok_or(Failure::NoEndpoints).map_err(unavailable)?,
+            upstream: snapshot
+                .upstream(service)
+                .ok_or(Failure::NoEndpoints)
+                .map_err(unavailable)?,
             preferred_endpoint: None,
-            timeouts: &Timeouts { backend_request: Some(AUTH_TIMEOUT), ..Timeouts::default() },
+            timeouts: &Timeouts {
+                backend_request: Some(AUTH_TIMEOUT),
+                ..Timeouts::default()
+            },
             retry: None,
             head: &head,
             body: &RequestBody::default(),
         };
-        let Received { mut response, lease, deadline } =
-            forward.send_with_retries(self.exchange).await.map_err(unavailable)?;
+        let Received {
+            mut response,
+            lease,
+            deadline,
+        } = forward
+            .send_with_retries(self.exchange)
+            .await
+            .map_err(unavailable)?;
         self.exchange.endpoint = None;
         message::remove_hop_by_hop(response.headers_mut());
-        let refusal =
-            match pending.auth_verdict(server, (response.status(), response.headers()), self.head, effects) {
-                Verdict::Allow => None,
-                Verdict::Respond(response) => Some(Refusal::Gateway(response)),
-                Verdict::Relay => {
-                    *response.version_mut() = Version::HTTP_11;
-                    let timeout = deadline.map(super::timer);
-                    let source = |body| Source::Backend { body, _lease: lease, timeout, read_timeout: None };
-                    return Ok(Some(Refusal::Relayed(Box::new(response.map(source)))));
-                }
-            };
+        let refusal = match pending.auth_verdict(
+            server,
+            (response.status(), response.headers()),
+            self.head,
+            effects,
+        ) {
+            Verdict::Allow => None,
+            Verdict::Respond(response) => Some(Refusal::Gateway(response)),
+            Verdict::Relay => {
+                *response.version_mut() = Version::HTTP_11;
+                let timeout = deadline.map(super::timer);
+                let source = |body| Source::Backend {
+                    body,
+                    _lease: lease,
+                    timeout,
+                    read_timeout: None,
+                };
+                return Ok(Some(Refusal::Relayed(Box::new(response.map(source)))));
+            }
+        };
         let mut body = Limited::new(response.into_body(), MAX_DISCARDED_BYTES);
         let discard = async { while let Some(Ok(_)) = body.frame().await {} };
         // After a timeout, the connection is closed instead of reused.

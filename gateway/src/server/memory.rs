@@ -65,7 +65,8 @@ impl MemoryLimit {
     }
 
     pub(super) fn measure_sockets(&self) {
-        self.sockets.store(socket_memory::total(), Ordering::Relaxed);
+        self.sockets
+            .store(socket_memory::total(), Ordering::Relaxed);
     }
 
     /// Measures the sockets, unless even those of the whole host would cause no pressure. Returns an upper bound of the
@@ -83,7 +84,10 @@ impl MemoryLimit {
     fn host_sockets(&self) -> Option<u64> {
         let mut buffer = [0; 512];
         let length = self.sockstat.read_at(&mut buffer, 0).ok()?;
-        let line = str::from_utf8(&buffer[..length]).ok()?.lines().find(|line| line.starts_with("TCP:"))?;
+        let line = str::from_utf8(&buffer[..length])
+            .ok()?
+            .lines()
+            .find(|line| line.starts_with("TCP:"))?;
         let pages: u64 = line.split_once(" mem ")?.1.parse().ok()?;
         Some(pages * self.page_size)
     }
@@ -92,7 +96,10 @@ impl MemoryLimit {
     fn resident(&self) -> u64 {
         let mut buffer = [0; 256];
         let length = self.statm.read_at(&mut buffer, 0).unwrap_or(0);
-        let fields = str::from_utf8(&buffer[..length]).unwrap_or_default().split(' ').skip(1);
+        let fields = str::from_utf8(&buffer[..length])
+            .unwrap_or_default()
+            .split(' ')
+            .skip(1);
         let mut pages = fields.map(|field| field.parse::<u64>().unwrap_or(0));
         let resident = pages.next().unwrap_or(0);
         let shared = pages.next().unwrap_or(0);
@@ -108,7 +115,9 @@ impl MemoryLimit {
         };
         let mut released_at = self.released_at.lock();
         let mut pressure = measure();
-        if pressure != Pressure::None && released_at.is_none_or(|time| time.elapsed() >= RELEASE_INTERVAL) {
+        if pressure != Pressure::None
+            && released_at.is_none_or(|time| time.elapsed() >= RELEASE_INTERVAL)
+        {
             // An idle allocator keeps the memory of closed connections, so the usage would never fall.
             (self.release_memory)();
             (pressure, *released_at) = (measure(), Some(Instant::now()));

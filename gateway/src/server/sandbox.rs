@@ -18,9 +18,12 @@ pub(super) fn enter(launch: &Launch) -> Result<(), ServeError> {
     setsid().map_err(failed("leave the session of the agent"))?;
     if let Some(path) = &launch.netns {
         let netns = File::open(path).map_err(failed("open the network namespace of the node"))?;
-        setns(netns, CloneFlags::CLONE_NEWNET).map_err(failed("enter the network namespace of the node"))?;
+        setns(netns, CloneFlags::CLONE_NEWNET)
+            .map_err(failed("enter the network namespace of the node"))?;
     }
 
     let entered = hostnet::sandbox::enter(&SocketDir::path(&launch.state_dir), USER_ID);
-    entered.map_err(io::Error::other).map_err(failed("give up its privileges"))
+    entered
+        .map_err(io::Error::other)
+        .map_err(failed("give up its privileges"))
 }

@@ -38,14 +38,29 @@ pub(super) struct Adopted {
 
 impl Process {
     fn new(pid: u32, channel: Channel, dir: Arc<SocketDir>) -> io::Result<Process> {
-        let id = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
-        Ok(Process { pid, pidfd: pidfd_open(id, PidfdFlags::empty())?, channel, dir })
+        let id = i32::try_from(pid)
+            .ok()
+            .and_then(Pid::from_raw)
+            .ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(Process {
+            pid,
+            pidfd: pidfd_open(id, PidfdFlags::empty())?,
+            channel,
+            dir,
+        })
     }
 
     /// Starts a process. It exits if this handle is dropped before the first configuration. A failure is logged,
     /// except after `shutdown`: a node that stops kills the process together with its containers.
-    pub(super) async fn start(settings: &Settings, shutdown: CancellationToken) -> io::Result<Process> {
-        DirBuilder::new().recursive(true).mode(0o700).create(SocketDir::path(&settings.state_dir)).await?;
+    pub(super) async fn start(
+        settings: &Settings,
+        shutdown: CancellationToken,
+    ) -> io::Result<Process> {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(SocketDir::path(&settings.state_dir))
+            .await?;
         let dir = Arc::new(SocketDir::open(&settings.state_dir)?);
         let (ours, theirs) = UnixStream::pair()?;
         let access_log = access_log(settings).await?;
@@ -57,7 +72,11 @@ impl Process {
             .stdin(OwnedFd::from(theirs.into_std()?))
             .stdout(access_log)
             .spawn()?;
-        let process = Process::new(child.id().ok_or(io::ErrorKind::NotFound)?, Channel(ours), dir)?;
+        let process = Process::new(
+            child.id().ok_or(io::ErrorKind::NotFound)?,
+            Channel(ours),
+            dir,
+        )?;
         tokio::spawn(async move {
             if let Ok(status) = child.wait().await
                 && !status.success()
@@ -72,7 +91,9 @@ impl Process {
             Ok(()) => Ok(process),
             Err(error) => {
                 process.kill();
-                Err(io::Error::other(format!("cannot move it to its cgroup: {error}")))
+                Err(io::Error::other(format!(
+                    "cannot move it to its cgroup: {error}"
+                )))
             }
         }
     }
@@ -80,10 +101,14 @@ impl Process {
     /// Connects to the running processes of this node. Kills those that do not reply, which frees their ports.
     pub(super) async fn adopt_all(settings: &Settings) -> Vec<Adopted> {
         // The directory is created with the first process.
-        let Ok(dir) = SocketDir::open(&settings.state_dir).map(Arc::new) else { return Vec::new() };
+        let Ok(dir) = SocketDir::open(&settings.state_dir).map(Arc::new) else {
+            return Vec::new();
+        };
         let mut adopted = Vec::new();
         for (pid, channel) in dir.connect_all().await {
-            let Some(Ok(mut process)) = channel.map(|channel| Process::new(pid, channel, dir.clone())) else {
+            let Some(Ok(mut process)) =
+                channel.map(|channel| Process::new(pid, channel, dir.clone()))
+            else {
                 dir.remove(pid);
                 continue;
             };
@@ -92,7 +117,11 @@ impl Process {
                     // A process without sockets was never configured, and is about to exit.
                     let is_current =
                         !sockets.is_empty() && argument(settings).is_ok_and(|ours| ours == theirs);
-                    adopted.push(Adopted { process, sockets, is_current });
+                    adopted.push(Adopted {
+                        process,
+                        sockets,
+                        is_current,
+                    });
                 }
                 Err(error) => {
                     warn!(%error, pid, "cannot take over the gateway process, killing it");
@@ -109,7 +138,11 @@ impl Process {
         config: Arc<Config>,
         sockets: &[BorrowedFd<'_>],
     ) -> io::Result<Process> {
-        match self.channel.call(&Command::Configure(config), sockets).await {
+        match self
+            .channel
+            .call(&Command::Configure(config), sockets)
+            .await
+        {
             Ok(_) => Ok(self),
             Err(error) => {
                 self.kill();
@@ -120,7 +153,11 @@ impl Process {
 
     /// Returns when the process accepts no more connections. It exits after the last one, or after `timeout`.
     pub(super) async fn drain(mut self, timeout: Duration) {
-        match self.channel.call(&Command::Drain(timeout.as_secs()), &[]).await {
+        match self
+            .channel
+            .call(&Command::Drain(timeout.as_secs()), &[])
+            .await
+        {
             Ok(_) => self.dir.remove(self.pid),
             Err(_) => self.kill(),
         }
@@ -140,14 +177,27 @@ fn argument(settings: &Settings) -> io::Result<String> {
         state_dir: settings.state_dir.clone(),
         netns: settings.netns.clone(),
         options: settings.options.clone(),
-        executable_id: format!("{}-{}-{}", executable.dev(), executable.ino(), executable.mtime()),
+        executable_id: format!(
+            "{}-{}-{}",
+            executable.dev(),
+            executable.ino(),
+            executable.mtime()
+        ),
     })?)
 }
 
 /// Opens the access log, which is the stdout of the process.
 async fn access_log(settings: &Settings) -> io::Result<Stdio> {
-    let Some(path) = &settings.options.access_log else { return Ok(Stdio::null()) };
-    let file = File::options().append(true).create(true).mode(0o600).open(path).await;
-    let file = file.map_err(|error| io::Error::other(format!("cannot open {}: {error}", path.display())))?;
+    let Some(path) = &settings.options.access_log else {
+        return Ok(Stdio::null());
+    };
+    let file = File::options()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(path)
+        .await;
+    let file =
+        file.map_err(|error| io::Error::other(format!("cannot open {}: {error}", path.display())))?;
     Ok(file.into_std().await.into())
 }

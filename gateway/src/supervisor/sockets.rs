@@ -24,15 +24,22 @@ pub(super) struct Sockets {
 
 impl Sockets {
     pub(super) fn new(netns: Option<PathBuf>) -> Sockets {
-        Sockets { netns, bound: BTreeMap::new(), failed: BTreeMap::new() }
+        Sockets {
+            netns,
+            bound: BTreeMap::new(),
+            failed: BTreeMap::new(),
+        }
     }
 
     /// Adds the sockets of a running gateway process.
     pub(super) fn adopt(&mut self, sockets: Vec<TcpListener>) {
-        let listening = sockets.into_iter().filter(|socket| sockopt::socket_acceptconn(socket) == Ok(true));
+        let listening = sockets
+            .into_iter()
+            .filter(|socket| sockopt::socket_acceptconn(socket) == Ok(true));
         // A previous version may have set other options. If this fails, they stay.
         let listening = listening.inspect(|socket| drop(tcp::set_options(socket)));
-        self.bound.extend(listening.filter_map(|socket| Some((socket.local_addr().ok()?, socket))));
+        self.bound
+            .extend(listening.filter_map(|socket| Some((socket.local_addr().ok()?, socket))));
     }
 
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
@@ -44,7 +51,10 @@ impl Sockets {
     }
 
     /// Binds the missing addresses, and closes the sockets of all others. Returns why addresses could not be bound.
-    pub(super) async fn update(&mut self, addresses: BTreeSet<SocketAddr>) -> BTreeMap<SocketAddr, String> {
+    pub(super) async fn update(
+        &mut self,
+        addresses: BTreeSet<SocketAddr>,
+    ) -> BTreeMap<SocketAddr, String> {
         let mut previous = std::mem::take(&mut self.failed);
         for &address in &addresses {
             if self.bound.contains_key(&address) {
@@ -53,7 +63,10 @@ impl Sockets {
             match self.bind(address) {
                 Ok(socket) => drop(self.bound.insert(address, socket)),
                 Err(error) => {
-                    let failure = match previous.remove(&address).filter(|(kind, _)| *kind == error.kind()) {
+                    let failure = match previous
+                        .remove(&address)
+                        .filter(|(kind, _)| *kind == error.kind())
+                    {
                         Some(known) => known,
                         None => (error.kind(), self.explain(address, &error).await),
                     };
@@ -62,11 +75,18 @@ impl Sockets {
             }
         }
         self.bound.retain(|address, _| addresses.contains(address));
-        self.failed.iter().map(|(address, (_, reason))| (*address, reason.clone())).collect()
+        self.failed
+            .iter()
+            .map(|(address, (_, reason))| (*address, reason.clone()))
+            .collect()
     }
 
     fn bind(&self, address: SocketAddr) -> io::Result<TcpListener> {
-        let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+        let family = if address.is_ipv4() {
+            AddressFamily::INET
+        } else {
+            AddressFamily::INET6
+        };
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let create = || rustix::net::socket_with(family, SocketType::STREAM, flags, None);
         let socket = TcpListener::from(netns::run_in(self.netns.as_deref(), create)??);
@@ -82,16 +102,23 @@ impl Sockets {
             (other.port(), other.is_ipv4()) == (address.port(), address.is_ipv4())
                 && (other.ip().is_unspecified() || address.ip().is_unspecified())
         };
-        let mut sharing: Vec<_> =
-            self.bound.iter().filter(|(other, _)| overlaps(other)).map(|(_, it)| it).collect();
+        let mut sharing: Vec<_> = self
+            .bound
+            .iter()
+            .filter(|(other, _)| overlaps(other))
+            .map(|(_, it)| it)
+            .collect();
         if !sharing.is_empty() {
             sharing.push(&socket);
         }
-        let share =
-            |value| sharing.iter().try_for_each(|socket| sockopt::set_socket_reuseport(socket, value));
+        let share = |value| {
+            sharing
+                .iter()
+                .try_for_each(|socket| sockopt::set_socket_reuseport(socket, value))
+        };
         share(true)?;
-        let listening =
-            rustix::net::bind(&socket, &address).and_then(|()| rustix::net::listen(&socket, BACKLOG));
+        let listening = rustix::net::bind(&socket, &address)
+            .and_then(|()| rustix::net::listen(&socket, BACKLOG));
         share(false)?;
         listening?;
         Ok(socket)
@@ -102,11 +129,15 @@ impl Sockets {
             return error.to_string();
         }
         let netns = self.netns.clone();
-        let owner =
-            tokio::task::spawn_blocking(move || port_owner::find(netns.as_deref(), Transport::Tcp, address));
+        let owner = tokio::task::spawn_blocking(move || {
+            port_owner::find(netns.as_deref(), Transport::Tcp, address)
+        });
         // Error ignored: the name of the program only adds detail to the message.
-        let owner =
-            owner.await.ok().flatten().map_or("another program".to_owned(), |owner| owner.to_string());
+        let owner = owner
+            .await
+            .ok()
+            .flatten()
+            .map_or("another program".to_owned(), |owner| owner.to_string());
         format!("the port is in use by {owner}; stop that program, or choose another port")
     }
 }

@@ -36,15 +36,26 @@ impl Connector {
     /// `key` is that of the client certificate, if the settings name a valid one.
     pub(crate) fn new(settings: &BackendTls, key: Option<Arc<CertifiedKey>>) -> Connector {
         let compile = || {
-            let roots = if settings.skip_verification { None } else { Some(load_roots(&settings.ca_pem)?) };
-            let verifier = Verifier { roots, subject_alt_names: settings.subject_alt_names.clone() };
+            let roots = if settings.skip_verification {
+                None
+            } else {
+                Some(load_roots(&settings.ca_pem)?)
+            };
+            let verifier = Verifier {
+                roots,
+                subject_alt_names: settings.subject_alt_names.clone(),
+            };
             let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
                 .with_safe_default_protocol_versions()?
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(verifier));
             let mut config = match (key, &settings.client_certificate) {
-                (Some(key), _) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
-                (None, Some(name)) => return Err(format!("the client certificate {name} is unusable").into()),
+                (Some(key), _) => {
+                    builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
+                }
+                (None, Some(name)) => {
+                    return Err(format!("the client certificate {name} is unusable").into());
+                }
                 (None, None) => builder.with_no_client_auth(),
             };
             // Sessions are stored by server name, which all endpoints have in common.
@@ -66,8 +77,11 @@ impl Connector {
         stream: TcpStream,
         alpn: Option<&[u8]>,
     ) -> io::Result<TlsStream<TcpStream>> {
-        let invalid =
-            |error| io::Error::other(format!("the TLS settings of the service are invalid: {error}"));
+        let invalid = |error| {
+            io::Error::other(format!(
+                "the TLS settings of the service are invalid: {error}"
+            ))
+        };
         let (connector, name) = self.0.as_ref().map_err(invalid)?;
         connector
             .with_alpn(alpn.into_iter().map(<[u8]>::to_vec).collect())
@@ -87,12 +101,15 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
+        let Some(roots) = &self.roots else {
+            return Ok(ServerCertVerified::assertion());
+        };
         let parsed = ParsedCertificate::try_from(end_entity)?;
         let algorithms = PROVIDER.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)?;
         let has_name = |name: &String| {
-            ServerName::try_from(name.as_str()).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
+            ServerName::try_from(name.as_str())
+                .is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
                 || has_literal_name(end_entity, name)
         };
         if self.subject_alt_names.is_empty() {
@@ -108,8 +125,12 @@ impl ServerCertVerifier for Verifier {
 
 /// Whether a certificate has exactly this URI or DNS name, which can be a wildcard.
 fn has_literal_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
-    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return false };
-    let Ok(Some(extension)) = certificate.subject_alternative_name() else { return false };
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else {
+        return false;
+    };
+    let Ok(Some(extension)) = certificate.subject_alternative_name() else {
+        return false;
+    };
     let mut names = extension.value.general_names.iter();
     names.any(|found| matches!(found, GeneralName::URI(text) | GeneralName::DNSName(text) if *text == name))
 }

@@ -36,9 +36,14 @@ impl Verifier {
         if lists.is_empty() && !policy.crl_pem.trim().is_empty() {
             return Err("the certificate revocation list is not valid PEM".into());
         }
-        let builder =
-            WebPkiClientVerifier::builder_with_provider(load_roots(&policy.ca_pem)?, PROVIDER.clone());
-        let chain = builder.with_crls(lists).enforce_revocation_expiration().build()?;
+        let builder = WebPkiClientVerifier::builder_with_provider(
+            load_roots(&policy.ca_pem)?,
+            PROVIDER.clone(),
+        );
+        let chain = builder
+            .with_crls(lists)
+            .enforce_revocation_expiration()
+            .build()?;
         Ok(Verifier {
             validation,
             chain,
@@ -50,26 +55,44 @@ impl Verifier {
     pub(crate) fn verify(&self, chain: &[CertificateDer<'_>]) -> Option<Arc<PeerCertificate>> {
         let (certificate, intermediates) = chain.split_first()?;
         // Further certificates are no error, because clients often send that of the CA too.
-        let intermediates = intermediates.get(..self.max_intermediates).unwrap_or(intermediates);
+        let intermediates = intermediates
+            .get(..self.max_intermediates)
+            .unwrap_or(intermediates);
         // Error ignored: only the names are then empty; the chain is verified below.
         let parsed = x509_parser::parse_x509_certificate(certificate).ok();
-        let names = parsed.map(|(_, it)| (distinguished_name(it.subject()), distinguished_name(it.issuer())));
+        let names = parsed.map(|(_, it)| {
+            (
+                distinguished_name(it.subject()),
+                distinguished_name(it.issuer()),
+            )
+        });
         let (subject, issuer) = names.unwrap_or_default();
-        let lines: Vec<_> = certificate.chunks(PEM_LINE_BYTES).map(|line| STANDARD.encode(line)).collect();
+        let lines: Vec<_> = certificate
+            .chunks(PEM_LINE_BYTES)
+            .map(|line| STANDARD.encode(line))
+            .collect();
         Some(Arc::new(PeerCertificate {
             validation: self.validation.clone(),
-            is_valid: self.chain.verify_client_cert(certificate, intermediates, UnixTime::now()).is_ok(),
+            is_valid: self
+                .chain
+                .verify_client_cert(certificate, intermediates, UnixTime::now())
+                .is_ok(),
             subject,
             issuer,
-            pem: format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")),
+            pem: format!(
+                "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+                lines.join("\n")
+            ),
         }))
     }
 }
 
 /// Returns a name in the form of RFC 2253, with only printable ASCII characters.
 fn distinguished_name(name: &X509Name<'_>) -> String {
-    let mut parts: Vec<_> =
-        name.iter_rdn().map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
+    let mut parts: Vec<_> = name
+        .iter_rdn()
+        .map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+"))
+        .collect();
     parts.reverse();
     parts.join(",")
 }
@@ -84,7 +107,9 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     text.push('=');
     for &byte in attribute.as_slice() {
         match byte {
-            b',' | b'+' | b'"' | b'\\' | b'<' | b'>' | b';' => text.extend(['\\', char::from(byte)]),
+            b',' | b'+' | b'"' | b'\\' | b'<' | b'>' | b';' => {
+                text.extend(['\\', char::from(byte)])
+            }
             b' '..=b'~' => text.push(char::from(byte)),
             _ => text.push_str(&format!("\\{byte:02X}")),
         }

@@ -8,7 +8,8 @@ use rustls::crypto::ring::Ticketer;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{
-    ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
+    ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert,
+    WebPkiClientVerifier,
 };
 use rustls::sign::CertifiedKey;
 use rustls::{DistinguishedName, Error, ServerConfig};
@@ -49,8 +50,9 @@ impl Terminator {
         let mut http = stream.clone();
         http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
         let client_validation = validation.cloned().map(Arc::new);
-        let verifier =
-            client_validation.as_ref().and_then(|it| Some(Verifier::new(it.clone(), it.policy.as_ref()?)));
+        let verifier = client_validation
+            .as_ref()
+            .and_then(|it| Some(Verifier::new(it.clone(), it.policy.as_ref()?)));
         Ok(Terminator {
             http: Arc::new(http),
             stream: Arc::new(stream),
@@ -75,10 +77,11 @@ fn server_config(
         Some(validation) if validation.insecure_fallback || validation.policy.is_some() => {
             Arc::new(InsecureFallback(load_roots(&validation.ca_pem)?.subjects()))
         }
-        Some(validation) => {
-            WebPkiClientVerifier::builder_with_provider(load_roots(&validation.ca_pem)?, PROVIDER.clone())
-                .build()?
-        }
+        Some(validation) => WebPkiClientVerifier::builder_with_provider(
+            load_roots(&validation.ca_pem)?,
+            PROVIDER.clone(),
+        )
+        .build()?,
         None => WebPkiClientVerifier::no_client_auth(),
     };
     let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
@@ -93,8 +96,10 @@ fn server_config(
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let name =
-            hello.server_name().filter(|_| self.0.len() > 1).and_then(|it| ServerName::try_from(it).ok());
+        let name = hello
+            .server_name()
+            .filter(|_| self.0.len() > 1)
+            .and_then(|it| ServerName::try_from(it).ok());
         let is_valid = |key: &CertifiedKey, name: &ServerName<'_>| {
             verify_server_name(&ParsedCertificate::try_from(key.end_entity_cert()?)?, name)
         };

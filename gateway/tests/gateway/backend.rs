@@ -54,7 +54,11 @@ impl Backend {
                 });
             }
         });
-        Backend { address, log, _task: AbortOnDropHandle::new(task) }
+        Backend {
+            address,
+            log,
+            _task: AbortOnDropHandle::new(task),
+        }
     }
 
     /// Returns `METHOD PATH BODY` of each complete request so far.
@@ -70,7 +74,10 @@ async fn serve(
 ) -> Option<()> {
     let service = service_fn(move |request| respond(request, number, log.clone()));
     let builder = auto::Builder::new(TokioExecutor::new());
-    builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await.ok()
+    builder
+        .serve_connection_with_upgrades(TokioIo::new(stream), service)
+        .await
+        .ok()
 }
 
 /// Responds with the line in the log, the headers of the request as `echo-NAME`, and the number of the connection.
@@ -79,7 +86,11 @@ async fn respond(
     number: u32,
     log: Log,
 ) -> Result<Response<Body>, hyper::Error> {
-    let full = |text: String| Full::from(text).map_err(|never: Infallible| match never {}).boxed_unsync();
+    let full = |text: String| {
+        Full::from(text)
+            .map_err(|never: Infallible| match never {})
+            .boxed_unsync()
+    };
     let mut response = Response::builder().header("backend-connection", number);
     for (name, value) in request.headers() {
         response = response.header(format!("echo-{name}"), value);
@@ -91,7 +102,10 @@ async fn respond(
             let (mut reader, mut writer) = tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
             tokio::io::copy(&mut reader, &mut writer).await
         });
-        let response = response.status(101).header("connection", "upgrade").header("upgrade", "websocket");
+        let response = response
+            .status(101)
+            .header("connection", "upgrade")
+            .header("upgrade", "websocket");
         return Ok(response.body(full(String::new())).unwrap());
     }
     if path == "/early" {
@@ -99,8 +113,12 @@ async fn respond(
         return Ok(response.body(full(String::new())).unwrap());
     }
     if path == "/stream" {
-        let trailers = [("grpc-status".parse().unwrap(), 0.into())].into_iter().collect();
-        let body = request.into_body().with_trailers(async { Some(Ok(trailers)) });
+        let trailers = [("grpc-status".parse().unwrap(), 0.into())]
+            .into_iter()
+            .collect();
+        let body = request
+            .into_body()
+            .with_trailers(async { Some(Ok(trailers)) });
         return Ok(response.body(body.boxed_unsync()).unwrap());
     }
     let method = request.method().clone();
@@ -114,15 +132,18 @@ async fn respond(
     let body = match path.as_str() {
         "/hang" => std::future::pending().await,
         // `map_frame` hides the length, so the gateway has to wait for the end.
-        "/hang-in-body" => {
-            full(line).with_trailers(std::future::pending()).map_frame(|frame| frame).boxed_unsync()
-        }
+        "/hang-in-body" => full(line)
+            .with_trailers(std::future::pending())
+            .map_frame(|frame| frame)
+            .boxed_unsync(),
         _ => full(line),
     };
     let response = match path.as_str() {
         "/fail" => response.status(500),
         "/fail-once" if is_first => response.status(500),
-        "/loop" => response.status(302).header("location", "http://a.test/loop"),
+        "/loop" => response
+            .status(302)
+            .header("location", "http://a.test/loop"),
         _ => response,
     };
     Ok(response.body(body).unwrap())

@@ -26,12 +26,31 @@ pub async fn thousand_stalled_downloads_stay_within_a_small_limit() {
 /// Returns the number of evicted connections.
 async fn check(limit: u64) -> u64 {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )
+    .unwrap();
     let backend = Backend::start().await;
     let videos = serve_videos();
-    let matches = vec![Match { path: PathMatch::Prefix("/video".into()), ..Match::default() }];
-    let routes = vec![route("web"), Route { matches, ..route("videos") }];
-    let mut both = config(vec![("", Protocol::Http(routes))], service(&[backend.address]));
+    let matches = vec![Match {
+        path: PathMatch::Prefix("/video".into()),
+        ..Match::default()
+    }];
+    let routes = vec![
+        route("web"),
+        Route {
+            matches,
+            ..route("videos")
+        },
+    ];
+    let mut both = config(
+        vec![("", Protocol::Http(routes))],
+        service(&[backend.address]),
+    );
     both.services.insert("videos".into(), service(&[videos]));
     let mut gateway = Gateway::new(both);
     gateway.options.memory_limit = limit;
@@ -64,7 +83,11 @@ async fn check(limit: u64) -> u64 {
     websocket.assert_works().await;
     let evicted = gateway.metric("evicted_connections_total").await.unwrap();
     let refused = gateway.metric("refused_connections_total").await.unwrap();
-    println!("peak {} of {} MiB; {evicted} closed, {refused} refused", peak.get() >> 20, limit >> 20);
+    println!(
+        "peak {} of {} MiB; {evicted} closed, {refused} refused",
+        peak.get() >> 20,
+        limit >> 20
+    );
     assert!(peak.get() < limit && gateway.processes().len() == 1);
     evicted
 }
@@ -80,7 +103,11 @@ pub fn serve_videos() -> SocketAddr {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
                 let mut result = stream.read_u8().await.map(drop);
-                result = result.and(stream.write_all(b"HTTP/1.1 206 Partial Content\r\n\r\n").await);
+                result = result.and(
+                    stream
+                        .write_all(b"HTTP/1.1 206 Partial Content\r\n\r\n")
+                        .await,
+                );
                 while result.is_ok() {
                     result = stream.write_all(&[0; 32 << 10]).await;
                 }
@@ -93,7 +120,10 @@ pub fn serve_videos() -> SocketAddr {
 /// Returns a connection on which the response has begun, unless it was refused.
 async fn start_download(host: u8) -> Option<TcpStream> {
     let mut stream = connect_with_small_buffer(host).await;
-    stream.write_all(get("a.test", "/video").as_bytes()).await.ok()?;
+    stream
+        .write_all(get("a.test", "/video").as_bytes())
+        .await
+        .ok()?;
     stream.read_u8().await.ok().map(|_| stream)
 }
 
@@ -104,10 +134,18 @@ fn memory(process: &Path, videos: SocketAddr) -> u64 {
     let status = read("status");
     let sockets = read("net/tcp");
     let backend_port = format!(":{:04X}", videos.port());
-    let anonymous = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    let anonymous = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:"))
+        .unwrap();
     let kibibytes: u64 = anonymous.trim().trim_end_matches(" kB").parse().unwrap();
-    let rows = sockets.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let rows = sockets
+        .lines()
+        .skip(1)
+        .map(|line| line.split_whitespace().collect::<Vec<_>>());
     let own = rows.filter(|row| row[1].ends_with(":0050") || row[2].ends_with(&backend_port));
-    let queues = own.flat_map(|row| row[4].split(':')).map(|bytes| u64::from_str_radix(bytes, 16).unwrap());
+    let queues = own
+        .flat_map(|row| row[4].split(':'))
+        .map(|bytes| u64::from_str_radix(bytes, 16).unwrap());
     (kibibytes << 10) + queues.sum::<u64>()
 }

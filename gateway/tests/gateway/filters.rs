@@ -4,8 +4,8 @@ use std::io::Read;
 use std::time::Duration;
 
 use gateway_core::model::{
-    AuthDialect, BasicAuth, Compression, Config, Filter, ForwardAuth, HeaderModifier, Limit, Mirror, Page,
-    Protocol, Quota, Route, Session, SourceRanges, StreamRoute,
+    AuthDialect, BasicAuth, Compression, Config, Filter, ForwardAuth, HeaderModifier, Limit,
+    Mirror, Page, Protocol, Quota, Route, Session, SourceRanges, StreamRoute,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -16,7 +16,13 @@ use crate::fixture::*;
 const HTPASSWD: &str = "ann:$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW";
 
 fn filtered(filters: Vec<Filter>, backend: &Backend) -> Config {
-    http_config(Route { filters, ..route("web") }, &[backend.address])
+    http_config(
+        Route {
+            filters,
+            ..route("web")
+        },
+        &[backend.address],
+    )
 }
 
 /// Returns the response to a GET request with one further header.
@@ -36,7 +42,10 @@ pub async fn changed_password_is_not_remembered() {
     let backend = Backend::start().await;
     let config = |htpasswd: &str| {
         filtered(
-            vec![Filter::BasicAuth(BasicAuth { htpasswd: htpasswd.into(), ..BasicAuth::default() })],
+            vec![Filter::BasicAuth(BasicAuth {
+                htpasswd: htpasswd.into(),
+                ..BasicAuth::default()
+            })],
             &backend,
         )
     };
@@ -66,19 +75,37 @@ pub async fn request_is_forwarded_only_after_the_authentication_server_allows_it
         response_headers: vec!["echo-x-forwarded-uri".into()],
         ..ForwardAuth::default()
     }));
-    let mirror = Filter::Mirror(Mirror { service: "web".into(), numerator: 1, denominator: 1 });
-    let page = Filter::UnavailablePage(Page { status: 200, ..Page::default() });
+    let mirror = Filter::Mirror(Mirror {
+        service: "web".into(),
+        numerator: 1,
+        denominator: 1,
+    });
+    let page = Filter::UnavailablePage(Page {
+        status: 200,
+        ..Page::default()
+    });
     let mut config = filtered(vec![mirror, page, auth], &backend);
     config.services.insert("auth".into(), service(&[]));
     let gateway = Gateway::start(config.clone()).await;
     let mut client = Client::http2(connect().await).await;
     assert_eq!(client.post("/refused", "").await.status(), 503);
 
-    config.services.insert("auth".into(), service(&["127.0.0.1:1".parse().unwrap()]));
+    config
+        .services
+        .insert("auth".into(), service(&["127.0.0.1:1".parse().unwrap()]));
     gateway.configure(config.clone());
-    until(async || client.post("/refused", "").await.body().contains("the connection to it failed")).await;
+    until(async || {
+        client
+            .post("/refused", "")
+            .await
+            .body()
+            .contains("the connection to it failed")
+    })
+    .await;
 
-    config.services.insert("auth".into(), service(&[server.address]));
+    config
+        .services
+        .insert("auth".into(), service(&[server.address]));
     gateway.configure(config);
     until(async || client.post("/refused", "body").await.body() == "GET /fail-once ").await;
     let response = client.post("/allowed", "body").await;
@@ -99,7 +126,15 @@ pub async fn relayed_refusal_of_a_head_request_has_no_body() {
     let (client, connection) = h2::client::handshake(connect().await).await.unwrap();
     tokio::spawn(connection);
     let request = http::Request::head("http://a.test/").body(()).unwrap();
-    let response = client.ready().await.unwrap().send_request(request, true).unwrap().0.await.unwrap();
+    let response = client
+        .ready()
+        .await
+        .unwrap()
+        .send_request(request, true)
+        .unwrap()
+        .0
+        .await
+        .unwrap();
     assert_eq!(response.status(), 500);
     assert!(response.into_body().data().await.is_none());
 }
@@ -107,14 +142,31 @@ pub async fn relayed_refusal_of_a_head_request_has_no_body() {
 pub async fn limits_count_each_client() {
     let backend = Backend::start().await;
     let limit = |zone: &str, quota, status| {
-        Filter::Limit(Limit { zone: zone.into(), quota, exempt: Vec::new(), status })
+        Filter::Limit(Limit {
+            zone: zone.into(),
+            quota,
+            exempt: Vec::new(),
+            status,
+        })
     };
-    let rate = Quota::Rate { requests: 1, period: Duration::from_secs(86_400), burst: 2 };
-    let filters = vec![limit("requests", Quota::InFlight(1), 503), limit("rate", rate, 429)];
+    let rate = Quota::Rate {
+        requests: 1,
+        period: Duration::from_secs(86_400),
+        burst: 2,
+    };
+    let filters = vec![
+        limit("requests", Quota::InFlight(1), 503),
+        limit("rate", rate, 429),
+    ];
     let _gateway = Gateway::start(filtered(filters, &backend)).await;
-    let from = async |host| status(&exchange(connect_from(host).await, &get("a.test", "/")).await).to_owned();
+    let from = async |host| {
+        status(&exchange(connect_from(host).await, &get("a.test", "/")).await).to_owned()
+    };
     let mut waiting = connect_from(2).await;
-    waiting.write_all(get("a.test", "/hang").as_bytes()).await.unwrap();
+    waiting
+        .write_all(get("a.test", "/hang").as_bytes())
+        .await
+        .unwrap();
     until(async || !backend.requests().is_empty()).await;
     assert_eq!([from(2).await, from(3).await], ["503", "200"]);
     drop(waiting);
@@ -125,11 +177,24 @@ pub async fn limits_count_each_client() {
 
 pub async fn session_stays_with_its_endpoint() {
     let backends = [Backend::start().await, Backend::start().await];
-    let filters = vec![Filter::Session(Session { name: "session".into(), ..Session::default() })];
+    let filters = vec![Filter::Session(Session {
+        name: "session".into(),
+        ..Session::default()
+    })];
     let addresses = backends.each_ref().map(|backend| backend.address);
-    let _gateway = Gateway::start(http_config(Route { filters, ..route("web") }, &addresses)).await;
+    let _gateway = Gateway::start(http_config(
+        Route {
+            filters,
+            ..route("web")
+        },
+        &addresses,
+    ))
+    .await;
     let response = send("session: unknown").await;
-    let header = response.lines().find(|line| line.starts_with("session: ")).unwrap();
+    let header = response
+        .lines()
+        .find(|line| line.starts_with("session: "))
+        .unwrap();
     for _ in 0..3 {
         assert!(!send(header).await.contains("\nsession: "));
     }
@@ -140,24 +205,49 @@ pub async fn response_is_compressed_and_page_replaces_a_failure() {
     let backend = Backend::start().await;
     let set = vec![("content-type".to_owned(), "text/plain".to_owned())];
     let filters = vec![
-        Filter::ResponseHeaders(HeaderModifier { set, ..HeaderModifier::default() }),
+        Filter::ResponseHeaders(HeaderModifier {
+            set,
+            ..HeaderModifier::default()
+        }),
         Filter::Compress(Compression::default()),
-        Filter::UnavailablePage(Page { status: 503, body: "back soon".into(), ..Page::default() }),
+        Filter::UnavailablePage(Page {
+            status: 503,
+            body: "back soon".into(),
+            ..Page::default()
+        }),
     ];
     let gateway = Gateway::start(filtered(filters.clone(), &backend)).await;
     // With HTTP/1.0, the body has no chunks.
     let mut stream = connect().await;
     let mut response = Vec::new();
     let body = "text ".repeat(50_000);
-    let head = format!("POST / HTTP/1.0\r\naccept-encoding: gzip\r\ncontent-length: {}\r\n\r\n", body.len());
-    stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
+    let head = format!(
+        "POST / HTTP/1.0\r\naccept-encoding: gzip\r\ncontent-length: {}\r\n\r\n",
+        body.len()
+    );
+    stream
+        .write_all(format!("{head}{body}").as_bytes())
+        .await
+        .unwrap();
     stream.read_to_end(&mut response).await.unwrap();
-    let start = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").unwrap() + 4;
+    let start = response
+        .windows(4)
+        .position(|bytes| bytes == b"\r\n\r\n")
+        .unwrap()
+        + 4;
     let mut text = String::new();
-    flate2::read::GzDecoder::new(&response[start..]).read_to_string(&mut text).unwrap();
+    flate2::read::GzDecoder::new(&response[start..])
+        .read_to_string(&mut text)
+        .unwrap();
     assert!(text == format!("POST / {body}") && response.len() < 10_000);
 
-    gateway.configure(http_config(Route { filters, ..route("web") }, &[]));
+    gateway.configure(http_config(
+        Route {
+            filters,
+            ..route("web")
+        },
+        &[],
+    ));
     until(async || send("accept-encoding: gzip").await.ends_with("back soon")).await;
 }
 
@@ -165,11 +255,23 @@ pub async fn source_ranges_apply_to_relayed_connections() {
     let backend = Backend::start().await;
     let mut backends = backends("web");
     let allow = Some(vec!["127.0.0.2/32".parse().unwrap()]);
-    backends[0].filters.push(Filter::SourceRanges(SourceRanges { allow, deny: Vec::new() }));
-    let routes = vec![StreamRoute { backends, ..StreamRoute::default() }];
-    let _gateway =
-        Gateway::start(config(vec![("", Protocol::Tcp(routes))], service(&[backend.address]))).await;
+    backends[0].filters.push(Filter::SourceRanges(SourceRanges {
+        allow,
+        deny: Vec::new(),
+    }));
+    let routes = vec![StreamRoute {
+        backends,
+        ..StreamRoute::default()
+    }];
+    let _gateway = Gateway::start(config(
+        vec![("", Protocol::Tcp(routes))],
+        service(&[backend.address]),
+    ))
+    .await;
     for (host, expected) in [(2, "200"), (3, "")] {
-        assert_eq!(status(&exchange(connect_from(host).await, &get("a.test", "/")).await), expected);
+        assert_eq!(
+            status(&exchange(connect_from(host).await, &get("a.test", "/")).await),
+            expected
+        );
     }
 }

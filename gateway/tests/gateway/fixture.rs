@@ -28,8 +28,13 @@ use tokio_util::sync::CancellationToken;
 pub const ADDRESS: &str = "127.0.0.1:80";
 
 /// Runtime of the supervisors. As in `orlop up`, it is outside of the namespace of the node.
-pub static AGENT: LazyLock<Runtime> =
-    LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap());
+pub static AGENT: LazyLock<Runtime> = LazyLock::new(|| {
+    Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap()
+});
 
 pub struct Gateway {
     pub config: watch::Sender<Arc<Config>>,
@@ -46,11 +51,18 @@ impl Gateway {
     pub fn new(config: Config) -> Gateway {
         Gateway {
             config: watch::Sender::new(Arc::new(config)),
-            options: Options { memory_limit: 1 << 30, access_log: None, trusted_proxies: Default::default() },
+            options: Options {
+                memory_limit: 1 << 30,
+                access_log: None,
+                trusted_proxies: Default::default(),
+            },
             errors: Arc::default(),
             processes: Arc::default(),
             // Longer than the address of a Unix socket can be.
-            dir: tempfile::Builder::new().prefix(&"gateway-".repeat(14)).tempdir().unwrap(),
+            dir: tempfile::Builder::new()
+                .prefix(&"gateway-".repeat(14))
+                .tempdir()
+                .unwrap(),
             agent: None,
         }
     }
@@ -63,8 +75,10 @@ impl Gateway {
     pub async fn started(mut self) -> Gateway {
         self.start_agent();
         // The sockets are bound before the process starts.
-        until(async || !self.processes().is_empty() && self.metric("connections_total").await.is_some())
-            .await;
+        until(async || {
+            !self.processes().is_empty() && self.metric("connections_total").await.is_some()
+        })
+        .await;
         self
     }
 
@@ -73,11 +87,23 @@ impl Gateway {
         let errors = self.errors.clone();
         let settings = Settings {
             state_dir: self.dir().to_owned(),
-            netns: Some(format!("/proc/{}/task/{}/ns/net", std::process::id(), nix::unistd::gettid()).into()),
+            netns: Some(
+                format!(
+                    "/proc/{}/task/{}/ns/net",
+                    std::process::id(),
+                    nix::unistd::gettid()
+                )
+                .into(),
+            ),
             options: self.options.clone(),
-            environment: Vec::from_iter(std::env::var("ORLOP_LOG").map(|filter| ("ORLOP_LOG", filter))),
+            environment: Vec::from_iter(
+                std::env::var("ORLOP_LOG").map(|filter| ("ORLOP_LOG", filter)),
+            ),
             enter_cgroup: Arc::new(move |pid| {
-                let pidfd = pidfd_open(Pid::from_raw(pid.cast_signed()).unwrap(), PidfdFlags::empty())?;
+                let pidfd = pidfd_open(
+                    Pid::from_raw(pid.cast_signed()).unwrap(),
+                    PidfdFlags::empty(),
+                )?;
                 processes.lock().push((pid, pidfd));
                 Ok(())
             }),
@@ -110,7 +136,11 @@ impl Gateway {
 
     /// Returns the directory in `/proc` of each process that was started.
     pub fn processes(&self) -> Vec<PathBuf> {
-        self.processes.lock().iter().map(|(pid, _)| format!("/proc/{pid}").into()).collect()
+        self.processes
+            .lock()
+            .iter()
+            .map(|(pid, _)| format!("/proc/{pid}").into())
+            .collect()
     }
 
     pub fn kill_processes(&self) {
@@ -121,13 +151,16 @@ impl Gateway {
 
     pub async fn failures(&self) -> Failures {
         let json = gateway::route_errors(self.dir().to_owned(), r#"{"failures": true}"#.to_owned());
-        serde_json::from_str::<Report>(&json.await.unwrap()).unwrap().failures
+        serde_json::from_str::<Report>(&json.await.unwrap())
+            .unwrap()
+            .failures
     }
 
     pub async fn metric(&self, name: &str) -> Option<u64> {
         let text = gateway::metrics(self.dir().to_owned()).await;
         let prefix = format!("orlop_gateway_{name} ");
-        text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
+        text.lines()
+            .find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
     }
 }
 
@@ -151,20 +184,36 @@ pub async fn until(mut condition: impl AsyncFnMut() -> bool) {
 }
 
 pub fn backends(service: &str) -> Vec<Backend> {
-    vec![Backend { service: Some(service.into()), weight: 1, filters: Vec::new() }]
+    vec![Backend {
+        service: Some(service.into()),
+        weight: 1,
+        filters: Vec::new(),
+    }]
 }
 
 pub fn route(service: &str) -> Route {
-    Route { name: service.into(), backends: backends(service), ..Route::default() }
+    Route {
+        name: service.into(),
+        backends: backends(service),
+        ..Route::default()
+    }
 }
 
 pub fn listener(address: &str, hosts: Vec<(&str, Protocol)>) -> Listener {
-    let hosts = hosts.into_iter().map(|(hostname, protocol)| VirtualHost::new(hostname, protocol));
-    Listener { address: address.parse().unwrap(), hosts: hosts.collect() }
+    let hosts = hosts
+        .into_iter()
+        .map(|(hostname, protocol)| VirtualHost::new(hostname, protocol));
+    Listener {
+        address: address.parse().unwrap(),
+        hosts: hosts.collect(),
+    }
 }
 
 pub fn service(endpoints: &[SocketAddr]) -> Service {
-    Service { endpoints: endpoints.into(), ..Service::default() }
+    Service {
+        endpoints: endpoints.into(),
+        ..Service::default()
+    }
 }
 
 /// Returns a configuration with one listener and the service `web`.
@@ -214,7 +263,9 @@ pub fn get(host: &str, path: &str) -> String {
 }
 
 pub async fn is_served(stream: TcpStream) -> bool {
-    exchange(stream, &get("a.test", "/")).await.starts_with("HTTP/1.1 200")
+    exchange(stream, &get("a.test", "/"))
+        .await
+        .starts_with("HTTP/1.1 200")
 }
 
 /// Connection of a client.
@@ -231,8 +282,9 @@ impl Client {
     }
 
     pub async fn http2(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Client {
-        let (sender, connection) =
-            http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+            .await
+            .unwrap();
         tokio::spawn(connection);
         Client::Http2(sender)
     }
@@ -244,10 +296,25 @@ impl Client {
         match self {
             Client::Http1(sender) => {
                 sender.ready().await?;
-                sender.send_request(request.uri(path).header("host", "a.test").body(body).unwrap()).await
+                sender
+                    .send_request(
+                        request
+                            .uri(path)
+                            .header("host", "a.test")
+                            .body(body)
+                            .unwrap(),
+                    )
+                    .await
             }
             Client::Http2(sender) => {
-                sender.send_request(request.uri(format!("http://a.test{path}")).body(body).unwrap()).await
+                sender
+                    .send_request(
+                        request
+                            .uri(format!("http://a.test{path}"))
+                            .body(body)
+                            .unwrap(),
+                    )
+                    .await
             }
         }
     }
@@ -266,12 +333,17 @@ impl WebSocket {
     pub async fn open() -> WebSocket {
         let mut stream = connect().await;
         let mut head = Vec::new();
-        let request = "GET / HTTP/1.1\r\nhost: a.test\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
+        let request =
+            "GET / HTTP/1.1\r\nhost: a.test\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
         stream.write_all(request.as_bytes()).await.unwrap();
         while !head.ends_with(b"\r\n\r\n") {
             head.push(stream.read_u8().await.unwrap());
         }
-        assert!(head.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&head));
+        assert!(
+            head.starts_with(b"HTTP/1.1 101"),
+            "{}",
+            String::from_utf8_lossy(&head)
+        );
         WebSocket(stream)
     }
 

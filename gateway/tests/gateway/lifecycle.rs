@@ -9,7 +9,9 @@ use crate::backend::Backend;
 use crate::fixture::*;
 
 async fn is_served() -> bool {
-    exchange(connect().await, &get("a.test", "/")).await.starts_with("HTTP/1.1 200")
+    exchange(connect().await, &get("a.test", "/"))
+        .await
+        .starts_with("HTTP/1.1 200")
 }
 
 /// Sends requests until `is_done`, on new connections and on one that stays open. All must succeed.
@@ -56,7 +58,10 @@ pub async fn port_in_use_is_reported_and_retried() {
     gateway.start_agent();
     until(async || !gateway.errors.lock().is_empty()).await;
     let message = gateway.errors.lock()[0].to_string();
-    assert!(message.starts_with("cannot listen on 127.0.0.1:80: the port is in use by "), "{message}");
+    assert!(
+        message.starts_with("cannot listen on 127.0.0.1:80: the port is in use by "),
+        "{message}"
+    );
     assert!(message.contains(" (PID "), "{message}");
     assert!(gateway.processes().is_empty());
     drop(other);
@@ -73,7 +78,10 @@ pub async fn waiting_request_leaves_an_unreachable_endpoint() {
     let lose_node = async {
         let connection = silent.accept().await.unwrap();
         let config = http_config(route("web"), &[backend.address]);
-        gateway.configure(Config { unreachable_addresses: [lost.ip()].into(), ..config });
+        gateway.configure(Config {
+            unreachable_addresses: [lost.ip()].into(),
+            ..config
+        });
         connection
     };
     assert!(tokio::join!(is_served(), lose_node).0);
@@ -86,15 +94,23 @@ pub async fn wildcard_and_specific_address_share_a_port() {
     let mut open = Client::http1(connect().await).await;
     assert_eq!(open.post("/", "").await.status(), 200);
     let has_status = async |address: &str, status: &str| match TcpStream::connect(address).await {
-        Ok(stream) => exchange(stream, &get("a.test", "/")).await.starts_with(&format!("HTTP/1.1 {status}")),
+        Ok(stream) => exchange(stream, &get("a.test", "/"))
+            .await
+            .starts_with(&format!("HTTP/1.1 {status}")),
         Err(_) => false,
     };
-    config.listeners.push(listener("0.0.0.0:80", vec![("", Protocol::Http(Vec::new()))]));
+    config.listeners.push(listener(
+        "0.0.0.0:80",
+        vec![("", Protocol::Http(Vec::new()))],
+    ));
     gateway.configure(config.clone());
     until(async || has_status("127.0.0.2:80", "404").await).await;
     // The node does not have the second address.
     for address in ["127.0.0.3:80", "192.0.2.1:80"] {
-        config.listeners.push(listener(address, vec![("", Protocol::Http(vec![route("web")]))]));
+        config.listeners.push(listener(
+            address,
+            vec![("", Protocol::Http(vec![route("web")]))],
+        ));
     }
     gateway.configure(config);
     until(async || has_status("127.0.0.3:80", "200").await).await;
@@ -155,9 +171,15 @@ pub async fn next_agent_adopts_or_replaces_the_process() {
         gateway.stop_agent().await;
         gateway.options.memory_limit += 1;
         gateway.start_agent();
-        let old_socket = gateway.dir().join("gateway").join(gateway.processes()[0].file_name().unwrap());
+        let old_socket = gateway
+            .dir()
+            .join("gateway")
+            .join(gateway.processes()[0].file_name().unwrap());
         until(async || !old_socket.exists()).await;
-        assert_eq!(gateway.metric("memory_limit_bytes").await, Some(gateway.options.memory_limit));
+        assert_eq!(
+            gateway.metric("memory_limit_bytes").await,
+            Some(gateway.options.memory_limit)
+        );
         websocket.assert_works().await;
         drop(websocket);
         until(async || !gateway.processes()[0].exists()).await;

@@ -25,8 +25,10 @@ async fn start(backend: &Backend, spare: u64) -> Gateway {
     gateway.stop_agent().await;
     gateway.options.memory_limit = gateway.metric("memory_bytes").await.unwrap() * 2 + spare;
     let network = |host| vec![format!("127.0.0.{host}/32").parse().unwrap()];
-    gateway.options.trusted_proxies =
-        TrustedProxies { proxy_protocol: network(TCP_PROXY), forwarded_headers: network(HTTP_PROXY) };
+    gateway.options.trusted_proxies = TrustedProxies {
+        proxy_protocol: network(TCP_PROXY),
+        forwarded_headers: network(HTTP_PROXY),
+    };
     gateway.start_agent();
     until(async || !gateway.processes()[0].exists()).await;
     gateway
@@ -34,13 +36,19 @@ async fn start(backend: &Backend, spare: u64) -> Gateway {
 
 async fn connect_through_proxy(client: &str) -> TcpStream {
     let mut stream = connect_from(TCP_PROXY).await;
-    stream.write_all(format!("PROXY TCP4 {client} 127.0.0.1 1 80\r\n").as_bytes()).await.unwrap();
+    stream
+        .write_all(format!("PROXY TCP4 {client} 127.0.0.1 1 80\r\n").as_bytes())
+        .await
+        .unwrap();
     stream
 }
 
 /// Sends a large request that gets no response.
 async fn occupy(mut stream: TcpStream) -> TcpStream {
-    let request = format!("POST /hang HTTP/1.1\r\nhost: a.test\r\nx: {}\r\n\r\n", "x".repeat(PADDING_BYTES));
+    let request = format!(
+        "POST /hang HTTP/1.1\r\nhost: a.test\r\nx: {}\r\n\r\n",
+        "x".repeat(PADDING_BYTES)
+    );
     // Fails if the connection is refused.
     stream.write_all(request.as_bytes()).await.ok();
     stream
@@ -93,7 +101,10 @@ pub async fn streams_of_one_client_do_not_lock_out_others() {
         clients.push(client);
     }
     for number in 0..400 {
-        let request = Request::post("http://a.test/hang").header("x", &padding).body(()).unwrap();
+        let request = Request::post("http://a.test/hang")
+            .header("x", &padding)
+            .body(())
+            .unwrap();
         // Fails after the eviction.
         if let Ok(mut client) = clients[number % 4].clone().ready().await {
             responses.push(client.send_request(request, true));
@@ -109,9 +120,21 @@ pub async fn stalled_downloads_of_many_clients_do_not_lock_out_others() {
     let backend = Backend::start().await;
     let videos = serve_videos();
     let gateway = start(&backend, 16 << 20).await;
-    let matches = vec![Match { path: PathMatch::Prefix("/video".into()), ..Match::default() }];
-    let routes = vec![route("web"), Route { matches, ..route("videos") }];
-    let mut both = config(vec![("", Protocol::Http(routes))], service(&[backend.address]));
+    let matches = vec![Match {
+        path: PathMatch::Prefix("/video".into()),
+        ..Match::default()
+    }];
+    let routes = vec![
+        route("web"),
+        Route {
+            matches,
+            ..route("videos")
+        },
+    ];
+    let mut both = config(
+        vec![("", Protocol::Http(routes))],
+        service(&[backend.address]),
+    );
     both.services.insert("videos".into(), service(&[videos]));
     gateway.configure(both);
     let mut websocket = WebSocket::open().await;
@@ -120,7 +143,10 @@ pub async fn stalled_downloads_of_many_clients_do_not_lock_out_others() {
     for host in (10..250).cycle() {
         let mut stream = connect_from(host).await;
         // Both fail if the connection is refused.
-        stream.write_all(get("a.test", "/video").as_bytes()).await.ok();
+        stream
+            .write_all(get("a.test", "/video").as_bytes())
+            .await
+            .ok();
         stream.read_u8().await.ok();
         downloads.push(stream);
         if gateway.metric("evicted_connections_total").await > Some(0) {
@@ -141,9 +167,18 @@ pub async fn bodies_are_streamed_when_the_memory_for_buffering_is_used_up() {
     for _ in 0..gateway.options.memory_limit / 8_000_000 + 2 {
         let head = "POST /early HTTP/1.1\r\nhost: a.test\r\ncontent-length: 1000001\r\n\r\n";
         let mut stream = connect_from(HTTP_PROXY).await;
-        stream.write_all(&[head.as_bytes(), &part].concat()).await.ok();
+        stream
+            .write_all(&[head.as_bytes(), &part].concat())
+            .await
+            .ok();
         uploads.push(stream);
     }
     until(async || uploads.iter().any(|it| it.try_read(&mut [0]).is_ok())).await;
-    assert_eq!(gateway.metric(r#"requests_total{route="web",code="4xx"}"#).await.unwrap_or(0), 0);
+    assert_eq!(
+        gateway
+            .metric(r#"requests_total{route="web",code="4xx"}"#)
+            .await
+            .unwrap_or(0),
+        0
+    );
 }

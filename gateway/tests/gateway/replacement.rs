@@ -11,17 +11,27 @@ use tokio::time::{sleep, timeout};
 
 use crate::backend::Backend;
 use crate::fixture::{
-    Client, Gateway, backends, config, connect, exchange, get, http_config, listener, route, service, until,
+    Client, Gateway, backends, config, connect, exchange, get, http_config, listener, route,
+    service, until,
 };
 
 async fn post(path: &'static str) -> (u16, String) {
-    let response = Client::http1(connect().await).await.post(path, "body").await;
+    let response = Client::http1(connect().await)
+        .await
+        .post(path, "body")
+        .await;
     (response.status().as_u16(), response.into_body())
 }
 
 /// Starts a gateway whose service `web` waits for a pod, and sends requests to it. Each task returns status and body.
-async fn held_requests(count: usize, path: &'static str) -> (Gateway, Vec<JoinHandle<(u16, String)>>) {
-    let web = Service { awaits_pod: true, ..Service::default() };
+async fn held_requests(
+    count: usize,
+    path: &'static str,
+) -> (Gateway, Vec<JoinHandle<(u16, String)>>) {
+    let web = Service {
+        awaits_pod: true,
+        ..Service::default()
+    };
     let gateway = Gateway::start(config(vec![("", Protocol::Http(vec![route("web")]))], web)).await;
     let requests: Vec<_> = (0..count).map(|_| tokio::spawn(post(path))).collect();
 
@@ -57,8 +67,14 @@ pub async fn held_request_follows_a_renamed_service() {
     let (gateway, mut requests) = held_requests(1, "/order").await;
     let backend = Backend::start().await;
     let services = [("shop".to_owned(), service(&[backend.address]))].into();
-    gateway.configure(Config { services, ..http_config(route("shop"), &[]) });
-    assert_eq!(requests.remove(0).await.unwrap(), (200, "POST /order body".to_owned()));
+    gateway.configure(Config {
+        services,
+        ..http_config(route("shop"), &[])
+    });
+    assert_eq!(
+        requests.remove(0).await.unwrap(),
+        (200, "POST /order body".to_owned())
+    );
 }
 
 pub async fn held_requests_are_paced_for_a_renamed_service_that_is_already_running() {
@@ -67,11 +83,18 @@ pub async fn held_requests_are_paced_for_a_renamed_service_that_is_already_runni
     let services = [("shop".to_owned(), service(&[backend.address]))].into();
 
     let renamed = Instant::now();
-    gateway.configure(Config { services, ..http_config(route("shop"), &[]) });
+    gateway.configure(Config {
+        services,
+        ..http_config(route("shop"), &[])
+    });
     until(async || backend.requests().len() == 40).await;
 
     // Without responses, the last four requests wait for nine turns of 25 ms.
-    assert!(renamed.elapsed() >= Duration::from_millis(225), "{:?}", renamed.elapsed());
+    assert!(
+        renamed.elapsed() >= Duration::from_millis(225),
+        "{:?}",
+        renamed.elapsed()
+    );
     requests.iter().for_each(JoinHandle::abort);
 }
 
@@ -79,7 +102,10 @@ pub async fn held_request_fails_when_no_pod_is_expected_any_more() {
     let (gateway, mut requests) = held_requests(1, "/order").await;
     gateway.configure(http_config(route("web"), &[]));
     let (status, body) = requests.remove(0).await.unwrap();
-    assert!(status == 503 && body.contains("no ready endpoints"), "{status} {body}");
+    assert!(
+        status == 503 && body.contains("no ready endpoints"),
+        "{status} {body}"
+    );
 }
 
 pub async fn removed_endpoint_is_in_use_until_its_response_has_ended() {
@@ -89,13 +115,21 @@ pub async fn removed_endpoint_is_in_use_until_its_response_has_ended() {
     let response = client.begin("/hang-in-body", "").await.unwrap();
 
     gateway.configure(http_config(route("web"), &[]));
-    until(async || exchange(connect().await, &get("a.test", "/")).await.starts_with("HTTP/1.1 503")).await;
+    until(async || {
+        exchange(connect().await, &get("a.test", "/"))
+            .await
+            .starts_with("HTTP/1.1 503")
+    })
+    .await;
     let finished = tokio::spawn(gateway::finish_requests(gateway.dir().to_owned()));
     sleep(Duration::from_millis(100)).await;
     assert!(!finished.is_finished());
 
     drop((response, client));
-    timeout(Duration::from_millis(1500), finished).await.unwrap().unwrap();
+    timeout(Duration::from_millis(1500), finished)
+        .await
+        .unwrap()
+        .unwrap();
 }
 
 /// Removes the endpoint that the only client has selected, and waits for longer than it may still get that request.
@@ -104,7 +138,9 @@ async fn remove_endpoint(gateway: &Gateway, mut config: Config) {
 
     // A response on a new listener shows that the configuration is in force.
     let address = "127.0.0.1:81";
-    config.listeners.push(listener(address, vec![("", Protocol::Http(Vec::new()))]));
+    config
+        .listeners
+        .push(listener(address, vec![("", Protocol::Http(Vec::new()))]));
     gateway.configure(config);
     until(async || match TcpStream::connect(address).await {
         Ok(stream) => !exchange(stream, &get("a.test", "/")).await.is_empty(),
@@ -117,8 +153,9 @@ async fn remove_endpoint(gateway: &Gateway, mut config: Config) {
 
 async fn has_retried(gateway: &Gateway) -> bool {
     let metrics = gateway::metrics(gateway.dir().to_owned()).await;
-    let mut counters =
-        metrics.lines().filter(|line| !line.starts_with('#') && line.contains("retries_total"));
+    let mut counters = metrics
+        .lines()
+        .filter(|line| !line.starts_with('#') && line.contains("retries_total"));
     counters.any(|line| !line.ends_with(" 0"))
 }
 
@@ -135,7 +172,14 @@ async fn check_late_connection(protocol: Protocol) {
 
     let gateway = Gateway::start(with_service(service(&[address]))).await;
     let request = tokio::spawn(post("/order"));
-    remove_endpoint(&gateway, with_service(Service { awaits_pod: true, ..Service::default() })).await;
+    remove_endpoint(
+        &gateway,
+        with_service(Service {
+            awaits_pod: true,
+            ..Service::default()
+        }),
+    )
+    .await;
     let previous = Backend::on(full, None);
     until(async || request.is_finished() || has_retried(&gateway).await).await;
 
@@ -150,7 +194,11 @@ pub async fn request_that_connects_late_waits_for_the_next_pod() {
 }
 
 pub async fn relay_that_connects_late_waits_for_the_next_pod() {
-    let route = StreamRoute { name: "web".into(), hostnames: Vec::new(), backends: backends("web") };
+    let route = StreamRoute {
+        name: "web".into(),
+        hostnames: Vec::new(),
+        backends: backends("web"),
+    };
     check_late_connection(Protocol::Tcp(vec![route])).await;
 }
 

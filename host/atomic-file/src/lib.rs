@@ -41,7 +41,12 @@ pub struct AtomicFile {
 ///
 /// # Errors
 /// If the directory does not exist, or the file cannot be written or synced.
-pub fn write(path: &Path, content: &[u8], access: Access, durability: Durability) -> io::Result<()> {
+pub fn write(
+    path: &Path,
+    content: &[u8],
+    access: Access,
+    durability: Durability,
+) -> io::Result<()> {
     let mut file = AtomicFile::create(path, access)?;
     file.write_all(content)?;
     file.commit(durability)
@@ -52,7 +57,11 @@ pub fn write(path: &Path, content: &[u8], access: Access, durability: Durability
 pub fn remove_leftovers(target: &Path) {
     let prefix = temporary_prefix(target);
     // Errors are ignored: they only leave a file behind, and the next write reports a directory that cannot be used.
-    for entry in std::fs::read_dir(parent(target)).into_iter().flatten().flatten() {
+    for entry in std::fs::read_dir(parent(target))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
         if entry.file_name().to_string_lossy().starts_with(&prefix) {
             let _ = std::fs::remove_file(entry.path());
         }
@@ -64,7 +73,11 @@ pub fn remove_leftovers(target: &Path) {
 /// # Errors
 /// If the directory cannot be opened or synced.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
+    if cfg!(unix) {
+        File::open(dir)?.sync_all()
+    } else {
+        Ok(())
+    }
 }
 
 /// Takes the removal of a file or directory that does not exist for a success.
@@ -91,7 +104,10 @@ pub fn if_exists<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
 /// # Errors
 /// When the directory cannot be read.
 pub fn entries(dir: &Path) -> io::Result<Vec<std::fs::DirEntry>> {
-    if_exists(std::fs::read_dir(dir))?.into_iter().flatten().collect()
+    if_exists(std::fs::read_dir(dir))?
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 // === impl AtomicFile ===
@@ -114,7 +130,10 @@ impl AtomicFile {
         let temporary = tempfile::Builder::new()
             .prefix(&temporary_prefix(target))
             .make_in(dir, |path| create_new(path, access))?;
-        Ok(Self { temporary, target: target.to_owned() })
+        Ok(Self {
+            temporary,
+            target: target.to_owned(),
+        })
     }
 
     /// Returns the path of the temporary file, for example to verify the content before it is committed.
@@ -166,11 +185,16 @@ impl Write for AtomicFile {
 
 fn temporary_prefix(target: &Path) -> String {
     let name = target.file_name().unwrap_or_default().to_string_lossy();
-    format!(".{}.partial-", name.chars().take(MAX_NAME_CHARS).collect::<String>())
+    format!(
+        ".{}.partial-",
+        name.chars().take(MAX_NAME_CHARS).collect::<String>()
+    )
 }
 
 fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }
 
 #[cfg(unix)]
@@ -180,7 +204,11 @@ fn create_new(path: &Path, access: Access) -> io::Result<File> {
         Access::Owner => 0o600,
         Access::Umask => 0o666,
     };
-    File::options().write(true).create_new(true).mode(mode).open(path)
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)
 }
 
 #[cfg(not(unix))]
@@ -225,16 +253,22 @@ mod tests {
         let path = dir.path().join("key");
         let [first, second] = [(); 2].map(|()| AtomicFile::create(&path, Access::Owner).unwrap());
         first.commit_new(Durability::Synced).unwrap();
-        assert_eq!(second.commit_new(Durability::Synced).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(
+            second.commit_new(Durability::Synced).unwrap_err().kind(),
+            io::ErrorKind::AlreadyExists
+        );
     }
 
     #[test]
     fn only_leftovers_of_the_target_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let files =
-            ["a", "a.b"].map(|name| AtomicFile::create(&dir.path().join(name), Access::Owner).unwrap());
+        let files = ["a", "a.b"]
+            .map(|name| AtomicFile::create(&dir.path().join(name), Access::Owner).unwrap());
         remove_leftovers(&dir.path().join("a"));
-        assert_eq!(files.map(|file| file.temporary_path().exists()), [false, true]);
+        assert_eq!(
+            files.map(|file| file.temporary_path().exists()),
+            [false, true]
+        );
     }
 
     #[test]
@@ -250,7 +284,11 @@ mod tests {
         let path = dir.path().join("file");
         fs::write(&path, "").unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        let initial_mode = |access| mode(AtomicFile::create(&path, access).unwrap().temporary_path());
-        assert_eq!((initial_mode(Access::Owner), initial_mode(Access::Umask)), (0o600, mode(&path)));
+        let initial_mode =
+            |access| mode(AtomicFile::create(&path, access).unwrap().temporary_path());
+        assert_eq!(
+            (initial_mode(Access::Owner), initial_mode(Access::Umask)),
+            (0o600, mode(&path))
+        );
     }
 }

@@ -16,7 +16,14 @@ pub const RESOURCE: &str = "network-attachment-definitions";
 /// Maximum number of further interfaces of a pod.
 const MAX_SELECTIONS: usize = 8;
 /// Fields that have no effect on the interface, also with Multus.
-const INERT_FIELDS: [&str; 6] = ["capabilities", "cniVersion", "daemonSocketPath", "dns", "name", "type"];
+const INERT_FIELDS: [&str; 6] = [
+    "capabilities",
+    "cniVersion",
+    "daemonSocketPath",
+    "dns",
+    "name",
+    "type",
+];
 
 /// Network that a pod asks for.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
@@ -150,14 +157,27 @@ pub fn selections(annotation: &str) -> Result<Vec<Selection>, ConfigError> {
         let (path, interface) = item.split_once('@').unwrap_or((item, ""));
         let (namespace, name) = path.split_once('/').unwrap_or(("", path));
         let [name, namespace, interface] = [name, namespace, interface].map(str::to_owned);
-        Selection { name, namespace, interface, ..Selection::default() }
+        Selection {
+            name,
+            namespace,
+            interface,
+            ..Selection::default()
+        }
     };
     let mut all: Vec<Selection> = if annotation.contains(['[', '{']) {
         serde_json::from_str(annotation)?
     } else {
-        annotation.split(',').map(str::trim).filter(|item| !item.is_empty()).map(short).collect()
+        annotation
+            .split(',')
+            .map(str::trim)
+            .filter(|item| !item.is_empty())
+            .map(short)
+            .collect()
     };
-    ensure(all.len() <= MAX_SELECTIONS, format!("a pod can have at most {MAX_SELECTIONS} networks"))?;
+    ensure(
+        all.len() <= MAX_SELECTIONS,
+        format!("a pod can have at most {MAX_SELECTIONS} networks"),
+    )?;
 
     let mut taken = vec!["lo".to_owned(), "eth0".to_owned()];
     for (index, Selection { interface, .. }) in all.iter_mut().enumerate() {
@@ -165,7 +185,9 @@ pub fn selections(annotation: &str) -> Result<Vec<Selection>, ConfigError> {
             *interface = format!("net{}", index + 1);
         }
         // The kernel would replace `%d`, and the link would be created again and again.
-        let is_plain = interface.chars().all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it));
+        let is_plain = interface
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it));
         let is_free = is_plain && interface.len() <= 15 && !taken.contains(interface);
         ensure(
             is_free,
@@ -183,10 +205,15 @@ pub fn format_mac(mac: [u8; 6]) -> String {
 
 /// Parses the MAC address of a single interface.
 pub fn parse_mac(text: &str) -> Result<[u8; 6], ConfigError> {
-    let bytes: Result<Vec<u8>, _> = text.split([':', '-']).map(|it| u8::from_str_radix(it, 16)).collect();
+    let bytes: Result<Vec<u8>, _> = text
+        .split([':', '-'])
+        .map(|it| u8::from_str_radix(it, 16))
+        .collect();
     match bytes.map(<[u8; 6]>::try_from) {
         Ok(Ok(mac)) if mac[0] & 1 == 0 && mac != [0; 6] => Ok(mac),
-        _ => Err(ConfigError::Invalid(format!("{text} is no unicast MAC address like 02:00:00:00:00:01"))),
+        _ => Err(ConfigError::Invalid(format!(
+            "{text} is no unicast MAC address like 02:00:00:00:00:01"
+        ))),
     }
 }
 
@@ -196,22 +223,37 @@ fn parse_address(text: &str) -> Result<IpNet, ConfigError> {
 }
 
 fn ensure(condition: bool, message: impl Into<String>) -> Result<(), ConfigError> {
-    if condition { Ok(()) } else { Err(ConfigError::Invalid(message.into())) }
+    if condition {
+        Ok(())
+    } else {
+        Err(ConfigError::Invalid(message.into()))
+    }
 }
 
 fn type_of(fields: &Map<String, Value>) -> &str {
-    fields.get("type").and_then(Value::as_str).unwrap_or_default()
+    fields
+        .get("type")
+        .and_then(Value::as_str)
+        .unwrap_or_default()
 }
 
 fn without_inert_fields(fields: impl IntoIterator<Item = (String, Value)>) -> Value {
-    fields.into_iter().filter(|(name, _)| !INERT_FIELDS.contains(&name.as_str())).collect()
+    fields
+        .into_iter()
+        .filter(|(name, _)| !INERT_FIELDS.contains(&name.as_str()))
+        .collect()
 }
 
 /// Parses one plugin or a list of them. The fields of a later plugin replace those of an earlier one.
 fn parse_plugins(config: &str) -> Result<Plugins, ConfigError> {
-    ensure(!config.trim().is_empty(), "spec.config is empty; files on the nodes are not read")?;
+    ensure(
+        !config.trim().is_empty(),
+        "spec.config is empty; files on the nodes are not read",
+    )?;
     let mut root: Map<String, Value> = serde_json::from_str(config)?;
-    let list = root.remove("plugins").unwrap_or_else(|| vec![Value::Object(root)].into());
+    let list = root
+        .remove("plugins")
+        .unwrap_or_else(|| vec![Value::Object(root)].into());
     let list: Vec<Map<String, Value>> = serde_json::from_value(list)?;
 
     // Every interface has source-based routing, which is what `sbr` adds.
@@ -221,43 +263,74 @@ fn parse_plugins(config: &str) -> Result<Plugins, ConfigError> {
         is_supported,
         format!("it has the types {types:?}; use macvlan, and after it only tuning and sbr"),
     )?;
-    Ok(serde_json::from_value(without_inert_fields(list.into_iter().flatten()))?)
+    Ok(serde_json::from_value(without_inert_fields(
+        list.into_iter().flatten(),
+    ))?)
 }
 
 // === impl Attachment ===
 
 impl Attachment {
     /// Combines a selection with the `config` of its definition. `default_mac` applies if neither has a MAC address.
-    pub fn new(selection: &Selection, config: &str, default_mac: [u8; 6]) -> Result<Self, ConfigError> {
+    pub fn new(
+        selection: &Selection,
+        config: &str,
+        default_mac: [u8; 6],
+    ) -> Result<Self, ConfigError> {
         let plugins = parse_plugins(config)?;
         let is_own = |name: &String| name.starts_with("net.") && !name.contains('/');
-        ensure(plugins.sysctl.keys().all(is_own), "the names in sysctl must have the form net.A.B")?;
+        ensure(
+            plugins.sysctl.keys().all(is_own),
+            "the names in sysctl must have the form net.A.B",
+        )?;
 
         let kind = type_of(&plugins.ipam).to_owned();
         let is_supported = ["", "static", "dhcp"].contains(&kind.as_str());
-        ensure(is_supported, format!("ipam has the type {kind}; use static or dhcp"))?;
+        ensure(
+            is_supported,
+            format!("ipam has the type {kind}; use static or dhcp"),
+        )?;
         let ipam: Ipam = serde_json::from_value(without_inert_fields(plugins.ipam))?;
 
         // The addresses of the pod replace those of the definition.
-        let defined = ipam.addresses.iter().map(|it| &it.address).filter(|_| selection.ips.is_empty());
-        let addresses = selection.ips.iter().chain(defined).map(|text| parse_address(text));
+        let defined = ipam
+            .addresses
+            .iter()
+            .map(|it| &it.address)
+            .filter(|_| selection.ips.is_empty());
+        let addresses = selection
+            .ips
+            .iter()
+            .chain(defined)
+            .map(|text| parse_address(text));
         let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
         ensure(
             kind != "static" || !addresses.is_empty(),
             "ipam is static; set its addresses, or the pod's ips",
         )?;
-        ensure(kind == "static" || addresses.is_empty(), "a fixed address needs ipam of the type static")?;
+        ensure(
+            kind == "static" || addresses.is_empty(),
+            "a fixed address needs ipam of the type static",
+        )?;
 
         // The default route stays on eth0, so another one only names the router.
-        let (defaults, routes): (Vec<Route>, _) = ipam.routes.iter().partition(|it| it.dst.prefix_len() == 0);
-        let gateways = defaults.iter().map(|it| it.gw).chain(ipam.addresses.iter().map(|it| it.gateway));
+        let (defaults, routes): (Vec<Route>, _) =
+            ipam.routes.iter().partition(|it| it.dst.prefix_len() == 0);
+        let gateways = defaults
+            .iter()
+            .map(|it| it.gw)
+            .chain(ipam.addresses.iter().map(|it| it.gateway));
         Ok(Self {
             network: format!("{}/{}", selection.namespace, selection.name),
             interface: selection.interface.clone(),
             parent: plugins.master,
             mode: plugins.mode,
             mtu: plugins.mtu,
-            mac: selection.mac.as_deref().or(plugins.mac.as_deref()).map_or(Ok(default_mac), parse_mac)?,
+            mac: selection
+                .mac
+                .as_deref()
+                .or(plugins.mac.as_deref())
+                .map_or(Ok(default_mac), parse_mac)?,
             is_dhcp: kind == "dhcp",
             addresses,
             gateways: gateways.flatten().chain(ipam.gateway).collect(),
@@ -301,39 +374,81 @@ mod tests {
         ]});
 
         let plain = attach("lan", &config).unwrap();
-        assert_eq!((plain.parent.as_str(), plain.mode, plain.mtu), ("eth1", Mode::Vepa, 1400));
+        assert_eq!(
+            (plain.parent.as_str(), plain.mode, plain.mtu),
+            ("eth1", Mode::Vepa, 1400)
+        );
         assert_eq!(plain.mac, DERIVED);
-        assert_eq!(json!([plain.addresses, plain.gateways]), json!([["192.0.2.5/24"], ["192.0.2.1"]]));
+        assert_eq!(
+            json!([plain.addresses, plain.gateways]),
+            json!([["192.0.2.5/24"], ["192.0.2.1"]])
+        );
         assert_eq!(json!(plain.routes), json!([routes[1]]));
 
-        let own =
-            attach(r#"[{"name": "lan", "mac": "02:AB:00:00:00:01", "ips": ["192.0.2.6/24"]}]"#, &config);
+        let own = attach(
+            r#"[{"name": "lan", "mac": "02:AB:00:00:00:01", "ips": ["192.0.2.6/24"]}]"#,
+            &config,
+        );
         let own = own.unwrap();
         assert_eq!(format_mac(own.mac), "02:ab:00:00:00:01");
-        assert_eq!(json!([own.addresses, own.gateways]), json!([["192.0.2.6/24"], ["192.0.2.1"]]));
+        assert_eq!(
+            json!([own.addresses, own.gateways]),
+            json!([["192.0.2.6/24"], ["192.0.2.1"]])
+        );
     }
 
     #[test]
     fn what_is_not_obeyed_is_refused() {
         for (annotation, fields, expected) in [
             ("a", json!({"type": "ipvlan"}), "ipvlan"),
-            ("a", json!({"plugins": [{"type": "macvlan"}, {"type": "firewall"}]}), "firewall"),
+            (
+                "a",
+                json!({"plugins": [{"type": "macvlan"}, {"type": "firewall"}]}),
+                "firewall",
+            ),
             ("a", json!({"mode": "passthru"}), "passthru"),
             ("a", json!({"vlan": 3}), "vlan"),
             ("a", json!({"sysctl": {"kernel.panic": "1"}}), "net.A.B"),
-            ("a", json!({"ipam": {"type": "host-local", "subnet": "192.0.2.0/24"}}), "host-local"),
-            ("a", json!({"ipam": {"type": "static"}}), "set its addresses"),
+            (
+                "a",
+                json!({"ipam": {"type": "host-local", "subnet": "192.0.2.0/24"}}),
+                "host-local",
+            ),
+            (
+                "a",
+                json!({"ipam": {"type": "static"}}),
+                "set its addresses",
+            ),
             ("a@eth0", json!({}), "unused name"),
             ("a@net%d", json!({}), "letters or digits"),
             ("a@net2,b", json!({}), "unused name"),
-            (r#"[{"name": "a", "default-route": ["192.0.2.1"]}]"#, json!({}), "default-route"),
-            (r#"[{"name": "a", "mac": "01:00:5e:00:00:01"}]"#, json!({}), "unicast"),
-            (r#"[{"name": "a", "ips": ["192.0.2.5"]}]"#, json!({}), "prefix length"),
-            (r#"[{"name": "a", "ips": ["192.0.2.5/24"]}]"#, json!({}), "type static"),
+            (
+                r#"[{"name": "a", "default-route": ["192.0.2.1"]}]"#,
+                json!({}),
+                "default-route",
+            ),
+            (
+                r#"[{"name": "a", "mac": "01:00:5e:00:00:01"}]"#,
+                json!({}),
+                "unicast",
+            ),
+            (
+                r#"[{"name": "a", "ips": ["192.0.2.5"]}]"#,
+                json!({}),
+                "prefix length",
+            ),
+            (
+                r#"[{"name": "a", "ips": ["192.0.2.5/24"]}]"#,
+                json!({}),
+                "type static",
+            ),
         ] {
             let mut config = json!({"type": "macvlan", "ipam": {"type": "dhcp"}});
             assert!(attach("a", &config).unwrap().is_dhcp);
-            config.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+            config
+                .as_object_mut()
+                .unwrap()
+                .extend(fields.as_object().unwrap().clone());
             let error = attach(annotation, &config).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }

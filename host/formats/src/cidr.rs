@@ -34,7 +34,9 @@ impl IpFamily {
 
     /// Returns the family with this [name](Self::name).
     pub fn from_name(name: &str) -> Option<IpFamily> {
-        IpFamily::ALL.into_iter().find(|family| family.name() == name)
+        IpFamily::ALL
+            .into_iter()
+            .find(|family| family.name() == name)
     }
 
     /// Returns the other family.
@@ -85,7 +87,10 @@ pub fn is_link_local(ip: IpAddr) -> bool {
 pub fn may_be_cloud_metadata(ip: IpAddr) -> bool {
     let is_known = |first, second| ip == Ipv6Addr::new(first, second, 0, 0, 0, 0, 0, 0x254);
     let is_alibaba = ip.to_canonical() == IpAddr::from([100, 100, 100, 200]);
-    is_link_local(ip.to_canonical()) || is_alibaba || is_known(0xfd00, 0xec2) || is_known(0xfd20, 0xce)
+    is_link_local(ip.to_canonical())
+        || is_alibaba
+        || is_known(0xfd00, 0xec2)
+        || is_known(0xfd20, 0xce)
 }
 
 /// Returns whether two networks have common addresses.
@@ -107,7 +112,9 @@ pub fn nth(network: IpNet, offset: u128) -> Option<IpAddr> {
 
 /// Returns an address's offset from the network address. `None` if it is not in the network.
 pub fn offset(network: IpNet, ip: IpAddr) -> Option<u128> {
-    network.contains(&ip).then(|| number(ip) - number(network.network()))
+    network
+        .contains(&ip)
+        .then(|| number(ip) - number(network.network()))
 }
 
 /// Returns the offset of a network's last address.
@@ -135,22 +142,39 @@ mod tests {
         for (network, last, last_ip) in [
             ("10.244.1.0/24", 255, "10.244.1.255"),
             ("0.0.0.0/0", u32::MAX.into(), "255.255.255.255"),
-            ("fd00:1::/64", u64::MAX.into(), "fd00:1::ffff:ffff:ffff:ffff"),
+            (
+                "fd00:1::/64",
+                u64::MAX.into(),
+                "fd00:1::ffff:ffff:ffff:ffff",
+            ),
         ] {
             let network = net(network);
             let last_ip = last_ip.parse().unwrap();
-            assert_eq!((last_offset(network), offset(network, last_ip)), (last, Some(last)));
-            assert_eq!((nth(network, last), nth(network, last + 1)), (Some(last_ip), None));
+            assert_eq!(
+                (last_offset(network), offset(network, last_ip)),
+                (last, Some(last))
+            );
+            assert_eq!(
+                (nth(network, last), nth(network, last + 1)),
+                (Some(last_ip), None)
+            );
             assert_eq!(nth(network, u128::MAX), None);
         }
-        assert_eq!(offset(net("10.244.1.0/24"), "10.244.0.7".parse().unwrap()), None);
+        assert_eq!(
+            offset(net("10.244.1.0/24"), "10.244.0.7".parse().unwrap()),
+            None
+        );
     }
 
     #[test]
     fn metadata_services_are_recognised_in_both_families() {
-        for ip in
-            ["169.254.169.254", "::ffff:169.254.169.254", "fe80::a9fe:a9fe", "fd00:ec2::254", "fd20:ce::254"]
-        {
+        for ip in [
+            "169.254.169.254",
+            "::ffff:169.254.169.254",
+            "fe80::a9fe:a9fe",
+            "fd00:ec2::254",
+            "fd20:ce::254",
+        ] {
             assert!(may_be_cloud_metadata(ip.parse().unwrap()), "{ip}");
         }
         assert!(!may_be_cloud_metadata("fd00:10:244::254".parse().unwrap()));

@@ -5,5 +5,7 @@
 mod duration;
 mod size;
 
-pub use duration::{format_duration, parse_compose_duration, parse_duration, parse_signed_duration};
+pub use duration::{
+    format_duration, parse_compose_duration, parse_duration, parse_signed_duration,
+};
 pub use size::{format_size, parse_size};

@@ -41,6 +41,9 @@ mod tests {
         let error = parse("a: secret\na: secret\n", Options::default()).unwrap_err();
         let message = error.without_snippet().to_string();
 
-        assert!(message.contains("line 2") && !message.contains("secret"), "{message}");
+        assert!(
+            message.contains("line 2") && !message.contains("secret"),
+            "{message}"
+        );
     }
 }

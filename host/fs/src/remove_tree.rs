@@ -12,7 +12,9 @@ use std::path::Path;
 pub fn remove_tree(dir: &Path) -> io::Result<()> {
     let mut moved = 0u64;
     loop {
-        let Some(entries) = atomic_file::if_exists(fs::read_dir(dir))? else { return Ok(()) };
+        let Some(entries) = atomic_file::if_exists(fs::read_dir(dir))? else {
+            return Ok(());
+        };
         let mut is_empty = true;
         for entry in entries {
             let entry = entry?;
@@ -67,8 +69,13 @@ mod tests {
             rustix::fs::open(&dir, rustix::fs::OFlags::PATH, rustix::fs::Mode::empty()).unwrap();
         for _ in 0..5000 {
             rustix::fs::mkdirat(&deepest, "d", rustix::fs::Mode::RWXU).unwrap();
-            deepest = rustix::fs::openat(&deepest, "d", rustix::fs::OFlags::PATH, rustix::fs::Mode::empty())
-                .unwrap();
+            deepest = rustix::fs::openat(
+                &deepest,
+                "d",
+                rustix::fs::OFlags::PATH,
+                rustix::fs::Mode::empty(),
+            )
+            .unwrap();
         }
         remove_tree(&dir).unwrap();
         assert!(!dir.exists() && outside.exists());

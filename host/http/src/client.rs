@@ -21,7 +21,9 @@ pub fn builder() -> ClientBuilder {
 pub fn build_with_optional_roots(
     configure: impl Fn(ClientBuilder) -> ClientBuilder,
 ) -> reqwest::Result<Client> {
-    configure(builder()).build().or_else(|_| configure(builder()).tls_certs_only([]).build())
+    configure(builder())
+        .build()
+        .or_else(|_| configure(builder()).tls_certs_only([]).build())
 }
 
 #[cfg(test)]

@@ -59,14 +59,20 @@ where
 
 fn serve_boxed(settings: &http1::Builder, stream: Box<dyn Stream>, handler: Handler) -> Connection {
     let service = service_fn(move |request| handler(request).map(Ok::<_, Infallible>));
-    Box::pin(settings.serve_connection(TokioIo::new(stream), service).with_upgrades())
+    Box::pin(
+        settings
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades(),
+    )
 }
 
 /// Starts the client's side of a connection. Requests make progress only while the [`Connection`] is polled.
 ///
 /// # Errors
 /// If the stream fails.
-pub fn connect(stream: impl Stream) -> BoxFuture<'static, hyper::Result<(SendRequest<BoxBody>, Connection)>> {
+pub fn connect(
+    stream: impl Stream,
+) -> BoxFuture<'static, hyper::Result<(SendRequest<BoxBody>, Connection)>> {
     connect_boxed(Box::new(stream))
 }
 
@@ -93,16 +99,25 @@ mod tests {
     #[tokio::test]
     async fn bodies_keep_their_length() {
         let (client, server) = tokio::io::duplex(1024);
-        tokio::spawn(serve(&http1::Builder::new(), server, |request| async move {
-            assert_eq!(request.headers()[http::header::CONTENT_LENGTH], "4");
-            Response::new(request.into_body())
-        }));
+        tokio::spawn(serve(
+            &http1::Builder::new(),
+            server,
+            |request| async move {
+                assert_eq!(request.headers()[http::header::CONTENT_LENGTH], "4");
+                Response::new(request.into_body())
+            },
+        ));
         let (mut sender, connection) = connect(client).await.unwrap();
         tokio::spawn(connection);
 
-        let request = Request::post("/").body(box_body(Full::new(Bytes::from("ping")))).unwrap();
+        let request = Request::post("/")
+            .body(box_body(Full::new(Bytes::from("ping"))))
+            .unwrap();
         let response = sender.send_request(request).await.unwrap();
         assert_eq!(response.headers()[http::header::CONTENT_LENGTH], "4");
-        assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "ping");
+        assert_eq!(
+            response.into_body().collect().await.unwrap().to_bytes(),
+            "ping"
+        );
     }
 }

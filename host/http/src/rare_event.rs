@@ -29,12 +29,17 @@ pub async fn wait<F: Future>(event: F) -> F::Output {
     poll_fn(|cx| {
         signal.take_if(|signal| !signal.task.will_wake(cx.waker()));
         let signal = signal.get_or_insert_with(|| {
-            Arc::new(Signal { is_woken: AtomicBool::new(true), task: cx.waker().clone() })
+            Arc::new(Signal {
+                is_woken: AtomicBool::new(true),
+                task: cx.waker().clone(),
+            })
         });
         if !signal.is_woken.swap(false, Ordering::Acquire) {
             return Poll::Pending;
         }
-        event.as_mut().poll(&mut Context::from_waker(&Waker::from(signal.clone())))
+        event
+            .as_mut()
+            .poll(&mut Context::from_waker(&Waker::from(signal.clone())))
     })
     .await
 }
@@ -51,7 +56,12 @@ mod tests {
 
     #[test]
     fn event_is_polled_for_each_new_task_and_after_it_has_happened() {
-        let task = || Arc::new(Signal { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
+        let task = || {
+            Arc::new(Signal {
+                is_woken: AtomicBool::new(false),
+                task: Waker::noop().clone(),
+            })
+        };
         let tasks = [task(), task()];
         let token = CancellationToken::new();
         let polls = Cell::new(0);
@@ -61,10 +71,20 @@ mod tests {
             polls.set(polls.get() + 1);
             cancelled.as_mut().poll(cx)
         })));
-        let mut poll = |task: usize| waiting.as_mut().poll(&mut Context::from_waker(&wakers[task]));
-        assert_eq!(([0, 0, 1, 1].map(&mut poll), polls.get()), ([Poll::Pending; 4], 2));
+        let mut poll = |task: usize| {
+            waiting
+                .as_mut()
+                .poll(&mut Context::from_waker(&wakers[task]))
+        };
+        assert_eq!(
+            ([0, 0, 1, 1].map(&mut poll), polls.get()),
+            ([Poll::Pending; 4], 2)
+        );
         token.cancel();
-        assert_eq!(tasks.map(|task| task.is_woken.load(Ordering::Acquire)), [false, true]);
+        assert_eq!(
+            tasks.map(|task| task.is_woken.load(Ordering::Acquire)),
+            [false, true]
+        );
         assert_eq!(poll(1), Poll::Ready(()));
     }
 

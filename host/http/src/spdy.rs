@@ -104,7 +104,12 @@ pub struct SpdyWriter {
 impl<R: AsyncRead + Unpin> SpdyReader<R> {
     /// Returns a reader for a new connection.
     pub fn new(io: R) -> SpdyReader<R> {
-        SpdyReader { io, headers: Decompress::new(true), knows_dictionary: false, partial: None }
+        SpdyReader {
+            io,
+            headers: Decompress::new(true),
+            knows_dictionary: false,
+            partial: None,
+        }
     }
 
     /// Returns the next frame; `None` if the client has closed the connection between two frames.
@@ -126,7 +131,14 @@ impl<R: AsyncRead + Unpin> SpdyReader<R> {
         let fin = flags & FIN != 0;
         if a & 0x80 == 0 {
             let stream = u32::from_be_bytes([a, b, c, d]);
-            return self.read_data(PartialData { stream, length, fin }).await.map(Some);
+            return self
+                .read_data(PartialData {
+                    stream,
+                    length,
+                    fin,
+                })
+                .await
+                .map(Some);
         }
         if length > MAX_CONTROL_BYTES {
             return Err(SpdyError::TooLarge(length));
@@ -152,7 +164,9 @@ impl<R: AsyncRead + Unpin> SpdyReader<R> {
                 self.decompress_headers(payload.get(4..).ok_or(SpdyError::Short)?)?;
                 SpdyFrame::Other
             }
-            RST_STREAM => SpdyFrame::Reset { stream: first()? & 0x7fff_ffff },
+            RST_STREAM => SpdyFrame::Reset {
+                stream: first()? & 0x7fff_ffff,
+            },
             PING => SpdyFrame::Ping { id: first()? },
             _ => SpdyFrame::Other,
         }))
@@ -164,12 +178,22 @@ impl<R: AsyncRead + Unpin> SpdyReader<R> {
         self.io.read_exact(&mut bytes).await?;
         let left = partial.length - bytes.len();
         if left > 0 {
-            self.partial = Some(PartialData { length: left, ..partial });
+            self.partial = Some(PartialData {
+                length: left,
+                ..partial
+            });
         }
-        Ok(SpdyFrame::Data { stream: partial.stream, bytes: bytes.freeze(), fin: partial.fin && left == 0 })
+        Ok(SpdyFrame::Data {
+            stream: partial.stream,
+            bytes: bytes.freeze(),
+            fin: partial.fin && left == 0,
+        })
     }
 
-    fn decompress_headers(&mut self, compressed: &[u8]) -> Result<Vec<(String, String)>, SpdyError> {
+    fn decompress_headers(
+        &mut self,
+        compressed: &[u8],
+    ) -> Result<Vec<(String, String)>, SpdyError> {
         let mut plain = vec![0; MAX_HEADER_BYTES];
         let before = (self.headers.total_in(), self.headers.total_out());
         loop {
@@ -178,11 +202,17 @@ impl<R: AsyncRead + Unpin> SpdyReader<R> {
             if read == compressed.len() || written == plain.len() {
                 break;
             }
-            match self.headers.decompress(&compressed[read..], &mut plain[written..], FlushDecompress::Sync) {
+            match self.headers.decompress(
+                &compressed[read..],
+                &mut plain[written..],
+                FlushDecompress::Sync,
+            ) {
                 Ok(_) => {}
                 Err(error) if error.needs_dictionary().is_some() && !self.knows_dictionary => {
                     self.knows_dictionary = true;
-                    self.headers.set_dictionary(&dictionary::bytes()).map_err(|_| SpdyError::Headers)?;
+                    self.headers
+                        .set_dictionary(&dictionary::bytes())
+                        .map_err(|_| SpdyError::Headers)?;
                     continue;
                 }
                 Err(_) => return Err(SpdyError::Headers),
@@ -258,7 +288,9 @@ impl SpdyWriter {
         }
         // Reserve enough for the worst case, so that one call compresses everything.
         let mut compressed = Vec::with_capacity(plain.len() + 128);
-        self.headers.compress_vec(&plain, &mut compressed, FlushCompress::Sync).ok()?;
+        self.headers
+            .compress_vec(&plain, &mut compressed, FlushCompress::Sync)
+            .ok()?;
         Some(compressed)
     }
 }

@@ -15,7 +15,9 @@ macro_rules! verify_handshake_signatures {
         $crate::verify_handshake_signatures!(verify_tls13_signature);
 
         fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
-            rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+            rustls::crypto::ring::default_provider()
+                .signature_verification_algorithms
+                .supported_schemes()
         }
     };
     ($method:ident) => {
@@ -25,7 +27,8 @@ macro_rules! verify_handshake_signatures {
             certificate: &rustls::pki_types::CertificateDer<'_>,
             signature: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+            let algorithms =
+                rustls::crypto::ring::default_provider().signature_verification_algorithms;
             rustls::crypto::$method(message, certificate, signature, &algorithms)
         }
     };
@@ -48,12 +51,18 @@ pub fn unauthenticated_tls(
     further_schemes: &[SignatureScheme],
 ) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut schemes = provider.signature_verification_algorithms.supported_schemes();
+    let mut schemes = provider
+        .signature_verification_algorithms
+        .supported_schemes();
     schemes.extend_from_slice(further_schemes);
 
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let verifier = Arc::new(Verifier { expected, schemes });
-    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+    Ok(builder
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth())
 }
 
 // === impl Verifier ===
@@ -67,7 +76,11 @@ impl ServerCertVerifier for Verifier {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.expected.as_ref().is_some_and(|expected| expected[..] != certificate[..]) {
+        if self
+            .expected
+            .as_ref()
+            .is_some_and(|expected| expected[..] != certificate[..])
+        {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
         Ok(ServerCertVerified::assertion())

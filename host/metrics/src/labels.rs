@@ -14,13 +14,24 @@ pub struct Labels(Vec<(&'static str, String)>);
 impl Labels {
     /// Returns these labels. Values can be any text.
     pub fn new<const N: usize>(labels: [(&'static str, &str); N]) -> Labels {
-        Labels(labels.into_iter().map(|(name, value)| (name, escape(value))).collect())
+        Labels(
+            labels
+                .into_iter()
+                .map(|(name, value)| (name, escape(value)))
+                .collect(),
+        )
     }
 
     /// Returns these labels and one more.
     #[must_use]
     pub fn with(&self, name: &'static str, value: &str) -> Labels {
-        Labels(self.0.iter().cloned().chain([(name, escape(value))]).collect())
+        Labels(
+            self.0
+                .iter()
+                .cloned()
+                .chain([(name, escape(value))])
+                .collect(),
+        )
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -36,5 +47,8 @@ impl EncodeLabelSet for Labels {
 
 /// Escapes a label value. The format has only these three escape sequences.
 fn escape(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+    value
+        .replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n")
 }

@@ -50,17 +50,31 @@ pub fn register<M: Metric + Clone + Default>(name: &str, help: &str) -> M {
 }
 
 /// Registers a histogram without labels. `buckets` are the upper bounds, in ascending order.
-pub fn register_histogram(name: &str, help: &str, buckets: impl IntoIterator<Item = f64>) -> Histogram {
+pub fn register_histogram(
+    name: &str,
+    help: &str,
+    buckets: impl IntoIterator<Item = f64>,
+) -> Histogram {
     add(name, help, Histogram::new(buckets))
 }
 
 /// Registers a family of histograms. `buckets` are the upper bounds, in ascending order.
-pub fn register_histograms(name: &str, help: &str, buckets: impl IntoIterator<Item = f64>) -> Histograms {
-    add(name, help, Family::new_with_constructor(Buckets(buckets.into_iter().collect())))
+pub fn register_histograms(
+    name: &str,
+    help: &str,
+    buckets: impl IntoIterator<Item = f64>,
+) -> Histograms {
+    add(
+        name,
+        help,
+        Family::new_with_constructor(Buckets(buckets.into_iter().collect())),
+    )
 }
 
 fn add<M: Metric + Clone>(name: &str, help: &str, metric: M) -> M {
-    REGISTRY.lock().register(text_format::family_name(name), help, metric.clone());
+    REGISTRY
+        .lock()
+        .register(text_format::family_name(name), help, metric.clone());
     metric
 }
 
@@ -74,8 +88,14 @@ pub fn text() -> String {
 
 /// Returns the value of a series in the text of a scrape, such as `up{job="a"}`. For tests of metrics.
 pub fn value_of(text: &str, series: &str) -> Option<f64> {
-    text.lines()
-        .find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.split(' ').next()?.parse().ok())
+    text.lines().find_map(|line| {
+        line.strip_prefix(series)?
+            .strip_prefix(' ')?
+            .split(' ')
+            .next()?
+            .parse()
+            .ok()
+    })
 }
 
 #[cfg(test)]
@@ -85,15 +105,24 @@ mod tests {
     #[test]
     fn registered_metrics_are_exported_with_their_type() {
         let counters: Counters = register("jobs_total", "Jobs");
-        counters.get_or_create(&Labels::new([("result", "done")])).inc();
+        counters
+            .get_or_create(&Labels::new([("result", "done")]))
+            .inc();
         register_histograms("job_seconds", "Time", [0.5])
             .get_or_create(&Labels::new([("a", "b")]))
             .observe(2.0);
         let text = text();
-        let counter = "# HELP jobs_total Jobs.\n# TYPE jobs_total counter\njobs_total{result=\"done\"} 1\n";
+        let counter =
+            "# HELP jobs_total Jobs.\n# TYPE jobs_total counter\njobs_total{result=\"done\"} 1\n";
         assert!(text.contains(counter), "{text}");
-        assert_eq!(value_of(&text, r#"job_seconds_bucket{le="0.5",a="b"}"#), Some(0.0));
-        assert_eq!(value_of(&text, r#"job_seconds_bucket{le="+Inf",a="b"}"#), Some(1.0));
+        assert_eq!(
+            value_of(&text, r#"job_seconds_bucket{le="0.5",a="b"}"#),
+            Some(0.0)
+        );
+        assert_eq!(
+            value_of(&text, r#"job_seconds_bucket{le="+Inf",a="b"}"#),
+            Some(1.0)
+        );
     }
 
     #[test]
@@ -102,8 +131,14 @@ mod tests {
         let text = text();
         let value = |name| value_of(&text, name).expect(name);
         assert!(value("process_resident_memory_bytes") > 1e5, "{text}");
-        assert!((3.0..value("process_max_fds")).contains(&value("process_open_fds")), "{text}");
+        assert!(
+            (3.0..value("process_max_fds")).contains(&value("process_open_fds")),
+            "{text}"
+        );
         let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
-        assert!((now - value("process_start_time_seconds")).abs() < 600.0, "{text}");
+        assert!(
+            (now - value("process_start_time_seconds")).abs() < 600.0,
+            "{text}"
+        );
     }
 }

@@ -42,11 +42,29 @@ enum Sample {
 
 impl Snapshot {
     /// Adds a metric: a counter if its name ends in `_total`, otherwise a gauge.
-    pub fn add(&mut self, name: &str, help: &'static str, series: impl IntoIterator<Item = (Labels, f64)>) {
+    pub fn add(
+        &mut self,
+        name: &str,
+        help: &'static str,
+        series: impl IntoIterator<Item = (Labels, f64)>,
+    ) {
         let is_counter = name.ends_with(text_format::COUNTER_SUFFIX);
-        let kind = if is_counter { MetricType::Counter } else { MetricType::Gauge };
-        let sample = if is_counter { Sample::Counter } else { Sample::Gauge };
-        self.push(name, help, kind, series.into_iter().map(|(labels, it)| (labels, sample(it))));
+        let kind = if is_counter {
+            MetricType::Counter
+        } else {
+            MetricType::Gauge
+        };
+        let sample = if is_counter {
+            Sample::Counter
+        } else {
+            Sample::Gauge
+        };
+        self.push(
+            name,
+            help,
+            kind,
+            series.into_iter().map(|(labels, it)| (labels, sample(it))),
+        );
     }
 
     /// Adds a metric without labels, like [`Snapshot::add`].
@@ -61,7 +79,9 @@ impl Snapshot {
         help: &'static str,
         series: impl IntoIterator<Item = (Labels, HistogramSample)>,
     ) {
-        let series = series.into_iter().map(|(labels, it)| (labels, Sample::Histogram(it)));
+        let series = series
+            .into_iter()
+            .map(|(labels, it)| (labels, Sample::Histogram(it)));
         self.push(name, help, MetricType::Histogram, series);
     }
 
@@ -83,7 +103,12 @@ impl Snapshot {
         series: impl Iterator<Item = (Labels, Sample)>,
     ) {
         let name = text_format::family_name(name).to_owned();
-        self.0.push(MetricFamily { name, help, kind, series: series.collect() });
+        self.0.push(MetricFamily {
+            name,
+            help,
+            kind,
+            series: series.collect(),
+        });
     }
 
     /// The library encodes only registries.
@@ -97,7 +122,8 @@ impl Snapshot {
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         for family in self.0.iter().filter(|family| !family.series.is_empty()) {
-            let mut encoder = encoder.encode_descriptor(&family.name, family.help, None, family.kind)?;
+            let mut encoder =
+                encoder.encode_descriptor(&family.name, family.help, None, family.kind)?;
             for (labels, sample) in &family.series {
                 if labels.is_empty() {
                     sample.encode(&mut encoder)?;
@@ -138,7 +164,11 @@ mod tests {
     #[test]
     fn samples_have_types_timestamps_and_escaped_labels() {
         let mut snapshot = Snapshot::default();
-        snapshot.add("cpu_total", "Used cpu time", [(Labels::new([("image", "a\"\\\nb")]), 0.5)]);
+        snapshot.add(
+            "cpu_total",
+            "Used cpu time",
+            [(Labels::new([("image", "a\"\\\nb")]), 0.5)],
+        );
         snapshot.add_value("memory_bytes", "Not a counter", 8192.0);
         snapshot.add("unknown", "Has no series", []);
         let expected = r#"# HELP cpu_total Used cpu time

@@ -21,14 +21,24 @@ pub(crate) fn encode(registry: &Registry, timestamp: Option<i64>) -> String {
     let mut open_metrics = String::new();
     // Writing to a string does not fail, nor does encoding the value types that this crate uses.
     let _ = encode_registry(&mut open_metrics, registry);
-    let timestamp = timestamp.map(|milliseconds| format!(" {milliseconds}")).unwrap_or_default();
+    let timestamp = timestamp
+        .map(|milliseconds| format!(" {milliseconds}"))
+        .unwrap_or_default();
     let mut text = String::with_capacity(open_metrics.len());
     let mut lines = open_metrics.lines().peekable();
     while let Some(line) = lines.next() {
-        let type_line = if line.starts_with("# HELP ") { lines.peek().copied() } else { Some(line) };
+        let type_line = if line.starts_with("# HELP ") {
+            lines.peek().copied()
+        } else {
+            Some(line)
+        };
         match type_line.and_then(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")) {
             Some(name) => {
-                text.push_str(&line.replacen(&format!(" {name} "), &format!(" {name}{COUNTER_SUFFIX} "), 1));
+                text.push_str(&line.replacen(
+                    &format!(" {name} "),
+                    &format!(" {name}{COUNTER_SUFFIX} "),
+                    1,
+                ));
             }
             None if line.starts_with('#') => text.push_str(line),
             None => text.extend([line, &timestamp]),

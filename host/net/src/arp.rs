@@ -29,16 +29,33 @@ pub struct ArpSocket(PacketSocket);
 
 impl ArpPacket {
     fn parse(bytes: &[u8]) -> Option<ArpPacket> {
-        let ip = |offset: usize| bytes.get(offset..)?.first_chunk::<4>().copied().map(Ipv4Addr::from);
-        let packet =
-            ArpPacket { sender_mac: *bytes.get(8..)?.first_chunk()?, sender_ip: ip(14)?, target_ip: ip(24)? };
+        let ip = |offset: usize| {
+            bytes
+                .get(offset..)?
+                .first_chunk::<4>()
+                .copied()
+                .map(Ipv4Addr::from)
+        };
+        let packet = ArpPacket {
+            sender_mac: *bytes.get(8..)?.first_chunk()?,
+            sender_ip: ip(14)?,
+            target_ip: ip(24)?,
+        };
         bytes.starts_with(&HEADER).then_some(packet)
     }
 
     fn encode_request(&self) -> Vec<u8> {
         let sender = self.sender_ip.octets();
         let target = self.target_ip.octets();
-        [&HEADER[..], &REQUEST, &self.sender_mac, &sender, &Mac::default(), &target].concat()
+        [
+            &HEADER[..],
+            &REQUEST,
+            &self.sender_mac,
+            &sender,
+            &Mac::default(),
+            &target,
+        ]
+        .concat()
     }
 }
 
@@ -69,7 +86,11 @@ mod tests {
     fn only_complete_packets_for_ipv4_are_parsed() {
         let sender_ip = Ipv4Addr::new(192, 0, 2, 1);
         let target_ip = Ipv4Addr::new(192, 0, 2, 2);
-        let packet = ArpPacket { sender_mac: [2, 3, 4, 5, 6, 7], sender_ip, target_ip };
+        let packet = ArpPacket {
+            sender_mac: [2, 3, 4, 5, 6, 7],
+            sender_ip,
+            target_ip,
+        };
         let mut bytes = packet.encode_request();
         assert_eq!(ArpPacket::parse(&bytes), Some(packet));
         assert_eq!(ArpPacket::parse(&bytes[..bytes.len() - 1]), None);

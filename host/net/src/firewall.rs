@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use crate::ndp::ICMPV6;
 use crate::nfnetlink::{NetlinkError, Socket};
 use crate::nftables::{
-    self, BaseChain, FAMILY_INET, FAMILY_IPV4, FAMILY_IPV6, HeaderAddress, NftExpr, NftTransaction, REGISTER,
-    RawRule, match_family, match_network, table_family,
+    self, BaseChain, FAMILY_INET, FAMILY_IPV4, FAMILY_IPV6, HeaderAddress, NftExpr, NftTransaction,
+    REGISTER, RawRule, match_family, match_network, table_family,
 };
 use crate::{IpFamily, IpNet, NetError, netns};
 
@@ -107,13 +107,22 @@ impl Transport {
 
 impl AcceptRule {
     fn family(&self) -> IpFamily {
-        let is_ipv6 =
-            |it: &Match| matches!(it, Match::Source(IpNet::V6(_)) | Match::Destination(IpNet::V6(_)));
-        if self.matches.iter().any(is_ipv6) { IpFamily::V6 } else { IpFamily::V4 }
+        let is_ipv6 = |it: &Match| {
+            matches!(
+                it,
+                Match::Source(IpNet::V6(_)) | Match::Destination(IpNet::V6(_))
+            )
+        };
+        if self.matches.iter().any(is_ipv6) {
+            IpFamily::V6
+        } else {
+            IpFamily::V4
+        }
     }
 
     fn belongs_in(&self, chain: &BaseChain) -> bool {
-        self.hook.number() == chain.hook && [FAMILY_INET, table_family(self.family())].contains(&chain.family)
+        self.hook.number() == chain.hook
+            && [FAMILY_INET, table_family(self.family())].contains(&chain.family)
     }
 }
 
@@ -125,7 +134,12 @@ impl FirewallExceptions {
     pub fn new(netns: Option<&Path>, owner: &str, rules: Vec<AcceptRule>) -> FirewallExceptions {
         let netns = netns.map(Path::to_owned);
         let owner = owner.to_owned();
-        FirewallExceptions { netns, owner, rules, reported: Arc::default() }
+        FirewallExceptions {
+            netns,
+            owner,
+            rules,
+            reported: Arc::default(),
+        }
     }
 
     /// Returns whether `other` has the same rules.
@@ -167,7 +181,8 @@ impl FirewallExceptions {
     }
 
     fn in_netns(&self, work: impl FnOnce() -> Result<(), NetError> + Send) -> Result<(), NetError> {
-        netns::run_in(self.netns.as_deref(), work).map_err(NetError::of("enter the network namespace"))?
+        netns::run_in(self.netns.as_deref(), work)
+            .map_err(NetError::of("enter the network namespace"))?
     }
 
     fn update_chains(&self, rules: &[AcceptRule]) -> Result<(), NetError> {
@@ -181,21 +196,32 @@ impl FirewallExceptions {
                 }
             }
         }
-        IpFamily::ALL
-            .into_iter()
-            .fold(outcome, |outcome, family| outcome.and(legacy::update(family, &self.owner, rules)))
+        IpFamily::ALL.into_iter().fold(outcome, |outcome, family| {
+            outcome.and(legacy::update(family, &self.owner, rules))
+        })
     }
 
-    fn update_chain(&self, socket: &Socket, chain: &BaseChain, rules: &[AcceptRule]) -> Result<(), NetError> {
-        let wanted: Vec<(String, &AcceptRule)> =
-            comments(&self.owner, rules).filter(|(_, rule)| rule.belongs_in(chain)).collect();
+    fn update_chain(
+        &self,
+        socket: &Socket,
+        chain: &BaseChain,
+        rules: &[AcceptRule],
+    ) -> Result<(), NetError> {
+        let wanted: Vec<(String, &AcceptRule)> = comments(&self.owner, rules)
+            .filter(|(_, rule)| rule.belongs_in(chain))
+            .collect();
         let failed = || format!("change chain {} of table {}", chain.name, chain.table);
         let present = nftables::rules(socket, chain.family, &chain.table, &chain.name)
             .map_err(NetError::of(failed()))?;
-        let own: Vec<&RawRule> =
-            present.iter().filter(|rule| contains(&rule.bytes, &owner_comment(&self.owner))).collect();
+        let own: Vec<&RawRule> = present
+            .iter()
+            .filter(|rule| contains(&rule.bytes, &owner_comment(&self.owner)))
+            .collect();
         let complete = own.len() == wanted.len()
-            && own.iter().zip(&wanted).all(|(rule, (comment, _))| contains(&rule.bytes, comment));
+            && own
+                .iter()
+                .zip(&wanted)
+                .all(|(rule, (comment, _))| contains(&rule.bytes, comment));
         if complete {
             return Ok(());
         }
@@ -223,19 +249,26 @@ fn owner_comment(owner: &str) -> String {
 }
 
 /// Returns the rules with their comments. These have a hash of the rule, so that a saved or outdated one is replaced.
-fn comments<'a>(owner: &str, rules: &'a [AcceptRule]) -> impl Iterator<Item = (String, &'a AcceptRule)> {
+fn comments<'a>(
+    owner: &str,
+    rules: &'a [AcceptRule],
+) -> impl Iterator<Item = (String, &'a AcceptRule)> {
     let owner = owner_comment(owner);
     rules.iter().enumerate().map(move |(number, rule)| {
         let mut hasher = DefaultHasher::new();
         rule.hash(&mut hasher);
-        (format!("{owner}{number}/{:08x}", hasher.finish() as u32), rule)
+        (
+            format!("{owner}{number}/{:08x}", hasher.finish() as u32),
+            rule,
+        )
     })
 }
 
 /// Returns whether an encoded rule contains a comment. `nft` and the versions of `iptables` encode comments
 /// differently, and rules that were saved and restored have the other form.
 fn contains(rule: &[u8], comment: &str) -> bool {
-    rule.windows(comment.len()).any(|part| part == comment.as_bytes())
+    rule.windows(comment.len())
+        .any(|part| part == comment.as_bytes())
 }
 
 /// Encodes a rule. Only expressions that `iptables-nft` can display are used: otherwise it refuses to work with the
@@ -246,25 +279,45 @@ fn expressions(rule: &AcceptRule, family: u8) -> Vec<NftExpr> {
     if family == FAMILY_INET {
         list.extend(match_family(rule.family(), register));
     }
-    let link_name = |name: &str| NftExpr::Equal { register, value: [name.as_bytes(), &[0]].concat() };
+    let link_name = |name: &str| NftExpr::Equal {
+        register,
+        value: [name.as_bytes(), &[0]].concat(),
+    };
     for condition in &rule.matches {
         match condition {
-            Match::InputLink(name) => list.extend([NftExpr::InputLink { register }, link_name(name)]),
-            Match::OutputLink(name) => list.extend([NftExpr::OutputLink { register }, link_name(name)]),
+            Match::InputLink(name) => {
+                list.extend([NftExpr::InputLink { register }, link_name(name)])
+            }
+            Match::OutputLink(name) => {
+                list.extend([NftExpr::OutputLink { register }, link_name(name)])
+            }
             // It only selects the IP family.
             Match::Source(network) if network.prefix_len() == 0 => {}
-            Match::Source(network) => {
-                list.extend(match_network(*network, register, HeaderAddress::Source, true))
-            }
-            Match::Destination(network) => {
-                list.extend(match_network(*network, register, HeaderAddress::Destination, true))
-            }
+            Match::Source(network) => list.extend(match_network(
+                *network,
+                register,
+                HeaderAddress::Source,
+                true,
+            )),
+            Match::Destination(network) => list.extend(match_network(
+                *network,
+                register,
+                HeaderAddress::Destination,
+                true,
+            )),
             Match::Mark(bits) => list.extend(nftables::match_mark(*bits)),
             Match::Icmp => {
-                let protocol = if rule.family() == IpFamily::V6 { ICMPV6 } else { ICMP };
+                let protocol = if rule.family() == IpFamily::V6 {
+                    ICMPV6
+                } else {
+                    ICMP
+                };
                 list.extend([
                     NftExpr::Protocol { register },
-                    NftExpr::Equal { register, value: vec![protocol] },
+                    NftExpr::Equal {
+                        register,
+                        value: vec![protocol],
+                    },
                 ]);
             }
             Match::Port(transport, port) => {

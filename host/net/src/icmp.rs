@@ -9,8 +9,8 @@ use std::path::Path;
 
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, bind, recvfrom, sendto,
-    setsockopt, socket, sockopt,
+    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, bind, recvfrom,
+    sendto, setsockopt, socket, sockopt,
 };
 
 use crate::netns;
@@ -23,8 +23,16 @@ struct Protocol {
     offset: u32,
 }
 
-const ICMP: Protocol = Protocol { request: 8, reply: 0, offset: 20 };
-const ICMPV6: Protocol = Protocol { request: 128, reply: 129, offset: 0 };
+const ICMP: Protocol = Protocol {
+    request: 8,
+    reply: 0,
+    offset: 20,
+};
+const ICMPV6: Protocol = Protocol {
+    request: 128,
+    reply: 129,
+    offset: 0,
+};
 /// Offset of the data in an ICMP message.
 const DATA: u32 = 8;
 /// Size of the send buffer in bytes. Requests to hosts that are off stay in it until ARP gives up.
@@ -46,8 +54,18 @@ impl EchoSocket {
     pub fn open(netns: Option<&Path>, source: IpAddr) -> io::Result<EchoSocket> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let open = || match source {
-            IpAddr::V4(_) => socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp),
-            IpAddr::V6(_) => socket(AddressFamily::Inet6, SockType::Raw, flags, SockProtocol::IcmpV6),
+            IpAddr::V4(_) => socket(
+                AddressFamily::Inet,
+                SockType::Raw,
+                flags,
+                SockProtocol::Icmp,
+            ),
+            IpAddr::V6(_) => socket(
+                AddressFamily::Inet6,
+                SockType::Raw,
+                flags,
+                SockProtocol::IcmpV6,
+            ),
         };
         let socket = netns::run_in(netns, open)??;
         let token = RandomState::new().hash_one(source) as u32;
@@ -56,36 +74,72 @@ impl EchoSocket {
         setsockopt(&socket, sockopt::SndBufForce, &SEND_BUFFER)
             .or_else(|_| setsockopt(&socket, sockopt::SndBuf, &SEND_BUFFER))?;
         bind(socket.as_raw_fd(), &address(source))?;
-        Ok(EchoSocket { socket, source, token, sequence: 0 })
+        Ok(EchoSocket {
+            socket,
+            source,
+            token,
+            sequence: 0,
+        })
     }
 
     /// Sends a request.
     pub fn send(&mut self, to: IpAddr) -> io::Result<()> {
         self.sequence = self.sequence.wrapping_add(1);
         let request = request(protocol(to), self.token, self.sequence);
-        sendto(self.socket.as_raw_fd(), &request, &address(to), MsgFlags::empty())?;
+        sendto(
+            self.socket.as_raw_fd(),
+            &request,
+            &address(to),
+            MsgFlags::empty(),
+        )?;
         Ok(())
     }
 
     /// Sends a request to a neighbour, as if that were the gateway of the route to `to`. After this, [`EchoSocket::send`]
     /// must not be used.
     pub fn send_via(&mut self, to: Ipv4Addr, neighbour: Ipv4Addr) -> io::Result<()> {
-        let IpAddr::V4(source) = self.source else { return Err(Errno::EAFNOSUPPORT.into()) };
+        let IpAddr::V4(source) = self.source else {
+            return Err(Errno::EAFNOSUPPORT.into());
+        };
         socket2::SockRef::from(&self.socket).set_header_included_v4(true)?;
         self.sequence = self.sequence.wrapping_add(1);
         // The kernel sets length, identifier and checksum, and selects the route by the address of the call.
-        let header = [0x45, 0, 0, 0, 0, 0, 0, 0, 64, libc::IPPROTO_ICMP as u8, 0, 0];
-        let packet =
-            [&header[..], &source.octets(), &to.octets(), &request(&ICMP, self.token, self.sequence)]
-                .concat();
-        sendto(self.socket.as_raw_fd(), &packet, &address(neighbour.into()), MsgFlags::empty())?;
+        let header = [
+            0x45,
+            0,
+            0,
+            0,
+            0,
+            0,
+            0,
+            0,
+            64,
+            libc::IPPROTO_ICMP as u8,
+            0,
+            0,
+        ];
+        let packet = [
+            &header[..],
+            &source.octets(),
+            &to.octets(),
+            &request(&ICMP, self.token, self.sequence),
+        ]
+        .concat();
+        sendto(
+            self.socket.as_raw_fd(),
+            &packet,
+            &address(neighbour.into()),
+            MsgFlags::empty(),
+        )?;
         Ok(())
     }
 
     /// Returns the senders of the replies that have arrived since the last call.
     pub fn take_replies(&self) -> BTreeSet<IpAddr> {
         let next = || {
-            let sender = recvfrom::<SockaddrStorage>(self.socket.as_raw_fd(), &mut [0]).ok()?.1?;
+            let sender = recvfrom::<SockaddrStorage>(self.socket.as_raw_fd(), &mut [0])
+                .ok()?
+                .1?;
             let ipv4 = sender.as_sockaddr_in().map(|it| it.ip().into());
             ipv4.or(sender.as_sockaddr_in6().map(|it| it.ip().into()))
         };
@@ -105,7 +159,14 @@ fn address(ip: IpAddr) -> SockaddrStorage {
 fn request(protocol: &Protocol, token: u32, sequence: u16) -> Vec<u8> {
     let high = (token >> 16) as u16;
     let low = token as u16;
-    let mut words = [u16::from_be_bytes([protocol.request, 0]), 0, low, sequence, high, low];
+    let mut words = [
+        u16::from_be_bytes([protocol.request, 0]),
+        0,
+        low,
+        sequence,
+        high,
+        low,
+    ];
     let add = |sum: u16, word: &u16| {
         let (sum, carry) = sum.overflowing_add(*word);
         sum + u16::from(carry)

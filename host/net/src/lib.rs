@@ -35,12 +35,18 @@ impl NetError {
     /// Returns a function that wraps an error. `what` is the operation that failed, beginning with a verb.
     pub fn of<E: std::error::Error>(what: impl Into<String>) -> impl FnOnce(E) -> NetError {
         let what = what.into();
-        move |error| NetError { what, detail: error_chain(&error) }
+        move |error| NetError {
+            what,
+            detail: error_chain(&error),
+        }
     }
 
     /// Creates an error without a cause of its own type.
     pub fn new(what: impl Into<String>, detail: impl Into<String>) -> NetError {
-        NetError { what: what.into(), detail: detail.into() }
+        NetError {
+            what: what.into(),
+            detail: detail.into(),
+        }
     }
 }
 

@@ -16,7 +16,9 @@ use std::path::Path;
 use futures::future::BoxFuture;
 use futures::{TryStream, TryStreamExt};
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope};
-use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkLayerType, LinkMessage};
+use rtnetlink::packet_route::link::{
+    InfoData, InfoVeth, LinkAttribute, LinkLayerType, LinkMessage,
+};
 use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 
 use crate::{IpFamily, IpNet, NetError};
@@ -74,7 +76,13 @@ fn has_code(error: &rtnetlink::Error, code: i32) -> bool {
 
 /// Takes the error `code` for a success.
 fn ignore_code(outcome: Result<(), rtnetlink::Error>, code: i32) -> Result<(), rtnetlink::Error> {
-    outcome.or_else(|error| if has_code(&error, code) { Ok(()) } else { Err(error) })
+    outcome.or_else(|error| {
+        if has_code(&error, code) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 // === impl Netlink ===
@@ -91,7 +99,11 @@ impl Netlink {
     pub fn in_current_namespace(runtime: &tokio::runtime::Handle) -> io::Result<Netlink> {
         let _context = runtime.enter();
         let (connection, handle, _) = rtnetlink::new_connection()?;
-        Ok(Netlink { handle, task: runtime.spawn(connection), dumping: tokio::sync::Mutex::default() })
+        Ok(Netlink {
+            handle,
+            task: runtime.spawn(connection),
+            dumping: tokio::sync::Mutex::default(),
+        })
     }
 
     /// Sends a dump request when no other one is running, and collects its messages.
@@ -104,7 +116,11 @@ impl Netlink {
     pub fn links(&self) -> BoxFuture<'_, Result<Vec<Link>, NetError>> {
         Box::pin(async move {
             let messages = self.dump(|| self.handle.link().get().execute()).await;
-            Ok(messages.map_err(NetError::of("list links"))?.iter().filter_map(link).collect())
+            Ok(messages
+                .map_err(NetError::of("list links"))?
+                .iter()
+                .filter_map(link)
+                .collect())
         })
     }
 
@@ -121,11 +137,20 @@ impl Netlink {
     }
 
     /// Creates a bridge. Returns its index. Fails if the bridge exists.
-    pub fn add_bridge<'a>(&'a self, name: &'a str, mac: Mac) -> BoxFuture<'a, Result<u32, NetError>> {
+    pub fn add_bridge<'a>(
+        &'a self,
+        name: &'a str,
+        mac: Mac,
+    ) -> BoxFuture<'a, Result<u32, NetError>> {
         Box::pin(async move {
             let bridge = LinkBridge::new(name).address(mac.to_vec()).up().build();
             let failed = || format!("create bridge {name}");
-            self.handle.link().add(bridge).execute().await.map_err(NetError::of(failed()))?;
+            self.handle
+                .link()
+                .add(bridge)
+                .execute()
+                .await
+                .map_err(NetError::of(failed()))?;
             let index = self.index_of(name).await?;
             index.ok_or_else(|| NetError::new(failed(), "it was removed again"))
         })
@@ -139,8 +164,9 @@ impl Netlink {
         peer: VethEnd<'_>,
         netns: RawFd,
     ) -> Result<(), NetError> {
-        let mut peer_link =
-            LinkMessageBuilder::<LinkUnspec>::new().name(peer.name.to_owned()).setns_by_fd(netns);
+        let mut peer_link = LinkMessageBuilder::<LinkUnspec>::new()
+            .name(peer.name.to_owned())
+            .setns_by_fd(netns);
         if let Some(mac) = peer.mac {
             peer_link = peer_link.address(mac.to_vec());
         }
@@ -154,49 +180,79 @@ impl Netlink {
             link = link.controller(bridge);
         }
         let request = self.handle.link().add(link.build());
-        request.execute().await.map_err(NetError::of(format!("create {}", end.name)))
+        request
+            .execute()
+            .await
+            .map_err(NetError::of(format!("create {}", end.name)))
     }
 
     /// Makes a link a routed one: no port of a bridge, with this MAC address, and without ARP.
     pub async fn set_routed(&self, index: u32, mac: Mac) -> Result<(), NetError> {
-        let mut message = LinkUnspec::new_with_index(index).nocontroller().arp(false).up();
+        let mut message = LinkUnspec::new_with_index(index)
+            .nocontroller()
+            .arp(false)
+            .up();
 
         // Setting a MAC address, even the same address, deletes all neighbours of the link. Without ARP, they don't return.
-        let has_mac = self.ethernet_link(index).await?.is_some_and(|link| link.mac == mac);
+        let has_mac = self
+            .ethernet_link(index)
+            .await?
+            .is_some_and(|link| link.mac == mac);
         if !has_mac {
             message = message.address(mac.to_vec());
         }
 
         let request = self.handle.link().set(message.build());
-        request.execute().await.map_err(NetError::of("configure a network device"))
+        request
+            .execute()
+            .await
+            .map_err(NetError::of("configure a network device"))
     }
 
     /// Sets a link up.
     pub fn up(&self, index: u32) -> BoxFuture<'_, Result<(), NetError>> {
         Box::pin(async move {
             let message = LinkUnspec::new_with_index(index).up().build();
-            self.handle.link().set(message).execute().await.map_err(NetError::of("set a network device up"))
+            self.handle
+                .link()
+                .set(message)
+                .execute()
+                .await
+                .map_err(NetError::of("set a network device up"))
         })
     }
 
     /// Sets a link down.
     pub async fn down(&self, index: u32) -> Result<(), NetError> {
         let message = LinkUnspec::new_with_index(index).down().build();
-        self.handle.link().set(message).execute().await.map_err(NetError::of("set a network device down"))
+        self.handle
+            .link()
+            .set(message)
+            .execute()
+            .await
+            .map_err(NetError::of("set a network device down"))
     }
 
     /// Deletes a link. Succeeds if it does not exist.
     pub fn delete_link<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), NetError>> {
         Box::pin(async move {
-            let Some(index) = self.index_of(name).await? else { return Ok(()) };
+            let Some(index) = self.index_of(name).await? else {
+                return Ok(());
+            };
             let deleted = self.handle.link().del(index).execute().await;
-            ignore_code(deleted, libc::ENODEV).map_err(NetError::of(format!("delete network device {name}")))
+            ignore_code(deleted, libc::ENODEV)
+                .map_err(NetError::of(format!("delete network device {name}")))
         })
     }
 
     /// Adds an address to a link. It can be used at once: there is no duplicate address detection. Succeeds if the link
     /// has it.
-    pub async fn add_address(&self, index: u32, ip: impl Into<IpAddr>, prefix: u8) -> Result<(), NetError> {
+    pub async fn add_address(
+        &self,
+        index: u32,
+        ip: impl Into<IpAddr>,
+        prefix: u8,
+    ) -> Result<(), NetError> {
         let ip = ip.into();
         let mut request = self.handle.address().add(index, ip, prefix);
         if ip.is_ipv6() {
@@ -207,7 +263,9 @@ impl Netlink {
                 format!("set address {ip}"),
                 "IPv6 is disabled on this host; set the sysctl net.ipv6.conf.default.disable_ipv6 to 0",
             )),
-            added => ignore_code(added, libc::EEXIST).map_err(NetError::of(format!("set address {ip}"))),
+            added => {
+                ignore_code(added, libc::EEXIST).map_err(NetError::of(format!("set address {ip}")))
+            }
         }
     }
 
@@ -215,14 +273,18 @@ impl Netlink {
     pub fn addresses(&self) -> BoxFuture<'_, Result<Vec<(u32, IpNet)>, NetError>> {
         Box::pin(async move {
             let failed = NetError::of::<rtnetlink::Error>("list addresses");
-            let messages: Vec<_> =
-                self.dump(|| self.handle.address().get().execute()).await.map_err(failed)?;
+            let messages: Vec<_> = self
+                .dump(|| self.handle.address().get().execute())
+                .await
+                .map_err(failed)?;
             let network = |attributes: &[AddressAttribute], prefix: u8| {
                 Some(IpNet::new(address(attributes)?, prefix).ok()?.trunc())
             };
             Ok(messages
                 .iter()
-                .filter_map(|m| Some((m.header.index, network(&m.attributes, m.header.prefix_len)?)))
+                .filter_map(|m| {
+                    Some((m.header.index, network(&m.attributes, m.header.prefix_len)?))
+                })
                 .collect())
         })
     }
@@ -240,33 +302,61 @@ impl Netlink {
         self.add_address(index, ip, prefix).await?;
         let request = self.handle.address().get().set_link_index_filter(index);
         for message in self.dump(|| request.execute()).await.map_err(failed())? {
-            let Some(found) = address(&message.attributes) else { continue };
+            let Some(found) = address(&message.attributes) else {
+                continue;
+            };
             let is_link_local = found.is_ipv6() && message.header.scope == AddressScope::Link;
             let is_wanted = found == ip && message.header.prefix_len == prefix;
             if IpFamily::of(ip).has(found) && !is_link_local && !is_wanted {
-                self.handle.address().del(message).execute().await.map_err(failed())?;
+                self.handle
+                    .address()
+                    .del(message)
+                    .execute()
+                    .await
+                    .map_err(failed())?;
             }
         }
         Ok(())
     }
 
     /// Sets the MAC address of a neighbour, for links without ARP and neighbour discovery.
-    pub async fn set_neighbour(&self, index: u32, ip: impl Into<IpAddr>, mac: Mac) -> Result<(), NetError> {
+    pub async fn set_neighbour(
+        &self,
+        index: u32,
+        ip: impl Into<IpAddr>,
+        mac: Mac,
+    ) -> Result<(), NetError> {
         let ip = ip.into();
-        let request = self.handle.neighbours().add(index, ip).link_layer_address(&mac).replace();
-        request.execute().await.map_err(NetError::of(format!("set the MAC address of {ip}")))
+        let request = self
+            .handle
+            .neighbours()
+            .add(index, ip)
+            .link_layer_address(&mac)
+            .replace();
+        request
+            .execute()
+            .await
+            .map_err(NetError::of(format!("set the MAC address of {ip}")))
     }
 }
 
 /// Converts a link. `None` if it has no name.
 fn link(message: &LinkMessage) -> Option<Link> {
-    let mut link = Link { name: String::new(), index: message.header.index, bridge: None, mac: None, mtu: 0 };
+    let mut link = Link {
+        name: String::new(),
+        index: message.header.index,
+        bridge: None,
+        mac: None,
+        mtu: 0,
+    };
     let is_ethernet = message.header.link_layer_type == LinkLayerType::Ether;
     for attribute in &message.attributes {
         match attribute {
             LinkAttribute::IfName(name) => link.name.clone_from(name),
             LinkAttribute::Controller(index) => link.bridge = Some(*index),
-            LinkAttribute::Address(bytes) if is_ethernet => link.mac = bytes.as_slice().try_into().ok(),
+            LinkAttribute::Address(bytes) if is_ethernet => {
+                link.mac = bytes.as_slice().try_into().ok()
+            }
             LinkAttribute::Mtu(bytes) => link.mtu = *bytes,
             _ => {}
         }
@@ -289,7 +379,11 @@ mod tests {
     async fn concurrent_dumps_succeed() {
         let netlink = Netlink::open(None).unwrap();
         let dumps = (0..50).map(|_| async {
-            tokio::try_join!(netlink.links(), netlink.addresses(), netlink.route_destinations())
+            tokio::try_join!(
+                netlink.links(),
+                netlink.addresses(),
+                netlink.route_destinations()
+            )
         });
         futures::future::try_join_all(dumps).await.unwrap();
     }

@@ -16,7 +16,8 @@ pub const ADVERTISEMENT: u8 = 136;
 /// Hop limit of all packets. It proves that no router has forwarded them.
 const HOP_LIMIT: u8 = 255;
 /// Bytes that an advertisement has at these offsets: next header, hop limit, type and code.
-const ADVERTISEMENT_BYTES: [(u32, u8); 4] = [(6, ICMPV6), (7, HOP_LIMIT), (40, ADVERTISEMENT), (41, 0)];
+const ADVERTISEMENT_BYTES: [(u32, u8); 4] =
+    [(6, ICMPV6), (7, HOP_LIMIT), (40, ADVERTISEMENT), (41, 0)];
 const FLAG_SOLICITED: u8 = 0x40;
 const FLAG_OVERRIDE: u8 = 0x20;
 const OPTION_SOURCE_MAC: u8 = 1;
@@ -43,7 +44,10 @@ pub struct NdpSocket(PacketSocket);
 impl Advertisement {
     /// Returns `None` also for an advertisement without a MAC address.
     fn parse(bytes: &[u8]) -> Option<Advertisement> {
-        if !ADVERTISEMENT_BYTES.iter().all(|(offset, byte)| bytes.get(*offset as usize) == Some(byte)) {
+        if !ADVERTISEMENT_BYTES
+            .iter()
+            .all(|(offset, byte)| bytes.get(*offset as usize) == Some(byte))
+        {
             return None;
         }
         let is_solicited = bytes.get(44)? & FLAG_SOLICITED != 0;
@@ -52,7 +56,11 @@ impl Advertisement {
             // The length is in units of 8 bytes.
             match *options.first_chunk::<8>()? {
                 [OPTION_TARGET_MAC, 1, mac @ ..] => {
-                    return Some(Advertisement { target: (*target).into(), mac, is_solicited });
+                    return Some(Advertisement {
+                        target: (*target).into(),
+                        mac,
+                        is_solicited,
+                    });
                 }
                 [_, 0, ..] => return None,
                 [_, length, ..] => options = options.get(usize::from(length) * 8..)?,
@@ -66,7 +74,8 @@ impl Advertisement {
 impl NdpSocket {
     /// Opens a socket on the link `index` of the network namespace at `netns` (`None`: the current one).
     pub fn open(netns: Option<&Path>, index: u32) -> io::Result<NdpSocket> {
-        PacketSocket::open(netns, index, libc::ETH_P_IPV6 as u16, &ADVERTISEMENT_BYTES).map(NdpSocket)
+        PacketSocket::open(netns, index, libc::ETH_P_IPV6 as u16, &ADVERTISEMENT_BYTES)
+            .map(NdpSocket)
     }
 
     /// Asks which host has `target`. The answer goes to `own`.
@@ -75,15 +84,36 @@ impl NdpSocket {
     /// look like an announcement, and a host that is just configuring the address would give it up.
     pub fn solicit(&self, own: Mac, target: Ipv6Addr) -> io::Result<()> {
         let [a, b, c, d, e, f] = own;
-        let source = Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
+        let source = Ipv6Addr::from([
+            0xfe,
+            0x80,
+            0,
+            0,
+            0,
+            0,
+            0,
+            0,
+            a ^ 2,
+            b,
+            c,
+            0xff,
+            0xfe,
+            d,
+            e,
+            f,
+        ]);
         let group = Ipv6Addr::from_bits(SOLICITED_NODES.to_bits() | (target.to_bits() & 0xff_ffff));
         let message = message(SOLICITATION, 0, target, OPTION_SOURCE_MAC, own);
-        self.0.send(&packet(source, group, message), multicast_mac(group))
+        self.0
+            .send(&packet(source, group, message), multicast_mac(group))
     }
 
     /// Tells all hosts that know `target` that it is now at `own`.
     pub fn advertise(&self, own: Mac, target: Ipv6Addr) -> io::Result<()> {
-        self.0.send(&unsolicited_advertisement(own, target), multicast_mac(ALL_NODES))
+        self.0.send(
+            &unsolicited_advertisement(own, target),
+            multicast_mac(ALL_NODES),
+        )
     }
 
     /// Waits for the next advertisement of another host.
@@ -93,12 +123,22 @@ impl NdpSocket {
 }
 
 fn unsolicited_advertisement(own: Mac, target: Ipv6Addr) -> Vec<u8> {
-    packet(target, ALL_NODES, message(ADVERTISEMENT, FLAG_OVERRIDE, target, OPTION_TARGET_MAC, own))
+    packet(
+        target,
+        ALL_NODES,
+        message(ADVERTISEMENT, FLAG_OVERRIDE, target, OPTION_TARGET_MAC, own),
+    )
 }
 
 /// Returns an ICMPv6 message without its checksum.
 fn message(kind: u8, flags: u8, target: Ipv6Addr, option: u8, mac: Mac) -> Vec<u8> {
-    [&[kind, 0, 0, 0, flags, 0, 0, 0][..], &target.octets(), &[option, 1], &mac].concat()
+    [
+        &[kind, 0, 0, 0, flags, 0, 0, 0][..],
+        &target.octets(),
+        &[option, 1],
+        &mac,
+    ]
+    .concat()
 }
 
 /// Adds the IPv6 header and the checksum to a [`message`].
@@ -106,10 +146,20 @@ fn packet(source: Ipv6Addr, destination: Ipv6Addr, mut message: Vec<u8>) -> Vec<
     let addresses = [source.octets(), destination.octets()].concat();
     let length = message.len() as u8;
     let summed = [&addresses[..], &[0, length, 0, ICMPV6], &message].concat();
-    let sum: u32 = summed.as_chunks().0.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
+    let sum: u32 = summed
+        .as_chunks()
+        .0
+        .iter()
+        .map(|word| u32::from(u16::from_be_bytes(*word)))
+        .sum();
     let fold = |sum: u32| (sum & 0xffff) + (sum >> 16);
     message.splice(2..4, (!(fold(fold(sum)) as u16)).to_be_bytes());
-    [&[0x60, 0, 0, 0, 0, length, ICMPV6, HOP_LIMIT][..], &addresses, &message].concat()
+    [
+        &[0x60, 0, 0, 0, 0, length, ICMPV6, HOP_LIMIT][..],
+        &addresses,
+        &message,
+    ]
+    .concat()
 }
 
 fn multicast_mac(group: Ipv6Addr) -> Mac {
@@ -126,10 +176,22 @@ mod tests {
         let mac = [2, 3, 4, 5, 6, 7];
         let target = "2001:db8::7".parse().unwrap();
         let bytes = unsolicited_advertisement(mac, target);
-        assert_eq!(Advertisement::parse(&bytes), Some(Advertisement { target, mac, is_solicited: false }));
+        assert_eq!(
+            Advertisement::parse(&bytes),
+            Some(Advertisement {
+                target,
+                mac,
+                is_solicited: false
+            })
+        );
         assert_eq!(Advertisement::parse(&bytes[..bytes.len() - 1]), None);
         // Hop limit, type of the message, type and length of the option.
-        for (offset, byte) in [(7, 254), (40, SOLICITATION), (64, OPTION_SOURCE_MAC), (65, 0)] {
+        for (offset, byte) in [
+            (7, 254),
+            (40, SOLICITATION),
+            (64, OPTION_SOURCE_MAC),
+            (65, 0),
+        ] {
             let mut changed = bytes.clone();
             changed[offset] = byte;
             assert_eq!(Advertisement::parse(&changed), None, "{offset}");

@@ -23,8 +23,12 @@ pub fn run_in<T: Send>(netns: Option<&Path>, work: impl FnOnce() -> T + Send) ->
 /// Runs `work` on a new thread and waits for it.
 pub fn run_on_new_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name("netns".to_owned()).spawn_scoped(scope, work)?;
-        thread.join().unwrap_or_else(|_| Err(io::Error::other("the thread in another namespace panicked")))
+        let thread = std::thread::Builder::new()
+            .name("netns".to_owned())
+            .spawn_scoped(scope, work)?;
+        thread
+            .join()
+            .unwrap_or_else(|_| Err(io::Error::other("the thread in another namespace panicked")))
     })
 }
 
@@ -33,7 +37,9 @@ pub fn create<T: Send>(
     pins: &[(CloneFlags, &Path)],
     work: impl FnOnce() -> io::Result<T> + Send,
 ) -> io::Result<T> {
-    let flags = pins.iter().fold(CloneFlags::empty(), |flags, (flag, _)| flags | *flag);
+    let flags = pins
+        .iter()
+        .fold(CloneFlags::empty(), |flags, (flag, _)| flags | *flag);
     run_on_new_thread(move || {
         unshare(flags)?;
         for (flag, path) in pins {

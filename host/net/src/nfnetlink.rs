@@ -5,7 +5,8 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use nix::errno::Errno;
 use nix::sys::socket::sockopt::{RcvBufForce, ReceiveTimeout, SndBufForce};
 use nix::sys::socket::{
-    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, recv, sendto, setsockopt, socket,
+    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, recv, sendto,
+    setsockopt, socket,
 };
 use nix::sys::time::TimeVal;
 
@@ -111,7 +112,9 @@ pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 
 /// Returns the value of the first attribute of a type.
 pub fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
-    attributes(bytes).find(|(found, _)| *found == kind).map(|(_, value)| value)
+    attributes(bytes)
+        .find(|(found, _)| *found == kind)
+        .map(|(_, value)| value)
 }
 
 /// Messages to send together.
@@ -140,7 +143,8 @@ impl NlBatch {
         self.last = self.bytes.len();
         self.bytes.extend_from_slice(&length.to_ne_bytes());
         self.bytes.extend_from_slice(&kind.to_ne_bytes());
-        self.bytes.extend_from_slice(&(flags | NLM_F_REQUEST).to_ne_bytes());
+        self.bytes
+            .extend_from_slice(&(flags | NLM_F_REQUEST).to_ne_bytes());
         self.bytes.extend_from_slice(&sequence.to_ne_bytes());
         self.bytes.extend_from_slice(&0u32.to_ne_bytes());
         self.bytes.extend_from_slice(&[family, 0]);
@@ -152,7 +156,10 @@ impl NlBatch {
     /// Requests an acknowledgement of the last message.
     pub fn acknowledge_last(&mut self) {
         const FLAGS_OFFSET: usize = 6;
-        if let Some(flags) = self.bytes.get_mut(self.last + FLAGS_OFFSET..self.last + FLAGS_OFFSET + 2) {
+        if let Some(flags) = self
+            .bytes
+            .get_mut(self.last + FLAGS_OFFSET..self.last + FLAGS_OFFSET + 2)
+        {
             let [low, high] = NLM_F_ACK.to_ne_bytes();
             flags[0] |= low;
             flags[1] |= high;
@@ -175,8 +182,17 @@ impl Socket {
     /// Opens a socket in the network namespace of the calling thread.
     pub fn open() -> Result<Socket, NetlinkError> {
         let protocol = SockProtocol::NetlinkNetFilter;
-        let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
-        setsockopt(&socket, ReceiveTimeout, &TimeVal::new(RESPONSE_TIMEOUT_SECONDS, 0))?;
+        let socket = socket(
+            AddressFamily::Netlink,
+            SockType::Raw,
+            SockFlag::SOCK_CLOEXEC,
+            protocol,
+        )?;
+        setsockopt(
+            &socket,
+            ReceiveTimeout,
+            &TimeVal::new(RESPONSE_TIMEOUT_SECONDS, 0),
+        )?;
         Ok(Socket { socket })
     }
 
@@ -190,9 +206,15 @@ impl Socket {
             for message in messages(buffer.get(..length).unwrap_or_default()) {
                 let Some(code) = message.error else { continue };
                 if code != 0 && rejection.is_none() {
-                    let description =
-                        batch.descriptions.get(message.sequence as usize).cloned().unwrap_or_default();
-                    rejection = Some(NetlinkError::Refused { description, errno: Errno::from_raw(-code) });
+                    let description = batch
+                        .descriptions
+                        .get(message.sequence as usize)
+                        .cloned()
+                        .unwrap_or_default();
+                    rejection = Some(NetlinkError::Refused {
+                        description,
+                        errno: Errno::from_raw(-code),
+                    });
                 }
                 if message.sequence as usize == last || (code != 0 && message.sequence == 0) {
                     return rejection.map_or(Ok(()), Err);
@@ -212,7 +234,10 @@ impl Socket {
                     (NLMSG_DONE, _) => return Ok(()),
                     (_, Some(code)) => {
                         let description = request.descriptions.first().cloned().unwrap_or_default();
-                        return Err(NetlinkError::Refused { description, errno: Errno::from_raw(-code) });
+                        return Err(NetlinkError::Refused {
+                            description,
+                            errno: Errno::from_raw(-code),
+                        });
                     }
                     _ => each(message.payload.get(4..).unwrap_or_default()),
                 }
@@ -226,7 +251,12 @@ impl Socket {
         setsockopt(&self.socket, SndBufForce, &buffer_bytes)?;
         setsockopt(&self.socket, RcvBufForce, &buffer_bytes)?;
         let kernel = NetlinkAddr::new(0, 0);
-        sendto(self.socket.as_fd().as_raw_fd(), &batch.bytes, &kernel, MsgFlags::empty())?;
+        sendto(
+            self.socket.as_fd().as_raw_fd(),
+            &batch.bytes,
+            &kernel,
+            MsgFlags::empty(),
+        )?;
         Ok(())
     }
 }
@@ -248,7 +278,12 @@ fn messages(mut bytes: &[u8]) -> impl Iterator<Item = NlMessage<'_>> {
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
         let code = || Some(i32::from_ne_bytes(payload.get(0..4)?.try_into().ok()?));
         let error = if kind == NLMSG_ERROR { code() } else { None };
-        Some(NlMessage { kind, sequence, error, payload })
+        Some(NlMessage {
+            kind,
+            sequence,
+            error,
+            payload,
+        })
     })
 }
 
@@ -259,9 +294,12 @@ mod tests {
     #[test]
     fn attributes_round_trip() {
         let inner = NlAttributes::default().text(1, "abc").number(2, 7);
-        let outer = NlAttributes::default().bytes(5, &[1, 2, 3]).nested(6, inner);
-        let parsed: Vec<(u16, usize)> =
-            attributes(&outer.0).map(|(kind, value)| (kind, value.len())).collect();
+        let outer = NlAttributes::default()
+            .bytes(5, &[1, 2, 3])
+            .nested(6, inner);
+        let parsed: Vec<(u16, usize)> = attributes(&outer.0)
+            .map(|(kind, value)| (kind, value.len()))
+            .collect();
         assert_eq!(parsed, [(5, 3), (6, 16)]);
         let nested = attribute(&outer.0, 6).unwrap();
         assert_eq!(attribute(nested, 1), Some(&b"abc\0"[..]));
@@ -272,6 +310,9 @@ mod tests {
     fn truncated_messages_are_ignored() {
         assert_eq!(attributes(&[9, 0, 1, 0, 1]).count(), 0);
         assert_eq!(attributes(&[0, 0, 0, 0, 0, 0, 0, 0]).count(), 0);
-        assert_eq!(messages(&[200, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]).count(), 0);
+        assert_eq!(
+            messages(&[200, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]).count(),
+            0
+        );
     }
 }

@@ -14,7 +14,8 @@ use crate::nfnetlink::{
 };
 
 pub use addresses::{
-    HeaderAddress, address_bytes, address_registers, load_address, match_family, match_network, table_family,
+    HeaderAddress, address_bytes, address_registers, load_address, match_family, match_network,
+    table_family,
 };
 pub use filter::{
     accept_established, match_established, match_mark, match_ports, replace_owned_table, set_mark,
@@ -90,13 +91,24 @@ pub enum ElementValue {
 pub type Element = (Vec<u8>, ElementValue);
 
 /// Expression of a rule.
-#[allow(missing_docs, reason = "the fields are registers, offsets, lengths and values")]
+#[allow(
+    missing_docs,
+    reason = "the fields are registers, offsets, lengths and values"
+)]
 #[derive(Clone, Debug)]
 pub enum NftExpr {
     /// Load bytes of the network header.
-    NetworkHeader { register: u32, offset: u32, length: u32 },
+    NetworkHeader {
+        register: u32,
+        offset: u32,
+        length: u32,
+    },
     /// Load bytes of the transport header.
-    TransportHeader { register: u32, offset: u32, length: u32 },
+    TransportHeader {
+        register: u32,
+        offset: u32,
+        length: u32,
+    },
     /// Load the transport protocol's number.
     Protocol { register: u32 },
     /// Load the address family of the packet (`NFPROTO_*`), in tables of the family inet.
@@ -118,13 +130,21 @@ pub enum NftExpr {
     /// Load the address to which the connection went before DNAT.
     OriginalDestination { register: u32 },
     /// Continue only if the value is between two numbers in network byte order, inclusive.
-    InRange { register: u32, first: Vec<u8>, last: Vec<u8> },
+    InRange {
+        register: u32,
+        first: Vec<u8>,
+        last: Vec<u8>,
+    },
     /// Continue only if equal.
     Equal { register: u32, value: Vec<u8> },
     /// Continue only if different.
     NotEqual { register: u32, value: Vec<u8> },
     /// `register = (register & mask) ^ xor`.
-    Bitwise { register: u32, mask: [u8; 4], xor: [u8; 4] },
+    Bitwise {
+        register: u32,
+        mask: [u8; 4],
+        xor: [u8; 4],
+    },
     /// Clear the bits of an address that are not in `mask`, which has its length.
     Mask { register: u32, mask: Vec<u8> },
     /// Set the bits of an address that are not in `mask`, which has its length.
@@ -136,14 +156,27 @@ pub enum NftExpr {
     /// Load a random number below `modulus`.
     Random { register: u32, modulus: u32 },
     /// Continue only if the set contains the key. For a map, load the value into `into`.
-    Lookup { set: String, key: u32, into: Option<u32> },
+    Lookup {
+        set: String,
+        key: u32,
+        into: Option<u32>,
+    },
     /// Continue only if the set does not contain the key.
     NotInSet { set: &'static str, key: u32 },
     /// Add an element that expires to a dynamic map. An existing element keeps its value, and expires later. Continue
     /// only if the map is not full.
-    UpdateElement { set: String, key: u32, value: u32, timeout_seconds: u32 },
+    UpdateElement {
+        set: String,
+        key: u32,
+        value: u32,
+        timeout_seconds: u32,
+    },
     /// Add a key that expires to a [`MapType::Recorded`] set, or let it expire later. Continue only if the set is not full.
-    RecordKey { set: String, key: u32, timeout_seconds: u32 },
+    RecordKey {
+        set: String,
+        key: u32,
+        timeout_seconds: u32,
+    },
     /// Delete an element of a dynamic map. The kernel requires `value`, but ignores it.
     DeleteElement { set: String, key: u32, value: u32 },
     /// Return from this chain to the one that jumped to it.
@@ -207,7 +240,11 @@ impl NftTransaction {
 
     /// Starts a transaction on a table of any family.
     pub fn with_family(family: u8, table: &str) -> NftTransaction {
-        let mut transaction = NftTransaction { batch: NlBatch::default(), family, table: table.to_owned() };
+        let mut transaction = NftTransaction {
+            batch: NlBatch::default(),
+            family,
+            table: table.to_owned(),
+        };
         transaction.delimiter(BATCH_BEGIN, "start of batch");
         transaction
     }
@@ -215,30 +252,51 @@ impl NftTransaction {
     /// Creates the table if it does not exist.
     pub fn add_table(&mut self) {
         let attributes = NlAttributes::default().text(1, &self.table);
-        self.message(NEW_TABLE, NLM_F_CREATE, &attributes, format!("table {}", self.table));
+        self.message(
+            NEW_TABLE,
+            NLM_F_CREATE,
+            &attributes,
+            format!("table {}", self.table),
+        );
     }
 
     /// Deletes the table with its contents.
     pub fn delete_table(&mut self) {
         let attributes = NlAttributes::default().text(1, &self.table);
-        self.message(DELETE_TABLE, 0, &attributes, format!("deletion of table {}", self.table));
+        self.message(
+            DELETE_TABLE,
+            0,
+            &attributes,
+            format!("deletion of table {}", self.table),
+        );
     }
 
     /// Adds a chain. With a hook it is a base chain.
     pub fn add_chain(&mut self, name: &str, hook: Option<Hook>) {
         let mut attributes = NlAttributes::default().text(1, &self.table).text(3, name);
         if let Some(hook) = hook {
-            let hook_attributes =
-                NlAttributes::default().number(1, hook.number).number(2, hook.priority as u32);
+            let hook_attributes = NlAttributes::default()
+                .number(1, hook.number)
+                .number(2, hook.priority as u32);
             attributes = attributes.nested(4, hook_attributes).text(7, hook.kind);
         }
-        self.message(NEW_CHAIN, NLM_F_CREATE, &attributes, format!("chain {name}"));
+        self.message(
+            NEW_CHAIN,
+            NLM_F_CREATE,
+            &attributes,
+            format!("chain {name}"),
+        );
     }
 
     /// Deletes a chain with its rules.
     pub fn delete_chain(&mut self, name: &str) {
         let attributes = NlAttributes::default().text(1, &self.table).text(3, name);
-        self.message(DELETE_CHAIN, 0, &attributes, format!("deletion of chain {name}"));
+        self.message(
+            DELETE_CHAIN,
+            0,
+            &attributes,
+            format!("deletion of chain {name}"),
+        );
     }
 
     /// Adds elements to a set or map.
@@ -254,7 +312,12 @@ impl NftTransaction {
     /// Appends a rule to a chain.
     pub fn add_rule(&mut self, chain: &str, expressions: &[NftExpr]) {
         let rule = self.rule(chain, expressions);
-        self.message(NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, &rule, format!("rule of chain {chain}"));
+        self.message(
+            NEW_RULE,
+            NLM_F_CREATE | NLM_F_APPEND,
+            &rule,
+            format!("rule of chain {chain}"),
+        );
     }
 
     /// Inserts a rule with a comment at the head of a chain.
@@ -265,14 +328,24 @@ impl NftTransaction {
         data.extend_from_slice(comment.as_bytes());
         data.push(0);
         let rule = self.rule(chain, expressions).bytes(7, &data);
-        self.message(NEW_RULE, NLM_F_CREATE, &rule, format!("rule of chain {chain}"));
+        self.message(
+            NEW_RULE,
+            NLM_F_CREATE,
+            &rule,
+            format!("rule of chain {chain}"),
+        );
     }
 
     /// Deletes a rule.
     pub fn delete_rule(&mut self, chain: &str, handle: u64) {
         let attributes = NlAttributes::default().text(1, &self.table).text(2, chain);
         let attributes = attributes.bytes(3, &handle.to_be_bytes());
-        self.message(DELETE_RULE, 0, &attributes, format!("deletion of a rule of chain {chain}"));
+        self.message(
+            DELETE_RULE,
+            0,
+            &attributes,
+            format!("deletion of a rule of chain {chain}"),
+        );
     }
 
     fn rule(&self, chain: &str, expressions: &[NftExpr]) -> NlAttributes {
@@ -285,7 +358,10 @@ impl NftTransaction {
             }
             list = list.nested(LIST_ELEMENT, element);
         }
-        NlAttributes::default().text(1, &self.table).text(2, chain).nested(4, list)
+        NlAttributes::default()
+            .text(1, &self.table)
+            .text(2, chain)
+            .nested(4, list)
     }
 
     /// Sends a transaction that changes rules of an existing table, without creating the table.
@@ -301,7 +377,12 @@ impl NftTransaction {
         // The last message creates the table, which exists already, so it changes nothing. It carries the only
         // acknowledgement, which the kernel sends when everything is applied.
         let attributes = NlAttributes::default().text(1, &self.table);
-        self.message(NEW_TABLE, NLM_F_CREATE, &attributes, "end of batch".to_owned());
+        self.message(
+            NEW_TABLE,
+            NLM_F_CREATE,
+            &attributes,
+            "end of batch".to_owned(),
+        );
         self.commit_rules(socket)
     }
 
@@ -313,21 +394,44 @@ impl NftTransaction {
 
     /// Adds the message that begins or ends a batch.
     fn delimiter(&mut self, kind: u16, description: &str) {
-        self.batch.message(kind, 0, FAMILY_NONE, SUBSYSTEM, &NlAttributes::default(), description.to_owned());
+        self.batch.message(
+            kind,
+            0,
+            FAMILY_NONE,
+            SUBSYSTEM,
+            &NlAttributes::default(),
+            description.to_owned(),
+        );
     }
 
     fn message(&mut self, kind: u16, flags: u16, attributes: &NlAttributes, description: String) {
-        self.batch.message(SUBSYSTEM << 8 | kind, flags, self.family, 0, attributes, description);
+        self.batch.message(
+            SUBSYSTEM << 8 | kind,
+            flags,
+            self.family,
+            0,
+            attributes,
+            description,
+        );
     }
 
-    fn elements(&mut self, kind: u16, flags: u16, set: &str, elements: impl Iterator<Item = Element>) {
+    fn elements(
+        &mut self,
+        kind: u16,
+        flags: u16,
+        set: &str,
+        elements: impl Iterator<Item = Element>,
+    ) {
         let mut chunk = NlAttributes::default();
         for (key, value) in elements {
-            let element = NlAttributes::default().nested(1, NlAttributes::default().bytes(DATA_VALUE, &key));
+            let element =
+                NlAttributes::default().nested(1, NlAttributes::default().bytes(DATA_VALUE, &key));
             let element = match value {
                 ElementValue::Nothing => element,
                 ElementValue::IntervalEnd => element.number(3, ELEMENT_INTERVAL_END),
-                ElementValue::Timeout(time) => element.bytes(4, &(time.as_millis() as u64).to_be_bytes()),
+                ElementValue::Timeout(time) => {
+                    element.bytes(4, &(time.as_millis() as u64).to_be_bytes())
+                }
                 ElementValue::Data(bytes) => element.nested(2, self::value(&bytes)),
                 ElementValue::Goto(chain) => element.nested(2, verdict(VERDICT_GOTO, Some(&chain))),
             };
@@ -342,7 +446,10 @@ impl NftTransaction {
     }
 
     fn add_chunk(&mut self, kind: u16, flags: u16, set: &str, chunk: NlAttributes) {
-        let attributes = NlAttributes::default().text(1, &self.table).text(2, set).nested(3, chunk);
+        let attributes = NlAttributes::default()
+            .text(1, &self.table)
+            .text(2, set)
+            .nested(3, chunk);
         self.message(kind, flags, &attributes, format!("elements of {set}"));
     }
 }
@@ -350,7 +457,14 @@ impl NftTransaction {
 /// Returns a request for all objects of a kind that match `filter`.
 fn dump_request(kind: u16, family: u8, filter: &NlAttributes, objects: &str) -> NlBatch {
     let mut request = NlBatch::default();
-    request.message(SUBSYSTEM << 8 | kind, NLM_F_DUMP, family, 0, filter, format!("listing of {objects}"));
+    request.message(
+        SUBSYSTEM << 8 | kind,
+        NLM_F_DUMP,
+        family,
+        0,
+        filter,
+        format!("listing of {objects}"),
+    );
     request
 }
 
@@ -359,10 +473,20 @@ pub fn has_table(socket: &Socket, family: u8, table: &str) -> Result<bool, Netli
     let attributes = NlAttributes::default().text(1, table);
     let mut request = NlBatch::default();
     let description = format!("table {table}");
-    request.message(SUBSYSTEM << 8 | GET_TABLE, NLM_F_ACK, family, 0, &attributes, description);
+    request.message(
+        SUBSYSTEM << 8 | GET_TABLE,
+        NLM_F_ACK,
+        family,
+        0,
+        &attributes,
+        description,
+    );
     match socket.send(&request, 0) {
         Ok(()) => Ok(true),
-        Err(NetlinkError::Refused { errno: nix::errno::Errno::ENOENT, .. }) => Ok(false),
+        Err(NetlinkError::Refused {
+            errno: nix::errno::Errno::ENOENT,
+            ..
+        }) => Ok(false),
         Err(error) => Err(error),
     }
 }
@@ -376,8 +500,16 @@ pub fn remove_table(socket: &Socket, family: u8, table: &str) -> Result<(), Netl
 
 /// Like [`remove_table`], but asks first, because a transaction takes milliseconds and wakes everything that follows
 /// the ruleset.
-pub fn remove_table_if_present(socket: &Socket, family: u8, table: &str) -> Result<(), NetlinkError> {
-    if has_table(socket, family, table)? { remove_table(socket, family, table) } else { Ok(()) }
+pub fn remove_table_if_present(
+    socket: &Socket,
+    family: u8,
+    table: &str,
+) -> Result<(), NetlinkError> {
+    if has_table(socket, family, table)? {
+        remove_table(socket, family, table)
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns the base chains of all tables of a family.
@@ -400,18 +532,33 @@ pub fn base_chains(socket: &Socket, family: u8) -> Result<Vec<BaseChain>, Netlin
 }
 
 /// Returns the rules of a chain in order.
-pub fn rules(socket: &Socket, family: u8, table: &str, chain: &str) -> Result<Vec<RawRule>, NetlinkError> {
+pub fn rules(
+    socket: &Socket,
+    family: u8,
+    table: &str,
+    chain: &str,
+) -> Result<Vec<RawRule>, NetlinkError> {
     let names = NlAttributes::default().text(1, table).text(2, chain);
-    let request = dump_request(GET_RULE, family, &names, &format!("the rules of chain {chain}"));
+    let request = dump_request(
+        GET_RULE,
+        family,
+        &names,
+        &format!("the rules of chain {chain}"),
+    );
     let mut rules = Vec::new();
     socket.dump(&request, |rule| {
-        let handle = attribute(rule, 3).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
+        let handle = attribute(rule, 3)
+            .and_then(|bytes| bytes.try_into().ok())
+            .map(u64::from_be_bytes);
         // Old kernels ignore the filter.
         if text(rule, 1).as_deref() == Some(table)
             && text(rule, 2).as_deref() == Some(chain)
             && let Some(handle) = handle
         {
-            rules.push(RawRule { handle, bytes: rule.to_vec() });
+            rules.push(RawRule {
+                handle,
+                bytes: rule.to_vec(),
+            });
         }
     })?;
     Ok(rules)
@@ -430,22 +577,41 @@ fn value(bytes: &[u8]) -> NlAttributes {
 }
 
 fn dynamic_set(set: &str, operation: u32, key: u32, value: u32) -> NlAttributes {
-    NlAttributes::default().text(1, set).number(3, operation).number(4, key).number(5, value)
+    NlAttributes::default()
+        .text(1, set)
+        .number(3, operation)
+        .number(4, key)
+        .number(5, value)
 }
 
 fn immediate(register: u32, data: NlAttributes) -> (&'static str, NlAttributes) {
-    ("immediate", NlAttributes::default().number(1, register).nested(2, data))
+    (
+        "immediate",
+        NlAttributes::default().number(1, register).nested(2, data),
+    )
 }
 
 fn bitwise(register: u32, mask: &[u8], xor: &[u8]) -> (&'static str, NlAttributes) {
-    let registers = NlAttributes::default().number(1, register).number(2, register);
-    ("bitwise", registers.number(3, mask.len() as u32).nested(4, value(mask)).nested(5, value(xor)))
+    let registers = NlAttributes::default()
+        .number(1, register)
+        .number(2, register);
+    (
+        "bitwise",
+        registers
+            .number(3, mask.len() as u32)
+            .nested(4, value(mask))
+            .nested(5, value(xor)),
+    )
 }
 
 fn payload(register: u32, base: u32, offset: u32, length: u32) -> (&'static str, NlAttributes) {
     (
         "payload",
-        NlAttributes::default().number(1, register).number(2, base).number(3, offset).number(4, length),
+        NlAttributes::default()
+            .number(1, register)
+            .number(2, base)
+            .number(3, offset)
+            .number(4, length),
     )
 }
 
@@ -455,14 +621,30 @@ const NFT_CT_DST_IP6: u32 = 22;
 
 fn encode(expression: &NftExpr, family: u8) -> (&'static str, Option<NlAttributes>) {
     let attributes = NlAttributes::default();
-    let destination_key = if family == FAMILY_IPV6 { NFT_CT_DST_IP6 } else { NFT_CT_DST_IP };
+    let destination_key = if family == FAMILY_IPV6 {
+        NFT_CT_DST_IP6
+    } else {
+        NFT_CT_DST_IP
+    };
     // The ICMP code of "port unreachable".
     let port_unreachable = if family == FAMILY_IPV6 { 4 } else { 3 };
-    let nat = |kind: u32| NlAttributes::default().number(1, kind).number(2, u32::from(family));
+    let nat = |kind: u32| {
+        NlAttributes::default()
+            .number(1, kind)
+            .number(2, u32::from(family))
+    };
 
     let (name, data) = match expression {
-        NftExpr::NetworkHeader { register, offset, length } => payload(*register, 1, *offset, *length),
-        NftExpr::TransportHeader { register, offset, length } => payload(*register, 2, *offset, *length),
+        NftExpr::NetworkHeader {
+            register,
+            offset,
+            length,
+        } => payload(*register, 1, *offset, *length),
+        NftExpr::TransportHeader {
+            register,
+            offset,
+            length,
+        } => payload(*register, 2, *offset, *length),
         NftExpr::Protocol { register } => ("meta", attributes.number(1, *register).number(2, 16)),
         NftExpr::InputLink { register } => ("meta", attributes.number(1, *register).number(2, 6)),
         NftExpr::OutputLink { register } => ("meta", attributes.number(1, *register).number(2, 7)),
@@ -470,55 +652,120 @@ fn encode(expression: &NftExpr, family: u8) -> (&'static str, Option<NlAttribute
         NftExpr::SocketUser { register } => ("meta", attributes.number(1, *register).number(2, 10)),
         NftExpr::LoadMark { register } => ("meta", attributes.number(1, *register).number(2, 3)),
         NftExpr::StoreMark { register } => ("meta", attributes.number(2, 3).number(3, *register)),
-        NftExpr::ConntrackState { register } => ("ct", attributes.number(1, *register).number(2, 0)),
-        NftExpr::ConntrackStatus { register } => ("ct", attributes.number(1, *register).number(2, 2)),
-        NftExpr::OriginalDestination { register } => {
-            ("ct", attributes.number(1, *register).number(2, destination_key).bytes(3, &[0]))
+        NftExpr::ConntrackState { register } => {
+            ("ct", attributes.number(1, *register).number(2, 0))
         }
-        NftExpr::InRange { register, first, last } => (
-            "range",
-            attributes.number(1, *register).number(2, 0).nested(3, value(first)).nested(4, value(last)),
+        NftExpr::ConntrackStatus { register } => {
+            ("ct", attributes.number(1, *register).number(2, 2))
+        }
+        NftExpr::OriginalDestination { register } => (
+            "ct",
+            attributes
+                .number(1, *register)
+                .number(2, destination_key)
+                .bytes(3, &[0]),
         ),
-        NftExpr::Equal { register, value: bytes } => {
-            ("cmp", attributes.number(1, *register).number(2, 0).nested(3, value(bytes)))
-        }
-        NftExpr::NotEqual { register, value: bytes } => {
-            ("cmp", attributes.number(1, *register).number(2, 1).nested(3, value(bytes)))
-        }
-        NftExpr::Bitwise { register, mask, xor } => bitwise(*register, mask, xor),
+        NftExpr::InRange {
+            register,
+            first,
+            last,
+        } => (
+            "range",
+            attributes
+                .number(1, *register)
+                .number(2, 0)
+                .nested(3, value(first))
+                .nested(4, value(last)),
+        ),
+        NftExpr::Equal {
+            register,
+            value: bytes,
+        } => (
+            "cmp",
+            attributes
+                .number(1, *register)
+                .number(2, 0)
+                .nested(3, value(bytes)),
+        ),
+        NftExpr::NotEqual {
+            register,
+            value: bytes,
+        } => (
+            "cmp",
+            attributes
+                .number(1, *register)
+                .number(2, 1)
+                .nested(3, value(bytes)),
+        ),
+        NftExpr::Bitwise {
+            register,
+            mask,
+            xor,
+        } => bitwise(*register, mask, xor),
         NftExpr::Mask { register, mask } => bitwise(*register, mask, &vec![0; mask.len()]),
         NftExpr::Fill { register, mask } => {
             bitwise(*register, mask, &Vec::from_iter(mask.iter().map(|it| !it)))
         }
-        NftExpr::Constant { register, value: bytes } => immediate(*register, value(bytes)),
-        NftExpr::DestinationType { register } => {
-            ("fib", attributes.number(1, *register).number(2, 3).number(3, 2))
-        }
-        NftExpr::Random { register, modulus } => {
-            ("numgen", attributes.number(1, *register).number(2, *modulus).number(3, 1))
-        }
+        NftExpr::Constant {
+            register,
+            value: bytes,
+        } => immediate(*register, value(bytes)),
+        NftExpr::DestinationType { register } => (
+            "fib",
+            attributes.number(1, *register).number(2, 3).number(3, 2),
+        ),
+        NftExpr::Random { register, modulus } => (
+            "numgen",
+            attributes
+                .number(1, *register)
+                .number(2, *modulus)
+                .number(3, 1),
+        ),
         NftExpr::Lookup { set, key, into } => {
             let lookup = attributes.text(1, set).number(2, *key);
-            ("lookup", into.map_or(lookup.clone(), |register| lookup.number(3, register)))
+            (
+                "lookup",
+                into.map_or(lookup.clone(), |register| lookup.number(3, register)),
+            )
         }
-        NftExpr::NotInSet { set, key } => ("lookup", attributes.text(1, set).number(2, *key).number(5, 1)),
-        NftExpr::UpdateElement { set, key, value, timeout_seconds } => {
+        NftExpr::NotInSet { set, key } => (
+            "lookup",
+            attributes.text(1, set).number(2, *key).number(5, 1),
+        ),
+        NftExpr::UpdateElement {
+            set,
+            key,
+            value,
+            timeout_seconds,
+        } => {
             let timeout_ms = u64::from(*timeout_seconds) * 1000;
-            ("dynset", dynamic_set(set, 1, *key, *value).bytes(6, &timeout_ms.to_be_bytes()))
+            (
+                "dynset",
+                dynamic_set(set, 1, *key, *value).bytes(6, &timeout_ms.to_be_bytes()),
+            )
         }
-        NftExpr::RecordKey { set, key, timeout_seconds } => {
+        NftExpr::RecordKey {
+            set,
+            key,
+            timeout_seconds,
+        } => {
             let timeout_ms = u64::from(*timeout_seconds) * 1000;
             let update = attributes.text(1, set).number(3, 1).number(4, *key);
             ("dynset", update.bytes(6, &timeout_ms.to_be_bytes()))
         }
         NftExpr::DeleteElement { set, key, value } => ("dynset", dynamic_set(set, 2, *key, *value)),
         NftExpr::Return => immediate(VERDICT, verdict(VERDICT_RETURN, None)),
-        NftExpr::DestinationNat { address, port } => ("nat", nat(1).number(3, *address).number(5, *port)),
+        NftExpr::DestinationNat { address, port } => {
+            ("nat", nat(1).number(3, *address).number(5, *port))
+        }
         NftExpr::DestinationAddressNat { address } => ("nat", nat(1).number(3, *address)),
         NftExpr::SourceNat { address } => ("nat", nat(0).number(3, *address)),
         NftExpr::Masquerade => return ("masq", None),
         NftExpr::RejectTcp => ("reject", attributes.number(1, 1).bytes(2, &[0])),
-        NftExpr::RejectIcmp => ("reject", attributes.number(1, 0).bytes(2, &[port_unreachable])),
+        NftExpr::RejectIcmp => (
+            "reject",
+            attributes.number(1, 0).bytes(2, &[port_unreachable]),
+        ),
         NftExpr::Jump(chain) => immediate(VERDICT, verdict(VERDICT_JUMP, Some(chain))),
         NftExpr::Accept => immediate(VERDICT, verdict(1, None)),
         NftExpr::Drop => immediate(VERDICT, verdict(0, None)),

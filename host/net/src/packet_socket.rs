@@ -26,17 +26,30 @@ pub struct PacketSocket {
 impl PacketSocket {
     /// Opens a socket on the link `index` of the network namespace at `netns` (`None`: the current one). It receives the
     /// packets that have, for each item of `required`, that byte at that offset.
-    pub fn open(netns: Option<&Path>, index: u32, protocol: u16, required: &[(u32, u8)]) -> io::Result<Self> {
+    pub fn open(
+        netns: Option<&Path>,
+        index: u32,
+        protocol: u16,
+        required: &[(u32, u8)],
+    ) -> io::Result<Self> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        let socket =
-            netns::run_in(netns, || socket(AddressFamily::Packet, SockType::Datagram, flags, None))??;
+        let socket = netns::run_in(netns, || {
+            socket(AddressFamily::Packet, SockType::Datagram, flags, None)
+        })??;
         if !required.is_empty() {
             attach_filter(&socket, required)?;
         }
-        bind(socket.as_raw_fd(), &link_address(index, protocol, Mac::default())?)?;
+        bind(
+            socket.as_raw_fd(),
+            &link_address(index, protocol, Mac::default())?,
+        )?;
         // SAFETY: `OwnedFd` owns a valid file descriptor, which nothing replaces or closes while `AsyncFd` has it.
         let socket = unsafe { AsyncFd::register(socket) }?;
-        Ok(Self { socket, index, protocol })
+        Ok(Self {
+            socket,
+            index,
+            protocol,
+        })
     }
 
     /// Sends a packet.
@@ -50,7 +63,8 @@ impl PacketSocket {
     pub async fn receive<T>(&self, parse: fn(&[u8]) -> Option<T>) -> io::Result<T> {
         let mut buffer = [0; PACKET_BYTES];
         loop {
-            let read = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?);
+            let read =
+                |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?);
             let length = self.socket.async_io(Interest::READABLE, read).await?;
             if let Some(packet) = buffer.get(..length).and_then(parse) {
                 return Ok(packet);

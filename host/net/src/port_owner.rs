@@ -30,18 +30,24 @@ pub fn find(netns: Option<&Path>, transport: Transport, address: SocketAddr) -> 
         Transport::Udp => ["udp", "udp6"],
     };
     // The second table is missing on hosts without IPv6.
-    let read = |table| fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
+    let read =
+        |table| fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
     let tables = netns::run_in(netns, || tables.map(read)).ok()?;
     let lines = tables.iter().flat_map(|table| table.lines());
     let inodes = lines.filter_map(|line| conflicting_inode(line, transport, address));
-    let sockets: Vec<PathBuf> = inodes.map(|inode| format!("socket:[{inode}]").into()).collect();
+    let sockets: Vec<PathBuf> = inodes
+        .map(|inode| format!("socket:[{inode}]").into())
+        .collect();
     if sockets.is_empty() {
         return None;
     }
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let pid = pids.find(|pid| has_open(*pid, &sockets))?;
-    let program = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim_end().to_owned();
+    let program = fs::read_to_string(format!("/proc/{pid}/comm"))
+        .ok()?
+        .trim_end()
+        .to_owned();
     Some(PortOwner { pid, program })
 }
 
@@ -64,8 +70,16 @@ fn conflicting_inode(line: &str, transport: Transport, address: SocketAddr) -> O
 
 /// Parses an address that is printed as 32-bit words in host byte order.
 fn parse_ip(text: &str) -> Option<IpAddr> {
-    let word = |start| u32::from_str_radix(text.get(start..start + 8)?, 16).ok().map(u32::to_ne_bytes);
-    let bytes = (0..text.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
+    let word = |start| {
+        u32::from_str_radix(text.get(start..start + 8)?, 16)
+            .ok()
+            .map(u32::to_ne_bytes)
+    };
+    let bytes = (0..text.len())
+        .step_by(8)
+        .map(word)
+        .collect::<Option<Vec<_>>>()?
+        .concat();
     Some(match <[u8; 4]>::try_from(bytes.as_slice()) {
         Ok(bytes) => IpAddr::from(bytes),
         Err(_) => Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
@@ -74,7 +88,10 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
 
 fn has_open(pid: u32, files: &[PathBuf]) -> bool {
     // The process may have exited.
-    let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
     descriptors.any(|entry| fs::read_link(entry.path()).is_ok_and(|target| files.contains(&target)))
 }
 
@@ -90,11 +107,18 @@ mod tests {
         let other = Ipv4Addr::new(127, 7, 7, 8);
         let tcp = TcpListener::bind((bound, 0)).unwrap();
         let udp = UdpSocket::bind((bound, 0)).unwrap();
-        for (transport, address) in [(Transport::Tcp, tcp.local_addr()), (Transport::Udp, udp.local_addr())] {
+        for (transport, address) in [
+            (Transport::Tcp, tcp.local_addr()),
+            (Transport::Udp, udp.local_addr()),
+        ] {
             let port = address.unwrap().port();
-            let pid = |ip: Ipv4Addr| find(None, transport, (ip, port).into()).map(|owner| owner.pid);
+            let pid =
+                |ip: Ipv4Addr| find(None, transport, (ip, port).into()).map(|owner| owner.pid);
             let own = Some(std::process::id());
-            assert_eq!([pid(bound), pid(Ipv4Addr::UNSPECIFIED), pid(other)], [own, own, None]);
+            assert_eq!(
+                [pid(bound), pid(Ipv4Addr::UNSPECIFIED), pid(other)],
+                [own, own, None]
+            );
         }
     }
 
@@ -107,9 +131,11 @@ mod tests {
                 .map(|word| format!("{:08X}", u32::from_ne_bytes(word.try_into().unwrap())))
                 .collect()
         };
-        for (ip, expected) in
-            [("::", "::"), ("::ffff:192.0.2.7", "192.0.2.7"), ("2001:db8::1", "2001:db8::1")]
-        {
+        for (ip, expected) in [
+            ("::", "::"),
+            ("::ffff:192.0.2.7", "192.0.2.7"),
+            ("2001:db8::1", "2001:db8::1"),
+        ] {
             assert_eq!(parse_ip(&text(ip)), expected.parse().ok());
         }
     }

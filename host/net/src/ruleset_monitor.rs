@@ -47,7 +47,9 @@ impl RulesetMonitor {
             let mut buffer = [0; 1 << 13];
             loop {
                 match recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
-                    Ok(length) => changed |= has_structure_change(buffer.get(..length).unwrap_or_default()),
+                    Ok(length) => {
+                        changed |= has_structure_change(buffer.get(..length).unwrap_or_default())
+                    }
                     Err(Errno::EAGAIN) => break,
                     // Notifications were lost.
                     Err(Errno::ENOBUFS) => changed = true,
@@ -69,7 +71,9 @@ fn has_structure_change(mut bytes: &[u8]) -> bool {
             return true;
         }
         let length = u32::from_ne_bytes([header[0], header[1], header[2], header[3]]) as usize;
-        bytes = bytes.get(length.max(16).next_multiple_of(4)..).unwrap_or_default();
+        bytes = bytes
+            .get(length.max(16).next_multiple_of(4)..)
+            .unwrap_or_default();
     }
     false
 }
@@ -88,6 +92,8 @@ mod tests {
         const NEW_RULE: u8 = 6;
         const NEW_ELEMENTS: u8 = 12;
         assert!(!has_structure_change(&message(NEW_ELEMENTS)));
-        assert!(has_structure_change(&[message(NEW_ELEMENTS), message(NEW_RULE)].concat()));
+        assert!(has_structure_change(
+            &[message(NEW_ELEMENTS), message(NEW_RULE)].concat()
+        ));
     }
 }

@@ -17,7 +17,9 @@ use crate::NetError;
 pub fn enter(dir: &Path, id: u32) -> Result<(), NetError> {
     let root = dir.join("empty");
     std::fs::create_dir_all(&root).map_err(NetError::of("create its root directory"))?;
-    chroot(&root).and_then(|()| chdir("/")).map_err(NetError::of("change its root directory"))?;
+    chroot(&root)
+        .and_then(|()| chdir("/"))
+        .map_err(NetError::of("change its root directory"))?;
 
     // Changing the user clears all capabilities, and forbids processes of the same user to read this one's memory.
     setgroups(&[])

@@ -35,6 +35,9 @@ pub fn blob_path(digest: &Digest) -> String {
 /// Returns the name of the image in an entry of `index.json`.
 pub fn image_name(entry: &Descriptor) -> Option<&String> {
     // A reference without a slash or a colon is only a tag.
-    let reference = entry.annotations.get(REFERENCE_ANNOTATION).filter(|name| name.contains(['/', ':']));
+    let reference = entry
+        .annotations
+        .get(REFERENCE_ANNOTATION)
+        .filter(|name| name.contains(['/', ':']));
     entry.annotations.get(NAME_ANNOTATION).or(reference)
 }

@@ -17,7 +17,10 @@ pub struct ConfigFile<C = ContainerConfig> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created: Option<String>,
     /// Name or address of the maintainer.
-    #[serde(skip_serializing_if = "String::is_empty", deserialize_with = "nullable")]
+    #[serde(
+        skip_serializing_if = "String::is_empty",
+        deserialize_with = "nullable"
+    )]
     pub author: String,
     /// Architecture of the programs, such as `amd64`.
     #[serde(deserialize_with = "nullable")]
@@ -26,7 +29,10 @@ pub struct ConfigFile<C = ContainerConfig> {
     #[serde(deserialize_with = "nullable")]
     pub os: String,
     /// Version of the architecture. Empty for its baseline.
-    #[serde(skip_serializing_if = "String::is_empty", deserialize_with = "nullable")]
+    #[serde(
+        skip_serializing_if = "String::is_empty",
+        deserialize_with = "nullable"
+    )]
     pub variant: String,
     /// Defaults for containers.
     #[serde(deserialize_with = "nullable")]

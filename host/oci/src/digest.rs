@@ -9,7 +9,9 @@ use sha2::{Digest as _, Sha256};
 const PREFIX: &str = "sha256:";
 
 /// `sha256:` and 64 lower-case hexadecimal digits. It is safe as a file name and in a URL.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display)]
+#[derive(
+    Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+)]
 #[serde(try_from = "String")]
 pub struct Digest(String);
 
@@ -54,8 +56,9 @@ impl TryFrom<String> for Digest {
     type Error = DigestError;
 
     fn try_from(text: String) -> Result<Self, DigestError> {
-        let is_hash =
-            |hex: &str| hex.len() == 64 && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+        let is_hash = |hex: &str| {
+            hex.len() == 64 && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+        };
         if text.strip_prefix(PREFIX).is_some_and(is_hash) {
             Ok(Self(text))
         } else {
@@ -86,7 +89,10 @@ mod tests {
     fn only_canonical_sha256_digests_are_parsed() {
         let digest = Digest::of(b"");
         assert_eq!(digest.short(), "e3b0c44298fc");
-        assert_eq!(serde_json::from_value::<Digest>(serde_json::json!(digest)).unwrap(), digest);
+        assert_eq!(
+            serde_json::from_value::<Digest>(serde_json::json!(digest)).unwrap(),
+            digest
+        );
         let hex = digest.hex();
         for text in [
             hex.to_owned(),

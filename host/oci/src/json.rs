@@ -3,7 +3,9 @@
 use serde::{Deserialize, Deserializer};
 
 /// Deserializes `null` as the default value: Go writes it for empty lists and maps.
-pub fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
+pub fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    from: D,
+) -> Result<T, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
 

@@ -31,10 +31,18 @@ pub struct Descriptor {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifact_type: Option<String>,
     /// Platform of the image, in an index.
-    #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "without_empty_variant")]
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "without_empty_variant"
+    )]
     pub platform: Option<Platform>,
     /// Arbitrary metadata.
-    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "nullable",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -52,15 +60,27 @@ pub struct Manifest {
     /// The configuration of an image. `None` in an index.
     pub config: Option<Descriptor>,
     /// The layers of an image, lowest first.
-    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "nullable",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     pub layers: Vec<Descriptor>,
     /// The children of an index.
-    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "nullable",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     pub manifests: Vec<Descriptor>,
     /// The manifest that this one is about, such as the image of a signature.
     pub subject: Option<Descriptor>,
     /// Arbitrary metadata.
-    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "nullable",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -76,9 +96,16 @@ pub enum ManifestError {
 }
 
 /// Serializes the platform of a descriptor, which has no `variant` for the baseline.
-fn without_empty_variant<S: Serializer>(platform: &Option<Platform>, to: S) -> Result<S::Ok, S::Error> {
+fn without_empty_variant<S: Serializer>(
+    platform: &Option<Platform>,
+    to: S,
+) -> Result<S::Ok, S::Error> {
     let fields = platform.iter().flat_map(|platform| {
-        [("architecture", &platform.architecture), ("os", &platform.os), ("variant", &platform.variant)]
+        [
+            ("architecture", &platform.architecture),
+            ("os", &platform.os),
+            ("variant", &platform.variant),
+        ]
     });
     to.collect_map(fields.filter(|(name, value)| *name != "variant" || !value.is_empty()))
 }
@@ -89,7 +116,14 @@ impl Descriptor {
     /// Returns a descriptor without optional fields.
     pub fn new(media_type: impl Into<String>, digest: Digest, size: u64) -> Self {
         let media_type = media_type.into();
-        Self { media_type, digest, size, artifact_type: None, platform: None, annotations: BTreeMap::new() }
+        Self {
+            media_type,
+            digest,
+            size,
+            artifact_type: None,
+            platform: None,
+            annotations: BTreeMap::new(),
+        }
     }
 
     /// Returns the descriptor of these bytes.
@@ -102,14 +136,20 @@ impl Descriptor {
         if self.annotations.contains_key("vnd.docker.reference.type") {
             return None;
         }
-        let Some(platform) = self.platform.as_ref().filter(|it| !it.architecture.is_empty()) else {
+        let Some(platform) = self
+            .platform
+            .as_ref()
+            .filter(|it| !it.architecture.is_empty())
+        else {
             return Some(3);
         };
 
         match (ARCHITECTURE, platform.architecture.as_str()) {
             _ if platform.os != "linux" => None,
             // Not every processor runs the higher variants.
-            (host, image) if host == image => Some(u8::from(!matches!(&*platform.variant, "" | "v1" | "v8"))),
+            (host, image) if host == image => {
+                Some(u8::from(!matches!(&*platform.variant, "" | "v1" | "v8")))
+            }
             ("amd64", "386") | ("arm64", "arm") => Some(2),
             _ => None,
         }
@@ -154,15 +194,23 @@ impl Manifest {
         if manifest.schema_version != 2 {
             return Err(invalid("only schemaVersion 2 is supported"));
         }
-        let declared = content_type.and_then(|header| header.split(';').next()).map(str::trim);
+        let declared = content_type
+            .and_then(|header| header.split(';').next())
+            .map(str::trim);
         let declared = declared.filter(|declared| media_type::MANIFESTS.contains(declared));
         if manifest.media_type.is_empty() {
-            let guessed =
-                if manifest.config.is_some() { media_type::OCI_MANIFEST } else { media_type::OCI_INDEX };
+            let guessed = if manifest.config.is_some() {
+                media_type::OCI_MANIFEST
+            } else {
+                media_type::OCI_INDEX
+            };
             manifest.media_type = declared.unwrap_or(guessed).to_owned();
         }
         if !media_type::MANIFESTS.contains(&manifest.media_type.as_str()) {
-            return Err(invalid(&format!("the media type {:?} is not supported", manifest.media_type)));
+            return Err(invalid(&format!(
+                "the media type {:?} is not supported",
+                manifest.media_type
+            )));
         }
         if declared.is_some_and(|declared| declared != manifest.media_type) {
             return Err(invalid("its mediaType differs from the Content-Type"));
@@ -172,7 +220,9 @@ impl Manifest {
             return Err(invalid("an index must not have config or layers"));
         }
         if !manifest.is_index() && (manifest.config.is_none() || !manifest.manifests.is_empty()) {
-            return Err(invalid("an image manifest must have config, and no manifests"));
+            return Err(invalid(
+                "an image manifest must have config, and no manifests",
+            ));
         }
         Ok(manifest)
     }
@@ -181,7 +231,11 @@ impl Manifest {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut value = serde_json::json!(self);
         if let Some(fields) = value.as_object_mut() {
-            let list = if self.is_index() { "manifests" } else { "layers" };
+            let list = if self.is_index() {
+                "manifests"
+            } else {
+                "layers"
+            };
             fields.entry(list).or_insert_with(|| serde_json::json!([]));
         }
         value.to_string().into_bytes()
@@ -194,7 +248,10 @@ impl Manifest {
 
     /// Returns the manifest of an index that fits this host best.
     pub fn select_platform(&self) -> Option<&Descriptor> {
-        let fitting = self.manifests.iter().filter(|entry| entry.platform_rank().is_some());
+        let fitting = self
+            .manifests
+            .iter()
+            .filter(|entry| entry.platform_rank().is_some());
         fitting.min_by_key(|entry| entry.platform_rank())
     }
 
@@ -214,28 +271,55 @@ mod tests {
     fn media_type_comes_from_the_document_the_header_or_the_fields() {
         let config = Descriptor::of(media_type::OCI_CONFIG, b"{}");
         let parse = |value: serde_json::Value, header| {
-            Manifest::parse(value.to_string().as_bytes(), header).map(|manifest| manifest.media_type).ok()
+            Manifest::parse(value.to_string().as_bytes(), header)
+                .map(|manifest| manifest.media_type)
+                .ok()
         };
         let image = json!({"schemaVersion": 2, "config": config, "layers": null});
-        assert_eq!(parse(image.clone(), None).unwrap(), media_type::OCI_MANIFEST);
+        assert_eq!(
+            parse(image.clone(), None).unwrap(),
+            media_type::OCI_MANIFEST
+        );
         assert_eq!(
             parse(image.clone(), Some(media_type::DOCKER_MANIFEST)).unwrap(),
             media_type::DOCKER_MANIFEST
         );
         assert_eq!(parse(image, Some(media_type::OCI_INDEX)), None);
-        assert_eq!(parse(json!(Manifest::index(vec![])), Some(media_type::DOCKER_INDEX)), None);
+        assert_eq!(
+            parse(
+                json!(Manifest::index(vec![])),
+                Some(media_type::DOCKER_INDEX)
+            ),
+            None
+        );
         assert_eq!(parse(json!({"schemaVersion": 1}), None), None);
-        assert_eq!(parse(json!({"schemaVersion": 2, "config": config, "manifests": [config]}), None), None);
+        assert_eq!(
+            parse(
+                json!({"schemaVersion": 2, "config": config, "manifests": [config]}),
+                None
+            ),
+            None
+        );
     }
 
     fn entry(name: &str, os: &str, architecture: &str, variant: &str) -> Descriptor {
-        let platform = Platform { os: os.into(), architecture: architecture.into(), variant: variant.into() };
-        Descriptor { platform: Some(platform), ..Descriptor::of(name, b"") }
+        let platform = Platform {
+            os: os.into(),
+            architecture: architecture.into(),
+            variant: variant.into(),
+        };
+        Descriptor {
+            platform: Some(platform),
+            ..Descriptor::of(name, b"")
+        }
     }
 
     #[test]
     fn image_for_other_platform_is_rejected() {
-        assert_eq!(Manifest::index(vec![entry("other", "linux", "s390x", "")]).select_platform(), None);
+        assert_eq!(
+            Manifest::index(vec![entry("other", "linux", "s390x", "")]).select_platform(),
+            None
+        );
     }
 
     #[test]
@@ -253,11 +337,20 @@ mod tests {
     #[test]
     fn only_descriptors_omit_an_empty_variant() {
         let baseline = entry("", "linux", "amd64", "");
-        assert_eq!(json!(baseline)["platform"], json!({"architecture": "amd64", "os": "linux"}));
-        assert_eq!(json!(entry("", "linux", "arm", "v7"))["platform"]["variant"], "v7");
+        assert_eq!(
+            json!(baseline)["platform"],
+            json!({"architecture": "amd64", "os": "linux"})
+        );
+        assert_eq!(
+            json!(entry("", "linux", "arm", "v7"))["platform"]["variant"],
+            "v7"
+        );
 
         let in_cache_keys = serde_json::to_string(&baseline.platform).unwrap();
-        assert_eq!(in_cache_keys, r#"{"os":"linux","architecture":"amd64","variant":""}"#);
+        assert_eq!(
+            in_cache_keys,
+            r#"{"os":"linux","architecture":"amd64","variant":""}"#
+        );
     }
 
     #[test]

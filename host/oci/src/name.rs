@@ -49,7 +49,9 @@ pub enum NameError {
     #[error("{0:?} is not an image of the cluster: expected cluster.local/NAMESPACE/NAME")]
     OtherRegistry(String),
     /// The namespace is invalid, or the repository is missing.
-    #[error("invalid image name {0:?}: expected NAMESPACE/NAME after the host, with a valid namespace")]
+    #[error(
+        "invalid image name {0:?}: expected NAMESPACE/NAME after the host, with a valid namespace"
+    )]
     Namespace(String),
     /// The host or the port is invalid.
     #[error("invalid registry {0:?}: expected HOST or HOST:PORT")]
@@ -73,7 +75,9 @@ pub enum NameError {
 /// Returns whether an image reference names the cluster's registry, even if the rest of it is invalid. Such a
 /// reference must never be sent to another registry.
 pub fn is_in_cluster(reference: &str) -> bool {
-    let host = reference.split_once('/').and_then(|(host, _)| host.split(':').next());
+    let host = reference
+        .split_once('/')
+        .and_then(|(host, _)| host.split(':').next());
     host.is_some_and(|host| host.trim_end_matches('.').eq_ignore_ascii_case(HOST))
 }
 
@@ -89,17 +93,25 @@ pub fn is_namespace(text: &str) -> bool {
 pub fn is_tag(text: &str) -> bool {
     (1..=128).contains(&text.len())
         && !text.starts_with(['.', '-'])
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'))
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'))
 }
 
 /// Splits a name into what precedes the tag, the tag and the digest, without validating them.
 pub(crate) fn split(text: &str) -> (&str, Option<&str>, Option<&str>) {
-    let (rest, digest) = text.split_once('@').map_or((text, None), |(rest, digest)| (rest, Some(digest)));
+    let (rest, digest) = text
+        .split_once('@')
+        .map_or((text, None), |(rest, digest)| (rest, Some(digest)));
 
     // A colon after the last slash starts a tag; before it, a port.
     let last = rest.rfind('/').map_or(0, |slash| slash + 1);
     match rest[last..].find(':') {
-        Some(colon) => (&rest[..last + colon], Some(&rest[last + colon + 1..]), digest),
+        Some(colon) => (
+            &rest[..last + colon],
+            Some(&rest[last + colon + 1..]),
+            digest,
+        ),
         None => (rest, None, digest),
     }
 }
@@ -116,14 +128,23 @@ pub(crate) fn parse_parts(text: &str) -> Result<(&str, Option<String>, Option<Di
 
 /// Returns the name of the Image object of a repository. No two repositories have the same one.
 pub fn object_name(repository: &str) -> String {
-    let is_hash = |end: &str| end.len() == HASH_LENGTH && end.bytes().all(|b| b.is_ascii_hexdigit());
-    let looks_hashed = repository.rsplit_once('-').is_some_and(|(_, end)| is_hash(end));
+    let is_hash =
+        |end: &str| end.len() == HASH_LENGTH && end.bytes().all(|b| b.is_ascii_hexdigit());
+    let looks_hashed = repository
+        .rsplit_once('-')
+        .is_some_and(|(_, end)| is_hash(end));
     if repository.split('.').all(is_namespace) && !looks_hashed {
         return repository.to_owned();
     }
-    let readable: String =
-        repository.chars().take(40).map(|c| if is_alphanumeric(c) { c } else { '-' }).collect();
-    format!("{readable}-{}", &Digest::of(repository.as_bytes()).hex()[..HASH_LENGTH])
+    let readable: String = repository
+        .chars()
+        .take(40)
+        .map(|c| if is_alphanumeric(c) { c } else { '-' })
+        .collect();
+    format!(
+        "{readable}-{}",
+        &Digest::of(repository.as_bytes()).hex()[..HASH_LENGTH]
+    )
 }
 
 fn is_alphanumeric(c: char) -> bool {
@@ -156,21 +177,30 @@ impl ImageName {
     /// Parses a name as a user types it: a full name, or `REPOSITORY[:TAG][@DIGEST]` in this namespace. As in Docker,
     /// a first component with a dot or a port is a host, so `ghcr.io/a/b` is an error and `a/b` is a repository.
     pub fn parse_short(text: &str, namespace: &str) -> Result<Self, NameError> {
-        let has_host = text.split_once('/').is_some_and(|(first, _)| is_host(first));
-        if has_host { text.parse() } else { Self::in_namespace(namespace, text) }
+        let has_host = text
+            .split_once('/')
+            .is_some_and(|(first, _)| is_host(first));
+        if has_host {
+            text.parse()
+        } else {
+            Self::in_namespace(namespace, text)
+        }
     }
 
     /// Parses `NAMESPACE/REPOSITORY`, the name in the distribution API.
     pub fn from_path(path: &str) -> Result<Self, NameError> {
-        let (namespace, repository) =
-            path.split_once('/').ok_or_else(|| NameError::Namespace(shortened(path)))?;
+        let (namespace, repository) = path
+            .split_once('/')
+            .ok_or_else(|| NameError::Namespace(shortened(path)))?;
         Self::new(namespace, repository)
     }
 
     /// Returns the name of a repository, without tag and digest.
     pub fn new(namespace: &str, repository: &str) -> Result<Self, NameError> {
         if !is_namespace(namespace) {
-            return Err(NameError::Namespace(shortened(&format!("{namespace}/{repository}"))));
+            return Err(NameError::Namespace(shortened(&format!(
+                "{namespace}/{repository}"
+            ))));
         }
         let length = HOST.len() + namespace.len() + repository.len() + 2;
         if length > MAX_LENGTH || !is_repository(repository) {
@@ -186,7 +216,11 @@ impl ImageName {
 
     fn in_namespace(namespace: &str, text: &str) -> Result<Self, NameError> {
         let (repository, tag, digest) = parse_parts(text)?;
-        Ok(Self { tag, digest, ..Self::new(namespace, repository)? })
+        Ok(Self {
+            tag,
+            digest,
+            ..Self::new(namespace, repository)?
+        })
     }
 
     /// Returns `NAMESPACE/REPOSITORY`, the name in the distribution API.
@@ -218,7 +252,9 @@ impl FromStr for ImageName {
         let Some((HOST, path)) = text.split_once('/') else {
             return Err(NameError::OtherRegistry(shortened(text)));
         };
-        let (namespace, rest) = path.split_once('/').ok_or_else(|| NameError::Namespace(shortened(text)))?;
+        let (namespace, rest) = path
+            .split_once('/')
+            .ok_or_else(|| NameError::Namespace(shortened(text)))?;
         Self::in_namespace(namespace, rest)
     }
 }
@@ -227,7 +263,9 @@ impl fmt::Display for ImageName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{HOST}/{}/{}", self.namespace, self.repository)?;
         self.tag.iter().try_for_each(|tag| write!(f, ":{tag}"))?;
-        self.digest.iter().try_for_each(|digest| write!(f, "@{digest}"))
+        self.digest
+            .iter()
+            .try_for_each(|digest| write!(f, "@{digest}"))
     }
 }
 
@@ -262,13 +300,30 @@ mod tests {
 
     #[test]
     fn short_names_are_in_the_default_namespace() {
-        let parse = |text: &str| ImageName::parse_short(text, "dev").map(|name| name.to_string()).ok();
+        let parse = |text: &str| {
+            ImageName::parse_short(text, "dev")
+                .map(|name| name.to_string())
+                .ok()
+        };
         let pinned = format!("cluster.local/prod/a/b:v1@{}", Digest::of(b""));
         assert_eq!(parse("shop").unwrap(), "cluster.local/dev/shop");
-        assert_eq!(parse("team/my__shop.v2:V1.0").unwrap(), "cluster.local/dev/team/my__shop.v2:V1.0");
+        assert_eq!(
+            parse("team/my__shop.v2:V1.0").unwrap(),
+            "cluster.local/dev/team/my__shop.v2:V1.0"
+        );
         assert_eq!(parse(&pinned).unwrap(), pinned);
-        let invalid =
-            ["", "Shop", "a//b", "a/../b", "a..b", "a:", "a:-b", "a@b", "ghcr.io/a/b", "cluster.local/a"];
+        let invalid = [
+            "",
+            "Shop",
+            "a//b",
+            "a/../b",
+            "a..b",
+            "a:",
+            "a:-b",
+            "a@b",
+            "ghcr.io/a/b",
+            "cluster.local/a",
+        ];
         for text in invalid {
             assert_eq!(parse(text), None, "{text}");
         }
@@ -276,8 +331,16 @@ mod tests {
 
     #[test]
     fn other_spellings_of_the_host_do_not_leave_the_cluster() {
-        for text in ["cluster.local/a", "Cluster.Local/a/b", "cluster.local:443/a/b", "cluster.local./a/b"] {
-            assert!(is_in_cluster(text) && text.parse::<ImageName>().is_err(), "{text}");
+        for text in [
+            "cluster.local/a",
+            "Cluster.Local/a/b",
+            "cluster.local:443/a/b",
+            "cluster.local./a/b",
+        ] {
+            assert!(
+                is_in_cluster(text) && text.parse::<ImageName>().is_err(),
+                "{text}"
+            );
         }
         assert!(!is_in_cluster("registry.default.svc.cluster.local/a/b"));
     }

@@ -61,7 +61,11 @@ impl Platform {
             ("i386", _) => ("386", ""),
             other => other,
         };
-        Self { os: os.to_owned(), architecture: architecture.to_owned(), variant: variant.to_owned() }
+        Self {
+            os: os.to_owned(),
+            architecture: architecture.to_owned(),
+            variant: variant.to_owned(),
+        }
     }
 }
 
@@ -74,7 +78,11 @@ impl Default for Platform {
 impl fmt::Display for Platform {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}/{}", self.os, self.architecture)?;
-        if self.variant.is_empty() { Ok(()) } else { write!(formatter, "/{}", self.variant) }
+        if self.variant.is_empty() {
+            Ok(())
+        } else {
+            write!(formatter, "/{}", self.variant)
+        }
     }
 }
 
@@ -85,7 +93,10 @@ impl FromStr for Platform {
         let lower = text.to_ascii_lowercase();
         let parts: Vec<&str> = lower.split('/').collect();
         let is_word = |part: &&str| {
-            !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c))
+            !part.is_empty()
+                && part
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c))
         };
         match parts[..] {
             _ if !parts.iter().all(is_word) => Err(InvalidPlatform(text.to_owned())),

@@ -36,7 +36,8 @@ pub fn registry_and_repository(text: &str) -> (&str, String) {
     let (path, _, _) = name::split(text);
 
     // A repository has no upper-case letters, so a first component with one is a host.
-    let is_host = |part: &str| name::is_host(part) || part.bytes().any(|byte| byte.is_ascii_uppercase());
+    let is_host =
+        |part: &str| name::is_host(part) || part.bytes().any(|byte| byte.is_ascii_uppercase());
     let (registry, repository) = match path.split_once('/').filter(|(first, _)| is_host(first)) {
         Some((DOCKER_HUB_INDEX, repository)) => (DOCKER_HUB, repository),
         Some((host, repository)) => (host, repository),
@@ -52,24 +53,38 @@ pub fn registry_and_repository(text: &str) -> (&str, String) {
 
 /// Returns a name as people write it: without `docker.io/` and `library/`.
 pub fn familiar(text: &str) -> &str {
-    let text = text.strip_prefix(DOCKER_HUB).and_then(|rest| rest.strip_prefix('/')).unwrap_or(text);
+    let text = text
+        .strip_prefix(DOCKER_HUB)
+        .and_then(|rest| rest.strip_prefix('/'))
+        .unwrap_or(text);
     text.strip_prefix(OFFICIAL_PREFIX).unwrap_or(text)
 }
 
 /// Returns whether this is a valid `HOST[:PORT]`. IPv6 addresses are in brackets.
 fn is_registry(registry: &str) -> bool {
     let is_port = |port: &str| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-    let host = registry.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(registry, |(host, _)| host);
+    let host = registry
+        .rsplit_once(':')
+        .filter(|(_, port)| is_port(port))
+        .map_or(registry, |(host, _)| host);
 
-    match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+    match host
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+    {
         Some(inner) => {
-            !inner.is_empty() && inner.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b':')
+            !inner.is_empty()
+                && inner
+                    .bytes()
+                    .all(|byte| byte.is_ascii_hexdigit() || byte == b':')
         }
         None => host.split('.').all(|label| {
             !label.is_empty()
                 && !label.starts_with('-')
                 && !label.ends_with('-')
-                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+                && label
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         }),
     }
 }
@@ -89,12 +104,17 @@ impl QualifiedName {
 
     /// Returns the name with only its [`reference`](Self::reference): a tag beside a digest has no effect.
     pub fn canonical(&self) -> String {
-        self.digest.as_ref().map_or_else(|| self.to_string(), |digest| self.with_digest(digest))
+        self.digest
+            .as_ref()
+            .map_or_else(|| self.to_string(), |digest| self.with_digest(digest))
     }
 
     /// Returns the namespace of an image in the cluster's registry.
     pub fn cluster_namespace(&self) -> Option<&str> {
-        self.repository.split('/').next().filter(|_| self.registry == name::HOST)
+        self.repository
+            .split('/')
+            .next()
+            .filter(|_| self.registry == name::HOST)
     }
 }
 
@@ -113,11 +133,18 @@ impl FromStr for QualifiedName {
             return Err(NameError::Registry(name::shortened(registry)));
         }
         if !name::is_repository(&repository) {
-            return Err(NameError::Repository(name::shortened(familiar(&repository))));
+            return Err(NameError::Repository(name::shortened(familiar(
+                &repository,
+            ))));
         }
 
         let tag = tag.or_else(|| digest.is_none().then(|| DEFAULT_TAG.to_owned()));
-        Ok(Self { registry: registry.to_owned(), repository, tag, digest })
+        Ok(Self {
+            registry: registry.to_owned(),
+            repository,
+            tag,
+            digest,
+        })
     }
 }
 
@@ -125,7 +152,9 @@ impl fmt::Display for QualifiedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.registry, self.repository)?;
         self.tag.iter().try_for_each(|tag| write!(f, ":{tag}"))?;
-        self.digest.iter().try_for_each(|digest| write!(f, "@{digest}"))
+        self.digest
+            .iter()
+            .try_for_each(|digest| write!(f, "@{digest}"))
     }
 }
 
@@ -134,16 +163,27 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Option<String> {
-        text.parse::<QualifiedName>().ok().map(|name| name.to_string())
+        text.parse::<QualifiedName>()
+            .ok()
+            .map(|name| name.to_string())
     }
 
     #[test]
     fn defaults_are_docker_hub_and_latest() {
         assert_eq!(parse("nginx").unwrap(), "docker.io/library/nginx:latest");
-        assert_eq!(parse("bitnami/redis:7").unwrap(), "docker.io/bitnami/redis:7");
+        assert_eq!(
+            parse("bitnami/redis:7").unwrap(),
+            "docker.io/bitnami/redis:7"
+        );
         assert_eq!(parse("orlop.dev/demo:v1").unwrap(), "orlop.dev/demo:v1");
-        assert_eq!(parse("localhost:5000/a/b").unwrap(), "localhost:5000/a/b:latest");
-        assert_eq!(parse("index.docker.io/nginx").unwrap(), "docker.io/library/nginx:latest");
+        assert_eq!(
+            parse("localhost:5000/a/b").unwrap(),
+            "localhost:5000/a/b:latest"
+        );
+        assert_eq!(
+            parse("index.docker.io/nginx").unwrap(),
+            "docker.io/library/nginx:latest"
+        );
         assert_eq!(parse("[::1]:5000/a:b").unwrap(), "[::1]:5000/a:b");
         assert_eq!(parse("[::1]/a").unwrap(), "[::1]/a:latest");
         assert_eq!(parse("Host/a").unwrap(), "Host/a:latest");
@@ -151,9 +191,21 @@ mod tests {
 
     #[test]
     fn parser_agrees_with_oci_spec() {
-        let parts =
-            ["a", "a.b", "a..b", "a_b", "a__b", "a___b", "a---b", "-a", "a-", "A", "a.com", "a:5", "b:", ""];
-        let ends = ["", ":", ":t", ":T_.-9", ":.t", ":a:b", "@x", "@sha256:12", "@md5:12"];
+        let parts = [
+            "a", "a.b", "a..b", "a_b", "a__b", "a___b", "a---b", "-a", "a-", "A", "a.com", "a:5",
+            "b:", "",
+        ];
+        let ends = [
+            "",
+            ":",
+            ":t",
+            ":T_.-9",
+            ":.t",
+            ":a:b",
+            "@x",
+            "@sha256:12",
+            "@md5:12",
+        ];
         let long = format!(":{}", "t".repeat(129));
         let pinned = format!("@sha256:{}", "f".repeat(64));
         let tagged = format!(":t{pinned}");
@@ -177,9 +229,17 @@ mod tests {
 
     #[test]
     fn invalid_names_are_rejected() {
-        let cluster = ["cluster.local/a", "Cluster.Local/a/b", "cluster.local:443/a/b", "cluster.local./a/b"];
+        let cluster = [
+            "cluster.local/a",
+            "Cluster.Local/a/b",
+            "cluster.local:443/a/b",
+            "cluster.local./a/b",
+        ];
         let sha512 = format!("a@sha512:{}", "f".repeat(128));
-        for bad in ["", "UPPER/Case", "a b", "name:", "x@sha256:12", &sha512].into_iter().chain(cluster) {
+        for bad in ["", "UPPER/Case", "a b", "name:", "x@sha256:12", &sha512]
+            .into_iter()
+            .chain(cluster)
+        {
             assert_eq!(parse(bad), None, "{bad:?}");
         }
     }

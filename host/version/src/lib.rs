@@ -52,7 +52,9 @@ pub fn find(executable: &[u8]) -> Option<Version> {
     let mut rest = executable;
     loop {
         // The standard library searches for one byte quickly even in unoptimised builds.
-        let skipped = std::io::BufRead::skip_until(&mut rest, b':').ok().filter(|bytes| *bytes > 0)?;
+        let skipped = std::io::BufRead::skip_until(&mut rest, b':')
+            .ok()
+            .filter(|bytes| *bytes > 0)?;
         let read = &executable[..executable.len() - rest.len()];
         if skipped >= PREFIX_BYTES
             && read.ends_with(prefix)
@@ -66,7 +68,10 @@ pub fn find(executable: &[u8]) -> Option<Version> {
 fn parse(value: &[u8]) -> Option<Version> {
     let end = value.iter().position(|byte| *byte == b';')?;
     let (protocol, release) = std::str::from_utf8(&value[..end]).ok()?.split_once(':')?;
-    Some(Version { protocol: protocol.parse().ok()?, release: release.to_owned() })
+    Some(Version {
+        protocol: protocol.parse().ok()?,
+        release: release.to_owned(),
+    })
 }
 
 /// Whether two protocol versions work together.
@@ -80,7 +85,11 @@ pub fn are_compatible(one: u32, other: u32) -> bool {
 /// If it is more than one apart from that of this binary.
 pub fn check_peer(peer: u32) -> Result<(), SkewError> {
     let own = own().protocol;
-    if are_compatible(own, peer) { Ok(()) } else { Err(SkewError { own, peer }) }
+    if are_compatible(own, peer) {
+        Ok(())
+    } else {
+        Err(SkewError { own, peer })
+    }
 }
 
 #[cfg(test)]
@@ -92,7 +101,13 @@ mod tests {
         assert_eq!(own().release, env!("CARGO_PKG_VERSION"));
         let prefix = &marker()[..PREFIX_BYTES];
         let file = [b"a:b", prefix, b"junk\xff", prefix, b"0012:1.2.3;x"].concat();
-        assert_eq!(find(&file), Some(Version { protocol: 12, release: "1.2.3".to_owned() }));
+        assert_eq!(
+            find(&file),
+            Some(Version {
+                protocol: 12,
+                release: "1.2.3".to_owned()
+            })
+        );
         assert_eq!(find(&file[..file.len() - 2]), None);
         assert_eq!(find(b""), None);
     }
@@ -100,7 +115,11 @@ mod tests {
     #[test]
     fn only_neighbours_are_accepted() {
         let own = own().protocol;
-        assert!([own - 1, own, own + 1].into_iter().all(|peer| check_peer(peer).is_ok()));
+        assert!(
+            [own - 1, own, own + 1]
+                .into_iter()
+                .all(|peer| check_peer(peer).is_ok())
+        );
         assert!(check_peer(own + 2).is_err());
     }
 }

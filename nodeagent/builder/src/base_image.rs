@@ -83,7 +83,12 @@ fn with_namespace_hint(mut error: BuildError, name: &str, namespace: &str) -> Bu
 // === impl Registries ===
 
 impl Registries {
-    pub fn new(store: Arc<ImageStore>, pod: Arc<dyn BuildPod>, lease: Arc<Lease>, events: Events) -> Self {
+    pub fn new(
+        store: Arc<ImageStore>,
+        pod: Arc<dyn BuildPod>,
+        lease: Arc<Lease>,
+        events: Events,
+    ) -> Self {
         Self {
             store,
             pod,
@@ -96,21 +101,37 @@ impl Registries {
 
     /// Returns an image. Unless `pull` is set, a short name means the image of the namespace if there is one, as Docker
     /// prefers a local image, and a name outside the cluster keeps the digest of the last build.
-    pub async fn image(self: Arc<Self>, name: String, line: usize, pull: bool) -> Result<BaseImage> {
-        let own =
-            if pull { Ok(None) } else { self.store.find_in_namespace(self.pod.namespace(), &name).await };
-        let own = own.cannot(format!("resolve image {name}")).map_err(|error| error.at(line))?;
+    pub async fn image(
+        self: Arc<Self>,
+        name: String,
+        line: usize,
+        pull: bool,
+    ) -> Result<BaseImage> {
+        let own = if pull {
+            Ok(None)
+        } else {
+            self.store
+                .find_in_namespace(self.pod.namespace(), &name)
+                .await
+        };
+        let own = own
+            .cannot(format!("resolve image {name}"))
+            .map_err(|error| error.at(line))?;
         let name = own.unwrap_or(name);
-        let report = self.events.step(&format!("[internal] load metadata for {name}"));
+        let report = self
+            .events
+            .step(&format!("[internal] load metadata for {name}"));
         let mut resolved = self.resolve(&name, pull, &report).await;
         if !pull {
-            resolved = resolved.map_err(|error| with_namespace_hint(error, &name, self.pod.namespace()));
+            resolved =
+                resolved.map_err(|error| with_namespace_hint(error, &name, self.pod.namespace()));
         }
         let (resolved, remote) = report.end(resolved).await.map_err(|error| error.at(line))?;
         let diff_ids = builder_core::base_diff_ids(resolved.config.as_bytes());
         let diff_ids = diff_ids.map_err(|error| BuildError::from(error).at(line))?;
         if diff_ids.len() != resolved.layers.len() {
-            let message = format!("the manifest and the configuration of {name} have different layers");
+            let message =
+                format!("the manifest and the configuration of {name} have different layers");
             return Err(BuildError::new(message).at(line));
         }
         Ok(BaseImage {
@@ -137,23 +158,43 @@ impl Registries {
         let is_remembered = !oci::name::is_in_cluster(name);
         if is_remembered && !pull {
             let key = key.clone();
-            if let Some(resolved) = self.lease.blocking(move |lease| Ok(lease.record(&key))).await? {
+            if let Some(resolved) = self
+                .lease
+                .blocking(move |lease| Ok(lease.record(&key)))
+                .await?
+            {
                 return Ok((resolved, None));
             }
         }
         report.start().await;
-        let remote = self.remote(name).await.cannot(format!("resolve image {name}"))?;
-        let config = String::from_utf8(remote.config.clone()).cannot(format!("read image {name}"))?;
-        let resolved = Resolved { digest: remote.digest.clone(), config, layers: remote.layers.clone() };
+        let remote = self
+            .remote(name)
+            .await
+            .cannot(format!("resolve image {name}"))?;
+        let config =
+            String::from_utf8(remote.config.clone()).cannot(format!("read image {name}"))?;
+        let resolved = Resolved {
+            digest: remote.digest.clone(),
+            config,
+            layers: remote.layers.clone(),
+        };
         if is_remembered {
             let record = resolved.clone();
-            self.lease.blocking(move |lease| lease.set_record(&key, &record)).await?;
+            self.lease
+                .blocking(move |lease| lease.set_record(&key, &record))
+                .await?;
         }
         Ok((resolved, Some(remote)))
     }
 
     async fn remote(&self, name: &str) -> Result<RemoteImage, image_store::ImageError> {
-        self.store.resolve(self.pod.namespace(), name, self.pod.pull_credentials(name).await).await
+        self.store
+            .resolve(
+                self.pod.namespace(),
+                name,
+                self.pod.pull_credentials(name).await,
+            )
+            .await
     }
 }
 
@@ -172,9 +213,15 @@ impl BaseImage {
     pub async fn download(&self) -> Result<&[PathBuf]> {
         let download = || async {
             let report = self.registries.events.step(&self.step_name);
-            let mut all: FuturesUnordered<_> = (0..self.blobs.len()).map(|index| self.blob(index)).collect();
+            let mut all: FuturesUnordered<_> = (0..self.blobs.len())
+                .map(|index| self.blob(index))
+                .collect();
             let result = async {
-                let names = self.layers().iter().map(|layer| layer.digest.hex().to_owned()).collect();
+                let names = self
+                    .layers()
+                    .iter()
+                    .map(|layer| layer.digest.hex().to_owned())
+                    .collect();
                 if self.find_all(Kind::Blob, names).await?.is_none() {
                     report.start().await;
                     let done = async {
@@ -192,7 +239,10 @@ impl BaseImage {
                 }
                 Ok(paths)
             };
-            report.end(result.await).await.map_err(|error| error.at(self.line))
+            report
+                .end(result.await)
+                .await
+                .map_err(|error| error.at(self.line))
         };
         Ok(self.downloaded.get_or_try_init(download).await?)
     }
@@ -207,39 +257,68 @@ impl BaseImage {
                 key.hex()[..32].to_owned()
             };
             let names: Vec<String> = self.diff_ids.iter().map(name).collect();
-            let found =
-                futures::future::try_join_all(names.iter().cloned().map(|name| self.find_layer(name)));
+            let found = futures::future::try_join_all(
+                names.iter().cloned().map(|name| self.find_layer(name)),
+            );
             if let Some(paths) = found.await?.into_iter().collect() {
                 return Ok(paths);
             }
-            let report = self.registries.events.step(&format!("[internal] unpack {}", self.name));
+            let report = self
+                .registries
+                .events
+                .step(&format!("[internal] unpack {}", self.name));
             let result = tokio::try_join!(self.download(), self.unpack_layers(names, &report));
-            report.end(result.map(|(_, paths)| paths)).await.map_err(|error| error.at(self.line))
+            report
+                .end(result.map(|(_, paths)| paths))
+                .await
+                .map_err(|error| error.at(self.line))
         };
         Ok(self.unpacked.get_or_try_init(unpack).await?)
     }
 
     /// Pins items, and returns them if all exist.
     async fn find_all(&self, kind: Kind, names: Vec<String>) -> Result<Option<Vec<PathBuf>>> {
-        let find =
-            move |lease: &Lease| Ok(names.iter().map(|name| lease.find(kind, name)).collect::<Vec<_>>());
-        Ok(self.registries.lease.blocking(find).await?.into_iter().collect())
+        let find = move |lease: &Lease| {
+            Ok(names
+                .iter()
+                .map(|name| lease.find(kind, name))
+                .collect::<Vec<_>>())
+        };
+        Ok(self
+            .registries
+            .lease
+            .blocking(find)
+            .await?
+            .into_iter()
+            .collect())
     }
 
     async fn find(&self, kind: Kind, name: &str) -> Result<Option<PathBuf>> {
-        Ok(self.find_all(kind, vec![name.to_owned()]).await?.and_then(|mut paths| paths.pop()))
+        Ok(self
+            .find_all(kind, vec![name.to_owned()])
+            .await?
+            .and_then(|mut paths| paths.pop()))
     }
 
     async fn find_layer(&self, name: String) -> Result<Option<PathBuf>> {
         // The semaphore is never closed.
         let _slot = self.registries.checks.acquire().await;
-        self.registries.lease.blocking(move |lease| integrity::find_layer(lease, &name)).await
+        self.registries
+            .lease
+            .blocking(move |lease| integrity::find_layer(lease, &name))
+            .await
     }
 
     async fn report_progress(&self, report: &StepReport) {
-        let total = self.layers().iter().fold(0u64, |sum, layer| sum.saturating_add(layer.size));
+        let total = self
+            .layers()
+            .iter()
+            .fold(0u64, |sum, layer| sum.saturating_add(layer.size));
         loop {
-            let received = self.blobs.iter().map(|blob| blob.received.load(Ordering::Relaxed));
+            let received = self
+                .blobs
+                .iter()
+                .map(|blob| blob.received.load(Ordering::Relaxed));
             report.progress(received.fold(0, u64::saturating_add), Some(total));
             tokio::time::sleep(PROGRESS_INTERVAL).await;
         }
@@ -257,7 +336,9 @@ impl BaseImage {
             }
             let path = lease.temporary();
             self.receive(layer, &path, &blob.received).await?;
-            lease.blocking(move |lease| lease.insert(Kind::Blob, &name, &path)).await
+            lease
+                .blocking(move |lease| lease.insert(Kind::Blob, &name, &path))
+                .await
         };
         let path = blob.path.get_or_try_init(get).await?;
         blob.received.store(layer.size, Ordering::Relaxed);
@@ -269,13 +350,24 @@ impl BaseImage {
         let _slot = self.registries.downloads.acquire().await;
         let what = format!("download image {}", self.name);
         // The tag may have moved since it was resolved.
-        let pinned = format!("{}@{}", self.name.split('@').next().unwrap_or_default(), self.resolved.digest);
-        let remote = self.remote.get_or_try_init(|| self.registries.remote(&pinned)).await.cannot(&what)?;
+        let pinned = format!(
+            "{}@{}",
+            self.name.split('@').next().unwrap_or_default(),
+            self.resolved.digest
+        );
+        let remote = self
+            .remote
+            .get_or_try_init(|| self.registries.remote(&pinned))
+            .await
+            .cannot(&what)?;
         let watch = async {
             loop {
                 tokio::time::sleep(PROGRESS_INTERVAL).await;
                 // Error ignored: the file does not exist before the first bytes arrive.
-                received.store(tokio::fs::metadata(path).await.map_or(0, |it| it.len()), Ordering::Relaxed);
+                received.store(
+                    tokio::fs::metadata(path).await.map_or(0, |it| it.len()),
+                    Ordering::Relaxed,
+                );
             }
         };
         tokio::select! {
@@ -304,7 +396,8 @@ impl BaseImage {
                 fs::create_dir(&root).cannot(WRITE)?;
                 fs::set_permissions(&root, fs::Permissions::from_mode(0o755)).cannot(WRITE)?;
                 let source = Cancellable(File::open(blob).cannot(&what)?, lease);
-                let actual = image_store::unpack::unpack_onto(source, &root, &lower).cannot(&what)?;
+                let actual =
+                    image_store::unpack::unpack_onto(source, &root, &lower).cannot(&what)?;
                 if actual != diff_id.as_str() {
                     return Err(BuildError::new(format!(
                         "cannot {what}: its content has the digest {actual}"
@@ -324,8 +417,15 @@ mod tests {
 
     #[test]
     fn only_the_error_of_a_short_name_mentions_the_namespace() {
-        let message = |name| with_namespace_hint(BuildError::new("failed"), name, "team").0.message;
+        let message = |name| {
+            with_namespace_hint(BuildError::new("failed"), name, "team")
+                .0
+                .message
+        };
         assert!(message("base").starts_with("failed; namespace team has no image base:latest"));
-        assert_eq!(["ghcr.io/a/base", "cluster.local/team/base"].map(message), ["failed"; 2]);
+        assert_eq!(
+            ["ghcr.io/a/base", "cluster.local/team/base"].map(message),
+            ["failed"; 2]
+        );
     }
 }

@@ -101,7 +101,9 @@ impl Snapshot {
 
 impl Build {
     pub fn image(&self, name: &str) -> Result<&BaseImage> {
-        self.images.get(name).ok_or_else(|| BuildError::new(format!("image {name} was not resolved")))
+        self.images
+            .get(name)
+            .ok_or_else(|| BuildError::new(format!("image {name} was not resolved")))
     }
 
     /// Returns the file system of an image or a stage, once that is built. That of anything else is empty.
@@ -130,20 +132,35 @@ impl Build {
 
     async fn files(&self, source: &Source) -> Result<Files> {
         match source {
-            Source::Context => Ok(Files::Context(self.tree(&self.context, &self.context_root).await?)),
+            Source::Context => Ok(Files::Context(
+                self.tree(&self.context, &self.context_root).await?,
+            )),
             Source::Directory(name) => {
-                let missing =
-                    || BuildError::new(format!("the build context {name} has not reached the node"));
-                let all =
-                    self.tree(&self.directories, self.directories_root.as_ref().ok_or_else(missing)?).await?;
-                Ok(Files::Context(Arc::new(all.subtree(&directory_entry(name)).ok_or_else(missing)?)))
+                let missing = || {
+                    BuildError::new(format!("the build context {name} has not reached the node"))
+                };
+                let all = self
+                    .tree(
+                        &self.directories,
+                        self.directories_root.as_ref().ok_or_else(missing)?,
+                    )
+                    .await?;
+                Ok(Files::Context(Arc::new(
+                    all.subtree(&directory_entry(name)).ok_or_else(missing)?,
+                )))
             }
-            _ => Ok(Files::Layers(self.layers(&self.snapshot(source).await?).await?)),
+            _ => Ok(Files::Layers(
+                self.layers(&self.snapshot(source).await?).await?,
+            )),
         }
     }
 
     /// Returns the tree with a root listing, which the first call loads into `loaded`.
-    async fn tree(&self, loaded: &OnceCell<Arc<ContextTree>>, root: &Digest) -> Result<Arc<ContextTree>> {
+    async fn tree(
+        &self,
+        loaded: &OnceCell<Arc<ContextTree>>,
+        root: &Digest,
+    ) -> Result<Arc<ContextTree>> {
         let load = || async {
             let report = self.events.step("[internal] load build context");
             report.start().await;
@@ -161,16 +178,25 @@ impl Build {
             let snapshot = self.snapshot(source).await?;
             let record = key_of(&["checksum", snapshot.key.as_str(), &format!("{query:?}")]);
             key = Some(record.clone());
-            if let Some(checksum) = self.lease.blocking(move |lease| Ok(lease.record(&record))).await? {
+            if let Some(checksum) = self
+                .lease
+                .blocking(move |lease| Ok(lease.record(&record)))
+                .await?
+            {
                 return Ok(checksum);
             }
         }
         let files = self.files(source).await?;
         let compute = move |lease: &Lease| {
             let checksum = files.read(|tree| {
-                Ok(layers::select(tree, &query, &lease.budget)?.checksum(tree, true, &lease.budget)?)
+                Ok(layers::select(tree, &query, &lease.budget)?.checksum(
+                    tree,
+                    true,
+                    &lease.budget,
+                )?)
             })?;
-            key.iter().try_for_each(|key| lease.set_record(key, &checksum))?;
+            key.iter()
+                .try_for_each(|key| lease.set_record(key, &checksum))?;
             Ok(checksum)
         };
         self.lease.blocking(compute).await
@@ -187,8 +213,9 @@ impl Build {
         let select = move |lease: &Lease| {
             let (selection, contents) = files.read(|tree| {
                 let selection = layers::select(tree, &query, &lease.budget)?;
-                let contents =
-                    selection.files().filter_map(|(path, it)| Some((tree.content_digest(path)?, it.size)));
+                let contents = selection
+                    .files()
+                    .filter_map(|(path, it)| Some((tree.content_digest(path)?, it.size)));
                 let contents: BTreeMap<Digest, u64> = contents.collect();
                 Ok((selection, contents))
             })?;
@@ -196,7 +223,9 @@ impl Build {
         };
         let (files, selection, contents) = self.lease.blocking(select).await?;
         if matches!(files, Files::Context(_)) {
-            self.transfer.fetch(contents, u64::MAX, Some(report)).await?;
+            self.transfer
+                .fetch(contents, u64::MAX, Some(report))
+                .await?;
         }
         Ok((files, selection))
     }

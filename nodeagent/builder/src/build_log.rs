@@ -20,7 +20,11 @@ pub struct BuildLog {
 
 impl BuildLog {
     pub fn new(pod: Arc<dyn BuildPod>, has_secrets: bool) -> Self {
-        Self { pod, has_secrets, unfinished: Mutex::default() }
+        Self {
+            pod,
+            has_secrets,
+            unfinished: Mutex::default(),
+        }
     }
 
     pub fn write(&self, text: &str) {

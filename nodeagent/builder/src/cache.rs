@@ -52,7 +52,13 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [Kind; 5] = [Kind::Context, Kind::Record, Kind::Layer, Kind::Blob, Kind::Mount];
+    pub const ALL: [Kind; 5] = [
+        Kind::Context,
+        Kind::Record,
+        Kind::Layer,
+        Kind::Blob,
+        Kind::Mount,
+    ];
 
     pub fn directory(self) -> &'static str {
         match self {
@@ -96,7 +102,10 @@ pub struct Lease {
 
 /// Returns a digest that stands for several values.
 pub fn key_of(parts: &[&str]) -> Digest {
-    let text: String = parts.iter().map(|part| format!("{}:{part}", part.len())).collect();
+    let text: String = parts
+        .iter()
+        .map(|part| format!("{}:{part}", part.len()))
+        .collect();
     Digest::of(text.as_bytes())
 }
 
@@ -117,7 +126,13 @@ fn create_private(dir: &Path) -> io::Result<()> {
 impl Cache {
     pub fn new(dir: PathBuf) -> Self {
         let (claims, pass, pins, hasher) = Default::default();
-        Self { dir, claims, pass, pins, hasher }
+        Self {
+            dir,
+            claims,
+            pass,
+            pins,
+            hasher,
+        }
     }
 
     pub fn namespaces_dir(&self) -> PathBuf {
@@ -132,17 +147,28 @@ impl Cache {
     pub fn if_unused<T>(&self, path: &Path, action: impl FnOnce() -> T) -> Option<T> {
         let hash = self.hasher.hash_one(path);
         let pins = self.pins.lock();
-        pins.values().all(|pinned| !pinned.contains(&hash)).then(action)
+        pins.values()
+            .all(|pinned| !pinned.contains(&hash))
+            .then(action)
     }
 
     /// Removes an item unless a build uses it. Returns whether it did.
     pub fn remove(&self, item: &Path) -> io::Result<bool> {
         if !fs::symlink_metadata(item)?.is_dir() {
-            return Ok(self.if_unused(item, || fs::remove_file(item)).transpose()?.is_some());
+            return Ok(self
+                .if_unused(item, || fs::remove_file(item))
+                .transpose()?
+                .is_some());
         }
         create_private(&self.temporary_dir())?;
-        let trash = self.temporary_dir().join(format!("{:016x}", rand::random::<u64>()));
-        if self.if_unused(item, || fs::rename(item, &trash)).transpose()?.is_none() {
+        let trash = self
+            .temporary_dir()
+            .join(format!("{:016x}", rand::random::<u64>()));
+        if self
+            .if_unused(item, || fs::rename(item, &trash))
+            .transpose()?
+            .is_none()
+        {
             return Ok(false);
         }
         remove_tree(&trash).map(|()| true)
@@ -157,12 +183,18 @@ impl Lease {
         let id = rand::random();
         Arc::new(Self {
             cache: Arc::clone(cache),
-            budget: Budget { memory: MemoryAccount::new(namespace), ..Budget::default() },
+            budget: Budget {
+                memory: MemoryAccount::new(namespace),
+                ..Budget::default()
+            },
             ended: CancellationToken::new(),
             intact_layers: Mutex::default(),
             id,
             namespace: namespace.to_owned(),
-            dir: cache.namespaces_dir().join(format!("{namespace}.{:.32}", Digest::of(uid.as_bytes()).hex())),
+            dir: cache.namespaces_dir().join(format!(
+                "{namespace}.{:.32}",
+                Digest::of(uid.as_bytes()).hex()
+            )),
             scratch: cache.temporary_dir().join(format!("{id:016x}")),
             started: SystemTime::now(),
             counter: AtomicU64::new(0),
@@ -174,7 +206,9 @@ impl Lease {
     pub fn prepare(&self) -> io::Result<()> {
         self.pin(&self.dir);
         create_private(&self.scratch)?;
-        Kind::ALL.iter().try_for_each(|kind| create_private(&self.dir.join(kind.directory())))
+        Kind::ALL
+            .iter()
+            .try_for_each(|kind| create_private(&self.dir.join(kind.directory())))
     }
 
     /// Stops the work on other threads, waits for it, removes the temporary files, and unpins all items.
@@ -197,7 +231,10 @@ impl Lease {
         work: impl FnOnce(&Lease) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let lease = Arc::clone(self);
-        self.tasks.spawn_blocking(move || work(&lease)).await.cannot("finish a task of the build")?
+        self.tasks
+            .spawn_blocking(move || work(&lease))
+            .await
+            .cannot("finish a task of the build")?
     }
 
     /// Removes a temporary directory in the background. It does not block.
@@ -217,7 +254,8 @@ impl Lease {
 
     /// Returns an unused path that is removed with the lease. It does not block.
     pub fn temporary(&self) -> PathBuf {
-        self.scratch.join(self.counter.fetch_add(1, Ordering::Relaxed).to_string())
+        self.scratch
+            .join(self.counter.fetch_add(1, Ordering::Relaxed).to_string())
     }
 
     /// Returns the directory of all items of a kind.
@@ -241,7 +279,9 @@ impl Lease {
         let mut source = content.to_owned();
         if Self::content(kind, item.clone()) != item {
             source = self.temporary();
-            fs::create_dir(&source).and_then(|()| fs::rename(content, source.join(CONTENT))).cannot(WRITE)?;
+            fs::create_dir(&source)
+                .and_then(|()| fs::rename(content, source.join(CONTENT)))
+                .cannot(WRITE)?;
         }
         match fs::rename(&source, &item) {
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
@@ -265,12 +305,21 @@ impl Lease {
     }
 
     fn content(kind: Kind, item: PathBuf) -> PathBuf {
-        if matches!(kind, Kind::Context | Kind::Record) { item } else { item.join(CONTENT) }
+        if matches!(kind, Kind::Context | Kind::Record) {
+            item
+        } else {
+            item.join(CONTENT)
+        }
     }
 
     fn pin(&self, path: &Path) {
         let hash = self.cache.hasher.hash_one(path);
-        self.cache.pins.lock().entry(self.id).or_default().insert(hash);
+        self.cache
+            .pins
+            .lock()
+            .entry(self.id)
+            .or_default()
+            .insert(hash);
     }
 
     /// Marks an item as used. Later items of a build get earlier times, so that upper layers are evicted first.

@@ -35,7 +35,12 @@ pub struct Claim {
 impl Want {
     /// Returns a request for one of `count` exclusive locks: `NAME-0`, `NAME-1`, ….
     pub fn one_of(name: &str, count: usize) -> Self {
-        Self { names: (0..count).map(|number| format!("{name}-{number}")).collect(), exclusive: true }
+        Self {
+            names: (0..count)
+                .map(|number| format!("{name}-{number}"))
+                .collect(),
+            exclusive: true,
+        }
     }
 }
 
@@ -44,14 +49,25 @@ impl Claims {
     pub fn try_claim(self: &Arc<Self>, wants: &[Want]) -> Option<Claim> {
         let mut held = self.held.lock();
         let free = |want: &Want| {
-            let is_free = |name: &&String| held.get(*name).is_none_or(|it| !it.exclusive && !want.exclusive);
+            let is_free = |name: &&String| {
+                held.get(*name)
+                    .is_none_or(|it| !it.exclusive && !want.exclusive)
+            };
             want.names.iter().find(is_free).cloned()
         };
         let names: Vec<String> = wants.iter().map(free).collect::<Option<_>>()?;
         for (name, want) in names.iter().zip(wants) {
-            held.entry(name.clone()).or_insert(Holders { exclusive: want.exclusive, count: 0 }).count += 1;
+            held.entry(name.clone())
+                .or_insert(Holders {
+                    exclusive: want.exclusive,
+                    count: 0,
+                })
+                .count += 1;
         }
-        Some(Claim { claims: Arc::clone(self), names })
+        Some(Claim {
+            claims: Arc::clone(self),
+            names,
+        })
     }
 
     /// Like [`Self::claim`], but first runs `announce` if it has to wait.
@@ -99,10 +115,22 @@ mod tests {
     #[test]
     fn locks_are_shared_or_exclusive_and_taken_together() {
         let claims = Arc::new(Claims::default());
-        let shared = || Want { exclusive: false, ..Want::one_of("a", 1) };
-        let readers = [claims.try_claim(&[shared()]).unwrap(), claims.try_claim(&[shared()]).unwrap()];
-        assert!(claims.try_claim(&[Want::one_of("b", 1), Want::one_of("a", 1)]).is_none());
-        let other = claims.try_claim(&[Want::one_of("b", 1), Want::one_of("a", 2)]).unwrap();
+        let shared = || Want {
+            exclusive: false,
+            ..Want::one_of("a", 1)
+        };
+        let readers = [
+            claims.try_claim(&[shared()]).unwrap(),
+            claims.try_claim(&[shared()]).unwrap(),
+        ];
+        assert!(
+            claims
+                .try_claim(&[Want::one_of("b", 1), Want::one_of("a", 1)])
+                .is_none()
+        );
+        let other = claims
+            .try_claim(&[Want::one_of("b", 1), Want::one_of("a", 2)])
+            .unwrap();
         assert_eq!(other.names, ["b-0", "a-1"]);
         drop(readers);
         let _writer = claims.try_claim(&[Want::one_of("a", 1)]).unwrap();

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use build_protocol::{
-    Entry, EntryKind, Listing, ListingError, MAX_CONTEXT_BYTES, MAX_CONTEXT_DEPTH, MAX_CONTEXT_ENTRIES,
-    MAX_LISTING_BYTES, MAX_LISTING_LEVELS,
+    Entry, EntryKind, Listing, ListingError, MAX_CONTEXT_BYTES, MAX_CONTEXT_DEPTH,
+    MAX_CONTEXT_ENTRIES, MAX_LISTING_BYTES, MAX_LISTING_LEVELS,
 };
 use layers::{Metadata, Time, Tree};
 use oci::Digest;
@@ -52,7 +52,8 @@ struct Listings {
 
 fn limit(count: usize, max: usize, unit: &str) -> Result<()> {
     if count > max {
-        let message = format!("the context has more than {max} {unit}; exclude some with .dockerignore");
+        let message =
+            format!("the context has more than {max} {unit}; exclude some with .dockerignore");
         return Err(BuildError::new(message));
     }
     Ok(())
@@ -66,10 +67,17 @@ impl Listings {
         let mut next = BTreeSet::new();
         for digest in digests {
             let mut bytes = Vec::new();
-            let file = File::open(lease.directory(Kind::Context).join(digest.hex())).cannot(READ)?;
-            file.take(MAX_LISTING_BYTES as u64 + 1).read_to_end(&mut bytes).cannot(READ)?;
+            let file =
+                File::open(lease.directory(Kind::Context).join(digest.hex())).cannot(READ)?;
+            file.take(MAX_LISTING_BYTES as u64 + 1)
+                .read_to_end(&mut bytes)
+                .cannot(READ)?;
             self.bytes += bytes.len() as u64;
-            limit(self.bytes as usize, MAX_LISTINGS_BYTES as usize, "bytes of names and attributes")?;
+            limit(
+                self.bytes as usize,
+                MAX_LISTINGS_BYTES as usize,
+                "bytes of names and attributes",
+            )?;
             let listing = match Listing::decode(&bytes).cannot(READ)? {
                 Listing::Entries(entries) => {
                     next.extend(entries.iter().filter_map(|entry| match &entry.kind {
@@ -86,15 +94,27 @@ impl Listings {
             self.all.insert(digest, listing);
         }
         next.retain(|digest| !self.all.contains_key(digest));
-        limit(self.all.len() + next.len(), MAX_CONTEXT_ENTRIES, "directories")?;
+        limit(
+            self.all.len() + next.len(),
+            MAX_CONTEXT_ENTRIES,
+            "directories",
+        )?;
         Ok(next)
     }
 
     /// Returns the nodes of the tree. A listing counts each time that it is referred to.
     fn expand(&self, root: Digest) -> Result<Vec<Node>> {
         let kind = EntryKind::Directory { listing: root };
-        let root = Arc::new(Entry { name: String::new(), mode: 0o755, mtime: 0, kind });
-        let mut nodes = vec![Node { entry: root, children: 0..0 }];
+        let root = Arc::new(Entry {
+            name: String::new(),
+            mode: 0o755,
+            mtime: 0,
+            kind,
+        });
+        let mut nodes = vec![Node {
+            entry: root,
+            children: 0..0,
+        }];
         let mut level = 0..1;
         let mut depth = 0;
         let mut visits = 0;
@@ -112,12 +132,21 @@ impl Listings {
             }
             (level, depth) = (level.end..nodes.len(), depth + 1);
         }
-        limit(bytes.div_ceil(1 << 30) as usize, (MAX_CONTEXT_BYTES >> 30) as usize, "GiB of files")?;
+        limit(
+            bytes.div_ceil(1 << 30) as usize,
+            (MAX_CONTEXT_BYTES >> 30) as usize,
+            "GiB of files",
+        )?;
         Ok(nodes)
     }
 
     /// Appends the entries of a directory, and returns their positions.
-    fn append(&self, listing: &Digest, nodes: &mut Vec<Node>, visits: &mut usize) -> Result<Range<usize>> {
+    fn append(
+        &self,
+        listing: &Digest,
+        nodes: &mut Vec<Node>,
+        visits: &mut usize,
+    ) -> Result<Range<usize>> {
         let start = nodes.len();
         let mut pending = vec![(listing, 0)];
         while let Some((digest, level)) = pending.pop() {
@@ -130,8 +159,15 @@ impl Listings {
                     {
                         return Err(ListingError::Order(first.name.clone())).cannot(READ);
                     }
-                    nodes.extend(entries.iter().map(|it| Node { entry: Arc::clone(it), children: 0..0 }));
-                    limit(nodes.len() - 1, MAX_CONTEXT_ENTRIES, "files and directories")?;
+                    nodes.extend(entries.iter().map(|it| Node {
+                        entry: Arc::clone(it),
+                        children: 0..0,
+                    }));
+                    limit(
+                        nodes.len() - 1,
+                        MAX_CONTEXT_ENTRIES,
+                        "files and directories",
+                    )?;
                 }
                 Some(SharedListing::Parts(parts)) if level < MAX_LISTING_LEVELS => {
                     pending.extend(parts.iter().rev().map(|part| (part, level + 1)));
@@ -153,40 +189,68 @@ impl ContextTree {
         let mut depth = 0;
         while !level.is_empty() {
             depth += 1;
-            limit(depth / MAX_LISTING_LEVELS, MAX_CONTEXT_DEPTH, "nested directories")?;
-            let wanted = level.iter().map(|digest| (digest.clone(), MAX_LISTING_BYTES as u64)).collect();
-            transfer.fetch(wanted, MAX_LISTINGS_BYTES - listings.bytes, None).await?;
+            limit(
+                depth / MAX_LISTING_LEVELS,
+                MAX_CONTEXT_DEPTH,
+                "nested directories",
+            )?;
+            let wanted = level
+                .iter()
+                .map(|digest| (digest.clone(), MAX_LISTING_BYTES as u64))
+                .collect();
+            transfer
+                .fetch(wanted, MAX_LISTINGS_BYTES - listings.bytes, None)
+                .await?;
             let read = move |lease: &Lease| Ok((listings.read(lease, level)?, listings));
             (level, listings) = lease.blocking(read).await?;
         }
         let nodes = lease.blocking(move |_| listings.expand(root)).await?;
-        Ok(Self { nodes: Arc::new(nodes), root: 0, store: lease.directory(Kind::Context) })
+        Ok(Self {
+            nodes: Arc::new(nodes),
+            root: 0,
+            store: lease.directory(Kind::Context),
+        })
     }
 
     /// Returns a directory in the root as a tree of its own, which no symlink can leave.
     pub fn subtree(&self, name: &str) -> Option<Self> {
-        let root =
-            self.nodes[self.root].children.clone().find(|index| self.nodes[*index].entry.name == name)?;
-        Some(Self { nodes: Arc::clone(&self.nodes), root, store: self.store.clone() })
+        let root = self.nodes[self.root]
+            .children
+            .clone()
+            .find(|index| self.nodes[*index].entry.name == name)?;
+        Some(Self {
+            nodes: Arc::clone(&self.nodes),
+            root,
+            store: self.store.clone(),
+        })
     }
 
     fn node(&self, path: &Path) -> Option<&Node> {
-        path.iter().try_fold(self.nodes.get(self.root)?, |parent, name| {
-            let children = &self.nodes[parent.children.clone()];
-            let name = name.to_str()?;
-            children.get(children.binary_search_by(|node| node.entry.name.as_str().cmp(name)).ok()?)
-        })
+        path.iter()
+            .try_fold(self.nodes.get(self.root)?, |parent, name| {
+                let children = &self.nodes[parent.children.clone()];
+                let name = name.to_str()?;
+                children.get(
+                    children
+                        .binary_search_by(|node| node.entry.name.as_str().cmp(name))
+                        .ok()?,
+                )
+            })
     }
 }
 
 impl Tree for ContextTree {
     fn metadata(&self, path: &Path) -> io::Result<Option<Metadata>> {
         Ok(self.node(path).map(|Node { entry, .. }| {
-            let mtime = Time { seconds: entry.mtime, nanos: 0 };
+            let mtime = Time {
+                seconds: entry.mtime,
+                nanos: 0,
+            };
             match &entry.kind {
-                EntryKind::File { size, link, .. } => {
-                    Metadata { inode: link.map(|link| (0, link)), ..Metadata::file(entry.mode, *size, mtime) }
-                }
+                EntryKind::File { size, link, .. } => Metadata {
+                    inode: link.map(|link| (0, link)),
+                    ..Metadata::file(entry.mode, *size, mtime)
+                },
                 EntryKind::Directory { .. } => Metadata::directory(entry.mode, mtime),
                 EntryKind::Symlink { target } => Metadata::symlink(target.into(), mtime),
             }
@@ -194,18 +258,29 @@ impl Tree for ContextTree {
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<OsString>> {
-        let children = self.node(path).ok_or(io::ErrorKind::NotFound)?.children.clone();
-        Ok(self.nodes[children].iter().map(|node| node.entry.name.as_str().into()).collect())
+        let children = self
+            .node(path)
+            .ok_or(io::ErrorKind::NotFound)?
+            .children
+            .clone();
+        Ok(self.nodes[children]
+            .iter()
+            .map(|node| node.entry.name.as_str().into())
+            .collect())
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read + '_>> {
-        let Some(EntryKind::File { size, digest, .. }) = self.node(path).map(|node| &node.entry.kind) else {
+        let Some(EntryKind::File { size, digest, .. }) =
+            self.node(path).map(|node| &node.entry.kind)
+        else {
             return Err(io::ErrorKind::NotFound.into());
         };
         let file = File::open(self.store.join(digest.hex()))?;
         // Otherwise a part of the content could be cached under the digest of all of it.
         if file.metadata()?.len() != *size {
-            return Err(io::Error::other("the client has listed it with a wrong size"));
+            return Err(io::Error::other(
+                "the client has listed it with a wrong size",
+            ));
         }
         Ok(Box::new(file))
     }

@@ -69,17 +69,30 @@ impl Tree for SingleFile {
 fn query(copy: &CopyFiles, pattern: &str) -> layers::Source {
     let path = pattern.to_owned();
     let excludes = copy.exclude.clone();
-    layers::Source { path, wildcards: true, parents: copy.parents, excludes }
+    layers::Source {
+        path,
+        wildcards: true,
+        parents: copy.parents,
+        excludes,
+    }
 }
 
 /// Whether the layer is the same on top of any file system. Names of owners are looked up in the stage.
 pub fn is_independent(copy: &CopyFiles, inputs: &Inputs) -> bool {
     inputs.link.is_some()
-        && copy.chown.iter().flat_map(|owner| owner.chars()).all(|c| c.is_ascii_digit() || c == ':')
+        && copy
+            .chown
+            .iter()
+            .flat_map(|owner| owner.chars())
+            .all(|c| c.is_ascii_digit() || c == ':')
 }
 
 /// Returns the destination, if `--link` applies. See [`layers::link_destination`].
-async fn link_destination(build: &Build, copy: &CopyFiles, parent: &Snapshot) -> Result<Option<String>> {
+async fn link_destination(
+    build: &Build,
+    copy: &CopyFiles,
+    parent: &Snapshot,
+) -> Result<Option<String>> {
     let destination = copy.destination.clone();
     if !copy.link || destination == "/" {
         return Ok(copy.link.then_some(destination));
@@ -88,7 +101,11 @@ async fn link_destination(build: &Build, copy: &CopyFiles, parent: &Snapshot) ->
     // The base image has to be unpacked for it, so the result is remembered.
     let key = key_of(&["link", parent.key.as_str(), &destination]);
     let record = key.clone();
-    if let Some(known) = build.lease.blocking(move |lease| Ok(lease.record(&record))).await? {
+    if let Some(known) = build
+        .lease
+        .blocking(move |lease| Ok(lease.record(&record)))
+        .await?
+    {
         return Ok(known);
     }
 
@@ -109,14 +126,24 @@ pub async fn inputs(
 ) -> Result<Inputs> {
     let link = link_destination(build, copy, parent).await?;
     let digests = Vec::from_iter(link.as_deref().map(|destination| key_of(&[destination])));
-    let mut inputs = Inputs { digests, downloads: Vec::new(), link };
+    let mut inputs = Inputs {
+        digests,
+        downloads: Vec::new(),
+        link,
+    };
     for source in &copy.sources {
         let mut downloaded = None;
         match source {
             CopySource::Path { pattern, .. } => {
-                inputs.digests.push(build.checksum(&copy.from, query(copy, pattern)).await?);
+                inputs
+                    .digests
+                    .push(build.checksum(&copy.from, query(copy, pattern)).await?);
             }
-            CopySource::Url { url, checksum: None, .. } => {
+            CopySource::Url {
+                url,
+                checksum: None,
+                ..
+            } => {
                 let file = download(&build.lease, build.pod.as_ref(), url, None, report).await?;
                 inputs.digests.push(downloaded.insert(file).digest.clone());
             }
@@ -142,16 +169,32 @@ pub async fn copy(
         link: inputs.link.is_some(),
     };
     let needs_lower = !is_independent(copy, &inputs);
-    let lower = async { if needs_lower { build.layers(parent).await } else { Ok(Vec::new()) } };
+    let lower = async {
+        if needs_lower {
+            build.layers(parent).await
+        } else {
+            Ok(Vec::new())
+        }
+    };
     let (lower, (files, sources)) = tokio::try_join!(lower, prepare(build, copy, inputs, report))?;
 
     let write = move |lease: &Lease| {
         files.read(|tree| {
             let sources: Vec<_> = (sources.iter())
-                .map(|Prepared { file, selection, unpack }| {
-                    let tree = file.as_ref().map_or(tree, |file| file as &dyn Tree);
-                    layers::CopySource { tree, selection, unpack: *unpack }
-                })
+                .map(
+                    |Prepared {
+                         file,
+                         selection,
+                         unpack,
+                     }| {
+                        let tree = file.as_ref().map_or(tree, |file| file as &dyn Tree);
+                        layers::CopySource {
+                            tree,
+                            selection,
+                            unpack: *unpack,
+                        }
+                    },
+                )
                 .collect();
             let target = lease.temporary();
             let unknown_owner = layers::copy(&sources, &options, &lower, &target, &lease.budget)?;
@@ -161,9 +204,13 @@ pub async fn copy(
     let (target, unknown_owner) = build.lease.blocking(write).await?;
 
     if let Some(cause) = unknown_owner {
-        let warning =
-            format!("{cause}, so --chown ignores that name; create it in an earlier step, or use a number");
-        build.events.send(Event::Warning(build.secrets.mask(&warning))).await;
+        let warning = format!(
+            "{cause}, so --chown ignores that name; create it in an earlier step, or use a number"
+        );
+        build
+            .events
+            .send(Event::Warning(build.secrets.mask(&warning)))
+            .await;
     }
     Ok(target)
 }
@@ -180,12 +227,21 @@ async fn prepare(
         let (name, metadata, content, unpack) = match source {
             CopySource::Path { pattern, unpack } => {
                 let selection;
-                (files, selection) = build.select(&copy.from, query(copy, pattern), report).await?;
-                prepared.push(Prepared { file: None, selection, unpack: *unpack });
+                (files, selection) = build
+                    .select(&copy.from, query(copy, pattern), report)
+                    .await?;
+                prepared.push(Prepared {
+                    file: None,
+                    selection,
+                    unpack: *unpack,
+                });
                 continue;
             }
             CopySource::Inline { name, content } => {
-                let mtime = Time { seconds: jiff::Timestamp::now().as_second(), nanos: 0 };
+                let mtime = Time {
+                    seconds: jiff::Timestamp::now().as_second(),
+                    nanos: 0,
+                };
                 (
                     name,
                     Metadata::file(0o644, content.len() as u64, mtime),
@@ -193,20 +249,48 @@ async fn prepare(
                     false,
                 )
             }
-            CopySource::Url { url, name, checksum, unpack } => {
+            CopySource::Url {
+                url,
+                name,
+                checksum,
+                unpack,
+            } => {
                 let file = match downloaded {
                     Some(file) => file,
                     None => {
-                        download(&build.lease, build.pod.as_ref(), url, checksum.as_ref(), report).await?
+                        download(
+                            &build.lease,
+                            build.pod.as_ref(),
+                            url,
+                            checksum.as_ref(),
+                            report,
+                        )
+                        .await?
                     }
                 };
-                let mtime = Time { seconds: file.mtime, nanos: 0 };
-                (name, Metadata::file(0o600, file.size, mtime), Content::File(file.path), *unpack)
+                let mtime = Time {
+                    seconds: file.mtime,
+                    nanos: 0,
+                };
+                (
+                    name,
+                    Metadata::file(0o600, file.size, mtime),
+                    Content::File(file.path),
+                    *unpack,
+                )
             }
         };
-        let file = SingleFile { name: name.into(), metadata, content };
+        let file = SingleFile {
+            name: name.into(),
+            metadata,
+            content,
+        };
         let selection = layers::select(&file, &layers::Source::literal(name), &build.lease.budget)?;
-        prepared.push(Prepared { file: Some(file), selection, unpack });
+        prepared.push(Prepared {
+            file: Some(file),
+            selection,
+            unpack,
+        });
     }
     Ok((files, prepared))
 }
@@ -217,8 +301,10 @@ pub async fn mkdir(build: &Build, mkdir: &Mkdir, parent: &Snapshot) -> Result<Op
     let Mkdir { path, chown } = mkdir.clone();
     let create = move |lease: &Lease| {
         let target = lease.temporary();
-        Ok(layers::create_directory(&path, chown.as_deref(), &lower, &target, &lease.budget)?
-            .then_some(target))
+        Ok(
+            layers::create_directory(&path, chown.as_deref(), &lower, &target, &lease.budget)?
+                .then_some(target),
+        )
     };
     build.lease.blocking(create).await
 }

@@ -48,12 +48,20 @@ pub async fn download(
     let report = report.clone();
     // Sockets belong to the namespace of the thread that creates them, so all tasks of the client run on that thread.
     let in_namespace = move |lease: &Lease| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().cannot(enter)?;
-        let result = runtime.block_on(lease.ended.run_until_cancelled(get(lease, &url, servers, &report)));
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .cannot(enter)?;
+        let result = runtime.block_on(
+            lease
+                .ended
+                .run_until_cancelled(get(lease, &url, servers, &report)),
+        );
         result.unwrap_or_else(|| Err(BuildError::new("cancelled")))
     };
-    let work =
-        move |lease: &Lease| hostnet::netns::run_in(Some(&netns), || in_namespace(lease)).cannot(enter)?;
+    let work = move |lease: &Lease| {
+        hostnet::netns::run_in(Some(&netns), || in_namespace(lease)).cannot(enter)?
+    };
     let downloaded = lease.blocking(work).await?;
     match checksum {
         Some(checksum) if *checksum != downloaded.digest => Err(BuildError::new(format!(
@@ -69,20 +77,30 @@ fn client(servers: Vec<SocketAddr>) -> reqwest::Result<Client> {
         builder
             .no_proxy()
             .referer(false)
-            .dns_resolver(Arc::new(Resolver { servers: servers.clone() }))
+            .dns_resolver(Arc::new(Resolver {
+                servers: servers.clone(),
+            }))
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(READ_TIMEOUT)
             .timeout(TIMEOUT)
     })
 }
 
-async fn get(lease: &Lease, url: &str, servers: Vec<SocketAddr>, report: &StepReport) -> Result<Downloaded> {
+async fn get(
+    lease: &Lease,
+    url: &str,
+    servers: Vec<SocketAddr>,
+    report: &StepReport,
+) -> Result<Downloaded> {
     // Messages leave out the URL, which can have a password.
     let what = "download the URL";
     let response = client(servers).cannot(what)?.get(url).send().await;
     let mut response = response.map_err(reqwest::Error::without_url).cannot(what)?;
     if !response.status().is_success() {
-        return Err(BuildError::new(format!("cannot {what}: the server answers {}", response.status())));
+        return Err(BuildError::new(format!(
+            "cannot {what}: the server answers {}",
+            response.status()
+        )));
     }
     let modified = response.headers().get(reqwest::header::LAST_MODIFIED);
     let modified = modified.and_then(|value| jiff::fmt::rfc2822::parse(value.to_str().ok()?).ok());
@@ -92,14 +110,27 @@ async fn get(lease: &Lease, url: &str, servers: Vec<SocketAddr>, report: &StepRe
     let mut file = File::create_new(&path).cannot(WRITE)?;
     let mut hash = Sha256::new();
     let mut size = 0;
-    while let Some(chunk) = response.chunk().await.map_err(reqwest::Error::without_url).cannot(what)? {
+    while let Some(chunk) = response
+        .chunk()
+        .await
+        .map_err(reqwest::Error::without_url)
+        .cannot(what)?
+    {
         size += chunk.len() as u64;
         if size.max(total.unwrap_or(0)) > MAX_BYTES {
-            return Err(BuildError::new(format!("cannot {what}: it exceeds {} GiB", MAX_BYTES >> 30)));
+            return Err(BuildError::new(format!(
+                "cannot {what}: it exceeds {} GiB",
+                MAX_BYTES >> 30
+            )));
         }
         hash.update(&chunk);
         file.write_all(&chunk).cannot(WRITE)?;
         report.progress(size, total);
     }
-    Ok(Downloaded { path, size, digest: Digest::from_hash(hash.finalize().into()), mtime })
+    Ok(Downloaded {
+        path,
+        size,
+        digest: Digest::from_hash(hash.finalize().into()),
+        mtime,
+    })
 }

@@ -21,7 +21,10 @@ impl BuildError {
 
     /// Sets the line of the Dockerfile, unless the error has one.
     pub fn at(self, line: usize) -> Self {
-        Self(Failure { line: self.0.line.or(line.try_into().ok()), ..self.0 })
+        Self(Failure {
+            line: self.0.line.or(line.try_into().ok()),
+            ..self.0
+        })
     }
 }
 
@@ -34,7 +37,10 @@ impl From<LayerError> for BuildError {
 impl From<PlanError> for BuildError {
     fn from(error: PlanError) -> Self {
         let line = error.line.and_then(|line| line.try_into().ok());
-        Self(Failure { line, ..Failure::new(error.message) })
+        Self(Failure {
+            line,
+            ..Failure::new(error.message)
+        })
     }
 }
 

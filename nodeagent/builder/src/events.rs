@@ -43,7 +43,12 @@ pub struct StepReport {
 
 impl Events {
     pub fn new(sender: mpsc::Sender<Event>, secrets: Arc<Secrets>) -> Self {
-        Self { sender, secrets, last_id: Arc::default(), log: None }
+        Self {
+            sender,
+            secrets,
+            last_id: Arc::default(),
+            log: None,
+        }
     }
 
     pub async fn send(&self, event: Event) {
@@ -57,7 +62,12 @@ impl Events {
 
     pub fn step(&self, name: &str) -> StepReport {
         let name = self.secrets.mask(name);
-        StepReport { events: self.clone(), name, id: Arc::default(), last_progress: Arc::default() }
+        StepReport {
+            events: self.clone(),
+            name,
+            id: Arc::default(),
+            last_progress: Arc::default(),
+        }
     }
 }
 
@@ -65,25 +75,38 @@ impl Events {
 
 impl StepReport {
     fn id(&self) -> StepId {
-        *self.id.get_or_init(|| self.events.last_id.fetch_add(1, Ordering::Relaxed) + 1)
+        *self
+            .id
+            .get_or_init(|| self.events.last_id.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
     /// Announces the step, unless that is done.
     pub async fn start(&self) {
         if self.id.get().is_none() {
-            self.events.send(Event::StepStarted { id: self.id(), name: self.name.clone() }).await;
+            self.events
+                .send(Event::StepStarted {
+                    id: self.id(),
+                    name: self.name.clone(),
+                })
+                .await;
         }
     }
 
     /// Reports the result. A step that succeeds without having started came from the cache.
     pub async fn end<T>(&self, mut result: Result<T>) -> Result<T> {
         let event = match &mut result {
-            Ok(_) if self.id.get().is_none() => Event::StepCached { id: self.id(), name: self.name.clone() },
+            Ok(_) if self.id.get().is_none() => Event::StepCached {
+                id: self.id(),
+                name: self.name.clone(),
+            },
             Ok(_) => Event::StepFinished { id: self.id() },
             Err(error) => {
                 self.start().await;
                 error.0.step = error.0.step.or(Some(self.id()));
-                Event::StepFailed { id: self.id(), message: self.events.secrets.mask(&error.0.message) }
+                Event::StepFailed {
+                    id: self.id(),
+                    message: self.events.secrets.mask(&error.0.message),
+                }
             }
         };
         self.events.send(event).await;
@@ -96,7 +119,11 @@ impl StepReport {
         if Some(done) == total || last.is_none_or(|last| last.elapsed() >= PROGRESS_INTERVAL) {
             *last = Some(Instant::now());
             // Progress is not worth waiting for a slow client.
-            let _ = self.events.sender.try_send(Event::StepProgress { id: self.id(), done, total });
+            let _ = self.events.sender.try_send(Event::StepProgress {
+                id: self.id(),
+                done,
+                total,
+            });
         }
     }
 
@@ -120,7 +147,8 @@ impl StepReport {
             unsent.extend_from_slice(head);
             unsent = self.write(unsent, chunk.is_none()).await;
             if tail.is_empty() && !rest.is_empty() {
-                self.note("\n[output clipped after 2 MiB; its end follows when the command exits]").await;
+                self.note("\n[output clipped after 2 MiB; its end follows when the command exits]")
+                    .await;
             }
             tail.extend_from_slice(rest);
             tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
@@ -133,13 +161,22 @@ impl StepReport {
 
     /// Sends output. Unless it is the last, an incomplete character at its end is returned instead.
     async fn write(&self, mut bytes: Vec<u8>, is_last: bool) -> Vec<u8> {
-        let incomplete = bytes.utf8_chunks().last().filter(|_| !is_last).map_or(0, |it| it.invalid().len());
+        let incomplete = bytes
+            .utf8_chunks()
+            .last()
+            .filter(|_| !is_last)
+            .map_or(0, |it| it.invalid().len());
         let rest = bytes.split_off(bytes.len() - incomplete);
         let text = String::from_utf8_lossy(&bytes);
         let mut text = text.as_ref();
         while !text.is_empty() {
             let (head, tail) = text.split_at(text.floor_char_boundary(MAX_EVENT_BYTES));
-            self.events.send(Event::StepOutput { id: self.id(), text: head.to_owned() }).await;
+            self.events
+                .send(Event::StepOutput {
+                    id: self.id(),
+                    text: head.to_owned(),
+                })
+                .await;
             text = tail;
         }
         rest
@@ -152,7 +189,10 @@ mod tests {
 
     async fn forwarded(chunks: Vec<Bytes>) -> String {
         let (sender, mut receiver) = mpsc::channel(1000);
-        Events::new(sender, Arc::default()).step("RUN").forward(futures::stream::iter(chunks)).await;
+        Events::new(sender, Arc::default())
+            .step("RUN")
+            .forward(futures::stream::iter(chunks))
+            .await;
         let mut output = String::new();
         while let Some(Event::StepOutput { text, .. } | Event::StepStarted { name: text, .. }) =
             receiver.recv().await
@@ -164,7 +204,10 @@ mod tests {
 
     #[tokio::test]
     async fn characters_may_span_chunks() {
-        assert_eq!(forwarded("a€b".bytes().map(|byte| vec![byte].into()).collect()).await, "a€b");
+        assert_eq!(
+            forwarded("a€b".bytes().map(|byte| vec![byte].into()).collect()).await,
+            "a€b"
+        );
     }
 
     #[tokio::test]

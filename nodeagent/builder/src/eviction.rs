@@ -50,7 +50,11 @@ struct Item {
 impl Item {
     /// Returns the name of its namespace.
     fn namespace(&self) -> &str {
-        let directory = self.path.iter().nth_back(2).and_then(|name| name.to_str()?.split_once('.'));
+        let directory = self
+            .path
+            .iter()
+            .nth_back(2)
+            .and_then(|name| name.to_str()?.split_once('.'));
         directory.map_or("", |(namespace, _)| namespace)
     }
 }
@@ -60,12 +64,20 @@ impl Limits {
     fn of(dir: &Path) -> io::Result<Self> {
         let disk = rustix::fs::statvfs(dir)?;
         let bytes = (disk.f_blocks.saturating_mul(disk.f_frsize) / 4).min(50 << 30);
-        Ok(Self { bytes, items: 1_000_000, builds: 100, age: Duration::from_secs(14 * 24 * 3600) })
+        Ok(Self {
+            bytes,
+            items: 1_000_000,
+            builds: 100,
+            age: Duration::from_secs(14 * 24 * 3600),
+        })
     }
 }
 
 fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    Ok(atomic_file::entries(dir)?.iter().map(fs::DirEntry::path).collect())
+    Ok(atomic_file::entries(dir)?
+        .iter()
+        .map(fs::DirEntry::path)
+        .collect())
 }
 
 /// Returns all items, the least recently used first.
@@ -76,7 +88,12 @@ fn list(cache: &Cache) -> io::Result<Vec<Item>> {
             for path in children(&namespace.join(kind.directory()))? {
                 let status = fs::symlink_metadata(&path)?;
                 let file_bytes = status.is_file().then_some(status.len());
-                items.push(Item { path, used: status.modified()?, mode: status.mode() & 0o7777, file_bytes });
+                items.push(Item {
+                    path,
+                    used: status.modified()?,
+                    mode: status.mode() & 0o7777,
+                    file_bytes,
+                });
             }
         }
     }
@@ -101,13 +118,17 @@ pub fn sync(cache: &Cache) -> io::Result<()> {
     if !items.is_empty() {
         rustix::fs::syncfs(File::open(&cache.dir)?)?;
     }
-    items.iter().try_for_each(|it| fs::set_permissions(&it.path, Permissions::from_mode(it.mode | SYNCED)))
+    items
+        .iter()
+        .try_for_each(|it| fs::set_permissions(&it.path, Permissions::from_mode(it.mode | SYNCED)))
 }
 
 /// Returns the size of an item. A directory is measured once, when no build uses it.
 fn size(cache: &Cache, item: &Item) -> u64 {
     let file = item.path.join(SIZE);
-    let known = item.file_bytes.or_else(|| fs::read_to_string(&file).ok()?.parse().ok());
+    let known = item
+        .file_bytes
+        .or_else(|| fs::read_to_string(&file).ok()?.parse().ok());
     if let Some(bytes) = known {
         return bytes.max(MIN_ITEM_BYTES);
     }
@@ -128,7 +149,9 @@ fn size(cache: &Cache, item: &Item) -> u64 {
         File::open(&item.path)?.set_modified(used)
     };
     // After an error, the item is measured again in the next pass.
-    cache.if_unused(&item.path, store).map_or(MIN_ITEM_BYTES, |_| bytes.max(MIN_ITEM_BYTES))
+    cache
+        .if_unused(&item.path, store)
+        .map_or(MIN_ITEM_BYTES, |_| bytes.max(MIN_ITEM_BYTES))
 }
 
 /// Returns the items that none of the last `builds` builds of their namespace has used.
@@ -136,13 +159,20 @@ fn outdated(items: &[Item], builds: usize) -> BTreeSet<PathBuf> {
     let mut starts: BTreeMap<_, BTreeSet<u128>> = BTreeMap::new();
     let is_outdated = |item: &&Item| {
         // The items of a build have nearly the time of its start.
-        let tenths =
-            item.used.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_millis() / 100);
+        let tenths = item
+            .used
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .map_or(0, |time| time.as_millis() / 100);
         let starts = starts.entry(item.namespace().to_owned()).or_default();
         starts.insert(tenths);
         starts.len() > builds
     };
-    items.iter().rev().filter(is_outdated).map(|item| item.path.clone()).collect()
+    items
+        .iter()
+        .rev()
+        .filter(is_outdated)
+        .map(|item| item.path.clone())
+        .collect()
 }
 
 /// Evicts items until the cache is within its limits. Returns whether there is still a cache.
@@ -150,14 +180,19 @@ pub fn evict(cache: &Cache, limits: Limits, now: SystemTime) -> io::Result<bool>
     let _pass = cache.pass.lock();
     let items = list(cache)?;
     let outdated = outdated(&items, limits.builds);
-    let mut items: Vec<_> = items.into_iter().map(|item| (size(cache, &item), item)).collect();
+    let mut items: Vec<_> = items
+        .into_iter()
+        .map(|item| (size(cache, &item), item))
+        .collect();
     // An item that exceeds the limit by itself must not push out all others.
     items.sort_by_key(|(bytes, _)| *bytes <= limits.bytes);
     let mut total: u128 = items.iter().map(|(bytes, _)| u128::from(*bytes)).sum();
     let mut count = items.len();
     for (bytes, item) in items {
         // After the clock was set back, an item seems to be used in the future.
-        let age = now.duration_since(item.used).unwrap_or_else(|error| error.duration());
+        let age = now
+            .duration_since(item.used)
+            .unwrap_or_else(|error| error.duration());
         let is_due = total > limits.bytes.into() || count > limits.items || age > limits.age;
         if (is_due || outdated.contains(&item.path)) && cache.remove(&item.path)? {
             total -= u128::from(bytes);
@@ -168,7 +203,12 @@ pub fn evict(cache: &Cache, limits: Limits, now: SystemTime) -> io::Result<bool>
 }
 
 /// Evicts the items of a namespace that no build has used for `min_age`, and returns the space that this frees.
-pub fn prune(cache: &Cache, namespace: &str, min_age: Duration, is_dry_run: bool) -> io::Result<u64> {
+pub fn prune(
+    cache: &Cache,
+    namespace: &str,
+    min_age: Duration,
+    is_dry_run: bool,
+) -> io::Result<u64> {
     let _pass = cache.pass.lock();
     let mut freed: u64 = 0;
     for item in list(cache)? {
@@ -176,7 +216,11 @@ pub fn prune(cache: &Cache, namespace: &str, min_age: Duration, is_dry_run: bool
             continue;
         }
         // A layer that the blob store has too takes no space of its own. What cannot be measured does not count.
-        let is_shared = item.path.join(CONTENT).metadata().is_ok_and(|it| it.is_file() && it.nlink() > 1);
+        let is_shared = item
+            .path
+            .join(CONTENT)
+            .metadata()
+            .is_ok_and(|it| it.is_file() && it.nlink() > 1);
         let bytes = Some(size(cache, &item)).filter(|bytes| !is_shared && *bytes < u64::MAX);
         if is_dry_run || cache.remove(&item.path)? {
             freed = freed.saturating_add(bytes.unwrap_or(0));
@@ -230,7 +274,9 @@ pub async fn require_room(cache: &Arc<Cache>, max_wait: Duration) -> Result<()> 
     if let Ok(result) = tokio::time::timeout(max_wait, evict).await {
         result.cannot("evict from the build cache")?;
     }
-    let check = |cache: &Cache| image_store::disk_space::check(File::open(&cache.dir)?, STEP_HEADROOM_BYTES);
+    let check = |cache: &Cache| {
+        image_store::disk_space::check(File::open(&cache.dir)?, STEP_HEADROOM_BYTES)
+    };
     on_thread(cache, check).await.cannot("continue the build")
 }
 
@@ -283,8 +329,12 @@ mod tests {
     use super::*;
     use crate::cache::Lease;
 
-    const NO_LIMITS: Limits =
-        Limits { bytes: u64::MAX, items: usize::MAX, builds: usize::MAX, age: Duration::MAX };
+    const NO_LIMITS: Limits = Limits {
+        bytes: u64::MAX,
+        items: usize::MAX,
+        builds: usize::MAX,
+        age: Duration::MAX,
+    };
 
     fn add(cache: &Arc<Cache>, names: &[&str]) -> Arc<Lease> {
         let lease = Lease::new(cache, "team", "1");
@@ -298,7 +348,11 @@ mod tests {
     }
 
     fn names(cache: &Cache) -> Vec<String> {
-        list(cache).unwrap().iter().map(|it| it.path.file_name().unwrap().display().to_string()).collect()
+        list(cache)
+            .unwrap()
+            .iter()
+            .map(|it| it.path.file_name().unwrap().display().to_string())
+            .collect()
     }
 
     #[tokio::test]
@@ -308,11 +362,31 @@ mod tests {
         let running = add(&cache, &["pinned"]);
         add(&cache, &["parent", "child"]).release().await;
         add(&cache, &["recent"]).release().await;
-        assert!(evict(&cache, Limits { bytes: 25_000, ..NO_LIMITS }, SystemTime::now()).unwrap());
+        assert!(
+            evict(
+                &cache,
+                Limits {
+                    bytes: 25_000,
+                    ..NO_LIMITS
+                },
+                SystemTime::now()
+            )
+            .unwrap()
+        );
         assert_eq!(names(&cache), ["pinned", "parent", "recent"]);
         running.release().await;
         let hour = Duration::from_secs(3600);
-        assert!(!evict(&cache, Limits { age: hour, ..NO_LIMITS }, SystemTime::now() + 2 * hour).unwrap());
+        assert!(
+            !evict(
+                &cache,
+                Limits {
+                    age: hour,
+                    ..NO_LIMITS
+                },
+                SystemTime::now() + 2 * hour
+            )
+            .unwrap()
+        );
     }
 
     #[tokio::test]
@@ -324,7 +398,15 @@ mod tests {
             let used = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
             File::open(&item.path).unwrap().set_modified(used).unwrap();
         }
-        evict(&cache, Limits { builds: 2, ..NO_LIMITS }, SystemTime::now()).unwrap();
+        evict(
+            &cache,
+            Limits {
+                builds: 2,
+                ..NO_LIMITS
+            },
+            SystemTime::now(),
+        )
+        .unwrap();
         assert_eq!(names(&cache).len(), 3);
     }
 
@@ -337,7 +419,10 @@ mod tests {
         assert_eq!(prune(&cache, "tea", Duration::ZERO, false).unwrap(), 0);
         assert_eq!(prune(&cache, "team", Duration::MAX, false).unwrap(), 0);
         assert!(prune(&cache, "team", Duration::ZERO, true).unwrap() >= 10_000);
-        assert_eq!(prune(&cache, "team", Duration::ZERO, false).unwrap(), 10_000);
+        assert_eq!(
+            prune(&cache, "team", Duration::ZERO, false).unwrap(),
+            10_000
+        );
         assert_eq!(names(&cache), ["pinned"]);
     }
 

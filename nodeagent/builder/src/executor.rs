@@ -20,7 +20,13 @@ use crate::{copy_step, eviction, integrity, run_step};
 
 /// Returns the indices of the target and the stages that it is based on, the target first.
 pub fn target_chain(stages: &[Stage]) -> Vec<usize> {
-    let base = |index: &usize| if let Source::Stage(base) = stages[*index].base { Some(base) } else { None };
+    let base = |index: &usize| {
+        if let Source::Stage(base) = stages[*index].base {
+            Some(base)
+        } else {
+            None
+        }
+    };
     std::iter::successors(stages.len().checked_sub(1), base).collect()
 }
 
@@ -33,7 +39,11 @@ pub async fn run_stages(build: &Build, image_steps: UnboundedSender<StepResult>)
     stages.try_collect().await
 }
 
-async fn run_stage(build: &Build, index: usize, results: Option<&UnboundedSender<StepResult>>) -> Result<()> {
+async fn run_stage(
+    build: &Build,
+    index: usize,
+    results: Option<&UnboundedSender<StepResult>>,
+) -> Result<()> {
     let stage = &build.plan.stages[index];
     let mut snapshot = build.snapshot(&stage.base).await?;
     for step in &stage.steps {
@@ -67,7 +77,9 @@ async fn run_stage(build: &Build, index: usize, results: Option<&UnboundedSender
 /// own stage is unpacked meanwhile.
 async fn wait_for_stages(build: &Build, step: &Step, parent: &Snapshot) -> Result<()> {
     for source in step.dependencies() {
-        let Source::Stage(index) = source else { continue };
+        let Source::Stage(index) = source else {
+            continue;
+        };
         let stage = &build.stages[*index];
         tokio::select! {
             biased;
@@ -94,7 +106,11 @@ async fn cached_or_executed(
         Action::Copy(copy) => {
             inputs = copy_step::inputs(build, copy, parent, report).await?;
             let scratch = build.plan.base_key(&[]);
-            let base = if copy_step::is_independent(copy, &inputs) { &scratch } else { &parent.key };
+            let base = if copy_step::is_independent(copy, &inputs) {
+                &scratch
+            } else {
+                &parent.key
+            };
             step.cache_key(base, &inputs.digests)
         }
         Action::Mkdir(_) => step.cache_key(&parent.key, &[]),
@@ -102,14 +118,22 @@ async fn cached_or_executed(
     let exposed = exposed_secrets(build, step).await?;
     let secret_key = exposed.cache_key(&key);
     let check = |found: &FoundSecrets| {
-        if is_in_image { check_allowed(found, &build.secrets_allowed_in_image) } else { Ok(()) }
+        if is_in_image {
+            check_allowed(found, &build.secrets_allowed_in_image)
+        } else {
+            Ok(())
+        }
     };
 
     let mut _claim = None;
     if !build.no_cache {
         _claim = Some(claim(build, step, &key).await);
         let keys = [secret_key.clone(), key.clone()];
-        if let Some(result) = build.lease.blocking(move |lease| find(lease, &keys)).await? {
+        if let Some(result) = build
+            .lease
+            .blocking(move |lease| find(lease, &keys))
+            .await?
+        {
             return check(&result.secrets).map(|()| result);
         }
     }
@@ -125,12 +149,18 @@ async fn cached_or_executed(
 
     let mut found = FoundSecrets::new();
     if let Some(layer) = layer.clone() {
-        found = build.lease.blocking(move |lease| exposed.find_in(&layer, &lease.budget)).await?;
+        found = build
+            .lease
+            .blocking(move |lease| exposed.find_in(&layer, &lease.budget))
+            .await?;
     }
     check(&found)?;
 
     let key = if found.is_empty() { key } else { secret_key };
-    build.lease.blocking(move |lease| store(lease, &key, layer, found)).await
+    build
+        .lease
+        .blocking(move |lease| store(lease, &key, layer, found))
+        .await
 }
 
 /// Returns the secrets that a step can put into its layer.
@@ -145,13 +175,24 @@ async fn exposed_secrets(build: &Build, step: &Step) -> Result<Secrets> {
 /// Waits for a stage or a build that runs the same step, whose result is then in the cache.
 async fn claim(build: &Build, step: &Step, key: &Digest) -> Claim {
     let wants = [build.lease.want(&format!("step/{key}"), 1)];
-    let status = format!("line {}: waiting for the same step of another stage or build", step.line);
-    build.lease.cache.claims.claim_or_announce(&wants, build.events.send(Event::Status(status))).await
+    let status = format!(
+        "line {}: waiting for the same step of another stage or build",
+        step.line
+    );
+    build
+        .lease
+        .cache
+        .claims
+        .claim_or_announce(&wants, build.events.send(Event::Status(status)))
+        .await
 }
 
 /// Returns the first intact result that the cache has under one of the keys.
 fn find(lease: &Lease, keys: &[Digest]) -> Result<Option<StepResult>> {
-    for mut result in keys.iter().filter_map(|key| lease.record::<StepResult>(key)) {
+    for mut result in keys
+        .iter()
+        .filter_map(|key| lease.record::<StepResult>(key))
+    {
         if result.has_layer {
             result.layer = integrity::find_layer(lease, &result.id)?;
         }
@@ -162,11 +203,24 @@ fn find(lease: &Lease, keys: &[Digest]) -> Result<Option<StepResult>> {
     Ok(None)
 }
 
-fn store(lease: &Lease, key: &Digest, layer: Option<PathBuf>, secrets: FoundSecrets) -> Result<StepResult> {
+fn store(
+    lease: &Lease,
+    key: &Digest,
+    layer: Option<PathBuf>,
+    secrets: FoundSecrets,
+) -> Result<StepResult> {
     let id = format!("{:032x}", rand::random::<u128>());
-    let layer = layer.map(|layer| integrity::insert_layer(lease, &id, &layer)).transpose()?;
+    let layer = layer
+        .map(|layer| integrity::insert_layer(lease, &id, &layer))
+        .transpose()?;
     let created = jiff::Timestamp::now().as_second();
-    let result = StepResult { id, created, has_layer: layer.is_some(), secrets, layer };
+    let result = StepResult {
+        id,
+        created,
+        has_layer: layer.is_some(),
+        secrets,
+        layer,
+    };
     lease.set_record(key, &result)?;
     Ok(result)
 }

@@ -53,13 +53,20 @@ pub async fn build_image(build: &Build, store: &Arc<BlobStore>) -> Result<Descri
 
 /// Returns the layers of the target's base image.
 async fn base_blobs(build: &Build) -> Result<Vec<Blob>> {
-    let root = executor::target_chain(&build.plan.stages).pop().map(|index| &build.plan.stages[index].base);
-    let Some(Source::Image(name)) = root else { return Ok(Vec::new()) };
+    let root = executor::target_chain(&build.plan.stages)
+        .pop()
+        .map(|index| &build.plan.stages[index].base);
+    let Some(Source::Image(name)) = root else {
+        return Ok(Vec::new());
+    };
     let image = build.image(name)?;
     let paths = image.download().await?.to_vec();
     // The blob store syncs them too, but then the user waits for it.
     let sync = move |_: &Lease| {
-        paths.iter().try_for_each(|path| File::open(path)?.sync_data()).cannot(WRITE)?;
+        paths
+            .iter()
+            .try_for_each(|path| File::open(path)?.sync_data())
+            .cannot(WRITE)?;
         Ok(paths)
     };
     let descriptors = image.layers().iter().map(|layer| {
@@ -72,7 +79,10 @@ async fn base_blobs(build: &Build) -> Result<Vec<Blob>> {
         Descriptor::new(kind, layer.digest.clone(), layer.size)
     });
     let descriptors: Vec<Descriptor> = descriptors.collect();
-    Ok(descriptors.into_iter().zip(build.lease.blocking(sync).await?).collect())
+    Ok(descriptors
+        .into_iter()
+        .zip(build.lease.blocking(sync).await?)
+        .collect())
 }
 
 async fn pack_all(
@@ -86,19 +96,30 @@ async fn pack_all(
         async move {
             let _claim = lease.claim(&format!("pack/{}", step.id)).await;
             let created = step.created;
-            let (diff_id, blob) = lease.blocking(move |lease| pack(lease, &step, epoch)).await?.unzip();
+            let (diff_id, blob) = lease
+                .blocking(move |lease| pack(lease, &step, epoch))
+                .await?
+                .unzip();
             Ok::<_, BuildError>((StepLayer { diff_id, created }, blob))
         }
     };
-    steps.map(start).buffered(PARALLEL_PACKS).try_collect().await
+    steps
+        .map(start)
+        .buffered(PARALLEL_PACKS)
+        .try_collect()
+        .await
 }
 
 /// Returns the diff id and the archive of a step's layer. `None` if the step has changed nothing.
 fn pack(lease: &Lease, step: &StepResult, epoch: Option<i64>) -> Result<Option<(Digest, Blob)>> {
-    let Some(layer) = &step.layer else { return Ok(None) };
+    let Some(layer) = &step.layer else {
+        return Ok(None);
+    };
     let key = key_of(&["packed", &step.id]);
     if let Some(packed) = lease.record::<Packed>(&key) {
-        let Some((diff_id, blob)) = packed else { return Ok(None) };
+        let Some((diff_id, blob)) = packed else {
+            return Ok(None);
+        };
         if let Some(path) = lease.find(Kind::Blob, blob.digest.hex()) {
             return Ok(Some((diff_id, (blob, path))));
         }
@@ -123,14 +144,24 @@ async fn put_image(
     config: &[u8],
     layers: &[Blob],
 ) -> Result<Descriptor> {
-    let descriptors = layers.iter().map(|(descriptor, _)| descriptor.clone()).collect();
+    let descriptors = layers
+        .iter()
+        .map(|(descriptor, _)| descriptor.clone())
+        .collect();
     let mut manifest = Manifest::image(Descriptor::of(media_type::OCI_CONFIG, config), descriptors);
 
     // The tags of base images in the cluster do not expire as long as this image exists.
-    let bases = build.images.values().flat_map(|image| image.name.parse::<ImageName>());
-    let bases: Vec<String> = bases.map(|name| format!("{}:{}", name.repository, name.reference())).collect();
+    let bases = build
+        .images
+        .values()
+        .flat_map(|image| image.name.parse::<ImageName>());
+    let bases: Vec<String> = bases
+        .map(|name| format!("{}:{}", name.repository, name.reference()))
+        .collect();
     if !bases.is_empty() {
-        manifest.annotations.insert(BASES.to_owned(), bases.join(","));
+        manifest
+            .annotations
+            .insert(BASES.to_owned(), bases.join(","));
     }
     let manifest = manifest.to_bytes();
 
@@ -140,19 +171,31 @@ async fn put_image(
         imports.push(import(build, store, layer));
     }
     let documents = async {
-        tokio::try_join!(store.put(namespace, config), store.put(namespace, &manifest)).cannot(STORE)
+        tokio::try_join!(
+            store.put(namespace, config),
+            store.put(namespace, &manifest)
+        )
+        .cannot(STORE)
     };
     tokio::try_join!(imports.try_collect::<()>(), documents)?;
     Ok(Descriptor::of(media_type::OCI_MANIFEST, &manifest))
 }
 
 async fn import(build: &Build, store: &Arc<BlobStore>, (descriptor, path): &Blob) -> Result<()> {
-    let result = store.import(build.pod.namespace(), &descriptor.digest, path).await;
+    let result = store
+        .import(build.pod.namespace(), &descriptor.digest, path)
+        .await;
     if !matches!(result, Err(BlobError::WrongDigest { .. })) {
         return result.cannot(STORE);
     }
-    let item = build.lease.directory(Kind::Blob).join(descriptor.digest.hex());
-    build.lease.blocking(move |lease| std::fs::rename(item, lease.temporary()).cannot(WRITE)).await?;
+    let item = build
+        .lease
+        .directory(Kind::Blob)
+        .join(descriptor.digest.hex());
+    build
+        .lease
+        .blocking(move |lease| std::fs::rename(item, lease.temporary()).cannot(WRITE))
+        .await?;
     let digest = &descriptor.digest;
     Err(BuildError::new(format!(
         "layer {digest} was damaged in the build cache, and is removed; build again"

@@ -19,15 +19,22 @@ pub struct Cancellable<'a>(pub File, pub &'a Lease);
 
 impl Read for Cancellable<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.1.ended.is_cancelled() { Err(io::Error::other("cancelled")) } else { self.0.read(buffer) }
+        if self.1.ended.is_cancelled() {
+            Err(io::Error::other("cancelled"))
+        } else {
+            self.0.read(buffer)
+        }
     }
 }
 
 /// Pins a file or listing of a context, and returns whether it exists with the right content.
 pub fn has_content(lease: &Lease, digest: &Digest) -> bool {
-    let Some(path) = lease.find(Kind::Context, digest.hex()) else { return false };
+    let Some(path) = lease.find(Kind::Context, digest.hex()) else {
+        return false;
+    };
     let mut hash = Sha256::new();
-    let read = File::open(&path).and_then(|file| io::copy(&mut Cancellable(file, lease), &mut hash));
+    let read =
+        File::open(&path).and_then(|file| io::copy(&mut Cancellable(file, lease), &mut hash));
     let is_intact = read.is_ok() && Digest::from_hash(hash.finalize().into()) == *digest;
     if !is_intact && !lease.ended.is_cancelled() {
         tracing::warn!(path = %path.display(), "a file in the build cache is damaged, and is fetched again");
@@ -37,11 +44,15 @@ pub fn has_content(lease: &Lease, digest: &Digest) -> bool {
 
 /// Pins a layer, and returns its directory if it is as it was inserted. A build checks an intact layer once.
 pub fn find_layer(lease: &Lease, name: &str) -> Result<Option<PathBuf>> {
-    let Some(path) = lease.find(Kind::Layer, name) else { return Ok(None) };
+    let Some(path) = lease.find(Kind::Layer, name) else {
+        return Ok(None);
+    };
     if lease.intact_layers.lock().contains(name) {
         return Ok(Some(path));
     }
-    let Ok(expected) = fs::read(path.with_file_name(FINGERPRINT)) else { return Ok(None) };
+    let Ok(expected) = fs::read(path.with_file_name(FINGERPRINT)) else {
+        return Ok(None);
+    };
     match layers::fingerprint(&path, &lease.budget) {
         Ok(actual) if actual.as_str().as_bytes() == expected => {
             lease.intact_layers.lock().insert(name.to_owned());
@@ -61,7 +72,8 @@ pub fn insert_layer(lease: &Lease, name: &str, content: &Path) -> Result<PathBuf
     let layers = lease.directory(Kind::Layer);
     // Another build may have mounted the damaged layer, so it is left to the eviction.
     let unused_name = format!("{:032x}", rand::random::<u128>());
-    atomic_file::ignore_not_found(fs::rename(layers.join(name), layers.join(unused_name))).cannot(WRITE)?;
+    atomic_file::ignore_not_found(fs::rename(layers.join(name), layers.join(unused_name)))
+        .cannot(WRITE)?;
     let path = lease.insert(Kind::Layer, name, content)?;
     fs::write(path.with_file_name(FINGERPRINT), fingerprint.as_str()).cannot(WRITE)?;
     lease.intact_layers.lock().insert(name.to_owned());
@@ -84,7 +96,10 @@ mod tests {
         for _ in 0..2 {
             let lease = Lease::new(&cache, "team", "1");
             let content = lease.temporary();
-            lease.prepare().and_then(|()| fs::create_dir(&content)).unwrap();
+            lease
+                .prepare()
+                .and_then(|()| fs::create_dir(&content))
+                .unwrap();
             fs::write(content.join("file"), "text").unwrap();
             insert_layer(&lease, "base", &content).unwrap();
             fs::remove_file(find().unwrap().join("file")).unwrap();

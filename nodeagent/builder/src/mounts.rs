@@ -38,30 +38,58 @@ pub async fn prepare(build: &Build, run: &Run, report: &StepReport) -> Result<Mo
     for (index, Mount { target, kind }) in run.mounts.iter().enumerate() {
         let copy = scratch.join(index.to_string()).join(CONTENT);
         let source = match kind {
-            MountKind::Bind { from, path, read_only } => {
-                bind(build, from, path, *read_only, copy, report).await?
-            }
+            MountKind::Bind {
+                from,
+                path,
+                read_only,
+            } => bind(build, from, path, *read_only, copy, report).await?,
             MountKind::Cache(cache) => {
-                let name = directories.get(cache.id.as_str()).cloned().unwrap_or_default();
+                let name = directories
+                    .get(cache.id.as_str())
+                    .cloned()
+                    .unwrap_or_default();
                 let path = cache_directory(build, cache, name, copy, report).await?;
-                StepMountSource::Path { path, read_only: cache.read_only }
+                StepMountSource::Path {
+                    path,
+                    read_only: cache.read_only,
+                }
             }
             MountKind::Secret { id, uid, gid, mode } => {
-                let Some(data) = build.secrets.get(id).cloned() else { continue };
-                StepMountSource::Secret { data, uid: *uid, gid: *gid, mode: *mode }
+                let Some(data) = build.secrets.get(id).cloned() else {
+                    continue;
+                };
+                StepMountSource::Secret {
+                    data,
+                    uid: *uid,
+                    gid: *gid,
+                    mode: *mode,
+                }
             }
             MountKind::Tmpfs { size } => StepMountSource::Tmpfs { size: *size },
             MountKind::Script { name, content } => {
                 let name = name.clone();
                 let content = content.clone();
-                let write =
-                    move |_: &Lease| write_script(&copy, &name, &content).cannot(WRITE).map(|()| copy);
-                StepMountSource::Path { path: build.lease.blocking(write).await?, read_only: true }
+                let write = move |_: &Lease| {
+                    write_script(&copy, &name, &content)
+                        .cannot(WRITE)
+                        .map(|()| copy)
+                };
+                StepMountSource::Path {
+                    path: build.lease.blocking(write).await?,
+                    read_only: true,
+                }
             }
         };
-        mounts.push(StepMount { source, target: target.into() });
+        mounts.push(StepMount {
+            source,
+            target: target.into(),
+        });
     }
-    Ok(Mounts { mounts, scratch, _claim: claim })
+    Ok(Mounts {
+        mounts,
+        scratch,
+        _claim: claim,
+    })
 }
 
 fn write_script(dir: &Path, name: &str, content: &str) -> io::Result<()> {
@@ -81,16 +109,33 @@ async fn claim_caches<'a>(
     let mut wants: BTreeMap<&str, Want> = BTreeMap::new();
     for mount in &run.mounts {
         if let MountKind::Cache(cache) = &mount.kind {
-            let count = if cache.sharing == Sharing::Private { MAX_PRIVATE_DIRECTORIES } else { 1 };
-            let want = build.lease.want(&format!("mount/{}", key_of(&[&cache.id]).hex()), count);
-            let want = wants.entry(&cache.id).or_insert(Want { exclusive: false, ..want });
+            let count = if cache.sharing == Sharing::Private {
+                MAX_PRIVATE_DIRECTORIES
+            } else {
+                1
+            };
+            let want = build
+                .lease
+                .want(&format!("mount/{}", key_of(&[&cache.id]).hex()), count);
+            let want = wants.entry(&cache.id).or_insert(Want {
+                exclusive: false,
+                ..want
+            });
             want.exclusive |= cache.sharing != Sharing::Shared;
         }
     }
     let (ids, wants): (Vec<&str>, Vec<Want>) = wants.into_iter().unzip();
     let announce = report.note("waiting for a cache mount that another step uses");
-    let claim = build.lease.cache.claims.claim_or_announce(&wants, announce).await;
-    let names = claim.names.iter().map(|name| name.rsplit('/').next().unwrap_or(name).to_owned());
+    let claim = build
+        .lease
+        .cache
+        .claims
+        .claim_or_announce(&wants, announce)
+        .await;
+    let names = claim
+        .names
+        .iter()
+        .map(|name| name.rsplit('/').next().unwrap_or(name).to_owned());
     let directories = ids.into_iter().zip(names).collect();
     (claim, directories)
 }
@@ -107,7 +152,9 @@ async fn cache_directory(
     let find = move |lease: &Lease| {
         let path = lease.find(Kind::Mount, &item);
         // The command changes the size. The file is missing if that was not measured since the last use.
-        let _ = path.as_ref().map(|path| fs::remove_file(path.with_file_name(SIZE)));
+        let _ = path
+            .as_ref()
+            .map(|path| fs::remove_file(path.with_file_name(SIZE)));
         Ok(path)
     };
     if let Some(path) = build.lease.blocking(find).await? {
@@ -121,7 +168,9 @@ async fn cache_directory(
     let keeps_attributes = cache.seed.is_some() && (uid, gid, mode) == (0, 0, 0o755);
     let create = move |lease: &Lease| {
         if copy.is_file() {
-            return Err(BuildError::new("the source of a cache mount must be a directory"));
+            return Err(BuildError::new(
+                "the source of a cache mount must be a directory",
+            ));
         }
         if !keeps_attributes {
             fs::create_dir_all(&copy).cannot(WRITE)?;
@@ -144,13 +193,19 @@ async fn bind(
     let layers = build.layers(&build.snapshot(from).await?).await?;
     if layers.is_empty() || !read_only {
         extract(build, from, path, copy.clone(), report).await?;
-        return Ok(StepMountSource::Path { path: copy, read_only });
+        return Ok(StepMountSource::Path {
+            path: copy,
+            read_only,
+        });
     }
     let path = path.to_owned();
     let resolve = move |_: &Lease| {
         let stack = layers::LayerStack::open(&layers)?;
         let sub_path = layers::resolve(&stack, Path::new(&path))?;
-        match layers::Tree::metadata(&stack, &sub_path).cannot(format!("read {path}"))?.map(|it| it.kind) {
+        match layers::Tree::metadata(&stack, &sub_path)
+            .cannot(format!("read {path}"))?
+            .map(|it| it.kind)
+        {
             Some(layers::Kind::File | layers::Kind::Directory) => {
                 Ok(StepMountSource::Layers { layers, sub_path })
             }
@@ -162,7 +217,9 @@ async fn bind(
 }
 
 fn not_mountable(path: &str) -> BuildError {
-    BuildError::new(format!("cannot mount {path}: it is neither a regular file nor a directory"))
+    BuildError::new(format!(
+        "cannot mount {path}: it is neither a regular file nor a directory"
+    ))
 }
 
 /// Copies a regular file or a directory to `target`.
@@ -173,13 +230,19 @@ async fn extract(
     target: PathBuf,
     report: &StepReport,
 ) -> Result<()> {
-    let (files, selection) = build.select(from, layers::Source::literal(path), report).await?;
+    let (files, selection) = build
+        .select(from, layers::Source::literal(path), report)
+        .await?;
     let path = path.to_owned();
     let extract = move |lease: &Lease| {
         fs::create_dir_all(target.parent().unwrap_or(&target)).cannot(WRITE)?;
         files.read(|tree| Ok(layers::extract(tree, &selection, &target, &lease.budget)?))?;
         let kind = fs::symlink_metadata(&target).cannot(WRITE)?.file_type();
-        if kind.is_file() || kind.is_dir() { Ok(()) } else { Err(not_mountable(&path)) }
+        if kind.is_file() || kind.is_dir() {
+            Ok(())
+        } else {
+            Err(not_mountable(&path))
+        }
     };
     build.lease.blocking(extract).await
 }

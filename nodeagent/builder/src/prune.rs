@@ -26,23 +26,34 @@ impl Builder {
         let mut freed = eviction::prune(&self.cache, namespace, min_age, is_dry_run)?;
 
         let is_unused = |image: &ImageRecord| {
-            let age = Timestamp::now().as_second().abs_diff(image.last_used.unwrap_or(0));
-            image.owner.as_ref().is_some_and(|owner| owner.namespace == namespace)
+            let age = Timestamp::now()
+                .as_second()
+                .abs_diff(image.last_used.unwrap_or(0));
+            image
+                .owner
+                .as_ref()
+                .is_some_and(|owner| owner.namespace == namespace)
                 && age >= min_age.max(MIN_IMAGE_AGE).as_secs()
                 && !is_used(&image.id)
         };
-        let (unused, kept): (Vec<_>, Vec<_>) = self.images.list().into_iter().partition(|it| is_unused(it));
+        let (unused, kept): (Vec<_>, Vec<_>) =
+            self.images.list().into_iter().partition(|it| is_unused(it));
 
         // Images share layers. Each counts once, unless an image that stays has it.
         let mut seen: BTreeSet<&String> = kept.iter().flat_map(|image| &image.layers).collect();
         for image in &unused {
             for layer in image.layers.iter().filter(|layer| seen.insert(*layer)) {
-                let bytes = layers::disk_usage(&self.images.layers_dir().join(layer), &Budget::default());
+                let bytes =
+                    layers::disk_usage(&self.images.layers_dir().join(layer), &Budget::default());
                 // Error ignored: a layer that cannot be measured is removed, but does not count.
                 freed = freed.saturating_add(bytes.unwrap_or(0));
             }
             // A pod may have started while the layers were measured.
-            if !is_dry_run && self.images.find(&image.id).is_ok_and(|it| it.is_some_and(|it| is_unused(&it)))
+            if !is_dry_run
+                && self
+                    .images
+                    .find(&image.id)
+                    .is_ok_and(|it| it.is_some_and(|it| is_unused(&it)))
             {
                 self.images.remove(&image.id).map_err(io::Error::other)?;
             }

@@ -21,8 +21,12 @@ pub struct Resolver {
 
 impl Resolver {
     async fn lookup(&self, host: &str) -> io::Result<Vec<IpAddr>> {
-        let name = Name::from_ascii(format!("{}.", host.trim_end_matches('.'))).map_err(io::Error::other)?;
-        let (v4, v6) = tokio::join!(self.query(&name, RecordType::A), self.query(&name, RecordType::AAAA));
+        let name = Name::from_ascii(format!("{}.", host.trim_end_matches('.')))
+            .map_err(io::Error::other)?;
+        let (v4, v6) = tokio::join!(
+            self.query(&name, RecordType::A),
+            self.query(&name, RecordType::AAAA)
+        );
         let addresses: Vec<IpAddr> = v4.iter().chain(&v6).flatten().copied().collect();
         if addresses.is_empty() {
             v4.and(v6)?;
@@ -36,12 +40,21 @@ impl Resolver {
         request.metadata.recursion_desired = true;
         request.queries.push(Query::query(name.clone(), kind));
         let mut problem = "the pod has no name server".to_owned();
-        for server in self.servers.iter().cycle().take(ATTEMPTS * self.servers.len()) {
+        for server in self
+            .servers
+            .iter()
+            .cycle()
+            .take(ATTEMPTS * self.servers.len())
+        {
             let response = tokio::time::timeout(TIMEOUT, exchange(*server, &request)).await;
             problem = match response.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(response) => match response.metadata.response_code {
                     ResponseCode::NoError | ResponseCode::NXDomain => {
-                        return Ok(response.answers.iter().filter_map(|it| it.data.ip_addr()).collect());
+                        return Ok(response
+                            .answers
+                            .iter()
+                            .filter_map(|it| it.data.ip_addr())
+                            .collect());
                     }
                     code => format!("name server {server} answers: {code}"),
                 },
@@ -65,8 +78,11 @@ impl Resolve for Resolver {
 /// Sends a query over UDP, and again over TCP if the response is truncated.
 async fn exchange(server: SocketAddr, request: &Message) -> io::Result<Message> {
     let bytes = request.to_vec().map_err(io::Error::other)?;
-    let any =
-        if server.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any = if server.is_ipv4() {
+        IpAddr::from(Ipv4Addr::UNSPECIFIED)
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(&bytes).await?;
@@ -81,7 +97,9 @@ async fn exchange(server: SocketAddr, request: &Message) -> io::Result<Message> 
     }
     let mut stream = TcpStream::connect(server).await?;
     let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes()[..], &bytes].concat()).await?;
+    stream
+        .write_all(&[&length.to_be_bytes()[..], &bytes].concat())
+        .await?;
     buffer.resize(stream.read_u16().await?.into(), 0);
     stream.read_exact(&mut buffer).await?;
     Message::from_vec(&buffer).map_err(io::Error::other)

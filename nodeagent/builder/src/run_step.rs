@@ -21,15 +21,27 @@ use crate::mounts;
 const QUEUED_OUTPUT: usize = 16;
 /// Parts of the messages with which programs and the runtime fail at the limits of a user namespace. Linux answers
 /// `EINVAL` for an ID that it does not have.
-const USER_NAMESPACE_ERRORS: [&str; 4] =
-    ["Invalid argument", "invalid argument", "mknod", "only the users and groups"];
+const USER_NAMESPACE_ERRORS: [&str; 4] = [
+    "Invalid argument",
+    "invalid argument",
+    "mknod",
+    "only the users and groups",
+];
 
 /// Returns the digests of what the command reads through bind mounts, and one more if it has no user namespace.
 pub async fn inputs(build: &Build, run: &Run) -> Result<Vec<Digest>> {
     // In a user namespace, a command can succeed with other owners than it was to set.
-    let mut digests = Vec::from_iter(build.pod.id_mapping().is_none().then(|| key_of(&["host users"])));
+    let mut digests = Vec::from_iter(
+        build
+            .pod
+            .id_mapping()
+            .is_none()
+            .then(|| key_of(&["host users"])),
+    );
     for mount in &run.mounts {
-        let MountKind::Bind { from, path, .. } = &mount.kind else { continue };
+        let MountKind::Bind { from, path, .. } = &mount.kind else {
+            continue;
+        };
         // Reading a whole image takes long, and hardly ever finds that another one has the same files.
         digests.push(if path == "/" && from.context_name().is_none() {
             build.snapshot(from).await?.key
@@ -41,11 +53,20 @@ pub async fn inputs(build: &Build, run: &Run) -> Result<Vec<Digest>> {
 }
 
 /// Runs the command, and returns a temporary layer with its changes.
-pub async fn run(build: &Build, run: &Run, parent: &Snapshot, report: &StepReport) -> Result<PathBuf> {
+pub async fn run(
+    build: &Build,
+    run: &Run,
+    parent: &Snapshot,
+    report: &StepReport,
+) -> Result<PathBuf> {
     let layers = build.layers(parent).await?;
     ContentStore::check_layer_count(layers.len()).map_err(BuildError::new)?;
     let mut mounts = mounts::prepare(build, run, report).await?;
-    let targets: Vec<PathBuf> = mounts.mounts.iter().map(|mount| mount.target.clone()).collect();
+    let targets: Vec<PathBuf> = mounts
+        .mounts
+        .iter()
+        .map(|mount| mount.target.clone())
+        .collect();
     let changes = build.lease.temporary();
     let config = StepConfig {
         layers: layers.clone(),
@@ -86,11 +107,15 @@ async fn execute(build: &Build, run: &Run, config: StepConfig, report: &StepRepo
     });
     let (exit, ()) = tokio::join!(command, report.forward(output));
 
-    let Err(mut error) = exit.cannot("run the command").and_then(|exit| check_exit(build, exit, run)) else {
+    let Err(mut error) = exit
+        .cannot("run the command")
+        .and_then(|exit| check_exit(build, exit, run))
+    else {
         return Ok(());
     };
     if build.pod.id_mapping().is_some() {
-        let is_reported = has_namespace_error || is_user_namespace_error(error.0.message.as_bytes());
+        let is_reported =
+            has_namespace_error || is_user_namespace_error(error.0.message.as_bytes());
         let advice = user_namespace_advice(build, layers, is_reported).await;
         error.0.message.extend(advice);
     }
@@ -98,13 +123,22 @@ async fn execute(build: &Build, run: &Run, config: StepConfig, report: &StepRepo
 }
 
 fn is_user_namespace_error(text: &[u8]) -> bool {
-    USER_NAMESPACE_ERRORS.iter().any(|part| memmem::find(text, part.as_bytes()).is_some())
+    USER_NAMESPACE_ERRORS
+        .iter()
+        .any(|part| memmem::find(text, part.as_bytes()).is_some())
 }
 
 /// Returns an addition to the error of a command, if its messages or its files suggest that the user namespace is the cause.
-async fn user_namespace_advice(build: &Build, layers: Vec<PathBuf>, is_reported: bool) -> Option<String> {
+async fn user_namespace_advice(
+    build: &Build,
+    layers: Vec<PathBuf>,
+    is_reported: bool,
+) -> Option<String> {
     let find = move |lease: &Lease| {
-        let mut results = layers.iter().rev().map(|layer| layers::find_unmapped_owner(layer, &lease.budget));
+        let mut results = layers
+            .iter()
+            .rev()
+            .map(|layer| layers::find_unmapped_owner(layer, &lease.budget));
         Ok(results.find_map(|result| result.transpose()).transpose()?)
     };
     // Error ignored: it must not replace that of the command.
@@ -125,10 +159,17 @@ async fn user_namespace_advice(build: &Build, layers: Vec<PathBuf>, is_reported:
 fn environment(build: &Build, run: &Run) -> Result<Vec<(String, String)>> {
     let mut env = [run.env.as_slice(), run.proxy_env.as_slice()].concat();
     for variable in &run.secret_env {
-        let Some(value) = build.secrets.get(&variable.id) else { continue };
-        let Some(value) = std::str::from_utf8(value).ok().filter(|value| !value.contains('\0')) else {
+        let Some(value) = build.secrets.get(&variable.id) else {
+            continue;
+        };
+        let Some(value) = std::str::from_utf8(value)
+            .ok()
+            .filter(|value| !value.contains('\0'))
+        else {
             let id = &variable.id;
-            return Err(BuildError::new(format!("secret {id:?} is not text; mount it as a file instead")));
+            return Err(BuildError::new(format!(
+                "secret {id:?} is not text; mount it as a file instead"
+            )));
         };
         env.retain(|(name, _)| *name != variable.name);
         env.push((variable.name.clone(), value.to_owned()));

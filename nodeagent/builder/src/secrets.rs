@@ -42,7 +42,9 @@ pub struct Masker<'a> {
 
 /// Fails if a layer of the image has a secret that is not `allowed` there.
 pub fn check_allowed(found: &FoundSecrets, allowed: &BTreeSet<String>) -> Result<()> {
-    let Some((id, path)) = found.iter().find(|(id, _)| !allowed.contains(*id)) else { return Ok(()) };
+    let Some((id, path)) = found.iter().find(|(id, _)| !allowed.contains(*id)) else {
+        return Ok(());
+    };
     Err(BuildError::new(format!(
         "the image would have the value of secret {id:?} in /{path}; remove it in the same step, or keep it in a \
          stage that is not part of the image. If everyone who can pull the image may know it, use `orlop build \
@@ -52,7 +54,9 @@ pub fn check_allowed(found: &FoundSecrets, allowed: &BTreeSet<String>) -> Result
 
 /// Returns whether a step can read a secret from its mounts.
 fn is_mounted(step: &Step, id: &str) -> bool {
-    let Action::Run(run) = &step.action else { return false };
+    let Action::Run(run) = &step.action else {
+        return false;
+    };
     let has_secret = |mount: &Mount| match &mount.kind {
         MountKind::Secret { id: mounted, .. } => mounted == id,
         // An earlier command can have left it there.
@@ -67,12 +71,24 @@ fn is_mounted(step: &Step, id: &str) -> bool {
 impl Secrets {
     pub fn new(secrets: BTreeMap<String, Secret>) -> Result<Self> {
         if secrets.len() > MAX_SECRETS {
-            return Err(BuildError::new(format!("a build can have at most {MAX_SECRETS} secrets")));
+            return Err(BuildError::new(format!(
+                "a build can have at most {MAX_SECRETS} secrets"
+            )));
         }
-        if let Some((id, _)) = secrets.iter().find(|(_, value)| value.0.len() > MAX_SECRET_BYTES) {
-            return Err(BuildError::new(format!("secret {id:?} exceeds the limit of 500 KiB")));
+        if let Some((id, _)) = secrets
+            .iter()
+            .find(|(_, value)| value.0.len() > MAX_SECRET_BYTES)
+        {
+            return Err(BuildError::new(format!(
+                "secret {id:?} exceeds the limit of 500 KiB"
+            )));
         }
-        Ok(Self { values: secrets.into_iter().map(|(id, value)| (id, value.0.into())).collect() })
+        Ok(Self {
+            values: secrets
+                .into_iter()
+                .map(|(id, value)| (id, value.0.into()))
+                .collect(),
+        })
     }
 
     pub fn get(&self, id: &str) -> Option<&Bytes> {
@@ -89,23 +105,36 @@ impl Secrets {
     /// Returns the cache key for a result that has one of these secrets. Only a build with the same values finds it: any
     /// other could copy a secret that it was not given, or that it would not recognize in its image.
     pub fn cache_key(&self, key: &Digest) -> Digest {
-        let digests = self.values.iter().map(|(id, value)| format!("{id:?}={}", Digest::of(value)));
+        let digests = self
+            .values
+            .iter()
+            .map(|(id, value)| format!("{id:?}={}", Digest::of(value)));
         key_of(&[key.as_str(), &digests.collect::<String>()])
     }
 
     /// Returns the ids and values. Shells drop the newline at the end of a file, so surrounding space is left out.
     fn trimmed(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        let all = self.values.iter().map(|(id, value)| (id.as_str(), value.trim_ascii()));
+        let all = self
+            .values
+            .iter()
+            .map(|(id, value)| (id.as_str(), value.trim_ascii()));
         all.filter(|(_, value)| !value.is_empty())
     }
 
     /// Returns the ids of the secrets that layers are not searched for.
     pub fn too_short(&self) -> Vec<&str> {
-        self.trimmed().filter(|(_, value)| value.len() < MIN_SEARCHED_BYTES).map(|(id, _)| id).collect()
+        self.trimmed()
+            .filter(|(_, value)| value.len() < MIN_SEARCHED_BYTES)
+            .map(|(id, _)| id)
+            .collect()
     }
 
     pub fn masker(&self) -> Masker<'_> {
-        Masker { secrets: self, held: Vec::new(), masked: 0 }
+        Masker {
+            secrets: self,
+            held: Vec::new(),
+            masked: 0,
+        }
     }
 
     pub fn mask(&self, text: &str) -> String {
@@ -115,15 +144,24 @@ impl Secrets {
     /// Searches the names, attributes and files of an unpacked layer.
     pub fn find_in(&self, layer: &Path, budget: &Budget) -> Result<FoundSecrets> {
         let mut found = FoundSecrets::new();
-        let searched: Vec<_> =
-            self.trimmed().filter(|(_, value)| value.len() >= MIN_SEARCHED_BYTES).collect();
-        let Some(overlap) = searched.iter().map(|(_, value)| value.len() - 1).max() else { return Ok(found) };
+        let searched: Vec<_> = self
+            .trimmed()
+            .filter(|(_, value)| value.len() >= MIN_SEARCHED_BYTES)
+            .collect();
+        let Some(overlap) = searched.iter().map(|(_, value)| value.len() - 1).max() else {
+            return Ok(found);
+        };
         let mut check = |path: &Path, bytes: &[u8]| -> Result<()> {
             if budget.cancelled.load(Ordering::Relaxed) {
                 return Err(LayerError::Cancelled.into());
             }
-            for (id, _) in searched.iter().filter(|(_, value)| memmem::find(bytes, value).is_some()) {
-                found.entry((*id).to_owned()).or_insert_with(|| path.display().to_string());
+            for (id, _) in searched
+                .iter()
+                .filter(|(_, value)| memmem::find(bytes, value).is_some())
+            {
+                found
+                    .entry((*id).to_owned())
+                    .or_insert_with(|| path.display().to_string());
             }
             Ok(())
         };
@@ -135,24 +173,40 @@ impl Secrets {
         let mut bytes = 0u64;
         while let Some(path) = pending.pop() {
             check(&path, path.as_os_str().as_bytes())?;
-            let Some(metadata) = tree.metadata(&path).cannot(what)? else { continue };
+            let Some(metadata) = tree.metadata(&path).cannot(what)? else {
+                continue;
+            };
             for (name, value) in &metadata.xattrs {
                 check(&path, name.as_bytes())?;
                 check(&path, value)?;
             }
             bytes = bytes.saturating_add(metadata.size);
             if bytes > budget.max_bytes {
-                return Err(LayerError::Limit { limit: budget.max_bytes, unit: "bytes" }.into());
+                return Err(LayerError::Limit {
+                    limit: budget.max_bytes,
+                    unit: "bytes",
+                }
+                .into());
             }
             match &metadata.kind {
                 Kind::Directory => {
-                    pending.extend(tree.read_dir(&path).cannot(what)?.iter().map(|name| path.join(name)));
+                    pending.extend(
+                        tree.read_dir(&path)
+                            .cannot(what)?
+                            .iter()
+                            .map(|name| path.join(name)),
+                    );
                 }
                 Kind::Symlink(target) => check(&path, target.as_os_str().as_bytes())?,
                 Kind::File => {
                     let mut file = tree.open(&path).cannot(what)?;
                     buffer.clear();
-                    while (&mut file).take(READ_BYTES).read_to_end(&mut buffer).cannot(what)? > 0 {
+                    while (&mut file)
+                        .take(READ_BYTES)
+                        .read_to_end(&mut buffer)
+                        .cannot(what)?
+                        > 0
+                    {
                         check(&path, &buffer)?;
                         buffer.drain(..buffer.len().saturating_sub(overlap));
                     }
@@ -173,7 +227,9 @@ fn possible_beginning(bytes: &[u8], value: &[u8]) -> usize {
     let tail = &bytes[bytes.len().saturating_sub(value.len() - 1)..];
     let begins = |start: &usize| tail[*start..].iter().zip(head).all(|(a, b)| a == b);
     let partial = || (tail.len().saturating_sub(head.len())..tail.len()).find(begins);
-    memmem::find(tail, head).or_else(partial).map_or(0, |start| tail.len() - start)
+    memmem::find(tail, head)
+        .or_else(partial)
+        .map_or(0, |start| tail.len() - start)
 }
 
 impl Masker<'_> {
@@ -181,7 +237,9 @@ impl Masker<'_> {
     pub fn push(&mut self, chunk: &[u8], is_last: bool) -> Vec<u8> {
         self.held.extend_from_slice(chunk);
         let values = || self.secrets.trimmed().map(|(_, value)| value);
-        let undecided = values().filter(|_| !is_last).map(|value| possible_beginning(&self.held, value));
+        let undecided = values()
+            .filter(|_| !is_last)
+            .map(|value| possible_beginning(&self.held, value));
         let end = self.held.len() - undecided.max().unwrap_or(0);
         // The length of the longest value at each position. A list of all matches would grow with each secret.
         let mut lengths = vec![0; end];
@@ -193,7 +251,11 @@ impl Masker<'_> {
         }
         let mut shown = Vec::new();
         let mut position = self.masked;
-        for (start, length) in lengths.into_iter().enumerate().filter(|(_, length)| *length > 0) {
+        for (start, length) in lengths
+            .into_iter()
+            .enumerate()
+            .filter(|(_, length)| *length > 0)
+        {
             if start >= position {
                 shown.extend_from_slice(&self.held[position..start]);
                 shown.extend_from_slice(MASK);
@@ -215,7 +277,12 @@ mod tests {
     fn output_that_is_held_back_is_not_searched_for_each_secret() {
         let long = [vec![b'a'; 32], vec![b'b'; 400 << 10]].concat();
         let values = (1..MAX_SECRETS).map(|_| b"a".to_vec()).chain([long]);
-        let secrets = Secrets::new(values.enumerate().map(|(id, it)| (id.to_string(), Secret(it))).collect());
+        let secrets = Secrets::new(
+            values
+                .enumerate()
+                .map(|(id, it)| (id.to_string(), Secret(it)))
+                .collect(),
+        );
         let secrets = secrets.unwrap();
         let mut masker = secrets.masker();
         assert!((0..400).all(|_| masker.push(&[b'a'; 1024], false).is_empty()));
@@ -224,13 +291,25 @@ mod tests {
     #[test]
     fn secrets_are_masked_wherever_chunks_end() {
         let values = [("a", "hunter2\n"), ("b", "er2-abab"), ("empty", "")];
-        let secrets = Secrets::new(values.map(|(id, it)| (id.to_owned(), Secret(it.into()))).into()).unwrap();
+        let secrets = Secrets::new(
+            values
+                .map(|(id, it)| (id.to_owned(), Secret(it.into())))
+                .into(),
+        )
+        .unwrap();
         let text = b"hunhunter2 and hunter2-abab, er2-abab hunt";
         for size in 1..=text.len() {
             let mut masker = secrets.masker();
-            let mut shown: Vec<u8> = text.chunks(size).flat_map(|chunk| masker.push(chunk, false)).collect();
+            let mut shown: Vec<u8> = text
+                .chunks(size)
+                .flat_map(|chunk| masker.push(chunk, false))
+                .collect();
             shown.extend(masker.push(b"", true));
-            assert_eq!(String::from_utf8(shown).unwrap(), "hun**** and ****, **** hunt", "{size}");
+            assert_eq!(
+                String::from_utf8(shown).unwrap(),
+                "hun**** and ****, **** hunt",
+                "{size}"
+            );
         }
     }
 }

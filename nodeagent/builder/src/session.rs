@@ -78,11 +78,15 @@ impl Builder {
             let cache = Arc::new(Cache::new(std::path::absolute(dir)?));
 
             let recovered = Arc::clone(&cache);
-            let has_cache = tokio::task::spawn_blocking(move || eviction::recover(&recovered)).await??;
+            let has_cache =
+                tokio::task::spawn_blocking(move || eviction::recover(&recovered)).await??;
 
             let build_ended = Arc::new(Notify::new());
-            let task =
-                tokio::spawn(eviction::maintain(Arc::clone(&cache), has_cache, Arc::clone(&build_ended)));
+            let task = tokio::spawn(eviction::maintain(
+                Arc::clone(&cache),
+                has_cache,
+                Arc::clone(&build_ended),
+            ));
 
             Ok(Arc::new(Builder {
                 cache,
@@ -96,7 +100,11 @@ impl Builder {
 
     /// Runs the build that the client requests over `io`, and returns when its temporary files are removed. The build is
     /// cancelled if the client closes the connection, or if the future is dropped.
-    pub fn serve(self: Arc<Self>, pod: Arc<dyn BuildPod>, io: DuplexStream) -> BoxFuture<'static, ()> {
+    pub fn serve(
+        self: Arc<Self>,
+        pod: Arc<dyn BuildPod>,
+        io: DuplexStream,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(self.run_session(pod, io))
     }
 
@@ -110,7 +118,8 @@ impl Builder {
             let lease = OnceLock::new();
             let connection = Box::pin(self.connection(pod, &lease, io));
             // A panic must not leave the items pinned.
-            let connection = futures::FutureExt::catch_unwind(std::panic::AssertUnwindSafe(connection));
+            let connection =
+                futures::FutureExt::catch_unwind(std::panic::AssertUnwindSafe(connection));
             cancelled.run_until_cancelled(connection).await;
 
             if let Some(lease) = lease.into_inner() {
@@ -163,21 +172,31 @@ impl Builder {
         sender: mpsc::Sender<Event>,
     ) -> Result<Descriptor> {
         let what = "read the request";
-        let Some(Request::Start(mut start)) =
-            timeout(START_TIMEOUT, reader.read()).await.cannot(what)?.cannot(what)?
+        let Some(Request::Start(mut start)) = timeout(START_TIMEOUT, reader.read())
+            .await
+            .cannot(what)?
+            .cannot(what)?
         else {
             return Err(BuildError::new("the client has not started a build"));
         };
 
-        let lease =
-            Arc::clone(lease.get_or_init(|| Lease::new(&self.cache, pod.namespace(), &start.namespace_uid)));
+        let lease = Arc::clone(
+            lease.get_or_init(|| Lease::new(&self.cache, pod.namespace(), &start.namespace_uid)),
+        );
         start.options.secret_ids = start.secrets.keys().cloned().collect();
         let log = Arc::new(BuildLog::new(Arc::clone(&pod), !start.secrets.is_empty()));
         let secrets = Arc::new(Secrets::new(std::mem::take(&mut start.secrets))?);
         let mut events = Events::new(sender, Arc::clone(&secrets));
         events.log = Some(Arc::clone(&log));
         let transfer = Arc::new(Transfer::new(Arc::clone(&lease), events.clone()));
-        let session = Session { builder: self, pod, lease, events, secrets, transfer };
+        let session = Session {
+            builder: self,
+            pod,
+            lease,
+            events,
+            secrets,
+            transfer,
+        };
 
         let result = tokio::select! {
             result = session.build(*start) => result,
@@ -190,20 +209,32 @@ impl Builder {
             let instruction = failure.instruction.as_deref().map(mask);
             let message: String = mask(&failure.message);
             log.write(&format!("ERROR: {message}"));
-            BuildError(Failure { message, instruction, ..failure })
+            BuildError(Failure {
+                message,
+                instruction,
+                ..failure
+            })
         })
     }
 }
 
 /// Passes on the client's data until the connection ends, which is an error.
-async fn read_requests(reader: &mut FrameReader<impl AsyncRead + Unpin>, transfer: &Transfer) -> Result<()> {
+async fn read_requests(
+    reader: &mut FrameReader<impl AsyncRead + Unpin>,
+    transfer: &Transfer,
+) -> Result<()> {
     loop {
-        let request = reader.read().await.and_then(|request| request.map(Request::decompressed).transpose());
+        let request = reader
+            .read()
+            .await
+            .and_then(|request| request.map(Request::decompressed).transpose());
         match request.cannot("read from the client")? {
             Some(Request::Data(chunk)) => transfer.deliver(chunk).await?,
             // No frame is compressed any more.
             Some(Request::KeepAlive | Request::Compressed(_)) => {}
-            Some(Request::Start(_)) => return Err(BuildError::new("the client has started the build twice")),
+            Some(Request::Start(_)) => {
+                return Err(BuildError::new("the client has started the build twice"));
+            }
             None => return Err(BuildError::new("the client has cancelled the build")),
         }
     }
@@ -216,21 +247,32 @@ impl Session<'_> {
         let platform = Platform::host();
         if start.options.platform != platform {
             let wanted = &start.options.platform;
-            return Err(BuildError::new(format!("cannot build for {wanted} on a node with {platform}")));
+            return Err(BuildError::new(format!(
+                "cannot build for {wanted} on a node with {platform}"
+            )));
         }
         if !oci::name::is_namespace(self.pod.namespace()) {
-            return Err(BuildError::new(format!("invalid namespace {:?}", self.pod.namespace())));
+            return Err(BuildError::new(format!(
+                "invalid namespace {:?}",
+                self.pod.namespace()
+            )));
         }
 
         let _turn = self.wait_for_turn().await;
-        self.lease.blocking(|lease| lease.prepare().cannot(WRITE)).await?;
+        self.lease
+            .blocking(|lease| lease.prepare().cannot(WRITE))
+            .await?;
         eviction::require_room(&self.lease.cache, START_TIMEOUT).await?;
 
         let secrets_allowed_in_image = start.options.secrets_allowed_in_image.clone();
         let directories_root = start.options.directories.clone();
-        let (plan, images) = self.plan(start.dockerfile, start.options, start.pull).await?;
+        let (plan, images) = self
+            .plan(start.dockerfile, start.options, start.pull)
+            .await?;
         for warning in &plan.warnings {
-            self.events.send(Event::Warning(self.secrets.mask(&warning.to_string()))).await;
+            self.events
+                .send(Event::Warning(self.secrets.mask(&warning.to_string())))
+                .await;
         }
         for id in self.secrets.too_short() {
             let warning = format!(
@@ -261,9 +303,16 @@ impl Session<'_> {
     }
 
     async fn wait_for_turn(&self) -> Claim {
-        let wants = [Want::one_of("build", MAX_BUILDS), self.lease.want("build", MAX_BUILDS_OF_NAMESPACE)];
+        let wants = [
+            Want::one_of("build", MAX_BUILDS),
+            self.lease.want("build", MAX_BUILDS_OF_NAMESPACE),
+        ];
         let status = Event::Status("waiting for other builds on the node to end".to_owned());
-        self.lease.cache.claims.claim_or_announce(&wants, self.events.send(status)).await
+        self.lease
+            .cache
+            .claims
+            .claim_or_announce(&wants, self.events.send(status))
+            .await
     }
 
     /// Plans the build, and resolves the images that it needs.
@@ -275,14 +324,21 @@ impl Session<'_> {
     ) -> Result<(Plan, BTreeMap<String, BaseImage>)> {
         let store = Arc::clone(&self.builder.images);
         let pod = Arc::clone(&self.pod);
-        let registries = Arc::new(Registries::new(store, pod, Arc::clone(&self.lease), self.events.clone()));
+        let registries = Arc::new(Registries::new(
+            store,
+            pod,
+            Arc::clone(&self.lease),
+            self.events.clone(),
+        ));
         let request = Arc::new((dockerfile, options));
 
         // Planning is repeated until it has the configurations of all images that it names.
         let mut images: BTreeMap<String, BaseImage> = BTreeMap::new();
         let plan = loop {
-            let configs =
-                images.iter().map(|(name, image)| (name.clone(), image.config().to_vec())).collect();
+            let configs = images
+                .iter()
+                .map(|(name, image)| (name.clone(), image.config().to_vec()))
+                .collect();
             let request = Arc::clone(&request);
             let plan = move |_: &Lease| Ok(builder_core::plan(&request.0, &request.1, &configs)?);
             let needed = match self.lease.blocking(plan).await? {

@@ -57,7 +57,13 @@ fn unrequested() -> BuildError {
 impl Transfer {
     pub fn new(lease: Arc<Lease>, events: Events) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
-        Self { lease, events, sender, receiver: Mutex::new(receiver), outstanding: AtomicUsize::new(0) }
+        Self {
+            lease,
+            events,
+            sender,
+            receiver: Mutex::new(receiver),
+            outstanding: AtomicUsize::new(0),
+        }
     }
 
     /// Takes a chunk from the client.
@@ -66,7 +72,8 @@ impl Transfer {
         if self.outstanding.load(Ordering::Relaxed) == 0 {
             return Err(unrequested());
         }
-        self.outstanding.fetch_sub(chunk.last.into(), Ordering::Relaxed);
+        self.outstanding
+            .fetch_sub(chunk.last.into(), Ordering::Relaxed);
         self.sender.send(chunk).await.map_err(|_| unrequested())
     }
 
@@ -84,7 +91,9 @@ impl Transfer {
         };
         let missing = self.lease.blocking(find).await?;
         let digests: Vec<Digest> = missing.keys().cloned().collect();
-        let total = missing.values().fold(0u64, |sum, size| sum.saturating_add(*size));
+        let total = missing
+            .values()
+            .fold(0u64, |sum, size| sum.saturating_add(*size));
         self.outstanding.store(digests.len(), Ordering::Relaxed);
         let request = async {
             for part in digests.chunks(MAX_NEEDED_DIGESTS) {
@@ -93,12 +102,22 @@ impl Transfer {
             Ok(())
         };
         let receive = async {
-            let mut download = Download { missing, current: None, bytes: 0, max_bytes };
+            let mut download = Download {
+                missing,
+                current: None,
+                bytes: 0,
+                max_bytes,
+            };
             while !download.missing.is_empty() || download.current.is_some() {
                 let mut chunks = Vec::new();
                 let next = receiver.recv_many(&mut chunks, QUEUED_CHUNKS);
-                tokio::time::timeout(STALL_TIMEOUT, next).await.cannot("get the context from the client")?;
-                download = self.lease.blocking(move |lease| download.write_all(lease, chunks)).await?;
+                tokio::time::timeout(STALL_TIMEOUT, next)
+                    .await
+                    .cannot("get the context from the client")?;
+                download = self
+                    .lease
+                    .blocking(move |lease| download.write_all(lease, chunks))
+                    .await?;
                 if let Some(report) = report {
                     report.progress(download.bytes, Some(total));
                 }
@@ -116,15 +135,20 @@ impl Download {
         image_store::disk_space::check(&disk, bytes).cannot("store the context")?;
         self.bytes += bytes;
         if self.bytes > self.max_bytes {
-            return Err(BuildError::new("the context is too large; exclude files with .dockerignore"));
+            return Err(BuildError::new(
+                "the context is too large; exclude files with .dockerignore",
+            ));
         }
-        chunks.into_iter().try_for_each(|chunk| self.write(lease, chunk))?;
+        chunks
+            .into_iter()
+            .try_for_each(|chunk| self.write(lease, chunk))?;
         Ok(self)
     }
 
     fn write(&mut self, lease: &Lease, chunk: Chunk) -> Result<()> {
-        let changed =
-            || BuildError::new("a file of the context has changed during the build; start it again");
+        let changed = || {
+            BuildError::new("a file of the context has changed during the build; start it again")
+        };
         let mut partial = match self.current.take() {
             Some(partial) if partial.digest == chunk.digest => partial,
             Some(_) => return Err(unrequested()),
@@ -132,10 +156,19 @@ impl Download {
                 let bytes_left = self.missing.remove(&chunk.digest).ok_or_else(unrequested)?;
                 let path = lease.temporary();
                 let file = File::create_new(&path).cannot(WRITE)?;
-                PartialFile { digest: chunk.digest, path, file, hash: Sha256::new(), bytes_left }
+                PartialFile {
+                    digest: chunk.digest,
+                    path,
+                    file,
+                    hash: Sha256::new(),
+                    bytes_left,
+                }
             }
         };
-        partial.bytes_left = partial.bytes_left.checked_sub(chunk.bytes.len() as u64).ok_or_else(changed)?;
+        partial.bytes_left = partial
+            .bytes_left
+            .checked_sub(chunk.bytes.len() as u64)
+            .ok_or_else(changed)?;
         partial.hash.update(&chunk.bytes);
         partial.file.write_all(&chunk.bytes).cannot(WRITE)?;
         if !chunk.last {
@@ -145,6 +178,8 @@ impl Download {
         if Digest::from_hash(partial.hash.finalize().into()) != partial.digest {
             return Err(changed());
         }
-        lease.insert(Kind::Context, partial.digest.hex(), &partial.path).map(drop)
+        lease
+            .insert(Kind::Context, partial.digest.hex(), &partial.path)
+            .map(drop)
     }
 }

@@ -64,7 +64,13 @@ pub fn admit<'a>(
     if let Some(max_pods) = allocatable.get("pods").map(|it| it.value())
         && count >= max_pods
     {
-        return Err(Shortage { name: "pods", request: 1, used: count, capacity: max_pods }.rejection());
+        return Err(Shortage {
+            name: "pods",
+            request: 1,
+            used: count,
+            capacity: max_pods,
+        }
+        .rejection());
     }
     let reserved: Vec<_> = others.clone().map(reserved).collect();
     if let Some(shortage) = find_shortage(pod, &allocatable, &reserved) {
@@ -72,22 +78,36 @@ pub fn admit<'a>(
     }
     let name = node.name();
     if !component::required_node_affinity(pod::spec(pod)).matches(name, &node.metadata.labels) {
-        let message = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
-        return Err(AdmitRejection { reason: "NodeAffinity".into(), message: message.into() });
+        let message =
+            "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
+        return Err(AdmitRejection {
+            reason: "NodeAffinity".into(),
+            message: message.into(),
+        });
     }
     let spec = pod::spec(pod);
-    let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
+    let sysctls = spec
+        .security_context
+        .iter()
+        .flat_map(|context| context.sysctls.iter().flatten());
     for sysctl in sysctls {
         if cri::sysctls::safe_sysctl_path(&sysctl.name, spec.host_network == Some(true)).is_none() {
             let message = format!("forbidden sysctl: \"{}\" not allowlisted", sysctl.name);
-            return Err(AdmitRejection { reason: "SysctlForbidden".into(), message });
+            return Err(AdmitRejection {
+                reason: "SysctlForbidden".into(),
+                message,
+            });
         }
     }
-    let used_ports: Vec<_> = others.flat_map(|it| component::host_ports(pod::spec(it))).collect();
+    let used_ports: Vec<_> = others
+        .flat_map(|it| component::host_ports(pod::spec(it)))
+        .collect();
     if component::host_ports(spec).any(|port| used_ports.iter().any(|it| it.conflicts(&port))) {
-        let message =
-            "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
-        return Err(AdmitRejection { reason: "NodePorts".into(), message: message.into() });
+        let message = "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
+        return Err(AdmitRejection {
+            reason: "NodePorts".into(),
+            message: message.into(),
+        });
     }
     Ok(())
 }
@@ -108,8 +128,13 @@ pub fn can_resize<'a>(
     let mut used: Vec<_> = others.iter().copied().chain([pod]).map(reserved).collect();
 
     // Pods retry independently, so each leaves the room to the pending resizes before it that fit.
-    let earlier = others.iter().take_while(|it| resize_order(it) < resize_order(pod));
-    for (index, other) in earlier.enumerate().filter(|(_, it)| it.condition(RESIZE_PENDING).is_some()) {
+    let earlier = others
+        .iter()
+        .take_while(|it| resize_order(it) < resize_order(pod));
+    for (index, other) in earlier
+        .enumerate()
+        .filter(|(_, it)| it.condition(RESIZE_PENDING).is_some())
+    {
         let before = std::mem::take(&mut used[index]);
         let fits = find_shortage(other, &allocatable, &used).is_none();
         let with_resize = component::pod_resources(other, ResourceKind::Requests).effective();
@@ -118,9 +143,14 @@ pub fn can_resize<'a>(
 
     match find_shortage(pod, &allocatable, &used[..others.len()]) {
         None => Ok(()),
-        Some(Shortage { name, request, capacity, .. }) if request > capacity => Err(ResizeError::Infeasible(
-            format!("Node didn't have enough capacity: {name}, requested: {request}, capacity: {capacity}"),
-        )),
+        Some(Shortage {
+            name,
+            request,
+            capacity,
+            ..
+        }) if request > capacity => Err(ResizeError::Infeasible(format!(
+            "Node didn't have enough capacity: {name}, requested: {request}, capacity: {capacity}"
+        ))),
         Some(shortage) => Err(ResizeError::Deferred(shortage.rejection().message)),
     }
 }
@@ -129,14 +159,24 @@ pub fn can_resize<'a>(
 /// QoS class Guaranteed, then the longer wait.
 fn resize_order(pod: &Pod) -> impl Ord {
     let priority = pod::spec(pod).priority.unwrap_or(0);
-    let since = pod.condition(RESIZE_PENDING).and_then(|it| it.transition_time());
-    (Reverse(priority), qos::qos_class(pod) != QosClass::Guaranteed, since, pod.name(), pod.uid())
+    let since = pod
+        .condition(RESIZE_PENDING)
+        .and_then(|it| it.transition_time());
+    (
+        Reverse(priority),
+        qos::qos_class(pod) != QosClass::Guaranteed,
+        since,
+        pod.name(),
+        pod.uid(),
+    )
 }
 
 /// Returns the requests that a pod holds on the node. A pending resize holds nothing, or two would block each other.
 fn reserved(pod: &Pod) -> ResourceList<'_> {
     match &pod::status(pod).allocated_resources {
-        Some(allocated) if pod.condition(RESIZE_PENDING).is_some() => component::amounts(Some(allocated)),
+        Some(allocated) if pod.condition(RESIZE_PENDING).is_some() => {
+            component::amounts(Some(allocated))
+        }
         _ => component::pod_resources(pod, ResourceKind::Requests).effective(),
     }
 }
@@ -153,22 +193,42 @@ struct Shortage {
 }
 
 /// Returns the first resource with a known capacity of which the pod requests more than the `others` leave.
-fn find_shortage(pod: &Pod, allocatable: &ResourceList<'_>, others: &[ResourceList<'_>]) -> Option<Shortage> {
+fn find_shortage(
+    pod: &Pod,
+    allocatable: &ResourceList<'_>,
+    others: &[ResourceList<'_>],
+) -> Option<Shortage> {
     let requests = component::pod_resources(pod, ResourceKind::Requests).desired();
-    ["cpu", "memory", "ephemeral-storage"].into_iter().find_map(|name| {
-        let amount = |list: &ResourceList<'_>| list.get(name).map(|it| qos::in_units(name, *it));
-        let request = amount(&requests).filter(|request| *request > 0)?;
-        let capacity = amount(allocatable)?;
-        let used = others.iter().filter_map(amount).fold(0, i64::saturating_add);
-        (used.saturating_add(request) > capacity).then_some(Shortage { name, request, used, capacity })
-    })
+    ["cpu", "memory", "ephemeral-storage"]
+        .into_iter()
+        .find_map(|name| {
+            let amount =
+                |list: &ResourceList<'_>| list.get(name).map(|it| qos::in_units(name, *it));
+            let request = amount(&requests).filter(|request| *request > 0)?;
+            let capacity = amount(allocatable)?;
+            let used = others
+                .iter()
+                .filter_map(amount)
+                .fold(0, i64::saturating_add);
+            (used.saturating_add(request) > capacity).then_some(Shortage {
+                name,
+                request,
+                used,
+                capacity,
+            })
+        })
 }
 
 // === impl Shortage ===
 
 impl Shortage {
     fn rejection(self) -> AdmitRejection {
-        let Self { name, request, used, capacity } = self;
+        let Self {
+            name,
+            request,
+            used,
+            capacity,
+        } = self;
         AdmitRejection {
             reason: format!("OutOf{name}"),
             message: format!(
@@ -199,8 +259,15 @@ mod tests {
     #[track_caller]
     fn check(pods: &[Pod], expected: &str) {
         let allocatable = serde_json::from_value(json!({"cpu": "10"})).unwrap();
-        let fits = |pod: &&Pod| can_resize(pod, &allocatable, pods.iter().filter(|it| it != pod)).is_ok();
-        assert_eq!(pods.iter().filter(fits).map(|pod| pod.name()).collect::<String>(), expected);
+        let fits =
+            |pod: &&Pod| can_resize(pod, &allocatable, pods.iter().filter(|it| it != pod)).is_ok();
+        assert_eq!(
+            pods.iter()
+                .filter(fits)
+                .map(|pod| pod.name())
+                .collect::<String>(),
+            expected
+        );
     }
 
     #[test]
@@ -208,12 +275,24 @@ mod tests {
         let oldest = || deferred("c", "6", 0, "Burstable", 1);
         check(&[oldest(), deferred("a", "6", 0, "Burstable", 2)], "c");
         check(&[oldest(), deferred("a", "6", 0, "Guaranteed", 2)], "a");
-        check(&[deferred("a", "6", 0, "Guaranteed", 1), deferred("b", "6", 1, "Burstable", 2)], "b");
+        check(
+            &[
+                deferred("a", "6", 0, "Guaranteed", 1),
+                deferred("b", "6", 1, "Burstable", 2),
+            ],
+            "b",
+        );
         check(&[oldest(), deferred("a", "4", 0, "Burstable", 2)], "ca");
     }
 
     #[test]
     fn resize_that_does_not_fit_blocks_no_other() {
-        check(&[deferred("a", "10", 1, "Burstable", 1), deferred("b", "9", 0, "Burstable", 2)], "b");
+        check(
+            &[
+                deferred("a", "10", 1, "Burstable", 1),
+                deferred("b", "9", 0, "Burstable", 2),
+            ],
+            "b",
+        );
     }
 }

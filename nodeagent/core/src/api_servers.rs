@@ -8,11 +8,23 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 pub fn addresses<'a>(slices: impl Iterator<Item = &'a EndpointSlice>) -> Vec<String> {
     let mut found = Vec::new();
     for slice in slices {
-        let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
+        let port = slice
+            .ports
+            .iter()
+            .flatten()
+            .find_map(|port| u16::try_from(port.port?).ok());
         let Some(port) = port else { continue };
         for endpoint in slice.endpoints.iter().flatten() {
-            let ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true);
-            let ips = endpoint.addresses.iter().filter(|_| ready).filter_map(|address| address.parse().ok());
+            let ready = endpoint
+                .conditions
+                .as_ref()
+                .and_then(|conditions| conditions.ready)
+                .unwrap_or(true);
+            let ips = endpoint
+                .addresses
+                .iter()
+                .filter(|_| ready)
+                .filter_map(|address| address.parse().ok());
             found.extend(ips.map(|ip| SocketAddr::new(ip, port).to_string()));
         }
     }
@@ -37,6 +49,9 @@ mod tests {
             ],
         });
         let slice: EndpointSlice = serde_json::from_value(slice).unwrap();
-        assert_eq!(addresses([&slice].into_iter()), ["10.0.0.1:6443", "10.0.0.3:6443", "[fd00::1]:6443"]);
+        assert_eq!(
+            addresses([&slice].into_iter()),
+            ["10.0.0.1:6443", "10.0.0.3:6443", "[fd00::1]:6443"]
+        );
     }
 }

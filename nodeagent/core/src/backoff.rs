@@ -41,13 +41,17 @@ impl CrashLoopBackoff {
 
     /// Keeps the time since the last restart after a step of the clock.
     pub fn shift(&mut self, step: ClockStep) {
-        self.entry.iter_mut().for_each(|(_, restarted)| step.shift(restarted));
+        self.entry
+            .iter_mut()
+            .for_each(|(_, restarted)| step.shift(restarted));
     }
 
     /// Records the restart of a container that exited at `finished`.
     pub fn record_restart(&mut self, finished: Timestamp, now: Timestamp) {
         let delay = match self.entry {
-            Some((delay, updated)) if saturating_time::saturating_since(updated, finished) <= RESET_AFTER => {
+            Some((delay, updated))
+                if saturating_time::saturating_since(updated, finished) <= RESET_AFTER =>
+            {
                 (delay * 2).min(LIMIT)
             }
             _ => INITIAL,
@@ -58,7 +62,9 @@ impl CrashLoopBackoff {
 
 /// Returns the delay after `failures` consecutive failed pulls (at least 1).
 pub fn pull_delay(failures: u32) -> Duration {
-    INITIAL.saturating_mul(1_u32 << failures.saturating_sub(1).min(6)).min(LIMIT)
+    INITIAL
+        .saturating_mul(1_u32 << failures.saturating_sub(1).min(6))
+        .min(LIMIT)
 }
 
 #[cfg(test)]
@@ -72,12 +78,18 @@ mod tests {
     #[test]
     fn delay_doubles_to_the_limit_and_resets() {
         let mut backoff = CrashLoopBackoff::default();
-        assert_eq!(backoff.backoff_until(at(100), at(100)), None, "the first restart is immediate");
+        assert_eq!(
+            backoff.backoff_until(at(100), at(100)),
+            None,
+            "the first restart is immediate"
+        );
         let mut now = 100;
         let mut delays = Vec::new();
         for _ in 0..7 {
             backoff.record_restart(at(now), at(now));
-            let until = backoff.backoff_until(at(now + 1), at(now + 1)).expect("waits");
+            let until = backoff
+                .backoff_until(at(now + 1), at(now + 1))
+                .expect("waits");
             delays.push(until.as_second() - now - 1);
             now = until.as_second();
         }

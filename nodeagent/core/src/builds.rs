@@ -12,7 +12,10 @@ const MARGIN_BYTES: u64 = 32 << 20;
 /// Returns the bytes that the builds of a node may use in addition to what they use now.
 pub fn spare_memory(memory: Observation, thresholds: &Thresholds) -> u64 {
     let threshold = thresholds.amount(Signal::MemoryAvailable, memory.capacity);
-    memory.available.saturating_sub(threshold).saturating_sub(MARGIN_BYTES)
+    memory
+        .available
+        .saturating_sub(threshold)
+        .saturating_sub(MARGIN_BYTES)
 }
 
 /// Returns which limit has killed a command of a build, and what to do. `shared_limit` is that of all builds of the node
@@ -23,9 +26,14 @@ pub fn memory_advice(pod: &Pod, node: &str, shared_limit: u64) -> String {
         return format!("its limit is {}Mi; raise it with --memory", own_limit >> 20);
     }
 
-    let amount =
-        if shared_limit > 0 { format!("only {}Mi", shared_limit >> 20) } else { "too little".into() };
-    format!("node {node} has {amount} free for builds; free memory there, or choose another node with --node")
+    let amount = if shared_limit > 0 {
+        format!("only {}Mi", shared_limit >> 20)
+    } else {
+        "too little".into()
+    };
+    format!(
+        "node {node} has {amount} free for builds; free memory there, or choose another node with --node"
+    )
 }
 
 #[cfg(test)]
@@ -37,7 +45,10 @@ mod tests {
     #[test]
     fn builds_leave_more_than_the_eviction_threshold_free() {
         let spare = |available: u64| {
-            let memory = Observation { capacity: 1 << 30, available: available << 20 };
+            let memory = Observation {
+                capacity: 1 << 30,
+                available: available << 20,
+            };
             spare_memory(memory, &Thresholds::default()) >> 20
         };
         assert_eq!([400, 120, 0].map(spare), [268, 0, 0]);
@@ -53,7 +64,9 @@ mod tests {
             ("0", 0, "node a has too little free"),
         ] {
             let container = json!({"name": "build", "resources": {"limits": {"memory": own}}});
-            let pod = serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [container]}}));
+            let pod = serde_json::from_value(
+                json!({"metadata": {}, "spec": {"containers": [container]}}),
+            );
             let advice = memory_advice(&pod.unwrap(), "a", shared << 20);
             assert!(advice.starts_with(expected), "{advice}");
         }

@@ -37,8 +37,14 @@ impl Validity {
     ///
     /// The clock that is furthest ahead decides: only the certificates of that server have not expired for any server.
     pub fn is_due_for(&self, times: &[Option<Timestamp>]) -> bool {
-        let Some(&latest) = times.iter().flatten().max() else { return false };
-        if times.contains(&None) { self.is_old(latest) } else { self.is_due(latest) }
+        let Some(&latest) = times.iter().flatten().max() else {
+            return false;
+        };
+        if times.contains(&None) {
+            self.is_old(latest)
+        } else {
+            self.is_due(latest)
+        }
     }
 
     /// Returns whether a day or two thirds of the lifetime have passed.
@@ -71,7 +77,10 @@ mod tests {
     #[test]
     fn certificates_are_renewed_after_a_day_or_two_thirds_of_their_lifetime() {
         for (lifetime, expected) in [(30 * 24, 24), (24, 16)] {
-            let validity = Validity { not_before: hour(0), not_after: hour(lifetime) };
+            let validity = Validity {
+                not_before: hour(0),
+                not_after: hour(lifetime),
+            };
             let due = [-1, 0, expected - 1, expected].map(|now| validity.is_due(hour(now)));
             assert_eq!(due, [true, false, false, true], "{lifetime} hours");
         }
@@ -79,9 +88,16 @@ mod tests {
 
     #[test]
     fn clock_that_is_furthest_ahead_decides() {
-        let validity = Validity { not_before: hour(100), not_after: hour(820) };
+        let validity = Validity {
+            not_before: hour(100),
+            not_after: hour(820),
+        };
         let check = |hours: [Option<i64>; 3], expected: bool| {
-            assert_eq!(validity.is_due_for(&hours.map(|it| it.map(hour))), expected, "{hours:?}");
+            assert_eq!(
+                validity.is_due_for(&hours.map(|it| it.map(hour))),
+                expected,
+                "{hours:?}"
+            );
         };
         check([Some(101), Some(101), Some(101)], false);
         check([Some(101), Some(9000), None], true);
@@ -95,7 +111,13 @@ mod tests {
     fn steps_are_detected_for_each_server() {
         let mut clocks = ServerClocks::default();
         let mut observe = |server: &str, seconds: u64, wall: Timestamp| {
-            clocks.observe(server, ClockReading { moment: Duration::from_secs(seconds), wall })
+            clocks.observe(
+                server,
+                ClockReading {
+                    moment: Duration::from_secs(seconds),
+                    wall,
+                },
+            )
         };
         assert!(!observe("a", 0, hour(0)) && !observe("b", 0, hour(500)));
         assert!(!observe("a", 3603, hour(1)), "a slow response");

@@ -39,7 +39,13 @@ pub fn docker_dns(pod: &Pod, cluster_dns: &[IpAddr]) -> Result<Option<Ipv4Addr>,
     if pod::host_network(pod) {
         return Err(DockerDnsError::HostNetwork);
     }
-    let ipv4 = cluster_dns.iter().find_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None });
+    let ipv4 = cluster_dns.iter().find_map(|ip| {
+        if let IpAddr::V4(ip) = ip {
+            Some(*ip)
+        } else {
+            None
+        }
+    });
     ipv4.map(Some).ok_or(DockerDnsError::NoIpv4)
 }
 
@@ -96,27 +102,40 @@ pub fn seeds<'a>(
     config: &ContainerConfig,
     fs_group: impl Fn(&str) -> Option<u32>,
 ) -> Vec<(&'a str, VolumeSeed)> {
-    let seeds = container.volume_mounts.iter().flatten().filter_map(|mount| {
-        let seed = options.seed.get(&mount.mount_path)?;
-        let target = config.mounts.iter().find(|it| it.container_path.as_os_str() == &*mount.mount_path)?;
-        let (image, default_path) = match &seed.volume {
-            Some(name) => (image_volume(pod, name)?.reference.clone()?, "/"),
-            None => (config.image_id.clone(), &*mount.mount_path),
-        };
-        let seed = VolumeSeed {
-            image,
-            path: seed.path.as_deref().unwrap_or(default_path).into(),
-            required: seed.volume.is_some() || seed.path.is_some(),
-            target: target.host_path.clone(),
-            fs_group: fs_group(&mount.name),
-        };
-        Some((mount.name.as_str(), seed))
-    });
+    let seeds = container
+        .volume_mounts
+        .iter()
+        .flatten()
+        .filter_map(|mount| {
+            let seed = options.seed.get(&mount.mount_path)?;
+            let target = config
+                .mounts
+                .iter()
+                .find(|it| it.container_path.as_os_str() == &*mount.mount_path)?;
+            let (image, default_path) = match &seed.volume {
+                Some(name) => (image_volume(pod, name)?.reference.clone()?, "/"),
+                None => (config.image_id.clone(), &*mount.mount_path),
+            };
+            let seed = VolumeSeed {
+                image,
+                path: seed.path.as_deref().unwrap_or(default_path).into(),
+                required: seed.volume.is_some() || seed.path.is_some(),
+                target: target.host_path.clone(),
+                fs_group: fs_group(&mount.name),
+            };
+            Some((mount.name.as_str(), seed))
+        });
     seeds.collect()
 }
 
 fn image_volume<'a>(pod: &'a Pod, name: &str) -> Option<&'a ImageVolumeSource> {
-    pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == name)?.image.as_ref()
+    pod::spec(pod)
+        .volumes
+        .iter()
+        .flatten()
+        .find(|volume| volume.name == name)?
+        .image
+        .as_ref()
 }
 
 #[cfg(test)]
@@ -140,8 +159,16 @@ mod tests {
             let mut config = ContainerConfig::default();
             config.resources.oom_score_adj = Some(of_class);
             let warnings = apply(&options, &mut config, |_| Some(64));
-            let limits: Vec<_> = config.process.rlimits.values().map(|it| (it.soft, it.hard)).collect();
-            assert_eq!((limits, config.process.stop_signal), (vec![(64, 64), (10, 64)], Some(3)));
+            let limits: Vec<_> = config
+                .process
+                .rlimits
+                .values()
+                .map(|it| (it.soft, it.hard))
+                .collect();
+            assert_eq!(
+                (limits, config.process.stop_signal),
+                (vec![(64, 64), (10, 64)], Some(3))
+            );
             assert_eq!(
                 (config.resources.oom_score_adj, config.resources.pids_limit),
                 (Some(expected), Some(MAX_PIDS))
@@ -157,7 +184,9 @@ mod tests {
     fn seeds_come_from_the_image_or_from_a_volume_that_is_pulled() {
         let options = json!({"a": {"seed": {"/data": {}, "/app": {"volume": "source"}}}});
         let names = ["data", "app", "other"];
-        let mut volumes = names.map(|name| json!({"name": name, "emptyDir": {}})).to_vec();
+        let mut volumes = names
+            .map(|name| json!({"name": name, "emptyDir": {}}))
+            .to_vec();
         volumes.push(json!({"name": "source", "image": {"reference": "files"}}));
         let mounts = names.map(|name| json!({"name": name, "mountPath": format!("/{name}")}));
         let pod: Pod = from_value(json!({
@@ -173,14 +202,27 @@ mod tests {
             options: Vec::new(),
             propagation: MountPropagation::None,
         });
-        let config = ContainerConfig { image_id: "own".into(), mounts: mounts.into(), ..Default::default() };
+        let config = ContainerConfig {
+            image_id: "own".into(),
+            mounts: mounts.into(),
+            ..Default::default()
+        };
         let container = &pod::spec(&pod).containers[0];
-        let found = seeds((&pod, container), &of_container(&pod, "a").unwrap(), &config, |_| None);
-        let found =
-            found.iter().map(|(_, it)| format!("{} {:?} {} {:?}", it.image, it.path, it.required, it.target));
+        let found = seeds(
+            (&pod, container),
+            &of_container(&pod, "a").unwrap(),
+            &config,
+            |_| None,
+        );
+        let found = found
+            .iter()
+            .map(|(_, it)| format!("{} {:?} {} {:?}", it.image, it.path, it.required, it.target));
         assert_eq!(
             Vec::from_iter(found),
-            [r#"own "/data" false "/host/data""#, r#"files "/" true "/host/app""#]
+            [
+                r#"own "/data" false "/host/data""#,
+                r#"files "/" true "/host/app""#
+            ]
         );
         assert_eq!(ImageRequest::of_volumes(&pod, container)[0].name, "files");
     }
@@ -190,12 +232,25 @@ mod tests {
         let check = |value: &str, host_network: bool, servers: &[&str]| {
             let spec = json!({"containers": [], "hostNetwork": host_network});
             let pod =
-                from_value(json!({"metadata": {"annotations": {DOCKER_DNS: value}}, "spec": spec})).unwrap();
-            docker_dns(&pod, &Vec::from_iter(servers.iter().map(|it| it.parse().unwrap())))
+                from_value(json!({"metadata": {"annotations": {DOCKER_DNS: value}}, "spec": spec}))
+                    .unwrap();
+            docker_dns(
+                &pod,
+                &Vec::from_iter(servers.iter().map(|it| it.parse().unwrap())),
+            )
         };
-        assert_eq!(check("true", false, &["fd01::a", "10.96.0.10"]), Ok(Some(Ipv4Addr::new(10, 96, 0, 10))));
+        assert_eq!(
+            check("true", false, &["fd01::a", "10.96.0.10"]),
+            Ok(Some(Ipv4Addr::new(10, 96, 0, 10)))
+        );
         assert_eq!(check("false", false, &["10.96.0.10"]), Ok(None));
-        assert_eq!(check("true", true, &["10.96.0.10"]), Err(DockerDnsError::HostNetwork));
-        assert_eq!(check("true", false, &["fd01::a"]), Err(DockerDnsError::NoIpv4));
+        assert_eq!(
+            check("true", true, &["10.96.0.10"]),
+            Err(DockerDnsError::HostNetwork)
+        );
+        assert_eq!(
+            check("true", false, &["fd01::a"]),
+            Err(DockerDnsError::NoIpv4)
+        );
     }
 }

@@ -20,7 +20,10 @@ pub fn sandbox_config(
     pids_limit: Option<i64>,
 ) -> SandboxConfig {
     let spec = pod::spec(pod);
-    let sysctls = spec.security_context.iter().flat_map(|it| it.sysctls.iter().flatten());
+    let sysctls = spec
+        .security_context
+        .iter()
+        .flat_map(|it| it.sysctls.iter().flatten());
     let host_network = pod::host_network(pod);
     SandboxConfig {
         pod_uid: pod.uid().to_owned(),
@@ -34,7 +37,12 @@ pub fn sandbox_config(
         },
         host_network,
         foreign_netns: None,
-        previous_ips: pod::status(pod).pod_ips.iter().flatten().filter_map(|it| it.ip.parse().ok()).collect(),
+        previous_ips: pod::status(pod)
+            .pod_ips
+            .iter()
+            .flatten()
+            .filter_map(|it| it.ip.parse().ok())
+            .collect(),
         // The node agent reads their definitions.
         attachments: Vec::new(),
         host_pid: spec.host_pid.unwrap_or(false),
@@ -42,7 +50,9 @@ pub fn sandbox_config(
         share_process_namespace: spec.share_process_namespace.unwrap_or(false),
         // The node agent assigns the ids.
         user_namespace: None,
-        sysctls: sysctls.map(|it| (it.name.clone(), it.value.clone())).collect(),
+        sysctls: sysctls
+            .map(|it| (it.name.clone(), it.value.clone()))
+            .collect(),
         // It depends on the settings of the node.
         docker_dns: None,
         cgroup_parent: cgroup_parent(pod),
@@ -92,9 +102,16 @@ pub struct RunContainerOptions {
 }
 
 /// Returns the configuration of one container of a pod.
-pub fn container_config(pod: &Pod, spec: &Container, options: RunContainerOptions) -> ContainerConfig {
-    let env: BTreeMap<&str, &OsStr> =
-        options.env.iter().map(|(key, value)| (key.as_str(), value.as_os_str())).collect();
+pub fn container_config(
+    pod: &Pod,
+    spec: &Container,
+    options: RunContainerOptions,
+) -> ContainerConfig {
+    let env: BTreeMap<&str, &OsStr> = options
+        .env
+        .iter()
+        .map(|(key, value)| (key.as_str(), value.as_os_str()))
+        .collect();
     let expand = |arguments: &Option<Vec<String>>| -> Vec<OsString> {
         let arguments = arguments.iter().flatten();
         arguments
@@ -105,7 +122,10 @@ pub fn container_config(pod: &Pod, spec: &Container, options: RunContainerOption
     let args = expand(&spec.args);
     let mut labels = labels(pod);
     labels.insert(pod::LABEL_CONTAINER_NAME.to_owned(), spec.name.clone());
-    labels.insert(pod::LABEL_IMAGE.to_owned(), spec.image.clone().unwrap_or_default());
+    labels.insert(
+        pod::LABEL_IMAGE.to_owned(),
+        spec.image.clone().unwrap_or_default(),
+    );
     ContainerConfig {
         name: spec.name.clone(),
         attempt: options.attempt,

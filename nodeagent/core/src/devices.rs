@@ -82,18 +82,31 @@ pub struct NotEnoughDevices {
 
 /// Returns the names and amounts of the extended resources of a container.
 pub fn requests(container: &Container) -> impl Iterator<Item = (&str, usize)> {
-    let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
-    limits.filter(|(name, _)| name.contains('/')).filter_map(|(name, amount)| {
-        let count = usize::try_from(amount.0.parse::<api::quantity::Quantity>().ok()?.value()).ok()?;
-        (count > 0).then_some((name.as_str(), count))
-    })
+    let limits = container
+        .resources
+        .iter()
+        .flat_map(|resources| resources.limits.iter().flatten());
+    limits
+        .filter(|(name, _)| name.contains('/'))
+        .filter_map(|(name, amount)| {
+            let count =
+                usize::try_from(amount.0.parse::<api::quantity::Quantity>().ok()?.value()).ok()?;
+            (count > 0).then_some((name.as_str(), count))
+        })
 }
 
 /// Returns the CDI devices in the annotations of a plugin's response. Plugins named them there before the response had
 /// a field for them.
-pub fn annotated_cdi_devices(annotations: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
-    let lists = annotations.iter().filter(|(key, _)| key.starts_with("cdi.k8s.io/"));
-    lists.flat_map(|(_, names)| names.split(',')).filter(|name| !name.is_empty()).map(str::to_owned)
+pub fn annotated_cdi_devices(
+    annotations: &BTreeMap<String, String>,
+) -> impl Iterator<Item = String> {
+    let lists = annotations
+        .iter()
+        .filter(|(key, _)| key.starts_with("cdi.k8s.io/"));
+    lists
+        .flat_map(|(_, names)| names.split(','))
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
 }
 
 // === impl PodDevices ===
@@ -101,7 +114,9 @@ pub fn annotated_cdi_devices(annotations: &BTreeMap<String, String>) -> impl Ite
 impl PodDevices {
     /// Returns the devices that a container got before. It keeps them when it restarts.
     pub fn find(&self, container: &str, resource: &str) -> Option<&Allocation> {
-        self.allocations.iter().find(|it| it.container == container && it.resource == resource)
+        self.allocations
+            .iter()
+            .find(|it| it.container == container && it.resource == resource)
     }
 
     /// Returns the candidates for the next container of this pod. `others` are the devices of all other pods.
@@ -116,12 +131,20 @@ impl PodDevices {
         others: &[PodDevices],
     ) -> Result<Candidates, NotEnoughDevices> {
         let has_exited = |allocation: &&Allocation| {
-            pod::init_containers(pod).iter().any(|it| it.name == allocation.container && !pod::is_sidecar(it))
+            pod::init_containers(pod)
+                .iter()
+                .any(|it| it.name == allocation.container && !pod::is_sidecar(it))
         };
         let of_resource = |allocation: &&Allocation| allocation.resource == resource;
-        let (exited, running): (Vec<_>, Vec<_>) =
-            self.allocations.iter().filter(of_resource).partition(has_exited);
-        let others = others.iter().flat_map(|it| &it.allocations).filter(of_resource);
+        let (exited, running): (Vec<_>, Vec<_>) = self
+            .allocations
+            .iter()
+            .filter(of_resource)
+            .partition(has_exited);
+        let others = others
+            .iter()
+            .flat_map(|it| &it.allocations)
+            .filter(of_resource);
         let in_use: BTreeSet<_> = others.chain(running).flat_map(|it| &it.ids).collect();
         let unused = healthy.iter().filter(|id| !in_use.contains(id)).cloned();
         let (mut reused, free): (Vec<_>, Vec<_>) =
@@ -131,7 +154,11 @@ impl PodDevices {
         if available < count {
             return Err(NotEnoughDevices { count, available });
         }
-        Ok(Candidates { reused, free, count })
+        Ok(Candidates {
+            reused,
+            free,
+            count,
+        })
     }
 }
 
@@ -147,15 +174,39 @@ impl Allocation {
                 config.env.push((name, value.into()));
             }
         }
-        for NodeFile { host_path, container_path, read_only } in self.mounts {
-            if config.mounts.iter().all(|it| it.container_path != container_path) {
-                config.mounts.push(Mount::bind(host_path, container_path, read_only));
+        for NodeFile {
+            host_path,
+            container_path,
+            read_only,
+        } in self.mounts
+        {
+            if config
+                .mounts
+                .iter()
+                .all(|it| it.container_path != container_path)
+            {
+                config
+                    .mounts
+                    .push(Mount::bind(host_path, container_path, read_only));
             }
         }
-        for NodeFile { host_path, container_path, read_only } in self.devices {
-            if config.devices.iter().all(|it| it.container_path != container_path) {
+        for NodeFile {
+            host_path,
+            container_path,
+            read_only,
+        } in self.devices
+        {
+            if config
+                .devices
+                .iter()
+                .all(|it| it.container_path != container_path)
+            {
                 let permissions = if read_only { "r" } else { "rw" }.to_owned();
-                config.devices.push(Device { host_path, container_path, permissions });
+                config.devices.push(Device {
+                    host_path,
+                    container_path,
+                    permissions,
+                });
             }
         }
     }
@@ -167,7 +218,11 @@ impl Candidates {
     /// Selects the devices. Those in `preferred` come first, as far as they are candidates.
     pub fn select(mut self, preferred: &[String]) -> Vec<String> {
         self.free.sort_by_key(|id| !preferred.contains(id));
-        self.reused.into_iter().chain(self.free).take(self.count).collect()
+        self.reused
+            .into_iter()
+            .chain(self.free)
+            .take(self.count)
+            .collect()
     }
 }
 
@@ -190,17 +245,28 @@ mod tests {
             ids: ids(letters),
             ..Allocation::default()
         };
-        PodDevices { sandbox: String::new(), allocations: allocations.iter().map(allocation).collect() }
+        PodDevices {
+            sandbox: String::new(),
+            allocations: allocations.iter().map(allocation).collect(),
+        }
     }
 
     /// Selects from the healthy devices `a` to `e`, of which another pod has `a`.
     fn select(own: &[(&str, &str, &str)], count: usize, preferred: &str) -> Option<String> {
-        let init_containers = json!([{"name": "init"}, {"name": "sidecar", "restartPolicy": "Always"}]);
+        let init_containers =
+            json!([{"name": "init"}, {"name": "sidecar", "restartPolicy": "Always"}]);
         let spec = json!({"initContainers": init_containers, "containers": [{"name": "app"}]});
         let pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).expect("a pod");
-        let others = [devices(&[("init", GPU, "a"), ("app", "example.com/other", "b")])];
-        let candidates =
-            devices(own).candidates(&pod, (GPU, count), &ids("abcde").into_iter().collect(), &others);
+        let others = [devices(&[
+            ("init", GPU, "a"),
+            ("app", "example.com/other", "b"),
+        ])];
+        let candidates = devices(own).candidates(
+            &pod,
+            (GPU, count),
+            &ids("abcde").into_iter().collect(),
+            &others,
+        );
         Some(candidates.ok()?.select(&ids(preferred)).concat())
     }
 
@@ -208,20 +274,33 @@ mod tests {
     fn no_device_is_used_twice() {
         assert_eq!(select(&[], 4, "").as_deref(), Some("bcde"));
         assert_eq!(select(&[], 5, ""), None);
-        assert_eq!(select(&[("sidecar", GPU, "b"), ("app", GPU, "c")], 2, "").as_deref(), Some("de"));
+        assert_eq!(
+            select(&[("sidecar", GPU, "b"), ("app", GPU, "c")], 2, "").as_deref(),
+            Some("de")
+        );
     }
 
     #[test]
     fn devices_of_init_containers_are_reused() {
         assert_eq!(select(&[("init", GPU, "de")], 1, "b").as_deref(), Some("d"));
-        assert_eq!(select(&[("init", GPU, "de"), ("app", GPU, "d")], 2, "").as_deref(), Some("eb"));
+        assert_eq!(
+            select(&[("init", GPU, "de"), ("app", GPU, "d")], 2, "").as_deref(),
+            Some("eb")
+        );
     }
 
     #[test]
     fn only_cdi_annotations_name_devices() {
-        let annotations = [("cdi.k8s.io/gpu", "a.io/gpu=0,a.io/gpu=1"), ("a.io/mode", "fast")];
-        let annotations = BTreeMap::from(annotations.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        assert_eq!(annotated_cdi_devices(&annotations).collect::<Vec<_>>(), ["a.io/gpu=0", "a.io/gpu=1"]);
+        let annotations = [
+            ("cdi.k8s.io/gpu", "a.io/gpu=0,a.io/gpu=1"),
+            ("a.io/mode", "fast"),
+        ];
+        let annotations =
+            BTreeMap::from(annotations.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        assert_eq!(
+            annotated_cdi_devices(&annotations).collect::<Vec<_>>(),
+            ["a.io/gpu=0", "a.io/gpu=1"]
+        );
     }
 
     #[test]

@@ -29,7 +29,12 @@ mod tests {
     fn thresholds_are_in_order_on_every_disk() {
         for capacity in (28..46).map(|bits| 1_u64 << bits) {
             let image_gc = capacity / 100 * (100 - IMAGE_GC_HIGH_PERCENT);
-            let free = [eviction(capacity), copy_reserve(capacity), volume_reserve(capacity), image_gc];
+            let free = [
+                eviction(capacity),
+                copy_reserve(capacity),
+                volume_reserve(capacity),
+                image_gc,
+            ];
             assert!(free.is_sorted_by(|a, b| a < b), "{free:?}");
         }
     }

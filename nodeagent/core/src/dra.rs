@@ -35,7 +35,9 @@ pub enum ClaimError {
     #[error("ResourceClaim {0} was not created for this pod")]
     NotOwned(String),
     /// The pod is not in `status.reservedFor`.
-    #[error("ResourceClaim {0} is not reserved for this pod; let the scheduler select the pod's node")]
+    #[error(
+        "ResourceClaim {0} is not reserved for this pod; let the scheduler select the pod's node"
+    )]
     NotReserved(String),
     /// The claim has no devices.
     #[error("ResourceClaim {0} is not allocated")]
@@ -44,10 +46,14 @@ pub enum ClaimError {
     #[error("ResourceClaim {0} is not prepared")]
     NotPrepared(String),
     /// The claim has other devices now, and its earlier ones have not been unprepared yet.
-    #[error("ResourceClaim {0} is still prepared with its previous devices; waiting for their pods to stop")]
+    #[error(
+        "ResourceClaim {0} is still prepared with its previous devices; waiting for their pods to stop"
+    )]
     Reallocated(String),
     /// An earlier claim with the same name has not been unprepared yet.
-    #[error("old ResourceClaim with same name {name} and different UID {uid} still exists on this node")]
+    #[error(
+        "old ResourceClaim with same name {name} and different UID {uid} still exists on this node"
+    )]
     Replaced {
         /// Name of both claims.
         name: String,
@@ -62,18 +68,33 @@ pub fn uses_claims(pod: &Pod) -> bool {
 }
 
 fn entries(pod: &Pod) -> &[PodResourceClaim] {
-    pod::spec(pod).resource_claims.as_deref().unwrap_or_default()
+    pod::spec(pod)
+        .resource_claims
+        .as_deref()
+        .unwrap_or_default()
 }
 
 /// Returns the claim of an entry of `spec.resourceClaims`. `None` if the status says that none is needed.
-fn claim_of<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Result<Option<NeededClaim<'a>>, ClaimError> {
+fn claim_of<'a>(
+    pod: &'a Pod,
+    entry: &'a PodResourceClaim,
+) -> Result<Option<NeededClaim<'a>>, ClaimError> {
     if let Some(name) = &entry.resource_claim_name {
-        return Ok(Some(NeededClaim { name, is_generated: false }));
+        return Ok(Some(NeededClaim {
+            name,
+            is_generated: false,
+        }));
     }
     let mut statuses = pod::status(pod).resource_claim_statuses.iter().flatten();
     let status = statuses.find(|it| it.name == entry.name);
     let status = status.ok_or_else(|| ClaimError::NotCreated(entry.name.clone()))?;
-    Ok(status.resource_claim_name.as_deref().map(|name| NeededClaim { name, is_generated: true }))
+    Ok(status
+        .resource_claim_name
+        .as_deref()
+        .map(|name| NeededClaim {
+            name,
+            is_generated: true,
+        }))
 }
 
 /// Returns the claims to prepare before a pod starts, also those that no container uses.
@@ -86,7 +107,10 @@ pub fn needed_claims(pod: &Pod) -> Result<Vec<NeededClaim<'_>>, ClaimError> {
         claims.extend(claim_of(pod, entry)?);
     }
     let extended = pod::status(pod).extended_resource_claim_status.as_ref();
-    claims.extend(extended.map(|it| NeededClaim { name: &it.resource_claim_name, is_generated: false }));
+    claims.extend(extended.map(|it| NeededClaim {
+        name: &it.resource_claim_name,
+        is_generated: false,
+    }));
     Ok(claims)
 }
 
@@ -104,19 +128,28 @@ pub fn check_claim(
         return Err(ClaimError::NotOwned(name));
     }
     let status = claim.status.as_ref();
-    let mut consumers = status.and_then(|it| it.reserved_for.as_ref()).into_iter().flatten();
+    let mut consumers = status
+        .and_then(|it| it.reserved_for.as_ref())
+        .into_iter()
+        .flatten();
     if !consumers.any(|consumer| consumer.uid == pod.uid()) {
         return Err(ClaimError::NotReserved(name));
     }
     let Some(allocation) = status.and_then(|it| it.allocation.as_ref()) else {
         return Err(ClaimError::NotAllocated(name));
     };
-    let results = allocation.devices.iter().flat_map(|it| it.results.iter().flatten());
+    let results = allocation
+        .devices
+        .iter()
+        .flat_map(|it| it.results.iter().flatten());
     Ok(ClaimRecord {
         namespace: pod.namespace().to_owned(),
         name,
         uid: claim.uid().to_owned(),
-        allocated: results.clone().map(|it| format!("{}/{}/{}", it.driver, it.pool, it.device)).collect(),
+        allocated: results
+            .clone()
+            .map(|it| format!("{}/{}/{}", it.driver, it.pool, it.device))
+            .collect(),
         drivers: results.map(|it| it.driver.clone()).collect(),
         ..ClaimRecord::default()
     })
@@ -133,24 +166,44 @@ pub fn provides_extended_resource(pod: &Pod, container: &str, resource: &str) ->
 ///
 /// # Errors
 /// If one of its claims is not prepared for the pod.
-pub fn cdi_devices(table: &ClaimTable, pod: &Pod, container: &Container) -> Result<Vec<String>, ClaimError> {
+pub fn cdi_devices(
+    table: &ClaimTable,
+    pod: &Pod,
+    container: &Container,
+) -> Result<Vec<String>, ClaimError> {
     let mut requests = Vec::new();
-    for used in container.resources.iter().flat_map(|it| it.claims.iter().flatten()) {
+    for used in container
+        .resources
+        .iter()
+        .flat_map(|it| it.claims.iter().flatten())
+    {
         let entry = entries(pod).iter().find(|it| it.name == used.name);
         let entry = entry.ok_or_else(|| ClaimError::Unknown(used.name.clone()))?;
         let request = used.request.as_deref().filter(|it| !it.is_empty());
         requests.extend(claim_of(pod, entry)?.map(|claim| (claim.name, request)));
     }
     if let Some(status) = &pod::status(pod).extended_resource_claim_status {
-        let own = status.request_mappings.iter().filter(|it| it.container_name == container.name);
-        requests.extend(own.map(|it| (status.resource_claim_name.as_str(), Some(it.request_name.as_str()))));
+        let own = status
+            .request_mappings
+            .iter()
+            .filter(|it| it.container_name == container.name);
+        requests.extend(own.map(|it| {
+            (
+                status.resource_claim_name.as_str(),
+                Some(it.request_name.as_str()),
+            )
+        }));
     }
     let mut names = Vec::new();
     for (claim, request) in requests {
-        let record = table.get(pod.namespace(), claim).filter(|it| it.pods.contains(pod.uid()));
+        let record = table
+            .get(pod.namespace(), claim)
+            .filter(|it| it.pods.contains(pod.uid()));
         let devices = record.and_then(|it| it.devices.as_ref());
         let devices = devices.ok_or_else(|| ClaimError::NotPrepared(claim.to_owned()))?;
-        let selected = devices.iter().filter(|device| request.is_none_or(|request| device.serves(request)));
+        let selected = devices
+            .iter()
+            .filter(|device| request.is_none_or(|request| device.serves(request)));
         names.extend(selected.flat_map(|device| device.cdi_devices.iter().cloned()));
     }
     Ok(names)

@@ -5,7 +5,9 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use api_typed::object::Object as _;
-use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, FileKeySelector, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Container, EnvVarSource, FileKeySelector, Pod, Secret, Service,
+};
 
 use crate::fieldpath::{self, FieldContext};
 use crate::{env_file, pod};
@@ -69,7 +71,12 @@ pub fn referenced_objects(container: &Container) -> (Vec<&str>, Vec<&str>) {
         maps.extend(from.config_map_ref.iter().map(|it| it.name.as_str()));
         secrets.extend(from.secret_ref.iter().map(|it| it.name.as_str()));
     }
-    for source in container.env.iter().flatten().filter_map(|it| it.value_from.as_ref()) {
+    for source in container
+        .env
+        .iter()
+        .flatten()
+        .filter_map(|it| it.value_from.as_ref())
+    {
         maps.extend(source.config_map_key_ref.iter().map(|it| it.name.as_str()));
         secrets.extend(source.secret_key_ref.iter().map(|it| it.name.as_str()));
     }
@@ -78,7 +85,11 @@ pub fn referenced_objects(container: &Container) -> (Vec<&str>, Vec<&str>) {
 
 /// Returns the references of a container's environment to files.
 pub fn referenced_files(container: &Container) -> impl Iterator<Item = &FileKeySelector> {
-    container.env.iter().flatten().filter_map(|it| it.value_from.as_ref()?.file_key_ref.as_ref())
+    container
+        .env
+        .iter()
+        .flatten()
+        .filter_map(|it| it.value_from.as_ref()?.file_key_ref.as_ref())
 }
 
 /// Returns all environment variables in order. Later definitions override earlier ones with the same name.
@@ -91,8 +102,10 @@ pub fn container_env(
     sources: &EnvSources,
     services: &BTreeMap<String, String>,
 ) -> Result<Vec<(String, OsString)>, EnvError> {
-    let mut variables: BTreeMap<String, OsString> =
-        services.iter().map(|(name, value)| (name.clone(), value.into())).collect();
+    let mut variables: BTreeMap<String, OsString> = services
+        .iter()
+        .map(|(name, value)| (name.clone(), value.into()))
+        .collect();
     let mut order: Vec<String> = Vec::new();
     let mut insert = |variables: &mut BTreeMap<String, OsString>, name: String, value: OsString| {
         if !order.contains(&name) {
@@ -113,24 +126,43 @@ pub fn container_env(
             insert(&mut variables, var.name.clone(), value);
         }
     }
-    let ordered: Vec<_> = order.into_iter().filter_map(|name| variables.remove_entry(&name)).collect();
+    let ordered: Vec<_> = order
+        .into_iter()
+        .filter_map(|name| variables.remove_entry(&name))
+        .collect();
     Ok(variables.into_iter().chain(ordered).collect())
 }
 
-fn from_objects(container: &Container, sources: &EnvSources) -> Result<Vec<(String, OsString)>, EnvError> {
+fn from_objects(
+    container: &Container,
+    sources: &EnvSources,
+) -> Result<Vec<(String, OsString)>, EnvError> {
     let mut all = Vec::new();
     for from in container.env_from.iter().flatten() {
         let prefix = from.prefix.as_deref().unwrap_or_default();
         if let Some(reference) = &from.config_map_ref {
-            let map = find_object(&sources.config_maps, "configmap", &reference.name, reference.optional)?;
+            let map = find_object(
+                &sources.config_maps,
+                "configmap",
+                &reference.name,
+                reference.optional,
+            )?;
             for (key, value) in map.and_then(|it| it.data.as_ref()).into_iter().flatten() {
                 all.push((format!("{prefix}{key}"), OsString::from(value)));
             }
         }
         if let Some(reference) = &from.secret_ref {
-            let secret = find_object(&sources.secrets, "secret", &reference.name, reference.optional)?;
+            let secret = find_object(
+                &sources.secrets,
+                "secret",
+                &reference.name,
+                reference.optional,
+            )?;
             for (key, value) in secret.and_then(|it| it.data.as_ref()).into_iter().flatten() {
-                all.push((format!("{prefix}{key}"), OsString::from_vec(value.0.clone())));
+                all.push((
+                    format!("{prefix}{key}"),
+                    OsString::from_vec(value.0.clone()),
+                ));
             }
         }
     }
@@ -144,10 +176,14 @@ fn value_from(
     sources: &EnvSources,
 ) -> Result<Option<OsString>, EnvError> {
     if let Some(field) = &source.field_ref {
-        return Ok(Some(fieldpath::field_value(context, &field.field_path)?.into()));
+        return Ok(Some(
+            fieldpath::field_value(context, &field.field_path)?.into(),
+        ));
     }
     if let Some(reference) = &source.resource_field_ref {
-        return Ok(Some(fieldpath::resource_field_value(context, Some(container), reference)?.into()));
+        return Ok(Some(
+            fieldpath::resource_field_value(context, Some(container), reference)?.into(),
+        ));
     }
     if let Some(reference) = &source.file_key_ref {
         return value_from_file(reference, sources);
@@ -155,10 +191,20 @@ fn value_from(
 
     let no_key = |kind: &'static str, name: &str, key: &str| {
         let namespace = context.pod.namespace().to_owned();
-        EnvError::NoKey { key: key.to_owned(), kind, namespace, name: name.to_owned() }
+        EnvError::NoKey {
+            key: key.to_owned(),
+            kind,
+            namespace,
+            name: name.to_owned(),
+        }
     };
     if let Some(reference) = &source.config_map_key_ref {
-        let map = find_object(&sources.config_maps, "configmap", &reference.name, reference.optional)?;
+        let map = find_object(
+            &sources.config_maps,
+            "configmap",
+            &reference.name,
+            reference.optional,
+        )?;
         return match map.and_then(|it| it.data.as_ref()?.get(&reference.key)) {
             None if reference.optional != Some(true) => {
                 Err(no_key("ConfigMap", &reference.name, &reference.key))
@@ -167,7 +213,12 @@ fn value_from(
         };
     }
     if let Some(reference) = &source.secret_key_ref {
-        let secret = find_object(&sources.secrets, "secret", &reference.name, reference.optional)?;
+        let secret = find_object(
+            &sources.secrets,
+            "secret",
+            &reference.name,
+            reference.optional,
+        )?;
         return match secret.and_then(|it| it.data.as_ref()?.get(&reference.key)) {
             None if reference.optional != Some(true) => {
                 Err(no_key("Secret", &reference.name, &reference.key))
@@ -186,20 +237,34 @@ fn find_object<'a, T>(
     optional: Option<bool>,
 ) -> Result<Option<&'a T>, EnvError> {
     match objects.get(name).and_then(Option::as_deref) {
-        None if optional != Some(true) => Err(EnvError::NotFound { kind, name: name.to_owned() }),
+        None if optional != Some(true) => Err(EnvError::NotFound {
+            kind,
+            name: name.to_owned(),
+        }),
         found => Ok(found),
     }
 }
 
-fn value_from_file(reference: &FileKeySelector, sources: &EnvSources) -> Result<Option<OsString>, EnvError> {
-    let FileKeySelector { key, optional, path, volume_name: volume } = reference;
+fn value_from_file(
+    reference: &FileKeySelector,
+    sources: &EnvSources,
+) -> Result<Option<OsString>, EnvError> {
+    let FileKeySelector {
+        key,
+        optional,
+        path,
+        volume_name: volume,
+    } = reference;
     let error = |problem: String| EnvError::File {
         key: key.clone(),
         path: path.clone(),
         volume: volume.clone(),
         problem,
     };
-    let file = sources.files.get(&(volume.clone(), path.clone())).and_then(Option::as_ref);
+    let file = sources
+        .files
+        .get(&(volume.clone(), path.clone()))
+        .and_then(Option::as_ref);
     let value = env_file::find(file.map(Vec::as_slice).unwrap_or_default(), key);
     match value.map_err(|cause| error(cause.to_string()))? {
         Some(value) => Ok(Some(OsString::from_vec(value.to_vec()))),
@@ -231,7 +296,11 @@ pub fn expand_required(
         value
     });
     let missing = Vec::from_iter(missing.into_inner());
-    if missing.is_empty() { Ok(expanded) } else { Err(MissingVariables(missing)) }
+    if missing.is_empty() {
+        Ok(expanded)
+    } else {
+        Err(MissingVariables(missing))
+    }
 }
 
 /// Replaces `$(NAME)` by its value from `lookup`, and `$$` by `$`. Unknown names stay unchanged.
@@ -244,7 +313,10 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<OsString>) -> OsString
         if let Some(after) = rest.strip_prefix('$') {
             out.push("$");
             rest = after;
-        } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|after| after.split_once(')')) {
+        } else if let Some((name, after)) = rest
+            .strip_prefix('(')
+            .and_then(|after| after.split_once(')'))
+        {
             match lookup(name) {
                 Some(value) => out.push(&value),
                 None => {
@@ -264,7 +336,10 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<OsString>) -> OsString
 
 /// Returns the service environment variables (`*_SERVICE_HOST` …) of a pod: for the `kubernetes` service, and with
 /// `enableServiceLinks` for all services of its namespace.
-pub fn service_env_vars<'a>(pod: &Pod, all: impl Iterator<Item = &'a Service>) -> BTreeMap<String, String> {
+pub fn service_env_vars<'a>(
+    pod: &Pod,
+    all: impl Iterator<Item = &'a Service>,
+) -> BTreeMap<String, String> {
     let links = pod::spec(pod).enable_service_links.unwrap_or(true);
     let mut variables = BTreeMap::new();
     for service in all {
@@ -275,11 +350,19 @@ pub fn service_env_vars<'a>(pod: &Pod, all: impl Iterator<Item = &'a Service>) -
             continue;
         }
         let Some(spec) = &service.spec else { continue };
-        let Some(ip) = spec.cluster_ip.as_deref().filter(|ip| !ip.is_empty() && *ip != "None") else {
+        let Some(ip) = spec
+            .cluster_ip
+            .as_deref()
+            .filter(|ip| !ip.is_empty() && *ip != "None")
+        else {
             continue;
         };
         let prefix = name.to_uppercase().replace('-', "_");
-        let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
+        let host = if ip.contains(':') {
+            format!("[{ip}]")
+        } else {
+            ip.to_owned()
+        };
         variables.insert(format!("{prefix}_SERVICE_HOST"), ip.to_owned());
         for (index, port) in spec.ports.iter().flatten().enumerate() {
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
@@ -287,11 +370,17 @@ pub fn service_env_vars<'a>(pod: &Pod, all: impl Iterator<Item = &'a Service>) -
             let lower_protocol = protocol.to_lowercase();
             if index == 0 {
                 variables.insert(format!("{prefix}_SERVICE_PORT"), number.to_string());
-                variables.insert(format!("{prefix}_PORT"), format!("{lower_protocol}://{host}:{number}"));
+                variables.insert(
+                    format!("{prefix}_PORT"),
+                    format!("{lower_protocol}://{host}:{number}"),
+                );
             }
             if let Some(port_name) = port.name.as_deref().filter(|name| !name.is_empty()) {
                 let port_name = port_name.to_uppercase().replace('-', "_");
-                variables.insert(format!("{prefix}_SERVICE_PORT_{port_name}"), number.to_string());
+                variables.insert(
+                    format!("{prefix}_SERVICE_PORT_{port_name}"),
+                    number.to_string(),
+                );
             }
             let base = format!("{prefix}_PORT_{number}_{}", protocol.to_uppercase());
             variables.insert(base.clone(), format!("{lower_protocol}://{host}:{number}"));
@@ -321,15 +410,25 @@ mod tests {
     #[test]
     fn missing_file_or_key_is_an_error_unless_it_is_optional() {
         let files = [(("v".to_owned(), "env".to_owned()), Some(b"A='1'".to_vec()))].into();
-        let sources = EnvSources { files, ..EnvSources::default() };
+        let sources = EnvSources {
+            files,
+            ..EnvSources::default()
+        };
         let get = |path: &str, key: &str, optional| {
-            let reference =
-                FileKeySelector { key: key.into(), optional, path: path.into(), volume_name: "v".into() };
+            let reference = FileKeySelector {
+                key: key.into(),
+                optional,
+                path: path.into(),
+                volume_name: "v".into(),
+            };
             value_from_file(&reference, &sources).ok()
         };
         assert_eq!(get("env", "A", None), Some(Some("1".into())));
         for (path, key) in [("env", "B"), ("other", "A")] {
-            assert_eq!((get(path, key, None), get(path, key, Some(true))), (None, Some(None)));
+            assert_eq!(
+                (get(path, key, None), get(path, key, Some(true))),
+                (None, Some(None))
+            );
         }
     }
 
@@ -337,8 +436,10 @@ mod tests {
     fn bytes_of_secrets_stay_unchanged() {
         use serde_json::{from_value, json};
         let secret = from_value(json!({"data": {"A": "Yf8="}})).unwrap();
-        let sources =
-            EnvSources { secrets: [("s".to_owned(), Some(secret))].into(), ..EnvSources::default() };
+        let sources = EnvSources {
+            secrets: [("s".to_owned(), Some(secret))].into(),
+            ..EnvSources::default()
+        };
         let container = json!({"name": "c", "envFrom": [{"secretRef": {"name": "s"}}], "env": [
             {"name": "B", "valueFrom": {"secretKeyRef": {"name": "s", "key": "A"}}}, {"name": "C", "value": "$(B)"},
         ]});
@@ -351,8 +452,16 @@ mod tests {
             node_memory: 0,
             node_disk: 0,
         };
-        let env =
-            container_env(&context, &from_value(container).unwrap(), &sources, &BTreeMap::new()).unwrap();
-        assert_eq!(env, ["A", "B", "C"].map(|name| (name.to_owned(), OsString::from_vec(vec![0x61, 0xff]))));
+        let env = container_env(
+            &context,
+            &from_value(container).unwrap(),
+            &sources,
+            &BTreeMap::new(),
+        )
+        .unwrap();
+        assert_eq!(
+            env,
+            ["A", "B", "C"].map(|name| (name.to_owned(), OsString::from_vec(vec![0x61, 0xff])))
+        );
     }
 }

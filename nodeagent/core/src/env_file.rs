@@ -23,13 +23,16 @@ pub fn find<'a>(file: &'a [u8], key: &str) -> Result<Option<&'a [u8]>, SyntaxErr
     let mut rest = file.trim_ascii_start();
     while !rest.is_empty() {
         let start = file.len() - rest.len();
-        let error = |problem| SyntaxError { line: file[..start].split(|it| *it == b'\n').count(), problem };
+        let error = |problem| SyntaxError {
+            line: file[..start].split(|it| *it == b'\n').count(),
+            problem,
+        };
         if rest.starts_with(b"#") {
             rest = split_line(rest).1.trim_ascii_start();
             continue;
         }
-        let (name, _) =
-            split_at_byte(split_line(rest).0, b'=').ok_or_else(|| error("expected NAME='value'"))?;
+        let (name, _) = split_at_byte(split_line(rest).0, b'=')
+            .ok_or_else(|| error("expected NAME='value'"))?;
         if name.last().is_none_or(u8::is_ascii_whitespace) {
             return Err(error("expected a name directly before ="));
         }
@@ -49,7 +52,8 @@ pub fn find<'a>(file: &'a [u8], key: &str) -> Result<Option<&'a [u8]>, SyntaxErr
 fn split_value(text: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
     match text {
         [b'\'', quoted @ ..] => {
-            let (value, after) = split_at_byte(quoted, b'\'').ok_or("the closing quote is missing")?;
+            let (value, after) =
+                split_at_byte(quoted, b'\'').ok_or("the closing quote is missing")?;
             let (trailer, rest) = split_line(after);
             match trailer.trim_ascii_start() {
                 [] | [b'#', ..] => Ok((value, rest)),
@@ -82,7 +86,10 @@ mod tests {
     #[test]
     fn finds_the_first_definition() {
         for (file, expected) in [
-            ("# it's A='0'\n\n  A='$x \"y\"' # note\nA='2'", Ok(Some("$x \"y\""))),
+            (
+                "# it's A='0'\n\n  A='$x \"y\"' # note\nA='2'",
+                Ok(Some("$x \"y\"")),
+            ),
             ("B='\nA=1\n'\r\nA='two\nlines'\r\n", Ok(Some("two\nlines"))),
             ("A=a=b\r\n", Ok(Some("a=b"))),
             ("A= 'x'", Ok(Some(""))),
@@ -94,7 +101,11 @@ mod tests {
             ("secret\nA='x'", Err(1)),
         ] {
             let found = find(file.as_bytes(), "A").map_err(|error| error.line);
-            assert_eq!(found, expected.map(|value| value.map(str::as_bytes)), "{file}");
+            assert_eq!(
+                found,
+                expected.map(|value| value.map(str::as_bytes)),
+                "{file}"
+            );
         }
     }
 }

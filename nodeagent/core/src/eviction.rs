@@ -69,7 +69,10 @@ pub struct PressureTracker {
 
 impl Default for EvictionConfig {
     fn default() -> Self {
-        Self { hard: Thresholds::default(), transition_period: Duration::from_secs(300) }
+        Self {
+            hard: Thresholds::default(),
+            transition_period: Duration::from_secs(300),
+        }
     }
 }
 
@@ -78,7 +81,11 @@ impl Default for EvictionConfig {
 impl PressureTracker {
     /// Creates a tracker for a node without pressure.
     pub fn new(config: EvictionConfig) -> Self {
-        Self { config, last_met: BTreeMap::new(), met_since: None }
+        Self {
+            config,
+            last_met: BTreeMap::new(),
+            met_since: None,
+        }
     }
 
     /// Records the current observations. Returns the met thresholds, in the order in which to reclaim their resources.
@@ -90,17 +97,31 @@ impl PressureTracker {
         now: Duration,
         has_builds: &dyn Fn() -> bool,
     ) -> Vec<MetThreshold> {
-        let check = |(&signal, &Observation { capacity, available }): (&Signal, &Observation)| {
+        let check = |(
+            &signal,
+            &Observation {
+                capacity,
+                available,
+            },
+        ): (&Signal, &Observation)| {
             let threshold = self.config.hard.amount(signal, capacity);
-            (available < threshold).then_some(MetThreshold { signal, threshold, available })
+            (available < threshold).then_some(MetThreshold {
+                signal,
+                threshold,
+                available,
+            })
         };
         let met: Vec<_> = observed.iter().filter_map(check).collect();
-        self.last_met.retain(|_, at| now.saturating_sub(*at) < self.config.transition_period);
+        self.last_met
+            .retain(|_, at| now.saturating_sub(*at) < self.config.transition_period);
 
         self.met_since = (!met.is_empty()).then_some(self.met_since.unwrap_or(now));
-        let is_recent = self.met_since.is_some_and(|since| now.saturating_sub(since) < BUILD_EVICTION_PERIOD);
+        let is_recent = self
+            .met_since
+            .is_some_and(|since| now.saturating_sub(since) < BUILD_EVICTION_PERIOD);
         if !(is_recent && has_builds()) {
-            self.last_met.extend(met.iter().map(|it| (it.signal.pressure(), now)));
+            self.last_met
+                .extend(met.iter().map(|it| (it.signal.pressure(), now)));
         }
         met
     }
@@ -116,16 +137,25 @@ impl PressureTracker {
 /// # Errors
 /// Under pressure, unless the pod is critical. Memory pressure only excludes BestEffort pods that do not tolerate it.
 pub fn admit(pod: &Pod, pressure: &BTreeSet<NodePressure>) -> Result<(), AdmitRejection> {
-    let taint = Taint { key: "node.kubernetes.io/memory-pressure", value: "", effect: "NoSchedule" };
+    let taint = Taint {
+        key: "node.kubernetes.io/memory-pressure",
+        value: "",
+        effect: "NoSchedule",
+    };
     let mut tolerations = pod::spec(pod).tolerations.iter().flatten();
     let accepts_memory_pressure = qos::qos_class(pod) != QosClass::BestEffort
         || tolerations.any(|it| component::toleration(it).tolerates(&taint));
     if node_shutdown::is_critical(pod)
-        || pressure.iter().all(|it| *it == NodePressure::Memory && accepts_memory_pressure)
+        || pressure
+            .iter()
+            .all(|it| *it == NodePressure::Memory && accepts_memory_pressure)
     {
         return Ok(());
     }
     let conditions: Vec<_> = pressure.iter().map(|it| it.condition_type()).collect();
     let message = format!("The node had condition: [{}]. ", conditions.join(" "));
-    Err(AdmitRejection { reason: REASON.to_owned(), message })
+    Err(AdmitRejection {
+        reason: REASON.to_owned(),
+        message,
+    })
 }

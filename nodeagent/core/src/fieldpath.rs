@@ -48,16 +48,29 @@ pub fn field_value(context: &FieldContext<'_>, path: &str) -> Result<String, Fie
     let meta = &context.pod.metadata;
     let spec = pod::spec(context.pod);
     let string = |value: &Option<String>| value.clone().unwrap_or_default();
-    let joined = |ips: &[IpAddr]| ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let joined = |ips: &[IpAddr]| {
+        ips.iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(",")
+    };
     let first = |ips: &[IpAddr]| ips.first().map(ToString::to_string).unwrap_or_default();
-    let pod_ips = if pod::host_network(context.pod) { context.host_ips } else { context.pod_ips };
+    let pod_ips = if pod::host_network(context.pod) {
+        context.host_ips
+    } else {
+        context.pod_ips
+    };
     if let Some((map, key)) = subscript(path) {
         let values = match map {
             "metadata.labels" => &meta.labels,
             "metadata.annotations" => &meta.annotations,
             _ => return Err(FieldPathError::Path(path.to_owned())),
         };
-        return Ok(values.as_ref().and_then(|values| values.get(key)).cloned().unwrap_or_default());
+        return Ok(values
+            .as_ref()
+            .and_then(|values| values.get(key))
+            .cloned()
+            .unwrap_or_default());
     }
     Ok(match path {
         "metadata.name" => string(&meta.name),
@@ -81,7 +94,9 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 }
 
 fn lines<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> String {
-    let lines: Vec<_> = entries.map(|(key, value)| format!("{key}={}", quoted(value))).collect();
+    let lines: Vec<_> = entries
+        .map(|(key, value)| format!("{key}={}", quoted(value)))
+        .collect();
     lines.join("\n")
 }
 
@@ -114,7 +129,10 @@ pub fn resource_field_value(
     own: Option<&Container>,
     selector: &ResourceFieldSelector,
 ) -> Result<String, FieldPathError> {
-    let named = selector.container_name.as_deref().filter(|name| !name.is_empty());
+    let named = selector
+        .container_name
+        .as_deref()
+        .filter(|name| !name.is_empty());
     let container = match named {
         Some(name) => pod::container(context.pod, name),
         None => own,
@@ -127,8 +145,13 @@ pub fn resource_field_value(
     let requests = resources.map_or(&None, |it| &it.requests);
     let quantity = match list {
         "limits" => {
-            let of_pod = pod::spec(context.pod).resources.as_ref().map_or(&None, |it| &it.limits);
-            let mut found = [limits, of_pod].into_iter().filter_map(|it| qos::resource_quantity(it, name));
+            let of_pod = pod::spec(context.pod)
+                .resources
+                .as_ref()
+                .map_or(&None, |it| &it.limits);
+            let mut found = [limits, of_pod]
+                .into_iter()
+                .filter_map(|it| qos::resource_quantity(it, name));
             found.find(|it| !it.is_zero())
         }
         "requests" => qos::resource_quantity(requests, name),
@@ -167,7 +190,10 @@ mod tests {
             node_disk: 0,
         };
         for (resource, expected) in [("limits.memory", "1000"), ("limits.cpu", "4")] {
-            let selector = ResourceFieldSelector { resource: resource.into(), ..Default::default() };
+            let selector = ResourceFieldSelector {
+                resource: resource.into(),
+                ..Default::default()
+            };
             let value = resource_field_value(&context, Some(&Container::default()), &selector);
             assert_eq!(value.as_deref(), Ok(expected));
         }
@@ -191,7 +217,11 @@ mod tests {
             node_disk: 1 << 20,
         };
         let check = |path: &str, expected: &str| {
-            assert_eq!(field_value(&context, path).as_deref(), Ok(expected), "{path}")
+            assert_eq!(
+                field_value(&context, path).as_deref(),
+                Ok(expected),
+                "{path}"
+            )
         };
         check("metadata.name", "p");
         check("metadata.labels", "a=\"b\\\"c\"\nx=\"y\"");
@@ -202,7 +232,9 @@ mod tests {
         let check = |resource: &str, divisor: &str, expected: &str| {
             let selector = ResourceFieldSelector {
                 container_name: None,
-                divisor: Some(k8s_openapi::apimachinery::pkg::api::resource::Quantity(divisor.into())),
+                divisor: Some(k8s_openapi::apimachinery::pkg::api::resource::Quantity(
+                    divisor.into(),
+                )),
                 resource: resource.into(),
             };
             assert_eq!(

@@ -70,7 +70,11 @@ impl Acks {
         let hearing = self.servers().len() as u64;
         if hearing == 0 {
             HeartbeatReach::NoServer
-        } else if self.0.values().any(|ack| ack.needs_lease || ack.servers > hearing) {
+        } else if self
+            .0
+            .values()
+            .any(|ack| ack.needs_lease || ack.servers > hearing)
+        {
             HeartbeatReach::SomeServers
         } else {
             HeartbeatReach::AllServers
@@ -120,8 +124,11 @@ impl LeaseSchedule {
 
     /// Processes the result of a renewal.
     pub fn complete(&mut self, is_renewed: bool, now: Duration) {
-        self.backoff =
-            if is_renewed { Duration::ZERO } else { (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF) };
+        self.backoff = if is_renewed {
+            Duration::ZERO
+        } else {
+            (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF)
+        };
         self.due_at = now
             + match self.reach {
                 _ if !is_renewed => self.backoff,
@@ -141,8 +148,11 @@ pub fn lease_patch(node: &str, reach: HeartbeatReach, now: Timestamp) -> Value {
 
 /// Returns the Lease of a node that has none. `uid` is that of the Node, which owns the Lease.
 pub fn new_lease(node: &str, uid: Option<&str>, reach: HeartbeatReach, now: Timestamp) -> Value {
-    let owners = uid.map(|uid| json!([{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid}]));
-    let annotations = reach.annotation().map(|value| json!({REACH_ANNOTATION: value}));
+    let owners =
+        uid.map(|uid| json!([{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid}]));
+    let annotations = reach
+        .annotation()
+        .map(|value| json!({REACH_ANNOTATION: value}));
     json!({
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",
@@ -153,7 +163,11 @@ pub fn new_lease(node: &str, uid: Option<&str>, reach: HeartbeatReach, now: Time
 
 fn lease_spec(node: &str, reach: HeartbeatReach, now: Timestamp) -> Value {
     let is_long = reach == HeartbeatReach::AllServers;
-    let seconds = if is_long { LONG_LEASE_DURATION_SECONDS } else { LEASE_DURATION_SECONDS };
+    let seconds = if is_long {
+        LONG_LEASE_DURATION_SECONDS
+    } else {
+        LEASE_DURATION_SECONDS
+    };
     let renew_time = now.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string();
     json!({"holderIdentity": node, "leaseDurationSeconds": seconds, "renewTime": renew_time})
 }
@@ -166,7 +180,14 @@ mod tests {
     fn acks(members: &[u64]) -> Acks {
         let mut acks = Acks::default();
         for (address, &server) in members.iter().enumerate() {
-            assert!(acks.set(&address.to_string(), Some(Ack { server, servers: 3, needs_lease: false })));
+            assert!(acks.set(
+                &address.to_string(),
+                Some(Ack {
+                    server,
+                    servers: 3,
+                    needs_lease: false
+                })
+            ));
         }
         acks
     }
@@ -177,7 +198,14 @@ mod tests {
         assert_eq!(acks(&[1, 2, 2]).reach(), HeartbeatReach::SomeServers);
         let mut all = acks(&[1, 2, 3]);
         assert_eq!(all.reach(), HeartbeatReach::AllServers);
-        all.set("0", Some(Ack { server: 1, servers: 3, needs_lease: true }));
+        all.set(
+            "0",
+            Some(Ack {
+                server: 1,
+                servers: 3,
+                needs_lease: true,
+            }),
+        );
         assert_eq!(all.reach(), HeartbeatReach::SomeServers);
     }
 

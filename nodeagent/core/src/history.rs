@@ -83,7 +83,8 @@ struct Values(BTreeMap<(Subject, Metric), f64>);
 impl Recorder {
     /// Whether the step of the monotonic time `now` has no sample yet.
     pub fn is_due(&self, now: Duration) -> bool {
-        self.last.is_none_or(|(last, _)| last.as_secs() / FINE_STEP < now.as_secs() / FINE_STEP)
+        self.last
+            .is_none_or(|(last, _)| last.as_secs() / FINE_STEP < now.as_secs() / FINE_STEP)
     }
 
     /// Records a sample, if one is due.
@@ -97,8 +98,15 @@ impl Recorder {
         let usage = sample.stats.node;
         let last = self.last.replace((now, usage.cpu_usage));
         let window = last.map(|(at, _)| now.saturating_sub(at).as_secs_f64());
-        values.add(&node, Metric::MemoryBytes, usage.memory_working_set_bytes as f64);
-        if let Some((used, window)) = last.and_then(|it| usage.cpu_usage.checked_sub(it.1)).zip(window) {
+        values.add(
+            &node,
+            Metric::MemoryBytes,
+            usage.memory_working_set_bytes as f64,
+        );
+        if let Some((used, window)) = last
+            .and_then(|it| usage.cpu_usage.checked_sub(it.1))
+            .zip(window)
+        {
             values.add(&node, Metric::CpuCores, used.as_secs_f64() / window);
         }
 
@@ -106,7 +114,11 @@ impl Recorder {
         self.add_restarts(sample, &mut values);
 
         if let Some(disk) = sample.disk {
-            values.add(&node, Metric::UsedBytes, disk.capacity.saturating_sub(disk.available) as f64);
+            values.add(
+                &node,
+                Metric::UsedBytes,
+                disk.capacity.saturating_sub(disk.available) as f64,
+            );
         }
         for (claim, usage) in &sample.volumes {
             let Some(bytes) = usage.bytes else { continue };
@@ -120,7 +132,8 @@ impl Recorder {
         }
 
         for ((subject, metric), value) in values.0 {
-            self.history.record(now.as_secs(), subject, metric, value as f32);
+            self.history
+                .record(now.as_secs(), subject, metric, value as f32);
         }
         self.history.trim(now.as_secs(), MAX_BYTES);
     }
@@ -128,21 +141,40 @@ impl Recorder {
     /// Returns the selected series.
     pub fn query(&self, now: Duration, query: &Query) -> Report {
         let run = self.started_at.map_or(0, |at| at.as_microsecond());
-        Report { run, ..self.history.query(now.as_secs(), query) }
+        Report {
+            run,
+            ..self.history.query(now.as_secs(), query)
+        }
     }
 
     /// Adds the usage of containers. `window` is the seconds since the last sample.
     fn add_usage(&mut self, sample: &Sample, window: Option<f64>, values: &mut Values) {
-        let running: BTreeMap<&ContainerId, &ContainerStats> =
-            sample.stats.containers.iter().map(|it| (&it.id, it)).collect();
+        let running: BTreeMap<&ContainerId, &ContainerStats> = sample
+            .stats
+            .containers
+            .iter()
+            .map(|it| (&it.id, it))
+            .collect();
         for instance in &sample.instances {
-            let Some(stats) = running.get(&instance.id) else { continue };
+            let Some(stats) = running.get(&instance.id) else {
+                continue;
+            };
             // A container that has started since the last sample has used all its time in the window.
-            let (cpu, throttled) = self.containers.get(&instance.id).copied().unwrap_or_default();
+            let (cpu, throttled) = self
+                .containers
+                .get(&instance.id)
+                .copied()
+                .unwrap_or_default();
             // The counters of a container that has just exited read as zero.
-            let Some(used) = stats.cpu_usage.checked_sub(cpu) else { continue };
+            let Some(used) = stats.cpu_usage.checked_sub(cpu) else {
+                continue;
+            };
             for subject in subjects(instance) {
-                values.add(&subject, Metric::MemoryBytes, stats.memory_working_set_bytes as f64);
+                values.add(
+                    &subject,
+                    Metric::MemoryBytes,
+                    stats.memory_working_set_bytes as f64,
+                );
                 if let Some(window) = window {
                     values.add(&subject, Metric::CpuCores, used.as_secs_f64() / window);
                     let throttled = stats.cpu_throttled.saturating_sub(throttled);
@@ -154,7 +186,10 @@ impl Recorder {
         let previous = std::mem::take(&mut self.containers);
         for (id, stats) in running {
             let before = previous.get(id).copied().unwrap_or_default();
-            self.containers.insert(id.clone(), before.max((stats.cpu_usage, stats.cpu_throttled)));
+            self.containers.insert(
+                id.clone(),
+                before.max((stats.cpu_usage, stats.cpu_throttled)),
+            );
         }
     }
 
@@ -165,8 +200,14 @@ impl Recorder {
         for instance in &sample.instances {
             let key = (instance.pod.uid().to_owned(), instance.container.clone());
             // It is unknown when a pod from before the agent's start has had its restarts.
-            let first = if instance.pod.creation_timestamp() > started_at { 0 } else { instance.attempt };
-            let restarts = instance.attempt.saturating_sub(previous.get(&key).copied().unwrap_or(first));
+            let first = if instance.pod.creation_timestamp() > started_at {
+                0
+            } else {
+                instance.attempt
+            };
+            let restarts = instance
+                .attempt
+                .saturating_sub(previous.get(&key).copied().unwrap_or(first));
             self.attempts.insert(key, instance.attempt);
 
             if restarts > 0 {
@@ -189,7 +230,12 @@ impl Values {
 fn volume_subject(claim: &ObjectKey) -> Subject {
     let namespace = claim.namespace.to_string();
     let name = claim.name.to_string();
-    Subject { scope: Scope::Volume, namespace, name, ..Subject::default() }
+    Subject {
+        scope: Scope::Volume,
+        namespace,
+        name,
+        ..Subject::default()
+    }
 }
 
 /// Returns the subjects of a container and of its workload.
@@ -203,7 +249,10 @@ fn subjects(instance: &Instance) -> [Subject; 2] {
         owner: format!("{kind}/{name}"),
         container: container.to_owned(),
     };
-    [subject(Scope::Pod, pod.name(), &instance.container), subject(Scope::Workload, name, "")]
+    [
+        subject(Scope::Pod, pod.name(), &instance.container),
+        subject(Scope::Workload, name, ""),
+    ]
 }
 
 /// Returns the kind and name of a pod's workload. Nodes may not read ReplicaSets and Jobs, so their owners are derived
@@ -213,10 +262,14 @@ fn workload(pod: &Pod) -> (&str, &str) {
     use k8s_openapi::api::apps::v1::ReplicaSet;
     use k8s_openapi::api::batch::v1::Job;
 
-    let Some(owner) = pod.controller() else { return ("Pod", pod.name()) };
+    let Some(owner) = pod.controller() else {
+        return ("Pod", pod.name());
+    };
     let is_schedule = |suffix: &str| {
         let now = pod.creation_timestamp().as_second() / 60;
-        suffix.parse::<i64>().is_ok_and(|minute| (now - MAX_JOB_MINUTES..=now + 60).contains(&minute))
+        suffix
+            .parse::<i64>()
+            .is_ok_and(|minute| (now - MAX_JOB_MINUTES..=now + 60).contains(&minute))
     };
     match (owner.kind.as_str(), owner.name.rsplit_once('-')) {
         (ReplicaSet::KIND, Some((name, hash))) if pod.label(POD_TEMPLATE_HASH) == Some(hash) => {

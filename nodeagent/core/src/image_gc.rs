@@ -16,14 +16,23 @@ const KEPT_RELEASES: usize = 3;
 const MIN_AGE: Duration = Duration::from_secs(120);
 
 /// Returns the ids of the images to remove, least recently used first. `in_use` contains image ids.
-pub fn plan(disk: Observation, images: &[Image], in_use: &BTreeSet<String>, now: Timestamp) -> Vec<String> {
+pub fn plan(
+    disk: Observation,
+    images: &[Image],
+    in_use: &BTreeSet<String>,
+    now: Timestamp,
+) -> Vec<String> {
     if disk.capacity == 0 {
         return Vec::new();
     }
     let used = disk.capacity.saturating_sub(disk.available);
     let is_full = used * 100 / disk.capacity >= IMAGE_GC_HIGH_PERCENT;
     let target = disk.capacity / 100 * IMAGE_GC_LOW_PERCENT;
-    let mut bytes_to_free = if is_full { used.saturating_sub(target) } else { 0 };
+    let mut bytes_to_free = if is_full {
+        used.saturating_sub(target)
+    } else {
+        0
+    };
     let mut unused: Vec<_> = images
         .iter()
         .filter(|image| !image.pinned && !in_use.contains(&image.id))
@@ -79,12 +88,21 @@ mod tests {
 
     #[test]
     fn pinned_images_are_kept_whatever_the_clock_says() {
-        let full = Observation { capacity: 200, available: 0 };
+        let full = Observation {
+            capacity: 200,
+            available: 0,
+        };
         let now = Timestamp::UNIX_EPOCH;
         let images = [
             image("pulled", 9999),
-            Image { pinned: true, ..image("future", 9999) },
-            Image { pinned: true, ..image("old", -999_999) },
+            Image {
+                pinned: true,
+                ..image("future", 9999)
+            },
+            Image {
+                pinned: true,
+                ..image("old", -999_999)
+            },
         ];
         assert_eq!(plan(full, &images, &BTreeSet::new(), now), ["pulled"]);
     }
@@ -97,19 +115,36 @@ mod tests {
                 ..image(&format!("{repository}:{time}"), time)
             })
         };
-        let images: Vec<_> = releases("cluster.local/a/web").chain(releases("ghcr.io/a/web")).collect();
+        let images: Vec<_> = releases("cluster.local/a/web")
+            .chain(releases("ghcr.io/a/web"))
+            .collect();
         let in_use = BTreeSet::from(["cluster.local/a/web:0".to_owned()]);
-        let empty = Observation { capacity: 200, available: 200 };
+        let empty = Observation {
+            capacity: 200,
+            available: 200,
+        };
         let now = Timestamp::from_second(1000).expect("in range");
-        assert_eq!(plan(empty, &images, &in_use, now), ["cluster.local/a/web:1"]);
+        assert_eq!(
+            plan(empty, &images, &in_use, now),
+            ["cluster.local/a/web:1"]
+        );
     }
 
     #[test]
     fn removes_least_recently_used_images_above_the_threshold() {
-        let images = [image("new", 995), image("b", 20), image("a", 10), image("used", 1), image("c", 30)];
+        let images = [
+            image("new", 995),
+            image("b", 20),
+            image("a", 10),
+            image("used", 1),
+            image("c", 30),
+        ];
         let in_use = BTreeSet::from(["used".to_owned()]);
         let check = |available: u64, expected: &[&str]| {
-            let disk = Observation { capacity: 200, available };
+            let disk = Observation {
+                capacity: 200,
+                available,
+            };
             let now = Timestamp::from_second(1000).expect("in range");
             assert_eq!(plan(disk, &images, &in_use, now), expected);
         };

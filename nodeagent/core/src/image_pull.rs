@@ -32,9 +32,17 @@ impl<'a> ImageRequest<'a> {
     /// Returns the images of the volumes that the container mounts, or with which its mounts are filled.
     pub fn of_volumes(pod: &'a Pod, container: &Container) -> Vec<Self> {
         // Invalid options are reported when the container is created.
-        let seeds = container_options::of_container(pod, &container.name).unwrap_or_default().seed;
-        let mounted = container.volume_mounts.iter().flatten().map(|mount| &mount.name);
-        let names: Vec<&String> = mounted.chain(seeds.values().filter_map(|it| it.volume.as_ref())).collect();
+        let seeds = container_options::of_container(pod, &container.name)
+            .unwrap_or_default()
+            .seed;
+        let mounted = container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .map(|mount| &mount.name);
+        let names: Vec<&String> = mounted
+            .chain(seeds.values().filter_map(|it| it.volume.as_ref()))
+            .collect();
         let volumes = pod::spec(pod).volumes.iter().flatten();
         volumes
             .filter(|volume| names.contains(&&volume.name))
@@ -49,7 +57,8 @@ impl<'a> ImageRequest<'a> {
     /// Returns whether the node's copy of a tag of the cluster counts as absent if the tag has moved. It does not for a
     /// pod that has run the image: a crash must not start another release.
     pub fn follows_tag(&self, pod: &Pod) -> bool {
-        let containers = || pod::all_containers(pod).filter(|it| it.image.as_deref() == Some(self.name));
+        let containers =
+            || pod::all_containers(pod).filter(|it| it.image.as_deref() == Some(self.name));
         let mut started = container_statuses(pod).filter(|status| !status.image_id.is_empty());
         !matches!(self.policy, Some("Always" | "Never"))
             && !started.any(|status| containers().any(|container| container.name == status.name))
@@ -80,14 +89,17 @@ pub fn after_failed_pull(
 ) -> Result<Image, ImagePullError> {
     let mut details: Vec<String> = errors.iter().map(detail).collect();
     details.dedup();
-    let is_unreachable = errors.iter().all(|error| matches!(error, RuntimeError::RegistryUnavailable { .. }));
+    let is_unreachable = errors
+        .iter()
+        .all(|error| matches!(error, RuntimeError::RegistryUnavailable { .. }));
     let is_imported = present.as_ref().is_some_and(|image| image.imported);
     if let Some(image) = present.filter(|_| is_unreachable && (is_imported || has_run)) {
         return Ok(image);
     }
     if is_imported {
         details.push(
-            "to use the image that was loaded into the node, set the pull policy to IfNotPresent".to_owned(),
+            "to use the image that was loaded into the node, set the pull policy to IfNotPresent"
+                .to_owned(),
         );
     }
     Err(ImagePullError::Pull(details.join("; ")))
@@ -108,45 +120,68 @@ mod tests {
     use super::*;
 
     fn image(imported: bool) -> Option<Image> {
-        Some(Image { imported, pinned: imported, ..Image::default() })
+        Some(Image {
+            imported,
+            pinned: imported,
+            ..Image::default()
+        })
     }
 
     #[test]
     fn pull_policy_decides() {
-        for (policy, present, missing) in
-            [("Always", None, None), ("IfNotPresent", Some(true), None), ("Never", Some(true), Some(false))]
-        {
-            let request = ImageRequest { name: "a", policy: Some(policy) };
-            let outcomes =
-                [image(true), None].map(|it| request.without_pull(it.as_ref()).map(|it| it.is_ok()));
+        for (policy, present, missing) in [
+            ("Always", None, None),
+            ("IfNotPresent", Some(true), None),
+            ("Never", Some(true), Some(false)),
+        ] {
+            let request = ImageRequest {
+                name: "a",
+                policy: Some(policy),
+            };
+            let outcomes = [image(true), None]
+                .map(|it| request.without_pull(it.as_ref()).map(|it| it.is_ok()));
             assert_eq!(outcomes, [present, missing], "{policy}");
         }
     }
 
     #[test]
     fn only_a_pod_that_has_not_run_the_image_follows_its_tag() {
-        for (policy, id, expected) in
-            [("IfNotPresent", "", true), ("IfNotPresent", "1", false), ("Never", "", false)]
-        {
+        for (policy, id, expected) in [
+            ("IfNotPresent", "", true),
+            ("IfNotPresent", "1", false),
+            ("Never", "", false),
+        ] {
             let status = serde_json::json!({"name": "c", "image": "a", "imageID": id, "ready": false, "restartCount": 0});
             let spec = serde_json::json!({"containers": [{"name": "c", "image": "a"}]});
             let pod = serde_json::json!({"spec": spec, "status": {"containerStatuses": [status]}});
-            let request = ImageRequest { name: "a", policy: Some(policy) };
-            assert_eq!(request.follows_tag(&serde_json::from_value(pod).unwrap()), expected, "{policy} {id}");
+            let request = ImageRequest {
+                name: "a",
+                policy: Some(policy),
+            };
+            assert_eq!(
+                request.follows_tag(&serde_json::from_value(pod).unwrap()),
+                expected,
+                "{policy} {id}"
+            );
         }
     }
 
     #[test]
     fn only_imported_images_replace_an_unreachable_registry() {
-        let unreachable =
-            [RuntimeError::RegistryUnavailable { reference: "a".into(), detail: "no route".into() }];
+        let unreachable = [RuntimeError::RegistryUnavailable {
+            reference: "a".into(),
+            detail: "no route".into(),
+        }];
         assert!(after_failed_pull(&unreachable, image(true), false).is_ok());
         assert!(after_failed_pull(&unreachable, image(false), true).is_ok());
         assert_eq!(
             after_failed_pull(&unreachable, image(false), false),
             Err(ImagePullError::Pull("no route".into()))
         );
-        let denied = [RuntimeError::Pull { reference: "a".into(), detail: "401".into() }];
+        let denied = [RuntimeError::Pull {
+            reference: "a".into(),
+            detail: "401".into(),
+        }];
         assert!(
             matches!(after_failed_pull(&denied, image(true), true), Err(ImagePullError::Pull(text)) if text.contains("IfNotPresent"))
         );

@@ -47,17 +47,22 @@ impl Keyring {
         let parse = |key: &'static str| {
             let bytes = secret.data.as_ref().and_then(|data| data.get(key));
             // Error ignored: it could quote the password, so another one is returned.
-            bytes.and_then(|it| serde_json::from_slice::<Value>(&it.0).ok()).ok_or(PullSecretError::Json(key))
+            bytes
+                .and_then(|it| serde_json::from_slice::<Value>(&it.0).ok())
+                .ok_or(PullSecretError::Json(key))
         };
         let entries = match secret.type_.as_deref() {
-            Some("kubernetes.io/dockerconfigjson") => field(&parse(".dockerconfigjson")?, "auths").clone(),
+            Some("kubernetes.io/dockerconfigjson") => {
+                field(&parse(".dockerconfigjson")?, "auths").clone()
+            }
             Some("kubernetes.io/dockercfg") => parse(".dockercfg")?,
             _ => return Err(PullSecretError::Type),
         };
         let mut found = Vec::new();
         for (location, entry) in entries.as_object().into_iter().flatten() {
             let text = |name| field(entry, name).as_str().unwrap_or_default();
-            let auth = AuthConfig::from_docker_entry(text("username"), text("password"), text("auth"))?;
+            let auth =
+                AuthConfig::from_docker_entry(text("username"), text("password"), text("auth"))?;
             if !auth.username.is_empty() || !auth.password.is_empty() {
                 found.push((key(location), auth));
             }
@@ -90,14 +95,27 @@ impl Keyring {
 /// Returns a field of an object. Ignores the case of its name, as Go does.
 fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     let mut fields = object.as_object().into_iter().flatten();
-    fields.find(|(key, _)| key.eq_ignore_ascii_case(name)).map_or(&Value::Null, |(_, value)| value)
+    fields
+        .find(|(key, _)| key.eq_ignore_ascii_case(name))
+        .map_or(&Value::Null, |(_, value)| value)
 }
 
 /// Removes the scheme and the version of the registry API from the location of an entry.
 fn key(location: &str) -> String {
-    let (host, path) = split_path(location.trim_start_matches("https://").trim_start_matches("http://"));
-    let path = ["/v1/", "/v2/", "/"].iter().find_map(|prefix| path.strip_prefix(prefix)).unwrap_or_default();
-    if path.is_empty() { host.to_owned() } else { format!("{host}/{path}") }
+    let (host, path) = split_path(
+        location
+            .trim_start_matches("https://")
+            .trim_start_matches("http://"),
+    );
+    let path = ["/v1/", "/v2/", "/"]
+        .iter()
+        .find_map(|prefix| path.strip_prefix(prefix))
+        .unwrap_or_default();
+    if path.is_empty() {
+        host.to_owned()
+    } else {
+        format!("{host}/{path}")
+    }
 }
 
 fn split_path(location: &str) -> (&str, &str) {
@@ -112,14 +130,23 @@ fn host_matches(pattern: &str, host: &str) -> bool {
     });
     pattern_port == port
         && patterns.len() == labels.len()
-        && patterns.iter().zip(labels).all(|(pattern, label)| label_matches(pattern, label))
+        && patterns
+            .iter()
+            .zip(labels)
+            .all(|(pattern, label)| label_matches(pattern, label))
 }
 
 fn label_matches(pattern: &str, label: &str) -> bool {
     let mut parts = pattern.split('*');
-    let (Some(first), Some(last)) = (parts.next(), parts.next_back()) else { return pattern == label };
-    let middle = label.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
-    middle.and_then(|middle| parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1))).is_some()
+    let (Some(first), Some(last)) = (parts.next(), parts.next_back()) else {
+        return pattern == label;
+    };
+    let middle = label
+        .strip_prefix(first)
+        .and_then(|rest| rest.strip_suffix(last));
+    middle
+        .and_then(|middle| parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1)))
+        .is_some()
 }
 
 #[cfg(test)]
@@ -129,7 +156,10 @@ mod tests {
     use super::*;
 
     fn secret(format: &str, content: &Value) -> Secret {
-        let data = [(format!(".{format}"), k8s_openapi::ByteString(content.to_string().into_bytes()))];
+        let data = [(
+            format!(".{format}"),
+            k8s_openapi::ByteString(content.to_string().into_bytes()),
+        )];
         Secret {
             type_: Some(format!("kubernetes.io/{format}")),
             data: Some(data.into()),
@@ -151,13 +181,23 @@ mod tests {
             hub,
             "docker.io/library/own",
         ] {
-            keyring.add(&secret("dockercfg", &json!({key: {"username": key}}))).unwrap();
+            keyring
+                .add(&secret("dockercfg", &json!({key: {"username": key}})))
+                .unwrap();
         }
         let users = |keyring: &Keyring, image| {
-            keyring.lookup(image).into_iter().map(|it| it.username).collect::<Vec<_>>().join(" ")
+            keyring
+                .lookup(image)
+                .into_iter()
+                .map(|it| it.username)
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         for (image, expected) in [
-            ("r.io/team/a:1", "http://r.io/v2/team r.io https://r.io/ *.io"),
+            (
+                "r.io/team/a:1",
+                "http://r.io/v2/team r.io https://r.io/ *.io",
+            ),
             ("r.io:5000/a@sha256:1", "r.io:5000"),
             ("abcd.r.io/a", "a*c*.r.io"),
             ("ab.r.io/a", ""),
@@ -167,7 +207,12 @@ mod tests {
             assert_eq!(users(&keyring, image), expected, "{image}");
         }
         keyring.0.remove("*.io");
-        for image in ["nginx:1.27", "team/a", "docker.io/team/a", "index.docker.io/a"] {
+        for image in [
+            "nginx:1.27",
+            "team/a",
+            "docker.io/team/a",
+            "index.docker.io/a",
+        ] {
             assert_eq!(users(&keyring, image), hub, "{image}");
         }
     }
@@ -177,7 +222,10 @@ mod tests {
         let read = |entry: Value| {
             let mut keyring = Keyring::default();
             keyring
-                .add(&secret("dockerconfigjson", &json!({"auths": {"r.io": entry}})))
+                .add(&secret(
+                    "dockerconfigjson",
+                    &json!({"auths": {"r.io": entry}}),
+                ))
                 .map(|()| keyring.lookup("r.io/a"))
         };
         for entry in [
@@ -185,10 +233,22 @@ mod tests {
             json!({"auth": "YTpi\nOmM="}),
             json!({"auth": "YTpiOmM", "username": "x"}),
         ] {
-            assert_eq!(read(entry).unwrap(), [AuthConfig { username: "a".into(), password: "b:c".into() }]);
+            assert_eq!(
+                read(entry).unwrap(),
+                [AuthConfig {
+                    username: "a".into(),
+                    password: "b:c".into()
+                }]
+            );
         }
         assert!(matches!(read(json!({})), Err(PullSecretError::Empty)));
-        assert!(matches!(read(json!({"auth": "YQ=="})), Err(PullSecretError::Auth(_))));
-        assert!(matches!(Keyring::default().add(&Secret::default()), Err(PullSecretError::Type)));
+        assert!(matches!(
+            read(json!({"auth": "YQ=="})),
+            Err(PullSecretError::Auth(_))
+        ));
+        assert!(matches!(
+            Keyring::default().add(&Secret::default()),
+            Err(PullSecretError::Type)
+        ));
     }
 }

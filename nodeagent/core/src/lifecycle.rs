@@ -151,8 +151,16 @@ pub struct PodStateMachine {
 impl TerminalPhase {
     fn of(pod: &Pod) -> Option<Box<Self>> {
         let status = pod::status(pod);
-        let phase = status.phase.as_ref().filter(|_| pod::is_terminal(pod))?.clone();
-        Some(Box::new(Self { phase, reason: status.reason.clone(), message: status.message.clone() }))
+        let phase = status
+            .phase
+            .as_ref()
+            .filter(|_| pod::is_terminal(pod))?
+            .clone();
+        Some(Box::new(Self {
+            phase,
+            reason: status.reason.clone(),
+            message: status.message.clone(),
+        }))
     }
 }
 
@@ -161,7 +169,10 @@ impl TerminalPhase {
 impl PodStateMachine {
     /// Creates the state machine of a pod that is bound to this node.
     pub fn new(pod: Arc<Pod>, settings: Arc<NodeSettings>, now: Timestamp) -> Self {
-        let started_at = pod::status(&pod).start_time.as_ref().map_or(now, |time| time.0);
+        let started_at = pod::status(&pod)
+            .start_time
+            .as_ref()
+            .map_or(now, |time| time.0);
         let containers = container::managed_containers(&pod);
         let desired_total = Arc::new(qos::pod_requirements(&pod));
 
@@ -202,7 +213,10 @@ impl PodStateMachine {
 
     /// Returns whether the API knows the pod's status, or need not know it.
     pub fn is_reported(&self) -> bool {
-        self.reported || self.suspended && !self.is_deleted() || self.removed_from_api || self.is_unconfirmed
+        self.reported
+            || self.suspended && !self.is_deleted()
+            || self.removed_from_api
+            || self.is_unconfirmed
     }
 
     /// Returns the latest version of the pod.
@@ -215,13 +229,22 @@ impl PodStateMachine {
         &self,
         container: &str,
     ) -> Option<(Option<&ContainerStatus>, Option<&ContainerStatus>)> {
-        let managed = self.containers.iter().find(|managed| *managed.name == *container)?;
-        Some((managed.current.as_ref().map(|it| &it.status), managed.previous.as_ref().map(|it| &it.status)))
+        let managed = self
+            .containers
+            .iter()
+            .find(|managed| *managed.name == *container)?;
+        Some((
+            managed.current.as_ref().map(|it| &it.status),
+            managed.previous.as_ref().map(|it| &it.status),
+        ))
     }
 
     /// Returns the previous and current instances of all containers.
     pub fn all_instances(&self) -> impl Iterator<Item = &ContainerStatus> {
-        self.containers.iter().flat_map(|it| it.previous.iter().chain(&it.current)).map(|it| &it.status)
+        self.containers
+            .iter()
+            .flat_map(|it| it.previous.iter().chain(&it.current))
+            .map(|it| &it.status)
     }
 
     /// Processes an event and sends the resulting status change.
@@ -272,10 +295,16 @@ impl PodStateMachine {
         }
 
         // The step above may have changed the state.
-        if matches!(self.state, PodWorkerState::CleaningUp | PodWorkerState::Terminated) {
+        if matches!(
+            self.state,
+            PodWorkerState::CleaningUp | PodWorkerState::Terminated
+        ) {
             self.clean_up(now);
         }
-        if matches!(self.state, PodWorkerState::Syncing | PodWorkerState::Terminating) {
+        if matches!(
+            self.state,
+            PodWorkerState::Syncing | PodWorkerState::Terminating
+        ) {
             self.probe(now);
         }
     }
@@ -314,7 +343,10 @@ impl PodStateMachine {
 
     /// Returns the sandbox with this ID, also if it was replaced.
     fn find_sandbox_mut(&mut self, id: &SandboxId) -> Option<&mut Sandbox> {
-        let mut sandboxes = self.sandboxes.iter_mut().chain(&mut self.replaced_sandboxes);
+        let mut sandboxes = self
+            .sandboxes
+            .iter_mut()
+            .chain(&mut self.replaced_sandboxes);
         sandboxes.find(|sandbox| sandbox.status.id == *id)
     }
 
@@ -329,9 +361,12 @@ impl PodStateMachine {
         }
 
         // Ephemeral containers are only ever appended.
-        let known =
-            self.containers.iter().filter(|managed| managed.role == container::ContainerType::Ephemeral);
-        self.containers.extend(container::ephemeral(&pod, known.count()));
+        let known = self
+            .containers
+            .iter()
+            .filter(|managed| managed.role == container::ContainerType::Ephemeral);
+        self.containers
+            .extend(container::ephemeral(&pod, known.count()));
 
         // The downward API has labels, annotations and resources. The generation counts changes of the latter.
         let old = &self.pod.metadata;
@@ -351,13 +386,20 @@ impl PodStateMachine {
         }
 
         self.desired_total = Arc::new(qos::pod_requirements(&pod));
-        self.terminal_phase = self.terminal_phase.take().or_else(|| TerminalPhase::of(&pod));
+        self.terminal_phase = self
+            .terminal_phase
+            .take()
+            .or_else(|| TerminalPhase::of(&pod));
         self.pod = pod;
     }
 
     fn reject(&mut self, AdmitRejection { reason, message }: AdmitRejection) {
         self.record_event(true, reason.clone(), message.clone(), None);
-        self.failure = Some(PodFailure { reason, message, kind: FailureKind::Rejected });
+        self.failure = Some(PodFailure {
+            reason,
+            message,
+            kind: FailureKind::Rejected,
+        });
     }
 
     fn volumes_mounted(&mut self, outcome: Result<(), MountVolumesError>, now: Timestamp) {
@@ -386,7 +428,10 @@ impl PodStateMachine {
                     RunSandboxError::ResourceClaims(_) => {
                         ("FailedPrepareDynamicResources", error.to_string())
                     }
-                    _ => ("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {error}")),
+                    _ => (
+                        "FailedCreatePodSandBox",
+                        format!("Failed to create pod sandbox: {error}"),
+                    ),
                 };
                 self.set_up_error = Some(message.as_str().into());
                 self.record_event(true, reason, message, None);
@@ -395,7 +440,11 @@ impl PodStateMachine {
     }
 
     fn add_sandbox(&mut self, status: SandboxStatus, since: Timestamp) {
-        if self.sandboxes.iter().any(|sandbox| sandbox.status.id == status.id) {
+        if self
+            .sandboxes
+            .iter()
+            .any(|sandbox| sandbox.status.id == status.id)
+        {
             return;
         }
 
@@ -412,7 +461,9 @@ impl PodStateMachine {
     }
 
     fn current_sandbox(&self) -> Option<&Sandbox> {
-        self.sandboxes.last().filter(|sandbox| sandbox.status.ready && sandbox.stopped.is_pending())
+        self.sandboxes
+            .last()
+            .filter(|sandbox| sandbox.status.ready && sandbox.stopped.is_pending())
     }
 
     /// Records an event of the pod, or of the container with this index.
@@ -424,8 +475,14 @@ impl PodStateMachine {
         container: Option<usize>,
     ) {
         let reason = reason.into();
-        let field_path = container.map_or_else(String::new, |index| self.containers[index].field_path());
-        self.actions.push_back(PodAction::RecordEvent(PodEventInfo { warning, reason, message, field_path }));
+        let field_path =
+            container.map_or_else(String::new, |index| self.containers[index].field_path());
+        self.actions.push_back(PodAction::RecordEvent(PodEventInfo {
+            warning,
+            reason,
+            message,
+            field_path,
+        }));
     }
 
     fn wake_at(&mut self, at: Timestamp) {

@@ -87,7 +87,11 @@ pub fn must_report(reported: Option<Space>, current: Space) -> bool {
 impl SharedDisk {
     /// Returns the free space of the disk, including what thin volumes would give back.
     pub fn free(&self) -> u64 {
-        let returnable: u64 = self.volumes.iter().map(|it| it.free.saturating_sub(self.min_free)).sum();
+        let returnable: u64 = self
+            .volumes
+            .iter()
+            .map(|it| it.free.saturating_sub(self.min_free))
+            .sum();
         self.available + returnable
     }
 
@@ -120,14 +124,22 @@ impl SharedDisk {
             return (bytes >= MIB && volume.unallocated > 0)
                 .then(|| Adjustment::Grow(bytes.min(volume.unallocated)));
         }
-        let tolerance = if self.available < self.reserve { MIB } else { (target / 4).max(8 * MIB) };
+        let tolerance = if self.available < self.reserve {
+            MIB
+        } else {
+            (target / 4).max(8 * MIB)
+        };
         (volume.free > target + tolerance).then(|| Adjustment::Shrink(volume.free - target))
     }
 
     /// Returns the time after which a volume must be checked again, so that a pod cannot use up its free space.
     pub fn check_interval(&self, volume: ThinVolume) -> Duration {
         let can_grow = volume.unallocated > 0 && self.spare() > 0;
-        let milliseconds = if can_grow { volume.free / MAX_BYTES_PER_MILLISECOND } else { u64::MAX };
+        let milliseconds = if can_grow {
+            volume.free / MAX_BYTES_PER_MILLISECOND
+        } else {
+            u64::MAX
+        };
         Duration::from_millis(milliseconds.clamp(10, 250))
     }
 
@@ -135,7 +147,14 @@ impl SharedDisk {
     fn share(&self, volume: ThinVolume) -> u64 {
         let limit = ((volume.used + volume.free + volume.unallocated) / 5).max(IDLE_FREE_BYTES);
         let (count, limit) = if volume.is_filling {
-            (self.volumes.iter().filter(|it| it.is_filling).count().max(1), limit.max(FILLING_FREE_BYTES))
+            (
+                self.volumes
+                    .iter()
+                    .filter(|it| it.is_filling)
+                    .count()
+                    .max(1),
+                limit.max(FILLING_FREE_BYTES),
+            )
         } else {
             (self.volumes.len().max(3), limit)
         };
@@ -153,7 +172,11 @@ impl FillDetector {
             self.filling_until = now + FILLING_DURATION;
         }
         let is_over = now >= start + Duration::from_secs(1);
-        self.window = Some(if is_over { (now, used) } else { (start, least.min(used)) });
+        self.window = Some(if is_over {
+            (now, used)
+        } else {
+            (start, least.min(used))
+        });
         now < self.filling_until
     }
 }
@@ -164,7 +187,10 @@ mod tests {
 
     /// Returns a disk with a reserve of 200 MiB, and empty volumes of 8 GiB.
     fn disk(available_mib: u64, volumes: usize) -> SharedDisk {
-        let volume = ThinVolume { unallocated: 8192 * MIB, ..ThinVolume::default() };
+        let volume = ThinVolume {
+            unallocated: 8192 * MIB,
+            ..ThinVolume::default()
+        };
         SharedDisk {
             available: available_mib * MIB,
             reserve: 200 * MIB,
@@ -186,8 +212,15 @@ mod tests {
             volume.unallocated = volume.unallocated.checked_add_signed(-bytes).unwrap();
             disk.available = disk.available.checked_add_signed(-bytes).unwrap();
         }
-        assert!(disk.volumes.iter().all(|volume| disk.adjustment(*volume).is_none()));
-        disk.volumes.iter().map(|volume| volume.free / MIB).collect()
+        assert!(
+            disk.volumes
+                .iter()
+                .all(|volume| disk.adjustment(*volume).is_none())
+        );
+        disk.volumes
+            .iter()
+            .map(|volume| volume.free / MIB)
+            .collect()
     }
 
     #[test]
@@ -205,7 +238,10 @@ mod tests {
             assert!(disk.available >= disk.reserve);
             disk.volumes[0].used += std::mem::take(&mut disk.volumes[0].free);
         }
-        assert!(disk.volumes[0].used > 1500 * MIB && settle(&mut disk)[1] >= 32, "{disk:?}");
+        assert!(
+            disk.volumes[0].used > 1500 * MIB && settle(&mut disk)[1] >= 32,
+            "{disk:?}"
+        );
 
         disk.volumes[0].free = std::mem::take(&mut disk.volumes[0].used);
         disk.volumes[0].is_filling = false;
@@ -227,8 +263,18 @@ mod tests {
     fn free_space_of_thin_volumes_counts_for_a_new_volume() {
         let mut disk = disk(800, 1);
         settle(&mut disk);
-        assert_eq!([468, 469, 568].map(|mib| disk.check_fit(mib * MIB)), [Ok(true), Ok(false), Ok(false)]);
-        assert_eq!(disk.check_fit(569 * MIB), Err(NoSpace { needed: 569, usable: 568, reserve: 200 }));
+        assert_eq!(
+            [468, 469, 568].map(|mib| disk.check_fit(mib * MIB)),
+            [Ok(true), Ok(false), Ok(false)]
+        );
+        assert_eq!(
+            disk.check_fit(569 * MIB),
+            Err(NoSpace {
+                needed: 569,
+                usable: 568,
+                reserve: 200
+            })
+        );
         disk.reserve += 560 * MIB;
         settle(&mut disk);
         assert!(disk.available >= disk.reserve);
@@ -238,13 +284,17 @@ mod tests {
     fn only_fast_growth_counts_as_filling() {
         let mut detector = FillDetector::default();
         let steps = [(0, 100), (1, 102), (2, 104), (3, 120), (7, 120), (8, 50)];
-        let filling = steps.map(|(second, mib)| detector.observe(mib * MIB, Duration::from_secs(second)));
+        let filling =
+            steps.map(|(second, mib)| detector.observe(mib * MIB, Duration::from_secs(second)));
         assert_eq!(filling, [false, false, false, true, true, false]);
     }
 
     #[test]
     fn only_large_changes_are_reported() {
-        let space = |mib: u64| Space { capacity_bytes: 1 << 40, available_bytes: mib * MIB };
+        let space = |mib: u64| Space {
+            capacity_bytes: 1 << 40,
+            available_bytes: mib * MIB,
+        };
         let changes = [(1000, 850), (1000, 700), (10, 60), (0, 100)];
         assert_eq!(
             changes.map(|(old, new)| must_report(Some(space(old)), space(new))),

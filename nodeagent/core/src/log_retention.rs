@@ -34,12 +34,19 @@ pub fn max_bytes(disk: Observation, bytes: u64) -> u64 {
     let percent = disk.capacity / 100;
     let wanted_free = (percent * (101 - IMAGE_GC_HIGH_PERCENT)).min(ENOUGH_FREE_BYTES);
     let excess = wanted_free.saturating_sub(disk.available);
-    bytes.saturating_sub(excess).min(percent * MAX_PERCENT).min(MAX_BYTES)
+    bytes
+        .saturating_sub(excess)
+        .min(percent * MAX_PERCENT)
+        .min(MAX_BYTES)
 }
 
 /// Returns the files to remove, given those of each namespace: the expired ones, and beyond a limit the oldest of the
 /// namespace that uses most.
-pub fn plan(namespaces: Vec<Vec<ArchivedFile>>, max_bytes: u64, now: Timestamp) -> Vec<ArchivedFile> {
+pub fn plan(
+    namespaces: Vec<Vec<ArchivedFile>>,
+    max_bytes: u64,
+    now: Timestamp,
+) -> Vec<ArchivedFile> {
     let mut removed = Vec::new();
     let mut usage = Vec::new();
     for mut files in namespaces {
@@ -56,8 +63,12 @@ pub fn plan(namespaces: Vec<Vec<ArchivedFile>>, max_bytes: u64, now: Timestamp) 
         } else {
             None
         };
-        let Some((bytes, files)) = largest else { return removed };
-        let Some(oldest) = files.pop() else { return removed };
+        let Some((bytes, files)) = largest else {
+            return removed;
+        };
+        let Some(oldest) = files.pop() else {
+            return removed;
+        };
         *bytes -= oldest.bytes;
         removed.push(oldest);
     }
@@ -68,12 +79,26 @@ mod tests {
     use super::*;
 
     fn file(name: &str, day: i64, bytes: u64) -> ArchivedFile {
-        ArchivedFile { path: name.into(), modified: Timestamp::from_second(day * 86_400).unwrap(), bytes }
+        ArchivedFile {
+            path: name.into(),
+            modified: Timestamp::from_second(day * 86_400).unwrap(),
+            bytes,
+        }
     }
 
     fn check(namespaces: Vec<Vec<ArchivedFile>>, max_bytes: u64, expected: &[&str]) {
-        let removed = plan(namespaces, max_bytes, Timestamp::from_second(10 * 86_400).unwrap());
-        assert_eq!(removed.iter().map(|it| it.path.to_str().unwrap()).collect::<Vec<_>>(), expected);
+        let removed = plan(
+            namespaces,
+            max_bytes,
+            Timestamp::from_second(10 * 86_400).unwrap(),
+        );
+        assert_eq!(
+            removed
+                .iter()
+                .map(|it| it.path.to_str().unwrap())
+                .collect::<Vec<_>>(),
+            expected
+        );
     }
 
     #[test]
@@ -82,18 +107,38 @@ mod tests {
         let loud = vec![file("second", 9, 50), file("first", 8, 50)];
         check(vec![quiet.clone(), loud.clone()], 110, &["expired"]);
         check(vec![quiet.clone(), loud], 100, &["expired", "first"]);
-        check(vec![quiet, vec![file("many", 9, 0); MAX_FILES]], 100, &["expired", "many"]);
+        check(
+            vec![quiet, vec![file("many", 9, 0); MAX_FILES]],
+            100,
+            &["expired", "many"],
+        );
     }
 
     #[test]
     fn archive_shrinks_before_images_are_removed() {
-        let limit = |available| max_bytes(Observation { capacity: 1000, available }, 80);
+        let limit = |available| {
+            max_bytes(
+                Observation {
+                    capacity: 1000,
+                    available,
+                },
+                80,
+            )
+        };
         assert_eq!([limit(500), limit(100), limit(0)], [50, 20, 0]);
     }
 
     #[test]
     fn archive_on_a_large_disk_shrinks_only_if_little_is_free() {
-        let limit = |gib: u64| max_bytes(Observation { capacity: 250 << 30, available: gib << 30 }, 1 << 30);
+        let limit = |gib: u64| {
+            max_bytes(
+                Observation {
+                    capacity: 250 << 30,
+                    available: gib << 30,
+                },
+                1 << 30,
+            )
+        };
         assert_eq!([limit(30), limit(4), limit(3)], [1 << 30, 1 << 30, 0]);
     }
 }

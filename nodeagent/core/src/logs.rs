@@ -40,7 +40,12 @@ pub fn parse(line: &[u8]) -> Option<CriLogLine<'_>> {
         other if other.starts_with(b"F:") => false,
         _ => return None,
     };
-    Some(CriLogLine { time, stream, partial, content: parts.next().unwrap_or_default() })
+    Some(CriLogLine {
+        time,
+        stream,
+        partial,
+        content: parts.next().unwrap_or_default(),
+    })
 }
 
 /// Formats log entries for the client, up to the size limit.
@@ -57,7 +62,11 @@ pub struct LogFormatter {
 impl LogFormatter {
     /// Creates a formatter. It ignores `tail_lines`: find the start with [`tail_start`].
     pub fn new(options: LogOptions) -> Self {
-        Self { remaining: options.limit_bytes, options, continues: false }
+        Self {
+            remaining: options.limit_bytes,
+            options,
+            continues: false,
+        }
     }
 
     /// Returns whether the size limit is reached.
@@ -69,7 +78,10 @@ impl LogFormatter {
     pub fn print(&mut self, raw: &[u8], out: &mut Vec<u8>) {
         let Some(line) = parse(raw) else { return };
         if let Some(since) = self.options.since
-            && line.time.parse::<Timestamp>().is_ok_and(|time| time < since)
+            && line
+                .time
+                .parse::<Timestamp>()
+                .is_ok_and(|time| time < since)
         {
             return;
         }
@@ -96,8 +108,9 @@ impl LogFormatter {
     }
 
     fn write(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
-        let max_bytes =
-            self.remaining.map_or(usize::MAX, |remaining| usize::try_from(remaining).unwrap_or(usize::MAX));
+        let max_bytes = self.remaining.map_or(usize::MAX, |remaining| {
+            usize::try_from(remaining).unwrap_or(usize::MAX)
+        });
         let written = &bytes[..bytes.len().min(max_bytes)];
         out.extend_from_slice(written);
         if let Some(remaining) = &mut self.remaining {
@@ -138,7 +151,10 @@ pub fn last_lines(log: &[u8], lines: u64, max_bytes: usize) -> Vec<u8> {
     let out = tail(log, lines);
     let mut rest = out.as_slice();
     while rest.len() > max_bytes {
-        let next = rest.iter().position(|byte| *byte == b'\n').map_or(rest.len(), |at| at + 1);
+        let next = rest
+            .iter()
+            .position(|byte| *byte == b'\n')
+            .map_or(rest.len(), |at| at + 1);
         rest = &rest[next..];
     }
     rest.to_vec()
@@ -161,7 +177,10 @@ mod tests {
     const LOG: &[u8] = b"2026-01-01T00:00:01Z stdout F one\n2026-01-01T00:00:02Z stdout P tw\n2026-01-01T00:00:02Z stdout F o\n2026-01-01T00:00:03Z stderr F three\n";
 
     fn check(options: LogOptions, expected: &str) {
-        let start = options.tail_lines.and_then(|lines| tail_start(LOG, lines)).unwrap_or(0);
+        let start = options
+            .tail_lines
+            .and_then(|lines| tail_start(LOG, lines))
+            .unwrap_or(0);
         let mut formatter = LogFormatter::new(options);
         let mut out = Vec::new();
         for line in LOG[start..].split(|byte| *byte == b'\n') {
@@ -180,13 +199,41 @@ mod tests {
     #[test]
     fn applies_log_options() {
         check(LogOptions::default(), "one\ntwo\nthree\n");
-        check(LogOptions { tail_lines: Some(2), ..LogOptions::default() }, "two\nthree\n");
-        check(LogOptions { tail_lines: Some(0), ..LogOptions::default() }, "");
-        check(LogOptions { tail_lines: Some(9), ..LogOptions::default() }, "one\ntwo\nthree\n");
-        check(LogOptions { limit_bytes: Some(5), ..LogOptions::default() }, "one\nt");
+        check(
+            LogOptions {
+                tail_lines: Some(2),
+                ..LogOptions::default()
+            },
+            "two\nthree\n",
+        );
+        check(
+            LogOptions {
+                tail_lines: Some(0),
+                ..LogOptions::default()
+            },
+            "",
+        );
+        check(
+            LogOptions {
+                tail_lines: Some(9),
+                ..LogOptions::default()
+            },
+            "one\ntwo\nthree\n",
+        );
+        check(
+            LogOptions {
+                limit_bytes: Some(5),
+                ..LogOptions::default()
+            },
+            "one\nt",
+        );
         let since = "2026-01-01T00:00:02Z".parse().ok();
         check(
-            LogOptions { since, timestamps: true, ..LogOptions::default() },
+            LogOptions {
+                since,
+                timestamps: true,
+                ..LogOptions::default()
+            },
             "2026-01-01T00:00:02Z two\n2026-01-01T00:00:03Z three\n",
         );
     }

@@ -30,7 +30,11 @@ pub fn hostname(pod: &Pod, node_name: &str) -> String {
         return node_name.to_owned();
     }
     let spec = pod::spec(pod);
-    let name = spec.hostname_override.as_deref().or(spec.hostname.as_deref()).filter(|name| !name.is_empty());
+    let name = spec
+        .hostname_override
+        .as_deref()
+        .or(spec.hostname.as_deref())
+        .filter(|name| !name.is_empty());
     let name = name.unwrap_or_else(|| pod.name());
     let short: String = name.chars().take(63).collect();
     short.trim_end_matches(['-', '.']).to_owned()
@@ -39,15 +43,25 @@ pub fn hostname(pod: &Pod, node_name: &str) -> String {
 /// Returns the pod's fully qualified domain name, if it has a subdomain and no `hostnameOverride`.
 pub fn fqdn(pod: &Pod, node_name: &str, cluster_domain: &str) -> Option<String> {
     let spec = pod::spec(pod);
-    let subdomain =
-        spec.subdomain.as_deref().filter(|it| !it.is_empty() && spec.hostname_override.is_none())?;
-    Some(format!("{}.{subdomain}.{}.svc.{cluster_domain}", hostname(pod, node_name), pod.namespace()))
+    let subdomain = spec
+        .subdomain
+        .as_deref()
+        .filter(|it| !it.is_empty() && spec.hostname_override.is_none())?;
+    Some(format!(
+        "{}.{subdomain}.{}.svc.{cluster_domain}",
+        hostname(pod, node_name),
+        pod.namespace()
+    ))
 }
 
 /// Returns the host name that the kernel reports inside the pod.
 pub fn uts_hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> String {
     match fqdn(pod, node_name, cluster_domain) {
-        Some(name) if pod::spec(pod).set_hostname_as_fqdn == Some(true) && !pod::host_network(pod) => name,
+        Some(name)
+            if pod::spec(pod).set_hostname_as_fqdn == Some(true) && !pod::host_network(pod) =>
+        {
+            name
+        }
         _ => hostname(pod, node_name),
     }
 }
@@ -66,7 +80,11 @@ pub struct HostnameTooLong(pub String);
 ///
 /// # Errors
 /// If `setHostnameAsFQDN` makes it too long.
-pub fn check_uts_hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> Result<(), HostnameTooLong> {
+pub fn check_uts_hostname(
+    pod: &Pod,
+    node_name: &str,
+    cluster_domain: &str,
+) -> Result<(), HostnameTooLong> {
     let name = uts_hostname(pod, node_name, cluster_domain);
     if name.len() <= MAX_HOSTNAME || pod::host_network(pod) {
         return Ok(());
@@ -113,9 +131,14 @@ pub fn hosts_file(
 
 /// Returns the lines of `/etc/hosts` for the annotation [`HOST_GATEWAY`].
 pub fn host_gateway_lines(pod: &Pod, node_addresses: &[IpAddr]) -> String {
-    let Some(names) = pod.annotation(HOST_GATEWAY) else { return String::new() };
+    let Some(names) = pod.annotation(HOST_GATEWAY) else {
+        return String::new();
+    };
     let names = Vec::from_iter(names.split(',').map(str::trim)).join("\t");
-    node_addresses.iter().map(|address| format!("\n{address}\t{names}\n")).collect()
+    node_addresses
+        .iter()
+        .map(|address| format!("\n{address}\t{names}\n"))
+        .collect()
 }
 
 #[derive(Default)]
@@ -128,8 +151,10 @@ struct ResolvConf {
 /// Returns the search domains of a pod. `None` if it does not ask the cluster DNS.
 pub fn cluster_search(pod: &Pod, settings: &DnsConfig) -> Option<Vec<String>> {
     let resolver = parse(&resolv_conf(pod, settings));
-    let is_used =
-        settings.cluster_dns.iter().any(|address| resolver.nameservers.contains(&address.to_string()));
+    let is_used = settings
+        .cluster_dns
+        .iter()
+        .any(|address| resolver.nameservers.contains(&address.to_string()));
     is_used.then_some(resolver.search)
 }
 
@@ -147,15 +172,22 @@ pub fn resolv_conf(pod: &Pod, settings: &DnsConfig) -> String {
         ResolvConf::default()
     } else if use_cluster_dns && !settings.cluster_dns.is_empty() {
         let domain = &settings.cluster_domain;
-        let mut search =
-            vec![format!("{}.svc.{domain}", pod.namespace()), format!("svc.{domain}"), domain.clone()];
+        let mut search = vec![
+            format!("{}.svc.{domain}", pod.namespace()),
+            format!("svc.{domain}"),
+            domain.clone(),
+        ];
         if pod.annotation(DOCKER_DNS) == Some("true") {
             // Aliases with dots are not below `svc`, which the pods of all namespaces search.
             search.insert(1, format!("{}.dns-aliases.{domain}", pod.namespace()));
         }
         search.extend(node.search);
         ResolvConf {
-            nameservers: settings.cluster_dns.iter().map(ToString::to_string).collect(),
+            nameservers: settings
+                .cluster_dns
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             search,
             options: vec!["ndots:5".into()],
         }
@@ -163,14 +195,22 @@ pub fn resolv_conf(pod: &Pod, settings: &DnsConfig) -> String {
         node
     };
     if let Some(config) = &spec.dns_config {
-        append_missing(&mut resolver.nameservers, config.nameservers.iter().flatten());
+        append_missing(
+            &mut resolver.nameservers,
+            config.nameservers.iter().flatten(),
+        );
         append_missing(&mut resolver.search, config.searches.iter().flatten());
         for option in config.options.iter().flatten() {
             let name = option.name.clone().unwrap_or_default();
-            resolver.options.retain(|it| it.split(':').next() != Some(name.as_str()));
             resolver
                 .options
-                .push(option.value.as_ref().map_or(name.clone(), |value| format!("{name}:{value}")));
+                .retain(|it| it.split(':').next() != Some(name.as_str()));
+            resolver.options.push(
+                option
+                    .value
+                    .as_ref()
+                    .map_or(name.clone(), |value| format!("{name}:{value}")),
+            );
         }
     }
     resolver.nameservers.truncate(MAX_NAMESERVERS);
@@ -196,7 +236,11 @@ pub fn pod_reachable_resolv_conf(host: &str, node_dns: IpAddr) -> String {
     let mut replaced = false;
     for line in host.lines() {
         let mut words = line.split_whitespace();
-        let server = if words.next() == Some("nameserver") { words.next() } else { None };
+        let server = if words.next() == Some("nameserver") {
+            words.next()
+        } else {
+            None
+        };
         if server.is_none_or(|server| is_reachable_from_pods(server, node_dns)) {
             text.push_str(line);
             text.push('\n');
@@ -210,11 +254,16 @@ pub fn pod_reachable_resolv_conf(host: &str, node_dns: IpAddr) -> String {
 /// Whether a `resolv.conf` has only the local addresses of systemd-resolved, which then knows the real name servers.
 pub fn names_only_systemd_resolved(resolv_conf: &str) -> bool {
     let servers = parse(resolv_conf).nameservers;
-    !servers.is_empty() && servers.iter().all(|server| ["127.0.0.53", "127.0.0.54"].contains(&&**server))
+    !servers.is_empty()
+        && servers
+            .iter()
+            .all(|server| ["127.0.0.53", "127.0.0.54"].contains(&&**server))
 }
 
 fn is_reachable_from_pods(server: &str, node_dns: IpAddr) -> bool {
-    let Ok(address) = server.parse::<IpAddr>() else { return false };
+    let Ok(address) = server.parse::<IpAddr>() else {
+        return false;
+    };
     address.is_ipv4() == node_dns.is_ipv4()
         && !address.is_loopback()
         && !address.is_unspecified()
@@ -253,7 +302,10 @@ mod tests {
             let node_dns = "10.96.0.10".parse().expect("an address");
             assert_eq!(pod_reachable_resolv_conf(host, node_dns), expected);
         };
-        check("search lan\nnameserver 192.0.2.1\n", "search lan\nnameserver 192.0.2.1\n");
+        check(
+            "search lan\nnameserver 192.0.2.1\n",
+            "search lan\nnameserver 192.0.2.1\n",
+        );
         check(
             "nameserver 127.0.0.1\nnameserver ::1\nnameserver 192.0.2.1\noptions edns0\n",
             "nameserver 10.96.0.10\nnameserver 192.0.2.1\noptions edns0\n",
@@ -267,7 +319,10 @@ mod tests {
         let check = |text: &str, expected: bool| {
             assert_eq!(names_only_systemd_resolved(text), expected, "{text}");
         };
-        check("nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch lan\n", true);
+        check(
+            "nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch lan\n",
+            true,
+        );
         check("nameserver 127.0.0.1\n", false);
         check("nameserver 127.0.0.53\nnameserver 192.0.2.1\n", false);
         check("search lan\n", false);
@@ -286,15 +341,24 @@ mod tests {
             }))
             .expect("a pod");
             assert_eq!(resolv_conf(&pod, &settings), expected);
-            assert_eq!(cluster_search(&pod, &settings).is_some(), expected.contains("10.96.0.10"));
+            assert_eq!(
+                cluster_search(&pod, &settings).is_some(),
+                expected.contains("10.96.0.10")
+            );
         };
         check(
             serde_json::json!({"containers": []}),
             "search ns.svc.cluster.local svc.cluster.local cluster.local lan\nnameserver 10.96.0.10\noptions ndots:5\n",
         );
         let node = "search lan\nnameserver 192.0.2.1\noptions edns0\n";
-        check(serde_json::json!({"containers": [], "dnsPolicy": "Default"}), node);
-        check(serde_json::json!({"containers": [], "hostNetwork": true}), node);
+        check(
+            serde_json::json!({"containers": [], "dnsPolicy": "Default"}),
+            node,
+        );
+        check(
+            serde_json::json!({"containers": [], "hostNetwork": true}),
+            node,
+        );
         check(
             serde_json::json!({"containers": [], "dnsPolicy": "None",
                 "dnsConfig": {"nameservers": ["1.1.1.1"], "options": [{"name": "ndots", "value": "2"}]}}),
@@ -310,11 +374,15 @@ mod tests {
             )
             .expect("a pod")
         };
-        let overridden = pod(serde_json::json!({"hostnameOverride": "a.example", "subdomain": "s"}));
+        let overridden =
+            pod(serde_json::json!({"hostnameOverride": "a.example", "subdomain": "s"}));
         assert_eq!(fqdn(&overridden, "n", "cluster.local"), None);
         for (length, fits) in [(36, true), (37, false)] {
             let spec = serde_json::json!({"hostname": "h".repeat(length), "subdomain": "s", "setHostnameAsFQDN": true});
-            assert_eq!(check_uts_hostname(&pod(spec), "n", "cluster.local").is_ok(), fits);
+            assert_eq!(
+                check_uts_hostname(&pod(spec), "n", "cluster.local").is_ok(),
+                fits
+            );
         }
     }
 }

@@ -40,11 +40,22 @@ pub struct Contender {
 impl Contender {
     /// Returns the state of an agent that has just started.
     pub fn new(own: Machine) -> Contender {
-        Contender { own, role: Role::Waiting, round: None, seen: None, seen_at: Duration::ZERO }
+        Contender {
+            own,
+            role: Role::Waiting,
+            round: None,
+            seen: None,
+            seen_at: Duration::ZERO,
+        }
     }
 
     /// Processes the claim of the Node, and whether that is ready. Returns a claim to write if the Node is still unchanged.
-    pub fn observe(&mut self, claim: Option<&Claim>, is_ready: bool, now: Duration) -> Option<Claim> {
+    pub fn observe(
+        &mut self,
+        claim: Option<&Claim>,
+        is_ready: bool,
+        now: Duration,
+    ) -> Option<Claim> {
         if self.seen.as_ref() != claim {
             self.seen = claim.cloned();
             self.seen_at = now;
@@ -71,7 +82,10 @@ impl Contender {
         if challenge.is_refused {
             return (age >= FORGET_TIMEOUT).then(|| self.own_claim(None));
         }
-        Some(self.own_claim(Some(Challenge { is_refused: true, ..challenge.clone() })))
+        Some(self.own_claim(Some(Challenge {
+            is_refused: true,
+            ..challenge.clone()
+        })))
     }
 
     fn challenge(&mut self, claim: &Claim, is_ready: bool, age: Duration) -> Option<Claim> {
@@ -86,7 +100,8 @@ impl Contender {
 
         // Pods need not wait if there is no sign of another machine. A copy behind another NAT can have the same
         // address, so the challenge is still needed.
-        let is_same_host = claim.holder.id == self.own.id || claim.holder.address == self.own.address;
+        let is_same_host =
+            claim.holder.id == self.own.id || claim.holder.address == self.own.address;
         let has_duplicate = claim.challenge.as_ref().is_some_and(|it| it.is_refused);
         if !has_duplicate && (is_same_host || !is_ready) {
             self.role = Role::Running;
@@ -103,17 +118,31 @@ impl Contender {
     }
 
     fn renew(&self, claim: &Claim, age: Duration) -> Option<Claim> {
-        (age >= RENEW_INTERVAL || claim.challenge.is_none()).then(|| self.with_challenge(claim, true))
+        (age >= RENEW_INTERVAL || claim.challenge.is_none())
+            .then(|| self.with_challenge(claim, true))
     }
 
     fn own_claim(&self, challenge: Option<Challenge>) -> Claim {
-        Claim { holder: self.own.clone(), challenge }
+        Claim {
+            holder: self.own.clone(),
+            challenge,
+        }
     }
 
     fn with_challenge(&self, claim: &Claim, is_refused: bool) -> Claim {
-        let round = claim.challenge.as_ref().map_or(0, |it| it.round.wrapping_add(1));
-        let challenge = Challenge { machine: self.own.clone(), round, is_refused };
-        Claim { holder: claim.holder.clone(), challenge: Some(challenge) }
+        let round = claim
+            .challenge
+            .as_ref()
+            .map_or(0, |it| it.round.wrapping_add(1));
+        let challenge = Challenge {
+            machine: self.own.clone(),
+            round,
+            is_refused,
+        };
+        Claim {
+            holder: claim.holder.clone(),
+            challenge: Some(challenge),
+        }
     }
 }
 
@@ -124,14 +153,23 @@ mod tests {
     use super::*;
 
     fn start(id: &str, address: &str) -> Contender {
-        Contender::new(Machine { id: id.into(), address: address.into() })
+        Contender::new(Machine {
+            id: id.into(),
+            address: address.into(),
+        })
     }
 
     /// Lets the machines act once per second, and returns their roles.
-    fn run(claim: &mut Option<Claim>, machines: &mut [&mut Contender], seconds: Range<u64>) -> Vec<Role> {
+    fn run(
+        claim: &mut Option<Claim>,
+        machines: &mut [&mut Contender],
+        seconds: Range<u64>,
+    ) -> Vec<Role> {
         for second in seconds {
             for machine in machines.iter_mut() {
-                if let Some(next) = machine.observe(claim.as_ref(), true, Duration::from_secs(second)) {
+                if let Some(next) =
+                    machine.observe(claim.as_ref(), true, Duration::from_secs(second))
+                {
                     *claim = Some(next);
                 }
             }
@@ -162,7 +200,10 @@ mod tests {
         let mut original = start("1", "a");
         let roles = run(&mut claim, &mut [&mut original, &mut start("2", "a")], 0..2);
         assert_eq!(roles, [Role::Running, Role::Duplicate]);
-        assert_eq!(run(&mut claim, &mut [&mut start("3", "a")], 2..3), [Role::Waiting]);
+        assert_eq!(
+            run(&mut claim, &mut [&mut start("3", "a")], 2..3),
+            [Role::Waiting]
+        );
     }
 
     #[test]
@@ -171,13 +212,30 @@ mod tests {
         let mut original = start("1", "a");
         let mut copy = start("2", "b");
         let roles = [Role::Running, Role::Duplicate];
-        assert_eq!(run(&mut claim, &mut [&mut original, &mut copy], 0..100), roles);
+        assert_eq!(
+            run(&mut claim, &mut [&mut original, &mut copy], 0..100),
+            roles
+        );
 
         // It does not take over while the original reboots.
-        assert_eq!(run(&mut claim, &mut [&mut copy], 100..200), [Role::Duplicate]);
+        assert_eq!(
+            run(&mut claim, &mut [&mut copy], 100..200),
+            [Role::Duplicate]
+        );
         let mut original = start("3", "a");
-        assert_eq!(run(&mut claim, &mut [&mut original, &mut copy], 200..300), roles);
-        assert!(claim.as_ref().unwrap().challenge.as_ref().unwrap().is_refused);
+        assert_eq!(
+            run(&mut claim, &mut [&mut original, &mut copy], 200..300),
+            roles
+        );
+        assert!(
+            claim
+                .as_ref()
+                .unwrap()
+                .challenge
+                .as_ref()
+                .unwrap()
+                .is_refused
+        );
 
         run(&mut claim, &mut [&mut original], 300..400);
         assert_eq!(claim, Some(original.own_claim(None)));

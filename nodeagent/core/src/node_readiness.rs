@@ -3,7 +3,10 @@
 use k8s_openapi::api::core::v1::Node;
 
 /// Taints of nodes that are new or were unreachable. They are removed shortly after the node reports Ready.
-const NOT_READY_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+const NOT_READY_TAINTS: [&str; 2] = [
+    "node.kubernetes.io/not-ready",
+    "node.kubernetes.io/unreachable",
+];
 
 /// Whether a node is Ready and accepts pods.
 pub fn is_ready(node: &Node) -> bool {
@@ -12,13 +15,22 @@ pub fn is_ready(node: &Node) -> bool {
 
 /// Whether a node accepts pods and is Ready, with a heartbeat at `since` (Unix time in seconds) or later.
 pub fn is_ready_since(node: &Node, since: i64) -> bool {
-    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    let mut taints = node
+        .spec
+        .iter()
+        .flat_map(|spec| spec.taints.iter().flatten());
     if taints.any(|taint| NOT_READY_TAINTS.contains(&taint.key.as_str())) {
         return false;
     }
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let conditions = node
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
     conditions.into_iter().any(|condition| {
-        let heartbeat = condition.last_heartbeat_time.as_ref().map_or(0, |time| time.0.as_second());
+        let heartbeat = condition
+            .last_heartbeat_time
+            .as_ref()
+            .map_or(0, |time| time.0.as_second());
         condition.type_ == "Ready" && condition.status == "True" && heartbeat >= since
     })
 }

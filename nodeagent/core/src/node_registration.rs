@@ -38,13 +38,19 @@ pub struct NodeUpdate {
 impl Registration<'_> {
     /// Returns the labels of a new Node.
     pub fn all_labels(&self) -> BTreeMap<String, String> {
-        self.standard_labels.clone().into_iter().chain(self.labels.clone()).collect()
+        self.standard_labels
+            .clone()
+            .into_iter()
+            .chain(self.labels.clone())
+            .collect()
     }
 
     /// Returns the annotations of a new Node.
     pub fn annotations(&self) -> BTreeMap<String, String> {
         let records = self.records(BTreeSet::new()).into_iter();
-        records.filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
+        records
+            .filter_map(|(key, value)| Some((key.to_owned(), value?)))
+            .collect()
     }
 
     /// Returns the changes to a Node that an earlier start has registered.
@@ -53,12 +59,24 @@ impl Registration<'_> {
         let annotation = |key: &str| node.metadata.annotations.as_ref()?.get(key);
         let recorded = |key: &str| annotation(key).map_or("", String::as_str).split(',');
         let mut update = NodeUpdate::default();
-        update.labels.extend(recorded(LABELS_ANNOTATION).map(|key| (key.to_owned(), None)));
-        update.labels.extend(self.all_labels().into_iter().map(|(key, value)| (key, Some(value))));
-        update.labels.retain(|key, value| label(key) != value.as_ref());
+        update
+            .labels
+            .extend(recorded(LABELS_ANNOTATION).map(|key| (key.to_owned(), None)));
+        update.labels.extend(
+            self.all_labels()
+                .into_iter()
+                .map(|(key, value)| (key, Some(value))),
+        );
+        update
+            .labels
+            .retain(|key, value| label(key) != value.as_ref());
 
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        let present = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
+        let present = node
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.taints.as_deref())
+            .unwrap_or_default();
         let wanted = self.taints.iter().map(text);
         for taint in wanted.filter(|taint| !present.iter().any(|has| text(has) == *taint)) {
             update.warnings.push(format!(
@@ -73,9 +91,13 @@ impl Registration<'_> {
                 "the taint {taint} of an earlier --node-taint remains: a registered node may not change its taints; run `orlop taint node {name} {taint}-`"
             ));
         }
-        let changed =
-            self.records(dropped).into_iter().filter(|(key, value)| annotation(key) != value.as_ref());
-        update.annotations.extend(changed.map(|(key, value)| (key.to_owned(), value)));
+        let changed = self
+            .records(dropped)
+            .into_iter()
+            .filter(|(key, value)| annotation(key) != value.as_ref());
+        update
+            .annotations
+            .extend(changed.map(|(key, value)| (key.to_owned(), value)));
         update
     }
 
@@ -84,7 +106,10 @@ impl Registration<'_> {
         taints.extend(self.taints.iter().map(id));
         let joined = |items: Vec<String>| (!items.is_empty()).then(|| items.join(","));
         [
-            (LABELS_ANNOTATION, joined(self.labels.keys().cloned().collect())),
+            (
+                LABELS_ANNOTATION,
+                joined(self.labels.keys().cloned().collect()),
+            ),
             (TAINTS_ANNOTATION, joined(taints.into_iter().collect())),
         ]
     }
@@ -110,7 +135,10 @@ mod tests {
     use super::*;
 
     fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
-        pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+        pairs
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+            .collect()
     }
 
     fn taint(key: &str) -> Taint {
@@ -125,8 +153,11 @@ mod tests {
     #[test]
     fn later_start_changes_only_what_came_from_flags() {
         let standard_labels = &map(&[("os", "linux")]);
-        let first =
-            Registration { standard_labels, labels: &map(&[("a", "1"), ("b", "1")]), taints: &[taint("t")] };
+        let first = Registration {
+            standard_labels,
+            labels: &map(&[("a", "1"), ("b", "1")]),
+            taints: &[taint("t")],
+        };
         let mut labels = first.all_labels();
         labels.insert("admin".to_owned(), "1".to_owned());
         let node: Node = serde_json::from_value(json!({
@@ -136,18 +167,28 @@ mod tests {
         .unwrap();
         assert_eq!(first.update(&node), NodeUpdate::default());
 
-        let later = Registration { standard_labels, labels: &map(&[("a", "2")]), taints: &[taint("u")] };
+        let later = Registration {
+            standard_labels,
+            labels: &map(&[("a", "2")]),
+            taints: &[taint("u")],
+        };
         let update = later.update(&node);
         assert_eq!(json!(update.labels), json!({"a": "2", "b": null}));
         assert_eq!(
             json!(update.annotations),
             json!({LABELS_ANNOTATION: "a", TAINTS_ANNOTATION: "t:NoSchedule,u:NoSchedule"})
         );
-        let commands: Vec<_> =
-            update.warnings.iter().filter_map(|warning| warning.split('`').nth(1)).collect();
+        let commands: Vec<_> = update
+            .warnings
+            .iter()
+            .filter_map(|warning| warning.split('`').nth(1))
+            .collect();
         assert_eq!(
             commands,
-            ["orlop taint node n u=1:NoSchedule --overwrite", "orlop taint node n t:NoSchedule-"]
+            [
+                "orlop taint node n u=1:NoSchedule --overwrite",
+                "orlop taint node n t:NoSchedule-"
+            ]
         );
     }
 }

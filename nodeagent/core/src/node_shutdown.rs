@@ -21,7 +21,10 @@ pub struct ShutdownGracePeriods {
 
 impl Default for ShutdownGracePeriods {
     fn default() -> Self {
-        Self { total: Duration::from_secs(30), critical: Duration::from_secs(10) }
+        Self {
+            total: Duration::from_secs(30),
+            critical: Duration::from_secs(10),
+        }
     }
 }
 
@@ -32,22 +35,34 @@ pub fn shutdown_groups<T>(
     of: impl Fn(&T) -> i32,
     periods: ShutdownGracePeriods,
 ) -> Vec<(Duration, Vec<T>)> {
-    let (critical, regular): (Vec<T>, Vec<T>) =
-        pods.into_iter().partition(|pod| of(pod) >= SYSTEM_CRITICAL_PRIORITY);
+    let (critical, regular): (Vec<T>, Vec<T>) = pods
+        .into_iter()
+        .partition(|pod| of(pod) >= SYSTEM_CRITICAL_PRIORITY);
     let groups = [
         (periods.total.saturating_sub(periods.critical), regular),
         (periods.critical.min(periods.total), critical),
     ];
-    groups.into_iter().filter(|(_, pods)| !pods.is_empty()).collect()
+    groups
+        .into_iter()
+        .filter(|(_, pods)| !pods.is_empty())
+        .collect()
 }
 
 /// Returns the priority by which a pod is stopped. A pod that registers a plugin stops with the critical ones, because
 /// the others need it to release their volumes.
 pub fn shutdown_priority(pod: &Pod) -> i32 {
-    let mut host_paths =
-        pod::spec(pod).volumes.iter().flatten().filter_map(|volume| volume.host_path.as_ref());
-    let is_plugin = host_paths.any(|it| it.path.trim_end_matches('/') == "/var/lib/kubelet/plugins_registry");
-    if is_plugin { SYSTEM_CRITICAL_PRIORITY } else { priority(pod) }
+    let mut host_paths = pod::spec(pod)
+        .volumes
+        .iter()
+        .flatten()
+        .filter_map(|volume| volume.host_path.as_ref());
+    let is_plugin =
+        host_paths.any(|it| it.path.trim_end_matches('/') == "/var/lib/kubelet/plugins_registry");
+    if is_plugin {
+        SYSTEM_CRITICAL_PRIORITY
+    } else {
+        priority(pod)
+    }
 }
 
 /// Returns whether a pod is critical. Such a pod is never evicted, and is admitted under node pressure.
@@ -67,9 +82,11 @@ mod tests {
     #[test]
     fn drivers_stop_after_regular_pods() {
         let priority_with = |path: &str| {
-            let spec =
-                serde_json::json!({"containers": [], "volumes": [{"name": "v", "hostPath": {"path": path}}]});
-            shutdown_priority(&Pod { spec: serde_json::from_value(spec).unwrap(), ..Pod::default() })
+            let spec = serde_json::json!({"containers": [], "volumes": [{"name": "v", "hostPath": {"path": path}}]});
+            shutdown_priority(&Pod {
+                spec: serde_json::from_value(spec).unwrap(),
+                ..Pod::default()
+            })
         };
         assert_eq!(
             ["/var/lib/kubelet/plugins_registry/", "/var/log"].map(priority_with),
@@ -81,15 +98,30 @@ mod tests {
     fn critical_pods_are_stopped_last() {
         let seconds = Duration::from_secs;
         let check = |pods: &[i32], total: u64, critical: u64, expected: &[(u64, &[i32])]| {
-            let periods = ShutdownGracePeriods { total: seconds(total), critical: seconds(critical) };
+            let periods = ShutdownGracePeriods {
+                total: seconds(total),
+                critical: seconds(critical),
+            };
             let groups = shutdown_groups(pods.to_vec(), |priority| *priority, periods);
-            let expected: Vec<_> =
-                expected.iter().map(|(grace, pods)| (seconds(*grace), pods.to_vec())).collect();
+            let expected: Vec<_> = expected
+                .iter()
+                .map(|(grace, pods)| (seconds(*grace), pods.to_vec()))
+                .collect();
             assert_eq!(groups, expected);
         };
         let node_critical = SYSTEM_CRITICAL_PRIORITY + 1000;
-        check(&[node_critical, 0, 1000], 30, 10, &[(20, &[0, 1000]), (10, &[node_critical])]);
-        check(&[SYSTEM_CRITICAL_PRIORITY], 30, 10, &[(10, &[SYSTEM_CRITICAL_PRIORITY])]);
+        check(
+            &[node_critical, 0, 1000],
+            30,
+            10,
+            &[(20, &[0, 1000]), (10, &[node_critical])],
+        );
+        check(
+            &[SYSTEM_CRITICAL_PRIORITY],
+            30,
+            10,
+            &[(10, &[SYSTEM_CRITICAL_PRIORITY])],
+        );
         check(&[0], 5, 10, &[(0, &[0])]);
         check(&[], 30, 10, &[]);
     }

@@ -9,8 +9,8 @@ use api_typed::time::to_api_time;
 use cri::Image;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
-    NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
+    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints,
+    NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::{Value, json};
@@ -22,8 +22,10 @@ use crate::eviction::NodePressure;
 pub const RUNTIME_HANDLERS: &[&str] = &["runc", nvidia::HANDLERS[0], nvidia::HANDLERS[1]];
 
 /// Features that the API server requires of a node before it accepts a resize that needs them (KEP-5328). Sorted.
-const DECLARED_FEATURES: [&str; 2] =
-    ["InPlacePodLevelResourcesVerticalScaling", "InPlacePodVerticalScalingInitContainers"];
+const DECLARED_FEATURES: [&str; 2] = [
+    "InPlacePodLevelResourcesVerticalScaling",
+    "InPlacePodVerticalScalingInitContainers",
+];
 
 /// Properties of the host and settings of the agent.
 #[derive(Clone, Debug, Default)]
@@ -88,7 +90,11 @@ pub fn labels(name: &str, arch: &str) -> BTreeMap<String, String> {
 }
 
 fn resource_list(cpu_milli: i64, memory: i64, disk: i64, pods: i64) -> BTreeMap<String, Quantity> {
-    let cpu = if cpu_milli % 1000 == 0 { (cpu_milli / 1000).to_string() } else { format!("{cpu_milli}m") };
+    let cpu = if cpu_milli % 1000 == 0 {
+        (cpu_milli / 1000).to_string()
+    } else {
+        format!("{cpu_milli}m")
+    };
     [
         ("cpu", cpu),
         ("memory", format!("{}Ki", memory / 1024)),
@@ -103,7 +109,12 @@ fn resource_list(cpu_milli: i64, memory: i64, disk: i64, pods: i64) -> BTreeMap<
 
 /// Returns `status.capacity`.
 pub fn capacity(machine: &MachineInfo) -> BTreeMap<String, Quantity> {
-    resource_list(machine.cpu_milli, machine.memory_bytes, machine.disk_bytes, machine.max_pods)
+    resource_list(
+        machine.cpu_milli,
+        machine.memory_bytes,
+        machine.disk_bytes,
+        machine.max_pods,
+    )
 }
 
 /// Returns `status.allocatable`.
@@ -120,22 +131,46 @@ pub fn status(
     old: Option<&NodeStatus>,
     now: Timestamp,
 ) -> NodeStatus {
-    let conditions = conditions(health, old.and_then(|it| it.conditions.as_deref()).unwrap_or_default(), now);
-    let address = |ip: &IpAddr, kind: &str| NodeAddress { address: ip.to_string(), type_: kind.to_owned() };
-    let mut addresses: Vec<_> = machine.addresses.iter().map(|ip| address(ip, "InternalIP")).collect();
-    addresses.extend(machine.external_addresses.iter().map(|ip| address(ip, "ExternalIP")));
-    addresses.push(NodeAddress { address: machine.name.clone(), type_: "Hostname".into() });
+    let conditions = conditions(
+        health,
+        old.and_then(|it| it.conditions.as_deref())
+            .unwrap_or_default(),
+        now,
+    );
+    let address = |ip: &IpAddr, kind: &str| NodeAddress {
+        address: ip.to_string(),
+        type_: kind.to_owned(),
+    };
+    let mut addresses: Vec<_> = machine
+        .addresses
+        .iter()
+        .map(|ip| address(ip, "InternalIP"))
+        .collect();
+    addresses.extend(
+        machine
+            .external_addresses
+            .iter()
+            .map(|ip| address(ip, "ExternalIP")),
+    );
+    addresses.push(NodeAddress {
+        address: machine.name.clone(),
+        type_: "Hostname".into(),
+    });
     NodeStatus {
         addresses: Some(addresses),
         allocatable: Some(allocatable(machine)),
         capacity: Some(capacity(machine)),
         conditions: Some(conditions),
         daemon_endpoints: Some(NodeDaemonEndpoints {
-            kubelet_endpoint: Some(DaemonEndpoint { port: machine.port.map_or(0, i32::from) }),
+            kubelet_endpoint: Some(DaemonEndpoint {
+                port: machine.port.map_or(0, i32::from),
+            }),
         }),
         declared_features: Some(DECLARED_FEATURES.map(String::from).into()),
         images: Some(image_list(images)),
-        features: Some(NodeFeatures { supplemental_groups_policy: Some(true) }),
+        features: Some(NodeFeatures {
+            supplemental_groups_policy: Some(true),
+        }),
         node_info: Some(machine.info.clone()),
         runtime_handlers: Some(runtime_handlers()),
         ..NodeStatus::default()
@@ -143,30 +178,51 @@ pub fn status(
 }
 
 fn runtime_handlers() -> Vec<NodeRuntimeHandler> {
-    let features =
-        NodeRuntimeHandlerFeatures { recursive_read_only_mounts: Some(true), user_namespaces: Some(true) };
+    let features = NodeRuntimeHandlerFeatures {
+        recursive_read_only_mounts: Some(true),
+        user_namespaces: Some(true),
+    };
     let handlers = std::iter::once(&"").chain(RUNTIME_HANDLERS);
     handlers
-        .map(|name| NodeRuntimeHandler { features: Some(features.clone()), name: Some((*name).to_owned()) })
+        .map(|name| NodeRuntimeHandler {
+            features: Some(features.clone()),
+            name: Some((*name).to_owned()),
+        })
         .collect()
 }
 
 /// Returns the 50 largest images, with up to 5 names each.
 fn image_list(images: &[Image]) -> Vec<ContainerImage> {
     let mut sorted: Vec<_> = images.iter().collect();
-    sorted.sort_by(|a, b| b.size_bytes.cmp(&a.size_bytes).then_with(|| a.id.cmp(&b.id)));
+    sorted.sort_by(|a, b| {
+        b.size_bytes
+            .cmp(&a.size_bytes)
+            .then_with(|| a.id.cmp(&b.id))
+    });
     sorted
         .into_iter()
         .take(50)
         .map(|image| ContainerImage {
-            names: Some(image.digests.iter().chain(&image.tags).take(5).cloned().collect()),
+            names: Some(
+                image
+                    .digests
+                    .iter()
+                    .chain(&image.tags)
+                    .take(5)
+                    .cloned()
+                    .collect(),
+            ),
             size_bytes: i64::try_from(image.size_bytes).ok(),
         })
         .collect()
 }
 
 /// Returns a strategic merge patch that sets a condition of `node`, or `None` if its status and message are current.
-pub(crate) fn condition_patch(node: &Node, condition: NodeCondition, now: Timestamp) -> Option<Value> {
+pub(crate) fn condition_patch(
+    node: &Node,
+    condition: NodeCondition,
+    now: Timestamp,
+) -> Option<Value> {
     let previous = node.condition(&condition.type_);
     if previous.is_some_and(|it| it.status == condition.status && it.message == condition.message) {
         return None;
@@ -205,8 +261,14 @@ fn conditions(health: &NodeHealth, old: &[NodeCondition], now: Timestamp) -> Vec
     vec![
         pressure(
             NodePressure::Memory,
-            ("KubeletHasInsufficientMemory", "kubelet has insufficient memory available"),
-            ("KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
+            (
+                "KubeletHasInsufficientMemory",
+                "kubelet has insufficient memory available",
+            ),
+            (
+                "KubeletHasSufficientMemory",
+                "kubelet has sufficient memory available",
+            ),
         ),
         pressure(
             NodePressure::Disk,
@@ -215,11 +277,22 @@ fn conditions(health: &NodeHealth, old: &[NodeCondition], now: Timestamp) -> Vec
         ),
         pressure(
             NodePressure::Pid,
-            ("KubeletHasInsufficientPID", "kubelet has insufficient PID available"),
-            ("KubeletHasSufficientPID", "kubelet has sufficient PID available"),
+            (
+                "KubeletHasInsufficientPID",
+                "kubelet has insufficient PID available",
+            ),
+            (
+                "KubeletHasSufficientPID",
+                "kubelet has sufficient PID available",
+            ),
         ),
         match &health.not_ready {
-            None => condition("Ready", true, "KubeletReady", "kubelet is posting ready status"),
+            None => condition(
+                "Ready",
+                true,
+                "KubeletReady",
+                "kubelet is posting ready status",
+            ),
             Some(reason) => condition("Ready", false, "KubeletNotReady", reason),
         },
     ]
@@ -234,19 +307,28 @@ pub fn extended_resources_patch(
     devices: &BTreeMap<String, DeviceCount>,
 ) -> Option<Value> {
     let amount = |list: &Option<BTreeMap<String, Quantity>>, name: &str| {
-        list.as_ref()?.get(name)?.0.parse::<api::quantity::Quantity>().ok()
+        list.as_ref()?
+            .get(name)?
+            .0
+            .parse::<api::quantity::Quantity>()
+            .ok()
     };
-    let names =
-        status.capacity.iter().chain(&status.allocatable).flat_map(BTreeMap::keys).chain(devices.keys());
+    let names = status
+        .capacity
+        .iter()
+        .chain(&status.allocatable)
+        .flat_map(BTreeMap::keys)
+        .chain(devices.keys());
     let mut patch = Value::Null;
     for name in names.filter(|name| has_domain(name)) {
         let [capacity, allocatable] = match devices.get(name) {
             Some(count) => [count.all, count.healthy].map(|count| count.to_string().parse().ok()),
             None => [amount(&status.capacity, name); 2],
         };
-        for (field, list, wanted) in
-            [("capacity", &status.capacity, capacity), ("allocatable", &status.allocatable, allocatable)]
-        {
+        for (field, list, wanted) in [
+            ("capacity", &status.capacity, capacity),
+            ("allocatable", &status.allocatable, allocatable),
+        ] {
             if amount(list, name) != wanted {
                 patch[field][name] = wanted.map(|it| it.to_string()).into();
             }
@@ -269,7 +351,9 @@ pub fn status_changed(a: &NodeStatus, b: &NodeStatus) -> bool {
             let own = b.conditions.as_deref().unwrap_or_default();
             conditions.retain(|it| condition::find(own, &it.type_).is_some());
             conditions.sort_by(|one, other| one.type_.cmp(&other.type_));
-            conditions.iter_mut().for_each(|it| it.last_heartbeat_time = None);
+            conditions
+                .iter_mut()
+                .for_each(|it| it.last_heartbeat_time = None);
         }
         status.addresses.take_if(|_| b.addresses.is_none());
         // The API server omits an empty list.
@@ -284,7 +368,10 @@ pub fn status_changed(a: &NodeStatus, b: &NodeStatus) -> bool {
 
 /// Returns whether a stored status has all addresses of the node's `own` one. Others may have added further ones.
 pub fn has_addresses(stored: &NodeStatus, own: &NodeStatus) -> bool {
-    own.addresses.iter().flatten().all(|address| stored.addresses.iter().flatten().any(|it| it == address))
+    own.addresses
+        .iter()
+        .flatten()
+        .all(|address| stored.addresses.iter().flatten().any(|it| it == address))
 }
 
 #[cfg(test)]
@@ -295,17 +382,34 @@ mod tests {
 
     #[test]
     fn allocatable_follows_extended_resources() {
-        let own = status(&MachineInfo::default(), &NodeHealth::default(), &[], None, Timestamp::UNIX_EPOCH);
+        let own = status(
+            &MachineInfo::default(),
+            &NodeHealth::default(),
+            &[],
+            None,
+            Timestamp::UNIX_EPOCH,
+        );
         let mut stored = own.clone();
         let name = "example.com/a".to_owned();
         let one = Quantity("1".to_owned());
-        stored.capacity.as_mut().unwrap().insert(name.clone(), one.clone());
+        stored
+            .capacity
+            .as_mut()
+            .unwrap()
+            .insert(name.clone(), one.clone());
         let patch = |status: &NodeStatus| extended_resources_patch(status, &BTreeMap::new());
         assert_eq!(patch(&stored), Some(json!({"allocatable": {&name: "1"}})));
-        stored.allocatable.as_mut().unwrap().insert(name.clone(), one);
+        stored
+            .allocatable
+            .as_mut()
+            .unwrap()
+            .insert(name.clone(), one);
         assert_eq!(patch(&stored), None);
         let devices = BTreeMap::from([(name.clone(), DeviceCount { all: 1, healthy: 0 })]);
-        assert_eq!(extended_resources_patch(&stored, &devices), Some(json!({"allocatable": {&name: "0"}})));
+        assert_eq!(
+            extended_resources_patch(&stored, &devices),
+            Some(json!({"allocatable": {&name: "0"}}))
+        );
         assert!(!status_changed(&stored, &own));
         stored.capacity = own.capacity;
         assert_eq!(patch(&stored), Some(json!({"allocatable": {name: null}})));
@@ -313,16 +417,37 @@ mod tests {
 
     #[test]
     fn omitted_list_of_images_is_no_change() {
-        let own = status(&MachineInfo::default(), &NodeHealth::default(), &[], None, Timestamp::UNIX_EPOCH);
-        assert!(!status_changed(&NodeStatus { images: None, ..own.clone() }, &own));
+        let own = status(
+            &MachineInfo::default(),
+            &NodeHealth::default(),
+            &[],
+            None,
+            Timestamp::UNIX_EPOCH,
+        );
+        assert!(!status_changed(
+            &NodeStatus {
+                images: None,
+                ..own.clone()
+            },
+            &own
+        ));
     }
 
     #[test]
     fn conditions_of_others_are_no_change() {
-        let own = status(&MachineInfo::default(), &NodeHealth::default(), &[], None, Timestamp::UNIX_EPOCH);
+        let own = status(
+            &MachineInfo::default(),
+            &NodeHealth::default(),
+            &[],
+            None,
+            Timestamp::UNIX_EPOCH,
+        );
         let mut stored = own.clone();
         let conditions = stored.conditions.as_mut().unwrap();
-        conditions.push(NodeCondition { type_: "KernelDeadlock".into(), ..NodeCondition::default() });
+        conditions.push(NodeCondition {
+            type_: "KernelDeadlock".into(),
+            ..NodeCondition::default()
+        });
         conditions.reverse();
         assert!(!status_changed(&stored, &own));
         stored.conditions.as_mut().unwrap().pop();
@@ -331,12 +456,27 @@ mod tests {
 
     #[test]
     fn addresses_of_others_can_stay() {
-        let own = status(&MachineInfo::default(), &NodeHealth::default(), &[], None, Timestamp::UNIX_EPOCH);
+        let own = status(
+            &MachineInfo::default(),
+            &NodeHealth::default(),
+            &[],
+            None,
+            Timestamp::UNIX_EPOCH,
+        );
         let mut stored = own.clone();
-        let external = NodeAddress { address: "203.0.113.1".into(), type_: "ExternalIP".into() };
+        let external = NodeAddress {
+            address: "203.0.113.1".into(),
+            type_: "ExternalIP".into(),
+        };
         stored.addresses.as_mut().unwrap().push(external);
         assert!(has_addresses(&stored, &own) && !has_addresses(&own, &stored));
         assert!(status_changed(&stored, &own));
-        assert!(!status_changed(&stored, &NodeStatus { addresses: None, ..own }));
+        assert!(!status_changed(
+            &stored,
+            &NodeStatus {
+                addresses: None,
+                ..own
+            }
+        ));
     }
 }

@@ -44,7 +44,9 @@ pub fn plan_saved_pod(
     sandboxes: &[SandboxStatus],
     volumes: &BTreeMap<String, PersistentVolume>,
 ) -> SavedPodPlan {
-    let mut own = sandboxes.iter().filter(|sandbox| sandbox.pod_uid == pod.uid());
+    let mut own = sandboxes
+        .iter()
+        .filter(|sandbox| sandbox.pod_uid == pod.uid());
     if own.clone().any(|sandbox| sandbox.ready) {
         SavedPodPlan::Run
     } else if !api_typed::pod::is_active(pod) {
@@ -72,11 +74,15 @@ fn is_replaceable(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) -> bo
         return false;
     }
     let is_shared = |volume: &Volume| {
-        !local_claims.iter().any(|claim| claim.volume.name == volume.name)
+        !local_claims
+            .iter()
+            .any(|claim| claim.volume.name == volume.name)
             && crate::volume::has_driver(volume)
     };
     match pod.controller() {
-        Some(owner) => (owner.api_version.as_str(), owner.kind.as_str()) != ("apps/v1", "DaemonSet"),
+        Some(owner) => {
+            (owner.api_version.as_str(), owner.kind.as_str()) != ("apps/v1", "DaemonSet")
+        }
         // No controller replaces it, but a user may have.
         None => pod::spec(pod).volumes.iter().flatten().any(is_shared),
     }
@@ -92,10 +98,16 @@ fn is_on_one_node(volume: &PersistentVolume) -> bool {
         term.match_expressions.iter().flatten().any(|requirement| {
             requirement.key == "kubernetes.io/hostname"
                 && requirement.operator == "In"
-                && requirement.values.as_ref().is_some_and(|hosts| hosts.len() == 1)
+                && requirement
+                    .values
+                    .as_ref()
+                    .is_some_and(|hosts| hosts.len() == 1)
         })
     };
-    let required = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
+    let required = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
     required.is_some_and(|it| matches!(&it.node_selector_terms[..], [term] if names_one_host(term)))
 }
 
@@ -107,15 +119,26 @@ pub fn with_local_endpoints(
     node: &str,
     pods: &BTreeMap<String, LocalPod>,
 ) -> Option<EndpointSlice> {
-    let publishes_all = service.and_then(|it| it.spec.as_ref()?.publish_not_ready_addresses) == Some(true);
+    let publishes_all =
+        service.and_then(|it| it.spec.as_ref()?.publish_not_ready_addresses) == Some(true);
     let is_local = |endpoint: &Endpoint| endpoint.node_name.as_deref() == Some(node);
     if !slice.endpoints.iter().flatten().any(is_local) {
         return None;
     }
     let mut amended = slice.clone();
-    for endpoint in amended.endpoints.iter_mut().flatten().filter(|endpoint| is_local(endpoint)) {
-        let target = endpoint.target_ref.as_ref().filter(|target| target.kind.as_deref() == Some("Pod"));
-        let Some(uid) = target.and_then(|target| target.uid.as_ref()) else { continue };
+    for endpoint in amended
+        .endpoints
+        .iter_mut()
+        .flatten()
+        .filter(|endpoint| is_local(endpoint))
+    {
+        let target = endpoint
+            .target_ref
+            .as_ref()
+            .filter(|target| target.kind.as_deref() == Some("Pod"));
+        let Some(uid) = target.and_then(|target| target.uid.as_ref()) else {
+            continue;
+        };
         let (is_running, is_ready) = match pods.get(uid) {
             Some(LocalPod::Unknown) => continue,
             Some(LocalPod::Running { address, is_ready }) => {
@@ -144,9 +167,12 @@ mod tests {
 
     /// Plans a pod with a controller of this kind. `sandbox` says whether its sandbox is ready.
     fn plan(kind: &str, spec: &Value, phase: &str, sandbox: Option<bool>) -> &'static str {
-        let owner =
-            json!({"apiVersion": "apps/v1", "kind": kind, "name": "o", "uid": "o", "controller": true});
-        let owners = if kind.is_empty() { json!([]) } else { json!([owner]) };
+        let owner = json!({"apiVersion": "apps/v1", "kind": kind, "name": "o", "uid": "o", "controller": true});
+        let owners = if kind.is_empty() {
+            json!([])
+        } else {
+            json!([owner])
+        };
         let mut spec = spec.clone();
         spec["containers"] = json!([]);
         let status = json!({"phase": phase, "startTime": "2026-01-01T00:00:00Z"});
@@ -167,7 +193,10 @@ mod tests {
         let host = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["n"]});
         let affinity = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [host]}]}});
         let volumes = BTreeMap::from([
-            ("local".to_owned(), from(json!({"spec": {"nodeAffinity": affinity}}))),
+            (
+                "local".to_owned(),
+                from(json!({"spec": {"nodeAffinity": affinity}})),
+            ),
             ("shared".to_owned(), PersistentVolume::default()),
         ]);
         match plan_saved_pod(&pod, sandbox.as_slice(), &volumes) {
@@ -179,9 +208,13 @@ mod tests {
 
     #[test]
     fn only_pods_that_cannot_harm_a_replacement_start() {
-        let claim =
-            |name: &str| json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": name}}]});
-        let specs = [json!({}), claim("local"), claim("shared"), json!({"restartPolicy": "Never"})];
+        let claim = |name: &str| json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": name}}]});
+        let specs = [
+            json!({}),
+            claim("local"),
+            claim("shared"),
+            json!({"restartPolicy": "Never"}),
+        ];
         for (kind, expected) in [
             ("ReplicaSet", ["run", "run", "wait", "wait"]),
             ("StatefulSet", ["wait", "run", "wait", "wait"]),
@@ -189,13 +222,23 @@ mod tests {
             ("", ["run", "run", "wait", "wait"]),
         ] {
             assert_eq!(
-                specs.each_ref().map(|spec| plan(kind, spec, "Running", Some(false))),
+                specs
+                    .each_ref()
+                    .map(|spec| plan(kind, spec, "Running", Some(false))),
                 expected,
                 "{kind}"
             );
-            assert_eq!(specs.each_ref().map(|spec| plan(kind, spec, "Running", Some(true))), ["run"; 4]);
+            assert_eq!(
+                specs
+                    .each_ref()
+                    .map(|spec| plan(kind, spec, "Running", Some(true))),
+                ["run"; 4]
+            );
         }
-        assert_eq!(plan("ReplicaSet", &specs[0], "Failed", Some(false)), "ignore");
+        assert_eq!(
+            plan("ReplicaSet", &specs[0], "Failed", Some(false)),
+            "ignore"
+        );
         assert_eq!(plan("ReplicaSet", &specs[0], "Running", None), "wait");
     }
 
@@ -205,23 +248,40 @@ mod tests {
             let target = json!({"kind": "Pod", "uid": uid});
             json!({"addresses": ["10.0.0.1"], "nodeName": node, "targetRef": target, "conditions": {"ready": true}})
         };
-        let mut endpoints =
-            ["ready", "starting", "waiting", "unknown"].map(|uid| endpoint(uid, "n")).to_vec();
+        let mut endpoints = ["ready", "starting", "waiting", "unknown"]
+            .map(|uid| endpoint(uid, "n"))
+            .to_vec();
         endpoints.push(endpoint("remote", "other"));
         let slice: EndpointSlice = from(json!({"addressType": "IPv4", "endpoints": endpoints}));
-        let running = |last, is_ready| LocalPod::Running { address: [10, 0, 0, last].into(), is_ready };
-        let pods =
-            [("ready", running(2, true)), ("starting", running(3, false)), ("unknown", LocalPod::Unknown)];
+        let running = |last, is_ready| LocalPod::Running {
+            address: [10, 0, 0, last].into(),
+            is_ready,
+        };
+        let pods = [
+            ("ready", running(2, true)),
+            ("starting", running(3, false)),
+            ("unknown", LocalPod::Unknown),
+        ];
         let pods = BTreeMap::from(pods.map(|(uid, pod)| (uid.to_owned(), pod)));
         let ready_addresses = |service: Option<&Service>| {
             let amended = with_local_endpoints(&slice, service, "n", &pods).expect("a change");
             assert_eq!(with_local_endpoints(&amended, service, "n", &pods), None);
             let ready = amended.endpoints.into_iter().flatten();
-            let ready = ready.filter(|it| it.conditions.as_ref().is_some_and(|it| it.ready == Some(true)));
-            ready.flat_map(|it| it.addresses).collect::<Vec<_>>().join(" ")
+            let ready = ready.filter(|it| {
+                it.conditions
+                    .as_ref()
+                    .is_some_and(|it| it.ready == Some(true))
+            });
+            ready
+                .flat_map(|it| it.addresses)
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         assert_eq!(ready_addresses(None), "10.0.0.2 10.0.0.1 10.0.0.1");
         let service = from(json!({"spec": {"publishNotReadyAddresses": true}}));
-        assert_eq!(ready_addresses(Some(&service)), "10.0.0.2 10.0.0.3 10.0.0.1 10.0.0.1");
+        assert_eq!(
+            ready_addresses(Some(&service)),
+            "10.0.0.2 10.0.0.3 10.0.0.1 10.0.0.1"
+        );
     }
 }

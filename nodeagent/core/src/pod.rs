@@ -48,7 +48,10 @@ pub fn status(pod: &Pod) -> &PodStatus {
 
 /// Returns whether the pod is that of a build.
 pub fn is_build(pod: &Pod) -> bool {
-    spec(pod).containers.iter().any(|container| container.image.as_deref() == Some(PAUSE_IMAGE))
+    spec(pod)
+        .containers
+        .iter()
+        .any(|container| container.image.as_deref() == Some(PAUSE_IMAGE))
         && !api_typed::shared_volume::is_server(pod)
 }
 
@@ -74,7 +77,10 @@ pub fn all_containers(pod: &Pod) -> impl Iterator<Item = &Container> {
 
 /// Returns the ephemeral containers.
 pub fn ephemeral_containers(pod: &Pod) -> &[EphemeralContainer] {
-    spec(pod).ephemeral_containers.as_deref().unwrap_or_default()
+    spec(pod)
+        .ephemeral_containers
+        .as_deref()
+        .unwrap_or_default()
 }
 
 /// Converts an ephemeral container to a [`Container`], which lacks only `targetContainerName`.
@@ -113,14 +119,25 @@ pub fn as_container(ephemeral: &EphemeralContainer) -> Container {
 
 /// Returns the regular, init or ephemeral container with this name.
 pub fn find_container<'a>(pod: &'a Pod, name: &str) -> Option<Cow<'a, Container>> {
-    let ephemeral = || ephemeral_containers(pod).iter().find(|container| container.name == name);
-    container(pod, name).map(Cow::Borrowed).or_else(|| ephemeral().map(as_container).map(Cow::Owned))
+    let ephemeral = || {
+        ephemeral_containers(pod)
+            .iter()
+            .find(|container| container.name == name)
+    };
+    container(pod, name)
+        .map(Cow::Borrowed)
+        .or_else(|| ephemeral().map(as_container).map(Cow::Owned))
 }
 
 /// Returns the target container of the ephemeral container `name`, whose processes it sees.
 pub fn ephemeral_target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
-    let ephemeral = ephemeral_containers(pod).iter().find(|container| container.name == name)?;
-    ephemeral.target_container_name.as_deref().filter(|target| !target.is_empty())
+    let ephemeral = ephemeral_containers(pod)
+        .iter()
+        .find(|container| container.name == name)?;
+    ephemeral
+        .target_container_name
+        .as_deref()
+        .filter(|target| !target.is_empty())
 }
 
 /// Returns the regular or init container with this name.
@@ -132,7 +149,10 @@ pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
 pub fn with_resources(pod: &Pod, name: &str, resources: &ResourceRequirements) -> Pod {
     let mut pod = pod.clone();
     let spec = pod.spec.get_or_insert_default();
-    let mut containers = spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten());
+    let mut containers = spec
+        .containers
+        .iter_mut()
+        .chain(spec.init_containers.iter_mut().flatten());
     if let Some(container) = containers.find(|container| container.name == name) {
         let own = container.resources.get_or_insert_default();
         own.requests.clone_from(&resources.requests);
@@ -154,11 +174,19 @@ pub fn container_restart_policy(pod: &Pod, container: &Container) -> RestartPoli
 /// Returns the action of the container's first restart rule that matches this exit code. It takes precedence over the
 /// restart policy.
 pub fn restart_rule_action(container: &Container, exit_code: i32) -> Option<&str> {
-    container.restart_policy_rules.iter().flatten().find_map(|rule| {
-        let condition = rule.exit_codes.as_ref()?;
-        let listed = condition.values.iter().flatten().any(|value| *value == exit_code);
-        (listed == (condition.operator == "In")).then_some(rule.action.as_str())
-    })
+    container
+        .restart_policy_rules
+        .iter()
+        .flatten()
+        .find_map(|rule| {
+            let condition = rule.exit_codes.as_ref()?;
+            let listed = condition
+                .values
+                .iter()
+                .flatten()
+                .any(|value| *value == exit_code);
+            (listed == (condition.operator == "In")).then_some(rule.action.as_str())
+        })
 }
 
 fn parse_policy(text: Option<&str>) -> Option<RestartPolicy> {

@@ -76,24 +76,42 @@ impl PodCertificate {
 
     /// Records the name of a created request, and its private key.
     pub fn requested(&mut self, request: String, key: String, now: Timestamp) {
-        self.pending = Some(Pending { request, key, created_at: now });
+        self.pending = Some(Pending {
+            request,
+            key,
+            created_at: now,
+        });
     }
 
     /// Returns the name of the request that waits for its signer.
     pub fn pending_request(&self) -> Option<&str> {
-        self.pending.as_ref().map(|pending| pending.request.as_str())
+        self.pending
+            .as_ref()
+            .map(|pending| pending.request.as_str())
     }
 
     /// Processes the cached state of the pending request. The next refresh is delayed by `jitter`.
-    pub fn observe(&mut self, request: Option<&PodCertificateRequest>, jitter: Duration, now: Timestamp) {
+    pub fn observe(
+        &mut self,
+        request: Option<&PodCertificateRequest>,
+        jitter: Duration,
+        now: Timestamp,
+    ) {
         let Some(request) = request else {
-            self.pending.take_if(|pending| saturating_add(pending.created_at, ASSUME_DELETED_AFTER) <= now);
+            self.pending
+                .take_if(|pending| saturating_add(pending.created_at, ASSUME_DELETED_AFTER) <= now);
             return;
         };
-        let Some(status) = &request.status else { return };
+        let Some(status) = &request.status else {
+            return;
+        };
         // The API server accepts only one condition: `Issued`, `Denied` or `Failed`.
-        let Some(condition) = status.conditions.iter().flatten().next() else { return };
-        let Some(Pending { key, .. }) = self.pending.take() else { return };
+        let Some(condition) = status.conditions.iter().flatten().next() else {
+            return;
+        };
+        let Some(Pending { key, .. }) = self.pending.take() else {
+            return;
+        };
         if condition.type_ != "Issued" {
             let outcome = condition.type_.to_lowercase();
             let reason = &condition.reason;
@@ -106,7 +124,10 @@ impl PodCertificate {
         let chain = certificates(status.certificate_chain.as_deref().unwrap_or_default()).collect();
         self.issued = Some(Issued {
             credentials: Credentials { key, chain },
-            refresh_at: saturating_add(status.begin_refresh_at.as_ref().map_or(now, |time| time.0), jitter),
+            refresh_at: saturating_add(
+                status.begin_refresh_at.as_ref().map_or(now, |time| time.0),
+                jitter,
+            ),
             expires_at: status.not_after.as_ref().map_or(now, |time| time.0),
             warned: None,
         });
@@ -118,7 +139,10 @@ impl PodCertificate {
         let (reason, message) = if issued.expires_at < now {
             ("CertificateExpired", "PodCertificate expired")
         } else if saturating_add(issued.refresh_at, REFRESH_OVERDUE_AFTER) < now {
-            ("CertificateOverdueForRefresh", "PodCertificate refresh overdue")
+            (
+                "CertificateOverdueForRefresh",
+                "PodCertificate refresh overdue",
+            )
         } else {
             return None;
         };
@@ -156,11 +180,17 @@ mod tests {
             "conditions": [{"type": condition, "reason": "R", "lastTransitionTime": at(minute)}],
             "beginRefreshAt": at(minute + 30), "notAfter": at(minute + 60),
         }});
-        state.observe(Some(&serde_json::from_value(request).unwrap()), Duration::ZERO, at(minute));
+        state.observe(
+            Some(&serde_json::from_value(request).unwrap()),
+            Duration::ZERO,
+            at(minute),
+        );
     }
 
     fn key(state: &PodCertificate) -> String {
-        state.credentials("s").map_or_else(|error| error.to_string(), |it| it.key.clone())
+        state
+            .credentials("s")
+            .map_or_else(|error| error.to_string(), |it| it.key.clone())
     }
 
     #[test]
@@ -170,10 +200,21 @@ mod tests {
         state.requested("r1".into(), "k1".into(), at(0));
         assert!(key(&state).contains("not issued yet"));
         answer(&mut state, "Issued", 0);
-        assert_eq!([29, 30].map(|minute| state.needs_request(at(minute))), [false, true]);
+        assert_eq!(
+            [29, 30].map(|minute| state.needs_request(at(minute))),
+            [false, true]
+        );
         state.requested("r2".into(), "k2".into(), at(30));
         let warnings = [39, 41, 42, 61].map(|minute| state.poll_warning(at(minute)).map(|it| it.0));
-        assert_eq!(warnings, [None, Some("CertificateOverdueForRefresh"), None, Some("CertificateExpired")]);
+        assert_eq!(
+            warnings,
+            [
+                None,
+                Some("CertificateOverdueForRefresh"),
+                None,
+                Some("CertificateExpired")
+            ]
+        );
         assert_eq!(key(&state), "k1");
         answer(&mut state, "Issued", 62);
         assert_eq!(key(&state), "k2");

@@ -39,7 +39,10 @@ pub fn table() -> &'static FieldTable {
     static TABLE: LazyLock<FieldTable> = LazyLock::new(|| {
         let mut table = FieldTable::new();
         let mut current = "";
-        for line in include_str!("pod_fields.txt").lines().filter(|line| !line.starts_with('#')) {
+        for line in include_str!("pod_fields.txt")
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+        {
             match line.trim_start().split_once(' ') {
                 Some((field, support)) => {
                     if let Some(support) = parse(support) {
@@ -60,7 +63,11 @@ fn parse(support: &'static str) -> Option<FieldSupport> {
         "obeyed" => Some(FieldSupport::Obeyed(rest)),
         "see" => Some(FieldSupport::See(rest)),
         "harmless:" => Some(FieldSupport::Harmless(rest)),
-        "refused:" => Some(FieldSupport::Refused { except: None, selinux_only: false, reason: rest }),
+        "refused:" => Some(FieldSupport::Refused {
+            except: None,
+            selinux_only: false,
+            reason: rest,
+        }),
         "refused" => {
             let (condition, reason) = rest.split_once(": ")?;
             let except = condition.strip_prefix("except ");
@@ -78,8 +85,16 @@ fn parse(support: &'static str) -> Option<FieldSupport> {
 /// Returns why this node cannot run a pod, with the path of the field. Ephemeral containers are checked separately,
 /// because they are added to a running pod.
 pub fn refused_pod_field(pod: &Pod, has_selinux: bool) -> Option<String> {
-    let spec = PodSpec { ephemeral_containers: None, ..pod::spec(pod).clone() };
-    find_refused("core.v1.PodSpec", "spec", &json::to_value(&spec).ok()?, has_selinux)
+    let spec = PodSpec {
+        ephemeral_containers: None,
+        ..pod::spec(pod).clone()
+    };
+    find_refused(
+        "core.v1.PodSpec",
+        "spec",
+        &json::to_value(&spec).ok()?,
+        has_selinux,
+    )
 }
 
 /// Returns why this node cannot run a container, with the path of the field.
@@ -90,21 +105,30 @@ pub fn refused_container_field(container: &Container, has_selinux: bool) -> Opti
 
 fn find_refused(type_name: &str, path: &str, value: &Value, has_selinux: bool) -> Option<String> {
     let fields = table().get(type_name)?;
-    value.as_object()?.iter().filter(|(_, value)| is_set(value)).find_map(|(name, value)| {
-        let path = format!("{path}.{name}");
-        match fields.get(name.as_str())? {
-            FieldSupport::Refused { selinux_only: true, .. } if !has_selinux => None,
-            FieldSupport::Refused { except: Some(supported), .. } if is_text(value, supported) => None,
-            FieldSupport::Refused { reason, .. } => Some(format!("{path}: {reason}")),
-            FieldSupport::See(inner) => match value {
-                Value::Array(items) => (0..).zip(items).find_map(|(index, item)| {
-                    find_refused(inner, &format!("{path}[{index}]"), item, has_selinux)
-                }),
-                value => find_refused(inner, &path, value, has_selinux),
-            },
-            FieldSupport::Obeyed(_) | FieldSupport::Harmless(_) => None,
-        }
-    })
+    value
+        .as_object()?
+        .iter()
+        .filter(|(_, value)| is_set(value))
+        .find_map(|(name, value)| {
+            let path = format!("{path}.{name}");
+            match fields.get(name.as_str())? {
+                FieldSupport::Refused {
+                    selinux_only: true, ..
+                } if !has_selinux => None,
+                FieldSupport::Refused {
+                    except: Some(supported),
+                    ..
+                } if is_text(value, supported) => None,
+                FieldSupport::Refused { reason, .. } => Some(format!("{path}: {reason}")),
+                FieldSupport::See(inner) => match value {
+                    Value::Array(items) => (0..).zip(items).find_map(|(index, item)| {
+                        find_refused(inner, &format!("{path}[{index}]"), item, has_selinux)
+                    }),
+                    value => find_refused(inner, &path, value, has_selinux),
+                },
+                FieldSupport::Obeyed(_) | FieldSupport::Harmless(_) => None,
+            }
+        })
 }
 
 fn is_set(value: &Value) -> bool {

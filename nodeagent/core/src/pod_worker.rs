@@ -39,17 +39,28 @@ pub trait PodWorker {
                 }
                 (machine.pod().clone(), actions(machine))
             });
-            actions.into_iter().for_each(|action| self.start_action(&pod, action));
+            actions
+                .into_iter()
+                .for_each(|action| self.start_action(&pod, action));
             events = self.take_events();
         }
         let (pod, actions, state, wake) = self.with_machine(|machine| {
             let now = self.now();
             machine.observe_clock(now);
             machine.flush_status(now.wall);
-            let wake = machine.poll_timeout().map(|at| saturating_time::saturating_since(now.wall, at));
-            (machine.pod().clone(), actions(machine), machine.state(), wake)
+            let wake = machine
+                .poll_timeout()
+                .map(|at| saturating_time::saturating_since(now.wall, at));
+            (
+                machine.pod().clone(),
+                actions(machine),
+                machine.state(),
+                wake,
+            )
         });
-        actions.into_iter().for_each(|action| self.start_action(&pod, action));
+        actions
+            .into_iter()
+            .for_each(|action| self.start_action(&pod, action));
         (state, wake)
     }
 }
@@ -85,13 +96,18 @@ mod tests {
         }
 
         fn now(&self) -> ClockReading {
-            ClockReading { moment: Duration::ZERO, wall: Timestamp::UNIX_EPOCH }
+            ClockReading {
+                moment: Duration::ZERO,
+                wall: Timestamp::UNIX_EPOCH,
+            }
         }
 
         fn start_action(&self, _: &Arc<Pod>, action: PodAction) {
             assert!(self.machine.try_borrow().is_ok(), "the machine is borrowed");
             if matches!(action, PodAction::MountVolumes) {
-                self.pending.borrow_mut().push(PodEvent::VolumesMounted(Ok(())));
+                self.pending
+                    .borrow_mut()
+                    .push(PodEvent::VolumesMounted(Ok(())));
             }
             self.started.borrow_mut().push(action);
         }
@@ -100,20 +116,31 @@ mod tests {
     #[test]
     fn immediate_results_are_processed_before_the_status_update() {
         let spec = PodSpec {
-            containers: vec![Container { name: "app".into(), ..Container::default() }],
+            containers: vec![Container {
+                name: "app".into(),
+                ..Container::default()
+            }],
             ..PodSpec::default()
         };
-        let pod = Pod { spec: Some(spec), ..Pod::default() };
-        let settings =
-            Arc::new(NodeSettings { host_ips: Vec::new(), endpoint_drain_timeout: Duration::ZERO });
+        let pod = Pod {
+            spec: Some(spec),
+            ..Pod::default()
+        };
+        let settings = Arc::new(NodeSettings {
+            host_ips: Vec::new(),
+            endpoint_drain_timeout: Duration::ZERO,
+        });
         let machine = PodStateMachine::new(Arc::new(pod), settings, Timestamp::UNIX_EPOCH);
         let worker = FakeWorker {
             machine: RefCell::new(machine),
             pending: RefCell::default(),
             started: RefCell::default(),
         };
-        let empty =
-            RuntimePodStatus { began: Timestamp::UNIX_EPOCH, sandboxes: Vec::new(), containers: Vec::new() };
+        let empty = RuntimePodStatus {
+            began: Timestamp::UNIX_EPOCH,
+            sandboxes: Vec::new(),
+            containers: Vec::new(),
+        };
         let (state, _) = worker.sync_pod(vec![PodEvent::Relisted(empty)]);
         assert_eq!(state, PodWorkerState::Syncing);
         let started = worker.started.borrow();
@@ -121,8 +148,13 @@ mod tests {
         let mounted = position(|action| matches!(action, PodAction::MountVolumes));
         let sandbox = position(|action| matches!(action, PodAction::RunSandbox { .. }));
         let patched = position(|action| matches!(action, PodAction::PatchStatus(_)));
-        assert!(mounted < sandbox && sandbox < patched && mounted.is_some(), "{started:?}");
-        let patches = started.iter().filter(|action| matches!(action, PodAction::PatchStatus(_)));
+        assert!(
+            mounted < sandbox && sandbox < patched && mounted.is_some(),
+            "{started:?}"
+        );
+        let patches = started
+            .iter()
+            .filter(|action| matches!(action, PodAction::PatchStatus(_)));
         assert_eq!(patches.count(), 1);
     }
 }

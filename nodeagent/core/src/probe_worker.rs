@@ -77,9 +77,9 @@ impl ProbeResult {
     #[must_use]
     pub fn unless_stalled(self, stalled: Duration, timeout: Duration) -> Self {
         match self {
-            Self::Failure(detail) if stalled >= timeout / 2 => {
-                Self::Unknown(format!("the node agent was stalled, so this failure is ignored: {detail}"))
-            }
+            Self::Failure(detail) if stalled >= timeout / 2 => Self::Unknown(format!(
+                "the node agent was stalled, so this failure is ignored: {detail}"
+            )),
             result => result,
         }
     }
@@ -91,7 +91,10 @@ impl ProbeWorker {
     /// Creates a probe for a container that was started at `started`.
     pub fn new(kind: ProbeType, probe: &Probe, started: Timestamp) -> Self {
         let positive = |value: Option<i32>, default: u32| {
-            value.and_then(|value| u32::try_from(value).ok()).filter(|value| *value > 0).unwrap_or(default)
+            value
+                .and_then(|value| u32::try_from(value).ok())
+                .filter(|value| *value > 0)
+                .unwrap_or(default)
         };
         let delay = pod::seconds(i64::from(probe.initial_delay_seconds.unwrap_or(0)));
         let success_threshold = positive(probe.success_threshold, 1);
@@ -123,8 +126,15 @@ impl ProbeWorker {
     /// Creates the startup probe for [`AwaitedPorts`](api_typed::awaited_ports::AwaitedPorts), which succeeds after
     /// `seconds` at the latest. [`ProbeResult::Warning`] stands for another port.
     pub fn awaiting_ports(seconds: i32, started: Timestamp) -> Self {
-        let probe = Probe { period_seconds: Some(1), failure_threshold: Some(seconds), ..Probe::default() };
-        Self { only_waits: true, ..Self::new(ProbeType::Startup, &probe, started) }
+        let probe = Probe {
+            period_seconds: Some(1),
+            failure_threshold: Some(seconds),
+            ..Probe::default()
+        };
+        Self {
+            only_waits: true,
+            ..Self::new(ProbeType::Startup, &probe, started)
+        }
     }
 
     /// Whether it is such a probe, whose failures are not worth an event.
@@ -144,7 +154,10 @@ impl ProbeWorker {
 
     /// Returns the time of the next run, or `None` during a run.
     pub fn next_at(&self) -> Option<Timestamp> {
-        self.began_at.is_none().then(|| self.retry_at.map_or(self.next_at, |at| at.min(self.next_at)))
+        self.began_at.is_none().then(|| {
+            self.retry_at
+                .map_or(self.next_at, |at| at.min(self.next_at))
+        })
     }
 
     /// Whether the run in flight is an additional one, whose failure is not worth an event.
@@ -155,7 +168,10 @@ impl ProbeWorker {
     /// Keeps the time until the next run after a step of the clock.
     pub fn shift(&mut self, step: ClockStep) {
         step.shift(&mut self.next_at);
-        self.retry_at.iter_mut().chain(&mut self.began_at).for_each(|time| step.shift(time));
+        self.retry_at
+            .iter_mut()
+            .chain(&mut self.began_at)
+            .for_each(|time| step.shift(time));
     }
 
     /// Starts a run if one is due. Returns whether it did.
@@ -164,7 +180,10 @@ impl ProbeWorker {
             return false;
         }
         // If the clock was set back, wait no longer than one period or the initial delay.
-        self.next_at = self.next_at.min(saturating_time::saturating_add(now, self.period.max(self.delay)));
+        self.next_at = self.next_at.min(saturating_time::saturating_add(
+            now,
+            self.period.max(self.delay),
+        ));
         if self.next_at().is_some_and(|at| at > now) {
             return false;
         }
@@ -185,7 +204,9 @@ impl ProbeWorker {
             ProbeResult::Success | ProbeResult::Warning(_) => true,
             ProbeResult::Failure(_) | ProbeResult::Unknown(_) => false,
         };
-        self.retry_interval = self.retry_interval.filter(|interval| !success && *interval < self.period);
+        self.retry_interval = self
+            .retry_interval
+            .filter(|interval| !success && *interval < self.period);
         if let Some(interval) = self.retry_interval {
             // An expensive probe runs at most half of the time.
             let duration = Duration::try_from(now.duration_since(began_at)).unwrap_or_default();
@@ -201,7 +222,11 @@ impl ProbeWorker {
             self.last_outcome = Some(success);
             self.consecutive = 1;
         }
-        let threshold = if success { self.success_threshold } else { self.failure_threshold };
+        let threshold = if success {
+            self.success_threshold
+        } else {
+            self.failure_threshold
+        };
         if self.consecutive < threshold || self.result == Some(success) {
             return None;
         }
@@ -272,7 +297,11 @@ mod tests {
                 _ => ProbeResult::Unknown(String::new()),
             };
             if let Some(result) = probe_worker.report(&outcome, now) {
-                changes.push_str(&format!("{}{} ", now.as_second(), if result { '+' } else { '-' }));
+                changes.push_str(&format!(
+                    "{}{} ",
+                    now.as_second(),
+                    if result { '+' } else { '-' }
+                ));
             }
         }
         assert_eq!(changes.trim(), expected);
@@ -299,7 +328,11 @@ mod tests {
             let now = worker.next_at().expect("not in flight");
             assert!(worker.begin(now));
             let is_up = now.as_millisecond() >= up_after_ms;
-            let outcome = if is_up { ProbeResult::Success } else { ProbeResult::Failure(String::new()) };
+            let outcome = if is_up {
+                ProbeResult::Success
+            } else {
+                ProbeResult::Failure(String::new())
+            };
             if let Some(result) = worker.report(&outcome, now) {
                 assert!(worker.retry_at.is_none() || !result);
                 return (now.as_millisecond(), result, runs);
@@ -310,19 +343,46 @@ mod tests {
 
     #[test]
     fn start_is_noticed_between_periods_but_failure_is_not() {
-        let probe = Probe { period_seconds: Some(30), ..Probe::default() };
-        assert_eq!(first_result(ProbeType::Readiness, &probe, 200), (225, true, 7));
+        let probe = Probe {
+            period_seconds: Some(30),
+            ..Probe::default()
+        };
+        assert_eq!(
+            first_result(ProbeType::Readiness, &probe, 200),
+            (225, true, 7)
+        );
         let (after, result, runs) = first_result(ProbeType::Readiness, &probe, i64::MAX);
-        assert!((after, result) == (60_000, false) && runs < 35, "{after} {runs}");
+        assert!(
+            (after, result) == (60_000, false) && runs < 35,
+            "{after} {runs}"
+        );
         for kind in [ProbeType::Startup, ProbeType::Liveness] {
             assert_eq!(first_result(kind, &probe, 200), (30_000, true, 2));
         }
-        let waiting = Probe { failure_threshold: Some(i32::MAX), ..probe.clone() };
-        assert_eq!(first_result(ProbeType::Startup, &waiting, 200), (225, true, 7));
-        let delayed = Probe { initial_delay_seconds: Some(5), ..probe.clone() };
-        assert_eq!(first_result(ProbeType::Readiness, &delayed, 200), (5000, true, 1));
-        let twice = Probe { success_threshold: Some(2), ..probe };
-        assert_eq!(first_result(ProbeType::Readiness, &twice, 200), (60_000, true, 3));
+        let waiting = Probe {
+            failure_threshold: Some(i32::MAX),
+            ..probe.clone()
+        };
+        assert_eq!(
+            first_result(ProbeType::Startup, &waiting, 200),
+            (225, true, 7)
+        );
+        let delayed = Probe {
+            initial_delay_seconds: Some(5),
+            ..probe.clone()
+        };
+        assert_eq!(
+            first_result(ProbeType::Readiness, &delayed, 200),
+            (5000, true, 1)
+        );
+        let twice = Probe {
+            success_threshold: Some(2),
+            ..probe
+        };
+        assert_eq!(
+            first_result(ProbeType::Readiness, &twice, 200),
+            (60_000, true, 3)
+        );
     }
 
     #[test]
@@ -341,9 +401,15 @@ mod tests {
 
     #[test]
     fn clock_set_back_delays_a_probe_by_at_most_its_initial_delay() {
-        let probe = Probe { initial_delay_seconds: Some(30), ..Probe::default() };
+        let probe = Probe {
+            initial_delay_seconds: Some(30),
+            ..Probe::default()
+        };
         let mut probe_worker = ProbeWorker::new(ProbeType::Liveness, &probe, at(5000));
-        assert!(!probe_worker.begin(at(1000)), "its container may have just started");
+        assert!(
+            !probe_worker.begin(at(1000)),
+            "its container may have just started"
+        );
         assert_eq!(probe_worker.next_at(), Some(at(1030)));
         assert!(probe_worker.begin(at(1030)));
     }
@@ -352,8 +418,17 @@ mod tests {
     fn failure_during_a_stall_of_the_agent_is_ignored() {
         let timeout = Duration::from_secs(1);
         let failure = ProbeResult::Failure("timed out".into());
-        assert_eq!(failure.clone().unless_stalled(timeout / 10, timeout), failure);
-        assert!(matches!(failure.unless_stalled(timeout, timeout), ProbeResult::Unknown(_)));
-        assert_eq!(ProbeResult::Success.unless_stalled(timeout, timeout), ProbeResult::Success);
+        assert_eq!(
+            failure.clone().unless_stalled(timeout / 10, timeout),
+            failure
+        );
+        assert!(matches!(
+            failure.unless_stalled(timeout, timeout),
+            ProbeResult::Unknown(_)
+        ));
+        assert_eq!(
+            ProbeResult::Success.unless_stalled(timeout, timeout),
+            ProbeResult::Success
+        );
     }
 }

@@ -28,7 +28,11 @@ pub fn resource_quantity(list: &ResourceList, name: &str) -> Option<Quantity> {
 
 /// Returns an amount in millicores for `cpu`, otherwise in base units.
 pub fn in_units(name: &str, quantity: Quantity) -> i64 {
-    if name == "cpu" { quantity.milli_value() } else { quantity.value() }
+    if name == "cpu" {
+        quantity.milli_value()
+    } else {
+        quantity.value()
+    }
 }
 
 /// Returns a request or limit, in the units of [`in_units`]. `None` if it is missing or zero.
@@ -38,7 +42,9 @@ fn amount(resources: &Option<ResourceRequirements>, kind: ResourceKind, name: &s
         ResourceKind::Requests => &resources.requests,
         ResourceKind::Limits => &resources.limits,
     };
-    resource_quantity(list, name).filter(|it| !it.is_zero()).map(|it| in_units(name, it))
+    resource_quantity(list, name)
+        .filter(|it| !it.is_zero())
+        .map(|it| in_units(name, it))
 }
 
 /// Returns the limit of a container. Default: that of its pod.
@@ -70,7 +76,9 @@ pub(crate) fn pod_requirements(pod: &Pod) -> ResourceRequirements {
     let list = |kind| {
         let mut total = component::pod_resources(pod, kind).desired();
         total.retain(|name, _| kind == ResourceKind::Requests || is_limited(pod, name));
-        let amounts = total.iter().map(|(name, amount)| ((*name).to_owned(), as_stored(*amount)));
+        let amounts = total
+            .iter()
+            .map(|(name, amount)| ((*name).to_owned(), as_stored(*amount)));
         (!total.is_empty()).then(|| amounts.collect())
     };
     ResourceRequirements {
@@ -83,7 +91,10 @@ pub(crate) fn pod_requirements(pod: &Pod) -> ResourceRequirements {
 /// Returns the QoS class of a pod: the one that the API server has stored, because it does not change when the pod is
 /// resized.
 pub fn qos_class(pod: &Pod) -> QosClass {
-    let stored = pod::status(pod).qos_class.as_deref().and_then(QosClass::from_name);
+    let stored = pod::status(pod)
+        .qos_class
+        .as_deref()
+        .and_then(QosClass::from_name);
     stored.unwrap_or_else(|| component::qos_class(pod::spec(pod)))
 }
 
@@ -99,7 +110,11 @@ pub fn cpu_quota_us(milli: i64) -> i64 {
 }
 
 /// Returns the cgroup settings of a container. Kubernetes limits processes only for the whole pod.
-pub fn container_resources(pod: &Pod, container: &Container, memory_capacity: i64) -> CgroupResources {
+pub fn container_resources(
+    pod: &Pod,
+    container: &Container,
+    memory_capacity: i64,
+) -> CgroupResources {
     let cpu_limit = container_limit(pod, container, "cpu");
     let cpu_request = amount(&container.resources, ResourceKind::Requests, "cpu").or(cpu_limit);
     CgroupResources {
@@ -123,7 +138,8 @@ pub fn pod_resources(pod: &Pod, pids_limit: Option<i64>) -> CgroupResources {
         };
     }
     let limit = |name: &str| {
-        Some(pod_total(pod, ResourceKind::Limits, name)).filter(|limit| *limit > 0 && is_limited(pod, name))
+        Some(pod_total(pod, ResourceKind::Limits, name))
+            .filter(|limit| *limit > 0 && is_limited(pod, name))
     };
     let cpu_limit = limit("cpu");
     CgroupResources {
@@ -147,18 +163,31 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i64) -> 
         QosClass::BestEffort => return 1000,
         QosClass::Burstable => {}
     }
-    let request = |it: &Container| amount(&it.resources, ResourceKind::Requests, "memory").unwrap_or(0);
+    let request =
+        |it: &Container| amount(&it.resources, ResourceKind::Requests, "memory").unwrap_or(0);
     let mut requested = request(container);
     if pod::is_sidecar(container) {
         // A sidecar is not killed before the containers that need it.
-        requested = requested.max(pod::spec(pod).containers.iter().map(request).min().unwrap_or(0));
+        requested = requested.max(
+            pod::spec(pod)
+                .containers
+                .iter()
+                .map(request)
+                .min()
+                .unwrap_or(0),
+        );
     }
     // What only the pod requests is divided among its containers.
     let of_pod = amount(&pod::spec(pod).resources, ResourceKind::Requests, "memory").unwrap_or(0);
-    let of_containers = component::pod_resources(pod, ResourceKind::Requests).desired_by_containers();
-    let of_containers = of_containers.get("memory").map_or(0, |amount| amount.value());
+    let of_containers =
+        component::pod_resources(pod, ResourceKind::Requests).desired_by_containers();
+    let of_containers = of_containers
+        .get("memory")
+        .map_or(0, |amount| amount.value());
     let rest = of_pod.saturating_sub(of_containers).max(0);
-    let containers = i64::try_from(pod::all_containers(pod).count()).unwrap_or(1).max(1);
+    let containers = i64::try_from(pod::all_containers(pod).count())
+        .unwrap_or(1)
+        .max(1);
     let share = i128::from(requested.saturating_add(rest / containers)) * 1000;
     let score = 1000 - share / i128::from(memory_capacity.max(1));
     i32::try_from(score.clamp(3, 999)).unwrap_or(999)
@@ -170,7 +199,8 @@ mod tests {
     use serde_json::{Value, json};
 
     fn pod(spec: Value) -> Pod {
-        serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "d"}, "spec": spec})).unwrap()
+        serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "d"}, "spec": spec}))
+            .unwrap()
     }
 
     fn pod_of(resources: &str) -> Pod {
@@ -180,23 +210,44 @@ mod tests {
 
     #[test]
     fn total_has_the_text_that_the_api_server_stores() {
-        let container = |memory: &str| json!({"name": memory, "resources": {"requests": {"memory": memory}}});
-        let total = pod_requirements(&pod(json!({"containers": [container("500Mi"), container("100M")]})));
+        let container =
+            |memory: &str| json!({"name": memory, "resources": {"requests": {"memory": memory}}});
+        let total = pod_requirements(&pod(
+            json!({"containers": [container("500Mi"), container("100M")]}),
+        ));
         assert_eq!(json!(total), json!({"requests": {"memory": "624288k"}}));
     }
 
     #[test]
     fn qos_classes_and_cgroup_settings() {
-        let check = |resources: &str, class: QosClass, shares: u64, quota: Option<i64>, oom: i32| {
-            let pod = pod_of(resources);
-            assert_eq!(qos_class(&pod), class, "{resources}");
-            let settings = container_resources(&pod, &pod::spec(&pod).containers[0], 1_000_000_000);
-            assert_eq!((settings.cpu_shares, settings.cpu_quota_us), (Some(shares), quota), "{resources}");
-            assert_eq!(settings.oom_score_adj, Some(oom), "{resources}");
-        };
+        let check =
+            |resources: &str, class: QosClass, shares: u64, quota: Option<i64>, oom: i32| {
+                let pod = pod_of(resources);
+                assert_eq!(qos_class(&pod), class, "{resources}");
+                let settings =
+                    container_resources(&pod, &pod::spec(&pod).containers[0], 1_000_000_000);
+                assert_eq!(
+                    (settings.cpu_shares, settings.cpu_quota_us),
+                    (Some(shares), quota),
+                    "{resources}"
+                );
+                assert_eq!(settings.oom_score_adj, Some(oom), "{resources}");
+            };
         check("{}", QosClass::BestEffort, 2, None, 1000);
-        check(r#"{"requests":{"cpu":"100m"}}"#, QosClass::Burstable, 102, None, 999);
-        check(r#"{"limits":{"cpu":"500m","memory":"100M"}}"#, QosClass::Guaranteed, 512, Some(50_000), -997);
+        check(
+            r#"{"requests":{"cpu":"100m"}}"#,
+            QosClass::Burstable,
+            102,
+            None,
+            999,
+        );
+        check(
+            r#"{"limits":{"cpu":"500m","memory":"100M"}}"#,
+            QosClass::Guaranteed,
+            512,
+            Some(50_000),
+            -997,
+        );
         check(
             r#"{"limits":{"cpu":"1m","memory":"200M"},"requests":{"memory":"100M"}}"#,
             QosClass::Burstable,
@@ -209,17 +260,30 @@ mod tests {
     /// Checks CPU shares, CPU quota and memory limit of the pod's cgroup.
     fn check_pod(spec: Value, shares: u64, quota: Option<i64>, memory: Option<i64>) {
         let settings = pod_resources(&pod(spec.clone()), None);
-        let found = (settings.cpu_shares, settings.cpu_quota_us, settings.memory_limit_bytes);
+        let found = (
+            settings.cpu_shares,
+            settings.cpu_quota_us,
+            settings.memory_limit_bytes,
+        );
         assert_eq!(found, (Some(shares), quota, memory), "{spec}");
     }
 
     #[test]
     fn pod_is_limited_only_if_all_containers_are() {
         let limited = json!({"name": "a", "resources": {"limits": {"cpu": "1", "memory": "1k"}}});
-        let requests =
-            json!({"name": "b", "resources": {"requests": {"cpu": "1"}, "limits": {"memory": "2k"}}});
-        check_pod(json!({"containers": [limited, limited]}), 2, Some(200_000), Some(2000));
-        check_pod(json!({"containers": [limited, requests]}), 1024, None, Some(3000));
+        let requests = json!({"name": "b", "resources": {"requests": {"cpu": "1"}, "limits": {"memory": "2k"}}});
+        check_pod(
+            json!({"containers": [limited, limited]}),
+            2,
+            Some(200_000),
+            Some(2000),
+        );
+        check_pod(
+            json!({"containers": [limited, requests]}),
+            1024,
+            None,
+            Some(3000),
+        );
         check_pod(json!({"containers": [{"name": "c"}]}), 2, None, None);
     }
 
@@ -245,22 +309,33 @@ mod tests {
 
     #[test]
     fn pod_level_resources_replace_those_of_containers() {
-        let resources =
-            json!({"requests": {"cpu": "1", "memory": "300M"}, "limits": {"cpu": "2", "memory": "500M"}});
+        let resources = json!({"requests": {"cpu": "1", "memory": "300M"}, "limits": {"cpu": "2", "memory": "500M"}});
         let containers = json!([
             {"name": "a", "resources": {"requests": {"cpu": "100m", "memory": "100M"}, "limits": {"cpu": "500m"}}},
             {"name": "b"},
         ]);
-        let spec = json!({"resources": resources, "containers": containers, "overhead": {"memory": "1M"}});
+        let spec =
+            json!({"resources": resources, "containers": containers, "overhead": {"memory": "1M"}});
         check_pod(spec.clone(), 1024, Some(200_000), Some(501_000_000));
         let pod = pod(spec);
         let settings = |index: usize| {
             let container = &pod::spec(&pod).containers[index];
             let it = container_resources(&pod, container, 1_000_000_000);
-            (it.cpu_shares, it.cpu_quota_us, it.memory_limit_bytes, it.oom_score_adj)
+            (
+                it.cpu_shares,
+                it.cpu_quota_us,
+                it.memory_limit_bytes,
+                it.oom_score_adj,
+            )
         };
-        assert_eq!(settings(0), (Some(102), Some(50_000), Some(500_000_000), Some(800)));
-        assert_eq!(settings(1), (Some(2048), Some(200_000), Some(500_000_000), Some(900)));
+        assert_eq!(
+            settings(0),
+            (Some(102), Some(50_000), Some(500_000_000), Some(800))
+        );
+        assert_eq!(
+            settings(1),
+            (Some(2048), Some(200_000), Some(500_000_000), Some(900))
+        );
         assert_eq!(qos_class(&pod), QosClass::Burstable);
     }
 

@@ -30,8 +30,14 @@ pub enum Expiry {
 
 impl ReplacedVolumes {
     /// Returns why the oldest file must be deleted, if it must. `numbers` identify all files, the oldest first.
-    pub fn expiry_of_oldest(&mut self, numbers: &[u64], space: Space, now: Duration) -> Option<Expiry> {
-        let first_seen = |number: &u64| (*number, self.first_seen.get(number).copied().unwrap_or(now));
+    pub fn expiry_of_oldest(
+        &mut self,
+        numbers: &[u64],
+        space: Space,
+        now: Duration,
+    ) -> Option<Expiry> {
+        let first_seen =
+            |number: &u64| (*number, self.first_seen.get(number).copied().unwrap_or(now));
         self.first_seen = numbers.iter().map(first_seen).collect();
         let headroom = (space.capacity_bytes / 100 * HEADROOM_PERCENT).min(MAX_HEADROOM_BYTES);
         if now.saturating_sub(*self.first_seen.values().next()?) >= RETENTION {
@@ -49,7 +55,10 @@ mod tests {
     fn file_stays_for_a_day_unless_the_disk_is_short() {
         let mut files = ReplacedVolumes::default();
         let mut check = |numbers: &[u64], available_mib: u64, hours: u64| {
-            let space = Space { capacity_bytes: 20 << 30, available_bytes: available_mib << 20 };
+            let space = Space {
+                capacity_bytes: 20 << 30,
+                available_bytes: available_mib << 20,
+            };
             files.expiry_of_oldest(numbers, space, Duration::from_secs(hours * 3600))
         };
         assert_eq!(check(&[1], 5000, 100), None);

@@ -94,8 +94,15 @@ pub struct ReplicatedVolume {
 /// Returns whether a report must replace the one that the Node has. The message of a problem changes with the free space
 /// and with each attempt, so only its reason counts.
 pub fn must_report(reported: Option<&Report>, current: &Report) -> bool {
-    let essence =
-        |it: &Report| (it.problem.as_ref().map(|it| it.reason), Report { problem: None, ..it.clone() });
+    let essence = |it: &Report| {
+        (
+            it.problem.as_ref().map(|it| it.reason),
+            Report {
+                problem: None,
+                ..it.clone()
+            },
+        )
+    };
     reported.map(essence) != Some(essence(current))
 }
 
@@ -138,7 +145,8 @@ impl ReplicatedVolume {
         }
 
         // The node has lost its promise, with a damaged or restored disk, but the replica still relies on it.
-        let has_standby = record.is_standby && record.takeover.is_none() && record.primary == self.node;
+        let has_standby =
+            record.is_standby && record.takeover.is_none() && record.primary == self.node;
         if has_standby && self.saved.fence == Fence::Off {
             self.saved.fence = Fence::Releasing;
         }
@@ -147,7 +155,9 @@ impl ReplicatedVolume {
 
     /// Returns the node to which this one sends cuts, if it has the file.
     pub fn sends_to(&self) -> Option<&str> {
-        self.record().target().filter(|_| self.record().source() == self.node)
+        self.record()
+            .target()
+            .filter(|_| self.record().source() == self.node)
     }
 
     /// Returns whether this node receives the cuts.
@@ -179,7 +189,8 @@ impl ReplicatedVolume {
 
         let is_missing = file == File::Missing && self.sends_to().is_some();
         self.missing_since = is_missing.then_some(self.missing_since.unwrap_or(now));
-        self.missing_since.is_some_and(|since| now >= since + REPLACEMENT_TIMEOUT)
+        self.missing_since
+            .is_some_and(|since| now >= since + REPLACEMENT_TIMEOUT)
     }
 
     /// Returns whether the replica may be changed by the blocks of `peer`.
@@ -240,11 +251,15 @@ impl ReplicatedVolume {
     pub fn next_step(&self, files: Files, now: Duration) -> Option<Step> {
         let record = self.record();
         if record.source() != self.node {
-            let deletion =
-                (!self.is_target() && files.replica != File::Missing).then_some(Step::DeleteReplica);
+            let deletion = (!self.is_target() && files.replica != File::Missing)
+                .then_some(Step::DeleteReplica);
             // Only a restore writes a file on such a node, and it changes the assignment next.
             let is_restored = self.empty_at.is_some_and(|at| now < at + RESTORE_TIMEOUT);
-            return if files.has_volume { (!is_restored).then_some(Step::KeepVolume) } else { deletion };
+            return if files.has_volume {
+                (!is_restored).then_some(Step::KeepVolume)
+            } else {
+                deletion
+            };
         }
 
         if files.has_volume {
@@ -252,9 +267,8 @@ impl ReplicatedVolume {
                 // A restore has written the volume. The replica may have later writes.
                 File::Replica => Some(Step::KeepReplica),
                 File::Partial => Some(Step::DeleteReplica),
-                _ => {
-                    (record.takeover == Some(Takeover::Switchover) && files.is_copied).then_some(Step::Demote)
-                }
+                _ => (record.takeover == Some(Takeover::Switchover) && files.is_copied)
+                    .then_some(Step::Demote),
             };
         }
 
@@ -270,7 +284,11 @@ impl ReplicatedVolume {
     pub fn report(&self, files: Files) -> Report {
         Report {
             epoch: self.record().epoch,
-            file: if files.has_volume { File::Volume } else { files.replica },
+            file: if files.has_volume {
+                File::Volume
+            } else {
+                files.replica
+            },
             is_current: self.is_current,
             fence: self.saved.fence,
             ..Report::default()
@@ -284,14 +302,26 @@ mod tests {
 
     use super::*;
 
-    const VOLUME: Files = Files { has_volume: true, is_copied: false, replica: File::Missing };
-    const REPLICA: Files = Files { has_volume: false, is_copied: false, replica: File::Replica };
+    const VOLUME: Files = Files {
+        has_volume: true,
+        is_copied: false,
+        replica: File::Missing,
+    };
+    const REPLICA: Files = Files {
+        has_volume: false,
+        is_copied: false,
+        replica: File::Replica,
+    };
 
     fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }
 
-    fn assignment(epoch: u64, [primary, replica]: [&str; 2], takeover: Option<Takeover>) -> Assignment {
+    fn assignment(
+        epoch: u64,
+        [primary, replica]: [&str; 2],
+        takeover: Option<Takeover>,
+    ) -> Assignment {
         let record = Record {
             epoch,
             primary: primary.into(),
@@ -300,12 +330,18 @@ mod tests {
             takeover,
             ..Record::default()
         };
-        Assignment { record, ..Assignment::default() }
+        Assignment {
+            record,
+            ..Assignment::default()
+        }
     }
 
     /// Returns a node of a volume with the primary `a` and the replica `b`.
     fn node(name: &str) -> ReplicatedVolume {
-        let saved = Saved { assignment: assignment(1, ["a", "b"], None), ..Saved::default() };
+        let saved = Saved {
+            assignment: assignment(1, ["a", "b"], None),
+            ..Saved::default()
+        };
         ReplicatedVolume::new(name, saved, at(0))
     }
 
@@ -322,7 +358,10 @@ mod tests {
 
         primary.handle_tick(true, at(25));
         assert_eq!(primary.report(VOLUME).fence, Fence::Releasing);
-        assert_eq!([39, 40].map(|second| primary.may_mount(at(second))), [true, false]);
+        assert_eq!(
+            [39, 40].map(|second| primary.may_mount(at(second))),
+            [true, false]
+        );
 
         primary.handle_assignment(assignment(2, ["a", "b"], None));
         primary.handle_tick(true, at(41));
@@ -346,7 +385,10 @@ mod tests {
         let mut replica = node("b");
         replica.handle_file(File::Missing, at(10));
         replica.handle_file(File::Volume, at(11));
-        assert_eq!([11, 70].map(|it| replica.next_step(VOLUME, at(it))), [None, Some(Step::KeepVolume)]);
+        assert_eq!(
+            [11, 70].map(|it| replica.next_step(VOLUME, at(it))),
+            [None, Some(Step::KeepVolume)]
+        );
 
         replica.handle_assignment(assignment(2, ["b", "c"], None));
         replica.handle_file(File::Volume, at(12));
@@ -357,27 +399,57 @@ mod tests {
     #[test]
     fn file_is_lost_unless_it_is_replaced_at_once_or_becomes_a_replica() {
         let mut primary = node("a");
-        let files = [File::Missing, File::Volume, File::Missing, File::Replica, File::Replica];
-        assert!(files.into_iter().zip(0..).all(|(file, step)| !primary.handle_file(file, at(step * 9))));
-        assert_eq!([50, 52, 53].map(|it| primary.handle_file(File::Missing, at(it))), [false, false, true]);
+        let files = [
+            File::Missing,
+            File::Volume,
+            File::Missing,
+            File::Replica,
+            File::Replica,
+        ];
+        assert!(
+            files
+                .into_iter()
+                .zip(0..)
+                .all(|(file, step)| !primary.handle_file(file, at(step * 9)))
+        );
+        assert_eq!(
+            [50, 52, 53].map(|it| primary.handle_file(File::Missing, at(it))),
+            [false, false, true]
+        );
     }
 
     #[test]
     fn least_access_is_the_most_restrictive() {
         let leases = [None, Some(at(1)), Some(at(2))].map(Access::Leased);
-        assert!([&[Access::Denied][..], &leases[..], &[Access::Unlimited][..]].concat().is_sorted());
+        assert!(
+            [&[Access::Denied][..], &leases[..], &[Access::Unlimited][..]]
+                .concat()
+                .is_sorted()
+        );
     }
 
     #[test]
     fn other_message_of_a_problem_is_not_reported() {
         let report = |reason, message: &str| Report {
-            problem: Some(Problem { reason, message: message.into() }),
+            problem: Some(Problem {
+                reason,
+                message: message.into(),
+            }),
             ..Report::default()
         };
         let reported = report(Reason::NoSpace, "5Mi");
-        assert!(!must_report(Some(&reported), &report(Reason::NoSpace, "4Mi")));
+        assert!(!must_report(
+            Some(&reported),
+            &report(Reason::NoSpace, "4Mi")
+        ));
         assert!(must_report(Some(&reported), &report(Reason::Failed, "5Mi")));
-        assert!(must_report(Some(&reported), &Report { epoch: 1, ..reported.clone() }));
+        assert!(must_report(
+            Some(&reported),
+            &Report {
+                epoch: 1,
+                ..reported.clone()
+            }
+        ));
         assert!(must_report(None, &Report::default()));
     }
 
@@ -389,8 +461,20 @@ mod tests {
 
         replica.handle_assignment(assignment(2, ["b", "a"], Some(Takeover::Failover)));
         assert!(!replica.acknowledge("a", REPLICA, at(13)));
-        assert_eq!([49, 50].map(|it| replica.next_step(REPLICA, at(it))), [None, Some(Step::Promote)]);
-        assert_eq!(replica.next_step(Files { replica: File::Partial, ..REPLICA }, at(50)), None);
+        assert_eq!(
+            [49, 50].map(|it| replica.next_step(REPLICA, at(it))),
+            [None, Some(Step::Promote)]
+        );
+        assert_eq!(
+            replica.next_step(
+                Files {
+                    replica: File::Partial,
+                    ..REPLICA
+                },
+                at(50)
+            ),
+            None
+        );
     }
 
     #[test]
@@ -411,7 +495,22 @@ mod tests {
 
         assert!(previous.access() == Access::Unlimited && !previous.may_mount(at(1)));
         assert!(previous.sends_to() == Some("b") && next.accepts("a", REPLICA));
-        assert_eq!([previous.next_step(VOLUME, at(99)), next.next_step(REPLICA, at(99))], [None, None]);
-        assert_eq!(previous.next_step(Files { is_copied: true, ..VOLUME }, at(1)), Some(Step::Demote));
+        assert_eq!(
+            [
+                previous.next_step(VOLUME, at(99)),
+                next.next_step(REPLICA, at(99))
+            ],
+            [None, None]
+        );
+        assert_eq!(
+            previous.next_step(
+                Files {
+                    is_copied: true,
+                    ..VOLUME
+                },
+                at(1)
+            ),
+            Some(Step::Demote)
+        );
     }
 }

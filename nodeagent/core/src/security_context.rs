@@ -42,19 +42,33 @@ pub fn effective_security_context(
     let privileged = container_context.privileged.unwrap_or(false);
     let capabilities = container_context.capabilities.unwrap_or_default();
     let run_as_user = container_context.run_as_user.or(pod_context.run_as_user);
-    let non_root = container_context.run_as_non_root.or(pod_context.run_as_non_root).unwrap_or(false);
+    let non_root = container_context
+        .run_as_non_root
+        .or(pod_context.run_as_non_root)
+        .unwrap_or(false);
     if non_root
         && (run_as_user.is_some() || !has_named_user)
         && let Some(problem) = non_root_violation(run_as_user, image)
     {
         let container = container.name.clone();
-        return Err(SecurityContextError::NonRoot { problem, pod: pod::full_name(pod), container });
+        return Err(SecurityContextError::NonRoot {
+            problem,
+            pod: pod::full_name(pod),
+            container,
+        });
     }
-    let profile = container_context.seccomp_profile.as_ref().or(pod_context.seccomp_profile.as_ref());
+    let profile = container_context
+        .seccomp_profile
+        .as_ref()
+        .or(pod_context.seccomp_profile.as_ref());
     let mut groups: Vec<i64> = pod_context.supplemental_groups.unwrap_or_default();
     groups.extend(pod_context.fs_group);
     let without_prefix = |names: Option<Vec<String>>| -> Vec<String> {
-        names.into_iter().flatten().map(|name| name.trim_start_matches("CAP_").to_owned()).collect()
+        names
+            .into_iter()
+            .flatten()
+            .map(|name| name.trim_start_matches("CAP_").to_owned())
+            .collect()
     };
     Ok(SecurityContext {
         run_as_user,
@@ -76,14 +90,21 @@ pub fn effective_security_context(
     })
 }
 
-fn seccomp(profile: Option<&SeccompProfile>, profiles: &Path) -> Result<SeccompMode, SecurityContextError> {
-    let Some(profile) = profile else { return Ok(SeccompMode::RuntimeDefault) };
+fn seccomp(
+    profile: Option<&SeccompProfile>,
+    profiles: &Path,
+) -> Result<SeccompMode, SecurityContextError> {
+    let Some(profile) = profile else {
+        return Ok(SeccompMode::RuntimeDefault);
+    };
     match profile.type_.as_str() {
         "Unconfined" => Ok(SeccompMode::Unconfined),
         "Localhost" => {
             let name = profile.localhost_profile.clone().unwrap_or_default();
             let path = PathBuf::from(&name);
-            let is_relative = path.components().all(|it| matches!(it, std::path::Component::Normal(_)));
+            let is_relative = path
+                .components()
+                .all(|it| matches!(it, std::path::Component::Normal(_)));
             if name.is_empty() || !is_relative {
                 return Err(SecurityContextError::Profile(name));
             }

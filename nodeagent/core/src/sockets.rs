@@ -30,15 +30,18 @@ pub fn listening(
     for (index, line) in lines.skip(1).enumerate() {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let found: Vec<ListeningSocket> = match (table, fields.as_slice()) {
-            ("tcp" | "tcp6", [_, local, _, TCP_LISTEN, ..]) => socket("TCP", local).into_iter().collect(),
+            ("tcp" | "tcp6", [_, local, _, TCP_LISTEN, ..]) => {
+                socket("TCP", local).into_iter().collect()
+            }
             // The listeners come first, and reading all connections of a busy pod is expensive.
             ("tcp" | "tcp6", _) => break,
             ("udp" | "udp6", [_, local, _, UDP_UNCONNECTED, ..]) => {
                 socket("UDP", local).into_iter().collect()
             }
-            ("sctp/eps", [_, _, _, SCTP_LISTEN, _, port, _, _, addresses @ ..]) => {
-                addresses.iter().filter_map(|address| sctp_socket(address, port)).collect()
-            }
+            ("sctp/eps", [_, _, _, SCTP_LISTEN, _, port, _, _, addresses @ ..]) => addresses
+                .iter()
+                .filter_map(|address| sctp_socket(address, port))
+                .collect(),
             _ => Vec::new(),
         };
         for socket in found {
@@ -58,7 +61,11 @@ pub fn listening(
 /// Returns whether other pods can reach one of these TCP ports. A warning means that they can reach only another port.
 pub fn probe_ports(sockets: &[ListeningSocket], ports: &[u16]) -> ProbeResult {
     // Databases listen on the loopback address while they initialize their files.
-    let reachable = || sockets.iter().filter(|socket| !socket.address.is_loopback());
+    let reachable = || {
+        sockets
+            .iter()
+            .filter(|socket| !socket.address.is_loopback())
+    };
     if reachable().any(|socket| socket.protocol == "TCP" && ports.contains(&socket.port)) {
         ProbeResult::Success
     } else if reachable().next().is_some() {
@@ -73,7 +80,11 @@ fn socket(protocol: &str, local: &str) -> Option<ListeningSocket> {
     let (words, port) = local.split_once(':')?;
     let mut bytes: Vec<u8> = Vec::new();
     for start in (0..words.len()).step_by(8) {
-        bytes.extend(u32::from_str_radix(words.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
+        bytes.extend(
+            u32::from_str_radix(words.get(start..start + 8)?, 16)
+                .ok()?
+                .to_ne_bytes(),
+        );
     }
     let address = match <[u8; 4]>::try_from(bytes.as_slice()) {
         Ok(octets) => IpAddr::from(octets),
@@ -99,30 +110,52 @@ mod tests {
     use super::*;
 
     fn check(table: &str, lines: &[&str], expected: &[&str]) {
-        let mut lines = ["header"].iter().chain(lines).map(|line| (*line).to_owned());
+        let mut lines = ["header"]
+            .iter()
+            .chain(lines)
+            .map(|line| (*line).to_owned());
         let sockets = listening(table, &mut lines).unwrap();
-        let shown: Vec<_> =
-            sockets.iter().map(|it| format!("{} {} {}", it.protocol, it.address, it.port)).collect();
+        let shown: Vec<_> = sockets
+            .iter()
+            .map(|it| format!("{} {} {}", it.protocol, it.address, it.port))
+            .collect();
         assert_eq!(shown, expected);
     }
 
     #[test]
     fn awaited_port_counts_only_if_other_pods_can_reach_it() {
         let probe = |protocol: &str, address: &str, port: u16| {
-            let socket =
-                ListeningSocket { protocol: protocol.into(), address: address.parse().unwrap(), port };
+            let socket = ListeningSocket {
+                protocol: protocol.into(),
+                address: address.parse().unwrap(),
+                port,
+            };
             probe_ports(&[socket], &[80, 443])
         };
         assert_eq!(probe("TCP", "::", 443), ProbeResult::Success);
-        assert!(matches!(probe("TCP", "127.0.0.1", 80), ProbeResult::Failure(_)));
-        assert!(matches!(probe("TCP", "0.0.0.0", 81), ProbeResult::Warning(_)));
-        assert!(matches!(probe("UDP", "0.0.0.0", 80), ProbeResult::Warning(_)));
+        assert!(matches!(
+            probe("TCP", "127.0.0.1", 80),
+            ProbeResult::Failure(_)
+        ));
+        assert!(matches!(
+            probe("TCP", "0.0.0.0", 81),
+            ProbeResult::Warning(_)
+        ));
+        assert!(matches!(
+            probe("UDP", "0.0.0.0", 80),
+            ProbeResult::Warning(_)
+        ));
     }
 
     #[test]
     fn only_listeners_are_found_and_each_once() {
         let any = "1: 00000000:0050 00000000:0000 0A 0";
-        let tcp = ["0: 0100007F:1F90 00000000:0000 0A 0", any, any, "3: 0200F40A:0050 0300F40A:9C40 01 0"];
+        let tcp = [
+            "0: 0100007F:1F90 00000000:0000 0A 0",
+            any,
+            any,
+            "3: 0200F40A:0050 0300F40A:9C40 01 0",
+        ];
         check("tcp", &tcp, &["TCP 0.0.0.0 80", "TCP 127.0.0.1 8080"]);
         let tcp6 = [
             "0: 0000000000000000FFFF00000100007F:0050 0:0 0A",
@@ -131,10 +164,18 @@ mod tests {
         check("tcp6", &tcp6, &["TCP 127.0.0.1 80", "TCP ::1 81"]);
         check(
             "udp",
-            &["0: 0200F40A:9C40 0A00600A:0035 01", "1: 00000000:0035 0:0 07", "?"],
+            &[
+                "0: 0200F40A:9C40 0A00600A:0035 01",
+                "1: 00000000:0035 0:0 07",
+                "?",
+            ],
             &["UDP 0.0.0.0 53"],
         );
-        check("sctp/eps", &["0 0 2 10 29 3868 0 1234 10.244.0.2"], &["SCTP 10.244.0.2 3868"]);
+        check(
+            "sctp/eps",
+            &["0 0 2 10 29 3868 0 1234 10.244.0.2"],
+            &["SCTP 10.244.0.2 3868"],
+        );
     }
 
     #[test]

@@ -71,7 +71,8 @@ impl StatsCollector {
                     .filter_map(|(id, total)| {
                         // A lower total belongs to a new container or a restarted counter.
                         let used = total.checked_sub(*previous.get(&id)?)?;
-                        let rate = used.as_nanos().saturating_mul(1_000_000_000) / window.as_nanos().max(1);
+                        let rate = used.as_nanos().saturating_mul(1_000_000_000)
+                            / window.as_nanos().max(1);
                         Some((id.cloned(), u64::try_from(rate).unwrap_or(u64::MAX)))
                     })
                     .collect()
@@ -85,9 +86,13 @@ impl StatsCollector {
 
     /// Returns `/stats/summary` in the kubelet's format, plus the time window of the rates.
     pub fn summary(&self, node: &str, owners: &ContainerRefs) -> Value {
-        let Some((_, sample)) = &self.last else { return json!({"node": {"nodeName": node}, "pods": []}) };
+        let Some((_, sample)) = &self.last else {
+            return json!({"node": {"nodeName": node}, "pods": []});
+        };
         let at = sample.at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-        let stats = |id: Option<&ContainerId>, cpu: Duration, [working_set, usage, rss]: [u64; 3]| {
+        let stats = |id: Option<&ContainerId>,
+                     cpu: Duration,
+                     [working_set, usage, rss]: [u64; 3]| {
             let total = u64::try_from(cpu.as_nanos()).unwrap_or(u64::MAX);
             let mut stats = json!({"cpu": {"time": at, "usageCoreNanoSeconds": total},
                 "memory": {"time": at, "workingSetBytes": working_set, "usageBytes": usage, "rssBytes": rss}});
@@ -97,12 +102,18 @@ impl StatsCollector {
             stats
         };
         let host = &sample.node;
-        let memory = [host.memory_working_set_bytes, host.memory_usage_bytes, host.memory_rss_bytes];
+        let memory = [
+            host.memory_working_set_bytes,
+            host.memory_usage_bytes,
+            host.memory_rss_bytes,
+        ];
         let mut node_stats = stats(None, host.cpu_usage, memory);
         node_stats["nodeName"] = node.into();
         let mut pods: BTreeMap<&str, Value> = BTreeMap::new();
         for container in &sample.containers {
-            let Some(owner) = owners.get(&container.id) else { continue };
+            let Some(owner) = owners.get(&container.id) else {
+                continue;
+            };
             let pod = pods.entry(&owner.uid).or_insert_with(|| {
                 json!({"podRef": {"name": owner.pod, "namespace": owner.namespace, "uid": owner.uid},
                     "containers": []})
@@ -125,11 +136,16 @@ impl StatsCollector {
     /// Returns the usage of the container `name`, given its current metrics.
     pub fn usage(&self, id: &ContainerId, name: &str, metrics: &CgroupMetrics) -> ContainerUsage {
         let limit = metrics.cpu_limit.as_ref();
-        let periods =
-            limit.map(|limit| CpuPeriods { total: limit.periods, throttled: limit.throttled_periods });
+        let periods = limit.map(|limit| CpuPeriods {
+            total: limit.periods,
+            throttled: limit.throttled_periods,
+        });
         ContainerUsage {
             name: name.to_owned(),
-            cpu_millis: self.rates.get(&Some(id.clone())).map(|nanocores| nanocores / 1_000_000),
+            cpu_millis: self
+                .rates
+                .get(&Some(id.clone()))
+                .map(|nanocores| nanocores / 1_000_000),
             throttled_percent: periods.and_then(|periods| self.throttling.percent(id, periods)),
             // The counters of a cgroup that cannot be read are zero.
             working_set_bytes: (metrics.memory_usage > 0).then_some(metrics.memory_working_set),
@@ -145,7 +161,10 @@ impl StatsCollector {
 
 /// Returns the cumulative CPU time of the node (`None`) and of each container.
 fn totals(sample: &StatsSample) -> impl Iterator<Item = (Option<&ContainerId>, Duration)> {
-    let containers = sample.containers.iter().map(|it| (Some(&it.id), it.cpu_usage));
+    let containers = sample
+        .containers
+        .iter()
+        .map(|it| (Some(&it.id), it.cpu_usage));
     std::iter::once((None, sample.node.cpu_usage)).chain(containers)
 }
 
@@ -190,35 +209,69 @@ mod tests {
     #[test]
     fn rates_need_two_samples() {
         let mut collector = StatsCollector::default();
-        assert_eq!(collector.summary("n", &owners(&[])), json!({"node": {"nodeName": "n"}, "pods": []}));
-        collector.add_sample(Duration::from_secs(100), sample("2026-01-01T00:00:00Z", 1000, &[("a", 10)]));
+        assert_eq!(
+            collector.summary("n", &owners(&[])),
+            json!({"node": {"nodeName": "n"}, "pods": []})
+        );
+        collector.add_sample(
+            Duration::from_secs(100),
+            sample("2026-01-01T00:00:00Z", 1000, &[("a", 10)]),
+        );
         let first = collector.summary("n", &owners(&["a"]));
-        assert!(first["node"]["cpu"].get("usageNanoCores").is_none(), "{first}");
+        assert!(
+            first["node"]["cpu"].get("usageNanoCores").is_none(),
+            "{first}"
+        );
         // Too soon after the first sample.
-        collector.add_sample(Duration::from_millis(100_500), sample("2026-01-01T00:00:01Z", 9000, &[]));
+        collector.add_sample(
+            Duration::from_millis(100_500),
+            sample("2026-01-01T00:00:01Z", 9000, &[]),
+        );
         collector.add_sample(
             Duration::from_secs(110),
-            sample("2026-01-01T00:00:10Z", 6000, &[("a", 1010), ("b", 7), ("unknown", 1)]),
+            sample(
+                "2026-01-01T00:00:10Z",
+                6000,
+                &[("a", 1010), ("b", 7), ("unknown", 1)],
+            ),
         );
         let summary = collector.summary("n", &owners(&["a", "b"]));
         assert_eq!(
-            (&summary["windowSeconds"], &summary["node"]["cpu"]["usageNanoCores"]),
+            (
+                &summary["windowSeconds"],
+                &summary["node"]["cpu"]["usageNanoCores"]
+            ),
             (&json!(10.0), &json!(500_000_000))
         );
         let containers = &summary["pods"][0]["containers"];
         assert_eq!(containers.as_array().map(Vec::len), Some(2), "{summary}");
         assert_eq!(containers[0]["cpu"]["usageNanoCores"], 100_000_000);
-        assert!(containers[1]["cpu"].get("usageNanoCores").is_none(), "{summary}");
-        let memory = ["workingSetBytes", "usageBytes", "rssBytes"].map(|name| &containers[1]["memory"][name]);
+        assert!(
+            containers[1]["cpu"].get("usageNanoCores").is_none(),
+            "{summary}"
+        );
+        let memory = ["workingSetBytes", "usageBytes", "rssBytes"]
+            .map(|name| &containers[1]["memory"][name]);
         assert_eq!(memory, [4096, 8192, 2048]);
     }
 
     #[test]
     fn decreasing_total_gives_no_rate() {
         let mut collector = StatsCollector::default();
-        collector.add_sample(Duration::from_secs(1), sample("2026-01-01T00:00:00Z", 1000, &[("a", 500)]));
-        collector.add_sample(Duration::from_secs(11), sample("2026-01-01T00:00:10Z", 2000, &[("a", 20)]));
+        collector.add_sample(
+            Duration::from_secs(1),
+            sample("2026-01-01T00:00:00Z", 1000, &[("a", 500)]),
+        );
+        collector.add_sample(
+            Duration::from_secs(11),
+            sample("2026-01-01T00:00:10Z", 2000, &[("a", 20)]),
+        );
         let summary = collector.summary("n", &owners(&["a"]));
-        assert!(summary["pods"][0]["containers"][0]["cpu"].get("usageNanoCores").is_none(), "{summary}");
+        assert!(
+            summary["pods"][0]["containers"][0]["cpu"]
+                .get("usageNanoCores")
+                .is_none(),
+            "{summary}"
+        );
     }
 }

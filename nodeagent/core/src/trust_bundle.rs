@@ -34,8 +34,10 @@ pub fn trust_anchors<'a>(
                 && selector.matches(&bundle.metadata.labels.as_ref())
         }
     };
-    let anchors: BTreeSet<String> =
-        bundles.filter(is_selected).flat_map(|it| certificates(&it.spec.trust_bundle)).collect();
+    let anchors: BTreeSet<String> = bundles
+        .filter(is_selected)
+        .flat_map(|it| certificates(&it.spec.trust_bundle))
+        .collect();
     if !anchors.is_empty() || source.optional == Some(true) {
         return Ok(anchors.into_iter().collect());
     }
@@ -50,7 +52,9 @@ pub(crate) fn certificates(text: &str) -> impl Iterator<Item = String> {
     let format = EncodeConfig::new().set_line_ending(LineEnding::LF);
     // Error ignored: the API server has validated the document.
     let blocks = pem::parse_many(text).unwrap_or_default().into_iter();
-    blocks.map(move |block| pem::encode_config(&Pem::new("CERTIFICATE", block.into_contents()), format))
+    blocks.map(move |block| {
+        pem::encode_config(&Pem::new("CERTIFICATE", block.into_contents()), format)
+    })
 }
 
 #[cfg(test)]
@@ -68,20 +72,34 @@ mod tests {
     fn bundles_are_selected_by_name_or_by_signer_and_labels() {
         let bundle = |name: &str, signer: &str, contents: &[&str]| {
             let spec = json!({"signerName": signer, "trustBundle": format!("# comment\n{}", pem(contents))});
-            serde_json::from_value(json!({"metadata": {"name": name, "labels": {"n": name}}, "spec": spec}))
-                .unwrap()
+            serde_json::from_value(
+                json!({"metadata": {"name": name, "labels": {"n": name}}, "spec": spec}),
+            )
+            .unwrap()
         };
-        let bundles =
-            [bundle("a", "s", &["AAAA"]), bundle("b", "s", &["BBBB", "AAAA"]), bundle("c", "t", &["CCCC"])];
+        let bundles = [
+            bundle("a", "s", &["AAAA"]),
+            bundle("b", "s", &["BBBB", "AAAA"]),
+            bundle("c", "t", &["CCCC"]),
+        ];
         let check = |source: Value, expected: Option<&[&str]>| {
-            let found = trust_anchors(&serde_json::from_value(source.clone()).unwrap(), bundles.iter());
+            let found = trust_anchors(
+                &serde_json::from_value(source.clone()).unwrap(),
+                bundles.iter(),
+            );
             assert_eq!(found.ok(), expected.map(pem), "{source}");
         };
         check(json!({"name": "c"}), Some(&["CCCC"]));
         check(json!({"name": "d"}), None);
         check(json!({"name": "d", "optional": true}), Some(&[]));
         check(json!({"signerName": "s"}), None);
-        check(json!({"signerName": "s", "labelSelector": {}}), Some(&["AAAA", "BBBB"]));
-        check(json!({"signerName": "s", "labelSelector": {"matchLabels": {"n": "a"}}}), Some(&["AAAA"]));
+        check(
+            json!({"signerName": "s", "labelSelector": {}}),
+            Some(&["AAAA", "BBBB"]),
+        );
+        check(
+            json!({"signerName": "s", "labelSelector": {"matchLabels": {"n": "a"}}}),
+            Some(&["AAAA"]),
+        );
     }
 }

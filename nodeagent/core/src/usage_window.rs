@@ -26,9 +26,13 @@ impl UsageWindow {
         }
         self.cpu_times.push_back((now, sample.cpu_usage));
         let &(start, before) = self.cpu_times.front()?;
-        let cpu =
-            (sample.cpu_usage - before).as_micros().checked_div(now.saturating_sub(start).as_millis())?;
-        Some(NodeUsage { cpu_millis: cpu.try_into().ok()?, memory_bytes: sample.memory_working_set_bytes })
+        let cpu = (sample.cpu_usage - before)
+            .as_micros()
+            .checked_div(now.saturating_sub(start).as_millis())?;
+        Some(NodeUsage {
+            cpu_millis: cpu.try_into().ok()?,
+            memory_bytes: sample.memory_working_set_bytes,
+        })
     }
 }
 
@@ -49,6 +53,17 @@ mod tests {
             };
             window.add_sample(now, sample).map(|usage| usage.cpu_millis)
         });
-        assert_eq!(found, [None, Some(0), Some(500), Some(1000), Some(1000), None, Some(500)]);
+        assert_eq!(
+            found,
+            [
+                None,
+                Some(0),
+                Some(500),
+                Some(1000),
+                Some(1000),
+                None,
+                Some(500)
+            ]
+        );
     }
 }

@@ -31,7 +31,9 @@ pub fn uses_drivers(pod: &Pod) -> bool {
 /// Returns whether any container of the pod has the volume in its `volumeMounts` or `volumeDevices`.
 pub fn is_used(pod: &Pod, name: &str) -> bool {
     let regular = pod::all_containers(pod).map(|it| (&it.volume_mounts, &it.volume_devices));
-    let ephemeral = pod::ephemeral_containers(pod).iter().map(|it| (&it.volume_mounts, &it.volume_devices));
+    let ephemeral = pod::ephemeral_containers(pod)
+        .iter()
+        .map(|it| (&it.volume_mounts, &it.volume_devices));
     regular.chain(ephemeral).any(|(mounts, devices)| {
         mounts.iter().flatten().any(|it| it.name == name)
             || devices.iter().flatten().any(|it| it.name == name)
@@ -40,7 +42,10 @@ pub fn is_used(pod: &Pod, name: &str) -> bool {
 
 /// Returns a deleted pod among `others` that may still write to a path of the node that a pod of an App writes to. A
 /// controller replaces such a pod at once, so the replacement must wait, as it does for a claim.
-pub fn stopping_host_writer<'a>(pod: &Pod, mut others: impl Iterator<Item = &'a Pod>) -> Option<&'a Pod> {
+pub fn stopping_host_writer<'a>(
+    pod: &Pod,
+    mut others: impl Iterator<Item = &'a Pod>,
+) -> Option<&'a Pod> {
     let host_paths = |pod: &Pod| {
         let mut locations = written_locations(&json!({"spec": pod.spec}));
         locations.retain(|location| matches!(location, Location::Host(_)));
@@ -51,7 +56,9 @@ pub fn stopping_host_writer<'a>(pod: &Pod, mut others: impl Iterator<Item = &'a 
 
     others.find(|other| {
         let is_stopping = other.is_terminating() && !is_terminal(other) && other.uid() != pod.uid();
-        is_stopping && other.namespace() == pod.namespace() && overlap(&own, &host_paths(other)).is_some()
+        is_stopping
+            && other.namespace() == pod.namespace()
+            && overlap(&own, &host_paths(other)).is_some()
     })
 }
 
@@ -65,11 +72,13 @@ mod tests {
     fn pod_of_an_app_waits_for_a_deleted_writer_of_its_path() {
         let pod = |uid: &str, path: &str, is_deleted: bool, phase: &str| -> Pod {
             let deleted = is_deleted.then_some("2026-01-01T00:00:00Z");
-            let metadata = json!({"uid": uid, "labels": {APP_LABEL: "shop"}, "deletionTimestamp": deleted});
-            let container = json!({"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/data"}]});
-            let spec =
-                json!({"containers": [container], "volumes": [{"name": "v", "hostPath": {"path": path}}]});
-            from_value(json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}})).unwrap()
+            let metadata =
+                json!({"uid": uid, "labels": {APP_LABEL: "shop"}, "deletionTimestamp": deleted});
+            let container =
+                json!({"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/data"}]});
+            let spec = json!({"containers": [container], "volumes": [{"name": "v", "hostPath": {"path": path}}]});
+            from_value(json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}}))
+                .unwrap()
         };
         let new = pod("new", "/srv/db", false, "Pending");
         let waits_for = |other: Pod| stopping_host_writer(&new, [&other].into_iter()).is_some();
@@ -88,6 +97,9 @@ mod tests {
             "ephemeralContainers": [{"name": "e", "volumeMounts": [{"name": "c", "mountPath": "/c"}]}],
         });
         let pod: Pod = from_value(json!({"spec": spec})).unwrap();
-        assert_eq!(["a", "b", "c", "d"].map(|name| is_used(&pod, name)), [true, true, true, false]);
+        assert_eq!(
+            ["a", "b", "c", "d"].map(|name| is_used(&pod, name)),
+            [true, true, true, false]
+        );
     }
 }

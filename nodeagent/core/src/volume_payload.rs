@@ -24,16 +24,29 @@ pub struct FileProjection {
 /// Returns permission bits and owner of a service account token, pod certificate or trust bundle. The owner is `user`,
 /// or else the user of all containers if they have the same. The mode is 0600 if there is an owner or the pod has an
 /// `fsGroup`, and otherwise `default_mode`.
-pub fn credential_permissions(pod: &Pod, default_mode: u32, user: Option<i64>) -> (u32, Option<u32>) {
+pub fn credential_permissions(
+    pod: &Pod,
+    default_mode: u32,
+    user: Option<i64>,
+) -> (u32, Option<u32>) {
     let spec = pod::spec(pod);
     let context = spec.security_context.as_ref();
     let default_user = context.and_then(|it| it.run_as_user);
-    let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
-    let mut users =
-        containers.map(|it| it.security_context.as_ref().and_then(|it| it.run_as_user).or(default_user));
+    let containers = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .chain(&spec.containers);
+    let mut users = containers.map(|it| {
+        it.security_context
+            .as_ref()
+            .and_then(|it| it.run_as_user)
+            .or(default_user)
+    });
     let first = users.next().flatten();
-    let owner =
-        user.or(first.filter(|_| users.all(|user| user == first))).and_then(|user| u32::try_from(user).ok());
+    let owner = user
+        .or(first.filter(|_| users.all(|user| user == first)))
+        .and_then(|user| u32::try_from(user).ok());
     let restricted = owner.is_some() || context.is_some_and(|it| it.fs_group.is_some());
     (if restricted { 0o600 } else { default_mode }, owner)
 }
@@ -76,10 +89,26 @@ pub fn config_map(
     optional: bool,
     mode: u32,
 ) -> Result<VolumePayload, VolumePayloadError> {
-    let Some(object) = object else { return missing_object("configmap", name, optional) };
-    let text = object.data.iter().flatten().map(|(key, value)| (key.as_str(), value.as_bytes()));
-    let binary = object.binary_data.iter().flatten().map(|(key, value)| (key.as_str(), value.0.as_slice()));
-    select_keys("config", &text.chain(binary).collect(), items, optional, mode)
+    let Some(object) = object else {
+        return missing_object("configmap", name, optional);
+    };
+    let text = object
+        .data
+        .iter()
+        .flatten()
+        .map(|(key, value)| (key.as_str(), value.as_bytes()));
+    let binary = object
+        .binary_data
+        .iter()
+        .flatten()
+        .map(|(key, value)| (key.as_str(), value.0.as_slice()));
+    select_keys(
+        "config",
+        &text.chain(binary).collect(),
+        items,
+        optional,
+        mode,
+    )
 }
 
 /// Returns the files of a Secret volume.
@@ -93,8 +122,14 @@ pub fn secret(
     optional: bool,
     mode: u32,
 ) -> Result<VolumePayload, VolumePayloadError> {
-    let Some(object) = object else { return missing_object("secret", name, optional) };
-    let data = object.data.iter().flatten().map(|(key, value)| (key.as_str(), value.0.as_slice()));
+    let Some(object) = object else {
+        return missing_object("secret", name, optional);
+    };
+    let data = object
+        .data
+        .iter()
+        .flatten()
+        .map(|(key, value)| (key.as_str(), value.0.as_slice()));
     select_keys("secret", &data.collect(), items, optional, mode)
 }
 
@@ -106,7 +141,10 @@ fn missing_object(
     if optional {
         Ok(VolumePayload::new())
     } else {
-        Err(VolumePayloadError::NotFound { kind, name: name.to_owned() })
+        Err(VolumePayloadError::NotFound {
+            kind,
+            name: name.to_owned(),
+        })
     }
 }
 
@@ -119,7 +157,14 @@ fn select_keys(
 ) -> Result<VolumePayload, VolumePayloadError> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         let all = data.iter().map(|(key, value)| {
-            ((*key).to_owned(), FileProjection { content: value.to_vec(), mode, owner: None })
+            (
+                (*key).to_owned(),
+                FileProjection {
+                    content: value.to_vec(),
+                    mode,
+                    owner: None,
+                },
+            )
         });
         return Ok(all.collect());
     };
@@ -127,15 +172,27 @@ fn select_keys(
     for item in items {
         match data.get(item.key.as_str()) {
             Some(value) => {
-                let mode = item.mode.and_then(|mode| u32::try_from(mode).ok()).unwrap_or(mode);
+                let mode = item
+                    .mode
+                    .and_then(|mode| u32::try_from(mode).ok())
+                    .unwrap_or(mode);
                 let owner = item.user.and_then(|user| u32::try_from(user).ok());
                 files.insert(
                     validate_path(&item.path)?,
-                    FileProjection { content: value.to_vec(), mode, owner },
+                    FileProjection {
+                        content: value.to_vec(),
+                        mode,
+                        owner,
+                    },
                 );
             }
             None if optional => {}
-            None => return Err(VolumePayloadError::NoKey { kind, key: item.key.clone() }),
+            None => {
+                return Err(VolumePayloadError::NoKey {
+                    kind,
+                    key: item.key.clone(),
+                });
+            }
         }
     }
     Ok(files)
@@ -157,9 +214,19 @@ pub fn downward_api(
             (None, Some(resource)) => fieldpath::resource_field_value(context, None, resource)?,
             (None, None) => String::new(),
         };
-        let mode = item.mode.and_then(|mode| u32::try_from(mode).ok()).unwrap_or(mode);
+        let mode = item
+            .mode
+            .and_then(|mode| u32::try_from(mode).ok())
+            .unwrap_or(mode);
         let owner = item.user.and_then(|user| u32::try_from(user).ok());
-        files.insert(validate_path(&item.path)?, FileProjection { content: value.into_bytes(), mode, owner });
+        files.insert(
+            validate_path(&item.path)?,
+            FileProjection {
+                content: value.into_bytes(),
+                mode,
+                owner,
+            },
+        );
     }
     Ok(files)
 }
@@ -181,7 +248,11 @@ pub fn validate_path(path: &str) -> Result<String, VolumePayloadError> {
         || path.starts_with('/')
         || path.starts_with("..")
         || path.split('/').any(|part| matches!(part, ".." | "." | ""));
-    if invalid { Err(VolumePayloadError::Path(path.to_owned())) } else { Ok(path.to_owned()) }
+    if invalid {
+        Err(VolumePayloadError::Path(path.to_owned()))
+    } else {
+        Ok(path.to_owned())
+    }
 }
 
 #[cfg(test)]
@@ -190,7 +261,8 @@ mod tests {
 
     #[test]
     fn file_owner_is_that_of_the_item_or_the_default() {
-        let map: ConfigMap = serde_json::from_str(r#"{"data":{"a":"1","b":"2"}}"#).expect("a ConfigMap");
+        let map: ConfigMap =
+            serde_json::from_str(r#"{"data":{"a":"1","b":"2"}}"#).expect("a ConfigMap");
         let items = r#"[{"key":"a","path":"a","user":5},{"key":"b","path":"b"}]"#;
         let items: Vec<KeyToPath> = serde_json::from_str(items).expect("items");
         let mut files = config_map("m", Some(&map), Some(&items), false, 0o644).expect("files");
@@ -202,12 +274,26 @@ mod tests {
     fn token_permissions_follow_user_and_fs_group() {
         let check = |spec: &str, expected| {
             let pod: Pod = serde_json::from_str(&format!(r#"{{"spec":{spec}}}"#)).expect("a pod");
-            assert_eq!(credential_permissions(&pod, 0o644, None), expected, "{spec}");
-            assert_eq!(credential_permissions(&pod, 0o644, Some(9)), (0o600, Some(9)), "{spec}");
+            assert_eq!(
+                credential_permissions(&pod, 0o644, None),
+                expected,
+                "{spec}"
+            );
+            assert_eq!(
+                credential_permissions(&pod, 0o644, Some(9)),
+                (0o600, Some(9)),
+                "{spec}"
+            );
         };
         check(r#"{"containers":[{"name":"a"}]}"#, (0o644, None));
-        check(r#"{"securityContext":{"fsGroup":7},"containers":[{"name":"a"}]}"#, (0o600, None));
-        check(r#"{"securityContext":{"runAsUser":5},"containers":[{"name":"a"}]}"#, (0o600, Some(5)));
+        check(
+            r#"{"securityContext":{"fsGroup":7},"containers":[{"name":"a"}]}"#,
+            (0o600, None),
+        );
+        check(
+            r#"{"securityContext":{"runAsUser":5},"containers":[{"name":"a"}]}"#,
+            (0o600, Some(5)),
+        );
         let two = r#"{"containers":[{"name":"a","securityContext":{"runAsUser":5}},{"name":"b"}]}"#;
         check(two, (0o644, None));
     }

@@ -11,11 +11,19 @@ use serde_json::{Value, json};
 
 fn schema_type(name: &str) -> &'static ObjectType {
     let schemas = schema::builtin();
-    schemas.get(schemas.by_name(name).unwrap_or_else(|| panic!("the schema has no type {name}")))
+    schemas.get(
+        schemas
+            .by_name(name)
+            .unwrap_or_else(|| panic!("the schema has no type {name}")),
+    )
 }
 
 fn names(type_name: &str) -> BTreeSet<&'static str> {
-    schema_type(type_name).fields.iter().map(|field| &*field.name).collect()
+    schema_type(type_name)
+        .fields
+        .iter()
+        .map(|field| &*field.name)
+        .collect()
 }
 
 /// Converts `hostIPC` to `host_ipc`.
@@ -40,15 +48,23 @@ fn every_field_of_the_schema_is_in_the_table() {
         if !seen.insert(type_name) {
             continue;
         }
-        let rows = pod_fields::table().get(type_name).unwrap_or_else(|| panic!("no rows for {type_name}"));
+        let rows = pod_fields::table()
+            .get(type_name)
+            .unwrap_or_else(|| panic!("no rows for {type_name}"));
         let mut expected = names(type_name);
         if type_name == "core.v1.EphemeralContainer" {
             let shared = names("core.v1.Container");
-            assert!(shared.is_subset(&expected), "ephemeral containers have fewer fields than containers");
+            assert!(
+                shared.is_subset(&expected),
+                "ephemeral containers have fewer fields than containers"
+            );
             expected = &expected - &shared;
         }
         let listed: BTreeSet<&str> = rows.keys().copied().collect();
-        assert_eq!(listed, expected, "fields of {type_name}: table on the left, schema on the right");
+        assert_eq!(
+            listed, expected,
+            "fields of {type_name}: table on the left, schema on the right"
+        );
         pending.extend(rows.values().filter_map(|support| match support {
             FieldSupport::See(inner) => Some(*inner),
             _ => None,
@@ -63,7 +79,9 @@ fn obeyed_fields_are_used_in_their_file() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     for (type_name, rows) in pod_fields::table() {
         for (field, support) in rows {
-            let FieldSupport::Obeyed(file) = support else { continue };
+            let FieldSupport::Obeyed(file) = support else {
+                continue;
+            };
             let text = std::fs::read_to_string(root.join(file))
                 .unwrap_or_else(|error| panic!("{type_name}.{field}: {file}: {error}"));
             assert!(
@@ -85,7 +103,9 @@ fn sample(kind: &FieldType, depth: usize) -> Option<Value> {
         FieldType::Object(id) => {
             let depth = depth.checked_sub(1)?;
             let fields = schema::builtin().get(*id).fields.iter();
-            fields.filter_map(|field| Some((field.name.to_string(), sample(&field.kind, depth)?))).collect()
+            fields
+                .filter_map(|field| Some((field.name.to_string(), sample(&field.kind, depth)?)))
+                .collect()
         }
         _ => return None,
     })
@@ -94,23 +114,37 @@ fn sample(kind: &FieldType, depth: usize) -> Option<Value> {
 /// Checks that a pod with any refused field is refused, and that the reason names the field.
 fn check_refused(type_name: &str, wrap: &dyn Fn(Value) -> Value, checked: &mut usize) {
     for (field, support) in &pod_fields::table()[type_name] {
-        let schema_field = schema_type(type_name).field(field).expect("a field of the schema");
+        let schema_field = schema_type(type_name)
+            .field(field)
+            .expect("a field of the schema");
         let is_list = matches!(schema_field.kind, FieldType::List(_));
         match support {
             FieldSupport::See(inner) if *field != "ephemeralContainers" => {
-                let wrap = |value| wrap(json!({*field: if is_list { json!([value]) } else { value }}));
+                let wrap =
+                    |value| wrap(json!({*field: if is_list { json!([value]) } else { value }}));
                 check_refused(inner, &wrap, checked);
             }
-            FieldSupport::Refused { selinux_only, reason, .. } => {
+            FieldSupport::Refused {
+                selinux_only,
+                reason,
+                ..
+            } => {
                 let spec = wrap(json!({*field: sample(&schema_field.kind, 3).expect("a sample")}));
                 let spec: PodSpec = serde_json::from_value(spec).expect("a pod spec");
-                let pod = Pod { spec: Some(spec), ..Pod::default() };
+                let pod = Pod {
+                    spec: Some(spec),
+                    ..Pod::default()
+                };
                 let refusal = pod_fields::refused_pod_field(&pod, true).unwrap_or_default();
                 assert!(
                     refusal.ends_with(&format!(".{field}: {reason}")),
                     "{type_name}.{field}: {refusal:?}"
                 );
-                assert_eq!(pod_fields::refused_pod_field(&pod, false).is_none(), *selinux_only, "{refusal}");
+                assert_eq!(
+                    pod_fields::refused_pod_field(&pod, false).is_none(),
+                    *selinux_only,
+                    "{refusal}"
+                );
                 *checked += 1;
             }
             _ => {}
@@ -129,11 +163,24 @@ fn pods_with_refused_fields_are_refused() {
 fn supported_values_are_accepted() {
     let check = |spec: Value, expected: Option<&str>| {
         let pod: Pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
-        assert_eq!(pod_fields::refused_pod_field(&pod, true).as_deref(), expected, "{spec}");
+        assert_eq!(
+            pod_fields::refused_pod_field(&pod, true).as_deref(),
+            expected,
+            "{spec}"
+        );
     };
-    check(json!({"hostUsers": false, "os": {"name": "linux"}, "containers": [{"name": "a"}]}), None);
-    check(json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}}), None);
-    check(json!({"volumes": [{"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}]}), None);
+    check(
+        json!({"hostUsers": false, "os": {"name": "linux"}, "containers": [{"name": "a"}]}),
+        None,
+    );
+    check(
+        json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}}),
+        None,
+    );
+    check(
+        json!({"volumes": [{"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}]}),
+        None,
+    );
     check(
         json!({"containers": [{"name": "a"}, {"name": "b", "securityContext": {"windowsOptions": {"hostProcess": true}}}]}),
         None,

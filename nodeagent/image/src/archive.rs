@@ -31,7 +31,10 @@ pub fn load(store: &ImageStore, path: &Path) -> Result<Vec<Arc<ImageRecord>>, Im
     if archive.has("index.json") {
         return archive.import_oci(store);
     }
-    Err(ImageError::Malformed(format!("{}: neither an OCI nor a docker image archive", path.display())))
+    Err(ImageError::Malformed(format!(
+        "{}: neither an OCI nor a docker image archive",
+        path.display()
+    )))
 }
 
 /// Archive extracted to a temporary directory.
@@ -55,14 +58,22 @@ impl ExtractedArchive {
     }
 
     fn open(&self, name: &Path) -> Result<File, ImageError> {
-        unpack::open_inside(self.dir.path(), name)
-            .map_err(ImageError::io(format!("read {} in the image archive", name.display())))
+        unpack::open_inside(self.dir.path(), name).map_err(ImageError::io(format!(
+            "read {} in the image archive",
+            name.display()
+        )))
     }
 
     fn document(&self, name: &Path) -> Result<Vec<u8>, ImageError> {
         let mut bytes = Vec::new();
-        let read = self.open(name)?.take(MAX_DOCUMENT_BYTES + 1).read_to_end(&mut bytes);
-        read.map_err(ImageError::io(format!("read {} in the image archive", name.display())))?;
+        let read = self
+            .open(name)?
+            .take(MAX_DOCUMENT_BYTES + 1)
+            .read_to_end(&mut bytes);
+        read.map_err(ImageError::io(format!(
+            "read {} in the image archive",
+            name.display()
+        )))?;
         if bytes.len() as u64 > MAX_DOCUMENT_BYTES {
             return Err(ImageError::Malformed(format!(
                 "{} in the image archive is too large",
@@ -84,10 +95,14 @@ impl ExtractedArchive {
     }
 
     fn import_docker(&self, store: &ImageStore) -> Result<Vec<Arc<ImageRecord>>, ImageError> {
-        let images: Vec<DockerImage> = serde_json::from_slice(&self.document(Path::new("manifest.json"))?)
-            .map_err(|error| {
-                ImageError::Malformed(format!("invalid manifest.json in the image archive: {error}"))
-            })?;
+        let images: Vec<DockerImage> = serde_json::from_slice(
+            &self.document(Path::new("manifest.json"))?,
+        )
+        .map_err(|error| {
+            ImageError::Malformed(format!(
+                "invalid manifest.json in the image archive: {error}"
+            ))
+        })?;
         // Since Docker 25, the archive is also an OCI archive. It is only needed for the digests, so it may be invalid.
         let oci_images = self.oci_images().unwrap_or_default();
         let mut configs = Vec::new();
@@ -100,15 +115,24 @@ impl ExtractedArchive {
             }
         }
         if configs.is_empty() {
-            return Err(ImageError::Platform { architecture: ARCHITECTURE });
+            return Err(ImageError::Platform {
+                architecture: ARCHITECTURE,
+            });
         }
         // Of several images with one tag, the last keeps it.
         configs.sort_by_key(|(is_native, ..)| *is_native);
         let mut records = Vec::new();
         for (_, image, config) in configs {
-            let tags = image.repo_tags.iter().map(|tag| local_tag(tag)).collect::<Result<_, _>>()?;
+            let tags = image
+                .repo_tags
+                .iter()
+                .map(|tag| local_tag(tag))
+                .collect::<Result<_, _>>()?;
             let id = Digest::of(&config);
-            let digest = oci_images.iter().find(|it| it.config.digest == id).map(|it| it.digest.clone());
+            let digest = oci_images
+                .iter()
+                .find(|it| it.config.digest == id)
+                .map(|it| it.digest.clone());
             records.push(self.import(store, &config, &image.layers, tags, digest)?);
         }
         Ok(records)
@@ -116,8 +140,18 @@ impl ExtractedArchive {
 
     fn import_oci(&self, store: &ImageStore) -> Result<Vec<Arc<ImageRecord>>, ImageError> {
         let import = |image: OciImage| {
-            let layers: Vec<String> = image.layers.iter().map(|layer| blob_path(&layer.digest)).collect();
-            self.import(store, &self.blob(&image.config)?, &layers, image.tags, Some(image.digest))
+            let layers: Vec<String> = image
+                .layers
+                .iter()
+                .map(|layer| blob_path(&layer.digest))
+                .collect();
+            self.import(
+                store,
+                &self.blob(&image.config)?,
+                &layers,
+                image.tags,
+                Some(image.digest),
+            )
         };
         self.oci_images()?.into_iter().map(import).collect()
     }
@@ -125,11 +159,14 @@ impl ExtractedArchive {
     /// Returns the images for this platform. Skips attestations, signatures and other platforms, whose blobs may be
     /// missing.
     fn oci_images(&self) -> Result<Vec<OciImage>, ImageError> {
-        let mut entries = manifest::parse_manifest(&self.document(Path::new("index.json"))?)?.manifests;
+        let mut entries =
+            manifest::parse_manifest(&self.document(Path::new("index.json"))?)?.manifests;
         entries.retain(|entry| entry.platform_rank().is_some());
         entries.sort_by_key(Descriptor::platform_rank);
         let mut images: Vec<OciImage> = Vec::new();
-        let mut skipped = ImageError::Platform { architecture: ARCHITECTURE };
+        let mut skipped = ImageError::Platform {
+            architecture: ARCHITECTURE,
+        };
         for entry in &entries {
             let tags = Vec::from_iter(image_name(entry).map(|name| local_tag(name)).transpose()?);
             if !tags.is_empty() && images.iter().any(|better| better.tags == tags) {
@@ -137,14 +174,24 @@ impl ExtractedArchive {
             }
             match self.oci_image(entry, tags) {
                 Ok(image) => images.push(image),
-                Err(error @ (ImageError::Platform { .. } | ImageError::Artifact { .. })) => skipped = error,
+                Err(error @ (ImageError::Platform { .. } | ImageError::Artifact { .. })) => {
+                    skipped = error
+                }
                 Err(error) => return Err(error),
             }
         }
-        if images.is_empty() { Err(skipped) } else { Ok(images) }
+        if images.is_empty() {
+            Err(skipped)
+        } else {
+            Ok(images)
+        }
     }
 
-    fn oci_image(&self, entry: &Descriptor, tags: Vec<QualifiedName>) -> Result<OciImage, ImageError> {
+    fn oci_image(
+        &self,
+        entry: &Descriptor,
+        tags: Vec<QualifiedName>,
+    ) -> Result<OciImage, ImageError> {
         let mut found = manifest::parse_manifest(&self.blob(entry)?)?;
         for _ in 0..MAX_INDEX_DEPTH {
             if found.config.is_some() {
@@ -182,7 +229,12 @@ impl ExtractedArchive {
         let mut sizes = Vec::new();
         for (index, (diff_id, path)) in diff_ids.iter().zip(layers).enumerate() {
             let file = self.open(Path::new(path))?;
-            sizes.push((diff_id.clone(), file.metadata().map_err(ImageError::io("read a layer"))?.len()));
+            sizes.push((
+                diff_id.clone(),
+                file.metadata()
+                    .map_err(ImageError::io("read a layer"))?
+                    .len(),
+            ));
             store.content.put_layer(
                 &layer_names[index],
                 &layer_names[..index],
@@ -198,7 +250,13 @@ impl ExtractedArchive {
         let tags = tags.iter().map(QualifiedName::to_string).collect();
         let manifest = Some(digest.to_string());
         let record = image_record(store, config, configuration, layer_names)?;
-        store.register(ImageRecord { tags, digests, manifest, local: true, ..record })
+        store.register(ImageRecord {
+            tags,
+            digests,
+            manifest,
+            local: true,
+            ..record
+        })
     }
 }
 
@@ -212,17 +270,33 @@ pub fn image_record(
     let id = store.content.put_blob(config)?;
     let mut size = config.len() as u64;
     for layer in &layers {
-        size += store.content.layer_size(layer).map_err(ImageError::io("determine the size of a layer"))?;
+        size += store
+            .content
+            .layer_size(layer)
+            .map_err(ImageError::io("determine the size of a layer"))?;
     }
-    let layers = if layers.is_empty() { vec![EMPTY_LAYER.to_owned()] } else { layers };
-    Ok(ImageRecord { id, layers, size, run: configuration.config, ..ImageRecord::default() })
+    let layers = if layers.is_empty() {
+        vec![EMPTY_LAYER.to_owned()]
+    } else {
+        layers
+    };
+    Ok(ImageRecord {
+        id,
+        layers,
+        size,
+        run: configuration.config,
+        ..ImageRecord::default()
+    })
 }
 
 /// Returns the full name of an image in an archive. Only the cluster's registry can say what its names refer to.
 fn local_tag(name: &str) -> Result<QualifiedName, ImageError> {
     if oci::name::is_in_cluster(name) {
         let detail = "names in the cluster's registry cannot be loaded into single nodes; load the archive without --local";
-        return Err(ImageError::InvalidName { reference: name.to_owned(), detail: detail.to_owned() });
+        return Err(ImageError::InvalidName {
+            reference: name.to_owned(),
+            detail: detail.to_owned(),
+        });
     }
     reference::parse(name)
 }

@@ -47,7 +47,10 @@ impl BlobStore {
             }
             [NAMESPACES, namespace, "uploads", id] => self.upload(namespace, id, request).await,
             ["cache", digest] => self.cached_layer(digest, request).await,
-            _ => Ok(text(StatusCode::NOT_IMPLEMENTED, "the node does not know this request; upgrade it")),
+            _ => Ok(text(
+                StatusCode::NOT_IMPLEMENTED,
+                "the node does not know this request; upgrade it",
+            )),
         };
         outcome.unwrap_or_else(|error| {
             if let BlobError::Io(_) = error {
@@ -67,32 +70,51 @@ impl BlobStore {
         let digest = parse_digest(digest)?;
         let (head, body) = request.into_parts();
         match head.method.as_str() {
-            "HEAD" => self.blocking(move |store| store.touch(&namespace, &digest)).await.map(length_only),
+            "HEAD" => self
+                .blocking(move |store| store.touch(&namespace, &digest))
+                .await
+                .map(length_only),
             "GET" => {
                 self.blocking(move |store| {
-                    content(store.open_blob(&namespace, &digest)?, head.headers.get(RANGE))
+                    content(
+                        store.open_blob(&namespace, &digest)?,
+                        head.headers.get(RANGE),
+                    )
                 })
                 .await
             }
             "PUT" => {
                 let size = body.size_hint().lower();
-                let writer = self.blocking(move |store| store.write_blob(&namespace, size)).await?;
+                let writer = self
+                    .blocking(move |store| store.write_blob(&namespace, size))
+                    .await?;
                 self.receive(writer, body, Some(digest)).await
             }
             "DELETE" => {
-                let min_age = Duration::from_secs(parameter(&head.uri, "minAgeSeconds")?.unwrap_or(0));
-                self.blocking(move |store| store.delete(&namespace, &digest, min_age)).await?;
+                let min_age =
+                    Duration::from_secs(parameter(&head.uri, "minAgeSeconds")?.unwrap_or(0));
+                self.blocking(move |store| store.delete(&namespace, &digest, min_age))
+                    .await?;
                 Ok(text(StatusCode::OK, ""))
             }
             _ => Ok(text(StatusCode::METHOD_NOT_ALLOWED, "")),
         }
     }
 
-    async fn verify(self: &Arc<Self>, namespace: &str, digest: &str) -> Result<BlobResponse, BlobError> {
+    async fn verify(
+        self: &Arc<Self>,
+        namespace: &str,
+        digest: &str,
+    ) -> Result<BlobResponse, BlobError> {
         let namespace = namespace.to_owned();
         let digest = parse_digest(digest)?;
-        self.blocking(move |store| Ok(store.open_blob(&namespace, &digest)?.into_verified().map(drop)?))
-            .await?;
+        self.blocking(move |store| {
+            Ok(store
+                .open_blob(&namespace, &digest)?
+                .into_verified()
+                .map(drop)?)
+        })
+        .await?;
         Ok(text(StatusCode::OK, ""))
     }
 
@@ -106,17 +128,29 @@ impl BlobStore {
         let id = id.to_owned();
         let (head, body) = request.into_parts();
         let size = match head.method.as_str() {
-            "POST" => self.blocking(move |store| store.create_upload(&namespace, &id)).await?,
-            "GET" => self.blocking(move |store| store.upload_size(&namespace, &id)).await?,
-            "DELETE" => self.blocking(move |store| store.delete_upload(&namespace, &id)).await?,
+            "POST" => {
+                self.blocking(move |store| store.create_upload(&namespace, &id))
+                    .await?
+            }
+            "GET" => {
+                self.blocking(move |store| store.upload_size(&namespace, &id))
+                    .await?
+            }
+            "DELETE" => {
+                self.blocking(move |store| store.delete_upload(&namespace, &id))
+                    .await?
+            }
             method @ ("PATCH" | "PUT") => {
                 let offset = parameter(&head.uri, "offset")?;
                 let digest = parameter(&head.uri, "digest")?;
                 if digest.is_some() != (method == "PUT") {
-                    return Err(BlobError::Invalid("PUT needs a digest, and PATCH takes none".to_owned()));
+                    return Err(BlobError::Invalid(
+                        "PUT needs a digest, and PATCH takes none".to_owned(),
+                    ));
                 }
-                let writer =
-                    self.blocking(move |store| store.continue_upload(&namespace, &id, offset)).await?;
+                let writer = self
+                    .blocking(move |store| store.continue_upload(&namespace, &id, offset))
+                    .await?;
                 return self.receive(writer, body, digest).await;
             }
             _ => return Ok(text(StatusCode::METHOD_NOT_ALLOWED, "")),
@@ -161,7 +195,9 @@ impl BlobStore {
                 break;
             }
             // The error passes through the other thread too, because dropping the writer deletes its file.
-            writer = self.blocking(move |_| writer.write(&chunk?).map(|()| writer)).await?;
+            writer = self
+                .blocking(move |_| writer.write(&chunk?).map(|()| writer))
+                .await?;
         }
         let size = self.blocking(move |_| match digest {
             Some(digest) => writer.commit(&digest),
@@ -172,16 +208,24 @@ impl BlobStore {
 }
 
 /// Collects enough of a body for one write. The result is empty at its end.
-async fn next_chunk(body: &mut http_body_util::BodyDataStream<Incoming>) -> Result<Vec<u8>, BlobError> {
+async fn next_chunk(
+    body: &mut http_body_util::BodyDataStream<Incoming>,
+) -> Result<Vec<u8>, BlobError> {
     let mut chunk = Vec::new();
     while (chunk.len() as u64) < CHUNK_BYTES {
         match tokio::time::timeout(BODY_TIMEOUT, body.next()).await {
             Ok(Some(Ok(bytes))) => chunk.extend_from_slice(&bytes),
             Ok(None) => break,
             Ok(Some(Err(error))) => {
-                return Err(BlobError::Invalid(format!("the body is incomplete: {error}")));
+                return Err(BlobError::Invalid(format!(
+                    "the body is incomplete: {error}"
+                )));
             }
-            Err(_) => return Err(BlobError::Invalid("no data has arrived for a minute".to_owned())),
+            Err(_) => {
+                return Err(BlobError::Invalid(
+                    "no data has arrived for a minute".to_owned(),
+                ));
+            }
         }
     }
     Ok(chunk)
@@ -193,8 +237,13 @@ fn content(mut file: BlobFile, range: Option<&HeaderValue>) -> Result<BlobRespon
     let range = range.and_then(|range| parse_range(range.to_str().ok()?, size));
     let (status, content_range) = match &range {
         None => (StatusCode::OK, None),
-        Some(range) if range.is_empty() => (StatusCode::RANGE_NOT_SATISFIABLE, Some("*".to_owned())),
-        Some(range) => (StatusCode::PARTIAL_CONTENT, Some(format!("{}-{}", range.start, range.end - 1))),
+        Some(range) if range.is_empty() => {
+            (StatusCode::RANGE_NOT_SATISFIABLE, Some("*".to_owned()))
+        }
+        Some(range) => (
+            StatusCode::PARTIAL_CONTENT,
+            Some(format!("{}-{}", range.start, range.end - 1)),
+        ),
     };
     let range = range.unwrap_or(0..size);
     file.select(&range)?;
@@ -204,10 +253,13 @@ fn content(mut file: BlobFile, range: Option<&HeaderValue>) -> Result<BlobRespon
         if file.is_at_end() {
             return Ok(None);
         }
-        let read = tokio::task::spawn_blocking(move || file.read_chunk().map(|chunk| Some((chunk, file))));
+        let read =
+            tokio::task::spawn_blocking(move || file.read_chunk().map(|chunk| Some((chunk, file))));
         read.await.map_err(io::Error::other)?
     });
-    let frames = futures::stream::iter([Ok(first)]).chain(rest).map_ok(Frame::data);
+    let frames = futures::stream::iter([Ok(first)])
+        .chain(rest)
+        .map_ok(Frame::data);
     let mut response = Response::builder()
         .status(status)
         .header(CONTENT_TYPE, "application/octet-stream")
@@ -215,18 +267,25 @@ fn content(mut file: BlobFile, range: Option<&HeaderValue>) -> Result<BlobRespon
     if let Some(part) = content_range {
         response = response.header(CONTENT_RANGE, format!("bytes {part}/{size}"));
     }
-    Ok(response.body(StreamBody::new(frames).boxed_unsync()).map_err(io::Error::other)?)
+    Ok(response
+        .body(StreamBody::new(frames).boxed_unsync())
+        .map_err(io::Error::other)?)
 }
 
 fn parse_digest(text: &str) -> Result<Digest, BlobError> {
-    text.parse::<Digest>().map_err(|error| BlobError::Invalid(error.to_string()))
+    text.parse::<Digest>()
+        .map_err(|error| BlobError::Invalid(error.to_string()))
 }
 
 fn parameter<T: FromStr>(uri: &Uri, name: &str) -> Result<Option<T>, BlobError> {
-    let found =
-        url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).find(|(key, _)| key == name);
+    let found = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
+        .find(|(key, _)| key == name);
     found
-        .map(|(_, value)| value.parse().map_err(|_| BlobError::Invalid(format!("invalid {name}"))))
+        .map(|(_, value)| {
+            value
+                .parse()
+                .map_err(|_| BlobError::Invalid(format!("invalid {name}")))
+        })
         .transpose()
 }
 
@@ -244,14 +303,23 @@ fn status_of(error: &BlobError) -> StatusCode {
 }
 
 fn text(status: StatusCode, body: impl Into<Bytes>) -> BlobResponse {
-    let mut response = Response::new(Full::new(body.into()).map_err(|never| match never {}).boxed_unsync());
+    let mut response = Response::new(
+        Full::new(body.into())
+            .map_err(|never| match never {})
+            .boxed_unsync(),
+    );
     *response.status_mut() = status;
     response
 }
 
 fn json(value: &impl serde::Serialize) -> Result<BlobResponse, BlobError> {
-    let mut response = text(StatusCode::OK, serde_json::to_vec(value).map_err(io::Error::other)?);
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    let mut response = text(
+        StatusCode::OK,
+        serde_json::to_vec(value).map_err(io::Error::other)?,
+    );
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     Ok(response)
 }
 
@@ -267,7 +335,9 @@ fn announced(state: LayerState) -> BlobResponse {
         LayerState::Downloading => node_api::DOWNLOADING,
     };
     let mut response = text(StatusCode::ACCEPTED, "");
-    response.headers_mut().insert(node_api::STATE_HEADER, HeaderValue::from_static(state));
+    response
+        .headers_mut()
+        .insert(node_api::STATE_HEADER, HeaderValue::from_static(state));
     response
 }
 
@@ -287,7 +357,11 @@ mod tests {
             ("1-2,4-5", None),
             ("-", None),
         ] {
-            assert_eq!(parse_range(&format!("bytes={header}"), 10), expected, "{header}");
+            assert_eq!(
+                parse_range(&format!("bytes={header}"), 10),
+                expected,
+                "{header}"
+            );
         }
     }
 }

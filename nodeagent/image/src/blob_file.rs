@@ -24,7 +24,10 @@ pub fn lock_names() -> MutexGuard<'static, ()> {
 /// Returns the digest of everything that a reader has. Blocks.
 pub fn digest_of(mut reader: impl Read) -> io::Result<Digest> {
     let mut hash = Sha256::new();
-    io::copy(&mut io::BufReader::with_capacity(CHUNK_BYTES as usize, &mut reader), &mut hash)?;
+    io::copy(
+        &mut io::BufReader::with_capacity(CHUNK_BYTES as usize, &mut reader),
+        &mut hash,
+    )?;
     Ok(Digest::from_hash(hash.finalize().into()))
 }
 
@@ -46,7 +49,14 @@ impl BlobFile {
         let path = dir.join(digest.hex());
         let file = File::open(&path)?;
         let size = file.metadata()?.len();
-        Ok(BlobFile { file, path, digest: digest.clone(), size, left: size, hash: Some(Sha256::new()) })
+        Ok(BlobFile {
+            file,
+            path,
+            digest: digest.clone(),
+            size,
+            left: size,
+            hash: Some(Sha256::new()),
+        })
     }
 
     /// Returns the size of the whole blob.
@@ -78,7 +88,10 @@ impl BlobFile {
         let hash = self.hash.take_if(|_| self.left == 0);
         if hash.is_some_and(|hash| Digest::from_hash(hash.finalize().into()) != self.digest) {
             self.delete()?;
-            return Err(io::Error::new(io::ErrorKind::NotFound, "the copy of the blob was corrupt"));
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "the copy of the blob was corrupt",
+            ));
         }
         Ok(chunk.into())
     }

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use futures::future::BoxFuture;
 use atomic_file::entries;
+use futures::future::BoxFuture;
 use oci::{Digest, name};
 use parking_lot::Mutex;
 use registry_core::node_api::{Inventory, StoredBlob};
@@ -118,7 +118,11 @@ impl BlobStore {
     }
 
     /// Adds a small blob to a namespace, and returns its digest when it is on disk.
-    pub fn put(self: &Arc<Self>, namespace: &str, bytes: &[u8]) -> BoxFuture<'_, Result<Digest, BlobError>> {
+    pub fn put(
+        self: &Arc<Self>,
+        namespace: &str,
+        bytes: &[u8],
+    ) -> BoxFuture<'_, Result<Digest, BlobError>> {
         let namespace = namespace.to_owned();
         let bytes = bytes.to_vec();
         Box::pin(self.blocking(move |store| {
@@ -157,7 +161,12 @@ impl BlobStore {
             }
 
             let actual = blob_file::digest_of(File::open(temp_path.path())?)?;
-            store.commit(temp_path.path(), &store.blobs_dir(&namespace)?, &digest, actual)
+            store.commit(
+                temp_path.path(),
+                &store.blobs_dir(&namespace)?,
+                &digest,
+                actual,
+            )
         }))
     }
 
@@ -167,11 +176,17 @@ impl BlobStore {
         work: impl FnOnce(&Arc<BlobStore>) -> Result<T, BlobError> + Send + 'static,
     ) -> Result<T, BlobError> {
         let store = Arc::clone(self);
-        tokio::task::spawn_blocking(move || work(&store)).await.map_err(io::Error::other)?
+        tokio::task::spawn_blocking(move || work(&store))
+            .await
+            .map_err(io::Error::other)?
     }
 
     /// Opens a blob. Blocks, like all following methods.
-    pub(crate) fn open_blob(&self, namespace: &str, digest: &Digest) -> Result<BlobFile, BlobError> {
+    pub(crate) fn open_blob(
+        &self,
+        namespace: &str,
+        digest: &Digest,
+    ) -> Result<BlobFile, BlobError> {
         Ok(BlobFile::open(&self.blobs_dir(namespace)?, digest)?)
     }
 
@@ -213,22 +228,41 @@ impl BlobStore {
 
             for (path, metadata) in files(&dir.path())? {
                 let hex = path.file_name().unwrap_or_default().to_string_lossy();
-                let Ok(digest) = Digest::from_hex(&hex) else { continue };
+                let Ok(digest) = Digest::from_hex(&hex) else {
+                    continue;
+                };
                 let size = metadata.len();
                 let age_seconds = age(&metadata).as_secs();
-                blobs.push(StoredBlob { namespace: namespace.clone(), digest, size, age_seconds });
+                blobs.push(StoredBlob {
+                    namespace: namespace.clone(),
+                    digest,
+                    size,
+                    age_seconds,
+                });
             }
         }
 
         let room = File::open(&self.dir).and_then(|dir| disk_space::check(dir, HEADROOM_BYTES));
         let is_disk_short = room.is_err_and(|error| error.kind() == io::ErrorKind::StorageFull);
-        Ok(Inventory { blobs, is_disk_short })
+        Ok(Inventory {
+            blobs,
+            is_disk_short,
+        })
     }
 
     /// Makes a file with the `actual` digest a blob in `dir`, in place of any other copy.
-    fn commit(&self, path: &Path, dir: &Path, expected: &Digest, actual: Digest) -> Result<(), BlobError> {
+    fn commit(
+        &self,
+        path: &Path,
+        dir: &Path,
+        expected: &Digest,
+        actual: Digest,
+    ) -> Result<(), BlobError> {
         if actual != *expected {
-            return Err(BlobError::WrongDigest { expected: expected.clone(), actual });
+            return Err(BlobError::WrongDigest {
+                expected: expected.clone(),
+                actual,
+            });
         }
 
         // Sync the content before it appears under its digest.
@@ -243,7 +277,10 @@ impl BlobStore {
         }
 
         // Another request may have created the parents without having synced them yet.
-        let mut parents = dir.ancestors().take(4).filter(|dir| !dir.as_os_str().is_empty());
+        let mut parents = dir
+            .ancestors()
+            .take(4)
+            .filter(|dir| !dir.as_os_str().is_empty());
         Ok(parents.try_for_each(atomic_file::sync_dir)?)
     }
 
@@ -253,7 +290,9 @@ impl BlobStore {
 
     fn namespace_dir(&self, parent: &str, namespace: &str) -> Result<PathBuf, BlobError> {
         if !name::is_namespace(namespace) {
-            return Err(BlobError::Invalid(format!("invalid namespace {namespace:.70}")));
+            return Err(BlobError::Invalid(format!(
+                "invalid namespace {namespace:.70}"
+            )));
         }
         Ok(self.dir.join(parent).join(namespace))
     }
@@ -261,12 +300,17 @@ impl BlobStore {
     fn temp_path(&self) -> io::Result<TempPath> {
         let dir = self.dir.join(TEMP_DIR);
         self.create_dir(&dir)?;
-        Ok(TempPath::new(dir.join(self.serial.fetch_add(1, Ordering::Relaxed).to_string())))
+        Ok(TempPath::new(dir.join(
+            self.serial.fetch_add(1, Ordering::Relaxed).to_string(),
+        )))
     }
 
     /// Creates a directory that other users of the host cannot read.
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir)?;
         self.written.notify_one();
         Ok(())
     }
@@ -286,5 +330,9 @@ fn files(dir: &Path) -> io::Result<Vec<(PathBuf, fs::Metadata)>> {
 
 /// Returns the time since the last change of a file. It is 0 if the clock was set back to before the change.
 fn age(metadata: &fs::Metadata) -> Duration {
-    metadata.modified().ok().and_then(|time| time.elapsed().ok()).unwrap_or_default()
+    metadata
+        .modified()
+        .ok()
+        .and_then(|time| time.elapsed().ok())
+        .unwrap_or_default()
 }

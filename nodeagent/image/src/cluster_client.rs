@@ -27,8 +27,11 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Delays between requests that are forbidden. A server may learn of a pod a moment later than the pod's node.
-const FORBIDDEN_DELAYS: [Duration; 3] =
-    [Duration::from_millis(50), Duration::from_millis(200), Duration::from_millis(500)];
+const FORBIDDEN_DELAYS: [Duration; 3] = [
+    Duration::from_millis(50),
+    Duration::from_millis(200),
+    Duration::from_millis(500),
+];
 
 /// Longest delay between requests for a layer that another node is downloading.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,7 +46,8 @@ pub trait ApiServer: Send + Sync {
 
     /// Sends a request to the current server, and fails at once if none is available. Neither a 503 nor a slow response
     /// counts as a fault of that server.
-    fn send_without_failover(&self, request: Request<()>) -> BoxFuture<'_, io::Result<ApiResponse>>;
+    fn send_without_failover(&self, request: Request<()>)
+    -> BoxFuture<'_, io::Result<ApiResponse>>;
 }
 
 /// Client for the cluster's registry.
@@ -75,13 +79,25 @@ impl ClusterClient {
     /// server answers or refuses within a short time.
     pub async fn text_soon(&self, path: &str) -> Result<String, ImageError> {
         let ask = async {
-            let response = Self::send_with(path, 0, |request| self.0.send_without_failover(request)).await?;
-            let is_refused = matches!(response.status(), StatusCode::FORBIDDEN | StatusCode::NOT_FOUND);
+            let response =
+                Self::send_with(path, 0, |request| self.0.send_without_failover(request)).await?;
+            let is_refused = matches!(
+                response.status(),
+                StatusCode::FORBIDDEN | StatusCode::NOT_FOUND
+            );
             let text = async { Self::text(Self::download(path, response).await?).await }.await;
-            text.map_err(|error| if is_refused { error } else { ImageError::Unreachable(error.to_string()) })
+            text.map_err(|error| {
+                if is_refused {
+                    error
+                } else {
+                    ImageError::Unreachable(error.to_string())
+                }
+            })
         };
         let silent = |_| Err(ImageError::Unreachable(format!("{ORIGIN} does not answer")));
-        tokio::time::timeout(CHECK_TIMEOUT, ask).await.unwrap_or_else(silent)
+        tokio::time::timeout(CHECK_TIMEOUT, ask)
+            .await
+            .unwrap_or_else(silent)
     }
 
     async fn text(download: Download) -> Result<String, ImageError> {
@@ -100,7 +116,10 @@ impl ClusterClient {
         let mut delays = FORBIDDEN_DELAYS.into_iter();
         loop {
             let response = within(TIMEOUT, send(request(path, offset)?)).await?;
-            match delays.next().filter(|_| response.status() == StatusCode::FORBIDDEN) {
+            match delays
+                .next()
+                .filter(|_| response.status() == StatusCode::FORBIDDEN)
+            {
                 Some(delay) => tokio::time::sleep(delay).await,
                 None => return Ok(response),
             }
@@ -113,27 +132,44 @@ impl ClusterClient {
         if status.is_success() {
             return Ok(download);
         }
-        let text = format!("{ORIGIN} answers {status} for {path}{}", download.error_suffix().await);
+        let text = format!(
+            "{ORIGIN} answers {status} for {path}{}",
+            download.error_suffix().await
+        );
         Err(match status.as_u16() {
-            404 => ImageError::Registry(format!("{text}; `orlop image ls` lists the images of a namespace")),
+            404 => ImageError::Registry(format!(
+                "{text}; `orlop image ls` lists the images of a namespace"
+            )),
             502..=504 => ImageError::Unreachable(text),
             _ => ImageError::Registry(text),
         })
     }
 
     /// Requests a public layer from the other nodes. Waits while one of them downloads it, but at most for `max_wait`.
-    pub async fn get_from_peer(&self, digest: &Digest, max_wait: Duration) -> Result<Download, ImageError> {
+    pub async fn get_from_peer(
+        &self,
+        digest: &Digest,
+        max_wait: Duration,
+    ) -> Result<Download, ImageError> {
         let started_at = Instant::now();
         let path = format!("_cache/{digest}");
         let mut delay = Duration::from_millis(50);
         loop {
-            let response = within(PEER_TIMEOUT, self.0.send_without_failover(request(&path, 0)?)).await?;
+            let response = within(
+                PEER_TIMEOUT,
+                self.0.send_without_failover(request(&path, 0)?),
+            )
+            .await?;
             let status = response.status();
             if status == StatusCode::OK {
-                return Ok(Download::new("another node".to_owned(), response, PEER_TIMEOUT));
+                return Ok(Download::new(
+                    "another node".to_owned(),
+                    response,
+                    PEER_TIMEOUT,
+                ));
             }
-            let is_coming =
-                status == StatusCode::SERVICE_UNAVAILABLE && response.headers().contains_key(RETRY_AFTER);
+            let is_coming = status == StatusCode::SERVICE_UNAVAILABLE
+                && response.headers().contains_key(RETRY_AFTER);
             if !is_coming || started_at.elapsed() >= max_wait {
                 return Err(ImageError::Registry(format!("{ORIGIN} answers {status}")));
             }
@@ -155,8 +191,10 @@ async fn within(
     timeout: Duration,
     response: BoxFuture<'_, io::Result<ApiResponse>>,
 ) -> Result<ApiResponse, ImageError> {
-    let response =
-        tokio::time::timeout(timeout, response).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    response
-        .map_err(|error| ImageError::Unreachable(format!("cannot reach an API server for {ORIGIN}: {error}")))
+    let response = tokio::time::timeout(timeout, response)
+        .await
+        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    response.map_err(|error| {
+        ImageError::Unreachable(format!("cannot reach an API server for {ORIGIN}: {error}"))
+    })
 }

@@ -73,7 +73,11 @@ impl TempPath {
 
 impl Drop for TempPath {
     fn drop(&mut self) {
-        let _ = if self.0.is_dir() { hostfs::remove_tree(&self.0) } else { fs::remove_file(&self.0) };
+        let _ = if self.0.is_dir() {
+            hostfs::remove_tree(&self.0)
+        } else {
+            fs::remove_file(&self.0)
+        };
     }
 }
 
@@ -91,12 +95,18 @@ impl ContentStore {
         fs::set_permissions(dir, private).map_err(ImageError::io(failed()))?;
         // The path must be absolute, because shims have a different working directory.
         let dir = dir.canonicalize().map_err(ImageError::io(failed()))?;
-        let content = ContentStore { dir: dir.clone(), layer_sizes: Mutex::default() };
+        let content = ContentStore {
+            dir: dir.clone(),
+            layer_sizes: Mutex::default(),
+        };
         let lock = content.lock_file()?;
         if lock.try_lock().is_ok() {
             // No process is adding content, so these are leftovers of a crash.
             // The directory itself stays, because it could not be created again on a full disk.
-            for entry in fs::read_dir(dir.join("tmp")).map_err(ImageError::io(failed()))?.flatten() {
+            for entry in fs::read_dir(dir.join("tmp"))
+                .map_err(ImageError::io(failed()))?
+                .flatten()
+            {
                 if fs::remove_file(entry.path()).is_err() {
                     let _ = hostfs::remove_tree(&entry.path());
                 }
@@ -113,7 +123,8 @@ impl ContentStore {
     /// written.
     pub fn lease(&self) -> Result<GcLease, ImageError> {
         let lock = self.lock_file()?;
-        lock.lock_shared().map_err(ImageError::io("lock the image store"))?;
+        lock.lock_shared()
+            .map_err(ImageError::io("lock the image store"))?;
         Ok(GcLease(lock))
     }
 
@@ -130,11 +141,18 @@ impl ContentStore {
     /// Returns a new temporary path.
     pub fn temp_path(&self) -> TempPath {
         let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
-        TempPath(self.dir.join("tmp").join(format!("{}-{serial}", std::process::id())))
+        TempPath(
+            self.dir
+                .join("tmp")
+                .join(format!("{}-{serial}", std::process::id())),
+        )
     }
 
     fn blob_path(&self, digest: &str) -> Result<PathBuf, ImageError> {
-        Ok(self.dir.join("blobs/sha256").join(parse_digest(digest)?.hex()))
+        Ok(self
+            .dir
+            .join("blobs/sha256")
+            .join(parse_digest(digest)?.hex()))
     }
 
     /// Returns the directory name of a layer. The chain id of the lowest layer is its diff id.
@@ -159,7 +177,10 @@ impl ContentStore {
     ///
     /// An existing layer is used without a download, on the word of the image's configuration. So the names of an image
     /// of the cluster also cover its `owner`, and no image from elsewhere can have them.
-    pub fn layer_names(owner: Option<&Owner>, diff_ids: &[Digest]) -> Result<Vec<String>, ImageError> {
+    pub fn layer_names(
+        owner: Option<&Owner>,
+        diff_ids: &[Digest],
+    ) -> Result<Vec<String>, ImageError> {
         Self::check_layer_count(diff_ids.len())?;
 
         let mut names = Vec::new();
@@ -205,7 +226,9 @@ impl ContentStore {
 
     /// Returns the path for the download of a layer. It is the same for each attempt, so that downloads can be resumed.
     pub fn download_path(&self, name: &str, digest: &Digest) -> PathBuf {
-        self.dir.join("tmp").join(format!("{DOWNLOAD_PREFIX}{name}-{}", digest.hex()))
+        self.dir
+            .join("tmp")
+            .join(format!("{DOWNLOAD_PREFIX}{name}-{}", digest.hex()))
     }
 
     /// Locks a layer for downloading. Returns `None` if another pull has the lock.
@@ -216,7 +239,10 @@ impl ContentStore {
         let path = self.dir.join("tmp").join(format!("lock-{name}"));
         let lock = File::create(path).map_err(ImageError::io("lock a layer"))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Some(LayerLock { _lock: lock, _lease: self.lease()? })),
+            Ok(()) => Ok(Some(LayerLock {
+                _lock: lock,
+                _lease: self.lease()?,
+            })),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(ImageError::io("lock a layer")(error)),
         }
@@ -248,13 +274,20 @@ impl ContentStore {
         if self.has_layer(name) {
             return Ok(());
         }
-        let lower: Vec<PathBuf> = lower.iter().rev().map(|name| self.layers_dir().join(name)).collect();
+        let lower: Vec<PathBuf> = lower
+            .iter()
+            .rev()
+            .map(|name| self.layers_dir().join(name))
+            .collect();
         let temp_path = self.temp_path();
-        fs::create_dir(temp_path.path()).map_err(ImageError::io("create the directory of a layer"))?;
+        fs::create_dir(temp_path.path())
+            .map_err(ImageError::io("create the directory of a layer"))?;
         let found = unpack::unpack_onto(source, temp_path.path(), &lower)
             .map_err(|error| ImageError::Malformed(format!("layer {diff_id}: {error}")))?;
         if found != diff_id.as_str() {
-            return Err(ImageError::Malformed(format!("layer {diff_id} has the wrong digest {found}")));
+            return Err(ImageError::Malformed(format!(
+                "layer {diff_id} has the wrong digest {found}"
+            )));
         }
         self.commit_layer(&temp_path, name)
     }
@@ -264,7 +297,8 @@ impl ContentStore {
         let failed = || format!("save layer {name}");
         let dir = File::open(temp_path.path()).map_err(ImageError::io(failed()))?;
         // Sync the file system once, because syncing thousands of files individually is slower.
-        rustix::fs::syncfs(&dir).map_err(|error| ImageError::io(failed())(io::Error::from(error)))?;
+        rustix::fs::syncfs(&dir)
+            .map_err(|error| ImageError::io(failed())(io::Error::from(error)))?;
         let target = self.layers_dir().join(name);
         match fs::rename(temp_path.path(), &target) {
             Ok(()) => atomic_file::sync_dir(&self.layers_dir()).map_err(ImageError::io(failed())),
@@ -281,11 +315,17 @@ impl ContentStore {
     }
 
     /// Like [`Self::records`]. With `needs_all`, a record that cannot be read is an error, so that its layers are kept.
-    fn read_records(&self, namespace: &str, needs_all: bool) -> Result<Vec<ImageRecord>, ImageError> {
+    fn read_records(
+        &self,
+        namespace: &str,
+        needs_all: bool,
+    ) -> Result<Vec<ImageRecord>, ImageError> {
         let dir = self.records_dir(namespace)?;
         let mut records = Vec::new();
         for entry in fs::read_dir(&dir).map_err(ImageError::io("read the image records"))? {
-            let path = entry.map_err(ImageError::io("read the image records"))?.path();
+            let path = entry
+                .map_err(ImageError::io("read the image records"))?
+                .path();
             if path.extension().is_none_or(|extension| extension != "json") {
                 continue;
             }
@@ -299,7 +339,9 @@ impl ContentStore {
                 bytes => bytes.map_err(ImageError::io(format!("read {}", path.display())))?,
             };
             match serde_json::from_slice::<ImageRecord>(&bytes) {
-                Ok(record) if record.layers.iter().all(|layer| self.has_layer(layer)) => records.push(record),
+                Ok(record) if record.layers.iter().all(|layer| self.has_layer(layer)) => {
+                    records.push(record)
+                }
                 _ => {
                     tracing::warn!(path = %path.display(), "deleting an invalid image record");
                     let _ = fs::remove_file(&path);
@@ -311,19 +353,27 @@ impl ContentStore {
 
     /// Returns the modification time of the node's records. It changes when any process writes or removes a record.
     pub fn modified_at(&self, namespace: &str) -> Option<std::time::SystemTime> {
-        fs::metadata(self.records_dir(namespace).ok()?).ok()?.modified().ok()
+        fs::metadata(self.records_dir(namespace).ok()?)
+            .ok()?
+            .modified()
+            .ok()
     }
 
     /// Writes an image record. It is synced, because a damaged record loses the image.
     pub fn write_record(&self, namespace: &str, record: &ImageRecord) -> Result<(), ImageError> {
-        let path = self.records_dir(namespace)?.join(format!("{}.json", parse_digest(&record.id)?.hex()));
-        let bytes = serde_json::to_vec(record).map_err(|error| ImageError::Malformed(error.to_string()))?;
+        let path = self
+            .records_dir(namespace)?
+            .join(format!("{}.json", parse_digest(&record.id)?.hex()));
+        let bytes =
+            serde_json::to_vec(record).map_err(|error| ImageError::Malformed(error.to_string()))?;
         self.write_atomically(&path, &bytes)
     }
 
     /// Deletes an image record.
     pub fn remove_record(&self, namespace: &str, id: &str) -> Result<(), ImageError> {
-        let path = self.records_dir(namespace)?.join(format!("{}.json", parse_digest(id)?.hex()));
+        let path = self
+            .records_dir(namespace)?
+            .join(format!("{}.json", parse_digest(id)?.hex()));
         fs::remove_file(path).map_err(ImageError::io("delete the image record"))
     }
 
@@ -348,7 +398,11 @@ impl ContentStore {
             let (capacity, _) = disk_space::measure(&dir)?;
             disk_space::check(&dir, capacity.bytes / 100 * RESUME_PERCENT)
         });
-        if has_room.is_ok() { Ok(()) } else { self.collect_garbage() }
+        if has_room.is_ok() {
+            Ok(())
+        } else {
+            self.collect_garbage()
+        }
     }
 
     fn sweep(&self) -> Result<Vec<TempPath>, ImageError> {
@@ -362,12 +416,21 @@ impl ContentStore {
             for record in self.read_records(&namespace.to_string_lossy(), true)? {
                 layers.extend(record.layers);
                 layers.extend(record.replaced_layers);
-                blobs.extend([record.config.or(Some(record.id)), record.manifest].into_iter().flatten());
+                blobs.extend(
+                    [record.config.or(Some(record.id)), record.manifest]
+                        .into_iter()
+                        .flatten(),
+                );
                 cached.extend(record.cached_layers);
             }
         }
-        self.layer_sizes.lock().retain(|name, _| layers.contains(name));
-        for entry in fs::read_dir(self.layers_dir()).map_err(ImageError::io(failed()))?.flatten() {
+        self.layer_sizes
+            .lock()
+            .retain(|name, _| layers.contains(name));
+        for entry in fs::read_dir(self.layers_dir())
+            .map_err(ImageError::io(failed()))?
+            .flatten()
+        {
             if !layers.contains(&*entry.file_name().to_string_lossy()) {
                 // Rename it first, so that a partially deleted layer does not look complete.
                 let garbage = self.temp_path();
@@ -383,9 +446,15 @@ impl ContentStore {
                 }
             }
         };
-        remove_files(self.dir.join("blobs/sha256"), &|hex| !blobs.contains(&format!("sha256:{hex}")));
-        remove_files(self.cache_dir(), &|hex| !cached.contains(&format!("sha256:{hex}")));
-        remove_files(self.dir.join("tmp"), &|name| name.starts_with(DOWNLOAD_PREFIX));
+        remove_files(self.dir.join("blobs/sha256"), &|hex| {
+            !blobs.contains(&format!("sha256:{hex}"))
+        });
+        remove_files(self.cache_dir(), &|hex| {
+            !cached.contains(&format!("sha256:{hex}"))
+        });
+        remove_files(self.dir.join("tmp"), &|name| {
+            name.starts_with(DOWNLOAD_PREFIX)
+        });
         Ok(removed)
     }
 
@@ -393,8 +462,12 @@ impl ContentStore {
     /// fingerprint.
     pub fn find_packed_layer(&self, state: &str) -> Option<String> {
         for namespace in fs::read_dir(self.dir.join("owners")).ok()?.flatten() {
-            let records = self.read_records(&namespace.file_name().to_string_lossy(), true).ok()?;
-            let found = records.iter().find_map(|record| record.packed_from.as_ref()?.strip_prefix(state));
+            let records = self
+                .read_records(&namespace.file_name().to_string_lossy(), true)
+                .ok()?;
+            let found = records
+                .iter()
+                .find_map(|record| record.packed_from.as_ref()?.strip_prefix(state));
             if let Some(diff_id) = found {
                 return Some(diff_id.trim().to_owned());
             }
@@ -404,10 +477,13 @@ impl ContentStore {
 
     fn records_dir(&self, namespace: &str) -> Result<PathBuf, ImageError> {
         if namespace.is_empty() || namespace.contains('/') || namespace.starts_with('.') {
-            return Err(ImageError::Malformed(format!("invalid image store namespace {namespace:?}")));
+            return Err(ImageError::Malformed(format!(
+                "invalid image store namespace {namespace:?}"
+            )));
         }
         let dir = self.dir.join("owners").join(namespace);
-        fs::create_dir_all(&dir).map_err(ImageError::io("create the directory of the image records"))?;
+        fs::create_dir_all(&dir)
+            .map_err(ImageError::io("create the directory of the image records"))?;
         Ok(dir)
     }
 
@@ -445,7 +521,9 @@ fn size_of_a_layer_is_remembered_until_it_is_removed() {
     let store = ContentStore::open(folder.path()).unwrap();
     let layer = store.layers_dir().join("layer");
     let size_with = |content: &str| {
-        fs::create_dir_all(&layer).and_then(|()| fs::write(layer.join("file"), content)).unwrap();
+        fs::create_dir_all(&layer)
+            .and_then(|()| fs::write(layer.join("file"), content))
+            .unwrap();
         store.layer_size("layer").unwrap()
     };
     assert_eq!([size_with("a"), size_with("ab")], [1, 1]);

@@ -33,8 +33,12 @@ pub fn set_reserve(reserve: impl Fn(Amounts) -> Amounts + Send + Sync + 'static)
 /// Of the kind [`io::ErrorKind::StorageFull`] if they would take from the reserve.
 pub fn check(file: impl AsFd, more_bytes: u64) -> io::Result<()> {
     let (capacity, available) = measure(file)?;
-    let reserve = RESERVE.get().map(|reserve| reserve(capacity)).unwrap_or_default();
-    let detail = if capacity.bytes > 0 && available.bytes < reserve.bytes.saturating_add(more_bytes) {
+    let reserve = RESERVE
+        .get()
+        .map(|reserve| reserve(capacity))
+        .unwrap_or_default();
+    let detail = if capacity.bytes > 0 && available.bytes < reserve.bytes.saturating_add(more_bytes)
+    {
         // Rounding must not make it look as if there were room.
         let [needed, reserved] = [more_bytes, reserve.bytes].map(|bytes| bytes.div_ceil(1 << 20));
         format!(
@@ -42,7 +46,10 @@ pub fn check(file: impl AsFd, more_bytes: u64) -> io::Result<()> {
             available.bytes >> 20
         )
     } else if capacity.inodes > 0 && available.inodes < reserve.inodes {
-        format!("{} inodes are free, and {} must stay free", available.inodes, reserve.inodes)
+        format!(
+            "{} inodes are free, and {} must stay free",
+            available.inodes, reserve.inodes
+        )
     } else {
         return Ok(());
     };
@@ -56,6 +63,12 @@ pub fn check(file: impl AsFd, more_bytes: u64) -> io::Result<()> {
 /// Returns the capacity of a file system, and what is available of it.
 pub(crate) fn measure(file: impl AsFd) -> io::Result<(Amounts, Amounts)> {
     let status = rustix::fs::fstatvfs(file)?;
-    let amounts = |blocks: u64, inodes| Amounts { bytes: blocks.saturating_mul(status.f_frsize), inodes };
-    Ok((amounts(status.f_blocks, status.f_files), amounts(status.f_bavail, status.f_favail)))
+    let amounts = |blocks: u64, inodes| Amounts {
+        bytes: blocks.saturating_mul(status.f_frsize),
+        inodes,
+    };
+    Ok((
+        amounts(status.f_blocks, status.f_files),
+        amounts(status.f_bavail, status.f_favail),
+    ))
 }

@@ -48,7 +48,10 @@ struct Progress {
 
 impl Progress {
     fn new(now: Instant) -> Progress {
-        Progress { since: now, bytes: 0 }
+        Progress {
+            since: now,
+            bytes: 0,
+        }
     }
 
     /// Counts received bytes. Returns whether the download is fast enough.
@@ -70,8 +73,18 @@ impl Download {
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
         let is_partial = response.status() == StatusCode::PARTIAL_CONTENT;
-        let body = response.into_body().map_err(Into::<BoxError>::into).into_data_stream().boxed();
-        Download { origin, is_partial, body, read_timeout, progress: Progress::new(Instant::now()) }
+        let body = response
+            .into_body()
+            .map_err(Into::<BoxError>::into)
+            .into_data_stream()
+            .boxed();
+        Download {
+            origin,
+            is_partial,
+            body,
+            read_timeout,
+            progress: Progress::new(Instant::now()),
+        }
     }
 
     /// Reads a body that must fit into memory.
@@ -80,7 +93,10 @@ impl Download {
         while let Some(chunk) = self.next_chunk().await? {
             bytes.extend_from_slice(&chunk);
             if bytes.len() as u64 > MAX_DOCUMENT_BYTES {
-                return Err(ImageError::Malformed(format!("a document from {} is too large", self.origin)));
+                return Err(ImageError::Malformed(format!(
+                    "a document from {} is too large",
+                    self.origin
+                )));
             }
         }
         Ok(bytes)
@@ -113,11 +129,15 @@ impl Download {
         while let Some(chunk) = self.next_chunk().await? {
             length += chunk.len() as u64;
             if size > 0 && length > size {
-                return Err(ImageError::Malformed("a layer is larger than its manifest says".to_owned()));
+                return Err(ImageError::Malformed(
+                    "a layer is larger than its manifest says".to_owned(),
+                ));
             }
             let missing = size.saturating_sub(length) + chunk.len() as u64;
-            hostfs::blocking::run(|| disk_space::check(&file, missing).and_then(|()| file.write_all(&chunk)))
-                .map_err(failed())?;
+            hostfs::blocking::run(|| {
+                disk_space::check(&file, missing).and_then(|()| file.write_all(&chunk))
+            })
+            .map_err(failed())?;
         }
         Ok(())
     }
@@ -125,19 +145,27 @@ impl Download {
     /// Returns the next part, or `None` at the end. Fails if the body arrives too slowly.
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, ImageError> {
         let chunk = tokio::time::timeout(self.read_timeout, self.body.next()).await;
-        let chunk =
-            chunk.unwrap_or_else(|_| Some(Err("no data arrives".into()))).transpose().map_err(|error| {
+        let chunk = chunk
+            .unwrap_or_else(|_| Some(Err("no data arrives".into())))
+            .transpose()
+            .map_err(|error| {
                 ImageError::Registry(format!(
                     "the download from {} failed: {}",
                     self.origin,
                     root_cause(error.as_ref())
                 ))
             })?;
-        if chunk.as_ref().is_some_and(|bytes| !self.progress.advance(bytes.len(), Instant::now())) {
+        if chunk
+            .as_ref()
+            .is_some_and(|bytes| !self.progress.advance(bytes.len(), Instant::now()))
+        {
             // Unlike after a `Registry` error, the download is not resumed, so its slot is released.
             return Err(ImageError::Io {
                 what: format!("download from {}", self.origin),
-                detail: format!("less than {} KiB arrived in a minute", MIN_BYTES_PER_MINUTE / 1024),
+                detail: format!(
+                    "less than {} KiB arrived in a minute",
+                    MIN_BYTES_PER_MINUTE / 1024
+                ),
             });
         }
         Ok(chunk)
@@ -151,7 +179,9 @@ pub fn headers(offset: u64) -> HeaderMap {
 
     // Both texts are ASCII, so they are valid values.
     let headers = [(ACCEPT, accept)].into_iter().chain(range);
-    headers.filter_map(|(name, text)| Some((name, HeaderValue::try_from(text).ok()?))).collect()
+    headers
+        .filter_map(|(name, text)| Some((name, HeaderValue::try_from(text).ok()?)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -162,10 +192,15 @@ mod tests {
     fn downloads_must_progress_in_every_minute() {
         let start = Instant::now();
         let mut progress = Progress::new(start);
-        for (second, bytes, expected) in
-            [(50, 9 * MIN_BYTES_PER_MINUTE, true), (100, 1, true), (111, 1, false)]
-        {
-            assert_eq!(progress.advance(bytes, start + Duration::from_secs(second)), expected);
+        for (second, bytes, expected) in [
+            (50, 9 * MIN_BYTES_PER_MINUTE, true),
+            (100, 1, true),
+            (111, 1, false),
+        ] {
+            assert_eq!(
+                progress.advance(bytes, start + Duration::from_secs(second)),
+                expected
+            );
         }
     }
 }

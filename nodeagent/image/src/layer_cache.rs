@@ -36,7 +36,10 @@ pub struct Announcement {
 impl LayerCache {
     /// Creates the cache. Its directory is created with the first layer.
     pub fn new(dir: PathBuf) -> Arc<LayerCache> {
-        Arc::new(LayerCache { dir, announced: Mutex::default() })
+        Arc::new(LayerCache {
+            dir,
+            announced: Mutex::default(),
+        })
     }
 
     /// Opens a layer. Blocks.
@@ -58,15 +61,25 @@ impl LayerCache {
 
     /// Announces a layer.
     pub fn announce(self: &Arc<Self>, digest: &Digest, state: LayerState) -> Announcement {
-        self.announced.lock().entry(digest.clone()).or_default().push(state);
-        Announcement { cache: Arc::clone(self), digest: digest.clone(), state }
+        self.announced
+            .lock()
+            .entry(digest.clone())
+            .or_default()
+            .push(state);
+        Announcement {
+            cache: Arc::clone(self),
+            digest: digest.clone(),
+            state,
+        }
     }
 }
 
 impl Drop for Announcement {
     fn drop(&mut self) {
         let mut announced = self.cache.announced.lock();
-        let Some(states) = announced.get_mut(&self.digest) else { return };
+        let Some(states) = announced.get_mut(&self.digest) else {
+            return;
+        };
         if let Some(index) = states.iter().position(|state| *state == self.state) {
             states.swap_remove(index);
         }

@@ -119,17 +119,29 @@ impl ImageError {
     /// Returns a function that wraps the error of a file or of its content. `what` is the operation that failed, beginning with a verb.
     fn io<E: std::error::Error>(what: impl Into<String>) -> impl FnOnce(E) -> ImageError {
         let what = what.into();
-        move |error| ImageError::Io { what, detail: error.to_string() }
+        move |error| ImageError::Io {
+            what,
+            detail: error.to_string(),
+        }
     }
 
     /// Converts the error to a CRI error for this image name.
     pub fn into_runtime(self, reference: &str) -> RuntimeError {
         let reference = reference.to_owned();
         match self {
-            ImageError::InvalidName { detail, .. } => RuntimeError::InvalidImageName { reference, detail },
-            ImageError::NotFound(_) => RuntimeError::NotFound { what: format!("image {reference:?}") },
-            ImageError::Unreachable(detail) => RuntimeError::RegistryUnavailable { reference, detail },
-            other => RuntimeError::Pull { reference, detail: other.to_string() },
+            ImageError::InvalidName { detail, .. } => {
+                RuntimeError::InvalidImageName { reference, detail }
+            }
+            ImageError::NotFound(_) => RuntimeError::NotFound {
+                what: format!("image {reference:?}"),
+            },
+            ImageError::Unreachable(detail) => {
+                RuntimeError::RegistryUnavailable { reference, detail }
+            }
+            other => RuntimeError::Pull {
+                reference,
+                detail: other.to_string(),
+            },
         }
     }
 }
@@ -234,13 +246,19 @@ impl ImageStore {
     /// Lets the store pull images of the cluster and layers of other nodes, and lets `blobs` serve its public layers.
     /// Only the first call has an effect.
     pub fn connect(&self, server: Arc<dyn ApiServer>, blobs: Arc<BlobStore>) {
-        blobs.layer_cache.get_or_init(|| Arc::clone(&self.layer_cache));
-        self.cluster.get_or_init(|| Cluster { client: ClusterClient(server), blobs });
+        blobs
+            .layer_cache
+            .get_or_init(|| Arc::clone(&self.layer_cache));
+        self.cluster.get_or_init(|| Cluster {
+            client: ClusterClient(server),
+            blobs,
+        });
     }
 
     /// Returns the whole configuration of an image as JSON. Blocks.
     pub fn configuration(&self, record: &ImageRecord) -> Result<Vec<u8>, ImageError> {
-        self.content.read_blob(record.config.as_ref().unwrap_or(&record.id))
+        self.content
+            .read_blob(record.config.as_ref().unwrap_or(&record.id))
     }
 
     /// Returns the directory of all unpacked layers.
@@ -259,17 +277,26 @@ impl ImageStore {
         let records = &index.records;
 
         // The reference is either an image ID or a name.
-        let hex = reference_text.strip_prefix("sha256:").unwrap_or(reference_text);
+        let hex = reference_text
+            .strip_prefix("sha256:")
+            .unwrap_or(reference_text);
         if hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Ok(records.get(&format!("sha256:{hex}")).cloned());
         }
 
         let name = reference::parse(reference_text)?;
         let canonical = name.canonical();
-        let found = records.values().filter(|record| !record.is_orphan()).find(|record| {
-            let names = if name.digest.is_some() { &record.digests } else { &record.tags };
-            names.contains(&canonical)
-        });
+        let found = records
+            .values()
+            .filter(|record| !record.is_orphan())
+            .find(|record| {
+                let names = if name.digest.is_some() {
+                    &record.digests
+                } else {
+                    &record.tags
+                };
+                names.contains(&canonical)
+            });
         Ok(found.cloned())
     }
 
@@ -303,14 +330,18 @@ impl ImageStore {
                 let task = tokio::spawn(hostfs::blocking::may_block(async move {
                     puller::pull(&this, &name, auth).await
                 }));
-                task.await.unwrap_or_else(|error| Err(ImageError::Registry(error.to_string())))
+                task.await
+                    .unwrap_or_else(|error| Err(ImageError::Registry(error.to_string())))
             })
             .await
             .clone();
 
         // Remove the finished pull, unless a later one has taken its place.
         let mut pulls = self.pulls.lock();
-        if pulls.get(&key).is_some_and(|current| Arc::ptr_eq(current, &cell)) {
+        if pulls
+            .get(&key)
+            .is_some_and(|current| Arc::ptr_eq(current, &cell))
+        {
             pulls.remove(&key);
         }
         outcome
@@ -325,7 +356,11 @@ impl ImageStore {
     /// Adds an image that another node with the same content directory has. Blocks.
     pub fn import_from_node(&self, record: &ImageRecord) -> Result<Arc<ImageRecord>, ImageError> {
         let _lease = self.content.lease()?;
-        if !record.layers.iter().all(|layer| self.content.has_layer(layer)) {
+        if !record
+            .layers
+            .iter()
+            .all(|layer| self.content.has_layer(layer))
+        {
             return Err(ImageError::NotFound(record.id.clone()));
         }
         self.register(record.clone())
@@ -363,8 +398,13 @@ impl ImageStore {
 
     /// Returns the registered image of this executable with a canonical name, and builds it if necessary. `None` if there is
     /// no such image.
-    async fn pack_on_demand(self: &Arc<Self>, name: &str) -> Result<Option<Arc<ImageRecord>>, ImageError> {
-        let Some(image) = self.self_images.lock().get(name).cloned() else { return Ok(None) };
+    async fn pack_on_demand(
+        self: &Arc<Self>,
+        name: &str,
+    ) -> Result<Option<Arc<ImageRecord>>, ImageError> {
+        let Some(image) = self.self_images.lock().get(name).cloned() else {
+            return Ok(None);
+        };
 
         let mut packed = Arc::clone(&self.packed).lock_owned().await;
         if let Some(record) = self.find(name)?.filter(|_| packed.contains(name)) {
@@ -379,14 +419,19 @@ impl ImageStore {
             packed.insert(name);
             Ok(Some(record))
         });
-        built.await.map_err(std::io::Error::other).map_err(ImageError::io("pack this executable"))?
+        built
+            .await
+            .map_err(std::io::Error::other)
+            .map_err(ImageError::io("pack this executable"))?
     }
 
     /// Removes an image from this node, and content that no node uses any more. Blocks.
     pub fn remove(&self, reference_text: &str) -> Result<(), ImageError> {
-        let record =
-            self.find(reference_text)?.ok_or_else(|| ImageError::NotFound(reference_text.to_owned()))?;
-        self.content.remove_record(&self.config.namespace, &record.id)?;
+        let record = self
+            .find(reference_text)?
+            .ok_or_else(|| ImageError::NotFound(reference_text.to_owned()))?;
+        self.content
+            .remove_record(&self.config.namespace, &record.id)?;
         self.lock().records.remove(&record.id);
         self.content.collect_garbage()
     }
@@ -396,9 +441,13 @@ impl ImageStore {
     /// # Errors
     /// If the node has no such image, or its record cannot be written.
     pub fn unpin(&self, reference_text: &str) -> Result<(), ImageError> {
-        let record =
-            self.find(reference_text)?.ok_or_else(|| ImageError::NotFound(reference_text.to_owned()))?;
-        let record = Arc::new(ImageRecord { unpinned: true, ..ImageRecord::clone(&record) });
+        let record = self
+            .find(reference_text)?
+            .ok_or_else(|| ImageError::NotFound(reference_text.to_owned()))?;
+        let record = Arc::new(ImageRecord {
+            unpinned: true,
+            ..ImageRecord::clone(&record)
+        });
         self.content.write_record(&self.config.namespace, &record)?;
         self.lock().records.insert(record.id.clone(), record);
         Ok(())
@@ -408,13 +457,18 @@ impl ImageStore {
     pub fn mark_used(&self, id: &str, now: Timestamp) {
         let updated = {
             let mut index = self.lock();
-            let Some(record) = index.records.get_mut(id) else { return };
+            let Some(record) = index.records.get_mut(id) else {
+                return;
+            };
             let now = now.as_second();
             if record.last_used.is_some_and(|last| now.abs_diff(last) < 60) {
                 return;
             }
 
-            let updated = Arc::new(ImageRecord { last_used: Some(now), ..ImageRecord::clone(record) });
+            let updated = Arc::new(ImageRecord {
+                last_used: Some(now),
+                ..ImageRecord::clone(record)
+            });
             *record = Arc::clone(&updated);
             updated
         };
@@ -428,13 +482,19 @@ impl ImageStore {
     fn register(&self, record: ImageRecord) -> Result<Arc<ImageRecord>, ImageError> {
         let mut index = self.lock();
         let records = &mut index.records;
-        let mut record = ImageRecord { last_used: Some(Timestamp::now().as_second()), ..record };
+        let mut record = ImageRecord {
+            last_used: Some(Timestamp::now().as_second()),
+            ..record
+        };
 
         // Merge with the existing record of the same image.
         if let Some(old) = records.get(&record.id) {
             let keep = |mine: &mut Vec<String>, theirs: &[String]| {
-                let earlier: Vec<String> =
-                    theirs.iter().filter(|name| !mine.contains(name)).cloned().collect();
+                let earlier: Vec<String> = theirs
+                    .iter()
+                    .filter(|name| !mine.contains(name))
+                    .cloned()
+                    .collect();
                 mine.extend(earlier);
             };
             keep(&mut record.tags, &old.tags);
@@ -452,9 +512,16 @@ impl ImageStore {
         // A tag names one image, so remove these tags from all others.
         let retagged: Vec<ImageRecord> = records
             .values()
-            .filter(|old| old.id != record.id && old.tags.iter().any(|tag| record.tags.contains(tag)))
+            .filter(|old| {
+                old.id != record.id && old.tags.iter().any(|tag| record.tags.contains(tag))
+            })
             .map(|old| ImageRecord {
-                tags: old.tags.iter().filter(|tag| !record.tags.contains(tag)).cloned().collect(),
+                tags: old
+                    .tags
+                    .iter()
+                    .filter(|tag| !record.tags.contains(tag))
+                    .cloned()
+                    .collect(),
                 unpinned: old.unpinned || old.tags.iter().all(|tag| record.tags.contains(tag)),
                 ..ImageRecord::clone(old)
             })
@@ -477,7 +544,10 @@ impl ImageStore {
         if modified_at.is_none() || index.modified_at != modified_at {
             match self.content.records(&self.config.namespace) {
                 Ok(records) => {
-                    index.records = records.into_iter().map(|r| (r.id.clone(), Arc::new(r))).collect();
+                    index.records = records
+                        .into_iter()
+                        .map(|r| (r.id.clone(), Arc::new(r)))
+                        .collect();
                     index.modified_at = modified_at;
                 }
                 Err(error) => tracing::warn!(%error, "cannot read the image records"),
@@ -498,7 +568,10 @@ impl ImageRecord {
             let repository = format!("{}/{}", name.registry, name.repository);
             let distance = |known: &String| {
                 let rest = known.strip_prefix(&repository);
-                (!exact.contains(known), !rest.is_some_and(|rest| rest.starts_with([':', '@'])))
+                (
+                    !exact.contains(known),
+                    !rest.is_some_and(|rest| rest.starts_with([':', '@'])),
+                )
             };
             image.tags.sort_by_key(distance);
             image.digests.sort_by_key(distance);
@@ -518,7 +591,9 @@ impl From<&ImageRecord> for Image {
             env: record.run.env.clone(),
             imported: record.local,
             pinned: record.local && !record.unpinned,
-            last_used_at: record.last_used.and_then(|second| Timestamp::from_second(second).ok()),
+            last_used_at: record
+                .last_used
+                .and_then(|second| Timestamp::from_second(second).ok()),
         }
     }
 }

@@ -11,12 +11,16 @@ use rustix::io::Errno;
 pub const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
 
 /// Flags that open a directory, but no symlink to one.
-pub const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+pub const DIRECTORY: OFlags = OFlags::DIRECTORY
+    .union(OFlags::NOFOLLOW)
+    .union(OFlags::CLOEXEC);
 
 /// Returns the parent directory and the status of the file that is visible at the relative `path`. `layers` are topmost
 /// first. Follows no symlinks.
 pub fn find(layers: &[PathBuf], path: &Path) -> io::Result<Option<(OwnedFd, Stat)>> {
-    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(None) };
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+        return Ok(None);
+    };
     for layer in layers {
         let mut is_opaque = false;
         let root = rustix::fs::open(layer, DIRECTORY, Mode::empty())?;
@@ -25,9 +29,9 @@ pub fn find(layers: &[PathBuf], path: &Path) -> io::Result<Option<(OwnedFd, Stat
             is_opaque |= rustix::fs::fgetxattr(&dir, OPAQUE_ATTRIBUTE, &mut [0u8; 1][..]).is_ok();
             Ok(dir)
         });
-        match dir
-            .and_then(|dir| rustix::fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map(|it| (dir, it)))
-        {
+        match dir.and_then(|dir| {
+            rustix::fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map(|it| (dir, it))
+        }) {
             Ok((dir, stat)) => return Ok((!is_whiteout(&stat)).then_some((dir, stat))),
             Err(Errno::NOENT) if !is_opaque => {}
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(None),

@@ -32,13 +32,19 @@ impl ImageStore {
     /// server whether the namespace is still the same. If none answers soon, what the node last knew decides.
     pub fn is_usable<'a>(&'a self, id: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            let Some(record) = self.lock().records.get(id).cloned() else { return true };
+            let Some(record) = self.lock().records.get(id).cloned() else {
+                return true;
+            };
             let Some((owner, cluster)) = record.owner.as_ref().zip(self.cluster.get()) else {
                 return !record.is_orphan();
             };
             // An image that is pulled during the request may be newer than the answer.
             let earlier = self.list();
-            match cluster.client.text_soon(&format!("_namespaces/{}", owner.namespace)).await {
+            match cluster
+                .client
+                .text_soon(&format!("_namespaces/{}", owner.namespace))
+                .await
+            {
                 Ok(uid) => {
                     hostfs::blocking::run(|| self.mark_orphans(&earlier, &owner.namespace, &uid));
                     uid == owner.uid
@@ -55,26 +61,43 @@ impl ImageStore {
     /// Returns whether a name is a tag of the cluster that now means another image than the one that the node has pulled.
     pub fn has_tag_moved<'a>(&'a self, reference_text: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            let (Ok(name @ ImageName { digest: None, .. }), Ok(Some(record)), Some(cluster)) =
-                (reference_text.parse::<ImageName>(), self.find(reference_text), self.cluster.get())
-            else {
+            let (Ok(name @ ImageName { digest: None, .. }), Ok(Some(record)), Some(cluster)) = (
+                reference_text.parse::<ImageName>(),
+                self.find(reference_text),
+                self.cluster.get(),
+            ) else {
                 return false;
             };
             let path = format!("{}/manifests/{}", name.path(), name.reference());
             // Without an answer, or without the tag, the node's image is the best there is.
-            let Ok(manifest) = cluster.client.text_soon(&path).await else { return false };
+            let Ok(manifest) = cluster.client.text_soon(&path).await else {
+                return false;
+            };
             let digest = Digest::of(manifest.as_bytes());
-            record.owner.is_some() && !record.digests.iter().any(|known| known.ends_with(digest.as_str()))
+            record.owner.is_some()
+                && !record
+                    .digests
+                    .iter()
+                    .any(|known| known.ends_with(digest.as_str()))
         })
     }
 
     /// Marks those of `records` that are from an earlier namespace with this name. Blocks.
     fn mark_orphans(&self, records: &[Arc<ImageRecord>], namespace: &str, uid: &str) {
-        let is_due = |owner: &&Owner| owner.namespace == namespace && owner.uid != uid && !owner.is_gone;
-        for (id, owner) in records.iter().filter_map(|it| Some((&it.id, it.owner.as_ref().filter(is_due)?))) {
+        let is_due =
+            |owner: &&Owner| owner.namespace == namespace && owner.uid != uid && !owner.is_gone;
+        for (id, owner) in records
+            .iter()
+            .filter_map(|it| Some((&it.id, it.owner.as_ref().filter(is_due)?)))
+        {
             let mut index = self.lock();
-            let Some(record) = index.records.get_mut(id) else { continue };
-            Arc::make_mut(record).owner = Some(Owner { is_gone: true, ..owner.clone() });
+            let Some(record) = index.records.get_mut(id) else {
+                continue;
+            };
+            Arc::make_mut(record).owner = Some(Owner {
+                is_gone: true,
+                ..owner.clone()
+            });
             if let Err(error) = self.content.write_record(&self.config.namespace, record) {
                 tracing::warn!(image = id, %error, "cannot save that the namespace of an image is gone");
             }

@@ -70,9 +70,15 @@ async fn pull_from(
     // Download the layers in parallel. They are unpacked in order.
     let diff_ids = &image.configuration.rootfs.diff_ids;
     let layers = ContentStore::layer_names(owner.as_ref(), diff_ids)?;
-    let pull = LayerPull { store, repository: &repository, names: &layers, unpacked: watch::Sender::new(0) };
-    let fetches: FuturesUnordered<_> =
-        (0..layers.len()).map(|index| pull.pull(index, &diff_ids[index], &image.layers[index])).collect();
+    let pull = LayerPull {
+        store,
+        repository: &repository,
+        names: &layers,
+        unpacked: watch::Sender::new(0),
+    };
+    let fetches: FuturesUnordered<_> = (0..layers.len())
+        .map(|index| pull.pull(index, &diff_ids[index], &image.layers[index]))
+        .collect();
     fetches.try_collect::<()>().await?;
 
     let requested = requested.clone();
@@ -92,7 +98,9 @@ fn register(
     let manifest = store.content.put_blob(&image.manifest)?;
     let mut record = archive::image_record(store, &image.config, image.configuration, layers)?;
     record.manifest = Some(manifest);
-    record.tags.extend(requested.digest.is_none().then(|| requested.to_string()));
+    record
+        .tags
+        .extend(requested.digest.is_none().then(|| requested.to_string()));
     record.digests.push(requested.with_digest(&image.digest));
 
     if let Some(owner) = owner {
@@ -117,18 +125,28 @@ fn register(
 // === impl LayerPull ===
 
 impl LayerPull<'_> {
-    async fn pull(&self, index: usize, diff_id: &Digest, descriptor: &Descriptor) -> Result<(), ImageError> {
+    async fn pull(
+        &self,
+        index: usize,
+        diff_id: &Digest,
+        descriptor: &Descriptor,
+    ) -> Result<(), ImageError> {
         let digest = &descriptor.digest;
         let fetched = match self.acquire(&self.names[index]).await? {
             // The slot is released after the download, because lower layers may need it.
-            Some((_slot, layer_lock)) => {
-                Some((self.fetch(index, digest, descriptor.size).await?, layer_lock))
-            }
+            Some((_slot, layer_lock)) => Some((
+                self.fetch(index, digest, descriptor.size).await?,
+                layer_lock,
+            )),
             None => None,
         };
 
         // The sender lives as long as `self`.
-        let _ = self.unpacked.subscribe().wait_for(|count| *count == index).await;
+        let _ = self
+            .unpacked
+            .subscribe()
+            .wait_for(|count| *count == index)
+            .await;
 
         if let Some((file, layer_lock)) = fetched {
             let store = Arc::clone(self.store);
@@ -140,7 +158,9 @@ impl LayerPull<'_> {
                 let _layer_lock = layer_lock;
                 // There is none if the layer is cached. Leftovers are removed when the store is opened.
                 let _ = std::fs::remove_file(download);
-                store.content.put_layer(&names[index], &names[..index], &diff_id, file)
+                store
+                    .content
+                    .put_layer(&names[index], &names[..index], &diff_id, file)
             })
             .await?;
         }
@@ -159,25 +179,38 @@ impl LayerPull<'_> {
         let is_public = self.repository.is_public;
         let path = self.store.content.download_path(&self.names[index], digest);
         let mut announcements = Vec::new();
-        let announce = |state| announcements.extend(is_public.then(|| cache.announce(digest, state)));
-        let file = self.repository.download((digest, size), &path, announce).await?;
+        let announce =
+            |state| announcements.extend(is_public.then(|| cache.announce(digest, state)));
+        let file = self
+            .repository
+            .download((digest, size), &path, announce)
+            .await?;
 
         if is_public {
-            cache.add(digest, &path).map_err(ImageError::io("keep a layer for other nodes"))?;
+            cache
+                .add(digest, &path)
+                .map_err(ImageError::io("keep a layer for other nodes"))?;
         }
         Ok(file)
     }
 
     /// Waits for a download slot and the layer's lock. Returns `None` if the layer already exists or another pull has
     /// added it.
-    async fn acquire(&self, name: &str) -> Result<Option<(SemaphorePermit<'_>, LayerLock)>, ImageError> {
+    async fn acquire(
+        &self,
+        name: &str,
+    ) -> Result<Option<(SemaphorePermit<'_>, LayerLock)>, ImageError> {
         let store = self.store;
-        let slots =
-            if self.repository.namespace.is_some() { &store.cluster_slots } else { &store.layer_slots };
+        let slots = if self.repository.namespace.is_some() {
+            &store.cluster_slots
+        } else {
+            &store.layer_slots
+        };
 
         while !store.content.has_layer(name) {
             let slot = slots.acquire().await;
-            let slot = slot.map_err(|_| ImageError::Registry("the image store is closed".to_owned()))?;
+            let slot =
+                slot.map_err(|_| ImageError::Registry("the image store is closed".to_owned()))?;
 
             if let Some(layer_lock) = store.content.try_lock_layer(name)? {
                 return Ok((!store.content.has_layer(name)).then_some((slot, layer_lock)));

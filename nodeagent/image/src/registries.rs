@@ -76,7 +76,10 @@ enum RegistriesError {
     #[error("{0}")]
     Syntax(String),
     #[error("credentials for {host}: {cause}")]
-    Credentials { host: String, cause: InvalidAuthField },
+    Credentials {
+        host: String,
+        cause: InvalidAuthField,
+    },
     #[error("an endpoint contains credentials; move them to `configs`")]
     CredentialsInEndpoint,
     #[error("the endpoint {0:?} is not an HTTP or HTTPS URL")]
@@ -107,9 +110,18 @@ pub fn endpoints(
 impl Registries {
     fn parse(text: &str) -> Result<Registries, RegistriesError> {
         // Further lines of the error quote the file, which has passwords, and the error is shown in events.
-        serde_saphyr::from_str::<Option<Registries>>(text).map(Option::unwrap_or_default).map_err(|error| {
-            RegistriesError::Syntax(error.to_string().lines().next().unwrap_or_default().to_owned())
-        })
+        serde_saphyr::from_str::<Option<Registries>>(text)
+            .map(Option::unwrap_or_default)
+            .map_err(|error| {
+                RegistriesError::Syntax(
+                    error
+                        .to_string()
+                        .lines()
+                        .next()
+                        .unwrap_or_default()
+                        .to_owned(),
+                )
+            })
     }
 
     fn endpoints(
@@ -118,11 +130,19 @@ impl Registries {
         auth: Option<&AuthConfig>,
     ) -> Result<Vec<Endpoint>, RegistriesError> {
         let registry = name.registry.as_str();
-        let host = if registry == DOCKER_HUB { DOCKER_HUB_HOST } else { registry };
+        let host = if registry == DOCKER_HUB {
+            DOCKER_HUB_HOST
+        } else {
+            registry
+        };
         let default = self.url(host)?;
         let is_registry = |url: &Url| url.authority() == default.authority();
         let mut candidates = Vec::new();
-        if let Some(Some(mirror)) = self.mirrors.get(registry).or_else(|| self.mirrors.get(ANY_HOST)) {
+        if let Some(Some(mirror)) = self
+            .mirrors
+            .get(registry)
+            .or_else(|| self.mirrors.get(ANY_HOST))
+        {
             for text in &mirror.endpoint {
                 candidates.push((self.url(text)?, mirror.repository(&name.repository)?));
             }
@@ -131,13 +151,22 @@ impl Registries {
             candidates.push((default.clone(), name.repository.clone()));
         }
         let endpoint = |(mut url, repository): (Url, String)| {
-            let config = self.config(url.authority()).or_else(|| self.config(ANY_HOST));
+            let config = self
+                .config(url.authority())
+                .or_else(|| self.config(ANY_HOST));
             let node_auth = config.and_then(|it| it.auth.as_ref()).map(|it| {
-                AuthConfig::from_docker_entry(&it.username, &it.password, &it.auth)
-                    .map_err(|cause| RegistriesError::Credentials { host: url.authority().to_owned(), cause })
+                AuthConfig::from_docker_entry(&it.username, &it.password, &it.auth).map_err(
+                    |cause| RegistriesError::Credentials {
+                        host: url.authority().to_owned(),
+                        cause,
+                    },
+                )
             });
             // A pull secret is meant for the registry, so mirrors do not get it.
-            let auth = auth.filter(|_| is_registry(&url)).cloned().or(node_auth.transpose()?);
+            let auth = auth
+                .filter(|_| is_registry(&url))
+                .cloned()
+                .or(node_auth.transpose()?);
             if !is_registry(&url) {
                 url.query_pairs_mut().append_pair("ns", registry);
             }
@@ -158,7 +187,11 @@ impl Registries {
                 || matches!(key.strip_prefix(host), Some(":443" | ":80"))
                 || (key, host) == (DOCKER_HUB, DOCKER_HUB_HOST)
         };
-        self.configs.iter().find(|(key, _)| matches(key))?.1.as_ref()
+        self.configs
+            .iter()
+            .find(|(key, _)| matches(key))?
+            .1
+            .as_ref()
     }
 
     /// Parses an endpoint. The default scheme is HTTPS, except on loopback without TLS settings.
@@ -189,7 +222,8 @@ impl Mirror {
     /// Returns the name that a repository has in this mirror.
     fn repository(&self, original: &str) -> Result<String, RegistriesError> {
         for (pattern, replacement) in &self.rewrite {
-            let regex = regex::Regex::new(pattern).map_err(|_| RegistriesError::Rewrite(pattern.clone()))?;
+            let regex = regex::Regex::new(pattern)
+                .map_err(|_| RegistriesError::Rewrite(pattern.clone()))?;
             if regex.is_match(original) {
                 return Ok(regex.replace_all(original, replacement).into_owned());
             }
@@ -202,11 +236,24 @@ impl Mirror {
 mod tests {
     use super::*;
 
-    fn resolve(file: &str, image: &str, user: Option<&str>) -> Result<Vec<String>, RegistriesError> {
-        let auth = user.map(|user| AuthConfig { username: user.to_owned(), password: String::new() });
-        let endpoints = Registries::parse(file)?.endpoints(&image.parse().unwrap(), auth.as_ref())?;
+    fn resolve(
+        file: &str,
+        image: &str,
+        user: Option<&str>,
+    ) -> Result<Vec<String>, RegistriesError> {
+        let auth = user.map(|user| AuthConfig {
+            username: user.to_owned(),
+            password: String::new(),
+        });
+        let endpoints =
+            Registries::parse(file)?.endpoints(&image.parse().unwrap(), auth.as_ref())?;
         let describe = |it: Endpoint| {
-            format!("{} {} {}", it.url, it.repository, it.auth.map_or("-".to_owned(), |auth| auth.username))
+            format!(
+                "{} {} {}",
+                it.url,
+                it.repository,
+                it.auth.map_or("-".to_owned(), |auth| auth.username)
+            )
         };
         Ok(endpoints.into_iter().map(describe).collect())
     }
@@ -214,8 +261,14 @@ mod tests {
     #[test]
     fn only_loopback_is_without_tls_by_default() {
         for file in ["", "# comment\n", "mirrors:\nconfigs:\n"] {
-            assert_eq!(resolve(file, "10.0.0.1:5000/a", None).unwrap(), ["https://10.0.0.1:5000/v2 a -"]);
-            assert_eq!(resolve(file, "localhost:5000/a", None).unwrap(), ["http://localhost:5000/v2 a -"]);
+            assert_eq!(
+                resolve(file, "10.0.0.1:5000/a", None).unwrap(),
+                ["https://10.0.0.1:5000/v2 a -"]
+            );
+            assert_eq!(
+                resolve(file, "localhost:5000/a", None).unwrap(),
+                ["http://localhost:5000/v2 a -"]
+            );
         }
     }
 
@@ -232,13 +285,26 @@ configs:
   docker.io: {auth: {auth: bm9kZTpw}}
   "localhost:1": {tls: {insecure_skip_verify: true}}
 "#;
-        let check =
-            |image, user, expected: &[&str]| assert_eq!(resolve(file, image, user).unwrap(), expected);
+        let check = |image, user, expected: &[&str]| {
+            assert_eq!(resolve(file, image, user).unwrap(), expected)
+        };
         let mirror = "https://m.lan/v2/hub?ns=docker.io official/a mirror";
-        check("a", None, &[mirror, "https://registry-1.docker.io/v2 library/a node"]);
-        check("a", Some("pod"), &[mirror, "https://registry-1.docker.io/v2 library/a pod"]);
+        check(
+            "a",
+            None,
+            &[mirror, "https://registry-1.docker.io/v2 library/a node"],
+        );
+        check(
+            "a",
+            Some("pod"),
+            &[mirror, "https://registry-1.docker.io/v2 library/a pod"],
+        );
         check("r.lan:5000/a", Some("pod"), &["http://r.lan:5000/v2 a pod"]);
-        check("q.io/a", Some("pod"), &["https://all.lan/v2?ns=q.io a -", "https://q.io/v2 a pod"]);
+        check(
+            "q.io/a",
+            Some("pod"),
+            &["https://all.lan/v2?ns=q.io a -", "https://q.io/v2 a pod"],
+        );
         check("localhost:1/a", None, &["https://localhost:1/v2 a -"]);
     }
 
@@ -249,10 +315,16 @@ configs:
             ("configs: {a: {auth: hunter2}}", "line 1"),
             ("configs: {docker.io: {auth: {auth: hunter2}}}", "base64"),
             ("mirrors: {docker.io: {endpoint: ['ftp://a']}}", "ftp://a"),
-            ("mirrors: {docker.io: {endpoint: ['https://u:hunter2@a']}}", "credentials"),
+            (
+                "mirrors: {docker.io: {endpoint: ['https://u:hunter2@a']}}",
+                "credentials",
+            ),
         ] {
             let error = resolve(file, "a", None).unwrap_err().to_string();
-            assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+            assert!(
+                error.contains(expected) && !error.contains("hunter2"),
+                "{error}"
+            );
         }
     }
 }

@@ -27,8 +27,17 @@ impl RemoteClient {
         registries_file: PathBuf,
         node_address: Option<IpAddr>,
     ) -> Result<RemoteClient, ImageError> {
-        let Endpoint { url, repository, auth, tls } = endpoint;
-        let what = format!("use the TLS settings for {} in {}", url.authority(), registries_file.display());
+        let Endpoint {
+            url,
+            repository,
+            auth,
+            tls,
+        } = endpoint;
+        let what = format!(
+            "use the TLS settings for {} in {}",
+            url.authority(),
+            registries_file.display()
+        );
 
         let config = Config {
             url,
@@ -39,7 +48,11 @@ impl RemoteClient {
             localhost: node_address,
         };
         let client = Client::new(config).map_err(ImageError::io(what))?;
-        Ok(RemoteClient { client, repository, registries_file })
+        Ok(RemoteClient {
+            client,
+            repository,
+            registries_file,
+        })
     }
 
     /// Requests a path of the repository, such as `blobs/sha256:…`, from byte `offset` on. The registry may ignore the
@@ -48,7 +61,16 @@ impl RemoteClient {
         let mut url = self.client.config().url.clone();
         url.set_path(&format!("{}/{}/{path}", url.path(), self.repository));
 
-        match self.client.send(Method::GET, url.as_str(), download::headers(offset), Bytes::new()).await {
+        match self
+            .client
+            .send(
+                Method::GET,
+                url.as_str(),
+                download::headers(offset),
+                Bytes::new(),
+            )
+            .await
+        {
             Ok(response) => self.check_status(response).await,
             Err(Error::TokenDenied(response)) => self.check_status(*response).await,
             Err(error) => Err(self.request_error(&error)),
@@ -63,7 +85,12 @@ impl RemoteClient {
             return Ok(download);
         }
 
-        let mut text = format!("{}{}: {status}{}", origin(&url), url.path(), download.error_suffix().await);
+        let mut text = format!(
+            "{}{}: {status}{}",
+            origin(&url),
+            url.path(),
+            download.error_suffix().await
+        );
         if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
             text.push_str(match self.client.config().credentials {
                 Some(_) => "; the repository does not exist, or the credentials give no access to it",

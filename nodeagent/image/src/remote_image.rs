@@ -42,9 +42,13 @@ impl ImageStore {
         Box::pin(async move {
             let name = ImageName::parse_short(short_name, namespace).ok();
             let name = name.filter(|_| !oci::name::is_in_cluster(short_name));
-            let Some((name, cluster)) = name.zip(self.cluster.get()) else { return Ok(None) };
-            let exists =
-                cluster.client.exists(&format!("{}/manifests/{}", name.path(), name.reference())).await?;
+            let Some((name, cluster)) = name.zip(self.cluster.get()) else {
+                return Ok(None);
+            };
+            let exists = cluster
+                .client
+                .exists(&format!("{}/manifests/{}", name.path(), name.reference()))
+                .await?;
             Ok(exists.then(|| name.to_string()))
         })
     }
@@ -70,7 +74,12 @@ impl ImageStore {
                 let mut sources = repository::sources(self, &name, auth).await?.into_iter();
                 while let Some(source) = sources.next() {
                     match RemoteImage::resolve(self, source, &name).await {
-                        Ok(image) => return Ok(RemoteImage { fallbacks: sources.collect(), ..image }),
+                        Ok(image) => {
+                            return Ok(RemoteImage {
+                                fallbacks: sources.collect(),
+                                ..image
+                            });
+                        }
                         Err(error) => errors.push(error),
                     }
                 }
@@ -125,13 +134,20 @@ impl RemoteImage {
             .await;
         }
         // Other nodes are not told to wait, because the layer does not enter the cache.
-        let Err(error) = self.repository.download((&layer.digest, layer.size), path, drop).await else {
+        let Err(error) = self
+            .repository
+            .download((&layer.digest, layer.size), path, drop)
+            .await
+        else {
             return Ok(());
         };
         let mut errors = vec![error];
         for source in &self.fallbacks {
             let repository = Repository::open(&self.store, source.clone()).await?;
-            match repository.download((&layer.digest, layer.size), path, drop).await {
+            match repository
+                .download((&layer.digest, layer.size), path, drop)
+                .await
+            {
                 Ok(_) => return Ok(()),
                 Err(error) => errors.push(error),
             }

@@ -78,19 +78,27 @@ pub async fn sources(
     auth: Option<AuthConfig>,
 ) -> Result<Vec<Source>, ImageError> {
     if let Some(namespace) = name.cluster_namespace() {
-        return Ok(vec![Source::Cluster { namespace: namespace.to_owned(), path: name.repository.clone() }]);
+        return Ok(vec![Source::Cluster {
+            namespace: namespace.to_owned(),
+            path: name.repository.clone(),
+        }]);
     }
     let file = store.config.registries_file.clone();
     let name = name.clone();
     let endpoints = blocking(move || registries::endpoints(&file, &name, auth.as_ref())).await?;
-    Ok(endpoints.into_iter().map(|endpoint| Source::Registry(Box::new(endpoint))).collect())
+    Ok(endpoints
+        .into_iter()
+        .map(|endpoint| Source::Registry(Box::new(endpoint)))
+        .collect())
 }
 
 /// Returns the error of a pull that has failed at all sources.
 pub fn combine(errors: &[ImageError]) -> ImageError {
     let mut texts: Vec<String> = errors.iter().map(ImageError::to_string).collect();
     texts.dedup();
-    let is_unreachable = errors.iter().all(|error| matches!(error, ImageError::Unreachable(_)));
+    let is_unreachable = errors
+        .iter()
+        .all(|error| matches!(error, ImageError::Unreachable(_)));
     if is_unreachable {
         ImageError::Unreachable(texts.join("; "))
     } else {
@@ -102,7 +110,9 @@ pub fn combine(errors: &[ImageError]) -> ImageError {
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| ImageError::Registry(error.to_string()))?
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| ImageError::Registry(error.to_string()))?
 }
 
 // === impl Repository ===
@@ -116,7 +126,8 @@ impl Repository {
                 let is_public = endpoint.auth.is_none() && endpoint.tls.cert_file.is_none();
                 let file = store.config.registries_file.clone();
                 let node_address = store.config.node_address;
-                let client = blocking(move || RemoteClient::new(*endpoint, file, node_address)).await?;
+                let client =
+                    blocking(move || RemoteClient::new(*endpoint, file, node_address)).await?;
                 Ok(Repository {
                     store,
                     client: Client::Registry(Box::new(client)),
@@ -130,19 +141,32 @@ impl Repository {
                         "the node has no connection to an API server".to_owned(),
                     ));
                 };
-                let client = Client::Cluster { client: cluster.client.clone(), path };
-                Ok(Repository { store, client, namespace: Some(namespace), is_public: false })
+                let client = Client::Cluster {
+                    client: cluster.client.clone(),
+                    path,
+                };
+                Ok(Repository {
+                    store,
+                    client,
+                    namespace: Some(namespace),
+                    is_public: false,
+                })
             }
         }
     }
 
     /// Returns the namespace that has the repository now, if it is one of the cluster.
     pub async fn owner(&self) -> Result<Option<Owner>, ImageError> {
-        let (Client::Cluster { client, .. }, Some(namespace)) = (&self.client, &self.namespace) else {
+        let (Client::Cluster { client, .. }, Some(namespace)) = (&self.client, &self.namespace)
+        else {
             return Ok(None);
         };
         let uid = client.namespace_uid(namespace).await?;
-        Ok(Some(Owner { namespace: namespace.clone(), uid, is_gone: false }))
+        Ok(Some(Owner {
+            namespace: namespace.clone(),
+            uid,
+            is_gone: false,
+        }))
     }
 
     /// Fetches the manifest for this platform and the configuration.
@@ -155,17 +179,27 @@ impl Repository {
             if manifest.config.is_some() {
                 break;
             }
-            bytes = self.document("manifests", &manifest::select_platform(&manifest)?.digest).await?;
+            bytes = self
+                .document("manifests", &manifest::select_platform(&manifest)?.digest)
+                .await?;
             manifest = manifest::parse_manifest(&bytes)?;
         }
-        let config = self.document("blobs", &manifest::image_config(&manifest)?.digest).await?;
+        let config = self
+            .document("blobs", &manifest::image_config(&manifest)?.digest)
+            .await?;
         let configuration = manifest::parse_configuration(&config)?;
         if configuration.rootfs.diff_ids.len() != manifest.layers.len() {
             return Err(ImageError::Malformed(
                 "the image manifest and configuration have different numbers of layers".to_owned(),
             ));
         }
-        Ok(ResolvedImage { digest, manifest: bytes, layers: manifest.layers, config, configuration })
+        Ok(ResolvedImage {
+            digest,
+            manifest: bytes,
+            layers: manifest.layers,
+            config,
+            configuration,
+        })
     }
 
     /// Returns a verified blob that the node has: one of the repository's namespace, or a public layer.
@@ -174,8 +208,11 @@ impl Repository {
         let namespace = self.namespace.clone();
         let digest = digest.clone();
         let found = blocking(move || {
-            let own =
-                store.cluster.get().zip(namespace).and_then(|(it, ns)| it.blobs.open_blob(&ns, &digest).ok());
+            let own = store
+                .cluster
+                .get()
+                .zip(namespace)
+                .and_then(|(it, ns)| it.blobs.open_blob(&ns, &digest).ok());
             Ok(own
                 .or_else(|| store.layer_cache.open(&digest).ok())
                 .and_then(|blob| blob.into_verified().ok()))
@@ -196,7 +233,9 @@ impl Repository {
             on_state(LayerState::Wanted);
             match download_from_peer(&cluster.client, digest, size, path).await {
                 Ok(file) => return Ok(file),
-                Err(error) => tracing::debug!(layer = %digest, %error, "no other node provides the layer"),
+                Err(error) => {
+                    tracing::debug!(layer = %digest, %error, "no other node provides the layer")
+                }
             }
         }
         on_state(LayerState::Downloading);
@@ -211,7 +250,12 @@ impl Repository {
         }
     }
 
-    async fn download_with_retries(&self, digest: &Digest, size: u64, path: &Path) -> Result<(), ImageError> {
+    async fn download_with_retries(
+        &self,
+        digest: &Digest,
+        size: u64,
+        path: &Path,
+    ) -> Result<(), ImageError> {
         for _ in 0..MAX_RESUMES {
             match self.resume(digest, size, path).await {
                 Err(ImageError::Registry(error) | ImageError::Unreachable(error)) => {
@@ -225,12 +269,16 @@ impl Repository {
     }
 
     async fn resume(&self, digest: &Digest, size: u64, path: &Path) -> Result<(), ImageError> {
-        let existing = hostfs::blocking::run(|| fs::metadata(path)).map_or(0, |metadata| metadata.len());
+        let existing =
+            hostfs::blocking::run(|| fs::metadata(path)).map_or(0, |metadata| metadata.len());
         if existing == size && existing > 0 {
             return Ok(());
         }
         let offset = if existing < size { existing } else { 0 };
-        self.get(&format!("blobs/{digest}"), offset).await?.save(path, offset, size).await
+        self.get(&format!("blobs/{digest}"), offset)
+            .await?
+            .save(path, offset, size)
+            .await
     }
 
     /// Returns a manifest or a small blob by its digest. `collection` is `manifests` or `blobs`.
@@ -239,17 +287,23 @@ impl Repository {
             && let Some(file) = self.local_blob(digest).await
         {
             let mut bytes = Vec::new();
-            let read = hostfs::blocking::run(|| file.take(MAX_DOCUMENT_BYTES).read_to_end(&mut bytes));
+            let read =
+                hostfs::blocking::run(|| file.take(MAX_DOCUMENT_BYTES).read_to_end(&mut bytes));
             if read.is_ok_and(|length| (length as u64) < MAX_DOCUMENT_BYTES) {
                 return Ok(bytes);
             }
         }
-        self.fetch(collection, &Reference::Digest(digest.clone())).await
+        self.fetch(collection, &Reference::Digest(digest.clone()))
+            .await
     }
 
     /// Requests a manifest or a small blob by tag or digest.
     async fn fetch(&self, collection: &str, name: &Reference) -> Result<Vec<u8>, ImageError> {
-        let bytes = self.get(&format!("{collection}/{name}"), 0).await?.document().await?;
+        let bytes = self
+            .get(&format!("{collection}/{name}"), 0)
+            .await?
+            .document()
+            .await?;
         if matches!(name, Reference::Digest(digest) if *digest != Digest::of(&bytes)) {
             return Err(ImageError::Malformed(format!(
                 "the registry returned content with the wrong digest for {name}"
@@ -261,9 +315,10 @@ impl Repository {
     async fn get(&self, path: &str, offset: u64) -> Result<Download, ImageError> {
         match &self.client {
             Client::Registry(client) => client.get(path, offset).await,
-            Client::Cluster { client, path: repository } => {
-                client.get(&format!("{repository}/{path}"), offset).await
-            }
+            Client::Cluster {
+                client,
+                path: repository,
+            } => client.get(&format!("{repository}/{path}"), offset).await,
         }
     }
 }
@@ -279,7 +334,11 @@ async fn download_from_peer(
     // Any node can offer any layer. One that sends it slowly must not hold up the pulls of all others.
     let limit = MIN_PEER_WAIT + Duration::from_secs(size.min(1 << 40) >> 20);
     let saved = tokio::time::timeout(limit, download.save(path, 0, size)).await;
-    let too_slow = |_| Err(ImageError::Registry("another node sends less than 1 MiB/s".to_owned()));
+    let too_slow = |_| {
+        Err(ImageError::Registry(
+            "another node sends less than 1 MiB/s".to_owned(),
+        ))
+    };
     if let Err(error) = saved.unwrap_or_else(too_slow) {
         // The part may be corrupt, so the registry must not continue it. If it stays, its verification fails.
         let _ = hostfs::blocking::run(|| fs::remove_file(path));

@@ -49,8 +49,15 @@ pub fn pack_self(store: &ImageStore, image: &SelfImage) -> Result<Arc<ImageRecor
         None => create_layer(store, &entries)?,
     };
     let run = ImageConfig {
-        entrypoint: [format!("/{PROGRAM}")].into_iter().chain(image.arguments.iter().cloned()).collect(),
-        env: image.env.iter().map(|(name, value)| format!("{name}={value}")).collect(),
+        entrypoint: [format!("/{PROGRAM}")]
+            .into_iter()
+            .chain(image.arguments.iter().cloned())
+            .collect(),
+        env: image
+            .env
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect(),
         working_dir: "/".to_owned(),
         labels: image.labels.clone(),
         ..ImageConfig::default()
@@ -59,7 +66,10 @@ pub fn pack_self(store: &ImageStore, image: &SelfImage) -> Result<Arc<ImageRecor
         architecture: ARCHITECTURE.to_owned(),
         os: "linux".to_owned(),
         config: run,
-        rootfs: RootFs { kind: "layers".to_owned(), diff_ids: vec![diff_id.clone()] },
+        rootfs: RootFs {
+            kind: "layers".to_owned(),
+            diff_ids: vec![diff_id.clone()],
+        },
         ..ConfigFile::default()
     };
     let json = |error: serde_json::Error| ImageError::Malformed(error.to_string());
@@ -82,23 +92,34 @@ pub fn pack_self(store: &ImageStore, image: &SelfImage) -> Result<Arc<ImageRecor
 /// Returns the digest of an existing layer with the same files.
 fn find_existing_layer(store: &ImageStore, fingerprint: &str) -> Option<Digest> {
     let diff_id = store.content.find_packed_layer(fingerprint)?.parse().ok()?;
-    store.content.has_layer(&ContentStore::layer_name(&diff_id)).then_some(diff_id)
+    store
+        .content
+        .has_layer(&ContentStore::layer_name(&diff_id))
+        .then_some(diff_id)
 }
 
-fn create_layer(store: &ImageStore, entries: &BTreeMap<PathBuf, LayerEntry>) -> Result<Digest, ImageError> {
+fn create_layer(
+    store: &ImageStore,
+    entries: &BTreeMap<PathBuf, LayerEntry>,
+) -> Result<Digest, ImageError> {
     let temp_path = store.content.temp_path();
     fs::create_dir(temp_path.path()).map_err(ImageError::io("pack this executable"))?;
     // Stream the archive through a pipe, so that it is never written to disk.
     let (reader, writer) = io::pipe().map_err(ImageError::io("pack this executable"))?;
     let outcome = std::thread::scope(|scope| {
-        let packing =
-            scope.spawn(|| write_archive(entries, io::BufWriter::with_capacity(256 * 1024, writer)));
+        let packing = scope
+            .spawn(|| write_archive(entries, io::BufWriter::with_capacity(256 * 1024, writer)));
         let unpacked = unpack::unpack(reader, temp_path.path());
-        let packed = packing.join().unwrap_or_else(|_| Err(io::Error::other("the packing thread panicked")));
+        let packed = packing
+            .join()
+            .unwrap_or_else(|_| Err(io::Error::other("the packing thread panicked")));
         packed.and(unpacked)
     });
-    let diff_id = manifest::parse_digest(&outcome.map_err(ImageError::io("pack this executable"))?)?;
-    store.content.commit_layer(&temp_path, &ContentStore::layer_name(&diff_id))?;
+    let diff_id =
+        manifest::parse_digest(&outcome.map_err(ImageError::io("pack this executable"))?)?;
+    store
+        .content
+        .commit_layer(&temp_path, &ContentStore::layer_name(&diff_id))?;
     Ok(diff_id)
 }
 
@@ -149,8 +170,14 @@ fn entries() -> io::Result<BTreeMap<PathBuf, LayerEntry>> {
         PathBuf::from("etc/passwd"),
         LayerEntry::Text("root:x:0:0:root:/root:/orlop\nnobody:x:65534:65534:nobody:/:/orlop\n"),
     );
-    entries.insert(PathBuf::from("etc/group"), LayerEntry::Text("root:x:0:\nnobody:x:65534:\n"));
-    entries.insert(PathBuf::from(PROGRAM), LayerEntry::File(PathBuf::from("/proc/self/exe")));
+    entries.insert(
+        PathBuf::from("etc/group"),
+        LayerEntry::Text("root:x:0:\nnobody:x:65534:\n"),
+    );
+    entries.insert(
+        PathBuf::from(PROGRAM),
+        LayerEntry::File(PathBuf::from("/proc/self/exe")),
+    );
     for library in libraries() {
         add_library(&mut entries, &library)?;
     }
@@ -160,7 +187,11 @@ fn entries() -> io::Result<BTreeMap<PathBuf, LayerEntry>> {
 /// Adds a library at its path on the host, with the directory symlinks on the way, so that the loader finds it.
 fn add_library(entries: &mut BTreeMap<PathBuf, LayerEntry>, library: &Path) -> io::Result<()> {
     let mut at = PathBuf::new();
-    let parts: Vec<_> = library.strip_prefix("/").unwrap_or(library).components().collect();
+    let parts: Vec<_> = library
+        .strip_prefix("/")
+        .unwrap_or(library)
+        .components()
+        .collect();
     for (index, part) in parts.iter().enumerate() {
         at.push(part);
         if index + 1 == parts.len() {
@@ -217,9 +248,16 @@ fn fingerprint(entries: &BTreeMap<PathBuf, LayerEntry>) -> io::Result<String> {
             LayerEntry::Text(text) => hash.update(text),
             LayerEntry::File(source) => {
                 let meta = fs::metadata(source)?;
-                let numbers =
-                    [meta.dev(), meta.ino(), meta.size(), meta.mtime() as u64, meta.mtime_nsec() as u64];
-                numbers.iter().for_each(|number| hash.update(number.to_le_bytes()));
+                let numbers = [
+                    meta.dev(),
+                    meta.ino(),
+                    meta.size(),
+                    meta.mtime() as u64,
+                    meta.mtime_nsec() as u64,
+                ];
+                numbers
+                    .iter()
+                    .for_each(|number| hash.update(number.to_le_bytes()));
             }
         }
     }

@@ -69,31 +69,47 @@ pub fn unpack_onto(source: impl Read, root: &Path, lower: &[PathBuf]) -> io::Res
     } else {
         Box::new(source)
     };
-    let mut digest_reader =
-        DigestReader { inner: BufReader::with_capacity(128 * 1024, plain), hash: Sha256::new() };
+    let mut digest_reader = DigestReader {
+        inner: BufReader::with_capacity(128 * 1024, plain),
+        hash: Sha256::new(),
+    };
     let mut writer = LayerWriter::open(root, lower)?;
     {
         let recording = Recording::new(Some(Vec::new()));
-        let mut archive =
-            tar::Archive::new(RecordingReader { inner: &mut digest_reader, recording: &recording });
+        let mut archive = tar::Archive::new(RecordingReader {
+            inner: &mut digest_reader,
+            recording: &recording,
+        });
         for entry in archive.entries()? {
             let mut entry = entry?;
             let headers = recording.take().unwrap_or_default();
             let path = entry.path()?.into_owned();
             let written = writer.write_entry(&mut entry, &path, &headers);
             // Entries of any type can have content.
-            written.and_then(|()| writer.budget.copy(&mut entry, &mut io::sink())).map_err(|error| {
-                io::Error::new(error.kind(), format!("{:.500}: {error}", path.to_string_lossy()))
-            })?;
+            written
+                .and_then(|()| writer.budget.copy(&mut entry, &mut io::sink()))
+                .map_err(|error| {
+                    io::Error::new(
+                        error.kind(),
+                        format!("{:.500}: {error}", path.to_string_lossy()),
+                    )
+                })?;
             recording.replace(Some(Vec::new()));
         }
     }
     writer.finish()?;
     // The digest includes padding after the last entry.
-    if io::copy(&mut digest_reader.by_ref().take(MAX_PADDING_BYTES), &mut io::sink())? == MAX_PADDING_BYTES {
+    if io::copy(
+        &mut digest_reader.by_ref().take(MAX_PADDING_BYTES),
+        &mut io::sink(),
+    )? == MAX_PADDING_BYTES
+    {
         return Err(invalid_entry("too much data follows the last entry"));
     }
-    Ok(format!("sha256:{}", hex::encode(digest_reader.hash.finalize())))
+    Ok(format!(
+        "sha256:{}",
+        hex::encode(digest_reader.hash.finalize())
+    ))
 }
 
 /// Mode, owner and modification time of an entry. Blank fields count as 0, because some tools leave out fields that
@@ -125,11 +141,17 @@ impl EntryMetadata {
     }
 
     fn owner(&self) -> (Option<Uid>, Option<Gid>) {
-        (Some(Uid::from_raw_unchecked(self.uid)), Some(Gid::from_raw_unchecked(self.gid)))
+        (
+            Some(Uid::from_raw_unchecked(self.uid)),
+            Some(Gid::from_raw_unchecked(self.gid)),
+        )
     }
 }
 
-fn or_zero_if_blank<T: Default>(field: &[u8], read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn or_zero_if_blank<T: Default>(
+    field: &[u8],
+    read: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
     let is_blank = field.iter().all(|byte| matches!(byte, b' ' | 0));
     if is_blank { Ok(T::default()) } else { read() }
 }
@@ -161,7 +183,9 @@ fn split_path(path: &Path) -> io::Result<Option<(PathBuf, OsString)>> {
             Component::Prefix(_) => return Err(invalid_entry("path has a prefix")),
         }
     }
-    Ok(parts.pop().map(|name| (parts.iter().collect(), name.to_owned())))
+    Ok(parts
+        .pop()
+        .map(|name| (parts.iter().collect(), name.to_owned())))
 }
 
 /// Makes a path relative to the root, and removes `.` and `..` without looking at files.
@@ -214,14 +238,18 @@ impl LayerWriter {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => return other,
         }
-        let (parent_path, name) = split_path(path)?.ok_or_else(|| invalid_entry("no such directory"))?;
-        *left = left.checked_sub(1).ok_or_else(|| invalid_entry("too many missing parent directories"))?;
+        let (parent_path, name) =
+            split_path(path)?.ok_or_else(|| invalid_entry("no such directory"))?;
+        *left = left
+            .checked_sub(1)
+            .ok_or_else(|| invalid_entry("too many missing parent directories"))?;
         let parent = self.create_dir(&parent_path, left)?;
         let lower = lower_layers::find(&self.layers, path)?.map(|(_, stat)| stat);
         match rustix::fs::mkdirat(&parent, &name, Mode::from_raw_mode(0o755)) {
-            Ok(()) => {
-                inherit_metadata(&rustix::fs::openat(&parent, &name, DIRECTORY, Mode::empty())?, lower)?
-            }
+            Ok(()) => inherit_metadata(
+                &rustix::fs::openat(&parent, &name, DIRECTORY, Mode::empty())?,
+                lower,
+            )?,
             // A symlink to a directory in a lower layer. Create the directory in this layer too, so that overlayfs
             // merges both.
             Err(rustix::io::Errno::EXIST) => {
@@ -236,12 +264,25 @@ impl LayerWriter {
     }
 
     fn resolve(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+        let path = if path.as_os_str().is_empty() {
+            Path::new(".")
+        } else {
+            path
+        };
         let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let open = |_| rustix::fs::openat2(&self.root, path, flags | OFlags::CLOEXEC, Mode::empty(), how);
+        let open = |_| {
+            rustix::fs::openat2(
+                &self.root,
+                path,
+                flags | OFlags::CLOEXEC,
+                Mode::empty(),
+                how,
+            )
+        };
         // The kernel gives up at `..` if anything on the host was renamed or mounted meanwhile.
-        let outcome =
-            (0..MAX_RESOLVE_ATTEMPTS).map(open).find(|it| !matches!(it, Err(rustix::io::Errno::AGAIN)));
+        let outcome = (0..MAX_RESOLVE_ATTEMPTS)
+            .map(open)
+            .find(|it| !matches!(it, Err(rustix::io::Errno::AGAIN)));
         Ok(outcome.unwrap_or(Err(rustix::io::Errno::AGAIN))?)
     }
 
@@ -282,10 +323,15 @@ impl LayerWriter {
                 self.last = None;
             }
             Link => return self.hard_link(&link_target(entry)?, &parent, &name),
-            Char | Block | Fifo => create_special_file(entry.header(), &parent, &name, metadata.mode)?,
+            Char | Block | Fifo => {
+                create_special_file(entry.header(), &parent, &name, metadata.mode)?
+            }
             Regular | Continuous | GNUSparse => {
-                let flags =
-                    OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                let flags = OFlags::WRONLY
+                    | OFlags::CREATE
+                    | OFlags::EXCL
+                    | OFlags::NOFOLLOW
+                    | OFlags::CLOEXEC;
                 let fd = rustix::fs::openat(&parent, &name, flags, Mode::from_raw_mode(0o600))?;
                 self.budget.copy(entry, &mut std::fs::File::from(fd))?;
             }
@@ -340,13 +386,23 @@ impl LayerWriter {
         let link = kind == tar::EntryType::Symlink;
         if !link {
             // Set the mode after the owner, because chown clears setuid bits.
-            rustix::fs::chmodat(parent, name, Mode::from_raw_mode(metadata.mode), AtFlags::empty())?;
+            rustix::fs::chmodat(
+                parent,
+                name,
+                Mode::from_raw_mode(metadata.mode),
+                AtFlags::empty(),
+            )?;
         }
         for (attribute, value) in headers::attributes(headers) {
             set_attribute(parent, name, OsStr::from_bytes(attribute), value)?;
         }
         if kind != tar::EntryType::Directory {
-            rustix::fs::utimensat(parent, name, &times(metadata.mtime), AtFlags::SYMLINK_NOFOLLOW)?;
+            rustix::fs::utimensat(
+                parent,
+                name,
+                &times(metadata.mtime),
+                AtFlags::SYMLINK_NOFOLLOW,
+            )?;
         }
         Ok(())
     }
@@ -365,7 +421,10 @@ impl LayerWriter {
                 Ok(dir) => rustix::fs::futimens(&dir, &times(*seconds))?,
                 // A later entry has replaced the directory.
                 Err(error)
-                    if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                    ) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -380,22 +439,39 @@ fn inherit_metadata(dir: &OwnedFd, lower: Option<rustix::fs::Stat>) -> io::Resul
     if let Some(stat) = &lower {
         std::os::unix::fs::fchown(dir, Some(stat.st_uid), Some(stat.st_gid))?;
     }
-    Ok(rustix::fs::fchmod(dir, Mode::from_raw_mode(lower.map_or(0o755, |stat| stat.st_mode)))?)
+    Ok(rustix::fs::fchmod(
+        dir,
+        Mode::from_raw_mode(lower.map_or(0o755, |stat| stat.st_mode)),
+    )?)
 }
 
 fn link_target<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<PathBuf> {
-    Ok(entry.link_name()?.ok_or_else(|| invalid_entry("link without target"))?.into_owned())
+    Ok(entry
+        .link_name()?
+        .ok_or_else(|| invalid_entry("link without target"))?
+        .into_owned())
 }
 
 /// Hides the content that a directory has in lower layers.
 fn make_opaque(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     let dir = rustix::fs::openat(parent, name, DIRECTORY, Mode::empty())?;
-    Ok(rustix::fs::fsetxattr(dir, OPAQUE_ATTRIBUTE, b"y", XattrFlags::empty())?)
+    Ok(rustix::fs::fsetxattr(
+        dir,
+        OPAQUE_ATTRIBUTE,
+        b"y",
+        XattrFlags::empty(),
+    )?)
 }
 
 fn times(seconds: i64) -> Timestamps {
-    let time = Timespec { tv_sec: seconds, tv_nsec: 0 };
-    Timestamps { last_access: time, last_modification: time }
+    let time = Timespec {
+        tv_sec: seconds,
+        tv_nsec: 0,
+    };
+    Timestamps {
+        last_access: time,
+        last_modification: time,
+    }
 }
 
 fn is_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<bool> {
@@ -426,7 +502,12 @@ fn create_whiteout(parent: &OwnedFd, name: &OsStr, hidden: &OsStr) -> io::Result
     }
 }
 
-fn create_special_file(header: &tar::Header, parent: &OwnedFd, name: &OsStr, mode: u32) -> io::Result<()> {
+fn create_special_file(
+    header: &tar::Header,
+    parent: &OwnedFd,
+    name: &OsStr,
+    mode: u32,
+) -> io::Result<()> {
     let device = || -> io::Result<_> {
         let major = or_zero_if_blank(&header.as_bytes()[DEVICE_MAJOR], || header.device_major())?;
         let minor = or_zero_if_blank(&header.as_bytes()[DEVICE_MINOR], || header.device_minor())?;
@@ -438,12 +519,25 @@ fn create_special_file(header: &tar::Header, parent: &OwnedFd, name: &OsStr, mod
         tar::EntryType::Char => (FileType::CharacterDevice, device()?),
         _ => (FileType::BlockDevice, device()?),
     };
-    Ok(rustix::fs::mknodat(parent, name, file_type, Mode::from_raw_mode(mode), device)?)
+    Ok(rustix::fs::mknodat(
+        parent,
+        name,
+        file_type,
+        Mode::from_raw_mode(mode),
+        device,
+    )?)
 }
 
 /// Sets an extended attribute. Ignores those with which overlayfs could be made to show other files.
-fn set_attribute(parent: &OwnedFd, name: &OsStr, attribute: &OsStr, value: &[u8]) -> io::Result<()> {
-    if attribute.as_bytes().starts_with(b"trusted.") || attribute.as_bytes().starts_with(b"user.overlay.") {
+fn set_attribute(
+    parent: &OwnedFd,
+    name: &OsStr,
+    attribute: &OsStr,
+    value: &[u8],
+) -> io::Result<()> {
+    if attribute.as_bytes().starts_with(b"trusted.")
+        || attribute.as_bytes().starts_with(b"user.overlay.")
+    {
         return Ok(());
     }
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -458,11 +552,16 @@ fn set_attribute(parent: &OwnedFd, name: &OsStr, attribute: &OsStr, value: &[u8]
 
 /// Opens a regular file in an unpacked archive. Symlinks cannot lead out of `root`.
 pub fn open_inside(root: &Path, path: &Path) -> io::Result<std::fs::File> {
-    let dir =
-        rustix::fs::openat(CWD, root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    let dir = rustix::fs::openat(
+        CWD,
+        root,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
     let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let open = |flags| {
-        rustix::fs::openat2(&dir, path, flags | OFlags::CLOEXEC, Mode::empty(), how).map(std::fs::File::from)
+        rustix::fs::openat2(&dir, path, flags | OFlags::CLOEXEC, Mode::empty(), how)
+            .map(std::fs::File::from)
     };
     // A FIFO would block, and a device belongs to the host.
     if !open(OFlags::PATH)?.metadata()?.is_file() {

@@ -26,7 +26,11 @@ impl<R: BufRead> ZstdReader<R> {
     pub fn new(source: R) -> io::Result<Self> {
         let mut decoder = Decoder::new()?;
         decoder.set_parameter(DParameter::WindowLogMax(MAX_WINDOW_LOG))?;
-        Ok(Self { source, decoder, position: 0 })
+        Ok(Self {
+            source,
+            decoder,
+            position: 0,
+        })
     }
 }
 
@@ -49,7 +53,11 @@ impl<R: BufRead> Read for ZstdReader<R> {
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             self.source.consume(status.bytes_read);
             let is_complete = status.remaining == 0;
-            self.position = if is_complete { 0 } else { self.position.saturating_add(status.bytes_read) };
+            self.position = if is_complete {
+                0
+            } else {
+                self.position.saturating_add(status.bytes_read)
+            };
             if status.bytes_written > 0 {
                 return Ok(status.bytes_written);
             }
@@ -73,19 +81,31 @@ mod tests {
 
     fn decompress(data: &[u8]) -> io::Result<Vec<u8>> {
         let mut plain = Vec::new();
-        ZstdReader::new(data)?.read_to_end(&mut plain).map(|_| plain)
+        ZstdReader::new(data)?
+            .read_to_end(&mut plain)
+            .map(|_| plain)
     }
 
     #[test]
     fn frames_are_joined_and_other_data_is_skipped() {
         let text = vec![b'a'; 300_000];
-        let data = [&compress(&text), &SKIPPABLE[..], &compress(b""), &compress(b"b"), &SKIPPABLE].concat();
+        let data = [
+            &compress(&text),
+            &SKIPPABLE[..],
+            &compress(b""),
+            &compress(b"b"),
+            &SKIPPABLE,
+        ]
+        .concat();
         assert!(decompress(&data).unwrap() == [text.as_slice(), b"b"].concat());
     }
 
     #[test]
     fn incomplete_data_is_an_error() {
-        for frame in [compress(b"some text that is longer than a header"), SKIPPABLE.to_vec()] {
+        for frame in [
+            compress(b"some text that is longer than a header"),
+            SKIPPABLE.to_vec(),
+        ] {
             for length in 1..frame.len() {
                 assert!(decompress(&frame[..length]).is_err(), "{length} bytes");
             }
@@ -95,8 +115,12 @@ mod tests {
     #[test]
     fn window_size_is_limited_in_every_frame() {
         // A header with only the window size, and one uncompressed block.
-        let frame = |window_log: u8| [MAGIC, &[0, (window_log - 10) << 3], &[9, 0, 0, b'b']].concat();
-        assert_eq!(decompress(&[compress(b"a"), frame(27)].concat()).unwrap(), b"ab");
+        let frame =
+            |window_log: u8| [MAGIC, &[0, (window_log - 10) << 3], &[9, 0, 0, b'b']].concat();
+        assert_eq!(
+            decompress(&[compress(b"a"), frame(27)].concat()).unwrap(),
+            b"ab"
+        );
         assert!(decompress(&frame(28)).is_err());
         assert!(decompress(&[compress(b"a"), frame(28)].concat()).is_err());
     }

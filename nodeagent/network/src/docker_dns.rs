@@ -6,7 +6,8 @@ use std::net::Ipv4Addr;
 
 use hostnet::nfnetlink::Socket;
 use hostnet::nftables::{
-    HeaderAddress, Hook, NftExpr, NftTransaction, REGISTER, address_bytes, match_network, match_ports,
+    HeaderAddress, Hook, NftExpr, NftTransaction, REGISTER, address_bytes, match_network,
+    match_ports,
 };
 use hostnet::{IpFamily, Ipv4Net, NetError};
 
@@ -34,31 +35,80 @@ fn rules(server: Ipv4Addr) -> NftTransaction {
     let address = |network: Ipv4Net, which| match_network(network, REGISTER, which, true);
     let mut table = NftTransaction::new(IpFamily::V4, TABLE);
     table.add_table();
-    table.add_chain("output", Some(Hook { kind: "nat", number: 3, priority: -100 }));
+    table.add_chain(
+        "output",
+        Some(Hook {
+            kind: "nat",
+            number: 3,
+            priority: -100,
+        }),
+    );
     let translate = [
-        NftExpr::Constant { register: REGISTER, value: address_bytes(server) },
-        NftExpr::Constant { register: REGISTER + 1, value: PORT.to_be_bytes().to_vec() },
-        NftExpr::DestinationNat { address: REGISTER, port: REGISTER + 1 },
+        NftExpr::Constant {
+            register: REGISTER,
+            value: address_bytes(server),
+        },
+        NftExpr::Constant {
+            register: REGISTER + 1,
+            value: PORT.to_be_bytes().to_vec(),
+        },
+        NftExpr::DestinationNat {
+            address: REGISTER,
+            port: REGISTER + 1,
+        },
     ];
     let to_docker = address(DOCKER_DNS.into(), HeaderAddress::Destination);
     for protocol in TCP_AND_UDP {
-        table.add_rule("output", &[&to_docker[..], &match_ports(protocol, PORT..=PORT), &translate].concat());
+        table.add_rule(
+            "output",
+            &[
+                &to_docker[..],
+                &match_ports(protocol, PORT..=PORT),
+                &translate,
+            ]
+            .concat(),
+        );
     }
-    table.add_chain("postrouting", Some(Hook { kind: "nat", number: 4, priority: 100 }));
+    table.add_chain(
+        "postrouting",
+        Some(Hook {
+            kind: "nat",
+            number: 4,
+            priority: 100,
+        }),
+    );
     let from_loopback = address(LOOPBACK, HeaderAddress::Source);
     let to_server = address(server.into(), HeaderAddress::Destination);
-    table.add_rule("postrouting", &[&from_loopback[..], &to_server, &[NftExpr::Masquerade]].concat());
+    table.add_rule(
+        "postrouting",
+        &[&from_loopback[..], &to_server, &[NftExpr::Masquerade]].concat(),
+    );
     // `route_localnet` must not let others reach what listens on the pod's loopback addresses (CVE-2020-8558). This
     // chain runs before NAT, when responses still have the pod's address.
-    table.add_chain("prerouting", Some(Hook { kind: "filter", number: 0, priority: -300 }));
+    table.add_chain(
+        "prerouting",
+        Some(Hook {
+            kind: "filter",
+            number: 0,
+            priority: -300,
+        }),
+    );
     let from_outside = [
         NftExpr::InputLink { register: REGISTER },
-        NftExpr::NotEqual { register: REGISTER, value: b"lo\0".to_vec() },
+        NftExpr::NotEqual {
+            register: REGISTER,
+            value: b"lo\0".to_vec(),
+        },
     ];
     for which in [HeaderAddress::Source, HeaderAddress::Destination] {
         table.add_rule(
             "prerouting",
-            &[&from_outside[..], &address(LOOPBACK, which), &[NftExpr::Drop]].concat(),
+            &[
+                &from_outside[..],
+                &address(LOOPBACK, which),
+                &[NftExpr::Drop],
+            ]
+            .concat(),
         );
     }
     table

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use cri::fence::{PodAccess, PodFence};
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{
-    self, ElementValue, FAMILY_INET, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction, REGISTER,
+    self, ElementValue, FAMILY_INET, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction,
+    REGISTER,
 };
 use hostnet::{NetError, netns};
 use parking_lot::Mutex;
@@ -25,7 +26,8 @@ const LEASED: &str = "leased";
 const MIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Duration of a transaction after which it is repeated: its delay has made the leases longer.
 const MAX_DELAY: Duration = Duration::from_secs(1);
-const FAILED: &str = "isolate pods, which needs nf_tables with the family inet and timeouts in sets";
+const FAILED: &str =
+    "isolate pods, which needs nf_tables with the family inet and timeouts in sets";
 
 /// End of the lease of each guarded network device, by its key in the sets.
 type Deadlines = BTreeMap<Vec<u8>, Option<Instant>>;
@@ -52,12 +54,18 @@ struct State {
 
 impl Fence {
     /// Opens a socket in the network namespace at `netns`. `links` are the existing devices, with the UIDs of their pods.
-    pub(crate) fn open(netns: Option<&Path>, links: &[(String, String)]) -> Result<Fence, NetError> {
-        let opened =
-            netns::run_in(netns, Socket::open).map_err(NetError::of("enter the network namespace"))?;
+    pub(crate) fn open(
+        netns: Option<&Path>,
+        links: &[(String, String)],
+    ) -> Result<Fence, NetError> {
+        let opened = netns::run_in(netns, Socket::open)
+            .map_err(NetError::of("enter the network namespace"))?;
         Ok(Fence(Mutex::new(State {
             socket: opened.map_err(NetError::of("open a netfilter netlink socket"))?,
-            links: links.iter().map(|(link, pod)| (key(link), pod.clone())).collect(),
+            links: links
+                .iter()
+                .map(|(link, pod)| (key(link), pod.clone()))
+                .collect(),
             pods: None,
             inherited: Deadlines::new(),
             written: None,
@@ -70,8 +78,15 @@ impl Fence {
     pub(crate) fn add(&self, link: &str, pod: &str) -> Result<(), NetError> {
         let mut state = self.0.lock();
         state.links.insert(key(link), pod.to_owned());
-        let is_listed = state.pods.as_ref().is_some_and(|pods| pods.contains_key(pod));
-        if is_listed { state.apply().map_err(NetError::of(FAILED)) } else { Ok(()) }
+        let is_listed = state
+            .pods
+            .as_ref()
+            .is_some_and(|pods| pods.contains_key(pod));
+        if is_listed {
+            state.apply().map_err(NetError::of(FAILED))
+        } else {
+            Ok(())
+        }
     }
 
     /// Forgets a device that no longer exists. The next change removes it from the table.
@@ -109,9 +124,12 @@ impl PodFence for Fence {
         let mut state = self.0.lock();
         if state.pods.is_none() {
             let now = Instant::now();
-            let leases =
-                nftables::recorded_keys(&state.socket, FAMILY_INET, TABLE, LEASED).map_err(failed)?;
-            state.inherited = leases.into_iter().map(|(link, left)| (link, now.checked_add(left))).collect();
+            let leases = nftables::recorded_keys(&state.socket, FAMILY_INET, TABLE, LEASED)
+                .map_err(failed)?;
+            state.inherited = leases
+                .into_iter()
+                .map(|(link, left)| (link, now.checked_add(left)))
+                .collect();
         }
         state.pods = Some(pods.clone());
         state.apply().map_err(failed)
@@ -124,10 +142,14 @@ fn failed(error: NetlinkError) -> io::Error {
 
 impl State {
     fn apply(&mut self) -> Result<(), NetlinkError> {
-        let Some(pods) = &self.pods else { return Ok(()) };
+        let Some(pods) = &self.pods else {
+            return Ok(());
+        };
         let deadline = |(link, pod): (&Vec<u8>, &String)| match pods.get(pod)? {
             PodAccess::Denied => Some((link.clone(), None)),
-            PodAccess::Leased(None) => Some((link.clone(), self.inherited.get(link).copied().flatten())),
+            PodAccess::Leased(None) => {
+                Some((link.clone(), self.inherited.get(link).copied().flatten()))
+            }
             PodAccess::Leased(end) => Some((link.clone(), *end)),
             PodAccess::Unlimited => None,
         };
@@ -135,10 +157,15 @@ impl State {
 
         let socket = &self.socket;
         let found = Fingerprint::read(socket, FAMILY_INET, TABLE, FROM_PODS)?;
-        let written = self.written.take().filter(|_| found.is_some() && found == self.fingerprint);
+        let written = self
+            .written
+            .take()
+            .filter(|_| found.is_some() && found == self.fingerprint);
         let started = Instant::now();
         match written {
-            _ if wanted.is_empty() => return nftables::remove_table_if_present(socket, FAMILY_INET, TABLE),
+            _ if wanted.is_empty() => {
+                return nftables::remove_table_if_present(socket, FAMILY_INET, TABLE);
+            }
             Some(written) if written == wanted => {}
             // Old kernels do not change the timeout of an element that exists.
             Some(written) if written.keys().eq(wanted.keys()) => {
@@ -148,7 +175,9 @@ impl State {
                 table.commit_rules(socket)?;
             }
             _ => {
-                nftables::replace_owned_table(socket, FAMILY_INET, TABLE, |table| fill(table, &wanted))?;
+                nftables::replace_owned_table(socket, FAMILY_INET, TABLE, |table| {
+                    fill(table, &wanted)
+                })?;
                 self.fingerprint = Fingerprint::read(socket, FAMILY_INET, TABLE, FROM_PODS)?;
             }
         }
@@ -159,16 +188,35 @@ impl State {
 
 fn fill(table: &mut NftTransaction, deadlines: &Deadlines) {
     table.add_set(GUARDED, &[Field::LinkName], MapType::Set);
-    table.add_elements(GUARDED, deadlines.keys().map(|link| (link.clone(), ElementValue::Nothing)));
+    table.add_elements(
+        GUARDED,
+        deadlines
+            .keys()
+            .map(|link| (link.clone(), ElementValue::Nothing)),
+    );
     table.add_set(LEASED, &[Field::LinkName], MapType::Expiring);
 
     // Prerouting before conntrack, and postrouting. No other chain can undo a drop.
     let from_pod = (FROM_PODS, 0, NftExpr::InputLink { register: REGISTER });
     let to_pod = ("to-pods", 4, NftExpr::OutputLink { register: REGISTER });
     for (chain, number, link) in [from_pod, to_pod] {
-        table.add_chain(chain, Some(Hook { kind: "filter", number, priority: -300 }));
-        let is_guarded = NftExpr::Lookup { set: GUARDED.to_owned(), key: REGISTER, into: None };
-        let has_no_lease = NftExpr::NotInSet { set: LEASED, key: REGISTER };
+        table.add_chain(
+            chain,
+            Some(Hook {
+                kind: "filter",
+                number,
+                priority: -300,
+            }),
+        );
+        let is_guarded = NftExpr::Lookup {
+            set: GUARDED.to_owned(),
+            key: REGISTER,
+            into: None,
+        };
+        let has_no_lease = NftExpr::NotInSet {
+            set: LEASED,
+            key: REGISTER,
+        };
         table.add_rule(chain, &[link, is_guarded, has_no_lease, NftExpr::Drop]);
     }
     add_leases(table, deadlines);

@@ -45,7 +45,9 @@ struct Record {
 /// If the settings cannot be read. If they cannot be saved, that is only logged.
 pub fn record(state_dir: &Path, family: IpFamily) -> Result<BTreeSet<ClosedLink>, NetError> {
     let closed = record_in(state_dir, &Files::of(family));
-    let closed = closed.map_err(NetError::of(format!("read the settings for {family} forwarding")))?;
+    let closed = closed.map_err(NetError::of(format!(
+        "read the settings for {family} forwarding"
+    )))?;
     Ok(closed.into_iter().map(|name| (family, name)).collect())
 }
 
@@ -59,8 +61,9 @@ fn enable_in(files: &Files) -> io::Result<()> {
         return Ok(());
     }
     // A host that forwards IPv6 ignores router advertisements, and loses its default route, unless `accept_ra` is 2.
-    for (device, _) in
-        devices(&files.settings)?.iter().filter(|(name, forwards)| !**forwards && *name != "default")
+    for (device, _) in devices(&files.settings)?
+        .iter()
+        .filter(|(name, forwards)| !**forwards && *name != "default")
     {
         let setting = files.settings.join("conf").join(device).join("accept_ra");
         if fs::read_to_string(&setting).is_ok_and(|value| value.trim() == "1") {
@@ -79,7 +82,8 @@ pub fn restore(state_dir: &Path) -> Result<Vec<String>, NetError> {
     let mut added = BTreeSet::new();
     for family in IpFamily::ALL {
         added.extend(
-            restore_in(state_dir, &Files::of(family)).map_err(NetError::of("disable IP forwarding again"))?,
+            restore_in(state_dir, &Files::of(family))
+                .map_err(NetError::of("disable IP forwarding again"))?,
         );
     }
     Ok(added.into_iter().collect())
@@ -98,35 +102,51 @@ fn record_in(state_dir: &Path, files: &Files) -> io::Result<BTreeSet<String>> {
                 devices: devices(settings)?,
             };
             let bytes = serde_json::to_vec(&record)?;
-            if let Err(error) = atomic_file::write(&path, &bytes, Access::Umask, Durability::Unsynced) {
+            if let Err(error) =
+                atomic_file::write(&path, &bytes, Access::Umask, Durability::Unsynced)
+            {
                 tracing::warn!(%error, "cannot save that IP forwarding was off; `orlop reset` will leave it on");
             }
             record
         }
     };
     let is_open = |forwards: bool| forwards && files.devices_decide;
-    let closed =
-        record.devices.into_iter().filter(|(name, forwards)| !is_open(*forwards) && name != "default");
+    let closed = record
+        .devices
+        .into_iter()
+        .filter(|(name, forwards)| !is_open(*forwards) && name != "default");
     Ok(closed.map(|(name, _)| name).collect())
 }
 
 fn restore_in(state_dir: &Path, files: &Files) -> io::Result<Vec<String>> {
     let settings = &files.settings;
     let path = state_dir.join(files.record);
-    let Some(record) = Record::load(&path)? else { return Ok(Vec::new()) };
+    let Some(record) = Record::load(&path)? else {
+        return Ok(Vec::new());
+    };
     let current = devices(settings)?;
-    let added: Vec<String> =
-        current.keys().filter(|name| !record.devices.contains_key(*name)).cloned().collect();
+    let added: Vec<String> = current
+        .keys()
+        .filter(|name| !record.devices.contains_key(*name))
+        .cloned()
+        .collect();
     if added.is_empty() {
         set(&files.switch, false)?;
         set(&settings.join(ACCEPT_REDIRECTS), record.accept_redirects)?;
         // `default` comes first, because the kernel copies it to devices.
-        let (default, others): (Vec<_>, Vec<_>) =
-            record.devices.iter().partition(|(name, _)| *name == "default");
-        for (name, forwards) in
-            default.into_iter().chain(others).filter(|(name, _)| current.contains_key(*name))
+        let (default, others): (Vec<_>, Vec<_>) = record
+            .devices
+            .iter()
+            .partition(|(name, _)| *name == "default");
+        for (name, forwards) in default
+            .into_iter()
+            .chain(others)
+            .filter(|(name, _)| current.contains_key(*name))
         {
-            set(&settings.join("conf").join(name).join("forwarding"), *forwards)?;
+            set(
+                &settings.join("conf").join(name).join("forwarding"),
+                *forwards,
+            )?;
         }
     }
     fs::remove_file(path)?;
@@ -138,9 +158,14 @@ fn devices(settings: &Path) -> io::Result<BTreeMap<String, bool>> {
     let entries = fs::read_dir(settings.join("conf"))?.flatten();
     // A device can be removed at any time.
     let all = entries.filter_map(|entry| {
-        Some((entry.file_name().into_string().ok()?, is_on(&entry.path().join("forwarding")).ok()?))
+        Some((
+            entry.file_name().into_string().ok()?,
+            is_on(&entry.path().join("forwarding")).ok()?,
+        ))
     });
-    Ok(all.filter(|(name, _)| name != "all" && !crate::is_own_link(name)).collect())
+    Ok(all
+        .filter(|(name, _)| name != "all" && !crate::is_own_link(name))
+        .collect())
 }
 
 fn is_on(setting: &Path) -> io::Result<bool> {
@@ -149,7 +174,11 @@ fn is_on(setting: &Path) -> io::Result<bool> {
 
 /// Writes only a value that differs, because the file can be read-only.
 fn set(setting: &Path, value: bool) -> io::Result<()> {
-    if is_on(setting)? == value { Ok(()) } else { fs::write(setting, if value { "1" } else { "0" }) }
+    if is_on(setting)? == value {
+        Ok(())
+    } else {
+        fs::write(setting, if value { "1" } else { "0" })
+    }
 }
 
 // === impl Files ===
@@ -157,10 +186,16 @@ fn set(setting: &Path, value: bool) -> io::Result<()> {
 impl Files {
     fn of(family: IpFamily) -> Files {
         let (settings, switch, record) = match family {
-            IpFamily::V4 => (Path::new("/proc/sys/net/ipv4"), "ip_forward", "host-forwarding.json"),
-            IpFamily::V6 => {
-                (Path::new("/proc/sys/net/ipv6"), "conf/all/forwarding", "host-forwarding-ipv6.json")
-            }
+            IpFamily::V4 => (
+                Path::new("/proc/sys/net/ipv4"),
+                "ip_forward",
+                "host-forwarding.json",
+            ),
+            IpFamily::V6 => (
+                Path::new("/proc/sys/net/ipv6"),
+                "conf/all/forwarding",
+                "host-forwarding-ipv6.json",
+            ),
         };
         Files {
             settings: settings.to_owned(),
@@ -176,10 +211,14 @@ impl Files {
 impl Record {
     /// Reads the record of this boot. A file that cannot be parsed was cut off by a power loss, so it is of another.
     fn load(path: &Path) -> io::Result<Option<Record>> {
-        let Some(bytes) = atomic_file::if_exists(fs::read(path))? else { return Ok(None) };
+        let Some(bytes) = atomic_file::if_exists(fs::read(path))? else {
+            return Ok(None);
+        };
         let boot_id = fs::read_to_string(BOOT_ID)?;
         // Error ignored: an invalid record is of another boot.
-        Ok(serde_json::from_slice::<Record>(&bytes).ok().filter(|record| record.boot_id == boot_id))
+        Ok(serde_json::from_slice::<Record>(&bytes)
+            .ok()
+            .filter(|record| record.boot_id == boot_id))
     }
 }
 
@@ -187,7 +226,12 @@ impl Record {
 mod tests {
     use super::*;
 
-    const NAMES: [&str; 4] = ["ip_forward", ACCEPT_REDIRECTS, "conf/eth0/forwarding", "conf/eth1/forwarding"];
+    const NAMES: [&str; 4] = [
+        "ip_forward",
+        ACCEPT_REDIRECTS,
+        "conf/eth0/forwarding",
+        "conf/eth1/forwarding",
+    ];
 
     fn write(dir: &Path, name: &str, value: u8) {
         fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
@@ -228,14 +272,23 @@ mod tests {
     fn check(before: [u8; 4], device: &str, closed: &[&str], after: [u8; 4]) {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        NAMES.iter().zip(before).for_each(|(name, value)| write(dir, name, value));
+        NAMES
+            .iter()
+            .zip(before)
+            .for_each(|(name, value)| write(dir, name, value));
         for _ in 0..2 {
             assert_eq!(Vec::from_iter(record_in(dir, &files(dir)).unwrap()), closed);
-            NAMES.iter().zip([1, 0, 1, 1]).for_each(|(name, value)| write(dir, name, value));
+            NAMES
+                .iter()
+                .zip([1, 0, 1, 1])
+                .for_each(|(name, value)| write(dir, name, value));
         }
         write(dir, &format!("conf/{device}/forwarding"), 1);
         restore_in(dir, &files(dir)).unwrap();
-        assert_eq!(NAMES.map(|name| u8::from(is_on(&dir.join(name)).unwrap())), after);
+        assert_eq!(
+            NAMES.map(|name| u8::from(is_on(&dir.join(name)).unwrap())),
+            after
+        );
     }
 
     #[test]

@@ -38,13 +38,21 @@ pub struct Lan {
 
 impl Lan {
     pub(crate) fn new(netns: Option<&Path>, filter: Arc<Mutex<SourceFilter>>) -> Self {
-        Self { netns: netns.map(Path::to_owned), filter, tasks: parking_lot::Mutex::default() }
+        Self {
+            netns: netns.map(Path::to_owned),
+            filter,
+            tasks: parking_lot::Mutex::default(),
+        }
     }
 
     /// Returns the names of the node's interfaces that can be parents.
     pub async fn parents(&self) -> Result<Vec<String>, NetError> {
-        let links = Netlink::open(self.netns.as_deref())?.links().await?.into_iter();
-        let usable = links.filter(|it| it.mac.is_some() && it.bridge.is_none() && !is_own_link(&it.name));
+        let links = Netlink::open(self.netns.as_deref())?
+            .links()
+            .await?
+            .into_iter();
+        let usable =
+            links.filter(|it| it.mac.is_some() && it.bridge.is_none() && !is_own_link(&it.name));
         Ok(usable.map(|link| link.name).collect())
     }
 
@@ -62,7 +70,11 @@ impl Lan {
             let sandbox = pod.sandbox.clone();
             let dhcp = config.is_dhcp.then(|| LeaseKeeper::load(config));
             let mut addresses = config.addresses.clone();
-            addresses.extend(dhcp.as_ref().and_then(|it| it.client.lease()).map(|it| IpNet::V4(it.address)));
+            addresses.extend(
+                dhcp.as_ref()
+                    .and_then(|it| it.client.lease())
+                    .map(|it| IpNet::V4(it.address)),
+            );
             let mut interface = Interface {
                 config: config.clone(),
                 pod,
@@ -74,20 +86,32 @@ impl Lan {
                 addresses,
             };
             if is_new {
-                interface.sync(false).await.map_err(|error| describe(config, &error))?;
+                interface
+                    .sync(false)
+                    .await
+                    .map_err(|error| describe(config, &error))?;
             } else if let Err(error) = interface.adopt_addresses().await {
                 tracing::warn!(sandbox, %error, "cannot adopt the LAN addresses of a running pod, will retry");
             }
 
             let (sender, receiver) = watch::channel(status(&interface, None));
             let task = AbortOnDropHandle::new(tokio::spawn(maintain(interface, is_new, sender)));
-            self.tasks.lock().entry(sandbox).or_default().push((task, receiver));
+            self.tasks
+                .lock()
+                .entry(sandbox)
+                .or_default()
+                .push((task, receiver));
             Ok(())
         })
     }
 
     /// Deletes the interfaces of a sandbox. Open connections could keep them and their addresses for minutes.
-    pub async fn detach(&self, sandbox: &str, netns: &Path, configs: &[Attachment]) -> Result<(), NetError> {
+    pub async fn detach(
+        &self,
+        sandbox: &str,
+        netns: &Path,
+        configs: &[Attachment],
+    ) -> Result<(), NetError> {
         let tasks = self.tasks.lock().remove(sandbox);
         for (task, _) in tasks.into_iter().flatten() {
             task.abort();
@@ -97,7 +121,9 @@ impl Lan {
 
         for config in configs {
             // The namespace is gone after a reboot, or if the sandbox was stopped before.
-            let Ok(inside) = Netlink::open(Some(netns)) else { break };
+            let Ok(inside) = Netlink::open(Some(netns)) else {
+                break;
+            };
             inside.delete_link(&config.interface).await?;
         }
         Ok(())
@@ -105,11 +131,21 @@ impl Lan {
 
     /// Returns the status of the interfaces of a sandbox.
     pub fn status(&self, sandbox: &str) -> Vec<NetworkStatus> {
-        self.tasks.lock().get(sandbox).into_iter().flatten().map(|(_, it)| it.borrow().clone()).collect()
+        self.tasks
+            .lock()
+            .get(sandbox)
+            .into_iter()
+            .flatten()
+            .map(|(_, it)| it.borrow().clone())
+            .collect()
     }
 }
 
-async fn maintain(mut interface: Interface, mut is_working: bool, sender: watch::Sender<NetworkStatus>) {
+async fn maintain(
+    mut interface: Interface,
+    mut is_working: bool,
+    sender: watch::Sender<NetworkStatus>,
+) {
     loop {
         let outcome = interface.sync(is_working).await;
         is_working = outcome.is_ok();
@@ -120,18 +156,38 @@ async fn maintain(mut interface: Interface, mut is_working: bool, sender: watch:
     }
 }
 
-fn status(Interface { config, addresses, .. }: &Interface, error: Option<NetError>) -> NetworkStatus {
+fn status(
+    Interface {
+        config, addresses, ..
+    }: &Interface,
+    error: Option<NetError>,
+) -> NetworkStatus {
     NetworkStatus {
         name: config.network.clone(),
         interface: config.interface.clone(),
-        ips: addresses.iter().filter(|_| error.is_none()).map(|address| address.addr()).collect(),
+        ips: addresses
+            .iter()
+            .filter(|_| error.is_none())
+            .map(|address| address.addr())
+            .collect(),
         mac: format_mac(config.mac),
         default: false,
         error: error.map(|error| describe(config, &error).to_string()),
     }
 }
 
-fn describe(Attachment { network, interface, mac, .. }: &Attachment, error: &NetError) -> NetError {
-    let what = format!("connect {interface} ({}) to NetworkAttachmentDefinition {network}", format_mac(*mac));
+fn describe(
+    Attachment {
+        network,
+        interface,
+        mac,
+        ..
+    }: &Attachment,
+    error: &NetError,
+) -> NetError {
+    let what = format!(
+        "connect {interface} ({}) to NetworkAttachmentDefinition {network}",
+        format_mac(*mac)
+    );
     NetError::new(what, error.to_string())
 }

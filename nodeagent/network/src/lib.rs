@@ -112,9 +112,15 @@ impl PodNetwork {
         existing: Vec<ExistingPod>,
     ) -> BoxFuture<'_, Result<PodNetwork, NetworkError>> {
         Box::pin(async move {
-            let used = existing.iter().flat_map(|pod| pod.ips.iter().map(|ip| (*ip, pod.sandbox.clone())));
+            let used = existing
+                .iter()
+                .flat_map(|pod| pod.ips.iter().map(|ip| (*ip, pod.sandbox.clone())));
             let ipam = HostLocalIpam::new(used);
-            let links = Vec::from_iter(existing.iter().map(|pod| (link_name(&pod.sandbox), pod.uid.clone())));
+            let links = Vec::from_iter(
+                existing
+                    .iter()
+                    .map(|pod| (link_name(&pod.sandbox), pod.uid.clone())),
+            );
             let source_filter = Arc::new(Mutex::new(SourceFilter::open(netns)?));
 
             Ok(PodNetwork {
@@ -135,7 +141,10 @@ impl PodNetwork {
 
     /// Prepares the node for pods with addresses of `cidrs`, at most one for each IP family, and connects the pods of an
     /// earlier agent. Idempotent. Does nothing without a CIDR.
-    pub fn set_pod_cidrs<'a>(&'a self, cidrs: &'a [IpNet]) -> BoxFuture<'a, Result<(), NetworkError>> {
+    pub fn set_pod_cidrs<'a>(
+        &'a self,
+        cidrs: &'a [IpNet],
+    ) -> BoxFuture<'a, Result<(), NetworkError>> {
         Box::pin(async move {
             let mut current = self.pod_cidrs.write().await;
             if cidrs.is_empty() || *current == cidrs {
@@ -148,7 +157,10 @@ impl PodNetwork {
             // Reconnect the pods that were already running.
             let existing = std::mem::take(&mut *self.existing.lock());
             for pod in existing {
-                if let Err(error) = self.connect_node_end(cidrs, &link_name(&pod.sandbox), &pod.ips).await {
+                if let Err(error) = self
+                    .connect_node_end(cidrs, &link_name(&pod.sandbox), &pod.ips)
+                    .await
+                {
                     tracing::warn!(sandbox = pod.sandbox, %error, "cannot connect a running pod to the network again");
                 }
             }
@@ -171,12 +183,21 @@ impl PodNetwork {
 
     async fn pod_cidrs(&self) -> Result<Vec<IpNet>, NetworkError> {
         let cidrs = self.pod_cidrs.read().await.clone();
-        if cidrs.is_empty() { Err(NetworkError::NoPodCidr) } else { Ok(cidrs) }
+        if cidrs.is_empty() {
+            Err(NetworkError::NoPodCidr)
+        } else {
+            Ok(cidrs)
+        }
     }
 
     /// Returns the pod CIDR of the primary IP family, which probes use.
     async fn primary_cidr(&self) -> Result<IpNet, NetworkError> {
-        self.pod_cidrs.read().await.first().copied().ok_or(NetworkError::NoPodCidr)
+        self.pod_cidrs
+            .read()
+            .await
+            .first()
+            .copied()
+            .ok_or(NetworkError::NoPodCidr)
     }
 
     /// Allocates the pod IPs of a sandbox, one of each pod CIDR. None of them is in `reserved`.
@@ -190,8 +211,15 @@ impl PodNetwork {
     }
 
     /// Allocates exactly the pod IPs `ips`. Returns `false` if they are in use, in `reserved`, or not those of this node.
-    pub async fn claim_ips(&self, sandbox: &str, ips: &[IpAddr], reserved: &BTreeSet<IpAddr>) -> bool {
-        let Ok(cidrs) = self.pod_cidrs().await else { return false };
+    pub async fn claim_ips(
+        &self,
+        sandbox: &str,
+        ips: &[IpAddr],
+        reserved: &BTreeSet<IpAddr>,
+    ) -> bool {
+        let Ok(cidrs) = self.pod_cidrs().await else {
+            return false;
+        };
         self.ipam.lock().claim(&cidrs, sandbox, ips, reserved)
     }
 
@@ -219,10 +247,19 @@ impl PodNetwork {
             }
 
             // Create the veth pair, with one end in the pod's network namespace.
-            let file = File::open(netns).map_err(NetError::of("open the pod's network namespace"))?;
-            let node_end = VethEnd { name: &link, mac: Some(GATEWAY_MAC) };
-            let pod_end = VethEnd { name: "eth0", mac: Some(mac(ips)) };
-            self.netlink.add_veth(node_end, None, pod_end, file.as_raw_fd()).await?;
+            let file =
+                File::open(netns).map_err(NetError::of("open the pod's network namespace"))?;
+            let node_end = VethEnd {
+                name: &link,
+                mac: Some(GATEWAY_MAC),
+            };
+            let pod_end = VethEnd {
+                name: "eth0",
+                mac: Some(mac(ips)),
+            };
+            self.netlink
+                .add_veth(node_end, None, pod_end, file.as_raw_fd())
+                .await?;
 
             self.connect_node_end(&cidrs, &link, ips).await?;
             Ok(connect_pod_end(inside, ips).await?)
@@ -236,18 +273,24 @@ impl PodNetwork {
         link: &str,
         ips: &[IpAddr],
     ) -> Result<(), NetworkError> {
-        let Some(index) = self.netlink.index_of(link).await? else { return Ok(()) };
+        let Some(index) = self.netlink.index_of(link).await? else {
+            return Ok(());
+        };
         self.netlink.set_routed(index, GATEWAY_MAC).await?;
         route_loopback(self.netns.as_deref(), link);
 
         for cidr in cidrs {
             // All devices have the same address: it is the source of the node's own connections to its pods.
-            self.netlink.add_address(index, node_address(*cidr)?, cidr.max_prefix_len()).await?;
+            self.netlink
+                .add_address(index, node_address(*cidr)?, cidr.max_prefix_len())
+                .await?;
         }
 
         for ip in ips {
             self.netlink.set_neighbour(index, *ip, mac(ips)).await?;
-            self.netlink.set_host_route(index, *ip, ROUTE_PROTOCOL).await?;
+            self.netlink
+                .set_host_route(index, *ip, ROUTE_PROTOCOL)
+                .await?;
         }
         Ok(())
     }
@@ -268,7 +311,11 @@ impl PodNetwork {
 
     /// Returns the addresses of the pods. The source filter drops all other packets.
     fn pod_addresses(&self) -> Vec<PodAddress> {
-        self.ipam.lock().allocated().map(|(ip, sandbox)| (link_name(sandbox), ip)).collect()
+        self.ipam
+            .lock()
+            .allocated()
+            .map(|(ip, sandbox)| (link_name(sandbox), ip))
+            .collect()
     }
 
     /// Disconnects a pod and releases its IPs.
@@ -279,7 +326,13 @@ impl PodNetwork {
             hostfs::blocking::run(|| self.fence.delete(&link));
             let mut filter = self.source_filter.lock().await;
             let mut ips = self.ipam.lock().release(sandbox);
-            ips.extend(filter.secondary.iter().filter(|(other, _)| *other == link).map(|(_, ip)| *ip));
+            ips.extend(
+                filter
+                    .secondary
+                    .iter()
+                    .filter(|(other, _)| *other == link)
+                    .map(|(_, ip)| *ip),
+            );
             for ip in ips {
                 filter.delete(&(link.clone(), ip)).await?;
             }
@@ -299,7 +352,9 @@ impl PodNetwork {
         Box::pin(async move {
             let links = self.netlink.links().await?;
             let trusted_link = match config.overlay.as_ref().map(|overlay| overlay.host_ip) {
-                Some(host_ip) if !routes.is_empty() => self.netlink.link_with_address(host_ip).await?,
+                Some(host_ip) if !routes.is_empty() => {
+                    self.netlink.link_with_address(host_ip).await?
+                }
                 _ => None,
             };
 
@@ -313,7 +368,10 @@ impl PodNetwork {
 
             let exceptions = firewall::exceptions(self.netns.as_deref(), &pod_traffic(config));
             let mut firewall = self.firewall.write().await;
-            if firewall.as_ref().is_none_or(|current| !current.has_rules_of(&exceptions)) {
+            if firewall
+                .as_ref()
+                .is_none_or(|current| !current.has_rules_of(&exceptions))
+            {
                 firewall.insert(exceptions).restore().await;
             }
             Ok(())
@@ -328,9 +386,13 @@ impl PodNetwork {
     async fn restore_rules(&self) -> Result<(), NetworkError> {
         // A failure must not keep the other rules from being restored.
         let fenced = hostfs::blocking::run(|| self.fence.restore());
-        let Ok(cidrs) = self.pod_cidrs().await else { return Ok(fenced?) };
+        let Ok(cidrs) = self.pod_cidrs().await else {
+            return Ok(fenced?);
+        };
         if !self.source_filter.lock().await.is_intact().await? {
-            tracing::warn!("the rules for pods were removed or replaced by another program, restoring them");
+            tracing::warn!(
+                "the rules for pods were removed or replaced by another program, restoring them"
+            );
             self.restore_source_filter().await?;
         }
         self.cluster_filter.lock().await.restore().await?;
@@ -342,8 +404,15 @@ impl PodNetwork {
         let routes = self.netlink.routes(ROUTE_PROTOCOL).await?;
         let pods = self.pod_addresses();
         for (link, ip) in &pods {
-            if !routes.iter().any(|route| route.to == IpNet::from(*ip) && route.gateway.is_none()) {
-                let ips = Vec::from_iter(pods.iter().filter(|(other, _)| other == link).map(|(_, ip)| *ip));
+            if !routes
+                .iter()
+                .any(|route| route.to == IpNet::from(*ip) && route.gateway.is_none())
+            {
+                let ips = Vec::from_iter(
+                    pods.iter()
+                        .filter(|(other, _)| other == link)
+                        .map(|(_, ip)| *ip),
+                );
                 self.connect_node_end(&cidrs, link, &ips).await?;
             }
         }
@@ -356,7 +425,9 @@ impl PodNetwork {
         &self,
         peers: watch::Receiver<BTreeMap<String, Peer>>,
     ) -> BoxFuture<'_, Result<watch::Receiver<ProbeReport>, NetworkError>> {
-        Box::pin(async move { probes::start(self.netns.as_deref(), self.primary_cidr().await?, peers) })
+        Box::pin(
+            async move { probes::start(self.netns.as_deref(), self.primary_cidr().await?, peers) },
+        )
     }
 
     /// Lets the kernel answer the probes of other nodes, also without an agent, until the host reboots.
@@ -369,33 +440,56 @@ impl PodNetwork {
 
     async fn ensure_probe_device(&self, cidrs: &[IpNet]) -> Result<(), NetworkError> {
         for cidr in cidrs {
-            probes::ensure_device(&self.netlink, *cidr, self.answers_probes.load(Ordering::Relaxed)).await?;
+            probes::ensure_device(
+                &self.netlink,
+                *cidr,
+                self.answers_probes.load(Ordering::Relaxed),
+            )
+            .await?;
         }
         Ok(())
     }
 
     /// Returns the probes for routes through trusted networks.
     pub fn route_probes(&self) -> BoxFuture<'_, Result<RouteProbes, NetworkError>> {
-        Box::pin(async move { RouteProbes::open(self.netns.as_deref(), self.primary_cidr().await?) })
+        Box::pin(
+            async move { RouteProbes::open(self.netns.as_deref(), self.primary_cidr().await?) },
+        )
     }
 
     /// Replaces the plain routes to other nodes' pods. A route that cannot be set does not affect the others, and a route
     /// of another program to the same network is left alone.
-    pub fn set_routes<'a>(&'a self, wanted: &'a [PodRoute]) -> BoxFuture<'a, Result<(), NetworkError>> {
+    pub fn set_routes<'a>(
+        &'a self,
+        wanted: &'a [PodRoute],
+    ) -> BoxFuture<'a, Result<(), NetworkError>> {
         Box::pin(async move {
             let installed = routes::installed(&self.netlink).await?;
             let foreign = routes::foreign(&self.netlink).await?;
             let foreign = BTreeSet::from_iter(foreign.iter().map(|it| it.cidr));
-            let wanted = BTreeSet::from_iter(wanted.iter().copied().filter(|it| !foreign.contains(&it.cidr)));
+            let wanted = BTreeSet::from_iter(
+                wanted
+                    .iter()
+                    .copied()
+                    .filter(|it| !foreign.contains(&it.cidr)),
+            );
             let installed = BTreeSet::from_iter(installed);
 
             // Attempt every change, and return the first error.
             let mut outcome = Ok(());
             for route in installed.difference(&wanted) {
-                outcome = outcome.and(self.netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await);
+                outcome = outcome.and(
+                    self.netlink
+                        .delete_route(route.cidr, route.via, ROUTE_PROTOCOL)
+                        .await,
+                );
             }
             for route in wanted.difference(&installed) {
-                outcome = outcome.and(self.netlink.add_route(route.cidr, route.via, ROUTE_PROTOCOL).await);
+                outcome = outcome.and(
+                    self.netlink
+                        .add_route(route.cidr, route.via, ROUTE_PROTOCOL)
+                        .await,
+                );
             }
             Ok(outcome?)
         })
@@ -415,7 +509,9 @@ impl PodNetwork {
 }
 
 /// Returns the addresses and routes in a network namespace (`None`: the current one) that are not Orlop's.
-pub fn host_networks(netns: Option<&Path>) -> BoxFuture<'_, Result<Vec<HostNetwork>, NetworkError>> {
+pub fn host_networks(
+    netns: Option<&Path>,
+) -> BoxFuture<'_, Result<Vec<HostNetwork>, NetworkError>> {
     Box::pin(async move { Ok(routes::foreign(&Netlink::open(netns)?).await?) })
 }
 
@@ -435,9 +531,14 @@ pub fn remove_leftovers(netns: Option<&Path>) -> BoxFuture<'_, Result<(), Networ
     })
 }
 
-async fn remove_exceptions_and_routes(netns: Option<&Path>, netlink: &Netlink) -> Result<(), NetworkError> {
+async fn remove_exceptions_and_routes(
+    netns: Option<&Path>,
+    netlink: &Netlink,
+) -> Result<(), NetworkError> {
     for route in routes::installed(netlink).await? {
-        netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await?;
+        netlink
+            .delete_route(route.cidr, route.via, ROUTE_PROTOCOL)
+            .await?;
     }
     netlink.delete_link(probes::DEVICE).await?;
     let firewall = firewall::exceptions(netns, &[]);
@@ -451,24 +552,35 @@ const IPV6_MIN_MTU: u32 = 1280;
 /// Configures the pod's end of its veth pair. Idempotent.
 async fn connect_pod_end(inside: &Netlink, ips: &[IpAddr]) -> Result<(), NetError> {
     let eth0 = inside.index_of("eth0").await?;
-    let eth0 = eth0.ok_or_else(|| NetError::new("connect the pod", "its interface eth0 was removed"))?;
+    let eth0 =
+        eth0.ok_or_else(|| NetError::new("connect the pod", "its interface eth0 was removed"))?;
     inside.up(1).await?;
     inside.up(eth0).await?;
 
     for ip in ips {
         let gateway = if ip.is_ipv4() { GATEWAY_V4 } else { GATEWAY_V6 };
-        inside.set_only_address(eth0, *ip, IpNet::from(*ip).prefix_len()).await?;
+        inside
+            .set_only_address(eth0, *ip, IpNet::from(*ip).prefix_len())
+            .await?;
         inside.set_neighbour(eth0, gateway, GATEWAY_MAC).await?;
         // A node may not fragment IPv6 packets, so the first large datagram to each other node would be lost.
-        inside.set_onlink_default_route(eth0, gateway, ip.is_ipv6().then_some(IPV6_MIN_MTU)).await?;
+        inside
+            .set_onlink_default_route(eth0, gateway, ip.is_ipv6().then_some(IPV6_MIN_MTU))
+            .await?;
     }
     Ok(())
 }
 
 /// Enables IP forwarding for the families of `cidrs`.
 fn enable_forwarding(netns: Option<&Path>, cidrs: &[IpNet]) -> Result<(), NetError> {
-    let enable = || cidrs.iter().try_for_each(|cidr| forwarding::enable(IpFamily::of(*cidr)));
-    hostnet::netns::run_in(netns, enable).flatten().map_err(NetError::of("enable IP forwarding"))
+    let enable = || {
+        cidrs
+            .iter()
+            .try_for_each(|cidr| forwarding::enable(IpFamily::of(*cidr)))
+    };
+    hostnet::netns::run_in(netns, enable)
+        .flatten()
+        .map_err(NetError::of("enable IP forwarding"))
 }
 
 /// Lets the node's connections to a host port on 127.0.0.1 be routed to a pod. The source filter drops what the pod

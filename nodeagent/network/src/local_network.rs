@@ -9,8 +9,8 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use futures::future::BoxFuture;
 use atomic_file::{Access, Durability};
+use futures::future::BoxFuture;
 use nix::sched::CloneFlags;
 use serde::{Deserialize, Serialize};
 
@@ -22,8 +22,14 @@ use hostnet::{IpNet, Ipv4Net, NetError, netns};
 /// Blocks from which the subnet of a bridge is selected, in order of preference. They contain no default pod or service
 /// CIDR of Kubernetes distributions. The last two are not private networks, but no host on the Internet has an address
 /// there: carrier-grade NAT (RFC 6598) and benchmarks (RFC 2544).
-const SUBNET_BLOCKS: [&str; 6] =
-    ["10.89.0.0/16", "10.64.0.0/11", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15"];
+const SUBNET_BLOCKS: [&str; 6] = [
+    "10.89.0.0/16",
+    "10.64.0.0/11",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+    "100.64.0.0/10",
+    "198.18.0.0/15",
+];
 
 /// Prefix length of a bridge's subnet.
 const SUBNET_PREFIX: u8 = 24;
@@ -158,10 +164,18 @@ async fn remove_network(network: &LocalNetwork) -> Result<(), LocalNetworkError>
     outcome = outcome.and(host.delete_link(&network.bridge).await);
     let exceptions = FirewallExceptions::new(None, &network.bridge, Vec::new());
     let removed = tokio::task::spawn_blocking(move || exceptions.remove()).await;
-    outcome = outcome.and(removed.map_err(NetError::of("remove accept rules")).flatten());
+    outcome = outcome.and(
+        removed
+            .map_err(NetError::of("remove accept rules"))
+            .flatten(),
+    );
     outcome = outcome.and(host_settings::remove_cluster(&host, &network.cluster).await);
 
-    for dir in [run_dir(&network.cluster).join("netns"), run_dir(&network.cluster), PathBuf::from(RUN_DIR)] {
+    for dir in [
+        run_dir(&network.cluster).join("netns"),
+        run_dir(&network.cluster),
+        PathBuf::from(RUN_DIR),
+    ] {
         // Fails if other clusters still use the directory.
         let _ = fs::remove_dir(dir);
     }
@@ -184,9 +198,18 @@ pub fn firewall_exceptions(network: &LocalNetwork, api_port: u16) -> FirewallExc
 
     let rules = vec![
         // With the module `br_netfilter`, frames between the nodes pass these chains too.
-        AcceptRule { hook: FilterHook::Forward, matches: vec![Match::InputLink(bridge())] },
-        AcceptRule { hook: FilterHook::Forward, matches: vec![Match::OutputLink(bridge())] },
-        AcceptRule { hook: FilterHook::Input, matches: api_server },
+        AcceptRule {
+            hook: FilterHook::Forward,
+            matches: vec![Match::InputLink(bridge())],
+        },
+        AcceptRule {
+            hook: FilterHook::Forward,
+            matches: vec![Match::OutputLink(bridge())],
+        },
+        AcceptRule {
+            hook: FilterHook::Input,
+            matches: api_server,
+        },
     ];
 
     FirewallExceptions::new(None, &network.bridge, rules)
@@ -197,7 +220,11 @@ pub fn set_link(node: &NodeNetns, up: bool) -> BoxFuture<'_, Result<(), LocalNet
     Box::pin(async move {
         let host = Netlink::open(None)?;
         let index = host.index_of(&node.link).await?.unwrap_or(0);
-        let set = if up { host.up(index).await } else { host.down(index).await };
+        let set = if up {
+            host.up(index).await
+        } else {
+            host.down(index).await
+        };
         Ok(set?)
     })
 }
@@ -205,13 +232,16 @@ pub fn set_link(node: &NodeNetns, up: bool) -> BoxFuture<'_, Result<(), LocalNet
 /// Removes the local network that an earlier process with the same state directory has left.
 pub async fn cleanup_leftovers(state_dir: &Path) -> Result<(), LocalNetworkError> {
     let path = state_dir.join(STATE_FILE);
-    let bytes =
-        atomic_file::if_exists(fs::read(&path)).map_err(NetError::of(format!("read {}", path.display())))?;
+    let bytes = atomic_file::if_exists(fs::read(&path))
+        .map_err(NetError::of(format!("read {}", path.display())))?;
     let Some(bytes) = bytes else { return Ok(()) };
     match serde_json::from_slice::<LocalNetwork>(&bytes) {
         Ok(network) => down(&network).await,
         // The file is written atomically, so an invalid one is not ours.
-        Err(_) => Ok(fs::remove_file(&path).map_err(NetError::of(format!("remove {}", path.display())))?),
+        Err(_) => {
+            Ok(fs::remove_file(&path)
+                .map_err(NetError::of(format!("remove {}", path.display())))?)
+        }
     }
 }
 
@@ -220,27 +250,48 @@ fn run_dir(cluster: &str) -> PathBuf {
 }
 
 /// Selects the first unused bridge name and subnet.
-async fn select_subnet(host: &Netlink, service: IpNet) -> Result<(String, Ipv4Net), LocalNetworkError> {
+async fn select_subnet(
+    host: &Netlink,
+    service: IpNet,
+) -> Result<(String, Ipv4Net), LocalNetworkError> {
     let links = host.links().await?;
     let mut used: Vec<Ipv4Net> = Vec::new();
-    let networks = host.addresses().await?.into_iter().map(|(_, network)| network);
-    for network in networks.chain(host.route_destinations().await?).chain([service]) {
+    let networks = host
+        .addresses()
+        .await?
+        .into_iter()
+        .map(|(_, network)| network);
+    for network in networks
+        .chain(host.route_destinations().await?)
+        .chain([service])
+    {
         if let IpNet::V4(network) = network {
             used.push(network);
         }
     }
 
     let names = (0u32..).map(|number| format!("{BRIDGE_PREFIX}{number}"));
-    let free_name = names.into_iter().find(|name| !links.iter().any(|link| link.name == *name));
-    free_name.zip(free_subnet(&used)).ok_or(LocalNetworkError::SubnetsInUse)
+    let free_name = names
+        .into_iter()
+        .find(|name| !links.iter().any(|link| link.name == *name));
+    free_name
+        .zip(free_subnet(&used))
+        .ok_or(LocalNetworkError::SubnetsInUse)
 }
 
 /// Returns the first subnet without common addresses with the `used` networks.
 fn free_subnet(used: &[Ipv4Net]) -> Option<Ipv4Net> {
     USED_PREFIXES.into_iter().find_map(|shortest| {
-        let used: Vec<Ipv4Net> = used.iter().copied().filter(|used| used.prefix_len() >= shortest).collect();
-        let blocks = SUBNET_BLOCKS.iter().filter_map(|block| block.parse::<Ipv4Net>().ok());
-        let mut subnets = blocks.flat_map(|block| block.subnets(SUBNET_PREFIX).into_iter().flatten());
+        let used: Vec<Ipv4Net> = used
+            .iter()
+            .copied()
+            .filter(|used| used.prefix_len() >= shortest)
+            .collect();
+        let blocks = SUBNET_BLOCKS
+            .iter()
+            .filter_map(|block| block.parse::<Ipv4Net>().ok());
+        let mut subnets =
+            blocks.flat_map(|block| block.subnets(SUBNET_PREFIX).into_iter().flatten());
         subnets.find(|subnet| !used.iter().any(|used| overlap(*used, *subnet)))
     })
 }
@@ -250,8 +301,12 @@ fn plan(
     bridge: String,
     subnet: Ipv4Net,
 ) -> Result<LocalNetwork, LocalNetworkError> {
-    let address =
-        |number: usize| subnet.hosts().nth(number - 1).ok_or(LocalNetworkError::TooMany(config.nodes.len()));
+    let address = |number: usize| {
+        subnet
+            .hosts()
+            .nth(number - 1)
+            .ok_or(LocalNetworkError::TooMany(config.nodes.len()))
+    };
     let bridge_number = bridge.trim_start_matches(BRIDGE_PREFIX).to_owned();
 
     let mut nodes = Vec::new();
@@ -279,44 +334,74 @@ fn save(network: &LocalNetwork) -> Result<(), NetError> {
     fs::create_dir_all(&network.state_dir).map_err(NetError::of(failed()))?;
     let path = network.state_dir.join(STATE_FILE);
     let bytes = serde_json::to_vec(network).map_err(NetError::of(failed()))?;
-    atomic_file::write(&path, &bytes, Access::Umask, Durability::Unsynced).map_err(NetError::of(failed()))
+    atomic_file::write(&path, &bytes, Access::Umask, Durability::Unsynced)
+        .map_err(NetError::of(failed()))
 }
 
 /// Creates the bridge with its address. Returns its index.
 async fn create_bridge(host: &Netlink, network: &LocalNetwork) -> Result<u32, NetError> {
     let [a, b, c, d] = network.bridge_ip.octets();
-    let bridge = host.add_bridge(&network.bridge, [0x0a, 0x58, a, b, c, d]).await?;
-    host.add_address(bridge, network.bridge_ip, network.prefix).await?;
+    let bridge = host
+        .add_bridge(&network.bridge, [0x0a, 0x58, a, b, c, d])
+        .await?;
+    host.add_address(bridge, network.bridge_ip, network.prefix)
+        .await?;
     Ok(bridge)
 }
 
-async fn create(host: &Netlink, network: &LocalNetwork, bridge: u32, service: IpNet) -> Result<(), NetError> {
+async fn create(
+    host: &Netlink,
+    network: &LocalNetwork,
+    bridge: u32,
+    service: IpNet,
+) -> Result<(), NetError> {
     host_settings::add_cluster(host, &network.cluster, service).await?;
     let dir = run_dir(&network.cluster).join("netns");
     fs::create_dir_all(&dir).map_err(NetError::of(format!("create {}", dir.display())))?;
     let runtime = tokio::runtime::Handle::current();
 
     for node in &network.nodes {
-        netns::remove_pin(&node.netns)
-            .map_err(NetError::of(format!("remove the old network namespace of node {}", node.name)))?;
+        netns::remove_pin(&node.netns).map_err(NetError::of(format!(
+            "remove the old network namespace of node {}",
+            node.name
+        )))?;
         let inside = netns::create(&[(CloneFlags::CLONE_NEWNET, &node.netns)], || {
             // Nodes forward packets between their pods and the other nodes.
             fs::write(IP_FORWARD, "1")?;
             Netlink::in_current_namespace(&runtime)
         })
-        .map_err(NetError::of(format!("create the network namespace of node {}", node.name)))?;
+        .map_err(NetError::of(format!(
+            "create the network namespace of node {}",
+            node.name
+        )))?;
 
-        let file = File::open(&node.netns)
-            .map_err(NetError::of(format!("open the network namespace of node {}", node.name)))?;
-        let link = VethEnd { name: &node.link, mac: None };
-        host.add_veth(link, Some(bridge), VethEnd { name: "eth0", mac: None }, file.as_raw_fd()).await?;
+        let file = File::open(&node.netns).map_err(NetError::of(format!(
+            "open the network namespace of node {}",
+            node.name
+        )))?;
+        let link = VethEnd {
+            name: &node.link,
+            mac: None,
+        };
+        host.add_veth(
+            link,
+            Some(bridge),
+            VethEnd {
+                name: "eth0",
+                mac: None,
+            },
+            file.as_raw_fd(),
+        )
+        .await?;
 
         let eth0 = inside.index_of("eth0").await?.unwrap_or(0);
         inside.up(1).await?;
         inside.add_address(eth0, node.ip, network.prefix).await?;
         inside.up(eth0).await?;
         inside.add_default_route(network.bridge_ip).await?;
-        inside.add_unreachable_route(service, UNREACHABLE_METRIC).await?;
+        inside
+            .add_unreachable_route(service, UNREACHABLE_METRIC)
+            .await?;
     }
     Ok(())
 }
@@ -327,14 +412,20 @@ mod tests {
 
     #[track_caller]
     fn check(used: &[&str], expected: &str) {
-        let used: Vec<Ipv4Net> = used.iter().map(|network| network.parse().unwrap()).collect();
+        let used: Vec<Ipv4Net> = used
+            .iter()
+            .map(|network| network.parse().unwrap())
+            .collect();
         assert_eq!(free_subnet(&used).unwrap().to_string(), expected);
     }
 
     #[test]
     fn subnet_avoids_addresses_and_routes() {
         check(&[], "10.89.0.0/24");
-        check(&["10.89.0.0/24", "10.89.1.128/25", "10.89.2.7/32"], "10.89.3.0/24");
+        check(
+            &["10.89.0.0/24", "10.89.1.128/25", "10.89.2.7/32"],
+            "10.89.3.0/24",
+        );
         check(&["10.89.0.0/16", "10.64.0.0/12"], "10.80.0.0/24");
         check(&["10.0.0.0/8"], "172.16.0.0/24");
     }
@@ -345,7 +436,11 @@ mod tests {
         check(&["0.0.0.0/1", "128.0.0.0/1"], "10.89.0.0/24");
         let private = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"];
         check(&private, "100.64.0.0/24");
-        let all = [&private[..], &["100.64.0.0/10", "198.18.0.0/15", "10.89.0.0/24"]].concat();
+        let all = [
+            &private[..],
+            &["100.64.0.0/10", "198.18.0.0/15", "10.89.0.0/24"],
+        ]
+        .concat();
         check(&all, "10.89.1.0/24");
     }
 }

@@ -16,7 +16,9 @@ use hostnet::icmp::EchoSocket;
 use hostnet::links::{Mac, Netlink};
 use hostnet::{IpNet, NetError};
 use pod_network_core::ipam::node_address;
-use pod_network_core::probes::{IDLE_PAUSE, Peer, ProbeReport, Prober, ROUND_INTERVAL, probe_address};
+use pod_network_core::probes::{
+    IDLE_PAUSE, Peer, ProbeReport, Prober, ROUND_INTERVAL, probe_address,
+};
 use tokio::sync::watch;
 
 use crate::NetworkError;
@@ -37,7 +39,11 @@ impl Wake for Unparker {
 
 /// Creates the device with the source address of probes, and with `answers` also the probe address. Keeps a probe
 /// address that an earlier agent has added. Idempotent.
-pub async fn ensure_device(netlink: &Netlink, cidr: IpNet, answers: bool) -> Result<(), NetworkError> {
+pub async fn ensure_device(
+    netlink: &Netlink,
+    cidr: IpNet,
+    answers: bool,
+) -> Result<(), NetworkError> {
     let source = node_address(cidr)?;
     let target = probe_address(cidr);
     let device = match netlink.index_of(DEVICE).await? {
@@ -48,10 +54,14 @@ pub async fn ensure_device(netlink: &Netlink, cidr: IpNet, answers: bool) -> Res
     let has = |ip: IpAddr| addresses.contains(&(device, IpNet::from(ip)));
     if !has(source) {
         // Also removes the addresses of a former pod CIDR.
-        netlink.set_only_address(device, source, cidr.max_prefix_len()).await?;
+        netlink
+            .set_only_address(device, source, cidr.max_prefix_len())
+            .await?;
     }
     if answers && !has(target) {
-        netlink.add_address(device, target, cidr.max_prefix_len()).await?;
+        netlink
+            .add_address(device, target, cidr.max_prefix_len())
+            .await?;
     }
     Ok(())
 }
@@ -65,10 +75,13 @@ pub fn start(
     peers: watch::Receiver<BTreeMap<String, Peer>>,
 ) -> Result<watch::Receiver<ProbeReport>, NetworkError> {
     let source = node_address(cidr)?;
-    let socket = EchoSocket::open(netns, source).map_err(NetError::of("open a socket for probes"))?;
+    let socket =
+        EchoSocket::open(netns, source).map_err(NetError::of("open a socket for probes"))?;
     let (report, results) = watch::channel(ProbeReport::default());
     let thread = std::thread::Builder::new().name("node-probes".to_owned());
-    thread.spawn(move || run(socket, source, peers, &report)).map_err(NetError::of("start the probes"))?;
+    thread
+        .spawn(move || run(socket, source, peers, &report))
+        .map_err(NetError::of("start the probes"))?;
     Ok(results)
 }
 
@@ -105,7 +118,11 @@ fn run(
 fn wait_for_peers(mut peers: watch::Receiver<BTreeMap<String, Peer>>, timeout: Duration) {
     let waker = Waker::from(Arc::new(Unparker(std::thread::current())));
     let mut has_peers = pin!(peers.wait_for(|peers| !peers.is_empty()));
-    if has_peers.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
+    if has_peers
+        .as_mut()
+        .poll(&mut Context::from_waker(&waker))
+        .is_pending()
+    {
         std::thread::park_timeout(timeout);
     }
 }
@@ -123,8 +140,16 @@ mod tests {
         let timeout = default_timeout();
         let prober = std::thread::spawn(move || wait_for_peers(peers, timeout));
         std::thread::sleep(Duration::from_millis(10));
-        sender
-            .send_replace([("b".to_owned(), Peer { address: [10, 0, 1, 0].into(), is_ready: true })].into());
+        sender.send_replace(
+            [(
+                "b".to_owned(),
+                Peer {
+                    address: [10, 0, 1, 0].into(),
+                    is_ready: true,
+                },
+            )]
+            .into(),
+        );
         prober.join().unwrap();
         assert!(started_at.elapsed() < timeout);
     }

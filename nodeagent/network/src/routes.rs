@@ -23,15 +23,27 @@ pub struct RouteProbes {
 /// Returns the kernel's plain routes to the pods of other nodes.
 pub(crate) async fn installed(netlink: &Netlink) -> Result<Vec<PodRoute>, NetError> {
     let routes = netlink.routes(ROUTE_PROTOCOL).await?.into_iter();
-    Ok(routes.filter_map(|route| Some(PodRoute { cidr: route.to, via: route.gateway? })).collect())
+    Ok(routes
+        .filter_map(|route| {
+            Some(PodRoute {
+                cidr: route.to,
+                via: route.gateway?,
+            })
+        })
+        .collect())
 }
 
 /// Returns the addresses and routes that are not Orlop's.
 pub(crate) async fn foreign(netlink: &Netlink) -> Result<Vec<HostNetwork>, NetError> {
     let used = netlink.used_networks().await?.into_iter();
-    let foreign =
-        used.filter(|it| it.protocol != ROUTE_PROTOCOL && !it.link.as_deref().is_some_and(is_own_link));
-    Ok(foreign.map(|it| HostNetwork { cidr: it.network, device: it.link }).collect())
+    let foreign = used
+        .filter(|it| it.protocol != ROUTE_PROTOCOL && !it.link.as_deref().is_some_and(is_own_link));
+    Ok(foreign
+        .map(|it| HostNetwork {
+            cidr: it.network,
+            device: it.link,
+        })
+        .collect())
 }
 
 // === impl RouteProbes ===
@@ -55,7 +67,8 @@ impl RouteProbes {
             }
         }
         tokio::time::sleep(ROUND_INTERVAL).await;
-        self.prober.handle_round(&probed, &self.socket.take_replies());
+        self.prober
+            .handle_round(&probed, &self.socket.take_replies());
         self.prober.working()
     }
 }

@@ -115,12 +115,17 @@ impl CgroupManager {
     /// # Errors
     /// If no cgroup file system is mounted there.
     pub fn detect() -> io::Result<CgroupManager> {
-        let kind = statfs(MOUNT_POINT).map(|stat| stat.filesystem_type()).map_err(io::Error::from);
+        let kind = statfs(MOUNT_POINT)
+            .map(|stat| stat.filesystem_type())
+            .map_err(io::Error::from);
         let version = match kind {
             Ok(CGROUP2_SUPER_MAGIC) => CgroupVersion::V2(PathBuf::from(MOUNT_POINT)),
-            Ok(TMPFS_MAGIC) => CgroupVersion::V1(hierarchies(&fs::read_to_string("/proc/self/mountinfo")?)),
+            Ok(TMPFS_MAGIC) => {
+                CgroupVersion::V1(hierarchies(&fs::read_to_string("/proc/self/mountinfo")?))
+            }
             Ok(_) => {
-                let text = format!("no cgroups are mounted: run `mount -t cgroup2 cgroup2 {MOUNT_POINT}`");
+                let text =
+                    format!("no cgroups are mounted: run `mount -t cgroup2 cgroup2 {MOUNT_POINT}`");
                 return Err(io::Error::new(io::ErrorKind::NotFound, text));
             }
             Err(error) => return Err(error),
@@ -139,9 +144,10 @@ impl CgroupManager {
     /// Returns the directories of a cgroup, one per hierarchy.
     pub fn dirs(&self, path: &str) -> Vec<PathBuf> {
         match &self.version {
-            CgroupVersion::V1(hierarchies) => {
-                hierarchies.iter().map(|it| below(&it.mount_point, path)).collect()
-            }
+            CgroupVersion::V1(hierarchies) => hierarchies
+                .iter()
+                .map(|it| below(&it.mount_point, path))
+                .collect(),
             CgroupVersion::V2(mount_point) => vec![below(mount_point, path)],
         }
     }
@@ -160,7 +166,9 @@ impl CgroupManager {
     fn create_dirs(&self, path: &str) -> Result<(), CgroupError> {
         match self.try_create_dirs(path) {
             // Another process, such as `orlop doctor`, has removed a parent while it was empty.
-            Err(CgroupError::Create { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
+            Err(CgroupError::Create { source, .. })
+                if source.kind() == std::io::ErrorKind::NotFound =>
+            {
                 self.try_create_dirs(path)
             }
             result => result,
@@ -185,7 +193,10 @@ impl CgroupManager {
     /// # Errors
     /// If a limit cannot be put in force.
     pub fn create(&self, path: &str, resources: &CgroupResources) -> Result<(), CgroupError> {
-        if resources.memory_limit_bytes.is_some_and(|bytes| (0..MIN_MEMORY).contains(&bytes)) {
+        if resources
+            .memory_limit_bytes
+            .is_some_and(|bytes| (0..MIN_MEMORY).contains(&bytes))
+        {
             return Err(CgroupError::MemoryLimitTooLow);
         }
         self.create_dirs(path)?;
@@ -233,7 +244,9 @@ impl CgroupManager {
 
     /// Changes a file of a cgroup. The error has the kind `NotFound` if the controller is missing.
     fn write_file(&self, controller: &str, path: &str, file: &str, value: &str) -> io::Result<()> {
-        let dir = self.dir_of(controller, path).ok_or(io::ErrorKind::NotFound)?;
+        let dir = self
+            .dir_of(controller, path)
+            .ok_or(io::ErrorKind::NotFound)?;
         tree::write(&dir.join(file), value)
     }
 
@@ -265,9 +278,10 @@ impl CgroupManager {
             CgroupVersion::V1(_) => {
                 Duration::from_nanos(number(&self.read_file("cpuacct", path, "cpuacct.usage")))
             }
-            CgroupVersion::V2(_) => {
-                Duration::from_micros(field(&self.read_file("cpu", path, "cpu.stat"), "usage_usec"))
-            }
+            CgroupVersion::V2(_) => Duration::from_micros(field(
+                &self.read_file("cpu", path, "cpu.stat"),
+                "usage_usec",
+            )),
         }
     }
 
@@ -280,9 +294,11 @@ impl CgroupManager {
         let read = |file: &str| self.read_file("memory", path, file);
         let stat = read("memory.stat");
         let (total, inactive_file, rss) = match self.version {
-            CgroupVersion::V1(_) => {
-                (number(&read("memory.usage_in_bytes")), "total_inactive_file", "total_rss")
-            }
+            CgroupVersion::V1(_) => (
+                number(&read("memory.usage_in_bytes")),
+                "total_inactive_file",
+                "total_rss",
+            ),
             CgroupVersion::V2(_) => {
                 let current = read("memory.current");
                 // The root cgroup has no `memory.current`.
@@ -295,7 +311,11 @@ impl CgroupManager {
             }
         };
         let working_set = total.saturating_sub(field(&stat, inactive_file));
-        MemoryUsage { total, working_set, rss: field(&stat, rss) }
+        MemoryUsage {
+            total,
+            working_set,
+            rss: field(&stat, rss),
+        }
     }
 }
 
@@ -316,7 +336,9 @@ fn number(text: &str) -> u64 {
 
 /// Returns the number in the line `NAME NUMBER` of a file, or 0.
 fn field(text: &str, name: &str) -> u64 {
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).map_or(0, number)
+    text.lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
+        .map_or(0, number)
 }
 
 fn below(mount_point: &Path, path: &str) -> PathBuf {
@@ -346,8 +368,14 @@ fn hierarchies(mountinfo: &str) -> Vec<Hierarchy> {
         let mut fields = after.split(' ');
         let mount_point = PathBuf::from(before.split(' ').nth(4)?);
         let options = (fields.next()? == "cgroup").then(|| fields.nth(1))??;
-        let controllers = options.split(',').filter(|it| CONTROLLERS.contains(it)).map(str::to_owned);
-        Some(Hierarchy { controllers: controllers.collect(), mount_point })
+        let controllers = options
+            .split(',')
+            .filter(|it| CONTROLLERS.contains(it))
+            .map(str::to_owned);
+        Some(Hierarchy {
+            controllers: controllers.collect(),
+            mount_point,
+        })
     };
     let mut mounted: Vec<Hierarchy> = mountinfo.lines().filter_map(parse).collect();
     mounted.sort_by_key(|it| !it.mount_point.starts_with(MOUNT_POINT));
@@ -371,8 +399,13 @@ mod tests {
                      30 29 0:26 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
                      31 29 0:27 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd\n\
                      32 29 0:28 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
-        let cgroups = CgroupManager { version: CgroupVersion::V1(hierarchies(table)) };
-        assert_eq!(cgroups.dirs("/orlop/a"), [PathBuf::from("/sys/fs/cgroup/cpu,cpuacct/orlop/a")]);
+        let cgroups = CgroupManager {
+            version: CgroupVersion::V1(hierarchies(table)),
+        };
+        assert_eq!(
+            cgroups.dirs("/orlop/a"),
+            [PathBuf::from("/sys/fs/cgroup/cpu,cpuacct/orlop/a")]
+        );
         assert_eq!(cgroups.dir_of("memory", "/a"), None);
     }
 }

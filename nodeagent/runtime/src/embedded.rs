@@ -33,8 +33,9 @@ use std::time::Duration;
 use cri::build::{PAUSE_IMAGE, StepConfig, StepExit};
 use cri::{
     AuthConfig, CgroupResources, ContainerConfig, ContainerId, ContainerRuntime, ContainerStats,
-    ContainerStatus, ExecRequest, ExecSyncResponse, Image, NodeLimits, NodeStats, RuntimeError, RuntimeEvent,
-    RuntimeFuture, SandboxConfig, SandboxId, SandboxStatus, StreamSession, VolumeSeed,
+    ContainerStatus, ExecRequest, ExecSyncResponse, Image, NodeLimits, NodeStats, RuntimeError,
+    RuntimeEvent, RuntimeFuture, SandboxConfig, SandboxId, SandboxStatus, StreamSession,
+    VolumeSeed,
 };
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -47,8 +48,8 @@ use crate::cgroup::{CgroupManager, NodeResources};
 pub use cleanup::{PurgeError, has_state, purge};
 use image_store::{ImageError, ImageStore};
 use metadata::{ContainerPhase, ContainerRecord, RuntimePaths, SandboxRecord};
-use pod_network::{ExistingPod, NetworkError, PodNetwork};
 pub use network_hook::{NetworkHook, NetworkHookError};
+use pod_network::{ExistingPod, NetworkError, PodNetwork};
 
 /// Configuration of a node's runtime.
 #[derive(Clone)]
@@ -133,7 +134,9 @@ fn network_error(error: NetworkError) -> RuntimeError {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
 ) -> Result<T, RuntimeError> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| RuntimeError::Internal(error.to_string()))?
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| RuntimeError::Internal(error.to_string()))?
 }
 
 // === impl EmbeddedRuntime ===
@@ -150,7 +153,10 @@ impl EmbeddedRuntime {
     async fn load(config: EmbeddedRuntimeConfig) -> Result<Arc<EmbeddedRuntime>, OpenError> {
         // The path must be absolute, because shims have a different working directory.
         std::fs::create_dir_all(&config.state_dir)?;
-        let config = EmbeddedRuntimeConfig { state_dir: config.state_dir.canonicalize()?, ..config };
+        let config = EmbeddedRuntimeConfig {
+            state_dir: config.state_dir.canonicalize()?,
+            ..config
+        };
         let paths = RuntimePaths::new(&config.state_dir);
         let boot_id = metadata::boot_id()?;
 
@@ -169,24 +175,34 @@ impl EmbeddedRuntime {
             hostfs::remove_tree(dir)?;
         }
 
-        let state_file =
-            RuntimeStateFile { netns: config.netns.clone(), cgroup_root: config.cgroup_root.clone() };
+        let state_file = RuntimeStateFile {
+            netns: config.netns.clone(),
+            cgroup_root: config.cgroup_root.clone(),
+        };
         metadata::write_if_changed(&config.state_dir.join(STATE_FILE), &state_file)?;
 
         let cgroups = CgroupManager::detect()?;
         let shims_cgroup = format!("{}/shims", config.cgroup_root);
-        cgroups.create(&shims_cgroup, &CgroupResources::default()).map_err(io::Error::other)?;
+        cgroups
+            .create(&shims_cgroup, &CgroupResources::default())
+            .map_err(io::Error::other)?;
         let default_pids_limit = cgroups.limit_processes(&config.cgroup_root);
 
         // The pod network takes over the addresses of the sandboxes that still exist.
-        let alive = sandboxes.iter().filter(|sandbox| paths.is_alive(sandbox, &boot_id));
+        let alive = sandboxes
+            .iter()
+            .filter(|sandbox| paths.is_alive(sandbox, &boot_id));
         let pods = alive.map(ExistingPod::from);
         let network = PodNetwork::open(config.netns.as_deref(), pods.collect()).await?;
 
         let runtime = Arc::new_cyclic(|weak_self| EmbeddedRuntime {
             weak_self: weak_self.clone(),
             zygote: shim_client::ZygoteClient::new(cgroups.dirs(&shims_cgroup)),
-            resources: Arc::new(NodeResources::detect(&cgroups, &config.cgroup_root, config.netns.is_some())),
+            resources: Arc::new(NodeResources::detect(
+                &cgroups,
+                &config.cgroup_root,
+                config.netns.is_some(),
+            )),
             pods_memory_limit: Mutex::default(),
             paths,
             boot_id,
@@ -223,11 +239,15 @@ impl EmbeddedRuntime {
 
         for record in containers {
             let id = record.id.clone();
-            let phase =
-                self.paths.phase(&id, &self.boot_id).unwrap_or_else(|| self.handle_lost_shim(&record));
+            let phase = self
+                .paths
+                .phase(&id, &self.boot_id)
+                .unwrap_or_else(|| self.handle_lost_shim(&record));
             self.remove_task_file(&id, &phase);
             let running = matches!(phase, ContainerPhase::Running { .. });
-            self.lock().containers.insert(id.clone(), ContainerEntry { record, phase });
+            self.lock()
+                .containers
+                .insert(id.clone(), ContainerEntry { record, phase });
             if running {
                 self.watch_exit(id);
             }
@@ -299,7 +319,10 @@ impl EmbeddedRuntime {
     }
 
     fn is_running(&self, id: &str) -> bool {
-        self.lock().containers.get(id).is_some_and(|it| matches!(it.phase, ContainerPhase::Running { .. }))
+        self.lock()
+            .containers
+            .get(id)
+            .is_some_and(|it| matches!(it.phase, ContainerPhase::Running { .. }))
     }
 
     /// Returns the ids of the containers whose records match.
@@ -315,16 +338,22 @@ impl EmbeddedRuntime {
     /// Returns the id and the cgroup of each running container.
     fn running_cgroups(&self) -> Vec<(String, String)> {
         let state = self.lock();
-        let running =
-            state.containers.values().filter(|it| matches!(it.phase, ContainerPhase::Running { .. }));
-        running.map(|it| (it.record.id.clone(), it.record.cgroup_path.clone())).collect()
+        let running = state
+            .containers
+            .values()
+            .filter(|it| matches!(it.phase, ContainerPhase::Running { .. }));
+        running
+            .map(|it| (it.record.id.clone(), it.record.cgroup_path.clone()))
+            .collect()
     }
 
     /// Wakes tasks that wait for a container and reports the change to the agent.
     fn notify_changed(&self, pod_uid: &str) {
         self.changes.send_modify(|count| *count += 1);
         // Fails only if there are no subscribers.
-        let _ = self.events.send(RuntimeEvent { pod_uid: pod_uid.to_owned() });
+        let _ = self.events.send(RuntimeEvent {
+            pod_uid: pod_uid.to_owned(),
+        });
     }
 }
 
@@ -359,7 +388,12 @@ impl ContainerRuntime for EmbeddedRuntime {
     }
 
     fn list_sandboxes(&self) -> RuntimeFuture<'_, Vec<SandboxStatus>> {
-        let list = self.lock().sandboxes.values().map(SandboxStatus::from).collect();
+        let list = self
+            .lock()
+            .sandboxes
+            .values()
+            .map(SandboxStatus::from)
+            .collect();
         futures::future::ready(Ok(list)).boxed()
     }
 
@@ -367,13 +401,22 @@ impl ContainerRuntime for EmbeddedRuntime {
         let found = match self.lock().sandboxes.get(&id.0) {
             Some(sandbox) if sandbox.host_network => Ok(sandbox.netns.clone()),
             Some(sandbox) => Ok(Some(self.paths.sandbox(&sandbox.id).join("ns/net"))),
-            None => Err(RuntimeError::NotFound { what: format!("sandbox {}", id.0) }),
+            None => Err(RuntimeError::NotFound {
+                what: format!("sandbox {}", id.0),
+            }),
         };
         futures::future::ready(found).boxed()
     }
 
     fn parent_interfaces(&self) -> RuntimeFuture<'_, Vec<String>> {
-        async { self.network.lan.parents().await.map_err(|error| network_error(error.into())) }.boxed()
+        async {
+            self.network
+                .lan
+                .parents()
+                .await
+                .map_err(|error| network_error(error.into()))
+        }
+        .boxed()
     }
 
     fn network_status(&self, pod_uid: &str) -> Vec<cri::NetworkStatus> {
@@ -420,7 +463,10 @@ impl ContainerRuntime for EmbeddedRuntime {
 
     fn list_containers(&self) -> RuntimeFuture<'_, Vec<ContainerStatus>> {
         let state = self.lock();
-        let containers = state.containers.values().filter(|it| !it.record.is_build_step);
+        let containers = state
+            .containers
+            .values()
+            .filter(|it| !it.record.is_build_step);
         let list = containers.map(container::status).collect();
         futures::future::ready(Ok(list)).boxed()
     }
@@ -435,10 +481,15 @@ impl ContainerRuntime for EmbeddedRuntime {
         command: Vec<String>,
         timeout: Duration,
     ) -> RuntimeFuture<'a, ExecSyncResponse> {
-        async move { streaming::exec_sync(&self.running_dir(&id.0)?, command, timeout).await }.boxed()
+        async move { streaming::exec_sync(&self.running_dir(&id.0)?, command, timeout).await }
+            .boxed()
     }
 
-    fn exec<'a>(&'a self, id: &'a ContainerId, config: ExecRequest) -> RuntimeFuture<'a, StreamSession> {
+    fn exec<'a>(
+        &'a self,
+        id: &'a ContainerId,
+        config: ExecRequest,
+    ) -> RuntimeFuture<'a, StreamSession> {
         async move { streaming::exec(&self.running_dir(&id.0)?, config).await }.boxed()
     }
 
@@ -453,7 +504,8 @@ impl ContainerRuntime for EmbeddedRuntime {
         files: Vec<cri::Mount>,
         output: futures::channel::mpsc::Sender<bytes::Bytes>,
     ) -> RuntimeFuture<'a, StepExit> {
-        self.run_build_step_inner(&sandbox.0, step, files, output).boxed()
+        self.run_build_step_inner(&sandbox.0, step, files, output)
+            .boxed()
     }
 
     fn id_mapping(&self, sandbox: &SandboxId) -> Option<cri::IdMapping> {
@@ -478,16 +530,25 @@ impl ContainerRuntime for EmbeddedRuntime {
             matches!(container.phase, ContainerPhase::Running { .. })
                 .then(|| container.record.cgroup_path.clone())?
         };
-        Some(cri::metrics::CgroupMetrics { id: id.0.clone(), ..self.cgroups.metrics(&cgroup) })
+        Some(cri::metrics::CgroupMetrics {
+            id: id.0.clone(),
+            ..self.cgroups.metrics(&cgroup)
+        })
     }
 
     fn container_user(&self, id: &ContainerId) -> Option<cri::ContainerUser> {
-        let path = self.paths.container(&id.0).join(crate::shim::bundle::STARTED_FILE);
+        let path = self
+            .paths
+            .container(&id.0)
+            .join(crate::shim::bundle::STARTED_FILE);
         metadata::read::<crate::shim::bundle::StartRecord>(&path)?.user
     }
 
     fn container_dir(&self, id: &ContainerId) -> Option<PathBuf> {
-        self.lock().containers.contains_key(&id.0).then(|| self.paths.container(&id.0))
+        self.lock()
+            .containers
+            .contains_key(&id.0)
+            .then(|| self.paths.container(&id.0))
     }
 
     fn node_stats(&self) -> RuntimeFuture<'_, NodeStats> {
@@ -498,7 +559,10 @@ impl ContainerRuntime for EmbeddedRuntime {
     fn node_limits(&self) -> NodeLimits {
         NodeLimits {
             cpu_milli: self.resources.cpu_millis().try_into().ok(),
-            memory_bytes: self.resources.memory_limit().and_then(|bytes| bytes.try_into().ok()),
+            memory_bytes: self
+                .resources
+                .memory_limit()
+                .and_then(|bytes| bytes.try_into().ok()),
             pids: self.cgroups.max_processes(),
         }
     }
@@ -540,13 +604,19 @@ impl ContainerRuntime for EmbeddedRuntime {
         .boxed()
     }
 
-    fn pull_image<'a>(&'a self, reference: &'a str, auth: Option<AuthConfig>) -> RuntimeFuture<'a, Image> {
+    fn pull_image<'a>(
+        &'a self,
+        reference: &'a str,
+        auth: Option<AuthConfig>,
+    ) -> RuntimeFuture<'a, Image> {
         async move {
             if reference == PAUSE_IMAGE {
                 return Ok(root_fs::pause_image());
             }
             let pulled = self.config.images.pull(reference, auth).await;
-            pulled.map(|record| record.status(reference)).map_err(|error| error.into_runtime(reference))
+            pulled
+                .map(|record| record.status(reference))
+                .map_err(|error| error.into_runtime(reference))
         }
         .boxed()
     }
@@ -554,17 +624,26 @@ impl ContainerRuntime for EmbeddedRuntime {
     fn list_images(&self) -> RuntimeFuture<'_, Vec<Image>> {
         // The index of the images can be locked by a thread that waits for the disk.
         let records = hostfs::blocking::run(|| self.config.images.list());
-        let list = records.iter().map(|record| Image::from(record.as_ref())).collect();
+        let list = records
+            .iter()
+            .map(|record| Image::from(record.as_ref()))
+            .collect();
         futures::future::ready(Ok(list)).boxed()
     }
 
     fn remove_image<'a>(&'a self, id: &'a str) -> RuntimeFuture<'a, ()> {
         async move {
-            let found = self.config.images.find(id).map_err(|error| error.into_runtime(id))?;
+            let found = self
+                .config
+                .images
+                .find(id)
+                .map_err(|error| error.into_runtime(id))?;
             let Some(record) = found else { return Ok(()) };
 
             if let Some(container) = self.container_with_image(&record.id) {
-                return Err(RuntimeError::Internal(format!("image {id} is in use by container {container}")));
+                return Err(RuntimeError::Internal(format!(
+                    "image {id} is in use by container {container}"
+                )));
             }
 
             let images = Arc::clone(&self.config.images);

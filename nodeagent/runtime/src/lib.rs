@@ -8,11 +8,13 @@ mod embedded;
 pub mod shim;
 
 pub use embedded::{
-    EmbeddedRuntime, EmbeddedRuntimeConfig, NetworkHook, NetworkHookError, OpenError, PurgeError, has_state,
-    purge,
+    EmbeddedRuntime, EmbeddedRuntimeConfig, NetworkHook, NetworkHookError, OpenError, PurgeError,
+    has_state, purge,
 };
 
 /// Environment variable and value that make jemalloc use little memory: one arena, small thread caches, and free pages
 /// returned to the kernel at once (see jemalloc(3)). For small processes such as shims.
-pub const LOW_MEMORY_MALLOC_CONF: (&str, &str) =
-    ("_RJEM_MALLOC_CONF", "narenas:1,lg_tcache_max:11,dirty_decay_ms:0,muzzy_decay_ms:0");
+pub const LOW_MEMORY_MALLOC_CONF: (&str, &str) = (
+    "_RJEM_MALLOC_CONF",
+    "narenas:1,lg_tcache_max:11,dirty_decay_ms:0,muzzy_decay_ms:0",
+);

@@ -48,8 +48,10 @@ fn main() -> ExitCode {
         (userns::all(), &[USER_NAMESPACES]),
         (rootfs::all(), &[USER_NAMESPACES]),
     ];
-    let tests = groups
-        .into_iter()
-        .flat_map(|(tests, needs)| tests.into_iter().map(move |(name, run)| fixture::test(name, needs, run)));
+    let tests = groups.into_iter().flat_map(|(tests, needs)| {
+        tests
+            .into_iter()
+            .map(move |(name, run)| fixture::test(name, needs, run))
+    });
     harness::run(Threads::One, tests.chain(devices::all()))
 }

@@ -61,7 +61,9 @@ struct RegistrationService(mpsc::UnboundedSender<RegisterRequest>);
 impl Registration for RegistrationService {
     async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<Empty>, Status> {
         validate(request.get_ref()).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.0.send(request.into_inner()).map_err(|_| Status::unavailable("the agent is stopping"))?;
+        self.0
+            .send(request.into_inner())
+            .map_err(|_| Status::unavailable("the agent is stopping"))?;
         Ok(Response::new(Empty {}))
     }
 }
@@ -92,7 +94,10 @@ async fn listen(dir: &Path) -> io::Result<UnixListener> {
     let handle = File::open(dir)?;
     let socket = format!("/proc/self/fd/{}/{SOCKET}", handle.as_raw_fd());
     if UnixStream::connect(&socket).await.is_ok() {
-        return Err(io::Error::new(io::ErrorKind::AddrInUse, "another kubelet runs on this host"));
+        return Err(io::Error::new(
+            io::ErrorKind::AddrInUse,
+            "another kubelet runs on this host",
+        ));
     }
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -104,7 +109,8 @@ async fn listen(dir: &Path) -> io::Result<UnixListener> {
 }
 
 async fn serve_connection(stream: UnixStream, registered: mpsc::UnboundedSender<RegisterRequest>) {
-    let service = TowerToHyperService::new(RegistrationServer::new(RegistrationService(registered)));
+    let service =
+        TowerToHyperService::new(RegistrationServer::new(RegistrationService(registered)));
 
     // Frames follow the connection preface.
     let (mut reader, writer) = stream.into_split();
@@ -113,11 +119,17 @@ async fn serve_connection(stream: UnixStream, registered: mpsc::UnboundedSender<
         return tracing::debug!(%error, "a device plugin has sent no request");
     }
     let mut codec = LengthDelimitedCodec::builder();
-    codec.length_field_length(3).length_adjustment(FRAME_HEADER_BYTES as isize).num_skip(0);
+    codec
+        .length_field_length(3)
+        .length_adjustment(FRAME_HEADER_BYTES as isize)
+        .num_skip(0);
     let frames = StreamReader::new(codec.new_read(reader).map_ok(replace_headers));
     let stream = TokioIo::new(tokio::io::join(preface.chain(frames), writer));
 
-    if let Err(error) = http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service).await {
+    if let Err(error) = http2::Builder::new(TokioExecutor::new())
+        .serve_connection(stream, service)
+        .await
+    {
         tracing::debug!(%error, "the connection of a device plugin has failed");
     }
 }
@@ -134,7 +146,11 @@ fn replace_headers(mut frame: BytesMut) -> BytesMut {
 }
 
 fn validate(
-    RegisterRequest { version, endpoint, resource_name }: &RegisterRequest,
+    RegisterRequest {
+        version,
+        endpoint,
+        resource_name,
+    }: &RegisterRequest,
 ) -> Result<(), InvalidRegistration> {
     if version != VERSION {
         return Err(InvalidRegistration::Version(version.clone()));
@@ -166,8 +182,9 @@ async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) 
         let mut client = DevicePluginClient::new(unix_grpc::connect(&plugin.socket).await?);
         let mut lists = client.list_and_watch(Empty {}).await?.into_inner();
         while let Some(ListAndWatchResponse { devices }) = lists.message().await? {
-            let (healthy, unhealthy) =
-                devices.into_iter().partition::<Vec<_>, _>(|it| it.health == "Healthy");
+            let (healthy, unhealthy) = devices
+                .into_iter()
+                .partition::<Vec<_>, _>(|it| it.health == "Healthy");
             manager.update(&resource, &plugin, |known| {
                 known.healthy = healthy.into_iter().map(|it| it.id).collect();
                 known.unhealthy = unhealthy.len();
@@ -177,18 +194,24 @@ async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) 
     };
     let error = watch.await.err().map(|status| unix_grpc::describe(&status));
     tracing::info!(resource, error, "a device plugin has disconnected");
-    manager.update(&resource, &plugin, |known| *known = super::DeviceResource::default());
+    manager.update(&resource, &plugin, |known| {
+        *known = super::DeviceResource::default()
+    });
 }
 
 async fn connect(socket: PathBuf) -> Result<Plugin, Status> {
     let mut attempts = 1;
     loop {
         let method = |channel, request| async {
-            DevicePluginClient::new(channel).get_device_plugin_options(request).await
+            DevicePluginClient::new(channel)
+                .get_device_plugin_options(request)
+                .await
         };
         match unix_grpc::call(&socket, Empty {}, CALL_TIMEOUT, method).await {
             Ok(options) => return Ok(Plugin { socket, options }),
-            Err(status) if status.code() == tonic::Code::Unavailable && attempts < CONNECT_ATTEMPTS => {
+            Err(status)
+                if status.code() == tonic::Code::Unavailable && attempts < CONNECT_ATTEMPTS =>
+            {
                 attempts += 1
             }
             Err(status) => return Err(status),
@@ -207,23 +230,57 @@ mod tests {
     #[tokio::test]
     async fn plugin_may_send_a_path_as_authority() {
         let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
-            [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, stream], payload].concat()
+            [
+                &[
+                    0,
+                    0,
+                    u8::try_from(payload.len()).unwrap(),
+                    kind,
+                    flags,
+                    0,
+                    0,
+                    0,
+                    stream,
+                ],
+                payload,
+            ]
+            .concat()
         };
-        let request =
-            RegisterRequest { version: VERSION.into(), endpoint: "s".into(), resource_name: "a.b/c".into() };
+        let request = RegisterRequest {
+            version: VERSION.into(),
+            endpoint: "s".into(),
+            resource_name: "a.b/c".into(),
+        };
         let message = request.encode_to_vec();
         let bytes = [
             b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
             frame(4, 0, 0, &[]),
-            frame(HEADERS, 4, 1, &[b"\x01\x0f%2Fkubelet.sock", REGISTER_HEADERS].concat()),
-            frame(0, 1, 1, &[&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat()),
+            frame(
+                HEADERS,
+                4,
+                1,
+                &[b"\x01\x0f%2Fkubelet.sock", REGISTER_HEADERS].concat(),
+            ),
+            frame(
+                0,
+                1,
+                1,
+                &[
+                    &[0, 0, 0, 0, u8::try_from(message.len()).unwrap()],
+                    &message[..],
+                ]
+                .concat(),
+            ),
         ];
 
         let (mut plugin, agent) = UnixStream::pair().unwrap();
         let (sender, mut registered) = mpsc::unbounded_channel();
         tokio::spawn(serve_connection(agent, sender));
         plugin.write_all(&bytes.concat()).await.unwrap();
-        assert_eq!(tokio::time::timeout(CALL_TIMEOUT, registered.recv()).await, Ok(Some(request)));
+        assert_eq!(
+            tokio::time::timeout(CALL_TIMEOUT, registered.recv()).await,
+            Ok(Some(request))
+        );
     }
 
     #[test]
@@ -232,7 +289,12 @@ mod tests {
             let version = version.into();
             let endpoint = endpoint.into();
             let resource_name = resource.into();
-            validate(&RegisterRequest { version, endpoint, resource_name }).is_ok()
+            validate(&RegisterRequest {
+                version,
+                endpoint,
+                resource_name,
+            })
+            .is_ok()
         };
         assert!(is_valid("v1beta1", "gpu.sock", "example.com/gpu"));
         assert!(!is_valid("v1alpha1", "gpu.sock", "example.com/gpu"));

@@ -34,10 +34,21 @@ impl DevicePlugin for FakePlugin {
         Ok(DevicePluginOptions::default().into())
     }
 
-    async fn list_and_watch(&self, _: Request<Empty>) -> Result<Response<Self::ListAndWatchStream>, Status> {
+    async fn list_and_watch(
+        &self,
+        _: Request<Empty>,
+    ) -> Result<Response<Self::ListAndWatchStream>, Status> {
         let devices = [("a", "Healthy"), ("b", "Unhealthy"), ("c", "Healthy")];
-        let devices = devices.map(|(id, health)| Device { id: id.into(), health: health.into() }).into();
-        Ok(stream::iter([Ok(ListAndWatchResponse { devices })]).chain(stream::pending()).boxed().into())
+        let devices = devices
+            .map(|(id, health)| Device {
+                id: id.into(),
+                health: health.into(),
+            })
+            .into();
+        Ok(stream::iter([Ok(ListAndWatchResponse { devices })])
+            .chain(stream::pending())
+            .boxed()
+            .into())
     }
 
     async fn get_preferred_allocation(
@@ -56,9 +67,19 @@ impl DevicePlugin for FakePlugin {
             host_path: format!("/dev/{id}"),
             permissions: "rw".into(),
         };
-        let devices = request.get_ref().container_requests[0].devices_ids.iter().map(spec).collect();
-        let container = ContainerAllocateResponse { devices, ..ContainerAllocateResponse::default() };
-        Ok(AllocateResponse { container_responses: vec![container] }.into())
+        let devices = request.get_ref().container_requests[0]
+            .devices_ids
+            .iter()
+            .map(spec)
+            .collect();
+        let container = ContainerAllocateResponse {
+            devices,
+            ..ContainerAllocateResponse::default()
+        };
+        Ok(AllocateResponse {
+            container_responses: vec![container],
+        }
+        .into())
     }
 
     async fn pre_start_container(
@@ -72,15 +93,23 @@ impl DevicePlugin for FakePlugin {
 /// Registers the plugin, and serves it until the task is dropped.
 async fn run_plugin(dir: PathBuf) {
     let listener = UnixListener::bind(dir.join("gpu.sock")).unwrap();
-    let request =
-        RegisterRequest { version: "v1beta1".into(), endpoint: "gpu.sock".into(), resource_name: GPU.into() };
+    let request = RegisterRequest {
+        version: "v1beta1".into(),
+        endpoint: "gpu.sock".into(),
+        resource_name: GPU.into(),
+    };
     let channel = unix_grpc::connect(&dir.join("kubelet.sock")).await.unwrap();
-    RegistrationClient::new(channel).register(request).await.unwrap();
+    RegistrationClient::new(channel)
+        .register(request)
+        .await
+        .unwrap();
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         let service = TowerToHyperService::new(DevicePluginServer::new(FakePlugin));
-        connections
-            .spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service));
+        connections.spawn(
+            http2::Builder::new(TokioExecutor::new())
+                .serve_connection(TokioIo::new(stream), service),
+        );
     }
 }
 
@@ -102,7 +131,9 @@ async fn start(dir: &Path) -> (Arc<DeviceManager>, [tokio::task::JoinHandle<()>;
 async fn wait_for(manager: &DeviceManager, expected: DeviceCount) {
     let mut changes = manager.subscribe();
     while manager.counts().get(GPU) != Some(&expected) {
-        in_time("the devices change", changes.changed()).await.unwrap();
+        in_time("the devices change", changes.changed())
+            .await
+            .unwrap();
     }
 }
 
@@ -120,10 +151,14 @@ async fn allocate(manager: &DeviceManager, uid: &str, running: &[&str]) -> Strin
         labels: BTreeMap::new(),
     };
     fs::create_dir_all(manager.state_dir.join("pods").join(uid)).unwrap();
-    let container = json!({"name": "c", "resources": {"limits": {GPU: "1", "example.com/license": "5"}}});
+    let container =
+        json!({"name": "c", "resources": {"limits": {GPU: "1", "example.com/license": "5"}}});
     let container = serde_json::from_value(container).unwrap();
     let sandboxes = || std::future::ready(Ok(running.iter().map(sandbox).collect()));
-    match manager.allocate((&Pod::default(), &container), &sandbox(&uid), sandboxes).await {
+    match manager
+        .allocate((&Pod::default(), &container), &sandbox(&uid), sandboxes)
+        .await
+    {
         Ok(allocations) => allocations[0].devices[0].host_path.display().to_string(),
         Err(error) => error.to_string(),
     }
@@ -136,14 +171,20 @@ async fn pods_keep_their_own_devices_across_restarts() {
     assert_eq!(allocate(&manager, "one", &[]).await, "/dev/a");
     assert_eq!(allocate(&manager, "two", &["one"]).await, "/dev/c");
     assert!(
-        allocate(&manager, "three", &["one", "two"]).await.ends_with("only 0 are healthy and not in use")
+        allocate(&manager, "three", &["one", "two"])
+            .await
+            .ends_with("only 0 are healthy and not in use")
     );
     plugin.abort();
     wait_for(&manager, DeviceCount::default()).await;
     server.abort();
 
     let without_plugin = DeviceManager::new(dir.path());
-    assert!(allocate(&without_plugin, "three", &[]).await.ends_with("plugin is not running on this node"));
+    assert!(
+        allocate(&without_plugin, "three", &[])
+            .await
+            .ends_with("plugin is not running on this node")
+    );
     let (manager, _tasks) = start(dir.path()).await;
     assert_eq!(allocate(&manager, "two", &["two"]).await, "/dev/c");
     assert_eq!(allocate(&manager, "three", &["two"]).await, "/dev/a");

@@ -5,11 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use atomic_file::{Access, Durability};
 use client::core::object::RestMapping;
 use client::params::{DeleteOptions, ListParams};
 use client::{Client, ClientError};
 use futures::future::BoxFuture;
-use atomic_file::{Access, Durability};
 use k8s_openapi::api::resource::v1::ResourceSlice;
 use nodeagent_core::dra::claim_table::{ClaimRecord, PreparedDevice};
 use nodeagent_core::lifecycle::Cause;
@@ -57,11 +57,21 @@ pub(crate) enum DriverError {
     #[error("DRA driver {0} is not registered; check that its pod runs on this node")]
     NotRegistered(String),
     #[error("{method} of DRA driver {driver} failed for ResourceClaim {claim}: {message}")]
-    Call { method: &'static str, driver: String, claim: String, message: String },
+    Call {
+        method: &'static str,
+        driver: String,
+        claim: String,
+        message: String,
+    },
     #[error("{0:?} is not a valid name for a DRA driver")]
     InvalidName(String),
-    #[error("DRA driver {driver} supports neither v1.DRAPlugin nor v1beta1.DRAPlugin, but only {versions:?}")]
-    UnsupportedVersions { driver: String, versions: Vec<String> },
+    #[error(
+        "DRA driver {driver} supports neither v1.DRAPlugin nor v1beta1.DRAPlugin, but only {versions:?}"
+    )]
+    UnsupportedVersions {
+        driver: String,
+        versions: Vec<String>,
+    },
 }
 
 /// State of a driver that has registered at least once.
@@ -78,13 +88,20 @@ impl PluginHandler for DraPlugins {
         "DRAPlugin"
     }
 
-    fn register<'a>(&'a self, socket: &'a Path, plugin: PluginInfo) -> BoxFuture<'a, Result<(), Cause>> {
-        Box::pin(std::future::ready(self.add(socket, plugin).map_err(plugin_registry::refused)))
+    fn register<'a>(
+        &'a self,
+        socket: &'a Path,
+        plugin: PluginInfo,
+    ) -> BoxFuture<'a, Result<(), Cause>> {
+        Box::pin(std::future::ready(
+            self.add(socket, plugin).map_err(plugin_registry::refused),
+        ))
     }
 
     fn deregister(&self, socket: &Path) {
-        self.registered
-            .send_if_modified(|plugins| plugins.extract_if(.., |it| it.socket == socket).count() > 0);
+        self.registered.send_if_modified(|plugins| {
+            plugins.extract_if(.., |it| it.socket == socket).count() > 0
+        });
     }
 }
 
@@ -92,13 +109,26 @@ impl PluginHandler for DraPlugins {
 
 impl DraPlugins {
     pub(super) fn new(config: &KubeletConfig, client: Client) -> Self {
-        Self { config: config.clone(), client, registered: watch::Sender::default() }
+        Self {
+            config: config.clone(),
+            client,
+            registered: watch::Sender::default(),
+        }
     }
 
     fn add(&self, socket: &Path, plugin: PluginInfo) -> Result<(), DriverError> {
-        let PluginInfo { name: driver, endpoint, supported_versions: versions, .. } = plugin;
+        let PluginInfo {
+            name: driver,
+            endpoint,
+            supported_versions: versions,
+            ..
+        } = plugin;
         // The name becomes a part of a field selector.
-        if driver.is_empty() || !driver.chars().all(|it| it.is_ascii_alphanumeric() || ".-".contains(it)) {
+        if driver.is_empty()
+            || !driver
+                .chars()
+                .all(|it| it.is_ascii_alphanumeric() || ".-".contains(it))
+        {
             return Err(DriverError::InvalidName(driver));
         }
         let Some(service) = DraService::select(&versions) else {
@@ -108,14 +138,25 @@ impl DraPlugins {
         let endpoint = plugin_registry::endpoint(&self.config, socket, &endpoint);
         self.registered.send_modify(|plugins| {
             plugins.retain(|it| it.socket != socket);
-            plugins.push(Plugin { driver, socket: socket.to_owned(), endpoint, service });
+            plugins.push(Plugin {
+                driver,
+                socket: socket.to_owned(),
+                endpoint,
+                service,
+            });
         });
         Ok(())
     }
 
     /// Returns the plugins of a driver, the latest first.
     fn of_driver(&self, driver: &str) -> Vec<Plugin> {
-        self.registered.borrow().iter().rev().filter(|it| it.driver == driver).cloned().collect()
+        self.registered
+            .borrow()
+            .iter()
+            .rev()
+            .filter(|it| it.driver == driver)
+            .cloned()
+            .collect()
     }
 
     /// Waits briefly until a driver is registered: a restarted agent may know its pods before their drivers.
@@ -123,7 +164,10 @@ impl DraPlugins {
         let mut changes = self.registered.subscribe();
         let deadline = Instant::now() + REGISTRATION_WAIT;
         while self.of_driver(driver).is_empty() {
-            if !matches!(tokio::time::timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {
+            if !matches!(
+                tokio::time::timeout_at(deadline, changes.changed()).await,
+                Ok(Ok(()))
+            ) {
                 return Err(DriverError::NotRegistered(driver.to_owned()));
             }
         }
@@ -134,8 +178,15 @@ impl DraPlugins {
     async fn select(&self, driver: &str) -> Result<Plugin, DriverError> {
         self.wait_for(driver).await?;
         let plugins = self.of_driver(driver);
-        let listening = if plugins.len() > 1 { first_listening(&plugins).await } else { None };
-        listening.or(plugins.first()).cloned().ok_or_else(|| DriverError::NotRegistered(driver.to_owned()))
+        let listening = if plugins.len() > 1 {
+            first_listening(&plugins).await
+        } else {
+            None
+        };
+        listening
+            .or(plugins.first())
+            .cloned()
+            .ok_or_else(|| DriverError::NotRegistered(driver.to_owned()))
     }
 
     /// Calls `NodePrepareResources`, which drivers must allow to be repeated.
@@ -144,21 +195,40 @@ impl DraPlugins {
         driver: &str,
         claim: &ClaimRecord,
     ) -> Result<Vec<PreparedDevice>, DriverError> {
-        let Plugin { endpoint, service, .. } = self.select(driver).await?;
-        let message = NodePrepareResourcesRequest { claims: vec![to_message(claim)] };
+        let Plugin {
+            endpoint, service, ..
+        } = self.select(driver).await?;
+        let message = NodePrepareResourcesRequest {
+            claims: vec![to_message(claim)],
+        };
         let method = move |channel, request| service.prepare(channel, request);
         let response = unix_grpc::call(&endpoint, message, CALL_TIMEOUT, method).await;
-        let result = response.map(|mut all| all.claims.remove(&claim.uid).map(|it| (it.devices, it.error)));
+        let result = response.map(|mut all| {
+            all.claims
+                .remove(&claim.uid)
+                .map(|it| (it.devices, it.error))
+        });
         let devices = check_result("NodePrepareResources", driver, claim, result)?.into_iter();
         Ok(devices
-            .map(|it| PreparedDevice { requests: it.request_names, cdi_devices: it.cdi_device_ids })
+            .map(|it| PreparedDevice {
+                requests: it.request_names,
+                cdi_devices: it.cdi_device_ids,
+            })
             .collect())
     }
 
     /// Calls `NodeUnprepareResources`, which drivers must allow for a claim that is not prepared.
-    pub(super) async fn unprepare(&self, driver: &str, claim: &ClaimRecord) -> Result<(), DriverError> {
-        let Plugin { endpoint, service, .. } = self.select(driver).await?;
-        let message = NodeUnprepareResourcesRequest { claims: vec![to_message(claim)] };
+    pub(super) async fn unprepare(
+        &self,
+        driver: &str,
+        claim: &ClaimRecord,
+    ) -> Result<(), DriverError> {
+        let Plugin {
+            endpoint, service, ..
+        } = self.select(driver).await?;
+        let message = NodeUnprepareResourcesRequest {
+            claims: vec![to_message(claim)],
+        };
         let method = move |channel, request| service.unprepare(channel, request);
         let response = unix_grpc::call(&endpoint, message, CALL_TIMEOUT, method).await;
         let result = response.map(|mut all| all.claims.remove(&claim.uid).map(|it| ((), it.error)));
@@ -173,12 +243,16 @@ impl DraPlugins {
             tracing::warn!(?file, %error, "cannot read which DRA drivers this node has had");
             BTreeSet::new()
         });
-        let mut drivers: BTreeMap<String, Presence> =
-            saved.iter().map(|name| (name.clone(), Presence::Running)).collect();
+        let mut drivers: BTreeMap<String, Presence> = saved
+            .iter()
+            .map(|name| (name.clone(), Presence::Running))
+            .collect();
         let mut changes = self.registered.subscribe();
         loop {
             for plugin in changes.borrow_and_update().iter() {
-                drivers.entry(plugin.driver.clone()).or_insert(Presence::Running);
+                drivers
+                    .entry(plugin.driver.clone())
+                    .or_insert(Presence::Running);
             }
             for (driver, presence) in &mut drivers {
                 *presence = self.check_driver(driver, *presence).await;
@@ -190,7 +264,9 @@ impl DraPlugins {
             if names != saved {
                 match write_drivers(&file, &names) {
                     Ok(()) => saved = names,
-                    Err(error) => tracing::warn!(?file, %error, "cannot record the DRA drivers of this node"),
+                    Err(error) => {
+                        tracing::warn!(?file, %error, "cannot record the DRA drivers of this node")
+                    }
                 }
             }
             tokio::select! {
@@ -208,26 +284,36 @@ impl DraPlugins {
         }
         match presence {
             Presence::Running => Presence::MissingSince(Instant::now()),
-            Presence::MissingSince(since) if since.elapsed() >= WIPING_DELAY => match self.wipe(driver).await
-            {
-                Ok(()) => {
-                    tracing::info!(driver, "deleted the ResourceSlices of a DRA driver that is gone");
-                    Presence::Wiped
+            Presence::MissingSince(since) if since.elapsed() >= WIPING_DELAY => {
+                match self.wipe(driver).await {
+                    Ok(()) => {
+                        tracing::info!(
+                            driver,
+                            "deleted the ResourceSlices of a DRA driver that is gone"
+                        );
+                        Presence::Wiped
+                    }
+                    Err(error) => {
+                        tracing::warn!(driver, %error, "cannot delete the ResourceSlices of a DRA driver, will retry");
+                        presence
+                    }
                 }
-                Err(error) => {
-                    tracing::warn!(driver, %error, "cannot delete the ResourceSlices of a DRA driver, will retry");
-                    presence
-                }
-            },
+            }
             Presence::MissingSince(_) | Presence::Wiped => presence,
         }
     }
 
     async fn wipe(&self, driver: &str) -> Result<(), ClientError> {
-        let selector = format!("spec.nodeName={},spec.driver={driver}", self.config.node_name);
+        let selector = format!(
+            "spec.nodeName={},spec.driver={driver}",
+            self.config.node_name
+        );
         let slices = RestMapping::of::<ResourceSlice>();
         let params = ListParams::all().fields(selector);
-        self.client.delete_collection(&slices, None, &params, &DeleteOptions::default()).await.map(drop)
+        self.client
+            .delete_collection(&slices, None, &params, &DeleteOptions::default())
+            .await
+            .map(drop)
     }
 }
 
@@ -241,7 +327,11 @@ async fn first_listening(plugins: &[Plugin]) -> Option<&Plugin> {
 }
 
 fn to_message(claim: &ClaimRecord) -> Claim {
-    Claim { namespace: claim.namespace.clone(), uid: claim.uid.clone(), name: claim.name.clone() }
+    Claim {
+        namespace: claim.namespace.clone(),
+        uid: claim.uid.clone(),
+        name: claim.name.clone(),
+    }
 }
 
 /// Checks what a driver has responded for a claim: its value and its error message.
@@ -257,9 +347,19 @@ fn check_result<T>(
         Ok(None) => "the response does not have the claim".to_owned(),
         Err(status) => unix_grpc::describe(&status),
     };
-    Err(DriverError::Call { method, driver: driver.to_owned(), claim: claim.name.clone(), message })
+    Err(DriverError::Call {
+        method,
+        driver: driver.to_owned(),
+        claim: claim.name.clone(),
+        message,
+    })
 }
 
 fn write_drivers(file: &Path, names: &BTreeSet<String>) -> io::Result<()> {
-    atomic_file::write(file, &serde_json::to_vec(names)?, Access::Umask, Durability::Synced)
+    atomic_file::write(
+        file,
+        &serde_json::to_vec(names)?,
+        Access::Umask,
+        Durability::Synced,
+    )
 }

@@ -27,7 +27,8 @@ impl FakeDriver {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let driver = driver.clone();
-                let service = hyper::service::service_fn(move |request| driver.clone().respond(request));
+                let service =
+                    hyper::service::service_fn(move |request| driver.clone().respond(request));
                 let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                 tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
             }
@@ -38,24 +39,37 @@ impl FakeDriver {
         self,
         request: http::Request<Incoming>,
     ) -> Result<http::Response<tonic::body::Body>, Infallible> {
-        let path = request.uri().path().trim_start_matches("/k8s.io.kubelet.pkg.apis.dra.").to_owned();
+        let path = request
+            .uri()
+            .path()
+            .trim_start_matches("/k8s.io.kubelet.pkg.apis.dra.")
+            .to_owned();
         request.into_body().collect().await.unwrap();
         // Without devices, this is also a successful response to NodeUnprepareResources.
         let mut result = NodePrepareResourceResponse::default();
         if path.ends_with("/NodePrepareResources") {
-            result
-                .devices
-                .push(Device { request_names: Vec::new(), cdi_device_ids: vec!["a.io/gpu=0".into()] });
+            result.devices.push(Device {
+                request_names: Vec::new(),
+                cdi_device_ids: vec!["a.io/gpu=0".into()],
+            });
         }
         self.0.lock().0.push(path);
         if self.0.lock().1 {
             return Ok(tonic::Status::internal("as ordered").into_http());
         }
-        let message =
-            NodePrepareResourcesResponse { claims: [("c1".to_owned(), result)].into() }.encode_to_vec();
-        let frame = [&[0], &u32::try_from(message.len()).unwrap().to_be_bytes()[..], &message].concat();
+        let message = NodePrepareResourcesResponse {
+            claims: [("c1".to_owned(), result)].into(),
+        }
+        .encode_to_vec();
+        let frame = [
+            &[0],
+            &u32::try_from(message.len()).unwrap().to_be_bytes()[..],
+            &message,
+        ]
+        .concat();
         let trailers = http::HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
-        let body = Full::new(Bytes::from(frame)).with_trailers(std::future::ready(Some(Ok(trailers))));
+        let body =
+            Full::new(Bytes::from(frame)).with_trailers(std::future::ready(Some(Ok(trailers))));
         Ok(http::Response::new(tonic::body::Body::new(body)))
     }
 
@@ -69,20 +83,31 @@ async fn start(dir: &Path, version: &str) -> DraManager {
     let service = tower::service_fn(|_: http::Request<Body>| async {
         let consumers = ["a", "b"].map(|uid| json!({"resource": "pods", "name": uid, "uid": uid}));
         let results = json!([{"request": "r", "driver": "a.io", "pool": "n", "device": "0"}]);
-        let status = json!({"reservedFor": consumers, "allocation": {"devices": {"results": results}}});
+        let status =
+            json!({"reservedFor": consumers, "allocation": {"devices": {"results": results}}});
         let body = json!({"metadata": {"name": "gpu", "uid": "c1"}, "status": status}).to_string();
         Ok::<_, Infallible>(http::Response::new(Full::new(Bytes::from(body))))
     });
-    let manager =
-        DraManager::new(&KubeletConfig::new("n", dir, Vec::new()), Client::in_process(service, |_| {}));
-    let plugin =
-        PluginInfo { name: "a.io".into(), supported_versions: vec![version.into()], ..PluginInfo::default() };
-    manager.plugins.register(&dir.join("s"), plugin).await.unwrap();
+    let manager = DraManager::new(
+        &KubeletConfig::new("n", dir, Vec::new()),
+        Client::in_process(service, |_| {}),
+    );
+    let plugin = PluginInfo {
+        name: "a.io".into(),
+        supported_versions: vec![version.into()],
+        ..PluginInfo::default()
+    };
+    manager
+        .plugins
+        .register(&dir.join("s"), plugin)
+        .await
+        .unwrap();
     manager
 }
 
 fn pod(uid: &str) -> Pod {
-    let spec = json!({"containers": [], "resourceClaims": [{"name": "g", "resourceClaimName": "gpu"}]});
+    let spec =
+        json!({"containers": [], "resourceClaims": [{"name": "g", "resourceClaimName": "gpu"}]});
     from_value(json!({"metadata": {"namespace": "d", "uid": uid}, "spec": spec})).unwrap()
 }
 
@@ -103,15 +128,22 @@ async fn shared_claim_outlasts_restarts_until_its_last_pod_ends() {
     assert_eq!(driver.take_log(), "v1.DRAPlugin/NodePrepareResources");
 
     let manager = start(folder.path(), "v1beta1.DRAPlugin").await;
-    let container = from_value(json!({"name": "c", "resources": {"claims": [{"name": "g"}]}})).unwrap();
-    assert_eq!(manager.cdi_devices(&pod("a"), &container).await.unwrap(), ["a.io/gpu=0"]);
+    let container =
+        from_value(json!({"name": "c", "resources": {"claims": [{"name": "g"}]}})).unwrap();
+    assert_eq!(
+        manager.cdi_devices(&pod("a"), &container).await.unwrap(),
+        ["a.io/gpu=0"]
+    );
     manager.unprepare("a").await.unwrap();
     assert_eq!(driver.take_log(), "");
     // A new sandbox, as after a reboot.
     manager.prepare(&pod("b")).await.unwrap();
     assert_eq!(driver.take_log(), "v1beta1.DRAPlugin/NodePrepareResources");
     manager.unprepare("b").await.unwrap();
-    assert_eq!(driver.take_log(), "v1beta1.DRAPlugin/NodeUnprepareResources");
+    assert_eq!(
+        driver.take_log(),
+        "v1beta1.DRAPlugin/NodeUnprepareResources"
+    );
     assert!(manager.pod_uids().is_empty());
 }
 
@@ -119,7 +151,11 @@ async fn shared_claim_outlasts_restarts_until_its_last_pod_ends() {
 async fn claim_whose_preparation_has_failed_is_unprepared_after_a_restart() {
     let (driver, folder) = driver_in_folder();
     driver.0.lock().1 = true;
-    let error = start(folder.path(), "v1.DRAPlugin").await.prepare(&pod("a")).await.unwrap_err();
+    let error = start(folder.path(), "v1.DRAPlugin")
+        .await
+        .prepare(&pod("a"))
+        .await
+        .unwrap_err();
     assert!(error.to_string().ends_with("as ordered"), "{error}");
     let manager = start(folder.path(), "v1.DRAPlugin").await;
     assert!(manager.unprepare("a").await.is_err());
@@ -129,6 +165,9 @@ async fn claim_whose_preparation_has_failed_is_unprepared_after_a_restart() {
     assert!(manager.pod_uids().is_empty());
 
     fs::write(folder.path().join(TABLE_FILE), "{").unwrap();
-    let damaged = start(folder.path(), "v1.DRAPlugin").await.prepare(&pod("a")).await;
+    let damaged = start(folder.path(), "v1.DRAPlugin")
+        .await
+        .prepare(&pod("a"))
+        .await;
     assert!(matches!(damaged, Err(DraError::Read { .. })));
 }

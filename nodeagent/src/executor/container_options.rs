@@ -32,9 +32,11 @@ pub(super) async fn apply(
     options: &ContainerOptions,
     config: &mut ContainerConfig,
 ) -> Result<(), CreateContainerError> {
-    for warning in container_options::apply(options, config, |name| node.runtime.hard_rlimit(name)) {
+    for warning in container_options::apply(options, config, |name| node.runtime.hard_rlimit(name))
+    {
         let message = format!("Container {}: {warning}", container.name);
-        node.recorder.event(pod, EventType::Warning, "ContainerOptionLimited", message);
+        node.recorder
+            .event(pod, EventType::Warning, "ContainerOptionLimited", message);
     }
     for (target, device) in &options.devices {
         config.devices.extend(devices(node, pod, target, device)?);
@@ -53,7 +55,8 @@ pub(super) async fn apply(
         })?;
         if is_filled {
             let message = format!("Filled the empty volume {volume:?} with {path} of the image");
-            node.recorder.event(pod, EventType::Normal, "VolumeFilled", message);
+            node.recorder
+                .event(pod, EventType::Normal, "VolumeFilled", message);
         }
     }
     Ok(())
@@ -67,24 +70,38 @@ fn devices(
     device: &HostDevice,
 ) -> Result<Vec<Device>, CreateContainerError> {
     // Pod Security has judged only the volume, so nothing else may lead to a device.
-    let volume = pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == device.volume);
-    let path = volume.and_then(|it| it.host_path.as_ref()).map(|it| Path::new(&it.path));
+    let volume = pod::spec(pod)
+        .volumes
+        .iter()
+        .flatten()
+        .find(|volume| volume.name == device.volume);
+    let path = volume
+        .and_then(|it| it.host_path.as_ref())
+        .map(|it| Path::new(&it.path));
     let source = path.ok_or_else(|| io::Error::other("it has no hostPath volume"));
     let found = source
         .and_then(|path| fs::canonicalize(node.config.host_path(path)))
-        .and_then(|source| devices_at(source, target.into(), &device.permissions, MAX_DEVICE_DEPTH));
+        .and_then(|source| {
+            devices_at(source, target.into(), &device.permissions, MAX_DEVICE_DEPTH)
+        });
 
     let cause = match found {
         Ok(found) if !found.is_empty() => return Ok(found),
         Ok(_) => "it is no device".to_owned(),
         Err(error) => error.to_string(),
     };
-    let message = format!("cannot use the device for {target}: {cause}; connect it, or choose another node");
+    let message =
+        format!("cannot use the device for {target}: {cause}; connect it, or choose another node");
     Err(CreateContainerError::Config(message))
 }
 
 /// Returns the devices at or below `source`. Links are not followed.
-fn devices_at(source: PathBuf, target: PathBuf, access: &str, depth: usize) -> io::Result<Vec<Device>> {
+fn devices_at(
+    source: PathBuf,
+    target: PathBuf,
+    access: &str,
+    depth: usize,
+) -> io::Result<Vec<Device>> {
     let kind = fs::symlink_metadata(&source)?.file_type();
     if kind.is_char_device() || kind.is_block_device() {
         return Ok(vec![Device {
@@ -98,7 +115,12 @@ fn devices_at(source: PathBuf, target: PathBuf, access: &str, depth: usize) -> i
     if kind.is_dir() && depth > 0 {
         for entry in fs::read_dir(&source)? {
             let entry = entry?;
-            found.extend(devices_at(entry.path(), target.join(entry.file_name()), access, depth - 1)?);
+            found.extend(devices_at(
+                entry.path(),
+                target.join(entry.file_name()),
+                access,
+                depth - 1,
+            )?);
         }
     }
     Ok(found)

@@ -24,13 +24,30 @@ const NETWORK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_NETWORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the handler of the pod's RuntimeClass; empty for the default one. Fails if the node does not have it.
-pub(super) async fn runtime_handler(node: &KubeletContext, pod: &Pod) -> Result<String, RunSandboxError> {
-    let Some(name) = pod::spec(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
+pub(super) async fn runtime_handler(
+    node: &KubeletContext,
+    pod: &Pod,
+) -> Result<String, RunSandboxError> {
+    let Some(name) = pod::spec(pod)
+        .runtime_class_name
+        .as_deref()
+        .filter(|name| !name.is_empty())
+    else {
         return Ok(String::new());
     };
 
-    let request = async { Ok(node.client.get_opt::<RuntimeClass>(None, name).await?.map(Arc::new)) };
-    let class = node.objects.saved.fetch_optional(pod, (None, name), request).await;
+    let request = async {
+        Ok(node
+            .client
+            .get_opt::<RuntimeClass>(None, name)
+            .await?
+            .map(Arc::new))
+    };
+    let class = node
+        .objects
+        .saved
+        .fetch_optional(pod, (None, name), request)
+        .await;
     let class = class.map_err(|error| RunSandboxError::ReadRuntimeClass(Arc::new(error)))?;
     let handler = match class {
         Some(class) => class.handler.clone(),
@@ -73,16 +90,25 @@ pub(super) async fn run_sandbox(
         config.hostname.clone_from(&settings.node_name);
     }
     config.docker_dns = docker_dns(pod, &settings.cluster_dns).unwrap_or_else(|error| {
-        node.recorder.event(pod, EventType::Warning, "DockerDNSUnavailable", error.to_string());
+        node.recorder.event(
+            pod,
+            EventType::Warning,
+            "DockerDNSUnavailable",
+            error.to_string(),
+        );
         None
     });
-    config.attachments =
-        network_attachments::resolve(node, pod).await.map_err(RunSandboxError::Attachments)?;
+    config.attachments = network_attachments::resolve(node, pod)
+        .await
+        .map_err(RunSandboxError::Attachments)?;
     let pod_dir = node.pod_dir(pod.uid());
     config.user_namespace = userns_manager::id_mapping(&pod_dir, pod)
         .map_err(|error| RunSandboxError::UserIds(Arc::new(error)))?;
 
-    node.dra.prepare(pod).await.map_err(|error| RunSandboxError::ResourceClaims(Arc::new(error)))?;
+    node.dra
+        .prepare(pod)
+        .await
+        .map_err(|error| RunSandboxError::ResourceClaims(Arc::new(error)))?;
     let status = node.runtime.run_sandbox(config).await?;
     network_attachments::report(node, pod).await;
     let mut ips = node.pod_ips.lock();
@@ -100,14 +126,18 @@ async fn wait_for_network(
     let mut reported = false;
     let mut poll_interval = NETWORK_POLL_INTERVAL;
     while let Some(problem) = node.runtime.network_not_ready().await {
-        if !pods.upgrade().is_some_and(|pods| pods.is_syncing(pod.uid())) {
+        if !pods
+            .upgrade()
+            .is_some_and(|pods| pods.is_syncing(pod.uid()))
+        {
             return Err(RunSandboxError::NetworkNotReady(problem));
         }
 
         if !reported && started_at.elapsed() >= NETWORK_READY_TIMEOUT {
             reported = true;
             let message = format!("network is not ready: {problem}");
-            node.recorder.event(pod, EventType::Warning, "NetworkNotReady", message);
+            node.recorder
+                .event(pod, EventType::Warning, "NetworkNotReady", message);
         }
 
         tokio::time::sleep(poll_interval).await;

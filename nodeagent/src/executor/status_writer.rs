@@ -11,7 +11,11 @@ use nodeagent_core::lifecycle::{Cause, StatusPatchError};
 use nodeagent_core::pod;
 
 /// Sends a status patch. Returns the pod's new resourceVersion.
-pub(crate) async fn patch_status(client: &Client, pod: &Pod, body: String) -> Result<u64, StatusPatchError> {
+pub(crate) async fn patch_status(
+    client: &Client,
+    pod: &Pod,
+    body: String,
+) -> Result<u64, StatusPatchError> {
     #[derive(serde::Deserialize)]
     struct PatchResponse {
         metadata: Meta,
@@ -22,11 +26,19 @@ pub(crate) async fn patch_status(client: &Client, pod: &Pod, body: String) -> Re
         resource_version: String,
     }
     let path = ObjectRef::to(pod).path(Some("status"));
-    let request =
-        Client::new_request_with_body(http::Method::PATCH, &path, PatchType::Strategic.content_type(), body)
-            .map_err(|_| StatusPatchError::Transient)?;
+    let request = Client::new_request_with_body(
+        http::Method::PATCH,
+        &path,
+        PatchType::Strategic.content_type(),
+        body,
+    )
+    .map_err(|_| StatusPatchError::Transient)?;
     match client.request::<PatchResponse>(request).await {
-        Ok(response) => Ok(response.metadata.resource_version.parse().unwrap_or(u64::MAX)),
+        Ok(response) => Ok(response
+            .metadata
+            .resource_version
+            .parse()
+            .unwrap_or(u64::MAX)),
         Err(error) if error.is_not_found() => {
             tracing::debug!(pod = pod::full_name(pod), %error, "cannot update the status of a deleted pod");
             Err(StatusPatchError::Gone)
@@ -47,7 +59,10 @@ pub(crate) async fn patch_status(client: &Client, pod: &Pod, body: String) -> Re
 /// Deletes a terminated pod from the API without a grace period.
 pub(crate) async fn delete_pod(client: &Client, pod: &Pod, uid: String) -> Result<(), Cause> {
     let options = DeleteOptions {
-        precondition: Precondition { uid: Some(uid), resource_version: None },
+        precondition: Precondition {
+            uid: Some(uid),
+            resource_version: None,
+        },
         grace_period_seconds: Some(0),
         ..DeleteOptions::default()
     };
@@ -79,8 +94,9 @@ mod tests {
                 r#"{{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"{reason}","code":{code}}}"#
             );
             let service = tower::service_fn(move |_: http::Request<Body>| {
-                let response =
-                    http::Response::builder().status(code).body(Full::new(Bytes::from(body.clone())));
+                let response = http::Response::builder()
+                    .status(code)
+                    .body(Full::new(Bytes::from(body.clone())));
                 async move { Ok::<_, Infallible>(response.expect("a response")) }
             });
             let client = Client::in_process(service, |_| {});

@@ -31,9 +31,14 @@ type Call = BTreeMap<String, String>;
 pub fn run_cni_plugin() -> Option<ExitCode> {
     std::env::var_os("CNI_COMMAND").filter(|_| std::env::args_os().len() == 1)?;
 
-    let result = ask_agent().unwrap_or_else(|error| failure(&format!("cannot ask the Orlop agent: {error}")));
+    let result = ask_agent()
+        .unwrap_or_else(|error| failure(&format!("cannot ask the Orlop agent: {error}")));
     println!("{result}");
-    Some(if result["code"].is_null() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Some(if result["code"].is_null() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 fn ask_agent() -> io::Result<Value> {
@@ -77,7 +82,10 @@ async fn execute(node: &KubeletContext, call: &Call) -> Result<Value, RequestErr
     let id = variable("CNI_CONTAINERID");
     if variable("CNI_COMMAND") == "DEL" {
         let sandboxes = node.runtime.list_sandboxes().await?;
-        if let Some(it) = sandboxes.iter().find(|it| it.labels.get(ID_LABEL).is_some_and(|own| own == id)) {
+        if let Some(it) = sandboxes
+            .iter()
+            .find(|it| it.labels.get(ID_LABEL).is_some_and(|own| own == id))
+        {
             node.runtime.remove_sandbox(&it.id).await?;
         }
     }
@@ -85,33 +93,53 @@ async fn execute(node: &KubeletContext, call: &Call) -> Result<Value, RequestErr
         return Ok(json!({"cniVersion": "1.0.0", "supportedVersions": ["1.0.0"]}));
     }
 
-    let argument = |key: &str| variable("CNI_ARGS").split(';').find_map(|pair| pair.strip_prefix(key));
+    let argument = |key: &str| {
+        variable("CNI_ARGS")
+            .split(';')
+            .find_map(|pair| pair.strip_prefix(key))
+    };
     let name = argument("K8S_POD_NAME=").ok_or("the container belongs to no pod")?;
-    let pod: Pod = node.client.get(argument("K8S_POD_NAMESPACE="), name).await?;
+    let pod: Pod = node
+        .client
+        .get(argument("K8S_POD_NAMESPACE="), name)
+        .await?;
 
     // The kubelet knows a static pod by the hash that its mirror pod has.
-    let own = pod.annotation("kubernetes.io/config.mirror").unwrap_or(pod.uid());
+    let own = pod
+        .annotation("kubernetes.io/config.mirror")
+        .unwrap_or(pod.uid());
     if argument("K8S_POD_UID=").is_some_and(|uid| uid != own) {
         return Err("the pod was replaced by another one with its name".into());
     }
 
     // The scheduler sends no such pod here, but a pod can also name its node.
     if let Some(feature) = missing_feature(&pod) {
-        return Err(
-            format!("this node has an external kubelet, which lacks {feature}; choose another node").into()
-        );
+        return Err(format!(
+            "this node has an external kubelet, which lacks {feature}; choose another node"
+        )
+        .into());
     }
 
-    let mut config = sandbox_config(&pod, 0, &node.config.node_name, &node.config.cluster_domain, None);
+    let mut config = sandbox_config(
+        &pod,
+        0,
+        &node.config.node_name,
+        &node.config.cluster_domain,
+        None,
+    );
     config.labels.insert(ID_LABEL.to_owned(), id.to_owned());
     config.foreign_netns = Some(variable("CNI_NETNS").into());
-    Ok(added(variable("CNI_NETNS"), &node.runtime.run_sandbox(config).await?.ips))
+    Ok(added(
+        variable("CNI_NETNS"),
+        &node.runtime.run_sandbox(config).await?.ips,
+    ))
 }
 
 /// Returns the result of `ADD`.
 fn added(netns: &str, ips: &[IpAddr]) -> Value {
     let ips = Value::from_iter(
-        ips.iter().map(|ip| json!({"interface": 0, "address": hostnet::IpNet::from(*ip).to_string()})),
+        ips.iter()
+            .map(|ip| json!({"interface": 0, "address": hostnet::IpNet::from(*ip).to_string()})),
     );
     json!({"cniVersion": "1.0.0", "interfaces": [{"name": "eth0", "sandbox": netns}], "ips": ips})
 }

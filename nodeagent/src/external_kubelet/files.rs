@@ -27,9 +27,18 @@ pub(super) fn failed(subject: &str) -> impl FnOnce(io::Error) -> io::Error {
 
 fn write(path: &str, content: &str) -> io::Result<()> {
     let dir = Path::new(path).with_file_name("");
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed(path))?;
-    atomic_file::write(Path::new(path), content.as_bytes(), Access::Owner, Durability::Unsynced)
-        .map_err(failed(path))
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(failed(path))?;
+    atomic_file::write(
+        Path::new(path),
+        content.as_bytes(),
+        Access::Owner,
+        Durability::Unsynced,
+    )
+    .map_err(failed(path))
 }
 
 /// Writes the files. The flags come last, because the service of the kubelet waits for them.
@@ -40,7 +49,10 @@ pub(super) fn write_all(config: &KubeletConfig) -> io::Result<()> {
     }
 
     let network = json!({"cniVersion": "1.0.0", "name": "orlop", "plugins": [{"type": "orlop"}]});
-    write(&format!("{CNI_DIR}/00-orlop.conflist"), &network.to_string())?;
+    write(
+        &format!("{CNI_DIR}/00-orlop.conflist"),
+        &network.to_string(),
+    )?;
     write(&format!("{DIR}/kubeconfig"), &kubeconfig().to_string())?;
     write(&format!("{DIR}/config.yaml"), &settings(config).to_string())?;
     write(&format!("{DIR}/flags.env"), &flags(config))
@@ -58,8 +70,12 @@ pub(super) async fn follow_resolv_conf(config: &KubeletConfig) -> io::Result<()>
 /// Returns a certificate and its key, PEM. The kubelet asks the API what its subject may do.
 pub(super) fn self_signed() -> Result<String, rcgen::Error> {
     let mut params = CertificateParams::new([TLS_NAME.to_owned()])?;
-    params.distinguished_name.push(DnType::CommonName, "system:orlop:agent");
-    params.distinguished_name.push(DnType::OrganizationName, "system:masters");
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "system:orlop:agent");
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, "system:masters");
 
     let key = KeyPair::generate()?;
     Ok(params.self_signed(&key)?.pem() + &key.serialize_pem())
@@ -96,7 +112,13 @@ fn settings(config: &KubeletConfig) -> Value {
 fn flags(config: &KubeletConfig) -> String {
     let name = &config.node_name;
     let addresses = Vec::from_iter(config.addresses.iter().map(ToString::to_string)).join(",");
-    let labels = Vec::from_iter(config.labels.iter().map(|(key, value)| format!(",{key}={value}"))).concat();
+    let labels = Vec::from_iter(
+        config
+            .labels
+            .iter()
+            .map(|(key, value)| format!(",{key}={value}")),
+    )
+    .concat();
     format!(
         "KUBELET_FLAGS=\"--config={DIR}/config.yaml --kubeconfig={DIR}/kubeconfig --hostname-override={name} \
          --node-ip={addresses} --node-labels={LABEL}=true{labels}\"\n"

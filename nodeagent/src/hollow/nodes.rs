@@ -44,9 +44,19 @@ struct StatusSchedule {
 pub(super) async fn run(names: &[String], client: &Client) {
     let updates = Semaphore::new(MAX_PARALLEL_UPDATES);
     let renewals = Semaphore::new(MAX_PARALLEL_RENEWALS);
-    let nodes = Nodes { count: names.len(), client, updates, renewals };
-    let all = names.iter().enumerate().map(|(index, name)| nodes.run_node(index, name));
-    futures::stream::FuturesUnordered::from_iter(all).count().await;
+    let nodes = Nodes {
+        count: names.len(),
+        client,
+        updates,
+        renewals,
+    };
+    let all = names
+        .iter()
+        .enumerate()
+        .map(|(index, name)| nodes.run_node(index, name));
+    futures::stream::FuturesUnordered::from_iter(all)
+        .count()
+        .await;
 }
 
 /// Runs a request when `limit` allows it. It is boxed, so that a waiting node does not hold its memory.
@@ -66,7 +76,10 @@ impl Nodes<'_> {
         let renewed_at = Instant::now();
         let mut delay = LEASE_RENEW_INTERVAL.mul_f64(share);
         let update_at = renewed_at + STATUS_UPDATE_INTERVAL.mul_f64(1.0 + share);
-        let mut schedule = StatusSchedule { renewed_at, update_at };
+        let mut schedule = StatusSchedule {
+            renewed_at,
+            update_at,
+        };
         loop {
             let next_renewal = Instant::now() + std::mem::replace(&mut delay, LEASE_RENEW_INTERVAL);
             let is_renewed = limited(&self.renewals, || self.renew(name, uid.as_deref())).await;
@@ -84,22 +97,37 @@ impl Nodes<'_> {
     /// Creates or updates a Node, and returns its UID.
     async fn register(&self, index: usize, name: &str) -> Option<String> {
         let (config, machine) = Self::describe(index, name);
-        node_status::register(self.client, &machine, &config, &NodeHealth::default(), &[]).await.metadata.uid
+        node_status::register(self.client, &machine, &config, &NodeHealth::default(), &[])
+            .await
+            .metadata
+            .uid
     }
 
     /// Returns whether the status was written. A deleted Node is not created again.
     async fn update_status(&self, index: usize, name: &str) -> bool {
-        let Ok(node) = self.client.get::<Node>(None, name).await else { return false };
+        let Ok(node) = self.client.get::<Node>(None, name).await else {
+            return false;
+        };
         let machine = Self::describe(index, name).1;
         let health = NodeHealth::default();
         let stored = node.status.as_ref();
-        let status = nodeagent_core::node_status::status(&machine, &health, &[], stored, Timestamp::now());
-        node_status::send_status(self.client, name, &status).await.is_some()
+        let status =
+            nodeagent_core::node_status::status(&machine, &health, &[], stored, Timestamp::now());
+        node_status::send_status(self.client, name, &status)
+            .await
+            .is_some()
     }
 
     /// Renews the Lease, which is the only heartbeat. After a failure, the next renewal is still in time.
     async fn renew(&self, name: &str, uid: Option<&str>) -> bool {
-        node_lease::renew(self.client, name, uid, HeartbeatReach::NoServer, LEASE_RENEW_INTERVAL).await
+        node_lease::renew(
+            self.client,
+            name,
+            uid,
+            HeartbeatReach::NoServer,
+            LEASE_RENEW_INTERVAL,
+        )
+        .await
     }
 
     fn describe(index: usize, name: &str) -> (KubeletConfig, MachineInfo) {
@@ -131,8 +159,10 @@ mod tests {
     fn status_is_due_after_its_interval_and_after_a_gap_in_the_renewals() {
         let start = Instant::now();
         let due = |renewals: [u64; 3]| {
-            let mut schedule =
-                StatusSchedule { renewed_at: start, update_at: start + Duration::from_secs(60) };
+            let mut schedule = StatusSchedule {
+                renewed_at: start,
+                update_at: start + Duration::from_secs(60),
+            };
             renewals.map(|second| schedule.handle_renewal(start + Duration::from_secs(second)))
         };
         assert_eq!(due([20, 40, 60]), [false, false, true]);

@@ -10,50 +10,95 @@ use nodeagent_core::node_status::MachineInfo;
 type Metric<T> = (&'static str, &'static str, fn(&T) -> f64);
 
 const CGROUP: &[Metric<CgroupMetrics>] = &[
-    ("memory_usage_bytes", "Used memory, including the page cache", |it| it.memory_usage as f64),
-    ("memory_working_set_bytes", "Working set", |it| it.memory_working_set as f64),
-    ("memory_rss", "Anonymous memory in bytes", |it| it.memory_rss as f64),
-    ("memory_cache", "Page cache in bytes", |it| it.memory_cache as f64),
-    ("memory_swap", "Used swap space in bytes", |it| it.memory_swap as f64),
-    ("spec_memory_limit_bytes", "Memory limit, or 0", |it| it.memory_limit as f64),
-    ("oom_events_total", "Processes killed for lack of memory", |it| it.oom_kills as f64),
+    (
+        "memory_usage_bytes",
+        "Used memory, including the page cache",
+        |it| it.memory_usage as f64,
+    ),
+    ("memory_working_set_bytes", "Working set", |it| {
+        it.memory_working_set as f64
+    }),
+    ("memory_rss", "Anonymous memory in bytes", |it| {
+        it.memory_rss as f64
+    }),
+    ("memory_cache", "Page cache in bytes", |it| {
+        it.memory_cache as f64
+    }),
+    ("memory_swap", "Used swap space in bytes", |it| {
+        it.memory_swap as f64
+    }),
+    ("spec_memory_limit_bytes", "Memory limit, or 0", |it| {
+        it.memory_limit as f64
+    }),
+    (
+        "oom_events_total",
+        "Processes killed for lack of memory",
+        |it| it.oom_kills as f64,
+    ),
     ("threads", "Number of threads", |it| it.threads as f64),
 ];
 
-const CPU: &[Metric<CgroupMetrics>] =
-    &[("usage_seconds_total", "Used CPU time", |it| it.cpu_usage.as_secs_f64())];
+const CPU: &[Metric<CgroupMetrics>] = &[("usage_seconds_total", "Used CPU time", |it| {
+    it.cpu_usage.as_secs_f64()
+})];
 
 const CPU_LIMIT: &[Metric<CpuLimitMetrics>] = &[
-    ("spec_cpu_quota", "CPU time per period in microseconds", |it| it.quota_us as f64),
-    ("spec_cpu_period", "Length of a period in microseconds", |it| it.period_us as f64),
-    ("cpu_cfs_periods_total", "Elapsed periods", |it| it.periods as f64),
-    ("cpu_cfs_throttled_periods_total", "Throttled periods", |it| it.throttled_periods as f64),
-    ("cpu_cfs_throttled_seconds_total", "Throttled time", |it| it.throttled.as_secs_f64()),
+    (
+        "spec_cpu_quota",
+        "CPU time per period in microseconds",
+        |it| it.quota_us as f64,
+    ),
+    (
+        "spec_cpu_period",
+        "Length of a period in microseconds",
+        |it| it.period_us as f64,
+    ),
+    ("cpu_cfs_periods_total", "Elapsed periods", |it| {
+        it.periods as f64
+    }),
+    (
+        "cpu_cfs_throttled_periods_total",
+        "Throttled periods",
+        |it| it.throttled_periods as f64,
+    ),
+    ("cpu_cfs_throttled_seconds_total", "Throttled time", |it| {
+        it.throttled.as_secs_f64()
+    }),
 ];
 
 const DISK: &[Metric<DiskMetrics>] = &[
     ("reads_total", "Completed reads", |it| it.reads as f64),
     ("reads_bytes_total", "Bytes read", |it| it.read_bytes as f64),
     ("writes_total", "Completed writes", |it| it.writes as f64),
-    ("writes_bytes_total", "Bytes written", |it| it.written_bytes as f64),
+    ("writes_bytes_total", "Bytes written", |it| {
+        it.written_bytes as f64
+    }),
 ];
 
 const TRAFFIC: &[Metric<TrafficMetrics>] = &[
     ("bytes_total", "Bytes", |it| it.bytes as f64),
     ("packets_total", "Packets", |it| it.packets as f64),
     ("errors_total", "Errors", |it| it.errors as f64),
-    ("packets_dropped_total", "Dropped packets", |it| it.dropped as f64),
+    ("packets_dropped_total", "Dropped packets", |it| {
+        it.dropped as f64
+    }),
 ];
 
 const MACHINE: &[Metric<MachineInfo>] = &[
-    ("cpu_cores", "Number of logical CPU cores", |it| it.cpu_milli as f64 / 1000.0),
-    ("memory_bytes", "Installed memory", |it| it.memory_bytes as f64),
+    ("cpu_cores", "Number of logical CPU cores", |it| {
+        it.cpu_milli as f64 / 1000.0
+    }),
+    ("memory_bytes", "Installed memory", |it| {
+        it.memory_bytes as f64
+    }),
 ];
 
-const START: &[Metric<Timestamp>] =
-    &[("start_time_seconds", "Unix time of the start", |it| it.as_second() as f64)];
-const LAST_SEEN: &[Metric<Timestamp>] =
-    &[("last_seen", "Unix time of the sample", |it| it.as_second() as f64)];
+const START: &[Metric<Timestamp>] = &[("start_time_seconds", "Unix time of the start", |it| {
+    it.as_second() as f64
+})];
+const LAST_SEEN: &[Metric<Timestamp>] = &[("last_seen", "Unix time of the sample", |it| {
+    it.as_second() as f64
+})];
 
 /// Returns the metrics in the Prometheus text format.
 ///
@@ -75,10 +120,22 @@ pub(crate) fn render(
     let mut transmitted = Vec::new();
     for cgroup in metrics {
         let container = containers.iter().find(|it| it.id.0 == cgroup.id);
-        let Some(labels) = labels(cgroup, container, sandboxes) else { continue };
+        let Some(labels) = labels(cgroup, container, sandboxes) else {
+            continue;
+        };
         cpus.push((labels.with("cpu", "total"), cgroup));
-        limits.extend(cgroup.cpu_limit.as_ref().map(|limit| (labels.clone(), limit)));
-        disks.extend(cgroup.disks.iter().map(|(device, disk)| (labels.with("device", device), disk)));
+        limits.extend(
+            cgroup
+                .cpu_limit
+                .as_ref()
+                .map(|limit| (labels.clone(), limit)),
+        );
+        disks.extend(
+            cgroup
+                .disks
+                .iter()
+                .map(|(device, disk)| (labels.with("device", device), disk)),
+        );
         for (name, interface) in &cgroup.interfaces {
             received.push((labels.with("interface", name), &interface.received));
             transmitted.push((labels.with("interface", name), &interface.transmitted));
@@ -88,7 +145,10 @@ pub(crate) fn render(
         }
         cgroups.push((labels, cgroup));
     }
-    let seen: Vec<_> = cgroups.iter().map(|(labels, _)| (labels.clone(), &now)).collect();
+    let seen: Vec<_> = cgroups
+        .iter()
+        .map(|(labels, _)| (labels.clone(), &now))
+        .collect();
     let mut out = Snapshot::default();
     add_families(&mut out, "container", CGROUP, &cgroups);
     add_families(&mut out, "container", CPU_LIMIT, &limits);
@@ -97,7 +157,12 @@ pub(crate) fn render(
     add_families(&mut out, "container_cpu", CPU, &cpus);
     add_families(&mut out, "container_fs", DISK, &disks);
     add_families(&mut out, "container_network_receive", TRAFFIC, &received);
-    add_families(&mut out, "container_network_transmit", TRAFFIC, &transmitted);
+    add_families(
+        &mut out,
+        "container_network_transmit",
+        TRAFFIC,
+        &transmitted,
+    );
     add_families(
         &mut out,
         "machine",
@@ -129,9 +194,16 @@ fn labels(
     ]))
 }
 
-fn add_families<T>(out: &mut Snapshot, prefix: &str, families: &[Metric<T>], series: &[(Labels, &T)]) {
+fn add_families<T>(
+    out: &mut Snapshot,
+    prefix: &str,
+    families: &[Metric<T>],
+    series: &[(Labels, &T)],
+) {
     for (name, help, value) in families {
-        let series = series.iter().map(|(labels, source)| (labels.clone(), value(source)));
+        let series = series
+            .iter()
+            .map(|(labels, source)| (labels.clone(), value(source)));
         out.add(&format!("{prefix}_{name}"), help, series);
     }
 }
@@ -173,15 +245,26 @@ mod tests {
             memory_rss: 7,
             ..CgroupMetrics::default()
         });
-        let text = render(&MachineInfo::default(), &[sandbox], &[container], &metrics, now);
-        let series: Vec<_> =
-            text.lines().filter_map(|line| line.strip_prefix("container_memory_rss")).collect();
+        let text = render(
+            &MachineInfo::default(),
+            &[sandbox],
+            &[container],
+            &metrics,
+            now,
+        );
+        let series: Vec<_> = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("container_memory_rss"))
+            .collect();
         let expected = [
             r#"{container="",id="/",image="",name="",namespace="",pod=""} 7"#,
             r#"{container="",id="/pods/s",image="",name="",namespace="d",pod="p"} 7"#,
             r#"{container="web",id="/pods/c",image="x:1",name="c",namespace="d",pod="p"} 7"#,
         ];
         assert_eq!(series, expected);
-        assert!(text.contains("# TYPE container_cpu_usage_seconds_total counter\n"), "{text}");
+        assert!(
+            text.contains("# TYPE container_cpu_usage_seconds_total counter\n"),
+            "{text}"
+        );
     }
 }

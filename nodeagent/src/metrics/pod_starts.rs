@@ -19,9 +19,12 @@ impl PodStartMetrics {
     pub(crate) fn count(&mut self, pod: &Pod, event: &PodEvent) {
         let (is_sandbox, is_error) = match event {
             PodEvent::SandboxStarted(outcome) => (true, outcome.is_err()),
-            PodEvent::Created { outcome: Err(_), .. } | PodEvent::Started { outcome: Err(_), .. } => {
-                (false, true)
+            PodEvent::Created {
+                outcome: Err(_), ..
             }
+            | PodEvent::Started {
+                outcome: Err(_), ..
+            } => (false, true),
             _ => return,
         };
         let has_user_namespace = pod::spec(pod).host_users == Some(false);
@@ -29,7 +32,10 @@ impl PodStartMetrics {
             (&mut self.started, is_sandbox),
             (&mut self.sandbox_errors, is_sandbox && is_error),
             (&mut self.user_namespaced, has_user_namespace && is_sandbox),
-            (&mut self.user_namespaced_errors, has_user_namespace && is_error),
+            (
+                &mut self.user_namespaced_errors,
+                has_user_namespace && is_error,
+            ),
         ] {
             *counter = counter.wrapping_add(u32::from(applies));
         }
@@ -39,8 +45,16 @@ impl PodStartMetrics {
     pub(crate) fn render(&self) -> String {
         let mut snapshot = Snapshot::default();
         for (name, help, value) in [
-            ("kubelet_started_pods_total", "Attempts to create a sandbox", self.started),
-            ("kubelet_started_pods_errors_total", "Failures to create a sandbox", self.sandbox_errors),
+            (
+                "kubelet_started_pods_total",
+                "Attempts to create a sandbox",
+                self.started,
+            ),
+            (
+                "kubelet_started_pods_errors_total",
+                "Failures to create a sandbox",
+                self.sandbox_errors,
+            ),
             (
                 "kubelet_started_user_namespaced_pods_total",
                 "Attempts to create a sandbox with a user namespace",
@@ -71,8 +85,17 @@ mod tests {
             )
             .unwrap();
             let outcome = Err(cri::RuntimeError::Start(String::new()));
-            counters.count(&pod, &PodEvent::Started { container: "a".into(), outcome });
+            counters.count(
+                &pod,
+                &PodEvent::Started {
+                    container: "a".into(),
+                    outcome,
+                },
+            );
         }
-        assert_eq!((counters.sandbox_errors, counters.user_namespaced_errors), (0, 1));
+        assert_eq!(
+            (counters.sandbox_errors, counters.user_namespaced_errors),
+            (0, 1)
+        );
     }
 }

@@ -13,7 +13,13 @@ pub(crate) struct ProbeMetrics(BTreeMap<String, BTreeMap<Labels, u64>>);
 
 impl ProbeMetrics {
     /// Counts one probe.
-    pub(crate) fn count(&mut self, pod: &Pod, container: &str, kind: ProbeType, result: &ProbeResult) {
+    pub(crate) fn count(
+        &mut self,
+        pod: &Pod,
+        container: &str,
+        kind: ProbeType,
+        result: &ProbeResult,
+    ) {
         let result = match result {
             ProbeResult::Success | ProbeResult::Warning(_) => "successful",
             ProbeResult::Failure(_) => "failed",
@@ -28,7 +34,12 @@ impl ProbeMetrics {
             ("probe_type", kind.as_str()),
             ("result", result),
         ]);
-        *self.0.entry(uid.to_owned()).or_default().entry(labels).or_default() += 1;
+        *self
+            .0
+            .entry(uid.to_owned())
+            .or_default()
+            .entry(labels)
+            .or_default() += 1;
     }
 
     /// Drops the counters of all pods for whose uid `exists` returns false.
@@ -38,7 +49,11 @@ impl ProbeMetrics {
 
     /// Returns the counters in the Prometheus text format.
     pub(crate) fn render(&self) -> String {
-        let series = self.0.values().flatten().map(|(labels, count)| (labels.clone(), *count as f64));
+        let series = self
+            .0
+            .values()
+            .flatten()
+            .map(|(labels, count)| (labels.clone(), *count as f64));
         let mut snapshot = Snapshot::default();
         snapshot.add("prober_probe_total", "Number of probes", series);
         snapshot.text()
@@ -55,6 +70,10 @@ mod tests {
         for result in [ProbeResult::Success, ProbeResult::Warning(String::new())] {
             metrics.count(&Pod::default(), "web", ProbeType::Liveness, &result);
         }
-        assert!(metrics.render().ends_with("probe_type=\"Liveness\",result=\"successful\"} 2\n"));
+        assert!(
+            metrics
+                .render()
+                .ends_with("probe_type=\"Liveness\",result=\"successful\"} 2\n")
+        );
     }
 }

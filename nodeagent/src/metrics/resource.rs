@@ -9,25 +9,53 @@ const MEMORY: &str = "Current working set in bytes";
 
 /// Returns a sample with the kubelet's metric names. metrics-server needs the timestamps to compute rates.
 pub(crate) fn render(sample: Option<&StatsSample>, owners: &ContainerRefs) -> String {
-    let Some(StatsSample { at, node, containers }) = sample else { return String::new() };
+    let Some(StatsSample {
+        at,
+        node,
+        containers,
+    }) = sample
+    else {
+        return String::new();
+    };
     let series = |value: fn(&ContainerStats) -> f64| {
         containers.iter().filter_map(move |stats| {
-            let ContainerRef { namespace, pod, container, .. } = owners.get(&stats.id)?;
+            let ContainerRef {
+                namespace,
+                pod,
+                container,
+                ..
+            } = owners.get(&stats.id)?;
             Some((
-                Labels::new([("container", container), ("namespace", namespace), ("pod", pod)]),
+                Labels::new([
+                    ("container", container),
+                    ("namespace", namespace),
+                    ("pod", pod),
+                ]),
                 value(stats),
             ))
         })
     };
     let mut snapshot = Snapshot::default();
-    snapshot.add("container_cpu_usage_seconds_total", CPU, series(|it| it.cpu_usage.as_secs_f64()));
+    snapshot.add(
+        "container_cpu_usage_seconds_total",
+        CPU,
+        series(|it| it.cpu_usage.as_secs_f64()),
+    );
     snapshot.add(
         "container_memory_working_set_bytes",
         MEMORY,
         series(|it| it.memory_working_set_bytes as f64),
     );
-    snapshot.add_value("node_cpu_usage_seconds_total", CPU, node.cpu_usage.as_secs_f64());
-    snapshot.add_value("node_memory_working_set_bytes", MEMORY, node.memory_working_set_bytes as f64);
+    snapshot.add_value(
+        "node_cpu_usage_seconds_total",
+        CPU,
+        node.cpu_usage.as_secs_f64(),
+    );
+    snapshot.add_value(
+        "node_memory_working_set_bytes",
+        MEMORY,
+        node.memory_working_set_bytes as f64,
+    );
     snapshot.text_with_timestamp(at.as_millisecond())
 }
 
@@ -45,7 +73,11 @@ mod tests {
         let cpu_usage = Duration::from_millis(500);
         let sample = StatsSample {
             at: "2026-01-01T00:00:00Z".parse().unwrap(),
-            node: NodeStats { cpu_usage, memory_working_set_bytes: 8192, ..NodeStats::default() },
+            node: NodeStats {
+                cpu_usage,
+                memory_working_set_bytes: 8192,
+                ..NodeStats::default()
+            },
             containers: vec![ContainerStats {
                 id: id.clone(),
                 cpu_usage,
@@ -56,12 +88,19 @@ mod tests {
                 memory_rss_bytes: 2048,
             }],
         };
-        let owner =
-            ContainerRef { namespace: "d".into(), pod: "p".into(), uid: "u".into(), container: "a".into() };
+        let owner = ContainerRef {
+            namespace: "d".into(),
+            pod: "p".into(),
+            uid: "u".into(),
+            container: "a".into(),
+        };
         let text = render(Some(&sample), &[(id, owner)].into());
         let expected = "# TYPE container_cpu_usage_seconds_total counter\n\
             container_cpu_usage_seconds_total{container=\"a\",namespace=\"d\",pod=\"p\"} 0.5 1767225600000\n";
         assert!(text.contains(expected), "{text}");
-        assert!(text.contains("\nnode_memory_working_set_bytes 8192 1767225600000\n"), "{text}");
+        assert!(
+            text.contains("\nnode_memory_working_set_bytes 8192 1767225600000\n"),
+            "{text}"
+        );
     }
 }

@@ -37,7 +37,10 @@ impl PodManager {
                 }
                 SavedPodPlan::Run | SavedPodPlan::Ignore => {}
                 SavedPodPlan::Wait(reason) => {
-                    tracing::warn!(pod = pod::full_name(&pod), "the pod waits for an API server: {reason}");
+                    tracing::warn!(
+                        pod = pod::full_name(&pod),
+                        "the pod waits for an API server: {reason}"
+                    );
                 }
             }
         }
@@ -52,9 +55,13 @@ impl PodManager {
     async fn saved_volumes(&self, pod: &Pod) -> BTreeMap<String, PersistentVolume> {
         let saved = &self.node.objects.saved;
         let mut volumes = BTreeMap::new();
-        let names: Vec<String> = storage::pod_claims(pod).map(|claim| claim.name.into_owned()).collect();
+        let names: Vec<String> = storage::pod_claims(pod)
+            .map(|claim| claim.name.into_owned())
+            .collect();
         for name in names {
-            let claim = saved.saved::<PersistentVolumeClaim>(pod, Some(pod.namespace()), &name).await;
+            let claim = saved
+                .saved::<PersistentVolumeClaim>(pod, Some(pod.namespace()), &name)
+                .await;
             if let Some(volume) = claim.and_then(|claim| claim.spec?.volume_name)
                 && let Some(volume) = saved.saved(pod, None, &volume).await
             {
@@ -78,9 +85,16 @@ impl PodManager {
                 let store = slices.store();
                 let services = services.store();
                 let amended = store.iter().filter_map(|slice| {
-                    let name = slice.label("kubernetes.io/service-name").unwrap_or_default();
+                    let name = slice
+                        .label("kubernetes.io/service-name")
+                        .unwrap_or_default();
                     let service = services.get_by_name(slice.namespace(), name);
-                    offline::with_local_endpoints(slice, service, &self.node.config.node_name, &local)
+                    offline::with_local_endpoints(
+                        slice,
+                        service,
+                        &self.node.config.node_name,
+                        &local,
+                    )
                 });
                 slices.amend_restored(amended.collect());
                 applied = Some(local);
@@ -93,9 +107,15 @@ impl PodManager {
     async fn local_pods(&self) -> BTreeMap<String, LocalPod> {
         let sandboxes = until_listed(|| self.node.runtime.list_sandboxes()).await;
         let workers = self.workers().clone();
-        let unknown = sandboxes.into_iter().filter(|it| it.ready && !workers.contains_key(&it.pod_uid));
-        let known =
-            workers.iter().filter_map(|(uid, it)| Some((uid.clone(), it.state_machine().local_pod()?)));
-        unknown.map(|sandbox| (sandbox.pod_uid, LocalPod::Unknown)).chain(known).collect()
+        let unknown = sandboxes
+            .into_iter()
+            .filter(|it| it.ready && !workers.contains_key(&it.pod_uid));
+        let known = workers
+            .iter()
+            .filter_map(|(uid, it)| Some((uid.clone(), it.state_machine().local_pod()?)));
+        unknown
+            .map(|sandbox| (sandbox.pod_uid, LocalPod::Unknown))
+            .chain(known)
+            .collect()
     }
 }

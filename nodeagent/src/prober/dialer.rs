@@ -31,7 +31,9 @@ impl Dialer<'_> {
         if tls_protocols.is_empty() {
             return Ok(Either::Left(stream));
         }
-        Ok(Either::Right(Box::new(tls::connect_unverified(stream, host, tls_protocols).await?)))
+        Ok(Either::Right(Box::new(
+            tls::connect_unverified(stream, host, tls_protocols).await?,
+        )))
     }
 
     /// Connects to the first address of `host` that accepts the connection.
@@ -50,15 +52,25 @@ impl Dialer<'_> {
             Err(failure)
         };
         let outcome = tokio::time::timeout(self.timeout, attempts).await;
-        outcome.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|error| {
-            io::Error::new(error.kind(), format!("dial tcp {}: {error}", authority(host, port)))
-        })
+        outcome
+            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            .map_err(|error| {
+                io::Error::new(
+                    error.kind(),
+                    format!("dial tcp {}: {error}", authority(host, port)),
+                )
+            })
     }
 
     /// Resolves a name with the resolver of the host, which need not know the name of the node.
     async fn resolve(self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         if host == self.node.node_name && host != "localhost" {
-            return Ok(self.node.addresses.iter().map(|ip| SocketAddr::new(*ip, port)).collect());
+            return Ok(self
+                .node
+                .addresses
+                .iter()
+                .map(|ip| SocketAddr::new(*ip, port))
+                .collect());
         }
         Ok(tokio::net::lookup_host((host, port)).await?.collect())
     }
@@ -66,5 +78,9 @@ impl Dialer<'_> {
 
 /// Returns `host:port`, with brackets around an IPv6 address.
 pub(super) fn authority(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }

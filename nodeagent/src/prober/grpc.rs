@@ -41,15 +41,25 @@ pub(super) async fn check(
     let exchange = async {
         let channel = connect(dialer, host, port, action.mode.as_deref() == Some("TLS"))
             .await
-            .map_err(|cause| CheckError::Connect { address: authority(host, port), cause })?;
-        let request = HealthCheckRequest { service: action.service.clone().unwrap_or_default() };
-        HealthClient::new(channel).check(request).await.map_err(|status| match status.code() {
-            Code::Unimplemented => CheckError::Unimplemented(status),
-            _ => CheckError::Rpc(status),
-        })
+            .map_err(|cause| CheckError::Connect {
+                address: authority(host, port),
+                cause,
+            })?;
+        let request = HealthCheckRequest {
+            service: action.service.clone().unwrap_or_default(),
+        };
+        HealthClient::new(channel)
+            .check(request)
+            .await
+            .map_err(|status| match status.code() {
+                Code::Unimplemented => CheckError::Unimplemented(status),
+                _ => CheckError::Rpc(status),
+            })
     };
     let timed_out = |_| CheckError::Timeout(dialer.timeout);
-    let response = tokio::time::timeout(dialer.timeout, exchange.boxed()).await.map_err(timed_out)??;
+    let response = tokio::time::timeout(dialer.timeout, exchange.boxed())
+        .await
+        .map_err(timed_out)??;
     match response.get_ref().status() {
         ServingStatus::Serving => Ok(()),
         status => Err(CheckError::Unhealthy(status)),
@@ -57,15 +67,29 @@ pub(super) async fn check(
 }
 
 async fn connect(dialer: Dialer<'_>, host: &str, port: u16, tls: bool) -> io::Result<Channel> {
-    let (scheme, protocols): (_, &[&str]) = if tls { ("https", &["h2"]) } else { ("http", &[]) };
+    let (scheme, protocols): (_, &[&str]) = if tls {
+        ("https", &["h2"])
+    } else {
+        ("http", &[])
+    };
     let mut stream = Some(TokioIo::new(dialer.connect(host, port, protocols).await?));
     let connector = tower::service_fn(move |_: http::Uri| {
-        std::future::ready(stream.take().ok_or_else(|| io::Error::other("the server closed the connection")))
+        std::future::ready(
+            stream
+                .take()
+                .ok_or_else(|| io::Error::other("the server closed the connection")),
+        )
     });
-    let origin = format!("{scheme}://{}", authority(host, port)).parse().map_err(io::Error::other)?;
+    let origin = format!("{scheme}://{}", authority(host, port))
+        .parse()
+        .map_err(io::Error::other)?;
     // The connector ignores the endpoint's own address.
-    let endpoint = Endpoint::from_static("http://pod").origin(origin).user_agent(PROBE_USER_AGENT);
-    Ok(endpoint.map_err(io::Error::other)?.connect_with_connector_lazy(connector))
+    let endpoint = Endpoint::from_static("http://pod")
+        .origin(origin)
+        .user_agent(PROBE_USER_AGENT);
+    Ok(endpoint
+        .map_err(io::Error::other)?
+        .connect_with_connector_lazy(connector))
 }
 
 #[cfg(test)]
@@ -88,8 +112,11 @@ mod tests {
             &self,
             request: Request<HealthCheckRequest>,
         ) -> Result<Response<HealthCheckResponse>, Status> {
-            let status =
-                request.get_ref().service.parse().map_err(|_| Status::not_found("unknown service"))?;
+            let status = request
+                .get_ref()
+                .service
+                .parse()
+                .map_err(|_| Status::not_found("unknown service"))?;
             Ok(HealthCheckResponse { status }.into())
         }
     }
@@ -105,14 +132,25 @@ mod tests {
                 tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
             }
         });
-        let dialer = Dialer { node: &KubeletConfig::new("n", "", vec![]), timeout: Duration::from_secs(60) };
-        for (service, expected) in
-            [("1", "Ok"), ("2", "NOT_SERVING"), ("0", "UNKNOWN"), ("x", "code = NotFound")]
-        {
-            let action = GRPCAction { service: Some(service.into()), ..GRPCAction::default() };
+        let dialer = Dialer {
+            node: &KubeletConfig::new("n", "", vec![]),
+            timeout: Duration::from_secs(60),
+        };
+        for (service, expected) in [
+            ("1", "Ok"),
+            ("2", "NOT_SERVING"),
+            ("0", "UNKNOWN"),
+            ("x", "code = NotFound"),
+        ] {
+            let action = GRPCAction {
+                service: Some(service.into()),
+                ..GRPCAction::default()
+            };
             let found = format!(
                 "{:?}",
-                check(dialer, "127.0.0.1", port, &action).await.map_err(|error| error.to_string())
+                check(dialer, "127.0.0.1", port, &action)
+                    .await
+                    .map_err(|error| error.to_string())
             );
             assert!(found.contains(expected), "{service}: {found}");
         }

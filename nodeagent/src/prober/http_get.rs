@@ -42,7 +42,10 @@ pub(super) struct HttpGet {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidRequest {
     #[error("invalid URL {text:?}: {cause}")]
-    Url { text: String, cause: url::ParseError },
+    Url {
+        text: String,
+        cause: url::ParseError,
+    },
     #[error("too many httpHeaders: at most {MAX_HEADERS} are supported")]
     TooManyHeaders,
     #[error("invalid header {0:?}")]
@@ -76,47 +79,87 @@ impl HttpGet {
         port: u16,
         user_agent: &'static str,
     ) -> Result<Self, InvalidRequest> {
-        let scheme = if action.scheme.as_deref() == Some("HTTPS") { "https" } else { "http" };
+        let scheme = if action.scheme.as_deref() == Some("HTTPS") {
+            "https"
+        } else {
+            "http"
+        };
         let path = action.path.as_deref().unwrap_or_default();
         // If `path` is a complete URL, only its path and query are used.
         let whole = Url::parse(path).ok().filter(Url::has_host);
-        let path = whole.as_ref().map_or(path, |url| &url[Position::BeforePath..]);
-        let text = format!("{scheme}://{}/{}", authority(host, port), path.strip_prefix('/').unwrap_or(path));
+        let path = whole
+            .as_ref()
+            .map_or(path, |url| &url[Position::BeforePath..]);
+        let text = format!(
+            "{scheme}://{}/{}",
+            authority(host, port),
+            path.strip_prefix('/').unwrap_or(path)
+        );
         let url = Url::parse(&text).map_err(|cause| InvalidRequest::Url { text, cause })?;
-        if action.http_headers.as_ref().is_some_and(|headers| headers.len() > MAX_HEADERS) {
+        if action
+            .http_headers
+            .as_ref()
+            .is_some_and(|headers| headers.len() > MAX_HEADERS)
+        {
             return Err(InvalidRequest::TooManyHeaders);
         }
         let mut headers = HeaderMap::new();
         for header in action.http_headers.iter().flatten() {
-            let parsed =
-                HeaderName::try_from(&header.name).ok().zip(HeaderValue::try_from(&header.value).ok());
+            let parsed = HeaderName::try_from(&header.name)
+                .ok()
+                .zip(HeaderValue::try_from(&header.value).ok());
             let added = parsed.and_then(|(name, value)| headers.try_append(name, value).ok());
             added.ok_or_else(|| InvalidRequest::Header(header.name.clone()))?;
         }
         for (name, default) in [(USER_AGENT, user_agent), (ACCEPT, "*/*"), (HOST, "")] {
-            if headers.entry(&name).or_insert(HeaderValue::from_static(default)).is_empty() {
+            if headers
+                .entry(&name)
+                .or_insert(HeaderValue::from_static(default))
+                .is_empty()
+            {
                 headers.remove(name);
             }
         }
-        Ok(Self { url, headers, h2c: action.protocol.as_deref() == Some("HTTP2") })
+        Ok(Self {
+            url,
+            headers,
+            h2c: action.protocol.as_deref() == Some("HTTP2"),
+        })
     }
 
     /// Sends the request of a probe.
     pub(super) async fn probe(mut self, dialer: Dialer<'_>) -> ProbeResult {
-        match self.get(dialer).await.map(|response| (response.status().as_u16(), response.into_body())) {
+        match self
+            .get(dialer)
+            .await
+            .map(|response| (response.status().as_u16(), response.into_body()))
+        {
             Ok((200..300, _)) => ProbeResult::Success,
             Ok((300..400, body)) => {
                 ProbeResult::Warning(format!("Probe terminated redirects, Response body: {body}"))
             }
-            Ok((status, _)) => ProbeResult::Failure(format!("HTTP probe failed with statuscode: {status}")),
-            Err(error) => ProbeResult::Failure(GetError { url: self.url, error }.to_string()),
+            Ok((status, _)) => {
+                ProbeResult::Failure(format!("HTTP probe failed with statuscode: {status}"))
+            }
+            Err(error) => ProbeResult::Failure(
+                GetError {
+                    url: self.url,
+                    error,
+                }
+                .to_string(),
+            ),
         }
     }
 
     /// Sends the request of a hook, which succeeds with any status code. If the server does not speak TLS, sends it
     /// again without TLS and credentials, and returns a warning.
-    pub(super) async fn call_hook(mut self, dialer: Dialer<'_>) -> Result<Option<String>, GetError> {
-        let Err(error) = self.get(dialer).await else { return Ok(None) };
+    pub(super) async fn call_hook(
+        mut self,
+        dialer: Dialer<'_>,
+    ) -> Result<Option<String>, GetError> {
+        let Err(error) = self.get(dialer).await else {
+            return Ok(None);
+        };
         let mut plain = self.clone();
         plain.headers.remove(AUTHORIZATION);
         if tls::is_plaintext_response(&error)
@@ -129,14 +172,19 @@ impl HttpGet {
                 "request to HTTPS lifecycle hook {host} got HTTP response, retry with HTTP succeeded"
             )));
         }
-        Err(GetError { url: self.url, error })
+        Err(GetError {
+            url: self.url,
+            error,
+        })
     }
 
     async fn get(&mut self, dialer: Dialer<'_>) -> io::Result<Response<String>> {
         let timeout = dialer.timeout;
         let outcome = tokio::time::timeout(timeout, Box::pin(self.follow_redirects(dialer))).await;
         outcome.map_err(|_| {
-            io::Error::other(format!("context deadline exceeded (no response within {timeout:?})"))
+            io::Error::other(format!(
+                "context deadline exceeded (no response within {timeout:?})"
+            ))
         })?
     }
 
@@ -145,13 +193,18 @@ impl HttpGet {
         for _ in 0..MAX_REQUESTS {
             let response = self.round_trip(dialer).await?;
             let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
-            let Some(location) = response.headers().get(LOCATION).filter(|it| is_redirect && !it.is_empty())
+            let Some(location) = response
+                .headers()
+                .get(LOCATION)
+                .filter(|it| is_redirect && !it.is_empty())
             else {
                 return Ok(response);
             };
             let location = String::from_utf8_lossy(location.as_bytes());
             let next = self.url.join(&location).map_err(|error| {
-                io::Error::other(format!("failed to parse Location header {location:?}: {error}"))
+                io::Error::other(format!(
+                    "failed to parse Location header {location:?}: {error}"
+                ))
             })?;
             if next.host() != self.url.host() {
                 return Ok(response);
@@ -162,7 +215,9 @@ impl HttpGet {
             }
             self.url = next;
         }
-        Err(io::Error::other(format!("stopped after {MAX_REQUESTS} redirects")))
+        Err(io::Error::other(format!(
+            "stopped after {MAX_REQUESTS} redirects"
+        )))
     }
 
     /// Sends one request on a connection of its own.
@@ -170,9 +225,17 @@ impl HttpGet {
         let tls_protocols: &[&str] = match self.url.scheme() {
             "https" => &["h2", "http/1.1"],
             "http" => &[],
-            other => return Err(io::Error::other(format!("unsupported protocol scheme {other:?}"))),
+            other => {
+                return Err(io::Error::other(format!(
+                    "unsupported protocol scheme {other:?}"
+                )));
+            }
         };
-        let host = self.url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let host = self
+            .url
+            .host_str()
+            .unwrap_or_default()
+            .trim_matches(['[', ']']);
         let port = self.url.port_or_known_default().unwrap_or_default();
         let stream = dialer.connect(host, port, tls_protocols).await?;
         let is_http2 = match &stream {
@@ -205,13 +268,15 @@ impl HttpGet {
             Some(host) => host,
             None => HeaderValue::try_from(&self.url[Position::BeforeHost..Position::AfterPort])?,
         };
-        let mut uri =
-            http::Uri::builder().path_and_query(&self.url[Position::BeforePath..Position::AfterQuery]);
+        let mut uri = http::Uri::builder()
+            .path_and_query(&self.url[Position::BeforePath..Position::AfterQuery]);
         if is_http2 {
             uri = uri.scheme(self.url.scheme()).authority(host.as_bytes());
         } else {
             headers.insert(HOST, host);
-            headers.entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
+            headers
+                .entry(CONNECTION)
+                .or_insert(HeaderValue::from_static("close"));
         }
         let mut request = Request::get(uri.build()?).body(Empty::new())?;
         *request.headers_mut() = headers;
@@ -226,8 +291,16 @@ fn read_after_write(
 ) -> impl AsyncRead + AsyncWrite + Send + Unpin {
     let (read, write) = tokio::io::split(stream);
     let written = CancellationToken::new();
-    let read = written.clone().cancelled_owned().map(|()| ReaderStream::new(read)).flatten_stream().boxed();
-    tokio::io::join(StreamReader::new(read), InspectWriter::new(write, move |_| written.cancel()))
+    let read = written
+        .clone()
+        .cancelled_owned()
+        .map(|()| ReaderStream::new(read))
+        .flatten_stream()
+        .boxed();
+    tokio::io::join(
+        StreamReader::new(read),
+        InspectWriter::new(write, move |_| written.cancel()),
+    )
 }
 
 /// Reads the start of the body, so that the server does not see a reset connection. Errors are ignored: the status
@@ -270,42 +343,80 @@ mod tests {
                     Some("/away") => "302 Found\r\nLocation: http://other.invalid/",
                     _ => "500 Error",
                 };
-                stream.write_all(format!("HTTP/1.0 {response}\r\n\r\nbody").as_bytes()).await.unwrap();
+                stream
+                    .write_all(format!("HTTP/1.0 {response}\r\n\r\nbody").as_bytes())
+                    .await
+                    .unwrap();
             }
         });
-        HttpGet::new(&serde_json::from_value(action).unwrap(), "localhost", port, "agent").unwrap()
+        HttpGet::new(
+            &serde_json::from_value(action).unwrap(),
+            "localhost",
+            port,
+            "agent",
+        )
+        .unwrap()
     }
 
     #[tokio::test]
     async fn probes_follow_redirects_to_the_same_host() {
-        let dialer = Dialer { node: &KubeletConfig::new("n", "", vec![]), timeout: Duration::from_secs(60) };
+        let dialer = Dialer {
+            node: &KubeletConfig::new("n", "", vec![]),
+            timeout: Duration::from_secs(60),
+        };
         for (path, expected) in [
             ("ok?a=b c", "Success"),
             ("/to-ok", "Success"),
             ("/to-error", "statuscode: 500"),
             ("/loop", "stopped after 10 redirects"),
-            ("/away", "Warning(\"Probe terminated redirects, Response body: body"),
+            (
+                "/away",
+                "Warning(\"Probe terminated redirects, Response body: body",
+            ),
         ] {
-            let found = format!("{:?}", request(json!({"path": path})).await.probe(dialer).await);
+            let found = format!(
+                "{:?}",
+                request(json!({"path": path})).await.probe(dialer).await
+            );
             assert!(found.contains(expected), "{path}: {found}");
         }
     }
 
     #[tokio::test]
     async fn hooks_accept_any_status_and_fall_back_to_http() {
-        let dialer = Dialer { node: &KubeletConfig::new("n", "", vec![]), timeout: Duration::from_secs(60) };
-        assert_eq!(request(json!({"path": "/error"})).await.call_hook(dialer).await.unwrap(), None);
-        let warning = request(json!({"scheme": "HTTPS"})).await.call_hook(dialer).await;
+        let dialer = Dialer {
+            node: &KubeletConfig::new("n", "", vec![]),
+            timeout: Duration::from_secs(60),
+        };
+        assert_eq!(
+            request(json!({"path": "/error"}))
+                .await
+                .call_hook(dialer)
+                .await
+                .unwrap(),
+            None
+        );
+        let warning = request(json!({"scheme": "HTTPS"}))
+            .await
+            .call_hook(dialer)
+            .await;
         assert!(matches!(warning, Ok(Some(_))), "{warning:?}");
     }
 
     #[tokio::test]
     async fn headers_of_the_action_replace_the_defaults() {
-        let headers = [("accept", ""), ("User-Agent", "mine"), ("Host", "a.example")]
-            .map(|(name, value)| json!({"name": name, "value": value}));
+        let headers = [
+            ("accept", ""),
+            ("User-Agent", "mine"),
+            ("Host", "a.example"),
+        ]
+        .map(|(name, value)| json!({"name": name, "value": value}));
         let get = request(json!({"httpHeaders": headers})).await;
         let expected = r#"{"user-agent": "mine", "host": "a.example", "connection": "close"}"#;
-        assert_eq!(format!("{:?}", get.request(false).unwrap().headers()), expected);
+        assert_eq!(
+            format!("{:?}", get.request(false).unwrap().headers()),
+            expected
+        );
         assert_eq!(get.request(true).unwrap().uri(), "http://a.example/");
     }
 

@@ -3,9 +3,9 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use volume_store::loop_volume::replication::{Receiver, Replica, Stream, VolumeId, serve};
 use nodeagent_core::replication::Files;
 use parking_lot::Mutex;
+use volume_store::loop_volume::replication::{Receiver, Replica, Stream, VolumeId, serve};
 
 use super::Replication;
 use super::volume::Volume;
@@ -20,26 +20,51 @@ struct Peer<'a> {
 
 /// Serves a connection of the node `name`.
 pub(super) fn run(replication: &Replication, name: &str, stream: &mut dyn Stream) {
-    let peer = Peer { replication, name, written: Mutex::default() };
+    let peer = Peer {
+        replication,
+        name,
+        written: Mutex::default(),
+    };
     // The other node reports all errors. For a full disk, the controller chooses another node.
-    if let Some(error) = serve(stream, &peer).err().filter(|it| it.kind() == ErrorKind::StorageFull) {
-        peer.written.lock().iter().for_each(|volume| volume.record_copy(Some(&error)));
+    if let Some(error) = serve(stream, &peer)
+        .err()
+        .filter(|it| it.kind() == ErrorKind::StorageFull)
+    {
+        peer.written
+            .lock()
+            .iter()
+            .for_each(|volume| volume.record_copy(Some(&error)));
     }
 }
 
 impl Receiver for Peer<'_> {
     fn replica(&self, id: &VolumeId, size: u64) -> io::Result<Arc<Replica>> {
-        let refused = || io::Error::other(format!("it does not expect {} from node {}", id.name, self.name));
-        let state =
-            self.replication.node.volumes.with_assignments(|all, _, _| all.volumes.get(&id.name).cloned());
-        let state = state.filter(|state| state.accepts(self.name, Files::default())).ok_or_else(refused)?;
+        let refused = || {
+            io::Error::other(format!(
+                "it does not expect {} from node {}",
+                id.name, self.name
+            ))
+        };
+        let state = self
+            .replication
+            .node
+            .volumes
+            .with_assignments(|all, _, _| all.volumes.get(&id.name).cloned());
+        let state = state
+            .filter(|state| state.accepts(self.name, Files::default()))
+            .ok_or_else(refused)?;
         if size > state.saved().assignment.max_bytes {
-            let message = format!("{} has {size} bytes, which is more than its claim requests", id.name);
+            let message = format!(
+                "{} has {size} bytes, which is more than its claim requests",
+                id.name
+            );
             return Err(io::Error::other(message));
         }
 
         let volume = self.replication.volume(&id.name, Some(id))?;
-        let volume = volume.filter(|volume| volume.file.id() == *id).ok_or_else(refused)?;
+        let volume = volume
+            .filter(|volume| volume.file.id() == *id)
+            .ok_or_else(refused)?;
 
         let mut written = self.written.lock();
         written.retain(|other| !Arc::ptr_eq(other, &volume));
@@ -49,18 +74,29 @@ impl Receiver for Peer<'_> {
     }
 
     fn require_space(&self, bytes: u64) -> io::Result<()> {
-        let required = self.replication.node.volumes.local_disk.require_space(bytes);
+        let required = self
+            .replication
+            .node
+            .volumes
+            .local_disk
+            .require_space(bytes);
         required.map_err(|error| io::Error::new(ErrorKind::StorageFull, error))
     }
 
     fn acknowledge(&self, volumes: &[VolumeId]) -> bool {
-        self.written.lock().drain(..).for_each(|volume| volume.record_copy(None));
-        self.replication.node.volumes.with_assignments(|all, _, now| {
-            volumes.iter().all(|id| {
-                all.volumes
-                    .get_mut(&id.name)
-                    .is_some_and(|it| it.acknowledge(self.name, Files::default(), now))
+        self.written
+            .lock()
+            .drain(..)
+            .for_each(|volume| volume.record_copy(None));
+        self.replication
+            .node
+            .volumes
+            .with_assignments(|all, _, now| {
+                volumes.iter().all(|id| {
+                    all.volumes
+                        .get_mut(&id.name)
+                        .is_some_and(|it| it.acknowledge(self.name, Files::default(), now))
+                })
             })
-        })
     }
 }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_typed::replication::{Fence, File, Problem, Reason, Report};
-use volume_store::loop_volume::Content;
-use volume_store::loop_volume::replication::{Source, VolumeId};
 use nodeagent_core::replication::assignments::{Assignments, Group};
 use nodeagent_core::replication::{Files, ReplicatedVolume};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use volume_store::loop_volume::Content;
+use volume_store::loop_volume::replication::{Source, VolumeId};
 
 use super::reports::Reports;
 use super::sender::Sender;
@@ -76,7 +76,10 @@ impl Reconciler {
             }
         }
 
-        let deadline = Instant::now() + node.stop_reason().map_or(EXIT_TIMEOUT, |_| SHUTDOWN_TIMEOUT);
+        let deadline = Instant::now()
+            + node
+                .stop_reason()
+                .map_or(EXIT_TIMEOUT, |_| SHUTDOWN_TIMEOUT);
         while !self.memory.senders.is_empty() && Instant::now() < deadline {
             self.memory.senders.retain(|_, sender| !sender.finish());
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -95,7 +98,9 @@ impl Reconciler {
         let node = self.replication.node.clone();
         let listed = node.own_node();
         let is_empty = node.volumes.with_assignments(|all, mounts, now| {
-            listed.iter().for_each(|own| all.handle_node(&node.config.node_name, own, mounts, now));
+            listed
+                .iter()
+                .for_each(|own| all.handle_node(&node.config.node_name, own, mounts, now));
             all.volumes.is_empty()
         });
         if is_empty && self.memory.is_idle {
@@ -109,7 +114,10 @@ impl Reconciler {
         let enforced = node.volumes.enforce_access();
         let saved = self.save();
         if let Some(error) = saved.as_ref().err().or(enforced.as_ref().err()) {
-            let previous = self.memory.failure.replace((Instant::now(), error.to_string()));
+            let previous = self
+                .memory
+                .failure
+                .replace((Instant::now(), error.to_string()));
             if previous.is_none() && !is_empty {
                 tracing::warn!(%error, "cannot apply the roles of replicated volumes, will retry");
             }
@@ -117,50 +125,82 @@ impl Reconciler {
         }
 
         let all = node.volumes.with_assignments(|all, _, _| all.clone());
-        self.replication.volumes.lock().retain(|name, _| all.volumes.contains_key(name));
+        self.replication
+            .volumes
+            .lock()
+            .retain(|name, _| all.volumes.contains_key(name));
         let listening = self.update_listener(&all);
         let mut reports = Reports::new();
         for (name, state) in &all.volumes {
-            let Some(mut report) = self.advance(name, state) else { continue };
-            let error = saved.as_ref().err().or(listening.as_ref().err().filter(|_| state.is_target()));
-            let cause = unfenced.remove(name).map(|message| Problem { reason: Reason::Unfenced, message });
+            let Some(mut report) = self.advance(name, state) else {
+                continue;
+            };
+            let error = saved
+                .as_ref()
+                .err()
+                .or(listening.as_ref().err().filter(|_| state.is_target()));
+            let cause = unfenced.remove(name).map(|message| Problem {
+                reason: Reason::Unfenced,
+                message,
+            });
             let forgotten = self.forget_if_lost(name, report.file);
-            report.problem = report.problem.or(error.or(forgotten.as_ref().err()).map(problem)).or(cause);
+            report.problem = report
+                .problem
+                .or(error.or(forgotten.as_ref().err()).map(problem))
+                .or(cause);
             reports.insert(name.clone(), report);
         }
         self.update_senders(&all, &reports);
 
         let now = node.volumes.started.elapsed();
         let gate = all.volumes.iter().map(|(name, state)| {
-            (state.may_mount(now), state.saved().fence, reports.get(name).map(|report| report.file))
+            (
+                state.may_mount(now),
+                state.saved().fence,
+                reports.get(name).map(|report| report.file),
+            )
         });
-        if std::mem::replace(&mut self.memory.gate, (all.is_unknown, gate.collect())) != self.memory.gate {
+        if std::mem::replace(&mut self.memory.gate, (all.is_unknown, gate.collect()))
+            != self.memory.gate
+        {
             node.volumes.became_available.notify_one();
         }
         self.reports.send_replace(reports);
-        self.images.send_if_modified(|images| std::mem::replace(images, all.images()) != *images);
+        self.images
+            .send_if_modified(|images| std::mem::replace(images, all.images()) != *images);
 
         self.memory.is_idle = is_empty && saved.is_ok() && !all.is_unknown;
         let mut records = all.volumes.values().map(ReplicatedVolume::record);
         let is_busy = records.any(|it| it.replica.is_some() || it.takeover.is_some());
-        if is_busy { BUSY_INTERVAL } else { QUIET_INTERVAL }
+        if is_busy {
+            BUSY_INTERVAL
+        } else {
+            QUIET_INTERVAL
+        }
     }
 
     /// Makes and releases promises. Returns why each primary that should make one cannot.
     fn tick(&mut self) -> BTreeMap<String, String> {
         let node = &self.replication.node;
-        let Memory { servers, failure, .. } = &mut self.memory;
+        let Memory {
+            servers, failure, ..
+        } = &mut self.memory;
         *servers = node.acks.borrow().cluster_size().or(*servers);
         failure.take_if(|(since, _)| since.elapsed() >= PROMISE_BACKOFF);
 
-        let is_needed =
-            node.volumes.with_assignments(|all, _, _| all.volumes.values().any(|it| it.wants_fence()));
+        let is_needed = node
+            .volumes
+            .with_assignments(|all, _, _| all.volumes.values().any(|it| it.wants_fence()));
         let obstacle = match (failure, &node.config.pod_fence) {
             (Some((_, message)), _) => Some(message.clone()),
-            (None, Some(fence)) => is_needed.then(|| fence.check().err()).flatten().map(|it| it.to_string()),
+            (None, Some(fence)) => is_needed
+                .then(|| fence.check().err())
+                .flatten()
+                .map(|it| it.to_string()),
             (None, None) => Some("this node cannot isolate pods".to_owned()),
         };
-        node.volumes.with_assignments(|all, mounts, now| all.handle_tick(mounts, *servers, obstacle, now))
+        node.volumes
+            .with_assignments(|all, mounts, now| all.handle_tick(mounts, *servers, obstacle, now))
     }
 
     /// Writes the assignments if they have changed.
@@ -169,7 +209,10 @@ impl Reconciler {
         let saved = node.volumes.with_assignments(|all, _, _| all.saved());
         if let Some(changed) = saved.filter(|saved| on_disk.lock().as_ref() != Some(saved)) {
             replicated::save(&node.config.data_dir, &changed).map_err(|error| {
-                io::Error::new(error.kind(), format!("cannot save the roles of replicated volumes: {error}"))
+                io::Error::new(
+                    error.kind(),
+                    format!("cannot save the roles of replicated volumes: {error}"),
+                )
             })?;
             *on_disk.lock() = Some(changed);
         }
@@ -179,14 +222,27 @@ impl Reconciler {
     /// Starts the next step of a volume, and returns its report. During a step, the last report stays.
     fn advance(&self, name: &str, state: &ReplicatedVolume) -> Option<Report> {
         let replication = &self.replication;
-        let advanced = replication.volume(name, None).and_then(|volume| match volume {
-            Some(it) => it.advance(&replication.node, state, replication.is_saved(name, state.record())),
-            None => Ok(Some(state.report(Files::default()))),
-        });
+        let advanced = replication
+            .volume(name, None)
+            .and_then(|volume| match volume {
+                Some(it) => it.advance(
+                    &replication.node,
+                    state,
+                    replication.is_saved(name, state.record()),
+                ),
+                None => Ok(Some(state.report(Files::default()))),
+            });
         // Files that cannot be read are neither usable nor gone.
-        let unknown = state.report(Files { replica: File::Partial, ..Files::default() });
-        let report =
-            advanced.unwrap_or_else(|error| Some(Report { problem: Some(problem(&error)), ..unknown }));
+        let unknown = state.report(Files {
+            replica: File::Partial,
+            ..Files::default()
+        });
+        let report = advanced.unwrap_or_else(|error| {
+            Some(Report {
+                problem: Some(problem(&error)),
+                ..unknown
+            })
+        });
         report.or_else(|| self.reports.borrow().get(name).cloned())
     }
 
@@ -194,34 +250,59 @@ impl Reconciler {
     fn forget_if_lost(&self, name: &str, file: File) -> io::Result<()> {
         let node = &self.replication.node;
         let is_lost = node.volumes.with_assignments(|all, _, now| {
-            all.volumes.get_mut(name).is_some_and(|state| state.handle_file(file, now))
+            all.volumes
+                .get_mut(name)
+                .is_some_and(|state| state.handle_file(file, now))
         });
 
         // The state of the replication has the same name for either content.
-        let id = VolumeId { name: name.to_owned(), content: Content::Ext4 };
-        if is_lost { Source::open(&node.config.data_dir, id)?.forget() } else { Ok(()) }
+        let id = VolumeId {
+            name: name.to_owned(),
+            content: Content::Ext4,
+        };
+        if is_lost {
+            Source::open(&node.config.data_dir, id)?.forget()
+        } else {
+            Ok(())
+        }
     }
 
     /// Keeps one thread for each group, and reads the kernel's lists of writes.
     fn update_senders(&mut self, all: &Assignments, reports: &Reports) {
         let node = &self.replication.node;
         let mut sent = self.replication.volumes.lock().clone();
-        sent.retain(|name, _| all.volumes.get(name).is_some_and(|state| state.sends_to().is_some()));
-        *node.volumes.sources.lock() =
-            sent.iter().map(|(name, it)| (name.clone(), it.source.clone())).collect();
-        sent.retain(|name, _| reports.get(name).is_some_and(|report| report.file == File::Volume));
+        sent.retain(|name, _| {
+            all.volumes
+                .get(name)
+                .is_some_and(|state| state.sends_to().is_some())
+        });
+        *node.volumes.sources.lock() = sent
+            .iter()
+            .map(|(name, it)| (name.clone(), it.source.clone()))
+            .collect();
+        sent.retain(|name, _| {
+            reports
+                .get(name)
+                .is_some_and(|report| report.file == File::Volume)
+        });
         // The next cut deals with an error.
         sent.values().for_each(|volume| drop(volume.source.drain()));
 
         let mut previous = std::mem::take(&mut self.memory.senders);
         for group in all.groups(&|name| sent.contains_key(name)) {
-            let volumes = group.volumes.iter().filter_map(|name| sent.get(name).cloned()).collect();
+            let volumes = group
+                .volumes
+                .iter()
+                .filter_map(|name| sent.get(name).cloned())
+                .collect();
             match previous
                 .remove(&group)
                 .map_or_else(|| Sender::start(node.clone(), group.clone(), volumes), Ok)
             {
                 Ok(sender) => drop(self.memory.senders.insert(group, sender)),
-                Err(error) => tracing::warn!(%error, "cannot start a thread for replicas, will retry"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot start a thread for replicas, will retry")
+                }
             }
         }
     }
@@ -232,7 +313,8 @@ impl Reconciler {
             self.memory.listener = None;
         } else if self.memory.listener.is_none() {
             let replication = self.replication.clone();
-            let handler: transport::Handler = Box::new(move |peer, it| receiver::run(&replication, peer, it));
+            let handler: transport::Handler =
+                Box::new(move |peer, it| receiver::run(&replication, peer, it));
             self.memory.listener = Some(transport::listen(&self.replication.node.config, handler)?);
         }
         Ok(())

@@ -25,7 +25,9 @@ pub(super) type Reports = BTreeMap<String, Report>;
 /// Keeps the annotations of the Node equal to `reports`, which is marked as changed when the Node has changed too.
 pub(super) async fn run(node: &KubeletContext, mut reports: watch::Receiver<Reports>) {
     loop {
-        let body = node.own_node().and_then(|own| patch(&own, &reports.borrow_and_update()));
+        let body = node
+            .own_node()
+            .and_then(|own| patch(&own, &reports.borrow_and_update()));
         if let Some(body) = body {
             // Either timeout leads to the next attempt.
             let _ = tokio::time::timeout(PATCH_TIMEOUT, patch_node(node, body)).await;
@@ -40,7 +42,10 @@ pub(super) async fn run(node: &KubeletContext, mut reports: watch::Receiver<Repo
 fn patch(node: &Node, reports: &Reports) -> Option<Value> {
     let assignments = Assignment::all(node);
     let mut annotations = Map::new();
-    for (name, report) in reports.iter().filter(|(name, _)| assignments.contains_key(*name)) {
+    for (name, report) in reports
+        .iter()
+        .filter(|(name, _)| assignments.contains_key(*name))
+    {
         if must_report(Report::of(node, name).as_ref(), report) {
             annotations.insert(format!("{REPORT_PREFIX}{name}"), encode(report));
         }
@@ -65,7 +70,10 @@ mod tests {
 
     #[test]
     fn patch_has_the_changes_and_the_version_of_the_node() {
-        let report = Report { epoch: 2, ..Report::default() };
+        let report = Report {
+            epoch: 2,
+            ..Report::default()
+        };
         let mut annotations = Map::new();
         for name in ["same", "changed", "pending"] {
             annotations.insert(format!("{ASSIGNMENT_PREFIX}{name}"), json!("{}"));
@@ -77,7 +85,8 @@ mod tests {
         let metadata = json!({"resourceVersion": "7", "annotations": annotations});
         let node: Node = serde_json::from_value(json!({"metadata": metadata})).unwrap();
 
-        let reports = ["same", "changed", "unassigned"].map(|name| (name.to_owned(), report.clone()));
+        let reports =
+            ["same", "changed", "unassigned"].map(|name| (name.to_owned(), report.clone()));
         let changes = json!({
             "report.local.orlop.dev/changed": encode(&report),
             "report.local.orlop.dev/ended": null,

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use api_typed::replication::CUT_INTERVAL;
 use client::core::event_correlator::EventType;
-use volume_store::loop_volume::changes;
-use volume_store::loop_volume::replication::{Source, send_cut};
 use nodeagent_core::replication::assignments::Group;
 use parking_lot::Mutex;
+use volume_store::loop_volume::changes;
+use volume_store::loop_volume::replication::{Source, send_cut};
 
 use super::transport::{self, Connection};
 use super::volume::Volume;
@@ -51,10 +51,18 @@ impl Sender {
     ) -> io::Result<Self> {
         let is_finishing = AtomicBool::new(false);
         let is_cancelled = AtomicBool::new(false);
-        let task =
-            Arc::new(Task { node, group, volumes, socket: Mutex::default(), is_finishing, is_cancelled });
+        let task = Arc::new(Task {
+            node,
+            group,
+            volumes,
+            socket: Mutex::default(),
+            is_finishing,
+            is_cancelled,
+        });
         let running = task.clone();
-        let thread = thread::Builder::new().name("replica-send".into()).spawn(move || running.run())?;
+        let thread = thread::Builder::new()
+            .name("replica-send".into())
+            .spawn(move || running.run())?;
         Ok(Self { task, thread })
     }
 
@@ -71,7 +79,12 @@ impl Drop for Sender {
         self.task.is_cancelled.store(true, Ordering::Relaxed);
         self.finish();
         // Fails if the connection has ended.
-        let _ = self.task.socket.lock().take().map(|socket| socket.shutdown(Shutdown::Both));
+        let _ = self
+            .task
+            .socket
+            .lock()
+            .take()
+            .map(|socket| socket.shutdown(Shutdown::Both));
     }
 }
 
@@ -88,7 +101,9 @@ impl Task {
             if is_last || self.is_cancelled.load(Ordering::Relaxed) {
                 return;
             }
-            self.volumes.iter().for_each(|volume| volume.record_copy(sent.as_ref().err()));
+            self.volumes
+                .iter()
+                .for_each(|volume| volume.record_copy(sent.as_ref().err()));
 
             if sent.is_ok() {
                 backoff = MIN_BACKOFF;
@@ -105,11 +120,18 @@ impl Task {
     fn wait(&self, until: Instant) {
         let is_released = |it: &Arc<Volume>| {
             matches!(
-                (it.file.is_attached(), it.source.is_copied_to(&self.group.peer)),
+                (
+                    it.file.is_attached(),
+                    it.source.is_copied_to(&self.group.peer)
+                ),
                 (Ok(false), Ok(false))
             )
         };
-        let interval = if self.group.is_switchover { DETACH_INTERVAL } else { CUT_INTERVAL };
+        let interval = if self.group.is_switchover {
+            DETACH_INTERVAL
+        } else {
+            CUT_INTERVAL
+        };
         while !self.is_finishing.load(Ordering::Relaxed) && Instant::now() < until {
             thread::park_timeout(interval.min(until.saturating_duration_since(Instant::now())));
             if self.group.is_switchover && self.volumes.iter().any(is_released) {
@@ -120,17 +142,34 @@ impl Task {
 
     /// Sends a cut, and renews the leases. The connection is kept only after a success.
     fn send(&self, connection: &mut Option<Connection>) -> io::Result<()> {
-        let Self { node, group, is_cancelled, .. } = self;
+        let Self {
+            node,
+            group,
+            is_cancelled,
+            ..
+        } = self;
         let mut stream = connection.take().map_or_else(|| self.connect(), Ok)?;
         if is_cancelled.load(Ordering::Relaxed) {
             return Err(ErrorKind::Interrupted.into());
         }
-        let sources: Vec<&Source> = self.volumes.iter().map(|volume| volume.source.as_ref()).collect();
-        let cut_at = send_cut(&sources, &group.peer, &mut stream, &node.freezer, is_cancelled)?;
+        let sources: Vec<&Source> = self
+            .volumes
+            .iter()
+            .map(|volume| volume.source.as_ref())
+            .collect();
+        let cut_at = send_cut(
+            &sources,
+            &group.peer,
+            &mut stream,
+            &node.freezer,
+            is_cancelled,
+        )?;
         *connection = Some(stream);
 
         for volume in &self.volumes {
-            let Some(offset) = volume.source.take_difference() else { continue };
+            let Some(offset) = volume.source.take_difference() else {
+                continue;
+            };
             let name = volume.file.id().name;
             let message = format!(
                 "Volume {name} differed from its replica near byte {offset}, where nothing was written. The replica now \
@@ -138,12 +177,14 @@ impl Task {
             );
             tracing::warn!("{message}");
             if let Some(own_node) = node.own_node() {
-                node.recorder.event(&*own_node, EventType::Warning, "ReplicaMismatch", message);
+                node.recorder
+                    .event(&*own_node, EventType::Warning, "ReplicaMismatch", message);
             }
         }
 
         let cut_at = cut_at.saturating_duration_since(node.volumes.started);
-        node.volumes.with_assignments(|all, _, now| all.handle_acknowledgement(group, cut_at, now));
+        node.volumes
+            .with_assignments(|all, _, now| all.handle_acknowledgement(group, cut_at, now));
         // The reconciler repeats this and reports its error, but may be waiting for the disk.
         let _ = node.volumes.enforce_access();
         node.volumes.replication_changed.notify_one();
@@ -153,8 +194,10 @@ impl Task {
     fn connect(&self) -> io::Result<Connection> {
         // Without this, a volume that no pod uses would seem protected.
         changes::probe()?;
-        let address =
-            self.group.address.ok_or_else(|| io::Error::other("the node of the replica has no address"))?;
+        let address = self
+            .group
+            .address
+            .ok_or_else(|| io::Error::other("the node of the replica has no address"))?;
         let connection = transport::connect(&self.node.config, address, &self.group.peer)
             .map_err(|error| io::Error::new(ErrorKind::NotConnected, error))?;
         connection.sock.set_read_timeout(Some(RESPONSE_TIMEOUT))?;

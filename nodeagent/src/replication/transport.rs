@@ -9,10 +9,10 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use api_typed::replication::PORT;
-use volume_store::loop_volume::replication::Stream;
 use parking_lot::Mutex;
 use rustls::{ClientConnection, StreamOwned};
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
+use volume_store::loop_volume::replication::Stream;
 
 use crate::config::KubeletConfig;
 use tls::Credentials;
@@ -53,7 +53,11 @@ struct Accepted {
 }
 
 /// Connects to `node` at its first `address`. If that node refuses this one, the first read fails.
-pub(crate) fn connect(config: &KubeletConfig, address: IpAddr, node: &str) -> io::Result<Connection> {
+pub(crate) fn connect(
+    config: &KubeletConfig,
+    address: IpAddr,
+    node: &str,
+) -> io::Result<Connection> {
     let address = SocketAddr::new(address, PORT);
     let connect = || {
         let socket = open_socket(config, address)?;
@@ -71,22 +75,35 @@ pub(crate) fn connect(config: &KubeletConfig, address: IpAddr, node: &str) -> io
 
 /// Listens on the first address of this node, and runs `handler` on a thread for each connection of a node.
 pub(crate) fn listen(config: &KubeletConfig, handler: Handler) -> io::Result<Listener> {
-    let address = config.addresses.first().ok_or_else(|| io::Error::other("the node has no address"))?;
+    let address = config
+        .addresses
+        .first()
+        .ok_or_else(|| io::Error::other("the node has no address"))?;
     let address = SocketAddr::new(*address, PORT);
     let socket = open_socket(config, address)?;
     socket.set_reuse_address(true)?;
     // The device with the overlay address may not exist yet. The option also applies to IPv6.
     socket.set_freebind_v4(true)?;
-    socket.bind(&address.into()).map_err(|error| failed(&format!("listen on {address}"), &error))?;
+    socket
+        .bind(&address.into())
+        .map_err(|error| failed(&format!("listen on {address}"), &error))?;
     socket.listen(1024)?;
     socket.set_read_timeout(Some(CHECK_INTERVAL))?;
 
     let socket = TcpListener::from(socket);
     let accepting = socket.try_clone()?;
-    let acceptor = Arc::new(Acceptor { config: config.clone(), handler, accepted: Mutex::default() });
-    let thread =
-        thread::Builder::new().name("replica-accept".into()).spawn(move || acceptor.run(&accepting))?;
-    Ok(Listener { socket, thread: Some(thread) })
+    let acceptor = Arc::new(Acceptor {
+        config: config.clone(),
+        handler,
+        accepted: Mutex::default(),
+    });
+    let thread = thread::Builder::new()
+        .name("replica-accept".into())
+        .spawn(move || acceptor.run(&accepting))?;
+    Ok(Listener {
+        socket,
+        thread: Some(thread),
+    })
 }
 
 fn open_socket(config: &KubeletConfig, address: SocketAddr) -> io::Result<Socket> {
@@ -97,7 +114,11 @@ fn open_socket(config: &KubeletConfig, address: SocketAddr) -> io::Result<Socket
 fn configure(socket: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(socket);
     socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(CHECK_INTERVAL).with_interval(CHECK_INTERVAL))?;
+    socket.set_tcp_keepalive(
+        &TcpKeepalive::new()
+            .with_time(CHECK_INTERVAL)
+            .with_interval(CHECK_INTERVAL),
+    )?;
     socket.set_tcp_user_timeout(Some(TIMEOUT))
 }
 
@@ -118,7 +139,10 @@ impl Drop for Listener {
 impl Acceptor {
     fn run(self: Arc<Self>, listener: &TcpListener) {
         loop {
-            match listener.accept().and_then(|(socket, peer)| self.start(socket, peer.ip())) {
+            match listener
+                .accept()
+                .and_then(|(socket, peer)| self.start(socket, peer.ip()))
+            {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 // The listener was shut down.
@@ -135,17 +159,23 @@ impl Acceptor {
 
     fn start(self: &Arc<Self>, socket: TcpStream, address: IpAddr) -> io::Result<()> {
         let socket = Arc::new(socket);
-        let accepted =
-            Accepted { socket: Arc::downgrade(&socket), address, since: Instant::now(), node: None };
+        let accepted = Accepted {
+            socket: Arc::downgrade(&socket),
+            address,
+            since: Instant::now(),
+            node: None,
+        };
         self.accepted.lock().push(accepted);
 
         let this = Arc::clone(self);
-        thread::Builder::new().name("replica".into()).spawn(move || {
-            if let Err(error) = this.serve(&socket) {
-                // Any pod can cause this. A node that is refused reports it itself.
-                tracing::debug!(%address, %error, "refused a connection for replicas");
-            }
-        })?;
+        thread::Builder::new()
+            .name("replica".into())
+            .spawn(move || {
+                if let Err(error) = this.serve(&socket) {
+                    // Any pod can cause this. A node that is refused reports it itself.
+                    tracing::debug!(%address, %error, "refused a connection for replicas");
+                }
+            })?;
         Ok(())
     }
 
@@ -157,9 +187,16 @@ impl Acceptor {
         let (tls, node) = Credentials::read(&self.config)?.accept(&mut socket)?;
 
         let mut accepted = self.accepted.lock();
-        let has_room = accepted.iter().filter(|it| it.node.as_ref() == Some(&node)).count() < MAX_PER_NODE;
-        let own = accepted.iter_mut().find(|it| has_room && it.socket.as_ptr() == Arc::as_ptr(shared));
-        own.ok_or_else(|| io::Error::other("too many connections"))?.node = Some(node.clone());
+        let has_room = accepted
+            .iter()
+            .filter(|it| it.node.as_ref() == Some(&node))
+            .count()
+            < MAX_PER_NODE;
+        let own = accepted
+            .iter_mut()
+            .find(|it| has_room && it.socket.as_ptr() == Arc::as_ptr(shared));
+        own.ok_or_else(|| io::Error::other("too many connections"))?
+            .node = Some(node.clone());
         drop(accepted);
 
         (self.handler)(&node, &mut StreamOwned::new(tls, socket));
@@ -170,12 +207,28 @@ impl Acceptor {
 /// Ends the handshakes that have expired. If there are still too many, it ends the oldest one of the address that has
 /// most, so that a pod displaces only its own.
 fn limit_handshakes(accepted: &mut Vec<Accepted>) {
-    accepted.retain(|it| it.socket.strong_count() > 0 && (it.node.is_some() || it.since.elapsed() < TIMEOUT));
+    accepted.retain(|it| {
+        it.socket.strong_count() > 0 && (it.node.is_some() || it.since.elapsed() < TIMEOUT)
+    });
 
-    let handshakes = Vec::from_iter(accepted.iter().enumerate().filter(|(_, it)| it.node.is_none()));
+    let handshakes = Vec::from_iter(
+        accepted
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.node.is_none()),
+    );
     if handshakes.len() > MAX_HANDSHAKES {
-        let count = |address: IpAddr| handshakes.iter().filter(|(_, it)| it.address == address).count();
-        if let Some(&(index, _)) = handshakes.iter().rev().max_by_key(|(_, it)| count(it.address)) {
+        let count = |address: IpAddr| {
+            handshakes
+                .iter()
+                .filter(|(_, it)| it.address == address)
+                .count()
+        };
+        if let Some(&(index, _)) = handshakes
+            .iter()
+            .rev()
+            .max_by_key(|(_, it)| count(it.address))
+        {
             accepted.remove(index);
         }
     }
@@ -184,7 +237,10 @@ fn limit_handshakes(accepted: &mut Vec<Accepted>) {
 impl Drop for Accepted {
     fn drop(&mut self) {
         // Fails if the peer has closed the connection.
-        let _ = self.socket.upgrade().map(|socket| socket.shutdown(Shutdown::Both));
+        let _ = self
+            .socket
+            .upgrade()
+            .map(|socket| socket.shutdown(Shutdown::Both));
     }
 }
 

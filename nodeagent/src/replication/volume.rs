@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use api_typed::observation::ReplicaProgress;
 use api_typed::replication::{File, MAX_LAG, Problem, Reason, Report, Takeover};
-use volume_store::loop_volume::LoopVolume;
-use volume_store::loop_volume::balloon::MIN_FREE_BYTES;
-use volume_store::loop_volume::replication::{Replica, Source, State, VolumeId};
 use jiff::Timestamp;
 use nodeagent_core::replication::{Files, ReplicatedVolume, Step};
 use parking_lot::Mutex;
+use volume_store::loop_volume::LoopVolume;
+use volume_store::loop_volume::balloon::MIN_FREE_BYTES;
+use volume_store::loop_volume::replication::{Replica, Source, State, VolumeId};
 
 use super::problem;
 use crate::context::KubeletContext;
@@ -67,13 +67,19 @@ impl Volume {
 
         let mut activity = self.activity.lock();
         activity.step_failure.take_if(|_| step.is_none());
-        let is_due = activity.step_failure.as_ref().is_none_or(|(at, _)| at.elapsed() >= STEP_RETRY_INTERVAL);
+        let is_due = activity
+            .step_failure
+            .as_ref()
+            .is_none_or(|(at, _)| at.elapsed() >= STEP_RETRY_INTERVAL);
         if let Some(step) = step.filter(|_| may_step && is_due && !waits_for_pods) {
             activity.is_stepping = true;
             let this = self.clone();
             let node = node.clone();
             tokio::task::spawn_blocking(move || {
-                let failure = this.execute(&node, step, epoch).err().map(|it| (Instant::now(), problem(&it)));
+                let failure = this
+                    .execute(&node, step, epoch)
+                    .err()
+                    .map(|it| (Instant::now(), problem(&it)));
                 let mut activity = this.activity.lock();
                 activity.step_failure = failure;
                 activity.is_stepping = false;
@@ -82,12 +88,22 @@ impl Volume {
         }
 
         // A short failure, such as a restart of the other agent, is not reported.
-        activity.copy_failure.take_if(|(_, last, _)| last.elapsed() >= FAILURE_TIMEOUT);
-        let lasting = (activity.copy_failure.clone())
-            .filter(|(first, _, it)| first.elapsed() >= MAX_LAG || it.reason == Reason::Unsupported);
+        activity
+            .copy_failure
+            .take_if(|(_, last, _)| last.elapsed() >= FAILURE_TIMEOUT);
+        let lasting = (activity.copy_failure.clone()).filter(|(first, _, it)| {
+            first.elapsed() >= MAX_LAG || it.reason == Reason::Unsupported
+        });
         Ok(Some(Report {
-            problem: activity.step_failure.clone().map(|(_, it)| it).or(lasting.map(|(_, _, it)| it)),
-            promoted_cut: activity.promoted.filter(|(at, _)| *at == epoch).map(|(_, time)| time),
+            problem: activity
+                .step_failure
+                .clone()
+                .map(|(_, it)| it)
+                .or(lasting.map(|(_, _, it)| it)),
+            promoted_cut: activity
+                .promoted
+                .filter(|(at, _)| *at == epoch)
+                .map(|(_, time)| time),
             ..state.report(files)
         }))
     }
@@ -95,7 +111,9 @@ impl Volume {
     /// Records the result of an attempt to copy the volume.
     pub(super) fn record_copy(&self, error: Option<&io::Error>) {
         let failure = &mut self.activity.lock().copy_failure;
-        let first = failure.as_ref().map_or_else(Instant::now, |(first, ..)| *first);
+        let first = failure
+            .as_ref()
+            .map_or_else(Instant::now, |(first, ..)| *first);
         *failure = error.map(|error| (first, Instant::now(), problem(error)));
     }
 
@@ -104,14 +122,22 @@ impl Volume {
         if state.is_target() {
             // Error ignored: the report has it, and the lag is unknown. So it is if the clock was set back.
             let status = self.replica.status().ok();
-            let lag = status
-                .and_then(|it| it.cut_at.map(|at| at.elapsed()).or_else(|| it.cut_time?.elapsed().ok()));
+            let lag = status.and_then(|it| {
+                it.cut_at
+                    .map(|at| at.elapsed())
+                    .or_else(|| it.cut_time?.elapsed().ok())
+            });
             return ReplicaProgress {
                 lag_seconds: lag.map(|lag| lag.as_secs()),
                 ..ReplicaProgress::default()
             };
         }
-        let failing_for = self.activity.lock().copy_failure.as_ref().map(|(first, ..)| first.elapsed());
+        let failing_for = self
+            .activity
+            .lock()
+            .copy_failure
+            .as_ref()
+            .map(|(first, ..)| first.elapsed());
         ReplicaProgress {
             lag_seconds: state.lag(now).map(|lag| lag.as_secs()),
             remaining_bytes: self.source.remaining_bytes(),
@@ -120,7 +146,9 @@ impl Volume {
     }
 
     fn files(&self, state: &ReplicatedVolume) -> io::Result<Files> {
-        let successor = state.sends_to().filter(|_| state.record().takeover == Some(Takeover::Switchover));
+        let successor = state
+            .sends_to()
+            .filter(|_| state.record().takeover == Some(Takeover::Switchover));
         Ok(Files {
             has_volume: self.file.size()?.is_some(),
             is_copied: successor.map_or(Ok(false), |peer| self.source.is_copied_to(peer))?,
@@ -139,8 +167,8 @@ impl Volume {
             Step::Promote => {
                 // A failover may use a part of the disk's reserve.
                 node.volumes.local_disk.require_copy_space(MIN_FREE_BYTES)?;
-                let time =
-                    Timestamp::try_from(self.replica.promote(&self.source)?).map_err(io::Error::other)?;
+                let time = Timestamp::try_from(self.replica.promote(&self.source)?)
+                    .map_err(io::Error::other)?;
                 self.activity.lock().promoted = Some((epoch, time));
                 Ok(())
             }

@@ -21,10 +21,19 @@ struct KubeletEndpoint {
 /// Serves the kubelet port, if the node has one, until the task is dropped. Pods also run if it cannot be opened.
 pub(crate) async fn run(pods: Arc<PodManager>) {
     let config = &pods.node.config;
-    if let Some(address) = config.addresses.first().copied().zip(config.port).map(SocketAddr::from) {
+    if let Some(address) = config
+        .addresses
+        .first()
+        .copied()
+        .zip(config.port)
+        .map(SocketAddr::from)
+    {
         secure_serving::serve(
             address,
-            KubeletEndpoint { auth: DelegatingAuth::new(pods.node.client.clone()), pods },
+            KubeletEndpoint {
+                auth: DelegatingAuth::new(pods.node.client.clone()),
+                pods,
+            },
         )
         .await;
     }
@@ -47,7 +56,13 @@ impl Endpoint for KubeletEndpoint {
         let name = self.pods.node.config.node_name.clone();
         let path = request.uri.path();
         self.auth
-            .check(&request.headers, Permission::Node { name, subresources: subresources(path) })
+            .check(
+                &request.headers,
+                Permission::Node {
+                    name,
+                    subresources: subresources(path),
+                },
+            )
             .await?;
         Ok(handle_request(&request.method, path, &self.pods).await)
     }
@@ -71,7 +86,13 @@ mod tests {
 
     #[test]
     fn permission_for_metrics_allows_nothing_else() {
-        let paths = ["/metrics", "/metrics/cadvisor", "/pods", "/stats/summary", "/unknown"];
+        let paths = [
+            "/metrics",
+            "/metrics/cadvisor",
+            "/pods",
+            "/stats/summary",
+            "/unknown",
+        ];
         assert_eq!(
             paths.map(|path| subresources(path).contains(&"metrics")),
             [true, true, false, false, false]

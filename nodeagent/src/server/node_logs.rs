@@ -21,15 +21,26 @@ const MAX_ENTRIES: usize = 4096;
 /// Responds with a file or a listing. `path` is the percent-encoded path below `root`.
 pub(super) async fn get(root: PathBuf, path: String) -> Response<Full<Bytes>> {
     let content = tokio::task::spawn_blocking(move || read(&root, &path, MAX_BYTES)).await;
-    match content.map_err(io::Error::other).and_then(|content| content) {
-        Ok(content) => respond(StatusCode::OK, TEXT, String::from_utf8_lossy(&content).into_owned()),
-        Err(error) if error.raw_os_error() == Some(nix::libc::ELOOP) => {
-            respond(StatusCode::FORBIDDEN, TEXT, "symlinks are not followed; request their target\n".into())
-        }
+    match content
+        .map_err(io::Error::other)
+        .and_then(|content| content)
+    {
+        Ok(content) => respond(
+            StatusCode::OK,
+            TEXT,
+            String::from_utf8_lossy(&content).into_owned(),
+        ),
+        Err(error) if error.raw_os_error() == Some(nix::libc::ELOOP) => respond(
+            StatusCode::FORBIDDEN,
+            TEXT,
+            "symlinks are not followed; request their target\n".into(),
+        ),
         Err(error) => {
             let status = match error.kind() {
                 io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => StatusCode::NOT_FOUND,
-                io::ErrorKind::InvalidInput | io::ErrorKind::CrossesDevices => StatusCode::BAD_REQUEST,
+                io::ErrorKind::InvalidInput | io::ErrorKind::CrossesDevices => {
+                    StatusCode::BAD_REQUEST
+                }
                 _ => StatusCode::INTERNAL_SERVER_ERROR,
             };
             respond(status, TEXT, format!("cannot read the log: {error}\n"))
@@ -40,13 +51,22 @@ pub(super) async fn get(root: PathBuf, path: String) -> Response<Full<Bytes>> {
 /// Returns the names in a directory, or the last `limit` bytes of a file.
 fn read(root: &Path, path: &str, limit: u64) -> io::Result<Vec<u8>> {
     let url = url::Url::parse(&format!("file:///{}", path.trim_start_matches('/'))).ok();
-    let decoded = url.and_then(|url| url.to_file_path().ok()).ok_or(io::ErrorKind::InvalidInput)?;
+    let decoded = url
+        .and_then(|url| url.to_file_path().ok())
+        .ok_or(io::ErrorKind::InvalidInput)?;
     let relative = Path::new(".").join(decoded.strip_prefix("/").unwrap_or(&decoded));
     // The archive has the logs of builds with secrets.
-    if relative.iter().any(|name| name == crate::pod_logs::ARCHIVE_DIR) {
+    if relative
+        .iter()
+        .any(|name| name == crate::pod_logs::ARCHIVE_DIR)
+    {
         return Err(io::ErrorKind::NotFound.into());
     }
-    let found = Located::find(root, &relative, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?;
+    let found = Located::find(
+        root,
+        &relative,
+        ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
+    )?;
     if found.path().is_dir() {
         return list(&found.path()).map(String::into_bytes);
     }
@@ -88,10 +108,22 @@ mod tests {
         std::fs::write(dir.path().join("secret"), "x").unwrap();
         std::fs::write(root.join("a b"), "12345").unwrap();
         std::os::unix::fs::symlink("../secret", root.join("link")).unwrap();
-        let get = |path: &str| read(&root, path, 3).ok().map(|it| String::from_utf8(it).unwrap());
+        let get = |path: &str| {
+            read(&root, path, 3)
+                .ok()
+                .map(|it| String::from_utf8(it).unwrap())
+        };
         assert_eq!(get("").unwrap(), "a b\nlink\npods/\n");
-        assert_eq!(get("/a%20b").unwrap(), "[the first 2 bytes are omitted]\n345");
-        for path in ["/link", "/../secret", "/..%2Fsecret", "/pods/%2e%2e/%2e%2e/secret"] {
+        assert_eq!(
+            get("/a%20b").unwrap(),
+            "[the first 2 bytes are omitted]\n345"
+        );
+        for path in [
+            "/link",
+            "/../secret",
+            "/..%2Fsecret",
+            "/pods/%2e%2e/%2e%2e/secret",
+        ] {
             assert_eq!(get(path), None, "{path}");
         }
     }

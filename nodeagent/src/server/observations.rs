@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use api_typed::container_options::anonymous_data_mounts;
 use api_typed::object::Object as _;
 use api_typed::observation::{
-    AGENT_METHOD, AGENT_PATH, FailedLookup, ListeningSocket, NodeQuery, NodeStorage, PodUsage, PolicyDrop,
+    AGENT_METHOD, AGENT_PATH, FailedLookup, ListeningSocket, NodeQuery, NodeStorage, PodUsage,
+    PolicyDrop,
 };
 use bytes::Bytes;
 use cri::{ContainerState, ContainerStatus, RuntimeError, SandboxStatus};
 use hostfs::blocking::may_block;
-use volume_store::loop_volume;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use k8s_openapi::api::core::v1::{Pod, Volume};
@@ -24,6 +24,7 @@ use nodeagent_core::pod;
 use nodeagent_core::volume::usage::VolumeUsage;
 use secure_serving::{TEXT, respond};
 use tokio::sync::Semaphore;
+use volume_store::loop_volume;
 
 use crate::config::NetworkObserver;
 use crate::context::KubeletContext;
@@ -87,11 +88,15 @@ pub(super) async fn serve(query: String, pods: &PodManager) -> Response<Full<Byt
 async fn observe(query: &str, pods: &PodManager) -> Result<String, ObserveError> {
     let query = api::url_encoding::decode_segment(query).ok_or(ObserveError::InvalidQuery)?;
     let node: &KubeletContext = &pods.node;
-    let json = match serde_json::from_str::<NodeQuery>(&query).map_err(|_| ObserveError::InvalidQuery)? {
+    let json = match serde_json::from_str::<NodeQuery>(&query)
+        .map_err(|_| ObserveError::InvalidQuery)?
+    {
         NodeQuery::Usage(_) | NodeQuery::KeptLog(_) if node.config.has_external_kubelet => {
             return Err(ObserveError::ExternalKubelet);
         }
-        NodeQuery::Sockets(uid) => serde_json::to_string(&sockets_of(node, &*bound(pods, &uid)?).await?),
+        NodeQuery::Sockets(uid) => {
+            serde_json::to_string(&sockets_of(node, &*bound(pods, &uid)?).await?)
+        }
         NodeQuery::FailedLookups(uid) => {
             serde_json::to_string(&failed_lookups(node, &*bound(pods, &uid)?).await?)
         }
@@ -102,7 +107,9 @@ async fn observe(query: &str, pods: &PodManager) -> Result<String, ObserveError>
         NodeQuery::Storage => serde_json::to_string(&storage(pods).await?),
         NodeQuery::KeptLog(run) => {
             let logs = node.logs.clone();
-            serde_json::to_string(&tokio::task::spawn_blocking(move || logs.last_lines(&run)).await??)
+            serde_json::to_string(
+                &tokio::task::spawn_blocking(move || logs.last_lines(&run)).await??,
+            )
         }
         // The socket of the gateway is in the data directory, whose disk can stall.
         NodeQuery::RouteErrors(query) => Ok(may_block(observer(node)?.route_errors(query)).await?),
@@ -111,15 +118,24 @@ async fn observe(query: &str, pods: &PodManager) -> Result<String, ObserveError>
 }
 
 fn find(pods: &PodManager, uid: &str) -> Result<PodHandle, ObserveError> {
-    pods.workers().get(uid).cloned().ok_or(ObserveError::NotRunning)
+    pods.workers()
+        .get(uid)
+        .cloned()
+        .ok_or(ObserveError::NotRunning)
 }
 
 fn bound(pods: &PodManager, uid: &str) -> Result<Arc<Pod>, ObserveError> {
-    pods.bound().into_iter().find(|pod| pod.uid() == uid).ok_or(ObserveError::NotRunning)
+    pods.bound()
+        .into_iter()
+        .find(|pod| pod.uid() == uid)
+        .ok_or(ObserveError::NotRunning)
 }
 
 fn observer(node: &KubeletContext) -> Result<Arc<dyn NetworkObserver>, ObserveError> {
-    node.config.network_observer.clone().ok_or(ObserveError::NoObserver)
+    node.config
+        .network_observer
+        .clone()
+        .ok_or(ObserveError::NoObserver)
 }
 
 /// Returns the sandbox of a pod with its own network. What happens in that of the node is not the pod's.
@@ -128,25 +144,42 @@ async fn sandbox(node: &KubeletContext, pod: &Pod) -> Result<SandboxStatus, Obse
         return Err(ObserveError::HostNetwork);
     }
     let sandboxes = node.runtime.list_sandboxes().await?;
-    let sandbox = sandboxes.into_iter().find(|it| it.ready && it.pod_uid == pod.uid());
-    sandbox.filter(|it| !it.ips.is_empty()).ok_or(ObserveError::NotRunning)
+    let sandbox = sandboxes
+        .into_iter()
+        .find(|it| it.ready && it.pod_uid == pod.uid());
+    sandbox
+        .filter(|it| !it.ips.is_empty())
+        .ok_or(ObserveError::NotRunning)
 }
 
-async fn sockets_of(node: &KubeletContext, pod: &Pod) -> Result<Vec<ListeningSocket>, ObserveError> {
+async fn sockets_of(
+    node: &KubeletContext,
+    pod: &Pod,
+) -> Result<Vec<ListeningSocket>, ObserveError> {
     // The kernel does not have the sockets of a sandboxed runtime.
     if node.config.has_external_kubelet && pod::spec(pod).runtime_class_name.is_some() {
         return Err(ObserveError::ExternalKubelet);
     }
 
     let sandbox = sandbox(node, pod).await?;
-    let netns = node.runtime.network_namespace(&sandbox.id).await?.ok_or(ObserveError::HostNetwork)?;
+    let netns = node
+        .runtime
+        .network_namespace(&sandbox.id)
+        .await?
+        .ok_or(ObserveError::HostNetwork)?;
     Ok(netns_tcp::run_in(&netns, netns_tcp::read_sockets).await?)
 }
 
-async fn failed_lookups(node: &KubeletContext, pod: &Pod) -> Result<Vec<FailedLookup>, ObserveError> {
+async fn failed_lookups(
+    node: &KubeletContext,
+    pod: &Pod,
+) -> Result<Vec<FailedLookup>, ObserveError> {
     let ips = sandbox(node, pod).await?.ips;
-    let search = network_files::cluster_search(pod, &node.config.dns()).ok_or(ObserveError::OtherDns)?;
-    observer(node)?.failed_lookups(&ips, &search).ok_or(ObserveError::OtherDns)
+    let search =
+        network_files::cluster_search(pod, &node.config.dns()).ok_or(ObserveError::OtherDns)?;
+    observer(node)?
+        .failed_lookups(&ips, &search)
+        .ok_or(ObserveError::OtherDns)
 }
 
 async fn policy_drops(node: &KubeletContext, pod: &Pod) -> Result<Vec<PolicyDrop>, ObserveError> {
@@ -159,7 +192,11 @@ async fn policy_drops(node: &KubeletContext, pod: &Pod) -> Result<Vec<PolicyDrop
     let ips = sandbox.ips.clone();
     let mut drops = tokio::task::spawn_blocking(move || observer.policy_drops(&ips)).await??;
     // Older ones belong to a former pod with this address.
-    if let Ok(age) = u64::try_from(jiff::Timestamp::now().duration_since(sandbox.created_at).as_secs()) {
+    if let Ok(age) = u64::try_from(
+        jiff::Timestamp::now()
+            .duration_since(sandbox.created_at)
+            .as_secs(),
+    ) {
         drops.retain(|it| it.age_seconds <= age);
     }
     Ok(drops)
@@ -170,35 +207,62 @@ async fn usage(node: &KubeletContext, handle: &PodHandle) -> Result<PodUsage, Ob
     let instances = running(handle);
     let runtime = node.runtime.clone();
     let read = move || -> Vec<_> {
-        instances.into_iter().filter_map(|it| Some((runtime.container_metrics(&it.id)?, it))).collect()
+        instances
+            .into_iter()
+            .filter_map(|it| Some((runtime.container_metrics(&it.id)?, it)))
+            .collect()
     };
     let measured = tokio::task::spawn_blocking(read).await?;
-    let containers =
-        measured.iter().map(|(metrics, it)| node.stats.lock().usage(&it.id, &it.name, metrics)).collect();
+    let containers = measured
+        .iter()
+        .map(|(metrics, it)| node.stats.lock().usage(&it.id, &it.name, metrics))
+        .collect();
     let specs: &[Volume] = pod::spec(&pod).volumes.as_deref().unwrap_or_default();
-    let measurements: Vec<_> = specs.iter().map(|volume| volume_usage(node, pod.uid(), volume)).collect();
+    let measurements: Vec<_> = specs
+        .iter()
+        .map(|volume| volume_usage(node, pod.uid(), volume))
+        .collect();
     let usages = futures::future::join_all(measurements).await;
-    let volumes =
-        specs.iter().zip(usages).filter_map(|(volume, usage)| usage?.observed(&volume.name)).collect();
+    let volumes = specs
+        .iter()
+        .zip(usages)
+        .filter_map(|(volume, usage)| usage?.observed(&volume.name))
+        .collect();
     let written_bytes = written_bytes(node, &pod).await?;
-    Ok(PodUsage { containers, volumes, written_bytes })
+    Ok(PodUsage {
+        containers,
+        volumes,
+        written_bytes,
+    })
 }
 
 /// Measures what a pod has written to its anonymous volumes. The files from its image have kept their older times.
-async fn written_bytes(node: &KubeletContext, pod: &Pod) -> Result<BTreeMap<String, u64>, ObserveError> {
-    let names: Vec<String> = anonymous_data_mounts(pod).iter().map(|(_, mount)| mount.name.clone()).collect();
+async fn written_bytes(
+    node: &KubeletContext,
+    pod: &Pod,
+) -> Result<BTreeMap<String, u64>, ObserveError> {
+    let names: Vec<String> = anonymous_data_mounts(pod)
+        .iter()
+        .map(|(_, mount)| mount.name.clone())
+        .collect();
     if names.is_empty() {
         return Ok(BTreeMap::new());
     }
 
     let pod_dir = node.pod_dir(pod.uid());
-    let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    let since = start.map_or(pod.creation_timestamp(), |time| time.0).as_second();
+    let start = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.start_time.as_ref());
+    let since = start
+        .map_or(pod.creation_timestamp(), |time| time.0)
+        .as_second();
     let measure = move || -> io::Result<BTreeMap<String, u64>> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
         let mut sizes = BTreeMap::new();
         for name in names {
-            let size = volumes::written_bytes(&volumes::volume_dir(&pod_dir, &name), since, deadline);
+            let size =
+                volumes::written_bytes(&volumes::volume_dir(&pod_dir, &name), since, deadline);
             // The directory is missing if the volume is not set up yet.
             sizes.extend(atomic_file::if_exists(size)?.map(|size| (name, size)));
         }
@@ -214,18 +278,32 @@ async fn storage(pods: &PodManager) -> Result<NodeStorage, ObserveError> {
     let replication = pods.replication.clone();
     let read = move || -> io::Result<_> {
         let _permit = permit;
-        Ok((shared.volumes.local_disk.measure()?, volume_files(&shared)?, replication.progress()))
+        Ok((
+            shared.volumes.local_disk.measure()?,
+            volume_files(&shared)?,
+            replication.progress(),
+        ))
     };
     let (disk, files, replicas) = tokio::task::spawn_blocking(read).await??;
 
     // Writes to volumes fail before pods are evicted.
     let node: &KubeletContext = &pods.node;
-    let eviction = node.config.eviction.hard.amount(Signal::NodeFsAvailable, disk.capacity);
+    let eviction = node
+        .config
+        .eviction
+        .hard
+        .amount(Signal::NodeFsAvailable, disk.capacity);
     let has_volumes = !files.is_empty() || !replicas.is_empty();
-    let reserve = if has_volumes { eviction.max(volume_reserve(disk.capacity)) } else { eviction };
+    let reserve = if has_volumes {
+        eviction.max(volume_reserve(disk.capacity))
+    } else {
+        eviction
+    };
 
     Ok(NodeStorage {
-        directory: loop_volume::directory(&node.config.data_dir).display().to_string(),
+        directory: loop_volume::directory(&node.config.data_dir)
+            .display()
+            .to_string(),
         has_more_files: files.len() > MAX_FILES,
         files: files.into_iter().take(MAX_FILES).collect(),
         is_transferring: !node.transfers.is_empty(),
@@ -237,15 +315,25 @@ async fn storage(pods: &PodManager) -> Result<NodeStorage, ObserveError> {
 /// Returns the seconds since the last write to each local volume, by its name. A replica without an assignment belongs to
 /// nothing, and is listed with its directory.
 fn volume_files(node: &KubeletContext) -> io::Result<BTreeMap<String, u64>> {
-    let volumes = loop_volume::list(&node.config.data_dir)?.into_iter().map(|it| (it.id().name, it));
+    let volumes = loop_volume::list(&node.config.data_dir)?
+        .into_iter()
+        .map(|it| (it.id().name, it));
     let mut replicas = loop_volume::list_replicas(&node.config.data_dir)?;
-    node.volumes.with_assignments(|all, _, _| replicas.retain(|it| !all.volumes.contains_key(&it.id().name)));
-    let replicas =
-        replicas.into_iter().map(|it| (format!("{}/{}", loop_volume::REPLICAS_DIR, it.id().name), it));
+    node.volumes.with_assignments(|all, _, _| {
+        replicas.retain(|it| !all.volumes.contains_key(&it.id().name))
+    });
+    let replicas = replicas.into_iter().map(|it| {
+        (
+            format!("{}/{}", loop_volume::REPLICAS_DIR, it.id().name),
+            it,
+        )
+    });
 
     let mut files = BTreeMap::new();
     for (name, volume) in volumes.chain(replicas) {
-        let Some(metadata) = atomic_file::if_exists(volume.path().metadata())? else { continue };
+        let Some(metadata) = atomic_file::if_exists(volume.path().metadata())? else {
+            continue;
+        };
         let modified = metadata.modified()?;
 
         // The time is in the future if the clock was set back.
@@ -257,14 +345,23 @@ fn volume_files(node: &KubeletContext) -> io::Result<BTreeMap<String, u64>> {
 
 fn running(handle: &PodHandle) -> Vec<ContainerStatus> {
     let machine = handle.state_machine();
-    machine.all_instances().filter(|it| matches!(it.state, ContainerState::Running { .. })).cloned().collect()
+    machine
+        .all_instances()
+        .filter(|it| matches!(it.state, ContainerState::Running { .. }))
+        .cloned()
+        .collect()
 }
 
 /// Measures a volume that has a file system of its own.
 async fn volume_usage(node: &KubeletContext, uid: &str, volume: &Volume) -> Option<VolumeUsage> {
-    if volume.empty_dir.is_some() && volumes::source(volume).is_some_and(|source| source.is_in_memory()) {
+    if volume.empty_dir.is_some()
+        && volumes::source(volume).is_some_and(|source| source.is_in_memory())
+    {
         let dir = volumes::volume_dir(&node.pod_dir(uid), &volume.name);
-        return tokio::task::spawn_blocking(move || file_system_usage(&dir)).await.ok()?.ok();
+        return tokio::task::spawn_blocking(move || file_system_usage(&dir))
+            .await
+            .ok()?
+            .ok();
     }
     let published = node.volumes.published(uid, &volume.name)?;
     node.volumes.current_usage(&published, VOLUME_TIMEOUT).await

@@ -4,13 +4,13 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use volume_store::loop_volume::transfer::{self, PATH, PROTOCOL};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio_util::io::SyncIoBridge;
+use volume_store::loop_volume::transfer::{self, PATH, PROTOCOL};
 
 use crate::context::KubeletContext;
 use crate::local_provisioner::new_identity;
@@ -20,11 +20,17 @@ use crate::local_provisioner::new_identity;
 pub(super) fn is_requested<B>(request: &Request<B>) -> bool {
     request.method() == Method::POST
         && request.uri().path() == PATH
-        && request.headers().get(header::UPGRADE).is_some_and(|protocol| protocol == PROTOCOL)
+        && request
+            .headers()
+            .get(header::UPGRADE)
+            .is_some_and(|protocol| protocol == PROTOCOL)
 }
 
 /// Returns the response that accepts the upgrade, and serves the connection until it is closed.
-pub(super) fn accept(request: Request<Incoming>, node: Arc<KubeletContext>) -> Response<Full<Bytes>> {
+pub(super) fn accept(
+    request: Request<Incoming>,
+    node: Arc<KubeletContext>,
+) -> Response<Full<Bytes>> {
     let upgrade = hyper::upgrade::on(request);
     let transfers = node.transfers.clone();
     transfers.spawn(async move {
@@ -34,8 +40,12 @@ pub(super) fn accept(request: Request<Incoming>, node: Arc<KubeletContext>) -> R
     });
     let mut response = Response::new(Full::default());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    response.headers_mut().insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
+    response
+        .headers_mut()
+        .insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    response
+        .headers_mut()
+        .insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
     response
 }
 
@@ -64,8 +74,13 @@ mod tests {
 
     #[test]
     fn only_post_requests_transfer_volumes() {
-        let request =
-            |method| Request::builder().method(method).uri(PATH).header(header::UPGRADE, PROTOCOL).body(());
+        let request = |method| {
+            Request::builder()
+                .method(method)
+                .uri(PATH)
+                .header(header::UPGRADE, PROTOCOL)
+                .body(())
+        };
         assert!(is_requested(&request(Method::POST).unwrap()));
         assert!(!is_requested(&request(Method::GET).unwrap()));
     }

@@ -21,12 +21,20 @@ pub(super) async fn run(
     frames: &Frames,
 ) -> Result<(), HttpError> {
     if !request.tty {
-        return attach(runtime.exec(id, request).await.map_err(to_http_error)?, incoming, frames).await;
+        return attach(
+            runtime.exec(id, request).await.map_err(to_http_error)?,
+            incoming,
+            frames,
+        )
+        .await;
     }
     // Many programs read the size only at their start, and the client sends it only when the session is ready.
     send(frames, frame::Frame::Ready(true)).await;
     // Error ignored: after the timeout, the command starts without a terminal size.
-    let first = tokio::time::timeout(TERMINAL_SIZE_TIMEOUT, next_input(&mut incoming)).await.ok().flatten();
+    let first = tokio::time::timeout(TERMINAL_SIZE_TIMEOUT, next_input(&mut incoming))
+        .await
+        .ok()
+        .flatten();
     if let Some(StreamInput::Resize { width, height }) = first {
         request.terminal_size = Some((width, height));
     }
@@ -68,7 +76,10 @@ async fn forward(
     mut incoming: mpsc::Receiver<Frame>,
     frames: &Frames,
 ) -> Result<(), HttpError> {
-    let StreamSession { mut input, mut output } = session;
+    let StreamSession {
+        mut input,
+        mut output,
+    } = session;
     let forward_input = async move {
         while let Some(item) = next_input(&mut incoming).await {
             if input.send(item).await.is_err() {

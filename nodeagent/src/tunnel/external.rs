@@ -46,12 +46,36 @@ pub(super) async fn serve_request(
             exec::attach(start(pods, "exec", it).await?, incoming, frames).await
         }
         Some(session_request::Request::Attach(it)) => {
-            let Attach { namespace, pod, uid, container, stdin, stdout, stderr, tty } = it;
-            let it = Exec { namespace, pod, uid, container, command: Vec::new(), stdin, stdout, stderr, tty };
+            let Attach {
+                namespace,
+                pod,
+                uid,
+                container,
+                stdin,
+                stdout,
+                stderr,
+                tty,
+            } = it;
+            let it = Exec {
+                namespace,
+                pod,
+                uid,
+                container,
+                command: Vec::new(),
+                stdin,
+                stdout,
+                stderr,
+                tty,
+            };
             exec::attach(start(pods, "attach", it).await?, incoming, frames).await
         }
         Some(session_request::Request::Logs(it)) => {
-            forward_log(call(pods, Request::get(log_path(&it))).await?.into_body(), incoming, frames).await
+            forward_log(
+                call(pods, Request::get(log_path(&it))).await?.into_body(),
+                incoming,
+                frames,
+            )
+            .await
         }
         Some(session_request::Request::PortForward(it)) => {
             copy_bidirectional(connect_to_port(pods, &it).await?, incoming, frames).await
@@ -65,28 +89,51 @@ fn bad_gateway(error: impl ToString) -> HttpError {
 }
 
 /// Returns the response of the kubelet, or its refusal as an error.
-async fn call(pods: &PodManager, request: request::Builder) -> Result<Response<Incoming>, HttpError> {
-    let response = kubelet_client::send(&pods.node.config, request).await.map_err(bad_gateway)?;
+async fn call(
+    pods: &PodManager,
+    request: request::Builder,
+) -> Result<Response<Incoming>, HttpError> {
+    let response = kubelet_client::send(&pods.node.config, request)
+        .await
+        .map_err(bad_gateway)?;
     let status = response.status().as_u16();
     if status < 300 {
         return Ok(response);
     }
 
-    let message = kubelet_client::read_body(response.into_body()).await.map_err(bad_gateway)?;
-    Err(HttpError(status.into(), String::from_utf8_lossy(&message).trim().to_owned()))
+    let message = kubelet_client::read_body(response.into_body())
+        .await
+        .map_err(bad_gateway)?;
+    Err(HttpError(
+        status.into(),
+        String::from_utf8_lossy(&message).trim().to_owned(),
+    ))
 }
 
 fn log_path(logs: &Logs) -> String {
-    let Logs { namespace, pod, container, follow, previous, timestamps, .. } = logs;
+    let Logs {
+        namespace,
+        pod,
+        container,
+        follow,
+        previous,
+        timestamps,
+        ..
+    } = logs;
     let query = [
-        Some(format!("follow={follow}&previous={previous}&timestamps={timestamps}")),
+        Some(format!(
+            "follow={follow}&previous={previous}&timestamps={timestamps}"
+        )),
         logs.since_seconds.map(|it| format!("sinceSeconds={it}")),
         (!logs.since_time.is_empty()).then(|| format!("sinceTime={}", encode(&logs.since_time))),
         logs.tail_lines.map(|it| format!("tailLines={it}")),
         logs.limit_bytes.map(|it| format!("limitBytes={it}")),
     ];
     let query = Vec::from_iter(query.into_iter().flatten()).join("&");
-    format!("/containerLogs/{namespace}/{pod}/{}?{query}", encode(container))
+    format!(
+        "/containerLogs/{namespace}/{pod}/{}?{query}",
+        encode(container)
+    )
 }
 
 async fn forward_log(
@@ -110,32 +157,55 @@ async fn forward_log(
 async fn connect_to_port(pods: &PodManager, target: &PortForward) -> Result<TcpStream, HttpError> {
     let port = u16::try_from(target.port).map_err(bad_gateway)?;
     let pod = pods.bound().into_iter().find(|pod| pod.uid() == target.uid);
-    let pod = pod.ok_or_else(|| HttpError(404, format!("pods {:?} not found on this node", target.pod)))?;
+    let pod =
+        pod.ok_or_else(|| HttpError(404, format!("pods {:?} not found on this node", target.pod)))?;
 
     // The sockets of a sandboxed runtime are not in the network namespace, so only the pod IP reaches them.
-    let pod_ip = pod::status(&pod).pod_ip.as_ref().and_then(|ip| ip.parse().ok());
+    let pod_ip = pod::status(&pod)
+        .pod_ip
+        .as_ref()
+        .and_then(|ip| ip.parse().ok());
     let ip = match (connect_to_pod(pods, &pod, port).await, pod_ip) {
         (Err(_), _) if pod::host_network(&pod) => Ipv4Addr::LOCALHOST.into(),
         (Err(_), Some(ip)) if pod::spec(&pod).runtime_class_name.is_some() => ip,
         (result, _) => return result,
     };
-    netns_tcp::connect(None, SocketAddr::new(ip, port), CONNECT_TIMEOUT).await.map_err(bad_gateway)
+    netns_tcp::connect(None, SocketAddr::new(ip, port), CONNECT_TIMEOUT)
+        .await
+        .map_err(bad_gateway)
 }
 
 /// Starts `exec` or `attach`. It uses SPDY, because the kubelet's WebSocket protocols cannot close stdin.
 async fn start(pods: &PodManager, verb: &str, command: Exec) -> Result<StreamSession, HttpError> {
-    let Exec { namespace, pod, uid, container, .. } = &command;
+    let Exec {
+        namespace,
+        pod,
+        uid,
+        container,
+        ..
+    } = &command;
     let [stdin, stdout, stderr, tty] =
         [command.stdin, command.stdout, command.stderr, command.tty].map(u8::from);
-    let words = String::from_iter(command.command.iter().map(|word| format!("&command={}", encode(word))));
+    let words = String::from_iter(
+        command
+            .command
+            .iter()
+            .map(|word| format!("&command={}", encode(word))),
+    );
     let query = format!("input={stdin}&output={stdout}&error={stderr}&tty={tty}{words}");
 
-    let request = Request::post(format!("/{verb}/{namespace}/{pod}/{uid}/{container}?{query}"))
-        .header(header::CONNECTION, "Upgrade")
-        .header(header::UPGRADE, "SPDY/3.1")
-        .header("x-stream-protocol-version", "v4.channel.k8s.io");
-    let upgraded = hyper::upgrade::on(call(pods, request).await?).await.map_err(bad_gateway)?;
-    open_streams(TokioIo::new(upgraded), &command).await.map_err(bad_gateway)
+    let request = Request::post(format!(
+        "/{verb}/{namespace}/{pod}/{uid}/{container}?{query}"
+    ))
+    .header(header::CONNECTION, "Upgrade")
+    .header(header::UPGRADE, "SPDY/3.1")
+    .header("x-stream-protocol-version", "v4.channel.k8s.io");
+    let upgraded = hyper::upgrade::on(call(pods, request).await?)
+        .await
+        .map_err(bad_gateway)?;
+    open_streams(TokioIo::new(upgraded), &command)
+        .await
+        .map_err(bad_gateway)
 }
 
 async fn open_streams(
@@ -143,23 +213,43 @@ async fn open_streams(
     command: &Exec,
 ) -> Result<StreamSession, RequestError> {
     let mut writer = SpdyWriter::new().ok_or(spdy::SpdyError::Headers)?;
-    let streams =
-        [(STATUS, "error"), (STDIN, "stdin"), (STDOUT, "stdout"), (STDERR, "stderr"), (RESIZE, "resize")];
-    let wanted = [true, command.stdin, command.stdout, command.stderr, command.tty];
+    let streams = [
+        (STATUS, "error"),
+        (STDIN, "stdin"),
+        (STDOUT, "stdout"),
+        (STDERR, "stderr"),
+        (RESIZE, "resize"),
+    ];
+    let wanted = [
+        true,
+        command.stdin,
+        command.stdout,
+        command.stderr,
+        command.tty,
+    ];
     for ((id, kind), is_wanted) in streams.into_iter().zip(wanted) {
         if is_wanted {
-            io.write_all(&writer.open(id, &[("streamtype", kind)]).ok_or(spdy::SpdyError::Headers)?).await?;
+            io.write_all(
+                &writer
+                    .open(id, &[("streamtype", kind)])
+                    .ok_or(spdy::SpdyError::Headers)?,
+            )
+            .await?;
         }
     }
     io.flush().await?;
 
     let (read, write) = tokio::io::split(io);
     let frames = FramedWrite::new(write, BytesCodec::new());
-    let input = frames.with(|input: StreamInput| future::ok::<Bytes, std::io::Error>(encode_input(input)));
+    let input =
+        frames.with(|input: StreamInput| future::ok::<Bytes, std::io::Error>(encode_input(input)));
     let output = stream::unfold(SpdyReader::new(read), |mut reader| async move {
         Some((next_output(&mut reader).await, reader))
     });
-    Ok(StreamSession { input: Box::pin(input.sink_map_err(internal)), output: output.boxed() })
+    Ok(StreamSession {
+        input: Box::pin(input.sink_map_err(internal)),
+        output: output.boxed(),
+    })
 }
 
 fn internal(error: impl ToString) -> RuntimeError {
@@ -170,31 +260,53 @@ fn encode_input(input: StreamInput) -> Bytes {
     match input {
         StreamInput::Stdin(bytes) => spdy::data(STDIN, &bytes),
         StreamInput::CloseStdin => spdy::fin(STDIN),
-        StreamInput::Resize { width, height } => {
-            spdy::data(RESIZE, json!({"Width": width, "Height": height}).to_string().as_bytes())
-        }
+        StreamInput::Resize { width, height } => spdy::data(
+            RESIZE,
+            json!({"Width": width, "Height": height})
+                .to_string()
+                .as_bytes(),
+        ),
     }
 }
 
-async fn next_output(reader: &mut SpdyReader<impl AsyncRead + Unpin>) -> Result<StreamOutput, RuntimeError> {
+async fn next_output(
+    reader: &mut SpdyReader<impl AsyncRead + Unpin>,
+) -> Result<StreamOutput, RuntimeError> {
     while let Some(frame) = reader.next().await.map_err(internal)? {
         match frame {
             SpdyFrame::Data { bytes, .. } if bytes.is_empty() => {}
-            SpdyFrame::Data { stream: STDOUT, bytes, .. } => return Ok(StreamOutput::Stdout(bytes)),
-            SpdyFrame::Data { stream: STDERR, bytes, .. } => return Ok(StreamOutput::Stderr(bytes)),
-            SpdyFrame::Data { stream: STATUS, bytes, .. } => {
+            SpdyFrame::Data {
+                stream: STDOUT,
+                bytes,
+                ..
+            } => return Ok(StreamOutput::Stdout(bytes)),
+            SpdyFrame::Data {
+                stream: STDERR,
+                bytes,
+                ..
+            } => return Ok(StreamOutput::Stderr(bytes)),
+            SpdyFrame::Data {
+                stream: STATUS,
+                bytes,
+                ..
+            } => {
                 return exit_code(&bytes).map(StreamOutput::Exit);
             }
             _ => {}
         }
     }
-    Err(internal("the kubelet has closed the connection while the command was running"))
+    Err(internal(
+        "the kubelet has closed the connection while the command was running",
+    ))
 }
 
 /// Reads the Status with which a command ends.
 fn exit_code(status: &[u8]) -> Result<i32, RuntimeError> {
     let status: Value = serde_json::from_slice(status).map_err(internal)?;
-    match (status["reason"].as_str(), status["details"]["causes"][0]["message"].as_str()) {
+    match (
+        status["reason"].as_str(),
+        status["details"]["causes"][0]["message"].as_str(),
+    ) {
         _ if status["status"] == "Success" => Ok(0),
         (Some("NonZeroExitCode"), Some(code)) => code.parse().map_err(internal),
         (_, cause) => Err(internal(cause.unwrap_or("the command has failed"))),
@@ -225,32 +337,54 @@ mod tests {
 
     #[test]
     fn only_the_status_of_a_command_is_an_exit_code() {
-        let code = |status: Value| exit_code(status.to_string().as_bytes()).map_err(|it| it.to_string());
+        let code =
+            |status: Value| exit_code(status.to_string().as_bytes()).map_err(|it| it.to_string());
         let failure = |reason: &str, message: &str| json!({"status": "Failure", "reason": reason, "details": {"causes": [{"message": message}]}});
         assert_eq!(code(json!({"status": "Success"})), Ok(0));
         assert_eq!(code(failure("NonZeroExitCode", "7")), Ok(7));
-        assert_eq!(code(failure("InternalError", "no such file")), Err("no such file".to_owned()));
+        assert_eq!(
+            code(failure("InternalError", "no such file")),
+            Err("no such file".to_owned())
+        );
     }
 
     #[tokio::test]
     async fn command_gets_the_end_of_stdin_and_a_lost_connection_is_no_success() {
         let (agent, kubelet) = tokio::io::duplex(4096);
         let (read, mut write) = tokio::io::split(kubelet);
-        let command = Exec { stdin: true, stdout: true, ..Exec::default() };
+        let command = Exec {
+            stdin: true,
+            stdout: true,
+            ..Exec::default()
+        };
         let mut session = open_streams(agent, &command).await.unwrap();
         session.input.send(StreamInput::CloseStdin).await.unwrap();
 
         let mut reader = SpdyReader::new(read);
         for (stream, kind) in [(STATUS, "error"), (STDIN, "stdin"), (STDOUT, "stdout")] {
             let headers = vec![("streamtype".to_owned(), kind.to_owned())];
-            assert_eq!(reader.next().await.unwrap(), Some(SpdyFrame::Open { stream, headers, fin: false }));
+            assert_eq!(
+                reader.next().await.unwrap(),
+                Some(SpdyFrame::Open {
+                    stream,
+                    headers,
+                    fin: false
+                })
+            );
         }
-        let end = SpdyFrame::Data { stream: STDIN, bytes: Bytes::new(), fin: true };
+        let end = SpdyFrame::Data {
+            stream: STDIN,
+            bytes: Bytes::new(),
+            fin: true,
+        };
         assert_eq!(reader.next().await.unwrap(), Some(end));
 
         write.write_all(&spdy::data(STDOUT, b"hi")).await.unwrap();
         write.shutdown().await.unwrap();
-        assert_eq!(session.output.next().await.unwrap().unwrap(), StreamOutput::Stdout("hi".into()));
+        assert_eq!(
+            session.output.next().await.unwrap().unwrap(),
+            StreamOutput::Stdout("hi".into())
+        );
         assert!(session.output.next().await.unwrap().is_err());
     }
 }

@@ -26,15 +26,21 @@ pub(super) async fn search(
     incoming: mpsc::Receiver<Frame>,
     frames: &Frames,
 ) -> Result<(), HttpError> {
-    let request: NodeSearch =
-        serde_json::from_str(json).map_err(|error| HttpError(400, format!("invalid search: {error}")))?;
+    let request: NodeSearch = serde_json::from_str(json)
+        .map_err(|error| HttpError(400, format!("invalid search: {error}")))?;
     let permit: Arc<str> = Arc::from(request.namespace.as_str());
     {
         let mut running = pods.log_searches.lock();
         running.retain(|it| it.strong_count() > 0);
-        let own = running.iter().filter(|it| it.upgrade().as_ref() == Some(&permit)).count();
+        let own = running
+            .iter()
+            .filter(|it| it.upgrade().as_ref() == Some(&permit))
+            .count();
         if running.len() >= MAX_SEARCHES || own >= MAX_SEARCHES_OF_NAMESPACE {
-            return Err(HttpError(429, "too many searches are running; try again later".to_owned()));
+            return Err(HttpError(
+                429,
+                "too many searches are running; try again later".to_owned(),
+            ));
         }
         running.push(Arc::downgrade(&permit));
     }
@@ -42,8 +48,12 @@ pub(super) async fn search(
 
     if pods.node.config.has_external_kubelet {
         let mut notice = Vec::new();
-        let message = "nodes with an external kubelet have no lines of deleted pods or of compressed files";
-        Record::Notice { message: message.to_owned() }.write(&mut notice);
+        let message =
+            "nodes with an external kubelet have no lines of deleted pods or of compressed files";
+        Record::Notice {
+            message: message.to_owned(),
+        }
+        .write(&mut notice);
         send(frames, frame::Frame::Data(notice)).await;
     }
 
@@ -77,19 +87,25 @@ pub(super) async fn read(
     let path = pods.node.logs.path(&pod, &container, status.attempt);
     let log_options = log_options(&request);
     let follow = request.follow;
-    let permit =
-        follow.then(|| pods.log_followers.clone().try_acquire_owned()).transpose().map_err(|_| {
-            let message =
-                format!("{MAX_LOG_FOLLOWERS} logs are already being followed on this node; try again later");
+    let permit = follow
+        .then(|| pods.log_followers.clone().try_acquire_owned())
+        .transpose()
+        .map_err(|_| {
+            let message = format!(
+                "{MAX_LOG_FOLLOWERS} logs are already being followed on this node; try again later"
+            );
             HttpError(429, message)
         })?;
     send(frames, frame::Frame::Ready(true)).await;
     let (sender, chunks) = mpsc::channel::<Vec<u8>>(4);
     let has_ended = move || {
         let state_machine = handle.state_machine();
-        let current = state_machine.container_instances(&container).and_then(|(current, _)| current);
-        let is_running = current
-            .is_some_and(|it| it.id == status.id && !matches!(it.state, ContainerState::Exited { .. }));
+        let current = state_machine
+            .container_instances(&container)
+            .and_then(|(current, _)| current);
+        let is_running = current.is_some_and(|it| {
+            it.id == status.id && !matches!(it.state, ContainerState::Exited { .. })
+        });
         !is_running || state_machine.state() == PodWorkerState::Removed
     };
     let reader = tokio::task::spawn_blocking(move || {
@@ -108,17 +124,29 @@ pub(super) async fn read(
 }
 
 /// Returns the container whose log is requested: the current or the previous instance.
-fn find_container(handle: &PodHandle, container: &str, request: &Logs) -> Result<ContainerStatus, HttpError> {
+fn find_container(
+    handle: &PodHandle,
+    container: &str,
+    request: &Logs,
+) -> Result<ContainerStatus, HttpError> {
     let pod = &request.pod;
     let state_machine = handle.state_machine();
     let (current, previous) = state_machine
         .container_instances(container)
-        .ok_or_else(|| HttpError(400, format!("container {container} is not valid for pod {pod}")))?;
+        .ok_or_else(|| {
+            HttpError(
+                400,
+                format!("container {container} is not valid for pod {pod}"),
+            )
+        })?;
     if request.previous {
-        let missing = || format!("previous terminated container \"{container}\" in pod \"{pod}\" not found");
+        let missing =
+            || format!("previous terminated container \"{container}\" in pod \"{pod}\" not found");
         return previous.cloned().ok_or_else(|| HttpError(400, missing()));
     }
-    current.cloned().ok_or_else(|| HttpError(400, state_machine.missing_log_reason(container)))
+    current
+        .cloned()
+        .ok_or_else(|| HttpError(400, state_machine.missing_log_reason(container)))
 }
 
 /// Converts the request to log options.

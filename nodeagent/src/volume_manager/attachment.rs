@@ -32,22 +32,28 @@ impl VolumeManager {
         let mut node = self.report_volumes_in_use().await?;
         if !attached(&node).contains(&name) {
             let mut changes = self.own_node().subscribe();
-            let wait =
-                async { while !self.cached(attached).contains(&name) && changes.next().await.is_some() {} };
+            let wait = async {
+                while !self.cached(attached).contains(&name) && changes.next().await.is_some() {}
+            };
             // The Node itself tells whether the wait has succeeded.
             let _ = tokio::time::timeout(ATTACH_WAIT, wait).await;
             node = self.report_volumes_in_use().await?;
         }
         let attachment = attachment_name(&volume.handle, &volume.driver, &self.config.node_name);
-        let not_attached =
-            || MountError::Refused(format!("volume is not attached yet; see VolumeAttachment {attachment}"));
+        let not_attached = || {
+            MountError::Refused(format!(
+                "volume is not attached yet; see VolumeAttachment {attachment}"
+            ))
+        };
         if !attached(&node).contains(&name) {
             return Err(not_attached());
         }
         let object: VolumeAttachment = self.client.get(None, &attachment).await?;
         let is_detaching = object.is_terminating();
-        let status =
-            object.status.filter(|status| status.attached && !is_detaching).ok_or_else(not_attached)?;
+        let status = object
+            .status
+            .filter(|status| status.attached && !is_detaching)
+            .ok_or_else(not_attached)?;
         Ok(status.attachment_metadata.unwrap_or_default())
     }
 
@@ -84,7 +90,10 @@ impl VolumeManager {
     /// Returns a list of volumes of the cached Node.
     fn cached(&self, list: fn(&Node) -> BTreeSet<String>) -> BTreeSet<String> {
         let key = ObjectKey::cluster(self.config.node_name.as_str());
-        self.own_node().find(&key).map(|node| list(&node)).unwrap_or_default()
+        self.own_node()
+            .find(&key)
+            .map(|node| list(&node))
+            .unwrap_or_default()
     }
 
     /// Returns a version of the Node whose `volumesInUse` is that of the table.
@@ -99,7 +108,8 @@ impl VolumeManager {
             }
             // With the resource version, a delayed request cannot overwrite a later one.
             let status = json!({"volumesInUse": Some(wanted).filter(|all| !all.is_empty())});
-            let body = json!({"metadata": {"resourceVersion": node.resource_version()}, "status": status});
+            let body =
+                json!({"metadata": {"resourceVersion": node.resource_version()}, "status": status});
             let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
             match self.client.patch(None, name, &patch).await {
                 Err(error) if error.is_conflict() => {}
@@ -110,10 +120,17 @@ impl VolumeManager {
 }
 
 fn attached(node: &Node) -> BTreeSet<String> {
-    let volumes = node.status.iter().flat_map(|status| status.volumes_attached.iter().flatten());
+    let volumes = node
+        .status
+        .iter()
+        .flat_map(|status| status.volumes_attached.iter().flatten());
     volumes.map(|volume| volume.name.clone()).collect()
 }
 
 fn in_use(node: &Node) -> BTreeSet<String> {
-    node.status.iter().flat_map(|status| status.volumes_in_use.iter().flatten()).cloned().collect()
+    node.status
+        .iter()
+        .flat_map(|status| status.volumes_in_use.iter().flatten())
+        .cloned()
+        .collect()
 }

@@ -25,7 +25,10 @@ pub(super) struct Plugin {
 #[derive(Debug, thiserror::Error)]
 enum RegisterError {
     #[error("driver {driver} does not support CSI 1.x, but only {versions:?}")]
-    UnsupportedVersions { driver: String, versions: Vec<String> },
+    UnsupportedVersions {
+        driver: String,
+        versions: Vec<String>,
+    },
     #[error("{0} is the name of a built-in driver")]
     ReservedName(String),
     #[error("cannot query driver {driver}: {cause}")]
@@ -33,7 +36,11 @@ enum RegisterError {
     #[error("cannot label the node for driver {driver}: {cause}")]
     LabelNode { driver: String, cause: ClientError },
     #[error("the driver needs the label {key}={value}, but the node has {key}={existing}")]
-    LabelConflict { key: String, value: String, existing: String },
+    LabelConflict {
+        key: String,
+        value: String,
+        existing: String,
+    },
     #[error("cannot add driver {driver} to the CSINode: {cause}")]
     UpdateCsiNode { driver: String, cause: ClientError },
 }

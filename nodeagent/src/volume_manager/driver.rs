@@ -62,7 +62,9 @@ pub(crate) trait NodeDriver: Send + Sync {
         }
         let target = request.target.clone();
         // With its own key, a file server that does not respond cannot prevent the unmount.
-        blocking(&request.target.join("usage"), move || Ok(Some(file_system_usage(&target)?)))
+        blocking(&request.target.join("usage"), move || {
+            Ok(Some(file_system_usage(&target)?))
+        })
     }
 }
 
@@ -125,7 +127,9 @@ pub(crate) fn blocking<T: Send + 'static>(
             let _busy = busy;
             work()
         });
-        thread.await.map_err(|error| DriverError::Uncertain(error.to_string()))?
+        thread
+            .await
+            .map_err(|error| DriverError::Uncertain(error.to_string()))?
     }
     .boxed()
 }
@@ -140,7 +144,10 @@ impl BusyPath {
         if BUSY_PATHS.lock().insert(path.clone()) {
             return Ok(Self(path));
         }
-        Err(DriverError::Uncertain(format!("an earlier operation on {} has not returned", path.display())))
+        Err(DriverError::Uncertain(format!(
+            "an earlier operation on {} has not returned",
+            path.display()
+        )))
     }
 }
 
@@ -176,9 +183,16 @@ mod tests {
     async fn dropped_work_blocks_its_path_until_it_returns() {
         let path = Path::new("/hanging");
         let (release, released) = std::sync::mpsc::channel::<()>();
-        assert!(blocking(path, move || Ok(released.recv())).now_or_never().is_none());
+        assert!(
+            blocking(path, move || Ok(released.recv()))
+                .now_or_never()
+                .is_none()
+        );
         let refused = blocking(path, || Ok(())).await.unwrap_err();
-        assert_eq!(refused.to_string(), "an earlier operation on /hanging has not returned");
+        assert_eq!(
+            refused.to_string(),
+            "an earlier operation on /hanging has not returned"
+        );
         drop(release);
         while blocking(path, || Ok(())).await.is_err() {
             tokio::task::yield_now().await;

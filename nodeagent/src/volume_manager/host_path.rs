@@ -16,7 +16,10 @@ pub(super) struct HostPathDriver(pub(super) KubeletConfig);
 
 impl NodeDriver for HostPathDriver {
     fn policy(&self) -> Option<DriverPolicy> {
-        Some(DriverPolicy { fs_group: FsGroupPolicy::None, ..DriverPolicy::BUILT_IN })
+        Some(DriverPolicy {
+            fs_group: FsGroupPolicy::None,
+            ..DriverPolicy::BUILT_IN
+        })
     }
 
     fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {

@@ -19,7 +19,10 @@ pub(super) struct LocalPathDriver;
 
 impl NodeDriver for LocalPathDriver {
     fn capabilities(&self) -> Capabilities {
-        Capabilities { stage: true, ..Capabilities::default() }
+        Capabilities {
+            stage: true,
+            ..Capabilities::default()
+        }
     }
 
     fn stage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
@@ -30,7 +33,10 @@ impl NodeDriver for LocalPathDriver {
                 let fs_type = format_if_empty(&volume)?;
                 let device = volume.attribute("path");
                 let options = &volume.mount_options;
-                mount::run(&mut mount::command(&fs_type, device, &staging, options, false), 0)?;
+                mount::run(
+                    &mut mount::command(&fs_type, device, &staging, options, false),
+                    0,
+                )?;
             }
             Ok(())
         })
@@ -42,11 +48,23 @@ impl NodeDriver for LocalPathDriver {
     }
 
     fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
-        let Request { volume, staging, target, .. } = request.clone();
+        let Request {
+            volume,
+            staging,
+            target,
+            ..
+        } = request.clone();
         blocking(&request.target, move || {
             let is_staged = is_device(&volume)? && !volume.is_block;
-            let source = staging.filter(|_| is_staged).unwrap_or_else(|| volume.attribute("path").into());
-            Ok(mount::bind(&source, &target, &volume.mount_options, volume.read_only)?)
+            let source = staging
+                .filter(|_| is_staged)
+                .unwrap_or_else(|| volume.attribute("path").into());
+            Ok(mount::bind(
+                &source,
+                &target,
+                &volume.mount_options,
+                volume.read_only,
+            )?)
         })
     }
 
@@ -79,14 +97,19 @@ fn is_device(volume: &VolumeSpec) -> io::Result<bool> {
 
 /// Grows a mounted file system to the size of its device.
 fn grow_file_system(device: &str, mount_point: &Path) -> io::Result<()> {
-    let fs_type =
-        mount::run(Command::new("blkid").args(["-p", "-s", "TYPE", "-o", "value", "--", device]), 0)?;
+    let fs_type = mount::run(
+        Command::new("blkid").args(["-p", "-s", "TYPE", "-o", "value", "--", device]),
+        0,
+    )?;
     let output = match fs_type.trim() {
         "ext3" | "ext4" => mount::run(Command::new("resize2fs").args(["--", device]), 0),
         "xfs" => mount::run(Command::new("xfs_growfs").arg("-d").arg(mount_point), 0),
-        "btrfs" => {
-            mount::run(Command::new("btrfs").args(["filesystem", "resize", "max"]).arg(mount_point), 0)
-        }
+        "btrfs" => mount::run(
+            Command::new("btrfs")
+                .args(["filesystem", "resize", "max"])
+                .arg(mount_point),
+            0,
+        ),
         other => Err(io::Error::other(format!(
             "cannot grow a file system of type {other:?}; use ext4, XFS or Btrfs"
         ))),
@@ -100,16 +123,28 @@ fn format_if_empty(volume: &VolumeSpec) -> io::Result<String> {
     let wanted = volume.fs_type.as_str();
     // blkid also finds nothing on a device that it cannot read.
     io::Read::read_exact(&mut fs::File::open(device)?, &mut [0; 4096])?;
-    let content =
-        mount::run(Command::new("blkid").args(["-p", "-o", "export", "--", device]), NOTHING_FOUND)?;
+    let content = mount::run(
+        Command::new("blkid").args(["-p", "-o", "export", "--", device]),
+        NOTHING_FOUND,
+    )?;
     // All other output counts as content: the blkid of BusyBox has another format.
-    if !content.lines().all(|line| line.starts_with("DEVNAME=") || line.starts_with("PART_ENTRY_")) {
+    if !content
+        .lines()
+        .all(|line| line.starts_with("DEVNAME=") || line.starts_with("PART_ENTRY_"))
+    {
         return Ok(if wanted.is_empty() { "auto" } else { wanted }.to_owned());
     }
     let fs_type = if wanted.is_empty() { "ext4" } else { wanted };
     if !fs_type.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-        return Err(io::Error::other(format!("fsType {fs_type:?} is not the name of a file system")));
+        return Err(io::Error::other(format!(
+            "fsType {fs_type:?} is not the name of a file system"
+        )));
     }
-    mount::run(Command::new(format!("mkfs.{fs_type}")).arg("--").arg(device), 0)?;
+    mount::run(
+        Command::new(format!("mkfs.{fs_type}"))
+            .arg("--")
+            .arg(device),
+        0,
+    )?;
     Ok(fs_type.to_owned())
 }

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api_typed::local_volume::has_full_allocation;
-use volume_store::loop_volume::replication::Source;
-use volume_store::loop_volume::{Content, LoopVolume};
 use hostfs::mounts::is_mount_point;
 use nodeagent_core::volume::usage::VolumeUsage;
 use parking_lot::Mutex;
+use volume_store::loop_volume::replication::Source;
+use volume_store::loop_volume::{Content, LoopVolume};
 
 use super::driver::{Capabilities, DriverFuture, NodeDriver, Request, blocking, file_system_usage};
 use super::mount;
@@ -28,7 +28,11 @@ pub(super) struct LoopVolumeDriver {
 }
 
 /// Extends a file that is smaller than the capacity of its volume, such as a replica from before an expansion.
-fn extend_to(volume: &LoopVolume, bytes: u64, require: &dyn Fn(u64) -> io::Result<()>) -> io::Result<()> {
+fn extend_to(
+    volume: &LoopVolume,
+    bytes: u64,
+    require: &dyn Fn(u64) -> io::Result<()>,
+) -> io::Result<()> {
     if volume.size()?.is_none_or(|size| size >= bytes) {
         return Ok(());
     }
@@ -46,7 +50,11 @@ impl LoopVolumeDriver {
         request: &Request,
         work: impl FnOnce(&LoopVolume, &Request, &Path) -> io::Result<()> + Send + 'static,
     ) -> DriverFuture<'static, ()> {
-        let content = if request.volume.is_block { Content::Block } else { Content::Ext4 };
+        let content = if request.volume.is_block {
+            Content::Block
+        } else {
+            Content::Ext4
+        };
         let volume = LoopVolume::new(&self.node_dir, &request.volume.handle, content);
         let staging = request.staging.clone().unwrap_or_default();
         let request = request.clone();
@@ -66,7 +74,10 @@ impl LoopVolumeDriver {
 
 impl NodeDriver for LoopVolumeDriver {
     fn capabilities(&self) -> Capabilities {
-        Capabilities { stage: true, ..Capabilities::default() }
+        Capabilities {
+            stage: true,
+            ..Capabilities::default()
+        }
     }
 
     fn stage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
@@ -113,14 +124,27 @@ impl NodeDriver for LoopVolumeDriver {
 
     fn unstage<'a>(&'a self, handle: &'a str, staging: &'a Path) -> DriverFuture<'a, ()> {
         // A volume with an invalid handle was never staged.
-        let volumes = Content::ALL.map(|content| LoopVolume::new(&self.node_dir, handle, content).ok());
+        let volumes =
+            Content::ALL.map(|content| LoopVolume::new(&self.node_dir, handle, content).ok());
         let path = staging.to_owned();
         let disk = self.disk.clone();
         let source = self.sources.lock().get(handle).cloned();
         blocking(staging, move || {
-            volumes.iter().flatten().for_each(|volume| disk.release(volume));
-            let mut release = || volumes.iter().flatten().try_for_each(|volume| volume.release(Some(&path)));
-            Ok(if let Some(source) = source { source.around_release(&mut release) } else { release() }?)
+            volumes
+                .iter()
+                .flatten()
+                .for_each(|volume| disk.release(volume));
+            let mut release = || {
+                volumes
+                    .iter()
+                    .flatten()
+                    .try_for_each(|volume| volume.release(Some(&path)))
+            };
+            Ok(if let Some(source) = source {
+                source.around_release(&mut release)
+            } else {
+                release()
+            }?)
         })
     }
 
@@ -131,7 +155,9 @@ impl NodeDriver for LoopVolumeDriver {
                 false if is_mount_point(staging)? => staging.to_owned(),
                 // The pod would write to the disk of the host.
                 false => {
-                    return Err(io::Error::other("the volume is not mounted any more; recreate its pods"));
+                    return Err(io::Error::other(
+                        "the volume is not mounted any more; recreate its pods",
+                    ));
                 }
             };
             mount::bind(&source, &request.target, &[], request.volume.read_only)
@@ -152,7 +178,8 @@ impl NodeDriver for LoopVolumeDriver {
             if let (Some(balloon), Some(bytes)) = (volume?.balloon()?, &mut usage.bytes) {
                 let thin = balloon.usage()?;
                 let obtainable = thin.free.max(disk.space()?.available_bytes);
-                (bytes.used, bytes.available) = (thin.used, obtainable.min(thin.free + thin.unallocated));
+                (bytes.used, bytes.available) =
+                    (thin.used, obtainable.min(thin.free + thin.unallocated));
             }
             Ok(Some(usage))
         })
@@ -179,9 +206,14 @@ mod tests {
     fn file_is_extended_to_the_capacity_if_the_disk_has_room() {
         let dir = tempfile::tempdir().unwrap();
         let volume = LoopVolume::new(dir.path(), "pvc-1", Content::Block).unwrap();
-        volume.create(1 << 20, &crate::local_provisioner::new_identity()).unwrap();
+        volume
+            .create(1 << 20, &crate::local_provisioner::new_identity())
+            .unwrap();
         let full = |_: u64| -> io::Result<()> { Err(io::ErrorKind::StorageFull.into()) };
-        assert!(extend_to(&volume, 1 << 20, &full).is_ok() && extend_to(&volume, 2 << 20, &full).is_err());
+        assert!(
+            extend_to(&volume, 1 << 20, &full).is_ok()
+                && extend_to(&volume, 2 << 20, &full).is_err()
+        );
 
         extend_to(&volume, 2 << 20, &|_| Ok(())).unwrap();
         assert_eq!(volume.size().unwrap(), Some(2 << 20));

@@ -37,9 +37,15 @@ pub(crate) fn parse_options(options: &[String]) -> (MsFlags, String) {
 
 /// Creates `target` and bind-mounts a directory or device there, unless that was done before. Applies the flags among
 /// the `options`.
-pub(crate) fn bind(source: &Path, target: &Path, options: &[String], read_only: bool) -> io::Result<()> {
+pub(crate) fn bind(
+    source: &Path,
+    target: &Path,
+    options: &[String],
+    read_only: bool,
+) -> io::Result<()> {
     // A loop device may have got another number since the target was mounted.
-    if hostfs::mounts::is_mount_point(target)? && fs::metadata(target)?.rdev() != fs::metadata(source)?.rdev()
+    if hostfs::mounts::is_mount_point(target)?
+        && fs::metadata(target)?.rdev() != fs::metadata(source)?.rdev()
     {
         hostfs::mounts::unmount(target)?;
     }
@@ -47,20 +53,34 @@ pub(crate) fn bind(source: &Path, target: &Path, options: &[String], read_only: 
         if fs::metadata(source)?.is_dir() {
             fs::create_dir_all(target)?;
         } else {
-            fs::OpenOptions::new().create(true).append(true).open(target)?;
+            fs::OpenOptions::new()
+                .create(true)
+                .append(true)
+                .open(target)?;
         }
         hostfs::mounts::bind_mount(source, target)?;
     }
     let (mut flags, _) = parse_options(options);
-    flags.set(MsFlags::MS_RDONLY, read_only || flags.contains(MsFlags::MS_RDONLY));
+    flags.set(
+        MsFlags::MS_RDONLY,
+        read_only || flags.contains(MsFlags::MS_RDONLY),
+    );
     if flags.is_empty() {
         return Ok(());
     }
     // A remount replaces all flags, so it must repeat the restrictions of the source. They have the same bits.
-    let restrictions = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    let inherited = MsFlags::from_bits_truncate(rustix::fs::statvfs(source)?.f_flag.bits()) & restrictions;
+    let restrictions =
+        MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let inherited =
+        MsFlags::from_bits_truncate(rustix::fs::statvfs(source)?.f_flag.bits()) & restrictions;
     let flags = flags | inherited | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
-    Ok(mount(None::<&str>, target, None::<&str>, flags, None::<&str>)?)
+    Ok(mount(
+        None::<&str>,
+        target,
+        None::<&str>,
+        flags,
+        None::<&str>,
+    )?)
 }
 
 /// Returns the command that mounts a file system with the host's `mount` program, which knows its helpers and options.
@@ -71,9 +91,14 @@ pub(super) fn command(
     options: &[String],
     read_only: bool,
 ) -> Command {
-    let options = options.iter().map(String::as_str).chain(read_only.then_some("ro"));
+    let options = options
+        .iter()
+        .map(String::as_str)
+        .chain(read_only.then_some("ro"));
     let mut command = Command::new("mount");
-    command.args(["-t", fs_type]).args(options.flat_map(|option| ["-o", option]));
+    command
+        .args(["-t", fs_type])
+        .args(options.flat_map(|option| ["-o", option]));
     command.arg("--").arg(source).arg(target);
     command
 }
@@ -82,13 +107,20 @@ pub(super) fn command(
 pub(super) fn run(command: &mut Command, accepted: i32) -> io::Result<String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.stdin(Stdio::null()).output().map_err(|error| {
-        io::Error::new(error.kind(), format!("cannot run {program}: {error}; install it on the node"))
+        io::Error::new(
+            error.kind(),
+            format!("cannot run {program}: {error}; install it on the node"),
+        )
     })?;
     if output.status.success() || output.status.code() == Some(accepted) {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let message = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("{program} failed with {}: {}", output.status, message.trim())))
+    Err(io::Error::other(format!(
+        "{program} failed with {}: {}",
+        output.status,
+        message.trim()
+    )))
 }
 
 #[cfg(test)]
@@ -98,7 +130,10 @@ mod tests {
     #[test]
     fn options_are_split_into_flags_and_data() {
         let options = ["noatime,commit=30", "rw", "nosuid", "discard"].map(String::from);
-        let expected = (MsFlags::MS_NOATIME | MsFlags::MS_NOSUID, "commit=30,discard".to_owned());
+        let expected = (
+            MsFlags::MS_NOATIME | MsFlags::MS_NOSUID,
+            "commit=30,discard".to_owned(),
+        );
         assert_eq!(parse_options(&options), expected);
     }
 }

@@ -20,7 +20,11 @@ pub(super) struct NfsDriver {
 
 impl NodeDriver for NfsDriver {
     fn policy(&self) -> Option<DriverPolicy> {
-        Some(DriverPolicy { inline: true, fs_group: FsGroupPolicy::None, ..DriverPolicy::BUILT_IN })
+        Some(DriverPolicy {
+            inline: true,
+            fs_group: FsGroupPolicy::None,
+            ..DriverPolicy::BUILT_IN
+        })
     }
 
     fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
@@ -31,11 +35,14 @@ impl NodeDriver for NfsDriver {
         let denies_egress = self.denies_egress;
         blocking(&request.target, move || {
             if denies_egress {
-                let message = "a test restore mounts no nfs volumes; restore it with --allow-egress";
+                let message =
+                    "a test restore mounts no nfs volumes; restore it with --allow-egress";
                 return Err(DriverError::Failed(message.to_owned()));
             }
             if is_block {
-                return Err(DriverError::Failed("nfs does not support volumeMode Block".to_owned()));
+                return Err(DriverError::Failed(
+                    "nfs does not support volumeMode Block".to_owned(),
+                ));
             }
             if hostfs::mounts::is_mount_point(&target)? {
                 return Ok(());
@@ -54,8 +61,18 @@ fn command(Request { volume, target, .. }: &Request) -> Command {
     let server = volume.attribute("server");
     let path = volume.attribute("path");
     let is_ipv6 = server.parse::<std::net::Ipv6Addr>().is_ok();
-    let source = if is_ipv6 { format!("[{server}]:{path}") } else { format!("{server}:{path}") };
-    mount::command("nfs", &source, target, &volume.mount_options, volume.read_only)
+    let source = if is_ipv6 {
+        format!("[{server}]:{path}")
+    } else {
+        format!("{server}:{path}")
+    };
+    mount::command(
+        "nfs",
+        &source,
+        target,
+        &volume.mount_options,
+        volume.read_only,
+    )
 }
 
 #[cfg(test)]
@@ -68,15 +85,30 @@ mod tests {
     fn server_cannot_become_an_option() {
         let arguments = |server: &str| {
             let volume = VolumeSpec {
-                attributes: [("server".into(), server.into()), ("path".into(), "/x".into())].into(),
+                attributes: [
+                    ("server".into(), server.into()),
+                    ("path".into(), "/x".into()),
+                ]
+                .into(),
                 mount_options: vec!["vers=4.1".into()],
                 read_only: true,
                 ..VolumeSpec::default()
             };
-            let command = command(&Request { volume, target: "/t".into(), ..Request::default() });
-            command.get_args().map(|it| it.to_string_lossy()).collect::<Vec<_>>().join(" ")
+            let command = command(&Request {
+                volume,
+                target: "/t".into(),
+                ..Request::default()
+            });
+            command
+                .get_args()
+                .map(|it| it.to_string_lossy())
+                .collect::<Vec<_>>()
+                .join(" ")
         };
-        assert_eq!(arguments("fd00::1"), "-t nfs -o vers=4.1 -o ro -- [fd00::1]:/x /t");
+        assert_eq!(
+            arguments("fd00::1"),
+            "-t nfs -o vers=4.1 -o ro -- [fd00::1]:/x /t"
+        );
         assert!(arguments("--bind").ends_with(" -- --bind:/x /t"));
     }
 }

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, chmod, chownat, fstat, open, openat2,
+    AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, chmod, chownat, fstat, open,
+    openat2,
 };
 use rustix::io::Errno;
 
@@ -32,13 +33,17 @@ pub(super) fn give_to_group(root: &Path, group: u32, trust_root: bool) -> io::Re
     let mut pending = vec![(Rc::<Path>::from(Path::new("")), PathBuf::from("."))];
     while let Some((parent, name)) = pending.pop() {
         let path: Rc<Path> = parent.join(name).into();
-        let Ok(dir) = openat2(&root, &*path, directory, Mode::empty(), resolve) else { continue };
+        let Ok(dir) = openat2(&root, &*path, directory, Mode::empty(), resolve) else {
+            continue;
+        };
         for entry in Dir::read_from(&dir)?.flatten() {
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             if name == "." || name == ".." {
                 continue;
             }
-            let Ok(file) = openat2(&dir, name, entry_itself, Mode::empty(), resolve) else { continue };
+            let Ok(file) = openat2(&dir, name, entry_itself, Mode::empty(), resolve) else {
+                continue;
+            };
             let Ok(stat) = fstat(&file) else { continue };
             if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
                 pending.push((path.clone(), name.into()));
@@ -69,12 +74,19 @@ fn give(file: &OwnedFd, stat: &Stat, group: u32) -> Result<(), Errno> {
     if is_given(stat, group) {
         return Ok(());
     }
-    chownat(file, "", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW)?;
+    chownat(
+        file,
+        "",
+        None,
+        Some(Gid::from_raw(group)),
+        AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW,
+    )?;
     match required_bits(stat) {
         0 => Ok(()),
-        bits => {
-            chmod(format!("/proc/self/fd/{}", file.as_raw_fd()), Mode::from_raw_mode(stat.st_mode | bits))
-        }
+        bits => chmod(
+            format!("/proc/self/fd/{}", file.as_raw_fd()),
+            Mode::from_raw_mode(stat.st_mode | bits),
+        ),
     }
 }
 

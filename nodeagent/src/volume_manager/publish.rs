@@ -39,23 +39,32 @@ pub(crate) struct PodVolume<'a> {
 }
 
 fn still_in_use(pod: &str) -> MountError {
-    MountError::Refused(format!("waiting until the deleted pod {pod} has stopped using the volume"))
+    MountError::Refused(format!(
+        "waiting until the deleted pod {pod} has stopped using the volume"
+    ))
 }
 
 impl VolumeManager {
     /// Publishes the volume of a claim. Later calls publish it again if its driver needs that, expand it, and measure
     /// its usage.
     pub(crate) async fn set_up_claim(&self, at: PodVolume<'_>) -> Result<(), MountError> {
-        let Some(reference) = storage::pod_claims(at.pod).find(|it| it.volume.name == at.name) else {
+        let Some(reference) = storage::pod_claims(at.pod).find(|it| it.volume.name == at.name)
+        else {
             return Ok(());
         };
         let saved = &at.objects.saved;
-        let claim: PersistentVolumeClaim =
-            saved.get(at.pod, Some(at.pod.namespace()), &reference.name).await?;
+        let claim: PersistentVolumeClaim = saved
+            .get(at.pod, Some(at.pod.namespace()), &reference.name)
+            .await?;
         let name = spec::bound_volume(at.pod, &reference, &claim)?;
         let volume: PersistentVolume = saved.get(at.pod, None, name).await?;
         let bytes = expansion::published_bytes(&claim, &volume);
-        let state = ClaimState { key: claim.key(), bytes, usage: None, fullness: None };
+        let state = ClaimState {
+            key: claim.key(),
+            bytes,
+            usage: None,
+            fullness: None,
+        };
         let mut source = VolumeSpec::of_claim(&claim, &volume)?;
         self.select_driver(at.pod, &volume, &mut source);
         let published = self.set_up(at, source, Some(state)).await?;
@@ -96,7 +105,12 @@ impl VolumeManager {
         let driver = self.driver(&volume.driver).await?;
         let policy = match driver.policy() {
             Some(policy) => policy,
-            None => DriverPolicy::of(self.client.get_opt::<CSIDriver>(None, &volume.driver).await?.as_ref()),
+            None => DriverPolicy::of(
+                self.client
+                    .get_opt::<CSIDriver>(None, &volume.driver)
+                    .await?
+                    .as_ref(),
+            ),
         };
         policy.check(&volume)?;
         let record = Record {
@@ -110,7 +124,11 @@ impl VolumeManager {
         };
         self.update_table(|table| table.add(record.clone()))?;
         let mut request = Request {
-            staging: record.paths.staging.as_ref().map(|path| self.dir.path().join(path)),
+            staging: record
+                .paths
+                .staging
+                .as_ref()
+                .map(|path| self.dir.path().join(path)),
             target: self.dir.path().join(&record.paths.target),
             fs_group: pod::fs_group(at.pod).filter(|_| driver.capabilities().mount_group),
             publish_context: if record.attach {
@@ -124,24 +142,40 @@ impl VolumeManager {
         let _lock = self.lock_volume(record.unique_name()).await?;
         self.check_access_mode(&request.volume, &record)?;
         self.check_local_volume(&request.volume, &record)?;
-        if claim.as_ref().is_some_and(|it| !policy::only_reads(at.pod, &it.key.name)) {
+        if claim
+            .as_ref()
+            .is_some_and(|it| !policy::only_reads(at.pod, &it.key.name))
+        {
             self.check_stopping_writers(&request.volume, &record)?;
         }
         self.stage(at, &*driver, &request, &record).await?;
-        request.volume.read_only |= claim.as_ref().is_some_and(|it| policy::only_reads(at.pod, &it.key.name));
-        self.publish(at, &*driver, &request, &record, &policy).await?;
-        let published = Arc::new(Published { request, policy, claim: claim.map(Mutex::new) });
-        self.state().published.insert((uid.to_owned(), at.name.to_owned()), published.clone());
+        request.volume.read_only |= claim
+            .as_ref()
+            .is_some_and(|it| policy::only_reads(at.pod, &it.key.name));
+        self.publish(at, &*driver, &request, &record, &policy)
+            .await?;
+        let published = Arc::new(Published {
+            request,
+            policy,
+            claim: claim.map(Mutex::new),
+        });
+        self.state()
+            .published
+            .insert((uid.to_owned(), at.name.to_owned()), published.clone());
         Ok(published)
     }
 
     /// Enforces `ReadWriteOncePod`. The scheduler does that too, but not for pods that name their node, nor while a pod
     /// that was deleted by force still runs.
     fn check_access_mode(&self, volume: &VolumeSpec, record: &Record) -> Result<(), MountError> {
-        if volume.access_modes.iter().any(|mode| mode == "ReadWriteOncePod")
+        if volume
+            .access_modes
+            .iter()
+            .any(|mode| mode == "ReadWriteOncePod")
             && self.state().table.is_published_for_another_pod(record)
         {
-            let message = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
+            let message =
+                "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
             return Err(MountError::Refused(message.to_owned()));
         }
         Ok(())
@@ -149,7 +183,11 @@ impl VolumeManager {
 
     /// Refuses a volume that is not meant to be shared while a deleted pod still has it. After an eviction, a preemption
     /// or the return of a lost node, the replacement arrives during the grace period of that pod.
-    fn check_stopping_writers(&self, volume: &VolumeSpec, record: &Record) -> Result<(), MountError> {
+    fn check_stopping_writers(
+        &self,
+        volume: &VolumeSpec,
+        record: &Record,
+    ) -> Result<(), MountError> {
         if !is_read_write_once(&volume.access_modes)
             || !self.state().table.is_published_for_another_pod(record)
         {
@@ -158,8 +196,13 @@ impl VolumeManager {
         let store = self.informers.get::<Pod>(self.own_pods()).store();
         let pods: Vec<&Pod> = store.iter().collect();
         let state = self.state();
-        let Some(uid) = state.table.stopping_writer(record, &pods) else { return Ok(()) };
-        let name = pods.iter().find(|pod| pod.uid() == uid).map_or(uid, |pod| pod.name());
+        let Some(uid) = state.table.stopping_writer(record, &pods) else {
+            return Ok(());
+        };
+        let name = pods
+            .iter()
+            .find(|pod| pod.uid() == uid)
+            .map_or(uid, |pod| pod.name());
         Err(still_in_use(name))
     }
 
@@ -169,7 +212,8 @@ impl VolumeManager {
             return Ok(());
         }
         let store = self.informers.get::<Pod>(self.own_pods()).store();
-        stopping_host_writer(pod, store.iter()).map_or(Ok(()), |other| Err(still_in_use(other.name())))
+        stopping_host_writer(pod, store.iter())
+            .map_or(Ok(()), |other| Err(still_in_use(other.name())))
     }
 
     fn own_pods(&self) -> client::ListScope {
@@ -183,15 +227,23 @@ impl VolumeManager {
         request: &Request,
         record: &Record,
     ) -> Result<(), MountError> {
-        let Some(staging) = &request.staging else { return Ok(()) };
+        let Some(staging) = &request.staging else {
+            return Ok(());
+        };
         if self.state().staged.contains(staging) {
-            return self.enter(Phase::Staged, record, Box::pin(async { Ok(()) })).await;
+            return self
+                .enter(Phase::Staged, record, Box::pin(async { Ok(()) }))
+                .await;
         }
         let secrets = secret(at, request.volume.stage_secret.as_ref()).await?;
-        let request = Request { secrets, ..request.clone() };
+        let request = Request {
+            secrets,
+            ..request.clone()
+        };
         let dir = staging.clone();
         with_timeout(blocking(staging, move || Ok(create_dirs(&dir)?))).await?;
-        self.enter(Phase::Staged, record, driver.stage(&request)).await?;
+        self.enter(Phase::Staged, record, driver.stage(&request))
+            .await?;
         self.state().staged.insert(staging.clone());
         Ok(())
     }
@@ -215,7 +267,8 @@ impl VolumeManager {
         if !is_in_use && self.phase(record) == Phase::Ready {
             self.update_table(|table| table.set_phase(&record.paths.target, Phase::Published))?;
         }
-        self.enter(Phase::Published, record, driver.publish(&request)).await?;
+        self.enter(Phase::Published, record, driver.publish(&request))
+            .await?;
         if let Some(group) = pod::fs_group(at.pod)
             && !is_in_use
             && request.fs_group.is_none()
@@ -228,14 +281,19 @@ impl VolumeManager {
             let trust_root = change_policy.map_or(is_remote, |it| it == "OnRootMismatch");
             let root = request.target.clone();
             // Without a timeout: a volume can have millions of files.
-            blocking(&request.target, move || Ok(ownership::give_to_group(&root, group, trust_root)?))
-                .await?;
+            blocking(&request.target, move || {
+                Ok(ownership::give_to_group(&root, group, trust_root)?)
+            })
+            .await?;
         }
         Ok(self.update_table(|table| table.set_phase(&record.paths.target, Phase::Ready))?)
     }
 
     pub(super) fn phase(&self, record: &Record) -> Phase {
-        self.state().table.get(&record.paths.target).map_or(Phase::InUse, |record| record.phase)
+        self.state()
+            .table
+            .get(&record.paths.target)
+            .map_or(Phase::InUse, |record| record.phase)
     }
 
     /// Records a phase, then makes its call. If that has certainly had no effect, the phase is taken back, so that the
@@ -250,7 +308,10 @@ impl VolumeManager {
         let target = &record.paths.target;
         self.update_table(|table| table.set_phase(target, phase.max(before)))?;
         let outcome = with_timeout(call).await;
-        if matches!(outcome, Err(DriverError::Failed(_) | DriverError::Infeasible(_))) {
+        if matches!(
+            outcome,
+            Err(DriverError::Failed(_) | DriverError::Infeasible(_))
+        ) {
             self.update_table(|table| table.set_phase(target, before))?;
         }
         Ok(outcome?)
@@ -264,7 +325,10 @@ async fn publish_request(
     policy: &DriverPolicy,
 ) -> Result<Request, MountError> {
     let secrets = secret(at, request.volume.publish_secret.as_ref()).await?;
-    let mut request = Request { secrets, ..request.clone() };
+    let mut request = Request {
+        secrets,
+        ..request.clone()
+    };
     let pod_attributes = policy.pod_attributes(at.pod, &request.volume);
     request.volume.attributes.extend(pod_attributes);
     let mut tokens = serde_json::Map::new();
@@ -275,8 +339,11 @@ async fn publish_request(
         tokens.insert(wanted.audience.clone(), status);
     }
     if !tokens.is_empty() {
-        let map =
-            if policy.tokens_in_secrets { &mut request.secrets } else { &mut request.volume.attributes };
+        let map = if policy.tokens_in_secrets {
+            &mut request.secrets
+        } else {
+            &mut request.volume.attributes
+        };
         map.insert(TOKENS_KEY.to_owned(), json!(tokens).to_string());
     }
     Ok(request)
@@ -287,10 +354,18 @@ pub(super) async fn secret(
     at: PodVolume<'_>,
     key: Option<&ObjectKey>,
 ) -> Result<BTreeMap<String, String>, MountError> {
-    let Some(key) = key else { return Ok(BTreeMap::new()) };
-    let secret = at.objects.secrets.get(at.pod, &key.namespace, &key.name, Some(Instant::now())).await?;
-    let secret =
-        secret.ok_or_else(|| MountError::Refused(format!("secret {key} of the volume not found")))?;
+    let Some(key) = key else {
+        return Ok(BTreeMap::new());
+    };
+    let secret = at
+        .objects
+        .secrets
+        .get(at.pod, &key.namespace, &key.name, Some(Instant::now()))
+        .await?;
+    let secret = secret
+        .ok_or_else(|| MountError::Refused(format!("secret {key} of the volume not found")))?;
     let data = secret.data.iter().flatten();
-    Ok(data.map(|(name, value)| (name.clone(), String::from_utf8_lossy(&value.0).into_owned())).collect())
+    Ok(data
+        .map(|(name, value)| (name.clone(), String::from_utf8_lossy(&value.0).into_owned()))
+        .collect())
 }

@@ -28,26 +28,44 @@ impl VolumeManager {
         claim: PersistentVolumeClaim,
         volume: &PersistentVolume,
     ) {
-        let Some(state) = &published.claim else { return };
+        let Some(state) = &published.claim else {
+            return;
+        };
         let node_bytes = state.lock().bytes;
         let due = expansion::due(&claim, volume, node_bytes);
         if let Some(reason) = due {
             let name = volume.name();
-            match self.expand(at, &published.request, &claim, volume, reason).await {
+            match self
+                .expand(at, &published.request, &claim, volume, reason)
+                .await
+            {
                 Ok(()) => {
                     state.lock().bytes = storage::capacity_bytes(volume);
                     let node = &self.config.node_name;
-                    let message =
-                        format!("MountVolume.NodeExpandVolume succeeded for volume {name:?} {node}");
-                    self.recorder.event(at.pod, EventType::Normal, "FileSystemResizeSuccessful", &message);
-                    self.recorder.event(&claim, EventType::Normal, "FileSystemResizeSuccessful", message);
+                    let message = format!(
+                        "MountVolume.NodeExpandVolume succeeded for volume {name:?} {node}"
+                    );
+                    self.recorder.event(
+                        at.pod,
+                        EventType::Normal,
+                        "FileSystemResizeSuccessful",
+                        &message,
+                    );
+                    self.recorder.event(
+                        &claim,
+                        EventType::Normal,
+                        "FileSystemResizeSuccessful",
+                        message,
+                    );
                 }
                 // Another pod of the node, or the resizer, has changed the claim. The next refresh sees that.
                 Err(MountError::Api(error)) if error.is_conflict() => {}
                 Err(error) => {
-                    let message =
-                        format!("MountVolume.NodeExpandVolume failed for volume {name:?} : {error}");
-                    self.recorder.event(at.pod, EventType::Warning, "VolumeResizeFailed", message);
+                    let message = format!(
+                        "MountVolume.NodeExpandVolume failed for volume {name:?} : {error}"
+                    );
+                    self.recorder
+                        .event(at.pod, EventType::Warning, "VolumeResizeFailed", message);
                 }
             }
         }
@@ -60,7 +78,8 @@ impl VolumeManager {
         };
         state.lock().usage = usage;
         if let Some(message) = usage.and_then(|usage| usage.warning()) {
-            self.recorder.event(&claim, EventType::Warning, "VolumeNearlyFull", message);
+            self.recorder
+                .event(&claim, EventType::Warning, "VolumeNearlyFull", message);
         }
         if api_typed::auto_expand::is_enabled(&claim) {
             state.lock().fullness.get_or_insert_default();
@@ -78,13 +97,16 @@ impl VolumeManager {
 
     /// Tells the controller whether the claim needs to grow.
     async fn report_fullness(&self, claim: &PersistentVolumeClaim, usage: &VolumeUsage) {
-        let Some(body) = auto_expand::status_patch(claim, usage, Timestamp::now()) else { return };
+        let Some(body) = auto_expand::status_patch(claim, usage, Timestamp::now()) else {
+            return;
+        };
         // After a conflict, the next refresh sees the changed claim.
         if let Err(error) = self.patch_status(claim, body).await
             && !error.is_conflict()
         {
             let message = format!("Cannot report how full the volume is: {error}");
-            self.recorder.event(claim, EventType::Warning, "AutoExpandFailed", message);
+            self.recorder
+                .event(claim, EventType::Warning, "AutoExpandFailed", message);
         }
     }
 
@@ -92,8 +114,11 @@ impl VolumeManager {
     /// a refresh for that. Waits for the next interval, or until there is such a claim.
     pub(crate) async fn next_filled(&self) -> Vec<String> {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let is_watched =
-            |it: &Published| it.claim.as_ref().is_some_and(|claim| claim.lock().fullness.is_some());
+        let is_watched = |it: &Published| {
+            it.claim
+                .as_ref()
+                .is_some_and(|claim| claim.lock().fullness.is_some())
+        };
         let mut watched = self.state().published.clone();
         watched.retain(|_, published| is_watched(published));
         if watched.is_empty() {
@@ -103,9 +128,17 @@ impl VolumeManager {
             let usage = self.current_usage(&published, CHECK_INTERVAL).await?;
             let mut claim = published.claim.as_ref()?.lock();
             let bytes = claim.bytes;
-            claim.fullness.as_mut()?.observe(&usage, bytes).then_some(uid)
+            claim
+                .fullness
+                .as_mut()?
+                .observe(&usage, bytes)
+                .then_some(uid)
         });
-        futures::future::join_all(checks).await.into_iter().flatten().collect()
+        futures::future::join_all(checks)
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Measures a volume now. Returns the last measurement if that fails, or takes longer than `timeout`.
@@ -122,7 +155,9 @@ impl VolumeManager {
 
     async fn measure(&self, published: &Published) -> Result<Option<VolumeUsage>, MountError> {
         let driver = self.driver(&published.request.volume.driver).await?;
-        let _lock = self.lock_volume(published.request.volume.unique_name()).await?;
+        let _lock = self
+            .lock_volume(published.request.volume.unique_name())
+            .await?;
         Ok(driver.usage(&published.request).await?)
     }
 
@@ -135,8 +170,10 @@ impl VolumeManager {
         reason: Expansion,
     ) -> Result<(), MountError> {
         let driver = self.driver(&request.volume.driver).await?;
-        let request =
-            Request { secrets: secret(at, request.volume.expand_secret.as_ref()).await?, ..request.clone() };
+        let request = Request {
+            secrets: secret(at, request.volume.expand_secret.as_ref()).await?,
+            ..request.clone()
+        };
         let _lock = self.lock_volume(request.volume.unique_name()).await?;
         let bytes = storage::capacity_bytes(volume);
         if reason == Expansion::Shared {
@@ -150,7 +187,9 @@ impl VolumeManager {
         let outcome = with_timeout(driver.expand(&request, bytes)).await;
         let progress = match &outcome {
             Ok(()) => Progress::Finished(volume),
-            Err(DriverError::Failed(message) | DriverError::Uncertain(message)) => Progress::Failed(message),
+            Err(DriverError::Failed(message) | DriverError::Uncertain(message)) => {
+                Progress::Failed(message)
+            }
             Err(DriverError::Infeasible(message)) => Progress::Infeasible(message),
         };
         self.report(&claim, progress).await?;
@@ -162,7 +201,11 @@ impl VolumeManager {
         claim: &PersistentVolumeClaim,
         progress: Progress<'_>,
     ) -> Result<PersistentVolumeClaim, client::ClientError> {
-        self.patch_status(claim, expansion::status_patch(claim, progress, Timestamp::now())).await
+        self.patch_status(
+            claim,
+            expansion::status_patch(claim, progress, Timestamp::now()),
+        )
+        .await
     }
 
     async fn patch_status(
@@ -171,6 +214,8 @@ impl VolumeManager {
         body: serde_json::Value,
     ) -> Result<PersistentVolumeClaim, client::ClientError> {
         let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
-        self.client.patch(Some(claim.namespace()), claim.name(), &patch).await
+        self.client
+            .patch(Some(claim.namespace()), claim.name(), &patch)
+            .await
     }
 }

@@ -8,11 +8,11 @@ use std::{fs, io};
 
 use api_typed::local_volume::{DRIVER, NODE_ATTRIBUTE};
 use atomic_file::{Durability, ignore_not_found};
-use volume_store::loop_volume::{Content, LoopVolume};
 use nodeagent_core::replication::assignments::{Assignments, MountRefusal};
 use nodeagent_core::replication::{Access, ReplicatedVolume, Saved};
 use nodeagent_core::volume::mount_table::{MountTable, Phase, Record};
 use nodeagent_core::volume::spec::VolumeSpec;
+use volume_store::loop_volume::{Content, LoopVolume};
 
 use super::{MountError, VolumeManager};
 use crate::config::{KubeletConfig, PodAccess};
@@ -23,14 +23,27 @@ const ASSIGNMENTS_FILE: &str = "volume-assignments.json";
 /// Reads the assignments that an earlier agent has saved.
 pub(super) fn load(config: &KubeletConfig) -> Assignments {
     let path = config.data_dir.join(ASSIGNMENTS_FILE);
-    let read = || -> io::Result<BTreeMap<String, Saved>> { Ok(serde_json::from_slice(&fs::read(&path)?)?) };
-    let restore = |(name, saved)| (name, ReplicatedVolume::new(&config.node_name, saved, Duration::ZERO));
+    let read = || -> io::Result<BTreeMap<String, Saved>> {
+        Ok(serde_json::from_slice(&fs::read(&path)?)?)
+    };
+    let restore = |(name, saved)| {
+        (
+            name,
+            ReplicatedVolume::new(&config.node_name, saved, Duration::ZERO),
+        )
+    };
     match read() {
-        Ok(saved) => Assignments { volumes: saved.into_iter().map(restore).collect(), is_unknown: false },
+        Ok(saved) => Assignments {
+            volumes: saved.into_iter().map(restore).collect(),
+            is_unknown: false,
+        },
         Err(error) if error.kind() == io::ErrorKind::NotFound => Assignments::default(),
         Err(error) => {
             tracing::warn!(?path, %error, "cannot read which volumes are replicated; pods wait for a server");
-            Assignments { is_unknown: true, ..Assignments::default() }
+            Assignments {
+                is_unknown: true,
+                ..Assignments::default()
+            }
         }
     }
 }
@@ -39,9 +52,16 @@ pub(super) fn load(config: &KubeletConfig) -> Assignments {
 pub(crate) fn save(state_dir: &Path, saved: &BTreeMap<String, Saved>) -> io::Result<()> {
     let path = state_dir.join(ASSIGNMENTS_FILE);
     if saved.is_empty() {
-        return ignore_not_found(fs::remove_file(path).and_then(|()| atomic_file::sync_dir(state_dir)));
+        return ignore_not_found(
+            fs::remove_file(path).and_then(|()| atomic_file::sync_dir(state_dir)),
+        );
     }
-    atomic_file::write(&path, &serde_json::to_vec(saved)?, atomic_file::Access::Owner, Durability::Synced)
+    atomic_file::write(
+        &path,
+        &serde_json::to_vec(saved)?,
+        atomic_file::Access::Owner,
+        Durability::Synced,
+    )
 }
 
 impl VolumeManager {
@@ -57,35 +77,58 @@ impl VolumeManager {
     /// Gives the fence the access of each pod that has a replicated volume. Blocks, but not on the disk.
     pub(crate) fn enforce_access(&self) -> io::Result<()> {
         let _serialized = self.fence_update.lock();
-        let pods = self.with_assignments(|all, mounts, _| (!all.is_unknown).then(|| all.pod_access(mounts)));
-        let (Some(fence), Some(pods)) = (&self.config.pod_fence, pods) else { return Ok(()) };
+        let pods = self
+            .with_assignments(|all, mounts, _| (!all.is_unknown).then(|| all.pod_access(mounts)));
+        let (Some(fence), Some(pods)) = (&self.config.pod_fence, pods) else {
+            return Ok(());
+        };
 
         let convert = |access| match access {
             Access::Denied => PodAccess::Denied,
             Access::Leased(until) => PodAccess::Leased(until.map(|until| self.started + until)),
             Access::Unlimited => PodAccess::Unlimited,
         };
-        fence.set(&pods.into_iter().map(|(uid, access)| (uid, convert(access))).collect())
+        fence.set(
+            &pods
+                .into_iter()
+                .map(|(uid, access)| (uid, convert(access)))
+                .collect(),
+        )
     }
 
     /// Checks that a pod may get a local volume, and that the fence knows the pod. The table must have its record.
-    pub(super) fn check_local_volume(&self, volume: &VolumeSpec, record: &Record) -> Result<(), MountError> {
+    pub(super) fn check_local_volume(
+        &self,
+        volume: &VolumeSpec,
+        record: &Record,
+    ) -> Result<(), MountError> {
         if volume.driver != DRIVER {
             return Ok(());
         }
 
         // After a restart of the agent, the containers that have the volume do not wait for the first cut.
         let target = self.dir.path().join(&record.paths.target);
-        let is_in_use = self.phase(record) == Phase::Ready && hostfs::mounts::is_mount_point(&target)?;
+        let is_in_use =
+            self.phase(record) == Phase::Ready && hostfs::mounts::is_mount_point(&target)?;
 
         let (checked, access) = self.with_assignments(|all, _, now| {
-            (all.check_mount(record, now), all.volumes.get(&record.handle).map(ReplicatedVolume::access))
+            (
+                all.check_mount(record, now),
+                all.volumes
+                    .get(&record.handle)
+                    .map(ReplicatedVolume::access),
+            )
         });
         if !is_in_use {
             // A node that was lost during a move or a restore still has its file.
-            let other = volume.attributes.get(NODE_ATTRIBUTE).filter(|node| **node != self.config.node_name);
+            let other = volume
+                .attributes
+                .get(NODE_ATTRIBUTE)
+                .filter(|node| **node != self.config.node_name);
             let is_here = other.map_or(Ok(()), |node| Err(MountRefusal::Elsewhere(node.clone())));
-            checked.and(is_here).map_err(|refusal| MountError::Refused(refusal.to_string()))?;
+            checked
+                .and(is_here)
+                .map_err(|refusal| MountError::Refused(refusal.to_string()))?;
             self.check_takeover(volume)?;
         }
         if access.is_some_and(|access| access != Access::Unlimited) {
@@ -97,13 +140,23 @@ impl VolumeManager {
     /// Refuses a volume whose replica this node has not promoted yet. The driver would advise a restore of the missing file.
     fn check_takeover(&self, volume: &VolumeSpec) -> Result<(), MountError> {
         let is_taking_over = self.with_assignments(|all, _, _| {
-            all.volumes.get(&volume.handle).is_some_and(|it| it.saved().assignment.record.takeover.is_some())
+            all.volumes
+                .get(&volume.handle)
+                .is_some_and(|it| it.saved().assignment.record.takeover.is_some())
         });
-        let content = if volume.is_block { Content::Block } else { Content::Ext4 };
+        let content = if volume.is_block {
+            Content::Block
+        } else {
+            Content::Ext4
+        };
         if is_taking_over
-            && LoopVolume::new(&self.config.data_dir, &volume.handle, content)?.size()?.is_none()
+            && LoopVolume::new(&self.config.data_dir, &volume.handle, content)?
+                .size()?
+                .is_none()
         {
-            return Err(MountError::Refused("waiting until this node has taken over the volume".to_owned()));
+            return Err(MountError::Refused(
+                "waiting until this node has taken over the volume".to_owned(),
+            ));
         }
         Ok(())
     }

@@ -12,13 +12,13 @@ use api_typed::object::Object as _;
 use api_typed::shared_volume::{Export, is_shared};
 use futures::FutureExt as _;
 use hostfs::mounts::is_mount_point;
-use volume_store::nfs::{self, Host};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use nix::mount::MsFlags;
 use nodeagent_core::volume::mount_table::Phase;
 use nodeagent_core::volume::spec::VolumeSpec;
 use nodeagent_core::volume::usage::VolumeUsage;
 use serde_json::json;
+use volume_store::nfs::{self, Host};
 
 use super::driver::{DriverError, DriverFuture, NodeDriver, Request, blocking, file_system_usage};
 use super::{VolumeManager, mount};
@@ -49,16 +49,31 @@ fn mount_export(config: &KubeletConfig, request: &Request) -> Result<(), DriverE
     }
     let node = volume.attribute("node");
     let Some(export) = volume.attributes.get(EXPORT_ATTRIBUTE) else {
-        return Err(DriverError::Failed(format!("waiting until node {node} exports the volume")));
+        return Err(DriverError::Failed(format!(
+            "waiting until node {node} exports the volume"
+        )));
     };
     let export: Export = serde_json::from_str(export).map_err(io::Error::from)?;
 
     // The other options are those of ext4.
     let (mut flags, _) = mount::parse_options(&volume.mount_options);
-    flags.set(MsFlags::MS_RDONLY, volume.read_only || flags.contains(MsFlags::MS_RDONLY));
+    flags.set(
+        MsFlags::MS_RDONLY,
+        volume.read_only || flags.contains(MsFlags::MS_RDONLY),
+    );
     fs::create_dir_all(target)?;
-    let host = Host { netns: config.netns.as_deref(), name: &config.node_name };
-    nfs::mount(host, export.address, u128::from_be_bytes(export.key), target, flags).map_err(|error| {
+    let host = Host {
+        netns: config.netns.as_deref(),
+        name: &config.node_name,
+    };
+    nfs::mount(
+        host,
+        export.address,
+        u128::from_be_bytes(export.key),
+        target,
+        flags,
+    )
+    .map_err(|error| {
         let pod = &export.server_pod;
         DriverError::Failed(format!(
             "cannot mount the volume of node {node} with NFS: {error}; check its pod {pod}"
@@ -87,26 +102,40 @@ impl NodeDriver for SharedVolumeDriver {
 impl VolumeManager {
     /// Gives a local volume to this driver if it is on another node. A pod keeps the driver that has mounted it, also
     /// after a move.
-    pub(super) fn select_driver(&self, pod: &Pod, volume: &PersistentVolume, spec: &mut VolumeSpec) {
-        let Some(node) = node_of(volume).filter(|_| is_shared(volume)) else { return };
+    pub(super) fn select_driver(
+        &self,
+        pod: &Pod,
+        volume: &PersistentVolume,
+        spec: &mut VolumeSpec,
+    ) {
+        let Some(node) = node_of(volume).filter(|_| is_shared(volume)) else {
+            return;
+        };
         let state = self.state();
-        let mut records =
-            state.table.records().filter(|it| it.pod_uid == pod.uid() && it.handle == spec.handle);
+        let mut records = state
+            .table
+            .records()
+            .filter(|it| it.pod_uid == pod.uid() && it.handle == spec.handle);
         let mounted = records.find(|it| it.phase >= Phase::Staged);
-        if mounted.map_or(node == self.config.node_name, |it| it.driver == local_volume::DRIVER) {
+        if mounted.map_or(node == self.config.node_name, |it| {
+            it.driver == local_volume::DRIVER
+        }) {
             return;
         }
 
         spec.driver = DRIVER.to_owned();
         let export = Export::of(volume).filter(|it| it.node == node && it.pods.contains(pod.uid()));
-        spec.attributes.extend(export.map(|it| (EXPORT_ATTRIBUTE.to_owned(), json!(it).to_string())));
+        spec.attributes
+            .extend(export.map(|it| (EXPORT_ATTRIBUTE.to_owned(), json!(it).to_string())));
     }
 
     /// Returns the uids of the pods that have mounted a volume of another node, each with the path.
     pub(crate) fn shared_mounts(&self) -> Vec<(String, PathBuf)> {
         let state = self.state();
         let records = state.table.records().filter(|it| it.driver == DRIVER);
-        records.map(|it| (it.pod_uid.clone(), self.dir.path().join(&it.paths.target))).collect()
+        records
+            .map(|it| (it.pod_uid.clone(), self.dir.path().join(&it.paths.target)))
+            .collect()
     }
 
     /// Fails all operations on the mount of a stopping pod if its server does not answer, until it is unmounted. Its
@@ -116,13 +145,20 @@ impl VolumeManager {
         let probe = async {
             loop {
                 let path = target.clone();
-                if blocking(&target.join("probe"), move || Ok(file_system_usage(&path))).await.is_ok() {
+                if blocking(&target.join("probe"), move || Ok(file_system_usage(&path)))
+                    .await
+                    .is_ok()
+                {
                     break;
                 }
                 tokio::time::sleep(ABORT_INTERVAL).await;
             }
         };
-        let limit = if self.config.stop.borrow().is_some() { SHUTDOWN_TIMEOUT } else { STOP_TIMEOUT };
+        let limit = if self.config.stop.borrow().is_some() {
+            SHUTDOWN_TIMEOUT
+        } else {
+            STOP_TIMEOUT
+        };
         if tokio::time::timeout(limit, probe).await.is_ok() {
             return;
         }

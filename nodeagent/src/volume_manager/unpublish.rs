@@ -21,7 +21,12 @@ impl VolumeManager {
         let targets: Vec<_> = {
             let mut state = self.state();
             state.published.retain(|(uid, _), _| uid != pod_uid);
-            state.table.records().filter(|record| record.pod_uid == pod_uid).cloned().collect()
+            state
+                .table
+                .records()
+                .filter(|record| record.pod_uid == pod_uid)
+                .cloned()
+                .collect()
         };
         let releases = targets.iter().map(|record| async move {
             let outcome = self.release_volume(record).await;
@@ -30,11 +35,17 @@ impl VolumeManager {
                 cause: Arc::new(error),
             })
         });
-        let outcome = futures::future::join_all(releases).await.into_iter().collect();
+        let outcome = futures::future::join_all(releases)
+            .await
+            .into_iter()
+            .collect();
         if targets.iter().any(|record| record.attach) {
             self.released.notify_one();
         }
-        if targets.iter().any(|record| self.state().table.is_awaited_by_another_pod(record)) {
+        if targets
+            .iter()
+            .any(|record| self.state().table.is_awaited_by_another_pod(record))
+        {
             self.became_available.notify_one();
         }
         self.replication_changed.notify_one();
@@ -43,7 +54,9 @@ impl VolumeManager {
 
     async fn release_volume(&self, record: &Record) -> Result<(), MountError> {
         let _lock = self.lock_volume(record.unique_name()).await?;
-        let Some(record) = self.state().table.get(&record.paths.target).cloned() else { return Ok(()) };
+        let Some(record) = self.state().table.get(&record.paths.target).cloned() else {
+            return Ok(());
+        };
         let root = self.dir.path();
         let target = &record.paths.target;
         if record.phase >= Phase::Published {
@@ -70,7 +83,10 @@ impl VolumeManager {
     async fn remove_path(&self, path: &Path) -> Result<(), MountError> {
         let root = self.dir.path().to_owned();
         let path = path.to_owned();
-        Ok(with_timeout(blocking(&root.join(&path), move || Ok(remove_mount_point(&root, &path)?))).await?)
+        Ok(with_timeout(blocking(&root.join(&path), move || {
+            Ok(remove_mount_point(&root, &path)?)
+        }))
+        .await?)
     }
 
     /// Records a step back. A full disk must not prevent it, and a stale file only repeats idempotent calls.
@@ -96,7 +112,11 @@ pub fn unmount_volumes(state_dir: &Path) -> io::Result<()> {
     let dir = KubeletDir::new(&KubeletConfig::new("", state_dir, Vec::new()));
     let table = load_table(state_dir);
     let targets = table.records().map(|record| &record.paths.target);
-    for path in targets.chain(table.records().filter_map(|record| record.paths.staging.as_ref())) {
+    for path in targets.chain(
+        table
+            .records()
+            .filter_map(|record| record.paths.staging.as_ref()),
+    ) {
         match remove_mount_point(dir.path(), path) {
             Err(error) if error.kind() != io::ErrorKind::DirectoryNotEmpty => return Err(error),
             _ => {}
@@ -119,7 +139,10 @@ fn remove_mount_point(root: &Path, path: &Path) -> io::Result<()> {
         found => found.and_then(|_| fs::remove_file(&full)),
     };
     ignore_not_found(removed).map_err(|error| {
-        let message = format!("cannot remove {}: {error}; move what it contains elsewhere", full.display());
+        let message = format!(
+            "cannot remove {}: {error}; move what it contains elsewhere",
+            full.display()
+        );
         io::Error::new(error.kind(), message)
     })?;
     for parent in spec::own_parents(path) {

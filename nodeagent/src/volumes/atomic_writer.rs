@@ -27,21 +27,33 @@ pub(crate) fn write(
 ) -> io::Result<bool> {
     fs::create_dir_all(dir)?;
     // The old version is deleted below, so never follow a link that leads out of the volume.
-    let old_version = fs::read_link(dir.join(DATA_DIR)).ok().filter(|target| is_version(target));
+    let old_version = fs::read_link(dir.join(DATA_DIR))
+        .ok()
+        .filter(|target| is_version(target));
     if let Some(old_version) = &old_version
         && is_unchanged(&dir.join(old_version), files)
     {
         return Ok(false);
     }
-    let new_version = tempfile::Builder::new().prefix(VERSION_PREFIX).tempdir_in(dir)?;
+    let new_version = tempfile::Builder::new()
+        .prefix(VERSION_PREFIX)
+        .tempdir_in(dir)?;
     fs::set_permissions(new_version.path(), fs::Permissions::from_mode(0o755))?;
     for (path, file) in files {
         let target = new_version.path().join(path);
         if let Some(parent) = target.parent() {
             fs::create_dir_all(parent)?;
         }
-        let mode = if fs_group.is_some() { file.mode | 0o040 } else { file.mode };
-        let mut out = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&target)?;
+        let mode = if fs_group.is_some() {
+            file.mode | 0o040
+        } else {
+            file.mode
+        };
+        let mut out = fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&target)?;
         out.write_all(&file.content)?;
         out.set_permissions(fs::Permissions::from_mode(mode))?;
         if fs_group.is_some() || file.owner.is_some() {
@@ -70,7 +82,9 @@ pub(crate) fn write(
 
 /// Whether a link leads to the directory of a version, and not to any other path.
 fn is_version(target: &Path) -> bool {
-    target.to_str().is_some_and(|name| name.starts_with(VERSION_PREFIX) && !name.contains('/'))
+    target
+        .to_str()
+        .is_some_and(|name| name.starts_with(VERSION_PREFIX) && !name.contains('/'))
 }
 
 fn is_unchanged(new_version: &Path, files: &VolumePayload) -> bool {
@@ -83,12 +97,22 @@ fn is_unchanged(new_version: &Path, files: &VolumePayload) -> bool {
 
 fn count_files(dir: &Path) -> usize {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.map(|entry| if entry.path().is_dir() { count_files(&entry.path()) } else { 1 }).sum()
+    entries
+        .map(|entry| {
+            if entry.path().is_dir() {
+                count_files(&entry.path())
+            } else {
+                1
+            }
+        })
+        .sum()
 }
 
 fn update_symlinks(dir: &Path, files: &VolumePayload) -> io::Result<()> {
-    let top_names: std::collections::BTreeSet<&str> =
-        files.keys().filter_map(|path| path.split('/').next()).collect();
+    let top_names: std::collections::BTreeSet<&str> = files
+        .keys()
+        .filter_map(|path| path.split('/').next())
+        .collect();
     for top in &top_names {
         let link = dir.join(top);
         if fs::symlink_metadata(&link).is_err() {
@@ -117,18 +141,39 @@ mod tests {
             entries
                 .iter()
                 .map(|(path, text)| {
-                    ((*path).to_owned(), FileProjection { content: (*text).into(), mode: 0o640, owner: None })
+                    (
+                        (*path).to_owned(),
+                        FileProjection {
+                            content: (*text).into(),
+                            mode: 0o640,
+                            owner: None,
+                        },
+                    )
                 })
                 .collect()
         };
         let read = |path: &str| fs::read_to_string(dir.path().join(path)).ok();
-        assert!(write(dir.path(), &files(&[("a", "1"), ("d/b", "2")]), None, None).expect("written"));
-        assert_eq!((read("a").as_deref(), read("d/b").as_deref()), (Some("1"), Some("2")));
-        let mode = fs::metadata(dir.path().join("a")).expect("a file").permissions().mode();
+        assert!(
+            write(dir.path(), &files(&[("a", "1"), ("d/b", "2")]), None, None).expect("written")
+        );
+        assert_eq!(
+            (read("a").as_deref(), read("d/b").as_deref()),
+            (Some("1"), Some("2"))
+        );
+        let mode = fs::metadata(dir.path().join("a"))
+            .expect("a file")
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o640);
         let before = fs::read_link(dir.path().join(DATA_DIR)).expect("a link");
-        assert!(!write(dir.path(), &files(&[("a", "1"), ("d/b", "2")]), None, None).expect("written"));
-        assert_eq!(fs::read_link(dir.path().join(DATA_DIR)).expect("a link"), before, "nothing changed");
+        assert!(
+            !write(dir.path(), &files(&[("a", "1"), ("d/b", "2")]), None, None).expect("written")
+        );
+        assert_eq!(
+            fs::read_link(dir.path().join(DATA_DIR)).expect("a link"),
+            before,
+            "nothing changed"
+        );
         assert!(write(dir.path(), &files(&[("a", "3")]), None, None).expect("written"));
         assert_eq!((read("a").as_deref(), read("d/b")), (Some("3"), None));
         let left = fs::read_dir(dir.path()).expect("a directory").count();

@@ -7,8 +7,16 @@ use k8s_openapi::api::core::v1::{EphemeralVolumeSource, PersistentVolumeClaimVol
 use super::{VolumeContext, VolumeError, VolumeSource};
 
 impl VolumeSource for PersistentVolumeClaimVolumeSource {
-    fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
-        volume.node.volumes.set_up_claim(volume.pod_volume()).err_into().boxed()
+    fn set_up<'a>(
+        &'a self,
+        volume: &'a VolumeContext<'a>,
+    ) -> BoxFuture<'a, Result<(), VolumeError>> {
+        volume
+            .node
+            .volumes
+            .set_up_claim(volume.pod_volume())
+            .err_into()
+            .boxed()
     }
 
     fn is_read_only(&self) -> bool {
@@ -17,7 +25,15 @@ impl VolumeSource for PersistentVolumeClaimVolumeSource {
 }
 
 impl VolumeSource for EphemeralVolumeSource {
-    fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
-        volume.node.volumes.set_up_claim(volume.pod_volume()).err_into().boxed()
+    fn set_up<'a>(
+        &'a self,
+        volume: &'a VolumeContext<'a>,
+    ) -> BoxFuture<'a, Result<(), VolumeError>> {
+        volume
+            .node
+            .volumes
+            .set_up_claim(volume.pod_volume())
+            .err_into()
+            .boxed()
     }
 }

@@ -9,10 +9,20 @@ use nodeagent_core::volume_payload::{self, VolumePayload};
 use super::{VolumeContext, VolumeError, VolumeSource, file_mode};
 
 impl VolumeSource for ConfigMapVolumeSource {
-    fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(
+        &'a self,
+        volume: &'a VolumeContext<'a>,
+    ) -> BoxFuture<'a, Result<(), VolumeError>> {
         async {
             let mode = file_mode(self.default_mode);
-            let files = files(volume, &self.name, self.items.as_deref(), self.optional, mode).await?;
+            let files = files(
+                volume,
+                &self.name,
+                self.items.as_deref(),
+                self.optional,
+                mode,
+            )
+            .await?;
             volume.write_files(self, files, self.default_user)
         }
         .boxed()
@@ -31,8 +41,18 @@ pub(super) async fn files(
     optional: Option<bool>,
     mode: u32,
 ) -> Result<VolumePayload, VolumeError> {
-    let object =
-        volume.node.objects.config_maps.get(volume.pod, volume.pod.namespace(), name, volume.since).await?;
+    let object = volume
+        .node
+        .objects
+        .config_maps
+        .get(volume.pod, volume.pod.namespace(), name, volume.since)
+        .await?;
     let optional = optional.unwrap_or(false);
-    Ok(volume_payload::config_map(name, object.as_deref(), items, optional, mode)?)
+    Ok(volume_payload::config_map(
+        name,
+        object.as_deref(),
+        items,
+        optional,
+        mode,
+    )?)
 }

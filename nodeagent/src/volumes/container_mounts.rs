@@ -46,35 +46,60 @@ pub(crate) async fn container_mounts(
 ) -> Result<Vec<Mount>, ContainerMountError> {
     let pod_dir = &node.pod_dir(pod.uid());
     let mut mounts = Vec::new();
-    for (index, volume_mount) in container.volume_mounts.as_deref().unwrap_or_default().iter().enumerate() {
-        let volume = pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == volume_mount.name);
+    for (index, volume_mount) in container
+        .volume_mounts
+        .as_deref()
+        .unwrap_or_default()
+        .iter()
+        .enumerate()
+    {
+        let volume = pod::spec(pod)
+            .volumes
+            .iter()
+            .flatten()
+            .find(|volume| volume.name == volume_mount.name);
         let (volume, source) = volume
             .and_then(|volume| Some((volume, source(volume)?)))
             .ok_or_else(|| ContainerMountError::NotFound(volume_mount.name.clone()))?;
         let (mut host_path, read_only) = match has_driver(volume) {
             true => published(node, pod, &volume.name, false)?,
-            false => (node.config.host_path(&source.host_path(&volume_dir(pod_dir, &volume.name))), false),
+            false => (
+                node.config
+                    .host_path(&source.host_path(&volume_dir(pod_dir, &volume.name))),
+                false,
+            ),
         };
         source
             .prepare_mount(&host_path)
-            .map_err(|cause| ContainerMountError::Prepare { volume: volume.name.clone(), cause })?;
+            .map_err(|cause| ContainerMountError::Prepare {
+                volume: volume.name.clone(),
+                cause,
+            })?;
         let mut path = sub_path(volume_mount, environment)?;
         let image = source.image().map(|name| ImageMount {
             reference: name.to_owned(),
             sub_path: path.take().unwrap_or_default().into(),
         });
         if let Some(path) = path {
-            let target = pod_dir.join(SUBPATHS_DIR).join(&container.name).join(index.to_string());
-            bind_sub_path(pod_dir, pod, source, host_path, path, target.clone()).await.map_err(|error| {
-                ContainerMountError::SubPath { volume: volume_mount.name.clone(), cause: error }
-            })?;
+            let target = pod_dir
+                .join(SUBPATHS_DIR)
+                .join(&container.name)
+                .join(index.to_string());
+            bind_sub_path(pod_dir, pod, source, host_path, path, target.clone())
+                .await
+                .map_err(|error| ContainerMountError::SubPath {
+                    volume: volume_mount.name.clone(),
+                    cause: error,
+                })?;
             host_path = target;
         }
         mounts.push(Mount {
             host_path,
             image,
             container_path: PathBuf::from(&volume_mount.mount_path),
-            read_only: read_only || volume_mount.read_only.unwrap_or(false) || source.is_read_only(),
+            read_only: read_only
+                || volume_mount.read_only.unwrap_or(false)
+                || source.is_read_only(),
             options: mount_options(volume_mount),
             propagation: match volume_mount.mount_propagation.as_deref() {
                 Some("HostToContainer") => MountPropagation::HostToContainer,
@@ -94,10 +119,21 @@ pub(crate) fn container_devices(
 ) -> Result<Vec<Device>, ContainerMountError> {
     let devices = container.volume_devices.iter().flatten().map(|device| {
         let (host_path, read_only) = published(node, pod, &device.name, true)?;
-        let volume = pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == device.name);
-        let read_only = read_only || volume.and_then(source).is_some_and(VolumeSource::is_read_only);
+        let volume = pod::spec(pod)
+            .volumes
+            .iter()
+            .flatten()
+            .find(|volume| volume.name == device.name);
+        let read_only = read_only
+            || volume
+                .and_then(source)
+                .is_some_and(VolumeSource::is_read_only);
         let permissions = if read_only { "r" } else { "mrw" }.to_owned();
-        Ok(Device { host_path, container_path: PathBuf::from(&device.device_path), permissions })
+        Ok(Device {
+            host_path,
+            container_path: PathBuf::from(&device.device_path),
+            permissions,
+        })
     });
     devices.collect()
 }
@@ -110,7 +146,9 @@ fn published(
     as_device: bool,
 ) -> Result<(PathBuf, bool), ContainerMountError> {
     let published = node.volumes.published(pod.uid(), name);
-    let request = &published.ok_or_else(|| ContainerMountError::NotMounted(name.to_owned()))?.request;
+    let request = &published
+        .ok_or_else(|| ContainerMountError::NotMounted(name.to_owned()))?
+        .request;
     match (request.volume.is_block, as_device) {
         (true, false) => Err(ContainerMountError::BlockAsMount(name.to_owned())),
         (false, true) => Err(ContainerMountError::FilesystemAsDevice(name.to_owned())),
@@ -125,13 +163,24 @@ fn sub_path(
     volume_mount: &VolumeMount,
     environment: &[(String, OsString)],
 ) -> Result<Option<String>, MissingVariables> {
-    let expression = volume_mount.sub_path_expr.as_deref().filter(|text| !text.is_empty());
+    let expression = volume_mount
+        .sub_path_expr
+        .as_deref()
+        .filter(|text| !text.is_empty());
     let value = |name: &str| {
-        environment.iter().rev().find(|(variable, _)| variable == name).map(|(_, value)| value.clone())
+        environment
+            .iter()
+            .rev()
+            .find(|(variable, _)| variable == name)
+            .map(|(_, value)| value.clone())
     };
-    let path = expression.map(|text| env::expand_required(text, value)).transpose()?;
+    let path = expression
+        .map(|text| env::expand_required(text, value))
+        .transpose()?;
     let path = path.map(|path| path.to_string_lossy().into_owned());
-    Ok(path.or_else(|| volume_mount.sub_path.clone()).filter(|path| !path.is_empty()))
+    Ok(path
+        .or_else(|| volume_mount.sub_path.clone())
+        .filter(|path| !path.is_empty()))
 }
 
 /// Works in a thread, because the volume may be on a server that does not respond.
@@ -145,7 +194,11 @@ async fn bind_sub_path(
 ) -> Result<(), DriverError> {
     // The files of read-only volumes have their owners already.
     let needs_owner = source.is_in_memory() && !source.is_read_only();
-    let ids = if needs_owner { userns_manager::id_mapping(pod_dir, pod)? } else { None };
+    let ids = if needs_owner {
+        userns_manager::id_mapping(pod_dir, pod)?
+    } else {
+        None
+    };
     let bound = driver::blocking(&target.clone(), move || {
         hostfs::mounts::unmount(&target)?;
         let found = subpath::open(&volume, &path)?;
@@ -154,15 +207,23 @@ async fn bind_sub_path(
         }
         Ok(subpath::bind(&found, &target)?)
     });
-    let timed_out =
-        |_| DriverError::Uncertain(format!("the volume did not respond within {SUB_PATH_TIMEOUT:?}"));
-    tokio::time::timeout(SUB_PATH_TIMEOUT, bound).await.map_err(timed_out)?
+    let timed_out = |_| {
+        DriverError::Uncertain(format!(
+            "the volume did not respond within {SUB_PATH_TIMEOUT:?}"
+        ))
+    };
+    tokio::time::timeout(SUB_PATH_TIMEOUT, bound)
+        .await
+        .map_err(timed_out)?
 }
 
 /// Returns the further options of a bind mount. `rro` also makes the mounts below it read-only.
 fn mount_options(volume_mount: &VolumeMount) -> Vec<String> {
     let mut options = volume_mount.bind_mount_options.clone().unwrap_or_default();
-    if matches!(volume_mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")) {
+    if matches!(
+        volume_mount.recursive_read_only.as_deref(),
+        Some("Enabled" | "IfPossible")
+    ) {
         options.push("rro".to_owned());
     }
     options
@@ -175,11 +236,20 @@ mod tests {
     #[test]
     fn sub_path_expression_needs_all_its_variables() {
         let expand = |expression: &str| {
-            let mount = VolumeMount { sub_path_expr: Some(expression.into()), ..VolumeMount::default() };
-            sub_path(&mount, &[("POD".into(), "web".into()), ("EMPTY".into(), "".into())])
-                .map_err(|error| error.to_string())
+            let mount = VolumeMount {
+                sub_path_expr: Some(expression.into()),
+                ..VolumeMount::default()
+            };
+            sub_path(
+                &mount,
+                &[("POD".into(), "web".into()), ("EMPTY".into(), "".into())],
+            )
+            .map_err(|error| error.to_string())
         };
         assert_eq!(expand("logs/$(POD)"), Ok(Some("logs/web".into())));
-        assert_eq!(expand("$(UNSET)/$(EMPTY)"), Err("missing value for EMPTY, UNSET".into()));
+        assert_eq!(
+            expand("$(UNSET)/$(EMPTY)"),
+            Err("missing value for EMPTY, UNSET".into())
+        );
     }
 }

@@ -8,12 +8,26 @@ use nodeagent_core::volume::spec::VolumeSpec;
 use super::{VolumeContext, VolumeError, VolumeSource};
 
 impl VolumeSource for CSIVolumeSource {
-    fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(
+        &'a self,
+        volume: &'a VolumeContext<'a>,
+    ) -> BoxFuture<'a, Result<(), VolumeError>> {
         // Pod security allows `csi` volumes, so they must not reach the drivers of other volume types.
         if self.driver.contains('/') {
-            return async { Err(VolumeError::Unsupported(format!("the driver {}", self.driver))) }.boxed();
+            return async {
+                Err(VolumeError::Unsupported(format!(
+                    "the driver {}",
+                    self.driver
+                )))
+            }
+            .boxed();
         }
         let spec = VolumeSpec::of_inline_csi(volume.pod, volume.name, self);
-        volume.node.volumes.set_up_inline(volume.pod_volume(), spec).err_into().boxed()
+        volume
+            .node
+            .volumes
+            .set_up_inline(volume.pod_volume(), spec)
+            .err_into()
+            .boxed()
     }
 }

@@ -8,11 +8,16 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use nodeagent_core::eviction::DiskUsage;
-use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, fstat, openat, openat2, statat};
+use rustix::fs::{
+    AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, fstat, openat, openat2, statat,
+};
 use rustix::io::Errno;
 
 /// Usage of a directory that cannot be measured.
-const UNLIMITED: DiskUsage = DiskUsage { bytes: u64::MAX, inodes: u64::MAX };
+const UNLIMITED: DiskUsage = DiskUsage {
+    bytes: u64::MAX,
+    inodes: u64::MAX,
+};
 
 /// Returns what a file or directory uses of its disk, without other file systems mounted below it.
 ///
@@ -32,7 +37,11 @@ fn measure(dir: &Path, deadline: Option<Instant>, since: Option<i64>) -> io::Res
     let root = openat(CWD, dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-    let mut bytes = if since.is_some() { 0 } else { i128::from(fstat(&root)?.st_blocks) * 512 };
+    let mut bytes = if since.is_some() {
+        0
+    } else {
+        i128::from(fstat(&root)?.st_blocks) * 512
+    };
     let mut inodes = 1;
     // Directories share the path of their parent: with a long one, a million empty directories would otherwise need
     // gigabytes of memory.
@@ -56,7 +65,9 @@ fn measure(dir: &Path, deadline: Option<Instant>, since: Option<i64>) -> io::Res
                 }
                 return Ok(UNLIMITED);
             }
-            let Ok(stat) = statat(&current, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
+            let Ok(stat) = statat(&current, name, AtFlags::SYMLINK_NOFOLLOW) else {
+                continue;
+            };
             // The types of these fields depend on the architecture.
             let used = i128::from(stat.st_blocks) * 512;
             let names = i128::from(stat.st_nlink);
@@ -72,7 +83,10 @@ fn measure(dir: &Path, deadline: Option<Instant>, since: Option<i64>) -> io::Res
             }
         }
     }
-    Ok(DiskUsage { bytes: u64::try_from(bytes).unwrap_or(0), inodes })
+    Ok(DiskUsage {
+        bytes: u64::try_from(bytes).unwrap_or(0),
+        inodes,
+    })
 }
 
 #[cfg(test)]
@@ -92,8 +106,16 @@ mod tests {
         std::os::unix::fs::symlink("/usr", path.join("elsewhere")).expect("a symlink");
         let added = disk_usage(dir.path(), None).expect("usage").bytes - before;
         assert!(disk_usage(&path.join("file"), None).expect("usage").bytes >= 1 << 20);
-        assert!((1 << 20..(1 << 20) + (64 << 10)).contains(&added), "{added}");
-        assert_eq!(disk_usage(dir.path(), Some(Instant::now())).expect("usage").bytes, u64::MAX);
+        assert!(
+            (1 << 20..(1 << 20) + (64 << 10)).contains(&added),
+            "{added}"
+        );
+        assert_eq!(
+            disk_usage(dir.path(), Some(Instant::now()))
+                .expect("usage")
+                .bytes,
+            u64::MAX
+        );
     }
 
     #[test]
@@ -108,7 +130,9 @@ mod tests {
         fs::write(dir.path().join(".history"), vec![1; 1 << 16]).expect("a file");
         fs::write(dir.path().join("seeded"), vec![1; 1 << 16]).expect("a file");
         let seeded = fs::File::open(dir.path().join("seeded")).expect("a file");
-        seeded.set_modified(std::time::SystemTime::UNIX_EPOCH).expect("a time");
+        seeded
+            .set_modified(std::time::SystemTime::UNIX_EPOCH)
+            .expect("a time");
         assert_eq!(written(), 0);
 
         fs::write(dir.path().join("a/table"), vec![1; 1 << 16]).expect("a file");

@@ -8,7 +8,10 @@ use nodeagent_core::volume_payload::{self, VolumePayload};
 use super::{VolumeContext, VolumeError, VolumeSource, file_mode};
 
 impl VolumeSource for DownwardAPIVolumeSource {
-    fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(
+        &'a self,
+        volume: &'a VolumeContext<'a>,
+    ) -> BoxFuture<'a, Result<(), VolumeError>> {
         async {
             let files = files(volume, self.items.as_deref(), file_mode(self.default_mode))?;
             volume.write_files(self, files, self.default_user)
@@ -33,5 +36,9 @@ pub(super) fn files(
 ) -> Result<VolumePayload, VolumeError> {
     let ips = volume.node.pod_ips(volume.pod);
     let fields = volume.node.fields(volume.pod, &ips);
-    Ok(volume_payload::downward_api(&fields, items.unwrap_or_default(), mode)?)
+    Ok(volume_payload::downward_api(
+        &fields,
+        items.unwrap_or_default(),
+        mode,
+    )?)
 }

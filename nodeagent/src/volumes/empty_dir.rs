@@ -13,7 +13,10 @@ use super::{VolumeContext, VolumeError, VolumeSource, tmpfs};
 use crate::userns_manager::give_to_pod;
 
 impl VolumeSource for EmptyDirVolumeSource {
-    fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(
+        &'a self,
+        volume: &'a VolumeContext<'a>,
+    ) -> BoxFuture<'a, Result<(), VolumeError>> {
         async {
             create(self, volume)?;
             match volume.ids.filter(|_| self.is_in_memory()) {
@@ -39,7 +42,10 @@ fn create(source: &EmptyDirVolumeSource, volume: &VolumeContext<'_>) -> io::Resu
     let is_new = !dir.exists();
     fs::create_dir_all(dir)?;
     if source.is_in_memory() && !tmpfs::is_mount(dir)? {
-        let size = source.size_limit.as_ref().and_then(|limit| limit.0.parse::<Quantity>().ok());
+        let size = source
+            .size_limit
+            .as_ref()
+            .and_then(|limit| limit.0.parse::<Quantity>().ok());
         tmpfs::mount_with_size(dir, size.map(|size| size.value()))?;
     } else if !is_new {
         return Ok(());
@@ -50,8 +56,15 @@ fn create(source: &EmptyDirVolumeSource, volume: &VolumeContext<'_>) -> io::Resu
     }
     // The kubelet leaves the sticky bit that a new tmpfs has.
     let default = if source.is_in_memory() { 0o1777 } else { 0o777 };
-    let mode = source.mode.and_then(|mode| u32::try_from(mode).ok()).unwrap_or(default);
+    let mode = source
+        .mode
+        .and_then(|mode| u32::try_from(mode).ok())
+        .unwrap_or(default);
     // The group of an `fsGroup` can always write.
-    let mode = if fs_group.is_some() { mode | 0o2070 } else { mode };
+    let mode = if fs_group.is_some() {
+        mode | 0o2070
+    } else {
+        mode
+    };
     fs::set_permissions(dir, fs::Permissions::from_mode(mode))
 }

@@ -40,10 +40,15 @@ pub(crate) fn read_env_files(
         let content = if volumes.any(|it| it.name == *volume && it.empty_dir.is_some()) {
             read(&volume_dir(pod_dir, volume), path, limit)
         } else {
-            Err(io::Error::other("the pod has no emptyDir volume with this name"))
+            Err(io::Error::other(
+                "the pod has no emptyDir volume with this name",
+            ))
         };
-        let content =
-            content.map_err(|cause| EnvFileError { path: path.clone(), volume: volume.clone(), cause })?;
+        let content = content.map_err(|cause| EnvFileError {
+            path: path.clone(),
+            volume: volume.clone(),
+            cause,
+        })?;
         limit -= content.as_ref().map_or(0, Vec::len);
         sources.files.insert(name, content);
     }
@@ -53,10 +58,19 @@ pub(crate) fn read_env_files(
 /// Returns the content of a file with at most `limit` bytes, or `None` if it does not exist. Symlinks are resolved as if
 /// the volume were the root directory.
 fn read(volume: &Path, path: &str, limit: usize) -> io::Result<Option<Vec<u8>>> {
-    let found = Located::find(volume, Path::new(path), ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV);
-    let Some(found) = atomic_file::if_exists(found)? else { return Ok(None) };
+    let found = Located::find(
+        volume,
+        Path::new(path),
+        ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV,
+    );
+    let Some(found) = atomic_file::if_exists(found)? else {
+        return Ok(None);
+    };
     let mut content = Vec::new();
-    found.open()?.take(limit as u64 + 1).read_to_end(&mut content)?;
+    found
+        .open()?
+        .take(limit as u64 + 1)
+        .read_to_end(&mut content)?;
     if content.len() > limit {
         return Err(io::Error::other(format!(
             "the files of a container can have {MAX_FILE_BYTES} bytes together"
@@ -87,6 +101,9 @@ mod tests {
             assert_eq!(read(&volume, path, 3).unwrap(), None, "{path}");
         }
         assert!(read(&volume, "env", 2).is_err());
-        assert_eq!(read(&volume, "socket", 3).unwrap_err().to_string(), "not a regular file");
+        assert_eq!(
+            read(&volume, "socket", 3).unwrap_err().to_string(),
+            "not a regular file"
+        );
     }
 }

@@ -13,16 +13,26 @@ use crate::config::KUBELET_DIR;
 use crate::host_path;
 
 impl VolumeSource for HostPathVolumeSource {
-    fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(
+        &'a self,
+        volume: &'a VolumeContext<'a>,
+    ) -> BoxFuture<'a, Result<(), VolumeError>> {
         async {
             if Path::new(&self.path).starts_with(KUBELET_DIR) {
                 volume.node.kubelet_dir.prepare()?;
             }
             // The volume's own directory records that it is set up. There is nothing to update after that.
             if !volume.dir.exists() {
-                volume.node.volumes.check_stopping_host_writers(volume.pod)?;
+                volume
+                    .node
+                    .volumes
+                    .check_stopping_host_writers(volume.pod)?;
                 let path = volume.node.config.host_path(Path::new(&self.path));
-                host_path::check_type(&self.path, self.type_.as_deref().unwrap_or_default(), &path)?;
+                host_path::check_type(
+                    &self.path,
+                    self.type_.as_deref().unwrap_or_default(),
+                    &path,
+                )?;
                 fs::create_dir(&volume.dir)?;
             }
             Ok(())
@@ -31,7 +41,11 @@ impl VolumeSource for HostPathVolumeSource {
     }
 
     fn prepare_mount(&self, path: &Path) -> Result<(), VolumeError> {
-        Ok(host_path::prepare(&self.path, self.type_.as_deref().unwrap_or_default(), path)?)
+        Ok(host_path::prepare(
+            &self.path,
+            self.type_.as_deref().unwrap_or_default(),
+            path,
+        )?)
     }
 
     fn host_path(&self, _: &Path) -> PathBuf {

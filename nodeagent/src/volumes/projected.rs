@@ -8,10 +8,15 @@ use nodeagent_core::pod_certificate::Credentials;
 use nodeagent_core::trust_bundle::trust_anchors;
 use nodeagent_core::volume_payload::{self, FileProjection, VolumePayload};
 
-use super::{VolumeContext, VolumeError, VolumeSource, config_map, downward_api, file_mode, secret};
+use super::{
+    VolumeContext, VolumeError, VolumeSource, config_map, downward_api, file_mode, secret,
+};
 
 impl VolumeSource for ProjectedVolumeSource {
-    fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(
+        &'a self,
+        volume: &'a VolumeContext<'a>,
+    ) -> BoxFuture<'a, Result<(), VolumeError>> {
         async {
             let mut all = VolumePayload::new();
             // Continue after an error, so that all certificates are requested at once.
@@ -46,7 +51,9 @@ async fn files(
 ) -> Result<VolumePayload, VolumeError> {
     let mut all = VolumePayload::new();
     if let Some(it) = &part.config_map {
-        all.extend(config_map::files(volume, &it.name, it.items.as_deref(), it.optional, mode).await?);
+        all.extend(
+            config_map::files(volume, &it.name, it.items.as_deref(), it.optional, mode).await?,
+        );
     }
     if let Some(it) = &part.secret {
         all.extend(secret::files(volume, &it.name, it.items.as_deref(), it.optional, mode).await?);
@@ -75,13 +82,20 @@ async fn credential_files(
         );
         all.insert(
             volume_payload::validate_path(path)?,
-            FileProjection { content: content.into(), mode, owner },
+            FileProjection {
+                content: content.into(),
+                mode,
+                owner,
+            },
         );
         Ok::<_, VolumeError>(())
     };
     if let Some(it) = &part.service_account_token {
         let audience = it.audience.as_deref().unwrap_or_default();
-        let token = node.tokens.get(pod, audience, it.expiration_seconds.unwrap_or(3600)).await?;
+        let token = node
+            .tokens
+            .get(pod, audience, it.expiration_seconds.unwrap_or(3600))
+            .await?;
         add(&it.path, &token.value, it.user)?;
     }
     if let Some(it) = &part.cluster_trust_bundle {
@@ -90,11 +104,14 @@ async fn credential_files(
         add(&it.path, &anchors?, it.user)?;
     }
     if let Some(it) = &part.pod_certificate {
-        let Credentials { key, chain } = node.certificates.get(pod, (volume.name, index), it).await?;
+        let Credentials { key, chain } =
+            node.certificates.get(pod, (volume.name, index), it).await?;
         let bundle = format!("{key}{chain}");
-        for (path, content) in
-            [(&it.credential_bundle_path, bundle), (&it.key_path, key), (&it.certificate_chain_path, chain)]
-        {
+        for (path, content) in [
+            (&it.credential_bundle_path, bundle),
+            (&it.key_path, key),
+            (&it.certificate_chain_path, chain),
+        ] {
             if let Some(path) = path.as_deref().filter(|path| !path.is_empty()) {
                 add(path, &content, it.user)?;
             }

@@ -9,7 +9,10 @@ use nodeagent_core::volume_payload::{self, VolumePayload};
 use super::{VolumeContext, VolumeError, VolumeSource, file_mode};
 
 impl VolumeSource for SecretVolumeSource {
-    fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
+    fn set_up<'a>(
+        &'a self,
+        volume: &'a VolumeContext<'a>,
+    ) -> BoxFuture<'a, Result<(), VolumeError>> {
         async {
             let name = self.secret_name.as_deref().unwrap_or_default();
             let mode = file_mode(self.default_mode);
@@ -36,8 +39,18 @@ pub(super) async fn files(
     optional: Option<bool>,
     mode: u32,
 ) -> Result<VolumePayload, VolumeError> {
-    let object =
-        volume.node.objects.secrets.get(volume.pod, volume.pod.namespace(), name, volume.since).await?;
+    let object = volume
+        .node
+        .objects
+        .secrets
+        .get(volume.pod, volume.pod.namespace(), name, volume.since)
+        .await?;
     let optional = optional.unwrap_or(false);
-    Ok(volume_payload::secret(name, object.as_deref(), items, optional, mode)?)
+    Ok(volume_payload::secret(
+        name,
+        object.as_deref(),
+        items,
+        optional,
+        mode,
+    )?)
 }

@@ -39,14 +39,27 @@ pub(crate) fn open(root: &Path, path: &str) -> io::Result<OwnedFd> {
 /// Opens `path` if it resolves to something below `root`, which is the canonical path of `base`.
 fn open_below(base: &OwnedFd, root: &Path, path: &Path) -> io::Result<OwnedFd> {
     let resolved = path.canonicalize()?;
-    let relative = Path::new(".").join(resolved.strip_prefix(root).map_err(|_| outside_of_volume())?);
+    let relative = Path::new(".").join(
+        resolved
+            .strip_prefix(root)
+            .map_err(|_| outside_of_volume())?,
+    );
     // A container may have replaced a part of the path with a symlink in the meantime.
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    Ok(openat2(base, &relative, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)?)
+    Ok(openat2(
+        base,
+        &relative,
+        OFlags::PATH | OFlags::CLOEXEC,
+        Mode::empty(),
+        resolve,
+    )?)
 }
 
 fn outside_of_volume() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, "subPath must not lead out of the volume")
+    io::Error::new(
+        io::ErrorKind::InvalidInput,
+        "subPath must not lead out of the volume",
+    )
 }
 
 /// Creates a directory with exactly this mode: `mkdir` applies the umask, and ignores the setgid bit.
@@ -62,7 +75,10 @@ fn create_dir(parent: &OwnedFd, name: &OsStr, mode: Mode) -> io::Result<()> {
 
 /// Gives the directories that [`open`] has created to the root user of a user namespace.
 pub(crate) fn give_to_pod(root: &Path, path: &str, ids: IdMapping) -> io::Result<()> {
-    for part in Path::new(path).ancestors().filter(|part| !part.as_os_str().is_empty()) {
+    for part in Path::new(path)
+        .ancestors()
+        .filter(|part| !part.as_os_str().is_empty())
+    {
         let found = open(root, &part.to_string_lossy())?;
         let dir = format!("/proc/self/fd/{}/.", found.as_raw_fd());
         if Path::new(&dir).is_dir() {
@@ -81,9 +97,18 @@ pub(crate) fn bind(found: &OwnedFd, target: &Path) -> io::Result<()> {
         if let Some(parent) = target.parent() {
             std::fs::create_dir_all(parent)?;
         }
-        std::fs::OpenOptions::new().create(true).append(true).open(target)?;
+        std::fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(target)?;
     }
-    mount(Some(source.as_str()), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
+    mount(
+        Some(source.as_str()),
+        target,
+        None::<&str>,
+        MsFlags::MS_BIND | MsFlags::MS_REC,
+        None::<&str>,
+    )?;
     Ok(())
 }
 
@@ -103,9 +128,19 @@ mod tests {
         assert!(open(&root, "in/new/deep").is_ok());
         assert!(root.join("in/new/deep").is_dir());
         std::os::unix::fs::symlink("../", root.join("parent")).expect("linked");
-        for path in ["link/secret", "link/new", "absolute/secret", "parent", "../out"] {
+        for path in [
+            "link/secret",
+            "link/new",
+            "absolute/secret",
+            "parent",
+            "../out",
+        ] {
             let error = open(&root, path).expect_err(path);
-            assert_eq!(error.to_string(), "subPath must not lead out of the volume", "{path}");
+            assert_eq!(
+                error.to_string(),
+                "subPath must not lead out of the volume",
+                "{path}"
+            );
         }
     }
 
@@ -142,12 +177,15 @@ mod tests {
                 let inner = root.join("inner");
                 let link = root.join("link");
                 while !over.load(Ordering::Relaxed) {
-                    renameat_with(CWD, &inner, CWD, &link, RenameFlags::EXCHANGE).expect("exchanged");
+                    renameat_with(CWD, &inner, CWD, &link, RenameFlags::EXCHANGE)
+                        .expect("exchanged");
                 }
             });
             let leads_out = |_| {
                 let found = open(&root, "inner/secret").ok();
-                found.is_some_and(|found| rustix::fs::fstat(&found).is_ok_and(|found| found.st_ino == secret))
+                found.is_some_and(|found| {
+                    rustix::fs::fstat(&found).is_ok_and(|found| found.st_ino == secret)
+                })
             };
             let led_out = (0..ROUNDS).any(leads_out);
             over.store(true, Ordering::Relaxed);
@@ -159,10 +197,14 @@ mod tests {
     fn created_directories_have_the_mode_of_the_volume() {
         use std::os::unix::fs::PermissionsExt as _;
         let volume = tempfile::tempdir().expect("a directory");
-        std::fs::set_permissions(volume.path(), std::fs::Permissions::from_mode(0o2777)).expect("changed");
+        std::fs::set_permissions(volume.path(), std::fs::Permissions::from_mode(0o2777))
+            .expect("changed");
         open(volume.path(), "data/db").expect("created");
         for path in ["data", "data/db"] {
-            let mode = std::fs::metadata(volume.path().join(path)).expect("there").permissions().mode();
+            let mode = std::fs::metadata(volume.path().join(path))
+                .expect("there")
+                .permissions()
+                .mode();
             assert_eq!(mode & 0o7777, 0o2777, "{path}");
         }
     }

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
 use admin_types::certificates::cluster_of_pem;
 use admin_types::restored_cluster::server_name;
+use anyhow::{Context, Result};
 use client::Client;
 use config::cluster_network::ClusterNetwork;
 use config::host_address::AddressHistory;
@@ -128,7 +128,10 @@ impl AgentConfig {
     pub fn validity(&self) -> Option<Validity> {
         let (not_before, not_after) =
             admin_types::certificates::validity(std::fs::read(&self.certificate).ok()?)?;
-        Some(Validity { not_before, not_after })
+        Some(Validity {
+            not_before,
+            not_after,
+        })
     }
 
     /// Returns the ID of the restored cluster that the agent's certificate belongs to. Unlike `networks`, it follows a
@@ -144,18 +147,30 @@ impl AgentConfig {
 
     /// Returns one `HOST:PORT` for each server. The agent's own server comes first, with its local address.
     pub fn server_addresses(&self) -> Vec<String> {
-        let Some(own) = self.addresses.own_server else { return self.servers.clone() };
+        let Some(own) = self.addresses.own_server else {
+            return self.servers.clone();
+        };
         let local = own.local.to_string();
         let advertised = own.advertised.to_string();
-        let others = self.servers.iter().filter(|server| **server != local && **server != advertised);
+        let others = self
+            .servers
+            .iter()
+            .filter(|server| **server != local && **server != advertised);
         std::iter::once(&local).chain(others).cloned().collect()
     }
 
     /// Returns the addresses in `--join` that are not in the list of servers.
     pub(crate) fn further_join_addresses(&self) -> Vec<String> {
-        let all = self.addresses.join.iter().flat_map(|join| join.split(',')).map(str::to_owned);
-        all.filter(|address| !self.servers.contains(address) && !self.server_addresses().contains(address))
-            .collect()
+        let all = self
+            .addresses
+            .join
+            .iter()
+            .flat_map(|join| join.split(','))
+            .map(str::to_owned);
+        all.filter(|address| {
+            !self.servers.contains(address) && !self.server_addresses().contains(address)
+        })
+        .collect()
     }
 
     /// Returns the addresses of the servers, and last those of `--join`.
@@ -165,13 +180,20 @@ impl AgentConfig {
 
     /// Returns the URLs of the servers, and last those of `--join`.
     pub fn urls(&self) -> Vec<String> {
-        self.all_server_addresses().iter().map(|server| format!("https://{server}")).collect()
+        self.all_server_addresses()
+            .iter()
+            .map(|server| format!("https://{server}"))
+            .collect()
     }
 
     /// Returns a client with the node's identity that only uses the server at `HOST:PORT`.
     pub(crate) fn connect_to(&self, server: &str) -> Result<Client> {
-        AgentConfig { servers: vec![server.to_owned()], addresses: HostAddresses::default(), ..self.clone() }
-            .connect()
+        AgentConfig {
+            servers: vec![server.to_owned()],
+            addresses: HostAddresses::default(),
+            ..self.clone()
+        }
+        .connect()
     }
 
     /// Returns a client with the node's identity.
@@ -182,7 +204,8 @@ impl AgentConfig {
         let ca = read_pem(&self.ca_file)?;
         let certificate = read_pem(&self.certificate)?;
         let key = read_pem(&self.key)?;
-        let client = Client::from_identity(&self.urls(), &self.server_name(), &ca, &certificate, &key)?;
+        let client =
+            Client::from_identity(&self.urls(), &self.server_name(), &ca, &certificate, &key)?;
         Ok(client.with_user_agent("kubelet"))
     }
 }

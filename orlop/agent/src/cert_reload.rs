@@ -3,9 +3,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result};
 use admin_types::certificates;
 use admin_types::keys::{ANNOTATION, KeyReport};
+use anyhow::{Context, Result};
 use client::Client;
 use client::core::writes::PatchType;
 use client::params::Patch;
@@ -47,8 +47,11 @@ pub async fn follow(file: AgentConfig, client: Client, shutdown: CancellationTok
 
 /// Modification times of CA bundle, certificate and key.
 fn modified(file: &AgentConfig) -> [Option<SystemTime>; 3] {
-    [&file.ca_file, &file.certificate, &file.key]
-        .map(|path| std::fs::metadata(path).and_then(|data| data.modified()).ok())
+    [&file.ca_file, &file.certificate, &file.key].map(|path| {
+        std::fs::metadata(path)
+            .and_then(|data| data.modified())
+            .ok()
+    })
 }
 
 fn reload(file: &AgentConfig, client: &Client) -> Result<()> {
@@ -63,7 +66,9 @@ fn reload(file: &AgentConfig, client: &Client) -> Result<()> {
 /// Writes the CAs that the agent trusts, and the expiry of its certificate, into an annotation of the Node.
 async fn annotate_node(file: &AgentConfig, client: &Client) -> Result<()> {
     // Hollow nodes share one certificate, which is not reported.
-    let NodeKind::Embedded { name, .. } = &file.role else { return Ok(()) };
+    let NodeKind::Embedded { name, .. } = &file.role else {
+        return Ok(());
+    };
     let bundle = read_pem(&file.ca_file)?;
     let certificate = read_pem(&file.certificate)?;
     let (_, expires) = certificates::validity(&certificate).context("invalid certificate")?;
@@ -80,7 +85,11 @@ async fn annotate_node(file: &AgentConfig, client: &Client) -> Result<()> {
 }
 
 /// Merges `metadata` into that of the Node `name`.
-pub(crate) async fn patch_node(client: &Client, name: &str, metadata: serde_json::Value) -> Result<()> {
+pub(crate) async fn patch_node(
+    client: &Client,
+    name: &str,
+    metadata: serde_json::Value,
+) -> Result<()> {
     let patch = Patch::new(PatchType::Merge, json!({"metadata": metadata}));
     client.patch::<Node>(None, name, &patch).await?;
     Ok(())

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use admin_client::{clock_skew_warning, post};
-use anyhow::{Context, Result};
 use admin_types::certificates::cluster_of_pem;
 use admin_types::{CA, CERTIFICATE, JoinNodeRequest, JoinNodeResponse};
+use anyhow::{Context, Result};
 use client::core::clock::ClockReading;
 use client::{Client, ClientError, clock};
 use config::data_dir::write_private;
@@ -63,7 +63,12 @@ struct Identity {
 
 impl CertRenewal {
     /// Creates the renewal. `clock_steps` is notified when the clock of a server was set.
-    pub fn new(file: AgentConfig, client: Client, renews: bool, clock_steps: watch::Sender<()>) -> Self {
+    pub fn new(
+        file: AgentConfig,
+        client: Client,
+        renews: bool,
+        clock_steps: watch::Sender<()>,
+    ) -> Self {
         let taken_over = CancellationToken::new();
         Self {
             file,
@@ -81,8 +86,14 @@ impl CertRenewal {
         loop {
             let interval = self.check().await.unwrap_or_else(|error| {
                 warn!("cannot renew the node's certificate, will retry: {error:#}");
-                let is_refused = error.downcast_ref::<ClientError>().is_some_and(|it| !it.is_transient());
-                if is_refused { REFUSED_INTERVAL } else { CHECK_INTERVAL }
+                let is_refused = error
+                    .downcast_ref::<ClientError>()
+                    .is_some_and(|it| !it.is_transient());
+                if is_refused {
+                    REFUSED_INTERVAL
+                } else {
+                    CHECK_INTERVAL
+                }
             });
             tokio::time::sleep(interval).await;
         }
@@ -92,12 +103,17 @@ impl CertRenewal {
     async fn check(&mut self) -> Result<Duration> {
         let servers = self.client.per_server();
         let answers = futures::future::join_all(servers.iter().map(ask)).await;
-        let times: Vec<Option<Timestamp>> =
-            answers.iter().map(|answer| answer.as_ref().map(|answer| answer.time.wall)).collect();
-        let answered =
-            servers.iter().zip(&answers).filter_map(|(server, answer)| Some((server, answer.as_ref()?)));
+        let times: Vec<Option<Timestamp>> = answers
+            .iter()
+            .map(|answer| answer.as_ref().map(|answer| answer.time.wall))
+            .collect();
+        let answered = servers
+            .iter()
+            .zip(&answers)
+            .filter_map(|(server, answer)| Some((server, answer.as_ref()?)));
         let answered: Vec<(&Client, &ServerAnswer)> = answered.collect();
-        let Some(&(furthest_ahead, _)) = answered.iter().max_by_key(|(_, answer)| answer.time.wall) else {
+        let Some(&(furthest_ahead, _)) = answered.iter().max_by_key(|(_, answer)| answer.time.wall)
+        else {
             return Ok(RETRY_INTERVAL);
         };
         let has_stepped = self.observe_clocks(&answered);
@@ -118,9 +134,15 @@ impl CertRenewal {
     fn is_due(&self, times: &[Option<Timestamp>], answered: &[(&Client, &ServerAnswer)]) -> bool {
         let stored = std::fs::read_to_string(&self.file.ca_file).unwrap_or_default();
         // A single server with other CAs may lag behind.
-        let differing = answered.iter().filter(|(_, answer)| answer.ca_bundle != stored).count();
+        let differing = answered
+            .iter()
+            .filter(|(_, answer)| answer.ca_bundle != stored)
+            .count();
         2 * differing > answered.len()
-            || self.file.validity().is_none_or(|validity| validity.is_due_for(times))
+            || self
+                .file
+                .validity()
+                .is_none_or(|validity| validity.is_due_for(times))
     }
 
     /// Returns whether the clock of a server was set. Warns once if a clock differs from that of this host.
@@ -130,7 +152,8 @@ impl CertRenewal {
         for (server, answer) in answered {
             let url = server.server_url().unwrap_or_default();
             has_stepped |= self.clocks.observe(&url, answer.time);
-            skew = skew.or(clock_skew_warning(Timestamp::now(), answer.time.wall).map(|text| (url, text)));
+            skew = skew
+                .or(clock_skew_warning(Timestamp::now(), answer.time.wall).map(|text| (url, text)));
         }
         if let Some((server, warning)) = skew.as_ref().filter(|_| !self.is_skewed) {
             warn!(%server, "{warning}");
@@ -142,7 +165,11 @@ impl CertRenewal {
     async fn renew(&self, name: &str, server: &Client) -> Result<()> {
         let (key, request) = signing_request(name)?;
         let response: JoinNodeResponse = post(server, CERTIFICATE, &request).await?;
-        let identity = Identity { ca_bundle: response.ca_bundle, key, certificate: response.certificate };
+        let identity = Identity {
+            ca_bundle: response.ca_bundle,
+            key,
+            certificate: response.certificate,
+        };
         let is_other_cluster = cluster_of_pem(&identity.certificate) != self.file.cluster();
         let file = self.file.clone();
         let store = move || {
@@ -155,7 +182,11 @@ impl CertRenewal {
             warn!("a restored cluster has taken over this node, restarting");
             self.taken_over.cancel();
         }
-        Ok(self.client.replace_identity(&identity.ca_bundle, &identity.certificate, &identity.key)?)
+        Ok(self.client.replace_identity(
+            &identity.ca_bundle,
+            &identity.certificate,
+            &identity.key,
+        )?)
     }
 }
 
@@ -163,8 +194,14 @@ impl CertRenewal {
 async fn ask(server: &Client) -> Option<ServerAnswer> {
     let request = server.request_with_date(Client::new_request(Method::GET, CA).ok()?);
     // Error ignored: other components warn if no server answers.
-    let (date, ca_bundle) = tokio::time::timeout(CHECK_TIMEOUT, request).await.ok()?.ok()?;
-    let time = ClockReading { moment: clock::monotonic_now(), wall: date.unwrap_or_else(Timestamp::now) };
+    let (date, ca_bundle) = tokio::time::timeout(CHECK_TIMEOUT, request)
+        .await
+        .ok()?
+        .ok()?;
+    let time = ClockReading {
+        moment: clock::monotonic_now(),
+        wall: date.unwrap_or_else(Timestamp::now),
+    };
     Some(ServerAnswer { time, ca_bundle })
 }
 
@@ -175,7 +212,13 @@ pub fn signing_request(name: &str) -> Result<(String, JoinNodeRequest)> {
         .serialize_request(&key)
         .and_then(|request| request.pem())
         .context("creating a certificate signing request")?;
-    Ok((key.serialize_pem(), JoinNodeRequest { name: name.to_owned(), csr: request }))
+    Ok((
+        key.serialize_pem(),
+        JoinNodeRequest {
+            name: name.to_owned(),
+            csr: request,
+        },
+    ))
 }
 
 /// Writes the files of a renewed identity, if there is one. It is first stored in a single file, because a power cut
@@ -205,7 +248,8 @@ mod tests {
     #[test]
     fn interrupted_renewal_is_finished() {
         let dir = tempfile::tempdir().unwrap();
-        let [ca_file, certificate, key] = ["ca.crt", "agent.crt", "agent.key"].map(|it| dir.path().join(it));
+        let [ca_file, certificate, key] =
+            ["ca.crt", "agent.crt", "agent.key"].map(|it| dir.path().join(it));
         let file = serde_json::json!({
             "servers": [], "ca_file": ca_file, "certificate": certificate, "key": key,
             "networks": config::cluster_network::ClusterNetwork::default(), "role": {"Hollow": {"names": []}},
@@ -213,7 +257,11 @@ mod tests {
         let file: AgentConfig = serde_json::from_value(file).unwrap();
         finish_interrupted(&file).unwrap();
         assert!(!file.key.exists());
-        std::fs::write(pending_path(&file), r#"{"ca_bundle": "a", "key": "k", "certificate": "c"}"#).unwrap();
+        std::fs::write(
+            pending_path(&file),
+            r#"{"ca_bundle": "a", "key": "k", "certificate": "c"}"#,
+        )
+        .unwrap();
         finish_interrupted(&file).unwrap();
         assert_eq!(
             [ca_file, key, certificate].map(|it| std::fs::read_to_string(it).unwrap()),

@@ -4,14 +4,14 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use image_store::disk_space::{self, Amounts};
-use image_store::{ApiResponse, ApiServer, BlobStore, ImageStore};
 use anyhow::{Context, Result};
 use client::Client;
 use client::kube::client::Body;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::Request;
+use image_store::disk_space::{self, Amounts};
+use image_store::{ApiResponse, ApiServer, BlobStore, ImageStore};
 use nodeagent_core::eviction::{Signal, Thresholds};
 
 /// Directory with the node's copies of the cluster's blobs, in the node's own directory.
@@ -25,9 +25,16 @@ impl ApiServer for NodeClient {
         send(self.0.clone(), request).boxed()
     }
 
-    fn send_without_failover(&self, request: Request<()>) -> BoxFuture<'_, io::Result<ApiResponse>> {
+    fn send_without_failover(
+        &self,
+        request: Request<()>,
+    ) -> BoxFuture<'_, io::Result<ApiResponse>> {
         let url = self.0.server_url();
-        let current = self.0.per_server().into_iter().find(|server| server.server_url() == url);
+        let current = self
+            .0
+            .per_server()
+            .into_iter()
+            .find(|server| server.server_url() == url);
         match current.filter(|_| !self.0.servers_are_unavailable()) {
             Some(server) => send(server, request).boxed(),
             None => std::future::ready(Err(io::Error::other("no API server is available"))).boxed(),
@@ -36,7 +43,10 @@ impl ApiServer for NodeClient {
 }
 
 async fn send(client: Client, request: Request<()>) -> io::Result<ApiResponse> {
-    client.send(request.map(|()| Body::empty())).await.map_err(io::Error::other)
+    client
+        .send(request.map(|()| Body::empty()))
+        .await
+        .map_err(io::Error::other)
 }
 
 /// Opens the node's blob store, and lets `images` pull from the cluster. From now on, images and blobs leave a tenth
@@ -48,7 +58,8 @@ pub(crate) fn connect(
     eviction: Thresholds,
 ) -> Result<Arc<BlobStore>> {
     disk_space::set_reserve(move |capacity| {
-        let reserve = |signal, capacity| (eviction.amount(signal, capacity) / 10).saturating_mul(11);
+        let reserve =
+            |signal, capacity| (eviction.amount(signal, capacity) / 10).saturating_mul(11);
         Amounts {
             bytes: reserve(Signal::NodeFsAvailable, capacity.bytes),
             inodes: reserve(Signal::NodeFsInodesFree, capacity.inodes),

@@ -18,7 +18,12 @@ fn dir(state_dir: &Path) -> PathBuf {
 
 /// Returns the cache of a node, and starts writing its changes. Hollow nodes have none.
 pub fn start(node: &NodeKind) -> Option<DiskCache> {
-    let NodeKind::Embedded { name, state_dir, .. } = node else { return None };
+    let NodeKind::Embedded {
+        name, state_dir, ..
+    } = node
+    else {
+        return None;
+    };
     let cache = DiskCache::new(dir(state_dir), name);
     tokio::spawn(cache.clone().run());
     Some(cache)
@@ -26,7 +31,10 @@ pub fn start(node: &NodeKind) -> Option<DiskCache> {
 
 /// Writes the latest changes, for the next agent.
 pub async fn flush(cache: &DiskCache) {
-    if tokio::time::timeout(FLUSH_TIMEOUT, cache.flush()).await.is_err() {
+    if tokio::time::timeout(FLUSH_TIMEOUT, cache.flush())
+        .await
+        .is_err()
+    {
         warn!("the disk is too slow to save the latest changes in the disk cache");
     }
 }

@@ -43,7 +43,9 @@ fn cgroup(cgroup_root: &str) -> String {
 
 /// Ends the process that holds the sockets, if there is one. This frees the DNS port. Blocks.
 pub fn release(cgroup_root: &str) {
-    if let Err(error) = CgroupManager::detect().and_then(|cgroups| cgroups.remove(&cgroup(cgroup_root))) {
+    if let Err(error) =
+        CgroupManager::detect().and_then(|cgroups| cgroups.remove(&cgroup(cgroup_root)))
+    {
         warn!(%error, "cannot end the process that holds the DNS port");
     }
 }
@@ -63,7 +65,12 @@ impl SocketHolder {
     ///
     /// # Errors
     /// When another program has the port.
-    pub fn open(state_dir: &Path, cgroup_root: &str, address: IpAddr, netns: Option<&Path>) -> Result<Self> {
+    pub fn open(
+        state_dir: &Path,
+        cgroup_root: &str,
+        address: IpAddr,
+        netns: Option<&Path>,
+    ) -> Result<Self> {
         let dir = state_dir.join(if address.is_ipv4() { "dns" } else { "dns-ipv6" });
         let bind = || DnsSockets::bind(address, netns);
         let (bound, previous) = match (bind(), take_over(&dir, address)) {
@@ -80,7 +87,12 @@ impl SocketHolder {
         let sockets = bound.with_context(|| {
             format!("cannot open port {DNS_LISTEN_PORT} of {address} for the cluster DNS")
         })?;
-        Ok(Self { sockets: Arc::new(sockets), dir, cgroup: cgroup(cgroup_root), previous })
+        Ok(Self {
+            sockets: Arc::new(sockets),
+            dir,
+            cgroup: cgroup(cgroup_root),
+            previous,
+        })
     }
 
     /// Returns the sockets on which queries arrive.
@@ -92,9 +104,10 @@ impl SocketHolder {
     pub async fn run(mut self) {
         loop {
             let outcome = match hostfs::blocking::run(|| self.start()) {
-                Ok(mut child) => {
-                    child.wait().await.map_or_else(|error| error.to_string(), |it| it.to_string())
-                }
+                Ok(mut child) => child
+                    .wait()
+                    .await
+                    .map_or_else(|error| error.to_string(), |it| it.to_string()),
                 Err(error) => error.to_string(),
             };
             warn!(
@@ -112,7 +125,9 @@ impl SocketHolder {
             None => self.listen()?,
         };
         let cgroups = CgroupManager::detect()?;
-        cgroups.create(&self.cgroup, &cri::CgroupResources::default()).map_err(io::Error::other)?;
+        cgroups
+            .create(&self.cgroup, &cri::CgroupResources::default())
+            .map_err(io::Error::other)?;
         let mut child = Command::new("/proc/self/exe")
             .arg0("orlop")
             .args(["internal", "dns-sockets"])
@@ -125,7 +140,10 @@ impl SocketHolder {
             .spawn()?;
         let pid = child.id().ok_or(io::ErrorKind::NotFound)?.to_string();
         let dirs = cgroups.dirs(&self.cgroup);
-        if let Err(error) = dirs.iter().try_for_each(|dir| fs::write(dir.join("cgroup.procs"), &pid)) {
+        if let Err(error) = dirs
+            .iter()
+            .try_for_each(|dir| fs::write(dir.join("cgroup.procs"), &pid))
+        {
             child.start_kill()?;
             return Err(error);
         }
@@ -137,7 +155,10 @@ impl SocketHolder {
     }
 
     fn listen(&self) -> io::Result<UnixListener> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.dir)?;
         with_address(&self.dir, |address| {
             // If the file stays, `bind` reports that.
             let _ = fs::remove_file(address);
@@ -151,8 +172,12 @@ fn take_over(dir: &Path, address: IpAddr) -> io::Result<(DnsSockets, (UnixListen
     let connection = with_address(dir, |address| UnixStream::connect(address))?;
     connection.set_read_timeout(Some(TAKEOVER_TIMEOUT))?;
     let (_, received) = descriptors::receive(&connection, &mut [0])?;
-    let [udp, tcp, listener] = <[OwnedFd; 3]>::try_from(received).map_err(|_| io::ErrorKind::InvalidData)?;
-    let sockets = DnsSockets { udp: udp.into(), tcp: tcp.into() };
+    let [udp, tcp, listener] =
+        <[OwnedFd; 3]>::try_from(received).map_err(|_| io::ErrorKind::InvalidData)?;
+    let sockets = DnsSockets {
+        udp: udp.into(),
+        tcp: tcp.into(),
+    };
     if sockets.udp.local_addr()?.ip() != address {
         return Err(io::ErrorKind::AddrNotAvailable.into());
     }
@@ -192,7 +217,10 @@ mod tests {
         let address = IpAddr::from([127, 0, 0, 1]);
         let udp = UdpSocket::bind((address, 0)).unwrap();
         let tcp = TcpListener::bind((address, 0)).unwrap();
-        UdpSocket::bind((address, 0)).unwrap().send_to(b"query", udp.local_addr().unwrap()).unwrap();
+        UdpSocket::bind((address, 0))
+            .unwrap()
+            .send_to(b"query", udp.local_addr().unwrap())
+            .unwrap();
         let listener = with_address(folder.path(), |address| UnixListener::bind(address)).unwrap();
         let holder = std::thread::spawn(move || hand_over(&udp, &tcp, &listener));
         // The first agent has another address, and the second is killed before it has started a successor.

@@ -50,7 +50,11 @@ pub struct Problem {
 
 impl Problem {
     fn new(description: impl fmt::Display, fix: impl fmt::Display) -> Problem {
-        Problem { description: description.to_string(), fix: fix.to_string(), is_disk_full: false }
+        Problem {
+            description: description.to_string(),
+            fix: fix.to_string(),
+            is_disk_full: false,
+        }
     }
 }
 
@@ -70,10 +74,19 @@ const CAPABILITIES: [(u32, &str); 9] = [
 /// Runs `orlop doctor`.
 pub fn run(arguments: &DoctorArgs) -> ExitCode {
     let mut healthy = true;
-    for HostCheck { name, required, result } in check_host(&arguments.data_dir) {
+    for HostCheck {
+        name,
+        required,
+        result,
+    } in check_host(&arguments.data_dir)
+    {
         match result {
             Ok(found) => println!("ok    {name}: {found}"),
-            Err(Problem { description, fix, is_disk_full }) => {
+            Err(Problem {
+                description,
+                fix,
+                is_disk_full,
+            }) => {
                 let required = required && !is_disk_full;
                 healthy &= !required;
                 let severity = if required { "FAIL" } else { "warn" };
@@ -81,7 +94,11 @@ pub fn run(arguments: &DoctorArgs) -> ExitCode {
             }
         }
     }
-    if healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if healthy {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 /// Runs all checks for a node with this data directory, and fails with the first problem that prevents it from running.
@@ -100,9 +117,20 @@ pub fn first_problem(data_dir: &Path) -> Result<(), Problem> {
 /// Runs all checks at the same time. Without the necessary privileges, only those that need none.
 fn check_host(data_dir: &Path) -> Vec<HostCheck> {
     let host = HostKind::detect();
-    let check = |name, result| HostCheck { name, required: true, result };
-    let optional = |name, result| HostCheck { name, required: false, result };
-    let mut checks = vec![check("privileges", privileges(host)), check("kernel", kernel())];
+    let check = |name, result| HostCheck {
+        name,
+        required: true,
+        result,
+    };
+    let optional = |name, result| HostCheck {
+        name,
+        required: false,
+        result,
+    };
+    let mut checks = vec![
+        check("privileges", privileges(host)),
+        check("kernel", kernel()),
+    ];
     if checks.iter().any(|check| check.result.is_err()) {
         return checks;
     }
@@ -121,7 +149,10 @@ fn check_host(data_dir: &Path) -> Vec<HostCheck> {
             check("pod network", done(pods)),
             check("service rules (nf_tables)", done(services)),
             // A local cluster needs none, and the agent of any other node reports it when it starts.
-            optional("TUN device (for WireGuard, except in `orlop up`)", done(tun)),
+            optional(
+                "TUN device (for WireGuard, except in `orlop up`)",
+                done(tun),
+            ),
             optional("user namespaces (for hostUsers: false)", users),
         ]);
     });
@@ -154,19 +185,30 @@ fn privileges(host: HostKind) -> Result<String, Problem> {
 /// Returns the missing capabilities, from `/proc/PID/status`.
 fn missing_capabilities(status: &str) -> Vec<&'static str> {
     let mask = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-    CAPABILITIES.iter().filter(|(bit, _)| mask >> bit & 1 == 0).map(|(_, name)| *name).collect()
+    let mask = mask
+        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .unwrap_or(0);
+    CAPABILITIES
+        .iter()
+        .filter(|(bit, _)| mask >> bit & 1 == 0)
+        .map(|(_, name)| *name)
+        .collect()
 }
 
 fn kernel() -> Result<String, Problem> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let release = release.trim();
-    let mut numbers = release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok());
+    let mut numbers = release
+        .split(['.', '-'])
+        .map_while(|part| part.parse::<u32>().ok());
     let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
     if version >= (5, 12) {
         Ok(format!("Linux {release}"))
     } else {
-        Err(Problem::new(format!("Linux {release} is too old"), "use Linux 5.12 or later (mount_setattr)"))
+        Err(Problem::new(
+            format!("Linux {release} is too old"),
+            "use Linux 5.12 or later (mount_setattr)",
+        ))
     }
 }
 
@@ -179,7 +221,10 @@ fn in_new_namespaces<T: Send>(
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
             unshare(namespaces).map_err(|error| {
-                Problem::new(format!("cannot create namespaces ({error})"), host.fix_privileges())
+                Problem::new(
+                    format!("cannot create namespaces ({error})"),
+                    host.fix_privileges(),
+                )
             })?;
             check()
         });
@@ -194,7 +239,10 @@ mod tests {
     #[test]
     fn missing_capabilities_are_named() {
         let check = |mask: &str, expected: &[&str]| {
-            assert_eq!(missing_capabilities(&format!("Name:\tx\nCapEff:\t{mask}\n")), expected);
+            assert_eq!(
+                missing_capabilities(&format!("Name:\tx\nCapEff:\t{mask}\n")),
+                expected
+            );
         };
         check("000001ffffffffff", &[]);
         // Default capabilities of Docker.

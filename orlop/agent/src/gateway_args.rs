@@ -36,13 +36,25 @@ pub struct GatewayArgs {
 }
 
 fn parse_memory_limit(text: &str) -> Result<u64, String> {
-    let bytes = text.parse::<Quantity>().ok().and_then(|quantity| u64::try_from(quantity.value()).ok());
-    let error = || format!("must be a quantity of at least {}Mi, such as 512Mi", MIN_MEMORY_LIMIT >> 20);
-    bytes.filter(|bytes| *bytes >= MIN_MEMORY_LIMIT).ok_or_else(error)
+    let bytes = text
+        .parse::<Quantity>()
+        .ok()
+        .and_then(|quantity| u64::try_from(quantity.value()).ok());
+    let error = || {
+        format!(
+            "must be a quantity of at least {}Mi, such as 512Mi",
+            MIN_MEMORY_LIMIT >> 20
+        )
+    };
+    bytes
+        .filter(|bytes| *bytes >= MIN_MEMORY_LIMIT)
+        .ok_or_else(error)
 }
 
 fn parse_network(text: &str) -> Result<IpNet, &'static str> {
-    let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    let network = text
+        .parse()
+        .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     network.map_err(|_| "must be an IP address or a CIDR, such as 192.0.2.0/24")
 }
 
@@ -62,7 +74,12 @@ impl Default for GatewayArgs {
 impl GatewayArgs {
     /// Returns the settings for the gateway of a node. Its cgroup is below `cgroup_root`, so the process ends with the
     /// node's containers.
-    pub fn settings(&self, state_dir: &Path, netns: Option<PathBuf>, cgroup_root: &str) -> gateway::Settings {
+    pub fn settings(
+        &self,
+        state_dir: &Path,
+        netns: Option<PathBuf>,
+        cgroup_root: &str,
+    ) -> gateway::Settings {
         let cgroup = format!("{cgroup_root}/gateway");
         let memory_limit = self.gateway_memory_limit;
         let trusted_proxies = TrustedProxies {
@@ -86,15 +103,20 @@ impl GatewayArgs {
 /// Creates a cgroup with a memory limit, and moves a process to it.
 fn enter_cgroup(cgroup: &str, memory_limit: u64, pid: u32) -> io::Result<()> {
     let cgroups = CgroupManager::detect()?;
-    let resources =
-        CgroupResources { memory_limit_bytes: memory_limit.try_into().ok(), ..Default::default() };
+    let resources = CgroupResources {
+        memory_limit_bytes: memory_limit.try_into().ok(),
+        ..Default::default()
+    };
     match cgroups.create(cgroup, &resources) {
         Err(error @ CgroupError::Create { .. }) => return Err(io::Error::other(error)),
         // The gateway still refuses connections near its limit, which is better than serving none.
         Err(error) => warn!("the kernel does not enforce the memory limit of the gateway: {error}"),
         Ok(()) => {}
     }
-    cgroups.dirs(cgroup).iter().try_for_each(|dir| std::fs::write(dir.join("cgroup.procs"), pid.to_string()))
+    cgroups
+        .dirs(cgroup)
+        .iter()
+        .try_for_each(|dir| std::fs::write(dir.join("cgroup.procs"), pid.to_string()))
 }
 
 #[cfg(test)]
@@ -110,26 +132,42 @@ mod tests {
     }
 
     fn parse(flags: &str) -> Option<GatewayArgs> {
-        Line::try_parse_from(format!("up {flags}").split_whitespace()).ok().map(|line| line.gateway)
+        Line::try_parse_from(format!("up {flags}").split_whitespace())
+            .ok()
+            .map(|line| line.gateway)
     }
 
     #[test]
     fn settings_have_the_values_of_the_flags() {
         let flags = "--gateway-memory-limit 64Mi --gateway-access-log /log \
                      --gateway-forwarded-headers-from 10.0.0.0/8,::1 --gateway-proxy-protocol-from 192.0.2.1";
-        let options = parse(flags).unwrap().settings(Path::new("/node"), None, "/orlop").options;
-        assert_eq!((options.memory_limit, options.access_log), (64 << 20, Some("/log".into())));
+        let options = parse(flags)
+            .unwrap()
+            .settings(Path::new("/node"), None, "/orlop")
+            .options;
+        assert_eq!(
+            (options.memory_limit, options.access_log),
+            (64 << 20, Some("/log".into()))
+        );
         let texts = |networks: &[IpNet]| networks.iter().map(IpNet::to_string).collect::<Vec<_>>();
-        assert_eq!(texts(&options.trusted_proxies.forwarded_headers), ["10.0.0.0/8", "::1/128"]);
-        assert_eq!(texts(&options.trusted_proxies.proxy_protocol), ["192.0.2.1/32"]);
+        assert_eq!(
+            texts(&options.trusted_proxies.forwarded_headers),
+            ["10.0.0.0/8", "::1/128"]
+        );
+        assert_eq!(
+            texts(&options.trusted_proxies.proxy_protocol),
+            ["192.0.2.1/32"]
+        );
         assert_eq!(parse(""), Some(GatewayArgs::default()));
     }
 
     #[test]
     fn rejects_invalid_values() {
-        for flags in
-            ["--gateway-memory-limit=512m", "--gateway-memory-limit=-1Gi", "--gateway-proxy-protocol-from=lb"]
-        {
+        for flags in [
+            "--gateway-memory-limit=512m",
+            "--gateway-memory-limit=-1Gi",
+            "--gateway-proxy-protocol-from=lb",
+        ] {
             assert_eq!(parse(flags), None, "{flags}");
         }
     }

@@ -103,7 +103,15 @@ impl NodeGateway {
         sockets: watch::Sender<proxy::GatewaySockets>,
         shutdown: CancellationToken,
     ) {
-        let Self { node_name, address, settings, surroundings, ports, lost_ports, endpoints } = self;
+        let Self {
+            node_name,
+            address,
+            settings,
+            surroundings,
+            ports,
+            lost_ports,
+            endpoints,
+        } = self;
         let events = EventRecorder::new(informers.client(), "gateway", Some(&node_name));
         // Until then, the process of the previous agent goes on with its configuration.
         let mut inputs = Inputs::synced(node_name.clone(), address, &informers, surroundings).await;
@@ -124,11 +132,16 @@ impl NodeGateway {
             }
         };
         let (configured, revisions) = watch::channel(*synced_revision.borrow());
-        let publish = publish_synced_revisions(settings.state_dir.clone(), revisions, synced_revision);
+        let publish =
+            publish_synced_revisions(settings.state_dir.clone(), revisions, synced_revision);
         let follow = async {
             loop {
                 let config = desired.borrow().clone();
-                if in_effect.wait_for(|applied| Arc::ptr_eq(applied, &config)).await.is_err() {
+                if in_effect
+                    .wait_for(|applied| Arc::ptr_eq(applied, &config))
+                    .await
+                    .is_err()
+                {
                     return;
                 }
                 let revision = inputs.state.revision();
@@ -143,7 +156,8 @@ impl NodeGateway {
                     ports.send_if_modified(|sent| std::mem::replace(sent, users.clone()) != users);
                     let used = next.endpoints();
                     desired.send_replace(next);
-                    endpoints.send_if_modified(|sent| std::mem::replace(sent, used.clone()) != used);
+                    endpoints
+                        .send_if_modified(|sent| std::mem::replace(sent, used.clone()) != used);
                 }
             }
         };
@@ -185,13 +199,21 @@ async fn update_condition(
         while changes.try_next().is_some() {}
         let errors = failures.borrow_and_update().clone();
         let lost = lost_ports.borrow_and_update().clone();
-        let body = nodes.find(&ObjectKey::cluster(node_name)).zip(errors).and_then(|(node, errors)| {
-            let messages: Vec<String> = errors.iter().map(ToString::to_string).chain(lost).collect();
-            gateway_condition::patch(&node, &messages, jiff::Timestamp::now())
-        });
+        let body = nodes
+            .find(&ObjectKey::cluster(node_name))
+            .zip(errors)
+            .and_then(|(node, errors)| {
+                let messages: Vec<String> =
+                    errors.iter().map(ToString::to_string).chain(lost).collect();
+                gateway_condition::patch(&node, &messages, jiff::Timestamp::now())
+            });
         if let Some(body) = body {
             let patch = Patch::new(PatchType::Strategic, body).with_subresource("status");
-            if let Err(error) = informers.client().patch::<Node>(None, node_name, &patch).await {
+            if let Err(error) = informers
+                .client()
+                .patch::<Node>(None, node_name, &patch)
+                .await
+            {
                 debug!(%error, "cannot update the condition of the gateway, will retry");
             }
             tokio::time::sleep(CONDITION_INTERVAL).await;
@@ -223,7 +245,12 @@ impl Inputs {
         let nodes = informers.get::<Node>(ListScope::name(&node_name));
         let slices = informers.get::<EndpointSlice>(ListScope::all());
         slices.add_index(BY_SERVICE, service_of);
-        tokio::join!(secrets.synced(), nodes.synced(), slices.synced(), services.synced());
+        tokio::join!(
+            secrets.synced(),
+            nodes.synced(),
+            slices.synced(),
+            services.synced()
+        );
         let mut inputs = Self {
             node_name,
             node_changes: nodes.subscribe(),
@@ -283,8 +310,14 @@ impl Inputs {
     }
 
     fn build(&mut self) -> Arc<Config> {
-        let node = self.nodes.find(&ObjectKey::cluster(self.node_name.as_str()));
-        let unreachable_nodes = self.surroundings.unreachable_nodes.borrow_and_update().clone();
+        let node = self
+            .nodes
+            .find(&ObjectKey::cluster(self.node_name.as_str()));
+        let unreachable_nodes = self
+            .surroundings
+            .unreachable_nodes
+            .borrow_and_update()
+            .clone();
         let host_addresses = self.surroundings.host_addresses.borrow_and_update().clone();
         let node = LocalNode {
             host_addresses,
@@ -292,6 +325,9 @@ impl Inputs {
             ..LocalNode::new(&self.node_name, node.as_deref())
         };
         let slices = self.slices.store();
-        Arc::new(self.state.build(&node, |service| slices.by_index_shared(BY_SERVICE, service)))
+        Arc::new(
+            self.state
+                .build(&node, |service| slices.by_index_shared(BY_SERVICE, service)),
+        )
     }
 }

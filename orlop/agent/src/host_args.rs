@@ -121,8 +121,10 @@ impl HostArgs {
     /// Sets the maximum number of pods and the reservations of a node.
     pub fn set_allocatable(&self, config: &mut KubeletConfig) {
         config.max_pods = self.max_pods;
-        config.reserved =
-            self.system_reserved.unwrap_or_default().plus(self.kube_reserved.unwrap_or_default());
+        config.reserved = self
+            .system_reserved
+            .unwrap_or_default()
+            .plus(self.kube_reserved.unwrap_or_default());
     }
 
     /// Returns the settings of node-pressure eviction.
@@ -154,38 +156,67 @@ mod tests {
     #[test]
     fn defaults_are_those_of_the_node_agent() {
         let parsed = Line::parse_from(["agent"]).host;
-        assert_eq!(parsed.shutdown_grace_periods(), HostArgs::default().shutdown_grace_periods());
+        assert_eq!(
+            parsed.shutdown_grace_periods(),
+            HostArgs::default().shutdown_grace_periods()
+        );
         assert_eq!(parsed.eviction(), EvictionConfig::default());
     }
 
     #[test]
     fn agent_gets_the_flags_of_the_local_cluster() {
-        let flags = ["up", "--resolv-conf", "", "--shutdown-grace-period", "1m30s", "--pod-max-pids", "100"];
-        let more =
-            ["--eviction-hard=memory.available<1Gi,nodefs.available<5%", "--gateway-proxy-protocol-from=::1"];
+        let flags = [
+            "up",
+            "--resolv-conf",
+            "",
+            "--shutdown-grace-period",
+            "1m30s",
+            "--pod-max-pids",
+            "100",
+        ];
+        let more = [
+            "--eviction-hard=memory.available<1Gi,nodefs.available<5%",
+            "--gateway-proxy-protocol-from=::1",
+        ];
         let parsed = Line::parse_from([&flags[..], &more].concat()).host;
-        let passed: HostArgs = serde_json::from_value(serde_json::to_value(&parsed).unwrap()).unwrap();
+        let passed: HostArgs =
+            serde_json::from_value(serde_json::to_value(&parsed).unwrap()).unwrap();
         assert_eq!(format!("{passed:?}"), format!("{parsed:?}"));
         assert_eq!(passed.resolv_conf, Some(OsString::new()));
         let periods = passed.shutdown_grace_periods();
-        assert_eq!((periods.total.as_secs(), periods.critical.as_secs()), (90, 10));
+        assert_eq!(
+            (periods.total.as_secs(), periods.critical.as_secs()),
+            (90, 10)
+        );
         assert_eq!(passed.pod_pids_limit(Some(7)), Some(100));
     }
 
     #[test]
     fn reservations_add_up_and_pods_are_bounded_by_their_cidr() {
-        let flags =
-            ["up", "--system-reserved=cpu=1,memory=1Ki", "--kube-reserved=cpu=250m", "--max-pods=253"];
+        let flags = [
+            "up",
+            "--system-reserved=cpu=1,memory=1Ki",
+            "--kube-reserved=cpu=250m",
+            "--max-pods=253",
+        ];
         let parsed = Line::parse_from(flags).host;
-        let passed: HostArgs = serde_json::from_value(serde_json::to_value(&parsed).unwrap()).unwrap();
+        let passed: HostArgs =
+            serde_json::from_value(serde_json::to_value(&parsed).unwrap()).unwrap();
         let mut config = KubeletConfig::new("n", "/", Vec::new());
         passed.set_allocatable(&mut config);
         assert_eq!(
-            (config.max_pods, config.reserved.cpu_milli, config.reserved.memory_bytes),
+            (
+                config.max_pods,
+                config.reserved.cpu_milli,
+                config.reserved.memory_bytes
+            ),
             (253, 1250, 1024)
         );
         for invalid in ["--max-pods=0", "--max-pods=254", "--kube-reserved=gpu=1"] {
-            assert!(Line::try_parse_from(["agent", invalid]).is_err(), "{invalid}");
+            assert!(
+                Line::try_parse_from(["agent", invalid]).is_err(),
+                "{invalid}"
+            );
         }
     }
 
@@ -199,7 +230,10 @@ mod tests {
         check(&["--pod-max-pids", "-1"], None);
         check(&["--pod-max-pids=100"], Some(100));
         for invalid in ["0", "-2", "4194305", "many"] {
-            assert!(Line::try_parse_from(["agent", "--pod-max-pids", invalid]).is_err(), "{invalid}");
+            assert!(
+                Line::try_parse_from(["agent", "--pod-max-pids", invalid]).is_err(),
+                "{invalid}"
+            );
         }
     }
 
@@ -207,7 +241,10 @@ mod tests {
     fn flags_set_the_critical_period_and_the_kubelet_port() {
         let parse = |flag: &str| Line::parse_from(["agent", flag]).host;
         let periods = parse("--shutdown-grace-period-critical-pods=3s").shutdown_grace_periods();
-        assert_eq!((periods.total.as_secs(), periods.critical.as_secs()), (30, 3));
+        assert_eq!(
+            (periods.total.as_secs(), periods.critical.as_secs()),
+            (30, 3)
+        );
         assert_eq!(parse("--kubelet-port=10255").kubelet_port(), Some(10255));
         assert_eq!(parse("--kubelet-port=0").kubelet_port(), None);
     }

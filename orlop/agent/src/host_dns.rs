@@ -48,13 +48,17 @@ fn follow_every(interval: Duration, file: Option<OsString>, node_dns: Vec<IpAddr
             known = text;
         }
     });
-    HostDns { resolv_conf: resolv_conf_updates, upstream: upstream_updates }
+    HostDns {
+        resolv_conf: resolv_conf_updates,
+        upstream: upstream_updates,
+    }
 }
 
 fn for_pods(resolv_conf: &str, node_dns: &[IpAddr]) -> String {
-    node_dns
-        .first()
-        .map_or_else(|| resolv_conf.to_owned(), |dns| pod_reachable_resolv_conf(resolv_conf, *dns))
+    node_dns.first().map_or_else(
+        || resolv_conf.to_owned(),
+        |dns| pod_reachable_resolv_conf(resolv_conf, *dns),
+    )
 }
 
 /// Reads the resolver configuration. A missing file is like an empty one.
@@ -64,15 +68,24 @@ fn read(file: Option<&Path>) -> String {
         return read(file);
     }
     let text = read(Path::new(RESOLV_CONF));
-    let real =
-        if names_only_systemd_resolved(&text) { read(Path::new(SYSTEMD_RESOLV_CONF)) } else { String::new() };
-    if proxy::dns::upstream(&real).is_empty() { text } else { real }
+    let real = if names_only_systemd_resolved(&text) {
+        read(Path::new(SYSTEMD_RESOLV_CONF))
+    } else {
+        String::new()
+    };
+    if proxy::dns::upstream(&real).is_empty() {
+        text
+    } else {
+        real
+    }
 }
 
 /// Returns the name servers, without the node's own DNS server: it would send the queries to itself.
 fn upstream_servers(resolv_conf: &str, node_dns: &[IpAddr]) -> Vec<SocketAddr> {
     let servers = proxy::dns::upstream(resolv_conf).into_iter();
-    servers.filter(|server| !node_dns.contains(&server.ip())).collect()
+    servers
+        .filter(|server| !node_dns.contains(&server.ip()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -81,8 +94,10 @@ mod tests {
 
     #[test]
     fn node_does_not_forward_queries_to_itself() {
-        let servers =
-            upstream_servers("nameserver 10.96.0.10\nnameserver 127.0.0.1\n", &[[10, 96, 0, 10].into()]);
+        let servers = upstream_servers(
+            "nameserver 10.96.0.10\nnameserver 127.0.0.1\n",
+            &[[10, 96, 0, 10].into()],
+        );
         assert_eq!(servers, ["127.0.0.1:53".parse().unwrap()]);
     }
 
@@ -91,10 +106,19 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("resolv.conf");
         std::fs::write(&file, "nameserver 127.0.0.1\n").unwrap();
-        let mut dns =
-            follow_every(Duration::from_millis(1), Some(file.clone().into()), vec![[10, 96, 0, 10].into()]);
-        assert_eq!(*dns.upstream.borrow_and_update(), ["127.0.0.1:53".parse().unwrap()]);
-        assert_eq!(*dns.resolv_conf.borrow_and_update(), "nameserver 10.96.0.10\n");
+        let mut dns = follow_every(
+            Duration::from_millis(1),
+            Some(file.clone().into()),
+            vec![[10, 96, 0, 10].into()],
+        );
+        assert_eq!(
+            *dns.upstream.borrow_and_update(),
+            ["127.0.0.1:53".parse().unwrap()]
+        );
+        assert_eq!(
+            *dns.resolv_conf.borrow_and_update(),
+            "nameserver 10.96.0.10\n"
+        );
         std::fs::write(&file, "nameserver 192.0.2.1\n").unwrap();
         dns.upstream.changed().await.unwrap();
         assert_eq!(*dns.upstream.borrow(), ["192.0.2.1:53".parse().unwrap()]);

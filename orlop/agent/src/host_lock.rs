@@ -15,8 +15,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Takes the lock of this network namespace until the file is dropped. Returns `None` if another agent holds it.
 pub fn try_take() -> Result<Option<File>> {
-    let netns =
-        std::fs::metadata("/proc/self/ns/net").context("cannot identify the network namespace")?.ino();
+    let netns = std::fs::metadata("/proc/self/ns/net")
+        .context("cannot identify the network namespace")?
+        .ino();
     std::fs::create_dir_all(DIRECTORY).with_context(|| format!("cannot create {DIRECTORY}"))?;
     lock_file::take(&Path::new(DIRECTORY).join(format!("agent-{netns}.lock")))
 }

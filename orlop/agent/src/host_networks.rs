@@ -43,7 +43,10 @@ pub(crate) async fn check_for_new_node(cluster: &ClusterNetwork) -> Result<()> {
     if overlaps.is_empty() {
         return Ok(());
     }
-    bail!("cannot run a node on this host: {}; {REMOVE_NETWORK}", describe(&overlaps))
+    bail!(
+        "cannot run a node on this host: {}; {REMOVE_NETWORK}",
+        describe(&overlaps)
+    )
 }
 
 /// Reports overlaps that appear later, in the log and as an event of the Node. The node keeps running: a VPN that
@@ -60,14 +63,18 @@ pub(crate) async fn report(
             Ok(found) if found == reported => {}
             Ok(found) => {
                 if !found.is_empty() {
-                    let message =
-                        format!("{}, so some addresses are unreachable; {REMOVE_NETWORK}", describe(&found));
+                    let message = format!(
+                        "{}, so some addresses are unreachable; {REMOVE_NETWORK}",
+                        describe(&found)
+                    );
                     warn!("{message}");
                     events.record(event(&node, message));
                 }
                 reported = found;
             }
-            Err(error) => warn!("cannot compare the host's networks with those of the cluster: {error:#}"),
+            Err(error) => {
+                warn!("cannot compare the host's networks with those of the cluster: {error:#}")
+            }
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
@@ -76,12 +83,25 @@ pub(crate) async fn report(
 async fn overlaps(cluster: &ClusterNetwork, netns: Option<PathBuf>) -> Result<Vec<Overlap>> {
     let host = pod_network::host_networks(netns.as_deref()).await?;
     // A node with its own network namespace has no WireGuard.
-    let overlay = if netns.is_none() { cluster.overlay_cidrs()? } else { Vec::new() };
-    Ok(find_overlaps(&cluster.pod_cidrs()?, &cluster.service_cidrs()?, &overlay, &host))
+    let overlay = if netns.is_none() {
+        cluster.overlay_cidrs()?
+    } else {
+        Vec::new()
+    };
+    Ok(find_overlaps(
+        &cluster.pod_cidrs()?,
+        &cluster.service_cidrs()?,
+        &overlay,
+        &host,
+    ))
 }
 
 fn describe(overlaps: &[Overlap]) -> String {
-    overlaps.iter().map(ToString::to_string).collect::<Vec<_>>().join(", and ")
+    overlaps
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", and ")
 }
 
 fn event(node: &str, message: String) -> EventInfo {

@@ -37,9 +37,11 @@ pub async fn publish(
             let value = (!current.is_empty()).then(|| json!(current).to_string());
             let body = json!({"metadata": {"annotations": {REPORTS_ANNOTATION: value}}});
             let patch = Patch::new(PatchType::Merge, body);
-            let result = client.patch::<Lease>(Some(LEASE_NAMESPACE), node_name, &patch).await;
-            let result =
-                result.inspect_err(|error| debug!(%error, "cannot report idle Services, will retry"));
+            let result = client
+                .patch::<Lease>(Some(LEASE_NAMESPACE), node_name, &patch)
+                .await;
+            let result = result
+                .inspect_err(|error| debug!(%error, "cannot report idle Services, will retry"));
             published = result.is_ok().then_some(current);
         }
         tokio::select! {

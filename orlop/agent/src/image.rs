@@ -41,7 +41,8 @@ impl LocalLoadArgs {
     /// If `command_line` has only `--data-dir`. clap cannot check that: the configuration file also sets this flag.
     pub fn is_requested(&self, mut command_line: impl Iterator<Item = OsString>) -> Result<bool> {
         if !self.local
-            && command_line.any(|word| word.to_string_lossy().split('=').next() == Some("--data-dir"))
+            && command_line
+                .any(|word| word.to_string_lossy().split('=').next() == Some("--data-dir"))
         {
             bail!("--data-dir needs --local, which imports into the nodes of this host");
         }
@@ -52,7 +53,10 @@ impl LocalLoadArgs {
 /// Runs `orlop image unpin`.
 pub fn unpin(arguments: &ImageUnpinArgs) -> Result<()> {
     let stores = stores(&arguments.data_dir)?;
-    arguments.images.iter().try_for_each(|name| unpin_image(&stores, name))
+    arguments
+        .images
+        .iter()
+        .try_for_each(|name| unpin_image(&stores, name))
 }
 
 fn unpin_image(stores: &[Arc<ImageStore>], name: &str) -> Result<()> {
@@ -64,7 +68,9 @@ fn unpin_image(stores: &[Arc<ImageStore>], name: &str) -> Result<()> {
         }
     }
     if !is_found {
-        bail!("no node of this host has the image {name}; `orlop get nodes -o yaml` lists their images");
+        bail!(
+            "no node of this host has the image {name}; `orlop get nodes -o yaml` lists their images"
+        );
     }
     println!("unpinned {name}");
     Ok(())
@@ -73,13 +79,21 @@ fn unpin_image(stores: &[Arc<ImageStore>], name: &str) -> Result<()> {
 /// Runs `orlop image load --local`. The file `-` is stdin.
 pub fn load(arguments: &LocalLoadArgs, files: &[PathBuf]) -> Result<()> {
     let stores = stores(&arguments.data_dir)?;
-    let nodes = if stores.len() == 1 { "1 node".to_owned() } else { format!("{} nodes", stores.len()) };
+    let nodes = if stores.len() == 1 {
+        "1 node".to_owned()
+    } else {
+        format!("{} nodes", stores.len())
+    };
     for file in files {
         let is_stdin = file.as_os_str() == "-";
         if is_stdin && std::io::stdin().is_terminal() {
             bail!("stdin is a terminal; name a file, or redirect it");
         }
-        let file = if is_stdin { Path::new("/dev/stdin") } else { file };
+        let file = if is_stdin {
+            Path::new("/dev/stdin")
+        } else {
+            file
+        };
         for name in load_into(&stores, file)? {
             println!("loaded {name} into {nodes}");
             if let Some(note) = pull_note(&name) {
@@ -94,7 +108,8 @@ pub fn load(arguments: &LocalLoadArgs, files: &[PathBuf]) -> Result<()> {
 fn pull_note(name: &str) -> Option<String> {
     if !name.contains('/') {
         return Some(
-            "this image has no name, so pods find it only by its ID; save it as NAME:TAG".to_owned(),
+            "this image has no name, so pods find it only by its ID; save it as NAME:TAG"
+                .to_owned(),
         );
     }
     name.ends_with(":latest").then(|| {
@@ -105,13 +120,20 @@ fn pull_note(name: &str) -> Option<String> {
 /// Opens the image stores of all nodes with containers. Running nodes see new images immediately.
 fn stores(data_dir: &Path) -> Result<Vec<Arc<ImageStore>>> {
     let root = data_dir.canonicalize().with_context(|| {
-        format!("no cluster in {}; set --data-dir to its data directory", data_dir.display())
+        format!(
+            "no cluster in {}; set --data-dir to its data directory",
+            data_dir.display()
+        )
     })?;
     let layout = DataDir::new(root);
     let mut stores = Vec::new();
     for dir in std::fs::read_dir(layout.nodes()).into_iter().flatten() {
-        let dir = dir.with_context(|| format!("reading {}", layout.nodes().display()))?.path();
-        let Ok(text) = std::fs::read(dir.join(data_dir::AGENT_FILE)) else { continue };
+        let dir = dir
+            .with_context(|| format!("reading {}", layout.nodes().display()))?
+            .path();
+        let Ok(text) = std::fs::read(dir.join(data_dir::AGENT_FILE)) else {
+            continue;
+        };
         let file: AgentConfig = serde_json::from_slice(&text)
             .with_context(|| format!("reading {}", dir.join(data_dir::AGENT_FILE).display()))?;
         if let NodeKind::Embedded { name, .. } = file.role {
@@ -138,7 +160,9 @@ fn open(content_dir: PathBuf, namespace: String) -> Result<Arc<ImageStore>> {
 
 /// Imports one archive into all stores. Returns the names of its images.
 fn load_into(stores: &[Arc<ImageStore>], file: &Path) -> Result<Vec<String>> {
-    let Some((first, others)) = stores.split_first() else { return Ok(Vec::new()) };
+    let Some((first, others)) = stores.split_first() else {
+        return Ok(Vec::new());
+    };
     let records = first.load_archive(file)?;
     for other in others {
         for record in &records {
@@ -150,7 +174,11 @@ fn load_into(stores: &[Arc<ImageStore>], file: &Path) -> Result<Vec<String>> {
 
 /// Returns the tags of an image, or its ID if it has none.
 fn names(record: &ImageRecord) -> Vec<String> {
-    if record.tags.is_empty() { vec![record.id.clone()] } else { record.tags.clone() }
+    if record.tags.is_empty() {
+        vec![record.id.clone()]
+    } else {
+        record.tags.clone()
+    }
 }
 
 #[cfg(test)]
@@ -162,7 +190,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         for dir in [folder.path().to_owned(), folder.path().join("none")] {
             let error = format!("{:#}", stores(&dir).map(|_| ()).unwrap_err());
-            assert!(error.contains("--data-dir") && !error.contains('\n'), "{error}");
+            assert!(
+                error.contains("--data-dir") && !error.contains('\n'),
+                "{error}"
+            );
         }
     }
 
@@ -170,22 +201,40 @@ mod tests {
     fn error_contains_the_name_of_a_missing_archive() {
         let folder = tempfile::tempdir().unwrap();
         let store = open(folder.path().join("images"), "node-1".to_owned()).unwrap();
-        let error = format!("{:#}", load_into(&[store], &folder.path().join("no.tar")).unwrap_err());
+        let error = format!(
+            "{:#}",
+            load_into(&[store], &folder.path().join("no.tar")).unwrap_err()
+        );
         assert!(error.contains("no.tar") && !error.contains('\n'), "{error}");
     }
 
     #[test]
     fn data_directory_on_the_command_line_needs_local() {
         let check = |local, word: &str| {
-            LocalLoadArgs { local, data_dir: PathBuf::new() }.is_requested([word.into()].into_iter()).ok()
+            LocalLoadArgs {
+                local,
+                data_dir: PathBuf::new(),
+            }
+            .is_requested([word.into()].into_iter())
+            .ok()
         };
-        assert_eq!((check(true, "--data-dir"), check(false, "a.tar")), (Some(true), Some(false)));
-        assert_eq!((check(false, "--data-dir"), check(false, "--data-dir=/d")), (None, None));
+        assert_eq!(
+            (check(true, "--data-dir"), check(false, "a.tar")),
+            (Some(true), Some(false))
+        );
+        assert_eq!(
+            (check(false, "--data-dir"), check(false, "--data-dir=/d")),
+            (None, None)
+        );
     }
 
     #[test]
     fn note_says_when_pods_still_pull() {
-        assert!(pull_note("docker.io/library/app:latest").unwrap().contains("IfNotPresent"));
+        assert!(
+            pull_note("docker.io/library/app:latest")
+                .unwrap()
+                .contains("IfNotPresent")
+        );
         assert!(pull_note("sha256:12").unwrap().contains("no name"));
         assert_eq!(pull_note("docker.io/library/app:v1"), None);
     }

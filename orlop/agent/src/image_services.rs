@@ -61,7 +61,8 @@ pub(crate) async fn open_images(
         env: vec![("RELEASE".to_owned(), release.to_owned())],
         labels: Default::default(),
     });
-    demo.into_iter().try_for_each(|image| store.register_self_image(image))?;
+    demo.into_iter()
+        .try_for_each(|image| store.register_self_image(image))?;
     Ok(store)
 }
 
@@ -78,7 +79,11 @@ impl NodeImageServices {
         let builder = opened.context("cannot open the build cache")?;
         let containers = Arc::new(RuntimeContainers(Arc::clone(runtime)));
         let api = ContainerApi::new(containers, blobs, Some(Arc::clone(&builder)));
-        Ok(NodeImageServices { api, builder, images: Arc::clone(runtime.images()) })
+        Ok(NodeImageServices {
+            api,
+            builder,
+            images: Arc::clone(runtime.images()),
+        })
     }
 }
 
@@ -87,7 +92,11 @@ impl ImageServices for NodeImageServices {
         Arc::clone(&self.api).serve(connection)
     }
 
-    fn serve_build(&self, pod: Arc<dyn BuildPod>, connection: DuplexStream) -> BoxFuture<'static, ()> {
+    fn serve_build(
+        &self,
+        pod: Arc<dyn BuildPod>,
+        connection: DuplexStream,
+    ) -> BoxFuture<'static, ()> {
         Arc::clone(&self.builder).serve(pod, connection)
     }
 

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use admin_client::{BootstrapClient, JoinToken};
-use anyhow::{Context, Result, bail};
 use admin_types::{JOIN_NODE, JoinNodeResponse};
+use anyhow::{Context, Result, bail};
 use clap::Args;
 use config::data_dir::write_private;
 use k8s_openapi::api::core::v1::Node;
@@ -76,11 +76,22 @@ pub async fn prepare(host: &JoinArgs, node: &NodeArgs) -> Result<PathBuf> {
 
     let existing_name = existing.as_ref().map(|existing| existing.name.as_str());
     let name = node_name_for_join(node.node_name.as_deref(), existing_name)?;
-    let joined = join(&layout, node.node_ip, name, server, token, existing.as_ref()).await;
+    let joined = join(
+        &layout,
+        node.node_ip,
+        name,
+        server,
+        token,
+        existing.as_ref(),
+    )
+    .await;
     match (joined, existing) {
         // The agent of a deleted Node still has to stop the containers of its deleted pods.
         (Err(error), Some(existing)) if has_certificate(&existing.file) => {
-            warn!("Node {:?} was deleted, and this host cannot join again: {error:#}", existing.name);
+            warn!(
+                "Node {:?} was deleted, and this host cannot join again: {error:#}",
+                existing.name
+            );
             Ok(existing.path)
         }
         (joined, _) => joined,
@@ -89,7 +100,9 @@ pub async fn prepare(host: &JoinArgs, node: &NodeArgs) -> Result<PathBuf> {
 
 /// Whether the host's Node was deleted, or does not accept the host's key any more. `false` if no server responds.
 async fn was_deleted(existing: &ExistingNode) -> bool {
-    let Ok(client) = existing.file.connect() else { return false };
+    let Ok(client) = existing.file.connect() else {
+        return false;
+    };
     let node = client.get::<Node>(None, &existing.name);
     matches!(tokio::time::timeout(NODE_CHECK_TIMEOUT, node).await, Ok(Err(error)) if matches!(error.code(), Some(403 | 404)))
 }
@@ -104,7 +117,11 @@ fn certificate_unreadable(name: &str) -> String {
 /// Warns if the join token is for another cluster than the one that this host already belongs to.
 fn warn_if_join_is_ignored(host: &JoinArgs, existing: &ExistingNode) {
     let ca_bundle = std::fs::read_to_string(&existing.file.ca_file).unwrap_or_default();
-    if host.token.as_ref().is_some_and(|token| !token.is_for(&ca_bundle)) {
+    if host
+        .token
+        .as_ref()
+        .is_some_and(|token| !token.is_for(&ca_bundle))
+    {
         warn!(
             "--join ignored: this host is already node {:?}, and the token is for another cluster or outdated. To join another cluster, stop the agent and run `orlop reset` first",
             existing.name
@@ -117,7 +134,9 @@ fn warn_if_join_is_ignored(host: &JoinArgs, existing: &ExistingNode) {
 fn node_name_for_join(requested: Option<&str>, existing: Option<&str>) -> Result<String> {
     match (requested, existing) {
         (Some(requested), Some(existing)) if requested != existing => {
-            bail!("this host is still node {existing:?}; run `orlop reset` before it joins as {requested:?}")
+            bail!(
+                "this host is still node {existing:?}; run `orlop reset` before it joins as {requested:?}"
+            )
         }
         (Some(name), _) | (None, Some(name)) => Ok(name.to_owned()),
         (None, None) => host::hostname(),
@@ -209,19 +228,29 @@ pub fn save_node(file: &AgentConfig, key: &str, response: &JoinNodeResponse) -> 
 
 /// Returns the node that this host already runs, if any.
 pub fn existing_node(layout: &DataDir) -> Result<Option<ExistingNode>> {
-    let Ok(nodes) = std::fs::read_dir(layout.nodes()) else { return Ok(None) };
+    let Ok(nodes) = std::fs::read_dir(layout.nodes()) else {
+        return Ok(None);
+    };
     let files: Vec<PathBuf> = nodes
         .flatten()
         .map(|node| node.path().join(data_dir::AGENT_FILE))
         .filter(|path| path.exists())
         .collect();
-    let Some(path) = files.first() else { return Ok(None) };
+    let Some(path) = files.first() else {
+        return Ok(None);
+    };
 
     let file = AgentConfig::read(path)?;
     match &file.role {
-        NodeKind::Embedded { name, netns: None, .. } if files.len() == 1 => {
+        NodeKind::Embedded {
+            name, netns: None, ..
+        } if files.len() == 1 => {
             let name = name.clone();
-            Ok(Some(ExistingNode { name, file, path: path.clone() }))
+            Ok(Some(ExistingNode {
+                name,
+                file,
+                path: path.clone(),
+            }))
         }
         _ => bail!(
             "{} contains nodes of `orlop up`; choose another directory with --data-dir",

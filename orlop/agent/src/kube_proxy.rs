@@ -53,11 +53,18 @@ async fn run_proxy(arguments: ProxyArgs) -> Result<()> {
         networks.cluster_cidr.clone_from(pods);
     }
     if let Some(services) = &arguments.service_cidr {
-        networks.set_service_cidr(services).context("--service-cidr")?;
+        networks
+            .set_service_cidr(services)
+            .context("--service-cidr")?;
     }
     networks.validate()?;
-    let name = arguments.node_name.clone().map_or_else(host::hostname, Ok)?;
-    let client = connect(&arguments.kubeconfig).await?.with_user_agent("kube-proxy");
+    let name = arguments
+        .node_name
+        .clone()
+        .map_or_else(host::hostname, Ok)?;
+    let client = connect(&arguments.kubeconfig)
+        .await?
+        .with_user_agent("kube-proxy");
     tokio::spawn(client.clone().monitor_servers());
     let stopping = CancellationToken::new();
     stop_on_signal(stopping.clone())?;
@@ -68,7 +75,13 @@ async fn run_proxy(arguments: ProxyArgs) -> Result<()> {
     let server = client.server_url();
     tracing::info!(target: "orlop::process", version, node = name, server, %metrics, "kube-proxy started");
     let config = config(name, &networks, arguments.node_ip, None, dns.upstream)?;
-    Ok(proxy::run(config, client.clone(), InformerFactory::new(client), stopping).await?)
+    Ok(proxy::run(
+        config,
+        client.clone(),
+        InformerFactory::new(client),
+        stopping,
+    )
+    .await?)
 }
 
 /// Returns the addresses of each IP family of the cluster, the primary one first.
@@ -76,8 +89,18 @@ async fn run_proxy(arguments: ProxyArgs) -> Result<()> {
 /// # Errors
 /// When a CIDR is invalid.
 pub fn cluster_cidrs(networks: &ClusterNetwork) -> Result<Vec<proxy::ClusterCidrs>> {
-    let all = networks.pod_cidrs()?.into_iter().zip(networks.service_cidrs()?).zip(networks.dns_ips());
-    Ok(all.map(|((pods, services), dns)| proxy::ClusterCidrs { pods, services, dns }).collect())
+    let all = networks
+        .pod_cidrs()?
+        .into_iter()
+        .zip(networks.service_cidrs()?)
+        .zip(networks.dns_ips());
+    Ok(all
+        .map(|((pods, services), dns)| proxy::ClusterCidrs {
+            pods,
+            services,
+            dns,
+        })
+        .collect())
 }
 
 /// Returns the configuration of a node's proxy. `upstream` are the DNS servers for names outside the cluster.

@@ -97,8 +97,15 @@ pub fn run(arguments: AgentArgs) -> LocalBoxFuture<'static, Result<()>> {
         doctor::first_problem(&join.data_dir)?;
         let _lock = host_lock::take().await?;
         let path = join::prepare(join, flags).await?;
-        let (file, address_changed) = node_address::update(&path, flags, join.join.as_deref(), None).await?;
-        serve(path, file, flags, StopRequests::from_signals(Box::pin(address_changed))?).await
+        let (file, address_changed) =
+            node_address::update(&path, flags, join.join.as_deref(), None).await?;
+        serve(
+            path,
+            file,
+            flags,
+            StopRequests::from_signals(Box::pin(address_changed))?,
+        )
+        .await
     })
 }
 
@@ -113,11 +120,17 @@ async fn follow_server() -> Result<()> {
     let preparing = async {
         doctor::first_problem(&agent.data_dir)?;
         let lock = host_lock::take().await?;
-        let node = join::existing_node(&agent.layout())?.context("this server has no node; restart it")?;
+        let node =
+            join::existing_node(&agent.layout())?.context("this server has no node; restart it")?;
         cert_renewal::finish_interrupted(&node.file)?;
         let path = node.path;
-        let updated =
-            node_address::update(&path, &agent.flags, agent.join.as_deref(), Some(agent.server)).await?;
+        let updated = node_address::update(
+            &path,
+            &agent.flags,
+            agent.join.as_deref(),
+            Some(agent.server),
+        )
+        .await?;
         anyhow::Ok((lock, path, updated))
     };
     let (_lock, path, (file, address_changed)) = tokio::select! {
@@ -138,16 +151,25 @@ pub fn run_as_child(path: PathBuf) -> LocalBoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let file = AgentConfig::read(&path)?;
         let requests = StopRequests::from_parent()?;
-        let flags = NodeArgs { host: file.host.clone().unwrap_or_default(), ..NodeArgs::default() };
+        let flags = NodeArgs {
+            host: file.host.clone().unwrap_or_default(),
+            ..NodeArgs::default()
+        };
         serve(path, file, &flags, requests).await
     })
 }
 
-async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests: StopRequests) -> Result<()> {
+async fn serve(
+    path: PathBuf,
+    file: AgentConfig,
+    flags: &NodeArgs,
+    mut requests: StopRequests,
+) -> Result<()> {
     let client = file.connect()?;
     let shutdown = CancellationToken::new();
     tokio::spawn(client.clone().monitor_servers());
-    let informers = InformerFactory::new(client.clone()).with_disk_cache(disk_cache::start(&file.role));
+    let informers =
+        InformerFactory::new(client.clone()).with_disk_cache(disk_cache::start(&file.role));
 
     // A duplicate must neither renew the node's certificate nor use its WireGuard key.
     let found_duplicate = tokio::select! {
@@ -157,16 +179,26 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests:
     let requests = requests.or_restart(found_duplicate);
     tokio::spawn(reboot::follow(file.role.clone(), informers.clone()));
 
-    tokio::spawn(may_block(cert_reload::follow(file.clone(), client.clone(), shutdown.clone())));
+    tokio::spawn(may_block(cert_reload::follow(
+        file.clone(),
+        client.clone(),
+        shutdown.clone(),
+    )));
     let renews = matches!(requests, StopRequests::Signals { .. });
     let (stepped, clock_steps) = watch::channel(());
     let renewal = cert_renewal::CertRenewal::new(file.clone(), client.clone(), renews, stepped);
     // The restart closes all connections to the former cluster.
     let mut requests = requests.or_restart(Box::pin(renewal.taken_over.clone().cancelled_owned()));
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(may_block(renewal.run())));
+    tokio::spawn(
+        shutdown
+            .clone()
+            .run_until_cancelled_owned(may_block(renewal.run())),
+    );
     match &file.role {
         NodeKind::Hollow { names } => run_hollow(names, client, shutdown, requests).await,
-        NodeKind::Embedded { netns, state_dir, .. } => {
+        NodeKind::Embedded {
+            netns, state_dir, ..
+        } => {
             if netns.is_none() {
                 let is_new = !runtime::has_state(state_dir);
                 external_kubelet::check_unchanged(state_dir, is_new, flags.external_kubelet)?;
@@ -175,13 +207,16 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests:
                 }
                 config::oom_score::lower_or_warn();
             }
-            let mut node = NodeProcess::open(&file, informers.disk_cache().cloned(), shutdown).await?;
+            let mut node =
+                NodeProcess::open(&file, informers.disk_cache().cloned(), shutdown).await?;
             tokio::select! {
                 started = node.start_wireguard(&file, flags) => started?,
                 mode = requests.stop() => return exit_with(Some(mode)),
             }
-            node.start(&path, &file, informers, flags, clock_steps).await?;
-            node.run(upgrades::follow(requests, &path, &file, client)).await
+            node.start(&path, &file, informers, flags, clock_steps)
+                .await?;
+            node.run(upgrades::follow(requests, &path, &file, client))
+                .await
         }
     }
 }
@@ -226,15 +261,31 @@ impl NodeProcess {
         disk_cache: Option<DiskCache>,
         shutdown: CancellationToken,
     ) -> Result<NodeProcess> {
-        let NodeKind::Embedded { name, address, netns, cgroup_root, state_dir, images } = &file.role else {
+        let NodeKind::Embedded {
+            name,
+            address,
+            netns,
+            cgroup_root,
+            state_dir,
+            images,
+        } = &file.role
+        else {
             bail!("not a node with containers");
         };
         let Some(lock) = lock_file::take(&state_dir.join(data_dir::AGENT_LOCK))? else {
-            bail!("{} is locked by another process; stop it first", state_dir.display())
+            bail!(
+                "{} is locked by another process; stop it first",
+                state_dir.display()
+            )
         };
         let runtime = EmbeddedRuntime::open(EmbeddedRuntimeConfig {
             state_dir: state_dir.clone(),
-            images: open_images(images.clone(), name.clone(), netns.is_some().then_some(*address)).await?,
+            images: open_images(
+                images.clone(),
+                name.clone(),
+                netns.is_some().then_some(*address),
+            )
+            .await?,
             netns: netns.clone(),
             cgroup_root: cgroup_root.clone(),
         });
@@ -253,7 +304,9 @@ impl NodeProcess {
 
     /// Starts the WireGuard process if the node has one, and waits for the overlay address.
     async fn start_wireguard(&mut self, file: &AgentConfig, flags: &NodeArgs) -> Result<()> {
-        let Some((supervisor, mut wireguard)) = Supervisor::new(file, flags)? else { return Ok(()) };
+        let Some((supervisor, mut wireguard)) = Supervisor::new(file, flags)? else {
+            return Ok(());
+        };
         self.spawn("WireGuard", supervisor.run());
         let addresses = wireguard.addresses().await?;
         self.wireguard = Some((wireguard, addresses));
@@ -269,16 +322,26 @@ impl NodeProcess {
         flags: &NodeArgs,
         clock_steps: watch::Receiver<()>,
     ) -> Result<()> {
-        let NodeKind::Embedded { name, address, netns, cgroup_root, state_dir, .. } = &file.role else {
+        let NodeKind::Embedded {
+            name,
+            address,
+            netns,
+            cgroup_root,
+            state_dir,
+            ..
+        } = &file.role
+        else {
             bail!("not a node with containers");
         };
         let host = &flags.host;
         let overlay_addresses = self.wireguard.as_ref().map(|(_, it)| it.clone());
         let client = informers.client().clone();
-        let network = pod_routes::NodeNetwork::new(file, overlay_addresses.clone(), &flags.trusted_network)?;
+        let network =
+            pod_routes::NodeNetwork::new(file, overlay_addresses.clone(), &flags.trusted_network)?;
         let network = network.record_forwarding(state_dir).await?;
         let events = client::event_recorder::EventRecorder::new(&client, "kubelet", Some(name));
-        let overlaps = host_networks::report(file.networks.clone(), netns.clone(), name.clone(), events);
+        let overlaps =
+            host_networks::report(file.networks.clone(), netns.clone(), name.clone(), events);
         self.spawn("host networks", overlaps);
         let unreachable_nodes = self.spawn_pod_network(name, network, &informers);
         let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
@@ -292,14 +355,36 @@ impl NodeProcess {
         let runtime = &self.runtime;
         let endpoints = gateway.endpoints();
         let lookups = Arc::<proxy::dns::LookupLog>::default();
-        let policies =
-            network_policy::enforce(name, netns.clone(), networks, &informers, runtime, endpoints, &lookups);
+        let policies = network_policy::enforce(
+            name,
+            netns.clone(),
+            networks,
+            &informers,
+            runtime,
+            endpoints,
+            &lookups,
+        );
         let policies = policies.await?;
         self.spawn("network policies", policies);
         let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.dns_ips());
-        let sources = overlay_addresses.iter().flatten().chain([address]).copied().collect();
-        let config = kube_proxy::config(name.clone(), &file.networks, sources, netns.clone(), dns.upstream)?;
-        let config = proxy::ProxyConfig { unreachable_nodes: unreachable_nodes.clone(), lookups, ..config };
+        let sources = overlay_addresses
+            .iter()
+            .flatten()
+            .chain([address])
+            .copied()
+            .collect();
+        let config = kube_proxy::config(
+            name.clone(),
+            &file.networks,
+            sources,
+            netns.clone(),
+            dns.upstream,
+        )?;
+        let config = proxy::ProxyConfig {
+            unreachable_nodes: unreachable_nodes.clone(),
+            lookups,
+            ..config
+        };
         let config = self.spawn_gateway(gateway, informers.clone(), config);
         let observer = NodeObserver::new(&config, !flags.disable_proxy, state_dir);
         if flags.disable_proxy {
@@ -307,17 +392,27 @@ impl NodeProcess {
         } else {
             self.spawn_proxy(config, state_dir, cgroup_root, &informers)?;
         }
-        let blobs = cluster_images::connect(self.runtime.images(), state_dir, client, host.eviction().hard)?;
+        let blobs = cluster_images::connect(
+            self.runtime.images(),
+            state_dir,
+            client,
+            host.eviction().hard,
+        )?;
         self.tasks.spawn(Arc::clone(&blobs).maintain());
-        let mut config =
-            kubelet_config(file, flags, overlay_addresses, self.spawn_server_list(path, file, &informers))?;
+        let mut config = kubelet_config(
+            file,
+            flags,
+            overlay_addresses,
+            self.spawn_server_list(path, file, &informers),
+        )?;
         config.resolv_conf = dns.resolv_conf;
         config.unreachable_nodes = unreachable_nodes;
         config.server_clock_steps = clock_steps;
         config.network_observer = Some(Arc::new(observer));
         config.pod_fence = Some(self.runtime.network().fence());
-        config.image_services =
-            Some(Arc::new(NodeImageServices::open(&self.runtime, blobs, state_dir).await?));
+        config.image_services = Some(Arc::new(
+            NodeImageServices::open(&self.runtime, blobs, state_dir).await?,
+        ));
         self.spawn_node_agent(config, host, informers);
         let version = env!("CARGO_PKG_VERSION");
         let servers = &file.servers;
@@ -359,12 +454,19 @@ impl NodeProcess {
         config.eviction = host.eviction();
         host.set_allocatable(&mut config);
         let (measured, usage) = watch::channel(None);
-        self.tasks.spawn(nodeagent::measure_usage(self.runtime.clone(), measured));
+        self.tasks
+            .spawn(nodeagent::measure_usage(self.runtime.clone(), measured));
         config.usage = usage;
         config.port = host.kubelet_port();
         config.stop = self.stop_pods.subscribe();
         let client = informers.client().clone();
-        let agent = nodeagent::run(config, client, informers, self.runtime.clone(), self.shutdown.clone());
+        let agent = nodeagent::run(
+            config,
+            client,
+            informers,
+            self.runtime.clone(),
+            self.shutdown.clone(),
+        );
         let exited = self.pods_stopped.clone().drop_guard();
         self.spawn("node agent", async move {
             let _exited = exited;
@@ -382,10 +484,20 @@ impl NodeProcess {
         let (applied, plan) = watch::channel(Default::default());
         let (unreachable, receiver) = watch::channel(BTreeSet::new());
         let runtime = self.runtime.clone();
-        self.spawn("pod network", pod_routes::follow(network, informers.clone(), runtime.clone(), applied));
+        self.spawn(
+            "pod network",
+            pod_routes::follow(network, informers.clone(), runtime.clone(), applied),
+        );
         let name = name.to_owned();
         let informers = informers.clone();
-        let probes = pod_probes::PodProbes { name, informers, runtime, plan, unreachable }.run();
+        let probes = pod_probes::PodProbes {
+            name,
+            informers,
+            runtime,
+            plan,
+            unreachable,
+        }
+        .run();
         self.spawn("node probes", probes);
         receiver
     }
@@ -403,7 +515,10 @@ impl NodeProcess {
         };
         let holders = config.cidrs.iter().map(open).collect::<Result<Vec<_>>>()?;
         let dns_sockets = holders.iter().map(SocketHolder::sockets).collect();
-        let config = proxy::ProxyConfig { dns_sockets, ..config };
+        let config = proxy::ProxyConfig {
+            dns_sockets,
+            ..config
+        };
         for holder in holders {
             self.tasks.spawn(holder.run());
         }
@@ -429,11 +544,16 @@ impl NodeProcess {
             lost_gateway_ports: gateway.lost_ports.clone(),
             ..config
         };
-        self.tasks.spawn(gateway.run(informers, revision, sockets, self.shutdown.clone()));
+        self.tasks
+            .spawn(gateway.run(informers, revision, sockets, self.shutdown.clone()));
         config
     }
 
-    fn spawn(&mut self, component: &'static str, task: impl Future<Output = Result<()>> + Send + 'static) {
+    fn spawn(
+        &mut self,
+        component: &'static str,
+        task: impl Future<Output = Result<()>> + Send + 'static,
+    ) {
         let shutdown = self.shutdown.clone();
         self.tasks.spawn(async move {
             if let Err(error) = task.await {
@@ -445,8 +565,10 @@ impl NodeProcess {
     }
 
     async fn run(mut self, mut requests: StopRequests) -> Result<()> {
-        let address_changed =
-            self.wireguard.take().map(|(wireguard, address)| wireguard.address_changed(address));
+        let address_changed = self
+            .wireguard
+            .take()
+            .map(|(wireguard, address)| wireguard.address_changed(address));
         let mode = tokio::select! {
             mode = requests.stop() => Some(mode),
             Some(()) = futures::future::OptionFuture::from(address_changed) => Some(StopMode::Restart),
@@ -471,7 +593,10 @@ impl NodeProcess {
         let removes_node = mode == Some(StopMode::StopContainers(NodeStopReason::ClusterStop));
         self.runtime.shutdown(!removes_node).await;
         if removes_node && let Err(error) = proxy::remove(self.netns.as_deref()).await {
-            warn!(error = &error as &dyn std::error::Error, "cannot remove the service rules");
+            warn!(
+                error = &error as &dyn std::error::Error,
+                "cannot remove the service rules"
+            );
         }
         exit_with(mode)
     }
@@ -492,7 +617,14 @@ fn kubelet_config(
     overlay_addresses: Option<Vec<IpAddr>>,
     tunnels: watch::Receiver<Vec<nodeagent::TunnelConfig>>,
 ) -> Result<nodeagent::KubeletConfig> {
-    let NodeKind::Embedded { name, address, netns, state_dir, .. } = &file.role else {
+    let NodeKind::Embedded {
+        name,
+        address,
+        netns,
+        state_dir,
+        ..
+    } = &file.role
+    else {
         bail!("not a node with containers")
     };
     let has_overlay = overlay_addresses.is_some();
@@ -507,18 +639,29 @@ fn kubelet_config(
     config.labels = flags.node_label.iter().cloned().collect();
     config.external_addresses = flags.node_external_ip.clone();
     if has_overlay {
-        config.labels.insert(api_typed::load_balancer::OVERLAY_LABEL.to_owned(), "true".to_owned());
+        config.labels.insert(
+            api_typed::load_balancer::OVERLAY_LABEL.to_owned(),
+            "true".to_owned(),
+        );
         // Load balancers need an address of the host in each family of the cluster.
-        let families = file.networks.families()?.into_iter().filter(|family| !family.has(*address));
-        let all = std::iter::once(*address).chain(families.filter_map(::config::host::default_address));
+        let families = file
+            .networks
+            .families()?
+            .into_iter()
+            .filter(|family| !family.has(*address));
+        let all =
+            std::iter::once(*address).chain(families.filter_map(::config::host::default_address));
         let overlay_cidrs = file.networks.overlay_cidrs()?;
         let is_of_host =
             |ip: &IpAddr| !ip.is_loopback() && !overlay_cidrs.iter().any(|cidr| cidr.contains(ip));
         config.further_addresses.extend(all.filter(is_of_host));
         if config.external_addresses.is_empty() {
-            config
-                .external_addresses
-                .extend(config.further_addresses.iter().filter(|ip| overlay::is_public(**ip)));
+            config.external_addresses.extend(
+                config
+                    .further_addresses
+                    .iter()
+                    .filter(|ip| overlay::is_public(**ip)),
+            );
         }
     }
     config.taints = flags.node_taint.clone();

@@ -24,20 +24,31 @@ impl NodeObserver {
     /// Returns the observer of a node whose proxy has this configuration.
     pub fn new(proxy: &proxy::ProxyConfig, runs_proxy: bool, state_dir: &Path) -> Self {
         let lookups = runs_proxy.then(|| proxy.lookups.clone());
-        Self { lookups, netns: proxy.netns.clone(), state_dir: state_dir.to_owned() }
+        Self {
+            lookups,
+            netns: proxy.netns.clone(),
+            state_dir: state_dir.to_owned(),
+        }
     }
 }
 
 impl nodeagent::NetworkObserver for NodeObserver {
     fn failed_lookups(&self, pod: &[IpAddr], search: &[String]) -> Option<Vec<FailedLookup>> {
         let lookups = self.lookups.as_ref()?;
-        Some(pod.iter().flat_map(|address| lookups.failed(*address, search)).collect())
+        Some(
+            pod.iter()
+                .flat_map(|address| lookups.failed(*address, search))
+                .collect(),
+        )
     }
 
     fn policy_drops(&self, pod: &[IpAddr]) -> io::Result<Vec<PolicyDrop>> {
         let mut drops = Vec::new();
         for address in pod {
-            drops.extend(proxy::network_policy::dropped_packets(self.netns.as_deref(), *address)?);
+            drops.extend(proxy::network_policy::dropped_packets(
+                self.netns.as_deref(),
+                *address,
+            )?);
         }
         drops.sort_by_key(|it| it.age_seconds);
         Ok(drops)

@@ -52,9 +52,19 @@ pub async fn enforce(
     let cidrs = crate::kube_proxy::cluster_cidrs(cluster)?;
     let node_name = node_name.to_owned();
     let lookups = lookups.clone();
-    let config = PolicyConfig { node_name, netns, cidrs, gateway_endpoints };
-    let running = runtime.list_sandboxes().await?.into_iter().filter(|sandbox| sandbox.ready);
-    let running = running.map(|sandbox| (sandbox.id.0.clone(), (sandbox.ips.clone(), pod(&sandbox))));
+    let config = PolicyConfig {
+        node_name,
+        netns,
+        cidrs,
+        gateway_endpoints,
+    };
+    let running = runtime
+        .list_sandboxes()
+        .await?
+        .into_iter()
+        .filter(|sandbox| sandbox.ready);
+    let running =
+        running.map(|sandbox| (sandbox.id.0.clone(), (sandbox.ips.clone(), pod(&sandbox))));
     let enforcer = Arc::new(PolicyEnforcer::new(config, informers, running.collect())?);
     let denies_egress = cluster.denies_egress();
     runtime.set_network_hook(Box::new(PolicyHook {
@@ -67,25 +77,42 @@ pub async fn enforce(
 
 impl PolicyHook {
     fn enforcer(&self) -> Result<Arc<PolicyEnforcer>, NetworkHookError> {
-        self.enforcer.upgrade().ok_or_else(|| NetworkHookError::new(HookError::Stopping))
+        self.enforcer
+            .upgrade()
+            .ok_or_else(|| NetworkHookError::new(HookError::Stopping))
     }
 }
 
 impl NetworkHook for PolicyHook {
     fn admit_host_network(&self) -> Result<(), NetworkHookError> {
-        if self.denies_egress { Err(NetworkHookError::new(HookError::HostNetwork)) } else { Ok(()) }
+        if self.denies_egress {
+            Err(NetworkHookError::new(HookError::HostNetwork))
+        } else {
+            Ok(())
+        }
     }
 
     fn prepare<'a>(
         &'a self,
         sandbox: &'a SandboxStatus,
     ) -> BoxFuture<'a, Result<BTreeSet<IpAddr>, NetworkHookError>> {
-        Box::pin(async { self.enforcer()?.prepare(&pod(sandbox)).await.map_err(NetworkHookError::new) })
+        Box::pin(async {
+            self.enforcer()?
+                .prepare(&pod(sandbox))
+                .await
+                .map_err(NetworkHookError::new)
+        })
     }
 
-    fn add<'a>(&'a self, sandbox: &'a SandboxStatus) -> BoxFuture<'a, Result<(), NetworkHookError>> {
+    fn add<'a>(
+        &'a self,
+        sandbox: &'a SandboxStatus,
+    ) -> BoxFuture<'a, Result<(), NetworkHookError>> {
         Box::pin(async {
-            sandbox.ips.iter().for_each(|address| self.lookups.forget(*address));
+            sandbox
+                .ips
+                .iter()
+                .for_each(|address| self.lookups.forget(*address));
             self.enforcer()?
                 .add(&sandbox.id.0, &sandbox.ips, pod(sandbox))
                 .await

@@ -26,10 +26,19 @@ pub async fn update(
 ) -> Result<(AgentConfig, impl Future<Output = StopMode> + Send + use<>)> {
     let mut file = AgentConfig::read(path)?;
     let stored = serde_json::to_value(&file)?;
-    let NodeKind::Embedded { name, address: previous, .. } = file.role.clone() else {
+    let NodeKind::Embedded {
+        name,
+        address: previous,
+        ..
+    } = file.role.clone()
+    else {
         bail!("not a node with containers")
     };
-    if let Some(requested) = flags.node_name.as_ref().filter(|requested| **requested != name) {
+    if let Some(requested) = flags
+        .node_name
+        .as_ref()
+        .filter(|requested| **requested != name)
+    {
         warn!(
             "--node-name {requested} ignored: this host is node {name:?}. To rename it, drain and delete the Node, run `orlop reset` and join again"
         );
@@ -38,8 +47,15 @@ pub async fn update(
     if let Some(join) = join {
         file.addresses.join = Some(join.to_owned());
     }
-    let history = file.addresses.history.clone().unwrap_or_else(|| AddressHistory::of(previous));
-    let mut selector = AddressSelector { policy: policy(&file, flags, previous)?, history };
+    let history = file
+        .addresses
+        .history
+        .clone()
+        .unwrap_or_else(|| AddressHistory::of(previous));
+    let mut selector = AddressSelector {
+        policy: policy(&file, flags, previous)?,
+        history,
+    };
     // The node of a server that never had a network still runs pods.
     let fallback = (previous.is_loopback() && flags.node_ip.is_none()).then_some(previous);
     let address = wait_for_address(&mut selector, fallback).await;
@@ -59,8 +75,14 @@ pub async fn update(
 }
 
 fn policy(file: &AgentConfig, flags: &NodeArgs, previous: IpAddr) -> Result<AddressPolicy> {
-    let servers = file.servers.iter().filter_map(|server| server.parse::<SocketAddr>().ok());
-    let own_server = file.addresses.own_server.map(|server| server.advertised.ip());
+    let servers = file
+        .servers
+        .iter()
+        .filter_map(|server| server.parse::<SocketAddr>().ok());
+    let own_server = file
+        .addresses
+        .own_server
+        .map(|server| server.advertised.ip());
     Ok(AddressPolicy {
         configured: flags.node_ip,
         allows_external: false,
@@ -95,7 +117,8 @@ async fn wait_for_address(selector: &mut AddressSelector, fallback: Option<IpAdd
 fn set_own_server(file: &mut AgentConfig, server: Option<OwnServer>) {
     let previous = std::mem::replace(&mut file.addresses.own_server, server);
     let Some(server) = server else { return };
-    file.servers.retain(|known| previous.is_none_or(|previous| *known != previous.advertised.to_string()));
+    file.servers
+        .retain(|known| previous.is_none_or(|previous| *known != previous.advertised.to_string()));
     file.servers.push(server.advertised.to_string());
     file.servers.sort_unstable();
     file.servers.dedup();
@@ -103,13 +126,18 @@ fn set_own_server(file: &mut AgentConfig, server: Option<OwnServer>) {
 
 /// Sets the address of the node. A server at its previous address runs on this host, and so has the new one too.
 fn set_address(file: &mut AgentConfig, new: IpAddr) {
-    let NodeKind::Embedded { address, .. } = &mut file.role else { return };
+    let NodeKind::Embedded { address, .. } = &mut file.role else {
+        return;
+    };
     let previous = std::mem::replace(address, new);
     if config::host_address::has_address(previous) {
         return;
     }
     for server in &mut file.servers {
-        if let Some(on_this_host) = server.parse::<SocketAddr>().ok().filter(|server| server.ip() == previous)
+        if let Some(on_this_host) = server
+            .parse::<SocketAddr>()
+            .ok()
+            .filter(|server| server.ip() == previous)
         {
             *server = SocketAddr::new(new, on_this_host.port()).to_string();
         }
@@ -125,8 +153,7 @@ mod tests {
 
     /// Returns the file of a node at 192.0.2.1.
     fn node() -> AgentConfig {
-        let role =
-            json!({"name": "n", "address": "192.0.2.1", "cgroup_root": "", "state_dir": "", "images": ""});
+        let role = json!({"name": "n", "address": "192.0.2.1", "cgroup_root": "", "state_dir": "", "images": ""});
         serde_json::from_value(json!({
             "servers": ["192.0.2.1:6443", "192.0.2.2:6443"], "ca_file": "", "certificate": "", "key": "",
             "networks": ClusterNetwork::default(), "role": {"Embedded": role},
@@ -141,7 +168,11 @@ mod tests {
         set_address(&mut file, [192, 0, 2, 9].into());
         assert_eq!(
             file.urls(),
-            ["https://192.0.2.9:6443", "https://192.0.2.2:6443", "https://cluster.example:6443"]
+            [
+                "https://192.0.2.9:6443",
+                "https://192.0.2.2:6443",
+                "https://cluster.example:6443"
+            ]
         );
     }
 
@@ -155,7 +186,10 @@ mod tests {
                 listens_on_all_addresses: true,
             };
             set_own_server(&mut file, Some(server));
-            assert_eq!(file.server_addresses(), ["127.0.0.1:7443", "192.0.2.2:6443"]);
+            assert_eq!(
+                file.server_addresses(),
+                ["127.0.0.1:7443", "192.0.2.2:6443"]
+            );
         }
         assert_eq!(file.servers, ["192.0.2.2:6443", "192.0.2.9:7443"]);
     }
@@ -165,7 +199,8 @@ mod tests {
         use clap::{Args as _, FromArgMatches as _};
 
         let check = |line: &[&str], host: [u8; 4], expected: &str| {
-            let matches = NodeArgs::augment_args(clap::Command::new("agent")).get_matches_from(line);
+            let matches =
+                NodeArgs::augment_args(clap::Command::new("agent")).get_matches_from(line);
             let flags = NodeArgs::from_arg_matches(&matches).unwrap();
             let mut file = node();
             set_address(&mut file, host.into());
@@ -177,9 +212,21 @@ mod tests {
             let external = config.external_addresses;
             assert_eq!(format!("{first:?} {further:?} {external:?}"), expected);
         };
-        check(&["agent"], [192, 168, 1, 2], "[10.243.0.1] [192.168.1.2] []");
-        check(&["agent"], [203, 0, 113, 2], "[10.243.0.1] [203.0.113.2] [203.0.113.2]");
+        check(
+            &["agent"],
+            [192, 168, 1, 2],
+            "[10.243.0.1] [192.168.1.2] []",
+        );
+        check(
+            &["agent"],
+            [203, 0, 113, 2],
+            "[10.243.0.1] [203.0.113.2] [203.0.113.2]",
+        );
         let line = ["agent", "--node-external-ip", "203.0.113.5,2001:db8::5"];
-        check(&line, [203, 0, 113, 2], "[10.243.0.1] [203.0.113.2] [203.0.113.5, 2001:db8::5]");
+        check(
+            &line,
+            [203, 0, 113, 2],
+            "[10.243.0.1] [203.0.113.2] [203.0.113.5, 2001:db8::5]",
+        );
     }
 }

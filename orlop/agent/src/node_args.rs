@@ -79,14 +79,21 @@ impl NodeArgs {
     pub fn validate(&self) -> anyhow::Result<()> {
         let mut seen = std::collections::BTreeSet::new();
         for Taint { key, effect, .. } in &self.node_taint {
-            anyhow::ensure!(seen.insert((key, effect)), "--node-taint has {key}:{effect} twice; remove one");
+            anyhow::ensure!(
+                seen.insert((key, effect)),
+                "--node-taint has {key}:{effect} twice; remove one"
+            );
         }
         Ok(())
     }
 }
 
 fn check(part: &str, problems: &[String]) -> Result<(), String> {
-    if problems.is_empty() { Ok(()) } else { Err(format!("invalid {part}: {}", problems.join("; "))) }
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("invalid {part}: {}", problems.join("; ")))
+    }
 }
 
 fn parse_name(text: &str) -> Result<String, String> {
@@ -106,15 +113,24 @@ fn parse_label(text: &str) -> Result<(String, String), String> {
 }
 
 fn parse_taint(text: &str) -> Result<Taint, String> {
-    let (pair, effect) = text.rsplit_once(':').ok_or("expected KEY=VALUE:EFFECT or KEY:EFFECT")?;
+    let (pair, effect) = text
+        .rsplit_once(':')
+        .ok_or("expected KEY=VALUE:EFFECT or KEY:EFFECT")?;
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
     check("key", &names::qualified_name(key))?;
     check("value", &names::label_value(value))?;
     if ![NO_SCHEDULE, PREFER_NO_SCHEDULE, NO_EXECUTE].contains(&effect) {
-        return Err(format!("the effect must be {NO_SCHEDULE}, {PREFER_NO_SCHEDULE} or {NO_EXECUTE}"));
+        return Err(format!(
+            "the effect must be {NO_SCHEDULE}, {PREFER_NO_SCHEDULE} or {NO_EXECUTE}"
+        ));
     }
     let value = (!value.is_empty()).then(|| value.to_owned());
-    Ok(Taint { key: key.to_owned(), value, effect: effect.to_owned(), ..Taint::default() })
+    Ok(Taint {
+        key: key.to_owned(),
+        value,
+        effect: effect.to_owned(),
+        ..Taint::default()
+    })
 }
 
 #[cfg(test)]
@@ -138,7 +154,10 @@ mod tests {
     #[test]
     fn labels_and_taints_are_parsed() {
         let node = parse("--node-label a=1,topology.kubernetes.io/zone= --node-taint b:NoExecute --node-taint b=2:NoSchedule").unwrap();
-        assert_eq!(json!(node.node_label), json!([["a", "1"], ["topology.kubernetes.io/zone", ""]]));
+        assert_eq!(
+            json!(node.node_label),
+            json!([["a", "1"], ["topology.kubernetes.io/zone", ""]])
+        );
         assert_eq!(
             json!(node.node_taint),
             json!([{"key": "b", "effect": "NoExecute"}, {"key": "b", "value": "2", "effect": "NoSchedule"}])
@@ -148,7 +167,11 @@ mod tests {
 
     #[test]
     fn external_kubelet_excludes_the_flags_that_it_would_ignore() {
-        assert!(parse("--external-kubelet --node-label a=1").unwrap().external_kubelet);
+        assert!(
+            parse("--external-kubelet --node-label a=1")
+                .unwrap()
+                .external_kubelet
+        );
         assert!(parse("--external-kubelet --max-pods 50").is_err());
     }
 
@@ -159,7 +182,10 @@ mod tests {
             ("--node-label a", "KEY=VALUE"),
             ("--node-label a/b/c=1", "invalid key"),
             ("--node-label a=!", "invalid value"),
-            ("--node-label node-role.kubernetes.io/worker=", "orlop label node"),
+            (
+                "--node-label node-role.kubernetes.io/worker=",
+                "orlop label node",
+            ),
             ("--node-taint a=1", "KEY:EFFECT"),
             ("--node-taint a:Never", "NoSchedule"),
             ("--node-taint a=1:NoSchedule,a=2:NoSchedule", "twice"),

@@ -28,23 +28,46 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Waits until this machine may run the pods of its node; a duplicate stops its containers, and waits forever. The
 /// returned future ends if it turns out to be a duplicate later.
-pub(crate) async fn claim(file: &AgentConfig, informers: &InformerFactory) -> Result<BoxFuture<'static, ()>> {
-    let NodeKind::Embedded { name, address, netns: None, state_dir, .. } = &file.role else {
+pub(crate) async fn claim(
+    file: &AgentConfig,
+    informers: &InformerFactory,
+) -> Result<BoxFuture<'static, ()>> {
+    let NodeKind::Embedded {
+        name,
+        address,
+        netns: None,
+        state_dir,
+        ..
+    } = &file.role
+    else {
         return Ok(Box::pin(std::future::pending::<()>()));
     };
-    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").context("cannot read the boot ID")?;
-    let netns = fs::read_link("/proc/self/ns/net").context("cannot identify the network namespace")?;
-    let own = Machine { id: format!("{}/{}", boot_id.trim(), netns.display()), address: address.to_string() };
+    let boot_id =
+        fs::read_to_string("/proc/sys/kernel/random/boot_id").context("cannot read the boot ID")?;
+    let netns =
+        fs::read_link("/proc/self/ns/net").context("cannot identify the network namespace")?;
+    let own = Machine {
+        id: format!("{}/{}", boot_id.trim(), netns.display()),
+        address: address.to_string(),
+    };
 
     let client = informers.client();
     let nodes = informers.get::<Node>(ListScope::name(name));
     let (sender, mut role) = watch::channel(None);
-    tokio::spawn(follow(name.clone(), Contender::new(own), client.clone(), nodes, sender));
+    tokio::spawn(follow(
+        name.clone(),
+        Contender::new(own),
+        client.clone(),
+        nodes,
+        sender,
+    ));
 
     let marker = state_dir.join(DUPLICATE_FILE);
     let is_decided = |role: &Option<Role>| matches!(role, Some(Role::Running | Role::Duplicate));
     if marker.exists() {
-        warn!("this machine was a copy of node {name}, so it starts no pods before a server has answered");
+        warn!(
+            "this machine was a copy of node {name}, so it starts no pods before a server has answered"
+        );
         role.wait_for(is_decided).await?;
     } else {
         let has_node = tokio::select! {
@@ -58,7 +81,9 @@ pub(crate) async fn claim(file: &AgentConfig, informers: &InformerFactory) -> Re
     }
 
     if *role.borrow() == Some(Role::Duplicate) {
-        error!("another machine runs as node {name}, so this one runs no pods; see `orlop why node/{name}`");
+        error!(
+            "another machine runs as node {name}, so this one runs no pods; see `orlop why node/{name}`"
+        );
         let dir = state_dir.clone();
         tokio::task::spawn_blocking(move || runtime::purge(&dir)).await??;
         fs::write(&marker, "").with_context(|| format!("cannot write {}", marker.display()))?;
@@ -70,7 +95,11 @@ pub(crate) async fn claim(file: &AgentConfig, informers: &InformerFactory) -> Re
 
     Ok(Box::pin(async move {
         // An error means that the task has panicked, which is a reason to restart too.
-        if role.wait_for(|it| *it == Some(Role::Duplicate)).await.is_ok() {
+        if role
+            .wait_for(|it| *it == Some(Role::Duplicate))
+            .await
+            .is_ok()
+        {
             // Without the file, the next agent still asks the servers, but waits only briefly.
             let _ = fs::write(&marker, "");
         }
@@ -98,14 +127,17 @@ async fn follow(
     loop {
         let node = nodes.find(&ObjectKey::cluster(name.as_str()));
         let claim = node.as_deref().and_then(Claim::of);
-        let is_ready = node.as_ref().is_some_and(|node| node.true_condition("Ready").is_some());
+        let is_ready = node
+            .as_ref()
+            .is_some_and(|node| node.true_condition("Ready").is_some());
         let next = contender.observe(claim.as_ref(), is_ready, started.elapsed());
         role.send_replace(Some(contender.role));
 
         let mut needs_tick = claim.is_some_and(|claim| claim.challenge.is_some());
         if let (Some(node), Some(next)) = (node, next) {
             let annotations = json!({ANNOTATION: json!(next).to_string()});
-            let metadata = json!({"resourceVersion": node.resource_version(), "annotations": annotations});
+            let metadata =
+                json!({"resourceVersion": node.resource_version(), "annotations": annotations});
             if let Err(error) = patch_node(&client, &name, metadata).await {
                 debug!("cannot record the machine of this node, will retry: {error:#}");
                 needs_tick = true;

@@ -10,9 +10,9 @@ use client::params::Patch;
 use client::{InformerFactory, ListScope, SharedInformer};
 use cri::ContainerRuntime as _;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use nodeagent_core::pod_network::probes;
 use pod_network_core::peers::PeerPlan;
 use pod_network_core::probes::{Peer, ProbeReport};
-use nodeagent_core::pod_network::probes;
 use runtime::EmbeddedRuntime;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
@@ -98,7 +98,9 @@ impl PodProbes {
             if *self.unreachable.borrow() != current {
                 let previous = self.unreachable.send_replace(current.clone());
                 for node in current.difference(&previous) {
-                    warn!("node {node} does not answer over the pod network; Services avoid its endpoints");
+                    warn!(
+                        "node {node} does not answer over the pod network; Services avoid its endpoints"
+                    );
                 }
                 for node in previous.difference(&current) {
                     info!("Services no longer avoid the endpoints on node {node}");
@@ -111,7 +113,9 @@ impl PodProbes {
     }
 
     async fn start_answering(&self) {
-        let pods = self.informers.get::<Pod>(ListScope::fields(format!("spec.nodeName={}", self.name)));
+        let pods = self
+            .informers
+            .get::<Pod>(ListScope::fields(format!("spec.nodeName={}", self.name)));
         pods.synced().await;
         loop {
             // Error ignored: without running containers, a node that has ready pods keeps waiting.
@@ -134,11 +138,16 @@ impl PodProbes {
             while changes.try_next().is_some() {}
             let health = report.borrow_and_update().health.clone();
             let node = nodes.find(&ObjectKey::cluster(self.name.as_str()));
-            if let Some(body) =
-                node.and_then(|node| probes::condition_patch(&node, &health, jiff::Timestamp::now()))
+            if let Some(body) = node
+                .and_then(|node| probes::condition_patch(&node, &health, jiff::Timestamp::now()))
             {
                 let patch = Patch::new(PatchType::Strategic, body).with_subresource("status");
-                if let Err(error) = self.informers.client().patch::<Node>(None, &self.name, &patch).await {
+                if let Err(error) = self
+                    .informers
+                    .client()
+                    .patch::<Node>(None, &self.name, &patch)
+                    .await
+                {
                     debug!(%error, "cannot update the condition of the pod network, will retry");
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;

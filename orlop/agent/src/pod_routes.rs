@@ -15,11 +15,11 @@ use hostnet::ruleset_monitor::RulesetMonitor;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
+use nodeagent_core::pod_network::node_claim;
 use pod_network::forwarding::ClosedLink;
 use pod_network_core::peers::{PeerPlan, PodRoute, plan_peers};
 use pod_network_core::routes::allowed_routes;
 use pod_network_core::{NetworkConfig, OverlayConfig};
-use nodeagent_core::pod_network::node_claim;
 use runtime::EmbeddedRuntime;
 use tokio::sync::watch;
 use tracing::warn;
@@ -53,19 +53,31 @@ impl NodeNetwork {
         overlay_addresses: Option<Vec<IpAddr>>,
         trusted_networks: &[IpNet],
     ) -> Result<NodeNetwork> {
-        let NodeKind::Embedded { name, address, netns, .. } = &file.role else {
+        let NodeKind::Embedded {
+            name,
+            address,
+            netns,
+            ..
+        } = &file.role
+        else {
             bail!("not a node with containers")
         };
         let cluster = &file.networks;
         let node_ips = overlay_addresses.clone().unwrap_or(vec![*address]);
         let own_port = file.addresses.own_server.map(|server| server.local.port());
-        let own_server = node_ips.iter().filter_map(|ip| Some(SocketAddr::new(*ip, own_port?)));
+        let own_server = node_ips
+            .iter()
+            .filter_map(|ip| Some(SocketAddr::new(*ip, own_port?)));
         let overlay = OverlayConfig {
             cidrs: cluster.overlay_cidrs()?,
             host_ip: *address,
             trusted_networks: trusted_networks.to_vec(),
         };
-        if !trusted_networks.is_empty() && !trusted_networks.iter().any(|network| network.contains(address)) {
+        if !trusted_networks.is_empty()
+            && !trusted_networks
+                .iter()
+                .any(|network| network.contains(address))
+        {
             warn!(
                 "--trusted-network has no effect: none contains this host's address {address}; set it with --node-ip"
             );
@@ -76,7 +88,11 @@ impl NodeNetwork {
             );
         }
         // A server without an agent of its own has only the address of the host.
-        let servers = file.servers.iter().filter_map(|server| server.parse().ok()).chain(own_server);
+        let servers = file
+            .servers
+            .iter()
+            .filter_map(|server| server.parse().ok())
+            .chain(own_server);
         let config = NetworkConfig {
             node_name: name.clone(),
             cluster_cidrs: cluster.pod_cidrs()?,
@@ -87,7 +103,11 @@ impl NodeNetwork {
             denies_egress: cluster.denies_egress(),
             node_ips,
         };
-        Ok(NodeNetwork { config, netns: netns.clone(), closed_links: BTreeSet::new() })
+        Ok(NodeNetwork {
+            config,
+            netns: netns.clone(),
+            closed_links: BTreeSet::new(),
+        })
     }
 
     /// Records the host's settings for IP forwarding in `state_dir`, unless the node has its own network namespace.
@@ -99,7 +119,9 @@ impl NodeNetwork {
             for cidr in &self.config.cluster_cidrs {
                 let dir = state_dir.to_owned();
                 let family = IpFamily::of(*cidr);
-                let closed = tokio::task::spawn_blocking(move || pod_network::forwarding::record(&dir, family));
+                let closed = tokio::task::spawn_blocking(move || {
+                    pod_network::forwarding::record(&dir, family)
+                });
                 self.closed_links.extend(closed.await??);
             }
         }
@@ -118,7 +140,8 @@ pub async fn follow(
     runtime: Arc<EmbeddedRuntime>,
     plan: watch::Sender<PeerPlan>,
 ) -> Result<()> {
-    let monitor = RulesetMonitor::open(network.netns.as_deref()).context("observing the nf_tables rules")?;
+    let monitor =
+        RulesetMonitor::open(network.netns.as_deref()).context("observing the nf_tables rules")?;
     let allowed = watch::Sender::new(None);
     tokio::select! {
         () = follow_nodes(&network, informers, &runtime, &plan, &allowed) => {}
@@ -139,21 +162,24 @@ async fn keep_routes(
     let mut applied_at = Instant::now();
     loop {
         let candidates = allowed.borrow_and_update().clone();
-        let is_probing = needs_probe && candidates.as_ref().is_some_and(|routes| !routes.is_empty());
+        let is_probing =
+            needs_probe && candidates.as_ref().is_some_and(|routes| !routes.is_empty());
         if !is_probing {
             probes = None;
         } else if probes.is_none() {
             let opened = runtime.network().route_probes().await;
-            probes =
-                opened.inspect_err(|error| tracing::debug!(%error, "cannot probe the plain routes")).ok();
+            probes = opened
+                .inspect_err(|error| tracing::debug!(%error, "cannot probe the plain routes"))
+                .ok();
         }
         let wanted = match (&mut probes, candidates) {
             (Some(probes), Some(candidates)) => Some(probes.round(&candidates).await),
             (None, Some(_)) if needs_probe => Some(Vec::new()),
             (_, candidates) => candidates,
         };
-        if let Some(routes) =
-            wanted.as_ref().filter(|_| wanted != applied || applied_at.elapsed() >= CHECK_INTERVAL)
+        if let Some(routes) = wanted
+            .as_ref()
+            .filter(|_| wanted != applied || applied_at.elapsed() >= CHECK_INTERVAL)
         {
             if let Err(error) = runtime.network().set_routes(routes).await {
                 warn!(%error, "cannot set the routes to the pods of other nodes, will retry");
@@ -196,7 +222,10 @@ async fn follow_nodes(
     // The pod network must start without the ServiceCIDRs too. But the firewall lets other hosts reach a cluster IP that
     // it does not know, so the Services replace them until they arrive. Until either is known, the existing rules stay.
     let mut services = None;
-    if tokio::time::timeout(proxy::SERVICE_CIDR_WAIT, service_cidrs.synced()).await.is_err() {
+    if tokio::time::timeout(proxy::SERVICE_CIDR_WAIT, service_cidrs.synced())
+        .await
+        .is_err()
+    {
         let informer: SharedInformer<Service> = informers.get(ListScope::all());
         let service_changes = informer.subscribe();
         informer.synced().await;
@@ -232,15 +261,23 @@ async fn follow_nodes(
         let claims = Vec::from_iter(nodes.store().iter().map(node_claim));
         let desired = plan_peers(&config, claims.clone());
         let routes = allowed_routes(&config, &desired, &claims);
-        if applied.as_ref() == Some(&desired) && allowed.borrow().as_ref() == Some(&routes) && !due {
+        if applied.as_ref() == Some(&desired) && allowed.borrow().as_ref() == Some(&routes) && !due
+        {
             continue;
         }
-        if applied.as_ref().is_none_or(|applied| applied.rejected != desired.rejected) {
+        if applied
+            .as_ref()
+            .is_none_or(|applied| applied.rejected != desired.rejected)
+        {
             for (node, reason) in &desired.rejected {
                 warn!("no route to the pods of node {node}: {reason}");
             }
         }
-        if let Err(error) = runtime.network().set_firewall(&config, &routes, &network.closed_links).await {
+        if let Err(error) = runtime
+            .network()
+            .set_firewall(&config, &routes, &network.closed_links)
+            .await
+        {
             warn!(%error, "cannot set up the firewall rules of the pod network, will retry");
             continue;
         }

@@ -22,13 +22,20 @@ const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs as long as the agent does. Nodes of `orlop up` have network namespaces, and never reboot their machine.
 pub(crate) async fn follow(role: NodeKind, informers: InformerFactory) {
-    let NodeKind::Embedded { name, netns: None, .. } = role else { return };
+    let NodeKind::Embedded {
+        name, netns: None, ..
+    } = role
+    else {
+        return;
+    };
     let nodes = informers.get::<Node>(ListScope::name(&name));
     let mut changes = nodes.subscribe();
     let mut executed = None;
     loop {
         // The disk cache can have a request that was withdrawn.
-        if let Some(node) = nodes.find(&ObjectKey::cluster(name.as_str())).filter(|_| !nodes.is_restored())
+        if let Some(node) = nodes
+            .find(&ObjectKey::cluster(name.as_str()))
+            .filter(|_| !nodes.is_restored())
             && let Err(error) = reconcile(informers.client(), &node, &mut executed).await
         {
             warn!("{error:#}");
@@ -42,22 +49,37 @@ pub(crate) async fn follow(role: NodeKind, informers: InformerFactory) {
 }
 
 /// `executed` is the time of the last request for which `systemctl` has run.
-async fn reconcile(client: &Client, node: &Node, executed: &mut Option<jiff::Timestamp>) -> Result<()> {
+async fn reconcile(
+    client: &Client,
+    node: &Node,
+    executed: &mut Option<jiff::Timestamp>,
+) -> Result<()> {
     let is_required = Path::new(REQUIRED_FILE).exists();
     if is_required != node.annotation(REQUIRED).is_some() {
         let metadata = json!({"annotations": {REQUIRED: is_required.then(jiff::Timestamp::now)}});
-        patch_node(client, node.name(), metadata).await.context("cannot report the need for a reboot")?;
+        patch_node(client, node.name(), metadata)
+            .await
+            .context("cannot report the need for a reboot")?;
     }
 
-    let Some(reboot) = Reboot::active(node).filter(|it| it.phase == Phase::Rebooting) else { return Ok(()) };
-    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").context("cannot read the boot ID")?;
+    let Some(reboot) = Reboot::active(node).filter(|it| it.phase == Phase::Rebooting) else {
+        return Ok(());
+    };
+    let boot_id =
+        fs::read_to_string("/proc/sys/kernel/random/boot_id").context("cannot read the boot ID")?;
     if !is_required || boot_id.trim() != reboot.boot_id || *executed == Some(reboot.since) {
         return Ok(());
     }
 
     *executed = Some(reboot.since);
     warn!("rebooting this host, because it has asked for that and automatic reboots are enabled");
-    let status = tokio::process::Command::new("systemctl").arg("reboot").status().await;
-    ensure!(status.context("cannot run `systemctl reboot`")?.success(), "`systemctl reboot` has failed");
+    let status = tokio::process::Command::new("systemctl")
+        .arg("reboot")
+        .status()
+        .await;
+    ensure!(
+        status.context("cannot run `systemctl reboot`")?.success(),
+        "`systemctl reboot` has failed"
+    );
     Ok(())
 }

@@ -23,15 +23,24 @@ pub struct ResetArgs {
 /// Runs `orlop reset`.
 pub fn run(arguments: &ResetArgs) -> Result<()> {
     // The kernel lists mounts by their real paths.
-    let layout =
-        DataDir::new(arguments.data_dir.canonicalize().unwrap_or_else(|_| arguments.data_dir.clone()));
+    let layout = DataDir::new(
+        arguments
+            .data_dir
+            .canonicalize()
+            .unwrap_or_else(|_| arguments.data_dir.clone()),
+    );
     let nodes = std::fs::read_dir(layout.nodes()).with_context(|| {
-        format!("no node in {}; set --data-dir to its data directory", layout.root().display())
+        format!(
+            "no node in {}; set --data-dir to its data directory",
+            layout.root().display()
+        )
     })?;
     // All checks come first, so that a refusal leaves every node as it is.
     let mut stopped = Vec::new();
     for node in nodes {
-        let dir = node.with_context(|| format!("reading {}", layout.nodes().display()))?.path();
+        let dir = node
+            .with_context(|| format!("reading {}", layout.nodes().display()))?
+            .path();
         let Some(lock) = lock_file::take(&dir.join(data_dir::AGENT_LOCK))? else {
             bail!(
                 "the agent in {} is still running; stop it first, or the server that runs it",
@@ -39,7 +48,10 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
             );
         };
         let path = dir.join(data_dir::AGENT_FILE);
-        let file = path.exists().then(|| AgentConfig::read(&path)).transpose()?;
+        let file = path
+            .exists()
+            .then(|| AgentConfig::read(&path))
+            .transpose()?;
         stopped.push((dir, path, file, lock));
     }
     for (dir, path, file, _lock) in stopped {
@@ -55,9 +67,12 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
         runtime::purge(&dir)?;
         nodeagent::unmount_volumes(&dir).context("unmounting the volumes of pods")?;
         crate::disk_cache::delete(&dir)?;
-        let replicas = volume_store::loop_volume::list_replicas(&dir).context("listing the replicas of volumes")?;
+        let replicas = volume_store::loop_volume::list_replicas(&dir)
+            .context("listing the replicas of volumes")?;
         if !replicas.is_empty()
-            || !volume_store::loop_volume::list(&dir).context("listing the local volumes")?.is_empty()
+            || !volume_store::loop_volume::list(&dir)
+                .context("listing the local volumes")?
+                .is_empty()
         {
             let volumes = volume_store::loop_volume::directory(&dir);
             eprintln!(
@@ -67,10 +82,19 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
         }
         let Some(file) = file else { continue };
         // A node with its own network namespace has no rules in the host's namespace.
-        if let NodeKind::Embedded { netns: None, name, .. } = &file.role {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(proxy::remove(None)).context("removing the service rules")?;
-            runtime.block_on(wireguard::remove()).context("removing the WireGuard device")?;
+        if let NodeKind::Embedded {
+            netns: None, name, ..
+        } = &file.role
+        {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?;
+            runtime
+                .block_on(proxy::remove(None))
+                .context("removing the service rules")?;
+            runtime
+                .block_on(wireguard::remove())
+                .context("removing the WireGuard device")?;
             wireguard::delete_state(&wireguard::dir(&dir)).context("deleting the WireGuard key")?;
             file.delete_identity(&path)?;
             eprintln!(

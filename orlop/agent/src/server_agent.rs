@@ -4,9 +4,9 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use anyhow::{Context, Result, ensure};
 use admin_types::restored_cluster::RestoredCluster;
 use admin_types::{JOIN_NODE, JoinNodeResponse};
+use anyhow::{Context, Result, ensure};
 use client::Client;
 use config::data_dir::{self, DataDir};
 use futures::future::BoxFuture;
@@ -76,14 +76,22 @@ impl ServerAgent {
     pub fn host_node(&self) -> Result<HostNode> {
         if let Some(node) = join::existing_node(&self.layout())? {
             let is_own = node.file.addresses.own_server.is_some();
-            return Ok(if is_own { HostNode::Own } else { HostNode::SameDirectory });
+            return Ok(if is_own {
+                HostNode::Own
+            } else {
+                HostNode::SameDirectory
+            });
         }
         let has_node = |dir: &&Path| matches!(join::existing_node(&DataDir::new(dir)), Ok(Some(_)));
         if let Some(dir) = AGENT_DATA_DIRS.map(Path::new).into_iter().find(has_node) {
             return Ok(HostNode::Separate(Some(dir.to_owned())));
         }
         // Without the privileges for the lock, the checks of the host fail with a better message.
-        Ok(if matches!(host_lock::try_take(), Ok(None)) { HostNode::Separate(None) } else { HostNode::None })
+        Ok(if matches!(host_lock::try_take(), Ok(None)) {
+            HostNode::Separate(None)
+        } else {
+            HostNode::None
+        })
     }
 
     /// Requests an identity from the server, unless the node has one that the cluster accepts. `client` has the user
@@ -91,7 +99,10 @@ impl ServerAgent {
     ///
     /// # Errors
     /// When the server does not respond, or another host has a node of this name.
-    pub fn request_identity<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<Option<NodeIdentity>>> {
+    pub fn request_identity<'a>(
+        &'a self,
+        client: &'a Client,
+    ) -> BoxFuture<'a, Result<Option<NodeIdentity>>> {
         Box::pin(async move {
             let existing = join::existing_node(&self.layout())?;
             if let Some(node) = &existing
@@ -99,12 +110,18 @@ impl ServerAgent {
             {
                 return Ok(None);
             }
-            let name = existing.map(|node| node.name).or_else(|| self.flags.node_name.clone());
+            let name = existing
+                .map(|node| node.name)
+                .or_else(|| self.flags.node_name.clone());
             let name = name.unwrap_or_else(|| self.server_name.clone());
             let (key, request) = cert_renewal::signing_request(&name)?;
             let response = admin_client::post(client, JOIN_NODE, &request).await;
             let response = response.with_context(|| format!("cannot join as node {name:?}"))?;
-            Ok(Some(NodeIdentity { name, key, response }))
+            Ok(Some(NodeIdentity {
+                name,
+                key,
+                response,
+            }))
         })
     }
 
@@ -112,9 +129,14 @@ impl ServerAgent {
     /// Fails if the server cannot tell: joining again revokes the WireGuard key, which the quorum may need.
     async fn is_accepted(&self, name: &str, file: &AgentConfig) -> Result<bool> {
         // A restore into the node's own data directory hands it over, but a node never goes back, or to a test.
-        let own = self.restored.as_ref().filter(|it| !it.mode.is_test()).map(|it| it.id.clone());
+        let own = self
+            .restored
+            .as_ref()
+            .filter(|it| !it.mode.is_test())
+            .map(|it| it.id.clone());
         let of_node = file.cluster();
-        if file.validity().is_some() && of_node.as_ref() != self.restored.as_ref().map(|it| &it.id) {
+        if file.validity().is_some() && of_node.as_ref() != self.restored.as_ref().map(|it| &it.id)
+        {
             ensure!(
                 of_node < own,
                 "node {name} belongs to another cluster. To remove it from this host, stop the server and run `orlop reset`"
@@ -122,7 +144,9 @@ impl ServerAgent {
             return Ok(false);
         }
 
-        let Ok(client) = file.connect_to(&self.server.local.to_string()) else { return Ok(false) };
+        let Ok(client) = file.connect_to(&self.server.local.to_string()) else {
+            return Ok(false);
+        };
         match client.get::<Node>(None, name).await {
             // Without a `Status`, the TLS handshake may have failed.
             Err(error) if error.status().is_some() && error.is_transient() => Err(error.into()),
@@ -135,10 +159,19 @@ impl ServerAgent {
     /// # Errors
     /// When a file cannot be written.
     pub fn save_identity(&self, identity: NodeIdentity) -> Result<()> {
-        let NodeIdentity { name, key, response } = identity;
+        let NodeIdentity {
+            name,
+            key,
+            response,
+        } = identity;
         let layout = self.layout();
         // The agent selects the address when it starts.
-        let mut file = join::node_config(&layout, name, std::net::Ipv4Addr::LOCALHOST.into(), &response)?;
+        let mut file = join::node_config(
+            &layout,
+            name,
+            std::net::Ipv4Addr::LOCALHOST.into(),
+            &response,
+        )?;
         file.addresses.history = Some(Default::default());
         if let Some(existing) = join::existing_node(&layout)? {
             // Otherwise the agent would later replace this identity with that of the renewal.
@@ -176,8 +209,12 @@ impl ServerAgent {
         tokio::spawn(async move {
             while !sender.is_closed() {
                 let layout = layout.clone();
-                let node = tokio::task::spawn_blocking(move || join::existing_node(&layout).ok()?).await;
-                if let Some(dir) = node.ok().flatten().and_then(|node| node.path.parent().map(wireguard::dir))
+                let node =
+                    tokio::task::spawn_blocking(move || join::existing_node(&layout).ok()?).await;
+                if let Some(dir) = node
+                    .ok()
+                    .flatten()
+                    .and_then(|node| node.path.parent().map(wireguard::dir))
                     && let Ok(mut connection) = Connection::open(&dir).await
                 {
                     while let Ok(status) = connection.next().await {
@@ -189,9 +226,14 @@ impl ServerAgent {
         });
         move |member| {
             let servers = servers.borrow();
-            let known =
-                servers.iter().filter(|server| server.member == member).map(|server| &server.addresses);
-            known.flat_map(|it| it.direct.iter().chain(&it.overlay)).cloned().collect()
+            let known = servers
+                .iter()
+                .filter(|server| server.member == member)
+                .map(|server| &server.addresses);
+            known
+                .flat_map(|it| it.direct.iter().chain(&it.overlay))
+                .cloned()
+                .collect()
         }
     }
 
@@ -209,7 +251,10 @@ impl ServerAgent {
 /// Waits until the process that holds the stdin of this one has exited.
 pub async fn parent_exit() {
     // Do not use `tokio::io::stdin`: its blocking thread would delay the exit of this process.
-    let input = std::io::stdin().as_fd().try_clone_to_owned().and_then(pipe::Receiver::from_owned_fd);
+    let input = std::io::stdin()
+        .as_fd()
+        .try_clone_to_owned()
+        .and_then(pipe::Receiver::from_owned_fd);
     let Ok(mut input) = input else { return };
     let mut byte = [0];
     // Nothing is ever written to the pipe: it only ends.

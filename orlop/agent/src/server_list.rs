@@ -66,12 +66,19 @@ pub async fn follow(
         } else {
             while changes.try_next().is_some() {}
             // The disk cache may be older than the saved list of servers.
-            let Some(listed) = slices.listed_store() else { continue };
-            let mut current = api_servers::addresses(listed.by_index(BY_SERVICE, "default/kubernetes"));
+            let Some(listed) = slices.listed_store() else {
+                continue;
+            };
+            let mut current =
+                api_servers::addresses(listed.by_index(BY_SERVICE, "default/kubernetes"));
             if let Some(wireguard) = &wireguard {
                 let servers = &wireguard.status.borrow().servers;
                 // A deleted node keeps its direct addresses: it must see that its pods are deleted.
-                if file.networks.overlay_cidrs().is_ok_and(|cidrs| is_cut_off(&current, servers, &cidrs)) {
+                if file
+                    .networks
+                    .overlay_cidrs()
+                    .is_ok_and(|cidrs| is_cut_off(&current, servers, &cidrs))
+                {
                     continue;
                 }
 
@@ -81,8 +88,15 @@ pub async fn follow(
                         .parse::<SocketAddr>()
                         .is_ok_and(|it| it.is_ipv4() != file.networks.cluster_dns.is_ipv4())
                 };
-                current.extend(servers.iter().map(|server| server.announced.clone()).filter(is_left_out));
-                current.iter_mut().for_each(|endpoint| use_reached_address(endpoint, servers));
+                current.extend(
+                    servers
+                        .iter()
+                        .map(|server| server.announced.clone())
+                        .filter(is_left_out),
+                );
+                current
+                    .iter_mut()
+                    .for_each(|endpoint| use_reached_address(endpoint, servers));
                 let mut seen = BTreeSet::new();
                 current.retain(|endpoint| seen.insert(endpoint.clone()));
             }
@@ -112,28 +126,48 @@ pub async fn follow(
 
 /// Returns whether there are endpoints in the overlay network, but WireGuard knows no server in it.
 fn is_cut_off(endpoints: &[String], servers: &[ServerStatus], overlay_cidrs: &[IpNet]) -> bool {
-    let mut addresses = endpoints.iter().flat_map(|endpoint| endpoint.parse::<SocketAddr>());
-    servers.iter().all(|server| server.addresses.overlay.is_none())
-        && addresses.any(|address| overlay_cidrs.iter().any(|cidr| cidr.contains(&address.ip())))
+    let mut addresses = endpoints
+        .iter()
+        .flat_map(|endpoint| endpoint.parse::<SocketAddr>());
+    servers
+        .iter()
+        .all(|server| server.addresses.overlay.is_none())
+        && addresses.any(|address| {
+            overlay_cidrs
+                .iter()
+                .any(|cidr| cidr.contains(&address.ip()))
+        })
 }
 
 /// Replaces an endpoint by the address at which this host has reached that server. An endpoint is usually an overlay
 /// address, but the agent should depend on WireGuard only for a server behind NAT.
 fn use_reached_address(endpoint: &mut String, servers: &[ServerStatus]) {
-    let with_overlay = servers.iter().find(|server| server.addresses.overlay.as_ref() == Some(endpoint));
-    let Some(server) = with_overlay.or_else(|| servers.iter().find(|server| server.announced == *endpoint))
+    let with_overlay = servers
+        .iter()
+        .find(|server| server.addresses.overlay.as_ref() == Some(endpoint));
+    let Some(server) =
+        with_overlay.or_else(|| servers.iter().find(|server| server.announced == *endpoint))
     else {
         return;
     };
     // `AgentConfig::server_addresses` recognises the agent's own server by its announced address.
-    if let Some(address) = if server.is_own { Some(&server.announced) } else { server.reached_at.as_ref() } {
+    if let Some(address) = if server.is_own {
+        Some(&server.announced)
+    } else {
+        server.reached_at.as_ref()
+    } {
         endpoint.clone_from(address);
     }
 }
 
 /// Waits until no server is available, and then until further ones are found. `initial` are the servers at the start.
 async fn search(file: &AgentConfig, initial: &[String], client: &Client) -> Vec<String> {
-    let NodeKind::Embedded { address, netns: None, .. } = &file.role else {
+    let NodeKind::Embedded {
+        address,
+        netns: None,
+        ..
+    } = &file.role
+    else {
         return std::future::pending().await;
     };
     // A test restore would find the servers of its original.
@@ -141,25 +175,38 @@ async fn search(file: &AgentConfig, initial: &[String], client: &Client) -> Vec<
         return std::future::pending().await;
     }
 
-    let ports: BTreeSet<u16> =
-        file.servers.iter().filter_map(|server| server.rsplit_once(':')?.1.parse().ok()).collect();
+    let ports: BTreeSet<u16> = file
+        .servers
+        .iter()
+        .filter_map(|server| server.rsplit_once(':')?.1.parse().ok())
+        .collect();
     loop {
         client.servers_unavailable().await;
-        let mut advise_at = file.addresses.own_server.is_none().then(|| Instant::now() + ADVICE_DELAY);
+        let mut advise_at = file
+            .addresses
+            .own_server
+            .is_none()
+            .then(|| Instant::now() + ADVICE_DELAY);
         let mut refused = BTreeSet::new();
         while client.servers_are_unavailable() {
             let answers = server_discovery::search(*address, &ports).await;
-            let mut candidates: BTreeSet<String> =
-                answers.iter().map(SocketAddr::to_string).chain(initial.to_vec()).collect();
+            let mut candidates: BTreeSet<String> = answers
+                .iter()
+                .map(SocketAddr::to_string)
+                .chain(initial.to_vec())
+                .collect();
             candidates.retain(|candidate| !file.servers.contains(candidate));
-            let checks = futures::future::join_all(candidates.iter().map(|server| check(file, server))).await;
+            let checks =
+                futures::future::join_all(candidates.iter().map(|server| check(file, server)))
+                    .await;
 
             let mut found = Vec::new();
             for (server, outcome) in candidates.into_iter().zip(checks) {
                 match outcome {
                     Some(Ok(_)) => found.push(server),
                     Some(Err(error))
-                        if error.reason() == Some(OTHER_CLUSTER) && refused.insert(server.clone()) =>
+                        if error.reason() == Some(OTHER_CLUSTER)
+                            && refused.insert(server.clone()) =>
                     {
                         warn!("not using the server at {server}: {error}");
                     }
@@ -183,13 +230,17 @@ async fn search(file: &AgentConfig, initial: &[String], client: &Client) -> Vec<
 
 /// Warns if no address of `--join` is a server of this node's cluster, although others are available.
 async fn check_join(file: AgentConfig, client: Client) {
-    let Some(join) = &file.addresses.join else { return };
+    let Some(join) = &file.addresses.join else {
+        return;
+    };
     let further = file.further_join_addresses();
     if further.len() < join.split(',').count() {
         return;
     }
-    let answers = futures::future::join_all(further.iter().map(|address| check(&file, address))).await;
-    if !answers.iter().flatten().any(Result::is_ok) && matches!(read_ca(&client).await, Some(Ok(_))) {
+    let answers =
+        futures::future::join_all(further.iter().map(|address| check(&file, address))).await;
+    if !answers.iter().flatten().any(Result::is_ok) && matches!(read_ca(&client).await, Some(Ok(_)))
+    {
         warn!(
             "--join {join} is not used: no server of this node's cluster responds there. To join another cluster, stop the agent and run `orlop reset` first"
         );
@@ -205,7 +256,9 @@ async fn check(file: &AgentConfig, address: &str) -> Option<Result<String, Clien
 async fn read_ca(client: &Client) -> Option<Result<String, ClientError>> {
     let request = Client::new_request(Method::GET, admin_types::CA).ok()?;
     // Error ignored: it is the timeout.
-    tokio::time::timeout(CHECK_TIMEOUT, client.request_text(request)).await.ok()
+    tokio::time::timeout(CHECK_TIMEOUT, client.request_text(request))
+        .await
+        .ok()
 }
 
 #[cfg(test)]
@@ -217,7 +270,11 @@ mod tests {
         let check = |endpoint: &str, overlay: Option<&str>| {
             let mut server = ServerStatus::default();
             server.addresses.overlay = overlay.map(str::to_owned);
-            is_cut_off(&[endpoint.to_owned()], &[server], &["10.243.0.0/16".parse().unwrap()])
+            is_cut_off(
+                &[endpoint.to_owned()],
+                &[server],
+                &["10.243.0.0/16".parse().unwrap()],
+            )
         };
         assert!(check("10.243.0.1:6443", None));
         assert!(!check("10.243.0.1:6443", Some("10.243.0.1:6443")));

@@ -48,13 +48,20 @@ pub enum StopRequests {
 impl StopRequests {
     /// Handles signals. Also stops when `other` ends.
     pub fn from_signals(other: BoxFuture<'static, StopMode>) -> std::io::Result<StopRequests> {
-        Ok(StopRequests::Signals { signals: TerminationSignals::new()?, other })
+        Ok(StopRequests::Signals {
+            signals: TerminationSignals::new()?,
+            other,
+        })
     }
 
     /// Handles lines on stdin.
     pub fn from_parent() -> std::io::Result<StopRequests> {
         // With a handler, the signals do not end this process any more.
-        for ignored in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
+        for ignored in [
+            SignalKind::interrupt(),
+            SignalKind::terminate(),
+            SignalKind::hangup(),
+        ] {
             drop(signal(ignored)?);
         }
         // Not `tokio::io::stdin`: its blocking thread would delay the exit of this process.
@@ -64,7 +71,9 @@ impl StopRequests {
 
     /// Adds a reason to restart. The agents of `orlop up` ignore it.
     pub(crate) fn or_restart(self, reason: BoxFuture<'static, ()>) -> StopRequests {
-        let StopRequests::Signals { signals, other } = self else { return self };
+        let StopRequests::Signals { signals, other } = self else {
+            return self;
+        };
         let other = Box::pin(async move {
             tokio::select! {
                 mode = other => mode,
@@ -89,7 +98,9 @@ impl StopRequests {
                 }
             }
             StopRequests::Parent(lines) => match lines.next_line().await {
-                Ok(Some(line)) if line == STOP => StopMode::StopContainers(NodeStopReason::ClusterStop),
+                Ok(Some(line)) if line == STOP => {
+                    StopMode::StopContainers(NodeStopReason::ClusterStop)
+                }
                 _ => StopMode::KeepContainers,
             },
         }
@@ -112,7 +123,11 @@ impl StopRequests {
 /// would be limited to 5 seconds by default.
 async fn is_host_shutting_down() -> bool {
     let mut systemctl = tokio::process::Command::new("systemctl");
-    systemctl.arg("is-system-running").stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    systemctl
+        .arg("is-system-running")
+        .stdin(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true);
     match tokio::time::timeout(SYSTEMD_TIMEOUT, systemctl.output()).await {
         Ok(Ok(output)) => output.stdout.trim_ascii() == b"stopping",
         // The host has no systemd.

@@ -17,10 +17,23 @@ pub(crate) fn follow(
     client: Client,
 ) -> StopRequests {
     // DATA_DIR/nodes/NAME/agent.json
-    let Some(data_dir) = path.ancestors().nth(3).map(Path::to_owned) else { return requests };
-    let role = if file.addresses.own_server.is_some() { Role::ServerAgent } else { Role::Agent };
+    let Some(data_dir) = path.ancestors().nth(3).map(Path::to_owned) else {
+        return requests;
+    };
+    let role = if file.addresses.own_server.is_some() {
+        Role::ServerAgent
+    } else {
+        Role::Agent
+    };
     let file = file.clone();
     let connect = Box::new(move |address: &str| file.connect_to(address));
-    let follower = Follower { data_dir, role, server: None, has_agent: false, client, connect };
+    let follower = Follower {
+        data_dir,
+        role,
+        server: None,
+        has_agent: false,
+        client,
+        connect,
+    };
     requests.or_restart(follower.run())
 }

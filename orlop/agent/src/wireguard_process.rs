@@ -61,7 +61,8 @@ pub struct WireGuard {
 /// When the process cannot start, or its network device is deleted.
 pub fn run(argument: String) -> Result<()> {
     nix::sys::prctl::set_name(c"orlop-wireguard")?;
-    let launch: Launch = serde_json::from_str(&argument).context("only an agent can start this command")?;
+    let launch: Launch =
+        serde_json::from_str(&argument).context("only an agent can start this command")?;
 
     // The agent closes stdin when this process is in its cgroup, which the helper must inherit.
     std::io::read_to_string(std::io::stdin())?;
@@ -73,12 +74,22 @@ pub fn run(argument: String) -> Result<()> {
 impl Supervisor {
     /// Returns the supervisor for the node of `file`; `None` for a node of a local cluster.
     pub fn new(file: &AgentConfig, flags: &NodeArgs) -> Result<Option<(Supervisor, WireGuard)>> {
-        let NodeKind::Embedded { name, netns: None, cgroup_root, state_dir, .. } = &file.role else {
+        let NodeKind::Embedded {
+            name,
+            netns: None,
+            cgroup_root,
+            state_dir,
+            ..
+        } = &file.role
+        else {
             return Ok(None);
         };
         let networks = &file.networks;
         let dir = wireguard::dir(state_dir);
-        let own_server = file.addresses.own_server.filter(|server| server.listens_on_all_addresses);
+        let own_server = file
+            .addresses
+            .own_server
+            .filter(|server| server.listens_on_all_addresses);
         let settings = wireguard::Settings {
             node: name.clone(),
             dir: dir.clone(),
@@ -93,12 +104,27 @@ impl Supervisor {
         };
         let program = fs::metadata(EXECUTABLE)?;
         let executable = format!("{}-{}-{}", program.dev(), program.ino(), program.mtime());
-        let launch = serde_json::to_string(&Launch { settings, executable })?;
+        let launch = serde_json::to_string(&Launch {
+            settings,
+            executable,
+        })?;
         let status = watch::channel(LocalStatus::default());
         let servers = watch::channel(file.all_server_addresses());
         let cgroup = format!("{cgroup_root}/wireguard");
-        let supervisor = Supervisor { launch, dir, cgroup, status: status.0, servers: servers.1 };
-        Ok(Some((supervisor, WireGuard { status: status.1, servers: servers.0 })))
+        let supervisor = Supervisor {
+            launch,
+            dir,
+            cgroup,
+            status: status.0,
+            servers: servers.1,
+        };
+        Ok(Some((
+            supervisor,
+            WireGuard {
+                status: status.1,
+                servers: servers.0,
+            },
+        )))
     }
 
     /// Keeps a process running until the future is dropped.
@@ -124,7 +150,9 @@ impl Supervisor {
     async fn connect(&self) -> Result<Connection> {
         if let Ok(mut connection) = Connection::open(&self.dir).await {
             match tokio::time::timeout(ANSWER_TIMEOUT, connection.next()).await {
-                Ok(Ok(status)) if status.launch == self.launch && wireguard::has_state(&self.dir) => {
+                Ok(Ok(status))
+                    if status.launch == self.launch && wireguard::has_state(&self.dir) =>
+                {
                     self.status.send_replace(status);
                     return Ok(connection);
                 }
@@ -132,7 +160,9 @@ impl Supervisor {
                 _ => drop(connection.kill().await),
             }
         }
-        self.start().await.context("cannot start the WireGuard process")
+        self.start()
+            .await
+            .context("cannot start the WireGuard process")
     }
 
     async fn start(&self) -> Result<Connection> {
@@ -145,14 +175,20 @@ impl Supervisor {
             .args(["internal", "wireguard", &self.launch])
             .env_clear()
             .envs(config::logging::child_environment())
-            .env(runtime::LOW_MEMORY_MALLOC_CONF.0, runtime::LOW_MEMORY_MALLOC_CONF.1)
+            .env(
+                runtime::LOW_MEMORY_MALLOC_CONF.0,
+                runtime::LOW_MEMORY_MALLOC_CONF.1,
+            )
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .spawn()?;
         let pid = child.id().context("it has exited")?.to_string();
         let dirs = cgroups.dirs(&self.cgroup);
-        if let Err(error) = dirs.iter().try_for_each(|dir| fs::write(dir.join("cgroup.procs"), &pid)) {
+        if let Err(error) = dirs
+            .iter()
+            .try_for_each(|dir| fs::write(dir.join("cgroup.procs"), &pid))
+        {
             child.kill().await?;
             bail!("cannot move it to its cgroup: {error}");
         }
@@ -200,7 +236,8 @@ impl WireGuard {
             if !addresses.is_empty() {
                 return Ok(addresses);
             }
-            if let Ok(changed) = tokio::time::timeout(WARNING_INTERVAL, self.status.changed()).await {
+            if let Ok(changed) = tokio::time::timeout(WARNING_INTERVAL, self.status.changed()).await
+            {
                 changed.context("the node has no WireGuard process")?;
                 continue;
             }
@@ -212,7 +249,8 @@ impl WireGuard {
 
     /// Waits until the node has other overlay addresses than `current`, as after a restore of an older backup.
     pub async fn address_changed(mut self, current: Vec<IpAddr>) {
-        let has_changed = |status: &LocalStatus| !status.addresses.is_empty() && status.addresses != current;
+        let has_changed =
+            |status: &LocalStatus| !status.addresses.is_empty() && status.addresses != current;
         if self.status.wait_for(has_changed).await.is_err() {
             std::future::pending::<()>().await;
         }

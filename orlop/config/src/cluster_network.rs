@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use anyhow::{Context, Result, bail, ensure};
 use admin_types::restored_cluster::{RestoreMode, RestoredCluster};
+use anyhow::{Context, Result, bail, ensure};
 use formats::cidr::{IpFamily, IpNet, nth, overlap};
 use serde::{Deserialize, Serialize};
 
@@ -42,8 +42,10 @@ pub struct ClusterNetwork {
 
 /// Default overlay CIDRs. The one for IPv6 has unique local addresses (RFC 4193).
 const DEFAULT_OVERLAY_V4: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 243, 0, 0)), 16);
-const DEFAULT_OVERLAY_V6: IpNet =
-    IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfd6f, 0x726c, 0x6f70, 0x243, 0, 0, 0, 0)), 64);
+const DEFAULT_OVERLAY_V6: IpNet = IpNet::new_assert(
+    IpAddr::V6(Ipv6Addr::new(0xfd6f, 0x726c, 0x6f70, 0x243, 0, 0, 0, 0)),
+    64,
+);
 
 impl Default for ClusterNetwork {
     fn default() -> ClusterNetwork {
@@ -72,7 +74,9 @@ impl ClusterNetwork {
 
     /// Whether pods must not reach anything outside the cluster.
     pub fn denies_egress(&self) -> bool {
-        self.restored.as_ref().is_some_and(|it| it.mode == RestoreMode::Test)
+        self.restored
+            .as_ref()
+            .is_some_and(|it| it.mode == RestoreMode::Test)
     }
 
     /// Sets the service CIDRs, and the DNS address in the first one.
@@ -81,9 +85,12 @@ impl ClusterNetwork {
     /// When `ranges` is not a list of CIDRs, or one has fewer than 256 addresses.
     pub fn set_service_cidr(&mut self, ranges: &str) -> Result<()> {
         let cidrs = parse_cidrs(ranges)?;
-        cidrs.iter().try_for_each(|cidr| check_size("service", *cidr))?;
+        cidrs
+            .iter()
+            .try_for_each(|cidr| check_size("service", *cidr))?;
         let dns = cidrs.first().and_then(|cidr| nth(*cidr, DNS_OFFSET));
-        self.cluster_dns = dns.with_context(|| format!("service CIDR {ranges} has no address for DNS"))?;
+        self.cluster_dns =
+            dns.with_context(|| format!("service CIDR {ranges} has no address for DNS"))?;
         ranges.clone_into(&mut self.service_cidr);
         Ok(())
     }
@@ -95,7 +102,12 @@ impl ClusterNetwork {
     pub fn validate(&self) -> Result<()> {
         let pods = self.pod_cidrs()?;
         let services = self.service_cidrs()?;
-        if !pods.iter().copied().map(IpFamily::of).eq(services.iter().copied().map(IpFamily::of)) {
+        if !pods
+            .iter()
+            .copied()
+            .map(IpFamily::of)
+            .eq(services.iter().copied().map(IpFamily::of))
+        {
             bail!(
                 "pod CIDRs {} and service CIDRs {} must have the same IP families in the same order; set both, as in \
                  --cluster-cidr 10.244.0.0/16,fd00:10:244::/56 --service-cidr 10.96.0.0/16,fd00:10:96::/112",
@@ -105,7 +117,10 @@ impl ClusterNetwork {
         }
         self.validate_pod_cidrs()?;
         for (pods, services) in pods.into_iter().zip(services) {
-            ensure!(!overlap(pods, services), "pod CIDR {pods} and service CIDR {services} overlap");
+            ensure!(
+                !overlap(pods, services),
+                "pod CIDR {pods} and service CIDR {services} overlap"
+            );
         }
         Ok(())
     }
@@ -142,7 +157,9 @@ impl ClusterNetwork {
         for overlay in used {
             check_size("overlay", overlay)?;
             if let Some(other) = others.iter().find(|other| overlap(overlay, **other)) {
-                bail!("overlay CIDR {overlay} overlaps {other}; choose another one with --overlay-cidr");
+                bail!(
+                    "overlay CIDR {overlay} overlaps {other}; choose another one with --overlay-cidr"
+                );
             }
         }
         Ok(())
@@ -179,7 +196,11 @@ impl ClusterNetwork {
     pub fn overlay_cidrs(&self) -> Result<Vec<IpNet>> {
         let mut cidrs = parse_cidrs(&self.overlay_cidr)?;
         cidrs.extend([DEFAULT_OVERLAY_V4, DEFAULT_OVERLAY_V6]);
-        Ok(self.families()?.into_iter().filter_map(|family| family.first(&cidrs)).collect())
+        Ok(self
+            .families()?
+            .into_iter()
+            .filter_map(|family| family.first(&cidrs))
+            .collect())
     }
 
     /// Returns the pod, service and overlay CIDRs.
@@ -187,13 +208,21 @@ impl ClusterNetwork {
     /// # Errors
     /// When one is invalid.
     pub fn all_cidrs(&self) -> Result<Vec<IpNet>> {
-        Ok([self.pod_cidrs()?, self.service_cidrs()?, self.overlay_cidrs()?].concat())
+        Ok([
+            self.pod_cidrs()?,
+            self.service_cidrs()?,
+            self.overlay_cidrs()?,
+        ]
+        .concat())
     }
 
     /// Returns the Service IPs of the cluster DNS, in the order of [`Self::pod_cidrs`].
     pub fn dns_ips(&self) -> Vec<IpAddr> {
         // Invalid CIDRs are reported by `service_cidrs`, without which no component starts.
-        let secondary = self.service_cidrs().ok().and_then(|cidrs| nth(*cidrs.get(1)?, DNS_OFFSET));
+        let secondary = self
+            .service_cidrs()
+            .ok()
+            .and_then(|cidrs| nth(*cidrs.get(1)?, DNS_OFFSET));
         std::iter::once(self.cluster_dns).chain(secondary).collect()
     }
 
@@ -203,7 +232,10 @@ impl ClusterNetwork {
         if count <= DEFAULT_CIDR_NODES_MAX {
             default
         } else {
-            ClusterNetwork { cluster_cidr: "10.128.0.0/9".to_owned(), ..default }
+            ClusterNetwork {
+                cluster_cidr: "10.128.0.0/9".to_owned(),
+                ..default
+            }
         }
     }
 }
@@ -216,7 +248,9 @@ pub fn parse_cidrs(list: &str) -> Result<Vec<IpNet>> {
     let mut cidrs: Vec<IpNet> = Vec::new();
     for text in list.split(',').map(str::trim) {
         let Ok(cidr) = text.parse::<IpNet>() else {
-            bail!("invalid CIDR {text:?}: expected a network such as 10.96.0.0/16 or fd00:10:96::/112");
+            bail!(
+                "invalid CIDR {text:?}: expected a network such as 10.96.0.0/16 or fd00:10:96::/112"
+            );
         };
         if let IpAddr::V6(ip) = cidr.network()
             && (ip.segments()[0] == 0 || ip.is_multicast() || ip.is_unicast_link_local())
@@ -225,7 +259,9 @@ pub fn parse_cidrs(list: &str) -> Result<Vec<IpNet>> {
         }
         let family = IpFamily::of(cidr);
         if family.first(&cidrs).is_some() {
-            bail!("invalid CIDRs {list:?}: more than one is {family}; give at most one for each IP family");
+            bail!(
+                "invalid CIDRs {list:?}: more than one is {family}; give at most one for each IP family"
+            );
         }
         cidrs.push(cidr.trunc());
     }
@@ -235,7 +271,10 @@ pub fn parse_cidrs(list: &str) -> Result<Vec<IpNet>> {
 /// Checks that a CIDR has at least 256 addresses.
 fn check_size(name: &str, cidr: IpNet) -> Result<()> {
     let longest = cidr.max_prefix_len() - 8;
-    ensure!(cidr.prefix_len() <= longest, "{name} CIDR {cidr} is too small: use a /{longest} or larger");
+    ensure!(
+        cidr.prefix_len() <= longest,
+        "{name} CIDR {cidr} is too small: use a /{longest} or larger"
+    );
     Ok(())
 }
 
@@ -246,10 +285,17 @@ mod tests {
     #[test]
     fn cidrs_must_be_large_enough_and_must_not_overlap() {
         let check = |pods: &str, services: &str, expected: Result<&str, &str>| {
-            let mut networks = ClusterNetwork { cluster_cidr: pods.to_owned(), ..ClusterNetwork::default() };
-            let outcome = networks.set_service_cidr(services).and_then(|()| networks.validate());
+            let mut networks = ClusterNetwork {
+                cluster_cidr: pods.to_owned(),
+                ..ClusterNetwork::default()
+            };
+            let outcome = networks
+                .set_service_cidr(services)
+                .and_then(|()| networks.validate());
             match (outcome, expected) {
-                (Ok(()), Ok(dns)) => assert_eq!(format!("{:?}", networks.dns_ips()), format!("[{dns}]")),
+                (Ok(()), Ok(dns)) => {
+                    assert_eq!(format!("{:?}", networks.dns_ips()), format!("[{dns}]"))
+                }
                 (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
                 (outcome, _) => panic!("{pods} {services}: {outcome:?}"),
             }
@@ -257,14 +303,38 @@ mod tests {
         check("10.244.0.0/16", "10.112.0.0/20", Ok("10.112.0.10"));
         check("10.244.0.0/16", "10.244.7.0/24", Err("overlap"));
         check("10.244.0.0/16", "10.112.0.0/28", Err("too small"));
-        check("10.244.0.0/25", "10.112.0.0/20", Err("pod CIDR 10.244.0.0/25 is too small"));
+        check(
+            "10.244.0.0/25",
+            "10.112.0.0/20",
+            Err("pod CIDR 10.244.0.0/25 is too small"),
+        );
         check("10.244.0.0/16", "ten", Err("invalid CIDR"));
         check("fd01::/56", "fd02::/64", Ok("fd02::a"));
-        check("fd01::/56,10.244.0.0/16", "fd02::/112, 10.96.0.0/16", Ok("fd02::a, 10.96.0.10"));
-        check("10.244.0.0/16,fd01::/56", "10.96.0.0/16", Err("same IP families"));
-        check("10.244.0.0/16,fd01::/56", "fd02::/112,10.96.0.0/16", Err("same order"));
-        check("10.244.0.0/16,10.245.0.0/16", "10.96.0.0/16", Err("more than one is IPv4"));
-        check("10.244.0.0/16,fd01::/56", "10.96.0.0/16,fd01::/112", Err("overlap"));
+        check(
+            "fd01::/56,10.244.0.0/16",
+            "fd02::/112, 10.96.0.0/16",
+            Ok("fd02::a, 10.96.0.10"),
+        );
+        check(
+            "10.244.0.0/16,fd01::/56",
+            "10.96.0.0/16",
+            Err("same IP families"),
+        );
+        check(
+            "10.244.0.0/16,fd01::/56",
+            "fd02::/112,10.96.0.0/16",
+            Err("same order"),
+        );
+        check(
+            "10.244.0.0/16,10.245.0.0/16",
+            "10.96.0.0/16",
+            Err("more than one is IPv4"),
+        );
+        check(
+            "10.244.0.0/16,fd01::/56",
+            "10.96.0.0/16,fd01::/112",
+            Err("overlap"),
+        );
         check("fd01::/65", "fd02::/112", Err("each node gets a /64"));
         check("fd01::/56", "fd02::/121", Err("use a /120"));
         check("fe80::/56", "fd02::/112", Err("unique local"));
@@ -275,13 +345,25 @@ mod tests {
         let overlay = |pods: &str, overlay: &str| {
             let cluster_cidr = pods.to_owned();
             let overlay_cidr = overlay.to_owned();
-            let networks = ClusterNetwork { cluster_cidr, overlay_cidr, ..ClusterNetwork::default() };
-            let cidrs = networks.validate_overlay().and_then(|()| networks.overlay_cidrs());
+            let networks = ClusterNetwork {
+                cluster_cidr,
+                overlay_cidr,
+                ..ClusterNetwork::default()
+            };
+            let cidrs = networks
+                .validate_overlay()
+                .and_then(|()| networks.overlay_cidrs());
             cidrs.map_or_else(|error| error.to_string(), |cidrs| format!("{cidrs:?}"))
         };
         assert_eq!(overlay("10.244.0.0/16", "10.243.0.0/16"), "[10.243.0.0/16]");
-        assert_eq!(overlay("fd01::/56", "10.243.0.0/16"), "[fd6f:726c:6f70:243::/64]");
-        assert_eq!(overlay("10.244.0.0/16,fd01::/56", "fd03::/64"), "[10.243.0.0/16, fd03::/64]");
+        assert_eq!(
+            overlay("fd01::/56", "10.243.0.0/16"),
+            "[fd6f:726c:6f70:243::/64]"
+        );
+        assert_eq!(
+            overlay("10.244.0.0/16,fd01::/56", "fd03::/64"),
+            "[10.243.0.0/16, fd03::/64]"
+        );
         assert!(overlay("10.244.0.0/16", "fd03::/64").contains("no IPv6 pod CIDR"));
         assert!(overlay("fd01::/56", "fd01::/64").contains("overlaps"));
     }
@@ -289,7 +371,13 @@ mod tests {
     #[test]
     fn file_of_an_ipv4_cluster_keeps_its_form() {
         let file = r#"{"cluster_cidr":"10.244.0.0/16","service_cidr":"10.96.0.0/16","cluster_dns":"10.96.0.10","cluster_domain":"cluster.local","overlay_cidr":"10.243.0.0/16"}"#;
-        assert_eq!(serde_json::to_string(&ClusterNetwork::default()).unwrap(), file);
-        assert_eq!(serde_json::from_str::<ClusterNetwork>(file).unwrap(), ClusterNetwork::default());
+        assert_eq!(
+            serde_json::to_string(&ClusterNetwork::default()).unwrap(),
+            file
+        );
+        assert_eq!(
+            serde_json::from_str::<ClusterNetwork>(file).unwrap(),
+            ClusterNetwork::default()
+        );
     }
 }

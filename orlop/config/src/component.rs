@@ -22,7 +22,10 @@ impl TerminationSignals {
     /// # Errors
     /// When the signal handlers cannot be installed.
     pub fn new() -> std::io::Result<Self> {
-        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
     }
 
     /// Waits for the next signal. If the future is dropped, no signal is lost.

@@ -50,24 +50,45 @@ struct ConfigFile {
 ///
 /// # Errors
 /// When the command line or the file is invalid, and when help is requested.
-pub fn parse(cli: Command, mut arguments: Vec<OsString>, default_file: &Path) -> Result<Parsed, clap::Error> {
+pub fn parse(
+    cli: Command,
+    mut arguments: Vec<OsString>,
+    default_file: &Path,
+) -> Result<Parsed, clap::Error> {
     let mut command = &cli;
     let mut depth = 1;
-    while let Some(subcommand) = arguments.get(depth).and_then(|name| command.find_subcommand(name)) {
+    while let Some(subcommand) = arguments
+        .get(depth)
+        .and_then(|name| command.find_subcommand(name))
+    {
         (command, depth) = (subcommand, depth + 1);
     }
     let given = given_flags(command, arguments.get(depth..).unwrap_or_default());
-    let file =
-        given.as_ref().map(|given| ConfigFile::of(command, given, default_file)).transpose()?.flatten();
+    let file = given
+        .as_ref()
+        .map(|given| ConfigFile::of(command, given, default_file))
+        .transpose()?
+        .flatten();
     let (Some(given), Some(mut file)) = (given, file) else {
-        return Ok(Parsed { matches: cli.try_get_matches_from(arguments)?, warnings: Vec::new() });
+        return Ok(Parsed {
+            matches: cli.try_get_matches_from(arguments)?,
+            warnings: Vec::new(),
+        });
     };
     let mut flags = Vec::new();
     let mut warnings = Vec::new();
     for (key, value) in std::mem::take(&mut file.values) {
         let Some(flag) = find_flag(command, &key).filter(|_| key != CONFIG) else {
-            let has_key = |other: &&Command| find_flag(other, CONFIG).and(find_flag(other, &key)).is_some();
-            let Some(other) = cli.get_subcommands().find(has_key).filter(|_| key != CONFIG) else {
+            let has_key = |other: &&Command| {
+                find_flag(other, CONFIG)
+                    .and(find_flag(other, &key))
+                    .is_some()
+            };
+            let Some(other) = cli
+                .get_subcommands()
+                .find(has_key)
+                .filter(|_| key != CONFIG)
+            else {
                 let name = command.get_name();
                 return Err(file.error(&format!(
                     "unknown key {key:?}; the keys are the flags of `orlop {name} --help`, without --config"
@@ -80,32 +101,42 @@ pub fn parse(cli: Command, mut arguments: Vec<OsString>, default_file: &Path) ->
             ));
             continue;
         };
-        let converted = to_flags(&key, flag, &value).map_err(|why| file.invalid_value(&key, why))?;
-        if matches!(given.value_source(flag.get_id().as_str()), None | Some(ValueSource::DefaultValue)) {
+        let converted =
+            to_flags(&key, flag, &value).map_err(|why| file.invalid_value(&key, why))?;
+        if matches!(
+            given.value_source(flag.get_id().as_str()),
+            None | Some(ValueSource::DefaultValue)
+        ) {
             flags.extend(converted.into_iter().map(OsString::from));
             file.values.insert(key, value);
         }
     }
     arguments.splice(depth..depth, flags);
-    let matches = cli.try_get_matches_from(arguments).map_err(|error| file.explain(error))?;
+    let matches = cli
+        .try_get_matches_from(arguments)
+        .map_err(|error| file.explain(error))?;
     Ok(Parsed { matches, warnings })
 }
 
 fn find_flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
-    command.get_arguments().find(|flag| flag.get_long() == Some(name))
+    command
+        .get_arguments()
+        .find(|flag| flag.get_long() == Some(name))
 }
 
 /// Returns the flags of the command line and the environment. `None` if they are invalid, or no file applies to the
 /// command: `orlop up`, whose data directory has no fixed default, does not use that of this host's server.
 fn given_flags(command: &Command, arguments: &[OsString]) -> Option<ArgMatches> {
-    let data_dir = find_flag(command, DATA_DIR).filter(|flag| !flag.get_default_values().is_empty());
+    let data_dir =
+        find_flag(command, DATA_DIR).filter(|flag| !flag.get_default_values().is_empty());
     find_flag(command, CONFIG).or(data_dir)?;
     let command = command.clone().no_binary_name(true);
     match command.clone().try_get_matches_from(arguments) {
         // The file may have the missing flag.
-        Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
-            command.ignore_errors(true).try_get_matches_from(arguments).ok()
-        }
+        Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => command
+            .ignore_errors(true)
+            .try_get_matches_from(arguments)
+            .ok(),
         parsed => parsed.ok(),
     }
 }
@@ -116,12 +147,16 @@ fn to_flags(key: &str, flag: &Arg, value: &Value) -> Result<Vec<String>, &'stati
         Value::String(text) => Ok(format!("--{key}={text}")),
         Value::Bool(_) | Value::Number(_) => Ok(format!("--{key}={value}")),
         Value::Null => Err("it is empty"),
-        Value::Array(_) | Value::Object(_) => Err("expected a single value, as on the command line"),
+        Value::Array(_) | Value::Object(_) => {
+            Err("expected a single value, as on the command line")
+        }
     };
     match (flag.get_action(), value) {
         (ArgAction::SetTrue, _) => {
-            let is_set =
-                value.as_bool().or_else(|| value.as_str()?.parse().ok()).ok_or("expected true or false")?;
+            let is_set = value
+                .as_bool()
+                .or_else(|| value.as_str()?.parse().ok())
+                .ok_or("expected true or false")?;
             Ok(is_set.then(|| format!("--{key}")).into_iter().collect())
         }
         (ArgAction::Append, Value::Array(items)) => items.iter().map(single).collect(),
@@ -145,13 +180,17 @@ impl ConfigFile {
             std::env::var_os(VARIABLE).map(PathBuf::from)
         };
         let is_default = chosen.is_none();
-        let mut file =
-            ConfigFile { path: chosen.unwrap_or_else(|| default_file.to_owned()), values: BTreeMap::new() };
+        let mut file = ConfigFile {
+            path: chosen.unwrap_or_else(|| default_file.to_owned()),
+            values: BTreeMap::new(),
+        };
         let text = match std::fs::read_to_string(&file.path) {
             Ok(text) => text,
             Err(error) if is_default && error.kind() == io::ErrorKind::NotFound => return Ok(None),
             // Such a user cannot read the data directory of the file either.
-            Err(error) if !has_flag && error.kind() == io::ErrorKind::PermissionDenied => return Ok(None),
+            Err(error) if !has_flag && error.kind() == io::ErrorKind::PermissionDenied => {
+                return Ok(None);
+            }
             Err(error) => return Err(file.error(&format!("cannot read the file: {error}"))),
         };
         // Only the first line of the error: the others quote the file, which may contain a token.
@@ -160,14 +199,21 @@ impl ConfigFile {
         match &documents[..] {
             [] | [Value::Null] => {}
             [Value::Object(values)] => file.values.extend(values.clone()),
-            _ => return Err(file.error("expected one YAML document with lines such as `node-name: host-1`")),
+            _ => {
+                return Err(
+                    file.error("expected one YAML document with lines such as `node-name: host-1`")
+                );
+            }
         }
         file.values.retain(|key, _| has_flag || key == DATA_DIR);
         Ok(Some(file))
     }
 
     fn error(&self, message: &str) -> clap::Error {
-        clap::Error::raw(ErrorKind::InvalidValue, format!("{}: {message}\n", self.path.display()))
+        clap::Error::raw(
+            ErrorKind::InvalidValue,
+            format!("{}: {message}\n", self.path.display()),
+        )
     }
 
     fn invalid_value(&self, key: &str, why: &str) -> clap::Error {
@@ -176,20 +222,36 @@ impl ConfigFile {
 
     /// Names this file and the key in an error of clap, if one of its values has caused it.
     fn explain(&self, error: clap::Error) -> clap::Error {
-        let flag = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
-        let key = flag.trim_start_matches('-').split([' ', '=', '[']).next().unwrap_or_default();
-        if matches!(error.kind(), ErrorKind::ValueValidation | ErrorKind::InvalidValue)
-            && self.values.contains_key(key)
+        let flag = error
+            .get(ContextKind::InvalidArg)
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        let key = flag
+            .trim_start_matches('-')
+            .split([' ', '=', '['])
+            .next()
+            .unwrap_or_default();
+        if matches!(
+            error.kind(),
+            ErrorKind::ValueValidation | ErrorKind::InvalidValue
+        ) && self.values.contains_key(key)
         {
             // Not clap's message, which contains the value: it may be a token.
-            let choices =
-                error.get(ContextKind::ValidValue).map(ToString::to_string).filter(|it| !it.is_empty());
-            let why =
-                error.source().map(ToString::to_string).or(choices.map(|it| format!("expected one of {it}")));
+            let choices = error
+                .get(ContextKind::ValidValue)
+                .map(ToString::to_string)
+                .filter(|it| !it.is_empty());
+            let why = error
+                .source()
+                .map(ToString::to_string)
+                .or(choices.map(|it| format!("expected one of {it}")));
             return self.invalid_value(key, why.as_deref().unwrap_or("it is empty"));
         }
         let text = error.to_string();
-        self.error(&format!("with the flags of this file: {}", text.trim_start_matches("error: ").trim_end()))
+        self.error(&format!(
+            "with the flags of this file: {}",
+            text.trim_start_matches("error: ").trim_end()
+        ))
     }
 }
 
@@ -228,10 +290,16 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config.yaml");
         std::fs::write(&path, file).unwrap();
-        let arguments = format!("orlop {line}").split(' ').map(OsString::from).collect();
+        let arguments = format!("orlop {line}")
+            .split(' ')
+            .map(OsString::from)
+            .collect();
         let found = match parse(Cli::command(), arguments, &path) {
             Ok(Parsed { matches, warnings }) => {
-                format!("{:?} {warnings:?}", Cli::from_arg_matches(&matches).unwrap())
+                format!(
+                    "{:?} {warnings:?}",
+                    Cli::from_arg_matches(&matches).unwrap()
+                )
             }
             Err(error) => error.to_string(),
         };
@@ -244,7 +312,11 @@ mod tests {
         let file = "port: 2\nsan: [a, -b]\nquiet: true\nname: file\ndata-dir: /file\n";
         check("server", file, r#"port: 2, san: ["a", "-b"], quiet: true"#);
         check("server --san c", file, r#"port: 2, san: ["c"]"#);
-        check("server --port 3", "port: 2\nsan: a\nquiet: false", r#"port: 3, san: ["a"], quiet: false"#);
+        check(
+            "server --port 3",
+            "port: 2\nsan: a\nquiet: false",
+            r#"port: 3, san: ["a"], quiet: false"#,
+        );
         if let Ok(name) = std::env::var("CARGO_PKG_NAME") {
             check("server", file, &name);
         }
@@ -252,20 +324,36 @@ mod tests {
         check("server", "# empty\n", "port: 1");
         check("reset", file, "/file");
         check("reset --data-dir /flag", file, "/flag");
-        check("agent", "port: 2", "port ignored: only `orlop server` has it");
+        check(
+            "agent",
+            "port: 2",
+            "port ignored: only `orlop server` has it",
+        );
     }
 
     #[test]
     fn errors_name_the_file_and_the_key_but_no_value() {
         check("server", "prot: 1", "config.yaml: unknown key \"prot\"");
         check("server", "config: /dev/null", "unknown key \"config\"");
-        check("server", "port: [1, 2]", "config.yaml: invalid value of port: expected a single value");
+        check(
+            "server",
+            "port: [1, 2]",
+            "config.yaml: invalid value of port: expected a single value",
+        );
         check("server", "port:", "invalid value of port: it is empty");
-        check("server", "quiet: 3", "invalid value of quiet: expected true or false");
+        check(
+            "server",
+            "quiet: 3",
+            "invalid value of quiet: expected true or false",
+        );
         check("server", "port: 1\nport: 2", "duplicate");
         check("server", "- port", "expected one YAML document");
         check("server --config /no/file", "", "/no/file: cannot read");
-        check("server --port x", "port: 2", "invalid value 'x' for '--port");
+        check(
+            "server --port x",
+            "port: 2",
+            "invalid value 'x' for '--port",
+        );
         check("server --help", "prot: 1", "Usage");
         for (file, expected) in [
             ("port: secret", "invalid value of port: invalid digit"),

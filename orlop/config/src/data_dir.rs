@@ -3,9 +3,9 @@
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
 use admin_types::data_dir::ADMIN_KUBECONFIG;
 pub use admin_types::data_dir::{DATA_DIR, DATA_DIR_VARIABLE};
+use anyhow::{Context, Result};
 use atomic_file::{Access, Durability};
 
 /// Lock file in a node's directory, held by its agent.
@@ -44,12 +44,15 @@ impl DataDir {
     /// When the directory cannot be created, or belongs to another user.
     pub fn prepare(data_dir: &Path) -> Result<DataDir> {
         let create = || -> std::io::Result<PathBuf> {
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(data_dir)?;
+            std::fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(data_dir)?;
             std::fs::set_permissions(data_dir, std::fs::Permissions::from_mode(0o700))?;
             data_dir.canonicalize()
         };
-        let root =
-            create().with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
+        let root = create()
+            .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
         Ok(DataDir::new(root))
     }
 
@@ -61,8 +64,12 @@ impl DataDir {
     /// Short ID of the cluster, derived from the path. It is part of the names of its cgroups and network namespaces.
     pub fn cluster(&self) -> String {
         // FNV-1a: the hash must be the same in all versions.
-        let hash =
-            self.root.as_os_str().as_encoded_bytes().iter().fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| {
+        let hash = self
+            .root
+            .as_os_str()
+            .as_encoded_bytes()
+            .iter()
+            .fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| {
                 (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
             });
         format!("{:08x}", hash >> 32)
@@ -134,10 +141,14 @@ impl DataDir {
     /// When the directory cannot be read.
     pub fn holds_store(&self) -> Result<bool> {
         let store = self.store();
-        for entry in atomic_file::entries(&store).with_context(|| format!("reading {}", store.display()))? {
+        for entry in
+            atomic_file::entries(&store).with_context(|| format!("reading {}", store.display()))?
+        {
             let name = entry.file_name();
             let name = name.to_string_lossy();
-            if (name.starts_with("checkpoint-") || name.starts_with("log-")) && !name.ends_with(".partial") {
+            if (name.starts_with("checkpoint-") || name.starts_with("log-"))
+                && !name.ends_with(".partial")
+            {
                 return Ok(true);
             }
         }
@@ -169,7 +180,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let check = |data_dir: &Path| {
             let layout = DataDir::prepare(data_dir).unwrap();
-            let mode = std::fs::metadata(layout.root()).unwrap().permissions().mode();
+            let mode = std::fs::metadata(layout.root())
+                .unwrap()
+                .permissions()
+                .mode();
             assert_eq!(mode & 0o777, 0o700, "{}", data_dir.display());
         };
         check(&folder.path().join("new"));

@@ -10,7 +10,8 @@ use futures::future::BoxFuture;
 /// route, without sending anything.
 pub(crate) const DEFAULT_ROUTE_TARGET: (Ipv4Addr, u16) = (Ipv4Addr::new(192, 0, 2, 1), 9);
 /// The same for IPv6 (RFC 3849).
-pub(crate) const DEFAULT_IPV6_ROUTE_TARGET: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1);
+pub(crate) const DEFAULT_IPV6_ROUTE_TARGET: Ipv6Addr =
+    Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1);
 
 /// Returns the address at which other hosts reach this one: `configured`, or the source address of the default route.
 pub fn advertise_address(configured: Option<IpAddr>) -> IpAddr {
@@ -36,15 +37,25 @@ pub fn default_address(family: IpFamily) -> Option<IpAddr> {
 /// # Errors
 /// When one is not `HOST:PORT`.
 pub fn parse_servers(text: &str) -> Result<String> {
-    text.split(',').try_for_each(check_server).map(|()| text.to_owned())
+    text.split(',')
+        .try_for_each(check_server)
+        .map(|()| text.to_owned())
 }
 
 fn check_server(text: &str) -> Result<()> {
-    let is_name =
-        |host: &str| !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
-    let has_name =
-        text.rsplit_once(':').is_some_and(|(host, port)| is_name(host) && port.parse::<u16>().is_ok());
-    ensure!(has_name || text.parse::<SocketAddr>().is_ok(), "expected HOST:PORT, such as 10.0.0.1:6443");
+    let is_name = |host: &str| {
+        !host.is_empty()
+            && host
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
+    };
+    let has_name = text
+        .rsplit_once(':')
+        .is_some_and(|(host, port)| is_name(host) && port.parse::<u16>().is_ok());
+    ensure!(
+        has_name || text.parse::<SocketAddr>().is_ok(),
+        "expected HOST:PORT, such as 10.0.0.1:6443"
+    );
     Ok(())
 }
 
@@ -52,13 +63,20 @@ fn check_server(text: &str) -> Result<()> {
 pub fn hostname() -> Result<String> {
     let name = nix::unistd::gethostname().context("reading the host name")?;
     let name = name.into_string().unwrap_or_default().to_lowercase();
-    ensure!(!name.is_empty(), "this host has no host name; set a name with --name or --node-name");
+    ensure!(
+        !name.is_empty(),
+        "this host has no host name; set a name with --name or --node-name"
+    );
     Ok(name)
 }
 
 /// Returns this host's source address for connections to `target`. Sends no packets.
 pub(crate) fn own_address(target: SocketAddr) -> Option<IpAddr> {
-    let any = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let any = if target.is_ipv4() {
+        "0.0.0.0:0"
+    } else {
+        "[::]:0"
+    };
     let socket = UdpSocket::bind(any).ok()?;
     socket.connect(target).ok()?;
     let address = socket.local_addr().ok()?.ip();
@@ -68,9 +86,15 @@ pub(crate) fn own_address(target: SocketAddr) -> Option<IpAddr> {
 /// Returns this host's source address for connections to `HOST:PORT`. A host with IPv4 gets an IPv4 address.
 pub fn own_address_towards(server: &str) -> BoxFuture<'_, Result<IpAddr>> {
     Box::pin(async move {
-        let (ipv4, ipv6): (Vec<_>, Vec<_>) =
-            tokio::net::lookup_host(server).await?.partition(SocketAddr::is_ipv4);
-        let mut targets = ipv4.into_iter().chain([DEFAULT_ROUTE_TARGET.into()]).chain(ipv6);
-        targets.find_map(own_address).with_context(|| format!("no route to {server}"))
+        let (ipv4, ipv6): (Vec<_>, Vec<_>) = tokio::net::lookup_host(server)
+            .await?
+            .partition(SocketAddr::is_ipv4);
+        let mut targets = ipv4
+            .into_iter()
+            .chain([DEFAULT_ROUTE_TARGET.into()])
+            .chain(ipv6);
+        targets
+            .find_map(own_address)
+            .with_context(|| format!("no route to {server}"))
     })
 }

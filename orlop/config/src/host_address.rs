@@ -67,12 +67,18 @@ struct DeviceAddress {
 impl AddressHistory {
     /// Returns the history of a host that had `address`.
     pub fn of(address: IpAddr) -> AddressHistory {
-        AddressHistory { known: vec![address], external: None }
+        AddressHistory {
+            known: vec![address],
+            external: None,
+        }
     }
 
     /// Returns the history of a host that has announced `address`, which need not be its own.
     pub fn announced(address: IpAddr) -> AddressHistory {
-        AddressHistory { known: Vec::new(), external: (!address.is_loopback()).then_some(address) }
+        AddressHistory {
+            known: Vec::new(),
+            external: (!address.is_loopback()).then_some(address),
+        }
     }
 
     /// Returns the announced address that was never seen on this host.
@@ -87,16 +93,32 @@ impl AddressSelector {
     /// Selects an address among those that the host has at present. Returns `None` if none is usable.
     pub fn select(&mut self) -> Option<IpAddr> {
         let devices = device_addresses()?;
-        let gone = self.policy.previous.filter(|previous| !devices.iter().any(|it| it.ip == *previous));
-        let targets = self.policy.peers.iter().copied().chain(gone).chain([DEFAULT_ROUTE_TARGET.0.into()]);
+        let gone = self
+            .policy
+            .previous
+            .filter(|previous| !devices.iter().any(|it| it.ip == *previous));
+        let targets = self
+            .policy
+            .peers
+            .iter()
+            .copied()
+            .chain(gone)
+            .chain([DEFAULT_ROUTE_TARGET.0.into()]);
         let mut targets: Vec<IpAddr> = targets.chain([DEFAULT_IPV6_ROUTE_TARGET.into()]).collect();
         // A host that had IPv4 waits for it: its IPv6 address usually comes up before DHCP answers.
-        let had_ipv4 =
-            self.policy.previous.is_some_and(|previous| previous.is_ipv4() && !previous.is_loopback());
+        let had_ipv4 = self
+            .policy
+            .previous
+            .is_some_and(|previous| previous.is_ipv4() && !previous.is_loopback());
         targets.retain(|target| target.is_ipv4() || !had_ipv4);
         targets.sort_by_key(IpAddr::is_ipv6);
         // Lazy: a host that still has its address looks up no route.
-        self.select_from(&devices, targets.into_iter().filter_map(|ip| own_address((ip, 9).into())))
+        self.select_from(
+            &devices,
+            targets
+                .into_iter()
+                .filter_map(|ip| own_address((ip, 9).into())),
+        )
     }
 
     /// Waits until another address than `current` is selected twice in a row. A host that only loses its address keeps
@@ -110,7 +132,10 @@ impl AddressSelector {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let mut selector = self.clone();
-            let selected = tokio::task::spawn_blocking(move || selector.select()).await.ok().flatten();
+            let selected = tokio::task::spawn_blocking(move || selector.select())
+                .await
+                .ok()
+                .flatten();
             match selected {
                 Some(address) if address != current && selected == last => {
                     tracing::warn!(
@@ -119,7 +144,9 @@ impl AddressSelector {
                     return address;
                 }
                 None if last.is_some() && !has_address(current) => {
-                    tracing::warn!("this host has lost its address {current}; waiting for the network");
+                    tracing::warn!(
+                        "this host has lost its address {current}; waiting for the network"
+                    );
                 }
                 _ => {}
             }
@@ -148,7 +175,13 @@ impl AddressSelector {
             }
             *history = AddressHistory::of(address);
         }
-        if let Some(address) = policy.preferred.iter().chain(&history.known).copied().find(is_own) {
+        if let Some(address) = policy
+            .preferred
+            .iter()
+            .chain(&history.known)
+            .copied()
+            .find(is_own)
+        {
             return Some(address);
         }
         let is_usable = |device: &&DeviceAddress| {
@@ -159,14 +192,21 @@ impl AddressSelector {
             // A single address may be a floating one. On some clouds, it is the only kind that a host has.
             if device.has_network || history.known.is_empty() {
                 history.known.push(device.ip);
-                history.known.drain(..history.known.len().saturating_sub(MAX_KNOWN));
+                history
+                    .known
+                    .drain(..history.known.len().saturating_sub(MAX_KNOWN));
             }
             return Some(device.ip);
         }
         // A network without a router. The address is not remembered: the right device may still be waiting for DHCP.
-        let mut others =
-            devices.iter().filter(is_usable).filter(|device| device.has_network && device.is_running);
-        others.next().filter(|_| others.next().is_none()).map(|device| device.ip)
+        let mut others = devices
+            .iter()
+            .filter(is_usable)
+            .filter(|device| device.has_network && device.is_running);
+        others
+            .next()
+            .filter(|_| others.next().is_none())
+            .map(|device| device.ip)
     }
 }
 
@@ -180,14 +220,21 @@ fn device_addresses() -> Option<Vec<DeviceAddress>> {
         let address = entry.address?;
         let v4 = address.as_sockaddr_in().map(|it| IpAddr::from(it.ip()));
         let ip = v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))?;
-        let mask = entry.netmask.and_then(|mask| Some(mask.as_sockaddr_in()?.ip()));
+        let mask = entry
+            .netmask
+            .and_then(|mask| Some(mask.as_sockaddr_in()?.ip()));
         Some(DeviceAddress {
             ip,
             has_network: mask.is_some_and(|mask| !mask.is_broadcast()),
             is_running: entry.flags.contains(InterfaceFlags::IFF_RUNNING),
         })
     };
-    Some(nix::ifaddrs::getifaddrs().ok()?.filter_map(convert).collect())
+    Some(
+        nix::ifaddrs::getifaddrs()
+            .ok()?
+            .filter_map(convert)
+            .collect(),
+    )
 }
 
 #[cfg(test)]
@@ -200,7 +247,13 @@ mod tests {
 
     fn selector(history: AddressHistory) -> AddressSelector {
         let excluded = vec!["10.244.0.0/16".parse().unwrap()];
-        AddressSelector { policy: AddressPolicy { excluded, ..AddressPolicy::default() }, history }
+        AddressSelector {
+            policy: AddressPolicy {
+                excluded,
+                ..AddressPolicy::default()
+            },
+            history,
+        }
     }
 
     /// Checks the selection on a host with the addresses `devices`, whose routes have the source address `source`.
@@ -211,8 +264,15 @@ mod tests {
             has_network: !text.ends_with("/32"),
             is_running: true,
         };
-        let devices: Vec<_> = devices.split_whitespace().chain(["127.0.0.1"]).map(device).collect();
-        assert_eq!(selector.select_from(&devices, source.parse().into_iter()), expected.parse().ok());
+        let devices: Vec<_> = devices
+            .split_whitespace()
+            .chain(["127.0.0.1"])
+            .map(device)
+            .collect();
+        assert_eq!(
+            selector.select_from(&devices, source.parse().into_iter()),
+            expected.parse().ok()
+        );
     }
 
     #[test]
@@ -232,7 +292,12 @@ mod tests {
         check(host, "172.17.0.1 172.18.0.1", "", "none");
         check(host, "172.17.0.1", "", "172.17.0.1");
         check(host, "10.0.0.200/32", "10.0.0.200", "10.0.0.200");
-        check(host, "172.17.0.1 10.0.0.200/32 10.0.0.2", "10.0.0.2", "10.0.0.2");
+        check(
+            host,
+            "172.17.0.1 10.0.0.200/32 10.0.0.2",
+            "10.0.0.2",
+            "10.0.0.2",
+        );
     }
 
     #[test]
@@ -253,6 +318,11 @@ mod tests {
         check(host, "10.0.0.1", "10.0.0.1", "203.0.113.1");
         check(host, "203.0.113.1", "203.0.113.1", "203.0.113.1");
         check(host, "10.0.0.1", "10.0.0.1", "10.0.0.1");
-        check(&mut selector(AddressHistory::announced(ip("127.0.0.1"))), "10.0.0.1", "10.0.0.1", "10.0.0.1");
+        check(
+            &mut selector(AddressHistory::announced(ip("127.0.0.1"))),
+            "10.0.0.1",
+            "10.0.0.1",
+            "10.0.0.1",
+        );
     }
 }

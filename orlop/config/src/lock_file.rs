@@ -13,7 +13,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Takes the lock at `path` until the returned file is dropped. Returns `None` if another process holds it.
 pub fn take(path: &Path) -> Result<Option<File>> {
-    let opened = OpenOptions::new().create(true).truncate(false).write(true).open(path);
+    let opened = OpenOptions::new()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(path);
     let file = opened.with_context(|| format!("opening {}", path.display()))?;
     match flock(file.as_fd(), FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(Some(file)),
@@ -29,7 +33,11 @@ pub fn take(path: &Path) -> Result<Option<File>> {
 pub fn wait(path: &Path, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
     while take(path)?.is_none() {
-        ensure!(Instant::now() <= deadline, "{} is locked by another process; stop it first", path.display());
+        ensure!(
+            Instant::now() <= deadline,
+            "{} is locked by another process; stop it first",
+            path.display()
+        );
         std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())

@@ -21,7 +21,8 @@ const FILTER_VARIABLE: &str = "ORLOP_LOG";
 const FORMAT_VARIABLE: &str = "ORLOP_LOG_FORMAT";
 
 /// Default filter of services: warnings, and the targets `orlop::{process,leadership,membership}`.
-pub const SERVICE_FILTER: &str = "warn,orlop::process=info,orlop::leadership=info,orlop::membership=info";
+pub const SERVICE_FILTER: &str =
+    "warn,orlop::process=info,orlop::leadership=info,orlop::membership=info";
 
 /// Filter for libraries. kube-client also logs errors that it returns, so they would be reported twice. The others warn of
 /// each mistake of a peer, so any client could fill the log.
@@ -60,8 +61,11 @@ impl LogFormat {
     /// # Errors
     /// When the variable has an unknown value.
     pub fn from_environment() -> Result<LogFormat> {
-        let Ok(name) = std::env::var(FORMAT_VARIABLE) else { return Ok(LogFormat::default()) };
-        LogFormat::from_str(&name, false).map_err(|_| anyhow!("{FORMAT_VARIABLE} must be text or json"))
+        let Ok(name) = std::env::var(FORMAT_VARIABLE) else {
+            return Ok(LogFormat::default());
+        };
+        LogFormat::from_str(&name, false)
+            .map_err(|_| anyhow!("{FORMAT_VARIABLE} must be text or json"))
     }
 }
 
@@ -84,9 +88,10 @@ pub fn start(default_filter: &str, format: LogFormat) {
     let spans = tracing_subscriber::registry().with(SpanFields { is_plain_text });
     match format {
         LogFormat::Text => spans.with(lines.with_ansi(has_colors)).with(levels).init(),
-        LogFormat::Json => {
-            spans.with(lines.json().flatten_event(true).with_current_span(false)).with(levels).init()
-        }
+        LogFormat::Json => spans
+            .with(lines.json().flatten_event(true).with_current_span(false))
+            .with(levels)
+            .init(),
     }
     STARTED.get_or_init(|| (filter, format));
     let report_panic = std::panic::take_hook();
@@ -116,9 +121,16 @@ fn report_dropped(lines: u64) {
 
 /// Returns the environment variables with which a child process logs like this one.
 pub fn child_environment() -> Vec<(&'static str, String)> {
-    let Some((filter, format)) = STARTED.get() else { return Vec::new() };
-    let format = format.to_possible_value().map(|value| (FORMAT_VARIABLE, value.get_name().to_owned()));
-    [(FILTER_VARIABLE, filter.clone())].into_iter().chain(format).collect()
+    let Some((filter, format)) = STARTED.get() else {
+        return Vec::new();
+    };
+    let format = format
+        .to_possible_value()
+        .map(|value| (FORMAT_VARIABLE, value.get_name().to_owned()));
+    [(FILTER_VARIABLE, filter.clone())]
+        .into_iter()
+        .chain(format)
+        .collect()
 }
 
 /// Reports the error with which the process exits: as `error: …`, or as a line of the log if that is JSON.
@@ -141,10 +153,13 @@ mod tests {
     #[test]
     fn mistakes_of_peers_are_not_logged() {
         let filter = EnvFilter::new(without_libraries(SERVICE_FILTER));
-        tracing::subscriber::with_default(tracing_subscriber::fmt().with_env_filter(filter).finish(), || {
-            assert!(tracing::enabled!(target: "gateway::server", Level::WARN));
-            assert!(!tracing::enabled!(target: "h2::proto::ping_pong", Level::WARN));
-            assert!(!tracing::enabled!(target: "rustls::msgs::handshake", Level::WARN));
-        });
+        tracing::subscriber::with_default(
+            tracing_subscriber::fmt().with_env_filter(filter).finish(),
+            || {
+                assert!(tracing::enabled!(target: "gateway::server", Level::WARN));
+                assert!(!tracing::enabled!(target: "h2::proto::ping_pong", Level::WARN));
+                assert!(!tracing::enabled!(target: "rustls::msgs::handshake", Level::WARN));
+            },
+        );
     }
 }

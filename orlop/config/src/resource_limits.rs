@@ -6,13 +6,17 @@ use std::path::Path;
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 
 /// Minimum limits of a daemon and its containers: those of common container runtimes.
-const LIMITS: [(Resource, rlim_t); 2] =
-    [(Resource::RLIMIT_NOFILE, 1 << 20), (Resource::RLIMIT_MEMLOCK, 64 << 20)];
+const LIMITS: [(Resource, rlim_t); 2] = [
+    (Resource::RLIMIT_NOFILE, 1 << 20),
+    (Resource::RLIMIT_MEMLOCK, 64 << 20),
+];
 
 /// Raises the limits as far as the kernel allows.
 pub fn raise() {
     for (resource, wanted) in LIMITS {
-        let Ok((soft, hard)) = getrlimit(resource) else { continue };
+        let Ok((soft, hard)) = getrlimit(resource) else {
+            continue;
+        };
         if soft >= wanted {
             continue;
         }
@@ -39,13 +43,24 @@ pub fn memory_bytes() -> u64 {
 
 /// Returns the lowest limit of the cgroup and its ancestors. `cgroups` is the text of `/proc/self/cgroup`.
 fn cgroup_memory_limit(cgroups: &str, mount: &Path) -> Option<u64> {
-    let v1 = cgroups.lines().find_map(|line| Some(line.split_once(":memory:/")?.1));
+    let v1 = cgroups
+        .lines()
+        .find_map(|line| Some(line.split_once(":memory:/")?.1));
     let (root, own, file) = match v1 {
         Some(own) => (mount.join("memory"), own, "memory.limit_in_bytes"),
-        None => (mount.to_owned(), cgroups.lines().find_map(|line| line.strip_prefix("0::/"))?, "memory.max"),
+        None => (
+            mount.to_owned(),
+            cgroups.lines().find_map(|line| line.strip_prefix("0::/"))?,
+            "memory.max",
+        ),
     };
-    let limit =
-        |cgroup: &Path| std::fs::read_to_string(root.join(cgroup).join(file)).ok()?.trim().parse().ok();
+    let limit = |cgroup: &Path| {
+        std::fs::read_to_string(root.join(cgroup).join(file))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
+    };
     Path::new(own).ancestors().filter_map(limit).min()
 }
 
@@ -65,8 +80,8 @@ mod tests {
             std::fs::create_dir_all(mount.path().join(cgroup))?;
             std::fs::write(mount.path().join(cgroup).join(file), limit)?;
         }
-        let limits =
-            ["0::/a/b", "4:memory:/a\n0::/", "0::/c"].map(|it| cgroup_memory_limit(it, mount.path()));
+        let limits = ["0::/a/b", "4:memory:/a\n0::/", "0::/c"]
+            .map(|it| cgroup_memory_limit(it, mount.path()));
         assert_eq!(limits, [Some(2000), Some(3000), None]);
         Ok(())
     }

@@ -13,7 +13,9 @@ pub struct Restart;
 pub fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     let mut arguments = std::env::args_os();
-    command.arg0(arguments.next().unwrap_or_default()).args(arguments);
+    command
+        .arg0(arguments.next().unwrap_or_default())
+        .args(arguments);
     command
 }
 

@@ -45,11 +45,17 @@ async fn answer_on(socket: UdpSocket) {
 pub fn search(own: IpAddr, ports: &BTreeSet<u16>) -> BoxFuture<'_, BTreeSet<SocketAddr>> {
     Box::pin(async move {
         let found = ask(own, Ipv4Addr::BROADCAST, ports).await;
-        found.inspect_err(|error| tracing::debug!(%error, "cannot search for servers")).unwrap_or_default()
+        found
+            .inspect_err(|error| tracing::debug!(%error, "cannot search for servers"))
+            .unwrap_or_default()
     })
 }
 
-async fn ask(own: IpAddr, target: Ipv4Addr, ports: &BTreeSet<u16>) -> io::Result<BTreeSet<SocketAddr>> {
+async fn ask(
+    own: IpAddr,
+    target: Ipv4Addr,
+    ports: &BTreeSet<u16>,
+) -> io::Result<BTreeSet<SocketAddr>> {
     // Linux sends a broadcast through the device that has its source address.
     let socket = UdpSocket::bind((own, 0)).await?;
     socket.set_broadcast(true)?;
@@ -61,7 +67,8 @@ async fn ask(own: IpAddr, target: Ipv4Addr, ports: &BTreeSet<u16>) -> io::Result
     let deadline = tokio::time::Instant::now() + ANSWER_TIMEOUT;
     while found.len() < MAX_ANSWERS
         && tokio::time::Instant::now() < deadline
-        && let Ok(received) = tokio::time::timeout_at(deadline, socket.recv_from(&mut datagram)).await
+        && let Ok(received) =
+            tokio::time::timeout_at(deadline, socket.recv_from(&mut datagram)).await
     {
         let (length, sender) = received?;
         if datagram.get(..length) == Some(ANSWER) && ports.contains(&sender.port()) {
@@ -85,7 +92,11 @@ mod tests {
         // Two servers must not answer each other's answers.
         client.send_to(ANSWER, address).await.unwrap();
         let ports = BTreeSet::from([address.port()]);
-        while !ask(address.ip(), Ipv4Addr::LOCALHOST, &ports).await.unwrap().contains(&address) {}
+        while !ask(address.ip(), Ipv4Addr::LOCALHOST, &ports)
+            .await
+            .unwrap()
+            .contains(&address)
+        {}
         assert!(client.into_std().unwrap().recv(&mut [0; 32]).is_err());
     }
 }

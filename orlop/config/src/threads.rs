@@ -49,7 +49,10 @@ impl ThreadArgs {
             CHOSEN.get_or_init(|| chosen);
         }
         // The standard library reads the CPU affinity, and the quota of cgroup v1 and v2.
-        self.count(role, std::thread::available_parallelism().map_or(1, usize::from))
+        self.count(
+            role,
+            std::thread::available_parallelism().map_or(1, usize::from),
+        )
     }
 
     fn count(self, role: ProcessRole, cores: usize) -> usize {
@@ -67,7 +70,10 @@ pub fn child_environment() -> Option<(&'static str, String)> {
 }
 
 fn parse(text: &str) -> Result<u16> {
-    let count = text.parse().ok().filter(|count| (1..=MAX_THREADS).contains(count));
+    let count = text
+        .parse()
+        .ok()
+        .filter(|count| (1..=MAX_THREADS).contains(count));
     count.with_context(|| format!("must be a number from 1 to {MAX_THREADS}"))
 }
 
@@ -87,16 +93,28 @@ mod tests {
         assert_eq!(count(&[], ProcessRole::ControlPlane, 16)?, 16);
         assert_eq!(count(&[], ProcessRole::ControlPlane, 1)?, 2);
         assert_eq!(count(&[], ProcessRole::Node, 16)?, 2);
-        assert_eq!(count(&["--worker-threads=1"], ProcessRole::ControlPlane, 16)?, 1);
+        assert_eq!(
+            count(&["--worker-threads=1"], ProcessRole::ControlPlane, 16)?,
+            1
+        );
         assert_eq!(count(&["--worker-threads=8"], ProcessRole::Node, 2)?, 8);
         Ok(())
     }
 
     #[test]
     fn invalid_number_is_rejected() {
-        for flag in ["--worker-threads=0", "--worker-threads=1025", "--worker-threads=all"] {
+        for flag in [
+            "--worker-threads=0",
+            "--worker-threads=1025",
+            "--worker-threads=all",
+        ] {
             let error = count(&[flag], ProcessRole::Node, 2).expect_err(flag);
-            assert!(error.to_string().contains("must be a number from 1 to 1024"), "{error}");
+            assert!(
+                error
+                    .to_string()
+                    .contains("must be a number from 1 to 1024"),
+                "{error}"
+            );
         }
     }
 }

@@ -36,7 +36,9 @@ async fn run_demo() -> Result<bool> {
         .context("creating a temporary data directory")?;
     let mut arguments = up_arguments(folder.path())?;
     if let Err(problem) = doctor::first_problem(folder.path()) {
-        eprintln!("Containers cannot run here: {problem}\nThe demo continues with simulated nodes.");
+        eprintln!(
+            "Containers cannot run here: {problem}\nThe demo continues with simulated nodes."
+        );
         arguments.runtime = RuntimeKind::Hollow;
     }
 
@@ -44,12 +46,20 @@ async fn run_demo() -> Result<bool> {
     let mut report = DemoReport::new();
     let mut signals = StopSignals::new()?;
     let mut cluster = None;
-    report.step("start a cluster with 3 nodes", start(&arguments, &mut cluster)).await;
+    report
+        .step(
+            "start a cluster with 3 nodes",
+            start(&arguments, &mut cluster),
+        )
+        .await;
     let Some(cluster) = cluster else {
         report.finish();
         return Ok(false);
     };
-    let bridge = cluster.local_network.as_ref().map(|network| network.bridge.clone());
+    let bridge = cluster
+        .local_network
+        .as_ref()
+        .map(|network| network.bridge.clone());
     let demo = DemoCluster::new(cluster)?;
     let interrupted = tokio::select! {
         () = steps::run_all(&demo, arguments.runtime, &mut report) => false,
@@ -70,7 +80,9 @@ async fn run_demo() -> Result<bool> {
     ensure!(!interrupted, "interrupted");
     match arguments.runtime {
         RuntimeKind::Embedded => {
-            println!("next: `orlop up` starts a cluster that stays, and `orlop ui` opens its web page");
+            println!(
+                "next: `orlop up` starts a cluster that stays, and `orlop ui` opens its web page"
+            );
         }
         RuntimeKind::Hollow => println!(
             "Containers cannot run here, so the nodes were simulated. Left out: requests, rollouts under load, \
@@ -89,7 +101,10 @@ async fn start(arguments: &UpArgs, ready: &mut Option<LocalCluster>) -> Result<S
     }
 
     let kubeconfig = ready.insert(cluster).layout.kubeconfig();
-    Ok(format!("{NODES} nodes Ready; KUBECONFIG={}", kubeconfig.display()))
+    Ok(format!(
+        "{NODES} nodes Ready; KUBECONFIG={}",
+        kubeconfig.display()
+    ))
 }
 
 /// Stops the cluster without a grace period for its containers.
@@ -100,11 +115,18 @@ async fn stop_at_once(cluster: LocalCluster) -> Result<()> {
 
 /// Returns the defaults of `orlop up`, with [`NODES`] nodes and a free port.
 fn up_arguments(data_dir: &Path) -> Result<UpArgs> {
-    let port =
-        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("finding a free port")?.local_addr()?.port();
+    let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+        .context("finding a free port")?
+        .local_addr()?
+        .port();
     let line = [Path::new("--data-dir"), data_dir];
-    let matches = UpArgs::augment_args(Command::new("up").no_binary_name(true)).try_get_matches_from(line)?;
-    Ok(UpArgs { nodes: NODES, port, ..UpArgs::from_arg_matches(&matches)? })
+    let matches =
+        UpArgs::augment_args(Command::new("up").no_binary_name(true)).try_get_matches_from(line)?;
+    Ok(UpArgs {
+        nodes: NODES,
+        port,
+        ..UpArgs::from_arg_matches(&matches)?
+    })
 }
 
 /// Network links and routes of this host, to find what a cluster left behind.
@@ -117,9 +139,14 @@ impl HostSnapshot {
     fn now() -> Result<HostSnapshot> {
         // Not `/sys/class/net`, which has the links of the network namespace in which it was mounted.
         let devices = std::fs::read_to_string("/proc/net/dev")?;
-        let links =
-            devices.lines().filter_map(|line| Some(line.split_once(':')?.0.trim().to_owned())).collect();
-        Ok(HostSnapshot { links, routes: std::fs::read_to_string("/proc/net/route")? })
+        let links = devices
+            .lines()
+            .filter_map(|line| Some(line.split_once(':')?.0.trim().to_owned()))
+            .collect();
+        Ok(HostSnapshot {
+            links,
+            routes: std::fs::read_to_string("/proc/net/route")?,
+        })
     }
 
     /// Fails if something of the cluster in `data_dir` is left on this host.
@@ -132,10 +159,17 @@ impl HostSnapshot {
         if let Some(link) = now.links.difference(&self.links).find(is_own) {
             bail!("leftover network link: {link}");
         }
-        if let Some(route) = now.routes.lines().find(|route| route.starts_with(&format!("{bridge}\t"))) {
+        if let Some(route) = now
+            .routes
+            .lines()
+            .find(|route| route.starts_with(&format!("{bridge}\t")))
+        {
             bail!("leftover route: {route}");
         }
-        ensure!(!proxy::masquerade::is_installed(bridge)?, "leftover nftables table for {bridge}");
+        ensure!(
+            !proxy::masquerade::is_installed(bridge)?,
+            "leftover nftables table for {bridge}"
+        );
         if Path::new("/run/orlop").join(&cluster).exists() {
             bail!("leftover network namespace in /run/orlop/{cluster}");
         }

@@ -50,12 +50,20 @@ async fn listen_and_serve(arguments: DemoServerArgs) -> Result<()> {
     }
     let mut signals = TerminationSignals::new()?;
     // In a pod, `::` includes IPv4. The second address is for kernels without IPv6.
-    let addresses: [SocketAddr; 2] =
-        [(Ipv6Addr::UNSPECIFIED, arguments.port).into(), (Ipv4Addr::UNSPECIFIED, arguments.port).into()];
+    let addresses: [SocketAddr; 2] = [
+        (Ipv6Addr::UNSPECIFIED, arguments.port).into(),
+        (Ipv4Addr::UNSPECIFIED, arguments.port).into(),
+    ];
     let listener = TcpListener::bind(&addresses[..]).await;
     let listener = listener.with_context(|| format!("listening on port {}", arguments.port))?;
-    let pod = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
-    println!("{pod} {} listens on port {}", arguments.release, arguments.port);
+    let pod = std::fs::read_to_string("/proc/sys/kernel/hostname")
+        .unwrap_or_default()
+        .trim()
+        .to_owned();
+    println!(
+        "{pod} {} listens on port {}",
+        arguments.release, arguments.port
+    );
     let response = Arc::new(DemoResponse {
         text: format!("{pod} {}\n", arguments.release),
         ready: !arguments.never_ready,
@@ -73,7 +81,9 @@ async fn listen_and_serve(arguments: DemoServerArgs) -> Result<()> {
     }
     stop.send_replace(true);
     // Closing the listener would reset connections in its accept queue: accept and serve them first.
-    while let Ok(Ok((stream, _))) = tokio::time::timeout(Duration::from_millis(10), listener.accept()).await {
+    while let Ok(Ok((stream, _))) =
+        tokio::time::timeout(Duration::from_millis(10), listener.accept()).await
+    {
         connections.spawn(serve(stream, response.clone(), stopping.clone()));
     }
     drop(listener);
@@ -85,14 +95,24 @@ async fn listen_and_serve(arguments: DemoServerArgs) -> Result<()> {
 /// Sends requests until each target has responded to one. `orlop node add` looks for the addresses in the error.
 async fn probe(targets: &[SocketAddr], timeout: Duration) -> Result<()> {
     let responds = |target: SocketAddr| async move {
-        while !matches!(tokio::time::timeout(PROBE_REQUEST_TIMEOUT, request(target)).await, Ok(Ok(true))) {
+        while !matches!(
+            tokio::time::timeout(PROBE_REQUEST_TIMEOUT, request(target)).await,
+            Ok(Ok(true))
+        ) {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
     let attempts = targets.iter().map(|target| async move {
-        tokio::time::timeout(timeout, responds(*target)).await.err().map(|_| target.to_string())
+        tokio::time::timeout(timeout, responds(*target))
+            .await
+            .err()
+            .map(|_| target.to_string())
     });
-    let silent: Vec<String> = futures::future::join_all(attempts).await.into_iter().flatten().collect();
+    let silent: Vec<String> = futures::future::join_all(attempts)
+        .await
+        .into_iter()
+        .flatten()
+        .collect();
     anyhow::ensure!(silent.is_empty(), "no response from {}", silent.join(" "));
     Ok(())
 }
@@ -101,7 +121,9 @@ async fn probe(targets: &[SocketAddr], timeout: Duration) -> Result<()> {
 async fn request(target: SocketAddr) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect(target).await?;
     let padding = format!("padding: {}\r\n", "x".repeat(LINE_BYTES_MAX / 2)).repeat(4);
-    stream.write_all(format!("GET / HTTP/1.0\r\n{padding}\r\n").as_bytes()).await?;
+    stream
+        .write_all(format!("GET / HTTP/1.0\r\n{padding}\r\n").as_bytes())
+        .await?;
     let mut status = [0; 12];
     tokio::io::AsyncReadExt::read_exact(&mut stream, &mut status).await?;
     Ok(&status == b"HTTP/1.1 200")
@@ -113,17 +135,27 @@ struct DemoResponse {
 }
 
 /// Serves one connection until it is closed, idle for too long, or the server stops.
-async fn serve(stream: TcpStream, response: Arc<DemoResponse>, mut stopping: watch::Receiver<bool>) {
+async fn serve(
+    stream: TcpStream,
+    response: Arc<DemoResponse>,
+    mut stopping: watch::Receiver<bool>,
+) {
     let mut stream = BufReader::new(stream);
     let mut first = true;
     loop {
         // A new connection usually has a request in flight: wait for it even when stopping.
-        let timeout = if *stopping.borrow() { Duration::from_millis(500) } else { IDLE_TIMEOUT };
+        let timeout = if *stopping.borrow() {
+            Duration::from_millis(500)
+        } else {
+            IDLE_TIMEOUT
+        };
         let request = tokio::select! {
             request = tokio::time::timeout(timeout, read_request(&mut stream)) => request,
             _ = stopping.changed(), if !first => return,
         };
-        let Ok(Ok(Some(request))) = request else { return };
+        let Ok(Ok(Some(request))) = request else {
+            return;
+        };
         let last = request.last || *stopping.borrow();
         let (status, text) = match request.path.as_str() {
             "/readyz" if !response.ready => ("503 Service Unavailable", "not ready\n"),
@@ -134,7 +166,13 @@ async fn serve(stream: TcpStream, response: Arc<DemoResponse>, mut stopping: wat
             "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\nconnection: {connection}\r\n\r\n{text}",
             text.len()
         );
-        if stream.get_mut().write_all(message.as_bytes()).await.is_err() || last {
+        if stream
+            .get_mut()
+            .write_all(message.as_bytes())
+            .await
+            .is_err()
+            || last
+        {
             stream.get_mut().shutdown().await.ok();
             return;
         }
@@ -165,7 +203,10 @@ async fn read_request(stream: &mut BufReader<TcpStream>) -> std::io::Result<Opti
         match request.take() {
             None => {
                 let path = line.split(' ').nth(1).unwrap_or("/").to_owned();
-                request = Some(Request { path, last: line.ends_with("HTTP/1.0") });
+                request = Some(Request {
+                    path,
+                    last: line.ends_with("HTTP/1.0"),
+                });
             }
             Some(complete) if line.is_empty() => return Ok(Some(complete)),
             Some(mut partial) => {
@@ -184,7 +225,9 @@ mod tests {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut response = String::new();
-        tokio::io::AsyncReadExt::read_to_string(&mut stream, &mut response).await.unwrap();
+        tokio::io::AsyncReadExt::read_to_string(&mut stream, &mut response)
+            .await
+            .unwrap();
         response
     }
 
@@ -193,7 +236,10 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let (stop, receiver) = watch::channel(stopping);
         tokio::spawn(async move {
-            let response = Arc::new(DemoResponse { text: "web v1\n".to_owned(), ready });
+            let response = Arc::new(DemoResponse {
+                text: "web v1\n".to_owned(),
+                ready,
+            });
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(serve(stream, response.clone(), receiver.clone()));
             }
@@ -220,11 +266,14 @@ mod tests {
             arguments: DemoServerArgs,
         }
         let (address, _stop) = start_server(true, false).await;
-        let command: Command = clap::Parser::parse_from(["workload", "--probe", &address.to_string()]);
+        let command: Command =
+            clap::Parser::parse_from(["workload", "--probe", &address.to_string()]);
         run(command.arguments).await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let silent = listener.local_addr().unwrap();
-        let error = probe(&[silent], Duration::from_millis(50)).await.unwrap_err();
+        let error = probe(&[silent], Duration::from_millis(50))
+            .await
+            .unwrap_err();
         assert_eq!(error.to_string(), format!("no response from {silent}"));
     }
 
@@ -232,13 +281,24 @@ mod tests {
     async fn connection_close_header_closes_the_connection() {
         let (address, _stop) = start_server(true, false).await;
         let response = send_request(address, "GET / HTTP/1.1\r\nConnection: close\r\n\r\n").await;
-        assert!(response.contains("connection: close") && response.ends_with("web v1\n"), "{response}");
+        assert!(
+            response.contains("connection: close") && response.ends_with("web v1\n"),
+            "{response}"
+        );
     }
 
     #[tokio::test]
     async fn never_ready_release_fails_only_the_readiness_probe() {
         let (address, _stop) = start_server(false, true).await;
-        assert!(send_request(address, "GET /readyz HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 503"));
-        assert!(send_request(address, "GET / HTTP/1.1\r\n\r\n").await.starts_with("HTTP/1.1 200"));
+        assert!(
+            send_request(address, "GET /readyz HTTP/1.1\r\n\r\n")
+                .await
+                .starts_with("HTTP/1.1 503")
+        );
+        assert!(
+            send_request(address, "GET / HTTP/1.1\r\n\r\n")
+                .await
+                .starts_with("HTTP/1.1 200")
+        );
     }
 }

@@ -21,8 +21,15 @@ impl StopSignals {
     /// If the handlers cannot be installed.
     pub fn new() -> Result<StopSignals> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let hangup = if ignores_hangup(&status) { None } else { Some(signal(SignalKind::hangup())?) };
-        Ok(StopSignals { termination: TerminationSignals::new()?, hangup })
+        let hangup = if ignores_hangup(&status) {
+            None
+        } else {
+            Some(signal(SignalKind::hangup())?)
+        };
+        Ok(StopSignals {
+            termination: TerminationSignals::new()?,
+            hangup,
+        })
     }
 
     /// Waits for the next signal.
@@ -37,7 +44,9 @@ impl StopSignals {
 /// Whether a process ignores SIGHUP, from `/proc/PID/status`.
 fn ignores_hangup(status: &str) -> bool {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+    ignored
+        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .is_some_and(|mask| mask & 1 == 1)
 }
 
 #[cfg(test)]

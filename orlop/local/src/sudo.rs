@@ -24,7 +24,8 @@ pub enum IfRefused {
 /// # Errors
 /// When `sudo` exists, but cannot be started.
 pub fn continue_as_root(if_refused: IfRefused) -> Result<()> {
-    let is_installed = |path: OsString| std::env::split_paths(&path).any(|dir| dir.join("sudo").is_file());
+    let is_installed =
+        |path: OsString| std::env::split_paths(&path).any(|dir| dir.join("sudo").is_file());
     if nix::unistd::geteuid().is_root() || !std::env::var_os("PATH").is_some_and(is_installed) {
         return Ok(());
     }
@@ -33,20 +34,31 @@ pub fn continue_as_root(if_refused: IfRefused) -> Result<()> {
          Without root, `orlop up --runtime hollow` runs one server with simulated nodes."
     );
     if if_refused == IfRefused::Continue {
-        let probe = Command::new("sudo").arg("true").stdout(Stdio::null()).status();
-        if !probe.context("cannot start sudo; run this command as root")?.success() {
+        let probe = Command::new("sudo")
+            .arg("true")
+            .stdout(Stdio::null())
+            .status();
+        if !probe
+            .context("cannot start sudo; run this command as root")?
+            .success()
+        {
             return Ok(());
         }
     }
 
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let names: Vec<String> =
-        names.filter(|name| VARIABLE_PREFIXES.iter().any(|it| name.starts_with(it))).collect();
+    let names: Vec<String> = names
+        .filter(|name| VARIABLE_PREFIXES.iter().any(|it| name.starts_with(it)))
+        .collect();
     // Only their names are arguments: other users can read the arguments of a process.
     let preserve = (!names.is_empty()).then(|| format!("--preserve-env={}", names.join(",")));
     let program = std::env::current_exe().context("cannot find this program")?;
-    let error =
-        Command::new("sudo").args(preserve).arg("--").arg(program).args(std::env::args_os().skip(1)).exec();
+    let error = Command::new("sudo")
+        .args(preserve)
+        .arg("--")
+        .arg(program)
+        .args(std::env::args_os().skip(1))
+        .exec();
     Err(error).context("cannot start sudo; run this command as root")
 }
 

@@ -8,7 +8,9 @@ use std::time::Duration;
 pub const VARIABLE: &str = "ORLOP_TIMEOUT_FACTOR";
 
 static FACTOR: LazyLock<NonZeroU16> = LazyLock::new(|| {
-    let Ok(text) = std::env::var(VARIABLE) else { return NonZeroU16::MIN };
+    let Ok(text) = std::env::var(VARIABLE) else {
+        return NonZeroU16::MIN;
+    };
     text.parse().unwrap_or_else(|_| {
         tracing::warn!("ignoring {VARIABLE}={text}: it must be an integer from 1 to 65535");
         NonZeroU16::MIN

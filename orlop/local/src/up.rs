@@ -22,8 +22,8 @@ use hostnet::Ipv4Net;
 use hostnet::ruleset_monitor::RulesetMonitor;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
-use pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use nodeagent_core::node_readiness::is_ready_since;
+use pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 
 use crate::stop_signals::StopSignals;
 use crate::timeouts;
@@ -111,8 +111,9 @@ impl UpArgs {
     /// Returns the data directory. Only root can write to the usual one, so other users have one of their own
     /// (<https://specifications.freedesktop.org/basedir-spec/latest/>).
     fn data_dir(&self) -> PathBuf {
-        let configured =
-            std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+        let configured = std::env::var_os("XDG_STATE_HOME")
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute());
         let state_home = configured.or_else(|| Some(std::env::home_dir()?.join(".local/state")));
         match (&self.data_dir, state_home) {
             (Some(dir), _) => dir.clone(),
@@ -158,7 +159,10 @@ async fn run_cluster(arguments: UpArgs) -> Result<()> {
     }
 
     stop(cluster, &mut signals).await?;
-    ensure!(!failed, "a control plane component exited unexpectedly; see the log");
+    ensure!(
+        !failed,
+        "a control plane component exited unexpectedly; see the log"
+    );
     Ok(())
 }
 
@@ -188,10 +192,14 @@ impl LocalCluster {
     /// Checks the host, then starts control plane and nodes. Cleans up if something fails.
     pub async fn start(arguments: &UpArgs) -> Result<LocalCluster> {
         let started = Instant::now();
-        let names: Vec<String> = (1..=arguments.nodes).map(|number| format!("node-{number}")).collect();
+        let names: Vec<String> = (1..=arguments.nodes)
+            .map(|number| format!("node-{number}"))
+            .collect();
         let servers: Vec<String> = match arguments.servers {
             1 => Vec::new(),
-            several => (1..=several).map(|number| format!("server-{number}")).collect(),
+            several => (1..=several)
+                .map(|number| format!("server-{number}"))
+                .collect(),
         };
         let embedded = arguments.runtime == RuntimeKind::Embedded;
 
@@ -217,7 +225,10 @@ impl LocalCluster {
 
         // Separate servers and nodes with containers each need a network namespace.
         let restored = ServerConfig::read(&layout)?.and_then(|file| file.networks.restored);
-        let networks = ClusterNetwork { restored, ..ClusterNetwork::for_nodes(names.len()) };
+        let networks = ClusterNetwork {
+            restored,
+            ..ClusterNetwork::for_nodes(names.len())
+        };
         check_server_count(&layout, servers.len())?;
         let mut members = servers.clone();
         if embedded {
@@ -229,21 +240,39 @@ impl LocalCluster {
             Some(create_network(&layout, &members, &networks, arguments.port).await?)
         };
 
-        let running =
-            start_components(arguments, &layout, &networks, local_network.as_ref(), servers.len(), names)
-                .await;
+        let running = start_components(
+            arguments,
+            &layout,
+            &networks,
+            local_network.as_ref(),
+            servers.len(),
+            names,
+        )
+        .await;
         if let (Err(_), Some(local_network)) = (&running, &local_network) {
             delete_network(local_network).await;
         }
         let (plane, nodes) = running?;
-        Ok(LocalCluster { layout, _lock: lock, plane, nodes, local_network, started })
+        Ok(LocalCluster {
+            layout,
+            _lock: lock,
+            plane,
+            nodes,
+            local_network,
+            started,
+        })
     }
 
     /// Waits until all nodes are Ready. Returns a message for the user.
     pub async fn wait_until_ready(&self) -> Result<String> {
         let count = self.nodes.names().len();
         // In a resumed cluster, the stored status of nodes can still be Ready: only heartbeats since the start count.
-        let since = Timestamp::now() - self.started.elapsed().try_into().unwrap_or(SignedDuration::ZERO);
+        let since = Timestamp::now()
+            - self
+                .started
+                .elapsed()
+                .try_into()
+                .unwrap_or(SignedDuration::ZERO);
         let since = since.as_second();
 
         let informers = InformerFactory::new(self.administrator()?);
@@ -257,7 +286,10 @@ impl LocalCluster {
                     Some(CacheChange::Applied { new, .. }) if is_ready_since(&new, since) => {
                         ready.insert(new.metadata.name.clone());
                     }
-                    Some(CacheChange::Applied { new: node, .. } | CacheChange::Deleted { last: node }) => {
+                    Some(
+                        CacheChange::Applied { new: node, .. }
+                        | CacheChange::Deleted { last: node },
+                    ) => {
                         ready.remove(&node.metadata.name);
                     }
                     Some(CacheChange::Synced | CacheChange::Relisted { .. }) => {}
@@ -266,8 +298,15 @@ impl LocalCluster {
             }
         };
 
-        if tokio::time::timeout(timeouts::scaled(READY_TIMEOUT), all).await.is_err() {
-            let ready = nodes.store().iter().filter(|node| is_ready_since(node, since)).count();
+        if tokio::time::timeout(timeouts::scaled(READY_TIMEOUT), all)
+            .await
+            .is_err()
+        {
+            let ready = nodes
+                .store()
+                .iter()
+                .filter(|node| is_ready_since(node, since))
+                .count();
             bail!(
                 "only {ready} of {count} nodes are Ready after {} s; on a slow host, set {}=10",
                 timeouts::scaled(READY_TIMEOUT).as_secs(),
@@ -275,7 +314,11 @@ impl LocalCluster {
             );
         }
 
-        let nodes = if count == 1 { "1 node is".to_owned() } else { format!("{count} nodes are") };
+        let nodes = if count == 1 {
+            "1 node is".to_owned()
+        } else {
+            format!("{count} nodes are")
+        };
         Ok(format!(
             "{nodes} ready after {:.1} s; use it with: export KUBECONFIG={}",
             self.started.elapsed().as_secs_f64(),
@@ -326,14 +369,18 @@ async fn start_components(
             !arguments.plane.audit.uses_stdout(),
             "with --servers, --audit-log-path must be a file"
         );
-        LocalControlPlane::Subprocesses(ServerSupervisor::start(layout, server_namespaces, arguments).await?)
+        LocalControlPlane::Subprocesses(
+            ServerSupervisor::start(layout, server_namespaces, arguments).await?,
+        )
     };
 
     let nodes = match arguments.runtime {
         RuntimeKind::Embedded => {
             AgentSupervisor::embedded(layout, &plane, node_namespaces, networks, &arguments.host)
         }
-        RuntimeKind::Hollow => AgentSupervisor::hollow(layout, &plane, names, networks, &arguments.host),
+        RuntimeKind::Hollow => {
+            AgentSupervisor::hollow(layout, &plane, names, networks, &arguments.host)
+        }
     };
     match nodes {
         Ok(nodes) => Ok((plane, nodes)),
@@ -347,7 +394,8 @@ async fn start_components(
 /// Fails if the cluster in the data directory was created with more servers, or with one in-process server instead of
 /// separate ones. `subprocesses` is the number of separate server processes.
 fn check_server_count(layout: &DataDir, subprocesses: usize) -> Result<()> {
-    let existing = std::fs::read_dir(layout.servers()).map_or(0, |servers| servers.flatten().count());
+    let existing =
+        std::fs::read_dir(layout.servers()).map_or(0, |servers| servers.flatten().count());
     let root = layout.root().display();
 
     if subprocesses > 0 && layout.store().exists() {
@@ -366,7 +414,9 @@ fn check_server_count(layout: &DataDir, subprocesses: usize) -> Result<()> {
 fn check_port(port: u16) -> Result<()> {
     match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
         Ok(_) => Ok(()),
-        Err(error) => bail!("cannot listen on 127.0.0.1:{port}: {error}; choose another port with --port"),
+        Err(error) => {
+            bail!("cannot listen on 127.0.0.1:{port}: {error}; choose another port with --port")
+        }
     }
 }
 
@@ -383,7 +433,10 @@ async fn create_network(
     let config = LocalNetworkConfig {
         cluster: layout.cluster(),
         nodes: names.to_vec(),
-        service_cidr: *networks.service_cidrs()?.first().context("the cluster has no service CIDR")?,
+        service_cidr: *networks
+            .service_cidrs()?
+            .first()
+            .context("the cluster has no service CIDR")?,
         state_dir: layout.root().to_owned(),
     };
 
@@ -392,7 +445,9 @@ async fn create_network(
         delete_network(&local_network).await;
         return Err(error).context("installing the masquerade rules");
     }
-    local_network::firewall_exceptions(&local_network, port).restore().await;
+    local_network::firewall_exceptions(&local_network, port)
+        .restore()
+        .await;
     Ok(local_network)
 }
 
@@ -404,7 +459,9 @@ fn install_masquerade(local_network: &LocalNetwork) -> Result<()> {
 /// Restores the masquerade rules and the exceptions in other firewalls when another program removes them, for example
 /// with `nft flush ruleset`.
 async fn reconcile_host_rules(local_network: Option<&LocalNetwork>, port: u16) {
-    let Some(local_network) = local_network else { return std::future::pending().await };
+    let Some(local_network) = local_network else {
+        return std::future::pending().await;
+    };
     let exceptions = local_network::firewall_exceptions(local_network, port);
     let mut monitor = RulesetMonitor::open(None).ok();
 
@@ -442,7 +499,8 @@ fn clear_leftovers(layout: &DataDir) -> Result<()> {
 
 /// Returns the entries of a directory; none if it does not exist.
 fn dir_entries(path: &Path) -> Result<Vec<PathBuf>> {
-    let entries = atomic_file::entries(path).with_context(|| format!("reading {}", path.display()))?;
+    let entries =
+        atomic_file::entries(path).with_context(|| format!("reading {}", path.display()))?;
     Ok(entries.iter().map(std::fs::DirEntry::path).collect())
 }
 

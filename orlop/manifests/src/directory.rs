@@ -42,13 +42,21 @@ pub enum ReadError {
 #[cfg(unix)]
 fn stamp(file: &Metadata) -> FileStamp {
     use std::os::unix::fs::MetadataExt;
-    FileStamp { inode: file.ino(), size: file.len(), changed: (file.ctime(), file.ctime_nsec()) }
+    FileStamp {
+        inode: file.ino(),
+        size: file.len(),
+        changed: (file.ctime(), file.ctime_nsec()),
+    }
 }
 
 #[cfg(windows)]
 fn stamp(file: &Metadata) -> FileStamp {
     use std::os::windows::fs::MetadataExt;
-    FileStamp { inode: 0, size: file.len(), changed: (0, file.last_write_time().cast_signed()) }
+    FileStamp {
+        inode: 0,
+        size: file.len(),
+        changed: (0, file.last_write_time().cast_signed()),
+    }
 }
 
 /// Returns the manifests in a directory and its subdirectories, by their path relative to it. Ignores hidden files, and
@@ -61,14 +69,27 @@ pub fn scan(root: &Path) -> BTreeMap<String, FileStamp> {
         extension.is_some_and(|extension| EXTENSIONS.contains(&extension))
     };
     let skipped = |path: &str| files.contains_key(&format!("{path}{SKIP}"));
-    let manifests = files.iter().filter(|(path, _)| is_manifest(path) && !skipped(path));
-    manifests.map(|(path, stamp)| (path.clone(), *stamp)).collect()
+    let manifests = files
+        .iter()
+        .filter(|(path, _)| is_manifest(path) && !skipped(path));
+    manifests
+        .map(|(path, stamp)| (path.clone(), *stamp))
+        .collect()
 }
 
-fn scan_into(directory: &Path, prefix: &str, depth: usize, files: &mut BTreeMap<String, FileStamp>) {
-    let Ok(entries) = std::fs::read_dir(directory) else { return };
+fn scan_into(
+    directory: &Path,
+    prefix: &str,
+    depth: usize,
+    files: &mut BTreeMap<String, FileStamp>,
+) {
+    let Ok(entries) = std::fs::read_dir(directory) else {
+        return;
+    };
     for entry in entries.flatten() {
-        let Ok(name) = entry.file_name().into_string() else { continue };
+        let Ok(name) = entry.file_name().into_string() else {
+            continue;
+        };
         if name.starts_with('.') {
             continue;
         }
@@ -97,7 +118,10 @@ pub fn read(path: &Path) -> Result<Vec<Value>, ReadError> {
         return Err(ReadError::Empty);
     }
     let documents = manifest::read_file(path)?;
-    Ok(documents.into_iter().map(|document| document.value).collect())
+    Ok(documents
+        .into_iter()
+        .map(|document| document.value)
+        .collect())
 }
 
 #[cfg(test)]
@@ -123,7 +147,10 @@ mod tests {
         ] {
             std::fs::write(root.join(name), "# nothing").unwrap();
         }
-        let found: Vec<String> = scan(root).into_keys().filter(|path| !path.contains("loop")).collect();
+        let found: Vec<String> = scan(root)
+            .into_keys()
+            .filter(|path| !path.contains("loop"))
+            .collect();
         assert_eq!(found, ["a/b/x.json", "db.yml", "web.yaml"]);
         assert_eq!(scan(&root.join("none")), BTreeMap::new());
     }
@@ -131,11 +158,16 @@ mod tests {
     #[test]
     fn stamp_changes_when_a_file_is_replaced() {
         let folder = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+        let write =
+            |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
         write("web.yaml", "a: 1");
         let before = scan(folder.path());
         write("web.new", "a: 2");
-        std::fs::rename(folder.path().join("web.new"), folder.path().join("web.yaml")).unwrap();
+        std::fs::rename(
+            folder.path().join("web.new"),
+            folder.path().join("web.yaml"),
+        )
+        .unwrap();
         assert_ne!(scan(folder.path()), before);
     }
 
@@ -153,7 +185,10 @@ mod tests {
         };
         check("", Err("the file is empty"));
         check("# no objects\n", Ok(0));
-        check("apiVersion: v1\nkind: Pod\n---\napiVersion: v1\nkind: Pod\n", Ok(2));
+        check(
+            "apiVersion: v1\nkind: Pod\n---\napiVersion: v1\nkind: Pod\n",
+            Ok(2),
+        );
         check("kind: Pod\n", Err("apiVersion not set"));
     }
 }

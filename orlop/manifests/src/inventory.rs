@@ -47,7 +47,11 @@ impl ObjectId {
     fn parse(text: &str) -> Option<ObjectId> {
         let (kind, key) = text.split_once(' ')?;
         let (namespace, name) = key.split_once('/').unwrap_or(("", key));
-        Some(ObjectId { kind: kind.to_owned(), namespace: namespace.to_owned(), name: name.to_owned() })
+        Some(ObjectId {
+            kind: kind.to_owned(),
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        })
     }
 }
 
@@ -61,13 +65,26 @@ impl Inventory {
                 tracing::warn!(%error, "invalid inventory of manifests; objects that were removed from them remain");
             })
             .unwrap_or_default();
-        let objects = |texts: Vec<String>| texts.iter().filter_map(|text| ObjectId::parse(text)).collect();
-        Inventory { files: files.into_iter().map(|(file, texts)| (file, objects(texts))).collect() }
+        let objects = |texts: Vec<String>| {
+            texts
+                .iter()
+                .filter_map(|text| ObjectId::parse(text))
+                .collect()
+        };
+        Inventory {
+            files: files
+                .into_iter()
+                .map(|(file, texts)| (file, objects(texts)))
+                .collect(),
+        }
     }
 
     /// Adds an object that will be applied.
     pub fn add(&mut self, file: &str, object: ObjectId) {
-        self.files.entry(file.to_owned()).or_default().insert(object);
+        self.files
+            .entry(file.to_owned())
+            .or_default()
+            .insert(object);
     }
 
     /// Replaces the objects of a file, after it was applied and pruned.
@@ -88,12 +105,15 @@ impl Inventory {
         existing: &BTreeSet<String>,
     ) -> Vec<ObjectId> {
         let in_other_file = |object: &ObjectId| {
-            self.files
-                .iter()
-                .any(|(other, objects)| other != file && existing.contains(other) && objects.contains(object))
+            self.files.iter().any(|(other, objects)| {
+                other != file && existing.contains(other) && objects.contains(object)
+            })
         };
         let before = self.files.get(file).into_iter().flatten();
-        before.filter(|object| !objects.contains(object) && !in_other_file(object)).cloned().collect()
+        before
+            .filter(|object| !objects.contains(object) && !in_other_file(object))
+            .cloned()
+            .collect()
     }
 }
 
@@ -102,7 +122,12 @@ impl fmt::Display for Inventory {
         let files: BTreeMap<&str, Vec<String>> = self
             .files
             .iter()
-            .map(|(file, objects)| (file.as_str(), objects.iter().map(ObjectId::to_string).collect()))
+            .map(|(file, objects)| {
+                (
+                    file.as_str(),
+                    objects.iter().map(ObjectId::to_string).collect(),
+                )
+            })
             .collect();
         f.write_str(&serde_json::to_string_pretty(&files).unwrap_or_default())
     }
@@ -113,13 +138,19 @@ mod tests {
     use super::*;
 
     fn objects(texts: &[&str]) -> BTreeSet<ObjectId> {
-        texts.iter().map(|text| ObjectId::parse(text).expect("an object")).collect()
+        texts
+            .iter()
+            .map(|text| ObjectId::parse(text).expect("an object"))
+            .collect()
     }
 
     #[test]
     fn inventory_is_stored_as_text() {
         let mut inventory = Inventory::default();
-        inventory.set("a/web.yaml", objects(&["Deployment.apps default/web", "Namespace web"]));
+        inventory.set(
+            "a/web.yaml",
+            objects(&["Deployment.apps default/web", "Namespace web"]),
+        );
         assert_eq!(Inventory::parse(&inventory.to_string()), inventory);
         assert_eq!(Inventory::parse("damaged"), Inventory::default());
     }

@@ -69,7 +69,13 @@ impl ManifestApplier {
     pub fn new(directory: PathBuf, client: &Client) -> ManifestApplier {
         let client = client.with_user_agent(NAME).with_field_manager(NAME);
         let events = EventRecorder::new(&client, NAME, None);
-        ManifestApplier { directory, client, events, queue: ManifestQueue::default(), inventory: None }
+        ManifestApplier {
+            directory,
+            client,
+            events,
+            queue: ManifestQueue::default(),
+            inventory: None,
+        }
     }
 
     /// Applies manifests until `shutdown` is cancelled.
@@ -89,7 +95,8 @@ impl ManifestApplier {
     async fn apply_due_files(&mut self) {
         let directory = self.directory.clone();
         // A panic of the scan was logged already.
-        let Ok(listing) = tokio::task::spawn_blocking(move || directory::scan(&directory)).await else {
+        let Ok(listing) = tokio::task::spawn_blocking(move || directory::scan(&directory)).await
+        else {
             return;
         };
 
@@ -102,7 +109,9 @@ impl ManifestApplier {
         let mut errors: BTreeMap<String, Vec<String>> =
             due.iter().map(|file| (file.clone(), Vec::new())).collect();
         if let Err(error) = self.apply_files(&mut errors, &existing).await {
-            errors.values_mut().for_each(|errors| errors.push(error.clone()));
+            errors
+                .values_mut()
+                .for_each(|errors| errors.push(error.clone()));
         }
 
         for (file, errors) in errors {
@@ -118,15 +127,21 @@ impl ManifestApplier {
         existing: &BTreeSet<String>,
     ) -> Result<(), String> {
         let mut pending = self.read_files(errors).await;
-        let mut applied: BTreeMap<String, BTreeSet<ObjectId>> =
-            errors.keys().map(|file| (file.clone(), BTreeSet::new())).collect();
+        let mut applied: BTreeMap<String, BTreeSet<ObjectId>> = errors
+            .keys()
+            .map(|file| (file.clone(), BTreeSet::new()))
+            .collect();
 
         let mut discovery;
         // An object can need others that follow it, such as its namespace or CRD: repeat this while it helps.
         loop {
-            discovery = Discovery::fetch(&self.client).await.map_err(|error| error.to_string())?;
+            discovery = Discovery::fetch(&self.client)
+                .await
+                .map_err(|error| error.to_string())?;
             let before = pending.len();
-            pending = self.apply_objects(pending, &discovery, &mut applied).await?;
+            pending = self
+                .apply_objects(pending, &discovery, &mut applied)
+                .await?;
             if pending.is_empty() || pending.len() == before {
                 break;
             }
@@ -148,7 +163,8 @@ impl ManifestApplier {
                 }
             }
             if errors.is_empty() {
-                self.update_inventory(|inventory| inventory.set(file, objects)).await?;
+                self.update_inventory(|inventory| inventory.set(file, objects))
+                    .await?;
             }
         }
         Ok(())
@@ -160,11 +176,13 @@ impl ManifestApplier {
         for (file, errors) in errors {
             let path = self.directory.join(file);
             match tokio::task::spawn_blocking(move || directory::read(&path)).await {
-                Ok(Ok(documents)) => pending.extend(documents.into_iter().map(|value| PendingObject {
-                    file: file.clone(),
-                    value,
-                    error: String::new(),
-                })),
+                Ok(Ok(documents)) => {
+                    pending.extend(documents.into_iter().map(|value| PendingObject {
+                        file: file.clone(),
+                        value,
+                        error: String::new(),
+                    }))
+                }
                 Ok(Err(error)) => errors.push(error.to_string()),
                 Err(error) => errors.push(error.to_string()),
             }
@@ -207,7 +225,10 @@ impl ManifestApplier {
             let id = ObjectId::of(&target);
             match self.client.patch_object(&target, &patch).await {
                 Ok(_) => drop(applied.entry(object.file).or_default().insert(id)),
-                Err(error) => failed.push(PendingObject { error: format!("{id}: {error}"), ..object }),
+                Err(error) => failed.push(PendingObject {
+                    error: format!("{id}: {error}"),
+                    ..object
+                }),
             }
         }
         Ok(failed)
@@ -220,16 +241,27 @@ impl ManifestApplier {
             .iter()
             .find(|known| known.preferred && ObjectId::kind_of(&known.resource) == object.kind)
             .filter(|known| known.resource.namespaced != object.namespace.is_empty());
-        let Some(resource) = resource else { return Ok(()) };
+        let Some(resource) = resource else {
+            return Ok(());
+        };
         let key = ObjectKey::new(&*object.namespace, &*object.name);
-        let target = ObjectRef { resource: resource.resource.clone(), key };
+        let target = ObjectRef {
+            resource: resource.resource.clone(),
+            key,
+        };
 
         // Only an object that this component manages is deleted, and only the one with this UID.
         let Some(found) = client::unless_missing(self.client.get_object(&target).await)? else {
             return Ok(());
         };
-        let managers = found.pointer("/metadata/managedFields").and_then(Value::as_array);
-        if !managers.into_iter().flatten().any(|entry| text_at(entry, "/manager") == NAME) {
+        let managers = found
+            .pointer("/metadata/managedFields")
+            .and_then(Value::as_array);
+        if !managers
+            .into_iter()
+            .flatten()
+            .any(|entry| text_at(entry, "/manager") == NAME)
+        {
             return Ok(());
         }
 
@@ -253,9 +285,10 @@ impl ManifestApplier {
                     inventory: Inventory::parse(text_at(&found, "/data/objects")),
                     uid: text_at(&found, "/metadata/uid").to_owned(),
                 },
-                Err(error) if error.is_not_found() => {
-                    StoredInventory { inventory: Inventory::default(), uid: String::new() }
-                }
+                Err(error) if error.is_not_found() => StoredInventory {
+                    inventory: Inventory::default(),
+                    uid: String::new(),
+                },
                 Err(error) => return Err(error.to_string()),
             },
         };
@@ -263,9 +296,14 @@ impl ManifestApplier {
     }
 
     /// Changes the inventory, and writes it to the cluster if it is different then.
-    async fn update_inventory(&mut self, change: impl FnOnce(&mut Inventory)) -> Result<(), String> {
+    async fn update_inventory(
+        &mut self,
+        change: impl FnOnce(&mut Inventory),
+    ) -> Result<(), String> {
         let before = self.inventory().await?.clone();
-        let Some(stored) = &mut self.inventory else { return Ok(()) };
+        let Some(stored) = &mut self.inventory else {
+            return Ok(());
+        };
         change(&mut stored.inventory);
         if stored.inventory == before && !stored.uid.is_empty() {
             return Ok(());
@@ -287,7 +325,9 @@ impl ManifestApplier {
             Err(error) => {
                 // Read it again: it is unknown whether the write was applied.
                 self.inventory = None;
-                Err(format!("cannot update the ConfigMap {NAMESPACE}/{NAME}: {error}"))
+                Err(format!(
+                    "cannot update the ConfigMap {NAMESPACE}/{NAME}: {error}"
+                ))
             }
         }
     }
@@ -304,10 +344,16 @@ impl ManifestApplier {
         }
 
         let (kind, reason, message) = match error {
-            "" => (EventType::Normal, "AppliedManifest", format!("Applied manifest {path}")),
-            error => {
-                (EventType::Warning, "ApplyManifestFailed", format!("Cannot apply manifest {path}: {error}"))
-            }
+            "" => (
+                EventType::Normal,
+                "AppliedManifest",
+                format!("Applied manifest {path}"),
+            ),
+            error => (
+                EventType::Warning,
+                "ApplyManifestFailed",
+                format!("Cannot apply manifest {path}: {error}"),
+            ),
         };
 
         let regarding = ObjectReference {
@@ -320,14 +366,23 @@ impl ManifestApplier {
         };
         let reason = reason.to_owned();
         let action = "Apply".to_owned();
-        self.events.record(EventInfo { regarding, kind, reason, action, message });
+        self.events.record(EventInfo {
+            regarding,
+            kind,
+            reason,
+            action,
+            message,
+        });
     }
 }
 
 /// Returns the reference to the ConfigMap that contains the inventory.
 fn config_map() -> ObjectRef {
     let resource = RestMapping::new("", "v1", "ConfigMap", "configmaps", true);
-    ObjectRef { resource, key: ObjectKey::new(NAMESPACE, NAME) }
+    ObjectRef {
+        resource,
+        key: ObjectKey::new(NAMESPACE, NAME),
+    }
 }
 
 /// Finds the resource of an object, and sets its namespace. Returns the reference to the object.
@@ -357,5 +412,8 @@ fn resolve(value: &mut Value, discovery: &Discovery) -> Result<ObjectRef, String
             namespace => metadata.insert("namespace".to_owned(), Value::from(namespace)),
         };
     }
-    Ok(ObjectRef { resource, key: ObjectKey::new(namespace, name) })
+    Ok(ObjectRef {
+        resource,
+        key: ObjectKey::new(namespace, name),
+    })
 }

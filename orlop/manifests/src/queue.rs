@@ -38,9 +38,19 @@ impl ManifestQueue {
         self.files.retain(|file, _| listing.contains_key(file));
         let mut due = Vec::new();
         for (file, stamp) in listing {
-            let Some(tracked) = self.files.get(&file).filter(|tracked| tracked.stamp == stamp) else {
+            let Some(tracked) = self
+                .files
+                .get(&file)
+                .filter(|tracked| tracked.stamp == stamp)
+            else {
                 // The file has just changed, so another process may still write it.
-                self.files.insert(file, TrackedFile { stamp, ..TrackedFile::default() });
+                self.files.insert(
+                    file,
+                    TrackedFile {
+                        stamp,
+                        ..TrackedFile::default()
+                    },
+                );
                 continue;
             };
             if tracked.error.is_none() || tracked.retry_at.is_some_and(|at| at <= now) {
@@ -53,7 +63,9 @@ impl ManifestQueue {
     /// Stores the result of applying a file; `error` is empty if it succeeded. Returns whether the result differs from
     /// that of the previous attempt, and must be logged.
     pub fn finish(&mut self, file: &str, error: &str, now: Instant) -> bool {
-        let Some(tracked) = self.files.get_mut(file) else { return true };
+        let Some(tracked) = self.files.get_mut(file) else {
+            return true;
+        };
         if error.is_empty() {
             tracked.retry_at = None;
             tracked.failures = 0;
@@ -61,7 +73,10 @@ impl ManifestQueue {
             tracked.retry_at = Some(now + exponential(FIRST_RETRY, MAX_RETRY, tracked.failures));
             tracked.failures += 1;
         }
-        tracked.error.replace(error.to_owned()).is_none_or(|previous| previous != error)
+        tracked
+            .error
+            .replace(error.to_owned())
+            .is_none_or(|previous| previous != error)
     }
 }
 
@@ -70,8 +85,14 @@ mod tests {
     use super::*;
 
     fn listing(files: &[(&str, u64)]) -> BTreeMap<String, FileStamp> {
-        let stamp = |size: u64| FileStamp { size, ..FileStamp::default() };
-        files.iter().map(|(file, size)| ((*file).to_owned(), stamp(*size))).collect()
+        let stamp = |size: u64| FileStamp {
+            size,
+            ..FileStamp::default()
+        };
+        files
+            .iter()
+            .map(|(file, size)| ((*file).to_owned(), stamp(*size)))
+            .collect()
     }
 
     #[test]
@@ -99,7 +120,11 @@ mod tests {
             assert_eq!(queue.due(files(), now), ["a"]);
             assert_eq!(queue.finish("a", "no such kind", now), attempt == 0);
             let delay = Duration::from_secs(delay);
-            assert!(queue.due(files(), now + delay - Duration::from_millis(1)).is_empty());
+            assert!(
+                queue
+                    .due(files(), now + delay - Duration::from_millis(1))
+                    .is_empty()
+            );
             now += delay;
         }
         assert!(queue.finish("a", "another error", now));

@@ -43,14 +43,18 @@ impl AuditArgs {
         };
         let text = std::fs::read_to_string(file)
             .with_context(|| format!("cannot read the audit policy {}", file.display()))?;
-        let policy =
-            AuditPolicy::parse(&text).with_context(|| format!("invalid audit policy {}", file.display()))?;
+        let policy = AuditPolicy::parse(&text)
+            .with_context(|| format!("invalid audit policy {}", file.display()))?;
         let rotation = LogRotation {
             max_bytes: u64::from(self.audit_log_maxsize) << 20,
             max_backups: self.audit_log_maxbackup,
             max_age_days: self.audit_log_maxage,
         };
-        Ok(Some(AuditOptions { policy, path: path.clone(), rotation }))
+        Ok(Some(AuditOptions {
+            policy,
+            path: path.clone(),
+            rotation,
+        }))
     }
 
     /// Whether events are written to standard output.
@@ -65,7 +69,10 @@ impl AuditArgs {
             name.push(path.file_name().unwrap_or_default());
             path.with_file_name(name)
         };
-        AuditArgs { audit_log_path: self.audit_log_path.as_ref().map(own_path), ..self.clone() }
+        AuditArgs {
+            audit_log_path: self.audit_log_path.as_ref().map(own_path),
+            ..self.clone()
+        }
     }
 }
 
@@ -98,7 +105,11 @@ mod tests {
         let audit = given.audit.for_server("a");
         let options = audit.options().expect("options").expect("an audit log");
         assert_eq!(options.path, Path::new("/logs/a-audit.log"));
-        let LogRotation { max_bytes, max_backups, max_age_days } = options.rotation;
+        let LogRotation {
+            max_bytes,
+            max_backups,
+            max_age_days,
+        } = options.rotation;
         assert_eq!((max_bytes, max_backups, max_age_days), (2 << 20, 3, 4));
 
         std::fs::write(policy.path(), "kind: Pod").expect("write");

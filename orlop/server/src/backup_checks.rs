@@ -5,8 +5,10 @@
 use std::time::Duration;
 
 use admin_commands::backup::settings::{ACTIVE, CANDIDATE, Settings};
+use admin_types::leader_records::{
+    BACKUP_CHECKS, BACKUPS, BackupChecks, CandidateResult, MAX_MESSAGE_CHARS,
+};
 use anyhow::Result;
-use admin_types::leader_records::{BACKUP_CHECKS, BACKUPS, BackupChecks, CandidateResult, MAX_MESSAGE_CHARS};
 use client::{Client, InformerFactory};
 use k8s_openapi::api::core::v1::ConfigMap;
 
@@ -26,7 +28,10 @@ struct Checker {
 
 /// Checks the settings now and whenever they change. Never returns.
 pub async fn run(commands: BackupCommands, client: Client) {
-    let checker = Checker { commands, informers: InformerFactory::new(client) };
+    let checker = Checker {
+        commands,
+        informers: InformerFactory::new(client),
+    };
     // A storage that hangs must not delay the check of its replacement.
     tokio::join!(checker.follow(ACTIVE), checker.follow(CANDIDATE));
 }
@@ -58,15 +63,20 @@ impl Checker {
             let error = error_of(self.check(value, &["check".to_owned()]).await);
             let change = |checks: &mut BackupChecks| {
                 checks.failures.remove(&self.commands.member);
-                checks.failures.extend(error.clone().map(|error| (self.commands.member, error)));
+                checks
+                    .failures
+                    .extend(error.clone().map(|error| (self.commands.member, error)));
             };
             if self.report(&change).await && error.is_none() {
                 return;
             }
 
             // A backup changes its record, and may show that the cause is gone.
-            let changes =
-                records.get_or_insert_with(|| self.informers.get::<ConfigMap>(scope_of(BACKUPS)).subscribe());
+            let changes = records.get_or_insert_with(|| {
+                self.informers
+                    .get::<ConfigMap>(scope_of(BACKUPS))
+                    .subscribe()
+            });
             tokio::select! {
                 Some(_) = changes.next() => {}
                 () = tokio::time::sleep(delay) => delay = MAX_RETRY_DELAY.min(delay * 2),
@@ -80,14 +90,19 @@ impl Checker {
         let result = match value.map(Settings::decode) {
             Some(Ok(Settings { id, .. })) => {
                 let arguments = ["check".to_owned(), format!("--expect-mark={id}")];
-                Some(CandidateResult { id, error: error_of(self.check(value, &arguments).await) })
+                Some(CandidateResult {
+                    id,
+                    error: error_of(self.check(value, &arguments).await),
+                })
             }
             Some(Err(_)) | None => None,
         };
 
         let change = |checks: &mut BackupChecks| {
             checks.candidates.remove(&self.commands.member);
-            checks.candidates.extend(result.clone().map(|result| (self.commands.member, result)));
+            checks
+                .candidates
+                .extend(result.clone().map(|result| (self.commands.member, result)));
         };
         while !self.report(&change).await {
             tokio::time::sleep(FIRST_RETRY_DELAY).await;
@@ -96,9 +111,11 @@ impl Checker {
 
     async fn check(&self, value: Option<&[u8]>, arguments: &[String]) -> Result<()> {
         match self.commands.source(value)? {
-            Some(source) if !source.settings.is_disabled => {
-                self.commands.run(&source, arguments, MAX_DURATION).await.map(drop)
-            }
+            Some(source) if !source.settings.is_disabled => self
+                .commands
+                .run(&source, arguments, MAX_DURATION)
+                .await
+                .map(drop),
             _ => Ok(()),
         }
     }
@@ -115,5 +132,10 @@ impl Checker {
 }
 
 fn error_of(result: Result<()>) -> Option<String> {
-    result.err().map(|error| format!("{error:#}").chars().take(MAX_MESSAGE_CHARS).collect())
+    result.err().map(|error| {
+        format!("{error:#}")
+            .chars()
+            .take(MAX_MESSAGE_CHARS)
+            .collect()
+    })
 }

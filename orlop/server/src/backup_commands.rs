@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use admin_commands::backup::settings::{self, ACTIVE, Settings};
 use admin_commands::backup::{PIPE_VARIABLE, READ_ONLY_VARIABLE, ServerCommand, TARGET_VARIABLE};
-use anyhow::{Context as _, Result, bail, ensure};
-use api::status::{GroupResource, Status};
 use admin_types::backup_command::{KEEPALIVE_INTERVAL, Output, SECRET};
 use admin_types::leader_records::NAMESPACE;
+use anyhow::{Context as _, Result, bail, ensure};
+use api::status::{GroupResource, Status};
 use api_typed::object::ObjectKey;
 use apiserver::{BackupCall, BackupRunner};
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
@@ -73,7 +73,10 @@ struct Running {
 
 /// Returns the scope of one object in `kube-system`.
 pub(crate) fn scope_of(name: &str) -> ListScope {
-    ListScope { namespace: Some(NAMESPACE.to_owned()), ..ListScope::name(name) }
+    ListScope {
+        namespace: Some(NAMESPACE.to_owned()),
+        ..ListScope::name(name)
+    }
 }
 
 // === impl BackupCommands ===
@@ -81,11 +84,18 @@ pub(crate) fn scope_of(name: &str) -> ListScope {
 impl BackupCommands {
     /// Returns the settings in a value of the Secret, or else those of the flags.
     pub(crate) fn source(&self, value: Option<&[u8]>) -> Result<Option<Source>> {
-        let Some(value) = value else { return Ok(self.flags.clone()) };
+        let Some(value) = value else {
+            return Ok(self.flags.clone());
+        };
         let settings = Settings::decode(value)?;
-        let target =
-            settings.target().with_context(|| format!("invalid repository in the Secret {SECRET}"))?;
-        Ok(Some(Source { settings, repository: target.location.to_string(), key_file: None }))
+        let target = settings
+            .target()
+            .with_context(|| format!("invalid repository in the Secret {SECRET}"))?;
+        Ok(Some(Source {
+            settings,
+            repository: target.location.to_string(),
+            key_file: None,
+        }))
     }
 
     /// Returns the process for a subcommand. `arguments` have the form of [`ServerCommand::arguments`].
@@ -93,9 +103,9 @@ impl BackupCommands {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("orlop").arg("backup").args(arguments.first());
         match &source.key_file {
-            Some(file) => {
-                command.arg(format!("--repository={}", source.repository)).arg(format!("--key-file={file}"))
-            }
+            Some(file) => command
+                .arg(format!("--repository={}", source.repository))
+                .arg(format!("--key-file={file}")),
             // Other users of the host can read the arguments of a process, but not its environment.
             None => command.env(TARGET_VARIABLE, &source.settings.recovery_file),
         };
@@ -103,30 +113,50 @@ impl BackupCommands {
 
         if arguments.first().is_some_and(|name| name == "create") {
             let timeout = format!("={}ms", source.settings.freeze_timeout.as_millis());
-            for (flag, value) in [("--require-repository", ""), ("--freeze-timeout", timeout.as_str())] {
+            for (flag, value) in [
+                ("--require-repository", ""),
+                ("--freeze-timeout", timeout.as_str()),
+            ] {
                 if !arguments.iter().any(|given| given.starts_with(flag)) {
                     command.arg(format!("{flag}{value}"));
                 }
             }
         }
 
-        command.args(arguments.iter().skip(1)).env("KUBECONFIG", &self.kubeconfig);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        command
+            .args(arguments.iter().skip(1))
+            .env("KUBECONFIG", &self.kubeconfig);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true);
         command
     }
 
     /// Runs a subcommand for at most `limit`, and returns its messages.
-    pub(crate) async fn run(&self, source: &Source, arguments: &[String], limit: Duration) -> Result<String> {
+    pub(crate) async fn run(
+        &self,
+        source: &Source,
+        arguments: &[String],
+        limit: Duration,
+    ) -> Result<String> {
         let mut command = self.command(source, arguments);
         let output = tokio::time::timeout(limit, command.output()).await;
-        let Ok(output) = output else { bail!("timed out after {} minutes", limit.as_secs() / 60) };
+        let Ok(output) = output else {
+            bail!("timed out after {} minutes", limit.as_secs() / 60)
+        };
         let output = output.context("cannot start `orlop backup`")?;
 
         let messages = String::from_utf8_lossy(&output.stderr).into_owned();
         if output.status.success() {
             return Ok(messages);
         }
-        match messages.lines().rev().find_map(|line| line.strip_prefix("error: ")) {
+        match messages
+            .lines()
+            .rev()
+            .find_map(|line| line.strip_prefix("error: "))
+        {
             Some(error) => bail!("{error}"),
             None => bail!("`orlop backup` has ended with {}", output.status),
         }
@@ -145,19 +175,30 @@ impl BackupCommands {
         permits: &Arc<Semaphore>,
     ) -> Result<BoxStream<'static, String>, Box<Status>> {
         let invalid = |error: anyhow::Error| Box::new(Status::bad_request(format!("{error:#}")));
-        let command =
-            ServerCommand::parse(call.arguments.iter().map(OsString::from).collect()).map_err(invalid)?;
+        let command = ServerCommand::parse(call.arguments.iter().map(OsString::from).collect())
+            .map_err(invalid)?;
         if (command.needs_all_permissions || !call.body.is_empty()) && !call.has_all_permissions {
             let why = "this command needs all permissions, such as those of the ClusterRole cluster-admin";
-            return Err(Box::new(Status::forbidden(GroupResource { group: "", resource: "" }, "", why)));
+            return Err(Box::new(Status::forbidden(
+                GroupResource {
+                    group: "",
+                    resource: "",
+                },
+                "",
+                why,
+            )));
         }
 
         let Ok(permit) = permits.clone().try_acquire_owned() else {
-            let message =
-                format!("the server already runs {MAX_CLIENT_COMMANDS} backup commands; try again later");
+            let message = format!(
+                "the server already runs {MAX_CLIENT_COMMANDS} backup commands; try again later"
+            );
             return Err(Box::new(Status::too_many_requests(message, 10)));
         };
-        Ok(self.spawn(call, &command.arguments, permit).map_err(invalid)?.into_lines())
+        Ok(self
+            .spawn(call, &command.arguments, permit)
+            .map_err(invalid)?
+            .into_lines())
     }
 
     fn spawn(
@@ -170,9 +211,17 @@ impl BackupCommands {
             arguments.len() == call.arguments.len(),
             "expected --FLAG=VALUE, and no flags of a connection"
         );
-        let secret = call.secret.as_deref().map(serde_json::from_slice::<Secret>).transpose()?;
+        let secret = call
+            .secret
+            .as_deref()
+            .map(serde_json::from_slice::<Secret>)
+            .transpose()?;
         let stored = secret.and_then(|secret| settings::value_of(&secret, ACTIVE));
-        let value = if call.body.is_empty() { stored.as_deref() } else { Some(&call.body[..]) };
+        let value = if call.body.is_empty() {
+            stored.as_deref()
+        } else {
+            Some(&call.body[..])
+        };
         let source = self.source(value)?.context(
             "backups are not enabled; run `orlop backup enable --repository LOCATION`, or name a repository with --recovery-file or --repository",
         )?;
@@ -180,8 +229,11 @@ impl BackupCommands {
         let mut command = self.command(&source, arguments);
         command.env(PIPE_VARIABLE, "1").stdin(Stdio::piped());
         let mut child = command.spawn().context("cannot start `orlop backup`")?;
-        let (stdout, stderr) =
-            child.stdout.take().zip(child.stderr.take()).context("the process has no pipes")?;
+        let (stdout, stderr) = child
+            .stdout
+            .take()
+            .zip(child.stderr.take())
+            .context("the process has no pipes")?;
         Ok(Running {
             server: self.server.clone(),
             _stdin: child.stdin.take(),
@@ -229,7 +281,11 @@ impl Running {
 impl SecretKey {
     pub fn new(informers: &InformerFactory, key: &'static str) -> Self {
         let informer = informers.get::<Secret>(scope_of(SECRET));
-        Self { key, changes: informer.subscribe(), informer }
+        Self {
+            key,
+            changes: informer.subscribe(),
+            informer,
+        }
     }
 
     /// Returns the present value.

@@ -40,7 +40,9 @@ struct Results {
 
 impl Results {
     fn set(&self, labels: &Labels, last_success: Option<Timestamp>, has_failed: bool) {
-        self.last_success.get_or_create(labels).set(last_success.map_or(0, Timestamp::as_second));
+        self.last_success
+            .get_or_create(labels)
+            .set(last_success.map_or(0, Timestamp::as_second));
         self.failed.get_or_create(labels).set(has_failed.into());
     }
 
@@ -57,7 +59,11 @@ impl Results {
 
 /// Exports the results of the schedule.
 pub fn set_schedule(record: &BackupRecord) {
-    SCHEDULE.set(&Labels::new([("schedule", &record.schedule)]), record.last_success, record.error.is_some());
+    SCHEDULE.set(
+        &Labels::new([("schedule", &record.schedule)]),
+        record.last_success,
+        record.error.is_some(),
+    );
 }
 
 /// Removes the results of the schedule.
@@ -67,14 +73,19 @@ pub fn clear_schedule() {
 
 /// Exports the conditions of the claims until `shutdown`, so that backups by hand count too.
 pub async fn follow_claims(informers: InformerFactory, shutdown: CancellationToken) {
-    let mut changes = informers.get::<PersistentVolumeClaim>(ListScope::all()).subscribe();
+    let mut changes = informers
+        .get::<PersistentVolumeClaim>(ListScope::all())
+        .subscribe();
     while let Some(Some(change)) = shutdown.run_until_cancelled(changes.next()).await {
         let (state, claim) = match change {
             CacheChange::Applied { new, .. } => (state_of(&new), new),
             CacheChange::Deleted { last } => (None, last),
             CacheChange::Synced | CacheChange::Relisted { .. } => continue,
         };
-        let labels = Labels::new([("namespace", claim.namespace()), ("persistentvolumeclaim", claim.name())]);
+        let labels = Labels::new([
+            ("namespace", claim.namespace()),
+            ("persistentvolumeclaim", claim.name()),
+        ]);
         match state {
             Some(state) => CLAIMS.set(&labels, state.last_good, !state.is_current),
             None => CLAIMS.remove(&labels),

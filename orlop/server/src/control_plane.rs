@@ -17,7 +17,9 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::control_plane_args::ControlPlaneArgs;
-use crate::leader_components::{DisabledComponents, LeaderComponents, controller_roles, in_process_client};
+use crate::leader_components::{
+    DisabledComponents, LeaderComponents, controller_roles, in_process_client,
+};
 use crate::peer_discovery::PeerDiscovery;
 use config::cluster_network::ClusterNetwork;
 use config::data_dir::DataDir;
@@ -84,7 +86,15 @@ impl ControlPlane {
     }
 
     async fn start_components(options: ControlPlaneConfig) -> Result<ControlPlane> {
-        let ControlPlaneConfig { layout, member, networks, disabled, manifests, flags, .. } = options;
+        let ControlPlaneConfig {
+            layout,
+            member,
+            networks,
+            disabled,
+            manifests,
+            flags,
+            ..
+        } = options;
         let issuers = flags.oidc.issuers()?;
         let audit = flags.audit.options()?;
         let load_balancer = flags.services.load_balancer.options(&networks)?;
@@ -94,7 +104,14 @@ impl ControlPlane {
         let identity = format!("{name}_{member}");
         let mut backups = flags.backups.commands(name, member, layout.kubeconfig());
         backups.is_read_only = networks.is_test();
-        let store = open_store(&layout, &ca, member, options.start, options.member_addresses).await?;
+        let store = open_store(
+            &layout,
+            &ca,
+            member,
+            options.start,
+            options.member_addresses,
+        )
+        .await?;
         if let Some(discovery) = options.discovery {
             tokio::spawn(discovery.run(store.clone()));
         }
@@ -104,8 +121,13 @@ impl ControlPlane {
         let guard = stopping.clone().drop_guard();
         crate::quorum_alert::spawn(&store, &networks, &stopping);
 
-        let mut server_options = apiserver::ServerOptions::new(options.listen, store.clone(), ca.clone());
-        server_options.config.advertise = options.advertise.iter().map(|at| (at.ip(), at.port())).collect();
+        let mut server_options =
+            apiserver::ServerOptions::new(options.listen, store.clone(), ca.clone());
+        server_options.config.advertise = options
+            .advertise
+            .iter()
+            .map(|at| (at.ip(), at.port()))
+            .collect();
         server_options.tls_names = [options.tls_names, vec![options.url.ip().to_string()]].concat();
         set_networks(&mut server_options, &networks)?;
         server_options.config.allowed_external_ips = flags.services.allow_external_ips;
@@ -120,7 +142,8 @@ impl ControlPlane {
         let server = Server::start(server_options).await?;
         upgrade::check_cluster_version(apiserver::cluster_version(&store.snapshot()))?;
         create_store_marker(&layout)?;
-        std::fs::create_dir_all(&manifests).with_context(|| format!("creating {}", manifests.display()))?;
+        std::fs::create_dir_all(&manifests)
+            .with_context(|| format!("creating {}", manifests.display()))?;
         let url = format!("https://{}", options.url);
         write_kubeconfig(&layout, &url, &ca)?;
 
@@ -141,7 +164,14 @@ impl ControlPlane {
 
         tokio::spawn(update_kubeconfig(layout, url, ca.clone(), guard.disarm()));
         let (components, failed) = spawn_components(components, stopping.clone());
-        Ok(ControlPlane { server, store, ca, components, stopping, failed })
+        Ok(ControlPlane {
+            server,
+            store,
+            ca,
+            components,
+            stopping,
+            failed,
+        })
     }
 
     /// Returns an in-process client with the identity of `user`.
@@ -207,12 +237,17 @@ fn spawn_components(
 fn set_options_without_flags(options: &mut apiserver::ServerOptions) -> Result<()> {
     options.config.component_roles = controller_roles();
     let memory_bytes = config::resource_limits::memory_bytes();
-    options.limits =
-        apiserver::ConnectionLimits::for_process(memory_bytes, config::resource_limits::open_files());
+    options.limits = apiserver::ConnectionLimits::for_process(
+        memory_bytes,
+        config::resource_limits::open_files(),
+    );
 
-    let Ok(text) = std::env::var(IMAGE_GRACE_VARIABLE) else { return Ok(()) };
-    let seconds: u32 =
-        text.parse().with_context(|| format!("{IMAGE_GRACE_VARIABLE} is not a number of seconds"))?;
+    let Ok(text) = std::env::var(IMAGE_GRACE_VARIABLE) else {
+        return Ok(());
+    };
+    let seconds: u32 = text
+        .parse()
+        .with_context(|| format!("{IMAGE_GRACE_VARIABLE} is not a number of seconds"))?;
     options.registry.grace_period = std::time::Duration::from_secs(seconds.into());
     Ok(())
 }
@@ -233,7 +268,12 @@ async fn open_store(
     // Two log segments, and as much again for checkpoints.
     store_options.spare_bytes = 4 * store_options.segment_bytes;
     let connector = PeerConnector::new(ca.clone(), member);
-    let others = move |member| member_addresses.as_ref().map(|known| known(member)).unwrap_or_default();
+    let others = move |member| {
+        member_addresses
+            .as_ref()
+            .map(|known| known(member))
+            .unwrap_or_default()
+    };
     store_options.peers = Some(Arc::new(connector.with_other_addresses(others)));
     // Fatal store error: memory may contain unpersisted writes, or this member was removed. Exit immediately
     // instead of serving stale data.
@@ -281,7 +321,10 @@ fn create_store_marker(layout: &DataDir) -> Result<()> {
 
 /// Returns the encryption keys of the store. The first one encrypts new files.
 pub fn store_keys(ca: &CertificateAuthority) -> Vec<EncryptionKey> {
-    ca.store_keys().iter().map(|key| EncryptionKey::new(key.id(), *key.material)).collect()
+    ca.store_keys()
+        .iter()
+        .map(|key| EncryptionKey::new(key.id(), *key.material))
+        .collect()
 }
 
 /// Writes the administrator's kubeconfig.
@@ -328,7 +371,9 @@ async fn rewrite_kubeconfig(
             Err(error) => {
                 tracing::warn!("cannot update the admin kubeconfig, will retry: {error:#}");
                 changes.mark_changed();
-                stopping.run_until_cancelled(tokio::time::sleep(KUBECONFIG_RETRY_INTERVAL)).await;
+                stopping
+                    .run_until_cancelled(tokio::time::sleep(KUBECONFIG_RETRY_INTERVAL))
+                    .await;
             }
         }
     }

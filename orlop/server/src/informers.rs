@@ -22,7 +22,12 @@ pub(crate) fn shared_informers(client: Client) -> InformerFactory {
 /// Returns the transform that frees the unused capacity of all lists. A decoded list has room for at least four items,
 /// and a container or a volume needs 2 to 3 KB. The lists of a clone have their exact size.
 fn shrinking<K: Object + Clone>() -> &'static Transform<K> {
-    const { &Transform { lists: &[], object: |object: &mut K| *object = object.clone() } }
+    const {
+        &Transform {
+            lists: &[],
+            object: |object: &mut K| *object = object.clone(),
+        }
+    }
 }
 
 #[cfg(test)]

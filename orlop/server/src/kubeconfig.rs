@@ -40,28 +40,54 @@ pub fn run(arguments: &KubeconfigArgs) -> RunningCommand<'_> {
 
 fn create(arguments: &KubeconfigArgs) -> Result<()> {
     let layout = DataDir::new(&arguments.data_dir);
-    ensure!(!arguments.client_name.is_empty(), "--client-name must not be empty");
+    ensure!(
+        !arguments.client_name.is_empty(),
+        "--client-name must not be empty"
+    );
     ensure!(
         arguments.validity_period <= ADMIN_LIFETIME,
         "--validity-period must not be longer than a year (8760h)"
     );
     if !layout.pki().join("ca.crt").exists() {
-        bail!("no cluster CA in {}; set --data-dir to the server's data directory", layout.pki().display());
+        bail!(
+            "no cluster CA in {}; set --data-dir to the server's data directory",
+            layout.pki().display()
+        );
     }
     let ca = CertificateAuthority::load_or_create(&layout.pki())?;
-    let server = arguments.server.clone().map_or_else(|| admin_server_url(&layout), Ok)?;
-    let certificate =
-        ca.issue_client(&arguments.client_name, arguments.org.as_deref(), arguments.validity_period)?;
+    let server = arguments
+        .server
+        .clone()
+        .map_or_else(|| admin_server_url(&layout), Ok)?;
+    let certificate = ca.issue_client(
+        &arguments.client_name,
+        arguments.org.as_deref(),
+        arguments.validity_period,
+    )?;
     let text = kubeconfig::render(&arguments.client_name, &server, &ca.ca_pem(), &certificate);
     let mut output = std::io::stdout().lock();
-    output.write_all(text.as_bytes()).context("writing the kubeconfig")?;
+    output
+        .write_all(text.as_bytes())
+        .context("writing the kubeconfig")?;
     output.flush().context("writing the kubeconfig")
 }
 
 fn admin_server_url(layout: &DataDir) -> Result<String> {
     let path = layout.kubeconfig();
-    let admin = client::kube::config::Kubeconfig::read_from(&path)
-        .with_context(|| format!("reading {}; set the API server URL with --server", path.display()))?;
-    let server = admin.clusters.into_iter().find_map(|cluster| cluster.cluster?.server);
-    server.with_context(|| format!("no API server URL in {}; set it with --server", path.display()))
+    let admin = client::kube::config::Kubeconfig::read_from(&path).with_context(|| {
+        format!(
+            "reading {}; set the API server URL with --server",
+            path.display()
+        )
+    })?;
+    let server = admin
+        .clusters
+        .into_iter()
+        .find_map(|cluster| cluster.cluster?.server);
+    server.with_context(|| {
+        format!(
+            "no API server URL in {}; set it with --server",
+            path.display()
+        )
+    })
 }

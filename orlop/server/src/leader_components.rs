@@ -8,19 +8,20 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use admin_types::leader_records::{CONTROLLER_LEASE, SCHEDULER_LEASE, SERVER_LEASE};
 use anyhow::Result;
 use api::component::certificate_request::CertificateRequest;
 use api::rbac::ComponentRole;
-use admin_types::leader_records::{CONTROLLER_LEASE, SCHEDULER_LEASE, SERVER_LEASE};
 use apiserver::pki::CertificateAuthority;
 use apiserver::{Identity, InProcessService, Registry, User};
-use formats::cidr::{IpFamily, IpNet};
 use clap::Args;
 use client::core::leader_election::LeaderTerm;
 use client::{Client, InformerFactory};
 use controller::{
-    CertificateIssuer, CidrSet, ControllerSettings, IssueError, LoadBalancerOptions, NodeLifecycleOptions,
+    CertificateIssuer, CidrSet, ControllerSettings, IssueError, LoadBalancerOptions,
+    NodeLifecycleOptions,
 };
+use formats::cidr::{IpFamily, IpNet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -106,7 +107,9 @@ impl CertificateIssuer for ClusterIssuer {
         validity: RangeInclusive<Timestamp>,
     ) -> Result<String, IssueError> {
         let period = (*validity.start()).into()..=(*validity.end()).into();
-        self.0.issue_requested(request, usages, period).map_err(|error| IssueError(error.into()))
+        self.0
+            .issue_requested(request, usages, period)
+            .map_err(|error| IssueError(error.into()))
     }
 }
 
@@ -130,7 +133,10 @@ impl LeaderComponents {
             // The controllers publish the CA bundle that they were started with.
             outdated: Some(self.ca.changes()),
         };
-        if let Err(error) = candidate.run(stopping, |term, shutdown| self.start(term, shutdown)).await {
+        if let Err(error) = candidate
+            .run(stopping, |term, shutdown| self.start(term, shutdown))
+            .await
+        {
             error!("failed to start scheduler and controllers: {error:#}");
         }
     }
@@ -138,19 +144,37 @@ impl LeaderComponents {
     fn start(&self, term: &LeaderTerm, shutdown: &CancellationToken) -> Result<JoinSet<()>> {
         let mut running = JoinSet::new();
         let informers = shared_informers(self.client(User::authenticated(MANAGER, &[])));
-        running.spawn(backup_metrics::follow_claims(informers.clone(), shutdown.clone()));
+        running.spawn(backup_metrics::follow_claims(
+            informers.clone(),
+            shutdown.clone(),
+        ));
         let is_test = self.networks.is_test();
         if !is_test {
             let alerter = self.client(User::authenticated(apiserver::ALERTS, &[]));
-            running.spawn(alerts::run(alerter.with_fencing(term), informers.clone(), shutdown.clone()));
-            let rebooter = self.client(User::authenticated(REBOOTER, &["system:masters".to_owned()]));
+            running.spawn(alerts::run(
+                alerter.with_fencing(term),
+                informers.clone(),
+                shutdown.clone(),
+            ));
+            let rebooter = self.client(User::authenticated(
+                REBOOTER,
+                &["system:masters".to_owned()],
+            ));
             let reboots = auto_reboot::run(rebooter.with_fencing(term), informers.clone());
             tokio::spawn(shutdown.clone().run_until_cancelled_owned(reboots));
         }
         running.spawn(self.registry.clone().maintain(shutdown.clone()));
         if !self.disabled.disable_scheduler {
-            let client = self.client(User::authenticated(SCHEDULER, &[])).with_fencing(term);
-            spawn_scheduler(&mut running, self.scheduling, &client, informers.clone(), shutdown);
+            let client = self
+                .client(User::authenticated(SCHEDULER, &[]))
+                .with_fencing(term);
+            spawn_scheduler(
+                &mut running,
+                self.scheduling,
+                &client,
+                informers.clone(),
+                shutdown,
+            );
         }
         if !self.disabled.disable_controller {
             let mut settings = ControllerSettings {
@@ -166,8 +190,10 @@ impl LeaderComponents {
             }
             let this = self.clone();
             let term = term.clone();
-            let service_account_client =
-                move |name: &str| this.client(User::service_account("kube-system", name)).with_fencing(&term);
+            let service_account_client = move |name: &str| {
+                this.client(User::service_account("kube-system", name))
+                    .with_fencing(&term)
+            };
             spawn_controllers(
                 &mut running,
                 settings,
@@ -194,8 +220,10 @@ impl LeaderComponents {
             (self.disabled.disable_scheduler, SCHEDULER_LEASE),
             (self.disabled.disable_controller, CONTROLLER_LEASE),
         ];
-        let standalone =
-            disabled.iter().filter(|(is_disabled, _)| *is_disabled).map(|(_, lease)| (*lease).to_owned());
+        let standalone = disabled
+            .iter()
+            .filter(|(is_disabled, _)| *is_disabled)
+            .map(|(_, lease)| (*lease).to_owned());
         let publish = record_writer::publish(client, standalone.collect());
         // Not in `running`, where a task that ends is a failed component.
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(publish));
@@ -203,7 +231,10 @@ impl LeaderComponents {
     }
 
     fn status_writer(&self) -> Client {
-        self.client(User::authenticated(STATUS_WRITER, &["system:masters".to_owned()]))
+        self.client(User::authenticated(
+            STATUS_WRITER,
+            &["system:masters".to_owned()],
+        ))
     }
 
     fn client(&self, user: User) -> Client {
@@ -223,7 +254,12 @@ pub fn in_process_client(service: InProcessService, user: User) -> Client {
 /// # Errors
 /// When the cluster's pod CIDR is invalid or too small.
 pub fn node_cidr_sets(networks: &ClusterNetwork) -> anyhow::Result<Vec<CidrSet>> {
-    let set = |cidr: IpNet| Ok(CidrSet::new(&cidr.to_string(), node_prefix(IpFamily::of(cidr)))?);
+    let set = |cidr: IpNet| {
+        Ok(CidrSet::new(
+            &cidr.to_string(),
+            node_prefix(IpFamily::of(cidr)),
+        )?)
+    };
     networks.pod_cidrs()?.into_iter().map(set).collect()
 }
 
@@ -246,7 +282,10 @@ pub fn spawn_scheduler(
 
 /// Returns the RBAC roles of everything that [`spawn_controllers`] runs.
 pub fn controller_roles() -> Vec<ComponentRole> {
-    controller::roles().into_iter().chain([acme::ROLE]).collect()
+    controller::roles()
+        .into_iter()
+        .chain([acme::ROLE])
+        .collect()
 }
 
 /// Runs the controllers in `running` until `shutdown`. Logs an error if they exit earlier. `service_account_client`
@@ -264,11 +303,15 @@ pub fn spawn_controllers(
         running.spawn(acme::run(acme_client, informers.clone(), shutdown.clone()));
     }
     // Tools such as Argo CD recognize the fields of controllers by this manager name.
-    let client = move |name: &str| service_account_client(name).with_user_agent("kube-controller-manager");
+    let client =
+        move |name: &str| service_account_client(name).with_user_agent("kube-controller-manager");
     let controllers = controller::run(settings, Box::new(client), informers, shutdown.clone());
     running.spawn(async move {
         if let Err(error) = controllers.await {
-            error!(error = &error as &dyn std::error::Error, "controllers exited");
+            error!(
+                error = &error as &dyn std::error::Error,
+                "controllers exited"
+            );
         }
     });
 }

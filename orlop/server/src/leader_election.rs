@@ -21,8 +21,10 @@ const LEASE_DURATION: Duration = Duration::from_secs(8);
 /// Among servers: time after which a holder on a Raft follower that cannot renew the Lease stops its components.
 const RENEW_DEADLINE: Duration = Duration::from_secs(6);
 /// Among servers: behavior of the Raft leader.
-const RAFT_LEADER: RaftLeaderOptions =
-    RaftLeaderOptions { renew_period: Duration::from_secs(60), takeover_after: Duration::from_secs(300) };
+const RAFT_LEADER: RaftLeaderOptions = RaftLeaderOptions {
+    renew_period: Duration::from_secs(60),
+    takeover_after: Duration::from_secs(300),
+};
 
 /// Candidate for leader election.
 pub struct ElectedRunner {
@@ -62,8 +64,15 @@ impl ElectedRunner {
         stopping: CancellationToken,
         start: impl Fn(&LeaderTerm, &CancellationToken) -> Result<JoinSet<()>>,
     ) -> Result<ElectionExit> {
-        let ElectedRunner { client, lease, identity, raft_leader, mut outdated } = self;
-        let mut config = LeaderElectionConfig::new(ObjectKey::new("kube-system", lease), identity.clone());
+        let ElectedRunner {
+            client,
+            lease,
+            identity,
+            raft_leader,
+            mut outdated,
+        } = self;
+        let mut config =
+            LeaderElectionConfig::new(ObjectKey::new("kube-system", lease), identity.clone());
         if raft_leader.is_some() {
             config.lease_duration = LEASE_DURATION;
             config.renew_deadline = RENEW_DEADLINE;
@@ -74,16 +83,26 @@ impl ElectedRunner {
         // Release the Lease only after the components have stopped, so that they never run in two processes.
         let release = CancellationToken::new();
         let _release_on_drop = release.clone().drop_guard();
-        let mut role =
-            client::leader_election::run_for_leader(client, config, raft_leader.boxed(), release.clone());
+        let mut role = client::leader_election::run_for_leader(
+            client,
+            config,
+            raft_leader.boxed(),
+            release.clone(),
+        );
         let mut exit = ElectionExit::Stopped;
         loop {
             let transitions = tokio::select! {
                 () = stopping.cancelled() => break,
                 transitions = wait_until_elected(&mut role) => transitions,
             };
-            let Some(transitions) = transitions else { break };
-            let term = LeaderTerm { lease: lease.clone(), identity: identity.clone(), transitions };
+            let Some(transitions) = transitions else {
+                break;
+            };
+            let term = LeaderTerm {
+                lease: lease.clone(),
+                identity: identity.clone(),
+                transitions,
+            };
             let shutdown = CancellationToken::new();
             let mut running = start(&term, &shutdown)?;
             tokio::select! {
@@ -117,9 +136,13 @@ fn raft_leadership(mut status: watch::Receiver<LeaderStatus>) -> impl Stream<Ite
 
 /// Waits until this candidate is elected. Returns the number of leader transitions, or `None` if the election has
 /// stopped.
-async fn wait_until_elected(role: &mut watch::Receiver<leader_election::LeaderRole>) -> Option<i32> {
-    let leader =
-        role.wait_for(|role| matches!(role, leader_election::LeaderRole::Leader { .. })).await.ok()?;
+async fn wait_until_elected(
+    role: &mut watch::Receiver<leader_election::LeaderRole>,
+) -> Option<i32> {
+    let leader = role
+        .wait_for(|role| matches!(role, leader_election::LeaderRole::Leader { .. }))
+        .await
+        .ok()?;
     match *leader {
         leader_election::LeaderRole::Leader { transitions } => Some(transitions),
         leader_election::LeaderRole::Follower { .. } => None,

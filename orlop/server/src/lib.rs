@@ -131,9 +131,12 @@ fn parse_tls_name(text: &str) -> Result<String> {
     let name = text.trim_end_matches('.').to_ascii_lowercase();
     let domain = name.strip_prefix("*.").unwrap_or(&name);
     // A name that ends with a number is a mistyped IP address.
-    let is_numeric =
-        domain.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
-    if name.parse::<IpAddr>().is_err() && (is_numeric || !api::names::is_dns1123_subdomain(domain)) {
+    let is_numeric = domain
+        .rsplit('.')
+        .next()
+        .is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
+    if name.parse::<IpAddr>().is_err() && (is_numeric || !api::names::is_dns1123_subdomain(domain))
+    {
         bail!("expected an IP address or a DNS name, without a scheme or a port");
     }
     Ok(name)
@@ -150,7 +153,10 @@ struct StopSignals {
 
 impl StopSignals {
     fn new(arguments: &ServerArgs) -> Result<StopSignals> {
-        Ok(StopSignals { signals: TerminationSignals::new()?, has_parent: arguments.netns.is_some() })
+        Ok(StopSignals {
+            signals: TerminationSignals::new()?,
+            has_parent: arguments.netns.is_some(),
+        })
     }
 
     async fn next(&mut self) {
@@ -178,16 +184,25 @@ impl ServerArgs {
     /// # Errors
     /// When the network namespace cannot be entered.
     pub fn enter_netns(&self) -> Result<()> {
-        let Some(path) = &self.netns else { return Ok(()) };
-        let entered = fs::File::open(path)
-            .and_then(|namespace| Ok(nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET)?));
+        let Some(path) = &self.netns else {
+            return Ok(());
+        };
+        let entered = fs::File::open(path).and_then(|namespace| {
+            Ok(nix::sched::setns(
+                namespace,
+                nix::sched::CloneFlags::CLONE_NEWNET,
+            )?)
+        });
         entered.with_context(|| format!("entering the network namespace {}", path.display()))
     }
 
     /// Returns the address at which processes of this host reach the server.
     fn local_address(&self) -> SocketAddr {
-        let ip =
-            if self.bind_address.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.bind_address };
+        let ip = if self.bind_address.is_unspecified() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            self.bind_address
+        };
         SocketAddr::new(ip, self.port)
     }
 
@@ -195,13 +210,24 @@ impl ServerArgs {
     fn listen_address(&self) -> SocketAddr {
         let has_ipv6 = || std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
         let is_dual = self.bind_address.is_unspecified() && has_ipv6();
-        SocketAddr::new(if is_dual { Ipv6Addr::UNSPECIFIED.into() } else { self.bind_address }, self.port)
+        SocketAddr::new(
+            if is_dual {
+                Ipv6Addr::UNSPECIFIED.into()
+            } else {
+                self.bind_address
+            },
+            self.port,
+        )
     }
 
     fn address_flags(&self) -> AddressFlags {
         let bound = Some(self.bind_address).filter(|address| !address.is_unspecified());
         let implied = bound.or(self.node.node_ip);
-        AddressFlags { advertise: self.advertise_address, implied, port: self.port }
+        AddressFlags {
+            advertise: self.advertise_address,
+            implied,
+            port: self.port,
+        }
     }
 }
 
@@ -246,7 +272,9 @@ async fn run_server(mut arguments: ServerArgs) -> Result<()> {
             () = plane.failed() => {}
             () = upgrades::follow(plane, &layout, &file.name, node.is_some()), if arguments.netns.is_none() => return Err(Restart.into()),
         }
-        Err::<(), _>(anyhow::anyhow!("a control plane component exited unexpectedly; see the log"))
+        Err::<(), _>(anyhow::anyhow!(
+            "a control plane component exited unexpectedly; see the log"
+        ))
     };
     let outcome = tokio::select! {
         failed = serving => failed,
@@ -275,7 +303,13 @@ async fn run_server(mut arguments: ServerArgs) -> Result<()> {
     }
     stopping.await;
     // A server that was told to stop meanwhile does not restart.
-    outcome.or_else(|error| if error.is::<Restart>() { Ok(()) } else { Err(error) })
+    outcome.or_else(|error| {
+        if error.is::<Restart>() {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 /// Starts the node of this server, if it has one. Also returns the addresses at which that node reaches other members.
@@ -289,15 +323,26 @@ fn start_node(
     let agent = ServerAgent {
         data_dir: layout.root().to_owned(),
         server_name: file.name.clone(),
-        server: OwnServer { local, advertised: file.address, listens_on_all_addresses },
+        server: OwnServer {
+            local,
+            advertised: file.address,
+            listens_on_all_addresses,
+        },
         join: arguments.join.clone().filter(|_| file.joined),
         flags: arguments.node.clone(),
         restored: file.networks.restored.clone(),
     };
-    let Some(node) = OwnNode::start(arguments.own_node, agent.clone()) else { return Ok(None) };
+    let Some(node) = OwnNode::start(arguments.own_node, agent.clone()) else {
+        return Ok(None);
+    };
     // Behind NAT, this server gets its first snapshot only through WireGuard. So its node joins at another server.
-    if let Some(servers) = agent.join.as_ref().filter(|_| matches!(agent.host_node(), Ok(HostNode::None))) {
-        let ca = CertificateAuthority::load_or_create(&layout.pki())?.with_restored(agent.restored.clone());
+    if let Some(servers) = agent
+        .join
+        .as_ref()
+        .filter(|_| matches!(agent.host_node(), Ok(HostNode::None)))
+    {
+        let ca = CertificateAuthority::load_or_create(&layout.pki())?
+            .with_restored(agent.restored.clone());
         let user = server_node_user(&file.name);
         let issued = ca.issue_in_memory(&user.name, apiserver::MASTERS)?;
         let urls = Vec::from_iter(servers.split(',').map(|server| format!("https://{server}")));
@@ -338,7 +383,10 @@ async fn start(
     let name = file.name.clone();
     let address = file.address.to_string();
     ControlPlane::start(control_plane::ControlPlaneConfig {
-        manifests: arguments.manifests.clone().unwrap_or_else(|| layout.manifests()),
+        manifests: arguments
+            .manifests
+            .clone()
+            .unwrap_or_else(|| layout.manifests()),
         layout,
         member: file.member,
         start: if file.joined {
@@ -369,7 +417,8 @@ async fn load_or_join(arguments: &mut ServerArgs, layout: &DataDir) -> Result<Se
     if let Some(file) = ServerConfig::read(layout)? {
         // A restore was interrupted after its last write. The marker would let a later one delete this store.
         if layout.restore_marker().exists() {
-            fs::remove_file(layout.restore_marker()).context("cannot remove the marker of a restore")?;
+            fs::remove_file(layout.restore_marker())
+                .context("cannot remove the marker of a restore")?;
         }
         if arguments.join.is_some() && !file.joined {
             tracing::warn!(
@@ -426,9 +475,21 @@ fn ignored_flags(arguments: &ServerArgs, file: &ServerConfig) -> Vec<String> {
         ));
     }
     for (flag, given, actual) in [
-        ("--cluster-cidr", &arguments.cluster_cidr, &file.networks.cluster_cidr),
-        ("--service-cidr", &arguments.service_cidr, &file.networks.service_cidr),
-        ("--overlay-cidr", &arguments.overlay_cidr, &file.networks.overlay_cidr),
+        (
+            "--cluster-cidr",
+            &arguments.cluster_cidr,
+            &file.networks.cluster_cidr,
+        ),
+        (
+            "--service-cidr",
+            &arguments.service_cidr,
+            &file.networks.service_cidr,
+        ),
+        (
+            "--overlay-cidr",
+            &arguments.overlay_cidr,
+            &file.networks.overlay_cidr,
+        ),
     ] {
         if let Some(given) = given.as_deref().filter(|given| cidr(given) != cidr(actual)) {
             warnings.push(format!(
@@ -448,7 +509,9 @@ fn join_target(arguments: &ServerArgs) -> Result<Option<(&str, &JoinToken)>> {
             "--token needs a server to join (--join HOST:PORT). Remove the token (also from ORLOP_TOKEN) to create a new cluster"
         ),
         (Some(_), None) => {
-            bail!("--join needs a --token at the first start; `orlop token create --for-server` prints one")
+            bail!(
+                "--join needs a --token at the first start; `orlop token create --for-server` prints one"
+            )
         }
         (None, None) => Ok(None),
     }
@@ -461,7 +524,9 @@ fn init_cluster(arguments: &ServerArgs, name: String) -> Result<ServerConfig> {
         networks.cluster_cidr = pods.clone();
     }
     if let Some(services) = &arguments.service_cidr {
-        networks.set_service_cidr(services).context("--service-cidr")?;
+        networks
+            .set_service_cidr(services)
+            .context("--service-cidr")?;
     }
     if let Some(overlay) = &arguments.overlay_cidr {
         networks.overlay_cidr = overlay.clone();
@@ -469,7 +534,9 @@ fn init_cluster(arguments: &ServerArgs, name: String) -> Result<ServerConfig> {
     networks.validate()?;
     networks.validate_overlay()?;
     // Without the flag, `server_address::update` selects the address.
-    let address = arguments.advertise_address.unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let address = arguments
+        .advertise_address
+        .unwrap_or(Ipv4Addr::LOCALHOST.into());
     Ok(ServerConfig {
         name,
         member: 1,
@@ -501,14 +568,27 @@ async fn join(
         })?,
     };
     let address = SocketAddr::new(address, arguments.port);
-    let request = JoinServerRequest { name: name.clone(), address: address.to_string() };
+    let request = JoinServerRequest {
+        name: name.clone(),
+        address: address.to_string(),
+    };
     let response: JoinServerResponse = bootstrap
         .post(JOIN_SERVER, &request)
         .await
         .with_context(|| format!("joining the cluster of {server}"))?;
-    let networks = serde_json::from_value(response.cluster).context("invalid response from the server")?;
+    let networks =
+        serde_json::from_value(response.cluster).context("invalid response from the server")?;
     CertificateAuthority::install(&layout.pki(), &response.keyring)?;
-    Ok((ServerConfig { name, member: response.member, address, joined: true, networks }, bootstrap.server))
+    Ok((
+        ServerConfig {
+            name,
+            member: response.member,
+            address,
+            joined: true,
+            networks,
+        },
+        bootstrap.server,
+    ))
 }
 
 #[cfg(test)]
@@ -556,13 +636,25 @@ mod tests {
 
     #[test]
     fn overlay_cidr_must_be_large_enough_and_apart_from_the_others() {
-        let create =
-            |cidr| init_cluster(&Line::parse_from(["server", "--overlay-cidr", cidr]).server, "a".to_owned());
-        assert_eq!(create("172.30.0.0/24").unwrap().networks.overlay_cidr, "172.30.0.0/24");
-        for (cidr, expected) in
-            [("172.30.0.0/25", "too small"), ("10.96.1.0/24", "overlaps"), ("fd00::/64", "no IPv6 pod CIDR")]
-        {
-            assert!(create(cidr).unwrap_err().to_string().contains(expected), "{cidr}");
+        let create = |cidr| {
+            init_cluster(
+                &Line::parse_from(["server", "--overlay-cidr", cidr]).server,
+                "a".to_owned(),
+            )
+        };
+        assert_eq!(
+            create("172.30.0.0/24").unwrap().networks.overlay_cidr,
+            "172.30.0.0/24"
+        );
+        for (cidr, expected) in [
+            ("172.30.0.0/25", "too small"),
+            ("10.96.1.0/24", "overlaps"),
+            ("fd00::/64", "no IPv6 pod CIDR"),
+        ] {
+            assert!(
+                create(cidr).unwrap_err().to_string().contains(expected),
+                "{cidr}"
+            );
         }
     }
 
@@ -570,9 +662,16 @@ mod tests {
     fn flags_that_cannot_change_are_reported() {
         let created = Line::parse_from(["server"]).server;
         let file = init_cluster(&created, "a".to_owned()).unwrap();
-        let ignored = |flags: &str| ignored_flags(&Line::parse_from(flags.split(' ')).server, &file).len();
-        assert_eq!(ignored("server --name=a --cluster-cidr=10.244.0.1/16 --service-cidr=10.96.0.0/16"), 0);
-        assert_eq!(ignored("server --name=b --cluster-cidr=10.42.0.0/16 --service-cidr=none"), 3);
+        let ignored =
+            |flags: &str| ignored_flags(&Line::parse_from(flags.split(' ')).server, &file).len();
+        assert_eq!(
+            ignored("server --name=a --cluster-cidr=10.244.0.1/16 --service-cidr=10.96.0.0/16"),
+            0
+        );
+        assert_eq!(
+            ignored("server --name=b --cluster-cidr=10.42.0.0/16 --service-cidr=none"),
+            3
+        );
         assert_eq!(ignored("server --cluster-cidr=10.244.0.0/16,fd01::/56"), 1);
     }
 }

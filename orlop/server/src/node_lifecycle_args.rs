@@ -54,17 +54,27 @@ impl NodeLifecycleArgs {
 fn grace_period(text: &str) -> Result<Duration, &'static str> {
     let duration = formats::units::parse_signed_duration(text)
         .ok_or("expected a duration with a unit, such as 40s or 2m")?;
-    let duration = Duration::try_from(duration).ok().filter(|duration| *duration >= MIN_GRACE_PERIOD);
-    duration.ok_or("must be at least 5s, because one lost connection would otherwise make a node NotReady")
+    let duration = Duration::try_from(duration)
+        .ok()
+        .filter(|duration| *duration >= MIN_GRACE_PERIOD);
+    duration.ok_or(
+        "must be at least 5s, because one lost connection would otherwise make a node NotReady",
+    )
 }
 
 fn rate(text: &str) -> Result<f64, &'static str> {
-    let rate = text.parse::<f64>().ok().filter(|rate| rate.is_finite() && *rate >= 0.0);
+    let rate = text
+        .parse::<f64>()
+        .ok()
+        .filter(|rate| rate.is_finite() && *rate >= 0.0);
     rate.ok_or("expected nodes per second, such as 0.1, or 0 for no evictions")
 }
 
 fn share(text: &str) -> Result<f64, &'static str> {
-    let share = text.parse::<f64>().ok().filter(|share| *share > 0.0 && *share <= 1.0);
+    let share = text
+        .parse::<f64>()
+        .ok()
+        .filter(|share| *share > 0.0 && *share <= 1.0);
     share.ok_or("expected a number above 0 and at most 1, such as 0.55")
 }
 
@@ -81,7 +91,9 @@ mod tests {
     }
 
     fn parse(flags: &[&str]) -> Option<NodeLifecycleOptions> {
-        Line::try_parse_from(["server"].iter().chain(flags)).ok().map(|line| line.arguments.options())
+        Line::try_parse_from(["server"].iter().chain(flags))
+            .ok()
+            .map(|line| line.arguments.options())
     }
 
     #[test]

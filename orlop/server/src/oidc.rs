@@ -31,10 +31,20 @@ pub struct OidcArgs {
     #[arg(long, value_name = "PREFIX", requires = "oidc_issuer_url")]
     oidc_groups_prefix: Option<String>,
     /// Required claim as KEY=VALUE; can be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', requires = "oidc_issuer_url")]
+    #[arg(
+        long,
+        value_name = "KEY=VALUE",
+        value_delimiter = ',',
+        requires = "oidc_issuer_url"
+    )]
     oidc_required_claim: Vec<String>,
     /// Accepted signing algorithms. Default: RS256
-    #[arg(long, value_name = "ALG", value_delimiter = ',', requires = "oidc_issuer_url")]
+    #[arg(
+        long,
+        value_name = "ALG",
+        value_delimiter = ',',
+        requires = "oidc_issuer_url"
+    )]
     oidc_signing_algs: Vec<String>,
     /// CA bundle of the issuer. Default: the host's root CAs
     #[arg(long, value_name = "FILE", requires = "oidc_issuer_url")]
@@ -58,7 +68,9 @@ impl OidcArgs {
         if let Some(path) = &self.authentication_config {
             return issuers(&read(path)?).with_context(|| format!("in {}", path.display()));
         }
-        let Some(url) = &self.oidc_issuer_url else { return Ok(Vec::new()) };
+        let Some(url) = &self.oidc_issuer_url else {
+            return Ok(Vec::new());
+        };
         let flags = OidcOptions {
             issuer_url: url.clone(),
             client_id: self.oidc_client_id.clone().unwrap_or_default(),
@@ -96,7 +108,8 @@ mod tests {
             "--oidc-required-claim=a=b,c=d",
         ];
         let oidc = Command::parse_from(given).oidc;
-        let parsed: OidcArgs = serde_json::from_value(serde_json::to_value(&oidc).unwrap()).unwrap();
+        let parsed: OidcArgs =
+            serde_json::from_value(serde_json::to_value(&oidc).unwrap()).unwrap();
         let issuers = oidc.issuers().expect("issuers");
         assert_eq!(issuers[0].username.prefix, "");
         assert_eq!(issuers[0].required["c"], "d");
@@ -104,7 +117,10 @@ mod tests {
     }
 
     fn issuers_of(flags: &[&str]) -> Vec<OidcIssuer> {
-        Command::parse_from([&["x"], flags].concat()).oidc.issuers().expect("issuers")
+        Command::parse_from([&["x"], flags].concat())
+            .oidc
+            .issuers()
+            .expect("issuers")
     }
 
     #[test]
@@ -123,7 +139,10 @@ mod tests {
         ]);
         let groups = issuers[0].groups.as_ref().expect("groups");
         assert_eq!(issuers[0].username.claim, "email");
-        assert_eq!((groups.claim.as_str(), groups.prefix.as_str()), ("teams", "team:"));
+        assert_eq!(
+            (groups.claim.as_str(), groups.prefix.as_str()),
+            ("teams", "team:")
+        );
         assert_eq!(format!("{:?}", issuers[0].algorithms), "[ES256, PS256]");
         assert_eq!(issuers[0].authority.as_deref(), Some("certificates"));
     }
@@ -139,7 +158,10 @@ jwt:
 "#;
         let file = tempfile::NamedTempFile::new().expect("file");
         std::fs::write(file.path(), text).expect("write");
-        let issuers = issuers_of(&["--authentication-config", file.path().to_str().expect("path")]);
+        let issuers = issuers_of(&[
+            "--authentication-config",
+            file.path().to_str().expect("path"),
+        ]);
         assert_eq!(issuers[0].url, "https://login.example.com");
         assert_eq!(issuers[0].username.prefix, "login:");
     }

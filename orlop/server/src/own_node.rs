@@ -74,7 +74,9 @@ fn decide(flags: OwnNodeArgs, is_default: bool, node: &HostNode) -> Decision {
             "this server runs no pods, because `orlop agent` runs the node of this host. Set --disable-agent to keep it that way, or stop that agent and set --enable-agent",
         ),
         HostNode::Separate(dir) => {
-            let dir = dir.as_ref().map_or("DIR".into(), |dir| dir.to_string_lossy());
+            let dir = dir
+                .as_ref()
+                .map_or("DIR".into(), |dir| dir.to_string_lossy());
             skip(&format!(
                 "this server runs no pods, because this host has a separate agent. Set --disable-agent to keep it that way. Otherwise stop that agent, run `orlop reset --data-dir {dir}`, delete its Node and set --enable-agent"
             ))
@@ -121,8 +123,8 @@ fn node_to_run(flags: OwnNodeArgs, agent: &ServerAgent) -> Result<Option<HostNod
 impl OwnNode {
     /// Starts the agent, if this server runs one. It waits only briefly for the control plane, which may have no quorum.
     pub(crate) fn start(flags: OwnNodeArgs, agent: ServerAgent) -> Option<OwnNode> {
-        let node =
-            node_to_run(flags, &agent).inspect_err(|error| error!("this server runs no pods: {error:#}"));
+        let node = node_to_run(flags, &agent)
+            .inspect_err(|error| error!("this server runs no pods: {error:#}"));
         let has_identity = node.ok()?? != HostNode::None;
         let (client, receiver) = watch::channel(None);
         let stopping = CancellationToken::new();
@@ -131,10 +133,16 @@ impl OwnNode {
         let kill = killing.clone();
         let task = tokio::spawn(async move {
             let mut process = None;
-            stop.run_until_cancelled(supervise(&agent, has_identity, receiver, &mut process)).await;
+            stop.run_until_cancelled(supervise(&agent, has_identity, receiver, &mut process))
+                .await;
             stop_agent(&agent, &mut process, &kill).await;
         });
-        Some(OwnNode { client, stopping, killing, task })
+        Some(OwnNode {
+            client,
+            stopping,
+            killing,
+            task,
+        })
     }
 
     /// Passes the client of a ready API server, with which the node gets its identity.
@@ -164,9 +172,12 @@ async fn supervise(
     if !has_identity {
         let data_dir = agent.data_dir.clone();
         if let Ok(Err(problem)) =
-            tokio::task::spawn_blocking(move || agent_process::doctor::first_problem(&data_dir)).await
+            tokio::task::spawn_blocking(move || agent_process::doctor::first_problem(&data_dir))
+                .await
         {
-            error!("this server runs no pods: {problem}. For a server without pods, set --disable-agent");
+            error!(
+                "this server runs no pods: {problem}. For a server without pods, set --disable-agent"
+            );
             return;
         }
     }
@@ -178,21 +189,34 @@ async fn supervise(
     };
     stop_agent(agent, process, &CancellationToken::new()).await;
     if let Err(error) = agent.save_identity(identity) {
-        error!("cannot save the identity of this server's node: {error:#}; restart the server to try again");
+        error!(
+            "cannot save the identity of this server's node: {error:#}; restart the server to try again"
+        );
     }
     match keep_running(agent, process).await {}
 }
 
 /// Returns a new identity for the node. Never returns if it needs none.
-async fn new_identity(agent: &ServerAgent, mut client: watch::Receiver<Option<Client>>) -> NodeIdentity {
+async fn new_identity(
+    agent: &ServerAgent,
+    mut client: watch::Receiver<Option<Client>>,
+) -> NodeIdentity {
     let mut delay = MIN_DELAY;
     loop {
-        let ready = client.wait_for(Option::is_some).await.ok().and_then(|client| client.clone());
-        let Some(client) = ready else { return std::future::pending().await };
+        let ready = client
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|client| client.clone());
+        let Some(client) = ready else {
+            return std::future::pending().await;
+        };
         match agent.request_identity(&client).await {
             Ok(Some(identity)) => return identity,
             Ok(None) => return std::future::pending().await,
-            Err(error) => error!("the node of this server is not registered, will retry: {error:#}"),
+            Err(error) => {
+                error!("the node of this server is not registered, will retry: {error:#}")
+            }
         }
         tokio::time::sleep(delay).await;
         delay = (delay * 2).min(MAX_DELAY);
@@ -208,9 +232,20 @@ async fn keep_running(agent: &ServerAgent, process: &mut Option<AgentProcess>) -
             let mut child = agent.command()?.spawn()?;
             // `wait` would close it.
             let input = child.stdin.take();
-            anyhow::Ok(process.insert(AgentProcess { child, _input: input }).child.wait().await?)
+            anyhow::Ok(
+                process
+                    .insert(AgentProcess {
+                        child,
+                        _input: input,
+                    })
+                    .child
+                    .wait()
+                    .await?,
+            )
         };
-        let reason = run.await.map_or_else(|error| format!("{error:#}"), |status| status.to_string());
+        let reason = run
+            .await
+            .map_or_else(|error| format!("{error:#}"), |status| status.to_string());
         *process = None;
         if started.elapsed() > MAX_DELAY {
             delay = MIN_DELAY;
@@ -225,8 +260,14 @@ async fn keep_running(agent: &ServerAgent, process: &mut Option<AgentProcess>) -
 }
 
 /// Sends the signals with which systemd would stop `orlop agent`, and waits until the agent has exited.
-async fn stop_agent(agent: &ServerAgent, process: &mut Option<AgentProcess>, killing: &CancellationToken) {
-    let Some(AgentProcess { child, .. }) = process else { return };
+async fn stop_agent(
+    agent: &ServerAgent,
+    process: &mut Option<AgentProcess>,
+    killing: &CancellationToken,
+) {
+    let Some(AgentProcess { child, .. }) = process else {
+        return;
+    };
     let terminate = |child: &Child| {
         if let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
             // An error means that the agent has already exited.
@@ -235,9 +276,14 @@ async fn stop_agent(agent: &ServerAgent, process: &mut Option<AgentProcess>, kil
     };
     terminate(child);
     let timeout = agent.flags.host.shutdown_grace_periods().total + STOP_TIMEOUT;
-    killing.run_until_cancelled(tokio::time::timeout(timeout, child.wait())).await;
+    killing
+        .run_until_cancelled(tokio::time::timeout(timeout, child.wait()))
+        .await;
     terminate(child);
-    if tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
+    if tokio::time::timeout(STOP_TIMEOUT, child.wait())
+        .await
+        .is_err()
+    {
         warn!("the agent did not stop in time, killing it");
         // Not waited for: it may hang in the kernel. An error means that it has exited.
         let _ = child.start_kill();
@@ -268,17 +314,31 @@ mod tests {
             ("", true, HostNode::SameDirectory, "--enable-agent"),
             ("--enable-agent", true, HostNode::SameDirectory, "runs"),
             ("", true, separate.clone(), "--disable-agent"),
-            ("--enable-agent", true, separate.clone(), "orlop reset --data-dir /a"),
+            (
+                "--enable-agent",
+                true,
+                separate.clone(),
+                "orlop reset --data-dir /a",
+            ),
             ("--disable-agent", true, separate, "silent"),
             ("--disable-agent", true, HostNode::None, "silent"),
-            ("--disable-agent", true, HostNode::Own, "no longer supervised"),
+            (
+                "--disable-agent",
+                true,
+                HostNode::Own,
+                "no longer supervised",
+            ),
         ] {
             let flags = Line::parse_from(format!("server {flag}").split_whitespace()).flags;
             let found = match decide(flags, is_default, &node) {
                 Decision::Run => "runs".to_owned(),
                 Decision::Skip(warning) => warning.unwrap_or_else(|| "silent".to_owned()),
             };
-            let is_expected = if expected == "runs" { found == expected } else { found.contains(expected) };
+            let is_expected = if expected == "runs" {
+                found == expected
+            } else {
+                found.contains(expected)
+            };
             assert!(is_expected, "{flag} {is_default} {node:?}: {found}");
         }
     }

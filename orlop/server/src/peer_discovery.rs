@@ -40,7 +40,11 @@ impl PeerDiscovery {
 
     async fn search_without_leader(&self, store: &Store) {
         let mut leadership = store.leadership();
-        while leadership.wait_for(|status| status.leader.is_none()).await.is_ok() {
+        while leadership
+            .wait_for(|status| status.leader.is_none())
+            .await
+            .is_ok()
+        {
             tokio::time::sleep(SEARCH_INTERVAL).await;
             if leadership.has_changed().is_err() {
                 return;
@@ -49,9 +53,14 @@ impl PeerDiscovery {
                 continue;
             }
             let found =
-                server_discovery::search(self.address.ip(), &BTreeSet::from([self.address.port()])).await;
+                server_discovery::search(self.address.ip(), &BTreeSet::from([self.address.port()]))
+                    .await;
             let mut checks = JoinSet::new();
-            let join = self.join.iter().flat_map(|join| join.split(',')).map(str::to_owned);
+            let join = self
+                .join
+                .iter()
+                .flat_map(|join| join.split(','))
+                .map(str::to_owned);
             for address in found.iter().map(SocketAddr::to_string).chain(join) {
                 let store = store.clone();
                 checks.spawn(async move { store.suggest_peer_address(address).await });

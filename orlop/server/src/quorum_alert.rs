@@ -29,7 +29,12 @@ impl alerts::quorum::Server for LocalStore {
 
     fn without_leader(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            let is_closed = self.0.leadership().wait_for(|status| status.leader.is_none()).await.is_err();
+            let is_closed = self
+                .0
+                .leadership()
+                .wait_for(|status| status.leader.is_none())
+                .await
+                .is_err();
             if is_closed {
                 std::future::pending::<()>().await;
             }
@@ -38,8 +43,17 @@ impl alerts::quorum::Server for LocalStore {
 
     fn members(&self) -> BoxFuture<'_, Members> {
         Box::pin(async {
-            let list = self.0.members().await.into_iter().map(apiserver::to_member_info).collect();
-            Members { list, ..Members::default() }
+            let list = self
+                .0
+                .members()
+                .await
+                .into_iter()
+                .map(apiserver::to_member_info)
+                .collect();
+            Members {
+                list,
+                ..Members::default()
+            }
         })
     }
 
@@ -48,6 +62,10 @@ impl alerts::quorum::Server for LocalStore {
         let stored = snapshot.get(&storage_keys::object("", "secrets", NAMESPACE, NAME))?;
         // The error of the decoder can quote a URL.
         let secret = api_typed::json::decode(&stored.value());
-        secret.inspect_err(|_| warn!("cannot decode the Secret {NAME}, so a lost quorum sends no alert")).ok()
+        secret
+            .inspect_err(|_| {
+                warn!("cannot decode the Secret {NAME}, so a lost quorum sends no alert")
+            })
+            .ok()
     }
 }

@@ -7,8 +7,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use admin_commands::backup::BackupContents;
-use anyhow::{Context, Result, bail, ensure};
 use admin_types::restored_cluster::RestoreMode;
+use anyhow::{Context, Result, bail, ensure};
 use apiserver::keys::{KeyRotation, Keyring};
 use apiserver::pki::{self, CertificateAuthority};
 use apiserver::restored_cluster;
@@ -49,13 +49,21 @@ pub fn restore(
     address: SocketAddr,
     mode: RestoreMode,
 ) -> Result<ServerConfig> {
-    let BackupContents { metadata, mut state } = contents;
+    let BackupContents {
+        metadata,
+        mut state,
+    } = contents;
     let mut networks: ClusterNetwork =
         serde_json::from_value(metadata.cluster).context("unsupported backup format")?;
 
     let source = networks.restored.as_ref();
-    let (cluster, snapshot) =
-        restored_cluster::restore(&state.snapshot, source, mode, Timestamp::now(), &mut rand::rng());
+    let (cluster, snapshot) = restored_cluster::restore(
+        &state.snapshot,
+        source,
+        mode,
+        Timestamp::now(),
+        &mut rand::rng(),
+    );
     networks.restored = Some(cluster);
     state.snapshot = apiserver::without_upgrade_state(snapshot);
 
@@ -79,9 +87,24 @@ pub fn restore(
     CertificateAuthority::install(&layout.pki(), &keyring)?;
     let ca = CertificateAuthority::load_or_create(&layout.pki())?;
     let member = state.members.next_member_id();
-    let this_server = Member { name: name.clone(), address: address.to_string() };
-    store::offline::create_from_state(&layout.store(), &store_keys(&ca)?, state, member, this_server)?;
-    let file = ServerConfig { name, member, address, joined: false, networks };
+    let this_server = Member {
+        name: name.clone(),
+        address: address.to_string(),
+    };
+    store::offline::create_from_state(
+        &layout.store(),
+        &store_keys(&ca)?,
+        state,
+        member,
+        this_server,
+    )?;
+    let file = ServerConfig {
+        name,
+        member,
+        address,
+        joined: false,
+        networks,
+    };
     own_node::enable_by_default(&layout)?;
     // Written last: once this file exists, `orlop server` can start.
     file.write(&layout)?;
@@ -94,11 +117,21 @@ pub fn restore(
 /// what an interrupted restore has written.
 fn begin_restore(layout: &DataDir) -> Result<()> {
     let is_interrupted = layout.restore_marker().exists() && !layout.server().exists();
-    for path in [layout.store(), layout.pki()].iter().filter(|path| is_interrupted && path.exists()) {
-        std::fs::remove_dir_all(path).with_context(|| format!("cannot remove {}", path.display()))?;
+    for path in [layout.store(), layout.pki()]
+        .iter()
+        .filter(|path| is_interrupted && path.exists())
+    {
+        std::fs::remove_dir_all(path)
+            .with_context(|| format!("cannot remove {}", path.display()))?;
     }
-    if let Some(path) =
-        [layout.server(), layout.store(), layout.servers(), layout.pki()].iter().find(|it| it.exists())
+    if let Some(path) = [
+        layout.server(),
+        layout.store(),
+        layout.servers(),
+        layout.pki(),
+    ]
+    .iter()
+    .find(|it| it.exists())
     {
         bail!(
             "{} already contains a cluster ({} exists); restore the backup into an empty directory. Do not delete this one: its local volumes may be newer than the backup",
@@ -117,10 +150,16 @@ fn begin_restore(layout: &DataDir) -> Result<()> {
 pub fn force_new_cluster(data_dir: &Path) -> Result<Recovered> {
     let layout = DataDir::new(data_dir);
     let Some(file) = ServerConfig::read(&layout)? else {
-        bail!("{} is not the data directory of a server", data_dir.display());
+        bail!(
+            "{} is not the data directory of a server",
+            data_dir.display()
+        );
     };
     let Some(_lock) = lock_file::take(&layout.lock())? else {
-        bail!("the server in {} is still running; stop it first", data_dir.display());
+        bail!(
+            "the server in {} is still running; stop it first",
+            data_dir.display()
+        );
     };
     ensure!(
         CertificateAuthority::is_complete(&layout.pki()),
@@ -134,23 +173,36 @@ pub fn force_new_cluster(data_dir: &Path) -> Result<Recovered> {
     let removed = others.map(|(_, member)| member.name.clone()).collect();
     let objects = state.snapshot.len();
     let new_store = data_dir.join(format!("store.before-{}", Timestamp::now().as_second()));
-    let this_server = Member { name: file.name.clone(), address: file.address.to_string() };
+    let this_server = Member {
+        name: file.name.clone(),
+        address: file.address.to_string(),
+    };
     let created_dir = std::fs::DirBuilder::new().mode(0o700).create(&new_store);
     created_dir.with_context(|| format!("creating {}", new_store.display()))?;
     // The new store is created next to the old one. Both are swapped when the new one is durable: if this is
     // interrupted, the server always has one of them.
-    let created = store::offline::create_from_state(&new_store, &keys, state, file.member, this_server);
-    let swapped =
-        created.map_err(anyhow::Error::from).and_then(|()| swap_directories(&new_store, &layout.store()));
+    let created =
+        store::offline::create_from_state(&new_store, &keys, state, file.member, this_server);
+    let swapped = created
+        .map_err(anyhow::Error::from)
+        .and_then(|()| swap_directories(&new_store, &layout.store()));
     if let Err(error) = swapped {
         // The old store is unchanged: delete the new one.
         let _ = std::fs::remove_dir_all(&new_store);
         return Err(error);
     }
-    let file = ServerConfig { joined: false, ..file };
+    let file = ServerConfig {
+        joined: false,
+        ..file
+    };
     // Syncs the data directory, which makes the swap durable too.
     file.write(&layout)?;
-    Ok(Recovered { file, removed, objects, previous_data: new_store })
+    Ok(Recovered {
+        file,
+        removed,
+        objects,
+        previous_data: new_store,
+    })
 }
 
 /// Swaps the new store with the old one, atomically if the file system can do that.
@@ -196,10 +248,20 @@ mod tests {
     fn force_new_cluster_creates_a_new_store_and_keeps_the_old_one() {
         let folder = tempfile::tempdir().unwrap();
         let layout = DataDir::new(folder.path());
-        let keys = store_keys(&CertificateAuthority::load_or_create(&layout.pki()).unwrap()).unwrap();
-        let this_server = Member { name: "s2".to_owned(), address: "10.0.0.2:6443".to_owned() };
-        store::offline::create_from_state(&layout.store(), &keys, CheckpointData::default(), 2, this_server)
-            .unwrap();
+        let keys =
+            store_keys(&CertificateAuthority::load_or_create(&layout.pki()).unwrap()).unwrap();
+        let this_server = Member {
+            name: "s2".to_owned(),
+            address: "10.0.0.2:6443".to_owned(),
+        };
+        store::offline::create_from_state(
+            &layout.store(),
+            &keys,
+            CheckpointData::default(),
+            2,
+            this_server,
+        )
+        .unwrap();
         let file = ServerConfig {
             name: "s2".to_owned(),
             member: 2,
@@ -210,7 +272,12 @@ mod tests {
         file.write(&layout).unwrap();
         let recovered = force_new_cluster(folder.path()).unwrap();
         assert!(!recovered.file.joined);
-        let revision = |dir: &Path| store::offline::read_data_dir(dir, &keys).unwrap().snapshot.revision();
+        let revision = |dir: &Path| {
+            store::offline::read_data_dir(dir, &keys)
+                .unwrap()
+                .snapshot
+                .revision()
+        };
         // The revisions of the new cluster start far above those of the old one.
         assert!(revision(&layout.store()) > revision(&recovered.previous_data));
     }
@@ -238,9 +305,15 @@ mod tests {
         }
         let read = |dir: &Path| std::fs::read_to_string(dir.join("log")).unwrap();
         swap_with_three_renames(&new, &store).unwrap();
-        assert_eq!((read(&store), read(&new)), ("new".to_owned(), "old".to_owned()));
+        assert_eq!(
+            (read(&store), read(&new)),
+            ("new".to_owned(), "old".to_owned())
+        );
         swap_directories(&new, &store).unwrap();
-        assert_eq!((read(&store), read(&new)), ("old".to_owned(), "new".to_owned()));
+        assert_eq!(
+            (read(&store), read(&new)),
+            ("old".to_owned(), "new".to_owned())
+        );
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
     }
 }

@@ -6,10 +6,12 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use admin_commands::backup::settings::{ACTIVE, DEFAULT_SCHEDULE, Settings, default_verify_interval};
+use admin_commands::backup::settings::{
+    ACTIVE, DEFAULT_SCHEDULE, Settings, default_verify_interval,
+};
+use admin_types::leader_records::{self, BackupRecord, MAX_MESSAGE_CHARS};
 use api::cron::Schedule;
 use api::flag_duration::parse_duration;
-use admin_types::leader_records::{self, BackupRecord, MAX_MESSAGE_CHARS};
 use backup::Location;
 use clap::Args;
 use client::core::clock::StepDetector;
@@ -47,7 +49,12 @@ pub struct ScheduledBackupArgs {
     #[arg(long, value_name = "CRON", default_value = DEFAULT_SCHEDULE, requires = "backup_repository")]
     backup_schedule: String,
     /// Number of backups to keep
-    #[arg(long, value_name = "N", default_value = "28", requires = "backup_repository")]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value = "28",
+        requires = "backup_repository"
+    )]
     backup_keep: Option<NonZeroUsize>,
     /// Maximum time for which writes to a volume wait
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration, requires = "backup_repository")]
@@ -70,12 +77,21 @@ pub(crate) struct ScheduledBackups {
 /// Waits for the next time of a schedule. After a step forward of the clock, one backup is due for all missed times.
 async fn next_time(schedule: &str) {
     // An invalid schedule is never due, which `orlop status` reports.
-    let Ok(schedule) = Schedule::parse(schedule) else { return std::future::pending().await };
-    let next = || schedule.next(Timestamp::now(), &TimeZone::UTC).unwrap_or(Timestamp::MAX);
+    let Ok(schedule) = Schedule::parse(schedule) else {
+        return std::future::pending().await;
+    };
+    let next = || {
+        schedule
+            .next(Timestamp::now(), &TimeZone::UTC)
+            .unwrap_or(Timestamp::MAX)
+    };
     let mut due = next();
     let mut detector = StepDetector::default();
     while Timestamp::now() < due {
-        if detector.observe(client::clock::now()).is_some_and(|step| step.size.is_negative()) {
+        if detector
+            .observe(client::clock::now())
+            .is_some_and(|step| step.size.is_negative())
+        {
             due = next();
         }
         tokio::time::sleep(CLOCK_INTERVAL).await;
@@ -84,8 +100,18 @@ async fn next_time(schedule: &str) {
 
 /// Returns the warnings among the messages of a command as one text, if there are any.
 fn warnings_in(messages: &str) -> Option<String> {
-    let warnings = Vec::from_iter(messages.lines().filter_map(|line| line.strip_prefix("warning: ")));
-    (!warnings.is_empty()).then(|| warnings.join("; ").chars().take(MAX_MESSAGE_CHARS).collect())
+    let warnings = Vec::from_iter(
+        messages
+            .lines()
+            .filter_map(|line| line.strip_prefix("warning: ")),
+    );
+    (!warnings.is_empty()).then(|| {
+        warnings
+            .join("; ")
+            .chars()
+            .take(MAX_MESSAGE_CHARS)
+            .collect()
+    })
 }
 
 // === impl ScheduledBackupArgs ===
@@ -93,7 +119,12 @@ fn warnings_in(messages: &str) -> Option<String> {
 impl ScheduledBackupArgs {
     /// Returns what starts the backup commands of a server. It reads no file, so that nothing keeps the server from
     /// starting.
-    pub(crate) fn commands(&self, server: &str, member: u64, kubeconfig: PathBuf) -> BackupCommands {
+    pub(crate) fn commands(
+        &self,
+        server: &str,
+        member: u64,
+        kubeconfig: PathBuf,
+    ) -> BackupCommands {
         BackupCommands {
             server: server.to_owned(),
             member,
@@ -110,11 +141,17 @@ impl ScheduledBackupArgs {
             schedule: self.backup_schedule.clone(),
             retention: self.backup_keep?.into(),
             freeze_timeout: self.backup_freeze_timeout,
-            verify_interval: self.backup_verify_interval.unwrap_or_else(default_verify_interval),
+            verify_interval: self
+                .backup_verify_interval
+                .unwrap_or_else(default_verify_interval),
             is_disabled: false,
         };
         let key_file = Some(self.backup_key_file.as_ref()?.display().to_string());
-        Some(Source { settings, repository: self.backup_repository.as_ref()?.to_string(), key_file })
+        Some(Source {
+            settings,
+            repository: self.backup_repository.as_ref()?.to_string(),
+            key_file,
+        })
     }
 }
 
@@ -125,7 +162,10 @@ impl ScheduledBackups {
     /// [`BackupRecord`] has the last result.
     pub async fn run(self, informers: InformerFactory, shutdown: CancellationToken) {
         // A long verification must not delay a backup.
-        let both = futures::future::join(self.follow_settings(&informers), self.verify_when_due(&informers));
+        let both = futures::future::join(
+            self.follow_settings(&informers),
+            self.verify_when_due(&informers),
+        );
         shutdown.run_until_cancelled(both).await;
         backup_metrics::clear_schedule();
     }
@@ -136,12 +176,15 @@ impl ScheduledBackups {
             let value = stored.value().await;
             match self.commands.source(value.as_deref()) {
                 Ok(Some(source)) if !source.settings.is_disabled => {
-                    self.follow_schedule(informers, &source, &mut stored, value.as_deref()).await;
+                    self.follow_schedule(informers, &source, &mut stored, value.as_deref())
+                        .await;
                     backup_metrics::clear_schedule();
                 }
                 Ok(disabled) => {
                     let change = |record: Option<BackupRecord>| {
-                        record.filter(|_| disabled.is_none())?.without_schedule(&self.identity)
+                        record
+                            .filter(|_| disabled.is_none())?
+                            .without_schedule(&self.identity)
                     };
                     record_writer::update(&self.client, leader_records::BACKUPS, change).await;
                 }
@@ -173,11 +216,16 @@ impl ScheduledBackups {
 
     /// Creates a backup, records its result, and returns its event.
     async fn create(&self, informers: &InformerFactory, source: &Source) -> EventInfo {
-        self.update_record(source, |record| record.running_since = Some(Timestamp::now())).await;
+        self.update_record(source, |record| {
+            record.running_since = Some(Timestamp::now())
+        })
+        .await;
 
         // While the newest backup may be damaged, older ones may have the only intact data.
         let mut arguments = vec!["create".to_owned()];
-        if verification::read_record(informers, source).await.is_none_or(|it| it.verification.error.is_none())
+        if verification::read_record(informers, source)
+            .await
+            .is_none_or(|it| it.verification.error.is_none())
         {
             arguments.extend(source.settings.retention.flags());
         }
@@ -195,11 +243,18 @@ impl ScheduledBackups {
 
         let (kind, reason, message) = match result {
             Ok(messages) => {
-                let summary =
-                    messages.lines().rev().find(|line| line.starts_with("backup ")).unwrap_or_default();
+                let summary = messages
+                    .lines()
+                    .rev()
+                    .find(|line| line.starts_with("backup "))
+                    .unwrap_or_default();
                 if let Some(warning) = warning {
                     tracing::warn!("the scheduled backup has warnings: {warning}");
-                    (EventType::Warning, "BackupCreated", format!("{summary}; warning: {warning}"))
+                    (
+                        EventType::Warning,
+                        "BackupCreated",
+                        format!("{summary}; warning: {warning}"),
+                    )
                 } else {
                     (EventType::Normal, "BackupCreated", summary.to_owned())
                 }
@@ -216,17 +271,24 @@ impl ScheduledBackups {
             namespace: Some("kube-system".to_owned()),
             ..ObjectReference::default()
         };
-        EventInfo { regarding, kind, reason: reason.to_owned(), action: String::new(), message }
+        EventInfo {
+            regarding,
+            kind,
+            reason: reason.to_owned(),
+            action: String::new(),
+            message,
+        }
     }
 
     /// Writes the record with this server's schedule, no backup in progress, and then `change`.
     async fn update_record(&self, source: &Source, change: impl Fn(&mut BackupRecord)) {
         let next = |previous: Option<BackupRecord>| {
             // The results with another repository say nothing about this one.
-            let previous =
-                previous.filter(|it| it.repository.is_empty() || it.repository == source.repository);
+            let previous = previous
+                .filter(|it| it.repository.is_empty() || it.repository == source.repository);
             let schedule = &source.settings.schedule;
-            let mut record = BackupRecord::resumed(previous, &self.identity, schedule, Timestamp::now());
+            let mut record =
+                BackupRecord::resumed(previous, &self.identity, schedule, Timestamp::now());
             record.repository.clone_from(&source.repository);
             record.key_file = source.key_file.clone().unwrap_or_default();
             record.verification.interval_seconds = source.settings.verify_interval.as_secs();
@@ -285,12 +347,20 @@ mod tests {
     fn secret_replaces_the_flags_and_never_uses_the_credentials_of_the_server() {
         let source = |recovery_file: &str| {
             let settings = commands().flags.unwrap().settings;
-            let settings = Settings { recovery_file: recovery_file.to_owned(), ..settings };
+            let settings = Settings {
+                recovery_file: recovery_file.to_owned(),
+                ..settings
+            };
             commands().source(Some(&serde_json::to_vec(&settings).unwrap()))
         };
-        let stored = source("repository: sftp:me@host:/a\nkey: secret\nssh-key: secret").unwrap().unwrap();
+        let stored = source("repository: sftp:me@host:/a\nkey: secret\nssh-key: secret")
+            .unwrap()
+            .unwrap();
         assert_eq!(stored.repository, "sftp:me@host:/a");
-        assert_eq!(arguments(&stored), "backup create --require-repository --freeze-timeout=2000ms --keep=3");
+        assert_eq!(
+            arguments(&stored),
+            "backup create --require-repository --freeze-timeout=2000ms --keep=3"
+        );
 
         assert!(source("repository: sftp:me@host:/a\nkey: secret").is_err());
         assert!(commands().source(Some(b"{}")).is_err());

@@ -15,7 +15,9 @@ pub struct SchedulingArgs {
 impl SchedulingArgs {
     /// Returns the configuration of the scheduler.
     pub(crate) fn config(self) -> scheduler::Config {
-        scheduler::Config { rebalance: self.rebalance }
+        scheduler::Config {
+            rebalance: self.rebalance,
+        }
     }
 }
 
@@ -34,6 +36,11 @@ mod tests {
     #[test]
     fn rebalancer_is_off_by_default() {
         assert!(!Line::parse_from(["server"]).scheduling.config().rebalance);
-        assert!(Line::parse_from(["server", "--rebalance"]).scheduling.config().rebalance);
+        assert!(
+            Line::parse_from(["server", "--rebalance"])
+                .scheduling
+                .config()
+                .rebalance
+        );
     }
 }

@@ -21,12 +21,17 @@ pub struct AddressFlags {
 }
 
 /// Sets the address in `file` to the current one, and saves it. Returns the selector that finds later changes.
-pub fn update(layout: &DataDir, file: &mut ServerConfig, flags: AddressFlags) -> Result<AddressSelector> {
+pub fn update(
+    layout: &DataDir,
+    file: &mut ServerConfig,
+    flags: AddressFlags,
+) -> Result<AddressSelector> {
     let previous = file.address;
     let path = layout.address_history();
     // Error ignored: a damaged file must not keep the server down, and the address in `file` is enough to go on.
-    let stored: Option<AddressHistory> =
-        std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    let stored: Option<AddressHistory> = std::fs::read(&path)
+        .ok()
+        .and_then(|bytes| serde_json::from_slice(&bytes).ok());
     let policy = AddressPolicy {
         configured: flags.advertise,
         allows_external: true,
@@ -35,7 +40,9 @@ pub fn update(layout: &DataDir, file: &mut ServerConfig, flags: AddressFlags) ->
         previous: Some(previous.ip()),
         excluded: file.networks.all_cidrs()?,
     };
-    let history = stored.clone().unwrap_or_else(|| AddressHistory::announced(previous.ip()));
+    let history = stored
+        .clone()
+        .unwrap_or_else(|| AddressHistory::announced(previous.ip()));
     let mut selector = AddressSelector { policy, history };
     // Without a network, the server still serves this host. It restarts if the network comes up with another address.
     let address = selector.select().unwrap_or(previous.ip());
@@ -57,7 +64,9 @@ pub fn update(layout: &DataDir, file: &mut ServerConfig, flags: AddressFlags) ->
         warn!(
             "no default route: other hosts cannot reach this server; set its address with --advertise-address"
         );
-    } else if !has_address(address) && (flags.advertise.is_some() || selector.history.external().is_some()) {
+    } else if !has_address(address)
+        && (flags.advertise.is_some() || selector.history.external().is_some())
+    {
         warn!(
             "this server announces {address}, which this host does not have; unless that is forwarded to this host (NAT), correct it with --advertise-address"
         );

@@ -34,7 +34,9 @@ impl ServerConfig {
         let path = layout.server();
         let context = || format!("reading {}", path.display());
         let content = atomic_file::if_exists(fs::read(&path)).with_context(context)?;
-        content.map(|bytes| serde_json::from_slice(&bytes).with_context(context)).transpose()
+        content
+            .map(|bytes| serde_json::from_slice(&bytes).with_context(context))
+            .transpose()
     }
 
     /// Writes the configuration into the data directory.
@@ -42,6 +44,9 @@ impl ServerConfig {
     /// # Errors
     /// When the file cannot be written.
     pub fn write(&self, layout: &DataDir) -> Result<()> {
-        Ok(apiserver::pki::write_private(&layout.server(), &serde_json::to_vec_pretty(self)?)?)
+        Ok(apiserver::pki::write_private(
+            &layout.server(),
+            &serde_json::to_vec_pretty(self)?,
+        )?)
     }
 }

@@ -1,9 +1,9 @@
 //! Flags for the addresses of Services outside the cluster.
 
 use anyhow::{Result, ensure};
-use formats::cidr::{IpNet, overlap};
 use clap::Args;
 use controller::{AddressRange, LoadBalancerOptions};
+use formats::cidr::{IpNet, overlap};
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
 
@@ -40,7 +40,9 @@ pub struct LoadBalancerArgs {
 impl LoadBalancerArgs {
     /// Returns networks that cover exactly the pool.
     pub fn pool_networks(&self) -> impl Iterator<Item = IpNet> {
-        self.load_balancer_pool.iter().flat_map(|range| range.networks())
+        self.load_balancer_pool
+            .iter()
+            .flat_map(|range| range.networks())
     }
 
     /// Returns the settings of the controller.
@@ -57,14 +59,22 @@ impl LoadBalancerArgs {
             );
         }
         let pods = networks.pod_cidrs()?.into_iter().map(|cidr| ("pod", cidr));
-        for (name, cidr) in pods.chain(networks.service_cidrs()?.into_iter().map(|cidr| ("service", cidr))) {
+        for (name, cidr) in pods.chain(
+            networks
+                .service_cidrs()?
+                .into_iter()
+                .map(|cidr| ("service", cidr)),
+        ) {
             ensure!(
                 !self.pool_networks().any(|pool| overlap(pool, cidr)),
                 "--load-balancer-pool overlaps the {name} CIDR {cidr}; use addresses of the nodes' network"
             );
         }
         let pool = self.load_balancer_pool.clone();
-        Ok(LoadBalancerOptions { pool, requires_class: self.disable_load_balancer })
+        Ok(LoadBalancerOptions {
+            pool,
+            requires_class: self.disable_load_balancer,
+        })
     }
 }
 
@@ -82,10 +92,15 @@ mod tests {
 
     #[test]
     fn pool_must_have_a_family_of_the_cluster() {
-        let flags = Line::parse_from(["up", "--load-balancer-pool", "2001:db8::/120"]).services.load_balancer;
+        let flags = Line::parse_from(["up", "--load-balancer-pool", "2001:db8::/120"])
+            .services
+            .load_balancer;
         let error = flags.options(&ClusterNetwork::default()).unwrap_err();
         assert!(error.to_string().contains("has no IPv6 CIDRs"), "{error}");
-        let networks = ClusterNetwork { cluster_cidr: "fd01::/56".to_owned(), ..ClusterNetwork::default() };
+        let networks = ClusterNetwork {
+            cluster_cidr: "fd01::/56".to_owned(),
+            ..ClusterNetwork::default()
+        };
         assert!(flags.options(&networks).is_ok());
     }
 
@@ -93,7 +108,10 @@ mod tests {
     fn disabled_load_balancer_requires_a_class() {
         let requires_class = |line: &[&str]| {
             let flags = Line::parse_from(line).services.load_balancer;
-            flags.options(&ClusterNetwork::default()).expect("options").requires_class
+            flags
+                .options(&ClusterNetwork::default())
+                .expect("options")
+                .requires_class
         };
         assert!(!requires_class(&["up"]));
         assert!(requires_class(&["up", "--disable-load-balancer"]));

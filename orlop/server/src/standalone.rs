@@ -8,8 +8,8 @@ mod controller_clients;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
 use admin_types::leader_records::{CONTROLLER_LEASE, SCHEDULER_LEASE};
+use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::Client;
 use client::core::leader_election::LeaderTerm;
@@ -71,7 +71,11 @@ pub struct ControllerManagerArgs {
 pub fn scheduler(arguments: SchedulerArgs) -> LocalBoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let client = connect(&arguments.kubeconfig).await?;
-        start_serving("kube-scheduler", &client, (arguments.bind_address, arguments.secure_port).into());
+        start_serving(
+            "kube-scheduler",
+            &client,
+            (arguments.bind_address, arguments.secure_port).into(),
+        );
         let informers = shared_informers(client.clone());
         let start = |term: &LeaderTerm, shutdown: &CancellationToken| {
             let mut running = JoinSet::new();
@@ -106,9 +110,17 @@ async fn run_controller_manager(arguments: ControllerManagerArgs) -> Result<()> 
         root_ca: ca_bundle(&arguments.kubeconfig)?,
         ..ControllerSettings::default()
     };
-    let client = connect(&arguments.kubeconfig).await?.with_user_agent("kube-controller-manager");
-    start_serving("kube-controller-manager", &client, (arguments.bind_address, arguments.secure_port).into());
-    let names = leader_components::controller_roles().into_iter().map(|role| role.service_account);
+    let client = connect(&arguments.kubeconfig)
+        .await?
+        .with_user_agent("kube-controller-manager");
+    start_serving(
+        "kube-controller-manager",
+        &client,
+        (arguments.bind_address, arguments.secure_port).into(),
+    );
+    let names = leader_components::controller_roles()
+        .into_iter()
+        .map(|role| role.service_account);
     let clients = ControllerClients::create(&client, names).await?;
     let token_renewal = tokio::spawn(clients.clone().renew_tokens(client.clone()));
     let start = |term: &LeaderTerm, shutdown: &CancellationToken| {
@@ -135,7 +147,10 @@ async fn run_controller_manager(arguments: ControllerManagerArgs) -> Result<()> 
 fn start_serving(component: &str, client: &Client, address: SocketAddr) {
     let address = (address.port() != 0).then_some(address);
     if let Some(address) = address {
-        tokio::spawn(secure_serving::component::serve_secure(address, client.clone()));
+        tokio::spawn(secure_serving::component::serve_secure(
+            address,
+            client.clone(),
+        ));
     }
     let version = env!("CARGO_PKG_VERSION");
     let server = client.server_url();
@@ -154,7 +169,13 @@ async fn run_elected(
     stop_on_signal(stopping.clone())?;
     // A restarted process must not continue the leader term of its predecessor, so each start has its own identity.
     let identity = format!("{}_{:016x}", host::hostname()?, rand::rng().next_u64());
-    let candidate = ElectedRunner { client, lease, identity, raft_leader: None, outdated: None };
+    let candidate = ElectedRunner {
+        client,
+        lease,
+        identity,
+        raft_leader: None,
+        outdated: None,
+    };
     match candidate.run(stopping, start).await? {
         ElectionExit::Stopped => Ok(()),
         ElectionExit::Failed => bail!("{component} exited unexpectedly; see the log"),
@@ -166,13 +187,27 @@ fn ca_bundle(kubeconfig: &Path) -> Result<String> {
     let config = client::kube::config::Kubeconfig::read_from(kubeconfig)
         .with_context(|| format!("reading {}", kubeconfig.display()))?;
     let current = config.current_context.as_deref();
-    let context = config.contexts.iter().find(|context| Some(context.name.as_str()) == current);
-    let cluster = context.and_then(|context| context.context.as_ref()).map(|context| &context.cluster);
-    let cluster = config.clusters.iter().find(|one| Some(&one.name) == cluster);
+    let context = config
+        .contexts
+        .iter()
+        .find(|context| Some(context.name.as_str()) == current);
+    let cluster = context
+        .and_then(|context| context.context.as_ref())
+        .map(|context| &context.cluster);
+    let cluster = config
+        .clusters
+        .iter()
+        .find(|one| Some(&one.name) == cluster);
     let Some(cluster) = cluster.and_then(|cluster| cluster.cluster.as_ref()) else {
-        bail!("{} has no current context, or its context has no cluster", kubeconfig.display());
+        bail!(
+            "{} has no current context, or its context has no cluster",
+            kubeconfig.display()
+        );
     };
-    let pem = match (&cluster.certificate_authority_data, &cluster.certificate_authority) {
+    let pem = match (
+        &cluster.certificate_authority_data,
+        &cluster.certificate_authority,
+    ) {
         (Some(data), _) => {
             use base64::Engine as _;
             base64::engine::general_purpose::STANDARD

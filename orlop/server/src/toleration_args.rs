@@ -45,7 +45,10 @@ mod tests {
         let seconds = Line::try_parse_from(["server", flag]).ok().map(|line| {
             let mut config = ApiServerConfig::new(Vec::new());
             line.tolerations.apply(&mut config);
-            (config.default_not_ready_toleration_seconds, config.default_unreachable_toleration_seconds)
+            (
+                config.default_not_ready_toleration_seconds,
+                config.default_unreachable_toleration_seconds,
+            )
         });
         assert_eq!(seconds, expected, "{flag}");
     }

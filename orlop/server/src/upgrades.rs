@@ -19,7 +19,13 @@ pub(crate) async fn follow(plane: &ControlPlane, layout: &DataDir, name: &str, h
     let connect = move |address: &str| {
         let urls = [format!("https://{address}")];
         let identity = ca.issue_in_memory(USER, GROUP)?;
-        Ok(Client::from_identity(&urls, SERVER_NAME, &ca.ca_pem(), &identity.cert_pem, &identity.key_pem)?)
+        Ok(Client::from_identity(
+            &urls,
+            SERVER_NAME,
+            &ca.ca_pem(),
+            &identity.cert_pem,
+            &identity.key_pem,
+        )?)
     };
     let follower = Follower {
         data_dir: layout.root().to_owned(),

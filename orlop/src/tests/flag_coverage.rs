@@ -19,7 +19,12 @@ fn test_part<'a>(path: &Path, text: &'a str) -> &'a str {
         || path.starts_with("e2e/trials")
         || path.ends_with("tests.rs")
         || path.iter().any(|name| name == "tests");
-    if is_test_file { text } else { text.split_once("mod tests {").map_or("", |(_, tests)| tests) }
+    if is_test_file {
+        text
+    } else {
+        text.split_once("mod tests {")
+            .map_or("", |(_, tests)| tests)
+    }
 }
 
 /// Returns the names of the long flags in the test code of a Rust file, script or transcript, without those in comments.
@@ -30,11 +35,20 @@ fn flags_in(path: &Path, text: &str) -> BTreeSet<String> {
         _ => return BTreeSet::new(),
     };
     let mut flags = BTreeSet::new();
-    for line in test_part(path, text).lines().filter(|line| !line.starts_with(comment)) {
+    for line in test_part(path, text)
+        .lines()
+        .filter(|line| !line.starts_with(comment))
+    {
         // The space tells a comment from a URL.
-        let code = line.split_once(&format!(" {comment}")).map_or(line, |(code, _)| code);
+        let code = line
+            .split_once(&format!(" {comment}"))
+            .map_or(line, |(code, _)| code);
         let words = code.split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_');
-        flags.extend(words.filter_map(|word| word.strip_prefix("--")).map(str::to_owned));
+        flags.extend(
+            words
+                .filter_map(|word| word.strip_prefix("--"))
+                .map(str::to_owned),
+        );
     }
     flags
 }
@@ -61,7 +75,11 @@ fn tested_flags(folder: &Path) -> BTreeSet<String> {
 /// Returns the long flags of a command and its subcommands that are not in `tested`, each with a command that has it.
 fn untested(command: &Command, tested: &BTreeSet<String>) -> BTreeMap<String, String> {
     let mut missing = BTreeMap::new();
-    for flag in command.get_arguments().filter_map(Arg::get_long).filter(|flag| !tested.contains(*flag)) {
+    for flag in command
+        .get_arguments()
+        .filter_map(Arg::get_long)
+        .filter(|flag| !tested.contains(*flag))
+    {
         missing.insert(flag.to_owned(), command.get_name().to_owned());
     }
     for subcommand in command.get_subcommands() {
@@ -73,21 +91,34 @@ fn untested(command: &Command, tested: &BTreeSet<String>) -> BTreeMap<String, St
 #[test]
 fn every_flag_occurs_in_a_test() {
     let missing = untested(&crate::Cli::command(), &tested_flags(Path::new("")));
-    assert!(missing.is_empty(), "write a test that shows the effect of each of these flags: {missing:#?}");
+    assert!(
+        missing.is_empty(),
+        "write a test that shows the effect of each of these flags: {missing:#?}"
+    );
 }
 
 #[test]
 fn only_whole_flags_in_test_code_count() {
     let serve = Command::new("serve").arg(Arg::new("port").long("port"));
     let command = Command::new("orlop").subcommand(serve);
-    let counts = |path: &str, text: &str| untested(&command, &flags_in(Path::new(path), text)).is_empty();
+    let counts =
+        |path: &str, text: &str| untested(&command, &flags_in(Path::new(path), text)).is_empty();
     assert!(counts("e2e/clients/orlop/a.txt", "$ orlop serve --port 1"));
-    assert!(counts("e2e/trials/apps/test_a.py", r#"app.orlop("serve", "--port", 1)"#));
+    assert!(counts(
+        "e2e/trials/apps/test_a.py",
+        r#"app.orlop("serve", "--port", 1)"#
+    ));
     assert!(counts("a/tests/b.rs", r#"run("https://host", "--port=1")"#));
     assert!(counts("a/src/b.rs", r#"mod tests { run("--port") }"#));
     assert!(!counts("a/src/b.rs", r#"run("--port"); mod tests { }"#));
     assert!(!counts("a/tests/b.rs", "// --port\nrun(); // --port"));
-    assert!(!counts("e2e/clients/orlop/a.txt", "# --port\n$ orlop serve --port-name a"));
+    assert!(!counts(
+        "e2e/clients/orlop/a.txt",
+        "# --port\n$ orlop serve --port-name a"
+    ));
     assert!(!counts("e2e/clients/orlop/README.md", "--port"));
-    assert!(!counts("e2e/clients/kubectl/a.txt", "$ kubectl proxy --port 1"));
+    assert!(!counts(
+        "e2e/clients/kubectl/a.txt",
+        "$ kubectl proxy --port 1"
+    ));
 }

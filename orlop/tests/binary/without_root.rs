@@ -20,7 +20,14 @@ fn orlop(arguments: &[&str]) -> (TempDir, Command) {
     let program = home.path().join("orlop");
     if fs::hard_link(built, &program).is_err() {
         // Not `fs::copy`: a process that another test starts meanwhile would keep the file open for writing.
-        assert!(Command::new("cp").arg(built).arg(&program).status().unwrap().success());
+        assert!(
+            Command::new("cp")
+                .arg(built)
+                .arg(&program)
+                .status()
+                .unwrap()
+                .success()
+        );
     }
     let mut command = Command::new(program);
     command
@@ -37,16 +44,24 @@ fn orlop(arguments: &[&str]) -> (TempDir, Command) {
 
 #[test]
 fn demo_and_up_say_why_they_need_root_and_continue_through_sudo() {
-    for arguments in [&["demo"][..], &["up", "--nodes", "2"], &["up", "--runtime=hollow", "--servers=3"]] {
+    for arguments in [
+        &["demo"][..],
+        &["up", "--nodes", "2"],
+        &["up", "--runtime=hollow", "--servers=3"],
+    ] {
         let (home, mut command) = orlop(arguments);
         std::os::unix::fs::symlink("/bin/echo", home.path().join("sudo")).unwrap();
         let output = command.env("ORLOP_TOKEN", "secret").output().unwrap();
         let program = home.path().canonicalize().unwrap().join("orlop");
-        let expected =
-            format!("--preserve-env=ORLOP_TOKEN -- {} {}\n", program.display(), arguments.join(" "));
+        let expected = format!(
+            "--preserve-env=ORLOP_TOKEN -- {} {}\n",
+            program.display(),
+            arguments.join(" ")
+        );
         assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
         assert!(
-            String::from_utf8_lossy(&output.stderr).starts_with("Containers and --servers need root, for")
+            String::from_utf8_lossy(&output.stderr)
+                .starts_with("Containers and --servers need root, for")
         );
     }
 }
@@ -57,7 +72,11 @@ fn demo_simulates_its_nodes_if_sudo_refuses() {
     std::os::unix::fs::symlink("/bin/false", home.path().join("sudo")).unwrap();
 
     let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     assert!(String::from_utf8_lossy(&output.stdout).contains("Containers cannot run here"));
 }
 
@@ -65,19 +84,37 @@ fn demo_simulates_its_nodes_if_sudo_refuses() {
 fn hint_for_hosts_without_sudo_works() {
     let (_home, mut command) = orlop(&["up"]);
     let error = String::from_utf8(command.output().unwrap().stderr).unwrap();
-    let hint = error.split('`').find_map(|part| part.strip_prefix("orlop ")).expect(&error);
+    let hint = error
+        .split('`')
+        .find_map(|part| part.strip_prefix("orlop "))
+        .expect(&error);
 
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     let (home, mut command) = orlop(&hint.split(' ').collect::<Vec<_>>());
-    let mut cluster = command.arg(format!("--port={port}")).stdout(Stdio::piped()).spawn().unwrap();
+    let mut cluster = command
+        .arg(format!("--port={port}"))
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut line = String::new();
-    BufReader::new(cluster.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(cluster.stdout.take().unwrap())
+        .read_line(&mut line)
+        .unwrap();
     let pid = nix::unistd::Pid::from_raw(cluster.id().cast_signed());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
     assert!(cluster.wait().unwrap().success());
-    let kubeconfig = home.path().canonicalize().unwrap().join(".local/state/orlop/kubeconfig");
+    let kubeconfig = home
+        .path()
+        .canonicalize()
+        .unwrap()
+        .join(".local/state/orlop/kubeconfig");
     assert!(
-        line.starts_with("1 node is ready") && line.ends_with(&format!("={}\n", kubeconfig.display())),
+        line.starts_with("1 node is ready")
+            && line.ends_with(&format!("={}\n", kubeconfig.display())),
         "{line}"
     );
 }

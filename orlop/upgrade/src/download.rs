@@ -42,11 +42,20 @@ pub(crate) enum DownloadError {
 }
 
 /// Makes sure that `dir` has the binary, under its digest. Continues an interrupted download.
-pub(crate) async fn fetch(sources: &[Source], binary: &Binary, dir: &Path) -> Result<(), DownloadError> {
+pub(crate) async fn fetch(
+    sources: &[Source],
+    binary: &Binary,
+    dir: &Path,
+) -> Result<(), DownloadError> {
     // All sources are asked at once, because packets to an address in another network are dropped silently.
     let mut probes = FuturesUnordered::new();
     for source in sources {
-        probes.push(async move { (source, chunk(&source.client, binary, binary.size, PROBE_TIMEOUT).await) });
+        probes.push(async move {
+            (
+                source,
+                chunk(&source.client, binary, binary.size, PROBE_TIMEOUT).await,
+            )
+        });
     }
 
     let mut errors = Vec::new();
@@ -55,7 +64,9 @@ pub(crate) async fn fetch(sources: &[Source], binary: &Binary, dir: &Path) -> Re
             Ok(_) => fetch_from(&source.client, binary, dir).await,
             Err(error) => Err(error),
         };
-        let Err(DownloadError::Server(error)) = result else { return result };
+        let Err(DownloadError::Server(error)) = result else {
+            return result;
+        };
         errors.push(format!("{}: {error}", source.name));
     }
 
@@ -67,7 +78,11 @@ pub(crate) async fn fetch(sources: &[Source], binary: &Binary, dir: &Path) -> Re
 async fn fetch_from(client: &Client, binary: &Binary, dir: &Path) -> Result<(), DownloadError> {
     let target = dir.join(&binary.digest);
     let partial = dir.join(format!("{}.partial", binary.digest));
-    let file = if target.exists() { target.clone() } else { partial };
+    let file = if target.exists() {
+        target.clone()
+    } else {
+        partial
+    };
     let mut offset = file.metadata().map_or(0, |metadata| metadata.len());
     let started = Instant::now();
     while offset < binary.size {
@@ -76,7 +91,9 @@ async fn fetch_from(client: &Client, binary: &Binary, dir: &Path) -> Result<(), 
         }
         let chunk = chunk(client, binary, offset, CHUNK_TIMEOUT).await?;
         if chunk.is_empty() {
-            return Err(DownloadError::Server("the file of the server is too short".to_owned()));
+            return Err(DownloadError::Server(
+                "the file of the server is too short".to_owned(),
+            ));
         }
         offset += chunk.len() as u64;
         let file = file.clone();
@@ -96,7 +113,9 @@ async fn fetch_from(client: &Client, binary: &Binary, dir: &Path) -> Result<(), 
             fs::remove_file(file).map(|()| None)
         }
     });
-    verified.await?.ok_or_else(|| DownloadError::Server("the file does not match its digest".to_owned()))
+    verified
+        .await?
+        .ok_or_else(|| DownloadError::Server("the file does not match its digest".to_owned()))
 }
 
 async fn chunk(
@@ -112,13 +131,25 @@ async fn chunk(
 
 async fn request_chunk(client: &Client, digest: &str, offset: u64) -> anyhow::Result<Vec<u8>> {
     let mut request = Client::new_request(Method::GET, &format!("{BINARIES}{digest}/{offset}"))?;
-    request.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static(gzip::ENCODING));
+    request.headers_mut().insert(
+        header::ACCEPT_ENCODING,
+        HeaderValue::from_static(gzip::ENCODING),
+    );
     let response = client.stream(request).await?;
 
     // A server of the previous release does not compress.
     let is_compressed = response.headers().contains_key(header::CONTENT_ENCODING);
-    let body = response.into_body().collect().await.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes();
-    Ok(if is_compressed { gzip::decompress_chunk(&body)? } else { body.into() })
+    let body = response
+        .into_body()
+        .collect()
+        .await
+        .map_err(|error| anyhow::anyhow!("{error}"))?
+        .to_bytes();
+    Ok(if is_compressed {
+        gzip::decompress_chunk(&body)?
+    } else {
+        body.into()
+    })
 }
 
 /// Creates `dir`, and removes the files of earlier rollouts from it. An upload for the next one stays.
@@ -126,8 +157,13 @@ pub(crate) fn remove_others(dir: &Path, order: &Order) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-        if upgrade_core::api::is_digest(stem) && order.binaries().iter().all(|binary| binary.digest != stem) {
+        let stem = path
+            .file_stem()
+            .and_then(|stem| stem.to_str())
+            .unwrap_or_default();
+        if upgrade_core::api::is_digest(stem)
+            && order.binaries().iter().all(|binary| binary.digest != stem)
+        {
             fs::remove_file(&path)?;
         }
     }
@@ -137,6 +173,10 @@ pub(crate) fn remove_others(dir: &Path, order: &Order) -> io::Result<()> {
 async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, DownloadError> {
-    let result = tokio::task::spawn_blocking(work).await.map_err(io::Error::other);
-    result.and_then(|result| result).map_err(DownloadError::Disk)
+    let result = tokio::task::spawn_blocking(work)
+        .await
+        .map_err(io::Error::other);
+    result
+        .and_then(|result| result)
+        .map_err(DownloadError::Disk)
 }

@@ -64,7 +64,9 @@ impl Follower {
         let mut has_warned = false;
         loop {
             let pause = match self.step(&mut healthy_since).await {
-                Ok(Next::Restart) => return info!(target: "orlop::process", "restarting to try a new binary"),
+                Ok(Next::Restart) => {
+                    return info!(target: "orlop::process", "restarting to try a new binary");
+                }
                 Ok(Next::Report(pause)) => pause,
                 Err(error) => {
                     if !std::mem::replace(&mut has_warned, true) {
@@ -87,11 +89,18 @@ impl Follower {
             on_disk(&installation, end_unwatched_trial).await?
         };
         let available_bytes = on_disk(&installation, |it| Ok(it.available_bytes())).await?;
-        let report = Report { available_bytes, ..self.report(marker.as_ref()) };
+        let report = Report {
+            available_bytes,
+            ..self.report(marker.as_ref())
+        };
         let is_on_trial = report.is_on_trial();
         let Some(instruction) = self.send(&report).await else {
             *healthy_since = None;
-            return Ok(Next::Report(if is_on_trial { ACTIVE_INTERVAL } else { IDLE_INTERVAL / 2 }));
+            return Ok(Next::Report(if is_on_trial {
+                ACTIVE_INTERVAL
+            } else {
+                IDLE_INTERVAL / 2
+            }));
         };
         if is_on_trial {
             if healthy_since.get_or_insert_with(Instant::now).elapsed() >= STABLE_TIME {
@@ -101,7 +110,10 @@ impl Follower {
             return Ok(Next::Report(ACTIVE_INTERVAL));
         }
         if self.role == Role::Server {
-            on_disk(&installation, move |it| it.record_cluster_version(instruction.cluster_version)).await?;
+            on_disk(&installation, move |it| {
+                it.record_cluster_version(instruction.cluster_version)
+            })
+            .await?;
         }
         match instruction.order.filter(|_| self.role != Role::ServerAgent) {
             Some(order) => self.obey(&installation, marker, &order).await,
@@ -120,39 +132,73 @@ impl Follower {
     }
 
     async fn send(&self, report: &Report) -> Option<Instruction> {
-        let response = tokio::time::timeout(REPORT_TIMEOUT, admin_client::post(&self.client, REPORT, report));
+        let response = tokio::time::timeout(
+            REPORT_TIMEOUT,
+            admin_client::post(&self.client, REPORT, report),
+        );
         // Error ignored: other components warn if no server answers.
-        response.await.ok()?.inspect_err(|error| debug!(%error, "cannot report the version")).ok()
+        response
+            .await
+            .ok()?
+            .inspect_err(|error| debug!(%error, "cannot report the version"))
+            .ok()
     }
 
-    async fn obey(&self, installation: &Installation, marker: Option<Marker>, order: &Order) -> Result<Next> {
-        let are_digests = order.binaries().iter().all(|binary| is_digest(&binary.digest));
+    async fn obey(
+        &self,
+        installation: &Installation,
+        marker: Option<Marker>,
+        order: &Order,
+    ) -> Result<Next> {
+        let are_digests = order
+            .binaries()
+            .iter()
+            .all(|binary| is_digest(&binary.digest));
         ensure!(are_digests, "the server has sent an invalid digest");
         let action = host::on_order(marker.as_ref().map(|marker| &marker.progress), order);
         let (phase, next) = match action {
             Action::Wait => return Ok(Next::Report(ACTIVE_INTERVAL)),
-            Action::Accept => (accept(installation, order).await, Next::Report(Duration::ZERO)),
+            Action::Accept => (
+                accept(installation, order).await,
+                Next::Report(Duration::ZERO),
+            ),
             Action::Restart => (Phase::Restarting, Next::Restart),
             Action::Prepare => {
                 let phase = self.prepare(installation, order).await;
-                let phase = phase.unwrap_or_else(|error| Phase::Failed(shorten(&format!("{error:#}"))));
-                let pause =
-                    if matches!(phase, Phase::Downloading(_)) { ACTIVE_INTERVAL * 3 } else { Duration::ZERO };
+                let phase =
+                    phase.unwrap_or_else(|error| Phase::Failed(shorten(&format!("{error:#}"))));
+                let pause = if matches!(phase, Phase::Downloading(_)) {
+                    ACTIVE_INTERVAL * 3
+                } else {
+                    Duration::ZERO
+                };
                 (phase, Next::Report(pause))
             }
         };
         // A host that cannot run pods has no node, and its agent would never become healthy.
-        let has_node = self.has_agent && config::data_dir::DataDir::new(&self.data_dir).nodes().exists();
+        let has_node = self.has_agent
+            && config::data_dir::DataDir::new(&self.data_dir)
+                .nodes()
+                .exists();
         let marker = Marker {
-            progress: Progress { rollout: order.rollout.clone(), phase: phase.clone() },
+            progress: Progress {
+                rollout: order.rollout.clone(),
+                phase: phase.clone(),
+            },
             digest: order.binary.digest.clone(),
-            processes: [self.role].into_iter().chain(has_node.then_some(Role::ServerAgent)).collect(),
+            processes: [self.role]
+                .into_iter()
+                .chain(has_node.then_some(Role::ServerAgent))
+                .collect(),
         };
         let mut report = self.report(Some(&marker));
         if let Err(error) = on_disk(installation, move |it| it.record(&marker, phase)).await {
             // With a full disk, the administrator would otherwise wait without a reason.
             let phase = Phase::Failed(shorten(&format!("{error:#}")));
-            report.progress = Some(Progress { rollout: order.rollout.clone(), phase });
+            report.progress = Some(Progress {
+                rollout: order.rollout.clone(),
+                phase,
+            });
             self.send(&report).await;
             return Err(error);
         }
@@ -163,13 +209,19 @@ impl Follower {
     async fn prepare(&self, installation: &Installation, order: &Order) -> Result<Phase> {
         let digest = order.binary.digest.clone();
         let is_installed = move |it: &Installation| {
-            Ok([Path::new(RUNNING), it.installed.as_path()].iter().all(|path| has_digest(path, &digest)))
+            Ok([Path::new(RUNNING), it.installed.as_path()]
+                .iter()
+                .all(|path| has_digest(path, &digest)))
         };
         let is_installed = on_disk(installation, is_installed).await?;
 
         // A node gets its binary from any server, so a server needs those of all architectures.
         let is_server = self.role == Role::Server;
-        let mut wanted = if is_server { Vec::from_iter(&order.others) } else { Vec::new() };
+        let mut wanted = if is_server {
+            Vec::from_iter(&order.others)
+        } else {
+            Vec::new()
+        };
         wanted.extend((!is_installed).then_some(&order.binary));
         let sources = self.sources(order);
         let dir = installation.binaries();
@@ -177,11 +229,14 @@ impl Follower {
             match download::fetch(&sources, binary, &dir).await {
                 Ok(()) => {}
                 Err(DownloadError::Paused) => return Ok(Phase::Downloading(None)),
-                Err(DownloadError::Server(error)) => return Ok(Phase::Downloading(Some(shorten(&error)))),
+                Err(DownloadError::Server(error)) => {
+                    return Ok(Phase::Downloading(Some(shorten(&error))));
+                }
                 Err(DownloadError::Disk(error)) => {
                     // A partial file must not keep the disk full. If it stays, the next upgrade removes it.
                     let _ = std::fs::remove_file(dir.join(format!("{}.partial", binary.digest)));
-                    return Err(error).with_context(|| format!("cannot write to {}", dir.display()));
+                    return Err(error)
+                        .with_context(|| format!("cannot write to {}", dir.display()));
                 }
             }
         }
@@ -192,19 +247,31 @@ impl Follower {
         let file = dir.join(&order.binary.digest);
         let stage = move |it: &Installation| {
             it.stage(&file)?;
-            if is_server { Ok(()) } else { Ok(std::fs::remove_file(file)?) }
+            if is_server {
+                Ok(())
+            } else {
+                Ok(std::fs::remove_file(file)?)
+            }
         };
         on_disk(installation, stage).await?;
-        check_executable(&installation.candidate()).await.context("cannot execute the new binary")?;
+        check_executable(&installation.candidate())
+            .await
+            .context("cannot execute the new binary")?;
         Ok(Phase::Prepared)
     }
 
     /// Returns the server that gets the reports, and each address in the order.
     fn sources(&self, order: &Order) -> Vec<Source> {
-        let mut sources = vec![Source { name: "its own server".to_owned(), client: self.client.clone() }];
+        let mut sources = vec![Source {
+            name: "its own server".to_owned(),
+            client: self.client.clone(),
+        }];
         for address in &order.sources {
             match (self.connect)(address) {
-                Ok(client) => sources.push(Source { name: address.clone(), client }),
+                Ok(client) => sources.push(Source {
+                    name: address.clone(),
+                    client,
+                }),
                 Err(error) => debug!("cannot download from {address}: {error:#}"),
             }
         }
@@ -227,7 +294,9 @@ async fn accept(installation: &Installation, order: &Order) -> Phase {
 
 /// Returns the marker of a process without a watcher. A trial in it gets a result, so that the host gives up its turn.
 fn end_unwatched_trial(installation: &Installation) -> Result<Option<Marker>> {
-    let Some(mut marker) = installation.marker()? else { return Ok(None) };
+    let Some(mut marker) = installation.marker()? else {
+        return Ok(None);
+    };
     let is_replaced = || installation.is_replaced(&marker, Path::new(RUNNING));
     if let Some(phase) = host::on_unwatched(&marker.progress.phase, is_replaced) {
         // The disk may still be full. The result is reported anyway, and the next step tries to save it again.
@@ -241,11 +310,23 @@ fn end_unwatched_trial(installation: &Installation) -> Result<Option<Marker>> {
 
 async fn check_executable(path: &Path) -> Result<()> {
     let mut command = tokio::process::Command::new(path);
-    command.arg("--version").stdin(Stdio::null()).kill_on_drop(true);
-    let output =
-        tokio::time::timeout(EXEC_TIMEOUT, command.output()).await.context("it does not respond")??;
-    let message = format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
-    ensure!(output.status.success(), "{}", message.trim_end_matches(": "));
+    command
+        .arg("--version")
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let output = tokio::time::timeout(EXEC_TIMEOUT, command.output())
+        .await
+        .context("it does not respond")??;
+    let message = format!(
+        "{}: {}",
+        output.status,
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    ensure!(
+        output.status.success(),
+        "{}",
+        message.trim_end_matches(": ")
+    );
     Ok(())
 }
 

@@ -107,7 +107,9 @@ fn recorded_version(dir: &Path) -> u32 {
 /// Whether a file can be read, and has this SHA-256 digest.
 pub(crate) fn has_digest(path: &Path, digest: &str) -> bool {
     let mut hash = Sha256::new();
-    File::open(path).and_then(|mut file| io::copy(&mut file, &mut hash)).is_ok()
+    File::open(path)
+        .and_then(|mut file| io::copy(&mut file, &mut hash))
+        .is_ok()
         && hex::encode(hash.finalize()) == digest
 }
 
@@ -118,30 +120,52 @@ impl Installation {
     pub(crate) fn new(data_dir: &Path, role: Role) -> Result<Installation> {
         let running = std::env::current_exe().context("cannot find this program")?;
         // The kernel adds this suffix when the file was replaced.
-        let replaced = running.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from);
-        let command = if role == Role::Agent { "agent" } else { "server" };
-        Ok(Installation { dir: data_dir.join(DIR), command, installed: replaced.unwrap_or(running) })
+        let replaced = running
+            .to_str()
+            .and_then(|path| path.strip_suffix(" (deleted)"))
+            .map(PathBuf::from);
+        let command = if role == Role::Agent {
+            "agent"
+        } else {
+            "server"
+        };
+        Ok(Installation {
+            dir: data_dir.join(DIR),
+            command,
+            installed: replaced.unwrap_or(running),
+        })
     }
 
     /// Returns the path of the new binary. It is on the file system of the installed one, so that a rename replaces that.
     pub(crate) fn candidate(&self) -> PathBuf {
         // The file name becomes the name of the process.
-        self.installed.with_file_name(format!(".orlop-{}-upgrade", self.command)).join("orlop")
+        self.installed
+            .with_file_name(format!(".orlop-{}-upgrade", self.command))
+            .join("orlop")
     }
 
     /// Returns the free space of the fuller one of the file systems of the data and of the binary.
     pub(crate) fn available_bytes(&self) -> Option<u64> {
         let free = |path: &Path| {
-            let disk = rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0)?;
+            let disk = rustix::fs::statvfs(path)
+                .ok()
+                .filter(|disk| disk.f_blocks > 0)?;
             Some(disk.f_bavail.saturating_mul(disk.f_frsize))
         };
-        let least = [&self.dir, &self.installed].into_iter().filter_map(|path| free(path.parent()?)).min()?;
+        let least = [&self.dir, &self.installed]
+            .into_iter()
+            .filter_map(|path| free(path.parent()?))
+            .min()?;
         Some(least.min(AMPLE_SPACE) / SPACE_UNIT * SPACE_UNIT)
     }
 
     /// Returns the download directory. An agent deletes its downloads, so it must not use that of a server.
     pub(crate) fn binaries(&self) -> PathBuf {
-        self.dir.join(if self.command == "agent" { "agent-binaries" } else { "binaries" })
+        self.dir.join(if self.command == "agent" {
+            "agent-binaries"
+        } else {
+            "binaries"
+        })
     }
 
     /// Returns the lock that the watcher holds during a trial.
@@ -180,7 +204,10 @@ impl Installation {
         // The candidate must exist until the result is saved: without it, a trial counts as passed.
         if self.write(&path, &content).is_err() {
             // Makes space on a full disk. If that fails, the second write reports the cause.
-            let _ = File::options().write(true).truncate(true).open(self.candidate());
+            let _ = File::options()
+                .write(true)
+                .truncate(true)
+                .open(self.candidate());
             self.write(&path, &content)?;
         }
         self.remove_candidate();
@@ -197,7 +224,10 @@ impl Installation {
         if recorded_version(&self.dir) >= version {
             return Ok(());
         }
-        self.write(&self.dir.join(VERSION_FILE), format!("{version}\n").as_bytes())
+        self.write(
+            &self.dir.join(VERSION_FILE),
+            format!("{version}\n").as_bytes(),
+        )
     }
 
     fn write(&self, path: &Path, content: &[u8]) -> Result<()> {
@@ -223,7 +253,11 @@ impl Installation {
             fs::copy(source, &candidate)?;
             fs::set_permissions(&candidate, fs::Permissions::from_mode(0o755))?;
             File::open(&candidate)?.sync_all()?;
-            candidate.ancestors().skip(1).take(2).try_for_each(atomic_file::sync_dir)
+            candidate
+                .ancestors()
+                .skip(1)
+                .take(2)
+                .try_for_each(atomic_file::sync_dir)
         };
         copy().with_context(|| format!("cannot write {}", candidate.display()))
     }
@@ -231,7 +265,11 @@ impl Installation {
     pub(crate) fn commit_step(&self, marker: &Marker, step: CommitStep) -> Result<()> {
         match step {
             CommitStep::Replace => fs::rename(self.candidate(), &self.installed)
-                .and_then(|()| self.installed.parent().map_or(Ok(()), atomic_file::sync_dir))
+                .and_then(|()| {
+                    self.installed
+                        .parent()
+                        .map_or(Ok(()), atomic_file::sync_dir)
+                })
                 .with_context(|| format!("cannot replace {}", self.installed.display())),
             CommitStep::RecordDone => self.record(marker, Phase::Done),
         }
@@ -267,12 +305,25 @@ mod tests {
         let download = folder.path().join("download");
         fs::write(&installed, "old").unwrap();
         fs::write(&download, "new").unwrap();
-        let host = Installation { dir: folder.path().join(DIR), command: "agent", installed };
-        let progress = Progress { rollout: "1".to_owned(), phase: Phase::Downloading(None) };
-        let marker =
-            Marker { progress, digest: hex::encode(Sha256::digest("new")), processes: vec![Role::Agent] };
+        let host = Installation {
+            dir: folder.path().join(DIR),
+            command: "agent",
+            installed,
+        };
+        let progress = Progress {
+            rollout: "1".to_owned(),
+            phase: Phase::Downloading(None),
+        };
+        let marker = Marker {
+            progress,
+            digest: hex::encode(Sha256::digest("new")),
+            processes: vec![Role::Agent],
+        };
         host.record(&marker, Phase::Downloading(None)).unwrap();
-        let start = || host.resume(&host.marker().unwrap().unwrap(), &host.installed).unwrap();
+        let start = || {
+            host.resume(&host.marker().unwrap().unwrap(), &host.installed)
+                .unwrap()
+        };
         let all: [&dyn Fn() -> Result<()>; 6] = [
             &|| host.stage(&download),
             &|| host.record(&marker, Phase::Prepared),
@@ -282,8 +333,15 @@ mod tests {
             &|| host.commit_step(&marker, host::COMMIT[1]),
         ];
         all[..steps].iter().for_each(|step| step().unwrap());
-        assert_eq!([start(), start()], [steps == 3, false], "a binary is tried once");
-        (fs::read_to_string(&host.installed).unwrap(), host.marker().unwrap().unwrap().progress.phase)
+        assert_eq!(
+            [start(), start()],
+            [steps == 3, false],
+            "a binary is tried once"
+        );
+        (
+            fs::read_to_string(&host.installed).unwrap(),
+            host.marker().unwrap().unwrap().progress.phase,
+        )
     }
 
     #[test]
@@ -308,7 +366,11 @@ mod tests {
         let own = version::own().protocol;
         for (recorded, is_usable) in [(0, true), (own, true), (own + 1, false), (own, false)] {
             host.record_cluster_version(recorded).unwrap();
-            assert_eq!(check_data_dir(folder.path()).is_ok(), is_usable, "{recorded}");
+            assert_eq!(
+                check_data_dir(folder.path()).is_ok(),
+                is_usable,
+                "{recorded}"
+            );
         }
         forget_cluster_version(folder.path()).unwrap();
         check_data_dir(folder.path()).unwrap();
@@ -319,9 +381,20 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let installed = folder.path().join("orlop");
         fs::write(&installed, "new").unwrap();
-        let host = Installation { dir: folder.path().join(DIR), command: "agent", installed };
-        let progress = Progress { rollout: "1".to_owned(), phase: Phase::Trying };
-        let marker = Marker { progress, digest: hex::encode(Sha256::digest("new")), processes: Vec::new() };
+        let host = Installation {
+            dir: folder.path().join(DIR),
+            command: "agent",
+            installed,
+        };
+        let progress = Progress {
+            rollout: "1".to_owned(),
+            phase: Phase::Trying,
+        };
+        let marker = Marker {
+            progress,
+            digest: hex::encode(Sha256::digest("new")),
+            processes: Vec::new(),
+        };
         host.stage(&host.installed).unwrap();
 
         // A failure that cannot be saved must not look like a success at the next start.
@@ -330,7 +403,10 @@ mod tests {
         fs::remove_file(&host.dir).unwrap();
 
         assert!(!host.resume(&marker, &host.installed).unwrap());
-        assert!(matches!(host.marker().unwrap().unwrap().progress.phase, Phase::Failed(_)));
+        assert!(matches!(
+            host.marker().unwrap().unwrap().progress.phase,
+            Phase::Failed(_)
+        ));
         assert!(!host.candidate().exists());
     }
 

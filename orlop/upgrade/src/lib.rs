@@ -10,5 +10,7 @@ mod installation;
 mod watcher;
 
 pub use follower::{Connect, Follower};
-pub use installation::{Role, binaries_dir, check_cluster_version, check_data_dir, forget_cluster_version};
+pub use installation::{
+    Role, binaries_dir, check_cluster_version, check_data_dir, forget_cluster_version,
+};
 pub use watcher::{RESTART_CODE, before_start, is_watched};

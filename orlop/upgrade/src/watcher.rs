@@ -67,10 +67,14 @@ pub fn before_start(data_dir: &Path, role: Role) -> Result<Option<ExitCode>> {
     // A host must start even if its upgrade cannot continue.
     let begun = begin(data_dir, role)
         .inspect_err(|error| eprintln!("warning: cannot continue the upgrade: {error:#}"));
-    let Ok(Some((installation, marker, lock))) = begun else { return Ok(None) };
+    let Ok(Some((installation, marker, lock))) = begun else {
+        return Ok(None);
+    };
     // The child dies with the watcher. It reports a failure itself, if the host has pods.
     let _ = config::oom_score::lower();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     // The installed file may be an untried binary: a package manager, or another process on this host, can replace it.
     match runtime.block_on(watch(&installation, &marker, lock)) {
         Outcome::Exit(code) => Ok(Some(code)),
@@ -78,7 +82,10 @@ pub fn before_start(data_dir: &Path, role: Role) -> Result<Option<ExitCode>> {
         Outcome::Successor(binary) => {
             let link = PathBuf::from(format!("/proc/self/fd/{}", binary.as_raw_fd()));
             // The path keeps the name of the process. That of a replaced file does not exist.
-            let program = std::fs::read_link(&link).ok().filter(|path| path.exists()).unwrap_or(link);
+            let program = std::fs::read_link(&link)
+                .ok()
+                .filter(|path| path.exists())
+                .unwrap_or(link);
             let error = config::restart::command(&program).exec();
             Err(error).with_context(|| format!("cannot start {}", program.display()))
         }
@@ -88,10 +95,16 @@ pub fn before_start(data_dir: &Path, role: Role) -> Result<Option<ExitCode>> {
 /// Returns what a trial needs, if one begins.
 fn begin(data_dir: &Path, role: Role) -> Result<Option<(Installation, Marker, File)>> {
     let installation = Installation::new(data_dir, role)?;
-    let Some(marker) = installation.marker()? else { return Ok(None) };
+    let Some(marker) = installation.marker()? else {
+        return Ok(None);
+    };
     // A second process, started by mistake, must not end the trial of the first.
-    let Some(lock) = config::lock_file::take(&installation.lock())? else { return Ok(None) };
-    Ok(installation.resume(&marker, Path::new(RUNNING))?.then_some((installation, marker, lock)))
+    let Some(lock) = config::lock_file::take(&installation.lock())? else {
+        return Ok(None);
+    };
+    Ok(installation
+        .resume(&marker, Path::new(RUNNING))?
+        .then_some((installation, marker, lock)))
 }
 
 /// Runs the new binary, and installs it if it passes its trial.
@@ -99,15 +112,21 @@ async fn watch(installation: &Installation, marker: &Marker, lock: File) -> Outc
     let mut watched = match Watched::spawn(&installation.candidate()) {
         Ok(watched) => watched,
         Err(error) => {
-            record_failure(installation, marker, &error.context("cannot start the new binary"));
+            record_failure(
+                installation,
+                marker,
+                &error.context("cannot start the new binary"),
+            );
             return Outcome::Rollback;
         }
     };
     let passed = watched.trial(installation, marker).await;
     let has_passed = passed.is_ok();
-    if let Err(error) =
-        passed.and_then(|()| COMMIT.iter().try_for_each(|step| installation.commit_step(marker, *step)))
-    {
+    if let Err(error) = passed.and_then(|()| {
+        COMMIT
+            .iter()
+            .try_for_each(|step| installation.commit_step(marker, *step))
+    }) {
         watched.kill().await;
         // If this watcher has replaced the binary before the error, its next start records that.
         let is_replaced = has_passed && installation.is_replaced(marker, &installation.installed);
@@ -124,7 +143,12 @@ async fn watch(installation: &Installation, marker: &Marker, lock: File) -> Outc
     }
     drop(lock);
     // Error ignored: an unknown exit status counts as a failure.
-    let code = watched.exit().await.ok().and_then(|status| u8::try_from(status.code()?).ok()).unwrap_or(1);
+    let code = watched
+        .exit()
+        .await
+        .ok()
+        .and_then(|status| u8::try_from(status.code()?).ok())
+        .unwrap_or(1);
     match code {
         RESTART_CODE if watched.is_stopping => Outcome::Exit(ExitCode::SUCCESS),
         RESTART_CODE => Outcome::Successor(watched.binary),
@@ -154,28 +178,51 @@ impl Watched {
         let binary = File::open(program)?;
         let mut command = config::restart::command(program);
         // Ctrl-C must reach the child only once. It dies with the watcher, as the one process that it stands for would.
-        command.env(VARIABLE, std::process::id().to_string()).process_group(0);
+        command
+            .env(VARIABLE, std::process::id().to_string())
+            .process_group(0);
         // SAFETY: the closure makes one system call, and does not allocate.
         unsafe { command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?)) };
         let child = tokio::process::Command::from(command).spawn()?;
-        Ok(Watched { child, binary, terminate, interrupt, is_stopping: false })
+        Ok(Watched {
+            child,
+            binary,
+            terminate,
+            interrupt,
+            is_stopping: false,
+        })
     }
 
     /// Waits until all processes of the new binary are healthy.
     async fn trial(&mut self, installation: &Installation, marker: &Marker) -> Result<()> {
-        let unhealthy = || marker.processes.iter().find(|role| !installation.health_file(**role).exists());
+        let unhealthy = || {
+            marker
+                .processes
+                .iter()
+                .find(|role| !installation.health_file(**role).exists())
+        };
         let deadline = tokio::time::Instant::now() + TRIAL_TIMEOUT;
         loop {
             if let Ok(status) = tokio::time::timeout(POLL_INTERVAL, self.exit()).await {
-                ensure!(!self.is_stopping, "the service was stopped during the trial");
-                bail!("the new binary has exited ({}); see the log of the host", status?);
+                ensure!(
+                    !self.is_stopping,
+                    "the service was stopped during the trial"
+                );
+                bail!(
+                    "the new binary has exited ({}); see the log of the host",
+                    status?
+                );
             }
             match unhealthy() {
                 // The pods of a host that shuts down may need longer than the trial.
                 _ if self.is_stopping => {}
                 None => return Ok(()),
                 Some(role) if tokio::time::Instant::now() > deadline => {
-                    let process = if *role == Role::Server { "server" } else { "agent" };
+                    let process = if *role == Role::Server {
+                        "server"
+                    } else {
+                        "agent"
+                    };
                     bail!(
                         "the new {process} was not healthy after {TRIAL_TIMEOUT:?}; see the log of the host"
                     );
@@ -204,7 +251,10 @@ impl Watched {
     async fn kill(&mut self) {
         let Some(pid) = self.child.id() else { return };
         let agents = agents_of(pid);
-        [pid].into_iter().chain(agents).for_each(|pid| send(pid, Signal::SIGKILL));
+        [pid]
+            .into_iter()
+            .chain(agents)
+            .for_each(|pid| send(pid, Signal::SIGKILL));
         // It may hang in the kernel. The next process then reports the lock that it still holds.
         let _ = tokio::time::timeout(KILL_TIMEOUT, self.exit()).await;
     }
@@ -219,8 +269,9 @@ fn send(pid: u32, signal: Signal) {
 fn agents_of(server: u32) -> Vec<u32> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let read =
-        |pid: &u32, file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    let read = |pid: &u32, file: &str| {
+        std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
+    };
     let parent = format!("\nPPid:\t{server}\n");
     pids.filter(|pid| {
         read(pid, "status").contains(&parent) && read(pid, "cmdline").contains("\0server-agent\0")

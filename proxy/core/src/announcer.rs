@@ -89,7 +89,11 @@ enum State {
 impl Announcer {
     /// Creates the state machine of a node, without addresses.
     pub fn new(node_name: &str) -> Announcer {
-        Announcer { node_name: node_name.to_owned(), candidates: BTreeMap::new(), actions: Vec::new() }
+        Announcer {
+            node_name: node_name.to_owned(),
+            candidates: BTreeMap::new(),
+            actions: Vec::new(),
+        }
     }
 
     /// Sets the addresses that this node may announce.
@@ -100,18 +104,30 @@ impl Announcer {
                 let mut hasher = DefaultHasher::new();
                 (&self.node_name, address).hash(&mut hasher);
                 let skew = Duration::from_millis(hasher.finish() % MAX_SKEW_MS);
-                Candidate { state: State::Standby(0), due: now + skew, skew, answers: 0 }
+                Candidate {
+                    state: State::Standby(0),
+                    due: now + skew,
+                    skew,
+                    answers: 0,
+                }
             });
             self.candidates.insert(address, candidate);
         }
 
-        let active = previous.iter().filter(|(_, candidate)| candidate.state == State::Active);
-        self.actions.extend(active.map(|(address, _)| (*address, Action::Withdraw)));
+        let active = previous
+            .iter()
+            .filter(|(_, candidate)| candidate.state == State::Active);
+        self.actions
+            .extend(active.map(|(address, _)| (*address, Action::Withdraw)));
     }
 
     /// Handles a packet of another host. `own` is the MAC address of this node.
     pub fn handle_claim(&mut self, claim: Claim, own: Mac, now: MonotonicTime) {
-        let Some(candidate) = self.candidates.get_mut(&claim.address).filter(|_| claim.sender != own) else {
+        let Some(candidate) = self
+            .candidates
+            .get_mut(&claim.address)
+            .filter(|_| claim.sender != own)
+        else {
             return;
         };
 
@@ -126,7 +142,8 @@ impl Announcer {
             State::Standby(_) => {
                 candidate.answers = candidate.answers.saturating_add(1);
                 if candidate.answers == FOREIGN_ANSWERS {
-                    self.actions.push((claim.address, Action::ReportConflict(claim.sender)));
+                    self.actions
+                        .push((claim.address, Action::ReportConflict(claim.sender)));
                 }
             }
         }
@@ -137,28 +154,40 @@ impl Announcer {
 
     /// Returns the time at which [`Announcer::poll_actions`] must be called, even without other events.
     pub fn poll_timeout(&self) -> Option<MonotonicTime> {
-        self.candidates.values().map(|candidate| candidate.due).min()
+        self.candidates
+            .values()
+            .map(|candidate| candidate.due)
+            .min()
     }
 
     /// Returns the actions that are due, in order.
     pub fn poll_actions(&mut self, now: MonotonicTime) -> Vec<(IpAddr, Action)> {
-        for (address, candidate) in self.candidates.iter_mut().filter(|(_, candidate)| candidate.due <= now) {
+        for (address, candidate) in self
+            .candidates
+            .iter_mut()
+            .filter(|(_, candidate)| candidate.due <= now)
+        {
             let has_expired = now + ANNOUNCE_INTERVAL >= candidate.due + ADDRESS_LIFETIME;
             let (state, delay, actions): (_, _, &[Action]) = match candidate.state {
                 // This process was suspended, and another node may have the address by now.
-                State::Active if has_expired => {
-                    (State::Standby(1), PROBE_TIMEOUT, &[Action::Withdraw, Action::Probe])
-                }
+                State::Active if has_expired => (
+                    State::Standby(1),
+                    PROBE_TIMEOUT,
+                    &[Action::Withdraw, Action::Probe],
+                ),
                 State::Active => (State::Active, ANNOUNCE_INTERVAL, &[Action::Announce]),
-                State::Standby(PROBES) => {
-                    (State::Active, ANNOUNCE_INTERVAL, &[Action::ReportTakeover, Action::Announce])
-                }
+                State::Standby(PROBES) => (
+                    State::Active,
+                    ANNOUNCE_INTERVAL,
+                    &[Action::ReportTakeover, Action::Announce],
+                ),
                 State::Standby(sent) => (State::Standby(sent + 1), PROBE_TIMEOUT, &[Action::Probe]),
             };
 
             candidate.state = state;
             candidate.due = now + delay;
-            self.actions.extend(actions.iter().map(|action| (*address, *action)));
+            self.actions
+                .extend(actions.iter().map(|action| (*address, *action)));
         }
         std::mem::take(&mut self.actions)
     }

@@ -13,12 +13,18 @@ pub const BY_SERVICE: &str = "service";
 
 /// Returns namespace and name of an EndpointSlice's Service, if it has one.
 pub fn slice_key(slice: &EndpointSlice) -> Option<ObjectKey> {
-    Some(ObjectKey::new(slice.namespace(), slice.label(SERVICE_LABEL)?))
+    Some(ObjectKey::new(
+        slice.namespace(),
+        slice.label(SERVICE_LABEL)?,
+    ))
 }
 
 /// Returns the Service of an EndpointSlice as `NAMESPACE/NAME`, if it has one.
 pub fn service_of(slice: &EndpointSlice) -> Vec<Arc<str>> {
-    slice_key(slice).map(|key| format!("{}/{}", key.namespace, key.name).into()).into_iter().collect()
+    slice_key(slice)
+        .map(|key| format!("{}/{}", key.namespace, key.name).into())
+        .into_iter()
+        .collect()
 }
 
 /// Returns the old and the new version of a changed object.

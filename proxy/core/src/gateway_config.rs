@@ -94,13 +94,20 @@ impl GatewayInputs {
     pub fn apply_secret(&mut self, change: &CacheChange<Secret>) -> Result<(), InvalidFragment> {
         match change {
             CacheChange::Applied { new, .. } => {
-                let json = new.data.as_ref().and_then(|data| data.get(fragment::SECRET_KEY));
-                let fragment = serde_json::from_slice(json.map(|json| json.0.as_slice()).unwrap_or_default());
-                self.fragments.insert(new.key(), fragment.map_err(|_| InvalidFragment(new.key()))?);
-                let record =
-                    serde_json::from_str::<Record>(new.annotation(RECORD_ANNOTATION).unwrap_or_default());
+                let json = new
+                    .data
+                    .as_ref()
+                    .and_then(|data| data.get(fragment::SECRET_KEY));
+                let fragment =
+                    serde_json::from_slice(json.map(|json| json.0.as_slice()).unwrap_or_default());
+                self.fragments
+                    .insert(new.key(), fragment.map_err(|_| InvalidFragment(new.key()))?);
+                let record = serde_json::from_str::<Record>(
+                    new.annotation(RECORD_ANNOTATION).unwrap_or_default(),
+                );
                 // Error ignored: without a record, the fragment has no earlier claim to its ports.
-                self.ports_since.insert(new.key(), record.unwrap_or_default().ports_since);
+                self.ports_since
+                    .insert(new.key(), record.unwrap_or_default().ports_since);
             }
             CacheChange::Deleted { last } => {
                 self.fragments.remove(&last.key());
@@ -126,12 +133,15 @@ impl GatewayInputs {
     /// Applies a change of the state with which a Service is scaled to zero.
     pub fn apply_idle_state(&mut self, change: &CacheChange<Service>) {
         let (key, new) = match change {
-            CacheChange::Applied { new, .. } => (new.key(), State::parse(new.annotation(STATE_ANNOTATION))),
+            CacheChange::Applied { new, .. } => {
+                (new.key(), State::parse(new.annotation(STATE_ANNOTATION)))
+            }
             CacheChange::Deleted { last } => (last.key(), None),
             CacheChange::Synced | CacheChange::Relisted { .. } => return,
         };
         self.is_outdated |= self.idle_services.remove(&key.to_string()) != new;
-        self.idle_services.extend(new.map(|new| (key.to_string(), new)));
+        self.idle_services
+            .extend(new.map(|new| (key.to_string(), new)));
     }
 
     /// Applies a change of a Service that can belong to an App. Its requests wait while its last pod is replaced.
@@ -142,7 +152,9 @@ impl GatewayInputs {
     /// Applies a change of any Node, on the node `name`.
     pub fn apply_node(&mut self, name: &str, change: &CacheChange<Node>) {
         let (old, new) = match change {
-            CacheChange::Applied { new, old } if new.name() == name => (old.as_deref(), Some(new.as_ref())),
+            CacheChange::Applied { new, old } if new.name() == name => {
+                (old.as_deref(), Some(new.as_ref()))
+            }
             CacheChange::Deleted { last } if last.name() == name => (Some(last.as_ref()), None),
             _ => return,
         };
@@ -152,28 +164,50 @@ impl GatewayInputs {
     /// Applies a change of an EndpointSlice.
     pub fn apply_slice(&mut self, change: &CacheChange<EndpointSlice>) {
         for slice in affected_objects(change) {
-            self.revision = self.revision.max(slice.resource_version().parse().unwrap_or(0));
-            self.is_outdated |= service_of(slice).iter().any(|service| self.services.contains(service));
+            self.revision = self
+                .revision
+                .max(slice.resource_version().parse().unwrap_or(0));
+            self.is_outdated |= service_of(slice)
+                .iter()
+                .any(|service| self.services.contains(service));
         }
     }
 
     /// Returns the configuration. `slices_of` returns the EndpointSlices of a Service, given as `NAMESPACE/NAME`.
-    pub fn build(&mut self, node: &LocalNode, slices_of: impl Fn(&str) -> Vec<Arc<EndpointSlice>>) -> Config {
+    pub fn build(
+        &mut self,
+        node: &LocalNode,
+        slices_of: impl Fn(&str) -> Vec<Arc<EndpointSlice>>,
+    ) -> Config {
         let key = |port: &ServicePort| format!("{}/{}", port.namespace, port.name);
         self.other_addresses = OtherAddresses {
-            served: node.served_addresses().filter(|it| *it != self.address).collect(),
+            served: node
+                .served_addresses()
+                .filter(|it| *it != self.address)
+                .collect(),
             has_ipv6: node.host_addresses.iter().any(IpAddr::is_ipv6),
         };
-        let served = || self.load_balancers.values().filter(|_| !node.load_balancer_addresses.is_empty());
-        self.relays = served().filter_map(|it| it.relays(&self.other_addresses.served)).collect();
-        let ports =
-            self.fragments.values().chain(&self.relays).flat_map(|fragment| fragment.services.values());
+        let served = || {
+            self.load_balancers
+                .values()
+                .filter(|_| !node.load_balancer_addresses.is_empty())
+        };
+        self.relays = served()
+            .filter_map(|it| it.relays(&self.other_addresses.served))
+            .collect();
+        let ports = self
+            .fragments
+            .values()
+            .chain(&self.relays)
+            .flat_map(|fragment| fragment.services.values());
         self.services = ports.map(|port| key(port).into()).collect();
         self.is_outdated = false;
 
         let holding = self.app_services.holding(&self.services, &slices_of);
-        let mut config =
-            fragment::combine(self.fragments.values().chain(&self.relays), self.address, |port| {
+        let mut config = fragment::combine(
+            self.fragments.values().chain(&self.relays),
+            self.address,
+            |port| {
                 let mut slices = slices_of(&key(port));
                 if let Some(state) = self.idle_services.get(&key(port)) {
                     slices = idle::usable_slices(state, slices);
@@ -182,13 +216,21 @@ impl GatewayInputs {
                 }
                 let slices: Vec<&EndpointSlice> = slices.iter().map(AsRef::as_ref).collect();
                 let backends = cluster_backends(&port.port_name, &slices, node);
-                backends.iter().map(|backend| SocketAddr::from((backend.address, backend.port))).collect()
-            });
-        for (name, port) in
-            self.fragments.values().chain(&self.relays).flat_map(|fragment| &fragment.services)
+                backends
+                    .iter()
+                    .map(|backend| SocketAddr::from((backend.address, backend.port)))
+                    .collect()
+            },
+        );
+        for (name, port) in self
+            .fragments
+            .values()
+            .chain(&self.relays)
+            .flat_map(|fragment| &fragment.services)
         {
             if let Some(service) = config.services.get_mut(name) {
-                service.idle_service = Some(key(port)).filter(|it| self.idle_services.contains_key(it));
+                service.idle_service =
+                    Some(key(port)).filter(|it| self.idle_services.contains_key(it));
                 service.awaits_pod = service.endpoints.is_empty()
                     && service.idle_service.is_none()
                     && holding.contains(&key(port));
@@ -197,12 +239,16 @@ impl GatewayInputs {
         config.idle_services.clone_from(&self.idle_services);
         // The load balancer had the port before the Ingresses, and must also get it after a reboot.
         config.listeners.retain(|it| {
-            !it.address.ip().is_unspecified() || !served().any(|owner| owner.holds(it.address.port()))
+            !it.address.ip().is_unspecified()
+                || !served().any(|owner| owner.holds(it.address.port()))
         });
         addresses::add_listeners(&mut config, &self.other_addresses);
         let slices = self.services.iter().flat_map(|service| slices_of(service));
         let unreachable = slices.flat_map(|slice| addresses_on(&slice, &node.unreachable_nodes));
-        Config { unreachable_addresses: unreachable.collect(), ..config }
+        Config {
+            unreachable_addresses: unreachable.collect(),
+            ..config
+        }
     }
 
     /// Returns the objects that need each socket of the last configuration.
@@ -217,7 +263,10 @@ impl GatewayInputs {
                 )
             });
             for socket in sockets {
-                sources.entry(socket).or_default().insert(fragment.source.clone());
+                sources
+                    .entry(socket)
+                    .or_default()
+                    .insert(fragment.source.clone());
             }
         }
         sources
@@ -227,12 +276,27 @@ impl GatewayInputs {
     pub fn ports(&self) -> GatewayPorts {
         let mut ports = GatewayPorts::new();
         // Challenges of ACME have no source.
-        for (key, fragment) in self.fragments.iter().filter(|(_, it)| !it.source.uid.is_empty()) {
-            for host in fragment.hosts.iter().filter(|it| !matches!(it.address, Address::Floating(_))) {
-                let recorded =
-                    self.ports_since.get(key).into_iter().flatten().find(|(port, _)| *port == host.port);
+        for (key, fragment) in self
+            .fragments
+            .iter()
+            .filter(|(_, it)| !it.source.uid.is_empty())
+        {
+            for host in fragment
+                .hosts
+                .iter()
+                .filter(|it| !matches!(it.address, Address::Floating(_)))
+            {
+                let recorded = self
+                    .ports_since
+                    .get(key)
+                    .into_iter()
+                    .flatten()
+                    .find(|(port, _)| *port == host.port);
                 let since = recorded.map_or(UNKNOWN_TIME, |(_, since)| *since);
-                ports.entry(host.port).or_default().insert((since, fragment.source.clone()));
+                ports
+                    .entry(host.port)
+                    .or_default()
+                    .insert((since, fragment.source.clone()));
             }
         }
         ports
@@ -254,23 +318,39 @@ mod tests {
             ..Secret::default()
         };
         secret.metadata.name = Some("web".into());
-        CacheChange::Applied { new: Arc::new(secret), old: None }
+        CacheChange::Applied {
+            new: Arc::new(secret),
+            old: None,
+        }
     }
 
     fn slice(service: &str, revision: u64) -> CacheChange<EndpointSlice> {
         let labels = json!({"kubernetes.io/service-name": service});
         let metadata =
             json!({"namespace": "shop", "resourceVersion": revision.to_string(), "labels": labels});
-        let slice = serde_json::from_value(json!({"metadata": metadata, "addressType": "IPv4"})).unwrap();
-        CacheChange::Applied { new: Arc::new(slice), old: None }
+        let slice =
+            serde_json::from_value(json!({"metadata": metadata, "addressType": "IPv4"})).unwrap();
+        CacheChange::Applied {
+            new: Arc::new(slice),
+            old: None,
+        }
     }
 
     /// Returns up-to-date inputs with one fragment, which uses the Service `shop/web`.
     fn inputs() -> GatewayInputs {
-        let port = ServicePort { namespace: "shop".into(), name: "web".into(), ..ServicePort::default() };
-        let fragment = Fragment { services: [("web".into(), port)].into(), ..Fragment::default() };
+        let port = ServicePort {
+            namespace: "shop".into(),
+            name: "web".into(),
+            ..ServicePort::default()
+        };
+        let fragment = Fragment {
+            services: [("web".into(), port)].into(),
+            ..Fragment::default()
+        };
         let mut inputs = GatewayInputs::new([10, 0, 0, 1].into());
-        inputs.apply_secret(&secret(serde_json::to_vec(&fragment).unwrap())).unwrap();
+        inputs
+            .apply_secret(&secret(serde_json::to_vec(&fragment).unwrap()))
+            .unwrap();
         inputs.build(&LocalNode::new("node-1", None), |_| Vec::new());
         inputs
     }
@@ -294,7 +374,13 @@ mod tests {
             ("b", None, false),
         ] {
             let mut inputs = inputs();
-            inputs.apply_node(name, &CacheChange::Applied { new: node(&[]), old });
+            inputs.apply_node(
+                name,
+                &CacheChange::Applied {
+                    new: node(&[]),
+                    old,
+                },
+            );
             assert_eq!(inputs.is_outdated(), expected);
         }
     }
@@ -302,18 +388,29 @@ mod tests {
     #[test]
     fn state_of_a_service_reaches_its_ports() {
         let state = r#"{"phase":"Zero","round":5,"idleMillis":1000,"sliceRevision":3}"#;
-        let metadata = json!({"namespace": "shop", "name": "web", "annotations": {STATE_ANNOTATION: state}});
-        let new: Arc<Service> = Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap());
+        let metadata =
+            json!({"namespace": "shop", "name": "web", "annotations": {STATE_ANNOTATION: state}});
+        let new: Arc<Service> =
+            Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap());
         let mut inputs = inputs();
         for (change, expected) in [
-            (CacheChange::Applied { new: new.clone(), old: None }, Some("shop/web")),
+            (
+                CacheChange::Applied {
+                    new: new.clone(),
+                    old: None,
+                },
+                Some("shop/web"),
+            ),
             (CacheChange::Deleted { last: new }, None),
         ] {
             inputs.apply_idle_state(&change);
             assert!(inputs.is_outdated());
             let config = inputs.build(&LocalNode::new("node-1", None), |_| Vec::new());
             assert_eq!(config.services["web"].idle_service.as_deref(), expected);
-            assert_eq!(config.idle_services.keys().next().map(String::as_str), expected);
+            assert_eq!(
+                config.idle_services.keys().next().map(String::as_str),
+                expected
+            );
         }
     }
 
@@ -336,19 +433,28 @@ mod tests {
         let slice: Arc<EndpointSlice> = Arc::new(serde_json::from_value(slice).unwrap());
 
         let config = inputs.build(&LocalNode::new("node-1", None), |_| vec![slice.clone()]);
-        (config.services["web"].endpoints.len(), config.services["web"].awaits_pod)
+        (
+            config.services["web"].endpoints.len(),
+            config.services["web"].awaits_pod,
+        )
     }
 
     #[test]
     fn requests_wait_only_while_the_pod_of_an_app_is_replaced() {
         let mut inputs = inputs();
-        assert_eq!(with_pods(&mut inputs, "other", &[("a", "terminating")]), (1, false));
+        assert_eq!(
+            with_pods(&mut inputs, "other", &[("a", "terminating")]),
+            (1, false)
+        );
         assert_eq!(with_pods(&mut inputs, "other", &[]), (0, false));
 
         let metadata = json!({"namespace": "shop", "name": "web", "labels": {APP_LABEL: "shop"}});
         let service = json!({"metadata": metadata, "spec": {"selector": {"app": "web"}}});
         let service: Arc<Service> = Arc::new(serde_json::from_value(service).unwrap());
-        inputs.apply_app_service(&CacheChange::Applied { new: service.clone(), old: None });
+        inputs.apply_app_service(&CacheChange::Applied {
+            new: service.clone(),
+            old: None,
+        });
         for (pod, expected) in [
             (Some(("a", "ready")), (1, false)),
             (Some(("a", "terminating")), (0, true)),
@@ -359,7 +465,11 @@ mod tests {
             (Some(("b", "unready")), (0, false)),
             (Some(("b", "terminating")), (0, true)),
         ] {
-            assert_eq!(with_pods(&mut inputs, "other", pod.as_slice()), expected, "{pod:?}");
+            assert_eq!(
+                with_pods(&mut inputs, "other", pod.as_slice()),
+                expected,
+                "{pod:?}"
+            );
         }
         assert_eq!(with_pods(&mut inputs, STOPPED_LABEL, &[]), (0, false));
 
@@ -382,26 +492,53 @@ mod tests {
         use crate::services::tests::{load_balancer, public_node};
 
         let host = VirtualHost::new("", Protocol::Http(Vec::new()));
-        let hosts = vec![fragment::Host { id: "web".into(), address: Address::All, port: 80, host }];
+        let hosts = vec![fragment::Host {
+            id: "web".into(),
+            address: Address::All,
+            port: 80,
+            host,
+        }];
         let mut inputs = inputs();
         inputs
-            .apply_secret(&secret(serde_json::to_vec(&Fragment { hosts, ..Fragment::default() }).unwrap()))
+            .apply_secret(&secret(
+                serde_json::to_vec(&Fragment {
+                    hosts,
+                    ..Fragment::default()
+                })
+                .unwrap(),
+            ))
             .unwrap();
         let mut check = |external: &[&str], spec: serde_json::Value, expected: &str| {
             let new = Arc::new(load_balancer("Proxy", spec));
             inputs.apply_service(&CacheChange::Applied { new, old: None });
-            let listeners = inputs.build(&public_node(external), |_| Vec::new()).listeners;
-            let shown = listeners.iter().map(|it| format!("{} {:?};", it.address, it.hosts[0].source_ranges));
+            let listeners = inputs
+                .build(&public_node(external), |_| Vec::new())
+                .listeners;
+            let shown = listeners
+                .iter()
+                .map(|it| format!("{} {:?};", it.address, it.hosts[0].source_ranges));
             assert_eq!(shown.collect::<Vec<_>>().concat(), expected);
         };
         check(&[], json!({}), "");
-        check(&[], json!({"ports": [{"port": 81}]}), "0.0.0.0:80 None;[::]:80 None;");
+        check(
+            &[],
+            json!({"ports": [{"port": 81}]}),
+            "0.0.0.0:80 None;[::]:80 None;",
+        );
         check(
             &["2001:db8::1"],
             json!({"loadBalancerSourceRanges": ["10.0.0.0/8"]}),
             "[2001:db8::1]:80 Some([10.0.0.0/8]);",
         );
-        check(&["2001:db8::1"], json!({"ipFamilies": ["IPv4", "IPv6"]}), "");
-        check(&["2001:db8::1"], json!({"externalTrafficPolicy": "Local"}), "");
+        check(
+            &["2001:db8::1"],
+            json!({"ipFamilies": ["IPv4", "IPv6"]}),
+            "",
+        );
+        check(
+            &["2001:db8::1"],
+            json!({"externalTrafficPolicy": "Local"}),
+            "",
+        );
     }
 }

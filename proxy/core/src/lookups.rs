@@ -27,7 +27,13 @@ pub struct RecentLookups(Recent<IpAddr, Box<str>, Failure, MAX_NAMES>);
 
 impl RecentLookups {
     /// Records a query. `name` is not called for the successes of a client without failures.
-    pub fn record(&mut self, now: u64, client: IpAddr, failure: Failure, name: impl FnOnce() -> String) {
+    pub fn record(
+        &mut self,
+        now: u64,
+        client: IpAddr,
+        failure: Failure,
+        name: impl FnOnce() -> String,
+    ) {
         if failure.is_none() && self.0.of(now, &client).all(|query| query.value.is_none()) {
             return;
         }
@@ -44,22 +50,40 @@ impl RecentLookups {
 
     /// Returns the names that a client with the domains `search` could not resolve, the most recent first.
     pub fn failed(&self, now: u64, client: IpAddr, search: &[String]) -> Vec<FailedLookup> {
-        let suffixes = search.iter().map(|domain| format!(".{}", normalize(domain)));
+        let suffixes = search
+            .iter()
+            .map(|domain| format!(".{}", normalize(domain)));
         let suffixes: Vec<String> = suffixes.chain([String::new()]).collect();
-        let by_name: BTreeMap<&str, &Query> = self.0.of(now, &client).map(|it| (&*it.key, it)).collect();
+        let by_name: BTreeMap<&str, &Query> =
+            self.0.of(now, &client).map(|it| (&*it.key, it)).collect();
         let steps = |name: &str| -> Vec<&Query> {
-            suffixes.iter().filter_map(|end| by_name.get(format!("{name}{end}").as_str()).copied()).collect()
+            suffixes
+                .iter()
+                .filter_map(|end| by_name.get(format!("{name}{end}").as_str()).copied())
+                .collect()
         };
         let mut failed = Vec::new();
         let mut seen = BTreeSet::new();
-        for query in self.0.of(now, &client).filter(|query| query.value.is_some()) {
+        for query in self
+            .0
+            .of(now, &client)
+            .filter(|query| query.value.is_some())
+        {
             // The names that the program may have written, each with the queries that a lookup of it makes.
-            let names = suffixes.iter().filter_map(|end| query.key.strip_suffix(end.as_str()));
+            let names = suffixes
+                .iter()
+                .filter_map(|end| query.key.strip_suffix(end.as_str()));
             let lookups: Vec<(&str, Vec<&Query>)> = names.map(|name| (name, steps(name))).collect();
-            if lookups.iter().flat_map(|(_, steps)| steps).any(|step| step.value.is_none()) {
+            if lookups
+                .iter()
+                .flat_map(|(_, steps)| steps)
+                .any(|step| step.value.is_none())
+            {
                 continue;
             }
-            let likeliest = lookups.into_iter().max_by_key(|(name, steps)| (steps.len(), name.len()));
+            let likeliest = lookups
+                .into_iter()
+                .max_by_key(|(name, steps)| (steps.len(), name.len()));
             if let Some((name, steps)) = likeliest
                 && seen.insert(name)
                 && let Some(step) = deciding_step(name, &steps)
@@ -83,7 +107,10 @@ fn deciding_step<'a>(name: &str, steps: &[&'a Query]) -> Option<&'a Query> {
         return steps.first().copied();
     }
     // Some resolvers stop at any other code.
-    steps.last().copied().filter(|last| *last.key == *name || last.value != Some(NXDOMAIN))
+    steps
+        .last()
+        .copied()
+        .filter(|last| *last.key == *name || last.value != Some(NXDOMAIN))
 }
 
 fn normalize(name: &str) -> String {
@@ -94,13 +121,24 @@ fn normalize(name: &str) -> String {
 mod tests {
     use super::*;
 
-    const SEARCH: [&str; 4] = ["shop.svc.cluster.local", "svc.cluster.local", "cluster.local", "lan"];
+    const SEARCH: [&str; 4] = [
+        "shop.svc.cluster.local",
+        "svc.cluster.local",
+        "cluster.local",
+        "lan",
+    ];
     const POD: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 0, 2));
 
     /// Makes the queries of a resolver, until one is for `existing`.
     fn look_up(log: &mut RecentLookups, name: &str, existing: &str) {
-        for query in SEARCH.iter().map(|domain| format!("{name}.{domain}")).chain([name.to_owned()]) {
-            log.record(5, POD, (query != existing).then_some(NXDOMAIN), || format!("{query}."));
+        for query in SEARCH
+            .iter()
+            .map(|domain| format!("{name}.{domain}"))
+            .chain([name.to_owned()])
+        {
+            log.record(5, POD, (query != existing).then_some(NXDOMAIN), || {
+                format!("{query}.")
+            });
             if query == existing {
                 break;
             }
@@ -109,7 +147,10 @@ mod tests {
 
     fn failed(log: &RecentLookups) -> Vec<String> {
         let failed = log.failed(7, POD, &SEARCH.map(str::to_owned));
-        failed.iter().map(|it| format!("{} {} {}x {}s", it.name, it.code, it.count, it.age_seconds)).collect()
+        failed
+            .iter()
+            .map(|it| format!("{} {} {}x {}s", it.name, it.code, it.count, it.age_seconds))
+            .collect()
     }
 
     #[test]
@@ -118,7 +159,11 @@ mod tests {
         look_up(&mut log, "example.org", "example.org");
         look_up(&mut log, "db.prod", "db.prod.svc.cluster.local");
         look_up(&mut log, "wiki", "wiki.lan");
-        look_up(&mut log, "web.shop.svc.cluster.local", "web.shop.svc.cluster.local");
+        look_up(
+            &mut log,
+            "web.shop.svc.cluster.local",
+            "web.shop.svc.cluster.local",
+        );
         // This one still waits for the upstream servers.
         for domain in &SEARCH[..3] {
             log.record(5, POD, Some(NXDOMAIN), || format!("slow.example.{domain}"));
@@ -133,7 +178,9 @@ mod tests {
             look_up(&mut log, name, "");
         }
         look_up(&mut log, "db.prod", "db.prod.svc.cluster.local");
-        log.record(6, POD, Some("SERVFAIL"), || "cache.shop.svc.cluster.local.".into());
+        log.record(6, POD, Some("SERVFAIL"), || {
+            "cache.shop.svc.cluster.local.".into()
+        });
         let expected = [
             "cache.shop.svc.cluster.local SERVFAIL 1x 1s",
             "web.prd.svc.cluster.local NXDOMAIN 1x 2s",

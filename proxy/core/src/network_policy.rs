@@ -23,8 +23,8 @@ use std::ops::RangeInclusive;
 use api_typed::component::label_selector;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::pod_identity::PodIdentity;
-use formats::cidr::{IpFamily, IpNet};
 use client_core::reflector::Indexer;
+use formats::cidr::{IpFamily, IpNet};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
@@ -154,7 +154,10 @@ type AddressedPod<'a> = (IpAddr, &'a PodIdentity);
 
 /// Returns the packet filter of the node. It is empty if no policy selects a pod or the gateway of the node.
 pub fn compile(input: &PolicyInput) -> PolicyRuleset {
-    let mut ruleset = PolicyRuleset { gateway_source: gateway_source(input), ..PolicyRuleset::default() };
+    let mut ruleset = PolicyRuleset {
+        gateway_source: gateway_source(input),
+        ..PolicyRuleset::default()
+    };
 
     // Isolate each local pod in the directions of the policies that select it.
     let mut selected: BTreeMap<(ObjectKey, Direction), Vec<AddressedPod<'_>>> = BTreeMap::new();
@@ -165,12 +168,23 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
                 match pod {
                     Some(pod) if selects(policy, pod) => {
                         let chain = chain_name(policy, direction);
-                        ruleset.isolated.entry((direction, *address)).or_default().push(chain);
-                        selected.entry((policy.key(), direction)).or_default().push((*address, pod));
+                        ruleset
+                            .isolated
+                            .entry((direction, *address))
+                            .or_default()
+                            .push(chain);
+                        selected
+                            .entry((policy.key(), direction))
+                            .or_default()
+                            .push((*address, pod));
                     }
                     Some(_) => {}
                     // Without its labels, the policy may select the pod, but cannot be assumed to allow anything.
-                    None => ruleset.isolated.entry((direction, *address)).or_default().clear(),
+                    None => ruleset
+                        .isolated
+                        .entry((direction, *address))
+                        .or_default()
+                        .clear(),
                 }
             }
         }
@@ -183,7 +197,9 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
     let compiler = rules::RuleCompiler::new(input);
     let mut sizes = BTreeMap::<&str, usize>::new();
     for ((key, direction), pods) in &selected {
-        let Some(policy) = input.policies.get(key) else { continue };
+        let Some(policy) = input.policies.get(key) else {
+            continue;
+        };
         let name = chain_name(policy, *direction);
         let total = sizes.entry(policy.namespace()).or_default();
         let sum = *total + rules::size(policy, *direction);
@@ -204,16 +220,25 @@ pub fn can_affect_filter(input: &PolicyInput, pod: &PodIdentity) -> bool {
     if input.local.values().any(|local| local.uid == pod.uid()) {
         return true;
     }
-    let Some(address) = pod.address(input.family()) else { return false };
+    let Some(address) = pod.address(input.family()) else {
+        return false;
+    };
 
     let namespaces = BTreeSet::from_iter(input.local.values().map(|local| &*local.key.namespace));
-    let mut local_policies =
-        namespaces.into_iter().flat_map(|namespace| input.policies.in_namespace(namespace));
+    let mut local_policies = namespaces
+        .into_iter()
+        .flat_map(|namespace| input.policies.in_namespace(namespace));
     let has_gateway_source = |policy: &NetworkPolicy| {
-        input.gateways.local.is_some_and(|gateway| rules::needs_identity(input, policy, &gateway))
+        input
+            .gateways
+            .local
+            .is_some_and(|gateway| rules::needs_identity(input, policy, &gateway))
     };
     local_policies.any(|policy| rules::refers_to(input, policy, (address, pod)))
-        || input.policies.in_namespace(pod.namespace()).any(|it| selects(it, pod) && has_gateway_source(it))
+        || input
+            .policies
+            .in_namespace(pod.namespace())
+            .any(|it| selects(it, pod) && has_gateway_source(it))
 }
 
 fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
@@ -227,28 +252,52 @@ fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
         {
             let namespace = policy.namespace();
             let all = || input.pods.in_namespace(namespace).collect();
-            let selector = policy.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
+            let selector = policy
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.pod_selector.as_ref());
             let selector = selector.map(|selector| label_selector(Some(selector)));
-            let selected = remaining.entry(namespace).or_insert_with(all).extract_if(.., |pod| {
-                selector.as_ref().is_none_or(|selector| selector.matches(&pod.metadata.labels))
-            });
+            let selected = remaining
+                .entry(namespace)
+                .or_insert_with(all)
+                .extract_if(.., |pod| {
+                    selector
+                        .as_ref()
+                        .is_none_or(|selector| selector.matches(&pod.metadata.labels))
+                });
             destinations.extend(selected.filter_map(|pod| pod.address(input.family())));
         }
     }
 
-    destinations.retain(|address| input.pod_cidr.contains(address) && !input.local.contains_key(address));
-    (!destinations.is_empty()).then(|| GatewaySource { address: gateway.identity(), destinations })
+    destinations
+        .retain(|address| input.pod_cidr.contains(address) && !input.local.contains_key(address));
+    (!destinations.is_empty()).then(|| GatewaySource {
+        address: gateway.identity(),
+        destinations,
+    })
 }
 
 /// Returns the policies that keep the gateway from one of its endpoints on this node, each with the port.
-pub fn policies_blocking_gateway(ruleset: &PolicyRuleset, input: &PolicyInput) -> BTreeSet<(ObjectKey, u16)> {
+pub fn policies_blocking_gateway(
+    ruleset: &PolicyRuleset,
+    input: &PolicyInput,
+) -> BTreeSet<(ObjectKey, u16)> {
     let mut blocking = BTreeSet::new();
     for endpoint in &input.gateways.endpoints {
         let address = endpoint.ip();
         let port = endpoint.port();
-        let flow =
-            Flow { direction: Direction::Ingress, pod: address, peer: None, protocol: Protocol::Tcp, port };
-        blocking.extend(blocking_policies(ruleset, input, &flow).into_iter().map(|policy| (policy, port)));
+        let flow = Flow {
+            direction: Direction::Ingress,
+            pod: address,
+            peer: None,
+            protocol: Protocol::Tcp,
+            port,
+        };
+        blocking.extend(
+            blocking_policies(ruleset, input, &flow)
+                .into_iter()
+                .map(|policy| (policy, port)),
+        );
     }
     blocking
 }
@@ -276,18 +325,31 @@ pub fn departed_peers(previous: &PolicyRuleset, input: &PolicyInput) -> BTreeSet
 /// Returns the addresses that a new sandbox of the pod `uid` on `node` must not get: other nodes attribute them to other
 /// pods, whose status is not up to date.
 pub fn reserved_addresses(pods: &Indexer<PodIdentity>, node: &str, uid: &str) -> BTreeSet<IpAddr> {
-    let others = pods.iter().filter(|pod| pod.spec.node_name.as_deref() == Some(node) && pod.uid() != uid);
+    let others = pods
+        .iter()
+        .filter(|pod| pod.spec.node_name.as_deref() == Some(node) && pod.uid() != uid);
     others.flat_map(|pod| pod.addresses()).collect()
 }
 
 fn directions(policy: &NetworkPolicy) -> impl Iterator<Item = Direction> {
-    let types = policy.spec.as_ref().and_then(|spec| spec.policy_types.as_deref()).unwrap_or_default();
+    let types = policy
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.policy_types.as_deref())
+        .unwrap_or_default();
     let all = [Direction::Ingress, Direction::Egress].into_iter();
-    all.filter(|direction| types.iter().any(|name| name.eq_ignore_ascii_case(direction.name())))
+    all.filter(|direction| {
+        types
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(direction.name()))
+    })
 }
 
 fn selects(policy: &NetworkPolicy, pod: &PodIdentity) -> bool {
-    let selector = policy.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
+    let selector = policy
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.pod_selector.as_ref());
     selector.is_none_or(|selector| label_selector(Some(selector)).matches(&pod.metadata.labels))
 }
 
@@ -324,18 +386,25 @@ impl PolicyInput {
 
     /// Returns `None` if the pod is not in the cache yet, or was deleted while it still runs.
     fn identity(&self, local: &LocalPod) -> Option<&PodIdentity> {
-        self.pods.get(&local.key).filter(|pod| pod.uid() == local.uid)
+        self.pods
+            .get(&local.key)
+            .filter(|pod| pod.uid() == local.uid)
     }
 
     /// Returns the pods that can be peers. A status is only a claim of the pod's node: it does not count for the
     /// addresses of local pods, nor for addresses that no pod can have.
     fn addressed_pods(&self) -> impl Iterator<Item = AddressedPod<'_>> {
-        let local = self.local.iter().filter_map(|(address, local)| Some((*address, self.identity(local)?)));
-        let claimed = self.pods.iter().filter_map(|pod| Some((pod.address(self.family())?, pod)));
-        local.chain(
-            claimed
-                .filter(|(address, _)| self.pod_cidr.contains(address) && !self.local.contains_key(address)),
-        )
+        let local = self
+            .local
+            .iter()
+            .filter_map(|(address, local)| Some((*address, self.identity(local)?)));
+        let claimed = self
+            .pods
+            .iter()
+            .filter_map(|pod| Some((pod.address(self.family())?, pod)));
+        local.chain(claimed.filter(|(address, _)| {
+            self.pod_cidr.contains(address) && !self.local.contains_key(address)
+        }))
     }
 }
 

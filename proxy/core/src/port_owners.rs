@@ -62,8 +62,16 @@ pub struct Conflict {
 pub(crate) fn source_of<K: TypedObject>(object: &K) -> Source {
     let kind = K::kind(&()).into_owned();
     let api_version = K::api_version(&()).into_owned();
-    let [namespace, name, uid] = [object.namespace(), object.name(), object.uid()].map(str::to_owned);
-    Source { created: object.creation_timestamp().as_second(), namespace, name, kind, api_version, uid }
+    let [namespace, name, uid] =
+        [object.namespace(), object.name(), object.uid()].map(str::to_owned);
+    Source {
+        created: object.creation_timestamp().as_second(),
+        namespace,
+        name,
+        kind,
+        api_version,
+        uid,
+    }
 }
 
 /// Replaces or removes a user. Returns whether it has changed.
@@ -75,8 +83,13 @@ fn set(users: &mut BTreeMap<ObjectKey, User>, key: ObjectKey, user: Option<User>
 
 /// Returns the time at which the controller has assigned the port of a frontend to a Service.
 fn assigned_at(service: &Service, frontend: Frontend) -> i64 {
-    let condition = service.condition(&port_condition(frontend.protocol.name(), frontend.port.into()));
-    condition.and_then(Condition::transition_time).map_or(UNKNOWN_TIME, |time| time.as_second())
+    let condition = service.condition(&port_condition(
+        frontend.protocol.name(),
+        frontend.port.into(),
+    ));
+    condition
+        .and_then(Condition::transition_time)
+        .map_or(UNKNOWN_TIME, |time| time.as_second())
 }
 
 /// Returns whether a host port would take the connections to a frontend.
@@ -95,11 +108,18 @@ impl PortOwners {
     }
 
     /// Records a changed or deleted Service. Returns whether its ports have changed.
-    pub fn set_service(&mut self, key: ObjectKey, service: Option<&Service>, node: &LocalNode) -> bool {
+    pub fn set_service(
+        &mut self,
+        key: ObjectKey,
+        service: Option<&Service>,
+        node: &LocalNode,
+    ) -> bool {
         let user = service.and_then(|service| {
             User::new(
                 service,
-                bound_frontends(service, node).into_iter().map(|it| (it, assigned_at(service, it))),
+                bound_frontends(service, node)
+                    .into_iter()
+                    .map(|it| (it, assigned_at(service, it))),
             )
         });
         set(&mut self.load_balancers, key, user)
@@ -109,7 +129,12 @@ impl PortOwners {
     pub fn set_pod(&mut self, key: ObjectKey, pod: Option<&Pod>) -> bool {
         let user = pod.and_then(|pod| {
             let created = pod.creation_timestamp().as_second();
-            User::new(pod, build_host_port_rules(pod).into_keys().map(|it| (it, created)))
+            User::new(
+                pod,
+                build_host_port_rules(pod)
+                    .into_keys()
+                    .map(|it| (it, created)),
+            )
         });
         set(&mut self.pods, key, user)
     }
@@ -128,70 +153,103 @@ impl PortOwners {
 
     /// Returns the pod whose host port takes the connections to a frontend.
     pub fn pod_with(&self, frontend: Frontend) -> Option<&Source> {
-        let mut wanted = self.host_ports().filter(|(_, host_port)| overlaps(*host_port, frontend));
-        wanted.find(|(pod, host_port)| self.older_user(pod, *host_port).is_none()).map(|(pod, _)| pod)
+        let mut wanted = self
+            .host_ports()
+            .filter(|(_, host_port)| overlaps(*host_port, frontend));
+        wanted
+            .find(|(pod, host_port)| self.older_user(pod, *host_port).is_none())
+            .map(|(pod, _)| pod)
     }
 
     /// Returns all conflicts.
     pub fn conflicts(&self) -> BTreeSet<Conflict> {
         let mut conflicts = BTreeSet::new();
-        let mut add = |frontend: Frontend, owner: &Source, refused: &Source, affects_gateway: bool| {
-            let Frontend { protocol, port, .. } = frontend;
-            conflicts.insert(Conflict {
-                protocol,
-                port,
-                owner: owner.clone(),
-                refused: refused.clone(),
-                affects_gateway,
-            });
-        };
+        let mut add =
+            |frontend: Frontend, owner: &Source, refused: &Source, affects_gateway: bool| {
+                let Frontend { protocol, port, .. } = frontend;
+                conflicts.insert(Conflict {
+                    protocol,
+                    port,
+                    owner: owner.clone(),
+                    refused: refused.clone(),
+                    affects_gateway,
+                });
+            };
         for (pod, frontend) in self.host_ports() {
             if let Some(owner) = self.older_user(pod, frontend) {
                 add(frontend, owner, pod, false);
             } else {
-                self.load_balancers_on(frontend).for_each(|(_, it)| add(frontend, pod, it, false));
-                self.gateway_users(frontend).for_each(|(_, it)| add(frontend, pod, it, true));
+                self.load_balancers_on(frontend)
+                    .for_each(|(_, it)| add(frontend, pod, it, false));
+                self.gateway_users(frontend)
+                    .for_each(|(_, it)| add(frontend, pod, it, true));
             }
         }
         for service in self.load_balancers.values() {
             for &frontend in service.frontends.keys() {
-                self.gateway_users(frontend).for_each(|(_, it)| add(frontend, &service.source, it, true));
+                self.gateway_users(frontend)
+                    .for_each(|(_, it)| add(frontend, &service.source, it, true));
             }
         }
         conflicts
     }
 
     fn host_ports(&self) -> impl Iterator<Item = (&Source, Frontend)> {
-        self.pods.values().flat_map(|pod| pod.frontends.keys().map(move |frontend| (&pod.source, *frontend)))
+        self.pods.values().flat_map(|pod| {
+            pod.frontends
+                .keys()
+                .map(move |frontend| (&pod.source, *frontend))
+        })
     }
 
     /// Returns the object to which a pod loses a host port. With equal times the pod loses, because that affects fewer
     /// clients.
     fn older_user(&self, pod: &Source, host_port: Frontend) -> Option<&Source> {
-        let oldest = self.load_balancers_on(host_port).chain(self.gateway_users(host_port)).min();
-        oldest.filter(|(since, _)| *since <= pod.created).map(|(_, source)| source)
+        let oldest = self
+            .load_balancers_on(host_port)
+            .chain(self.gateway_users(host_port))
+            .min();
+        oldest
+            .filter(|(since, _)| *since <= pod.created)
+            .map(|(_, source)| source)
     }
 
     fn load_balancers_on(&self, host_port: Frontend) -> impl Iterator<Item = (i64, &Source)> {
         self.load_balancers.values().filter_map(move |user| {
-            let (_, since) = user.frontends.iter().find(|(it, _)| overlaps(host_port, **it))?;
+            let (_, since) = user
+                .frontends
+                .iter()
+                .find(|(it, _)| overlaps(host_port, **it))?;
             Some((*since, &user.source))
         })
     }
 
     fn gateway_users(&self, frontend: Frontend) -> impl Iterator<Item = (i64, &Source)> {
         let can_conflict = frontend.protocol == Protocol::Tcp && !frontend.address.is_loopback();
-        let users = self.gateway.get(&frontend.port).filter(|_| can_conflict).into_iter().flatten();
-        users.take(MAX_REPORTED).map(|(since, source)| (*since, source))
+        let users = self
+            .gateway
+            .get(&frontend.port)
+            .filter(|_| can_conflict)
+            .into_iter()
+            .flatten();
+        users
+            .take(MAX_REPORTED)
+            .map(|(since, source)| (*since, source))
     }
 }
 
 // === impl User ===
 
 impl User {
-    fn new<K: TypedObject>(object: &K, frontends: impl Iterator<Item = (Frontend, i64)>) -> Option<Self> {
+    fn new<K: TypedObject>(
+        object: &K,
+        frontends: impl Iterator<Item = (Frontend, i64)>,
+    ) -> Option<Self> {
         let frontends = BTreeMap::from_iter(frontends);
-        (!frontends.is_empty()).then(|| Self { source: source_of(object), frontends })
+        (!frontends.is_empty()).then(|| Self {
+            source: source_of(object),
+            frontends,
+        })
     }
 }
 
@@ -199,11 +257,14 @@ impl User {
 
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [owner, refused] =
-            [&self.owner, &self.refused].map(|it| format!("{} {}/{}", it.kind, it.namespace, it.name));
+        let [owner, refused] = [&self.owner, &self.refused]
+            .map(|it| format!("{} {}/{}", it.kind, it.namespace, it.name));
         let port = self.port;
         let protocol = self.protocol.name();
-        write!(f, "port {port}/{protocol} is not served for {refused}, because {owner} had it first")
+        write!(
+            f,
+            "port {port}/{protocol} is not served for {refused}, because {owner} had it first"
+        )
     }
 }
 
@@ -226,24 +287,39 @@ mod tests {
         .unwrap();
         assert!(owners.set_pod(ObjectKey::cluster("p"), Some(&pod)));
         assert_eq!(owners.host_port_rules(&pod).len(), usize::from(keeps_port));
-        let shown =
-            owners.conflicts().into_iter().map(|it| format!("{} > {}", it.owner.kind, it.refused.kind));
+        let shown = owners
+            .conflicts()
+            .into_iter()
+            .map(|it| format!("{} > {}", it.owner.kind, it.refused.kind));
         assert_eq!(shown.collect::<Vec<_>>(), expected);
     }
 
     /// Returns an Ingress of the second 0, which got the port 80 at this time.
     fn with_ingress(since: i64) -> PortOwners {
-        let ingress = Source { kind: "Ingress".into(), ..Source::default() };
-        PortOwners { gateway: [(80, [(since, ingress)].into())].into(), ..PortOwners::default() }
+        let ingress = Source {
+            kind: "Ingress".into(),
+            ..Source::default()
+        };
+        PortOwners {
+            gateway: [(80, [(since, ingress)].into())].into(),
+            ..PortOwners::default()
+        }
     }
 
     /// Adds such a Service.
     fn with_load_balancer(mut owners: PortOwners, since: i64) -> PortOwners {
         let mut service = load_balancer("Proxy", json!({}));
-        service.metadata.creation_timestamp = serde_json::from_value(json!("1970-01-01T00:00:00Z")).unwrap();
+        service.metadata.creation_timestamp =
+            serde_json::from_value(json!("1970-01-01T00:00:00Z")).unwrap();
         let time = format!("1970-01-01T00:00:{since:02}Z");
         let condition = json!({"type": "orlop.dev/Port-80-TCP", "lastTransitionTime": time});
-        let conditions = service.status.as_mut().unwrap().conditions.as_mut().unwrap();
+        let conditions = service
+            .status
+            .as_mut()
+            .unwrap()
+            .conditions
+            .as_mut()
+            .unwrap();
         conditions.push(serde_json::from_value(condition).unwrap());
         owners.set_service(ObjectKey::cluster("s"), Some(&service), &node());
         owners
@@ -255,8 +331,23 @@ mod tests {
         check(with_ingress(10), "10.0.0.1", false, &["Ingress > Pod"]);
         check(with_ingress(11), "", true, &["Pod > Ingress"]);
         check(with_ingress(9), "127.0.0.1", true, &[]);
-        check(with_load_balancer(PortOwners::default(), 9), "", false, &["Service > Pod"]);
-        check(with_load_balancer(PortOwners::default(), 11), "", true, &["Pod > Service"]);
-        check(with_load_balancer(with_ingress(9), 8), "", false, &["Service > Ingress", "Service > Pod"]);
+        check(
+            with_load_balancer(PortOwners::default(), 9),
+            "",
+            false,
+            &["Service > Pod"],
+        );
+        check(
+            with_load_balancer(PortOwners::default(), 11),
+            "",
+            true,
+            &["Pod > Service"],
+        );
+        check(
+            with_load_balancer(with_ingress(9), 8),
+            "",
+            false,
+            &["Service > Ingress", "Service > Pod"],
+        );
     }
 }

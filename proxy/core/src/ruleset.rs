@@ -155,7 +155,11 @@ impl Ruleset {
         }
         let frontends: BTreeSet<Frontend> = rules.keys().copied().collect();
         affected.extend(&frontends);
-        self.wanted.extend(rules.into_iter().map(|(frontend, pool)| ((frontend, key.to_owned()), pool)));
+        self.wanted.extend(
+            rules
+                .into_iter()
+                .map(|(frontend, pool)| ((frontend, key.to_owned()), pool)),
+        );
         if !frontends.is_empty() {
             self.services.insert(key.to_owned(), frontends);
         }
@@ -164,11 +168,15 @@ impl Ruleset {
         let mut update = RulesetUpdate::default();
         for frontend in affected {
             let old = self.pools.remove(&frontend);
-            let new = self.owner(frontend).map(|pool| with_indices_of(old.as_ref(), pool));
+            let new = self
+                .owner(frontend)
+                .map(|pool| with_indices_of(old.as_ref(), pool));
             if old != new {
                 released.extend(old.iter().flat_map(|pool| self.entries(frontend, pool)));
                 acquired.extend(new.iter().flat_map(|pool| self.entries(frontend, pool)));
-                if frontend.protocol == Protocol::Udp && may_have_stale_flows(old.as_ref(), new.as_ref()) {
+                if frontend.protocol == Protocol::Udp
+                    && may_have_stale_flows(old.as_ref(), new.as_ref())
+                {
                     update.stale_udp_frontends.push(frontend);
                 }
             }
@@ -180,8 +188,12 @@ impl Ruleset {
         acquired.sort_unstable();
         released.sort_unstable();
         // Removals come first, because a key can get another value.
-        update.changes.extend(released.into_iter().rev().map(RulesetChange::Remove));
-        update.changes.extend(acquired.into_iter().map(RulesetChange::Add));
+        update
+            .changes
+            .extend(released.into_iter().rev().map(RulesetChange::Remove));
+        update
+            .changes
+            .extend(acquired.into_iter().map(RulesetChange::Add));
         update
     }
 
@@ -189,7 +201,12 @@ impl Ruleset {
     /// their numbers.
     pub fn rebuild(&self) -> RulesetUpdate {
         RulesetUpdate {
-            changes: self.entries.keys().copied().map(RulesetChange::Add).collect(),
+            changes: self
+                .entries
+                .keys()
+                .copied()
+                .map(RulesetChange::Add)
+                .collect(),
             stale_udp_frontends: self.udp_backends().into_keys().collect(),
         }
     }
@@ -201,15 +218,25 @@ impl Ruleset {
 
     /// Returns the backends of all UDP frontends.
     pub fn udp_backends(&self) -> BTreeMap<Frontend, Vec<Backend>> {
-        let udp = self.pools.iter().filter(|(frontend, _)| frontend.protocol == Protocol::Udp);
-        udp.map(|(frontend, pool)| (*frontend, [&pool.backends[..], &pool.internal_backends].concat()))
-            .collect()
+        let udp = self
+            .pools
+            .iter()
+            .filter(|(frontend, _)| frontend.protocol == Protocol::Udp);
+        udp.map(|(frontend, pool)| {
+            (
+                *frontend,
+                [&pool.backends[..], &pool.internal_backends].concat(),
+            )
+        })
+        .collect()
     }
 
     /// Returns the backend pool of the service that owns a frontend.
     fn owner(&self, frontend: Frontend) -> Option<&BackendPool> {
         let all = self.wanted.range((frontend, String::new())..);
-        let all = all.take_while(|((wanted, _), _)| *wanted == frontend).map(|(_, pool)| pool);
+        let all = all
+            .take_while(|((wanted, _), _)| *wanted == frontend)
+            .map(|(_, pool)| pool);
         // `min_by_key` returns the first of several equal pools.
         all.min_by_key(|pool| (!pool.exclusive, pool.address_use == AddressUse::HostIp))
     }
@@ -223,7 +250,9 @@ impl Ruleset {
 
     /// Removes a reference. Returns whether it was the last.
     fn drop_reference(&mut self, entry: Entry) -> bool {
-        let Some(count) = self.entries.get_mut(&entry) else { return false };
+        let Some(count) = self.entries.get_mut(&entry) else {
+            return false;
+        };
         *count -= 1;
         if *count > 0 {
             return false;
@@ -247,16 +276,31 @@ impl Ruleset {
         let mut entries = Vec::new();
         let mut add = |clients, backends: &[Backend], masquerade| {
             let chain = match u32::try_from(backends.len()).unwrap_or(u32::MAX) {
-                _ if matches!(pool.address_use, AddressUse::Gateway | AddressUse::Localhost) => Chain::Accept,
+                _ if matches!(
+                    pool.address_use,
+                    AddressUse::Gateway | AddressUse::Localhost
+                ) =>
+                {
+                    Chain::Accept
+                }
                 0 if pool.internal_backends.is_empty() => Chain::Reject,
                 0 => Chain::Drop,
                 size => {
                     let key = FrontendKey::of(frontend);
-                    Chain::Select(Selector { selection: pool.selection, size, masquerade, key, clients })
+                    Chain::Select(Selector {
+                        selection: pool.selection,
+                        size,
+                        masquerade,
+                        key,
+                        clients,
+                    })
                 }
             };
             let id = self.chain_id(chain);
-            entries.extend([Entry::Chain(id, chain), Entry::Frontend(frontend, clients, id)]);
+            entries.extend([
+                Entry::Chain(id, chain),
+                Entry::Frontend(frontend, clients, id),
+            ]);
             for (number, backend) in (0..).zip(backends) {
                 entries.extend([
                     Entry::Backend(frontend, clients, number, *backend),
@@ -271,13 +315,25 @@ impl Ruleset {
             }
         };
         let is_host_ip = pool.address_use == AddressUse::HostIp;
-        add(if is_host_ip { Clients::HostIp } else { Clients::All }, &pool.backends, pool.masquerade);
+        add(
+            if is_host_ip {
+                Clients::HostIp
+            } else {
+                Clients::All
+            },
+            &pool.backends,
+            pool.masquerade,
+        );
         if !pool.internal_backends.is_empty() {
             add(Clients::Internal, &pool.internal_backends, true);
         }
         if let Some(ranges) = &pool.source_ranges {
             entries.push(Entry::Restricted(frontend));
-            entries.extend(ranges.iter().map(|range| Entry::SourceRange(frontend, range.trunc())));
+            entries.extend(
+                ranges
+                    .iter()
+                    .map(|range| Entry::SourceRange(frontend, range.trunc())),
+            );
         }
         if matches!(pool.address_use, AddressUse::Pool | AddressUse::Gateway) {
             entries.push(Entry::PoolAddress(frontend.address));
@@ -297,20 +353,32 @@ fn affinity_entries(frontend: Frontend, clients: Clients, backends: &[Backend]) 
             hasher.finish() as u32
         }
     };
-    let by_id: BTreeMap<u32, Backend> = backends.iter().map(|backend| (id(backend), *backend)).collect();
+    let by_id: BTreeMap<u32, Backend> = backends
+        .iter()
+        .map(|backend| (id(backend), *backend))
+        .collect();
     let ids = (0..)
         .zip(backends)
         .map(|(number, backend)| Entry::AffinityId(frontend, clients, number, id(backend)));
-    ids.chain(by_id.into_iter().map(|(id, backend)| Entry::AffinityBackend(frontend, clients, id, backend)))
-        .collect()
+    ids.chain(
+        by_id
+            .into_iter()
+            .map(|(id, backend)| Entry::AffinityBackend(frontend, clients, id, backend)),
+    )
+    .collect()
 }
 
 /// Returns whether flows can go to a destination that they must not reach after a change.
 fn may_have_stale_flows(old: Option<&BackendPool>, new: Option<&BackendPool>) -> bool {
     // Without previous backends, packets may have passed untranslated, or gone to a backend from before a restart.
-    let (Some(old), Some(new)) = (old.filter(|old| !old.backends.is_empty()), new) else { return true };
+    let (Some(old), Some(new)) = (old.filter(|old| !old.backends.is_empty()), new) else {
+        return true;
+    };
     let remaining: BTreeSet<_> = new.backends.iter().chain(&new.internal_backends).collect();
-    old.backends.iter().chain(&old.internal_backends).any(|backend| !remaining.contains(backend))
+    old.backends
+        .iter()
+        .chain(&old.internal_backends)
+        .any(|backend| !remaining.contains(backend))
 }
 
 /// Returns `new` with its backends in an order that changes few numbers.
@@ -326,8 +394,13 @@ fn with_indices_of(old: Option<&BackendPool>, new: &BackendPool) -> BackendPool 
 /// Orders the new backends so that unchanged ones keep their index if possible.
 fn assign_indices(old: &[Backend], new: &[Backend]) -> Vec<Backend> {
     let new: BTreeSet<Backend> = new.iter().copied().collect();
-    let mut slots: Vec<Option<Backend>> =
-        (0..new.len()).map(|index| old.get(index).copied().filter(|backend| new.contains(backend))).collect();
+    let mut slots: Vec<Option<Backend>> = (0..new.len())
+        .map(|index| {
+            old.get(index)
+                .copied()
+                .filter(|backend| new.contains(backend))
+        })
+        .collect();
     let unchanged: BTreeSet<Backend> = slots.iter().flatten().copied().collect();
     let mut others = new.difference(&unchanged).copied();
     for slot in &mut slots {

@@ -63,7 +63,9 @@ impl Protocol {
 
     /// Returns the protocol with this name in the API; TCP by default.
     pub fn parse(name: Option<&str>) -> Option<Protocol> {
-        Protocol::ALL.into_iter().find(|protocol| protocol.name() == name.unwrap_or("TCP"))
+        Protocol::ALL
+            .into_iter()
+            .find(|protocol| protocol.name() == name.unwrap_or("TCP"))
     }
 }
 
@@ -169,12 +171,17 @@ impl LocalNode {
     /// Describes the node `name`, whose object may not exist yet.
     pub fn new(name: &str, node: Option<&Node>) -> LocalNode {
         let serving = node.filter(|node| !is_excluded(node));
-        let entries = serving.and_then(|node| node.status.as_ref()?.addresses.as_ref()).into_iter().flatten();
+        let entries = serving
+            .and_then(|node| node.status.as_ref()?.addresses.as_ref())
+            .into_iter()
+            .flatten();
         let entries = entries.filter(|entry| matches!(&*entry.type_, "InternalIP" | "ExternalIP"));
 
         LocalNode {
             name: name.to_owned(),
-            zone: node.and_then(|node| node.label(ZONE_LABEL)).map(str::to_owned),
+            zone: node
+                .and_then(|node| node.label(ZONE_LABEL))
+                .map(str::to_owned),
             address: match node.and_then(|node| node_address(node, IpFamily::V4)) {
                 Some(IpAddr::V4(address)) if !address.is_loopback() => Some(address),
                 _ => None,
@@ -183,7 +190,9 @@ impl LocalNode {
                 .into_iter()
                 .filter_map(|it| host_address(serving?, it))
                 .collect(),
-            listed_addresses: entries.filter_map(|entry| entry.address.parse().ok()).collect(),
+            listed_addresses: entries
+                .filter_map(|entry| entry.address.parse().ok())
+                .collect(),
             host_addresses: BTreeSet::new(),
             gateway_sockets: None,
             unreachable_nodes: BTreeSet::new(),
@@ -193,25 +202,41 @@ impl LocalNode {
     /// Returns the addresses for Gateways and load balancers: those that the Node lists, unless they are behind NAT. Any
     /// other address of the host may be public without anybody having asked for that.
     pub fn served_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.listed_addresses.intersection(&self.host_addresses).copied()
+        self.listed_addresses
+            .intersection(&self.host_addresses)
+            .copied()
     }
 }
 
 /// Returns the backends of a Service's port on a node, for the traffic policy `Cluster`. A dual-stack pod counts once:
 /// IPv6 is used only without IPv4 backends.
-pub fn cluster_backends(port_name: &str, slices: &[&EndpointSlice], node: &LocalNode) -> Vec<Backend> {
-    let mut all = IpFamily::ALL.into_iter().map(|it| PortEndpoints::new(port_name, it, slices, node).all());
-    all.find(|backends| !backends.is_empty()).unwrap_or_default()
+pub fn cluster_backends(
+    port_name: &str,
+    slices: &[&EndpointSlice],
+    node: &LocalNode,
+) -> Vec<Backend> {
+    let mut all = IpFamily::ALL
+        .into_iter()
+        .map(|it| PortEndpoints::new(port_name, it, slices, node).all());
+    all.find(|backends| !backends.is_empty())
+        .unwrap_or_default()
 }
 
 /// Returns the IP families of a Service. It is served in no other one, whatever addresses it lists.
 pub fn families(service: &Service) -> BTreeSet<IpFamily> {
-    ip_families(service).into_iter().chain(cluster_ips(service).map(IpFamily::of)).collect()
+    ip_families(service)
+        .into_iter()
+        .chain(cluster_ips(service).map(IpFamily::of))
+        .collect()
 }
 
 /// Returns the addresses of the endpoints that are on one of `nodes`.
 pub fn addresses_on(slice: &EndpointSlice, nodes: &BTreeSet<String>) -> Vec<IpAddr> {
-    let endpoints = slice.endpoints.iter().flatten().filter(|endpoint| is_on_any(endpoint, nodes));
+    let endpoints = slice
+        .endpoints
+        .iter()
+        .flatten()
+        .filter(|endpoint| is_on_any(endpoint, nodes));
     addresses(endpoints.flat_map(|endpoint| &endpoint.addresses)).collect()
 }
 
@@ -223,9 +248,16 @@ pub fn addresses_on(slice: &EndpointSlice, nodes: &BTreeSet<String>) -> Vec<IpAd
 /// proxy.
 ///
 /// The caller must remove those of [`load_balancer::bound_frontends`] that it cannot bind.
-pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &LocalNode) -> ServiceRules {
+pub fn build_service_rules(
+    service: &Service,
+    slices: &[&EndpointSlice],
+    node: &LocalNode,
+) -> ServiceRules {
     let mut rules = load_balancer::closed_pool_ports(service);
-    let Some(spec) = service.spec.as_ref().filter(|spec| spec.type_.as_deref() != Some("ExternalName"))
+    let Some(spec) = service
+        .spec
+        .as_ref()
+        .filter(|spec| spec.type_.as_deref() != Some("ExternalName"))
     else {
         return rules;
     };
@@ -233,46 +265,105 @@ pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &
         return rules;
     }
 
-    let slices =
-        &Vec::from_iter(slices.iter().copied().filter(|slice| slice.label(HEADLESS_LABEL).is_none()));
-    let plain = BackendPool { selection: session_affinity(spec), ..BackendPool::default() };
+    let slices = &Vec::from_iter(
+        slices
+            .iter()
+            .copied()
+            .filter(|slice| slice.label(HEADLESS_LABEL).is_none()),
+    );
+    let plain = BackendPool {
+        selection: session_affinity(spec),
+        ..BackendPool::default()
+    };
     let ports = || spec.ports.iter().flatten();
-    for (family, port) in families(service).into_iter().flat_map(|it| ports().map(move |port| (it, port))) {
-        let (Some(protocol), Some(number)) =
-            (Protocol::parse(port.protocol.as_deref()), port_number(port.port))
-        else {
+    for (family, port) in families(service)
+        .into_iter()
+        .flat_map(|it| ports().map(move |port| (it, port)))
+    {
+        let (Some(protocol), Some(number)) = (
+            Protocol::parse(port.protocol.as_deref()),
+            port_number(port.port),
+        ) else {
             continue;
         };
 
-        let frontend = |address| Frontend { address, protocol, port: number };
-        let endpoints = PortEndpoints::new(port.name.as_deref().unwrap_or_default(), family, slices, node);
+        let frontend = |address| Frontend {
+            address,
+            protocol,
+            port: number,
+        };
+        let endpoints = PortEndpoints::new(
+            port.name.as_deref().unwrap_or_default(),
+            family,
+            slices,
+            node,
+        );
 
         // Traffic from outside the cluster follows `externalTrafficPolicy`.
         let external = if has_local_policy(service) {
-            BackendPool { backends: endpoints.local(), internal_backends: endpoints.all(), ..plain.clone() }
+            BackendPool {
+                backends: endpoints.local(),
+                internal_backends: endpoints.all(),
+                ..plain.clone()
+            }
         } else {
-            BackendPool { backends: endpoints.all(), masquerade: true, ..plain.clone() }
+            BackendPool {
+                backends: endpoints.all(),
+                masquerade: true,
+                ..plain.clone()
+            }
         };
 
         // Add a frontend for each external IP, load balancer address, node port and cluster IP.
         for address in addresses(spec.external_ips.iter().flatten()).filter(|it| family.has(*it)) {
-            rules.entry(frontend(address)).or_insert_with(|| external.clone());
+            rules
+                .entry(frontend(address))
+                .or_insert_with(|| external.clone());
         }
-        rules.extend(load_balancer::rules(service, family, (protocol, number), &external, node));
+        rules.extend(load_balancer::rules(
+            service,
+            family,
+            (protocol, number),
+            &external,
+            node,
+        ));
         if let Some(port) = port.node_port.and_then(port_number) {
-            let node_port = Frontend { address: family.unspecified(), protocol, port };
-            rules.insert(node_port, BackendPool { exclusive: true, ..external });
+            let node_port = Frontend {
+                address: family.unspecified(),
+                protocol,
+                port,
+            };
+            rules.insert(
+                node_port,
+                BackendPool {
+                    exclusive: true,
+                    ..external
+                },
+            );
         }
         for address in cluster_ips(service).filter(|it| family.has(*it)) {
-            rules.insert(frontend(address), cluster_ip_pool(service, spec, &endpoints));
+            rules.insert(
+                frontend(address),
+                cluster_ip_pool(service, spec, &endpoints),
+            );
         }
     }
 
     for address in cluster_ips(service).filter(|_| has_all_ports(service)) {
-        let pool =
-            cluster_ip_pool(service, spec, &PortEndpoints::any_port(IpFamily::of(address), slices, node));
+        let pool = cluster_ip_pool(
+            service,
+            spec,
+            &PortEndpoints::any_port(IpFamily::of(address), slices, node),
+        );
         for protocol in [Protocol::Tcp, Protocol::Udp] {
-            rules.insert(Frontend { address, protocol, port: ANY_PORT }, pool.clone());
+            rules.insert(
+                Frontend {
+                    address,
+                    protocol,
+                    port: ANY_PORT,
+                },
+                pool.clone(),
+            );
         }
     }
     rules
@@ -283,15 +374,28 @@ pub fn has_all_ports(service: &Service) -> bool {
     service.annotation(ALL_PORTS) == Some("true")
 }
 
-fn cluster_ip_pool(service: &Service, spec: &ServiceSpec, endpoints: &PortEndpoints) -> BackendPool {
+fn cluster_ip_pool(
+    service: &Service,
+    spec: &ServiceSpec,
+    endpoints: &PortEndpoints,
+) -> BackendPool {
     let is_local = spec.internal_traffic_policy.as_deref() == Some("Local");
-    let mut backends = if is_local { endpoints.local() } else { endpoints.all() };
+    let mut backends = if is_local {
+        endpoints.local()
+    } else {
+        endpoints.all()
+    };
     // In Docker, a container is reachable before it is healthy, and its health check may depend on that.
     if backends.is_empty() && has_all_ports(service) {
         backends = endpoints.not_terminating();
         backends.retain(|backend| backend.is_local || !is_local);
     }
-    BackendPool { backends, exclusive: true, selection: session_affinity(spec), ..BackendPool::default() }
+    BackendPool {
+        backends,
+        exclusive: true,
+        selection: session_affinity(spec),
+        ..BackendPool::default()
+    }
 }
 
 fn session_affinity(spec: &ServiceSpec) -> SessionAffinity {
@@ -299,12 +403,21 @@ fn session_affinity(spec: &ServiceSpec) -> SessionAffinity {
         return SessionAffinity::None;
     }
 
-    let config = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
+    let config = spec
+        .session_affinity_config
+        .as_ref()
+        .and_then(|config| config.client_ip.as_ref());
     let seconds = config.and_then(|config| u32::try_from(config.timeout_seconds?).ok());
-    SessionAffinity::ClientIp(seconds.filter(|seconds| *seconds > 0).unwrap_or(DEFAULT_AFFINITY_SECONDS))
+    SessionAffinity::ClientIp(
+        seconds
+            .filter(|seconds| *seconds > 0)
+            .unwrap_or(DEFAULT_AFFINITY_SECONDS),
+    )
 }
 
-pub(crate) fn addresses<'a>(texts: impl Iterator<Item = &'a String>) -> impl Iterator<Item = IpAddr> {
+pub(crate) fn addresses<'a>(
+    texts: impl Iterator<Item = &'a String>,
+) -> impl Iterator<Item = IpAddr> {
     // Skips "None" and "".
     texts.filter_map(|text| text.parse().ok())
 }

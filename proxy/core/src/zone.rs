@@ -115,13 +115,19 @@ pub struct ClusterZone {
 impl ClusterZone {
     /// Creates a zone without services. `domain` is the cluster domain, for instance `cluster.local`.
     pub fn new(domain: &str) -> ClusterZone {
-        ClusterZone { domain: domain.trim_matches('.').to_ascii_lowercase(), ..ClusterZone::default() }
+        ClusterZone {
+            domain: domain.trim_matches('.').to_ascii_lowercase(),
+            ..ClusterZone::default()
+        }
     }
 
     /// Creates a zone whose services are not complete yet: until [`ClusterZone::mark_synced`], names in the cluster
     /// domain get [`LookupResult::NotSynced`].
     pub fn new_unsynced(domain: &str) -> ClusterZone {
-        ClusterZone { is_partial: true, ..ClusterZone::new(domain) }
+        ClusterZone {
+            is_partial: true,
+            ..ClusterZone::new(domain)
+        }
     }
 
     /// Records that the zone has all services.
@@ -152,7 +158,9 @@ impl ClusterZone {
         service: Option<(&Service, &mut dyn Iterator<Item = &EndpointSlice>)>,
     ) {
         if (namespace, name) == DNS_SERVICE {
-            let custom = service.as_ref().map(|(service, _)| CustomRecords::parse(service, &self.domain));
+            let custom = service
+                .as_ref()
+                .map(|(service, _)| CustomRecords::parse(service, &self.domain));
             self.custom = Arc::new(custom.unwrap_or_default());
         }
 
@@ -166,15 +174,22 @@ impl ClusterZone {
             self.aliases.remove(&alias_key(alias));
         }
         for (address, name) in reverse_records(&previous, &base) {
-            let Some(names) = self.addresses.get_mut(&address) else { continue };
+            let Some(names) = self.addresses.get_mut(&address) else {
+                continue;
+            };
             names.remove(&name);
             if names.is_empty() {
                 self.addresses.remove(&address);
             }
         }
 
-        let Some((service, slices)) = service else { return };
-        let names = ServiceRecords { aliases: dns_aliases(service), ..names(service, slices) };
+        let Some((service, slices)) = service else {
+            return;
+        };
+        let names = ServiceRecords {
+            aliases: dns_aliases(service),
+            ..names(service, slices)
+        };
         self.aliases.extend(names.aliases.iter().map(alias_key));
         for (address, name) in reverse_records(&names, &base) {
             self.addresses.entry(address).or_default().insert(name);
@@ -184,7 +199,8 @@ impl ClusterZone {
 
     /// Records a pod of this node, which may ask for short names. `None` removes it.
     pub fn set_pod(&mut self, namespace: &str, name: &str, pod: Option<&Pod>) {
-        self.short_name_clients.set((namespace.to_owned(), name.to_owned()), pod);
+        self.short_name_clients
+            .set((namespace.to_owned(), name.to_owned()), pod);
     }
 
     /// Like [`ClusterZone::answer`], but a pod that has asked for it also finds the names of its namespace without a
@@ -198,9 +214,16 @@ impl ClusterZone {
         };
 
         let name = name.trim_end_matches('.');
-        let below = |label| self.answer(&format!("{name}.{namespace}.{label}.{}", self.domain), query_type);
+        let below = |label| {
+            self.answer(
+                &format!("{name}.{namespace}.{label}.{}", self.domain),
+                query_type,
+            )
+        };
         let mut found = ["svc", ALIAS_SUBDOMAIN].into_iter().map(below);
-        found.find(|it| matches!(it, LookupResult::Records(_))).unwrap_or(result)
+        found
+            .find(|it| matches!(it, LookupResult::Records(_)))
+            .unwrap_or(result)
     }
 
     /// Looks up `name`, which is case-insensitive and may end with a dot.
@@ -211,7 +234,12 @@ impl ClusterZone {
         }
 
         if let Some(address) = parse_reverse_name(&name) {
-            let custom = || Some(vec![Record::Ptr(format!("{}.", self.custom.names.get(&address)?))]);
+            let custom = || {
+                Some(vec![Record::Ptr(format!(
+                    "{}.",
+                    self.custom.names.get(&address)?
+                ))])
+            };
             return match self.addresses.get(&address).map(ptr).or_else(custom) {
                 Some(records) if query_type == QueryType::Ptr => LookupResult::Records(records),
                 Some(_) => LookupResult::Records(Vec::new()),
@@ -222,7 +250,10 @@ impl ClusterZone {
         if name == self.domain {
             return LookupResult::Records(Vec::new());
         }
-        let Some(inner) = name.strip_suffix(&self.domain).and_then(|prefix| prefix.strip_suffix('.')) else {
+        let Some(inner) = name
+            .strip_suffix(&self.domain)
+            .and_then(|prefix| prefix.strip_suffix('.'))
+        else {
             return LookupResult::NotAuthoritative;
         };
         if self.is_partial {
@@ -246,13 +277,23 @@ impl ClusterZone {
 
     fn namespace(&self, namespace: &str) -> LookupResult {
         let first = (namespace.to_owned(), String::new());
-        let known = self.services.range(first..).next().is_some_and(|((found, _), _)| found == namespace);
-        if known { LookupResult::Records(Vec::new()) } else { LookupResult::NxDomain }
+        let known = self
+            .services
+            .range(first..)
+            .next()
+            .is_some_and(|((found, _), _)| found == namespace);
+        if known {
+            LookupResult::Records(Vec::new())
+        } else {
+            LookupResult::NxDomain
+        }
     }
 
     /// Looks up the labels of a name below a namespace, the last one first. The names of Services hide aliases.
     fn in_namespace(&self, namespace: &str, path: &[&str], query_type: QueryType) -> LookupResult {
-        let [service, prefix @ ..] = path else { return LookupResult::NxDomain };
+        let [service, prefix @ ..] = path else {
+            return LookupResult::NxDomain;
+        };
         match self.service(namespace, service, prefix, query_type) {
             LookupResult::NxDomain if prefix.is_empty() => self.alias(namespace, path, query_type),
             result => result,
@@ -262,15 +303,21 @@ impl ClusterZone {
     /// Looks up the labels of an alias, the last one first.
     fn alias(&self, namespace: &str, path: &[&str], query_type: QueryType) -> LookupResult {
         let alias = Vec::from_iter(path.iter().rev().copied()).join(".");
-        let owners = self.aliases.range((namespace.to_owned(), alias.clone(), String::new())..);
-        let owners =
-            owners.take_while(|(other_namespace, other, _)| other_namespace == namespace && *other == alias);
-        let found =
-            owners.filter_map(|(_, _, service)| match self.service(namespace, service, &[], query_type) {
+        let owners = self
+            .aliases
+            .range((namespace.to_owned(), alias.clone(), String::new())..);
+        let owners = owners.take_while(|(other_namespace, other, _)| {
+            other_namespace == namespace && *other == alias
+        });
+        let found = owners.filter_map(|(_, _, service)| {
+            match self.service(namespace, service, &[], query_type) {
                 LookupResult::Records(records) => Some(records),
                 _ => None,
-            });
-        found.reduce(|all, more| [all, more].concat()).map_or(LookupResult::NxDomain, LookupResult::Records)
+            }
+        });
+        found
+            .reduce(|all, more| [all, more].concat())
+            .map_or(LookupResult::NxDomain, LookupResult::Records)
     }
 
     fn service(
@@ -281,7 +328,9 @@ impl ClusterZone {
         query_type: QueryType,
     ) -> LookupResult {
         let key = (namespace.to_owned(), service.to_owned());
-        let Some(names) = self.services.get(&key) else { return LookupResult::NxDomain };
+        let Some(names) = self.services.get(&key) else {
+            return LookupResult::NxDomain;
+        };
         let base = format!("{service}.{namespace}.svc.{}.", self.domain);
 
         match prefix {
@@ -304,7 +353,9 @@ impl ClusterZone {
                 LookupResult::Records(Vec::new())
             }
             [host] => match names.hosts.get(*host) {
-                Some(host_addresses) => LookupResult::Records(addresses(host_addresses, query_type)),
+                Some(host_addresses) => {
+                    LookupResult::Records(addresses(host_addresses, query_type))
+                }
                 None => LookupResult::NxDomain,
             },
             _ => LookupResult::NxDomain,
@@ -314,9 +365,14 @@ impl ClusterZone {
 
 fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) -> ServiceRecords {
     let mut names = ServiceRecords::default();
-    let Some(spec) = &service.spec else { return names };
+    let Some(spec) = &service.spec else {
+        return names;
+    };
     if spec.type_.as_deref() == Some("ExternalName") {
-        names.external = spec.external_name.as_ref().map(|name| name.trim_end_matches('.').to_owned());
+        names.external = spec
+            .external_name
+            .as_ref()
+            .map(|name| name.trim_end_matches('.').to_owned());
         return names;
     }
 
@@ -328,7 +384,9 @@ fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) ->
         for port in spec.ports.iter().flatten() {
             if let Ok(number) = u16::try_from(port.port) {
                 let protocol = protocol_label(port.protocol.as_deref());
-                names.ports.insert((port_label(port.name.as_deref()), protocol, number, None));
+                names
+                    .ports
+                    .insert((port_label(port.name.as_deref()), protocol, number, None));
             }
         }
         return names;
@@ -342,19 +400,30 @@ fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) ->
                 continue;
             }
 
-            for address in endpoint.addresses.iter().filter_map(|text| text.parse::<IpAddr>().ok()) {
-                let host = endpoint.hostname.clone().unwrap_or_else(|| address_host_name(address));
+            for address in endpoint
+                .addresses
+                .iter()
+                .filter_map(|text| text.parse::<IpAddr>().ok())
+            {
+                let host = endpoint
+                    .hostname
+                    .clone()
+                    .unwrap_or_else(|| address_host_name(address));
                 names.addresses.insert(address);
                 for port in slice.ports.iter().flatten() {
                     if let Some(number) = port.port.and_then(|port| u16::try_from(port).ok()) {
                         let name = port_label(port.name.as_deref());
                         let protocol = protocol_label(port.protocol.as_deref());
-                        names.ports.insert((name, protocol, number, Some(host.clone())));
+                        names
+                            .ports
+                            .insert((name, protocol, number, Some(host.clone())));
                     }
                 }
                 // The members of a StatefulSet find each other by SRV records, also if the service has no ports.
                 if slice.ports.as_ref().is_none_or(Vec::is_empty) {
-                    names.ports.insert((String::new(), String::new(), 0, Some(host.clone())));
+                    names
+                        .ports
+                        .insert((String::new(), String::new(), 0, Some(host.clone())));
                 }
                 names.hosts.entry(host).or_default().insert(address);
             }
@@ -364,7 +433,9 @@ fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) ->
 }
 
 fn port_label(name: Option<&str>) -> String {
-    name.filter(|name| !name.is_empty()).map(|name| format!("_{name}")).unwrap_or_default()
+    name.filter(|name| !name.is_empty())
+        .map(|name| format!("_{name}"))
+        .unwrap_or_default()
 }
 
 fn protocol_label(protocol: Option<&str>) -> String {
@@ -381,20 +452,33 @@ fn reverse_records(names: &ServiceRecords, base: &str) -> Vec<(IpAddr, ReverseNa
     let hosts = names.hosts.iter().flat_map(|(host, addresses)| {
         addresses.iter().map(move |address| {
             let is_generated = *host == address_host_name(*address);
-            (*address, ReverseName { is_generated, name: format!("{host}.{base}") })
+            (
+                *address,
+                ReverseName {
+                    is_generated,
+                    name: format!("{host}.{base}"),
+                },
+            )
         })
     });
-    let own_name = || ReverseName { is_generated: false, name: base.to_owned() };
+    let own_name = || ReverseName {
+        is_generated: false,
+        name: base.to_owned(),
+    };
     let service_addresses = names.addresses.iter().filter(|_| !names.headless);
-    hosts.chain(service_addresses.map(|address| (*address, own_name()))).collect()
+    hosts
+        .chain(service_addresses.map(|address| (*address, own_name())))
+        .collect()
 }
 
 fn addresses(all: &BTreeSet<IpAddr>, query_type: QueryType) -> Vec<Record> {
-    let records = all.iter().filter_map(|address| match (address, query_type) {
-        (IpAddr::V4(address), QueryType::A) => Some(Record::A(*address)),
-        (IpAddr::V6(address), QueryType::Aaaa) => Some(Record::Aaaa(*address)),
-        _ => None,
-    });
+    let records = all
+        .iter()
+        .filter_map(|address| match (address, query_type) {
+            (IpAddr::V4(address), QueryType::A) => Some(Record::A(*address)),
+            (IpAddr::V6(address), QueryType::Aaaa) => Some(Record::Aaaa(*address)),
+            _ => None,
+        });
     records.collect()
 }
 
@@ -403,8 +487,13 @@ fn srv(names: &ServiceRecords, filter: Option<(&str, &str)>, base: &str) -> Vec<
         filter.is_none_or(|filter| filter == (port.as_str(), protocol.as_str()))
     });
     let records = ports.map(|(_, _, port, host)| {
-        let target = host.as_ref().map_or_else(|| base.to_owned(), |host| format!("{host}.{base}"));
-        Record::Srv { port: *port, target }
+        let target = host
+            .as_ref()
+            .map_or_else(|| base.to_owned(), |host| format!("{host}.{base}"));
+        Record::Srv {
+            port: *port,
+            target,
+        }
     });
     // The same port can be listed for several protocols.
     Vec::from_iter(records.collect::<BTreeSet<_>>())
@@ -430,14 +519,28 @@ fn pod(label: &str, query_type: QueryType) -> LookupResult {
 
 fn parse_reverse_name(name: &str) -> Option<IpAddr> {
     if let Some(labels) = name.strip_suffix(".ip6.arpa") {
-        let digit = |label: &str| u8::from_str_radix(label, 16).ok().filter(|_| label.len() == 1);
-        let digits: [u8; 32] = labels.rsplit('.').map(digit).collect::<Option<Vec<_>>>()?.try_into().ok()?;
-        let bits = digits.iter().fold(0, |bits, digit| bits << 4 | u128::from(*digit));
+        let digit = |label: &str| {
+            u8::from_str_radix(label, 16)
+                .ok()
+                .filter(|_| label.len() == 1)
+        };
+        let digits: [u8; 32] = labels
+            .rsplit('.')
+            .map(digit)
+            .collect::<Option<Vec<_>>>()?
+            .try_into()
+            .ok()?;
+        let bits = digits
+            .iter()
+            .fold(0, |bits, digit| bits << 4 | u128::from(*digit));
         return Some(Ipv6Addr::from_bits(bits).into());
     }
 
     let labels = name.strip_suffix(".in-addr.arpa")?;
-    let mut bytes: Vec<u8> = labels.split('.').map(|label| label.parse().ok()).collect::<Option<_>>()?;
+    let mut bytes: Vec<u8> = labels
+        .split('.')
+        .map(|label| label.parse().ok())
+        .collect::<Option<_>>()?;
     bytes.reverse();
     let bytes: [u8; 4] = bytes.try_into().ok()?;
     Some(IpAddr::V4(bytes.into()))

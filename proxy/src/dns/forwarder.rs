@@ -57,7 +57,12 @@ impl Forwarder {
         let cache = Mutex::default();
         let health = Mutex::default();
         let in_flight = Limit::new(MAX_CONCURRENT);
-        Arc::new(Forwarder { started: Instant::now(), cache, health, in_flight })
+        Arc::new(Forwarder {
+            started: Instant::now(),
+            cache,
+            health,
+            in_flight,
+        })
     }
 
     /// Returns the response of one of `servers`, or the code for the client if there is none.
@@ -80,7 +85,11 @@ impl Forwarder {
         let preferred = servers.first().copied();
         let servers = self.health.lock().order(servers);
         for &server in servers.iter().skip(1) {
-            if self.health.lock().take_probe(server, self.started.elapsed()) {
+            if self
+                .health
+                .lock()
+                .take_probe(server, self.started.elapsed())
+            {
                 let forwarder = self.clone();
                 let question = question.clone();
                 tokio::spawn(async move { drop(forwarder.ask(server, &question).await) });
@@ -89,8 +98,15 @@ impl Forwarder {
         for server in servers {
             if let Some((mut message, bytes)) = self.ask(server, question).await {
                 // The first server may know internal names that the others lack.
-                if Some(server) == preferred || message.metadata.response_code != ResponseCode::NXDomain {
-                    self.cache.lock().insert(&key, &bytes, lifetime(&message), self.started.elapsed());
+                if Some(server) == preferred
+                    || message.metadata.response_code != ResponseCode::NXDomain
+                {
+                    self.cache.lock().insert(
+                        &key,
+                        &bytes,
+                        lifetime(&message),
+                        self.started.elapsed(),
+                    );
                 }
                 reduce_ttls(&mut message, Duration::ZERO);
                 return Ok(message);
@@ -118,16 +134,27 @@ impl Forwarder {
                 query_tcp(server, &request).await
             }
         };
-        let response =
-            tokio::time::timeout(UPSTREAM_TIMEOUT, exchange).await.unwrap_or_else(|it| Err(it.into()));
-        if response.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::InvalidData) {
-            self.health.lock().record_failure(server, start.duration_since(self.started));
+        let response = tokio::time::timeout(UPSTREAM_TIMEOUT, exchange)
+            .await
+            .unwrap_or_else(|it| Err(it.into()));
+        if response
+            .as_ref()
+            .is_err_and(|error| error.kind() != io::ErrorKind::InvalidData)
+        {
+            self.health
+                .lock()
+                .record_failure(server, start.duration_since(self.started));
         } else {
-            self.health.lock().record_response(server, self.started.elapsed());
+            self.health
+                .lock()
+                .record_response(server, self.started.elapsed());
         }
-        let response =
-            response.inspect_err(|error| debug!(%error, %server, "DNS query to upstream server failed")).ok();
-        let code = response.as_ref().map(|(message, _)| message.metadata.response_code);
+        let response = response
+            .inspect_err(|error| debug!(%error, %server, "DNS query to upstream server failed"))
+            .ok();
+        let code = response
+            .as_ref()
+            .map(|(message, _)| message.metadata.response_code);
         query_metrics::record_forward(server, code, start.elapsed());
         response
     }
@@ -137,12 +164,25 @@ impl Forwarder {
 
 impl Question {
     fn cache_key(&self, servers: &[SocketAddr]) -> String {
-        let Flags { recursion_desired, authentic_data, checking_disabled, dnssec_ok } = self.flags;
-        let flags =
-            [recursion_desired, authentic_data, checking_disabled, dnssec_ok == Some(true)].map(u8::from);
+        let Flags {
+            recursion_desired,
+            authentic_data,
+            checking_disabled,
+            dnssec_ok,
+        } = self.flags;
+        let flags = [
+            recursion_desired,
+            authentic_data,
+            checking_disabled,
+            dnssec_ok == Some(true),
+        ]
+        .map(u8::from);
         let kind = u16::from(self.query.query_type());
         let class = u16::from(self.query.query_class());
-        format!("{} {kind} {class} {flags:?} {servers:?}", self.query.name().to_lowercase().to_ascii())
+        format!(
+            "{} {kind} {class} {flags:?} {servers:?}",
+            self.query.name().to_lowercase().to_ascii()
+        )
     }
 
     /// Returns a query with a random ID.
@@ -154,7 +194,8 @@ impl Question {
         message.queries.push(self.query.clone());
         message.edns = self.flags.dnssec_ok.map(|dnssec_ok| {
             let mut edns = Edns::new();
-            edns.set_max_payload(UPSTREAM_PAYLOAD_BYTES).set_dnssec_ok(dnssec_ok);
+            edns.set_max_payload(UPSTREAM_PAYLOAD_BYTES)
+                .set_dnssec_ok(dnssec_ok);
             edns
         });
         message
@@ -163,23 +204,37 @@ impl Question {
 
 /// Returns the seconds for which a response may be cached. That of a missing name or type needs a SOA record (RFC 2308).
 fn lifetime(message: &Message) -> u32 {
-    let negative = message.authorities.iter().find_map(|record| match &record.data {
-        RData::SOA(soa) => Some(soa.minimum),
-        _ => None,
-    });
+    let negative = message
+        .authorities
+        .iter()
+        .find_map(|record| match &record.data {
+            RData::SOA(soa) => Some(soa.minimum),
+            _ => None,
+        });
     let is_cacheable = match message.metadata.response_code {
         ResponseCode::NoError => !message.answers.is_empty() || negative.is_some(),
         ResponseCode::NXDomain => negative.is_some(),
         _ => false,
     };
-    let records = message.answers.iter().chain(&message.authorities).chain(&message.additionals);
+    let records = message
+        .answers
+        .iter()
+        .chain(&message.authorities)
+        .chain(&message.additionals);
     let shortest = records.map(|record| record.ttl).chain(negative).min();
-    shortest.filter(|_| is_cacheable && !message.metadata.truncation).unwrap_or(0)
+    shortest
+        .filter(|_| is_cacheable && !message.metadata.truncation)
+        .unwrap_or(0)
 }
 
 fn reduce_ttls(message: &mut Message, age: Duration) {
     let age = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
-    for record in message.answers.iter_mut().chain(&mut message.authorities).chain(&mut message.additionals) {
+    for record in message
+        .answers
+        .iter_mut()
+        .chain(&mut message.authorities)
+        .chain(&mut message.additionals)
+    {
         record.ttl = record.ttl.min(MAX_TTL_SECONDS).saturating_sub(age);
     }
 }
@@ -188,8 +243,10 @@ fn reduce_ttls(message: &mut Message, age: Duration) {
 fn decode_response(request: &Message, bytes: &[u8]) -> Option<Message> {
     let message = Message::from_vec(bytes).ok()?;
     // Servers may leave out the question if they refuse it.
-    let is_refusal =
-        !matches!(message.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
+    let is_refusal = !matches!(
+        message.metadata.response_code,
+        ResponseCode::NoError | ResponseCode::NXDomain
+    );
     let is_response = message.metadata.id == request.metadata.id
         && message.metadata.message_type == MessageType::Response
         && (message.queries == request.queries || is_refusal && message.queries.is_empty());
@@ -199,10 +256,16 @@ fn decode_response(request: &Message, bytes: &[u8]) -> Option<Message> {
 async fn query_udp(server: SocketAddr, request: &Message) -> io::Result<(Message, Vec<u8>)> {
     /// Flag TC in the third byte of a message. A truncated message may not be decodable.
     const TRUNCATED: u8 = 2;
-    let local: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
+    let local: SocketAddr = if server.is_ipv4() {
+        ([0, 0, 0, 0], 0).into()
+    } else {
+        ([0u16; 8], 0).into()
+    };
     let socket = UdpSocket::bind(local).await?;
     socket.connect(server).await?;
-    socket.send(&request.to_vec().map_err(io::Error::other)?).await?;
+    socket
+        .send(&request.to_vec().map_err(io::Error::other)?)
+        .await?;
     let mut bytes = Vec::with_capacity(MAX_UDP_RESPONSE_BYTES.into());
     loop {
         bytes.clear();
@@ -233,7 +296,9 @@ async fn query_tcp(server: SocketAddr, request: &Message) -> io::Result<(Message
 pub(super) async fn write_message(stream: &mut TcpStream, message: &Message) -> io::Result<()> {
     let bytes = message.to_vec().map_err(io::Error::other)?;
     let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes()[..], &bytes].concat()).await
+    stream
+        .write_all(&[&length.to_be_bytes()[..], &bytes].concat())
+        .await
 }
 
 /// Receives an encoded message over TCP.
@@ -252,20 +317,29 @@ mod tests {
 
     fn question(name: &str) -> Question {
         let query = Query::query(Name::from_ascii(name).unwrap(), RecordType::A);
-        Question { query, flags: Flags::default(), is_udp: true }
+        Question {
+            query,
+            flags: Flags::default(),
+            is_udp: true,
+        }
     }
 
     fn response(mut message: Message) -> Message {
         message.metadata.message_type = MessageType::Response;
         let name = message.queries[0].name().clone();
-        message.answers.push(Record::from_rdata(name, 300, RData::A(A([192, 0, 2, 7].into()))));
+        message.answers.push(Record::from_rdata(
+            name,
+            300,
+            RData::A(A([192, 0, 2, 7].into())),
+        ));
         message
     }
 
     #[test]
     fn only_the_response_to_the_question_is_accepted() {
         let request = question("a.example.").message();
-        let is_accepted = |message: Message| decode_response(&request, &message.to_vec().unwrap()).is_some();
+        let is_accepted =
+            |message: Message| decode_response(&request, &message.to_vec().unwrap()).is_some();
         assert!(is_accepted(response(request.clone())));
         assert!(!is_accepted(request.clone()));
         let mut other = response(question("b.example.").message());
@@ -283,7 +357,9 @@ mod tests {
         message.answers.clear();
         assert_eq!(lifetime(&message), 0);
         let soa = SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 7);
-        message.authorities.push(Record::from_rdata(Name::root(), 60, RData::SOA(soa)));
+        message
+            .authorities
+            .push(Record::from_rdata(Name::root(), 60, RData::SOA(soa)));
         assert_eq!(lifetime(&message), 7);
     }
 
@@ -294,7 +370,10 @@ mod tests {
         validated.flags.authentic_data = true;
         assert_eq!(plain.cache_key(&[]), question("A.Example.").cache_key(&[]));
         assert_ne!(plain.cache_key(&[]), validated.cache_key(&[]));
-        assert_ne!(plain.cache_key(&[]), plain.cache_key(&[([192, 0, 2, 1], 53).into()]));
+        assert_ne!(
+            plain.cache_key(&[]),
+            plain.cache_key(&[([192, 0, 2, 1], 53).into()])
+        );
         assert!(validated.message().metadata.authentic_data);
     }
 
@@ -305,7 +384,13 @@ mod tests {
         tokio::spawn(async move {
             let mut bytes = [0; 512];
             while let Ok((length, client)) = socket.recv_from(&mut bytes).await {
-                socket.send_to(&respond(Message::from_vec(&bytes[..length]).unwrap()), client).await.unwrap();
+                socket
+                    .send_to(
+                        &respond(Message::from_vec(&bytes[..length]).unwrap()),
+                        client,
+                    )
+                    .await
+                    .unwrap();
             }
         });
         address
@@ -322,9 +407,15 @@ mod tests {
         let forwarder = Forwarder::new();
         let servers = vec![dead, invalid, working];
         for name in ["a.example.", "b.example."] {
-            forwarder.resolve(&question(name), servers.clone(), dead.ip()).await.unwrap();
+            forwarder
+                .resolve(&question(name), servers.clone(), dead.ip())
+                .await
+                .unwrap();
         }
-        assert_eq!(forwarder.health.lock().order(servers), [invalid, working, dead]);
+        assert_eq!(
+            forwarder.health.lock().order(servers),
+            [invalid, working, dead]
+        );
     }
 
     #[tokio::test]
@@ -334,15 +425,26 @@ mod tests {
             message.metadata.message_type = MessageType::Response;
             message.metadata.response_code = ResponseCode::NXDomain;
             let soa = SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 60);
-            message.authorities.push(Record::from_rdata(Name::root(), 60, RData::SOA(soa)));
+            message
+                .authorities
+                .push(Record::from_rdata(Name::root(), 60, RData::SOA(soa)));
             message.to_vec().unwrap()
         });
         let missing = missing.await;
         let forwarder = Forwarder::new();
         let question = question("a.example.");
-        for (servers, is_cached) in [(vec![invalid, missing], false), (vec![missing, invalid], true)] {
-            forwarder.resolve(&question, servers.clone(), missing.ip()).await.unwrap();
-            assert_eq!(forwarder.cached(&question.cache_key(&servers)).is_some(), is_cached);
+        for (servers, is_cached) in [
+            (vec![invalid, missing], false),
+            (vec![missing, invalid], true),
+        ] {
+            forwarder
+                .resolve(&question, servers.clone(), missing.ip())
+                .await
+                .unwrap();
+            assert_eq!(
+                forwarder.cached(&question.cache_key(&servers)).is_some(),
+                is_cached
+            );
         }
     }
 
@@ -355,10 +457,16 @@ mod tests {
         let permits = Vec::from_iter(std::iter::from_fn(|| forwarder.in_flight.acquire(client)));
         assert_eq!(permits.len(), MAX_CONCURRENT / 2);
         assert_eq!(
-            forwarder.resolve(&question, vec![working], client).await.err(),
+            forwarder
+                .resolve(&question, vec![working], client)
+                .await
+                .err(),
             Some(ResponseCode::Refused)
         );
         drop(permits);
-        forwarder.resolve(&question, vec![working], client).await.unwrap();
+        forwarder
+            .resolve(&question, vec![working], client)
+            .await
+            .unwrap();
     }
 }

@@ -18,7 +18,10 @@ pub struct LookupLog {
 
 impl Default for LookupLog {
     fn default() -> Self {
-        Self { lookups: Mutex::default(), started: Instant::now() }
+        Self {
+            lookups: Mutex::default(),
+            started: Instant::now(),
+        }
     }
 }
 
@@ -44,7 +47,9 @@ impl LookupLog {
             ResponseCode::Refused => Some("REFUSED"),
             _ => Some("SERVFAIL"),
         };
-        self.lookups.lock().record(self.now(), client, failure, || query.name().to_ascii());
+        self.lookups
+            .lock()
+            .record(self.now(), client, failure, || query.name().to_ascii());
     }
 
     fn now(&self) -> u64 {

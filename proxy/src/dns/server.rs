@@ -65,10 +65,16 @@ impl DnsSockets {
     /// # Errors
     /// If the namespace cannot be entered, or the port is in use.
     pub fn bind(address: IpAddr, netns: Option<&Path>) -> io::Result<Self> {
-        let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
+        let family = if address.is_ipv6() {
+            AddressFamily::INET6
+        } else {
+            AddressFamily::INET
+        };
         let bind = |kind: SocketType| {
             let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-            let socket = netns::run_in(netns, || rustix::net::socket_with(family, kind, flags, None))??;
+            let socket = netns::run_in(netns, || {
+                rustix::net::socket_with(family, kind, flags, None)
+            })??;
             if address.is_ipv6() {
                 sockopt::set_ipv6_freebind(&socket, true)?;
             } else {
@@ -86,7 +92,10 @@ impl DnsSockets {
         // Connections inherit it. Otherwise each could hold megabytes of responses that its client does not read.
         sockopt::set_socket_send_buffer_size(&tcp, TCP_SEND_BUFFER_BYTES)?;
         rustix::net::listen(&tcp, TCP_BACKLOG)?;
-        Ok(Self { udp: udp.into(), tcp: tcp.into() })
+        Ok(Self {
+            udp: udp.into(),
+            tcp: tcp.into(),
+        })
     }
 }
 
@@ -100,7 +109,9 @@ impl DnsServer {
         let (report, started) = std::sync::mpsc::channel();
         let serve = move || {
             let open = || {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                let runtime = tokio::runtime::Builder::new_current_thread()
+                    .enable_all()
+                    .build()?;
                 let entered = runtime.enter();
                 let mut udp = Vec::new();
                 let mut tcp = Vec::new();
@@ -120,9 +131,14 @@ impl DnsServer {
                 Err(error) => drop(report.send(Err(error))),
             }
         };
-        let thread = std::thread::Builder::new().name("dns".to_owned()).spawn(serve)?;
+        let thread = std::thread::Builder::new()
+            .name("dns".to_owned())
+            .spawn(serve)?;
         started.recv().map_err(io::Error::other)??;
-        Ok(Self { stop, thread: Some(thread) })
+        Ok(Self {
+            stop,
+            thread: Some(thread),
+        })
     }
 }
 
@@ -141,14 +157,23 @@ async fn answer(
     handler: DnsHandler,
     stop: CancellationToken,
 ) {
-    if stop.run_until_cancelled(timeout(ZONE_TIMEOUT, synced(&handler.zone))).await.is_none() {
+    if stop
+        .run_until_cancelled(timeout(ZONE_TIMEOUT, synced(&handler.zone)))
+        .await
+        .is_none()
+    {
         return;
     }
     let activity = handler.activity.clone();
     let mut server = Server::new(handler.clone());
-    udp.into_iter().for_each(|socket| server.register_socket(socket));
+    udp.into_iter()
+        .for_each(|socket| server.register_socket(socket));
     let limit = Limit::new(MAX_TCP_CONNECTIONS);
-    stop.run_until_cancelled(join_all(tcp.iter().map(|listener| accept(listener, &handler, &limit)))).await;
+    stop.run_until_cancelled(join_all(
+        tcp.iter()
+            .map(|listener| accept(listener, &handler, &limit)),
+    ))
+    .await;
     // After the timeout, the clients of the remaining queries ask again.
     let _ = timeout(DRAIN_TIMEOUT, idle(&activity)).await;
 }
@@ -160,7 +185,9 @@ async fn accept(listener: &tokio::net::TcpListener, handler: &DnsHandler, limit:
             sleep(ACCEPT_ERROR_DELAY).await;
             continue;
         };
-        let Some(permit) = limit.acquire(client.ip()) else { continue };
+        let Some(permit) = limit.acquire(client.ip()) else {
+            continue;
+        };
         let handler = handler.clone();
         tokio::spawn(async move {
             let _permit = permit;
@@ -170,13 +197,23 @@ async fn accept(listener: &tokio::net::TcpListener, handler: &DnsHandler, limit:
 }
 
 /// Answers the next query of a connection. `None` if the client has left, is too slow or has sent something else.
-async fn answer_query(stream: &mut TcpStream, client: SocketAddr, handler: &DnsHandler) -> Option<()> {
+async fn answer_query(
+    stream: &mut TcpStream,
+    client: SocketAddr,
+    handler: &DnsHandler,
+) -> Option<()> {
     // Error ignored: the connection of a client that is gone or too slow is closed.
-    let bytes = timeout(TCP_IDLE_TIMEOUT, read_message(stream)).await.ok()?.ok()?;
+    let bytes = timeout(TCP_IDLE_TIMEOUT, read_message(stream))
+        .await
+        .ok()?
+        .ok()?;
     let request = Request::from_bytes(bytes, client, Protocol::Tcp).ok()?;
     let response = handler.response_message(&request).await;
     // Error ignored: the connection of a client that is gone or too slow is closed.
-    timeout(TCP_IDLE_TIMEOUT, write_message(stream, &response)).await.ok()?.ok()
+    timeout(TCP_IDLE_TIMEOUT, write_message(stream, &response))
+        .await
+        .ok()?
+        .ok()
 }
 
 async fn synced(zone: &Arc<ArcSwap<ClusterZone>>) {

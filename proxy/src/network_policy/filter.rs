@@ -51,11 +51,18 @@ impl PolicyFilter {
     ///
     /// # Errors
     /// If the kernel rejects a change. The next call then writes all rules again.
-    pub fn apply(&mut self, input: &PolicyInput, added: Option<IpAddr>) -> Result<(), NetlinkError> {
+    pub fn apply(
+        &mut self,
+        input: &PolicyInput,
+        added: Option<IpAddr>,
+    ) -> Result<(), NetlinkError> {
         let wanted = compile(input);
         if !input.policies.is_empty() {
-            self.stale_addresses
-                .extend(self.installed.iter().flat_map(|installed| departed_peers(installed, input)));
+            self.stale_addresses.extend(
+                self.installed
+                    .iter()
+                    .flat_map(|installed| departed_peers(installed, input)),
+            );
             self.stale_addresses.extend(added);
         }
         if added.is_some() {
@@ -86,12 +93,18 @@ impl PolicyFilter {
 
     /// Returns the policies in force that allow nothing because they are too large.
     pub fn oversized(&self) -> BTreeSet<ObjectKey> {
-        self.installed.as_ref().map(|installed| installed.oversized.clone()).unwrap_or_default()
+        self.installed
+            .as_ref()
+            .map(|installed| installed.oversized.clone())
+            .unwrap_or_default()
     }
 
     /// Returns the policies in force that keep the gateway from an endpoint, each with the port.
     pub fn blocking_gateway(&self, input: &PolicyInput) -> BTreeSet<(ObjectKey, u16)> {
-        self.installed.as_ref().map(|rules| policies_blocking_gateway(rules, input)).unwrap_or_default()
+        self.installed
+            .as_ref()
+            .map(|rules| policies_blocking_gateway(rules, input))
+            .unwrap_or_default()
     }
 
     /// Returns `false` if another program has removed the rules, as `nft flush ruleset` does before Linux 6.9, or has
@@ -100,7 +113,10 @@ impl PolicyFilter {
     /// # Errors
     /// If the kernel rejects the request.
     pub fn check(&mut self) -> Result<bool, NetlinkError> {
-        let has_rules = self.installed.as_ref().is_some_and(PolicyRuleset::has_rules);
+        let has_rules = self
+            .installed
+            .as_ref()
+            .is_some_and(PolicyRuleset::has_rules);
         let found = nft_rules::fingerprint(&self.socket, self.family)?;
         let is_intact =
             self.installed.is_none() || (found.is_some() == has_rules && found == self.fingerprint);

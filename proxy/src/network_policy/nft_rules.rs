@@ -16,8 +16,8 @@ use formats::cidr::IpFamily;
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::HeaderAddress::{Destination, Source};
 use hostnet::nftables::{
-    self, Element, ElementValue, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction, REGISTER,
-    VERDICT, address_bytes, address_registers, load_address, table_family,
+    self, Element, ElementValue, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction,
+    REGISTER, VERDICT, address_bytes, address_registers, load_address, table_family,
 };
 use hostnet::{ndp, netns};
 use proxy_core::network_policy::{
@@ -42,12 +42,20 @@ const INPUT: u32 = 1;
 const OUTPUT: u32 = 3;
 /// Chain for packets to the cluster DNS. It follows conntrack and precedes DNAT, so that policies see port 53.
 const DNS_EGRESS: &str = "dns-egress";
-const DNS_EGRESS_HOOK: Hook = Hook { kind: "filter", number: 0, priority: -110 };
+const DNS_EGRESS_HOOK: Hook = Hook {
+    kind: "filter",
+    number: 0,
+    priority: -110,
+};
 /// Chain for the packets of the gateway in the output hook.
 const FROM_GATEWAY: &str = "from-gateway";
 /// Chain that gives the gateway its source address. It precedes the source NAT of the pod network and of Services.
 const GATEWAY_SOURCE: &str = "gateway-source";
-const GATEWAY_SOURCE_HOOK: Hook = Hook { kind: "nat", number: 4, priority: 50 };
+const GATEWAY_SOURCE_HOOK: Hook = Hook {
+    kind: "nat",
+    number: 4,
+    priority: 50,
+};
 /// Set with the destinations for which it does so.
 const GATEWAY_DESTINATIONS: &str = "gateway-destinations";
 /// Maximum number of combinations of peer, protocol and port whose drops are recorded, for one pod and direction.
@@ -108,7 +116,10 @@ pub fn dropped_packets(netns: Option<&Path>, pod: IpAddr) -> io::Result<Vec<Poli
     for direction in [Direction::Ingress, Direction::Egress] {
         let keys = nftables::recorded_keys(&socket, family, TABLE, &drop_set(&(direction, pod)))
             .map_err(io::Error::other)?;
-        drops.extend(keys.iter().filter_map(|(key, left)| parse_drop(direction, key, *left)));
+        drops.extend(
+            keys.iter()
+                .filter_map(|(key, left)| parse_drop(direction, key, *left)),
+        );
     }
     drops.sort_by_key(|it| (it.age_seconds, it.peer, it.port));
     Ok(drops)
@@ -117,14 +128,19 @@ pub fn dropped_packets(netns: Option<&Path>, pod: IpAddr) -> io::Result<Vec<Poli
 fn parse_drop(direction: Direction, key: &[u8], time_left: Duration) -> Option<PolicyDrop> {
     let (peer, &[number, _, _, _, high, low, _, _]) = key.split_last_chunk::<8>()?;
     let ipv6 = || <[u8; 16]>::try_from(peer).map(IpAddr::from);
-    let peer = <[u8; 4]>::try_from(peer).map(IpAddr::from).or_else(|_| ipv6()).ok()?;
+    let peer = <[u8; 4]>::try_from(peer)
+        .map(IpAddr::from)
+        .or_else(|_| ipv6())
+        .ok()?;
     let protocol = Protocol::ALL.into_iter().find(|it| it.number() == number)?;
     Some(PolicyDrop {
         egress: direction == Direction::Egress,
         peer,
         protocol: protocol.name().to_owned(),
         port: u16::from_be_bytes([high, low]),
-        age_seconds: Duration::from_secs(DROP_SECONDS.into()).saturating_sub(time_left).as_secs(),
+        age_seconds: Duration::from_secs(DROP_SECONDS.into())
+            .saturating_sub(time_left)
+            .as_secs(),
     })
 }
 
@@ -136,14 +152,27 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAd
     transaction.add_chain(GATEWAY_SOURCE, Some(GATEWAY_SOURCE_HOOK));
     transaction.add_chain(FROM_GATEWAY, None);
 
-    let is_dns = NftExpr::Equal { register: REGISTER, value: address_bytes(dns) };
+    let is_dns = NftExpr::Equal {
+        register: REGISTER,
+        value: address_bytes(dns),
+    };
     let to_dns = [load_address(family, REGISTER, Destination), is_dns.clone()];
     transaction.add_chain(DNS_EGRESS, Some(DNS_EGRESS_HOOK));
     transaction.add_rule(DNS_EGRESS, &nftables::accept_established());
-    transaction.add_rule(DNS_EGRESS, &[to_dns, go_to_pod_chain(family, Direction::Egress)].concat());
+    transaction.add_rule(
+        DNS_EGRESS,
+        &[to_dns, go_to_pod_chain(family, Direction::Egress)].concat(),
+    );
 
     for (name, number, direction) in BASE_CHAINS {
-        transaction.add_chain(name, Some(Hook { kind: "filter", number, priority: 0 }));
+        transaction.add_chain(
+            name,
+            Some(Hook {
+                kind: "filter",
+                number,
+                priority: 0,
+            }),
+        );
         transaction.add_rule(name, &nftables::accept_established());
         if (family, number) == (IpFamily::V6, INPUT) {
             transaction.add_rule(name, &accept_neighbour_discovery());
@@ -154,8 +183,14 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAd
             transaction.add_rule(name, &[destination, is_dns.clone(), NftExpr::Accept]);
         }
         if number == OUTPUT {
-            transaction
-                .add_rule(name, &[&from_gateway()[..], &[NftExpr::Jump(FROM_GATEWAY.to_owned())]].concat());
+            transaction.add_rule(
+                name,
+                &[
+                    &from_gateway()[..],
+                    &[NftExpr::Jump(FROM_GATEWAY.to_owned())],
+                ]
+                .concat(),
+            );
         }
         let name = if number == OUTPUT { FROM_GATEWAY } else { name };
         transaction.add_rule(name, &go_to_pod_chain(family, direction));
@@ -163,19 +198,41 @@ fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily, dns: IpAd
 }
 
 /// Adds objects before their first use, and deletes them after their last use.
-fn add_changes(transaction: &mut NftTransaction, family: IpFamily, old: &PolicyRuleset, new: &PolicyRuleset) {
+fn add_changes(
+    transaction: &mut NftTransaction,
+    family: IpFamily,
+    old: &PolicyRuleset,
+    new: &PolicyRuleset,
+) {
     if old.gateway_source != new.gateway_source {
-        change_gateway_source(transaction, family, old.gateway_source.as_ref(), new.gateway_source.as_ref());
+        change_gateway_source(
+            transaction,
+            family,
+            old.gateway_source.as_ref(),
+            new.gateway_source.as_ref(),
+        );
     }
-    for (name, set) in new.sets.iter().filter(|(name, set)| old.sets.get(*name) != Some(set)) {
+    for (name, set) in new
+        .sets
+        .iter()
+        .filter(|(name, set)| old.sets.get(*name) != Some(set))
+    {
         write_set(transaction, name, old.sets.get(name), set);
     }
-    for (name, rules) in new.chains.iter().filter(|(name, rules)| old.chains.get(*name) != Some(rules)) {
+    for (name, rules) in new
+        .chains
+        .iter()
+        .filter(|(name, rules)| old.chains.get(*name) != Some(rules))
+    {
         reset_chain(transaction, name, old.chains.contains_key(name));
-        rules.iter().for_each(|rule| transaction.add_rule(name, &expressions(family, rule)));
+        rules
+            .iter()
+            .for_each(|rule| transaction.add_rule(name, &expressions(family, rule)));
     }
-    for (pod, policies) in
-        new.isolated.iter().filter(|(pod, policies)| old.isolated.get(pod) != Some(policies))
+    for (pod, policies) in new
+        .isolated
+        .iter()
+        .filter(|(pod, policies)| old.isolated.get(pod) != Some(policies))
     {
         let (direction, ip) = *pod;
         let name = pod_chain(pod);
@@ -186,9 +243,15 @@ fn add_changes(transaction: &mut NftTransaction, family: IpFamily, old: &PolicyR
             transaction.add_set(&drop_set(pod), &key, MapType::Recorded(MAX_DROPS));
         }
         reset_chain(transaction, &name, is_isolated);
-        let own_address = AllowRule { direction, peer: PeerMatch::Address(ip), port: PortMatch::Any };
+        let own_address = AllowRule {
+            direction,
+            peer: PeerMatch::Address(ip),
+            port: PortMatch::Any,
+        };
         transaction.add_rule(&name, &expressions(family, &own_address));
-        policies.iter().for_each(|policy| transaction.add_rule(&name, &[NftExpr::Jump(policy.clone())]));
+        policies
+            .iter()
+            .for_each(|policy| transaction.add_rule(&name, &[NftExpr::Jump(policy.clone())]));
         // Two rules, because the first one ends early if the set is full.
         transaction.add_rule(&name, &record_drop(pod));
         transaction.add_rule(&name, &[NftExpr::Drop]);
@@ -196,12 +259,20 @@ fn add_changes(transaction: &mut NftTransaction, family: IpFamily, old: &PolicyR
             transaction.add_elements(direction.name(), std::iter::once(pod_element(pod)));
         }
     }
-    for pod in old.isolated.keys().filter(|pod| !new.isolated.contains_key(pod)) {
+    for pod in old
+        .isolated
+        .keys()
+        .filter(|pod| !new.isolated.contains_key(pod))
+    {
         transaction.delete_elements(pod.0.name(), std::iter::once(pod_element(pod)));
         transaction.delete_chain(&pod_chain(pod));
         transaction.delete_set(&drop_set(pod));
     }
-    for name in old.chains.keys().filter(|name| !new.chains.contains_key(*name)) {
+    for name in old
+        .chains
+        .keys()
+        .filter(|name| !new.chains.contains_key(*name))
+    {
         transaction.delete_chain(name);
     }
     for name in old.sets.keys().filter(|name| !new.sets.contains_key(*name)) {
@@ -218,13 +289,25 @@ fn change_gateway_source(
     let set = |source: Option<&GatewaySource>| {
         Set::Pods(source.map(|it| it.destinations.clone()).unwrap_or_default())
     };
-    write_set(transaction, GATEWAY_DESTINATIONS, Some(&set(old)), &set(new));
+    write_set(
+        transaction,
+        GATEWAY_DESTINATIONS,
+        Some(&set(old)),
+        &set(new),
+    );
     transaction.flush_chain(GATEWAY_SOURCE);
     let Some(source) = new else { return };
     let translate = [
         load_address(family, REGISTER, Destination),
-        NftExpr::Lookup { set: GATEWAY_DESTINATIONS.to_owned(), key: REGISTER, into: None },
-        NftExpr::Constant { register: REGISTER, value: address_bytes(source.address) },
+        NftExpr::Lookup {
+            set: GATEWAY_DESTINATIONS.to_owned(),
+            key: REGISTER,
+            into: None,
+        },
+        NftExpr::Constant {
+            register: REGISTER,
+            value: address_bytes(source.address),
+        },
         NftExpr::SourceNat { address: REGISTER },
     ];
     transaction.add_rule(GATEWAY_SOURCE, &[&from_gateway()[..], &translate].concat());
@@ -234,8 +317,15 @@ fn change_gateway_source(
 fn accept_neighbour_discovery() -> [NftExpr; 5] {
     [
         NftExpr::Protocol { register: REGISTER },
-        NftExpr::Equal { register: REGISTER, value: vec![ndp::ICMPV6] },
-        NftExpr::TransportHeader { register: REGISTER, offset: 0, length: 1 },
+        NftExpr::Equal {
+            register: REGISTER,
+            value: vec![ndp::ICMPV6],
+        },
+        NftExpr::TransportHeader {
+            register: REGISTER,
+            offset: 0,
+            length: 1,
+        },
         NftExpr::InRange {
             register: REGISTER,
             first: vec![ndp::SOLICITATION],
@@ -247,22 +337,48 @@ fn accept_neighbour_discovery() -> [NftExpr; 5] {
 
 /// Continues in the chain of the packet's pod, if that is isolated in this direction.
 fn go_to_pod_chain(family: IpFamily, direction: Direction) -> [NftExpr; 2] {
-    let side = if direction == Direction::Ingress { Destination } else { Source };
-    let lookup = NftExpr::Lookup { set: direction.name().to_owned(), key: REGISTER, into: Some(VERDICT) };
+    let side = if direction == Direction::Ingress {
+        Destination
+    } else {
+        Source
+    };
+    let lookup = NftExpr::Lookup {
+        set: direction.name().to_owned(),
+        key: REGISTER,
+        into: Some(VERDICT),
+    };
     [load_address(family, REGISTER, side), lookup]
 }
 
 fn load_peer(family: IpFamily, direction: Direction) -> NftExpr {
-    load_address(family, REGISTER, if direction == Direction::Ingress { Source } else { Destination })
+    load_address(
+        family,
+        REGISTER,
+        if direction == Direction::Ingress {
+            Source
+        } else {
+            Destination
+        },
+    )
 }
 
 fn from_gateway() -> [NftExpr; 2] {
     let value = GATEWAY_USER_ID.to_ne_bytes().to_vec();
-    [NftExpr::SocketUser { register: REGISTER }, NftExpr::Equal { register: REGISTER, value }]
+    [
+        NftExpr::SocketUser { register: REGISTER },
+        NftExpr::Equal {
+            register: REGISTER,
+            value,
+        },
+    ]
 }
 
 fn reset_chain(transaction: &mut NftTransaction, name: &str, exists: bool) {
-    if exists { transaction.flush_chain(name) } else { transaction.add_chain(name, None) }
+    if exists {
+        transaction.flush_chain(name)
+    } else {
+        transaction.add_chain(name, None)
+    }
 }
 
 fn write_set(transaction: &mut NftTransaction, name: &str, old: Option<&Set>, new: &Set) {
@@ -270,9 +386,11 @@ fn write_set(transaction: &mut NftTransaction, name: &str, old: Option<&Set>, ne
         (Some(_), _) => {}
         (None, Set::Pods(_)) => transaction.add_set(name, &[Field::Address], MapType::Set),
         (None, Set::Ranges(ranges)) => transaction.add_range_set(name, ranges),
-        (None, Set::Ports(_)) => {
-            transaction.add_set(name, &[Field::Address, Field::Protocol, Field::Port], MapType::Set)
-        }
+        (None, Set::Ports(_)) => transaction.add_set(
+            name,
+            &[Field::Address, Field::Protocol, Field::Port],
+            MapType::Set,
+        ),
     }
     let old = old.map(keys).unwrap_or_default();
     let new = keys(new);
@@ -284,13 +402,20 @@ fn write_set(transaction: &mut NftTransaction, name: &str, old: Option<&Set>, ne
 /// Returns the keys of the elements that can change.
 fn keys(set: &Set) -> BTreeSet<Vec<u8>> {
     match set {
-        Set::Pods(addresses) => addresses.iter().map(|address| address_bytes(*address)).collect(),
+        Set::Pods(addresses) => addresses
+            .iter()
+            .map(|address| address_bytes(*address))
+            .collect(),
         Set::Ranges(_) => BTreeSet::new(),
         Set::Ports(ports) => ports
             .iter()
             .map(|(address, protocol, port)| {
                 let [high, low] = port.to_be_bytes();
-                [address_bytes(*address), vec![protocol.number(), 0, 0, 0, high, low, 0, 0]].concat()
+                [
+                    address_bytes(*address),
+                    vec![protocol.number(), 0, 0, 0, high, low, 0, 0],
+                ]
+                .concat()
             })
             .collect(),
     }
@@ -310,11 +435,24 @@ fn record_drop(pod: &(Direction, IpAddr)) -> [NftExpr; 6] {
     [
         // ICMP has its checksum in place of a port, so each packet would take an element.
         NftExpr::Protocol { register: REGISTER },
-        NftExpr::NotEqual { register: REGISTER, value: vec![icmp_protocol(family)] },
+        NftExpr::NotEqual {
+            register: REGISTER,
+            value: vec![icmp_protocol(family)],
+        },
         load_peer(family, pod.0),
-        NftExpr::Protocol { register: REGISTER + address_registers(family) },
-        NftExpr::TransportHeader { register: REGISTER + address_registers(family) + 1, offset: 2, length: 2 },
-        NftExpr::RecordKey { set: drop_set(pod), key: REGISTER, timeout_seconds: DROP_SECONDS },
+        NftExpr::Protocol {
+            register: REGISTER + address_registers(family),
+        },
+        NftExpr::TransportHeader {
+            register: REGISTER + address_registers(family) + 1,
+            offset: 2,
+            length: 2,
+        },
+        NftExpr::RecordKey {
+            set: drop_set(pod),
+            key: REGISTER,
+            timeout_seconds: DROP_SECONDS,
+        },
     ]
 }
 
@@ -328,9 +466,22 @@ fn expressions(family: IpFamily, rule: &AllowRule) -> Vec<NftExpr> {
         PeerMatch::Any => Vec::new(),
         PeerMatch::LocalGateway => from_gateway().into(),
         PeerMatch::Address(ip) => {
-            vec![peer, NftExpr::Equal { register: REGISTER, value: address_bytes(*ip) }]
+            vec![
+                peer,
+                NftExpr::Equal {
+                    register: REGISTER,
+                    value: address_bytes(*ip),
+                },
+            ]
         }
-        PeerMatch::Set(set) => vec![peer, NftExpr::Lookup { set: set.clone(), key: REGISTER, into: None }],
+        PeerMatch::Set(set) => vec![
+            peer,
+            NftExpr::Lookup {
+                set: set.clone(),
+                key: REGISTER,
+                into: None,
+            },
+        ],
     };
     match &rule.port {
         PortMatch::Any => {}
@@ -339,7 +490,11 @@ fn expressions(family: IpFamily, rule: &AllowRule) -> Vec<NftExpr> {
         }
         PortMatch::Set(set) => {
             list.extend(frontend_key(family, REGISTER, Scope::default()));
-            list.push(NftExpr::Lookup { set: set.clone(), key: REGISTER, into: None });
+            list.push(NftExpr::Lookup {
+                set: set.clone(),
+                key: REGISTER,
+                into: None,
+            });
         }
     }
     list.push(NftExpr::Accept);

@@ -94,12 +94,18 @@ impl PeerWatches {
     }
 
     /// Waits until the watch of a scope has all changes that precede this version of `pod`.
-    pub async fn wait_until_recent(&self, scope: IdentityScope, pod: &Pod) -> Result<(), ClientError> {
+    pub async fn wait_until_recent(
+        &self,
+        scope: IdentityScope,
+        pod: &Pod,
+    ) -> Result<(), ClientError> {
         let watch = self.watch(&scope);
         watch.pods.synced().await;
         let listed = match &scope {
             IdentityScope::Labels(labels) => {
-                self.client.list(None, &ListParams::all().labels(labels)).await?
+                self.client
+                    .list(None, &ListParams::all().labels(labels))
+                    .await?
             }
             IdentityScope::Namespace(name) if name != pod.namespace() => {
                 self.client.list(Some(name), &ListParams::all()).await?
@@ -112,7 +118,10 @@ impl PeerWatches {
         };
 
         let listed = (listed.resource_version.as_str(), listed.items.as_slice());
-        wait_until(&watch.pods, |cache| has_listed((cache.resource_version(), cache.iter()), listed)).await;
+        wait_until(&watch.pods, |cache| {
+            has_listed((cache.resource_version(), cache.iter()), listed)
+        })
+        .await;
         Ok(())
     }
 
@@ -122,15 +131,24 @@ impl PeerWatches {
             let pods = informers.get(match scope.clone() {
                 IdentityScope::All => ListScope::all(),
                 IdentityScope::Namespace(name) => ListScope::namespace(name),
-                IdentityScope::Labels(labels) => {
-                    ListScope { label_selector: Some(labels), ..ListScope::all() }
-                }
+                IdentityScope::Labels(labels) => ListScope {
+                    label_selector: Some(labels),
+                    ..ListScope::all()
+                },
             });
             // The task ends with the informer.
             tokio::spawn(pods.subscribe().map(Ok).forward(self.sender.clone()));
-            ScopeWatch { pods, deadline: Instant::now() + LIST_TIMEOUT, _informers: informers }
+            ScopeWatch {
+                pods,
+                deadline: Instant::now() + LIST_TIMEOUT,
+                _informers: informers,
+            }
         };
-        self.watches.lock().entry(scope.clone()).or_insert_with(start).clone()
+        self.watches
+            .lock()
+            .entry(scope.clone())
+            .or_insert_with(start)
+            .clone()
     }
 
     /// Returns the pods of this node (`own`) together with those of `scopes`, and ends other watches. Calls must not overlap.
@@ -148,10 +166,17 @@ impl PeerWatches {
         self.listed(scopes, last.is_some()).await;
         let mut listed = self.watches.lock().clone();
         listed.retain(|_, watch| watch.pods.is_synced());
-        let mut stores = BTreeMap::from_iter(listed.iter().map(|(scope, watch)| (scope, watch.pods.store())));
+        let mut stores = BTreeMap::from_iter(
+            listed
+                .iter()
+                .map(|(scope, watch)| (scope, watch.pods.store())),
+        );
         let is_complete = scopes.iter().all(|scope| stores.contains_key(scope));
         let mut last = match last {
-            None if !is_complete => LastRead { saved: self.load().await, labelled: Vec::new() },
+            None if !is_complete => LastRead {
+                saved: self.load().await,
+                labelled: Vec::new(),
+            },
             last => last.unwrap_or_default(),
         };
 
@@ -161,15 +186,18 @@ impl PeerWatches {
             pods.insert(pod.key(), pod);
         }
         let missing = last.labelled.iter().flat_map(Pods::iter_shared);
-        let missing = missing.filter(|pod| pods.get(&pod.key()).is_none() && is_peer(pod)).collect();
+        let missing = missing
+            .filter(|pod| pods.get(&pod.key()).is_none() && is_peer(pod))
+            .collect();
         let relabelled = self.look_up(missing).await;
         for pod in relabelled.iter().cloned() {
             pods.insert(pod.key(), Arc::new(pod));
         }
 
         // Former scopes and saved pods can have the peers of a scope that is not listed yet.
-        let is_needed =
-            |scope: &IdentityScope| scopes.contains(scope) || !is_complete && listed.contains_key(scope);
+        let is_needed = |scope: &IdentityScope| {
+            scopes.contains(scope) || !is_complete && listed.contains_key(scope)
+        };
         self.watches.lock().retain(|scope, _| is_needed(scope));
         stores.retain(|scope, _| is_needed(scope) && matches!(scope, IdentityScope::Labels(_)));
         // A pod that is still a peer is about to arrive in another watch.
@@ -184,7 +212,9 @@ impl PeerWatches {
 
         if let Some(cache) = &self.disk_cache {
             let pods = pods.clone();
-            cache.save(ENTRY, Priority::Normal, move || encode_list(pods.iter().map(serde_json::to_vec)));
+            cache.save(ENTRY, Priority::Normal, move || {
+                encode_list(pods.iter().map(serde_json::to_vec))
+            });
         }
         pods
     }
@@ -194,7 +224,9 @@ impl PeerWatches {
         let deadline = Instant::now() + LOOKUP_TIMEOUT;
         let look_up = |pod: Arc<PodIdentity>| async move {
             let params = ListParams::all().fields(format!("metadata.name={}", pod.name()));
-            let list = self.client.list::<PodIdentity>(Some(pod.namespace()), &params);
+            let list = self
+                .client
+                .list::<PodIdentity>(Some(pod.namespace()), &params);
             let Ok(Ok(list)) = tokio::time::timeout_at(deadline, list).await else {
                 warn!(pod = %pod.key(), "cannot read a pod that was a peer of a NetworkPolicy, ending its connections");
                 return Vec::new();
@@ -202,13 +234,20 @@ impl PeerWatches {
             list.items
         };
         let lookups = Vec::from_iter(pods.into_iter().map(look_up));
-        futures::stream::iter(lookups).buffer_unordered(PARALLEL_LOOKUPS).concat().await
+        futures::stream::iter(lookups)
+            .buffer_unordered(PARALLEL_LOOKUPS)
+            .concat()
+            .await
     }
 
     /// Returns the pods of the disk cache. Without them, the rules allow no pods of other nodes.
     async fn load(&self) -> Pods {
-        let Some(cache) = &self.disk_cache else { return Pods::default() };
-        let Some(list) = cache.load(ENTRY).await else { return Pods::default() };
+        let Some(cache) = &self.disk_cache else {
+            return Pods::default();
+        };
+        let Some(list) = cache.load(ENTRY).await else {
+            return Pods::default();
+        };
         match serde_json::from_slice::<BTreeMap<String, Vec<PodIdentity>>>(&list) {
             Ok(list) => list.into_values().flatten().collect(),
             Err(error) => {
@@ -225,7 +264,10 @@ fn merge(mut stores: Vec<&Pods>) -> Pods {
     stores.sort_by_key(|store| store.len());
     let mut pods = stores.pop().cloned().unwrap_or_default();
     for pod in stores.into_iter().flat_map(Pods::iter_shared) {
-        if pods.get(&pod.key()).is_none_or(|other| has_seen(pod.resource_version(), other)) {
+        if pods
+            .get(&pod.key())
+            .is_none_or(|other| has_seen(pod.resource_version(), other))
+        {
             pods.insert(pod.key(), pod);
         }
     }

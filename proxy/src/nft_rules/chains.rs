@@ -3,12 +3,15 @@
 use formats::cidr::IpFamily;
 use hostnet::ipv4::MASQUERADE_MARK;
 use hostnet::nftables::{
-    HeaderAddress, NftExpr, NftTransaction, REGISTER, VERDICT, address_registers, load_address, set_mark,
+    HeaderAddress, NftExpr, NftTransaction, REGISTER, VERDICT, address_registers, load_address,
+    set_mark,
 };
 use proxy_core::ruleset::{Chain, FrontendKey, Selector};
 use proxy_core::services::{Protocol, SessionAffinity};
 
-use super::elements::{AFFINITY, AFFINITY_BACKENDS, AFFINITY_IDS, BACKENDS, CHAINS, Scope, chain_name};
+use super::elements::{
+    AFFINITY, AFFINITY_BACKENDS, AFFINITY_IDS, BACKENDS, CHAINS, Scope, chain_name,
+};
 
 /// Registers of a rule. The client's address, the frontend and an ID are consecutive, so that neighbours form the longer
 /// keys. With IPv6, they and a backend fill all 16 registers.
@@ -27,7 +30,10 @@ impl Registers {
             FrontendKey::Port => 2,
             FrontendKey::Address => width + 1,
         };
-        Registers { frontend: REGISTER + width, value: REGISTER + width + length }
+        Registers {
+            frontend: REGISTER + width,
+            value: REGISTER + width + length,
+        }
     }
 
     /// Evaluates an expression that loads an ID into `value`, where it can be part of another key.
@@ -37,10 +43,18 @@ impl Registers {
     fn load_id(&self, load: NftExpr) -> [NftExpr; 5] {
         [
             load,
-            NftExpr::LoadMark { register: self.value + 1 },
-            NftExpr::StoreMark { register: self.value },
-            NftExpr::LoadMark { register: self.value },
-            NftExpr::StoreMark { register: self.value + 1 },
+            NftExpr::LoadMark {
+                register: self.value + 1,
+            },
+            NftExpr::StoreMark {
+                register: self.value,
+            },
+            NftExpr::LoadMark {
+                register: self.value,
+            },
+            NftExpr::StoreMark {
+                register: self.value + 1,
+            },
         ]
     }
 }
@@ -48,9 +62,17 @@ impl Registers {
 /// Loads the key of a packet's frontend into the registers from `first`.
 pub fn frontend_key(family: IpFamily, first: u32, scope: Scope) -> Vec<NftExpr> {
     let address = load_address(family, first, HeaderAddress::Destination);
-    let register = if scope.key == FrontendKey::Port { first } else { first + address_registers(family) };
+    let register = if scope.key == FrontendKey::Port {
+        first
+    } else {
+        first + address_registers(family)
+    };
     let protocol = NftExpr::Protocol { register };
-    let port = NftExpr::TransportHeader { register: register + 1, offset: 2, length: 2 };
+    let port = NftExpr::TransportHeader {
+        register: register + 1,
+        offset: 2,
+        length: 2,
+    };
     match scope.key {
         FrontendKey::AddressAndPort => vec![address, protocol, port],
         FrontendKey::Port => vec![protocol, port],
@@ -61,15 +83,38 @@ pub fn frontend_key(family: IpFamily, first: u32, scope: Scope) -> Vec<NftExpr> 
 /// Goes to the chain that `map` has for a packet's frontend.
 pub fn dispatch(family: IpFamily, map: &str, scope: Scope) -> Vec<NftExpr> {
     let registers = Registers::new(family, scope);
-    let find = NftExpr::Lookup { set: scope.name(map), key: registers.frontend, into: Some(registers.value) };
-    let go = NftExpr::Lookup { set: CHAINS.to_owned(), key: registers.value, into: Some(VERDICT) };
-    [&frontend_key(family, registers.frontend, scope)[..], &registers.load_id(find), &[go]].concat()
+    let find = NftExpr::Lookup {
+        set: scope.name(map),
+        key: registers.frontend,
+        into: Some(registers.value),
+    };
+    let go = NftExpr::Lookup {
+        set: CHAINS.to_owned(),
+        key: registers.value,
+        into: Some(VERDICT),
+    };
+    [
+        &frontend_key(family, registers.frontend, scope)[..],
+        &registers.load_id(find),
+        &[go],
+    ]
+    .concat()
 }
 
 /// Returns the rules that refuse a connection.
 pub fn reject_rules() -> [Vec<NftExpr>; 2] {
-    let is_tcp = NftExpr::Equal { register: REGISTER, value: vec![Protocol::Tcp.number()] };
-    [vec![NftExpr::Protocol { register: REGISTER }, is_tcp, NftExpr::RejectTcp], vec![NftExpr::RejectIcmp]]
+    let is_tcp = NftExpr::Equal {
+        register: REGISTER,
+        value: vec![Protocol::Tcp.number()],
+    };
+    [
+        vec![
+            NftExpr::Protocol { register: REGISTER },
+            is_tcp,
+            NftExpr::RejectTcp,
+        ],
+        vec![NftExpr::RejectIcmp],
+    ]
 }
 
 /// Adds a chain with its rules.
@@ -91,13 +136,23 @@ fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
     let scope = Scope::new(selector.key, selector.clients);
     let registers @ Registers { frontend, value } = Registers::new(family, scope);
     let key = frontend_key(family, frontend, scope);
-    let pick = registers.load_id(NftExpr::Random { register: value, modulus: selector.size });
-    let lookup = |map: &str, key, into| NftExpr::Lookup { set: scope.name(map), key, into: Some(into) };
+    let pick = registers.load_id(NftExpr::Random {
+        register: value,
+        modulus: selector.size,
+    });
+    let lookup = |map: &str, key, into| NftExpr::Lookup {
+        set: scope.name(map),
+        key,
+        into: Some(into),
+    };
     let find_in = |map: &str| [lookup(map, frontend, value + 1)];
     let address = value + 1;
     let translate = [match selector.key {
         FrontendKey::Address => NftExpr::DestinationAddressNat { address },
-        _ => NftExpr::DestinationNat { address, port: address + address_registers(family) },
+        _ => NftExpr::DestinationNat {
+            address,
+            port: address + address_registers(family),
+        },
     }];
     let mut rules = Vec::new();
     if selector.masquerade {
@@ -106,12 +161,32 @@ fn selection_rules(family: IpFamily, selector: &Selector) -> Vec<Vec<NftExpr>> {
     if let SessionAffinity::ClientIp(timeout_seconds) = selector.selection {
         let client = REGISTER;
         let set = scope.name(AFFINITY);
-        let key = [&[load_address(family, client, HeaderAddress::Source)], &key[..]].concat();
-        let remember = NftExpr::UpdateElement { set: set.clone(), key: client, value, timeout_seconds };
+        let key = [
+            &[load_address(family, client, HeaderAddress::Source)],
+            &key[..],
+        ]
+        .concat();
+        let remember = NftExpr::UpdateElement {
+            set: set.clone(),
+            key: client,
+            value,
+            timeout_seconds,
+        };
         let connect = [&find_in(AFFINITY_BACKENDS)[..], &[remember], &translate].concat();
-        rules.push([&key[..], &registers.load_id(lookup(AFFINITY, client, value)), &connect].concat());
+        rules.push(
+            [
+                &key[..],
+                &registers.load_id(lookup(AFFINITY, client, value)),
+                &connect,
+            ]
+            .concat(),
+        );
         // The client is new, or its backend was removed. If the map is full, the last rule applies.
-        let forget = [NftExpr::DeleteElement { set, key: client, value }];
+        let forget = [NftExpr::DeleteElement {
+            set,
+            key: client,
+            value,
+        }];
         let find_id = registers.load_id(lookup(AFFINITY_IDS, frontend, value));
         rules.push([&key[..], &pick, &find_id, &forget, &connect].concat());
     }

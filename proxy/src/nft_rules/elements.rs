@@ -44,7 +44,10 @@ pub struct Scope {
 impl Scope {
     /// Returns the scope of the frontends with such a key, for `clients`.
     pub fn new(key: FrontendKey, clients: Clients) -> Scope {
-        Scope { key, is_internal: clients == Clients::Internal }
+        Scope {
+            key,
+            is_internal: clients == Clients::Internal,
+        }
     }
 
     fn of(frontend: Frontend, clients: Clients) -> Scope {
@@ -59,9 +62,18 @@ impl Scope {
 
     /// Returns the key of a frontend, followed by other fields.
     fn key(self, frontend: Frontend, rest: &[u8]) -> Vec<u8> {
-        let address =
-            if self.key == FrontendKey::Port { Vec::new() } else { address_bytes(frontend.address) };
-        [&address[..], &[frontend.protocol.number(), 0, 0, 0], &port_field(frontend.port), rest].concat()
+        let address = if self.key == FrontendKey::Port {
+            Vec::new()
+        } else {
+            address_bytes(frontend.address)
+        };
+        [
+            &address[..],
+            &[frontend.protocol.number(), 0, 0, 0],
+            &port_field(frontend.port),
+            rest,
+        ]
+        .concat()
     }
 }
 
@@ -83,14 +95,23 @@ pub fn add_sets(transaction: &mut NftTransaction) {
         (FrontendKey::AddressAndPort, true, FRONTEND, with_port),
         (FrontendKey::Port, false, &[Protocol, Port], with_port),
         (FrontendKey::Port, true, &[Protocol, Port], with_port),
-        (FrontendKey::Address, false, &[Address, Protocol], MapType::Data(&[Address])),
+        (
+            FrontendKey::Address,
+            false,
+            &[Address, Protocol],
+            MapType::Data(&[Address]),
+        ),
     ] {
         let scope = Scope { key, is_internal };
         let with_client = [&[Address], frontend].concat();
         let with_id = [frontend, &[Mark]].concat();
         transaction.add_set(&scope.name(FRONTENDS), frontend, id);
         transaction.add_set(&scope.name(BACKENDS), &with_id, backend);
-        transaction.add_set(&scope.name(AFFINITY), &with_client, MapType::Dynamic(&[Mark]));
+        transaction.add_set(
+            &scope.name(AFFINITY),
+            &with_client,
+            MapType::Dynamic(&[Mark]),
+        );
         transaction.add_set(&scope.name(AFFINITY_IDS), &with_id, id);
         transaction.add_set(&scope.name(AFFINITY_BACKENDS), &with_id, backend);
     }
@@ -99,7 +120,11 @@ pub fn add_sets(transaction: &mut NftTransaction) {
     transaction.add_set(HAIRPINS, &[Address, Address], MapType::Set);
     transaction.add_set(LOCAL_BACKENDS, &[Address], MapType::Set);
     transaction.add_set(RESTRICTED, FRONTEND, MapType::Set);
-    transaction.add_set(SOURCE_RANGES, &[FRONTEND, &[Address, Address]].concat(), MapType::Set);
+    transaction.add_set(
+        SOURCE_RANGES,
+        &[FRONTEND, &[Address, Address]].concat(),
+        MapType::Set,
+    );
     transaction.add_set(POOL_ADDRESSES, &[Address], MapType::Set);
 }
 
@@ -112,7 +137,9 @@ pub fn set_of(entry: &Entry) -> (&'static str, Scope) {
         Entry::Frontend(frontend, clients, _) => (FRONTENDS, Scope::of(frontend, clients)),
         Entry::Backend(frontend, clients, ..) => (BACKENDS, Scope::of(frontend, clients)),
         Entry::AffinityId(frontend, clients, ..) => (AFFINITY_IDS, Scope::of(frontend, clients)),
-        Entry::AffinityBackend(frontend, clients, ..) => (AFFINITY_BACKENDS, Scope::of(frontend, clients)),
+        Entry::AffinityBackend(frontend, clients, ..) => {
+            (AFFINITY_BACKENDS, Scope::of(frontend, clients))
+        }
         Entry::Hairpin(_) => only(HAIRPINS),
         Entry::LocalBackend(_) => only(LOCAL_BACKENDS),
         Entry::Restricted(_) => only(RESTRICTED),
@@ -127,28 +154,43 @@ pub fn element(entry: &Entry) -> Element {
     let (_, scope) = set_of(entry);
     match *entry {
         Entry::Chain(id, chain) => (id.to_ne_bytes().into(), Goto(chain_name(&chain))),
-        Entry::Frontend(frontend, _, id) => (scope.key(frontend, &[]), Data(id.to_ne_bytes().into())),
+        Entry::Frontend(frontend, _, id) => {
+            (scope.key(frontend, &[]), Data(id.to_ne_bytes().into()))
+        }
         Entry::Backend(frontend, _, number, backend)
         | Entry::AffinityBackend(frontend, _, number, backend) => {
             let value = [address_bytes(backend.address), port_field(backend.port)].concat();
             (scope.key(frontend, &number.to_ne_bytes()), Data(value))
         }
-        Entry::AffinityId(frontend, _, number, id) => {
-            (scope.key(frontend, &number.to_ne_bytes()), Data(id.to_ne_bytes().into()))
-        }
+        Entry::AffinityId(frontend, _, number, id) => (
+            scope.key(frontend, &number.to_ne_bytes()),
+            Data(id.to_ne_bytes().into()),
+        ),
         Entry::Hairpin(address) => (address_bytes(address).repeat(2), Nothing),
-        Entry::LocalBackend(address) | Entry::PoolAddress(address) => (address_bytes(address), Nothing),
-        Entry::Restricted(frontend) => (scope.key(frontend, &[]), Nothing),
-        Entry::SourceRange(frontend, range) => {
-            (scope.key(frontend, &[range.network(), range.broadcast()].map(address_bytes).concat()), Nothing)
+        Entry::LocalBackend(address) | Entry::PoolAddress(address) => {
+            (address_bytes(address), Nothing)
         }
+        Entry::Restricted(frontend) => (scope.key(frontend, &[]), Nothing),
+        Entry::SourceRange(frontend, range) => (
+            scope.key(
+                frontend,
+                &[range.network(), range.broadcast()]
+                    .map(address_bytes)
+                    .concat(),
+            ),
+            Nothing,
+        ),
     }
 }
 
 /// Returns the bytes of a port. Keys and values have no field for [`ANY_PORT`].
 fn port_field(port: u16) -> Vec<u8> {
     let [high, low] = port.to_be_bytes();
-    if port == ANY_PORT { Vec::new() } else { vec![high, low, 0, 0] }
+    if port == ANY_PORT {
+        Vec::new()
+    } else {
+        vec![high, low, 0, 0]
+    }
 }
 
 /// Returns the name of a chain, such as `random-3-masquerade`.
@@ -169,6 +211,10 @@ pub fn chain_name(chain: &Chain) -> String {
         (selector.clients == Clients::Internal, "-internal"),
         (selector.clients == Clients::HostIp, "-host-ip"),
     ];
-    name.extend(suffixes.into_iter().filter_map(|(applies, suffix)| applies.then_some(suffix)));
+    name.extend(
+        suffixes
+            .into_iter()
+            .filter_map(|(applies, suffix)| applies.then_some(suffix)),
+    );
     name
 }

@@ -47,8 +47,17 @@ enum Authorization {
 impl Client {
     /// Creates a client. Blocks while it reads certificates.
     pub fn new(config: Config) -> Result<Self, TlsError> {
-        let http = transport::http_client(&config.url, &config.tls, config.read_timeout, config.localhost)?;
-        Ok(Self { http, config, authorizations: Mutex::default() })
+        let http = transport::http_client(
+            &config.url,
+            &config.tls,
+            config.read_timeout,
+            config.localhost,
+        )?;
+        Ok(Self {
+            http,
+            config,
+            authorizations: Mutex::default(),
+        })
     }
 
     /// Returns the settings.
@@ -64,7 +73,14 @@ impl Client {
 
     /// Checks that the root of the API responds, with any status.
     pub async fn probe(&self) -> Result<(), Error> {
-        self.send_once(Method::GET, &self.config.url, HeaderMap::new(), Bytes::new().into()).await.map(drop)
+        self.send_once(
+            Method::GET,
+            &self.config.url,
+            HeaderMap::new(),
+            Bytes::new().into(),
+        )
+        .await
+        .map(drop)
     }
 
     /// Sends a request to a path or URL. Follows redirects, and answers one challenge of each origin. The response can
@@ -83,7 +99,9 @@ impl Client {
         let mut answered = Vec::new();
 
         while redirects <= MAX_REDIRECTS {
-            let response = self.send_once(method.clone(), &url, headers.clone(), body.clone().into()).await?;
+            let response = self
+                .send_once(method.clone(), &url, headers.clone(), body.clone().into())
+                .await?;
             if let Some(location) = referral::redirect(registry, &response, tls)? {
                 url = location;
                 redirects += 1;
@@ -100,13 +118,21 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Interrupted`] also if the token has expired. The next request has a fresh one.
-    pub async fn put_stream(&self, target: &str, headers: HeaderMap, body: Body) -> Result<Response, Error> {
+    pub async fn put_stream(
+        &self,
+        target: &str,
+        headers: HeaderMap,
+        body: Body,
+    ) -> Result<Response, Error> {
         let url = referral::resolve(&self.config.url, &self.config.url, target, Tls::Required)?;
         let response = self.send_once(Method::PUT, &url, headers, body).await?;
 
         if self.answer_challenge(&response).await? {
             let detail = "it did not accept the token for an upload".to_owned();
-            return Err(Error::Interrupted { origin: origin(&url), detail });
+            return Err(Error::Interrupted {
+                origin: origin(&url),
+                detail,
+            });
         }
         Ok(response)
     }
@@ -118,13 +144,20 @@ impl Client {
         headers: HeaderMap,
         body: Body,
     ) -> Result<Response, Error> {
-        let request = self.http.request(method, url.clone()).headers(headers).body(body);
+        let request = self
+            .http
+            .request(method, url.clone())
+            .headers(headers)
+            .body(body);
         let request = match self.authorizations.lock().get(&origin(url)) {
             Some(Authorization::Basic(user, password)) => request.basic_auth(user, Some(password)),
             Some(Authorization::Bearer(token)) => request.bearer_auth(token),
             None => request,
         };
-        request.send().await.map_err(|error| Error::request(url, error))
+        request
+            .send()
+            .await
+            .map_err(|error| Error::request(url, error))
     }
 
     /// Answers the challenge of a response, if it has one. Returns whether the request should be repeated.
@@ -134,8 +167,15 @@ impl Client {
         }
 
         // The target of a redirect can ask for a token too, but only gets an anonymous one.
-        let Config { url: registry, scope, credentials, .. } = &self.config;
-        let credentials = credentials.as_ref().filter(|_| response.url().origin() == registry.origin());
+        let Config {
+            url: registry,
+            scope,
+            credentials,
+            ..
+        } = &self.config;
+        let credentials = credentials
+            .as_ref()
+            .filter(|_| response.url().origin() == registry.origin());
 
         let authorization = if let Some(Credentials::RegistryToken(token)) = credentials {
             Authorization::Bearer(token.clone())
@@ -146,7 +186,9 @@ impl Client {
         } else {
             return Ok(false);
         };
-        self.authorizations.lock().insert(origin(response.url()), authorization);
+        self.authorizations
+            .lock()
+            .insert(origin(response.url()), authorization);
         Ok(true)
     }
 }

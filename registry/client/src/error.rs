@@ -42,9 +42,18 @@ impl Error {
         let error = error.without_url();
         let cause = root_cause(&error);
         match cause.downcast_ref::<rustls::Error>() {
-            Some(cause) => Self::Tls { host: url.authority().to_owned(), cause: cause.clone() },
-            None if error.is_connect() => Self::Connect { origin: origin(url), detail: cause.to_string() },
-            None => Self::Interrupted { origin: origin(url), detail: cause.to_string() },
+            Some(cause) => Self::Tls {
+                host: url.authority().to_owned(),
+                cause: cause.clone(),
+            },
+            None if error.is_connect() => Self::Connect {
+                origin: origin(url),
+                detail: cause.to_string(),
+            },
+            None => Self::Interrupted {
+                origin: origin(url),
+                detail: cause.to_string(),
+            },
         }
     }
 
@@ -59,9 +68,14 @@ pub fn origin(url: &Url) -> String {
 }
 
 /// Returns the innermost source of an error.
-pub fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
+pub fn root_cause<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> &'a (dyn std::error::Error + 'static) {
     // The `source` of an I/O error skips the error that it wraps.
-    match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+    match error
+        .downcast_ref::<std::io::Error>()
+        .and_then(std::io::Error::get_ref)
+    {
         Some(inner) => root_cause(inner),
         None => error.source().map_or(error, root_cause),
     }

@@ -11,8 +11,14 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use crate::referral::{is_loopback, reaches_this_host};
 
 /// Variables that can name a proxy. The host's administrator sets them, so it may have any address.
-const PROXY_VARIABLES: [&str; 6] =
-    ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
+const PROXY_VARIABLES: [&str; 6] = [
+    "HTTPS_PROXY",
+    "https_proxy",
+    "HTTP_PROXY",
+    "http_proxy",
+    "ALL_PROXY",
+    "all_proxy",
+];
 
 /// DNS resolver for the requests to one registry.
 #[derive(Clone)]
@@ -23,23 +29,36 @@ pub struct Resolver {
 }
 
 fn is_proxy(host: &str) -> bool {
-    let names_host = |url: String| url.split(['/', '@', ':']).any(|part| part.eq_ignore_ascii_case(host));
-    PROXY_VARIABLES.iter().any(|variable| std::env::var(variable).is_ok_and(names_host))
+    let names_host = |url: String| {
+        url.split(['/', '@', ':'])
+            .any(|part| part.eq_ignore_ascii_case(host))
+    };
+    PROXY_VARIABLES
+        .iter()
+        .any(|variable| std::env::var(variable).is_ok_and(names_host))
 }
 
 // === impl Resolver ===
 
 impl Resolver {
     pub fn new(registry: &Url) -> Self {
-        let is_local = if is_loopback(registry.authority()) { OnceLock::from(true) } else { OnceLock::new() };
+        let is_local = if is_loopback(registry.authority()) {
+            OnceLock::from(true)
+        } else {
+            OnceLock::new()
+        };
         let registry_host = registry.host_str().unwrap_or_default().to_owned();
-        Self { registry_host, is_registry_local: Arc::new(is_local) }
+        Self {
+            registry_host,
+            is_registry_local: Arc::new(is_local),
+        }
     }
 
     /// Returns those addresses of a host that the client may connect to.
     fn allowed(&self, host: &str, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
         if host == self.registry_host {
-            self.is_registry_local.get_or_init(|| addresses.iter().all(|it| reaches_this_host(it.ip())));
+            self.is_registry_local
+                .get_or_init(|| addresses.iter().all(|it| reaches_this_host(it.ip())));
         }
 
         let allows_loopback = self.is_registry_local.get() == Some(&true);
@@ -57,7 +76,11 @@ impl Resolve for Resolver {
         Box::pin(async move {
             let host = name.as_str();
             let found: Vec<SocketAddr> = tokio::net::lookup_host((host, 0)).await?.collect();
-            let allowed = if is_proxy(host) { found } else { resolver.allowed(host, found) };
+            let allowed = if is_proxy(host) {
+                found
+            } else {
+                resolver.allowed(host, found)
+            };
             if allowed.is_empty() {
                 let message = format!(
                     "{host} has only loopback or link-local addresses; correct its DNS records, or the \
@@ -81,7 +104,11 @@ mod tests {
         let resolver = Resolver::new(&Url::parse(registry).unwrap());
         for (host, ip, is_allowed) in answers {
             let allowed = resolver.allowed(host, vec![SocketAddr::new(ip.parse().unwrap(), 0)]);
-            assert_eq!(!allowed.is_empty(), *is_allowed, "{registry}: {host} at {ip}");
+            assert_eq!(
+                !allowed.is_empty(),
+                *is_allowed,
+                "{registry}: {host} at {ip}"
+            );
         }
     }
 
@@ -100,7 +127,16 @@ mod tests {
 
     #[test]
     fn registry_on_this_host_can_use_loopback() {
-        check("http://own:5000", &[("own", "127.0.1.1", true), ("auth", "127.0.0.1", true)]);
-        check("http://localhost:5000", &[("auth", "127.0.0.1", true), ("auth", "169.254.169.254", false)]);
+        check(
+            "http://own:5000",
+            &[("own", "127.0.1.1", true), ("auth", "127.0.0.1", true)],
+        );
+        check(
+            "http://localhost:5000",
+            &[
+                ("auth", "127.0.0.1", true),
+                ("auth", "169.254.169.254", false),
+            ],
+        );
     }
 }

@@ -53,26 +53,45 @@ impl fmt::Debug for Credentials {
 
 impl TokenRequest {
     /// Returns the request that answers the bearer challenge of a response, if it has one. It includes `scope`.
-    pub fn answering(response: &Response, registry: &Url, scope: &str) -> Result<Option<Self>, Error> {
+    pub fn answering(
+        response: &Response,
+        registry: &Url,
+        scope: &str,
+    ) -> Result<Option<Self>, Error> {
         let headers = response.headers().get_all(WWW_AUTHENTICATE).iter();
-        let mut challenges =
-            headers.filter_map(|header| http_auth::parse_challenges(header.to_str().ok()?).ok()).flatten();
+        let mut challenges = headers
+            .filter_map(|header| http_auth::parse_challenges(header.to_str().ok()?).ok())
+            .flatten();
         let Some(challenge) = challenges.find(|it| it.scheme.eq_ignore_ascii_case("bearer")) else {
             return Ok(None);
         };
         let parameter = |name: &str| {
-            let found = challenge.params.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+            let found = challenge
+                .params
+                .iter()
+                .find(|(key, _)| key.eq_ignore_ascii_case(name));
             found.map(|(_, value)| value.to_unescaped())
         };
 
         let Some(realm) = parameter("realm") else {
-            return Err(Error::protocol(response.url(), "asks for a token, but names no URL for it"));
+            return Err(Error::protocol(
+                response.url(),
+                "asks for a token, but names no URL for it",
+            ));
         };
         let realm = referral::resolve(registry, response.url(), &realm, Tls::Required)?;
 
         let asked = parameter("scope").unwrap_or_default();
-        let scopes = asked.split_whitespace().filter(|it| *it != scope).chain([scope]).map(str::to_owned);
-        Ok(Some(Self { realm, service: parameter("service"), scopes: scopes.collect() }))
+        let scopes = asked
+            .split_whitespace()
+            .filter(|it| *it != scope)
+            .chain([scope])
+            .map(str::to_owned);
+        Ok(Some(Self {
+            realm,
+            service: parameter("service"),
+            scopes: scopes.collect(),
+        }))
     }
 
     /// Returns a token. Follows redirects, but sends the credentials only to the origin of the realm.
@@ -91,7 +110,10 @@ impl TokenRequest {
 
         for _ in 0..=MAX_REDIRECTS {
             let request = self.request(http, &url, credentials).timeout(TIMEOUT);
-            let response = request.send().await.map_err(|error| Error::request(&url, error))?;
+            let response = request
+                .send()
+                .await
+                .map_err(|error| Error::request(&url, error))?;
             match referral::redirect(registry, &response, Tls::Required)? {
                 Some(location) => url = location,
                 None if response.status().is_success() => return read_token(response).await,
@@ -119,7 +141,9 @@ impl TokenRequest {
                     .extend_pairs(self.service.iter().map(|service| ("service", service)))
                     .append_pair("scope", &self.scopes.join(" "))
                     .finish();
-                http.post(url.clone()).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form)
+                http.post(url.clone())
+                    .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+                    .body(form)
             }
             Some(Credentials::RegistryToken(_)) | None => http.get(url.clone()),
         }
@@ -129,7 +153,11 @@ impl TokenRequest {
 async fn read_token(mut response: Response) -> Result<String, Error> {
     let url = response.url().clone();
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| Error::request(&url, error))? {
+    while let Some(chunk) = response
+        .chunk()
+        .await
+        .map_err(|error| Error::request(&url, error))?
+    {
         body.extend_from_slice(&chunk);
         if body.len() > MAX_BYTES {
             return Err(Error::protocol(&url, "returned a token that is too large"));
@@ -138,6 +166,13 @@ async fn read_token(mut response: Response) -> Result<String, Error> {
 
     // The message of the parser may quote a token.
     let no_token = || Error::protocol(&url, "returned no token");
-    let TokenResponse { access_token, token } = serde_json::from_slice(&body).map_err(|_| no_token())?;
-    [access_token, token].into_iter().flatten().find(|token| !token.is_empty()).ok_or_else(no_token)
+    let TokenResponse {
+        access_token,
+        token,
+    } = serde_json::from_slice(&body).map_err(|_| no_token())?;
+    [access_token, token]
+        .into_iter()
+        .flatten()
+        .find(|token| !token.is_empty())
+        .ok_or_else(no_token)
 }

@@ -57,9 +57,15 @@ pub fn http_client(
     let identity = tls.identity()?;
 
     // Independent of /etc/hosts. Node ports exist only for IPv4, so that comes first. The URL has the port.
-    let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
-    let localhost: Vec<SocketAddr> =
-        loopback.into_iter().chain(localhost).map(|ip| SocketAddr::new(ip, 0)).collect();
+    let loopback = [
+        IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(Ipv6Addr::LOCALHOST),
+    ];
+    let localhost: Vec<SocketAddr> = loopback
+        .into_iter()
+        .chain(localhost)
+        .map(|ip| SocketAddr::new(ip, 0))
+        .collect();
 
     let builder = || {
         let mut builder = reqwest::Client::builder()
@@ -75,12 +81,18 @@ pub fn http_client(
         if let Some(identity) = &identity {
             builder = builder.identity(identity.clone());
         }
-        if is_loopback(registry.authority()) { builder.no_proxy() } else { builder }
+        if is_loopback(registry.authority()) {
+            builder.no_proxy()
+        } else {
+            builder
+        }
     };
 
     // The first attempt fails on a host without CA certificates, which plain HTTP does not need.
     let client = builder().tls_certs_merge(roots.clone()).build();
-    client.or_else(|_| builder().tls_certs_only(roots).build()).map_err(TlsError::Client)
+    client
+        .or_else(|_| builder().tls_certs_only(roots).build())
+        .map_err(TlsError::Client)
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
@@ -91,7 +103,9 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 
 impl TlsConfig {
     fn roots(&self) -> Result<Vec<Certificate>, TlsError> {
-        let Some(path) = &self.ca_file else { return Ok(Vec::new()) };
+        let Some(path) = &self.ca_file else {
+            return Ok(Vec::new());
+        };
         match Certificate::from_pem_bundle(&read(path)?) {
             Ok(roots) if !roots.is_empty() => Ok(roots),
             _ => Err(TlsError::NoCertificates(path.clone())),

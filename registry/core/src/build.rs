@@ -107,7 +107,13 @@ impl Build {
     pub fn new(metadata: Metadata, spec: BuildSpec) -> Self {
         let api_version = crate::API_VERSION.to_owned();
         let kind = "Build".to_owned();
-        Self { api_version, kind, metadata, spec, status: BuildStatus::default() }
+        Self {
+            api_version,
+            kind,
+            metadata,
+            spec,
+            status: BuildStatus::default(),
+        }
     }
 }
 

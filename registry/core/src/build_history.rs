@@ -39,19 +39,28 @@ impl BuildHistory {
         let renewed = std::mem::take(&mut self.renewed);
         let without_pods = std::mem::take(&mut self.without_pods);
         let mut builds: Vec<&Build> = builds.iter().collect();
-        builds
-            .sort_by_key(|build| Reverse(build.status.completion_time.or(build.metadata.creation_timestamp)));
+        builds.sort_by_key(|build| {
+            Reverse(
+                build
+                    .status
+                    .completion_time
+                    .or(build.metadata.creation_timestamp),
+            )
+        });
         let mut finished: BTreeMap<&str, usize> = BTreeMap::new();
         let mut actions = Vec::new();
         for build in builds {
             let uid = &build.metadata.uid;
             let renew_time = build.status.renew_time;
             if !build.status.phase.is_finished() {
-                let since =
-                    renewed.get(uid).filter(|(time, _)| *time == renew_time).map_or(now, |(_, since)| *since);
+                let since = renewed
+                    .get(uid)
+                    .filter(|(time, _)| *time == renew_time)
+                    .map_or(now, |(_, since)| *since);
                 self.renewed.insert(uid.clone(), (renew_time, since));
-                actions
-                    .extend((now.saturating_sub(since) >= RENEW_DEADLINE).then_some((Action::Fail, build)));
+                actions.extend(
+                    (now.saturating_sub(since) >= RENEW_DEADLINE).then_some((Action::Fail, build)),
+                );
                 continue;
             }
             let count = finished.entry(&build.metadata.namespace).or_default();
@@ -75,8 +84,7 @@ impl BuildHistory {
 
 /// Returns the merge patch that fails a Build, unless it has changed since it was read.
 pub fn failure_patch(build: &Build, now: Timestamp) -> Value {
-    let message =
-        "the server that ran the build has stopped or lost contact with the cluster; run the build again";
+    let message = "the server that ran the build has stopped or lost contact with the cluster; run the build again";
     json!({
         "metadata": {"resourceVersion": build.metadata.resource_version},
         "status": {"phase": Phase::Failed, "completionTime": now, "failure": {"message": message}},
@@ -85,7 +93,10 @@ pub fn failure_patch(build: &Build, now: Timestamp) -> Value {
 
 /// Returns whether a pod belongs to a Build. `status.podName` does not prove it: users may be able to write that.
 pub fn owns(build: &Build, pod: &Value) -> bool {
-    let mut owners = pod["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+    let mut owners = pod["metadata"]["ownerReferences"]
+        .as_array()
+        .into_iter()
+        .flatten();
     owners.any(|owner| owner["uid"] == build.metadata.uid.as_str())
 }
 
@@ -95,8 +106,10 @@ mod tests {
 
     fn build(namespace: &str, number: i64, phase: Phase) -> Build {
         let mut build = Build::default();
-        (build.metadata.namespace, build.metadata.uid) = (namespace.into(), format!("{namespace}{number}"));
-        (build.status.phase, build.status.completion_time) = (phase, Timestamp::from_second(number).ok());
+        (build.metadata.namespace, build.metadata.uid) =
+            (namespace.into(), format!("{namespace}{number}"));
+        (build.status.phase, build.status.completion_time) =
+            (phase, Timestamp::from_second(number).ok());
         build
     }
 
@@ -106,20 +119,36 @@ mod tests {
         let mut builds = [build("a", 0, Phase::Running)];
         let mut fails = |renewed: i64, now: u64| {
             builds[0].status.renew_time = Timestamp::from_second(renewed).ok();
-            !history.observe(&builds, Duration::from_secs(now)).is_empty()
+            !history
+                .observe(&builds, Duration::from_secs(now))
+                .is_empty()
         };
         assert_eq!(
-            [fails(9, 100), fails(9, 159), fails(1, 170), fails(1, 229), fails(1, 230)],
+            [
+                fails(9, 100),
+                fails(9, 159),
+                fails(1, 170),
+                fails(1, 229),
+                fails(1, 230)
+            ],
             [false, false, false, false, true]
         );
     }
 
     #[test]
     fn each_namespace_keeps_its_last_ten_builds() {
-        let mut builds: Vec<_> = (1..=11).map(|number| build("a", number, Phase::Succeeded)).collect();
+        let mut builds: Vec<_> = (1..=11)
+            .map(|number| build("a", number, Phase::Succeeded))
+            .collect();
         builds.extend([build("a", 0, Phase::Running), build("b", 0, Phase::Failed)]);
         let mut history = BuildHistory::default();
-        builds.iter().skip(1).for_each(|build| history.pods_deleted(build));
-        assert_eq!(history.observe(&builds, Duration::ZERO), [(Action::Delete, &builds[0])]);
+        builds
+            .iter()
+            .skip(1)
+            .for_each(|build| history.pods_deleted(build));
+        assert_eq!(
+            history.observe(&builds, Duration::ZERO),
+            [(Action::Delete, &builds[0])]
+        );
     }
 }

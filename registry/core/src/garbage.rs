@@ -30,19 +30,40 @@ struct Unused {
 
 impl Collector {
     /// Records what is unused in a repository at a monotonic time, and returns what has been so for long enough.
-    pub fn observe(&mut self, image: &Image, uses: &[Use], now: Duration, grace_period: Duration) -> Expired {
+    pub fn observe(
+        &mut self,
+        image: &Image,
+        uses: &[Use],
+        now: Duration,
+        grace_period: Duration,
+    ) -> Expired {
         let needed = needed(&image.status, uses);
         let previous = self.unused.remove(&image.metadata.uid).unwrap_or_default();
         let mut unused = BTreeMap::new();
-        for (digest, blob) in image.status.blobs.iter().filter(|(digest, _)| !needed.contains(digest)) {
-            let unchanged = previous.get(digest).filter(|it| it.link_time == blob.link_time).copied();
+        for (digest, blob) in image
+            .status
+            .blobs
+            .iter()
+            .filter(|(digest, _)| !needed.contains(digest))
+        {
+            let unchanged = previous
+                .get(digest)
+                .filter(|it| it.link_time == blob.link_time)
+                .copied();
             unused.insert(
                 digest.clone(),
-                unchanged.unwrap_or(Unused { link_time: blob.link_time, since: now }),
+                unchanged.unwrap_or(Unused {
+                    link_time: blob.link_time,
+                    since: now,
+                }),
             );
         }
-        let expired = unused.iter().filter(|(_, it)| now.saturating_sub(it.since) >= grace_period);
-        let expired = expired.map(|(digest, it)| (digest.clone(), it.link_time)).collect();
+        let expired = unused
+            .iter()
+            .filter(|(_, it)| now.saturating_sub(it.since) >= grace_period);
+        let expired = expired
+            .map(|(digest, it)| (digest.clone(), it.link_time))
+            .collect();
         self.unused.insert(image.metadata.uid.clone(), unused);
         expired
     }
@@ -63,8 +84,14 @@ pub fn is_all_tagged(status: &ImageStatus) -> bool {
 /// Unlinks expired blobs and manifests. The status may be newer than the observation: what was renewed, tagged or
 /// referred to since then stays. The result must be written with the resource version of this status.
 pub fn collect(status: &mut ImageStatus, uses: &[Use], expired: &Expired) {
-    let recent = status.blobs.iter().filter(|(digest, blob)| expired.get(digest) != Some(&blob.link_time));
-    let roots = roots(status, uses).into_iter().chain(recent.map(|(digest, _)| digest)).collect();
+    let recent = status
+        .blobs
+        .iter()
+        .filter(|(digest, blob)| expired.get(digest) != Some(&blob.link_time));
+    let roots = roots(status, uses)
+        .into_iter()
+        .chain(recent.map(|(digest, _)| digest))
+        .collect();
     let needed: BTreeSet<Digest> = reachable(status, roots).into_iter().cloned().collect();
     status.manifests.retain(|digest, _| needed.contains(digest));
     status.blobs.retain(|digest, _| needed.contains(digest));
@@ -72,7 +99,9 @@ pub fn collect(status: &mut ImageStatus, uses: &[Use], expired: &Expired) {
 
 /// Returns whether the object can be deleted, because it is empty and has nothing that a user has added.
 pub fn is_disposable(image: &Image) -> bool {
-    image.status.blobs.is_empty() && image.metadata.labels.is_empty() && image.metadata.annotations.is_empty()
+    image.status.blobs.is_empty()
+        && image.metadata.labels.is_empty()
+        && image.metadata.annotations.is_empty()
 }
 
 /// Returns the manifests and blobs that tags and workloads keep.
@@ -81,7 +110,10 @@ pub(crate) fn needed<'a>(status: &'a ImageStatus, uses: &[Use]) -> BTreeSet<&'a 
 }
 
 fn roots<'a>(status: &'a ImageStatus, uses: &[Use]) -> Vec<&'a Digest> {
-    let used = uses.iter().filter_map(|used| status.resolve(&used.reference)).map(|(digest, _)| digest);
+    let used = uses
+        .iter()
+        .filter_map(|used| status.resolve(&used.reference))
+        .map(|(digest, _)| digest);
     status.tags.values().chain(used).collect()
 }
 
@@ -125,13 +157,20 @@ mod tests {
         add_manifest(status, &signature, &[]);
         assert!(is_all_tagged(status));
         let used = add_image(status, "used", &[]).digest;
-        let uses = [Use { workload: "Pod a".into(), reference: Reference::Digest(used) }];
+        let uses = [Use {
+            workload: "Pod a".into(),
+            reference: Reference::Digest(used),
+        }];
         let expected = status.clone();
         signature.subject = Some(add_image(status, "unused", &[]));
         add_manifest(status, &signature, &[]);
 
         let mut collector = Collector::default();
-        assert!(collector.observe(&image, &uses, GRACE * 5, GRACE).is_empty());
+        assert!(
+            collector
+                .observe(&image, &uses, GRACE * 5, GRACE)
+                .is_empty()
+        );
         let expired = collector.observe(&image, &uses, GRACE * 6, GRACE);
         collect(&mut image.status, &uses, &expired);
         assert!(image.status.blobs.keys().eq(expected.blobs.keys()));

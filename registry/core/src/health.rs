@@ -21,8 +21,14 @@ impl<'a> Health<'a> {
     /// Returns the health of a repository.
     pub fn of(status: &'a ImageStatus) -> Self {
         let condition = |kind: &str| {
-            let condition = status.conditions.iter().find(|condition| condition["type"] == kind)?;
-            Some((condition["status"].as_str()?, condition["message"].as_str().unwrap_or_default()))
+            let condition = status
+                .conditions
+                .iter()
+                .find(|condition| condition["type"] == kind)?;
+            Some((
+                condition["status"].as_str()?,
+                condition["message"].as_str().unwrap_or_default(),
+            ))
         };
         match (condition(AVAILABLE), condition(REPLICATED)) {
             _ if status.blobs.is_empty() => Self::Empty,

@@ -127,7 +127,9 @@ impl Image {
                 namespace: name.namespace.clone(),
                 ..Metadata::default()
             },
-            spec: ImageSpec { repository: name.repository.clone() },
+            spec: ImageSpec {
+                repository: name.repository.clone(),
+            },
             status: ImageStatus::default(),
         }
     }
@@ -156,7 +158,10 @@ impl ImageStatus {
     }
 
     /// Returns the [`content`](Self::content) of several manifests.
-    pub fn content_of_all<'a>(&self, roots: impl IntoIterator<Item = &'a Digest>) -> BTreeSet<&Digest> {
+    pub fn content_of_all<'a>(
+        &self,
+        roots: impl IntoIterator<Item = &'a Digest>,
+    ) -> BTreeSet<&Digest> {
         let mut manifests = BTreeSet::new();
         let mut blobs = BTreeSet::new();
         let mut pending: Vec<&Digest> = roots.into_iter().collect();
@@ -175,10 +180,16 @@ impl ImageStatus {
     /// Returns the architectures of the nodes that can run an image. `None` if it names no platform of Linux.
     pub fn architectures(&self, reference: &Reference) -> Option<BTreeSet<String>> {
         let (root, _) = self.resolve(reference)?;
-        let manifests = self.content(root).into_iter().filter_map(|digest| self.manifests.get(digest));
-        let platforms = manifests.filter_map(|manifest| manifest.platform.as_ref()?.parse::<Platform>().ok());
-        let mut names: BTreeSet<String> =
-            platforms.filter(|it| it.os == "linux").map(|it| it.architecture).collect();
+        let manifests = self
+            .content(root)
+            .into_iter()
+            .filter_map(|digest| self.manifests.get(digest));
+        let platforms =
+            manifests.filter_map(|manifest| manifest.platform.as_ref()?.parse::<Platform>().ok());
+        let mut names: BTreeSet<String> = platforms
+            .filter(|it| it.os == "linux")
+            .map(|it| it.architecture)
+            .collect();
         for (image, node) in [("386", "amd64"), ("arm", "arm64")] {
             if names.contains(image) {
                 names.insert(node.to_owned());
@@ -189,7 +200,10 @@ impl ImageStatus {
 
     /// Returns the size in bytes of the [`content`](Self::content) of a manifest, as it is stored.
     pub fn content_size(&self, manifest: &Digest) -> u64 {
-        let blobs = self.content(manifest).into_iter().filter_map(|digest| self.blobs.get(digest));
+        let blobs = self
+            .content(manifest)
+            .into_iter()
+            .filter_map(|digest| self.blobs.get(digest));
         blobs.fold(0, |sum, blob| sum.saturating_add(blob.size))
     }
 }

@@ -17,10 +17,16 @@ pub struct ForeignImage {
 ///
 /// # Errors
 /// If one of them is in the cluster's registry, but not in this namespace.
-pub fn check<'a>(namespace: &str, names: impl IntoIterator<Item = &'a str>) -> Result<(), ForeignImage> {
-    let is_foreign = |text: &str| name::is_in_cluster(text) && text.split('/').nth(1) != Some(namespace);
+pub fn check<'a>(
+    namespace: &str,
+    names: impl IntoIterator<Item = &'a str>,
+) -> Result<(), ForeignImage> {
+    let is_foreign =
+        |text: &str| name::is_in_cluster(text) && text.split('/').nth(1) != Some(namespace);
     if names.into_iter().any(is_foreign) {
-        Err(ForeignImage { namespace: namespace.to_owned() })
+        Err(ForeignImage {
+            namespace: namespace.to_owned(),
+        })
     } else {
         Ok(())
     }
@@ -32,10 +38,16 @@ mod tests {
 
     #[test]
     fn images_of_other_namespaces_are_refused_by_any_of_their_names() {
-        assert_eq!(check("a", ["cluster.local/a/b:v1", "quay.io/b/a", "nginx"]), Ok(()));
-        for name in
-            ["cluster.local/ab/a", "cluster.local/b/a@sha256:1", "CLUSTER.local.:443/b/a", "cluster.local//a"]
-        {
+        assert_eq!(
+            check("a", ["cluster.local/a/b:v1", "quay.io/b/a", "nginx"]),
+            Ok(())
+        );
+        for name in [
+            "cluster.local/ab/a",
+            "cluster.local/b/a@sha256:1",
+            "CLUSTER.local.:443/b/a",
+            "cluster.local//a",
+        ] {
             assert!(check("a", ["sha256:1", name]).is_err(), "{name}");
         }
     }

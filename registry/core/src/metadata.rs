@@ -40,7 +40,8 @@ mod tests {
 
     #[test]
     fn null_labels_and_annotations_are_empty() {
-        let metadata: Metadata = serde_json::from_str(r#"{"labels": null, "annotations": null}"#).unwrap();
+        let metadata: Metadata =
+            serde_json::from_str(r#"{"labels": null, "annotations": null}"#).unwrap();
         assert_eq!(metadata, Metadata::default());
     }
 }

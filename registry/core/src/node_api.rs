@@ -25,7 +25,11 @@ pub struct Inventory {
     /// The blobs, in any order.
     pub blobs: Vec<StoredBlob>,
     /// Whether the node is about to refuse pushes and builds for lack of space.
-    #[serde(default, rename = "diskShort", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(
+        default,
+        rename = "diskShort",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     pub is_disk_short: bool,
 }
 
@@ -92,7 +96,17 @@ impl ContainerPath {
     /// Parses `/namespaces/NAMESPACE/pods/POD/containers/NAME/PART`. The names in the result need no escaping in a URL.
     pub fn parse(path: &str) -> Option<Self> {
         let segments: Vec<&str> = path.split('/').collect();
-        let ["", "namespaces", namespace, "pods", pod, "containers", container, part] = segments[..] else {
+        let [
+            "",
+            "namespaces",
+            namespace,
+            "pods",
+            pod,
+            "containers",
+            container,
+            part,
+        ] = segments[..]
+        else {
             return None;
         };
         let part = match part {
@@ -103,10 +117,17 @@ impl ContainerPath {
         };
         let name = |name: &str| {
             let is_valid = name.starts_with(|c: char| c.is_ascii_alphanumeric())
-                && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'.');
+                && name
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'.');
             is_valid.then(|| name.to_owned())
         };
-        Some(Self { namespace: name(namespace)?, pod: name(pod)?, container: name(container)?, part })
+        Some(Self {
+            namespace: name(namespace)?,
+            pod: name(pod)?,
+            container: name(container)?,
+            part,
+        })
     }
 }
 
@@ -145,9 +166,13 @@ pub fn cache_path(digest: &Digest) -> String {
 /// Returns the bytes that a `Range` header selects, which are none if it cannot be satisfied. Returns `None` for
 /// headers that are ignored, as RFC 9110 allows: invalid ones, and those with several ranges.
 pub fn parse_range(header: &str, size: u64) -> Option<Range<u64>> {
-    Some(match header.strip_prefix("bytes=")?.trim().split_once('-')? {
-        ("", length) => size.saturating_sub(length.parse().ok()?)..size,
-        (first, "") => size.min(first.parse().ok()?)..size,
-        (first, last) => size.min(first.parse().ok()?)..size.min(last.parse::<u64>().ok()?.saturating_add(1)),
-    })
+    Some(
+        match header.strip_prefix("bytes=")?.trim().split_once('-')? {
+            ("", length) => size.saturating_sub(length.parse().ok()?)..size,
+            (first, "") => size.min(first.parse().ok()?)..size,
+            (first, last) => {
+                size.min(first.parse().ok()?)..size.min(last.parse::<u64>().ok()?.saturating_add(1))
+            }
+        },
+    )
 }

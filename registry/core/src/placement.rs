@@ -39,8 +39,14 @@ pub enum Redundancy {
 /// Returns whether one copy is enough.
 pub fn redundancy(nodes: &[Node], connected: &[String], now: Timestamp) -> Redundancy {
     // Hollow nodes, and Node objects without an agent, have no disk.
-    let has_disk = |node: &Node| ["orlop://", EXTERNAL_RUNTIME].iter().any(|it| node.runtime.starts_with(it));
-    let others = nodes.iter().filter(|node| has_disk(node) && !connected.contains(&node.name));
+    let has_disk = |node: &Node| {
+        ["orlop://", EXTERNAL_RUNTIME]
+            .iter()
+            .any(|it| node.runtime.starts_with(it))
+    };
+    let others = nodes
+        .iter()
+        .filter(|node| has_disk(node) && !connected.contains(&node.name));
     let limit = now.checked_sub(NOT_READY_LIMIT).unwrap_or(Timestamp::MIN);
     let (down, expected): (Vec<_>, Vec<_>) =
         others.partition(|it| it.not_ready_since.is_some_and(|at| at < limit));
@@ -65,7 +71,11 @@ pub fn rank(name: &ImageName, mut nodes: Vec<String>) -> Vec<String> {
 /// Returns a list of names for a message, with at most five of them.
 pub fn list<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
     let mut names = names.into_iter();
-    let first: Vec<String> = names.by_ref().take(5).map(|name| name.as_ref().to_owned()).collect();
+    let first: Vec<String> = names
+        .by_ref()
+        .take(5)
+        .map(|name| name.as_ref().to_owned())
+        .collect();
     match names.count() {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),
@@ -82,15 +92,31 @@ mod tests {
         let check = |runtime: &str, seconds: Option<u64>| {
             let not_ready_since = seconds.map(|seconds| NOW - Duration::from_secs(seconds));
             redundancy(
-                &[Node { name: "b".into(), runtime: runtime.into(), not_ready_since }],
+                &[Node {
+                    name: "b".into(),
+                    runtime: runtime.into(),
+                    not_ready_since,
+                }],
                 &["a".into()],
                 NOW,
             )
         };
-        assert_eq!(check("orlop://1", None), Redundancy::Required(vec!["b".into()]));
-        assert_eq!(check("orlop://1", Some(299)), Redundancy::Required(vec!["b".into()]));
-        assert_eq!(check("orlop://1", Some(301)), Redundancy::NodesDown(vec!["b".into()]));
-        assert_eq!(check("containerd://1", None), Redundancy::Required(vec!["b".into()]));
+        assert_eq!(
+            check("orlop://1", None),
+            Redundancy::Required(vec!["b".into()])
+        );
+        assert_eq!(
+            check("orlop://1", Some(299)),
+            Redundancy::Required(vec!["b".into()])
+        );
+        assert_eq!(
+            check("orlop://1", Some(301)),
+            Redundancy::NodesDown(vec!["b".into()])
+        );
+        assert_eq!(
+            check("containerd://1", None),
+            Redundancy::Required(vec!["b".into()])
+        );
         assert_eq!(check("hollow://1", None), Redundancy::SingleNode);
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use formats::units::format_size;
 use oci::Digest;
 use serde_json::Value;
-use formats::units::format_size;
 
 use crate::node_api::StoredBlob;
 use crate::repository::Replicas;
@@ -66,10 +66,19 @@ pub enum QuotaError {
 }
 
 /// Fails if the files of a namespace take too much of a node. `files` are all of the node, with those of the push.
-pub fn check_disk(files: &[StoredBlob], namespace: &str, limit: u64, quota: &str) -> Result<(), QuotaError> {
+pub fn check_disk(
+    files: &[StoredBlob],
+    namespace: &str,
+    limit: u64,
+    quota: &str,
+) -> Result<(), QuotaError> {
     let own = files.iter().filter(|file| file.namespace == namespace);
     let bytes = own.fold(0, |sum: u64, file| sum.saturating_add(file.size));
-    if bytes > limit.saturating_mul(DISK_FACTOR) { Err(QuotaError::Disk(quota.to_owned())) } else { Ok(()) }
+    if bytes > limit.saturating_mul(DISK_FACTOR) {
+        Err(QuotaError::Disk(quota.to_owned()))
+    } else {
+        Ok(())
+    }
 }
 
 impl Usage {
@@ -78,7 +87,9 @@ impl Usage {
         for (digest, blob) in image["status"]["blobs"].as_object().into_iter().flatten() {
             self.links += 1;
             if self.digests.insert(digest.clone()) {
-                self.bytes = self.bytes.saturating_add(blob["size"].as_u64().unwrap_or_default());
+                self.bytes = self
+                    .bytes
+                    .saturating_add(blob["size"].as_u64().unwrap_or_default());
             }
             if is_target {
                 self.target.insert(digest.clone());
@@ -93,8 +104,15 @@ impl Usage {
 
     /// Fails unless the target may get these blobs. `quota` is the lowest limit in bytes, and the name of its
     /// ResourceQuota. What adds nothing is allowed also in a namespace that exceeds a limit.
-    pub fn admit(&self, blobs: &[Replicas], quota: Option<(u64, String)>) -> Result<(), QuotaError> {
-        let links = blobs.iter().filter(|blob| !self.target.contains(blob.digest.as_str())).count();
+    pub fn admit(
+        &self,
+        blobs: &[Replicas],
+        quota: Option<(u64, String)>,
+    ) -> Result<(), QuotaError> {
+        let links = blobs
+            .iter()
+            .filter(|blob| !self.target.contains(blob.digest.as_str()))
+            .count();
         if links > 0 && self.links + links > MAX_BLOBS {
             return Err(QuotaError::Blobs);
         }
@@ -102,7 +120,12 @@ impl Usage {
         let requested = new.fold(0, |sum: u64, blob| sum.saturating_add(blob.size));
         match quota {
             Some((limit, quota)) if requested > limit.saturating_sub(self.bytes) => {
-                Err(QuotaError::Storage { quota, requested, used: self.bytes, limit })
+                Err(QuotaError::Storage {
+                    quota,
+                    requested,
+                    used: self.bytes,
+                    limit,
+                })
             }
             _ => Ok(()),
         }
@@ -117,11 +140,26 @@ mod tests {
 
     #[test]
     fn a_full_namespace_admits_only_what_the_repository_has() {
-        let blob = |bytes: &[u8]| [Replicas { digest: Digest::of(bytes), size: 1, holders: BTreeSet::new() }];
-        let mut usage = Usage { links: MAX_BLOBS - 2, ..Usage::default() };
-        usage.add(&json!({"status": {"blobs": {Digest::of(b"a").as_str(): {"size": 1}}}}), true);
+        let blob = |bytes: &[u8]| {
+            [Replicas {
+                digest: Digest::of(bytes),
+                size: 1,
+                holders: BTreeSet::new(),
+            }]
+        };
+        let mut usage = Usage {
+            links: MAX_BLOBS - 2,
+            ..Usage::default()
+        };
+        usage.add(
+            &json!({"status": {"blobs": {Digest::of(b"a").as_str(): {"size": 1}}}}),
+            true,
+        );
         assert_eq!(usage.admit(&blob(b"b"), None), Ok(()));
-        usage.add(&json!({"status": {"blobs": {Digest::of(b"b").as_str(): {"size": 1}}}}), false);
+        usage.add(
+            &json!({"status": {"blobs": {Digest::of(b"b").as_str(): {"size": 1}}}}),
+            false,
+        );
         assert_eq!(usage.admit(&blob(b"b"), None), Err(QuotaError::Blobs));
         assert_eq!(usage.admit(&blob(b"a"), Some((0, "q".into()))), Ok(()));
     }

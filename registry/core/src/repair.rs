@@ -56,7 +56,9 @@ impl Survey {
 
     /// Forgets the copies of a namespace, so that a sweep leaves them alone.
     pub fn remove_namespace(&mut self, namespace: &str) {
-        self.copies.values_mut().for_each(|namespaces| _ = namespaces.remove(namespace));
+        self.copies
+            .values_mut()
+            .for_each(|namespaces| _ = namespaces.remove(namespace));
     }
 
     /// Returns the nodes that have answered.
@@ -85,16 +87,26 @@ impl Survey {
     }
 
     pub(crate) fn has(&self, node: &str, namespace: &str, digest: &Digest) -> bool {
-        self.copies.get(node).and_then(|it| it.get(namespace)).is_some_and(|blobs| blobs.contains_key(digest))
+        self.copies
+            .get(node)
+            .and_then(|it| it.get(namespace))
+            .is_some_and(|blobs| blobs.contains_key(digest))
     }
 
     /// Returns the number of copies of each blob of the repository.
     fn counts(&self, image: &Image) -> impl Iterator<Item = usize> {
-        image.status.blobs.iter().map(|(digest, blob)| self.count(&image.metadata.namespace, digest, blob))
+        image
+            .status
+            .blobs
+            .iter()
+            .map(|(digest, blob)| self.count(&image.metadata.namespace, digest, blob))
     }
 
     fn count(&self, namespace: &str, digest: &Digest, blob: &BlobEntry) -> usize {
-        blob.holders.iter().filter(|node| self.is_counted(node, namespace, digest)).count()
+        blob.holders
+            .iter()
+            .filter(|node| self.is_counted(node, namespace, digest))
+            .count()
     }
 
     /// Returns whether a holder has its copy, or may still have it.
@@ -106,14 +118,24 @@ impl Survey {
 /// Returns the repairs that a repository needs and that are possible.
 pub fn plan(image: &Image, survey: &Survey) -> Vec<Repair> {
     let namespace = &image.metadata.namespace;
-    let short =
-        image.status.blobs.iter().filter(|(digest, blob)| survey.count(namespace, digest, blob) < COPIES);
+    let short = image
+        .status
+        .blobs
+        .iter()
+        .filter(|(digest, blob)| survey.count(namespace, digest, blob) < COPIES);
     let repairs = short.filter_map(|(digest, blob)| {
-        let nodes = survey.copies.keys().filter(|node| survey.has(node, namespace, digest));
+        let nodes = survey
+            .copies
+            .keys()
+            .filter(|node| survey.has(node, namespace, digest));
         let mut sources: Vec<String> = nodes.cloned().collect();
         sources.sort_by_key(|node| !blob.holders.contains(node));
         let can_improve = !blob.holders.contains(sources.first()?) || survey.copies.len() >= COPIES;
-        can_improve.then(|| Repair { digest: digest.clone(), size: blob.size, sources })
+        can_improve.then(|| Repair {
+            digest: digest.clone(),
+            size: blob.size,
+            sources,
+        })
     });
     repairs.collect()
 }
@@ -122,9 +144,15 @@ pub fn plan(image: &Image, survey: &Survey) -> Vec<Repair> {
 pub fn record_copies(status: &mut ImageStatus, observed: &ImageStatus, repaired: &Repaired) {
     for (digest, holders) in repaired {
         let link_time = observed.blobs.get(digest).map(|blob| blob.link_time);
-        if let Some(blob) = status.blobs.get_mut(digest).filter(|blob| Some(blob.link_time) == link_time) {
+        if let Some(blob) = status
+            .blobs
+            .get_mut(digest)
+            .filter(|blob| Some(blob.link_time) == link_time)
+        {
             let previous = std::mem::replace(&mut blob.holders, holders.clone());
-            let kept = previous.difference(holders).take(COPIES.saturating_sub(holders.len()));
+            let kept = previous
+                .difference(holders)
+                .take(COPIES.saturating_sub(holders.len()));
             blob.holders.extend(kept.cloned());
         }
     }
@@ -145,8 +173,12 @@ pub fn assess(
         *count = count.saturating_sub(blob.holders.intersection(&survey.silent).count());
     }
     let confirmed = conditions(status, &counts, redundancy, failure);
-    let was_true =
-        |new: &Value| status.conditions.iter().any(|it| it["type"] == new["type"] && it["status"] == "True");
+    let was_true = |new: &Value| {
+        status
+            .conditions
+            .iter()
+            .any(|it| it["type"] == new["type"] && it["status"] == "True")
+    };
     // `Available` is first. If it stays as it is, so does `Replicated`.
     let pairs = assumed.into_iter().zip(confirmed);
     let justified =
@@ -161,15 +193,23 @@ fn record(status: &mut ImageStatus, observed: &Image, survey: &Survey) -> BTreeM
     for (digest, blob) in &mut status.blobs {
         // A push since the observation knows better than the survey.
         if observed.status.blobs.get(digest) != Some(&*blob) {
-            let is_reachable = |node: &&String| survey.silent.contains(*node) || survey.has_answered(node);
-            counts.insert(digest.clone(), blob.holders.iter().filter(is_reachable).count());
+            let is_reachable =
+                |node: &&String| survey.silent.contains(*node) || survey.has_answered(node);
+            counts.insert(
+                digest.clone(),
+                blob.holders.iter().filter(is_reachable).count(),
+            );
             continue;
         }
         let counted = |node: &&String| survey.is_counted(node, namespace, digest);
         let mut holders: BTreeSet<String> = blob.holders.iter().filter(counted).cloned().collect();
         counts.insert(digest.clone(), holders.len());
         // A lost holder stays until it is replaced: it may return, and messages name it.
-        for lost in blob.holders.iter().filter(|node| !survey.has_answered(node)) {
+        for lost in blob
+            .holders
+            .iter()
+            .filter(|node| !survey.has_answered(node))
+        {
             if holders.len() < COPIES {
                 holders.insert(lost.clone());
             }
@@ -187,50 +227,98 @@ pub fn conditions(
     redundancy: &Redundancy,
     failure: Option<&str>,
 ) -> [Value; 2] {
-    let with_fewer =
-        |copies: usize| counts.iter().filter(move |(_, count)| **count < copies).map(|(digest, _)| digest);
+    let with_fewer = |copies: usize| {
+        counts
+            .iter()
+            .filter(move |(_, count)| **count < copies)
+            .map(|(digest, _)| digest)
+    };
     let lost: BTreeSet<&Digest> = with_fewer(1).collect();
     if !lost.is_empty() {
         let message = loss_message(status, &lost);
-        return [AVAILABLE, REPLICATED].map(|kind| condition(kind, false, "BlobsMissing", &message));
+        return [AVAILABLE, REPLICATED]
+            .map(|kind| condition(kind, false, "BlobsMissing", &message));
     }
     let short = with_fewer(COPIES).count();
     let replicated = match redundancy {
         _ if short == 0 => condition(REPLICATED, true, "TwoCopies", "every blob is on two nodes"),
-        Redundancy::SingleNode => {
-            condition(REPLICATED, true, "SingleNode", "one copy, since the cluster has one node")
-        }
+        Redundancy::SingleNode => condition(
+            REPLICATED,
+            true,
+            "SingleNode",
+            "one copy, since the cluster has one node",
+        ),
         Redundancy::NodesDown(nodes) => {
-            let message = format!("one copy, since the other nodes are not ready: {}", list(nodes));
+            let message = format!(
+                "one copy, since the other nodes are not ready: {}",
+                list(nodes)
+            );
             condition(REPLICATED, false, "NodesNotReady", &message)
         }
         Redundancy::Required(_) => {
             let message = format!("{short} of {} blobs have one copy", counts.len());
             let cause = failure.unwrap_or("no second node is reachable");
-            condition(REPLICATED, false, "CopiesMissing", &format!("{message}: {cause}"))
+            condition(
+                REPLICATED,
+                false,
+                "CopiesMissing",
+                &format!("{message}: {cause}"),
+            )
         }
     };
-    [condition(AVAILABLE, true, "BlobsAvailable", "every blob is on a reachable node"), replicated]
+    [
+        condition(
+            AVAILABLE,
+            true,
+            "BlobsAvailable",
+            "every blob is on a reachable node",
+        ),
+        replicated,
+    ]
 }
 
 /// Returns the conditions that a push changes. It has only confirmed its own blobs, so it cannot declare a repository
 /// healthy that was not.
 pub fn conditions_after_push(status: &ImageStatus, redundancy: &Redundancy) -> Vec<Value> {
-    let counts = status.blobs.iter().map(|(digest, blob)| (digest.clone(), blob.holders.len())).collect();
-    let is_unhealthy =
-        |new: &Value| status.conditions.iter().any(|it| it["type"] == new["type"] && it["status"] != "True");
-    let is_news =
-        |new: &Value| status.conditions.is_empty() || (new["status"] != "True" && !is_unhealthy(new));
-    conditions(status, &counts, redundancy, None).into_iter().filter(is_news).collect()
+    let counts = status
+        .blobs
+        .iter()
+        .map(|(digest, blob)| (digest.clone(), blob.holders.len()))
+        .collect();
+    let is_unhealthy = |new: &Value| {
+        status
+            .conditions
+            .iter()
+            .any(|it| it["type"] == new["type"] && it["status"] != "True")
+    };
+    let is_news = |new: &Value| {
+        status.conditions.is_empty() || (new["status"] != "True" && !is_unhealthy(new))
+    };
+    conditions(status, &counts, redundancy, None)
+        .into_iter()
+        .filter(is_news)
+        .collect()
 }
 
 fn loss_message(status: &ImageStatus, lost: &BTreeSet<&Digest>) -> String {
     let is_broken = |digest: &Digest| !status.content(digest).is_disjoint(lost);
-    let tags = list(status.tags.iter().filter(|(_, digest)| is_broken(digest)).map(|(tag, _)| tag));
-    let holders: BTreeSet<_> =
-        lost.iter().filter_map(|it| status.blobs.get(it)).flat_map(|it| &it.holders).collect();
-    let affected =
-        if tags.is_empty() { "no tag is affected".to_owned() } else { format!("affected tags: {tags}") };
+    let tags = list(
+        status
+            .tags
+            .iter()
+            .filter(|(_, digest)| is_broken(digest))
+            .map(|(tag, _)| tag),
+    );
+    let holders: BTreeSet<_> = lost
+        .iter()
+        .filter_map(|it| status.blobs.get(it))
+        .flat_map(|it| &it.holders)
+        .collect();
+    let affected = if tags.is_empty() {
+        "no tag is affected".to_owned()
+    } else {
+        format!("affected tags: {tags}")
+    };
     let nodes = if holders.is_empty() {
         String::new()
     } else {
@@ -238,7 +326,9 @@ fn loss_message(status: &ImageStatus, lost: &BTreeSet<&Digest>) -> String {
     };
     let count = lost.len();
     let all = status.blobs.len();
-    format!("no reachable node has {count} of {all} blobs ({affected}); {nodes}build or push the image again")
+    format!(
+        "no reachable node has {count} of {all} blobs ({affected}); {nodes}build or push the image again"
+    )
 }
 
 fn condition(kind: &str, holds: bool, reason: &str, message: &str) -> Value {
@@ -261,14 +351,23 @@ pub(crate) mod tests {
     /// `a` has the blob, `a-` has not, `a?` is silent.
     pub(crate) fn survey(nodes: &str, age_seconds: u64) -> Survey {
         let mut survey = Survey::default();
-        let blob = StoredBlob { namespace: String::new(), digest: Digest::of(b"blob"), size: 4, age_seconds };
+        let blob = StoredBlob {
+            namespace: String::new(),
+            digest: Digest::of(b"blob"),
+            size: 4,
+            age_seconds,
+        };
         for node in nodes.split_whitespace() {
             match node.split_at(1) {
                 (node, "?") => _ = survey.silent.insert(node.into()),
                 (node, "-") => survey.insert(node, Inventory::default()),
-                (node, _) => {
-                    survey.insert(node, Inventory { blobs: vec![blob.clone()], is_disk_short: false })
-                }
+                (node, _) => survey.insert(
+                    node,
+                    Inventory {
+                        blobs: vec![blob.clone()],
+                        is_disk_short: false,
+                    },
+                ),
             }
         }
         survey
@@ -276,7 +375,11 @@ pub(crate) mod tests {
 
     #[test]
     fn a_blob_is_repaired_if_a_holder_is_lost_or_lacks_it() {
-        let sources = |nodes| plan(&image(), &survey(nodes, 0)).pop().map(|repair| repair.sources.join(" "));
+        let sources = |nodes| {
+            plan(&image(), &survey(nodes, 0))
+                .pop()
+                .map(|repair| repair.sources.join(" "))
+        };
         for nodes in ["a b c-", "a b? c-", "a", "a- b- c-"] {
             assert_eq!(sources(nodes), None, "{nodes}");
         }
@@ -296,10 +399,21 @@ pub(crate) mod tests {
             ([true, true], "a? b-", "True False"),
         ] {
             let mut status = image().status;
-            status.conditions =
-                vec![condition(AVAILABLE, before[0], "", ""), condition(REPLICATED, before[1], "", "")];
-            let new = assess(&mut status, &image(), &survey(nodes, 0), &Redundancy::Required(vec![]), None);
-            let new: Vec<_> = new.iter().map(|it| it["status"].as_str().unwrap()).collect();
+            status.conditions = vec![
+                condition(AVAILABLE, before[0], "", ""),
+                condition(REPLICATED, before[1], "", ""),
+            ];
+            let new = assess(
+                &mut status,
+                &image(),
+                &survey(nodes, 0),
+                &Redundancy::Required(vec![]),
+                None,
+            );
+            let new: Vec<_> = new
+                .iter()
+                .map(|it| it["status"].as_str().unwrap())
+                .collect();
             assert_eq!(new.join(" "), expected, "{before:?} {nodes}");
         }
     }
@@ -310,21 +424,33 @@ pub(crate) mod tests {
             let mut status = image().status;
             let counts = record(&mut status, &image(), &survey(nodes, 0));
             let [available, replicated] = conditions(&status, &counts, &redundancy, None);
-            format!("{} {} {}", available["status"], replicated["status"], replicated["message"])
-                .replace('"', "")
+            format!(
+                "{} {} {}",
+                available["status"], replicated["status"], replicated["message"]
+            )
+            .replace('"', "")
         };
         let required = || Redundancy::Required(vec![]);
-        assert_eq!(check("a b", required()), "True True every blob is on two nodes");
+        assert_eq!(
+            check("a b", required()),
+            "True True every blob is on two nodes"
+        );
         assert_eq!(
             check("a", required()),
             "True False 1 of 1 blobs have one copy: no second node is reachable"
         );
-        assert_eq!(check("a", Redundancy::SingleNode), "True True one copy, since the cluster has one node");
+        assert_eq!(
+            check("a", Redundancy::SingleNode),
+            "True True one copy, since the cluster has one node"
+        );
         assert!(
             check("a", Redundancy::NodesDown(vec!["b".into()]))
                 .starts_with("True False one copy, since the other")
         );
         let lost = check("a-", required());
-        assert!(lost.starts_with("False False") && lost.contains("bring back one of the nodes b,"), "{lost}");
+        assert!(
+            lost.starts_with("False False") && lost.contains("bring back one of the nodes b,"),
+            "{lost}"
+        );
     }
 }

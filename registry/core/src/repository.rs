@@ -6,9 +6,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use formats::units::format_size;
 use jiff::{SignedDuration, Timestamp};
 use oci::{Descriptor, Digest, Manifest, media_type};
-use formats::units::format_size;
 
 use crate::image::{BASES, Image, ImageStatus, ManifestEntry};
 use crate::workloads::Use;
@@ -80,7 +80,9 @@ pub fn link_blob(status: &mut ImageStatus, replicas: &Replicas, now: Timestamp) 
 pub fn renew(status: &mut ImageStatus, digest: &Digest, now: Timestamp) {
     if let Some(entry) = status.blobs.get_mut(digest) {
         // Garbage collection looks for a change of the time, so there must be one even if the clock stands still.
-        let later = now.checked_add(SignedDuration::from_millis(1)).unwrap_or(Timestamp::UNIX_EPOCH);
+        let later = now
+            .checked_add(SignedDuration::from_millis(1))
+            .unwrap_or(Timestamp::UNIX_EPOCH);
         entry.link_time = if entry.link_time == now { later } else { now };
         entry.push_complete = false;
     }
@@ -88,9 +90,17 @@ pub fn renew(status: &mut ImageStatus, digest: &Digest, now: Timestamp) {
 
 /// Returns whether a blob must be [renewed](renew) before a client is told that it need not upload it. Otherwise,
 /// garbage collection could unlink it before the client sends its manifest.
-pub fn needs_renewal(status: &ImageStatus, digest: &Digest, now: Timestamp, grace_period: Duration) -> bool {
+pub fn needs_renewal(
+    status: &ImageStatus,
+    digest: &Digest,
+    now: Timestamp,
+    grace_period: Duration,
+) -> bool {
     let is_old = |time: Timestamp| now.duration_since(time).unsigned_abs() > grace_period / 4;
-    status.blobs.get(digest).is_some_and(|entry| entry.push_complete || is_old(entry.link_time))
+    status
+        .blobs
+        .get(digest)
+        .is_some_and(|entry| entry.push_complete || is_old(entry.link_time))
 }
 
 /// Returns the entry of a manifest of this size, if the repository has all that it refers to.
@@ -104,19 +114,35 @@ pub fn manifest_entry(
         let declared = descriptor.size;
         match actual {
             None => Err(ChangeError::MissingReference(digest)),
-            Some(actual) if actual != declared => Err(ChangeError::WrongSize { digest, declared, actual }),
+            Some(actual) if actual != declared => Err(ChangeError::WrongSize {
+                digest,
+                declared,
+                actual,
+            }),
             Some(_) => Ok(digest),
         }
     };
     let is_stored = |blob: &&Descriptor| {
-        status.blobs.contains_key(&blob.digest) || !media_type::is_non_distributable(&blob.media_type)
+        status.blobs.contains_key(&blob.digest)
+            || !media_type::is_non_distributable(&blob.media_type)
     };
     let blob_size = |blob: &Descriptor| status.blobs.get(&blob.digest).map(|entry| entry.size);
-    let child_size = |child: &Descriptor| status.manifests.get(&child.digest).map(|entry| entry.size);
-    let config_type = manifest.config.as_ref().map(|config| config.media_type.clone());
+    let child_size =
+        |child: &Descriptor| status.manifests.get(&child.digest).map(|entry| entry.size);
+    let config_type = manifest
+        .config
+        .as_ref()
+        .map(|config| config.media_type.clone());
     let is_referrer = manifest.subject.is_some();
-    let artifact_type = manifest.artifact_type.clone().filter(|artifact_type| !artifact_type.is_empty());
-    let bases = manifest.annotations.get(BASES).into_iter().flat_map(|bases| bases.split(','));
+    let artifact_type = manifest
+        .artifact_type
+        .clone()
+        .filter(|artifact_type| !artifact_type.is_empty());
+    let bases = manifest
+        .annotations
+        .get(BASES)
+        .into_iter()
+        .flat_map(|bases| bases.split(','));
     Ok(ManifestEntry {
         media_type: manifest.media_type.clone(),
         size,
@@ -125,10 +151,22 @@ pub fn manifest_entry(
             .filter(is_stored)
             .map(|it| check(it, blob_size(it)))
             .collect::<Result<_, _>>()?,
-        children: manifest.manifests.iter().map(|it| check(it, child_size(it))).collect::<Result<_, _>>()?,
-        subject: manifest.subject.as_ref().map(|subject| subject.digest.clone()),
-        artifact_type: artifact_type.or(config_type.filter(|it| is_referrer || !media_type::is_config(it))),
-        annotations: if is_referrer { manifest.annotations.clone() } else { Default::default() },
+        children: manifest
+            .manifests
+            .iter()
+            .map(|it| check(it, child_size(it)))
+            .collect::<Result<_, _>>()?,
+        subject: manifest
+            .subject
+            .as_ref()
+            .map(|subject| subject.digest.clone()),
+        artifact_type: artifact_type
+            .or(config_type.filter(|it| is_referrer || !media_type::is_config(it))),
+        annotations: if is_referrer {
+            manifest.annotations.clone()
+        } else {
+            Default::default()
+        },
         bases: bases.map(str::to_owned).collect(),
         ..ManifestEntry::default()
     })
@@ -143,16 +181,37 @@ pub fn link_manifest(
     tags: &[String],
     now: Timestamp,
 ) -> Result<(), ChangeError> {
-    let size = status.blobs.get(digest).ok_or_else(|| ChangeError::UnknownBlob(digest.clone()))?.size;
+    let size = status
+        .blobs
+        .get(digest)
+        .ok_or_else(|| ChangeError::UnknownBlob(digest.clone()))?
+        .size;
     let entry = manifest_entry(status, manifest, size)?;
     let platform = platform.map(str::to_owned);
-    status.manifests.insert(digest.clone(), ManifestEntry { platform, push_time: now, ..entry });
-    status.tags.extend(tags.iter().map(|tag| (tag.clone(), digest.clone())));
+    status.manifests.insert(
+        digest.clone(),
+        ManifestEntry {
+            platform,
+            push_time: now,
+            ..entry
+        },
+    );
+    status
+        .tags
+        .extend(tags.iter().map(|tag| (tag.clone(), digest.clone())));
     // The tag may be gone again before garbage collection sees it.
-    for digest in status.content(digest).into_iter().cloned().collect::<Vec<_>>() {
+    for digest in status
+        .content(digest)
+        .into_iter()
+        .cloned()
+        .collect::<Vec<_>>()
+    {
         renew(status, &digest, now);
         // An index may follow a manifest without a tag.
-        status.blobs.entry(digest).and_modify(|blob| blob.push_complete = !tags.is_empty());
+        status
+            .blobs
+            .entry(digest)
+            .and_modify(|blob| blob.push_complete = !tags.is_empty());
     }
     Ok(())
 }
@@ -161,31 +220,55 @@ pub fn link_manifest(
 pub fn record_tags(status: &mut ImageStatus, tags: &[String], is_built: bool) {
     status.built_tags.retain(|tag| !tags.contains(tag));
     status.pushed_tags.retain(|tag| !tags.contains(tag));
-    let order = if is_built { &mut status.built_tags } else { &mut status.pushed_tags };
+    let order = if is_built {
+        &mut status.built_tags
+    } else {
+        &mut status.pushed_tags
+    };
     order.extend_from_slice(tags);
 }
 
 /// Removes a tag. Its manifest stays until it is collected.
 pub fn delete_tag(status: &mut ImageStatus, tag: &str) -> Result<(), ChangeError> {
-    status.tags.remove(tag).map(drop).ok_or_else(|| ChangeError::UnknownManifest(tag.to_owned()))
+    status
+        .tags
+        .remove(tag)
+        .map(drop)
+        .ok_or_else(|| ChangeError::UnknownManifest(tag.to_owned()))
 }
 
 /// Removes a manifest and its tags, unless a workload or an index needs it. `uses` are those of this repository.
-pub fn delete_manifest(status: &mut ImageStatus, digest: &Digest, uses: &[Use]) -> Result<(), ChangeError> {
+pub fn delete_manifest(
+    status: &mut ImageStatus,
+    digest: &Digest,
+    uses: &[Use],
+) -> Result<(), ChangeError> {
     if !status.manifests.contains_key(digest) {
         return Err(ChangeError::UnknownManifest(digest.to_string()));
     }
     let needs = |used: &&Use| {
-        status.resolve(&used.reference).is_some_and(|(it, _)| status.content(it).contains(digest))
+        status
+            .resolve(&used.reference)
+            .is_some_and(|(it, _)| status.content(it).contains(digest))
     };
     let workload = uses.iter().find(needs).map(|used| used.workload.clone());
-    let index = status.manifests.iter().find(|(_, entry)| entry.children.contains(digest));
+    let index = status
+        .manifests
+        .iter()
+        .find(|(_, entry)| entry.children.contains(digest));
     if let Some(user) = workload.or_else(|| index.map(|(index, _)| format!("the index {index}"))) {
-        return Err(ChangeError::InUse { digest: digest.clone(), user });
+        return Err(ChangeError::InUse {
+            digest: digest.clone(),
+            user,
+        });
     }
     status.manifests.remove(digest);
     status.tags.retain(|_, tagged| tagged != digest);
-    if !status.manifests.values().any(|entry| entry.blobs.contains(digest)) {
+    if !status
+        .manifests
+        .values()
+        .any(|entry| entry.blobs.contains(digest))
+    {
         status.blobs.remove(digest);
     }
     Ok(())
@@ -194,17 +277,35 @@ pub fn delete_manifest(status: &mut ImageStatus, digest: &Digest, uses: &[Use]) 
 /// Removes a blob, unless a manifest needs it.
 pub fn delete_blob(status: &mut ImageStatus, digest: &Digest) -> Result<(), ChangeError> {
     let mut manifests = status.manifests.iter();
-    if let Some((manifest, _)) = manifests.find(|(it, entry)| *it == digest || entry.blobs.contains(digest)) {
-        return Err(ChangeError::InUse { digest: digest.clone(), user: format!("the manifest {manifest}") });
+    if let Some((manifest, _)) =
+        manifests.find(|(it, entry)| *it == digest || entry.blobs.contains(digest))
+    {
+        return Err(ChangeError::InUse {
+            digest: digest.clone(),
+            user: format!("the manifest {manifest}"),
+        });
     }
-    status.blobs.remove(digest).map(drop).ok_or_else(|| ChangeError::UnknownBlob(digest.clone()))
+    status
+        .blobs
+        .remove(digest)
+        .map(drop)
+        .ok_or_else(|| ChangeError::UnknownBlob(digest.clone()))
 }
 
 /// Returns descriptors of the manifests that refer to a subject.
-pub fn referrers(status: &ImageStatus, subject: &Digest, artifact_type: Option<&str>) -> Vec<Descriptor> {
-    let manifests = status.manifests.iter().filter(|(_, entry)| entry.subject.as_ref() == Some(subject));
+pub fn referrers(
+    status: &ImageStatus,
+    subject: &Digest,
+    artifact_type: Option<&str>,
+) -> Vec<Descriptor> {
+    let manifests = status
+        .manifests
+        .iter()
+        .filter(|(_, entry)| entry.subject.as_ref() == Some(subject));
     manifests
-        .filter(|(_, entry)| artifact_type.is_none() || entry.artifact_type.as_deref() == artifact_type)
+        .filter(|(_, entry)| {
+            artifact_type.is_none() || entry.artifact_type.as_deref() == artifact_type
+        })
         .map(|(digest, entry)| Descriptor {
             artifact_type: entry.artifact_type.clone(),
             annotations: entry.annotations.clone(),
@@ -215,17 +316,32 @@ pub fn referrers(status: &ImageStatus, subject: &Digest, artifact_type: Option<&
 
 /// Updates the fields for table columns, and forgets the order of tags that are gone.
 pub fn summarize(status: &mut ImageStatus) {
-    status.built_tags.retain(|tag| status.tags.contains_key(tag));
-    status.pushed_tags.retain(|tag| status.tags.contains_key(tag));
+    status
+        .built_tags
+        .retain(|tag| status.tags.contains_key(tag));
+    status
+        .pushed_tags
+        .retain(|tag| status.tags.contains_key(tag));
 
     let mut tags: Vec<_> = status.tags.iter().collect();
-    tags.sort_by_key(|(_, digest)| Reverse(status.manifests.get(digest).map(|entry| entry.push_time)));
-    let listed: Vec<&str> = tags.iter().take(LISTED_TAGS).map(|(tag, _)| tag.as_str()).collect();
+    tags.sort_by_key(|(_, digest)| {
+        Reverse(status.manifests.get(digest).map(|entry| entry.push_time))
+    });
+    let listed: Vec<&str> = tags
+        .iter()
+        .take(LISTED_TAGS)
+        .map(|(tag, _)| tag.as_str())
+        .collect();
     status.tag_list = match tags.len() - listed.len() {
         0 => listed.join(","),
         more => format!("{} + {more} more", listed.join(",")),
     };
-    status.size = format_size(status.blobs.values().fold(0, |sum, blob| sum.saturating_add(blob.size)));
+    status.size = format_size(
+        status
+            .blobs
+            .values()
+            .fold(0, |sum, blob| sum.saturating_add(blob.size)),
+    );
 }
 
 /// Fails if a push has made the object too large.
@@ -245,11 +361,23 @@ pub(crate) mod tests {
     pub(crate) fn add_blob(status: &mut ImageStatus, bytes: &[u8]) -> Descriptor {
         let blob = Descriptor::of(media_type::OCI_CONFIG, bytes);
         let holders = ["a".to_owned(), "b".to_owned()].into();
-        link_blob(status, &Replicas { digest: blob.digest.clone(), size: blob.size, holders }, NOW);
+        link_blob(
+            status,
+            &Replicas {
+                digest: blob.digest.clone(),
+                size: blob.size,
+                holders,
+            },
+            NOW,
+        );
         blob
     }
 
-    pub(crate) fn add_manifest(status: &mut ImageStatus, manifest: &Manifest, tags: &[&str]) -> Descriptor {
+    pub(crate) fn add_manifest(
+        status: &mut ImageStatus,
+        manifest: &Manifest,
+        tags: &[&str],
+    ) -> Descriptor {
         let blob = add_blob(status, &manifest.to_bytes());
         let tags: Vec<String> = tags.iter().map(|tag| (*tag).to_owned()).collect();
         link_manifest(status, &blob.digest, manifest, None, &tags, NOW).unwrap();
@@ -265,14 +393,24 @@ pub(crate) mod tests {
     fn a_manifest_needs_its_blobs_except_non_distributable_layers() {
         let mut status = ImageStatus::default();
         let config = add_blob(&mut status, b"config");
-        let entry = |layer| manifest_entry(&status, &Manifest::image(config.clone(), vec![layer]), 1);
+        let entry =
+            |layer| manifest_entry(&status, &Manifest::image(config.clone(), vec![layer]), 1);
         let missing = Descriptor::of(media_type::OCI_LAYER, b"layer");
-        assert_eq!(entry(missing.clone()), Err(ChangeError::MissingReference(missing.digest)));
+        assert_eq!(
+            entry(missing.clone()),
+            Err(ChangeError::MissingReference(missing.digest))
+        );
         assert!(matches!(
-            entry(Descriptor { size: 1, ..config.clone() }),
+            entry(Descriptor {
+                size: 1,
+                ..config.clone()
+            }),
             Err(ChangeError::WrongSize { .. })
         ));
-        let foreign = Descriptor::of("application/vnd.docker.image.rootfs.foreign.diff.tar.gzip", b"layer");
+        let foreign = Descriptor::of(
+            "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip",
+            b"layer",
+        );
         assert_eq!(entry(foreign).unwrap().blobs.len(), 1);
         assert!(
             manifest_entry(&status, &Manifest::index(vec![config]), 1).is_err(),
@@ -284,10 +422,17 @@ pub(crate) mod tests {
     fn what_is_needed_cannot_be_deleted() {
         let mut status = ImageStatus::default();
         let child = add_image(&mut status, "config", &[]);
-        let index = add_manifest(&mut status, &Manifest::index(vec![child.clone()]), &["v1"]).digest;
-        let uses = [Use { workload: "Deployment shop".into(), reference: Reference::Tag("v1".into()) }];
+        let index =
+            add_manifest(&mut status, &Manifest::index(vec![child.clone()]), &["v1"]).digest;
+        let uses = [Use {
+            workload: "Deployment shop".into(),
+            reference: Reference::Tag("v1".into()),
+        }];
         let error = delete_manifest(&mut status, &index, &uses).unwrap_err();
-        assert!(error.to_string().contains("Deployment shop uses it"), "{error}");
+        assert!(
+            error.to_string().contains("Deployment shop uses it"),
+            "{error}"
+        );
         assert!(delete_manifest(&mut status, &child.digest, &[]).is_err());
         assert!(delete_blob(&mut status, &Digest::of(b"config")).is_err());
         assert!(delete_blob(&mut status, &index).is_err());
@@ -304,7 +449,10 @@ pub(crate) mod tests {
         summarize(&mut image.status);
         assert_eq!(image.status.tag_list, "a,b,c + 2 more");
         assert_eq!(check_size(&image), Ok(()));
-        image.status.tags.extend((0..6000).map(|number| (format!("{number:0128}"), digest.clone())));
+        image
+            .status
+            .tags
+            .extend((0..6000).map(|number| (format!("{number:0128}"), digest.clone())));
         assert_eq!(check_size(&image), Err(ChangeError::Full));
     }
 }

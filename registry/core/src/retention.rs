@@ -50,14 +50,28 @@ impl Policy {
     /// Returns the policy of maintenance. If a disk is short, what a user has removed gets no grace period.
     pub fn automatic(is_disk_short: bool) -> Self {
         let untagged = if is_disk_short { 0 } else { UNTAGGED_MANIFESTS };
-        Self { all: false, untagged, pushed_before: Timestamp::MAX, abandoned_before: Timestamp::MIN }
+        Self {
+            all: false,
+            untagged,
+            pushed_before: Timestamp::MAX,
+            abandoned_before: Timestamp::MIN,
+        }
     }
 
     /// Returns the policy of `orlop image prune`.
     pub fn prune(all: bool, min_age: Duration, now: Timestamp, grace_period: Duration) -> Self {
         let before = |age: Duration| now.checked_sub(age).unwrap_or(Timestamp::MIN);
-        let pushed_before = if min_age.is_zero() { Timestamp::MAX } else { before(min_age) };
-        Self { all, untagged: 0, pushed_before, abandoned_before: before(grace_period) }
+        let pushed_before = if min_age.is_zero() {
+            Timestamp::MAX
+        } else {
+            before(min_age)
+        };
+        Self {
+            all,
+            untagged: 0,
+            pushed_before,
+            abandoned_before: before(grace_period),
+        }
     }
 }
 
@@ -73,7 +87,9 @@ pub fn bases(images: &[Image], uses: &Uses, policy: Policy) -> BTreeSet<String> 
             status.tags.remove(&tag);
         }
 
-        let manifests = garbage::needed(&status, uses).into_iter().filter_map(|it| status.manifests.get(it));
+        let manifests = garbage::needed(&status, uses)
+            .into_iter()
+            .filter_map(|it| status.manifests.get(it));
         bases.extend(manifests.flat_map(|manifest| manifest.bases.iter().cloned()));
     }
     bases
@@ -87,7 +103,11 @@ pub fn apply(image: &mut Image, uses: &[Use], bases: &BTreeSet<String>, policy: 
 
     let status = &mut image.status;
     let needed = garbage::needed(status, uses);
-    let mut spared: Vec<_> = status.manifests.iter().filter(|(digest, _)| !needed.contains(digest)).collect();
+    let mut spared: Vec<_> = status
+        .manifests
+        .iter()
+        .filter(|(digest, _)| !needed.contains(digest))
+        .collect();
     spared.sort_by_key(|(_, manifest)| Reverse(manifest.push_time));
     spared.truncate(policy.untagged);
 
@@ -96,28 +116,56 @@ pub fn apply(image: &mut Image, uses: &[Use], bases: &BTreeSet<String>, policy: 
             && blob.link_time <= policy.pushed_before
             && spared.iter().all(|(manifest, _)| *manifest != digest)
     };
-    let due = status.blobs.iter().filter(|(digest, blob)| is_due(digest, blob));
-    let expired: garbage::Expired = due.map(|(digest, blob)| (digest.clone(), blob.link_time)).collect();
+    let due = status
+        .blobs
+        .iter()
+        .filter(|(digest, blob)| is_due(digest, blob));
+    let expired: garbage::Expired = due
+        .map(|(digest, blob)| (digest.clone(), blob.link_time))
+        .collect();
     garbage::collect(status, uses, &expired);
 }
 
-fn expired_tags(image: &Image, uses: &[Use], bases: &BTreeSet<String>, policy: Policy) -> Vec<String> {
+fn expired_tags(
+    image: &Image,
+    uses: &[Use],
+    bases: &BTreeSet<String>,
+    policy: Policy,
+) -> Vec<String> {
     let status = &image.status;
     let push_time = |tag: &String| Some(status.manifests.get(status.tags.get(tag)?)?.push_time);
     let annotation = |key: &str| image.metadata.annotations.get(key);
 
     // A typing error must not remove tags.
-    let limit = annotation(KEEP_LAST).map(|text| text.parse().map_or(usize::MAX, NonZeroUsize::get));
+    let limit =
+        annotation(KEEP_LAST).map(|text| text.parse().map_or(usize::MAX, NonZeroUsize::get));
     let old: Vec<&String> = if policy.all {
         // Signatures and caches are pushed after their image, and have no platform.
-        let has_platform = |tag: &String| status.architectures(&Reference::Tag(tag.clone())).is_some();
-        let newest =
-            status.tags.keys().max_by_key(|tag| (has_platform(tag), push_time(tag))).and_then(push_time);
-        status.tags.keys().filter(|tag| push_time(tag) < newest && !is_attached(status, tag)).collect()
+        let has_platform =
+            |tag: &String| status.architectures(&Reference::Tag(tag.clone())).is_some();
+        let newest = status
+            .tags
+            .keys()
+            .max_by_key(|tag| (has_platform(tag), push_time(tag)))
+            .and_then(push_time);
+        status
+            .tags
+            .keys()
+            .filter(|tag| push_time(tag) < newest && !is_attached(status, tag))
+            .collect()
     } else {
-        let built = status.built_tags.iter().rev().skip(limit.unwrap_or(BUILT_TAGS));
-        let pushed = status.pushed_tags.iter().filter(|tag| !is_attached(status, tag));
-        built.chain(pushed.rev().skip(limit.unwrap_or(PUSHED_TAGS))).collect()
+        let built = status
+            .built_tags
+            .iter()
+            .rev()
+            .skip(limit.unwrap_or(BUILT_TAGS));
+        let pushed = status
+            .pushed_tags
+            .iter()
+            .filter(|tag| !is_attached(status, tag));
+        built
+            .chain(pushed.rev().skip(limit.unwrap_or(PUSHED_TAGS)))
+            .collect()
     };
 
     let patterns = annotation(KEEP_TAGS).map_or("", String::as_str);
@@ -131,22 +179,35 @@ fn expired_tags(image: &Image, uses: &[Use], bases: &BTreeSet<String>, policy: P
         let digest = status.tags.get(tag);
         tag == DEFAULT_TAG
             || tag == CACHE_TAG
-            || patterns.split(',').any(|pattern| is_match(pattern.trim(), tag))
+            || patterns
+                .split(',')
+                .any(|pattern| is_match(pattern.trim(), tag))
             || is_used(Reference::Tag(tag.clone()))
-            || digest.is_some_and(|it| is_used(Reference::Digest(it.clone())) && with_tag.insert(it.clone()))
+            || digest.is_some_and(|it| {
+                is_used(Reference::Digest(it.clone())) && with_tag.insert(it.clone())
+            })
             || push_time(tag) > Some(policy.pushed_before)
     };
-    old.into_iter().filter(|tag| !is_kept(tag)).cloned().collect()
+    old.into_iter()
+        .filter(|tag| !is_kept(tag))
+        .cloned()
+        .collect()
 }
 
 /// Returns whether a tag is named after a manifest of the repository, like cosign's `sha256-HEX.sig`.
 fn is_attached(status: &ImageStatus, tag: &str) -> bool {
-    let hex = tag.strip_prefix("sha256-").and_then(|rest| rest.split('.').next());
-    hex.is_some_and(|hex| Digest::from_hex(hex).is_ok_and(|digest| status.manifests.contains_key(&digest)))
+    let hex = tag
+        .strip_prefix("sha256-")
+        .and_then(|rest| rest.split('.').next());
+    hex.is_some_and(|hex| {
+        Digest::from_hex(hex).is_ok_and(|digest| status.manifests.contains_key(&digest))
+    })
 }
 
 fn is_match(pattern: &str, tag: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == tag, |prefix| tag.starts_with(prefix))
+    pattern
+        .strip_suffix('*')
+        .map_or(pattern == tag, |prefix| tag.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -166,7 +227,15 @@ mod tests {
         let manifest = Manifest::image(add_blob(status, content.as_bytes()), vec![]);
         let digest = add_blob(status, &manifest.to_bytes()).digest;
         let tags = [format!("v{number:04}")];
-        link_manifest(status, &digest, &manifest, None, &tags, NOW + Duration::from_secs(number)).unwrap();
+        link_manifest(
+            status,
+            &digest,
+            &manifest,
+            None,
+            &tags,
+            NOW + Duration::from_secs(number),
+        )
+        .unwrap();
         record_tags(status, &tags, is_built);
         digest
     }
@@ -174,8 +243,10 @@ mod tests {
     fn releases(count: u64, annotations: &[(&str, &str)]) -> Image {
         let mut image = Image::default();
         image.spec.repository = "web".into();
-        image.metadata.annotations =
-            annotations.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+        image.metadata.annotations = annotations
+            .iter()
+            .map(|(key, value)| (key.to_string(), value.to_string()))
+            .collect();
         for number in 1..=count {
             release(&mut image, number, &number.to_string(), true);
         }
@@ -183,10 +254,18 @@ mod tests {
     }
 
     fn used(reference: Reference) -> Use {
-        Use { workload: "Pod a".into(), reference }
+        Use {
+            workload: "Pod a".into(),
+            reference,
+        }
     }
 
-    fn tags_after(mut image: Image, uses: &[Use], bases: &BTreeSet<String>, policy: Policy) -> String {
+    fn tags_after(
+        mut image: Image,
+        uses: &[Use],
+        bases: &BTreeSet<String>,
+        policy: Policy,
+    ) -> String {
         apply(&mut image, uses, bases, policy);
         Vec::from_iter(image.status.tags.into_keys()).join(" ")
     }
@@ -197,16 +276,28 @@ mod tests {
             let mut image = Image::default();
             let mut sizes = Vec::new();
             for number in 1..=2000 {
-                let digest = release(&mut image, number, &format!("{:04}", number % versions), is_built);
+                let digest = release(
+                    &mut image,
+                    number,
+                    &format!("{:04}", number % versions),
+                    is_built,
+                );
                 if number % 100 == 0 {
                     let uses = [used(Reference::Digest(digest))];
-                    apply(&mut image, &uses, &BTreeSet::new(), Policy::automatic(false));
+                    apply(
+                        &mut image,
+                        &uses,
+                        &BTreeSet::new(),
+                        Policy::automatic(false),
+                    );
                     summarize(&mut image.status);
                     sizes.push(serde_json::to_vec(&image).unwrap().len());
                 }
             }
             assert_eq!(sizes[9], sizes[19], "{is_built} {versions}");
-            assert!(image.status.tags.contains_key("v2000") && image.status.tags.len() <= PUSHED_TAGS);
+            assert!(
+                image.status.tags.contains_key("v2000") && image.status.tags.len() <= PUSHED_TAGS
+            );
         }
     }
 
@@ -214,17 +305,28 @@ mod tests {
     fn needed_and_kept_tags_do_not_expire() {
         let mut image = releases(11, &[(KEEP_LAST, "1"), (KEEP_TAGS, "v0001, v001*")]);
         let by_digest = image.status.tags["v0003"].clone();
-        let uses = [used(Reference::Tag("v0002".into())), used(Reference::Digest(by_digest))];
-        image.status.tags.insert("latest".into(), image.status.tags["v0005"].clone());
+        let uses = [
+            used(Reference::Tag("v0002".into())),
+            used(Reference::Digest(by_digest)),
+        ];
+        image
+            .status
+            .tags
+            .insert("latest".into(), image.status.tags["v0005"].clone());
         image.status.built_tags.insert(0, "latest".into());
 
         let mut child = Image::default();
         let mut manifest = Manifest::image(add_blob(&mut child.status, b"child"), vec![]);
-        manifest.annotations.insert(BASES.into(), "other:v0006,web:v0004".into());
+        manifest
+            .annotations
+            .insert(BASES.into(), "other:v0006,web:v0004".into());
         add_manifest(&mut child.status, &manifest, &["v1"]);
         let bases = bases(&[child], &Uses::default(), Policy::automatic(true));
 
-        for policy in [Policy::automatic(true), Policy::prune(true, Duration::ZERO, NOW, GRACE)] {
+        for policy in [
+            Policy::automatic(true),
+            Policy::prune(true, Duration::ZERO, NOW, GRACE),
+        ] {
             let expected = "latest v0001 v0002 v0003 v0004 v0010 v0011";
             assert_eq!(tags_after(image.clone(), &uses, &bases, policy), expected);
         }
@@ -232,22 +334,37 @@ mod tests {
 
     #[test]
     fn limits_can_be_changed_and_builds_push_out_no_loaded_image() {
-        let count =
-            |image| tags_after(image, &[], &BTreeSet::new(), Policy::automatic(false)).split(' ').count();
+        let count = |image| {
+            tags_after(image, &[], &BTreeSet::new(), Policy::automatic(false))
+                .split(' ')
+                .count()
+        };
         for (value, expected) in [("3", 3), ("all", 30), ("0", 30), ("3 days", 30)] {
-            assert_eq!(count(releases(30, &[(KEEP_LAST, value)])), expected, "{value}");
+            assert_eq!(
+                count(releases(30, &[(KEEP_LAST, value)])),
+                expected,
+                "{value}"
+            );
         }
         let mut image = releases(30, &[]);
         release(&mut image, 0, "loaded", false);
-        add_image(&mut image.status, "from before the order was recorded", &["old"]);
+        add_image(
+            &mut image.status,
+            "from before the order was recorded",
+            &["old"],
+        );
         assert_eq!(count(image), BUILT_TAGS + 2);
     }
 
     #[test]
     fn prune_leaves_the_newest_image_and_what_is_younger_than_its_filter() {
         let prune = |seconds| {
-            let policy =
-                Policy::prune(true, Duration::from_secs(seconds), NOW + Duration::from_secs(4), GRACE);
+            let policy = Policy::prune(
+                true,
+                Duration::from_secs(seconds),
+                NOW + Duration::from_secs(4),
+                GRACE,
+            );
             tags_after(releases(4, &[]), &[], &BTreeSet::new(), policy)
         };
         assert_eq!([prune(0), prune(2)], ["v0004", "v0003 v0004"]);
@@ -265,7 +382,12 @@ mod tests {
         renew(status, &asked_for, NOW);
 
         for (now, blobs) in [(NOW, 4), (NOW + GRACE * 2, 0)] {
-            apply(&mut image, &[], &BTreeSet::new(), Policy::prune(false, Duration::ZERO, now, GRACE));
+            apply(
+                &mut image,
+                &[],
+                &BTreeSet::new(),
+                Policy::prune(false, Duration::ZERO, now, GRACE),
+            );
             assert_eq!(image.status.blobs.len(), blobs);
         }
     }
@@ -275,8 +397,9 @@ mod tests {
         let mut image = releases(1, &[]);
         let status = &mut image.status;
         let untagged = status.tags.remove("v0001").unwrap();
-        let children =
-            (0..UNTAGGED_MANIFESTS).map(|it| add_image(status, &format!("child {it}"), &[])).collect();
+        let children = (0..UNTAGGED_MANIFESTS)
+            .map(|it| add_image(status, &format!("child {it}"), &[]))
+            .collect();
         add_manifest(status, &Manifest::index(children), &["index"]);
         status.manifests.get_mut(&untagged).unwrap().push_time = Timestamp::UNIX_EPOCH;
 
@@ -297,7 +420,10 @@ mod tests {
         entry.platform = Some("linux/amd64".into());
         entry.push_time = Timestamp::UNIX_EPOCH;
 
-        for policy in [Policy::automatic(true), Policy::prune(true, Duration::ZERO, NOW, GRACE)] {
+        for policy in [
+            Policy::automatic(true),
+            Policy::prune(true, Duration::ZERO, NOW, GRACE),
+        ] {
             let tags = tags_after(image.clone(), &[], &BTreeSet::new(), policy);
             assert_eq!(tags, format!("buildcache {signature} v0001"));
         }
@@ -308,7 +434,8 @@ mod tests {
         let mut image = releases(5, &[(KEEP_LAST, "2")]);
         for number in 2..=5 {
             let digest = image.status.tags[&format!("v{number:04}")].clone();
-            image.status.manifests.get_mut(&digest).unwrap().bases = vec![format!("web:v{:04}", number - 1)];
+            image.status.manifests.get_mut(&digest).unwrap().bases =
+                vec![format!("web:v{:04}", number - 1)];
         }
         let policy = Policy::automatic(false);
         let bases = bases(std::slice::from_ref(&image), &Uses::default(), policy);

@@ -61,7 +61,10 @@ struct World {
 
 impl World {
     fn random(&mut self, limit: u64) -> u64 {
-        self.random = self.random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+        self.random = self
+            .random
+            .wrapping_mul(6364136223846793005)
+            .wrapping_add(1442695040888963407);
         (self.random >> 33) % limit
     }
 
@@ -78,7 +81,11 @@ impl World {
             files.insert(digest.clone(), self.now);
             holders.insert(node.clone());
         }
-        Replicas { digest: digest.clone(), size, holders }
+        Replicas {
+            digest: digest.clone(),
+            size,
+            holders,
+        }
     }
 
     fn survey(&self) -> Survey {
@@ -90,7 +97,13 @@ impl World {
                 size: 1,
                 age_seconds: self.now - touched,
             };
-            survey.insert(node, Inventory { blobs: files.iter().map(blob).collect(), is_disk_short: false });
+            survey.insert(
+                node,
+                Inventory {
+                    blobs: files.iter().map(blob).collect(),
+                    is_disk_short: false,
+                },
+            );
         }
         survey
     }
@@ -99,14 +112,20 @@ impl World {
         let layer = Descriptor::of(media_type::OCI_LAYER, &[self.random(8) as u8]);
         let now = self.time();
         let exists = self.image.status.blobs.contains_key(&layer.digest);
-        let needs_renewal = repository::needs_renewal(&self.image.status, &layer.digest, now, GRACE_PERIOD);
+        let needs_renewal =
+            repository::needs_renewal(&self.image.status, &layer.digest, now, GRACE_PERIOD);
         if needs_renewal && self.bug != Some(Bug::HeadDoesNotRenew) {
             repository::renew(&mut self.image.status, &layer.digest, now);
         }
         let uploaded = (!exists).then(|| self.store(&layer.digest, layer.size));
         let tag = format!("v{}", self.random(2));
         let due = self.now + self.random(GRACE / 5);
-        self.pushes.push(Push { layer, uploaded, tag, due });
+        self.pushes.push(Push {
+            layer,
+            uploaded,
+            tag,
+            due,
+        });
     }
 
     fn finish_push(&mut self, push: Push) -> Result<(), String> {
@@ -117,10 +136,20 @@ impl World {
         for replicas in push.uploaded.iter().chain([&stored]) {
             repository::link_blob(&mut self.image.status, replicas, now);
         }
-        repository::link_manifest(&mut self.image.status, &blob.digest, &manifest, None, &[push.tag], now)
-            .map_err(|error| format!("a push failed: {error}"))?;
+        repository::link_manifest(
+            &mut self.image.status,
+            &blob.digest,
+            &manifest,
+            None,
+            &[push.tag],
+            now,
+        )
+        .map_err(|error| format!("a push failed: {error}"))?;
         if self.random(8) == 0 {
-            self.uses = vec![Use { workload: "Pod a".into(), reference: Reference::Digest(blob.digest) }];
+            self.uses = vec![Use {
+                workload: "Pod a".into(),
+                reference: Reference::Digest(blob.digest),
+            }];
         }
         Ok(())
     }
@@ -129,22 +158,40 @@ impl World {
         let now = Duration::from_secs(self.now);
         let survey = self.survey();
         let observed = self.image.clone();
-        let expired = self.collector.observe(&observed, &self.uses, now, GRACE_PERIOD);
-        let files =
-            self.sweeper.observe(std::slice::from_ref(&observed), &survey, now, Duration::ZERO, GRACE_PERIOD);
-        self.round = Some(Round { expired, files, at: self.now });
+        let expired = self
+            .collector
+            .observe(&observed, &self.uses, now, GRACE_PERIOD);
+        let files = self.sweeper.observe(
+            std::slice::from_ref(&observed),
+            &survey,
+            now,
+            Duration::ZERO,
+            GRACE_PERIOD,
+        );
+        self.round = Some(Round {
+            expired,
+            files,
+            at: self.now,
+        });
     }
 
     fn finish_round(&mut self, round: Round) {
         if self.bug == Some(Bug::UnlinkWithoutPrecondition) {
-            self.image.status.blobs.retain(|digest, _| !round.expired.contains_key(digest));
+            self.image
+                .status
+                .blobs
+                .retain(|digest, _| !round.expired.contains_key(digest));
         } else {
             garbage::collect(&mut self.image.status, &self.uses, &round.expired);
         }
         let min_age = sweep::min_age(GRACE_PERIOD).as_secs() + self.now - round.at;
         for file in round.files {
-            let Some(files) = self.nodes.get_mut(&file.node) else { continue };
-            let is_old = files.get(&file.digest).is_some_and(|touched| self.now - touched >= min_age);
+            let Some(files) = self.nodes.get_mut(&file.node) else {
+                continue;
+            };
+            let is_old = files
+                .get(&file.digest)
+                .is_some_and(|touched| self.now - touched >= min_age);
             if is_old || self.bug == Some(Bug::SweepWithoutMinAge) {
                 files.remove(&file.digest);
                 self.deleted_files += 1;
@@ -156,9 +203,16 @@ impl World {
         let observed = self.image.clone();
         let survey = self.survey();
         let repairs = repair::plan(&observed, &survey).into_iter();
-        let repaired: Repaired =
-            repairs.map(|it| (it.digest.clone(), self.store(&it.digest, it.size).holders)).collect();
-        repair::assess(&mut self.image.status, &observed, &survey, &Redundancy::Required(Vec::new()), None);
+        let repaired: Repaired = repairs
+            .map(|it| (it.digest.clone(), self.store(&it.digest, it.size).holders))
+            .collect();
+        repair::assess(
+            &mut self.image.status,
+            &observed,
+            &survey,
+            &Redundancy::Required(Vec::new()),
+            None,
+        );
         repair::record_copies(&mut self.image.status, &observed.status, &repaired);
     }
 
@@ -168,7 +222,8 @@ impl World {
             let index = self.random(3) as usize;
             let lost = self.nodes.keys().nth(index).unwrap().clone();
             self.nodes.remove(&lost);
-            self.nodes.insert(format!("node-{}", self.now), BTreeMap::new());
+            self.nodes
+                .insert(format!("node-{}", self.now), BTreeMap::new());
         }
     }
 
@@ -187,7 +242,8 @@ impl World {
         }
         let now = self.now;
         let due: Vec<Push> = self.pushes.extract_if(.., |push| push.due <= now).collect();
-        due.into_iter().try_for_each(|push| self.finish_push(push))?;
+        due.into_iter()
+            .try_for_each(|push| self.finish_push(push))?;
         self.check()
     }
 
@@ -196,11 +252,19 @@ impl World {
         let status = &self.image.status;
         let tags = status.tags.keys().map(|tag| Reference::Tag(tag.clone()));
         for reference in tags.chain(self.uses.iter().map(|used| used.reference.clone())) {
-            let (manifest, _) = status.resolve(&reference).ok_or(format!("{reference} is gone"))?;
+            let (manifest, _) = status
+                .resolve(&reference)
+                .ok_or(format!("{reference} is gone"))?;
             for digest in status.content(manifest) {
-                let blob = status.blobs.get(digest).ok_or(format!("{digest} is unlinked"))?;
-                let has =
-                    |node: &String| self.nodes.get(node).is_some_and(|files| files.contains_key(digest));
+                let blob = status
+                    .blobs
+                    .get(digest)
+                    .ok_or(format!("{digest} is unlinked"))?;
+                let has = |node: &String| {
+                    self.nodes
+                        .get(node)
+                        .is_some_and(|files| files.contains_key(digest))
+                };
                 if !blob.holders.iter().any(has) {
                     return Err(format!("{digest} is lost"));
                 }
@@ -211,8 +275,15 @@ impl World {
 }
 
 fn run(seed: u64, bug: Option<Bug>) -> Result<World, String> {
-    let nodes = ["a", "b", "c"].map(|node| (node.to_owned(), BTreeMap::new())).into();
-    let mut world = World { random: seed, bug, nodes, ..World::default() };
+    let nodes = ["a", "b", "c"]
+        .map(|node| (node.to_owned(), BTreeMap::new()))
+        .into();
+    let mut world = World {
+        random: seed,
+        bug,
+        nodes,
+        ..World::default()
+    };
     (0..1000).try_for_each(|_| world.step())?;
     Ok(world)
 }
@@ -223,13 +294,20 @@ fn no_push_fails_and_no_needed_blob_is_lost() {
         let mut world = run(seed, None).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert!(world.deleted_files > 0, "seed {seed} collects nothing");
         world.repair();
-        assert!(!world.survey().is_short(&world.image), "seed {seed} is not repaired");
+        assert!(
+            !world.survey().is_short(&world.image),
+            "seed {seed} is not repaired"
+        );
     }
 }
 
 #[test]
 fn deliberate_bugs_are_found() {
-    for bug in [Bug::HeadDoesNotRenew, Bug::UnlinkWithoutPrecondition, Bug::SweepWithoutMinAge] {
+    for bug in [
+        Bug::HeadDoesNotRenew,
+        Bug::UnlinkWithoutPrecondition,
+        Bug::SweepWithoutMinAge,
+    ] {
         assert!((0..20).any(|seed| run(seed, Some(bug)).is_err()), "{bug:?}");
     }
 }

@@ -69,8 +69,9 @@ impl Sweeper {
         let mut expired = Vec::new();
         self.needs_mark = false;
         for (node, namespaces) in &survey.copies {
-            let files =
-                namespaces.iter().flat_map(|(namespace, blobs)| blobs.iter().map(move |it| (namespace, it)));
+            let files = namespaces
+                .iter()
+                .flat_map(|(namespace, blobs)| blobs.iter().map(move |it| (namespace, it)));
             for (namespace, (digest, age)) in files {
                 let need = needs.get(&(namespace, digest));
                 let key = (namespace.clone(), digest.clone());
@@ -81,12 +82,20 @@ impl Sweeper {
                 if need.is_some_and(|need| need.is_short || need.holders.contains(node)) {
                     continue;
                 }
-                let file = File { node: node.clone(), namespace: namespace.clone(), digest: digest.clone() };
+                let file = File {
+                    node: node.clone(),
+                    namespace: namespace.clone(),
+                    digest: digest.clone(),
+                };
                 let since = previous.get(&file).copied().unwrap_or(now);
                 let has_outlived_mark =
                     mark_age >= day && *age >= mark_age.saturating_add(min_age(grace_period));
                 self.needs_mark |= !is_known && (mark_age < day || has_outlived_mark);
-                let delay = if is_known || has_outlived_mark { grace_period } else { day };
+                let delay = if is_known || has_outlived_mark {
+                    grace_period
+                } else {
+                    day
+                };
                 if now.saturating_sub(since) >= delay && *age >= delay {
                     expired.push(file.clone());
                 }
@@ -117,8 +126,12 @@ fn needs<'a>(images: &'a [Image], survey: &Survey) -> BTreeMap<(&'a String, &'a 
         for (digest, blob) in &image.status.blobs {
             let need = needs.entry((namespace, digest)).or_default();
             need.holders.extend(&blob.holders);
-            need.is_short |=
-                blob.holders.iter().filter(|node| survey.has(node, namespace, digest)).count() < COPIES;
+            need.is_short |= blob
+                .holders
+                .iter()
+                .filter(|node| survey.has(node, namespace, digest))
+                .count()
+                < COPIES;
         }
     }
     needs
@@ -134,7 +147,10 @@ mod tests {
     /// Returns the nodes whose file is deleted after a grace period.
     fn swept(sweeper: &mut Sweeper, images: &[Image], nodes: &str, hours: u64) -> String {
         let survey = survey(nodes, hours * 3600);
-        assert_eq!(sweeper.observe(images, &survey, GRACE, Duration::ZERO, GRACE), []);
+        assert_eq!(
+            sweeper.observe(images, &survey, GRACE, Duration::ZERO, GRACE),
+            []
+        );
         sweeper
             .observe(images, &survey, GRACE * 2, Duration::ZERO, GRACE)
             .into_iter()
@@ -145,7 +161,11 @@ mod tests {
     #[test]
     fn a_third_copy_is_deleted_only_if_both_holders_confirm_theirs() {
         for (nodes, expected) in [("a b c", "c"), ("a b? c", ""), ("a b- c", ""), ("c", "")] {
-            assert_eq!(swept(&mut Sweeper::default(), &[image()], nodes, 2), expected, "{nodes}");
+            assert_eq!(
+                swept(&mut Sweeper::default(), &[image()], nodes, 2),
+                expected,
+                "{nodes}"
+            );
         }
     }
 
@@ -153,20 +173,36 @@ mod tests {
     fn a_file_that_was_never_seen_in_an_image_is_kept_for_a_day() {
         let mut sweeper = Sweeper::default();
         let old = survey("a b", 1000 * 3600);
-        let counts =
-            [0, 23, 24].map(|hour| sweeper.observe(&[], &old, GRACE * hour, Duration::ZERO, GRACE).len());
+        let counts = [0, 23, 24].map(|hour| {
+            sweeper
+                .observe(&[], &old, GRACE * hour, Duration::ZERO, GRACE)
+                .len()
+        });
         assert_eq!(counts, [0, 0, 2]);
         let mut sweeper = Sweeper::default();
-        sweeper.observe(&[image()], &survey("a b", 0), Duration::ZERO, Duration::ZERO, GRACE);
+        sweeper.observe(
+            &[image()],
+            &survey("a b", 0),
+            Duration::ZERO,
+            Duration::ZERO,
+            GRACE,
+        );
         assert_eq!(swept(&mut sweeper, &[], "a b", 2), "ab");
     }
 
     #[test]
     fn after_a_restart_the_mark_counts_for_files_that_are_older() {
-        for (mark, hours, expected) in [(23, 100, (0, true)), (24, 100, (1, true)), (200, 100, (0, false))] {
+        for (mark, hours, expected) in [
+            (23, 100, (0, true)),
+            (24, 100, (1, true)),
+            (200, 100, (0, false)),
+        ] {
             let mut sweeper = Sweeper::default();
             let survey = survey("a", hours * 3600);
-            assert_eq!(sweeper.observe(&[], &survey, Duration::ZERO, GRACE * mark, GRACE), []);
+            assert_eq!(
+                sweeper.observe(&[], &survey, Duration::ZERO, GRACE * mark, GRACE),
+                []
+            );
             let files = sweeper.observe(&[], &survey, GRACE, GRACE * mark, GRACE);
             assert_eq!((files.len(), sweeper.needs_mark()), expected, "{mark}");
         }

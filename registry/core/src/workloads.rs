@@ -59,15 +59,25 @@ impl Uses {
         let mut pending = vec![object];
         while let Some(value) = pending.pop() {
             pending.extend(value.as_array().into_iter().flatten());
-            pending.extend(value.as_object().into_iter().flat_map(|fields| fields.values()));
-            let names =
-                FIELDS.iter().filter_map(|field| value.get(field)?.as_str()?.parse::<ImageName>().ok());
+            pending.extend(
+                value
+                    .as_object()
+                    .into_iter()
+                    .flat_map(|fields| fields.values()),
+            );
+            let names = FIELDS
+                .iter()
+                .filter_map(|field| value.get(field)?.as_str()?.parse::<ImageName>().ok());
             for name in names.filter(|name| metadata["namespace"] == name.namespace.as_str()) {
                 let reference = name.reference();
                 let uses = self.0.entry(name.repository).or_default();
                 if !uses.iter().any(|used| used.reference == reference) {
-                    let workload = format!("{kind} {}", metadata["name"].as_str().unwrap_or_default());
-                    uses.push(Use { workload, reference });
+                    let workload =
+                        format!("{kind} {}", metadata["name"].as_str().unwrap_or_default());
+                    uses.push(Use {
+                        workload,
+                        reference,
+                    });
                 }
             }
         }
@@ -75,7 +85,10 @@ impl Uses {
 
     /// Returns the uses of a repository.
     pub fn of(&self, repository: &str) -> &[Use] {
-        self.0.get(repository).map(Vec::as_slice).unwrap_or_default()
+        self.0
+            .get(repository)
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 }
 
@@ -94,9 +107,19 @@ mod tests {
         };
         let metadata = json!({"namespace": "dev", "name": "shop"});
         let mut uses = Uses::default();
-        uses.add("App", &json!({"metadata": metadata, "spec": spec("waiting")}));
-        uses.add("ControllerRevision", &json!({"metadata": metadata, "data": spec("kept")}));
-        let found: Vec<_> = uses.of("shop").iter().map(|it| it.reference.to_string()).collect();
+        uses.add(
+            "App",
+            &json!({"metadata": metadata, "spec": spec("waiting")}),
+        );
+        uses.add(
+            "ControllerRevision",
+            &json!({"metadata": metadata, "data": spec("kept")}),
+        );
+        let found: Vec<_> = uses
+            .of("shop")
+            .iter()
+            .map(|it| it.reference.to_string())
+            .collect();
         assert_eq!(found, ["waiting", "kept"]);
     }
 
@@ -108,20 +131,31 @@ mod tests {
             "containers": [{"image": "shop:hub"}],
             "volumes": [{"image": {"reference": "cluster.local/dev/shop:data"}}],
         });
-        let status = json!({"containerStatuses": [{"imageID": format!("cluster.local/dev/shop@{digest}")}]});
+        let status =
+            json!({"containerStatuses": [{"imageID": format!("cluster.local/dev/shop@{digest}")}]});
         let metadata = json!({"namespace": "dev", "name": "web"});
         let mut uses = Uses::default();
         uses.add(
             "ControllerRevision",
             &json!({"metadata": metadata, "data": {"spec": {"template": {"spec": spec}}}}),
         );
-        uses.add("Pod", &json!({"metadata": metadata, "spec": spec, "status": status}));
-        let mut found: Vec<_> =
-            uses.of("shop").iter().map(|it| format!("{} {}", it.workload, it.reference)).collect();
+        uses.add(
+            "Pod",
+            &json!({"metadata": metadata, "spec": spec, "status": status}),
+        );
+        let mut found: Vec<_> = uses
+            .of("shop")
+            .iter()
+            .map(|it| format!("{} {}", it.workload, it.reference))
+            .collect();
         found.sort();
         assert_eq!(
             found,
-            ["ControllerRevision web data", "ControllerRevision web latest", &format!("Pod web {digest}")]
+            [
+                "ControllerRevision web data",
+                "ControllerRevision web latest",
+                &format!("Pod web {digest}")
+            ]
         );
     }
 }

@@ -34,7 +34,11 @@ impl Abort {
     }
 
     fn of_client(error: &FrameError) -> Self {
-        if matches!(error, FrameError::Io(_)) { Self::DISCONNECTED } else { Self::failed(error) }
+        if matches!(error, FrameError::Io(_)) {
+            Self::DISCONNECTED
+        } else {
+            Self::failed(error)
+        }
     }
 }
 
@@ -47,9 +51,10 @@ pub(super) async fn read_start(
         Ok(Ok(Some(_))) => Err(Abort::failed(FrameError::Invalid)),
         Ok(Ok(None)) => Err(Abort::DISCONNECTED),
         Ok(Err(error)) => Err(Abort::of_client(&error)),
-        Err(_) => {
-            Err(Abort::failed(format!("the Dockerfile did not arrive within {} s", START_TIMEOUT.as_secs())))
-        }
+        Err(_) => Err(Abort::failed(format!(
+            "the Dockerfile did not arrive within {} s",
+            START_TIMEOUT.as_secs()
+        ))),
     }
 }
 
@@ -63,7 +68,9 @@ pub(super) async fn read_requests(
             // Waiting for a node that is not there yet would hide that the client disconnects.
             Ok(Some(Request::KeepAlive)) => drop(requests.try_send(Request::KeepAlive)),
             // If the node no longer reads, its events say why.
-            Ok(Some(data @ (Request::Data(_) | Request::Compressed(_)))) => drop(requests.send(data).await),
+            Ok(Some(data @ (Request::Data(_) | Request::Compressed(_)))) => {
+                drop(requests.send(data).await)
+            }
             Ok(Some(Request::Start(_))) => return Abort::failed(FrameError::Invalid),
             Ok(None) => return Abort::DISCONNECTED,
             Err(error) => return Abort::of_client(&error),
@@ -74,5 +81,9 @@ pub(super) async fn read_requests(
 /// Discards what the client still sends. Closing a socket with unread data resets it, which can lose the last event.
 pub(super) async fn linger(reader: FrameReader<impl AsyncRead + Unpin>) {
     // The connection is dropped next in any case.
-    let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut reader.into_inner(), &mut tokio::io::sink())).await;
+    let _ = timeout(
+        LINGER_TIMEOUT,
+        tokio::io::copy(&mut reader.into_inner(), &mut tokio::io::sink()),
+    )
+    .await;
 }

@@ -18,12 +18,21 @@ use crate::registry::Registry;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Publishes the state of a pod, until it has ended. Returns why.
-pub(super) async fn follow(registry: &Registry, pod: &Value, states: &watch::Sender<PodState>) -> String {
+pub(super) async fn follow(
+    registry: &Registry,
+    pod: &Value,
+    states: &watch::Sender<PodState>,
+) -> String {
     let field = |name: &str| pod["metadata"][name].as_str().unwrap_or_default();
     let namespace = field("namespace");
     let name = field("name");
     let path = format!("/api/v1/namespaces/{namespace}/pods?fieldSelector=metadata.name%3D{name}");
-    let watcher = PodWatcher { registry, path, uid: field("uid"), states };
+    let watcher = PodWatcher {
+        registry,
+        path,
+        uid: field("uid"),
+        states,
+    };
     loop {
         // A build goes on while the servers elect a leader.
         if let Err(error) = watcher.list_and_watch().await {
@@ -51,10 +60,21 @@ impl PodWatcher<'_> {
         if self.publish(&list["items"][0]) {
             return Ok(());
         }
-        let mut body = self.watch(list["metadata"]["resourceVersion"].as_str().unwrap_or_default()).await?;
+        let mut body = self
+            .watch(
+                list["metadata"]["resourceVersion"]
+                    .as_str()
+                    .unwrap_or_default(),
+            )
+            .await?;
         let mut buffer = Vec::new();
         while let Some(frame) = body.frame().await {
-            buffer.extend_from_slice(&frame.map_err(io::Error::other)?.into_data().unwrap_or_default());
+            buffer.extend_from_slice(
+                &frame
+                    .map_err(io::Error::other)?
+                    .into_data()
+                    .unwrap_or_default(),
+            );
             while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                 let event: Value = serde_json::from_slice(buffer.drain(..=end).as_slice())?;
                 let has_ended = match event["type"].as_str() {
@@ -72,8 +92,14 @@ impl PodWatcher<'_> {
 
     async fn watch(&self, version: &str) -> io::Result<Body> {
         let uri = format!("{}&watch=true&resourceVersion={version}", self.path);
-        let request = Request::get(uri).body(Bytes::new()).map_err(io::Error::other)?;
-        let response = self.registry.cluster.request(Actor::Registry, request).await?;
+        let request = Request::get(uri)
+            .body(Bytes::new())
+            .map_err(io::Error::other)?;
+        let response = self
+            .registry
+            .cluster
+            .request(Actor::Registry, request)
+            .await?;
         if !response.status().is_success() {
             return Err(io::Error::other(response.status().to_string()));
         }
@@ -84,7 +110,8 @@ impl PodWatcher<'_> {
     fn publish(&self, pod: &Value) -> bool {
         let state = PodState::of(pod, self.uid);
         let has_ended = matches!(state, PodState::Ended(_));
-        self.states.send_if_modified(|known| std::mem::replace(known, state) != *known);
+        self.states
+            .send_if_modified(|known| std::mem::replace(known, state) != *known);
         has_ended
     }
 }

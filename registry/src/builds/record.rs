@@ -45,12 +45,28 @@ impl<'a> BuildRecord<'a> {
         image: &ImageName,
         spec: BuildSpec,
     ) -> Result<Self, Abort> {
-        let prefix: String = image.object_name().replace('.', "-").chars().take(MAX_PREFIX_CHARS).collect();
+        let prefix: String = image
+            .object_name()
+            .replace('.', "-")
+            .chars()
+            .take(MAX_PREFIX_CHARS)
+            .collect();
         let generate_name = format!("{prefix}-");
         let namespace = image.namespace.clone();
-        let build = json!(Build::new(Metadata { generate_name, namespace, ..Metadata::default() }, spec));
+        let build = json!(Build::new(
+            Metadata {
+                generate_name,
+                namespace,
+                ..Metadata::default()
+            },
+            spec
+        ));
         let path = builds_path(&image.namespace);
-        match registry.objects.send(Actor::Caller(caller), Method::POST, &path, Some(&build)).await {
+        match registry
+            .objects
+            .send(Actor::Caller(caller), Method::POST, &path, Some(&build))
+            .await
+        {
             Ok(build) => Ok(Self { registry, build }),
             Err(error) => Err(Abort::failed(format!("cannot create the Build: {error}"))),
         }
@@ -61,7 +77,12 @@ impl<'a> BuildRecord<'a> {
         let path = self.pods_path();
         let mut attempt = 1;
         let message = loop {
-            let message = match self.registry.objects.send(actor, Method::POST, &path, Some(pod)).await {
+            let message = match self
+                .registry
+                .objects
+                .send(actor, Method::POST, &path, Some(pod))
+                .await
+            {
                 Ok(pod) => return Ok(pod),
                 Err(error) => error.to_string(),
             };
@@ -72,8 +93,12 @@ impl<'a> BuildRecord<'a> {
             sleep(RETRY_INTERVAL).await;
         };
         let remedy = pod::remedy(&message, &self.build.metadata.namespace);
-        let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
-        Err(Abort::failed(format!("cannot create the pod of the build: {message}{remedy}")))
+        let remedy = remedy
+            .map(|remedy| format!("; {remedy}"))
+            .unwrap_or_default();
+        Err(Abort::failed(format!(
+            "cannot create the pod of the build: {message}{remedy}"
+        )))
     }
 
     /// Deletes a pod that [`create_pod`](Self::create_pod) has returned.
@@ -81,27 +106,44 @@ impl<'a> BuildRecord<'a> {
         let path = format!("{}/{}", self.pods_path(), pod::name(&self.build));
         let options = json!({"apiVersion": "v1", "kind": "DeleteOptions",
             "preconditions": {"uid": pod["metadata"]["uid"]}});
-        self.write_with_retries(Method::DELETE, &path, &options).await
+        self.write_with_retries(Method::DELETE, &path, &options)
+            .await
     }
 
     /// Returns the latest warning about the pod, if the caller may list events. The registry's user may not.
     pub(super) async fn pod_warning(&self, caller: &Caller, uid: &str) -> Option<String> {
         let namespace = &self.build.metadata.namespace;
-        let path = format!("/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.uid%3D{uid}");
-        let events = self.registry.objects.send(Actor::Caller(caller), Method::GET, &path, None).await;
+        let path = format!(
+            "/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.uid%3D{uid}"
+        );
+        let events = self
+            .registry
+            .objects
+            .send(Actor::Caller(caller), Method::GET, &path, None)
+            .await;
         // Error ignored: the warning only adds detail, and the caller may lack the permission.
         pod::latest_warning(&events.ok()?).as_deref().map(printable)
     }
 
     /// Returns the cancellation, if the Build or its namespace is known to be deleted.
     pub(super) async fn deletion(&self) -> Option<Abort> {
-        let Metadata { namespace, name, .. } = &self.build.metadata;
+        let Metadata {
+            namespace, name, ..
+        } = &self.build.metadata;
         for (path, abort) in [
-            (format!("/api/v1/namespaces/{namespace}"), Abort::Cancelled("its namespace was deleted")),
-            (format!("{}/{name}", builds_path(namespace)), Abort::BUILD_DELETED),
+            (
+                format!("/api/v1/namespaces/{namespace}"),
+                Abort::Cancelled("its namespace was deleted"),
+            ),
+            (
+                format!("{}/{name}", builds_path(namespace)),
+                Abort::BUILD_DELETED,
+            ),
         ] {
             match self.registry.objects.get::<Value>(&path).await {
-                Ok(object) if !object["metadata"]["deletionTimestamp"].is_null() => return Some(abort),
+                Ok(object) if !object["metadata"]["deletionTimestamp"].is_null() => {
+                    return Some(abort);
+                }
                 Err(error) if error.status == StatusCode::NOT_FOUND => return Some(abort),
                 _ => {}
             }
@@ -117,7 +159,10 @@ impl<'a> BuildRecord<'a> {
     ) -> Abort {
         let mut known = self.build.clone();
         loop {
-            let status = BuildStatus { renew_time: Some(Timestamp::now()), ..status() };
+            let status = BuildStatus {
+                renew_time: Some(Timestamp::now()),
+                ..status()
+            };
             match self.write_unless_finished(&mut known, &status).await {
                 Ok(()) => {}
                 Err(error) if error.status == StatusCode::NOT_FOUND => {
@@ -133,14 +178,20 @@ impl<'a> BuildRecord<'a> {
     }
 
     /// Writes a status on condition of the `known` version, so that a request that arrives late changes no final phase.
-    async fn write_unless_finished(&self, known: &mut Build, status: &BuildStatus) -> Result<(), Error> {
+    async fn write_unless_finished(
+        &self,
+        known: &mut Build,
+        status: &BuildStatus,
+    ) -> Result<(), Error> {
         let objects = &self.registry.objects;
         let path = self.status_path();
         let mut attempt = 1;
         while !known.status.phase.is_finished() {
-            let patch =
-                json!({"metadata": {"resourceVersion": known.metadata.resource_version}, "status": status});
-            match objects.send(Actor::Registry, Method::PATCH, &path, Some(&patch)).await {
+            let patch = json!({"metadata": {"resourceVersion": known.metadata.resource_version}, "status": status});
+            match objects
+                .send(Actor::Registry, Method::PATCH, &path, Some(&patch))
+                .await
+            {
                 Err(error) if error.status == StatusCode::CONFLICT && attempt < ATTEMPTS => {
                     *known = objects.get(path.trim_end_matches("/status")).await?;
                     attempt += 1;
@@ -158,14 +209,25 @@ impl<'a> BuildRecord<'a> {
             // After a long loss of the quorum, the elected server may have taken the build for abandoned.
             patch["status"]["failure"] = Value::Null;
         }
-        self.write_with_retries(Method::PATCH, &self.status_path(), &patch).await
+        self.write_with_retries(Method::PATCH, &self.status_path(), &patch)
+            .await
     }
 
     /// Sends an idempotent write to an object, unless the object is gone.
-    async fn write_with_retries(&self, method: Method, path: &str, body: &Value) -> Result<(), Error> {
+    async fn write_with_retries(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<(), Error> {
         let mut attempt = 1;
         loop {
-            let Err(error) = self.registry.objects.submit(method.clone(), path, body).await else {
+            let Err(error) = self
+                .registry
+                .objects
+                .submit(method.clone(), path, body)
+                .await
+            else {
                 return Ok(());
             };
             if error.status == StatusCode::NOT_FOUND {
@@ -186,6 +248,10 @@ impl<'a> BuildRecord<'a> {
     }
 
     fn status_path(&self) -> String {
-        format!("{}/{}/status", builds_path(&self.build.metadata.namespace), self.build.metadata.name)
+        format!(
+            "{}/{}/status",
+            builds_path(&self.build.metadata.namespace),
+            self.build.metadata.name
+        )
     }
 }

@@ -57,21 +57,37 @@ async fn read_events(
     output: &mut RecentOutput,
 ) -> Result<Digest, Abort> {
     let mut reader = FrameReader::new(reader);
-    let lost =
-        |why: &str| Abort::failed(format!("node {node} {why}; see `orlop why node/{node}`, and build again"));
+    let lost = |why: &str| {
+        Abort::failed(format!(
+            "node {node} {why}; see `orlop why node/{node}`, and build again"
+        ))
+    };
     loop {
         let event = match tokio::time::timeout(SILENCE_TIMEOUT, reader.read()).await {
             Ok(Ok(Some(event))) => event,
-            Ok(Ok(None) | Err(FrameError::Io(_))) => return Err(lost("has disconnected during the build")),
-            Ok(Err(error)) => return Err(Abort::failed(format!("cannot read from node {node}: {error}"))),
-            Err(_) => return Err(lost(&format!("has sent nothing for {} s", SILENCE_TIMEOUT.as_secs()))),
+            Ok(Ok(None) | Err(FrameError::Io(_))) => {
+                return Err(lost("has disconnected during the build"));
+            }
+            Ok(Err(error)) => {
+                return Err(Abort::failed(format!(
+                    "cannot read from node {node}: {error}"
+                )));
+            }
+            Err(_) => {
+                return Err(lost(&format!(
+                    "has sent nothing for {} s",
+                    SILENCE_TIMEOUT.as_secs()
+                )));
+            }
         };
         match &event {
             Event::Built(manifest) => return Ok(manifest.digest.clone()),
             Event::Failed(failure) => return Err(Abort::Failed(failure.clone())),
             // Only the server knows whether the image is stored.
             Event::Done { .. } => {
-                return Err(Abort::failed(format!("node {node} has sent an invalid message")));
+                return Err(Abort::failed(format!(
+                    "node {node} has sent an invalid message"
+                )));
             }
             Event::StepOutput { id, text } => output.push(*id, text),
             Event::StepFinished { id } => output.remove(*id),

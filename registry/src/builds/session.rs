@@ -42,7 +42,8 @@ const HOST_USERS: &str = "RUN steps have no user namespace, as requested: their 
     the default capabilities of a container";
 const ONE_COPY: &str = "the image is stored on only one node, and is lost if that fails; it is copied as soon as another \
     node is reachable and has space. `orlop status` shows what is wrong with the others";
-const NO_BUILD_HOST: &str = "each build host is down, cordoned or tainted, so the build runs on another node";
+const NO_BUILD_HOST: &str =
+    "each build host is down, cordoned or tainted, so the build runs on another node";
 
 /// Destination of built images.
 pub(super) trait ImageSink: Send + Sync {
@@ -102,12 +103,15 @@ impl BuildSession {
         let mut reader = FrameReader::new(reader);
         let (events, outgoing) = mpsc::channel(BUFFERED_FRAMES);
         let build = async {
-            let last = self.build(&mut reader, &events).await.unwrap_or_else(|abort| match abort {
-                Abort::Cancelled(why) => {
-                    Event::Failed(Failure::new(format!("the build was cancelled: {why}")))
-                }
-                Abort::Failed(failure) => Event::Failed(failure),
-            });
+            let last = self
+                .build(&mut reader, &events)
+                .await
+                .unwrap_or_else(|abort| match abort {
+                    Abort::Cancelled(why) => {
+                        Event::Failed(Failure::new(format!("the build was cancelled: {why}")))
+                    }
+                    Abort::Failed(failure) => Event::Failed(failure),
+                });
             tell(&events, last).await;
             drop(events);
         };
@@ -126,8 +130,9 @@ impl BuildSession {
             abort = self.stopped() => return Err(abort),
         };
         let names = self.names(&start.tags).await?;
-        let first =
-            names.first().ok_or_else(|| Abort::failed("the image has no name; give it one with -t"))?;
+        let first = names
+            .first()
+            .ok_or_else(|| Abort::failed("the image has no name; give it one with -t"))?;
         let mut placement = self.place(&mut start, first).await?;
         if start.options.host_users {
             placement.has_user_namespace = false;
@@ -141,9 +146,16 @@ impl BuildSession {
         let tags: Vec<String> = names.iter().map(ToString::to_string).collect();
         let target = start.options.target.clone();
         let platform = Some(start.options.platform.to_string());
-        let spec = BuildSpec { tags: tags.clone(), target, platform };
+        let spec = BuildSpec {
+            tags: tags.clone(),
+            target,
+            platform,
+        };
         let record = BuildRecord::create(&self.registry, &self.caller, first, spec).await?;
-        let status = Mutex::new(BuildStatus { start_time: Some(Timestamp::now()), ..BuildStatus::default() });
+        let status = Mutex::new(BuildStatus {
+            start_time: Some(Timestamp::now()),
+            ..BuildStatus::default()
+        });
         let build = ActiveBuild {
             session: self,
             record,
@@ -153,7 +165,10 @@ impl BuildSession {
             status_changed: Notify::new(),
         };
         let digest = build.run(start, &placement, reader).await?;
-        Ok(Event::Done { names: tags, digest })
+        Ok(Event::Done {
+            names: tags,
+            digest,
+        })
     }
 
     async fn stopped(&self) -> Abort {
@@ -166,7 +181,9 @@ impl BuildSession {
     /// Returns the names that the image gets, if the caller may push to all of them.
     async fn names(&self, tags: &[String]) -> Result<Vec<ImageName>, Abort> {
         if tags.len() > MAX_TAGS {
-            return Err(Abort::failed(format!("a build can give its image at most {MAX_TAGS} names")));
+            return Err(Abort::failed(format!(
+                "a build can give its image at most {MAX_TAGS} names"
+            )));
         }
         let mut names = Vec::new();
         for tag in tags {
@@ -182,7 +199,10 @@ impl BuildSession {
                     self.namespace, name.namespace
                 )));
             }
-            self.registry.authorize(&self.caller, "update", &name).await.map_err(Abort::failed)?;
+            self.registry
+                .authorize(&self.caller, "update", &name)
+                .await
+                .map_err(Abort::failed)?;
             name.tag = Some(name.tag_or_default().to_owned());
             if !names.contains(&name) {
                 names.push(name);
@@ -195,21 +215,32 @@ impl BuildSession {
     async fn place(&self, start: &mut Start, image: &ImageName) -> Result<Placement, Abort> {
         let platform = start.pod.platform.clone();
         if let Some(platform) = platform.as_ref().filter(|platform| platform.os != "linux") {
-            return Err(Abort::failed(format!("cannot build for {platform}: nodes run only Linux")));
+            return Err(Abort::failed(format!(
+                "cannot build for {platform}: nodes run only Linux"
+            )));
         }
         let objects = &self.registry.objects;
         let connected = self.registry.cluster.connected_nodes();
         let mut nodes = Vec::new();
         let builds = builds_path(&self.namespace);
-        let read_nodes =
-            objects.for_each("/api/v1/nodes", |node: Value| nodes.extend(BuildNode::read(&node, &connected)));
+        let read_nodes = objects.for_each("/api/v1/nodes", |node: Value| {
+            nodes.extend(BuildNode::read(&node, &connected))
+        });
         let ((), earlier) = tokio::try_join!(read_nodes, objects.list::<Value>(&builds))
             .map_err(|error| Abort::failed(format!("cannot choose a node: {error}")))?;
         // Error ignored: earlier builds are only a hint, and maintenance reports an invalid one.
-        let earlier: Vec<Build> =
-            earlier.into_iter().filter_map(|build| serde_json::from_value(build).ok()).collect();
-        let architecture = platform.as_ref().map(|platform| platform.architecture.as_str());
-        let constraints = Constraints { node: start.pod.node.as_deref(), architecture, image: Some(image) };
+        let earlier: Vec<Build> = earlier
+            .into_iter()
+            .filter_map(|build| serde_json::from_value(build).ok())
+            .collect();
+        let architecture = platform
+            .as_ref()
+            .map(|platform| platform.architecture.as_str());
+        let constraints = Constraints {
+            node: start.pod.node.as_deref(),
+            architecture,
+            image: Some(image),
+        };
         let placement = placement::place(&nodes, &earlier, constraints).map_err(Abort::failed)?;
         start.options.platform = match platform {
             Some(platform) => platform,
@@ -231,15 +262,28 @@ impl ActiveBuild<'_> {
     ) -> Result<Digest, Abort> {
         let cpu = start.pod.cpu.as_deref();
         let memory = start.pod.memory.as_deref();
-        let container = Container { image: cri::build::PAUSE_IMAGE, cpu, memory };
+        let container = Container {
+            image: cri::build::PAUSE_IMAGE,
+            cpu,
+            memory,
+        };
         let mut output = RecentOutput::default();
         let has_secrets = !start.secrets.is_empty();
         // Only a user who could create such a pod may give up the user namespace, or get past a taint.
         let needs_caller = start.options.host_users || placement.tolerates_other_taints();
-        let actor = if needs_caller { Actor::Caller(&self.session.caller) } else { Actor::Registry };
+        let actor = if needs_caller {
+            Actor::Caller(&self.session.caller)
+        } else {
+            Actor::Registry
+        };
         // Nothing interrupts this: the pod could be created after the attempt to delete it.
-        let pod =
-            self.record.create_pod(actor, &pod::for_build(&self.record.build, placement, container)).await;
+        let pod = self
+            .record
+            .create_pod(
+                actor,
+                &pod::for_build(&self.record.build, placement, container),
+            )
+            .await;
         let (result, pod) = match pod {
             Ok(pod) => {
                 self.status.lock().pod_name = Some(pod::name(&self.record.build));
@@ -257,15 +301,25 @@ impl ActiveBuild<'_> {
             Err(failed @ Abort::Failed(_)) => Err(self.record.deletion().await.unwrap_or(failed)),
             other => other,
         };
-        let status = final_status(self.status.lock().clone(), &result, (!has_secrets).then_some(&output));
+        let status = final_status(
+            self.status.lock().clone(),
+            &result,
+            (!has_secrets).then_some(&output),
+        );
         let delete_pod = async {
             let Some(pod) = &pod else { return Ok(()) };
             self.record.delete_pod(pod).await
         };
         let (recorded, deleted) = tokio::join!(self.record.finish(&status), delete_pod);
-        for (action, outcome) in [("record the result in", recorded), ("delete the pod of", deleted)] {
+        for (action, outcome) in [
+            ("record the result in", recorded),
+            ("delete the pod of", deleted),
+        ] {
             if let Err(error) = outcome {
-                let message = format!("cannot {action} build {}: {error}", self.record.build.metadata.name);
+                let message = format!(
+                    "cannot {action} build {}: {error}",
+                    self.record.build.metadata.name
+                );
                 tracing::warn!("{message}");
                 tell(self.events, Event::Warning(message)).await;
             }
@@ -280,19 +334,35 @@ impl ActiveBuild<'_> {
         reader: &mut FrameReader<impl AsyncRead + Unpin>,
         output: &mut RecentOutput,
     ) -> Result<Digest, Abort> {
-        let BuildSession { registry, images, namespace, .. } = self.session;
+        let BuildSession {
+            registry,
+            images,
+            namespace,
+            ..
+        } = self.session;
         let (to_node, requests) = mpsc::channel(BUFFERED_FRAMES);
         let (states, pod_state) = watch::channel(PodState::Pending(None));
         let build = async {
             // The pod exists before and after this, so the UID is that of its namespace.
-            start.namespace_uid = registry.objects.namespace_uid(namespace).await.map_err(Abort::failed)?;
-            let uid = pod["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
+            start.namespace_uid = registry
+                .objects
+                .namespace_uid(namespace)
+                .await
+                .map_err(Abort::failed)?;
+            let uid = pod["metadata"]["uid"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned();
             let node = self.wait_for_pod(&uid, pod_state).await?;
-            let session =
-                Session::Build { namespace: namespace.clone(), pod: pod::name(&self.record.build), uid };
+            let session = Session::Build {
+                namespace: namespace.clone(),
+                pod: pod::name(&self.record.build),
+                uid,
+            };
             let stream = registry.cluster.connect(&node, session).await;
-            let stream = stream
-                .map_err(|error| Abort::failed(format!("cannot start the build on node {node}: {error}")))?;
+            let stream = stream.map_err(|error| {
+                Abort::failed(format!("cannot start the build on node {node}: {error}"))
+            })?;
             let digest = relay::run(&node, stream, start, requests, self.events, output).await?;
             Ok::<_, Abort>((node, digest))
         };
@@ -324,7 +394,11 @@ impl ActiveBuild<'_> {
     }
 
     /// Returns the node of the pod, once it runs. Tells the client what it waits for.
-    async fn wait_for_pod(&self, uid: &str, mut states: watch::Receiver<PodState>) -> Result<String, Abort> {
+    async fn wait_for_pod(
+        &self,
+        uid: &str,
+        mut states: watch::Receiver<PodState>,
+    ) -> Result<String, Abort> {
         let name = pod::name(&self.record.build);
         let deadline = Instant::now() + PENDING_TIMEOUT;
         let mut warning = None;
@@ -342,10 +416,17 @@ impl ActiveBuild<'_> {
                 PodState::Pending(why) => why,
                 PodState::Ended(why) => Some(why),
             };
-            let obstacle =
-                why.as_ref().or(warning.as_ref()).map(|why| format!(": {why}")).unwrap_or_default();
+            let obstacle = why
+                .as_ref()
+                .or(warning.as_ref())
+                .map(|why| format!(": {why}"))
+                .unwrap_or_default();
             if told.replace(obstacle.clone()).as_ref() != Some(&obstacle) {
-                tell(self.events, Event::Status(format!("waiting for pod {name}{obstacle}"))).await;
+                tell(
+                    self.events,
+                    Event::Status(format!("waiting for pod {name}{obstacle}")),
+                )
+                .await;
             }
             // Only events say why a sandbox cannot be created.
             let next_warning = async {
@@ -374,10 +455,20 @@ fn final_status(
     result: &Result<Digest, Abort>,
     output: Option<&RecentOutput>,
 ) -> BuildStatus {
-    let status = BuildStatus { completion_time: Some(Timestamp::now()), ..status };
+    let status = BuildStatus {
+        completion_time: Some(Timestamp::now()),
+        ..status
+    };
     match result {
-        Ok(digest) => BuildStatus { phase: Phase::Succeeded, digest: Some(digest.clone()), ..status },
-        Err(Abort::Cancelled(_)) => BuildStatus { phase: Phase::Cancelled, ..status },
+        Ok(digest) => BuildStatus {
+            phase: Phase::Succeeded,
+            digest: Some(digest.clone()),
+            ..status
+        },
+        Err(Abort::Cancelled(_)) => BuildStatus {
+            phase: Phase::Cancelled,
+            ..status
+        },
         Err(Abort::Failed(failure)) => {
             let mut message = printable(&failure.message);
             if failure.step.is_some() && output.is_none() {
@@ -387,9 +478,17 @@ fn final_status(
                 message,
                 line: failure.line,
                 instruction: failure.instruction.as_deref().map(printable),
-                output: failure.step.zip(output).map(|(step, output)| output.lines(step)).unwrap_or_default(),
+                output: failure
+                    .step
+                    .zip(output)
+                    .map(|(step, output)| output.lines(step))
+                    .unwrap_or_default(),
             };
-            BuildStatus { phase: Phase::Failed, failure: Some(failure), ..status }
+            BuildStatus {
+                phase: Phase::Failed,
+                failure: Some(failure),
+                ..status
+            }
         }
     }
 }

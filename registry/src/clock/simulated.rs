@@ -27,7 +27,9 @@ impl Instant {
 }
 
 pub(crate) async fn sleep(duration: Duration) {
-    let Some(now) = NOW.get() else { return tokio::time::sleep(duration).await };
+    let Some(now) = NOW.get() else {
+        return tokio::time::sleep(duration).await;
+    };
     let (timer, expired) = oneshot::channel();
     TIMERS.with_borrow_mut(|timers| timers.entry(now + duration).or_default().push(timer));
     expired.await.unwrap();
@@ -44,7 +46,10 @@ pub(crate) async fn timeout<F: Future>(duration: Duration, future: F) -> Result<
 /// Runs a test in simulated time.
 pub(crate) fn simulate(test: impl Future<Output = ()> + Send + 'static) {
     NOW.set(Some(Duration::ZERO));
-    let runtime = tokio::runtime::Builder::new_current_thread().on_thread_park(advance).build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .on_thread_park(advance)
+        .build()
+        .unwrap();
     // As a task, since the runtime also parks when only the future of `block_on` is ready.
     let result = runtime.block_on(runtime.spawn(test));
     NOW.set(None);

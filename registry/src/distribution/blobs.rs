@@ -27,8 +27,10 @@ impl Call<'_> {
     ) -> Result<Response, Error> {
         let status = self.registry.objects.image(&self.name).await?.status;
         let blob = self.locate(&status, digest)?;
-        let range =
-            self.header(header::RANGE).filter(|_| !self.is_head).and_then(|it| parse_range(it, blob.size));
+        let range = self
+            .header(header::RANGE)
+            .filter(|_| !self.is_head)
+            .and_then(|it| parse_range(it, blob.size));
         let mut response = respond(StatusCode::OK)
             .header(header::CONTENT_TYPE, "application/octet-stream")
             .header(header::ACCEPT_RANGES, "bytes")
@@ -36,7 +38,9 @@ impl Call<'_> {
             .header(DIGEST_HEADER, digest.as_str())
             .header(
                 header::CONTENT_LENGTH,
-                range.as_ref().map_or(blob.size, |it| it.end.saturating_sub(it.start)),
+                range
+                    .as_ref()
+                    .map_or(blob.size, |it| it.end.saturating_sub(it.start)),
             );
         if self.is_head {
             self.confirm(&status, &blob).await?;
@@ -44,15 +48,19 @@ impl Call<'_> {
         }
         if let Some(range) = &range {
             if range.is_empty() {
-                let message = format!("the range is not within the {} bytes of the blob", blob.size);
-                let error =
-                    Error::new(StatusCode::RANGE_NOT_SATISFIABLE, "SIZE_INVALID", message).into_response();
+                let message = format!(
+                    "the range is not within the {} bytes of the blob",
+                    blob.size
+                );
+                let error = Error::new(StatusCode::RANGE_NOT_SATISFIABLE, "SIZE_INVALID", message)
+                    .into_response();
                 let size = [(header::CONTENT_RANGE, format!("bytes */{}", blob.size))];
                 return Ok(axum::response::IntoResponse::into_response((size, error)));
             }
             let content_range = format!("bytes {}-{}/{}", range.start, range.end - 1, blob.size);
-            response =
-                response.status(StatusCode::PARTIAL_CONTENT).header(header::CONTENT_RANGE, content_range);
+            response = response
+                .status(StatusCode::PARTIAL_CONTENT)
+                .header(header::CONTENT_RANGE, content_range);
         }
         let body = if range.is_none() && blob.size <= MAX_BUFFERED_SIZE {
             Body::from(self.registry.copies.read(&blob).await?)
@@ -69,7 +77,10 @@ impl Call<'_> {
     }
 
     pub(super) fn locate(&self, status: &ImageStatus, digest: &Digest) -> Result<Located, Error> {
-        let entry = status.blobs.get(digest).ok_or_else(|| ChangeError::UnknownBlob(digest.clone()))?;
+        let entry = status
+            .blobs
+            .get(digest)
+            .ok_or_else(|| ChangeError::UnknownBlob(digest.clone()))?;
         Ok(Located::linked(&self.name, digest, entry))
     }
 
@@ -78,10 +89,18 @@ impl Call<'_> {
         if let Err(error) = self.registry.copies.check(blob).await {
             // The client then uploads the blob again, which restores it.
             let is_missing = self.is_pusher_asking().await;
-            return Err(if is_missing { Error::not_found("BLOB_UNKNOWN", error.message) } else { error });
+            return Err(if is_missing {
+                Error::not_found("BLOB_UNKNOWN", error.message)
+            } else {
+                error
+            });
         }
-        let needs_renewal =
-            repository::needs_renewal(status, &blob.digest, now(), self.registry.options.grace_period);
+        let needs_renewal = repository::needs_renewal(
+            status,
+            &blob.digest,
+            now(),
+            self.registry.options.grace_period,
+        );
         if needs_renewal && self.is_pusher_asking().await {
             self.registry.renew(&self.name, &blob.digest).await?;
         }

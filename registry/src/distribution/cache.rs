@@ -33,7 +33,9 @@ pub(super) async fn get(
     Extension(Context { registry, caller }): Extension<Context>,
     Path(digest): Path<String>,
 ) -> Result<Response, Error> {
-    let asker = caller.node.ok_or_else(|| Error::denied("only nodes can read the cache of public layers"))?;
+    let asker = caller
+        .node
+        .ok_or_else(|| Error::denied("only nodes can read the cache of public layers"))?;
     let path = node_api::cache_path(&digest.parse()?);
     let permit = registry.reads.acquire(&format!("node {asker}")).await?;
     let nodes = &registry.copies.nodes;
@@ -41,7 +43,10 @@ pub(super) async fn get(
     peers.sort();
     peers.truncate(MAX_PEERS);
     peers.retain(|peer| *peer != asker);
-    let pending: Vec<_> = peers.iter().map(|peer| ask(nodes, peer, &path, &asker)).collect();
+    let pending: Vec<_> = peers
+        .iter()
+        .map(|peer| ask(nodes, peer, &path, &asker))
+        .collect();
     let mut answers = stream::iter(pending).buffer_unordered(MAX_PEERS);
     let mut is_coming = false;
     while let Some((peer, answer)) = answers.next().await {
@@ -59,16 +64,26 @@ pub(super) async fn get(
         }
     }
     if is_coming {
-        return Err(Error::unavailable("another node is downloading the layer; try again"));
+        return Err(Error::unavailable(
+            "another node is downloading the layer; try again",
+        ));
     }
-    Err(Error::not_found("BLOB_UNKNOWN", "no other node has the layer"))
+    Err(Error::not_found(
+        "BLOB_UNKNOWN",
+        "no other node has the layer",
+    ))
 }
 
 async fn ask<'a>(nodes: &Nodes, peer: &'a str, path: &str, asker: &str) -> (&'a str, Answer) {
-    let Ok(Ok(response)) = clock::timeout(PEER_TIMEOUT, nodes.call(peer, Method::HEAD, path)).await else {
+    let Ok(Ok(response)) = clock::timeout(PEER_TIMEOUT, nodes.call(peer, Method::HEAD, path)).await
+    else {
         return (peer, Answer::No);
     };
-    let answer = match response.headers().get(node_api::STATE_HEADER).and_then(|state| state.to_str().ok()) {
+    let answer = match response
+        .headers()
+        .get(node_api::STATE_HEADER)
+        .and_then(|state| state.to_str().ok())
+    {
         _ if response.status() == StatusCode::OK => Answer::Has,
         Some(node_api::DOWNLOADING) => Answer::Soon,
         // Of the nodes that want a layer at the same time, the first by name downloads it.

@@ -24,33 +24,57 @@ pub(super) async fn get(
 ) -> Result<Response, Error> {
     let path = format!("/namespaces/{namespace}/pods/{pod}/containers/{container}/{part}");
     if ContainerPath::parse(&path).is_none() {
-        let message =
-            "invalid path; expected /v2/_containers/NAMESPACE/POD/CONTAINER/changes, export or image";
+        let message = "invalid path; expected /v2/_containers/NAMESPACE/POD/CONTAINER/changes, export or image";
         return Err(Error::invalid("NAME_INVALID", message));
     }
     authorize(&registry, &caller, &namespace, &pod).await?;
     let pod_path = format!("/api/v1/namespaces/{namespace}/pods/{pod}");
-    let object: Value = registry.objects.send(Actor::Caller(&caller), Method::GET, &pod_path, None).await?;
-    let Some(node) = object["spec"]["nodeName"].as_str().filter(|node| !node.is_empty()) else {
+    let object: Value = registry
+        .objects
+        .send(Actor::Caller(&caller), Method::GET, &pod_path, None)
+        .await?;
+    let Some(node) = object["spec"]["nodeName"]
+        .as_str()
+        .filter(|node| !node.is_empty())
+    else {
         let message = format!("pod {pod:?} is not on a node yet; wait until it runs");
         return Err(Error::not_found("NAME_UNKNOWN", message));
     };
     let permit = registry.reads.acquire(&namespace).await?;
-    let answer = Nodes::new(registry.cluster.clone()).call(node, Method::GET, &path).await.map_err(failed)?;
-    let content_type = if part == "image" { "application/json" } else { "application/x-tar" };
+    let answer = Nodes::new(registry.cluster.clone())
+        .call(node, Method::GET, &path)
+        .await
+        .map_err(failed)?;
+    let content_type = if part == "image" {
+        "application/json"
+    } else {
+        "application/x-tar"
+    };
     let response = respond(StatusCode::OK).header(header::CONTENT_TYPE, content_type);
     Ok(response.body(body::relay(answer.into_body(), permit))?)
 }
 
-async fn authorize(registry: &Registry, caller: &Caller, namespace: &str, pod: &str) -> Result<(), Error> {
+async fn authorize(
+    registry: &Registry,
+    caller: &Caller,
+    namespace: &str,
+    pod: &str,
+) -> Result<(), Error> {
     let attributes = json!({"verb": "create", "resource": "pods", "subresource": "exec", "namespace": namespace, "name": pod});
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1",
         "kind": "SelfSubjectAccessReview",
         "spec": {"resourceAttributes": attributes},
     });
-    let review: Value =
-        registry.objects.send(Actor::Caller(caller), Method::POST, ACCESS_REVIEWS, Some(&review)).await?;
+    let review: Value = registry
+        .objects
+        .send(
+            Actor::Caller(caller),
+            Method::POST,
+            ACCESS_REVIEWS,
+            Some(&review),
+        )
+        .await?;
     if review["status"]["allowed"] == true {
         return Ok(());
     }
@@ -66,7 +90,9 @@ fn failed(error: NodeError) -> Error {
     match error.status {
         None => Error::unavailable(message),
         Some(StatusCode::NOT_FOUND) => Error::not_found("NAME_UNKNOWN", message),
-        Some(status @ StatusCode::TOO_MANY_REQUESTS) => Error::new(status, "TOOMANYREQUESTS", message),
+        Some(status @ StatusCode::TOO_MANY_REQUESTS) => {
+            Error::new(status, "TOOMANYREQUESTS", message)
+        }
         Some(_) => Error::new(StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN", message),
     }
 }
@@ -92,7 +118,11 @@ mod tests {
     struct OnePod;
 
     impl Cluster for OnePod {
-        fn authorize<'a>(&'a self, _: &'a Caller, _: Access<'a>) -> BoxFuture<'a, io::Result<bool>> {
+        fn authorize<'a>(
+            &'a self,
+            _: &'a Caller,
+            _: Access<'a>,
+        ) -> BoxFuture<'a, io::Result<bool>> {
             ready(Ok(true)).boxed()
         }
 
@@ -113,14 +143,21 @@ mod tests {
             Vec::new()
         }
 
-        fn connect<'a>(&'a self, node: &'a str, _: Session) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        fn connect<'a>(
+            &'a self,
+            node: &'a str,
+            _: Session,
+        ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
             assert_eq!(node, "n1");
             let (client, server) = tokio::io::duplex(4096);
             let echo = hyper::service::service_fn(|request: Request<hyper::body::Incoming>| {
-                ready(Ok::<_, Infallible>(Response::new(Body::from(request.uri().to_string()))))
+                ready(Ok::<_, Infallible>(Response::new(Body::from(
+                    request.uri().to_string(),
+                ))))
             });
             tokio::spawn(
-                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(server), echo),
+                hyper::server::conn::http1::Builder::new()
+                    .serve_connection(TokioIo::new(server), echo),
             );
             ready(Ok(Box::new(client) as Box<dyn Stream>)).boxed()
         }
@@ -131,21 +168,40 @@ mod tests {
     }
 
     async fn fetch(path: &str) -> (u16, Bytes) {
-        let caller = Caller { name: "ann".into(), node: None, identity: Arc::new(()) };
-        let request = Request::get(format!("/v2/_containers/{path}")).body(Body::empty()).unwrap();
-        let response = Registry::new(Arc::new(OnePod), Options::default()).handle(request, caller).await;
-        (response.status().as_u16(), body::read(response.into_body(), 4096).await.unwrap())
+        let caller = Caller {
+            name: "ann".into(),
+            node: None,
+            identity: Arc::new(()),
+        };
+        let request = Request::get(format!("/v2/_containers/{path}"))
+            .body(Body::empty())
+            .unwrap();
+        let response = Registry::new(Arc::new(OnePod), Options::default())
+            .handle(request, caller)
+            .await;
+        (
+            response.status().as_u16(),
+            body::read(response.into_body(), 4096).await.unwrap(),
+        )
     }
 
     #[tokio::test]
     async fn needs_exec_on_the_pod() {
         assert_eq!(
             fetch("shop/web/app/export").await,
-            (200, "/namespaces/shop/pods/web/containers/app/export".into())
+            (
+                200,
+                "/namespaces/shop/pods/web/containers/app/export".into()
+            )
         );
         assert_eq!(fetch("shop/db/app/export").await.0, 403);
         assert_eq!(fetch("bank/web/app/image").await.0, 403);
-        assert_eq!(fetch("shop/web/..%2F..%2Fdb%2Fcontainers%2Fapp/export").await.0, 400);
+        assert_eq!(
+            fetch("shop/web/..%2F..%2Fdb%2Fcontainers%2Fapp/export")
+                .await
+                .0,
+            400
+        );
         assert_eq!(fetch("shop/web/app/other").await.0, 400);
     }
 }

@@ -24,16 +24,27 @@ pub(super) async fn post(
     registry.authorize_all(&caller, "update", None).await?;
 
     let mut outcome = Outcome::default();
-    for image in registry.objects.list::<Image>(&format!("{GROUP}/images")).await? {
-        let is_held = image.status.blobs.values().any(|blob| blob.holders.contains(&node));
-        let Some(name) = image.name().filter(|_| is_held) else { continue };
+    for image in registry
+        .objects
+        .list::<Image>(&format!("{GROUP}/images"))
+        .await?
+    {
+        let is_held = image
+            .status
+            .blobs
+            .values()
+            .any(|blob| blob.holders.contains(&node));
+        let Some(name) = image.name().filter(|_| is_held) else {
+            continue;
+        };
         outcome.names.push(name.to_string());
         if !Query::of(&uri).is_true("dryRun")
             && let Err(error) = replace_holder(&registry, &name, &image, &node).await
         {
-            outcome
-                .failures
-                .push(format!("image/{} in namespace {}: {error}", image.metadata.name, name.namespace));
+            outcome.failures.push(format!(
+                "image/{} in namespace {}: {error}",
+                image.metadata.name, name.namespace
+            ));
         }
     }
     Ok(json!(outcome).to_string())
@@ -56,7 +67,10 @@ async fn replace_holder(
         }
         let blob = Located::linked(name, digest, entry);
         let source = Source::Other(blob.clone());
-        let (replicas, errors) = registry.copies.replicate(name, &blob, &source, others.clone()).await;
+        let (replicas, errors) = registry
+            .copies
+            .replicate(name, &blob, &source, others.clone())
+            .await;
         if replicas.holders.is_empty() {
             let cause = if errors.is_empty() {
                 "no other node is connected".to_owned()

@@ -25,20 +25,37 @@ impl Call<'_> {
         permit: OwnedSemaphorePermit,
     ) -> Result<Response, Error> {
         let unknown = || {
-            let message = format!("{} has no manifest {reference:.200}; build or push it first", self.name);
+            let message = format!(
+                "{} has no manifest {reference:.200}; build or push it first",
+                self.name
+            );
             Error::not_found("MANIFEST_UNKNOWN", message)
         };
         let status = self.registry.objects.image(&self.name).await?.status;
-        let (digest, entry) =
-            reference.parse().ok().and_then(|it| status.resolve(&it)).ok_or_else(unknown)?;
+        let (digest, entry) = reference
+            .parse()
+            .ok()
+            .and_then(|it| status.resolve(&it))
+            .ok_or_else(unknown)?;
         let blob = self.locate(&status, digest)?;
         let body = if self.is_head {
             self.confirm(&status, &blob).await.map(|()| Body::empty())
         } else {
-            self.registry.copies.read(&blob).await.map(|bytes| body::relay(Body::from(bytes), permit))
+            self.registry
+                .copies
+                .read(&blob)
+                .await
+                .map(|bytes| body::relay(Body::from(bytes), permit))
         };
         let body = body.map_err(|error| {
-            if error.is_not_found() { Error { code: "MANIFEST_UNKNOWN", ..error } } else { error }
+            if error.is_not_found() {
+                Error {
+                    code: "MANIFEST_UNKNOWN",
+                    ..error
+                }
+            } else {
+                error
+            }
         })?;
         let response = respond(StatusCode::OK)
             .header(header::CONTENT_TYPE, &entry.media_type)
@@ -48,7 +65,11 @@ impl Call<'_> {
         Ok(response.body(body)?)
     }
 
-    pub(super) async fn put_manifest(&self, reference: Reference, body: Body) -> Result<Response, Error> {
+    pub(super) async fn put_manifest(
+        &self,
+        reference: Reference,
+        body: Body,
+    ) -> Result<Response, Error> {
         let mut tags: Vec<String> = self.query.all("tag").map(str::to_owned).collect();
         if tags.len() > MAX_TAGS {
             return Err(Error::new(
@@ -60,17 +81,26 @@ impl Call<'_> {
         if let Some(tag) = tags.iter().find(|tag| !name::is_tag(tag)) {
             return Err(NameError::Tag(format!("{tag:.200}")).into());
         }
-        let origin = match self.query.get("restoredPushTime").map(str::parse::<jiff::Timestamp>) {
+        let origin = match self
+            .query
+            .get("restoredPushTime")
+            .map(str::parse::<jiff::Timestamp>)
+        {
             None => Origin::Push,
             Some(Ok(time)) => Origin::Backup(time),
             Some(Err(_)) => {
-                return Err(Error::invalid("UNSUPPORTED", "restoredPushTime is no RFC 3339 time"));
+                return Err(Error::invalid(
+                    "UNSUPPORTED",
+                    "restoredPushTime is no RFC 3339 time",
+                ));
             }
         };
-        let bytes = body::read(body, manifest::MAX_SIZE).await.map_err(|error| match error.kind() {
-            io::ErrorKind::FileTooLarge => ManifestError::TooLarge,
-            _ => ManifestError::Invalid(error.to_string()),
-        })?;
+        let bytes = body::read(body, manifest::MAX_SIZE)
+            .await
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::FileTooLarge => ManifestError::TooLarge,
+                _ => ManifestError::Invalid(error.to_string()),
+            })?;
         let digest = Digest::of(&bytes);
         match reference {
             Reference::Tag(tag) => tags.push(tag),
@@ -82,11 +112,19 @@ impl Call<'_> {
                 ));
             }
         }
-        let document =
-            Document { manifest: Manifest::parse(&bytes, self.header(header::CONTENT_TYPE))?, digest, bytes };
-        self.registry.push_manifest(&self.name, &document, &tags, origin).await?;
+        let document = Document {
+            manifest: Manifest::parse(&bytes, self.header(header::CONTENT_TYPE))?,
+            digest,
+            bytes,
+        };
+        self.registry
+            .push_manifest(&self.name, &document, &tags, origin)
+            .await?;
         let mut response = respond(StatusCode::CREATED)
-            .header(header::LOCATION, format!("/v2/{}/manifests/{}", self.name.path(), document.digest))
+            .header(
+                header::LOCATION,
+                format!("/v2/{}/manifests/{}", self.name.path(), document.digest),
+            )
             .header(DIGEST_HEADER, document.digest.as_str());
         if let Some(subject) = &document.manifest.subject {
             response = response.header("oci-subject", subject.digest.as_str());
@@ -111,8 +149,13 @@ impl Call<'_> {
             Reference::Digest(digest) => {
                 let uses = objects.uses(&self.name.namespace).await?;
                 let uses = uses.of(&self.name.repository);
-                let delete =
-                    |image: &mut Image| Ok(repository::delete_manifest(&mut image.status, digest, uses)?);
+                let delete = |image: &mut Image| {
+                    Ok(repository::delete_manifest(
+                        &mut image.status,
+                        digest,
+                        uses,
+                    )?)
+                };
                 objects.update(&self.name, delete).await?
             }
         };

@@ -15,6 +15,8 @@ pub(super) async fn get(
     if name::is_namespace(&namespace) && registry.is_node_of(&caller, &namespace).await? {
         registry.objects.namespace_uid(&namespace).await
     } else {
-        Err(Error::denied("only a node that has a pod of the namespace can read its UID"))
+        Err(Error::denied(
+            "only a node that has a pod of the namespace can read its UID",
+        ))
     }
 }

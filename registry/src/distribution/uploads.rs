@@ -38,7 +38,9 @@ fn upload_error(error: NodeError) -> Error {
     let (status, code) = match error.status {
         Some(StatusCode::NOT_FOUND) => return unknown_upload(),
         Some(
-            status @ (StatusCode::BAD_REQUEST | StatusCode::RANGE_NOT_SATISFIABLE | StatusCode::CONFLICT),
+            status @ (StatusCode::BAD_REQUEST
+            | StatusCode::RANGE_NOT_SATISFIABLE
+            | StatusCode::CONFLICT),
         ) => (status, "BLOB_UPLOAD_INVALID"),
         Some(status @ StatusCode::TOO_MANY_REQUESTS) => (status, "TOOMANYREQUESTS"),
         Some(status @ StatusCode::INSUFFICIENT_STORAGE) => (status, "UNAVAILABLE"),
@@ -56,21 +58,34 @@ fn unknown_upload() -> Error {
 
 impl Call<'_> {
     pub(super) async fn start_upload(&self, body: Body) -> Result<Response, Error> {
-        if self.query.get("digest-algorithm").is_some_and(|algorithm| algorithm != "sha256") {
-            return Err(Error::invalid("DIGEST_INVALID", "only the digest algorithm sha256 is supported"));
+        if self
+            .query
+            .get("digest-algorithm")
+            .is_some_and(|algorithm| algorithm != "sha256")
+        {
+            return Err(Error::invalid(
+                "DIGEST_INVALID",
+                "only the digest algorithm sha256 is supported",
+            ));
         }
         let digest: Option<Digest> = self.query.get("digest").map(str::parse).transpose()?;
         self.registry.objects.writable_image(&self.name).await?;
-        self.registry.check_nodes(&self.registry.objects.redundancy().await?)?;
+        self.registry
+            .check_nodes(&self.registry.objects.redundancy().await?)?;
         if let Some(mounted) = self.mount().await {
             return self.created(&mounted);
         }
         let upload = self.create_upload().await?;
-        let Some(digest) = digest else { return self.progress(StatusCode::ACCEPTED, &upload, 0) };
+        let Some(digest) = digest else {
+            return self.progress(StatusCode::ACCEPTED, &upload, 0);
+        };
         let result = self.complete(&upload, &digest, 0, body).await;
         if result.is_err() {
             // This upload is unknown to the client. If the node cannot delete it now, it expires.
-            _ = self.nodes().call(&upload.node, Method::DELETE, &upload.path).await;
+            _ = self
+                .nodes()
+                .call(&upload.node, Method::DELETE, &upload.path)
+                .await;
         }
         result
     }
@@ -87,21 +102,29 @@ impl Call<'_> {
             return self.wrong_range(&upload, offset);
         }
         let path = format!("{}?offset={offset}", upload.path);
-        let response = self.nodes().write(&upload.node, Method::PATCH, &path, self.chunk(body)).await;
-        let appended: UploadSize =
-            Nodes::json(&upload.node, response.map_err(upload_error)?).await.map_err(upload_error)?;
+        let response = self
+            .nodes()
+            .write(&upload.node, Method::PATCH, &path, self.chunk(body))
+            .await;
+        let appended: UploadSize = Nodes::json(&upload.node, response.map_err(upload_error)?)
+            .await
+            .map_err(upload_error)?;
         self.progress(StatusCode::ACCEPTED, &upload, appended.size)
     }
 
     pub(super) async fn finish_upload(&self, id: &str, body: Body) -> Result<Response, Error> {
         let upload = self.upload(id)?;
         let digest = self.query.get("digest").unwrap_or_default().parse()?;
-        self.complete(&upload, &digest, self.size(&upload).await?, body).await
+        self.complete(&upload, &digest, self.size(&upload).await?, body)
+            .await
     }
 
     pub(super) async fn cancel_upload(&self, id: &str) -> Result<Response, Error> {
         let upload = self.upload(id)?;
-        self.nodes().call(&upload.node, Method::DELETE, &upload.path).await.map_err(upload_error)?;
+        self.nodes()
+            .call(&upload.node, Method::DELETE, &upload.path)
+            .await
+            .map_err(upload_error)?;
         Ok(respond(StatusCode::NO_CONTENT).body(Body::empty())?)
     }
 
@@ -111,25 +134,40 @@ impl Call<'_> {
         let digest: Digest = self.query.get("mount")?.parse().ok()?;
         let from = ImageName::from_path(self.query.get("from")?).ok()?;
         // Error ignored: the client is asked to upload the blob.
-        self.registry.authorize(self.caller, "get", &from).await.ok()?;
+        self.registry
+            .authorize(self.caller, "get", &from)
+            .await
+            .ok()?;
         // Error ignored: the client is asked to upload the blob.
         let status = self.registry.objects.image(&from).await.ok()?.status;
         let origin = Located::linked(&from, &digest, status.blobs.get(&digest)?);
         let (blob, source) = if from.namespace == self.name.namespace {
             (origin, Source::Existing)
         } else {
-            (Located::new(&self.name, &digest, origin.size, Vec::new()), Source::Other(origin))
+            (
+                Located::new(&self.name, &digest, origin.size, Vec::new()),
+                Source::Other(origin),
+            )
         };
         // Error ignored: the client is asked to upload the blob.
-        self.registry.push_blob(&self.name, blob, source).await.ok().map(|()| digest)
+        self.registry
+            .push_blob(&self.name, blob, source)
+            .await
+            .ok()
+            .map(|()| digest)
     }
 
     async fn create_upload(&self) -> Result<Upload, Error> {
         let mut failure = Error::unavailable("no node is reachable");
-        for node in
-            placement::rank(&self.name, self.registry.cluster.connected_nodes()).iter().take(MAX_TARGETS)
+        for node in placement::rank(&self.name, self.registry.cluster.connected_nodes())
+            .iter()
+            .take(MAX_TARGETS)
         {
-            let upload = Upload::new(&self.name, &format!("{:032x}-{node}", rand::random::<u128>()), node);
+            let upload = Upload::new(
+                &self.name,
+                &format!("{:032x}-{node}", rand::random::<u128>()),
+                node,
+            );
             match self.nodes().call(node, Method::POST, &upload.path).await {
                 Ok(_) => return Ok(upload),
                 Err(error) => failure = upload_error(error),
@@ -149,18 +187,29 @@ impl Call<'_> {
             return self.wrong_range(upload, offset);
         }
         let path = format!("{}?digest={digest}", upload.path);
-        self.nodes().write(&upload.node, Method::PUT, &path, self.chunk(body)).await.map_err(|error| {
-            let error = upload_error(error);
-            if error.status == StatusCode::BAD_REQUEST {
-                Error { code: "DIGEST_INVALID", ..error }
-            } else {
-                error
-            }
-        })?;
-        let size =
-            self.nodes().touch(&upload.node, &self.name.namespace, digest).await.map_err(upload_error)?;
+        self.nodes()
+            .write(&upload.node, Method::PUT, &path, self.chunk(body))
+            .await
+            .map_err(|error| {
+                let error = upload_error(error);
+                if error.status == StatusCode::BAD_REQUEST {
+                    Error {
+                        code: "DIGEST_INVALID",
+                        ..error
+                    }
+                } else {
+                    error
+                }
+            })?;
+        let size = self
+            .nodes()
+            .touch(&upload.node, &self.name.namespace, digest)
+            .await
+            .map_err(upload_error)?;
         let blob = Located::new(&self.name, digest, size, vec![upload.node.clone()]);
-        self.registry.push_blob(&self.name, blob, Source::Upload).await?;
+        self.registry
+            .push_blob(&self.name, blob, Source::Upload)
+            .await?;
         self.created(digest)
     }
 
@@ -169,35 +218,65 @@ impl Call<'_> {
     }
 
     fn upload(&self, id: &str) -> Result<Upload, Error> {
-        let is_connected = |node: &str| self.registry.cluster.connected_nodes().iter().any(|it| it == node);
-        let (_, node) =
-            id.split_once('-').filter(|(_, node)| is_connected(node)).ok_or_else(unknown_upload)?;
+        let is_connected = |node: &str| {
+            self.registry
+                .cluster
+                .connected_nodes()
+                .iter()
+                .any(|it| it == node)
+        };
+        let (_, node) = id
+            .split_once('-')
+            .filter(|(_, node)| is_connected(node))
+            .ok_or_else(unknown_upload)?;
         Ok(Upload::new(&self.name, id, node))
     }
 
     async fn size(&self, upload: &Upload) -> Result<u64, Error> {
-        let response =
-            self.nodes().call(&upload.node, Method::GET, &upload.path).await.map_err(upload_error)?;
-        Ok(Nodes::json::<UploadSize>(&upload.node, response).await.map_err(upload_error)?.size)
+        let response = self
+            .nodes()
+            .call(&upload.node, Method::GET, &upload.path)
+            .await
+            .map_err(upload_error)?;
+        Ok(Nodes::json::<UploadSize>(&upload.node, response)
+            .await
+            .map_err(upload_error)?
+            .size)
     }
 
     fn chunk(&self, body: Body) -> (Body, Option<u64>) {
-        (body::with_idle_timeout(body, ()), content_length(&self.headers))
+        (
+            body::with_idle_timeout(body, ()),
+            content_length(&self.headers),
+        )
     }
 
     /// Returns whether the `Content-Range`, if there is one, starts at this offset and fits the `Content-Length`.
     fn continues_at(&self, offset: u64) -> bool {
-        let Some(range) = self.header(header::CONTENT_RANGE) else { return true };
-        let Some((first, last)) = range.split_once('-') else { return false };
+        let Some(range) = self.header(header::CONTENT_RANGE) else {
+            return true;
+        };
+        let Some((first, last)) = range.split_once('-') else {
+            return false;
+        };
         // An empty chunk ends before it starts.
-        let end = last.parse::<i128>().ok().and_then(|last| last.checked_add(1));
-        let fits = |length: u64| length == 0 || end == Some(i128::from(offset) + i128::from(length));
-        first.parse() == Ok(offset) && end.is_some() && content_length(&self.headers).is_none_or(fits)
+        let end = last
+            .parse::<i128>()
+            .ok()
+            .and_then(|last| last.checked_add(1));
+        let fits =
+            |length: u64| length == 0 || end == Some(i128::from(offset) + i128::from(length));
+        first.parse() == Ok(offset)
+            && end.is_some()
+            && content_length(&self.headers).is_none_or(fits)
     }
 
     fn progress(&self, status: StatusCode, upload: &Upload, size: u64) -> Result<Response, Error> {
         let response = respond(status)
-            .header(header::LOCATION, format!("/v2/{}/blobs/uploads/{}", self.name.path(), upload.id))
+            .header(
+                header::LOCATION,
+                format!("/v2/{}/blobs/uploads/{}", self.name.path(), upload.id),
+            )
             .header(header::RANGE, format!("0-{}", size.saturating_sub(1)))
             .header("docker-upload-uuid", &upload.id);
         Ok(response.body(Body::empty())?)
@@ -207,13 +286,17 @@ impl Call<'_> {
         let status = StatusCode::RANGE_NOT_SATISFIABLE;
         let message = format!("the Content-Range must start at {size} and fit the Content-Length");
         let mut response = Error::new(status, "BLOB_UPLOAD_INVALID", message).into_response();
-        response.headers_mut().extend(self.progress(status, upload, size)?.into_parts().0.headers);
+        response
+            .headers_mut()
+            .extend(self.progress(status, upload, size)?.into_parts().0.headers);
         Ok(response)
     }
 
     fn created(&self, digest: &Digest) -> Result<Response, Error> {
         let location = format!("/v2/{}/blobs/{digest}", self.name.path());
         let response = respond(StatusCode::CREATED).header(header::LOCATION, location);
-        Ok(response.header(DIGEST_HEADER, digest.as_str()).body(Body::empty())?)
+        Ok(response
+            .header(DIGEST_HEADER, digest.as_str())
+            .body(Body::empty())?)
     }
 }

@@ -18,7 +18,10 @@ pub(super) async fn run(registry: &Registry) {
     let mut log = FailureLog::default();
     loop {
         sleep(ROUND_INTERVAL).await;
-        log.record("clean up builds", round(&registry.objects, &mut history, start).await);
+        log.record(
+            "clean up builds",
+            round(&registry.objects, &mut history, start).await,
+        );
     }
 }
 
@@ -37,14 +40,23 @@ async fn round(objects: &Objects, history: &mut BuildHistory, start: Instant) ->
 }
 
 async fn execute(objects: &Objects, action: Action, build: &Build) -> Result<(), Error> {
-    let path = format!("{GROUP}/namespaces/{}/builds/{}", build.metadata.namespace, build.metadata.name);
+    let path = format!(
+        "{GROUP}/namespaces/{}/builds/{}",
+        build.metadata.namespace, build.metadata.name
+    );
     match action {
         // Its pods are deleted with their owner.
-        Action::Delete => objects.delete(&path, json!({"uid": build.metadata.uid})).await,
+        Action::Delete => {
+            objects
+                .delete(&path, json!({"uid": build.metadata.uid}))
+                .await
+        }
         Action::DeletePods => delete_pods(objects, build).await,
         Action::Fail => {
             let patch = build_history::failure_patch(build, now());
-            objects.submit(Method::PATCH, &format!("{path}/status"), &patch).await?;
+            objects
+                .submit(Method::PATCH, &format!("{path}/status"), &patch)
+                .await?;
             delete_pods(objects, build).await
         }
     }
@@ -53,11 +65,15 @@ async fn execute(objects: &Objects, action: Action, build: &Build) -> Result<(),
 async fn delete_pods(objects: &Objects, build: &Build) -> Result<(), Error> {
     let path = format!("/api/v1/namespaces/{}/pods", build.metadata.namespace);
     let mut owned = Vec::new();
-    let visit = |pod: Value| owned.extend(build_history::owns(build, &pod).then(|| pod["metadata"].clone()));
+    let visit = |pod: Value| {
+        owned.extend(build_history::owns(build, &pod).then(|| pod["metadata"].clone()))
+    };
     objects.for_each(&path, visit).await?;
     for pod in owned {
         let name = pod["name"].as_str().unwrap_or_default();
-        objects.delete(&format!("{path}/{name}"), json!({"uid": pod["uid"]})).await?;
+        objects
+            .delete(&format!("{path}/{name}"), json!({"uid": pod["uid"]}))
+            .await?;
     }
     Ok(())
 }

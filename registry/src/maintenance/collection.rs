@@ -47,13 +47,25 @@ impl Collection {
         let start = Instant::now();
         let interval = (grace_period / 6).max(Duration::from_millis(200));
         let (collector, sweeper) = Default::default();
-        Self { grace_period, interval, start, last_run: start, has_files: true, collector, sweeper }
+        Self {
+            grace_period,
+            interval,
+            start,
+            last_run: start,
+            has_files: true,
+            collector,
+            sweeper,
+        }
     }
 
     pub(super) fn is_due(&mut self, has_images: bool) -> bool {
         self.has_files |= has_images;
         self.last_run.elapsed()
-            >= if self.has_files { self.interval } else { self.grace_period.saturating_mul(24) }
+            >= if self.has_files {
+                self.interval
+            } else {
+                self.grace_period.saturating_mul(24)
+            }
     }
 
     /// Collects once. `images` are all that existed at `listed_at` or later.
@@ -73,18 +85,45 @@ impl Collection {
         }
         let mark = read_mark(&registry.objects).await;
         // Error ignored: without the age of the mark, files are kept longer; the error is returned below.
-        let created = mark.as_ref().ok().and_then(|mark| mark.as_ref()?.metadata.creation_timestamp);
-        let mark_age =
-            created.and_then(|time| now().duration_since(time).try_into().ok()).unwrap_or_default();
-        let files = self.sweeper.observe(images, survey, self.start.elapsed(), mark_age, self.grace_period);
-        results.push(async { write_mark(&registry.objects, mark?, self.sweeper.needs_mark()).await }.await);
-        let pending: Vec<_> = files.iter().map(|file| self.delete(registry, file, listed_at)).collect();
-        results.extend(stream::iter(pending).buffer_unordered(PARALLEL_DELETIONS).collect::<Vec<_>>().await);
+        let created = mark
+            .as_ref()
+            .ok()
+            .and_then(|mark| mark.as_ref()?.metadata.creation_timestamp);
+        let mark_age = created
+            .and_then(|time| now().duration_since(time).try_into().ok())
+            .unwrap_or_default();
+        let files = self.sweeper.observe(
+            images,
+            survey,
+            self.start.elapsed(),
+            mark_age,
+            self.grace_period,
+        );
+        results.push(
+            async { write_mark(&registry.objects, mark?, self.sweeper.needs_mark()).await }.await,
+        );
+        let pending: Vec<_> = files
+            .iter()
+            .map(|file| self.delete(registry, file, listed_at))
+            .collect();
+        results.extend(
+            stream::iter(pending)
+                .buffer_unordered(PARALLEL_DELETIONS)
+                .collect::<Vec<_>>()
+                .await,
+        );
         results.into_iter().collect()
     }
 
-    async fn collect_namespace(&mut self, registry: &Registry, images: &[Image]) -> Result<(), Error> {
-        let uses = match images.iter().find(|image| !garbage::is_all_tagged(&image.status)) {
+    async fn collect_namespace(
+        &mut self,
+        registry: &Registry,
+        images: &[Image],
+    ) -> Result<(), Error> {
+        let uses = match images
+            .iter()
+            .find(|image| !garbage::is_all_tagged(&image.status))
+        {
             Some(image) => registry.objects.uses(&image.metadata.namespace).await?,
             None => Uses::default(),
         };
@@ -101,15 +140,22 @@ impl Collection {
         observed: &Image,
         uses: &Uses,
     ) -> Result<(), Error> {
-        let Some(name) = observed.name() else { return Ok(()) };
+        let Some(name) = observed.name() else {
+            return Ok(());
+        };
         let uses = uses.of(&name.repository);
-        let expired = self.collector.observe(observed, uses, self.start.elapsed(), self.grace_period);
+        let expired =
+            self.collector
+                .observe(observed, uses, self.start.elapsed(), self.grace_period);
         let collect = |image: &mut Image| {
             garbage::collect(&mut image.status, uses, &expired);
             Ok(())
         };
-        let image =
-            if expired.is_empty() { observed } else { &registry.objects.update(&name, collect).await? };
+        let image = if expired.is_empty() {
+            observed
+        } else {
+            &registry.objects.update(&name, collect).await?
+        };
         if !garbage::is_disposable(image) || image.metadata.resource_version.is_empty() {
             return Ok(());
         }
@@ -120,9 +166,18 @@ impl Collection {
         }
     }
 
-    async fn delete(&self, registry: &Registry, file: &File, listed_at: Instant) -> Result<(), Error> {
+    async fn delete(
+        &self,
+        registry: &Registry,
+        file: &File,
+        listed_at: Instant,
+    ) -> Result<(), Error> {
         let min_age = sweep::min_age(self.grace_period).saturating_add(listed_at.elapsed());
-        let deleted = registry.copies.nodes.delete(&file.node, &file.namespace, &file.digest, min_age).await;
+        let deleted = registry
+            .copies
+            .nodes
+            .delete(&file.node, &file.namespace, &file.digest, min_age)
+            .await;
         deleted
             .map(drop)
             .map_err(|error| Error::unavailable(format!("cannot delete an unused blob: {error}")))
@@ -139,12 +194,16 @@ async fn read_mark(objects: &Objects) -> Result<Option<Mark>, Error> {
 async fn write_mark(objects: &Objects, mark: Option<Mark>, is_needed: bool) -> Result<(), Error> {
     match mark {
         None if is_needed => {
-            let lease =
-                json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": MARK}});
+            let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": MARK}});
             objects.submit(Method::POST, LEASES, &lease).await
         }
         Some(mark) if !is_needed => {
-            objects.delete(&format!("{LEASES}/{MARK}"), json!({"uid": mark.metadata.uid})).await
+            objects
+                .delete(
+                    &format!("{LEASES}/{MARK}"),
+                    json!({"uid": mark.metadata.uid}),
+                )
+                .await
         }
         _ => Ok(()),
     }

@@ -14,7 +14,11 @@ use crate::objects::now;
 use crate::registry::Registry;
 
 /// Removes what has expired in `images`, which are all of a namespace.
-pub(super) async fn run(registry: &Registry, images: &[Image], policy: Policy) -> Result<(), Error> {
+pub(super) async fn run(
+    registry: &Registry,
+    images: &[Image],
+    policy: Policy,
+) -> Result<(), Error> {
     // Workloads are listed only if something would expire without them.
     let bases = retention::bases(images, &Uses::default(), policy);
     let is_due = |observed: &&Image| {
@@ -22,7 +26,9 @@ pub(super) async fn run(registry: &Registry, images: &[Image], policy: Policy) -
         retention::apply(&mut image, &[], &bases, policy);
         image.status != observed.status
     };
-    let Some(due) = images.iter().find(is_due) else { return Ok(()) };
+    let Some(due) = images.iter().find(is_due) else {
+        return Ok(());
+    };
     let namespace = &due.metadata.namespace;
     let unlinked = registry.unlink(namespace, images, policy, false).await?;
 
@@ -35,7 +41,10 @@ pub(super) async fn run(registry: &Registry, images: &[Image], policy: Policy) -
 
     let path = format!("/api/v1/namespaces/{namespace}/events");
     for image in images {
-        let names = unlinked.names.iter().filter(|name| name.repository == image.spec.repository);
+        let names = unlinked
+            .names
+            .iter()
+            .filter(|name| name.repository == image.spec.repository);
         let tags = list(names.filter_map(|name| name.tag.as_ref()));
         if !tags.is_empty() {
             let event = event(&image.metadata, &tags);
@@ -46,7 +55,13 @@ pub(super) async fn run(registry: &Registry, images: &[Image], policy: Policy) -
 }
 
 fn event(image: &Metadata, tags: &str) -> Value {
-    let Metadata { namespace, name, uid, resource_version, .. } = image;
+    let Metadata {
+        namespace,
+        name,
+        uid,
+        resource_version,
+        ..
+    } = image;
     let time = api::time::format(now());
     json!({
         "apiVersion": "v1",

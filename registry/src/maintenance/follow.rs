@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use api::json::fields::{items, text};
 use api::names::is_dns1123_subdomain;
-use api_typed::app::follow::{self, DEFAULT_INTERVAL, FollowedTag, MAX_FAILURES, MIN_INTERVAL, TagState};
+use api_typed::app::follow::{
+    self, DEFAULT_INTERVAL, FollowedTag, MAX_FAILURES, MIN_INTERVAL, TagState,
+};
 use api_typed::app::{APP_LABEL, App, AppSpec, CHANGE_CAUSE};
 use api_typed::object::Object as _;
 use axum::body::Body;
@@ -62,18 +64,34 @@ async fn round(registry: &Registry, checks: &mut Checks) -> Result<Duration, Err
     let path = format!("{GROUP}/apps?labelSelector={}", follow::LABEL);
     let list: Page<Value> = registry.objects.get(&path).await?;
     // Error ignored: the App controller reports an App that it cannot read.
-    let apps: Vec<App> = list.items.iter().filter_map(|app| App::deserialize(app).ok()).collect();
-    let current: Vec<_> =
-        apps.iter().flat_map(|app| app.spec.follow.keys().map(move |tag| key(app, tag))).collect();
+    let apps: Vec<App> = list
+        .items
+        .iter()
+        .filter_map(|app| App::deserialize(app).ok())
+        .collect();
+    let current: Vec<_> = apps
+        .iter()
+        .flat_map(|app| app.spec.follow.keys().map(move |tag| key(app, tag)))
+        .collect();
     checks.retain(|key, _| current.contains(key));
 
     let mut pending = Vec::new();
     for app in apps.iter().filter(|app| app.is_settled()) {
-        let tags = app.spec.follow.iter().map(|(name, tag)| (checks.get(&key(app, name)), name, tag));
-        let due = tags.filter(|(last, _, tag)| last.is_none_or(|last| last.elapsed() >= interval(tag)));
+        let tags = app
+            .spec
+            .follow
+            .iter()
+            .map(|(name, tag)| (checks.get(&key(app, name)), name, tag));
+        let due =
+            tags.filter(|(last, _, tag)| last.is_none_or(|last| last.elapsed() >= interval(tag)));
         let oldest = due.max_by_key(|(last, ..)| last.map_or(Duration::MAX, Instant::elapsed));
         if let Some((_, reference, tag)) = oldest {
-            let check = Check { registry, app, reference, deploys: tag.deploy };
+            let check = Check {
+                registry,
+                app,
+                reference,
+                deploys: tag.deploy,
+            };
             pending.push(async move { (key(app, reference), check.run().await) });
         }
     }
@@ -83,12 +101,20 @@ async fn round(registry: &Registry, checks: &mut Checks) -> Result<Duration, Err
         match result {
             // The App has changed meanwhile, and the next round sees that.
             Err(error) if error.status == StatusCode::CONFLICT => continue,
-            Err(error) => tracing::warn!(tag = key[1], "cannot record the check of a tag: {}", error.message),
+            Err(error) => tracing::warn!(
+                tag = key[1],
+                "cannot record the check of a tag: {}",
+                error.message
+            ),
             Ok(()) => {}
         }
         checks.insert(key, Instant::now());
     }
-    Ok(apps.iter().flat_map(|app| app.spec.follow.values()).map(interval).fold(ROUND_INTERVAL, Duration::min))
+    Ok(apps
+        .iter()
+        .flat_map(|app| app.spec.follow.values())
+        .map(interval)
+        .fold(ROUND_INTERVAL, Duration::min))
 }
 
 fn key(app: &App, reference: &str) -> [String; 3] {
@@ -100,7 +126,12 @@ fn pinned<'a>(app: &'a App, reference: &str) -> &'a str {
 }
 
 fn interval(tag: &FollowedTag) -> Duration {
-    Duration::from_secs(tag.interval_seconds.unwrap_or(DEFAULT_INTERVAL).max(MIN_INTERVAL).into())
+    Duration::from_secs(
+        tag.interval_seconds
+            .unwrap_or(DEFAULT_INTERVAL)
+            .max(MIN_INTERVAL)
+            .into(),
+    )
 }
 
 // === impl Check ===
@@ -124,10 +155,20 @@ impl Check<'_> {
 
     /// Records the image that a tag has now. If the App has never had that, it becomes a revision with the same write.
     async fn update(self, tried: Vec<String>) -> Result<(), Error> {
-        let Self { registry, app, reference, .. } = self;
+        let Self {
+            registry,
+            app,
+            reference,
+            ..
+        } = self;
         let latest = self.latest_image().await?;
         let pinned = pinned(app, reference).to_owned();
-        let mut state = TagState { pinned, latest, tried, ..TagState::default() };
+        let mut state = TagState {
+            pinned,
+            latest,
+            tried,
+            ..TagState::default()
+        };
         if !self.deploys || state.has_tried(&state.latest) {
             return self.write(state, json!({})).await;
         }
@@ -138,8 +179,13 @@ impl Check<'_> {
         let path = format!("/apis/apps/v1/namespaces/{namespace}/controllerrevisions?{selector}");
         let stored: Page<ControllerRevision> = registry.objects.get(&path).await?;
         let latest = state.latest.clone();
-        let is_known = stored.items.iter().any(|revision| revision.data.0["images"][reference] == latest);
-        let spec = app.with_newer_image(reference, &latest, &stored.items).filter(|_| !is_known);
+        let is_known = stored
+            .items
+            .iter()
+            .any(|revision| revision.data.0["images"][reference] == latest);
+        let spec = app
+            .with_newer_image(reference, &latest, &stored.items)
+            .filter(|_| !is_known);
         if is_known || spec.is_some() {
             state.add_tried(&latest);
         }
@@ -154,7 +200,12 @@ impl Check<'_> {
 
     /// Sends a merge patch with the state of a tag, unless it changes nothing. It fails if the App has changed.
     async fn write(self, state: TagState, mut patch: Value) -> Result<(), Error> {
-        let Self { registry, app, reference, .. } = self;
+        let Self {
+            registry,
+            app,
+            reference,
+            ..
+        } = self;
         let mut states = app.tag_states();
         if states.get(reference) == Some(&state) && patch["spec"].is_null() {
             return Ok(());
@@ -169,42 +220,69 @@ impl Check<'_> {
 
     /// Returns the image that a tag has now, where the App has got its present one: in the namespace, or in its registry.
     async fn latest_image(self) -> Result<String, Error> {
-        let Self { registry, app, reference, .. } = self;
+        let Self {
+            registry,
+            app,
+            reference,
+            ..
+        } = self;
         let namespace = app.namespace();
         let advice = "log in to its registry on the computer that deploys, and deploy with --pull";
         let Some((name, _)) = pinned(app, reference).split_once('@') else {
-            return Err(Error::unavailable(format!("the App has no digest for it; {advice}")));
+            return Err(Error::unavailable(format!(
+                "the App has no digest for it; {advice}"
+            )));
         };
         let Ok(image) = name.parse::<ImageName>() else {
             return Ok(format!("{name}@{}", self.in_registry().await?));
         };
-        if image.namespace != namespace || image.repository.starts_with(&format!("{FETCHED_PREFIX}/")) {
-            return Err(Error::unavailable(format!("the App has only a copy of the image; {advice}")));
+        if image.namespace != namespace
+            || image.repository.starts_with(&format!("{FETCHED_PREFIX}/"))
+        {
+            return Err(Error::unavailable(format!(
+                "the App has only a copy of the image; {advice}"
+            )));
         }
 
         let tag = reference.rsplit_once(':').map(|(_, tag)| tag);
         let tag = tag.filter(|tag| !tag.contains('/')).unwrap_or(DEFAULT_TAG);
         let repository = registry.objects.image(&image).await?;
-        let latest = repository.status.tags.get(tag).map(|digest| format!("{name}@{digest}"));
+        let latest = repository
+            .status
+            .tags
+            .get(tag)
+            .map(|digest| format!("{name}@{digest}"));
         latest.ok_or_else(|| Error::unavailable(format!("{name} no longer has the tag {tag}")))
     }
 
     /// Lets a node look up a tag, with its mirrors. Only a node that has a pod of the namespace gets pull secrets.
     async fn in_registry(self) -> Result<Digest, Error> {
-        let Self { registry, app, reference, .. } = self;
+        let Self {
+            registry,
+            app,
+            reference,
+            ..
+        } = self;
         let mut nodes = registry.cluster.connected_nodes();
         // Each check begins with another node, because one of them may lack a route to the registry.
         let first = usize::from(rand::random::<u16>()) % nodes.len().max(1);
         nodes.rotate_left(first);
 
         let namespace = app.namespace().to_owned();
-        let mut query = TagQuery { namespace, reference: reference.to_owned(), credentials: Vec::new() };
+        let mut query = TagQuery {
+            namespace,
+            reference: reference.to_owned(),
+            credentials: Vec::new(),
+        };
         let mut chosen = nodes.first();
         for node in &nodes {
             let has_pod = registry.cluster.has_pod(node, app.namespace()).await;
             if has_pod.map_err(|error| Error::unavailable(error.to_string()))? {
                 let found = self.keyring().await?.lookup(reference);
-                query.credentials = found.into_iter().map(|it| (it.username, it.password)).collect();
+                query.credentials = found
+                    .into_iter()
+                    .map(|it| (it.username, it.password))
+                    .collect();
                 chosen = Some(node);
                 break;
             }
@@ -213,7 +291,11 @@ impl Check<'_> {
         let node = chosen.ok_or_else(|| Error::unavailable("no node is connected"))?;
         let body = (Body::from(json!(query).to_string()), None);
         let lookup = async {
-            let answer = registry.copies.nodes.write(node, Method::POST, TAG_PATH, body).await?;
+            let answer = registry
+                .copies
+                .nodes
+                .write(node, Method::POST, TAG_PATH, body)
+                .await?;
             Nodes::json::<Digest>(node, answer).await
         };
         let silent = |_| Error::unavailable(format!("node {node}: the registry does not respond"));
@@ -225,12 +307,24 @@ impl Check<'_> {
     async fn keyring(self) -> Result<Keyring, Error> {
         let Self { registry, app, .. } = self;
         let path = format!("/api/v1/namespaces/{}", app.namespace());
-        let account: Value = registry.objects.get(&format!("{path}/serviceaccounts/default")).await?;
+        let account: Value = registry
+            .objects
+            .get(&format!("{path}/serviceaccounts/default"))
+            .await?;
 
         let mut keyring = Keyring::default();
-        let names = items(&account["imagePullSecrets"]).iter().map(|reference| text(&reference["name"]));
-        for name in names.filter(|name| is_dns1123_subdomain(name)).take(MAX_PULL_SECRETS) {
-            match registry.objects.get::<Secret>(&format!("{path}/secrets/{name}")).await {
+        let names = items(&account["imagePullSecrets"])
+            .iter()
+            .map(|reference| text(&reference["name"]));
+        for name in names
+            .filter(|name| is_dns1123_subdomain(name))
+            .take(MAX_PULL_SECRETS)
+        {
+            match registry
+                .objects
+                .get::<Secret>(&format!("{path}/secrets/{name}"))
+                .await
+            {
                 // As in a pull, the other Secrets may do. The pods have events about this one.
                 Ok(secret) => drop(keyring.add(&secret)),
                 Err(error) if error.is_not_found() => {}

@@ -55,18 +55,34 @@ impl Repairs {
         let mut pending = Vec::new();
         for image in images {
             let is_repairable = !repair::plan(image, survey).is_empty();
-            let failure =
-                self.failures.get(&image.metadata.uid).map_or("they are being copied", String::as_str);
-            pending.push(report(registry, image, survey, &redundancy, is_repairable.then_some(failure)));
+            let failure = self
+                .failures
+                .get(&image.metadata.uid)
+                .map_or("they are being copied", String::as_str);
+            pending.push(report(
+                registry,
+                image,
+                survey,
+                &redundancy,
+                is_repairable.then_some(failure),
+            ));
         }
-        let results: Vec<_> = stream::iter(pending).buffer_unordered(PARALLEL_IMAGES).collect().await;
-        images.iter().for_each(|image| self.start(registry, image, survey));
+        let results: Vec<_> = stream::iter(pending)
+            .buffer_unordered(PARALLEL_IMAGES)
+            .collect()
+            .await;
+        images
+            .iter()
+            .for_each(|image| self.start(registry, image, survey));
         results.into_iter().collect()
     }
 
     /// Takes the results of finished repairs, and ends those of deleted Images.
     async fn reap(&mut self, images: &[Image]) {
-        let finished: Vec<_> = self.tasks.extract_if(.., |_, task| task.is_finished()).collect();
+        let finished: Vec<_> = self
+            .tasks
+            .extract_if(.., |_, task| task.is_finished())
+            .collect();
         for (uid, task) in finished {
             match task.await.unwrap_or_else(|error| Err(error.to_string())) {
                 Ok(()) => self.failures.remove(&uid),
@@ -85,9 +101,13 @@ impl Repairs {
             self.failures.remove(uid);
             return;
         }
-        let Some(name) = image.name().filter(|_| !self.tasks.contains_key(uid)) else { return };
-        let blobs: Vec<_> =
-            plan.into_iter().map(|it| Located::new(&name, &it.digest, it.size, it.sources)).collect();
+        let Some(name) = image.name().filter(|_| !self.tasks.contains_key(uid)) else {
+            return;
+        };
+        let blobs: Vec<_> = plan
+            .into_iter()
+            .map(|it| Located::new(&name, &it.digest, it.size, it.sources))
+            .collect();
         let registry = registry.clone();
         let turns = self.turns.clone();
         let image = image.clone();
@@ -108,10 +128,16 @@ async fn report(
     redundancy: &Redundancy,
     failure: Option<&str>,
 ) -> Result<(), Error> {
-    let Some(name) = observed.name().filter(|_| !observed.status.blobs.is_empty()) else { return Ok(()) };
+    let Some(name) = observed
+        .name()
+        .filter(|_| !observed.status.blobs.is_empty())
+    else {
+        return Ok(());
+    };
     let record = |image: &mut Image| {
         if image.metadata.uid == observed.metadata.uid {
-            let conditions = repair::assess(&mut image.status, observed, survey, redundancy, failure);
+            let conditions =
+                repair::assess(&mut image.status, observed, survey, redundancy, failure);
             set_conditions(&mut image.status, conditions);
         }
         Ok(())
@@ -134,11 +160,19 @@ async fn copy(
 ) -> Result<(), String> {
     let pending: Vec<_> = blobs
         .iter()
-        .map(|blob| registry.copies.replicate(name, blob, &Source::Existing, nodes.to_vec()))
+        .map(|blob| {
+            registry
+                .copies
+                .replicate(name, blob, &Source::Existing, nodes.to_vec())
+        })
         .collect();
     let mut repaired = Repaired::new();
     let mut result = Ok(());
-    for (replicas, errors) in stream::iter(pending).buffered(PARALLEL_BLOBS).collect::<Vec<_>>().await {
+    for (replicas, errors) in stream::iter(pending)
+        .buffered(PARALLEL_BLOBS)
+        .collect::<Vec<_>>()
+        .await
+    {
         if replicas.holders.len() < COPIES && !errors.is_empty() {
             result = Err(NodeError::join(&errors));
         }
@@ -152,7 +186,13 @@ async fn copy(
         }
         Ok(())
     };
-    if registry.objects.update(name, record).await.map_err(|error| error.message)?.status.blobs
+    if registry
+        .objects
+        .update(name, record)
+        .await
+        .map_err(|error| error.message)?
+        .status
+        .blobs
         != observed.status.blobs
     {
         registry.copies.needs_repair.store(true, Ordering::Relaxed);

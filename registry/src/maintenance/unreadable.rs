@@ -25,9 +25,13 @@ pub(super) async fn list<T: DeserializeOwned>(
     let mut unreadable = Unreadable::default();
     let visit = |object: Value| match T::deserialize(&object) {
         Ok(object) => readable.push(object),
-        Err(error) => unreadable.0.push((object, format!("{:.200}", error.to_string()))),
+        Err(error) => unreadable
+            .0
+            .push((object, format!("{:.200}", error.to_string()))),
     };
-    objects.for_each(&format!("{GROUP}/{resource}"), visit).await?;
+    objects
+        .for_each(&format!("{GROUP}/{resource}"), visit)
+        .await?;
     Ok((readable, unreadable))
 }
 
@@ -37,7 +41,10 @@ fn metadata<'a>(object: &'a Value, field: &str) -> &'a str {
 
 impl Unreadable {
     pub(super) fn namespaces(&self) -> BTreeSet<&str> {
-        self.0.iter().map(|(object, _)| metadata(object, "namespace")).collect()
+        self.0
+            .iter()
+            .map(|(object, _)| metadata(object, "namespace"))
+            .collect()
     }
 
     /// Fails with the names of the objects, if there are any.
@@ -45,10 +52,13 @@ impl Unreadable {
         if self.0.is_empty() {
             return Ok(());
         }
-        let names = self
-            .0
-            .iter()
-            .map(|(it, why)| format!("{}/{} ({why})", metadata(it, "namespace"), metadata(it, "name")));
+        let names = self.0.iter().map(|(it, why)| {
+            format!(
+                "{}/{} ({why})",
+                metadata(it, "namespace"),
+                metadata(it, "name")
+            )
+        });
         Err(Error::unavailable(format!(
             "these are invalid and skipped: {}; correct or delete them",
             placement::list(names)
@@ -62,7 +72,10 @@ impl Unreadable {
                 "the Image is invalid: {why}; its blobs are not repaired, and no blob of its namespace is deleted, until \
                  it is corrected or deleted"
             );
-            let before = image["status"]["conditions"].as_array().cloned().unwrap_or_default();
+            let before = image["status"]["conditions"]
+                .as_array()
+                .cloned()
+                .unwrap_or_default();
             let mut conditions = before.clone();
             for kind in [AVAILABLE, REPLICATED] {
                 let new = json!({"type": kind, "status": "Unknown", "reason": "Invalid", "message": message});

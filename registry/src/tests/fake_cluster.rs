@@ -48,26 +48,40 @@ impl FakeCluster {
     }
 
     pub(super) fn node(&self, name: &str) -> MappedMutexGuard<'_, FakeNode> {
-        MutexGuard::map(self.state.lock(), |state| state.nodes.entry(name.into()).or_default())
+        MutexGuard::map(self.state.lock(), |state| {
+            state.nodes.entry(name.into()).or_default()
+        })
     }
 
     pub(super) fn set_ready(&self, node: &str, status: &str, time: &str) {
-        let ready = api::component::condition::changed_at(json!({"type": "Ready", "status": status}), time);
-        let status = json!({"nodeInfo": {"containerRuntimeVersion": "orlop://1"}, "conditions": [ready]});
+        let ready =
+            api::component::condition::changed_at(json!({"type": "Ready", "status": status}), time);
+        let status =
+            json!({"nodeInfo": {"containerRuntimeVersion": "orlop://1"}, "conditions": [ready]});
         self.insert("nodes", "", node, json!({"status": status}));
     }
 
     pub(super) fn insert(&self, resource: &str, namespace: &str, name: &str, mut object: Value) {
-        for (field, value) in
-            [("namespace", namespace), ("name", name), ("uid", name), ("resourceVersion", "0")]
-        {
+        for (field, value) in [
+            ("namespace", namespace),
+            ("name", name),
+            ("uid", name),
+            ("resourceVersion", "0"),
+        ] {
             object["metadata"][field] = json!(value);
         }
-        self.state.lock().objects.insert([resource, namespace, name].map(str::to_owned), object);
+        self.state
+            .lock()
+            .objects
+            .insert([resource, namespace, name].map(str::to_owned), object);
     }
 
     pub(super) fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
-        self.state.lock().objects.get(&[resource, namespace, name].map(str::to_owned)).cloned()
+        self.state
+            .lock()
+            .objects
+            .get(&[resource, namespace, name].map(str::to_owned))
+            .cloned()
     }
 
     /// Returns the connected nodes that have an intact copy.
@@ -76,16 +90,27 @@ impl FakeCluster {
         let has = |node: &FakeNode| {
             node.is_connected && node.blobs.get(&key).is_some_and(|(copy, _)| copy == bytes)
         };
-        self.state.lock().nodes.iter().filter(|(_, node)| has(node)).map(|(name, _)| name.clone()).collect()
+        self.state
+            .lock()
+            .nodes
+            .iter()
+            .filter(|(_, node)| has(node))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 }
 
 impl State {
     fn serve(&mut self, request: &Request<Bytes>) -> Result<Value, u16> {
         let (_, path) = request.uri().path().split_once("/v1/").unwrap();
-        let (namespace, path) =
-            path.strip_prefix("namespaces/").and_then(|it| it.split_once('/')).unwrap_or(("", path));
-        let (resource, name) = path.trim_end_matches("/status").split_once('/').unwrap_or((path, ""));
+        let (namespace, path) = path
+            .strip_prefix("namespaces/")
+            .and_then(|it| it.split_once('/'))
+            .unwrap_or(("", path));
+        let (resource, name) = path
+            .trim_end_matches("/status")
+            .split_once('/')
+            .unwrap_or((path, ""));
         let mut body: Value = serde_json::from_slice(request.body()).unwrap_or_default();
         let method = request.method().as_str();
         let query = request.uri().query().unwrap_or_default();
@@ -94,8 +119,9 @@ impl State {
         }
         let name = body["metadata"]["name"].as_str().unwrap_or(name);
         let key = [resource, namespace, name].map(str::to_owned);
-        let version =
-            [&body["metadata"], &body["preconditions"]].iter().find_map(|it| it.get("resourceVersion"));
+        let version = [&body["metadata"], &body["preconditions"]]
+            .iter()
+            .find_map(|it| it.get("resourceVersion"));
         let mut object = match (method, self.objects.get(&key)) {
             ("POST", None) if namespace == "missing" => return Err(404),
             ("POST", None) if query == "dryRun=All" => return Ok(body),
@@ -106,7 +132,9 @@ impl State {
             ("POST", Some(_)) => return Err(409),
             (_, None) => return Err(404),
             ("GET", Some(object)) => return Ok(object.clone()),
-            (_, Some(object)) if version.is_some_and(|it| *it != object["metadata"]["resourceVersion"]) => {
+            (_, Some(object))
+                if version.is_some_and(|it| *it != object["metadata"]["resourceVersion"]) =>
+            {
                 return Err(409);
             }
             ("DELETE", Some(_)) => return Ok(self.objects.remove(&key).unwrap()),
@@ -116,7 +144,10 @@ impl State {
         };
         self.writes += 1;
         object["metadata"]["resourceVersion"] = json!(self.writes.to_string());
-        object.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        object
+            .as_object_mut()
+            .unwrap()
+            .retain(|_, value| !value.is_null());
         self.objects.insert(key, object.clone());
         Ok(object)
     }
@@ -126,7 +157,9 @@ impl State {
         if resource == self.broken {
             return Err(500);
         }
-        let start = query.split_once("continue=").map_or(0, |(_, start)| start.parse().unwrap());
+        let start = query
+            .split_once("continue=")
+            .map_or(0, |(_, start)| start.parse().unwrap());
         let all = self
             .objects
             .iter()
@@ -139,7 +172,11 @@ impl State {
 }
 
 impl Cluster for FakeCluster {
-    fn authorize<'a>(&'a self, caller: &'a Caller, access: Access<'a>) -> BoxFuture<'a, io::Result<bool>> {
+    fn authorize<'a>(
+        &'a self,
+        caller: &'a Caller,
+        access: Access<'a>,
+    ) -> BoxFuture<'a, io::Result<bool>> {
         let mut rule = caller.name.split('/');
         let allowed = rule.next().is_some_and(|verbs| verbs.contains(access.verb))
             && rule.next() == access.namespace
@@ -157,7 +194,9 @@ impl Cluster for FakeCluster {
             clock::sleep(Duration::from_millis(1)).await;
             let result = self.state.lock().serve(&request);
             let response = Response::builder().status(*result.as_ref().err().unwrap_or(&200));
-            Ok(response.body(Body::from(result.unwrap_or_default().to_string())).unwrap())
+            Ok(response
+                .body(Body::from(result.unwrap_or_default().to_string()))
+                .unwrap())
         })
     }
 
@@ -171,7 +210,11 @@ impl Cluster for FakeCluster {
             .collect()
     }
 
-    fn connect<'a>(&'a self, node: &'a str, _: Session) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+    fn connect<'a>(
+        &'a self,
+        node: &'a str,
+        _: Session,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         self.state.lock().connections += 1;
         let state = self.state.clone();
         let name = node.to_owned();
@@ -186,7 +229,14 @@ impl Cluster for FakeCluster {
                 {
                     std::future::pending::<()>().await;
                 }
-                Ok::<_, axum::Error>(state.lock().nodes.get_mut(&name).unwrap().serve(&head, &body))
+                Ok::<_, axum::Error>(
+                    state
+                        .lock()
+                        .nodes
+                        .get_mut(&name)
+                        .unwrap()
+                        .serve(&head, &body),
+                )
             }
         });
         Box::pin(async move {
@@ -195,7 +245,8 @@ impl Cluster for FakeCluster {
             }
             let (client, server) = tokio::io::duplex(1 << 16);
             tokio::spawn(
-                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(server), serve),
+                hyper::server::conn::http1::Builder::new()
+                    .serve_connection(TokioIo::new(server), serve),
             );
             Ok(Box::new(client) as Box<dyn Stream>)
         })

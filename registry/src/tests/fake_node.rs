@@ -29,12 +29,18 @@ pub(super) struct FakeNode {
 
 impl FakeNode {
     pub(super) fn insert(&mut self, namespace: &str, bytes: &[u8]) {
-        self.blobs.insert((namespace.into(), Digest::of(bytes)), (bytes.to_vec().into(), Instant::now()));
+        self.blobs.insert(
+            (namespace.into(), Digest::of(bytes)),
+            (bytes.to_vec().into(), Instant::now()),
+        );
     }
 
     pub(super) fn serve(&mut self, head: &request::Parts, body: &[u8]) -> Response {
-        let parameter =
-            head.uri.query().and_then(|query| query.split_once('=')).map_or("", |(_, value)| value);
+        let parameter = head
+            .uri
+            .query()
+            .and_then(|query| query.split_once('='))
+            .map_or("", |(_, value)| value);
         let result = match head.uri.path().split('/').skip(1).collect::<Vec<_>>()[..] {
             _ if self.is_full && matches!(head.method.as_str(), "PUT" | "POST") => {
                 Err(StatusCode::INSUFFICIENT_STORAGE)
@@ -44,32 +50,51 @@ impl FakeNode {
                 Some(state @ (node_api::WANTED | node_api::DOWNLOADING)) => {
                     Ok((StatusCode::ACCEPTED, [(node_api::STATE_HEADER, state)]).into_response())
                 }
-                content => content.map(|content| content.into_response()).ok_or(StatusCode::NOT_FOUND),
+                content => content
+                    .map(|content| content.into_response())
+                    .ok_or(StatusCode::NOT_FOUND),
             },
             ["namespaces", _, "prune", _] => Ok(json!({"size": 1000}).to_string().into_response()),
-            ["namespaces", namespace, "uploads", _] => self.upload(head, namespace, parameter, body),
+            ["namespaces", namespace, "uploads", _] => {
+                self.upload(head, namespace, parameter, body)
+            }
             ["namespaces", namespace, "blobs", digest] if head.method == "PUT" => {
                 self.store(namespace, digest, body)
             }
-            ["namespaces", namespace, "blobs", digest, ..] => {
-                self.blob(head, &(namespace.into(), digest.parse().unwrap()), parameter)
-            }
+            ["namespaces", namespace, "blobs", digest, ..] => self.blob(
+                head,
+                &(namespace.into(), digest.parse().unwrap()),
+                parameter,
+            ),
             _ => panic!("unexpected path {}", head.uri),
         };
         result.into_response()
     }
 
     fn inventory(&self) -> Response {
-        let blobs = self.blobs.iter().map(|((namespace, digest), (bytes, touched))| StoredBlob {
-            namespace: namespace.clone(),
-            digest: digest.clone(),
-            size: bytes.len() as u64,
-            age_seconds: touched.elapsed().as_secs(),
-        });
-        json!(Inventory { blobs: blobs.collect(), is_disk_short: self.is_full }).to_string().into_response()
+        let blobs = self
+            .blobs
+            .iter()
+            .map(|((namespace, digest), (bytes, touched))| StoredBlob {
+                namespace: namespace.clone(),
+                digest: digest.clone(),
+                size: bytes.len() as u64,
+                age_seconds: touched.elapsed().as_secs(),
+            });
+        json!(Inventory {
+            blobs: blobs.collect(),
+            is_disk_short: self.is_full
+        })
+        .to_string()
+        .into_response()
     }
 
-    fn store(&mut self, namespace: &str, digest: &str, bytes: &[u8]) -> Result<Response, StatusCode> {
+    fn store(
+        &mut self,
+        namespace: &str,
+        digest: &str,
+        bytes: &[u8],
+    ) -> Result<Response, StatusCode> {
         if Digest::of(bytes).as_str() != digest {
             return Err(StatusCode::BAD_REQUEST);
         }
@@ -109,7 +134,9 @@ impl FakeNode {
         let (bytes, touched) = self.blobs.get_mut(key).ok_or(StatusCode::NOT_FOUND)?;
         let length = [(header::CONTENT_LENGTH, bytes.len())];
         if let Some(range) = head.headers.get(header::RANGE) {
-            let (first, last) = range.to_str().unwrap()["bytes=".len()..].split_once('-').unwrap();
+            let (first, last) = range.to_str().unwrap()["bytes=".len()..]
+                .split_once('-')
+                .unwrap();
             let part = bytes.slice(first.parse::<usize>().unwrap()..=last.parse().unwrap());
             return Ok((StatusCode::PARTIAL_CONTENT, part).into_response());
         }
@@ -121,12 +148,22 @@ impl FakeNode {
             "DELETE" if touched.elapsed().as_secs() < parameter.parse().unwrap() => {
                 Err(StatusCode::PRECONDITION_FAILED)
             }
-            "DELETE" => self.blobs.remove(key).map(|_| Response::default()).ok_or(StatusCode::NOT_FOUND),
+            "DELETE" => self
+                .blobs
+                .remove(key)
+                .map(|_| Response::default())
+                .ok_or(StatusCode::NOT_FOUND),
             _ if Digest::of(bytes) == key.1 => Ok(bytes.clone().into_response()),
             method => {
                 let (bytes, _) = self.blobs.remove(key).unwrap();
-                let cut = Body::from_stream(futures::stream::iter([std::io::Result::Ok(bytes.slice(1..))]));
-                if method == "GET" { Ok((length, cut).into_response()) } else { Err(StatusCode::NOT_FOUND) }
+                let cut = Body::from_stream(futures::stream::iter([std::io::Result::Ok(
+                    bytes.slice(1..),
+                )]));
+                if method == "GET" {
+                    Ok((length, cut).into_response())
+                } else {
+                    Err(StatusCode::NOT_FOUND)
+                }
             }
         }
     }

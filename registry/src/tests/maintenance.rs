@@ -42,13 +42,21 @@ fn a_lost_or_hanging_holder_is_replaced_within_a_minute_and_its_copy_removed_lat
             wait(48).await;
             let blobs = client.image("dev/shop").await.status.blobs;
             assert!(
-                blobs.values().all(|blob| blob.holders.len() == 2 && !blob.holders.contains(&lost)),
+                blobs
+                    .values()
+                    .all(|blob| blob.holders.len() == 2 && !blob.holders.contains(&lost)),
                 "{blobs:?}"
             );
             set(false);
             assert_eq!(client.cluster.holders("dev", b"layer").len(), 3);
             wait(GRACE.as_secs() * 2).await;
-            assert!(client.cluster.holders("dev", b"layer").iter().eq(&blobs[&Digest::of(b"layer")].holders));
+            assert!(
+                client
+                    .cluster
+                    .holders("dev", b"layer")
+                    .iter()
+                    .eq(&blobs[&Digest::of(b"layer")].holders)
+            );
         }
     });
 }
@@ -62,7 +70,11 @@ fn a_missing_copy_is_reported_before_it_is_repaired() {
         let writes = client.cluster.state.lock().writes;
         client.cluster.node("b").blobs.clear();
         wait(25).await;
-        assert_eq!(client.cluster.state.lock().writes, writes + 3, "the damage, the holders, and the health");
+        assert_eq!(
+            client.cluster.state.lock().writes,
+            writes + 3,
+            "the damage, the holders, and the health"
+        );
         assert_eq!(client.reasons("dev/shop").await, "BlobsAvailable TwoCopies");
     });
 }
@@ -79,11 +91,20 @@ fn a_loss_before_the_start_and_a_new_push_are_reported_within_seconds() {
             }
             let _maintenance = client.maintain();
             wait(3).await;
-            ["a", "b"].into_iter().for_each(|node| client.cluster.node(node).is_connected = true);
+            ["a", "b"]
+                .into_iter()
+                .for_each(|node| client.cluster.node(node).is_connected = true);
             wait(2).await;
-            assert_eq!(client.reasons("dev/shop").await, "BlobsMissing BlobsMissing");
+            assert_eq!(
+                client.reasons("dev/shop").await,
+                "BlobsMissing BlobsMissing"
+            );
             wait(30).await;
-            let pusher = if is_same_server { client.clone() } else { client.through_another_server() };
+            let pusher = if is_same_server {
+                client.clone()
+            } else {
+                client.through_another_server()
+            };
             pusher.push("dev/shop", "v1", b"layer").await;
             wait(seconds).await;
             assert_eq!(client.reasons("dev/shop").await, "BlobsAvailable TwoCopies");
@@ -100,10 +121,16 @@ fn a_second_loss_is_reported_during_a_long_repair() {
         client.cluster.node("b").blobs.clear();
         client.cluster.node("b").is_slow = true;
         wait(12).await;
-        assert_eq!(client.reasons("dev/shop").await, "BlobsAvailable CopiesMissing");
+        assert_eq!(
+            client.reasons("dev/shop").await,
+            "BlobsAvailable CopiesMissing"
+        );
         client.cluster.node("a").blobs.clear();
         wait(12).await;
-        assert_eq!(client.reasons("dev/shop").await, "BlobsMissing BlobsMissing");
+        assert_eq!(
+            client.reasons("dev/shop").await,
+            "BlobsMissing BlobsMissing"
+        );
     });
 }
 
@@ -115,7 +142,12 @@ fn an_invalid_image_is_reported_and_keeps_its_blobs_while_others_are_repaired() 
         client.push("dev/shop", "v1", b"layer").await;
         client.push("ci/shop", "v1", b"layer").await;
         wait(15).await;
-        client.cluster.insert("images", "ci", "shop", json!({"status": {"tags": {"v1": "no digest"}}}));
+        client.cluster.insert(
+            "images",
+            "ci",
+            "shop",
+            json!({"status": {"tags": {"v1": "no digest"}}}),
+        );
         client.cluster.node("b").blobs.clear();
         wait(30).await;
         let writes = client.cluster.state.lock().writes;
@@ -133,7 +165,11 @@ fn the_wait_for_an_unknown_file_begins_when_it_is_seen_and_survives_a_restart() 
     simulate(async {
         let client = Client::new(&["a"]);
         let day = GRACE * 24;
-        let mark = || client.cluster.get("leases", "kube-system", "orlop-registry-sweep");
+        let mark = || {
+            client
+                .cluster
+                .get("leases", "kube-system", "orlop-registry-sweep")
+        };
         client.cluster.node("a").insert("dev", b"orphan");
         wait(day.as_secs() * 2).await;
         let maintenance = client.maintain();
@@ -142,7 +178,9 @@ fn the_wait_for_an_unknown_file_begins_when_it_is_seen_and_survives_a_restart() 
         drop(maintenance);
         // The wall clock is not simulated.
         let lease = json!({"metadata": {"creationTimestamp": crate::objects::now() - day}});
-        client.cluster.insert("leases", "kube-system", "orlop-registry-sweep", lease);
+        client
+            .cluster
+            .insert("leases", "kube-system", "orlop-registry-sweep", lease);
         let _maintenance = client.maintain();
         wait(GRACE.as_secs() * 2).await;
         assert!(mark().is_none() && client.cluster.node("a").blobs.is_empty());
@@ -160,7 +198,9 @@ fn a_corrupt_copy_is_never_served_and_is_replaced() {
             let key = ("dev".to_owned(), Digest::of(&layer));
             client.cluster.node("a").blobs.get_mut(&key).unwrap().0 = vec![2; damaged_size].into();
             while client.cluster.node("a").blobs.contains_key(&key) {
-                let answer = client.call(&format!("GET /v2/dev/shop/blobs/{}", key.1)).await;
+                let answer = client
+                    .call(&format!("GET /v2/dev/shop/blobs/{}", key.1))
+                    .await;
                 assert!(answer.body == layer || (size > 10 && answer.body == "aborted"));
             }
             wait(30).await;
@@ -178,17 +218,28 @@ fn lost_blobs_are_reported_until_a_node_or_a_push_brings_them_back() {
         let disk = std::mem::take(&mut client.cluster.node("a").blobs);
         client.cluster.node("b").is_connected = false;
         wait(60).await;
-        assert_eq!(client.reasons("dev/shop").await, "BlobsMissing BlobsMissing");
-        client.call("GET /v2/dev/shop/manifests/v1").await.expect(502, "node b: not connected");
+        assert_eq!(
+            client.reasons("dev/shop").await,
+            "BlobsMissing BlobsMissing"
+        );
+        client
+            .call("GET /v2/dev/shop/manifests/v1")
+            .await
+            .expect(502, "node b: not connected");
 
         client.cluster.node("renamed").blobs = disk;
         client.cluster.node("renamed").is_connected = true;
         wait(30).await;
         assert_eq!(client.reasons("dev/shop").await, "BlobsAvailable TwoCopies");
 
-        ["a", "renamed"].iter().for_each(|node| client.cluster.node(node).blobs.clear());
+        ["a", "renamed"]
+            .iter()
+            .for_each(|node| client.cluster.node(node).blobs.clear());
         wait(30).await;
-        assert_eq!(client.reasons("dev/shop").await, "BlobsMissing BlobsMissing");
+        assert_eq!(
+            client.reasons("dev/shop").await,
+            "BlobsMissing BlobsMissing"
+        );
         client.push("dev/shop", "v1", b"layer").await;
         client.pull("dev/shop", "v1").await;
         wait(30).await;
@@ -221,8 +272,13 @@ fn only_unused_content_is_collected_and_only_with_complete_lists() {
         client.pull("dev/shop", "v1").await;
         client.pull("dev/shop", revision.as_str()).await;
 
-        client.cluster.insert("replicasets", "dev", "shop", json!({}));
-        client.call("DELETE /v2/dev/shop/manifests/v1").await.expect(202, "");
+        client
+            .cluster
+            .insert("replicasets", "dev", "shop", json!({}));
+        client
+            .call("DELETE /v2/dev/shop/manifests/v1")
+            .await
+            .expect(202, "");
         wait(GRACE.as_secs() * 3).await;
         assert_eq!(client.cluster.get("images", "dev", "shop"), None);
         assert!(client.cluster.node("a").blobs.is_empty());
@@ -249,7 +305,10 @@ fn a_blob_that_a_pusher_was_told_of_is_not_collected() {
                 .await
                 .expect(200, "");
             wait(GRACE.as_secs() / 2).await;
-            client.put("dev/shop", "v2", &manifest(b"layer")).await.expect(status, "");
+            client
+                .put("dev/shop", "v2", &manifest(b"layer"))
+                .await
+                .expect(status, "");
         }
     });
 }
@@ -277,8 +336,9 @@ fn two_hundred_pushes_during_garbage_collection_lose_nothing() {
         join_all(pushers).await;
         wait(GRACE.as_secs() * 3).await;
         for pusher in 1..=10 {
-            let copies: Vec<usize> =
-                (0..=pusher).map(|layer| client.cluster.holders("dev", &[pusher, layer]).len()).collect();
+            let copies: Vec<usize> = (0..=pusher)
+                .map(|layer| client.cluster.holders("dev", &[pusher, layer]).len())
+                .collect();
             assert_eq!(
                 (copies[usize::from(19 % (pusher + 1))], copies.iter().sum()),
                 (2, 2),
@@ -305,7 +365,9 @@ fn a_build_whose_server_is_gone_fails_and_loses_its_own_pod() {
             json!({"metadata": {"ownerReferences": [{"uid": "stale"}]}}),
         );
         client.cluster.insert("pods", "dev", "victim", json!({}));
-        client.cluster.insert("builds", "dev", "invalid", json!({"status": {"phase": 1}}));
+        client
+            .cluster
+            .insert("builds", "dev", "invalid", json!({"status": {"phase": 1}}));
         for number in 0..11 {
             client.cluster.insert(
                 "builds",
@@ -315,14 +377,20 @@ fn a_build_whose_server_is_gone_fails_and_loses_its_own_pod() {
             );
         }
         let _maintenance = client.maintain();
-        let pods = || ["own", "victim"].map(|name| client.cluster.get("pods", "dev", name).is_some());
+        let pods =
+            || ["own", "victim"].map(|name| client.cluster.get("pods", "dev", name).is_some());
         wait(60).await;
         assert_eq!(pods(), [true, true]);
         wait(30).await;
-        assert_eq!(client.cluster.get("builds", "dev", "stale").unwrap()["status"]["phase"], "Failed");
+        assert_eq!(
+            client.cluster.get("builds", "dev", "stale").unwrap()["status"]["phase"],
+            "Failed"
+        );
         assert_eq!(pods(), [false, true]);
         assert_eq!(
-            (0..11).filter_map(|number| client.cluster.get("builds", "ci", &number.to_string())).count(),
+            (0..11)
+                .filter_map(|number| client.cluster.get("builds", "ci", &number.to_string()))
+                .count(),
             10
         );
     });

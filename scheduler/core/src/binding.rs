@@ -42,7 +42,12 @@ pub enum BindOutcome {
 impl<'a> BindAttempt<'a> {
     /// Creates the bind request of the pod with this uid.
     pub fn new(uid: &'a str, node: &'a str) -> Self {
-        Self { uid, node, retries: 0, may_be_bound: false }
+        Self {
+            uid,
+            node,
+            retries: 0,
+            may_be_bound: false,
+        }
     }
 
     /// Handles a failed attempt. If an earlier attempt may have succeeded, a rejection does not prove that the pod is
@@ -51,7 +56,9 @@ impl<'a> BindAttempt<'a> {
         self.may_be_bound |= error.is_outcome_unknown();
         match error {
             _ if error.is_not_found() => BindOutcome::Fail,
-            _ if self.may_be_bound && error.is_transient() => BindOutcome::RetryAfter(self.backoff()),
+            _ if self.may_be_bound && error.is_transient() => {
+                BindOutcome::RetryAfter(self.backoff())
+            }
             _ if self.may_be_bound || error.is_conflict() => BindOutcome::Read,
             _ => BindOutcome::Fail,
         }
@@ -67,7 +74,9 @@ impl<'a> BindAttempt<'a> {
     }
 
     fn backoff(&mut self) -> Duration {
-        let backoff = INITIAL_BACKOFF.saturating_mul(3_u32.saturating_pow(self.retries)).min(MAX_BACKOFF);
+        let backoff = INITIAL_BACKOFF
+            .saturating_mul(3_u32.saturating_pow(self.retries))
+            .min(MAX_BACKOFF);
         self.retries += 1;
         backoff
     }
@@ -88,19 +97,24 @@ mod tests {
     fn error(code: i32) -> ClientError {
         match code {
             0 => ClientError::transport("connection reset"),
-            code => ClientError::Status(Box::new(Status { code: Some(code), ..Status::default() })),
+            code => ClientError::Status(Box::new(Status {
+                code: Some(code),
+                ..Status::default()
+            })),
         }
     }
 
     /// Checks the next steps after these errors: a delay in milliseconds, `read` or `fail`.
     fn check(codes: &[i32], expected: &str) {
         let mut binding = BindAttempt::new("u", "n");
-        let steps = codes.iter().map(|code| match binding.failed(&error(*code)) {
-            BindOutcome::RetryAfter(backoff) => backoff.as_millis().to_string(),
-            BindOutcome::Read => "read".to_owned(),
-            BindOutcome::Fail => "fail".to_owned(),
-            BindOutcome::Bound => "bound".to_owned(),
-        });
+        let steps = codes
+            .iter()
+            .map(|code| match binding.failed(&error(*code)) {
+                BindOutcome::RetryAfter(backoff) => backoff.as_millis().to_string(),
+                BindOutcome::Read => "read".to_owned(),
+                BindOutcome::Fail => "fail".to_owned(),
+                BindOutcome::Bound => "bound".to_owned(),
+            });
         assert_eq!(steps.collect::<Vec<_>>().join(" "), expected, "{codes:?}");
     }
 
@@ -113,7 +127,10 @@ mod tests {
         check(&[504, 409], "100 read");
         check(&[504, 403], "100 read");
         check(&[0, 503, 404], "100 300 fail");
-        check(&[0, 0, 0, 0, 0, 504, 0], "100 300 900 2700 8100 10000 10000");
+        check(
+            &[0, 0, 0, 0, 0, 504, 0],
+            "100 300 900 2700 8100 10000 10000",
+        );
     }
 
     #[test]
@@ -130,6 +147,9 @@ mod tests {
         assert_eq!(read(Ok(&pod("v", "n"))), BindOutcome::Fail);
         assert_eq!(read(Ok(&pod("u", "other"))), BindOutcome::Fail);
         assert_eq!(read(Err(&error(404))), BindOutcome::Fail);
-        assert_eq!(read(Err(&error(503))), BindOutcome::RetryAfter(INITIAL_BACKOFF));
+        assert_eq!(
+            read(Err(&error(503))),
+            BindOutcome::RetryAfter(INITIAL_BACKOFF)
+        );
     }
 }

@@ -118,17 +118,24 @@ impl SchedulerCache {
     /// Adds or updates a pod from the informer. Returns the changes that may make other pods schedulable.
     pub fn set_pod(&mut self, info: Arc<PodInfo>) -> ClusterEvents {
         let known = self.nominations.remove(&info.key);
-        let released = if known.is_some() { ClusterEvents::POD_REMOVED } else { ClusterEvents::none() };
+        let released = if known.is_some() {
+            ClusterEvents::POD_REMOVED
+        } else {
+            ClusterEvents::none()
+        };
         let changes = self.update_placement(Arc::clone(&info));
         let node = match known.filter(|known| known.pod.uid == info.uid) {
-            _ if info.terminating || info.finished || info.node.is_some() => return changes.with(released),
+            _ if info.terminating || info.finished || info.node.is_some() => {
+                return changes.with(released);
+            }
             Some(known) => known.node,
             None if info.nominated_node.is_some() && !self.cluster.pods.contains_key(&info.key) => {
                 info.nominated_node.clone()
             }
             None => return changes.with(released),
         };
-        self.nominations.insert(info.key.clone(), Nomination { pod: info, node });
+        self.nominations
+            .insert(info.key.clone(), Nomination { pod: info, node });
         changes
     }
 
@@ -140,9 +147,17 @@ impl SchedulerCache {
     fn update_placement(&mut self, info: Arc<PodInfo>) -> ClusterEvents {
         let Some(node) = info.node.clone().filter(|_| info.uses_node_resources()) else {
             // An outdated event must not remove an assumed pod.
-            let assumed =
-                self.cluster.pods.get(&info.key).is_some_and(|placed| placed.assumed) && !info.finished;
-            return if assumed { ClusterEvents::none() } else { self.remove_pod(&info.key) };
+            let assumed = self
+                .cluster
+                .pods
+                .get(&info.key)
+                .is_some_and(|placed| placed.assumed)
+                && !info.finished;
+            return if assumed {
+                ClusterEvents::none()
+            } else {
+                self.remove_pod(&info.key)
+            };
         };
         let mut changes = ClusterEvents::POD_PLACED;
         if let Some(placed) = self.cluster.pods.get_mut(&info.key) {
@@ -181,15 +196,23 @@ impl SchedulerCache {
 
     /// Removes an assumed pod after its binding has failed. A pod that was seen as bound in the meantime stays.
     pub fn forget(&mut self, key: &ObjectKey, uid: &str) -> ClusterEvents {
-        let is_assumed =
-            self.cluster.pods.get(key).is_some_and(|placed| placed.assumed && placed.info.uid == uid);
-        if is_assumed { self.remove_pod(key) } else { ClusterEvents::none() }
+        let is_assumed = self
+            .cluster
+            .pods
+            .get(key)
+            .is_some_and(|placed| placed.assumed && placed.info.uid == uid);
+        if is_assumed {
+            self.remove_pod(key)
+        } else {
+            ClusterEvents::none()
+        }
     }
 
     /// Updates all counts and cached results that the decision for this pod needs.
     pub(crate) fn prepare(&mut self, pod: &PodInfo) {
         plugins::request_counts(&mut self.cluster, pod);
-        self.node_fits.refresh(&pod.equivalence_class, &self.cluster);
+        self.node_fits
+            .refresh(&pod.equivalence_class, &self.cluster);
     }
 }
 

@@ -110,10 +110,21 @@ impl ClusterState {
         let name = Arc::clone(&info.name);
         let Some(&index) = self.names.get(&name) else {
             self.add_node(info);
-            return NodeEvent { node: name, changes: ClusterEvents::all() };
+            return NodeEvent {
+                node: name,
+                changes: ClusterEvents::all(),
+            };
         };
-        let Some(old) = self.slots.get(index).map(|slot| &slot.info).filter(|old| **old != info) else {
-            return NodeEvent { node: name, changes: ClusterEvents::none() };
+        let Some(old) = self
+            .slots
+            .get(index)
+            .map(|slot| &slot.info)
+            .filter(|old| **old != info)
+        else {
+            return NodeEvent {
+                node: name,
+                changes: ClusterEvents::none(),
+            };
         };
         let changes = changes(old, &info);
         if old.images != info.images {
@@ -122,30 +133,49 @@ impl ClusterState {
         if old.labels != info.labels {
             self.topologies.set(index, Some(&info.labels));
         }
-        if (&old.labels, &old.taints, old.unschedulable) != (&info.labels, &info.taints, info.unschedulable) {
+        if (&old.labels, &old.taints, old.unschedulable)
+            != (&info.labels, &info.taints, info.unschedulable)
+        {
             self.version += 1;
             self.slots[index].version = self.version;
         }
         self.slots[index].info = info;
-        NodeEvent { node: name, changes }
+        NodeEvent {
+            node: name,
+            changes,
+        }
     }
 
     /// Removes a node. Its pods are kept, because the node may come back.
     pub(crate) fn remove_node(&mut self, name: &str) -> NodeEvent {
         let Some((name, index)) = self.names.remove_entry(name) else {
-            return NodeEvent { node: Arc::from(name), changes: ClusterEvents::none() };
+            return NodeEvent {
+                node: Arc::from(name),
+                changes: ClusterEvents::none(),
+            };
         };
-        let orphaned: Vec<ObjectKey> = self.slots[index].pods.iter().map(|pod| pod.key.clone()).collect();
+        let orphaned: Vec<ObjectKey> = self.slots[index]
+            .pods
+            .iter()
+            .map(|pod| pod.key.clone())
+            .collect();
         for key in orphaned {
             self.detach(&key);
-            self.pods_without_node.entry(Arc::clone(&name)).or_default().insert(key);
+            self.pods_without_node
+                .entry(Arc::clone(&name))
+                .or_default()
+                .insert(key);
         }
 
         let old = std::mem::take(&mut self.slots[index]);
-        self.images.change(index, &old.info.images, &BTreeMap::new());
+        self.images
+            .change(index, &old.info.images, &BTreeMap::new());
         self.topologies.set(index, None);
         self.free.push(index);
-        NodeEvent { node: name, changes: ClusterEvents::NODE_REMOVED }
+        NodeEvent {
+            node: name,
+            changes: ClusterEvents::NODE_REMOVED,
+        }
     }
 
     fn add_node(&mut self, info: NodeInfo) {
@@ -158,7 +188,12 @@ impl ClusterState {
         self.topologies.set(index, Some(&info.labels));
         let name = Arc::clone(&info.name);
         self.names.insert(Arc::clone(&name), index);
-        self.slots[index] = NodeState { live: true, info, version: self.version, ..NodeState::default() };
+        self.slots[index] = NodeState {
+            live: true,
+            info,
+            version: self.version,
+            ..NodeState::default()
+        };
         for key in self.pods_without_node.remove(&name).unwrap_or_default() {
             self.attach(&key, index);
         }
@@ -169,10 +204,26 @@ impl ClusterState {
         let key = info.key.clone();
         let index = self.names.get(&node).copied();
         if index.is_none() {
-            self.pods_without_node.entry(Arc::clone(&node)).or_default().insert(key.clone());
+            self.pods_without_node
+                .entry(Arc::clone(&node))
+                .or_default()
+                .insert(key.clone());
         }
-        let measurement = if info.starting { MeasurementState::Starting } else { MeasurementState::Measured };
-        self.pods.insert(key.clone(), PlacedPod { info, node, slot: None, assumed, measurement });
+        let measurement = if info.starting {
+            MeasurementState::Starting
+        } else {
+            MeasurementState::Measured
+        };
+        self.pods.insert(
+            key.clone(),
+            PlacedPod {
+                info,
+                node,
+                slot: None,
+                assumed,
+                measurement,
+            },
+        );
         if let Some(index) = index {
             self.attach(&key, index);
         }
@@ -193,7 +244,9 @@ impl ClusterState {
     }
 
     fn attach(&mut self, key: &ObjectKey, index: usize) {
-        let Some(placed) = self.pods.get_mut(key) else { return };
+        let Some(placed) = self.pods.get_mut(key) else {
+            return;
+        };
         placed.slot = Some(index);
         let pod = Arc::clone(&placed.info);
         if placed.measurement != MeasurementState::Measured {
@@ -203,8 +256,12 @@ impl ClusterState {
     }
 
     fn detach(&mut self, key: &ObjectKey) {
-        let Some(placed) = self.pods.get_mut(key) else { return };
-        let Some(index) = placed.slot.take() else { return };
+        let Some(placed) = self.pods.get_mut(key) else {
+            return;
+        };
+        let Some(index) = placed.slot.take() else {
+            return;
+        };
         let pod = Arc::clone(&placed.info);
         if placed.measurement != MeasurementState::Measured {
             self.slots[index].unmeasured.update(&pod, -1);
@@ -214,7 +271,9 @@ impl ClusterState {
 
     /// Makes the plugins see a pod on a node.
     pub(crate) fn add_usage(&mut self, pod: &Arc<PodInfo>, index: usize) {
-        let Some(slot) = self.slots.get_mut(index) else { return };
+        let Some(slot) = self.slots.get_mut(index) else {
+            return;
+        };
         slot.add(pod);
         self.storage.add_user(pod);
         self.counts.update(pod, index, 1, &self.namespaces);
@@ -222,7 +281,9 @@ impl ClusterState {
 
     /// Reverses [`Self::add_usage`].
     pub(crate) fn subtract_usage(&mut self, pod: &Arc<PodInfo>, index: usize) {
-        let Some(slot) = self.slots.get_mut(index) else { return };
+        let Some(slot) = self.slots.get_mut(index) else {
+            return;
+        };
         slot.subtract(pod);
         self.storage.remove_user(pod);
         self.counts.update(pod, index, -1, &self.namespaces);
@@ -241,11 +302,20 @@ impl ClusterState {
 
 fn changes(old: &NodeInfo, new: &NodeInfo) -> ClusterEvents {
     let changes = [
-        (old.unschedulable && !new.unschedulable, ClusterEvents::NODE_UNCORDONED),
+        (
+            old.unschedulable && !new.unschedulable,
+            ClusterEvents::NODE_UNCORDONED,
+        ),
         (old.taints != new.taints, ClusterEvents::NODE_TAINTS),
         (old.labels != new.labels, ClusterEvents::NODE_LABELS),
-        (old.allocatable != new.allocatable || old.max_pods != new.max_pods, ClusterEvents::NODE_CAPACITY),
-        (old.local_space != new.local_space, ClusterEvents::NODE_CAPACITY),
+        (
+            old.allocatable != new.allocatable || old.max_pods != new.max_pods,
+            ClusterEvents::NODE_CAPACITY,
+        ),
+        (
+            old.local_space != new.local_space,
+            ClusterEvents::NODE_CAPACITY,
+        ),
     ];
     let happened = changes.into_iter().filter(|(happened, _)| *happened);
     happened.fold(ClusterEvents::none(), |all, (_, change)| all.with(change))
@@ -257,7 +327,9 @@ impl NodeState {
     fn add(&mut self, pod: &Arc<PodInfo>) {
         self.used.add(&pod.requests.exact);
         self.scored_cpu = self.scored_cpu.saturating_add(pod.requests.non_zero_cpu);
-        self.scored_memory = self.scored_memory.saturating_add(pod.requests.non_zero_memory);
+        self.scored_memory = self
+            .scored_memory
+            .saturating_add(pod.requests.non_zero_memory);
         self.pods.push(Arc::clone(pod));
         self.ports.extend(pod.ports.iter().cloned());
     }
@@ -265,7 +337,9 @@ impl NodeState {
     fn subtract(&mut self, pod: &Arc<PodInfo>) {
         self.used.subtract(&pod.requests.exact);
         self.scored_cpu = self.scored_cpu.saturating_sub(pod.requests.non_zero_cpu);
-        self.scored_memory = self.scored_memory.saturating_sub(pod.requests.non_zero_memory);
+        self.scored_memory = self
+            .scored_memory
+            .saturating_sub(pod.requests.non_zero_memory);
         self.pods.retain(|other| !Arc::ptr_eq(other, pod));
         for port in &pod.ports {
             if let Some(index) = self.ports.iter().position(|taken| taken == port) {
@@ -279,8 +353,14 @@ impl NodeState {
 
 impl ImageStates {
     fn change(&mut self, index: usize, old: &BTreeMap<String, i64>, new: &BTreeMap<String, i64>) {
-        for (name, size) in new.iter().filter(|(name, size)| old.get(*name) != Some(*size)) {
-            self.sizes.entry(name.clone()).or_default().insert(index, *size);
+        for (name, size) in new
+            .iter()
+            .filter(|(name, size)| old.get(*name) != Some(*size))
+        {
+            self.sizes
+                .entry(name.clone())
+                .or_default()
+                .insert(index, *size);
         }
         for name in old.keys().filter(|name| !new.contains_key(*name)) {
             if self
@@ -303,7 +383,10 @@ mod tests {
         let mut cluster = ClusterState::default();
         let name: Arc<str> = Arc::from("node-1");
 
-        cluster.set_node_info(NodeInfo { name: Arc::clone(&name), ..NodeInfo::default() });
+        cluster.set_node_info(NodeInfo {
+            name: Arc::clone(&name),
+            ..NodeInfo::default()
+        });
         cluster.remove_node(&name);
 
         assert_eq!(Arc::strong_count(&name), 1, "{cluster:?}");

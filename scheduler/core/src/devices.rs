@@ -106,7 +106,10 @@ impl DeviceEvent {
             Self::None => false,
             Self::Claim(key) => {
                 key.namespace == pod.key.namespace
-                    && pod.device_claims.iter().any(|it| it.claim.as_deref() == Some(&*key.name))
+                    && pod
+                        .device_claims
+                        .iter()
+                        .any(|it| it.claim.as_deref() == Some(&*key.name))
             }
             Self::All => true,
         }
@@ -122,26 +125,35 @@ impl DeviceCache {
             DeviceChange::Claim(CacheChange::Applied { new, .. }) => return self.set_claim(new),
             DeviceChange::Claim(CacheChange::Deleted { last }) => {
                 let removed = self.claims.remove(&last.key());
-                let had_devices = removed.is_some_and(|claim| !claim.effective_allocation().is_null());
-                return if had_devices { DeviceEvent::All } else { DeviceEvent::None };
+                let had_devices =
+                    removed.is_some_and(|claim| !claim.effective_allocation().is_null());
+                return if had_devices {
+                    DeviceEvent::All
+                } else {
+                    DeviceEvent::None
+                };
             }
             DeviceChange::Claim(CacheChange::Relisted { resource_version }) => {
                 let revision = resource_version.parse().unwrap_or(0);
                 self.relisted_at = revision;
-                self.claims.retain(|_, claim| !claim.will_never_be_seen(revision));
+                self.claims
+                    .retain(|_, claim| !claim.will_never_be_seen(revision));
             }
             DeviceChange::Claim(CacheChange::Synced) => self.synced.extend(["claims"]),
             DeviceChange::Class(change) => {
-                self.synced.extend(store(&mut self.classes, change, "classes"));
+                self.synced
+                    .extend(store(&mut self.classes, change, "classes"));
                 self.class_names = extended::class_names(&self.classes);
             }
             DeviceChange::Slice(change) => {
                 self.inventory = None;
-                self.synced.extend(store(&mut self.slices, change, "slices"));
+                self.synced
+                    .extend(store(&mut self.slices, change, "slices"));
             }
             DeviceChange::TaintRule(change) => {
                 self.inventory = None;
-                self.synced.extend(store(&mut self.taint_rules, change, "rules"));
+                self.synced
+                    .extend(store(&mut self.taint_rules, change, "rules"));
             }
         }
         DeviceEvent::All
@@ -160,12 +172,18 @@ impl DeviceCache {
         let mut has_released = false;
         if let Some(old) = self.claims.remove(&key) {
             has_released = !old.allocation.is_null() && old.allocation != claim.allocation;
-            claim.assumed = old.assumed.filter(|_| may_be_same(old.object.uid(), object.uid()));
+            claim.assumed = old
+                .assumed
+                .filter(|_| may_be_same(old.object.uid(), object.uid()));
         }
         has_released |= claim.expire_assumed();
 
         self.claims.insert(key.clone(), claim);
-        if has_released { DeviceEvent::All } else { DeviceEvent::Claim(key) }
+        if has_released {
+            DeviceEvent::All
+        } else {
+            DeviceEvent::Claim(key)
+        }
     }
 
     /// Returns the reservations of an assumed pod. Pass each to [`DeviceCache::finish`] afterwards.
@@ -176,9 +194,9 @@ impl DeviceCache {
     /// Ends a reservation, whether or not it was written. Returns whether devices have become free.
     pub(crate) fn finish(&mut self, reservation: &Reservation) -> bool {
         let claim = self.claims.get_mut(&reservation.claim);
-        let Some(claim) =
-            claim.filter(|it| reservation.allocates && may_be_same(it.object.uid(), &reservation.claim_uid))
-        else {
+        let Some(claim) = claim.filter(|it| {
+            reservation.allocates && may_be_same(it.object.uid(), &reservation.claim_uid)
+        }) else {
             return false;
         };
 
@@ -220,13 +238,18 @@ impl CachedClaim {
     /// got none, or it was deleted before a list.
     fn will_never_be_seen(&self, relisted_at: u64) -> bool {
         self.object.uid().is_empty()
-            && self.assumed.as_ref().is_none_or(|it| it.writers == 0 && it.settled_at <= relisted_at)
+            && self
+                .assumed
+                .as_ref()
+                .is_none_or(|it| it.writers == 0 && it.settled_at <= relisted_at)
     }
 
     /// Drops the assumed allocation once the cached claim shows what became of it. Returns whether it was not stored.
     fn expire_assumed(&mut self) -> bool {
         let revision = self.object.revision().unwrap_or(0);
-        let expired = self.assumed.take_if(|it| it.writers == 0 && it.settled_at <= revision);
+        let expired = self
+            .assumed
+            .take_if(|it| it.writers == 0 && it.settled_at <= revision);
         expired.is_some_and(|it| !reservation::has_same_devices(&it.allocation, &self.allocation))
     }
 }
@@ -248,7 +271,9 @@ fn store<K: Object + ToJson>(
     kind: &'static str,
 ) -> Option<&'static str> {
     match change {
-        CacheChange::Applied { new, .. } => drop(objects.insert(new.key(), Arc::new(json_of::<K>(new)))),
+        CacheChange::Applied { new, .. } => {
+            drop(objects.insert(new.key(), Arc::new(json_of::<K>(new))))
+        }
         CacheChange::Deleted { last } => drop(objects.remove(&last.key())),
         CacheChange::Synced => return Some(kind),
         CacheChange::Relisted { .. } => {}

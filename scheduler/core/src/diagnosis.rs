@@ -48,23 +48,41 @@ pub struct Diagnosis {
 
 impl Rule {
     /// Returns a rule that preemption cannot satisfy.
-    pub(crate) const fn new(plugin: &'static str, message: &'static str, resolved_by: ClusterEvents) -> Rule {
-        Rule { plugin, message, resolved_by, resolved_by_preemption: false }
+    pub(crate) const fn new(
+        plugin: &'static str,
+        message: &'static str,
+        resolved_by: ClusterEvents,
+    ) -> Rule {
+        Rule {
+            plugin,
+            message,
+            resolved_by,
+            resolved_by_preemption: false,
+        }
     }
 
     /// Returns this rule for a violation that preemption may also resolve.
     pub(crate) const fn or_preemption(self) -> Rule {
-        Rule { resolved_by_preemption: true, ..self }
+        Rule {
+            resolved_by_preemption: true,
+            ..self
+        }
     }
 
     /// Returns the reason for a node that violates the rule.
     pub fn violated(&'static self) -> Reason {
-        Reason { rule: self, subject: None }
+        Reason {
+            rule: self,
+            subject: None,
+        }
     }
 
     /// Returns the reason for a node that violates the rule with regard to `subject`.
     pub fn violated_for(&'static self, subject: impl Into<Arc<str>>) -> Reason {
-        Reason { rule: self, subject: Some(subject.into()) }
+        Reason {
+            rule: self,
+            subject: Some(subject.into()),
+        }
     }
 }
 
@@ -80,7 +98,9 @@ impl Ord for Reason {
         if std::ptr::eq(self.rule, other.rule) && is_same_subject {
             return Ordering::Equal;
         }
-        self.rule.cmp(other.rule).then_with(|| self.subject.cmp(&other.subject))
+        self.rule
+            .cmp(other.rule)
+            .then_with(|| self.subject.cmp(&other.subject))
     }
 }
 
@@ -171,7 +191,11 @@ impl Diagnosis {
         if self.nodes == 0 {
             return ClusterEvents::FIRST_NODE;
         }
-        let rules = self.reasons.keys().chain(&self.pod_reason).map(|reason| reason.rule.resolved_by);
+        let rules = self
+            .reasons
+            .keys()
+            .chain(&self.pod_reason)
+            .map(|reason| reason.rule.resolved_by);
         rules.fold(ClusterEvents::none(), ClusterEvents::with)
     }
 
@@ -184,10 +208,17 @@ impl Diagnosis {
         for (reason, count) in &self.reasons {
             *counts.entry(reason.to_string()).or_default() += count;
         }
-        let mut reasons: Vec<String> =
-            counts.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+        let mut reasons: Vec<String> = counts
+            .into_iter()
+            .map(|(reason, count)| format!("{count} {reason}"))
+            .collect();
         reasons.sort();
         reasons.extend(self.pod_reason.as_ref().map(Reason::to_string));
-        format!("{}/{} nodes are available: {}.", self.feasible, self.nodes, reasons.join(", "))
+        format!(
+            "{}/{} nodes are available: {}.",
+            self.feasible,
+            self.nodes,
+            reasons.join(", ")
+        )
     }
 }

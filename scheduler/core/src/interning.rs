@@ -31,10 +31,16 @@ struct Interner<T> {
 impl SharedParts {
     /// Replaces the parts of a pod by equal ones of other pods.
     pub(crate) fn share(&mut self, pod: &mut PodInfo) {
-        self.classes.intern(&mut pod.equivalence_class, |class| &class.id);
+        self.classes
+            .intern(&mut pod.equivalence_class, |class| &class.id);
         self.labels.intern(&mut pod.labels, |labels| labels);
         pod.spread.shrink_to_fit();
-        let PodAffinity { affinity, affinity_all, anti_affinity, preferred } = &mut pod.affinity;
+        let PodAffinity {
+            affinity,
+            affinity_all,
+            anti_affinity,
+            preferred,
+        } = &mut pod.affinity;
         let spread = pod.spread.iter_mut().map(|constraint| &mut constraint.term);
         let preferred = preferred.iter_mut().map(|(_, term)| term);
         let terms = spread.chain(affinity).chain(anti_affinity).chain(preferred);
@@ -48,7 +54,10 @@ impl SharedParts {
 
 impl<T> Default for Interner<T> {
     fn default() -> Self {
-        Self { known: BTreeMap::new(), sweep_at: 0 }
+        Self {
+            known: BTreeMap::new(),
+            sweep_at: 0,
+        }
     }
 }
 
@@ -100,10 +109,19 @@ mod tests {
         let mut parts = SharedParts::default();
         let (first, addresses) = replica(&mut parts, 0);
         for workload in 1..10 * MIN_SWEEP_SIZE {
-            assert!(replica(&mut parts, workload).1.iter().all(|address| !addresses.contains(address)));
+            assert!(
+                replica(&mut parts, workload)
+                    .1
+                    .iter()
+                    .all(|address| !addresses.contains(address))
+            );
         }
         assert!(parts.classes.known.len() <= MIN_SWEEP_SIZE);
         assert_eq!(replica(&mut parts, 0).1, addresses);
-        assert!(size_of_val(&first) <= 496, "each pod has {} bytes of its own", size_of_val(&first));
+        assert!(
+            size_of_val(&first) <= 496,
+            "each pod has {} bytes of its own",
+            size_of_val(&first)
+        );
     }
 }

@@ -28,7 +28,9 @@ pub(crate) fn fit<'a>(
     claims: impl Iterator<Item = (&'a PersistentVolumeClaim, &'a StorageClass)>,
     space: Space,
 ) -> Fit {
-    let needed = claims.map(|(claim, class)| needed_bytes(claim, class, space)).fold(0, u64::saturating_add);
+    let needed = claims
+        .map(|(claim, class)| needed_bytes(claim, class, space))
+        .fold(0, u64::saturating_add);
     let tolerance = (space.available_bytes / 4).max(MIN_TOLERANCE_BYTES);
     if needed <= space.available_bytes.saturating_sub(tolerance) {
         Fit::Yes

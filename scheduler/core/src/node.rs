@@ -46,13 +46,24 @@ impl NodeInfo {
     pub fn read(node: &Node) -> Self {
         let spec = node.spec.as_ref();
         let status = node.status.as_ref();
-        let allocatable = status.and_then(|status| status.allocatable.as_ref().or(status.capacity.as_ref()));
+        let allocatable =
+            status.and_then(|status| status.allocatable.as_ref().or(status.capacity.as_ref()));
         let allocatable = component::amounts(allocatable);
-        let capacity = status.and_then(|status| status.capacity.as_ref().or(status.allocatable.as_ref()));
+        let capacity =
+            status.and_then(|status| status.capacity.as_ref().or(status.allocatable.as_ref()));
         let capacity = Resources::read(&component::amounts(capacity));
-        let taints = spec.and_then(|spec| spec.taints.as_ref()).into_iter().flatten();
-        let images = status.and_then(|status| status.images.as_ref()).into_iter().flatten();
-        let handlers = status.and_then(|status| status.runtime_handlers.as_ref()).into_iter().flatten();
+        let taints = spec
+            .and_then(|spec| spec.taints.as_ref())
+            .into_iter()
+            .flatten();
+        let images = status
+            .and_then(|status| status.images.as_ref())
+            .into_iter()
+            .flatten();
+        let handlers = status
+            .and_then(|status| status.runtime_handlers.as_ref())
+            .into_iter()
+            .flatten();
         Self {
             name: Arc::from(Object::name(node)),
             labels: node.metadata.labels.clone().unwrap_or_default(),
@@ -64,16 +75,24 @@ impl NodeInfo {
                 })
                 .collect(),
             unschedulable: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
-            max_pods: allocatable.get("pods").map_or(0, |quantity| quantity.value()),
+            max_pods: allocatable
+                .get("pods")
+                .map_or(0, |quantity| quantity.value()),
             allocatable: Resources::read(&allocatable),
             local_space: Space::of(node),
-            runtime_handlers: handlers.filter_map(|handler| handler.name.clone()).collect(),
+            runtime_handlers: handlers
+                .filter_map(|handler| handler.name.clone())
+                .collect(),
             cpu_capacity: capacity.cpu,
             memory_capacity: capacity.memory,
             images: images
                 .flat_map(|image| {
                     let size = image.size_bytes.unwrap_or(0);
-                    image.names.iter().flatten().map(move |name| (name.clone(), size))
+                    image
+                        .names
+                        .iter()
+                        .flatten()
+                        .map(move |name| (name.clone(), size))
                 })
                 .collect(),
         }
@@ -81,6 +100,8 @@ impl NodeInfo {
 
     /// Returns whether the node is unreachable or not ready.
     pub(crate) fn is_lost(&self) -> bool {
-        self.taints.iter().any(|taint| taint.key == UNREACHABLE || taint.key == NOT_READY)
+        self.taints
+            .iter()
+            .any(|taint| taint.key == UNREACHABLE || taint.key == NOT_READY)
     }
 }

@@ -49,7 +49,13 @@ pub(crate) trait Plugin {
     }
 
     /// Adds scores, 0 to 100 times the weight, that depend on all nodes that fit.
-    fn add_scores(_: &Self::State<'_>, _: &SchedulingCycle<'_>, _: &[Candidate<'_>], _: &mut [i64]) {}
+    fn add_scores(
+        _: &Self::State<'_>,
+        _: &SchedulingCycle<'_>,
+        _: &[Candidate<'_>],
+        _: &mut [i64],
+    ) {
+    }
 }
 
 /// Pod to schedule, and the cluster.
@@ -176,14 +182,21 @@ macro_rules! plugins {
 impl<'a> SchedulingCycle<'a> {
     /// Returns the node with this index, with its cached results.
     pub(crate) fn candidate(&self, index: usize) -> Candidate<'a> {
-        Candidate { index, node: &self.nodes[index], cached: &self.node_fits[index].cached }
+        Candidate {
+            index,
+            node: &self.nodes[index],
+            cached: &self.node_fits[index].cached,
+        }
     }
 }
 
 impl<'a> PluginStates<'a> {
     /// Returns the states for a check of one node, without the constraints relative to other pods.
     pub(crate) fn for_queueing_hint(cluster: &'a ClusterState) -> Self {
-        Self { node_resources_fit: Some(&cluster.devices), ..Self::default() }
+        Self {
+            node_resources_fit: Some(&cluster.devices),
+            ..Self::default()
+        }
     }
 }
 

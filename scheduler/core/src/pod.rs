@@ -139,15 +139,22 @@ impl PodInfo {
         let spec = pod.spec.as_ref().unwrap_or(&empty);
         let labels = pod.metadata.labels.clone().unwrap_or_default();
         let node = node_name(pod).map(Arc::from);
-        let nominated_node = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
-        let surge_until = pod.annotation(SURGE_UNTIL).and_then(|time| api::time::parse(time).ok());
+        let nominated_node = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.nominated_node_name.as_deref());
+        let surge_until = pod
+            .annotation(SURGE_UNTIL)
+            .and_then(|time| api::time::parse(time).ok());
         Self {
             key: Object::key(pod),
             uid: Object::uid(pod).to_owned(),
             generation: pod.metadata.generation,
             priority: spec.priority.unwrap_or(0),
             may_preempt: spec.preemption_policy.as_deref() != Some("Never"),
-            nominated_node: nominated_node.filter(|name| !name.is_empty()).map(Arc::from),
+            nominated_node: nominated_node
+                .filter(|name| !name.is_empty())
+                .map(Arc::from),
             created: pod.creation_timestamp().as_second(),
             node,
             terminating: pod.is_terminating(),
@@ -155,8 +162,14 @@ impl PodInfo {
             replaces_lost_pod: pod.annotation(REPLACES).is_some(),
             starting: phase(pod) == "Pending",
             finished: is_terminal(pod),
-            gated: spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),
-            scheduler: spec.scheduler_name.clone().unwrap_or_else(|| "default-scheduler".to_owned()),
+            gated: spec
+                .scheduling_gates
+                .as_ref()
+                .is_some_and(|gates| !gates.is_empty()),
+            scheduler: spec
+                .scheduler_name
+                .clone()
+                .unwrap_or_else(|| "default-scheduler".to_owned()),
             requests: PodRequests::of(pod),
             ports: ports(spec),
             lan_parents: list(pod, PARENTS),
@@ -185,7 +198,8 @@ impl PodInfo {
 
     /// Returns whether the pod has a preferred pod affinity or anti-affinity, or a preferred spread constraint of its own.
     pub(crate) fn prefers_domains(&self) -> bool {
-        !self.affinity.preferred.is_empty() || self.spread.iter().any(|it| !it.required && !it.is_default)
+        !self.affinity.preferred.is_empty()
+            || self.spread.iter().any(|it| !it.required && !it.is_default)
     }
 
     /// Returns whether the pod uses resources of a node.
@@ -205,13 +219,19 @@ fn ports(spec: &PodSpec) -> Vec<HostPort> {
 /// Security restricts. Otherwise any pod could reserve the address of another namespace.
 fn list(pod: &Pod, annotation: &str) -> Box<[String]> {
     let value = pod.annotation(annotation).filter(|_| has_networks(pod));
-    value.unwrap_or_default().split_terminator(',').map(str::to_owned).collect()
+    value
+        .unwrap_or_default()
+        .split_terminator(',')
+        .map(str::to_owned)
+        .collect()
 }
 
 fn claims(pod: &Pod) -> Vec<ClaimUse> {
     let key = |name: &str| ObjectKey::new(Object::namespace(pod), name);
-    let claims =
-        pod_claims(pod).map(|claim| ClaimUse { key: key(&claim.name), is_ephemeral: claim.is_ephemeral });
+    let claims = pod_claims(pod).map(|claim| ClaimUse {
+        key: key(&claim.name),
+        is_ephemeral: claim.is_ephemeral,
+    });
     let mut claims: Vec<ClaimUse> = claims.collect();
     claims.sort_by(|one, other| one.key.cmp(&other.key));
     claims.dedup_by(|one, other| one.key == other.key);
@@ -225,19 +245,38 @@ impl EquivalenceClass {
         let architectures = pod.annotation(ARCHITECTURES);
         let runtime_handler = pod.annotation(RUNTIME_HANDLER).map(str::to_owned);
         let built_in_feature = missing_feature(pod);
-        let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-        let preferred = affinity
-            .and_then(|affinity| affinity.preferred_during_scheduling_ignored_during_execution.as_ref());
-        let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
-        let mut images: Vec<String> = containers.filter_map(|container| container.image.clone()).collect();
+        let affinity = spec
+            .affinity
+            .as_ref()
+            .and_then(|affinity| affinity.node_affinity.as_ref());
+        let preferred = affinity.and_then(|affinity| {
+            affinity
+                .preferred_during_scheduling_ignored_during_execution
+                .as_ref()
+        });
+        let containers = spec
+            .init_containers
+            .iter()
+            .flatten()
+            .chain(&spec.containers);
+        let mut images: Vec<String> = containers
+            .filter_map(|container| container.image.clone())
+            .collect();
         images.sort();
         let required = component::required_node_affinity(spec);
         let tolerations = spec.tolerations.clone().unwrap_or_default();
-        let rules = (&required.node_selector, affinity, architectures, &tolerations);
+        let rules = (
+            &required.node_selector,
+            affinity,
+            architectures,
+            &tolerations,
+        );
         // Serializing derived types cannot fail.
         let rules = serde_json::to_string(&rules).unwrap_or_default();
         Self {
-            id: Arc::from(format!("{rules}{images:?}{runtime_handler:?}{built_in_feature:?}")),
+            id: Arc::from(format!(
+                "{rules}{images:?}{runtime_handler:?}{built_in_feature:?}"
+            )),
             node_rules_id: Arc::from(rules),
             required,
             architectures: architectures.map(str::to_owned),
@@ -264,6 +303,8 @@ impl EquivalenceClass {
 
     /// Returns whether the pod tolerates the taint.
     pub fn tolerates<S: AsRef<str>>(&self, taint: &Taint<S>) -> bool {
-        self.tolerations.iter().any(|toleration| component::toleration(toleration).tolerates(taint))
+        self.tolerations
+            .iter()
+            .any(|toleration| component::toleration(toleration).tolerates(taint))
     }
 }

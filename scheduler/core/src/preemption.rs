@@ -74,12 +74,27 @@ impl SchedulerCache {
         if let Some(nomination) = self.nominations.get_mut(&pod.key) {
             nomination.node = None;
         }
-        if self.cluster.counts.lowest_priority().is_none_or(|lowest| lowest >= pod.priority) {
+        if self
+            .cluster
+            .counts
+            .lowest_priority()
+            .is_none_or(|lowest| lowest >= pod.priority)
+        {
             return Err(NoPreemption::NoVictims);
         }
-        let has_victims =
-            |index: &usize| self.cluster.slots[*index].pods.iter().any(|it| it.priority < pod.priority);
-        let nodes: Vec<usize> = self.cluster.names.values().copied().filter(has_victims).collect();
+        let has_victims = |index: &usize| {
+            self.cluster.slots[*index]
+                .pods
+                .iter()
+                .any(|it| it.priority < pod.priority)
+        };
+        let nodes: Vec<usize> = self
+            .cluster
+            .names
+            .values()
+            .copied()
+            .filter(has_victims)
+            .collect();
         if !pod.may_preempt {
             return Err(NoPreemption::Never);
         }
@@ -87,12 +102,20 @@ impl SchedulerCache {
         let mut candidates: Vec<Preemption> = Vec::new();
         for index in nodes {
             candidates.extend(self.select_victims(preemptor, index, &budgets));
-            if candidates.len() >= MIN_CANDIDATES && candidates.iter().any(|it| it.budget_violations == 0) {
+            if candidates.len() >= MIN_CANDIDATES
+                && candidates.iter().any(|it| it.budget_violations == 0)
+            {
                 break;
             }
         }
-        let best = candidates.into_iter().min_by_key(Preemption::cost).ok_or(NoPreemption::NotHelpful)?;
-        let nomination = Nomination { pod: Arc::clone(pod), node: Some(Arc::clone(&best.node)) };
+        let best = candidates
+            .into_iter()
+            .min_by_key(Preemption::cost)
+            .ok_or(NoPreemption::NotHelpful)?;
+        let nomination = Nomination {
+            pod: Arc::clone(pod),
+            node: Some(Arc::clone(&best.node)),
+        };
         self.nominations.insert(pod.key.clone(), nomination);
         Ok(best)
     }
@@ -102,32 +125,62 @@ impl SchedulerCache {
         let index = *self.cluster.names.get(self.nominated_node(&pod.key)?)?;
         let mut terminating = self.cluster.slots[index].pods.clone();
         terminating.retain(|other| other.terminating);
-        terminating.iter().for_each(|other| self.cluster.subtract_usage(other, index));
+        terminating
+            .iter()
+            .for_each(|other| self.cluster.subtract_usage(other, index));
         let will_fit = self.check_node(pod, index).is_empty();
-        terminating.iter().for_each(|other| self.cluster.add_usage(other, index));
-        terminating.into_iter().min_by_key(|other| other.key.clone()).filter(|_| will_fit)
+        terminating
+            .iter()
+            .for_each(|other| self.cluster.add_usage(other, index));
+        terminating
+            .into_iter()
+            .min_by_key(|other| other.key.clone())
+            .filter(|_| will_fit)
     }
 
     /// Removes all pods of lower priority from a node, and then keeps as many as possible, the most important first.
-    fn select_victims(&mut self, pod: &PodInfo, index: usize, budgets: &[Budget]) -> Option<Preemption> {
-        if self.check_node(pod, index).iter().any(|reason| !reason.rule.resolved_by_preemption) {
+    fn select_victims(
+        &mut self,
+        pod: &PodInfo,
+        index: usize,
+        budgets: &[Budget],
+    ) -> Option<Preemption> {
+        if self
+            .check_node(pod, index)
+            .iter()
+            .any(|reason| !reason.rule.resolved_by_preemption)
+        {
             return None;
         }
-        if !PodVolumes::of(&self.cluster.storage, pod).certainly_fit(&self.cluster.slots[index].info) {
+        if !PodVolumes::of(&self.cluster.storage, pod)
+            .certainly_fit(&self.cluster.slots[index].info)
+        {
             return None;
         }
         let mut others = self.cluster.slots[index].pods.clone();
         others.retain(|other| other.priority < pod.priority);
-        others.iter().for_each(|other| self.cluster.subtract_usage(other, index));
+        others
+            .iter()
+            .for_each(|other| self.cluster.subtract_usage(other, index));
         if !self.check_node(pod, index).is_empty() {
-            others.iter().for_each(|other| self.cluster.add_usage(other, index));
+            others
+                .iter()
+                .for_each(|other| self.cluster.add_usage(other, index));
             return None;
         }
         // The least important pods come first, and use up the budgets.
         others.sort_by_key(|other| {
-            (!other.terminating, other.priority, Reverse(other.created), other.key.clone())
+            (
+                !other.terminating,
+                other.priority,
+                Reverse(other.created),
+                other.key.clone(),
+            )
         });
-        let mut others: Vec<_> = exceed_budgets(&others, budgets).into_iter().zip(others).collect();
+        let mut others: Vec<_> = exceed_budgets(&others, budgets)
+            .into_iter()
+            .zip(others)
+            .collect();
         others.sort_by_key(|(exceeds_budget, _)| *exceeds_budget);
         let mut victims = Vec::new();
         for (_, other) in others.into_iter().rev() {
@@ -137,9 +190,13 @@ impl SchedulerCache {
                 victims.push(other);
             }
         }
-        victims.iter().for_each(|victim| self.cluster.add_usage(victim, index));
-        let budget_violations =
-            exceed_budgets(&victims, budgets).into_iter().filter(|exceeds| *exceeds).count();
+        victims
+            .iter()
+            .for_each(|victim| self.cluster.add_usage(victim, index));
+        let budget_violations = exceed_budgets(&victims, budgets)
+            .into_iter()
+            .filter(|exceeds| *exceeds)
+            .count();
         Some(Preemption {
             node: Arc::clone(&self.cluster.slots[index].info.name),
             victims,
@@ -152,8 +209,13 @@ impl SchedulerCache {
 fn exceed_budgets(pods: &[Arc<PodInfo>], budgets: &[Budget]) -> Vec<bool> {
     let mut exceeds = vec![false; pods.len()];
     for budget in budgets {
-        let counted = pods.iter().zip(&mut exceeds).filter(|(pod, _)| budget.counts(pod));
-        counted.skip(budget.disruptions_allowed()).for_each(|(_, exceeds)| *exceeds = true);
+        let counted = pods
+            .iter()
+            .zip(&mut exceeds)
+            .filter(|(pod, _)| budget.counts(pod));
+        counted
+            .skip(budget.disruptions_allowed())
+            .for_each(|(_, exceeds)| *exceeds = true);
     }
     exceeds
 }
@@ -166,9 +228,17 @@ impl Preemption {
         let running = || self.victims.iter().filter(|victim| !victim.terminating);
         let highest_priority = running().map(|victim| victim.priority).max();
         // The offset makes all priorities positive, so that each victim adds to the sum.
-        let sum: i64 = running().map(|victim| i64::from(victim.priority) - i64::from(i32::MIN)).sum();
+        let sum: i64 = running()
+            .map(|victim| i64::from(victim.priority) - i64::from(i32::MIN))
+            .sum();
         let oldest = running().map(|victim| victim.created).min();
-        (self.budget_violations, highest_priority, sum, running().count(), Reverse(oldest))
+        (
+            self.budget_violations,
+            highest_priority,
+            sum,
+            running().count(),
+            Reverse(oldest),
+        )
     }
 }
 
@@ -202,7 +272,11 @@ impl<'a> Budget<'a> {
     }
 
     fn disruptions_allowed(&self) -> usize {
-        let allowed = self.object.status.as_ref().and_then(|status| status.disruptions_allowed);
+        let allowed = self
+            .object
+            .status
+            .as_ref()
+            .and_then(|status| status.disruptions_allowed);
         usize::try_from(allowed.unwrap_or(0)).unwrap_or(0)
     }
 }

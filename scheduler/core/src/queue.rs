@@ -87,14 +87,22 @@ impl SchedulingQueue {
         let key = pod.key.clone();
         // As in Kubernetes, a pod does not fail to schedule only because its ResourceClaims are still to be generated.
         let gated = pod.gated || pod.device_claims.iter().any(|used| used.claim.is_none());
-        let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.pod.uid == pod.uid) else {
+        let Some(entry) = self
+            .entries
+            .get_mut(&key)
+            .filter(|entry| entry.pod.uid == pod.uid)
+        else {
             self.remove(&key);
             self.sequence += 1;
             let entry = QueuedPodInfo {
                 pod,
                 arrival: self.sequence,
                 failures: 0,
-                attempts: SchedulingAttempts { count: 0, queued_at: now, started_at: now },
+                attempts: SchedulingAttempts {
+                    count: 0,
+                    queued_at: now,
+                    started_at: now,
+                },
                 not_before: now,
                 resolved_by: ClusterEvents::none(),
                 state: QueueState::Gated,
@@ -188,7 +196,9 @@ impl SchedulingQueue {
         self.awaited = ClusterEvents::none();
         let mut requeued = Vec::new();
         for (_, key) in &self.unschedulable {
-            let Some(entry) = self.entries.get_mut(key) else { continue };
+            let Some(entry) = self.entries.get_mut(key) else {
+                continue;
+            };
             if entry.resolved_by.intersects(changes) {
                 if entry.resolved_by.intersects(ClusterEvents::FIRST_NODE)
                     || hint(&entry.pod, entry.resolved_by)
@@ -208,14 +218,20 @@ impl SchedulingQueue {
     /// Returns when the next waiting pod must be requeued.
     pub fn poll_timeout(&self) -> Option<MonotonicTime> {
         let backoff = self.backoff.first().map(|(at, _)| *at);
-        let flush =
-            self.unschedulable.first().map(|(since, _)| since.saturating_add(MAX_UNSCHEDULABLE_DURATION));
+        let flush = self
+            .unschedulable
+            .first()
+            .map(|(since, _)| since.saturating_add(MAX_UNSCHEDULABLE_DURATION));
         [backoff, flush].into_iter().flatten().min()
     }
 
     /// Returns the number of active pods, pods in backoff, and unschedulable pods.
     pub fn depths(&self) -> (usize, usize, usize) {
-        (self.active.len(), self.backoff.len(), self.unschedulable.len())
+        (
+            self.active.len(),
+            self.backoff.len(),
+            self.unschedulable.len(),
+        )
     }
 
     /// Returns the number of pods with scheduling gates.
@@ -234,7 +250,9 @@ impl SchedulingQueue {
     }
 
     fn in_flight(&mut self, key: &ObjectKey, uid: &str) -> Option<&mut QueuedPodInfo> {
-        self.entries.get_mut(key).filter(|entry| entry.state == QueueState::InFlight && entry.pod.uid == uid)
+        self.entries
+            .get_mut(key)
+            .filter(|entry| entry.state == QueueState::InFlight && entry.pod.uid == uid)
     }
 
     fn advance(&mut self, now: MonotonicTime) {
@@ -252,18 +270,28 @@ impl SchedulingQueue {
     }
 
     fn requeue(&mut self, key: &ObjectKey, now: MonotonicTime) {
-        let Some(entry) = self.entries.get(key) else { return };
-        let state = if entry.not_before <= now { QueueState::Active } else { QueueState::Backoff };
+        let Some(entry) = self.entries.get(key) else {
+            return;
+        };
+        let state = if entry.not_before <= now {
+            QueueState::Active
+        } else {
+            QueueState::Backoff
+        };
         self.move_to(key, state);
     }
 
     fn move_to(&mut self, key: &ObjectKey, state: QueueState) {
-        let Some(entry) = self.entries.get_mut(key) else { return };
+        let Some(entry) = self.entries.get_mut(key) else {
+            return;
+        };
         let order = (Reverse(entry.pod.priority), entry.arrival, key.clone());
         match entry.state {
             QueueState::Active => _ = self.active.remove(&order),
             QueueState::Backoff => _ = self.backoff.remove(&(entry.not_before, key.clone())),
-            QueueState::Unschedulable(since) => _ = self.unschedulable.remove(&(since, key.clone())),
+            QueueState::Unschedulable(since) => {
+                _ = self.unschedulable.remove(&(since, key.clone()))
+            }
             QueueState::Gated => self.gated -= 1,
             QueueState::InFlight => {}
         }

@@ -94,7 +94,10 @@ pub struct PodUpdate {
 impl Rebalancer {
     /// Creates a rebalancer for the pods of the scheduler with this name.
     pub fn new(scheduler_name: &str) -> Self {
-        Self { scheduler_name: scheduler_name.to_owned(), ..Self::default() }
+        Self {
+            scheduler_name: scheduler_name.to_owned(),
+            ..Self::default()
+        }
     }
 
     /// Returns when [`Self::poll`] must be called.
@@ -104,7 +107,11 @@ impl Rebalancer {
 
     /// Sets the usage of pods from a PodMetricsList; from `null` if it cannot be read.
     pub fn set_pod_usage(&mut self, list: &Value, now: MonotonicTime) {
-        let pods = list["items"].as_array().into_iter().flatten().filter_map(read_pod_metrics);
+        let pods = list["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(read_pod_metrics);
         self.pod_usage = Some((now, pods.collect()));
         self.next_search = now;
     }
@@ -120,15 +127,23 @@ impl Rebalancer {
         let now = input.now.moment;
         self.nodes.observe(&cache.cluster, now);
         self.moves.expire(now);
-        self.pod_usage.take_if(|(read_at, _)| now.saturating_sub(*read_at) >= SEARCH_INTERVAL);
+        self.pod_usage
+            .take_if(|(read_at, _)| now.saturating_sub(*read_at) >= SEARCH_INTERVAL);
         let is_search_due = now >= self.next_search && self.nodes.has_reason_to_move(now);
         let mut actions = Vec::new();
         if is_search_due || self.moves.in_progress().next().is_some() {
             let moving = self.moves.in_progress().map(|it| it.set.as_str()).collect();
-            let nodes =
-                cache.cluster.slots.iter().filter(|node| self.nodes.is_overloaded(&node.info.name, now));
-            let overloaded: BTreeSet<_> = nodes.flat_map(|node| &node.pods).map(|pod| &pod.key).collect();
-            let workloads = workloads::select(input, &moving, is_search_due.then_some(&overloaded), rng);
+            let nodes = cache
+                .cluster
+                .slots
+                .iter()
+                .filter(|node| self.nodes.is_overloaded(&node.info.name, now));
+            let overloaded: BTreeSet<_> = nodes
+                .flat_map(|node| &node.pods)
+                .map(|pod| &pod.key)
+                .collect();
+            let workloads =
+                workloads::select(input, &moving, is_search_due.then_some(&overloaded), rng);
             let before = self.moves.in_progress().count();
             actions = self.moves.advance(&workloads, &self.nodes, input.now);
             if self.moves.in_progress().count() < before {
@@ -151,7 +166,12 @@ impl Rebalancer {
             }
         }
         let is_busy = !actions.is_empty() || self.moves.in_progress().next().is_some();
-        self.next_poll = now + if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        self.next_poll = now
+            + if is_busy {
+                BUSY_INTERVAL
+            } else {
+                IDLE_INTERVAL
+            };
         actions
     }
 
@@ -165,16 +185,27 @@ impl Rebalancer {
             let needs_usage = matches!(result, SearchResult::NeedsPodUsage);
             // A node is busy for a moment while it starts the replacements.
             let retries_soon = !needs_usage && !self.moves.recent().is_empty();
-            self.next_search = now.moment + if retries_soon { IDLE_INTERVAL } else { SEARCH_INTERVAL };
+            self.next_search = now.moment
+                + if retries_soon {
+                    IDLE_INTERVAL
+                } else {
+                    SEARCH_INTERVAL
+                };
             return needs_usage.then_some(RebalanceAction::ReadPodUsage);
         };
         if found.is_overloaded {
             self.nodes.set_relieved(found.source, now.moment);
         }
-        let until = self.moves.start(found.workload, found.pod, found.usage, now)?;
+        let until = self
+            .moves
+            .start(found.workload, found.pod, found.usage, now)?;
         let moved = cache.cluster.pods.get(&found.pod.key());
         cache.replacement_target = moved.map(|placed| (Arc::clone(&placed.info), target));
-        Some(RebalanceAction::Start(PodUpdate::new(found.pod, Some(until), found.message)))
+        Some(RebalanceAction::Start(PodUpdate::new(
+            found.pod,
+            Some(until),
+            found.message,
+        )))
     }
 }
 
@@ -184,7 +215,11 @@ impl PodUpdate {
     /// Creates the update that requests a replacement until a time in RFC 3339 format, or withdraws the request.
     fn new(pod: &Arc<Pod>, until: Option<String>, message: String) -> Self {
         let patch = json!({"metadata": {"uid": pod.uid(), "annotations": {SURGE_UNTIL: until}}});
-        Self { pod: Arc::clone(pod), patch, message }
+        Self {
+            pod: Arc::clone(pod),
+            patch,
+            message,
+        }
     }
 }
 
@@ -193,9 +228,16 @@ fn read_pod_metrics(metrics: &Value) -> Option<(ObjectKey, NodeUsage)> {
     let mut total = NodeUsage::default();
     for container in metrics["containers"].as_array()? {
         let amount = |name: &str| container["usage"][name].as_str()?.parse::<Quantity>().ok();
-        total.cpu_millis = total.cpu_millis.saturating_add(amount("cpu")?.milli_value().unsigned_abs());
-        total.memory_bytes = total.memory_bytes.saturating_add(amount("memory")?.value().unsigned_abs());
+        total.cpu_millis = total
+            .cpu_millis
+            .saturating_add(amount("cpu")?.milli_value().unsigned_abs());
+        total.memory_bytes = total
+            .memory_bytes
+            .saturating_add(amount("memory")?.value().unsigned_abs());
     }
     let metadata = &metrics["metadata"];
-    Some((ObjectKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?), total))
+    Some((
+        ObjectKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?),
+        total,
+    ))
 }

@@ -87,14 +87,24 @@ impl PodRequests {
         let mut resources = component::pod_resources(pod, ResourceKind::Requests);
         let exact = resources.effective();
         let mut defaults = ResourceList::from([
-            ("cpu", Quantity::from_milli(DEFAULT_MILLI_CPU, QuantityFormat::DecimalSi)),
-            ("memory", Quantity::from_value(DEFAULT_MEMORY_BYTES, QuantityFormat::BinarySi)),
+            (
+                "cpu",
+                Quantity::from_milli(DEFAULT_MILLI_CPU, QuantityFormat::DecimalSi),
+            ),
+            (
+                "memory",
+                Quantity::from_value(DEFAULT_MEMORY_BYTES, QuantityFormat::BinarySi),
+            ),
         ]);
         if !resources.pod_level.is_empty() {
             defaults.retain(|name, _| !exact.contains_key(name));
         }
         resources.set_defaults(&defaults);
         let scored = Resources::read(&resources.effective());
-        Self { exact: Resources::read(&exact), non_zero_cpu: scored.cpu, non_zero_memory: scored.memory }
+        Self {
+            exact: Resources::read(&exact),
+            non_zero_cpu: scored.cpu,
+            non_zero_memory: scored.memory,
+        }
     }
 }

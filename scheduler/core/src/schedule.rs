@@ -43,21 +43,29 @@ impl SchedulerCache {
     /// Selects a node for a pod. Changes only cached results; call [`SchedulerCache::assume`] to apply the decision.
     pub fn schedule(&mut self, pod: &PodInfo, rng: &mut impl Rng) -> (ScheduleResult, Diagnosis) {
         if let Some(node) = self.only_node_if_it_fits(pod) {
-            let diagnosis = Diagnosis { nodes: self.node_count(), feasible: 1, ..Diagnosis::default() };
+            let diagnosis = Diagnosis {
+                nodes: self.node_count(),
+                feasible: 1,
+                ..Diagnosis::default()
+            };
             return (ScheduleResult::Bind { node }, diagnosis);
         }
 
         self.prepare(pod);
         let pod_reason = plugins::check_pod(&self.cluster, pod);
         if pod_reason.is_some() {
-            let diagnosis = Diagnosis { nodes: self.node_count(), pod_reason, ..Diagnosis::default() };
+            let diagnosis = Diagnosis {
+                nodes: self.node_count(),
+                pod_reason,
+                ..Diagnosis::default()
+            };
             return (ScheduleResult::Unschedulable, diagnosis);
         }
 
         // A pod that replaces one that is being moved prefers the node that was chosen for the move.
-        let target = self
-            .replacement_target
-            .take_if(|(moved, _)| moved.key.namespace == pod.key.namespace && moved.labels == pod.labels);
+        let target = self.replacement_target.take_if(|(moved, _)| {
+            moved.key.namespace == pod.key.namespace && moved.labels == pod.labels
+        });
         let target = target.as_ref().map(|(_, node)| node);
 
         let decision = self.select_node(pod, target, rng);
@@ -73,10 +81,17 @@ impl SchedulerCache {
     /// no such pods. It is used if the pod fits on no node: the domain that they leave may have no room.
     pub(crate) fn counting_leaving_pods(&self, pod: &PodInfo) -> Option<PodInfo> {
         let cluster = &self.cluster;
-        let has_leaving = pod.spread.iter().filter(|spread| spread.required).any(|spread| {
-            let mut surging = cluster.counts.surging(&spread.term.pods, pod.created, &cluster.namespaces);
-            pod.replaces_lost_pod || surging.next().is_some()
-        });
+        let has_leaving = pod
+            .spread
+            .iter()
+            .filter(|spread| spread.required)
+            .any(|spread| {
+                let mut surging =
+                    cluster
+                        .counts
+                        .surging(&spread.term.pods, pod.created, &cluster.namespaces);
+                pod.replaces_lost_pod || surging.next().is_some()
+            });
         has_leaving.then(|| replacing_none(pod))
     }
 
@@ -87,14 +102,19 @@ impl SchedulerCache {
         target: Option<&Arc<str>>,
         rng: &mut impl Rng,
     ) -> (ScheduleResult, Diagnosis) {
-        let mut diagnosis = Diagnosis { nodes: self.node_count(), ..Diagnosis::default() };
+        let mut diagnosis = Diagnosis {
+            nodes: self.node_count(),
+            ..Diagnosis::default()
+        };
         let reserved = self.reserved_nodes(pod);
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
 
         // Filter the nodes. In a large cluster only some are checked, from the preferred or a random one on.
         let nominated = self.nominated_node(&pod.key).or(target);
-        let nominated = nominated.and_then(|name| self.cluster.names.get(name)).copied();
+        let nominated = nominated
+            .and_then(|name| self.cluster.names.get(name))
+            .copied();
         let first = match nominated {
             _ if cycle.nodes.len() <= min_nodes_to_check(pod) => 0,
             Some(index) => index,
@@ -104,17 +124,22 @@ impl SchedulerCache {
         diagnosis.feasible = feasible.len();
 
         // The preferred node wins if the pod fits there. Scores are needed only to choose among several.
-        let nominated = nominated.and_then(|index| feasible.iter().find(|each| each.index == index));
+        let nominated =
+            nominated.and_then(|index| feasible.iter().find(|each| each.index == index));
         let chosen = match feasible.as_slice() {
             _ if nominated.is_some() => nominated,
             [] | [_] => feasible.first(),
-            nodes => {
-                score::choose(&plugins.scores(&cycle, nodes), rng).and_then(|position| nodes.get(position))
-            }
+            nodes => score::choose(&plugins.scores(&cycle, nodes), rng)
+                .and_then(|position| nodes.get(position)),
         };
 
         match chosen {
-            Some(chosen) => (ScheduleResult::Bind { node: Arc::clone(&chosen.node.info.name) }, diagnosis),
+            Some(chosen) => (
+                ScheduleResult::Bind {
+                    node: Arc::clone(&chosen.node.info.name),
+                },
+                diagnosis,
+            ),
             None => (ScheduleResult::Unschedulable, diagnosis),
         }
     }
@@ -122,16 +147,26 @@ impl SchedulerCache {
     /// Returns the node of a pod that can run on only one, without looking at other nodes. `None` if the pod does not fit
     /// there, or if spread constraints or nominated pods must be considered.
     fn only_node_if_it_fits(&mut self, pod: &PodInfo) -> Option<Arc<str>> {
-        let index = *self.cluster.names.get(pod.equivalence_class.required.only_node()?)?;
+        let index = *self
+            .cluster
+            .names
+            .get(pod.equivalence_class.required.only_node()?)?;
         if !pod.spread.is_empty() || self.nominated_pods(pod).any(|(node, _)| node == index) {
             return None;
         }
 
         plugins::request_counts(&mut self.cluster, pod);
-        let cycle = SchedulingCycle { node_fits: &[], ..self.cycle(pod) };
+        let cycle = SchedulingCycle {
+            node_fits: &[],
+            ..self.cycle(pod)
+        };
         let node = &cycle.nodes[index];
         let fit = NodeFit::of(&pod.equivalence_class, &node.info);
-        let candidate = Candidate { index, node, cached: &fit.cached };
+        let candidate = Candidate {
+            index,
+            node,
+            cached: &fit.cached,
+        };
         let fits = fit.reason.is_none()
             && plugins::check_pod(&self.cluster, pod).is_none()
             && PluginStates::pre_filter(&cycle).filter(pod, &candidate, |_| {});
@@ -142,7 +177,10 @@ impl SchedulerCache {
     ///
     /// # Errors
     /// Returns the reason why the pod fits on no node at all.
-    pub fn check_all_nodes(&mut self, pod: &PodInfo) -> Result<BTreeMap<Arc<str>, Vec<Reason>>, Reason> {
+    pub fn check_all_nodes(
+        &mut self,
+        pod: &PodInfo,
+    ) -> Result<BTreeMap<Arc<str>, Vec<Reason>>, Reason> {
         if let Some(reason) = plugins::check_pod(&self.cluster, pod) {
             return Err(reason);
         }
@@ -187,7 +225,9 @@ impl SchedulerCache {
         scheduler: &str,
         rng: &mut impl Rng,
     ) -> Option<Arc<str>> {
-        let pod = self.unbound_copy(key).filter(|pod| pod.scheduler == scheduler)?;
+        let pod = self
+            .unbound_copy(key)
+            .filter(|pod| pod.scheduler == scheduler)?;
         match self.schedule(&pod, rng).0 {
             ScheduleResult::Bind { node } => Some(node),
             ScheduleResult::Unschedulable => None,
@@ -207,12 +247,16 @@ impl SchedulerCache {
             let placed = self.cluster.pods.get(key)?;
             Some((Arc::clone(&placed.info), placed.slot?))
         };
-        let (Some(pod), Some((_, source))) = (self.unbound_copy(key), placement(key)) else { return false };
+        let (Some(pod), Some((_, source))) = (self.unbound_copy(key), placement(key)) else {
+            return false;
+        };
         let absent: Vec<_> = leaving.iter().chain([key]).filter_map(placement).collect();
         self.prepare(&pod);
 
         // Take the pods and the measured usage off their nodes for the comparison.
-        absent.iter().for_each(|(other, index)| self.cluster.subtract_usage(other, *index));
+        absent
+            .iter()
+            .for_each(|(other, index)| self.cluster.subtract_usage(other, *index));
         let measured = self.cluster.slots[source].measured;
         self.cluster.slots[source].measured = measured.map(|all| NodeUsage {
             cpu_millis: all.cpu_millis.saturating_sub(usage.cpu_millis),
@@ -223,7 +267,9 @@ impl SchedulerCache {
         let target = self.cluster.names.get(target).copied();
         let is_better = target.is_some_and(|target| self.scores_higher(&pod, target, source));
         self.cluster.slots[source].measured = measured;
-        absent.iter().for_each(|(other, index)| self.cluster.add_usage(other, *index));
+        absent
+            .iter()
+            .for_each(|(other, index)| self.cluster.add_usage(other, *index));
         is_better
     }
 
@@ -231,19 +277,32 @@ impl SchedulerCache {
     fn scores_higher(&self, pod: &PodInfo, target: usize, source: usize) -> bool {
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
-        let fits = |index: &usize| cycle.nodes[*index].live && cycle.node_fits[*index].reason.is_none();
+        let fits =
+            |index: &usize| cycle.nodes[*index].live && cycle.node_fits[*index].reason.is_none();
 
-        let candidates = (0..cycle.nodes.len()).filter(fits).map(|index| cycle.candidate(index));
-        let feasible: Vec<_> = candidates.filter(|node| plugins.filter(pod, node, |_| {})).collect();
+        let candidates = (0..cycle.nodes.len())
+            .filter(fits)
+            .map(|index| cycle.candidate(index));
+        let feasible: Vec<_> = candidates
+            .filter(|node| plugins.filter(pod, node, |_| {}))
+            .collect();
 
         let scores = plugins.scores(&cycle, &feasible);
-        let score = |index: usize| feasible.iter().position(|node| node.index == index).map(|at| scores[at]);
+        let score = |index: usize| {
+            feasible
+                .iter()
+                .position(|node| node.index == index)
+                .map(|at| scores[at])
+        };
         score(target) > score(source)
     }
 
     /// Returns a new pod like a placed one.
     fn unbound_copy(&self, key: &ObjectKey) -> Option<PodInfo> {
-        Some(PodInfo { node: None, ..replacing_none(&self.cluster.pods.get(key)?.info) })
+        Some(PodInfo {
+            node: None,
+            ..replacing_none(&self.cluster.pods.get(key)?.info)
+        })
     }
 
     fn cycle<'a>(&'a self, pod: &'a PodInfo) -> SchedulingCycle<'a> {
@@ -257,15 +316,20 @@ impl SchedulerCache {
 
     /// Returns the other pods that `pod` must leave room for, with the indexes of their nominated nodes.
     fn nominated_pods(&self, pod: &PodInfo) -> impl Iterator<Item = (usize, &Arc<PodInfo>)> {
-        let others =
-            self.nominations.values().filter(|it| it.pod.priority >= pod.priority && it.pod.key != pod.key);
-        others.filter_map(|other| Some((*self.cluster.names.get(other.node.as_ref()?)?, &other.pod)))
+        let others = self
+            .nominations
+            .values()
+            .filter(|it| it.pod.priority >= pod.priority && it.pod.key != pod.key);
+        others
+            .filter_map(|other| Some((*self.cluster.names.get(other.node.as_ref()?)?, &other.pod)))
     }
 
     /// Returns the nominated nodes of other pods on which the pod does not fit, with the reasons.
     fn reserved_nodes(&mut self, pod: &PodInfo) -> BTreeMap<usize, Vec<Reason>> {
         let nodes: BTreeSet<usize> = self.nominated_pods(pod).map(|(index, _)| index).collect();
-        let checked = nodes.into_iter().map(|index| (index, self.check_node(pod, index)));
+        let checked = nodes
+            .into_iter()
+            .map(|index| (index, self.check_node(pod, index)));
         checked.filter(|(_, reasons)| !reasons.is_empty()).collect()
     }
 
@@ -282,11 +346,17 @@ impl SchedulerCache {
 
         // Check again with the nominated pods on the node.
         for other in &nominated {
-            other.affinity.anti_affinity.iter().for_each(|term| self.cluster.number_domains(&term.topology));
+            other
+                .affinity
+                .anti_affinity
+                .iter()
+                .for_each(|term| self.cluster.number_domains(&term.topology));
             self.cluster.add_usage(other, index);
         }
         let reasons = self.run_filters(pod, index);
-        nominated.iter().for_each(|other| self.cluster.subtract_usage(other, index));
+        nominated
+            .iter()
+            .for_each(|other| self.cluster.subtract_usage(other, index));
         reasons
     }
 
@@ -299,7 +369,9 @@ impl SchedulerCache {
 
         let mut reasons = Vec::new();
         let plugins = PluginStates::pre_filter(&cycle);
-        plugins.filter(pod, &cycle.candidate(index), |reason| reasons.push(reason.clone()));
+        plugins.filter(pod, &cycle.candidate(index), |reason| {
+            reasons.push(reason.clone())
+        });
         reasons
     }
 
@@ -314,7 +386,11 @@ impl SchedulerCache {
 
         self.cluster.node(node).is_some_and(|node| {
             let fit = NodeFit::of(&pod.equivalence_class, &node.info);
-            let candidate = Candidate { index: 0, node, cached: &fit.cached };
+            let candidate = Candidate {
+                index: 0,
+                node,
+                cached: &fit.cached,
+            };
             let has_victims =
                 || pod.may_preempt && node.pods.iter().any(|other| other.priority < pod.priority);
             let plugins = PluginStates::for_queueing_hint(&self.cluster);
@@ -325,7 +401,11 @@ impl SchedulerCache {
 
 /// Returns a copy that replaces no pod, so that all pods count for its spread constraints.
 fn replacing_none(pod: &PodInfo) -> PodInfo {
-    PodInfo { created: i64::MAX, replaces_lost_pod: false, ..pod.clone() }
+    PodInfo {
+        created: i64::MAX,
+        replaces_lost_pod: false,
+        ..pod.clone()
+    }
 }
 
 fn min_nodes_to_check(pod: &PodInfo) -> usize {
@@ -349,11 +429,20 @@ fn find_feasible_nodes<'a>(
     let min_checked = min_nodes_to_check(cycle.pod);
     let mut feasible = Vec::with_capacity(count.min(min_checked));
 
-    let stride =
-        STRIDES.into_iter().find(|it| count > min_checked && !count.is_multiple_of(*it)).unwrap_or(1);
-    let next = |index: &usize| Some((index + stride).checked_sub(count).unwrap_or(index + stride));
-    let indexes =
-        std::iter::successors(Some(first), next).take(count).filter(|index| cycle.nodes[*index].live);
+    let stride = STRIDES
+        .into_iter()
+        .find(|it| count > min_checked && !count.is_multiple_of(*it))
+        .unwrap_or(1);
+    let next = |index: &usize| {
+        Some(
+            (index + stride)
+                .checked_sub(count)
+                .unwrap_or(index + stride),
+        )
+    };
+    let indexes = std::iter::successors(Some(first), next)
+        .take(count)
+        .filter(|index| cycle.nodes[*index].live);
 
     for (checked, index) in indexes.enumerate() {
         if checked >= min_checked && feasible.len() >= MIN_FEASIBLE_NODES {

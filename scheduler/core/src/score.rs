@@ -7,7 +7,11 @@ pub(crate) fn choose(scores: &[i64], rng: &mut impl Rng) -> Option<usize> {
     let best = *scores.iter().max()?;
     let mut chosen = None;
     let mut equal = 0_u32;
-    for (position, _) in scores.iter().enumerate().filter(|(_, score)| **score == best) {
+    for (position, _) in scores
+        .iter()
+        .enumerate()
+        .filter(|(_, score)| **score == best)
+    {
         equal += 1;
         if equal == 1 || rng.random_range(0..equal) == 0 {
             chosen = Some(position);

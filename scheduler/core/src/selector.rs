@@ -42,28 +42,43 @@ pub struct AffinityTerm {
 impl NamespaceSelector {
     /// Selects a single namespace.
     pub fn only(namespace: &str) -> Self {
-        Self { named: BTreeSet::from([namespace.to_owned()]), selected: None }
+        Self {
+            named: BTreeSet::from([namespace.to_owned()]),
+            selected: None,
+        }
     }
 
     /// Compiles the namespaces of an affinity term. Without names and selector, it is the pod's own namespace.
-    pub fn read(named: Option<&Vec<String>>, selected: Option<&meta::LabelSelector>, own: &str) -> Self {
+    pub fn read(
+        named: Option<&Vec<String>>,
+        selected: Option<&meta::LabelSelector>,
+        own: &str,
+    ) -> Self {
         let named: BTreeSet<String> = named.into_iter().flatten().cloned().collect();
         if named.is_empty() && selected.is_none() {
             return Self::only(own);
         }
-        Self { named, selected: selected.map(|selector| label_selector(Some(selector))) }
+        Self {
+            named,
+            selected: selected.map(|selector| label_selector(Some(selector))),
+        }
     }
 
     /// Returns the namespace, if only one can match.
     fn single(&self) -> Option<&str> {
-        self.named.first().filter(|_| self.named.len() == 1 && self.selected.is_none()).map(String::as_str)
+        self.named
+            .first()
+            .filter(|_| self.named.len() == 1 && self.selected.is_none())
+            .map(String::as_str)
     }
 
     fn contains(&self, namespace: &str, known: &BTreeMap<String, Labels>) -> bool {
         if self.named.contains(namespace) {
             return true;
         }
-        let Some(selector) = &self.selected else { return false };
+        let Some(selector) = &self.selected else {
+            return false;
+        };
         selector.matches(known.get(namespace).unwrap_or(&Labels::new()))
     }
 }
@@ -72,7 +87,10 @@ impl NamespaceSelector {
 
 impl PodSelector {
     /// Creates a selector for pods that match all conditions.
-    pub fn new(conditions: Vec<(NamespaceSelector, LabelSelector)>, exclude_terminating: bool) -> Self {
+    pub fn new(
+        conditions: Vec<(NamespaceSelector, LabelSelector)>,
+        exclude_terminating: bool,
+    ) -> Self {
         let mut id = String::new();
         if exclude_terminating {
             id.push('+');
@@ -90,31 +108,47 @@ impl PodSelector {
             write_id(selector, &mut id);
             id.push(';');
         }
-        Self { conditions, exclude_terminating, id: Arc::from(id) }
+        Self {
+            conditions,
+            exclude_terminating,
+            id: Arc::from(id),
+        }
     }
 
     /// Returns whether a pod with these labels in this namespace matches.
-    pub fn matches(&self, namespace: &str, labels: &Labels, known: &BTreeMap<String, Labels>) -> bool {
-        self.conditions
-            .iter()
-            .all(|(namespaces, selector)| namespaces.contains(namespace, known) && selector.matches(labels))
+    pub fn matches(
+        &self,
+        namespace: &str,
+        labels: &Labels,
+        known: &BTreeMap<String, Labels>,
+    ) -> bool {
+        self.conditions.iter().all(|(namespaces, selector)| {
+            namespaces.contains(namespace, known) && selector.matches(labels)
+        })
     }
 
     /// Returns the namespace of all matching pods, if there can be only one.
     pub(crate) fn only_namespace(&self) -> Option<&str> {
-        self.conditions.iter().find_map(|(namespaces, _)| namespaces.single())
+        self.conditions
+            .iter()
+            .find_map(|(namespaces, _)| namespaces.single())
     }
 
     /// Returns labels that each matching pod has, as namespace, key and value. There are none for several namespaces.
     pub(crate) fn required_labels(&self) -> impl Iterator<Item = (&str, &str, &str)> {
         let namespace = self.only_namespace();
-        let labels = self.conditions.iter().flat_map(|(_, selector)| selector.required_labels());
+        let labels = self
+            .conditions
+            .iter()
+            .flat_map(|(_, selector)| selector.required_labels());
         labels.filter_map(move |(key, value)| Some((namespace?, key, value)))
     }
 
     /// Returns whether the selector depends on namespace labels.
     pub fn selects_namespaces(&self) -> bool {
-        self.conditions.iter().any(|(namespaces, _)| namespaces.selected.is_some())
+        self.conditions
+            .iter()
+            .any(|(namespaces, _)| namespaces.selected.is_some())
     }
 }
 
@@ -126,10 +160,21 @@ pub fn with_label_keys(
     labels: &Labels,
     same: bool,
 ) -> LabelSelector {
-    let operator = if same { SelectorOperator::In } else { SelectorOperator::NotIn };
-    let found = keys.into_iter().flatten().filter_map(|key| labels.get_key_value(key));
+    let operator = if same {
+        SelectorOperator::In
+    } else {
+        SelectorOperator::NotIn
+    };
+    let found = keys
+        .into_iter()
+        .flatten()
+        .filter_map(|key| labels.get_key_value(key));
     found.fold(selector, |selector, (key, value)| {
-        selector.and(Requirement { key: key.clone(), operator, values: vec![value.clone()] })
+        selector.and(Requirement {
+            key: key.clone(),
+            operator,
+            values: vec![value.clone()],
+        })
     })
 }
 

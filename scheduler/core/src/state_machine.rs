@@ -25,7 +25,8 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use rand::RngCore;
 
 pub use self::action::{
-    AttemptResult, BindRequest, ClaimsRequest, PodEvent, SchedulerAction, VictimDeletion, VolumeRequest,
+    AttemptResult, BindRequest, ClaimsRequest, PodEvent, SchedulerAction, VictimDeletion,
+    VolumeRequest,
 };
 pub use self::event::{RequestResult, SchedulerEvent};
 pub use self::status_update::StatusUpdate;
@@ -59,7 +60,11 @@ impl Scheduler {
     /// Creates the scheduler for pods with this `schedulerName`. It takes no pod from the queue while `max_in_flight`
     /// requests have no result.
     pub fn new(name: &str, max_in_flight: usize) -> Self {
-        Self { name: name.to_owned(), max_in_flight: max_in_flight.max(1), ..Self::default() }
+        Self {
+            name: name.to_owned(),
+            max_in_flight: max_in_flight.max(1),
+            ..Self::default()
+        }
     }
 
     /// Handles an event. It schedules no pod, so that a decision can be based on all events that have arrived.
@@ -76,7 +81,10 @@ impl Scheduler {
                 self.requeue_for_devices(&event, now);
             }
             SchedulerEvent::Synced => self.is_synced = true,
-            SchedulerEvent::Usage { heartbeats, read_at } => {
+            SchedulerEvent::Usage {
+                heartbeats,
+                read_at,
+            } => {
                 self.cache.set_usage(heartbeats, read_at);
                 self.cache.expire_usage(now);
             }
@@ -98,9 +106,15 @@ impl Scheduler {
     /// Returns when to call [`Self::handle_timeout`] and [`Self::schedule_one`] if there is no event.
     pub fn poll_timeout(&self) -> Option<MonotonicTime> {
         // At the limit of requests in flight, only a result lets the next pod start.
-        let queue = self.queue.poll_timeout().filter(|_| self.may_start_attempt());
+        let queue = self
+            .queue
+            .poll_timeout()
+            .filter(|_| self.may_start_attempt());
 
-        queue.into_iter().chain(self.cache.volume_wait_timeout()).min()
+        queue
+            .into_iter()
+            .chain(self.cache.volume_wait_timeout())
+            .min()
     }
 
     /// Whether [`Self::schedule_one`] has a pod to schedule, without waiting for an event or a timeout.
@@ -145,13 +159,15 @@ impl Scheduler {
     /// Requeues the unschedulable pods that these changes may help. `node` is the only node that has changed, if known.
     fn requeue(&mut self, changes: ClusterEvents, node: Option<&str>, now: MonotonicTime) {
         let cache = &self.cache;
-        self.queue.move_to_active_or_backoff(changes, now, |pod, resolved_by| {
-            node.is_none_or(|node| cache.queueing_hint(node, pod, resolved_by))
-        });
+        self.queue
+            .move_to_active_or_backoff(changes, now, |pod, resolved_by| {
+                node.is_none_or(|node| cache.queueing_hint(node, pod, resolved_by))
+            });
     }
 
     fn requeue_for_devices(&mut self, event: &DeviceEvent, now: MonotonicTime) {
-        self.queue.move_to_active_or_backoff(ClusterEvents::DEVICES, now, |pod, _| event.may_help(pod));
+        self.queue
+            .move_to_active_or_backoff(ClusterEvents::DEVICES, now, |pod, _| event.may_help(pod));
     }
 }
 

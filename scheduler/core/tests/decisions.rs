@@ -13,7 +13,10 @@ fn fields(words: &[&str]) -> Map<String, Value> {
     let pairs = words.iter().filter_map(|word| word.split_once('='));
     pairs
         .map(|(key, value)| {
-            (key.to_owned(), serde_json::from_str(value).unwrap_or_else(|_| Value::String(value.to_owned())))
+            (
+                key.to_owned(),
+                serde_json::from_str(value).unwrap_or_else(|_| Value::String(value.to_owned())),
+            )
         })
         .collect()
 }
@@ -22,18 +25,32 @@ fn fields(words: &[&str]) -> Map<String, Value> {
 fn map(value: Option<&Value>) -> Value {
     let text = value.and_then(Value::as_str).unwrap_or_default();
     let pairs = text.split(',').filter_map(|pair| pair.split_once(':'));
-    Value::Object(pairs.map(|(key, value)| (key.to_owned(), json!(value))).collect())
+    Value::Object(
+        pairs
+            .map(|(key, value)| (key.to_owned(), json!(value)))
+            .collect(),
+    )
 }
 
 fn text(value: &Value) -> Value {
-    json!(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+    json!(
+        value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned)
+    )
 }
 
 /// `node NAME cpu=4 memory=8Gi pods=110 labels=a:b taint=key:value:Effect cordoned=true images=name|size`, and as JSON
 /// `handlers=…`.
 fn node(name: &str, fields: &Map<String, Value>) -> Value {
     let mut allocatable = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
-    for resource in ["cpu", "memory", "pods", "ephemeral-storage", "example.com/gpu"] {
+    for resource in [
+        "cpu",
+        "memory",
+        "pods",
+        "ephemeral-storage",
+        "example.com/gpu",
+    ] {
         if let Some(amount) = fields.get(resource) {
             allocatable[resource] = text(amount);
         }
@@ -72,8 +89,11 @@ fn pod(name: &str, fields: &Map<String, Value>) -> PodInfo {
             requests[resource] = text(amount);
         }
     }
-    let ports: Vec<Value> =
-        fields.get("port").map(|port| json!({"containerPort": port, "hostPort": port})).into_iter().collect();
+    let ports: Vec<Value> = fields
+        .get("port")
+        .map(|port| json!({"containerPort": port, "hostPort": port}))
+        .into_iter()
+        .collect();
     let container = json!({
         "name": "c", "ports": ports, "resources": {"requests": requests}, "image": fields.get("image"),
     });
@@ -82,7 +102,10 @@ fn pod(name: &str, fields: &Map<String, Value>) -> PodInfo {
         .map(|owner| json!({"apiVersion": "apps/v1", "kind": owner, "name": "o", "uid": "o", "controller": true}))
         .into_iter()
         .collect();
-    let namespace = fields.get("ns").and_then(Value::as_str).unwrap_or("default");
+    let namespace = fields
+        .get("ns")
+        .and_then(Value::as_str)
+        .unwrap_or("default");
     let pod = json!({
         "metadata": {
             "namespace": namespace, "name": name, "uid": name, "labels": map(fields.get("labels")), "ownerReferences": owners,
@@ -100,7 +123,10 @@ fn pod(name: &str, fields: &Map<String, Value>) -> PodInfo {
         },
     });
     let info = PodInfo::read(&serde_json::from_value(pod).expect("a pod"));
-    PodInfo { terminating: fields.contains_key("terminating"), ..info }
+    PodInfo {
+        terminating: fields.contains_key("terminating"),
+        ..info
+    }
 }
 
 #[track_caller]
@@ -109,7 +135,11 @@ pub(crate) fn check(script: &str, expected: &str) {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut budgets = Vec::new();
     let mut log = String::new();
-    for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
+    for line in script
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+    {
         let words: Vec<&str> = line.split_whitespace().collect();
         let verb = words[0];
         let name = words[1];
@@ -140,8 +170,11 @@ pub(crate) fn check(script: &str, expected: &str) {
             "preempt" => {
                 let _ = match cluster.preempt(&Arc::new(pod(name, &rest)), &budgets) {
                     Ok(preemption) => {
-                        let victims: Vec<&str> =
-                            preemption.victims.iter().map(|pod| &*pod.key.name).collect();
+                        let victims: Vec<&str> = preemption
+                            .victims
+                            .iter()
+                            .map(|pod| &*pod.key.name)
+                            .collect();
                         writeln!(log, "{name} preempts {}", victims.join(" "))
                     }
                     Err(reason) => writeln!(log, "{name}: {reason}"),
@@ -159,13 +192,19 @@ pub(crate) fn check(script: &str, expected: &str) {
                         cluster.assume(&info, &node);
                         writeln!(log, "{name} -> {node}")
                     }
-                    ScheduleResult::Unschedulable => writeln!(log, "{name}: {}", diagnosis.message()),
+                    ScheduleResult::Unschedulable => {
+                        writeln!(log, "{name}: {}", diagnosis.message())
+                    }
                 };
             }
             _ => panic!("unknown line {line}"),
         }
     }
-    let expected: Vec<&str> = expected.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let expected: Vec<&str> = expected
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect();
     assert_eq!(log.lines().collect::<Vec<_>>(), expected);
 }
 
@@ -382,7 +421,8 @@ fn replacement_goes_to_the_zone_that_its_pod_leaves() {
         );
         check(&script, expected);
     };
-    let surge = |until| format!(r#"annotations={{"orlop.dev/surge-until":"2026-01-01T{until}:00Z"}}"#);
+    let surge =
+        |until| format!(r#"annotations={{"orlop.dev/surge-until":"2026-01-01T{until}:00Z"}}"#);
     let cordoned = "cordoned=true";
     let lost = "taint=node.kubernetes.io/unreachable::NoExecute";
     let replaces = r#"annotations={"orlop.dev/replaces":"x"}"#;
@@ -491,15 +531,29 @@ fn reasons_say_whether_preemption_can_help() {
         cluster.set_node(&serde_json::from_value(node).expect("a node"));
     }
     cluster.set_pod(Arc::new(pod("x", &fields(&["cpu=1", "on=full"]))));
-    let (_, diagnosis) = cluster.schedule(&pod("a", &fields(&["cpu=2"])), &mut ChaCha8Rng::seed_from_u64(1));
+    let (_, diagnosis) = cluster.schedule(
+        &pod("a", &fields(&["cpu=2"])),
+        &mut ChaCha8Rng::seed_from_u64(1),
+    );
     let reasons = diagnosis.reasons.iter().map(|(reason, count)| {
-        (reason.rule.plugin, reason.subject.as_deref(), reason.rule.resolved_by_preemption, *count)
+        (
+            reason.rule.plugin,
+            reason.subject.as_deref(),
+            reason.rule.resolved_by_preemption,
+            *count,
+        )
     });
     assert_eq!(
         reasons.collect::<Vec<_>>(),
-        [("NodeResourcesFit", Some("cpu"), false, 1), ("NodeResourcesFit", Some("cpu"), true, 1)]
+        [
+            ("NodeResourcesFit", Some("cpu"), false, 1),
+            ("NodeResourcesFit", Some("cpu"), true, 1)
+        ]
     );
-    assert_eq!(diagnosis.message(), "0/2 nodes are available: 2 Insufficient cpu.");
+    assert_eq!(
+        diagnosis.message(),
+        "0/2 nodes are available: 2 Insufficient cpu."
+    );
 }
 
 #[test]
@@ -554,7 +608,9 @@ fn nominated_node_is_reserved_against_pods_of_lower_priority() {
 
 /// Script for a cluster in which a decision does not check all nodes.
 fn large_cluster(fields: &str) -> String {
-    (0..3000).map(|number| format!("node n{number} {fields}\n")).collect()
+    (0..3000)
+        .map(|number| format!("node n{number} {fields}\n"))
+        .collect()
 }
 
 #[test]
@@ -580,7 +636,9 @@ fn large_cluster_is_searched_until_a_node_fits() {
 fn large_cluster_is_used_evenly() {
     let mut cluster = SchedulerCache::new();
     for number in 0..3000 {
-        cluster.set_node(&serde_json::from_value(node(&format!("n{number}"), &Map::new())).expect("a node"));
+        cluster.set_node(
+            &serde_json::from_value(node(&format!("n{number}"), &Map::new())).expect("a node"),
+        );
     }
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut used = std::collections::BTreeSet::new();
@@ -589,7 +647,11 @@ fn large_cluster_is_used_evenly() {
         let (ScheduleResult::Bind { node }, diagnosis) = cluster.schedule(&pod, &mut rng) else {
             panic!("pod {number} was not scheduled");
         };
-        assert!(diagnosis.feasible <= 200, "checked {} nodes", diagnosis.feasible);
+        assert!(
+            diagnosis.feasible <= 200,
+            "checked {} nodes",
+            diagnosis.feasible
+        );
         cluster.assume(&pod, &node);
         assert!(used.insert(node), "pod {number} shares a node");
     }
@@ -598,24 +660,38 @@ fn large_cluster_is_used_evenly() {
 #[test]
 fn large_cluster_is_sampled_across_its_pools() {
     let pool = |name: &str, count: usize, fields: &str| -> String {
-        (0..count).map(|number| format!("node {name}{number} {fields}\n")).collect()
+        (0..count)
+            .map(|number| format!("node {name}{number} {fields}\n"))
+            .collect()
     };
     let mut cluster = SchedulerCache::new();
-    for line in [pool("spot", 900, "taint=a:b:PreferNoSchedule"), pool("n", 110, "")].concat().lines() {
+    for line in [
+        pool("spot", 900, "taint=a:b:PreferNoSchedule"),
+        pool("n", 110, ""),
+    ]
+    .concat()
+    .lines()
+    {
         let words: Vec<&str> = line.split_whitespace().collect();
-        cluster.set_node(&serde_json::from_value(node(words[1], &fields(&words[2..]))).expect("a node"));
+        cluster.set_node(
+            &serde_json::from_value(node(words[1], &fields(&words[2..]))).expect("a node"),
+        );
     }
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let pod = pod("p", &Map::new());
     for _ in 0..20 {
         let (result, _) = cluster.schedule(&pod, &mut rng);
-        assert!(matches!(&result, ScheduleResult::Bind { node } if node.starts_with('n')), "{result:?}");
+        assert!(
+            matches!(&result, ScheduleResult::Bind { node } if node.starts_with('n')),
+            "{result:?}"
+        );
     }
 }
 
 #[test]
 fn pod_of_a_daemon_set_is_checked_against_its_node_only() {
-    let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["b"]}]});
+    let term =
+        json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["b"]}]});
     let affinity = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}});
     check(
         &format!("node a\n node b\n pod p cpu=3 affinity={affinity}\n pod q cpu=3 affinity={affinity}"),

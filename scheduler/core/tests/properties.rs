@@ -34,7 +34,11 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let anti_affinity = prop_oneof![Just(None), Just(Some("kubernetes.io/hostname")), Just(Some("zone"))];
+    let anti_affinity = prop_oneof![
+        Just(None),
+        Just(Some("kubernetes.io/hostname")),
+        Just(Some("zone"))
+    ];
     prop_oneof![
         2 => (0..6_usize, 1..9_i64, 0..3_usize, prop::bool::weighted(0.1))
             .prop_map(|(name, cpu, zone, cordoned)| Step::Node { name, cpu, zone, cordoned }),
@@ -65,9 +69,14 @@ fn pod(
     spread: bool,
 ) -> Arc<PodInfo> {
     let selector = json!({"matchLabels": {"app": app.to_string()}});
-    let ports: Vec<_> = port.iter().map(|port| json!({"containerPort": port, "hostPort": port})).collect();
-    let terms: Vec<_> =
-        anti_affinity.iter().map(|key| json!({"topologyKey": key, "labelSelector": selector})).collect();
+    let ports: Vec<_> = port
+        .iter()
+        .map(|port| json!({"containerPort": port, "hostPort": port}))
+        .collect();
+    let terms: Vec<_> = anti_affinity
+        .iter()
+        .map(|key| json!({"topologyKey": key, "labelSelector": selector}))
+        .collect();
     let spread: Vec<_> = spread
         .then(|| json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector}))
         .into_iter()
@@ -88,8 +97,11 @@ fn pod(
 type PlacedPods = BTreeMap<String, (Arc<PodInfo>, Arc<str>)>;
 
 fn check_capacity(nodes: &BTreeMap<String, NodeInfo>, placed: &PlacedPods, on: &str) {
-    let pods: Vec<&Arc<PodInfo>> =
-        placed.values().filter(|(_, node)| &**node == on).map(|(pod, _)| pod).collect();
+    let pods: Vec<&Arc<PodInfo>> = placed
+        .values()
+        .filter(|(_, node)| &**node == on)
+        .map(|(pod, _)| pod)
+        .collect();
     let node = &nodes[on];
     assert!(
         pods.iter().map(|pod| pod.requests.exact.cpu).sum::<i64>() <= node.allocatable.cpu,
@@ -99,7 +111,9 @@ fn check_capacity(nodes: &BTreeMap<String, NodeInfo>, placed: &PlacedPods, on: &
     for (at, pod) in pods.iter().enumerate() {
         let others = pods.iter().skip(at + 1).flat_map(|other| &other.ports);
         assert!(
-            !others.into_iter().any(|port| pod.ports.iter().any(|own| own.conflicts(port))),
+            !others
+                .into_iter()
+                .any(|port| pod.ports.iter().any(|own| own.conflicts(port))),
             "ports of {on}"
         );
     }
@@ -109,13 +123,22 @@ fn check_capacity(nodes: &BTreeMap<String, NodeInfo>, placed: &PlacedPods, on: &
 fn check_anti_affinity(nodes: &BTreeMap<String, NodeInfo>, placed: &PlacedPods, name: &str) {
     let (pod, on) = &placed[name];
     for (other, (other_pod, at)) in placed.iter().filter(|(other, _)| *other != name) {
-        let Some(other_node) = nodes.get(&**at) else { continue };
+        let Some(other_node) = nodes.get(&**at) else {
+            continue;
+        };
         let same = pod.labels == other_pod.labels;
-        let terms = pod.affinity.anti_affinity.iter().chain(&other_pod.affinity.anti_affinity);
+        let terms = pod
+            .affinity
+            .anti_affinity
+            .iter()
+            .chain(&other_pod.affinity.anti_affinity);
         for term in terms.filter(|_| same) {
             let domain = nodes[&**on].labels.get(&*term.topology);
             let other_domain = other_node.labels.get(&*term.topology);
-            assert!(domain != other_domain, "{name} on {on} violates the anti-affinity with {other} on {at}");
+            assert!(
+                domain != other_domain,
+                "{name} on {on} violates the anti-affinity with {other} on {at}"
+            );
         }
     }
 }
@@ -144,23 +167,43 @@ fn check_preemption(
     let mut solutions: Vec<BTreeSet<(i32, &str)>> = Vec::new();
     for name in nodes.keys() {
         let mut only = nodes.clone();
-        only.values_mut().for_each(|node| node.unschedulable |= *node.name != **name);
-        let lower = placed.values().filter(|(other, node)| **node == **name && other.priority < pod.priority);
-        let lower: Vec<(i32, &str)> = lower.map(|(other, _)| (other.priority, &*other.key.name)).collect();
+        only.values_mut()
+            .for_each(|node| node.unschedulable |= *node.name != **name);
+        let lower = placed
+            .values()
+            .filter(|(other, node)| **node == **name && other.priority < pod.priority);
+        let lower: Vec<(i32, &str)> = lower
+            .map(|(other, _)| (other.priority, &*other.key.name))
+            .collect();
         for mask in 1..1_u32 << lower.len() {
-            let victims: BTreeSet<_> =
-                (0..lower.len()).filter(|bit| (mask >> bit) & 1 == 1).map(|bit| lower[bit]).collect();
+            let victims: BTreeSet<_> = (0..lower.len())
+                .filter(|bit| (mask >> bit) & 1 == 1)
+                .map(|bit| lower[bit])
+                .collect();
             let mut remaining = placed.clone();
             remaining.retain(|name, _| victims.iter().all(|(_, victim)| victim != name));
-            if rebuild(&only, &remaining).schedule(pod, &mut ChaCha8Rng::seed_from_u64(1)).1.feasible > 0 {
+            if rebuild(&only, &remaining)
+                .schedule(pod, &mut ChaCha8Rng::seed_from_u64(1))
+                .1
+                .feasible
+                > 0
+            {
                 solutions.push(victims);
             }
         }
     }
-    let Some(found) = found else { return assert_eq!(solutions, [], "a preemption was missed") };
-    let victims: BTreeSet<_> =
-        found.victims.iter().map(|victim| (victim.priority, &*victim.key.name)).collect();
-    assert!(solutions.contains(&victims), "deleting {victims:?} does not help");
+    let Some(found) = found else {
+        return assert_eq!(solutions, [], "a preemption was missed");
+    };
+    let victims: BTreeSet<_> = found
+        .victims
+        .iter()
+        .map(|victim| (victim.priority, &*victim.key.name))
+        .collect();
+    assert!(
+        solutions.contains(&victims),
+        "deleting {victims:?} does not help"
+    );
     let highest = |victims: &BTreeSet<(i32, &str)>| victims.last().map(|(priority, _)| *priority);
     for other in solutions.iter().filter(|other| **other != victims) {
         assert!(

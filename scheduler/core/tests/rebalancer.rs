@@ -75,13 +75,18 @@ impl Cluster {
             events: Vec::new(),
             evictions: 0,
         };
-        NODES.iter().for_each(|name| cluster.set_node(name, *name != "c"));
+        NODES
+            .iter()
+            .for_each(|name| cluster.set_node(name, *name != "c"));
         cluster
     }
 
     fn set_node(&mut self, name: &str, is_reachable: bool) {
-        let taints =
-            if is_reachable { json!([]) } else { json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]) };
+        let taints = if is_reachable {
+            json!([])
+        } else {
+            json!([{"key": UNREACHABLE, "effect": "NoSchedule"}])
+        };
         self.cache.set_node(&parse(json!({
             "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
             "spec": {"taints": taints},
@@ -94,32 +99,43 @@ impl Cluster {
         let mut template =
             json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [{"name": "c"}]}});
         change(&mut template);
-        let sizes =
-            json!({DESIRED_REPLICAS: replicas.to_string(), MAX_REPLICAS: (replicas + surge).to_string()});
+        let sizes = json!({DESIRED_REPLICAS: replicas.to_string(), MAX_REPLICAS: (replicas + surge).to_string()});
         self.sets.push(Arc::new(parse(json!({
             "metadata": {"namespace": "d", "name": name, "uid": name, "annotations": sizes},
             "spec": {"replicas": replicas, "selector": {}, "template": template},
         }))));
         let packed = PackedObject::from_json(&json!(self.sets.last().map(Arc::as_ref)).to_string());
-        self.packed_sets.push(Arc::new(packed.expect("a ReplicaSet")));
+        self.packed_sets
+            .push(Arc::new(packed.expect("a ReplicaSet")));
         (0..replicas).for_each(|_| self.create_pod(name));
-        std::mem::take(&mut self.starting).iter().for_each(|(_, key)| self.set_ready(key));
+        std::mem::take(&mut self.starting)
+            .iter()
+            .for_each(|(_, key)| self.set_ready(key));
     }
 
     fn create_pod(&mut self, set: &str) {
         self.created += 1;
         let name = format!("{set}-{}", self.created);
-        let mut pod = json!(self.sets.iter().find(|it| it.name() == set).expect("a set").spec.template);
+        let mut pod = json!(
+            self.sets
+                .iter()
+                .find(|it| it.name() == set)
+                .expect("a set")
+                .spec
+                .template
+        );
         let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": set, "uid": set, "controller": true});
         let metadata = &mut pod["metadata"];
-        (metadata["namespace"], metadata["name"], metadata["uid"]) = (json!("d"), json!(name), json!(name));
+        (metadata["namespace"], metadata["name"], metadata["uid"]) =
+            (json!("d"), json!(name), json!(name));
         metadata["ownerReferences"] = json!([owner]);
         let info = self.cache.pod_info(&parse(pod.clone()));
         let (ScheduleResult::Bind { node }, _) = self.cache.schedule(&info, &mut self.rng) else {
             panic!("{name} is unschedulable");
         };
         pod["spec"]["nodeName"] = json!(*node);
-        self.starting.push((self.second + self.start_duration, info.key.clone()));
+        self.starting
+            .push((self.second + self.start_duration, info.key.clone()));
         self.pods.push(Arc::new(parse(pod)));
         self.update(&info.key, |_| {});
     }
@@ -133,7 +149,8 @@ impl Cluster {
     }
 
     fn set_ready(&mut self, key: &ObjectKey) {
-        let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+        let status =
+            json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
         self.update(key, |pod| pod.status = parse(status));
     }
 
@@ -148,12 +165,20 @@ impl Cluster {
         while self.second < end {
             let now = self.rebalancer.poll_timeout();
             self.second = now.as_secs();
-            let due: Vec<_> = self.starting.extract_if(.., |(at, _)| *at <= now.as_secs()).collect();
+            let due: Vec<_> = self
+                .starting
+                .extract_if(.., |(at, _)| *at <= now.as_secs())
+                .collect();
             due.iter().for_each(|(_, key)| self.set_ready(key));
             self.measure(now);
             let wall = api::time::parse("2026-01-01T00:00:00Z").expect("a time") + now;
             let input = RebalancerInput {
-                pods: &|| self.pods.iter().map(|pod| Arc::new(Pod::clone(pod).into())).collect(),
+                pods: &|| {
+                    self.pods
+                        .iter()
+                        .map(|pod| Arc::new(Pod::clone(pod).into()))
+                        .collect()
+                },
                 replica_sets: &self.packed_sets,
                 budgets: &self.budgets,
                 now: ClockReading { moment: now, wall },
@@ -166,11 +191,25 @@ impl Cluster {
 
     fn measure(&mut self, now: Duration) {
         let heartbeats = NODES.map(|name| {
-            let pods = self.pods.iter().filter(|pod| node_name(pod) == Some(name) && is_ready(pod));
-            let others = if self.hog == Some(name) { 2000 } else { self.rng.random_range(0..200) };
+            let pods = self
+                .pods
+                .iter()
+                .filter(|pod| node_name(pod) == Some(name) && is_ready(pod));
+            let others = if self.hog == Some(name) {
+                2000
+            } else {
+                self.rng.random_range(0..200)
+            };
             let cpu_millis = (pods.map(|pod| cpu(pod)).sum::<u64>() + others).min(2000);
-            let usage = Some(NodeUsage { cpu_millis, memory_bytes: 1 << 30 });
-            NodeHeartbeat { node: name.to_owned(), usage, ..NodeHeartbeat::default() }
+            let usage = Some(NodeUsage {
+                cpu_millis,
+                memory_bytes: 1 << 30,
+            });
+            NodeHeartbeat {
+                node: name.to_owned(),
+                usage,
+                ..NodeHeartbeat::default()
+            }
         });
         self.cache.set_usage(&heartbeats, now);
         self.cache.expire_usage(now);
@@ -180,15 +219,27 @@ impl Cluster {
         match action {
             RebalanceAction::ReadPodUsage => {
                 let metrics = |pod: &Arc<Pod>| {
-                    let usage = json!({"cpu": format!("{}n", cpu(pod) * 1_000_000), "memory": "1024Ki"});
+                    let usage =
+                        json!({"cpu": format!("{}n", cpu(pod) * 1_000_000), "memory": "1024Ki"});
                     json!({"metadata": {"namespace": "d", "name": pod.name()}, "containers": [{"usage": usage}]})
                 };
-                let items: Vec<Value> = self.pods.iter().filter(|pod| is_ready(pod)).map(metrics).collect();
+                let items: Vec<Value> = self
+                    .pods
+                    .iter()
+                    .filter(|pod| is_ready(pod))
+                    .map(metrics)
+                    .collect();
                 self.rebalancer.set_pod_usage(&json!({"items": items}), now);
             }
-            RebalanceAction::Start(PodUpdate { pod, patch, message }) => {
+            RebalanceAction::Start(PodUpdate {
+                pod,
+                patch,
+                message,
+            }) => {
                 // The target was checked for this pod, so a spike on it must not send the replacement elsewhere.
-                let target = NODES.into_iter().find(|name| message.contains(&format!(" to {name}:")));
+                let target = NODES
+                    .into_iter()
+                    .find(|name| message.contains(&format!(" to {name}:")));
                 let hog = std::mem::replace(&mut self.hog, target);
                 self.measure(now);
                 self.hog = hog;
@@ -202,14 +253,32 @@ impl Cluster {
             RebalanceAction::Evict(pod) => {
                 self.evictions += 1;
                 self.delete(&pod.key());
-                let ready = self.pods.iter().filter(|it| owner(it) == owner(&pod) && is_ready(it)).count();
-                let set = self.sets.iter().find(|set| set.name() == owner(&pod)).expect("a set");
-                assert!(i32::try_from(ready).ok() >= set.spec.replicas, "{ready} pods are ready");
+                let ready = self
+                    .pods
+                    .iter()
+                    .filter(|it| owner(it) == owner(&pod) && is_ready(it))
+                    .count();
+                let set = self
+                    .sets
+                    .iter()
+                    .find(|set| set.name() == owner(&pod))
+                    .expect("a set");
+                assert!(
+                    i32::try_from(ready).ok() >= set.spec.replicas,
+                    "{ready} pods are ready"
+                );
             }
-            RebalanceAction::Cancel(PodUpdate { pod, patch, message }) => {
+            RebalanceAction::Cancel(PodUpdate {
+                pod,
+                patch,
+                message,
+            }) => {
                 assert_eq!(patch["metadata"]["annotations"], json!({SURGE_UNTIL: null}));
                 self.events.push(message);
-                let surplus = self.pods.iter().find(|it| owner(it) == owner(&pod) && !is_ready(it));
+                let surplus = self
+                    .pods
+                    .iter()
+                    .find(|it| owner(it) == owner(&pod) && !is_ready(it));
                 let surplus = surplus.expect("a replacement").key();
                 self.delete(&surplus);
             }
@@ -217,7 +286,12 @@ impl Cluster {
     }
 
     fn counts(&self) -> [usize; 3] {
-        NODES.map(|name| self.pods.iter().filter(|pod| node_name(pod) == Some(name)).count())
+        NODES.map(|name| {
+            self.pods
+                .iter()
+                .filter(|pod| node_name(pod) == Some(name))
+                .count()
+        })
     }
 
     #[track_caller]
@@ -236,8 +310,17 @@ fn returned_node_gets_its_share_within_five_minutes() {
         cluster.check_nothing_moves(300);
         cluster.set_node("c", true);
         cluster.run(300);
-        assert_eq!((cluster.counts(), cluster.evictions), ([10, 10, 10], 10), "{:?}", cluster.events);
-        assert!(cluster.events[0].contains("to c: c has fewer pods than"), "{:?}", cluster.events);
+        assert_eq!(
+            (cluster.counts(), cluster.evictions),
+            ([10, 10, 10], 10),
+            "{:?}",
+            cluster.events
+        );
+        assert!(
+            cluster.events[0].contains("to c: c has fewer pods than"),
+            "{:?}",
+            cluster.events
+        );
         cluster.check_nothing_moves(HOUR);
     }
 }
@@ -254,7 +337,11 @@ fn pods_leave_a_node_that_stays_overloaded_and_do_not_come_back() {
     cluster.hog = Some("a");
     cluster.run(300);
     assert_eq!((cluster.counts(), cluster.evictions), ([0, 6, 6], 4));
-    assert!(cluster.events[0].contains("a stays overloaded (100%"), "{:?}", cluster.events);
+    assert!(
+        cluster.events[0].contains("a stays overloaded (100%"),
+        "{:?}",
+        cluster.events
+    );
     cluster.hog = None;
     cluster.check_nothing_moves(HOUR + 600);
 }
@@ -271,7 +358,12 @@ fn pod_that_overloads_any_node_stays() {
     let mut counts = cluster.counts();
     counts.sort_unstable();
     // Four pods go to the returned node, and four more leave the node of the hot pod.
-    assert_eq!((counts, cluster.evictions), ([1, 6, 6], 8), "{:?}", cluster.events);
+    assert_eq!(
+        (counts, cluster.evictions),
+        ([1, 6, 6], 8),
+        "{:?}",
+        cluster.events
+    );
     cluster.check_nothing_moves(2 * HOUR);
 }
 
@@ -291,15 +383,35 @@ fn some_pods_are_never_moved() {
         cluster.events.len()
     };
     let with = |pointer: [&str; 2], value: Value| {
-        moves(1, Value::Null, &|template| template[pointer[0]][pointer[1]] = value.clone())
+        moves(1, Value::Null, &|template| {
+            template[pointer[0]][pointer[1]] = value.clone()
+        })
     };
     assert_eq!(moves(1, json!({"minAvailable": 6}), &|_| {}), 2);
     assert_eq!(moves(1, json!({"maxUnavailable": 0}), &|_| {}), 0);
     assert_eq!(moves(0, Value::Null, &|_| {}), 0);
-    assert_eq!(with(["metadata", "annotations"], json!({"orlop.dev/rebalance": "false"})), 0);
-    assert_eq!(with(["spec", "volumes"], json!([{"name": "v", "hostPath": {"path": "/"}}])), 0);
+    assert_eq!(
+        with(
+            ["metadata", "annotations"],
+            json!({"orlop.dev/rebalance": "false"})
+        ),
+        0
+    );
+    assert_eq!(
+        with(
+            ["spec", "volumes"],
+            json!([{"name": "v", "hostPath": {"path": "/"}}])
+        ),
+        0
+    );
     assert_eq!(with(["spec", "schedulerName"], json!("other")), 0);
-    assert_eq!(with(["spec", "nodeSelector"], json!({"kubernetes.io/hostname": "a"})), 0);
+    assert_eq!(
+        with(
+            ["spec", "nodeSelector"],
+            json!({"kubernetes.io/hostname": "a"})
+        ),
+        0
+    );
 }
 
 #[test]
@@ -309,6 +421,14 @@ fn pod_stays_if_its_replacement_does_not_become_ready() {
     cluster.start_duration = 2 * HOUR;
     cluster.set_node("c", true);
     cluster.run(HOUR);
-    assert_eq!((cluster.counts(), cluster.events.len()), ([3, 3, 0], 2), "{:?}", cluster.events);
-    assert_eq!(cluster.events[1], "Not moving the pod: too few replicas became available");
+    assert_eq!(
+        (cluster.counts(), cluster.events.len()),
+        ([3, 3, 0], 2),
+        "{:?}",
+        cluster.events
+    );
+    assert_eq!(
+        cluster.events[1],
+        "Not moving the pod: too few replicas became available"
+    );
 }

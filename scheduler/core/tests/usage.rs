@@ -23,24 +23,35 @@ struct Cluster {
 impl Cluster {
     fn new(nodes: usize, cores: u64) -> Self {
         let rng = ChaCha8Rng::seed_from_u64(cores);
-        let mut cluster = Self { cache: SchedulerCache::new(), rng, cores, nodes, pods: Vec::new() };
+        let mut cluster = Self {
+            cache: SchedulerCache::new(),
+            rng,
+            cores,
+            nodes,
+            pods: Vec::new(),
+        };
         (0..nodes).for_each(|index| cluster.set_node(index, &json!({})));
         cluster
     }
 
     fn set_node(&mut self, index: usize, spec: &Value) {
         let name = index.to_string();
-        let size = json!({"cpu": self.cores.to_string(), "memory": MEMORY.to_string(), "pods": "110"});
+        let size =
+            json!({"cpu": self.cores.to_string(), "memory": MEMORY.to_string(), "pods": "110"});
         let node = json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
             "spec": spec, "status": {"capacity": size, "allocatable": size}});
-        self.cache.set_node(&serde_json::from_value(node).expect("a node"));
+        self.cache
+            .set_node(&serde_json::from_value(node).expect("a node"));
     }
 
     /// Returns heartbeats with the CPU utilization of the first nodes, in percent.
     fn heartbeats(&self, cpu: &[u64]) -> Vec<NodeHeartbeat> {
         let heartbeat = |(index, cpu): (usize, &u64)| NodeHeartbeat {
             node: index.to_string(),
-            usage: Some(NodeUsage { cpu_millis: cpu * self.cores * 10, memory_bytes: MEMORY / 10 }),
+            usage: Some(NodeUsage {
+                cpu_millis: cpu * self.cores * 10,
+                memory_bytes: MEMORY / 10,
+            }),
             ..NodeHeartbeat::default()
         };
         cpu.iter().enumerate().map(heartbeat).collect()
@@ -48,7 +59,8 @@ impl Cluster {
 
     fn measure(&mut self, cpu: &[u64], second: u64) -> &mut Self {
         let heartbeats = self.heartbeats(cpu);
-        self.cache.set_usage(&heartbeats, Duration::from_secs(second));
+        self.cache
+            .set_usage(&heartbeats, Duration::from_secs(second));
         self.cache.expire_usage(Duration::from_secs(second));
         self
     }
@@ -65,8 +77,11 @@ impl Cluster {
             for (key, value) in spec.as_object().into_iter().flatten() {
                 pod["spec"][key] = value.clone();
             }
-            let info = self.cache.pod_info(&serde_json::from_value(pod.clone()).expect("a pod"));
-            let (ScheduleResult::Bind { node }, _) = self.cache.schedule(&info, &mut self.rng) else {
+            let info = self
+                .cache
+                .pod_info(&serde_json::from_value(pod.clone()).expect("a pod"));
+            let (ScheduleResult::Bind { node }, _) = self.cache.schedule(&info, &mut self.rng)
+            else {
                 panic!("{name} is unschedulable");
             };
             self.cache.assume(&info, &node);
@@ -80,7 +95,9 @@ impl Cluster {
     fn set_phase(&mut self, phase: &str) {
         for pod in &mut self.pods {
             pod["status"] = json!({"phase": phase});
-            let info = self.cache.pod_info(&serde_json::from_value::<Pod>(pod.clone()).expect("a pod"));
+            let info = self
+                .cache
+                .pod_info(&serde_json::from_value::<Pod>(pod.clone()).expect("a pod"));
             self.cache.set_pod(info);
         }
     }
@@ -93,8 +110,13 @@ fn requests(cpu: &str) -> Value {
 #[test]
 fn pods_avoid_a_node_with_a_cpu_hog() {
     for (cores, hog) in [(1, 100), (2, 100), (2, 55), (4, 100), (64, 100)] {
-        let counts = Cluster::new(3, cores).measure(&[hog, 2, 4], 0).place(30, &json!({}));
-        assert!(counts[0] <= 3 && counts[1].abs_diff(counts[2]) <= 1, "{cores} cores, {hog}%: {counts:?}");
+        let counts = Cluster::new(3, cores)
+            .measure(&[hog, 2, 4], 0)
+            .place(30, &json!({}));
+        assert!(
+            counts[0] <= 3 && counts[1].abs_diff(counts[2]) <= 1,
+            "{cores} cores, {hog}%: {counts:?}"
+        );
     }
 }
 
@@ -102,7 +124,10 @@ fn pods_avoid_a_node_with_a_cpu_hog() {
 fn pods_avoid_a_node_with_little_free_memory() {
     let mut cluster = Cluster::new(3, 4);
     let mut heartbeats = cluster.heartbeats(&[0, 0, 0]);
-    heartbeats[0].usage = Some(NodeUsage { cpu_millis: 0, memory_bytes: MEMORY / 10 * 8 });
+    heartbeats[0].usage = Some(NodeUsage {
+        cpu_millis: 0,
+        memory_bytes: MEMORY / 10 * 8,
+    });
     cluster.cache.set_usage(&heartbeats, Duration::ZERO);
     assert_eq!(cluster.place(30, &json!({})), [0, 15, 15]);
 }
@@ -113,7 +138,11 @@ fn noise_does_not_change_the_spreading() {
         let mut cluster = Cluster::new(3, 2);
         for second in 0..10 {
             let cpu = [(); 3].map(|()| base + cluster.rng.random_range(0..18));
-            assert_eq!(cluster.measure(&cpu, second).place(3, &json!({})), [1, 1, 1], "{cpu:?}");
+            assert_eq!(
+                cluster.measure(&cpu, second).place(3, &json!({})),
+                [1, 1, 1],
+                "{cpu:?}"
+            );
         }
     }
 }
@@ -121,7 +150,10 @@ fn noise_does_not_change_the_spreading() {
 #[test]
 fn stale_measurements_are_ignored() {
     let mut cluster = Cluster::new(3, 2);
-    cluster.measure(&[100, 0, 0], 0).cache.expire_usage(Duration::from_secs(6));
+    cluster
+        .measure(&[100, 0, 0], 0)
+        .cache
+        .expire_usage(Duration::from_secs(6));
     assert_eq!(cluster.place(30, &json!({})), [10, 10, 10]);
 
     let mut heartbeats = cluster.heartbeats(&[100, 0, 0]);
@@ -140,10 +172,20 @@ fn node_without_measurement_neither_wins_nor_loses() {
 
 #[test]
 fn burst_does_not_all_go_to_the_least_busy_node() {
-    let counts = Cluster::new(3, 4).measure(&[0, 40, 40], 0).place(12, &requests("500m"));
-    assert!(counts[0] > 4 && counts[1] >= 2 && counts[2] >= 2, "{counts:?}");
-    let counts = Cluster::new(3, 4).measure(&[0, 35, 35], 0).place(60, &json!({}));
-    assert!(counts[0] > 20 && counts[1] >= 10 && counts[2] >= 10, "{counts:?}");
+    let counts = Cluster::new(3, 4)
+        .measure(&[0, 40, 40], 0)
+        .place(12, &requests("500m"));
+    assert!(
+        counts[0] > 4 && counts[1] >= 2 && counts[2] >= 2,
+        "{counts:?}"
+    );
+    let counts = Cluster::new(3, 4)
+        .measure(&[0, 35, 35], 0)
+        .place(60, &json!({}));
+    assert!(
+        counts[0] > 20 && counts[1] >= 10 && counts[2] >= 10,
+        "{counts:?}"
+    );
 }
 
 #[test]
@@ -151,7 +193,10 @@ fn pod_is_estimated_until_it_has_run_for_some_seconds() {
     // The large pod is on the idle node, and uses nothing.
     let counts = |phase: &str, second: u64| {
         let mut cluster = Cluster::new(2, 4);
-        assert_eq!(cluster.measure(&[0, 60], 0).place(1, &requests("2400m")), [1, 0]);
+        assert_eq!(
+            cluster.measure(&[0, 60], 0).place(1, &requests("2400m")),
+            [1, 0]
+        );
         cluster.set_phase(phase);
         cluster.cache.expire_usage(Duration::from_secs(1));
         cluster.measure(&[0, 60], second).place(9, &json!({}))
@@ -163,17 +208,31 @@ fn pod_is_estimated_until_it_has_run_for_some_seconds() {
 
 #[test]
 fn replicas_are_not_all_put_on_one_node() {
-    assert_eq!(Cluster::new(3, 2).measure(&[0, 70, 100], 0).place(5, &json!({})), [4, 1, 0]);
+    assert_eq!(
+        Cluster::new(3, 2)
+            .measure(&[0, 70, 100], 0)
+            .place(5, &json!({})),
+        [4, 1, 0]
+    );
 }
 
 #[test]
 fn requests_decide_what_fits() {
-    assert_eq!(Cluster::new(3, 2).measure(&[100, 0, 0], 0).place(3, &requests("2")), [1, 1, 1]);
+    assert_eq!(
+        Cluster::new(3, 2)
+            .measure(&[100, 0, 0], 0)
+            .place(3, &requests("2")),
+        [1, 1, 1]
+    );
 }
 
 #[test]
 fn explicit_preferences_outweigh_usage() {
-    let place = |replicas, spec: Value| Cluster::new(3, 2).measure(&[100, 0, 0], 0).place(replicas, &spec);
+    let place = |replicas, spec: Value| {
+        Cluster::new(3, 2)
+            .measure(&[100, 0, 0], 0)
+            .place(replicas, &spec)
+    };
     let host = "kubernetes.io/hostname";
     let selector = json!({"matchLabels": {"app": "web"}});
     let preferred = |kind: &str, term: Value| json!({"affinity": {kind: {"preferredDuringSchedulingIgnoredDuringExecution": [term]}}});
@@ -185,7 +244,8 @@ fn explicit_preferences_outweigh_usage() {
     // Usage still decides among the preferred nodes.
     assert!(place(6, on(&["0", "1"]))[1] >= 5);
 
-    let term = json!({"weight": 1, "podAffinityTerm": {"topologyKey": host, "labelSelector": selector}});
+    let term =
+        json!({"weight": 1, "podAffinityTerm": {"topologyKey": host, "labelSelector": selector}});
     assert_eq!(place(3, preferred("podAntiAffinity", term)), [1, 1, 1]);
 
     let spread = |when: &str| {
@@ -196,6 +256,9 @@ fn explicit_preferences_outweigh_usage() {
     assert_eq!(place(30, spread("DoNotSchedule")), [10, 10, 10]);
 
     let mut cluster = Cluster::new(2, 2);
-    cluster.set_node(1, &json!({"taints": [{"key": "spare", "effect": "PreferNoSchedule"}]}));
+    cluster.set_node(
+        1,
+        &json!({"taints": [{"key": "spare", "effect": "PreferNoSchedule"}]}),
+    );
     assert_eq!(cluster.measure(&[100, 0], 0).place(5, &json!({})), [5, 0]);
 }

@@ -10,7 +10,9 @@ use api_typed::local_volume::{DRIVER, PLACEMENT, Placement, SPACE, Space, encode
 use api_typed::object::ObjectKey;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
-use scheduler_core::{PodInfo, ScheduleResult, SchedulerCache, StorageChange, StorageObject, VolumePatch};
+use scheduler_core::{
+    PodInfo, ScheduleResult, SchedulerCache, StorageChange, StorageObject, VolumePatch,
+};
 use serde_json::{Value, json};
 
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -24,10 +26,15 @@ struct Cluster {
 impl Cluster {
     /// Creates a cluster with the class `late`, which has `WaitForFirstConsumer`.
     fn new(provisioner: &str) -> Self {
-        let mut cluster = Self { cache: SchedulerCache::new(), patches: Vec::new() };
+        let mut cluster = Self {
+            cache: SchedulerCache::new(),
+            patches: Vec::new(),
+        };
         for name in ["a", "b"] {
             let node = json!({"metadata": {"name": name, "labels": {ZONE: name}}, "status": {"allocatable": {"pods": "9"}}});
-            cluster.cache.set_node(&serde_json::from_value(node).expect("a node"));
+            cluster
+                .cache
+                .set_node(&serde_json::from_value(node).expect("a node"));
         }
         cluster.set(
             StorageObject::Class,
@@ -37,23 +44,42 @@ impl Cluster {
         cluster
     }
 
-    fn set<K: FromJson>(&mut self, variant: fn(Arc<K>) -> StorageObject, name: &str, mut object: Value) {
+    fn set<K: FromJson>(
+        &mut self,
+        variant: fn(Arc<K>) -> StorageObject,
+        name: &str,
+        mut object: Value,
+    ) {
         object["metadata"]["name"] = name.into();
         object["metadata"]["uid"] = name.into();
         object["metadata"]["resourceVersion"] = "7".into();
-        let object = variant(Arc::new(K::from_json(&object.to_string()).expect("an object")));
-        self.cache.apply_storage(&StorageChange { object, is_deleted: false });
+        let object = variant(Arc::new(
+            K::from_json(&object.to_string()).expect("an object"),
+        ));
+        self.cache.apply_storage(&StorageChange {
+            object,
+            is_deleted: false,
+        });
     }
 
     fn claim(&mut self, name: &str, size: &str) {
-        let spec = json!({"storageClassName": "late", "resources": {"requests": {"storage": size}}});
-        self.set(StorageObject::Claim, name, json!({"metadata": {"namespace": "d"}, "spec": spec}));
+        let spec =
+            json!({"storageClassName": "late", "resources": {"requests": {"storage": size}}});
+        self.set(
+            StorageObject::Claim,
+            name,
+            json!({"metadata": {"namespace": "d"}, "spec": spec}),
+        );
     }
 
     fn bound_claim(&mut self, name: &str, volume: &str, access_mode: &str) {
         let metadata = json!({"namespace": "d", "annotations": {BIND_COMPLETED: "yes"}});
         let spec = json!({"volumeName": volume, "accessModes": [access_mode]});
-        self.set(StorageObject::Claim, name, json!({"metadata": metadata, "spec": spec}));
+        self.set(
+            StorageObject::Claim,
+            name,
+            json!({"metadata": metadata, "spec": spec}),
+        );
     }
 
     /// Adds an available volume that only one node can reach.
@@ -61,11 +87,19 @@ impl Cluster {
         let term = json!({"matchExpressions": [{"key": ZONE, "operator": "In", "values": [node]}]});
         let spec = json!({"storageClassName": "late", "capacity": {"storage": size}, "csi": {"driver": "d", "volumeHandle": name},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
-        self.set(StorageObject::Volume, name, json!({"spec": spec, "status": {"phase": "Available"}}));
+        self.set(
+            StorageObject::Volume,
+            name,
+            json!({"spec": spec, "status": {"phase": "Available"}}),
+        );
     }
 
     fn capacity(&mut self, node: &str, size: &str) {
-        self.set(StorageObject::Driver, "d", json!({"spec": {"storageCapacity": true}}));
+        self.set(
+            StorageObject::Driver,
+            "d",
+            json!({"spec": {"storageCapacity": true}}),
+        );
         let capacity = json!({"storageClassName": "late", "capacity": size, "nodeTopology": {"matchLabels": {ZONE: node}}});
         self.set(StorageObject::Capacity, node, capacity);
     }
@@ -80,7 +114,9 @@ impl Cluster {
                 let patches = self.cache.assume_volumes(&pod, &node, Duration::ZERO);
                 let text = format!("{node}{}", if patches.is_some() { " waits" } else { "" });
                 self.patches = patches.unwrap_or_default();
-                self.patches.iter().fold(text, |text, patch| format!("{text} {}", patch.target.key))
+                self.patches
+                    .iter()
+                    .fold(text, |text, patch| format!("{text} {}", patch.target.key))
             }
             (_, diagnosis) => diagnosis.message().replace("0/2 nodes are available: ", ""),
         };
@@ -90,8 +126,11 @@ impl Cluster {
     /// Checks the waits that have ended at a time in seconds.
     #[track_caller]
     fn check_waits(&mut self, seconds: u64, expected: &str) {
-        let ended = self.cache.poll_volume_waits(Duration::from_secs(seconds)).into_iter().map(|wait| {
-            match wait.result {
+        let ended = self
+            .cache
+            .poll_volume_waits(Duration::from_secs(seconds))
+            .into_iter()
+            .map(|wait| match wait.result {
                 Ok(()) => format!("{} ready", wait.pod.key.name),
                 Err(why) => {
                     self.cache.forget(&wait.pod.key, &wait.pod.uid);
@@ -100,8 +139,7 @@ impl Cluster {
                         &wait.pod.key.name,
                     )
                 }
-            }
-        });
+            });
         assert_eq!(ended.collect::<Vec<_>>().join(", "), expected);
     }
 }
@@ -111,7 +149,8 @@ fn pod(name: &str, claims: &[&str], priority: i32) -> Arc<PodInfo> {
         "ephemeral" => json!({"name": claim, "ephemeral": {}}),
         _ => json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}),
     };
-    let spec = json!({"priority": priority, "volumes": claims.iter().map(volume).collect::<Vec<_>>()});
+    let spec =
+        json!({"priority": priority, "volumes": claims.iter().map(volume).collect::<Vec<_>>()});
     let pod = json!({"metadata": {"namespace": "d", "name": name, "uid": name}, "spec": spec});
     Arc::new(PodInfo::read(&serde_json::from_value(pod).expect("a pod")))
 }
@@ -124,12 +163,24 @@ fn new_claim_goes_to_the_node_of_the_claims_that_it_names() {
         let mut cluster = Cluster::new("d");
         cluster.volume("too-small-for-c", "1Mi", node);
         cluster.bound_claim("bound", "too-small-for-c", "ReadWriteOnce");
-        cluster.set(StorageObject::Claim, "c", claim(SAME_NODE_AS, "bound,c,missing"));
+        cluster.set(
+            StorageObject::Claim,
+            "c",
+            claim(SAME_NODE_AS, "bound,c,missing"),
+        );
         cluster.check("p", &["c"], &format!("{node} waits d/c"));
 
         let mut cluster = Cluster::new("d");
-        cluster.set(StorageObject::Claim, "provisioning", claim(SELECTED_NODE, node));
-        cluster.set(StorageObject::Claim, "c", claim(SAME_NODE_AS, "c,provisioning"));
+        cluster.set(
+            StorageObject::Claim,
+            "provisioning",
+            claim(SELECTED_NODE, node),
+        );
+        cluster.set(
+            StorageObject::Claim,
+            "c",
+            claim(SAME_NODE_AS, "c,provisioning"),
+        );
         cluster.check("p", &["c"], &format!("{node} waits d/c"));
     }
 }
@@ -138,8 +189,16 @@ fn new_claim_goes_to_the_node_of_the_claims_that_it_names() {
 fn pod_needs_usable_claims() {
     let mut cluster = Cluster::new("d");
     cluster.check("p", &["c"], "persistentvolumeclaim \"c\" not found.");
-    cluster.set(StorageObject::Claim, "c", json!({"metadata": {"namespace": "d"}}));
-    cluster.check("p", &["c"], "pod has unbound immediate PersistentVolumeClaims.");
+    cluster.set(
+        StorageObject::Claim,
+        "c",
+        json!({"metadata": {"namespace": "d"}}),
+    );
+    cluster.check(
+        "p",
+        &["c"],
+        "pod has unbound immediate PersistentVolumeClaims.",
+    );
     cluster.set(
         StorageObject::Claim,
         "c",
@@ -147,7 +206,11 @@ fn pod_needs_usable_claims() {
     );
     cluster.check("p", &["c"], "persistentvolumeclaim \"c\" is being deleted.");
     cluster.claim("p-ephemeral", "1Gi");
-    cluster.check("p", &["ephemeral"], "PVC d/p-ephemeral was not created for pod d/p (pod is not owner).");
+    cluster.check(
+        "p",
+        &["ephemeral"],
+        "PVC d/p-ephemeral was not created for pod d/p (pod is not owner).",
+    );
     cluster.bound_claim("c", "v", "ReadWriteOnce");
     cluster.check(
         "p",
@@ -169,8 +232,7 @@ fn pod_follows_node_affinity_and_zone_of_its_volumes() {
     cluster.bound_claim("a", "zonal", "ReadWriteOnce");
     cluster.check("p", &["b"], "b");
     cluster.check("q", &["a"], "a");
-    let reasons =
-        "1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) had no available volume zone.";
+    let reasons = "1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) had no available volume zone.";
     cluster.check("r", &["a", "b"], reasons);
 }
 
@@ -180,19 +242,31 @@ fn existing_volume_is_reserved_for_one_claim() {
     for (name, size, node) in [("a1", "9Gi", "a"), ("b1", "2Gi", "b"), ("b2", "1Gi", "b")] {
         cluster.volume(name, size, node);
     }
-    for (name, size) in [("large", "2Gi"), ("small", "1Gi"), ("x", "1Gi"), ("y", "1Gi")] {
+    for (name, size) in [
+        ("large", "2Gi"),
+        ("small", "1Gi"),
+        ("x", "1Gi"),
+        ("y", "1Gi"),
+    ] {
         cluster.claim(name, size);
     }
     cluster.check("p", &["large", "small", "small"], "b waits b2 b1");
     let body = &cluster.patches[0].body;
     assert_eq!(
-        (&body["spec"]["claimRef"]["uid"], &body["metadata"]["resourceVersion"]),
+        (
+            &body["spec"]["claimRef"]["uid"],
+            &body["metadata"]["resourceVersion"]
+        ),
         (&json!("small"), &json!("7"))
     );
     cluster.check("shares", &["small"], "b waits");
     cluster.check("q", &["x"], "a waits a1");
     let failed = cluster.patches[0].clone();
-    cluster.check("r", &["y"], "2 node(s) didn't find available persistent volumes to bind.");
+    cluster.check(
+        "r",
+        &["y"],
+        "2 node(s) didn't find available persistent volumes to bind.",
+    );
     cluster.check_waits(1, "");
 
     cluster.cache.forget_volume_patch(&failed);
@@ -215,7 +289,10 @@ fn volume_is_provisioned_where_most_capacity_is_free() {
     cluster.capacity("a", "3Gi");
     cluster.capacity("b", "9Gi");
     cluster.check("p", &["c"], "b waits d/c");
-    assert_eq!(cluster.patches[0].body["metadata"]["annotations"][SELECTED_NODE], "b");
+    assert_eq!(
+        cluster.patches[0].body["metadata"]["annotations"][SELECTED_NODE],
+        "b"
+    );
     cluster.capacity("b", "0");
     cluster.check("q", &["c"], "b waits");
     cluster.cache.remove_pod(&ObjectKey::new("d", "q"));
@@ -236,11 +313,19 @@ fn local_volume_is_not_provisioned_where_that_has_failed() {
     for (failed, required, expected) in [
         (&["a"][..], None, "b waits d/c"),
         (&["b"], None, "a waits d/c"),
-        (&["a"], Some("a"), "2 node(s) could not provision a volume (see the events of its claim)."),
+        (
+            &["a"],
+            Some("a"),
+            "2 node(s) could not provision a volume (see the events of its claim).",
+        ),
     ] {
         let mut cluster = Cluster::new(DRIVER);
         let failed = failed.iter().map(ToString::to_string).collect();
-        let placement = Placement { failed, required: required.map(str::to_owned), ..Placement::default() };
+        let placement = Placement {
+            failed,
+            required: required.map(str::to_owned),
+            ..Placement::default()
+        };
         let metadata = json!({"namespace": "d", "annotations": {PLACEMENT: encode(&placement)}});
         cluster.set(
             StorageObject::Claim,
@@ -255,12 +340,19 @@ fn local_volume_is_not_provisioned_where_that_has_failed() {
 fn external_kubelet_gets_no_local_volume() {
     let mut cluster = Cluster::new(DRIVER);
     for name in ["a", "b"] {
-        let metadata = json!({"name": name, "labels": {api_typed::external_kubelet::LABEL: "true"}});
+        let metadata =
+            json!({"name": name, "labels": {api_typed::external_kubelet::LABEL: "true"}});
         let node = json!({"metadata": metadata, "status": {"allocatable": {"pods": "9"}}});
-        cluster.cache.set_node(&serde_json::from_value(node).expect("a node"));
+        cluster
+            .cache
+            .set_node(&serde_json::from_value(node).expect("a node"));
     }
     cluster.claim("c", "1Gi");
-    cluster.check("p", &["c"], "2 node(s) had an external kubelet, which lacks local volumes.");
+    cluster.check(
+        "p",
+        &["c"],
+        "2 node(s) had an external kubelet, which lacks local volumes.",
+    );
 }
 
 #[test]
@@ -283,9 +375,24 @@ fn read_write_once_pod_has_one_pod_which_can_be_preempted() {
     cluster.check("p", &["c"], "a");
     let reason = "2 node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod.";
     cluster.check("q", &["c"], reason);
-    assert!(cluster.cache.preempt(&pod("urgent", &["c", "missing"], 1), []).is_err());
-    let preemption = cluster.cache.preempt(&pod("urgent", &["c"], 1), []).expect("a victim");
-    assert_eq!(preemption.victims.iter().map(|victim| &*victim.uid).collect::<Vec<_>>(), ["p"]);
+    assert!(
+        cluster
+            .cache
+            .preempt(&pod("urgent", &["c", "missing"], 1), [])
+            .is_err()
+    );
+    let preemption = cluster
+        .cache
+        .preempt(&pod("urgent", &["c"], 1), [])
+        .expect("a victim");
+    assert_eq!(
+        preemption
+            .victims
+            .iter()
+            .map(|victim| &*victim.uid)
+            .collect::<Vec<_>>(),
+        ["p"]
+    );
     cluster.cache.remove_pod(&ObjectKey::new("d", "p"));
     cluster.check("urgent", &["c"], "a");
 }
@@ -293,11 +400,20 @@ fn read_write_once_pod_has_one_pod_which_can_be_preempted() {
 #[test]
 fn node_has_a_limited_number_of_volumes() {
     let mut cluster = Cluster::new("d");
-    cluster.set(StorageObject::Driver, "d", json!({"spec": {"preventPodSchedulingIfMissing": true}}));
+    cluster.set(
+        StorageObject::Driver,
+        "d",
+        json!({"spec": {"preventPodSchedulingIfMissing": true}}),
+    );
     let drivers = json!([{"name": "d", "nodeID": "a", "allocatable": {"count": 2}}]);
-    cluster.set(StorageObject::CsiNode, "a", json!({"spec": {"drivers": drivers}}));
+    cluster.set(
+        StorageObject::CsiNode,
+        "a",
+        json!({"spec": {"drivers": drivers}}),
+    );
     cluster.volume("detaching", "1", "a");
-    let spec = json!({"attacher": "d", "nodeName": "a", "source": {"persistentVolumeName": "detaching"}});
+    let spec =
+        json!({"attacher": "d", "nodeName": "a", "source": {"persistentVolumeName": "detaching"}});
     cluster.set(StorageObject::Attachment, "x", json!({"spec": spec}));
     cluster.claim("c1", "1Gi");
     cluster.claim("c2", "1Gi");
@@ -316,9 +432,14 @@ fn local_cluster(allocation: &str, free: [u64; 2]) -> Cluster {
     let class = json!({"provisioner": DRIVER, "volumeBindingMode": "WaitForFirstConsumer", "parameters": {"allocation": allocation}});
     cluster.set(StorageObject::Class, "late", class);
     for (name, gib) in ["a", "b"].into_iter().zip(free) {
-        let space = encode(&Space { capacity_bytes: 20 << 30, available_bytes: gib << 30 });
+        let space = encode(&Space {
+            capacity_bytes: 20 << 30,
+            available_bytes: gib << 30,
+        });
         let node = json!({"metadata": {"name": name, "annotations": {SPACE: space}}, "status": {"allocatable": {"pods": "1"}}});
-        cluster.cache.set_node(&serde_json::from_value(node).expect("a node"));
+        cluster
+            .cache
+            .set_node(&serde_json::from_value(node).expect("a node"));
     }
     cluster
 }
@@ -336,7 +457,10 @@ fn local_volumes_go_to_the_node_with_space() {
     ] {
         let mut cluster = local_cluster(allocation, free);
         let claims = &["c", "e"][..sizes.len()];
-        claims.iter().zip(sizes).for_each(|(name, size)| cluster.claim(name, size));
+        claims
+            .iter()
+            .zip(sizes)
+            .for_each(|(name, size)| cluster.claim(name, size));
         cluster.check("p", claims, expected);
     }
 }
@@ -355,7 +479,11 @@ fn no_pod_is_preempted_for_a_local_volume_that_may_not_fit() {
         }
         cluster.claim("c", size);
         let preemption = cluster.cache.preempt(&pod("urgent", &["c"], 1), []).ok();
-        assert_eq!(preemption.as_ref().map(|it| &*it.node), expected, "{allocation} {size}");
+        assert_eq!(
+            preemption.as_ref().map(|it| &*it.node),
+            expected,
+            "{allocation} {size}"
+        );
     }
 }
 
@@ -363,9 +491,16 @@ fn no_pod_is_preempted_for_a_local_volume_that_may_not_fit() {
 fn no_pod_is_preempted_on_a_node_that_has_not_reported_its_space() {
     let mut cluster = local_cluster("thin", [0, 0]);
     let node = json!({"metadata": {"name": "b"}, "status": {"allocatable": {"pods": "1"}}});
-    cluster.cache.set_node(&serde_json::from_value(node).expect("a node"));
+    cluster
+        .cache
+        .set_node(&serde_json::from_value(node).expect("a node"));
     cluster.cache.assume(&pod("web", &[], 0), &Arc::from("b"));
     cluster.claim("c", "1Gi");
-    assert!(cluster.cache.preempt(&pod("urgent", &["c"], 1), []).is_err());
+    assert!(
+        cluster
+            .cache
+            .preempt(&pod("urgent", &["c"], 1), [])
+            .is_err()
+    );
     assert!(cluster.cache.preempt(&pod("urgent", &[], 1), []).is_ok());
 }

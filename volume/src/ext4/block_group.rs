@@ -42,7 +42,10 @@ pub(super) struct Group {
 
 /// Returns whether a group has the superblock or a backup of it: the first one, and the powers of 3, 5 and 7.
 pub(super) fn has_superblock(group: u32) -> bool {
-    group == 0 || [3_u32, 5, 7].into_iter().any(|base| base.pow(group.ilog(base)) == group)
+    group == 0
+        || [3_u32, 5, 7]
+            .into_iter()
+            .any(|base| base.pow(group.ilog(base)) == group)
 }
 
 // === impl Group ===
@@ -73,12 +76,16 @@ impl Group {
 
     /// Returns the offsets of this block and of its backups, in a file system with this number of groups.
     pub fn descriptor_copies(self, groups: u32) -> impl Iterator<Item = u64> {
-        let existing = self.descriptor_groups().into_iter().filter(move |group| *group < groups);
+        let existing = self
+            .descriptor_groups()
+            .into_iter()
+            .filter(move |group| *group < groups);
         existing.map(move |group| offset_of(self.after_superblock(group)))
     }
 
     fn block_bitmap(self) -> u32 {
-        self.after_superblock(self.number) + u32::from(self.descriptor_groups().contains(&self.number))
+        self.after_superblock(self.number)
+            + u32::from(self.descriptor_groups().contains(&self.number))
     }
 
     /// Returns the first block of the inode table.
@@ -104,7 +111,9 @@ impl Group {
 
     /// Returns the checksum of a bitmap of blocks, which does not cover its padding.
     fn checksum_of(self, bitmap: &Record) -> u32 {
-        self.checksum.update(&bitmap.0[..self.blocks as usize / 8]).0
+        self.checksum
+            .update(&bitmap.0[..self.blocks as usize / 8])
+            .0
     }
 
     /// Returns how many of the first `blocks` blocks of the file system are in this group.
@@ -131,7 +140,11 @@ impl Group {
         descriptor.set_u32(BG_BLOCK_BITMAP, self.block_bitmap());
         descriptor.set_u32(0x4, inode_bitmap); // bg_inode_bitmap
         descriptor.set_u32(0x8, self.inode_table()); // bg_inode_table
-        let (used_inodes, directories) = if self.number == 0 { (RESERVED_INODES, 1) } else { (0, 0) };
+        let (used_inodes, directories) = if self.number == 0 {
+            (RESERVED_INODES, 1)
+        } else {
+            (0, 0)
+        };
         descriptor.set_u16(0xE, self.inodes - used_inodes); // bg_free_inodes_count
         descriptor.set_u16(0x10, directories); // bg_used_dirs_count
         descriptor.set_u16(0x12, INODE_ZEROED); // bg_flags
@@ -173,14 +186,22 @@ impl Group {
     }
 
     /// Writes the bitmap, and sets the fields of the descriptor that depend on it.
-    fn write_block_bitmap(self, file: &File, bitmap: &Record, descriptors: &mut Record) -> io::Result<()> {
+    fn write_block_bitmap(
+        self,
+        file: &File,
+        bitmap: &Record,
+        descriptors: &mut Record,
+    ) -> io::Result<()> {
         let at = self.position();
         let free_blocks = bitmap.0.iter().map(|byte| byte.count_zeros()).sum();
         descriptors.set_u16(at + 0xC, free_blocks); // bg_free_blocks_count
         descriptors.set_split(at + 0x18, at + 0x38, self.checksum_of(bitmap)); // bg_block_bitmap_csum
         descriptors.set_u16(at + BG_CHECKSUM, 0);
         let descriptor = &descriptors.0[at..at + DESCRIPTOR_SIZE as usize];
-        let checksum = self.checksum.update(&self.number.to_le_bytes()).update(descriptor);
+        let checksum = self
+            .checksum
+            .update(&self.number.to_le_bytes())
+            .update(descriptor);
         descriptors.set_u16(at + BG_CHECKSUM, checksum.0);
         file.write_all_at(&bitmap.0, offset_of(descriptors.u32(at + BG_BLOCK_BITMAP)))
     }

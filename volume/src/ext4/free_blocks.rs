@@ -6,7 +6,9 @@ use std::ops::Range;
 
 use super::block_group::Group;
 use super::record::offset_of;
-use super::{S_BLOCKS_COUNT, S_STATE, first_group, has_known_format, inodes, is_clean, read_superblock};
+use super::{
+    S_BLOCKS_COUNT, S_STATE, first_group, has_known_format, inodes, is_clean, read_superblock,
+};
 
 /// Returns the free blocks and the records of the journal, as byte ranges in ascending order. Returns none unless the
 /// file system is frozen or was unmounted without errors: its bitmaps may be out of date otherwise.
@@ -28,7 +30,9 @@ pub(crate) fn estimate_unused(device: &File) -> io::Result<Vec<Range<u64>>> {
     let first = first_group(&superblock);
     let mut ranges: Vec<Range<u32>> = Vec::new();
     for number in 0..superblock.u32(S_BLOCKS_COUNT).div_ceil(first.blocks) {
-        let Some(bitmap) = Group { number, ..first }.read_block_bitmap(device)? else { continue };
+        let Some(bitmap) = Group { number, ..first }.read_block_bitmap(device)? else {
+            continue;
+        };
         // Free blocks that share a byte of the bitmap with used ones are not worth a range.
         for (index, _) in (0_u32..).zip(&bitmap.0).filter(|(_, byte)| **byte == 0) {
             let start = number * first.blocks + index * 8;
@@ -40,5 +44,8 @@ pub(crate) fn estimate_unused(device: &File) -> io::Result<Vec<Range<u64>>> {
     }
     ranges.extend(inodes::journal_records(device, first)?);
     ranges.sort_unstable_by_key(|range| range.start);
-    Ok(ranges.into_iter().map(|range| offset_of(range.start)..offset_of(range.end)).collect())
+    Ok(ranges
+        .into_iter()
+        .map(|range| offset_of(range.start)..offset_of(range.end))
+        .collect())
 }

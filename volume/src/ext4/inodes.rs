@@ -46,13 +46,20 @@ pub(super) fn write(
     let root = first.first_data_block();
     let journal = root + 1..root + 1 + journal_blocks;
     file.write_all_at(&root_directory(first).0, offset_of(root))?;
-    file.write_all_at(&journal_superblock(journal_blocks, uuid).0, offset_of(journal.start))?;
-    for (number, mode, links, extent) in
-        [(ROOT, 0o040_777, 2, root..root + 1), (JOURNAL, 0o100_600, 1, journal)]
-    {
+    file.write_all_at(
+        &journal_superblock(journal_blocks, uuid).0,
+        offset_of(journal.start),
+    )?;
+    for (number, mode, links, extent) in [
+        (ROOT, 0o040_777, 2, root..root + 1),
+        (JOURNAL, 0o100_600, 1, journal),
+    ] {
         let mut inode = inode(mode, links, extent, time);
         inode.set_split(0x7C, 0x82, checksum_of(first, number).update(&inode.0).0); // i_checksum
-        file.write_all_at(&inode.0, offset_of(first.inode_table()) + u64::from((number - 1) * INODE_SIZE))?;
+        file.write_all_at(
+            &inode.0,
+            offset_of(first.inode_table()) + u64::from((number - 1) * INODE_SIZE),
+        )?;
     }
     Ok(1 + journal_blocks)
 }
@@ -88,15 +95,20 @@ fn root_directory(first: Group) -> Record {
     const ENTRY: usize = 12;
     const TAIL: usize = BLOCK_SIZE - ENTRY;
     let mut block = Record::zeroed(BLOCK_SIZE);
-    for (at, end, inode, file_type, name) in
-        [(0, ENTRY, ROOT, 2, "."), (ENTRY, TAIL, ROOT, 2, ".."), (TAIL, BLOCK_SIZE, 0, 0xDE, "")]
-    {
+    for (at, end, inode, file_type, name) in [
+        (0, ENTRY, ROOT, 2, "."),
+        (ENTRY, TAIL, ROOT, 2, ".."),
+        (TAIL, BLOCK_SIZE, 0, 0xDE, ""),
+    ] {
         block.set_u32(at, inode);
         block.set_u16(at + 4, (end - at) as u32); // rec_len
         block.set(at + 6, &[name.len() as u8, file_type]);
         block.set(at + 8, name.as_bytes());
     }
-    block.set_u32(TAIL + 8, checksum_of(first, ROOT).update(&block.0[..TAIL]).0);
+    block.set_u32(
+        TAIL + 8,
+        checksum_of(first, ROOT).update(&block.0[..TAIL]).0,
+    );
     block
 }
 

@@ -44,31 +44,49 @@ fn blocks_in(bytes: u64) -> u32 {
 impl Layout {
     /// Returns the layout for a fully allocated file of this size.
     pub fn full(bytes: u64) -> Self {
-        let blocks_per_group =
-            if bytes < SMALL_GROUPS_BYTES { blocks_in(bytes).next_multiple_of(8) } else { BLOCKS_PER_GROUP };
+        let blocks_per_group = if bytes < SMALL_GROUPS_BYTES {
+            blocks_in(bytes).next_multiple_of(8)
+        } else {
+            BLOCKS_PER_GROUP
+        };
         let inodes_per_group = if bytes < SMALL_BYTES {
-            blocks_in(bytes).min(BLOCKS_PER_GROUP).next_multiple_of(INODES_PER_BLOCK)
+            blocks_in(bytes)
+                .min(BLOCKS_PER_GROUP)
+                .next_multiple_of(INODES_PER_BLOCK)
         } else {
             DEFAULT_INODES_PER_GROUP
         };
         let journal_blocks = (blocks_in(bytes) / 32).clamp(MIN_JOURNAL_BLOCKS, MAX_JOURNAL_BLOCKS);
-        Self { blocks_per_group, inodes_per_group, journal_blocks, is_thin: false }
+        Self {
+            blocks_per_group,
+            inodes_per_group,
+            journal_blocks,
+            is_thin: false,
+        }
     }
 
     /// Returns the layout for a thin volume. Journal and inode tables are always allocated, so their size follows that
     /// of the disk if the volume is larger.
     pub fn thin(bytes: u64, disk_bytes: u64) -> Self {
-        let mut layout = Self { is_thin: true, ..Self::full(bytes) };
+        let mut layout = Self {
+            is_thin: true,
+            ..Self::full(bytes)
+        };
         if bytes > disk_bytes.max(SMALL_BYTES) {
             let inodes = blocks_in(disk_bytes) / 4 / blocks_in(bytes).div_ceil(BLOCKS_PER_GROUP);
-            layout.inodes_per_group = inodes.next_multiple_of(INODES_PER_BLOCK).max(2 * INODES_PER_BLOCK);
+            layout.inodes_per_group = inodes
+                .next_multiple_of(INODES_PER_BLOCK)
+                .max(2 * INODES_PER_BLOCK);
         }
         layout.with_journal_limit(blocks_in(disk_bytes) / 64)
     }
 
     /// Limits the number of blocks of the journal, as far as possible.
     pub fn with_journal_limit(self, blocks: u32) -> Self {
-        Self { journal_blocks: self.journal_blocks.min(blocks).max(MIN_JOURNAL_BLOCKS), ..self }
+        Self {
+            journal_blocks: self.journal_blocks.min(blocks).max(MIN_JOURNAL_BLOCKS),
+            ..self
+        }
     }
 
     /// Takes over the inodes of an original, so that its files fit. If either file system is larger than its disk, the
@@ -77,21 +95,41 @@ impl Layout {
         let inodes = if original < DEFAULT_INODES_PER_GROUP {
             original.max(self.inodes_per_group)
         } else {
-            let is_limited_by_disk = self.is_thin && self.inodes_per_group < DEFAULT_INODES_PER_GROUP;
-            let own = if is_limited_by_disk { self.inodes_per_group } else { DEFAULT_INODES_PER_GROUP };
+            let is_limited_by_disk =
+                self.is_thin && self.inodes_per_group < DEFAULT_INODES_PER_GROUP;
+            let own = if is_limited_by_disk {
+                self.inodes_per_group
+            } else {
+                DEFAULT_INODES_PER_GROUP
+            };
             own * original.min(BLOCKS_PER_GROUP) / DEFAULT_INODES_PER_GROUP
         };
-        Self { inodes_per_group: inodes.next_multiple_of(INODES_PER_BLOCK), ..self }
+        Self {
+            inodes_per_group: inodes.next_multiple_of(INODES_PER_BLOCK),
+            ..self
+        }
     }
 
     /// Takes over the groups of an original, so that its files fit. `blocks` is 0 if they have the usual size.
     pub fn with_groups_like(self, blocks: u32, inodes: u32) -> Self {
-        let group = Group { number: 0, blocks, inodes, checksum: Checksum::START };
+        let group = Group {
+            number: 0,
+            blocks,
+            inodes,
+            checksum: Checksum::START,
+        };
         if !group.is_valid() || blocks == BLOCKS_PER_GROUP {
             return self.with_inodes_like(inodes);
         }
-        let inodes_per_group = inodes.next_multiple_of(INODES_PER_BLOCK).max(2 * INODES_PER_BLOCK);
-        Self { blocks_per_group: blocks, inodes_per_group, journal_blocks: MIN_JOURNAL_BLOCKS, ..self }
+        let inodes_per_group = inodes
+            .next_multiple_of(INODES_PER_BLOCK)
+            .max(2 * INODES_PER_BLOCK);
+        Self {
+            blocks_per_group: blocks,
+            inodes_per_group,
+            journal_blocks: MIN_JOURNAL_BLOCKS,
+            ..self
+        }
     }
 
     /// Returns the size of a group in bytes.
@@ -101,9 +139,16 @@ impl Layout {
 
     /// Returns the number of blocks of a file system that fills a file of this size.
     pub fn usable_blocks(self, bytes: u64) -> io::Result<u32> {
-        let blocks = u32::try_from(bytes / BLOCK_SIZE as u64).ok().filter(|_| bytes >= MIN_BYTES);
-        let blocks = blocks.ok_or_else(|| io::Error::other("a file system needs between 16Mi and 16Ti"))?;
-        if blocks.div_ceil(self.blocks_per_group).checked_mul(self.inodes_per_group).is_none() {
+        let blocks = u32::try_from(bytes / BLOCK_SIZE as u64)
+            .ok()
+            .filter(|_| bytes >= MIN_BYTES);
+        let blocks =
+            blocks.ok_or_else(|| io::Error::other("a file system needs between 16Mi and 16Ti"))?;
+        if blocks
+            .div_ceil(self.blocks_per_group)
+            .checked_mul(self.inodes_per_group)
+            .is_none()
+        {
             return Err(io::Error::other(
                 "the file system would have too many inodes; choose a smaller size",
             ));
@@ -117,13 +162,29 @@ impl Layout {
     /// Returns the byte ranges with metadata that a file system gets when its file grows from `old_bytes`, which is 0
     /// for a new one, to `bytes`.
     pub fn metadata(self, old_bytes: u64, bytes: u64) -> io::Result<Vec<Range<u64>>> {
-        let groups = |bytes| self.usable_blocks(bytes).map(|blocks| blocks.div_ceil(self.blocks_per_group));
-        let old_groups = if old_bytes == 0 { 0 } else { groups(old_bytes)? };
+        let groups = |bytes| {
+            self.usable_blocks(bytes)
+                .map(|blocks| blocks.div_ceil(self.blocks_per_group))
+        };
+        let old_groups = if old_bytes == 0 {
+            0
+        } else {
+            groups(old_bytes)?
+        };
         let range = |number| {
             let blocks = self.blocks_per_group;
-            let group = Group { number, blocks, inodes: self.inodes_per_group, checksum: Checksum::START };
+            let group = Group {
+                number,
+                blocks,
+                inodes: self.inodes_per_group,
+                checksum: Checksum::START,
+            };
             // The root directory and the journal.
-            let files = if number == 0 { 1 + self.journal_blocks } else { 0 };
+            let files = if number == 0 {
+                1 + self.journal_blocks
+            } else {
+                0
+            };
             offset_of(number * blocks)..offset_of(group.first_data_block() + files)
         };
         Ok((old_groups..groups(bytes)?).map(range).collect())
@@ -142,10 +203,19 @@ mod tests {
 
     #[test]
     fn copy_has_the_inodes_of_its_original_as_far_as_the_disk_needs_them() {
-        let inodes =
-            |mib: u64, original| Layout::thin(mib << 20, 2 << 30).with_inodes_like(original).inodes_per_group;
-        assert_eq!([inodes(128, 8192), inodes(1024, 32_768), inodes(128, 0)], [8192, 32_768, 32_768]);
-        assert_eq!([inodes(8192, 8192), inodes(8192, 1024), inodes(8192, 4096)], [2048, 2048, 4096]);
+        let inodes = |mib: u64, original| {
+            Layout::thin(mib << 20, 2 << 30)
+                .with_inodes_like(original)
+                .inodes_per_group
+        };
+        assert_eq!(
+            [inodes(128, 8192), inodes(1024, 32_768), inodes(128, 0)],
+            [8192, 32_768, 32_768]
+        );
+        assert_eq!(
+            [inodes(8192, 8192), inodes(8192, 1024), inodes(8192, 4096)],
+            [2048, 2048, 4096]
+        );
     }
 
     #[test]
@@ -154,16 +224,31 @@ mod tests {
             let layout = Layout::full(mib << 20).with_groups_like(blocks, inodes);
             (layout.blocks_per_group, layout.inodes_per_group)
         };
-        assert_eq!([groups(1024, 4096, 4096), groups(16, 0, 8192)], [(4096, 4096), (4096, 8192)]);
-        assert_eq!([groups(1024, 8, 8192), groups(1024, 4097, 8192)], [(32_768, 8192); 2]);
+        assert_eq!(
+            [groups(1024, 4096, 4096), groups(16, 0, 8192)],
+            [(4096, 4096), (4096, 8192)]
+        );
+        assert_eq!(
+            [groups(1024, 8, 8192), groups(1024, 4097, 8192)],
+            [(32_768, 8192); 2]
+        );
     }
 
     #[test]
     fn metadata_of_a_thin_volume_is_limited_by_the_disk() {
         let mib = |gib: u64, disk_gib: u64| {
-            let ranges = Layout::thin(gib << 30, disk_gib << 30).metadata(0, gib << 30).unwrap();
-            ranges.iter().map(|range| range.end - range.start).sum::<u64>() >> 20
+            let ranges = Layout::thin(gib << 30, disk_gib << 30)
+                .metadata(0, gib << 30)
+                .unwrap();
+            ranges
+                .iter()
+                .map(|range| range.end - range.start)
+                .sum::<u64>()
+                >> 20
         };
-        assert_eq!([mib(8, 1), mib(8, 2), mib(8, 100), mib(100, 2)], [32, 64, 192, 72]);
+        assert_eq!(
+            [mib(8, 1), mib(8, 2), mib(8, 100), mib(100, 2)],
+            [32, 64, 192, 72]
+        );
     }
 }

@@ -88,6 +88,8 @@ impl Checksum {
     pub const START: Self = Self(u32::MAX);
 
     pub fn update(self, bytes: &[u8]) -> Self {
-        Self(bytes.iter().fold(self.0, |crc, byte| (crc >> 8) ^ CRC32C_TABLE[usize::from(crc as u8 ^ byte)]))
+        Self(bytes.iter().fold(self.0, |crc, byte| {
+            (crc >> 8) ^ CRC32C_TABLE[usize::from(crc as u8 ^ byte)]
+        }))
     }
 }

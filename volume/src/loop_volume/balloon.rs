@@ -52,7 +52,11 @@ impl Balloon {
     /// Opens the balloon of the thin volume with this file and this device.
     pub(super) fn open(image: File, device: LoopDevice) -> io::Result<Self> {
         let root = open_file_system(&device)?;
-        let balloon = Self { root, device, image };
+        let balloon = Self {
+            root,
+            device,
+            image,
+        };
         // To avoid small extents, the kernel would write zeros, for which a loop device punches holes. This fails where
         // /sys is read-only; `fill_holes` then allocates them again.
         let _ = fs::write(balloon.device.ext4_setting("extent_max_zeroout_kb"), "0");
@@ -77,10 +81,17 @@ impl Balloon {
 
     /// Returns the space in the volume. It does not block while the file system is frozen.
     pub fn usage(&self) -> io::Result<Usage> {
-        let unallocated = rustix::fs::statat(&self.root, BALLOON, AtFlags::empty())?.st_size.unsigned_abs();
+        let unallocated = rustix::fs::statat(&self.root, BALLOON, AtFlags::empty())?
+            .st_size
+            .unsigned_abs();
         let stat = rustix::fs::fstatvfs(&self.root)?;
-        let used = (stat.f_blocks.saturating_sub(stat.f_bfree) * stat.f_frsize).saturating_sub(unallocated);
-        Ok(Usage { used, free: stat.f_bavail * stat.f_frsize, unallocated })
+        let used = (stat.f_blocks.saturating_sub(stat.f_bfree) * stat.f_frsize)
+            .saturating_sub(unallocated);
+        Ok(Usage {
+            used,
+            free: stat.f_bavail * stat.f_frsize,
+            unallocated,
+        })
     }
 
     /// Returns whether the balloon may grow: the volume is writable, and need not be fully allocated.
@@ -125,7 +136,11 @@ impl Balloon {
 
     /// Allocates the holes outside the balloon again, if the size of the volume's file shows that there are any.
     pub fn fill_holes(&self) -> io::Result<()> {
-        if self.missing_bytes()? > 0 { self.allocate_outside(&self.lock()?) } else { Ok(()) }
+        if self.missing_bytes()? > 0 {
+            self.allocate_outside(&self.lock()?)
+        } else {
+            Ok(())
+        }
     }
 
     /// Sets whether the volume must be fully allocated, and allocates it if so.
@@ -158,7 +173,10 @@ impl Balloon {
             ext4::grow_mounted(&self.root, added.end)?;
             // The kernel has written zeros to the inode table, which punches a hole.
             extents::allocate(&self.image, slice::from_ref(&added))?;
-            self.inflate_locked(&file, self.usage()?.free.saturating_sub(free.max(MIN_FREE_BYTES)))?;
+            self.inflate_locked(
+                &file,
+                self.usage()?.free.saturating_sub(free.max(MIN_FREE_BYTES)),
+            )?;
             size = added.end;
         }
         Ok(())
@@ -181,7 +199,12 @@ impl Balloon {
             return Ok(());
         }
         let size = file.metadata()?.len();
-        match rustix::fs::fallocate(file, FallocateFlags::empty(), size, bytes / BLOCK_BYTES * BLOCK_BYTES) {
+        match rustix::fs::fallocate(
+            file,
+            FallocateFlags::empty(),
+            size,
+            bytes / BLOCK_BYTES * BLOCK_BYTES,
+        ) {
             // Pods have used some of the space meanwhile. The balloon keeps what it got.
             Ok(()) | Err(Errno::NOSPC) => self.punch_from(file, size),
             Err(error) => Err(error.into()),
@@ -200,7 +223,11 @@ impl Balloon {
         let outside = extents::subtract(slice::from_ref(&all), &extents::physical(file, 0)?);
         match extents::allocate(&self.image, &outside) {
             // XFS wants free space even for ranges that are allocated.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull && self.missing_bytes()? == 0 => Ok(()),
+            Err(error)
+                if error.kind() == io::ErrorKind::StorageFull && self.missing_bytes()? == 0 =>
+            {
+                Ok(())
+            }
             allocated => allocated,
         }
     }
@@ -212,7 +239,9 @@ impl Balloon {
     }
 
     fn is_read_only(&self) -> io::Result<bool> {
-        Ok(rustix::fs::fstatvfs(&self.root)?.f_flag.contains(StatVfsMountFlags::RDONLY))
+        Ok(rustix::fs::fstatvfs(&self.root)?
+            .f_flag
+            .contains(StatVfsMountFlags::RDONLY))
     }
 
     fn is_full(&self) -> io::Result<bool> {

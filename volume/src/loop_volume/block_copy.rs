@@ -49,7 +49,10 @@ struct Writes {
 
 /// Repeats `round`, which returns how many bytes it has copied, until the file systems with these root directories can be
 /// frozen for a last one.
-pub(super) fn until_small(roots: &[OwnedFd], mut round: impl FnMut() -> io::Result<u64>) -> io::Result<()> {
+pub(super) fn until_small(
+    roots: &[OwnedFd],
+    mut round: impl FnMut() -> io::Result<u64>,
+) -> io::Result<()> {
     for _ in 0..MAX_ROUNDS {
         roots.iter().try_for_each(rustix::fs::syncfs)?;
         if round()? <= SMALL_ROUND_BYTES {
@@ -68,7 +71,13 @@ impl BlockCopy {
         let inode = source.metadata()?.ino();
         // Error ignored: without tracefs, or beside another copy of the volume, everything is copied during the freeze.
         let writes = device.and_then(|device| Writes::start(device, inode).ok());
-        Ok(Self { source, reader: Reader::open(volume.path())?, target, writes, copied: Vec::new() })
+        Ok(Self {
+            source,
+            reader: Reader::open(volume.path())?,
+            target,
+            writes,
+            copied: Vec::new(),
+        })
     }
 
     /// Returns whether a round before the freeze shortens it.
@@ -77,7 +86,11 @@ impl BlockCopy {
     }
 
     /// Like [`BlockCopy::update`], and then writes the target to the disk, so that this does not delay the last round.
-    pub fn prepare(&mut self, needed: Vec<Range<u64>>, is_cancelled: Cancel<'_>) -> io::Result<u64> {
+    pub fn prepare(
+        &mut self,
+        needed: Vec<Range<u64>>,
+        is_cancelled: Cancel<'_>,
+    ) -> io::Result<u64> {
         let bytes = self.update(needed, is_cancelled)?;
         self.target.sync_data()?;
         Ok(bytes)
@@ -88,12 +101,19 @@ impl BlockCopy {
     pub fn update(&mut self, needed: Vec<Range<u64>>, is_cancelled: Cancel<'_>) -> io::Result<u64> {
         // A write that completes after this line is part of the next round.
         let written = self.writes.as_ref().and_then(|writes| writes.lock().take());
-        let current = written.map_or_else(Vec::new, |written| extents::subtract(&self.copied, &written));
+        let current = written.map_or_else(Vec::new, |written| {
+            extents::subtract(&self.copied, &written)
+        });
         let added = extents::subtract(&needed, &self.copied);
         let outdated = extents::subtract(&extents::subtract(&needed, &added), &current);
 
         // The volume may have been expanded.
-        self.target.set_len(self.source.metadata()?.len().max(self.target.metadata()?.len()))?;
+        self.target.set_len(
+            self.source
+                .metadata()?
+                .len()
+                .max(self.target.metadata()?.len()),
+        )?;
         extents::punch(&self.target, &extents::subtract(&self.copied, &needed))?;
         self.copy(&added, true, is_cancelled)?;
         self.copy(&outdated, false, is_cancelled)?;
@@ -101,20 +121,29 @@ impl BlockCopy {
 
         let bytes = extents::total(&added) + extents::total(&outdated);
         #[cfg(test)]
-        super::tests::LAST_ROUNDS.lock().insert(rustix::fs::fstat(&self.source)?.st_ino, bytes);
+        super::tests::LAST_ROUNDS
+            .lock()
+            .insert(rustix::fs::fstat(&self.source)?.st_ino, bytes);
         Ok(bytes)
     }
 
     /// Copies ranges. `are_holes` says that the target has only zeros there. Unlike `io::copy`, it never shares blocks
     /// between both files, which would need free space when they are overwritten.
-    fn copy(&mut self, ranges: &[Range<u64>], are_holes: bool, is_cancelled: Cancel<'_>) -> io::Result<()> {
+    fn copy(
+        &mut self,
+        ranges: &[Range<u64>],
+        are_holes: bool,
+        is_cancelled: Cancel<'_>,
+    ) -> io::Result<()> {
         let zeros = vec![0; CHUNK];
         for range in ranges {
             for offset in range.clone().step_by(CHUNK) {
                 if is_cancelled() {
                     return Err(ErrorKind::Interrupted.into());
                 }
-                let chunk = self.reader.read(offset..range.end.min(offset + CHUNK as u64))?;
+                let chunk = self
+                    .reader
+                    .read(offset..range.end.min(offset + CHUNK as u64))?;
                 if !(are_holes && zeros.starts_with(chunk)) {
                     self.target.write_all_at(chunk, offset)?;
                 }
@@ -132,8 +161,10 @@ impl Writes {
         // Two copies of a volume use the same name, and the kernel protects an instance only when its pipe is open.
         static STARTING: Mutex<()> = Mutex::new(());
         let _starting = STARTING.lock();
-        let writes =
-            Arc::new(Mutex::new(Self { tracker: Tracker::start(device, inode, "copy")?, blocks: None }));
+        let writes = Arc::new(Mutex::new(Self {
+            tracker: Tracker::start(device, inode, "copy")?,
+            blocks: None,
+        }));
 
         let weak = Arc::downgrade(&writes);
         std::thread::Builder::new().spawn(move || {
@@ -145,13 +176,20 @@ impl Writes {
     }
 
     fn drain(&mut self) {
-        let drained = self.tracker.drain(self.blocks.as_mut().unwrap_or(&mut BlockSet::default()));
+        let drained = self
+            .tracker
+            .drain(self.blocks.as_mut().unwrap_or(&mut BlockSet::default()));
         self.blocks.take_if(|_| !matches!(drained, Ok(true)));
     }
 
     /// Returns the ranges that were written since the last call. `None` if they are not known.
     fn take(&mut self) -> Option<Vec<Range<u64>>> {
         self.drain();
-        Some(self.blocks.replace(BlockSet::default())?.ranges(u64::MAX).collect())
+        Some(
+            self.blocks
+                .replace(BlockSet::default())?
+                .ranges(u64::MAX)
+                .collect(),
+        )
     }
 }

@@ -71,7 +71,10 @@ pub(super) struct Reader {
 impl Changes {
     /// Returns an empty set for a volume, which must have no other one.
     pub fn new(volume: LoopVolume) -> Self {
-        Self { volume, state: Mutex::default() }
+        Self {
+            volume,
+            state: Mutex::default(),
+        }
     }
 
     /// Records the writes from now on, if the volume is attached. It can be repeated.
@@ -84,7 +87,8 @@ impl Changes {
         if state.tracker.is_none()
             && let Some(device) = LoopDevice::find(&self.volume.path)?
         {
-            let tracker = Tracker::start(&device, fs::metadata(&self.volume.path)?.ino(), "replica")?;
+            let tracker =
+                Tracker::start(&device, fs::metadata(&self.volume.path)?.ino(), "replica")?;
             // Notices the writes before the start of the tracker.
             state.drain(&self.volume.path)?;
             state.tracker = Some(tracker);
@@ -128,7 +132,10 @@ impl Changes {
     /// Stops, and leaves the trace instance to another process.
     pub(super) fn suspend(&self) -> Suspended {
         let State { tracker, known } = std::mem::take(&mut *self.state.lock());
-        Suspended { tracker: tracker.map(Tracker::suspend), known }
+        Suspended {
+            tracker: tracker.map(Tracker::suspend),
+            known,
+        }
     }
 
     pub(super) fn resume(&self, Suspended { tracker, known }: Suspended) {
@@ -150,10 +157,17 @@ impl State {
 
     fn try_drain(&mut self, path: &Path) -> io::Result<()> {
         let metadata = fs::metadata(path).map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display()))
+            io::Error::new(
+                error.kind(),
+                format!("cannot read {}: {error}", path.display()),
+            )
         })?;
         let changed = (metadata.ctime(), metadata.ctime_nsec());
-        let file = Fingerprint { inode: metadata.ino(), size: metadata.len(), changed };
+        let file = Fingerprint {
+            inode: metadata.ino(),
+            size: metadata.len(),
+            changed,
+        };
         let previous = self.known.file.replace(file).unwrap_or(file);
 
         if let Some(tracker) = &mut self.tracker {
@@ -174,25 +188,42 @@ impl State {
 
 impl Reader {
     pub fn open(path: &Path) -> io::Result<Self> {
-        let (file, is_direct) = match File::options().read(true).custom_flags(libc::O_DIRECT).open(path) {
+        let (file, is_direct) = match File::options()
+            .read(true)
+            .custom_flags(libc::O_DIRECT)
+            .open(path)
+        {
             // A loop device uses the page cache of such a file too, so that is current.
             Err(error) if error.kind() == ErrorKind::InvalidInput => (File::open(path)?, false),
             file => (file?, true),
         };
-        Ok(Self { file, is_direct, buffer: Vec::new() })
+        Ok(Self {
+            file,
+            is_direct,
+            buffer: Vec::new(),
+        })
     }
 
     /// Reads whole blocks. Those after the end of the file are zeros.
     pub fn read(&mut self, range: Range<u64>) -> io::Result<&mut [u8]> {
         let length = (range.end - range.start) as usize;
-        self.buffer.resize(self.buffer.len().max(length + BLOCK as usize), 0);
+        self.buffer
+            .resize(self.buffer.len().max(length + BLOCK as usize), 0);
         let padding = self.buffer.as_ptr().addr().wrapping_neg() % BLOCK as usize;
         let data = &mut self.buffer[padding..padding + length];
 
-        let available = self.file.metadata()?.len().saturating_sub(range.start).min(length as u64) as usize;
+        let available = self
+            .file
+            .metadata()?
+            .len()
+            .saturating_sub(range.start)
+            .min(length as u64) as usize;
         let mut done = 0;
         while done < available {
-            done += match self.file.read_at(&mut data[done..], range.start + done as u64)? {
+            done += match self
+                .file
+                .read_at(&mut data[done..], range.start + done as u64)?
+            {
                 0 => return Err(ErrorKind::UnexpectedEof.into()),
                 count => count,
             };
@@ -200,7 +231,12 @@ impl Reader {
         data[done..].fill(0);
 
         if !self.is_direct {
-            fadvise(&self.file, range.start, std::num::NonZero::new(length as u64), Advice::DontNeed)?;
+            fadvise(
+                &self.file,
+                range.start,
+                std::num::NonZero::new(length as u64),
+                Advice::DontNeed,
+            )?;
         }
         Ok(data)
     }

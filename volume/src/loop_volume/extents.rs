@@ -54,7 +54,11 @@ struct Extent {
 }
 
 mod ioctl {
-    nix::ioctl_readwrite_bad!(fiemap, nix::request_code_readwrite!(b'f', 11, 32), super::ExtentMap);
+    nix::ioctl_readwrite_bad!(
+        fiemap,
+        nix::request_code_readwrite!(b'f', 11, 32),
+        super::ExtentMap
+    );
 }
 
 /// Returns the sum of the lengths of ranges.
@@ -68,7 +72,10 @@ pub(super) fn subtract(ranges: &[Range<u64>], removed: &[Range<u64>]) -> Vec<Ran
     for range in ranges {
         let mut start = range.start;
         let first = removed.partition_point(|gap| gap.end <= range.start);
-        for gap in removed[first..].iter().take_while(|gap| gap.start < range.end) {
+        for gap in removed[first..]
+            .iter()
+            .take_while(|gap| gap.start < range.end)
+        {
             rest.push(start..gap.start);
             start = gap.end;
         }
@@ -93,7 +100,12 @@ pub(super) fn merge(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
 
 /// Returns where the blocks of a file, from an offset on, are on its device.
 pub(super) fn physical(file: &File, offset: u64) -> io::Result<Vec<Range<u64>>> {
-    Ok(merge(mappings(file, offset, usize::MAX)?.into_iter().map(|mapping| mapping.device).collect()))
+    Ok(merge(
+        mappings(file, offset, usize::MAX)?
+            .into_iter()
+            .map(|mapping| mapping.device)
+            .collect(),
+    ))
 }
 
 /// Returns the extents of a file from an offset on, in the order of the file. Fails if there are more than `limit`.
@@ -102,7 +114,12 @@ pub(super) fn mappings(file: &File, mut offset: u64, limit: usize) -> io::Result
     let end = file.metadata()?.len();
     while offset < end {
         let count = EXTENTS_PER_REQUEST as u32;
-        let mut map = ExtentMap { start: offset, length: end - offset, count, ..ExtentMap::default() };
+        let mut map = ExtentMap {
+            start: offset,
+            length: end - offset,
+            count,
+            ..ExtentMap::default()
+        };
         // SAFETY: `map` has the layout that the kernel expects, and room for `count` extents.
         unsafe { ioctl::fiemap(file.as_raw_fd(), &mut map) }?;
         if map.mapped == 0 {
@@ -117,7 +134,11 @@ pub(super) fn mappings(file: &File, mut offset: u64, limit: usize) -> io::Result
             let skipped = offset.saturating_sub(extent.logical);
             let device = extent.physical + skipped..extent.physical + extent.length;
             let has_data = extent.flags[0] & EXTENT_NO_DATA == 0;
-            mappings.push(Mapping { offset: extent.logical + skipped, device, has_data });
+            mappings.push(Mapping {
+                offset: extent.logical + skipped,
+                device,
+                has_data,
+            });
             offset = extent.logical + extent.length;
         }
     }
@@ -131,17 +152,27 @@ pub(super) fn allocate(file: &File, ranges: &[Range<u64>]) -> io::Result<()> {
 
 /// Turns some ranges of a file into holes.
 pub(super) fn punch(file: &File, ranges: &[Range<u64>]) -> io::Result<()> {
-    change(file, FallocateFlags::KEEP_SIZE | FallocateFlags::PUNCH_HOLE, ranges)
+    change(
+        file,
+        FallocateFlags::KEEP_SIZE | FallocateFlags::PUNCH_HOLE,
+        ranges,
+    )
 }
 
 fn change(file: &File, mode: FallocateFlags, ranges: &[Range<u64>]) -> io::Result<()> {
-    Ok(ranges.iter().try_for_each(|range| fallocate(file, mode, range.start, range.end - range.start))?)
+    Ok(ranges
+        .iter()
+        .try_for_each(|range| fallocate(file, mode, range.start, range.end - range.start))?)
 }
 
 /// Returns the ranges that a copy of a volume needs. Its file system must be frozen or not mounted.
 pub(super) fn used(file: &File, content: Content) -> io::Result<Vec<Range<u64>>> {
     let written = written(file)?;
-    Ok(if content == Content::Ext4 { subtract(&written, &ext4::unused(file)?) } else { written })
+    Ok(if content == Content::Ext4 {
+        subtract(&written, &ext4::unused(file)?)
+    } else {
+        written
+    })
 }
 
 /// Returns the byte ranges that may contain other values than zeros.
@@ -180,7 +211,10 @@ mod tests {
 
     #[test]
     fn subtraction_splits_shortens_and_removes_ranges() {
-        let rest = subtract(&[0..10, 12..14, 20..30, 40..50], &[2..4, 4..5, 8..22, 30..40, 49..60]);
+        let rest = subtract(
+            &[0..10, 12..14, 20..30, 40..50],
+            &[2..4, 4..5, 8..22, 30..40, 49..60],
+        );
         assert_eq!(rest, [0..2, 5..8, 22..30, 40..49]);
     }
 }

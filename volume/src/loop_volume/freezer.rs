@@ -10,8 +10,8 @@ use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard, ReentrantMutex, ReentrantMutexGuard};
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string,
-    fsmount, fsopen,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag,
+    fsconfig_set_string, fsmount, fsopen,
 };
 
 use crate::ext4;
@@ -88,7 +88,10 @@ fn freeze_within(root: OwnedFd, timeout: Duration) -> io::Result<Option<Frozen>>
 impl Freezer {
     /// Thaws all file systems now. Work that needs them frozen fails from now on, with `Interrupted`.
     pub fn stop(&self) {
-        *self.state.lock() = FreezerState { frozen: Vec::new(), is_stopped: true };
+        *self.state.lock() = FreezerState {
+            frozen: Vec::new(),
+            is_stopped: true,
+        };
     }
 
     /// Reserves the freezer for this thread, so that [`Freezer::while_frozen`] does not wait. `None` if it is in use.
@@ -123,22 +126,27 @@ impl Freezer {
         let began = Instant::now();
         let (sender, receiver) = mpsc::channel();
         let timed_out = || {
-            let message = format!("the data could not be copied within the freeze timeout of {timeout:?}");
+            let message =
+                format!("the data could not be copied within the freeze timeout of {timeout:?}");
             io::Error::new(ErrorKind::TimedOut, message)
         };
         std::thread::scope(|scope| {
             let freeze = |root| {
-                let frozen =
-                    freeze_within(root, timeout.saturating_sub(began.elapsed()))?.ok_or_else(timed_out)?;
+                let frozen = freeze_within(root, timeout.saturating_sub(began.elapsed()))?
+                    .ok_or_else(timed_out)?;
                 self.running()?.frozen.push(frozen);
                 Ok(())
             };
             let result = roots.into_iter().try_for_each(freeze).and_then(|()| {
                 // Another thread works, so that a slow read or write does not delay the thaw.
-                std::thread::Builder::new().spawn_scoped(scope, || sender.send(work(&is_cancelled)))?;
+                std::thread::Builder::new()
+                    .spawn_scoped(scope, || sender.send(work(&is_cancelled)))?;
                 let received = receiver.recv_timeout(timeout.saturating_sub(began.elapsed()));
                 // A thread that is scheduled late receives a result although the timeout has passed.
-                received.ok().filter(|_| began.elapsed() <= timeout).ok_or_else(timed_out)?
+                received
+                    .ok()
+                    .filter(|_| began.elapsed() <= timeout)
+                    .ok_or_else(timed_out)?
             });
             is_cancelled.store(true, Ordering::Relaxed);
             self.thaw().and(result)
@@ -152,7 +160,9 @@ impl Freezer {
     }
 
     fn running(&self) -> io::Result<MutexGuard<'_, FreezerState>> {
-        Some(self.state.lock()).filter(|state| !state.is_stopped).ok_or_else(|| ErrorKind::Interrupted.into())
+        Some(self.state.lock())
+            .filter(|state| !state.is_stopped)
+            .ok_or_else(|| ErrorKind::Interrupted.into())
     }
 }
 
@@ -163,7 +173,9 @@ impl Frozen {
         // SAFETY: the kernel ignores the argument.
         match unsafe { ioctl::freeze(root.as_raw_fd(), &mut 0) } {
             Ok(_) => Ok(Self { root }),
-            Err(Errno::EBUSY) => Err(io::Error::other("another program has frozen the file system")),
+            Err(Errno::EBUSY) => Err(io::Error::other(
+                "another program has frozen the file system",
+            )),
             Err(error) => Err(error.into()),
         }
     }

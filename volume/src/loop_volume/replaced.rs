@@ -31,10 +31,17 @@ pub fn list(node_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
 fn list_in(volumes_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
     let mut files = Vec::new();
     for entry in atomic_file::entries(&volumes_dir.join(REPLACED_DIR))? {
-        let number = entry.file_name().to_str().and_then(|name| name.split_once('-')?.0.parse().ok());
+        let number = entry
+            .file_name()
+            .to_str()
+            .and_then(|name| name.split_once('-')?.0.parse().ok());
         // Another thread may have deleted or recovered the file.
         if let (Some(number), Ok(metadata)) = (number, entry.metadata()) {
-            files.push(ReplacedFile { path: entry.path(), number, bytes: metadata.blocks() * 512 });
+            files.push(ReplacedFile {
+                path: entry.path(),
+                number,
+                bytes: metadata.blocks() * 512,
+            });
         }
     }
     files.sort_by_key(|file| file.number);
@@ -51,8 +58,9 @@ impl ReplacedFile {
 impl LoopVolume {
     /// Returns the numbers of the replaced files of this volume, the oldest first.
     pub(super) fn replaced(&self) -> io::Result<Vec<u64>> {
-        let own =
-            list_in(self.dir())?.into_iter().filter(|file| file.path == self.replaced_path(file.number));
+        let own = list_in(self.dir())?
+            .into_iter()
+            .filter(|file| file.path == self.replaced_path(file.number));
         Ok(own.map(|file| file.number).collect())
     }
 
@@ -71,8 +79,13 @@ impl LoopVolume {
     pub(super) fn set_aside_locked(&self, _locked: &File, owner: &LoopVolume) -> io::Result<()> {
         let dir = self.dir().join(REPLACED_DIR);
         fs::create_dir_all(&dir)?;
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let next = list_in(self.dir())?.last().map_or(0, |file| file.number.saturating_add(1));
+        let now = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .as_secs();
+        let next = list_in(self.dir())?
+            .last()
+            .map_or(0, |file| file.number.saturating_add(1));
         fs::rename(&self.path, owner.replaced_path(now.max(next)))?;
         File::open(dir)?.sync_all()?;
         self.sync_dirs()
@@ -85,7 +98,10 @@ impl LoopVolume {
     pub(super) fn recover(&self, number: u64) -> io::Result<()> {
         let file = self.replaced_path(number);
         if !file.try_exists()? {
-            return Err(io::Error::other(format!("{} does not exist", file.display())));
+            return Err(io::Error::other(format!(
+                "{} does not exist",
+                file.display()
+            )));
         }
         self.set_aside(self)?;
         fs::rename(file, &self.path)?;
@@ -94,7 +110,9 @@ impl LoopVolume {
 
     fn replaced_path(&self, number: u64) -> PathBuf {
         let name = self.path.file_name().unwrap_or_default().display();
-        self.dir().join(REPLACED_DIR).join(format!("{number}-{name}"))
+        self.dir()
+            .join(REPLACED_DIR)
+            .join(format!("{number}-{name}"))
     }
 }
 

@@ -43,8 +43,17 @@ struct Files {
 impl Files {
     fn new(node_dir: &Path, id: VolumeId) -> io::Result<Self> {
         let volume = LoopVolume::new(node_dir, &id.name, id.content)?;
-        let replica = LoopVolume::in_dir(&volume.dir().join(super::REPLICAS_DIR), &id.name, id.content)?;
-        Ok(Self { node_dir: node_dir.to_owned(), id, volume, replica })
+        let replica = LoopVolume::in_dir(
+            &volume.dir().join(super::REPLICAS_DIR),
+            &id.name,
+            id.content,
+        )?;
+        Ok(Self {
+            node_dir: node_dir.to_owned(),
+            id,
+            volume,
+            replica,
+        })
     }
 
     fn path(&self, extension: &str) -> PathBuf {
@@ -54,9 +63,12 @@ impl Files {
     /// Reads a file. `None` if it does not exist.
     fn read<T: DeserializeOwned>(&self, extension: &str) -> io::Result<Option<T>> {
         let path = self.path(extension);
-        let Some(bytes) = atomic_file::if_exists(fs::read(&path))? else { return Ok(None) };
+        let Some(bytes) = atomic_file::if_exists(fs::read(&path))? else {
+            return Ok(None);
+        };
         let decoded = serde_json::from_slice(&bytes);
-        decoded.map_err(|error| io::Error::other(format!("cannot read {}: {error}", path.display())))
+        decoded
+            .map_err(|error| io::Error::other(format!("cannot read {}: {error}", path.display())))
     }
 
     /// Replaces a file atomically and durably.
@@ -81,7 +93,10 @@ impl Files {
     /// Fails if the node has [`MAX_KEPT`] kept files of the volume.
     fn require_few_kept(&self) -> io::Result<()> {
         let files = super::list(&self.node_dir)?;
-        let count = files.iter().filter_map(|file| self.id.kept_number(&file.id().name)).count();
+        let count = files
+            .iter()
+            .filter_map(|file| self.id.kept_number(&file.id().name))
+            .count();
         if count >= MAX_KEPT {
             return Err(io::Error::other(format!(
                 "its replica of {} is ahead of the volume, and it already keeps {count} files of that volume; delete \
@@ -94,10 +109,16 @@ impl Files {
 
     /// Gives a file a name under which it stays until a user deletes it, and returns its number.
     fn keep(&self, file: &LoopVolume) -> io::Result<u64> {
-        let mut number = SystemTime::UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_secs();
+        let mut number = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .map_err(io::Error::other)?
+            .as_secs();
         loop {
-            match file.rename(&LoopVolume::new(&self.node_dir, &self.id.kept(number).name, self.id.content)?)
-            {
+            match file.rename(&LoopVolume::new(
+                &self.node_dir,
+                &self.id.kept(number).name,
+                self.id.content,
+            )?) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
                 renamed => return renamed.map(|()| number),
             }
@@ -113,7 +134,11 @@ fn acquire<T>(state: &Mutex<T>) -> io::Result<MutexGuard<'_, T>> {
 
 fn random() -> io::Result<u64> {
     let generated = ring::rand::generate(&ring::rand::SystemRandom::new());
-    Ok(u64::from_le_bytes(generated.map_err(|_| io::Error::other("cannot get a random number"))?.expose()))
+    Ok(u64::from_le_bytes(
+        generated
+            .map_err(|_| io::Error::other("cannot get a random number"))?
+            .expose(),
+    ))
 }
 
 #[cfg(test)]

@@ -37,8 +37,11 @@ pub fn file(node_dir: &Path, name: &str, content: Content) -> io::Result<LoopVol
 
 /// Returns the time at which the snapshots were taken. `None` if any of them does not exist.
 pub fn taken_at(snapshots: &[Snapshot]) -> Option<SystemTime> {
-    let times =
-        snapshots.iter().map(|it| fs::metadata(&it.target.path).and_then(|file| file.modified()).ok());
+    let times = snapshots.iter().map(|it| {
+        fs::metadata(&it.target.path)
+            .and_then(|file| file.modified())
+            .ok()
+    });
     times.collect::<Option<Vec<_>>>()?.into_iter().min()
 }
 
@@ -54,7 +57,10 @@ pub fn needed_bytes(volume: &LoopVolume) -> io::Result<u64> {
 
 /// Estimates the ranges that a copy of a mounted volume needs.
 fn estimate_used(file: &File, device: &LoopDevice) -> io::Result<Vec<Range<u64>>> {
-    Ok(extents::subtract(&extents::written(file)?, &ext4::estimate_unused(device.file())?))
+    Ok(extents::subtract(
+        &extents::written(file)?,
+        &ext4::estimate_unused(device.file())?,
+    ))
 }
 
 /// Takes snapshots of several volumes at one point in time, and returns that time. It replaces existing snapshots.
@@ -62,8 +68,16 @@ fn estimate_used(file: &File, device: &LoopDevice) -> io::Result<Vec<Range<u64>>
 /// # Errors
 /// `TimedOut` if the file systems would have to stay frozen for longer than `freeze_timeout`. `ResourceBusy` if a block
 /// volume is in use. After an error, none of the snapshots exists.
-pub fn take(snapshots: &[Snapshot], freezer: &Freezer, freeze_timeout: Duration) -> io::Result<SystemTime> {
-    let delete_all = || snapshots.iter().try_for_each(|snapshot| snapshot.target.delete());
+pub fn take(
+    snapshots: &[Snapshot],
+    freezer: &Freezer,
+    freeze_timeout: Duration,
+) -> io::Result<SystemTime> {
+    let delete_all = || {
+        snapshots
+            .iter()
+            .try_for_each(|snapshot| snapshot.target.delete())
+    };
     delete_all()?;
     let taken = write_files(snapshots, freezer, freeze_timeout);
     if taken.is_err() {
@@ -83,12 +97,18 @@ pub fn recover(node_dir: &Path) -> io::Result<()> {
     }
     let thaw = |volume: &LoopVolume| -> io::Result<()> {
         if let Some(device) = LoopDevice::find(&volume.path)? {
-            drop(Frozen { root: open_root(&device)? });
+            drop(Frozen {
+                root: open_root(&device)?,
+            });
         }
         Ok(())
     };
     // One failure must not leave the other volumes frozen.
-    let thawed: Vec<_> = list(node_dir)?.iter().filter(|it| it.content == Content::Ext4).map(thaw).collect();
+    let thawed: Vec<_> = list(node_dir)?
+        .iter()
+        .filter(|it| it.content == Content::Ext4)
+        .map(thaw)
+        .collect();
     thawed.into_iter().collect::<io::Result<()>>()?;
     partial.iter().try_for_each(fs::remove_file)
 }
@@ -96,8 +116,15 @@ pub fn recover(node_dir: &Path) -> io::Result<()> {
 /// Creates a file that tells [`recover`] that file systems may be frozen. The caller deletes it after the thaw.
 pub(super) fn create_freeze_marker(node_dir: &Path) -> io::Result<(File, PathBuf)> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    let marker = file(node_dir, &format!("freeze-{}", NEXT.fetch_add(1, Ordering::Relaxed)), Content::Block)?;
-    Ok((marker.create_partial()?, marker.path.with_extension(PARTIAL)))
+    let marker = file(
+        node_dir,
+        &format!("freeze-{}", NEXT.fetch_add(1, Ordering::Relaxed)),
+        Content::Block,
+    )?;
+    Ok((
+        marker.create_partial()?,
+        marker.path.with_extension(PARTIAL),
+    ))
 }
 
 fn write_files(
@@ -105,7 +132,10 @@ fn write_files(
     freezer: &Freezer,
     freeze_timeout: Duration,
 ) -> io::Result<SystemTime> {
-    let sources: BTreeMap<_, _> = snapshots.iter().map(|it| (&it.source.path, &it.source)).collect();
+    let sources: BTreeMap<_, _> = snapshots
+        .iter()
+        .map(|it| (&it.source.path, &it.source))
+        .collect();
     let mut devices = BTreeMap::new();
     let mut locks = Vec::new();
     for (path, source) in sources {
@@ -118,7 +148,10 @@ fn write_files(
             }
         }
     }
-    let roots = devices.values().map(open_root).collect::<io::Result<Vec<_>>>()?;
+    let roots = devices
+        .values()
+        .map(open_root)
+        .collect::<io::Result<Vec<_>>>()?;
 
     // The incomplete files also tell `recover` that file systems may be frozen.
     let is_stopped = || freezer.is_stopped();
@@ -138,7 +171,9 @@ fn write_files(
 
     block_copy::until_small(&roots, || {
         let tracked = copies.iter_mut().filter(|(copy, _)| copy.is_tracked());
-        tracked.map(|(copy, device)| copy.prepare(estimate_used(&copy.source, device)?, &is_stopped)).sum()
+        tracked
+            .map(|(copy, device)| copy.prepare(estimate_used(&copy.source, device)?, &is_stopped))
+            .sum()
     })?;
     let time = freezer.while_frozen(roots, freeze_timeout, |is_cancelled| {
         let time = SystemTime::now();
@@ -168,18 +203,31 @@ mod tests {
     use preconditions::timeouts::default_timeout;
 
     use super::*;
-    use crate::loop_volume::tests::{BUSY_BYTES, Fixture, MIB, assert_one_point_in_time, while_writing};
+    use crate::loop_volume::tests::{
+        BUSY_BYTES, Fixture, MIB, assert_one_point_in_time, while_writing,
+    };
 
     fn snapshot_of(fixture: &Fixture) -> Snapshot {
-        let target = file(fixture.node_dir.path(), "snapshot-1", fixture.volume.content).unwrap();
-        Snapshot { source: fixture.volume.clone(), target }
+        let target = file(
+            fixture.node_dir.path(),
+            "snapshot-1",
+            fixture.volume.content,
+        )
+        .unwrap();
+        Snapshot {
+            source: fixture.volume.clone(),
+            target,
+        }
     }
 
     /// Replaces the volume with a larger copy of its snapshot.
     fn restore(fixture: &Fixture) {
         fixture.release();
         fixture.volume.delete().unwrap();
-        fixture.volume.create_copy(80 * MIB, &snapshot_of(fixture).target).unwrap();
+        fixture
+            .volume
+            .create_copy(80 * MIB, &snapshot_of(fixture).target)
+            .unwrap();
         fixture.mount();
     }
 
@@ -190,7 +238,10 @@ mod tests {
     #[test]
     #[ignore = "needs root, loop devices"]
     fn volumes_are_copied_at_one_point_in_time() {
-        let fixtures = [Fixture::new(Content::Ext4, 64), Fixture::new(Content::Ext4, 64)];
+        let fixtures = [
+            Fixture::new(Content::Ext4, 64),
+            Fixture::new(Content::Ext4, 64),
+        ];
         let [first, second] = &fixtures;
         let mut logs = [first, second].map(|fixture| {
             fixture.mount();
@@ -212,13 +263,17 @@ mod tests {
         assert_eq!(taken_at(&snapshots), Some(time));
         assert!(needed_bytes(&snapshots[0].target).unwrap() < 16 * MIB);
 
-        let length = |fixture: &Fixture| fs::metadata(fixture.mount_point.join("log")).unwrap().len();
+        let length =
+            |fixture: &Fixture| fs::metadata(fixture.mount_point.join("log")).unwrap().len();
         let written = length(first);
         let [first, second] = [first, second].map(|fixture| {
             restore(fixture);
             length(fixture)
         });
-        assert!((1..written).contains(&second) && (second..=second + 1).contains(&first), "{first} {second}");
+        assert!(
+            (1..written).contains(&second) && (second..=second + 1).contains(&first),
+            "{first} {second}"
+        );
     }
 
     #[test]
@@ -227,13 +282,19 @@ mod tests {
         let fixture = Fixture::new(Content::Ext4, 64);
         fixture.mount();
         let snapshots = [snapshot_of(&fixture)];
-        while_writing(&fixture, || take(&snapshots, &Freezer::default(), default_timeout())).unwrap();
+        while_writing(&fixture, || {
+            take(&snapshots, &Freezer::default(), default_timeout())
+        })
+        .unwrap();
         assert!(fixture.last_round_bytes() < BUSY_BYTES / 2);
         crate::ext4::tests::check(snapshots[0].target.path(), &[]);
 
         fixture.release();
         fixture.volume.delete().unwrap();
-        fixture.volume.create_copy(64 * MIB, &snapshots[0].target).unwrap();
+        fixture
+            .volume
+            .create_copy(64 * MIB, &snapshots[0].target)
+            .unwrap();
         fixture.mount();
         assert_one_point_in_time(&fs::read(fixture.mount_point.join("busy")).unwrap());
     }
@@ -243,16 +304,28 @@ mod tests {
     fn timeout_thaws_and_leaves_no_file() {
         let fixture = Fixture::new(Content::Ext4, 64);
         fixture.mount();
-        let error =
-            take(&[snapshot_of(&fixture)], &Freezer::default(), Duration::from_micros(1)).unwrap_err();
+        let error = take(
+            &[snapshot_of(&fixture)],
+            &Freezer::default(),
+            Duration::from_micros(1),
+        )
+        .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         // If FIFREEZE itself has exceeded the timeout, its thread thaws the file system later.
         let started = std::time::Instant::now();
         while is_frozen(&fixture) {
-            assert!(started.elapsed() < default_timeout(), "the file system stays frozen");
+            assert!(
+                started.elapsed() < default_timeout(),
+                "the file system stays frozen"
+            );
             std::thread::sleep(Duration::from_millis(10));
         }
-        assert_eq!(fs::read_dir(fixture.node_dir.path().join(SNAPSHOTS_DIR)).unwrap().count(), 0);
+        assert_eq!(
+            fs::read_dir(fixture.node_dir.path().join(SNAPSHOTS_DIR))
+                .unwrap()
+                .count(),
+            0
+        );
     }
 
     #[test]
@@ -295,6 +368,10 @@ mod tests {
         fixture.assert_busy(|| take(&snapshots, &Freezer::default(), default_timeout()));
         fixture.release();
         take(&snapshots, &Freezer::default(), Duration::ZERO).unwrap();
-        assert!(fs::read(&snapshots[0].target.path).unwrap().starts_with(b"sector"));
+        assert!(
+            fs::read(&snapshots[0].target.path)
+                .unwrap()
+                .starts_with(b"sector")
+        );
     }
 }

@@ -18,7 +18,11 @@ static IN_USE: parking_lot::Mutex<Vec<(u64, u64)>> = parking_lot::Mutex::new(Vec
 /// before it tries again.
 pub(super) fn lock_attempts(file: &File, usual: u32) -> u32 {
     let metadata = file.metadata().unwrap();
-    if IN_USE.lock().contains(&(metadata.dev(), metadata.ino())) { 1 } else { usual * 24 }
+    if IN_USE.lock().contains(&(metadata.dev(), metadata.ino())) {
+        1
+    } else {
+        usual * 24
+    }
 }
 
 /// Bytes that the last round of a copy has read, by the inode of the file of the volume.
@@ -49,11 +53,17 @@ impl Fixture {
         fs::create_dir(&mount_point).unwrap();
         let volume = LoopVolume::new(node_dir.path(), "pvc-1", content).unwrap();
         volume.create(mib * MIB, &IDENTITY).unwrap();
-        Self { volume, mount_point, node_dir }
+        Self {
+            volume,
+            mount_point,
+            node_dir,
+        }
     }
 
     pub fn mount(&self) {
-        self.volume.mount(&self.mount_point, MsFlags::empty(), "").unwrap();
+        self.volume
+            .mount(&self.mount_point, MsFlags::empty(), "")
+            .unwrap();
     }
 
     /// Releases the volume, and waits until the kernel has detached it.
@@ -75,7 +85,9 @@ impl Fixture {
     /// Writes a file until the volume is full, and returns its size in MiB.
     pub fn fill(&self, name: &str) -> u64 {
         let mut file = File::create(self.mount_point.join(name)).unwrap();
-        let error = std::iter::repeat_with(|| file.write_all(&[1; 1 << 16])).find_map(Result::err).unwrap();
+        let error = std::iter::repeat_with(|| file.write_all(&[1; 1 << 16]))
+            .find_map(Result::err)
+            .unwrap();
         assert_eq!(error.kind(), ErrorKind::StorageFull);
         file.sync_all().unwrap();
         file.metadata().unwrap().len() / MIB
@@ -102,8 +114,10 @@ pub(super) fn while_writing<T>(fixture: &Fixture, work: impl FnOnce() -> T) -> T
     let (running, ended) = std::sync::mpsc::channel::<()>();
     let writer = std::thread::spawn(move || {
         for number in 1_u64.. {
-            file.write_all_at(&number.to_le_bytes(), busy_offset(number)).unwrap();
-            if ended.recv_timeout(Duration::from_millis(5)) != Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+            file.write_all_at(&number.to_le_bytes(), busy_offset(number))
+                .unwrap();
+            if ended.recv_timeout(Duration::from_millis(5))
+                != Err(std::sync::mpsc::RecvTimeoutError::Timeout)
             {
                 break;
             }
@@ -122,7 +136,9 @@ fn busy_offset(number: u64) -> u64 {
 
 /// Checks that a copy of the file of [`while_writing`] has all writes up to some number, and no other.
 pub(super) fn assert_one_point_in_time(data: &[u8]) {
-    let numbers = data.chunks(4096).map(|block| u64::from_le_bytes(block[..8].try_into().unwrap()));
+    let numbers = data
+        .chunks(4096)
+        .map(|block| u64::from_le_bytes(block[..8].try_into().unwrap()));
     let last = numbers.filter(|number| *number != u64::MAX).max().unwrap();
     let mut expected = vec![0xFF; BUSY_BYTES as usize];
     for number in 1..=last {
@@ -152,7 +168,10 @@ fn file_system_is_limited_to_its_size_and_grows_between_mounts() {
     fixture.volume.create(32 * MIB, &IDENTITY).unwrap();
     fixture.mount();
     fixture.volume.expand(&fixture.mount_point).unwrap();
-    assert_eq!(fs::read_to_string(fixture.mount_point.join("kept")).unwrap(), "data");
+    assert_eq!(
+        fs::read_to_string(fixture.mount_point.join("kept")).unwrap(),
+        "data"
+    );
     assert!((94..108).contains(&fixture.fill("second")));
     fixture.release();
     assert!(fixture.is_fully_allocated());
@@ -168,11 +187,24 @@ fn mounted_file_system_grows_if_the_kernel_permits_it() {
         rustix::thread::capabilities(None).unwrap().effective.bits() & (1 << CAP_SYS_RESOURCE) != 0;
     fixture.mount();
     fixture.volume.extend(300 * MIB).unwrap();
-    let expanded = fixture.volume.expand(&fixture.mount_point).map_err(|error| error.kind());
-    assert_eq!(expanded, if is_permitted { Ok(()) } else { Err(ErrorKind::PermissionDenied) });
+    let expanded = fixture
+        .volume
+        .expand(&fixture.mount_point)
+        .map_err(|error| error.kind());
+    assert_eq!(
+        expanded,
+        if is_permitted {
+            Ok(())
+        } else {
+            Err(ErrorKind::PermissionDenied)
+        }
+    );
     assert!(fixture.is_fully_allocated());
     fixture.release();
-    assert_eq!(check(fixture.volume.path(), &[]), if is_permitted { 300 } else { 16 });
+    assert_eq!(
+        check(fixture.volume.path(), &[]),
+        if is_permitted { 300 } else { 16 }
+    );
 
     fixture.volume.extend(400 * MIB).unwrap();
     fixture.mount();
@@ -186,7 +218,9 @@ fn synced_data_survives_a_power_failure() {
     let fixture = Fixture::new(Content::Ext4, 16);
     fixture.mount();
     let mut file = File::create(fixture.mount_point.join("log")).unwrap();
-    file.write_all(b"committed").and_then(|()| file.sync_all()).unwrap();
+    file.write_all(b"committed")
+        .and_then(|()| file.sync_all())
+        .unwrap();
     drop(file);
     let disk = fs::read(fixture.volume.path()).unwrap();
     fixture.release();
@@ -194,7 +228,10 @@ fn synced_data_survives_a_power_failure() {
 
     fixture.volume.extend(32 * MIB).unwrap();
     fixture.mount();
-    assert_eq!(fs::read_to_string(fixture.mount_point.join("log")).unwrap(), "committed");
+    assert_eq!(
+        fs::read_to_string(fixture.mount_point.join("log")).unwrap(),
+        "committed"
+    );
     fixture.release();
     check(fixture.volume.path(), &[]);
 }
@@ -204,16 +241,34 @@ fn synced_data_survives_a_power_failure() {
 fn user_of_a_block_volume_can_neither_detach_nor_discard_it() {
     let fixture = Fixture::new(Content::Block, 16);
     let path = fixture.volume.attach_block().unwrap();
-    let queue = Path::new("/sys/block").join(path.file_name().unwrap()).join("queue");
-    assert_eq!(fs::read_to_string(queue.join("discard_max_bytes")).unwrap(), "0\n");
-    LoopDevice::find(fixture.volume.path()).unwrap().unwrap().detach().unwrap();
-    assert_eq!(LoopDevice::find(fixture.volume.path()).unwrap().unwrap().path(), path);
+    let queue = Path::new("/sys/block")
+        .join(path.file_name().unwrap())
+        .join("queue");
+    assert_eq!(
+        fs::read_to_string(queue.join("discard_max_bytes")).unwrap(),
+        "0\n"
+    );
+    LoopDevice::find(fixture.volume.path())
+        .unwrap()
+        .unwrap()
+        .detach()
+        .unwrap();
+    assert_eq!(
+        LoopDevice::find(fixture.volume.path())
+            .unwrap()
+            .unwrap()
+            .path(),
+        path
+    );
     assert_eq!(fixture.volume.attach_block().unwrap(), path);
 
     fixture.volume.extend(20 * MIB).unwrap();
     fixture.volume.expand(&path).unwrap();
     let device = File::options().write(true).open(&path).unwrap();
-    device.write_all_at(b"end", 20 * MIB - 3).and_then(|()| device.sync_all()).unwrap();
+    device
+        .write_all_at(b"end", 20 * MIB - 3)
+        .and_then(|()| device.sync_all())
+        .unwrap();
     drop(device);
     fixture.release();
     assert!(fs::read(fixture.volume.path()).unwrap().ends_with(b"end"));
@@ -232,7 +287,10 @@ fn copy_has_the_files_of_its_source_and_its_own_size() {
 
     fixture.volume = copy;
     fixture.mount();
-    assert_eq!(fs::read_to_string(fixture.mount_point.join("kept")).unwrap(), "data");
+    assert_eq!(
+        fs::read_to_string(fixture.mount_point.join("kept")).unwrap(),
+        "data"
+    );
     fixture.release();
     assert!(fixture.is_fully_allocated());
     assert_eq!(check(fixture.volume.path(), &[]), 20);
@@ -253,10 +311,17 @@ fn holes_are_filled() {
 #[ignore = "needs root, loop devices"]
 fn block_volume_is_never_mounted() {
     let fixture = Fixture::new(Content::Block, 16);
-    ext4::format(&fixture.volume.open().unwrap(), &IDENTITY, Layout::full(16 * MIB)).unwrap();
+    ext4::format(
+        &fixture.volume.open().unwrap(),
+        &IDENTITY,
+        Layout::full(16 * MIB),
+    )
+    .unwrap();
     let as_ext4 = LoopVolume::new(fixture.node_dir.path(), "pvc-1", Content::Ext4).unwrap();
     for volume in [&fixture.volume, &as_ext4] {
-        volume.mount(&fixture.mount_point, MsFlags::empty(), "").unwrap_err();
+        volume
+            .mount(&fixture.mount_point, MsFlags::empty(), "")
+            .unwrap_err();
     }
     as_ext4.create_copy(16 * MIB, &fixture.volume).unwrap_err();
 }

@@ -45,7 +45,12 @@ pub(super) fn extend(file: &File, layout: Layout, bytes: u64) -> io::Result<()> 
 }
 
 /// Makes a thin volume in an empty file.
-pub(super) fn format(file: &File, bytes: u64, layout: Layout, identity: &Identity) -> io::Result<Balloon> {
+pub(super) fn format(
+    file: &File,
+    bytes: u64,
+    layout: Layout,
+    identity: &Identity,
+) -> io::Result<Balloon> {
     extend(file, layout, bytes)?;
     ext4::format(file, identity, layout)?;
     Balloon::create(file)
@@ -67,9 +72,17 @@ pub(super) fn expose_data(balloon: &Balloon, target: &Path) -> io::Result<()> {
         return Ok(());
     }
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    let data = balloon.repair().and_then(|()| Ok(open_tree(CWD, target.join(DATA_DIR), flags)?));
+    let data = balloon
+        .repair()
+        .and_then(|()| Ok(open_tree(CWD, target.join(DATA_DIR), flags)?));
     mounts::unmount(target)?;
-    Ok(move_mount(data?, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
+    Ok(move_mount(
+        data?,
+        "",
+        CWD,
+        target,
+        MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
+    )?)
 }
 
 // === impl LoopVolume ===
@@ -82,8 +95,14 @@ impl LoopVolume {
 
     /// Opens the balloon. `None` unless the volume is thin and attached.
     pub fn balloon(&self) -> io::Result<Option<Balloon>> {
-        let device = if self.is_thin()? { LoopDevice::find(&self.path)? } else { None };
-        device.map(|device| Balloon::open(self.open()?, device)).transpose()
+        let device = if self.is_thin()? {
+            LoopDevice::find(&self.path)?
+        } else {
+            None
+        };
+        device
+            .map(|device| Balloon::open(self.open()?, device))
+            .transpose()
     }
 
     /// Creates an empty volume that uses the disk as it fills, unless it exists. Block volumes and very small ones are
@@ -104,14 +123,18 @@ impl LoopVolume {
     /// Estimates the disk space that a copy of this volume with a size of `bytes` takes.
     pub fn bytes_to_copy(&self, bytes: u64) -> io::Result<u64> {
         match self.thin_layout()? {
-            Some(layout) => Ok((initial_bytes(layout, bytes)? + snapshot::needed_bytes(self)?).min(bytes)),
+            Some(layout) => {
+                Ok((initial_bytes(layout, bytes)? + snapshot::needed_bytes(self)?).min(bytes))
+            }
             None => Ok(bytes),
         }
     }
 
     /// Returns the disk space that [`LoopVolume::extend`] takes.
     pub fn bytes_to_extend(&self, bytes: u64) -> io::Result<u64> {
-        let size = self.size()?.ok_or_else(|| io::Error::other("its file does not exist"))?;
+        let size = self
+            .size()?
+            .ok_or_else(|| io::Error::other("its file does not exist"))?;
         match self.thin_layout()? {
             Some(layout) => Ok(extents::total(&layout.metadata(size, bytes.max(size))?)),
             None => Ok(bytes.saturating_sub(size)),
@@ -125,7 +148,9 @@ impl LoopVolume {
 
     /// Returns the layout for a new volume that gets the files of another one.
     pub(super) fn layout_of_copy(&self, size: Size) -> io::Result<Layout> {
-        let layout = self.preferred_layout(size.bytes)?.with_journal_limit(size.journal_blocks);
+        let layout = self
+            .preferred_layout(size.bytes)?
+            .with_journal_limit(size.journal_blocks);
         Ok(layout.with_groups_like(size.blocks_per_group, size.inodes_per_group))
     }
 
@@ -144,7 +169,10 @@ impl LoopVolume {
         }
         self.create_dir()?;
         let disk = rustix::fs::statvfs(self.dir())?;
-        Ok(Layout::thin(bytes, disk.f_blocks.saturating_mul(disk.f_frsize)))
+        Ok(Layout::thin(
+            bytes,
+            disk.f_blocks.saturating_mul(disk.f_frsize),
+        ))
     }
 }
 

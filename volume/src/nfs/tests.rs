@@ -15,15 +15,29 @@ const NETWORK: &str = "
     for it in nfs-server nfs-client; do ip -n $it link set lo up; ip -n $it link set eth0 up; done";
 
 fn shell(script: &str) {
-    assert!(Command::new("sh").args(["-ec", script]).status().unwrap().success(), "{script}");
+    assert!(
+        Command::new("sh")
+            .args(["-ec", script])
+            .status()
+            .unwrap()
+            .success(),
+        "{script}"
+    );
 }
 
 #[test]
 fn file_handles_of_a_whole_file_system_and_of_a_subdirectory_are_registered() {
     let entries = export_entries(Path::new("/r"), Path::new("/r/e"), 0x0102, KEY);
-    let handles = entries.into_iter().filter(|(cache, _)| *cache == "nfsd.fh").map(|(_, entry)| entry);
+    let handles = entries
+        .into_iter()
+        .filter(|(cache, _)| *cache == "nfsd.fh")
+        .map(|(_, entry)| entry);
 
-    let inode = if cfg!(target_endian = "little") { "0201000000000000" } else { "0000000000000102" };
+    let inode = if cfg!(target_endian = "little") {
+        "0201000000000000"
+    } else {
+        "0000000000000102"
+    };
     let expected = [
         format!(r"orlop 1 \x00000000 {NEVER} \x2f72"),
         format!(r"orlop 6 \x0123456789abcdef0011223344556677 {NEVER} \x2f722f65"),
@@ -37,15 +51,32 @@ fn file_handles_of_a_whole_file_system_and_of_a_subdirectory_are_registered() {
 fn export_is_for_clients_with_its_key_and_a_dead_server_hangs_nothing() {
     assert!(is_supported(Role::Server).unwrap() && is_supported(Role::Client).unwrap());
     shell(NETWORK);
-    let server = Host { netns: Some(Path::new("/run/netns/nfs-server")), name: "volume" };
-    let client = Host { netns: Some(Path::new("/run/netns/nfs-client")), name: "node" };
+    let server = Host {
+        netns: Some(Path::new("/run/netns/nfs-server")),
+        name: "volume",
+    };
+    let client = Host {
+        netns: Some(Path::new("/run/netns/nfs-client")),
+        name: "node",
+    };
     let [address, allowed, other] = [1, 2, 3].map(|it| IpAddr::from([192, 0, 2, it]));
 
     let folder = tempfile::tempdir().unwrap();
     let [dir, source, target] = ["server dir", "source", "target"].map(|it| folder.path().join(it));
-    [&source, &target].into_iter().for_each(|it| fs::create_dir(it).unwrap());
+    [&source, &target]
+        .into_iter()
+        .for_each(|it| fs::create_dir(it).unwrap());
     let volume = LoopVolume::new(folder.path(), "v", Content::Ext4).unwrap();
-    volume.create_thin(64 << 20, &Identity { uuid: [1; 16], hash_seed: [2; 16], created: 0 }).unwrap();
+    volume
+        .create_thin(
+            64 << 20,
+            &Identity {
+                uuid: [1; 16],
+                hash_seed: [2; 16],
+                created: 0,
+            },
+        )
+        .unwrap();
     volume.mount(&source, MsFlags::empty(), "").unwrap();
     let serve_to = |address| serve(server, &dir, &source, KEY, &[address].into()).unwrap();
     let started = Instant::now();
@@ -55,9 +86,16 @@ fn export_is_for_clients_with_its_key_and_a_dead_server_hangs_nothing() {
     serve_to(allowed);
     mount(client, address, KEY, &target, MsFlags::empty()).unwrap();
     let mut file = File::create(target.join("file")).unwrap();
-    file.write_all(b"one").and_then(|()| file.sync_all()).unwrap();
+    file.write_all(b"one")
+        .and_then(|()| file.sync_all())
+        .unwrap();
     std::os::unix::fs::chown(target.join("file"), Some(7), Some(8)).unwrap();
-    assert_eq!(fs::metadata(source.join("file")).map(|it| (it.uid(), it.gid())).unwrap(), (7, 8));
+    assert_eq!(
+        fs::metadata(source.join("file"))
+            .map(|it| (it.uid(), it.gid()))
+            .unwrap(),
+        (7, 8)
+    );
     assert!(started.elapsed() < Duration::from_secs(60));
 
     step("the key can be neither left out nor listed");
@@ -65,9 +103,18 @@ fn export_is_for_clients_with_its_key_and_a_dead_server_hangs_nothing() {
     let root = folder.path().join("root");
     fs::create_dir(&root).unwrap();
     let options = Some("vers=4.2,addr=192.0.2.1");
-    let mount_root =
-        || Ok(nix::mount::mount(Some("192.0.2.1:/"), &root, Some("nfs4"), MsFlags::empty(), options)?);
-    let listed = client.run(mount_root).and_then(|()| fs::read_dir(&root)?.next().transpose());
+    let mount_root = || {
+        Ok(nix::mount::mount(
+            Some("192.0.2.1:/"),
+            &root,
+            Some("nfs4"),
+            MsFlags::empty(),
+            options,
+        )?)
+    };
+    let listed = client
+        .run(mount_root)
+        .and_then(|()| fs::read_dir(&root)?.next().transpose());
     assert_eq!(listed.unwrap_err().kind(), ErrorKind::PermissionDenied);
     mounts::unmount(&root).unwrap();
     assert!(mount(client, address, KEY + 1, &root, MsFlags::empty()).is_err());
@@ -78,12 +125,17 @@ fn export_is_for_clients_with_its_key_and_a_dead_server_hangs_nothing() {
     assert!(!volume.is_attached().unwrap());
     volume.mount(&source, MsFlags::empty(), "").unwrap();
     serve_to(allowed);
-    file.write_all(b" two").and_then(|()| file.sync_all()).unwrap();
+    file.write_all(b" two")
+        .and_then(|()| file.sync_all())
+        .unwrap();
     assert_eq!(fs::read_to_string(source.join("file")).unwrap(), "one two");
 
     step("a client that was removed is refused on its open connection");
     serve_to(other);
-    assert_eq!(fs::create_dir(target.join("dir")).unwrap_err().kind(), ErrorKind::PermissionDenied);
+    assert_eq!(
+        fs::create_dir(target.join("dir")).unwrap_err().kind(),
+        ErrorKind::PermissionDenied
+    );
     serve_to(allowed);
     file.write_all(b" three").unwrap();
 

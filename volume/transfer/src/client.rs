@@ -42,7 +42,9 @@ fn may_follow(entries: &[Entry], entry: &Entry) -> bool {
     let mut open_directories = previous.path().ancestors().skip(usize::from(!is_directory));
     entry.path.len() <= MAX_PATH_BYTES
         && path > previous.path()
-        && path.components().all(|it| matches!(it, Component::Normal(_)))
+        && path
+            .components()
+            .all(|it| matches!(it, Component::Normal(_)))
         && open_directories.any(|directory| Some(directory) == path.parent())
 }
 
@@ -51,7 +53,10 @@ fn may_follow(entries: &[Entry], entry: &Entry) -> bool {
 impl Client {
     /// Returns a client for the two directions of a stream.
     pub fn new(input: impl Read + Send + 'static, output: impl Write + Send + 'static) -> Self {
-        Self { input: BufReader::new(Box::new(input)), output: BufWriter::new(Box::new(output)) }
+        Self {
+            input: BufReader::new(Box::new(input)),
+            output: BufWriter::new(Box::new(output)),
+        }
     }
 
     /// Returns whether the node has a volume.
@@ -69,7 +74,10 @@ impl Client {
 
     /// Renames a volume that is not in use.
     pub fn rename(&mut self, volume: &VolumeId, name: &str) -> io::Result<()> {
-        self.execute(&Request::Rename { volume: volume.clone(), name: name.to_owned() })
+        self.execute(&Request::Rename {
+            volume: volume.clone(),
+            name: name.to_owned(),
+        })
     }
 
     /// Deletes a volume that is not in use. Succeeds if it does not exist.
@@ -79,7 +87,10 @@ impl Client {
 
     /// Makes a volume that is not in use a replaced file of the volume `name`. Succeeds if it does not exist.
     pub fn set_aside(&mut self, volume: &VolumeId, name: &str) -> io::Result<()> {
-        self.execute(&Request::SetAside { volume: volume.clone(), name: name.to_owned() })
+        self.execute(&Request::SetAside {
+            volume: volume.clone(),
+            name: name.to_owned(),
+        })
     }
 
     /// Returns the numbers of the replaced and [kept](VolumeId::kept) files of a volume, the oldest first. A number
@@ -94,15 +105,27 @@ impl Client {
 
     /// Makes a replaced file the file of its volume, which must not be in use. The present file becomes a replaced one.
     pub fn recover(&mut self, volume: &VolumeId, number: u64) -> io::Result<()> {
-        self.execute(&Request::Recover { volume: volume.clone(), number })
+        self.execute(&Request::Recover {
+            volume: volume.clone(),
+            number,
+        })
     }
 
     /// Lists volumes at one point in time. If the previous listing was of the same volumes, the node also keeps a copy of
     /// the files that have changed since the first one.
-    pub fn list(&mut self, volumes: &[VolumeId], freeze_timeout: Duration) -> io::Result<Vec<Listing>> {
+    pub fn list(
+        &mut self,
+        volumes: &[VolumeId],
+        freeze_timeout: Duration,
+    ) -> io::Result<Vec<Listing>> {
         let mut listings = Vec::<Listing>::new();
         let mut budget = 2 * MAX_LISTING_BYTES;
-        let mut response = self.call(&Request::List { volumes: volumes.to_vec(), freeze_timeout })?.0;
+        let mut response = self
+            .call(&Request::List {
+                volumes: volumes.to_vec(),
+                freeze_timeout,
+            })?
+            .0;
         loop {
             let is_last = listings.len() == volumes.len();
             match (response, listings.last_mut()) {
@@ -111,9 +134,10 @@ impl Client {
                     listing.entries.push(entry);
                 }
                 (_, Some(listing)) if listing.entries.is_empty() => return Err(unexpected()),
-                (Response::Volume(size), _) if !is_last => {
-                    listings.push(Listing { size, entries: Vec::new() })
-                }
+                (Response::Volume(size), _) if !is_last => listings.push(Listing {
+                    size,
+                    entries: Vec::new(),
+                }),
                 (Response::Done, _) if is_last => return Ok(listings),
                 _ => return Err(unexpected()),
             }
@@ -123,8 +147,17 @@ impl Client {
 
     /// Returns at least one byte of a file from `offset` on, which must be before its end. `None` if the file has changed
     /// since it was listed. `volume` and `entry` are indexes into the last listing.
-    pub fn read(&mut self, volume: usize, entry: usize, offset: u64) -> io::Result<Option<Vec<u8>>> {
-        match self.call(&Request::Read { volume, entry, offset })? {
+    pub fn read(
+        &mut self,
+        volume: usize,
+        entry: usize,
+        offset: u64,
+    ) -> io::Result<Option<Vec<u8>>> {
+        match self.call(&Request::Read {
+            volume,
+            entry,
+            offset,
+        })? {
             (Response::Done, data) if !data.is_empty() => Ok(Some(data)),
             (Response::Changed, _) => Ok(None),
             _ => Err(unexpected()),
@@ -132,13 +165,22 @@ impl Client {
     }
 
     /// Copies a volume that nothing writes to, to a new volume of another node.
-    pub fn copy(&mut self, source: &VolumeId, destination: &mut Client, target: &VolumeId) -> io::Result<()> {
-        let listing = self.list(std::slice::from_ref(source), Duration::MAX)?.pop().ok_or_else(unexpected)?;
+    pub fn copy(
+        &mut self,
+        source: &VolumeId,
+        destination: &mut Client,
+        target: &VolumeId,
+    ) -> io::Result<()> {
+        let listing = self
+            .list(std::slice::from_ref(source), Duration::MAX)?
+            .pop()
+            .ok_or_else(unexpected)?;
         let mut upload = destination.create(target, listing.size, false)?;
         for (index, entry) in listing.entries.iter().enumerate() {
             let mut offset = if upload.add(entry)? { 0 } else { entry.size };
             while offset < entry.size {
-                let changed = || io::Error::other(format!("{:?} has changed during the copy", entry.path()));
+                let changed =
+                    || io::Error::other(format!("{:?} has changed during the copy", entry.path()));
                 let data = self.read(0, index, offset)?.ok_or_else(changed)?;
                 upload.write_all(&data)?;
                 offset += data.len() as u64;
@@ -149,13 +191,28 @@ impl Client {
 
     /// Begins to create a volume. Unless `replace` is set, it must not exist. Otherwise it must not be in use, and the
     /// commit makes its file a replaced one.
-    pub fn create(&mut self, volume: &VolumeId, size: Size, replace: bool) -> io::Result<Upload<'_>> {
-        self.execute(&Request::Create { volume: volume.clone(), size, replace })?;
-        Ok(Upload { client: self, linked: HashMap::new(), unchecked_bytes: 0 })
+    pub fn create(
+        &mut self,
+        volume: &VolumeId,
+        size: Size,
+        replace: bool,
+    ) -> io::Result<Upload<'_>> {
+        self.execute(&Request::Create {
+            volume: volume.clone(),
+            size,
+            replace,
+        })?;
+        Ok(Upload {
+            client: self,
+            linked: HashMap::new(),
+            unchecked_bytes: 0,
+        })
     }
 
     fn execute(&mut self, request: &Request) -> io::Result<()> {
-        matches!(self.call(request)?.0, Response::Done).then_some(()).ok_or_else(unexpected)
+        matches!(self.call(request)?.0, Response::Done)
+            .then_some(())
+            .ok_or_else(unexpected)
     }
 
     fn call(&mut self, request: &Request) -> io::Result<(Response, Vec<u8>)> {
@@ -166,7 +223,9 @@ impl Client {
 
     fn receive(&mut self) -> io::Result<(Response, Vec<u8>)> {
         match receive(&mut self.input) {
-            Ok((Response::Busy(message), _)) => Err(io::Error::new(ErrorKind::ResourceBusy, message)),
+            Ok((Response::Busy(message), _)) => {
+                Err(io::Error::new(ErrorKind::ResourceBusy, message))
+            }
             Ok((Response::Failed(message), _)) => Err(io::Error::other(message)),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                 Err(io::Error::other("the connection to the node was lost"))
@@ -183,9 +242,15 @@ impl Upload<'_> {
     /// regular file has data.
     pub fn add(&mut self, entry: &Entry) -> io::Result<bool> {
         if entry.links > 1 && entry.file_type() != FileType::Directory {
-            let existing = self.linked.entry(entry.inode).or_insert_with(|| entry.path.clone());
+            let existing = self
+                .linked
+                .entry(entry.inode)
+                .or_insert_with(|| entry.path.clone());
             if *existing != entry.path {
-                let link = Request::Link { path: entry.path.clone(), existing: existing.clone() };
+                let link = Request::Link {
+                    path: entry.path.clone(),
+                    existing: existing.clone(),
+                };
                 return send(&mut self.client.output, &link, &[]).map(|()| false);
             }
         }
@@ -224,13 +289,22 @@ mod tests {
     fn listing_must_be_a_sorted_tree() {
         let entry = |path: &str| Entry {
             path: path.trim_end_matches('/').into(),
-            mode: if path.ends_with('/') { 0o040700 } else { 0o100600 },
+            mode: if path.ends_with('/') {
+                0o040700
+            } else {
+                0o100600
+            },
             ..Entry::default()
         };
         let listed = ["/", "a/", "a/b"].map(entry);
-        for (path, is_valid) in
-            [("a/c", true), ("a.c", true), ("a/a", false), ("a/b/c", false), ("b/c", false), ("b/..", false)]
-        {
+        for (path, is_valid) in [
+            ("a/c", true),
+            ("a.c", true),
+            ("a/a", false),
+            ("a/b/c", false),
+            ("b/c", false),
+            ("b/..", false),
+        ] {
             assert_eq!(may_follow(&listed, &entry(path)), is_valid, "{path}");
         }
     }

@@ -89,15 +89,31 @@ impl Entry {
 
     /// Returns the type of the file.
     pub fn file_type(&self) -> FileType {
-        use FileType::{BlockDevice, CharacterDevice, Directory, Fifo, RegularFile, Socket, Symlink};
-        let mut known =
-            [RegularFile, Directory, Symlink, Fifo, Socket, CharacterDevice, BlockDevice].into_iter();
-        known.find(|it| it.as_raw_mode() == self.mode & TYPE_MASK).unwrap_or(FileType::Unknown)
+        use FileType::{
+            BlockDevice, CharacterDevice, Directory, Fifo, RegularFile, Socket, Symlink,
+        };
+        let mut known = [
+            RegularFile,
+            Directory,
+            Symlink,
+            Fifo,
+            Socket,
+            CharacterDevice,
+            BlockDevice,
+        ]
+        .into_iter();
+        known
+            .find(|it| it.as_raw_mode() == self.mode & TYPE_MASK)
+            .unwrap_or(FileType::Unknown)
     }
 
     /// Returns the approximate number of bytes that the entry needs in memory.
     pub fn memory(&self) -> usize {
-        let xattrs: usize = self.xattrs.iter().map(|(name, value)| name.len() + value.len() + 64).sum();
+        let xattrs: usize = self
+            .xattrs
+            .iter()
+            .map(|(name, value)| name.len() + value.len() + 64)
+            .sum();
         size_of::<Self>() + self.path.len() + self.target.len() + xattrs
     }
 }

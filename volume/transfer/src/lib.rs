@@ -70,12 +70,18 @@ impl VolumeId {
     /// Returns the file with the data that this volume had before the restore with a number. Unlike other replaced
     /// files, a node never deletes it by itself.
     pub fn kept(&self, number: u64) -> Self {
-        Self { name: format!("{}{KEPT_INFIX}{number}", self.name), ..*self }
+        Self {
+            name: format!("{}{KEPT_INFIX}{number}", self.name),
+            ..*self
+        }
     }
 
     /// Returns the number of a file, if it is a [kept](Self::kept) one of this volume.
     pub fn kept_number(&self, file: &str) -> Option<u64> {
-        file.strip_prefix(&self.name)?.strip_prefix(KEPT_INFIX)?.parse().ok()
+        file.strip_prefix(&self.name)?
+            .strip_prefix(KEPT_INFIX)?
+            .parse()
+            .ok()
     }
 }
 

@@ -19,7 +19,10 @@ pub const MAX_LISTING_BYTES: usize = 512 << 20;
 
 /// Message of a client. Each has one response, unless it says otherwise.
 #[derive(Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the methods of the client explain the messages")]
+#[expect(
+    missing_docs,
+    reason = "the methods of the client explain the messages"
+)]
 pub enum Request {
     Exists(VolumeId),
     CheckSpace {
@@ -71,7 +74,10 @@ pub enum Request {
 
 /// Message of a node.
 #[derive(Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the methods of the client explain the messages")]
+#[expect(
+    missing_docs,
+    reason = "the methods of the client explain the messages"
+)]
 pub enum Response {
     Done,
     Exists(bool),
@@ -102,7 +108,9 @@ pub fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> io::Result<(T, Ve
         stream.read_exact(&mut length)?;
         match u32::from_be_bytes(length) as usize {
             length @ ..=MAX_PART_BYTES => Ok(vec![0; length]),
-            _ => Err(io::Error::other("the peer has sent a message that is too large")),
+            _ => Err(io::Error::other(
+                "the peer has sent a message that is too large",
+            )),
         }
     };
     let mut json = buffer()?;

@@ -30,13 +30,18 @@ impl GoStructs {
         directory: &Path,
         types: impl Iterator<Item = &'a String>,
     ) -> anyhow::Result<()> {
-        let packages: BTreeSet<&str> = types.filter_map(|name| Some(name.rsplit_once('.')?.0)).collect();
+        let packages: BTreeSet<&str> = types
+            .filter_map(|name| Some(name.rsplit_once('.')?.0))
+            .collect();
         for package in packages {
-            let Some(path) = package.strip_prefix(&format!("io.k8s.{module}.")) else { continue };
+            let Some(path) = package.strip_prefix(&format!("io.k8s.{module}.")) else {
+                continue;
+            };
             let has_types = |file: &str| {
                 file.ends_with(".go") && !file.contains("generated") && !file.ends_with("_test.go")
             };
-            for source in super::read_matching(&directory.join(path.replace('.', "/")), has_types)? {
+            for source in super::read_matching(&directory.join(path.replace('.', "/")), has_types)?
+            {
                 self.parse(package, &source);
             }
         }
@@ -47,8 +52,14 @@ impl GoStructs {
     fn parse(&mut self, package: &str, source: &str) {
         let mut lines = source.lines();
         while let Some(line) = lines.next() {
-            if let Some(name) = line.strip_prefix("type ").and_then(|rest| rest.strip_suffix(" struct {")) {
-                let fields = lines.by_ref().take_while(|line| *line != "}").filter_map(parse_field);
+            if let Some(name) = line
+                .strip_prefix("type ")
+                .and_then(|rest| rest.strip_suffix(" struct {"))
+            {
+                let fields = lines
+                    .by_ref()
+                    .take_while(|line| *line != "}")
+                    .filter_map(parse_field);
                 self.0.insert(format!("{package}.{name}"), fields.collect());
             }
         }
@@ -64,23 +75,43 @@ impl GoStructs {
             if field.go_type.ends_with("TypeMeta") {
                 // In protobuf, these fields are in the envelope.
                 let found = self.field("io.k8s.apimachinery.pkg.apis.meta.v1.TypeMeta", name)?;
-                return Some(GoField { numbers: Vec::new(), ..found });
+                return Some(GoField {
+                    numbers: Vec::new(),
+                    ..found
+                });
             }
             let found = self.field(&format!("{package}.{}", field.go_type), name)?;
-            Some(GoField { numbers: [&field.numbers[..], &found.numbers[..]].concat(), ..found })
+            Some(GoField {
+                numbers: [&field.numbers[..], &found.numbers[..]].concat(),
+                ..found
+            })
         })
     }
 }
 
 fn parse_field(line: &str) -> Option<GoField> {
-    let (declaration, tags) = line.split_once('`').filter(|(declaration, _)| !declaration.contains("//"))?;
-    let tag = |key: &str| Some(tags.split_once(key)?.1.split('"').nth(1)?.split(',').map(str::to_owned));
+    let (declaration, tags) = line
+        .split_once('`')
+        .filter(|(declaration, _)| !declaration.contains("//"))?;
+    let tag = |key: &str| {
+        Some(
+            tags.split_once(key)?
+                .1
+                .split('"')
+                .nth(1)?
+                .split(',')
+                .map(str::to_owned),
+        )
+    };
     let mut json = tag("json:")?;
     Some(GoField {
         name: json.next()?,
         go_type: declaration.split_whitespace().last()?.to_owned(),
         options: json.collect(),
-        numbers: tag("protobuf:").and_then(|mut parts| parts.nth(1)).into_iter().collect(),
+        numbers: tag("protobuf:")
+            .and_then(|mut parts| parts.nth(1))
+            .into_iter()
+            .collect(),
     })
 }
 
@@ -102,7 +133,11 @@ type Inner struct {
         structs.parse("p", source);
         let field = structs.field("p.Outer", "size").unwrap();
         assert_eq!(
-            [field.go_type, field.options.concat(), field.numbers.join(".")],
+            [
+                field.go_type,
+                field.options.concat(),
+                field.numbers.join(".")
+            ],
             ["*int32", "omitempty", "2.7"]
         );
     }

@@ -17,14 +17,24 @@ const SPECIAL_TYPES: [(&str, &str); 10] = [
     ("meta.v1.MicroTime", "microtime"),
     ("meta.v1.FieldsV1", "fields"),
     ("apiextensions.v1.JSON", "raw"),
-    ("apiextensions.v1.JSONSchemaPropsOrArray", "schema-or:list:apiextensions.v1.JSONSchemaProps"),
+    (
+        "apiextensions.v1.JSONSchemaPropsOrArray",
+        "schema-or:list:apiextensions.v1.JSONSchemaProps",
+    ),
     ("apiextensions.v1.JSONSchemaPropsOrBool", "schema-or:bool"),
-    ("apiextensions.v1.JSONSchemaPropsOrStringArray", "schema-or:list:string"),
+    (
+        "apiextensions.v1.JSONSchemaPropsOrStringArray",
+        "schema-or:list:string",
+    ),
 ];
 
 /// Types that are not part of objects.
-const UNUSED_TYPES: [&str; 4] =
-    ["meta.v1.APIResource", "meta.v1.APIResourceList", "meta.v1.Patch", "meta.v1.WatchEvent"];
+const UNUSED_TYPES: [&str; 4] = [
+    "meta.v1.APIResource",
+    "meta.v1.APIResourceList",
+    "meta.v1.Patch",
+    "meta.v1.WatchEvent",
+];
 
 /// Returns the table, and the descriptions in the same order, separated by NUL characters.
 pub fn write(definitions: &Definitions, structs: &GoStructs) -> anyhow::Result<(String, String)> {
@@ -38,12 +48,19 @@ pub fn write(definitions: &Definitions, structs: &GoStructs) -> anyhow::Result<(
         table.push_str(short(name));
         write_extensions(&mut table, definition)?;
         doc(&mut docs, definition);
-        let mut fields: Vec<_> = definition["properties"].as_object().into_iter().flatten().collect();
+        let mut fields: Vec<_> = definition["properties"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .collect();
         fields.sort_by_key(|(field, _)| *field);
         for (field, schema) in fields {
-            let go = structs.field(name, field).with_context(|| format!("no Go field for {name}.{field}"))?;
-            let required =
-                definition["required"].as_array().is_some_and(|names| names.contains(&json!(field)));
+            let go = structs
+                .field(name, field)
+                .with_context(|| format!("no Go field for {name}.{field}"))?;
+            let required = definition["required"]
+                .as_array()
+                .is_some_and(|names| names.contains(&json!(field)));
             write_field(&mut table, field, schema, &go, required)
                 .with_context(|| format!("{name}.{field}"))?;
             doc(&mut docs, schema);
@@ -60,7 +77,11 @@ fn write_field(
     required: bool,
 ) -> anyhow::Result<()> {
     // Protobuf has no maps of lists.
-    write!(table, " {name} {}", kind_of(schema)?.replace("map:list:", "map:wrapped:"))?;
+    write!(
+        table,
+        " {name} {}",
+        kind_of(schema)?.replace("map:list:", "map:wrapped:")
+    )?;
     if required {
         table.push_str(" required");
     }
@@ -74,11 +95,17 @@ fn write_field(
         write!(table, " {option}")?;
     }
     for key in ["default", "enum"] {
-        let Some(value) = schema.get(key) else { continue };
+        let Some(value) = schema.get(key) else {
+            continue;
+        };
         // Zero values that JSON does not omit follow from the Go type.
         let is_zero = go.options.is_empty() && [json!(""), json!(0), json!(false)].contains(value);
         if go.go_type.starts_with('*') || !(is_zero || *value == json!({})) {
-            write!(table, " {key}={}", value.to_string().replace(' ', "\\u0020"))?;
+            write!(
+                table,
+                " {key}={}",
+                value.to_string().replace(' ', "\\u0020")
+            )?;
         }
     }
     write_extensions(table, schema)
@@ -100,7 +127,10 @@ fn write_extensions(table: &mut String, schema: &Value) -> anyhow::Result<()> {
 }
 
 fn kind_of(schema: &Value) -> anyhow::Result<String> {
-    if let Some(reference) = schema["$ref"].as_str().or_else(|| schema["allOf"][0]["$ref"].as_str()) {
+    if let Some(reference) = schema["$ref"]
+        .as_str()
+        .or_else(|| schema["allOf"][0]["$ref"].as_str())
+    {
         let name = reference.rsplit('/').next().unwrap_or(reference);
         return Ok(special_kind(name).unwrap_or(short(name)).to_owned());
     }
@@ -118,12 +148,17 @@ fn kind_of(schema: &Value) -> anyhow::Result<String> {
 }
 
 fn special_kind(name: &str) -> Option<&'static str> {
-    SPECIAL_TYPES.iter().find(|(special, _)| *special == short(name)).map(|(_, kind)| *kind)
+    SPECIAL_TYPES
+        .iter()
+        .find(|(special, _)| *special == short(name))
+        .map(|(_, kind)| *kind)
 }
 
 /// Shortens a type name: `io.k8s.api.core.v1.Pod` to `core.v1.Pod`.
 fn short(name: &str) -> &str {
-    name.strip_prefix("io.k8s.api.").or_else(|| Some(name.split_once(".pkg.apis.")?.1)).unwrap_or(name)
+    name.strip_prefix("io.k8s.api.")
+        .or_else(|| Some(name.split_once(".pkg.apis.")?.1))
+        .unwrap_or(name)
 }
 
 fn doc(docs: &mut String, schema: &Value) {

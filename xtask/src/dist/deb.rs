@@ -42,7 +42,11 @@ pub fn package(build: &Build, elf: &Elf) -> Result<Vec<u8>> {
     let mut archive = b"!<arch>\n".to_vec();
     for (name, content) in members {
         // Name, time, owner, group, mode and size, each with a fixed width.
-        let header = format!("{name:<16}{:<12}0     0     100644  {:<10}`\n", build.time, content.len());
+        let header = format!(
+            "{name:<16}{:<12}0     0     100644  {:<10}`\n",
+            build.time,
+            content.len()
+        );
         archive.extend(header.as_bytes());
         archive.extend(&content);
         if content.len() % 2 == 1 {
@@ -73,11 +77,20 @@ fn data(build: &Build) -> Result<Vec<Entry>> {
             "source <(orlop completion bash)\n",
         ),
         Entry::file("usr/share/doc/orlop/copyright", 0o644, copyright),
-        Entry::copy(&root.join("CHANGELOG.md"), "usr/share/doc/orlop/CHANGELOG.md")?,
+        Entry::copy(
+            &root.join("CHANGELOG.md"),
+            "usr/share/doc/orlop/CHANGELOG.md",
+        )?,
     ];
     let deploy = root.join("deploy");
-    entries.extend(Entry::copy_folder(&deploy.join("systemd"), "usr/lib/systemd/system")?);
-    entries.extend(Entry::copy_folder(&deploy.join("examples"), "usr/share/doc/orlop/examples")?);
+    entries.extend(Entry::copy_folder(
+        &deploy.join("systemd"),
+        "usr/lib/systemd/system",
+    )?);
+    entries.extend(Entry::copy_folder(
+        &deploy.join("examples"),
+        "usr/share/doc/orlop/examples",
+    )?);
     Ok(entries)
 }
 

@@ -23,17 +23,26 @@ impl Elf {
     pub fn read(path: &Path) -> Result<Self> {
         let mut command = Command::new("readelf");
         command.env("LC_ALL", "C");
-        command.args(["--wide", "--program-headers", "--dynamic", "--version-info"]).arg(path);
-        let output = command.output().context("running readelf (Debian package: binutils)")?;
+        command
+            .args(["--wide", "--program-headers", "--dynamic", "--version-info"])
+            .arg(path);
+        let output = command
+            .output()
+            .context("running readelf (Debian package: binutils)")?;
         if !output.status.success() {
-            bail!("readelf {}: {}", path.display(), String::from_utf8_lossy(&output.stderr));
+            bail!(
+                "readelf {}: {}",
+                path.display(),
+                String::from_utf8_lossy(&output.stderr)
+            );
         }
         Self::parse(&String::from_utf8_lossy(&output.stdout))
             .with_context(|| format!("{} is not a dynamically linked executable", path.display()))
     }
 
     fn parse(output: &str) -> Option<Self> {
-        let between = |line: &str, start: &str| Some(line.split_once(start)?.1.split(']').next()?.to_owned());
+        let between =
+            |line: &str, start: &str| Some(line.split_once(start)?.1.split(']').next()?.to_owned());
         Some(Self {
             interpreter: output
                 .lines()

@@ -28,17 +28,29 @@ enum Content {
 impl Entry {
     /// Returns a file.
     pub fn file(path: impl Into<String>, mode: u32, content: impl Into<Vec<u8>>) -> Self {
-        Self { path: path.into(), mode, content: Content::File(content.into()) }
+        Self {
+            path: path.into(),
+            mode,
+            content: Content::File(content.into()),
+        }
     }
 
     /// Returns a directory. Only empty directories, and those with special permissions, have to be listed.
     pub fn directory(path: impl Into<String>, mode: u32) -> Self {
-        Self { path: path.into(), mode, content: Content::Directory }
+        Self {
+            path: path.into(),
+            mode,
+            content: Content::Directory,
+        }
     }
 
     /// Returns a symlink.
     pub fn link(path: impl Into<String>, target: impl Into<String>) -> Self {
-        Self { path: path.into(), mode: 0o777, content: Content::Link(target.into()) }
+        Self {
+            path: path.into(),
+            mode: 0o777,
+            content: Content::Link(target.into()),
+        }
     }
 
     /// Returns a copy of a file of this host.
@@ -49,7 +61,8 @@ impl Entry {
 
     /// Returns copies of all files below a folder of this host.
     pub fn copy_folder(source: &Path, path: &str) -> Result<Vec<Self>> {
-        let names = fs::read_dir(source).with_context(|| format!("reading {}", source.display()))?;
+        let names =
+            fs::read_dir(source).with_context(|| format!("reading {}", source.display()))?;
         let names = names.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
         let names: BTreeSet<String> = names.collect::<Result<_>>()?;
         let mut entries = Vec::new();
@@ -78,10 +91,19 @@ impl Entry {
 pub fn tar(entries: &[Entry], time: u64) -> Result<Vec<u8>> {
     let mut parents = BTreeSet::new();
     for entry in entries {
-        parents.extend(entry.path.match_indices('/').map(|(at, _)| &entry.path[..at]));
+        parents.extend(
+            entry
+                .path
+                .match_indices('/')
+                .map(|(at, _)| &entry.path[..at]),
+        );
     }
-    let parents = parents.into_iter().filter(|parent| !entries.iter().any(|entry| entry.path == *parent));
-    let parents: Vec<Entry> = parents.map(|parent| Entry::directory(parent, 0o755)).collect();
+    let parents = parents
+        .into_iter()
+        .filter(|parent| !entries.iter().any(|entry| entry.path == *parent));
+    let parents: Vec<Entry> = parents
+        .map(|parent| Entry::directory(parent, 0o755))
+        .collect();
     let mut sorted: Vec<&Entry> = entries.iter().chain(&parents).collect();
     sorted.sort_by(|a, b| a.path.cmp(&b.path));
 
@@ -96,7 +118,9 @@ pub fn tar(entries: &[Entry], time: u64) -> Result<Vec<u8>> {
         header.set_groupname("root")?;
         header.set_size(entry.size());
         match &entry.content {
-            Content::File(content) => archive.append_data(&mut header, &entry.path, content.as_slice())?,
+            Content::File(content) => {
+                archive.append_data(&mut header, &entry.path, content.as_slice())?
+            }
             Content::Directory => {
                 header.set_entry_type(tar::EntryType::Directory);
                 archive.append_data(&mut header, format!("{}/", entry.path), std::io::empty())?;

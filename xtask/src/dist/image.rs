@@ -41,8 +41,13 @@ pub fn archive(build: &Build, elf: &Elf) -> Result<Vec<u8>> {
     let manifest = manifest.to_bytes();
 
     let mut index = Descriptor::of(media_type::OCI_MANIFEST, &manifest);
-    index.annotations.insert(NAME_ANNOTATION.to_owned(), format!("docker.io/library/orlop:{VERSION}"));
-    index.annotations.insert(REFERENCE_ANNOTATION.to_owned(), VERSION.to_owned());
+    index.annotations.insert(
+        NAME_ANNOTATION.to_owned(),
+        format!("docker.io/library/orlop:{VERSION}"),
+    );
+    index
+        .annotations
+        .insert(REFERENCE_ANNOTATION.to_owned(), VERSION.to_owned());
 
     let blob = |content: &[u8]| blob_path(&Digest::of(content));
     let docker = json!([DockerImage {
@@ -51,7 +56,11 @@ pub fn archive(build: &Build, elf: &Elf) -> Result<Vec<u8>> {
         layers: vec![blob(&layer)],
     }]);
     let entries = [
-        Entry::file("index.json", 0o644, json!({"schemaVersion": 2, "manifests": [index]}).to_string()),
+        Entry::file(
+            "index.json",
+            0o644,
+            json!({"schemaVersion": 2, "manifests": [index]}).to_string(),
+        ),
         Entry::file("manifest.json", 0o644, docker.to_string()),
         Entry::file("oci-layout", 0o644, LAYOUT),
         Entry::file(blob(&config), 0o644, config),
@@ -65,17 +74,25 @@ pub fn archive(build: &Build, elf: &Elf) -> Result<Vec<u8>> {
 fn layer(build: &Build, elf: &Elf) -> Result<Vec<Entry>> {
     let mut entries = vec![
         Entry::file("usr/bin/orlop", 0o755, build.binary.clone()),
-        Entry::file("etc/passwd", 0o644, "root:x:0:0:root:/root:/usr/bin/orlop\n"),
+        Entry::file(
+            "etc/passwd",
+            0o644,
+            "root:x:0:0:root:/root:/usr/bin/orlop\n",
+        ),
         Entry::file("etc/group", 0o644, "root:x:0:\n"),
         Entry::copy(&Path::new("/").join(CERTIFICATES), CERTIFICATES)
             .context("the image needs certificate authorities (Debian package: ca-certificates)")?,
         Entry::directory("tmp", 0o1777),
     ];
-    entries.extend(["dev", "proc", "root", "run", "sys", "var"].map(|path| Entry::directory(path, 0o755)));
+    entries.extend(
+        ["dev", "proc", "root", "run", "sys", "var"].map(|path| Entry::directory(path, 0o755)),
+    );
     // The loader has a fixed path. It finds libraries in its own directory, in /lib or in /lib64, which are the same
     // here.
     let interpreter = elf.interpreter.trim_start_matches('/');
-    let (directory, loader) = interpreter.rsplit_once('/').context("the loader is not in a directory")?;
+    let (directory, loader) = interpreter
+        .rsplit_once('/')
+        .context("the loader is not in a directory")?;
     match directory {
         "lib" => entries.push(Entry::link("lib64", "lib")),
         "lib64" => entries.push(Entry::link("lib", "lib64")),
@@ -96,7 +113,9 @@ fn layer(build: &Build, elf: &Elf) -> Result<Vec<Entry>> {
 /// Returns the shared library that the C compiler links with.
 fn library(platform: Platform, name: &str) -> Result<Entry> {
     let compiler = platform.c_compiler();
-    let output = Command::new(compiler).arg(format!("-print-file-name={name}")).output();
+    let output = Command::new(compiler)
+        .arg(format!("-print-file-name={name}"))
+        .output();
     let output = output.with_context(|| format!("running {compiler}"))?;
     let path = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     // The compiler prints only the name if it does not know the library.

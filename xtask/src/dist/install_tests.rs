@@ -20,7 +20,9 @@ struct Host {
 impl Host {
     /// Returns a Mac, and a release for it with this executable.
     fn new(executable: &str) -> Host {
-        let host = Host { folder: tempfile::tempdir().unwrap() };
+        let host = Host {
+            folder: tempfile::tempdir().unwrap(),
+        };
         for name in ["bin", "tmp", "tools"] {
             fs::create_dir(host.path(name)).unwrap();
         }
@@ -29,7 +31,12 @@ impl Host {
         host.set_platform("Darwin", "arm64");
         host.task(
             |arguments| run_at(arguments, 0),
-            &["--client", "darwin-arm64", "--binary", &host.path("executable")],
+            &[
+                "--client",
+                "darwin-arm64",
+                "--binary",
+                &host.path("executable"),
+            ],
         );
         host
     }
@@ -44,25 +51,47 @@ impl Host {
 
     /// Runs a task of xtask on the release, and returns its violations.
     fn task(&self, task: fn(&[String]) -> Result<Vec<String>>, arguments: &[&str]) -> Vec<String> {
-        let mut arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
+        let mut arguments: Vec<String> = arguments
+            .iter()
+            .map(|argument| (*argument).to_owned())
+            .collect();
         arguments.extend(["--out".to_owned(), self.path("release")]);
         task(&arguments).unwrap()
     }
 
     /// Sets what `uname` prints.
     fn set_platform(&self, system: &str, machine: &str) {
-        let script = format!("#!/bin/sh\nif [ $1 = -s ]; then echo {system}; else echo {machine}; fi\n");
+        let script =
+            format!("#!/bin/sh\nif [ $1 = -s ]; then echo {system}; else echo {machine}; fi\n");
         fs::write(self.path("tools/uname"), script).unwrap();
         fs::set_permissions(self.path("tools/uname"), fs::Permissions::from_mode(0o755)).unwrap();
     }
 
     fn run_script(&self, script: impl AsRef<Path>, arguments: &[&str]) -> Output {
         let mut command = Command::new("sh");
-        command.arg(script.as_ref()).args(["--bin-dir", &self.path("bin")]).args(arguments);
-        command.env("PATH", format!("{}:{}", self.path("tools"), std::env::var("PATH").unwrap()));
-        let output = command.env("TMPDIR", self.path("tmp")).env("no_proxy", "*").output().unwrap();
-        assert_eq!(fs::read_dir(self.path("tmp")).unwrap().count(), 0, "temporary files remain");
-        assert_eq!(fs::read_dir(self.path("bin")).unwrap().count(), 1, "staged files remain");
+        command
+            .arg(script.as_ref())
+            .args(["--bin-dir", &self.path("bin")])
+            .args(arguments);
+        command.env(
+            "PATH",
+            format!("{}:{}", self.path("tools"), std::env::var("PATH").unwrap()),
+        );
+        let output = command
+            .env("TMPDIR", self.path("tmp"))
+            .env("no_proxy", "*")
+            .output()
+            .unwrap();
+        assert_eq!(
+            fs::read_dir(self.path("tmp")).unwrap().count(),
+            0,
+            "temporary files remain"
+        );
+        assert_eq!(
+            fs::read_dir(self.path("bin")).unwrap().count(),
+            1,
+            "staged files remain"
+        );
         output
     }
 
@@ -74,7 +103,10 @@ impl Host {
     fn check_failure(&self, from: &str, message: &str) {
         let output = self.install(&["--from", from]);
         let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(1) && error.contains(message), "{output:?}");
+        assert!(
+            output.status.code() == Some(1) && error.contains(message),
+            "{output:?}"
+        );
         assert_eq!(fs::read_to_string(self.path("bin/orlop")).unwrap(), OLD);
     }
 
@@ -92,8 +124,17 @@ impl Host {
                 let name = path.strip_prefix(&format!("/releases/download/v{VERSION}/"));
                 let file = name.and_then(|name| fs::read(release.join(name)).ok());
                 let (status, body) = file.map_or((404, Vec::new()), |body| (200, body));
-                let sent = if truncate && path.ends_with(".tar.gz") { body.len() / 2 } else { body.len() };
-                write!(stream, "HTTP/1.1 {status} -\r\nContent-Length: {}\r\n\r\n", body.len()).unwrap();
+                let sent = if truncate && path.ends_with(".tar.gz") {
+                    body.len() / 2
+                } else {
+                    body.len()
+                };
+                write!(
+                    stream,
+                    "HTTP/1.1 {status} -\r\nContent-Length: {}\r\n\r\n",
+                    body.len()
+                )
+                .unwrap();
                 stream.write_all(&body[..sent]).unwrap();
             }
         });
@@ -108,9 +149,15 @@ fn replaces_the_executable_with_a_new_file() {
     // A process that runs the earlier executable has it open like this.
     let earlier = fs::File::open(host.path("bin/orlop")).unwrap();
     let output = host.install(&["--from", &host.path("release")]);
-    assert!(output.status.success() && output.stdout.starts_with(b"installed orlop new as "), "{output:?}");
+    assert!(
+        output.status.success() && output.stdout.starts_with(b"installed orlop new as "),
+        "{output:?}"
+    );
     assert_eq!(fs::read_to_string(host.path("bin/orlop")).unwrap(), NEW);
-    assert_eq!(fs::metadata(host.path("bin/orlop")).unwrap().mode() & 0o777, 0o755);
+    assert_eq!(
+        fs::metadata(host.path("bin/orlop")).unwrap().mode() & 0o777,
+        0o755
+    );
     assert_eq!(std::io::read_to_string(earlier).unwrap(), OLD);
 }
 
@@ -120,11 +167,19 @@ fn installs_the_units_on_linux() {
     let host = Host::new(NEW);
     host.set_platform("Linux", std::env::consts::ARCH);
     host.task(|arguments| run_at(arguments, 0), &["--binary", "/bin/true"]);
-    let output = host.install(&["--from", &host.path("release"), "--unit-dir", &host.path("units")]);
+    let output = host.install(&[
+        "--from",
+        &host.path("release"),
+        "--unit-dir",
+        &host.path("units"),
+    ]);
     assert!(output.status.success(), "{output:?}");
     assert!(fs::read(host.path("bin/orlop")).unwrap() == fs::read("/bin/true").unwrap());
     let count = |folder: &Path| fs::read_dir(folder).unwrap().count();
-    assert_eq!(count(host.path("units").as_ref()), count(&sources::root().join("deploy/systemd")));
+    assert_eq!(
+        count(host.path("units").as_ref()),
+        count(&sources::root().join("deploy/systemd"))
+    );
 }
 
 #[test]
@@ -143,8 +198,14 @@ fn refuses_a_missing_or_ambiguous_entry() {
     let host = Host::new(NEW);
     let sums = fs::read_to_string(host.path("release/SHA256SUMS")).unwrap();
     for (sums, message) in [
-        (sums.replace("arm64", "amd64"), "lists no archive for darwin-arm64"),
-        (sums.replace(VERSION, "0.0.1") + &sums, "lists several archives"),
+        (
+            sums.replace("arm64", "amd64"),
+            "lists no archive for darwin-arm64",
+        ),
+        (
+            sums.replace(VERSION, "0.0.1") + &sums,
+            "lists several archives",
+        ),
     ] {
         fs::write(host.path("release/SHA256SUMS"), sums).unwrap();
         host.check_failure(&host.path("release"), message);
@@ -188,7 +249,10 @@ fn script_of_a_complete_release_downloads_from_it() {
     }
     assert_eq!(host.task(release::write_files, &arguments), [""; 0]);
     let sums = fs::read_to_string(host.path("release/SHA256SUMS")).unwrap();
-    assert_eq!(sums.lines().count() + 1, fs::read_dir(host.path("release")).unwrap().count());
+    assert_eq!(
+        sums.lines().count() + 1,
+        fs::read_dir(host.path("release")).unwrap().count()
+    );
 
     let output = host.run_script(host.path("release/install.sh"), &[]);
     assert!(output.status.success(), "{output:?}");

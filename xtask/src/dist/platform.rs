@@ -33,13 +33,19 @@ pub const PLATFORMS: [Platform; 5] = [
         system: System::Linux,
         architecture: "amd64",
         target: "x86_64-unknown-linux-gnu",
-        cross_compiler: Some(("x86_64-linux-gnu-gcc", "gcc-x86-64-linux-gnu libc6-dev-amd64-cross")),
+        cross_compiler: Some((
+            "x86_64-linux-gnu-gcc",
+            "gcc-x86-64-linux-gnu libc6-dev-amd64-cross",
+        )),
     },
     Platform {
         system: System::Linux,
         architecture: "arm64",
         target: "aarch64-unknown-linux-gnu",
-        cross_compiler: Some(("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu libc6-dev-arm64-cross")),
+        cross_compiler: Some((
+            "aarch64-linux-gnu-gcc",
+            "gcc-aarch64-linux-gnu libc6-dev-arm64-cross",
+        )),
     },
     Platform {
         system: System::MacOs,
@@ -63,19 +69,32 @@ pub const PLATFORMS: [Platform; 5] = [
 
 /// Returns the platforms of `--arch` or `--client`. The default is Linux on the architecture of this host.
 pub fn select(architecture: Option<&str>, client: Option<&str>) -> Result<Vec<Platform>> {
-    let (linux, clients): (Vec<_>, Vec<_>) =
-        PLATFORMS.into_iter().partition(|platform| platform.system == System::Linux);
+    let (linux, clients): (Vec<_>, Vec<_>) = PLATFORMS
+        .into_iter()
+        .partition(|platform| platform.system == System::Linux);
     let found: Vec<Platform> = match (architecture, client) {
         (Some(_), Some(_)) => bail!("use either --arch or --client"),
         (Some("all"), None) => linux,
-        (Some(name), None) => linux.into_iter().filter(|platform| platform.architecture == name).collect(),
-        (None, Some(name)) => clients.into_iter().filter(|platform| platform.name() == name).collect(),
-        (None, None) => linux.into_iter().filter(|platform| platform.is_host()).collect(),
+        (Some(name), None) => linux
+            .into_iter()
+            .filter(|platform| platform.architecture == name)
+            .collect(),
+        (None, Some(name)) => clients
+            .into_iter()
+            .filter(|platform| platform.name() == name)
+            .collect(),
+        (None, None) => linux
+            .into_iter()
+            .filter(|platform| platform.is_host())
+            .collect(),
     };
     if found.is_empty() {
         let name = architecture.or(client).unwrap_or("this host");
         let known: Vec<String> = PLATFORMS.iter().map(|platform| platform.flag()).collect();
-        bail!("there are no packages for {name}; use one of {}", known.join(", "));
+        bail!(
+            "there are no packages for {name}; use one of {}",
+            known.join(", ")
+        );
     }
     Ok(found)
 }
@@ -104,7 +123,11 @@ impl Platform {
 
     /// Returns the file name of the executable.
     pub fn executable(self) -> &'static str {
-        if self.system == System::Windows { "orlop.exe" } else { "orlop" }
+        if self.system == System::Windows {
+            "orlop.exe"
+        } else {
+            "orlop"
+        }
     }
 
     /// Whether this is the platform of this host, which must run Linux.
@@ -116,7 +139,9 @@ impl Platform {
 
     /// Returns the command that compiles C code for this platform.
     pub fn c_compiler(self) -> &'static str {
-        self.cross_compiler.filter(|_| !self.is_host()).map_or("cc", |(command, _)| command)
+        self.cross_compiler
+            .filter(|_| !self.is_host())
+            .map_or("cc", |(command, _)| command)
     }
 
     /// Checks that this host can compile Rust and C code for the platform.
@@ -130,7 +155,9 @@ impl Platform {
             bail!("cannot build for {name}: this needs a host with macOS");
         }
         let mut rustc = Command::new("rustc");
-        rustc.current_dir(sources::root()).args(["--print", "target-libdir", "--target", target]);
+        rustc
+            .current_dir(sources::root())
+            .args(["--print", "target-libdir", "--target", target]);
         let libraries = rustc.output().context("running rustc")?;
         if !Path::new(String::from_utf8_lossy(&libraries.stdout).trim()).is_dir() {
             bail!("cannot build for {name}: run `rustup target add {target}` first");
@@ -138,14 +165,23 @@ impl Platform {
         if let Some((compiler, packages)) = self.cross_compiler
             && Command::new(compiler).arg("--version").output().is_err()
         {
-            bail!("cannot build for {name}: {compiler} is missing (Debian: apt-get install {packages})");
+            bail!(
+                "cannot build for {name}: {compiler} is missing (Debian: apt-get install {packages})"
+            );
         }
         Ok(())
     }
 
     /// Builds the executable and returns its path.
     pub fn build(self, profile: &str) -> Result<PathBuf> {
-        let mut command = cargo::command(&["build", "--locked", "--package", "orlop", "--profile", profile]);
+        let mut command = cargo::command(&[
+            "build",
+            "--locked",
+            "--package",
+            "orlop",
+            "--profile",
+            profile,
+        ]);
         if self.system == System::Linux {
             command.args(["--features", "jemalloc"]);
         }
@@ -164,6 +200,8 @@ impl Platform {
             bail!("cargo build failed");
         }
         // The directory of the profile `dev` is called `debug`.
-        Ok(folder.join(if profile == "dev" { "debug" } else { profile }).join(self.executable()))
+        Ok(folder
+            .join(if profile == "dev" { "debug" } else { profile })
+            .join(self.executable()))
     }
 }

@@ -23,9 +23,15 @@ pub fn check() -> Result<Vec<String>> {
 /// `exists` tells whether the repository has a file or folder.
 fn violations(sources: &[Source], exists: impl Fn(&str) -> bool) -> Vec<String> {
     let summary = sources.iter().find(|source| source.path == SUMMARY);
-    let listed: BTreeSet<String> = summary.map(super::chapters).unwrap_or_default().into_iter().collect();
-    let mut found: Vec<String> =
-        INDEXED_FOLDERS.iter().flat_map(|folder| missing_from_index(folder, sources)).collect();
+    let listed: BTreeSet<String> = summary
+        .map(super::chapters)
+        .unwrap_or_default()
+        .into_iter()
+        .collect();
+    let mut found: Vec<String> = INDEXED_FOLDERS
+        .iter()
+        .flat_map(|folder| missing_from_index(folder, sources))
+        .collect();
     for page in sources.iter().filter(|source| source.path.ends_with(".md")) {
         if page.path != SUMMARY && !listed.contains(&page.path) {
             found.push(format!("{}: add this page to {SUMMARY}", page.path));
@@ -35,7 +41,8 @@ fn violations(sources: &[Source], exists: impl Fn(&str) -> bool) -> Vec<String> 
             found.push(format!("{}:{line}: {text}: {problem}", page.path));
         };
         for link in markdown::links(&page.text) {
-            if let Some(problem) = link_problem(page, &link.destination, sources, &listed, &exists) {
+            if let Some(problem) = link_problem(page, &link.destination, sources, &listed, &exists)
+            {
                 report(link.range.start, &link.destination, problem);
             }
         }
@@ -71,7 +78,8 @@ fn link_problem(
     listed: &BTreeSet<String>,
     exists: impl Fn(&str) -> bool,
 ) -> Option<&'static str> {
-    let Some((path, anchor)) = markdown::resolve(&page.path, destination).filter(|(path, _)| exists(path))
+    let Some((path, anchor)) =
+        markdown::resolve(&page.path, destination).filter(|(path, _)| exists(path))
     else {
         return Some("no such file or folder");
     };
@@ -79,16 +87,27 @@ fn link_problem(
     if is_folder && !listed.contains(&path) && !exists(&format!("{path}/README.md")) {
         return Some("the site has no page for this folder: link to a file");
     }
-    let target = sources.iter().find(|source| source.path == path && path.ends_with(".md"));
-    let anchors = anchor.and(target).map(|target| markdown::anchors(&target.text)).unwrap_or_default();
-    anchor.filter(|anchor| !anchors.contains(*anchor)).map(|_| "no such heading")
+    let target = sources
+        .iter()
+        .find(|source| source.path == path && path.ends_with(".md"));
+    let anchors = anchor
+        .and(target)
+        .map(|target| markdown::anchors(&target.text))
+        .unwrap_or_default();
+    anchor
+        .filter(|anchor| !anchors.contains(*anchor))
+        .map(|_| "no such heading")
 }
 
 /// Whether a text in backticks is a path in the repository, without placeholders such as `KIND`.
 fn is_path(code: &str, exists: impl Fn(&str) -> bool) -> bool {
-    let Some((first, _)) = code.split_once('/') else { return false };
+    let Some((first, _)) = code.split_once('/') else {
+        return false;
+    };
     let (name, extension) = code.rsplit_once('.').unwrap_or((code, ""));
-    let is_plain = code.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter));
+    let is_plain = code
+        .chars()
+        .all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter));
     let is_placeholder =
         |part: &str| part.len() > 1 && part.chars().all(|letter| letter.is_ascii_uppercase());
     let has_placeholder = extension != "md" && name.split('/').any(is_placeholder);
@@ -99,7 +118,12 @@ fn is_path(code: &str, exists: impl Fn(&str) -> bool) -> bool {
 }
 
 /// Whether a path exists below the root or the folder of the page, or is the end of the path of a source file.
-fn path_exists(page: &Source, path: &str, sources: &[Source], exists: impl Fn(&str) -> bool) -> bool {
+fn path_exists(
+    page: &Source,
+    path: &str,
+    sources: &[Source],
+    exists: impl Fn(&str) -> bool,
+) -> bool {
     let end = format!("/{path}");
     exists(path)
         || markdown::resolve(&page.path, path).is_some_and(|(path, _)| exists(&path))
@@ -114,14 +138,22 @@ mod tests {
     fn check_page(text: &str) -> Vec<String> {
         let sources = [
             (SUMMARY, "[A](a.md) [B](../B.md)"),
-            ("B.md", "# `orlop up`, again\n## Twice\n## Twice\n```\n# Comment\n```"),
+            (
+                "B.md",
+                "# `orlop up`, again\n## Twice\n## Twice\n```\n# Comment\n```",
+            ),
             ("api/src/kinds/pod.rs", ""),
             ("docs/a.md", text),
         ];
-        let sources = sources.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
+        let sources = sources.map(|(path, text)| Source {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        });
         violations(&sources, |path| {
             let folder = format!("{}/", path.trim_end_matches(['/', '.']));
-            sources.iter().any(|source| source.path == path || source.path.starts_with(&folder))
+            sources
+                .iter()
+                .any(|source| source.path == path || source.path.starts_with(&folder))
         })
     }
 
@@ -145,18 +177,34 @@ mod tests {
             ("<img src=\"b.svg\">", "b.svg: no such file or folder"),
             ("[a](../../B.md)", "../../B.md: no such file or folder"),
             ("[a](../B.md#comment)", "../B.md#comment: no such heading"),
-            ("[a](../api/)", "../api/: the site has no page for this folder: link to a file"),
+            (
+                "[a](../api/)",
+                "../api/: the site has no page for this folder: link to a file",
+            ),
             ("`api/core`", "api/core: no such file or folder"),
-            ("`moved/src/lib.rs`", "moved/src/lib.rs: no such file or folder"),
+            (
+                "`moved/src/lib.rs`",
+                "moved/src/lib.rs: no such file or folder",
+            ),
         ] {
-            assert_eq!(check_page(&format!("\n{text}")), [format!("docs/a.md:2: {expected}")]);
+            assert_eq!(
+                check_page(&format!("\n{text}")),
+                [format!("docs/a.md:2: {expected}")]
+            );
         }
     }
 
     #[test]
     fn finds_pages_that_are_not_in_their_index() {
-        let sources = [("docs/adr/README.md", "[1](1.md)"), ("docs/adr/1.md", ""), ("docs/adr/2.md", "")];
-        let sources = sources.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
+        let sources = [
+            ("docs/adr/README.md", "[1](1.md)"),
+            ("docs/adr/1.md", ""),
+            ("docs/adr/2.md", ""),
+        ];
+        let sources = sources.map(|(path, text)| Source {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        });
         assert_eq!(
             missing_from_index("docs/adr", &sources),
             ["docs/adr/2.md: add this page to docs/adr/README.md"]
@@ -165,7 +213,13 @@ mod tests {
 
     #[test]
     fn finds_pages_that_are_not_listed() {
-        let page = Source { path: "docs/a.md".to_owned(), text: String::new() };
-        assert_eq!(violations(&[page], |_| true), ["docs/a.md: add this page to docs/SUMMARY.md"]);
+        let page = Source {
+            path: "docs/a.md".to_owned(),
+            text: String::new(),
+        };
+        assert_eq!(
+            violations(&[page], |_| true),
+            ["docs/a.md: add this page to docs/SUMMARY.md"]
+        );
     }
 }

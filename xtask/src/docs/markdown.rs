@@ -33,7 +33,10 @@ pub fn links(text: &str) -> Vec<Link> {
             Event::Start(Tag::Link { dest_url, .. }) => found.push(link(&dest_url, false)),
             Event::Start(Tag::Image { dest_url, .. }) => found.push(link(&dest_url, true)),
             Event::Html(html) | Event::InlineHtml(html) => {
-                let sources = html.split(" src=\"").skip(1).filter_map(|rest| rest.split('"').next());
+                let sources = html
+                    .split(" src=\"")
+                    .skip(1)
+                    .filter_map(|rest| rest.split('"').next());
                 found.extend(sources.map(|source| link(source, true)));
             }
             _ => {}
@@ -52,10 +55,14 @@ pub fn replace_links(
 ) -> Result<String> {
     let mut result = text.to_owned();
     // From the end, so that the ranges of the remaining links stay valid.
-    for Link { destination, range, .. } in links(text).into_iter().rev().filter(|link| !link.is_image) {
+    for Link {
+        destination, range, ..
+    } in links(text).into_iter().rev().filter(|link| !link.is_image)
+    {
         if let Some(replacement) = replacement(&destination)? {
             let offset = text[range.clone()].rfind(&format!("]({destination}"));
-            let offset = offset.with_context(|| format!("write the link as [text]({destination})"))?;
+            let offset =
+                offset.with_context(|| format!("write the link as [text]({destination})"))?;
             let start = range.start + offset + "](".len();
             result.replace_range(start..start + destination.len(), &replacement);
         }
@@ -100,8 +107,9 @@ pub fn code_spans(text: &str) -> Vec<(usize, String)> {
 /// Returns the path in the repository and the anchor to which a link of `page` leads, or `None` if it leaves the
 /// repository.
 pub fn resolve<'a>(page: &str, destination: &'a str) -> Option<(String, Option<&'a str>)> {
-    let (path, anchor) =
-        destination.split_once('#').map_or((destination, None), |(path, anchor)| (path, Some(anchor)));
+    let (path, anchor) = destination
+        .split_once('#')
+        .map_or((destination, None), |(path, anchor)| (path, Some(anchor)));
     if path.is_empty() {
         return Some((page.to_owned(), anchor));
     }

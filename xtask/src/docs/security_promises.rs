@@ -12,16 +12,27 @@ const HEADING: &str = "## What is isolated\n";
 
 /// Returns all violations, one line each.
 pub fn violations(sources: &[Source]) -> Vec<String> {
-    let page = sources.iter().find(|source| source.path == PAGE).map_or("", |page| page.text.as_str());
+    let page = sources
+        .iter()
+        .find(|source| source.path == PAGE)
+        .map_or("", |page| page.text.as_str());
     let Some((_, rest)) = page.split_once(HEADING) else {
-        return vec![format!("{PAGE}: the section {:?} is missing", HEADING.trim())];
+        return vec![format!(
+            "{PAGE}: the section {:?} is missing",
+            HEADING.trim()
+        )];
     };
-    let section = rest.split_once("\n## ").map_or(rest, |(section, _)| section);
+    let section = rest
+        .split_once("\n## ")
+        .map_or(rest, |(section, _)| section);
 
     let mut found = Vec::new();
     for promise in section.split("\n- ").skip(1) {
         if !markdown::links(promise).iter().any(is_test) {
-            found.push(format!("{PAGE}: name the test of: {}", promise.lines().next().unwrap_or(promise)));
+            found.push(format!(
+                "{PAGE}: name the test of: {}",
+                promise.lines().next().unwrap_or(promise)
+            ));
         }
     }
 
@@ -35,14 +46,18 @@ pub fn violations(sources: &[Source]) -> Vec<String> {
 }
 
 fn is_test(link: &Link) -> bool {
-    matches!(link.destination.rsplit_once('.'), Some((_, "rs" | "py" | "js")))
+    matches!(
+        link.destination.rsplit_once('.'),
+        Some((_, "rs" | "py" | "js"))
+    )
 }
 
 fn has_test(path: &str, name: &str, sources: &[Source]) -> bool {
     match sources.iter().find(|source| source.path == path) {
         // Tests with a harness of their own have their names in strings.
         Some(file) => {
-            file.text.contains(&format!("fn {name}()")) || file.text.contains(&format!("(\"{name}\","))
+            file.text.contains(&format!("fn {name}()"))
+                || file.text.contains(&format!("(\"{name}\","))
         }
         // The check of links finds a script that does not exist.
         None => path.contains(&format!("/{name}.")),
@@ -58,7 +73,10 @@ mod tests {
         let page = "## What is isolated\n\n- One.\n  - [`a`](t.rs), [`b`](t.rs), [`c`](e2e/c.py)\n\
                     - Two, with a [guide](g.md).\n- Three.\n  - [`gone`](t.rs), [`d`](e2e/c.py)\n\n## Other\n\n- Four.\n";
         let sources = [(PAGE, page), ("t.rs", "fn a() {} (\"b\", run)")];
-        let sources = sources.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
+        let sources = sources.map(|(path, text)| Source {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        });
 
         let expected = [
             "SECURITY.md: name the test of: Two, with a [guide](g.md).",

@@ -25,7 +25,8 @@ impl Corpus {
 
     /// Writes an archive. The same inputs always give the same bytes.
     pub fn write(&self, archive: &Path) -> Result<()> {
-        std::fs::write(archive, self.pack()?).with_context(|| format!("cannot write {}", archive.display()))
+        std::fs::write(archive, self.pack()?)
+            .with_context(|| format!("cannot write {}", archive.display()))
     }
 
     /// Adds a file, or all files of a folder.
@@ -36,8 +37,13 @@ impl Corpus {
                 self.add(&entry.with_context(context)?.path())?;
             }
         } else {
-            let name = path.file_name().with_context(context)?.to_string_lossy().into_owned();
-            self.0.insert(name, std::fs::read(path).with_context(context)?);
+            let name = path
+                .file_name()
+                .with_context(context)?
+                .to_string_lossy()
+                .into_owned();
+            self.0
+                .insert(name, std::fs::read(path).with_context(context)?);
         }
         Ok(())
     }
@@ -49,7 +55,9 @@ impl Corpus {
                 std::fs::remove_dir_all(folder)?;
             }
             std::fs::create_dir_all(folder)?;
-            self.0.iter().try_for_each(|(name, input)| std::fs::write(folder.join(name), input))
+            self.0
+                .iter()
+                .try_for_each(|(name, input)| std::fs::write(folder.join(name), input))
         };
         extract().with_context(|| format!("cannot write {}", folder.display()))
     }
@@ -74,8 +82,12 @@ impl Corpus {
             let mut entry = entry?;
             let mut input = Vec::new();
             entry.read_to_end(&mut input)?;
-            let name =
-                entry.path()?.file_name().context("entry without a name")?.to_string_lossy().into_owned();
+            let name = entry
+                .path()?
+                .file_name()
+                .context("entry without a name")?
+                .to_string_lossy()
+                .into_owned();
             corpus.0.insert(name, input);
         }
         Ok(corpus)
@@ -88,10 +100,15 @@ mod tests {
 
     #[test]
     fn extracted_inputs_give_the_same_archive() {
-        let corpus = Corpus(BTreeMap::from([("b".to_owned(), vec![0, 255]), ("a".to_owned(), Vec::new())]));
+        let corpus = Corpus(BTreeMap::from([
+            ("b".to_owned(), vec![0, 255]),
+            ("a".to_owned(), Vec::new()),
+        ]));
         let packed = corpus.pack().unwrap();
         let folder = std::env::temp_dir().join(format!("xtask-corpus-{}", std::process::id()));
-        Corpus(BTreeMap::from([("stale".to_owned(), vec![1])])).extract(&folder).unwrap();
+        Corpus(BTreeMap::from([("stale".to_owned(), vec![1])]))
+            .extract(&folder)
+            .unwrap();
         Corpus::unpack(&packed).unwrap().extract(&folder).unwrap();
         let mut again = Corpus::default();
         again.add(&folder).unwrap();

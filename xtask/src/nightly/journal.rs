@@ -36,7 +36,10 @@ impl Journal {
     pub fn record(&mut self, stage: &str, commit: &str, has_passed: bool) {
         let entry = self.0.entry(stage.to_owned()).or_default();
         if has_passed {
-            *entry = Entry { passed_at: Some(commit.to_owned()), failed_at: None };
+            *entry = Entry {
+                passed_at: Some(commit.to_owned()),
+                failed_at: None,
+            };
         } else {
             entry.failed_at = Some(commit.to_owned());
         }
@@ -44,7 +47,9 @@ impl Journal {
 
     /// Whether the latest run of the stage passed with the same sources.
     pub fn is_done(&self, stage: &str, commit: &str) -> bool {
-        let Some(entry) = self.0.get(stage) else { return false };
+        let Some(entry) = self.0.get(stage) else {
+            return false;
+        };
         // `HASH-dirty` and `unknown` can stand for any sources.
         let is_exact = commit.chars().all(|letter| letter.is_ascii_hexdigit());
         is_exact && entry.failed_at.is_none() && entry.passed_at.as_deref() == Some(commit)
@@ -52,7 +57,9 @@ impl Journal {
 
     /// Says at which commit the stage last passed, and whether it has failed since.
     pub fn describe(&self, stage: &str) -> String {
-        let Some(entry) = self.0.get(stage) else { return "never ran".to_owned() };
+        let Some(entry) = self.0.get(stage) else {
+            return "never ran".to_owned();
+        };
         let passed = match &entry.passed_at {
             Some(commit) => format!("last passed at {commit}"),
             None => "never passed".to_owned(),

@@ -23,23 +23,32 @@ impl<T: Clone + Serialize + DeserializeOwned> ProgressLog<T> {
     /// If the file cannot be read or written, or its content is invalid.
     pub(super) fn open(path: &Path) -> Result<ProgressLog<T>> {
         if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
+            std::fs::create_dir_all(folder)
+                .with_context(|| format!("creating {}", folder.display()))?;
         }
         let mut options = OpenOptions::new();
         let file = options.create(true).append(true).open(path);
         let mut file = file.with_context(|| format!("opening {}", path.display()))?;
-        let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
+        let text =
+            std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
         let complete = text.rfind('\n').map_or(0, |at| at + 1);
         let lines = text[..complete]
             .lines()
             .filter(|line| !line.is_empty())
-            .map(|line| serde_json::from_str(line).with_context(|| format!("{}: {line}", path.display())))
+            .map(|line| {
+                serde_json::from_str(line).with_context(|| format!("{}: {line}", path.display()))
+            })
             .collect::<Result<Vec<T>>>()?;
         if complete < text.len() {
-            file.set_len(complete as u64).with_context(|| format!("truncating {}", path.display()))?;
+            file.set_len(complete as u64)
+                .with_context(|| format!("truncating {}", path.display()))?;
         }
         file.flush()?;
-        Ok(ProgressLog { path: path.to_owned(), file: Mutex::new(file), lines: Mutex::new(lines) })
+        Ok(ProgressLog {
+            path: path.to_owned(),
+            file: Mutex::new(file),
+            lines: Mutex::new(lines),
+        })
     }
 
     /// Appends a line.

@@ -75,17 +75,23 @@ pub fn mutants(arguments: &[String]) -> Result<Vec<String>> {
     };
     let wanted: Vec<Mutant> = all()?.into_iter().filter(is_wanted).collect();
     for mutant in &wanted {
-        let remaining: Vec<u64> =
-            (0..trials).filter(|trial| mutant.trial(&journal.lines(), *trial).is_none()).collect();
+        let remaining: Vec<u64> = (0..trials)
+            .filter(|trial| mutant.trial(&journal.lines(), *trial).is_none())
+            .collect();
         if !remaining.is_empty() {
             let (binary, commit) = build_mutant(mutant, &scratch.join("tree"), &target)?;
-            search(&binary, &commit, mutant, &remaining, &limits, jobs, &journal)?;
+            search(
+                &binary, &commit, mutant, &remaining, &limits, jobs, &journal,
+            )?;
         }
         eprintln!("{}", Row::of(mutant, &journal.lines(), trials));
     }
     println!("| mutant | faults and action | found by | median seeds | maximum | searches |");
     println!("|---|---|---|---|---|---|");
-    let rows: Vec<Row> = wanted.iter().map(|mutant| Row::of(mutant, &journal.lines(), trials)).collect();
+    let rows: Vec<Row> = wanted
+        .iter()
+        .map(|mutant| Row::of(mutant, &journal.lines(), trials))
+        .collect();
     rows.iter().for_each(|row| println!("{row}"));
     Ok(rows.into_iter().filter_map(|row| row.problem).collect())
 }
@@ -95,8 +101,8 @@ fn build_mutant(mutant: &Mutant, tree: &Path, target: &Path) -> Result<(PathBuf,
     let root = sources::root();
     copy(&root, tree)?;
     apply(tree, &mutant.path, false)?;
-    let binary =
-        build(tree, target).with_context(|| format!("building {} ({})", mutant.name, mutant.models))?;
+    let binary = build(tree, target)
+        .with_context(|| format!("building {} ({})", mutant.name, mutant.models))?;
     Ok((binary, commit(&root)))
 }
 
@@ -116,8 +122,15 @@ fn search(
             let run = mutant.run.join(" ");
             let mutant = mutant.name.clone();
             let commit = commit.to_owned();
-            let trial =
-                SearchResult { mutant, run, number: *number, commit, seeds: 0, checker: None, cpu_s: 0.0 };
+            let trial = SearchResult {
+                mutant,
+                run,
+                number: *number,
+                commit,
+                seeds: 0,
+                checker: None,
+                cpu_s: 0.0,
+            };
             journal.add(run_search(binary, trial, limits)?)?;
         }
         Ok(())
@@ -150,11 +163,14 @@ struct Row {
 
 impl Row {
     fn of(mutant: &Mutant, journal: &[SearchResult], trials: u64) -> Row {
-        let done: Vec<&SearchResult> =
-            (0..trials).filter_map(|number| mutant.trial(journal, number)).collect();
+        let done: Vec<&SearchResult> = (0..trials)
+            .filter_map(|number| mutant.trial(journal, number))
+            .collect();
         // Failed searches sort last (`u64::MAX`), so the median stays correct.
-        let mut needed: Vec<Option<u64>> =
-            done.iter().map(|trial| trial.checker.as_ref().map(|_| trial.seeds)).collect();
+        let mut needed: Vec<Option<u64>> = done
+            .iter()
+            .map(|trial| trial.checker.as_ref().map(|_| trial.seeds))
+            .collect();
         needed.sort_unstable_by_key(|seeds| seeds.unwrap_or(u64::MAX));
         let format_seeds = |index: usize| match needed.get(index) {
             Some(Some(seeds)) => seeds.to_string(),
@@ -163,12 +179,20 @@ impl Row {
         };
         let median = format_seeds(needed.len() / 2);
         let max = format_seeds(needed.len().saturating_sub(1));
-        let profile = mutant.fault_profile().unwrap_or_else(|| "random".to_owned());
-        let found_by: BTreeSet<&str> = done.iter().filter_map(|trial| trial.checker.as_deref()).collect();
+        let profile = mutant
+            .fault_profile()
+            .unwrap_or_else(|| "random".to_owned());
+        let found_by: BTreeSet<&str> = done
+            .iter()
+            .filter_map(|trial| trial.checker.as_deref())
+            .collect();
         let checkers = found_by.iter().copied().collect::<Vec<_>>().join(", ");
         let found = needed.iter().flatten().count();
         let searches = format!("{found} of {}", done.len());
-        let text = format!("| {} | {profile} | {checkers} | {median} | {max} | {searches} |", mutant.name);
+        let text = format!(
+            "| {} | {profile} | {checkers} | {median} | {max} | {searches} |",
+            mutant.name
+        );
         let unexpected: Vec<&str> = found_by
             .iter()
             .copied()
@@ -182,9 +206,15 @@ impl Row {
                 mutant.caught_by.join(" or ")
             ))
         } else if found < done.len() {
-            let missed =
-                done.iter().filter(|trial| trial.checker.is_none()).map(|trial| trial.seeds.to_string());
-            Some(format!("{}: not found within {} seeds", mutant.name, missed.collect::<Vec<_>>().join(", ")))
+            let missed = done
+                .iter()
+                .filter(|trial| trial.checker.is_none())
+                .map(|trial| trial.seeds.to_string());
+            Some(format!(
+                "{}: not found within {} seeds",
+                mutant.name,
+                missed.collect::<Vec<_>>().join(", ")
+            ))
         } else {
             None
         };
@@ -203,8 +233,11 @@ impl std::fmt::Display for Row {
 /// Returns all mutants, sorted by number.
 fn all() -> Result<Vec<Mutant>> {
     let folder = sources::root().join(PATCHES);
-    let listed = std::fs::read_dir(&folder).with_context(|| format!("reading {}", folder.display()))?;
-    let mut paths: Vec<PathBuf> = listed.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
+    let listed =
+        std::fs::read_dir(&folder).with_context(|| format!("reading {}", folder.display()))?;
+    let mut paths: Vec<PathBuf> = listed
+        .map(|entry| Ok(entry?.path()))
+        .collect::<Result<_>>()?;
     paths.sort();
     paths
         .iter()
@@ -215,17 +248,26 @@ fn all() -> Result<Vec<Mutant>> {
 
 /// Reads the header of a patch.
 fn read(path: &Path) -> Result<Mutant> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
+    let text =
+        std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
     let field = |name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name));
         line.map(|line| line.trim().to_owned())
             .with_context(|| format!("{}: no line `{name}`", path.display()))
     };
     let words = |text: String, at: &[char]| -> Vec<String> {
-        text.split(at).map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
+        text.split(at)
+            .map(str::trim)
+            .filter(|word| !word.is_empty())
+            .map(str::to_owned)
+            .collect()
     };
     Ok(Mutant {
-        name: path.file_stem().unwrap_or_default().to_string_lossy().into_owned(),
+        name: path
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned(),
         path: path.to_owned(),
         models: field("models:")?,
         caught_by: words(field("caught by:")?, &[',']),
@@ -237,20 +279,28 @@ impl Mutant {
     /// Returns the result of search `number` from the progress log, if it used the current flags.
     fn trial<'a>(&self, journal: &'a [SearchResult], number: u64) -> Option<&'a SearchResult> {
         let run = self.run.join(" ");
-        journal.iter().rfind(|it| it.mutant == self.name && it.run == run && it.number == number)
+        journal
+            .iter()
+            .rfind(|it| it.mutant == self.name && it.run == run && it.number == number)
     }
 
     /// Fault profile and user action, if the patch sets them. Otherwise each seed selects them.
     fn fault_profile(&self) -> Option<String> {
         let options = self.run.iter().zip(self.run.iter().skip(1));
         let given = options.filter(|(name, _)| matches!(name.as_str(), "--faults" | "--action"));
-        given.map(|(_, value)| value.clone()).reduce(|one, next| format!("{one}, {next}"))
+        given
+            .map(|(_, value)| value.clone())
+            .reduce(|one, next| format!("{one}, {next}"))
     }
 }
 
 fn apply(tree: &Path, patch: &Path, only_check: bool) -> Result<()> {
     let mut command = Command::new("git");
-    command.arg("apply").args(only_check.then_some("--check")).arg(patch).current_dir(tree);
+    command
+        .arg("apply")
+        .args(only_check.then_some("--check"))
+        .arg(patch)
+        .current_dir(tree);
     // The copy is inside the repository's folder, but git must not treat it as a part of the repository.
     command.env("GIT_CEILING_DIRECTORIES", tree.parent().unwrap_or(tree));
     run_command(command)
@@ -274,9 +324,11 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
             copy(&source, &target)?;
             continue;
         }
-        let content = std::fs::read(&source).with_context(|| format!("reading {}", source.display()))?;
+        let content =
+            std::fs::read(&source).with_context(|| format!("reading {}", source.display()))?;
         if std::fs::read(&target).ok().as_deref() != Some(content.as_slice()) {
-            std::fs::write(&target, content).with_context(|| format!("writing {}", target.display()))?;
+            std::fs::write(&target, content)
+                .with_context(|| format!("writing {}", target.display()))?;
         }
     }
     for entry in std::fs::read_dir(to).with_context(|| format!("reading {}", to.display()))? {
@@ -301,21 +353,28 @@ mod tests {
     #[test]
     #[ignore = "needs git"]
     fn patches_apply_and_list_documented_checkers() {
-        let docs = std::fs::read_to_string(sources::root().join("docs/contributing/simulator.md")).unwrap();
+        let docs = std::fs::read_to_string(sources::root().join("docs/contributing/simulator.md"))
+            .unwrap();
         let mutants = all().unwrap();
         assert!(mutants.len() >= 20, "{} mutants", mutants.len());
         for mutant in mutants {
             apply(&sources::root(), &mutant.path, true).unwrap();
             for checker in &mutant.caught_by {
-                assert!(docs.contains(&format!("`{checker}`")), "{}: {checker}", mutant.name);
+                assert!(
+                    docs.contains(&format!("`{checker}`")),
+                    "{}: {checker}",
+                    mutant.name
+                );
             }
         }
     }
 
     /// Creates a mutant with searches: number of seeds, and the checker that found it.
     fn searched(caught: &[(u64, Option<&str>)]) -> (Mutant, Vec<SearchResult>) {
-        let run: Vec<String> =
-            ["--faults", "leaders", "--action", "namespace"].into_iter().map(str::to_owned).collect();
+        let run: Vec<String> = ["--faults", "leaders", "--action", "namespace"]
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
         let mutant = Mutant {
             name: "01-bug".into(),
             path: PathBuf::new(),
@@ -338,9 +397,16 @@ mod tests {
 
     #[test]
     fn row_has_median_maximum_and_checkers() {
-        let (mutant, trials) = searched(&[(9, Some("checker")), (1, Some("checker")), (4, Some("checker"))]);
+        let (mutant, trials) = searched(&[
+            (9, Some("checker")),
+            (1, Some("checker")),
+            (4, Some("checker")),
+        ]);
         let row = Row::of(&mutant, &trials, 5);
-        assert_eq!(row.text, "| 01-bug | leaders, namespace | checker | 4 | 9 | 3 of 3 |");
+        assert_eq!(
+            row.text,
+            "| 01-bug | leaders, namespace | checker | 4 | 9 | 3 of 3 |"
+        );
         assert!(row.problem.is_none());
     }
 
@@ -348,10 +414,19 @@ mod tests {
     fn missed_or_unexpected_results_are_problems() {
         let (mutant, trials) = searched(&[(9, Some("checker")), (400, None), (400, None)]);
         let row = Row::of(&mutant, &trials, 3);
-        assert_eq!(row.text, "| 01-bug | leaders, namespace | checker | not found | not found | 1 of 3 |");
-        assert_eq!(row.problem.unwrap(), "01-bug: not found within 400, 400 seeds");
+        assert_eq!(
+            row.text,
+            "| 01-bug | leaders, namespace | checker | not found | not found | 1 of 3 |"
+        );
+        assert_eq!(
+            row.problem.unwrap(),
+            "01-bug: not found within 400, 400 seeds"
+        );
         let (mutant, trials) = searched(&[(9, Some("other"))]);
-        assert_eq!(Row::of(&mutant, &trials, 1).problem.unwrap(), "01-bug: found by other, not by checker");
+        assert_eq!(
+            Row::of(&mutant, &trials, 1).problem.unwrap(),
+            "01-bug: found by other, not by checker"
+        );
     }
 
     #[test]

@@ -59,7 +59,8 @@ pub fn sweep(arguments: &[String]) -> Result<Vec<String>> {
     let from: u64 = option(arguments, "--from")?.unwrap_or(FIRST_SEED) / BATCH * BATCH;
     let jobs: usize = option(arguments, "--jobs")?.unwrap_or_else(cores);
     let root = sources::root();
-    let path = option(arguments, "--journal")?.unwrap_or_else(|| root.join("target/sim-sweep/journal"));
+    let path =
+        option(arguments, "--journal")?.unwrap_or_else(|| root.join("target/sim-sweep/journal"));
     let journal = ProgressLog::<Batch>::open(&path)?;
     let commit = commit(&root);
     let binary = copy_binary(&build(&root, &root.join("target"))?, &path, &commit)?;
@@ -69,7 +70,9 @@ pub fn sweep(arguments: &[String]) -> Result<Vec<String>> {
     let end = start + Duration::from_secs(minutes * 60);
     in_parallel(jobs, || {
         while Instant::now() < end {
-            let Some(first) = next.lock().next() else { break };
+            let Some(first) = next.lock().next() else {
+                break;
+            };
             journal.add(run(&binary, &commit, first)?)?;
             let sum = SweepTotals::of(&journal.lines()[before..]);
             eprintln!("{:>6} s: {sum}", start.elapsed().as_secs());
@@ -91,19 +94,29 @@ fn copy_binary(built: &Path, journal: &Path, commit: &str) -> Result<PathBuf> {
 /// First seeds of the batches that have not run, starting with the batch of `from`.
 fn remaining_batches(done: &[Batch], from: u64) -> impl Iterator<Item = u64> + use<> {
     let done: BTreeSet<u64> = done.iter().map(|batch| batch.first).collect();
-    (from..).step_by(BATCH as usize).filter(move |first| !done.contains(first))
+    (from..)
+        .step_by(BATCH as usize)
+        .filter(move |first| !done.contains(first))
 }
 
 fn run(binary: &Path, commit: &str, first: u64) -> Result<Batch> {
     let flags = FLAGS[(first / BATCH) as usize % FLAGS.len()];
-    let mut batch = Batch { commit: commit.to_owned(), first, ..Batch::default() };
+    let mut batch = Batch {
+        commit: commit.to_owned(),
+        first,
+        ..Batch::default()
+    };
     // The simulator stops at the first violation. Run the remaining seeds of the batch in another process.
     while batch.seeds < BATCH {
         let run = simulate(binary, flags, first + batch.seeds, BATCH - batch.seeds)?;
         batch.seeds += run.seeds.max(1);
         batch.simulated_s += run.simulated_s;
         batch.cpu_s += run.cpu_s;
-        for line in run.violation.into_iter().flat_map(|violation| violation.lines) {
+        for line in run
+            .violation
+            .into_iter()
+            .flat_map(|violation| violation.lines)
+        {
             eprintln!("{line}");
             batch.violations.push(line);
         }
@@ -114,10 +127,16 @@ fn run(binary: &Path, commit: &str, first: u64) -> Result<Batch> {
 /// Prints totals for each commit, in chronological order, and for all.
 fn report(batches: &[Batch]) {
     for part in batches.chunk_by(|one, next| one.commit == next.commit) {
-        let (Some(first), Some(last)) = (part.first(), part.last()) else { continue };
+        let (Some(first), Some(last)) = (part.first(), part.last()) else {
+            continue;
+        };
         let from = first.first;
         let to = last.first + BATCH - 1;
-        println!("{}, seeds {from} to {to}: {}", first.commit, SweepTotals::of(part));
+        println!(
+            "{}, seeds {from} to {to}: {}",
+            first.commit,
+            SweepTotals::of(part)
+        );
     }
     let all = SweepTotals::of(batches);
     println!("all: {all}");
@@ -141,7 +160,11 @@ impl SweepTotals {
 
 impl std::fmt::Display for SweepTotals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let violations = self.violations.iter().filter(|line| line.contains(" breaks ")).count();
+        let violations = self
+            .violations
+            .iter()
+            .filter(|line| line.contains(" breaks "))
+            .count();
         write!(
             f,
             "{} seeds, {:.1} cluster-hours in {:.2} CPU hours ({:.0} cluster-hours per CPU hour), {violations} violations",
@@ -159,15 +182,24 @@ mod tests {
 
     fn batch(first: u64, violations: &[&str]) -> Batch {
         let violations = violations.iter().map(|&line| line.to_owned()).collect();
-        Batch { commit: "c".into(), first, seeds: BATCH, simulated_s: 3600, cpu_s: 18.0, violations }
+        Batch {
+            commit: "c".into(),
+            first,
+            seeds: BATCH,
+            simulated_s: 3600,
+            cpu_s: 18.0,
+            violations,
+        }
     }
 
     #[test]
     fn sums_up_batches_and_violations() {
-        let broken = ["seed 3 breaks pod-bound-once: twice", "replay: sim --seed 3"];
+        let broken = [
+            "seed 3 breaks pod-bound-once: twice",
+            "replay: sim --seed 3",
+        ];
         let totals = SweepTotals::of(&[batch(0, &broken), batch(20, &[])]);
-        let summary =
-            "40 seeds, 2.0 cluster-hours in 0.01 CPU hours (200 cluster-hours per CPU hour), 1 violations";
+        let summary = "40 seeds, 2.0 cluster-hours in 0.01 CPU hours (200 cluster-hours per CPU hour), 1 violations";
         assert_eq!(totals.to_string(), summary);
         assert_eq!(totals.violations, broken);
     }
@@ -175,6 +207,9 @@ mod tests {
     #[test]
     fn continues_with_remaining_batches() {
         let done = [batch(100, &[]), batch(140, &[])];
-        assert_eq!(remaining_batches(&done, 100).take(3).collect::<Vec<_>>(), [120, 160, 180]);
+        assert_eq!(
+            remaining_batches(&done, 100).take(3).collect::<Vec<_>>(),
+            [120, 160, 180]
+        );
     }
 }

@@ -35,7 +35,10 @@ pub fn affected_packages(base: &str) -> Result<BTreeSet<String>> {
     let ancestor = git(&["merge-base", "HEAD", base])?;
     let tracked = git(&["diff", "--name-only", "--no-renames", "-z", ancestor.trim()])?;
     let untracked = git(&["ls-files", "--others", "--exclude-standard", "-z"])?;
-    let files: Vec<&str> = tracked.split_terminator('\0').chain(untracked.split_terminator('\0')).collect();
+    let files: Vec<&str> = tracked
+        .split_terminator('\0')
+        .chain(untracked.split_terminator('\0'))
+        .collect();
 
     let packages = packages(&dependency_rules::metadata()?)?;
     Ok(affected(&packages, &sources::all(&["rs"])?, &files))
@@ -43,9 +46,18 @@ pub fn affected_packages(base: &str) -> Result<BTreeSet<String>> {
 
 fn git(arguments: &[&str]) -> Result<String> {
     let mut command = Command::new("git");
-    let output = command.current_dir(sources::root()).args(arguments).output().context("cannot start git")?;
+    let output = command
+        .current_dir(sources::root())
+        .args(arguments)
+        .output()
+        .context("cannot start git")?;
     let message = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "git {}: {}", arguments.join(" "), message.trim());
+    ensure!(
+        output.status.success(),
+        "git {}: {}",
+        arguments.join(" "),
+        message.trim()
+    );
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -63,38 +75,73 @@ fn packages(metadata: &Metadata) -> Result<Vec<Package>> {
             dev_dependencies: names(true),
         })
     };
-    metadata.workspace_packages().into_iter().map(convert).collect()
+    metadata
+        .workspace_packages()
+        .into_iter()
+        .map(convert)
+        .collect()
 }
 
 fn affected(packages: &[Package], sources: &[Source], files: &[&str]) -> BTreeSet<String> {
-    if files.iter().any(|file| BUILD_SETTINGS.iter().any(|setting| file.starts_with(setting))) {
-        return packages.iter().map(|package| package.name.clone()).collect();
+    if files.iter().any(|file| {
+        BUILD_SETTINGS
+            .iter()
+            .any(|setting| file.starts_with(setting))
+    }) {
+        return packages
+            .iter()
+            .map(|package| package.name.clone())
+            .collect();
     }
 
     // A file belongs to the innermost package around it. Data, such as a manifest in deploy/, also belongs to its readers.
     let owner = |file: &str| {
-        let around = packages.iter().filter(|package| file.starts_with(&package.folder));
-        around.max_by_key(|package| package.folder.len()).map(|package| &package.name)
+        let around = packages
+            .iter()
+            .filter(|package| file.starts_with(&package.folder));
+        around
+            .max_by_key(|package| package.folder.len())
+            .map(|package| &package.name)
     };
-    let data: Vec<&str> = files.iter().copied().filter(|file| !file.ends_with(".rs")).collect();
-    let readers = sources.iter().filter(|source| data.iter().any(|file| mentions(source, file)));
-    let changed_files = files.iter().copied().chain(readers.map(|source| source.path.as_str()));
+    let data: Vec<&str> = files
+        .iter()
+        .copied()
+        .filter(|file| !file.ends_with(".rs"))
+        .collect();
+    let readers = sources
+        .iter()
+        .filter(|source| data.iter().any(|file| mentions(source, file)));
+    let changed_files = files
+        .iter()
+        .copied()
+        .chain(readers.map(|source| source.path.as_str()));
     let mut changed: BTreeSet<&String> = changed_files.filter_map(owner).collect();
 
     // A library changes with each of its dependencies.
     while let Some(dependent) = packages.iter().find(|package| {
-        !changed.contains(&package.name) && package.dependencies.iter().any(|name| changed.contains(name))
+        !changed.contains(&package.name)
+            && package
+                .dependencies
+                .iter()
+                .any(|name| changed.contains(name))
     }) {
         changed.insert(&dependent.name);
     }
 
     let is_affected = |package: &&Package| {
         changed.contains(&package.name)
-            || package.dev_dependencies.iter().any(|name| changed.contains(name))
+            || package
+                .dev_dependencies
+                .iter()
+                .any(|name| changed.contains(name))
             || (package.name == END_TO_END && changed.iter().any(|name| *name == BINARY))
             || (package.name == CHECKS_ALL_FILES && !files.is_empty())
     };
-    packages.iter().filter(is_affected).map(|package| package.name.clone()).collect()
+    packages
+        .iter()
+        .filter(is_affected)
+        .map(|package| package.name.clone())
+        .collect()
 }
 
 /// Whether a string in the source ends with the path of the file, or with that of a folder around it.
@@ -129,15 +176,25 @@ mod tests {
             package("e2e", "e2e/", &[], &[]),
             package("xtask", "xtask/", &[], &[]),
         ];
-        let text = r#"run("docs"); include_str!("../../docs/start.md"); root.join("deploy/examples")"#;
-        let sources = [Source { path: "e2e/tests/demo.rs".to_owned(), text: text.to_owned() }];
-        assert_eq!(Vec::from_iter(affected(&packages, &sources, files)), expected);
+        let text =
+            r#"run("docs"); include_str!("../../docs/start.md"); root.join("deploy/examples")"#;
+        let sources = [Source {
+            path: "e2e/tests/demo.rs".to_owned(),
+            text: text.to_owned(),
+        }];
+        assert_eq!(
+            Vec::from_iter(affected(&packages, &sources, files)),
+            expected
+        );
     }
 
     #[test]
     fn change_affects_dependents_and_the_end_to_end_tests() {
         check(&[], &[]);
-        check(&["proxy/core/src/lib.rs"], &["e2e", "orlop", "proxy", "proxy-core", "xtask"]);
+        check(
+            &["proxy/core/src/lib.rs"],
+            &["e2e", "orlop", "proxy", "proxy-core", "xtask"],
+        );
         check(&["proxy/src/lib.rs"], &["e2e", "orlop", "proxy", "xtask"]);
     }
 
@@ -155,6 +212,9 @@ mod tests {
 
     #[test]
     fn build_settings_affect_all_packages() {
-        check(&["Cargo.lock"], &["e2e", "fixtures", "orlop", "proxy", "proxy-core", "xtask"]);
+        check(
+            &["Cargo.lock"],
+            &["e2e", "fixtures", "orlop", "proxy", "proxy-core", "xtask"],
+        );
     }
 }

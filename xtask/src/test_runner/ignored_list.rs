@@ -17,9 +17,14 @@ impl IgnoredList {
     /// Parses lines of the form `PROGRAM TEST # REASON`. Empty lines, and lines that begin with `#`, are skipped.
     pub fn parse(text: &str) -> Result<IgnoredList> {
         let mut entries = BTreeSet::new();
-        for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            let Some((program, test)) =
-                line.split_once(" # ").and_then(|(name, _)| name.trim().split_once(' '))
+        for line in text
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        {
+            let Some((program, test)) = line
+                .split_once(" # ")
+                .and_then(|(name, _)| name.trim().split_once(' '))
             else {
                 bail!("{PATH}: expected `PROGRAM TEST # REASON`, found `{line}`");
             };
@@ -38,7 +43,8 @@ impl IgnoredList {
                 if let Outcome::Ignored(reason) = &test.outcome
                     && !self.0.contains(&(program.name.clone(), name.clone()))
                 {
-                    test.outcome = Outcome::Failed(format!("did not run ({reason}), and is not in {PATH}"));
+                    test.outcome =
+                        Outcome::Failed(format!("did not run ({reason}), and is not in {PATH}"));
                 }
             }
         }
@@ -48,14 +54,18 @@ impl IgnoredList {
     pub fn check_entries(&self, results: &[ProgramResult]) -> ProgramResult {
         let exists = |(program, test): &&(String, String)| {
             // A program that has crashed does not report all of its tests.
-            results
-                .iter()
-                .any(|it| it.name == *program && (it.error.is_some() || it.tests.contains_key(test)))
+            results.iter().any(|it| {
+                it.name == *program && (it.error.is_some() || it.tests.contains_key(test))
+            })
         };
         let unknown = self.0.iter().filter(|entry| !exists(entry));
         let error = unknown.map(|(program, test)| format!("there is no test `{program} {test}`"));
         let error = error.reduce(|a, b| format!("{a}\n{b}"));
-        ProgramResult { name: PATH.to_owned(), error, ..ProgramResult::default() }
+        ProgramResult {
+            name: PATH.to_owned(),
+            error,
+            ..ProgramResult::default()
+        }
     }
 }
 
@@ -66,7 +76,13 @@ mod tests {
 
     #[test]
     fn entries_need_a_program_a_test_and_a_reason() {
-        assert_eq!(IgnoredList::parse("# remark\n\ne2e/a   b::c   # slow\n").unwrap().0.len(), 1);
+        assert_eq!(
+            IgnoredList::parse("# remark\n\ne2e/a   b::c   # slow\n")
+                .unwrap()
+                .0
+                .len(),
+            1
+        );
         for invalid in ["a b", "a b # ", "a # slow", "a b # slow\na  b # again"] {
             assert!(IgnoredList::parse(invalid).is_err(), "{invalid}");
         }
@@ -82,13 +98,21 @@ mod tests {
             result("two", &[("a", ignored())]),
         ];
         list.fail_unlisted(&mut results);
-        assert_eq!(results.map(|result| result.has_failed()), [false, true, true]);
+        assert_eq!(
+            results.map(|result| result.has_failed()),
+            [false, true, true]
+        );
     }
 
     #[test]
     fn entry_must_match_a_test() {
         let results = [result("one", &[("a", Outcome::Passed)])];
-        let error = |text| IgnoredList::parse(text).unwrap().check_entries(&results).error;
+        let error = |text| {
+            IgnoredList::parse(text)
+                .unwrap()
+                .check_entries(&results)
+                .error
+        };
         assert_eq!(error("one a # slow"), None);
         assert_eq!(error("one b # slow").unwrap(), "there is no test `one b`");
         assert!(error("two a # slow").is_some());

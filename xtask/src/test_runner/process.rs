@@ -35,29 +35,51 @@ const STDERR_LINES: usize = 60;
 pub fn run(program: &Program, pass: &str, arguments: &[&str]) -> ProgramResult {
     let is_long = schedule::is_background(&program.name) || program.harness == Harness::Pytest;
     let timeout = if is_long { LONG_TIMEOUT } else { TIMEOUT };
-    run_within(preconditions::timeouts::scaled(timeout), program, pass, arguments)
+    run_within(
+        preconditions::timeouts::scaled(timeout),
+        program,
+        pass,
+        arguments,
+    )
 }
 
-fn run_within(timeout: Duration, program: &Program, pass: &str, arguments: &[&str]) -> ProgramResult {
-    let log = |stream| program.log_dir.join(format!("{}.{pass}.{stream}", program.name).replace('/', "-"));
+fn run_within(
+    timeout: Duration,
+    program: &Program,
+    pass: &str,
+    arguments: &[&str],
+) -> ProgramResult {
+    let log = |stream| {
+        program
+            .log_dir
+            .join(format!("{}.{pass}.{stream}", program.name).replace('/', "-"))
+    };
     let stdout = log("stdout");
     let stderr = log("stderr");
     let status = start(program, arguments, &stdout, &stderr).and_then(|child| wait(child, timeout));
     // A file is missing only if the start failed, which is reported.
     let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
     let mut result = match program.harness {
-        Harness::Rust(_) | Harness::Pytest => ProgramResult::from_json(&program.name, &read(&stdout)),
+        Harness::Rust(_) | Harness::Pytest => {
+            ProgramResult::from_json(&program.name, &read(&stdout))
+        }
         Harness::Rustdoc => ProgramResult::from_text(&program.name, &read(&stdout)),
     };
 
     let is_pytest = program.harness == Harness::Pytest;
-    let tests_failed = if is_pytest { PYTEST_FAILED } else { TESTS_FAILED };
+    let tests_failed = if is_pytest {
+        PYTEST_FAILED
+    } else {
+        TESTS_FAILED
+    };
     match status {
         Err(error) => result.error = Some(format!("{error:#}")),
         Ok(status) if status.success() => {}
         Ok(status) if is_pytest && status.code() == Some(PYTEST_NO_TESTS) => {}
         Ok(status)
-            if status.code() == Some(tests_failed) && result.error.is_none() && result.has_failed() => {}
+            if status.code() == Some(tests_failed)
+                && result.error.is_none()
+                && result.has_failed() => {}
         Ok(status) => result.error = Some(format!("the program failed with {status}")),
     }
     if result.has_failed() {
@@ -70,11 +92,16 @@ fn run_within(timeout: Duration, program: &Program, pass: &str, arguments: &[&st
 }
 
 fn start(program: &Program, arguments: &[&str], stdout: &Path, stderr: &Path) -> Result<Child> {
-    let create =
-        |path: &Path| File::create(path).with_context(|| format!("cannot create {}", path.display()));
+    let create = |path: &Path| {
+        File::create(path).with_context(|| format!("cannot create {}", path.display()))
+    };
     let mut command = program.command()?;
     // Files instead of pipes: a process that a test leaves behind would keep a pipe open.
-    command.args(arguments).stdin(Stdio::null()).stdout(create(stdout)?).stderr(create(stderr)?);
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(create(stdout)?)
+        .stderr(create(stderr)?);
     if schedule::is_background(&program.name) {
         let lower_priority = || {
             // SAFETY: a system call with an integer argument. Lowering the priority cannot fail.
@@ -93,7 +120,8 @@ fn start(program: &Program, arguments: &[&str], stdout: &Path, stderr: &Path) ->
 /// which keeps loop devices busy, and counts as a leak.
 fn isolate(command: &mut Command) -> Result<()> {
     fs::create_dir_all(RUN_DIR.to_str()?).with_context(|| format!("cannot create {RUN_DIR:?}"))?;
-    let isolate = || kernel::unshare_mounts().and_then(|()| kernel::mount(c"tmpfs", RUN_DIR, c"mode=755"));
+    let isolate =
+        || kernel::unshare_mounts().and_then(|()| kernel::mount(c"tmpfs", RUN_DIR, c"mode=755"));
     // SAFETY: the closure only makes system calls.
     unsafe { command.pre_exec(isolate) };
     Ok(())
@@ -115,10 +143,17 @@ fn wait(mut child: Child, timeout: Duration) -> Result<ExitStatus> {
 
 /// Sends SIGTERM to the children of a process, so that its clusters shut down.
 fn terminate_children(pid: u32) {
-    for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+    for thread in fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
         // Errors mean that the thread or the child has exited.
         let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
-        for child in children.split_whitespace().filter_map(|child| child.parse().ok()) {
+        for child in children
+            .split_whitespace()
+            .filter_map(|child| child.parse().ok())
+        {
             // SAFETY: a system call with integer arguments.
             unsafe { libc::kill(child, libc::SIGTERM) };
         }
@@ -138,26 +173,53 @@ mod tests {
         let path = directory.path().join("program");
         // Another process writes the file: it cannot be executed while a fork of this one has it open.
         let mut write = Command::new("sh");
-        write.args(["-c", r#"printf '#!/bin/sh\n%s\n' "$1" > "$0" && chmod +x "$0""#]).arg(&path).arg(script);
+        write
+            .args([
+                "-c",
+                r#"printf '#!/bin/sh\n%s\n' "$1" > "$0" && chmod +x "$0""#,
+            ])
+            .arg(&path)
+            .arg(script);
         assert!(write.status().unwrap().success());
-        run_within(timeout, &Program::new("test-core", Harness::Rust(path), directory.path()), "all", &[])
-            .error
+        run_within(
+            timeout,
+            &Program::new("test-core", Harness::Rust(path), directory.path()),
+            "all",
+            &[],
+        )
+        .error
     }
 
     #[test]
     fn failed_test_hides_no_failure_of_its_program() {
         let fails = PASSES.replace("ok", "failed");
         assert_eq!(error_of(&format!("{fails}; exit 101"), TIMEOUT), None);
-        assert!(error_of(&format!("{fails}; exit 1"), TIMEOUT).unwrap().contains("exit status: 1"));
+        assert!(
+            error_of(&format!("{fails}; exit 1"), TIMEOUT)
+                .unwrap()
+                .contains("exit status: 1")
+        );
     }
 
     #[test]
     fn program_fails_if_it_crashes_hangs_or_reports_nothing() {
         assert_eq!(error_of(PASSES, TIMEOUT), None);
-        assert!(error_of(&format!("{PASSES}; exit 1"), TIMEOUT).unwrap().contains("exit status: 1"));
-        assert!(error_of(&format!("{PASSES}; kill -9 $$"), TIMEOUT).unwrap().contains("SIGKILL"));
+        assert!(
+            error_of(&format!("{PASSES}; exit 1"), TIMEOUT)
+                .unwrap()
+                .contains("exit status: 1")
+        );
+        assert!(
+            error_of(&format!("{PASSES}; kill -9 $$"), TIMEOUT)
+                .unwrap()
+                .contains("SIGKILL")
+        );
         assert!(error_of("true", TIMEOUT).unwrap().contains("no result"));
         let hangs = format!("{PASSES}; exec sleep 600");
-        assert!(error_of(&hangs, Duration::from_millis(200)).unwrap().contains("was killed"));
+        assert!(
+            error_of(&hangs, Duration::from_millis(200))
+                .unwrap()
+                .contains("was killed")
+        );
     }
 }

@@ -58,15 +58,25 @@ pub fn build(selection: &[String]) -> Result<Vec<Program>> {
         arguments.push("--workspace");
     }
     let artifacts = cargo::executables(&arguments)?;
-    let metadata = MetadataCommand::new().current_dir(sources::root()).no_deps().exec()?;
-    let log_dir = metadata.target_directory.join("test-logs").into_std_path_buf();
-    std::fs::create_dir_all(&log_dir).with_context(|| format!("cannot create {}", log_dir.display()))?;
+    let metadata = MetadataCommand::new()
+        .current_dir(sources::root())
+        .no_deps()
+        .exec()?;
+    let log_dir = metadata
+        .target_directory
+        .join("test-logs")
+        .into_std_path_buf();
+    std::fs::create_dir_all(&log_dir)
+        .with_context(|| format!("cannot create {}", log_dir.display()))?;
 
     let tests = artifacts.iter().filter(|artifact| artifact.profile.test);
-    let package = |artifact: &Artifact| dependency_rules::short_name(&metadata[&artifact.package_id].name);
+    let package =
+        |artifact: &Artifact| dependency_rules::short_name(&metadata[&artifact.package_id].name);
     let orlop = match cargo::binary(&artifacts, "orlop") {
         Some(path) => Some(path.to_owned()),
-        None if tests.clone().any(|test| package(test) == "e2e") => Some(cargo::build_orlop("dev")?),
+        None if tests.clone().any(|test| package(test) == "e2e") => {
+            Some(cargo::build_orlop("dev")?)
+        }
         None => None,
     };
 
@@ -77,16 +87,27 @@ pub fn build(selection: &[String]) -> Result<Vec<Program>> {
         } else {
             package(artifact).to_owned()
         };
-        let executable = artifact.executable.clone().with_context(|| format!("{name} has no executable"))?;
+        let executable = artifact
+            .executable
+            .clone()
+            .with_context(|| format!("{name} has no executable"))?;
         let program = Program {
-            package_dir: artifact.manifest_path.parent().context("a manifest has no folder")?.into(),
+            package_dir: artifact
+                .manifest_path
+                .parent()
+                .context("a manifest has no folder")?
+                .into(),
             orlop: orlop.clone(),
             ..Program::new(&name, Harness::Rust(executable.into()), &log_dir)
         };
 
         if program.name == END_TO_END {
             programs.extend(program.suites()?);
-            programs.push(Program { name: PYTHON_TESTS.to_owned(), harness: Harness::Pytest, ..program });
+            programs.push(Program {
+                name: PYTHON_TESTS.to_owned(),
+                harness: Harness::Pytest,
+                ..program
+            });
         } else {
             programs.push(program);
         }
@@ -104,9 +125,15 @@ impl Program {
         // With `--workspace`, rustdoc would also run for the packages with `doctest = false`.
         let metadata = dependency_rules::metadata()?;
         let packages = metadata.workspace_packages().into_iter();
-        let with_examples = packages.filter(|package| package.targets.iter().any(|target| target.doctest));
-        let selection = with_examples.map(|package| format!("--package={}", package.name)).collect();
-        Ok(Program { selection, ..Program::new(DOC_TESTS, Harness::Rustdoc, log_dir) })
+        let with_examples =
+            packages.filter(|package| package.targets.iter().any(|target| target.doctest));
+        let selection = with_examples
+            .map(|package| format!("--package={}", package.name))
+            .collect();
+        Ok(Program {
+            selection,
+            ..Program::new(DOC_TESTS, Harness::Rustdoc, log_dir)
+        })
     }
 
     /// Returns a program for each suite of the end-to-end tests.
@@ -116,7 +143,11 @@ impl Program {
             selection: vec![name.to_owned()],
             ..self.clone()
         };
-        Ok(self.output(&["--list-suites"])?.lines().map(suite).collect())
+        Ok(self
+            .output(&["--list-suites"])?
+            .lines()
+            .map(suite)
+            .collect())
     }
 
     /// Returns the parts that can run side by side: each test that matches the filter if this is a suite whose tests
@@ -128,25 +159,46 @@ impl Program {
         }
 
         let list = self.output(&["--list"])?;
-        let mut tests: Vec<&str> = list.lines().filter_map(|line| line.strip_suffix(": test")).collect();
+        let mut tests: Vec<&str> = list
+            .lines()
+            .filter_map(|line| line.strip_suffix(": test"))
+            .collect();
         ensure!(!tests.is_empty(), "{} lists no tests", self.name);
         tests.retain(|test| filter.is_none_or(|filter| test.contains(filter)));
-        Ok(tests.into_iter().map(|test| Program { test: Some(test.to_owned()), ..self.clone() }).collect())
+        Ok(tests
+            .into_iter()
+            .map(|test| Program {
+                test: Some(test.to_owned()),
+                ..self.clone()
+            })
+            .collect())
     }
 
     /// Runs the executable with flags that list something, and returns its standard output.
     fn output(&self, flags: &[&str]) -> Result<String> {
-        let executable = self.executable().with_context(|| format!("{} has no executable", self.name))?;
-        let output = Command::new(executable).args(&self.selection).args(flags).output();
+        let executable = self
+            .executable()
+            .with_context(|| format!("{} has no executable", self.name))?;
+        let output = Command::new(executable)
+            .args(&self.selection)
+            .args(flags)
+            .output();
         let output = output.with_context(|| format!("cannot start {}", executable.display()))?;
         let errors = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{} {flags:?} failed with {}: {errors}", self.name, output.status);
+        ensure!(
+            output.status.success(),
+            "{} {flags:?} failed with {}: {errors}",
+            self.name,
+            output.status
+        );
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     /// Returns the name, followed by the test if this is a part of a suite.
     pub fn label(&self) -> String {
-        self.test.as_ref().map_or_else(|| self.name.clone(), |test| format!("{} {test}", self.name))
+        self.test
+            .as_ref()
+            .map_or_else(|| self.name.clone(), |test| format!("{} {test}", self.name))
     }
 
     /// Returns the executable that cargo built for the tests.
@@ -185,8 +237,16 @@ impl Program {
                 pytest
             }
             Harness::Rust(executable) => {
-                let mut tests = if self.through_sudo { sudo(executable) } else { Command::new(executable) };
-                tests.args(&self.selection).args(["-Zunstable-options", "--format=json", "--report-time"]);
+                let mut tests = if self.through_sudo {
+                    sudo(executable)
+                } else {
+                    Command::new(executable)
+                };
+                tests.args(&self.selection).args([
+                    "-Zunstable-options",
+                    "--format=json",
+                    "--report-time",
+                ]);
                 // Rust's harness accepts these flags only with this variable. Nothing is compiled with it.
                 tests.env("RUSTC_BOOTSTRAP", "1");
                 tests
@@ -194,7 +254,10 @@ impl Program {
         };
 
         command
-            .env("PATH", std::env::join_paths(preconditions::programs::search_path())?)
+            .env(
+                "PATH",
+                std::env::join_paths(preconditions::programs::search_path())?,
+            )
             .env("CARGO_MANIFEST_DIR", &self.package_dir)
             .current_dir(&self.package_dir);
         if let (Some(orlop), None) = (&self.orlop, std::env::var_os(BINARY_VARIABLE)) {

@@ -14,10 +14,21 @@ pub const SMOKE_TEST: &str = "orlop/smoke";
 
 /// Returns the flags of `cargo test` that select the tests.
 pub fn selection() -> Result<Vec<String>> {
-    let metadata = MetadataCommand::new().current_dir(sources::root()).no_deps().exec()?;
-    let names = metadata.workspace_packages().into_iter().map(|package| package.name.as_str());
-    let cores = names.filter(|name| is_core(short_name(name))).flat_map(|name| ["-p", name]);
-    Ok(cores.chain(["--lib", "-p", "orlop", "--test", "smoke"]).map(str::to_owned).collect())
+    let metadata = MetadataCommand::new()
+        .current_dir(sources::root())
+        .no_deps()
+        .exec()?;
+    let names = metadata
+        .workspace_packages()
+        .into_iter()
+        .map(|package| package.name.as_str());
+    let cores = names
+        .filter(|name| is_core(short_name(name)))
+        .flat_map(|name| ["-p", name]);
+    Ok(cores
+        .chain(["--lib", "-p", "orlop", "--test", "smoke"])
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Returns whether the smoke test must and can run through `sudo`, which may ask for a password.
@@ -29,13 +40,19 @@ pub fn ask_for_sudo() -> Result<bool> {
     }
 
     println!("Containers need root, so one cluster test ({SMOKE_TEST}) runs through sudo.");
-    Ok(Command::new("sudo").arg("true").status().context("cannot start sudo")?.success())
+    Ok(Command::new("sudo")
+        .arg("true")
+        .status()
+        .context("cannot start sudo")?
+        .success())
 }
 
 /// Returns the lines that say which tests did not run, and how to run them.
 pub fn left_out(results: &[ProgramResult]) -> String {
-    let smoke_tests =
-        results.iter().filter(|result| result.name == SMOKE_TEST).flat_map(|it| it.tests.values());
+    let smoke_tests = results
+        .iter()
+        .filter(|result| result.name == SMOKE_TEST)
+        .flat_map(|it| it.tests.values());
     let mut text = String::new();
     for test in smoke_tests {
         if let Outcome::Ignored(reason) = &test.outcome {

@@ -13,17 +13,28 @@ pub fn repeat_failed(
     mut run: impl FnMut(&str, &str) -> Option<ProgramResult>,
 ) {
     let tests = results.iter().flat_map(|program| program.tests.values());
-    if tests.filter(|test| matches!(test.outcome, Outcome::Failed(_))).count() > MAX_FAILURES {
+    if tests
+        .filter(|test| matches!(test.outcome, Outcome::Failed(_)))
+        .count()
+        > MAX_FAILURES
+    {
         return;
     }
 
     for program in results {
         for (name, test) in &mut program.tests {
-            let Outcome::Failed(output) = &test.outcome else { continue };
-            let Some(repeated) = run(&program.name, name) else { continue };
+            let Outcome::Failed(output) = &test.outcome else {
+                continue;
+            };
+            let Some(repeated) = run(&program.name, name) else {
+                continue;
+            };
 
             // A program that has found no test of this name does not fail either.
-            let has_passed = repeated.tests.get(name).is_some_and(|it| it.outcome == Outcome::Passed);
+            let has_passed = repeated
+                .tests
+                .get(name)
+                .is_some_and(|it| it.outcome == Outcome::Passed);
             if has_passed && !repeated.has_failed() {
                 test.outcome = Outcome::Flaky(output.clone());
             }
@@ -58,16 +69,27 @@ mod tests {
 
         assert_eq!(outcome_after(result("one", &[("a", failed())])), failed());
         assert_eq!(
-            outcome_after(result("one", &[("a", Outcome::Ignored("needs root".to_owned()))])),
+            outcome_after(result(
+                "one",
+                &[("a", Outcome::Ignored("needs root".to_owned()))]
+            )),
             failed()
         );
         assert_eq!(outcome_after(result("one", &[])), failed());
-        assert_eq!(outcome_after(ProgramResult { error: Some("leak".to_owned()), ..passed() }), failed());
+        assert_eq!(
+            outcome_after(ProgramResult {
+                error: Some("leak".to_owned()),
+                ..passed()
+            }),
+            failed()
+        );
     }
 
     #[test]
     fn many_failures_are_not_repeated() {
-        let mut results: Vec<_> = (0..=MAX_FAILURES).map(|_| result("one", &[("a", failed())])).collect();
+        let mut results: Vec<_> = (0..=MAX_FAILURES)
+            .map(|_| result("one", &[("a", failed())]))
+            .collect();
         repeat_failed(&mut results, |_, _| panic!("a test was repeated"));
     }
 }

@@ -63,7 +63,8 @@ impl ProgramResult {
     pub fn from_json(name: &str, output: &str) -> ProgramResult {
         let events = output.lines().filter_map(|line| {
             // What a test prints may not end with a line break.
-            line.match_indices('{').find_map(|(at, _)| serde_json::from_str::<Event>(&line[at..]).ok())
+            line.match_indices('{')
+                .find_map(|(at, _)| serde_json::from_str::<Event>(&line[at..]).ok())
         });
         let mut tests = BTreeMap::new();
         let mut expected = None;
@@ -78,11 +79,17 @@ impl ProgramResult {
             *message = event.message.or(message.take());
             let outcome = match event.event.as_str() {
                 "ok" => Outcome::Passed,
-                "ignored" => Outcome::Ignored(message.take().unwrap_or_else(|| "no reason".to_owned())),
-                "failed" => Outcome::Failed(event.stdout.into_iter().chain(message.take()).collect()),
+                "ignored" => {
+                    Outcome::Ignored(message.take().unwrap_or_else(|| "no reason".to_owned()))
+                }
+                "failed" => {
+                    Outcome::Failed(event.stdout.into_iter().chain(message.take()).collect())
+                }
                 _ => continue,
             };
-            let time = time.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).unwrap_or_default();
+            let time = time
+                .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
+                .unwrap_or_default();
             tests.insert(event.name, TestResult { outcome, time });
         }
         ProgramResult::new(name, tests, expected)
@@ -90,15 +97,35 @@ impl ProgramResult {
 
     /// Parses the output of `cargo test --doc`, which has a section for each package.
     pub fn from_text(name: &str, output: &str) -> ProgramResult {
-        let count = |line: &str| line.strip_prefix("running ")?.split(' ').next()?.parse::<usize>().ok();
+        let count = |line: &str| {
+            line.strip_prefix("running ")?
+                .split(' ')
+                .next()?
+                .parse::<usize>()
+                .ok()
+        };
         let test = |line: &str| {
             let (name, result) = line.strip_prefix("test ")?.rsplit_once(" ... ")?;
             let outcome = match result {
                 "ok" => Outcome::Passed,
-                "ignored" => Outcome::Ignored("its code block has the attribute `ignore`".to_owned()),
-                _ => Outcome::Failed(output.split_once("\nfailures:").unwrap_or_default().1.to_owned()),
+                "ignored" => {
+                    Outcome::Ignored("its code block has the attribute `ignore`".to_owned())
+                }
+                _ => Outcome::Failed(
+                    output
+                        .split_once("\nfailures:")
+                        .unwrap_or_default()
+                        .1
+                        .to_owned(),
+                ),
             };
-            Some((name.to_owned(), TestResult { outcome, time: Duration::ZERO }))
+            Some((
+                name.to_owned(),
+                TestResult {
+                    outcome,
+                    time: Duration::ZERO,
+                },
+            ))
         };
         let expected = output.lines().filter_map(count).reduce(|a, b| a + b);
         ProgramResult::new(name, output.lines().filter_map(test).collect(), expected)
@@ -106,18 +133,37 @@ impl ProgramResult {
 
     /// Returns the result of a program that cannot even list its tests on this host.
     pub fn skipped(name: &str, reason: String) -> ProgramResult {
-        let test = TestResult { outcome: Outcome::Ignored(reason), time: Duration::ZERO };
-        ProgramResult::new(name, BTreeMap::from([("(all tests)".to_owned(), test)]), Some(1))
+        let test = TestResult {
+            outcome: Outcome::Ignored(reason),
+            time: Duration::ZERO,
+        };
+        ProgramResult::new(
+            name,
+            BTreeMap::from([("(all tests)".to_owned(), test)]),
+            Some(1),
+        )
     }
 
     /// `expected` is the number of tests that the program has announced.
-    fn new(name: &str, tests: BTreeMap<String, TestResult>, expected: Option<usize>) -> ProgramResult {
+    fn new(
+        name: &str,
+        tests: BTreeMap<String, TestResult>,
+        expected: Option<usize>,
+    ) -> ProgramResult {
         let error = match expected {
             None => Some("the program reported no result".to_owned()),
             Some(count) if count == tests.len() => None,
-            Some(count) => Some(format!("the program reported results for {} of {count} tests", tests.len())),
+            Some(count) => Some(format!(
+                "the program reported results for {} of {count} tests",
+                tests.len()
+            )),
         };
-        ProgramResult { name: name.to_owned(), tests, error, ..ProgramResult::default() }
+        ProgramResult {
+            name: name.to_owned(),
+            tests,
+            error,
+            ..ProgramResult::default()
+        }
     }
 
     /// Adds the results of a later run of the same program. They replace earlier results of the same tests.
@@ -130,12 +176,20 @@ impl ProgramResult {
 
     /// Whether there is any result besides skipped tests.
     pub fn has_run(&self) -> bool {
-        self.error.is_some() || self.tests.values().any(|test| !matches!(test.outcome, Outcome::Ignored(_)))
+        self.error.is_some()
+            || self
+                .tests
+                .values()
+                .any(|test| !matches!(test.outcome, Outcome::Ignored(_)))
     }
 
     /// Whether the program or one of its tests failed.
     pub fn has_failed(&self) -> bool {
-        self.error.is_some() || self.tests.values().any(|test| matches!(test.outcome, Outcome::Failed(_)))
+        self.error.is_some()
+            || self
+                .tests
+                .values()
+                .any(|test| matches!(test.outcome, Outcome::Failed(_)))
     }
 }
 
@@ -146,7 +200,13 @@ pub mod tests {
     /// Returns the result of a program whose tests have these outcomes.
     pub fn result(name: &str, tests: &[(&str, Outcome)]) -> ProgramResult {
         let test = |(name, outcome): &(&str, Outcome)| {
-            ((*name).to_owned(), TestResult { outcome: outcome.clone(), time: Duration::ZERO })
+            (
+                (*name).to_owned(),
+                TestResult {
+                    outcome: outcome.clone(),
+                    time: Duration::ZERO,
+                },
+            )
         };
         ProgramResult::new(name, tests.iter().map(test).collect(), Some(tests.len()))
     }
@@ -179,7 +239,10 @@ pub mod tests {
             ("d", Outcome::Passed, 2),
             ("e", Outcome::Ignored("needs nft".to_owned()), 0),
         ];
-        assert_eq!((outcomes(&result), &result.error), (expected.to_vec(), &None));
+        assert_eq!(
+            (outcomes(&result), &result.error),
+            (expected.to_vec(), &None)
+        );
     }
 
     #[test]
@@ -187,7 +250,12 @@ pub mod tests {
         let output = r#"{ "type": "suite", "event": "started", "test_count": 2 }
             { "type": "test", "name": "a", "event": "ok" }
             { "type": "test", "event": "started", "name": "b" }"#;
-        assert!(ProgramResult::from_json("program", output).error.unwrap().contains("1 of 2"));
+        assert!(
+            ProgramResult::from_json("program", output)
+                .error
+                .unwrap()
+                .contains("1 of 2")
+        );
         assert!(ProgramResult::from_json("program", "test a ... ok").has_failed());
         assert!(ProgramResult::from_text("doc", "").has_failed());
     }
@@ -201,6 +269,9 @@ pub mod tests {
             ("a.rs - a (line 3)", Outcome::Passed, 0),
             ("b.rs - b (line 5)", Outcome::Failed(" why".to_owned()), 0),
         ];
-        assert_eq!((outcomes(&result), &result.error), (expected.to_vec(), &None));
+        assert_eq!(
+            (outcomes(&result), &result.error),
+            (expected.to_vec(), &None)
+        );
     }
 }

@@ -47,7 +47,11 @@ pub fn is_background(program: &str) -> bool {
 /// Checks that the lists of this module name only programs that exist.
 pub fn check_names(programs: &[Program]) -> Result<()> {
     for name in EXCLUSIVE.iter().chain(SHARED_CLUSTER) {
-        ensure!(programs.iter().any(|program| program.name == *name), "{}: no program {name}", file!());
+        ensure!(
+            programs.iter().any(|program| program.name == *name),
+            "{}: no program {name}",
+            file!()
+        );
     }
     Ok(())
 }
@@ -59,15 +63,26 @@ pub fn check_names(programs: &[Program]) -> Result<()> {
 pub fn sort(programs: &mut [Program], times: &RecordedTimes) {
     programs.sort_by_cached_key(|program| {
         let time = times.get(&program.label()).unwrap_or(Duration::MAX);
-        let size = program.executable().and_then(|path| path.metadata().ok()).map(|file| file.len());
-        Reverse((occupied_slots(program, MAX_SLOTS), time, program.test.is_none(), size))
+        let size = program
+            .executable()
+            .and_then(|path| path.metadata().ok())
+            .map(|file| file.len());
+        Reverse((
+            occupied_slots(program, MAX_SLOTS),
+            time,
+            program.test.is_none(),
+            size,
+        ))
     });
 }
 
 /// Calls `run` for each program, in the given order as far as slots are free.
 pub fn run(programs: &[Program], slots: usize, run: impl Fn(&Program) + Sync) {
-    let (background, foreground): (Vec<_>, Vec<_>) = programs.iter().partition(|it| is_background(&it.name));
-    let (exclusive, others) = foreground.into_iter().partition(|it| EXCLUSIVE.contains(&it.name.as_str()));
+    let (background, foreground): (Vec<_>, Vec<_>) =
+        programs.iter().partition(|it| is_background(&it.name));
+    let (exclusive, others) = foreground
+        .into_iter()
+        .partition(|it| EXCLUSIVE.contains(&it.name.as_str()));
 
     std::thread::scope(|scope| {
         scope.spawn(|| run_queue(background, sim::cores().min(MAX_BACKGROUND), &run));
@@ -81,7 +96,10 @@ fn run_queue(mut waiting: Vec<&Program>, slots: usize, run: &(impl Fn(&Program) 
     let mut running = Vec::new();
     std::thread::scope(|scope| {
         while !waiting.is_empty() {
-            if let Some(index) = waiting.iter().position(|program| can_start(program, &running, slots)) {
+            if let Some(index) = waiting
+                .iter()
+                .position(|program| can_start(program, &running, slots))
+            {
                 let program = waiting.remove(index);
                 running.push(program);
                 let sender = &sender;
@@ -98,9 +116,15 @@ fn run_queue(mut waiting: Vec<&Program>, slots: usize, run: &(impl Fn(&Program) 
 
 /// One free slot is enough: otherwise single tests would always overtake a program that occupies several slots.
 fn can_start(program: &Program, running: &[&Program], slots: usize) -> bool {
-    let occupied: usize = running.iter().map(|other| occupied_slots(other, slots)).sum();
+    let occupied: usize = running
+        .iter()
+        .map(|other| occupied_slots(other, slots))
+        .sum();
     // The tests of some suites are all heavy, with a browser or with many hosts.
-    let of_same_suite = running.iter().filter(|other| other.name == program.name).count();
+    let of_same_suite = running
+        .iter()
+        .filter(|other| other.name == program.name)
+        .count();
     occupied < slots && of_same_suite < slots.div_ceil(2)
 }
 
@@ -127,20 +151,40 @@ mod tests {
 
     #[test]
     fn each_program_runs_once_and_the_longest_start_first() {
-        let mut programs =
-            ["short", "long", "unknown", "api", "e2e/cluster", "e2e/high_availability"].map(program);
+        let mut programs = [
+            "short",
+            "long",
+            "unknown",
+            "api",
+            "e2e/cluster",
+            "e2e/high_availability",
+        ]
+        .map(program);
         let mut times = RecordedTimes::default();
         times.set("short".to_owned(), Duration::from_secs(1));
         times.set("long".to_owned(), Duration::from_secs(9));
 
         let order = Mutex::new(Vec::new());
         sort(&mut programs, &times);
-        run(&programs, 1, |program| order.lock().push(program.name.clone()));
+        run(&programs, 1, |program| {
+            order.lock().push(program.name.clone())
+        });
 
-        let (background, foreground): (Vec<_>, Vec<_>) =
-            order.into_inner().into_iter().partition(|name| is_background(name));
+        let (background, foreground): (Vec<_>, Vec<_>) = order
+            .into_inner()
+            .into_iter()
+            .partition(|name| is_background(name));
         assert_eq!(background, ["api"]);
-        assert_eq!(foreground, ["e2e/high_availability", "e2e/cluster", "unknown", "long", "short"]);
+        assert_eq!(
+            foreground,
+            [
+                "e2e/high_availability",
+                "e2e/cluster",
+                "unknown",
+                "long",
+                "short"
+            ]
+        );
     }
 
     #[test]

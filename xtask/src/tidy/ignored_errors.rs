@@ -14,12 +14,27 @@ const MARKER: &str = "// Error ignored: ";
 const EXEMPT_FOLDERS: &[&str] = &["e2e/", "xtask/"];
 
 /// Calls that drop the error of a result.
-const DISCARDS: &[&str] =
-    &[".map_or(", ".map_or_else(|_|", ".ok()", ".unwrap_or(", ".unwrap_or_default()", ".unwrap_or_else(|_|"];
+const DISCARDS: &[&str] = &[
+    ".map_or(",
+    ".map_or_else(|_|",
+    ".ok()",
+    ".unwrap_or(",
+    ".unwrap_or_default()",
+    ".unwrap_or_else(|_|",
+];
 
 /// Methods that pass an error on. `inspect_err` is not among them, because it handles the error.
-const ADAPTERS: &[&str] =
-    &["and_then", "as_deref", "as_ref", "cloned", "context", "map", "map_err", "transpose", "with_context"];
+const ADAPTERS: &[&str] = &[
+    "and_then",
+    "as_deref",
+    "as_ref",
+    "cloned",
+    "context",
+    "map",
+    "map_err",
+    "transpose",
+    "with_context",
+];
 
 /// Ends of the paths of functions that decode.
 const DECODERS: &[&str] = &[
@@ -66,14 +81,25 @@ struct Tail<'a> {
 
 /// Returns all violations, one line each.
 pub fn check(sources: &[Source]) -> Vec<String> {
-    let is_product = |source: &&Source| !EXEMPT_FOLDERS.iter().any(|folder| source.path.starts_with(*folder));
-    sources::without_tests(sources).into_iter().filter(is_product).flat_map(violations).collect()
+    let is_product = |source: &&Source| {
+        !EXEMPT_FOLDERS
+            .iter()
+            .any(|folder| source.path.starts_with(*folder))
+    };
+    sources::without_tests(sources)
+        .into_iter()
+        .filter(is_product)
+        .flat_map(violations)
+        .collect()
 }
 
 fn violations(source: &Source) -> Vec<String> {
     let code = syntax::code(&source.text);
     let mut origins = BTreeMap::new();
-    for (at, discard) in DISCARDS.iter().flat_map(|discard| code.match_indices(*discard)) {
+    for (at, discard) in DISCARDS
+        .iter()
+        .flat_map(|discard| code.match_indices(*discard))
+    {
         let stays_an_error = code[at + discard.len()..].trim_start().starts_with("Err(");
         if !stays_an_error && let Some(what) = origin(&code[..at]) {
             origins.insert(code[..at].matches('\n').count(), what);
@@ -88,17 +114,27 @@ fn violations(source: &Source) -> Vec<String> {
             index + 1
         )
     };
-    origins.into_iter().filter(|(index, _)| !has_reason(&lines, *index)).map(describe).collect()
+    origins
+        .into_iter()
+        .filter(|(index, _)| !has_reason(&lines, *index))
+        .map(describe)
+        .collect()
 }
 
 /// Returns "decoding" or "request" if the expression at the end of `code` is the result of one.
 fn origin(code: &str) -> Option<&'static str> {
-    let Tail { before, name, up_to_arguments } = tail(code);
+    let Tail {
+        before,
+        name,
+        up_to_arguments,
+    } = tail(code);
     match (before.strip_suffix('.'), up_to_arguments) {
         (Some(future), None) if name == "await" => is_request(future).then_some("request"),
         (None, None) => origin(up_to_value(before, name)?),
         (_, Some(_)) if is_one_of(name, DECODERS) => Some("decoding"),
-        (Some(receiver), Some(closure)) if name == "and_then" => origin(closure).or_else(|| origin(receiver)),
+        (Some(receiver), Some(closure)) if name == "and_then" => {
+            origin(closure).or_else(|| origin(receiver))
+        }
         (Some(receiver), Some(_)) if ADAPTERS.contains(&name) => origin(receiver),
         _ => None,
     }
@@ -136,13 +172,19 @@ fn tail(code: &str) -> Tail<'_> {
         code = &code[..code.rfind("::<").unwrap_or(code.len())];
     }
 
-    let before =
-        code.trim_end_matches(|letter: char| letter.is_alphanumeric() || matches!(letter, '_' | ':'));
-    Tail { before, name: &code[before.len()..], up_to_arguments }
+    let before = code
+        .trim_end_matches(|letter: char| letter.is_alphanumeric() || matches!(letter, '_' | ':'));
+    Tail {
+        before,
+        name: &code[before.len()..],
+        up_to_arguments,
+    }
 }
 
 fn is_one_of(path: &str, ends: &[&str]) -> bool {
-    ends.iter().filter_map(|end| path.strip_suffix(*end)).any(|rest| rest.is_empty() || rest.ends_with("::"))
+    ends.iter()
+        .filter_map(|end| path.strip_suffix(*end))
+        .any(|rest| rest.is_empty() || rest.ends_with("::"))
 }
 
 /// Whether a comment with the [`MARKER`] is directly above a line, or above a line that it continues.
@@ -169,7 +211,10 @@ mod tests {
 
     #[track_caller]
     fn check_count(path: &str, text: &str, expected: usize) {
-        let found = check(&[Source { path: path.to_owned(), text: text.to_owned() }]);
+        let found = check(&[Source {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        }]);
         assert_eq!(found.len(), expected, "{text}: {found:?}");
     }
 

@@ -13,9 +13,16 @@ const MAX_FUNCTION_LINES: usize = 70;
 /// Returns all violations, one line each.
 pub fn check(sources: &[Source]) -> Vec<String> {
     let is_handwritten = |source: &&Source| !source.text.starts_with("//! Generated from ");
-    let mut found: Vec<String> = sources.iter().filter(is_handwritten).filter_map(check_with_tests).collect();
+    let mut found: Vec<String> = sources
+        .iter()
+        .filter(is_handwritten)
+        .filter_map(check_with_tests)
+        .collect();
     found.extend(
-        sources::without_tests(sources).into_iter().filter(is_handwritten).flat_map(check_without_tests),
+        sources::without_tests(sources)
+            .into_iter()
+            .filter(is_handwritten)
+            .flat_map(check_without_tests),
     );
     found
 }
@@ -24,7 +31,9 @@ fn check_with_tests(source: &Source) -> Option<String> {
     let path = &source.path;
     let lines = count_lines(&source.text);
     (lines > MAX_FILE_LINES_WITH_TESTS).then(|| {
-        format!("{path}: {lines} lines of code with tests, the maximum is {MAX_FILE_LINES_WITH_TESTS}")
+        format!(
+            "{path}: {lines} lines of code with tests, the maximum is {MAX_FILE_LINES_WITH_TESTS}"
+        )
     })
 }
 
@@ -32,9 +41,13 @@ fn check_without_tests(source: &Source) -> Vec<String> {
     let path = &source.path;
     let mut found = Vec::new();
 
-    let lines = sources::code_lines(source).filter(|(_, line)| !line.is_empty()).count();
+    let lines = sources::code_lines(source)
+        .filter(|(_, line)| !line.is_empty())
+        .count();
     if lines > MAX_FILE_LINES {
-        found.push(format!("{path}: {lines} lines of code, the maximum is {MAX_FILE_LINES}"));
+        found.push(format!(
+            "{path}: {lines} lines of code, the maximum is {MAX_FILE_LINES}"
+        ));
     }
 
     let code = syntax::code(&source.text);
@@ -59,7 +72,10 @@ fn check_without_tests(source: &Source) -> Vec<String> {
 
 /// Counts the lines that are neither blank nor comments.
 fn count_lines(text: &str) -> usize {
-    text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
+    text.lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with("//"))
+        .count()
 }
 
 #[cfg(test)]
@@ -67,7 +83,10 @@ mod tests {
     use super::*;
 
     fn check_file(path: &str, text: String) -> Vec<String> {
-        check(&[Source { path: path.to_owned(), text }])
+        check(&[Source {
+            path: path.to_owned(),
+            text,
+        }])
     }
 
     /// Returns lines of code, each with a comment and a blank line.
@@ -82,12 +101,24 @@ mod tests {
             check_file("a/src/b.rs", code(501)),
             ["a/src/b.rs: 501 lines of code, the maximum is 500"]
         );
-        assert!(check_file("a/src/b.rs", format!("//! Generated from c.\n{}", code(700))).is_empty());
+        assert!(
+            check_file(
+                "a/src/b.rs",
+                format!("//! Generated from c.\n{}", code(700))
+            )
+            .is_empty()
+        );
     }
 
     #[test]
     fn tests_count_only_towards_the_higher_limit() {
-        let with_tests = |lines| format!("{}#[cfg(test)]\nmod tests {{\n{}}}\n", code(500), code(lines));
+        let with_tests = |lines| {
+            format!(
+                "{}#[cfg(test)]\nmod tests {{\n{}}}\n",
+                code(500),
+                code(lines)
+            )
+        };
         assert!(check_file("a/src/b.rs", with_tests(97)).is_empty());
         assert_eq!(check_file("a/src/b.rs", with_tests(98)).len(), 1);
 

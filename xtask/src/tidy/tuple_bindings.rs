@@ -6,11 +6,15 @@ use crate::syntax;
 /// Returns all violations in a file, one line each.
 pub fn check(source: &Source) -> Vec<String> {
     let code = syntax::without_literals(&source.text);
-    let packed = syntax::occurrences(&code, "let").filter(|at| is_packed(&code[at + "let".len()..]));
+    let packed =
+        syntax::occurrences(&code, "let").filter(|at| is_packed(&code[at + "let".len()..]));
 
     let describe = |at: usize| {
         let line = code[..at].matches('\n').count() + 1;
-        format!("{}:{line}: write one binding per `let`, not a tuple on both sides", source.path)
+        format!(
+            "{}:{line}: write one binding per `let`, not a tuple on both sides",
+            source.path
+        )
     };
     packed.map(describe).collect()
 }
@@ -23,14 +27,19 @@ fn is_packed(code: &str) -> bool {
     }
 
     let pattern_end = syntax::find_outside_brackets(code, 0, b"=;");
-    let Some(value) = code[pattern_end..].strip_prefix('=').map(str::trim_start) else { return false };
+    let Some(value) = code[pattern_end..].strip_prefix('=').map(str::trim_start) else {
+        return false;
+    };
     if !value.starts_with('(') {
         return false;
     }
 
     let close = syntax::block_end(value, 0);
     let has_comma = syntax::find_outside_brackets(value, 1, b",") < close;
-    has_comma && value.get(close + 1..).is_some_and(|rest| rest.trim_start().starts_with(';'))
+    has_comma
+        && value
+            .get(close + 1..)
+            .is_some_and(|rest| rest.trim_start().starts_with(';'))
 }
 
 #[cfg(test)]
@@ -38,7 +47,10 @@ mod tests {
     use super::*;
 
     fn check_text(text: &str) -> Vec<String> {
-        check(&Source { path: "a/src/b.rs".to_owned(), text: text.to_owned() })
+        check(&Source {
+            path: "a/src/b.rs".to_owned(),
+            text: text.to_owned(),
+        })
     }
 
     #[test]

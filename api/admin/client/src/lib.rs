@@ -5,9 +5,9 @@
 
 use std::str::FromStr;
 
-use anyhow::{Context, Result, bail};
 pub use admin_types::SERVER_NAME;
 use admin_types::bootstrap_token;
+use anyhow::{Context, Result, bail};
 use client::kube;
 use client::{Client, ClientError};
 use futures::StreamExt as _;
@@ -57,7 +57,10 @@ impl JoinToken {
     pub fn new(bearer: String, ca_bundle: &str) -> Result<JoinToken> {
         let certificates = certificates(ca_bundle)?;
         let current = certificates.first().context("the CA bundle is empty")?;
-        Ok(JoinToken { bearer, hash: hash(current) })
+        Ok(JoinToken {
+            bearer,
+            hash: hash(current),
+        })
     }
 
     /// Returns the ID, which is not secret.
@@ -82,10 +85,15 @@ impl FromStr for JoinToken {
     fn from_str(text: &str) -> Result<JoinToken, InvalidToken> {
         let (bearer, hash) = text.trim().rsplit_once('.').ok_or(InvalidToken)?;
         let valid_hash = hash.len() == 64
-            && hash.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte));
+            && hash
+                .bytes()
+                .all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte));
 
         if bootstrap_token::parse(bearer).is_some() && valid_hash {
-            Ok(JoinToken { bearer: bearer.to_owned(), hash: hash.to_owned() })
+            Ok(JoinToken {
+                bearer: bearer.to_owned(),
+                hash: hash.to_owned(),
+            })
         } else {
             Err(InvalidToken)
         }
@@ -93,22 +101,30 @@ impl FromStr for JoinToken {
 }
 
 fn hash(certificate: &CertificateDer<'_>) -> String {
-    Sha256::digest(certificate).iter().map(|byte| format!("{byte:02x}")).collect()
+    Sha256::digest(certificate)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
-    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let certificates =
+        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
     certificates.map_err(|error| anyhow::anyhow!("invalid CA certificate: {error}"))
 }
 
 /// Returns the CA certificate with this hash from a bundle (PEM).
 fn find_ca(bundle: &str, expected_hash: &str) -> Result<Option<CertificateDer<'static>>> {
-    Ok(certificates(bundle)?.into_iter().find(|ca| hash(ca) == expected_hash))
+    Ok(certificates(bundle)?
+        .into_iter()
+        .find(|ca| hash(ca) == expected_hash))
 }
 
 /// Whether two CA bundles (PEM) have a certificate in common, which makes them those of one cluster.
 pub fn is_same_cluster(first: &str, second: &str) -> bool {
-    let (Ok(first), Ok(second)) = (certificates(first), certificates(second)) else { return false };
+    let (Ok(first), Ok(second)) = (certificates(first), certificates(second)) else {
+        return false;
+    };
     first.iter().any(|certificate| second.contains(certificate))
 }
 
@@ -116,7 +132,11 @@ pub fn is_same_cluster(first: &str, second: &str) -> bool {
 pub fn clock_skew_warning(here: Timestamp, there: Timestamp) -> Option<String> {
     let skew = here.duration_since(there);
     let seconds = skew.as_secs().abs();
-    let direction = if skew.is_negative() { "behind" } else { "ahead of" };
+    let direction = if skew.is_negative() {
+        "behind"
+    } else {
+        "ahead of"
+    };
     let amount = match seconds {
         seconds if seconds <= MAX_CLOCK_SKEW_SECONDS => return None,
         seconds if seconds < 7200 => format!("{} minutes", seconds / 60),
@@ -136,10 +156,15 @@ impl BootstrapClient {
     ///
     /// # Errors
     /// When each of them cannot be reached or belongs to another cluster.
-    pub fn connect<'a>(servers: &'a str, token: &'a JoinToken) -> BoxFuture<'a, Result<BootstrapClient>> {
+    pub fn connect<'a>(
+        servers: &'a str,
+        token: &'a JoinToken,
+    ) -> BoxFuture<'a, Result<BootstrapClient>> {
         Box::pin(async move {
-            let mut attempts: FuturesUnordered<_> =
-                servers.split(',').map(|it| Self::connect_to(it, token)).collect();
+            let mut attempts: FuturesUnordered<_> = servers
+                .split(',')
+                .map(|it| Self::connect_to(it, token))
+                .collect();
             let mut failures = Vec::new();
             while let Some(outcome) = attempts.next().await {
                 match outcome {
@@ -165,7 +190,10 @@ impl BootstrapClient {
         let unverified = Client::from_config(config)?;
         let context = || format!("getting the CA certificate from {server}");
         let request = Client::new_request(Method::GET, admin_types::CA)?;
-        let (date, bundle) = unverified.request_with_date(request).await.with_context(context)?;
+        let (date, bundle) = unverified
+            .request_with_date(request)
+            .await
+            .with_context(context)?;
         let Some(ca) = find_ca(&bundle, &token.hash)? else {
             bail!(
                 "the CA of server {server} does not match the token. Check the address, or create a new token with `orlop token create`"
@@ -181,14 +209,21 @@ impl BootstrapClient {
         config.root_cert = Some(vec![ca.to_vec()]);
         config.tls_server_name = Some(SERVER_NAME.to_owned());
         config.auth_info.token = Some(token.bearer.clone().into());
-        Ok(BootstrapClient { client: Client::from_config(config)?, server: server.to_owned() })
+        Ok(BootstrapClient {
+            client: Client::from_config(config)?,
+            server: server.to_owned(),
+        })
     }
 
     /// Sends a POST request to one of the paths in [`admin_types`].
     ///
     /// # Errors
     /// When the server rejects the request or does not respond.
-    pub async fn post<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T> {
+    pub async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        request: &impl Serialize,
+    ) -> Result<T> {
         match post(&self.client, path, request).await {
             Err(error) if error.code() == Some(401) => bail!(
                 "the join token has expired or was revoked; create a new one with `orlop token create`. If it is new, check the clocks of the servers"
@@ -210,7 +245,10 @@ pub async fn post<T: DeserializeOwned>(
     let body = serde_json::to_vec(request).map_err(ClientError::request)?;
     let mut request = Client::new_request_with_body(Method::POST, path, "application/json", body)?;
     // Not in the body: servers without a protocol version refuse unknown fields.
-    request.headers_mut().insert(version::METADATA_KEY, http::HeaderValue::from(version::own().protocol));
+    request.headers_mut().insert(
+        version::METADATA_KEY,
+        http::HeaderValue::from(version::own().protocol),
+    );
     client.request(request).await
 }
 
@@ -225,14 +263,20 @@ mod tests {
             let error = clock_skew_warning(here.parse().expect("a time"), there);
             match expected {
                 Some(part) => {
-                    assert!(error.as_ref().is_some_and(|text| text.contains(part)), "{error:?}")
+                    assert!(
+                        error.as_ref().is_some_and(|text| text.contains(part)),
+                        "{error:?}"
+                    )
                 }
                 None => assert_eq!(error, None, "{here}"),
             }
         };
         check("2026-03-01T12:04:00Z", None);
         check("2026-03-01T11:56:00Z", None);
-        check("2026-03-01T12:10:00Z", Some("10 minutes ahead of the server's"));
+        check(
+            "2026-03-01T12:10:00Z",
+            Some("10 minutes ahead of the server's"),
+        );
         check("2026-02-28T12:00:00Z", Some("24 hours behind the server's"));
         check("2026-03-04T12:00:00Z", Some("3 days ahead of the server's"));
     }
@@ -242,14 +286,19 @@ mod tests {
         let hash = "ab".repeat(32);
         let check = |text: &str, valid: bool| {
             assert_eq!(
-                text.parse::<JoinToken>().map(|token| token.to_string()).ok(),
+                text.parse::<JoinToken>()
+                    .map(|token| token.to_string())
+                    .ok(),
                 valid.then(|| text.to_owned())
             );
         };
         check(&format!("abcdef.0123456789abcdef.{hash}"), true);
         check("abcdef.0123456789abcdef", false);
         check(&format!("abcdef.0123456789abcde.{hash}"), false);
-        check(&format!("abcdef.0123456789abcdef.{}", hash.to_uppercase()), false);
+        check(
+            &format!("abcdef.0123456789abcdef.{}", hash.to_uppercase()),
+            false,
+        );
         check("", false);
     }
 
@@ -257,7 +306,10 @@ mod tests {
     fn token_is_for_the_cluster_with_its_ca() {
         let ca = || {
             let key = rcgen::KeyPair::generate().unwrap();
-            rcgen::CertificateParams::default().self_signed(&key).unwrap().pem()
+            rcgen::CertificateParams::default()
+                .self_signed(&key)
+                .unwrap()
+                .pem()
         };
         let ours = ca();
         let theirs = ca();

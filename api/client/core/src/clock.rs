@@ -50,7 +50,11 @@ impl StepDetector {
     }
 
     /// Returns the step since the previous reading, if it is at least `min_step` in either direction.
-    pub fn observe_at_least(&mut self, now: ClockReading, min_step: SignedDuration) -> Option<ClockStep> {
+    pub fn observe_at_least(
+        &mut self,
+        now: ClockReading,
+        min_step: SignedDuration,
+    ) -> Option<ClockStep> {
         let last = *self.last.get_or_insert(now);
         let elapsed = now.moment.checked_sub(last.moment)?;
         self.last = Some(now);

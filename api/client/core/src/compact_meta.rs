@@ -89,7 +89,11 @@ impl CompactMeta {
     /// Returns the available metadata.
     pub fn metadata(&self) -> ObjectMeta {
         let text = |text: String| Some(text).filter(|text| !text.is_empty());
-        let GcMeta { deletion_timestamp, finalizers, owners } = self.gc_meta().cloned().unwrap_or_default();
+        let GcMeta {
+            deletion_timestamp,
+            finalizers,
+            owners,
+        } = self.gc_meta().cloned().unwrap_or_default();
         ObjectMeta {
             name: text(self.key.name.to_string()),
             namespace: text(self.key.namespace.to_string()),
@@ -139,7 +143,10 @@ impl From<MetadataObject> for CompactMeta {
             owners: metadata.owner_references.unwrap_or_default(),
         };
         Self {
-            key: ObjectKey::new(metadata.namespace.unwrap_or_default(), metadata.name.unwrap_or_default()),
+            key: ObjectKey::new(
+                metadata.namespace.unwrap_or_default(),
+                metadata.name.unwrap_or_default(),
+            ),
             uid: Uid::from(metadata.uid.as_deref().unwrap_or_default()),
             version: CompactVersion::from(metadata.resource_version.unwrap_or_default()),
             gc_meta: (gc_meta != GcMeta::default()).then(|| Box::new(gc_meta)),
@@ -168,7 +175,10 @@ mod tests {
     fn check(json: &str, has_gc_meta: bool) {
         let compact: CompactMeta = serde_json::from_str(json).expect("metadata");
         let mut full: PartialObjectMetadata = serde_json::from_str(json).expect("an object");
-        assert_eq!(compact.version(), full.metadata.resource_version.clone().unwrap_or_default());
+        assert_eq!(
+            compact.version(),
+            full.metadata.resource_version.clone().unwrap_or_default()
+        );
         full.metadata.labels = None;
         assert_eq!(compact.metadata(), full.metadata);
         assert_eq!(compact.gc_meta().is_some(), has_gc_meta);

@@ -44,8 +44,14 @@ fn append_stable_fields(mut object: Value, list: &mut Vec<u8>) -> serde_json::Re
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("resourceVersion");
     }
-    let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
-    for condition in conditions.into_iter().flatten().filter_map(Value::as_object_mut) {
+    let conditions = object
+        .pointer_mut("/status/conditions")
+        .and_then(Value::as_array_mut);
+    for condition in conditions
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_object_mut)
+    {
         condition.remove("lastHeartbeatTime");
     }
     serde_json::to_writer(list, &object)
@@ -56,14 +62,21 @@ fn append_stable_fields(mut object: Value, list: &mut Vec<u8>) -> serde_json::Re
 impl WriteBudget {
     /// Returns an unused budget.
     pub fn new(now: MonotonicTime) -> Self {
-        Self { spent: Duration::ZERO, updated_at: now }
+        Self {
+            spent: Duration::ZERO,
+            updated_at: now,
+        }
     }
 
     /// Counts a round of writes, and returns the time until the next one.
     pub fn spend(&mut self, bytes: usize, now: MonotonicTime) -> Duration {
         let cost = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND);
         let passed = now.saturating_sub(std::mem::replace(&mut self.updated_at, now));
-        self.spent = self.spent.saturating_sub(passed).saturating_add(cost).min(BURST + MAX_PAUSE);
+        self.spent = self
+            .spent
+            .saturating_sub(passed)
+            .saturating_add(cost)
+            .min(BURST + MAX_PAUSE);
         self.spent.saturating_sub(BURST)
     }
 }
@@ -95,8 +108,18 @@ mod tests {
     fn writes_pause_only_after_a_burst() {
         let mut budget = WriteBudget::new(MonotonicTime::ZERO);
         let mut pause = |kib: usize, second| {
-            budget.spend(kib << 10, MonotonicTime::ZERO + Duration::from_secs(second)).as_secs()
+            budget
+                .spend(kib << 10, MonotonicTime::ZERO + Duration::from_secs(second))
+                .as_secs()
         };
-        assert_eq!([pause(1920, 0), pause(32, 0), pause(100_000, 2), pause(32, 60)], [0, 2, 30, 0]);
+        assert_eq!(
+            [
+                pause(1920, 0),
+                pause(32, 0),
+                pause(100_000, 2),
+                pause(32, 60)
+            ],
+            [0, 2, 30, 0]
+        );
     }
 }

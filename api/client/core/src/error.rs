@@ -47,8 +47,13 @@ impl ClientError {
 
     /// Whether the `Status` has a cause with this reason.
     pub fn has_cause(&self, reason: &str) -> bool {
-        let causes = self.status().and_then(|status| status.details.as_ref()?.causes.as_deref());
-        causes.unwrap_or_default().iter().any(|cause| cause.reason.as_deref() == Some(reason))
+        let causes = self
+            .status()
+            .and_then(|status| status.details.as_ref()?.causes.as_deref());
+        causes
+            .unwrap_or_default()
+            .iter()
+            .any(|cause| cause.reason.as_deref() == Some(reason))
     }
 
     /// Whether the object does not exist.
@@ -102,17 +107,25 @@ impl ClientError {
             .ok()
             .filter(|status| status.code.is_some() || status.message.is_some())
             .unwrap_or_else(|| {
-                let text = String::from_utf8_lossy(body.get(..body.len().min(1024)).unwrap_or_default());
+                let text =
+                    String::from_utf8_lossy(body.get(..body.len().min(1024)).unwrap_or_default());
                 let text = text.trim();
                 let message = if text.is_empty() {
                     format!("server returned HTTP {code}")
                 } else {
                     format!("server returned HTTP {code}: {text}")
                 };
-                Status { status: Some("Failure".to_owned()), message: Some(message), ..Status::default() }
+                Status {
+                    status: Some("Failure".to_owned()),
+                    message: Some(message),
+                    ..Status::default()
+                }
             });
         let code = status.code.unwrap_or_else(|| i32::from(code.as_u16()));
-        Self::Status(Box::new(Status { code: Some(code), ..status }))
+        Self::Status(Box::new(Status {
+            code: Some(code),
+            ..status
+        }))
     }
 }
 
@@ -128,7 +141,9 @@ fn cause(error: &BoxError) -> String {
 /// Replaces the text of rustls for a lost connection, which has a link for programmers. Servers also pass it on.
 pub fn plain_text(text: &str) -> String {
     const START: &str = "peer closed connection without sending TLS close_notify";
-    let Some((before, after)) = text.split_once(START) else { return text.to_owned() };
+    let Some((before, after)) = text.split_once(START) else {
+        return text.to_owned();
+    };
     let after = match after.strip_prefix(": https://") {
         Some(link) => link.trim_start_matches(|c: char| !c.is_whitespace()),
         None => after,
@@ -166,7 +181,10 @@ mod tests {
         assert!(error.is_conflict() && !error.is_already_exists() && !error.is_transient());
         assert_eq!(error.to_string(), "m");
         let plain = ClientError::from_response(StatusCode::BAD_GATEWAY, b" upstream is down\n");
-        assert_eq!(plain.to_string(), "server returned HTTP 502 Bad Gateway: upstream is down");
+        assert_eq!(
+            plain.to_string(),
+            "server returned HTTP 502 Bad Gateway: upstream is down"
+        );
         assert!(plain.is_transient());
         assert_eq!(plain.code(), Some(502));
         let expired = ClientError::from_response(StatusCode::GONE, b"");

@@ -145,7 +145,10 @@ impl EventInfo {
 
 /// Returns a reference to an object.
 pub fn reference<K: api_typed::object::TypedObject>(object: &K) -> ObjectReference {
-    ObjectReference { resource_version: object.metadata().resource_version.clone(), ..object.object_ref(&()) }
+    ObjectReference {
+        resource_version: object.metadata().resource_version.clone(),
+        ..object.object_ref(&())
+    }
 }
 
 // === impl EventCorrelator ===
@@ -183,8 +186,18 @@ impl EventCorrelator {
         known.count = known.count.saturating_add(1);
 
         let name = known.name.to_string();
-        let record = EventRecord { event, name, count: known.count, first: known.first, last: now.wall };
-        if record.count == 1 { CorrelateResult::Create(record) } else { CorrelateResult::Update(record) }
+        let record = EventRecord {
+            event,
+            name,
+            count: known.count,
+            first: known.first,
+            last: now.wall,
+        };
+        if record.count == 1 {
+            CorrelateResult::Create(record)
+        } else {
+            CorrelateResult::Update(record)
+        }
     }
 
     /// Forgets an Event object that no longer exists, so that the next occurrence creates a new one.
@@ -193,7 +206,10 @@ impl EventCorrelator {
     }
 
     fn admit(&mut self, object: Fingerprint, now: MonotonicTime) -> bool {
-        let bucket = self.buckets.get_or_insert_with(object, || TokenBucket { tokens: BURST, at: now });
+        let bucket = self.buckets.get_or_insert_with(object, || TokenBucket {
+            tokens: BURST,
+            at: now,
+        });
         let gained = now.saturating_sub(bucket.at).as_secs_f64() / REFILL.as_secs_f64();
         bucket.tokens = (bucket.tokens + gained).min(BURST);
         bucket.at = now;
@@ -206,8 +222,10 @@ impl EventCorrelator {
 
     /// Whether similar events have so many different messages that they are combined.
     fn aggregate(&mut self, key: Fingerprint, message: Fingerprint, now: MonotonicTime) -> bool {
-        let similar =
-            self.similar.get_or_insert_with(key, || AggregateRecord { messages: vec![message], last: now });
+        let similar = self.similar.get_or_insert_with(key, || AggregateRecord {
+            messages: vec![message],
+            last: now,
+        });
         if now.saturating_sub(similar.last) > AGGREGATION_INTERVAL {
             similar.messages.clear();
         }
@@ -220,7 +238,13 @@ impl EventCorrelator {
 }
 
 fn identity(object: &ObjectReference) -> Fingerprint {
-    fingerprint((&object.kind, &object.namespace, &object.name, &object.uid, &object.field_path))
+    fingerprint((
+        &object.kind,
+        &object.namespace,
+        &object.name,
+        &object.uid,
+        &object.field_path,
+    ))
 }
 
 fn fingerprint(value: impl Hash) -> Fingerprint {
@@ -232,7 +256,11 @@ fn fingerprint(value: impl Hash) -> Fingerprint {
 /// Returns a name for an Event object, in client-go's format `<object>.<nanoseconds in hexadecimal>`.
 fn event_name(object: &ObjectReference, now: Timestamp) -> String {
     let nanos = u64::try_from(now.as_nanosecond()).unwrap_or_default();
-    let name = object.name.as_deref().filter(|name| !name.is_empty()).unwrap_or("unknown");
+    let name = object
+        .name
+        .as_deref()
+        .filter(|name| !name.is_empty())
+        .unwrap_or("unknown");
     format!("{name}.{nanos:x}")
 }
 
@@ -240,7 +268,12 @@ fn event_name(object: &ObjectReference, now: Timestamp) -> String {
 
 impl<V> LruMap<V> {
     fn new(limit: usize) -> Self {
-        Self { limit, values: BTreeMap::new(), order: BTreeMap::new(), clock: 0 }
+        Self {
+            limit,
+            values: BTreeMap::new(),
+            order: BTreeMap::new(),
+            clock: 0,
+        }
     }
 
     /// Returns an entry, and makes it the most recently used one.
@@ -253,7 +286,10 @@ impl<V> LruMap<V> {
         }
 
         self.clock += 1;
-        let (used, value) = self.values.entry(key).or_insert_with(|| (self.clock, create()));
+        let (used, value) = self
+            .values
+            .entry(key)
+            .or_insert_with(|| (self.clock, create()));
         self.order.remove(used);
         self.order.insert(self.clock, key);
         *used = self.clock;

@@ -153,7 +153,10 @@ impl LeaderElectionConfig {
 impl LeaderTerm {
     /// Returns the fencing token. Each write carries it, so that the API server can reject writes of former leaders.
     pub fn fence(&self) -> String {
-        format!("{}/{} {} {}", self.lease.namespace, self.lease.name, self.transitions, self.identity)
+        format!(
+            "{}/{} {} {}",
+            self.lease.namespace, self.lease.name, self.transitions, self.identity
+        )
     }
 }
 
@@ -235,12 +238,16 @@ impl LeaderElector {
             _ => None,
         };
         let release_deadline = self.release_deadline.filter(|_| !self.is_stopped());
-        [self.renew_deadline(), retry, release_deadline].into_iter().flatten().min()
+        [self.renew_deadline(), retry, release_deadline]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Returns when a leader steps down without another renewal.
     fn renew_deadline(&self) -> Option<MonotonicTime> {
-        let must_renew = matches!(self.role, LeaderRole::Leader { .. }) && self.on_raft_leader().is_none();
+        let must_renew =
+            matches!(self.role, LeaderRole::Leader { .. }) && self.on_raft_leader().is_none();
         must_renew.then(|| self.renewed_at.saturating_add(self.config.renew_deadline))
     }
 
@@ -268,19 +275,30 @@ impl LeaderElector {
         if self.config.raft_leader.is_some() && self.raft_leader_since.is_none() {
             return None;
         }
-        let Some(lease) = lease.filter(|lease| holder(lease).is_some()) else { return Some(since) };
+        let Some(lease) = lease.filter(|lease| holder(lease).is_some()) else {
+            return Some(since);
+        };
         let Some((options, leader_since)) = self.on_raft_leader() else {
-            return Some(since.saturating_add(lease_duration(lease).unwrap_or(self.config.lease_duration)));
+            return Some(
+                since.saturating_add(lease_duration(lease).unwrap_or(self.config.lease_duration)),
+            );
         };
         // The holder may have been the Raft leader before, and need not have renewed the Lease then.
-        let expiry = since.max(leader_since).saturating_add(self.config.lease_duration);
+        let expiry = since
+            .max(leader_since)
+            .saturating_add(self.config.lease_duration);
         Some(expiry.min(leader_since.saturating_add(options.takeover_after)))
     }
 
     /// Whether the holder must write its Lease now.
     fn needs_renewal(&self, lease: &Lease, now: MonotonicTime) -> bool {
-        let Some((options, _)) = self.on_raft_leader() else { return true };
-        self.role != (LeaderRole::Leader { transitions: transitions(lease) })
+        let Some((options, _)) = self.on_raft_leader() else {
+            return true;
+        };
+        self.role
+            != (LeaderRole::Leader {
+                transitions: transitions(lease),
+            })
             || lease_duration(lease) != Some(self.stated_duration())
             || now.saturating_sub(self.renewed_at) >= options.renew_period
     }
@@ -307,7 +325,9 @@ impl LeaderElector {
             return;
         }
         // The Lease was deleted or has another holder, so the API server rejects the writes of this term.
-        self.role = LeaderRole::Follower { leader: lease.as_ref().and_then(holder).map(str::to_owned) };
+        self.role = LeaderRole::Follower {
+            leader: lease.as_ref().and_then(holder).map(str::to_owned),
+        };
         match self.takeover_time(lease.as_ref(), since) {
             Some(at) if at <= now.moment => {
                 self.state = ElectionState::Write(match lease {
@@ -334,7 +354,9 @@ impl LeaderElector {
             return self.release_lease(Some(lease), now.wall);
         }
         self.renewed_at = self.renewed_at.max(self.sent_at);
-        self.role = LeaderRole::Leader { transitions: transitions(&lease) };
+        self.role = LeaderRole::Leader {
+            transitions: transitions(&lease),
+        };
         self.seen = Some((lease, now.moment));
         self.wait(now.moment, rng);
     }
@@ -374,7 +396,10 @@ impl LeaderElector {
     }
 
     fn check_deadlines(&mut self, now: MonotonicTime) {
-        if self.renew_deadline().is_some_and(|deadline| deadline <= now) {
+        if self
+            .renew_deadline()
+            .is_some_and(|deadline| deadline <= now)
+        {
             self.role = LeaderRole::Follower { leader: None };
         }
         if self.release_deadline.is_some_and(|until| until <= now) {
@@ -389,8 +414,9 @@ impl LeaderElector {
             LeaderRole::Leader { .. } => 1.0,
             LeaderRole::Follower { .. } => 1.0 + rng.random::<f64>() * 1.2,
         };
-        self.state =
-            ElectionState::Waiting { until: now.saturating_add(self.config.retry_period.mul_f64(periods)) };
+        self.state = ElectionState::Waiting {
+            until: now.saturating_add(self.config.retry_period.mul_f64(periods)),
+        };
     }
 
     fn new_lease(&self, wall: Timestamp) -> Lease {
@@ -425,7 +451,10 @@ impl LeaderElector {
 
     /// Returns the duration that this candidate writes into the Lease.
     fn stated_duration(&self) -> Duration {
-        self.on_raft_leader().map_or(self.config.lease_duration, |(options, _)| options.renew_period * 2)
+        self.on_raft_leader()
+            .map_or(self.config.lease_duration, |(options, _)| {
+                options.renew_period * 2
+            })
     }
 
     fn duration_seconds(&self) -> i32 {
@@ -434,11 +463,20 @@ impl LeaderElector {
 }
 
 fn transitions(lease: &Lease) -> i32 {
-    lease.spec.as_ref().and_then(|spec| spec.lease_transitions).unwrap_or(0)
+    lease
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.lease_transitions)
+        .unwrap_or(0)
 }
 
 fn holder(lease: &Lease) -> Option<&str> {
-    lease.spec.as_ref()?.holder_identity.as_deref().filter(|holder| !holder.is_empty())
+    lease
+        .spec
+        .as_ref()?
+        .holder_identity
+        .as_deref()
+        .filter(|holder| !holder.is_empty())
 }
 
 fn lease_duration(lease: &Lease) -> Option<Duration> {

@@ -15,7 +15,8 @@ use crate::transform::skip_lists;
 /// `Accept` header for complete objects.
 pub const JSON: &str = "application/json";
 /// `Accept` header for the metadata of single objects and watch events.
-pub const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+pub const METADATA: &str =
+    "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 /// `Accept` header for lists with only the metadata of the objects.
 pub const METADATA_LIST: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
@@ -76,7 +77,9 @@ pub fn decode_page(
             }
             Err(error) => {
                 // Error ignored: the error of the whole object is reported, with or without its key.
-                let key = PartialObjectMetadata::from_json(item.get()).ok().map(|object| object.key());
+                let key = PartialObjectMetadata::from_json(item.get())
+                    .ok()
+                    .map(|object| object.key());
                 on_error(key.as_ref(), error);
                 undecodable.extend(key);
             }
@@ -103,13 +106,14 @@ pub fn decode_watch_event(
     let Some((kind, json)) = split_event(line) else {
         return Err(ReflectorError::Other("invalid watch event".to_owned()));
     };
-    let mut object = |make: fn(AnyObject) -> WatchEvent| match decode_object(object_type, json, lists) {
-        Ok(object) => Ok(make(object)),
-        Err(error) => {
-            on_error(None, error);
-            Ok(WatchEvent::Undecodable)
-        }
-    };
+    let mut object =
+        |make: fn(AnyObject) -> WatchEvent| match decode_object(object_type, json, lists) {
+            Ok(object) => Ok(make(object)),
+            Err(error) => {
+                on_error(None, error);
+                Ok(WatchEvent::Undecodable)
+            }
+        };
     match &*kind {
         "ADDED" | "MODIFIED" => object(WatchEvent::Applied),
         "DELETED" => object(WatchEvent::Deleted),
@@ -126,7 +130,9 @@ pub fn decode_watch_event(
             Ok(error) => ReflectorError::Other(error.message),
             Err(error) => ReflectorError::Other(error.to_string()),
         }),
-        other => Err(ReflectorError::Other(format!("unknown type of watch event: {other}"))),
+        other => Err(ReflectorError::Other(format!(
+            "unknown type of watch event: {other}"
+        ))),
     }
 }
 
@@ -134,7 +140,10 @@ pub fn decode_watch_event(
 pub fn split_event(line: &[u8]) -> Option<(Cow<'_, str>, &str)> {
     // Fast path for the format of API servers: the object need not be parsed to find its end.
     let plain = || {
-        let (kind, rest) = std::str::from_utf8(line).ok()?.strip_prefix("{\"type\":\"")?.split_once('"')?;
+        let (kind, rest) = std::str::from_utf8(line)
+            .ok()?
+            .strip_prefix("{\"type\":\"")?
+            .split_once('"')?;
         Some((kind, rest.strip_prefix(",\"object\":")?.strip_suffix('}')?))
     };
     match plain() {
@@ -167,13 +176,20 @@ mod tests {
     use crate::transform::MANAGED_FIELDS;
 
     fn decode(line: &[u8]) -> Result<WatchEvent, ReflectorError> {
-        decode_watch_event(ObjectType::of::<Pod>(), line, &[MANAGED_FIELDS], &mut |_, _| {})
+        decode_watch_event(
+            ObjectType::of::<Pod>(),
+            line,
+            &[MANAGED_FIELDS],
+            &mut |_, _| {},
+        )
     }
 
     #[test]
     fn watch_events_are_decoded() {
         let line = br#"{"type":"ADDED","object":{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a","resourceVersion":"7","managedFields":[{"manager":"m"}]}}}"#;
-        let Ok(WatchEvent::Applied(pod)) = decode(line) else { panic!("applied") };
+        let Ok(WatchEvent::Applied(pod)) = decode(line) else {
+            panic!("applied")
+        };
         let pod: &Pod = pod.typed();
         assert_eq!((pod.name(), pod.resource_version()), ("a", "7"));
         assert!(pod.metadata.managed_fields.is_none());
@@ -183,7 +199,8 @@ mod tests {
         );
         let expired = br#"{"type":"ERROR","object":{"kind":"Status","code":410,"reason":"Expired","message":"too old"}}"#;
         assert_eq!(decode(expired).expect_err("gone"), ReflectorError::Expired);
-        let invalid = br#"{"type":"ADDED","object":{"apiVersion":"v1","kind":"Pod","metadata":{"name":7}}}"#;
+        let invalid =
+            br#"{"type":"ADDED","object":{"apiVersion":"v1","kind":"Pod","metadata":{"name":7}}}"#;
         assert!(matches!(decode(invalid), Ok(WatchEvent::Undecodable)));
         assert!(matches!(decode(b"{"), Err(ReflectorError::Other(_))));
     }
@@ -195,7 +212,13 @@ mod tests {
             failed.extend(key.map(|key| key.name.to_string()))
         });
         let page = page.expect("a list");
-        assert_eq!((page.resource_version.as_str(), page.continue_token.as_deref()), ("9", Some("t")));
+        assert_eq!(
+            (
+                page.resource_version.as_str(),
+                page.continue_token.as_deref()
+            ),
+            ("9", Some("t"))
+        );
         assert_eq!((page.items.len(), page.undecodable.len()), (1, 1));
         assert_eq!(failed, ["b"]);
         assert!(decode_page(ObjectType::of::<Pod>(), b"[", &[], &mut |_, _| {}).is_err());

@@ -81,7 +81,9 @@ impl RestMapping {
     pub fn collection_path(&self, namespace: Option<&str>) -> String {
         let root = if self.group.is_empty() { "api" } else { "apis" };
         let mut path = format!("/{root}/{}", self.api_version());
-        if let Some(namespace) = namespace.filter(|namespace| self.namespaced && !namespace.is_empty()) {
+        if let Some(namespace) =
+            namespace.filter(|namespace| self.namespaced && !namespace.is_empty())
+        {
             path.push_str("/namespaces/");
             path.extend(encode_segment(namespace));
         }
@@ -91,7 +93,12 @@ impl RestMapping {
     }
 
     /// Returns the URL path of an object or one of its subresources.
-    pub fn object_path(&self, namespace: Option<&str>, name: &str, subresource: Option<&str>) -> String {
+    pub fn object_path(
+        &self,
+        namespace: Option<&str>,
+        name: &str,
+        subresource: Option<&str>,
+    ) -> String {
         let mut path = self.collection_path(namespace);
         path.push('/');
         path.extend(encode_segment(name));
@@ -108,7 +115,10 @@ impl RestMapping {
 impl ObjectRef {
     /// Returns the reference to the object of a type with this key.
     pub fn of<K: TypedObject>(key: ObjectKey) -> Self {
-        Self { resource: RestMapping::of::<K>(), key }
+        Self {
+            resource: RestMapping::of::<K>(),
+            key,
+        }
     }
 
     /// Returns the reference to `object`.
@@ -118,7 +128,8 @@ impl ObjectRef {
 
     /// Returns the URL path of the object or one of its subresources.
     pub fn path(&self, subresource: Option<&str>) -> String {
-        self.resource.object_path(self.key.namespace_opt(), &self.key.name, subresource)
+        self.resource
+            .object_path(self.key.namespace_opt(), &self.key.name, subresource)
     }
 }
 
@@ -131,7 +142,10 @@ mod tests {
 
     #[test]
     fn url_paths_are_built_and_encoded() {
-        assert_eq!(RestMapping::of::<Pod>().collection_path(None), "/api/v1/pods");
+        assert_eq!(
+            RestMapping::of::<Pod>().collection_path(None),
+            "/api/v1/pods"
+        );
         assert_eq!(
             RestMapping::of::<Deployment>().object_path(Some("default"), "web", Some("status")),
             "/apis/apps/v1/namespaces/default/deployments/web/status"

@@ -56,7 +56,8 @@ impl<K: TypedObject + Clone> Packed<K> for PackedObject<K> {
     #[expect(clippy::expect_used, reason = "`from_json` has decoded the same text")]
     fn unpack(&self) -> K {
         let decoded = self.decoded.lock().take();
-        let mut object = decoded.map_or_else(|| K::from_json(&self.json).expect("valid JSON"), |it| *it);
+        let mut object =
+            decoded.map_or_else(|| K::from_json(&self.json).expect("valid JSON"), |it| *it);
         object.metadata_mut().managed_fields = None;
         // A decoded list has room for four items, and a container needs 2 KB. The lists of a clone have their exact size.
         K::clone(&object)
@@ -112,13 +113,25 @@ mod tests {
     #[test]
     fn every_read_returns_the_object_without_unused_memory() {
         let packed = PackedObject::<Deployment>::from_json(JSON).expect("a Deployment");
-        assert_eq!((&*packed.key().name, packed.uid(), packed.revision()), ("a", "u", Some(7)));
+        assert_eq!(
+            (&*packed.key().name, packed.uid(), packed.revision()),
+            ("a", "u", Some(7))
+        );
         let mut expected = Deployment::from_json(JSON).expect("a Deployment");
         expected.metadata.managed_fields = None;
         for _ in 0..2 {
             let actual = packed.unpack();
             assert_eq!(actual, expected);
-            assert_eq!(actual.spec.template.spec.expect("a spec").containers.capacity(), 1);
+            assert_eq!(
+                actual
+                    .spec
+                    .template
+                    .spec
+                    .expect("a spec")
+                    .containers
+                    .capacity(),
+                1
+            );
             assert!(packed.decoded.lock().is_none());
         }
     }
@@ -126,10 +139,20 @@ mod tests {
     #[test]
     fn list_is_checked_but_does_not_stay_decoded() {
         let list = format!(r#"{{"items":[{JSON},{{"metadata":{{"name":"b"}},"spec":7}}]}}"#);
-        let page =
-            decode_page(ObjectType::of::<PackedObject<Deployment>>(), list.as_bytes(), &[], &mut |_, _| {})
-                .expect("a list");
+        let page = decode_page(
+            ObjectType::of::<PackedObject<Deployment>>(),
+            list.as_bytes(),
+            &[],
+            &mut |_, _| {},
+        )
+        .expect("a list");
         assert_eq!(page.undecodable, [ObjectKey::new("", "b")]);
-        assert!(page.items[0].typed::<PackedObject<Deployment>>().decoded.lock().is_none());
+        assert!(
+            page.items[0]
+                .typed::<PackedObject<Deployment>>()
+                .decoded
+                .lock()
+                .is_none()
+        );
     }
 }

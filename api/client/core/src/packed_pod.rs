@@ -97,8 +97,15 @@ impl From<Pod> for PackedPod {
         (POD.object)(&mut pod);
         let key = pod.key();
         let own = OwnFields::take_from(&mut pod);
-        pod.metadata.owner_references.iter_mut().for_each(Vec::shrink_to_fit);
-        let containers = pod.spec.as_mut().map(|spec| take(&mut spec.containers)).unwrap_or_default();
+        pod.metadata
+            .owner_references
+            .iter_mut()
+            .for_each(Vec::shrink_to_fit);
+        let containers = pod
+            .spec
+            .as_mut()
+            .map(|spec| take(&mut spec.containers))
+            .unwrap_or_default();
         Self {
             key,
             own,
@@ -131,14 +138,26 @@ impl CacheObject for PackedPod {
 
     fn share_with_cache(&mut self, key: &ObjectKey, cache: &AnyIndexer) {
         self.key = key.clone();
-        let others: Vec<&Self> = cache.around(key, NEIGHBORS).map(|other| other.typed()).collect();
-        share(&mut self.metadata, others.iter().map(|other| &other.metadata));
-        share(&mut self.containers, others.iter().map(|other| &other.containers));
+        let others: Vec<&Self> = cache
+            .around(key, NEIGHBORS)
+            .map(|other| other.typed())
+            .collect();
+        share(
+            &mut self.metadata,
+            others.iter().map(|other| &other.metadata),
+        );
+        share(
+            &mut self.containers,
+            others.iter().map(|other| &other.containers),
+        );
         if let Some(spec) = &mut self.spec {
             share(spec, others.iter().filter_map(|other| other.spec.as_ref()));
         }
         if let Some(status) = &mut self.status {
-            share(status, others.iter().filter_map(|other| other.status.as_ref()));
+            share(
+                status,
+                others.iter().filter_map(|other| other.status.as_ref()),
+            );
         }
     }
 }
@@ -160,18 +179,30 @@ impl OwnFields {
         for_each_text(pod, |field| {
             let text = field.take();
             // The API server accepts no object that comes near this size.
-            lengths.push(text.as_ref().and_then(|text| u32::try_from(text.len()).ok()).unwrap_or(MISSING));
+            lengths.push(
+                text.as_ref()
+                    .and_then(|text| u32::try_from(text.len()).ok())
+                    .unwrap_or(MISSING),
+            );
             texts.push_str(text.as_deref().unwrap_or_default());
         });
         let times = times(pod).map(Option::take).collect();
-        Self { texts: texts.as_str().into(), lengths: lengths.into(), times }
+        Self {
+            texts: texts.as_str().into(),
+            lengths: lengths.into(),
+            times,
+        }
     }
 
     /// Copies the fields into a pod that is equal to the one from which they were taken.
     fn restore(&self, pod: &mut Pod) {
         let mut texts = self.texts();
-        for_each_text(pod, |field| *field = texts.next().flatten().map(str::to_owned));
-        times(pod).zip(&self.times).for_each(|(field, time)| field.clone_from(time));
+        for_each_text(pod, |field| {
+            *field = texts.next().flatten().map(str::to_owned)
+        });
+        times(pod)
+            .zip(&self.times)
+            .for_each(|(field, time)| field.clone_from(time));
     }
 
     fn texts(&self) -> impl Iterator<Item = Option<&str>> {
@@ -201,10 +232,16 @@ fn for_each_text(pod: &mut Pod, mut visit: impl FnMut(&mut Option<String>)) {
     if let Some(spec) = &mut pod.spec {
         visit(&mut spec.node_name);
     }
-    let Some(status) = &mut pod.status else { return };
+    let Some(status) = &mut pod.status else {
+        return;
+    };
     visit(&mut status.host_ip);
     visit(&mut status.pod_ip);
-    let hosts = status.host_ips.iter_mut().flatten().map(|host| &mut host.ip);
+    let hosts = status
+        .host_ips
+        .iter_mut()
+        .flatten()
+        .map(|host| &mut host.ip);
     for address in hosts.chain(status.pod_ips.iter_mut().flatten().map(|pod| &mut pod.ip)) {
         let mut field = Some(take(address));
         visit(&mut field);
@@ -214,17 +251,30 @@ fn for_each_text(pod: &mut Pod, mut visit: impl FnMut(&mut Option<String>)) {
 
 /// Returns the times of a pod's creation and deletion, and those of its status.
 fn times(pod: &mut Pod) -> impl Iterator<Item = &mut Option<Time>> {
-    let metadata = [&mut pod.metadata.creation_timestamp, &mut pod.metadata.deletion_timestamp];
-    metadata.into_iter().chain(pod.status.iter_mut().flat_map(status_times))
+    let metadata = [
+        &mut pod.metadata.creation_timestamp,
+        &mut pod.metadata.deletion_timestamp,
+    ];
+    metadata
+        .into_iter()
+        .chain(pod.status.iter_mut().flat_map(status_times))
 }
 
 /// Returns the start time of a pod, and the times of its conditions and of the containers that have exited.
 fn status_times(status: &mut PodStatus) -> impl Iterator<Item = &mut Option<Time>> {
-    let conditions =
-        status.conditions.iter_mut().flatten().map(|condition| &mut condition.last_transition_time);
-    let containers =
-        status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten();
+    let conditions = status
+        .conditions
+        .iter_mut()
+        .flatten()
+        .map(|condition| &mut condition.last_transition_time);
+    let containers = status
+        .init_container_statuses
+        .iter_mut()
+        .chain(&mut status.container_statuses)
+        .flatten();
     let exits = containers.filter_map(|container| container.state.as_mut()?.terminated.as_mut());
     let exits = exits.flat_map(|exit| [&mut exit.started_at, &mut exit.finished_at]);
-    std::iter::once(&mut status.start_time).chain(conditions).chain(exits)
+    std::iter::once(&mut status.start_time)
+        .chain(conditions)
+        .chain(exits)
 }

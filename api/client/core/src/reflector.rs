@@ -12,7 +12,9 @@ use std::time::Duration;
 use api_typed::object::ObjectKey;
 use rand::{Rng as _, RngCore};
 
-pub use self::cache_object::{AnyCacheChange, AnyObject, CacheChange, CacheObject, ObjectType, wrong_type};
+pub use self::cache_object::{
+    AnyCacheChange, AnyObject, CacheChange, CacheObject, ObjectType, wrong_type,
+};
 pub use self::indexer::{AnyIndexer, Index, IndexFn, Indexer};
 use crate::backoff::Backoff;
 use crate::clock::MonotonicTime;
@@ -147,7 +149,9 @@ impl WatchEvent {
 
 impl Default for Reflector {
     fn default() -> Self {
-        Self::new(Backoff::new(Duration::from_millis(800), Duration::from_secs(30)).with_jitter(1.0))
+        Self::new(
+            Backoff::new(Duration::from_millis(800), Duration::from_secs(30)).with_jitter(1.0),
+        )
     }
 }
 
@@ -155,7 +159,9 @@ impl Reflector {
     /// Returns an empty cache that starts with a list, and retries failed requests after `backoff`.
     pub fn new(backoff: Backoff) -> Self {
         Self {
-            state: ReflectorState::NeedPage { continue_token: None },
+            state: ReflectorState::NeedPage {
+                continue_token: None,
+            },
             store: AnyIndexer::default(),
             listed: BTreeSet::new(),
             changes: VecDeque::new(),
@@ -201,7 +207,11 @@ impl Reflector {
     /// Replaces objects from [`Reflector::restore`]. Objects from a server stay as they are.
     pub fn amend_restored(&mut self, objects: Vec<AnyObject>) {
         for object in objects {
-            if self.restored && self.store.get(&object.identity()).is_some_and(|old| old.version().is_empty())
+            if self.restored
+                && self
+                    .store
+                    .get(&object.identity())
+                    .is_some_and(|old| old.version().is_empty())
             {
                 self.apply(object);
             }
@@ -211,23 +221,36 @@ impl Reflector {
     /// Processes an input.
     pub fn handle(&mut self, event: ReflectorEvent, now: MonotonicTime, rng: &mut dyn RngCore) {
         match (event, &self.state) {
-            (ReflectorEvent::Page(page), &ReflectorState::Listing { first }) => self.handle_page(page, first),
-            (ReflectorEvent::Watch(event), ReflectorState::Watching { .. }) => self.handle_watch_event(event),
+            (ReflectorEvent::Page(page), &ReflectorState::Listing { first }) => {
+                self.handle_page(page, first)
+            }
+            (ReflectorEvent::Watch(event), ReflectorState::Watching { .. }) => {
+                self.handle_watch_event(event)
+            }
             (ReflectorEvent::Failed(error), ReflectorState::Listing { .. }) => {
                 self.list_failed(&error, now, rng)
             }
-            (ReflectorEvent::Failed(error), &ReflectorState::Watching { since, events }) => match error {
-                // Only a list can catch up, as after a list whose continue token has expired.
-                ReflectorError::Expired => self.list_failed(&error, now, rng),
-                ReflectorError::Ended if events > 0 || now.saturating_sub(since) >= MIN_WATCH_DURATION => {
-                    self.state = ReflectorState::NeedWatch;
+            (ReflectorEvent::Failed(error), &ReflectorState::Watching { since, events }) => {
+                match error {
+                    // Only a list can catch up, as after a list whose continue token has expired.
+                    ReflectorError::Expired => self.list_failed(&error, now, rng),
+                    ReflectorError::Ended
+                        if events > 0 || now.saturating_sub(since) >= MIN_WATCH_DURATION =>
+                    {
+                        self.state = ReflectorState::NeedWatch;
+                    }
+                    ReflectorError::Ended | ReflectorError::Other(_) => {
+                        let until = now.saturating_add(self.backoff.next_delay(rng));
+                        self.state = ReflectorState::Waiting {
+                            until,
+                            relist: false,
+                        };
+                    }
                 }
-                ReflectorError::Ended | ReflectorError::Other(_) => {
-                    let until = now.saturating_add(self.backoff.next_delay(rng));
-                    self.state = ReflectorState::Waiting { until, relist: false };
-                }
-            },
-            (ReflectorEvent::Timeout, ReflectorState::Waiting { until, .. }) if *until <= now => self.retry(),
+            }
+            (ReflectorEvent::Timeout, ReflectorState::Waiting { until, .. }) if *until <= now => {
+                self.retry()
+            }
             (ReflectorEvent::ServerReturned, _) => {
                 self.backoff.reset();
                 self.retry();
@@ -238,15 +261,27 @@ impl Reflector {
     }
 
     /// Returns the next action; `None` until the next event or timeout.
-    pub fn poll_action(&mut self, now: MonotonicTime, rng: &mut dyn RngCore) -> Option<ReflectorAction> {
+    pub fn poll_action(
+        &mut self,
+        now: MonotonicTime,
+        rng: &mut dyn RngCore,
+    ) -> Option<ReflectorAction> {
         match &mut self.state {
             ReflectorState::NeedPage { continue_token } => {
                 let continue_token = continue_token.take();
-                self.state = ReflectorState::Listing { first: continue_token.is_none() };
-                Some(ReflectorAction::List { limit: PAGE_SIZE, continue_token })
+                self.state = ReflectorState::Listing {
+                    first: continue_token.is_none(),
+                };
+                Some(ReflectorAction::List {
+                    limit: PAGE_SIZE,
+                    continue_token,
+                })
             }
             ReflectorState::NeedWatch => {
-                self.state = ReflectorState::Watching { since: now, events: 0 };
+                self.state = ReflectorState::Watching {
+                    since: now,
+                    events: 0,
+                };
                 Some(ReflectorAction::Watch {
                     resource_version: self.store.resource_version().to_owned(),
                     timeout: Duration::from_secs(rng.random_range(300..600)),
@@ -275,12 +310,16 @@ impl Reflector {
     fn retry(&mut self) {
         match self.state {
             ReflectorState::Waiting { relist: true, .. } => {
-                self.state = ReflectorState::NeedPage { continue_token: None };
+                self.state = ReflectorState::NeedPage {
+                    continue_token: None,
+                };
             }
             ReflectorState::Waiting { relist: false, .. } | ReflectorState::Watching { .. } => {
                 self.state = ReflectorState::NeedWatch;
             }
-            ReflectorState::NeedPage { .. } | ReflectorState::Listing { .. } | ReflectorState::NeedWatch => {}
+            ReflectorState::NeedPage { .. }
+            | ReflectorState::Listing { .. }
+            | ReflectorState::NeedWatch => {}
         }
     }
 
@@ -294,12 +333,18 @@ impl Reflector {
         }
         self.listed.extend(page.undecodable);
         if let Some(token) = page.continue_token.filter(|token| !token.is_empty()) {
-            self.state = ReflectorState::NeedPage { continue_token: Some(token) };
+            self.state = ReflectorState::NeedPage {
+                continue_token: Some(token),
+            };
             return;
         }
         let listed = std::mem::take(&mut self.listed);
-        let deleted: Vec<ObjectKey> =
-            self.store.keys().filter(|key| !listed.contains(*key)).cloned().collect();
+        let deleted: Vec<ObjectKey> = self
+            .store
+            .keys()
+            .filter(|key| !listed.contains(*key))
+            .cloned()
+            .collect();
         for key in deleted {
             if let Some(last) = self.store.remove(&key) {
                 self.changes.push_back(CacheChange::Deleted { last });
@@ -312,7 +357,9 @@ impl Reflector {
         self.changes.push_back(if first {
             CacheChange::Synced
         } else {
-            CacheChange::Relisted { resource_version: page.resource_version }
+            CacheChange::Relisted {
+                resource_version: page.resource_version,
+            }
         });
         self.state = ReflectorState::NeedWatch;
     }
@@ -334,7 +381,8 @@ impl Reflector {
         if let Some(last) = old.take_if(|old| !old.is_same_object(item.as_ref())) {
             self.changes.push_back(CacheChange::Deleted { last });
         }
-        self.changes.push_back(CacheChange::Applied { new: item, old });
+        self.changes
+            .push_back(CacheChange::Applied { new: item, old });
         key
     }
 
@@ -359,7 +407,9 @@ impl Reflector {
                     self.changes.push_back(CacheChange::Deleted { last: item });
                 }
             }
-            WatchEvent::Bookmark { resource_version } => self.store.set_resource_version(&resource_version),
+            WatchEvent::Bookmark { resource_version } => {
+                self.store.set_resource_version(&resource_version)
+            }
             WatchEvent::Undecodable => {}
         }
     }
@@ -369,10 +419,15 @@ impl Reflector {
         if *error == ReflectorError::Expired && self.backoff.failures() == 0 {
             // The continue token has expired. Start over immediately, and after a delay if it happens again.
             self.backoff.next_delay(rng);
-            self.state = ReflectorState::NeedPage { continue_token: None };
+            self.state = ReflectorState::NeedPage {
+                continue_token: None,
+            };
             return;
         }
         let until = now.saturating_add(self.backoff.next_delay(rng));
-        self.state = ReflectorState::Waiting { until, relist: true };
+        self.state = ReflectorState::Waiting {
+            until,
+            relist: true,
+        };
     }
 }

@@ -47,24 +47,41 @@ impl<T: Any> AnyTransform for Transform<T> {
 /// volumes that hold no state. Also frees unused list capacity.
 ///
 /// What remains is enough to schedule, count and monitor pods, but not to run them.
-pub const POD: Transform<Pod> =
-    Transform { lists: &["\"volumeMounts\":[", "\"sources\":["], object: strip_pod };
+pub const POD: Transform<Pod> = Transform {
+    lists: &["\"volumeMounts\":[", "\"sources\":["],
+    object: strip_pod,
+};
 
 /// Conditions that precede `Ready`. Only the pod's node needs them.
-const NODE_CONDITIONS: [&str; 3] = ["PodReadyToStartContainers", "Initialized", "ContainersReady"];
+const NODE_CONDITIONS: [&str; 3] = [
+    "PodReadyToStartContainers",
+    "Initialized",
+    "ContainersReady",
+];
 
 /// Applies the transform [`POD`].
 fn strip_pod(pod: &mut Pod) {
     // The time of the sandbox tells the restarts after a reboot from crashes.
     let has_restarts = container_statuses(pod).any(|status| status.restart_count > 0);
-    let is_kept = |kind: &str| !NODE_CONDITIONS.contains(&kind) || has_restarts && kind == NODE_CONDITIONS[0];
+    let is_kept =
+        |kind: &str| !NODE_CONDITIONS.contains(&kind) || has_restarts && kind == NODE_CONDITIONS[0];
 
     if let Some(status) = &mut pod.status {
         // The pod failure policy of a Job can match any condition of a failed pod.
-        let conditions = status.conditions.iter_mut().filter(|_| status.phase.as_deref() != Some("Failed"));
+        let conditions = status
+            .conditions
+            .iter_mut()
+            .filter(|_| status.phase.as_deref() != Some("Failed"));
         conditions.for_each(|all| all.retain(|condition| is_kept(&condition.type_)));
-        let statuses = [&mut status.container_statuses, &mut status.init_container_statuses];
-        statuses.into_iter().flatten().flatten().for_each(strip_container_status);
+        let statuses = [
+            &mut status.container_statuses,
+            &mut status.init_container_statuses,
+        ];
+        statuses
+            .into_iter()
+            .flatten()
+            .flatten()
+            .for_each(strip_container_status);
     }
     strip_container_spec(pod);
 }
@@ -77,7 +94,10 @@ pub fn strip_container_spec(pod: &mut Pod) {
         }
         spec.volumes.take_if(|volumes| volumes.is_empty());
         shrink_list(&mut spec.volumes);
-        spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()).for_each(strip_container);
+        spec.containers
+            .iter_mut()
+            .chain(spec.init_containers.iter_mut().flatten())
+            .for_each(strip_container);
         spec.containers.shrink_to_fit();
         shrink_list(&mut spec.tolerations);
     }
@@ -109,8 +129,14 @@ fn strip_container(container: &mut Container) {
 /// Keeps the restart count, the readiness and the resources of a container, its last two exits, and why it fails to
 /// start.
 fn strip_container_status(status: &mut ContainerStatus) {
-    status.last_state.take_if(|state| state.terminated.is_none());
-    match status.last_state.as_mut().and_then(|state| state.terminated.as_mut()) {
+    status
+        .last_state
+        .take_if(|state| state.terminated.is_none());
+    match status
+        .last_state
+        .as_mut()
+        .and_then(|state| state.terminated.as_mut())
+    {
         // The IDs tell whether the last exit is that of the current instance.
         Some(exit) => exit.message = None,
         None => status.container_id = None,
@@ -123,14 +149,21 @@ fn strip_container_status(status: &mut ContainerStatus) {
 
     if let Some(state) = &mut status.state {
         state.running = None;
-        state.waiting.take_if(|waiting| !waiting.reason.as_deref().is_some_and(is_start_failure));
-        state.waiting.iter_mut().for_each(|waiting| waiting.message = None);
+        state
+            .waiting
+            .take_if(|waiting| !waiting.reason.as_deref().is_some_and(is_start_failure));
+        state
+            .waiting
+            .iter_mut()
+            .for_each(|waiting| waiting.message = None);
         if let Some(terminated) = &mut state.terminated {
             terminated.container_id = None;
             terminated.message = None;
         }
     }
-    status.state.take_if(|state| state.waiting.is_none() && state.terminated.is_none());
+    status
+        .state
+        .take_if(|state| state.waiting.is_none() && state.terminated.is_none());
 }
 
 /// Returns the JSON of an object without its managed fields, which are expensive to decode.
@@ -143,9 +176,11 @@ pub fn without_managed_fields(json: &str) -> Cow<'_, str> {
 ///
 /// Only the compact format of API servers is supported. Other input is returned unchanged.
 pub fn skip_lists<'a>(json: &'a str, lists: &[&str]) -> Cow<'a, str> {
-    lists.iter().fold(Cow::Borrowed(json), |json, list| match member(&json, list) {
-        Some(cut) => Cow::Owned([&json[..cut.start], &json[cut.end..]].concat()),
-        None => json,
+    lists.iter().fold(Cow::Borrowed(json), |json, list| {
+        match member(&json, list) {
+            Some(cut) => Cow::Owned([&json[..cut.start], &json[cut.end..]].concat()),
+            None => json,
+        }
     })
 }
 
@@ -202,7 +237,8 @@ mod tests {
             "containerStatuses": [{"name": "c", "containerID": "x", "image": "i", "imageID": "i", "ready": true,
                 "restartCount": 7, "state": {"running": {}}, "resources": {"limits": {"cpu": "1"}},
                 "volumeMounts": [{"name": "token", "mountPath": "/token"}]}]});
-        let claim = serde_json::json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
+        let claim =
+            serde_json::json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
         let host = serde_json::json!({"name": "host", "hostPath": {"path": "/"}});
         let volumes = serde_json::json!([{"name": "token", "projected": {}}, claim, host]);
         let spec = serde_json::json!({"containers": [], "volumes": volumes});
@@ -224,14 +260,18 @@ mod tests {
             "containerStatuses": [{"name": "c", "containerID": "x", "image": "", "imageID": "", "ready": false,
                 "restartCount": 1, "state": {"waiting": {"reason": "CrashLoopBackOff"}},
                 "lastState": {"terminated": {"containerID": "x", "exitCode": 1, "reason": "Error"}}}]});
-        let mut pod: Pod = serde_json::from_value(serde_json::json!({"status": status})).expect("a pod");
+        let mut pod: Pod =
+            serde_json::from_value(serde_json::json!({"status": status})).expect("a pod");
         (POD.object)(&mut pod);
         assert_eq!(serde_json::json!(pod.status), status);
     }
 
     #[test]
     fn list_is_removed_with_one_comma() {
-        check(r#"{"a":1,"managedFields":[{"k:{\"x\":\"]\"}":{}}],"name":"n"}"#, r#"{"a":1,"name":"n"}"#);
+        check(
+            r#"{"a":1,"managedFields":[{"k:{\"x\":\"]\"}":{}}],"name":"n"}"#,
+            r#"{"a":1,"name":"n"}"#,
+        );
         check(r#"{"managedFields":[],"name":"n"}"#, r#"{"name":"n"}"#);
         check(r#"{"a":1,"managedFields":[[1]]}"#, r#"{"a":1}"#);
         check(r#"{"managedFields":[]}"#, "{}");
@@ -242,7 +282,10 @@ mod tests {
         let lists = [MANAGED_FIELDS, "\"v\":[", "\"w\":[", "\"x\":["];
         let json = r#"{"a":{"managedFields":[1]},"b":{"v":[{"w":[2]}],"w":[3]},"x":[4]}"#;
         assert_eq!(skip_lists(json, &lists), r#"{"a":{},"b":{}}"#);
-        assert_eq!(skip_lists(r#"{"a":1,"v":[2],"w":[3]}"#, &lists), r#"{"a":1}"#);
+        assert_eq!(
+            skip_lists(r#"{"a":1,"v":[2],"w":[3]}"#, &lists),
+            r#"{"a":1}"#
+        );
     }
 
     #[test]

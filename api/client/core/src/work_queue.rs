@@ -89,7 +89,11 @@ impl<K: Ord + Clone> WorkQueue<K> {
 
     /// Makes a key ready after a delay.
     pub fn add_after(&mut self, key: K, delay: Duration, now: MonotonicTime) {
-        if delay.is_zero() { self.add(key) } else { self.add_at(key, now.saturating_add(delay)) }
+        if delay.is_zero() {
+            self.add(key)
+        } else {
+            self.add_at(key, now.saturating_add(delay))
+        }
     }
 
     /// Counts a failure of the key, makes it ready after its backoff, and returns the delay.
@@ -156,7 +160,11 @@ impl<K: Ord + Clone> WorkQueue<K> {
 
     /// Returns the counters.
     pub fn stats(&self) -> WorkQueueStats {
-        WorkQueueStats { depth: self.ready.len(), adds: self.adds, retries: self.retries }
+        WorkQueueStats {
+            depth: self.ready.len(),
+            adds: self.adds,
+            retries: self.retries,
+        }
     }
 
     /// Whether no key is ready (some may be delayed or processing).
@@ -201,7 +209,14 @@ mod tests {
         queue.done(&"a");
         queue.done(&"b");
         assert!(queue.is_idle());
-        assert_eq!(queue.stats(), WorkQueueStats { depth: 0, adds: 3, retries: 0 });
+        assert_eq!(
+            queue.stats(),
+            WorkQueueStats {
+                depth: 0,
+                adds: 3,
+                retries: 0
+            }
+        );
     }
 
     #[test]
@@ -220,8 +235,9 @@ mod tests {
     #[test]
     fn failures_back_off_per_key_until_forgotten() {
         let mut queue = WorkQueue::new(10 * MS, 35 * MS);
-        let delays: Vec<Duration> =
-            (0..4).map(|_| queue.add_rate_limited("a", MonotonicTime::ZERO)).collect();
+        let delays: Vec<Duration> = (0..4)
+            .map(|_| queue.add_rate_limited("a", MonotonicTime::ZERO))
+            .collect();
         assert_eq!(delays, [10 * MS, 20 * MS, 35 * MS, 35 * MS]);
         assert_eq!(queue.add_rate_limited("b", MonotonicTime::ZERO), 10 * MS);
         queue.forget(&"a");

@@ -116,8 +116,13 @@ impl ApiWrite {
     /// Returns the key of the object. The name may be empty for a create with `generateName`.
     pub fn key(&self) -> ObjectKey {
         match self {
-            Self::Create { namespace, object, .. } => {
-                let name = object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
+            Self::Create {
+                namespace, object, ..
+            } => {
+                let name = object
+                    .pointer("/metadata/name")
+                    .and_then(Value::as_str)
+                    .unwrap_or_default();
                 ObjectKey::new(namespace.as_str(), name)
             }
             Self::CreateSubresource { target, .. }
@@ -142,7 +147,10 @@ impl Precondition {
 
     /// Requires the UID of `object`, so that the write cannot affect another object with the same name.
     pub fn same_uid(object: &impl api_typed::object::Object) -> Self {
-        Self { uid: object.metadata().uid.clone(), resource_version: None }
+        Self {
+            uid: object.metadata().uid.clone(),
+            resource_version: None,
+        }
     }
 
     /// Requires that the object has not changed.
@@ -155,8 +163,13 @@ impl Precondition {
 
     /// Adds the preconditions to a patch: as `test` operations, or as metadata that must match.
     pub fn add_to_patch(&self, kind: PatchType, body: &mut Value) {
-        let fields = [("uid", &self.uid), ("resourceVersion", &self.resource_version)];
-        let fields = fields.iter().filter_map(|(name, value)| value.as_ref().map(|value| (*name, value)));
+        let fields = [
+            ("uid", &self.uid),
+            ("resourceVersion", &self.resource_version),
+        ];
+        let fields = fields
+            .iter()
+            .filter_map(|(name, value)| value.as_ref().map(|value| (*name, value)));
         match (kind, body) {
             (PatchType::Json, Value::Array(operations)) => {
                 let tests: Vec<Value> = fields
@@ -236,10 +249,16 @@ mod tests {
 
     #[test]
     fn patches_contain_preconditions() {
-        let precondition = Precondition { uid: Some("u".into()), resource_version: Some("7".into()) };
+        let precondition = Precondition {
+            uid: Some("u".into()),
+            resource_version: Some("7".into()),
+        };
         let mut merge = json!({"metadata": {"labels": {"a": "b"}}});
         precondition.add_to_patch(PatchType::Merge, &mut merge);
-        assert_eq!(merge, json!({"metadata": {"labels": {"a": "b"}, "uid": "u", "resourceVersion": "7"}}));
+        assert_eq!(
+            merge,
+            json!({"metadata": {"labels": {"a": "b"}, "uid": "u", "resourceVersion": "7"}})
+        );
         let mut json_patch = json!([{"op": "remove", "path": "/spec/x"}]);
         precondition.add_to_patch(PatchType::Json, &mut json_patch);
         assert_eq!(
@@ -258,7 +277,10 @@ mod tests {
             delete_options(&Precondition::none(), None, None),
             json!({"apiVersion": "v1", "kind": "DeleteOptions"})
         );
-        let precondition = Precondition { uid: Some("u".into()), resource_version: None };
+        let precondition = Precondition {
+            uid: Some("u".into()),
+            resource_version: None,
+        };
         assert_eq!(
             delete_options(&precondition, Some(0), Some(Propagation::Foreground)),
             json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": {"uid": "u"},

@@ -85,8 +85,12 @@ impl Server {
         }
         let empty = BTreeMap::new();
         let objects = self.past.get(&version).unwrap_or(&empty);
-        let items =
-            objects.iter().skip(from).take(PAGE).map(|(name, version)| object(*name, *version)).collect();
+        let items = objects
+            .iter()
+            .skip(from)
+            .take(PAGE)
+            .map(|(name, version)| object(*name, *version))
+            .collect();
         let more = objects.len() > from + PAGE;
         ReflectorEvent::Page(ObjectPage {
             resource_version: version.to_string(),
@@ -103,7 +107,10 @@ fn object(name: u8, version: u64) -> AnyObject {
         resource_version: Some(version.to_string()),
         ..ObjectMeta::default()
     };
-    Arc::new(PartialObjectMetadata { metadata, ..PartialObjectMetadata::default() })
+    Arc::new(PartialObjectMetadata {
+        metadata,
+        ..PartialObjectMetadata::default()
+    })
 }
 
 struct Simulation {
@@ -126,8 +133,14 @@ impl Simulation {
         while let Some(change) = self.reflector.poll_change() {
             match change.into_typed::<PartialObjectMetadata>() {
                 CacheChange::Applied { new, old } => {
-                    let before = self.mirror.insert(new.name().to_owned(), new.resource_version().to_owned());
-                    assert_eq!(before.as_deref(), old.as_deref().map(Object::resource_version), "old state");
+                    let before = self
+                        .mirror
+                        .insert(new.name().to_owned(), new.resource_version().to_owned());
+                    assert_eq!(
+                        before.as_deref(),
+                        old.as_deref().map(Object::resource_version),
+                        "old state"
+                    );
                 }
                 CacheChange::Deleted { last } => {
                     assert!(self.mirror.remove(last.name()).is_some(), "deleted twice");
@@ -150,7 +163,9 @@ impl Simulation {
                 self.handle(response);
                 return true;
             }
-            Some(ReflectorAction::Watch { resource_version, .. }) => {
+            Some(ReflectorAction::Watch {
+                resource_version, ..
+            }) => {
                 let from: u64 = resource_version.parse().expect("a version of ours");
                 if from < self.server.compacted {
                     self.handle(ReflectorEvent::Failed(ReflectorError::Expired));
@@ -162,13 +177,22 @@ impl Simulation {
             None => {}
         }
         let Some(from) = self.watch else { return false };
-        let Some((version, name, deleted)) = self.server.history.iter().find(|event| event.0 > from).copied()
+        let Some((version, name, deleted)) = self
+            .server
+            .history
+            .iter()
+            .find(|event| event.0 > from)
+            .copied()
         else {
             return false;
         };
         self.watch = Some(version);
         let object = object(name, version);
-        let event = if deleted { WatchEvent::Deleted(object) } else { WatchEvent::Applied(object) };
+        let event = if deleted {
+            WatchEvent::Deleted(object)
+        } else {
+            WatchEvent::Applied(object)
+        };
         self.handle(ReflectorEvent::Watch(event));
         true
     }
@@ -185,9 +209,13 @@ impl Simulation {
                 }
             }
             Step::Break if self.watch.is_some() => {
-                self.handle(ReflectorEvent::Failed(ReflectorError::Other("connection reset".to_owned())));
+                self.handle(ReflectorEvent::Failed(ReflectorError::Other(
+                    "connection reset".to_owned(),
+                )));
             }
-            Step::End if self.watch.is_some() => self.handle(ReflectorEvent::Failed(ReflectorError::Ended)),
+            Step::End if self.watch.is_some() => {
+                self.handle(ReflectorEvent::Failed(ReflectorError::Ended))
+            }
             Step::Bookmark => {
                 if let Some(at) = self.watch {
                     self.handle(ReflectorEvent::Watch(WatchEvent::Bookmark {

@@ -40,14 +40,18 @@ fn key_path(dir: &Path) -> PathBuf {
 
 fn parse_key(bytes: &[u8]) -> io::Result<LessSafeKey> {
     let key = UnboundKey::new(&CHACHA20_POLY1305, bytes);
-    key.map(LessSafeKey::new).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "its key is damaged"))
+    key.map(LessSafeKey::new)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "its key is damaged"))
 }
 
 // === impl CacheFiles ===
 
 impl CacheFiles {
     pub(super) fn new(dir: PathBuf, owner: &str) -> Self {
-        Self { dir, owner: owner.to_owned() }
+        Self {
+            dir,
+            owner: owner.to_owned(),
+        }
     }
 
     /// Returns the path of an entry. A name that is no simple file name gets a digest instead of its end.
@@ -57,20 +61,34 @@ impl CacheFiles {
         if start == name {
             return self.dir.join(name);
         }
-        self.dir.join(format!("{start}-{}", hex::encode(&digest(&SHA256, name.as_bytes()).as_ref()[..8])))
+        self.dir.join(format!(
+            "{start}-{}",
+            hex::encode(&digest(&SHA256, name.as_bytes()).as_ref()[..8])
+        ))
     }
 
     /// Returns the content of an entry, or `None` if it does not exist.
     pub(super) fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        let Some(mut file) = atomic_file::if_exists(fs::read(self.path(name)))? else { return Ok(None) };
+        let Some(mut file) = atomic_file::if_exists(fs::read(self.path(name)))? else {
+            return Ok(None);
+        };
         let key = fs::read(key_path(&self.dir));
-        let key =
-            parse_key(&key.map_err(|error| io::Error::other(format!("cannot read its key: {error}")))?)?;
+        let key = parse_key(
+            &key.map_err(|error| io::Error::other(format!("cannot read its key: {error}")))?,
+        )?;
         let damaged = || io::Error::other("it is damaged, or belongs to another node or cluster");
-        let (nonce, sealed) = file.split_first_chunk_mut::<NONCE_LEN>().ok_or_else(damaged)?;
-        let compressed = key.open_in_place(Nonce::assume_unique_for_key(*nonce), self.context(name), sealed);
+        let (nonce, sealed) = file
+            .split_first_chunk_mut::<NONCE_LEN>()
+            .ok_or_else(damaged)?;
+        let compressed = key.open_in_place(
+            Nonce::assume_unique_for_key(*nonce),
+            self.context(name),
+            sealed,
+        );
         let compressed = compressed.map_err(|_| damaged())?;
-        lz4_flex::decompress_size_prepended(compressed).map(Some).map_err(|_| damaged())
+        lz4_flex::decompress_size_prepended(compressed)
+            .map(Some)
+            .map_err(|_| damaged())
     }
 
     /// Returns the data that is authenticated together with an entry.
@@ -89,7 +107,12 @@ impl CacheFiles {
         }
         let path = key_path(&self.dir);
         match fs::read(&path).and_then(|bytes| parse_key(&bytes)) {
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::InvalidData
+                ) =>
+            {
                 let bytes: [u8; 32] = rand::random();
                 atomic_file::write(&path, &bytes, Access::Owner, Durability::Synced)?;
                 parse_key(&bytes)
@@ -103,17 +126,30 @@ impl CacheFiles {
 
 impl CacheWriter {
     /// Replaces an entry atomically and durably, unless this process has written the same content.
-    pub(super) fn write(&mut self, files: &CacheFiles, name: &str, content: &[u8]) -> io::Result<()> {
+    pub(super) fn write(
+        &mut self,
+        files: &CacheFiles,
+        name: &str,
+        content: &[u8],
+    ) -> io::Result<()> {
         let digest = digest(&SHA256, content);
-        if self.written.get(name).is_some_and(|written| written.as_ref() == digest.as_ref()) {
+        if self
+            .written
+            .get(name)
+            .is_some_and(|written| written.as_ref() == digest.as_ref())
+        {
             return Ok(());
         }
         // After an error the key stays unset, so that the next write prepares the directory again.
         let key = self.key.take().map_or_else(|| files.prepare(), Ok)?;
         let nonce = rand::random::<[u8; NONCE_LEN]>();
         let mut sealed = lz4_flex::compress_prepend_size(content);
-        key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), files.context(name), &mut sealed)
-            .map_err(|_| io::Error::other("the entry is too large"))?;
+        key.seal_in_place_append_tag(
+            Nonce::assume_unique_for_key(nonce),
+            files.context(name),
+            &mut sealed,
+        )
+        .map_err(|_| io::Error::other("the entry is too large"))?;
         let file = [&nonce[..], &sealed[..]].concat();
         atomic_file::write(&files.path(name), &file, Access::Owner, Durability::Synced)?;
         self.key = Some(key);

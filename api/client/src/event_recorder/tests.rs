@@ -23,9 +23,12 @@ fn server(events_expire: bool) -> (Client, Written) {
             let line = format!("{} {}", request.method(), request.uri().path());
             let patch = request.method() == Method::PATCH;
             let body = request.into_body().collect_bytes().await.expect("a body");
-            log.lock().push((line, serde_json::from_slice(&body).expect("JSON")));
+            log.lock()
+                .push((line, serde_json::from_slice(&body).expect("JSON")));
             let code = if patch && events_expire { 404 } else { 200 };
-            let response = http::Response::builder().status(code).body(Full::new(Bytes::from_static(b"{}")));
+            let response = http::Response::builder()
+                .status(code)
+                .body(Full::new(Bytes::from_static(b"{}")));
             Ok::<_, Infallible>(response.expect("a response"))
         }
     });
@@ -33,7 +36,13 @@ fn server(events_expire: bool) -> (Client, Written) {
 }
 
 fn node() -> Node {
-    Node { metadata: ObjectMeta { name: Some("n1".into()), ..ObjectMeta::default() }, ..Node::default() }
+    Node {
+        metadata: ObjectMeta {
+            name: Some("n1".into()),
+            ..ObjectMeta::default()
+        },
+        ..Node::default()
+    }
 }
 
 #[tokio::test]
@@ -44,13 +53,24 @@ async fn repeated_event_increases_the_count() {
     recorder.event(&node(), EventType::Normal, "NodeReady", "it is ready");
     recorder.flush().await;
     let written = written.lock();
-    let [(create, event), (update, patch)] = written.as_slice() else { panic!("two writes: {written:?}") };
+    let [(create, event), (update, patch)] = written.as_slice() else {
+        panic!("two writes: {written:?}")
+    };
     assert_eq!(create, "POST /api/v1/namespaces/default/events");
     assert_eq!(event["involvedObject"]["kind"], "Node");
-    assert_eq!(event["source"], serde_json::json!({"component": "kubelet", "host": "n1"}));
-    assert_eq!((&event["count"], &event["type"]), (&serde_json::json!(1), &serde_json::json!("Normal")));
+    assert_eq!(
+        event["source"],
+        serde_json::json!({"component": "kubelet", "host": "n1"})
+    );
+    assert_eq!(
+        (&event["count"], &event["type"]),
+        (&serde_json::json!(1), &serde_json::json!("Normal"))
+    );
     let name = event["metadata"]["name"].as_str().expect("a name");
-    assert_eq!(update, &format!("PATCH /api/v1/namespaces/default/events/{name}"));
+    assert_eq!(
+        update,
+        &format!("PATCH /api/v1/namespaces/default/events/{name}")
+    );
     assert_eq!(patch["count"], 2);
 }
 
@@ -63,7 +83,10 @@ async fn expired_event_is_created_again() {
     }
     recorder.flush().await;
     let written = written.lock();
-    let methods: Vec<&str> = written.iter().filter_map(|(line, _)| line.split(' ').next()).collect();
+    let methods: Vec<&str> = written
+        .iter()
+        .filter_map(|(line, _)| line.split(' ').next())
+        .collect();
     assert_eq!(methods, ["POST", "PATCH", "POST"]);
 }
 

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use client_core::clock::MonotonicTime;
 use client_core::list_watch_codec::{decode_page, decode_watch_event};
 use client_core::reflector::{
-    AnyCacheChange, AnyIndexer, AnyObject, CacheChange, Index, ObjectType, Reflector, ReflectorAction,
-    ReflectorError, ReflectorEvent,
+    AnyCacheChange, AnyIndexer, AnyObject, CacheChange, Index, ObjectType, Reflector,
+    ReflectorAction, ReflectorError, ReflectorEvent,
 };
 use client_core::transform::{AnyTransform, MANAGED_FIELDS};
 use futures::future::BoxFuture;
@@ -64,10 +64,20 @@ impl AnyInformer {
         let mut skipped_lists = vec![MANAGED_FIELDS];
         skipped_lists.extend(transform.map(AnyTransform::lists).unwrap_or_default());
 
-        let state = Mutex::new(InformerState { reflector: Reflector::default(), subscribers: Vec::new() });
+        let state = Mutex::new(InformerState {
+            reflector: Reflector::default(),
+            subscribers: Vec::new(),
+        });
         let synced = watch::Sender::new(false);
         Self {
-            shared: Arc::new(InformerInner { state, synced, object_type, transform, skipped_lists, saver }),
+            shared: Arc::new(InformerInner {
+                state,
+                synced,
+                object_type,
+                transform,
+                skipped_lists,
+                saver,
+            }),
         }
     }
 
@@ -77,7 +87,10 @@ impl AnyInformer {
         let mut state = self.shared.state.lock();
         for object in state.reflector.store().iter() {
             // This cannot fail, because the receiver still exists.
-            let _ = sender.send(CacheChange::Applied { new: Arc::clone(object), old: None });
+            let _ = sender.send(CacheChange::Applied {
+                new: Arc::clone(object),
+                old: None,
+            });
         }
         if state.reflector.is_synced() {
             let _ = sender.send(CacheChange::Synced);
@@ -106,7 +119,12 @@ impl AnyInformer {
     pub(super) fn synced(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             // This cannot fail, because `self` owns the sender.
-            let _ = self.shared.synced.subscribe().wait_for(|synced| *synced).await;
+            let _ = self
+                .shared
+                .synced
+                .subscribe()
+                .wait_for(|synced| *synced)
+                .await;
         })
     }
 
@@ -127,7 +145,9 @@ impl AnyInformer {
     pub(super) fn restore(&self, list: &[u8]) -> Result<(), serde_json::Error> {
         // A part of the objects must not count as all of them: a missing policy allows everything.
         let mut failure = None;
-        let page = decode_page(self.shared.object_type, list, &[], &mut |_, error| failure = Some(error))?;
+        let page = decode_page(self.shared.object_type, list, &[], &mut |_, error| {
+            failure = Some(error)
+        })?;
         if let Some(error) = failure {
             return Err(error);
         }
@@ -150,18 +170,35 @@ impl AnyInformer {
     }
 
     /// Handles the response to a list request.
-    pub(super) fn handle_page(&self, body: &[u8], rng: &mut StdRng) -> Result<NextStep, serde_json::Error> {
-        let InformerInner { object_type, transform, skipped_lists, .. } = self.shared.as_ref();
+    pub(super) fn handle_page(
+        &self,
+        body: &[u8],
+        rng: &mut StdRng,
+    ) -> Result<NextStep, serde_json::Error> {
+        let InformerInner {
+            object_type,
+            transform,
+            skipped_lists,
+            ..
+        } = self.shared.as_ref();
         let mut page = decode_page(*object_type, body, skipped_lists, &mut log_decode_error)?;
         if let Some(transform) = transform {
-            page.items.iter_mut().filter_map(Arc::get_mut).for_each(|object| transform.apply(object));
+            page.items
+                .iter_mut()
+                .filter_map(Arc::get_mut)
+                .for_each(|object| transform.apply(object));
         }
         Ok(self.advance([ReflectorEvent::Page(page)], rng))
     }
 
     /// Handles lines of a watch. Returns the next step if the server has ended the watch.
     pub(super) fn handle_lines(&self, lines: &[Bytes], rng: &mut StdRng) -> Option<NextStep> {
-        let InformerInner { object_type, transform, skipped_lists, .. } = self.shared.as_ref();
+        let InformerInner {
+            object_type,
+            transform,
+            skipped_lists,
+            ..
+        } = self.shared.as_ref();
         let mut events = Vec::with_capacity(lines.len());
         let mut has_ended = false;
         for line in lines {
@@ -210,7 +247,9 @@ impl AnyInformer {
         while let Some(change) = state.reflector.poll_change() {
             changed = true;
             synced |= matches!(change, CacheChange::Synced);
-            state.subscribers.retain(|subscriber| subscriber.send(change.clone()).is_ok());
+            state
+                .subscribers
+                .retain(|subscriber| subscriber.send(change.clone()).is_ok());
         }
 
         if let Some(saver) = self.saver()
@@ -239,7 +278,10 @@ impl AnyChangeStream {
         self.receiver.try_recv().ok()
     }
 
-    pub(super) fn poll_change(&mut self, context: &mut Context<'_>) -> Poll<Option<AnyCacheChange>> {
+    pub(super) fn poll_change(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<AnyCacheChange>> {
         self.receiver.poll_recv(context)
     }
 }

@@ -57,19 +57,28 @@ impl ListWatcher {
         let mut next = self.cache.advance([], &mut rng);
         loop {
             next = match next {
-                NextStep::Do(ReflectorAction::List { limit, continue_token }) => {
-                    match self.list(limit, continue_token, &mut rng).await {
-                        Ok(next) => next,
-                        Err(error) => self.cache.handle_failure(self.failure("list", &error), &mut rng),
-                    }
-                }
-                NextStep::Do(ReflectorAction::Watch { resource_version, timeout }) => {
+                NextStep::Do(ReflectorAction::List {
+                    limit,
+                    continue_token,
+                }) => match self.list(limit, continue_token, &mut rng).await {
+                    Ok(next) => next,
+                    Err(error) => self
+                        .cache
+                        .handle_failure(self.failure("list", &error), &mut rng),
+                },
+                NextStep::Do(ReflectorAction::Watch {
+                    resource_version,
+                    timeout,
+                }) => {
                     let next = tokio::select! {
                         biased;
                         () = returns.next() => None,
                         next = self.watch(resource_version, timeout, &mut rng) => Some(next),
                     };
-                    next.unwrap_or_else(|| self.cache.advance([ReflectorEvent::ServerReturned], &mut rng))
+                    next.unwrap_or_else(|| {
+                        self.cache
+                            .advance([ReflectorEvent::ServerReturned], &mut rng)
+                    })
                 }
                 NextStep::Wait(until) => tokio::select! {
                     () = returns.next() => self.cache.advance([ReflectorEvent::ServerReturned], &mut rng),
@@ -85,29 +94,68 @@ impl ListWatcher {
         continue_token: Option<String>,
         rng: &mut StdRng,
     ) -> Result<NextStep, ClientError> {
-        let params = ListParams { limit: Some(limit), continue_token, ..self.scope.params() };
-        let path = self.resource.collection_path(self.scope.namespace.as_deref());
+        let params = ListParams {
+            limit: Some(limit),
+            continue_token,
+            ..self.scope.params()
+        };
+        let path = self
+            .resource
+            .collection_path(self.scope.namespace.as_deref());
         let mut request = Client::new_request(http::Method::GET, &params.append_to(path))?;
-        let accept = if self.partial { METADATA_LIST } else { self.scope.accept() };
-        request.headers_mut().insert(http::header::ACCEPT, http::HeaderValue::from_static(accept));
+        let accept = if self.partial {
+            METADATA_LIST
+        } else {
+            self.scope.accept()
+        };
+        request
+            .headers_mut()
+            .insert(http::header::ACCEPT, http::HeaderValue::from_static(accept));
         let body = self.client.request_bytes(request).await?;
-        let mut decode = || self.cache.handle_page(&body, rng).map_err(ClientError::Decode);
+        let mut decode = || {
+            self.cache
+                .handle_page(&body, rng)
+                .map_err(ClientError::Decode)
+        };
         // In-process responses are ready at once, so this task would keep its worker for the whole list. A subscriber
         // that it wakes waits for that worker, and would start only after the last page.
         let leaves_worker = body.len() >= LARGE_PAGE_BYTES
             && self.client.server_url().is_none()
             && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-        if leaves_worker { tokio::task::block_in_place(decode) } else { decode() }
+        if leaves_worker {
+            tokio::task::block_in_place(decode)
+        } else {
+            decode()
+        }
     }
 
-    async fn watch(&self, resource_version: String, timeout: Duration, rng: &mut StdRng) -> NextStep {
-        let params = ListParams { resource_version: Some(resource_version), ..self.scope.params() };
-        let accept = if self.partial { METADATA } else { self.scope.accept() };
+    async fn watch(
+        &self,
+        resource_version: String,
+        timeout: Duration,
+        rng: &mut StdRng,
+    ) -> NextStep {
+        let params = ListParams {
+            resource_version: Some(resource_version),
+            ..self.scope.params()
+        };
+        let accept = if self.partial {
+            METADATA
+        } else {
+            self.scope.accept()
+        };
         let namespace = self.scope.namespace.as_deref();
-        let opened = self.client.watch_as(&self.resource, namespace, &params, Some(timeout), accept).await;
+        let opened = self
+            .client
+            .watch_as(&self.resource, namespace, &params, Some(timeout), accept)
+            .await;
         let mut lines = match opened {
             Ok(lines) => lines,
-            Err(error) => return self.cache.handle_failure(self.failure("watch", &error), rng),
+            Err(error) => {
+                return self
+                    .cache
+                    .handle_failure(self.failure("watch", &error), rng);
+            }
         };
         loop {
             let failure = match self.next_lines(&mut lines).await {
@@ -125,7 +173,9 @@ impl ListWatcher {
     /// Returns the next lines of a watch; `None` if it has ended or was idle for too long. Kinds without bookmarks
     /// can be idle although the server is healthy. Then the next watch continues at the same version.
     async fn next_lines(&self, lines: &mut LineStream) -> Result<Option<Vec<Bytes>>, ClientError> {
-        let Some(idle_timeout) = self.idle_timeout else { return lines.next_batch().await };
+        let Some(idle_timeout) = self.idle_timeout else {
+            return lines.next_batch().await;
+        };
         match tokio::time::timeout(idle_timeout, lines.next_batch()).await {
             Ok(batch) => batch,
             Err(_) => {
@@ -137,7 +187,9 @@ impl ListWatcher {
 
     /// Fills the cache from the disk as soon as no server is available, unless it is synced by then.
     async fn restore(&self) {
-        let Some(saver) = self.cache.saver() else { return };
+        let Some(saver) = self.cache.saver() else {
+            return;
+        };
         tokio::time::sleep(RESTORE_DELAY).await;
         if !self.cache.is_synced() {
             self.client.servers_unavailable().await;
@@ -146,7 +198,9 @@ impl ListWatcher {
             return;
         }
 
-        let Some(list) = saver.load().await else { return };
+        let Some(list) = saver.load().await else {
+            return;
+        };
         if let Err(error) = self.cache.restore(&list) {
             tracing::warn!(resource = %self.resource, %error, "ignoring objects of the disk cache");
         }
@@ -157,7 +211,8 @@ impl ListWatcher {
             tracing::debug!(resource = %self.resource, verb, "resourceVersion expired, relisting");
             return ReflectorError::Expired;
         }
-        if let (ClientError::Transport(_), Some(availability)) = (error, self.client.availability()) {
+        if let (ClientError::Transport(_), Some(availability)) = (error, self.client.availability())
+        {
             availability.report_failure();
         }
         tracing::warn!(resource = %self.resource, verb, %error, "list or watch failed, cache may be stale");

@@ -39,10 +39,22 @@ impl Saver {
         } else {
             Priority::Normal
         };
-        let [namespace, labels, fields] = [&scope.namespace, &scope.label_selector, &scope.field_selector]
-            .map(|part| part.as_deref().unwrap_or_default());
-        let name = format!("{} {} {namespace} {labels} {fields}", resource.plural, resource.group);
-        (!resource.is::<Lease>()).then(|| Self { cache: cache.clone(), name, priority, encode })
+        let [namespace, labels, fields] = [
+            &scope.namespace,
+            &scope.label_selector,
+            &scope.field_selector,
+        ]
+        .map(|part| part.as_deref().unwrap_or_default());
+        let name = format!(
+            "{} {} {namespace} {labels} {fields}",
+            resource.plural, resource.group
+        );
+        (!resource.is::<Lease>()).then(|| Self {
+            cache: cache.clone(),
+            name,
+            priority,
+            encode,
+        })
     }
 
     /// Saves a snapshot soon.

@@ -26,13 +26,17 @@ fn client(watch: &'static str, watches: Watches) -> Client {
             let first = watches.is_empty();
             watches.push(query);
             let lines = futures::stream::iter(first.then(|| {
-                Ok::<_, tower::BoxError>(http_body::Frame::data(Bytes::from_static(watch.as_bytes())))
+                Ok::<_, tower::BoxError>(http_body::Frame::data(Bytes::from_static(
+                    watch.as_bytes(),
+                )))
             }));
             StreamBody::new(lines.chain(futures::stream::pending())).boxed_unsync()
         } else {
             let list = r#"{"kind":"PodList","apiVersion":"v1","metadata":{"resourceVersion":"5"},"items":[
                 {"metadata":{"namespace":"d","name":"a","resourceVersion":"3"}}, {"metadata":{"name":"bad","labels":7}}]}"#;
-            Full::new(Bytes::from_static(list.as_bytes())).map_err(Into::into).boxed_unsync()
+            Full::new(Bytes::from_static(list.as_bytes()))
+                .map_err(Into::into)
+                .boxed_unsync()
         };
         futures::future::ready(Ok::<_, Infallible>(http::Response::new(body)))
     });
@@ -57,7 +61,11 @@ async fn informer_lists_watches_and_reports_changes() {
     while log.len() < 4 {
         log.push(match changes.next().await.expect("a change") {
             CacheChange::Applied { new, old } => {
-                format!("{} {:?}", new.resource_version(), old.map(|old| old.resource_version().to_owned()))
+                format!(
+                    "{} {:?}",
+                    new.resource_version(),
+                    old.map(|old| old.resource_version().to_owned())
+                )
             }
             CacheChange::Deleted { last } => format!("deleted at {}", last.resource_version()),
             CacheChange::Synced => "synced".to_owned(),
@@ -69,9 +77,19 @@ async fn informer_lists_watches_and_reports_changes() {
     assert_eq!(pods.store().resource_version(), "7");
     assert!(pods.store().is_empty());
     let second = informers.get::<Pod>(ListScope::all());
-    assert!(Arc::ptr_eq(&second.informer.shared, &pods.informer.shared), "both use the same cache");
-    let untyped = informers.get_any(ObjectType::of::<Pod>(), RestMapping::of::<Pod>(), ListScope::all());
-    assert!(Arc::ptr_eq(&untyped.shared, &pods.informer.shared), "so does an informer without a type");
+    assert!(
+        Arc::ptr_eq(&second.informer.shared, &pods.informer.shared),
+        "both use the same cache"
+    );
+    let untyped = informers.get_any(
+        ObjectType::of::<Pod>(),
+        RestMapping::of::<Pod>(),
+        ListScope::all(),
+    );
+    assert!(
+        Arc::ptr_eq(&untyped.shared, &pods.informer.shared),
+        "so does an informer without a type"
+    );
     assert_eq!(watches.lock().len(), 1);
 }
 
@@ -92,7 +110,10 @@ async fn idle_watch_is_reopened_at_the_same_version() {
         "\n",
     );
     let mut informers = InformerFactory::new(client(line, Arc::clone(&watches)));
-    assert_eq!(informers.idle_timeout, None, "in-process watches have no idle timeout");
+    assert_eq!(
+        informers.idle_timeout, None,
+        "in-process watches have no idle timeout"
+    );
     informers.idle_timeout = Some(Duration::from_millis(20));
     let _pods = informers.get::<Pod>(ListScope::all());
     until("another watch is opened", async || watches.lock().len() > 1).await;
@@ -108,18 +129,22 @@ async fn subscribers_run_during_a_large_list() {
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
         let query = request.uri().query().unwrap_or_default();
         let page = if query.contains("continue=") {
-            let was_seen = wait_until_seen.lock().recv_timeout(default_timeout()).is_ok();
+            let was_seen = wait_until_seen
+                .lock()
+                .recv_timeout(default_timeout())
+                .is_ok();
             let version = if was_seen { "5" } else { "late" };
             serde_json::json!({"metadata": {"resourceVersion": version}})
         } else {
-            let metadata =
-                serde_json::json!({"name": "a", "annotations": {"a": "x".repeat(LARGE_PAGE_BYTES)}});
+            let metadata = serde_json::json!({"name": "a", "annotations": {"a": "x".repeat(LARGE_PAGE_BYTES)}});
             serde_json::json!({"metadata": {"continue": "next"}, "items": [{"metadata": metadata}]})
         };
         let body: ResponseBody = if query.contains("watch=true") {
             StreamBody::new(futures::stream::pending()).boxed_unsync()
         } else {
-            Full::new(Bytes::from(page.to_string())).map_err(Into::into).boxed_unsync()
+            Full::new(Bytes::from(page.to_string()))
+                .map_err(Into::into)
+                .boxed_unsync()
         };
         futures::future::ready(Ok::<_, Infallible>(http::Response::new(body)))
     });

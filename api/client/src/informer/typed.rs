@@ -32,14 +32,20 @@ pub struct ChangeStream<T> {
 
 impl<T> Clone for SharedInformer<T> {
     fn clone(&self) -> Self {
-        Self { informer: self.informer.clone(), object_type: PhantomData }
+        Self {
+            informer: self.informer.clone(),
+            object_type: PhantomData,
+        }
     }
 }
 
 impl<T: CacheObject> SharedInformer<T> {
     /// Wraps an informer whose objects are of type `T`.
     pub(super) fn new(informer: AnyInformer) -> Self {
-        Self { informer, object_type: PhantomData }
+        Self {
+            informer,
+            object_type: PhantomData,
+        }
     }
 
     /// Returns a consistent snapshot of the objects. This is cheap.
@@ -59,7 +65,10 @@ impl<T: CacheObject> SharedInformer<T> {
 
     /// Returns a stream with the existing objects, followed by all changes.
     pub fn subscribe(&self) -> ChangeStream<T> {
-        ChangeStream { changes: self.informer.subscribe(), object_type: PhantomData }
+        ChangeStream {
+            changes: self.informer.subscribe(),
+            object_type: PhantomData,
+        }
     }
 
     /// Waits until the cache is synced.
@@ -86,7 +95,9 @@ impl<T: CacheObject> SharedInformer<T> {
     /// Replaces objects from the disk cache with what this process knows better, for all users of the informer. Has no
     /// effect on objects from a server, nor on the disk.
     pub fn amend_restored(&self, objects: Vec<T>) {
-        let objects = objects.into_iter().map(|object| Arc::new(object) as AnyObject);
+        let objects = objects
+            .into_iter()
+            .map(|object| Arc::new(object) as AnyObject);
         self.informer.amend_restored(objects.collect());
     }
 }
@@ -108,7 +119,10 @@ impl<T: CacheObject> ChangeStream<T> {
 impl<T: CacheObject> futures::Stream for ChangeStream<T> {
     type Item = CacheChange<T>;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<CacheChange<T>>> {
+    fn poll_next(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<CacheChange<T>>> {
         let change = ready!(self.changes.poll_change(context));
         Poll::Ready(change.map(AnyCacheChange::into_typed))
     }

@@ -44,7 +44,11 @@ impl Server {
             let connection = Arc::new(ServerConnection::default());
             accepting.connections.lock().push(connection.clone());
             tokio::spawn(connection.serve(server_side));
-            async move { Ok(Some(handshake(client_side, ping_timeout, ping_timeout).await?)) }
+            async move {
+                Ok(Some(
+                    handshake(client_side, ping_timeout, ping_timeout).await?,
+                ))
+            }
         });
         (server, client)
     }
@@ -61,14 +65,21 @@ impl Server {
 impl ServerConnection {
     async fn serve(self: Arc<Self>, stream: DuplexStream) {
         let service = service_fn(|request: Request<Incoming>| async move {
-            let chunks = if request.uri().path() == "/busy" { usize::MAX } else { 1 };
+            let chunks = if request.uri().path() == "/busy" {
+                usize::MAX
+            } else {
+                1
+            };
             let chunk = || Ok::<_, Infallible>(Frame::data(Bytes::from_static(&CHUNK)));
-            let body = stream::repeat_with(chunk).take(chunks).chain(stream::pending());
+            let body = stream::repeat_with(chunk)
+                .take(chunks)
+                .chain(stream::pending());
             Ok::<_, Infallible>(Response::new(StreamBody::new(body)))
         });
         let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         builder.max_concurrent_streams(MAX_WATCHES);
-        let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
+        let mut connection =
+            std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
         tokio::select! {
             biased;
             () = self.black_hole.cancelled() => pending().await,
@@ -83,12 +94,16 @@ impl ServerConnection {
 }
 
 fn request(path: &str) -> Request<()> {
-    Request::get(format!("https://server{path}")).body(()).expect("a request")
+    Request::get(format!("https://server{path}"))
+        .body(())
+        .expect("a request")
 }
 
 /// Opens a watch, and reads its first data.
 async fn watch(client: &WatchConnections, path: &str) -> WatchBody {
-    let response = timeout(default_timeout(), client.open(request(path))).await.expect("a response in time");
+    let response = timeout(default_timeout(), client.open(request(path)))
+        .await
+        .expect("a response in time");
     let mut body = response.expect("a response").expect("HTTP/2").into_body();
     read(&mut body, 1).await;
     body
@@ -96,7 +111,10 @@ async fn watch(client: &WatchConnections, path: &str) -> WatchBody {
 
 async fn read(body: &mut WatchBody, mut bytes: usize) {
     while bytes > 0 {
-        let frame = timeout(default_timeout(), body.frame()).await.expect("data in time").expect("no end");
+        let frame = timeout(default_timeout(), body.frame())
+            .await
+            .expect("data in time")
+            .expect("no end");
         bytes = bytes.saturating_sub(frame.expect("no error").into_data().expect("data").len());
     }
 }
@@ -109,7 +127,9 @@ async fn watches_share_a_connection_that_ends_with_the_last_one() {
     watches.push(watch(&client, "/quiet").await);
     assert_eq!(server.accepted(), 1);
     drop(watches);
-    timeout(default_timeout(), server.first().closed.cancelled()).await.expect("closed");
+    timeout(default_timeout(), server.first().closed.cancelled())
+        .await
+        .expect("closed");
 }
 
 #[tokio::test]
@@ -124,7 +144,11 @@ async fn stalled_watches_do_not_block_another() {
     let (server, client) = Server::start(default_timeout());
     // Together, they hold more than hyper's default window of a connection.
     let _stalled = join_all((0..8).map(|_| watch(&client, "/busy"))).await;
-    read(&mut watch(&client, "/busy").await, 3 * STREAM_WINDOW as usize).await;
+    read(
+        &mut watch(&client, "/busy").await,
+        3 * STREAM_WINDOW as usize,
+    )
+    .await;
     assert_eq!(server.accepted(), 1);
 }
 
@@ -133,7 +157,12 @@ async fn black_holed_connection_fails_its_watches_and_is_replaced() {
     let (server, client) = Server::start(scaled(Duration::from_millis(200)));
     let mut lost = watch(&client, "/quiet").await;
     server.first().black_hole.cancel();
-    assert!(timeout(default_timeout(), (&mut lost).collect()).await.expect("the PING times out").is_err());
+    assert!(
+        timeout(default_timeout(), (&mut lost).collect())
+            .await
+            .expect("the PING times out")
+            .is_err()
+    );
     let _next = watch(&client, "/quiet").await;
     assert_eq!(server.accepted(), 2);
 }
@@ -143,7 +172,11 @@ async fn connection_is_replaced_after_a_watch_without_response() {
     let (server, client) = Server::start(default_timeout());
     let _lost = watch(&client, "/quiet").await;
     server.first().black_hole.cancel();
-    assert!(timeout(Duration::from_millis(10), client.open(request("/quiet"))).await.is_err());
+    assert!(
+        timeout(Duration::from_millis(10), client.open(request("/quiet")))
+            .await
+            .is_err()
+    );
     let _next = watch(&client, "/quiet").await;
     assert_eq!(server.accepted(), 2);
 }
@@ -161,9 +194,14 @@ async fn watches_share_a_new_connection_after_an_outage() {
         () = returns.next() => {}
     }
     let mut request = request("/quiet");
-    request.extensions_mut().insert(SharedWatch { last_return: availability.last_return() });
+    request.extensions_mut().insert(SharedWatch {
+        last_return: availability.last_return(),
+    });
     let reopened = join_all((0..3).map(|_| client.open(request.clone())));
-    for response in timeout(default_timeout(), reopened).await.expect("responses in time") {
+    for response in timeout(default_timeout(), reopened)
+        .await
+        .expect("responses in time")
+    {
         assert!(response.expect("a response").is_some());
     }
     assert_eq!(server.accepted(), 2);
@@ -203,10 +241,15 @@ async fn watch_uses_http1_without_http2() {
     let config = kube::Config::new(url.parse().expect("a URL"));
     let client = crate::connection_pool::new_client(&config, None).expect("a client");
     let shared = SharedWatch { last_return: None };
-    let request = Request::get("/quiet").extension(shared).body(Body::empty()).expect("a request");
+    let request = Request::get("/quiet")
+        .extension(shared)
+        .body(Body::empty())
+        .expect("a request");
     tokio::spawn(async move { client.send(request).await.is_ok() });
-    let (mut stream, _) =
-        timeout(default_timeout(), listener.accept()).await.expect("in time").expect("a connection");
+    let (mut stream, _) = timeout(default_timeout(), listener.accept())
+        .await
+        .expect("in time")
+        .expect("a connection");
     let mut line = [0; 19];
     stream.read_exact(&mut line).await.expect("a request");
     assert_eq!(&line, b"GET /quiet HTTP/1.1");
@@ -214,7 +257,10 @@ async fn watch_uses_http1_without_http2() {
 
 #[test]
 fn watches_do_not_wait_for_an_old_attempt_to_connect() {
-    let attempt = |age| Connection { sender: pending().boxed().shared(), started_at: Instant::now() - age };
+    let attempt = |age| Connection {
+        sender: pending().boxed().shared(),
+        started_at: Instant::now() - age,
+    };
     assert!(attempt(Duration::ZERO).is_usable());
     assert!(!attempt(MAX_ATTEMPT_AGE).is_usable());
 }

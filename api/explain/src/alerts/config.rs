@@ -73,7 +73,10 @@ impl Config {
         };
         for (key, value) in secret.data.iter().flatten() {
             if let Err(error) = config.set(key, String::from_utf8_lossy(&value.0).trim()) {
-                config.errors.push(format!("the key {key} of the Secret {} {error}", super::NAME));
+                config.errors.push(format!(
+                    "the key {key} of the Secret {} {error}",
+                    super::NAME
+                ));
             }
         }
         match Silence::list(secret) {
@@ -87,14 +90,18 @@ impl Config {
 
         config.errors.truncate(MAX_RECEIVERS);
         if config.receivers.is_empty() {
-            config.errors.push(format!("the Secret {} has no receiver", super::NAME));
+            config
+                .errors
+                .push(format!("the Secret {} has no receiver", super::NAME));
         }
         config
     }
 
     /// Returns the receivers except those of heartbeats.
     pub fn message_receivers(&self) -> impl Iterator<Item = &Receiver> {
-        self.receivers.iter().filter(|receiver| receiver.format != Format::Heartbeat)
+        self.receivers
+            .iter()
+            .filter(|receiver| receiver.format != Format::Heartbeat)
     }
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
@@ -104,9 +111,12 @@ impl Config {
             }
             "cluster-name" => self.cluster_name = crate::render::printable(value, MAX_NAME_BYTES),
             "delay-seconds" => {
-                self.delay = Duration::from_secs(value.parse().map_err(|_| "must be a number of seconds")?);
+                self.delay =
+                    Duration::from_secs(value.parse().map_err(|_| "must be a number of seconds")?);
             }
-            "include-logs" => self.includes_logs = value.parse().map_err(|_| "must be true or false")?,
+            "include-logs" => {
+                self.includes_logs = value.parse().map_err(|_| "must be true or false")?
+            }
             "ca.crt" => self.ca_pem = value.to_owned(),
             _ => self.add_receiver(key, value)?,
         }
@@ -120,9 +130,15 @@ impl Config {
             "slack" => Format::Slack,
             "alertmanager" => Format::Alertmanager,
             "heartbeat" => Format::Heartbeat,
-            _ => return Err("is unknown; receivers are webhook, ntfy, slack, alertmanager and heartbeat"),
+            _ => {
+                return Err(
+                    "is unknown; receivers are webhook, ntfy, slack, alertmanager and heartbeat",
+                );
+            }
         };
-        let url = Url::parse(value).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
+        let url = Url::parse(value)
+            .ok()
+            .filter(|url| ["http", "https"].contains(&url.scheme()));
         let mut url = url.ok_or("must be a URL that starts with https:// or http://")?;
         if self.receivers.len() == MAX_RECEIVERS || key.len() > MAX_NAME_BYTES {
             return Err("exceeds the limit of 8 receivers with names of 63 characters");
@@ -131,7 +147,11 @@ impl Config {
         if format == Format::Alertmanager && !path.ends_with("/api/v2/alerts") {
             url.set_path(&format!("{path}/api/v2/alerts"));
         }
-        self.receivers.push(Receiver { name: key.to_owned(), format, url });
+        self.receivers.push(Receiver {
+            name: key.to_owned(),
+            format,
+            url,
+        });
         Ok(())
     }
 }

@@ -26,7 +26,11 @@ impl Silence {
     /// # Errors
     /// When the annotation is invalid.
     pub fn list(secret: &Secret) -> serde_json::Result<Vec<Self>> {
-        let annotation = secret.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION));
+        let annotation = secret
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(ANNOTATION));
         annotation.map_or(Ok(Vec::new()), |json| serde_json::from_str(json))
     }
 

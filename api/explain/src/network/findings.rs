@@ -17,19 +17,30 @@ const MAX_NAMED: usize = 4;
 const MAX_ERROR_CHARS: usize = 200;
 
 pub(super) fn all(reports: &Reports<'_>, pairs: &[Pair]) -> Vec<Finding> {
-    let is_silent = |name: &str| reports.hosts.get(name).is_some_and(|host| host.current_report().is_none());
+    let is_silent = |name: &str| {
+        reports
+            .hosts
+            .get(name)
+            .is_some_and(|host| host.current_report().is_none())
+    };
     let in_state = |state: PathState| pairs.iter().filter(move |pair| pair.state == state);
     let mut findings = Vec::new();
 
     let unreachable = by_node(reports, in_state(PathState::Unreachable));
     for (node, pairs) in &unreachable {
-        let message = format!("has no path to {}, neither direct nor relayed", others(node, pairs));
+        let message = format!(
+            "has no path to {}, neither direct nor relayed",
+            others(node, pairs)
+        );
         let advice = if is_silent(node) {
             check_agent(node)
         } else {
             format!("check that {node} and the others reach the API port of the same server")
         };
-        findings.push(with_pairs(about(node, Verdict::Broken, "NoPath", message).advice(advice), pairs));
+        findings.push(with_pairs(
+            about(node, Verdict::Broken, "NoPath", message).advice(advice),
+            pairs,
+        ));
     }
     for host in reports.hosts.values().filter(|host| !reports.is_down(host)) {
         findings.extend(errors(host));
@@ -37,20 +48,30 @@ pub(super) fn all(reports: &Reports<'_>, pairs: &[Pair]) -> Vec<Finding> {
             findings.push(no_report(host));
         }
     }
-    let unreported = in_state(PathState::Unknown).filter(|pair| !pair.nodes.iter().any(|it| is_silent(it)));
+    let unreported =
+        in_state(PathState::Unknown).filter(|pair| !pair.nodes.iter().any(|it| is_silent(it)));
     for (node, pairs) in by_node(reports, unreported) {
         let message = format!("has an unknown path to {}", others(node, &pairs));
-        findings.push(with_pairs(about(node, Verdict::Unknown, "PathUnknown", message), &pairs));
+        findings.push(with_pairs(
+            about(node, Verdict::Unknown, "PathUnknown", message),
+            &pairs,
+        ));
     }
     let (probing, relayed): (Vec<_>, Vec<_>) =
         in_state(PathState::Relayed).partition(|it| it.advice.is_empty());
     for (node, pairs) in by_node(reports, relayed) {
         let message = format!("reaches {} only through a relay", others(node, &pairs));
-        findings.push(with_pairs(about(node, Verdict::Notice, "Relayed", message), &pairs));
+        findings.push(with_pairs(
+            about(node, Verdict::Notice, "Relayed", message),
+            &pairs,
+        ));
     }
     for (node, pairs) in by_node(reports, in_state(PathState::Connecting).chain(probing)) {
         let message = format!("is still probing its paths to {}", others(node, &pairs));
-        findings.push(with_pairs(about(node, Verdict::Starting, "Probing", message), &pairs));
+        findings.push(with_pairs(
+            about(node, Verdict::Starting, "Probing", message),
+            &pairs,
+        ));
     }
     findings
 }
@@ -70,20 +91,30 @@ fn by_node<'p>(
         *counts.entry(node).or_default() += 1;
     }
     let suspicion = |node: &str| {
-        let host = reports.hosts.get(node).map(|it| (it.current_report().is_none(), it.server.is_none()));
+        let host = reports
+            .hosts
+            .get(node)
+            .map(|it| (it.current_report().is_none(), it.server.is_none()));
         (counts.get(node).copied(), host)
     };
     let mut assigned: BTreeMap<&str, Vec<&Pair>> = BTreeMap::new();
     for pair in pairs {
         let [a, b] = &pair.nodes;
-        assigned.entry(if suspicion(b) > suspicion(a) { b } else { a }).or_default().push(pair);
+        assigned
+            .entry(if suspicion(b) > suspicion(a) { b } else { a })
+            .or_default()
+            .push(pair);
     }
     assigned
 }
 
 /// Returns the names of the nodes with which `node` forms the pairs.
 fn others(node: &str, pairs: &[&Pair]) -> String {
-    let names = pairs.iter().flat_map(|pair| &pair.nodes).map(String::as_str).filter(|name| *name != node);
+    let names = pairs
+        .iter()
+        .flat_map(|pair| &pair.nodes)
+        .map(String::as_str)
+        .filter(|name| *name != node);
     let shown = names.take(MAX_NAMED).collect::<Vec<_>>().join(", ");
     match pairs.len().saturating_sub(MAX_NAMED) {
         0 => shown,
@@ -92,8 +123,15 @@ fn others(node: &str, pairs: &[&Pair]) -> String {
 }
 
 fn with_pairs(mut finding: Finding, pairs: &[&Pair]) -> Finding {
-    finding.evidence.extend(pairs.iter().take(MAX_NAMED).map(|pair| pair.line()));
-    finding.fixes.extend(pairs.iter().find(|it| !it.advice.is_empty()).map(|it| Fix::guess(&it.advice)));
+    finding
+        .evidence
+        .extend(pairs.iter().take(MAX_NAMED).map(|pair| pair.line()));
+    finding.fixes.extend(
+        pairs
+            .iter()
+            .find(|it| !it.advice.is_empty())
+            .map(|it| Fix::guess(&it.advice)),
+    );
     finding
 }
 
@@ -101,7 +139,10 @@ fn errors(host: &HostStatus) -> Option<Finding> {
     let errors = host.current_report()?.errors.iter().take(MAX_NAMED);
     let mut errors = errors.map(|error| printable(error, MAX_ERROR_CHARS));
     let message = format!("reports an error of its network: {}", errors.next()?);
-    let finding = errors.fold(about(&host.name, Verdict::Broken, "NetworkError", message), Finding::evidence);
+    let finding = errors.fold(
+        about(&host.name, Verdict::Broken, "NetworkError", message),
+        Finding::evidence,
+    );
     Some(finding.advice(format!("read the log of the agent on {}", host.name)))
 }
 
@@ -111,7 +152,13 @@ fn no_report(host: &HostStatus) -> Finding {
     } else {
         "has not reported its paths to this server, so they are unknown"
     };
-    about(&host.name, Verdict::Unknown, "NoNetworkReport", message.to_owned()).advice(check_agent(&host.name))
+    about(
+        &host.name,
+        Verdict::Unknown,
+        "NoNetworkReport",
+        message.to_owned(),
+    )
+    .advice(check_agent(&host.name))
 }
 
 fn check_agent(node: &str) -> String {

@@ -93,7 +93,8 @@ impl Pair {
 
     /// Returns the round-trip time: `12.3ms`.
     pub fn rtt_text(&self) -> Option<String> {
-        self.rtt_micros.map(|micros| format!("{:.1}ms", f64::from(micros) / 1000.0))
+        self.rtt_micros
+            .map(|micros| format!("{:.1}ms", f64::from(micros) / 1000.0))
     }
 
     /// Returns everything in one line.
@@ -114,15 +115,27 @@ impl Pair {
 impl<'a> Reports<'a> {
     /// Indexes the reports. `is_down` gets the name of a node.
     pub fn new(status: &'a NetworkStatus, is_down: &dyn Fn(&str) -> bool) -> Self {
-        let hosts: BTreeMap<_, _> = status.hosts.iter().map(|host| (host.name.as_str(), host)).collect();
+        let hosts: BTreeMap<_, _> = status
+            .hosts
+            .iter()
+            .map(|host| (host.name.as_str(), host))
+            .collect();
         let mut directions = BTreeMap::new();
         for host in &status.hosts {
-            let peers = host.current_report().into_iter().flat_map(|report| &report.peers);
-            let peers = peers.filter(|peer| peer.name != host.name && hosts.contains_key(peer.name.as_str()));
+            let peers = host
+                .current_report()
+                .into_iter()
+                .flat_map(|report| &report.peers);
+            let peers = peers
+                .filter(|peer| peer.name != host.name && hosts.contains_key(peer.name.as_str()));
             directions.extend(peers.map(|peer| ((host.name.as_str(), peer.name.as_str()), peer)));
         }
         let down = hosts.keys().copied().filter(|name| is_down(name)).collect();
-        Self { hosts, down, directions }
+        Self {
+            hosts,
+            down,
+            directions,
+        }
     }
 
     /// Whether the node of a host is known not to be ready.
@@ -133,12 +146,21 @@ impl<'a> Reports<'a> {
     /// Returns all pairs, or in a large cluster those with a report.
     pub fn pairs(&self) -> Vec<Pair> {
         let names: BTreeSet<(&str, &str)> = if self.hosts.len() > MAX_FULL_MESH {
-            self.directions.keys().map(|&(a, b)| (a.min(b), a.max(b))).collect()
+            self.directions
+                .keys()
+                .map(|&(a, b)| (a.min(b), a.max(b)))
+                .collect()
         } else {
-            let all = self.hosts.keys().flat_map(|a| self.hosts.keys().map(move |b| (*a, *b)));
+            let all = self
+                .hosts
+                .keys()
+                .flat_map(|a| self.hosts.keys().map(move |b| (*a, *b)));
             all.filter(|(a, b)| a < b).collect()
         };
-        names.into_iter().filter_map(|(a, b)| self.pair(a, b)).collect()
+        names
+            .into_iter()
+            .filter_map(|(a, b)| self.pair(a, b))
+            .collect()
     }
 
     /// Returns the path between two nodes; `None` if one of them is no host.
@@ -156,12 +178,22 @@ impl<'a> Reports<'a> {
             advice: String::new(),
         };
         if let Some(down) = [a, b].into_iter().find(|host| self.is_down(host)) {
-            return Some(Pair { reason: format!("{} is not ready", down.name), ..pair });
+            return Some(Pair {
+                reason: format!("{} is not ready", down.name),
+                ..pair
+            });
         }
-        let (from, to) = if self.state(b, a) > self.state(a, b) { (b, a) } else { (a, b) };
+        let (from, to) = if self.state(b, a) > self.state(a, b) {
+            (b, a)
+        } else {
+            (a, b)
+        };
         let worse = self.direction(from, to);
         pair.state = self.state(from, to);
-        if matches!(pair.state, PathState::Direct | PathState::Plain | PathState::Relayed) {
+        if matches!(
+            pair.state,
+            PathState::Direct | PathState::Plain | PathState::Relayed
+        ) {
             let both = || worse.into_iter().chain(self.direction(to, from));
             pair.mtu = both().map(|it| it.mtu).min();
             pair.rtt_micros = both().filter_map(|it| it.rtt_us).max();
@@ -174,8 +206,13 @@ impl<'a> Reports<'a> {
             (PathState::Relayed | PathState::Unreachable, reason) => {
                 explain(reason.unwrap_or(NoDirectPath::NoAnswer), from, to)
             }
-            (PathState::Unknown, _) => (format!("{} has not reported it", from.name), String::new()),
-            (PathState::Plain, _) => ("their network is declared trusted".to_owned(), String::new()),
+            (PathState::Unknown, _) => {
+                (format!("{} has not reported it", from.name), String::new())
+            }
+            (PathState::Plain, _) => (
+                "their network is declared trusted".to_owned(),
+                String::new(),
+            ),
             _ => Default::default(),
         };
         Some(pair)
@@ -183,7 +220,9 @@ impl<'a> Reports<'a> {
 
     /// Returns what `from` reports about its path to `to`.
     pub fn direction(&self, from: &'a HostStatus, to: &'a HostStatus) -> Option<&'a PeerReport> {
-        self.directions.get(&(from.name.as_str(), to.name.as_str())).copied()
+        self.directions
+            .get(&(from.name.as_str(), to.name.as_str()))
+            .copied()
     }
 
     fn state(&self, from: &'a HostStatus, to: &'a HostStatus) -> PathState {
@@ -193,7 +232,9 @@ impl<'a> Reports<'a> {
             Some(PathKind::Plain) => PathState::Plain,
             Some(PathKind::Connecting) => PathState::Connecting,
             Some(PathKind::Unreachable) => PathState::Unreachable,
-            None if self.hosts.len() > MAX_FULL_MESH && from.current_report().is_some() => PathState::Idle,
+            None if self.hosts.len() > MAX_FULL_MESH && from.current_report().is_some() => {
+                PathState::Idle
+            }
             Some(PathKind::Unknown) | None => PathState::Unknown,
         }
     }
@@ -201,8 +242,14 @@ impl<'a> Reports<'a> {
 
 /// Returns the servers that a host reaches without the overlay network. They can relay for it.
 pub(super) fn relays(host: &HostStatus) -> BTreeSet<&str> {
-    let servers = host.current_report().into_iter().flat_map(|report| &report.servers);
-    servers.filter(|it| it.address.is_some() && !it.through_overlay).map(|it| it.name.as_str()).collect()
+    let servers = host
+        .current_report()
+        .into_iter()
+        .flat_map(|report| &report.servers);
+    servers
+        .filter(|it| it.address.is_some() && !it.through_overlay)
+        .map(|it| it.name.as_str())
+        .collect()
 }
 
 /// Returns the servers that can relay between two hosts.
@@ -212,19 +259,39 @@ pub(super) fn common_relays<'a>(a: &'a HostStatus, b: &'a HostStatus) -> Vec<&'a
 
 /// Returns why `from` has no direct path to `to`, and what to do.
 fn explain(reason: NoDirectPath, from: &HostStatus, to: &HostStatus) -> (String, String) {
-    let open_port = || format!("let UDP reach {} or {}", with_endpoints(to), with_endpoints(from));
-    let symmetric = |host: &HostStatus| (format!("{} is behind a symmetric NAT", host.name), open_port());
+    let open_port = || {
+        format!(
+            "let UDP reach {} or {}",
+            with_endpoints(to),
+            with_endpoints(from)
+        )
+    };
+    let symmetric = |host: &HostStatus| {
+        (
+            format!("{} is behind a symmetric NAT", host.name),
+            open_port(),
+        )
+    };
     match reason {
-        NoDirectPath::Probing => ("a direct path is still being probed".to_owned(), String::new()),
+        NoDirectPath::Probing => (
+            "a direct path is still being probed".to_owned(),
+            String::new(),
+        ),
         NoDirectPath::NoCommonFamily => (
             "one has only IPv4, and the other only IPv6".to_owned(),
-            format!("give {} or {} an address of the other IP family", to.name, from.name),
+            format!(
+                "give {} or {} an address of the other IP family",
+                to.name, from.name
+            ),
         ),
         NoDirectPath::OwnSymmetricNat => symmetric(from),
         NoDirectPath::PeerSymmetricNat => symmetric(to),
         NoDirectPath::MtuTooSmall => (
             "large UDP packets are lost".to_owned(),
-            format!("raise the MTU of the networks between {} and {}", from.name, to.name),
+            format!(
+                "raise the MTU of the networks between {} and {}",
+                from.name, to.name
+            ),
         ),
         NoDirectPath::NoAnswer => ("no UDP probe is answered".to_owned(), open_port()),
     }
@@ -232,9 +299,20 @@ fn explain(reason: NoDirectPath, from: &HostStatus, to: &HostStatus) -> (String,
 
 fn with_endpoints(host: &HostStatus) -> String {
     // Behind NAT, other hosts send to the address of the router.
-    let is_private = |it: &&SocketAddr| matches!(it.ip(), IpAddr::V4(address) if address.is_private());
+    let is_private =
+        |it: &&SocketAddr| matches!(it.ip(), IpAddr::V4(address) if address.is_private());
     let has_public = !host.endpoints.iter().all(|it| is_private(&it));
-    let endpoints = host.endpoints.iter().filter(|it| !has_public || !is_private(it));
-    let endpoints: Vec<String> = endpoints.take(MAX_ENDPOINTS).map(ToString::to_string).collect();
-    if endpoints.is_empty() { host.name.clone() } else { format!("{} ({})", host.name, endpoints.join(", ")) }
+    let endpoints = host
+        .endpoints
+        .iter()
+        .filter(|it| !has_public || !is_private(it));
+    let endpoints: Vec<String> = endpoints
+        .take(MAX_ENDPOINTS)
+        .map(ToString::to_string)
+        .collect();
+    if endpoints.is_empty() {
+        host.name.clone()
+    } else {
+        format!("{} ({})", host.name, endpoints.join(", "))
+    }
 }

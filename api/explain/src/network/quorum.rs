@@ -51,7 +51,14 @@ pub(super) fn evaluate<'a>(reports: &Reports<'a>, names: &'a [String]) -> (Quoru
             }
         }
     }
-    (if needed.is_empty() { known } else { Quorum::DependsOn(needed) }, findings)
+    (
+        if needed.is_empty() {
+            known
+        } else {
+            Quorum::DependsOn(needed)
+        },
+        findings,
+    )
 }
 
 /// Returns the hosts that need the server `removed` as their relay: the `remaining` voters if they have no quorum
@@ -60,9 +67,15 @@ pub fn depending_on(status: &NetworkStatus, removed: &str, remaining: &[String])
     let reports = Reports::new(status, &|_| false);
     let voters = voters(&reports, remaining);
     let has_quorum = has_quorum(&reports, &voters, Some(removed)) != Link::No;
-    let mut names = if has_quorum { Vec::new() } else { remaining.to_vec() };
+    let mut names = if has_quorum {
+        Vec::new()
+    } else {
+        remaining.to_vec()
+    };
     for host in status.hosts.iter().filter(|host| host.server.is_none()) {
-        let mut paths = voters.iter().filter_map(|voter| reports.direction(host, voter.host?));
+        let mut paths = voters
+            .iter()
+            .filter_map(|voter| reports.direction(host, voter.host?));
         let has_path = paths.any(|it| matches!(it.path, PathKind::Direct { .. } | PathKind::Plain));
         if !has_path && relays(host).into_iter().eq([removed]) {
             names.push(host.name.clone());
@@ -72,29 +85,55 @@ pub fn depending_on(status: &NetworkStatus, removed: &str, remaining: &[String])
 }
 
 fn voters<'a>(reports: &Reports<'a>, names: &'a [String]) -> Vec<Voter<'a>> {
-    let host_of =
-        |name: &String| reports.hosts.values().copied().find(|host| host.server.as_ref() == Some(name));
-    names.iter().map(|name| Voter { name, host: host_of(name) }).collect()
+    let host_of = |name: &String| {
+        reports
+            .hosts
+            .values()
+            .copied()
+            .find(|host| host.server.as_ref() == Some(name))
+    };
+    names
+        .iter()
+        .map(|name| Voter {
+            name,
+            host: host_of(name),
+        })
+        .collect()
 }
 
 /// Returns whether a voter can be the leader without the server `lost`. Followers need not reach each other.
 fn has_quorum<'a>(reports: &Reports<'a>, voters: &[Voter<'a>], lost: Option<&str>) -> Link {
-    let left = || voters.iter().copied().filter(|voter| Some(voter.name) != lost);
+    let left = || {
+        voters
+            .iter()
+            .copied()
+            .filter(|voter| Some(voter.name) != lost)
+    };
     let has_leader = |at_least: Link| {
         left().any(|leader| {
-            let votes =
-                left().filter(|it| it.name == leader.name || link(reports, leader, *it, lost) >= at_least);
+            let votes = left().filter(|it| {
+                it.name == leader.name || link(reports, leader, *it, lost) >= at_least
+            });
             votes.count() > voters.len() / 2
         })
     };
-    [Link::Yes, Link::Unknown].into_iter().find(|at_least| has_leader(*at_least)).unwrap_or(Link::No)
+    [Link::Yes, Link::Unknown]
+        .into_iter()
+        .find(|at_least| has_leader(*at_least))
+        .unwrap_or(Link::No)
 }
 
 /// Returns whether two servers reach each other without the server `lost`.
 fn link<'a>(reports: &Reports<'a>, a: Voter<'a>, b: Voter<'a>, lost: Option<&str>) -> Link {
-    let paths = a.host.zip(b.host).map(|(a, b)| [reports.direction(a, b), reports.direction(b, a)]);
-    let paths = paths.unwrap_or_default().map(|direction| direction.map(|it| &it.path));
-    let connects = |from: Voter<'_>, to: Voter<'_>| from.host.is_some_and(|it| relays(it).contains(to.name));
+    let paths = a
+        .host
+        .zip(b.host)
+        .map(|(a, b)| [reports.direction(a, b), reports.direction(b, a)]);
+    let paths = paths
+        .unwrap_or_default()
+        .map(|direction| direction.map(|it| &it.path));
+    let connects =
+        |from: Voter<'_>, to: Voter<'_>| from.host.is_some_and(|it| relays(it).contains(to.name));
     let is_down = |voter: Voter<'_>| voter.host.is_some_and(|host| reports.is_down(host));
     let is_unreachable = paths.contains(&Some(&PathKind::Unreachable));
     // The last report of a host that has just failed still counts as current.
@@ -114,27 +153,52 @@ fn link<'a>(reports: &Reports<'a>, a: Voter<'a>, b: Voter<'a>, lost: Option<&str
         Some(PathKind::Relayed { server }) => is_left(server),
         _ => false,
     };
-    let has_relay = a.host.zip(b.host).is_some_and(|(a, b)| common_relays(a, b).into_iter().any(is_left));
+    let has_relay = a
+        .host
+        .zip(b.host)
+        .is_some_and(|(a, b)| common_relays(a, b).into_iter().any(is_left));
     if has_relay || paths.iter().all(survives) {
         return Link::Yes;
     }
     let is_known = match (a.host, b.host) {
         (Some(host), None) | (None, Some(host)) => host.current_report().is_some(),
-        _ => paths.iter().all(|path| survives(path) || matches!(path, Some(PathKind::Relayed { .. }))),
+        _ => paths
+            .iter()
+            .all(|path| survives(path) || matches!(path, Some(PathKind::Relayed { .. }))),
     };
     if is_known { Link::No } else { Link::Unknown }
 }
 
 /// Returns the finding that two other voters reach each other only through `relay`.
-fn only_relay<'a>(reports: &Reports<'a>, voters: &[Voter<'a>], relay: Voter<'a>) -> Option<Finding> {
-    let others = || voters.iter().copied().filter(|voter| voter.name != relay.name);
-    let mut pairs = others().flat_map(|a| others().map(move |b| (a, b))).filter(|(a, b)| a.name < b.name);
+fn only_relay<'a>(
+    reports: &Reports<'a>,
+    voters: &[Voter<'a>],
+    relay: Voter<'a>,
+) -> Option<Finding> {
+    let others = || {
+        voters
+            .iter()
+            .copied()
+            .filter(|voter| voter.name != relay.name)
+    };
+    let mut pairs = others()
+        .flat_map(|a| others().map(move |b| (a, b)))
+        .filter(|(a, b)| a.name < b.name);
     let (a, b) = pairs.find(|&(a, b)| {
         link(reports, a, b, None) == Link::Yes && link(reports, a, b, Some(relay.name)) == Link::No
     })?;
     let (node, message) = match relay.host {
-        Some(host) => (host, format!("is the only relay between the servers {} and {}", a.name, b.name)),
-        None => (a.host?, format!("reaches the server {} only through {}", b.name, relay.name)),
+        Some(host) => (
+            host,
+            format!(
+                "is the only relay between the servers {} and {}",
+                a.name, b.name
+            ),
+        ),
+        None => (
+            a.host?,
+            format!("reaches the server {} only through {}", b.name, relay.name),
+        ),
     };
     let message = format!("{message}, so the quorum depends on {}", relay.name);
     let advice = format!(

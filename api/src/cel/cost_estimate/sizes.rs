@@ -11,7 +11,10 @@ pub(super) struct SizeRange {
     pub max: u64,
 }
 
-pub(super) const UNKNOWN: SizeRange = SizeRange { min: 0, max: u64::MAX };
+pub(super) const UNKNOWN: SizeRange = SizeRange {
+    min: 0,
+    max: u64::MAX,
+};
 
 /// Estimated size of a value.
 #[derive(Clone, Debug, Default)]
@@ -53,7 +56,10 @@ pub(super) enum Step<'a> {
 
 impl SizeRange {
     pub fn of(size: u64) -> SizeRange {
-        SizeRange { min: size, max: size }
+        SizeRange {
+            min: size,
+            max: size,
+        }
     }
 
     pub fn up_to(max: u64) -> SizeRange {
@@ -61,15 +67,24 @@ impl SizeRange {
     }
 
     pub fn plus(self, other: SizeRange) -> SizeRange {
-        SizeRange { min: self.min.saturating_add(other.min), max: self.max.saturating_add(other.max) }
+        SizeRange {
+            min: self.min.saturating_add(other.min),
+            max: self.max.saturating_add(other.max),
+        }
     }
 
     pub fn times(self, other: SizeRange) -> SizeRange {
-        SizeRange { min: self.min.saturating_mul(other.min), max: self.max.saturating_mul(other.max) }
+        SizeRange {
+            min: self.min.saturating_mul(other.min),
+            max: self.max.saturating_mul(other.max),
+        }
     }
 
     pub fn or(self, other: SizeRange) -> SizeRange {
-        SizeRange { min: self.min.min(other.min), max: self.max.max(other.max) }
+        SizeRange {
+            min: self.min.min(other.min),
+            max: self.max.max(other.max),
+        }
     }
 }
 
@@ -77,11 +92,17 @@ impl SizeRange {
 
 impl SizeEstimate {
     pub fn sized(size: SizeRange) -> SizeEstimate {
-        SizeEstimate { size: Some(size), ..SizeEstimate::default() }
+        SizeEstimate {
+            size: Some(size),
+            ..SizeEstimate::default()
+        }
     }
 
     pub fn absent() -> SizeEstimate {
-        SizeEstimate { is_absent: true, ..SizeEstimate::sized(SizeRange::of(0)) }
+        SizeEstimate {
+            is_absent: true,
+            ..SizeEstimate::sized(SizeRange::of(0))
+        }
     }
 
     pub fn list(size: SizeRange, item: SizeEstimate) -> SizeEstimate {
@@ -89,13 +110,21 @@ impl SizeEstimate {
     }
 
     pub fn map(size: SizeRange, key: SizeRange, value: SizeEstimate) -> SizeEstimate {
-        SizeEstimate { entries: Some((key, Arc::new(value.computed()))), ..SizeEstimate::sized(size) }
+        SizeEstimate {
+            entries: Some((key, Arc::new(value.computed()))),
+            ..SizeEstimate::sized(size)
+        }
     }
 
     /// Returns the estimate of a value with a declared type.
     pub fn of(decl_type: &Arc<DeclType>) -> SizeEstimate {
         // Map keys have no declared limit; Kubernetes assumes size 0.
-        let entries = |items| (SizeRange::of(0), Arc::new(SizeEstimate::of(items).computed()));
+        let entries = |items| {
+            (
+                SizeRange::of(0),
+                Arc::new(SizeEstimate::of(items).computed()),
+            )
+        };
         SizeEstimate {
             path: SchemaPath::Node(decl_type.clone()),
             decl_type: Some(decl_type.clone()),
@@ -106,11 +135,17 @@ impl SizeEstimate {
 
     /// Returns the same sizes, for the result of an operation.
     pub fn computed(self) -> SizeEstimate {
-        SizeEstimate { path: SchemaPath::Empty, ..self }
+        SizeEstimate {
+            path: SchemaPath::Empty,
+            ..self
+        }
     }
 
     pub fn with_size(self, size: SizeRange) -> SizeEstimate {
-        SizeEstimate { size: Some(size), ..self.computed() }
+        SizeEstimate {
+            size: Some(size),
+            ..self.computed()
+        }
     }
 
     pub fn size(&self) -> SizeRange {
@@ -119,7 +154,10 @@ impl SizeEstimate {
 
     /// Returns the estimate of a list element or a map value.
     pub fn item(&self) -> SizeEstimate {
-        self.entries.as_ref().map(|(_, item)| (**item).clone()).unwrap_or_default()
+        self.entries
+            .as_ref()
+            .map(|(_, item)| (**item).clone())
+            .unwrap_or_default()
     }
 
     pub fn key_size(&self) -> SizeRange {
@@ -134,7 +172,9 @@ impl SizeEstimate {
         let entries = self.entries.as_ref().zip(other.entries.as_ref());
         let types = self.decl_type.as_ref().zip(other.decl_type.as_ref());
         SizeEstimate {
-            decl_type: types.filter(|(a, b)| a.kind == b.kind).map(|(a, _)| a.clone()),
+            decl_type: types
+                .filter(|(a, b)| a.kind == b.kind)
+                .map(|(a, _)| a.clone()),
             entries: entries.map(|(a, b)| (a.0.or(b.0), Arc::new(a.1.or(&b.1)))),
             ..SizeEstimate::sized(self.size().or(other.size()))
         }
@@ -144,11 +184,16 @@ impl SizeEstimate {
     pub fn part(&self, step: Step<'_>, root: Option<&Arc<DeclType>>) -> SizeEstimate {
         let mut part = match step {
             Step::Field(name) => {
-                let field = self.decl_type.as_ref().and_then(|decl_type| decl_type.field(name));
+                let field = self
+                    .decl_type
+                    .as_ref()
+                    .and_then(|decl_type| decl_type.field(name));
                 field.map_or_else(|| self.item(), SizeEstimate::of)
             }
             Step::Item => self.item(),
-            Step::Key if matches!(self.path, SchemaPath::Node(_)) => SizeEstimate::sized(SizeRange::of(0)),
+            Step::Key if matches!(self.path, SchemaPath::Node(_)) => {
+                SizeEstimate::sized(SizeRange::of(0))
+            }
             Step::Key => SizeEstimate::sized(self.key_size()),
         };
         let node = match (&self.path, step) {
@@ -160,6 +205,9 @@ impl SizeEstimate {
         if let Some(node) = node.filter(|node| node.max_elements < part.size().max) {
             part.size = Some(SizeRange::up_to(node.max_elements));
         }
-        SizeEstimate { path: node.cloned().map_or(SchemaPath::Invalid, SchemaPath::Node), ..part }
+        SizeEstimate {
+            path: node.cloned().map_or(SchemaPath::Invalid, SchemaPath::Node),
+            ..part
+        }
     }
 }

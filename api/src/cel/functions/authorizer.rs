@@ -9,7 +9,11 @@ use super::{Cost, FunctionDef, ONE, OpaqueValue, opaque, text};
 /// Makes the authorization decisions for expressions.
 pub trait AccessChecker: fmt::Debug + Send + Sync {
     /// Checks access for the user who makes the request, or for a service account given as (namespace, name).
-    fn decide(&self, account: Option<(&str, &str)>, attributes: &AccessAttributes) -> AccessDecision;
+    fn decide(
+        &self,
+        account: Option<(&str, &str)>,
+        attributes: &AccessAttributes,
+    ) -> AccessDecision;
 }
 
 /// Attributes of an authorization check.
@@ -63,53 +67,96 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("Authorizer.path(string) PathCheck", ONE, |a| {
         let authorizer = authorizer(&a[0])?.clone();
         let path = non_empty(&a[1], "path")?;
-        let attributes = AccessAttributes { path, ..AccessAttributes::default() };
-        Ok(CelValue::Opaque(OpaqueValue::PathCheck(Arc::new(AccessCheck { authorizer, attributes }))))
+        let attributes = AccessAttributes {
+            path,
+            ..AccessAttributes::default()
+        };
+        Ok(CelValue::Opaque(OpaqueValue::PathCheck(Arc::new(
+            AccessCheck {
+                authorizer,
+                attributes,
+            },
+        ))))
     }),
     ("Authorizer.group(string) GroupCheck", ONE, |a| {
         let authorizer = authorizer(&a[0])?.clone();
-        let attributes = AccessAttributes { group: text(&a[1])?.to_owned(), ..AccessAttributes::default() };
-        Ok(CelValue::Opaque(OpaqueValue::GroupCheck(Arc::new(AccessCheck { authorizer, attributes }))))
+        let attributes = AccessAttributes {
+            group: text(&a[1])?.to_owned(),
+            ..AccessAttributes::default()
+        };
+        Ok(CelValue::Opaque(OpaqueValue::GroupCheck(Arc::new(
+            AccessCheck {
+                authorizer,
+                attributes,
+            },
+        ))))
     }),
-    ("Authorizer.serviceAccount(string, string) Authorizer", ONE, |a| {
-        let namespace = text(&a[1])?;
-        let name = text(&a[2])?;
-        if !crate::names::is_dns1123_subdomain(name) {
-            return EvalError::other("Invalid service account name");
-        }
-        if !crate::names::is_dns1123_label(namespace) {
-            return EvalError::other("Invalid service account namespace");
-        }
-        let account = Some(Arc::new((namespace.to_owned(), name.to_owned())));
-        Ok(CelValue::Opaque(OpaqueValue::Authorizer(Authorizer { account, ..authorizer(&a[0])?.clone() })))
-    }),
+    (
+        "Authorizer.serviceAccount(string, string) Authorizer",
+        ONE,
+        |a| {
+            let namespace = text(&a[1])?;
+            let name = text(&a[2])?;
+            if !crate::names::is_dns1123_subdomain(name) {
+                return EvalError::other("Invalid service account name");
+            }
+            if !crate::names::is_dns1123_label(namespace) {
+                return EvalError::other("Invalid service account namespace");
+            }
+            let account = Some(Arc::new((namespace.to_owned(), name.to_owned())));
+            Ok(CelValue::Opaque(OpaqueValue::Authorizer(Authorizer {
+                account,
+                ..authorizer(&a[0])?.clone()
+            })))
+        },
+    ),
     ("GroupCheck.resource(string) ResourceCheck", ONE, |a| {
-        let OpaqueValue::GroupCheck(check) = opaque(&a[0])? else { return Err(EvalError::NoOverload) };
+        let OpaqueValue::GroupCheck(check) = opaque(&a[0])? else {
+            return Err(EvalError::NoOverload);
+        };
         let mut check = (**check).clone();
         check.attributes.resource = non_empty(&a[1], "resource")?;
-        Ok(CelValue::Opaque(OpaqueValue::ResourceCheck(Arc::new(check))))
+        Ok(CelValue::Opaque(OpaqueValue::ResourceCheck(Arc::new(
+            check,
+        ))))
     }),
-    ("ResourceCheck.subresource(string) ResourceCheck", ONE, |a| {
-        with_attribute(a, |attributes| &mut attributes.subresource)
-    }),
+    (
+        "ResourceCheck.subresource(string) ResourceCheck",
+        ONE,
+        |a| with_attribute(a, |attributes| &mut attributes.subresource),
+    ),
     ("ResourceCheck.namespace(string) ResourceCheck", ONE, |a| {
         with_attribute(a, |attributes| &mut attributes.namespace)
     }),
     ("ResourceCheck.name(string) ResourceCheck", ONE, |a| {
         with_attribute(a, |attributes| &mut attributes.name)
     }),
-    ("ResourceCheck.fieldSelector(string) ResourceCheck", ONE, |a| {
-        with_attribute(a, |attributes| &mut attributes.field_selector)
-    }),
+    (
+        "ResourceCheck.fieldSelector(string) ResourceCheck",
+        ONE,
+        |a| with_attribute(a, |attributes| &mut attributes.field_selector),
+    ),
     // Neither RBAC nor the node authorizer evaluates label selectors.
-    ("ResourceCheck.labelSelector(string) ResourceCheck", ONE, |a| Ok(a[0].clone())),
+    (
+        "ResourceCheck.labelSelector(string) ResourceCheck",
+        ONE,
+        |a| Ok(a[0].clone()),
+    ),
     ("PathCheck.check(string) Decision", CHECK, check),
     ("ResourceCheck.check(string) Decision", CHECK, check),
-    ("Decision.allowed() bool", ONE, |a| Ok(CelValue::Bool(decision(&a[0])?.allowed))),
-    ("Decision.reason() string", ONE, |a| Ok(CelValue::text(&decision(&a[0])?.reason))),
+    ("Decision.allowed() bool", ONE, |a| {
+        Ok(CelValue::Bool(decision(&a[0])?.allowed))
+    }),
+    ("Decision.reason() string", ONE, |a| {
+        Ok(CelValue::text(&decision(&a[0])?.reason))
+    }),
     // The server decides from its own state, so a check cannot fail.
-    ("Decision.errored() bool", ONE, |a| decision(&a[0]).map(|_| CelValue::Bool(false))),
-    ("Decision.error() string", ONE, |a| decision(&a[0]).map(|_| CelValue::text(""))),
+    ("Decision.errored() bool", ONE, |a| {
+        decision(&a[0]).map(|_| CelValue::Bool(false))
+    }),
+    ("Decision.error() string", ONE, |a| {
+        decision(&a[0]).map(|_| CelValue::text(""))
+    }),
 ];
 
 // === impl CelValue ===
@@ -117,13 +164,25 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
 impl<'a> CelValue<'a> {
     /// Returns the value of the variable `authorizer`.
     pub fn authorizer(checker: &'a dyn AccessChecker) -> CelValue<'a> {
-        CelValue::Opaque(OpaqueValue::Authorizer(Authorizer { checker, account: None }))
+        CelValue::Opaque(OpaqueValue::Authorizer(Authorizer {
+            checker,
+            account: None,
+        }))
     }
 
     /// Returns the value of `authorizer.requestResource`: a check of the request's resource without a verb.
-    pub fn request_resource(checker: &'a dyn AccessChecker, attributes: AccessAttributes) -> CelValue<'a> {
-        let authorizer = Authorizer { checker, account: None };
-        CelValue::Opaque(OpaqueValue::ResourceCheck(Arc::new(AccessCheck { authorizer, attributes })))
+    pub fn request_resource(
+        checker: &'a dyn AccessChecker,
+        attributes: AccessAttributes,
+    ) -> CelValue<'a> {
+        let authorizer = Authorizer {
+            checker,
+            account: None,
+        };
+        CelValue::Opaque(OpaqueValue::ResourceCheck(Arc::new(AccessCheck {
+            authorizer,
+            attributes,
+        })))
     }
 }
 
@@ -143,24 +202,40 @@ fn decision<'v>(value: &'v CelValue<'_>) -> Result<&'v AccessDecision, EvalError
 
 fn non_empty(value: &CelValue<'_>, what: &str) -> Result<String, EvalError> {
     match text(value)? {
-        text if text.trim().is_empty() => Err(EvalError::Other(format!("{what} must not be empty"))),
+        text if text.trim().is_empty() => {
+            Err(EvalError::Other(format!("{what} must not be empty")))
+        }
         text => Ok(text.to_owned()),
     }
 }
 
-fn with_attribute<'a>(a: &[CelValue<'a>], field: fn(&mut AccessAttributes) -> &mut String) -> EvalResult<'a> {
-    let OpaqueValue::ResourceCheck(check) = opaque(&a[0])? else { return Err(EvalError::NoOverload) };
+fn with_attribute<'a>(
+    a: &[CelValue<'a>],
+    field: fn(&mut AccessAttributes) -> &mut String,
+) -> EvalResult<'a> {
+    let OpaqueValue::ResourceCheck(check) = opaque(&a[0])? else {
+        return Err(EvalError::NoOverload);
+    };
     let mut check = (**check).clone();
     *field(&mut check.attributes) = text(&a[1])?.to_owned();
-    Ok(CelValue::Opaque(OpaqueValue::ResourceCheck(Arc::new(check))))
+    Ok(CelValue::Opaque(OpaqueValue::ResourceCheck(Arc::new(
+        check,
+    ))))
 }
 
 fn check<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
     let (OpaqueValue::PathCheck(check) | OpaqueValue::ResourceCheck(check)) = opaque(&a[0])? else {
         return Err(EvalError::NoOverload);
     };
-    let attributes = AccessAttributes { verb: text(&a[1])?.to_owned(), ..check.attributes.clone() };
-    let account = check.authorizer.account.as_deref().map(|(namespace, name)| (&**namespace, &**name));
+    let attributes = AccessAttributes {
+        verb: text(&a[1])?.to_owned(),
+        ..check.attributes.clone()
+    };
+    let account = check
+        .authorizer
+        .account
+        .as_deref()
+        .map(|(namespace, name)| (&**namespace, &**name));
     let decision = check.authorizer.checker.decide(account, &attributes);
     Ok(CelValue::Opaque(OpaqueValue::Decision(Arc::new(decision))))
 }

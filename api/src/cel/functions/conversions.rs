@@ -18,7 +18,9 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("bool(string) bool", ONE, |a| match text(&a[0])? {
         "true" | "True" | "TRUE" | "t" | "1" => Ok(CelValue::Bool(true)),
         "false" | "False" | "FALSE" | "f" | "0" => Ok(CelValue::Bool(false)),
-        other => EvalError::other(format!("strconv.ParseBool: parsing {other:?}: invalid syntax")),
+        other => EvalError::other(format!(
+            "strconv.ParseBool: parsing {other:?}: invalid syntax"
+        )),
     }),
     ("int(int) int", ONE, int),
     ("int(uint) int", ONE, int),
@@ -43,7 +45,9 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("string(timestamp) string", ONE, string),
     ("string(duration) string", ONE, string),
     ("bytes(bytes) bytes", ONE, |a| Ok(a[0].clone())),
-    ("bytes(string) bytes", TRAVERSE, |a| Ok(CelValue::bytes(text(&a[0])?.as_bytes().to_vec()))),
+    ("bytes(string) bytes", TRAVERSE, |a| {
+        Ok(CelValue::bytes(text(&a[0])?.as_bytes().to_vec()))
+    }),
     ("timestamp(timestamp) timestamp", ONE, |a| Ok(a[0].clone())),
     ("timestamp(string) timestamp", ONE, |a| {
         let text = text(&a[0])?;
@@ -52,16 +56,21 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     }),
     ("timestamp(int) timestamp", ONE, |a| {
         let time = Timestamp::from_second(super::int(&a[0])?);
-        time.map(CelValue::Timestamp).map_err(|_| EvalError::Other("timestamp overflow".into()))
+        time.map(CelValue::Timestamp)
+            .map_err(|_| EvalError::Other("timestamp overflow".into()))
     }),
     ("duration(duration) duration", ONE, |a| Ok(a[0].clone())),
     ("duration(string) duration", ONE, |a| {
         let text = text(&a[0])?;
         let error = || EvalError::Other(format!("time: invalid duration {text:?}"));
-        formats::units::parse_signed_duration(text).map(CelValue::Duration).ok_or_else(error)
+        formats::units::parse_signed_duration(text)
+            .map(CelValue::Duration)
+            .ok_or_else(error)
     }),
     ("duration(int) duration", ONE, |a| {
-        Ok(CelValue::Duration(SignedDuration::from_nanos(super::int(&a[0])?)))
+        Ok(CelValue::Duration(SignedDuration::from_nanos(super::int(
+            &a[0],
+        )?)))
     }),
 ];
 
@@ -69,19 +78,23 @@ fn int<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
     let out_of_range = || EvalError::Other("integer overflow".into());
     match &a[0] {
         CelValue::Int(number) => Ok(CelValue::Int(*number)),
-        CelValue::Uint(number) => i64::try_from(*number).map(CelValue::Int).map_err(|_| out_of_range()),
+        CelValue::Uint(number) => i64::try_from(*number)
+            .map(CelValue::Int)
+            .map_err(|_| out_of_range()),
         CelValue::Double(number) if number.abs() < 9_223_372_036_854_775_807.0 => {
             Ok(CelValue::Int(*number as i64))
         }
         CelValue::Double(_) => Err(out_of_range()),
         CelValue::String(text) => {
             let parsed = text.parse::<i64>();
-            parsed.map(CelValue::Int).map_err(|_| not_a_number("ParseInt", text))
+            parsed
+                .map(CelValue::Int)
+                .map_err(|_| not_a_number("ParseInt", text))
         }
         CelValue::Timestamp(time) => Ok(CelValue::Int(time.as_second())),
-        CelValue::Duration(span) => {
-            i64::try_from(span.as_nanos()).map(CelValue::Int).map_err(|_| out_of_range())
-        }
+        CelValue::Duration(span) => i64::try_from(span.as_nanos())
+            .map(CelValue::Int)
+            .map_err(|_| out_of_range()),
         _ => Err(EvalError::NoOverload),
     }
 }
@@ -90,14 +103,17 @@ fn uint<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
     let out_of_range = || EvalError::Other("unsigned integer overflow".into());
     match &a[0] {
         CelValue::Uint(number) => Ok(CelValue::Uint(*number)),
-        CelValue::Int(number) => u64::try_from(*number).map(CelValue::Uint).map_err(|_| out_of_range()),
+        CelValue::Int(number) => u64::try_from(*number)
+            .map(CelValue::Uint)
+            .map_err(|_| out_of_range()),
         CelValue::Double(number) if (0.0..18_446_744_073_709_551_615.0).contains(number) => {
             Ok(CelValue::Uint(*number as u64))
         }
         CelValue::Double(_) => Err(out_of_range()),
-        CelValue::String(text) => {
-            text.parse::<u64>().map(CelValue::Uint).map_err(|_| not_a_number("ParseUint", text))
-        }
+        CelValue::String(text) => text
+            .parse::<u64>()
+            .map(CelValue::Uint)
+            .map_err(|_| not_a_number("ParseUint", text)),
         _ => Err(EvalError::NoOverload),
     }
 }
@@ -107,15 +123,18 @@ fn double<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
         CelValue::Double(number) => Ok(CelValue::Double(*number)),
         CelValue::Int(number) => Ok(CelValue::Double(*number as f64)),
         CelValue::Uint(number) => Ok(CelValue::Double(*number as f64)),
-        CelValue::String(text) => {
-            text.parse::<f64>().map(CelValue::Double).map_err(|_| not_a_number("ParseFloat", text))
-        }
+        CelValue::String(text) => text
+            .parse::<f64>()
+            .map(CelValue::Double)
+            .map_err(|_| not_a_number("ParseFloat", text)),
         _ => Err(EvalError::NoOverload),
     }
 }
 
 fn not_a_number(function: &str, text: &str) -> EvalError {
-    EvalError::Other(format!("strconv.{function}: parsing {text:?}: invalid syntax"))
+    EvalError::Other(format!(
+        "strconv.{function}: parsing {text:?}: invalid syntax"
+    ))
 }
 
 fn string<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
@@ -144,7 +163,9 @@ pub(in super::super) fn double_text(number: f64) -> String {
         return if number > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
     }
     let scientific = format!("{number:e}");
-    let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
+    let Some((digits, exponent)) = scientific.split_once('e') else {
+        return scientific;
+    };
     match exponent.parse::<i32>() {
         Ok(exponent) if !(-4..21).contains(&exponent) => format!("{digits}e{exponent:+03}"),
         _ => format!("{number}"),
@@ -156,7 +177,11 @@ pub(in super::super) fn duration_text(span: SignedDuration) -> String {
     let sign = if span.is_negative() { "-" } else { "" };
     let length = span.unsigned_abs();
     let fraction = format!(".{:09}", length.subsec_nanos());
-    format!("{sign}{}{}s", length.as_secs(), fraction.trim_end_matches('0').trim_end_matches('.'))
+    format!(
+        "{sign}{}{}s",
+        length.as_secs(),
+        fraction.trim_end_matches('0').trim_end_matches('.')
+    )
 }
 
 /// Parses an RFC 3339 timestamp.

@@ -18,21 +18,54 @@ pub struct Format {
 }
 
 const FORMATS: &[Format] = &[
-    Format { name: "dns1123Label", check: names::dns1123_label },
-    Format { name: "dns1123Subdomain", check: names::dns1123_subdomain },
-    Format { name: "dns1035Label", check: names::dns1035_label },
-    Format { name: "qualifiedName", check: names::qualified_name },
-    Format { name: "dns1123LabelPrefix", check: |text| names::dns1123_label(&complete_prefix(text)) },
-    Format { name: "dns1123SubdomainPrefix", check: |text| names::dns1123_subdomain(&complete_prefix(text)) },
-    Format { name: "dns1035LabelPrefix", check: |text| names::dns1035_label(&complete_prefix(text)) },
-    Format { name: "labelValue", check: names::label_value },
-    Format { name: "uri", check: |text| Url::parse(text).err().into_iter().collect() },
+    Format {
+        name: "dns1123Label",
+        check: names::dns1123_label,
+    },
+    Format {
+        name: "dns1123Subdomain",
+        check: names::dns1123_subdomain,
+    },
+    Format {
+        name: "dns1035Label",
+        check: names::dns1035_label,
+    },
+    Format {
+        name: "qualifiedName",
+        check: names::qualified_name,
+    },
+    Format {
+        name: "dns1123LabelPrefix",
+        check: |text| names::dns1123_label(&complete_prefix(text)),
+    },
+    Format {
+        name: "dns1123SubdomainPrefix",
+        check: |text| names::dns1123_subdomain(&complete_prefix(text)),
+    },
+    Format {
+        name: "dns1035LabelPrefix",
+        check: |text| names::dns1035_label(&complete_prefix(text)),
+    },
+    Format {
+        name: "labelValue",
+        check: names::label_value,
+    },
+    Format {
+        name: "uri",
+        check: |text| Url::parse(text).err().into_iter().collect(),
+    },
     Format {
         name: "uuid",
         check: |text| error_unless(has_format("uuid", text), "does not match the UUID format"),
     },
-    Format { name: "byte", check: |text| error_unless(STANDARD.decode(text).is_ok(), "invalid base64") },
-    Format { name: "date", check: |text| error_unless(has_format("date", text), "invalid date") },
+    Format {
+        name: "byte",
+        check: |text| error_unless(STANDARD.decode(text).is_ok(), "invalid base64"),
+    },
+    Format {
+        name: "date",
+        check: |text| error_unless(has_format("date", text), "invalid date"),
+    },
     Format {
         name: "datetime",
         check: |text| error_unless(conversions::timestamp(text).is_some(), "invalid datetime"),
@@ -47,21 +80,38 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
             CelValue::some(CelValue::Opaque(OpaqueValue::Format(format)))
         }))
     }),
-    ("Format.validate(string) optional<list<string>>", Cost::Traverse { argument: 1, times: 30.0 }, |a| {
-        let OpaqueValue::Format(format) = opaque(&a[0])? else { return Err(EvalError::NoOverload) };
-        let errors = (format.check)(text(&a[1])?);
-        Ok(match errors.is_empty() {
-            true => CelValue::Optional(None),
-            false => CelValue::some(CelValue::list(errors.into_iter().map(CelValue::text).collect())),
-        })
-    }),
+    (
+        "Format.validate(string) optional<list<string>>",
+        Cost::Traverse {
+            argument: 1,
+            times: 30.0,
+        },
+        |a| {
+            let OpaqueValue::Format(format) = opaque(&a[0])? else {
+                return Err(EvalError::NoOverload);
+            };
+            let errors = (format.check)(text(&a[1])?);
+            Ok(match errors.is_empty() {
+                true => CelValue::Optional(None),
+                false => CelValue::some(CelValue::list(
+                    errors.into_iter().map(CelValue::text).collect(),
+                )),
+            })
+        },
+    ),
     ("format.dns1123Label() Format", ONE, |_| named_format(0)),
     ("format.dns1123Subdomain() Format", ONE, |_| named_format(1)),
     ("format.dns1035Label() Format", ONE, |_| named_format(2)),
     ("format.qualifiedName() Format", ONE, |_| named_format(3)),
-    ("format.dns1123LabelPrefix() Format", ONE, |_| named_format(4)),
-    ("format.dns1123SubdomainPrefix() Format", ONE, |_| named_format(5)),
-    ("format.dns1035LabelPrefix() Format", ONE, |_| named_format(6)),
+    ("format.dns1123LabelPrefix() Format", ONE, |_| {
+        named_format(4)
+    }),
+    ("format.dns1123SubdomainPrefix() Format", ONE, |_| {
+        named_format(5)
+    }),
+    ("format.dns1035LabelPrefix() Format", ONE, |_| {
+        named_format(6)
+    }),
     ("format.labelValue() Format", ONE, |_| named_format(7)),
     ("format.uri() Format", ONE, |_| named_format(8)),
     ("format.uuid() Format", ONE, |_| named_format(9)),
@@ -83,5 +133,9 @@ fn complete_prefix(prefix: &str) -> String {
 }
 
 fn error_unless(is_valid: bool, error: &str) -> Vec<String> {
-    if is_valid { Vec::new() } else { vec![error.to_owned()] }
+    if is_valid {
+        Vec::new()
+    } else {
+        vec![error.to_owned()]
+    }
 }

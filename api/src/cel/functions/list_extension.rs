@@ -10,12 +10,21 @@ const MAX_ELEMENTS: i64 = 1_000_000;
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("list<T>.slice(int, int) list<T>", Cost::NewList, slice),
-    ("list<list<T>>.flatten() list<T>", Cost::NewList, |a| flatten(list(&a[0])?, 1)),
-    ("list<dyn>.flatten(int) list<dyn>", Cost::NewList, |a| flatten(list(&a[0])?, int(&a[1])?)),
+    ("list<list<T>>.flatten() list<T>", Cost::NewList, |a| {
+        flatten(list(&a[0])?, 1)
+    }),
+    ("list<dyn>.flatten(int) list<dyn>", Cost::NewList, |a| {
+        flatten(list(&a[0])?, int(&a[1])?)
+    }),
     ("lists.range(int) list<int>", Cost::NewList, range),
     ("list<T>.reverse() list<T>", Cost::NewList, |a| {
         let items = list(&a[0])?;
-        Ok(CelValue::list((0..items.len()).rev().filter_map(|at| items.get(at)).collect()))
+        Ok(CelValue::list(
+            (0..items.len())
+                .rev()
+                .filter_map(|at| items.get(at))
+                .collect(),
+        ))
     }),
     ("list<T>.distinct() list<T>", Cost::Sort, |a| {
         let mut distinct = Vec::new();
@@ -38,7 +47,9 @@ fn slice<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
         }
         (Ok(_), Ok(end)) if end > items.len() => format!("list is length {}", items.len()),
         (Ok(start), Ok(end)) => {
-            return Ok(CelValue::list((start..end).filter_map(|at| items.get(at)).collect()));
+            return Ok(CelValue::list(
+                (start..end).filter_map(|at| items.get(at)).collect(),
+            ));
         }
         _ => "negative indexes not supported".to_owned(),
     };
@@ -66,7 +77,9 @@ fn flatten<'a>(items: &CelList<'a>, depth: i64) -> EvalResult<'a> {
     // Nested lists can share their elements, so a cheap value can have very many of them.
     for _ in 0..MAX_ELEMENTS {
         crate::work::charge(crate::work::COMPARISON);
-        let Some((items, next)) = open.last_mut() else { return Ok(CelValue::list(flat)) };
+        let Some((items, next)) = open.last_mut() else {
+            return Ok(CelValue::list(flat));
+        };
         let item = items.get(*next);
         *next += 1;
         match item {
@@ -79,17 +92,29 @@ fn flatten<'a>(items: &CelList<'a>, depth: i64) -> EvalResult<'a> {
 }
 
 pub(super) fn sort<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
-    sort_by_keys(list(&a[0])?.iter().map(|item| (item.clone(), item)).collect())
+    sort_by_keys(
+        list(&a[0])?
+            .iter()
+            .map(|item| (item.clone(), item))
+            .collect(),
+    )
 }
 
 /// Returns the list of the elements, given as (key, element), in the order of their keys.
-pub(in super::super) fn sort_by_keys<'a>(mut entries: Vec<(CelValue<'a>, CelValue<'a>)>) -> EvalResult<'a> {
+pub(in super::super) fn sort_by_keys<'a>(
+    mut entries: Vec<(CelValue<'a>, CelValue<'a>)>,
+) -> EvalResult<'a> {
     if entries.iter().any(|(key, _)| key.compare(key).is_none()) {
         return EvalError::other("list elements must be comparable");
     }
-    if entries.windows(2).any(|pair| pair[0].0.kind() != pair[1].0.kind()) {
+    if entries
+        .windows(2)
+        .any(|pair| pair[0].0.kind() != pair[1].0.kind())
+    {
         return EvalError::other("list elements must have the same type");
     }
     entries.sort_by(|a, b| a.0.compare(&b.0).unwrap_or(Ordering::Equal));
-    Ok(CelValue::list(entries.into_iter().map(|(_, item)| item).collect()))
+    Ok(CelValue::list(
+        entries.into_iter().map(|(_, item)| item).collect(),
+    ))
 }

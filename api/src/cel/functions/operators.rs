@@ -12,8 +12,12 @@ const OVERFLOW: &str = "integer overflow";
 const UNSIGNED_OVERFLOW: &str = "unsigned integer overflow";
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
-    ("_==_(T, T) bool", Cost::Compare, |a| Ok(CelValue::Bool(a[0].equals(&a[1])))),
-    ("_!=_(T, T) bool", Cost::Compare, |a| Ok(CelValue::Bool(!a[0].equals(&a[1])))),
+    ("_==_(T, T) bool", Cost::Compare, |a| {
+        Ok(CelValue::Bool(a[0].equals(&a[1])))
+    }),
+    ("_!=_(T, T) bool", Cost::Compare, |a| {
+        Ok(CelValue::Bool(!a[0].equals(&a[1])))
+    }),
     ("!_(bool) bool", ONE, |a| match a[0] {
         CelValue::Bool(flag) => Ok(CelValue::Bool(!flag)),
         _ => Err(EvalError::NoOverload),
@@ -45,22 +49,40 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("_%_(int, int) int", ONE, modulo),
     ("_%_(uint, uint) uint", ONE, modulo),
     ("@in(T, list<T>) bool", Cost::Items { argument: 1 }, |a| {
-        Ok(CelValue::Bool(list(&a[1])?.iter().any(|item| item.equals(&a[0]))))
+        Ok(CelValue::Bool(
+            list(&a[1])?.iter().any(|item| item.equals(&a[0])),
+        ))
     }),
     ("@in(K, map<K, V>) bool", ONE, |a| match &a[1] {
-        CelValue::Map(map) => {
-            Ok(CelValue::Bool(CelKey::from_value(&a[0]).is_some_and(|key| map.contains(&key))))
-        }
+        CelValue::Map(map) => Ok(CelValue::Bool(
+            CelKey::from_value(&a[0]).is_some_and(|key| map.contains(&key)),
+        )),
         _ => Err(EvalError::NoOverload),
     }),
     ("_[_](list<T>, int) T", ONE, |a| item(&a[0], &a[1])),
     ("_[_](map<K, V>, K) V", ONE, |a| item(&a[0], &a[1])),
-    ("_[_](optional<list<T>>, int) optional<T>", ONE, optional_item),
-    ("_[_](optional<map<K, V>>, K) optional<V>", ONE, optional_item),
+    (
+        "_[_](optional<list<T>>, int) optional<T>",
+        ONE,
+        optional_item,
+    ),
+    (
+        "_[_](optional<map<K, V>>, K) optional<V>",
+        ONE,
+        optional_item,
+    ),
     ("_[?_](list<T>, int) optional<T>", ONE, optional_item),
     ("_[?_](map<K, V>, K) optional<V>", ONE, optional_item),
-    ("_[?_](optional<list<T>>, int) optional<T>", ONE, optional_item),
-    ("_[?_](optional<map<K, V>>, K) optional<V>", ONE, optional_item),
+    (
+        "_[?_](optional<list<T>>, int) optional<T>",
+        ONE,
+        optional_item,
+    ),
+    (
+        "_[?_](optional<map<K, V>>, K) optional<V>",
+        ONE,
+        optional_item,
+    ),
     ("size(string) int", ONE, size),
     ("size(bytes) int", ONE, size),
     ("size(list<T>) int", ONE, size),
@@ -84,9 +106,15 @@ pub(super) fn comparisons() -> Vec<Overload> {
         CelType::Timestamp,
         CelType::Duration,
     ];
-    let mut pairs: Vec<(CelType, CelType)> = same.into_iter().map(|kind| (kind.clone(), kind)).collect();
+    let mut pairs: Vec<(CelType, CelType)> =
+        same.into_iter().map(|kind| (kind.clone(), kind)).collect();
     for a in NUMBERS {
-        pairs.extend(NUMBERS.into_iter().filter(|b| *b != a).map(|b| (a.clone(), b)));
+        pairs.extend(
+            NUMBERS
+                .into_iter()
+                .filter(|b| *b != a)
+                .map(|b| (a.clone(), b)),
+        );
     }
     let operators: [(&'static str, FunctionImpl); 4] = [
         ("_<_", |a| compare(a, Ordering::is_lt)),
@@ -94,14 +122,19 @@ pub(super) fn comparisons() -> Vec<Overload> {
         ("_>_", |a| compare(a, Ordering::is_gt)),
         ("_>=_", |a| compare(a, Ordering::is_ge)),
     ];
-    let overload = |(name, run): (&'static str, FunctionImpl), (a, b): &(CelType, CelType)| Overload {
-        name,
-        is_member: false,
-        arguments: vec![a.clone(), b.clone()],
-        result: CelType::Bool,
-        cost: if matches!(a, CelType::String | CelType::Bytes) { Cost::Compare } else { ONE },
-        run,
-    };
+    let overload =
+        |(name, run): (&'static str, FunctionImpl), (a, b): &(CelType, CelType)| Overload {
+            name,
+            is_member: false,
+            arguments: vec![a.clone(), b.clone()],
+            result: CelType::Bool,
+            cost: if matches!(a, CelType::String | CelType::Bytes) {
+                Cost::Compare
+            } else {
+                ONE
+            },
+            run,
+        };
     operators
         .into_iter()
         .flat_map(|operator| pairs.iter().map(move |pair| overload(operator, pair)))
@@ -137,9 +170,11 @@ fn add<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
         (CelValue::Bytes(a), CelValue::Bytes(b)) => Ok(CelValue::bytes([&**a, &**b].concat())),
         (CelValue::List(a), CelValue::List(b)) => Ok(CelValue::List(a.concat(b))),
         (CelValue::Timestamp(time), CelValue::Duration(span))
-        | (CelValue::Duration(span), CelValue::Timestamp(time)) => {
-            checked(time.checked_add(*span).ok(), CelValue::Timestamp, "timestamp overflow")
-        }
+        | (CelValue::Duration(span), CelValue::Timestamp(time)) => checked(
+            time.checked_add(*span).ok(),
+            CelValue::Timestamp,
+            "timestamp overflow",
+        ),
         (CelValue::Duration(a), CelValue::Duration(b)) => {
             checked(a.checked_add(*b), CelValue::Duration, OVERFLOW)
         }
@@ -157,11 +192,16 @@ fn subtract<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
         (CelValue::Timestamp(a), CelValue::Timestamp(b)) => {
             let nanoseconds = a.as_nanosecond() - b.as_nanosecond();
             let seconds = i64::try_from(nanoseconds / 1_000_000_000).unwrap_or_default();
-            Ok(CelValue::Duration(SignedDuration::new(seconds, (nanoseconds % 1_000_000_000) as i32)))
+            Ok(CelValue::Duration(SignedDuration::new(
+                seconds,
+                (nanoseconds % 1_000_000_000) as i32,
+            )))
         }
-        (CelValue::Timestamp(time), CelValue::Duration(span)) => {
-            checked(time.checked_sub(*span).ok(), CelValue::Timestamp, "timestamp overflow")
-        }
+        (CelValue::Timestamp(time), CelValue::Duration(span)) => checked(
+            time.checked_sub(*span).ok(),
+            CelValue::Timestamp,
+            "timestamp overflow",
+        ),
         (CelValue::Duration(a), CelValue::Duration(b)) => {
             checked(a.checked_sub(*b), CelValue::Duration, OVERFLOW)
         }
@@ -215,7 +255,9 @@ fn size<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
 fn item<'a>(container: &CelValue<'a>, index: &CelValue<'a>) -> EvalResult<'a> {
     match container {
         CelValue::List(list) => {
-            let Some(CelKey::Int(at)) = CelKey::from_value(index) else { return Err(EvalError::NoOverload) };
+            let Some(CelKey::Int(at)) = CelKey::from_value(index) else {
+                return Err(EvalError::NoOverload);
+            };
             let item = usize::try_from(at).ok().and_then(|at| list.get(at));
             item.ok_or(EvalError::OutOfBounds(at))
         }

@@ -6,28 +6,50 @@ use super::super::value::{CelValue, EvalError, EvalResult};
 use super::{FunctionDef, ONE, list};
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
-    ("optional.of(T) optional<T>", ONE, |a| Ok(CelValue::some(a[0].clone()))),
-    ("optional.none() optional<T>", ONE, |_| Ok(CelValue::Optional(None))),
-    ("optional.ofNonZeroValue(T) optional<T>", ONE, |a| {
-        Ok(CelValue::Optional((!is_zero(&a[0])).then(|| Arc::new(a[0].clone()))))
+    ("optional.of(T) optional<T>", ONE, |a| {
+        Ok(CelValue::some(a[0].clone()))
     }),
-    ("optional<T>.hasValue() bool", ONE, |a| Ok(CelValue::Bool(optional(&a[0])?.is_some()))),
+    ("optional.none() optional<T>", ONE, |_| {
+        Ok(CelValue::Optional(None))
+    }),
+    ("optional.ofNonZeroValue(T) optional<T>", ONE, |a| {
+        Ok(CelValue::Optional(
+            (!is_zero(&a[0])).then(|| Arc::new(a[0].clone())),
+        ))
+    }),
+    ("optional<T>.hasValue() bool", ONE, |a| {
+        Ok(CelValue::Bool(optional(&a[0])?.is_some()))
+    }),
     ("optional<T>.value() T", ONE, |a| match optional(&a[0])? {
         Some(value) => Ok((**value).clone()),
         None => EvalError::other("optional.none() dereference"),
     }),
     ("optional<T>.or(optional<T>) optional<T>", ONE, |a| {
-        Ok(if optional(&a[0])?.is_some() { a[0].clone() } else { a[1].clone() })
+        Ok(if optional(&a[0])?.is_some() {
+            a[0].clone()
+        } else {
+            a[1].clone()
+        })
     }),
     ("optional<T>.orValue(T) T", ONE, |a| {
-        Ok(optional(&a[0])?.as_ref().map_or_else(|| a[1].clone(), |value| (**value).clone()))
+        Ok(optional(&a[0])?
+            .as_ref()
+            .map_or_else(|| a[1].clone(), |value| (**value).clone()))
     }),
-    ("list<T>.first() optional<T>", ONE, |a| Ok(CelValue::Optional(list(&a[0])?.get(0).map(Arc::new)))),
+    ("list<T>.first() optional<T>", ONE, |a| {
+        Ok(CelValue::Optional(list(&a[0])?.get(0).map(Arc::new)))
+    }),
     ("list<T>.last() optional<T>", ONE, |a| {
         let items = list(&a[0])?;
-        Ok(CelValue::Optional(items.get(items.len().saturating_sub(1)).map(Arc::new)))
+        Ok(CelValue::Optional(
+            items.get(items.len().saturating_sub(1)).map(Arc::new),
+        ))
     }),
-    ("optional.unwrap(list<optional<T>>) list<T>", ONE, present_values),
+    (
+        "optional.unwrap(list<optional<T>>) list<T>",
+        ONE,
+        present_values,
+    ),
     ("list<optional<T>>.unwrapOpt() list<T>", ONE, present_values),
 ];
 

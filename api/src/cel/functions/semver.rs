@@ -16,16 +16,36 @@ pub struct Semver {
 }
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
-    ("semver(string) Semver", TRAVERSE, |a| parse_arguments(a).map(semver_value)),
-    ("semver(string, bool) Semver", TRAVERSE, |a| parse_arguments(a).map(semver_value)),
-    ("isSemver(string) bool", TRAVERSE, |a| Ok(CelValue::Bool(parse_arguments(a).is_ok()))),
-    ("isSemver(string, bool) bool", TRAVERSE, |a| Ok(CelValue::Bool(parse_arguments(a).is_ok()))),
-    ("Semver.major() int", ONE, |a| Ok(CelValue::Int(version(&a[0])?.numbers[0] as i64))),
-    ("Semver.minor() int", ONE, |a| Ok(CelValue::Int(version(&a[0])?.numbers[1] as i64))),
-    ("Semver.patch() int", ONE, |a| Ok(CelValue::Int(version(&a[0])?.numbers[2] as i64))),
-    ("Semver.isGreaterThan(Semver) bool", ONE, |a| Ok(CelValue::Bool(compare(a)?.is_gt()))),
-    ("Semver.isLessThan(Semver) bool", ONE, |a| Ok(CelValue::Bool(compare(a)?.is_lt()))),
-    ("Semver.compareTo(Semver) int", ONE, |a| Ok(CelValue::Int(compare(a)? as i64))),
+    ("semver(string) Semver", TRAVERSE, |a| {
+        parse_arguments(a).map(semver_value)
+    }),
+    ("semver(string, bool) Semver", TRAVERSE, |a| {
+        parse_arguments(a).map(semver_value)
+    }),
+    ("isSemver(string) bool", TRAVERSE, |a| {
+        Ok(CelValue::Bool(parse_arguments(a).is_ok()))
+    }),
+    ("isSemver(string, bool) bool", TRAVERSE, |a| {
+        Ok(CelValue::Bool(parse_arguments(a).is_ok()))
+    }),
+    ("Semver.major() int", ONE, |a| {
+        Ok(CelValue::Int(version(&a[0])?.numbers[0] as i64))
+    }),
+    ("Semver.minor() int", ONE, |a| {
+        Ok(CelValue::Int(version(&a[0])?.numbers[1] as i64))
+    }),
+    ("Semver.patch() int", ONE, |a| {
+        Ok(CelValue::Int(version(&a[0])?.numbers[2] as i64))
+    }),
+    ("Semver.isGreaterThan(Semver) bool", ONE, |a| {
+        Ok(CelValue::Bool(compare(a)?.is_gt()))
+    }),
+    ("Semver.isLessThan(Semver) bool", ONE, |a| {
+        Ok(CelValue::Bool(compare(a)?.is_lt()))
+    }),
+    ("Semver.compareTo(Semver) int", ONE, |a| {
+        Ok(CelValue::Int(compare(a)? as i64))
+    }),
 ];
 
 /// Parses a version.
@@ -90,50 +110,70 @@ impl Semver {
         let [major, minor, patch] = parts[..] else {
             return EvalError::other("No Major.Minor.Patch elements found");
         };
-        let numbers = [number(major, "major")?, number(minor, "minor")?, number(patch, "patch")?];
+        let numbers = [
+            number(major, "major")?,
+            number(minor, "minor")?,
+            number(patch, "patch")?,
+        ];
         for identifier in prerelease.iter().chain(&build) {
             let is_valid = |ch: char| ch.is_ascii_alphanumeric() || ch == '-';
             if identifier.is_empty() || !identifier.chars().all(is_valid) {
-                return EvalError::other(format!("Invalid character(s) found in prerelease {identifier:?}"));
+                return EvalError::other(format!(
+                    "Invalid character(s) found in prerelease {identifier:?}"
+                ));
             }
         }
         let is_number = |identifier: &str| identifier.bytes().all(|digit| digit.is_ascii_digit());
-        if let Some(identifier) = prerelease
-            .iter()
-            .find(|identifier| is_number(identifier) && identifier.len() > 1 && identifier.starts_with('0'))
-        {
+        if let Some(identifier) = prerelease.iter().find(|identifier| {
+            is_number(identifier) && identifier.len() > 1 && identifier.starts_with('0')
+        }) {
             return EvalError::other(format!(
                 "Numeric PreRelease version must not contain leading zeroes {identifier:?}"
             ));
         }
-        Ok(Semver { text: text.into(), numbers, prerelease: prerelease.into_iter().map(Box::from).collect() })
+        Ok(Semver {
+            text: text.into(),
+            numbers,
+            prerelease: prerelease.into_iter().map(Box::from).collect(),
+        })
     }
 
     /// Compares two versions by precedence; build metadata does not count.
     pub(super) fn compare(&self, other: &Semver) -> Ordering {
         // A release is higher than its pre-releases.
         let release = |version: &Semver| (version.numbers, version.prerelease.is_empty());
-        release(self).cmp(&release(other)).then_with(|| self.identifiers().cmp(other.identifiers()))
+        release(self)
+            .cmp(&release(other))
+            .then_with(|| self.identifiers().cmp(other.identifiers()))
     }
 
     /// Returns the identifiers of the pre-release. Numeric ones are `Ok`, so they are lower than alphanumeric ones.
     fn identifiers(&self) -> impl Iterator<Item = Result<u64, &str>> {
-        self.prerelease.iter().map(|identifier| identifier.parse::<u64>().map_err(|_| &**identifier))
+        self.prerelease
+            .iter()
+            .map(|identifier| identifier.parse::<u64>().map_err(|_| &**identifier))
     }
 }
 
 fn number(text: &str, part: &'static str) -> Result<u64, EvalError> {
     if text.is_empty() || !text.bytes().all(|digit| digit.is_ascii_digit()) {
-        return EvalError::other(format!("Invalid character(s) found in {part} number {text:?}"));
+        return EvalError::other(format!(
+            "Invalid character(s) found in {part} number {text:?}"
+        ));
     }
     if text.len() > 1 && text.starts_with('0') {
-        return EvalError::other(format!("{part} number must not contain leading zeroes {text:?}"));
+        return EvalError::other(format!(
+            "{part} number must not contain leading zeroes {text:?}"
+        ));
     }
-    text.parse().map_err(|_| EvalError::Other(format!("{part} number {text:?} is too large")))
+    text.parse()
+        .map_err(|_| EvalError::Other(format!("{part} number {text:?} is too large")))
 }
 
 /// Splits off the dot-separated identifiers after a separator.
 fn split_suffix(text: &str, separator: char) -> (&str, Vec<&str>) {
     text.split_once(separator)
-        .map_or((text, Vec::new()), |(rest, suffix)| (rest, suffix.split('.').collect()))
+        .map_or((text, Vec::new()), |(rest, suffix)| {
+            (rest, suffix.split('.').collect())
+        })
 }

@@ -17,17 +17,35 @@ pub struct Url {
 }
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
-    ("url(string) URL", TRAVERSE, |a| match Url::parse(text(&a[0])?) {
-        Ok(url) => Ok(CelValue::Opaque(OpaqueValue::Url(Arc::new(url)))),
-        Err(error) => EvalError::other(format!("URL parse error during conversion from string: {error}")),
+    ("url(string) URL", TRAVERSE, |a| {
+        match Url::parse(text(&a[0])?) {
+            Ok(url) => Ok(CelValue::Opaque(OpaqueValue::Url(Arc::new(url)))),
+            Err(error) => EvalError::other(format!(
+                "URL parse error during conversion from string: {error}"
+            )),
+        }
     }),
-    ("isURL(string) bool", ONE, |a| Ok(CelValue::Bool(Url::parse(text(&a[0])?).is_ok()))),
-    ("URL.getScheme() string", ONE, |a| part(a, |url| url.scheme.clone())),
-    ("URL.getHost() string", ONE, |a| part(a, |url| url.host.clone())),
-    ("URL.getHostname() string", ONE, |a| part(a, |url| split_port(&url.host).0.to_owned())),
-    ("URL.getPort() string", ONE, |a| part(a, |url| split_port(&url.host).1.to_owned())),
-    ("URL.getEscapedPath() string", ONE, |a| part(a, |url| encode_path(&url.path).to_string())),
-    ("URL.getQuery() map<string, list<string>>", ONE, |a| Ok(query(&url(&a[0])?.query))),
+    ("isURL(string) bool", ONE, |a| {
+        Ok(CelValue::Bool(Url::parse(text(&a[0])?).is_ok()))
+    }),
+    ("URL.getScheme() string", ONE, |a| {
+        part(a, |url| url.scheme.clone())
+    }),
+    ("URL.getHost() string", ONE, |a| {
+        part(a, |url| url.host.clone())
+    }),
+    ("URL.getHostname() string", ONE, |a| {
+        part(a, |url| split_port(&url.host).0.to_owned())
+    }),
+    ("URL.getPort() string", ONE, |a| {
+        part(a, |url| split_port(&url.host).1.to_owned())
+    }),
+    ("URL.getEscapedPath() string", ONE, |a| {
+        part(a, |url| encode_path(&url.path).to_string())
+    }),
+    ("URL.getQuery() map<string, list<string>>", ONE, |a| {
+        Ok(query(&url(&a[0])?.query))
+    }),
 ];
 
 fn url<'v>(value: &'v CelValue<'_>) -> Result<&'v Url, EvalError> {
@@ -67,7 +85,9 @@ impl Url {
             Some(rest) => {
                 let end = rest.find('/').unwrap_or(rest.len());
                 let authority = &rest[..end];
-                let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+                let host = authority
+                    .rsplit_once('@')
+                    .map_or(authority, |(_, host)| host);
                 (host.to_owned(), &rest[end..])
             }
             None => (String::new(), rest),
@@ -109,12 +129,17 @@ fn check_host(host: &str) -> Result<(), String> {
         None => host.find(':').map_or("", |at| &host[at..]),
     };
     let is_port = after.is_empty()
-        || after.strip_prefix(':').is_some_and(|port| port.bytes().all(|digit| digit.is_ascii_digit()));
+        || after
+            .strip_prefix(':')
+            .is_some_and(|port| port.bytes().all(|digit| digit.is_ascii_digit()));
     if !is_port {
         return Err(format!("invalid port {after:?} after host"));
     }
     match host.chars().find(|ch| " <>\"{}|\\^`".contains(*ch)) {
-        Some(ch) => Err(format!("invalid character {:?} in host name", String::from(ch))),
+        Some(ch) => Err(format!(
+            "invalid character {:?} in host name",
+            String::from(ch)
+        )),
         None => Ok(()),
     }
 }
@@ -130,12 +155,25 @@ fn split_port(host: &str) -> (&str, &str) {
 
 fn query<'a>(text: &str) -> CelValue<'a> {
     let mut parameters: std::collections::BTreeMap<CelKey, Vec<CelValue<'a>>> = Default::default();
-    for pair in text.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
+    for pair in text
+        .split('&')
+        .filter(|pair| !pair.is_empty() && !pair.contains(';'))
+    {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let (Some(name), Some(value)) = (decode_query_component(name), decode_query_component(value)) else {
+        let (Some(name), Some(value)) =
+            (decode_query_component(name), decode_query_component(value))
+        else {
             continue;
         };
-        parameters.entry(CelKey::String(name.into())).or_default().push(CelValue::text(value));
+        parameters
+            .entry(CelKey::String(name.into()))
+            .or_default()
+            .push(CelValue::text(value));
     }
-    CelValue::map(parameters.into_iter().map(|(name, values)| (name, CelValue::list(values))).collect())
+    CelValue::map(
+        parameters
+            .into_iter()
+            .map(|(name, values)| (name, CelValue::list(values)))
+            .collect(),
+    )
 }

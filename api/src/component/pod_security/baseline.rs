@@ -52,7 +52,8 @@ pub(super) fn app_armor(pod: &PodView<'_>) -> Option<Violation> {
         let kind = context["appArmorProfile"]["type"].as_str()?;
         (!matches!(kind, "RuntimeDefault" | "Localhost")).then_some(kind)
     });
-    let allowed = |value: &str| matches!(value, "" | "runtime/default") || value.starts_with("localhost/");
+    let allowed =
+        |value: &str| matches!(value, "" | "runtime/default") || value.starts_with("localhost/");
     let annotations: BTreeSet<String> = entries(pod.annotations)
         .filter_map(|(key, value)| Some((key, value.as_str()?)))
         .filter(|(key, value)| key.starts_with(APP_ARMOR) && !allowed(value))
@@ -65,19 +66,37 @@ pub(super) fn app_armor(pod: &PodView<'_>) -> Option<Violation> {
     if setters.is_empty() {
         return None;
     }
-    let values: Vec<&str> = values.into_iter().chain(annotations.iter().map(String::as_str)).collect();
-    let reason = pluralize("forbidden AppArmor profile", "forbidden AppArmor profiles", values.len());
+    let values: Vec<&str> = values
+        .into_iter()
+        .chain(annotations.iter().map(String::as_str))
+        .collect();
+    let reason = pluralize(
+        "forbidden AppArmor profile",
+        "forbidden AppArmor profiles",
+        values.len(),
+    );
     let setters = setters.join(" and ");
-    violation(reason, format!("{setters} must not set AppArmor profile type to {}", quoted(values)))
+    violation(
+        reason,
+        format!(
+            "{setters} must not set AppArmor profile type to {}",
+            quoted(values)
+        ),
+    )
 }
 
 /// Rejects capabilities beyond the default set of containers.
 pub(super) fn capabilities(pod: &PodView<'_>) -> Option<Violation> {
     let (containers, added) = pod.find_in_containers(|container| {
         let added = strings(&container["securityContext"]["capabilities"]["add"]);
-        added.filter(|capability| !CAPABILITIES.contains(capability)).collect()
+        added
+            .filter(|capability| !CAPABILITIES.contains(capability))
+            .collect()
     });
-    let text = format!("must not include {} in securityContext.capabilities.add", quoted(added));
+    let text = format!(
+        "must not include {} in securityContext.capabilities.add",
+        quoted(added)
+    );
     violated_by(&containers, "non-default capabilities", &text)
 }
 
@@ -87,14 +106,20 @@ pub(super) fn host_namespaces(pod: &PodView<'_>) -> Option<Violation> {
         .filter(|field| pod.spec[*field] == true)
         .map(|field| format!("{field}=true"))
         .collect();
-    (!shared.is_empty()).then(|| Violation { reason: "host namespaces", detail: shared.join(", ") })
+    (!shared.is_empty()).then(|| Violation {
+        reason: "host namespaces",
+        detail: shared.join(", "),
+    })
 }
 
 /// Rejects interfaces on the LAN, which bypass NetworkPolicies. Kubernetes has no such check.
 pub(super) fn networks(pod: &PodView<'_>) -> Option<Violation> {
     let networks = text(&pod.annotations[cni_core::NETWORKS]).trim();
     let detail = || format!("annotation {}={networks}", cni_core::NETWORKS);
-    (!networks.is_empty()).then(|| Violation { reason: "interfaces on the LAN", detail: detail() })
+    (!networks.is_empty()).then(|| Violation {
+        reason: "interfaces on the LAN",
+        detail: detail(),
+    })
 }
 
 pub(super) fn host_path(pod: &PodView<'_>) -> Option<Violation> {
@@ -103,18 +128,28 @@ pub(super) fn host_path(pod: &PodView<'_>) -> Option<Violation> {
         .filter(|volume| volume["hostPath"].is_object())
         .map(name)
         .collect();
-    (!volumes.is_empty())
-        .then(|| Violation { reason: "hostPath volumes", detail: with_names("volume", &volumes) })
+    (!volumes.is_empty()).then(|| Violation {
+        reason: "hostPath volumes",
+        detail: with_names("volume", &volumes),
+    })
 }
 
 pub(super) fn host_ports(pod: &PodView<'_>) -> Option<Violation> {
     let (containers, ports) = pod.find_in_containers(|container| {
-        let used = items(&container["ports"]).iter().filter_map(|port| port["hostPort"].as_u64());
-        used.filter(|port| *port != 0).map(|port| port.to_string()).collect::<Vec<String>>()
+        let used = items(&container["ports"])
+            .iter()
+            .filter_map(|port| port["hostPort"].as_u64());
+        used.filter(|port| *port != 0)
+            .map(|port| port.to_string())
+            .collect::<Vec<String>>()
     });
     let uses = uses(containers.len(), "hostPort", ports.len());
     let ports: Vec<String> = ports.into_iter().collect();
-    violated_by(&containers, "hostPort", &format!("{uses} {}", ports.join(", ")))
+    violated_by(
+        &containers,
+        "hostPort",
+        &format!("{uses} {}", ports.join(", ")),
+    )
 }
 
 /// Rejects probes and lifecycle hooks that connect to another host than the pod.
@@ -131,26 +166,43 @@ pub(super) fn probe_hosts(pod: &PodView<'_>) -> Option<Violation> {
         let hosts = handlers
             .into_iter()
             .flat_map(|handler| [&handler["httpGet"]["host"], &handler["tcpSocket"]["host"]]);
-        hosts.map(text).filter(|host| !host.is_empty()).collect::<Vec<&str>>()
+        hosts
+            .map(text)
+            .filter(|host| !host.is_empty())
+            .collect::<Vec<&str>>()
     });
     containers.sort_unstable();
     containers.dedup();
     let uses = uses(containers.len(), "probe or lifecycle host", hosts.len());
-    violated_by(&containers, "probe or lifecycle host", &format!("{uses} {}", quoted(hosts)))
+    violated_by(
+        &containers,
+        "probe or lifecycle host",
+        &format!("{uses} {}", quoted(hosts)),
+    )
 }
 
 pub(super) fn privileged(pod: &PodView<'_>) -> Option<Violation> {
-    let containers = pod.containers_where(|container| container["securityContext"]["privileged"] == true);
-    violated_by(&containers, "privileged", "must not set securityContext.privileged=true")
+    let containers =
+        pod.containers_where(|container| container["securityContext"]["privileged"] == true);
+    violated_by(
+        &containers,
+        "privileged",
+        "must not set securityContext.privileged=true",
+    )
 }
 
 /// Rejects a `procMount` that unmasks `/proc`.
 pub(super) fn proc_mount(pod: &PodView<'_>) -> Option<Violation> {
     let (containers, kinds) = pod.find_in_containers(|container| {
-        let kind = container["securityContext"]["procMount"].as_str().filter(|kind| *kind != "Default");
+        let kind = container["securityContext"]["procMount"]
+            .as_str()
+            .filter(|kind| *kind != "Default");
         Vec::from_iter(kind)
     });
-    let text = format!("must not set securityContext.procMount to {}", quoted(kinds));
+    let text = format!(
+        "must not set securityContext.procMount to {}",
+        quoted(kinds)
+    );
     violated_by(&containers, "procMount", &text)
 }
 
@@ -160,11 +212,17 @@ pub(super) fn se_linux(pod: &PodView<'_>) -> Option<Violation> {
     let mut user = false;
     let mut role = false;
     let mut is_bad = |context: &Value| {
-        let option = |field: &str| context["seLinuxOptions"][field].as_str().unwrap_or_default().to_owned();
+        let option = |field: &str| {
+            context["seLinuxOptions"][field]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned()
+        };
         let kind = option("type");
         let has_user = !option("user").is_empty();
         let has_role = !option("role").is_empty();
-        let bad_type = !TYPES.contains(&kind.as_str()) && (kind != "container_engine_t" || pod.minor < 31);
+        let bad_type =
+            !TYPES.contains(&kind.as_str()) && (kind != "container_engine_t" || pod.minor < 31);
         (user, role) = (user | has_user, role | has_role);
         if bad_type {
             types.insert(kind);
@@ -183,7 +241,10 @@ pub(super) fn se_linux(pod: &PodView<'_>) -> Option<Violation> {
     data.extend(role.then(|| "role may not be set".to_owned()));
     violation(
         "seLinuxOptions",
-        format!("{setters} set forbidden securityContext.seLinuxOptions: {}", data.join("; ")),
+        format!(
+            "{setters} set forbidden securityContext.seLinuxOptions: {}",
+            data.join("; ")
+        ),
     )
 }
 
@@ -192,7 +253,9 @@ pub(super) fn seccomp_annotations(pod: &PodView<'_>) -> Option<Violation> {
     let allowed = |value: &str| {
         matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/")
     };
-    let keys = pod.containers().map(|container| format!("{SECCOMP_CONTAINER}{}", name(container)));
+    let keys = pod
+        .containers()
+        .map(|container| format!("{SECCOMP_CONTAINER}{}", name(container)));
     let forbidden: BTreeSet<String> = std::iter::once(SECCOMP_POD.to_owned())
         .chain(keys)
         .filter_map(|key| {
@@ -212,7 +275,9 @@ pub(super) fn seccomp_annotations(pod: &PodView<'_>) -> Option<Violation> {
 
 /// Returns the seccomp profile type of a security context, unless the profile is an allowed one.
 fn unconfined(context: &Value) -> Option<&str> {
-    let profile = context.get("seccompProfile").filter(|profile| profile.is_object())?;
+    let profile = context
+        .get("seccompProfile")
+        .filter(|profile| profile.is_object())?;
     let kind = profile["type"].as_str().unwrap_or_default();
     (!matches!(kind, "RuntimeDefault" | "Localhost")).then_some(kind)
 }
@@ -229,10 +294,20 @@ pub(super) fn seccomp(pod: &PodView<'_>) -> Option<Violation> {
 
 /// Rejects the sysctls that the version of the rules does not allow.
 pub(super) fn sysctls(pod: &PodView<'_>) -> Option<Violation> {
-    let allowed = |sysctl: &str| SYSCTLS.iter().any(|(name, since)| *name == sysctl && *since <= pod.minor);
-    let forbidden: Vec<&str> =
-        items(&pod.security()["sysctls"]).iter().map(name).filter(|sysctl| !allowed(sysctl)).collect();
-    (!forbidden.is_empty()).then(|| Violation { reason: "forbidden sysctls", detail: forbidden.join(", ") })
+    let allowed = |sysctl: &str| {
+        SYSCTLS
+            .iter()
+            .any(|(name, since)| *name == sysctl && *since <= pod.minor)
+    };
+    let forbidden: Vec<&str> = items(&pod.security()["sysctls"])
+        .iter()
+        .map(name)
+        .filter(|sysctl| !allowed(sysctl))
+        .collect();
+    (!forbidden.is_empty()).then(|| Violation {
+        reason: "forbidden sysctls",
+        detail: forbidden.join(", "),
+    })
 }
 
 /// Rejects HostProcess containers, which run directly on a Windows node.

@@ -53,21 +53,43 @@ pub(super) fn violations(level: SecurityLevel, pod: &PodView<'_>) -> Vec<Violati
         (baseline::host_ports, true),
         (baseline::probe_hosts, pod.minor >= 34),
         (baseline::privileged, true),
-        (baseline::proc_mount, !restricted_since(35) && !exempt_by_user_namespace),
+        (
+            baseline::proc_mount,
+            !restricted_since(35) && !exempt_by_user_namespace,
+        ),
         (baseline::se_linux, true),
         (baseline::seccomp_annotations, pod.minor < 19),
         (baseline::seccomp, pod.minor >= 19 && !is_restricted),
         (baseline::sysctls, true),
         (baseline::host_process, true),
-        (restricted::escalation, restricted_since(8) && !exempt_as_windows),
-        (restricted::capabilities, restricted_since(22) && !exempt_as_windows),
+        (
+            restricted::escalation,
+            restricted_since(8) && !exempt_as_windows,
+        ),
+        (
+            restricted::capabilities,
+            restricted_since(22) && !exempt_as_windows,
+        ),
         (baseline::proc_mount, restricted_since(35)),
         (restricted::volumes, is_restricted),
-        (restricted::non_root, is_restricted && !exempt_by_user_namespace),
-        (restricted::user, restricted_since(23) && !exempt_by_user_namespace),
-        (restricted::seccomp, restricted_since(19) && !exempt_as_windows),
+        (
+            restricted::non_root,
+            is_restricted && !exempt_by_user_namespace,
+        ),
+        (
+            restricted::user,
+            restricted_since(23) && !exempt_by_user_namespace,
+        ),
+        (
+            restricted::seccomp,
+            restricted_since(19) && !exempt_as_windows,
+        ),
     ];
-    checks.iter().filter(|(_, applies)| *applies).filter_map(|(check, _)| check(pod)).collect()
+    checks
+        .iter()
+        .filter(|(_, applies)| *applies)
+        .filter_map(|(check, _)| check(pod))
+        .collect()
 }
 
 // === impl PodView ===
@@ -120,18 +142,32 @@ pub(super) fn name(object: &Value) -> &str {
 }
 
 pub(super) fn violation(reason: &'static str, detail: impl Into<String>) -> Option<Violation> {
-    Some(Violation { reason, detail: detail.into() })
+    Some(Violation {
+        reason,
+        detail: detail.into(),
+    })
 }
 
 /// Returns the violation of these containers, if there are any. In the detail, `text` follows their names.
-pub(super) fn violated_by(containers: &[&str], reason: &'static str, text: &str) -> Option<Violation> {
+pub(super) fn violated_by(
+    containers: &[&str],
+    reason: &'static str,
+    text: &str,
+) -> Option<Violation> {
     let detail = || format!("{} {text}", with_names("container", containers));
-    (!containers.is_empty()).then(|| Violation { reason, detail: detail() })
+    (!containers.is_empty()).then(|| Violation {
+        reason,
+        detail: detail(),
+    })
 }
 
 /// Returns `uses` and a noun, each in the form for its count: `uses hostPorts`, or `use hostPort`.
 pub(super) fn uses(users: usize, noun: &str, count: usize) -> String {
-    format!("{} {noun}{}", pluralize("uses", "use", users), pluralize("", "s", count))
+    format!(
+        "{} {noun}{}",
+        pluralize("uses", "use", users),
+        pluralize("", "s", count)
+    )
 }
 
 /// Returns a noun with quoted names: `container "a"`, or `containers "a", "b"`.
@@ -147,7 +183,11 @@ pub(super) fn pluralize<'w>(one: &'w str, several: &'w str, count: usize) -> &'w
 
 /// Joins quoted names with commas.
 pub(super) fn quoted<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
-    names.into_iter().map(|name| format!("\"{name}\"")).collect::<Vec<_>>().join(", ")
+    names
+        .into_iter()
+        .map(|name| format!("\"{name}\""))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Iterates over the strings of a list.
@@ -162,9 +202,13 @@ pub(super) fn bad_values<'a>(
     mut bad: impl FnMut(&'a Value) -> Option<&'a str>,
 ) -> (bool, Vec<&'a str>, BTreeSet<&'a str>) {
     let mut values = BTreeSet::new();
-    let own = bad(pod.security()).map(|value| values.insert(value)).is_some();
+    let own = bad(pod.security())
+        .map(|value| values.insert(value))
+        .is_some();
     let containers = pod.containers_where(|container| {
-        bad(&container["securityContext"]).map(|value| values.insert(value)).is_some()
+        bad(&container["securityContext"])
+            .map(|value| values.insert(value))
+            .is_some()
     });
     (own, containers, values)
 }

@@ -49,8 +49,10 @@ pub struct NamespacePolicy {
 }
 
 /// Default without labels: allows everything.
-pub const PRIVILEGED_LATEST: LevelVersion =
-    LevelVersion { level: SecurityLevel::Privileged, version: SecurityVersion::Latest };
+pub const PRIVILEGED_LATEST: LevelVersion = LevelVersion {
+    level: SecurityLevel::Privileged,
+    version: SecurityVersion::Latest,
+};
 
 // === impl NamespacePolicy ===
 
@@ -64,7 +66,14 @@ impl NamespacePolicy {
         let enforce = parse_level(labels, "enforce", SecurityLevel::Restricted, &mut errors);
         let audit = parse_level(labels, "audit", SecurityLevel::Privileged, &mut errors);
         let warn = parse_level(labels, "warn", SecurityLevel::Privileged, &mut errors);
-        (NamespacePolicy { enforce, warn, audit }, errors)
+        (
+            NamespacePolicy {
+                enforce,
+                warn,
+                audit,
+            },
+            errors,
+        )
     }
 }
 
@@ -76,7 +85,11 @@ fn parse_level(
 ) -> LevelVersion {
     let mut result = PRIVILEGED_LATEST;
     let mut add_error = |key: &str, value: &str, why: &str| {
-        errors.push(FieldError::invalid(format!("metadata.labels[{key}]"), value, why));
+        errors.push(FieldError::invalid(
+            format!("metadata.labels[{key}]"),
+            value,
+            why,
+        ));
     };
     let key = format!("{PREFIX}{mode}");
     if let Some(value) = labels.get(&key).and_then(Value::as_str) {
@@ -85,7 +98,11 @@ fn parse_level(
             "baseline" => SecurityLevel::Baseline,
             "restricted" => SecurityLevel::Restricted,
             _ => {
-                add_error(&key, value, "must be one of privileged, baseline, restricted");
+                add_error(
+                    &key,
+                    value,
+                    "must be one of privileged, baseline, restricted",
+                );
                 fallback
             }
         };
@@ -105,9 +122,12 @@ fn version(text: &str) -> Option<SecurityVersion> {
         return Some(SecurityVersion::Latest);
     }
     let digits = text.strip_prefix("v1.")?;
-    let plain =
-        digits.bytes().all(|byte| byte.is_ascii_digit()) && (digits == "0" || !digits.starts_with('0'));
-    plain.then(|| digits.parse().ok()).flatten().map(SecurityVersion::Minor)
+    let plain = digits.bytes().all(|byte| byte.is_ascii_digit())
+        && (digits == "0" || !digits.starts_with('0'));
+    plain
+        .then(|| digits.parse().ok())
+        .flatten()
+        .map(SecurityVersion::Minor)
 }
 
 // === impl LevelVersion ===

@@ -6,7 +6,9 @@ use crate::json::fields::{entries, items};
 use serde_json::Value;
 
 use super::baseline;
-use super::checks::{PodView, Violation, name, quoted, strings, uses, violated_by, violation, with_names};
+use super::checks::{
+    PodView, Violation, name, quoted, strings, uses, violated_by, violation, with_names,
+};
 
 /// Allowed volume types.
 const VOLUMES: &[&str] = &[
@@ -22,8 +24,9 @@ const VOLUMES: &[&str] = &[
 ];
 
 pub(super) fn escalation(pod: &PodView<'_>) -> Option<Violation> {
-    let containers =
-        pod.containers_where(|container| container["securityContext"]["allowPrivilegeEscalation"] != false);
+    let containers = pod.containers_where(|container| {
+        container["securityContext"]["allowPrivilegeEscalation"] != false
+    });
     let text = "must set securityContext.allowPrivilegeEscalation=false";
     violated_by(&containers, "allowPrivilegeEscalation != false", text)
 }
@@ -50,35 +53,51 @@ pub(super) fn capabilities(pod: &PodView<'_>) -> Option<Violation> {
             quoted(added)
         ));
     }
-    (!details.is_empty())
-        .then(|| Violation { reason: "unrestricted capabilities", detail: details.join("; ") })
+    (!details.is_empty()).then(|| Violation {
+        reason: "unrestricted capabilities",
+        detail: details.join("; "),
+    })
 }
 
 pub(super) fn volumes(pod: &PodView<'_>) -> Option<Violation> {
     let mut kinds = BTreeSet::new();
     let mut volumes = Vec::new();
     for volume in items(&pod.spec["volumes"]) {
-        let kind = entries(volume).find(|(_, source)| source.is_object()).map_or("unknown", |(kind, _)| kind);
+        let kind = entries(volume)
+            .find(|(_, source)| source.is_object())
+            .map_or("unknown", |(kind, _)| kind);
         if !VOLUMES.contains(&kind) {
             kinds.insert(kind);
             volumes.push(name(volume));
         }
     }
     let uses = uses(volumes.len(), "restricted volume type", kinds.len());
-    let detail = format!("{} {uses} {}", with_names("volume", &volumes), quoted(kinds));
-    (!volumes.is_empty()).then_some(Violation { reason: "restricted volume types", detail })
+    let detail = format!(
+        "{} {uses} {}",
+        with_names("volume", &volumes),
+        quoted(kinds)
+    );
+    (!volumes.is_empty()).then_some(Violation {
+        reason: "restricted volume types",
+        detail,
+    })
 }
 
 pub(super) fn non_root(pod: &PodView<'_>) -> Option<Violation> {
     const REASON: &str = "runAsNonRoot != true";
     let run_as_non_root = |context: &Value| context["runAsNonRoot"].as_bool();
     let own = run_as_non_root(pod.security());
-    let disabling =
-        pod.containers_where(|container| run_as_non_root(&container["securityContext"]) == Some(false));
+    let disabling = pod.containers_where(|container| {
+        run_as_non_root(&container["securityContext"]) == Some(false)
+    });
     if let Some(setters) = pod.offenders(own == Some(false), &disabling) {
-        return violation(REASON, format!("{setters} must not set securityContext.runAsNonRoot=false"));
+        return violation(
+            REASON,
+            format!("{setters} must not set securityContext.runAsNonRoot=false"),
+        );
     }
-    let unset = pod.containers_where(|container| run_as_non_root(&container["securityContext"]).is_none());
+    let unset =
+        pod.containers_where(|container| run_as_non_root(&container["securityContext"]).is_none());
     (own.is_none() && !unset.is_empty()).then(|| Violation {
         reason: REASON,
         detail: format!(

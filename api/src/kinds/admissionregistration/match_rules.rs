@@ -26,7 +26,8 @@ pub fn check_rules(rules: Field<'_, '_>, errors: &mut ErrorList) {
         check_list(rule.get("apiGroups"), "API groups", errors);
         check_list(rule.get("apiVersions"), "API versions", errors);
         rule.get("resources").require(errors);
-        rule.get("scope").empty_or_one_of(&["*", "Cluster", "Namespaced"], errors);
+        rule.get("scope")
+            .empty_or_one_of(&["*", "Cluster", "Namespaced"], errors);
     }
 }
 
@@ -35,7 +36,10 @@ fn check_list(list: Field<'_, '_>, plural: &str, errors: &mut ErrorList) {
     list.require(errors);
     let values = items(list.value);
     if values.len() > 1 && values.iter().any(|value| value == "*") {
-        list.invalid(format!("if '*' is present, must not specify other {plural}"), errors);
+        list.invalid(
+            format!("if '*' is present, must not specify other {plural}"),
+            errors,
+        );
     }
 }
 
@@ -71,5 +75,7 @@ pub fn check_constraints(resources: Field<'_, '_>, required: bool, errors: &mut 
     for field in ["namespaceSelector", "objectSelector"] {
         labels::check_selector(&resources.value[field], &resources.field(field), errors);
     }
-    resources.get("matchPolicy").empty_or_one_of(&["Equivalent", "Exact"], errors);
+    resources
+        .get("matchPolicy")
+        .empty_or_one_of(&["Equivalent", "Exact"], errors);
 }

@@ -22,10 +22,14 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = Field::spec(object);
     policies::check_policy(spec, errors);
-    spec.get("reinvocationPolicy").require_one_of(&["IfNeeded", "Never"], errors);
-    spec.get("mutations").require_with("mutations must contain at least one item", errors);
+    spec.get("reinvocationPolicy")
+        .require_one_of(&["IfNeeded", "Never"], errors);
+    spec.get("mutations")
+        .require_with("mutations must contain at least one item", errors);
     for mutation in spec.get("mutations").items() {
-        mutation.get("patchType").require_one_of(&["ApplyConfiguration", "JSONPatch"], errors);
+        mutation
+            .get("patchType")
+            .require_one_of(&["ApplyConfiguration", "JSONPatch"], errors);
         let source = match mutation.text_of("patchType") {
             "ApplyConfiguration" => "applyConfiguration",
             "JSONPatch" => "jsonPatch",
@@ -33,5 +37,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         };
         match_rules::require_text(mutation.get(source).get("expression"), "", errors);
     }
-    admission_policy::errors(spec.value).into_iter().for_each(|error| errors.add(error));
+    admission_policy::errors(spec.value)
+        .into_iter()
+        .for_each(|error| errors.add(error));
 }

@@ -4,7 +4,9 @@ use super::match_rules;
 use crate::kinds::prelude::*;
 
 pub fn set_policy_defaults(map: &mut JsonObject) {
-    let Some(spec) = child(map, "spec") else { return };
+    let Some(spec) = child(map, "spec") else {
+        return;
+    };
     set_default(spec, "failurePolicy", "Fail");
     if let Some(constraints) = existing_child(spec, "matchConstraints") {
         match_rules::set_defaults(constraints, "resourceRules");
@@ -19,7 +21,12 @@ pub fn set_binding_defaults(map: &mut JsonObject) {
     }
 }
 
-pub fn policy_columns(object: &Value, title: &'static str, field: &str, now: Timestamp) -> Vec<Column> {
+pub fn policy_columns(
+    object: &Value,
+    title: &'static str,
+    field: &str,
+    now: Timestamp,
+) -> Vec<Column> {
     let spec = &object["spec"];
     let kind = match &spec["paramKind"] {
         Value::Null => cell::UNSET.to_owned(),
@@ -60,7 +67,8 @@ pub fn check_policy(spec: Field<'_, '_>, errors: &mut ErrorList) {
         None => errors.required(&spec.field("matchConstraints"), ""),
     }
     match_rules::check_conditions(spec.get("matchConditions"), errors);
-    spec.get("failurePolicy").empty_or_one_of(&["Fail", "Ignore"], errors);
+    spec.get("failurePolicy")
+        .empty_or_one_of(&["Fail", "Ignore"], errors);
     for variable in spec.get("variables").items() {
         match_rules::require_text(variable.get("name"), "", errors);
         match_rules::require_text(variable.get("expression"), "", errors);
@@ -69,15 +77,20 @@ pub fn check_policy(spec: Field<'_, '_>, errors: &mut ErrorList) {
 
 pub fn check_policy_binding(object: &Value, validating: bool, errors: &mut ErrorList) {
     let spec = Field::spec(object);
-    spec.get("policyName").check_required(names::dns1123_subdomain, errors);
+    spec.get("policyName")
+        .check_required(names::dns1123_subdomain, errors);
     if let Some(parameters) = spec.find("paramRef") {
         let name = parameters.get("name");
         match (is_set(name.value), parameters.has("selector")) {
-            (false, false) => errors.required(&parameters, "one of name or selector must be specified"),
+            (false, false) => {
+                errors.required(&parameters, "one of name or selector must be specified")
+            }
             (true, true) => errors.forbidden(&name, "name and selector are mutually exclusive"),
             _ => {}
         }
-        parameters.get("parameterNotFoundAction").require_one_of(&["Allow", "Deny"], errors);
+        parameters
+            .get("parameterNotFoundAction")
+            .require_one_of(&["Allow", "Deny"], errors);
     }
     match_rules::check_constraints(spec.get("matchResources"), false, errors);
     if !validating {

@@ -29,13 +29,28 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         spec.get("validations").require_with(detail, errors);
     }
     for validation in spec.get("validations").items() {
-        require_text(validation.get("expression"), "expression is not specified", errors);
-        let reasons = ["Forbidden", "Invalid", "RequestEntityTooLarge", "Unauthorized"];
+        require_text(
+            validation.get("expression"),
+            "expression is not specified",
+            errors,
+        );
+        let reasons = [
+            "Forbidden",
+            "Invalid",
+            "RequestEntityTooLarge",
+            "Unauthorized",
+        ];
         validation.get("reason").empty_or_one_of(&reasons, errors);
     }
     for annotation in spec.get("auditAnnotations").items() {
         require_text(annotation.get("key"), "", errors);
-        require_text(annotation.get("valueExpression"), "valueExpression is not specified", errors);
+        require_text(
+            annotation.get("valueExpression"),
+            "valueExpression is not specified",
+            errors,
+        );
     }
-    admission_policy::errors(spec.value).into_iter().for_each(|error| errors.add(error));
+    admission_policy::errors(spec.value)
+        .into_iter()
+        .for_each(|error| errors.add(error));
 }

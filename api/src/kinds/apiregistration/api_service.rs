@@ -11,7 +11,11 @@ pub const KIND: Kind = Kind {
     validate,
     generation: Generation::Absent,
     columns,
-    ..Kind::api_extension(Names::new("apiregistration.k8s.io", "APIService", "apiservices"))
+    ..Kind::api_extension(Names::new(
+        "apiregistration.k8s.io",
+        "APIService",
+        "apiservices",
+    ))
 };
 
 fn prepare_for_create(service: &mut JsonObject, context: &CreateContext<'_>) {
@@ -20,7 +24,9 @@ fn prepare_for_create(service: &mut JsonObject, context: &CreateContext<'_>) {
 }
 
 fn set_defaults(map: &mut JsonObject) {
-    if let Some(service) = existing_child(map, "spec").and_then(|spec| existing_child(spec, "service")) {
+    if let Some(service) =
+        existing_child(map, "spec").and_then(|spec| existing_child(spec, "service"))
+    {
         set_default(service, "port", 443);
     }
 }
@@ -28,16 +34,22 @@ fn set_defaults(map: &mut JsonObject) {
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let service = match &object["spec"]["service"] {
         Value::Null => "Local".to_owned(),
-        reference => format!("{}/{}", text(&reference["namespace"]), text(&reference["name"])),
+        reference => format!(
+            "{}/{}",
+            text(&reference["namespace"]),
+            text(&reference["name"])
+        ),
     };
     let conditions = items(&object["status"]["conditions"]);
-    let available = conditions.iter().find(|condition| condition["type"] == "Available");
-    let available = match available.map(|condition| (text(&condition["status"]), text(&condition["reason"])))
-    {
-        None => "Unknown".to_owned(),
-        Some(("True", _)) => "True".to_owned(),
-        Some((status, reason)) => format!("{status} ({reason})"),
-    };
+    let available = conditions
+        .iter()
+        .find(|condition| condition["type"] == "Available");
+    let available =
+        match available.map(|condition| (text(&condition["status"]), text(&condition["reason"]))) {
+            None => "Unknown".to_owned(),
+            Some(("True", _)) => "True".to_owned(),
+            Some((status, reason)) => format!("{status} ({reason})"),
+        };
     vec![
         Column::name(object),
         Column::text("Service", service.into()),
@@ -56,24 +68,40 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         errors.invalid(&FieldPath::root("metadata.name"), name, detail);
     }
     if version.text() != "v1" {
-        group.require_with("only v1 may have an empty group and it better be legacy kube", errors);
+        group.require_with(
+            "only v1 may have an empty group and it better be legacy kube",
+            errors,
+        );
     }
     group.empty_or_check(names::dns1123_subdomain, errors);
     version.check(names::dns1035_label, errors);
     for (field, max) in [("groupPriorityMinimum", 20000), ("versionPriority", 1000)] {
         let value = spec.value[field].as_i64().unwrap_or(0);
         if !(1..=max).contains(&value) {
-            errors.invalid(&spec.field(field), value, format!("must be positive and less than {max}"));
+            errors.invalid(
+                &spec.field(field),
+                value,
+                format!("must be positive and less than {max}"),
+            );
         }
     }
     let bundle = is_set(&spec.value["caBundle"]);
-    let insecure = spec.find("insecureSkipTLSVerify").filter(|flag| flag.value.as_bool() == Some(true));
+    let insecure = spec
+        .find("insecureSkipTLSVerify")
+        .filter(|flag| flag.value.as_bool() == Some(true));
     let Some(service) = spec.find("service") else {
         if bundle {
-            errors.invalid(&spec.field("caBundle"), "<bytes>", "local APIServices may not have a caBundle");
+            errors.invalid(
+                &spec.field("caBundle"),
+                "<bytes>",
+                "local APIServices may not have a caBundle",
+            );
         }
         if let Some(insecure) = insecure {
-            insecure.invalid("local APIServices may not have insecureSkipTLSVerify", errors);
+            insecure.invalid(
+                "local APIServices may not have insecureSkipTLSVerify",
+                errors,
+            );
         }
         return;
     };

@@ -15,8 +15,15 @@ pub const KIND: Kind = Kind {
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let owner = component::json::controller_of(object).map(|owner| {
         let version = text(&owner["apiVersion"]);
-        let group = version.split_once('/').map(|(group, _)| format!(".{group}")).unwrap_or_default();
-        format!("{}{group}/{}", text(&owner["kind"]).to_lowercase(), text(&owner["name"]))
+        let group = version
+            .split_once('/')
+            .map(|(group, _)| format!(".{group}"))
+            .unwrap_or_default();
+        format!(
+            "{}{group}/{}",
+            text(&owner["kind"]).to_lowercase(),
+            text(&owner["name"])
+        )
     });
     vec![
         Column::name(object),

@@ -4,7 +4,11 @@ use super::workload::{check_rolling, check_selector, check_template, set_default
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["ds"], categories: &["all"], ..Names::new("apps", "DaemonSet", "daemonsets") },
+    names: Names {
+        short: &["ds"],
+        categories: &["all"],
+        ..Names::new("apps", "DaemonSet", "daemonsets")
+    },
     subresources: &[WORKLOAD_STATUS],
     set_defaults,
     prepare_for_create,
@@ -26,17 +30,30 @@ fn prepare_for_create(daemon_set: &mut JsonObject, _: &CreateContext<'_>) {
 }
 
 fn prepare_for_update(daemon_set: &mut JsonObject, before: &JsonObject) {
-    let template = |object: &JsonObject| object.get("spec").and_then(|spec| spec.get("template")).cloned();
+    let template = |object: &JsonObject| {
+        object
+            .get("spec")
+            .and_then(|spec| spec.get("template"))
+            .cloned()
+    };
     let metadata = before.get("metadata").unwrap_or(&Value::Null);
     // Error ignored: without a valid annotation, counting starts again.
-    let old: i64 = text(&metadata["annotations"][TEMPLATE_GENERATION]).parse().unwrap_or_default();
-    let new = if template(daemon_set) == template(before) { old } else { old.saturating_add(1) };
+    let old: i64 = text(&metadata["annotations"][TEMPLATE_GENERATION])
+        .parse()
+        .unwrap_or_default();
+    let new = if template(daemon_set) == template(before) {
+        old
+    } else {
+        old.saturating_add(1)
+    };
     let annotations = object_in(object_in(daemon_set, "metadata"), "annotations");
     annotations.insert(TEMPLATE_GENERATION.to_owned(), new.to_string().into());
 }
 
 fn set_defaults(map: &mut JsonObject) {
-    let Some(spec) = child(map, "spec") else { return };
+    let Some(spec) = child(map, "spec") else {
+        return;
+    };
     set_default(spec, "revisionHistoryLimit", 10);
     set_default_strategy(spec, "updateStrategy", json!(1), json!(0));
     pod_defaults::template(spec);
@@ -52,7 +69,10 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         Column::number("Ready", cell::count(&status["numberReady"])),
         Column::number("Up-to-date", cell::count(&status["updatedNumberScheduled"])),
         Column::number("Available", cell::count(&status["numberAvailable"])),
-        Column::text("Node Selector", cell::pairs(&object["spec"]["template"]["spec"]["nodeSelector"])),
+        Column::text(
+            "Node Selector",
+            cell::pairs(&object["spec"]["template"]["spec"]["nodeSelector"]),
+        ),
         Column::age(object, now),
         Column::wide("Containers", names),
         Column::wide("Images", images),
@@ -66,7 +86,9 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     check_selector(spec, "deployment", errors);
     check_template(spec, errors);
     let strategy = spec.get("updateStrategy");
-    strategy.get("type").require_one_of(&["OnDelete", "RollingUpdate"], errors);
+    strategy
+        .get("type")
+        .require_one_of(&["OnDelete", "RollingUpdate"], errors);
     if strategy.text_of("type") == "RollingUpdate" {
         check_rolling(strategy.get("rollingUpdate"), true, errors);
     }

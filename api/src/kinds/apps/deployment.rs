@@ -24,7 +24,9 @@ pub const KIND: Kind = Kind {
 };
 
 fn set_defaults(map: &mut JsonObject) {
-    let Some(spec) = child(map, "spec") else { return };
+    let Some(spec) = child(map, "spec") else {
+        return;
+    };
     set_default(spec, "replicas", 1);
     set_default(spec, "revisionHistoryLimit", 10);
     set_default(spec, "progressDeadlineSeconds", 600);
@@ -34,9 +36,13 @@ fn set_defaults(map: &mut JsonObject) {
 
 /// Gives an idle Deployment its replicas back when its template changes. Without pods, every rollout would succeed.
 fn scale_up_for_rollout(new: &mut JsonObject, old: &JsonObject) {
-    let (Some(metadata), Some(before)) = (old.get("metadata"), old.get("spec")) else { return };
+    let (Some(metadata), Some(before)) = (old.get("metadata"), old.get("spec")) else {
+        return;
+    };
     let annotation = metadata["annotations"][SCALED_TO_ZERO].as_str();
-    let Some(idle) = ScaledToZero::of(before["replicas"].as_i64(), annotation) else { return };
+    let Some(idle) = ScaledToZero::of(before["replicas"].as_i64(), annotation) else {
+        return;
+    };
     let spec = object_in(new, "spec");
     if spec.get("template") == before.get("template") {
         return;
@@ -44,8 +50,9 @@ fn scale_up_for_rollout(new: &mut JsonObject, old: &JsonObject) {
     if spec.get("replicas") == before.get("replicas") {
         spec.insert("replicas".to_owned(), idle.replicas.into());
     }
-    if let Some(annotations) =
-        object_in(new, "metadata").get_mut("annotations").and_then(Value::as_object_mut)
+    if let Some(annotations) = object_in(new, "metadata")
+        .get_mut("annotations")
+        .and_then(Value::as_object_mut)
     {
         annotations.remove(SCALED_TO_ZERO);
     }
@@ -58,7 +65,10 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let [names, images] = cell::containers(&object["spec"]["template"]["spec"]);
     vec![
         Column::name(object),
-        Column::text("Ready", format!("{ready}/{}", spec["replicas"].as_i64().unwrap_or(0)).into()),
+        Column::text(
+            "Ready",
+            format!("{ready}/{}", spec["replicas"].as_i64().unwrap_or(0)).into(),
+        ),
         Column::number("Up-to-date", cell::count(&status["updatedReplicas"])),
         Column::number("Available", cell::count(&status["availableReplicas"])),
         Column::age(object, now),
@@ -70,21 +80,35 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = Field::spec(object);
-    let numbers = ["replicas", "minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"];
+    let numbers = [
+        "replicas",
+        "minReadySeconds",
+        "revisionHistoryLimit",
+        "progressDeadlineSeconds",
+    ];
     spec.fields_not_negative(&numbers, errors);
     check_selector(spec, "deployment", errors);
     check_template(spec, errors);
     let strategy = spec.get("strategy");
-    strategy.get("type").require_one_of(&["Recreate", "RollingUpdate"], errors);
+    strategy
+        .get("type")
+        .require_one_of(&["Recreate", "RollingUpdate"], errors);
     let rolling = strategy.get("rollingUpdate");
     match strategy.text_of("type") {
-        "Recreate" => rolling.forbid("may not be specified when strategy `type` is 'Recreate'", errors),
+        "Recreate" => rolling.forbid(
+            "may not be specified when strategy `type` is 'Recreate'",
+            errors,
+        ),
         "RollingUpdate" => check_rolling(rolling, false, errors),
         _ => {}
     }
     let min_ready = spec.value["minReadySeconds"].as_i64().unwrap_or(0);
     let deadline = spec.get("progressDeadlineSeconds");
-    deadline.in_range(min_ready.saturating_add(1)..=i64::MAX, "must be greater than minReadySeconds", errors);
+    deadline.in_range(
+        min_ready.saturating_add(1)..=i64::MAX,
+        "must be greater than minReadySeconds",
+        errors,
+    );
 }
 
 #[cfg(test)]
@@ -136,7 +160,8 @@ mod tests {
             ((true, 0, "a"), (true, 0, "a"), (true, 0, "a")),
             ((false, 0, "a"), (false, 0, "b"), (false, 0, "b")),
         ] {
-            let [old, mut new, expected] = [old, new, expected].map(|it| deployment(it.0, it.1, it.2));
+            let [old, mut new, expected] =
+                [old, new, expected].map(|it| deployment(it.0, it.1, it.2));
             scale_up_for_rollout(new.as_object_mut().unwrap(), old.as_object().unwrap());
             assert_eq!(new, expected);
         }

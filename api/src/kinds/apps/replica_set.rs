@@ -4,7 +4,11 @@ use super::workload::{check_selector, check_template};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["rs"], categories: &["all"], ..Names::new("apps", "ReplicaSet", "replicasets") },
+    names: Names {
+        short: &["rs"],
+        categories: &["all"],
+        ..Names::new("apps", "ReplicaSet", "replicasets")
+    },
     subresources: &[SCALE, WORKLOAD_STATUS],
     set_defaults,
     validate,
@@ -17,7 +21,9 @@ pub const KIND: Kind = Kind {
 };
 
 fn set_defaults(map: &mut JsonObject) {
-    let Some(spec) = child(map, "spec") else { return };
+    let Some(spec) = child(map, "spec") else {
+        return;
+    };
     set_default(spec, "replicas", 1);
     pod_defaults::template(spec);
 }

@@ -21,7 +21,9 @@ pub const KIND: Kind = Kind {
 };
 
 fn set_defaults(map: &mut JsonObject) {
-    let Some(spec) = child(map, "spec") else { return };
+    let Some(spec) = child(map, "spec") else {
+        return;
+    };
     set_default(spec, "podManagementPolicy", "OrderedReady");
     set_default(spec, "replicas", 1);
     set_default(spec, "revisionHistoryLimit", 10);
@@ -65,10 +67,16 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = Field::spec(object);
-    spec.fields_not_negative(&["replicas", "minReadySeconds", "revisionHistoryLimit"], errors);
-    spec.get("podManagementPolicy").require_one_of(&["OrderedReady", "Parallel"], errors);
+    spec.fields_not_negative(
+        &["replicas", "minReadySeconds", "revisionHistoryLimit"],
+        errors,
+    );
+    spec.get("podManagementPolicy")
+        .require_one_of(&["OrderedReady", "Parallel"], errors);
     let strategy = spec.get("updateStrategy");
-    strategy.get("type").require_one_of(&["OnDelete", "RollingUpdate"], errors);
+    strategy
+        .get("type")
+        .require_one_of(&["OnDelete", "RollingUpdate"], errors);
     let rolling = strategy.get("rollingUpdate");
     if strategy.text_of("type") == "OnDelete" && !rolling.value.is_null() {
         rolling.invalid("only allowed for updateStrategy 'RollingUpdate'", errors);
@@ -80,10 +88,13 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     }
     let retention = spec.get("persistentVolumeClaimRetentionPolicy");
     for field in ["whenDeleted", "whenScaled"] {
-        retention.get(field).require_one_of(&["Delete", "Retain"], errors);
+        retention
+            .get(field)
+            .require_one_of(&["Delete", "Retain"], errors);
     }
     spec.get("ordinals").fields_not_negative(&["start"], errors);
-    spec.get("serviceName").empty_or_check(names::dns1123_label, errors);
+    spec.get("serviceName")
+        .empty_or_check(names::dns1123_label, errors);
     check_selector(spec, "statefulset", errors);
     check_template(Field::new(&with_claims(spec.value), &spec), errors);
 }
@@ -91,8 +102,10 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 /// Returns a StatefulSet's spec with a volume for each claim template. It replaces a volume with the same name.
 fn with_claims(spec: &Value) -> Value {
     let mut spec = spec.clone();
-    let claims: Vec<Value> =
-        items(&spec["volumeClaimTemplates"]).iter().map(|claim| claim["metadata"]["name"].clone()).collect();
+    let claims: Vec<Value> = items(&spec["volumeClaimTemplates"])
+        .iter()
+        .map(|claim| claim["metadata"]["name"].clone())
+        .collect();
     if claims.is_empty() || !spec["template"]["spec"].is_object() {
         return spec;
     }
@@ -121,10 +134,17 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     ];
     let immutable_fields = |spec: &Value| -> Vec<(String, Value)> {
         let fields = entries(spec).filter(|(name, _)| !MUTABLE.contains(name));
-        fields.map(|(name, value)| (name.to_owned(), value.clone())).collect()
+        fields
+            .map(|(name, value)| (name.to_owned(), value.clone()))
+            .collect()
     };
     if immutable_fields(&new["spec"]) != immutable_fields(&old["spec"]) {
         let detail = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
-        errors.add(FieldError::new(ErrorKind::Forbidden, "spec", Value::Null, detail));
+        errors.add(FieldError::new(
+            ErrorKind::Forbidden,
+            "spec",
+            Value::Null,
+            detail,
+        ));
     }
 }

@@ -3,7 +3,9 @@
 use crate::kinds::prelude::*;
 
 pub fn check_selector(spec: Field<'_, '_>, kind: &str, errors: &mut ErrorList) {
-    let Some(selector) = spec.find("selector") else { return errors.required(&spec.field("selector"), "") };
+    let Some(selector) = spec.find("selector") else {
+        return errors.required(&spec.field("selector"), "");
+    };
     labels::check_selector(selector.value, &selector, errors);
     if !is_set(&selector.value["matchLabels"]) && !is_set(&selector.value["matchExpressions"]) {
         selector.invalid(format!("empty selector is invalid for {kind}"), errors);
@@ -13,17 +15,25 @@ pub fn check_selector(spec: Field<'_, '_>, kind: &str, errors: &mut ErrorList) {
 pub fn check_template(spec: Field<'_, '_>, errors: &mut ErrorList) {
     let template = spec.get("template");
     let no_labels = serde_json::Map::new();
-    let template_labels = template.value["metadata"]["labels"].as_object().unwrap_or(&no_labels);
+    let template_labels = template.value["metadata"]["labels"]
+        .as_object()
+        .unwrap_or(&no_labels);
     if let Ok(selector) = LabelSelector::from_object(&spec.value["selector"])
         && !selector.is_everything()
         && !selector.matches(template_labels)
     {
-        template.get("metadata").get("labels").invalid("`selector` does not match template `labels`", errors);
+        template
+            .get("metadata")
+            .get("labels")
+            .invalid("`selector` does not match template `labels`", errors);
     }
     pod_spec::check_template(template.value, &template, errors);
     let pod = template.get("spec");
     pod.get("restartPolicy").one_of(&["Always"], errors);
-    pod.get("activeDeadlineSeconds").forbid("activeDeadlineSeconds in ReplicaSet is not Supported", errors);
+    pod.get("activeDeadlineSeconds").forbid(
+        "activeDeadlineSeconds in ReplicaSet is not Supported",
+        errors,
+    );
 }
 
 pub fn check_rolling(rolling: Field<'_, '_>, is_daemon_set: bool, errors: &mut ErrorList) {
@@ -46,8 +56,15 @@ pub fn is_zero(amount: Field<'_, '_>) -> bool {
 }
 
 /// Defaults the strategy in a field to a rolling update with these limits.
-pub fn set_default_strategy(spec: &mut JsonObject, field: &str, max_unavailable: Value, max_surge: Value) {
-    let Some(strategy) = child(spec, field) else { return };
+pub fn set_default_strategy(
+    spec: &mut JsonObject,
+    field: &str,
+    max_unavailable: Value,
+    max_surge: Value,
+) {
+    let Some(strategy) = child(spec, field) else {
+        return;
+    };
     set_default(strategy, "type", "RollingUpdate");
     if text_in(strategy, "type") == "RollingUpdate"
         && let Some(rolling) = child(strategy, "rollingUpdate")

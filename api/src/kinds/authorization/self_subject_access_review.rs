@@ -3,7 +3,11 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names::new("authorization.k8s.io", "SelfSubjectAccessReview", "selfsubjectaccessreviews"),
+    names: Names::new(
+        "authorization.k8s.io",
+        "SelfSubjectAccessReview",
+        "selfsubjectaccessreviews",
+    ),
     computed_by: Some(Action::SelfSubjectAccessReview),
     ..Kind::COMPUTED
 };

@@ -3,7 +3,11 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names::new("authorization.k8s.io", "SelfSubjectRulesReview", "selfsubjectrulesreviews"),
+    names: Names::new(
+        "authorization.k8s.io",
+        "SelfSubjectRulesReview",
+        "selfsubjectrulesreviews",
+    ),
     computed_by: Some(Action::SelfSubjectRulesReview),
     ..Kind::COMPUTED
 };

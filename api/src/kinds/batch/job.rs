@@ -5,7 +5,10 @@ mod policies;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { categories: &["all"], ..Names::new("batch", "Job", "jobs") },
+    names: Names {
+        categories: &["all"],
+        ..Names::new("batch", "Job", "jobs")
+    },
     subresources: &[STATUS],
     orphans_dependents: true,
     propagation_warning: Some(
@@ -35,22 +38,34 @@ const CONTROLLER_UID: [&str; 2] = ["batch.kubernetes.io/controller-uid", "contro
 
 fn set_defaults(map: &mut JsonObject) {
     pod_defaults::labels_from_template(map);
-    let Some(spec) = child(map, "spec") else { return };
+    let Some(spec) = child(map, "spec") else {
+        return;
+    };
     // Without both fields, the Job runs one pod to completion.
     if !spec.contains_key("completions") && !spec.contains_key("parallelism") {
         set_default(spec, "completions", 1);
     }
     set_default(spec, "parallelism", 1);
-    let limit = if spec.contains_key("backoffLimitPerIndex") { i32::MAX } else { 6 };
+    let limit = if spec.contains_key("backoffLimitPerIndex") {
+        i32::MAX
+    } else {
+        6
+    };
     set_default(spec, "backoffLimit", limit);
     set_default(spec, "completionMode", "NonIndexed");
     set_default(spec, "suspend", false);
     set_default(spec, "manualSelector", false);
-    let replacement = if spec.contains_key("podFailurePolicy") { "Failed" } else { "TerminatingOrFailed" };
+    let replacement = if spec.contains_key("podFailurePolicy") {
+        "Failed"
+    } else {
+        "TerminatingOrFailed"
+    };
     set_default(spec, "podReplacementPolicy", replacement);
     if let Some(policy) = existing_child(spec, "podFailurePolicy") {
         each(policy, "rules", |rule| {
-            each(rule, "onPodConditions", |pattern| set_default_if_zero(pattern, "status", "True"));
+            each(rule, "onPodConditions", |pattern| {
+                set_default_if_zero(pattern, "status", "True")
+            });
         });
     }
     // Create the template even if it is missing: the strategy adds labels to it on creation.
@@ -60,23 +75,45 @@ fn set_defaults(map: &mut JsonObject) {
 
 fn has_condition(object: &Value, name: &str) -> bool {
     let conditions = items(&object["status"]["conditions"]);
-    conditions.iter().any(|condition| condition["type"] == name && condition["status"] == "True")
+    conditions
+        .iter()
+        .any(|condition| condition["type"] == name && condition["status"] == "True")
 }
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
     let deleting = object["metadata"]["deletionTimestamp"].is_string();
-    let state = ["Complete", "Failed", "Terminating", "Suspended", "FailureTarget", "SuccessCriteriaMet"]
-        .into_iter()
-        .find(|name| if *name == "Terminating" { deleting } else { has_condition(object, name) });
+    let state = [
+        "Complete",
+        "Failed",
+        "Terminating",
+        "Suspended",
+        "FailureTarget",
+        "SuccessCriteriaMet",
+    ]
+    .into_iter()
+    .find(|name| {
+        if *name == "Terminating" {
+            deleting
+        } else {
+            has_condition(object, name)
+        }
+    });
     let succeeded = status["succeeded"].as_i64().unwrap_or(0);
-    let completions = match (spec["completions"].as_i64(), spec["parallelism"].as_i64().unwrap_or(0)) {
+    let completions = match (
+        spec["completions"].as_i64(),
+        spec["parallelism"].as_i64().unwrap_or(0),
+    ) {
         (Some(desired), _) => format!("{succeeded}/{desired}"),
         (None, parallelism) if parallelism > 1 => format!("{succeeded}/1 of {parallelism}"),
         _ => format!("{succeeded}/1"),
     };
-    let timestamp = |name: &str| status[name].as_str().and_then(|text| text.parse::<Timestamp>().ok());
+    let timestamp = |name: &str| {
+        status[name]
+            .as_str()
+            .and_then(|text| text.parse::<Timestamp>().ok())
+    };
     let duration = match (timestamp("startTime"), timestamp("completionTime")) {
         (None, _) => String::new(),
         (Some(start), end) => time::human_duration(end.unwrap_or(now).duration_since(start)),
@@ -107,7 +144,11 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             .is_ok_and(|selector| selector.matches(template.as_object().unwrap_or(&nothing)));
         if !matches {
             let field_path = FieldPath::root("spec.template.metadata.labels");
-            errors.invalid(&field_path, template.clone(), "`selector` does not match template `labels`");
+            errors.invalid(
+                &field_path,
+                template.clone(),
+                "`selector` does not match template `labels`",
+            );
         }
     }
     check_spec(Field::spec(object), errors);
@@ -125,12 +166,15 @@ pub fn check_spec(spec: Field<'_, '_>, errors: &mut ErrorList) {
     ] {
         errors.not_negative(&spec.field(field), &spec.value[field]);
     }
-    spec.get("completionMode").empty_or_one_of(&["Indexed", "NonIndexed"], errors);
+    spec.get("completionMode")
+        .empty_or_one_of(&["Indexed", "NonIndexed"], errors);
     if spec.text_of("completionMode") == "Indexed" {
-        spec.get("completions").require_with("when completion mode is Indexed", errors);
+        spec.get("completions")
+            .require_with("when completion mode is Indexed", errors);
     }
     if spec.has("maxFailedIndexes") {
-        spec.get("backoffLimitPerIndex").require_with("when maxFailedIndexes is specified", errors);
+        spec.get("backoffLimitPerIndex")
+            .require_with("when maxFailedIndexes is specified", errors);
     }
     policies::check(spec, errors);
     let template = spec.get("template");
@@ -139,7 +183,10 @@ pub fn check_spec(spec: Field<'_, '_>, errors: &mut ErrorList) {
     let policy = pod_spec.get("restartPolicy").or_empty();
     match policy.text() {
         "OnFailure" if spec.has("podFailurePolicy") => {
-            policy.invalid("only \"Never\" is supported when podFailurePolicy is specified", errors);
+            policy.invalid(
+                "only \"Never\" is supported when podFailurePolicy is specified",
+                errors,
+            );
         }
         "Always" => errors.required(&policy, "valid values: \"OnFailure\", \"Never\""),
         _ => policy.one_of(&["Never", "OnFailure"], errors),
@@ -159,8 +206,11 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     ];
     let now = &new["spec"];
     let before = &old["spec"];
-    IMMUTABLE.into_iter().for_each(|field| check_same(new, old, &["spec", field], errors));
-    let is_elastic = text(&now["completionMode"]) == "Indexed" && now["completions"] == now["parallelism"];
+    IMMUTABLE
+        .into_iter()
+        .for_each(|field| check_same(new, old, &["spec", field], errors));
+    let is_elastic =
+        text(&now["completionMode"]) == "Indexed" && now["completions"] == now["parallelism"];
     if !is_elastic {
         check_same(new, old, &["spec", "completions"], errors);
     }
@@ -168,7 +218,11 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         check_same(new, old, &["spec", "template"], errors);
     } else if fixed_pod_spec(now) != fixed_pod_spec(before) {
         let pod_spec = &now["template"]["spec"];
-        errors.invalid(&FieldPath::root("spec.template.spec"), pod_spec.clone(), "field is immutable");
+        errors.invalid(
+            &FieldPath::root("spec.template.spec"),
+            pod_spec.clone(),
+            "field is immutable",
+        );
     }
 }
 
@@ -184,7 +238,9 @@ fn is_stopped(job: &Value) -> bool {
 /// directives. Queueing systems such as Kueue set them before the Job starts.
 fn fixed_pod_spec(job_spec: &Value) -> Value {
     let mut spec = job_spec["template"]["spec"].clone();
-    let Value::Object(fields) = &mut spec else { return spec };
+    let Value::Object(fields) = &mut spec else {
+        return spec;
+    };
     for field in ["nodeSelector", "tolerations", "schedulingGates"] {
         fields.remove(field);
     }
@@ -195,14 +251,19 @@ fn fixed_pod_spec(job_spec: &Value) -> Value {
         }
     }
     for containers in ["containers", "initContainers"] {
-        each(fields, containers, |container| drop(container.remove("resources")));
+        each(fields, containers, |container| {
+            drop(container.remove("resources"))
+        });
     }
     spec
 }
 
 /// Adds a selector and pod labels with the UID of a Job, unless `manualSelector` is true.
 fn add_job_selector(map: &mut JsonObject, uid: &str) {
-    let name = map.get("metadata").map_or("", |metadata| text(&metadata["name"])).to_owned();
+    let name = map
+        .get("metadata")
+        .map_or("", |metadata| text(&metadata["name"]))
+        .to_owned();
     let spec = object_in(map, "spec");
     if spec.get("manualSelector") == Some(&Value::Bool(true)) {
         return;
@@ -216,9 +277,13 @@ fn add_job_selector(map: &mut JsonObject, uid: &str) {
     }
     let labels = labels.clone();
     let match_labels = object_in(object_in(spec, "selector"), "matchLabels");
-    match_labels.entry(CONTROLLER_UID[0]).or_insert_with(|| uid.into());
+    match_labels
+        .entry(CONTROLLER_UID[0])
+        .or_insert_with(|| uid.into());
     // A Job without labels gets those of its pod template.
-    object_in(map, "metadata").entry("labels").or_insert(Value::Object(labels));
+    object_in(map, "metadata")
+        .entry("labels")
+        .or_insert(Value::Object(labels));
 }
 
 #[cfg(test)]
@@ -229,21 +294,30 @@ mod tests {
     /// Checks the errors of an update that changes these fields of the pod template's spec.
     fn check_update(suspended: bool, status: Value, fields: Value, expected: &[&str]) {
         let job = |fields: Value| {
-            let mut pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
-            pod.as_object_mut().unwrap().extend(fields.as_object().cloned().unwrap());
+            let mut pod =
+                json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+            pod.as_object_mut()
+                .unwrap()
+                .extend(fields.as_object().cloned().unwrap());
             json!({"spec": {"suspend": suspended, "selector": {"matchLabels": {"a": "b"}},
                 "template": {"metadata": {"labels": {"a": "b"}}, "spec": pod}}, "status": status})
         };
         let update = |old: Value, new: Value| {
             let errors = crate::validation::update(resource(&KIND), &new, &old);
-            errors.iter().map(|error| error.path.clone()).collect::<Vec<_>>()
+            errors
+                .iter()
+                .map(|error| error.path.clone())
+                .collect::<Vec<_>>()
         };
         let complete = |mut job: Value| {
             job["metadata"] = json!({"name": "it", "namespace": "default"});
             crate::defaults::apply(resource(&KIND), &mut job).unwrap();
             job
         };
-        assert_eq!(update(complete(job(json!({}))), complete(job(fields))), expected);
+        assert_eq!(
+            update(complete(job(json!({}))), complete(job(fields))),
+            expected
+        );
     }
 
     #[test]
@@ -258,7 +332,12 @@ mod tests {
         check_update(true, json!({"active": 1}), directives(), &["spec.template"]);
         let started = |condition: &str| json!({"startTime": "2026-01-01T00:00:00Z", "conditions": [{"type": condition, "status": "True"}]});
         check_update(true, started("Suspended"), directives(), &[]);
-        check_update(true, started("FailureTarget"), directives(), &["spec.template"]);
+        check_update(
+            true,
+            started("FailureTarget"),
+            directives(),
+            &["spec.template"],
+        );
     }
 
     #[test]

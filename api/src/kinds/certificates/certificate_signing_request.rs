@@ -11,7 +11,11 @@ use crate::kinds::prelude::*;
 pub const KIND: Kind = Kind {
     names: Names {
         short: &["csr"],
-        ..Names::new("certificates.k8s.io", "CertificateSigningRequest", "certificatesigningrequests")
+        ..Names::new(
+            "certificates.k8s.io",
+            "CertificateSigningRequest",
+            "certificatesigningrequests",
+        )
     },
     subresources: &[APPROVAL, CSR_STATUS],
     prepare_for_update: |request, before| restore_field(request, before, "spec"),
@@ -34,7 +38,10 @@ const APPROVAL: Subresource = Subresource {
     ..Subresource::part("approval")
 };
 
-const CSR_STATUS: Subresource = Subresource { prepare_for_update: preserve_approvals, ..STATUS };
+const CSR_STATUS: Subresource = Subresource {
+    prepare_for_update: preserve_approvals,
+    ..STATUS
+};
 
 const USAGES: &[&str] = &[
     "any",
@@ -73,7 +80,9 @@ fn has_condition(request: &Value, kind: &str) -> bool {
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
-    let decision = ["Denied", "Approved"].into_iter().find(|kind| has_condition(object, kind));
+    let decision = ["Denied", "Approved"]
+        .into_iter()
+        .find(|kind| has_condition(object, kind));
     let mut state = decision.unwrap_or("Pending").to_owned();
     if has_condition(object, "Failed") {
         state.push_str(",Failed");
@@ -99,21 +108,29 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = Field::spec(object);
     let request = spec.get("request");
     // Error ignored: an empty request is refused.
-    let decoded = base64::prelude::BASE64_STANDARD.decode(request.text()).unwrap_or_default();
+    let decoded = base64::prelude::BASE64_STANDARD
+        .decode(request.text())
+        .unwrap_or_default();
     if decoded.is_empty() {
         errors.required(&request, "");
     } else if !String::from_utf8_lossy(&decoded).contains("-----BEGIN CERTIFICATE REQUEST-----") {
         request.invalid("PEM block type must be CERTIFICATE REQUEST", errors);
     }
-    spec.get("usages").require_with("usages must be provided", errors);
+    spec.get("usages")
+        .require_with("usages must be provided", errors);
     let mut seen = BTreeSet::new();
     for usage in spec.get("usages").items() {
         usage.one_of(USAGES, errors);
         usage.unique(&mut seen, errors);
     }
-    check_signer(spec.text_of("signerName"), &spec.field("signerName"), errors);
+    check_signer(
+        spec.text_of("signerName"),
+        &spec.field("signerName"),
+        errors,
+    );
     let detail = "may not specify a duration less than 600 seconds (10 minutes)";
-    spec.get("expirationSeconds").in_range(MIN_EXPIRATION_SECONDS..=i64::MAX, detail, errors);
+    spec.get("expirationSeconds")
+        .in_range(MIN_EXPIRATION_SECONDS..=i64::MAX, detail, errors);
     check_conditions(object, errors);
 }
 
@@ -129,15 +146,28 @@ fn check_conditions(object: &Value, errors: &mut ErrorList) {
         if matches!(kind, "Approved" | "Denied" | "Failed") && condition["status"] != "True" {
             let accepted = &["True"];
             let path = field_path.field("status").to_string();
-            errors.add(FieldError::not_supported(path, condition["status"].clone(), accepted));
+            errors.add(FieldError::not_supported(
+                path,
+                condition["status"].clone(),
+                accepted,
+            ));
         }
         work::charge(at * work::COMPARISON);
-        if conditions[..at].iter().any(|other| other["type"] == condition["type"]) {
+        if conditions[..at]
+            .iter()
+            .any(|other| other["type"] == condition["type"])
+        {
             errors.duplicate(&field_path.field("type"), kind);
         }
-        let other = if kind == "Approved" { "Denied" } else { "Approved" };
+        let other = if kind == "Approved" {
+            "Denied"
+        } else {
+            "Approved"
+        };
         if matches!(kind, "Approved" | "Denied")
-            && conditions[..at].iter().any(|condition| condition["type"] == other)
+            && conditions[..at]
+                .iter()
+                .any(|condition| condition["type"] == other)
         {
             let detail = "Approved and Denied conditions are mutually exclusive";
             errors.invalid(&field_path.field("type"), kind, detail);
@@ -156,8 +186,13 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
 }
 
 fn conditions(map: &JsonObject) -> Vec<Value> {
-    let conditions = map.get("status").and_then(|status| status.get("conditions"));
-    conditions.and_then(Value::as_array).cloned().unwrap_or_default()
+    let conditions = map
+        .get("status")
+        .and_then(|status| status.get("conditions"));
+    conditions
+        .and_then(Value::as_array)
+        .cloned()
+        .unwrap_or_default()
 }
 
 fn is_approval(condition: &Value) -> bool {
@@ -166,9 +201,15 @@ fn is_approval(condition: &Value) -> bool {
 
 /// Restores the conditions `Approved` and `Denied` of a CertificateSigningRequest: only `approval` can change them.
 fn preserve_approvals(new: &mut Value, old: &Value, _: &str) {
-    let (Value::Object(map), Value::Object(before)) = (new, old) else { return };
+    let (Value::Object(map), Value::Object(before)) = (new, old) else {
+        return;
+    };
     let mut merged: Vec<Value> = conditions(before).into_iter().filter(is_approval).collect();
-    merged.extend(conditions(map).into_iter().filter(|condition| !is_approval(condition)));
+    merged.extend(
+        conditions(map)
+            .into_iter()
+            .filter(|condition| !is_approval(condition)),
+    );
     if !merged.is_empty() {
         object_in(map, "status").insert("conditions".to_owned(), merged.into());
     }
@@ -176,14 +217,20 @@ fn preserve_approvals(new: &mut Value, old: &Value, _: &str) {
 
 /// Prepares an update of the `approval` subresource: only the conditions change. Sets their missing timestamps.
 fn approval_update(new: &mut Value, old: &Value, time: &str) {
-    let Value::Object(request) = &*new else { return };
+    let Value::Object(request) = &*new else {
+        return;
+    };
     let before = old.as_object().map(conditions).unwrap_or_default();
     let mut conditions = conditions(request);
     for each in &mut conditions {
-        let Value::Object(fields) = each else { continue };
+        let Value::Object(fields) = each else {
+            continue;
+        };
         set_default_if_zero(fields, "lastUpdateTime", time);
         if condition::transition_time(each).is_none() {
-            let previous = each["type"].as_str().and_then(|kind| condition::find(&before, kind));
+            let previous = each["type"]
+                .as_str()
+                .and_then(|kind| condition::find(&before, kind));
             *each = condition::replacing(each.take(), previous, time);
         }
     }
@@ -191,7 +238,9 @@ fn approval_update(new: &mut Value, old: &Value, time: &str) {
     if let Value::Object(map) = &mut updated {
         match conditions.is_empty() {
             true => drop(object_in(map, "status").remove("conditions")),
-            false => drop(object_in(map, "status").insert("conditions".to_owned(), conditions.into())),
+            false => {
+                drop(object_in(map, "status").insert("conditions".to_owned(), conditions.into()))
+            }
         }
         if let (Some(metadata), Value::Object(map)) = (new.get("metadata"), &mut updated) {
             map.insert("metadata".to_owned(), metadata.clone());

@@ -6,7 +6,11 @@ use crate::checks::signer::check_signer;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names::new("certificates.k8s.io", "ClusterTrustBundle", "clustertrustbundles"),
+    names: Names::new(
+        "certificates.k8s.io",
+        "ClusterTrustBundle",
+        "clustertrustbundles",
+    ),
     requires_resource_version: true,
     check_name: names::path_segment,
     validate,
@@ -26,7 +30,13 @@ pub const KIND: Kind = Kind {
 const MAX_BUNDLE_BYTES: usize = 1 << 20;
 
 fn columns(object: &Value, _: Timestamp) -> Vec<Column> {
-    vec![Column::name(object), Column::text("SignerName", cell::or_none(text(&object["spec"]["signerName"])))]
+    vec![
+        Column::name(object),
+        Column::text(
+            "SignerName",
+            cell::or_none(text(&object["spec"]["signerName"])),
+        ),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
@@ -41,8 +51,9 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         }
         "" => {}
         _ if !name.starts_with(&format!("{prefix}:")) => {
-            let detail =
-                format!("ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}:");
+            let detail = format!(
+                "ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}:"
+            );
             errors.invalid(&FieldPath::root("metadata.name"), name, detail);
         }
         _ => check_signer(signer, &root.field("signerName"), errors),
@@ -56,7 +67,8 @@ fn check_trust_bundle(object: &Value, errors: &mut ErrorList) {
     if bundle.len() > MAX_BUNDLE_BYTES {
         return errors.add(FieldError::too_long(PATH, MAX_BUNDLE_BYTES));
     }
-    let mut invalid = |detail: String| errors.add(FieldError::invalid(PATH, "<value omitted>", detail));
+    let mut invalid =
+        |detail: String| errors.add(FieldError::invalid(PATH, "<value omitted>", detail));
     let blocks = match pem::parse_many(bundle) {
         Ok(blocks) if blocks.is_empty() => {
             return invalid("at least one trust anchor must be provided".into());
@@ -68,11 +80,17 @@ fn check_trust_bundle(object: &Value, errors: &mut ErrorList) {
     for (index, block) in blocks.iter().enumerate() {
         match anchor_problem(block) {
             Some(problem) => invalid(format!("entry {index} {problem}")),
-            None => indices.entry(block.contents()).or_default().push(index.to_string()),
+            None => indices
+                .entry(block.contents())
+                .or_default()
+                .push(index.to_string()),
         }
     }
     for same in indices.values().filter(|same| same.len() > 1) {
-        invalid(format!("duplicate trust anchor (indices [{}])", same.join(" ")));
+        invalid(format!(
+            "duplicate trust anchor (indices [{}])",
+            same.join(" ")
+        ));
     }
 }
 
@@ -84,7 +102,9 @@ fn anchor_problem(block: &pem::Pem) -> Option<String> {
         return Some("has PEM block headers".into());
     }
     match x509_parser::parse_x509_certificate(block.contents()) {
-        Ok(([], certificate)) => (!certificate.is_ca()).then(|| "does not have the CA bit set".into()),
+        Ok(([], certificate)) => {
+            (!certificate.is_ca()).then(|| "does not have the CA bit set".into())
+        }
         _ => Some("does not parse as X.509".into()),
     }
 }

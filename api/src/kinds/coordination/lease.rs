@@ -15,11 +15,13 @@ pub const KIND: Kind = Kind {
 };
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
-    Column::text("Holder", text(&object["spec"]["holderIdentity"]).into()).between_name_and_age(object, now)
+    Column::text("Holder", text(&object["spec"]["holderIdentity"]).into())
+        .between_name_and_age(object, now)
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = Field::spec(object);
-    spec.get("leaseDurationSeconds").in_range(1..=i64::MAX, "must be greater than 0", errors);
+    spec.get("leaseDurationSeconds")
+        .in_range(1..=i64::MAX, "must be greater than 0", errors);
     spec.fields_not_negative(&["leaseTransitions"], errors);
 }

@@ -3,7 +3,10 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["cs"], ..Names::new("", "ComponentStatus", "componentstatuses") },
+    names: Names {
+        short: &["cs"],
+        ..Names::new("", "ComponentStatus", "componentstatuses")
+    },
     verbs: &[ResourceVerb::Get, ResourceVerb::List],
     computed_by: Some(Action::ComponentStatus),
     deprecation: Some("v1 ComponentStatus is deprecated in v1.19+"),
@@ -12,7 +15,9 @@ pub const KIND: Kind = Kind {
 };
 
 fn columns(object: &Value, _: Timestamp) -> Vec<Column> {
-    let healthy = items(&object["conditions"]).iter().find(|condition| condition["type"] == "Healthy");
+    let healthy = items(&object["conditions"])
+        .iter()
+        .find(|condition| condition["type"] == "Healthy");
     let healthy = healthy.unwrap_or(&Value::Null);
     let state = match text(&healthy["status"]) {
         "True" => "Healthy",

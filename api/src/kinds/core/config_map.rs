@@ -4,9 +4,14 @@ use super::data::{MAX_DATA_BYTES, check_immutable_flag, check_key, decoded_lengt
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["cm"], ..Names::new("", "ConfigMap", "configmaps") },
+    names: Names {
+        short: &["cm"],
+        ..Names::new("", "ConfigMap", "configmaps")
+    },
     validate,
-    validate_update: |new, old, errors| check_immutable_flag(new, old, &["data", "binaryData"], errors),
+    validate_update: |new, old, errors| {
+        check_immutable_flag(new, old, &["data", "binaryData"], errors)
+    },
     generation: Generation::Absent,
     columns,
     quota: QuotaUsage::Name,
@@ -26,7 +31,11 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     for (key, value) in entries(&object["data"]) {
         check_key(key, &data, errors);
         if !object["binaryData"][key].is_null() {
-            errors.invalid(&data.entry(key), key, "duplicate of key present in binaryData");
+            errors.invalid(
+                &data.entry(key),
+                key,
+                "duplicate of key present in binaryData",
+            );
         }
         size += text(value).len();
     }

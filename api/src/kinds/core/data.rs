@@ -24,7 +24,10 @@ pub fn check_immutable_flag(new: &Value, old: &Value, fields: &[&str], errors: &
     }
     for field in ["immutable"].iter().chain(fields) {
         if new[*field] != old[*field] {
-            errors.forbidden(&FieldPath::root(field), "field is immutable when `immutable` is set");
+            errors.forbidden(
+                &FieldPath::root(field),
+                "field is immutable when `immutable` is set",
+            );
         }
     }
 }

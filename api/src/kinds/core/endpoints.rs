@@ -3,8 +3,13 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["ep"], ..Names::new("", "Endpoints", "endpoints") },
-    deprecation: Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
+    names: Names {
+        short: &["ep"],
+        ..Names::new("", "Endpoints", "endpoints")
+    },
+    deprecation: Some(
+        "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice",
+    ),
     set_defaults,
     validate,
     generation: Generation::Absent,
@@ -15,19 +20,27 @@ pub const KIND: Kind = Kind {
 };
 
 fn set_defaults(map: &mut JsonObject) {
-    each(map, "subsets", |subset| each(subset, "ports", |port| set_default(port, "protocol", "TCP")));
+    each(map, "subsets", |subset| {
+        each(subset, "ports", |port| set_default(port, "protocol", "TCP"))
+    });
 }
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let mut all = Vec::new();
     for subset in items(&object["subsets"]) {
-        let addresses = items(&subset["addresses"]).iter().map(|address| text(&address["ip"]));
+        let addresses = items(&subset["addresses"])
+            .iter()
+            .map(|address| text(&address["ip"]));
         let ports = items(&subset["ports"]);
         for address in addresses {
             if ports.is_empty() {
                 all.push(address.to_owned());
             }
-            let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
+            let host = if address.contains(':') {
+                format!("[{address}]")
+            } else {
+                address.to_owned()
+            };
             all.extend(ports.iter().map(|port| format!("{host}:{}", port["port"])));
         }
     }
@@ -40,7 +53,10 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             errors.required(&subset, "must specify `addresses` or `notReadyAddresses`");
         }
         for field in ["addresses", "notReadyAddresses"] {
-            subset.get(field).items().for_each(|address| endpoints::check_address(address.get("ip"), errors));
+            subset
+                .get(field)
+                .items()
+                .for_each(|address| endpoints::check_address(address.get("ip"), errors));
         }
         endpoints::check_ports(subset.get("ports"), errors);
     }

@@ -3,7 +3,10 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["ev"], ..Names::new("", "Event", "events") },
+    names: Names {
+        short: &["ev"],
+        ..Names::new("", "Event", "events")
+    },
     allows_unqualified_finalizers: true,
     other_versions: &[EVENTS_V1],
     validate,
@@ -18,8 +21,12 @@ pub const KIND: Kind = Kind {
 };
 
 /// `events.k8s.io/v1`.
-const EVENTS_V1: ServedVersion =
-    ServedVersion { group: "events.k8s.io", version: "v1", to_stored, from_stored };
+const EVENTS_V1: ServedVersion = ServedVersion {
+    group: "events.k8s.io",
+    version: "v1",
+    to_stored,
+    from_stored,
+};
 
 /// Fields of `events.k8s.io/v1` with another name in the core version.
 const RENAMED_FIELDS: [(&str, &str); 7] = [
@@ -33,7 +40,10 @@ const RENAMED_FIELDS: [(&str, &str); 7] = [
 ];
 
 const fn renamed(name: &'static str, path: &'static str) -> SelectableField {
-    SelectableField { name, ..SelectableField::new(path) }
+    SelectableField {
+        name,
+        ..SelectableField::new(path)
+    }
 }
 
 const SELECTABLE_FIELDS: &[SelectableField] = &[
@@ -49,21 +59,31 @@ const SELECTABLE_FIELDS: &[SelectableField] = &[
     renamed("regarding.name", "involvedObject.name"),
     renamed("regarding.uid", "involvedObject.uid"),
     renamed("regarding.apiVersion", "involvedObject.apiVersion"),
-    renamed("regarding.resourceVersion", "involvedObject.resourceVersion"),
+    renamed(
+        "regarding.resourceVersion",
+        "involvedObject.resourceVersion",
+    ),
     renamed("regarding.fieldPath", "involvedObject.fieldPath"),
     SelectableField::new("reason"),
     SelectableField::new("reportingComponent"),
     renamed("reportingController", "reportingComponent"),
-    SelectableField { fallback: Some("reportingComponent"), ..renamed("source", "source.component") },
+    SelectableField {
+        fallback: Some("reportingComponent"),
+        ..renamed("source", "source.component")
+    },
     SelectableField::new("type"),
 ];
 
 fn to_stored(event: &mut JsonObject) {
-    RENAMED_FIELDS.into_iter().for_each(|(served, stored)| rename_field(event, served, stored));
+    RENAMED_FIELDS
+        .into_iter()
+        .for_each(|(served, stored)| rename_field(event, served, stored));
 }
 
 fn from_stored(event: &mut JsonObject) {
-    RENAMED_FIELDS.into_iter().for_each(|(served, stored)| rename_field(event, stored, served));
+    RENAMED_FIELDS
+        .into_iter()
+        .for_each(|(served, stored)| rename_field(event, stored, served));
 }
 
 fn rename_field(event: &mut JsonObject, from: &str, to: &str) {
@@ -83,7 +103,13 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         &object["eventTime"],
     ];
     let age_of_first = |times: &[&Value]| {
-        cell::since(times.iter().find(|time| time.is_string()).unwrap_or(&&Value::Null), now)
+        cell::since(
+            times
+                .iter()
+                .find(|time| time.is_string())
+                .unwrap_or(&&Value::Null),
+            now,
+        )
     };
     let first = age_of_first(&times[2..]);
     let last = age_of_first(&times);
@@ -97,9 +123,16 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         "" => text(&object["reportingInstance"]),
         host => host,
     };
-    let source = if host.is_empty() { component.to_owned() } else { format!("{component}, {host}") };
+    let source = if host.is_empty() {
+        component.to_owned()
+    } else {
+        format!("{component}, {host}")
+    };
     let count = [&object["series"]["count"], &object["count"]];
-    let count = count.iter().find_map(|value| value.as_i64().filter(|count| *count > 0)).unwrap_or(1);
+    let count = count
+        .iter()
+        .find_map(|value| value.as_i64().filter(|count| *count > 0))
+        .unwrap_or(1);
     let message = text(&object["message"]).trim();
     vec![
         Column::text("Last Seen", last.into()),
@@ -107,9 +140,13 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         Column::text("Reason", text(&object["reason"]).into()),
         Column::text(
             "Object",
-            format!("{}/{}", text(&involved_object["kind"]).to_lowercase(), text(&involved_object["name"]))
-                .trim_end_matches('/')
-                .into(),
+            format!(
+                "{}/{}",
+                text(&involved_object["kind"]).to_lowercase(),
+                text(&involved_object["name"])
+            )
+            .trim_end_matches('/')
+            .into(),
         ),
         Column::wide("Subobject", text(&involved_object["fieldPath"]).into()),
         Column::wide("Source", source.into()),
@@ -133,7 +170,11 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         involved_namespace == namespace
     };
     if !same_namespace {
-        errors.invalid(&FieldPath::root(field), involved_namespace, "does not match event.namespace");
+        errors.invalid(
+            &FieldPath::root(field),
+            involved_namespace,
+            "does not match event.namespace",
+        );
     }
 }
 
@@ -148,7 +189,11 @@ mod tests {
     fn row_uses_the_fields_that_are_set() {
         let event = json!({"deprecatedFirstTimestamp": "2026-01-01T00:30:00Z", "regarding": {"kind": "Node"}, "note": "m",
             "reportingController": "c", "reportingInstance": "n", "type": "Normal", "reason": "R"});
-        check_row(&KIND, event, "30m | Normal | R | node |  | c, n | m | 30m | 1 | it");
+        check_row(
+            &KIND,
+            event,
+            "30m | Normal | R | node |  | c, n | m | 30m | 1 | it",
+        );
     }
 
     #[test]
@@ -164,17 +209,30 @@ mod tests {
 
     #[test]
     fn conversion_round_trips() {
-        let events = ResourceRegistry::builtin().resource("events.k8s.io", "v1", "events").unwrap();
+        let events = ResourceRegistry::builtin()
+            .resource("events.k8s.io", "v1", "events")
+            .unwrap();
         let served = json!({"apiVersion": "events.k8s.io/v1", "kind": "Event", "note": "hello", "reason": "Started",
             "regarding": {"kind": "Pod"}, "deprecatedCount": 2, "reportingController": "kubelet"});
         let mut object = served.clone();
         conversion::to_storage_version(events, &mut object);
         assert_eq!(object["message"], "hello");
         assert_eq!(object["apiVersion"], "v1");
-        assert!(schema::builtin().decode(resource(&KIND).schema, &mut object).is_clean());
+        assert!(
+            schema::builtin()
+                .decode(resource(&KIND).schema, &mut object)
+                .is_clean()
+        );
         conversion::from_storage_version(events, &mut object);
-        assert!(schema::builtin().decode(events.schema, &mut object).is_clean());
-        assert_eq!((&object["note"], &object["regarding"]), (&served["note"], &served["regarding"]));
+        assert!(
+            schema::builtin()
+                .decode(events.schema, &mut object)
+                .is_clean()
+        );
+        assert_eq!(
+            (&object["note"], &object["regarding"]),
+            (&served["note"], &served["regarding"])
+        );
         assert_eq!(object["apiVersion"], served["apiVersion"]);
     }
 }

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["limits"], ..Names::new("", "LimitRange", "limitranges") },
+    names: Names {
+        short: &["limits"],
+        ..Names::new("", "LimitRange", "limitranges")
+    },
     create_on_update: true,
     set_defaults,
     validate,
@@ -15,15 +18,25 @@ pub const KIND: Kind = Kind {
 };
 
 fn set_defaults(map: &mut JsonObject) {
-    let Some(spec) = child(map, "spec") else { return };
+    let Some(spec) = child(map, "spec") else {
+        return;
+    };
     each(spec, "limits", |limit| {
         if text_in(limit, "type") != "Container" {
             return;
         }
-        for (name, from) in [("default", "max"), ("defaultRequest", "default"), ("defaultRequest", "min")] {
-            let Some(values) = limit.get(from).and_then(Value::as_object).cloned() else { continue };
+        for (name, from) in [
+            ("default", "max"),
+            ("defaultRequest", "default"),
+            ("defaultRequest", "min"),
+        ] {
+            let Some(values) = limit.get(from).and_then(Value::as_object).cloned() else {
+                continue;
+            };
             if let Some(into) = child(limit, name) {
-                values.into_iter().for_each(|(resource, value)| set_default(into, &resource, value));
+                values
+                    .into_iter()
+                    .for_each(|(resource, value)| set_default(into, &resource, value));
             }
         }
     });
@@ -37,12 +50,16 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         kind.check(names::qualified_name, errors);
         for field in ["default", "defaultRequest"] {
             if kind.text() == "Pod" && is_set(&limit.value[field]) {
-                errors.forbidden(&limit.field(field), "may not be specified when `type` is 'Pod'");
+                errors.forbidden(
+                    &limit.field(field),
+                    "may not be specified when `type` is 'Pod'",
+                );
             }
         }
         let has_storage = limit.get("min").has("storage") || limit.get("max").has("storage");
         if kind.text() == "PersistentVolumeClaim" && !has_storage {
-            let detail = "either minimum or maximum storage value is required, but neither was provided";
+            let detail =
+                "either minimum or maximum storage value is required, but neither was provided";
             errors.required(&limit, detail);
         }
         for (lower, upper) in [
@@ -74,7 +91,8 @@ fn field_label(field: &str) -> &str {
 fn check_order(limit: Field<'_, '_>, lower: &str, upper: &str, errors: &mut ErrorList) {
     for (resource, low) in limit.get(lower).entries() {
         let high = &limit.value[upper][resource];
-        if let (Some(small), Some(large)) = (Quantity::from_json(low.value), Quantity::from_json(high))
+        if let (Some(small), Some(large)) =
+            (Quantity::from_json(low.value), Quantity::from_json(high))
             && small.milli_value() > large.milli_value()
         {
             let detail = format!(

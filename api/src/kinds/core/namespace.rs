@@ -3,7 +3,10 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["ns"], ..Names::new("", "Namespace", "namespaces") },
+    names: Names {
+        short: &["ns"],
+        ..Names::new("", "Namespace", "namespaces")
+    },
     verbs: &[
         ResourceVerb::Create,
         ResourceVerb::Delete,
@@ -40,7 +43,9 @@ fn prepare_for_create(namespace: &mut JsonObject, _: &CreateContext<'_>) {
     if let Some(name) = metadata.get("name").cloned() {
         object_in(metadata, "labels").insert("kubernetes.io/metadata.name".to_owned(), name);
     }
-    let finalizers = object_in(namespace, "spec").entry("finalizers").or_insert_with(|| json!([]));
+    let finalizers = object_in(namespace, "spec")
+        .entry("finalizers")
+        .or_insert_with(|| json!([]));
     if let Value::Array(list) = finalizers
         && !list.iter().any(|finalizer| finalizer == "kubernetes")
     {
@@ -49,7 +54,11 @@ fn prepare_for_create(namespace: &mut JsonObject, _: &CreateContext<'_>) {
 }
 
 fn copy_finalizers(namespace: &mut JsonObject, from: &JsonObject) {
-    let spec = from.get("spec").and_then(Value::as_object).cloned().unwrap_or_default();
+    let spec = from
+        .get("spec")
+        .and_then(Value::as_object)
+        .cloned()
+        .unwrap_or_default();
     restore_field(object_in(namespace, "spec"), &spec, "finalizers");
 }
 
@@ -61,7 +70,9 @@ fn restore_except_finalizers(new: &mut Value, old: &Value, _: &str) {
 }
 
 fn set_defaults(map: &mut JsonObject) {
-    let Some(metadata) = child(map, "metadata") else { return };
+    let Some(metadata) = child(map, "metadata") else {
+        return;
+    };
     let name = text_in(metadata, "name").to_owned();
     if !name.is_empty()
         && let Some(labels) = child(metadata, "labels")
@@ -72,7 +83,8 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
-    Column::text("Status", text(&object["status"]["phase"]).into()).between_name_and_age(object, now)
+    Column::text("Status", text(&object["status"]["phase"]).into())
+        .between_name_and_age(object, now)
 }
 
 #[cfg(test)]
@@ -85,7 +97,10 @@ mod tests {
         let namespace = created(&KIND, json!({"metadata": {"name": "a"}}));
         assert_eq!(namespace["spec"]["finalizers"], json!(["kubernetes"]));
         assert_eq!(namespace["status"]["phase"], "Active");
-        assert_eq!(namespace["metadata"]["labels"]["kubernetes.io/metadata.name"], "a");
+        assert_eq!(
+            namespace["metadata"]["labels"]["kubernetes.io/metadata.name"],
+            "a"
+        );
     }
 
     #[test]

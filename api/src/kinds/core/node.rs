@@ -3,9 +3,17 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["no"], ..Names::new("", "Node", "nodes") },
+    names: Names {
+        short: &["no"],
+        ..Names::new("", "Node", "nodes")
+    },
     subresources: &[
-        Subresource::operation("proxy", ("", "NodeProxyOptions"), PROXY_VERBS, Action::NodeProxy),
+        Subresource::operation(
+            "proxy",
+            ("", "NodeProxyOptions"),
+            PROXY_VERBS,
+            Action::NodeProxy,
+        ),
         STATUS,
     ],
     set_defaults,
@@ -14,7 +22,10 @@ pub const KIND: Kind = Kind {
     keeps_status: true,
     generation: Generation::Absent,
     columns,
-    selectable_fields: &[SelectableField { default: "false", ..SelectableField::new("spec.unschedulable") }],
+    selectable_fields: &[SelectableField {
+        default: "false",
+        ..SelectableField::new("spec.unschedulable")
+    }],
     allocation: Some(Allocation::NodeName),
     ..Kind::CLUSTER
 };
@@ -32,7 +43,9 @@ fn set_defaults(map: &mut JsonObject) {
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
-    let ready = items(&status["conditions"]).iter().find(|condition| text(&condition["type"]) == "Ready");
+    let ready = items(&status["conditions"])
+        .iter()
+        .find(|condition| text(&condition["type"]) == "Ready");
     let mut state = match ready.map(|condition| text(&condition["status"])) {
         Some("True") => "Ready",
         Some(_) => "NotReady",
@@ -43,26 +56,41 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         state.push_str(",SchedulingDisabled");
     }
     let labels = object["metadata"]["labels"].as_object();
-    let roles = labels.into_iter().flatten().filter_map(|(key, value)| match key.strip_prefix(ROLE_LABEL) {
-        Some(role) if !role.is_empty() => Some(role),
-        _ if key == "kubernetes.io/role" => value.as_str().filter(|role| !role.is_empty()),
-        _ => None,
+    let roles = labels.into_iter().flatten().filter_map(|(key, value)| {
+        match key.strip_prefix(ROLE_LABEL) {
+            Some(role) if !role.is_empty() => Some(role),
+            _ if key == "kubernetes.io/role" => value.as_str().filter(|role| !role.is_empty()),
+            _ => None,
+        }
     });
     let roles = cell::joined(roles);
     let address = |kind: &str| {
-        let found = items(&status["addresses"]).iter().find(|address| text(&address["type"]) == kind);
-        cell::or_none(found.map(|address| text(&address["address"])).unwrap_or_default())
+        let found = items(&status["addresses"])
+            .iter()
+            .find(|address| text(&address["type"]) == kind);
+        cell::or_none(
+            found
+                .map(|address| text(&address["address"]))
+                .unwrap_or_default(),
+        )
     };
     let info = |field: &str| -> Value {
         let text = text(&status["nodeInfo"][field]);
-        if text.is_empty() { "<unknown>".into() } else { text.into() }
+        if text.is_empty() {
+            "<unknown>".into()
+        } else {
+            text.into()
+        }
     };
     vec![
         Column::name(object),
         Column::text("Status", state.into()),
         Column::text("Roles", cell::or_none(&roles)),
         Column::age(object, now),
-        Column::text("Version", text(&status["nodeInfo"]["kubeletVersion"]).into()),
+        Column::text(
+            "Version",
+            text(&status["nodeInfo"]["kubeletVersion"]).into(),
+        ),
         Column::wide("Internal-IP", address("InternalIP")),
         Column::wide("External-IP", address("ExternalIP")),
         Column::wide("OS-Image", info("osImage")),
@@ -75,12 +103,21 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = Field::spec(object);
     scheduling::check_taints(spec.get("taints"), errors);
     let networks = spec.get("podCIDRs");
-    for network in networks.items().filter(|network| cidr::parse(network.text()).is_none()) {
+    for network in networks
+        .items()
+        .filter(|network| cidr::parse(network.text()).is_none())
+    {
         network.invalid(NOT_A_CIDR, errors);
     }
-    let ipv6 = networks.items().filter(|network| network.text().contains(':')).count();
+    let ipv6 = networks
+        .items()
+        .filter(|network| network.text().contains(':'))
+        .count();
     if ipv6 > 1 || items(networks.value).len() - ipv6 > 1 {
-        networks.invalid("may specify no more than one CIDR for each IP family", errors);
+        networks.invalid(
+            "may specify no more than one CIDR for each IP family",
+            errors,
+        );
     }
     for field in ["capacity", "allocatable"] {
         for (_, amount) in Field::root(object).get("status").get(field).entries() {
@@ -93,7 +130,10 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let spec = FieldPath::root("spec");
     for field in ["podCIDRs", "providerID"] {
         if is_set(&old["spec"][field]) && new["spec"][field] != old["spec"][field] {
-            errors.forbidden(&spec.field(field), "node updates may not change it once it is set");
+            errors.forbidden(
+                &spec.field(field),
+                "node updates may not change it once it is set",
+            );
         }
     }
 }

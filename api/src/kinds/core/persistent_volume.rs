@@ -8,8 +8,14 @@ use crate::component::storage::LOCAL_DRIVER;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["pv"], ..Names::new("", "PersistentVolume", "persistentvolumes") },
-    subresources: &[Subresource { prepare_for_update: set_phase_transition_time, ..STATUS }],
+    names: Names {
+        short: &["pv"],
+        ..Names::new("", "PersistentVolume", "persistentvolumes")
+    },
+    subresources: &[Subresource {
+        prepare_for_update: set_phase_transition_time,
+        ..STATUS
+    }],
     set_defaults,
     prepare_for_create,
     validate,
@@ -28,7 +34,9 @@ fn prepare_for_create(volume: &mut JsonObject, context: &CreateContext<'_>) {
 /// Sets `lastPhaseTransitionTime`, unless the client has set it.
 fn set_phase_transition_time(new: &mut Value, old: &Value, time: &str) {
     const FIELD: &str = "lastPhaseTransitionTime";
-    let Some(status) = new.get_mut("status").filter(|status| status.is_object()) else { return };
+    let Some(status) = new.get_mut("status").filter(|status| status.is_object()) else {
+        return;
+    };
     let before = &old["status"];
     if !status[FIELD].is_null() && status[FIELD] != before[FIELD] {
         return;
@@ -111,11 +119,17 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         Column::name(object),
         Column::text("Capacity", text(&spec["capacity"]["storage"]).into()),
         Column::text("Access Modes", modes(&spec["accessModes"])),
-        Column::text("Reclaim Policy", text(&spec["persistentVolumeReclaimPolicy"]).into()),
+        Column::text(
+            "Reclaim Policy",
+            text(&spec["persistentVolumeReclaimPolicy"]).into(),
+        ),
         Column::text("Status", phase(object)),
         Column::text("Claim", claim.into()),
         Column::text("StorageClass", class(object).into()),
-        Column::text("VolumeAttributesClass", cell::or_unset(text(&spec["volumeAttributesClassName"]))),
+        Column::text(
+            "VolumeAttributesClass",
+            cell::or_unset(text(&spec["volumeAttributesClassName"])),
+        ),
         Column::text("Reason", text(&object["status"]["reason"]).into()),
         Column::age(object, now),
         Column::wide("VolumeMode", cell::or_unset(text(&spec["volumeMode"]))),
@@ -127,20 +141,36 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     check_modes(spec, "", errors);
     let capacity = spec.get("capacity");
     if capacity.require(errors) && (!capacity.has("storage") || capacity.entries().count() > 1) {
-        errors.add(FieldError::not_supported(capacity.to_string(), capacity.value.clone(), &["storage"]));
+        errors.add(FieldError::not_supported(
+            capacity.to_string(),
+            capacity.value.clone(),
+            &["storage"],
+        ));
     }
-    check_positive(capacity.get("storage").at(&capacity.entry("storage")), errors);
-    spec.get("persistentVolumeReclaimPolicy").empty_or_one_of(&["Delete", "Recycle", "Retain"], errors);
+    check_positive(
+        capacity.get("storage").at(&capacity.entry("storage")),
+        errors,
+    );
+    spec.get("persistentVolumeReclaimPolicy")
+        .empty_or_one_of(&["Delete", "Recycle", "Retain"], errors);
     check_source(spec, errors);
     if let Some(affinity) = spec.find("nodeAffinity") {
         match affinity.find("required") {
             Some(required) => scheduling::check_node_selector(required, errors),
-            None => errors.required(&affinity.field("required"), "must specify required node constraints"),
+            None => errors.required(
+                &affinity.field("required"),
+                "must specify required node constraints",
+            ),
         }
     } else if spec.has("local") {
-        errors.required(&spec.field("nodeAffinity"), "Local volume requires node affinity");
+        errors.required(
+            &spec.field("nodeAffinity"),
+            "Local volume requires node affinity",
+        );
     }
-    if spec.value["hostPath"]["path"] == "/" && spec.text_of("persistentVolumeReclaimPolicy") == "Recycle" {
+    if spec.value["hostPath"]["path"] == "/"
+        && spec.text_of("persistentVolumeReclaimPolicy") == "Recycle"
+    {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
         errors.forbidden(&spec.field("persistentVolumeReclaimPolicy"), detail);
     }
@@ -151,10 +181,18 @@ fn check_source(spec: Field<'_, '_>, errors: &mut ErrorList) {
     match types.next().copied() {
         None => errors.required(&spec, "must specify a volume type"),
         Some("csi") => check_csi(spec.get("csi"), errors),
-        Some("local") => spec.get("local").get("path").check_required(names::path_without_backsteps, errors),
+        Some("local") => spec
+            .get("local")
+            .get("path")
+            .check_required(names::path_without_backsteps, errors),
         Some(name) => volumes::check_type(name, spec.get(name), errors),
     }
-    types.for_each(|other| errors.forbidden(&spec.field(other), "may not specify more than 1 volume type"));
+    types.for_each(|other| {
+        errors.forbidden(
+            &spec.field(other),
+            "may not specify more than 1 volume type",
+        )
+    });
 }
 
 fn check_csi(source: Field<'_, '_>, errors: &mut ErrorList) {
@@ -167,8 +205,12 @@ fn check_csi(source: Field<'_, '_>, errors: &mut ErrorList) {
     volume_drivers::check_csi_driver_name(source.get("driver"), errors);
     source.get("volumeHandle").require(errors);
     for secret in SECRETS.iter().filter_map(|name| source.find(name)) {
-        secret.get("name").check_required(names::dns1123_subdomain, errors);
-        secret.get("namespace").check_required(names::dns1123_label, errors);
+        secret
+            .get("name")
+            .check_required(names::dns1123_subdomain, errors);
+        secret
+            .get("namespace")
+            .check_required(names::dns1123_label, errors);
     }
 }
 
@@ -189,9 +231,15 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
             *attributes = before["csi"]["volumeAttributes"].clone();
         }
     }
-    if VOLUME_SOURCES.iter().any(|source| now[*source] != before[*source]) {
+    if VOLUME_SOURCES
+        .iter()
+        .any(|source| now[*source] != before[*source])
+    {
         let field_path = FieldPath::root("spec.persistentvolumesource");
-        errors.forbidden(&field_path, "spec.persistentvolumesource is immutable after creation");
+        errors.forbidden(
+            &field_path,
+            "spec.persistentvolumesource is immutable after creation",
+        );
     }
     check_same(new, old, &["spec", "volumeMode"], errors);
     let affinity = &now["nodeAffinity"];
@@ -201,7 +249,8 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         let detail = "field is immutable, except for updating from beta label to GA";
         errors.invalid(&FieldPath::root("nodeAffinity"), affinity.clone(), detail);
     }
-    if !before["volumeAttributesClassName"].is_null() && now["volumeAttributesClassName"].is_null() {
+    if !before["volumeAttributesClassName"].is_null() && now["volumeAttributesClassName"].is_null()
+    {
         let field_path = FieldPath::root("spec.volumeAttributesClassName");
         errors.forbidden(&field_path, "update from non-nil value to nil is forbidden");
     }
@@ -209,5 +258,9 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
 
 /// Returns the JSON of a node affinity in which deprecated topology labels are replaced.
 fn with_stable_labels(affinity: &Value) -> String {
-    BETA_TOPOLOGY_LABELS.iter().fold(affinity.to_string(), |json, (beta, stable)| json.replace(beta, stable))
+    BETA_TOPOLOGY_LABELS
+        .iter()
+        .fold(affinity.to_string(), |json, (beta, stable)| {
+            json.replace(beta, stable)
+        })
 }

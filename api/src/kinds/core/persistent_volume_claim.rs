@@ -6,8 +6,14 @@ use crate::component::storage::BETA_STORAGE_CLASS;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["pvc"], ..Names::new("", "PersistentVolumeClaim", "persistentvolumeclaims") },
-    subresources: &[Subresource { validate_update: validate_status, ..STATUS }],
+    names: Names {
+        short: &["pvc"],
+        ..Names::new("", "PersistentVolumeClaim", "persistentvolumeclaims")
+    },
+    subresources: &[Subresource {
+        validate_update: validate_status,
+        ..STATUS
+    }],
     set_defaults,
     prepare_for_create: |claim, _| {
         claim.insert("status".to_owned(), json!({"phase": "Pending"}));
@@ -36,14 +42,19 @@ pub fn set_defaults(map: &mut JsonObject) {
 /// Copies `dataSource` to `dataSourceRef`, or the reverse. A `dataSource` alone is dropped unless it is a claim or a
 /// snapshot. <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#data-source-references>
 fn normalize_data_sources(spec: &mut JsonObject) {
-    match (spec.get("dataSource").cloned(), spec.get("dataSourceRef").cloned()) {
+    match (
+        spec.get("dataSource").cloned(),
+        spec.get("dataSourceRef").cloned(),
+    ) {
         (Some(source), None) => match (text(&source["apiGroup"]), text(&source["kind"])) {
             ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot") => {
                 spec.insert("dataSourceRef".to_owned(), source);
             }
             _ => drop(spec.remove("dataSource")),
         },
-        (None, Some(Value::Object(mut reference))) if !reference.get("namespace").is_some_and(is_set) => {
+        (None, Some(Value::Object(mut reference)))
+            if !reference.get("namespace").is_some_and(is_set) =>
+        {
             reference.remove("namespace");
             spec.insert("dataSource".to_owned(), reference.into());
         }
@@ -59,10 +70,27 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         Column::name(object),
         Column::text("Status", phase(object)),
         Column::text("Volume", text(&spec["volumeName"]).into()),
-        Column::text("Capacity", if bound { text(&status["capacity"]["storage"]).into() } else { "".into() }),
-        Column::text("Access Modes", if bound { modes(&status["accessModes"]) } else { "".into() }),
+        Column::text(
+            "Capacity",
+            if bound {
+                text(&status["capacity"]["storage"]).into()
+            } else {
+                "".into()
+            },
+        ),
+        Column::text(
+            "Access Modes",
+            if bound {
+                modes(&status["accessModes"])
+            } else {
+                "".into()
+            },
+        ),
         Column::text("StorageClass", class(object).into()),
-        Column::text("VolumeAttributesClass", cell::or_unset(text(&spec["volumeAttributesClassName"]))),
+        Column::text(
+            "VolumeAttributesClass",
+            cell::or_unset(text(&spec["volumeAttributesClassName"])),
+        ),
         Column::age(object, now),
         Column::wide("VolumeMode", cell::or_unset(text(&spec["volumeMode"]))),
     ]
@@ -84,7 +112,10 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let before = spec_of(old);
     if old["status"]["phase"] == "Bound" {
         restore_field(&mut now, &before, "volumeAttributesClassName");
-        if let Some(size) = now.get_mut("resources").and_then(|it| it.pointer_mut("/requests/storage")) {
+        if let Some(size) = now
+            .get_mut("resources")
+            .and_then(|it| it.pointer_mut("/requests/storage"))
+        {
             *size = old["spec"]["resources"]["requests"]["storage"].clone();
         }
     }
@@ -93,13 +124,17 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     }
     let class = storage_class_name(new);
     let old_class = storage_class_name(old);
-    if old["spec"]["storageClassName"].is_null() && new["spec"]["storageClassName"].as_str() == class {
+    if old["spec"]["storageClassName"].is_null()
+        && new["spec"]["storageClassName"].as_str() == class
+    {
         restore_field(&mut now, &before, "storageClassName");
     }
     if now != before {
         let detail = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
         errors.forbidden(&FieldPath::root("spec"), detail);
-    } else if class != old_class && (old_class.is_some() || new["spec"]["storageClassName"].is_null()) {
+    } else if class != old_class
+        && (old_class.is_some() || new["spec"]["storageClassName"].is_null())
+    {
         let annotations = FieldPath::root("metadata.annotations");
         errors.invalid(
             &annotations.field(BETA_STORAGE_CLASS),
@@ -112,9 +147,14 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         && is_set(&old["spec"]["volumeAttributesClassName"])
         && !is_set(&new["spec"]["volumeAttributesClassName"])
     {
-        let value = if new["spec"]["volumeAttributesClassName"].is_null() { "nil" } else { "empty string" };
-        let detail =
-            format!("update to {value} is forbidden when status.currentVolumeAttributesClassName is not nil");
+        let value = if new["spec"]["volumeAttributesClassName"].is_null() {
+            "nil"
+        } else {
+            "empty string"
+        };
+        let detail = format!(
+            "update to {value} is forbidden when status.currentVolumeAttributesClassName is not nil"
+        );
         errors.forbidden(&FieldPath::root("spec.volumeAttributesClassName"), detail);
     }
 }
@@ -139,10 +179,17 @@ fn validate_status(new: &Value, _: &Value, errors: &mut ErrorList) {
     ];
     let status = Field::new(&new["status"], &FieldPath::root("status"));
     for field in ["capacity", "allocatedResources"] {
-        status.get(field).entries().for_each(|(_, amount)| amount.quantity_not_negative(errors));
+        status
+            .get(field)
+            .entries()
+            .for_each(|(_, amount)| amount.quantity_not_negative(errors));
     }
     for (_, state) in entries(&new["status"]["allocatedResourceStatuses"]) {
-        errors.one_of(&status.field("allocatedResourceStatuses"), state, RESIZE_STATES);
+        errors.one_of(
+            &status.field("allocatedResourceStatuses"),
+            state,
+            RESIZE_STATES,
+        );
     }
 }
 
@@ -170,9 +217,14 @@ fn add_usage(object: &Value, _: Timestamp, usage: &mut ResourceList) {
         usage.insert(format!("{class}{CLASS}{CLAIMS}"), quantity_of(1));
     }
     let amount = |value: &Value| value.as_str()?.parse::<Quantity>().ok();
-    let Some(requested) = amount(&object["spec"]["resources"]["requests"]["storage"]) else { return };
+    let Some(requested) = amount(&object["spec"]["resources"]["requests"]["storage"]) else {
+        return;
+    };
     let allocated = amount(&object["status"]["allocatedResources"]["storage"]);
-    let storage = allocated.filter(|allocated| *allocated > requested).unwrap_or(requested).rounded_up();
+    let storage = allocated
+        .filter(|allocated| *allocated > requested)
+        .unwrap_or(requested)
+        .rounded_up();
     usage.insert(STORAGE.to_owned(), storage);
     if let Some(class) = class {
         usage.insert(format!("{class}{CLASS}{STORAGE}"), storage);
@@ -181,7 +233,9 @@ fn add_usage(object: &Value, _: Timestamp, usage: &mut ResourceList) {
 
 /// Returns the storage class of a claim. `Some("")` means that the claim must not get the default class.
 pub fn storage_class_name(claim: &Value) -> Option<&str> {
-    let annotation = claim["metadata"]["annotations"].get(BETA_STORAGE_CLASS).and_then(Value::as_str);
+    let annotation = claim["metadata"]["annotations"]
+        .get(BETA_STORAGE_CLASS)
+        .and_then(Value::as_str);
     annotation.or_else(|| claim["spec"]["storageClassName"].as_str())
 }
 

@@ -12,7 +12,11 @@ mod gated_updates;
 mod subresources;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["po"], categories: &["all"], ..Names::new("", "Pod", "pods") },
+    names: Names {
+        short: &["po"],
+        categories: &["all"],
+        ..Names::new("", "Pod", "pods")
+    },
     subresources: subresources::SUBRESOURCES,
     set_defaults,
     prepare_for_create: creation::prepare,
@@ -31,7 +35,10 @@ pub const KIND: Kind = Kind {
         SelectableField::new("spec.restartPolicy"),
         SelectableField::new("spec.schedulerName"),
         SelectableField::new("spec.serviceAccountName"),
-        SelectableField { default: "false", ..SelectableField::new("spec.hostNetwork") },
+        SelectableField {
+            default: "false",
+            ..SelectableField::new("spec.hostNetwork")
+        },
         SelectableField::new("status.phase"),
         SelectableField::new("status.podIP"),
         // Kubernetes accepts this field, but its value is always empty.
@@ -55,7 +62,9 @@ const POD_UPDATE_MESSAGE: &str = "pod updates may not change fields other than `
 
 /// Sets the defaults of a Pod: those of pod templates, and those that only Pods have.
 fn set_defaults(map: &mut JsonObject) {
-    let Some(spec) = child(map, "spec") else { return };
+    let Some(spec) = child(map, "spec") else {
+        return;
+    };
     set_default(spec, "enableServiceLinks", true);
     let host_network = spec.get("hostNetwork") == Some(&Value::Bool(true));
     for list in ["initContainers", "containers"] {
@@ -66,8 +75,9 @@ fn set_defaults(map: &mut JsonObject) {
             }
         });
     }
-    if let Some(seconds) =
-        spec.get_mut("terminationGracePeriodSeconds").filter(|seconds| seconds.as_i64() < Some(0))
+    if let Some(seconds) = spec
+        .get_mut("terminationGracePeriodSeconds")
+        .filter(|seconds| seconds.as_i64() < Some(0))
     {
         *seconds = 1.into();
     }
@@ -76,8 +86,12 @@ fn set_defaults(map: &mut JsonObject) {
 
 /// Sets missing resource requests to the limits.
 fn requests_from_limits(parent: &mut JsonObject) {
-    let Some(resources) = existing_child(parent, "resources") else { return };
-    let Some(Value::Object(limits)) = resources.get("limits").cloned() else { return };
+    let Some(resources) = existing_child(parent, "resources") else {
+        return;
+    };
+    let Some(Value::Object(limits)) = resources.get("limits").cloned() else {
+        return;
+    };
     if limits.is_empty() {
         return;
     }
@@ -97,10 +111,13 @@ fn host_port(port: &mut JsonObject) {
 fn validate_create(pod: &Value, errors: &mut ErrorList) {
     let pod = Field::root(pod);
     let spec = pod.get("spec");
-    spec.get("ephemeralContainers").forbid("cannot be set on create", errors);
+    spec.get("ephemeralContainers")
+        .forbid("cannot be set on create", errors);
     if spec.has("nodeName") && spec.has("schedulingGates") {
-        errors
-            .forbidden(&spec.field("nodeName"), "cannot be set until all schedulingGates have been cleared");
+        errors.forbidden(
+            &spec.field("nodeName"),
+            "cannot be set until all schedulingGates have been cleared",
+        );
     }
     pod_annotations::check_profiles_match(pod, errors);
 }
@@ -112,7 +129,10 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         let now = items(&new["spec"][field]);
         let before = items(&old["spec"][field]);
         if now.len() != before.len() {
-            errors.forbidden(&spec.field(field), "pod updates may not add or remove containers");
+            errors.forbidden(
+                &spec.field(field),
+                "pod updates may not add or remove containers",
+            );
             return;
         }
     }
@@ -120,7 +140,11 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let mut comparable = new["spec"].clone();
     for field in ["containers", "initContainers"] {
         let before = items(&old["spec"][field]);
-        let containers = comparable.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten();
+        let containers = comparable
+            .get_mut(field)
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten();
         for (container, before) in containers.zip(before) {
             container["image"] = before["image"].clone();
         }
@@ -141,18 +165,25 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         let fields = ["key", "operator", "value", "effect"];
         fields.iter().all(|field| new[*field] == old[*field])
     };
-    let keeps_tolerations = items(&old["spec"]["tolerations"])
-        .iter()
-        .all(|old| items(&new["spec"]["tolerations"]).iter().any(|new| is_same(new, old)));
+    let keeps_tolerations = items(&old["spec"]["tolerations"]).iter().all(|old| {
+        items(&new["spec"]["tolerations"])
+            .iter()
+            .any(|new| is_same(new, old))
+    });
     if !keeps_tolerations {
         errors.forbidden(
             &spec.field("tolerations"),
             "existing toleration can not be modified except its tolerationSeconds",
         );
     }
-    let old_gates: BTreeSet<&str> =
-        items(&old["spec"]["schedulingGates"]).iter().map(|gate| text(&gate["name"])).collect();
-    for gate in Field::new(&new["spec"], &spec).get("schedulingGates").items() {
+    let old_gates: BTreeSet<&str> = items(&old["spec"]["schedulingGates"])
+        .iter()
+        .map(|gate| text(&gate["name"]))
+        .collect();
+    for gate in Field::new(&new["spec"], &spec)
+        .get("schedulingGates")
+        .items()
+    {
         let name = gate.text_of("name");
         if !old_gates.contains(name) {
             errors.forbidden(
@@ -170,7 +201,11 @@ fn check_annotation_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     // With a changed spec, `validate` has checked them.
     if annotations != before && new["spec"] == old["spec"] {
         let pod = Field::root(new);
-        pod_annotations::check(pod.get("metadata").get("annotations"), pod.get("spec"), errors);
+        pod_annotations::check(
+            pod.get("metadata").get("annotations"),
+            pod.get("spec"),
+            errors,
+        );
     }
 }
 
@@ -179,7 +214,11 @@ fn check_deadline_update(new: &Value, old: &Value, path: &FieldPath<'_>, errors:
     let deadline = |pod: &Value| pod["spec"]["activeDeadlineSeconds"].as_i64();
     match (deadline(new), deadline(old)) {
         (None, Some(_)) => {
-            errors.invalid(path, Value::Null, "must not update from a positive integer to nil value");
+            errors.invalid(
+                path,
+                Value::Null,
+                "must not update from a positive integer to nil value",
+            );
         }
         (Some(new), Some(old)) if new > old => {
             errors.invalid(path, new, "must be less than or equal to previous value");
@@ -224,7 +263,10 @@ mod tests {
         let pod = json!({"metadata": {"name": "a", "namespace": "b", "resourceVersion": "9", "generation": 4},
             "spec": {"containers": [{"resources": {"requests": {"cpu": "1"}}}]}, "status": {"phase": "Running"}});
         let pod = created(&KIND, pod);
-        assert_eq!(pod["status"], json!({"phase": "Pending", "qosClass": "Burstable"}));
+        assert_eq!(
+            pod["status"],
+            json!({"phase": "Pending", "qosClass": "Burstable"})
+        );
         assert_eq!(pod["metadata"]["generation"], 1);
         assert!(pod["metadata"]["resourceVersion"].is_null());
     }
@@ -233,7 +275,10 @@ mod tests {
     fn check_update(before: Value, after: Value, expected: &[&str]) {
         let pod = |fields: Value| {
             let mut pod = json!({"spec": {"containers": [{"name": "c", "image": "i"}]}});
-            pod["spec"].as_object_mut().unwrap().extend(fields.as_object().cloned().unwrap());
+            pod["spec"]
+                .as_object_mut()
+                .unwrap()
+                .extend(fields.as_object().cloned().unwrap());
             pod
         };
         check_update_errors(&KIND, pod(before), pod(after), expected);
@@ -241,7 +286,11 @@ mod tests {
 
     #[test]
     fn update_can_only_change_mutable_fields() {
-        check_update(json!({}), json!({"containers": [{"name": "c", "image": "other"}]}), &[]);
+        check_update(
+            json!({}),
+            json!({"containers": [{"name": "c", "image": "other"}]}),
+            &[],
+        );
         let forbidden = format!("spec: Forbidden: {POD_UPDATE_MESSAGE}");
         check_update(json!({}), json!({"nodeName": "n"}), &[&forbidden]);
         let grace_period = |seconds: i64| json!({"terminationGracePeriodSeconds": seconds});
@@ -264,8 +313,13 @@ mod tests {
 
     #[test]
     fn gated_pod_can_only_narrow_its_nodes() {
-        let gated = |selector: Value| json!({"schedulingGates": [{"name": "g"}], "nodeSelector": selector});
-        check_update(gated(json!({"a": "1"})), gated(json!({"a": "1", "b": "2"})), &[]);
+        let gated =
+            |selector: Value| json!({"schedulingGates": [{"name": "g"}], "nodeSelector": selector});
+        check_update(
+            gated(json!({"a": "1"})),
+            gated(json!({"a": "1", "b": "2"})),
+            &[],
+        );
         let error = r#"spec.nodeSelector: Invalid value: {"a":"2"}: only additions to spec.nodeSelector are allowed (no mutations or deletions)"#;
         check_update(gated(json!({"a": "1"})), gated(json!({"a": "2"})), &[error]);
         let pod = created(&KIND, json!({"spec": gated(json!({}))}));
@@ -280,9 +334,16 @@ mod tests {
                 "resources": {"limits": {"memory": "1Gi"}},
                 "containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "2"}}}]}});
         let spec = &created(&KIND, pod)["spec"];
-        let expressions = &spec["topologySpreadConstraints"][0]["labelSelector"]["matchExpressions"];
-        assert_eq!(*expressions, json!([{"key": "a", "operator": "In", "values": ["1"]}]));
-        assert_eq!(spec["containers"][0]["securityContext"]["appArmorProfile"]["type"], "Unconfined");
+        let expressions =
+            &spec["topologySpreadConstraints"][0]["labelSelector"]["matchExpressions"];
+        assert_eq!(
+            *expressions,
+            json!([{"key": "a", "operator": "In", "values": ["1"]}])
+        );
+        assert_eq!(
+            spec["containers"][0]["securityContext"]["appArmorProfile"]["type"],
+            "Unconfined"
+        );
         assert_eq!(
             spec["resources"],
             json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "2", "memory": "1Gi"}})
@@ -291,9 +352,11 @@ mod tests {
 
     #[test]
     fn disabled_fields_stay_only_if_they_are_in_use() {
-        let pod =
-            json!({"spec": {"containers": [{"lifecycle": {"stopSignal": "SIGINT"}}], "schedulingGroup": {}}});
-        assert_eq!(created(&KIND, pod.clone())["spec"], json!({"containers": [{}]}));
+        let pod = json!({"spec": {"containers": [{"lifecycle": {"stopSignal": "SIGINT"}}], "schedulingGroup": {}}});
+        assert_eq!(
+            created(&KIND, pod.clone())["spec"],
+            json!({"containers": [{}]})
+        );
         assert_eq!(updated(&KIND, &pod, pod.clone())["spec"], pod["spec"]);
     }
 

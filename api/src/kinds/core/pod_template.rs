@@ -24,7 +24,10 @@ fn columns(object: &Value, _: Timestamp) -> Vec<Column> {
         Column::name(object),
         Column::text("Containers", names),
         Column::text("Images", images),
-        Column::text("Pod Labels", cell::pairs(&object["template"]["metadata"]["labels"])),
+        Column::text(
+            "Pod Labels",
+            cell::pairs(&object["template"]["metadata"]["labels"]),
+        ),
     ]
 }
 

@@ -26,11 +26,18 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
 
 fn set_defaults(map: &mut JsonObject) {
     set_default(map, "type", "Opaque");
-    let Some(Value::Object(string_data)) = map.remove("stringData") else { return };
+    let Some(Value::Object(string_data)) = map.remove("stringData") else {
+        return;
+    };
     if let Some(data) = child(map, "data") {
         for (key, value) in string_data {
             let bytes = value.as_str().unwrap_or_default();
-            data.insert(key, base64::engine::general_purpose::STANDARD.encode(bytes).into());
+            data.insert(
+                key,
+                base64::engine::general_purpose::STANDARD
+                    .encode(bytes)
+                    .into(),
+            );
         }
     }
 }
@@ -67,7 +74,11 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         if value.is_null() {
             errors.required(&data.entry(key), "");
         } else if key.starts_with(".docker") && !is_json(value) {
-            errors.invalid(&data.entry(key), "<secret contents redacted>", "invalid character in JSON");
+            errors.invalid(
+                &data.entry(key),
+                "<secret contents redacted>",
+                "invalid character in JSON",
+            );
         }
     }
     if text(&object["type"]) == "kubernetes.io/basic-auth"

@@ -11,13 +11,24 @@ mod load_balancer;
 pub use ip_families::ip_family_errors;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["svc"], categories: &["all"], ..Names::new("", "Service", "services") },
+    names: Names {
+        short: &["svc"],
+        categories: &["all"],
+        ..Names::new("", "Service", "services")
+    },
     subresources: &[
-        Subresource::operation("proxy", ("", "ServiceProxyOptions"), PROXY_VERBS, Action::ServiceProxy),
+        Subresource::operation(
+            "proxy",
+            ("", "ServiceProxyOptions"),
+            PROXY_VERBS,
+            Action::ServiceProxy,
+        ),
         STATUS,
     ],
     set_defaults,
-    prepare_for_create: |service, _| drop(service.insert("status".to_owned(), json!({"loadBalancer": {}}))),
+    prepare_for_create: |service, _| {
+        drop(service.insert("status".to_owned(), json!({"loadBalancer": {}})))
+    },
     prepare_for_update: allocated_fields::restore_allocated,
     check_name: names::dns1123_label,
     validate,
@@ -27,7 +38,10 @@ pub const KIND: Kind = Kind {
     returns_deleted: true,
     columns,
     quota: QuotaUsage::Measured(QUOTA_USAGE),
-    selectable_fields: &[SelectableField::new("spec.clusterIP"), SelectableField::new("spec.type")],
+    selectable_fields: &[
+        SelectableField::new("spec.clusterIP"),
+        SelectableField::new("spec.type"),
+    ],
     access: Access::EDIT,
     allocation: Some(Allocation::ServiceAddresses),
     ..Kind::NAMESPACED
@@ -38,7 +52,9 @@ const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort
 const MAX_AFFINITY_SECONDS: i64 = 86_400;
 
 fn set_defaults(map: &mut JsonObject) {
-    let Some(spec) = child(map, "spec") else { return };
+    let Some(spec) = child(map, "spec") else {
+        return;
+    };
     set_default(spec, "type", "ClusterIP");
     set_default(spec, "sessionAffinity", "None");
     if text_in(spec, "sessionAffinity") == "ClientIP"
@@ -51,7 +67,9 @@ fn set_defaults(map: &mut JsonObject) {
     }
     each(spec, "ports", |port| {
         set_default(port, "protocol", "TCP");
-        let unset = port.get("targetPort").is_none_or(|target| *target == 0 || *target == "");
+        let unset = port
+            .get("targetPort")
+            .is_none_or(|target| *target == 0 || *target == "");
         if unset && let Some(number) = port.get("port").cloned() {
             port.insert("targetPort".to_owned(), number);
         }
@@ -70,7 +88,9 @@ fn set_defaults(map: &mut JsonObject) {
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
-    let cluster_ip = items(&spec["clusterIPs"]).first().map_or(text(&spec["clusterIP"]), text);
+    let cluster_ip = items(&spec["clusterIPs"])
+        .first()
+        .map_or(text(&spec["clusterIP"]), text);
     vec![
         Column::name(object),
         Column::text("Type", text(&spec["type"]).into()),
@@ -85,7 +105,13 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 fn external_ip(object: &Value) -> String {
     let spec = &object["spec"];
     let external_ips = cell::joined(items(&spec["externalIPs"]).iter().map(text));
-    let or = |text: String, other: &str| if text.is_empty() { other.to_owned() } else { text };
+    let or = |text: String, other: &str| {
+        if text.is_empty() {
+            other.to_owned()
+        } else {
+            text
+        }
+    };
     match text(&spec["type"]) {
         "ExternalName" => text(&spec["externalName"]).to_owned(),
         "LoadBalancer" => {
@@ -112,13 +138,18 @@ fn service_ports(ports: &Value) -> String {
         }
     });
     let shown = shown.collect::<Vec<_>>().join(",");
-    if shown.is_empty() { "<none>".to_owned() } else { shown }
+    if shown.is_empty() {
+        "<none>".to_owned()
+    } else {
+        shown
+    }
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = Field::spec(object);
     spec.get("type").require_one_of(&TYPES, errors);
-    spec.get("sessionAffinity").require_one_of(&["ClientIP", "None"], errors);
+    spec.get("sessionAffinity")
+        .require_one_of(&["ClientIP", "None"], errors);
     check_affinity(spec, errors);
     labels::check(&spec.value["selector"], &spec.field("selector"), errors);
     let kind = spec.text_of("type");
@@ -126,9 +157,13 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let headless = spec.text_of("clusterIP") == "None";
     if external {
         let name = Value::from(spec.text_of("externalName").trim_end_matches('.'));
-        Field::new(&name, &spec.field("externalName")).check_required(names::dns1123_subdomain, errors);
+        Field::new(&name, &spec.field("externalName"))
+            .check_required(names::dns1123_subdomain, errors);
         if is_set(&spec.value["clusterIP"]) {
-            errors.forbidden(&spec.field("clusterIPs"), "may not be set when `type` is 'ExternalName'");
+            errors.forbidden(
+                &spec.field("clusterIPs"),
+                "may not be set when `type` is 'ExternalName'",
+            );
         }
     } else if !headless {
         spec.get("ports").require(errors);
@@ -140,23 +175,33 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     if !external {
         ip_families::validate(spec, errors);
     }
-    spec.get("externalIPs").items().for_each(|ip| endpoints::check_address(ip, errors));
+    spec.get("externalIPs")
+        .items()
+        .for_each(|ip| endpoints::check_address(ip, errors));
     check_ports(spec.get("ports"), kind, errors);
     load_balancer::validate(spec.value, &spec, errors);
     let distributions = ["PreferClose", "PreferSameNode", "PreferSameZone"];
-    spec.get("trafficDistribution").empty_or_one_of(&distributions, errors);
+    spec.get("trafficDistribution")
+        .empty_or_one_of(&distributions, errors);
     for field in ["externalTrafficPolicy", "internalTrafficPolicy"] {
-        spec.get(field).empty_or_one_of(&["Cluster", "Local"], errors);
+        spec.get(field)
+            .empty_or_one_of(&["Cluster", "Local"], errors);
     }
 }
 
 fn check_affinity(spec: Field<'_, '_>, errors: &mut ErrorList) {
-    let Some(config) = spec.find("sessionAffinityConfig") else { return };
+    let Some(config) = spec.find("sessionAffinityConfig") else {
+        return;
+    };
     if spec.text_of("sessionAffinity") == "None" {
         errors.forbidden(&config, "must not be set when session affinity is None");
     } else {
         let detail = format!("must be greater than 0 and less than {MAX_AFFINITY_SECONDS}");
-        config.get("clientIP").get("timeoutSeconds").in_range(1..=MAX_AFFINITY_SECONDS, &detail, errors);
+        config.get("clientIP").get("timeoutSeconds").in_range(
+            1..=MAX_AFFINITY_SECONDS,
+            &detail,
+            errors,
+        );
     }
 }
 
@@ -174,7 +219,8 @@ fn check_ports(ports: Field<'_, '_>, kind: &str, errors: &mut ErrorList) {
         }
         let number = port.get("port");
         errors.port(&number, number.value);
-        port.get("protocol").require_one_of(&["SCTP", "TCP", "UDP"], errors);
+        port.get("protocol")
+            .require_one_of(&["SCTP", "TCP", "UDP"], errors);
         if is_set(&port.value["targetPort"]) {
             errors.port_or_name(&port.field("targetPort"), &port.value["targetPort"]);
         }
@@ -185,7 +231,10 @@ fn check_ports(ports: Field<'_, '_>, kind: &str, errors: &mut ErrorList) {
         let node_port = port.value["nodePort"].as_i64().unwrap_or(0);
         if node_port != 0 {
             if matches!(kind, "ClusterIP" | "ExternalName") {
-                errors.forbidden(&port.field("nodePort"), format!("may not be used when `type` is '{kind}'"));
+                errors.forbidden(
+                    &port.field("nodePort"),
+                    format!("may not be used when `type` is '{kind}'"),
+                );
             }
             if !node_ports.insert((protocol, node_port)) {
                 errors.duplicate(&port.field("nodePort"), node_port);
@@ -197,8 +246,8 @@ fn check_ports(ports: Field<'_, '_>, kind: &str, errors: &mut ErrorList) {
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let old_ip = text(&old["spec"]["clusterIP"]);
     let new_ip = text(&new["spec"]["clusterIP"]);
-    let has_cluster_ip =
-        text(&new["spec"]["type"]) != "ExternalName" && text(&old["spec"]["type"]) != "ExternalName";
+    let has_cluster_ip = text(&new["spec"]["type"]) != "ExternalName"
+        && text(&old["spec"]["type"]) != "ExternalName";
     if has_cluster_ip && is_set(&old["spec"]["clusterIP"]) && old_ip != new_ip {
         let ips = FieldPath::root("spec.clusterIPs");
         errors.invalid(&ips.index(0), new_ip, "may not change once set");
@@ -207,7 +256,12 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
 }
 
 const QUOTA_USAGE: MeasuredUsage = MeasuredUsage {
-    counts_as: |name| matches!(name, "services" | "services.loadbalancers" | "services.nodeports"),
+    counts_as: |name| {
+        matches!(
+            name,
+            "services" | "services.loadbalancers" | "services.nodeports"
+        )
+    },
     add: add_usage,
     is_in_scope: |_, _| false,
 };
@@ -215,9 +269,16 @@ const QUOTA_USAGE: MeasuredUsage = MeasuredUsage {
 /// Adds the service, its node ports and its load balancer. Counts the requested node ports: they may not be allocated yet.
 fn add_usage(service: &Value, _: Timestamp, usage: &mut ResourceList) {
     let spec = &service["spec"];
-    let ports = spec["ports"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let explicit_node_ports =
-        || ports.iter().filter(|port| port["nodePort"].as_u64().unwrap_or(0) != 0).count();
+    let ports = spec["ports"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default();
+    let explicit_node_ports = || {
+        ports
+            .iter()
+            .filter(|port| port["nodePort"].as_u64().unwrap_or(0) != 0)
+            .count()
+    };
     let kind = spec["type"].as_str().unwrap_or_default();
     let node_ports = match kind {
         "NodePort" => ports.len(),
@@ -227,7 +288,10 @@ fn add_usage(service: &Value, _: Timestamp, usage: &mut ResourceList) {
     };
     usage.insert("services".to_owned(), quantity_of(1));
     usage.insert("services.nodeports".to_owned(), quantity_of(node_ports));
-    usage.insert("services.loadbalancers".to_owned(), quantity_of(usize::from(kind == "LoadBalancer")));
+    usage.insert(
+        "services.loadbalancers".to_owned(),
+        quantity_of(usize::from(kind == "LoadBalancer")),
+    );
 }
 
 #[cfg(test)]
@@ -247,7 +311,11 @@ mod tests {
 
     #[test]
     fn checks_ports_and_addresses() {
-        check_errors(&KIND, json!({"spec": {"selector": {"a": "b"}}}), &["spec.ports: Required value"]);
+        check_errors(
+            &KIND,
+            json!({"spec": {"selector": {"a": "b"}}}),
+            &["spec.ports: Required value"],
+        );
         check_errors(
             &KIND,
             json!({"spec": {"ports": [{"port": 80}, {"port": 80}]}}),

@@ -3,7 +3,10 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["sa"], ..Names::new("", "ServiceAccount", "serviceaccounts") },
+    names: Names {
+        short: &["sa"],
+        ..Names::new("", "ServiceAccount", "serviceaccounts")
+    },
     subresources: &[Subresource::operation(
         "token",
         ("authentication.k8s.io", "TokenRequest"),

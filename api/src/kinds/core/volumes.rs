@@ -12,7 +12,9 @@ pub fn modes(value: &Value) -> Value {
         ("ReadWriteOncePod", "RWOP"),
     ];
     let modes = items(value);
-    let present = NAMES.iter().filter(|(name, _)| modes.iter().any(|mode| mode == name));
+    let present = NAMES
+        .iter()
+        .filter(|(name, _)| modes.iter().any(|mode| mode == name));
     cell::joined(present.map(|(_, short)| *short)).into()
 }
 

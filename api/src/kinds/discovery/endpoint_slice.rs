@@ -27,8 +27,13 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
-    let ports: Vec<String> = items(&object["ports"]).iter().map(|port| port["port"].to_string()).collect();
-    let addresses = items(&object["endpoints"]).iter().flat_map(|endpoint| items(&endpoint["addresses"]));
+    let ports: Vec<String> = items(&object["ports"])
+        .iter()
+        .map(|port| port["port"].to_string())
+        .collect();
+    let addresses = items(&object["endpoints"])
+        .iter()
+        .flat_map(|endpoint| items(&endpoint["addresses"]));
     let addresses: Vec<String> = addresses.map(|address| text(address).to_owned()).collect();
     vec![
         Column::name(object),
@@ -41,14 +46,20 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     let slice = Field::root(object);
-    slice.get("addressType").require_one_of(&["FQDN", "IPv4", "IPv6"], errors);
+    slice
+        .get("addressType")
+        .require_one_of(&["FQDN", "IPv4", "IPv6"], errors);
     slice.get("endpoints").max_items(MAX_ENDPOINTS, errors);
     for endpoint in slice.get("endpoints").items() {
         let addresses = endpoint.get("addresses");
         addresses.require_with("must contain at least 1 address", errors);
         let count = items(addresses.value).len();
         if count > MAX_ADDRESSES {
-            errors.invalid(&addresses, count, format!("must have at most {MAX_ADDRESSES} items"));
+            errors.invalid(
+                &addresses,
+                count,
+                format!("must have at most {MAX_ADDRESSES} items"),
+            );
         }
         for address in addresses.items() {
             match slice.text_of("addressType") {

@@ -21,14 +21,26 @@ fn set_defaults(map: &mut JsonObject) {
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
-    let dangling =
-        items(&object["status"]["conditions"]).iter().find(|condition| condition["type"] == "Dangling");
-    let missing = dangling.map(|condition| text(&condition["status"])).filter(|status| *status != "Unknown");
+    let dangling = items(&object["status"]["conditions"])
+        .iter()
+        .find(|condition| condition["type"] == "Dangling");
+    let missing = dangling
+        .map(|condition| text(&condition["status"]))
+        .filter(|status| *status != "Unknown");
     vec![
         Column::name(object),
-        Column::text("PriorityLevel", cell::or_none(text(&spec["priorityLevelConfiguration"]["name"]))),
-        Column::number("MatchingPrecedence", cell::count(&spec["matchingPrecedence"])),
-        Column::text("DistinguisherMethod", cell::or_none(text(&spec["distinguisherMethod"]["type"]))),
+        Column::text(
+            "PriorityLevel",
+            cell::or_none(text(&spec["priorityLevelConfiguration"]["name"])),
+        ),
+        Column::number(
+            "MatchingPrecedence",
+            cell::count(&spec["matchingPrecedence"]),
+        ),
+        Column::text(
+            "DistinguisherMethod",
+            cell::or_none(text(&spec["distinguisherMethod"]["type"])),
+        ),
         Column::age(object, now),
         Column::text("MissingPL", missing.unwrap_or("?").into()),
     ]
@@ -53,29 +65,53 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         errors.invalid(&spec.field("matchingPrecedence"), precedence, detail);
     }
     if let Some(method) = spec.find("distinguisherMethod") {
-        method.get("type").require_one_of(&["ByNamespace", "ByUser"], errors);
+        method
+            .get("type")
+            .require_one_of(&["ByNamespace", "ByUser"], errors);
     }
     let level = spec.get("priorityLevelConfiguration");
-    level.get("name").require_with("must reference a priority level", errors);
-    level.get("name").empty_or_check(names::dns1123_subdomain, errors);
+    level
+        .get("name")
+        .require_with("must reference a priority level", errors);
+    level
+        .get("name")
+        .empty_or_check(names::dns1123_subdomain, errors);
     for rule in spec.get("rules").items() {
-        rule.get("subjects").require_with("subjects must contain at least one value", errors);
+        rule.get("subjects")
+            .require_with("subjects must contain at least one value", errors);
         if !is_set(&rule.value["resourceRules"]) && !is_set(&rule.value["nonResourceRules"]) {
-            errors.required(&rule, "at least one of resourceRules and nonResourceRules has to be non-empty");
+            errors.required(
+                &rule,
+                "at least one of resourceRules and nonResourceRules has to be non-empty",
+            );
         }
-        rule.get("subjects").items().for_each(|subject| validate_subject(subject, errors));
+        rule.get("subjects")
+            .items()
+            .for_each(|subject| validate_subject(subject, errors));
     }
 }
 
 /// A subject has the field that its kind names, and no other one.
 fn validate_subject(subject: Field<'_, '_>, errors: &mut ErrorList) {
-    subject.get("kind").require_one_of(&["Group", "ServiceAccount", "User"], errors);
-    for (kind, name) in [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")] {
+    subject
+        .get("kind")
+        .require_one_of(&["Group", "ServiceAccount", "User"], errors);
+    for (kind, name) in [
+        ("Group", "group"),
+        ("ServiceAccount", "serviceAccount"),
+        ("User", "user"),
+    ] {
         let field = subject.get(name);
         if subject.text_of("kind") == kind && field.text_of("name").is_empty() {
-            errors.required(&field, &format!("a name is required when subject kind is '{kind}'"));
+            errors.required(
+                &field,
+                &format!("a name is required when subject kind is '{kind}'"),
+            );
         } else if subject.text_of("kind") != kind && field.value.is_object() {
-            errors.forbidden(&field, format!("{name} is forbidden when subject kind is not '{kind}'"));
+            errors.forbidden(
+                &field,
+                format!("{name} is forbidden when subject kind is not '{kind}'"),
+            );
         }
     }
 }

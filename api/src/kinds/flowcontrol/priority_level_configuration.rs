@@ -16,10 +16,14 @@ pub const KIND: Kind = Kind {
 };
 
 fn set_defaults(map: &mut JsonObject) {
-    let Some(spec) = child(map, "spec") else { return };
+    let Some(spec) = child(map, "spec") else {
+        return;
+    };
     match text_in(spec, "type") {
         "Limited" => {
-            let Some(limited) = existing_child(spec, "limited") else { return };
+            let Some(limited) = existing_child(spec, "limited") else {
+                return;
+            };
             set_default(limited, "nominalConcurrencyShares", 30);
             set_default(limited, "lendablePercent", 0);
             if let Some(queuing) = existing_child(limited, "limitResponse")
@@ -64,7 +68,8 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = Field::spec(object);
-    spec.get("type").require_one_of(&["Exempt", "Limited"], errors);
+    spec.get("type")
+        .require_one_of(&["Exempt", "Limited"], errors);
     let limited = spec.get("limited");
     match (spec.text_of("type"), limited.value.is_object()) {
         ("Exempt", true) => errors.forbidden(&limited, "must be nil if the type is not Limited"),
@@ -75,18 +80,36 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 }
 
 fn validate_limited(limited: Field<'_, '_>, errors: &mut ErrorList) {
-    limited.get("nominalConcurrencyShares").in_range(0..=i64::MAX, "must be a non-negative integer", errors);
-    limited.get("lendablePercent").in_range(0..=100, "must be between 0 and 100, inclusive", errors);
+    limited.get("nominalConcurrencyShares").in_range(
+        0..=i64::MAX,
+        "must be a non-negative integer",
+        errors,
+    );
+    limited.get("lendablePercent").in_range(
+        0..=100,
+        "must be between 0 and 100, inclusive",
+        errors,
+    );
     let borrowing = limited.get("borrowingLimitPercent");
-    borrowing.in_range(0..=i64::MAX, "if specified, must be a non-negative integer", errors);
+    borrowing.in_range(
+        0..=i64::MAX,
+        "if specified, must be a non-negative integer",
+        errors,
+    );
 
     let response = limited.get("limitResponse");
-    response.get("type").require_one_of(&["Queue", "Reject"], errors);
+    response
+        .get("type")
+        .require_one_of(&["Queue", "Reject"], errors);
     let queuing = response.get("queuing");
     match (response.text_of("type"), queuing.value.is_object()) {
-        ("Queue", false) => errors.required(&queuing, "must not be empty if limitResponse.type is Queue"),
+        ("Queue", false) => {
+            errors.required(&queuing, "must not be empty if limitResponse.type is Queue")
+        }
         ("Queue", true) => validate_queuing(queuing.value, &queuing, errors),
-        ("Reject", true) => errors.forbidden(&queuing, "must be nil if limitResponse.type is not Limited"),
+        ("Reject", true) => {
+            errors.forbidden(&queuing, "must be nil if limitResponse.type is not Limited")
+        }
         _ => {}
     }
 }
@@ -106,7 +129,8 @@ fn validate_queuing(queuing: &Value, field_path: &FieldPath<'_>, errors: &mut Er
         let detail = format!("should not be greater than queues ({queues})");
         errors.invalid(&field_path.field("handSize"), hand_size, detail);
     } else if (queues as f64).log2() * hand_size as f64 > MAX_ENTROPY_BITS {
-        let detail = format!("with {queues} queues, needs more than {MAX_ENTROPY_BITS} bits of entropy");
+        let detail =
+            format!("with {queues} queues, needs more than {MAX_ENTROPY_BITS} bits of entropy");
         errors.invalid(&field_path.field("handSize"), hand_size, detail);
     }
 }

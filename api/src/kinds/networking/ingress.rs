@@ -5,7 +5,10 @@ use std::net::IpAddr;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["ing"], ..Names::new("networking.k8s.io", "Ingress", "ingresses") },
+    names: Names {
+        short: &["ing"],
+        ..Names::new("networking.k8s.io", "Ingress", "ingresses")
+    },
     subresources: &[STATUS],
     validate,
     columns,
@@ -19,8 +22,11 @@ const MAX_HOSTS: usize = 3;
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let rules = items(&spec["rules"]);
-    let hosts: Vec<&str> =
-        rules.iter().map(|rule| text(&rule["host"])).filter(|host| !host.is_empty()).collect();
+    let hosts: Vec<&str> = rules
+        .iter()
+        .map(|rule| text(&rule["host"]))
+        .filter(|host| !host.is_empty())
+        .collect();
     let shown = cell::joined(hosts.iter().take(MAX_HOSTS).copied());
     let hosts = match hosts.len() {
         0 => "*".to_owned(),
@@ -39,7 +45,14 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         Column::text("Class", cell::or_none(text(&spec["ingressClassName"]))),
         Column::text("Hosts", hosts.into()),
         Column::text("Address", cell::joined(addresses.into_iter()).into()),
-        Column::text("Ports", if items(&spec["tls"]).is_empty() { "80".into() } else { "80, 443".into() }),
+        Column::text(
+            "Ports",
+            if items(&spec["tls"]).is_empty() {
+                "80".into()
+            } else {
+                "80, 443".into()
+            },
+        ),
         Column::age(object, now),
     ]
 }
@@ -49,24 +62,31 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     match spec.find("defaultBackend") {
         Some(backend) => check_backend(backend, errors),
         None if is_set(&spec.value["rules"]) => {}
-        None => spec
-            .get("rules")
-            .at(&spec)
-            .invalid("either `defaultBackend` or `rules` must be specified", errors),
+        None => spec.get("rules").at(&spec).invalid(
+            "either `defaultBackend` or `rules` must be specified",
+            errors,
+        ),
     }
-    spec.get("ingressClassName").empty_or_check(names::dns1123_subdomain, errors);
+    spec.get("ingressClassName")
+        .empty_or_check(names::dns1123_subdomain, errors);
     for rule in spec.get("rules").items() {
         let host = rule.get("host");
         if host.text().parse::<IpAddr>().is_ok() {
             host.invalid("must be a DNS name, not an IP address", errors);
         }
         host.empty_or_check(host_reasons, errors);
-        let Some(http) = rule.find("http") else { continue };
+        let Some(http) = rule.find("http") else {
+            continue;
+        };
         http.get("paths").require(errors);
-        http.get("paths").items().for_each(|path| check_path(path, errors));
+        http.get("paths")
+            .items()
+            .for_each(|path| check_path(path, errors));
     }
     for tls in spec.get("tls").items() {
-        tls.get("hosts").items().for_each(|host| host.or_empty().check(host_reasons, errors));
+        tls.get("hosts")
+            .items()
+            .for_each(|host| host.or_empty().check(host_reasons, errors));
     }
 }
 
@@ -107,12 +127,23 @@ fn check_path(entry: Field<'_, '_>, errors: &mut ErrorList) {
 
 fn check_backend(backend: Field<'_, '_>, errors: &mut ErrorList) {
     match (backend.find("resource"), backend.find("service")) {
-        (Some(_), Some(_)) => errors.invalid(&backend, "", "cannot set both resource and service backends"),
-        (Some(resource), None) => errors.required_fields(&resource, resource.value, &["kind", "name"]),
+        (Some(_), Some(_)) => errors.invalid(
+            &backend,
+            "",
+            "cannot set both resource and service backends",
+        ),
+        (Some(resource), None) => {
+            errors.required_fields(&resource, resource.value, &["kind", "name"])
+        }
         (None, Some(service)) => {
-            service.get("name").check_required(names::dns1123_label, errors);
+            service
+                .get("name")
+                .check_required(names::dns1123_label, errors);
             let port = service.get("port");
-            match (port.text_of("name"), port.value["number"].as_i64().unwrap_or(0)) {
+            match (
+                port.text_of("name"),
+                port.value["number"].as_i64().unwrap_or(0),
+            ) {
                 ("", 0) => errors.required(&port, "port name or number is required"),
                 ("", _) => errors.port(&port.field("number"), &port.value["number"]),
                 (_, 0) => port.get("name").check(names::port_name, errors),

@@ -12,7 +12,8 @@ pub const KIND: Kind = Kind {
 };
 
 fn set_defaults(map: &mut JsonObject) {
-    if let Some(parameters) = existing_child(map, "spec").and_then(|spec| existing_child(spec, "parameters"))
+    if let Some(parameters) =
+        existing_child(map, "spec").and_then(|spec| existing_child(spec, "parameters"))
     {
         set_default(parameters, "scope", "Cluster");
     }
@@ -24,8 +25,16 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         Value::Null => cell::NONE.to_owned(),
         reference => {
             let group = text(&reference["apiGroup"]);
-            let group = if group.is_empty() { String::new() } else { format!(".{group}") };
-            format!("{}{group}/{}", text(&reference["kind"]), text(&reference["name"]))
+            let group = if group.is_empty() {
+                String::new()
+            } else {
+                format!(".{group}")
+            };
+            format!(
+                "{}{group}/{}",
+                text(&reference["kind"]),
+                text(&reference["name"])
+            )
         }
     };
     vec![
@@ -44,15 +53,28 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     match controller.text().split_once('/') {
         _ if controller.text().is_empty() => errors.required(&controller, ""),
         Some((domain, path)) if !path.is_empty() && names::is_dns1123_subdomain(domain) => {}
-        _ => controller.invalid("must be a domain-prefixed path (such as \"acme.io/foo\")", errors),
+        _ => controller.invalid(
+            "must be a domain-prefixed path (such as \"acme.io/foo\")",
+            errors,
+        ),
     }
-    let Some(parameters) = spec.find("parameters") else { return };
-    parameters.get("kind").require_with("kind is required", errors);
-    parameters.get("name").require_with("name is required", errors);
-    parameters.get("scope").require_one_of(&["Cluster", "Namespace"], errors);
+    let Some(parameters) = spec.find("parameters") else {
+        return;
+    };
+    parameters
+        .get("kind")
+        .require_with("kind is required", errors);
+    parameters
+        .get("name")
+        .require_with("name is required", errors);
+    parameters
+        .get("scope")
+        .require_one_of(&["Cluster", "Namespace"], errors);
     let namespace = parameters.get("namespace");
     match (parameters.text_of("scope"), is_set(namespace.value)) {
-        ("Namespace", false) => errors.required(&namespace, "`parameters.scope` is set to 'Namespace'"),
+        ("Namespace", false) => {
+            errors.required(&namespace, "`parameters.scope` is set to 'Namespace'")
+        }
         ("Cluster", true) => errors.forbidden(&namespace, "`parameters.scope` is set to 'Cluster'"),
         _ => {}
     }

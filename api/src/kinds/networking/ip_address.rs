@@ -5,7 +5,10 @@ use std::net::IpAddr;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["ip"], ..Names::new("networking.k8s.io", "IPAddress", "ipaddresses") },
+    names: Names {
+        short: &["ip"],
+        ..Names::new("networking.k8s.io", "IPAddress", "ipaddresses")
+    },
     no_controller: true,
     check_name: names::path_segment,
     validate,
@@ -25,10 +28,16 @@ fn columns(object: &Value, _: Timestamp) -> Vec<Column> {
             let namespace = text(&parent["namespace"]);
             let name = text(&parent["name"]);
             let slash = if namespace.is_empty() { "" } else { "/" };
-            format!("{}/{namespace}{slash}{name}", format!("{resource}{dot}{group}").to_lowercase())
+            format!(
+                "{}/{namespace}{slash}{name}",
+                format!("{resource}{dot}{group}").to_lowercase()
+            )
         }
     };
-    vec![Column::name(object), Column::text("ParentRef", parent.into())]
+    vec![
+        Column::name(object),
+        Column::text("ParentRef", parent.into()),
+    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
@@ -46,6 +55,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         Ok(_) => {}
     }
     let spec = Field::spec(object);
-    let Some(parent) = spec.find("parentRef") else { return errors.required(&spec.field("parentRef"), "") };
+    let Some(parent) = spec.find("parentRef") else {
+        return errors.required(&spec.field("parentRef"), "");
+    };
     errors.required_fields(&parent, parent.value, &["resource", "name"]);
 }

@@ -21,7 +21,9 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 /// Requires the canonical form (KEP-4858). Stored ranges are immutable, and need not have it.
 fn validate_create(object: &Value, errors: &mut ErrorList) {
     for range in Field::root(object).get("spec").get("cidrs").items() {
-        let Some(network) = cidr::parse(range.text()) else { continue };
+        let Some(network) = cidr::parse(range.text()) else {
+            continue;
+        };
         let canonical = network.trunc().to_string();
         if network != network.trunc() {
             range.invalid("must not have bits set beyond the prefix length", errors);
@@ -48,8 +50,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     if let [first, second] = is_ipv4.as_slice()
         && first == second
     {
-        let detail =
-            "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
+        let detail = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
         cidrs.invalid(detail, errors);
     }
 }

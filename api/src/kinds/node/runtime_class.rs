@@ -19,9 +19,15 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    Field::root(object).get("handler").check_required(names::dns1123_label, errors);
+    Field::root(object)
+        .get("handler")
+        .check_required(names::dns1123_label, errors);
     let scheduling = FieldPath::root("scheduling");
-    labels::check(&object["scheduling"]["nodeSelector"], &scheduling.field("nodeSelector"), errors);
+    labels::check(
+        &object["scheduling"]["nodeSelector"],
+        &scheduling.field("nodeSelector"),
+        errors,
+    );
     if is_set(&object["overhead"]) && !is_set(&object["overhead"]["podFixed"]) {
         errors.required(&FieldPath::root("overhead").field("podFixed"), "");
     }

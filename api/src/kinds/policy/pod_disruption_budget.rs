@@ -3,7 +3,10 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["pdb"], ..Names::new("policy", "PodDisruptionBudget", "poddisruptionbudgets") },
+    names: Names {
+        short: &["pdb"],
+        ..Names::new("policy", "PodDisruptionBudget", "poddisruptionbudgets")
+    },
     allows_unqualified_finalizers: true,
     requires_resource_version: true,
     subresources: &[STATUS],
@@ -23,7 +26,10 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         Column::name(object),
         Column::text("Min Available", bound("minAvailable")),
         Column::text("Max Unavailable", bound("maxUnavailable")),
-        Column::number("Allowed Disruptions", cell::count(&object["status"]["disruptionsAllowed"])),
+        Column::number(
+            "Allowed Disruptions",
+            cell::count(&object["status"]["disruptionsAllowed"]),
+        ),
         Column::age(object, now),
     ]
 }
@@ -37,5 +43,6 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         errors.count_or_percent(&spec.field(field), &spec.value[field], 100);
     }
     labels::check_selector(&spec.value["selector"], &spec.field("selector"), errors);
-    spec.get("unhealthyPodEvictionPolicy").empty_or_one_of(&["AlwaysAllow", "IfHealthyBudget"], errors);
+    spec.get("unhealthyPodEvictionPolicy")
+        .empty_or_one_of(&["AlwaysAllow", "IfHealthyBudget"], errors);
 }

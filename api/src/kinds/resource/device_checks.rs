@@ -20,7 +20,8 @@ pub fn check_count(list: Field<'_, '_>, max: usize, errors: &mut ErrorList) -> b
 pub fn check_item_names(items: Field<'_, '_>, errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
     for item in items.items() {
-        item.get("name").check_required(names::dns1123_label, errors);
+        item.get("name")
+            .check_required(names::dns1123_label, errors);
         item.get("name").unique(&mut seen, errors);
     }
 }
@@ -50,7 +51,9 @@ pub fn attribute_name(name: &str) -> Vec<String> {
         None => (Vec::new(), name),
     };
     let is_identifier = id.starts_with(|first: char| !first.is_ascii_digit())
-        && id.chars().all(|each| each.is_ascii_alphanumeric() || each == '_');
+        && id
+            .chars()
+            .all(|each| each.is_ascii_alphanumeric() || each == '_');
     reasons.extend((!is_identifier).then(|| "must be a valid C identifier".to_owned()));
     reasons.extend((id.len() > MAX_LENGTH).then(|| names::too_long(MAX_LENGTH)));
     reasons
@@ -59,7 +62,10 @@ pub fn attribute_name(name: &str) -> Vec<String> {
 /// Refuses fields of alpha features, which would have no effect.
 pub fn forbid_alpha(parent: Field<'_, '_>, fields: &[&str], errors: &mut ErrorList) {
     for name in fields.iter().filter(|name| is_set(&parent.value[**name])) {
-        errors.forbidden(&parent.get(name), "belongs to an alpha feature, which is not supported");
+        errors.forbidden(
+            &parent.get(name),
+            "belongs to an alpha feature, which is not supported",
+        );
     }
 }
 
@@ -113,7 +119,13 @@ pub fn check_driver_data(data: Field<'_, '_>, errors: &mut ErrorList) {
 
 /// Checks a taint of a device.
 pub fn check_taint(taint: Field<'_, '_>, errors: &mut ErrorList) {
-    taint.get("key").check_required(names::qualified_name, errors);
+    taint
+        .get("key")
+        .check_required(names::qualified_name, errors);
     taint.get("value").check(names::label_value, errors);
-    errors.one_of(&taint.get("effect"), &taint.value["effect"], &["NoExecute", "NoSchedule", "None"]);
+    errors.one_of(
+        &taint.get("effect"),
+        &taint.value["effect"],
+        &["NoExecute", "NoSchedule", "None"],
+    );
 }

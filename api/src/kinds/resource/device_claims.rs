@@ -1,7 +1,8 @@
 //! What ResourceClaims and their templates share: the requested devices.
 
 use super::device_checks::{
-    MAX_ITEMS, attribute_name, check_config, check_count, check_item_names, check_selectors, forbid_alpha,
+    MAX_ITEMS, attribute_name, check_config, check_count, check_item_names, check_selectors,
+    forbid_alpha,
 };
 use crate::kinds::prelude::*;
 
@@ -11,7 +12,9 @@ const MAX_SUBREQUESTS: usize = 8;
 const MAX_TOLERATIONS: usize = 16;
 
 pub fn set_defaults(spec: &mut JsonObject) {
-    let Some(devices) = existing_child(spec, "devices") else { return };
+    let Some(devices) = existing_child(spec, "devices") else {
+        return;
+    };
     each(devices, "requests", |request| {
         if let Some(exactly) = existing_child(request, "exactly") {
             device_request(exactly);
@@ -25,7 +28,9 @@ fn device_request(request: &mut JsonObject) {
     if text_in(request, "allocationMode") == "ExactCount" {
         set_default(request, "count", 1);
     }
-    each(request, "tolerations", |toleration| set_default(toleration, "operator", "Equal"));
+    each(request, "tolerations", |toleration| {
+        set_default(toleration, "operator", "Equal")
+    });
 }
 
 /// Checks the spec of a ResourceClaim.
@@ -38,15 +43,21 @@ pub fn check_device_claim(spec: &Value, root: &FieldPath<'_>, errors: &mut Error
         return;
     }
     check_item_names(requests, errors);
-    requests.items().for_each(|request| check_request(request, errors));
+    requests
+        .items()
+        .for_each(|request| check_request(request, errors));
     check_count(constraints, MAX_ITEMS, errors);
-    constraints.items().for_each(|constraint| check_constraint(constraint, errors));
+    constraints
+        .items()
+        .for_each(|constraint| check_constraint(constraint, errors));
     let config = devices.get("config");
     check_config(config, errors);
     for entry in constraints.items().chain(config.items()) {
         let references = entry.get("requests");
         if check_count(references, MAX_ITEMS, errors) {
-            references.items().for_each(|name| check_reference(name, requests.value, errors));
+            references
+                .items()
+                .for_each(|name| check_reference(name, requests.value, errors));
         }
     }
 }
@@ -54,12 +65,19 @@ pub fn check_device_claim(spec: &Value, root: &FieldPath<'_>, errors: &mut Error
 /// Checks that a name is that of a request, or `REQUEST/SUBREQUEST`.
 pub fn check_reference(name: Field<'_, '_>, requests: &Value, errors: &mut ErrorList) {
     let wanted = text(name.value);
-    let (parent, child) = wanted.split_once('/').map_or((wanted, None), |(one, other)| (one, Some(other)));
+    let (parent, child) = wanted
+        .split_once('/')
+        .map_or((wanted, None), |(one, other)| (one, Some(other)));
     work::charge(MAX_ITEMS * work::COMPARISON);
-    let exists = items(requests).iter().filter(|request| request["name"] == parent).any(|request| {
-        let mut subrequests = items(&request["firstAvailable"]).iter().take(MAX_SUBREQUESTS);
-        child.is_none_or(|child| subrequests.any(|subrequest| subrequest["name"] == child))
-    });
+    let exists = items(requests)
+        .iter()
+        .filter(|request| request["name"] == parent)
+        .any(|request| {
+            let mut subrequests = items(&request["firstAvailable"])
+                .iter()
+                .take(MAX_SUBREQUESTS);
+            child.is_none_or(|child| subrequests.any(|subrequest| subrequest["name"] == child))
+        });
     if !exists {
         let detail = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
         errors.invalid(&name, wanted, detail);
@@ -77,14 +95,18 @@ fn check_request(request: Field<'_, '_>, errors: &mut ErrorList) {
         (false, true) => {
             if check_count(subrequests, MAX_SUBREQUESTS, errors) {
                 check_item_names(subrequests, errors);
-                subrequests.items().for_each(|subrequest| check_alternative(subrequest, errors));
+                subrequests
+                    .items()
+                    .for_each(|subrequest| check_alternative(subrequest, errors));
             }
         }
     }
 }
 
 fn check_alternative(request: Field<'_, '_>, errors: &mut ErrorList) {
-    request.get("deviceClassName").check_required(names::dns1123_subdomain, errors);
+    request
+        .get("deviceClassName")
+        .check_required(names::dns1123_subdomain, errors);
     let mode = request.get("allocationMode");
     errors.one_of(&mode, mode.value, &["All", "ExactCount"]);
     let count = request.value["count"].as_i64().unwrap_or(0);
@@ -101,7 +123,9 @@ fn check_alternative(request: Field<'_, '_>, errors: &mut ErrorList) {
     check_selectors(request.get("selectors"), errors);
     let tolerations = request.get("tolerations");
     check_count(tolerations, MAX_TOLERATIONS, errors);
-    tolerations.items().for_each(|toleration| check_toleration(toleration, errors));
+    tolerations
+        .items()
+        .for_each(|toleration| check_toleration(toleration, errors));
     for (name, amount) in request.get("capacity").get("requests").entries() {
         errors.reasons(&amount, name, attribute_name(name));
         amount.quantity_not_negative(errors);
@@ -110,27 +134,42 @@ fn check_alternative(request: Field<'_, '_>, errors: &mut ErrorList) {
 }
 
 fn check_toleration(toleration: Field<'_, '_>, errors: &mut ErrorList) {
-    let [key, operator, value, effect] = ["key", "operator", "value", "effect"].map(|it| toleration.get(it));
+    let [key, operator, value, effect] =
+        ["key", "operator", "value", "effect"].map(|it| toleration.get(it));
     key.empty_or_check(names::qualified_name, errors);
     errors.one_of(&operator, operator.value, &["Equal", "Exists"]);
     if text(operator.value) == "Exists" && is_set(value.value) {
-        errors.invalid(&value, text(value.value), "must be empty for operator `Exists`");
+        errors.invalid(
+            &value,
+            text(value.value),
+            "must be empty for operator `Exists`",
+        );
     } else {
-        errors.reasons(&value, text(value.value), names::label_value(text(value.value)));
+        errors.reasons(
+            &value,
+            text(value.value),
+            names::label_value(text(value.value)),
+        );
     }
     effect.empty_or_one_of(&["NoExecute", "NoSchedule", "None"], errors);
 }
 
 fn check_constraint(constraint: Field<'_, '_>, errors: &mut ErrorList) {
     let detail = "exactly one of `matchAttribute` or `distinctAttribute` is required";
-    match (constraint.find("matchAttribute"), constraint.find("distinctAttribute")) {
+    match (
+        constraint.find("matchAttribute"),
+        constraint.find("distinctAttribute"),
+    ) {
         (None, None) => errors.required(&constraint, detail),
         (Some(_), Some(_)) => errors.invalid(&constraint, Value::Null, detail),
         (Some(name), None) | (None, Some(name)) if text(name.value).contains('/') => {
             name.check_required(attribute_name, errors);
         }
         (Some(name), None) | (None, Some(name)) => {
-            name.invalid("a fully qualified name must be a domain and a name separated by a slash", errors);
+            name.invalid(
+                "a fully qualified name must be a domain and a name separated by a slash",
+                errors,
+            );
         }
     }
 }

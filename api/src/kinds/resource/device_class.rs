@@ -18,6 +18,10 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     if let Some(name) = spec.find("extendedResourceName")
         && !crate::component::resources::is_extended(text(name.value))
     {
-        errors.invalid(&name, text(name.value), "must be a valid extended resource name");
+        errors.invalid(
+            &name,
+            text(name.value),
+            "must be a valid extended resource name",
+        );
     }
 }

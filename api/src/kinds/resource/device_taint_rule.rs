@@ -40,9 +40,18 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let spec = Field::new(&object["spec"], &FieldPath::root("spec"));
     check_taint(spec.get("taint"), errors);
     let selector = spec.get("deviceSelector");
-    selector.find("driver").into_iter().for_each(|name| name.check_required(driver_name, errors));
-    selector.find("pool").into_iter().for_each(|name| name.check_required(pool_name, errors));
-    selector.find("device").into_iter().for_each(|name| name.check_required(names::dns1123_label, errors));
+    selector
+        .find("driver")
+        .into_iter()
+        .for_each(|name| name.check_required(driver_name, errors));
+    selector
+        .find("pool")
+        .into_iter()
+        .for_each(|name| name.check_required(pool_name, errors));
+    selector
+        .find("device")
+        .into_iter()
+        .for_each(|name| name.check_required(names::dns1123_label, errors));
 }
 
 #[cfg(test)]
@@ -52,10 +61,17 @@ mod tests {
 
     #[test]
     fn time_added_is_that_of_the_effect() {
-        let new = created(&KIND, json!({"spec": {"taint": {"key": "k", "effect": "None"}}}));
+        let new = created(
+            &KIND,
+            json!({"spec": {"taint": {"key": "k", "effect": "None"}}}),
+        );
         check_row(&KIND, new, "it | k |  | None | 60m | 60m");
         let rule = |effect: &str| json!({"spec": {"taint": {"key": "k", "effect": effect, "timeAdded": "2025-12-22T01:00:00Z"}}});
-        check_row(&KIND, updated(&KIND, &rule("None"), rule("None")), "it | k |  | None | 10d | 60m");
+        check_row(
+            &KIND,
+            updated(&KIND, &rule("None"), rule("None")),
+            "it | k |  | None | 10d | 60m",
+        );
         check_row(
             &KIND,
             updated(&KIND, &rule("None"), rule("NoExecute")),

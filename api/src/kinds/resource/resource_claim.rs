@@ -21,7 +21,9 @@ pub const KIND: Kind = Kind {
         ..STATUS_ONLY
     }],
     set_defaults: |claim| {
-        existing_child(claim, "spec").into_iter().for_each(device_claims::set_defaults);
+        existing_child(claim, "spec")
+            .into_iter()
+            .for_each(device_claims::set_defaults);
     },
     validate: |object, errors| {
         device_claims::check_device_claim(&object["spec"], &FieldPath::root("spec"), errors)
@@ -29,7 +31,11 @@ pub const KIND: Kind = Kind {
     validate_update: |new, old, errors| check_same(new, old, &["spec"], errors),
     generation: Generation::Absent,
     columns,
-    quota: QuotaUsage::Measured(MeasuredUsage { counts_as, add: add_usage, is_in_scope: |_, _| false }),
+    quota: QuotaUsage::Measured(MeasuredUsage {
+        counts_as,
+        add: add_usage,
+        is_in_scope: |_, _| false,
+    }),
     access: Access::EDIT,
     returns_deleted: true,
     ..Kind::NAMESPACED
@@ -60,9 +66,12 @@ fn add_usage(claim: &Value, _: Timestamp, usage: &mut ResourceList) {
         for alternative in devices::alternatives(request) {
             let count = match text(&alternative["allocationMode"]) {
                 "All" => MAX_ALLOCATED_DEVICES,
-                _ => usize::try_from(alternative["count"].as_u64().unwrap_or(1)).unwrap_or(usize::MAX),
+                _ => usize::try_from(alternative["count"].as_u64().unwrap_or(1))
+                    .unwrap_or(usize::MAX),
             };
-            let known = most.entry(text(&alternative["deviceClassName"])).or_default();
+            let known = most
+                .entry(text(&alternative["deviceClassName"]))
+                .or_default();
             *known = count.max(*known);
         }
         for (class, count) in most {
@@ -73,12 +82,16 @@ fn add_usage(claim: &Value, _: Timestamp, usage: &mut ResourceList) {
 
 /// Removes the status of devices that the update deallocates.
 fn drop_deallocated(new: &mut Value, old: &Value, _: &str) {
-    let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) else { return };
+    let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) else {
+        return;
+    };
     let before = &old["status"]["allocation"];
     if before.is_null() || status.get("allocation").is_some_and(Value::is_object) {
         return;
     }
-    let Some(Value::Array(statuses)) = status.get_mut("devices") else { return };
+    let Some(Value::Array(statuses)) = status.get_mut("devices") else {
+        return;
+    };
     statuses.retain(|entry| !devices::is_allocated(before, entry));
     if statuses.is_empty() {
         status.remove("devices");
@@ -95,12 +108,18 @@ fn validate_status(new: &Value, old: &Value, errors: &mut ErrorList) {
     } else if allocation.value.is_object() {
         check_allocation(allocation, &new["spec"], errors);
     } else if is_set(consumers.value) {
-        errors.forbidden(&consumers, "may not be specified when `allocated` is not set");
+        errors.forbidden(
+            &consumers,
+            "may not be specified when `allocated` is not set",
+        );
     }
     if !check_count(consumers, MAX_CONSUMERS, errors) {
         return;
     }
-    let known: BTreeSet<&str> = items(&before["reservedFor"]).iter().map(|it| text(&it["uid"])).collect();
+    let known: BTreeSet<&str> = items(&before["reservedFor"])
+        .iter()
+        .map(|it| text(&it["uid"]))
+        .collect();
     let mut uids = BTreeSet::new();
     for consumer in consumers.items() {
         for field in ["resource", "name", "uid"] {
@@ -109,7 +128,10 @@ fn validate_status(new: &Value, old: &Value, errors: &mut ErrorList) {
         consumer.get("uid").at(&consumer).unique(&mut uids, errors);
     }
     if old["metadata"]["deletionTimestamp"].is_string() && !uids.is_subset(&known) {
-        errors.forbidden(&consumers, "new entries may not be added while the claim is being deleted");
+        errors.forbidden(
+            &consumers,
+            "new entries may not be added while the claim is being deleted",
+        );
     }
     check_device_statuses(status.get("devices"), allocation.value, errors);
 }
@@ -124,11 +146,17 @@ fn check_allocation(allocation: Field<'_, '_>, spec: &Value, errors: &mut ErrorL
     check_count(results, MAX_ALLOCATED_DEVICES, errors);
     for result in results.items() {
         if !spec.is_null() {
-            device_claims::check_reference(result.get("request"), &spec["devices"]["requests"], errors);
+            device_claims::check_reference(
+                result.get("request"),
+                &spec["devices"]["requests"],
+                errors,
+            );
         }
         result.get("driver").check_required(driver_name, errors);
         result.get("pool").check_required(pool_name, errors);
-        result.get("device").check_required(names::dns1123_label, errors);
+        result
+            .get("device")
+            .check_required(names::dns1123_label, errors);
     }
 }
 

@@ -1,8 +1,8 @@
 //! ResourceSlice: devices that a driver offers.
 
 use super::device_checks::{
-    MAX_ITEMS, attribute_name, check_count, check_item_names, check_taint, driver_name, forbid_alpha,
-    pool_name,
+    MAX_ITEMS, attribute_name, check_count, check_item_names, check_taint, driver_name,
+    forbid_alpha, pool_name,
 };
 use crate::kinds::prelude::*;
 
@@ -30,7 +30,10 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec", "pool", "name"], errors);
     },
     columns,
-    selectable_fields: &[SelectableField::new("spec.nodeName"), SelectableField::new("spec.driver")],
+    selectable_fields: &[
+        SelectableField::new("spec.nodeName"),
+        SelectableField::new("spec.driver"),
+    ],
     returns_deleted: true,
     set_timestamps,
     ..Kind::CLUSTER
@@ -49,7 +52,9 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 
 fn set_timestamps(slice: &mut JsonObject, _: &Value, time: &str) {
     each(object_in(slice, "spec"), "devices", |device| {
-        each(device, "taints", |taint| set_default(taint, "timeAdded", time))
+        each(device, "taints", |taint| {
+            set_default(taint, "timeAdded", time)
+        })
     });
 }
 
@@ -64,22 +69,30 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         errors.invalid(&count, count.value.clone(), "must be greater than zero");
     }
     let is_per_device = spec.value["perDeviceNodeSelection"] == true;
-    let detail =
-        "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
+    let detail = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
     match check_node_selection(spec, errors) + usize::from(is_per_device) {
         0 => errors.required(&spec, detail),
         1 => {}
         _ => errors.invalid(&spec, Value::Null, detail),
     }
-    forbid_alpha(spec, &["partitionTypeAttribute", "skipNodeOperations"], errors);
+    forbid_alpha(
+        spec,
+        &["partitionTypeAttribute", "skipNodeOperations"],
+        errors,
+    );
     let devices = spec.get("devices");
     let sets = spec.get("sharedCounters");
     if is_set(devices.value) && is_set(sets.value) {
-        errors.invalid(&spec, Value::Null, "only one of `sharedCounters` or `devices` is allowed");
+        errors.invalid(
+            &spec,
+            Value::Null,
+            "only one of `sharedCounters` or `devices` is allowed",
+        );
     }
     check_count(sets, MAX_COUNTER_SETS, errors);
     check_item_names(sets, errors);
-    sets.items().for_each(|set| check_counters(set.get("counters"), errors));
+    sets.items()
+        .for_each(|set| check_counters(set.get("counters"), errors));
     check_count(devices, MAX_DEVICES, errors);
     check_item_names(devices, errors);
     for device in devices.items() {
@@ -102,10 +115,18 @@ fn check_node_selection(parent: Field<'_, '_>, errors: &mut ErrorList) -> usize 
         scheduling::check_node_selector(selector, errors);
         let terms = selector.get("nodeSelectorTerms");
         if items(terms.value).len() > 1 {
-            errors.invalid(&terms, Value::Null, "must have exactly one node selector term");
+            errors.invalid(
+                &terms,
+                Value::Null,
+                "must have exactly one node selector term",
+            );
         }
     }
-    let selections = [is_set(name.value), selector.value.is_object(), parent.value["allNodes"] == true];
+    let selections = [
+        is_set(name.value),
+        selector.value.is_object(),
+        parent.value["allNodes"] == true,
+    ];
     selections.into_iter().filter(|is_set| *is_set).count()
 }
 
@@ -114,7 +135,8 @@ fn check_device(device: Field<'_, '_>, errors: &mut ErrorList) {
     let capacities = device.get("capacity");
     let count = entries(attributes.value).count() + entries(capacities.value).count();
     if count > MAX_ITEMS {
-        let detail = format!("the total number of attributes and capacities must not exceed {MAX_ITEMS}");
+        let detail =
+            format!("the total number of attributes and capacities must not exceed {MAX_ITEMS}");
         errors.invalid(&device, count, detail);
     }
     for (name, attribute) in attributes.entries() {
@@ -124,7 +146,9 @@ fn check_device(device: Field<'_, '_>, errors: &mut ErrorList) {
     for (name, capacity) in capacities.entries() {
         errors.reasons(&capacity, name, attribute_name(name));
         capacity.get("value").quantity_not_negative(errors);
-        let Some(policy) = capacity.find("requestPolicy") else { continue };
+        let Some(policy) = capacity.find("requestPolicy") else {
+            continue;
+        };
         if device.value["allowMultipleAllocations"] != true {
             errors.forbidden(&policy, "allowMultipleAllocations must be true");
         }
@@ -136,7 +160,9 @@ fn check_device(device: Field<'_, '_>, errors: &mut ErrorList) {
     taints.items().for_each(|taint| check_taint(taint, errors));
     check_count(consumptions, MAX_CONSUMPTIONS, errors);
     for consumption in consumptions.items() {
-        consumption.get("counterSet").check_required(names::dns1123_label, errors);
+        consumption
+            .get("counterSet")
+            .check_required(names::dns1123_label, errors);
         check_counters(consumption.get("counters"), errors);
         forbid_alpha(consumption, &["compatibilityGroups"], errors);
     }
@@ -146,14 +172,28 @@ fn check_device(device: Field<'_, '_>, errors: &mut ErrorList) {
 fn check_attribute(attribute: Field<'_, '_>, errors: &mut ErrorList) {
     forbid_alpha(attribute, &["bools", "ints", "strings", "versions"], errors);
     let types = ["bool", "int", "string", "version"];
-    if types.into_iter().filter_map(|name| attribute.find(name)).count() != 1 {
-        errors.invalid(&attribute, Value::Null, "exactly one value must be specified");
+    if types
+        .into_iter()
+        .filter_map(|name| attribute.find(name))
+        .count()
+        != 1
+    {
+        errors.invalid(
+            &attribute,
+            Value::Null,
+            "exactly one value must be specified",
+        );
     }
-    types.into_iter().for_each(|name| attribute.get(name).max_bytes(MAX_ATTRIBUTE_LENGTH, errors));
+    types
+        .into_iter()
+        .for_each(|name| attribute.get(name).max_bytes(MAX_ATTRIBUTE_LENGTH, errors));
     if let Some(version) = attribute.find("version")
         && !crate::cel::is_version(text(version.value))
     {
-        version.invalid("must be a string compatible with semver.org spec 2.0.0", errors);
+        version.invalid(
+            "must be a string compatible with semver.org spec 2.0.0",
+            errors,
+        );
     }
 }
 
@@ -161,17 +201,31 @@ fn check_policy(policy: Field<'_, '_>, errors: &mut ErrorList) {
     let values = policy.get("validValues");
     let range = policy.get("validRange");
     if is_set(values.value) && range.value.is_object() {
-        errors.forbidden(&policy, "at most one of `validValues` or `validRange` may be specified");
+        errors.forbidden(
+            &policy,
+            "at most one of `validValues` or `validRange` may be specified",
+        );
     }
     if (is_set(values.value) || range.value.is_object()) && policy.value["default"].is_null() {
-        errors.required(&policy.get("default"), "required when `validValues` or `validRange` is specified");
+        errors.required(
+            &policy.get("default"),
+            "required when `validValues` or `validRange` is specified",
+        );
     }
     if range.value.is_object() && range.value["min"].is_null() {
         errors.required(&range.get("min"), "");
     }
     check_count(values, MAX_VALID_VALUES, errors);
-    let amounts = [policy.get("default"), range.get("min"), range.get("max"), range.get("step")];
-    values.items().chain(amounts).for_each(|amount| amount.quantity_not_negative(errors));
+    let amounts = [
+        policy.get("default"),
+        range.get("min"),
+        range.get("max"),
+        range.get("step"),
+    ];
+    values
+        .items()
+        .chain(amounts)
+        .for_each(|amount| amount.quantity_not_negative(errors));
 }
 
 fn check_counters(counters: Field<'_, '_>, errors: &mut ErrorList) {

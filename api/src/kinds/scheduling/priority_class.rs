@@ -3,7 +3,10 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["pc"], ..Names::new("scheduling.k8s.io", "PriorityClass", "priorityclasses") },
+    names: Names {
+        short: &["pc"],
+        ..Names::new("scheduling.k8s.io", "PriorityClass", "priorityclasses")
+    },
     set_defaults: |class| set_default(class, "preemptionPolicy", "PreemptLowerPriority"),
     validate,
     validate_update,
@@ -41,14 +44,18 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             (name, value),
             ("system-cluster-critical", 2_000_000_000) | ("system-node-critical", 2_000_001_000)
         ) {
-            let detail = "priority class names with 'system-' prefix are reserved for system use only";
+            let detail =
+                "priority class names with 'system-' prefix are reserved for system use only";
             errors.forbidden(&FieldPath::root("metadata.name"), detail);
         }
     } else if value > MAX_USER_PRIORITY {
-        let detail = format!("maximum allowed value of a user defined priority is {MAX_USER_PRIORITY}");
+        let detail =
+            format!("maximum allowed value of a user defined priority is {MAX_USER_PRIORITY}");
         errors.forbidden(&FieldPath::root("value"), detail);
     }
-    Field::root(object).get("preemptionPolicy").empty_or_one_of(&["Never", "PreemptLowerPriority"], errors);
+    Field::root(object)
+        .get("preemptionPolicy")
+        .empty_or_one_of(&["Never", "PreemptLowerPriority"], errors);
 }
 
 #[cfg(test)]

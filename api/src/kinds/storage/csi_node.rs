@@ -29,8 +29,13 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         volume_drivers::check_csi_driver_name(driver.get("name"), errors);
         driver.get("nodeID").require(errors);
         driver.get("nodeID").max_bytes(MAX_NODE_ID_BYTES, errors);
-        driver.get("allocatable").fields_not_negative(&["count"], errors);
-        driver.get("topologyKeys").items().for_each(|key| key.check(names::qualified_name, errors));
+        driver
+            .get("allocatable")
+            .fields_not_negative(&["count"], errors);
+        driver
+            .get("topologyKeys")
+            .items()
+            .for_each(|key| key.check(names::qualified_name, errors));
         driver.get("name").unique(&mut seen, errors);
     }
 }
@@ -38,12 +43,18 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 /// Drivers can be added and removed. Of an existing one, only `allocatable` can change.
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     for driver in items(&new["spec"]["drivers"]) {
-        let before = items(&old["spec"]["drivers"]).iter().find(|before| before["name"] == driver["name"]);
+        let before = items(&old["spec"]["drivers"])
+            .iter()
+            .find(|before| before["name"] == driver["name"]);
         if before.is_some_and(|before| {
             before["nodeID"] != driver["nodeID"]
                 || items(&before["topologyKeys"]) != items(&driver["topologyKeys"])
         }) {
-            errors.invalid(&FieldPath::root("spec.drivers"), driver.clone(), "field is immutable");
+            errors.invalid(
+                &FieldPath::root("spec.drivers"),
+                driver.clone(),
+                "field is immutable",
+            );
         }
     }
 }

@@ -3,7 +3,11 @@
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names::new("storage.k8s.io", "CSIStorageCapacity", "csistoragecapacities"),
+    names: Names::new(
+        "storage.k8s.io",
+        "CSIStorageCapacity",
+        "csistoragecapacities",
+    ),
     requires_resource_version: true,
     validate,
     validate_update: |new, old, errors| {
@@ -16,8 +20,16 @@ pub const KIND: Kind = Kind {
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     let capacity = Field::root(object);
-    capacity.get("storageClassName").check_required(names::dns1123_subdomain, errors);
-    labels::check_selector(&object["nodeTopology"], &FieldPath::root("nodeTopology"), errors);
+    capacity
+        .get("storageClassName")
+        .check_required(names::dns1123_subdomain, errors);
+    labels::check_selector(
+        &object["nodeTopology"],
+        &FieldPath::root("nodeTopology"),
+        errors,
+    );
     capacity.get("capacity").quantity_not_negative(errors);
-    capacity.get("maximumVolumeSize").quantity_not_negative(errors);
+    capacity
+        .get("maximumVolumeSize")
+        .quantity_not_negative(errors);
 }

@@ -6,7 +6,10 @@ use crate::component::storage::{COPY_OF_CLASS, IS_DEFAULT_CLASS};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names { short: &["sc"], ..Names::new("storage.k8s.io", "StorageClass", "storageclasses") },
+    names: Names {
+        short: &["sc"],
+        ..Names::new("storage.k8s.io", "StorageClass", "storageclasses")
+    },
     set_defaults,
     validate,
     validate_update,
@@ -23,14 +26,35 @@ fn set_defaults(map: &mut JsonObject) {
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let annotations = &object["metadata"]["annotations"];
-    let default = IS_DEFAULT_CLASS.iter().any(|key| annotations[*key] == "true");
+    let default = IS_DEFAULT_CLASS
+        .iter()
+        .any(|key| annotations[*key] == "true");
     let name = text(&object["metadata"]["name"]);
     vec![
-        Column::text("Name", if default { format!("{name} (default)").into() } else { name.into() }),
+        Column::text(
+            "Name",
+            if default {
+                format!("{name} (default)").into()
+            } else {
+                name.into()
+            },
+        ),
         Column::text("Provisioner", text(&object["provisioner"]).into()),
-        Column::text("ReclaimPolicy", object["reclaimPolicy"].as_str().unwrap_or("Delete").into()),
-        Column::text("VolumeBindingMode", object["volumeBindingMode"].as_str().unwrap_or("Immediate").into()),
-        Column::flag("AllowVolumeExpansion", (object["allowVolumeExpansion"] == true).into()),
+        Column::text(
+            "ReclaimPolicy",
+            object["reclaimPolicy"].as_str().unwrap_or("Delete").into(),
+        ),
+        Column::text(
+            "VolumeBindingMode",
+            object["volumeBindingMode"]
+                .as_str()
+                .unwrap_or("Immediate")
+                .into(),
+        ),
+        Column::flag(
+            "AllowVolumeExpansion",
+            (object["allowVolumeExpansion"] == true).into(),
+        ),
         Column::age(object, now),
     ]
 }
@@ -39,18 +63,32 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     const MAX_PARAMETERS_BYTES: usize = 256 * 1024;
     const MAX_PARAMETERS: usize = 512;
     let class = Field::root(object);
-    class.get("provisioner").check_required(|name| names::qualified_name(&name.to_lowercase()), errors);
+    class
+        .get("provisioner")
+        .check_required(|name| names::qualified_name(&name.to_lowercase()), errors);
     let field_path = FieldPath::root("parameters");
-    let size: usize = entries(&object["parameters"]).map(|(key, value)| key.len() + text(value).len()).sum();
+    let size: usize = entries(&object["parameters"])
+        .map(|(key, value)| key.len() + text(value).len())
+        .sum();
     if entries(&object["parameters"]).count() > MAX_PARAMETERS || size > MAX_PARAMETERS_BYTES {
-        errors.add(FieldError::too_long(field_path.to_string(), MAX_PARAMETERS_BYTES));
+        errors.add(FieldError::too_long(
+            field_path.to_string(),
+            MAX_PARAMETERS_BYTES,
+        ));
     }
     if entries(&object["parameters"]).any(|(key, _)| key.is_empty()) {
         errors.invalid(&field_path, "", "field can not be empty.");
     }
-    class.get("reclaimPolicy").empty_or_one_of(&["Delete", "Retain"], errors);
-    class.get("volumeBindingMode").require_one_of(&["Immediate", "WaitForFirstConsumer"], errors);
-    class.get("allowedTopologies").items().for_each(|term| check_topology(term, errors));
+    class
+        .get("reclaimPolicy")
+        .empty_or_one_of(&["Delete", "Retain"], errors);
+    class
+        .get("volumeBindingMode")
+        .require_one_of(&["Immediate", "WaitForFirstConsumer"], errors);
+    class
+        .get("allowedTopologies")
+        .items()
+        .for_each(|term| check_topology(term, errors));
 }
 
 /// Unlike in Kubernetes, a class can be replaced completely if it is Orlop's copy of the default class: the administrator
@@ -61,9 +99,14 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     if is_copy(old) && !is_copy(new) {
         return;
     }
-    if is_copy(old) && IMMUTABLE.iter().chain(&["volumeBindingMode"]).any(|field| new[*field] != old[*field])
+    if is_copy(old)
+        && IMMUTABLE
+            .iter()
+            .chain(&["volumeBindingMode"])
+            .any(|field| new[*field] != old[*field])
     {
-        let advice = "this class is a copy of the default class; delete it before you define your own";
+        let advice =
+            "this class is a copy of the default class; delete it before you define your own";
         errors.forbidden(&FieldPath::root("metadata"), advice);
     }
     forbid_changes(new, old, &IMMUTABLE, errors);

@@ -34,7 +34,10 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     errors.required_fields(&root, spec, &["attacher", "nodeName"]);
 
     let detail = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
-    match (is_set(&spec["source"]["inlineVolumeSpec"]), is_set(&spec["source"]["persistentVolumeName"])) {
+    match (
+        is_set(&spec["source"]["inlineVolumeSpec"]),
+        is_set(&spec["source"]["persistentVolumeName"]),
+    ) {
         (false, false) => errors.required(&root.field("source"), detail),
         (true, true) => errors.forbidden(&root.field("source"), detail),
         _ => {}

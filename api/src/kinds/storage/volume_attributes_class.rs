@@ -5,10 +5,16 @@ use crate::kinds::prelude::*;
 pub const KIND: Kind = Kind {
     names: Names {
         short: &["vac"],
-        ..Names::new("storage.k8s.io", "VolumeAttributesClass", "volumeattributesclasses")
+        ..Names::new(
+            "storage.k8s.io",
+            "VolumeAttributesClass",
+            "volumeattributesclasses",
+        )
     },
     validate,
-    validate_update: |new, old, errors| forbid_changes(new, old, &["driverName", "parameters"], errors),
+    validate_update: |new, old, errors| {
+        forbid_changes(new, old, &["driverName", "parameters"], errors)
+    },
     generation: Generation::Absent,
     columns,
     returns_deleted: true,
@@ -21,6 +27,10 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     let class = Field::root(object);
-    class.get("driverName").check_required(|name| names::qualified_name(&name.to_lowercase()), errors);
-    class.get("parameters").require_with("must contain at least one key/value pair", errors);
+    class
+        .get("driverName")
+        .check_required(|name| names::qualified_name(&name.to_lowercase()), errors);
+    class
+        .get("parameters")
+        .require_with("must contain at least one key/value pair", errors);
 }

@@ -7,7 +7,9 @@ use crate::{cidr, names, time};
 /// Whether a string has a format. Unknown formats are not checked.
 pub(crate) fn has(format: &str, text: &str) -> bool {
     match format.replace('-', "").as_str() {
-        "byte" => base64::engine::general_purpose::STANDARD.decode(text).is_ok(),
+        "byte" => base64::engine::general_purpose::STANDARD
+            .decode(text)
+            .is_ok(),
         "cidr" => cidr::parse(text).is_some(),
         "date" => text.parse::<jiff::civil::Date>().is_ok() && text.len() == "2006-01-02".len(),
         "datetime" => time::parse(text).is_ok(),
@@ -31,7 +33,9 @@ pub(crate) fn has(format: &str, text: &str) -> bool {
 }
 
 fn is_email_address(text: &str) -> bool {
-    let Some((user, host)) = text.rsplit_once('@') else { return false };
+    let Some((user, host)) = text.rsplit_once('@') else {
+        return false;
+    };
     let is_valid = |part: &str| !part.is_empty() && !part.contains(|ch: char| ch.is_whitespace());
     is_valid(user) && is_valid(host) && !user.contains('@')
 }
@@ -40,7 +44,9 @@ fn is_mac_address(text: &str) -> bool {
     let separator = if text.contains('-') { '-' } else { ':' };
     let parts: Vec<&str> = text.split(separator).collect();
     matches!(parts.len(), 6 | 8 | 20)
-        && parts.iter().all(|part| part.len() == 2 && part.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        && parts
+            .iter()
+            .all(|part| part.len() == 2 && part.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// Whether Go's `url.ParseRequestURI` accepts the string: an absolute path, or a scheme and a rest.
@@ -51,7 +57,9 @@ fn is_uri(text: &str) -> bool {
     if text.starts_with('/') {
         return true;
     }
-    let Some((scheme, rest)) = text.split_once(':') else { return false };
+    let Some((scheme, rest)) = text.split_once(':') else {
+        return false;
+    };
     let is_scheme_char = |ch: char| ch.is_ascii_alphanumeric() || matches!(ch, '+' | '-' | '.');
     scheme.starts_with(|ch: char| ch.is_ascii_alphabetic())
         && scheme.chars().all(is_scheme_char)

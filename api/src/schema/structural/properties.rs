@@ -12,7 +12,10 @@ pub(crate) struct Properties(Box<[(Box<str>, StructuralSchema)]>);
 impl Properties {
     /// Returns the schema of a property.
     pub fn get(&self, name: &str) -> Option<&StructuralSchema> {
-        let at = self.0.binary_search_by(|(known, _)| (**known).cmp(name)).ok()?;
+        let at = self
+            .0
+            .binary_search_by(|(known, _)| (**known).cmp(name))
+            .ok()?;
         Some(&self.0[at].1)
     }
 

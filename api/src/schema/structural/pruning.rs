@@ -22,8 +22,11 @@ const OBJECT_META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 /// Decodes the metadata of an embedded resource as `ObjectMeta`, whatever the schema declares.
 pub(super) fn decode_metadata(metadata: &mut Value) -> DecodeReport {
     let schemas = schema::builtin();
-    let id = schemas.by_name("meta.v1.ObjectMeta").filter(|_| !metadata.is_null());
-    id.map(|id| schemas.decode(id, metadata)).unwrap_or_default()
+    let id = schemas
+        .by_name("meta.v1.ObjectMeta")
+        .filter(|_| !metadata.is_null());
+    id.map(|id| schemas.decode(id, metadata))
+        .unwrap_or_default()
 }
 
 impl StructuralSchema {
@@ -33,7 +36,13 @@ impl StructuralSchema {
         self.prune_value(object, true, &mut path, unknown);
     }
 
-    fn prune_value(&self, value: &mut Value, is_root: bool, path: &mut String, unknown: &mut Vec<String>) {
+    fn prune_value(
+        &self,
+        value: &mut Value,
+        is_root: bool,
+        path: &mut String,
+        unknown: &mut Vec<String>,
+    ) {
         match value {
             Value::Object(map) => {
                 self.prune_map(map, is_root || self.embedded_resource, path, unknown);
@@ -97,12 +106,21 @@ impl StructuralSchema {
     }
 
     /// `left` is how many bytes may still be added.
-    fn set_defaults_within(&self, value: &mut Value, left: &mut usize) -> Result<(), DefaultsTooLarge> {
+    fn set_defaults_within(
+        &self,
+        value: &mut Value,
+        left: &mut usize,
+    ) -> Result<(), DefaultsTooLarge> {
         match value {
             Value::Object(map) => {
                 for (name, node) in self.properties.iter() {
-                    let Some(default) = &node.default else { continue };
-                    if map.get(name).is_none_or(|value| value.is_null() && !node.nullable) {
+                    let Some(default) = &node.default else {
+                        continue;
+                    };
+                    if map
+                        .get(name)
+                        .is_none_or(|value| value.is_null() && !node.nullable)
+                    {
                         let size = name.len() + json::size(default);
                         work::charge(size);
                         *left = left.checked_sub(size).ok_or(DefaultsTooLarge)?;
@@ -111,7 +129,9 @@ impl StructuralSchema {
                 }
                 let mut result = Ok(());
                 map.retain(|name, value| {
-                    let Some(node) = self.member(name) else { return true };
+                    let Some(node) = self.member(name) else {
+                        return true;
+                    };
                     if result.is_ok() {
                         result = node.set_defaults_within(value, left);
                     }
@@ -120,7 +140,9 @@ impl StructuralSchema {
                 result
             }
             Value::Array(items) => match &self.items {
-                Some(node) => items.iter_mut().try_for_each(|item| node.set_defaults_within(item, left)),
+                Some(node) => items
+                    .iter_mut()
+                    .try_for_each(|item| node.set_defaults_within(item, left)),
                 None => Ok(()),
             },
             _ => Ok(()),
@@ -134,6 +156,7 @@ impl StructuralSchema {
 
     /// Whether undeclared fields are allowed.
     pub fn allows_unknown_fields(&self) -> bool {
-        self.preserve_unknown_fields || matches!(self.additional_properties, AdditionalProperties::Anything)
+        self.preserve_unknown_fields
+            || matches!(self.additional_properties, AdditionalProperties::Anything)
     }
 }

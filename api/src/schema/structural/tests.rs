@@ -27,26 +27,46 @@ fn schema() -> Value {
 }
 
 fn prune(spec: Value, expected: Value, unknown: &[&str]) {
-    let mut object = json!({"apiVersion": "a/v1", "kind": "A", "metadata": {"name": "x"}, "spec": spec});
+    let mut object =
+        json!({"apiVersion": "a/v1", "kind": "A", "metadata": {"name": "x"}, "spec": spec});
     let mut found = Vec::new();
     StructuralSchema::read(&schema()).prune(&mut object, &mut found);
     assert_eq!(
         (&object["spec"], found.as_slice()),
-        (&expected, unknown.iter().map(ToString::to_string).collect::<Vec<_>>().as_slice())
+        (
+            &expected,
+            unknown
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .as_slice()
+        )
     );
     assert_eq!(object["metadata"]["name"], "x");
 }
 
 #[test]
 fn prunes_unknown_fields() {
-    prune(json!({"size": 1, "no": {"x": 1}}), json!({"size": 1}), &["spec.no"]);
-    prune(json!({"any": {"x": [1]}, "port": "http"}), json!({"any": {"x": [1]}, "port": "http"}), &[]);
+    prune(
+        json!({"size": 1, "no": {"x": 1}}),
+        json!({"size": 1}),
+        &["spec.no"],
+    );
+    prune(
+        json!({"any": {"x": [1]}, "port": "http"}),
+        json!({"any": {"x": [1]}, "port": "http"}),
+        &[],
+    );
     prune(
         json!({"half": {"y": 1, "in": {"x": "1", "z": 2}}}),
         json!({"half": {"y": 1, "in": {"x": "1"}}}),
         &["spec.half.in.z"],
     );
-    prune(json!({"parts": [{"id": "a", "q": 1}]}), json!({"parts": [{"id": "a"}]}), &["spec.parts[0].q"]);
+    prune(
+        json!({"parts": [{"id": "a", "q": 1}]}),
+        json!({"parts": [{"id": "a"}]}),
+        &["spec.parts[0].q"],
+    );
     prune(
         json!({"inner": {"apiVersion": "v1", "kind": "X", "metadata": {"a": 1}, "spec": {}, "data": 1}}),
         json!({"inner": {"apiVersion": "v1", "kind": "X", "metadata": {}, "spec": {}}}),
@@ -56,15 +76,23 @@ fn prunes_unknown_fields() {
 
 fn check_defaults(spec: Value, expected: Value) {
     let mut object = json!({"spec": spec});
-    StructuralSchema::read(&schema()).set_defaults(&mut object).expect("small defaults");
+    StructuralSchema::read(&schema())
+        .set_defaults(&mut object)
+        .expect("small defaults");
     assert_eq!(object["spec"], expected);
 }
 
 #[test]
 fn sets_defaults_and_removes_nulls() {
     check_defaults(json!({"size": 1}), json!({"size": 1, "color": "red"}));
-    check_defaults(json!({"color": null, "size": null, "name": null}), json!({"color": "red", "name": null}));
-    check_defaults(json!({"color": "blue", "any": null}), json!({"color": "blue", "any": null}));
+    check_defaults(
+        json!({"color": null, "size": null, "name": null}),
+        json!({"color": "red", "name": null}),
+    );
+    check_defaults(
+        json!({"color": "blue", "any": null}),
+        json!({"color": "blue", "any": null}),
+    );
     check_defaults(
         json!({"color": "blue", "parts": [{"id": "a"}]}),
         json!({"color": "blue", "parts": [{"id": "a", "n": 0.5}]}),
@@ -79,11 +107,16 @@ fn check(spec: Value, expected: &[&str]) {
 
 #[test]
 fn reports_errors_in_the_wording_of_kubernetes() {
-    check(json!({"size": 1, "name": null, "port": 80, "when": "2026-01-01T00:00:00Z"}), &[]);
+    check(
+        json!({"size": 1, "name": null, "port": 80, "when": "2026-01-01T00:00:00Z"}),
+        &[],
+    );
     check(json!({}), &["spec.size: Required value"]);
     check(
         json!({"size": "1"}),
-        &[r#"spec.size: Invalid value: "string": spec.size in body must be of type integer: "string""#],
+        &[
+            r#"spec.size: Invalid value: "string": spec.size in body must be of type integer: "string""#,
+        ],
     );
     check(
         json!({"size": 0}),
@@ -125,7 +158,10 @@ fn reports_errors_in_the_wording_of_kubernetes() {
     );
     check(
         json!({"size": 1, "tags": ["a", "b", "a"]}),
-        &["spec.tags: Too many: 3: must have at most 2 items", r#"spec.tags[2]: Duplicate value: "a""#],
+        &[
+            "spec.tags: Too many: 3: must have at most 2 items",
+            r#"spec.tags[2]: Duplicate value: "a""#,
+        ],
     );
     check(
         json!({"size": 1, "inner": {"kind": "X"}}),
@@ -140,7 +176,9 @@ fn reports_errors_in_the_wording_of_kubernetes() {
     );
     check(
         json!({"size": 1, "when": "today"}),
-        &[r#"spec.when: Invalid value: "today": spec.when in body must be of type date-time: "today""#],
+        &[
+            r#"spec.when: Invalid value: "today": spec.when in body must be of type date-time: "today""#,
+        ],
     );
 }
 
@@ -148,7 +186,11 @@ fn reports_errors_in_the_wording_of_kubernetes() {
 fn matches_patterns_like_go() {
     let check = |pattern: &str, text: &str, expected: bool| {
         assert_eq!(regex_error(pattern), None);
-        assert_eq!(RegexPattern::new(pattern).matches(text), expected, "{pattern} {text}");
+        assert_eq!(
+            RegexPattern::new(pattern).matches(text),
+            expected,
+            "{pattern} {text}"
+        );
     };
     check(r"^\d+$", "12", true);
     check(r"^\d+$", "\u{663}", false);
@@ -176,15 +218,18 @@ fn document() -> impl Strategy<Value = Value> {
         "[a-z]{0,6}".prop_map(Value::from),
     ];
     let names = [
-        "size", "color", "name", "port", "any", "half", "in", "labels", "parts", "id", "n", "tags", "inner",
-        "one", "x", "spec",
+        "size", "color", "name", "port", "any", "half", "in", "labels", "parts", "id", "n", "tags",
+        "inner", "one", "x", "spec",
     ];
     leaf.prop_recursive(5, 48, 6, move |inner| {
         prop_oneof![
             proptest::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
-            proptest::collection::btree_map(proptest::sample::select(names.to_vec()), inner, 0..6).prop_map(
-                |map| Value::Object(map.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
-            ),
+            proptest::collection::btree_map(proptest::sample::select(names.to_vec()), inner, 0..6)
+                .prop_map(|map| Value::Object(
+                    map.into_iter()
+                        .map(|(name, value)| (name.to_owned(), value))
+                        .collect()
+                )),
         ]
     })
 }

@@ -25,8 +25,10 @@ impl Types {
         if is_resource {
             fields.push(FieldDef::new("apiVersion".into(), FieldType::String));
             fields.push(FieldDef::new("kind".into(), FieldType::String));
-            fields
-                .push(FieldDef::new("metadata".into(), self.meta.map_or(FieldType::Open, FieldType::Object)));
+            fields.push(FieldDef::new(
+                "metadata".into(),
+                self.meta.map_or(FieldType::Open, FieldType::Object),
+            ));
         }
         fields.sort_by(|a, b| a.name.cmp(&b.name));
         fields.shrink_to_fit();
@@ -43,7 +45,11 @@ impl Types {
     fn field(&mut self, name: &str, node: &StructuralSchema) -> FieldDef {
         FieldDef {
             list_type: node.list_type,
-            list_keys: node.list_keys.iter().map(|key| CowStr::Owned(key.to_string())).collect(),
+            list_keys: node
+                .list_keys
+                .iter()
+                .map(|key| CowStr::Owned(key.to_string()))
+                .collect(),
             atomic_map: node.atomic,
             default: node.default.as_deref().cloned(),
             ..FieldDef::new(name.to_owned().into(), self.kind(node))
@@ -55,12 +61,16 @@ impl Types {
             Some(JsonType::Object) => match &node.additional_properties {
                 AdditionalProperties::Of(value) => FieldType::Map(Box::new(self.kind(value))),
                 AdditionalProperties::Anything => FieldType::Open,
-                AdditionalProperties::Nothing if node.properties.is_empty() && !node.embedded_resource => {
+                AdditionalProperties::Nothing
+                    if node.properties.is_empty() && !node.embedded_resource =>
+                {
                     FieldType::Open
                 }
-                AdditionalProperties::Nothing => {
-                    FieldType::Object(self.object(node, CowStr::Borrowed(""), node.embedded_resource))
-                }
+                AdditionalProperties::Nothing => FieldType::Object(self.object(
+                    node,
+                    CowStr::Borrowed(""),
+                    node.embedded_resource,
+                )),
             },
             Some(JsonType::Array) => FieldType::List(Box::new(match &node.items {
                 Some(items) => self.kind(items),
@@ -82,7 +92,11 @@ impl Schemas {
         let base = super::super::builtin();
         let root = StructuralSchema::read(schema);
         let meta = base.by_name("meta.v1.ObjectMeta");
-        let mut builder = Types { types: Vec::new(), first: Schemas::first_custom(), meta };
+        let mut builder = Types {
+            types: Vec::new(),
+            first: Schemas::first_custom(),
+            meta,
+        };
         // The first type is that of the object itself.
         builder.object(&root, CowStr::Owned(name), true);
         let mut types = builder.types;

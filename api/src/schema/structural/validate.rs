@@ -42,7 +42,9 @@ impl fmt::Display for SchemaPath<'_> {
 /// Truncates a long field name in a path. A key can be as large as a request and occur in many paths.
 fn truncate(name: &str) -> &str {
     const MAX_CHARS: usize = 256;
-    name.char_indices().nth(MAX_CHARS).map_or(name, |(end, _)| &name[..end])
+    name.char_indices()
+        .nth(MAX_CHARS)
+        .map_or(name, |(end, _)| &name[..end])
 }
 
 impl SchemaPath<'_> {
@@ -65,9 +67,15 @@ impl StructuralSchema {
 
     /// Returns the items before the update by their key. Only lists of type map have correlatable items (KEP-4008).
     pub fn old_items<'v>(&self, old: Option<&'v Value>) -> BTreeMap<String, &'v Value> {
-        let items = old.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
+        let items = old
+            .and_then(Value::as_array)
+            .map(Vec::as_slice)
+            .unwrap_or_default();
         match self.list_type {
-            ListType::Map => items.iter().map(|item| (self.item_key(item).to_string(), item)).collect(),
+            ListType::Map => items
+                .iter()
+                .map(|item| (self.item_key(item).to_string(), item))
+                .collect(),
             ListType::Set | ListType::Atomic => BTreeMap::new(),
         }
     }
@@ -112,8 +120,16 @@ impl StructuralSchema {
             return;
         }
         let expected = self.kind.map_or("integer,string", JsonType::as_str);
-        let detail = format!("{path} in body must be of type {expected}: {}", quote(found));
-        errors.push(FieldError::new(ErrorKind::TypeInvalid, path.field_path(), found, detail));
+        let detail = format!(
+            "{path} in body must be of type {expected}: {}",
+            quote(found)
+        );
+        errors.push(FieldError::new(
+            ErrorKind::TypeInvalid,
+            path.field_path(),
+            found,
+            detail,
+        ));
     }
 
     fn check_map(
@@ -125,12 +141,20 @@ impl StructuralSchema {
     ) {
         if self.embedded_resource {
             let mut metadata = map.get("metadata").cloned().unwrap_or_default();
-            if let Some(error) = super::pruning::decode_metadata(&mut metadata).errors.first() {
+            if let Some(error) = super::pruning::decode_metadata(&mut metadata)
+                .errors
+                .first()
+            {
                 let path = SchemaPath::Field(path, "metadata").field_path();
                 errors.push(FieldError::invalid(path, metadata, error.to_string()));
             }
             for field in ["apiVersion", "kind"] {
-                if map.get(field).and_then(Value::as_str).unwrap_or_default().is_empty() {
+                if map
+                    .get(field)
+                    .and_then(Value::as_str)
+                    .unwrap_or_default()
+                    .is_empty()
+                {
                     let path = SchemaPath::Field(path, field).field_path();
                     errors.push(FieldError::required(path, "must not be empty"));
                 }
@@ -166,19 +190,34 @@ impl StructuralSchema {
         }
         let mut seen: BTreeMap<String, usize> = BTreeMap::new();
         for (at, item) in items.iter().enumerate() {
-            let key = if self.list_type == ListType::Map { self.item_key(item) } else { item.clone() };
+            let key = if self.list_type == ListType::Map {
+                self.item_key(item)
+            } else {
+                item.clone()
+            };
             let times = seen.entry(key.to_string()).or_default();
             *times += 1;
             // Report each key only once.
             if *times == 2 {
-                errors.push(FieldError::duplicate(SchemaPath::Index(path, at).field_path(), key));
+                errors.push(FieldError::duplicate(
+                    SchemaPath::Index(path, at).field_path(),
+                    key,
+                ));
             }
         }
     }
 
     /// Returns the key fields of an item in a list of type map.
     pub fn item_key(&self, item: &Value) -> Value {
-        let default = |key: &str| self.items.as_ref()?.properties.get(key)?.default.as_deref().cloned();
+        let default = |key: &str| {
+            self.items
+                .as_ref()?
+                .properties
+                .get(key)?
+                .default
+                .as_deref()
+                .cloned()
+        };
         let keys = self.list_keys.iter().filter_map(|key| {
             let value = item.get(&**key).cloned().or_else(|| default(key))?;
             Some((key.to_string(), value))
@@ -193,18 +232,31 @@ impl ValueValidation {
     fn check(&self, value: &Value, path: &SchemaPath<'_>, errors: &mut Vec<FieldError>) {
         let mut invalid = |value: &Value, message: String| {
             let detail = format!("{path} in body {message}");
-            errors.push(FieldError::invalid(path.field_path(), value.clone(), detail));
+            errors.push(FieldError::invalid(
+                path.field_path(),
+                value.clone(),
+                detail,
+            ));
         };
         match value {
-            Value::Number(number) => self.check_number(number, &mut |message| invalid(value, message)),
+            Value::Number(number) => {
+                self.check_number(number, &mut |message| invalid(value, message))
+            }
             Value::String(text) => {
                 self.check_min_length_and_pattern(text, &mut |message| invalid(value, message));
                 self.check_max_length_and_format(text, path, errors);
             }
             Value::Array(items) => {
-                if self.item_count.min.is_some_and(|min| (items.len() as u64) < min) {
+                if self
+                    .item_count
+                    .min
+                    .is_some_and(|min| (items.len() as u64) < min)
+                {
                     let min = self.item_count.min.unwrap_or_default();
-                    invalid(&items.len().into(), format!("should have at least {min} items"));
+                    invalid(
+                        &items.len().into(),
+                        format!("should have at least {min} items"),
+                    );
                 }
                 let mut seen = BTreeSet::new();
                 if self.unique_items && !items.iter().all(|item| seen.insert(item.to_string())) {
@@ -213,13 +265,27 @@ impl ValueValidation {
                 check_max_count(self.item_count, items.len(), path, errors);
             }
             Value::Object(map) => {
-                if self.property_count.min.is_some_and(|min| (map.len() as u64) < min) {
+                if self
+                    .property_count
+                    .min
+                    .is_some_and(|min| (map.len() as u64) < min)
+                {
                     let min = self.property_count.min.unwrap_or_default();
-                    invalid(&map.len().into(), format!("should have at least {min} properties"));
+                    invalid(
+                        &map.len().into(),
+                        format!("should have at least {min} properties"),
+                    );
                 }
                 check_max_count(self.property_count, map.len(), path, errors);
-                for name in self.required.iter().filter(|name| !map.contains_key(&***name)) {
-                    errors.push(FieldError::required(SchemaPath::Field(path, name).field_path(), ""));
+                for name in self
+                    .required
+                    .iter()
+                    .filter(|name| !map.contains_key(&***name))
+                {
+                    errors.push(FieldError::required(
+                        SchemaPath::Field(path, name).field_path(),
+                        "",
+                    ));
                 }
             }
             Value::Null | Value::Bool(_) => {}
@@ -233,14 +299,18 @@ impl ValueValidation {
         if let Some(Bound { limit, exclusive }) = self.minimum {
             match exclusive {
                 true if found <= limit => invalid(format!("should be greater than {limit}")),
-                false if found < limit => invalid(format!("should be greater than or equal to {limit}")),
+                false if found < limit => {
+                    invalid(format!("should be greater than or equal to {limit}"))
+                }
                 _ => {}
             }
         }
         if let Some(Bound { limit, exclusive }) = self.maximum {
             match exclusive {
                 true if found >= limit => invalid(format!("should be less than {limit}")),
-                false if found > limit => invalid(format!("should be less than or equal to {limit}")),
+                false if found > limit => {
+                    invalid(format!("should be less than or equal to {limit}"))
+                }
                 _ => {}
             }
         }
@@ -265,7 +335,12 @@ impl ValueValidation {
         }
     }
 
-    fn check_max_length_and_format(&self, text: &str, path: &SchemaPath<'_>, errors: &mut Vec<FieldError>) {
+    fn check_max_length_and_format(
+        &self,
+        text: &str,
+        path: &SchemaPath<'_>,
+        errors: &mut Vec<FieldError>,
+    ) {
         if let Some(max) = self.length.max
             && text.chars().count() as u64 > max
         {
@@ -275,7 +350,12 @@ impl ValueValidation {
             && !formats::has(format, text)
         {
             let detail = format!("{path} in body must be of type {format}: {}", quote(text));
-            errors.push(FieldError::new(ErrorKind::TypeInvalid, path.field_path(), text, detail));
+            errors.push(FieldError::new(
+                ErrorKind::TypeInvalid,
+                path.field_path(),
+                text,
+                detail,
+            ));
         }
     }
 
@@ -286,10 +366,18 @@ impl ValueValidation {
         let words: Vec<String> = self
             .enum_values
             .iter()
-            .map(|enum_values| enum_values.as_str().map_or_else(|| enum_values.to_string(), str::to_owned))
+            .map(|enum_values| {
+                enum_values
+                    .as_str()
+                    .map_or_else(|| enum_values.to_string(), str::to_owned)
+            })
             .collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        errors.push(FieldError::not_supported_in_order(path.field_path(), value.clone(), &words));
+        errors.push(FieldError::not_supported_in_order(
+            path.field_path(),
+            value.clone(),
+            &words,
+        ));
     }
 
     fn check_junctors(&self, value: &Value, path: &SchemaPath<'_>, errors: &mut Vec<FieldError>) {
@@ -302,19 +390,29 @@ impl ValueValidation {
         let mut report = |message: String| errors.push(FieldError::invalid(NO_FIELD, "", message));
         let mut nested_errors = Vec::new();
         if !self.all_of.is_empty() {
-            let failed: Vec<_> =
-                self.all_of.iter().map(errors_of).filter(|results| !results.is_empty()).collect();
+            let failed: Vec<_> = self
+                .all_of
+                .iter()
+                .map(errors_of)
+                .filter(|results| !results.is_empty())
+                .collect();
             if failed.len() == self.all_of.len() {
-                report(format!("{quoted_path} must validate all the schemas (allOf). None validated"));
+                report(format!(
+                    "{quoted_path} must validate all the schemas (allOf). None validated"
+                ));
             } else if !failed.is_empty() {
-                report(format!("{quoted_path} must validate all the schemas (allOf)"));
+                report(format!(
+                    "{quoted_path} must validate all the schemas (allOf)"
+                ));
             }
             nested_errors.extend(failed.into_iter().flatten());
         }
         if !self.any_of.is_empty() {
             let results: Vec<_> = self.any_of.iter().map(errors_of).collect();
             if results.iter().all(|results| !results.is_empty()) {
-                report(format!("{quoted_path} must validate at least one schema (anyOf)"));
+                report(format!(
+                    "{quoted_path} must validate at least one schema (anyOf)"
+                ));
                 // Show the errors of the closest alternative.
                 nested_errors.extend(results.into_iter().min_by_key(Vec::len).unwrap_or_default());
             }
@@ -326,21 +424,31 @@ impl ValueValidation {
                 0 => {
                     let none = "must validate one and only one schema (oneOf). Found none valid";
                     report(format!("{quoted_path} {none}"));
-                    nested_errors.extend(results.into_iter().min_by_key(Vec::len).unwrap_or_default());
+                    nested_errors
+                        .extend(results.into_iter().min_by_key(Vec::len).unwrap_or_default());
                 }
                 several => report(format!(
                     "{quoted_path} must validate one and only one schema (oneOf). Found {several} valid alternatives"
                 )),
             }
         }
-        if self.not.as_ref().is_some_and(|not| errors_of(not).is_empty()) {
+        if self
+            .not
+            .as_ref()
+            .is_some_and(|not| errors_of(not).is_empty())
+        {
             report(format!("{quoted_path} must not validate the schema (not)"));
         }
         errors.extend(nested_errors);
     }
 }
 
-fn check_max_count(range: CountRange, found: usize, path: &SchemaPath<'_>, errors: &mut Vec<FieldError>) {
+fn check_max_count(
+    range: CountRange,
+    found: usize,
+    path: &SchemaPath<'_>,
+    errors: &mut Vec<FieldError>,
+) {
     if let Some(max) = range.max
         && found as u64 > max
     {
@@ -350,7 +458,9 @@ fn check_max_count(range: CountRange, found: usize, path: &SchemaPath<'_>, error
 
 /// Whether a number has no fraction, as `2` and `2.0`.
 fn is_whole(number: &serde_json::Number) -> bool {
-    number.is_i64() || number.is_u64() || number.as_f64().is_some_and(|number| number.fract() == 0.0)
+    number.is_i64()
+        || number.is_u64()
+        || number.as_f64().is_some_and(|number| number.fract() == 0.0)
 }
 
 fn type_of(value: &Value) -> &'static str {

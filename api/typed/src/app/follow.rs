@@ -64,7 +64,8 @@ impl TagState {
         if !self.has_tried(image) {
             self.tried.push(image.to_owned());
         }
-        self.tried.drain(..self.tried.len().saturating_sub(MAX_TRIED));
+        self.tried
+            .drain(..self.tried.len().saturating_sub(MAX_TRIED));
     }
 
     /// Returns whether the App has had an image.
@@ -88,19 +89,27 @@ impl App {
     /// Returns the phase of the revision that `spec` describes, unless the controller has not seen it yet.
     fn current_phase(&self) -> Option<Phase> {
         let generation = self.metadata.generation.unwrap_or(0);
-        let status = self.status.as_ref().filter(|status| status.observed_generation >= generation)?;
+        let status = self
+            .status
+            .as_ref()
+            .filter(|status| status.observed_generation >= generation)?;
         Some(status.revisions.last()?.phase)
     }
 
     /// Returns whether no rollout, rollback or deletion is going on.
     pub fn is_settled(&self) -> bool {
-        matches!(self.current_phase(), Some(Phase::Succeeded | Phase::RolledBack | Phase::Failed))
-            && !self.is_terminating()
+        matches!(
+            self.current_phase(),
+            Some(Phase::Succeeded | Phase::RolledBack | Phase::Failed)
+        ) && !self.is_terminating()
     }
 
     /// Returns whether `spec` has a newer image that no user has asked for, and that was rolled back completely.
     pub fn has_rejected_image(&self) -> bool {
-        let is_complete = self.status.as_ref().is_some_and(|status| status.kept.is_empty());
+        let is_complete = self
+            .status
+            .as_ref()
+            .is_some_and(|status| status.kept.is_empty());
         let is_automatic = self.annotation(CHANGED_BY) == Some(AUTHOR);
         self.current_phase() == Some(Phase::RolledBack) && is_complete && is_automatic
     }
@@ -122,12 +131,22 @@ impl App {
         image: &str,
         stored: &[ControllerRevision],
     ) -> Option<AppSpec> {
-        let status = self.status.as_ref().filter(|_| self.accepts_newer_image())?;
+        let status = self
+            .status
+            .as_ref()
+            .filter(|_| self.accepts_newer_image())?;
         let named = |name: &str| stored.iter().find(|it| it.name() == name);
         // Error ignored: without the content of what runs, nothing is deployed, and the notice stays.
         let running = self.target_spec(status, &named).ok()?;
-        let mut spec = AppSpec { rollback_to: None, stop_jobs: false, ..running };
-        let earlier = spec.images.insert(reference.to_owned(), image.to_owned()).filter(|it| it != image)?;
+        let mut spec = AppSpec {
+            rollback_to: None,
+            stop_jobs: false,
+            ..running
+        };
+        let earlier = spec
+            .images
+            .insert(reference.to_owned(), image.to_owned())
+            .filter(|it| it != image)?;
 
         for entry in &mut spec.objects {
             if replace_image(entry, &earlier, image) {
@@ -144,12 +163,14 @@ impl App {
 fn replace_image(value: &mut Value, earlier: &str, image: &str) -> bool {
     let mut is_replaced = false;
     match value {
-        Value::Array(items) => {
-            items.iter_mut().for_each(|item| is_replaced |= replace_image(item, earlier, image))
-        }
+        Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| is_replaced |= replace_image(item, earlier, image)),
         Value::Object(fields) => {
             for (name, field) in fields {
-                if ["image", "reference"].contains(&name.as_str()) && field.as_str() == Some(earlier) {
+                if ["image", "reference"].contains(&name.as_str())
+                    && field.as_str() == Some(earlier)
+                {
                     *field = image.into();
                     is_replaced = true;
                 }
@@ -185,9 +206,14 @@ mod tests {
 
     #[test]
     fn only_the_image_is_replaced() {
-        let spec = app("Succeeded", "").with_newer_image("a:1", "a:1@new", &[]).unwrap();
+        let spec = app("Succeeded", "")
+            .with_newer_image("a:1", "a:1@new", &[])
+            .unwrap();
         let expected = json!([{"image": "a:1@new", "args": ["a:1@old"]}, {"image": "b:1@old"}]);
-        assert_eq!(spec.objects[0]["spec"]["template"]["spec"]["containers"], expected);
+        assert_eq!(
+            spec.objects[0]["spec"]["template"]["spec"]["containers"],
+            expected
+        );
         assert_eq!(spec.images["a:1"], "a:1@new");
     }
 

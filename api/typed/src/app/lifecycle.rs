@@ -34,7 +34,10 @@ pub fn restart(entry: &mut Value, now: &str) {
 /// the entry would run the migration of an earlier release.
 pub fn skip_after_rollback(app: &App, entry: &mut Value) -> bool {
     let is_rolled_back = app.status.as_ref().is_some_and(|status| {
-        status.revisions.last().is_some_and(|last| last.number != status.target_revision)
+        status
+            .revisions
+            .last()
+            .is_some_and(|last| last.number != status.target_revision)
     });
     let annotations = &entry["metadata"]["annotations"];
     let runs = runs_of(app, entry);
@@ -44,7 +47,9 @@ pub fn skip_after_rollback(app: &App, entry: &mut Value) -> bool {
     let digest = entry_digest(as_job(entry).as_ref().unwrap_or(entry));
 
     let is_skipped = annotations[STOPPED] == BY_ROLLBACK
-        || ((is_rolled_back || app.spec.rollback_to.is_some()) && will_end && completed != Some(&digest));
+        || ((is_rolled_back || app.spec.rollback_to.is_some())
+            && will_end
+            && completed != Some(&digest));
     if is_skipped {
         stop(entry, BY_ROLLBACK);
     }
@@ -54,7 +59,12 @@ pub fn skip_after_rollback(app: &App, entry: &mut Value) -> bool {
 /// Returns the record of the runs of an entry that is a Job, or is treated as one.
 pub fn runs_of<'a>(app: &'a App, entry: &Value) -> Option<&'a JobRuns> {
     let id = ObjectId::of(entry);
-    let runs = app.status.as_ref()?.jobs.iter().find(|runs| runs.name == id.name)?;
+    let runs = app
+        .status
+        .as_ref()?
+        .jobs
+        .iter()
+        .find(|runs| runs.name == id.name)?;
     (id.is_job() || runs.is_one_shot && as_job(entry).is_some()).then_some(runs)
 }
 
@@ -76,8 +86,11 @@ pub(super) fn remove_pods(object: &mut Map<String, Value>, kind: WorkloadKind) {
     let spec = object_in(object, "spec");
     if kind == WorkloadKind::DaemonSet {
         // No node has this label.
-        object_in(object_in(object_in(spec, "template"), "spec"), "nodeSelector")
-            .insert(STOPPED.into(), "true".into());
+        object_in(
+            object_in(object_in(spec, "template"), "spec"),
+            "nodeSelector",
+        )
+        .insert(STOPPED.into(), "true".into());
     } else {
         spec.insert("replicas".into(), json!(0));
     }
@@ -104,7 +117,9 @@ fn set_annotations(entry: &mut Value, stopped: &Value, restarted_at: &Value) {
 /// Sets an annotation, or removes it if the value is null.
 fn annotate(object: &mut Value, name: &str, value: &Value) {
     let differs = object["metadata"]["annotations"][name] != *value;
-    let Some(object) = object.as_object_mut().filter(|_| differs) else { return };
+    let Some(object) = object.as_object_mut().filter(|_| differs) else {
+        return;
+    };
     let metadata = object_in(object, "metadata");
     let annotations = object_in(metadata, "annotations");
 
@@ -120,7 +135,11 @@ fn annotate(object: &mut Value, name: &str, value: &Value) {
 impl AppSpec {
     /// Returns a stopped workload that is no Job or CronJob. Other workloads and routes may fail only because they need it.
     pub fn stopped_server(&self) -> Option<ObjectId> {
-        let mut stopped = self.objects.iter().filter(|entry| is_stopped(entry)).map(ObjectId::of);
+        let mut stopped = self
+            .objects
+            .iter()
+            .filter(|entry| is_stopped(entry))
+            .map(ObjectId::of);
         stopped.find(|id| !id.is_job() && !id.is_cron_job())
     }
 
@@ -128,9 +147,16 @@ impl AppSpec {
     pub fn keep_stops_and_restarts(&mut self, running: &AppSpec) {
         for entry in &mut self.objects {
             let id = ObjectId::of(entry);
-            let Some(current) = running.entry(&id).filter(|_| id.has_pods()) else { continue };
-            let restarted_at = &current["spec"]["template"]["metadata"]["annotations"][RESTARTED_AT];
-            set_annotations(entry, &current["metadata"]["annotations"][STOPPED], restarted_at);
+            let Some(current) = running.entry(&id).filter(|_| id.has_pods()) else {
+                continue;
+            };
+            let restarted_at =
+                &current["spec"]["template"]["metadata"]["annotations"][RESTARTED_AT];
+            set_annotations(
+                entry,
+                &current["metadata"]["annotations"][STOPPED],
+                restarted_at,
+            );
         }
     }
 }
@@ -159,16 +185,23 @@ mod tests {
 
         let mut set = entry("StatefulSet");
         set["spec"]["persistentVolumeClaimRetentionPolicy"] = json!({"whenScaled": "Delete"});
-        assert_eq!(stopped(set)["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"], "Retain");
+        assert_eq!(
+            stopped(set)["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"],
+            "Retain"
+        );
 
         let daemons = stopped(entry("DaemonSet"));
-        assert_eq!(daemons["spec"]["template"]["spec"]["nodeSelector"], json!({STOPPED: "true"}));
+        assert_eq!(
+            daemons["spec"]["template"]["spec"]["nodeSelector"],
+            json!({STOPPED: "true"})
+        );
         assert!(daemons["spec"]["replicas"].is_null());
     }
 
     #[test]
     fn stopped_cron_job_is_suspended() {
-        let entry = json!({"apiVersion": "batch/v1", "kind": "CronJob", "spec": {"schedule": "@daily"}});
+        let entry =
+            json!({"apiVersion": "batch/v1", "kind": "CronJob", "spec": {"schedule": "@daily"}});
         let spec = &stopped(entry)["spec"];
         assert_eq!(spec["suspend"], true);
         assert_ne!(spec["schedule"], "@daily");
@@ -176,7 +209,10 @@ mod tests {
 
     #[test]
     fn annotations_are_copied_and_removed_without_a_trace() {
-        let plain = AppSpec { objects: vec![entry("Deployment")], ..AppSpec::default() };
+        let plain = AppSpec {
+            objects: vec![entry("Deployment")],
+            ..AppSpec::default()
+        };
         let mut changed = plain.clone();
         restart(&mut changed.objects[0], "now");
         stop(&mut changed.objects[0], "stop");

@@ -10,8 +10,16 @@ use serde_json::{Value, json};
 use super::{AppSpec, ObjectId, WorkloadKind};
 
 /// Paths of a node that have no data of a workload.
-const SYSTEM_PATHS: [&str; 8] =
-    ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/usr/share/zoneinfo", "/var/run"];
+const SYSTEM_PATHS: [&str; 8] = [
+    "/dev",
+    "/etc/localtime",
+    "/etc/timezone",
+    "/proc",
+    "/run",
+    "/sys",
+    "/usr/share/zoneinfo",
+    "/var/run",
+];
 
 /// Place of files that outlive a pod.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, derive_more::Display)]
@@ -45,7 +53,9 @@ impl Location {
         }
 
         let path = volume["hostPath"]["path"].as_str()?;
-        let is_system = SYSTEM_PATHS.iter().any(|system| Path::new(path).starts_with(system));
+        let is_system = SYSTEM_PATHS
+            .iter()
+            .any(|system| Path::new(path).starts_with(system));
         (!is_system).then(|| Self::Host(path.to_owned()))
     }
 
@@ -71,14 +81,26 @@ pub fn written_mounts(object: &Value) -> BTreeMap<&str, (Location, &str)> {
     let spec = &object["spec"];
     let pod = spec.pointer("/template/spec").unwrap_or(spec);
     let location = |name: &Value| {
-        if items(&spec["volumeClaimTemplates"]).iter().any(|claim| claim["metadata"]["name"] == *name) {
-            return Some(Location::Claim(format!("{}-{}-0", text(name), text(&object["metadata"]["name"]))));
+        if items(&spec["volumeClaimTemplates"])
+            .iter()
+            .any(|claim| claim["metadata"]["name"] == *name)
+        {
+            return Some(Location::Claim(format!(
+                "{}-{}-0",
+                text(name),
+                text(&object["metadata"]["name"])
+            )));
         }
-        items(&pod["volumes"]).iter().find(|volume| volume["name"] == *name).and_then(Location::of)
+        items(&pod["volumes"])
+            .iter()
+            .find(|volume| volume["name"] == *name)
+            .and_then(Location::of)
     };
 
     let mounts = writable_mounts(pod).filter_map(|mount| {
-        let path = mount["mountPath"].as_str().or(mount["devicePath"].as_str())?;
+        let path = mount["mountPath"]
+            .as_str()
+            .or(mount["devicePath"].as_str())?;
         Some((path, (location(&mount["name"])?, text(&mount["subPath"]))))
     });
     mounts.collect()
@@ -86,11 +108,17 @@ pub fn written_mounts(object: &Value) -> BTreeMap<&str, (Location, &str)> {
 
 /// Returns the locations of [`written_mounts`].
 pub fn written_locations(object: &Value) -> BTreeSet<Location> {
-    written_mounts(object).into_values().map(|(location, _)| location).collect()
+    written_mounts(object)
+        .into_values()
+        .map(|(location, _)| location)
+        .collect()
 }
 
 /// Returns one of `own` that has files in common with `others`.
-pub fn overlap<'a>(own: &'a BTreeSet<Location>, others: &BTreeSet<Location>) -> Option<&'a Location> {
+pub fn overlap<'a>(
+    own: &'a BTreeSet<Location>,
+    others: &BTreeSet<Location>,
+) -> Option<&'a Location> {
     own.iter().find(|location| location.is_among(others))
 }
 
@@ -100,7 +128,8 @@ pub fn stops_first(entry: &Value) -> bool {
     let is_zero = |surge: &Value| *surge == 0 || *surge == "0%";
     match ObjectId::of(entry).workload_kind() {
         Some(WorkloadKind::Deployment) => {
-            spec["strategy"]["type"] == "Recreate" || is_zero(&spec["strategy"]["rollingUpdate"]["maxSurge"])
+            spec["strategy"]["type"] == "Recreate"
+                || is_zero(&spec["strategy"]["rollingUpdate"]["maxSurge"])
         }
         Some(WorkloadKind::DaemonSet) => {
             let surge = &spec["updateStrategy"]["rollingUpdate"]["maxSurge"];
@@ -116,9 +145,15 @@ pub fn stops_first(entry: &Value) -> bool {
 impl AppSpec {
     /// Returns whether a location is a `ReadWriteMany` claim of the App, which is meant to have several writers.
     pub fn is_shared(&self, location: &Location) -> bool {
-        let Location::Claim(name) = location else { return false };
+        let Location::Claim(name) = location else {
+            return false;
+        };
         let claim = self.entry(&ObjectId::new("", "PersistentVolumeClaim", name));
-        claim.is_some_and(|claim| items(&claim["spec"]["accessModes"]).iter().any(|it| it == "ReadWriteMany"))
+        claim.is_some_and(|claim| {
+            items(&claim["spec"]["accessModes"])
+                .iter()
+                .any(|it| it == "ReadWriteMany")
+        })
     }
 
     /// Gives the strategy `Recreate` to each Deployment without a strategy whose only pod writes files that are not
@@ -126,13 +161,22 @@ impl AppSpec {
     pub fn recreate_writers(&mut self) {
         let is_sole_writer = |entry: &Value| {
             ObjectId::of(entry).workload_kind() == Some(WorkloadKind::Deployment)
-                && entry["spec"]["strategy"].as_object().is_none_or(|strategy| strategy.is_empty())
+                && entry["spec"]["strategy"]
+                    .as_object()
+                    .is_none_or(|strategy| strategy.is_empty())
                 && entry["spec"]["replicas"].as_i64().unwrap_or(1) <= 1
-                && written_locations(entry).iter().any(|location| !self.is_shared(location))
+                && written_locations(entry)
+                    .iter()
+                    .any(|location| !self.is_shared(location))
         };
         let writers: Vec<bool> = self.objects.iter().map(is_sole_writer).collect();
 
-        for (entry, _) in self.objects.iter_mut().zip(writers).filter(|(_, is_writer)| *is_writer) {
+        for (entry, _) in self
+            .objects
+            .iter_mut()
+            .zip(writers)
+            .filter(|(_, is_writer)| *is_writer)
+        {
             entry["spec"]["strategy"] = json!({"type": "Recreate"});
         }
     }
@@ -153,7 +197,10 @@ mod tests {
     #[test]
     fn only_files_that_are_written_and_outlive_the_pod_count() {
         let host = |path, is_read_only| {
-            written_locations(&deployment(json!({"hostPath": {"path": path}}), is_read_only))
+            written_locations(&deployment(
+                json!({"hostPath": {"path": path}}),
+                is_read_only,
+            ))
         };
         assert!(overlap(&host("/srv", false), &host("/srv/db/", false)).is_some());
         assert!(overlap(&host("/srv/db", false), &host("/srv/db2", false)).is_none());
@@ -165,17 +212,27 @@ mod tests {
     #[test]
     fn sole_writer_without_a_strategy_is_recreated() {
         let is_recreated = |mode: &str, field: &str, value: Value| {
-            let mut writer = deployment(json!({"persistentVolumeClaim": {"claimName": "data"}}), false);
+            let mut writer = deployment(
+                json!({"persistentVolumeClaim": {"claimName": "data"}}),
+                false,
+            );
             writer["spec"][field] = value;
             let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
                 "spec": {"accessModes": [mode]}});
-            let mut spec = AppSpec { objects: vec![writer, claim], ..AppSpec::default() };
+            let mut spec = AppSpec {
+                objects: vec![writer, claim],
+                ..AppSpec::default()
+            };
             spec.recreate_writers();
             stops_first(&spec.objects[0])
         };
         assert!(is_recreated("ReadWriteOnce", "replicas", json!(1)));
         assert!(!is_recreated("ReadWriteMany", "replicas", json!(1)));
         assert!(!is_recreated("ReadWriteOnce", "replicas", json!(2)));
-        assert!(!is_recreated("ReadWriteOnce", "strategy", json!({"type": "RollingUpdate"})));
+        assert!(!is_recreated(
+            "ReadWriteOnce",
+            "strategy",
+            json!({"type": "RollingUpdate"})
+        ));
     }
 }

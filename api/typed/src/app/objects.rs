@@ -19,7 +19,9 @@ use crate::replication::{FAILOVER, REPLICATE, Replicate};
 const REQUESTED_STORAGE: &str = "/spec/resources/requests/storage";
 
 /// Identity of an object in the namespace of its App. The version of its API is no part of it.
-#[derive(Clone, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize, Display)]
+#[derive(
+    Clone, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize, Display,
+)]
 #[serde(default)]
 #[display("{kind}/{name}")]
 pub struct ObjectId {
@@ -50,13 +52,23 @@ pub enum WorkloadKind {
 impl ObjectId {
     /// Creates an identity.
     pub fn new(group: &str, kind: &str, name: &str) -> Self {
-        Self { group: group.to_owned(), kind: kind.to_owned(), name: name.to_owned() }
+        Self {
+            group: group.to_owned(),
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+        }
     }
 
     /// Returns the identity of an entry or an object. Missing parts are empty.
     pub fn of(object: &Value) -> Self {
-        let group = text(&object["apiVersion"]).split_once('/').map_or("", |(group, _)| group);
-        Self::new(group, text(&object["kind"]), text(&object["metadata"]["name"]))
+        let group = text(&object["apiVersion"])
+            .split_once('/')
+            .map_or("", |(group, _)| group);
+        Self::new(
+            group,
+            text(&object["kind"]),
+            text(&object["metadata"]["name"]),
+        )
     }
 
     /// Returns whether the object has this group and kind.
@@ -71,7 +83,9 @@ impl ObjectId {
 
     /// Returns whether it is a Role or a RoleBinding.
     pub fn is_grant(&self) -> bool {
-        ["Role", "RoleBinding"].into_iter().any(|kind| self.is("rbac.authorization.k8s.io", kind))
+        ["Role", "RoleBinding"]
+            .into_iter()
+            .any(|kind| self.is("rbac.authorization.k8s.io", kind))
     }
 
     /// Returns whether it is a Job.
@@ -110,7 +124,11 @@ pub fn digest(value: &Value) -> String {
 
 /// Returns the digest whose change makes the controller apply an entry again. That of a Job covers only its template.
 pub fn entry_digest(entry: &Value) -> String {
-    let mut digest = digest(if ObjectId::of(entry).is_job() { &entry["spec"]["template"] } else { entry });
+    let mut digest = digest(if ObjectId::of(entry).is_job() {
+        &entry["spec"]["template"]
+    } else {
+        entry
+    });
     digest.truncate(32);
     digest
 }
@@ -129,7 +147,8 @@ pub fn job_name(name: &str, revision: i64) -> String {
 /// Returns the name of the App that has applied an object, and controls it.
 pub fn owning_app(object: &Value) -> Option<&str> {
     object["metadata"]["annotations"].get(APPLIED_DIGEST)?;
-    controller_of(object).filter(|owner| ObjectId::of(owner).is("orlop.dev", "App"))?["name"].as_str()
+    controller_of(object).filter(|owner| ObjectId::of(owner).is("orlop.dev", "App"))?["name"]
+        .as_str()
 }
 
 /// Returns whether a Service has no cluster IP. That cannot be changed, so the controller replaces such a Service.
@@ -147,7 +166,12 @@ pub fn desired_object(app: &App, entry: &Value, revision: i64) -> Value {
     let mut object = entry.as_object().cloned().unwrap_or_default();
     object.remove("status");
     let metadata = object_in(&mut object, "metadata");
-    metadata.retain(|field, _| matches!(field.as_str(), "name" | "labels" | "annotations" | "finalizers"));
+    metadata.retain(|field, _| {
+        matches!(
+            field.as_str(),
+            "name" | "labels" | "annotations" | "finalizers"
+        )
+    });
     metadata.insert("namespace".into(), app.namespace().into());
     if !id.is_claim() && !app.uid().is_empty() {
         metadata.insert("ownerReferences".into(), json!([controller_reference(app)]));
@@ -220,22 +244,39 @@ pub fn keep_live_fields(desired: &mut Value, live: &Value) {
 /// StatefulSet keep their replication annotations in any case, because they are immutable.
 fn keep_replication(desired: &mut Value, live: &Value) {
     let field = format!("f:{REPLICATE}");
-    let is_set_by_hand = items(&live["metadata"]["managedFields"]).iter().any(|entry| {
-        entry["manager"] != CONTROLLER
-            && entry["fieldsV1"]["f:metadata"]["f:annotations"].get(&field).is_some()
-    });
-    if is_set_by_hand && let Some(Value::Object(annotations)) = desired.pointer_mut("/metadata/annotations") {
-        annotations.retain(|key, value| key != REPLICATE || *value != Replicate::IfPossible.as_str());
+    let is_set_by_hand = items(&live["metadata"]["managedFields"])
+        .iter()
+        .any(|entry| {
+            entry["manager"] != CONTROLLER
+                && entry["fieldsV1"]["f:metadata"]["f:annotations"]
+                    .get(&field)
+                    .is_some()
+        });
+    if is_set_by_hand
+        && let Some(Value::Object(annotations)) = desired.pointer_mut("/metadata/annotations")
+    {
+        annotations
+            .retain(|key, value| key != REPLICATE || *value != Replicate::IfPossible.as_str());
     }
 
-    let Some(Value::Array(templates)) = desired.pointer_mut("/spec/volumeClaimTemplates") else { return };
-    for (template, live) in templates.iter_mut().zip(items(&live["spec"]["volumeClaimTemplates"])) {
-        let Some(Value::Object(metadata)) = template.get_mut("metadata") else { continue };
+    let Some(Value::Array(templates)) = desired.pointer_mut("/spec/volumeClaimTemplates") else {
+        return;
+    };
+    for (template, live) in templates
+        .iter_mut()
+        .zip(items(&live["spec"]["volumeClaimTemplates"]))
+    {
+        let Some(Value::Object(metadata)) = template.get_mut("metadata") else {
+            continue;
+        };
         let annotations = object_in(metadata, "annotations");
         for key in [REPLICATE, FAILOVER] {
             annotations.remove(key);
-            annotations
-                .extend(live["metadata"]["annotations"].get(key).map(|it| (key.to_owned(), it.clone())));
+            annotations.extend(
+                live["metadata"]["annotations"]
+                    .get(key)
+                    .map(|it| (key.to_owned(), it.clone())),
+            );
         }
         if annotations.is_empty() && live["metadata"].get("annotations").is_none() {
             metadata.remove("annotations");
@@ -248,7 +289,8 @@ fn default_replica_changes_neither_a_choice_by_hand_nor_a_claim_template() {
     let claim = |value: &str| json!({"metadata": {"annotations": {REPLICATE: value}}});
     let is_applied = |value: &str, manager: &str| {
         let fields = json!({"f:metadata": {"f:annotations": {format!("f:{REPLICATE}"): {}}}});
-        let live = json!({"metadata": {"managedFields": [{"manager": manager, "fieldsV1": fields}]}});
+        let live =
+            json!({"metadata": {"managedFields": [{"manager": manager, "fieldsV1": fields}]}});
         let mut desired = claim(value);
         keep_live_fields(&mut desired, &live);
         desired == claim(value)

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    AppSpec, JobRuns, Location, MAY_COMPLETE, ObjectId, RunState, WAIT_FOR, Workload, WorkloadKind, digest,
-    entry_digest,
+    AppSpec, JobRuns, Location, MAY_COMPLETE, ObjectId, RunState, WAIT_FOR, Workload, WorkloadKind,
+    digest, entry_digest,
 };
 use crate::object::Object as _;
 use crate::pod::{container_statuses, phase};
@@ -32,17 +32,31 @@ pub struct JobInputs(BTreeMap<String, String>);
 
 impl JobInputs {
     /// Returns the inputs of a Job among the result of [`AppSpec::workloads`]. `claim_uid` is `None` if it is unknown.
-    pub fn of(job: &Workload, workloads: &[Workload], claim_uid: &dyn Fn(&str) -> Option<String>) -> Self {
+    pub fn of(
+        job: &Workload,
+        workloads: &[Workload],
+        claim_uid: &dyn Fn(&str) -> Option<String>,
+    ) -> Self {
         let mut inputs = BTreeMap::new();
-        let used = job.uses.iter().filter_map(|position| workloads.get(*position));
+        let used = job
+            .uses
+            .iter()
+            .filter_map(|position| workloads.get(*position));
         for workload in used.chain([job]) {
             for location in &workload.locations {
-                let uid = if let Location::Claim(name) = location { claim_uid(name) } else { None };
+                let uid = if let Location::Claim(name) = location {
+                    claim_uid(name)
+                } else {
+                    None
+                };
                 inputs.insert(location.to_string(), uid.unwrap_or_default());
             }
             if workload.locations.is_empty() && workload.kind != WorkloadKind::Job {
                 let template = digest(&workload.entry["spec"]["template"]);
-                inputs.insert(workload.id.to_string(), template.chars().take(DIGEST_LENGTH).collect());
+                inputs.insert(
+                    workload.id.to_string(),
+                    template.chars().take(DIGEST_LENGTH).collect(),
+                );
             }
         }
         Self(inputs)
@@ -75,7 +89,9 @@ impl JobRuns {
 
     /// Returns whether a run would work on something that the latest one has not.
     pub fn has_new_inputs(&self, inputs: &JobInputs) -> bool {
-        self.inputs.as_ref().is_some_and(|earlier| inputs.is_new(earlier))
+        self.inputs
+            .as_ref()
+            .is_some_and(|earlier| inputs.is_new(earlier))
     }
 
     /// Returns whether the next revision with this entry runs it, other than a rollback.
@@ -91,7 +107,9 @@ impl JobRuns {
 
 /// Returns whether a pod with [`MAY_COMPLETE`] has turned out to be a one-shot service.
 pub fn has_completed(pod: &Pod) -> bool {
-    let mut runs = container_statuses(pod).flat_map(exits).filter_map(|(_, exit)| run_seconds(exit));
+    let mut runs = container_statuses(pod)
+        .flat_map(exits)
+        .filter_map(|(_, exit)| run_seconds(exit));
     phase(pod) == "Succeeded"
         && pod.annotation(MAY_COMPLETE).is_some()
         && !is_being_stopped(pod)
@@ -109,12 +127,14 @@ pub fn as_job(entry: &Value) -> Option<Value> {
     }
 
     let spec = json!({"backoffLimit": BACKOFF_LIMIT, "template": template});
-    let mut job =
-        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": entry["metadata"], "spec": spec});
+    let mut job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": entry["metadata"], "spec": spec});
     let pod = job.pointer_mut("/spec/template/spec")?.as_object_mut()?;
     pod.insert("restartPolicy".to_owned(), json!("OnFailure"));
     let metadata = job.get_mut("metadata")?.as_object_mut()?;
-    let annotations = metadata.entry("annotations").or_insert_with(|| json!({})).as_object_mut()?;
+    let annotations = metadata
+        .entry("annotations")
+        .or_insert_with(|| json!({}))
+        .as_object_mut()?;
     annotations.insert(WAIT_FOR.to_owned(), json!("started"));
     Some(job)
 }
@@ -124,10 +144,15 @@ pub fn as_job(entry: &Value) -> Option<Value> {
 impl AppSpec {
     /// Returns a spec with Jobs in the place of the Deployments that have turned out to be one-shot services.
     pub fn with_one_shots<'a>(mut spec: Cow<'a, Self>, runs: &[JobRuns]) -> Cow<'a, Self> {
-        let is_one_shot =
-            |entry: &Value| runs.iter().any(|run| run.is_one_shot && entry["metadata"]["name"] == *run.name);
-        let jobs: Vec<Option<Value>> =
-            spec.objects.iter().map(|entry| is_one_shot(entry).then(|| as_job(entry)).flatten()).collect();
+        let is_one_shot = |entry: &Value| {
+            runs.iter()
+                .any(|run| run.is_one_shot && entry["metadata"]["name"] == *run.name)
+        };
+        let jobs: Vec<Option<Value>> = spec
+            .objects
+            .iter()
+            .map(|entry| is_one_shot(entry).then(|| as_job(entry)).flatten())
+            .collect();
 
         if jobs.iter().any(Option::is_some) {
             let replaced = spec.to_mut().objects.iter_mut().zip(jobs);

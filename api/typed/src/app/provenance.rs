@@ -41,9 +41,13 @@ pub struct Commit {
 impl Provenance {
     /// Returns the provenance of the `spec` of an App, which has this digest. `None` if that is not recorded.
     pub fn of(app: &App, digest: &str) -> Option<Self> {
-        let text = app.annotation(PROVENANCE).filter(|text| text.len() <= MAX_BYTES)?;
+        let text = app
+            .annotation(PROVENANCE)
+            .filter(|text| text.len() <= MAX_BYTES)?;
         // Error ignored: an invalid description must not stop a rollout.
-        serde_json::from_str::<Self>(text).ok().filter(|it| it.digest == digest)
+        serde_json::from_str::<Self>(text)
+            .ok()
+            .filter(|it| it.digest == digest)
     }
 }
 
@@ -59,5 +63,8 @@ fn provenance_describes_only_the_spec_that_it_was_written_with() {
     assert_eq!(builds(text, "a"), Some(1));
     assert_eq!(builds(text, "b"), None);
     assert_eq!(builds("{", "a"), None);
-    assert_eq!(builds(&text.replace("web", &"w".repeat(MAX_BYTES)), "a"), None);
+    assert_eq!(
+        builds(&text.replace("web", &"w".repeat(MAX_BYTES)), "a"),
+        None
+    );
 }

@@ -33,12 +33,20 @@ impl App {
     ///
     /// # Errors
     /// If the revision is not kept, or its ControllerRevision is missing or was changed.
-    pub fn content(&self, status: &AppStatus, number: i64, stored: Stored) -> Result<AppSpec, LostRevision> {
+    pub fn content(
+        &self,
+        status: &AppStatus,
+        number: i64,
+        stored: Stored,
+    ) -> Result<AppSpec, LostRevision> {
         let content = |revision: &Revision| {
             let verified = stored(&revision.name).and_then(|it| revision.verified_spec_of(it));
             verified.or_else(|| (revision.digest == self.spec.digest()).then(|| self.spec.clone()))
         };
-        status.revision(number).and_then(content).ok_or(LostRevision(number))
+        status
+            .revision(number)
+            .and_then(content)
+            .ok_or(LostRevision(number))
     }
 
     /// Returns the content of the target revision, with the workloads that a rollback has kept.
@@ -54,7 +62,9 @@ impl App {
         // A stop is the user's word, also if its revision fails.
         for entry in &mut spec.objects {
             let latest = self.spec.entry(&ObjectId::of(entry));
-            if let Some(cause) = latest.and_then(|it| it["metadata"]["annotations"][STOPPED].as_str()) {
+            if let Some(cause) =
+                latest.and_then(|it| it["metadata"]["annotations"][STOPPED].as_str())
+            {
                 stop(entry, cause);
             }
         }
@@ -67,20 +77,37 @@ impl App {
     /// # Errors
     /// If the content of the target revision is unknown.
     pub fn applied_spec(&self, stored: &[ControllerRevision]) -> Result<AppSpec, LostRevision> {
-        let Some(status) = self.status.as_ref().filter(|status| !status.revisions.is_empty()) else {
-            return Ok(AppSpec { rollout: self.spec.rollout.clone(), ..AppSpec::default() });
+        let Some(status) = self
+            .status
+            .as_ref()
+            .filter(|status| !status.revisions.is_empty())
+        else {
+            return Ok(AppSpec {
+                rollout: self.spec.rollout.clone(),
+                ..AppSpec::default()
+            });
         };
         let named = |name: &str| stored.iter().find(|it| it.name() == name);
         let mut spec = self.target_spec(status, &named)?;
 
         // Only the status decides which entry is taken, so the ControllerRevisions need no verification.
-        let contents = status.revisions.iter().rev().filter_map(|revision| named(&revision.name));
-        let earlier = contents.filter_map(|it| it.data.0["objects"].as_array()).flatten();
+        let contents = status
+            .revisions
+            .iter()
+            .rev()
+            .filter_map(|revision| named(&revision.name));
+        let earlier = contents
+            .filter_map(|it| it.data.0["objects"].as_array())
+            .flatten();
 
         for workload in &status.workloads {
-            let Some(applied) = &workload.applied_digest else { continue };
+            let Some(applied) = &workload.applied_digest else {
+                continue;
+            };
             let id = ObjectId::new("apps", &workload.kind, &workload.name);
-            let entry = earlier.clone().find(|it| ObjectId::of(it) == id && entry_digest(it) == *applied);
+            let entry = earlier
+                .clone()
+                .find(|it| ObjectId::of(it) == id && entry_digest(it) == *applied);
             if entry.is_some() || applied.is_empty() {
                 spec.objects.retain(|it| ObjectId::of(it) != id);
                 spec.objects.extend(entry.cloned());
@@ -88,9 +115,13 @@ impl App {
         }
 
         for id in &status.objects {
-            let is_unapplied = status.workloads.iter().any(|it| it.kind == id.kind && it.name == id.name);
+            let is_unapplied = status
+                .workloads
+                .iter()
+                .any(|it| it.kind == id.kind && it.name == id.name);
             if spec.entry(id).is_none() && !is_unapplied {
-                spec.objects.extend(earlier.clone().find(|it| ObjectId::of(it) == *id).cloned());
+                spec.objects
+                    .extend(earlier.clone().find(|it| ObjectId::of(it) == *id).cloned());
             }
         }
         Ok(spec)
@@ -100,37 +131,59 @@ impl App {
 impl AppSpec {
     /// Returns the entry with an identity.
     pub fn entry(&self, id: &ObjectId) -> Option<&Value> {
-        self.objects.iter().find(|entry| entry["metadata"]["name"] == *id.name && ObjectId::of(entry) == *id)
+        self.objects
+            .iter()
+            .find(|entry| entry["metadata"]["name"] == *id.name && ObjectId::of(entry) == *id)
     }
 
     /// Replaces the workload of a service by that of a `later` revision, with the objects that only it refers to.
     fn keep(&mut self, service: &str, later: &Self) {
         let is_own = |entry: &Value| Workload::service_of(entry) == Some(service);
-        let Some(kept) = later.objects.iter().find(|entry| is_own(entry)) else { return };
-        let Some(entry) = self.objects.iter_mut().find(|entry| is_own(entry)) else { return };
+        let Some(kept) = later.objects.iter().find(|entry| is_own(entry)) else {
+            return;
+        };
+        let Some(entry) = self.objects.iter_mut().find(|entry| is_own(entry)) else {
+            return;
+        };
 
         // The later dependencies may not exist in this revision.
         let dependencies = entry["metadata"]["annotations"].get(DEPENDS_ON).cloned();
         entry.clone_from(kept);
-        if let Some(annotations) = entry.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+        if let Some(annotations) = entry
+            .pointer_mut("/metadata/annotations")
+            .and_then(Value::as_object_mut)
+        {
             annotations.remove(DEPENDS_ON);
             annotations.extend(dependencies.map(|value| (DEPENDS_ON.to_owned(), value)));
         }
 
         for object in &later.objects {
             let id = ObjectId::of(object);
-            let is_used_by =
-                |entry: &Value| refers_to(&template_owner(entry)["spec"]["template"]["spec"], &id.name);
-            let is_input =
-                id.is_claim() || ["ConfigMap", "Secret", "ServiceAccount"].iter().any(|it| id.is("", it));
-            let is_shared = || self.objects.iter().any(|other| !is_own(other) && is_used_by(other));
+            let is_used_by = |entry: &Value| {
+                refers_to(&template_owner(entry)["spec"]["template"]["spec"], &id.name)
+            };
+            let is_input = id.is_claim()
+                || ["ConfigMap", "Secret", "ServiceAccount"]
+                    .iter()
+                    .any(|it| id.is("", it));
+            let is_shared = || {
+                self.objects
+                    .iter()
+                    .any(|other| !is_own(other) && is_used_by(other))
+            };
             if is_input && is_used_by(kept) && (self.entry(&id).is_none() || !is_shared()) {
                 self.objects.retain(|other| ObjectId::of(other) != id);
                 self.objects.push(object.clone());
             }
         }
 
-        self.secrets.extend(later.secrets.iter().filter(|name| !name.starts_with(VARIABLES_PREFIX)).cloned());
+        self.secrets.extend(
+            later
+                .secrets
+                .iter()
+                .filter(|name| !name.starts_with(VARIABLES_PREFIX))
+                .cloned(),
+        );
         self.secrets.sort();
         self.secrets.dedup();
     }
@@ -140,7 +193,9 @@ impl AppSpec {
 pub fn refers_to(value: &Value, name: &str) -> bool {
     match value {
         Value::Object(fields) => {
-            ["name", "claimName", "secretName", "serviceAccountName"].iter().any(|field| value[field] == name)
+            ["name", "claimName", "secretName", "serviceAccountName"]
+                .iter()
+                .any(|field| value[field] == name)
                 || fields.values().any(|field| refers_to(field, name))
         }
         Value::Array(items) => items.iter().any(|item| refers_to(item, name)),

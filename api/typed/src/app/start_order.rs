@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 use super::objects::{ObjectId, WorkloadKind};
 use super::running::refers_to;
 use super::{
-    AppSpec, DATA_FROM, DEPENDS_ON, Location, ROUTE_KINDS, SERVICE_LABEL, WAIT_FOR, as_job, written_locations,
+    AppSpec, DATA_FROM, DEPENDS_ON, Location, ROUTE_KINDS, SERVICE_LABEL, WAIT_FOR, as_job,
+    written_locations,
 };
 
 /// Maximum length of the name of a Job. With its suffix, it must be a label value.
@@ -78,10 +79,14 @@ pub enum SpecError {
     #[error("{0} gets its data from the Secret {1:?}; add that to spec.secrets")]
     UnlistedSecret(ObjectId, String),
     /// The name of a Job leaves no room for the revision.
-    #[error("the name of {0} leaves no room for the revision; use at most {MAX_JOB_NAME} characters")]
+    #[error(
+        "the name of {0} leaves no room for the revision; use at most {MAX_JOB_NAME} characters"
+    )]
     JobNameTooLong(ObjectId),
     /// An item of [`DEPENDS_ON`] cannot be parsed.
-    #[error("{0} has the invalid dependency {1:?}; use NAME=started, NAME=healthy or NAME=completed")]
+    #[error(
+        "{0} has the invalid dependency {1:?}; use NAME=started, NAME=healthy or NAME=completed"
+    )]
     InvalidDependency(ObjectId, String),
     /// [`DEPENDS_ON`] names no workload.
     #[error("{0} depends on {1:?}, which is no workload of the App")]
@@ -99,7 +104,8 @@ pub enum SpecError {
 impl Workload<'_> {
     /// Returns whether it is a Job that a revision does not wait for, once it has started.
     pub fn may_run_forever(&self) -> bool {
-        self.kind == WorkloadKind::Job && self.entry["metadata"]["annotations"][WAIT_FOR] == "started"
+        self.kind == WorkloadKind::Job
+            && self.entry["metadata"]["annotations"][WAIT_FOR] == "started"
     }
 
     /// Returns whether it keeps data for other workloads: it writes files, keeps running, and has no route.
@@ -109,7 +115,10 @@ impl Workload<'_> {
 
     /// Returns the images of its containers.
     pub fn images(&self) -> BTreeSet<&str> {
-        self.containers().iter().map(|container| text(&container["image"])).collect()
+        self.containers()
+            .iter()
+            .map(|container| text(&container["image"]))
+            .collect()
     }
 
     /// Returns the containers of its template, without init containers.
@@ -121,7 +130,9 @@ impl Workload<'_> {
     pub fn service_of(entry: &Value) -> Option<&str> {
         let metadata = &entry["metadata"];
         ObjectId::of(entry).workload_kind()?;
-        metadata["labels"][SERVICE_LABEL].as_str().or(metadata["name"].as_str())
+        metadata["labels"][SERVICE_LABEL]
+            .as_str()
+            .or(metadata["name"].as_str())
     }
 }
 
@@ -146,12 +157,17 @@ impl AppSpec {
                 return Err(SpecError::JobNameTooLong(id));
             }
             if id.is("", "Secret") {
-                let has = |field: &str| entry[field].as_object().is_some_and(|data| !data.is_empty());
+                let has = |field: &str| {
+                    entry[field]
+                        .as_object()
+                        .is_some_and(|data| !data.is_empty())
+                };
                 if has("data") || has("stringData") {
                     return Err(SpecError::SecretData(id));
                 }
                 let source = entry["metadata"]["annotations"][DATA_FROM].as_str();
-                if let Some(source) = source.filter(|source| !self.secrets.iter().any(|name| name == source))
+                if let Some(source) =
+                    source.filter(|source| !self.secrets.iter().any(|name| name == source))
                 {
                     return Err(SpecError::UnlistedSecret(id, source.to_owned()));
                 }
@@ -171,23 +187,41 @@ impl AppSpec {
         let mut workloads = self.unordered_workloads();
         let mut by_service = BTreeMap::<&str, Vec<(usize, WorkloadKind)>>::new();
         for (position, workload) in workloads.iter().enumerate() {
-            by_service.entry(workload.service).or_default().push((position, workload.kind));
+            by_service
+                .entry(workload.service)
+                .or_default()
+                .push((position, workload.kind));
         }
         for workload in &mut workloads {
             let items = text(&workload.entry["metadata"]["annotations"][DEPENDS_ON]).split(',');
-            let items: BTreeSet<&str> = items.map(str::trim).filter(|item| !item.is_empty()).collect();
+            let items: BTreeSet<&str> = items
+                .map(str::trim)
+                .filter(|item| !item.is_empty())
+                .collect();
             for item in items {
                 let Some((name, condition)) = parse_dependency(item) else {
-                    return Err(SpecError::InvalidDependency(workload.id.clone(), item.to_owned()));
+                    return Err(SpecError::InvalidDependency(
+                        workload.id.clone(),
+                        item.to_owned(),
+                    ));
                 };
                 let Some(others) = by_service.get(name) else {
-                    return Err(SpecError::UnknownDependency(workload.id.clone(), name.to_owned()));
+                    return Err(SpecError::UnknownDependency(
+                        workload.id.clone(),
+                        name.to_owned(),
+                    ));
                 };
                 for &(position, kind) in others {
                     if condition == StartCondition::Completed && kind != WorkloadKind::Job {
-                        return Err(SpecError::NeverCompletes(workload.id.clone(), name.to_owned()));
+                        return Err(SpecError::NeverCompletes(
+                            workload.id.clone(),
+                            name.to_owned(),
+                        ));
                     }
-                    workload.dependencies.push(Dependency { position, condition });
+                    workload.dependencies.push(Dependency {
+                        position,
+                        condition,
+                    });
                 }
             }
         }
@@ -203,8 +237,9 @@ impl AppSpec {
         let mut workloads: Vec<Workload<'_>> = self.objects.iter().filter_map(workload).collect();
         for workload in &mut workloads {
             let labels = &workload.entry["spec"]["template"]["metadata"]["labels"];
-            workload.has_route =
-                selectors.iter().any(|selector| selector.iter().all(|(key, value)| labels[key] == *value));
+            workload.has_route = selectors
+                .iter()
+                .any(|selector| selector.iter().all(|(key, value)| labels[key] == *value));
         }
         workloads
     }
@@ -214,10 +249,18 @@ impl AppSpec {
         let is_route = |entry: &&Value| ROUTE_KINDS.contains(&text(&entry["kind"]));
         let routes: Vec<&Value> = self.objects.iter().filter(is_route).collect();
 
-        let services = self.objects.iter().filter(|entry| entry["kind"] == Service::KIND);
-        let backends = services
-            .filter(|it| routes.iter().any(|route| refers_to(&route["spec"], text(&it["metadata"]["name"]))));
-        backends.filter_map(|service| service["spec"]["selector"].as_object()).collect()
+        let services = self
+            .objects
+            .iter()
+            .filter(|entry| entry["kind"] == Service::KIND);
+        let backends = services.filter(|it| {
+            routes
+                .iter()
+                .any(|route| refers_to(&route["spec"], text(&it["metadata"]["name"])))
+        });
+        backends
+            .filter_map(|service| service["spec"]["selector"].as_object())
+            .collect()
     }
 }
 
@@ -225,8 +268,15 @@ impl AppSpec {
 fn add_uses(workloads: &mut [Workload<'_>]) {
     let mut all: Vec<BTreeSet<usize>> = Vec::new();
     for workload in &*workloads {
-        let direct = workload.dependencies.iter().map(|dependency| dependency.position);
-        let indirect = direct.clone().filter_map(|position| all.get(position)).flatten().copied();
+        let direct = workload
+            .dependencies
+            .iter()
+            .map(|dependency| dependency.position);
+        let indirect = direct
+            .clone()
+            .filter_map(|position| all.get(position))
+            .flatten()
+            .copied();
         all.push(direct.chain(indirect).collect());
     }
 
@@ -237,7 +287,10 @@ fn add_uses(workloads: &mut [Workload<'_>]) {
         .map(|(position, _)| position)
         .collect();
     for (position, (workload, declared)) in workloads.iter_mut().zip(&all).enumerate() {
-        let is_independent = |other: &usize| all.get(*other).is_some_and(|uses| !uses.contains(&position));
+        let is_independent = |other: &usize| {
+            all.get(*other)
+                .is_some_and(|uses| !uses.contains(&position))
+        };
         workload.uses = if declared.is_empty() && !workload.is_database() {
             databases.iter().copied().filter(is_independent).collect()
         } else {
@@ -247,16 +300,29 @@ fn add_uses(workloads: &mut [Workload<'_>]) {
 }
 
 /// Returns the value of [`DEPENDS_ON`] for these names and conditions.
-pub fn format_dependencies<'a>(dependencies: impl IntoIterator<Item = (&'a str, StartCondition)>) -> String {
-    let items: Vec<_> =
-        dependencies.into_iter().map(|(name, condition)| format!("{name}={condition}")).collect();
+pub fn format_dependencies<'a>(
+    dependencies: impl IntoIterator<Item = (&'a str, StartCondition)>,
+) -> String {
+    let items: Vec<_> = dependencies
+        .into_iter()
+        .map(|(name, condition)| format!("{name}={condition}"))
+        .collect();
     items.join(",")
 }
 
 fn parse_dependency(item: &str) -> Option<(&str, StartCondition)> {
     let (name, condition) = item.split_once('=').unwrap_or((item, "started"));
-    let conditions = [StartCondition::Started, StartCondition::Healthy, StartCondition::Completed];
-    Some((name, conditions.into_iter().find(|each| each.to_string() == condition)?))
+    let conditions = [
+        StartCondition::Started,
+        StartCondition::Healthy,
+        StartCondition::Completed,
+    ];
+    Some((
+        name,
+        conditions
+            .into_iter()
+            .find(|each| each.to_string() == condition)?,
+    ))
 }
 
 fn workload(entry: &Value) -> Option<Workload<'_>> {
@@ -287,20 +353,30 @@ fn sort<'a>(workloads: &[Workload<'a>]) -> Result<Vec<Workload<'a>>, SpecError> 
             let Some(next) = remaining.next().map(|dependency| dependency.position) else {
                 let mut workload = (*workload).clone();
                 for dependency in &mut workload.dependencies {
-                    dependency.position = positions.get(&dependency.position).copied().unwrap_or_default();
+                    dependency.position = positions
+                        .get(&dependency.position)
+                        .copied()
+                        .unwrap_or_default();
                 }
                 positions.insert(*index, sorted.len());
                 sorted.push(workload);
                 path.pop();
                 continue;
             };
-            let Some(other) = workloads.get(next).filter(|_| !positions.contains_key(&next)) else {
+            let Some(other) = workloads
+                .get(next)
+                .filter(|_| !positions.contains_key(&next))
+            else {
                 continue;
             };
             if !entered.insert(next) {
-                let cycle =
-                    path.iter().skip_while(|(index, ..)| *index != next).map(|(_, each, _)| each.service);
-                return Err(SpecError::Cycle(cycle.chain([other.service]).map(str::to_owned).collect()));
+                let cycle = path
+                    .iter()
+                    .skip_while(|(index, ..)| *index != next)
+                    .map(|(_, each, _)| each.service);
+                return Err(SpecError::Cycle(
+                    cycle.chain([other.service]).map(str::to_owned).collect(),
+                ));
             }
             path.push((next, other, other.dependencies.iter()));
         }

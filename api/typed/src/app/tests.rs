@@ -10,7 +10,10 @@ fn workload(kind: &str, name: &str, depends_on: &str) -> Value {
 }
 
 fn spec(objects: &[Value]) -> AppSpec {
-    AppSpec { objects: objects.to_vec(), ..AppSpec::default() }
+    AppSpec {
+        objects: objects.to_vec(),
+        ..AppSpec::default()
+    }
 }
 
 fn app() -> App {
@@ -27,10 +30,18 @@ fn workloads_follow_their_dependencies() {
         workload("StatefulSet", "db", ""),
     ]);
     let workloads = spec.workloads().unwrap();
-    assert_eq!(workloads.iter().map(|it| it.service).collect::<Vec<_>>(), ["db", "migrate", "web"]);
-    let dependencies =
-        workloads[2].dependencies.iter().map(|it| (workloads[it.position].service, it.condition));
-    assert_eq!(format_dependencies(dependencies), "db=started,migrate=completed");
+    assert_eq!(
+        workloads.iter().map(|it| it.service).collect::<Vec<_>>(),
+        ["db", "migrate", "web"]
+    );
+    let dependencies = workloads[2]
+        .dependencies
+        .iter()
+        .map(|it| (workloads[it.position].service, it.condition));
+    assert_eq!(
+        format_dependencies(dependencies),
+        "db=started,migrate=completed"
+    );
 }
 
 #[test]
@@ -46,11 +57,20 @@ fn mistakes_are_named() {
     check(&[web("web")], "cycle: web -> web");
     check(&[web("db")], "depends on \"db\"");
     check(&[web("db=up")], "invalid dependency \"db=up\"");
-    check(&[web("db=completed"), workload("Deployment", "db", "")], "only a Job completes");
+    check(
+        &[web("db=completed"), workload("Deployment", "db", "")],
+        "only a Job completes",
+    );
     check(&[web(""), web("")], "Deployment/web occurs twice");
     check(&[json!(7)], "object 0 needs");
-    check(&[workload("ControllerRevision", "x", "")], "cannot be part of an App");
-    check(&[workload("Job", &"x".repeat(57), "")], "no room for the revision");
+    check(
+        &[workload("ControllerRevision", "x", "")],
+        "cannot be part of an App",
+    );
+    check(
+        &[workload("Job", &"x".repeat(57), "")],
+        "no room for the revision",
+    );
     let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s", "annotations": {DATA_FROM: "x"}}});
     check(&[secret.clone()], "add that to spec.secrets");
     secret["stringData"] = json!({"a": "b"});
@@ -65,9 +85,15 @@ fn only_the_recorded_content_is_a_revision() {
         r#"{"objects":[],"rollout":{"autoRollback":true,"observationSeconds":60,"progressDeadlineSeconds":300}}"#
     );
     let good = spec(&[workload("Deployment", "web", "")]);
-    let revision = Revision { digest: good.digest(), ..Revision::default() };
+    let revision = Revision {
+        digest: good.digest(),
+        ..Revision::default()
+    };
     assert_eq!(revision.verified_spec(&json!(good)), Some(good));
-    assert_eq!(revision.verified_spec(&json!(spec(&[workload("Deployment", "evil", "")]))), None);
+    assert_eq!(
+        revision.verified_spec(&json!(spec(&[workload("Deployment", "evil", "")]))),
+        None
+    );
 }
 
 #[test]
@@ -78,25 +104,40 @@ fn entry_cannot_choose_its_namespace_or_owner() {
     entry["metadata"]["labels"] = json!("no map");
     let object = desired_object(&app(), &entry, 7);
     let metadata = &object["metadata"];
-    assert_eq!((&metadata["name"], &metadata["namespace"]), (&json!("migrate-7"), &json!("shop")));
+    assert_eq!(
+        (&metadata["name"], &metadata["namespace"]),
+        (&json!("migrate-7"), &json!("shop"))
+    );
     assert_eq!(metadata["ownerReferences"][0]["uid"], "u");
-    assert_eq!(object["spec"]["template"]["metadata"]["labels"], metadata["labels"]);
+    assert_eq!(
+        object["spec"]["template"]["metadata"]["labels"],
+        metadata["labels"]
+    );
 }
 
 #[test]
 fn changes_of_others_are_kept() {
-    let check = |entry: &dyn Fn(Value) -> Value, path: &str, [before, live, after, expected]: [Value; 4]| {
+    let check = |entry: &dyn Fn(Value) -> Value,
+                 path: &str,
+                 [before, live, after, expected]: [Value; 4]| {
         let mut stored = desired_object(&app(), &entry(before), 1);
         *stored.pointer_mut(path).unwrap() = live;
         let mut desired = desired_object(&app(), &entry(after), 2);
         keep_live_fields(&mut desired, &stored);
         assert_eq!(desired.pointer(path), Some(&expected));
     };
-    let web =
-        |replicas| json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"replicas": replicas}});
+    let web = |replicas| json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"replicas": replicas}});
     check(&web, "/spec/replicas", [2, 5, 2, 5].map(Value::from));
     check(&web, "/spec/replicas", [2, 5, 3, 3].map(Value::from));
     let claim = |size| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": {"resources": {"requests": {"storage": size}}}});
-    check(&claim, "/spec/resources/requests/storage", ["1Gi", "4Gi", "2Gi", "4Gi"].map(Value::from));
-    check(&claim, "/spec/resources/requests/storage", ["1Gi", "4Gi", "10Gi", "10Gi"].map(Value::from));
+    check(
+        &claim,
+        "/spec/resources/requests/storage",
+        ["1Gi", "4Gi", "2Gi", "4Gi"].map(Value::from),
+    );
+    check(
+        &claim,
+        "/spec/resources/requests/storage",
+        ["1Gi", "4Gi", "10Gi", "10Gi"].map(Value::from),
+    );
 }

@@ -15,28 +15,48 @@ pub trait RouteKind: GatewayKind {
 
 /// Specification of an HTTPRoute.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "HTTPRoute", namespaced)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "HTTPRoute",
+    namespaced
+)]
 #[kube(root = "HttpRoute", status = "Value", doc = "Route of HTTP requests.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 pub struct HttpRouteSpec(pub RouteSpec);
 
 /// Specification of a GRPCRoute.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "GRPCRoute", namespaced)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "GRPCRoute",
+    namespaced
+)]
 #[kube(root = "GrpcRoute", status = "Value", doc = "Route of gRPC calls.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 pub struct GrpcRouteSpec(pub RouteSpec);
 
 /// Specification of a TLSRoute.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "TLSRoute", namespaced)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "TLSRoute",
+    namespaced
+)]
 #[kube(root = "TlsRoute", status = "Value", doc = "Route of TLS connections.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 pub struct TlsRouteSpec(pub RouteSpec);
 
 /// Specification of a TCPRoute.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
-#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "TCPRoute", namespaced)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "TCPRoute",
+    namespaced
+)]
 #[kube(root = "TcpRoute", status = "Value", doc = "Route of TCP connections.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 pub struct TcpRouteSpec(pub RouteSpec);
@@ -102,7 +122,11 @@ pub enum MethodMatch {
     /// In an HTTPRoute.
     Http(String),
     /// In a GRPCRoute.
-    Grpc { r#type: Option<String>, service: Option<String>, method: Option<String> },
+    Grpc {
+        r#type: Option<String>,
+        service: Option<String>,
+        method: Option<String>,
+    },
 }
 
 /// Filter. At most the field that belongs to its type is set.

@@ -31,7 +31,9 @@ pub struct Event<K, V> {
 
 impl<O, K, V, const N: usize> Default for Recent<O, K, V, N> {
     fn default() -> Self {
-        Self { owners: BTreeMap::new() }
+        Self {
+            owners: BTreeMap::new(),
+        }
     }
 }
 
@@ -42,19 +44,34 @@ impl<O: Ord + Clone, K: PartialEq, V: PartialEq, const N: usize> Recent<O, K, V,
             self.make_room(now);
         }
         let events = self.owners.entry(owner).or_default();
-        let previous = events.iter().rposition(|event| event.key == key).map(|index| events.remove(index));
+        let previous = events
+            .iter()
+            .rposition(|event| event.key == key)
+            .map(|index| events.remove(index));
         let repeated = previous.filter(|event| event.value == value && event.is_recent(now));
         if !events.is_empty() && events.len() >= N {
             events.remove(0);
         }
         let count = repeated.map_or(1, |event| event.count.saturating_add(1));
-        events.push(Event { key, value, count, at: now });
+        events.push(Event {
+            key,
+            value,
+            count,
+            at: now,
+        });
     }
 
     /// Returns the events of an owner that have not expired, newest first.
     pub fn of(&self, now: u64, owner: &O) -> impl Iterator<Item = &Event<K, V>> {
-        let events = self.owners.get(owner).map(Vec::as_slice).unwrap_or_default();
-        events.iter().rev().take_while(move |event| event.is_recent(now))
+        let events = self
+            .owners
+            .get(owner)
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        events
+            .iter()
+            .rev()
+            .take_while(move |event| event.is_recent(now))
     }
 
     /// Iterates over the owners that may have recent events.
@@ -68,9 +85,13 @@ impl<O: Ord + Clone, K: PartialEq, V: PartialEq, const N: usize> Recent<O, K, V,
     }
 
     fn make_room(&mut self, now: u64) {
-        self.owners.retain(|_, events| events.last().is_some_and(|event| event.is_recent(now)));
+        self.owners
+            .retain(|_, events| events.last().is_some_and(|event| event.is_recent(now)));
         if self.owners.len() >= MAX_OWNERS {
-            let oldest = self.owners.iter().min_by_key(|(_, events)| events.last().map(|event| event.at));
+            let oldest = self
+                .owners
+                .iter()
+                .min_by_key(|(_, events)| events.last().map(|event| event.at));
             if let Some(owner) = oldest.map(|(owner, _)| owner.clone()) {
                 self.owners.remove(&owner);
             }
@@ -98,7 +119,10 @@ mod tests {
     type Table = Recent<usize, char, bool, 2>;
 
     fn counts(table: &Table, now: u64, owner: usize) -> Vec<(char, u64)> {
-        table.of(now, &owner).map(|event| (event.key, event.count)).collect()
+        table
+            .of(now, &owner)
+            .map(|event| (event.key, event.count))
+            .collect()
     }
 
     #[test]

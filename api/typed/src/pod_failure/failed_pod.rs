@@ -33,8 +33,10 @@ pub struct FailedPod {
 impl FailedPod {
     /// Returns the record of the pod that tells most: one with a failing container, or else one that is not ready.
     pub fn among(pods: &[&Pod], now: Timestamp) -> Option<Self> {
-        let candidates =
-            pods.iter().copied().filter(|pod| !is_being_stopped(pod) && phase(pod) != "Succeeded");
+        let candidates = pods
+            .iter()
+            .copied()
+            .filter(|pod| !is_being_stopped(pod) && phase(pod) != "Succeeded");
         let pod = candidates.max_by_key(|pod| {
             let restarts = failing_container(pod, now).map(|(status, _)| status.restart_count);
             (restarts, !is_ready(pod), pod.creation_timestamp())
@@ -45,7 +47,9 @@ impl FailedPod {
             None => without_failure(pod),
         };
         let run = |status: &ContainerStatus| match of_container(pod, status, now) {
-            Some(ContainerFailure::Crashing(_)) => exits(status).pop().map_or(0, |(restarts, _)| restarts),
+            Some(ContainerFailure::Crashing(_)) => {
+                exits(status).pop().map_or(0, |(restarts, _)| restarts)
+            }
             _ => status.restart_count,
         };
         Some(Self {
@@ -65,7 +69,9 @@ fn failing_container(pod: &Pod, now: Timestamp) -> Option<(&ContainerStatus, Str
         let problem = match of_container(pod, status, now)? {
             ContainerFailure::CannotStart { reason, .. } => format!("could not start ({reason})"),
             ContainerFailure::Crashing(exit) => match exit.reason.as_deref() {
-                None | Some("Error" | "Completed") => format!("exited with code {}", exit.exit_code),
+                None | Some("Error" | "Completed") => {
+                    format!("exited with code {}", exit.exit_code)
+                }
                 Some(reason) => format!("exited with code {} ({reason})", exit.exit_code),
             },
             ContainerFailure::Restarted { .. } => return None,
@@ -78,16 +84,29 @@ fn failing_container(pod: &Pod, now: Timestamp) -> Option<(&ContainerStatus, Str
 /// Returns the container that a pod waits for, or else its first one, and why the pod is not ready.
 fn without_failure(pod: &Pod) -> (Option<&ContainerStatus>, String) {
     if node_name(pod).is_none() {
-        let why = pod.condition("PodScheduled").and_then(|scheduled| scheduled.message.as_deref());
-        return (None, format!("its pod was not scheduled: {}", why.unwrap_or("no reason was given")));
+        let why = pod
+            .condition("PodScheduled")
+            .and_then(|scheduled| scheduled.message.as_deref());
+        return (
+            None,
+            format!(
+                "its pod was not scheduled: {}",
+                why.unwrap_or("no reason was given")
+            ),
+        );
     }
 
-    let in_start_order = pod
-        .status
-        .iter()
-        .flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses));
+    let in_start_order = pod.status.iter().flat_map(|status| {
+        status
+            .init_container_statuses
+            .iter()
+            .chain(&status.container_statuses)
+    });
     match in_start_order.flatten().find(|status| !status.ready) {
-        Some(status) => (Some(status), format!("container {} was not ready", status.name)),
+        Some(status) => (
+            Some(status),
+            format!("container {} was not ready", status.name),
+        ),
         None => (container_statuses(pod).next(), String::new()),
     }
 }

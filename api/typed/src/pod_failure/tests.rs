@@ -27,13 +27,15 @@ fn waiting(reason: &str) -> Value {
 /// Returns the name of the failure of the only container of a pod with this spec.
 fn failure(spec: &Value, restarts: i32, state: Value, last_state: Value) -> String {
     let status = json!({"name": "c", "ready": true, "restartCount": restarts, "state": state, "lastState": last_state});
-    let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": at(NOW - 5).to_string()});
-    let pod = json!({"spec": spec, "status": {"conditions": [ready], "containerStatuses": [status]}});
+    let ready =
+        json!({"type": "Ready", "status": "True", "lastTransitionTime": at(NOW - 5).to_string()});
+    let pod =
+        json!({"spec": spec, "status": {"conditions": [ready], "containerStatuses": [status]}});
     let pod: Pod = serde_json::from_value(pod).unwrap();
 
     let status = container_statuses(&pod).next().unwrap();
-    let text =
-        of_container(&pod, status, at(NOW)).map_or("None".to_owned(), |failure| format!("{failure:?}"));
+    let text = of_container(&pod, status, at(NOW))
+        .map_or("None".to_owned(), |failure| format!("{failure:?}"));
     text.split(['(', ' ']).next().unwrap().to_owned()
 }
 
@@ -51,10 +53,17 @@ fn each_state_of_a_crash_loop_is_the_same_failure() {
         Value::Null,
     ];
 
-    for container in [json!({"name": "c"}), json!({"name": "c", "readinessProbe": {}})] {
+    for container in [
+        json!({"name": "c"}),
+        json!({"name": "c", "readinessProbe": {}}),
+    ] {
         for state in &states {
             let spec = json!({"containers": [container]});
-            assert_eq!(failure(&spec, 3, state.clone(), crash()), "Crashing", "{state}");
+            assert_eq!(
+                failure(&spec, 3, state.clone(), crash()),
+                "Crashing",
+                "{state}"
+            );
         }
     }
 }
@@ -73,7 +82,11 @@ fn crash_loop_ends_when_a_run_outlasts_the_previous_one() {
         (&probed, 1, 31, "OOMKilled", "Crashing"),
         (&plain, 1, 600, "OOMKilled", "Restarted"),
     ] {
-        assert_eq!(failure(spec, restarts, running(uptime), exit(1, reason)), expected, "{uptime} {reason}");
+        assert_eq!(
+            failure(spec, restarts, running(uptime), exit(1, reason)),
+            expected,
+            "{uptime} {reason}"
+        );
     }
 }
 
@@ -82,7 +95,8 @@ fn reboot_and_completion_are_no_crashes() {
     let service = json!({"containers": [{"name": "c"}]});
     let job = json!({"restartPolicy": "OnFailure", "containers": [{"name": "c"}]});
     let init = json!({"containers": [], "initContainers": [{"name": "c"}]});
-    let sidecar = json!({"containers": [], "initContainers": [{"name": "c", "restartPolicy": "Always"}]});
+    let sidecar =
+        json!({"containers": [], "initContainers": [{"name": "c", "restartPolicy": "Always"}]});
 
     for (spec, state, expected) in [
         (&service, exit(137, "ContainerStatusUnknown"), "None"),
@@ -93,7 +107,11 @@ fn reboot_and_completion_are_no_crashes() {
         (&service, waiting("ContainerCreating"), "None"),
         (&service, waiting("ErrImagePull"), "CannotStart"),
     ] {
-        assert_eq!(failure(spec, 0, state.clone(), json!({})), expected, "{spec} {state}");
+        assert_eq!(
+            failure(spec, 0, state.clone(), json!({})),
+            expected,
+            "{spec} {state}"
+        );
     }
 }
 
@@ -108,13 +126,27 @@ fn record_names_the_run_that_has_crashed_and_nothing_that_it_wrote() {
     };
     let mut crash = exit(137, "OOMKilled");
     crash["terminated"]["message"] = json!("password");
-    let crashed = pod("a", json!({"name": "c", "restartCount": 3, "state": running(1), "lastState": crash}));
-    let unready = pod("b", json!({"name": "c", "ready": false, "state": running(1)}));
+    let crashed = pod(
+        "a",
+        json!({"name": "c", "restartCount": 3, "state": running(1), "lastState": crash}),
+    );
+    let unready = pod(
+        "b",
+        json!({"name": "c", "ready": false, "state": running(1)}),
+    );
     let record = |pods: &[&Pod]| {
-        let FailedPod { name, restarts, message, .. } = FailedPod::among(pods, at(NOW)).unwrap();
+        let FailedPod {
+            name,
+            restarts,
+            message,
+            ..
+        } = FailedPod::among(pods, at(NOW)).unwrap();
         format!("{name} {restarts}: {message}")
     };
 
-    assert_eq!(record(&[&crashed, &unready]), "a 2: container c exited with code 137 (OOMKilled)");
+    assert_eq!(
+        record(&[&crashed, &unready]),
+        "a 2: container c exited with code 137 (OOMKilled)"
+    );
     assert_eq!(record(&[&unready]), "b 0: container c was not ready");
 }

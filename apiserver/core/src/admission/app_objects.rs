@@ -21,7 +21,11 @@ use crate::authz::{self, AuthzAttributes};
 use crate::cluster_state::orlop_registry::{APPS, GROUP};
 use crate::errors;
 
-pub const PLUGIN: Plugin = Plugin { handles, mutate, validate };
+pub const PLUGIN: Plugin = Plugin {
+    handles,
+    mutate,
+    validate,
+};
 
 /// Maximum length of the name of an App, which is the value of a label.
 const MAX_NAME: usize = 63;
@@ -42,9 +46,19 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
     // No client can name another author, except by a restore.
     let old = admission.attributes.old;
     if new["spec"] == old["spec"] {
-        set_metadata(new, "annotations", CHANGED_BY, old["metadata"]["annotations"][CHANGED_BY].clone());
+        set_metadata(
+            new,
+            "annotations",
+            CHANGED_BY,
+            old["metadata"]["annotations"][CHANGED_BY].clone(),
+        );
     } else if !admission.is_restore {
-        set_metadata(new, "annotations", CHANGED_BY, json!(admission.call.user.name));
+        set_metadata(
+            new,
+            "annotations",
+            CHANGED_BY,
+            json!(admission.call.user.name),
+        );
     }
     Ok(())
 }
@@ -71,8 +85,14 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         if admission.is_restore {
             return check_restore(admission, new);
         }
-        let previous = if old.is_null() { AppSpec::default() } else { decode(old)?.spec };
-        admission.warnings.extend(check_change(call, &app, &previous)?);
+        let previous = if old.is_null() {
+            AppSpec::default()
+        } else {
+            decode(old)?.spec
+        };
+        admission
+            .warnings
+            .extend(check_change(call, &app, &previous)?);
     }
     // The garbage collector deletes an App whose owners are gone.
     let owners = |app: &Value| items(&app["metadata"]["ownerReferences"]).to_vec();
@@ -83,7 +103,8 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
 }
 
 fn decode(app: &Value) -> Result<App, ApiError> {
-    App::deserialize(app).map_err(|error| errors::bad_request(&format!("cannot decode the App: {error}")))
+    App::deserialize(app)
+        .map_err(|error| errors::bad_request(&format!("cannot decode the App: {error}")))
 }
 
 fn name_of(app: &App) -> &str {
@@ -96,16 +117,29 @@ fn check_spec(call: &RequestContext<'_>, app: &App) -> Result<(), ApiError> {
     if name_of(app).len() > MAX_NAME {
         errors.push(FieldError::too_long("metadata.name", MAX_NAME));
     }
-    errors.extend(app.spec.validate().err().map(|error| entry::field_error("spec.objects", error)));
+    errors.extend(
+        app.spec
+            .validate()
+            .err()
+            .map(|error| entry::field_error("spec.objects", error)),
+    );
     for (index, object) in app.spec.objects.iter().enumerate() {
-        errors.extend(entry::check_fields(&format!("spec.objects[{index}]"), object, call.namespace()));
+        errors.extend(entry::check_fields(
+            &format!("spec.objects[{index}]"),
+            object,
+            call.namespace(),
+        ));
     }
     for (index, name) in app.spec.secrets.iter().enumerate() {
         let path = format!("spec.secrets[{index}]");
         let problems = api::names::dns1123_subdomain(name).into_iter();
         errors.extend(problems.map(|why| FieldError::invalid(path.as_str(), name.as_str(), why)));
     }
-    if errors.is_empty() { Ok(()) } else { Err(invalid(app, &errors)) }
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(invalid(app, &errors))
+    }
 }
 
 /// Checks the creation of an App with its status, whose revisions can have any objects. They are not tried: the
@@ -114,7 +148,10 @@ fn check_restore(admission: &Admission<'_>, new: &Value) -> PlanResult<()> {
     if has_all_permissions(admission.call) {
         return Ok(());
     }
-    Err(admission.forbidden(new, "restoring an App needs all permissions in its namespace"))
+    Err(admission.forbidden(
+        new,
+        "restoring an App needs all permissions in its namespace",
+    ))
 }
 
 /// Whether the author may do everything in the namespace.
@@ -124,9 +161,16 @@ fn has_all_permissions(call: &RequestContext<'_>) -> bool {
 }
 
 /// Checks the writes that lead from the `previous` spec to that of `app`. Returns their warnings.
-fn check_change(call: &RequestContext<'_>, app: &App, previous: &AppSpec) -> PlanResult<Vec<String>> {
-    let mut before: BTreeMap<ObjectId, &Value> =
-        previous.objects.iter().map(|object| (ObjectId::of(object), object)).collect();
+fn check_change(
+    call: &RequestContext<'_>,
+    app: &App,
+    previous: &AppSpec,
+) -> PlanResult<Vec<String>> {
+    let mut before: BTreeMap<ObjectId, &Value> = previous
+        .objects
+        .iter()
+        .map(|object| (ObjectId::of(object), object))
+        .collect();
     // The registry replaces the images that these fields name, so changing them is a write to each workload.
     let is_following = app.spec.follow.values().any(|tag| tag.deploy)
         && (app.spec.follow != previous.follow || app.spec.images != previous.images);
@@ -186,7 +230,9 @@ fn deleted_entries<'a>(
 ) -> Result<Vec<Entry<'a>>, ApiError> {
     let entries = objects.filter_map(|object| Entry::removed(call, object));
     let entries: Vec<_> = entries.filter(|entry| !entry.id.is_claim()).collect();
-    entries.iter().try_for_each(|entry| entry.authorize(call, app, "delete"))?;
+    entries
+        .iter()
+        .try_for_each(|entry| entry.authorize(call, app, "delete"))?;
     Ok(entries)
 }
 
@@ -204,13 +250,19 @@ fn check_secrets(call: &RequestContext<'_>, app: &App, previous: &AppSpec) -> Re
         let why = match entry::stored(call, kinds::SECRET, name) {
             Some(secret) if is_own(&secret) => continue,
             Some(_) => {
-                format!("the Secret must be immutable, and have the label {APP_LABEL}={}", name_of(app))
+                format!(
+                    "the Secret must be immutable, and have the label {APP_LABEL}={}",
+                    name_of(app)
+                )
             }
             // The Secrets of a dry run were not created either.
             None if call.options().dry_run => continue,
             None => "the Secret does not exist; create it first".to_owned(),
         };
-        return Err(invalid(app, &[FieldError::invalid("spec.secrets", name.as_str(), why)]));
+        return Err(invalid(
+            app,
+            &[FieldError::invalid("spec.secrets", name.as_str(), why)],
+        ));
     }
     Ok(())
 }
@@ -218,7 +270,9 @@ fn check_secrets(call: &RequestContext<'_>, app: &App, previous: &AppSpec) -> Re
 /// Fails unless the author may read the Secret whose data the controller copies into an object.
 fn authorize_data(call: &RequestContext<'_>, app: &App, object: &Value) -> Result<(), ApiError> {
     let source = object["metadata"]["annotations"][DATA_FROM].as_str();
-    source.map_or(Ok(()), |source| authorize_secret(call, app, &["get"], source))
+    source.map_or(Ok(()), |source| {
+        authorize_secret(call, app, &["get"], source)
+    })
 }
 
 fn authorize_secret(
@@ -229,5 +283,7 @@ fn authorize_secret(
 ) -> Result<(), ApiError> {
     let names = &kinds::SECRET.names;
     let subject = format!("spec.secrets (Secret {name:?})");
-    verbs.iter().try_for_each(|verb| authorize(call, app, &subject, verb, (names.group, names.plural), name))
+    verbs.iter().try_for_each(|verb| {
+        authorize(call, app, &subject, verb, (names.group, names.plural), name)
+    })
 }

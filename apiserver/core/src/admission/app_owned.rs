@@ -9,7 +9,11 @@ use api_typed::app::{APPLIED_DIGEST, CONTROLLER, ObjectId, SERVICE_LABEL, is_sto
 use super::plugin::prelude::*;
 use crate::cluster_state::orlop_registry::{APPS, GROUP};
 
-pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles,
+    validate,
+    ..Plugin::NO_OP
+};
 
 /// Group of the controllers, which have nobody to show a warning to.
 const CONTROLLERS: &str = "system:serviceaccounts:kube-system";
@@ -24,12 +28,21 @@ fn handles(admission: &Admission<'_>) -> bool {
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let call = admission.call;
     let is_scale = admission.attributes.subresource == "scale";
-    let scaled = if is_scale { Some(call.stored()?.1) } else { None };
+    let scaled = if is_scale {
+        Some(call.stored()?.1)
+    } else {
+        None
+    };
     let old = scaled.as_ref().unwrap_or(admission.attributes.old);
-    let Some(app) = owning_app(old) else { return Ok(()) };
+    let Some(app) = owning_app(old) else {
+        return Ok(());
+    };
 
     // Only the server-side applies of the App controller have its name as their field manager.
-    let account = call.user.name.strip_prefix("system:serviceaccount:kube-system:");
+    let account = call
+        .user
+        .name
+        .strip_prefix("system:serviceaccount:kube-system:");
     if call.field_manager() == CONTROLLER || account == Some(CONTROLLER) {
         return Ok(());
     }
@@ -37,36 +50,58 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let namespace = call.namespace();
     let is_deletion = admission.attributes.operation == AdmissionOperation::Delete;
     let changes = |path: &str| !is_scale && !is_deletion && old.pointer(path) != new.pointer(path);
-    let digest = format!("/metadata/annotations/{}", APPLIED_DIGEST.replace('/', "~1"));
+    let digest = format!(
+        "/metadata/annotations/{}",
+        APPLIED_DIGEST.replace('/', "~1")
+    );
     let undo = format!("`orlop rollout undo app/{app} -n {namespace}`");
     let compose = format!("orlop compose -p {app} -n {namespace}");
 
-    let refusal = if is_stopped(old) && new["spec"]["replicas"].as_i64() > old["spec"]["replicas"].as_i64() {
-        let service = old["metadata"]["labels"][SERVICE_LABEL].as_str().unwrap_or(meta(old, "name"));
-        Some(format!("has stopped it; start it with `{compose} start {service}`"))
-    } else if changes(&digest) || (changes("/metadata/ownerReferences") && owning_app(new).is_none()) {
+    let refusal = if is_stopped(old)
+        && new["spec"]["replicas"].as_i64() > old["spec"]["replicas"].as_i64()
+    {
+        let service = old["metadata"]["labels"][SERVICE_LABEL]
+            .as_str()
+            .unwrap_or(meta(old, "name"));
+        Some(format!(
+            "has stopped it; start it with `{compose} start {service}`"
+        ))
+    } else if changes(&digest)
+        || (changes("/metadata/ownerReferences") && owning_app(new).is_none())
+    {
         Some(format!(
             "would undo this at once; roll back with {undo}, or change the project and run `orlop deploy`"
         ))
     } else if changes("/spec/paused") && new["spec"]["paused"] == true {
-        Some(format!("cannot roll out a paused Deployment; to give up a rollout, run {undo}"))
+        Some(format!(
+            "cannot roll out a paused Deployment; to give up a rollout, run {undo}"
+        ))
     } else {
         None
     };
 
     // `rollout restart` changes only the metadata of the template, which the App keeps.
-    let spec = if old["spec"]["template"].is_object() { "/spec/template/spec" } else { "/spec" };
+    let spec = if old["spec"]["template"].is_object() {
+        "/spec/template/spec"
+    } else {
+        "/spec"
+    };
     let warning = if is_deletion && ObjectId::of(old).is_grant() {
-        Some("gets it back with its next revision; to prevent that, take it out of the project".to_owned())
+        Some(
+            "gets it back with its next revision; to prevent that, take it out of the project"
+                .to_owned(),
+        )
     } else if is_deletion && !ObjectId::of(old).is_job() {
         Some(format!(
             "creates it again; to remove it, take it out of the project and run `orlop deploy`, or remove all with \
              `{compose} down`"
         ))
     } else {
-        let text =
-            "can undo this in its next revision; to keep it, change the project and run `orlop deploy`";
-        [spec, "/data", "/metadata/labels"].into_iter().any(changes).then(|| text.to_owned())
+        let text = "can undo this in its next revision; to keep it, change the project and run `orlop deploy`";
+        [spec, "/data", "/metadata/labels"]
+            .into_iter()
+            .any(changes)
+            .then(|| text.to_owned())
     };
 
     let explain = |text: String| {
@@ -75,15 +110,21 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     if let Some(why) = refusal.and_then(explain) {
         return Err(admission.forbidden(old, why));
     }
-    let warning = warning.filter(|_| !call.user.in_group(CONTROLLERS)).and_then(explain);
-    admission.warnings.extend(warning.map(|text| format!("{}: {text}", ObjectId::of(old))));
+    let warning = warning
+        .filter(|_| !call.user.in_group(CONTROLLERS))
+        .and_then(explain);
+    admission
+        .warnings
+        .extend(warning.map(|text| format!("{}: {text}", ObjectId::of(old))));
     Ok(())
 }
 
 /// Returns whether the App that controls an object exists, and is not being deleted.
 fn has_active_owner(call: &RequestContext<'_>, owned: &Value, app: &str) -> bool {
     let stored = object::find(call.state.snapshot, GROUP, APPS, call.namespace(), app);
-    stored.zip(controller_of(owned)).is_some_and(|(stored, owner)| {
-        owner["uid"] == meta(&stored, "uid") && meta(&stored, "deletionTimestamp").is_empty()
-    })
+    stored
+        .zip(controller_of(owned))
+        .is_some_and(|(stored, owner)| {
+            owner["uid"] == meta(&stored, "uid") && meta(&stored, "deletionTimestamp").is_empty()
+        })
 }

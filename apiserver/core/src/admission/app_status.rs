@@ -9,7 +9,11 @@ use super::plugin::prelude::*;
 use crate::cluster_state::orlop_registry::{APPS, GROUP};
 use crate::user::User;
 
-pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles,
+    validate,
+    ..Plugin::NO_OP
+};
 
 fn handles(admission: &Admission<'_>) -> bool {
     admission.attributes.subresource == "status" && admission.call.resource.is(GROUP, APPS)
@@ -17,8 +21,12 @@ fn handles(admission: &Admission<'_>) -> bool {
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let user = admission.call.user;
-    if user.name == User::service_account("kube-system", CONTROLLER).name || user.is_administrator() {
+    if user.name == User::service_account("kube-system", CONTROLLER).name || user.is_administrator()
+    {
         return Ok(());
     }
-    Err(admission.forbidden(new, "only the App controller writes the status; use `orlop rollout undo`"))
+    Err(admission.forbidden(
+        new,
+        "only the App controller writes the status; use `orlop rollout undo`",
+    ))
 }

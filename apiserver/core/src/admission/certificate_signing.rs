@@ -4,7 +4,9 @@ use super::plugin::certificates::check_signer_permission;
 use super::plugin::prelude::*;
 
 pub const PLUGIN: Plugin = Plugin {
-    handles: |admission| admission.updates_subresource(kinds::CERTIFICATE_SIGNING_REQUEST, "status"),
+    handles: |admission| {
+        admission.updates_subresource(kinds::CERTIFICATE_SIGNING_REQUEST, "status")
+    },
     validate,
     ..Plugin::NO_OP
 };

@@ -3,12 +3,17 @@
 use super::plugin::certificates::check_signer_permission;
 use super::plugin::prelude::*;
 
-pub const PLUGIN: Plugin =
-    Plugin { handles: |admission| admission.writes(kinds::CLUSTER_TRUST_BUNDLE), validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| admission.writes(kinds::CLUSTER_TRUST_BUNDLE),
+    validate,
+    ..Plugin::NO_OP
+};
 
 fn validate(admission: &mut Admission<'_>, bundle: &Value) -> PlanResult<()> {
     let old = admission.attributes.old;
-    let has_signer = bundle["spec"]["signerName"].as_str().is_some_and(|signer| !signer.is_empty());
+    let has_signer = bundle["spec"]["signerName"]
+        .as_str()
+        .is_some_and(|signer| !signer.is_empty());
     // The garbage collector must be able to change finalizers and owner references.
     let is_same = ["/spec", "/metadata/labels", "/metadata/annotations"]
         .iter()

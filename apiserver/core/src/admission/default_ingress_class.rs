@@ -3,8 +3,11 @@
 use super::plugin::default_class::default_class;
 use super::plugin::prelude::*;
 
-pub const PLUGIN: Plugin =
-    Plugin { handles: |admission| admission.creates(kinds::INGRESS), mutate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| admission.creates(kinds::INGRESS),
+    mutate,
+    ..Plugin::NO_OP
+};
 
 const DEFAULT: &[&str] = &["ingressclass.kubernetes.io/is-default-class"];
 

@@ -4,8 +4,11 @@ use api::component::taints::{NOT_READY, UNREACHABLE};
 
 use super::plugin::prelude::*;
 
-pub const PLUGIN: Plugin =
-    Plugin { handles: |admission| admission.writes(kinds::POD), mutate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| admission.writes(kinds::POD),
+    mutate,
+    ..Plugin::NO_OP
+};
 
 fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
     let config = &admission.call.state.config;
@@ -20,7 +23,11 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
         });
         if !tolerated {
             let toleration = json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
-            object::append(object::object_field_mut(pod, "spec"), "tolerations", [toleration]);
+            object::append(
+                object::object_field_mut(pod, "spec"),
+                "tolerations",
+                [toleration],
+            );
         }
     }
     Ok(())

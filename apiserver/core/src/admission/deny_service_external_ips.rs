@@ -8,15 +8,22 @@ use std::net::IpAddr;
 
 use super::plugin::prelude::*;
 
-pub const PLUGIN: Plugin =
-    Plugin { handles: |admission| admission.writes(kinds::SERVICE), validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| admission.writes(kinds::SERVICE),
+    validate,
+    ..Plugin::NO_OP
+};
 
 fn validate(admission: &mut Admission<'_>, service: &Value) -> PlanResult<()> {
     let networks = &admission.call.state.config.allowed_external_ips;
-    let is_allowed =
-        |ip: &str| ip.parse::<IpAddr>().is_ok_and(|ip| networks.iter().any(|network| network.contains(&ip)));
+    let is_allowed = |ip: &str| {
+        ip.parse::<IpAddr>()
+            .is_ok_and(|ip| networks.iter().any(|network| network.contains(&ip)))
+    };
     let before = external_ips(admission.attributes.old);
-    let denied = external_ips(service).into_iter().find(|ip| !before.contains(ip) && !is_allowed(ip));
+    let denied = external_ips(service)
+        .into_iter()
+        .find(|ip| !before.contains(ip) && !is_allowed(ip));
     let Some(ip) = denied else { return Ok(()) };
 
     let prefix = if ip.contains(':') { 128 } else { 32 };
@@ -27,5 +34,8 @@ fn validate(admission: &mut Admission<'_>, service: &Value) -> PlanResult<()> {
 }
 
 fn external_ips(service: &Value) -> BTreeSet<&str> {
-    items(&service["spec"]["externalIPs"]).iter().filter_map(Value::as_str).collect()
+    items(&service["spec"]["externalIPs"])
+        .iter()
+        .filter_map(Value::as_str)
+        .collect()
 }

@@ -46,14 +46,21 @@ impl<'a> Matcher<'a> {
         Matcher {
             call,
             attributes: admission.attributes,
-            namespace: namespace.and_then(|namespace| object::parse(&namespace)).unwrap_or_default(),
+            namespace: namespace
+                .and_then(|namespace| object::parse(&namespace))
+                .unwrap_or_default(),
             others: call.state.equivalent_resources(call.served),
         }
     }
 
     /// Returns the version of the resource that a policy or webhook matches; `None` if it does not match.
-    pub fn matching_version(&self, constraints: &MatchConstraints, object: &Value) -> Option<&Resource> {
-        if is_excluded(self.call.resource) || !constraints.selects(&self.attributes, object, &self.namespace)
+    pub fn matching_version(
+        &self,
+        constraints: &MatchConstraints,
+        object: &Value,
+    ) -> Option<&Resource> {
+        if is_excluded(self.call.resource)
+            || !constraints.selects(&self.attributes, object, &self.namespace)
         {
             return None;
         }
@@ -63,7 +70,9 @@ impl<'a> Matcher<'a> {
     /// Whether the `matchResources` of a binding match.
     pub fn matches_binding(&self, constraints: &MatchConstraints, object: &Value) -> bool {
         constraints.selects(&self.attributes, object, &self.namespace)
-            && constraints.matched_or_all(&self.attributes, &self.others()).is_some()
+            && constraints
+                .matched_or_all(&self.attributes, &self.others())
+                .is_some()
     }
 
     fn others(&self) -> Vec<&Resource> {

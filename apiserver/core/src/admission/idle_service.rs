@@ -6,15 +6,22 @@ use api::component::idle::{IDLE_AFTER, parse_idle_after};
 use super::plugin::prelude::*;
 use crate::authz::{self, AuthzAttributes};
 
-pub const PLUGIN: Plugin =
-    Plugin { handles: |admission| admission.writes(kinds::SERVICE), validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| admission.writes(kinds::SERVICE),
+    validate,
+    ..Plugin::NO_OP
+};
 
 fn validate(admission: &mut Admission<'_>, service: &Value) -> PlanResult<()> {
     let call = admission.call;
     let old = admission.attributes.old;
-    let Some(after) = service["metadata"]["annotations"][IDLE_AFTER].as_str() else { return Ok(()) };
+    let Some(after) = service["metadata"]["annotations"][IDLE_AFTER].as_str() else {
+        return Ok(());
+    };
     if let Err(error) = parse_idle_after(after) {
-        admission.warnings.push(format!("annotation {IDLE_AFTER} is ignored: {error}"));
+        admission
+            .warnings
+            .push(format!("annotation {IDLE_AFTER} is ignored: {error}"));
     }
     if old["metadata"]["annotations"][IDLE_AFTER] == after
         && old["spec"]["selector"] == service["spec"]["selector"]

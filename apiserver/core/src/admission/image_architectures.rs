@@ -13,8 +13,11 @@ use super::plugin::prelude::*;
 use crate::cluster_state::orlop_registry::{GROUP, IMAGES};
 use crate::storage_keys;
 
-pub const PLUGIN: Plugin =
-    Plugin { handles: |admission| admission.creates(kinds::POD), mutate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| admission.creates(kinds::POD),
+    mutate,
+    ..Plugin::NO_OP
+};
 
 /// Maximum number of Images that are decoded for one pod.
 const MAX_IMAGES: usize = 32;
@@ -28,15 +31,22 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
         image.status.architectures(&name.reference())
     };
 
-    let containers = items(&pod["spec"]["containers"]).iter().chain(items(&pod["spec"]["initContainers"]));
-    let names = containers.filter_map(|container| container["image"].as_str()?.parse::<ImageName>().ok());
-    let names: BTreeSet<ImageName> = names.filter(|name| name.namespace == call.namespace()).collect();
+    let containers = items(&pod["spec"]["containers"])
+        .iter()
+        .chain(items(&pod["spec"]["initContainers"]));
+    let names =
+        containers.filter_map(|container| container["image"].as_str()?.parse::<ImageName>().ok());
+    let names: BTreeSet<ImageName> = names
+        .filter(|name| name.namespace == call.namespace())
+        .collect();
     let known = names.iter().take(MAX_IMAGES).filter_map(architectures);
 
     // An annotation of the user stays, such as for nodes that emulate another architecture.
     if let Some(common) = known.reduce(|common, other| &common & &other) {
         let annotations = object::map_field_mut(object::meta_mut(pod), "annotations");
-        annotations.entry(ARCHITECTURES).or_insert(Vec::from_iter(common).join(",").into());
+        annotations
+            .entry(ARCHITECTURES)
+            .or_insert(Vec::from_iter(common).join(",").into());
     }
     Ok(())
 }

@@ -8,7 +8,9 @@ use super::plugin::prelude::*;
 use crate::{json_scan, storage_keys};
 
 pub const PLUGIN: Plugin = Plugin {
-    handles: |it| it.writes(kinds::INGRESS) || it.writes(kinds::SERVICE) || it.writes(kinds::INGRESS_CLASS),
+    handles: |it| {
+        it.writes(kinds::INGRESS) || it.writes(kinds::SERVICE) || it.writes(kinds::INGRESS_CLASS)
+    },
     validate,
     ..Plugin::NO_OP
 };
@@ -22,11 +24,19 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     let pairs = pairs.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)));
     if !admission.writes(kinds::INGRESS) {
         let is_service = admission.writes(kinds::SERVICE);
-        let advice = "an Ingress or route that uses the object is blocked unless it has the annotation too";
-        let found = misplaced(pairs, |key, _| is_service && is_service_middlewares(key), advice);
-        admission
-            .warnings
-            .extend(found.map(|it| format!("{} restricts nothing on this kind: {}", it.subject, it.reason)));
+        let advice =
+            "an Ingress or route that uses the object is blocked unless it has the annotation too";
+        let found = misplaced(
+            pairs,
+            |key, _| is_service && is_service_middlewares(key),
+            advice,
+        );
+        admission.warnings.extend(found.map(|it| {
+            format!(
+                "{} restricts nothing on this kind: {}",
+                it.subject, it.reason
+            )
+        }));
         return Ok(());
     }
     let field = object["spec"]["ingressClassName"].as_str();
@@ -35,7 +45,9 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
         Ok(dialect) => {
             let mut findings = read(pairs, dialect).findings;
             findings.sort_by_key(|finding| !finding.blocks());
-            admission.warnings.extend(findings.iter().take(MAX_WARNINGS).map(Finding::to_string));
+            admission
+                .warnings
+                .extend(findings.iter().take(MAX_WARNINGS).map(Finding::to_string));
         }
         // Without any class, Orlop's controllers do not run yet.
         Err(problem @ NotServed::MissingClass(_)) if !classes.is_empty() => {
@@ -49,14 +61,22 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
 fn classes(call: &RequestContext<'_>) -> Vec<Class> {
     let names = &kinds::INGRESS_CLASS.names;
     let prefix = storage_keys::prefix(names.group, names.plural);
-    let classes = call.state.snapshot.prefix(prefix.as_bytes()).map(|(_, entry)| {
-        let class = entry.value();
-        let text = |path: &[&str]| json_scan::text(&class, path).unwrap_or_default().into_owned();
-        Class {
-            name: text(&["metadata", "name"]),
-            controller: text(&["spec", "controller"]),
-            is_default: text(&["metadata", "annotations", IS_DEFAULT]) == "true",
-        }
-    });
+    let classes = call
+        .state
+        .snapshot
+        .prefix(prefix.as_bytes())
+        .map(|(_, entry)| {
+            let class = entry.value();
+            let text = |path: &[&str]| {
+                json_scan::text(&class, path)
+                    .unwrap_or_default()
+                    .into_owned()
+            };
+            Class {
+                name: text(&["metadata", "name"]),
+                controller: text(&["spec", "controller"]),
+                is_default: text(&["metadata", "annotations", IS_DEFAULT]) == "true",
+            }
+        });
     classes.collect()
 }

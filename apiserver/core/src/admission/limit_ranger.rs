@@ -11,7 +11,11 @@ use super::plugin::prelude::*;
 use crate::object::meta_mut;
 use crate::storage_keys;
 
-pub const PLUGIN: Plugin = Plugin { handles, mutate, validate };
+pub const PLUGIN: Plugin = Plugin {
+    handles,
+    mutate,
+    validate,
+};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
@@ -41,7 +45,11 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
 /// Rejects a pod or a claim that violates a LimitRange.
 fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     let call = admission.call;
-    let check = if call.is(kinds::POD) { check_pod } else { check_claim };
+    let check = if call.is(kinds::POD) {
+        check_pod
+    } else {
+        check_claim
+    };
     for range in limit_ranges(call)? {
         let mut errors = Vec::new();
         for limit in items(&range["spec"]["limits"]) {
@@ -55,38 +63,57 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
 /// The LimitRanges of the request's namespace.
 fn limit_ranges(call: &RequestContext<'_>) -> Result<Vec<Value>, ApiError> {
     let prefix = storage_keys::namespace_prefix("", "limitranges", call.namespace());
-    call.state.snapshot.prefix(prefix.as_bytes()).map(|(_, entry)| call.parsed(entry)).collect()
+    call.state
+        .snapshot
+        .prefix(prefix.as_bytes())
+        .map(|(_, entry)| call.parsed(entry))
+        .collect()
 }
 
 /// Adds the default requests and limits to the containers of a pod.
 fn apply_defaults(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiError> {
     for range in limit_ranges(call)? {
         let defaults = |field: &str| -> Map<String, Value> {
-            let limits = items(&range["spec"]["limits"]).iter().filter(|limit| limit["type"] == "Container");
-            let amounts = limits.filter_map(|limit| limit[field].as_object()).flatten();
-            amounts.map(|(name, amount)| (name.clone(), amount.clone())).collect()
+            let limits = items(&range["spec"]["limits"])
+                .iter()
+                .filter(|limit| limit["type"] == "Container");
+            let amounts = limits
+                .filter_map(|limit| limit[field].as_object())
+                .flatten();
+            amounts
+                .map(|(name, amount)| (name.clone(), amount.clone()))
+                .collect()
         };
         let requests = defaults("defaultRequest");
         let limits = defaults("default");
         let mut notes = Vec::new();
-        for (list, list_kind) in [("containers", "container"), ("initContainers", "init container")] {
-            let containers =
-                object::object_field_mut(pod, "spec").get_mut(list).and_then(Value::as_array_mut);
+        for (list, list_kind) in [
+            ("containers", "container"),
+            ("initContainers", "init container"),
+        ] {
+            let containers = object::object_field_mut(pod, "spec")
+                .get_mut(list)
+                .and_then(Value::as_array_mut);
             for container in containers.into_iter().flatten() {
-                for (field, default_amounts, amount_kind) in
-                    [("requests", &requests, "request"), ("limits", &limits, "limit")]
-                {
+                for (field, default_amounts, amount_kind) in [
+                    ("requests", &requests, "request"),
+                    ("limits", &limits, "limit"),
+                ] {
                     let added = add_missing(container, field, default_amounts);
                     if !added.is_empty() {
                         let name = container["name"].as_str().unwrap_or_default();
-                        notes.push(format!("{} {amount_kind} for {list_kind} {name}", added.join(", ")));
+                        notes.push(format!(
+                            "{} {amount_kind} for {list_kind} {name}",
+                            added.join(", ")
+                        ));
                     }
                 }
             }
         }
         if !notes.is_empty() {
             let text = format!("LimitRanger plugin set: {}", notes.join("; "));
-            object::map_field_mut(meta_mut(pod), "annotations").insert(ANNOTATION.into(), text.into());
+            object::map_field_mut(meta_mut(pod), "annotations")
+                .insert(ANNOTATION.into(), text.into());
         }
     }
     Ok(())
@@ -98,7 +125,10 @@ fn add_missing(container: &mut Value, field: &str, defaults: &Map<String, Value>
         return Vec::new();
     };
     let present = object::map_field_mut(object::map_field_mut(container, "resources"), field);
-    let missing: BTreeSet<&String> = defaults.keys().filter(|name| !present.contains_key(*name)).collect();
+    let missing: BTreeSet<&String> = defaults
+        .keys()
+        .filter(|name| !present.contains_key(*name))
+        .collect();
     let set: Vec<String> = missing.into_iter().cloned().collect();
     for name in &set {
         present.insert(name.clone(), defaults[name].clone());
@@ -111,9 +141,16 @@ fn check_pod(pod: &Value, limit: &Value, errors: &mut Vec<String>) {
     match limit["type"].as_str() {
         Some("Container") => {
             let spec = &pod["spec"];
-            for container in items(&spec["containers"]).iter().chain(items(&spec["initContainers"])) {
+            for container in items(&spec["containers"])
+                .iter()
+                .chain(items(&spec["initContainers"]))
+            {
                 let sum = |list: &str| amounts(&container["resources"][list]);
-                let usage = Usage { kind: "Container", requests: sum("requests"), limits: sum("limits") };
+                let usage = Usage {
+                    kind: "Container",
+                    requests: sum("requests"),
+                    limits: sum("limits"),
+                };
                 usage.check(limit, errors);
             }
         }
@@ -121,7 +158,12 @@ fn check_pod(pod: &Value, limit: &Value, errors: &mut Vec<String>) {
             let total = |kind| pod_resources(pod, kind).desired();
             let requests = total(ResourceKind::Requests);
             let limits = total(ResourceKind::Limits);
-            Usage { kind: "Pod", requests, limits }.check(limit, errors);
+            Usage {
+                kind: "Pod",
+                requests,
+                limits,
+            }
+            .check(limit, errors);
         }
         _ => {}
     }
@@ -135,7 +177,11 @@ fn check_claim(claim: &Value, limit: &Value, errors: &mut Vec<String>) {
     }
 
     let requests = amounts(&claim["spec"]["resources"]["requests"]);
-    let usage = Usage { kind: TYPE, requests, limits: ResourceList::new() };
+    let usage = Usage {
+        kind: TYPE,
+        requests,
+        limits: ResourceList::new(),
+    };
     for (name, least) in amounts(&limit["min"]) {
         errors.extend(usage.at_least(name, least));
     }
@@ -143,7 +189,9 @@ fn check_claim(claim: &Value, limit: &Value, errors: &mut Vec<String>) {
         let about = format!("maximum {name} usage per {TYPE} is {most}");
         match usage.requests.get(name) {
             None => errors.push(format!("{about}.  No request is specified")),
-            Some(request) if *request > most => errors.push(format!("{about}, but request is {request}")),
+            Some(request) if *request > most => {
+                errors.push(format!("{about}, but request is {request}"))
+            }
             Some(_) => {}
         }
     }
@@ -181,7 +229,11 @@ impl Usage<'_> {
     }
 
     fn at_least(&self, name: &str, least: Quantity) -> Option<String> {
-        let Self { kind, requests, limits } = self;
+        let Self {
+            kind,
+            requests,
+            limits,
+        } = self;
         let about = format!("minimum {name} usage per {kind} is {least}");
         let Some(request) = requests.get(name) else {
             return Some(format!("{about}.  No request is specified"));
@@ -194,9 +246,15 @@ impl Usage<'_> {
     }
 
     fn at_most(&self, name: &str, most: Quantity) -> Option<String> {
-        let Self { kind, requests, limits } = self;
+        let Self {
+            kind,
+            requests,
+            limits,
+        } = self;
         let about = format!("maximum {name} usage per {kind} is {most}");
-        let Some(limit) = limits.get(name) else { return Some(format!("{about}.  No limit is specified")) };
+        let Some(limit) = limits.get(name) else {
+            return Some(format!("{about}.  No limit is specified"));
+        };
         if *limit > most {
             return Some(format!("{about}, but limit is {limit}"));
         }
@@ -205,9 +263,18 @@ impl Usage<'_> {
     }
 
     fn within_ratio(&self, name: &str, most: Quantity) -> Option<String> {
-        let Self { kind, requests, limits } = self;
+        let Self {
+            kind,
+            requests,
+            limits,
+        } = self;
         let about = format!("{name} max limit to request ratio per {kind} is {most}, but");
-        let set = |amounts: &ResourceList| amounts.get(name).copied().filter(|amount| !amount.is_zero());
+        let set = |amounts: &ResourceList| {
+            amounts
+                .get(name)
+                .copied()
+                .filter(|amount| !amount.is_zero())
+        };
         let Some(request) = set(requests) else {
             return Some(format!("{about} no request is specified or request is 0"));
         };

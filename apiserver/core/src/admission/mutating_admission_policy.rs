@@ -33,7 +33,11 @@ enum MutationError {
     #[error("error applying patch: {0}")]
     Patch(#[from] api::patch::PatchError),
     #[error("error applying patch: no corresponding type for {group}/{version}, Kind={kind}")]
-    NoType { group: String, version: String, kind: String },
+    NoType {
+        group: String,
+        version: String,
+        kind: String,
+    },
     #[error("error applying patch: name, namespace, uid, apiVersion and kind may not be changed")]
     Identity,
 }
@@ -43,27 +47,44 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
         return Ok(());
     }
     let matcher = Matcher::new(admission);
-    let policies = admission.call.state.derived.policies().mutating.with_bindings();
-    let bound =
-        policies.flat_map(|(policy, bindings)| bindings.into_iter().map(move |binding| (policy, binding)));
+    let policies = admission
+        .call
+        .state
+        .derived
+        .policies()
+        .mutating
+        .with_bindings();
+    let bound = policies
+        .flat_map(|(policy, bindings)| bindings.into_iter().map(move |binding| (policy, binding)));
     for (index, (policy, binding)) in bound.enumerate() {
         let mutator = Mutator::PolicyBinding(index);
-        let Some(matched) = matcher.matching_version(&policy.constraints, object) else { continue };
+        let Some(matched) = matcher.matching_version(&policy.constraints, object) else {
+            continue;
+        };
         if !matcher.matches_binding(&binding.constraints, object)
             || !admission.reinvocation.should_run(mutator, object)
         {
             continue;
         }
-        let result = match apply(&matcher, policy, binding, matcher.in_version(matched, object)?) {
+        let result = match apply(
+            &matcher,
+            policy,
+            binding,
+            matcher.in_version(matched, object)?,
+        ) {
             Ok(changed) => Some(matcher.decode_changed(matched, changed)?),
             Err(_) if policy.ignore_failures => None,
             Err(why) => {
-                let why =
-                    format!("policy '{}' with binding '{}' denied request: {why}", policy.name, binding.name);
+                let why = format!(
+                    "policy '{}' with binding '{}' denied request: {why}",
+                    policy.name, binding.name
+                );
                 return Err(admission.forbidden(object, why));
             }
         };
-        admission.reinvocation.record(mutator, policy.reinvoke, object, result);
+        admission
+            .reinvocation
+            .record(mutator, policy.reinvoke, object, result);
     }
     Ok(())
 }
@@ -76,7 +97,8 @@ fn apply(
     objects: VersionedObjects<'_>,
 ) -> Result<Value, MutationError> {
     let compiled = policy.compiled()?;
-    let parameters = params::collect(matcher.call, policy, binding).map_err(MutationError::Binding)?;
+    let parameters =
+        params::collect(matcher.call, policy, binding).map_err(MutationError::Binding)?;
     let request_kind = RequestKind::of(matcher.call, objects.resource);
     let mut input = CelInput::of_policy(matcher, objects);
     for params in &parameters {
@@ -92,7 +114,10 @@ fn apply_mutations(
     params: &Value,
     request_kind: RequestKind<'_>,
 ) -> Result<(), MutationError> {
-    if !input.variables(compiled, params).all_hold(&compiled.conditions)? {
+    if !input
+        .variables(compiled, params)
+        .all_hold(&compiled.conditions)?
+    {
         return Ok(());
     }
     let mut budget = CelBudget::new();
@@ -132,14 +157,27 @@ fn evaluate_patch(
     budget: &mut CelBudget,
 ) -> Result<Value, MutationError> {
     let variables = input.variables(compiled, params);
-    let value = variables.value(&mutation.expression.program, &mutation.expression.text, budget)?;
+    let value = variables.value(
+        &mutation.expression.program,
+        &mutation.expression.text,
+        budget,
+    )?;
     value.to_json().ok_or(MutationError::NotJson)
 }
 
 /// Checks that a policy has not changed the identity of an object.
-fn check_identity([version, kind, metadata]: &[Value; 3], object: &Value) -> Result<(), MutationError> {
+fn check_identity(
+    [version, kind, metadata]: &[Value; 3],
+    object: &Value,
+) -> Result<(), MutationError> {
     let same = object["apiVersion"] == *version
         && object["kind"] == *kind
-        && ["name", "namespace", "uid"].iter().all(|field| object["metadata"][*field] == metadata[*field]);
-    if same { Ok(()) } else { Err(MutationError::Identity) }
+        && ["name", "namespace", "uid"]
+            .iter()
+            .all(|field| object["metadata"][*field] == metadata[*field]);
+    if same {
+        Ok(())
+    } else {
+        Err(MutationError::Identity)
+    }
 }

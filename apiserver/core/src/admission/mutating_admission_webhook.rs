@@ -25,21 +25,34 @@ const MUTATION_PREFIX: &str = "mutation.webhook.admission.k8s.io/";
 
 fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
     let matcher = Matcher::new(admission);
-    for (index, hook) in admission.call.state.derived.webhooks().mutating().enumerate() {
+    for (index, hook) in admission
+        .call
+        .state
+        .derived
+        .webhooks()
+        .mutating()
+        .enumerate()
+    {
         let mutator = Mutator::Webhook(index);
         if !admission.reinvocation.should_run(mutator, object) {
             continue;
         }
-        let Some(objects) = matcher.match_webhook(hook, object)? else { continue };
+        let Some(objects) = matcher.match_webhook(hook, object)? else {
+            continue;
+        };
         let position = format!("round_{}_index_{index}", admission.reinvocation.round());
         let result = call_webhook(&matcher, hook, objects, &position);
         if matcher.call.audit.is_enabled() {
             let mutated = matches!(&result, Ok(Some(changed)) if changed != object);
-            let value =
-                json!({"configuration": hook.configuration, "webhook": hook.name, "mutated": mutated});
-            matcher.call.audit.add(format_args!("{MUTATION_PREFIX}{position}"), value);
+            let value = json!({"configuration": hook.configuration, "webhook": hook.name, "mutated": mutated});
+            matcher
+                .call
+                .audit
+                .add(format_args!("{MUTATION_PREFIX}{position}"), value);
         }
-        admission.reinvocation.record(mutator, hook.is_reinvoked, object, result?);
+        admission
+            .reinvocation
+            .record(mutator, hook.is_reinvoked, object, result?);
     }
     Ok(())
 }
@@ -56,23 +69,32 @@ fn call_webhook(
     let object = objects.object.clone();
     let response = match matcher.call_webhook(hook, objects) {
         CallState::Completed(response) => response,
-        CallState::Pending(call) => return Err(PlanError::NeedsWebhooks(WebhookCalls { calls: vec![call] })),
-    };
-    let (response, patch) = match response.and_then(|response| Ok((response, parse_patch(response)?))) {
-        Ok(parsed) => parsed,
-        Err(error) => {
-            apply_failure_policy(hook, &error)?;
-            matcher.call.audit.add(format_args!("failed-open.{MUTATION_PREFIX}{position}"), &hook.name);
-            return Ok(None);
+        CallState::Pending(call) => {
+            return Err(PlanError::NeedsWebhooks(WebhookCalls { calls: vec![call] }));
         }
     };
+    let (response, patch) =
+        match response.and_then(|response| Ok((response, parse_patch(response)?))) {
+            Ok(parsed) => parsed,
+            Err(error) => {
+                apply_failure_policy(hook, &error)?;
+                matcher.call.audit.add(
+                    format_args!("failed-open.{MUTATION_PREFIX}{position}"),
+                    &hook.name,
+                );
+                return Ok(None);
+            }
+        };
     check_allowed(matcher.call, hook, response)?;
     let Some(patch) = patch else { return Ok(None) };
     let patched = matcher.decode_changed(matched, apply(hook, object, &patch)?)?;
     if matcher.call.audit.is_enabled() {
         let value = json!({"configuration": hook.configuration, "webhook": hook.name, "patch": patch,
             "patchType": "JSONPatch"});
-        matcher.call.audit.add(format_args!("{PATCH_PREFIX}{position}"), value);
+        matcher
+            .call
+            .audit
+            .add(format_args!("{PATCH_PREFIX}{position}"), value);
     }
     Ok(Some(patched))
 }
@@ -86,10 +108,16 @@ fn parse_patch(response: &Value) -> Result<Option<Value>, WebhookError> {
     }
 
     let problem = match kind.as_str() {
-        _ if kind.is_null() => Some("webhook returned response.patch but not response.patchType".to_owned()),
-        _ if patch.is_empty() => Some("webhook returned response.patchType but not response.patch".into()),
+        _ if kind.is_null() => {
+            Some("webhook returned response.patch but not response.patchType".to_owned())
+        }
+        _ if patch.is_empty() => {
+            Some("webhook returned response.patchType but not response.patch".into())
+        }
         Some("JSONPatch") => None,
-        Some("") | None => Some(format!("webhook returned invalid response.patchType of {kind}")),
+        Some("") | None => Some(format!(
+            "webhook returned invalid response.patchType of {kind}"
+        )),
         Some(other) => Some(format!("unsupported patch type {other:?}")),
     };
     if let Some(why) = problem {
@@ -97,11 +125,20 @@ fn parse_patch(response: &Value) -> Result<Option<Value>, WebhookError> {
     }
 
     let undecodable = |error: String| {
-        WebhookError::Response(format!("received undecodable patch in webhook response: {error}"))
+        WebhookError::Response(format!(
+            "received undecodable patch in webhook response: {error}"
+        ))
     };
-    let bytes = BASE64.decode(patch).map_err(|error| undecodable(error.to_string()))?;
-    let patch: Value = serde_json::from_slice(&bytes).map_err(|error| undecodable(error.to_string()))?;
-    Ok(Some(patch).filter(|patch| patch.as_array().is_none_or(|operations| !operations.is_empty())))
+    let bytes = BASE64
+        .decode(patch)
+        .map_err(|error| undecodable(error.to_string()))?;
+    let patch: Value =
+        serde_json::from_slice(&bytes).map_err(|error| undecodable(error.to_string()))?;
+    Ok(Some(patch).filter(|patch| {
+        patch
+            .as_array()
+            .is_none_or(|operations| !operations.is_empty())
+    }))
 }
 
 fn apply(hook: &AdmissionWebhook, mut object: Value, patch: &Value) -> Result<Value, PlanError> {

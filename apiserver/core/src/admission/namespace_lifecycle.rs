@@ -6,19 +6,26 @@ use store_core::{Compare, Condition, Txn};
 use super::plugin::prelude::*;
 use crate::{json_scan, storage_keys};
 
-pub const PLUGIN: Plugin = Plugin { handles, mutate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles,
+    mutate,
+    ..Plugin::NO_OP
+};
 
 /// Namespaces that cannot be deleted.
 const IMMORTAL: &[&str] = &["default", "kube-system", "kube-public"];
 
 fn handles(admission: &Admission<'_>) -> bool {
-    (admission.attributes.operation == AdmissionOperation::Create && admission.call.resource.namespaced())
+    (admission.attributes.operation == AdmissionOperation::Create
+        && admission.call.resource.namespaced())
         || admission.is(AdmissionOperation::Delete, kinds::NAMESPACE, "")
 }
 
 fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
     match admission.attributes.operation {
-        AdmissionOperation::Create => Ok(check_namespace(admission.call, object, &mut admission.txn)?),
+        AdmissionOperation::Create => {
+            Ok(check_namespace(admission.call, object, &mut admission.txn)?)
+        }
         _ if IMMORTAL.contains(&admission.attributes.name) => {
             Err(admission.forbidden(object, "this namespace may not be deleted"))
         }
@@ -30,10 +37,19 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
 fn check_namespace(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Result<(), ApiError> {
     let name = call.namespace();
     let key = storage_keys::object("", "namespaces", "", name);
-    let namespaces = GroupResource { group: "", resource: "namespaces" };
-    let entry = call.state.snapshot.get(&key).ok_or_else(|| Status::not_found(namespaces, name))?;
+    let namespaces = GroupResource {
+        group: "",
+        resource: "namespaces",
+    };
+    let entry = call
+        .state
+        .snapshot
+        .get(&key)
+        .ok_or_else(|| Status::not_found(namespaces, name))?;
     if json_scan::has_rare_field(&entry.value(), &["metadata", "deletionTimestamp"]) {
-        let why = format!("unable to create new content in namespace {name} because it is being terminated");
+        let why = format!(
+            "unable to create new content in namespace {name} because it is being terminated"
+        );
         let status = Status::forbidden(call.resource, display_name(new), why).with_cause(
             "NamespaceTerminating",
             format!("namespace {name} is being terminated"),
@@ -41,6 +57,9 @@ fn check_namespace(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Res
         );
         return Err(status.into());
     }
-    txn.compares.push(Compare { key, expect: Condition::Revision(entry.mod_revision) });
+    txn.compares.push(Compare {
+        key,
+        expect: Condition::Revision(entry.mod_revision),
+    });
     Ok(())
 }

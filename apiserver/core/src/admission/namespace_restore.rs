@@ -7,7 +7,11 @@ use super::plugin::prelude::*;
 use crate::cluster_state::orlop_registry::{APPS, GROUP};
 use crate::json_scan;
 
-pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles,
+    validate,
+    ..Plugin::NO_OP
+};
 
 /// ConfigMap that a controller creates in each namespace, and that is never restored.
 const ROOT_CA: &str = "kube-root-ca.crt";
@@ -16,7 +20,8 @@ const ENDPOINTS_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 
 fn handles(admission: &Admission<'_>) -> bool {
     let operation = admission.attributes.operation;
-    let updates_app = operation == AdmissionOperation::Update && admission.call.resource.is(GROUP, APPS);
+    let updates_app =
+        operation == AdmissionOperation::Update && admission.call.resource.is(GROUP, APPS);
     (operation == AdmissionOperation::Create || updates_app)
         && admission.attributes.subresource.is_empty()
         && admission.call.resource.namespaced()
@@ -27,11 +32,17 @@ fn handles(admission: &Admission<'_>) -> bool {
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let name = admission.call.namespace();
     let stored = admission.stored(kinds::NAMESPACE, name);
-    let locked = stored.filter(|it| json_scan::has_rare_field(it, &["metadata", "annotations", RESTORING]));
-    let Some(lock) = locked.and_then(|it| RestoreLock::of(&object::parse(&it)?)) else { return Ok(()) };
+    let locked =
+        stored.filter(|it| json_scan::has_rare_field(it, &["metadata", "annotations", RESTORING]));
+    let Some(lock) = locked.and_then(|it| RestoreLock::of(&object::parse(&it)?)) else {
+        return Ok(());
+    };
     let is_update = admission.attributes.operation == AdmissionOperation::Update;
     let replaces_data = !lock.command.is_empty() && !lock.has_data;
-    let what = match claims_of(admission, new).into_iter().find(|claim| lock.claims.contains(*claim)) {
+    let what = match claims_of(admission, new)
+        .into_iter()
+        .find(|claim| lock.claims.contains(*claim))
+    {
         Some(claim) => format!("claim {claim} does not have its data yet"),
         // A migration would run on the data that is about to be replaced, and count as done.
         None if is_update && replaces_data && new["spec"] != admission.attributes.old["spec"] => {
@@ -42,8 +53,10 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         }
         None => return Ok(()),
     };
-    let why =
-        format!("namespace {name} is being restored, and {what}; try again later, or, {}", lock.advice(name));
+    let why = format!(
+        "namespace {name} is being restored, and {what}; try again later, or, {}",
+        lock.advice(name)
+    );
     Err(admission.forbidden(new, why))
 }
 
@@ -52,8 +65,12 @@ fn claims_of<'a>(admission: &Admission<'_>, new: &'a Value) -> Vec<&'a str> {
     if admission.creates(kinds::PERSISTENT_VOLUME_CLAIM) {
         return vec![meta(new, "name")];
     }
-    let volumes = items(&new["spec"]["volumes"]).iter().filter(|_| admission.creates(kinds::POD));
-    volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str()).collect()
+    let volumes = items(&new["spec"]["volumes"])
+        .iter()
+        .filter(|_| admission.creates(kinds::POD));
+    volumes
+        .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+        .collect()
 }
 
 /// Returns whether a controller derives the object from others. A restore creates owners after their dependents.

@@ -5,14 +5,19 @@ use api::json::fields::text;
 use api_typed::annotations::RUNTIME_HANDLER;
 use api_typed::json::FromJson as _;
 use api_typed::network_attachment::{
-    ADDRESSES, CLUSTER_NAMESPACE, GROUP, NETWORKS, PARENTS, RESOURCE, attachments, scheduling_annotations,
+    ADDRESSES, CLUSTER_NAMESPACE, GROUP, NETWORKS, PARENTS, RESOURCE, attachments,
+    scheduling_annotations,
 };
 use k8s_openapi::api::core::v1::Pod;
 
 use super::plugin::prelude::*;
 use crate::errors;
 
-pub const PLUGIN: Plugin = Plugin { handles, mutate, validate };
+pub const PLUGIN: Plugin = Plugin {
+    handles,
+    mutate,
+    validate,
+};
 
 fn handles(admission: &Admission<'_>) -> bool {
     admission.updates_subresource(kinds::POD, "status") || admission.writes(kinds::POD)
@@ -40,28 +45,37 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
     }
 
     let call = admission.call;
-    let mut pod =
-        Pod::from_json(&new.to_string()).map_err(|error| errors::bad_request(&error.to_string()))?;
+    let mut pod = Pod::from_json(&new.to_string())
+        .map_err(|error| errors::bad_request(&error.to_string()))?;
     pod.metadata.namespace = Some(call.namespace().to_owned());
 
-    let cluster = admission.stored(kinds::NAMESPACE, CLUSTER_NAMESPACE).and_then(|it| object::parse(&it));
+    let cluster = admission
+        .stored(kinds::NAMESPACE, CLUSTER_NAMESPACE)
+        .and_then(|it| object::parse(&it));
     let config = |name: &str| {
-        let definition = object::find(call.state.snapshot, GROUP, RESOURCE, call.namespace(), name)?;
+        let definition =
+            object::find(call.state.snapshot, GROUP, RESOURCE, call.namespace(), name)?;
         Some(text(&definition["spec"]["config"]).to_owned())
     };
-    let found = attachments(&pod, cluster.as_ref().map_or("", |it| meta(it, "uid")), &config);
+    let found = attachments(
+        &pod,
+        cluster.as_ref().map_or("", |it| meta(it, "uid")),
+        &config,
+    );
     let annotations = object::map_field_mut(object::meta_mut(new), "annotations");
-    annotations
-        .extend(scheduling_annotations(found).map(|(key, value)| (key.to_owned(), Value::from(value))));
+    annotations.extend(
+        scheduling_annotations(found).map(|(key, value)| (key.to_owned(), Value::from(value))),
+    );
     Ok(())
 }
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let old = admission.attributes.old;
     if !old.is_null() && networks(new) != networks(old) {
-        return Err(
-            admission.forbidden(new, format!("the annotation {NETWORKS} cannot change; replace the pod"))
-        );
+        return Err(admission.forbidden(
+            new,
+            format!("the annotation {NETWORKS} cannot change; replace the pod"),
+        ));
     }
     Ok(())
 }

@@ -12,18 +12,31 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
-    let Some(node) = node_of_resized(admission, pod)? else { return Ok(()) };
+    let Some(node) = node_of_resized(admission, pod)? else {
+        return Ok(());
+    };
     let new = &pod["spec"];
     let old = &admission.attributes.old["spec"];
-    let mut init_containers = items(&new["initContainers"]).iter().zip(items(&old["initContainers"]));
+    let mut init_containers = items(&new["initContainers"])
+        .iter()
+        .zip(items(&old["initContainers"]));
     let resizes_init_container =
         init_containers.any(|(new, old)| !is_sidecar(old) && new["resources"] != old["resources"]);
     let features = [
-        ("InPlacePodLevelResourcesVerticalScaling", new["resources"] != old["resources"]),
-        ("InPlacePodVerticalScalingInitContainers", resizes_init_container),
+        (
+            "InPlacePodLevelResourcesVerticalScaling",
+            new["resources"] != old["resources"],
+        ),
+        (
+            "InPlacePodVerticalScalingInitContainers",
+            resizes_init_container,
+        ),
     ];
-    let is_declared =
-        |feature: &str| items(&node["status"]["declaredFeatures"]).iter().any(|each| each == feature);
+    let is_declared = |feature: &str| {
+        items(&node["status"]["declaredFeatures"])
+            .iter()
+            .any(|each| each == feature)
+    };
     let missing: Vec<&str> = features
         .into_iter()
         .filter_map(|(feature, is_needed)| (is_needed && !is_declared(feature)).then_some(feature))
@@ -33,6 +46,7 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     }
     let missing = missing.join(", ");
     let node = meta(&node, "name");
-    let why = format!("pod update requires features {missing} which are not available on node {node:?}");
+    let why =
+        format!("pod update requires features {missing} which are not available on node {node:?}");
     Err(admission.forbidden(pod, why))
 }

@@ -14,18 +14,29 @@ pub const PLUGIN: Plugin = Plugin {
 
 fn validate(admission: &mut Admission<'_>, claim: &Value) -> PlanResult<()> {
     let old = admission.attributes.old;
-    let size = |claim: &Value| amounts(&claim["spec"]["resources"]["requests"]).get("storage").copied();
+    let size = |claim: &Value| {
+        amounts(&claim["spec"]["resources"]["requests"])
+            .get("storage")
+            .copied()
+    };
     if size(claim) <= size(old) {
         return Ok(());
     }
     if old["status"]["phase"] != "Bound" {
-        return Err(admission.forbidden(claim, "Only bound persistent volume claims can be expanded"));
+        return Err(
+            admission.forbidden(claim, "Only bound persistent volume claims can be expanded")
+        );
     }
-    let name = kinds::storage_class_name(claim).filter(|name| kinds::storage_class_name(old) == Some(name));
+    let name = kinds::storage_class_name(claim)
+        .filter(|name| kinds::storage_class_name(old) == Some(name));
     let stored = |name: &str| object::parse(&admission.stored(kinds::STORAGE_CLASS, name)?);
     let class = name.and_then(stored).or_else(|| {
         name.filter(|name| DEFAULT_CLASS_ALIASES.contains(name))?;
-        stored(&default_class(admission.call, kinds::STORAGE_CLASS, IS_DEFAULT_CLASS)?)
+        stored(&default_class(
+            admission.call,
+            kinds::STORAGE_CLASS,
+            IS_DEFAULT_CLASS,
+        )?)
     });
     if class.is_some_and(|class| class["allowVolumeExpansion"] == true) {
         return Ok(());

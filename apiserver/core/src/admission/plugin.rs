@@ -70,7 +70,11 @@ pub(crate) fn display_name(object: &Value) -> &str {
 
 impl Plugin {
     /// A plugin that does nothing. Supplies the functions that another plugin does not need.
-    pub const NO_OP: Plugin = Plugin { handles: |_| false, mutate: |_, _| Ok(()), validate: |_, _| Ok(()) };
+    pub const NO_OP: Plugin = Plugin {
+        handles: |_| false,
+        mutate: |_, _| Ok(()),
+        validate: |_, _| Ok(()),
+    };
 }
 
 // === impl Admission ===
@@ -106,7 +110,13 @@ impl<'a> Admission<'a> {
         let subresource = call.subresource();
         Admission {
             call,
-            attributes: AdmissionAttributes { operation, resource, subresource, name, old },
+            attributes: AdmissionAttributes {
+                operation,
+                resource,
+                subresource,
+                name,
+                old,
+            },
             txn: Txn::default(),
             warnings: Vec::new(),
             name_suffix: String::new(),
@@ -145,12 +155,18 @@ impl<'a> Admission<'a> {
     /// Returns the JSON of a stored cluster-scoped object.
     pub(super) fn stored(&self, kind: &Kind, name: &str) -> Option<Bytes> {
         let key = storage_keys::object(kind.names.group, kind.names.plural, "", name);
-        self.call.state.snapshot.get(&key).map(|entry| entry.value())
+        self.call
+            .state
+            .snapshot
+            .get(&key)
+            .map(|entry| entry.value())
     }
 
     /// Returns the rejection of `object`, with the code 403.
     pub(super) fn forbidden(&self, object: &Value, why: impl std::fmt::Display) -> PlanError {
         let name = Some(self.attributes.name).filter(|name| !name.is_empty());
-        self.call.forbidden(name.unwrap_or_else(|| display_name(object)), why).into()
+        self.call
+            .forbidden(name.unwrap_or_else(|| display_name(object)), why)
+            .into()
     }
 }

@@ -41,6 +41,11 @@ fn validate(admission: &mut Admission<'_>, request: &Value) -> PlanResult<()> {
     } else {
         return Ok(());
     };
-    Err(ApiError::from(Status::invalid(&call.resource.group, &call.resource.kind, call.name(), &[error]))
-        .into())
+    Err(ApiError::from(Status::invalid(
+        &call.resource.group,
+        &call.resource.kind,
+        call.name(),
+        &[error],
+    ))
+    .into())
 }

@@ -14,13 +14,20 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
-    let Some(node) = node_of_resized(admission, pod)? else { return Ok(()) };
-    let reject = |cause: &str, why: String| {
-        Err(Status::forbidden(admission.call.resource, meta(pod, "name"), why)
-            .with_cause(cause, "", "")
-            .into())
+    let Some(node) = node_of_resized(admission, pod)? else {
+        return Ok(());
     };
-    if let Some(os) = node["metadata"]["labels"]["kubernetes.io/os"].as_str().filter(|os| *os != "linux") {
+    let reject = |cause: &str, why: String| {
+        Err(
+            Status::forbidden(admission.call.resource, meta(pod, "name"), why)
+                .with_cause(cause, "", "")
+                .into(),
+        )
+    };
+    if let Some(os) = node["metadata"]["labels"]["kubernetes.io/os"]
+        .as_str()
+        .filter(|os| *os != "linux")
+    {
         let name = meta(&node, "name");
         let why = format!("pod resize is only supported on linux nodes, node {name:?} is {os:?}");
         return reject("UnsupportedPlatform", why);
@@ -33,12 +40,20 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
         (requested > allocatable)
             .then(|| format!("{name}, requested: {requested}, allocatable: {allocatable}"))
     };
-    let exceeded: Vec<String> =
-        excess("cpu", Quantity::milli_value).into_iter().chain(excess("memory", Quantity::value)).collect();
+    let exceeded: Vec<String> = excess("cpu", Quantity::milli_value)
+        .into_iter()
+        .chain(excess("memory", Quantity::value))
+        .collect();
     if exceeded.is_empty() {
         return Ok(());
     }
-    reject("NodeCapacity", format!("node didn't have enough allocatable resources: {}", exceeded.join("; ")))
+    reject(
+        "NodeCapacity",
+        format!(
+            "node didn't have enough allocatable resources: {}",
+            exceeded.join("; ")
+        ),
+    )
 }
 
 /// Returns the node of a resized pod; `None` if the pod is not scheduled, or its spec has not changed.

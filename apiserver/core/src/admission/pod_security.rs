@@ -14,7 +14,11 @@ use crate::{json_scan, storage_keys};
 #[cfg(test)]
 mod tests;
 
-pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles,
+    validate,
+    ..Plugin::NO_OP
+};
 
 /// Maximum number of existing pods to check when a namespace gets a stricter level.
 const MAX_CHECKED: usize = 3000;
@@ -41,7 +45,8 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     } else if old.is_null() || is_significant(new, old) {
         let policy = namespace_policy(call)?;
         let enforced = policy.map_or(policy::PRIVILEGED_LATEST, |policy| policy.enforce);
-        call.audit.add("pod-security.kubernetes.io/enforce-policy", enforced);
+        call.audit
+            .add("pod-security.kubernetes.io/enforce-policy", enforced);
         if let Some(policy) = policy {
             audit(call, &policy, new);
             check(call, &policy, new, warnings)?;
@@ -58,7 +63,9 @@ pub(crate) fn check_existing_pod(call: &RequestContext<'_>, pod: &Value) -> Resu
 /// Returns the Pod Security levels of the request's namespace; `None` if it has no such labels.
 fn namespace_policy(call: &RequestContext<'_>) -> Result<Option<NamespacePolicy>, ApiError> {
     let key = storage_keys::object("", "namespaces", "", call.namespace());
-    let Some(entry) = call.state.snapshot.get(&key) else { return Ok(None) };
+    let Some(entry) = call.state.snapshot.get(&key) else {
+        return Ok(None);
+    };
     // Most namespaces have no such label. Do not parse these.
     let namespace = entry.value();
     let labels = json_scan::locate(&namespace, &["metadata", "labels"]);
@@ -79,7 +86,11 @@ fn check(
 ) -> Result<(), ApiError> {
     let found = violations(policy.enforce, pod);
     if !found.is_empty() {
-        let why = format!("violates PodSecurity \"{}\": {}", policy.enforce, details(&found));
+        let why = format!(
+            "violates PodSecurity \"{}\": {}",
+            policy.enforce,
+            details(&found)
+        );
         return Err(call.forbidden(meta(pod, "name"), why));
     }
     warn(policy, pod, warnings);
@@ -87,17 +98,30 @@ fn check(
 }
 
 fn audit(call: &RequestContext<'_>, policy: &NamespacePolicy, pod: &Value) {
-    let found = if call.audit.is_enabled() { violations(policy.audit, pod) } else { Vec::new() };
+    let found = if call.audit.is_enabled() {
+        violations(policy.audit, pod)
+    } else {
+        Vec::new()
+    };
     if !found.is_empty() {
-        let message = format!("would violate PodSecurity \"{}\": {}", policy.audit, details(&found));
-        call.audit.add("pod-security.kubernetes.io/audit-violations", message);
+        let message = format!(
+            "would violate PodSecurity \"{}\": {}",
+            policy.audit,
+            details(&found)
+        );
+        call.audit
+            .add("pod-security.kubernetes.io/audit-violations", message);
     }
 }
 
 fn warn(policy: &NamespacePolicy, pod: &Value, warnings: &mut Vec<String>) {
     let found = violations(policy.warn, pod);
     if !found.is_empty() {
-        warnings.push(format!("would violate PodSecurity \"{}\": {}", policy.warn, details(&found)));
+        warnings.push(format!(
+            "would violate PodSecurity \"{}\": {}",
+            policy.warn,
+            details(&found)
+        ));
     }
 }
 
@@ -111,7 +135,9 @@ fn is_significant(new: &Value, old: &Value) -> bool {
         container["image"] != before["image"] || annotation(new, &key) != annotation(old, &key)
     };
     let lists = ["containers", "initContainers", "ephemeralContainers"];
-    [POD, NETWORKS].into_iter().any(|key| annotation(new, key) != annotation(old, key))
+    [POD, NETWORKS]
+        .into_iter()
+        .any(|key| annotation(new, key) != annotation(old, key))
         || lists.into_iter().any(|list| {
             let new = items(&new["spec"][list]);
             let old = items(&old["spec"][list]);
@@ -120,8 +146,14 @@ fn is_significant(new: &Value, old: &Value) -> bool {
 }
 
 /// Warns about a workload whose pods would violate the `warn` level.
-fn workload(call: &RequestContext<'_>, workload: &Value, warnings: &mut Vec<String>) -> Result<(), ApiError> {
-    let Some(template) = template(call, workload) else { return Ok(()) };
+fn workload(
+    call: &RequestContext<'_>,
+    workload: &Value,
+    warnings: &mut Vec<String>,
+) -> Result<(), ApiError> {
+    let Some(template) = template(call, workload) else {
+        return Ok(());
+    };
     if let Some(policy) = namespace_policy(call)? {
         audit(call, &policy, template);
         warn(&policy, template, warnings);
@@ -160,7 +192,11 @@ fn update_namespace(
     Ok(())
 }
 
-fn reject_invalid(call: &RequestContext<'_>, new: &Value, errors: &[FieldError]) -> Result<(), ApiError> {
+fn reject_invalid(
+    call: &RequestContext<'_>,
+    new: &Value,
+    errors: &[FieldError],
+) -> Result<(), ApiError> {
     if errors.is_empty() {
         return Ok(());
     }
@@ -183,8 +219,10 @@ fn warn_existing_pods(
             continue;
         }
         let pod = call.parsed(entry)?;
-        let reasons: Vec<&str> =
-            violations(standard, &pod).iter().map(|violation| violation.reason).collect();
+        let reasons: Vec<&str> = violations(standard, &pod)
+            .iter()
+            .map(|violation| violation.reason)
+            .collect();
         if !reasons.is_empty() {
             // Pods are sorted by name, so this is the first one.
             let first = || (meta(&pod, "name").to_owned(), 0);

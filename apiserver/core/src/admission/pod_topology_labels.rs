@@ -5,24 +5,33 @@ use crate::json_scan;
 
 pub const PLUGIN: Plugin = Plugin {
     handles: |admission| {
-        admission.creates(kinds::POD) || admission.is(AdmissionOperation::Create, kinds::POD, "binding")
+        admission.creates(kinds::POD)
+            || admission.is(AdmissionOperation::Create, kinds::POD, "binding")
     },
     mutate,
     ..Plugin::NO_OP
 };
 
-const LABELS: &[&str] = &["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
+const LABELS: &[&str] = &[
+    "topology.kubernetes.io/zone",
+    "topology.kubernetes.io/region",
+];
 
 /// Labels a pod, or a Binding, whose labels the pod gets.
 fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
     let name = match admission.creates(kinds::POD) {
         true => new["spec"]["nodeName"].as_str(),
-        false => new["target"]["name"].as_str().filter(|_| new["target"]["kind"] == kinds::NODE.names.kind),
+        false => new["target"]["name"]
+            .as_str()
+            .filter(|_| new["target"]["kind"] == kinds::NODE.names.kind),
     };
-    let Some(node) = name.and_then(|name| admission.stored(kinds::NODE, name)) else { return Ok(()) };
+    let Some(node) = name.and_then(|name| admission.stored(kinds::NODE, name)) else {
+        return Ok(());
+    };
     for (key, value) in json_scan::strings(&node, &["metadata", "labels"]) {
         if LABELS.contains(&&*key) {
-            object::map_field_mut(object::meta_mut(new), "labels").insert(key.into_owned(), value.into());
+            object::map_field_mut(object::meta_mut(new), "labels")
+                .insert(key.into_owned(), value.into());
         }
     }
     Ok(())

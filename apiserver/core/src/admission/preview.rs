@@ -1,8 +1,8 @@
 //! Preview: sets the start of the lifetime of a preview, keeps other namespaces from getting one, and limits the
 //! namespaces of logins for previews (ADR 081). Kubernetes does not have this plugin.
 
-use api::registry::ResourceRegistry;
 use admin_types::logins::preview_prefix;
+use api::registry::ResourceRegistry;
 use api_typed::preview::{CREATOR, RENEWED, TTL};
 use store_core::{Compare, Condition, Txn};
 
@@ -10,8 +10,11 @@ use super::plugin::prelude::*;
 use crate::authorizer::AuthzAttributes;
 use crate::{authz, errors, json_scan, storage_keys, system_objects};
 
-pub const PLUGIN: Plugin =
-    Plugin { handles: |admission| admission.call.is(kinds::NAMESPACE), mutate, validate };
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| admission.call.is(kinds::NAMESPACE),
+    mutate,
+    validate,
+};
 
 /// Maximum lifetime of the previews of a login.
 const MAX_TTL_SECONDS: u32 = 30 * 24 * 3600;
@@ -27,18 +30,21 @@ fn annotation<'a>(namespace: &'a Value, key: &str) -> Option<&'a str> {
 fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
     let user = &admission.call.user.name;
     let is_new = admission.creates(kinds::NAMESPACE);
-    let Some(ttl) = annotation(new, TTL).map(str::to_owned) else { return Ok(()) };
+    let Some(ttl) = annotation(new, TTL).map(str::to_owned) else {
+        return Ok(());
+    };
 
     // Labels could select the namespace for the NetworkPolicies and Gateways of others, and finalizers could keep it.
     if is_new && preview_prefix(user).is_some() {
         let name = meta(new, "name").to_owned();
-        let labels =
-            json!({"kubernetes.io/metadata.name": name, "pod-security.kubernetes.io/enforce": "baseline"});
-        new["metadata"] = json!({"name": name, "labels": labels, "annotations": {TTL: ttl, CREATOR: user}});
+        let labels = json!({"kubernetes.io/metadata.name": name, "pod-security.kubernetes.io/enforce": "baseline"});
+        new["metadata"] =
+            json!({"name": name, "labels": labels, "annotations": {TTL: ttl, CREATOR: user}});
         new["spec"] = json!({});
     }
 
-    let is_renewed = is_new || annotation(new, RENEWED) != annotation(admission.attributes.old, RENEWED);
+    let is_renewed =
+        is_new || annotation(new, RENEWED) != annotation(admission.attributes.old, RENEWED);
     let annotations = object::map_field_mut(object::meta_mut(new), "annotations");
     if admission.is_restore {
         // Whoever restores a namespace wants to keep it.
@@ -56,10 +62,16 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     }
 
     // An expiry is a deletion, so it needs the same permission.
-    if annotation(new, TTL).is_some_and(|ttl| Some(ttl) != annotation(admission.attributes.old, TTL)) {
+    if annotation(new, TTL)
+        .is_some_and(|ttl| Some(ttl) != annotation(admission.attributes.old, TTL))
+    {
         let name = meta(new, "name");
         let deletion = AuthzAttributes::new("delete", "", kinds::NAMESPACE.names.plural);
-        let deletion = AuthzAttributes { name, namespace: name, ..deletion };
+        let deletion = AuthzAttributes {
+            name,
+            namespace: name,
+            ..deletion
+        };
         authz::check(&admission.call.state, admission.call.user, &deletion)?;
     }
 
@@ -73,7 +85,9 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
 fn refusal(user: &str, old: &Value, new: &Value) -> Option<String> {
     let ttl = annotation(new, TTL).map(str::parse::<u32>);
     if matches!(ttl, Some(Ok(0) | Err(_))) {
-        return Some(format!("the annotation {TTL} must be a positive number of seconds"));
+        return Some(format!(
+            "the annotation {TTL} must be a positive number of seconds"
+        ));
     }
     if ttl.is_some() && !old.is_null() && annotation(old, TTL).is_none() {
         return Some("it has no expiry, and only a new namespace can get one".to_owned());
@@ -82,9 +96,12 @@ fn refusal(user: &str, old: &Value, new: &Value) -> Option<String> {
     let prefix = preview_prefix(user)?;
     let existing = if old.is_null() { new } else { old };
     let has_expiry = new.is_null() || matches!(ttl, Some(Ok(..=MAX_TTL_SECONDS)));
-    let is_own = meta(existing, "name").starts_with(prefix) && annotation(existing, CREATOR) == Some(user);
+    let is_own =
+        meta(existing, "name").starts_with(prefix) && annotation(existing, CREATOR) == Some(user);
     if !is_own || !has_expiry || annotation(existing, TTL).is_none() {
-        return Some(format!("this login only has its own namespaces {prefix}*, with a --ttl up to 720h"));
+        return Some(format!(
+            "this login only has its own namespaces {prefix}*, with a --ttl up to 720h"
+        ));
     }
 
     let is_changed = !new.is_null() && fixed_metadata(new) != fixed_metadata(existing);
@@ -109,13 +126,18 @@ fn grant(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
             == Some(call.user.name.as_str())
     });
     if own.count() >= MAX_PREVIEWS {
-        let why = format!("this login has {MAX_PREVIEWS} previews; run `orlop delete namespace NAME`");
+        let why =
+            format!("this login has {MAX_PREVIEWS} previews; run `orlop delete namespace NAME`");
         return Err(admission.forbidden(new, why));
     }
 
-    let expect =
-        snapshot.get(LOCK.as_bytes()).map_or(Condition::Absent, |it| Condition::Revision(it.mod_revision));
-    admission.txn.compares.push(Compare { key: LOCK.into(), expect });
+    let expect = snapshot
+        .get(LOCK.as_bytes())
+        .map_or(Condition::Absent, |it| Condition::Revision(it.mod_revision));
+    admission.txn.compares.push(Compare {
+        key: LOCK.into(),
+        expect,
+    });
     admission.txn.ops.extend(Txn::put(LOCK, "").ops);
 
     let names = &kinds::ROLE_BINDING.names;
@@ -127,8 +149,13 @@ fn grant(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         "subjects": [{"apiGroup": names.group, "kind": "User", "name": call.user.name}],
     });
     // Admission has no random numbers, so the UID is derived from that of the namespace.
-    let uid = format!("00000000{}", meta(new, "uid").trim_start_matches(|it: char| it != '-'));
-    admission.txn.ops.push(system_objects::put_object(bindings, binding, &uid, call.now));
+    let uid = format!(
+        "00000000{}",
+        meta(new, "uid").trim_start_matches(|it: char| it != '-')
+    );
+    admission.txn.ops.push(system_objects::put_object(
+        bindings, binding, &uid, call.now,
+    ));
     Ok(())
 }
 
@@ -168,9 +195,17 @@ mod tests {
             (&own, &kept, false),
             (&kept, &Value::Null, false),
             (&Value::Null, &namespace("shop", Some("60"), LOGIN), false),
-            (&namespace("shop-pr-1", Some("60"), "other"), &Value::Null, false),
+            (
+                &namespace("shop-pr-1", Some("60"), "other"),
+                &Value::Null,
+                false,
+            ),
         ] {
-            assert_eq!(refusal(LOGIN, old, new).is_none(), is_allowed, "{old} {new}");
+            assert_eq!(
+                refusal(LOGIN, old, new).is_none(),
+                is_allowed,
+                "{old} {new}"
+            );
         }
     }
 }

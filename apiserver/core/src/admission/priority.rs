@@ -18,7 +18,9 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
         // The manifest that created the pod must also be a valid update.
         for field in ["priority", "preemptionPolicy"] {
             if let Some(before) = admission.attributes.old["spec"].get(field) {
-                object::object_field_mut(pod, "spec").entry(field).or_insert_with(|| before.clone());
+                object::object_field_mut(pod, "spec")
+                    .entry(field)
+                    .or_insert_with(|| before.clone());
             }
         }
     }
@@ -34,16 +36,30 @@ fn validate(admission: &mut Admission<'_>, class: &Value) -> PlanResult<()> {
 
 /// Sets the priority and preemption policy from the pod's priority class.
 fn set_priority(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiError> {
-    let name = pod["spec"]["priorityClassName"].as_str().unwrap_or_default();
-    let class = if name.is_empty() { default_class(call) } else { class(call, name) };
+    let name = pod["spec"]["priorityClassName"]
+        .as_str()
+        .unwrap_or_default();
+    let class = if name.is_empty() {
+        default_class(call)
+    } else {
+        class(call, name)
+    };
     if class.is_none() && !name.is_empty() {
         let why = format!("no PriorityClass with name {name} was found");
         return Err(call.forbidden(display_name(pod), why));
     }
-    let value = class.as_ref().and_then(|class| class["value"].as_i64()).unwrap_or(0);
-    let policy =
-        class.as_ref().and_then(|c| c["preemptionPolicy"].as_str()).unwrap_or("PreemptLowerPriority");
-    if pod["spec"]["priority"].as_i64().is_some_and(|given| given != value) {
+    let value = class
+        .as_ref()
+        .and_then(|class| class["value"].as_i64())
+        .unwrap_or(0);
+    let policy = class
+        .as_ref()
+        .and_then(|c| c["preemptionPolicy"].as_str())
+        .unwrap_or("PreemptLowerPriority");
+    if pod["spec"]["priority"]
+        .as_i64()
+        .is_some_and(|given| given != value)
+    {
         let why = format!(
             "the integer value of priority ({}) must not be provided in pod spec; priority admission controller computed {value} from the given PriorityClass name",
             pod["spec"]["priority"]
@@ -81,7 +97,9 @@ fn default_class(call: &RequestContext<'_>) -> Option<Value> {
     let prefix = storage_keys::prefix("scheduling.k8s.io", "priorityclasses");
     let entries = call.state.snapshot.prefix(prefix.as_bytes());
     entries
-        .filter(|(_, entry)| json_scan::scalar(&entry.value(), &["globalDefault"]).as_deref() == Some("true"))
+        .filter(|(_, entry)| {
+            json_scan::scalar(&entry.value(), &["globalDefault"]).as_deref() == Some("true")
+        })
         .filter_map(|(_, entry)| object::parse(&entry.value()))
         .min_by_key(|class| class["value"].as_i64().unwrap_or(0))
 }
@@ -95,6 +113,7 @@ fn check_single_default(call: &RequestContext<'_>, class: &Value) -> Result<(), 
     let Some(other) = other else { return Ok(()) };
 
     let name = meta(&other, "name");
-    let why = format!("PriorityClass {name} is already marked as default. Only one default can exist");
+    let why =
+        format!("PriorityClass {name} is already marked as default. Only one default can exist");
     Err(call.forbidden(meta(class, "name"), why))
 }

@@ -8,11 +8,17 @@ use super::plugin::prelude::*;
 use crate::cluster_state::orlop_registry::{BUILDS, GROUP, IMAGES};
 use crate::user::REGISTRY;
 
-pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles,
+    validate,
+    ..Plugin::NO_OP
+};
 
 fn handles(admission: &Admission<'_>) -> bool {
     admission.attributes.subresource == "status"
-        && [IMAGES, BUILDS].iter().any(|plural| admission.call.resource.is(GROUP, plural))
+        && [IMAGES, BUILDS]
+            .iter()
+            .any(|plural| admission.call.resource.is(GROUP, plural))
 }
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
@@ -20,5 +26,8 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     if user.name == REGISTRY || user.is_administrator() {
         return Ok(());
     }
-    Err(admission.forbidden(new, "only the registry writes the status; use `orlop image` or `orlop build`"))
+    Err(admission.forbidden(
+        new,
+        "only the registry writes the status; use `orlop image` or `orlop build`",
+    ))
 }

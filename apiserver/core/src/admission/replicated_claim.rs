@@ -12,8 +12,13 @@ pub const PLUGIN: Plugin = Plugin {
 
 fn validate(admission: &mut Admission<'_>, claim: &Value) -> PlanResult<()> {
     let annotations = &claim["metadata"]["annotations"];
-    if let Err(error) = Settings::parse(annotations[REPLICATE].as_str(), annotations[FAILOVER].as_str()) {
-        admission.warnings.push(format!("annotations {REPLICATE} and {FAILOVER} are ignored: {error}"));
+    if let Err(error) = Settings::parse(
+        annotations[REPLICATE].as_str(),
+        annotations[FAILOVER].as_str(),
+    ) {
+        admission.warnings.push(format!(
+            "annotations {REPLICATE} and {FAILOVER} are ignored: {error}"
+        ));
     }
     Ok(())
 }

@@ -14,7 +14,11 @@ use crate::authn::EXTRA_NODE_NAME;
 use crate::authz::{self, AuthzAttributes};
 use crate::json_scan;
 
-pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles,
+    validate,
+    ..Plugin::NO_OP
+};
 
 fn handles(admission: &Admission<'_>) -> bool {
     admission.creates(kinds::RESOURCE_CLAIM)
@@ -38,27 +42,44 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     if call.subresource() == "status" {
         errors.extend(check_binding(call, status, before));
         errors.extend(
-            changed_drivers(status, before).into_iter().filter_map(|it| check_driver(call, it, status)),
+            changed_drivers(status, before)
+                .into_iter()
+                .filter_map(|it| check_driver(call, it, status)),
         );
     }
     if errors.is_empty() {
         return Ok(());
     }
-    Err(Status::invalid(&call.resource.group, &call.resource.kind, display_name(new), &errors).into())
+    Err(Status::invalid(
+        &call.resource.group,
+        &call.resource.kind,
+        display_name(new),
+        &errors,
+    )
+    .into())
 }
 
 /// Returns the path of the first field with which the write asks for admin access.
 fn admin_access_path(admission: &Admission<'_>, new: &Value) -> Option<String> {
     if admission.call.subresource() == "status" {
         let position = |claim: &Value| {
-            devices::results(&claim["status"]["allocation"]).iter().position(|it| it["adminAccess"] == true)
+            devices::results(&claim["status"]["allocation"])
+                .iter()
+                .position(|it| it["adminAccess"] == true)
         };
         let at = position(new).filter(|_| position(admission.attributes.old).is_none())?;
-        return Some(format!("status.allocation.devices.results[{at}].adminAccess"));
+        return Some(format!(
+            "status.allocation.devices.results[{at}].adminAccess"
+        ));
     }
-    let spec = if admission.call.is(kinds::RESOURCE_CLAIM) { &new["spec"] } else { &new["spec"]["spec"] };
-    let at =
-        items(&spec["devices"]["requests"]).iter().position(|it| it["exactly"]["adminAccess"] == true)?;
+    let spec = if admission.call.is(kinds::RESOURCE_CLAIM) {
+        &new["spec"]
+    } else {
+        &new["spec"]["spec"]
+    };
+    let at = items(&spec["devices"]["requests"])
+        .iter()
+        .position(|it| it["exactly"]["adminAccess"] == true)?;
     Some(format!("spec.devices.requests[{at}].adminAccess"))
 }
 
@@ -90,9 +111,13 @@ fn changed_drivers<'a>(status: &'a Value, before: &'a Value) -> BTreeSet<&'a str
     let new = items(&status["devices"]);
     let old = items(&before["devices"]);
     let written = new.iter().filter(|it| !old.contains(it));
-    let removed =
-        old.iter().filter(|it| !new.contains(it) && devices::is_allocated(&status["allocation"], it));
-    written.chain(removed).map(|it| text(&it["driver"])).collect()
+    let removed = old
+        .iter()
+        .filter(|it| !new.contains(it) && devices::is_allocated(&status["allocation"], it));
+    written
+        .chain(removed)
+        .map(|it| text(&it["driver"]))
+        .collect()
 }
 
 fn check_driver(call: &RequestContext<'_>, driver: &str, status: &Value) -> Option<FieldError> {
@@ -101,9 +126,16 @@ fn check_driver(call: &RequestContext<'_>, driver: &str, status: &Value) -> Opti
     if is_on_allocated_node(call, &status["allocation"]) {
         verbs.insert(0, format!("associated-node:{verb}"));
     }
-    let denials =
-        verbs.iter().map(|verb| denial(call, &attributes(verb, "driver").at(call.namespace(), driver)));
-    let why = denials.collect::<Option<Vec<String>>>()?.into_iter().next()?;
+    let denials = verbs.iter().map(|verb| {
+        denial(
+            call,
+            &attributes(verb, "driver").at(call.namespace(), driver),
+        )
+    });
+    let why = denials
+        .collect::<Option<Vec<String>>>()?
+        .into_iter()
+        .next()?;
     let why = format!(
         "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"[{}]\" permission: {why}",
         verbs.join(" ")
@@ -113,16 +145,24 @@ fn check_driver(call: &RequestContext<'_>, driver: &str, status: &Value) -> Opti
 
 /// Whether the user is a ServiceAccount with a token of the one node that the allocation is for.
 fn is_on_allocated_node(call: &RequestContext<'_>, allocation: &Value) -> bool {
-    let Some([node]) = call.user.extra.get(EXTRA_NODE_NAME).map(Vec::as_slice) else { return false };
-    let [term] = items(&allocation["nodeSelector"]["nodeSelectorTerms"]) else { return false };
+    let Some([node]) = call.user.extra.get(EXTRA_NODE_NAME).map(Vec::as_slice) else {
+        return false;
+    };
+    let [term] = items(&allocation["nodeSelector"]["nodeSelectorTerms"]) else {
+        return false;
+    };
     call.user.name.starts_with("system:serviceaccount:")
         && items(&term["matchExpressions"]).is_empty()
-        && term["matchFields"] == json!([{"key": "metadata.name", "operator": "In", "values": [node]}])
+        && term["matchFields"]
+            == json!([{"key": "metadata.name", "operator": "In", "values": [node]}])
 }
 
 fn attributes<'a>(verb: &'a str, subresource: &'a str) -> AuthzAttributes<'a> {
     let names = kinds::RESOURCE_CLAIM.names;
-    AuthzAttributes { subresource, ..AuthzAttributes::new(verb, names.group, names.plural) }
+    AuthzAttributes {
+        subresource,
+        ..AuthzAttributes::new(verb, names.group, names.plural)
+    }
 }
 
 /// Returns why the user lacks a permission.
@@ -130,6 +170,9 @@ fn denial(call: &RequestContext<'_>, attributes: &AuthzAttributes<'_>) -> Option
     let is_allowed = authz::authorize(&call.state, call.user, attributes).allowed();
     (!is_allowed).then(|| {
         let why = authz::forbidden_message(call.user, attributes);
-        format!("resourceclaims.resource.k8s.io {:?} is forbidden: {why}", attributes.name)
+        format!(
+            "resourceclaims.resource.k8s.io {:?} is forbidden: {why}",
+            attributes.name
+        )
     })
 }

@@ -10,7 +10,11 @@ use store_core::{Compare, Condition, KeyValue, Op, Txn};
 use super::plugin::prelude::*;
 use crate::storage_keys;
 
-pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin {
+    handles,
+    validate,
+    ..Plugin::NO_OP
+};
 
 /// A quota and its stored entry.
 struct StoredQuota<'a> {
@@ -36,7 +40,12 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     if admission.updates(kinds::POD) && has_deadline(new) == has_deadline(old) {
         return Ok(());
     }
-    Ok(charge_quotas(admission.call, new, Some(old).filter(|old| !old.is_null()), &mut admission.txn)?)
+    Ok(charge_quotas(
+        admission.call,
+        new,
+        Some(old).filter(|old| !old.is_null()),
+        &mut admission.txn,
+    )?)
 }
 
 /// Charges the quotas of the namespace for `new`, which replaces `old`. Rejects an object that exceeds a quota.
@@ -46,7 +55,10 @@ fn charge_quotas(
     old: Option<&Value>,
     txn: &mut Txn,
 ) -> Result<(), ApiError> {
-    let resource = QuotaResource { group: &call.storage_resource().group, plural: &call.resource.plural };
+    let resource = QuotaResource {
+        group: &call.storage_resource().group,
+        plural: &call.resource.plural,
+    };
     if !call.resource.namespaced() || !resource.is_counted() {
         return Ok(());
     }
@@ -57,7 +69,12 @@ fn charge_quotas(
         let quota = Quota::of(&document);
         if quota.covers(resource, new) {
             check_usage_known(call, resource, &quota, new)?;
-            covering.push(StoredQuota { key, entry, document, quota });
+            covering.push(StoredQuota {
+                key,
+                entry,
+                document,
+                quota,
+            });
         }
     }
     if covering.is_empty() {
@@ -69,13 +86,21 @@ fn charge_quotas(
         let class = |name: &str| {
             object::find(snapshot, resource.group, "deviceclasses", "", name).unwrap_or_default()
         };
-        let pod = |name: &str| object::find(snapshot, "", "pods", call.namespace(), name).unwrap_or_default();
+        let pod = |name: &str| {
+            object::find(snapshot, "", "pods", call.namespace(), name).unwrap_or_default()
+        };
         quota::add_extended_resources(new, &class, &pod, call.now, &mut usage);
     }
-    let negative: Vec<&str> =
-        usage.iter().filter(|(_, amount)| amount.is_negative()).map(|(name, _)| name.as_str()).collect();
+    let negative: Vec<&str> = usage
+        .iter()
+        .filter(|(_, amount)| amount.is_negative())
+        .map(|(name, _)| name.as_str())
+        .collect();
     if !negative.is_empty() {
-        let why = format!("quota usage is negative for resource(s): {}", negative.join(","));
+        let why = format!(
+            "quota usage is negative for resource(s): {}",
+            negative.join(",")
+        );
         return Err(call.forbidden(meta(new, "name"), why));
     }
     for stored in covering {
@@ -105,15 +130,27 @@ fn check_usage_known(
     quota: &Quota,
     new: &Value,
 ) -> Result<(), ApiError> {
-    let limited = || quota.hard.keys().map(String::as_str).filter(|name| resource.counts_as(name));
+    let limited = || {
+        quota
+            .hard
+            .keys()
+            .map(String::as_str)
+            .filter(|name| resource.counts_as(name))
+    };
     if call.is(kinds::POD)
         && let Some(missing) = quota::missing_requests(new, limited())
     {
-        return Err(call.forbidden(meta(new, "name"), format!("failed quota: {}: {missing}", quota.name)));
+        return Err(call.forbidden(
+            meta(new, "name"),
+            format!("failed quota: {}: {missing}", quota.name),
+        ));
     }
     if limited().any(|name| !quota.used.contains_key(name)) {
         let names = limited().collect::<Vec<_>>().join(",");
-        let why = format!("status unknown for quota: {}, resources: {names}", quota.name);
+        let why = format!(
+            "status unknown for quota: {}, resources: {names}",
+            quota.name
+        );
         return Err(call.forbidden(meta(new, "name"), why));
     }
     Ok(())
@@ -127,7 +164,12 @@ fn reserve(
     new: &Value,
     txn: &mut Txn,
 ) -> Result<(), ApiError> {
-    let StoredQuota { key, entry, mut document, quota } = stored;
+    let StoredQuota {
+        key,
+        entry,
+        mut document,
+        quota,
+    } = stored;
     let requested: ResourceList = added
         .iter()
         .filter(|(name, amount)| !amount.is_zero() && quota.hard.contains_key(*name))
@@ -138,10 +180,15 @@ fn reserve(
     }
     let mut used = quota.used.clone();
     quota::add(&mut used, &requested);
-    let exceeded: Vec<&String> = requested.keys().filter(|name| used[*name] > quota.hard[*name]).collect();
+    let exceeded: Vec<&String> = requested
+        .keys()
+        .filter(|name| used[*name] > quota.hard[*name])
+        .collect();
     if !exceeded.is_empty() {
         let format_exceeded = |amounts: &ResourceList| {
-            let chosen = exceeded.iter().filter_map(|name| Some(((*name).clone(), *amounts.get(*name)?)));
+            let chosen = exceeded
+                .iter()
+                .filter_map(|name| Some(((*name).clone(), *amounts.get(*name)?)));
             quota::format_list(&chosen.collect())
         };
         let why = format!(
@@ -154,9 +201,16 @@ fn reserve(
         return Err(call.forbidden(meta(new, "name"), why));
     }
     object::object_field_mut(&mut document, "status").insert("used".into(), quota::document(&used));
-    txn.compares.push(Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) });
+    txn.compares.push(Compare {
+        key: key.clone(),
+        expect: Condition::Revision(entry.mod_revision),
+    });
     let value = object::encode(&mut document);
-    txn.ops.push(Op::Put { key: key.clone(), value, expires_at_ms: None });
+    txn.ops.push(Op::Put {
+        key: key.clone(),
+        value,
+        expires_at_ms: None,
+    });
     Ok(())
 }
 

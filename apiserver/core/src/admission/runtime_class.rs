@@ -7,16 +7,23 @@ use api_typed::annotations::RUNTIME_HANDLER;
 
 use super::plugin::prelude::*;
 
-pub const PLUGIN: Plugin = Plugin { handles: |admission| admission.creates(kinds::POD), mutate, validate };
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| admission.creates(kinds::POD),
+    mutate,
+    validate,
+};
 
-const OVERHEAD_DIFFERS: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
+const OVERHEAD_DIFFERS: &str =
+    "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
 const OVERHEAD_UNDEFINED: &str =
     "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
 
 fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
     let class = class_of(admission, pod)?;
     if let Some(overhead) = class["overhead"].get("podFixed") {
-        object::object_field_mut(pod, "spec").entry("overhead").or_insert_with(|| overhead.clone());
+        object::object_field_mut(pod, "spec")
+            .entry("overhead")
+            .or_insert_with(|| overhead.clone());
     }
     if let Some(handler) = class.get("handler") {
         let annotations = object::map_field_mut(object::meta_mut(pod), "annotations");
@@ -44,16 +51,26 @@ fn class_of(admission: &Admission<'_>, pod: &Value) -> PlanResult<Value> {
     if name.is_empty() {
         return Ok(Value::Null);
     }
-    let class = admission.stored(kinds::RUNTIME_CLASS, name).and_then(|class| object::parse(&class));
-    let class = class.or_else(|| is_implicit_class(name).then(|| serde_json::json!({"handler": name})));
-    class.ok_or_else(|| admission.forbidden(pod, format!("pod rejected: RuntimeClass {name:?} not found")))
+    let class = admission
+        .stored(kinds::RUNTIME_CLASS, name)
+        .and_then(|class| object::parse(&class));
+    let class =
+        class.or_else(|| is_implicit_class(name).then(|| serde_json::json!({"handler": name})));
+    class.ok_or_else(|| {
+        admission.forbidden(
+            pod,
+            format!("pod rejected: RuntimeClass {name:?} not found"),
+        )
+    })
 }
 
 /// Merges the node selector and the tolerations of a class into a pod.
 fn merge_scheduling(scheduling: &Value, pod: &mut Value) -> Result<(), String> {
     for (key, required) in scheduling["nodeSelector"].as_object().into_iter().flatten() {
         let selector = object::map_field_mut(object::object_field_mut(pod, "spec"), "nodeSelector");
-        let own = selector.entry(key.clone()).or_insert_with(|| required.clone());
+        let own = selector
+            .entry(key.clone())
+            .or_insert_with(|| required.clone());
         if own != required {
             return Err(format!(
                 "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {}; pod.spec.nodeSelector[{key}] = {}",
@@ -65,7 +82,11 @@ fn merge_scheduling(scheduling: &Value, pod: &mut Value) -> Result<(), String> {
     let tolerations = items(&scheduling["tolerations"]);
     if !tolerations.is_empty() {
         let own = items(&pod["spec"]["tolerations"]);
-        let new: Vec<Value> = tolerations.iter().filter(|each| !own.contains(each)).cloned().collect();
+        let new: Vec<Value> = tolerations
+            .iter()
+            .filter(|each| !own.contains(each))
+            .cloned()
+            .collect();
         object::append(object::object_field_mut(pod, "spec"), "tolerations", new);
     }
     Ok(())

@@ -7,7 +7,8 @@ use crate::storage_keys;
 
 pub const PLUGIN: Plugin = Plugin {
     handles: |admission| {
-        admission.creates(kinds::POD) || admission.updates_subresource(kinds::POD, "ephemeralcontainers")
+        admission.creates(kinds::POD)
+            || admission.updates_subresource(kinds::POD, "ephemeralcontainers")
     },
     mutate,
     validate,
@@ -23,21 +24,34 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
     if !admission.creates(kinds::POD) || is_mirror(pod) {
         return Ok(());
     }
-    let name = match pod["spec"]["serviceAccountName"].as_str().unwrap_or_default() {
+    let name = match pod["spec"]["serviceAccountName"]
+        .as_str()
+        .unwrap_or_default()
+    {
         "" => "default".to_owned(),
         name => name.to_owned(),
     };
-    let account = admission.call.parsed(account_entry(admission, pod, &name)?)?;
+    let account = admission
+        .call
+        .parsed(account_entry(admission, pod, &name)?)?;
     let spec = object::object_field_mut(pod, "spec");
     spec.insert("serviceAccountName".into(), name.clone().into());
     spec.insert("serviceAccount".into(), name.into());
     let pull_secrets = &account["imagePullSecrets"];
-    if spec.get("imagePullSecrets").is_none_or(|own| items(own).is_empty()) && !items(pull_secrets).is_empty()
+    if spec
+        .get("imagePullSecrets")
+        .is_none_or(|own| items(own).is_empty())
+        && !items(pull_secrets).is_empty()
     {
         spec.insert("imagePullSecrets".into(), pull_secrets.clone());
     }
-    let own = spec.get("automountServiceAccountToken").and_then(Value::as_bool);
-    if own.or(account["automountServiceAccountToken"].as_bool()).unwrap_or(true) {
+    let own = spec
+        .get("automountServiceAccountToken")
+        .and_then(Value::as_bool);
+    if own
+        .or(account["automountServiceAccountToken"].as_bool())
+        .unwrap_or(true)
+    {
         mount_token(&admission.name_suffix, spec);
     }
     Ok(())
@@ -51,26 +65,46 @@ fn account_entry<'a>(
     let namespace = admission.call.namespace();
     let key = storage_keys::object("", "serviceaccounts", namespace, name);
     admission.call.state.snapshot.get(&key).ok_or_else(|| {
-        let why =
-            format!("error looking up service account {namespace}/{name}: serviceaccount {name:?} not found");
+        let why = format!(
+            "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
+        );
         admission.forbidden(pod, why)
     })
 }
 
 fn mount_token(suffix: &str, spec: &mut serde_json::Map<String, Value>) {
     let volumes = spec.get("volumes").map(items).unwrap_or_default();
-    let is_token = |volume: &&Value| volume["name"].as_str().is_some_and(|name| name.starts_with(VOLUME));
-    let existing =
-        volumes.iter().find(is_token).and_then(|volume| volume["name"].as_str()).map(str::to_owned);
-    let name = existing.clone().unwrap_or_else(|| format!("{VOLUME}{suffix}"));
+    let is_token = |volume: &&Value| {
+        volume["name"]
+            .as_str()
+            .is_some_and(|name| name.starts_with(VOLUME))
+    };
+    let existing = volumes
+        .iter()
+        .find(is_token)
+        .and_then(|volume| volume["name"].as_str())
+        .map(str::to_owned);
+    let name = existing
+        .clone()
+        .unwrap_or_else(|| format!("{VOLUME}{suffix}"));
     let mount = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
     let mut mounted = false;
     for field in ["initContainers", "containers"] {
-        for container in spec.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten() {
-            if items(&container["volumeMounts"]).iter().any(|m| m["mountPath"].as_str() == Some(MOUNT_PATH)) {
+        for container in spec
+            .get_mut(field)
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            if items(&container["volumeMounts"])
+                .iter()
+                .any(|m| m["mountPath"].as_str() == Some(MOUNT_PATH))
+            {
                 continue;
             }
-            let Some(container) = container.as_object_mut() else { continue };
+            let Some(container) = container.as_object_mut() else {
+                continue;
+            };
             let mounts = container.entry("volumeMounts").or_insert_with(|| json!([]));
             if let Value::Array(mounts) = mounts {
                 mounts.push(mount.clone());
@@ -95,28 +129,41 @@ fn token_volume(name: &str) -> Value {
 
 fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     let is_new = admission.creates(kinds::POD);
-    let name = pod["spec"]["serviceAccountName"].as_str().unwrap_or_default();
+    let name = pod["spec"]["serviceAccountName"]
+        .as_str()
+        .unwrap_or_default();
     if is_new && is_mirror(pod) {
         return check_mirror_pod(pod, name).map_err(|why| admission.forbidden(pod, why));
     }
     if name.is_empty() {
         let namespace = admission.call.namespace();
         let name = meta(pod, "name");
-        return Err(
-            admission.forbidden(pod, format!("no service account specified for pod {namespace}/{name}"))
-        );
+        return Err(admission.forbidden(
+            pod,
+            format!("no service account specified for pod {namespace}/{name}"),
+        ));
     }
     let entry = account_entry(admission, pod, name)?;
     let stored = entry.value();
-    let enforce = crate::json_scan::text(&stored, &["metadata", "annotations", ENFORCE_MOUNTABLE_SECRETS]);
-    if !matches!(enforce.as_deref(), Some("1" | "t" | "T" | "true" | "True" | "TRUE")) {
+    let enforce = crate::json_scan::text(
+        &stored,
+        &["metadata", "annotations", ENFORCE_MOUNTABLE_SECRETS],
+    );
+    if !matches!(
+        enforce.as_deref(),
+        Some("1" | "t" | "T" | "true" | "True" | "TRUE")
+    ) {
         return Ok(());
     }
     let account = admission.call.parsed(entry)?;
     let spec = &pod["spec"];
     let result = match is_new {
         true => check_secrets(&account, spec),
-        false => check_environment(&account, &spec["ephemeralContainers"], "ephemeral container"),
+        false => check_environment(
+            &account,
+            &spec["ephemeralContainers"],
+            "ephemeral container",
+        ),
     };
     result.map_err(|why| admission.forbidden(pod, why))
 }
@@ -131,8 +178,9 @@ fn check_mirror_pod(pod: &Value, account: &str) -> Result<(), String> {
     {
         return Err("a mirror pod may not reference secrets".into());
     }
-    let mut sources =
-        items(&pod["spec"]["volumes"]).iter().flat_map(|volume| items(&volume["projected"]["sources"]));
+    let mut sources = items(&pod["spec"]["volumes"])
+        .iter()
+        .flat_map(|volume| items(&volume["projected"]["sources"]));
     match sources.any(|source| source["serviceAccountToken"].is_object()) {
         true => Err("a mirror pod may not use ServiceAccountToken volume projections".into()),
         false => Ok(()),
@@ -158,13 +206,21 @@ fn check_secrets(account: &Value, spec: &Value) -> Result<(), String> {
     Ok(())
 }
 
-fn check_environment(account: &Value, containers: &Value, container_type: &str) -> Result<(), String> {
+fn check_environment(
+    account: &Value,
+    containers: &Value,
+    container_type: &str,
+) -> Result<(), String> {
     for container in items(containers) {
         let name = container["name"].as_str().unwrap_or_default();
         for variable in items(&container["env"]) {
             let variable_name = variable["name"].as_str().unwrap_or_default();
             let usage = format!("{container_type} {name} with envVar {variable_name} referencing");
-            check_mountable(account, &variable["valueFrom"]["secretKeyRef"]["name"], &usage)?;
+            check_mountable(
+                account,
+                &variable["valueFrom"]["secretKeyRef"]["name"],
+                &usage,
+            )?;
         }
         for source in items(&container["envFrom"]) {
             let usage = format!("{container_type} {name} with envFrom referencing");
@@ -176,7 +232,11 @@ fn check_environment(account: &Value, containers: &Value, container_type: &str) 
 
 /// Checks that the account lists a Secret. `secret` is its name, or null if `usage` refers to none.
 fn check_mountable(account: &Value, secret: &Value, usage: &str) -> Result<(), String> {
-    if secret.is_null() || items(&account["secrets"]).iter().any(|listed| listed["name"] == *secret) {
+    if secret.is_null()
+        || items(&account["secrets"])
+            .iter()
+            .any(|listed| listed["name"] == *secret)
+    {
         return Ok(());
     }
     Err(format!(

@@ -18,11 +18,19 @@ pub const PLUGIN: Plugin = Plugin {
 };
 
 fn mutate(admission: &mut Admission<'_>, secret: &mut Value) -> PlanResult<()> {
-    if secret["type"] != TYPE || secret["data"][TOKEN].as_str().is_some_and(|token| !token.is_empty()) {
+    if secret["type"] != TYPE
+        || secret["data"][TOKEN]
+            .as_str()
+            .is_some_and(|token| !token.is_empty())
+    {
         return Ok(());
     }
     let call = admission.call;
-    let annotation = |key: &str| secret["metadata"]["annotations"][key].as_str().unwrap_or_default();
+    let annotation = |key: &str| {
+        secret["metadata"]["annotations"][key]
+            .as_str()
+            .unwrap_or_default()
+    };
     let claims = Claims {
         namespace: call.namespace(),
         secret: call.name(),
@@ -30,6 +38,7 @@ fn mutate(admission: &mut Admission<'_>, secret: &mut Value) -> PlanResult<()> {
         account_uid: annotation(ACCOUNT_UID),
     };
     let token = call.sign_token(&claims.to_json())?;
-    object::object_field_mut(secret, "data").insert(TOKEN.into(), BASE64_STANDARD.encode(token).into());
+    object::object_field_mut(secret, "data")
+        .insert(TOKEN.into(), BASE64_STANDARD.encode(token).into());
     Ok(())
 }

@@ -23,13 +23,20 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let call = admission.call;
     if call.is(kinds::PERSISTENT_VOLUME_CLAIM) {
         if is_unshared(new) {
-            admission.warnings.extend(workload_warnings(call, meta(new, "name")));
+            admission
+                .warnings
+                .extend(workload_warnings(call, meta(new, "name")));
         }
     } else if new["spec"] != admission.attributes.old["spec"] {
         let names = &kinds::PERSISTENT_VOLUME_CLAIM.names;
         admission.warnings.extend(warning(new, |claim| {
-            let stored =
-                object::find(call.state.snapshot, names.group, names.plural, call.namespace(), claim);
+            let stored = object::find(
+                call.state.snapshot,
+                names.group,
+                names.plural,
+                call.namespace(),
+                claim,
+            );
             stored.is_some_and(|claim| is_unshared(&claim))
         }));
     }
@@ -45,14 +52,19 @@ fn workload_warnings(call: &RequestContext<'_>, claim: &str) -> Vec<String> {
     let mut warnings = Vec::new();
     let reference = format!("\"claimName\":\"{claim}\"");
     for kind in WORKLOADS {
-        let prefix = storage_keys::namespace_prefix(kind.names.group, kind.names.plural, call.namespace());
+        let prefix =
+            storage_keys::namespace_prefix(kind.names.group, kind.names.plural, call.namespace());
         for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
             // Searching is much faster than parsing each workload.
             let found = memchr::memmem::find(&entry.value(), reference.as_bytes());
-            let Some(workload) = found.and_then(|_| object::parse(&entry.value())) else { continue };
+            let Some(workload) = found.and_then(|_| object::parse(&entry.value())) else {
+                continue;
+            };
             let text = warning(&workload, |name| name == claim);
             warnings.extend(
-                text.map(|text| format!("{}/{}: {text}", kind.names.plural, meta(&workload, "name"))),
+                text.map(|text| {
+                    format!("{}/{}: {text}", kind.names.plural, meta(&workload, "name"))
+                }),
             );
         }
     }

@@ -14,7 +14,15 @@ use crate::cluster_state::admission_policies::{AdmissionPolicy, PolicyBinding};
 pub(super) mod type_checking;
 
 pub const PLUGIN: Plugin = Plugin {
-    handles: |admission| !admission.call.state.derived.policies().validating.is_empty(),
+    handles: |admission| {
+        !admission
+            .call
+            .state
+            .derived
+            .policies()
+            .validating
+            .is_empty()
+    },
     validate,
     ..Plugin::NO_OP
 };
@@ -48,7 +56,9 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     let mut audited = Vec::new();
     let mut annotations = Annotations::new();
     for (policy, mut bindings) in call.state.derived.policies().validating.with_bindings() {
-        let Some(matched) = matcher.matching_version(&policy.constraints, object) else { continue };
+        let Some(matched) = matcher.matching_version(&policy.constraints, object) else {
+            continue;
+        };
         bindings.retain(|binding| matcher.matches_binding(&binding.constraints, object));
         if bindings.is_empty() {
             continue;
@@ -78,7 +88,10 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
         call.audit.add(key, values.join(", "));
     }
     if !audited.is_empty() {
-        call.audit.add("validation.policy.admission.k8s.io/validation_failure", Value::from(audited));
+        call.audit.add(
+            "validation.policy.admission.k8s.io/validation_failure",
+            Value::from(audited),
+        );
     }
     rejected.map_or(Ok(()), |rejection| Err(rejection.into()))
 }
@@ -92,7 +105,10 @@ fn denials(
     annotations: &mut Annotations,
 ) -> Vec<Denial> {
     let configuration_error = |why: String| {
-        Vec::from_iter(failure(policy, why).map(|denial| Denial { is_configuration: true, ..denial }))
+        Vec::from_iter(failure(policy, why).map(|denial| Denial {
+            is_configuration: true,
+            ..denial
+        }))
     };
     let compiled = match policy.compiled() {
         Ok(compiled) => compiled,
@@ -120,7 +136,10 @@ fn denials(
 
 /// Returns the denial for an error, unless the policy ignores failures.
 fn failure(policy: &AdmissionPolicy, message: String) -> Option<Denial> {
-    (!policy.ignore_failures).then(|| Denial { message, ..Denial::default() })
+    (!policy.ignore_failures).then(|| Denial {
+        message,
+        ..Denial::default()
+    })
 }
 
 fn evaluate(
@@ -140,23 +159,27 @@ fn evaluate(
                 index,
                 is_configuration: false,
             }),
-            Err(why) => {
-                denials.extend(failure(policy, why.to_string()).map(|denial| Denial { index, ..denial }))
-            }
+            Err(why) => denials
+                .extend(failure(policy, why.to_string()).map(|denial| Denial { index, ..denial })),
         }
     }
     denials
 }
 
 /// Returns the message for a validation that is not true.
-fn message(validation: &Validation, variables: &CelVariables<'_>, budget: &mut CelBudget) -> String {
+fn message(
+    validation: &Validation,
+    variables: &CelVariables<'_>,
+    budget: &mut CelBudget,
+) -> String {
     let text = validation.message_expression.as_ref().and_then(|message| {
         match variables.value(message, &validation.expression.text, budget) {
             Ok(Cel::String(text)) => Some(text.trim().to_owned()),
             _ => None,
         }
     });
-    let fits = |text: &String| !text.is_empty() && text.len() <= MAX_MESSAGE && !text.contains('\n');
+    let fits =
+        |text: &String| !text.is_empty() && text.len() <= MAX_MESSAGE && !text.contains('\n');
     match text.filter(fits) {
         Some(text) => text,
         None if !validation.message.is_empty() => validation.message.to_string(),
@@ -173,7 +196,11 @@ fn annotate(
 ) -> Vec<String> {
     let mut budget = CelBudget::new();
     let mut errors = Vec::new();
-    for (annotation, spec) in compiled.annotations.iter().zip(items(&policy.spec["auditAnnotations"])) {
+    for (annotation, spec) in compiled
+        .annotations
+        .iter()
+        .zip(items(&policy.spec["auditAnnotations"]))
+    {
         match variables.value(&annotation.program, &annotation.text, &mut budget) {
             Ok(Cel::String(text)) if !text.trim().is_empty() => {
                 let key = format!("{}/{}", policy.name, spec["key"].as_str().unwrap_or_default());
@@ -211,10 +238,14 @@ fn rejection(
         "RequestEntityTooLarge" => (413, "RequestEntityTooLarge"),
         _ => (422, "Invalid"),
     };
-    let mut status = Status::forbidden(admission.call.resource, admission.attributes.name, &message);
+    let mut status =
+        Status::forbidden(admission.call.resource, admission.attributes.name, &message);
     (status.code, status.reason) = (code, reason);
     if let Some(details) = &mut status.details {
-        details.causes.push(StatusCause { message, ..StatusCause::default() });
+        details.causes.push(StatusCause {
+            message,
+            ..StatusCause::default()
+        });
     }
     status.into()
 }

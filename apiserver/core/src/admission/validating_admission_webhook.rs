@@ -7,7 +7,15 @@ use crate::plan_types::PlanError;
 use crate::webhook_calls::{WebhookCalls, WebhookError};
 
 pub const PLUGIN: Plugin = Plugin {
-    handles: |admission| !admission.call.state.derived.webhooks().validating.is_empty(),
+    handles: |admission| {
+        !admission
+            .call
+            .state
+            .derived
+            .webhooks()
+            .validating
+            .is_empty()
+    },
     validate,
     ..Plugin::NO_OP
 };
@@ -21,7 +29,9 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     let mut result = Ok(());
     let mut matched = 0;
     for hook in admission.call.state.derived.webhooks().validating() {
-        let Some(objects) = matcher.match_webhook(hook, object)? else { continue };
+        let Some(objects) = matcher.match_webhook(hook, object)? else {
+            continue;
+        };
         let index = matched;
         matched += 1;
         let response = match matcher.call_webhook(hook, objects) {
@@ -35,7 +45,10 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
         result = result.and(match response {
             Ok(response) => check_allowed(matcher.call, hook, response),
             Err(error) => apply_failure_policy(hook, &error).map(|()| {
-                matcher.call.audit.add(format_args!("{FAILED_OPEN_PREFIX}{index}"), &hook.name);
+                matcher
+                    .call
+                    .audit
+                    .add(format_args!("{FAILED_OPEN_PREFIX}{index}"), &hook.name);
             }),
         });
     }
@@ -47,10 +60,13 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
 
 /// Checks that a response has no patch: validating webhooks may not change objects.
 fn check_no_patch(response: &Value) -> Result<&Value, WebhookError> {
-    match ["patch", "patchType"].into_iter().find(|field| !response[*field].is_null()) {
-        Some(field) => {
-            Err(WebhookError::Response(format!("validating webhook may not return response.{field}")))
-        }
+    match ["patch", "patchType"]
+        .into_iter()
+        .find(|field| !response[*field].is_null())
+    {
+        Some(field) => Err(WebhookError::Response(format!(
+            "validating webhook may not return response.{field}"
+        ))),
         None => Ok(response),
     }
 }

@@ -28,16 +28,27 @@ impl Unavailable {
     /// Returns the result of a request for the discovery document at `url` that has failed.
     pub fn failed_discovery(url: &str, error: &str) -> Unavailable {
         let message = format!("failing or missing response from {url}: {error}");
-        Unavailable { reason: "FailedDiscoveryCheck", message }
+        Unavailable {
+            reason: "FailedDiscoveryCheck",
+            message,
+        }
     }
 }
 
 /// Returns how to connect to the Service of an aggregated API.
 pub fn route(snapshot: &Snapshot, backend: &ServiceBackend) -> Result<WebhookRoute, Unavailable> {
-    let ServiceBackend { namespace, name, port, .. } = backend;
+    let ServiceBackend {
+        namespace,
+        name,
+        port,
+        ..
+    } = backend;
     let subject = format!("service/{name} in {namespace:?}");
     let Some(service) = object::find(snapshot, "", "services", namespace, name) else {
-        return Err(Unavailable { reason: "ServiceNotFound", message: format!("{subject} is not present") });
+        return Err(Unavailable {
+            reason: "ServiceNotFound",
+            message: format!("{subject} is not present"),
+        });
     };
     if service["spec"]["type"] == "ExternalName"
         && let Some(host) = service["spec"]["externalName"].as_str()
@@ -46,14 +57,20 @@ pub fn route(snapshot: &Snapshot, backend: &ServiceBackend) -> Result<WebhookRou
     }
     let Some(port_name) = service_endpoints::port_name(&service, (*port).into()) else {
         let message = format!("{subject} is not listening on port {port}");
-        return Err(Unavailable { reason: "ServicePortError", message });
+        return Err(Unavailable {
+            reason: "ServicePortError",
+            message,
+        });
     };
     let endpoints = service_endpoints::ready_endpoints(snapshot, namespace, name, port_name);
     if !endpoints.is_empty() {
         return Ok(WebhookRoute::Endpoints(endpoints));
     }
     let (reason, message) = match service_endpoints::slices(snapshot, namespace, name).is_empty() {
-        true => ("EndpointsNotFound", format!("cannot find endpointslices for {subject}")),
+        true => (
+            "EndpointsNotFound",
+            format!("cannot find endpointslices for {subject}"),
+        ),
         false => (
             "MissingEndpoints",
             format!("endpointslices for {subject} have no addresses with port name {port_name:?}"),
@@ -64,7 +81,8 @@ pub fn route(snapshot: &Snapshot, backend: &ServiceBackend) -> Result<WebhookRou
 
 /// Returns the headers of the requests that check a server.
 pub fn check_headers() -> HeaderMap {
-    let mut headers = HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static("application/json"))]);
+    let mut headers =
+        HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static("application/json"))]);
     // Cannot fail for these names.
     let _ = front_proxy::set_user(
         &mut headers,
@@ -85,14 +103,26 @@ pub fn record_txn(
     AggregatedApi::read(&stored).filter(|current| current.service == checked.service)?;
     let (condition, discovered) = match result {
         Ok(discovered) => (["True", "Passed", "all checks passed"], discovered.clone()),
-        Err(Unavailable { reason, message }) => (["False", reason, message], DiscoveredApi::empty()),
+        Err(Unavailable { reason, message }) => {
+            (["False", reason, message], DiscoveredApi::empty())
+        }
     };
     let mut ops = Vec::from_iter(set_condition(&stored, condition, now));
     let key = storage_keys::discovered_api(&checked.name);
-    if snapshot.get(&key).is_none_or(|entry| entry.value() != discovered.0) {
-        ops.push(Op::Put { key, value: Stored::plain(discovered.0), expires_at_ms: None });
+    if snapshot
+        .get(&key)
+        .is_none_or(|entry| entry.value() != discovered.0)
+    {
+        ops.push(Op::Put {
+            key,
+            value: Stored::plain(discovered.0),
+            expires_at_ms: None,
+        });
     }
-    (!ops.is_empty()).then(|| Txn { compares: vec![unchanged], ops })
+    (!ops.is_empty()).then(|| Txn {
+        compares: vec![unchanged],
+        ops,
+    })
 }
 
 /// Returns transactions that remove the results of checks for APIServices that were deleted or have become local.
@@ -108,7 +138,10 @@ pub fn cleanup_txns(snapshot: &Snapshot, now: Timestamp) -> Vec<Txn> {
                 ["True", "Local", "Local APIServices are always available"],
                 now,
             ));
-            txns.push(Txn { compares: vec![unchanged], ops });
+            txns.push(Txn {
+                compares: vec![unchanged],
+                ops,
+            });
         }
     }
     txns
@@ -118,22 +151,41 @@ pub fn cleanup_txns(snapshot: &Snapshot, now: Timestamp) -> Vec<Txn> {
 fn read(snapshot: &Snapshot, name: &str) -> (Value, Compare) {
     let key = storage_keys::api_service(name);
     let entry = snapshot.get(&key);
-    let expect = entry.map_or(Condition::Absent, |entry| Condition::Revision(entry.mod_revision));
-    (entry.and_then(|entry| object::parse(&entry.value())).unwrap_or_default(), Compare { key, expect })
+    let expect = entry.map_or(Condition::Absent, |entry| {
+        Condition::Revision(entry.mod_revision)
+    });
+    (
+        entry
+            .and_then(|entry| object::parse(&entry.value()))
+            .unwrap_or_default(),
+        Compare { key, expect },
+    )
 }
 
 /// Returns the write that sets the condition and leaves the others; `None` if nothing changes, or `old` is null.
 fn set_condition(old: &Value, [status, reason, message]: [&str; 3], now: Timestamp) -> Option<Op> {
-    let resource = ResourceRegistry::builtin().by_type(old["apiVersion"].as_str()?, old["kind"].as_str()?)?;
+    let resource =
+        ResourceRegistry::builtin().by_type(old["apiVersion"].as_str()?, old["kind"].as_str()?)?;
     let mut conditions = items(&old["status"]["conditions"]).to_vec();
-    let available = json!({"type": "Available", "status": status, "reason": reason, "message": message});
+    let available =
+        json!({"type": "Available", "status": status, "reason": reason, "message": message});
     condition::set(&mut conditions, available, &api::time::format(now));
     if conditions == items(&old["status"]["conditions"]) {
         return None;
     }
     let mut new = old.clone();
     new["status"] = json!({"conditions": conditions});
-    system_objects::update_managed_fields(resource, ObjectPart::Sub("status"), Some(old), &mut new, now);
+    system_objects::update_managed_fields(
+        resource,
+        ObjectPart::Sub("status"),
+        Some(old),
+        &mut new,
+        now,
+    );
     let key = storage_keys::api_service(object::meta(old, "name"));
-    Some(Op::Put { key, value: object::encode(&mut new), expires_at_ms: None })
+    Some(Op::Put {
+        key,
+        value: object::encode(&mut new),
+        expires_at_ms: None,
+    })
 }

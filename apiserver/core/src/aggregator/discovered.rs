@@ -53,7 +53,9 @@ impl DiscoveredApi {
         let url = index["paths"][api.path()]["serverRelativeURL"].as_str();
         let hash = url.map(|url| api::openapi::hash(url.as_bytes()));
         // As in Kubernetes, a server with an invalid document is available, and its discovery is stale.
-        let Ok(list) = serde_json::from_slice::<ResourceList>(resource_list) else { return Self::empty() };
+        let Ok(list) = serde_json::from_slice::<ResourceList>(resource_list) else {
+            return Self::empty();
+        };
         let mut listed = list.resources.unwrap_or_default();
         // Some servers use a random order, which would cause a write after each check.
         listed.sort_by(|a, b| a.name.cmp(&b.name));
@@ -85,12 +87,16 @@ fn convert(api: &AggregatedApi, listed: &[ListedResource]) -> Vec<Value> {
             "version": each.version.as_ref().unwrap_or(&api.version), "kind": each.kind});
         let verbs = json!(each.verbs.as_deref().unwrap_or_default());
         if !subresource.is_empty() {
-            subresources.push(json!({"subresource": subresource, "responseKind": kind, "verbs": verbs}));
+            subresources
+                .push(json!({"subresource": subresource, "responseKind": kind, "verbs": verbs}));
             continue;
         }
         resource["responseKind"] = kind;
         resource["verbs"] = verbs;
-        for (field, names) in [("shortNames", &each.short_names), ("categories", &each.categories)] {
+        for (field, names) in [
+            ("shortNames", &each.short_names),
+            ("categories", &each.categories),
+        ] {
             if let Some(names) = names {
                 resource[field] = json!(names);
             }
@@ -112,16 +118,25 @@ fn stored(snapshot: &Snapshot, api: &AggregatedApi) -> Option<Bytes> {
 
 /// Returns the entry of an API in aggregated discovery.
 pub(crate) fn version_discovery(snapshot: &Snapshot, api: &AggregatedApi) -> Value {
-    let discovered = stored(snapshot, api).and_then(|bytes| object::parse(&bytes)).unwrap_or_default();
+    let discovered = stored(snapshot, api)
+        .and_then(|bytes| object::parse(&bytes))
+        .unwrap_or_default();
     match discovered.get("resources") {
-        Some(resources) => json!({"version": api.version, "resources": resources, "freshness": "Current"}),
+        Some(resources) => {
+            json!({"version": api.version, "resources": resources, "freshness": "Current"})
+        }
         None => json!({"version": api.version, "freshness": "Stale"}),
     }
 }
 
 /// Returns path and hash of the OpenAPI v3 documents of all available APIs.
 pub fn openapi_documents(snapshot: &Snapshot, indexes: &StateIndexes) -> Vec<(String, String)> {
-    let hash =
-        |api: &AggregatedApi| Some(json_scan::text(&stored(snapshot, api)?, &["openapi"])?.into_owned());
-    indexes.aggregated().all().filter_map(|api| Some((api.path(), hash(api)?))).collect()
+    let hash = |api: &AggregatedApi| {
+        Some(json_scan::text(&stored(snapshot, api)?, &["openapi"])?.into_owned())
+    };
+    indexes
+        .aggregated()
+        .all()
+        .filter_map(|api| Some((api.path(), hash(api)?)))
+        .collect()
 }

@@ -39,17 +39,23 @@ pub(super) fn set_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiEr
     if !user.uid.is_empty() {
         append(headers, UID, &user.uid)?;
     }
-    user.groups.iter().try_for_each(|group| append(headers, GROUP, group))?;
+    user.groups
+        .iter()
+        .try_for_each(|group| append(headers, GROUP, group))?;
     for (key, values) in &user.extra {
         let name = format!("{EXTRA_PREFIX}{}", url_encoding::encode(key));
-        values.iter().try_for_each(|value| append(headers, &name, value))?;
+        values
+            .iter()
+            .try_for_each(|value| append(headers, &name, value))?;
     }
     Ok(())
 }
 
 fn append(headers: &mut HeaderMap, name: &str, text: &str) -> Result<(), ApiError> {
     // The receiver removes white space around a value, which would result in another user or group.
-    let value = HeaderValue::from_bytes(text.as_bytes()).ok().filter(|_| text.trim_ascii() == text);
+    let value = HeaderValue::from_bytes(text.as_bytes())
+        .ok()
+        .filter(|_| text.trim_ascii() == text);
     let header = HeaderName::try_from(name).ok().zip(value);
     match header.and_then(|(name, value)| headers.try_append(name, value).ok()) {
         Some(_) => Ok(()),
@@ -66,13 +72,21 @@ mod tests {
     #[test]
     fn identity_is_forwarded_exactly_or_not_at_all() {
         let extra = [("k8s.io/pod%".to_owned(), vec!["web".to_owned()])].into();
-        let user = User { uid: "1".into(), extra, ..User::authenticated("zoë", &[]) };
+        let user = User {
+            uid: "1".into(),
+            extra,
+            ..User::authenticated("zoë", &[])
+        };
         let mut headers = HeaderMap::new();
         set_user(&mut headers, &user).expect("valid");
-        let found = [USER, UID, "x-remote-extra-k8s.io%2fpod%25"].map(|name| headers[name].as_bytes());
+        let found =
+            [USER, UID, "x-remote-extra-k8s.io%2fpod%25"].map(|name| headers[name].as_bytes());
         assert_eq!(found, ["zoë", "1", "web"].map(str::as_bytes));
         for name in ["admin ", "\tadmin", "a\r\nX-Remote-Group: system:masters"] {
-            assert!(set_user(&mut headers, &User::authenticated(name, &[])).is_err(), "{name}");
+            assert!(
+                set_user(&mut headers, &User::authenticated(name, &[])).is_err(),
+                "{name}"
+            );
         }
     }
 }

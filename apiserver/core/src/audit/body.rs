@@ -22,33 +22,50 @@ impl AuditedBody {
     /// Decodes the body of a request for a resource. An invalid body is not logged.
     pub fn of_request(request: &ParsedRequest, settings: &AuditSettings) -> AuditedBody {
         // The writes of a plan can contain Secrets, which the policy may have excluded.
-        if request.info.group == orlop_registry::GROUP && request.info.resource == orlop_registry::PLANS {
+        if request.info.group == orlop_registry::GROUP
+            && request.info.resource == orlop_registry::PLANS
+        {
             return AuditedBody::default();
         }
         let is_patch = request.info.verb == RequestVerb::Patch;
         let is_logged = settings.level >= AuditLevel::Request;
         let document = match is_patch {
             true if !is_logged => None,
-            true => {
-                object::parse(&request.body).or_else(|| body::apply_config(request, &mut Vec::new()).ok())
-            }
+            true => object::parse(&request.body)
+                .or_else(|| body::apply_config(request, &mut Vec::new()).ok()),
             false => body::document(request, &mut Vec::new()).ok(),
         };
-        let Some(document) = document else { return AuditedBody::default() };
-        let identity: &[&str] = if is_patch { &[] } else { &["name", "uid", "resourceVersion"] };
+        let Some(document) = document else {
+            return AuditedBody::default();
+        };
+        let identity: &[&str] = if is_patch {
+            &[]
+        } else {
+            &["name", "uid", "resourceVersion"]
+        };
         let mut summary = select(&document["metadata"], identity);
         summary.retain(|_, value| value.is_string());
-        AuditedBody { summary, json: is_logged.then(|| encode(document, settings)) }
+        AuditedBody {
+            summary,
+            json: is_logged.then(|| encode(document, settings)),
+        }
     }
 
     /// Decodes the body of the response to a request for a resource, or that of an error.
     pub fn of_response(bytes: &[u8], settings: &AuditSettings) -> AuditedBody {
         // Error ignored: the event is logged without a body that is neither JSON nor protobuf.
         let document = object::parse(bytes).or_else(|| api::protobuf::decode_response(bytes).ok());
-        let Some(document) = document else { return AuditedBody::default() };
+        let Some(document) = document else {
+            return AuditedBody::default();
+        };
         let is_status = document["kind"] == "Status" && document["apiVersion"] == "v1";
-        let fields: &[&str] = if is_status { &["status", "message", "reason", "details"] } else { &[] };
-        let is_logged = settings.level == AuditLevel::RequestResponse && !quotes_other_resources(&document);
+        let fields: &[&str] = if is_status {
+            &["status", "message", "reason", "details"]
+        } else {
+            &[]
+        };
+        let is_logged =
+            settings.level == AuditLevel::RequestResponse && !quotes_other_resources(&document);
         AuditedBody {
             summary: select(&document, fields),
             json: is_logged.then(|| encode(document, settings)),
@@ -58,13 +75,20 @@ impl AuditedBody {
 
 /// Whether a response can quote logs, which are never audited, and objects that the policy may have excluded.
 fn quotes_other_resources(document: &Value) -> bool {
-    let group = document["apiVersion"].as_str().and_then(|version| version.split('/').next());
-    group == Some(orlop_registry::GROUP) && (document["kind"] == "Explanation" || document["kind"] == "Plan")
+    let group = document["apiVersion"]
+        .as_str()
+        .and_then(|version| version.split('/').next());
+    group == Some(orlop_registry::GROUP)
+        && (document["kind"] == "Explanation" || document["kind"] == "Plan")
 }
 
 fn select(value: &Value, fields: &[&str]) -> Map<String, Value> {
-    let field =
-        |name: &&str| Some(((*name).to_owned(), value.get(name).filter(|field| *field != "")?.clone()));
+    let field = |name: &&str| {
+        Some((
+            (*name).to_owned(),
+            value.get(name).filter(|field| *field != "")?.clone(),
+        ))
+    };
     fields.iter().filter_map(field).collect()
 }
 
@@ -73,7 +97,10 @@ fn encode(mut document: Value, settings: &AuditSettings) -> String {
         remove_managed_fields(&mut document, "/metadata");
         for (list, metadata) in [("items", "/metadata"), ("rows", "/object/metadata")] {
             let items = document.get_mut(list).and_then(Value::as_array_mut);
-            items.into_iter().flatten().for_each(|item| remove_managed_fields(item, metadata));
+            items
+                .into_iter()
+                .flatten()
+                .for_each(|item| remove_managed_fields(item, metadata));
         }
     }
     document.to_string()
@@ -87,7 +114,8 @@ fn remove_managed_fields(value: &mut Value, metadata: &str) {
 
 #[test]
 fn explanations_are_not_logged() {
-    let response = |version: &str| serde_json::json!({"apiVersion": version, "kind": "Explanation"});
+    let response =
+        |version: &str| serde_json::json!({"apiVersion": version, "kind": "Explanation"});
     assert!(quotes_other_resources(&response("orlop.dev/v1")));
     assert!(!quotes_other_resources(&response("example.com/v1")));
 }

@@ -118,7 +118,8 @@ impl AuditEvent {
     /// of resources return keys and backups, which must never be logged.
     pub fn needs_response_body(&self, code: u16) -> bool {
         code >= 400
-            || (self.settings.level == AuditLevel::RequestResponse && self.fields["objectRef"].is_object())
+            || (self.settings.level == AuditLevel::RequestResponse
+                && self.fields["objectRef"].is_object())
     }
 
     /// Records the response.
@@ -138,15 +139,21 @@ impl AuditEvent {
             return None;
         }
         let mut annotations = self.annotations.to_map();
-        annotations
-            .retain(|key, _| self.settings.level >= AuditLevel::Request || !key.starts_with(PATCH_PREFIX));
+        annotations.retain(|key, _| {
+            self.settings.level >= AuditLevel::Request || !key.starts_with(PATCH_PREFIX)
+        });
         // Users without permissions must not be able to fill the log with bodies.
-        let request =
-            Some(&self.request).filter(|_| annotations.get(DECISION).is_some_and(|value| value == "allow"));
+        let request = Some(&self.request).filter(|_| {
+            annotations
+                .get(DECISION)
+                .is_some_and(|value| value == "allow")
+        });
         let mut event = self.fields.clone();
         event["stage"] = json!(stage);
         event["stageTimestamp"] = api::time::format_micro(now).into();
-        if let (Some(request), Some(Value::Object(reference))) = (request, event.get_mut("objectRef")) {
+        if let (Some(request), Some(Value::Object(reference))) =
+            (request, event.get_mut("objectRef"))
+        {
             for (field, value) in &request.summary {
                 reference.entry(field).or_insert_with(|| value.clone());
             }
@@ -171,9 +178,14 @@ impl AuditEvent {
 
     fn response_status(&self, stage: AuditStage) -> Value {
         let (code, mut status) = match &self.response {
-            _ if stage == AuditStage::Panic => (500, json!({"status": "Failure", "reason": "InternalError"})),
+            _ if stage == AuditStage::Panic => {
+                (500, json!({"status": "Failure", "reason": "InternalError"}))
+            }
             Some((code, body)) => (*code, body.summary.clone().into()),
-            None => (200, json!({"status": "Success", "message": "Connection closed early"})),
+            None => (
+                200,
+                json!({"status": "Success", "message": "Connection closed early"}),
+            ),
         };
         status["code"] = code.into();
         status["metadata"] = Map::new().into();
@@ -183,16 +195,30 @@ impl AuditEvent {
 
 /// Returns the first `limit` bytes of a client's text, with a marker if it is longer.
 fn truncate(text: &[u8], limit: usize) -> String {
-    let suffix = if text.len() > limit { "...TRUNCATED" } else { "" };
-    format!("{}{suffix}", String::from_utf8_lossy(&text[..text.len().min(limit)]))
+    let suffix = if text.len() > limit {
+        "...TRUNCATED"
+    } else {
+        ""
+    };
+    format!(
+        "{}{suffix}",
+        String::from_utf8_lossy(&text[..text.len().min(limit)])
+    )
 }
 
 /// Returns the addresses in `X-Forwarded-For` and `X-Real-Ip`, then that of the connection. Clients can forge all but
 /// the last one.
 fn source_ips(headers: &HeaderMap, peer: IpAddr) -> Vec<IpAddr> {
-    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let mut addresses: Vec<IpAddr> =
-        text("x-forwarded-for").split(',').filter_map(|address| address.trim().parse().ok()).collect();
+    let text = |name: &str| {
+        headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+    };
+    let mut addresses: Vec<IpAddr> = text("x-forwarded-for")
+        .split(',')
+        .filter_map(|address| address.trim().parse().ok())
+        .collect();
     if let Ok(address) = text("x-real-ip").parse()
         && !addresses.contains(&address)
     {

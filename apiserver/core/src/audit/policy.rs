@@ -97,17 +97,22 @@ impl AuditPolicy {
         let mut document: Value = formats::yaml::parse(text, formats::yaml::Options::default())
             .map_err(|error| AuditPolicyError(error.to_string()))?;
         if document["apiVersion"] != API_VERSION || document["kind"] != "Policy" {
-            return Err(AuditPolicyError(format!("expected `apiVersion: {API_VERSION}` and `kind: Policy`")));
+            return Err(AuditPolicyError(format!(
+                "expected `apiVersion: {API_VERSION}` and `kind: Policy`"
+            )));
         }
         // Fields without a value, such as `users:`, count as absent.
         api::json::remove_nulls(&mut document);
-        let policy: AuditPolicy =
-            serde_json::from_value(document).map_err(|error| AuditPolicyError(error.to_string()))?;
+        let policy: AuditPolicy = serde_json::from_value(document)
+            .map_err(|error| AuditPolicyError(error.to_string()))?;
         if policy.rules.is_empty() {
-            return Err(AuditPolicyError("rules: at least one rule is required".to_owned()));
+            return Err(AuditPolicyError(
+                "rules: at least one rule is required".to_owned(),
+            ));
         }
         for (index, rule) in policy.rules.iter().enumerate() {
-            rule.validate().map_err(|why| AuditPolicyError(format!("rules[{index}].{why}")))?;
+            rule.validate()
+                .map_err(|why| AuditPolicyError(format!("rules[{index}].{why}")))?;
         }
         Ok(policy)
     }
@@ -117,8 +122,10 @@ impl AuditPolicy {
     pub fn evaluate(&self, user: Option<&User>, info: &RequestInfo) -> Option<AuditSettings> {
         let method = info.method_verb();
         let attributes = AuthzAttributes::of(info, &method);
-        let rule =
-            self.rules.iter().find(|rule| rule.matches_user(user) && rule.matches_request(&attributes))?;
+        let rule = self
+            .rules
+            .iter()
+            .find(|rule| rule.matches_user(user) && rule.matches_request(&attributes))?;
         Some(AuditSettings {
             level: rule.level.filter(|level| *level != AuditLevel::None)?,
             omit_stages: [&self.omit_stages[..], &rule.omit_stages].concat(),
@@ -139,12 +146,21 @@ impl Rule {
         }
         for url in self.non_resource_urls.iter().filter(|url| *url != "*") {
             if !url.starts_with('/') || url.strip_suffix('*').unwrap_or(url).contains('*') {
-                return Err(format!("nonResourceURLs: {url:?} must begin with /, and only end with *"));
+                return Err(format!(
+                    "nonResourceURLs: {url:?} must begin with /, and only end with *"
+                ));
             }
         }
-        for GroupResources { group, resources, resource_names } in &self.resources {
+        for GroupResources {
+            group,
+            resources,
+            resource_names,
+        } in &self.resources
+        {
             if !matches!(group.as_str(), "" | "*") && !api::names::is_dns1123_subdomain(group) {
-                return Err(format!("resources: {group:?} is not the name of an API group"));
+                return Err(format!(
+                    "resources: {group:?} is not the name of an API group"
+                ));
             }
             if resources.is_empty() && !resource_names.is_empty() {
                 return Err("resources: resourceNames requires at least one resource".into());
@@ -158,8 +174,11 @@ impl Rule {
     }
 
     fn matches_user(&self, user: Option<&User>) -> bool {
-        empty_or_any(&self.users, |name| user.is_some_and(|user| user.name == *name))
-            && empty_or_any(&self.user_groups, |group| user.is_some_and(|user| user.in_group(group)))
+        empty_or_any(&self.users, |name| {
+            user.is_some_and(|user| user.name == *name)
+        }) && empty_or_any(&self.user_groups, |group| {
+            user.is_some_and(|user| user.in_group(group))
+        })
     }
 
     fn matches_request(&self, request: &AuthzAttributes<'_>) -> bool {

@@ -7,7 +7,9 @@ use crate::request::RequestInfo;
 use crate::user::User;
 
 fn policy(rules: &str) -> Result<AuditPolicy, AuditPolicyError> {
-    AuditPolicy::parse(&format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{rules}]"))
+    AuditPolicy::parse(&format!(
+        "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{rules}]"
+    ))
 }
 
 #[test]
@@ -27,13 +29,21 @@ fn rules_match_users_verbs_resources_and_paths() {
         ("resources: [{group: '*', resources: ['*']}]", log, true),
         ("resources: [{resources: ['pods/*']}]", pod, true),
         ("resources: [{resources: ['*/log']}]", log, true),
-        ("resources: [{resources: [pods], resourceNames: [q]}]", pod, false),
+        (
+            "resources: [{resources: [pods], resourceNames: [q]}]",
+            pod,
+            false,
+        ),
         ("nonResourceURLs: ['/api*']", "/apis", true),
         ("nonResourceURLs: ['/api*']", pod, false),
     ] {
         let policy = policy(&format!("{{level: None, {rule}}}, {{level: Metadata}}")).unwrap();
         let info = RequestInfo::parse(&http::Method::GET, path, "").unwrap();
-        assert_eq!(policy.evaluate(Some(&user), &info).is_none(), expected, "{rule} {path}");
+        assert_eq!(
+            policy.evaluate(Some(&user), &info).is_none(),
+            expected,
+            "{rule} {path}"
+        );
     }
 }
 
@@ -43,9 +53,18 @@ fn invalid_policies_are_rejected() {
         ("", "at least one rule"),
         ("{verbs: [get]}", "rules[0].level"),
         ("{level: All}", "unknown variant `All`"),
-        ("{level: None, nonResourceURLs: ['/*/a']}", "only end with *"),
-        ("{level: None, nonResourceURLs: [/a], namespaces: [a]}", "cannot be combined"),
-        ("{level: None, resources: [{group: apps/v1}]}", "not the name of an API group"),
+        (
+            "{level: None, nonResourceURLs: ['/*/a']}",
+            "only end with *",
+        ),
+        (
+            "{level: None, nonResourceURLs: [/a], namespaces: [a]}",
+            "cannot be combined",
+        ),
+        (
+            "{level: None, resources: [{group: apps/v1}]}",
+            "not the name of an API group",
+        ),
     ] {
         let error = policy(rules).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
@@ -64,8 +83,13 @@ fn protobuf_responses_are_logged_as_json() {
         AuditedBody::of_response(&bytes, &settings)
     };
     let item = json!({"metadata": {"name": "a", "managedFields": [{"manager": "m"}]}});
-    let list = decode(json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": {}, "items": [item]}));
-    assert!(list.json.is_some_and(|json| json.contains(r#""name":"a""#) && !json.contains("managedFields")));
+    let list = decode(
+        json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": {}, "items": [item]}),
+    );
+    assert!(
+        list.json
+            .is_some_and(|json| json.contains(r#""name":"a""#) && !json.contains("managedFields"))
+    );
     let status = decode(json!({"apiVersion": "v1", "kind": "Status", "reason": "NotFound"}));
     assert_eq!(status.summary["reason"], "NotFound");
 }

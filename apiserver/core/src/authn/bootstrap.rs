@@ -4,8 +4,8 @@
 //! (<https://kubernetes.io/docs/reference/access-authn-authz/bootstrap-tokens/>). So tokens can be listed and
 //! revoked like any other object.
 
-use api::status::Status;
 use admin_types::bootstrap_token::{GROUP, SECRET_PREFIX, SECRET_TYPE, SINGLE_USE};
+use api::status::Status;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -26,7 +26,10 @@ pub(super) fn user(
     (id, secret): (&str, &str),
     now: Timestamp,
 ) -> Result<User, TokenError> {
-    let stored = &snapshot.get(&secret_key(id)).ok_or(TokenError::Bootstrap)?.value();
+    let stored = &snapshot
+        .get(&secret_key(id))
+        .ok_or(TokenError::Bootstrap)?
+        .value();
     let data = |field: &str| data(stored, field);
     let valid = json_scan::text(stored, &["type"]).as_deref() == Some(SECRET_TYPE)
         && json_scan::locate(stored, &["metadata", "deletionTimestamp"]).is_none()
@@ -45,9 +48,18 @@ pub(super) fn user(
     }
     let mut groups = vec![GROUP.to_owned()];
     let extra_groups = data("auth-extra-groups").unwrap_or_default();
-    let is_bootstrap_group =
-        |group: &&str| group.strip_prefix(GROUP).is_some_and(|rest| rest.starts_with(':'));
-    groups.extend(extra_groups.split(',').map(str::trim).filter(is_bootstrap_group).map(str::to_owned));
+    let is_bootstrap_group = |group: &&str| {
+        group
+            .strip_prefix(GROUP)
+            .is_some_and(|rest| rest.starts_with(':'))
+    };
+    groups.extend(
+        extra_groups
+            .split(',')
+            .map(str::trim)
+            .filter(is_bootstrap_group)
+            .map(str::to_owned),
+    );
     Ok(User::authenticated(&format!("{USER_PREFIX}{id}"), &groups))
 }
 
@@ -56,18 +68,31 @@ pub(super) fn user(
 /// # Errors
 /// If the token was deleted since it has authenticated the user.
 pub fn consume(snapshot: &Snapshot, user: &User) -> Result<Option<Txn>, ApiError> {
-    let id = user.name.strip_prefix(USER_PREFIX).filter(|_| user.in_group(GROUP));
-    let Some(key) = id.map(secret_key) else { return Ok(None) };
+    let id = user
+        .name
+        .strip_prefix(USER_PREFIX)
+        .filter(|_| user.in_group(GROUP));
+    let Some(key) = id.map(secret_key) else {
+        return Ok(None);
+    };
     let entry = snapshot.get(&key).ok_or_else(Status::unauthorized)?;
     if data(&entry.value(), SINGLE_USE).as_deref() != Some("true") {
         return Ok(None);
     }
     let txn = Txn::delete(key.clone());
-    Ok(Some(txn.with_condition(key, Condition::Revision(entry.mod_revision))))
+    Ok(Some(txn.with_condition(
+        key,
+        Condition::Revision(entry.mod_revision),
+    )))
 }
 
 fn secret_key(id: &str) -> Bytes {
-    storage_keys::object("", "secrets", "kube-system", &format!("{SECRET_PREFIX}{id}"))
+    storage_keys::object(
+        "",
+        "secrets",
+        "kube-system",
+        &format!("{SECRET_PREFIX}{id}"),
+    )
 }
 
 /// Returns a value of a stored Secret.
@@ -79,5 +104,10 @@ fn data(secret: &[u8], field: &str) -> Option<String> {
 
 /// Compares two secrets in constant time.
 fn equal_in_constant_time(left: &[u8], valid: &[u8]) -> bool {
-    left.len() == valid.len() && left.iter().zip(valid).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
+    left.len() == valid.len()
+        && left
+            .iter()
+            .zip(valid)
+            .fold(0, |differs, (a, b)| differs | (a ^ b))
+            == 0
 }

@@ -15,7 +15,9 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// Whether a request has impersonation headers.
 pub fn is_requested(headers: &HeaderMap) -> bool {
-    headers.keys().any(|name| name.as_str().starts_with("impersonate-"))
+    headers
+        .keys()
+        .any(|name| name.as_str().starts_with("impersonate-"))
 }
 
 /// Returns the user that the impersonation headers name.
@@ -31,23 +33,59 @@ pub fn impersonated_user(
     let user = AuthzAttributes::new("impersonate", "", "users");
     match service_account(&requested.name) {
         Some((namespace, name)) => {
-            let attributes = AuthzAttributes { resource: "serviceaccounts", namespace, name, ..user };
+            let attributes = AuthzAttributes {
+                resource: "serviceaccounts",
+                namespace,
+                name,
+                ..user
+            };
             authz::check(state, caller, &attributes)?;
         }
-        None => authz::check(state, caller, &AuthzAttributes { name: &requested.name, ..user })?,
+        None => authz::check(
+            state,
+            caller,
+            &AuthzAttributes {
+                name: &requested.name,
+                ..user
+            },
+        )?,
     }
     for group in &requested.groups {
-        authz::check(state, caller, &AuthzAttributes { resource: "groups", name: group, ..user })?;
+        authz::check(
+            state,
+            caller,
+            &AuthzAttributes {
+                resource: "groups",
+                name: group,
+                ..user
+            },
+        )?;
     }
     if !requested.uid.is_empty() {
-        let attributes =
-            AuthzAttributes { group: AUTHENTICATION, resource: "uids", name: &requested.uid, ..user };
+        let attributes = AuthzAttributes {
+            group: AUTHENTICATION,
+            resource: "uids",
+            name: &requested.uid,
+            ..user
+        };
         authz::check(state, caller, &attributes)?;
     }
     for (key, values) in &requested.extra {
         for value in values {
-            let extra = AuthzAttributes { group: AUTHENTICATION, resource: "userextras", ..user };
-            authz::check(state, caller, &AuthzAttributes { subresource: key, name: value, ..extra })?;
+            let extra = AuthzAttributes {
+                group: AUTHENTICATION,
+                resource: "userextras",
+                ..user
+            };
+            authz::check(
+                state,
+                caller,
+                &AuthzAttributes {
+                    subresource: key,
+                    name: value,
+                    ..extra
+                },
+            )?;
         }
     }
     Ok(add_default_groups(requested))
@@ -68,7 +106,10 @@ fn parse_headers(headers: &HeaderMap) -> Result<User, ApiError> {
             name if name == GROUP => user.groups.push(value),
             name => {
                 if let Some(key) = name.as_str().strip_prefix(EXTRA) {
-                    user.extra.entry(percent_decode(key)).or_default().push(value);
+                    user.extra
+                        .entry(percent_decode(key))
+                        .or_default()
+                        .push(value);
                 }
             }
         }
@@ -83,12 +124,16 @@ fn parse_headers(headers: &HeaderMap) -> Result<User, ApiError> {
 
 /// Decodes the percent-encoded key in an `Impersonate-Extra-` header.
 fn percent_decode(key: &str) -> String {
-    percent_encoding::percent_decode_str(key).decode_utf8_lossy().into_owned()
+    percent_encoding::percent_decode_str(key)
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 /// Returns namespace and name if the user is a service account.
 fn service_account(user: &str) -> Option<(&str, &str)> {
-    let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
+    let (namespace, name) = user
+        .strip_prefix("system:serviceaccount:")?
+        .split_once(':')?;
     (!namespace.is_empty() && !name.is_empty() && !name.contains(':')).then_some((namespace, name))
 }
 
@@ -101,7 +146,11 @@ fn add_default_groups(user: User) -> User {
         },
         _ => user,
     };
-    let default_group = if user.name == ANONYMOUS { UNAUTHENTICATED } else { AUTHENTICATED };
+    let default_group = if user.name == ANONYMOUS {
+        UNAUTHENTICATED
+    } else {
+        AUTHENTICATED
+    };
     if !user.in_group(AUTHENTICATED) && !user.in_group(UNAUTHENTICATED) {
         user.groups.push(default_group.to_owned());
     }
@@ -123,10 +172,17 @@ mod tests {
         let snapshot = Snapshot::default();
         let derived = StateIndexes::build(&snapshot);
         let config = ApiServerConfig::new(vec![SigningKey::from_seed(&[1; 32]).unwrap()]);
-        let state = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
+        let state = ClusterState {
+            snapshot: &snapshot,
+            derived: &derived,
+            config: &config,
+        };
         let mut map = HeaderMap::new();
         for (name, value) in headers {
-            map.append(HeaderName::from_bytes(name.as_bytes()).unwrap(), value.parse().unwrap());
+            map.append(
+                HeaderName::from_bytes(name.as_bytes()).unwrap(),
+                value.parse().unwrap(),
+            );
         }
         assert_eq!(is_requested(&map), !headers.is_empty());
         let actual = match impersonated_user(&state, caller, &map) {
@@ -139,10 +195,18 @@ mod tests {
     #[test]
     fn impersonated_user_gets_default_groups() {
         let admin = User::authenticated("admin", &[MASTERS.to_owned()]);
-        check(&admin, &[("Impersonate-User", "jane")], "jane system:authenticated");
         check(
             &admin,
-            &[("Impersonate-User", "jane"), ("Impersonate-Group", "a"), ("Impersonate-Group", "b")],
+            &[("Impersonate-User", "jane")],
+            "jane system:authenticated",
+        );
+        check(
+            &admin,
+            &[
+                ("Impersonate-User", "jane"),
+                ("Impersonate-Group", "a"),
+                ("Impersonate-Group", "b"),
+            ],
             "jane a,b,system:authenticated",
         );
         check(
@@ -150,7 +214,11 @@ mod tests {
             &[("Impersonate-User", "system:serviceaccount:ns:robot")],
             "system:serviceaccount:ns:robot system:serviceaccounts,system:serviceaccounts:ns,system:authenticated",
         );
-        check(&admin, &[("Impersonate-User", ANONYMOUS)], "system:anonymous system:unauthenticated");
+        check(
+            &admin,
+            &[("Impersonate-User", ANONYMOUS)],
+            "system:anonymous system:unauthenticated",
+        );
         check(&admin, &[("Impersonate-Group", "a")], "400");
     }
 
@@ -158,7 +226,11 @@ mod tests {
     fn impersonation_requires_permission() {
         let jane = User::authenticated("jane", &[]);
         check(&jane, &[("Impersonate-User", "admin")], "403");
-        check(&jane, &[("Impersonate-User", "jane"), ("Impersonate-Group", MASTERS)], "403");
+        check(
+            &jane,
+            &[("Impersonate-User", "jane"), ("Impersonate-Group", MASTERS)],
+            "403",
+        );
     }
 
     #[test]

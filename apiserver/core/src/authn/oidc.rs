@@ -83,7 +83,9 @@ pub enum IdTokenError {
     #[error("oidc: email not verified")]
     Unverified,
     /// A required claim has another value.
-    #[error("oidc: required claim {claim} value does not match. Got = {found:?}, want = {wanted:?}")]
+    #[error(
+        "oidc: required claim {claim} value does not match. Got = {found:?}, want = {wanted:?}"
+    )]
     Required {
         /// Name of the claim.
         claim: String,
@@ -115,7 +117,12 @@ fn parts(token: &str) -> Option<JwtParts<'_>> {
     let decode = |part: &str| BASE64.decode(part).ok();
     // Error ignored: a token that is no JWT is not accepted.
     let json = |part: &str| serde_json::from_slice::<Value>(&decode(part)?).ok();
-    Some(JwtParts { signed, header: json(header)?, claims: json(claims)?, signature: decode(signature)? })
+    Some(JwtParts {
+        signed,
+        header: json(header)?,
+        claims: json(claims)?,
+        signature: decode(signature)?,
+    })
 }
 
 /// Returns the issuer that a token claims to have, without verifying the token.
@@ -137,11 +144,22 @@ impl OidcIssuer {
     /// # Errors
     /// The token is rejected. After [`IdTokenError::UnknownKey`], newly fetched keys may help.
     pub fn verify(&self, token: &str, keys: &JwkSet, now: Timestamp) -> Result<User, IdTokenError> {
-        let JwtParts { signed, header, claims, signature } = parts(token).ok_or(IdTokenError::Malformed)?;
+        let JwtParts {
+            signed,
+            header,
+            claims,
+            signature,
+        } = parts(token).ok_or(IdTokenError::Malformed)?;
         let algorithm = header["alg"].as_str().and_then(JwsAlgorithm::parse);
-        let algorithm =
-            algorithm.filter(|alg| self.algorithms.contains(alg)).ok_or(IdTokenError::Algorithm)?;
-        if !keys.verifies(algorithm, header["kid"].as_str(), signed.as_bytes(), &signature) {
+        let algorithm = algorithm
+            .filter(|alg| self.algorithms.contains(alg))
+            .ok_or(IdTokenError::Algorithm)?;
+        if !keys.verifies(
+            algorithm,
+            header["kid"].as_str(),
+            signed.as_bytes(),
+            &signature,
+        ) {
             return Err(IdTokenError::UnknownKey);
         }
         self.check(&claims, now)?;
@@ -161,7 +179,11 @@ impl OidcIssuer {
             return Err(IdTokenError::NotYet);
         }
         let audiences = strings(&claims["aud"]).unwrap_or_default();
-        if !self.audiences.iter().any(|own| audiences.iter().any(|audience| audience == own)) {
+        if !self
+            .audiences
+            .iter()
+            .any(|own| audiences.iter().any(|audience| audience == own))
+        {
             return Err(IdTokenError::Audience(self.audiences.clone()));
         }
         for (name, wanted) in &self.required {
@@ -170,7 +192,11 @@ impl OidcIssuer {
                 let claim = name.clone();
                 let found = found.to_owned();
                 let wanted = wanted.clone();
-                return Err(IdTokenError::Required { claim, found, wanted });
+                return Err(IdTokenError::Required {
+                    claim,
+                    found,
+                    wanted,
+                });
             }
         }
         Ok(())
@@ -179,8 +205,12 @@ impl OidcIssuer {
     fn user(&self, claims: &Value) -> Result<User, IdTokenError> {
         let claim = |name: &str| IdTokenError::Claim(name.to_owned());
         let name = claims[self.username.claim.as_str()].as_str();
-        let name = name.filter(|name| !name.is_empty()).ok_or_else(|| claim(&self.username.claim))?;
-        if self.username.claim == "email" && claims.get("email_verified").is_some_and(|it| *it != true) {
+        let name = name
+            .filter(|name| !name.is_empty())
+            .ok_or_else(|| claim(&self.username.claim))?;
+        if self.username.claim == "email"
+            && claims.get("email_verified").is_some_and(|it| *it != true)
+        {
             return Err(IdTokenError::Unverified);
         }
         let name = format!("{}{name}", self.username.prefix);
@@ -189,19 +219,29 @@ impl OidcIssuer {
             && let Some(value) = claims.get(&mapping.claim).filter(|value| !value.is_null())
         {
             let named = strings(value).ok_or_else(|| claim(&mapping.claim))?;
-            groups.extend(named.into_iter().map(|group| format!("{}{group}", mapping.prefix)));
+            groups.extend(
+                named
+                    .into_iter()
+                    .map(|group| format!("{}{group}", mapping.prefix)),
+            );
         }
         // RBAC rules of the cluster trust names with this prefix.
-        if let Some(reserved) = std::iter::once(&name).chain(&groups).find(|name| name.starts_with("system:"))
+        if let Some(reserved) = std::iter::once(&name)
+            .chain(&groups)
+            .find(|name| name.starts_with("system:"))
         {
             return Err(IdTokenError::Name(reserved.clone()));
         }
         let mut user = User::authenticated(&name, &groups);
         if let Some(uid) = &self.uid {
-            user.uid = claims[uid.as_str()].as_str().ok_or_else(|| claim(uid))?.to_owned();
+            user.uid = claims[uid.as_str()]
+                .as_str()
+                .ok_or_else(|| claim(uid))?
+                .to_owned();
         }
         if let Some(id) = claims["jti"].as_str().filter(|id| !id.is_empty()) {
-            user.extra.insert(EXTRA_CREDENTIAL.into(), vec![format!("JTI={id}")]);
+            user.extra
+                .insert(EXTRA_CREDENTIAL.into(), vec![format!("JTI={id}")]);
         }
         Ok(user)
     }
@@ -211,7 +251,10 @@ impl OidcIssuer {
 fn strings(value: &Value) -> Option<Vec<String>> {
     match value {
         Value::String(one) => Some(vec![one.clone()]),
-        Value::Array(all) => all.iter().map(|each| each.as_str().map(str::to_owned)).collect(),
+        Value::Array(all) => all
+            .iter()
+            .map(|each| each.as_str().map(str::to_owned))
+            .collect(),
         _ => None,
     }
 }

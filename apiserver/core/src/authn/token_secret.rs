@@ -54,16 +54,30 @@ pub(super) fn user(
     let secret = claim(SECRET)?;
     let account = claim(ACCOUNT)?;
     let uid = claim(ACCOUNT_UID)?;
-    let stored =
-        snapshot.get(&storage_keys::object("", "secrets", namespace, secret)).map(|entry| entry.value());
+    let stored = snapshot
+        .get(&storage_keys::object("", "secrets", namespace, secret))
+        .map(|entry| entry.value());
     let stored = stored
         .as_ref()
         .filter(|secret| json_scan::text(secret, &["metadata", "deletionTimestamp"]).is_none());
     let stored = stored.and_then(|secret| json_scan::text(secret, &["data", TOKEN]));
     if stored.as_deref() != Some(BASE64_STANDARD.encode(token).as_str()) {
-        return Err(TokenError::BoundObjectGone { kind: "secret", name: secret.to_owned() });
+        return Err(TokenError::BoundObjectGone {
+            kind: "secret",
+            name: secret.to_owned(),
+        });
     }
     let reference = json!({"name": account, "uid": uid});
-    check_bound_object(snapshot, "serviceaccounts", "service account", namespace, &reference, now)?;
-    Ok(User { uid: uid.to_owned(), ..User::service_account(namespace, account) })
+    check_bound_object(
+        snapshot,
+        "serviceaccounts",
+        "service account",
+        namespace,
+        &reference,
+        now,
+    )?;
+    Ok(User {
+        uid: uid.to_owned(),
+        ..User::service_account(namespace, account)
+    })
 }

@@ -21,26 +21,42 @@ pub fn prepare(headers: &mut HeaderMap, has_certificate: bool) -> Result<(), Api
         return Ok(());
     }
     if has_certificate && is_cross_site(headers) {
-        let message =
-            "a page of another origin cannot open a WebSocket with a client certificate; use a bearer token";
-        return Err(Box::new(Response::failure(StatusCode::FORBIDDEN, "Forbidden", message)));
+        let message = "a page of another origin cannot open a WebSocket with a client certificate; use a bearer token";
+        return Err(Box::new(Response::failure(
+            StatusCode::FORBIDDEN,
+            "Forbidden",
+            message,
+        )));
     }
     move_token(headers)
 }
 
 /// Whether a browser can have sent the request for a page of another site (RFC 6455, section 10.2).
 fn is_cross_site(headers: &HeaderMap) -> bool {
-    let Some(origin) = headers.get(header::ORIGIN) else { return false };
+    let Some(origin) = headers.get(header::ORIGIN) else {
+        return false;
+    };
     // A page cannot set these headers. Proxies such as `kubectl proxy` do, and decide themselves whom they serve.
     let is_bearer = |value: &HeaderValue| value.as_bytes().starts_with(b"Bearer ");
-    if headers.contains_key("x-forwarded-for") || headers.get(header::AUTHORIZATION).is_some_and(is_bearer) {
+    if headers.contains_key("x-forwarded-for")
+        || headers.get(header::AUTHORIZATION).is_some_and(is_bearer)
+    {
         return false;
     }
-    let Ok(origin) = Uri::try_from(origin.as_bytes()) else { return true };
-    let Some(authority) = origin.authority().filter(|_| origin.scheme().is_some()) else { return true };
-    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let is_same =
-        authority.as_str().trim_end_matches(":443").eq_ignore_ascii_case(host.trim_end_matches(":443"));
+    let Ok(origin) = Uri::try_from(origin.as_bytes()) else {
+        return true;
+    };
+    let Some(authority) = origin.authority().filter(|_| origin.scheme().is_some()) else {
+        return true;
+    };
+    let host = headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or_default();
+    let is_same = authority
+        .as_str()
+        .trim_end_matches(":443")
+        .eq_ignore_ascii_case(host.trim_end_matches(":443"));
     // Libraries that must send an origin, such as that of Kubernetes' tests, send `http://localhost`.
     !is_same && !matches!(authority.host(), "localhost" | "127.0.0.1" | "[::1]")
 }
@@ -48,8 +64,10 @@ fn is_cross_site(headers: &HeaderMap) -> bool {
 /// Moves a token from the subprotocols to `Authorization`, so that it reaches neither the response nor a backend.
 fn move_token(headers: &mut HeaderMap) -> Result<(), ApiError> {
     let unauthorized = || ApiError::from(Status::unauthorized());
-    let values =
-        headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
+    let values = headers
+        .get_all(header::SEC_WEBSOCKET_PROTOCOL)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     let (tokens, others): (Vec<&str>, Vec<&str>) = values
         .flat_map(|value| value.split(','))
         .map(str::trim)
@@ -64,7 +82,9 @@ fn move_token(headers: &mut HeaderMap) -> Result<(), ApiError> {
             "a token in Sec-WebSocket-Protocol needs another subprotocol for the response",
         ));
     }
-    let token = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| unauthorized())?;
+    let token = URL_SAFE_NO_PAD
+        .decode(encoded)
+        .map_err(|_| unauthorized())?;
     let bearer = HeaderValue::from_bytes(&["Bearer ".as_bytes(), token.as_slice()].concat())
         .map_err(|_| unauthorized())?;
     let others = HeaderValue::from_str(&others.join(", ")).map_err(|_| unauthorized())?;
@@ -79,7 +99,10 @@ mod tests {
 
     fn prepared(more: &[(&'static str, &str)], has_certificate: bool) -> Result<HeaderMap, u16> {
         let mut headers = HeaderMap::new();
-        for (name, value) in [("upgrade", "websocket"), ("host", "api.example:6443")].iter().chain(more) {
+        for (name, value) in [("upgrade", "websocket"), ("host", "api.example:6443")]
+            .iter()
+            .chain(more)
+        {
             headers.append(*name, HeaderValue::from_str(value).expect("a value"));
         }
         prepare(&mut headers, has_certificate).map_err(|error| error.status.as_u16())?;
@@ -88,23 +111,37 @@ mod tests {
 
     #[test]
     fn token_moves_to_the_authorization_header() {
-        let with = |protocols: String| prepared(&[("sec-websocket-protocol", protocols.as_str())], false);
+        let with =
+            |protocols: String| prepared(&[("sec-websocket-protocol", protocols.as_str())], false);
         let headers = with(format!("{TOKEN_PROTOCOL}YWJj, v4.channel.k8s.io")).expect("accepted");
         assert_eq!(headers["authorization"], "Bearer abc");
         assert_eq!(headers["sec-websocket-protocol"], "v4.channel.k8s.io");
         assert_eq!(with(format!("{TOKEN_PROTOCOL}YWJj")).err(), Some(400));
         assert_eq!(with(format!("{TOKEN_PROTOCOL}?, a")).err(), Some(401));
-        assert_eq!(with(format!("{TOKEN_PROTOCOL}YWJj, {TOKEN_PROTOCOL}YWJj, a")).err(), Some(401));
+        assert_eq!(
+            with(format!("{TOKEN_PROTOCOL}YWJj, {TOKEN_PROTOCOL}YWJj, a")).err(),
+            Some(401)
+        );
     }
 
     #[test]
     fn other_sites_cannot_use_a_client_certificate() {
-        for origin in
-            ["https://evil.example", "https://api.example:30080", "http://localhost.example", "null"]
-        {
-            assert_eq!(prepared(&[("origin", origin)], true).err(), Some(403), "{origin}");
+        for origin in [
+            "https://evil.example",
+            "https://api.example:30080",
+            "http://localhost.example",
+            "null",
+        ] {
+            assert_eq!(
+                prepared(&[("origin", origin)], true).err(),
+                Some(403),
+                "{origin}"
+            );
             assert!(prepared(&[("origin", origin)], false).is_ok(), "{origin}");
-            assert!(prepared(&[("origin", origin), ("x-forwarded-for", "::1")], true).is_ok(), "{origin}");
+            assert!(
+                prepared(&[("origin", origin), ("x-forwarded-for", "::1")], true).is_ok(),
+                "{origin}"
+            );
         }
         for origin in ["https://api.example:6443", "http://localhost"] {
             assert!(prepared(&[("origin", origin)], true).is_ok(), "{origin}");

@@ -22,7 +22,11 @@ const MAX_REPORTED: usize = 100;
 const RULE_WORK: usize = 64;
 
 /// Checks the write of a role or binding.
-pub(crate) fn check(call: &RequestContext<'_>, new: &Value, old: Option<&Value>) -> Result<(), ApiError> {
+pub(crate) fn check(
+    call: &RequestContext<'_>,
+    new: &Value,
+    old: Option<&Value>,
+) -> Result<(), ApiError> {
     if call.user.in_group(MASTERS) {
         return Ok(());
     }
@@ -43,23 +47,44 @@ pub(crate) fn check(call: &RequestContext<'_>, new: &Value, old: Option<&Value>)
             check_covered(call, new, &rules(&new["rules"]))
         }
         (_, true) => {
-            if old.is_some_and(|old| old["roleRef"] == new["roleRef"] && old["subjects"] == new["subjects"]) {
+            if old.is_some_and(|old| {
+                old["roleRef"] == new["roleRef"] && old["subjects"] == new["subjects"]
+            }) {
                 return Ok(());
             }
-            let text = |field: &str| new["roleRef"][field].as_str().unwrap_or_default().to_owned();
-            let reference = RoleRef { kind: text("kind"), name: text("name") };
-            let granted_kind =
-                if reference.kind == kinds::ROLE.names.kind { kinds::ROLE } else { kinds::CLUSTER_ROLE };
+            let text = |field: &str| {
+                new["roleRef"][field]
+                    .as_str()
+                    .unwrap_or_default()
+                    .to_owned()
+            };
+            let reference = RoleRef {
+                kind: text("kind"),
+                name: text("name"),
+            };
+            let granted_kind = if reference.kind == kinds::ROLE.names.kind {
+                kinds::ROLE
+            } else {
+                kinds::CLUSTER_ROLE
+            };
             let resource = granted_kind.names.plural;
             if may_bind(call, resource, &reference.name) {
                 return Ok(());
             }
-            let granted = call.state.derived.rules().role(&reference, call.namespace()).ok_or_else(|| {
-                ApiError::from(Status::not_found(
-                    api::status::GroupResource { group: GROUP, resource },
-                    &reference.name,
-                ))
-            })?;
+            let granted = call
+                .state
+                .derived
+                .rules()
+                .role(&reference, call.namespace())
+                .ok_or_else(|| {
+                    ApiError::from(Status::not_found(
+                        api::status::GroupResource {
+                            group: GROUP,
+                            resource,
+                        },
+                        &reference.name,
+                    ))
+                })?;
             check_covered(call, new, granted)
         }
         _ => Ok(()),
@@ -84,14 +109,26 @@ pub(crate) fn check_binding_to(
 pub(crate) fn everything() -> Vec<PolicyRule> {
     let all = || vec!["*".to_owned()];
     vec![
-        PolicyRule { verbs: all(), api_groups: all(), resources: all(), ..PolicyRule::default() },
-        PolicyRule { verbs: all(), non_resource_urls: all(), ..PolicyRule::default() },
+        PolicyRule {
+            verbs: all(),
+            api_groups: all(),
+            resources: all(),
+            ..PolicyRule::default()
+        },
+        PolicyRule {
+            verbs: all(),
+            non_resource_urls: all(),
+            ..PolicyRule::default()
+        },
     ]
 }
 
 fn rules(value: &Value) -> Vec<PolicyRule> {
     // Error ignored: the authorizer decodes the same type, and a role with an invalid rule grants nothing.
-    items(value).iter().filter_map(|rule| serde_json::from_value(rule.clone()).ok()).collect()
+    items(value)
+        .iter()
+        .filter_map(|rule| serde_json::from_value(rule.clone()).ok())
+        .collect()
 }
 
 fn is_allowed(call: &RequestContext<'_>, verb: &str, resource: &str, name: &str) -> bool {
@@ -99,16 +136,28 @@ fn is_allowed(call: &RequestContext<'_>, verb: &str, resource: &str, name: &str)
     authorize(&call.state, call.user, &attributes).allowed()
 }
 
-fn check_covered(call: &RequestContext<'_>, new: &Value, granted: &[PolicyRule]) -> Result<(), ApiError> {
-    let user_rules = call.state.derived.rules().rules_of(call.user, call.namespace());
+fn check_covered(
+    call: &RequestContext<'_>,
+    new: &Value,
+    granted: &[PolicyRule],
+) -> Result<(), ApiError> {
+    let user_rules = call
+        .state
+        .derived
+        .rules()
+        .rules_of(call.user, call.namespace());
     let is_held = |rule: &PolicyRule| {
         work::charge(user_rules.len() * RULE_WORK);
         user_rules.iter().any(|held| covers(held, rule))
     };
     // Most rules are covered by one that the user has. Only the others have to be split.
-    let remaining: Vec<&PolicyRule> =
-        granted.iter().filter(|rule| !rule.non_resource_urls.is_empty() || !is_held(rule)).collect();
-    let pieces = remaining.iter().fold(0usize, |sum, rule| sum.saturating_add(piece_count(rule)));
+    let remaining: Vec<&PolicyRule> = granted
+        .iter()
+        .filter(|rule| !rule.non_resource_urls.is_empty() || !is_held(rule))
+        .collect();
+    let pieces = remaining
+        .iter()
+        .fold(0usize, |sum, rule| sum.saturating_add(piece_count(rule)));
     if pieces > MAX_PIECES {
         let why = format!(
             "cannot check whether user {:?} has these permissions: the rules stand for {pieces} combinations of verb, resource and name; at most {MAX_PIECES} can be checked",
@@ -141,9 +190,15 @@ fn check_covered(call: &RequestContext<'_>, new: &Value, granted: &[PolicyRule])
 
 /// Returns the number of rules that [`split`] returns.
 fn piece_count(rule: &PolicyRule) -> usize {
-    let resources = [rule.api_groups.len(), rule.resources.len(), rule.resource_names.len().max(1)];
+    let resources = [
+        rule.api_groups.len(),
+        rule.resources.len(),
+        rule.resource_names.len().max(1),
+    ];
     let resources = resources.into_iter().fold(1, usize::saturating_mul);
-    rule.verbs.len().saturating_mul(resources.saturating_add(rule.non_resource_urls.len()))
+    rule.verbs
+        .len()
+        .saturating_mul(resources.saturating_add(rule.non_resource_urls.len()))
 }
 
 /// Splits a rule into rules for one verb on one resource or path each.
@@ -176,26 +231,41 @@ fn split(rule: &PolicyRule) -> Vec<PolicyRule> {
 
 /// Whether a rule of the user covers a rule for one verb and one resource or path.
 fn covers(own: &PolicyRule, piece: &PolicyRule) -> bool {
-    let all = |own: &[String], piece: &[String]| piece.iter().all(|p| own.iter().any(|o| o == "*" || o == p));
+    let all = |own: &[String], piece: &[String]| {
+        piece.iter().all(|p| own.iter().any(|o| o == "*" || o == p))
+    };
     if !all(&own.verbs, &piece.verbs) {
         return false;
     }
     if let Some(url) = piece.non_resource_urls.first() {
-        return own.non_resource_urls.iter().any(|pattern| pattern == url || path_matches(pattern, url));
+        return own
+            .non_resource_urls
+            .iter()
+            .any(|pattern| pattern == url || path_matches(pattern, url));
     }
     let named = own.resource_names.is_empty()
         || (!piece.resource_names.is_empty()
-            && piece.resource_names.iter().all(|n| own.resource_names.contains(n)));
+            && piece
+                .resource_names
+                .iter()
+                .all(|n| own.resource_names.contains(n)));
     named
         && all(&own.api_groups, &piece.api_groups)
         && piece.resources.iter().all(|resource| {
             let (plain, sub) = resource.split_once('/').unwrap_or((resource, ""));
-            own.resources.iter().any(|o| o == resource || resource_matches(o, plain, sub))
+            own.resources
+                .iter()
+                .any(|o| o == resource || resource_matches(o, plain, sub))
         })
 }
 
 fn format_rule(rule: &PolicyRule) -> String {
-    let quoted = |list: &[String]| list.iter().map(|item| format!("{item:?}")).collect::<Vec<_>>().join(" ");
+    let quoted = |list: &[String]| {
+        list.iter()
+            .map(|item| format!("{item:?}"))
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
     let mut parts = Vec::new();
     for (name, list) in [
         ("APIGroups", &rule.api_groups),

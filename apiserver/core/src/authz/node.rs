@@ -13,11 +13,23 @@ mod volumes;
 /// Permissions of every node, as (verbs, group, resource).
 const ALWAYS: &[(&[&str], &str, &str)] = &[
     (&["create"], "authentication.k8s.io", "tokenreviews"),
-    (&["create"], "authorization.k8s.io", "localsubjectaccessreviews"),
+    (
+        &["create"],
+        "authorization.k8s.io",
+        "localsubjectaccessreviews",
+    ),
     (&["create"], "authorization.k8s.io", "subjectaccessreviews"),
     (&["get", "list", "watch"], "", "services"),
-    (&["get", "list", "watch"], "discovery.k8s.io", "endpointslices"),
-    (&["get", "list", "watch"], "networking.k8s.io", "servicecidrs"),
+    (
+        &["get", "list", "watch"],
+        "discovery.k8s.io",
+        "endpointslices",
+    ),
+    (
+        &["get", "list", "watch"],
+        "networking.k8s.io",
+        "servicecidrs",
+    ),
     (&["get", "list", "watch"], "", "endpoints"),
     (&["get", "list", "watch"], "", "namespaces"),
     (&["get", "list", "watch"], "", "nodes"),
@@ -26,17 +38,37 @@ const ALWAYS: &[(&[&str], &str, &str)] = &[
     (&["create", "update", "patch"], "events.k8s.io", "events"),
     (&["create"], "", "pods"),
     (&["create"], "", "pods/eviction"),
-    (&["create"], "certificates.k8s.io", "certificatesigningrequests"),
-    (&["get", "list", "watch"], "certificates.k8s.io", "certificatesigningrequests"),
-    (&["get", "list", "watch"], "certificates.k8s.io", "clustertrustbundles"),
+    (
+        &["create"],
+        "certificates.k8s.io",
+        "certificatesigningrequests",
+    ),
+    (
+        &["get", "list", "watch"],
+        "certificates.k8s.io",
+        "certificatesigningrequests",
+    ),
+    (
+        &["get", "list", "watch"],
+        "certificates.k8s.io",
+        "clustertrustbundles",
+    ),
     (&["list", "watch"], "networking.k8s.io", "networkpolicies"),
-    (&["list", "watch"], pod_identity::GROUP, pod_identity::RESOURCE),
+    (
+        &["list", "watch"],
+        pod_identity::GROUP,
+        pod_identity::RESOURCE,
+    ),
     (&["get", "list", "watch"], "node.k8s.io", "runtimeclasses"),
     (&["get", "list", "watch"], "storage.k8s.io", "csidrivers"),
 ];
 
 /// Authorizes a request from the agent of `node`.
-pub fn authorize(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecision {
+pub fn authorize(
+    state: &ClusterState<'_>,
+    node: &str,
+    attributes: &AuthzAttributes<'_>,
+) -> AuthzDecision {
     if !attributes.is_resource {
         return AuthzDecision::NoOpinion(String::new());
     }
@@ -48,12 +80,16 @@ pub fn authorize(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttribu
         }
         ("", "secrets") if selects_gateway_fragments(attributes) => allow(),
         ("", "secrets") => match authorize_referenced(state, node, attributes) {
-            AuthzDecision::NoOpinion(_) if volumes::needs_secret(state, node, attributes) => allow(),
+            AuthzDecision::NoOpinion(_) if volumes::needs_secret(state, node, attributes) => {
+                allow()
+            }
             decision => decision,
         },
         ("", "persistentvolumeclaims") => volumes::authorize_claim(state, node, attributes),
         ("", "persistentvolumes") => volumes::authorize_volume(state, node, attributes),
-        ("storage.k8s.io", "volumeattachments") => volumes::authorize_attachment(state, node, attributes),
+        ("storage.k8s.io", "volumeattachments") => {
+            volumes::authorize_attachment(state, node, attributes)
+        }
         ("storage.k8s.io", "csinodes") => volumes::authorize_csi_node(node, attributes),
         ("resource.k8s.io", "resourceslices") => authorize_resource_slice(state, node, attributes),
         ("", "serviceaccounts") => authorize_service_account(state, node, attributes),
@@ -81,7 +117,9 @@ fn no_opinion(why: impl Into<String>) -> AuthzDecision {
 }
 
 fn no_relationship(node: &str) -> AuthzDecision {
-    no_opinion(format!("no relationship found between node '{node}' and this object"))
+    no_opinion(format!(
+        "no relationship found between node '{node}' and this object"
+    ))
 }
 
 fn allow() -> AuthzDecision {
@@ -114,7 +152,11 @@ fn authorize_referenced(
 
 /// Images: a node may pull those of the namespaces in which it has a pod. The pod need not name the image, since a build
 /// pulls its base images.
-fn authorize_pull(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecision {
+fn authorize_pull(
+    state: &ClusterState<'_>,
+    node: &str,
+    attributes: &AuthzAttributes<'_>,
+) -> AuthzDecision {
     if attributes.verb != "get" || !attributes.subresource.is_empty() {
         return no_opinion("can only pull individual images");
     }
@@ -127,7 +169,8 @@ fn authorize_pull(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttrib
 /// Whether a pod of the namespace is bound to the node. Mirror pods do not count, because nodes create them.
 pub fn has_pod_in(state: &ClusterState<'_>, node: &str, namespace: &str) -> bool {
     let any = memchr::memmem::Finder::new("");
-    !namespace.is_empty() && pods_in(state, node, namespace, &any).any(|pod| !pod_references::is_mirror(&pod))
+    !namespace.is_empty()
+        && pods_in(state, node, namespace, &any).any(|pod| !pod_references::is_mirror(&pod))
 }
 
 /// Service accounts: a node may read those of its pods and create tokens for them. Admission checks that each token
@@ -150,7 +193,11 @@ fn authorize_service_account(
 /// Allows the request if a pod of the node refers to the object.
 ///
 /// Mirror pods do not count, because nodes create them.
-fn check_reference(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecision {
+fn check_reference(
+    state: &ClusterState<'_>,
+    node: &str,
+    attributes: &AuthzAttributes<'_>,
+) -> AuthzDecision {
     // Claims of ephemeral volumes are named after the pod and the volume, so their name is not in the pod.
     let is_claim = attributes.resource == "persistentvolumeclaims";
     let mention = memchr::memmem::Finder::new(if is_claim { "" } else { attributes.name });
@@ -160,28 +207,48 @@ fn check_reference(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttri
                 .iter()
                 .any(|it| it.resource == attributes.resource && it.name == attributes.name)
     });
-    if found { allow() } else { no_relationship(node) }
+    if found {
+        allow()
+    } else {
+        no_relationship(node)
+    }
 }
 
-fn authorize_pods(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecision {
+fn authorize_pods(
+    state: &ClusterState<'_>,
+    node: &str,
+    attributes: &AuthzAttributes<'_>,
+) -> AuthzDecision {
     let own = || {
         let key = storage_keys::object("", "pods", attributes.namespace, attributes.name);
         state.derived.node_of(&key) == Some(node)
     };
     match (attributes.subresource, attributes.verb) {
         ("", "list" | "watch") if selects_node(attributes.field_selector, node) => allow(),
-        ("", "list" | "watch") => no_opinion("can only list/watch pods with spec.nodeName field selector"),
+        ("", "list" | "watch") => {
+            no_opinion("can only list/watch pods with spec.nodeName field selector")
+        }
         ("", "get") | ("", "delete") if own() => allow(),
         ("status", "update" | "patch") if own() => allow(),
         ("", "create") | ("eviction", "create") => allow(),
         // The pod is deleted already. The agent gets a 404, which reveals nothing else.
-        ("", "get" | "delete") | ("status", "update" | "patch") if !exists(state, attributes) => allow(),
+        ("", "get" | "delete") | ("status", "update" | "patch") if !exists(state, attributes) => {
+            allow()
+        }
         _ => no_relationship(node),
     }
 }
 
 fn exists(state: &ClusterState<'_>, attributes: &AuthzAttributes<'_>) -> bool {
-    state.snapshot.get(&storage_keys::object("", "pods", attributes.namespace, attributes.name)).is_some()
+    state
+        .snapshot
+        .get(&storage_keys::object(
+            "",
+            "pods",
+            attributes.namespace,
+            attributes.name,
+        ))
+        .is_some()
 }
 
 /// PodCertificateRequests: a node may read its own. NodeRestriction checks those that it creates.
@@ -211,23 +278,33 @@ fn authorize_resource_slice(
 ) -> AuthzDecision {
     match (attributes.subresource, attributes.verb) {
         ("", "create") => allow(),
-        ("", "get" | "update" | "patch" | "delete") if names_node(state, node, attributes) => allow(),
-        ("", "list" | "watch" | "deletecollection") if selects_node(attributes.field_selector, node) => {
+        ("", "get" | "update" | "patch" | "delete") if names_node(state, node, attributes) => {
             allow()
         }
-        ("", "list" | "watch" | "deletecollection") => {
-            no_opinion("can only list/watch/deletecollection resourceslices with nodeName field selector")
+        ("", "list" | "watch" | "deletecollection")
+            if selects_node(attributes.field_selector, node) =>
+        {
+            allow()
         }
+        ("", "list" | "watch" | "deletecollection") => no_opinion(
+            "can only list/watch/deletecollection resourceslices with nodeName field selector",
+        ),
         _ => no_relationship(node),
     }
 }
 
 /// Whether the requested object exists and has this `spec.nodeName`.
 fn names_node(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes<'_>) -> bool {
-    let key =
-        storage_keys::object(attributes.group, attributes.resource, attributes.namespace, attributes.name);
+    let key = storage_keys::object(
+        attributes.group,
+        attributes.resource,
+        attributes.namespace,
+        attributes.name,
+    );
     let stored = state.snapshot.get(&key);
-    stored.is_some_and(|it| json_scan::text(&it.value(), &["spec", "nodeName"]).as_deref() == Some(node))
+    stored.is_some_and(|it| {
+        json_scan::text(&it.value(), &["spec", "nodeName"]).as_deref() == Some(node)
+    })
 }
 
 /// Whether a field selector matches only the objects of `node`.
@@ -242,9 +319,10 @@ fn authorize_node(node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecision
     match (attributes.subresource, attributes.verb) {
         ("", "get" | "list" | "watch" | "create") => allow(),
         ("" | "status", "update" | "patch") if attributes.name == node => allow(),
-        ("" | "status", "update" | "patch") => {
-            no_opinion(format!("node '{node}' cannot modify node '{}'", attributes.name))
-        }
+        ("" | "status", "update" | "patch") => no_opinion(format!(
+            "node '{node}' cannot modify node '{}'",
+            attributes.name
+        )),
         _ => no_opinion(""),
     }
 }

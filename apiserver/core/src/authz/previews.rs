@@ -1,7 +1,7 @@
 //! What a login for previews may do beyond the RoleBindings in its namespaces (ADR 081).
 
-use api::kinds;
 use admin_types::logins::preview_prefix;
+use api::kinds;
 use api_typed::preview::CREATOR;
 use store_core::Snapshot;
 
@@ -11,15 +11,27 @@ use crate::{json_scan, storage_keys};
 
 /// Whether the user is such a login, and may make the request. The admission plugin Preview limits its writes.
 pub(super) fn allows(snapshot: &Snapshot, user: &User, attributes: &AuthzAttributes<'_>) -> bool {
-    let Some(prefix) = preview_prefix(&user.name) else { return false };
-    let AuthzAttributes { verb, group, resource, subresource, .. } = *attributes;
+    let Some(prefix) = preview_prefix(&user.name) else {
+        return false;
+    };
+    let AuthzAttributes {
+        verb,
+        group,
+        resource,
+        subresource,
+        ..
+    } = *attributes;
     let namespaces = kinds::NAMESPACE.names.plural;
     let is_namespace = group.is_empty() && resource == namespaces && subresource.is_empty();
     if is_namespace && verb == "create" {
         return true;
     }
 
-    let name = if is_namespace { attributes.name } else { attributes.namespace };
+    let name = if is_namespace {
+        attributes.name
+    } else {
+        attributes.namespace
+    };
     if !name.starts_with(prefix) {
         return false;
     }

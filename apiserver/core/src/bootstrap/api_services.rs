@@ -44,12 +44,23 @@ const PRIORITIES: &[(&str, u32)] = &[
 /// Returns the APIServices of these groups.
 pub(super) fn desired(groups: &[ApiGroup]) -> Vec<Value> {
     let served = groups.iter().filter(|group| group.name != OWN_GROUP);
-    served.flat_map(|group| group.versions.iter().map(|version| api_service(&group.name, version))).collect()
+    served
+        .flat_map(|group| {
+            group
+                .versions
+                .iter()
+                .map(|version| api_service(&group.name, version))
+        })
+        .collect()
 }
 
 fn api_service(group: &str, version: &str) -> Value {
-    let builtin = ResourceRegistry::builtin().groups().iter().find(|known| known.name == group);
-    let is_builtin = builtin.is_some_and(|known| known.versions.iter().any(|known| known == version));
+    let builtin = ResourceRegistry::builtin()
+        .groups()
+        .iter()
+        .find(|known| known.name == group);
+    let is_builtin =
+        builtin.is_some_and(|known| known.versions.iter().any(|known| known == version));
     let group_priority = PRIORITIES.iter().find(|(known, _)| *known == group);
     let (group_priority, version_priority) = match group_priority {
         // The core group has only one version.

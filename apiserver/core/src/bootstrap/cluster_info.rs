@@ -34,6 +34,8 @@ pub(super) fn cluster_info(config: &ApiServerConfig, authority: &str) -> Option<
          kind: Config\n\
          users: null\n"
     );
-    Some(json!({"metadata": {"name": "cluster-info", "namespace": "kube-public"},
-        "data": {"kubeconfig": kubeconfig}}))
+    Some(
+        json!({"metadata": {"name": "cluster-info", "namespace": "kube-public"},
+        "data": {"kubeconfig": kubeconfig}}),
+    )
 }

@@ -29,10 +29,16 @@ const BY_NAMESPACE: &str = "ByNamespace";
 const NONE: &str = "";
 
 const MASTERS: FlowSubjects = FlowSubjects::Groups(&["system:masters"]);
-const EVERYONE: FlowSubjects = FlowSubjects::Groups(&["system:unauthenticated", "system:authenticated"]);
+const EVERYONE: FlowSubjects =
+    FlowSubjects::Groups(&["system:unauthenticated", "system:authenticated"]);
 const NODES: FlowSubjects = FlowSubjects::Groups(&["system:nodes"]);
 const SYSTEM_ACCOUNTS: FlowSubjects = FlowSubjects::Accounts(&[], &["*"]);
-const LEASES: Resources = (&["get", "create", "update"], "coordination.k8s.io", &["leases"], false);
+const LEASES: Resources = (
+    &["get", "create", "update"],
+    "coordination.k8s.io",
+    &["leases"],
+    false,
+);
 
 /// Subjects of a FlowSchema.
 #[derive(Clone, Copy)]
@@ -43,7 +49,12 @@ enum FlowSubjects {
 }
 
 /// Verbs, group, resources, and whether the rule includes cluster-scoped requests.
-type Resources = (&'static [&'static str], &'static str, &'static [&'static str], bool);
+type Resources = (
+    &'static [&'static str],
+    &'static str,
+    &'static [&'static str],
+    bool,
+);
 
 /// Requests that a FlowSchema matches.
 #[derive(Clone, Copy)]
@@ -69,16 +80,31 @@ const fn schema(
     subjects: FlowSubjects,
     rules: FlowRules,
 ) -> FlowSchemaSpec {
-    FlowSchemaSpec { name, level, precedence, distinguisher, subjects, rules }
+    FlowSchemaSpec {
+        name,
+        level,
+        precedence,
+        distinguisher,
+        subjects,
+        rules,
+    }
 }
 
 const SCHEMAS: &[FlowSchemaSpec] = &[
     schema(("exempt", "exempt", 1), NONE, MASTERS, FlowRules::All),
-    schema(("probes", "exempt", 2), NONE, EVERYONE, FlowRules::Paths(&["/healthz", "/readyz", "/livez"])),
+    schema(
+        ("probes", "exempt", 2),
+        NONE,
+        EVERYONE,
+        FlowRules::Paths(&["/healthz", "/readyz", "/livez"]),
+    ),
     schema(
         ("system-leader-election", "leader-election", 100),
         BY_USER,
-        FlowSubjects::Accounts(&["system:kube-controller-manager", "system:kube-scheduler"], &["*"]),
+        FlowSubjects::Accounts(
+            &["system:kube-controller-manager", "system:kube-scheduler"],
+            &["*"],
+        ),
         FlowRules::Resources(&[LEASES]),
     ),
     schema(
@@ -105,7 +131,12 @@ const SCHEMAS: &[FlowSchemaSpec] = &[
             (&["*"], "coordination.k8s.io", &["leases"], false),
         ]),
     ),
-    schema(("system-nodes", "system", 500), BY_USER, NODES, FlowRules::All),
+    schema(
+        ("system-nodes", "system", 500),
+        BY_USER,
+        NODES,
+        FlowRules::All,
+    ),
     schema(
         ("kube-controller-manager", "workload-high", 800),
         BY_NAMESPACE,
@@ -130,8 +161,18 @@ const SCHEMAS: &[FlowSchemaSpec] = &[
         FlowSubjects::Groups(&["system:serviceaccounts"]),
         FlowRules::All,
     ),
-    schema(("global-default", "global-default", 9900), BY_USER, EVERYONE, FlowRules::All),
-    schema(("catch-all", "catch-all", 10000), BY_USER, EVERYONE, FlowRules::All),
+    schema(
+        ("global-default", "global-default", 9900),
+        BY_USER,
+        EVERYONE,
+        FlowRules::All,
+    ),
+    schema(
+        ("catch-all", "catch-all", 10000),
+        BY_USER,
+        EVERYONE,
+        FlowRules::All,
+    ),
 ];
 
 fn metadata(name: &str) -> Value {
@@ -152,8 +193,12 @@ pub(super) fn levels() -> Vec<Value> {
     let suggested = LEVELS
         .iter()
         .map(|(name, shares, lent, queues)| level(name, limited(*shares, *lent, queue(*queues))));
-    let exempt = json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}});
-    let mandatory = [level("exempt", exempt), level("catch-all", limited(5, 0, json!({"type": "Reject"})))];
+    let exempt =
+        json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}});
+    let mandatory = [
+        level("exempt", exempt),
+        level("catch-all", limited(5, 0, json!({"type": "Reject"}))),
+    ];
     mandatory.into_iter().chain(suggested).collect()
 }
 
@@ -169,8 +214,9 @@ pub(super) fn dangling(level: &str, exists: bool) -> Value {
     } else {
         ("True", "NotFound", "but there is no such object")
     };
-    let message =
-        format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {result}");
+    let message = format!(
+        "This FlowSchema references the PriorityLevelConfiguration object named {level:?} {result}"
+    );
     json!({"type": "Dangling", "status": status, "reason": reason, "message": message})
 }
 
@@ -188,7 +234,8 @@ impl FlowSchemaSpec {
         if self.distinguisher != NONE {
             spec["distinguisherMethod"] = json!({"type": self.distinguisher});
         }
-        let status = json!({"conditions": [condition::changed_at(dangling(self.level, true), time)]});
+        let status =
+            json!({"conditions": [condition::changed_at(dangling(self.level, true), time)]});
         json!({"metadata": metadata(self.name), "spec": spec, "status": status})
     }
 }
@@ -202,9 +249,11 @@ impl FlowSubjects {
         let account = |name: &&str| json!({"kind": "ServiceAccount", "serviceAccount": {"name": name, "namespace": "kube-system"}});
         match self {
             FlowSubjects::Groups(names) => names.iter().map(group).collect(),
-            FlowSubjects::Accounts(users, accounts) => {
-                users.iter().map(user).chain(accounts.iter().map(account)).collect()
-            }
+            FlowSubjects::Accounts(users, accounts) => users
+                .iter()
+                .map(user)
+                .chain(accounts.iter().map(account))
+                .collect(),
         }
     }
 }

@@ -3,9 +3,9 @@
 use api::rbac::{ComponentRole, READ, Rule};
 use std::collections::BTreeMap;
 
+use admin_types::logins;
 use api::kind::{Access, DefaultRole};
 use api::registry::{ResourceRegistry, ResourceVerb};
-use admin_types::logins;
 use api_typed::network_attachment;
 use serde_json::{Value, json};
 
@@ -23,10 +23,18 @@ pub(super) const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdat
 type RoleRuleSpec<'a> = (&'a [&'a str], &'a [&'a str], &'a [&'a str]);
 
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
-const EVENTS: RoleRuleSpec = (&["", "events.k8s.io"], &["events"], &["create", "patch", "update"]);
+const EVENTS: RoleRuleSpec = (
+    &["", "events.k8s.io"],
+    &["events"],
+    &["create", "patch", "update"],
+);
 
 /// Only `cluster-admin` may write these, because their pods bypass NetworkPolicies.
-const VIEW_NETWORKS: RoleRuleSpec = (&[network_attachment::GROUP], &[network_attachment::RESOURCE], READ);
+const VIEW_NETWORKS: RoleRuleSpec = (
+    &[network_attachment::GROUP],
+    &[network_attachment::RESOURCE],
+    READ,
+);
 /// Permission of `edit` to act as a service account.
 const IMPERSONATE: RoleRuleSpec = (&[""], &["serviceaccounts"], &["impersonate"]);
 
@@ -49,45 +57,108 @@ const METRICS: &[RoleRuleSpec] = &[
 /// Permissions of servers that delegate authentication and authorization to the cluster.
 const AUTH_DELEGATOR: &[RoleRuleSpec] = &[
     (&["authentication.k8s.io"], &["tokenreviews"], &["create"]),
-    (&["authorization.k8s.io"], &["subjectaccessreviews"], &["create"]),
+    (
+        &["authorization.k8s.io"],
+        &["subjectaccessreviews"],
+        &["create"],
+    ),
 ];
 
 const BASIC_USER: &[RoleRuleSpec] = &[
-    (&["authorization.k8s.io"], &["selfsubjectaccessreviews", "selfsubjectrulesreviews"], &["create"]),
-    (&["authentication.k8s.io"], &["selfsubjectreviews"], &["create"]),
+    (
+        &["authorization.k8s.io"],
+        &["selfsubjectaccessreviews", "selfsubjectrulesreviews"],
+        &["create"],
+    ),
+    (
+        &["authentication.k8s.io"],
+        &["selfsubjectreviews"],
+        &["create"],
+    ),
 ];
 
-const TRUST_BUNDLES: &[RoleRuleSpec] = &[(&["certificates.k8s.io"], &["clustertrustbundles"], READ)];
+const TRUST_BUNDLES: &[RoleRuleSpec] =
+    &[(&["certificates.k8s.io"], &["clustertrustbundles"], READ)];
 
 const SCHEDULER: &[RoleRuleSpec] = &[
     EVENTS,
-    (&["coordination.k8s.io"], &["leases"], &["create", "get", "list", "patch", "update", "watch"]),
+    (
+        &["coordination.k8s.io"],
+        &["leases"],
+        &["create", "get", "list", "patch", "update", "watch"],
+    ),
     (&[""], &["nodes"], READ),
     (&[""], &["pods"], &["delete", "get", "list", "watch"]),
-    (&[""], &["bindings", "pods/binding", "pods/eviction"], &["create"]),
+    (
+        &[""],
+        &["bindings", "pods/binding", "pods/eviction"],
+        &["create"],
+    ),
     (&["metrics.k8s.io"], &["pods"], &["list"]),
     (&[""], &["pods/status"], &["patch", "update"]),
-    (&[""], &["replicationcontrollers", "services", "namespaces"], READ),
+    (
+        &[""],
+        &["replicationcontrollers", "services", "namespaces"],
+        READ,
+    ),
     (&["apps"], &["replicasets", "statefulsets"], READ),
     (&["scheduling.k8s.io"], &["priorityclasses"], READ),
     (&["policy"], &["poddisruptionbudgets"], READ),
-    (&[""], &["persistentvolumeclaims", "persistentvolumes"], READ),
-    (&["storage.k8s.io"], &["storageclasses", "csinodes", "csidrivers", "csistoragecapacities"], READ),
+    (
+        &[""],
+        &["persistentvolumeclaims", "persistentvolumes"],
+        READ,
+    ),
+    (
+        &["storage.k8s.io"],
+        &[
+            "storageclasses",
+            "csinodes",
+            "csidrivers",
+            "csistoragecapacities",
+        ],
+        READ,
+    ),
     (&["storage.k8s.io"], &["volumeattachments"], READ),
-    (&["resource.k8s.io"], &["deviceclasses", "devicetaintrules", "resourceclaims", "resourceslices"], READ),
-    (&["resource.k8s.io"], &["resourceclaims"], &["create", "delete"]),
     (
         &["resource.k8s.io"],
-        &["resourceclaims", "resourceclaims/binding", "resourceclaims/status"],
+        &[
+            "deviceclasses",
+            "devicetaintrules",
+            "resourceclaims",
+            "resourceslices",
+        ],
+        READ,
+    ),
+    (
+        &["resource.k8s.io"],
+        &["resourceclaims"],
+        &["create", "delete"],
+    ),
+    (
+        &["resource.k8s.io"],
+        &[
+            "resourceclaims",
+            "resourceclaims/binding",
+            "resourceclaims/status",
+        ],
         &["patch", "update"],
     ),
     (&["authentication.k8s.io"], &["tokenreviews"], &["create"]),
-    (&["authorization.k8s.io"], &["subjectaccessreviews"], &["create"]),
+    (
+        &["authorization.k8s.io"],
+        &["subjectaccessreviews"],
+        &["create"],
+    ),
 ];
 
 /// Permissions with which a scheduler reserves volumes and selects the node of claims.
 const VOLUME_SCHEDULER: &[RoleRuleSpec] = &[
-    (&[""], &["persistentvolumeclaims", "persistentvolumes"], &["get", "list", "patch", "update", "watch"]),
+    (
+        &[""],
+        &["persistentvolumeclaims", "persistentvolumes"],
+        &["get", "list", "patch", "update", "watch"],
+    ),
     (&["storage.k8s.io"], &["storageclasses"], READ),
 ];
 
@@ -95,8 +166,16 @@ const VOLUME_SCHEDULER: &[RoleRuleSpec] = &[
 const VOLUME_PROVISIONER: &[RoleRuleSpec] = &[
     EVENTS,
     (&[""], &["events"], &["watch"]),
-    (&[""], &["persistentvolumeclaims"], &["get", "list", "update", "watch"]),
-    (&[""], &["persistentvolumes"], &["create", "delete", "get", "list", "watch"]),
+    (
+        &[""],
+        &["persistentvolumeclaims"],
+        &["get", "list", "update", "watch"],
+    ),
+    (
+        &[""],
+        &["persistentvolumes"],
+        &["create", "delete", "get", "list", "watch"],
+    ),
     (&["storage.k8s.io"], &["storageclasses"], READ),
 ];
 
@@ -105,18 +184,30 @@ const CONTROLLER_MANAGER: &[RoleRuleSpec] = &[
     EVENTS,
     LEADER_ELECTION,
     (&["*"], &["*"], &["list", "watch"]),
-    (&[""], &["configmaps", "namespaces", "serviceaccounts"], &["get"]),
+    (
+        &[""],
+        &["configmaps", "namespaces", "serviceaccounts"],
+        &["get"],
+    ),
     (&[""], &["serviceaccounts"], &["create"]),
     (&[""], &["serviceaccounts/token"], &["create"]),
     (&["authentication.k8s.io"], &["tokenreviews"], &["create"]),
-    (&["authorization.k8s.io"], &["subjectaccessreviews"], &["create"]),
+    (
+        &["authorization.k8s.io"],
+        &["subjectaccessreviews"],
+        &["create"],
+    ),
 ];
 
 /// User of a kube-proxy in its own process. A proxy inside a node agent uses the identity of the node.
 const KUBE_PROXY: &str = "system:kube-proxy";
 
 const NODE_PROXIER: &[RoleRuleSpec] = &[
-    (&[""], &["endpoints", "services", "nodes", "pods", "namespaces"], READ),
+    (
+        &[""],
+        &["endpoints", "services", "nodes", "pods", "namespaces"],
+        READ,
+    ),
     (&["discovery.k8s.io"], &["endpointslices"], READ),
     (&["networking.k8s.io"], &["servicecidrs"], READ),
     EVENTS,
@@ -126,7 +217,11 @@ const NODE_PROXIER: &[RoleRuleSpec] = &[
 const SYNCED_REVISION: &[RoleRuleSpec] = &[(&["coordination.k8s.io"], &["leases"], &["patch"])];
 
 const DNS: &[RoleRuleSpec] = &[
-    (&[""], &["endpoints", "services", "pods", "namespaces"], READ),
+    (
+        &[""],
+        &["endpoints", "services", "pods", "namespaces"],
+        READ,
+    ),
     (&["discovery.k8s.io"], &["endpointslices"], READ),
 ];
 
@@ -142,8 +237,11 @@ const HOLLOW_NODES: &[RoleRuleSpec] = &[
 ];
 
 /// Permissions for leader election, which every controller has.
-const LEADER_ELECTION: RoleRuleSpec =
-    (&["coordination.k8s.io"], &["leases"], &["create", "get", "list", "patch", "update", "watch"]);
+const LEADER_ELECTION: RoleRuleSpec = (
+    &["coordination.k8s.io"],
+    &["leases"],
+    &["create", "get", "list", "patch", "update", "watch"],
+);
 
 /// Role for aggregated ClusterRoles.
 const AGGREGATION: ComponentRole = ComponentRole {
@@ -163,12 +261,23 @@ pub(super) fn all(components: &[ComponentRole]) -> Vec<(&'static str, Value)> {
     all.extend(certificates::all());
     all.extend(namespaced::all());
     all.extend(registry::all());
-    for ComponentRole { service_account, rules } in components.iter().chain([&AGGREGATION]) {
+    for ComponentRole {
+        service_account,
+        rules,
+    } in components.iter().chain([&AGGREGATION])
+    {
         let role = format!("system:controller:{service_account}");
-        let own = rules.iter().map(|each| rule(&(&[each.group], each.resources, each.verbs)));
-        let rules = own.chain([EVENTS, LEADER_ELECTION].iter().map(rule)).collect();
+        let own = rules
+            .iter()
+            .map(|each| rule(&(&[each.group], each.resources, each.verbs)));
+        let rules = own
+            .chain([EVENTS, LEADER_ELECTION].iter().map(rule))
+            .collect();
         all.push(("ClusterRole", cluster_role(&role, rules, json!({}))));
-        all.push(("ClusterRoleBinding", binding(&role, &[account(service_account)])));
+        all.push((
+            "ClusterRoleBinding",
+            binding(&role, &[account(service_account)]),
+        ));
     }
     all
 }
@@ -186,9 +295,24 @@ const DISCOVERY: &[&str] = &[
     "/version",
     "/version/",
 ];
-const MONITORING: &[&str] =
-    &["/healthz", "/healthz/*", "/livez", "/livez/*", "/metrics", "/metrics/slis", "/readyz", "/readyz/*"];
-const PUBLIC_INFO: &[&str] = &["/healthz", "/livez", "/readyz", "/version", "/version/", admin_types::CA];
+const MONITORING: &[&str] = &[
+    "/healthz",
+    "/healthz/*",
+    "/livez",
+    "/livez/*",
+    "/metrics",
+    "/metrics/slis",
+    "/readyz",
+    "/readyz/*",
+];
+const PUBLIC_INFO: &[&str] = &[
+    "/healthz",
+    "/livez",
+    "/readyz",
+    "/version",
+    "/version/",
+    admin_types::CA,
+];
 const ISSUER_DISCOVERY: &[&str] = &[
     "/.well-known/openid-configuration",
     "/.well-known/openid-configuration/",
@@ -205,16 +329,26 @@ fn rules_of_role(role: DefaultRole) -> Vec<Value> {
             let can_only_create = *verbs == [ResourceVerb::Create];
             let write: &[&str] = if can_only_create { &["create"] } else { WRITE };
             if access.read == Some(role) && !can_only_create {
-                rules.entry((&resource.group, READ)).or_default().push(name.clone());
+                rules
+                    .entry((&resource.group, READ))
+                    .or_default()
+                    .push(name.clone());
             }
             if access.write == Some(role) {
-                rules.entry((&resource.group, write)).or_default().push(name);
+                rules
+                    .entry((&resource.group, write))
+                    .or_default()
+                    .push(name);
             }
         };
         grant(&kind.access, kind.verbs, resource.plural.to_string());
         if kind.access != Access::RESTRICTED {
             for sub in kind.subresources {
-                grant(&sub.access, sub.verbs, format!("{}/{}", resource.plural, sub.name));
+                grant(
+                    &sub.access,
+                    sub.verbs,
+                    format!("{}/{}", resource.plural, sub.name),
+                );
             }
         }
     }
@@ -227,28 +361,53 @@ fn rules_of_role(role: DefaultRole) -> Vec<Value> {
 }
 
 fn cluster_roles() -> Vec<(&'static str, Value)> {
-    let system = system_roles().into_iter().map(|(name, rules)| (name, rules, json!({})));
+    let system = system_roles()
+        .into_iter()
+        .map(|(name, rules)| (name, rules, json!({})));
     let roles = user_facing_roles().into_iter().chain(system);
-    roles.map(|(name, rules, labels)| ("ClusterRole", cluster_role(name, rules, labels))).collect()
+    roles
+        .map(|(name, rules, labels)| ("ClusterRole", cluster_role(name, rules, labels)))
+        .collect()
 }
 
 /// Returns name, rules and labels of the roles for people, and of those that are aggregated into them.
 fn user_facing_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
     let metrics = || rules_of(METRICS);
-    let view = [rules_of_role(DefaultRole::View), vec![rule(&registry::VIEW), rule(&VIEW_NETWORKS)]].concat();
+    let view = [
+        rules_of_role(DefaultRole::View),
+        vec![rule(&registry::VIEW), rule(&VIEW_NETWORKS)],
+    ]
+    .concat();
     let admin = rules_of_role(DefaultRole::Admin);
-    let edit = [rules_of_role(DefaultRole::Edit), vec![rule(&IMPERSONATE), rule(&registry::EDIT)]].concat();
+    let edit = [
+        rules_of_role(DefaultRole::Edit),
+        vec![rule(&IMPERSONATE), rule(&registry::EDIT)],
+    ]
+    .concat();
     let all_rules = vec![
         json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}),
         json!({"nonResourceURLs": ["*"], "verbs": ["*"]}),
     ];
-    let aggregate = |to: &str| json!({format!("rbac.authorization.k8s.io/aggregate-to-{to}"): "true"});
+    let aggregate =
+        |to: &str| json!({format!("rbac.authorization.k8s.io/aggregate-to-{to}"): "true"});
 
     vec![
         ("cluster-admin", all_rules, json!({})),
-        ("admin", [view.clone(), edit.clone(), admin.clone(), metrics()].concat(), json!({})),
-        ("edit", [view.clone(), edit.clone(), metrics()].concat(), aggregate("admin")),
-        ("view", [view.clone(), metrics()].concat(), aggregate("edit")),
+        (
+            "admin",
+            [view.clone(), edit.clone(), admin.clone(), metrics()].concat(),
+            json!({}),
+        ),
+        (
+            "edit",
+            [view.clone(), edit.clone(), metrics()].concat(),
+            aggregate("admin"),
+        ),
+        (
+            "view",
+            [view.clone(), metrics()].concat(),
+            aggregate("edit"),
+        ),
         ("system:aggregate-to-admin", admin, aggregate("admin")),
         ("system:aggregate-to-edit", edit, aggregate("edit")),
         ("system:aggregate-to-view", view, aggregate("view")),
@@ -270,26 +429,56 @@ fn system_roles() -> Vec<(&'static str, Vec<Value>)> {
         ("system:discovery", vec![paths(DISCOVERY)]),
         ("system:public-info-viewer", vec![paths(PUBLIC_INFO)]),
         ("system:monitoring", vec![paths(MONITORING)]),
-        ("system:service-account-issuer-discovery", vec![paths(ISSUER_DISCOVERY)]),
+        (
+            "system:service-account-issuer-discovery",
+            vec![paths(ISSUER_DISCOVERY)],
+        ),
         ("system:auth-delegator", rules_of(AUTH_DELEGATOR)),
-        ("system:cluster-trust-bundle-discovery", rules_of(TRUST_BUNDLES)),
+        (
+            "system:cluster-trust-bundle-discovery",
+            rules_of(TRUST_BUNDLES),
+        ),
         ("system:basic-user", rules_of(BASIC_USER)),
         // Explanations and plans contain only what their caller may read.
-        ("system:orlop:explain", rules_of(&[(&["orlop.dev"], &["explanations", "plans"], &["create"])])),
-        ("system:kube-controller-manager", rules_of(CONTROLLER_MANAGER)),
+        (
+            "system:orlop:explain",
+            rules_of(&[(&["orlop.dev"], &["explanations", "plans"], &["create"])]),
+        ),
+        (
+            "system:kube-controller-manager",
+            rules_of(CONTROLLER_MANAGER),
+        ),
         ("system:kube-scheduler", rules_of(SCHEDULER)),
         ("system:volume-scheduler", rules_of(VOLUME_SCHEDULER)),
-        ("system:persistent-volume-provisioner", rules_of(VOLUME_PROVISIONER)),
+        (
+            "system:persistent-volume-provisioner",
+            rules_of(VOLUME_PROVISIONER),
+        ),
         ("system:node-proxier", rules_of(NODE_PROXIER)),
-        ("system:orlop:proxy-synced-revision", rules_of(SYNCED_REVISION)),
+        (
+            "system:orlop:proxy-synced-revision",
+            rules_of(SYNCED_REVISION),
+        ),
         ("system:kube-dns", rules_of(DNS)),
-        ("system:orlop:join-node", vec![posts(admin_types::JOIN_NODE)]),
-        ("system:orlop:join-server", vec![posts(admin_types::JOIN_SERVER)]),
+        (
+            "system:orlop:join-node",
+            vec![posts(admin_types::JOIN_NODE)],
+        ),
+        (
+            "system:orlop:join-server",
+            vec![posts(admin_types::JOIN_SERVER)],
+        ),
         ("system:orlop:renew-login", vec![posts(logins::RENEW)]),
-        ("system:orlop:renew-certificate", vec![posts(admin_types::CERTIFICATE)]),
+        (
+            "system:orlop:renew-certificate",
+            vec![posts(admin_types::CERTIFICATE)],
+        ),
         (
             "system:orlop:upgrade-node",
-            vec![posts("/orlop/v1/upgrade/report"), paths(&["/orlop/v1/upgrade/binaries/*"])],
+            vec![
+                posts("/orlop/v1/upgrade/report"),
+                paths(&["/orlop/v1/upgrade/binaries/*"]),
+            ],
         ),
         ("system:hollow-nodes", rules_of(HOLLOW_NODES)),
     ]
@@ -308,20 +497,41 @@ fn bindings() -> Vec<(&'static str, Value)> {
         binding("system:discovery", &[group(AUTHENTICATED)]),
         binding("system:kube-dns", &[account("kube-dns")]),
         binding("system:hollow-nodes", &[user("system:hollow-nodes")]),
-        binding("system:kube-controller-manager", &[user("system:kube-controller-manager")]),
+        binding(
+            "system:kube-controller-manager",
+            &[user("system:kube-controller-manager")],
+        ),
         binding("system:kube-scheduler", &[user("system:kube-scheduler")]),
         binding("system:volume-scheduler", &[user("system:kube-scheduler")]),
         binding("system:monitoring", &[group("system:monitoring")]),
         binding("system:node-proxier", &[user(KUBE_PROXY)]),
-        binding("system:orlop:join-node", &[group(admin_types::NODE_BOOTSTRAPPERS)]),
-        binding("system:orlop:join-server", &[group(admin_types::SERVER_BOOTSTRAPPERS)]),
+        binding(
+            "system:orlop:join-node",
+            &[group(admin_types::NODE_BOOTSTRAPPERS)],
+        ),
+        binding(
+            "system:orlop:join-server",
+            &[group(admin_types::SERVER_BOOTSTRAPPERS)],
+        ),
         binding("system:orlop:renew-certificate", &[group(NODES)]),
         binding("system:orlop:upgrade-node", &[group(NODES)]),
-        binding("system:cluster-trust-bundle-discovery", &[group("system:serviceaccounts")]),
-        binding("system:public-info-viewer", &[group(AUTHENTICATED), group(UNAUTHENTICATED)]),
-        binding("system:service-account-issuer-discovery", &[group("system:serviceaccounts")]),
+        binding(
+            "system:cluster-trust-bundle-discovery",
+            &[group("system:serviceaccounts")],
+        ),
+        binding(
+            "system:public-info-viewer",
+            &[group(AUTHENTICATED), group(UNAUTHENTICATED)],
+        ),
+        binding(
+            "system:service-account-issuer-discovery",
+            &[group("system:serviceaccounts")],
+        ),
     ];
-    bindings.into_iter().map(|binding| ("ClusterRoleBinding", binding)).collect()
+    bindings
+        .into_iter()
+        .map(|binding| ("ClusterRoleBinding", binding))
+        .collect()
 }
 
 fn user(name: &str) -> Value {
@@ -362,7 +572,8 @@ fn cluster_role(name: &str, rules: Vec<Value>, labels: Value) -> Value {
     let mut role = json!({"metadata": metadata(name, labels), "rules": rules});
     if matches!(name, "admin" | "edit" | "view") {
         let label = format!("rbac.authorization.k8s.io/aggregate-to-{name}");
-        role["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {label: "true"}}]});
+        role["aggregationRule"] =
+            json!({"clusterRoleSelectors": [{"matchLabels": {label: "true"}}]});
     }
     role
 }

@@ -64,12 +64,22 @@ pub struct InvalidExpression {
 impl AdmissionPolicies {
     /// Adds or replaces a policy or binding.
     pub fn put(&mut self, key: &Bytes, value: &[u8]) {
-        let Some((set, is_policy)) = self.set_of_key(key) else { return };
-        let Some(object) = object::parse(value) else { return };
+        let Some((set, is_policy)) = self.set_of_key(key) else {
+            return;
+        };
+        let Some(object) = object::parse(value) else {
+            return;
+        };
 
         match is_policy {
-            true => drop(set.policies.insert(key.clone(), Arc::new(AdmissionPolicy::read(&object)))),
-            false => drop(set.bindings.insert(key.clone(), Arc::new(PolicyBinding::read(&object)))),
+            true => drop(
+                set.policies
+                    .insert(key.clone(), Arc::new(AdmissionPolicy::read(&object))),
+            ),
+            false => drop(
+                set.bindings
+                    .insert(key.clone(), Arc::new(PolicyBinding::read(&object))),
+            ),
         }
     }
 
@@ -83,7 +93,10 @@ impl AdmissionPolicies {
 
     /// Returns the set that a key belongs to, and whether it is the key of a policy.
     fn set_of_key(&mut self, key: &[u8]) -> Option<(&mut PolicySet, bool)> {
-        let plural = key.strip_prefix(storage_keys::ADMISSION)?.split(|byte| *byte == b'/').next()?;
+        let plural = key
+            .strip_prefix(storage_keys::ADMISSION)?
+            .split(|byte| *byte == b'/')
+            .next()?;
         match plural {
             b"validatingadmissionpolicies" => Some((&mut self.validating, true)),
             b"validatingadmissionpolicybindings" => Some((&mut self.validating, false)),
@@ -105,7 +118,12 @@ impl PolicySet {
     pub fn with_bindings(&self) -> impl Iterator<Item = (&AdmissionPolicy, Vec<&PolicyBinding>)> {
         self.policies.values().map(|policy| {
             let bindings = self.bindings.values().map(|binding| &**binding);
-            (&**policy, bindings.filter(|binding| binding.policy == policy.name).collect())
+            (
+                &**policy,
+                bindings
+                    .filter(|binding| binding.policy == policy.name)
+                    .collect(),
+            )
         })
     }
 }
@@ -132,12 +150,16 @@ impl AdmissionPolicy {
             let (compiled, errors) = admission_policy::compile(&self.spec, &PolicyTypes::default());
             match errors.first() {
                 None => Ok(compiled),
-                Some(error) => {
-                    Err(InvalidExpression { path: error.path.clone(), detail: error.detail.clone() })
-                }
+                Some(error) => Err(InvalidExpression {
+                    path: error.path.clone(),
+                    detail: error.detail.clone(),
+                }),
             }
         };
-        self.compiled.get_or_init(compile).as_ref().map_err(Clone::clone)
+        self.compiled
+            .get_or_init(compile)
+            .as_ref()
+            .map_err(Clone::clone)
     }
 }
 
@@ -156,6 +178,8 @@ impl PolicyBinding {
 
     /// Whether the binding has a validation action, such as `Deny`.
     pub fn has_action(&self, action: &str) -> bool {
-        items(&self.spec["validationActions"]).iter().any(|validation_action| validation_action == action)
+        items(&self.spec["validationActions"])
+            .iter()
+            .any(|validation_action| validation_action == action)
     }
 }

@@ -46,7 +46,10 @@ pub(crate) struct AdmissionWebhook {
 // === impl WebhookIndex ===
 
 impl WebhookIndex {
-    fn webhooks_of_key(&mut self, key: &[u8]) -> Option<&mut OrdMap<Bytes, Arc<[AdmissionWebhook]>>> {
+    fn webhooks_of_key(
+        &mut self,
+        key: &[u8],
+    ) -> Option<&mut OrdMap<Bytes, Arc<[AdmissionWebhook]>>> {
         match key {
             _ if key.starts_with(storage_keys::MUTATING_WEBHOOKS) => Some(&mut self.mutating),
             _ if key.starts_with(storage_keys::VALIDATING_WEBHOOKS) => Some(&mut self.validating),
@@ -56,8 +59,12 @@ impl WebhookIndex {
 
     /// Adds or replaces a configuration.
     pub(crate) fn put(&mut self, key: &Bytes, value: &[u8]) {
-        let Some(webhooks) = self.webhooks_of_key(key) else { return };
-        let Some(configuration) = object::parse(value) else { return };
+        let Some(webhooks) = self.webhooks_of_key(key) else {
+            return;
+        };
+        let Some(configuration) = object::parse(value) else {
+            return;
+        };
         let hooks: Arc<[AdmissionWebhook]> = items(&configuration["webhooks"])
             .iter()
             .map(|hook| AdmissionWebhook::read(&configuration, hook))
@@ -94,11 +101,18 @@ impl AdmissionWebhook {
             name: text(&webhook["name"]),
             configuration: text(&configuration["metadata"]["name"]),
             constraints: MatchConstraints::read(webhook, "rules"),
-            conditions: admission_policy::compile(webhook, &PolicyTypes::default()).0.conditions,
+            conditions: admission_policy::compile(webhook, &PolicyTypes::default())
+                .0
+                .conditions,
             client: WebhookClientConfig::read(&webhook["clientConfig"]),
             timeout: Duration::from_secs(seconds),
-            supports_v1: items(&webhook["admissionReviewVersions"]).iter().any(|version| version == "v1"),
-            supports_dry_run: matches!(webhook["sideEffects"].as_str(), Some("None" | "NoneOnDryRun")),
+            supports_v1: items(&webhook["admissionReviewVersions"])
+                .iter()
+                .any(|version| version == "v1"),
+            supports_dry_run: matches!(
+                webhook["sideEffects"].as_str(),
+                Some("None" | "NoneOnDryRun")
+            ),
             ignore_failures: webhook["failurePolicy"] == "Ignore",
             is_reinvoked: webhook["reinvocationPolicy"] == "IfNeeded",
         }

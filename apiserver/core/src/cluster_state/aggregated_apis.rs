@@ -58,11 +58,17 @@ impl AggregatedApi {
         let service = &api_service["spec"]["service"];
         let group = text(&spec["group"])?;
         let version = text(&spec["version"])?;
-        if ResourceRegistry::builtin().of_version(&group, &version).next().is_some() {
+        if ResourceRegistry::builtin()
+            .of_version(&group, &version)
+            .next()
+            .is_some()
+        {
             return None;
         }
         // Error ignored: the API server has validated the base64.
-        let ca_bundle = spec["caBundle"].as_str().and_then(|bundle| BASE64.decode(bundle).ok());
+        let ca_bundle = spec["caBundle"]
+            .as_str()
+            .and_then(|bundle| BASE64.decode(bundle).ok());
         let conditions = items(&api_service["status"]["conditions"]);
         Some(AggregatedApi {
             name: format!("{version}.{group}"),
@@ -99,7 +105,10 @@ impl AggregatedApi {
 impl ServiceBackend {
     /// Returns the URL of a path with a leading slash. The server's certificate must be valid for its host.
     pub fn url(&self, path: &str) -> String {
-        format!("https://{}.{}.svc:{}{path}", self.name, self.namespace, self.port)
+        format!(
+            "https://{}.{}.svc:{}{path}",
+            self.name, self.namespace, self.port
+        )
     }
 }
 
@@ -129,7 +138,8 @@ impl AggregatedApis {
 
     /// Returns the aggregated API that requests for this version are routed to.
     pub(crate) fn get(&self, group: &str, version: &str) -> Option<&Arc<AggregatedApi>> {
-        self.all().find(|api| api.group == group && api.version == version && api.is_routed())
+        self.all()
+            .find(|api| api.group == group && api.version == version && api.is_routed())
     }
 
     /// Adds the aggregated APIs to the built-in groups and those of CRDs, in the order of their priorities. Built-in
@@ -137,9 +147,15 @@ impl AggregatedApis {
     pub(super) fn merge_groups(&self, mut groups: Vec<ApiGroup>) -> Vec<ApiGroup> {
         let builtin = ResourceRegistry::builtin().groups().len();
         for api in self.all().filter(|api| api.is_routed()) {
-            let at = groups.iter().position(|group| group.name == api.group).unwrap_or(groups.len());
+            let at = groups
+                .iter()
+                .position(|group| group.name == api.group)
+                .unwrap_or(groups.len());
             if at == groups.len() {
-                groups.push(ApiGroup { name: api.group.clone().into(), versions: Vec::new() });
+                groups.push(ApiGroup {
+                    name: api.group.clone().into(),
+                    versions: Vec::new(),
+                });
             }
             let versions = &mut groups[at].versions;
             if versions.iter().all(|version| *version != api.version) {
@@ -147,17 +163,28 @@ impl AggregatedApis {
             }
             if at >= builtin {
                 let priority = |version: &str| self.priorities(&api.group, version).1;
-                versions
-                    .sort_by(|a, b| priority(b).cmp(&priority(a)).then_with(|| compare_kube_versions(a, b)));
+                versions.sort_by(|a, b| {
+                    priority(b)
+                        .cmp(&priority(a))
+                        .then_with(|| compare_kube_versions(a, b))
+                });
             }
         }
         groups[builtin..].sort_by_cached_key(|group| {
-            Reverse(group.versions.iter().map(|version| self.priorities(&group.name, version).0).max())
+            Reverse(
+                group
+                    .versions
+                    .iter()
+                    .map(|version| self.priorities(&group.name, version).0)
+                    .max(),
+            )
         });
         groups
     }
 
     fn priorities(&self, group: &str, version: &str) -> (u32, u32) {
-        self.get(group, version).map_or(CRD_PRIORITIES, |api| (api.group_priority, api.version_priority))
+        self.get(group, version).map_or(CRD_PRIORITIES, |api| {
+            (api.group_priority, api.version_priority)
+        })
     }
 }

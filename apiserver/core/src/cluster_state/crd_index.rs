@@ -38,10 +38,15 @@ impl CrdIndex {
         let old = self.definitions.get(key).cloned();
         // A changed status does not change the schemas.
         let same_versions = previous.is_some_and(|previous| versions(previous) == versions(value));
-        let since = old.as_ref().filter(|_| same_versions).map_or(revision, |old| old.schema_revision);
+        let since = old
+            .as_ref()
+            .filter(|_| same_versions)
+            .map_or(revision, |old| old.schema_revision);
         self.remove_resources(key);
         self.revision = revision;
-        let Some(definition) = Crd::read(value, since) else { return };
+        let Some(definition) = Crd::read(value, since) else {
+            return;
+        };
         for resource in &definition.resources {
             let path = path(&resource.group, &resource.version, &resource.plural);
             self.resources.insert(path, resource.clone());
@@ -56,9 +61,12 @@ impl CrdIndex {
     }
 
     fn remove_resources(&mut self, key: &[u8]) {
-        let Some(old) = self.definitions.remove(key) else { return };
+        let Some(old) = self.definitions.remove(key) else {
+            return;
+        };
         for resource in &old.resources {
-            self.resources.remove(&path(&resource.group, &resource.version, &resource.plural));
+            self.resources
+                .remove(&path(&resource.group, &resource.version, &resource.plural));
         }
     }
 
@@ -95,9 +103,15 @@ impl CrdIndex {
         let mut groups = ResourceRegistry::builtin().groups().to_vec();
         let builtin = groups.len();
         for resource in self.resources() {
-            let at = groups.iter().position(|group| group.name == resource.group).unwrap_or(groups.len());
+            let at = groups
+                .iter()
+                .position(|group| group.name == resource.group)
+                .unwrap_or(groups.len());
             if at == groups.len() {
-                groups.push(ApiGroup { name: resource.group.clone(), versions: Vec::new() });
+                groups.push(ApiGroup {
+                    name: resource.group.clone(),
+                    versions: Vec::new(),
+                });
             }
             let versions = &mut groups[at].versions;
             if !versions.contains(&resource.version) {
@@ -111,7 +125,10 @@ impl CrdIndex {
     }
 
     /// Iterates over the CRDs of a group, each with its key.
-    pub fn of_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = (&'a Bytes, &'a Crd)> + 'a {
+    pub fn of_group<'a>(
+        &'a self,
+        group: &'a str,
+    ) -> impl Iterator<Item = (&'a Bytes, &'a Crd)> + 'a {
         self.definitions
             .iter()
             .filter(move |(_, definition)| &*definition.group == group)
@@ -120,7 +137,9 @@ impl CrdIndex {
 
     /// Iterates over all served versions of a custom resource.
     pub fn versions_of(&self, resource: &Resource) -> impl Iterator<Item = &Arc<Resource>> {
-        self.definition_of(resource).into_iter().flat_map(|definition| &definition.resources)
+        self.definition_of(resource)
+            .into_iter()
+            .flat_map(|definition| &definition.resources)
     }
 
     /// Returns the CRD of a custom resource.
@@ -136,7 +155,8 @@ impl CrdIndex {
     /// Returns the names that the CRDs and built-in definitions of a group use, except for those of the CRD `except`.
     pub fn names_in_use(&self, group: &str, except: &str) -> CrdNames {
         let mut names = CrdNames::default();
-        orlop_registry::definitions_in(group).for_each(|builtin| names.add(&builtin.accepted_names));
+        orlop_registry::definitions_in(group)
+            .for_each(|builtin| names.add(&builtin.accepted_names));
         self.of_group(group)
             .filter(|(_, definition)| &*definition.name != except)
             .for_each(|(_, definition)| names.add(&definition.accepted_names));

@@ -44,8 +44,19 @@ struct CachedList {
 impl ListCache {
     /// Returns the encoded page. At the first hit it is copied into one buffer, which is sent without further copies.
     pub fn get(&self, page: FirstPage<'_>) -> Option<BodyChunks> {
-        let is_page = |CachedList { prefix, version, limit, revision, .. }: &&mut CachedList| {
-            page == FirstPage { prefix, version, limit: *limit, revision: *revision }
+        let is_page = |CachedList {
+                           prefix,
+                           version,
+                           limit,
+                           revision,
+                           ..
+                       }: &&mut CachedList| {
+            page == FirstPage {
+                prefix,
+                version,
+                limit: *limit,
+                revision: *revision,
+            }
         };
         let mut bodies = self.bodies.lock();
         let cached = bodies.iter_mut().find(is_page)?;
@@ -58,7 +69,12 @@ impl ListCache {
         if !(MIN_BODY_BYTES..=MAX_BODY_BYTES).contains(&body.len()) {
             return;
         }
-        let FirstPage { prefix, version, limit, revision } = page;
+        let FirstPage {
+            prefix,
+            version,
+            limit,
+            revision,
+        } = page;
         let mut bodies = self.bodies.lock();
         bodies.retain(|cached| cached.prefix != prefix);
         if bodies.len() >= CACHE_SIZE {
@@ -66,7 +82,13 @@ impl ListCache {
         }
         let prefix = prefix.to_owned();
         let version = version.to_owned();
-        bodies.push(CachedList { prefix, version, limit, revision, body: body.clone() });
+        bodies.push(CachedList {
+            prefix,
+            version,
+            limit,
+            revision,
+            body: body.clone(),
+        });
     }
 }
 
@@ -76,25 +98,53 @@ mod tests {
 
     #[test]
     fn hits_share_one_buffer() {
-        let page = FirstPage { prefix: "/core/pods/", version: "v1", limit: 500, revision: 7 };
+        let page = FirstPage {
+            prefix: "/core/pods/",
+            version: "v1",
+            limit: 500,
+            revision: 7,
+        };
         let cache = ListCache::default();
         let chunk = bytes::Bytes::from(vec![0; MIN_BODY_BYTES]);
-        cache.put(page, &BodyChunks::Many([chunk.clone().into(), chunk.into()].into()));
+        cache.put(
+            page,
+            &BodyChunks::Many([chunk.clone().into(), chunk.into()].into()),
+        );
         let [first, second] = [(); 2].map(|()| cache.get(page).expect("cached").to_bytes());
-        assert_eq!((first.as_ptr(), first.len()), (second.as_ptr(), 2 * MIN_BODY_BYTES));
+        assert_eq!(
+            (first.as_ptr(), first.len()),
+            (second.as_ptr(), 2 * MIN_BODY_BYTES)
+        );
     }
 
     #[test]
     fn only_the_same_page_is_found() {
-        let page = FirstPage { prefix: "/core/pods/", version: "v1", limit: 500, revision: 7 };
+        let page = FirstPage {
+            prefix: "/core/pods/",
+            version: "v1",
+            limit: 500,
+            revision: 7,
+        };
         let cache = ListCache::default();
         cache.put(page, &BodyChunks::One(vec![0; MIN_BODY_BYTES].into()));
         assert!(cache.get(page).is_some());
         for other in [
-            FirstPage { prefix: "/core/pods/a/", ..page },
-            FirstPage { version: "v2", ..page },
-            FirstPage { limit: usize::MAX, ..page },
-            FirstPage { revision: 8, ..page },
+            FirstPage {
+                prefix: "/core/pods/a/",
+                ..page
+            },
+            FirstPage {
+                version: "v2",
+                ..page
+            },
+            FirstPage {
+                limit: usize::MAX,
+                ..page
+            },
+            FirstPage {
+                revision: 8,
+                ..page
+            },
         ] {
             assert!(cache.get(other).is_none());
         }

@@ -86,7 +86,8 @@ impl MatchConstraints {
         let read = |field: &str| items(&spec[field]).iter().map(MatchRule::read).collect();
         // Invalid selectors were rejected when the configuration was written.
         let selector = |field: &str| match spec[field].is_object() {
-            true => LabelSelector::from_object(&spec[field]).unwrap_or_else(|_| LabelSelector::nothing()),
+            true => LabelSelector::from_object(&spec[field])
+                .unwrap_or_else(|_| LabelSelector::nothing()),
             false => LabelSelector::everything(),
         };
         MatchConstraints {
@@ -108,8 +109,9 @@ impl MatchConstraints {
         let any = |rules: &[MatchRule], resource: &Resource| {
             rules.iter().any(|rule| rule.matches(target, resource))
         };
-        let either =
-            || std::iter::once(target.resource).chain(others.iter().copied().filter(|_| !self.exact));
+        let either = || {
+            std::iter::once(target.resource).chain(others.iter().copied().filter(|_| !self.exact))
+        };
         if either().any(|resource| any(&self.excluded, resource)) {
             return None;
         }
@@ -126,7 +128,10 @@ impl MatchConstraints {
         if !self.rules.is_empty() {
             return self.matching_version(target, others);
         }
-        let excluded = self.excluded.iter().any(|rule| rule.matches(target, target.resource));
+        let excluded = self
+            .excluded
+            .iter()
+            .any(|rule| rule.matches(target, target.resource));
         (!excluded).then_some(target.resource)
     }
 
@@ -136,7 +141,11 @@ impl MatchConstraints {
         for rule in &self.rules {
             for group in &rule.groups {
                 for version in &rule.versions {
-                    for resource in rule.resources.iter().filter(|resource| !resource.contains('/')) {
+                    for resource in rule
+                        .resources
+                        .iter()
+                        .filter(|resource| !resource.contains('/'))
+                    {
                         let path = (group.clone(), version.clone(), resource.clone());
                         if ![group, version, resource].iter().any(|word| *word == "*")
                             && !named.contains(&path)
@@ -151,11 +160,21 @@ impl MatchConstraints {
     }
 
     /// Whether the selectors match. `object` is null for a deletion, `namespace` for a cluster-scoped object.
-    pub fn selects(&self, target: &AdmissionAttributes<'_>, object: &Value, namespace: &Value) -> bool {
+    pub fn selects(
+        &self,
+        target: &AdmissionAttributes<'_>,
+        object: &Value,
+        namespace: &Value,
+    ) -> bool {
         self.matches_namespace(target, object, namespace) && self.matches_object(target, object)
     }
 
-    fn matches_namespace(&self, target: &AdmissionAttributes<'_>, object: &Value, namespace: &Value) -> bool {
+    fn matches_namespace(
+        &self,
+        target: &AdmissionAttributes<'_>,
+        object: &Value,
+        namespace: &Value,
+    ) -> bool {
         if self.namespaces.is_everything() {
             return true;
         }
@@ -171,8 +190,9 @@ impl MatchConstraints {
     }
 
     fn matches_object(&self, target: &AdmissionAttributes<'_>, object: &Value) -> bool {
-        let matches =
-            |object: &Value| object.is_object() && self.objects.matches(&object["metadata"]["labels"]);
+        let matches = |object: &Value| {
+            object.is_object() && self.objects.matches(&object["metadata"]["labels"])
+        };
         self.objects.is_everything() || matches(object) || matches(target.old)
     }
 }
@@ -197,9 +217,13 @@ impl MatchRule {
     }
 
     fn matches(&self, target: &AdmissionAttributes<'_>, resource: &Resource) -> bool {
-        let among =
-            |words: &[String], word: &str| words.iter().any(|pattern| pattern == "*" || pattern == word);
-        self.namespaced.is_none_or(|namespaced| namespaced == resource.namespaced())
+        let among = |words: &[String], word: &str| {
+            words
+                .iter()
+                .any(|pattern| pattern == "*" || pattern == word)
+        };
+        self.namespaced
+            .is_none_or(|namespaced| namespaced == resource.namespaced())
             && among(&self.operations, target.operation.as_str())
             && among(&self.groups, &resource.group)
             && among(&self.versions, &resource.version)
@@ -226,8 +250,11 @@ mod tests {
 
     fn matches(spec: Value, plural: &str, subresource: &str, object: Value) -> bool {
         let registry = ResourceRegistry::builtin();
-        let (group, version) =
-            if plural == "horizontalpodautoscalers" { ("autoscaling", "v2") } else { ("", "v1") };
+        let (group, version) = if plural == "horizontalpodautoscalers" {
+            ("autoscaling", "v2")
+        } else {
+            ("", "v1")
+        };
         let resource = registry.resource(group, version, plural).unwrap();
         let others: Vec<&Resource> = registry.resource(group, "v1", plural).into_iter().collect();
         let target = AdmissionAttributes {
@@ -260,17 +287,37 @@ mod tests {
             ("*/*", "exec", true),
             ("services", "", false),
         ] {
-            let found = matches(json!({"rules": [rule("", "v1", word)]}), "pods", subresource, json!({}));
+            let found = matches(
+                json!({"rules": [rule("", "v1", word)]}),
+                "pods",
+                subresource,
+                json!({}),
+            );
             assert_eq!(found, expected, "{word} {subresource}");
         }
-        assert!(!matches(json!({"rules": [rule("apps", "v1", "pods")]}), "pods", "", json!({})));
-        assert!(!matches(json!({"rules": [rule("", "v2", "pods")]}), "pods", "", json!({})));
+        assert!(!matches(
+            json!({"rules": [rule("apps", "v1", "pods")]}),
+            "pods",
+            "",
+            json!({})
+        ));
+        assert!(!matches(
+            json!({"rules": [rule("", "v2", "pods")]}),
+            "pods",
+            "",
+            json!({})
+        ));
     }
 
     #[test]
     fn other_versions_match_unless_match_policy_is_exact() {
         let rules = json!([rule("autoscaling", "v1", "horizontalpodautoscalers")]);
-        assert!(matches(json!({"rules": rules}), "horizontalpodautoscalers", "", json!({})));
+        assert!(matches(
+            json!({"rules": rules}),
+            "horizontalpodautoscalers",
+            "",
+            json!({})
+        ));
         let exact = json!({"rules": rules, "matchPolicy": "Exact"});
         assert!(!matches(exact, "horizontalpodautoscalers", "", json!({})));
     }
@@ -283,10 +330,22 @@ mod tests {
             spec[field] = value;
             matches(spec, "pods", "", labelled.clone())
         };
-        assert!(with("objectSelector", json!({"matchLabels": {"app": "web"}})));
-        assert!(!with("objectSelector", json!({"matchLabels": {"app": "db"}})));
-        assert!(with("namespaceSelector", json!({"matchLabels": {"env": "test"}})));
-        assert!(!with("namespaceSelector", json!({"matchLabels": {"env": "live"}})));
+        assert!(with(
+            "objectSelector",
+            json!({"matchLabels": {"app": "web"}})
+        ));
+        assert!(!with(
+            "objectSelector",
+            json!({"matchLabels": {"app": "db"}})
+        ));
+        assert!(with(
+            "namespaceSelector",
+            json!({"matchLabels": {"env": "test"}})
+        ));
+        assert!(!with(
+            "namespaceSelector",
+            json!({"matchLabels": {"env": "live"}})
+        ));
         assert!(!with("excludeResourceRules", json!([rule("*", "*", "*")])));
         let narrowed = |field: &str, value: Value| {
             let mut rule = rule("", "v1", "pods");

@@ -20,19 +20,31 @@ pub const BUILDS: &str = "builds";
 /// Resource that simulates a change.
 pub(crate) const PLANS: &str = "plans";
 
-const EXPLANATION: Kind = Kind { computed_by: Some(Action::Explanation), ..Kind::COMPUTED };
-const PLAN: Kind = Kind { computed_by: Some(Action::Simulation), ..Kind::COMPUTED };
+const EXPLANATION: Kind = Kind {
+    computed_by: Some(Action::Explanation),
+    ..Kind::COMPUTED
+};
+const PLAN: Kind = Kind {
+    computed_by: Some(Action::Simulation),
+    ..Kind::COMPUTED
+};
 
 static DEFINITIONS: LazyLock<Vec<Crd>> = LazyLock::new(definitions::all);
 
 /// Iterates over the stored resources. They behave like custom resources.
 pub fn stored<'a>() -> impl Iterator<Item = &'a Resource> {
-    DEFINITIONS.iter().flat_map(|definition| &definition.resources).map(AsRef::as_ref)
+    DEFINITIONS
+        .iter()
+        .flat_map(|definition| &definition.resources)
+        .map(AsRef::as_ref)
 }
 
 /// Iterates over the definitions of the stored resources in a group.
 pub(crate) fn definitions_in(group: &str) -> impl Iterator<Item = &'static Crd> + use<> {
-    (group == GROUP).then(|| DEFINITIONS.iter()).into_iter().flatten()
+    (group == GROUP)
+        .then(|| DEFINITIONS.iter())
+        .into_iter()
+        .flatten()
 }
 
 /// Returns the definition of a stored resource of the group; `None` for all other resources.
@@ -45,7 +57,12 @@ pub(crate) fn definition_of(resource: &Resource) -> Option<&'static Crd> {
 pub(crate) fn registry() -> &'static ResourceRegistry {
     static REGISTRY: LazyLock<ResourceRegistry> = LazyLock::new(|| {
         let mut registry = ResourceRegistry::default();
-        registry.insert(Resource::new((GROUP, "v1"), "Explanation", "explanations", &EXPLANATION));
+        registry.insert(Resource::new(
+            (GROUP, "v1"),
+            "Explanation",
+            "explanations",
+            &EXPLANATION,
+        ));
         registry.insert(Resource::new((GROUP, "v1"), "Plan", PLANS, &PLAN));
         stored().for_each(|resource| registry.insert(resource.clone()));
         registry

@@ -114,7 +114,9 @@ pub struct RbacIndex {
     by_subject: OrdMap<Arc<str>, Arc<[Arc<RoleBindingEntry>]>>,
 }
 
-fn list<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(input: D) -> Result<Vec<T>, D::Error> {
+fn list<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<Vec<T>, D::Error> {
     Ok(Option::<Vec<T>>::deserialize(input)?.unwrap_or_default())
 }
 
@@ -125,11 +127,18 @@ impl PolicyRule {
         let verb = has(&self.verbs, attributes.verb);
         if !attributes.is_resource {
             return verb
-                && self.non_resource_urls.iter().any(|pattern| path_matches(pattern, attributes.path));
+                && self
+                    .non_resource_urls
+                    .iter()
+                    .any(|pattern| path_matches(pattern, attributes.path));
         }
         verb && has(&self.api_groups, attributes.group)
-            && self.resources.iter().any(|r| resource_matches(r, attributes.resource, attributes.subresource))
-            && (self.resource_names.is_empty() || self.resource_names.iter().any(|n| n == attributes.name))
+            && self
+                .resources
+                .iter()
+                .any(|r| resource_matches(r, attributes.resource, attributes.subresource))
+            && (self.resource_names.is_empty()
+                || self.resource_names.iter().any(|n| n == attributes.name))
     }
 }
 
@@ -149,7 +158,9 @@ pub fn resource_matches(rule: &str, resource: &str, subresource: &str) -> bool {
         return rule == resource;
     }
 
-    let parent = rule.strip_suffix(subresource).and_then(|rest| rest.strip_suffix('/'));
+    let parent = rule
+        .strip_suffix(subresource)
+        .and_then(|rest| rest.strip_suffix('/'));
     parent.is_some_and(|parent| parent == "*" || parent == resource)
 }
 
@@ -166,7 +177,9 @@ pub fn path_matches(pattern: &str, path: &str) -> bool {
 impl RbacIndex {
     /// Adds or replaces a role or binding.
     pub fn put(&mut self, key: &Bytes, value: &[u8]) {
-        let Some((kind, namespace)) = parse_key(key) else { return };
+        let Some((kind, namespace)) = parse_key(key) else {
+            return;
+        };
         match kind {
             "roles" | "clusterroles" => match serde_json::from_slice::<RoleObject>(value) {
                 Ok(role) => self.insert_role(key, kind, role),
@@ -201,7 +214,14 @@ impl RbacIndex {
             .collect();
         let was_aggregated = self.aggregates.remove(key).is_some();
         if kind == "clusterroles" && !(labels.is_empty() && selectors.is_empty()) {
-            self.aggregates.insert(key.clone(), Arc::new(AggregatedRole { own, labels, selectors }));
+            self.aggregates.insert(
+                key.clone(),
+                Arc::new(AggregatedRole {
+                    own,
+                    labels,
+                    selectors,
+                }),
+            );
             self.aggregate();
         } else if was_aggregated {
             self.aggregate();
@@ -226,12 +246,19 @@ impl RbacIndex {
         for _ in 0..AGGREGATION_DEPTH {
             for (key, aggregated) in &aggregated_roles {
                 let mut rules = aggregated.own.to_vec();
-                let selected =
-                    |role: &AggregatedRole| aggregated.selectors.iter().any(|s| s.matches(&role.labels));
-                for (source, _) in
-                    self.aggregates.iter().filter(|(other, role)| *other != key && selected(role))
+                let selected = |role: &AggregatedRole| {
+                    aggregated.selectors.iter().any(|s| s.matches(&role.labels))
+                };
+                for (source, _) in self
+                    .aggregates
+                    .iter()
+                    .filter(|(other, role)| *other != key && selected(role))
                 {
-                    let source_rules = self.roles.get(source).map(|rules| rules.to_vec()).unwrap_or_default();
+                    let source_rules = self
+                        .roles
+                        .get(source)
+                        .map(|rules| rules.to_vec())
+                        .unwrap_or_default();
                     for rule in source_rules {
                         if !rules.contains(&rule) {
                             rules.push(rule);
@@ -253,7 +280,10 @@ impl RbacIndex {
             found.is_some()
         });
         match found {
-            Some(key) => AuthzDecision::Allow(format!("RBAC: allowed by {}", String::from_utf8_lossy(&key))),
+            Some(key) => AuthzDecision::Allow(format!(
+                "RBAC: allowed by {}",
+                String::from_utf8_lossy(&key)
+            )),
             None => AuthzDecision::NoOpinion(String::new()),
         }
     }
@@ -270,14 +300,23 @@ impl RbacIndex {
 
     /// Returns the rules of the role that a binding in `namespace` refers to.
     pub fn role(&self, reference: &RoleRef, namespace: &str) -> Option<&[PolicyRule]> {
-        self.roles.get(&role_key(reference, namespace)).map(|rules| &**rules)
+        self.roles
+            .get(&role_key(reference, namespace))
+            .map(|rules| &**rules)
     }
 
     /// Calls `visitor` with the rules of each binding of the user, until it returns true.
-    fn visit(&self, user: &User, namespace: &str, mut visitor: impl FnMut(&[PolicyRule], &Bytes) -> bool) {
+    fn visit(
+        &self,
+        user: &User,
+        namespace: &str,
+        mut visitor: impl FnMut(&[PolicyRule], &Bytes) -> bool,
+    ) {
         let groups = user.groups.iter().map(|group| subject_key('g', group));
         for subject in std::iter::once(subject_key('u', &user.name)).chain(groups) {
-            let Some(bindings) = self.by_subject.get(&*subject) else { continue };
+            let Some(bindings) = self.by_subject.get(&*subject) else {
+                continue;
+            };
             for binding in bindings.iter() {
                 if !binding.namespace.is_empty() && binding.namespace != namespace {
                     continue;
@@ -292,12 +331,25 @@ impl RbacIndex {
     }
 
     fn insert_binding(&mut self, key: &Bytes, namespace: &str, object: &BindingObject) {
-        let subjects = object.subjects.iter().filter_map(|s| s.key(namespace)).map(Arc::from).collect();
+        let subjects = object
+            .subjects
+            .iter()
+            .filter_map(|s| s.key(namespace))
+            .map(Arc::from)
+            .collect();
         let role = role_key(&object.role_ref, namespace);
-        let binding =
-            Arc::new(RoleBindingEntry { namespace: namespace.into(), role, subjects, key: key.clone() });
+        let binding = Arc::new(RoleBindingEntry {
+            namespace: namespace.into(),
+            role,
+            subjects,
+            key: key.clone(),
+        });
         for subject in &binding.subjects {
-            let mut all = self.by_subject.get(subject).map(|all| all.to_vec()).unwrap_or_default();
+            let mut all = self
+                .by_subject
+                .get(subject)
+                .map(|all| all.to_vec())
+                .unwrap_or_default();
             all.push(binding.clone());
             self.by_subject.insert(subject.clone(), all.into());
         }
@@ -305,10 +357,18 @@ impl RbacIndex {
     }
 
     fn remove_binding(&mut self, key: &Bytes) {
-        let Some(binding) = self.bindings.remove(key) else { return };
+        let Some(binding) = self.bindings.remove(key) else {
+            return;
+        };
         for subject in &binding.subjects {
-            let Some(all) = self.by_subject.get(subject) else { continue };
-            let rest: Vec<_> = all.iter().filter(|other| other.key != *key).cloned().collect();
+            let Some(all) = self.by_subject.get(subject) else {
+                continue;
+            };
+            let rest: Vec<_> = all
+                .iter()
+                .filter(|other| other.key != *key)
+                .cloned()
+                .collect();
             match rest.is_empty() {
                 true => self.by_subject.remove(subject),
                 false => self.by_subject.insert(subject.clone(), rest.into()),
@@ -325,7 +385,11 @@ impl RbacSubject {
             "User" => Some(subject_key('u', &self.name)),
             "Group" => Some(subject_key('g', &self.name)),
             "ServiceAccount" => {
-                let namespace = if self.namespace.is_empty() { binding_namespace } else { &self.namespace };
+                let namespace = if self.namespace.is_empty() {
+                    binding_namespace
+                } else {
+                    &self.namespace
+                };
                 let user = format!("system:serviceaccount:{namespace}:{}", self.name);
                 (!namespace.is_empty()).then(|| subject_key('u', &user))
             }
@@ -349,7 +413,10 @@ fn role_key(reference: &RoleRef, namespace: &str) -> Bytes {
 fn parse_key(key: &[u8]) -> Option<(&str, &str)> {
     let rest = std::str::from_utf8(key.strip_prefix(storage_keys::RBAC)?).ok()?;
     let (kind, rest) = rest.split_once('/')?;
-    Some((kind, rest.rsplit_once('/').map_or("", |(namespace, _)| namespace)))
+    Some((
+        kind,
+        rest.rsplit_once('/').map_or("", |(namespace, _)| namespace),
+    ))
 }
 
 #[cfg(test)]
@@ -359,7 +426,10 @@ mod tests {
     fn index() -> RbacIndex {
         let mut index = RbacIndex::default();
         let mut put = |key: &str, value: &str| {
-            index.put(&Bytes::copy_from_slice(format!("/{GROUP}/{key}").as_bytes()), value.as_bytes());
+            index.put(
+                &Bytes::copy_from_slice(format!("/{GROUP}/{key}").as_bytes()),
+                value.as_bytes(),
+            );
         };
         put(
             "clusterroles/reader",
@@ -369,7 +439,10 @@ mod tests {
             "roles/a/one",
             r#"{"rules":[{"verbs":["*"],"apiGroups":["*"],"resources":["*"],"resourceNames":["x"]}]}"#,
         );
-        put("clusterroles/paths", r#"{"rules":[{"verbs":["get"],"nonResourceURLs":["/healthz","/api/*"]}]}"#);
+        put(
+            "clusterroles/paths",
+            r#"{"rules":[{"verbs":["get"],"nonResourceURLs":["/healthz","/api/*"]}]}"#,
+        );
         put(
             "clusterrolebindings/r",
             r#"{"roleRef":{"kind":"ClusterRole","name":"reader"},"subjects":[{"kind":"User","name":"ann"}]}"#,
@@ -388,7 +461,11 @@ mod tests {
     fn is_allowed(user: &User, verb: &str, target: &str) -> bool {
         let index = index();
         let attributes = match target.strip_prefix('/') {
-            Some(_) => AuthzAttributes { verb, path: target, ..AuthzAttributes::default() },
+            Some(_) => AuthzAttributes {
+                verb,
+                path: target,
+                ..AuthzAttributes::default()
+            },
             None => {
                 let parts: Vec<&str> = target.split(' ').collect();
                 let (resource, subresource) = parts[1].split_once('/').unwrap_or((parts[1], ""));
@@ -429,8 +506,18 @@ mod tests {
         for (rule, resource, subresource, expected) in [
             ("pods/status", "pods", "status", true),
             ("pods/status", "pods/status", "", true),
-            ("userextras/example.com/team", "userextras", "example.com/team", true),
-            ("userextras/example.com/team", "userextras/example.com", "team", true),
+            (
+                "userextras/example.com/team",
+                "userextras",
+                "example.com/team",
+                true,
+            ),
+            (
+                "userextras/example.com/team",
+                "userextras/example.com",
+                "team",
+                true,
+            ),
             ("*/status", "pods", "status", true),
             ("*/status", "pods/status", "", false),
             ("pods", "pods/status", "", false),
@@ -451,7 +538,8 @@ mod tests {
         let mut index = index();
         let key = |name: &str| Bytes::from(format!("/{GROUP}/clusterroles/{name}"));
         let extra = br#"{"metadata":{"labels":{"to":"reader"}},"rules":[{"verbs":["list"],"apiGroups":[""],"resources":["nodes"]}]}"#;
-        let reader = br#"{"aggregationRule":{"clusterRoleSelectors":[{"matchLabels":{"to":"reader"}}]}}"#;
+        let reader =
+            br#"{"aggregationRule":{"clusterRoleSelectors":[{"matchLabels":{"to":"reader"}}]}}"#;
         index.put(&key("extra"), extra);
         index.put(&key("reader"), reader);
         let list = AuthzAttributes {
@@ -476,6 +564,10 @@ mod tests {
             resource: "pods",
             ..AuthzAttributes::default()
         };
-        assert!(!index.authorize(&User::authenticated("ann", &[]), &attributes).allowed());
+        assert!(
+            !index
+                .authorize(&User::authenticated("ann", &[]), &attributes)
+                .allowed()
+        );
     }
 }

@@ -99,14 +99,19 @@ impl FlowConfig {
 
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8], revision: u64) {
         self.remove(key, revision);
-        let Some(stored) = object::parse(value) else { return };
+        let Some(stored) = object::parse(value) else {
+            return;
+        };
         if key.starts_with(storage_keys::FLOW_SCHEMAS) {
             let schema = FlowSchema::read(&stored);
             let order = (schema.precedence, &schema.name);
-            let position = self.schemas.partition_point(|other| (other.precedence, &other.name) < order);
+            let position = self
+                .schemas
+                .partition_point(|other| (other.precedence, &other.name) < order);
             self.schemas.insert(position, Arc::new(schema));
         } else if let Some(name) = name_below(key, storage_keys::PRIORITY_LEVELS) {
-            self.levels.insert(name.to_owned(), LevelSpec::read(&stored));
+            self.levels
+                .insert(name.to_owned(), LevelSpec::read(&stored));
         }
     }
 
@@ -126,7 +131,10 @@ impl FlowConfig {
 
     /// Classifies a request by the first FlowSchema that matches it and whose priority level exists.
     pub fn classify(&self, user: &User, info: &RequestInfo) -> Classification<'_> {
-        let mut matching = self.schemas.iter().filter(|schema| schema.matches(user, info));
+        let mut matching = self
+            .schemas
+            .iter()
+            .filter(|schema| schema.matches(user, info));
         let schema = matching.find(|schema| self.levels.contains_key(&schema.level));
         let level = schema.map_or(CATCH_ALL, |schema| schema.level.as_str());
         let spec = self.levels.get(level);
@@ -145,13 +153,19 @@ impl FlowConfig {
     /// Divides the seats among the priority levels. The result always contains [`CATCH_ALL`].
     pub(super) fn limits(&self) -> Vec<(&str, LevelLimits)> {
         let fallback = FALLBACK;
-        let mut specs: Vec<(&str, &LevelSpec)> =
-            self.levels.iter().map(|(name, spec)| (name.as_str(), spec)).collect();
+        let mut specs: Vec<(&str, &LevelSpec)> = self
+            .levels
+            .iter()
+            .map(|(name, spec)| (name.as_str(), spec))
+            .collect();
         if !self.levels.contains_key(CATCH_ALL) {
             specs.push((CATCH_ALL, &fallback));
         }
         let all_shares: u64 = specs.iter().map(|(_, spec)| spec.shares).sum();
-        specs.iter().map(|(name, spec)| (*name, spec.limits(all_shares))).collect()
+        specs
+            .iter()
+            .map(|(name, spec)| (*name, spec.limits(all_shares)))
+            .collect()
     }
 }
 
@@ -161,7 +175,10 @@ impl Classification<'_> {
     /// Adds the UIDs of the FlowSchema and the priority level to the headers of a response.
     pub fn add_headers(&self, headers: &mut HeaderMap) {
         if let Some(uid) = self.schema_uid {
-            headers.insert(const { HeaderName::from_static(SCHEMA_HEADER) }, uid.clone());
+            headers.insert(
+                const { HeaderName::from_static(SCHEMA_HEADER) },
+                uid.clone(),
+            );
         }
         if let Some(uid) = self.level_uid {
             headers.insert(const { HeaderName::from_static(LEVEL_HEADER) }, uid.clone());
@@ -187,7 +204,9 @@ impl LevelSpec {
             borrowing_percent: number(&spec["borrowingLimitPercent"]),
             queuing: queuing.is_object().then(|| Queuing {
                 queues: positive("queues"),
-                hand_size: positive("handSize").min(positive("queues")).min(MAX_HAND_SIZE),
+                hand_size: positive("handSize")
+                    .min(positive("queues"))
+                    .min(MAX_HAND_SIZE),
                 length_limit: positive("queueLengthLimit"),
             }),
         }

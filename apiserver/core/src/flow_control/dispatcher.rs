@@ -115,28 +115,45 @@ impl Dispatcher {
     pub fn arrive(&mut self, request: &Classification<'_>) -> Admission {
         let balance = self.balance();
         // The level can have been deleted since the request was classified.
-        let name = if self.levels.contains_key(request.level) { request.level } else { CATCH_ALL };
+        let name = if self.levels.contains_key(request.level) {
+            request.level
+        } else {
+            CATCH_ALL
+        };
         let Some(level) = self.levels.get_mut(name) else {
             return Admission::Reject(Rejection::ConcurrencyLimit);
         };
         self.sequence += 1;
         let id = self.sequence;
         let flow = request.flow;
-        let ticket = Ticket { id, level: level.name.clone(), flow, queue: None };
+        let ticket = Ticket {
+            id,
+            level: level.name.clone(),
+            flow,
+            queue: None,
+        };
         if level.has_seat_for(flow, balance) {
             level.occupy(flow);
             return Admission::Execute(ticket);
         }
         match level.enqueue(Waiting { id, flow }) {
-            Ok(queue) => Admission::Wait(Ticket { queue: Some(queue), ..ticket }),
+            Ok(queue) => Admission::Wait(Ticket {
+                queue: Some(queue),
+                ..ticket
+            }),
             Err(rejection) => Admission::Reject(rejection),
         }
     }
 
     /// Removes a request from its queue, or releases its seat.
     pub fn finish(&mut self, ticket: &Ticket) {
-        let Some(level) = self.levels.get_mut(&ticket.level) else { return };
-        if ticket.queue.is_none_or(|queue| level.dequeue(queue, ticket.id).is_none()) {
+        let Some(level) = self.levels.get_mut(&ticket.level) else {
+            return;
+        };
+        if ticket
+            .queue
+            .is_none_or(|queue| level.dequeue(queue, ticket.id).is_none())
+        {
             level.release(ticket.flow);
         }
         if level.is_obsolete() {
@@ -150,8 +167,12 @@ impl Dispatcher {
             return None;
         }
         let balance = self.balance();
-        let candidates = self.levels.values_mut().filter_map(|level| Some((level.next(balance)?, level)));
-        let ((queue, id), level) = candidates.min_by_key(|((_, id), level)| (level.borrowed(), *id))?;
+        let candidates = self
+            .levels
+            .values_mut()
+            .filter_map(|level| Some((level.next(balance)?, level)));
+        let ((queue, id), level) =
+            candidates.min_by_key(|((_, id), level)| (level.borrowed(), *id))?;
         let flow = level.dequeue(queue, id)?;
         level.occupy(flow);
         self.sequence += 1;
@@ -167,7 +188,11 @@ impl Dispatcher {
             name: level.name.clone(),
             nominal: level.limits.nominal,
             executing: level.executing,
-            waiting: level.queues.values().map(|queue| queue.requests.len() as u64).sum(),
+            waiting: level
+                .queues
+                .values()
+                .map(|queue| queue.requests.len() as u64)
+                .sum(),
         };
         self.levels.values().map(usage).collect()
     }
@@ -205,8 +230,13 @@ impl Level {
     /// The nominal seats are available even while they are lent: a level never waits for the requests of another one.
     fn has_seat_for(&self, flow: u64, balance: u64) -> bool {
         let of_others = balance.saturating_sub(self.offered());
-        let available = self.unused() + of_others.min(self.limits.borrowable.saturating_sub(self.borrowed()));
-        let held = if self.limits.queuing.is_some() { self.seats_of(flow) } else { 0 };
+        let available =
+            self.unused() + of_others.min(self.limits.borrowable.saturating_sub(self.borrowed()));
+        let held = if self.limits.queuing.is_some() {
+            self.seats_of(flow)
+        } else {
+            0
+        };
         self.limits.is_exempt || held < SEATS_PER_AVAILABLE_SEAT * available
     }
 
@@ -228,12 +258,19 @@ impl Level {
     /// Puts a request in the shortest queue of its flow, and returns the number of that queue.
     fn enqueue(&mut self, request: Waiting) -> Result<u64, Rejection> {
         let queuing = self.limits.queuing.ok_or(Rejection::ConcurrencyLimit)?;
-        let length = |number: &u64| self.queues.get(number).map_or(0, |queue| queue.requests.len() as u64);
+        let length = |number: &u64| {
+            self.queues
+                .get(number)
+                .map_or(0, |queue| queue.requests.len() as u64)
+        };
         let shortest = hand(request.flow, queuing).into_iter().min_by_key(length);
-        let number =
-            shortest.filter(|number| length(number) < queuing.length_limit).ok_or(Rejection::QueueFull)?;
-        let queue =
-            self.queues.entry(number).or_insert(Queue { turn: request.id, requests: VecDeque::new() });
+        let number = shortest
+            .filter(|number| length(number) < queuing.length_limit)
+            .ok_or(Rejection::QueueFull)?;
+        let queue = self.queues.entry(number).or_insert(Queue {
+            turn: request.id,
+            requests: VecDeque::new(),
+        });
         queue.requests.push_back(request);
         Ok(number)
     }
@@ -241,7 +278,9 @@ impl Level {
     /// Removes a request from a queue, and returns its flow; `None` if it does not wait there.
     fn dequeue(&mut self, number: u64, id: u64) -> Option<u64> {
         let requests = &mut self.queues.get_mut(&number)?.requests;
-        let position = requests.binary_search_by_key(&id, |request| request.id).ok()?;
+        let position = requests
+            .binary_search_by_key(&id, |request| request.id)
+            .ok()?;
         let request = requests.remove(position)?;
         if requests.is_empty() {
             self.queues.remove(&number);
@@ -258,7 +297,8 @@ impl Level {
             .filter_map(|(number, queue)| Some((*number, queue.turn, queue.requests.front()?)));
         let (number, _, request) =
             heads.min_by_key(|(_, turn, request)| (self.seats_of(request.flow), *turn))?;
-        self.has_seat_for(request.flow, balance).then_some((number, request.id))
+        self.has_seat_for(request.flow, balance)
+            .then_some((number, request.id))
     }
 }
 

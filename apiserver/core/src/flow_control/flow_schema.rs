@@ -64,7 +64,10 @@ impl FlowSchema {
             name: object::meta(schema, "name").to_owned(),
             uid: uid(schema),
             precedence: spec["matchingPrecedence"].as_u64().unwrap_or(u64::MAX),
-            level: spec["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default().to_owned(),
+            level: spec["priorityLevelConfiguration"]["name"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
             distinguisher: match spec["distinguisherMethod"]["type"].as_str() {
                 Some("ByUser") => Some(Distinguisher::User),
                 Some("ByNamespace") => Some(Distinguisher::Namespace),
@@ -107,7 +110,10 @@ impl Rule {
             paths: strings(&rule["nonResourceURLs"]),
         };
         Rule {
-            subjects: items(&rule["subjects"]).iter().filter_map(Subject::read).collect(),
+            subjects: items(&rule["subjects"])
+                .iter()
+                .filter_map(Subject::read)
+                .collect(),
             resources: items(&rule["resourceRules"]).iter().map(resource).collect(),
             paths: items(&rule["nonResourceRules"]).iter().map(path).collect(),
         }
@@ -137,7 +143,8 @@ impl Subject {
             return Some(Subject::Group(name.to_owned()));
         }
         let account = &subject["serviceAccount"];
-        let user = |name: &str| Some(User::service_account(account["namespace"].as_str()?, name).name);
+        let user =
+            |name: &str| Some(User::service_account(account["namespace"].as_str()?, name).name);
         match account["name"].as_str()? {
             WILDCARD => user("").map(Subject::UserPrefix),
             name => user(name).map(Subject::User),
@@ -178,10 +185,15 @@ impl ResourceRule {
 impl PathRule {
     /// An entry matches its own path and the paths below it, with or without a final `/*`.
     fn matches(&self, info: &RequestInfo) -> bool {
-        let is_verb = |verb: &String| verb == WILDCARD || verb.eq_ignore_ascii_case(info.method.as_str());
+        let is_verb =
+            |verb: &String| verb == WILDCARD || verb.eq_ignore_ascii_case(info.method.as_str());
         let is_path = |entry: &String| {
             let parent = entry.trim_end_matches('*').trim_end_matches('/');
-            *entry == info.path || info.path.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/'))
+            *entry == info.path
+                || info
+                    .path
+                    .strip_prefix(parent)
+                    .is_some_and(|rest| rest.starts_with('/'))
         };
         self.verbs.iter().any(is_verb) && self.paths.iter().any(is_path)
     }
@@ -193,5 +205,7 @@ pub(super) fn uid(object: &Value) -> Option<HeaderValue> {
 }
 
 fn lists(entries: &[String], value: &str) -> bool {
-    entries.iter().any(|entry| entry == WILDCARD || entry == value)
+    entries
+        .iter()
+        .any(|entry| entry == WILDCARD || entry == value)
 }

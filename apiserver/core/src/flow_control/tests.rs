@@ -11,7 +11,11 @@ use crate::user::{MASTERS, User};
 fn put(config: &mut FlowConfig, prefix: &[u8], name: &str, spec: Value) {
     let object = json!({"metadata": {"name": name, "uid": name}, "spec": spec}).to_string();
     let revision = config.revision() + 1;
-    config.put(&[prefix, name.as_bytes()].concat(), object.as_bytes(), revision);
+    config.put(
+        &[prefix, name.as_bytes()].concat(),
+        object.as_bytes(),
+        revision,
+    );
 }
 
 fn put_schema(config: &mut FlowConfig, name: &str, precedence: u32, level: &str, rule: Value) {
@@ -29,13 +33,25 @@ fn with_levels(levels: &[(&str, Value)]) -> (FlowConfig, Dispatcher) {
     let mut config = FlowConfig::default();
     let mut rest = 600;
     for (name, limited) in levels {
-        rest -= limited["nominalConcurrencyShares"].as_u64().expect("shares");
-        put(&mut config, PRIORITY_LEVELS, name, json!({"type": "Limited", "limited": limited}));
+        rest -= limited["nominalConcurrencyShares"]
+            .as_u64()
+            .expect("shares");
+        put(
+            &mut config,
+            PRIORITY_LEVELS,
+            name,
+            json!({"type": "Limited", "limited": limited}),
+        );
         let rule = json!({"subjects": [{"user": {"name": "*"}}],
             "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": [format!("/{name}")]}]});
         put_schema(&mut config, name, 100, name, rule);
     }
-    put(&mut config, PRIORITY_LEVELS, "catch-all", json!({"limited": {"nominalConcurrencyShares": rest}}));
+    put(
+        &mut config,
+        PRIORITY_LEVELS,
+        "catch-all",
+        json!({"limited": {"nominalConcurrencyShares": rest}}),
+    );
     let mut dispatcher = Dispatcher::default();
     assert!(dispatcher.configure(&config));
     (config, dispatcher)
@@ -85,7 +101,11 @@ fn first_matching_schema_with_a_level_classifies() {
         (&robot, "/a/b", "a"),
         (&robot, "/ab", "catch-all"),
     ] {
-        assert_eq!(config.classify(user, &info(path)).schema, expected, "{path}");
+        assert_eq!(
+            config.classify(user, &info(path)).schema,
+            expected,
+            "{path}"
+        );
     }
 }
 
@@ -94,15 +114,29 @@ fn administrators_and_streams_need_no_seat_without_any_objects() {
     let config = FlowConfig::default();
     let user = User::anonymous();
     assert!(config.classify(&user, &info("/api")).needs_seat);
-    assert!(!config.classify(&user, &info("/api/v1/namespaces/x/pods/p/exec")).needs_seat);
-    assert!(!config.classify(&User::authenticated("ada", &[MASTERS.to_owned()]), &info("/api")).needs_seat);
+    assert!(
+        !config
+            .classify(&user, &info("/api/v1/namespaces/x/pods/p/exec"))
+            .needs_seat
+    );
+    assert!(
+        !config
+            .classify(
+                &User::authenticated("ada", &[MASTERS.to_owned()]),
+                &info("/api")
+            )
+            .needs_seat
+    );
 }
 
 #[test]
 fn one_flow_leaves_seats_to_others() {
     let mut server = with_levels(&[("a", queued(10))]);
     let (executing, waiting, reason) = flood(&mut server, "greedy", "/a");
-    assert_eq!((executing.len(), waiting.len(), reason), (8, 6, Rejection::QueueFull));
+    assert_eq!(
+        (executing.len(), waiting.len(), reason),
+        (8, 6, Rejection::QueueFull)
+    );
     assert_eq!(flood(&mut server, "modest", "/a").0.len(), 2);
 }
 
@@ -124,8 +158,14 @@ fn free_seat_goes_to_the_flow_with_the_fewest() {
 #[test]
 fn unused_seats_are_lent_within_the_limits_and_stay_available_to_their_level() {
     let mut server = with_levels(&[
-        ("lender", json!({"nominalConcurrencyShares": 10, "lendablePercent": 50})),
-        ("limited", json!({"nominalConcurrencyShares": 2, "borrowingLimitPercent": 100})),
+        (
+            "lender",
+            json!({"nominalConcurrencyShares": 10, "lendablePercent": 50}),
+        ),
+        (
+            "limited",
+            json!({"nominalConcurrencyShares": 2, "borrowingLimitPercent": 100}),
+        ),
         ("unlimited", json!({"nominalConcurrencyShares": 2})),
     ]);
     let (limited, _, reason) = flood(&mut server, "u", "/limited");
@@ -157,7 +197,14 @@ fn deleted_level_serves_its_queues_and_is_then_removed() {
 fn hand_has_different_queues() {
     for flow in [0, 1, 23, 0x1234_5678_9abc, u64::MAX] {
         assert_eq!(
-            dispatcher::hand(flow, Queuing { queues: 4, hand_size: 4, length_limit: 1 }),
+            dispatcher::hand(
+                flow,
+                Queuing {
+                    queues: 4,
+                    hand_size: 4,
+                    length_limit: 1
+                }
+            ),
             [0, 1, 2, 3]
         );
     }

@@ -16,14 +16,22 @@ impl Server {
     /// Returns a server that has just heard both nodes.
     fn new() -> Self {
         let snapshot = Snapshot::for_tests([("/core/nodes/a", "{}"), ("/core/nodes/b", "{}")]);
-        let mut server =
-            Self { table: HeartbeatTable::default(), snapshot, now: Duration::ZERO, has_quorum: true };
+        let mut server = Self {
+            table: HeartbeatTable::default(),
+            snapshot,
+            now: Duration::ZERO,
+            has_quorum: true,
+        };
         server.run(3, &["a", "b"]);
         server
     }
 
     fn record(&mut self, node: &str, heartbeat: Heartbeat) -> bool {
-        let status = ServerStatus { now: self.now, has_quorum: self.has_quorum, snapshot: &self.snapshot };
+        let status = ServerStatus {
+            now: self.now,
+            has_quorum: self.has_quorum,
+            snapshot: &self.snapshot,
+        };
         self.table.record(node, heartbeat, status)
     }
 
@@ -37,8 +45,19 @@ impl Server {
     }
 
     fn get(&mut self, path: &str) -> Value {
-        let status = ServerStatus { now: self.now, has_quorum: self.has_quorum, snapshot: &self.snapshot };
-        serde_json::from_slice(&self.table.respond(&Method::GET, path, status).body.to_bytes()).unwrap()
+        let status = ServerStatus {
+            now: self.now,
+            has_quorum: self.has_quorum,
+            snapshot: &self.snapshot,
+        };
+        serde_json::from_slice(
+            &self
+                .table
+                .respond(&Method::GET, path, status)
+                .body
+                .to_bytes(),
+        )
+        .unwrap()
     }
 }
 
@@ -52,7 +71,10 @@ fn pauses_and_elections_count_as_age_but_not_as_silence() {
     server.run(2, &["a"]);
     server.has_quorum = true;
     server.run(1, &["a"]);
-    assert_eq!(server.get(SILENCE)["silenceMillis"], json!({"a": 0, "b": 5000}));
+    assert_eq!(
+        server.get(SILENCE)["silenceMillis"],
+        json!({"a": 0, "b": 5000})
+    );
     let items = json!([{"node": "a", "ageMillis": 0}, {"node": "b", "ageMillis": 17_000}]);
     assert_eq!(server.get(HEARTBEATS)["items"], items);
 }
@@ -73,14 +95,23 @@ fn heartbeats_from_before_the_end_of_an_outage_do_not_count() {
         server.record("b", Heartbeat::default());
         server.run(3, &["a"]);
         let report = server.get(SILENCE);
-        assert_eq!((&report["silenceMillis"], &report["uptimeMillis"]), (&json!({"a": 0}), &json!(2000)));
+        assert_eq!(
+            (&report["silenceMillis"], &report["uptimeMillis"]),
+            (&json!({"a": 0}), &json!(2000))
+        );
     }
 }
 
 #[test]
 fn only_current_heartbeats_report_unreachable_nodes() {
     let mut server = Server::new();
-    server.record("a", Heartbeat { usage: None, unreachable_nodes: vec!["a".into(), "b".into()] });
+    server.record(
+        "a",
+        Heartbeat {
+            usage: None,
+            unreachable_nodes: vec!["a".into(), "b".into()],
+        },
+    );
     assert_eq!(server.get(SILENCE)["unreachableNodes"], json!(["b"]));
     server.run(4, &["b"]);
     assert_eq!(server.get(SILENCE)["unreachableNodes"], json!([]));
@@ -93,8 +124,16 @@ fn table_is_bounded_by_the_existing_nodes() {
     server.snapshot = Snapshot::for_tests([("/core/nodes/a", "{}")]);
     server.run(4, &["a"]);
     let names = std::iter::once("x".repeat(1000)).chain((0..1000).map(|number| number.to_string()));
-    server.record("a", Heartbeat { usage: None, unreachable_nodes: names.collect() });
-    let kept: Vec<String> = (0..MAX_UNREACHABLE_NODES).map(|number| number.to_string()).collect();
+    server.record(
+        "a",
+        Heartbeat {
+            usage: None,
+            unreachable_nodes: names.collect(),
+        },
+    );
+    let kept: Vec<String> = (0..MAX_UNREACHABLE_NODES)
+        .map(|number| number.to_string())
+        .collect();
     assert_eq!(
         server.get(HEARTBEATS)["items"],
         json!([{"node": "a", "ageMillis": 0, "unreachableNodes": kept}])

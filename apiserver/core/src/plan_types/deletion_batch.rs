@@ -54,7 +54,10 @@ impl DeletionBatch {
             TxnOutcome::Conflict { .. } => &[],
         };
         self.response.record(revisions, deleted);
-        self.next.is_none().then(|| Response { headers: self.headers, ..self.response.response(deleted) })
+        self.next.is_none().then(|| Response {
+            headers: self.headers,
+            ..self.response.response(deleted)
+        })
     }
 }
 
@@ -62,14 +65,36 @@ impl DeletionBatch {
 
 impl BatchResponse {
     pub fn record(&self, revisions: &[u64], deleted: &mut DeletedObjects) {
-        let revision_of =
-            |op: &Option<usize>| op.and_then(|op| revisions.get(op).copied()).unwrap_or_default();
-        deleted.objects.extend(self.objects.iter().map(|(op, value)| stored_bytes(value, revision_of(op))));
-        deleted.newest = revisions.iter().copied().max().unwrap_or(self.revision).max(deleted.newest);
+        let revision_of = |op: &Option<usize>| {
+            op.and_then(|op| revisions.get(op).copied())
+                .unwrap_or_default()
+        };
+        deleted.objects.extend(
+            self.objects
+                .iter()
+                .map(|(op, value)| stored_bytes(value, revision_of(op))),
+        );
+        deleted.newest = revisions
+            .iter()
+            .copied()
+            .max()
+            .unwrap_or(self.revision)
+            .max(deleted.newest);
     }
 
     pub fn response(&self, deleted: &DeletedObjects) -> Response {
-        let meta = ListMeta { revision: deleted.newest, ..ListMeta::default() };
-        self.output.list(&deleted.objects.iter().cloned().map(Into::into).collect::<Vec<_>>(), &meta)
+        let meta = ListMeta {
+            revision: deleted.newest,
+            ..ListMeta::default()
+        };
+        self.output.list(
+            &deleted
+                .objects
+                .iter()
+                .cloned()
+                .map(Into::into)
+                .collect::<Vec<_>>(),
+            &meta,
+        )
     }
 }

@@ -24,7 +24,10 @@ impl ExplainPlan {
 
     /// Like [`ExplainPlan::spec`], but the response will not repeat it.
     pub fn take_spec(&mut self) -> Value {
-        self.review.as_object_mut().and_then(|fields| fields.remove("spec")).unwrap_or_default()
+        self.review
+            .as_object_mut()
+            .and_then(|fields| fields.remove("spec"))
+            .unwrap_or_default()
     }
 
     /// Returns the response with an answer.

@@ -54,7 +54,11 @@ impl HistoryPlan {
         for ((subject, metric), points) in &totals.series {
             subjects.entry(subject).or_default().insert(*metric, points);
         }
-        let is_visible = |node: &&String| self.visible_nodes.as_ref().is_none_or(|it| it.contains(*node));
+        let is_visible = |node: &&String| {
+            self.visible_nodes
+                .as_ref()
+                .is_none_or(|it| it.contains(*node))
+        };
         let head = json!({
             "kind": format!("{}List", self.scope.names().0),
             "apiVersion": format!("{}/{}", history::GROUP, history::VERSION),
@@ -66,12 +70,17 @@ impl HistoryPlan {
             "truncated": totals.truncated,
             "evicted": totals.evicted,
         });
-        let items = subjects.into_iter().map(|(subject, series)| self.item(subject, &series)).collect();
+        let items = subjects
+            .into_iter()
+            .map(|(subject, series)| self.item(subject, &series))
+            .collect();
         match serde_json::to_vec(&List { head, items }) {
             Ok(body) => Response::json(StatusCode::OK, body),
-            Err(error) => {
-                Response::failure(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string())
-            }
+            Err(error) => Response::failure(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "InternalError",
+                &error.to_string(),
+            ),
         }
     }
 
@@ -88,7 +97,10 @@ impl HistoryPlan {
         let point = |metric: Metric, age: usize| -> Option<Point> { *all.get(&metric)?.get(age)? };
         let series = all.keys().map(|&metric| {
             let zero = |age: usize| point(metric.zero_with()?, age).map(|_| (0.0, 0.0));
-            let points: Points = (0..self.points).rev().map(|age| point(metric, age).or(zero(age))).collect();
+            let points: Points = (0..self.points)
+                .rev()
+                .map(|age| point(metric, age).or(zero(age)))
+                .collect();
             let values = points.iter().map(|point| point.map(|it| it.0)).collect();
             let peaks = if metric.is_count() {
                 Vec::new()
@@ -97,7 +109,10 @@ impl HistoryPlan {
             };
             (metric, Series { values, peaks })
         });
-        Item { head, series: series.collect() }
+        Item {
+            head,
+            series: series.collect(),
+        }
     }
 }
 
@@ -109,8 +124,12 @@ mod tests {
 
     #[test]
     fn nodes_are_added_up_and_cannot_answer_for_other_namespaces() {
-        let query =
-            Query { scope: Some(Scope::Workload), namespace: "a".into(), seconds: 30, ..Query::default() };
+        let query = Query {
+            scope: Some(Scope::Workload),
+            namespace: "a".into(),
+            seconds: 30,
+            ..Query::default()
+        };
         let subject = |namespace: &str| json!({"scope": "Workload", "namespace": namespace, "name": "web", "owner": "Job/web", "container": ""});
         let answer = json!({"series": [
             [subject("a"), "memoryBytes", [[1, 2], null, [3, 4]]],
@@ -118,7 +137,9 @@ mod tests {
             [subject("b"), "memoryBytes", [[9, 9]]]]});
         let mut totals = Totals::default();
         for node in ["n1", "n2"] {
-            totals.add_node(vec![Report::read(answer.to_string().as_bytes(), node, &query).unwrap()]);
+            totals.add_node(vec![
+                Report::read(answer.to_string().as_bytes(), node, &query).unwrap(),
+            ]);
         }
         let plan = HistoryPlan {
             query,
@@ -133,6 +154,9 @@ mod tests {
         let expected = json!([{"metadata": {"name": "web", "namespace": "a"}, "owner": "Job/web", "series": {
             "memoryBytes": {"values": [6.0, null, 2.0], "peaks": [8.0, null, 4.0]},
             "restarts": {"values": [0.0, null, 2.0]}}}]);
-        assert_eq!((&list["items"], &list["silentNodes"]), (&expected, &json!(["n3"])));
+        assert_eq!(
+            (&list["items"], &list["silentNodes"]),
+            (&expected, &json!(["n3"]))
+        );
     }
 }

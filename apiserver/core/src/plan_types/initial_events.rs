@@ -20,7 +20,11 @@ pub struct InitialEvents {
 
 impl InitialEvents {
     pub(crate) fn new(objects: Vec<StoredValue>, bookmark: Option<Bytes>) -> InitialEvents {
-        InitialEvents { objects: objects.into(), is_continued: false, bookmark }
+        InitialEvents {
+            objects: objects.into(),
+            is_continued: false,
+            bookmark,
+        }
     }
 
     /// Whether there is nothing to send.
@@ -46,14 +50,19 @@ impl InitialEvents {
             return std::mem::take(self);
         }
         let is_continued = std::mem::replace(&mut self.is_continued, true);
-        InitialEvents { objects: self.objects.drain(..count).collect(), is_continued, bookmark: None }
+        InitialEvents {
+            objects: self.objects.drain(..count).collect(),
+            is_continued,
+            bookmark: None,
+        }
     }
 
     /// Returns the lines.
     pub fn encode(&self, output: &ResponseEncoder) -> Vec<Bytes> {
         let objects = self.objects.iter().enumerate();
-        let lines =
-            objects.map(|(at, object)| output.initial_event(&object.bytes(), at == 0 && !self.is_continued));
+        let lines = objects.map(|(at, object)| {
+            output.initial_event(&object.bytes(), at == 0 && !self.is_continued)
+        });
         lines.chain(self.bookmark.clone()).collect()
     }
 }
@@ -68,10 +77,19 @@ mod tests {
 
     #[test]
     fn parts_give_the_same_lines_as_the_whole() {
-        let pods = ResourceRegistry::builtin().resource("", "v1", "pods").expect("pods");
-        let table = NegotiatedOutput { form: OutputForm::Table, ..NegotiatedOutput::default() };
-        let output =
-            ResponseEncoder::new(ServedResource::Builtin(pods), table, None, jiff::Timestamp::UNIX_EPOCH);
+        let pods = ResourceRegistry::builtin()
+            .resource("", "v1", "pods")
+            .expect("pods");
+        let table = NegotiatedOutput {
+            form: OutputForm::Table,
+            ..NegotiatedOutput::default()
+        };
+        let output = ResponseEncoder::new(
+            ServedResource::Builtin(pods),
+            table,
+            None,
+            jiff::Timestamp::UNIX_EPOCH,
+        );
         let objects = (0..5).map(|number| format!(r#"{{"metadata":{{"name":"p{number}"}}}}"#));
         let objects = objects.map(|json| Bytes::from(json).into());
         let mut events = InitialEvents::new(objects.collect(), Some("bookmark".into()));

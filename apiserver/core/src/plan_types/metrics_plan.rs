@@ -93,7 +93,9 @@ impl MetricsTarget {
         let node = match kind {
             MetricsKind::Nodes => meta(object, "name"),
             MetricsKind::Pods if object["status"]["phase"] != "Running" => return None,
-            MetricsKind::Pods => object["spec"]["nodeName"].as_str().filter(|node| !node.is_empty())?,
+            MetricsKind::Pods => object["spec"]["nodeName"]
+                .as_str()
+                .filter(|node| !node.is_empty())?,
         };
 
         let mut metadata = json!({"name": meta(object, "name")});
@@ -104,7 +106,11 @@ impl MetricsTarget {
             metadata["labels"] = json!(labels);
         }
 
-        Some(MetricsTarget { node: node.to_owned(), uid: meta(object, "uid").to_owned(), metadata })
+        Some(MetricsTarget {
+            node: node.to_owned(),
+            uid: meta(object, "uid").to_owned(),
+            metadata,
+        })
     }
 }
 
@@ -130,18 +136,22 @@ impl MetricsPlan {
 
     /// Builds the response from the statistics of the nodes. Nodes and pods without statistics are left out.
     pub fn render(self, summaries: &BTreeMap<String, StatsSummary>) -> Response {
-        let (kind_name, to_metrics): (_, fn(&MetricsTarget, &StatsSummary) -> Option<Value>) = match self.kind
-        {
-            MetricsKind::Nodes => ("NodeMetrics", node_metrics),
-            MetricsKind::Pods => ("PodMetrics", pod_metrics),
-        };
+        let (kind_name, to_metrics): (_, fn(&MetricsTarget, &StatsSummary) -> Option<Value>) =
+            match self.kind {
+                MetricsKind::Nodes => ("NodeMetrics", node_metrics),
+                MetricsKind::Pods => ("PodMetrics", pod_metrics),
+            };
 
-        let mut items =
-            self.targets.iter().filter_map(|target| to_metrics(target, summaries.get(&target.node)?));
+        let mut items = self
+            .targets
+            .iter()
+            .filter_map(|target| to_metrics(target, summaries.get(&target.node)?));
 
         // A request for one object gets its metrics, or the prepared error.
         if let Some(missing) = self.not_found {
-            let Some(mut item) = items.next() else { return *missing };
+            let Some(mut item) = items.next() else {
+                return *missing;
+            };
             item["kind"] = kind_name.into();
             item["apiVersion"] = self.api_version.into();
             return Response::document(StatusCode::OK, &item);
@@ -149,7 +159,8 @@ impl MetricsPlan {
 
         let items: Vec<Value> = items.collect();
         let kind = format!("{kind_name}List");
-        let list = json!({"kind": kind, "apiVersion": self.api_version, "metadata": {}, "items": items});
+        let list =
+            json!({"kind": kind, "apiVersion": self.api_version, "metadata": {}, "items": items});
         Response::document(StatusCode::OK, &list)
     }
 }
@@ -162,8 +173,15 @@ fn node_metrics(target: &MetricsTarget, summary: &StatsSummary) -> Option<Value>
 
 /// Returns the metrics of a pod if all of its containers have some. A sum of only some containers would be wrong.
 fn pod_metrics(target: &MetricsTarget, summary: &StatsSummary) -> Option<Value> {
-    let pod = summary.pods.iter().find(|pod| pod.pod_ref.uid == target.uid)?;
-    let at = pod.containers.iter().filter_map(|container| container.cpu.time).min()?;
+    let pod = summary
+        .pods
+        .iter()
+        .find(|pod| pod.pod_ref.uid == target.uid)?;
+    let at = pod
+        .containers
+        .iter()
+        .filter_map(|container| container.cpu.time)
+        .min()?;
 
     let containers: Option<Vec<Value>> = pod
         .containers
@@ -216,22 +234,35 @@ mod tests {
 
     fn render(plan: MetricsPlan) -> (u16, Value) {
         let response = plan.render(&summary());
-        (response.status.as_u16(), serde_json::from_slice(&response.body.to_bytes()).expect("JSON"))
+        (
+            response.status.as_u16(),
+            serde_json::from_slice(&response.body.to_bytes()).expect("JSON"),
+        )
     }
 
     #[test]
     fn lists_pods_whose_containers_all_have_metrics() {
         assert!(pod("1", "Succeeded").is_none());
-        let targets = ["1", "2", "3"].into_iter().filter_map(|uid| pod(uid, "Running")).collect();
-        let plan =
-            MetricsPlan { api_version: String::new(), kind: MetricsKind::Pods, targets, not_found: None };
+        let targets = ["1", "2", "3"]
+            .into_iter()
+            .filter_map(|uid| pod(uid, "Running"))
+            .collect();
+        let plan = MetricsPlan {
+            api_version: String::new(),
+            kind: MetricsKind::Pods,
+            targets,
+            not_found: None,
+        };
         assert_eq!(plan.nodes(), BTreeSet::from(["n"]));
         let (_, list) = render(plan);
         let expected = json!([{"metadata": {"name": "pod-1", "namespace": "d", "labels": {"a": "b"},
                 "creationTimestamp": "2026-01-01T00:00:10Z"},
             "timestamp": "2026-01-01T00:00:10Z", "window": "10.000s",
             "containers": [{"name": "x", "usage": {"cpu": "7n", "memory": "4Ki"}}]}]);
-        assert_eq!((&list["kind"], &list["items"]), (&json!("PodMetricsList"), &expected));
+        assert_eq!(
+            (&list["kind"], &list["items"]),
+            (&json!("PodMetricsList"), &expected)
+        );
     }
 
     #[test]
@@ -248,7 +279,9 @@ mod tests {
 
     #[test]
     fn lists_usage_of_whole_nodes() {
-        let node = |name: &str| MetricsTarget::of(MetricsKind::Nodes, &json!({"metadata": {"name": name}}));
+        let node = |name: &str| {
+            MetricsTarget::of(MetricsKind::Nodes, &json!({"metadata": {"name": name}}))
+        };
         let targets = ["n", "away"].into_iter().filter_map(node).collect();
         let (_, list) = render(MetricsPlan {
             api_version: String::new(),
@@ -257,7 +290,10 @@ mod tests {
             not_found: None,
         });
         assert_eq!(list["items"].as_array().map(Vec::len), Some(1));
-        assert_eq!(list["items"][0]["usage"], json!({"cpu": "250000000n", "memory": "2048Ki"}));
+        assert_eq!(
+            list["items"][0]["usage"],
+            json!({"cpu": "250000000n", "memory": "2048Ki"})
+        );
         assert_eq!(list["items"][0]["timestamp"], "2026-01-01T00:00:10Z");
     }
 }

@@ -37,8 +37,18 @@ impl RouteErrorsPlan {
         visible_nodes: Option<BTreeSet<String>>,
     ) -> Self {
         let probes = query.probe;
-        let query = Query { probe: false, ..query };
-        Self { nodes, query, list_kind, probes, visible_nodes, ..Self::default() }
+        let query = Query {
+            probe: false,
+            ..query
+        };
+        Self {
+            nodes,
+            query,
+            list_kind,
+            probes,
+            visible_nodes,
+            ..Self::default()
+        }
     }
 
     /// Whether the query is one that every viewer may send.
@@ -53,11 +63,17 @@ impl RouteErrorsPlan {
 
     /// Adds the answer of a node. One that is invalid counts as none.
     pub fn add(&mut self, node: &str, answer: &[u8]) {
-        let Ok(report) = serde_json::from_slice::<Report>(answer) else { return };
+        let Ok(report) = serde_json::from_slice::<Report>(answer) else {
+            return;
+        };
         if !report.restarted {
             self.complete.insert(node.to_owned());
         }
-        for (route, counts) in report.routes.into_iter().filter(|it| self.query.routes.contains(&it.0)) {
+        for (route, counts) in report
+            .routes
+            .into_iter()
+            .filter(|it| self.query.routes.contains(&it.0))
+        {
             let most = self.most_errors.entry(route.clone()).or_default();
             *most = std::mem::take(most).max((counts.during.errors.total(), node.to_owned()));
             self.summary.routes.entry(route).or_default().add(&counts);
@@ -77,14 +93,28 @@ impl RouteErrorsPlan {
         for (route, (_, node)) in self.most_errors.iter().filter(|_| self.probes) {
             routes.entry(node).or_default().push(route.clone());
         }
-        let query = |routes| json!(Query { routes, probe: true, ..self.query.clone() }).to_string();
-        routes.into_iter().map(|(node, routes)| (node.clone(), query(routes))).collect()
+        let query = |routes| {
+            json!(Query {
+                routes,
+                probe: true,
+                ..self.query.clone()
+            })
+            .to_string()
+        };
+        routes
+            .into_iter()
+            .map(|(node, routes)| (node.clone(), query(routes)))
+            .collect()
     }
 
     /// Builds the response.
     pub fn render(mut self) -> Response {
         let silent = self.nodes.difference(&self.complete);
-        let is_visible = |node: &&String| self.visible_nodes.as_ref().is_none_or(|it| it.contains(*node));
+        let is_visible = |node: &&String| {
+            self.visible_nodes
+                .as_ref()
+                .is_none_or(|it| it.contains(*node))
+        };
         self.summary.incomplete = silent.clone().next().is_some();
         self.summary.silent_nodes = silent.filter(is_visible).cloned().collect();
         self.summary.hide_addresses();
@@ -105,35 +135,59 @@ mod tests {
     #[test]
     fn failed_requests_are_added_up_and_have_paths_only_with_the_permission() {
         for (shows_paths, path) in [(true, "/cart"), (false, "")] {
-            let mut plan = RouteErrorsPlan { shows_paths, ..RouteErrorsPlan::default() };
-            let answer =
-                json!({"failed_requests": [{"status": 500, "path": "/cart", "count": 2}]}).to_string();
+            let mut plan = RouteErrorsPlan {
+                shows_paths,
+                ..RouteErrorsPlan::default()
+            };
+            let answer = json!({"failed_requests": [{"status": 500, "path": "/cart", "count": 2}]})
+                .to_string();
             plan.add("n1", answer.as_bytes());
             plan.add("n2", answer.as_bytes());
 
             let list: Value = serde_json::from_slice(&plan.render().body.to_bytes()).unwrap();
-            assert_eq!(list["failedRequests"], json!([{"status": 500, "path": path, "count": 4}]));
+            assert_eq!(
+                list["failedRequests"],
+                json!([{"status": 500, "path": path, "count": 4}])
+            );
         }
     }
 
     #[test]
     fn client_is_added_up_over_nodes_without_its_address() {
-        let query = Query { routes: vec!["Ingress/web".into()], probe: true, ..Query::default() };
+        let query = Query {
+            routes: vec!["Ingress/web".into()],
+            probe: true,
+            ..Query::default()
+        };
         let nodes = ["n1", "n2", "n3", "n4"].map(String::from);
         let visible = Some(nodes[..3].iter().cloned().collect());
         let mut plan = RouteErrorsPlan::new(query, "List".into(), nodes.into(), visible);
         assert!(plan.query().contains("\"probe\":false"));
         for (node, errors, restarted) in [("n1", 3, false), ("n2", 7, false), ("n3", 1, true)] {
-            let counts = json!({"during": {"errors": {"total": errors, "clients": [[123_456, errors]]}}});
+            let counts =
+                json!({"during": {"errors": {"total": errors, "clients": [[123_456, errors]]}}});
             let routes = json!({"Ingress/web": counts, "Ingress/other": counts});
-            plan.add(node, json!({"restarted": restarted, "routes": routes}).to_string().as_bytes());
+            plan.add(
+                node,
+                json!({"restarted": restarted, "routes": routes})
+                    .to_string()
+                    .as_bytes(),
+            );
         }
         plan.add("n4", b"404 page not found");
         let probes = plan.probe_queries();
-        assert!(matches!(&probes[..], [(node, query)] if node == "n2" && query.contains("\"probe\":true")));
+        assert!(
+            matches!(&probes[..], [(node, query)] if node == "n2" && query.contains("\"probe\":true"))
+        );
         let list: Value = serde_json::from_slice(&plan.render().body.to_bytes()).unwrap();
-        assert_eq!((&list["incomplete"], &list["silentNodes"]), (&json!(true), &json!(["n3"])));
+        assert_eq!(
+            (&list["incomplete"], &list["silentNodes"]),
+            (&json!(true), &json!(["n3"]))
+        );
         assert_eq!(list["routes"].as_object().unwrap().len(), 1);
-        assert_eq!(list["routes"]["Ingress/web"]["during"]["errors"]["clients"], json!([[0, 11]]));
+        assert_eq!(
+            list["routes"]["Ingress/web"]["during"]["errors"]["clients"],
+            json!([[0, 11]])
+        );
     }
 }

@@ -92,7 +92,12 @@ impl WatchPlan {
             KvChange::Put { value, previous } => [Some(value), previous.as_ref()],
             KvChange::Delete { final_value, .. } => [Some(final_value), None],
         };
-        objects.into_iter().flatten().filter(|stored| self.output.needs_conversion(stored)).cloned().collect()
+        objects
+            .into_iter()
+            .flatten()
+            .filter(|stored| self.output.needs_conversion(stored))
+            .cloned()
+            .collect()
     }
 
     /// Returns the type that an event has for the watcher; `None` if the watcher does not get it.
@@ -100,14 +105,19 @@ impl WatchPlan {
         self.event_type_with(event, &ConvertedObjects::new())
     }
 
-    fn event_type_with(&self, event: &KvEvent, converted: &ConvertedObjects) -> Option<WatchEventType> {
+    fn event_type_with(
+        &self,
+        event: &KvEvent,
+        converted: &ConvertedObjects,
+    ) -> Option<WatchEventType> {
         if !self.covers(&event.key) || self.is_peer_view() && !node_peer::is_changed_by(event) {
             return None;
         }
         match &event.change {
             KvChange::Put { value, previous } => {
                 let matches = |stored: &Bytes| {
-                    self.selector.matches(&event.key, converted_or_stored(converted, stored))
+                    self.selector
+                        .matches(&event.key, converted_or_stored(converted, stored))
                 };
                 let matches_now = matches(value);
                 let matched_before = previous.as_ref().is_some_and(matches);
@@ -118,9 +128,14 @@ impl WatchPlan {
                     (false, false) => None,
                 }
             }
-            KvChange::Delete { final_value, previous } => {
+            KvChange::Delete {
+                final_value,
+                previous,
+            } => {
                 let matched_before = converted.get(final_value).unwrap_or(previous);
-                self.selector.matches(&event.key, matched_before).then_some(WatchEventType::Deleted)
+                self.selector
+                    .matches(&event.key, matched_before)
+                    .then_some(WatchEventType::Deleted)
             }
         }
     }
@@ -138,7 +153,9 @@ impl WatchPlan {
     /// Whether an event ends the watch.
     pub fn ends_by(&self, event: &KvEvent) -> bool {
         self.crd.as_ref().is_some_and(|dependency| {
-            dependency.key == event.key && dependency.revision < event.revision && changes_crd(event)
+            dependency.key == event.key
+                && dependency.revision < event.revision
+                && changes_crd(event)
         })
     }
 
@@ -149,11 +166,18 @@ impl WatchPlan {
     }
 
     /// Like [`WatchPlan::line`], with the converted objects of [`WatchPlan::unconverted`].
-    pub fn line_with(&self, event: &KvEvent, converted: &ConvertedObjects, now: Timestamp) -> Option<Bytes> {
+    pub fn line_with(
+        &self,
+        event: &KvEvent,
+        converted: &ConvertedObjects,
+        now: Timestamp,
+    ) -> Option<Bytes> {
         let kind = self.event_type_with(event, converted)?;
         Some(match self.common() {
             Some(common) => shared_line(event, kind, common),
-            None => self.output.event(kind.as_str(), &object(event, kind, converted), now),
+            None => self
+                .output
+                .event(kind.as_str(), &object(event, kind, converted), now),
         })
     }
 
@@ -169,13 +193,18 @@ impl WatchPlan {
 
     /// Returns a bookmark, which means that all events up to `revision` were sent.
     pub fn bookmark(&self, revision: u64) -> Bytes {
-        self.output.frame("BOOKMARK", self.output.bookmark(revision, false).to_string().as_bytes())
+        self.output.frame(
+            "BOOKMARK",
+            self.output.bookmark(revision, false).to_string().as_bytes(),
+        )
     }
 
     /// Returns the last line of a watch whose next events have been compacted.
     pub fn expired(&self) -> Bytes {
-        let status = api::status::Status::expired("The resourceVersion for the provided watch is too old.");
-        self.output.frame("ERROR", status.to_json().to_string().as_bytes())
+        let status =
+            api::status::Status::expired("The resourceVersion for the provided watch is too old.");
+        self.output
+            .frame("ERROR", status.to_json().to_string().as_bytes())
     }
 }
 
@@ -199,9 +228,13 @@ pub fn changes_crd(event: &KvEvent) -> bool {
     match &event.change {
         KvChange::Delete { .. } => true,
         KvChange::Put { previous: None, .. } => false,
-        KvChange::Put { value, previous: Some(previous) } => {
+        KvChange::Put {
+            value,
+            previous: Some(previous),
+        } => {
             let versions = |definition: &Bytes| {
-                json_scan::locate(definition, &["spec", "versions"]).map(|range| definition.slice(range))
+                json_scan::locate(definition, &["spec", "versions"])
+                    .map(|range| definition.slice(range))
             };
             versions(value) != versions(previous)
         }
@@ -212,17 +245,27 @@ pub fn changes_crd(event: &KvEvent) -> bool {
 /// matching state, with the revision of the event.
 fn object(event: &KvEvent, kind: WatchEventType, converted: &ConvertedObjects) -> Bytes {
     match (&event.change, kind) {
-        (KvChange::Put { previous: Some(previous), .. }, WatchEventType::Deleted) => {
-            crate::object::with_revision(converted_or_stored(converted, previous), event.revision)
-        }
+        (
+            KvChange::Put {
+                previous: Some(previous),
+                ..
+            },
+            WatchEventType::Deleted,
+        ) => crate::object::with_revision(converted_or_stored(converted, previous), event.revision),
         (KvChange::Put { value, .. }, _) => converted_or_stored(converted, value).clone(),
-        (KvChange::Delete { final_value, .. }, _) => converted_or_stored(converted, final_value).clone(),
+        (KvChange::Delete { final_value, .. }, _) => {
+            converted_or_stored(converted, final_value).clone()
+        }
     }
 }
 
 /// Returns the converted form of a stored object, if it has one.
 fn converted_or_stored<'s>(converted: &'s ConvertedObjects, stored: &'s Bytes) -> &'s Bytes {
-    if converted.is_empty() { stored } else { converted.get(stored).unwrap_or(stored) }
+    if converted.is_empty() {
+        stored
+    } else {
+        converted.get(stored).unwrap_or(stored)
+    }
 }
 
 #[cfg(test)]

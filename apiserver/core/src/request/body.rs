@@ -13,8 +13,11 @@ use crate::request::document_keys::{self, YAML_WORK};
 use crate::request::{FieldValidation, ParsedRequest};
 
 /// Supported media types of a body.
-pub(crate) const ACCEPTED: &[&str] =
-    &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
+pub(crate) const ACCEPTED: &[&str] = &[
+    "application/json",
+    "application/yaml",
+    "application/vnd.kubernetes.protobuf",
+];
 
 /// Media types that are read as JSON.
 const JSON_TYPES: [&str; 3] = ["application/json", "", "*/*"];
@@ -63,7 +66,13 @@ impl<'a> ExpectedKind<'a> {
     pub fn builtin(group: &'a str, version: &'a str, kind: &'a str) -> ExpectedKind<'a> {
         let schemas = api::schema::builtin();
         let schema = schemas.type_of(group, version, kind).unwrap_or_default();
-        ExpectedKind { group, version, kind, schemas, schema }
+        ExpectedKind {
+            group,
+            version,
+            kind,
+            schemas,
+            schema,
+        }
     }
 
     pub fn api_version(&self) -> String {
@@ -73,12 +82,20 @@ impl<'a> ExpectedKind<'a> {
 
 /// Returns the media type of the body, without parameters.
 pub(crate) fn media_type(request: &ParsedRequest) -> &str {
-    let value = request.headers.get(http::header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    value.and_then(|value| value.split(';').next()).map_or("", str::trim)
+    let value = request
+        .headers
+        .get(http::header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
+    value
+        .and_then(|value| value.split(';').next())
+        .map_or("", str::trim)
 }
 
 /// Decodes a whole object.
-pub(crate) fn read(request: &ParsedRequest, expected: ExpectedKind<'_>) -> Result<DecodedBody, ApiError> {
+pub(crate) fn read(
+    request: &ParsedRequest,
+    expected: ExpectedKind<'_>,
+) -> Result<DecodedBody, ApiError> {
     let mut warnings = Vec::new();
     let mut object = document(request, &mut warnings)?;
     check_type_meta(&mut object, expected)?;
@@ -87,7 +104,10 @@ pub(crate) fn read(request: &ParsedRequest, expected: ExpectedKind<'_>) -> Resul
 }
 
 /// Parses the body according to its content type. Duplicate fields are added to `warnings`.
-pub(crate) fn document(request: &ParsedRequest, warnings: &mut Vec<String>) -> Result<Value, ApiError> {
+pub(crate) fn document(
+    request: &ParsedRequest,
+    warnings: &mut Vec<String>,
+) -> Result<Value, ApiError> {
     let bytes = &request.body;
     match media_type(request) {
         media if JSON_TYPES.contains(&media) => json(bytes, warnings),
@@ -100,13 +120,17 @@ pub(crate) fn document(request: &ParsedRequest, warnings: &mut Vec<String>) -> R
 /// Decodes a protobuf body.
 fn protobuf(bytes: &[u8]) -> Result<Value, ApiError> {
     let document = api::protobuf::decode_object(bytes);
-    document.map(|document| document.value).map_err(|error| errors::bad_request(&error.to_string()))
+    document
+        .map(|document| document.value)
+        .map_err(|error| errors::bad_request(&error.to_string()))
 }
 
 /// Rejects a document that is nested more deeply than JSON bodies may be.
 fn check_depth(document: Value) -> Result<Value, ApiError> {
     match api::json::depth(&document) > MAX_DEPTH {
-        true => Err(errors::bad_request("the object provided is nested too deeply: exceeded max depth")),
+        true => Err(errors::bad_request(
+            "the object provided is nested too deeply: exceeded max depth",
+        )),
         false => Ok(document),
     }
 }
@@ -114,14 +138,24 @@ fn check_depth(document: Value) -> Result<Value, ApiError> {
 /// Parses JSON.
 pub(crate) fn json(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, ApiError> {
     let parsed = api::json::parse(bytes).map_err(|error| {
-        errors::bad_request(&format!("the object provided is unrecognized (must be of type JSON): {error}"))
+        errors::bad_request(&format!(
+            "the object provided is unrecognized (must be of type JSON): {error}"
+        ))
     })?;
-    warnings.extend(parsed.duplicates.iter().map(|path| format!("duplicate field \"{path}\"")));
+    warnings.extend(
+        parsed
+            .duplicates
+            .iter()
+            .map(|path| format!("duplicate field \"{path}\"")),
+    );
     Ok(parsed.value)
 }
 
 /// Parses an applied configuration, which is YAML or JSON.
-pub(crate) fn apply_config(request: &ParsedRequest, warnings: &mut Vec<String>) -> Result<Value, ApiError> {
+pub(crate) fn apply_config(
+    request: &ParsedRequest,
+    warnings: &mut Vec<String>,
+) -> Result<Value, ApiError> {
     let bytes = &request.body;
     let config = match api::json::parse(bytes) {
         Ok(parsed) if parsed.duplicates.is_empty() => parsed.value,
@@ -146,7 +180,9 @@ pub(crate) fn apply_config(request: &ParsedRequest, warnings: &mut Vec<String>) 
     }
     match config.is_object() {
         true => Ok(config),
-        false => Err(errors::bad_request("error decoding YAML: the configuration must be an object")),
+        false => Err(errors::bad_request(
+            "error decoding YAML: the configuration must be an object",
+        )),
     }
 }
 
@@ -171,7 +207,10 @@ fn yaml(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, ApiError> {
     };
     let mut parsed = formats::yaml::parse(text, options(DuplicateKeyPolicy::Error));
     if let Err(error) = &parsed
-        && matches!(error.without_snippet(), serde_saphyr::Error::DuplicateMappingKey { .. })
+        && matches!(
+            error.without_snippet(),
+            serde_saphyr::Error::DuplicateMappingKey { .. }
+        )
     {
         work::charge(bytes.len() * YAML_WORK);
         parsed = formats::yaml::parse(text, options(DuplicateKeyPolicy::LastWins));
@@ -182,16 +221,24 @@ fn yaml(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, ApiError> {
     // The audit log contains the message at every level, so it must not quote the lines of a Secret.
     parsed
         .map_err(|error| {
-            errors::bad_request(&format!("error converting YAML to JSON: {}", error.without_snippet()))
+            errors::bad_request(&format!(
+                "error converting YAML to JSON: {}",
+                error.without_snippet()
+            ))
         })
         .and_then(check_depth)
 }
 
 /// Checks `apiVersion` and `kind`. Sets them if they are missing.
-pub(crate) fn check_type_meta(object: &mut Value, expected: ExpectedKind<'_>) -> Result<(), ApiError> {
+pub(crate) fn check_type_meta(
+    object: &mut Value,
+    expected: ExpectedKind<'_>,
+) -> Result<(), ApiError> {
     let api_version = api::registry::api_version(expected.group, expected.version);
     let Value::Object(map) = object else {
-        return Err(errors::bad_request("the object provided is unrecognized (must be a JSON object)"));
+        return Err(errors::bad_request(
+            "the object provided is unrecognized (must be a JSON object)",
+        ));
     };
     let text = |field: &str| map.get(field).and_then(Value::as_str).unwrap_or_default();
     let version = text("apiVersion");
@@ -231,9 +278,16 @@ pub(crate) fn decode(
         let why: Vec<String> = found.errors.iter().map(ToString::to_string).collect();
         return Err(Status::cannot_decode(expected.kind, expected.version, why.join("; ")).into());
     }
-    warnings.extend(found.unknown.iter().map(|path| format!("unknown field \"{path}\"")));
+    warnings.extend(
+        found
+            .unknown
+            .iter()
+            .map(|path| format!("unknown field \"{path}\"")),
+    );
     // Go reports the fields of a built-in kind while it reads JSON. Everything else is checked after parsing.
-    if std::ptr::eq(expected.schemas, api::schema::builtin()) && JSON_TYPES.contains(&media_type(request)) {
+    if std::ptr::eq(expected.schemas, api::schema::builtin())
+        && JSON_TYPES.contains(&media_type(request))
+    {
         document_keys::sort_by_position(&request.body, warnings);
     }
     match request.info.options.field_validation {
@@ -260,15 +314,25 @@ mod tests {
 
     #[test]
     fn decodes_protobuf_body() {
-        let resource = ResourceRegistry::builtin().resource("", "v1", "configmaps").expect("configmaps");
-        let object =
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"x": "1"}});
+        let resource = ResourceRegistry::builtin()
+            .resource("", "v1", "configmaps")
+            .expect("configmaps");
+        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"x": "1"}});
         let bytes = api::protobuf::encode_object(schema::builtin(), resource.schema, &object);
         let mut headers = HeaderMap::new();
-        headers.insert("content-type", "application/vnd.kubernetes.protobuf".parse().expect("header"));
-        let info =
-            RequestInfo::parse(&Method::POST, "/api/v1/namespaces/default/configmaps", "").expect("info");
-        let request = ParsedRequest { info, headers, body: bytes.into() };
+        headers.insert(
+            "content-type",
+            "application/vnd.kubernetes.protobuf"
+                .parse()
+                .expect("header"),
+        );
+        let info = RequestInfo::parse(&Method::POST, "/api/v1/namespaces/default/configmaps", "")
+            .expect("info");
+        let request = ParsedRequest {
+            info,
+            headers,
+            body: bytes.into(),
+        };
         let decoded = read(&request, ExpectedKind::of(resource)).expect("decodes");
         assert_eq!(decoded.object["data"], object["data"]);
         assert_eq!(decoded.object["metadata"]["name"], "a");
@@ -277,12 +341,16 @@ mod tests {
     #[test]
     fn flow_style_can_have_trailing_commas_and_tabs() {
         let text = b"{\n\t\"a\": [{\n\t\t\"b\": 80\n\t},],\n\t\"c\": \"y\",\n\t}";
-        assert_eq!(yaml(text, &mut Vec::new()).ok(), Some(json!({"a": [{"b": 80}], "c": "y"})));
+        assert_eq!(
+            yaml(text, &mut Vec::new()).ok(),
+            Some(json!({"a": [{"b": 80}], "c": "y"}))
+        );
     }
 
     #[test]
     fn yaml_errors_do_not_quote_the_body() {
-        let error = yaml(b"password: hunter2\na: b: c\n", &mut Vec::new()).expect_err("invalid YAML");
+        let error =
+            yaml(b"password: hunter2\na: b: c\n", &mut Vec::new()).expect_err("invalid YAML");
         assert!(!String::from_utf8_lossy(&error.body.to_bytes()).contains("hunter2"));
     }
 
@@ -292,16 +360,33 @@ mod tests {
         let nested = |levels: usize| {
             let start = "a0: &a0 [0,0,0,0,0,0,0,0,0]\n".to_owned();
             (1..levels).fold(start, |text, n| {
-                format!("{text}a{n}: &a{n} [{}]\n", vec![format!("*a{}", n - 1); 9].join(","))
+                format!(
+                    "{text}a{n}: &a{n} [{}]\n",
+                    vec![format!("*a{}", n - 1); 9].join(",")
+                )
             })
         };
-        assert_eq!(yaml(nested(3).as_bytes()).ok().map(|value| value["a2"][8][8][8].clone()), Some(json!(0)));
+        assert_eq!(
+            yaml(nested(3).as_bytes())
+                .ok()
+                .map(|value| value["a2"][8][8][8].clone()),
+            Some(json!(0))
+        );
         // 59,049 values.
         assert!(yaml(nested(5).as_bytes()).is_err());
-        let text = format!("a: &a {}\nb: [{}]", "x".repeat(10_000), vec!["*a"; 1500].join(","));
+        let text = format!(
+            "a: &a {}\nb: [{}]",
+            "x".repeat(10_000),
+            vec!["*a"; 1500].join(",")
+        );
         assert!(yaml(text.as_bytes()).is_err(), "15 MB of text");
         let template = "t: &t {image: a, ports: [{name: http, port: 80}], args: [a, b, c]}\n";
-        let uses: String = (0..50).map(|n| format!("c{n}: {{<<: *t, name: c{n}}}\n")).collect();
-        assert!(yaml(format!("{template}{uses}").as_bytes()).is_ok(), "templates are common");
+        let uses: String = (0..50)
+            .map(|n| format!("c{n}: {{<<: *t, name: c{n}}}\n"))
+            .collect();
+        assert!(
+            yaml(format!("{template}{uses}").as_bytes()).is_ok(),
+            "templates are common"
+        );
     }
 }

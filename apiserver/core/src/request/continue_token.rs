@@ -14,7 +14,13 @@ pub fn expired(token: &str) -> ApiError {
         return Status::expired("The resourceVersion for the provided list is too old.").into();
     };
     let mut status = Status::expired(api::status::CONTINUE_EXPIRED).to_json();
-    status["metadata"]["continue"] = ContinueToken { revision: 0, remaining: None, ..token }.encode().into();
+    status["metadata"]["continue"] = ContinueToken {
+        revision: 0,
+        remaining: None,
+        ..token
+    }
+    .encode()
+    .into();
     Box::new(Response::document(http::StatusCode::GONE, &status))
 }
 
@@ -34,8 +40,14 @@ pub struct ContinueToken {
 impl ContinueToken {
     /// Encodes the token for clients.
     pub fn encode(&self) -> String {
-        let remaining = self.remaining.map(|count| count.to_string()).unwrap_or_default();
-        BASE64.encode(format!("v1\n{}\n{remaining}\n{}", self.revision, self.start))
+        let remaining = self
+            .remaining
+            .map(|count| count.to_string())
+            .unwrap_or_default();
+        BASE64.encode(format!(
+            "v1\n{}\n{remaining}\n{}",
+            self.revision, self.start
+        ))
     }
 
     /// Parses a token that [`ContinueToken::encode`] returned.
@@ -54,7 +66,11 @@ impl ContinueToken {
         };
         let start = parts.next()?;
         let safe = !start.starts_with('/') && !start.split('/').any(|part| part == "..");
-        safe.then(|| ContinueToken { revision, start: start.to_owned(), remaining })
+        safe.then(|| ContinueToken {
+            revision,
+            start: start.to_owned(),
+            remaining,
+        })
     }
 }
 
@@ -64,19 +80,39 @@ mod tests {
 
     #[test]
     fn expired_token_is_replaced_by_an_inconsistent_one() {
-        let token = ContinueToken { revision: 17, start: "b".into(), remaining: Some(3) };
+        let token = ContinueToken {
+            revision: 17,
+            start: "b".into(),
+            remaining: Some(3),
+        };
         let status = crate::object::parse(&expired(&token.encode()).body.to_bytes()).expect("JSON");
-        let next = status["metadata"]["continue"].as_str().and_then(ContinueToken::parse);
-        assert_eq!(next, Some(ContinueToken { revision: 0, start: "b".into(), remaining: None }));
+        let next = status["metadata"]["continue"]
+            .as_str()
+            .and_then(ContinueToken::parse);
+        assert_eq!(
+            next,
+            Some(ContinueToken {
+                revision: 0,
+                start: "b".into(),
+                remaining: None
+            })
+        );
     }
 
     #[test]
     fn tokens_round_trip_and_invalid_ones_are_rejected() {
         for remaining in [None, Some(3)] {
-            let token = ContinueToken { revision: 17, start: "default/web-1".into(), remaining };
+            let token = ContinueToken {
+                revision: 17,
+                start: "default/web-1".into(),
+                remaining,
+            };
             assert_eq!(ContinueToken::parse(&token.encode()), Some(token));
         }
         assert_eq!(ContinueToken::parse("nonsense!"), None);
-        assert_eq!(ContinueToken::parse(&BASE64.encode("v1\n3\n\n/secrets/x")), None);
+        assert_eq!(
+            ContinueToken::parse(&BASE64.encode("v1\n3\n\n/secrets/x")),
+            None
+        );
     }
 }

@@ -37,7 +37,9 @@ pub(crate) fn of_request(request: &ParsedRequest) -> Result<DeleteOptions, ApiEr
 pub(crate) fn merge(options: &mut DeleteOptions, document: &Value) -> Result<(), ApiError> {
     let kind = document["kind"].as_str().unwrap_or("DeleteOptions");
     if kind != "DeleteOptions" {
-        return Err(errors::bad_request(&format!("expected a DeleteOptions, got a {kind}")));
+        return Err(errors::bad_request(&format!(
+            "expected a DeleteOptions, got a {kind}"
+        )));
     }
     if let Some(grace) = document["gracePeriodSeconds"].as_i64() {
         options.grace = Some(grace);
@@ -48,13 +50,18 @@ pub(crate) fn merge(options: &mut DeleteOptions, document: &Value) -> Result<(),
     option_validation::check_deletion(
         policy,
         orphan.is_some(),
-        dry_run.iter().map(|value| value.as_str().unwrap_or_default()),
+        dry_run
+            .iter()
+            .map(|value| value.as_str().unwrap_or_default()),
     )?;
     if let Some(policy) = policy {
         options.propagation = DeletionPropagation::parse(policy);
     } else if let Some(orphan) = orphan {
-        options.propagation =
-            Some(if orphan { DeletionPropagation::Orphan } else { DeletionPropagation::Background });
+        options.propagation = Some(if orphan {
+            DeletionPropagation::Orphan
+        } else {
+            DeletionPropagation::Background
+        });
     }
     options.dry_run |= !dry_run.is_empty();
     let text = |field: &str| document["preconditions"][field].as_str().map(str::to_owned);

@@ -37,7 +37,10 @@ pub(super) fn duplicates(bytes: &[u8]) -> Vec<String> {
     let mut messages = Vec::new();
     for_each_key(bytes, &mut |key| {
         if key.is_duplicate && messages.len() < MAX_DUPLICATES {
-            messages.push(format!("line {}: key {:?} already set in map", key.line, key.name));
+            messages.push(format!(
+                "line {}: key {:?} already set in map",
+                key.line, key.name
+            ));
         }
     });
     messages
@@ -50,9 +53,16 @@ pub(super) fn sort_by_position(bytes: &[u8], messages: &mut Vec<String>) {
     }
     let mut sorted = Vec::new();
     for_each_key(bytes, &mut |key| {
-        let prefix = if key.is_duplicate { "duplicate field \"" } else { "unknown field \"" };
+        let prefix = if key.is_duplicate {
+            "duplicate field \""
+        } else {
+            "unknown field \""
+        };
         sorted.extend(messages.extract_if(.., |message| {
-            message.strip_prefix(prefix).and_then(|rest| rest.strip_suffix('"')) == Some(key.path)
+            message
+                .strip_prefix(prefix)
+                .and_then(|rest| rest.strip_suffix('"'))
+                == Some(key.path)
         }));
     });
     messages.append(&mut sorted);

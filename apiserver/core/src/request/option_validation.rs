@@ -26,17 +26,24 @@ pub(crate) fn check(request: &ParsedRequest) -> Result<(), ApiError> {
         RequestVerb::Update => reject("UpdateOptions", &write_errors(request)),
         RequestVerb::Patch => reject("PatchOptions", &write_errors(request)),
         RequestVerb::Delete => deletion(),
-        RequestVerb::DeleteCollection => reject("ListOptions", &list_errors(info)).and_then(|()| deletion()),
+        RequestVerb::DeleteCollection => {
+            reject("ListOptions", &list_errors(info)).and_then(|()| deletion())
+        }
         RequestVerb::Get | RequestVerb::Head | RequestVerb::Options | RequestVerb::Other => Ok(()),
     }
 }
 
 /// Checks the parameter `timeout`. Watches ignore it, and streams pass it on to their backend.
 pub(crate) fn check_timeout(info: &RequestInfo) -> Result<(), ApiError> {
-    match values(info, "timeout").next().filter(|_| info.verb != RequestVerb::Watch) {
-        Some(value) if formats::units::parse_signed_duration(value).is_none() => Err(errors::bad_request(
-            &format!("invalid timeout specified in the request URL - time: invalid duration {value:?}"),
-        )),
+    match values(info, "timeout")
+        .next()
+        .filter(|_| info.verb != RequestVerb::Watch)
+    {
+        Some(value) if formats::units::parse_signed_duration(value).is_none() => {
+            Err(errors::bad_request(&format!(
+                "invalid timeout specified in the request URL - time: invalid duration {value:?}"
+            )))
+        }
         _ => Ok(()),
     }
 }
@@ -46,9 +53,14 @@ pub(crate) fn check_table(info: &RequestInfo) -> Result<(), ApiError> {
     match values(info, "includeObject").next() {
         None | Some("Metadata" | "Object" | "None") => Ok(()),
         Some(value) => {
-            let error =
-                FieldError::invalid("includeObject", value, "must be 'Metadata', 'Object', 'None', or empty");
-            Err(errors::bad_request(&format!("Unable to convert to Table as requested: {error}")))
+            let error = FieldError::invalid(
+                "includeObject",
+                value,
+                "must be 'Metadata', 'Object', 'None', or empty",
+            );
+            Err(errors::bad_request(&format!(
+                "Unable to convert to Table as requested: {error}"
+            )))
         }
     }
 }
@@ -67,7 +79,11 @@ pub(super) fn check_deletion<'a>(
         }
         if DeletionPropagation::parse(policy).is_none() {
             let supported = ["Foreground", "Background", "Orphan", "nil"];
-            errors.push(FieldError::not_supported("propagationPolicy", policy, &supported));
+            errors.push(FieldError::not_supported(
+                "propagationPolicy",
+                policy,
+                &supported,
+            ));
         }
     }
     errors.extend(dry_run_error(dry_run.collect()));
@@ -75,7 +91,11 @@ pub(super) fn check_deletion<'a>(
 }
 
 fn reject(kind: &str, errors: &[FieldError]) -> Result<(), ApiError> {
-    if errors.is_empty() { Ok(()) } else { Err(Status::invalid("meta.k8s.io", kind, "", errors).into()) }
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(Status::invalid("meta.k8s.io", kind, "", errors).into())
+    }
 }
 
 /// Returns the values of a query parameter that are not empty.
@@ -87,7 +107,10 @@ fn values<'a>(info: &'a RequestInfo, name: &'a str) -> impl Iterator<Item = &'a 
 }
 
 fn dry_run_error(values: Vec<&str>) -> Option<FieldError> {
-    values.iter().any(|value| *value != "All").then(|| FieldError::not_supported("dryRun", values, &["All"]))
+    values
+        .iter()
+        .any(|value| *value != "All")
+        .then(|| FieldError::not_supported("dryRun", values, &["All"]))
 }
 
 fn write_errors(request: &ParsedRequest) -> Vec<FieldError> {
@@ -95,22 +118,35 @@ fn write_errors(request: &ParsedRequest) -> Vec<FieldError> {
     let manager = info.options.field_manager.as_str();
     let mut errors = Vec::new();
     if request.is_apply() && manager.is_empty() {
-        errors.push(FieldError::required("fieldManager", "is required for apply patch"));
+        errors.push(FieldError::required(
+            "fieldManager",
+            "is required for apply patch",
+        ));
     }
     if info.verb == RequestVerb::Patch && !request.is_apply() && info.param("force").is_some() {
-        errors.push(FieldError::forbidden("force", "may not be specified for non-apply patch"));
+        errors.push(FieldError::forbidden(
+            "force",
+            "may not be specified for non-apply patch",
+        ));
     }
     if manager.len() > MAX_MANAGER_BYTES {
         errors.push(FieldError::too_long("fieldManager", MAX_MANAGER_BYTES));
     }
     if let Some((at, ch)) = manager.char_indices().find(|(_, ch)| ch.is_control()) {
-        let detail = format!("invalid character U+{:04X} (at position {at})", u32::from(ch));
+        let detail = format!(
+            "invalid character U+{:04X} (at position {at})",
+            u32::from(ch)
+        );
         errors.push(FieldError::invalid("fieldManager", manager, detail));
     }
     errors.extend(dry_run_error(values(info, "dryRun").collect()));
     let supported = ["", "Ignore", "Strict", "Warn"];
     if let Some(value) = values(info, "fieldValidation").find(|value| !supported.contains(value)) {
-        errors.push(FieldError::not_supported("fieldValidation", value, &supported));
+        errors.push(FieldError::not_supported(
+            "fieldValidation",
+            value,
+            &supported,
+        ));
     }
     errors
 }
@@ -121,24 +157,45 @@ fn list_errors(info: &RequestInfo) -> Vec<FieldError> {
     let has_initial_events = options.send_initial_events.is_some();
     let mut errors = Vec::new();
     if has_initial_events && !is_watch {
-        errors.push(FieldError::forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list"));
+        errors.push(FieldError::forbidden(
+            "sendInitialEvents",
+            "sendInitialEvents is forbidden for list",
+        ));
     } else if has_initial_events && options.version_match != Some(VersionMatch::NotOlderThan) {
         errors.push(FieldError::forbidden(
             MATCH,
             "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
         ));
     }
-    let Some(value) = values(info, MATCH).last() else { return errors };
+    let Some(value) = values(info, MATCH).last() else {
+        return errors;
+    };
     let version = options.resource_version.as_str();
     for (is_broken, rule) in [
-        (is_watch && !has_initial_events, "is forbidden for watch unless sendInitialEvents is provided"),
-        (!is_watch && version.is_empty(), "is forbidden unless resourceVersion is provided"),
-        (!options.continue_token.is_empty(), "is forbidden when continue is provided"),
-        (!is_watch && value == "Exact" && version == "0", "\"exact\" is forbidden for resourceVersion \"0\""),
+        (
+            is_watch && !has_initial_events,
+            "is forbidden for watch unless sendInitialEvents is provided",
+        ),
+        (
+            !is_watch && version.is_empty(),
+            "is forbidden unless resourceVersion is provided",
+        ),
+        (
+            !options.continue_token.is_empty(),
+            "is forbidden when continue is provided",
+        ),
+        (
+            !is_watch && value == "Exact" && version == "0",
+            "\"exact\" is forbidden for resourceVersion \"0\"",
+        ),
     ] {
         errors.extend(is_broken.then(|| FieldError::forbidden(MATCH, format!("{MATCH} {rule}"))));
     }
-    let supported: &[&str] = if is_watch { &["NotOlderThan"] } else { &["Exact", "NotOlderThan", ""] };
+    let supported: &[&str] = if is_watch {
+        &["NotOlderThan"]
+    } else {
+        &["Exact", "NotOlderThan", ""]
+    };
     if !supported.contains(&value) {
         errors.push(FieldError::not_supported(MATCH, value, supported));
     }

@@ -31,7 +31,9 @@ pub enum DeletionPropagation {
 
 impl DeletionPropagation {
     pub(super) fn parse(value: &str) -> Option<DeletionPropagation> {
-        [Self::Orphan, Self::Background, Self::Foreground].into_iter().find(|policy| policy.as_str() == value)
+        [Self::Orphan, Self::Background, Self::Foreground]
+            .into_iter()
+            .find(|policy| policy.as_str() == value)
     }
 
     /// Returns the value in a query.
@@ -104,7 +106,9 @@ impl QueryOptions {
             "resourceVersion" => self.resource_version = value.into(),
             "resourceVersionMatch" => self.version_match = value.parse().ok(),
             "allowWatchBookmarks" => self.bookmarks = boolean(value),
-            "sendInitialEvents" if !value.is_empty() => self.send_initial_events = Some(boolean(value)),
+            "sendInitialEvents" if !value.is_empty() => {
+                self.send_initial_events = Some(boolean(value))
+            }
             "timeoutSeconds" => self.timeout_seconds = number(key, value)?.map(|s| s.max(0) as u64),
             "dryRun" => self.dry_run |= !value.is_empty(),
             "fieldManager" => self.field_manager = value.into(),
@@ -113,8 +117,11 @@ impl QueryOptions {
             "propagationPolicy" => self.propagation = DeletionPropagation::parse(value),
             "orphanDependents" if self.propagation.is_none() => {
                 let orphan = boolean(value);
-                self.propagation =
-                    Some(if orphan { DeletionPropagation::Orphan } else { DeletionPropagation::Background });
+                self.propagation = Some(if orphan {
+                    DeletionPropagation::Orphan
+                } else {
+                    DeletionPropagation::Background
+                });
             }
             "gracePeriodSeconds" => self.grace_period_seconds = number(key, value)?,
             _ => {}
@@ -163,7 +170,9 @@ pub(super) fn consistency(info: &RequestInfo) -> Consistency {
         text => match text.parse() {
             // A watch continues from the event history, so it does not need a snapshot of that revision. If it
             // sends the existing objects first, it needs one.
-            Ok(_) if info.verb == RequestVerb::Watch && options.send_initial_events != Some(true) => {
+            Ok(_)
+                if info.verb == RequestVerb::Watch && options.send_initial_events != Some(true) =>
+            {
                 Consistency::Any
             }
             Ok(revision) if exact(info) => Consistency::Exact(revision),
@@ -193,7 +202,8 @@ mod tests {
         let check = |line: &str, expected: Consistency| {
             let (method, query) = line.split_once(' ').expect("a method and a query");
             let method: Method = method.parse().expect("a method");
-            let info = RequestInfo::parse(&method, "/api/v1/namespaces/a/pods", query).expect("parsed");
+            let info =
+                RequestInfo::parse(&method, "/api/v1/namespaces/a/pods", query).expect("parsed");
             assert_eq!(consistency(&info), expected, "{line}");
         };
         check("GET ", Consistency::Latest);
@@ -205,8 +215,14 @@ mod tests {
         check("GET watch=1&resourceVersion=7", Consistency::Any);
         let initial_events = "GET watch=1&resourceVersionMatch=NotOlderThan&sendInitialEvents=true";
         check(initial_events, Consistency::Latest);
-        check(&format!("{initial_events}&resourceVersion=0"), Consistency::Any);
-        check(&format!("{initial_events}&resourceVersion=7"), Consistency::NotOlderThan(7));
+        check(
+            &format!("{initial_events}&resourceVersion=0"),
+            Consistency::Any,
+        );
+        check(
+            &format!("{initial_events}&resourceVersion=7"),
+            Consistency::NotOlderThan(7),
+        );
         // Objects that this member does not know yet must be deleted too.
         check("DELETE ", Consistency::Latest);
         check("POST ", Consistency::Any);

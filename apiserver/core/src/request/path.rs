@@ -14,8 +14,13 @@ const NAMESPACE_SUBRESOURCES: &[&str] = &["status", "finalize"];
 const USUAL_SEGMENTS: usize = 8;
 
 /// Parses method, path and query.
-pub(super) fn parse(method: &Method, path: &str, query: &str) -> Result<RequestInfo, Box<Response>> {
-    let parsed_query = parse_query(query).and_then(|query| Ok((QueryOptions::parse(&query)?, query)));
+pub(super) fn parse(
+    method: &Method,
+    path: &str,
+    query: &str,
+) -> Result<RequestInfo, Box<Response>> {
+    let parsed_query =
+        parse_query(query).and_then(|query| Ok((QueryOptions::parse(&query)?, query)));
     let (options, parameters, query_error) = match parsed_query {
         Ok((options, parameters)) => (options, parameters, None),
         Err(query_error) => (QueryOptions::default(), Vec::new(), Some(query_error)),
@@ -37,8 +42,11 @@ pub(super) fn parse(method: &Method, path: &str, query: &str) -> Result<RequestI
         raw_query: query.to_owned(),
         query: parameters,
     };
-    let parts = decoded_segments(path)
-        .ok_or_else(|| Box::new(Response::bad_request("the path has an invalid percent encoding")))?;
+    let parts = decoded_segments(path).ok_or_else(|| {
+        Box::new(Response::bad_request(
+            "the path has an invalid percent encoding",
+        ))
+    })?;
     let prefix_len = match parts.first().map(AsRef::as_ref) {
         Some("api") if parts.len() > 2 => {
             info.version = parts[1].as_ref().to_owned();
@@ -71,7 +79,9 @@ fn decoded_segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
     for end in memchr::memchr_iter(b'/', path.as_bytes()).chain([path.len()]) {
         match &path[start..end] {
             "" => {}
-            segment if is_encoded && segment.contains('%') => segments.push(decode_segment(segment)?.into()),
+            segment if is_encoded && segment.contains('%') => {
+                segments.push(decode_segment(segment)?.into())
+            }
             segment => segments.push(segment.into()),
         }
         start = end + 1;
@@ -122,8 +132,10 @@ fn parse_resource(info: &mut RequestInfo, mut parts: &[Cow<'_, str>]) -> usize {
         (RequestVerb::Delete, true) => RequestVerb::DeleteCollection,
         (verb, _) => verb,
     };
-    let collection =
-        matches!(info.verb, RequestVerb::List | RequestVerb::Watch | RequestVerb::DeleteCollection);
+    let collection = matches!(
+        info.verb,
+        RequestVerb::List | RequestVerb::Watch | RequestVerb::DeleteCollection
+    );
     if collection
         && info.name.is_empty()
         && let Some(name) = field_name(&info.options.field_selector)
@@ -164,7 +176,11 @@ fn parse_query(query: &str) -> Result<Vec<(String, String)>, Box<Response>> {
             Some((decode_query_component(key)?, decode_query_component(value)?))
         })
         .collect::<Option<Vec<_>>>()
-        .ok_or_else(|| Box::new(Response::bad_request("the query has an invalid percent encoding")))
+        .ok_or_else(|| {
+            Box::new(Response::bad_request(
+                "the query has an invalid percent encoding",
+            ))
+        })
 }
 
 #[cfg(test)]
@@ -199,19 +215,40 @@ mod tests {
         check("GET /api/v1/pods?watch=1", "watch resource /v1/pods/ /");
         check("GET /api/v1/watch/pods", "watch resource /v1/pods/ /");
         check("GET /api/v1/namespaces", "list resource /v1/namespaces/ /");
-        check("GET /api/v1/namespaces/a", "get resource /v1/namespaces/ a/a");
-        check("PUT /api/v1/namespaces/a/finalize", "update resource /v1/namespaces/finalize a/a");
-        check("GET /api/v1/namespaces/a/pods/b/log", "get resource /v1/pods/log a/b");
-        check("DELETE /api/v1/namespaces/a/pods", "deletecollection resource /v1/pods/ a/");
+        check(
+            "GET /api/v1/namespaces/a",
+            "get resource /v1/namespaces/ a/a",
+        );
+        check(
+            "PUT /api/v1/namespaces/a/finalize",
+            "update resource /v1/namespaces/finalize a/a",
+        );
+        check(
+            "GET /api/v1/namespaces/a/pods/b/log",
+            "get resource /v1/pods/log a/b",
+        );
+        check(
+            "DELETE /api/v1/namespaces/a/pods",
+            "deletecollection resource /v1/pods/ a/",
+        );
         check(
             "PATCH /apis/apps/v1/namespaces/a/deployments/b/scale",
             "patch resource apps/v1/deployments/scale a/b",
         );
-        check("GET /api/v1/namespaces/a/pods?fieldSelector=metadata.name%3Db", "list resource /v1/pods/ a/b");
-        check("GET /api/v1/nodes/system%3Ax", "get resource /v1/nodes/ /system:x");
+        check(
+            "GET /api/v1/namespaces/a/pods?fieldSelector=metadata.name%3Db",
+            "list resource /v1/pods/ a/b",
+        );
+        check(
+            "GET /api/v1/nodes/system%3Ax",
+            "get resource /v1/nodes/ /system:x",
+        );
         check("GET /api/v1/pods?watch", "watch resource /v1/pods/ /");
         check("GET /api/v1/pods?watch=false", "list resource /v1/pods/ /");
-        check("PROPFIND /api/v1/namespaces/a/pods/b/proxy/x", " resource /v1/pods/proxy a/b");
+        check(
+            "PROPFIND /api/v1/namespaces/a/pods/b/proxy/x",
+            " resource /v1/pods/proxy a/b",
+        );
     }
 
     #[test]
@@ -219,7 +256,11 @@ mod tests {
         let check = |target: &str, expected: &str| {
             let (path, query) = target.split_once('?').unwrap_or((target, ""));
             let info = parse(&Method::GET, path, query).expect("parses");
-            assert_eq!(format!("{} {} {}", info.name, info.proxy_path, info.raw_query), expected, "{target}");
+            assert_eq!(
+                format!("{} {} {}", info.name, info.proxy_path, info.raw_query),
+                expected,
+                "{target}"
+            );
         };
         check("/api/v1/namespaces/a/pods/b/proxy", "b  ");
         check("/api/v1/namespaces/a/pods/b/proxy/", "b / ");
@@ -228,7 +269,10 @@ mod tests {
             "b:80 //x/%2F/../y/ limit=%zz&b",
         );
         check("/api/v1/nodes/n/proxy/pods/", "n /pods/ ");
-        check("/api/v1/namespaces/a/services/https%3Ab%3Aweb/proxy/?dryRun=x", "https:b:web / dryRun=x");
+        check(
+            "/api/v1/namespaces/a/services/https%3Ab%3Aweb/proxy/?dryRun=x",
+            "https:b:web / dryRun=x",
+        );
     }
 
     #[test]

@@ -45,7 +45,10 @@ struct RawLabels<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
 
 impl LabelSource for RawLabels<'_> {
     fn label(&self, key: &str) -> Option<&str> {
-        self.0.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_ref())
+        self.0
+            .iter()
+            .find(|(name, _)| name == key)
+            .map(|(_, value)| value.as_ref())
     }
 }
 
@@ -54,8 +57,9 @@ impl LabelSource for RawLabels<'_> {
 impl ObjectSelector {
     /// Parses the selectors in the options of a request.
     pub fn parse(resource: &Resource, options: &QueryOptions) -> Result<ObjectSelector, ApiError> {
-        let labels = LabelSelector::parse(&options.label_selector)
-            .map_err(|error| errors::bad_request(&format!("unable to parse labelSelector: {error}")))?;
+        let labels = LabelSelector::parse(&options.label_selector).map_err(|error| {
+            errors::bad_request(&format!("unable to parse labelSelector: {error}"))
+        })?;
         let selector = FieldSelector::parse(&options.field_selector)
             .map_err(|error| errors::bad_request(&error.to_string()))?;
         let fields = selector.requirements().iter().map(|requirement| {
@@ -75,7 +79,8 @@ impl ObjectSelector {
 
     /// Whether the selector depends only on the name and namespace of an object.
     pub fn is_by_name(&self) -> bool {
-        let named = |field: &FieldTerm| matches!(field.source, FieldSource::Name | FieldSource::Namespace);
+        let named =
+            |field: &FieldTerm| matches!(field.source, FieldSource::Name | FieldSource::Namespace);
         self.labels.is_everything() && self.fields.iter().all(named)
     }
 
@@ -107,9 +112,14 @@ impl ObjectSelector {
     pub fn matches(&self, key: &[u8], object: &[u8]) -> bool {
         let requirements = self.fields.len() + self.labels.requirements().len();
         work::charge(requirements * REQUIREMENT_WORK + object.len() / SCANNED_BYTES_PER_WORK);
-        self.fields.iter().all(|field| self.field_matches(field, key, object))
+        self.fields
+            .iter()
+            .all(|field| self.field_matches(field, key, object))
             && (self.labels.is_everything()
-                || self.labels.matches(&RawLabels(json_scan::strings(object, &["metadata", "labels"]))))
+                || self.labels.matches(&RawLabels(json_scan::strings(
+                    object,
+                    &["metadata", "labels"],
+                ))))
     }
 
     fn field_matches(&self, field: &FieldTerm, key: &[u8], object: &[u8]) -> bool {
@@ -118,12 +128,18 @@ impl ObjectSelector {
             FieldSource::Namespace if !self.namespaced => field.value.is_empty(),
             FieldSource::Namespace => segment(key, 1) == field.value.as_bytes(),
             FieldSource::Either(paths) => {
-                paths.iter().find_map(|path| json_scan::scalar(object, path)).unwrap_or_default()
+                paths
+                    .iter()
+                    .find_map(|path| json_scan::scalar(object, path))
+                    .unwrap_or_default()
                     == field.value
             }
             FieldSource::Path(path, absent) => {
                 let path: Vec<&str> = path.iter().map(String::as_str).collect();
-                json_scan::scalar(object, &path).as_deref().unwrap_or(absent) == field.value
+                json_scan::scalar(object, &path)
+                    .as_deref()
+                    .unwrap_or(absent)
+                    == field.value
             }
         };
         equal == field.equal
@@ -141,21 +157,31 @@ fn source(resource: &Resource, field: &str) -> Result<FieldSource, ApiError> {
         .as_ref()
         .is_some_and(|custom| custom.selectable.iter().any(|known| &**known == field))
     {
-        return Ok(FieldSource::Path(field.split('.').map(str::to_owned).collect(), ""));
+        return Ok(FieldSource::Path(
+            field.split('.').map(str::to_owned).collect(),
+            "",
+        ));
     }
     let mut selectable = resource.behavior.selectable_fields.iter();
     let found = selectable
         .find(|known| known.name == field)
         .ok_or_else(|| errors::bad_request(&format!("field label not supported: {field}")))?;
     if let Some(fallback) = found.fallback {
-        return Ok(FieldSource::Either([found.path, fallback].map(|path| path.split('.').collect())));
+        return Ok(FieldSource::Either(
+            [found.path, fallback].map(|path| path.split('.').collect()),
+        ));
     }
-    Ok(FieldSource::Path(found.path.split('.').map(str::to_owned).collect(), found.default))
+    Ok(FieldSource::Path(
+        found.path.split('.').map(str::to_owned).collect(),
+        found.default,
+    ))
 }
 
 /// Returns a segment of a key, counted from the end.
 fn segment(key: &[u8], from_end: usize) -> &[u8] {
-    key.rsplit(|byte| *byte == b'/').nth(from_end).unwrap_or_default()
+    key.rsplit(|byte| *byte == b'/')
+        .nth(from_end)
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -165,7 +191,9 @@ mod tests {
     use super::*;
 
     fn check(labels: &str, fields: &str, expected: bool) {
-        let pods = ResourceRegistry::builtin().resource("", "v1", "pods").expect("pods");
+        let pods = ResourceRegistry::builtin()
+            .resource("", "v1", "pods")
+            .expect("pods");
         let options = QueryOptions {
             label_selector: labels.into(),
             field_selector: fields.into(),
@@ -174,7 +202,11 @@ mod tests {
         let selector = ObjectSelector::parse(pods, &options).expect("parses");
         let pod =
             br#"{"metadata":{"labels":{"app":"web"}},"spec":{"nodeName":"n1"},"status":{"phase":"Running"}}"#;
-        assert_eq!(selector.matches(b"/core/pods/default/web-1", pod), expected, "{labels} {fields}");
+        assert_eq!(
+            selector.matches(b"/core/pods/default/web-1", pod),
+            expected,
+            "{labels} {fields}"
+        );
     }
 
     #[test]
@@ -192,17 +224,30 @@ mod tests {
 
     #[test]
     fn source_of_an_event_falls_back_to_its_reporting_component() {
-        let events = ResourceRegistry::builtin().resource("", "v1", "events").expect("events");
-        let options = QueryOptions { field_selector: "source=c".into(), ..QueryOptions::default() };
+        let events = ResourceRegistry::builtin()
+            .resource("", "v1", "events")
+            .expect("events");
+        let options = QueryOptions {
+            field_selector: "source=c".into(),
+            ..QueryOptions::default()
+        };
         let selector = ObjectSelector::parse(events, &options).expect("parses");
         assert!(selector.matches(b"", br#"{"reportingComponent":"c","source":{}}"#));
-        assert!(!selector.matches(b"", br#"{"reportingComponent":"c","source":{"component":"d"}}"#));
+        assert!(!selector.matches(
+            b"",
+            br#"{"reportingComponent":"c","source":{"component":"d"}}"#
+        ));
     }
 
     #[test]
     fn rejects_unknown_fields() {
-        let pods = ResourceRegistry::builtin().resource("", "v1", "pods").expect("pods");
-        let options = QueryOptions { field_selector: "spec.x=y".into(), ..QueryOptions::default() };
+        let pods = ResourceRegistry::builtin()
+            .resource("", "v1", "pods")
+            .expect("pods");
+        let options = QueryOptions {
+            field_selector: "spec.x=y".into(),
+            ..QueryOptions::default()
+        };
         assert!(ObjectSelector::parse(pods, &options).is_err());
     }
 }

@@ -99,7 +99,11 @@ impl ResponseEncoder {
         ResponseEncoder {
             form: accepted.form,
             encoding: accepted.encoding,
-            meta_version: if accepted.is_beta { "meta.k8s.io/v1beta1" } else { "meta.k8s.io/v1" },
+            meta_version: if accepted.is_beta {
+                "meta.k8s.io/v1beta1"
+            } else {
+                "meta.k8s.io/v1"
+            },
             converted: resource.stored_as.is_some(),
             resource,
             include: match include {
@@ -137,7 +141,11 @@ impl ResponseEncoder {
 
     /// Returns group, version and plural name of the resource.
     pub fn path(&self) -> (&str, &str, &str) {
-        (&self.resource.group, &self.resource.version, &self.resource.plural)
+        (
+            &self.resource.group,
+            &self.resource.version,
+            &self.resource.plural,
+        )
     }
 
     /// Returns a response with one object.
@@ -153,7 +161,10 @@ impl ResponseEncoder {
         let response = match self.form {
             OutputForm::Table => {
                 let items = items.iter().map(StoredValue::bytes);
-                Response::document(StatusCode::OK, &self.table(items, &meta.to_json(), self.now))
+                Response::document(
+                    StatusCode::OK,
+                    &self.table(items, &meta.to_json(), self.now),
+                )
             }
             _ => self.json_list(items, meta),
         };
@@ -178,7 +189,10 @@ impl ResponseEncoder {
         let list = protobuf::list_message(schemas, &meta.to_json(), encoded);
         let (kind, version) = self.list_kind();
         let bytes = protobuf::envelope(&version, &kind, &list);
-        Some(Response { content_type: protobuf::MEDIA_TYPE, ..Response::json(StatusCode::OK, bytes) })
+        Some(Response {
+            content_type: protobuf::MEDIA_TYPE,
+            ..Response::json(StatusCode::OK, bytes)
+        })
     }
 
     /// Encodes a watch event for a stored object. The ages in a table are those at `now`.
@@ -189,7 +203,10 @@ impl ResponseEncoder {
     /// Encodes an object that is not part of a list.
     fn single(&self, stored: &Bytes, now: Timestamp) -> Bytes {
         match self.form {
-            OutputForm::Table => self.table([stored.clone()], &self.meta_of(stored), now).to_string().into(),
+            OutputForm::Table => self
+                .table([stored.clone()], &self.meta_of(stored), now)
+                .to_string()
+                .into(),
             _ => self.item(stored),
         }
     }
@@ -251,18 +268,25 @@ impl ResponseEncoder {
 
     /// Converts a stored object to the served version and the current schema.
     fn current(&self, stored: &Bytes) -> Bytes {
-        let changed_schema =
-            self.resource.crd_version.as_ref().filter(|custom| is_older(stored, custom.since));
+        let changed_schema = self
+            .resource
+            .crd_version
+            .as_ref()
+            .filter(|custom| is_older(stored, custom.since));
         if !self.converted && changed_schema.is_none() {
             return stored.clone();
         }
-        let Some(mut object) = object::parse(stored) else { return stored.clone() };
+        let Some(mut object) = object::parse(stored) else {
+            return stored.clone();
+        };
         conversion::from_storage_version(&self.resource, &mut object);
         if let Some(custom) = changed_schema {
             custom.apply_current_schema(&mut object);
         } else if self.resource.crd_version.is_some() {
             // Fields that only other versions have are not served.
-            self.resource.schemas().prune(self.resource.schema, &mut object);
+            self.resource
+                .schemas()
+                .prune(self.resource.schema, &mut object);
         }
         object.to_string().into()
     }
@@ -272,7 +296,10 @@ impl ResponseEncoder {
         match self.form {
             OutputForm::Partial => ("PartialObjectMetadataList".into(), self.meta_version.into()),
             OutputForm::PodIdentity => ("PodIdentityList".into(), pod_identity::API_VERSION.into()),
-            _ => ((&*self.resource.list_kind).into(), self.resource.api_version()),
+            _ => (
+                (&*self.resource.list_kind).into(),
+                self.resource.api_version(),
+            ),
         }
     }
 
@@ -314,7 +341,9 @@ impl ResponseEncoder {
             if index > 0 {
                 out.extend_from_slice(b",");
             }
-            self.write_list_item(&item.bytes(), &mut |bytes, part| out.extend_from_slice(&bytes[part]));
+            self.write_list_item(&item.bytes(), &mut |bytes, part| {
+                out.extend_from_slice(&bytes[part])
+            });
         }
         out.extend_from_slice(b"]}\n");
         Response::json(StatusCode::OK, out.freeze())
@@ -334,7 +363,10 @@ impl ResponseEncoder {
 
     /// Renders stored objects as a table for `kubectl get`.
     fn table(&self, items: impl IntoIterator<Item = Bytes>, meta: &Value, now: Timestamp) -> Value {
-        let rows: Vec<Value> = items.into_iter().filter_map(|stored| self.row(&stored, now)).collect();
+        let rows: Vec<Value> = items
+            .into_iter()
+            .filter_map(|stored| self.row(&stored, now))
+            .collect();
         json!({"kind": "Table", "apiVersion": self.meta_version, "metadata": meta,
             "columnDefinitions": api::printers::columns(&self.resource), "rows": rows})
     }
@@ -346,8 +378,8 @@ impl ResponseEncoder {
         match self.include {
             IncludeObject::None => {}
             IncludeObject::Metadata => {
-                row["object"] =
-                    object::parse(&to_partial_metadata(&current, self.meta_version)).unwrap_or_default();
+                row["object"] = object::parse(&to_partial_metadata(&current, self.meta_version))
+                    .unwrap_or_default();
             }
             IncludeObject::Object => row["object"] = document,
         }
@@ -360,8 +392,8 @@ impl ResponseEncoder {
 
     fn finish(&self, mut response: Response) -> Response {
         if self.encoding == Encoding::Yaml
-            && let Some(yaml) =
-                object::parse(&response.body.to_bytes()).and_then(|v| serde_saphyr::to_string(&v).ok())
+            && let Some(yaml) = object::parse(&response.body.to_bytes())
+                .and_then(|v| serde_saphyr::to_string(&v).ok())
         {
             response.body = BodyChunks::One(yaml.into());
             response.content_type = "application/yaml";
@@ -391,8 +423,8 @@ pub(crate) fn frame(kind: &str, object: &[u8]) -> Bytes {
 
 /// Encodes a watch event as protobuf. Documents without a protobuf form are sent as JSON.
 pub(crate) fn protobuf_frame(kind: &str, document: &[u8]) -> Bytes {
-    let encoded =
-        object::parse(document).and_then(|document| protobuf::encode_document(schema::builtin(), &document));
+    let encoded = object::parse(document)
+        .and_then(|document| protobuf::encode_document(schema::builtin(), &document));
     match encoded {
         Some(encoded) => protobuf::watch_frame(kind, &encoded).into(),
         None => frame(kind, document),
@@ -405,9 +437,14 @@ pub fn split_events(mut chunk: Bytes, is_json: bool) -> Vec<Bytes> {
     while !chunk.is_empty() {
         let (start, end) = if is_json {
             // The document in an event can end with a newline of its own.
-            (0, memchr::memmem::find(&chunk, b"\n{\"type\":\"").map(|newline| newline + 1))
+            (
+                0,
+                memchr::memmem::find(&chunk, b"\n{\"type\":\"").map(|newline| newline + 1),
+            )
         } else {
-            let length = chunk.first_chunk::<4>().map(|prefix| u32::from_be_bytes(*prefix) as usize);
+            let length = chunk
+                .first_chunk::<4>()
+                .map(|prefix| u32::from_be_bytes(*prefix) as usize);
             (4, length.map(|length| length.saturating_add(4)))
         };
         let event = chunk.split_to(end.unwrap_or(usize::MAX).min(chunk.len()));
@@ -419,14 +456,24 @@ pub fn split_events(mut chunk: Bytes, is_json: bool) -> Vec<Bytes> {
 /// Whether an object was last written at `revision` or earlier.
 fn is_older(stored: &[u8], revision: u64) -> bool {
     let written = json_scan::text(stored, &["metadata", "resourceVersion"]);
-    written.and_then(|written| written.parse().ok()).is_some_and(|written: u64| written <= revision)
+    written
+        .and_then(|written| written.parse().ok())
+        .is_some_and(|written: u64| written <= revision)
 }
 
 /// Returns an object's metadata as a `PartialObjectMetadata`.
 pub fn to_partial_metadata(stored: &[u8], api_version: &str) -> Vec<u8> {
-    let metadata = json_scan::locate(stored, &["metadata"]).map_or(&b"{}"[..], |range| &stored[range]);
+    let metadata =
+        json_scan::locate(stored, &["metadata"]).map_or(&b"{}"[..], |range| &stored[range]);
     let head: &[u8] = br#"{"kind":"PartialObjectMetadata","apiVersion":""#;
-    [head, api_version.as_bytes(), br#"","metadata":"#, metadata, b"}"].concat()
+    [
+        head,
+        api_version.as_bytes(),
+        br#"","metadata":"#,
+        metadata,
+        b"}",
+    ]
+    .concat()
 }
 
 #[cfg(test)]
@@ -447,7 +494,9 @@ mod tests {
             );
             store.commit(&Txn::put(format!("/{number:03}"), json));
         }
-        let pods = ResourceRegistry::builtin().resource("", "v1", "pods").expect("pods");
+        let pods = ResourceRegistry::builtin()
+            .resource("", "v1", "pods")
+            .expect("pods");
         let output = ResponseEncoder::new(
             ServedResource::Builtin(pods),
             NegotiatedOutput::default(),
@@ -455,16 +504,24 @@ mod tests {
             Timestamp::UNIX_EPOCH,
         );
         let list = |store: &StateMachine| {
-            let items: Vec<_> =
-                store.snapshot().prefix(b"/").take(100).map(|(_, entry)| entry.stored().clone()).collect();
+            let items: Vec<_> = store
+                .snapshot()
+                .prefix(b"/")
+                .take(100)
+                .map(|(_, entry)| entry.stored().clone())
+                .collect();
             output.list(&items, &ListMeta::default()).body
         };
         let plain = list(&store).to_bytes();
         while store.pack_values().is_some() {}
         let body = list(&store);
         assert!(body.to_bytes() == plain && body.len() == plain.len());
-        let BodyChunks::Many(chunks) = body else { panic!("one buffer") };
-        let unpacked = chunks.iter().filter(|chunk| matches!(chunk, BodyChunk::Plain(_)));
+        let BodyChunks::Many(chunks) = body else {
+            panic!("one buffer")
+        };
+        let unpacked = chunks
+            .iter()
+            .filter(|chunk| matches!(chunk, BodyChunk::Plain(_)));
         assert!(unpacked.map(BodyChunk::len).sum::<usize>() < plain.len() / 20);
     }
 }

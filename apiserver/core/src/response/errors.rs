@@ -18,9 +18,14 @@ impl From<Status> for ApiError {
 pub fn response(status: &Status) -> Response {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = Response::document(code, &status.to_json());
-    let retry = status.details.as_ref().map_or(0, |details| details.retry_after_seconds);
+    let retry = status
+        .details
+        .as_ref()
+        .map_or(0, |details| details.retry_after_seconds);
     if retry > 0 {
-        response.headers.push((http::header::RETRY_AFTER, retry.into()));
+        response
+            .headers
+            .push((http::header::RETRY_AFTER, retry.into()));
     }
     response
 }
@@ -38,7 +43,11 @@ pub fn no_such_path() -> ApiError {
 /// 406: none of the accepted media types is available.
 pub fn not_acceptable(offered: &str) -> ApiError {
     let message = format!("only the following media types are accepted: {offered}");
-    Box::new(Response::failure(StatusCode::NOT_ACCEPTABLE, "NotAcceptable", &message))
+    Box::new(Response::failure(
+        StatusCode::NOT_ACCEPTABLE,
+        "NotAcceptable",
+        &message,
+    ))
 }
 
 /// 409 with a message.
@@ -48,7 +57,9 @@ pub fn conflict(message: &str) -> ApiError {
 
 /// 409: the writer was elected by a Lease that has another holder now.
 pub fn stale_leader(lease: &str) -> ApiError {
-    conflict(&format!("Lease {lease} has a new holder; writes of the former leader are rejected"))
+    conflict(&format!(
+        "Lease {lease} has a new holder; writes of the former leader are rejected"
+    ))
 }
 
 /// 503: the server does not have the current cluster state yet.

@@ -75,13 +75,21 @@ pub(crate) fn accept_for(
     resource: &Resource,
     subresource: &str,
 ) -> Result<NegotiatedOutput, ApiError> {
-    let verbs = resource.subresource(subresource).map_or(&resource.verbs, |subresource| &subresource.verbs);
-    choose(headers, has_protobuf(resource), *verbs != [ResourceVerb::Create])
+    let verbs = resource
+        .subresource(subresource)
+        .map_or(&resource.verbs, |subresource| &subresource.verbs);
+    choose(
+        headers,
+        has_protobuf(resource),
+        *verbs != [ResourceVerb::Create],
+    )
 }
 
 /// Whether the client asks for the peer view of Nodes, which exists only as JSON.
 pub(crate) fn requests_peer_view(headers: &HeaderMap) -> bool {
-    headers.get(http::header::ACCEPT).is_some_and(|value| value == "application/json;view=peer")
+    headers
+        .get(http::header::ACCEPT)
+        .is_some_and(|value| value == "application/json;view=peer")
 }
 
 fn choose(headers: &HeaderMap, protobuf: bool, table: bool) -> Result<NegotiatedOutput, ApiError> {
@@ -89,8 +97,14 @@ fn choose(headers: &HeaderMap, protobuf: bool, table: bool) -> Result<Negotiated
         OutputForm::Table => table && accepted.encoding != Encoding::Protobuf,
         _ => protobuf || accepted.encoding != Encoding::Protobuf,
     };
-    let values = headers.get_all(http::header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    let mut clauses = values.flat_map(|value| value.split(',')).filter(|it| !it.trim().is_empty()).peekable();
+    let values = headers
+        .get_all(http::header::ACCEPT)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    let mut clauses = values
+        .flat_map(|value| value.split(','))
+        .filter(|it| !it.trim().is_empty())
+        .peekable();
     if clauses.peek().is_none() {
         return Ok(NegotiatedOutput::default());
     }
@@ -121,7 +135,10 @@ pub fn has_protobuf(resource: &Resource) -> bool {
 impl<'a> Clause<'a> {
     fn parse(text: &'a str) -> Clause<'a> {
         let mut parts = text.split(';');
-        let mut clause = Clause { media: parts.next().unwrap_or_default().trim(), ..Clause::default() };
+        let mut clause = Clause {
+            media: parts.next().unwrap_or_default().trim(),
+            ..Clause::default()
+        };
         for (name, value) in parts.filter_map(|pair| pair.split_once('=')) {
             let parameter = match name.trim() {
                 "q" => &mut clause.quality,
@@ -136,7 +153,10 @@ impl<'a> Clause<'a> {
     }
 
     fn quality(&self) -> u32 {
-        let quality = self.quality.and_then(|quality| quality.parse::<f32>().ok()).unwrap_or(1.0);
+        let quality = self
+            .quality
+            .and_then(|quality| quality.parse::<f32>().ok())
+            .unwrap_or(1.0);
         (quality.clamp(0.0, 1.0) * MAX_QUALITY as f32) as u32
     }
 }
@@ -151,7 +171,9 @@ fn form(clause: &Clause<'_>) -> Option<NegotiatedOutput> {
     let version = clause.version.unwrap_or_default();
     let form = match (clause.kind, clause.group) {
         (None, _) => OutputForm::Plain,
-        (Some("Table"), Some("meta.k8s.io")) if matches!(version, "v1" | "v1beta1") => OutputForm::Table,
+        (Some("Table"), Some("meta.k8s.io")) if matches!(version, "v1" | "v1beta1") => {
+            OutputForm::Table
+        }
         (Some("PartialObjectMetadata" | "PartialObjectMetadataList"), Some("meta.k8s.io")) => {
             OutputForm::Partial
         }
@@ -163,7 +185,11 @@ fn form(clause: &Clause<'_>) -> Option<NegotiatedOutput> {
         }
         _ => return None,
     };
-    Some(NegotiatedOutput { form, encoding, is_beta: version == "v1beta1" && encoding != Encoding::Protobuf })
+    Some(NegotiatedOutput {
+        form,
+        encoding,
+        is_beta: version == "v1beta1" && encoding != Encoding::Protobuf,
+    })
 }
 
 #[cfg(test)]
@@ -173,7 +199,11 @@ mod tests {
     fn check(header: &str, expected: Option<OutputForm>) {
         check_encoding(
             header,
-            expected.map(|form| NegotiatedOutput { form, encoding: Encoding::Json, is_beta: false }),
+            expected.map(|form| NegotiatedOutput {
+                form,
+                encoding: Encoding::Json,
+                is_beta: false,
+            }),
             false,
         );
     }
@@ -186,7 +216,13 @@ mod tests {
 
     #[test]
     fn protobuf_requires_support_by_the_resource() {
-        let accepted = |form, encoding| Some(NegotiatedOutput { form, encoding, is_beta: false });
+        let accepted = |form, encoding| {
+            Some(NegotiatedOutput {
+                form,
+                encoding,
+                is_beta: false,
+            })
+        };
         let both = "application/vnd.kubernetes.protobuf,application/json";
         check_encoding(both, accepted(OutputForm::Plain, Encoding::Protobuf), true);
         check_encoding(both, accepted(OutputForm::Plain, Encoding::Json), false);
@@ -218,14 +254,23 @@ mod tests {
     fn picks_preferred_media_type() {
         check("application/json", Some(OutputForm::Plain));
         check("*/*", Some(OutputForm::Plain));
-        check("application/json;as=Table;v=v1;g=meta.k8s.io,application/json", Some(OutputForm::Table));
-        check("application/vnd.kubernetes.protobuf,application/json", Some(OutputForm::Plain));
+        check(
+            "application/json;as=Table;v=v1;g=meta.k8s.io,application/json",
+            Some(OutputForm::Table),
+        );
+        check(
+            "application/vnd.kubernetes.protobuf,application/json",
+            Some(OutputForm::Plain),
+        );
         check("application/vnd.kubernetes.protobuf", None);
         check(
             "application/json;q=0.5,application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1",
             Some(OutputForm::Partial),
         );
-        check("application/json;as=Unknown;g=x;v=v1,application/json", Some(OutputForm::Plain));
+        check(
+            "application/json;as=Unknown;g=x;v=v1,application/json",
+            Some(OutputForm::Plain),
+        );
         check(
             "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
             Some(OutputForm::DiscoveryV2),
@@ -233,7 +278,13 @@ mod tests {
         check("text/html", None);
         check(" , ", Some(OutputForm::Plain));
         let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
-        check(&format!("text/html,{table};q=0.5,application/json;q=0.5"), Some(OutputForm::Table));
-        check(&format!("{table};q=0.5;q=1,application/json;q=0.6"), Some(OutputForm::Plain));
+        check(
+            &format!("text/html,{table};q=0.5,application/json;q=0.5"),
+            Some(OutputForm::Table),
+        );
+        check(
+            &format!("{table};q=0.5;q=1,application/json;q=0.6"),
+            Some(OutputForm::Plain),
+        );
     }
 }

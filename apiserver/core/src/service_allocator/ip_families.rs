@@ -29,13 +29,23 @@ pub(super) struct FamilyFields {
 
 /// Returns the fields of a Service with all its families. `old` is the stored specification, or null. `cluster` has the
 /// families of the cluster.
-pub(super) fn resolve(spec: &Value, old: &Value, cluster: &[IpFamily]) -> Result<FamilyFields, FieldError> {
+pub(super) fn resolve(
+    spec: &Value,
+    old: &Value,
+    cluster: &[IpFamily],
+) -> Result<FamilyFields, FieldError> {
     let mut new = FamilyFields::of(spec);
     let old = FamilyFields::of(old);
     // Its endpoints are not pods of this cluster, so it can have any family.
-    let is_unrestricted = new.is_headless() && spec["selector"].as_object().is_none_or(Map::is_empty);
+    let is_unrestricted =
+        new.is_headless() && spec["selector"].as_object().is_none_or(Map::is_empty);
     if new.policy.is_empty() {
-        new.policy = (if is_unrestricted { REQUIRE_DUAL_STACK } else { SINGLE_STACK }).to_owned();
+        new.policy = (if is_unrestricted {
+            REQUIRE_DUAL_STACK
+        } else {
+            SINGLE_STACK
+        })
+        .to_owned();
     }
     new.apply_policy(&old)?;
     new.add_families_of_ips(cluster)?;
@@ -62,11 +72,21 @@ impl FamilyFields {
         let texts = |field: &str| items(&spec[field]).iter().filter_map(Value::as_str);
         let mut cluster_ips: Vec<String> = texts("clusterIPs").map(str::to_owned).collect();
         if cluster_ips.is_empty() {
-            cluster_ips.extend(spec["clusterIP"].as_str().filter(|ip| !ip.is_empty()).map(str::to_owned));
+            cluster_ips.extend(
+                spec["clusterIP"]
+                    .as_str()
+                    .filter(|ip| !ip.is_empty())
+                    .map(str::to_owned),
+            );
         }
         FamilyFields {
-            policy: spec["ipFamilyPolicy"].as_str().unwrap_or_default().to_owned(),
-            families: texts("ipFamilies").filter_map(IpFamily::from_name).collect(),
+            policy: spec["ipFamilyPolicy"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
+            families: texts("ipFamilies")
+                .filter_map(IpFamily::from_name)
+                .collect(),
             cluster_ips,
         }
     }
@@ -97,8 +117,18 @@ impl FamilyFields {
             self.families.truncate(1);
         }
         let lists = [
-            (self.cluster_ips.len(), old.cluster_ips.len(), "cluster IP", "cluster IPs"),
-            (self.families.len(), old.families.len(), "IP family", "IP families"),
+            (
+                self.cluster_ips.len(),
+                old.cluster_ips.len(),
+                "cluster IP",
+                "cluster IPs",
+            ),
+            (
+                self.families.len(),
+                old.families.len(),
+                "IP family",
+                "IP families",
+            ),
         ];
         for (count, before, singular, plural) in lists {
             let detail = if is_single && count > 1 {
@@ -117,8 +147,15 @@ impl FamilyFields {
 
     /// Appends the families of the requested IPs for which `ipFamilies` has no item.
     fn add_families_of_ips(&mut self, cluster: &[IpFamily]) -> Result<(), FieldError> {
-        for (index, text) in self.cluster_ips.iter().enumerate().skip(self.families.len()) {
-            let Ok(family) = text.parse::<IpAddr>().map(IpFamily::of) else { break };
+        for (index, text) in self
+            .cluster_ips
+            .iter()
+            .enumerate()
+            .skip(self.families.len())
+        {
+            let Ok(family) = text.parse::<IpAddr>().map(IpFamily::of) else {
+                break;
+            };
             if !cluster.contains(&family) {
                 let detail = format!("{family} is not configured on this cluster");
                 let path = format!("{CLUSTER_IPS}[{index}]");
@@ -134,19 +171,35 @@ impl FamilyFields {
             let detail = "this cluster is not configured for dual-stack services";
             return Err(FieldError::invalid(POLICY, REQUIRE_DUAL_STACK, detail));
         }
-        let missing = self.families.iter().enumerate().find(|(_, family)| !cluster.contains(family));
+        let missing = self
+            .families
+            .iter()
+            .enumerate()
+            .find(|(_, family)| !cluster.contains(family));
         missing.map_or(Ok(()), |(index, family)| {
             let path = format!("spec.ipFamilies[{index}]");
-            Err(FieldError::invalid(path, family.name(), "not configured on this cluster"))
+            Err(FieldError::invalid(
+                path,
+                family.name(),
+                "not configured on this cluster",
+            ))
         })
     }
 
     /// Checks that the cluster IPs which stay are the same. With them, their families are.
     fn check_unchanged(&self, old: &FamilyFields) -> Result<(), FieldError> {
-        let changed = self.cluster_ips.iter().zip(&old.cluster_ips).position(|(new, old)| new != old);
+        let changed = self
+            .cluster_ips
+            .iter()
+            .zip(&old.cluster_ips)
+            .position(|(new, old)| new != old);
         changed.map_or(Ok(()), |index| {
             let path = format!("{CLUSTER_IPS}[{index}]");
-            Err(FieldError::invalid(path, json!(self.cluster_ips), "may not change once set"))
+            Err(FieldError::invalid(
+                path,
+                json!(self.cluster_ips),
+                "may not change once set",
+            ))
         })
     }
 }

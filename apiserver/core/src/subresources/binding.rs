@@ -19,7 +19,10 @@ use crate::request_context::RequestContext;
 use crate::verbs::create;
 use crate::{json_scan, storage_keys};
 
-const RESOURCE: GroupResource<'static> = GroupResource { group: "", resource: "pods/binding" };
+const RESOURCE: GroupResource<'static> = GroupResource {
+    group: "",
+    resource: "pods/binding",
+};
 
 /// Plans the creation of a Binding.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
@@ -31,15 +34,26 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         ("", "") => return Err(errors::bad_request("name must be provided").into()),
         ("", name) | (name, "") => name.to_owned(),
         (path, name) if path == name => name.to_owned(),
-        _ => return Err(errors::bad_request("name in URL does not match name in Binding object").into()),
+        _ => {
+            return Err(
+                errors::bad_request("name in URL does not match name in Binding object").into(),
+            );
+        }
     };
     let mut admission = Admission::create(call, &name);
     admission.mutate(&mut binding)?;
     let node = target(&binding, &name)?;
     let warnings = admission.validate(&binding)?;
     let key = storage_keys::object("", "pods", call.namespace(), &name);
-    let missing = GroupResource { group: "", resource: "pods" };
-    let entry = call.state.snapshot.get(&key).ok_or_else(|| Status::not_found(missing, &name))?;
+    let missing = GroupResource {
+        group: "",
+        resource: "pods",
+    };
+    let entry = call
+        .state
+        .snapshot
+        .get(&key)
+        .ok_or_else(|| Status::not_found(missing, &name))?;
     let pod = entry.value();
     check(&binding, &pod, &name)?;
     let value = with_node(&pod, &binding, &node, &api::time::format(call.now))
@@ -49,9 +63,20 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     if call.options().dry_run {
         return Ok(RequestPlan::Respond(response));
     }
-    let ops = vec![Op::Put { key: key.clone(), value, expires_at_ms: None }];
-    let txn = Txn { compares: Vec::new(), ops }.with_condition(key, Condition::Revision(entry.mod_revision));
-    Ok(RequestPlan::Commit(CommitPlan { txn, reply: ResponseTemplate::fixed(response) }))
+    let ops = vec![Op::Put {
+        key: key.clone(),
+        value,
+        expires_at_ms: None,
+    }];
+    let txn = Txn {
+        compares: Vec::new(),
+        ops,
+    }
+    .with_condition(key, Condition::Revision(entry.mod_revision));
+    Ok(RequestPlan::Commit(CommitPlan {
+        txn,
+        reply: ResponseTemplate::fixed(response),
+    }))
 }
 
 fn target(binding: &Value, name: &str) -> Result<String, ApiError> {
@@ -59,7 +84,11 @@ fn target(binding: &Value, name: &str) -> Result<String, ApiError> {
     let invalid = |error: FieldError| Err(Status::invalid("", "Binding", name, &[error]).into());
     if !["", kinds::NODE.names.kind].contains(&target["kind"].as_str().unwrap_or_default()) {
         let found = target["kind"].as_str().unwrap_or_default();
-        return invalid(FieldError::not_supported("target.kind", found, &["Node", "<empty>"]));
+        return invalid(FieldError::not_supported(
+            "target.kind",
+            found,
+            &["Node", "<empty>"],
+        ));
     }
     match target["name"].as_str().unwrap_or_default() {
         "" => invalid(FieldError::required("target.name", "")),
@@ -83,7 +112,9 @@ fn check(binding: &Value, pod: &[u8], name: &str) -> Result<(), ApiError> {
         return conflict(api::status::MODIFIED.to_owned());
     }
     if !field(&["metadata", "deletionTimestamp"]).is_empty() {
-        return conflict(format!("pod {name} is being deleted, cannot be assigned to a host"));
+        return conflict(format!(
+            "pod {name} is being deleted, cannot be assigned to a host"
+        ));
     }
     let node = field(&["spec", "nodeName"]);
     if !node.is_empty() {
@@ -99,20 +130,30 @@ fn check(binding: &Value, pod: &[u8], name: &str) -> Result<(), ApiError> {
 /// Returns the pod assigned to `node`, with the labels and annotations of the binding.
 fn with_node(pod: &Bytes, binding: &Value, node: &str, now: &str) -> Option<Stored> {
     // Error ignored: stored objects are valid JSON.
-    let read =
-        |path: &[&str]| Some(serde_json::from_slice(&pod[json_scan::locate(pod, path)?]).unwrap_or_default());
+    let read = |path: &[&str]| {
+        Some(serde_json::from_slice(&pod[json_scan::locate(pod, path)?]).unwrap_or_default())
+    };
     let mut edits = JsonEdits::new(pod);
-    edits.set(&["spec", "nodeName"], Value::from(node).to_string().as_bytes())?;
+    edits.set(
+        &["spec", "nodeName"],
+        Value::from(node).to_string().as_bytes(),
+    )?;
     for field in ["annotations", "labels"] {
-        let Some(added) = binding["metadata"][field].as_object().filter(|added| !added.is_empty()) else {
+        let Some(added) = binding["metadata"][field]
+            .as_object()
+            .filter(|added| !added.is_empty())
+        else {
             continue;
         };
         let path = ["metadata", field];
-        let mut map: Map<String, Value> = read(&path).and_then(object::into_map).unwrap_or_default();
+        let mut map: Map<String, Value> =
+            read(&path).and_then(object::into_map).unwrap_or_default();
         map.extend(added.clone());
         edits.set(&path, Value::Object(map).to_string().as_bytes())?;
     }
-    let mut status: Map<String, Value> = read(&["status"]).and_then(object::into_map).unwrap_or_default();
+    let mut status: Map<String, Value> = read(&["status"])
+        .and_then(object::into_map)
+        .unwrap_or_default();
     status.remove("nominatedNodeName");
     let mut scheduled = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null});
     if let Some(generation) = read(&["metadata", "generation"]) {
@@ -141,8 +182,9 @@ mod tests {
             }
         }
         let condition = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now});
-        let conditions =
-            object::object_field_mut(pod, "status").entry("conditions").or_insert_with(|| json!([]));
+        let conditions = object::object_field_mut(pod, "status")
+            .entry("conditions")
+            .or_insert_with(|| json!([]));
         let conditions = conditions.as_array_mut().expect("a list");
         conditions.retain(|condition| condition["type"] != "PodScheduled");
         conditions.push(condition);
@@ -164,7 +206,10 @@ mod tests {
             json!({"metadata": {"annotations": {"x": "z", "a": "1"}, "labels": {"m": "o"}}}),
             json!({"metadata": {"labels": {"q": "\u{1f600}"}}}),
         ];
-        for (pod, binding) in pods.iter().flat_map(|pod| bindings.iter().map(move |binding| (pod, binding))) {
+        for (pod, binding) in pods
+            .iter()
+            .flat_map(|pod| bindings.iter().map(move |binding| (pod, binding)))
+        {
             let stored = Bytes::from(pod.to_string());
             let bytes = with_node(&stored, binding, "node-1", "now").expect("assigned");
             let mut document = pod.clone();

@@ -23,7 +23,10 @@ use crate::request_context::RequestContext;
 use crate::verbs::{create, delete};
 use crate::{errors, storage_keys};
 
-const BUDGETS: GroupResource = GroupResource { group: "policy", resource: "poddisruptionbudgets" };
+const BUDGETS: GroupResource = GroupResource {
+    group: "policy",
+    resource: "poddisruptionbudgets",
+};
 
 /// Maximum number of evictions that the disruption controller has not seen yet, as in Kubernetes.
 const MAX_DISRUPTED_PODS: usize = 2000;
@@ -44,7 +47,9 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let mut eviction = body::read(call.request, expected)?.object;
     call.check_namespace(&mut eviction)?;
     if !meta(&eviction, "name").is_empty() && meta(&eviction, "name") != call.name() {
-        return Err(errors::bad_request("name in URL does not match name in Eviction object").into());
+        return Err(
+            errors::bad_request("name in URL does not match name in Eviction object").into(),
+        );
     }
     let warnings = Admission::create(call, call.name()).admit(&mut eviction)?;
     let mut options = DeleteOptions {
@@ -89,7 +94,10 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     if let Some(budget) = budget {
         budget.charge(call, &mut txn);
     }
-    Ok(RequestPlan::Commit(CommitPlan { txn, reply: ResponseTemplate::fixed(response) }))
+    Ok(RequestPlan::Commit(CommitPlan {
+        txn,
+        reply: ResponseTemplate::fixed(response),
+    }))
 }
 
 /// Returns the budget that selects a running pod.
@@ -105,7 +113,15 @@ fn budget_of<'a>(call: &RequestContext<'a>, pod: &Value) -> PlanResult<Option<Bu
         let selects = !selector.is_null()
             && LabelSelector::from_object(selector)
                 .is_ok_and(|selector| selector.matches(&pod["metadata"]["labels"]));
-        if selects && found.replace(Budget { key, entry, document }).is_some() {
+        if selects
+            && found
+                .replace(Budget {
+                    key,
+                    entry,
+                    document,
+                })
+                .is_some()
+        {
             let message = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
             return Err(Status::unknown_reason(message).into());
         }
@@ -117,24 +133,42 @@ fn budget_of<'a>(call: &RequestContext<'a>, pod: &Value) -> PlanResult<Option<Bu
 /// was done recently.
 fn request_replacement(call: &RequestContext<'_>, entry: &KeyValue, mut pod: Value) -> Option<Txn> {
     controller_of(&pod)?;
-    let node = object::find(call.state.snapshot, "", "nodes", "", pod["spec"]["nodeName"].as_str()?)?;
-    let until =
-        pod["metadata"]["annotations"][SURGE_UNTIL].as_str().and_then(|text| api::time::parse(text).ok());
+    let node = object::find(
+        call.state.snapshot,
+        "",
+        "nodes",
+        "",
+        pod["spec"]["nodeName"].as_str()?,
+    )?;
+    let until = pod["metadata"]["annotations"][SURGE_UNTIL]
+        .as_str()
+        .and_then(|text| api::time::parse(text).ok());
     let is_recent = until.is_some_and(|until| until.duration_since(call.now) > SURGE_DURATION / 2);
     if node["spec"]["unschedulable"] != true || is_recent {
         return None;
     }
     let until = api::time::format(call.now.checked_add(SURGE_DURATION).ok()?);
-    object::map_field_mut(object::meta_mut(&mut pod), "annotations").insert(SURGE_UNTIL.into(), until.into());
-    let mut txn = Txn { compares: Vec::new(), ops: Vec::new() };
+    object::map_field_mut(object::meta_mut(&mut pod), "annotations")
+        .insert(SURGE_UNTIL.into(), until.into());
+    let mut txn = Txn {
+        compares: Vec::new(),
+        ops: Vec::new(),
+    };
     replace(&mut txn, call.key(call.name()), entry, pod);
     Some(txn)
 }
 
 /// Adds the update of an object to a transaction, which then fails if the object has changed.
 fn replace(txn: &mut Txn, key: Bytes, entry: &KeyValue, mut document: Value) {
-    txn.compares.push(Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) });
-    txn.ops.push(Op::Put { key, value: object::encode(&mut document), expires_at_ms: None });
+    txn.compares.push(Compare {
+        key: key.clone(),
+        expect: Condition::Revision(entry.mod_revision),
+    });
+    txn.ops.push(Op::Put {
+        key,
+        value: object::encode(&mut document),
+        expires_at_ms: None,
+    });
 }
 
 // === impl Budget ===
@@ -146,8 +180,10 @@ impl Budget<'_> {
 
     /// Whether evicting the pod counts as a disruption (KEP-3017).
     fn protects(&self, pod: &Value) -> bool {
-        let is_healthy = (1..=self.status("currentHealthy")).contains(&self.status("desiredHealthy"));
-        is_ready(pod) || !(is_healthy || self.document["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow")
+        let is_healthy =
+            (1..=self.status("currentHealthy")).contains(&self.status("desiredHealthy"));
+        is_ready(pod)
+            || !(is_healthy || self.document["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow")
     }
 
     /// Whether exactly the number of pods in `minAvailable` is healthy, so that one more would allow an eviction.
@@ -162,31 +198,43 @@ impl Budget<'_> {
         let refuse = |why: &str, retry_after_seconds| {
             let message = "Cannot evict pod as it would violate the pod's disruption budget.";
             let cause = format!("The disruption budget {name} {why}");
-            Err(Status::too_many_requests(message, retry_after_seconds).with_cause(
-                "DisruptionBudget",
-                cause,
-                "",
-            ))
+            Err(
+                Status::too_many_requests(message, retry_after_seconds).with_cause(
+                    "DisruptionBudget",
+                    cause,
+                    "",
+                ),
+            )
         };
-        if self.status("observedGeneration") < self.document["metadata"]["generation"].as_i64().unwrap_or(0) {
+        if self.status("observedGeneration")
+            < self.document["metadata"]["generation"]
+                .as_i64()
+                .unwrap_or(0)
+        {
             return refuse("is still being processed by the server.", 10);
         }
         if self.document["status"]["disruptedPods"]
             .as_object()
             .is_some_and(|pods| pods.len() > MAX_DISRUPTED_PODS)
         {
-            let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
+            let why =
+                "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
             return Err(Status::forbidden(BUDGETS, name, why));
         }
         if self.status("disruptionsAllowed") > 0 {
             return Ok(());
         }
-        let failure = condition(&self.document, DISRUPTION_ALLOWED).filter(|it| it["reason"] == SYNC_FAILED);
+        let failure =
+            condition(&self.document, DISRUPTION_ALLOWED).filter(|it| it["reason"] == SYNC_FAILED);
         let desired = self.status("desiredHealthy");
         let current = self.status("currentHealthy");
         let why = match failure.and_then(|failure| failure["message"].as_str()) {
-            Some(error) => format!("does not allow evicting pods currently because it failed sync: {error}"),
-            None if current <= desired => format!("needs {desired} healthy pods and has {current} currently"),
+            Some(error) => {
+                format!("does not allow evicting pods currently because it failed sync: {error}")
+            }
+            None if current <= desired => {
+                format!("needs {desired} healthy pods and has {current} currently")
+            }
             None => "does not allow evicting pods currently".to_owned(),
         };
         refuse(&why, 0)

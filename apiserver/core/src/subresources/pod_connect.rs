@@ -31,8 +31,13 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     }
 
     check_create_permission(call)?;
-    let Some(request) = admit_connect(call)? else { return plan_connect(call) };
-    plan_connect(&RequestContext { request: &request, ..*call })
+    let Some(request) = admit_connect(call)? else {
+        return plan_connect(call);
+    };
+    plan_connect(&RequestContext {
+        request: &request,
+        ..*call
+    })
 }
 
 /// Runs policies and webhooks on a connection. Returns the request with the changed options if they changed any.
@@ -69,16 +74,29 @@ fn plan_connect(call: &RequestContext<'_>) -> PlanResult {
             let container = container(call, &pod)?;
             let command = command(call)?;
             check_other_user(call, &pod, &command)?;
-            ConnectKind::Exec { container, command, streams: streams(call)? }
+            ConnectKind::Exec {
+                container,
+                command,
+                streams: streams(call)?,
+            }
         }
         "attach" => {
             check_not_completed(&pod, "attach to")?;
-            ConnectKind::Attach { container: container(call, &pod)?, streams: streams(call)? }
+            ConnectKind::Attach {
+                container: container(call, &pod)?,
+                streams: streams(call)?,
+            }
         }
-        _ => ConnectKind::PortForward { ports: ports(call)? },
+        _ => ConnectKind::PortForward {
+            ports: ports(call)?,
+        },
     };
     if node.is_empty() {
-        return Err(errors::bad_request(&format!("pod {} does not have a host assigned", call.name())).into());
+        return Err(errors::bad_request(&format!(
+            "pod {} does not have a host assigned",
+            call.name()
+        ))
+        .into());
     }
     Ok(connect(call, node, meta(&pod, "uid"), stream))
 }
@@ -95,9 +113,16 @@ fn check_create_permission(call: &RequestContext<'_>) -> Result<(), ApiError> {
 /// Allows a command with another user than its container only to those who could create the pod with that user.
 ///
 /// Pod Security limits users only at the level `restricted`, through `runAsNonRoot`. The node enforces that field.
-fn check_other_user(call: &RequestContext<'_>, pod: &Value, command: &[String]) -> Result<(), ApiError> {
+fn check_other_user(
+    call: &RequestContext<'_>,
+    pod: &Value,
+    command: &[String],
+) -> Result<(), ApiError> {
     let (options, _) = ExecOptions::split(command).map_err(|error| {
-        errors::bad_request(&format!("invalid options of {}: {error}", ExecOptions::PROGRAM))
+        errors::bad_request(&format!(
+            "invalid options of {}: {error}",
+            ExecOptions::PROGRAM
+        ))
     })?;
     if options.user.is_none() {
         return Ok(());
@@ -107,12 +132,22 @@ fn check_other_user(call: &RequestContext<'_>, pod: &Value, command: &[String]) 
     authz::check(
         &call.state,
         call.user,
-        &AuthzAttributes { verb: "create", subresource: "", name: "", ..exec },
+        &AuthzAttributes {
+            verb: "create",
+            subresource: "",
+            name: "",
+            ..exec
+        },
     )?;
     check_existing_pod(call, pod)
 }
 
-pub(crate) fn connect(call: &RequestContext<'_>, node: &str, uid: &str, stream: ConnectKind) -> RequestPlan {
+pub(crate) fn connect(
+    call: &RequestContext<'_>,
+    node: &str,
+    uid: &str,
+    stream: ConnectKind,
+) -> RequestPlan {
     RequestPlan::Connect(Box::new(ConnectPlan {
         node: node.to_owned(),
         namespace: call.namespace().to_owned(),
@@ -132,7 +167,11 @@ fn check_not_completed(pod: &Value, action: &str) -> Result<(), ApiError> {
 }
 
 fn container_names(pod: &Value, field: &str) -> Vec<String> {
-    items(&pod["spec"][field]).iter().filter_map(|c| c["name"].as_str()).map(str::to_owned).collect()
+    items(&pod["spec"][field])
+        .iter()
+        .filter_map(|c| c["name"].as_str())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Returns the requested container, or the only one of the pod.
@@ -151,24 +190,38 @@ fn container(call: &RequestContext<'_>, pod: &Value) -> Result<String, ApiError>
             main.join(" ")
         );
         if !init.is_empty() {
-            message.push_str(&format!(" or one of the init containers: [{}]", init.join(" ")));
+            message.push_str(&format!(
+                " or one of the init containers: [{}]",
+                init.join(" ")
+            ));
         }
         return Err(errors::bad_request(&message));
     }
-    match main.iter().chain(&init).chain(&ephemeral).any(|name| name == requested) {
+    match main
+        .iter()
+        .chain(&init)
+        .chain(&ephemeral)
+        .any(|name| name == requested)
+    {
         true => Ok(requested.to_owned()),
-        false => {
-            Err(errors::bad_request(&format!("container {requested} is not valid for pod {}", call.name())))
-        }
+        false => Err(errors::bad_request(&format!(
+            "container {requested} is not valid for pod {}",
+            call.name()
+        ))),
     }
 }
 
 fn command(call: &RequestContext<'_>) -> Result<Vec<String>, ApiError> {
     let query = &call.request.info.query;
-    let command: Vec<String> =
-        query.iter().filter(|(key, _)| key == "command").map(|(_, v)| v.clone()).collect();
+    let command: Vec<String> = query
+        .iter()
+        .filter(|(key, _)| key == "command")
+        .map(|(_, v)| v.clone())
+        .collect();
     match command.is_empty() {
-        true => Err(errors::bad_request("you must specify at least one command for the container")),
+        true => Err(errors::bad_request(
+            "you must specify at least one command for the container",
+        )),
         false => Ok(command),
     }
 }
@@ -186,17 +239,26 @@ fn streams(call: &RequestContext<'_>) -> Result<StdioFlags, ApiError> {
     };
     match streams.stdin || streams.stdout || streams.stderr {
         true => Ok(streams),
-        false => Err(errors::bad_request("you must specify at least one of stdin, stdout, stderr")),
+        false => Err(errors::bad_request(
+            "you must specify at least one of stdin, stdout, stderr",
+        )),
     }
 }
 
 fn ports(call: &RequestContext<'_>) -> Result<Vec<u16>, ApiError> {
-    let query = call.request.info.query.iter().filter(|(key, _)| key == "ports");
+    let query = call
+        .request
+        .info
+        .query
+        .iter()
+        .filter(|(key, _)| key == "ports");
     query
         .flat_map(|(_, value)| value.split(','))
         .map(|port| match port.parse() {
             Ok(port) if port > 0 => Ok(port),
-            _ => Err(errors::bad_request(&format!("unable to parse {port:?} as a port"))),
+            _ => Err(errors::bad_request(&format!(
+                "unable to parse {port:?} as a port"
+            ))),
         })
         .collect()
 }
@@ -222,8 +284,14 @@ fn logs(call: &RequestContext<'_>, pod: &Value) -> Result<PodLogOptions, ApiErro
     let tail_lines = number("tailLines", 0);
     let limit_bytes = number("limitBytes", 1);
     let since_seconds = number("sinceSeconds", 1);
-    let since_time = info.param("sinceTime").filter(|time| !time.is_empty()).map(str::to_owned);
-    if since_time.as_deref().is_some_and(|time| api::time::parse(time).is_err()) {
+    let since_time = info
+        .param("sinceTime")
+        .filter(|time| !time.is_empty())
+        .map(str::to_owned);
+    if since_time
+        .as_deref()
+        .is_some_and(|time| api::time::parse(time).is_err())
+    {
         errors.push(FieldError::invalid(
             "sinceTime",
             since_time.clone().unwrap_or_default(),
@@ -231,8 +299,10 @@ fn logs(call: &RequestContext<'_>, pod: &Value) -> Result<PodLogOptions, ApiErro
         ));
     }
     if since_time.is_some() && since_seconds.is_some() {
-        errors
-            .push(FieldError::forbidden("", "at most one of `sinceTime` or `sinceSeconds` may be specified"));
+        errors.push(FieldError::forbidden(
+            "",
+            "at most one of `sinceTime` or `sinceSeconds` may be specified",
+        ));
     }
     if !errors.is_empty() {
         return Err(Status::invalid("", "PodLogOptions", call.name(), &errors).into());

@@ -26,8 +26,15 @@ pub mod html;
 /// Port of the kubelet API. The agent serves it through its tunnel.
 const AGENT_PORT: u16 = 10250;
 /// Methods that are forwarded. With any other, clients could read the observations of an agent, which are for servers.
-const METHODS: [Method; 7] =
-    [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE, Method::OPTIONS];
+const METHODS: [Method; 7] = [
+    Method::GET,
+    Method::HEAD,
+    Method::POST,
+    Method::PUT,
+    Method::PATCH,
+    Method::DELETE,
+    Method::OPTIONS,
+];
 
 /// Name in a proxy request: `scheme:name:port`, `name:port` or `name`.
 struct ProxyTargetName<'a> {
@@ -43,7 +50,11 @@ struct ResolvedBackend {
 }
 
 /// Plans a request to a pod, an endpoint of a service, or a node.
-pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>, action: Action) -> PlanResult {
+pub(crate) fn plan(
+    call: &RequestContext<'_>,
+    ids: &mut IdGenerator<'_>,
+    action: Action,
+) -> PlanResult {
     let info = &call.request.info;
     if !METHODS.contains(&info.method) {
         return Err(Status::method_not_allowed_here().into());
@@ -51,9 +62,13 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>, action:
     // Policies and webhooks can reject the request, but not change the path.
     pod_connect::admit_options(call, pod_connect::connect_options::of_request(call))?;
     let singular = &call.resource.singular;
-    let target_name = split_name(call.name())
-        .ok_or_else(|| errors::bad_request(&format!("invalid {singular} request {:?}", call.name())))?;
-    let resource = GroupResource { group: "", resource: &call.resource.plural };
+    let target_name = split_name(call.name()).ok_or_else(|| {
+        errors::bad_request(&format!("invalid {singular} request {:?}", call.name()))
+    })?;
+    let resource = GroupResource {
+        group: "",
+        resource: &call.resource.plural,
+    };
     let entry = call
         .state
         .snapshot
@@ -69,11 +84,26 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>, action:
     if info.proxy_path.is_empty() && matches!(info.method, Method::GET | Method::HEAD) && !upgrade {
         return Ok(redirect_to_slash(info).map(RequestPlan::Respond)?);
     }
-    let root = if info.proxy_path.is_empty() { "/" } else { &info.proxy_path };
-    let target =
-        if info.raw_query.is_empty() { root.to_owned() } else { format!("{root}?{}", info.raw_query) };
-    let prefix = info.path.strip_suffix(&*info.proxy_path).unwrap_or(&info.path).to_owned();
-    let proxied = ConnectKind::Proxy(ProxyRequest { backend, target, prefix });
+    let root = if info.proxy_path.is_empty() {
+        "/"
+    } else {
+        &info.proxy_path
+    };
+    let target = if info.raw_query.is_empty() {
+        root.to_owned()
+    } else {
+        format!("{root}?{}", info.raw_query)
+    };
+    let prefix = info
+        .path
+        .strip_suffix(&*info.proxy_path)
+        .unwrap_or(&info.path)
+        .to_owned();
+    let proxied = ConnectKind::Proxy(ProxyRequest {
+        backend,
+        target,
+        prefix,
+    });
     Ok(connect(call, &node, meta(&object, "uid"), proxied))
 }
 
@@ -97,31 +127,48 @@ fn split_name(name: &str) -> Option<ProxyTargetName<'_>> {
         _ => return None,
     };
     let known = matches!(scheme, "" | "http" | "https");
-    (known && !name.is_empty()).then_some(ProxyTargetName { tls: scheme == "https", name, port })
+    (known && !name.is_empty()).then_some(ProxyTargetName {
+        tls: scheme == "https",
+        name,
+        port,
+    })
 }
 
 /// Parses an IP address. Rejects those that a node must not connect to.
 fn address(text: &str) -> Result<IpAddr, ApiError> {
-    service_endpoints::parse_reachable_ip(text).ok_or_else(|| errors::bad_request("address not allowed"))
+    service_endpoints::parse_reachable_ip(text)
+        .ok_or_else(|| errors::bad_request("address not allowed"))
 }
 
 fn pod(pod: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBackend, ApiError> {
-    let mut ports = items(&pod["spec"]["containers"]).iter().flat_map(|c| items(&c["ports"]));
+    let mut ports = items(&pod["spec"]["containers"])
+        .iter()
+        .flat_map(|c| items(&c["ports"]));
     let number = |port: &Value| service_endpoints::as_port(port["containerPort"].as_u64());
     let port = match (target_name.port, target_name.port.parse::<u16>()) {
-        ("", _) => ports.find_map(number).or(Some(if target_name.tls { 443 } else { 80 })),
+        ("", _) => ports
+            .find_map(number)
+            .or(Some(if target_name.tls { 443 } else { 80 })),
         (_, Ok(number)) => Some(number).filter(|number| *number > 0),
         (name, Err(_)) => ports.find(|port| port["name"] == *name).and_then(number),
     };
-    let port = port.ok_or_else(|| errors::bad_request(&format!("pod has no port {:?}", target_name.port)))?;
+    let port = port
+        .ok_or_else(|| errors::bad_request(&format!("pod has no port {:?}", target_name.port)))?;
     let ip = address(pod["status"]["podIP"].as_str().unwrap_or_default())?;
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     if node.is_empty() {
-        return Err(errors::bad_request(&format!("pod {} does not have a host assigned", target_name.name)));
+        return Err(errors::bad_request(&format!(
+            "pod {} does not have a host assigned",
+            target_name.name
+        )));
     }
     Ok(ResolvedBackend {
         node: node.to_owned(),
-        backend: ProxyBackend::Address { tls: target_name.tls, ip, port },
+        backend: ProxyBackend::Address {
+            tls: target_name.tls,
+            ip,
+            port,
+        },
     })
 }
 
@@ -129,15 +176,31 @@ fn node(node: &Value, target_name: &ProxyTargetName<'_>) -> Result<ResolvedBacke
     let name = meta(node, "name").to_owned();
     let port: Option<u16> = target_name.port.parse().ok().filter(|port| *port > 0);
     if target_name.port.is_empty() || port == Some(AGENT_PORT) {
-        return Ok(ResolvedBackend { node: name, backend: ProxyBackend::Agent });
+        return Ok(ResolvedBackend {
+            node: name,
+            backend: ProxyBackend::Agent,
+        });
     }
     let port = port.ok_or_else(|| {
-        errors::bad_request(&format!("invalid port {:?} in a request to a node", target_name.port))
+        errors::bad_request(&format!(
+            "invalid port {:?} in a request to a node",
+            target_name.port
+        ))
     })?;
     let addresses = items(&node["status"]["addresses"]);
-    let address = addresses.iter().find(|a| a["type"] == "InternalIP").and_then(|a| a["address"].as_str());
+    let address = addresses
+        .iter()
+        .find(|a| a["type"] == "InternalIP")
+        .and_then(|a| a["address"].as_str());
     let ip = self::address(address.unwrap_or_default())?;
-    Ok(ResolvedBackend { node: name, backend: ProxyBackend::Address { tls: target_name.tls, ip, port } })
+    Ok(ResolvedBackend {
+        node: name,
+        backend: ProxyBackend::Address {
+            tls: target_name.tls,
+            ip,
+            port,
+        },
+    })
 }
 
 /// Returns a random ready endpoint of the service's port.
@@ -150,18 +213,30 @@ fn service(
     let name = target_name.name;
     let port = match target_name.port.parse::<u64>() {
         Ok(number) => service_endpoints::port_name(service, number).ok_or_else(|| {
-            Status::unavailable(format!("no service port {number} found for service {name:?}"))
+            Status::unavailable(format!(
+                "no service port {number} found for service {name:?}"
+            ))
         })?,
         Err(_) => target_name.port,
     };
-    let mut found = service_endpoints::ready_endpoints(call.state.snapshot, call.namespace(), name, port);
+    let mut found =
+        service_endpoints::ready_endpoints(call.state.snapshot, call.namespace(), name, port);
     found.retain(|endpoint| endpoint.node.is_some());
     if found.is_empty() {
-        return Err(Status::unavailable(format!("no endpoints available for service {name:?}")).into());
+        return Err(
+            Status::unavailable(format!("no endpoints available for service {name:?}")).into(),
+        );
     }
     let Endpoint { node, ip, port } = found.swap_remove(ids.random_below(found.len()));
     let node = node.unwrap_or_default();
-    Ok(ResolvedBackend { node, backend: ProxyBackend::Address { tls: target_name.tls, ip, port } })
+    Ok(ResolvedBackend {
+        node,
+        backend: ProxyBackend::Address {
+            tls: target_name.tls,
+            ip,
+            port,
+        },
+    })
 }
 
 #[cfg(test)]
@@ -173,7 +248,11 @@ mod tests {
     #[track_caller]
     fn check_name(name: &str, expected: Option<(bool, &str, &str)>) {
         assert_eq!(
-            split_name(name).map(|target_name| (target_name.tls, target_name.name, target_name.port)),
+            split_name(name).map(|target_name| (
+                target_name.tls,
+                target_name.name,
+                target_name.port
+            )),
             expected,
             "{name}"
         );
@@ -199,7 +278,8 @@ mod tests {
             ProxyBackend::Address { tls, port, .. } => (tls, port),
             ProxyBackend::Agent => (false, 0),
         });
-        let found = found.map_err(|error| String::from_utf8_lossy(&error.body.to_bytes()).into_owned());
+        let found =
+            found.map_err(|error| String::from_utf8_lossy(&error.body.to_bytes()).into_owned());
         match (found, expected) {
             (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{name}"),
             (Err(found), Err(expected)) => assert!(found.contains(expected), "{found}"),
@@ -218,9 +298,20 @@ mod tests {
 
     #[test]
     fn rejects_addresses_outside_the_pod_network() {
-        let forbidden =
-            ["", "127.0.0.1", "169.254.169.254", "0.0.0.0", "224.0.0.1", "::1", "fe80::1", "fd00:ec2::254"];
-        for ip in forbidden.into_iter().chain(["::ffff:127.0.0.1", "host.example"]) {
+        let forbidden = [
+            "",
+            "127.0.0.1",
+            "169.254.169.254",
+            "0.0.0.0",
+            "224.0.0.1",
+            "::1",
+            "fe80::1",
+            "fd00:ec2::254",
+        ];
+        for ip in forbidden
+            .into_iter()
+            .chain(["::ffff:127.0.0.1", "host.example"])
+        {
             check_pod("web", ip, Err("address not allowed"));
         }
     }

@@ -20,12 +20,21 @@ use crate::verbs::{apply, create, field_manager, patch, update};
 
 /// Plans GET, PUT and PATCH of `scale`.
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
-    let update::StoredObject { entry, document: old, .. } = update::StoredObject::read(call, call.entry()?)?;
+    let update::StoredObject {
+        entry,
+        document: old,
+        ..
+    } = update::StoredObject::read(call, call.entry()?)?;
     let mut warnings = Vec::new();
     let mut new = old.clone();
     let current = scale_of(call, &old);
     let mut requested = match call.request.info.verb {
-        RequestVerb::Get => return Ok(RequestPlan::Respond(Response::document(StatusCode::OK, &current))),
+        RequestVerb::Get => {
+            return Ok(RequestPlan::Respond(Response::document(
+                StatusCode::OK,
+                &current,
+            )));
+        }
         RequestVerb::Patch if call.request.is_apply() => {
             let (requested, entries);
             (requested, entries, warnings) = apply::scale(call, &old)?;
@@ -40,7 +49,10 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         }
     };
     if meta(&requested, "name") != call.name() {
-        return Err(errors::bad_request("the name of the object does not match the name on the URL").into());
+        return Err(errors::bad_request(
+            "the name of the object does not match the name on the URL",
+        )
+        .into());
     }
     let old_scale = scale_of(call, &old);
     let mut admission = Admission::update(call, &old_scale);
@@ -52,19 +64,29 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
             replicas,
             "must be greater than or equal to 0",
         );
-        return Err(api::status::Status::invalid("autoscaling", "Scale", call.name(), &[error]).into());
+        return Err(
+            api::status::Status::invalid("autoscaling", "Scale", call.name(), &[error]).into(),
+        );
     }
     for field in ["resourceVersion", "uid"] {
-        object::set_or_remove(object::meta_mut(&mut new), field, requested["metadata"][field].clone());
+        object::set_or_remove(
+            object::meta_mut(&mut new),
+            field,
+            requested["metadata"][field].clone(),
+        );
     }
     match scale_paths(call) {
         Some(paths) => crd::put(&mut new, &paths.spec, replicas.into()),
-        None => drop(object::object_field_mut(&mut new, "spec").insert("replicas".into(), replicas.into())),
+        None => drop(
+            object::object_field_mut(&mut new, "spec").insert("replicas".into(), replicas.into()),
+        ),
     }
     let key = call.key(call.name());
-    let mut txn = Txn::default().with_condition(key.clone(), Condition::Revision(entry.mod_revision));
+    let mut txn =
+        Txn::default().with_condition(key.clone(), Condition::Revision(entry.mod_revision));
     let part = ObjectPart::Sub("scale");
-    let changed = update::prepare_update(call, ids, (&mut new, &old), part, &mut txn, &mut warnings)?;
+    let changed =
+        update::prepare_update(call, ids, (&mut new, &old), part, &mut txn, &mut warnings)?;
     warnings.extend(admission.validate(&scale_of(call, &new))?);
     let headers = create::warnings_headers(&warnings);
     if !changed || call.options().dry_run {
@@ -76,11 +98,25 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     let mut scale = scale_of(call, &new);
     call.convert_to_storage_version(&mut new)?;
     let value = object::encode(&mut new);
-    txn.ops.insert(0, Op::Put { key, value, expires_at_ms: None });
+    txn.ops.insert(
+        0,
+        Op::Put {
+            key,
+            value,
+            expires_at_ms: None,
+        },
+    );
     let reply = ResponseTemplate::from_revisions(move |revisions| {
-        scale["metadata"]["resourceVersion"] =
-            revisions.first().copied().unwrap_or_default().to_string().into();
-        Response { headers, ..Response::document(StatusCode::OK, &scale) }
+        scale["metadata"]["resourceVersion"] = revisions
+            .first()
+            .copied()
+            .unwrap_or_default()
+            .to_string()
+            .into();
+        Response {
+            headers,
+            ..Response::document(StatusCode::OK, &scale)
+        }
     });
     Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
 }
@@ -108,13 +144,22 @@ fn scale_paths<'a>(call: &RequestContext<'a>) -> Option<&'a api::registry::Scale
 /// Returns the Scale of a workload.
 fn scale_of(call: &RequestContext<'_>, workload: &Value) -> Value {
     let mut metadata = json!({});
-    for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
+    for field in [
+        "name",
+        "namespace",
+        "uid",
+        "resourceVersion",
+        "creationTimestamp",
+    ] {
         metadata[field] = workload["metadata"][field].clone();
     }
     let (spec_replicas, status_replicas, selector) = match scale_paths(call) {
         Some(paths) => {
             let at = |path: &[Box<str>]| crd::at(workload, path);
-            let selector = paths.selector.as_ref().and_then(|path| at(path)?.as_str().map(str::to_owned));
+            let selector = paths
+                .selector
+                .as_ref()
+                .and_then(|path| at(path)?.as_str().map(str::to_owned));
             (at(&paths.spec), at(&paths.status), selector)
         }
         None => {
@@ -124,7 +169,11 @@ fn scale_of(call: &RequestContext<'_>, workload: &Value) -> Value {
                 false => LabelSelector::from_object(selector).ok(),
             };
             let selector = selector.map(|selector| selector.to_string());
-            (workload["spec"].get("replicas"), workload["status"].get("replicas"), selector)
+            (
+                workload["spec"].get("replicas"),
+                workload["status"].get("replicas"),
+                selector,
+            )
         }
     };
     let mut status = json!({"replicas": status_replicas.and_then(Value::as_i64).unwrap_or(0)});
@@ -132,7 +181,10 @@ fn scale_of(call: &RequestContext<'_>, workload: &Value) -> Value {
         status["selector"] = selector.into();
     }
     let mut spec = json!({});
-    if let Some(replicas) = spec_replicas.and_then(Value::as_i64).filter(|replicas| *replicas != 0) {
+    if let Some(replicas) = spec_replicas
+        .and_then(Value::as_i64)
+        .filter(|replicas| *replicas != 0)
+    {
         spec["replicas"] = replicas.into();
     }
     json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata, "spec": spec, "status": status})

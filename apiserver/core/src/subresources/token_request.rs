@@ -35,7 +35,9 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     let (_, account) = call.stored()?;
     let audiences = items(&request["spec"]["audiences"]).to_vec();
     set_defaults(call, &mut request);
-    let seconds = request["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
+    let seconds = request["spec"]["expirationSeconds"]
+        .as_i64()
+        .unwrap_or(DEFAULT_SECONDS);
     check_seconds(seconds)?;
     let warnings = admission.validate(&request)?;
     let mut private_claims = json!({
@@ -57,10 +59,16 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         "jti": ids.uid(),
         "kubernetes.io": private_claims,
     }))?;
-    let end = call.now.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(call.now);
+    let end = call
+        .now
+        .saturating_add(SignedDuration::from_secs(seconds))
+        .unwrap_or(call.now);
     request["status"] = json!({"token": token, "expirationTimestamp": api::time::format(end)});
     let headers = create::warnings_headers(&warnings);
-    Ok(RequestPlan::Respond(Response { headers, ..Response::document(StatusCode::CREATED, &request) }))
+    Ok(RequestPlan::Respond(Response {
+        headers,
+        ..Response::document(StatusCode::CREATED, &request)
+    }))
 }
 
 /// Sets metadata and defaults of a request.
@@ -68,9 +76,15 @@ fn set_defaults(call: &RequestContext<'_>, request: &mut Value) {
     let metadata = object::meta_mut(request);
     metadata.insert("name".into(), call.name().into());
     metadata.insert("namespace".into(), call.namespace().into());
-    metadata.insert("creationTimestamp".into(), api::time::format(call.now).into());
+    metadata.insert(
+        "creationTimestamp".into(),
+        api::time::format(call.now).into(),
+    );
     let spec = object::object_field_mut(request, "spec");
-    if spec.get("audiences").is_none_or(|audiences| items(audiences).is_empty()) {
+    if spec
+        .get("audiences")
+        .is_none_or(|audiences| items(audiences).is_empty())
+    {
         spec.insert("audiences".into(), json!(call.state.config.audiences));
     }
     object::map_of(request).remove("status");
@@ -87,13 +101,23 @@ fn check_seconds(seconds: i64) -> Result<(), ApiError> {
 }
 
 /// Checks the object that the token is bound to, and adds it to the claims.
-fn bind(call: &RequestContext<'_>, reference: &Value, private_claims: &mut Value) -> Result<(), ApiError> {
+fn bind(
+    call: &RequestContext<'_>,
+    reference: &Value,
+    private_claims: &mut Value,
+) -> Result<(), ApiError> {
     if !reference.is_object() {
         return Ok(());
     }
     let text = |field: &str| reference[field].as_str().unwrap_or_default();
-    let bindable = [(kinds::POD, "pod"), (kinds::SECRET, "secret"), (kinds::NODE, "node")];
-    let found = bindable.into_iter().find(|(kind, _)| kind.names.kind == text("kind"));
+    let bindable = [
+        (kinds::POD, "pod"),
+        (kinds::SECRET, "secret"),
+        (kinds::NODE, "node"),
+    ];
+    let found = bindable
+        .into_iter()
+        .find(|(kind, _)| kind.names.kind == text("kind"));
     let Some((kind, claim)) = found.filter(|_| matches!(text("apiVersion"), "v1" | "")) else {
         return Err(errors::bad_request(&format!(
             "cannot bind token to object of type {}, Kind={}",
@@ -102,9 +126,19 @@ fn bind(call: &RequestContext<'_>, reference: &Value, private_claims: &mut Value
         )));
     };
     let plural = kind.names.plural;
-    let namespace = if kind.is(kinds::NODE) { "" } else { call.namespace() };
-    let resource = GroupResource { group: "", resource: plural };
-    let found = call.state.snapshot.get(&storage_keys::object("", plural, namespace, text("name")));
+    let namespace = if kind.is(kinds::NODE) {
+        ""
+    } else {
+        call.namespace()
+    };
+    let resource = GroupResource {
+        group: "",
+        resource: plural,
+    };
+    let found = call
+        .state
+        .snapshot
+        .get(&storage_keys::object("", plural, namespace, text("name")));
     let bound = call.parsed(found.ok_or_else(|| Status::not_found(resource, text("name")))?)?;
     let uid = meta(&bound, "uid");
     if !text("uid").is_empty() && text("uid") != uid {
@@ -129,9 +163,20 @@ fn bind(call: &RequestContext<'_>, reference: &Value, private_claims: &mut Value
 
 /// Adds the node of the bound pod to the claims.
 fn add_node(call: &RequestContext<'_>, pod: &Value, private_claims: &mut Value) {
-    let Some(name) = pod["spec"]["nodeName"].as_str().filter(|name| !name.is_empty()) else { return };
-    let stored = call.state.snapshot.get(&storage_keys::object("", "nodes", "", name)).map(|it| it.value());
-    let uid = stored.as_ref().and_then(|json| crate::json_scan::text(json, &["metadata", "uid"]));
+    let Some(name) = pod["spec"]["nodeName"]
+        .as_str()
+        .filter(|name| !name.is_empty())
+    else {
+        return;
+    };
+    let stored = call
+        .state
+        .snapshot
+        .get(&storage_keys::object("", "nodes", "", name))
+        .map(|it| it.value());
+    let uid = stored
+        .as_ref()
+        .and_then(|json| crate::json_scan::text(json, &["metadata", "uid"]));
     let mut node = json!({"name": name});
     if let Some(uid) = uid {
         node["uid"] = uid.into();

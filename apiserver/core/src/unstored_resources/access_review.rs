@@ -27,7 +27,8 @@ pub(crate) fn plan(call: &RequestContext<'_>, action: Action) -> PlanResult {
         Action::SelfSubjectRulesReview => rules(call, &review)?,
         Action::SelfSubjectAccessReview => access(call, call.user, &review["spec"])?,
         Action::LocalSubjectAccessReview => {
-            if review["spec"]["resourceAttributes"]["namespace"].as_str() != Some(call.namespace()) {
+            if review["spec"]["resourceAttributes"]["namespace"].as_str() != Some(call.namespace())
+            {
                 return Err(errors::bad_request(
                     "spec.resourceAttributes.namespace must match metadata.namespace",
                 )
@@ -39,16 +40,25 @@ pub(crate) fn plan(call: &RequestContext<'_>, action: Action) -> PlanResult {
     };
     object::meta_mut(&mut review).insert("creationTimestamp".into(), Value::Null);
     review["status"] = status;
-    Ok(RequestPlan::Respond(Response::document(StatusCode::CREATED, &review)))
+    Ok(RequestPlan::Respond(Response::document(
+        StatusCode::CREATED,
+        &review,
+    )))
 }
 
 fn token(call: &RequestContext<'_>, review: &Value) -> Value {
     let config = call.state.config;
     let text = review["spec"]["token"].as_str().unwrap_or_default();
     let requested = object::strings(&review["spec"]["audiences"]);
-    let audiences = if requested.is_empty() { &config.audiences } else { &requested };
+    let audiences = if requested.is_empty() {
+        &config.audiences
+    } else {
+        &requested
+    };
     match authn::verify(call.state.snapshot, config, text, audiences, call.now) {
-        Ok((user, shared)) => json!({"authenticated": true, "user": user.to_json(), "audiences": shared}),
+        Ok((user, shared)) => {
+            json!({"authenticated": true, "user": user.to_json(), "audiences": shared})
+        }
         Err(error) => json!({"user": {}, "error": error.to_string()}),
     }
 }
@@ -71,12 +81,22 @@ fn access(call: &RequestContext<'_>, user: &User, spec: &Value) -> Result<Value,
         ));
     }
     if user.name.is_empty() && user.groups.is_empty() {
-        return Err(errors::bad_request("at least one of user or group must be specified"));
+        return Err(errors::bad_request(
+            "at least one of user or group must be specified",
+        ));
     }
     let text = |from: &'_ Value, field: &str| from[field].as_str().unwrap_or_default().to_owned();
     let from = if resource.is_object() { resource } else { path };
-    let fields =
-        ["verb", "group", "resource", "subresource", "namespace", "name", "path"].map(|f| text(from, f));
+    let fields = [
+        "verb",
+        "group",
+        "resource",
+        "subresource",
+        "namespace",
+        "name",
+        "path",
+    ]
+    .map(|f| text(from, f));
     let [verb, group, plural, subresource, namespace, name, url] = &fields;
     let attributes = AuthzAttributes {
         verb,

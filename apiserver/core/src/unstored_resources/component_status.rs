@@ -26,7 +26,10 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
             let item = selected.then(|| bytes.clone().into());
             call.output().list(
                 item.as_slice(),
-                &ListMeta { revision: call.state.snapshot.revision(), ..ListMeta::default() },
+                &ListMeta {
+                    revision: call.state.snapshot.revision(),
+                    ..ListMeta::default()
+                },
             )
         }
         RequestVerb::Get if call.name() == STORE => call.output().object(StatusCode::OK, &bytes),

@@ -27,5 +27,8 @@ pub(crate) fn plan_simulation(call: &RequestContext<'_>) -> PlanResult {
 fn review(call: &RequestContext<'_>, is_simulation: bool) -> PlanResult {
     let mut review = body::document(call.request, &mut Vec::new())?;
     body::check_type_meta(&mut review, ExpectedKind::of(call.resource))?;
-    Ok(RequestPlan::Explain(Box::new(ExplainPlan { review, is_simulation })))
+    Ok(RequestPlan::Explain(Box::new(ExplainPlan {
+        review,
+        is_simulation,
+    })))
 }

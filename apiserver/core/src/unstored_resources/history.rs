@@ -25,14 +25,27 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     }
     let mut nodes = texts(call, kinds::NODE, "", &["metadata", "name"]);
     nodes.retain(|node| scope != Scope::Node || query.name.is_empty() || query.name == *node);
-    let visible_nodes = if scope == Scope::Node { None } else { visible_nodes(call) };
-    let plan = HistoryPlan { query, nodes, scope, points, visible_nodes, now: call.now };
+    let visible_nodes = if scope == Scope::Node {
+        None
+    } else {
+        visible_nodes(call)
+    };
+    let plan = HistoryPlan {
+        query,
+        nodes,
+        scope,
+        points,
+        visible_nodes,
+        now: call.now,
+    };
     Ok(RequestPlan::QueryHistory(Box::new(plan)))
 }
 
 /// Returns the scope whose resource is requested.
 pub(crate) fn scope(call: &RequestContext<'_>) -> Option<Scope> {
-    Scope::ALL.into_iter().find(|scope| *scope.names().1 == *call.resource.plural)
+    Scope::ALL
+        .into_iter()
+        .find(|scope| *scope.names().1 == *call.resource.plural)
 }
 
 /// Returns the nodes whose names the caller may know. `None`: all.
@@ -40,7 +53,12 @@ pub(crate) fn visible_nodes(call: &RequestContext<'_>) -> Option<BTreeSet<String
     if may_list(call, kinds::NODE, "") {
         None
     } else if may_list(call, kinds::POD, call.namespace()) {
-        Some(texts(call, kinds::POD, call.namespace(), &["spec", "nodeName"]))
+        Some(texts(
+            call,
+            kinds::POD,
+            call.namespace(),
+            &["spec", "nodeName"],
+        ))
     } else {
         Some(BTreeSet::new())
     }
@@ -48,12 +66,21 @@ pub(crate) fn visible_nodes(call: &RequestContext<'_>) -> Option<BTreeSet<String
 
 fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiError> {
     let info = &call.request.info;
-    let seconds = info.param("sinceSeconds").map_or(Some(HOUR), |text| text.parse::<u64>().ok());
-    let seconds = seconds.filter(|seconds| (FINE_STEP..=DAY).contains(seconds)).ok_or_else(|| {
-        errors::bad_request("sinceSeconds must be from 10 to 86400: history is kept for 24 hours")
-    })?;
-    let containers = info.param("containers").map_or(Ok(false), str::parse::<bool>);
-    let containers = containers.map_err(|_| errors::bad_request("containers must be true or false"))?;
+    let seconds = info
+        .param("sinceSeconds")
+        .map_or(Some(HOUR), |text| text.parse::<u64>().ok());
+    let seconds = seconds
+        .filter(|seconds| (FINE_STEP..=DAY).contains(seconds))
+        .ok_or_else(|| {
+            errors::bad_request(
+                "sinceSeconds must be from 10 to 86400: history is kept for 24 hours",
+            )
+        })?;
+    let containers = info
+        .param("containers")
+        .map_or(Ok(false), str::parse::<bool>);
+    let containers =
+        containers.map_err(|_| errors::bad_request("containers must be true or false"))?;
     // This is the name for which the request was authorized, if it has one.
     let name = call.name();
     let options = call.options();
@@ -107,7 +134,12 @@ pub(crate) fn texts(
 fn may_list(call: &RequestContext<'_>, kind: &Kind, namespace: &str) -> bool {
     let method = call.request.info.method_verb();
     let request = AuthzAttributes::of(&call.request.info, &method);
-    let attributes =
-        AuthzAttributes { group: "", resource: kind.names.plural, namespace, name: "", ..request };
+    let attributes = AuthzAttributes {
+        group: "",
+        resource: kind.names.plural,
+        namespace,
+        name: "",
+        ..request
+    };
     authz::authorize(&call.state, call.user, &attributes).allowed()
 }

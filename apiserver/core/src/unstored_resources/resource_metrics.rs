@@ -18,15 +18,22 @@ pub(crate) fn plan(call: &RequestContext<'_>, kind: MetricsKind) -> PlanResult {
         let missing: Box<Response> = Status::not_found(call.resource, call.name()).into();
         let key = storage_keys::object("", &call.resource.plural, call.namespace(), call.name());
         let entry = call.state.snapshot.get(&key);
-        let target =
-            entry.map(|entry| call.parsed(entry)).transpose()?.and_then(|it| MetricsTarget::of(kind, &it));
+        let target = entry
+            .map(|entry| call.parsed(entry))
+            .transpose()?
+            .and_then(|it| MetricsTarget::of(kind, &it));
         match target {
             Some(target) => (vec![target], Some(missing)),
             None => return Err(missing.into()),
         }
     };
     let api_version = call.resource.api_version().into_owned();
-    Ok(RequestPlan::QueryMetrics(Box::new(MetricsPlan { api_version, kind, targets, not_found })))
+    Ok(RequestPlan::QueryMetrics(Box::new(MetricsPlan {
+        api_version,
+        kind,
+        targets,
+        not_found,
+    })))
 }
 
 fn selected_targets(

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use api::kinds;
-use gateway_core::error_counts::{BASELINE_SECONDS, FAILURES_RESOURCE, MAX_ROUTES, PROBES_RESOURCE, Query};
+use gateway_core::error_counts::{
+    BASELINE_SECONDS, FAILURES_RESOURCE, MAX_ROUTES, PROBES_RESOURCE, Query,
+};
 
 use super::history::{namespace_age, texts, visible_nodes};
 use crate::authz::{self, AuthzAttributes};
@@ -17,15 +19,21 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let info = &call.request.info;
     let seconds = |name: &str| {
         let seconds = info.param(name).map_or(Ok(60), str::parse::<u64>);
-        seconds.map_err(|_| errors::bad_request("sinceSeconds and releaseSeconds must be numbers of seconds"))
+        seconds.map_err(|_| {
+            errors::bad_request("sinceSeconds and releaseSeconds must be numbers of seconds")
+        })
     };
-    let routes: Vec<&str> = info.param("routes").map(|list| list.split(',').collect()).unwrap_or_default();
+    let routes: Vec<&str> = info
+        .param("routes")
+        .map(|list| list.split(',').collect())
+        .unwrap_or_default();
     // The gateway's name of a route is KIND/NAMESPACE/NAME.
     let is_valid = |route: &&str| route.matches('/').count() == 1;
     if routes.len() > MAX_ROUTES || !routes.iter().all(is_valid) {
-        return Err(
-            errors::bad_request(&format!("routes must be a list of at most {MAX_ROUTES} KIND/NAME")).into()
-        );
+        return Err(errors::bad_request(&format!(
+            "routes must be a list of at most {MAX_ROUTES} KIND/NAME"
+        ))
+        .into());
     }
     // A permission for one name would otherwise cover all routes.
     if !routes.is_empty() && (call.namespace().is_empty() || !call.name().is_empty()) {
@@ -53,12 +61,19 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     } else {
         texts(call, kinds::NODE, "", &["metadata", "name"])
     };
-    let mut plan =
-        RouteErrorsPlan::new(query, call.resource.list_kind.to_string(), nodes, visible_nodes(call));
+    let mut plan = RouteErrorsPlan::new(
+        query,
+        call.resource.list_kind.to_string(),
+        nodes,
+        visible_nodes(call),
+    );
 
     // Like a log, paths come from the requests of clients.
     let logs = AuthzAttributes::new("get", "", kinds::POD.names.plural).at(call.namespace(), "");
-    let logs = AuthzAttributes { subresource: "log", ..logs };
+    let logs = AuthzAttributes {
+        subresource: "log",
+        ..logs
+    };
     plan.shows_paths = authz::authorize(&call.state, call.user, &logs).allowed();
     Ok(RequestPlan::QueryRouteErrors(Box::new(plan)))
 }

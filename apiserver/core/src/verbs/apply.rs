@@ -27,7 +27,12 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     let stored = update::StoredObject::read(call, entry)?;
     let mut new = field_manager::apply(call, Some(&stored.in_request_version(call)), &config)?;
     check_name(call, &new)?;
-    body::decode(call.request, ExpectedKind::of(call.resource), &mut new, &mut Vec::new())?;
+    body::decode(
+        call.request,
+        ExpectedKind::of(call.resource),
+        &mut new,
+        &mut Vec::new(),
+    )?;
     call.check_namespace(&mut new)?;
     conversion::to_storage_version(call.resource, &mut new);
     update::replace(call, ids, stored, new, part, warnings)
@@ -51,7 +56,12 @@ fn create(
     let mut new = field_manager::apply(call, None, config)?;
     object::meta_mut(&mut new).remove("resourceVersion");
     check_name(call, &new)?;
-    body::decode(call.request, ExpectedKind::of(call.resource), &mut new, &mut Vec::new())?;
+    body::decode(
+        call.request,
+        ExpectedKind::of(call.resource),
+        &mut new,
+        &mut Vec::new(),
+    )?;
     create::create_object(call, ids, new, warnings)
 }
 
@@ -74,14 +84,21 @@ pub(crate) fn check_name(call: &RequestContext<'_>, config: &Value) -> Result<()
 }
 
 /// Plans an apply to a `Scale`. Returns the new `Scale`, the `managedFields` of the workload, and warnings.
-pub(crate) fn scale(call: &RequestContext<'_>, old: &Value) -> PlanResult<(Value, Value, Vec<String>)> {
+pub(crate) fn scale(
+    call: &RequestContext<'_>,
+    old: &Value,
+) -> PlanResult<(Value, Value, Vec<String>)> {
     let mut warnings = Vec::new();
     let scale = body::apply_config(call.request, &mut warnings)?;
     check_name(call, &scale)?;
     let mut config = serde_json::json!({"apiVersion": call.resource.api_version(), "kind": call.resource.kind,
         "metadata": {"name": call.name()}});
     let default_path = ["spec".into(), "replicas".into()];
-    let path: &[Box<str>] = match call.resource.crd_version.as_ref().and_then(|custom| custom.scale.as_ref())
+    let path: &[Box<str>] = match call
+        .resource
+        .crd_version
+        .as_ref()
+        .and_then(|custom| custom.scale.as_ref())
     {
         Some(scale) => &scale.spec,
         None => &default_path,
@@ -98,6 +115,14 @@ pub(crate) fn scale(call: &RequestContext<'_>, old: &Value) -> PlanResult<(Value
     let mut applied = field_manager::apply(call, Some(&live), &config)?;
     let mut new_scale = scale;
     let replicas = crd::at(&applied, path).cloned().unwrap_or_default();
-    object::set_or_remove(object::object_field_mut(&mut new_scale, "spec"), "replicas", replicas);
-    Ok((new_scale, field_manager::take_entries(&mut applied), warnings))
+    object::set_or_remove(
+        object::object_field_mut(&mut new_scale, "spec"),
+        "replicas",
+        replicas,
+    );
+    Ok((
+        new_scale,
+        field_manager::take_entries(&mut applied),
+        warnings,
+    ))
 }

@@ -1,9 +1,9 @@
 //! Creates objects: assigns a name, sets defaults, runs admission and validation, and writes the object if its name
 //! is free.
 
+use admin_types::restore::RESTORE;
 use api::status::Status;
 use api::{conversion, kinds};
-use admin_types::restore::RESTORE;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode};
 use serde_json::Value;
@@ -37,7 +37,10 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
 
 /// Checks that the user has the verb `create`, for a request that was authorized with another verb.
 pub(crate) fn authorize(call: &RequestContext<'_>) -> Result<(), ApiError> {
-    let attributes = AuthzAttributes { verb: "create", ..AuthzAttributes::of(&call.request.info, "") };
+    let attributes = AuthzAttributes {
+        verb: "create",
+        ..AuthzAttributes::of(&call.request.info, "")
+    };
     authz::check(&call.state, call.user, &attributes)
 }
 
@@ -51,7 +54,9 @@ pub(crate) fn create_object(
     let resource = call.storage_resource();
     if resource.behavior.no_controller {
         let kind = call.resource.qualified_plural();
-        warnings.push(format!("no controller handles {kind} yet: the object is stored but has no effect"));
+        warnings.push(format!(
+            "no controller handles {kind} yet: the object is stored but has no effect"
+        ));
     }
 
     // Bring the object into the form in which it is stored.
@@ -63,8 +68,9 @@ pub(crate) fn create_object(
     let is_restore = take_restore_annotation(call, &mut new)?;
     // The status of a CertificateSigningRequest has its approval, which needs a permission for the signer.
     // That of a ResourceClaim has devices that another claim may have by now.
-    let keeps_status =
-        is_restore && !call.is(kinds::CERTIFICATE_SIGNING_REQUEST) && !call.is(kinds::RESOURCE_CLAIM);
+    let keeps_status = is_restore
+        && !call.is(kinds::CERTIFICATE_SIGNING_REQUEST)
+        && !call.is(kinds::RESOURCE_CLAIM);
     let status = new.get("status").filter(|_| keeps_status).cloned();
     track_fields(call, &mut new, &mut warnings)?;
 
@@ -82,7 +88,9 @@ pub(crate) fn create_object(
     assign_name(call, ids, &mut new)?;
     resource_ops::before_create(resource, &mut new, &ids.uid(), call.now);
     // Defaulting gives most kinds an empty status, which must not replace the initial one.
-    if let Some(Value::Object(status)) = status.filter(|it| it.as_object().is_some_and(|it| !it.is_empty())) {
+    if let Some(Value::Object(status)) =
+        status.filter(|it| it.as_object().is_some_and(|it| !it.is_empty()))
+    {
         object::object_field_mut(&mut new, "status").extend(status);
     }
     if call.is(kinds::CERTIFICATE_SIGNING_REQUEST) {
@@ -94,7 +102,10 @@ pub(crate) fn create_object(
     admission.attributes.name = &name;
     let key = call.key(&name);
     let mut txn = Txn::default();
-    txn.compares.push(Compare { key: key.clone(), expect: Condition::Absent });
+    txn.compares.push(Compare {
+        key: key.clone(),
+        expect: Condition::Absent,
+    });
     admission::update_policy_status(call, &mut new, None);
     escalation::check(call, &new, None)?;
 
@@ -110,15 +121,28 @@ pub(crate) fn create_object(
     // Validate the complete object, then run validating admission.
     let errors = api::validation::create(resource, &new);
     if !errors.is_empty() {
-        let name_or_base = if name.is_empty() { meta(&new, "generateName") } else { &name };
-        return Err(Status::invalid(&call.resource.group, &call.resource.kind, name_or_base, &errors).into());
+        let name_or_base = if name.is_empty() {
+            meta(&new, "generateName")
+        } else {
+            &name
+        };
+        return Err(Status::invalid(
+            &call.resource.group,
+            &call.resource.kind,
+            name_or_base,
+            &errors,
+        )
+        .into());
     }
     warnings.extend(api::validation::warnings(resource, &new, None));
     warnings.extend(admission.validate(&new)?);
 
     // Kubernetes finds this in its storage layer, so denials of admission come first.
     if has_resource_version {
-        return Err(errors::bad_request("resourceVersion should not be set on objects to be created").into());
+        return Err(errors::bad_request(
+            "resourceVersion should not be set on objects to be created",
+        )
+        .into());
     }
     admission.append_to(&mut claims);
 
@@ -137,10 +161,17 @@ pub(crate) fn create_object(
     // Store the object and its allocations in one transaction.
     call.convert_to_storage_version(&mut new)?;
     let value = object::encode(&mut new);
-    txn.ops.push(Op::Put { key, value: value.clone(), expires_at_ms: expiry(call) });
+    txn.ops.push(Op::Put {
+        key,
+        value: value.clone(),
+        expires_at_ms: expiry(call),
+    });
     txn.compares.append(&mut claims.compares);
     txn.ops.append(&mut claims.ops);
-    Ok(RequestPlan::Commit(CommitPlan { txn, reply: stored(call, value, StatusCode::CREATED, headers)? }))
+    Ok(RequestPlan::Commit(CommitPlan {
+        txn,
+        reply: stored(call, value, StatusCode::CREATED, headers)?,
+    }))
 }
 
 /// Removes the annotation [`RESTORE`], and returns whether the object had it. It needs the verb `restore` on namespaces
@@ -163,11 +194,19 @@ fn take_restore_annotation(call: &RequestContext<'_>, new: &mut Value) -> Result
 }
 
 /// Removes metadata that a new object cannot have, and gives the remaining fields to the writer.
-fn track_fields(call: &RequestContext<'_>, new: &mut Value, warnings: &mut Vec<String>) -> PlanResult<()> {
+fn track_fields(
+    call: &RequestContext<'_>,
+    new: &mut Value,
+    warnings: &mut Vec<String>,
+) -> PlanResult<()> {
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
         meta_mut(new).remove(field);
     }
-    warnings.extend(api::validation::finalizers::warnings(call.resource, new, None));
+    warnings.extend(api::validation::finalizers::warnings(
+        call.resource,
+        new,
+        None,
+    ));
     warnings.extend(object::deduplicate_owners(new));
     field_manager::track(call, ObjectPart::Main, None, new)
 }
@@ -188,7 +227,10 @@ pub(crate) fn stored(
     Ok(ResponseTemplate::from_revisions(move |revisions| {
         let revision = revisions.first().copied().unwrap_or_default();
         let response = output.object(status, &crate::object::stored_bytes(&value, revision));
-        Response { headers, ..response }
+        Response {
+            headers,
+            ..response
+        }
     }))
 }
 
@@ -206,7 +248,9 @@ pub(crate) fn to_response_version(
         return Ok(value);
     }
     let converted = call.convert_to_request_version(&[&value.bytes])?.pop();
-    Ok(converted.and_then(|bytes| with_revision_slot(&bytes)).unwrap_or(value))
+    Ok(converted
+        .and_then(|bytes| with_revision_slot(&bytes))
+        .unwrap_or(value))
 }
 
 /// Returns a response that does not depend on a write, in the requested format.
@@ -216,8 +260,14 @@ pub(crate) fn respond(
     bytes: Bytes,
     headers: Vec<(HeaderName, HeaderValue)>,
 ) -> PlanResult {
-    let bytes = call.convert_to_request_version(&[&bytes])?.pop().unwrap_or(bytes);
-    Ok(RequestPlan::Respond(Response { headers, ..call.output().object(status, &bytes) }))
+    let bytes = call
+        .convert_to_request_version(&[&bytes])?
+        .pop()
+        .unwrap_or(bytes);
+    Ok(RequestPlan::Respond(Response {
+        headers,
+        ..call.output().object(status, &bytes)
+    }))
 }
 
 /// Returns `Warning` headers, limited to a size that every client accepts.
@@ -230,7 +280,12 @@ pub(crate) fn warnings_headers(warnings: &[String]) -> Vec<(HeaderName, HeaderVa
         total += text.len();
         total <= MAX_BYTES
     };
-    warnings.iter().take(MAX_WARNINGS).take_while(fits).filter_map(|text| warning(text)).collect()
+    warnings
+        .iter()
+        .take(MAX_WARNINGS)
+        .take_while(fits)
+        .filter_map(|text| warning(text))
+        .collect()
 }
 
 /// Returns the expiry time of an object, in milliseconds, if its kind expires.

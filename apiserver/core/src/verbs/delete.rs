@@ -57,13 +57,18 @@ pub(crate) fn delete_object(call: &RequestContext<'_>) -> PlanResult {
 fn plan_release(call: &RequestContext<'_>, options: &DeleteOptions, txn: Txn) -> PlanResult {
     let version = call.resource.api_version();
     let kind = &call.resource.kind;
-    let warnings =
-        admit_delete(call, &json!({"apiVersion": version, "kind": kind, "metadata": {"name": call.name()}}))?;
+    let warnings = admit_delete(
+        call,
+        &json!({"apiVersion": version, "kind": kind, "metadata": {"name": call.name()}}),
+    )?;
     let response = errors::response(&Status::deleted(call.resource, call.name(), ""));
     let planned = if options.dry_run {
         RequestPlan::Respond(response)
     } else {
-        RequestPlan::Commit(CommitPlan { txn, reply: ResponseTemplate::fixed(response) })
+        RequestPlan::Commit(CommitPlan {
+            txn,
+            reply: ResponseTemplate::fixed(response),
+        })
     };
     Ok(planned.warn(&warnings.iter().map(String::as_str).collect::<Vec<_>>()))
 }
@@ -87,7 +92,8 @@ pub(crate) fn delete_stored(
     old: Value,
 ) -> PlanResult {
     let key = call.key(call.name());
-    let mut txn = Txn::default().with_condition(key.clone(), Condition::Revision(entry.mod_revision));
+    let mut txn =
+        Txn::default().with_condition(key.clone(), Condition::Revision(entry.mod_revision));
     match deletion_step(call, options, &old) {
         DeletionStep::Nothing => create::respond(call, StatusCode::OK, entry.value(), Vec::new()),
         DeletionStep::Mark(marked) if options.dry_run => {
@@ -95,18 +101,29 @@ pub(crate) fn delete_stored(
         }
         DeletionStep::Mark(mut marked) => {
             let value = object::encode(&mut marked);
-            txn.ops.push(Op::Put { key, value: value.clone(), expires_at_ms: create::expiry(call) });
+            txn.ops.push(Op::Put {
+                key,
+                value: value.clone(),
+                expires_at_ms: create::expiry(call),
+            });
             allocations::begin_release(call, &old, &mut txn);
             let reply = create::stored(call, value, StatusCode::OK, Vec::new())?;
             Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
         }
-        DeletionStep::Remove if options.dry_run => Ok(RequestPlan::Respond(removed(call, entry, &old))),
+        DeletionStep::Remove if options.dry_run => {
+            Ok(RequestPlan::Respond(removed(call, entry, &old)))
+        }
         DeletionStep::Remove => plan_removal(call, entry, &old, txn),
     }
 }
 
 /// Plans the removal of a stored object.
-fn plan_removal(call: &RequestContext<'_>, entry: &KeyValue, last: &Value, mut txn: Txn) -> PlanResult {
+fn plan_removal(
+    call: &RequestContext<'_>,
+    entry: &KeyValue,
+    last: &Value,
+    mut txn: Txn,
+) -> PlanResult {
     remove(call, last, &mut txn);
     let reply = if call.resource.behavior.returns_deleted && call.subresource() != "eviction" {
         let mut document = last.clone();
@@ -127,9 +144,16 @@ pub(crate) fn plan_removal_after_update(
     mut txn: Txn,
 ) -> PlanResult {
     remove(call, &last, &mut txn);
-    object::set_or_remove(meta_mut(&mut last), "resourceVersion", entry.mod_revision.to_string().into());
+    object::set_or_remove(
+        meta_mut(&mut last),
+        "resourceVersion",
+        entry.mod_revision.to_string().into(),
+    );
     let last = Bytes::from(last.to_string());
-    let served = call.convert_to_request_version(&[&last])?.pop().unwrap_or(last);
+    let served = call
+        .convert_to_request_version(&[&last])?
+        .pop()
+        .unwrap_or(last);
     let reply = ResponseTemplate::fixed(call.output().object(StatusCode::OK, &served));
     Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
 }
@@ -137,7 +161,12 @@ pub(crate) fn plan_removal_after_update(
 /// Adds the deletion of an object and of everything that it has allocated to the transaction. `last` is its last
 /// state.
 fn remove(call: &RequestContext<'_>, last: &Value, txn: &mut Txn) {
-    txn.ops.insert(0, Op::Delete { key: call.key(meta(last, "name")) });
+    txn.ops.insert(
+        0,
+        Op::Delete {
+            key: call.key(meta(last, "name")),
+        },
+    );
     allocations::release(call, last, txn);
 }
 
@@ -145,7 +174,11 @@ fn removed(call: &RequestContext<'_>, entry: &KeyValue, last: &Value) -> Respons
     if call.resource.behavior.returns_deleted {
         return call.output().object(StatusCode::OK, &entry.value());
     }
-    errors::response(&Status::deleted(call.resource, meta(last, "name"), meta(last, "uid")))
+    errors::response(&Status::deleted(
+        call.resource,
+        meta(last, "name"),
+        meta(last, "uid"),
+    ))
 }
 
 pub(crate) fn check_preconditions(
@@ -153,7 +186,8 @@ pub(crate) fn check_preconditions(
     options: &DeleteOptions,
     old: &Value,
 ) -> Result<(), ApiError> {
-    let check = |expected: &Option<String>, field: &str, word: &str| match expected {
+    let check = |expected: &Option<String>, field: &str, word: &str| {
+        match expected {
         Some(expected) if expected != meta(old, field) => Err(call.conflict(
             call.name(),
             format!(
@@ -162,6 +196,7 @@ pub(crate) fn check_preconditions(
             ),
         )),
         _ => Ok(()),
+    }
     };
     check(&options.uid, "uid", "UID")?;
     check(&options.revision, "resourceVersion", "ResourceVersion")
@@ -176,11 +211,16 @@ fn deletion_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Value
         Deletion::Immediate => 0,
     };
     let mut new = old.clone();
-    let propagation = options.propagation.or_else(|| default_propagation(call, old));
+    let propagation = options
+        .propagation
+        .or_else(|| default_propagation(call, old));
     let finalizers_changed = set_finalizers(&mut new, propagation);
     if is_terminating(old) {
         let shortened = shorten(&mut new, old, options.grace, grace);
-        let zero = new["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0;
+        let zero = new["metadata"]["deletionGracePeriodSeconds"]
+            .as_i64()
+            .unwrap_or(0)
+            == 0;
         return match finalizers(&new).is_empty() && zero {
             true => DeletionStep::Remove,
             false if shortened || finalizers_changed => DeletionStep::Mark(new),
@@ -195,7 +235,11 @@ fn deletion_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Value
 }
 
 /// A CRD is removed after its objects.
-fn definition_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Value) -> DeletionStep {
+fn definition_step(
+    call: &RequestContext<'_>,
+    options: &DeleteOptions,
+    old: &Value,
+) -> DeletionStep {
     let mut new = old.clone();
     let finalizers_changed = set_finalizers(&mut new, options.propagation);
     if is_terminating(old) {
@@ -222,7 +266,8 @@ fn namespace_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Valu
         (false, false) => {
             set_deletion_timestamp(&mut new, call.now, 0);
             meta_mut(&mut new).remove("deletionGracePeriodSeconds");
-            object::object_field_mut(&mut new, "status").insert("phase".into(), "Terminating".into());
+            object::object_field_mut(&mut new, "status")
+                .insert("phase".into(), "Terminating".into());
             DeletionStep::Mark(new)
         }
     }
@@ -231,11 +276,18 @@ fn namespace_step(call: &RequestContext<'_>, options: &DeleteOptions, old: &Valu
 /// Returns the grace period of a pod, in seconds.
 fn pod_grace(options: &DeleteOptions, pod: &Value) -> i64 {
     let finished = api::component::json::is_terminal(pod);
-    let unbound = pod["spec"]["nodeName"].as_str().unwrap_or_default().is_empty();
+    let unbound = pod["spec"]["nodeName"]
+        .as_str()
+        .unwrap_or_default()
+        .is_empty();
     if finished || unbound {
         return 0;
     }
-    let own = || pod["spec"]["terminationGracePeriodSeconds"].as_i64().unwrap_or(30);
+    let own = || {
+        pod["spec"]["terminationGracePeriodSeconds"]
+            .as_i64()
+            .unwrap_or(30)
+    };
     match options.grace.unwrap_or_else(own) {
         negative if negative < 0 => 1,
         grace => grace,
@@ -244,7 +296,9 @@ fn pod_grace(options: &DeleteOptions, pod: &Value) -> i64 {
 
 /// Marks an object as terminating. Its `deletionTimestamp` is `grace` seconds after `now`.
 fn set_deletion_timestamp(object: &mut Value, now: Timestamp, grace: i64) {
-    let end = now.saturating_add(SignedDuration::from_secs(grace)).unwrap_or(now);
+    let end = now
+        .saturating_add(SignedDuration::from_secs(grace))
+        .unwrap_or(now);
     let generation = object["metadata"]["generation"].as_i64();
     let metadata = meta_mut(object);
     metadata.insert("deletionTimestamp".into(), api::time::format(end).into());
@@ -256,14 +310,23 @@ fn set_deletion_timestamp(object: &mut Value, now: Timestamp, grace: i64) {
 
 /// Shortens the grace period of a terminating object. A second deletion cannot extend it.
 fn shorten(new: &mut Value, old: &Value, requested: Option<i64>, grace: i64) -> bool {
-    let current = old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
+    let current = old["metadata"]["deletionGracePeriodSeconds"]
+        .as_i64()
+        .unwrap_or(0);
     if requested.is_none() || grace >= current {
         return false;
     }
-    let Ok(end) = api::time::parse(meta(old, "deletionTimestamp")) else { return false };
-    let earlier = end.saturating_sub(SignedDuration::from_secs(current - grace)).unwrap_or(end);
+    let Ok(end) = api::time::parse(meta(old, "deletionTimestamp")) else {
+        return false;
+    };
+    let earlier = end
+        .saturating_sub(SignedDuration::from_secs(current - grace))
+        .unwrap_or(end);
     let metadata = meta_mut(new);
-    metadata.insert("deletionTimestamp".into(), api::time::format(earlier).into());
+    metadata.insert(
+        "deletionTimestamp".into(),
+        api::time::format(earlier).into(),
+    );
     metadata.insert("deletionGracePeriodSeconds".into(), grace.into());
     true
 }
@@ -271,7 +334,11 @@ fn shorten(new: &mut Value, old: &Value, requested: Option<i64>, grace: i64) -> 
 /// Adds the kind's warning to a deletion that specifies no propagation policy.
 pub(crate) fn warn_about_propagation(call: &RequestContext<'_>, plan: RequestPlan) -> PlanResult {
     match call.resource.behavior.propagation_warning {
-        Some(warning) if delete_options::of_request(call.request)?.propagation.is_none() => {
+        Some(warning)
+            if delete_options::of_request(call.request)?
+                .propagation
+                .is_none() =>
+        {
             Ok(plan.warn(&[warning]))
         }
         _ => Ok(plan),
@@ -281,9 +348,10 @@ pub(crate) fn warn_about_propagation(call: &RequestContext<'_>, plan: RequestPla
 /// Returns the propagation policy of a deletion that specifies none.
 fn default_propagation(call: &RequestContext<'_>, old: &Value) -> Option<DeletionPropagation> {
     let mut finalizers = finalizers(old).iter();
-    let is_decided =
-        is_terminating(old) || finalizers.any(|each| matches!(each.as_str(), Some(ORPHAN | FOREGROUND)));
-    (call.resource.behavior.orphans_dependents && !is_decided).then_some(DeletionPropagation::Orphan)
+    let is_decided = is_terminating(old)
+        || finalizers.any(|each| matches!(each.as_str(), Some(ORPHAN | FOREGROUND)));
+    (call.resource.behavior.orphans_dependents && !is_decided)
+        .then_some(DeletionPropagation::Orphan)
 }
 
 /// Sets the garbage collector's finalizers for a propagation policy. Returns whether they changed.
@@ -295,14 +363,21 @@ fn set_finalizers(object: &mut Value, policy: Option<DeletionPropagation>) -> bo
         DeletionPropagation::Background => None,
     };
     let before = finalizers(object).to_vec();
-    let mut after: Vec<Value> =
-        before.iter().filter(|f| !matches!(f.as_str(), Some(ORPHAN | FOREGROUND))).cloned().collect();
+    let mut after: Vec<Value> = before
+        .iter()
+        .filter(|f| !matches!(f.as_str(), Some(ORPHAN | FOREGROUND)))
+        .cloned()
+        .collect();
     after.extend(finalizer.map(Value::from));
     let same = before.len() == after.len() && after.iter().all(|f| before.contains(f));
     if same {
         return false;
     }
-    let value = if after.is_empty() { Value::Null } else { json!(after) };
+    let value = if after.is_empty() {
+        Value::Null
+    } else {
+        json!(after)
+    };
     object::set_or_remove(meta_mut(object), "finalizers", value);
     true
 }
@@ -311,7 +386,10 @@ fn set_finalizers(object: &mut Value, policy: Option<DeletionPropagation>) -> bo
 pub(crate) fn completes_deletion(call: &RequestContext<'_>, new: &Value) -> bool {
     is_terminating(new)
         && finalizers(new).is_empty()
-        && new["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
+        && new["metadata"]["deletionGracePeriodSeconds"]
+            .as_i64()
+            .unwrap_or(0)
+            == 0
         && (call.resource.behavior.deletion != Deletion::NamespaceContent
             || items(&new["spec"]["finalizers"]).is_empty())
 }

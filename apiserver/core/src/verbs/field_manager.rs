@@ -36,10 +36,17 @@ impl VersionConverter for RequestVersions<'_> {
         }
         let definition = self.call.state.derived.crds().definition_of(resource)?;
         let mut versions = definition.resources.iter().chain(&definition.unserved);
-        versions.find(|version| version.api_version() == api_version).map(|version| &**version)
+        versions
+            .find(|version| version.api_version() == api_version)
+            .map(|version| &**version)
     }
 
-    fn convert(&self, object: &Value, from: &Resource, to: &Resource) -> Result<Value, NotConverted> {
+    fn convert(
+        &self,
+        object: &Value,
+        from: &Resource,
+        to: &Resource,
+    ) -> Result<Value, NotConverted> {
         if !served_resource::uses_webhook(to) {
             return BuiltinVersions.convert(object, from, to);
         }
@@ -56,7 +63,10 @@ fn with_manager<T>(
     operation: ManagerOperation,
     write: impl FnOnce(&dyn VersionConverter, &ManagerInfo<'_>) -> T,
 ) -> (T, Option<PlanError>) {
-    let versions = RequestVersions { call, error: Cell::new(None) };
+    let versions = RequestVersions {
+        call,
+        error: Cell::new(None),
+    };
     let writer = ManagerInfo {
         manager: &call.field_manager(),
         operation,
@@ -69,10 +79,22 @@ fn with_manager<T>(
 
 /// Merges an applied configuration into the live object, which has the version of the request. Returns the result
 /// with its `managedFields`.
-pub(crate) fn apply(call: &RequestContext<'_>, live: Option<&Value>, config: &Value) -> PlanResult<Value> {
-    let (outcome, conversion_error) = with_manager(call, ManagerOperation::Apply, |versions, writer| {
-        managed_fields::apply(versions, call.resource, live, config, writer, call.options().force)
-    });
+pub(crate) fn apply(
+    call: &RequestContext<'_>,
+    live: Option<&Value>,
+    config: &Value,
+) -> PlanResult<Value> {
+    let (outcome, conversion_error) =
+        with_manager(call, ManagerOperation::Apply, |versions, writer| {
+            managed_fields::apply(
+                versions,
+                call.resource,
+                live,
+                config,
+                writer,
+                call.options().force,
+            )
+        });
     let mut outcome =
         outcome.map_err(|error| conversion_error.unwrap_or_else(|| error.to_status().into()))?;
     if !outcome.entries.is_empty() {
@@ -93,8 +115,9 @@ pub(crate) fn track(
         return Ok(());
     }
     let resource = call.resource;
-    let is_part =
-        resource.subresource(part.name()).is_some_and(|sub| sub.behavior.action == Action::ObjectPart);
+    let is_part = resource
+        .subresource(part.name())
+        .is_some_and(|sub| sub.behavior.action == Action::ObjectPart);
     if resource.served_version().is_none() && !is_part {
         return update_entries(call, old, new);
     }
@@ -113,10 +136,15 @@ pub(crate) fn track(
     Ok(())
 }
 
-fn update_entries(call: &RequestContext<'_>, old: Option<&Value>, new: &mut Value) -> PlanResult<()> {
-    let ((), conversion_error) = with_manager(call, ManagerOperation::Update, |versions, writer| {
-        managed_fields::update(versions, call.resource, old, new, writer);
-    });
+fn update_entries(
+    call: &RequestContext<'_>,
+    old: Option<&Value>,
+    new: &mut Value,
+) -> PlanResult<()> {
+    let ((), conversion_error) =
+        with_manager(call, ManagerOperation::Update, |versions, writer| {
+            managed_fields::update(versions, call.resource, old, new, writer);
+        });
     match conversion_error {
         Some(pending @ PlanError::NeedsWebhooks(_)) => Err(pending),
         // As in Kubernetes, a failed conversion keeps the previous entries and does not fail an update.
@@ -139,8 +167,14 @@ pub(crate) fn same_owners(new: &Value, old: &Value) -> bool {
     fn owners(object: &Value) -> Vec<([Option<&str>; 4], &Value)> {
         let entries = items(&object["metadata"]["managedFields"]).iter();
         let identity = ["manager", "operation", "apiVersion", "subresource"];
-        let mut owners: Vec<_> =
-            entries.map(|entry| (identity.map(|name| entry[name].as_str()), &entry["fieldsV1"])).collect();
+        let mut owners: Vec<_> = entries
+            .map(|entry| {
+                (
+                    identity.map(|name| entry[name].as_str()),
+                    &entry["fieldsV1"],
+                )
+            })
+            .collect();
         owners.sort_by_key(|(identity, _)| *identity);
         owners
     }

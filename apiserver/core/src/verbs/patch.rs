@@ -22,8 +22,11 @@ const ACCEPTED: &[&str] = &[
 ];
 
 /// Supported patch types for custom resources, which have no merge keys.
-const ACCEPTED_FOR_CUSTOM: &[&str] =
-    &["application/json-patch+json", "application/merge-patch+json", body::APPLY_PATCH];
+const ACCEPTED_FOR_CUSTOM: &[&str] = &[
+    "application/json-patch+json",
+    "application/merge-patch+json",
+    body::APPLY_PATCH,
+];
 
 /// Plans a PATCH of an object or its status.
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
@@ -34,13 +37,23 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     let (kind, patch) = read(call, &mut warnings)?;
     let entry = call.entry()?;
     let stored = match UnparsedFields::of_status_patch(call, &patch, entry) {
-        Some((document, unparsed)) => update::StoredObject { entry, document, unparsed, is_outdated: false },
+        Some((document, unparsed)) => update::StoredObject {
+            entry,
+            document,
+            unparsed,
+            is_outdated: false,
+        },
         None => update::StoredObject::read(call, entry)?,
     };
     let mut new = stored.in_request_version(call);
     resource_ops::patch(call.resource.schema, kind, &mut new, &patch)?;
     call.check_name(&new)?;
-    body::decode(call.request, ExpectedKind::of(call.resource), &mut new, &mut warnings)?;
+    body::decode(
+        call.request,
+        ExpectedKind::of(call.resource),
+        &mut new,
+        &mut warnings,
+    )?;
     call.check_namespace(&mut new)?;
     update::require_resource_version(call, &new)?;
     conversion::to_storage_version(call.resource, &mut new);
@@ -65,7 +78,11 @@ pub(crate) fn read(
     };
     let patch = body::json(&call.request.body, warnings)?;
     if kind != resource_ops::PatchType::Json && !patch.is_object() {
-        let prefix = if kind == resource_ops::PatchType::Merge { "error decoding patch: " } else { "" };
+        let prefix = if kind == resource_ops::PatchType::Merge {
+            "error decoding patch: "
+        } else {
+            ""
+        };
         let found = match &patch {
             Value::Bool(_) => "bool",
             Value::Number(_) => "number",

@@ -23,7 +23,10 @@ const ENTRY_WORK: usize = 16;
 pub(crate) fn get(call: &RequestContext<'_>) -> PlanResult {
     let entry = call.entry()?;
     if call.is_plain() {
-        return Ok(RequestPlan::Respond(crate::Response::json(StatusCode::OK, entry.value())));
+        return Ok(RequestPlan::Respond(crate::Response::json(
+            StatusCode::OK,
+            entry.value(),
+        )));
     }
     create::respond(call, StatusCode::OK, entry.value(), Vec::new())
 }
@@ -35,11 +38,20 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
     let selector = ObjectSelector::parse(call.resource, options)?;
     check_version(call)?;
     let prefix = call.prefix();
-    let is_cacheable = selector.is_everything() && options.continue_token.is_empty() && call.is_plain();
-    let limit = if options.limit == 0 { usize::MAX } else { options.limit as usize };
+    let is_cacheable =
+        selector.is_everything() && options.continue_token.is_empty() && call.is_plain();
+    let limit = if options.limit == 0 {
+        usize::MAX
+    } else {
+        options.limit as usize
+    };
     let cache = is_cacheable.then(|| call.state.derived.lists());
-    let page =
-        FirstPage { prefix: &prefix, version: &call.resource.version, limit, revision: snapshot.revision() };
+    let page = FirstPage {
+        prefix: &prefix,
+        version: &call.resource.version,
+        limit,
+        revision: snapshot.revision(),
+    };
     if let Some(body) = cache.and_then(|lists| lists.get(page)) {
         return Ok(RequestPlan::Respond(crate::Response {
             body,
@@ -47,20 +59,28 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
         }));
     }
     let token = token(call)?;
-    let start = token.as_ref().map_or_else(|| prefix.clone(), |token| format!("{prefix}{}", token.start));
+    let start = token.as_ref().map_or_else(
+        || prefix.clone(),
+        |token| format!("{prefix}{}", token.start),
+    );
     let converted = convert_candidates(call, &selector, &prefix, &start)?;
     let mut items = Vec::new();
     let mut rest = candidates(call, &selector, &prefix, &start);
     let mut next = None;
     for (key, entry) in rest.by_ref() {
-        let Some(object) = selected(&selector, &converted, key, entry) else { continue };
+        let Some(object) = selected(&selector, &converted, key, entry) else {
+            continue;
+        };
         if items.len() == limit {
             next = Some(key);
             break;
         }
         items.push(object);
     }
-    let mut meta = ListMeta { revision: snapshot.revision(), ..ListMeta::default() };
+    let mut meta = ListMeta {
+        revision: snapshot.revision(),
+        ..ListMeta::default()
+    };
     if let Some(next) = next {
         let start = String::from_utf8_lossy(&next[prefix.len()..]).into_owned();
         if selector.is_everything() {
@@ -71,7 +91,11 @@ pub(crate) fn list(call: &RequestContext<'_>) -> PlanResult {
             let left = total.and_then(|total| total.checked_sub(items.len() as u64));
             meta.remaining = Some(left.unwrap_or_else(|| rest.count() as u64 + 1));
         }
-        let token = ContinueToken { revision: snapshot.revision(), start, remaining: meta.remaining };
+        let token = ContinueToken {
+            revision: snapshot.revision(),
+            start,
+            remaining: meta.remaining,
+        };
         meta.continue_token = token.encode();
     }
     let response = call.output().list(&convert_selected(call, items)?, &meta);
@@ -91,8 +115,9 @@ pub(crate) fn convert_candidates(
     if !served_resource::uses_webhook(call.resource) || selector.is_by_name() {
         return Ok(ConvertedObjects::new());
     }
-    let stored: Vec<Bytes> =
-        candidates(call, selector, prefix, start).map(|(_, entry)| entry.value()).collect();
+    let stored: Vec<Bytes> = candidates(call, selector, prefix, start)
+        .map(|(_, entry)| entry.value())
+        .collect();
     let converted = call.convert_to_request_version(&stored.iter().collect::<Vec<_>>())?;
     Ok(stored.into_iter().zip(converted).collect())
 }
@@ -110,7 +135,9 @@ pub(crate) fn selected(
     let stored = entry.value();
     match converted.get(&stored) {
         Some(object) => selector.matches(key, object).then(|| object.clone().into()),
-        None => selector.matches(key, &stored).then(|| entry.stored().clone()),
+        None => selector
+            .matches(key, &stored)
+            .then(|| entry.stored().clone()),
     }
 }
 
@@ -139,7 +166,9 @@ pub(crate) fn candidates<'a>(
 ) -> Entries<'a> {
     let snapshot = call.state.snapshot;
     let derived = call.state.derived;
-    if let Some(node) = selector.node().filter(|_| derived.revision() == snapshot.revision())
+    if let Some(node) = selector
+        .node()
+        .filter(|_| derived.revision() == snapshot.revision())
         && call.is(kinds::POD)
     {
         let prefix = prefix.as_bytes().to_vec();
@@ -157,14 +186,26 @@ pub(crate) fn candidates<'a>(
     {
         let key = format!("{prefix}{name}");
         let end = format!("{key}\0");
-        let from = if key.as_str() < start { end.clone() } else { key };
+        let from = if key.as_str() < start {
+            end.clone()
+        } else {
+            key
+        };
         return Box::new(snapshot.range(from.as_bytes(), end.as_bytes()));
     }
     if start == prefix {
-        return Box::new(snapshot.prefix(prefix.as_bytes()).inspect(|_| work::charge(ENTRY_WORK)));
+        return Box::new(
+            snapshot
+                .prefix(prefix.as_bytes())
+                .inspect(|_| work::charge(ENTRY_WORK)),
+        );
     }
     let end = store_core::snapshot::prefix_end(prefix.as_bytes()).unwrap_or_default();
-    Box::new(snapshot.range(start.as_bytes(), &end).inspect(|_| work::charge(ENTRY_WORK)))
+    Box::new(
+        snapshot
+            .range(start.as_bytes(), &end)
+            .inspect(|_| work::charge(ENTRY_WORK)),
+    )
 }
 
 /// Parses the continue token. Returns `None` for the first page.
@@ -185,8 +226,11 @@ fn token(call: &RequestContext<'_>) -> Result<Option<ContinueToken>, ApiError> {
 fn check_version(call: &RequestContext<'_>) -> Result<(), ApiError> {
     let options = call.options();
     let version = &options.resource_version;
-    let invalid =
-        |field: &str, why: &str| Err(errors::bad_request(&format!("{field}: Invalid value: {why}")));
+    let invalid = |field: &str, why: &str| {
+        Err(errors::bad_request(&format!(
+            "{field}: Invalid value: {why}"
+        )))
+    };
     if !version.is_empty() && version.parse::<u64>().is_err() {
         return invalid(
             "resourceVersion",
@@ -194,7 +238,9 @@ fn check_version(call: &RequestContext<'_>) -> Result<(), ApiError> {
         );
     }
     if !options.continue_token.is_empty() && !version.is_empty() && version != "0" {
-        return Err(errors::bad_request("specifying resource version is not allowed when using continue"));
+        return Err(errors::bad_request(
+            "specifying resource version is not allowed when using continue",
+        ));
     }
     Ok(())
 }

@@ -58,20 +58,32 @@ impl UnparsedFields {
         for (name, range) in json_scan::members(stored) {
             if PARSED.contains(&&*name) {
                 // Error ignored: stored objects are valid JSON.
-                document.insert(name.into_owned(), serde_json::from_slice(&stored[range]).ok()?);
+                document.insert(
+                    name.into_owned(),
+                    serde_json::from_slice(&stored[range]).ok()?,
+                );
             } else {
                 members.push((name.into_owned(), range));
             }
         }
-        document
-            .contains_key("metadata")
-            .then(|| (Value::Object(document), UnparsedFields { stored: stored.clone(), members }))
+        document.contains_key("metadata").then(|| {
+            (
+                Value::Object(document),
+                UnparsedFields {
+                    stored: stored.clone(),
+                    members,
+                },
+            )
+        })
     }
 
     /// Encodes a document together with its unparsed members.
     pub fn encode(&self, document: &mut Value) -> Stored {
-        let members: Vec<_> =
-            self.members.iter().map(|(name, range)| (name.as_str(), &self.stored[range.clone()])).collect();
+        let members: Vec<_> = self
+            .members
+            .iter()
+            .map(|(name, range)| (name.as_str(), &self.stored[range.clone()]))
+            .collect();
         object::encode_with_raw(document, &members)
     }
 }
@@ -80,7 +92,9 @@ impl UnparsedFields {
 fn changes_status_only(patch: &Map<String, Value>) -> bool {
     patch.iter().all(|(name, value)| match name.as_str() {
         "status" => true,
-        "metadata" => value.as_object().is_some_and(|metadata| !metadata.contains_key("managedFields")),
+        "metadata" => value
+            .as_object()
+            .is_some_and(|metadata| !metadata.contains_key("managedFields")),
         _ => false,
     })
 }

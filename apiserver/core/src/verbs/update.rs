@@ -49,14 +49,22 @@ impl<'a> StoredObject<'a> {
         {
             api::schema::builtin().default_object(call.storage_resource().schema, fields);
         }
-        if let Some(custom) =
-            call.resource.crd_version.as_ref().filter(|custom| entry.mod_revision <= custom.since)
+        if let Some(custom) = call
+            .resource
+            .crd_version
+            .as_ref()
+            .filter(|custom| entry.mod_revision <= custom.since)
         {
             let before = document.clone();
             custom.apply_current_schema(&mut document);
             is_outdated |= document != before;
         }
-        Ok(StoredObject { entry, document, unparsed: UnparsedFields::default(), is_outdated })
+        Ok(StoredObject {
+            entry,
+            document,
+            unparsed: UnparsedFields::default(),
+            is_outdated,
+        })
     }
 
     /// Returns the object to which a patch applies.
@@ -65,7 +73,9 @@ impl<'a> StoredObject<'a> {
         conversion::from_storage_version(call.resource, &mut object);
         if call.resource.crd_version.is_some() {
             // Fields of other versions are not reported: the client has not sent them.
-            call.resource.schemas().prune(call.resource.schema, &mut object);
+            call.resource
+                .schemas()
+                .prune(call.resource.schema, &mut object);
         }
         object
     }
@@ -100,12 +110,23 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         return create_on_update(call, ids, decoded, part);
     };
     require_resource_version(call, new)?;
-    replace(call, ids, StoredObject::read(call, entry)?, decoded.object, part, decoded.warnings)
+    replace(
+        call,
+        ids,
+        StoredObject::read(call, entry)?,
+        decoded.object,
+        part,
+        decoded.warnings,
+    )
 }
 
 /// Rejects an unconditional update of a kind that does not allow one.
-pub(crate) fn require_resource_version(call: &RequestContext<'_>, new: &Value) -> Result<(), ApiError> {
-    if !call.resource.behavior.requires_resource_version || !matches!(meta(new, "resourceVersion"), "" | "0")
+pub(crate) fn require_resource_version(
+    call: &RequestContext<'_>,
+    new: &Value,
+) -> Result<(), ApiError> {
+    if !call.resource.behavior.requires_resource_version
+        || !matches!(meta(new, "resourceVersion"), "" | "0")
     {
         return Ok(());
     }
@@ -114,7 +135,13 @@ pub(crate) fn require_resource_version(call: &RequestContext<'_>, new: &Value) -
         0,
         "must be specified for an update",
     );
-    Err(Status::invalid(&call.resource.group, &call.resource.plural, call.name(), &[error]).into())
+    Err(Status::invalid(
+        &call.resource.group,
+        &call.resource.plural,
+        call.name(),
+        &[error],
+    )
+    .into())
 }
 
 /// Plans a PUT of an object that does not exist.
@@ -143,7 +170,12 @@ pub(crate) fn replace(
     part: ObjectPart,
     mut warnings: Vec<String>,
 ) -> PlanResult {
-    let StoredObject { entry, document: old, unparsed, is_outdated } = stored;
+    let StoredObject {
+        entry,
+        document: old,
+        unparsed,
+        is_outdated,
+    } = stored;
     let unchanged = Condition::Revision(entry.mod_revision);
     let mut txn = Txn::default().with_condition(call.key(call.name()), unchanged);
     let changed = prepare_update(call, ids, (&mut new, &old), part, &mut txn, &mut warnings)?;
@@ -160,7 +192,14 @@ pub(crate) fn replace(
     call.convert_to_storage_version(&mut new)?;
     let value = unparsed.encode(&mut new);
     let key = call.key(call.name());
-    txn.ops.insert(0, Op::Put { key, value: value.clone(), expires_at_ms: create::expiry(call) });
+    txn.ops.insert(
+        0,
+        Op::Put {
+            key,
+            value: value.clone(),
+            expires_at_ms: create::expiry(call),
+        },
+    );
     let reply: ResponseTemplate = create::stored(call, value, StatusCode::OK, headers)?;
     Ok(RequestPlan::Commit(CommitPlan { txn, reply }))
 }
@@ -181,7 +220,11 @@ pub(crate) fn prepare_update(
     // Set defaults first. A field that is omitted and gets its default again does not count as a change, and
     // must not increase the generation.
     resource_ops::default(resource, new)?;
-    warnings.extend(api::validation::finalizers::warnings(resource, new, Some(old)));
+    warnings.extend(api::validation::finalizers::warnings(
+        resource,
+        new,
+        Some(old),
+    ));
     warnings.extend(object::deduplicate_owners(new));
     field_manager::track(call, part, Some(old), new)?;
     // For `scale`, the caller runs admission on the Scale.
@@ -205,7 +248,13 @@ pub(crate) fn prepare_update(
     }
     let errors = resource_ops::validate_update(resource, part, new, old);
     if !errors.is_empty() {
-        return Err(Status::invalid(&call.resource.group, &call.resource.kind, call.name(), &errors).into());
+        return Err(Status::invalid(
+            &call.resource.group,
+            &call.resource.kind,
+            call.name(),
+            &errors,
+        )
+        .into());
     }
     if part == ObjectPart::Main {
         warnings.extend(api::validation::warnings(resource, new, Some(old)));
@@ -222,13 +271,26 @@ fn check_name_unchanged(call: &RequestContext<'_>, new: &Value) -> Result<(), Ap
     if meta(new, "name") == call.name() {
         return Ok(());
     }
-    let error =
-        api::field_error::FieldError::invalid("metadata.name", meta(new, "name"), "field is immutable");
-    Err(Status::invalid(&call.resource.group, &call.resource.kind, call.name(), &[error]).into())
+    let error = api::field_error::FieldError::invalid(
+        "metadata.name",
+        meta(new, "name"),
+        "field is immutable",
+    );
+    Err(Status::invalid(
+        &call.resource.group,
+        &call.resource.kind,
+        call.name(),
+        &[error],
+    )
+    .into())
 }
 
 /// Checks the `uid` and `resourceVersion` in the request against the stored object.
-fn check_preconditions(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
+fn check_preconditions(
+    call: &RequestContext<'_>,
+    new: &Value,
+    old: &Value,
+) -> Result<(), ApiError> {
     let version = meta(new, "resourceVersion");
     let uid = meta(new, "uid");
     if !uid.is_empty() && uid != meta(old, "uid") {
@@ -240,7 +302,9 @@ fn check_preconditions(call: &RequestContext<'_>, new: &Value, old: &Value) -> R
     }
     if !version.is_empty() && version != "0" && version != meta(old, "resourceVersion") {
         if version.parse::<u64>().is_err() {
-            return Err(errors::bad_request(&format!("invalid resource version {version:?}")));
+            return Err(errors::bad_request(&format!(
+                "invalid resource version {version:?}"
+            )));
         }
         return Err(call.conflict(call.name(), api::status::MODIFIED));
     }

@@ -31,22 +31,38 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         let objects = read::candidates(call, &selector, &prefix, &prefix)
             .filter_map(|(key, entry)| read::selected(&selector, &converted, key, entry))
             .collect();
-        let bookmark = (options.send_initial_events == Some(true) && options.bookmarks).then(|| {
-            output.frame("BOOKMARK", output.bookmark(snapshot.revision(), true).to_string().as_bytes())
-        });
+        let bookmark =
+            (options.send_initial_events == Some(true) && options.bookmarks).then(|| {
+                output.frame(
+                    "BOOKMARK",
+                    output
+                        .bookmark(snapshot.revision(), true)
+                        .to_string()
+                        .as_bytes(),
+                )
+            });
         initial = InitialEvents::new(read::convert_selected(call, objects)?, bookmark);
     }
     let single = !call.resource.namespaced() || !call.namespace().is_empty();
-    let key = selector.name().filter(|_| single).map(|name| call.key(name));
+    let key = selector
+        .name()
+        .filter(|_| single)
+        .map(|name| call.key(name));
     Ok(RequestPlan::Watch(Box::new(WatchPlan {
         prefix: prefix.into(),
         key,
         namespace: call.namespace().to_owned(),
-        node: selector.node().filter(|_| call.is(kinds::POD)).map(str::to_owned),
+        node: selector
+            .node()
+            .filter(|_| call.is(kinds::POD))
+            .map(str::to_owned),
         initial,
         after,
         bookmarks: options.bookmarks,
-        timeout: options.timeout_seconds.filter(|s| *s > 0).map(Duration::from_secs),
+        timeout: options
+            .timeout_seconds
+            .filter(|s| *s > 0)
+            .map(Duration::from_secs),
         content_type: output.content_type(),
         selector,
         output,
@@ -59,7 +75,10 @@ fn crd_dependency(call: &RequestContext<'_>) -> Option<CrdDependency> {
     let has_crd = orlop_registry::definition_of(call.resource).is_none();
     let custom = call.resource.crd_version.as_ref().filter(|_| has_crd)?;
     let key = storage_keys::object(crd::GROUP, crd::PLURAL, "", &custom.definition);
-    Some(CrdDependency { key, revision: call.state.snapshot.revision() })
+    Some(CrdDependency {
+        key,
+        revision: call.state.snapshot.revision(),
+    })
 }
 
 /// Parses the selector of a watch. If the path contains a name, only access to this name is authorized, so a field
@@ -72,10 +91,18 @@ fn parse_selector(call: &RequestContext<'_>) -> Result<ObjectSelector, ApiError>
         return Ok(selector);
     }
     if !options.field_selector.is_empty() {
-        return Err(errors::bad_request("fieldSelector metadata.name doesn't match requested name"));
+        return Err(errors::bad_request(
+            "fieldSelector metadata.name doesn't match requested name",
+        ));
     }
     let field_selector = format!("metadata.name={name}");
-    ObjectSelector::parse(call.resource, &QueryOptions { field_selector, ..options.clone() })
+    ObjectSelector::parse(
+        call.resource,
+        &QueryOptions {
+            field_selector,
+            ..options.clone()
+        },
+    )
 }
 
 /// Returns whether the existing objects are sent first, and the revision after which events are sent.
@@ -86,7 +113,9 @@ fn start_revision(call: &RequestContext<'_>) -> Result<(bool, u64), ApiError> {
     let version = match options.resource_version.as_str() {
         "" => None,
         text => Some(text.parse::<u64>().map_err(|_| {
-            errors::bad_request(&format!("resourceVersion: Invalid value: {text:?}: must be a number"))
+            errors::bad_request(&format!(
+                "resourceVersion: Invalid value: {text:?}: must be a number"
+            ))
         })?),
     };
     match options.send_initial_events {

@@ -20,7 +20,10 @@ const AS_NODE: &str = "as system:node:o system:nodes";
 const AS_ADMIN: &str = "as admin system:masters";
 
 fn patch(path: &str, metadata: &Value) -> String {
-    format!("PATCH {path} <application/merge-patch+json> {}", json!({"metadata": metadata}))
+    format!(
+        "PATCH {path} <application/merge-patch+json> {}",
+        json!({"metadata": metadata})
+    )
 }
 
 #[test]
@@ -30,7 +33,10 @@ fn node_changes_no_metadata_through_any_subresource() {
         ("labels", json!({"l": "2"})),
         ("labels", Value::Null),
         ("annotations", json!({"kubernetes.io/config.mirror": "x"})),
-        ("annotations", json!({"orlop.dev/ssh-destination": "root@other"})),
+        (
+            "annotations",
+            json!({"orlop.dev/ssh-destination": "root@other"}),
+        ),
         ("annotations", Value::Null),
         ("ownerReferences", json!([owner])),
         ("finalizers", json!(["example.com/stay"])),
@@ -38,27 +44,54 @@ fn node_changes_no_metadata_through_any_subresource() {
 
     let mut steps = vec![OBJECTS.to_owned()];
     for resource in ResourceRegistry::builtin().resources() {
-        let root = if resource.group.is_empty() { "api" } else { "apis" };
-        let namespace = if resource.namespaced() { "/namespaces/default" } else { "" };
-        let object = format!("/{root}/{}{namespace}/{}/o", resource.api_version(), resource.plural);
+        let root = if resource.group.is_empty() {
+            "api"
+        } else {
+            "apis"
+        };
+        let namespace = if resource.namespaced() {
+            "/namespaces/default"
+        } else {
+            ""
+        };
+        let object = format!(
+            "/{root}/{}{namespace}/{}/o",
+            resource.api_version(),
+            resource.plural
+        );
 
         for subresource in &resource.subresources {
             let path = format!("{object}/{}", subresource.name);
             let is_own = OWN.iter().any(|plural| resource.is("", plural));
             if !is_own || subresource.name != "status" {
                 // A permission that nodes get later fails here, until its object is in `OBJECTS`.
-                steps.extend([AS_NODE.to_owned(), patch(&path, &json!({})), "-> 403".to_owned()]);
+                steps.extend([
+                    AS_NODE.to_owned(),
+                    patch(&path, &json!({})),
+                    "-> 403".to_owned(),
+                ]);
                 steps.extend([format!("PUT {path} {{}}"), "-> 403".to_owned()]);
                 continue;
             }
 
-            steps.extend([AS_NODE.to_owned(), patch(&path, &json!({})), "-> 200".to_owned()]);
+            steps.extend([
+                AS_NODE.to_owned(),
+                patch(&path, &json!({})),
+                "-> 200".to_owned(),
+            ]);
             for (field, value) in &changes {
                 let read = format!("{AS_ADMIN}\nGET {object}");
                 steps.push(format!("{read}\nlet labels = /metadata/labels"));
                 steps.push("let annotations = /metadata/annotations".to_owned());
-                steps.extend([AS_NODE.to_owned(), patch(&path, &json!({*field: value})), read]);
-                steps.push("/metadata/labels = ${labels}\n/metadata/annotations = ${annotations}".to_owned());
+                steps.extend([
+                    AS_NODE.to_owned(),
+                    patch(&path, &json!({*field: value})),
+                    read,
+                ]);
+                steps.push(
+                    "/metadata/labels = ${labels}\n/metadata/annotations = ${annotations}"
+                        .to_owned(),
+                );
                 steps.push("!/metadata/ownerReferences".to_owned());
                 let own_finalizers = usize::from(resource.is("", "persistentvolumeclaims"));
                 steps.push(format!("!/metadata/finalizers/{own_finalizers}"));
@@ -81,7 +114,9 @@ fn node_does_not_choose_its_ssh_destination_or_its_role() {
         let create = json!({"metadata": {"name": "n", field: {key: ""}}});
         let refusal = format!("-> 403 {key}");
         check(&format!("{OBJECTS}\n{AS_NODE}\n{update}\n{refusal}"));
-        check(&format!("as system:node:n system:nodes\nPOST /api/v1/nodes {create}\n{refusal}"));
+        check(&format!(
+            "as system:node:n system:nodes\nPOST /api/v1/nodes {create}\n{refusal}"
+        ));
     }
 }
 
@@ -89,5 +124,7 @@ fn node_does_not_choose_its_ssh_destination_or_its_role() {
 fn nobody_makes_a_mirror_pod_through_its_status() {
     let mirror = json!({"annotations": {"kubernetes.io/config.mirror": "x"}});
     let update = patch("/api/v1/namespaces/default/pods/o/status", &mirror);
-    check(&format!("{OBJECTS}\n{update}\n-> 422 mirror pod annotation"));
+    check(&format!(
+        "{OBJECTS}\n{update}\n-> 422 mirror pod annotation"
+    ));
 }

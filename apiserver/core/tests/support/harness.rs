@@ -10,8 +10,9 @@ use apiserver_core::bootstrap::{self, ReconcileInput};
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::webhook_calls::{ReviewKind, WebhookCall, WebhookError};
 use apiserver_core::{
-    ApiServerConfig, ClusterState, CommitResponse, Consistency, IdGenerator, ParsedRequest, PlanProgress,
-    RequestInfo, RequestPlan, Response, StateIndexes, User, WebhookCalls, resume_request,
+    ApiServerConfig, ClusterState, CommitResponse, Consistency, IdGenerator, ParsedRequest,
+    PlanProgress, RequestInfo, RequestPlan, Response, StateIndexes, User, WebhookCalls,
+    resume_request,
 };
 use base64::Engine as _;
 use jiff::{SignedDuration, Timestamp};
@@ -72,11 +73,25 @@ impl Cluster {
         let key = SigningKey::from_seed(&[7; 32]).expect("key");
         let mut config = ApiServerConfig::new(vec![key]);
         config.advertise = vec![("10.89.0.1".parse().expect("address"), 6443)];
-        config.service_cidrs = cidrs.iter().map(|cidr| cidr.parse().expect("CIDR")).collect();
-        config.advertise.extend(cidrs[0].contains(':').then(|| ("fd89::1".parse().expect("address"), 6443)));
+        config.service_cidrs = cidrs
+            .iter()
+            .map(|cidr| cidr.parse().expect("CIDR"))
+            .collect();
+        config.advertise.extend(
+            cidrs[0]
+                .contains(':')
+                .then(|| ("fd89::1".parse().expect("address"), 6443)),
+        );
         config.default_unreachable_toleration_seconds = 240;
-        let rules = &[Rule { group: "apps", resources: &["deployments"], verbs: READ }];
-        config.component_roles = vec![ComponentRole { service_account: "deployment-controller", rules }];
+        let rules = &[Rule {
+            group: "apps",
+            resources: &["deployments"],
+            verbs: READ,
+        }];
+        config.component_roles = vec![ComponentRole {
+            service_account: "deployment-controller",
+            rules,
+        }];
         let mut cluster = Cluster {
             machine: StateMachine::new(),
             history: BTreeMap::new(),
@@ -96,7 +111,9 @@ impl Cluster {
         cluster.bootstrap();
         for namespace in ["default", "kube-system"] {
             let path = format!("POST /api/v1/namespaces/{namespace}/serviceaccounts");
-            cluster.request(&format!("{path} {{\"metadata\":{{\"name\":\"default\"}}}}")).expect("account");
+            cluster
+                .request(&format!("{path} {{\"metadata\":{{\"name\":\"default\"}}}}"))
+                .expect("account");
         }
         cluster
     }
@@ -104,8 +121,12 @@ impl Cluster {
     fn bootstrap(&mut self) {
         for round in 0..2 {
             let mut ids = IdGenerator::new(&mut self.rng);
-            let mut txns =
-                bootstrap::bootstrap_txns(self.machine.snapshot(), &self.config, self.now, &mut ids);
+            let mut txns = bootstrap::bootstrap_txns(
+                self.machine.snapshot(),
+                &self.config,
+                self.now,
+                &mut ids,
+            );
             let servers = &self.config.advertise;
             txns.extend(bootstrap::endpoints(
                 self.machine.snapshot(),
@@ -114,7 +135,10 @@ impl Cluster {
                 self.now,
                 &mut ids,
             ));
-            assert!(round == 0 || txns.is_empty(), "bootstrap_txns is not idempotent: {txns:?}");
+            assert!(
+                round == 0 || txns.is_empty(),
+                "bootstrap_txns is not idempotent: {txns:?}"
+            );
             for txn in txns {
                 self.commit(&txn);
             }
@@ -132,8 +156,12 @@ impl Cluster {
                 front_proxy_authority: "PROXY",
             };
             let mut ids = IdGenerator::new(&mut self.rng);
-            let txns = bootstrap::reconcile_txns(self.machine.snapshot(), &input, self.now, &mut ids);
-            assert!(round == 0 || txns.is_empty(), "reconcile_txns is not idempotent: {txns:?}");
+            let txns =
+                bootstrap::reconcile_txns(self.machine.snapshot(), &input, self.now, &mut ids);
+            assert!(
+                round == 0 || txns.is_empty(),
+                "reconcile_txns is not idempotent: {txns:?}"
+            );
             for txn in txns {
                 self.commit(&txn);
             }
@@ -146,13 +174,17 @@ impl Cluster {
             let snapshot = self.machine.snapshot();
             let mut txns = availability::cleanup_txns(snapshot, self.now);
             for api in self.derived.aggregated().all() {
-                let result = availability::route(snapshot, &api.service).and_then(|_| match document {
-                    "" => Err(Unavailable::failed_discovery("URL", "timeout")),
-                    document => Ok(DiscoveredApi::new(api, document.as_bytes(), b"")),
-                });
+                let result =
+                    availability::route(snapshot, &api.service).and_then(|_| match document {
+                        "" => Err(Unavailable::failed_discovery("URL", "timeout")),
+                        document => Ok(DiscoveredApi::new(api, document.as_bytes(), b"")),
+                    });
                 txns.extend(availability::record_txn(snapshot, api, &result, self.now));
             }
-            assert!(round == 0 || txns.is_empty(), "checks are not idempotent: {txns:?}");
+            assert!(
+                round == 0 || txns.is_empty(),
+                "checks are not idempotent: {txns:?}"
+            );
             for txn in txns {
                 self.commit(&txn);
             }
@@ -161,41 +193,70 @@ impl Cluster {
 
     /// Returns the error or a description of the forwarded request, if the request is for an aggregated API.
     fn forward(&self, request: &ParsedRequest) -> Option<(u16, Value)> {
-        let state =
-            ClusterState { snapshot: self.machine.snapshot(), derived: &self.derived, config: &self.config };
+        let state = ClusterState {
+            snapshot: self.machine.snapshot(),
+            derived: &self.derived,
+            config: &self.config,
+        };
         let forwarded = match aggregator::plan(&state, request, &self.user, &self.audit) {
             Ok(forwarded) => forwarded?,
             Err(error) => return Some(response_json(&error)),
         };
-        let mut headers: Vec<String> =
-            forwarded.headers.iter().map(|(name, value)| format!("{name}={value:?}")).collect();
+        let mut headers: Vec<String> = forwarded
+            .headers
+            .iter()
+            .map(|(name, value)| format!("{name}={value:?}"))
+            .collect();
         headers.sort();
         let route = format!("{:?}", forwarded.route);
-        Some((200, json!({"url": forwarded.url, "headers": headers.join(" "), "route": route})))
+        Some((
+            200,
+            json!({"url": forwarded.url, "headers": headers.join(" "), "route": route}),
+        ))
     }
 
     fn commit(&mut self, txn: &store_core::Txn) -> store_core::TxnOutcome {
         let (outcome, events) = self.machine.commit(txn);
         self.derived.apply(events.iter().map(|event| &**event));
-        self.history.insert(self.machine.snapshot().revision(), self.machine.snapshot().clone());
+        self.history.insert(
+            self.machine.snapshot().revision(),
+            self.machine.snapshot().clone(),
+        );
         outcome
     }
 
     fn strip_stored(&mut self, rest: &str) -> Result<(), String> {
         let (key, text) = rest.split_once(' ').ok_or("strip KEY TEXT")?;
-        let stored = self.machine.snapshot().get(key.as_bytes()).ok_or("no such key")?.value();
+        let stored = self
+            .machine
+            .snapshot()
+            .get(key.as_bytes())
+            .ok_or("no such key")?
+            .value();
         let stored = String::from_utf8_lossy(&stored);
         let (before, after) = stored.split_once(text).ok_or("no such text")?;
-        let value = store_core::Value { bytes: format!("{before}{after}").into(), revision_offset: None };
-        let put = store_core::Op::Put { key: key.to_owned().into(), value, expires_at_ms: None };
-        self.commit(&store_core::Txn { compares: Vec::new(), ops: vec![put] });
+        let value = store_core::Value {
+            bytes: format!("{before}{after}").into(),
+            revision_offset: None,
+        };
+        let put = store_core::Op::Put {
+            key: key.to_owned().into(),
+            value,
+            expires_at_ms: None,
+        };
+        self.commit(&store_core::Txn {
+            compares: Vec::new(),
+            ops: vec![put],
+        });
         Ok(())
     }
 
     fn substitute(&self, line: &str) -> String {
         self.names
             .iter()
-            .fold(line.to_owned(), |line, (name, value)| line.replace(&format!("${{{name}}}"), value))
+            .fold(line.to_owned(), |line, (name, value)| {
+                line.replace(&format!("${{{name}}}"), value)
+            })
     }
 
     fn step(&mut self, line: &str) -> Result<(), String> {
@@ -203,13 +264,19 @@ impl Cluster {
         match word {
             "as" => self.become_user(rest),
             "now" => {
-                let seconds = rest.trim_start_matches('+').parse().map_err(|_| "bad seconds")?;
-                self.now =
-                    self.now.saturating_add(SignedDuration::from_secs(seconds)).map_err(|e| e.to_string())?;
+                let seconds = rest
+                    .trim_start_matches('+')
+                    .parse()
+                    .map_err(|_| "bad seconds")?;
+                self.now = self
+                    .now
+                    .saturating_add(SignedDuration::from_secs(seconds))
+                    .map_err(|e| e.to_string())?;
                 Ok(())
             }
             "accept" => {
-                self.headers.insert("accept", rest.parse().map_err(|_| "bad header")?);
+                self.headers
+                    .insert("accept", rest.parse().map_err(|_| "bad header")?);
                 Ok(())
             }
             "header" => {
@@ -217,7 +284,10 @@ impl Cluster {
                 let name: http::HeaderName = name.parse().map_err(|_| "bad header name")?;
                 match value {
                     "" => drop(self.headers.remove(&name)),
-                    value => drop(self.headers.insert(name, value.parse().map_err(|_| "bad header")?)),
+                    value => drop(
+                        self.headers
+                            .insert(name, value.parse().map_err(|_| "bad header")?),
+                    ),
                 }
                 Ok(())
             }
@@ -247,7 +317,11 @@ impl Cluster {
             }
             "called" => {
                 let expected: Vec<&str> = rest.split_whitespace().collect();
-                let actual: Vec<&str> = self.calls.iter().filter_map(|call| call["url"].as_str()).collect();
+                let actual: Vec<&str> = self
+                    .calls
+                    .iter()
+                    .filter_map(|call| call["url"].as_str())
+                    .collect();
                 self.response.1 = json!({ "calls": self.calls });
                 match actual == expected {
                     true => Ok(()),
@@ -286,7 +360,10 @@ impl Cluster {
         }
         let mut words = rest.split(' ').map(str::to_owned);
         let name = words.next().unwrap_or_default();
-        self.user = match name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':')) {
+        self.user = match name
+            .strip_prefix("system:serviceaccount:")
+            .and_then(|rest| rest.split_once(':'))
+        {
             Some((namespace, name)) => User::service_account(namespace, name),
             None => User::authenticated(&name, &words.collect::<Vec<_>>()),
         };
@@ -306,7 +383,11 @@ impl Cluster {
         }
         let body = body.replace("\\n", "\n");
         let info = RequestInfo::parse(&method, path, query)?;
-        Ok(ParsedRequest { info, headers, body: body.into() })
+        Ok(ParsedRequest {
+            info,
+            headers,
+            body: body.into(),
+        })
     }
 
     fn request(&mut self, line: &str) -> Result<(), String> {
@@ -337,16 +418,29 @@ impl Cluster {
     }
 
     fn plan(&mut self, request: &ParsedRequest, progress: &PlanProgress) -> RequestPlan {
-        let progress = &PlanProgress { audit: self.audit.clone(), ..progress.clone() };
+        let progress = &PlanProgress {
+            audit: self.audit.clone(),
+            ..progress.clone()
+        };
         let latest = self.machine.snapshot().clone();
         let snapshot = match request.required_consistency() {
             Consistency::Exact(revision) => self.history.get(&revision).cloned().unwrap_or(latest),
             _ => latest,
         };
-        let state = ClusterState { snapshot: &snapshot, derived: &self.derived, config: &self.config };
+        let state = ClusterState {
+            snapshot: &snapshot,
+            derived: &self.derived,
+            config: &self.config,
+        };
         let mut rng = self.rng.clone();
-        let plan =
-            resume_request(&state, request, &self.user, self.now, &mut IdGenerator::new(&mut rng), progress);
+        let plan = resume_request(
+            &state,
+            request,
+            &self.user,
+            self.now,
+            &mut IdGenerator::new(&mut rng),
+            progress,
+        );
         // Planning again with webhook responses must use the same ids.
         if !matches!(plan, RequestPlan::CallWebhooks(_)) {
             self.rng = rng;
@@ -358,16 +452,27 @@ impl Cluster {
     fn call_webhooks(&mut self, calls: &WebhookCalls, progress: &mut PlanProgress) {
         for webhook_call in &calls.calls {
             let body: Value = serde_json::from_slice(&webhook_call.body("u")).expect("a review");
-            let url = webhook_call.url.split('?').next().unwrap_or_default().to_owned();
+            let url = webhook_call
+                .url
+                .split('?')
+                .next()
+                .unwrap_or_default()
+                .to_owned();
             let response = match self.webhooks.get(&url) {
                 Some(Value::String(why)) => Err(WebhookError::Call(why.clone())),
-                Some(response) => webhook_call
-                    .read("u", review_response(webhook_call, response, &body).to_string().as_bytes()),
+                Some(response) => webhook_call.read(
+                    "u",
+                    review_response(webhook_call, response, &body)
+                        .to_string()
+                        .as_bytes(),
+                ),
                 None => Err(WebhookError::Call("no webhook at this URL".to_owned())),
             };
             progress.webhook_responses.put(webhook_call, response);
-            self.calls.push(json!({"url": url, "body": body, "timeout": webhook_call.timeout.as_secs(),
-                "route": format!("{:?}", webhook_call.route)}));
+            self.calls.push(
+                json!({"url": url, "body": body, "timeout": webhook_call.timeout.as_secs(),
+                "route": format!("{:?}", webhook_call.route)}),
+            );
         }
     }
 
@@ -389,15 +494,22 @@ impl Cluster {
                 }
                 RequestPlan::DeleteBatch(_) => panic!("no fixture has a collection of that size"),
                 RequestPlan::Watch(plan) => {
-                    let lines: Vec<Value> =
-                        plan.initial.encode(&plan.output).iter().map(|line| event(line)).collect();
+                    let lines: Vec<Value> = plan
+                        .initial
+                        .encode(&plan.output)
+                        .iter()
+                        .map(|line| event(line))
+                        .collect();
                     return (
                         200,
                         json!({"after": plan.after.to_string(), "initial": lines, "count": lines.len()}),
                     );
                 }
                 RequestPlan::Connect(plan) => {
-                    return (200, json!({"node": plan.node, "stream": format!("{:?}", plan.stream)}));
+                    return (
+                        200,
+                        json!({"node": plan.node, "stream": format!("{:?}", plan.stream)}),
+                    );
                 }
                 RequestPlan::Explain(plan) => return response_json(&plan.render(Value::Null)),
                 RequestPlan::QueryHistory(plan) => {
@@ -457,7 +569,11 @@ impl Cluster {
             (Some("~"), Some(field)) => field.contains(expected),
             _ => false,
         };
-        if matches { Ok(()) } else { Err(format!("found {field:?}")) }
+        if matches {
+            Ok(())
+        } else {
+            Err(format!("found {field:?}"))
+        }
     }
 }
 
@@ -472,14 +588,18 @@ fn review_response(webhook_call: &WebhookCall, configured: &Value, body: &Value)
     response["uid"] = "u".into();
     if let Some(patch) = configured["patch"].as_array() {
         let patch = Value::Array(patch.clone()).to_string();
-        response["patch"] = base64::engine::general_purpose::STANDARD.encode(patch).into();
+        response["patch"] = base64::engine::general_purpose::STANDARD
+            .encode(patch)
+            .into();
         response["patchType"] = "JSONPatch".into();
     }
     if configured["convert"] == true {
         let request = &body["request"];
         let objects = request["objects"].as_array().expect("objects");
-        let converted: Vec<Value> =
-            objects.iter().map(|object| convert(object, &request["desiredAPIVersion"])).collect();
+        let converted: Vec<Value> = objects
+            .iter()
+            .map(|object| convert(object, &request["desiredAPIVersion"]))
+            .collect();
         response["convertedObjects"] = converted.into();
         response["result"] = json!({"status": "Success"});
     }
@@ -490,13 +610,18 @@ fn convert(object: &Value, api_version: &Value) -> Value {
     let mut object = object.clone();
     object["apiVersion"] = api_version.clone();
     let spec = object["spec"].clone();
-    object["spec"] = match api_version.as_str().is_some_and(|api_version| api_version.ends_with("/v1")) {
+    object["spec"] = match api_version
+        .as_str()
+        .is_some_and(|api_version| api_version.ends_with("/v1"))
+    {
         true => {
             json!({"hostPort": format!("{}:{}", spec["host"].as_str().unwrap_or_default(), spec["port"].as_str().unwrap_or_default())})
         }
         false => {
-            let (host, port) =
-                spec["hostPort"].as_str().and_then(|it| it.split_once(':')).unwrap_or_default();
+            let (host, port) = spec["hostPort"]
+                .as_str()
+                .and_then(|it| it.split_once(':'))
+                .unwrap_or_default();
             json!({"host": host, "port": port})
         }
     };
@@ -507,7 +632,10 @@ fn convert(object: &Value, api_version: &Value) -> Value {
 fn event(frame: &[u8]) -> Value {
     serde_json::from_slice(frame).unwrap_or_else(|_| {
         // Length, type of the event, and the document after four tags and lengths.
-        let at = frame.windows(4).position(|window| window == api::protobuf::MAGIC).expect("a document");
+        let at = frame
+            .windows(4)
+            .position(|window| window == api::protobuf::MAGIC)
+            .expect("a document");
         let length = u32::from_be_bytes(frame[..4].try_into().expect("four bytes"));
         assert_eq!(length as usize, frame.len() - 4);
         let kind = String::from_utf8_lossy(&frame[6..6 + usize::from(frame[5])]).into_owned();

@@ -68,7 +68,9 @@ pub(super) async fn run(
     connector: PodConnector,
 ) {
     let (frames, queue) = mpsc::channel(FRAME_QUEUE_LIMIT);
-    let Some(writer) = SpdyWriter::new() else { return };
+    let Some(writer) = SpdyWriter::new() else {
+        return;
+    };
     let streams = ForwardStreams {
         connector,
         frames,
@@ -89,10 +91,17 @@ pub(super) async fn run(
 // === impl ForwardStreams ===
 
 impl ForwardStreams {
-    async fn run(mut self, mut reader: SpdyReader<impl AsyncRead + Unpin>) -> Result<(), SpdyError> {
+    async fn run(
+        mut self,
+        mut reader: SpdyReader<impl AsyncRead + Unpin>,
+    ) -> Result<(), SpdyError> {
         while let Some(frame) = reader.next().await? {
             match frame {
-                SpdyFrame::Open { stream, headers, fin } => {
+                SpdyFrame::Open {
+                    stream,
+                    headers,
+                    fin,
+                } => {
                     self.open(stream, &headers).await?;
                     if fin {
                         self.input(stream, ForwardInput::End).await;
@@ -108,7 +117,8 @@ impl ForwardStreams {
                 }
                 SpdyFrame::Reset { stream } => {
                     self.inputs.remove(&stream);
-                    self.unpaired.retain(|_, unpaired| unpaired.stream != stream);
+                    self.unpaired
+                        .retain(|_, unpaired| unpaired.stream != stream);
                 }
                 SpdyFrame::Ping { id } => self.send_frame(frames::pong(id)).await,
                 SpdyFrame::Other => {}
@@ -132,20 +142,37 @@ impl ForwardStreams {
     async fn open(&mut self, stream: u32, headers: &[(String, String)]) -> Result<(), SpdyError> {
         self.remove_stale().await;
         let Some(headers) = parse_headers(stream, headers).filter(|_| self.has_room(stream)) else {
-            self.send_frame(frames::reset(stream, frames::REFUSED)).await;
+            self.send_frame(frames::reset(stream, frames::REFUSED))
+                .await;
             return Ok(());
         };
-        let StreamHeaders { kind, port, request_id } = headers;
-        if self.unpaired.get(&request_id).is_some_and(|unpaired| unpaired.kind == kind) {
+        let StreamHeaders {
+            kind,
+            port,
+            request_id,
+        } = headers;
+        if self
+            .unpaired
+            .get(&request_id)
+            .is_some_and(|unpaired| unpaired.kind == kind)
+        {
             // The connection already has a stream of this type.
-            self.send_frame(frames::reset(stream, frames::REFUSED)).await;
+            self.send_frame(frames::reset(stream, frames::REFUSED))
+                .await;
             return Ok(());
         }
 
         let reply = self.writer.reply(stream).ok_or(SpdyError::Headers)?;
         self.send_frame(reply).await;
         let Some(other) = self.unpaired.remove(&request_id) else {
-            self.unpaired.insert(request_id, UnpairedStream { kind, stream, opened_at: Instant::now() });
+            self.unpaired.insert(
+                request_id,
+                UnpairedStream {
+                    kind,
+                    stream,
+                    opened_at: Instant::now(),
+                },
+            );
             return Ok(());
         };
         let (data, error) = match kind {
@@ -155,23 +182,32 @@ impl ForwardStreams {
         let (sender, input) = mpsc::channel(QUEUE_LIMIT);
         self.inputs.insert(data, sender);
         let connector = self.connector.clone();
-        let pair = StreamPair { data, error, frames: self.frames.clone() };
-        self.connections.spawn(async move { connector.forward(port, input, &pair).await });
+        let pair = StreamPair {
+            data,
+            error,
+            frames: self.frames.clone(),
+        };
+        self.connections
+            .spawn(async move { connector.forward(port, input, &pair).await });
         Ok(())
     }
 
     fn has_room(&self, stream: u32) -> bool {
-        self.unpaired.len() + 2 * self.inputs.len() < MAX_STREAMS && !self.inputs.contains_key(&stream)
+        self.unpaired.len() + 2 * self.inputs.len() < MAX_STREAMS
+            && !self.inputs.contains_key(&stream)
     }
 
     /// Removes finished connections, and streams whose counterpart did not arrive in time.
     async fn remove_stale(&mut self) {
         while self.connections.try_join_next().is_some() {}
         self.inputs.retain(|_, sender| !sender.is_closed());
-        let expired = self.unpaired.extract_if(|_, unpaired| unpaired.opened_at.elapsed() > PAIR_TIMEOUT);
+        let expired = self
+            .unpaired
+            .extract_if(|_, unpaired| unpaired.opened_at.elapsed() > PAIR_TIMEOUT);
         let expired: Vec<u32> = expired.map(|(_, unpaired)| unpaired.stream).collect();
         for stream in expired {
-            self.send_frame(frames::reset(stream, frames::REFUSED)).await;
+            self.send_frame(frames::reset(stream, frames::REFUSED))
+                .await;
         }
     }
 }
@@ -179,8 +215,12 @@ impl ForwardStreams {
 /// Parses the headers of a new stream. Clients without request ids open the error stream first, then the data stream.
 fn parse_headers(stream: u32, headers: &[(String, String)]) -> Option<StreamHeaders> {
     let header = |name: &str| {
-        let found = headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
-        found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
+        let found = headers
+            .iter()
+            .find(|(key, _)| key.eq_ignore_ascii_case(name));
+        found
+            .map(|(_, value)| value.as_str())
+            .filter(|value| !value.is_empty())
     };
     let kind = match header("streamtype")? {
         "error" => ForwardStreamType::Error,
@@ -193,14 +233,21 @@ fn parse_headers(stream: u32, headers: &[(String, String)]) -> Option<StreamHead
         (None, ForwardStreamType::Error) => stream.to_string(),
         (None, ForwardStreamType::Data) => stream.checked_sub(2)?.to_string(),
     };
-    Some(StreamHeaders { kind, port, request_id })
+    Some(StreamHeaders {
+        kind,
+        port,
+        request_id,
+    })
 }
 
 // === impl StreamPair ===
 
 impl ForwardOutput for StreamPair {
     async fn bytes(&self, bytes: &[u8]) -> bool {
-        self.frames.send(frames::data(self.data, bytes)).await.is_ok()
+        self.frames
+            .send(frames::data(self.data, bytes))
+            .await
+            .is_ok()
     }
 
     async fn end(&self) -> bool {
@@ -210,8 +257,11 @@ impl ForwardOutput for StreamPair {
     }
 
     async fn fail(&self, message: &str) {
-        let messages =
-            [frames::data(self.error, message.as_bytes()), frames::fin(self.error), frames::fin(self.data)];
+        let messages = [
+            frames::data(self.error, message.as_bytes()),
+            frames::fin(self.error),
+            frames::fin(self.data),
+        ];
         for frame in messages {
             // An error means that the client has disconnected.
             let _ = self.frames.send(frame).await;
@@ -224,9 +274,15 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(stream: u32, headers: &[(&str, &str)], expected: Option<(ForwardStreamType, u16, &str)>) {
-        let headers: Vec<(String, String)> =
-            headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    fn check(
+        stream: u32,
+        headers: &[(&str, &str)],
+        expected: Option<(ForwardStreamType, u16, &str)>,
+    ) {
+        let headers: Vec<(String, String)> = headers
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect();
         let expected = expected.map(|(kind, port, request_id)| StreamHeaders {
             kind,
             port,
@@ -239,12 +295,36 @@ mod tests {
     fn headers_determine_type_port_and_request_id() {
         let data = [("streamtype", "data"), ("port", "80"), ("requestid", "7")];
         check(3, &data, Some((ForwardStreamType::Data, 80, "7")));
-        check(1, &[("Streamtype", "error"), ("Port", "80")], Some((ForwardStreamType::Error, 80, "1")));
-        check(3, &[("Streamtype", "data"), ("Port", "80")], Some((ForwardStreamType::Data, 80, "1")));
+        check(
+            1,
+            &[("Streamtype", "error"), ("Port", "80")],
+            Some((ForwardStreamType::Error, 80, "1")),
+        );
+        check(
+            3,
+            &[("Streamtype", "data"), ("Port", "80")],
+            Some((ForwardStreamType::Data, 80, "1")),
+        );
         check(1, &[("streamtype", "data"), ("port", "80")], None);
-        check(3, &[("streamtype", "data"), ("port", "0"), ("requestid", "7")], None);
-        check(3, &[("streamtype", "data"), ("port", "65536"), ("requestid", "7")], None);
-        check(3, &[("streamtype", "stdin"), ("port", "80"), ("requestid", "7")], None);
+        check(
+            3,
+            &[("streamtype", "data"), ("port", "0"), ("requestid", "7")],
+            None,
+        );
+        check(
+            3,
+            &[
+                ("streamtype", "data"),
+                ("port", "65536"),
+                ("requestid", "7"),
+            ],
+            None,
+        );
+        check(
+            3,
+            &[("streamtype", "stdin"), ("port", "80"), ("requestid", "7")],
+            None,
+        );
         check(3, &[("port", "80")], None);
     }
 }

@@ -24,7 +24,12 @@ struct PortChannels {
 }
 
 /// Forwards one connection to each port, until all have ended or the client disconnects.
-pub(super) async fn run(socket: Socket, encoding: ChannelEncoding, connector: PodConnector, ports: Vec<u16>) {
+pub(super) async fn run(
+    socket: Socket,
+    encoding: ChannelEncoding,
+    connector: PodConnector,
+    ports: Vec<u16>,
+) {
     let (mut sink, stream) = socket.split();
     let (messages, mut queue) = mpsc::channel(MESSAGE_QUEUE_LIMIT);
     let mut senders = Vec::new();
@@ -33,7 +38,11 @@ pub(super) async fn run(socket: Socket, encoding: ChannelEncoding, connector: Po
         let (sender, input) = mpsc::channel(QUEUE_LIMIT);
         senders.push(sender);
         let connector = &connector;
-        let output = PortChannels { data, encoding, messages: messages.clone() };
+        let output = PortChannels {
+            data,
+            encoding,
+            messages: messages.clone(),
+        };
         connections.push(async move {
             output.send_port(port).await;
             connector.forward(port, input, &output).await;
@@ -79,7 +88,9 @@ async fn read(
 
 /// Returns the index of the port whose data channel this is; `None` for an error channel.
 fn port_index(channel: u8) -> Option<usize> {
-    channel.is_multiple_of(2).then_some(usize::from(channel / 2))
+    channel
+        .is_multiple_of(2)
+        .then_some(usize::from(channel / 2))
 }
 
 // === impl PortChannels ===
@@ -88,14 +99,20 @@ impl PortChannels {
     async fn send_port(&self, port: u16) {
         for channel in [self.data, self.data + 1] {
             // An error means that the client has disconnected.
-            let _ = self.messages.send(self.encoding.encode(channel, &port.to_le_bytes())).await;
+            let _ = self
+                .messages
+                .send(self.encoding.encode(channel, &port.to_le_bytes()))
+                .await;
         }
     }
 }
 
 impl ForwardOutput for PortChannels {
     async fn bytes(&self, bytes: &[u8]) -> bool {
-        self.messages.send(self.encoding.encode(self.data, bytes)).await.is_ok()
+        self.messages
+            .send(self.encoding.encode(self.data, bytes))
+            .await
+            .is_ok()
     }
 
     /// The protocol has no message for the end of a channel, in either direction. The WebSocket closes after the last
@@ -106,7 +123,10 @@ impl ForwardOutput for PortChannels {
 
     async fn fail(&self, message: &str) {
         // An error means that the client has disconnected.
-        let _ = self.messages.send(self.encoding.encode(self.data + 1, message.as_bytes())).await;
+        let _ = self
+            .messages
+            .send(self.encoding.encode(self.data + 1, message.as_bytes()))
+            .await;
     }
 }
 
@@ -116,6 +136,9 @@ mod tests {
 
     #[test]
     fn data_channels_are_even() {
-        assert_eq!([0, 1, 2, 4, 5].map(port_index), [Some(0), None, Some(1), Some(2), None]);
+        assert_eq!(
+            [0, 1, 2, 4, 5].map(port_index),
+            [Some(0), None, Some(1), Some(2), None]
+        );
     }
 }

@@ -27,14 +27,19 @@ pub(super) async fn rewrite_links(
     while let Some(frame) = body.frame().await {
         page.extend_from_slice(&frame?.into_data().unwrap_or_default());
         if page.len() > MAX_PAGE_BYTES {
-            let frames = futures::stream::iter([Ok(Frame::data(page.freeze()))]).chain(BodyStream::new(body));
-            return Ok(Response::from_parts(parts, ServerBody::stream(StreamBody::new(frames))));
+            let frames = futures::stream::iter([Ok(Frame::data(page.freeze()))])
+                .chain(BodyStream::new(body));
+            return Ok(Response::from_parts(
+                parts,
+                ServerBody::stream(StreamBody::new(frames)),
+            ));
         }
     }
     let rewrite = move || {
         let page = page.freeze();
         let decoded = decode(&page, parts.headers.get(header::CONTENT_ENCODING));
-        let Some(rewritten) = decoded.and_then(|page| html::rewrite_links(&page, &proxied, &host)) else {
+        let Some(rewritten) = decoded.and_then(|page| html::rewrite_links(&page, &proxied, &host))
+        else {
             return Response::from_parts(parts, ServerBody::one(page));
         };
         parts.headers.remove(header::CONTENT_ENCODING);
@@ -46,8 +51,13 @@ pub(super) async fn rewrite_links(
 
 /// Whether the response contains a complete HTML page, and is not a redirect.
 fn is_page(response: &Response<ServerBody>) -> bool {
-    let content_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let media_type = content_type.and_then(|value| value.split(';').next()).unwrap_or_default();
+    let content_type = response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
+    let media_type = content_type
+        .and_then(|value| value.split(';').next())
+        .unwrap_or_default();
     media_type.trim().eq_ignore_ascii_case("text/html")
         && response.status() != StatusCode::PARTIAL_CONTENT
         && !response.headers().contains_key(header::LOCATION)
@@ -58,7 +68,10 @@ fn is_page(response: &Response<ServerBody>) -> bool {
 fn decode(page: &Bytes, encoding: Option<&HeaderValue>) -> Option<Bytes> {
     fn read(decoder: impl Read) -> Option<Bytes> {
         let mut decoded = Vec::new();
-        let length = decoder.take(MAX_PAGE_BYTES as u64 + 1).read_to_end(&mut decoded).ok()?;
+        let length = decoder
+            .take(MAX_PAGE_BYTES as u64 + 1)
+            .read_to_end(&mut decoded)
+            .ok()?;
         (length <= MAX_PAGE_BYTES).then(|| decoded.into())
     }
     match encoding.map(HeaderValue::as_bytes) {

@@ -35,7 +35,11 @@ enum StreamType {
 }
 
 /// Transfers data until the command ends or the client disconnects.
-pub(in crate::streams) async fn run(upgraded: Upgraded, session: TunnelSession, streams: StdioFlags) {
+pub(in crate::streams) async fn run(
+    upgraded: Upgraded,
+    session: TunnelSession,
+    streams: StdioFlags,
+) {
     let (read, write) = spdy::split(upgraded);
     let (sender, receiver) = session.split();
     let (frames, queue) = mpsc::channel(FRAME_QUEUE_LIMIT);
@@ -50,7 +54,10 @@ pub(in crate::streams) async fn run(upgraded: Upgraded, session: TunnelSession, 
         size: BytesMut::new(),
     };
     let output = async {
-        tokio::join!(output(ready, receiver, frames), spdy::write_all(write, queue));
+        tokio::join!(
+            output(ready, receiver, frames),
+            spdy::write_all(write, queue)
+        );
     };
     // The output ends with the command. The input ends when the client disconnects.
     tokio::select! {
@@ -70,7 +77,11 @@ fn expected_streams(streams: StdioFlags) -> Vec<StreamType> {
         (streams.stderr && !streams.tty, StreamType::Stderr),
         (streams.tty, StreamType::Resize),
     ];
-    types.into_iter().filter(|(is_expected, _)| *is_expected).map(|(_, kind)| kind).collect()
+    types
+        .into_iter()
+        .filter(|(is_expected, _)| *is_expected)
+        .map(|(_, kind)| kind)
+        .collect()
 }
 
 /// Transfers input from the client to the agent.
@@ -92,7 +103,11 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
         let mut writer = SpdyWriter::new().ok_or(SpdyError::Headers)?;
         while let Some(frame) = self.reader.next().await? {
             match frame {
-                SpdyFrame::Open { stream, headers, fin } => {
+                SpdyFrame::Open {
+                    stream,
+                    headers,
+                    fin,
+                } => {
                     self.open(stream, &headers);
                     let reply = writer.reply(stream).ok_or(SpdyError::Headers)?;
                     // An error means that the output has ended.
@@ -103,7 +118,9 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
                     }
                 }
                 SpdyFrame::Data { stream, bytes, fin } => self.data(stream, bytes, fin).await,
-                SpdyFrame::Reset { stream } if self.kinds.get(&stream) == Some(&StreamType::Stdin) => {
+                SpdyFrame::Reset { stream }
+                    if self.kinds.get(&stream) == Some(&StreamType::Stdin) =>
+                {
                     self.send_to_agent(frame::Frame::CloseStdin(true)).await;
                 }
                 SpdyFrame::Ping { id } => {
@@ -116,7 +133,9 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
     }
 
     fn open(&mut self, stream: u32, headers: &[(String, String)]) {
-        let kind = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("streamtype"));
+        let kind = headers
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case("streamtype"));
         let kind = kind.and_then(|(_, value)| match value.as_str() {
             "error" => Some(StreamType::Error),
             "stdin" => Some(StreamType::Stdin),
@@ -131,8 +150,11 @@ impl<R: tokio::io::AsyncRead + Unpin> CommandInput<R> {
     }
 
     fn report_open_streams(&mut self) {
-        let open: HashMap<StreamType, u32> =
-            self.kinds.iter().map(|(stream, kind)| (*kind, *stream)).collect();
+        let open: HashMap<StreamType, u32> = self
+            .kinds
+            .iter()
+            .map(|(stream, kind)| (*kind, *stream))
+            .collect();
         if self.expected.iter().all(|kind| open.contains_key(kind))
             && let Some(opened) = self.opened.take()
         {
@@ -202,7 +224,9 @@ async fn output(
         .into_iter()
         .filter_map(|kind| streams.get(&kind));
     let last = streams.values().copied().max().unwrap_or_default();
-    let closing = ends.map(|stream| frames::fin(*stream)).chain([frames::goaway(last), Bytes::new()]);
+    let closing = ends
+        .map(|stream| frames::fin(*stream))
+        .chain([frames::goaway(last), Bytes::new()]);
     for frame in closing {
         if frames.send(frame).await.is_err() {
             return;

@@ -41,7 +41,8 @@ pub(in crate::streams) const PROTOCOLS: [&str; 6] = [
 const PONG_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum and maximum time that a client gets to set up its streams after it has started to read, because clients do
 /// not report when they are done. Within these limits, it is the time that the client took to respond to a ping.
-const STREAM_SETUP_DELAY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+const STREAM_SETUP_DELAY: (Duration, Duration) =
+    (Duration::from_millis(10), Duration::from_millis(200));
 /// How long a client has to read the last output and to close the connection, after the command has ended.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -74,7 +75,9 @@ pub(in crate::streams) async fn run(
 
     // Input for a closed socket resets the connection, which drops the output that a slow client has not received. So
     // only the sending side is closed, which is what some clients wait for.
-    let Ok(mut socket) = sink.reunite(stream) else { return };
+    let Ok(mut socket) = sink.reunite(stream) else {
+        return;
+    };
     let linger = async {
         socket.get_mut().shutdown().await?;
         tokio::io::copy(socket.get_mut(), &mut tokio::io::sink()).await
@@ -101,7 +104,11 @@ async fn output(
     } else {
         ERROR
     };
-    if sink.send(version.encoding.encode(first, b"")).await.is_err() {
+    if sink
+        .send(version.encoding.encode(first, b""))
+        .await
+        .is_err()
+    {
         return;
     }
     loop {
@@ -158,8 +165,12 @@ async fn input(
             pong_sender.take().map(|pong_sender| pong_sender.send(()));
             continue;
         }
-        let Some((channel, data)) = version.encoding.decode(message) else { continue };
-        let Some(frame) = input_frame(channel, data, version.v5) else { continue };
+        let Some((channel, data)) = version.encoding.decode(message) else {
+            continue;
+        };
+        let Some(frame) = input_frame(channel, data, version.v5) else {
+            continue;
+        };
         // An error means that the command has ended, which the other direction reports.
         let _ = match frame {
             Frame::Stdin(bytes) => sender.send_all(bytes.into(), Frame::Stdin).await,
@@ -184,12 +195,20 @@ impl ChannelVersion {
     fn from_protocol(protocol: &str) -> ChannelVersion {
         let v5 = protocol.starts_with("v5.");
         let status = protocol.starts_with('v');
-        ChannelVersion { encoding: ChannelEncoding::from_protocol(protocol), v5, status }
+        ChannelVersion {
+            encoding: ChannelEncoding::from_protocol(protocol),
+            v5,
+            status,
+        }
     }
 
     /// Returns the last message of the error channel.
     fn final_status(self, status: String) -> Option<String> {
-        if self.status { Some(status) } else { failure_message(&status) }
+        if self.status {
+            Some(status)
+        } else {
+            failure_message(&status)
+        }
     }
 }
 
@@ -199,7 +218,10 @@ mod tests {
 
     #[track_caller]
     fn check(channel: u8, data: &'static [u8], half_close: bool, expected: Option<Frame>) {
-        assert_eq!(input_frame(channel, Bytes::from_static(data), half_close), expected);
+        assert_eq!(
+            input_frame(channel, Bytes::from_static(data), half_close),
+            expected
+        );
     }
 
     #[test]
@@ -221,9 +243,15 @@ mod tests {
             Some(success.clone())
         );
         for protocol in ["channel.k8s.io", "base64.channel.k8s.io", ""] {
-            assert_eq!(ChannelVersion::from_protocol(protocol).final_status(success.clone()), None);
+            assert_eq!(
+                ChannelVersion::from_protocol(protocol).final_status(success.clone()),
+                None
+            );
             let message = ChannelVersion::from_protocol(protocol).final_status(failure.clone());
-            assert_eq!(message.as_deref(), Some("command terminated with non-zero exit code: exit status 3"));
+            assert_eq!(
+                message.as_deref(),
+                Some("command terminated with non-zero exit code: exit status 3")
+            );
         }
     }
 }

@@ -73,7 +73,11 @@ impl BackupEncoder {
         let tag = cipher.seal(0, &MAGIC, &mut encrypted)?;
         encrypted.extend_from_slice(&tag);
         let mut start = header.encode().to_vec();
-        start.extend_from_slice(&u32::try_from(encrypted.len()).unwrap_or(u32::MAX).to_le_bytes());
+        start.extend_from_slice(
+            &u32::try_from(encrypted.len())
+                .unwrap_or(u32::MAX)
+                .to_le_bytes(),
+        );
         start.extend_from_slice(&encrypted);
         Ok(BackupEncoder {
             start: Some(start),
@@ -103,16 +107,19 @@ pub fn read(
 ) -> Result<(Vec<u8>, CheckpointData), BackupError> {
     let keys = keys(key);
     let mut head = [0; HEADER_LEN];
-    file.read_exact(&mut head).map_err(|_| BackupError::Truncated)?;
+    file.read_exact(&mut head)
+        .map_err(|_| BackupError::Truncated)?;
     let cipher = keys.open(&FileHeader::decode(&head, &MAGIC, VERSION)?)?;
     let mut length = [0; 4];
-    file.read_exact(&mut length).map_err(|_| BackupError::Truncated)?;
+    file.read_exact(&mut length)
+        .map_err(|_| BackupError::Truncated)?;
     let length = u32::from_le_bytes(length);
     if length > MAX_METADATA_BYTES || (length as usize) < TAG_LEN {
         return Err(BackupError::Truncated);
     }
     let mut encrypted = vec![0; length as usize];
-    file.read_exact(&mut encrypted).map_err(|_| BackupError::Truncated)?;
+    file.read_exact(&mut encrypted)
+        .map_err(|_| BackupError::Truncated)?;
     let plain = cipher.open(0, &MAGIC, &mut encrypted)?;
     encrypted.truncate(plain);
     let mut rest = FileTail::new(file)?;
@@ -135,7 +142,10 @@ impl<F: Seek> FileTail<F> {
         let at = file.stream_position()?;
         let end = file.seek(SeekFrom::End(0))?;
         file.seek(SeekFrom::Start(at))?;
-        Ok(FileTail { file, length: end.saturating_sub(at) })
+        Ok(FileTail {
+            file,
+            length: end.saturating_sub(at),
+        })
     }
 }
 
@@ -162,8 +172,12 @@ mod tests {
     use crate::Snapshot;
 
     fn encode(format: u32) -> Vec<u8> {
-        let snapshot = Snapshot::for_tests((0..1000).map(|key| (format!("key-{key:04}"), "x".repeat(600))));
-        let checkpoint = CheckpointData { snapshot, ..CheckpointData::default() };
+        let snapshot =
+            Snapshot::for_tests((0..1000).map(|key| (format!("key-{key:04}"), "x".repeat(600))));
+        let checkpoint = CheckpointData {
+            snapshot,
+            ..CheckpointData::default()
+        };
         let mut backup =
             BackupEncoder::new(checkpoint, format, b"metadata", [7; 32], [1; 32]).expect("encoder");
         let mut bytes = Vec::new();
@@ -190,8 +204,19 @@ mod tests {
 
     #[test]
     fn unsupported_format_is_refused() {
-        let unknown = BackupEncoder::new(CheckpointData::default(), OLDEST_FORMAT - 1, b"", [7; 32], [1; 32]);
-        assert!(matches!(unknown, Err(BackupError::Crypt(CryptError::UnsupportedWriteVersion { .. }))));
+        let unknown = BackupEncoder::new(
+            CheckpointData::default(),
+            OLDEST_FORMAT - 1,
+            b"",
+            [7; 32],
+            [1; 32],
+        );
+        assert!(matches!(
+            unknown,
+            Err(BackupError::Crypt(
+                CryptError::UnsupportedWriteVersion { .. }
+            ))
+        ));
     }
 
     #[test]
@@ -206,8 +231,18 @@ mod tests {
             damaged[at] ^= 0x10;
             assert!(read(Cursor::new(damaged), [7; 32]).is_err(), "byte {at}");
         }
-        for length in [0, 10, HEADER_LEN, HEADER_LEN + 3, bytes.len() / 2, bytes.len() - 1] {
-            assert!(read(Cursor::new(&bytes[..length]), [7; 32]).is_err(), "{length} bytes");
+        for length in [
+            0,
+            10,
+            HEADER_LEN,
+            HEADER_LEN + 3,
+            bytes.len() / 2,
+            bytes.len() - 1,
+        ] {
+            assert!(
+                read(Cursor::new(&bytes[..length]), [7; 32]).is_err(),
+                "{length} bytes"
+            );
         }
     }
 }

@@ -139,7 +139,10 @@ impl CheckpointEncoder {
             });
         }
         let encryptor = BlockEncryptor::new(checkpoint.applied.index, version, keys, rng)?;
-        Ok(Self { chunks: ChunkEncoder::new(checkpoint), encryptor })
+        Ok(Self {
+            chunks: ChunkEncoder::new(checkpoint),
+            encryptor,
+        })
     }
 
     /// Returns the next block, or `None` at the end.
@@ -163,7 +166,11 @@ impl BlockEncryptor {
         rng: &mut impl RngCore,
     ) -> Result<Self, CryptError> {
         let (header, cipher) = keys.create(MAGIC, version, index, rng)?;
-        Ok(Self { cipher, header, block: 0 })
+        Ok(Self {
+            cipher,
+            header,
+            block: 0,
+        })
     }
 
     /// Returns a buffer with the bytes before the next chunk: the file header, if this is the first block, and room
@@ -217,7 +224,11 @@ pub fn write(
     verify(&mut *disk.open(&name)?, keys)
 }
 
-fn write_blocks(disk: &dyn Disk, name: &str, encoder: &mut CheckpointEncoder) -> Result<(), CheckpointError> {
+fn write_blocks(
+    disk: &dyn Disk,
+    name: &str,
+    encoder: &mut CheckpointEncoder,
+) -> Result<(), CheckpointError> {
     let mut file = disk.create(name, 0)?;
     let mut unsynced = 0;
     while let Some(block) = encoder.next_block()? {

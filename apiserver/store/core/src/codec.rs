@@ -49,7 +49,9 @@ pub struct ByteReader<'a> {
 impl ByteWriter {
     /// Creates a writer with capacity for `capacity` bytes.
     pub fn with_capacity(capacity: usize) -> Self {
-        Self { out: Vec::with_capacity(capacity) }
+        Self {
+            out: Vec::with_capacity(capacity),
+        }
     }
 
     /// Creates a writer that appends to `out`.
@@ -155,7 +157,10 @@ impl<'a> ByteReader<'a> {
     /// data cannot contain, so that corrupt data cannot cause a large allocation.
     pub fn count(&mut self, min_size: usize) -> Result<usize, DecodeError> {
         let count = usize::try_from(self.varint()?).map_err(|_| DecodeError::Range)?;
-        if count.checked_mul(min_size.max(1)).is_none_or(|bytes| bytes > self.left()) {
+        if count
+            .checked_mul(min_size.max(1))
+            .is_none_or(|bytes| bytes > self.left())
+        {
             return Err(DecodeError::Truncated);
         }
         Ok(count)

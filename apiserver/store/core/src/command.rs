@@ -78,12 +78,16 @@ pub fn decode(data: &Bytes) -> Result<Command, DecodeError> {
     let mut input = ByteReader::new(data);
     let format = input.u8()?;
     if format != FORMAT {
-        return Err(DecodeError::Version { found: format.into() });
+        return Err(DecodeError::Version {
+            found: format.into(),
+        });
     }
 
     let origin = decode_id(&mut input)?;
     let count = input.count(1)?;
-    let requests = (0..count).map(|_| decode_request(&mut input)).collect::<Result<_, _>>()?;
+    let requests = (0..count)
+        .map(|_| decode_request(&mut input))
+        .collect::<Result<_, _>>()?;
     input.end()?;
     Ok(Command { origin, requests })
 }
@@ -95,7 +99,11 @@ fn encode_id(out: &mut ByteWriter, origin: ProposalId) {
 }
 
 fn decode_id(input: &mut ByteReader<'_>) -> Result<ProposalId, DecodeError> {
-    Ok(ProposalId { member: input.varint()?, incarnation: input.varint()?, sequence: input.varint()? })
+    Ok(ProposalId {
+        member: input.varint()?,
+        incarnation: input.varint()?,
+        sequence: input.varint()?,
+    })
 }
 
 fn encode_request(out: &mut ByteWriter, body: &RaftRequest) {
@@ -135,7 +143,10 @@ fn decode_request(input: &mut ByteReader<'_>) -> Result<RaftRequest, DecodeError
         }
         DESCRIBE => RaftRequest::SetMemberInfo(Member::decode(input)?),
         MARK => RaftRequest::ComputeHash,
-        REPORT => RaftRequest::ReportHash { check_index: input.varint()?, hash: input.varint()? },
+        REPORT => RaftRequest::ReportHash {
+            check_index: input.varint()?,
+            hash: input.varint()?,
+        },
         found => return Err(DecodeError::Tag { found }),
     })
 }
@@ -156,7 +167,11 @@ fn encode_txn(out: &mut ByteWriter, txn: &Txn) {
     out.varint(txn.ops.len() as u64);
     for op in &txn.ops {
         match op {
-            Op::Put { key, value, expires_at_ms } => {
+            Op::Put {
+                key,
+                value,
+                expires_at_ms,
+            } => {
                 out.u8(PUT);
                 out.bytes(key);
                 out.bytes(&value.bytes);
@@ -193,9 +208,18 @@ fn decode_txn(input: &mut ByteReader<'_>) -> Result<Txn, DecodeError> {
                 let bytes = input.bytes()?;
                 let revision_offset = input.optional()?.map(|at| at as u32);
                 let expires_at_ms = input.optional()?.map(|ms| ms as i64);
-                Op::Put { key, value: Value { bytes, revision_offset }, expires_at_ms }
+                Op::Put {
+                    key,
+                    value: Value {
+                        bytes,
+                        revision_offset,
+                    },
+                    expires_at_ms,
+                }
             }
-            DELETE => Op::Delete { key: input.bytes()? },
+            DELETE => Op::Delete {
+                key: input.bytes()?,
+            },
             other => return Err(DecodeError::Tag { found: other }),
         });
     }
@@ -220,14 +244,27 @@ impl RaftRequest {
 mod tests {
     use super::*;
 
-    const ORIGIN: ProposalId = ProposalId { member: 1, incarnation: 2, sequence: 3 };
+    const ORIGIN: ProposalId = ProposalId {
+        member: 1,
+        incarnation: 2,
+        sequence: 3,
+    };
 
     fn sample() -> Command {
         let txn = Txn {
             compares: vec![
-                Compare { key: "a".into(), expect: Condition::Absent },
-                Compare { key: "b".into(), expect: Condition::Present },
-                Compare { key: "c".into(), expect: Condition::Revision(u64::MAX) },
+                Compare {
+                    key: "a".into(),
+                    expect: Condition::Absent,
+                },
+                Compare {
+                    key: "b".into(),
+                    expect: Condition::Present,
+                },
+                Compare {
+                    key: "c".into(),
+                    expect: Condition::Revision(u64::MAX),
+                },
             ],
             ops: vec![
                 Op::Put {
@@ -235,18 +272,31 @@ mod tests {
                     value: Value::with_revision_offset("{}", 1),
                     expires_at_ms: Some(-5),
                 },
-                Op::Put { key: "b".into(), value: Value::plain(""), expires_at_ms: None },
+                Op::Put {
+                    key: "b".into(),
+                    value: Value::plain(""),
+                    expires_at_ms: None,
+                },
                 Op::Delete { key: "c".into() },
             ],
         };
         let requests = vec![
             RaftRequest::Txn(txn),
             RaftRequest::ExpireKeys(vec![("e".into(), 9), ("f".into(), 10)]),
-            RaftRequest::SetMemberInfo(Member { name: "n".into(), address: "a:1".into() }),
+            RaftRequest::SetMemberInfo(Member {
+                name: "n".into(),
+                address: "a:1".into(),
+            }),
             RaftRequest::ComputeHash,
-            RaftRequest::ReportHash { check_index: 7, hash: u64::MAX },
+            RaftRequest::ReportHash {
+                check_index: 7,
+                hash: u64::MAX,
+            },
         ];
-        Command { origin: ORIGIN, requests }
+        Command {
+            origin: ORIGIN,
+            requests,
+        }
     }
 
     #[test]
@@ -263,6 +313,9 @@ mod tests {
         }
         let mut other = data.to_vec();
         other[0] = FORMAT + 1;
-        assert!(matches!(decode(&other.into()), Err(DecodeError::Version { .. })));
+        assert!(matches!(
+            decode(&other.into()),
+            Err(DecodeError::Version { .. })
+        ));
     }
 }

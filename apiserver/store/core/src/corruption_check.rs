@@ -37,7 +37,13 @@ pub enum HashCheckResult {
 impl CorruptionChecker {
     /// Records this member's hash at a log index.
     pub(crate) fn record_local_hash(&mut self, index: u64, hash: u64) {
-        self.checks.insert(index, HashReports { local: hash, reports: BTreeMap::new() });
+        self.checks.insert(
+            index,
+            HashReports {
+                local: hash,
+                reports: BTreeMap::new(),
+            },
+        );
         while self.checks.len() > MAX_HASH_REPORTS {
             self.checks.pop_first();
         }
@@ -57,9 +63,13 @@ impl CorruptionChecker {
 
     /// Compares this member's hash with the reports of the voters.
     pub fn result(&self, index: u64, voters: &[u64]) -> HashCheckResult {
-        let Some(check) = self.checks.get(&index) else { return HashCheckResult::Pending };
-        let reported: Vec<u64> =
-            voters.iter().filter_map(|voter| check.reports.get(voter).copied()).collect();
+        let Some(check) = self.checks.get(&index) else {
+            return HashCheckResult::Pending;
+        };
+        let reported: Vec<u64> = voters
+            .iter()
+            .filter_map(|voter| check.reports.get(voter).copied())
+            .collect();
         let majority = reported.iter().find(|hash| {
             let same = reported.iter().filter(|other| other == hash).count();
             same * 2 > voters.len()
@@ -67,7 +77,9 @@ impl CorruptionChecker {
         match majority {
             Some(hash) if *hash == check.local => HashCheckResult::Consistent,
             Some(_) => HashCheckResult::Corrupt,
-            None if reported.len() == voters.len() && !reported.is_empty() => HashCheckResult::NoMajority,
+            None if reported.len() == voters.len() && !reported.is_empty() => {
+                HashCheckResult::NoMajority
+            }
             None => HashCheckResult::Pending,
         }
     }
@@ -83,7 +95,11 @@ mod tests {
         for (member, hash) in reports {
             checker.record_hash(5, *member, *hash);
         }
-        assert_eq!(checker.result(5, voters), expected, "{own} {voters:?} {reports:?}");
+        assert_eq!(
+            checker.result(5, voters),
+            expected,
+            "{own} {voters:?} {reports:?}"
+        );
     }
 
     #[test]
@@ -95,8 +111,18 @@ mod tests {
         check(7, &voters, &[(1, 7), (2, 7)], HashCheckResult::Consistent);
         check(8, &voters, &[(1, 7), (2, 7)], HashCheckResult::Corrupt);
         check(8, &voters, &[(1, 7), (2, 8)], HashCheckResult::Pending);
-        check(8, &voters, &[(1, 7), (2, 8), (3, 7)], HashCheckResult::Corrupt);
-        check(7, &voters, &[(1, 7), (2, 8), (3, 9)], HashCheckResult::NoMajority);
+        check(
+            8,
+            &voters,
+            &[(1, 7), (2, 8), (3, 7)],
+            HashCheckResult::Corrupt,
+        );
+        check(
+            7,
+            &voters,
+            &[(1, 7), (2, 8), (3, 9)],
+            HashCheckResult::NoMajority,
+        );
         check(7, &[1, 2], &[(1, 7), (2, 8)], HashCheckResult::NoMajority);
         check(7, &[1], &[(1, 8)], HashCheckResult::Corrupt);
     }
@@ -108,7 +134,11 @@ mod tests {
             checker.record_local_hash(index, index);
         }
         assert_eq!(
-            (checker.checks.len(), checker.local_hash(99), checker.local_hash(1)),
+            (
+                checker.checks.len(),
+                checker.local_hash(99),
+                checker.local_hash(1)
+            ),
             (MAX_HASH_REPORTS, Some(99), None)
         );
         assert_eq!(checker.result(1, &[1]), HashCheckResult::Pending);

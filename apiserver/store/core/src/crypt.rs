@@ -99,7 +99,10 @@ pub enum CryptError {
 impl EncryptionKey {
     /// Creates a key.
     pub fn new(id: u64, material: [u8; 32]) -> Self {
-        Self { id, material: Zeroizing::new(material) }
+        Self {
+            id,
+            material: Zeroizing::new(material),
+        }
     }
 
     /// Returns the key id.
@@ -108,7 +111,8 @@ impl EncryptionKey {
     }
 
     fn derive(&self, purpose: &[u8], magic: &[u8; 8], salt: &[u8; 16]) -> Zeroizing<[u8; 32]> {
-        let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.material[..]));
+        let mut context =
+            hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.material[..]));
         context.update(purpose);
         context.update(magic);
         context.update(salt);
@@ -132,7 +136,10 @@ impl EncryptionKeys {
         let mut retired = self.retired.clone();
         retired.push(self.active.clone());
         retired.retain(|old| old.id != key.id);
-        Self { active: key, retired }
+        Self {
+            active: key,
+            retired,
+        }
     }
 
     /// Returns the id of the active key.
@@ -152,7 +159,14 @@ impl EncryptionKeys {
         rng.fill_bytes(&mut salt);
         let key_id = self.active.id;
         let check = check(&self.active, &magic, &salt);
-        let header = FileHeader { magic, version, key_id, number, salt, check };
+        let header = FileHeader {
+            magic,
+            version,
+            key_id,
+            number,
+            salt,
+            check,
+        };
         Ok((header, FileCipher::new(&self.active, &header)?))
     }
 
@@ -160,7 +174,9 @@ impl EncryptionKeys {
     pub fn open(&self, header: &FileHeader) -> Result<FileCipher, CryptError> {
         let id = header.key_id;
         let mut keys = std::iter::once(&self.active).chain(&self.retired);
-        let key = keys.find(|key| key.id == id).ok_or(CryptError::UnknownKey { id })?;
+        let key = keys
+            .find(|key| key.id == id)
+            .ok_or(CryptError::UnknownKey { id })?;
         if check(key, &header.magic, &header.salt) != header.check {
             return Err(CryptError::WrongKey { id });
         }
@@ -203,7 +219,10 @@ impl FileHeader {
         let word = |at: usize| le_u64(&data[at..at + 8]);
         let version = le_u32(&data[8..12]);
         if version > max_version {
-            return Err(CryptError::Version { found: version, known: max_version });
+            return Err(CryptError::Version {
+                found: version,
+                known: max_version,
+            });
         }
         let mut header = Self {
             magic: *magic,
@@ -223,7 +242,9 @@ impl FileHeader {
 pub fn key_id(data: &[u8]) -> Option<u64> {
     let magic = data.first_chunk()?;
     // Error ignored: this only probes for a header.
-    FileHeader::decode(data, magic, u32::MAX).ok().map(|header| header.key_id)
+    FileHeader::decode(data, magic, u32::MAX)
+        .ok()
+        .map(|header| header.key_id)
 }
 
 /// Decodes the first four bytes as a little-endian number; missing bytes count as zero.
@@ -233,7 +254,10 @@ pub(crate) fn le_u32(data: &[u8]) -> u32 {
 
 /// Decodes the first eight bytes as a little-endian number; missing bytes count as zero.
 pub(crate) fn le_u64(data: &[u8]) -> u64 {
-    data.iter().take(8).rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    data.iter()
+        .take(8)
+        .rev()
+        .fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
 // === impl FileCipher ===
@@ -242,13 +266,22 @@ impl FileCipher {
     fn new(key: &EncryptionKey, header: &FileHeader) -> Result<Self, CryptError> {
         let derived = key.derive(b"orlop file key", &header.magic, &header.salt);
         let key = UnboundKey::new(&AES_256_GCM, &derived[..]).map_err(|_| CryptError::Cipher)?;
-        Ok(Self { key: LessSafeKey::new(key) })
+        Ok(Self {
+            key: LessSafeKey::new(key),
+        })
     }
 
     /// Encrypts `text` in place and returns the tag, which must follow the encrypted data. `context` is
     /// authenticated, but not encrypted.
-    pub fn seal(&self, number: u64, context: &[u8], text: &mut [u8]) -> Result<[u8; TAG_LEN], CryptError> {
-        let sealed = self.key.seal_in_place_separate_tag(nonce(number), Aad::from(context), text);
+    pub fn seal(
+        &self,
+        number: u64,
+        context: &[u8],
+        text: &mut [u8],
+    ) -> Result<[u8; TAG_LEN], CryptError> {
+        let sealed = self
+            .key
+            .seal_in_place_separate_tag(nonce(number), Aad::from(context), text);
         let tag: Tag = sealed.map_err(|_| CryptError::Cipher)?;
         let mut out = [0; TAG_LEN];
         out.copy_from_slice(tag.as_ref());
@@ -256,13 +289,27 @@ impl FileCipher {
     }
 
     /// Decrypts data with its tag in place. Returns the length of the plaintext.
-    pub fn open(&self, number: u64, context: &[u8], sealed: &mut [u8]) -> Result<usize, CryptError> {
-        let opened = self.key.open_in_place(nonce(number), Aad::from(context), sealed);
-        opened.map(|text| text.len()).map_err(|_| CryptError::AuthenticationFailed)
+    pub fn open(
+        &self,
+        number: u64,
+        context: &[u8],
+        sealed: &mut [u8],
+    ) -> Result<usize, CryptError> {
+        let opened = self
+            .key
+            .open_in_place(nonce(number), Aad::from(context), sealed);
+        opened
+            .map(|text| text.len())
+            .map_err(|_| CryptError::AuthenticationFailed)
     }
 
     /// Decrypts owned data with its tag.
-    pub fn open_owned(&self, number: u64, context: &[u8], mut sealed: Vec<u8>) -> Result<Bytes, CryptError> {
+    pub fn open_owned(
+        &self,
+        number: u64,
+        context: &[u8],
+        mut sealed: Vec<u8>,
+    ) -> Result<Bytes, CryptError> {
         let len = self.open(number, context, &mut sealed)?;
         sealed.truncate(len);
         Ok(sealed.into())

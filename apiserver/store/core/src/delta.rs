@@ -31,12 +31,17 @@ impl Delta {
         // for as long as the delta lives.
         let mut buffer = vec![0; get_maximum_output_size(value.len())];
         let size = compress_into_with_dict(value, &mut buffer, base).ok()?;
-        (size < value.len() / 2).then(|| Self { block: buffer[..size].into(), length })
+        (size < value.len() / 2).then(|| Self {
+            block: buffer[..size].into(),
+            length,
+        })
     }
 
     /// Restores the value, or returns `None` if the delta was made from another base.
     pub(crate) fn apply(&self, base: &[u8]) -> Option<Bytes> {
-        decompress_with_dict(&self.block, self.length as usize, base).ok().map(Bytes::from)
+        decompress_with_dict(&self.block, self.length as usize, base)
+            .ok()
+            .map(Bytes::from)
     }
 
     /// Returns the length of the value that this delta restores.
@@ -57,7 +62,9 @@ mod tests {
     use super::*;
 
     fn text(number: usize) -> String {
-        (0..40).map(|line| format!("{{\"line\":{line},\"of\":\"{}\"}}", number * line)).collect()
+        (0..40)
+            .map(|line| format!("{{\"line\":{line},\"of\":\"{}\"}}", number * line))
+            .collect()
     }
 
     #[test]
@@ -66,7 +73,10 @@ mod tests {
         let new = format!("{}{{\"more\":true}}", text(7));
         let delta = Delta::diff(old.as_bytes(), new.as_bytes()).expect("much smaller");
         assert!(delta.size() < 64, "{}", delta.size());
-        assert_eq!(delta.apply(new.as_bytes()).expect("the same base"), old.as_bytes());
+        assert_eq!(
+            delta.apply(new.as_bytes()).expect("the same base"),
+            old.as_bytes()
+        );
     }
 
     #[test]

@@ -48,7 +48,12 @@ pub(crate) struct PreviousMeta {
 impl KvEvent {
     /// Creates an event for tests of event consumers. [`EventHistory`](crate::history::EventHistory) cannot undo it.
     pub fn for_tests(revision: u64, key: impl Into<Bytes>, change: KvChange) -> Self {
-        Self { revision, key: key.into(), change, previous_meta: None }
+        Self {
+            revision,
+            key: key.into(),
+            change,
+            previous_meta: None,
+        }
     }
 
     /// Returns the value before the change.
@@ -65,8 +70,13 @@ impl KvEvent {
     /// Returns the approximate memory use in bytes.
     pub fn size(&self) -> usize {
         let values = match &self.change {
-            KvChange::Put { value, previous } => value.len() + previous.as_ref().map_or(0, Bytes::len),
-            KvChange::Delete { final_value, previous } => final_value.len() + previous.len(),
+            KvChange::Put { value, previous } => {
+                value.len() + previous.as_ref().map_or(0, Bytes::len)
+            }
+            KvChange::Delete {
+                final_value,
+                previous,
+            } => final_value.len() + previous.len(),
         };
         values + self.key.len() + Self::OVERHEAD
     }

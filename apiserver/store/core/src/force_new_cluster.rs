@@ -27,22 +27,36 @@ pub struct ReplayError {
 /// Applies a member's complete log and returns the resulting state. Its last entries may never have been committed;
 /// without the other members this cannot be known.
 pub fn replay(recovered: RecoveredState) -> Result<CheckpointData, ReplayError> {
-    let RecoveredState { checkpoint, entries, .. } = recovered;
+    let RecoveredState {
+        checkpoint,
+        entries,
+        ..
+    } = recovered;
     let conf_state = checkpoint.conf_state.clone();
     let mut state = checkpoint.into_state();
-    for entry in
-        entries.iter().filter(|entry| entry.index > state.applied().index).cloned().collect::<Vec<_>>()
+    for entry in entries
+        .iter()
+        .filter(|entry| entry.index > state.applied().index)
+        .cloned()
+        .collect::<Vec<_>>()
     {
         if entry.entry_type == EntryType::EntryConfChange {
-            change_members(&mut state.members, &entry.data)
-                .map_err(|error| ReplayError { index: entry.index, reason: error.to_string() })?;
+            change_members(&mut state.members, &entry.data).map_err(|error| ReplayError {
+                index: entry.index,
+                reason: error.to_string(),
+            })?;
         } else if entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty() {
-            let command = command::decode(&entry.data)
-                .map_err(|error| ReplayError { index: entry.index, reason: error.to_string() })?;
+            let command = command::decode(&entry.data).map_err(|error| ReplayError {
+                index: entry.index,
+                reason: error.to_string(),
+            })?;
             // No client waits for the outcome.
             let _ = state.apply(&command, entry.index, &mut Vec::new());
         }
-        state.advance(LogPosition { index: entry.index, term: entry.term });
+        state.advance(LogPosition {
+            index: entry.index,
+            term: entry.term,
+        });
     }
     Ok(CheckpointData {
         applied: state.applied(),
@@ -80,9 +94,15 @@ pub fn force_new_cluster(checkpoint: CheckpointData, id: u64, member: Member) ->
     snapshot.compacted_revision = snapshot.revision;
     CheckpointData {
         applied: INITIAL_POSITION,
-        conf_state: ConfState { voters: vec![id], ..ConfState::default() },
+        conf_state: ConfState {
+            voters: vec![id],
+            ..ConfState::default()
+        },
         sessions: checkpoint.sessions,
-        members: Membership { known: [(id, member)].into(), removed },
+        members: Membership {
+            known: [(id, member)].into(),
+            removed,
+        },
         from_leader: false,
         snapshot,
     }
@@ -96,12 +116,24 @@ mod tests {
     #[test]
     fn changes_of_the_members_since_the_checkpoint_count() {
         let mut members = Membership::of(&[1, 2]);
-        let member = Member { name: "s3".to_owned(), address: "10.0.0.3:6443".to_owned() };
-        let context = ConfChangeContext { member: member.clone(), ..ConfChangeContext::default() };
+        let member = Member {
+            name: "s3".to_owned(),
+            address: "10.0.0.3:6443".to_owned(),
+        };
+        let context = ConfChangeContext {
+            member: member.clone(),
+            ..ConfChangeContext::default()
+        };
 
-        for (kind, id) in [(ConfChangeType::AddLearnerNode, 3), (ConfChangeType::RemoveNode, 2)] {
-            let mut change =
-                ConfChange { node_id: id, context: context.encode().into(), ..ConfChange::default() };
+        for (kind, id) in [
+            (ConfChangeType::AddLearnerNode, 3),
+            (ConfChangeType::RemoveNode, 2),
+        ] {
+            let mut change = ConfChange {
+                node_id: id,
+                context: context.encode().into(),
+                ..ConfChange::default()
+            };
             change.set_change_type(kind);
             change_members(&mut members, &change.write_to_bytes().unwrap()).unwrap();
         }
@@ -122,17 +154,25 @@ mod tests {
             snapshot,
             ..CheckpointData::default()
         };
-        let member = Member { name: "s2".to_owned(), address: "10.0.0.2:6443".to_owned() };
+        let member = Member {
+            name: "s2".to_owned(),
+            address: "10.0.0.2:6443".to_owned(),
+        };
         let after = force_new_cluster(before, 2, member.clone());
         assert_eq!(after.applied, INITIAL_POSITION);
         assert_eq!(after.conf_state.voters, [2]);
         assert_eq!(after.members.get(2), Some(&member));
         assert!(
-            after.members.was_removed(1) && after.members.was_removed(3) && !after.members.was_removed(2)
+            after.members.was_removed(1)
+                && after.members.was_removed(3)
+                && !after.members.was_removed(2)
         );
         assert_eq!(after.members.next_member_id(), 4);
         assert_eq!(after.snapshot.hash(), hash);
         assert_eq!(after.snapshot.revision(), revision + REVISION_BUMP);
-        assert_eq!(after.snapshot.compacted_revision(), after.snapshot.revision());
+        assert_eq!(
+            after.snapshot.compacted_revision(),
+            after.snapshot.revision()
+        );
     }
 }

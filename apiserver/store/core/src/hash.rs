@@ -1,6 +1,10 @@
 //! State hash: the sum of the hashes of all live entries, so each write updates it cheaply.
 
-const SEEDS: [u64; 3] = [0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb];
+const SEEDS: [u64; 3] = [
+    0x9e37_79b9_7f4a_7c15,
+    0xbf58_476d_1ce4_e5b9,
+    0x94d0_49bb_1331_11eb,
+];
 
 /// Returns the hash of one live entry. The state hash is the wrapping sum over all entries.
 pub fn entry(key: &[u8], revision: u64, value: &[u8]) -> u64 {
@@ -13,10 +17,14 @@ fn bytes(seed: u64, data: &[u8]) -> u64 {
     let mut hash = fold(seed ^ data.len() as u64, SEEDS[1]);
     let (chunks, rest) = data.as_chunks::<16>();
     for chunk in chunks {
-        hash = fold(word(&chunk[..8]) ^ SEEDS[1] ^ hash, word(&chunk[8..]) ^ SEEDS[2]) ^ hash.rotate_left(23);
+        hash = fold(
+            word(&chunk[..8]) ^ SEEDS[1] ^ hash,
+            word(&chunk[8..]) ^ SEEDS[2],
+        ) ^ hash.rotate_left(23);
     }
     for part in rest.chunks(8) {
-        hash = fold(word(part) ^ hash ^ SEEDS[0], part.len() as u64 ^ SEEDS[2]) ^ hash.rotate_left(23);
+        hash =
+            fold(word(part) ^ hash ^ SEEDS[0], part.len() as u64 ^ SEEDS[2]) ^ hash.rotate_left(23);
     }
     hash
 }

@@ -107,14 +107,23 @@ enum NewValue {
 
 impl Default for HistoryLimits {
     fn default() -> Self {
-        Self { bytes: 32 << 20, age_ms: 5 * 60 * 1000 }
+        Self {
+            bytes: 32 << 20,
+            age_ms: 5 * 60 * 1000,
+        }
     }
 }
 
 impl EventHistory {
     /// Creates an empty history that starts after `revision`.
     pub fn new(revision: u64, limits: HistoryLimits) -> Self {
-        Self { events: VecDeque::new(), compacted_revision: revision, bytes: 0, limits, data_bytes: 0 }
+        Self {
+            events: VecDeque::new(),
+            compacted_revision: revision,
+            bytes: 0,
+            limits,
+            data_bytes: 0,
+        }
     }
 
     /// Returns the compacted revision: events up to and including it are no longer available.
@@ -188,29 +197,40 @@ impl EventHistory {
     /// Values are rebuilt only from later events of the same key, so the filter drops nothing that is needed.
     fn slice(&self, first: usize, end: usize, matches: impl Fn(&[u8]) -> bool) -> EventSlice {
         let revision = |at: usize| self.compacted_revision + 1 + at as u64;
-        let stored =
-            (first..).zip(self.events.range(first..)).filter(|(_, (_, stored))| matches(stored.key()));
+        let stored = (first..)
+            .zip(self.events.range(first..))
+            .filter(|(_, (_, stored))| matches(stored.key()));
         EventSlice {
             revisions: revision(first)..revision(end),
-            stored: stored.map(|(at, (_, stored))| (revision(at), stored.clone())).collect(),
+            stored: stored
+                .map(|(at, (_, stored))| (revision(at), stored.clone()))
+                .collect(),
         }
     }
 
     fn offset(&self, revision: u64) -> Result<usize, CompactedError> {
         let later = revision
             .checked_sub(self.compacted_revision)
-            .ok_or(CompactedError { requested: revision, oldest: self.compacted_revision })?;
-        Ok(usize::try_from(later).unwrap_or(usize::MAX).min(self.events.len()))
+            .ok_or(CompactedError {
+                requested: revision,
+                oldest: self.compacted_revision,
+            })?;
+        Ok(usize::try_from(later)
+            .unwrap_or(usize::MAX)
+            .min(self.events.len()))
     }
 
     /// Drops the value of the event at `revision`: the newest event contains it as its previous value.
     fn drop_value(&mut self, revision: u64) {
-        let Some(at) =
-            revision.checked_sub(self.compacted_revision + 1).and_then(|at| usize::try_from(at).ok())
+        let Some(at) = revision
+            .checked_sub(self.compacted_revision + 1)
+            .and_then(|at| usize::try_from(at).ok())
         else {
             return;
         };
-        let Some((_, stored)) = self.events.get_mut(at) else { return };
+        let Some((_, stored)) = self.events.get_mut(at) else {
+            return;
+        };
         self.bytes -= stored.size();
         stored.drop_value();
         self.bytes += stored.size();
@@ -224,7 +244,9 @@ impl EventSlice {
     /// history itself, if large objects had small changes.
     pub fn rebuilt_bytes(&self, live: &Snapshot) -> usize {
         let unpacked = |key: &Bytes| {
-            live.get(key).filter(|entry| entry.stored().is_packed()).map_or(0, KeyValue::value_len)
+            live.get(key)
+                .filter(|entry| entry.stored().is_packed())
+                .map_or(0, KeyValue::value_len)
         };
         let rebuilt = self.stored.iter().map(|(_, stored)| match stored {
             StoredEvent::Created { key, .. } => unpacked(key),
@@ -248,8 +270,9 @@ impl EventSlice {
         let mut events = Vec::new();
         for (revision, stored) in self.stored.iter().rev() {
             let is_requested = self.revisions.contains(revision);
-            let replaced_revision =
-                stored.replaced_revision().filter(|revision| *revision >= self.revisions.start);
+            let replaced_revision = stored
+                .replaced_revision()
+                .filter(|revision| *revision >= self.revisions.start);
             if !is_requested && replaced_revision.is_none() {
                 continue;
             }
@@ -268,7 +291,10 @@ impl EventSlice {
     /// Returns the events and the newest revision that was searched.
     pub fn recent(self, live: &Snapshot) -> EventsSince {
         let newest = self.revisions.end - 1;
-        EventsSince { events: self.events(live), newest }
+        EventsSince {
+            events: self.events(live),
+            newest,
+        }
     }
 }
 
@@ -277,11 +303,23 @@ impl EventSlice {
 impl StoredEvent {
     fn new(event: &Arc<KvEvent>) -> Self {
         let (written, previous, is_deletion) = match &event.change {
-            KvChange::Put { value, previous: Some(previous) } => (value, previous, false),
-            KvChange::Delete { final_value, previous } => (final_value, previous, true),
-            KvChange::Put { value, previous: None } => {
+            KvChange::Put {
+                value,
+                previous: Some(previous),
+            } => (value, previous, false),
+            KvChange::Delete {
+                final_value,
+                previous,
+            } => (final_value, previous, true),
+            KvChange::Put {
+                value,
+                previous: None,
+            } => {
                 let length = u32::try_from(value.len()).unwrap_or(u32::MAX);
-                return Self::Created { key: event.key.clone(), length };
+                return Self::Created {
+                    key: event.key.clone(),
+                    length,
+                };
             }
         };
         match event.previous_meta.zip(Delta::diff(previous, written)) {
@@ -291,7 +329,9 @@ impl StoredEvent {
                 written: if is_deletion {
                     NewValue::Inline(written.clone())
                 } else {
-                    NewValue::Live { length: written.len() }
+                    NewValue::Live {
+                        length: written.len(),
+                    }
                 },
                 previous_meta,
                 delta,
@@ -346,16 +386,37 @@ impl StoredEvent {
 
     /// Rebuilds the event. `replaced` has the previous values of later events, by the revision that wrote them; the
     /// value of this event is removed from it.
-    fn event(&self, revision: u64, live: &Snapshot, replaced: &mut BTreeMap<u64, Bytes>) -> Arc<KvEvent> {
+    fn event(
+        &self,
+        revision: u64,
+        live: &Snapshot,
+        replaced: &mut BTreeMap<u64, Bytes>,
+    ) -> Arc<KvEvent> {
         // The value can always be rebuilt: if it is no longer live, the event that replaced or deleted it contains
         // it, and events are dropped oldest first.
         let mut take_value = || replaced.remove(&revision).unwrap_or_default();
-        let live_value = || live.get(self.key()).map(KeyValue::value).unwrap_or_default();
+        let live_value = || {
+            live.get(self.key())
+                .map(KeyValue::value)
+                .unwrap_or_default()
+        };
         let (key, change, previous_meta) = match self {
-            Self::Created { key, .. } => (key, KvChange::Put { value: live_value(), previous: None }, None),
-            Self::CreatedThenReplaced { key } => {
-                (key, KvChange::Put { value: take_value(), previous: None }, None)
-            }
+            Self::Created { key, .. } => (
+                key,
+                KvChange::Put {
+                    value: live_value(),
+                    previous: None,
+                },
+                None,
+            ),
+            Self::CreatedThenReplaced { key } => (
+                key,
+                KvChange::Put {
+                    value: take_value(),
+                    previous: None,
+                },
+                None,
+            ),
             Self::Packed(packed) => {
                 let written = match &packed.written {
                     NewValue::Inline(value) => value.clone(),
@@ -364,14 +425,25 @@ impl StoredEvent {
                 };
                 let previous = packed.delta.apply(&written).unwrap_or_default();
                 let change = match packed.is_deletion {
-                    true => KvChange::Delete { final_value: written, previous },
-                    false => KvChange::Put { value: written, previous: Some(previous) },
+                    true => KvChange::Delete {
+                        final_value: written,
+                        previous,
+                    },
+                    false => KvChange::Put {
+                        value: written,
+                        previous: Some(previous),
+                    },
                 };
                 (&packed.key, change, Some(packed.previous_meta))
             }
             Self::Full(event) => return event.clone(),
         };
-        Arc::new(KvEvent { revision, key: key.clone(), change, previous_meta })
+        Arc::new(KvEvent {
+            revision,
+            key: key.clone(),
+            change,
+            previous_meta,
+        })
     }
 }
 

@@ -84,21 +84,32 @@ pub fn read(disk: &dyn Disk) -> Result<Option<Result<Vec<SegmentEntry>, DecodeEr
 }
 
 fn decode(data: &Bytes) -> Result<Vec<SegmentEntry>, DecodeError> {
-    if data.len() < HEAD || !data.starts_with(MAGIC) || crc32fast::hash(&data[HEAD..]) != le_u32(&data[8..]) {
+    if data.len() < HEAD
+        || !data.starts_with(MAGIC)
+        || crc32fast::hash(&data[HEAD..]) != le_u32(&data[8..])
+    {
         return Err(DecodeError::Truncated);
     }
     let body = data.slice(HEAD..);
     let mut input = ByteReader::new(&body);
     match input.u8()? {
         VERSION => {}
-        found => return Err(DecodeError::Version { found: found.into() }),
+        found => {
+            return Err(DecodeError::Version {
+                found: found.into(),
+            });
+        }
     }
     let count = input.count(3)?;
     let mut segments = Vec::with_capacity(count);
     for _ in 0..count {
         let number = input.varint()?;
         let len = input.varint()?;
-        segments.push(SegmentEntry { number, len, last_index: input.optional()? });
+        segments.push(SegmentEntry {
+            number,
+            len,
+            last_index: input.optional()?,
+        });
     }
     input.end()?;
     Ok(segments)
@@ -113,8 +124,16 @@ mod tests {
     fn manifest_is_replaced_and_verified() {
         let disk = SimDisk::new();
         assert_eq!(read(&disk), Ok(None));
-        let closed = SegmentEntry { number: 7, len: 1000, last_index: Some(12) };
-        let active = SegmentEntry { number: 8, len: 1 << 24, last_index: None };
+        let closed = SegmentEntry {
+            number: 7,
+            len: 1000,
+            last_index: Some(12),
+        };
+        let active = SegmentEntry {
+            number: 8,
+            len: 1 << 24,
+            last_index: None,
+        };
         for segments in [vec![closed], vec![closed, active]] {
             write(&disk, &segments).unwrap();
             assert_eq!(read(&disk), Ok(Some(Ok(segments))));

@@ -48,7 +48,10 @@ impl Membership {
     /// Creates a membership with ids only.
     #[cfg(test)]
     pub(crate) fn of(ids: &[u64]) -> Self {
-        Self { known: ids.iter().map(|id| (*id, Member::default())).collect(), removed: BTreeSet::new() }
+        Self {
+            known: ids.iter().map(|id| (*id, Member::default())).collect(),
+            removed: BTreeSet::new(),
+        }
     }
 
     /// Returns the current members, ordered by id.
@@ -68,7 +71,11 @@ impl Membership {
 
     /// Returns an id that no current or removed member has.
     pub fn next_member_id(&self) -> u64 {
-        let highest = self.known.last_key_value().map(|(id, _)| *id).max(self.removed.last().copied());
+        let highest = self
+            .known
+            .last_key_value()
+            .map(|(id, _)| *id)
+            .max(self.removed.last().copied());
         highest.unwrap_or(0) + 1
     }
 
@@ -94,7 +101,10 @@ impl Membership {
         let count = input.count(3)?;
         let known = (0..count).map(|_| Ok((input.varint()?, Member::decode(input)?)));
         let known = known.collect::<Result<_, DecodeError>>()?;
-        Ok(Self { known, removed: input.numbers()?.into_iter().collect() })
+        Ok(Self {
+            known,
+            removed: input.numbers()?.into_iter().collect(),
+        })
     }
 }
 
@@ -108,7 +118,10 @@ impl Member {
 
     pub(crate) fn decode(input: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
         let mut text = || Ok(String::from_utf8_lossy(&input.bytes()?).into_owned());
-        Ok(Self { name: text()?, address: text()? })
+        Ok(Self {
+            name: text()?,
+            address: text()?,
+        })
     }
 }
 
@@ -124,8 +137,14 @@ impl ConfChangeContext {
 
     pub(crate) fn decode(data: &Bytes) -> Result<Self, DecodeError> {
         let mut input = ByteReader::new(data);
-        let [member, incarnation, number] = input.numbers()?[..] else { return Err(DecodeError::Range) };
-        let context = Self { proposer: (member, incarnation), number, member: Member::decode(&mut input)? };
+        let [member, incarnation, number] = input.numbers()?[..] else {
+            return Err(DecodeError::Range);
+        };
+        let context = Self {
+            proposer: (member, incarnation),
+            number,
+            member: Member::decode(&mut input)?,
+        };
         input.end()?;
         Ok(context)
     }
@@ -149,7 +168,10 @@ mod tests {
 
     #[test]
     fn encode_decode_round_trip() {
-        let member = Member { name: "a".into(), address: "b:1".into() };
+        let member = Member {
+            name: "a".into(),
+            address: "b:1".into(),
+        };
         let mut members = Membership::default();
         members.set(7, member.clone());
         members.remove(5);
@@ -157,7 +179,14 @@ mod tests {
         members.encode(&mut out);
         let data = Bytes::from(out.finish());
         assert_eq!(Membership::decode(&mut ByteReader::new(&data)), Ok(members));
-        let context = ConfChangeContext { proposer: (1, 2), number: 3, member };
-        assert_eq!(ConfChangeContext::decode(&context.encode().into()), Ok(context));
+        let context = ConfChangeContext {
+            proposer: (1, 2),
+            number: 3,
+            member,
+        };
+        assert_eq!(
+            ConfChangeContext::decode(&context.encode().into()),
+            Ok(context)
+        );
     }
 }

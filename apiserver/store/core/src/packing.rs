@@ -67,7 +67,12 @@ struct Sweep {
 impl Packer {
     /// Creates a packer for a value of `key`. It follows the value of that key in `snapshot`, or else the previous one.
     pub(crate) fn at(snapshot: &Snapshot, key: &Bytes) -> Self {
-        Self { previous: snapshot.objects.get_prev(key).map(|(_, entry)| entry.stored().clone()) }
+        Self {
+            previous: snapshot
+                .objects
+                .get_prev(key)
+                .map(|(_, entry)| entry.stored().clone()),
+        }
     }
 
     /// Returns the entry, packed if its value is similar to the previous one.
@@ -91,14 +96,17 @@ impl Packer {
         let value = entry.stored();
         let previous = self.previous.as_ref()?;
         // A value may become the last user of its base, which therefore must not be much larger.
-        if value.is_packed() || value.len() < MIN_VALUE_BYTES || previous.base().len() > 2 * value.len() {
+        if value.is_packed()
+            || value.len() < MIN_VALUE_BYTES
+            || previous.base().len() > 2 * value.len()
+        {
             return None;
         }
         let packed = value.packed_like(previous)?;
         let is_similar = packed.own_bytes() <= SMALL_DELTA_BYTES.max(value.len() / 3);
         // A mediocre base would be passed on for ever. The larger the deltas are, the sooner it is replaced.
-        let lot =
-            hash::entry(&[], entry.mod_revision, &[]) as usize % (DELTA_BYTES_PER_BASE_BYTE * value.len());
+        let lot = hash::entry(&[], entry.mod_revision, &[]) as usize
+            % (DELTA_BYTES_PER_BASE_BYTE * value.len());
         (is_similar && lot >= packed.own_bytes()).then_some(packed)
     }
 }
@@ -108,14 +116,20 @@ impl Packer {
 impl Sweeper {
     /// Creates a sweeper for a state whose values were packed while it was loaded.
     pub(crate) fn after_loading(live: &Snapshot) -> Self {
-        Self { swept_revision: live.revision, sweep: None }
+        Self {
+            swept_revision: live.revision,
+            sweep: None,
+        }
     }
 
     /// Does a bounded amount of work. Returns the time until the next step, or `None` if only writes can cause one.
     pub(crate) fn step(&mut self, live: &mut Snapshot) -> Option<Duration> {
         let Some(sweep) = &mut self.sweep else {
             let is_due = self.has_backlog(live, MIN_SWEEP_WRITES);
-            self.sweep = is_due.then(|| Sweep { revision: live.revision, ..Sweep::default() });
+            self.sweep = is_due.then(|| Sweep {
+                revision: live.revision,
+                ..Sweep::default()
+            });
             return is_due.then_some(MIN_AGE);
         };
         if sweep.advance(live, self.swept_revision) {
@@ -133,7 +147,8 @@ impl Sweeper {
 
     fn has_backlog(&self, live: &Snapshot, min_writes: u64) -> bool {
         let writes = live.revision.saturating_sub(self.swept_revision);
-        live.data_bytes > MIN_STORE_BYTES && writes >= min_writes.max(live.len() as u64 / KEYS_PER_WRITE)
+        live.data_bytes > MIN_STORE_BYTES
+            && writes >= min_writes.max(live.len() as u64 / KEYS_PER_WRITE)
     }
 }
 

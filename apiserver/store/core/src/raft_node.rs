@@ -30,7 +30,8 @@ use crate::recovery::RecoveredState;
 use crate::state::StateMachine;
 
 pub use interface::{
-    AppliedBatch, ConfChangeError, ConfChangeRequest, RaftAction, RaftEvent, RaftSettings, RequestError,
+    AppliedBatch, ConfChangeError, ConfChangeRequest, RaftAction, RaftEvent, RaftSettings,
+    RequestError,
 };
 
 use batching::ProposalBatcher;
@@ -121,10 +122,18 @@ impl RaftNode {
         seed: u64,
         now_ms: i64,
     ) -> raft::Result<Self> {
-        let RecoveredState { checkpoint, hard_state, entries, .. } = recovered;
+        let RecoveredState {
+            checkpoint,
+            hard_state,
+            entries,
+            ..
+        } = recovered;
         let log_bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
-        let last_unpublished_index =
-            replay::last_unpublished_index(&entries, hard_state.commit, settings.replay_event_bytes);
+        let last_unpublished_index = replay::last_unpublished_index(
+            &entries,
+            hard_state.commit,
+            settings.replay_event_bytes,
+        );
 
         let applied = checkpoint.applied;
         let conf_state = checkpoint.conf_state.clone();
@@ -145,7 +154,11 @@ impl RaftNode {
             state,
             settings,
             incarnation,
-            proposals: ProposalTracker::new(settings.member, incarnation, settings.max_inflight_proposals),
+            proposals: ProposalTracker::new(
+                settings.member,
+                incarnation,
+                settings.max_inflight_proposals,
+            ),
             batcher: ProposalBatcher::default(),
             read_queue: ReadIndexQueue::default(),
             conf_changes: ConfChangeQueue::default(),
@@ -200,7 +213,9 @@ impl RaftNode {
     pub fn handle(&mut self, event: RaftEvent, now_ms: i64) {
         self.now_ms = now_ms;
         match event {
-            RaftEvent::Propose { request_id, txn } => self.proposals.enqueue(request_id, txn, self.tick),
+            RaftEvent::Propose { request_id, txn } => {
+                self.proposals.enqueue(request_id, txn, self.tick)
+            }
             RaftEvent::ReadIndex { request_id } => self.read(request_id),
             RaftEvent::Change { request_id, change } => {
                 self.conf_changes.enqueue(request_id, change, self.tick)
@@ -215,17 +230,22 @@ impl RaftNode {
             RaftEvent::SlowDisk => self.on_slow_disk(),
             RaftEvent::DiskFull => self.on_disk_full(),
             RaftEvent::Tick => self.advance_clock(now_ms),
-            RaftEvent::ExpiryRejected => self.next_expiry_ms = now_ms + self.settings.expiry_batch_ms,
+            RaftEvent::ExpiryRejected => {
+                self.next_expiry_ms = now_ms + self.settings.expiry_batch_ms
+            }
             RaftEvent::TriggerCheckpoint => self.checkpoint.wanted = true,
             RaftEvent::CheckpointWritten { index } => {
                 self.checkpoint.running = false;
-                self.log_bytes = self.log_bytes.saturating_sub(self.checkpoint.started_at_bytes);
+                self.log_bytes = self
+                    .log_bytes
+                    .saturating_sub(self.checkpoint.started_at_bytes);
                 self.checkpoint.retry_at_bytes = 0;
                 self.actions.push_back(RaftAction::PurgeLog { index });
             }
             RaftEvent::CheckpointFailed => {
                 self.checkpoint.running = false;
-                self.checkpoint.retry_at_bytes = self.log_bytes + self.settings.checkpoint_log_bytes / 4;
+                self.checkpoint.retry_at_bytes =
+                    self.log_bytes + self.settings.checkpoint_log_bytes / 4;
             }
         }
     }
@@ -312,14 +332,22 @@ impl RaftNode {
     /// Returns the Raft match index of each member. Empty if this member is not the leader.
     pub fn match_indexes(&self) -> BTreeMap<u64, u64> {
         let progress = self.raft.raft.prs().iter().filter(|_| self.is_leader());
-        progress.map(|(member, progress)| (*member, progress.matched)).collect()
+        progress
+            .map(|(member, progress)| (*member, progress.matched))
+            .collect()
     }
 
     /// Returns the best candidate for a leadership transfer: the other voter with the highest match index.
     pub fn transferee_candidate(&self) -> Option<u64> {
         let matched = self.match_indexes();
-        let others = self.conf_state().voters.iter().filter(|voter| **voter != self.settings.member);
-        others.copied().max_by_key(|voter| matched.get(voter).copied().unwrap_or(0))
+        let others = self
+            .conf_state()
+            .voters
+            .iter()
+            .filter(|voter| **voter != self.settings.member);
+        others
+            .copied()
+            .max_by_key(|voter| matched.get(voter).copied().unwrap_or(0))
     }
 
     /// Returns whether this member has received an initial state. A joining member without one does not know the
@@ -342,7 +370,8 @@ impl RaftNode {
     }
 
     fn halt_removed(&mut self) {
-        self.conf_changes.removed(self.settings.member, &mut self.actions);
+        self.conf_changes
+            .removed(self.settings.member, &mut self.actions);
         self.fail(REMOVED_MESSAGE.into());
     }
 
@@ -370,8 +399,9 @@ impl RaftNode {
         self.on_transferee_vote(&message);
         let from = message.from;
         let responds = message.get_msg_type() == MessageType::MsgAppendResponse;
-        let Some(message) =
-            self.add_forwarded(message).and_then(|message| self.answer_two_member_quorum(message))
+        let Some(message) = self
+            .add_forwarded(message)
+            .and_then(|message| self.answer_two_member_quorum(message))
         else {
             return;
         };
@@ -400,7 +430,11 @@ impl RaftNode {
 
     fn snapshot_sent(&mut self, member: u64, ok: bool) {
         self.flush_before_resend();
-        let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+        let status = if ok {
+            SnapshotStatus::Finish
+        } else {
+            SnapshotStatus::Failure
+        };
         self.raft.report_snapshot(member, status);
         if !ok {
             self.leader_state.transfers.remove(&member);
@@ -447,15 +481,22 @@ impl RaftNode {
         let epoch = (raft.term, raft.state);
         if self.election.epoch != Some(epoch) {
             let min = self.settings.election_ticks;
-            self.election =
-                ElectionTimeout { epoch: Some(epoch), ticks: self.rng.random_range(min..min * 2) };
+            self.election = ElectionTimeout {
+                epoch: Some(epoch),
+                ticks: self.rng.random_range(min..min * 2),
+            };
         }
-        self.raft.raft.set_randomized_election_timeout(self.election.ticks);
+        self.raft
+            .raft
+            .set_randomized_election_timeout(self.election.ticks);
     }
 
     fn maybe_checkpoint(&mut self) {
         let data_bytes = self.state.snapshot().data_bytes();
-        let min_log_bytes = self.settings.checkpoint_log_bytes.max(replay::max_log_bytes(data_bytes));
+        let min_log_bytes = self
+            .settings
+            .checkpoint_log_bytes
+            .max(replay::max_log_bytes(data_bytes));
         let due = self.log_bytes >= min_log_bytes.max(self.checkpoint.retry_at_bytes);
         let is_empty = self.state.applied().index == 0;
         if self.halted || is_empty || self.checkpoint.running || !(due || self.checkpoint.wanted) {
@@ -468,7 +509,8 @@ impl RaftNode {
             started_at_bytes: self.log_bytes,
             ..self.checkpoint
         };
-        self.actions.push_back(RaftAction::Checkpoint(Box::new(self.checkpoint_data())));
+        self.actions
+            .push_back(RaftAction::Checkpoint(Box::new(self.checkpoint_data())));
     }
 
     /// Returns the contents of a checkpoint of the current state. Cheap.

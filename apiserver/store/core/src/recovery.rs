@@ -165,20 +165,34 @@ pub enum LogDecision {
 
 /// Checks that checkpoint and log match, and decides what to do with the log entries.
 pub fn decide(checkpoint: LogPosition, log: &LogSummary) -> Result<LogDecision, RecoveryError> {
-    let last = log.span.map_or(checkpoint.index, |(_, last)| last.max(checkpoint.index));
-    if let Some((first, _)) =
-        log.span.filter(|(first, last)| *last > checkpoint.index && *first > checkpoint.index + 1)
+    let last = log
+        .span
+        .map_or(checkpoint.index, |(_, last)| last.max(checkpoint.index));
+    if let Some((first, _)) = log
+        .span
+        .filter(|(first, last)| *last > checkpoint.index && *first > checkpoint.index + 1)
     {
-        return Err(RecoveryError::Gap { from: checkpoint.index + 1, to: first - 1 });
+        return Err(RecoveryError::Gap {
+            from: checkpoint.index + 1,
+            to: first - 1,
+        });
     }
-    if log.term_at_checkpoint.is_some_and(|term| term != checkpoint.term) {
+    if log
+        .term_at_checkpoint
+        .is_some_and(|term| term != checkpoint.term)
+    {
         if log.received {
             return Ok(LogDecision::DropLog);
         }
-        return Err(RecoveryError::Mismatch { index: checkpoint.index });
+        return Err(RecoveryError::Mismatch {
+            index: checkpoint.index,
+        });
     }
     if log.committed > last {
-        return Err(RecoveryError::Short { last, committed: log.committed });
+        return Err(RecoveryError::Short {
+            last,
+            committed: log.committed,
+        });
     }
     match log.span {
         Some((_, last)) if last > checkpoint.index => Ok(LogDecision::Replay),
@@ -214,7 +228,13 @@ pub fn recover(
 
 /// Reads the state for disaster recovery, without changing the disk. Accepts that the end of the log is lost.
 pub fn salvage(disk: &dyn Disk, keys: &EncryptionKeys) -> Result<RecoveredState, RecoveryError> {
-    recover_from(disk, keys, &FileList::list(disk)?, Purpose::Salvage, &Sequential)
+    recover_from(
+        disk,
+        keys,
+        &FileList::list(disk)?,
+        Purpose::Salvage,
+        &Sequential,
+    )
 }
 
 fn bootstrap(
@@ -224,13 +244,22 @@ fn bootstrap(
     member_info: &Member,
     rng: &mut impl RngCore,
 ) -> Result<(), RecoveryError> {
-    let conf_state = ConfState { voters: vec![member], ..ConfState::default() };
+    let conf_state = ConfState {
+        voters: vec![member],
+        ..ConfState::default()
+    };
     let mut members = Membership::default();
     members.set(member, member_info.clone());
-    let checkpoint =
-        CheckpointData { applied: INITIAL_POSITION, conf_state, members, ..CheckpointData::default() };
+    let checkpoint = CheckpointData {
+        applied: INITIAL_POSITION,
+        conf_state,
+        members,
+        ..CheckpointData::default()
+    };
     let written = checkpoint::write(disk, keys, rng, checkpoint);
-    written.map(|_| ()).map_err(|source| checkpoint_error(checkpoint::name(INITIAL_POSITION.index), source))
+    written
+        .map(|_| ())
+        .map_err(|source| checkpoint_error(checkpoint::name(INITIAL_POSITION.index), source))
 }
 
 /// Recovers a joining member that has not received a snapshot yet: its log has terms and votes, but no entries.
@@ -240,7 +269,15 @@ fn recover_uninitialized(
     names: &FileList,
 ) -> Result<RecoveredState, RecoveryError> {
     let mut notes = Vec::new();
-    let log = LogLoader::read(disk, keys, 0, names, Purpose::Start, &Sequential, &mut notes)?;
+    let log = LogLoader::read(
+        disk,
+        keys,
+        0,
+        names,
+        Purpose::Start,
+        &Sequential,
+        &mut notes,
+    )?;
     // A commit index is only known after the first checkpoint.
     if !log.entries.is_empty() || log.hard_state.commit > 0 {
         return Err(RecoveryError::NoCheckpoint);
@@ -271,8 +308,16 @@ fn recover_from(
     let index = checkpoint.applied.index;
     let mut log = LogLoader::read(disk, keys, index, names, purpose, executor, &mut notes)?;
     let log_summary = LogSummary {
-        span: log.entries.first().zip(log.entries.last()).map(|(first, last)| (first.index, last.index)),
-        term_at_checkpoint: log.entries.iter().find(|entry| entry.index == index).map(|entry| entry.term),
+        span: log
+            .entries
+            .first()
+            .zip(log.entries.last())
+            .map(|(first, last)| (first.index, last.index)),
+        term_at_checkpoint: log
+            .entries
+            .iter()
+            .find(|entry| entry.index == index)
+            .map(|entry| entry.term),
         received: checkpoint.from_leader,
         committed: match purpose {
             Purpose::Start => log.hard_state.commit.max(newest),
@@ -289,18 +334,29 @@ fn recover_from(
     hard_state.commit = hard_state.commit.max(index);
     let first_new = log.entries.partition_point(|entry| entry.index <= index);
     let mut entries = log.entries.split_off(first_new);
-    let has_other_term = log_summary.term_at_checkpoint.is_some_and(|term| term != checkpoint.applied.term);
+    let has_other_term = log_summary
+        .term_at_checkpoint
+        .is_some_and(|term| term != checkpoint.applied.term);
     let ends_before_checkpoint = log_summary.span.is_some_and(|(_, last)| last < index);
     let mut obsolete_segments = Vec::new();
     if decision == LogDecision::DropLog && (ends_before_checkpoint || has_other_term) {
-        let reason =
-            if has_other_term { "does not match the checkpoint" } else { "ends before the checkpoint" };
-        notes.push(format!("discarded the log, which {reason} (checkpoint index {index})"));
+        let reason = if has_other_term {
+            "does not match the checkpoint"
+        } else {
+            "ends before the checkpoint"
+        };
+        notes.push(format!(
+            "discarded the log, which {reason} (checkpoint index {index})"
+        ));
         obsolete_segments = std::mem::take(&mut log.segments);
         entries.clear();
     }
-    let (damaged, old_checkpoints): (Vec<_>, Vec<_>) =
-        names.checkpoints.iter().copied().filter(|found| *found != index).partition(|found| *found > index);
+    let (damaged, old_checkpoints): (Vec<_>, Vec<_>) = names
+        .checkpoints
+        .iter()
+        .copied()
+        .filter(|found| *found != index)
+        .partition(|found| *found > index);
     if purpose == Purpose::Start && !damaged.is_empty() {
         // Delete damaged checkpoints first: a new checkpoint may get the same name.
         for found in &damaged {
@@ -340,7 +396,9 @@ fn load_newest(
                 return Err(RecoveryError::Crypt { file, source });
             }
             Err(source) => {
-                notes.push(format!("{file}: {source}; falling back to the previous checkpoint"));
+                notes.push(format!(
+                    "{file}: {source}; falling back to the previous checkpoint"
+                ));
                 first_error.get_or_insert(checkpoint_error(file, source));
             }
         }
@@ -393,7 +451,9 @@ impl FileList {
                 names.segments.push(segment);
             }
         }
-        names.checkpoints.sort_unstable_by(|left, right| right.cmp(left));
+        names
+            .checkpoints
+            .sort_unstable_by(|left, right| right.cmp(left));
         names.segments.sort_unstable();
         Ok(names)
     }
@@ -425,16 +485,25 @@ impl LogLoader {
         executor: &dyn Executor,
         notes: &mut Vec<String>,
     ) -> Result<Self, RecoveryError> {
-        let mut log = Self { checkpoint, purpose, ..Self::default() };
+        let mut log = Self {
+            checkpoint,
+            purpose,
+            ..Self::default()
+        };
         if purpose == Purpose::Start {
             log.manifest = read_manifest(disk, names, notes)?;
             log.check_manifest(disk, names)?;
         }
         let is_newest = |number: &u64| names.segments.last() == Some(number);
-        let files = executor::map(executor, names.segments.len(), names.segments.iter(), |number| {
-            let is_listed = log.manifest.iter().any(|listed| listed.number == *number);
-            segment_file::read(disk, keys, *number, is_newest(number) && !is_listed)
-        });
+        let files = executor::map(
+            executor,
+            names.segments.len(),
+            names.segments.iter(),
+            |number| {
+                let is_listed = log.manifest.iter().any(|listed| listed.number == *number);
+                segment_file::read(disk, keys, *number, is_newest(number) && !is_listed)
+            },
+        );
         for (number, found) in names.segments.iter().zip(files) {
             log.load(disk, *number, found?, is_newest(number), notes)?;
         }
@@ -446,14 +515,21 @@ impl LogLoader {
         for segment in &self.manifest {
             let file = crate::wal::segment_name(segment.number);
             if !names.segments.contains(&segment.number) {
-                if segment.last_index.is_some_and(|last| last <= self.checkpoint) {
+                if segment
+                    .last_index
+                    .is_some_and(|last| last <= self.checkpoint)
+                {
                     continue;
                 }
                 return Err(RecoveryError::Missing { file });
             }
             let len = disk.open(&file)?.len();
             if len < segment.len {
-                return Err(RecoveryError::Truncated { file, len, expected: segment.len });
+                return Err(RecoveryError::Truncated {
+                    file,
+                    len,
+                    expected: segment.len,
+                });
             }
         }
         Ok(())
@@ -462,7 +538,11 @@ impl LogLoader {
     /// Returns the number after the last segment. A segment that was deleted because its creation was interrupted
     /// leaves no gap.
     fn next_segment(&self, names: &FileList) -> u64 {
-        let last = self.segments.last().map(|segment| segment.number).or(names.segments.last().copied());
+        let last = self
+            .segments
+            .last()
+            .map(|segment| segment.number)
+            .or(names.segments.last().copied());
         last.map_or(1, |last| last + 1)
     }
 
@@ -476,7 +556,12 @@ impl LogLoader {
         notes: &mut Vec<String>,
     ) -> Result<(), RecoveryError> {
         let file = crate::wal::segment_name(number);
-        let Some(SegmentFile { len, uses_retired_key, contents: scanned }) = found else {
+        let Some(SegmentFile {
+            len,
+            uses_retired_key,
+            contents: scanned,
+        }) = found
+        else {
             notes.push(format!("{file}: removed incomplete segment"));
             if self.purpose == Purpose::Start {
                 disk.remove(&file)?;
@@ -494,10 +579,21 @@ impl LogLoader {
             return Err(RecoveryError::Log { file, source });
         }
         if scanned.torn {
-            notes.push(format!("{file}: truncated partial record at offset {}", scanned.end));
+            notes.push(format!(
+                "{file}: truncated partial record at offset {}",
+                scanned.end
+            ));
         }
-        let indexes = scanned.records.iter().flat_map(|record| &record.entries).map(|entry| entry.index);
-        let segment = ClosedSegment { number, last_index: indexes.max().unwrap_or(0), len: scanned.end };
+        let indexes = scanned
+            .records
+            .iter()
+            .flat_map(|record| &record.entries)
+            .map(|entry| entry.index);
+        let segment = ClosedSegment {
+            number,
+            last_index: indexes.max().unwrap_or(0),
+            len: scanned.end,
+        };
         if newest && self.purpose == Purpose::Start {
             self.close_newest(disk, &segment, len)?;
         }
@@ -514,22 +610,41 @@ impl LogLoader {
     }
 
     /// Removes everything after the last valid record of the newest segment, whose file has `len` bytes.
-    fn close_newest(&self, disk: &dyn Disk, newest: &ClosedSegment, len: u64) -> Result<(), RecoveryError> {
+    fn close_newest(
+        &self,
+        disk: &dyn Disk,
+        newest: &ClosedSegment,
+        len: u64,
+    ) -> Result<(), RecoveryError> {
         if len <= newest.len {
             // The process may have been killed before its last sync. Sync now, because the new process relies on this
             // data.
             return Ok(disk.sync(&newest.name())?);
         }
         // The manifest must never list more than there is.
-        let segments: Vec<_> = self.segments.iter().chain([newest]).map(ClosedSegment::entry).collect();
+        let segments: Vec<_> = self
+            .segments
+            .iter()
+            .chain([newest])
+            .map(ClosedSegment::entry)
+            .collect();
         manifest::write(disk, &segments)?;
         Ok(disk.truncate(&newest.name(), newest.len)?)
     }
 
     /// Checks that a segment follows the previous one. Gaps are allowed in the part that the checkpoint covers: its
     /// deletion was interrupted, and is completed here.
-    fn join(&mut self, disk: &dyn Disk, number: u64, first_entry: u64) -> Result<(), RecoveryError> {
-        if self.segments.last().is_none_or(|previous| previous.number + 1 == number) {
+    fn join(
+        &mut self,
+        disk: &dyn Disk,
+        number: u64,
+        first_entry: u64,
+    ) -> Result<(), RecoveryError> {
+        if self
+            .segments
+            .last()
+            .is_none_or(|previous| previous.number + 1 == number)
+        {
             return Ok(());
         }
         let last = self.entries.last().map_or(0, |entry| entry.index);
@@ -552,9 +667,14 @@ impl LogLoader {
     fn push(&mut self, entry: Entry) -> Result<(), RecoveryError> {
         if let Some(last) = self.entries.last() {
             if entry.index > last.index + 1 {
-                return Err(RecoveryError::Gap { from: last.index + 1, to: entry.index - 1 });
+                return Err(RecoveryError::Gap {
+                    from: last.index + 1,
+                    to: entry.index - 1,
+                });
             }
-            let kept = self.entries.partition_point(|previous| previous.index < entry.index);
+            let kept = self
+                .entries
+                .partition_point(|previous| previous.index < entry.index);
             self.entries.truncate(kept);
         }
         self.entries.push(entry);
@@ -570,11 +690,16 @@ fn read_manifest(
     notes: &mut Vec<String>,
 ) -> Result<Vec<SegmentEntry>, RecoveryError> {
     match manifest::read(disk)? {
-        Some(Ok(listed)) if names.segments.last() <= listed.iter().map(|segment| &segment.number).max() => {
+        Some(Ok(listed))
+            if names.segments.last() <= listed.iter().map(|segment| &segment.number).max() =>
+        {
             Ok(listed)
         }
         Some(Err(error)) => {
-            notes.push(format!("{}: {error}; cannot check whether the log is complete", manifest::NAME));
+            notes.push(format!(
+                "{}: {error}; cannot check whether the log is complete",
+                manifest::NAME
+            ));
             Ok(Vec::new())
         }
         _ => Ok(Vec::new()),
@@ -593,7 +718,12 @@ mod tests {
     const CHECKPOINT: LogPosition = LogPosition { index: 10, term: 2 };
 
     fn log_summary(span: Option<(u64, u64)>, term: Option<u64>, committed: u64) -> LogSummary {
-        LogSummary { span, term_at_checkpoint: term, received: false, committed }
+        LogSummary {
+            span,
+            term_at_checkpoint: term,
+            received: false,
+            committed,
+        }
     }
 
     #[test]
@@ -602,18 +732,45 @@ mod tests {
         for (log, expected) in [
             (log_summary(None, None, 10), Ok(LogDecision::DropLog)),
             (log_summary(Some((2, 9)), None, 9), Ok(LogDecision::DropLog)),
-            (log_summary(Some((2, 10)), Some(2), 10), Ok(LogDecision::DropLog)),
-            (log_summary(Some((2, 11)), Some(2), 10), Ok(LogDecision::Replay)),
-            (log_summary(Some((11, 12)), None, 12), Ok(LogDecision::Replay)),
+            (
+                log_summary(Some((2, 10)), Some(2), 10),
+                Ok(LogDecision::DropLog),
+            ),
+            (
+                log_summary(Some((2, 11)), Some(2), 10),
+                Ok(LogDecision::Replay),
+            ),
+            (
+                log_summary(Some((11, 12)), None, 12),
+                Ok(LogDecision::Replay),
+            ),
             (log_summary(Some((12, 13)), None, 10), gap(11, 11)),
             (log_summary(Some((20, 30)), None, 10), gap(11, 19)),
-            (log_summary(Some((2, 12)), Some(1), 10), Err(RecoveryError::Mismatch { index: 10 })),
-            (log_summary(Some((2, 12)), Some(2), 13), Err(RecoveryError::Short { last: 12, committed: 13 })),
-            (log_summary(None, None, 12), Err(RecoveryError::Short { last: 10, committed: 12 })),
+            (
+                log_summary(Some((2, 12)), Some(1), 10),
+                Err(RecoveryError::Mismatch { index: 10 }),
+            ),
+            (
+                log_summary(Some((2, 12)), Some(2), 13),
+                Err(RecoveryError::Short {
+                    last: 12,
+                    committed: 13,
+                }),
+            ),
+            (
+                log_summary(None, None, 12),
+                Err(RecoveryError::Short {
+                    last: 10,
+                    committed: 12,
+                }),
+            ),
         ] {
             assert_eq!(decide(CHECKPOINT, &log), expected, "{log:?}");
         }
-        let received = LogSummary { received: true, ..log_summary(Some((2, 12)), Some(1), 10) };
+        let received = LogSummary {
+            received: true,
+            ..log_summary(Some((2, 12)), Some(1), 10)
+        };
         assert_eq!(decide(CHECKPOINT, &received), Ok(LogDecision::DropLog));
     }
 }

@@ -13,7 +13,8 @@ use crate::crypt::{self, EncryptionKey, EncryptionKeys};
 use crate::disk::{self, Disk, DiskError};
 use crate::executor::{Executor, Sequential};
 use crate::raft_node::{
-    AppliedBatch, ConfChangeError, EXPIRE_BYTES, RaftAction, RaftEvent, RaftNode, RaftSettings, RequestError,
+    AppliedBatch, ConfChangeError, EXPIRE_BYTES, RaftAction, RaftEvent, RaftNode, RaftSettings,
+    RequestError,
 };
 use crate::recovery::{self, Bootstrap, RecoveryError};
 use crate::snapshot::Snapshot;
@@ -163,7 +164,8 @@ impl Replica {
     ) -> Result<(Self, Vec<String>), ReplicaOpenError> {
         let mut rng = ChaCha20Rng::from_seed(settings.seed);
         let member = settings.node.member;
-        let mut recovered = recovery::recover(&*disk, &keys, member, &settings.start, &mut rng, executor)?;
+        let mut recovered =
+            recovery::recover(&*disk, &keys, member, &settings.start, &mut rng, executor)?;
         let notes = std::mem::take(&mut recovered.notes);
         let mut wal = Wal::new(
             disk.clone(),
@@ -174,15 +176,30 @@ impl Replica {
             recovered.next_segment,
             recovered.hard_state.clone(),
         );
-        wal.retire_segments(&recovered.obsolete_segments).map_err(ReplicaFailure::Log)?;
+        wal.retire_segments(&recovered.obsolete_segments)
+            .map_err(ReplicaFailure::Log)?;
         let mut checkpoints = recovered.old_checkpoints.clone();
         let index = recovered.checkpoint.applied.index;
         checkpoints.push(index);
         let wants_checkpoint = recovered.uses_retired_key || wal.segments() >= MAX_SEGMENTS;
-        let node = RaftNode::new(settings.node, recovered, settings.incarnation, rng.next_u64(), now_ms)
-            .map_err(|error| ReplicaOpenError::Raft(error.to_string()))?;
-        let mut replica =
-            Self { node, wal, disk, keys, rng, checkpoints, unsynced: None, outputs: Vec::new() };
+        let node = RaftNode::new(
+            settings.node,
+            recovered,
+            settings.incarnation,
+            rng.next_u64(),
+            now_ms,
+        )
+        .map_err(|error| ReplicaOpenError::Raft(error.to_string()))?;
+        let mut replica = Self {
+            node,
+            wal,
+            disk,
+            keys,
+            rng,
+            checkpoints,
+            unsynced: None,
+            outputs: Vec::new(),
+        };
         replica.run_actions()?;
         replica.sync_all(now_ms)?;
         let (Bootstrap::NewCluster(member_info) | Bootstrap::Join(member_info)) = &settings.start;
@@ -232,11 +249,13 @@ impl Replica {
         let bytes = bytes + self.node.batched_bytes();
         if txns.is_empty() || self.reserve(bytes)? {
             for (request_id, txn) in txns {
-                self.node.handle(RaftEvent::Propose { request_id, txn }, now_ms);
+                self.node
+                    .handle(RaftEvent::Propose { request_id, txn }, now_ms);
             }
         } else {
-            self.outputs
-                .push(ReplicaOutput::DiskFull(txns.into_iter().map(|(request_id, _)| request_id).collect()));
+            self.outputs.push(ReplicaOutput::DiskFull(
+                txns.into_iter().map(|(request_id, _)| request_id).collect(),
+            ));
             self.node.handle(RaftEvent::DiskFull, now_ms);
         }
         let mut reserved = 0;
@@ -258,7 +277,9 @@ impl Replica {
 
     /// Syncs the log and executes the resulting actions. Returns `false` if there was nothing to sync.
     pub fn sync(&mut self, now_ms: i64) -> Result<bool, ReplicaFailure> {
-        let Some(number) = self.unsynced.take() else { return Ok(false) };
+        let Some(number) = self.unsynced.take() else {
+            return Ok(false);
+        };
         self.wal.sync()?;
         self.node.handle(RaftEvent::Persisted { number }, now_ms);
         self.run_actions()?;
@@ -310,7 +331,13 @@ impl Replica {
     /// Creates a receiver for a snapshot in this format version.
     pub fn receiver(&mut self, version: u32) -> Result<SnapshotReceiver, CheckpointError> {
         let rng = ChaCha20Rng::from_rng(&mut self.rng);
-        SnapshotReceiver::new(self.disk.clone(), self.keys.clone(), rng, self.snapshot().clone(), version)
+        SnapshotReceiver::new(
+            self.disk.clone(),
+            self.keys.clone(),
+            rng,
+            self.snapshot().clone(),
+            version,
+        )
     }
 
     /// Takes the outputs that have accumulated.
@@ -339,20 +366,30 @@ impl Replica {
                 RaftAction::Append(record) => self.wal.append(&record)?,
                 RaftAction::Sync { number } => self.unsynced = Some(number),
                 RaftAction::Send(messages) => self.outputs.push(ReplicaOutput::Send(messages)),
-                RaftAction::SendSnapshot { message, checkpoint } => {
-                    self.outputs.push(ReplicaOutput::SendSnapshot { message, checkpoint })
-                }
+                RaftAction::SendSnapshot {
+                    message,
+                    checkpoint,
+                } => self.outputs.push(ReplicaOutput::SendSnapshot {
+                    message,
+                    checkpoint,
+                }),
                 RaftAction::InstallSnapshot { file, index } => self.install(&file, index)?,
                 RaftAction::Discard { file } => self.job(JobKind::Remove(vec![file])),
-                RaftAction::ResetState(snapshot) => self.outputs.push(ReplicaOutput::ResetState(snapshot)),
-                RaftAction::ConfChangeDone { request_id, result } => {
-                    self.outputs.push(ReplicaOutput::ConfChangeDone { request_id, result })
+                RaftAction::ResetState(snapshot) => {
+                    self.outputs.push(ReplicaOutput::ResetState(snapshot))
                 }
-                RaftAction::Publish(published) => self.outputs.push(ReplicaOutput::Publish(published)),
+                RaftAction::ConfChangeDone { request_id, result } => self
+                    .outputs
+                    .push(ReplicaOutput::ConfChangeDone { request_id, result }),
+                RaftAction::Publish(published) => {
+                    self.outputs.push(ReplicaOutput::Publish(published))
+                }
                 RaftAction::ReadReady { request_ids } => {
                     self.outputs.push(ReplicaOutput::Confirm(request_ids))
                 }
-                RaftAction::Reject(request_ids) => self.outputs.push(ReplicaOutput::Refuse(request_ids)),
+                RaftAction::Reject(request_ids) => {
+                    self.outputs.push(ReplicaOutput::Refuse(request_ids))
+                }
                 RaftAction::Checkpoint(checkpoint) => self.begin_checkpoint(checkpoint)?,
                 RaftAction::PurgeLog { index } => self.purge(index)?,
                 RaftAction::Halt { reason } => return Err(ReplicaFailure::Halted { reason }),
@@ -362,7 +399,10 @@ impl Replica {
     }
 
     fn begin_checkpoint(&mut self, checkpoint: Box<CheckpointData>) -> Result<(), ReplicaFailure> {
-        match self.wal.roll(wal_segment::max_record_size(self.node.batched_bytes(), 16)) {
+        match self
+            .wal
+            .roll(wal_segment::max_record_size(self.node.batched_bytes(), 16))
+        {
             // On a full disk the log continues in the old segment. A later checkpoint covers it.
             Ok(()) | Err(WalError::Disk(DiskError::Full)) => {}
             Err(error) => return Err(error.into()),
@@ -375,7 +415,9 @@ impl Replica {
     /// Renames a received snapshot to a checkpoint, then deletes the older log. A crash between any two steps leaves
     /// either the old or the new state.
     fn install(&mut self, file: &str, index: u64) -> Result<(), ReplicaFailure> {
-        self.disk.rename(file, &checkpoint::name(index)).map_err(WalError::from)?;
+        self.disk
+            .rename(file, &checkpoint::name(index))
+            .map_err(WalError::from)?;
         self.disk.sync_dir().map_err(WalError::from)?;
         self.checkpoints.push(index);
         Ok(self.wal.reset()?)
@@ -389,7 +431,10 @@ impl Replica {
         self.checkpoints.sort_unstable();
         self.checkpoints.dedup();
         names.extend(
-            self.checkpoints.iter().filter(|other| **other < index).map(|other| checkpoint::name(*other)),
+            self.checkpoints
+                .iter()
+                .filter(|other| **other < index)
+                .map(|other| checkpoint::name(*other)),
         );
         self.checkpoints.retain(|other| *other >= index);
         if !names.is_empty() {
@@ -402,7 +447,13 @@ impl Replica {
         let disk = self.disk.clone();
         let keys = self.keys.clone();
         let rng = ChaCha20Rng::from_rng(&mut self.rng);
-        self.outputs.push(ReplicaOutput::Job(Box::new(BackgroundJob { disk, keys, rng, work })));
+        self.outputs
+            .push(ReplicaOutput::Job(Box::new(BackgroundJob {
+                disk,
+                keys,
+                rng,
+                work,
+            })));
     }
 }
 
@@ -414,7 +465,10 @@ pub fn key_ids(disk: &dyn Disk) -> Result<BTreeSet<u64>, DiskError> {
     let mut ids = BTreeSet::new();
     for name in disk.list()? {
         let mut head = [0; crypt::HEADER_LEN];
-        match disk.open(&name).and_then(|mut file| disk::read_up_to(&mut *file, &mut head)) {
+        match disk
+            .open(&name)
+            .and_then(|mut file| disk::read_up_to(&mut *file, &mut head))
+        {
             Ok(_) => ids.extend(crypt::key_id(&head)),
             // The file was deleted in the meantime.
             Err(DiskError::NotFound { .. }) => {}
@@ -438,19 +492,29 @@ impl BackgroundJob {
             JobKind::Checkpoint(checkpoint) => {
                 match checkpoint::write(&*self.disk, &self.keys, &mut self.rng, *checkpoint) {
                     Ok(applied) => JobResult {
-                        event: Some(RaftEvent::CheckpointWritten { index: applied.index }),
+                        event: Some(RaftEvent::CheckpointWritten {
+                            index: applied.index,
+                        }),
                         error: None,
                     },
-                    Err(error) => JobResult { event: Some(RaftEvent::CheckpointFailed), error: Some(error) },
+                    Err(error) => JobResult {
+                        event: Some(RaftEvent::CheckpointFailed),
+                        error: Some(error),
+                    },
                 }
             }
             JobKind::Remove(names) => {
                 // Delete the oldest files first, so that a crash leaves no gap.
-                let removed = names.iter().try_for_each(|name| match self.disk.remove(name) {
-                    Err(DiskError::NotFound { .. }) => Ok(()),
-                    removed => removed,
-                });
-                JobResult { event: None, error: removed.err().map(CheckpointError::Disk) }
+                let removed = names
+                    .iter()
+                    .try_for_each(|name| match self.disk.remove(name) {
+                        Err(DiskError::NotFound { .. }) => Ok(()),
+                        removed => removed,
+                    });
+                JobResult {
+                    event: None,
+                    error: removed.err().map(CheckpointError::Disk),
+                }
             }
         }
     }
@@ -462,6 +526,8 @@ impl std::fmt::Debug for BackgroundJob {
             JobKind::Checkpoint(_) => "checkpoint",
             JobKind::Remove(_) => "remove",
         };
-        f.debug_struct("Job").field("work", &work).finish_non_exhaustive()
+        f.debug_struct("Job")
+            .field("work", &work)
+            .finish_non_exhaustive()
     }
 }

@@ -77,7 +77,14 @@ impl KeyValue {
     }
 
     fn unpacked(self) -> Self {
-        if self.stored.is_packed() { Self { stored: self.value().into(), ..self } } else { self }
+        if self.stored.is_packed() {
+            Self {
+                stored: self.value().into(),
+                ..self
+            }
+        } else {
+            self
+        }
     }
 
     /// Returns when the key expires, in milliseconds since the Unix epoch.
@@ -126,11 +133,19 @@ impl Default for Snapshot {
 
 impl Snapshot {
     /// Creates a snapshot with these keys and values. They get consecutive revisions.
-    pub fn for_tests<K: Into<Bytes>, V: Into<Bytes>>(objects: impl IntoIterator<Item = (K, V)>) -> Self {
+    pub fn for_tests<K: Into<Bytes>, V: Into<Bytes>>(
+        objects: impl IntoIterator<Item = (K, V)>,
+    ) -> Self {
         let mut snapshot = Self::default();
         for (key, value) in objects {
             snapshot.revision += 1;
-            let entry = KeyValue::new(value.into(), snapshot.revision, snapshot.revision, None, None);
+            let entry = KeyValue::new(
+                value.into(),
+                snapshot.revision,
+                snapshot.revision,
+                None,
+                None,
+            );
             snapshot.put(key.into(), entry);
         }
         snapshot
@@ -195,29 +210,42 @@ impl Snapshot {
         from: &[u8],
         to: &[u8],
     ) -> impl Iterator<Item = (&'a Bytes, &'a KeyValue)> + use<'a> {
-        let upper = if from < to { Bound::Excluded(to) } else { Bound::Excluded(from) };
-        self.objects.range::<_, [u8]>((Bound::Included(from), upper))
+        let upper = if from < to {
+            Bound::Excluded(to)
+        } else {
+            Bound::Excluded(from)
+        };
+        self.objects
+            .range::<_, [u8]>((Bound::Included(from), upper))
     }
 
     /// Returns the live keys with this prefix, in order.
-    pub fn prefix<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = (&'a Bytes, &'a KeyValue)> + use<'a> {
+    pub fn prefix<'a>(
+        &'a self,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = (&'a Bytes, &'a KeyValue)> + use<'a> {
         let end = prefix_end(prefix);
         let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        self.objects.range::<_, [u8]>((Bound::Included(prefix), upper))
+        self.objects
+            .range::<_, [u8]>((Bound::Included(prefix), upper))
     }
 
     /// Returns the key and entry of this snapshot if they are equal to the given ones, so that both snapshots share
     /// the memory.
     pub(crate) fn shared(&self, key: Bytes, entry: KeyValue) -> (Bytes, KeyValue) {
         match self.objects.get_key_value(&key[..]) {
-            Some((own_key, own_entry)) if *own_entry == entry => (own_key.clone(), own_entry.clone()),
+            Some((own_key, own_entry)) if *own_entry == entry => {
+                (own_key.clone(), own_entry.clone())
+            }
             _ => (key, entry),
         }
     }
 
     /// Stores an entry and updates hash and size. Returns the replaced entry, unpacked.
     pub(crate) fn put(&mut self, key: Bytes, entry: KeyValue) -> Option<KeyValue> {
-        self.hash = self.hash.wrapping_add(hash::entry(&key, entry.mod_revision, &entry.value()));
+        self.hash = self
+            .hash
+            .wrapping_add(hash::entry(&key, entry.mod_revision, &entry.value()));
         self.data_bytes += (key.len() + entry.value_len()) as u64;
         let old = self.objects.insert(key.clone(), entry)?.unpacked();
         self.subtract(&key, &old);
@@ -233,7 +261,9 @@ impl Snapshot {
     }
 
     fn subtract(&mut self, key: &[u8], old: &KeyValue) {
-        self.hash = self.hash.wrapping_sub(hash::entry(key, old.mod_revision, &old.value()));
+        self.hash = self
+            .hash
+            .wrapping_sub(hash::entry(key, old.mod_revision, &old.value()));
         self.data_bytes -= (key.len() + old.value_len()) as u64;
     }
 }

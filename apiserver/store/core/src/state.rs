@@ -62,13 +62,20 @@ impl ClientSession {
             return false;
         }
         if origin.incarnation > self.incarnation {
-            *self = Self { incarnation: origin.incarnation, highest: origin.sequence, window: 1 };
+            *self = Self {
+                incarnation: origin.incarnation,
+                highest: origin.sequence,
+                window: 1,
+            };
             return true;
         }
         if origin.sequence > self.highest {
             let ahead = origin.sequence - self.highest;
-            self.window =
-                u32::try_from(ahead).ok().and_then(|by| self.window.checked_shl(by)).unwrap_or(0) | 1;
+            self.window = u32::try_from(ahead)
+                .ok()
+                .and_then(|by| self.window.checked_shl(by))
+                .unwrap_or(0)
+                | 1;
             self.highest = origin.sequence;
             return true;
         }
@@ -91,7 +98,10 @@ impl StateMachine {
 
     /// Creates a state for a simulation, which shares its memory with a snapshot. Its present keys never expire.
     pub fn fork(snapshot: &Snapshot) -> Self {
-        Self { live: snapshot.clone(), ..Self::default() }
+        Self {
+            live: snapshot.clone(),
+            ..Self::default()
+        }
     }
 
     /// Creates a state from the contents of a checkpoint.
@@ -101,12 +111,22 @@ impl StateMachine {
         sessions: BTreeMap<u64, ClientSession>,
         members: Membership,
     ) -> Self {
-        let expiring =
-            live.objects.iter().filter_map(|(key, entry)| Some((entry.expires_at_ms()?, key.clone())));
+        let expiring = live
+            .objects
+            .iter()
+            .filter_map(|(key, entry)| Some((entry.expires_at_ms()?, key.clone())));
         let expiries = expiring.collect();
         let corruption_checker = CorruptionChecker::default();
         let sweeper = Sweeper::after_loading(&live);
-        Self { live, applied, sessions, members, corruption_checker, expiries, sweeper }
+        Self {
+            live,
+            applied,
+            sessions,
+            members,
+            corruption_checker,
+            expiries,
+            sweeper,
+        }
     }
 
     /// Packs some of the values that have not changed for a moment, to save memory. Returns the time until the next
@@ -147,7 +167,9 @@ impl StateMachine {
 
     /// Returns the minimum number for the next incarnation of a member.
     pub fn next_incarnation(&self, member: u64) -> u64 {
-        self.sessions.get(&member).map_or(1, |session| session.incarnation + 1)
+        self.sessions
+            .get(&member)
+            .map_or(1, |session| session.incarnation + 1)
     }
 
     /// Returns when the next key expires.
@@ -163,7 +185,8 @@ impl StateMachine {
             left = fits.unwrap_or(0);
             *at <= now_ms && fits.is_some()
         });
-        due.filter_map(|(_, key)| Some((key.clone(), self.live.get(key)?.mod_revision))).collect()
+        due.filter_map(|(_, key)| Some((key.clone(), self.live.get(key)?.mod_revision)))
+            .collect()
     }
 
     /// Applies the command in the log entry at `index` and appends its events. Returns one outcome per request, or
@@ -186,19 +209,25 @@ impl StateMachine {
                     self.members.set(member, described.clone());
                 }
                 RaftRequest::SetMemberInfo(_) => {}
-                RaftRequest::ComputeHash => self.corruption_checker.record_local_hash(index, self.hash()),
-                RaftRequest::ReportHash { check_index, hash } => {
-                    self.corruption_checker.record_hash(*check_index, member, *hash)
-                }
+                RaftRequest::ComputeHash => self
+                    .corruption_checker
+                    .record_local_hash(index, self.hash()),
+                RaftRequest::ReportHash { check_index, hash } => self
+                    .corruption_checker
+                    .record_hash(*check_index, member, *hash),
             }
-            TxnOutcome::Committed { revisions: Vec::new() }
+            TxnOutcome::Committed {
+                revisions: Vec::new(),
+            }
         });
         Some(outcomes.collect())
     }
 
     /// Returns whether the command was applied, or never will be.
     pub fn is_resolved(&self, origin: ProposalId) -> bool {
-        self.sessions.get(&origin.member).is_some_and(|session| !session.clone().mark_applied(origin))
+        self.sessions
+            .get(&origin.member)
+            .is_some_and(|session| !session.clone().mark_applied(origin))
     }
 
     /// Returns the hash for the corruption check: it covers the live keys and the revision.
@@ -214,17 +243,28 @@ impl StateMachine {
     }
 
     fn mark_applied(&mut self, origin: ProposalId) -> bool {
-        self.sessions.entry(origin.member).or_default().mark_applied(origin)
+        self.sessions
+            .entry(origin.member)
+            .or_default()
+            .mark_applied(origin)
     }
 
     fn apply_txn(&mut self, txn: &Txn, events: &mut Vec<Arc<KvEvent>>) -> TxnOutcome {
-        if let Some(compare) = txn.compares.iter().position(|compare| !self.is_met(compare)) {
+        if let Some(compare) = txn
+            .compares
+            .iter()
+            .position(|compare| !self.is_met(compare))
+        {
             return TxnOutcome::Conflict { compare };
         }
         let mut revisions = Vec::with_capacity(txn.ops.len());
         for op in &txn.ops {
             match op {
-                Op::Put { key, value, expires_at_ms } => {
+                Op::Put {
+                    key,
+                    value,
+                    expires_at_ms,
+                } => {
                     events.push(Arc::new(self.put(key, value, *expires_at_ms)));
                 }
                 Op::Delete { key } => events.extend(self.delete(key).map(Arc::new)),
@@ -237,7 +277,11 @@ impl StateMachine {
     fn expire(&mut self, keys: &[(Bytes, u64)], events: &mut Vec<Arc<KvEvent>>) -> TxnOutcome {
         let mut revisions = Vec::new();
         for (key, revision) in keys {
-            if self.live.get(key).is_some_and(|entry| entry.mod_revision == *revision) {
+            if self
+                .live
+                .get(key)
+                .is_some_and(|entry| entry.mod_revision == *revision)
+            {
                 events.extend(self.delete(key).map(Arc::new));
                 revisions.push(self.live.revision);
             }
@@ -265,7 +309,13 @@ impl StateMachine {
             .get_key_value(&key[..])
             .map(|(key, entry)| (key.clone(), entry.create_revision));
         let (key, created) = existing.unwrap_or_else(|| (Bytes::copy_from_slice(key), revision));
-        let entry = KeyValue::new(bytes.clone(), created, revision, expires_at_ms, revision_offset);
+        let entry = KeyValue::new(
+            bytes.clone(),
+            created,
+            revision,
+            expires_at_ms,
+            revision_offset,
+        );
         let old = self.live.put(key.clone(), entry);
         if let Some(at) = old.as_ref().and_then(KeyValue::expires_at_ms) {
             self.expiries.remove(&(at, key.clone()));
@@ -274,8 +324,16 @@ impl StateMachine {
             self.expiries.insert((at, key.clone()));
         }
         let previous_meta = old.as_ref().map(KeyValue::previous_meta);
-        let change = KvChange::Put { value: bytes, previous: old.map(|old| old.value()) };
-        KvEvent { revision, key, change, previous_meta }
+        let change = KvChange::Put {
+            value: bytes,
+            previous: old.map(|old| old.value()),
+        };
+        KvEvent {
+            revision,
+            key,
+            change,
+            previous_meta,
+        }
     }
 
     fn delete(&mut self, key: &Bytes) -> Option<KvEvent> {
@@ -286,9 +344,16 @@ impl StateMachine {
             self.expiries.remove(&(at, key.clone()));
         }
         let previous_meta = Some(old.previous_meta());
-        let change =
-            KvChange::Delete { final_value: replace_revision(&old, revision), previous: old.value() };
-        Some(KvEvent { revision, key, change, previous_meta })
+        let change = KvChange::Delete {
+            final_value: replace_revision(&old, revision),
+            previous: old.value(),
+        };
+        Some(KvEvent {
+            revision,
+            key,
+            change,
+            previous_meta,
+        })
     }
 }
 

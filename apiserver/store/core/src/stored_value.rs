@@ -76,7 +76,10 @@ impl StoredValue {
     pub(crate) fn packed_like(&self, similar: &StoredValue) -> Option<StoredValue> {
         let base = similar.base();
         let delta = Delta::diff(&self.bytes(), &base.bytes())?;
-        Some(Self(Arc::new(Form::Packed { base: base.clone(), delta })))
+        Some(Self(Arc::new(Form::Packed {
+            base: base.clone(),
+            delta,
+        })))
     }
 }
 
@@ -88,7 +91,8 @@ impl From<Bytes> for StoredValue {
 
 impl PartialEq for StoredValue {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || (self.len() == other.len() && self.bytes() == other.bytes())
+        Arc::ptr_eq(&self.0, &other.0)
+            || (self.len() == other.len() && self.bytes() == other.bytes())
     }
 }
 

@@ -81,7 +81,11 @@ pub enum TxnOutcome {
 impl Txn {
     /// Returns the approximate size in bytes.
     pub fn size(&self) -> usize {
-        let compares: usize = self.compares.iter().map(|compare| compare.key.len() + 16).sum();
+        let compares: usize = self
+            .compares
+            .iter()
+            .map(|compare| compare.key.len() + 16)
+            .sum();
         let ops: usize = self
             .ops
             .iter()
@@ -100,18 +104,31 @@ impl Txn {
 
     /// Creates a transaction that stores one value.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        let op = Op::Put { key: key.into(), value: Value::plain(value), expires_at_ms: None };
-        Self { compares: Vec::new(), ops: vec![op] }
+        let op = Op::Put {
+            key: key.into(),
+            value: Value::plain(value),
+            expires_at_ms: None,
+        };
+        Self {
+            compares: Vec::new(),
+            ops: vec![op],
+        }
     }
 
     /// Creates a transaction that deletes one key.
     pub fn delete(key: impl Into<Bytes>) -> Self {
-        Self { compares: Vec::new(), ops: vec![Op::Delete { key: key.into() }] }
+        Self {
+            compares: Vec::new(),
+            ops: vec![Op::Delete { key: key.into() }],
+        }
     }
 
     /// Adds a comparison.
     pub fn with_condition(mut self, key: impl Into<Bytes>, expect: Condition) -> Self {
-        self.compares.push(Compare { key: key.into(), expect });
+        self.compares.push(Compare {
+            key: key.into(),
+            expect,
+        });
         self
     }
 }
@@ -121,11 +138,17 @@ impl Txn {
 impl Value {
     /// Creates a value that is stored unchanged.
     pub fn plain(bytes: impl Into<Bytes>) -> Self {
-        Self { bytes: bytes.into(), revision_offset: None }
+        Self {
+            bytes: bytes.into(),
+            revision_offset: None,
+        }
     }
 
     /// Creates a value into which the store inserts the revision at `offset`.
     pub fn with_revision_offset(bytes: impl Into<Bytes>, offset: u32) -> Self {
-        Self { bytes: bytes.into(), revision_offset: Some(offset) }
+        Self {
+            bytes: bytes.into(),
+            revision_offset: Some(offset),
+        }
     }
 }

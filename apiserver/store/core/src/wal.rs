@@ -71,7 +71,11 @@ impl ClosedSegment {
 
     /// Returns the entry of the manifest.
     pub(crate) fn entry(&self) -> SegmentEntry {
-        SegmentEntry { number: self.number, len: self.len, last_index: Some(self.last_index) }
+        SegmentEntry {
+            number: self.number,
+            len: self.len,
+            last_index: Some(self.last_index),
+        }
     }
 }
 
@@ -84,12 +88,20 @@ pub fn segment_name(number: u64) -> String {
 
 impl ActiveSegment {
     fn close(&self) -> ClosedSegment {
-        ClosedSegment { number: self.number, last_index: self.last_index, len: self.len }
+        ClosedSegment {
+            number: self.number,
+            last_index: self.last_index,
+            len: self.len,
+        }
     }
 
     /// Returns the entry of the manifest. The whole file is reserved before the first record is written.
     fn entry(&self) -> SegmentEntry {
-        SegmentEntry { number: self.number, len: self.capacity, last_index: None }
+        SegmentEntry {
+            number: self.number,
+            len: self.capacity,
+            last_index: None,
+        }
     }
 }
 
@@ -108,7 +120,17 @@ impl Wal {
     ) -> Self {
         let active = None;
         let buffer = Vec::new();
-        Self { disk, keys, rng, segment_bytes, closed, active, next_number, hard_state, buffer }
+        Self {
+            disk,
+            keys,
+            rng,
+            segment_bytes,
+            closed,
+            active,
+            next_number,
+            hard_state,
+            buffer,
+        }
     }
 
     /// Returns the number of segments.
@@ -119,7 +141,11 @@ impl Wal {
     /// Reserves space, so that appending `bytes` cannot fail because of a full disk.
     pub fn reserve(&mut self, bytes: u64) -> Result<(), WalError> {
         let needed = bytes + RESERVED_BYTES;
-        if self.active.as_ref().is_some_and(|active| active.len + needed <= active.capacity) {
+        if self
+            .active
+            .as_ref()
+            .is_some_and(|active| active.len + needed <= active.capacity)
+        {
             return Ok(());
         }
         self.roll(needed)
@@ -127,9 +153,17 @@ impl Wal {
 
     /// Appends a record. It is durable after the next [`Self::sync`].
     pub fn append(&mut self, record: &WalRecord) -> Result<(), WalError> {
-        let data: usize = record.entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
+        let data: usize = record
+            .entries
+            .iter()
+            .map(|entry| entry.data.len() + entry.context.len())
+            .sum();
         let bound = wal_segment::max_record_size(data, record.entries.len());
-        if self.active.as_ref().is_none_or(|active| active.len + bound > active.capacity) {
+        if self
+            .active
+            .as_ref()
+            .is_none_or(|active| active.len + bound > active.capacity)
+        {
             self.roll(bound + RESERVED_BYTES)?;
         }
         if let Some(state) = &record.hard_state {
@@ -141,15 +175,28 @@ impl Wal {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
         if !active.has_hard_state && record.hard_state.is_none() {
-            let first = WalRecord { hard_state: Some(self.hard_state.clone()), entries: Vec::new() };
-            buffer = wal_segment::encode_record(&first, &active.cipher, active.len, active.durable, buffer)?;
+            let first = WalRecord {
+                hard_state: Some(self.hard_state.clone()),
+                entries: Vec::new(),
+            };
+            buffer = wal_segment::encode_record(
+                &first,
+                &active.cipher,
+                active.len,
+                active.durable,
+                buffer,
+            )?;
         }
         let at = active.len + buffer.len() as u64;
         buffer = wal_segment::encode_record(record, &active.cipher, at, active.durable, buffer)?;
         active.has_hard_state = true;
         active.file.append(&buffer)?;
         active.len += buffer.len() as u64;
-        active.last_index = record.entries.iter().map(|entry| entry.index).fold(active.last_index, u64::max);
+        active.last_index = record
+            .entries
+            .iter()
+            .map(|entry| entry.index)
+            .fold(active.last_index, u64::max);
         self.buffer = buffer;
         Ok(())
     }
@@ -161,7 +208,11 @@ impl Wal {
 
     /// Makes all appended records durable.
     pub fn sync(&mut self) -> Result<(), WalError> {
-        if let Some(active) = self.active.as_mut().filter(|active| active.durable < active.len) {
+        if let Some(active) = self
+            .active
+            .as_mut()
+            .filter(|active| active.durable < active.len)
+        {
             active.file.sync()?;
             active.durable = active.len;
         }
@@ -173,8 +224,12 @@ impl Wal {
         self.sync()?;
         let number = self.next_number;
         let min_capacity = needed + HEADER_LEN as u64;
-        let (header, cipher) =
-            self.keys.create(wal_segment::MAGIC, wal_segment::VERSION, number, &mut self.rng)?;
+        let (header, cipher) = self.keys.create(
+            wal_segment::MAGIC,
+            wal_segment::VERSION,
+            number,
+            &mut self.rng,
+        )?;
         let name = segment_name(number);
         let (mut file, capacity) = self.create(&name, min_capacity)?;
         // Sync the header before the first record is written: recovery treats a segment without a valid header and
@@ -194,8 +249,15 @@ impl Wal {
             has_hard_state: false,
         };
         let previous = self.active.as_ref().map(ActiveSegment::close);
-        let closed = self.closed.iter().chain(&previous).map(ClosedSegment::entry);
-        manifest::write(&*self.disk, &closed.chain([active.entry()]).collect::<Vec<_>>())?;
+        let closed = self
+            .closed
+            .iter()
+            .chain(&previous)
+            .map(ClosedSegment::entry);
+        manifest::write(
+            &*self.disk,
+            &closed.chain([active.entry()]).collect::<Vec<_>>(),
+        )?;
         self.next_number += 1;
         self.active = Some(active);
         if let Some(previous) = previous {
@@ -234,11 +296,16 @@ impl Wal {
         if old.is_empty() {
             return Ok(());
         }
-        self.append(&WalRecord { hard_state: Some(self.hard_state.clone()), entries: Vec::new() })?;
+        self.append(&WalRecord {
+            hard_state: Some(self.hard_state.clone()),
+            entries: Vec::new(),
+        })?;
         self.sync()?;
         // No checkpoint has to cover them, so they must not be missed.
         let left = self.closed.iter().map(ClosedSegment::entry);
-        let left: Vec<_> = left.chain(self.active.as_ref().map(ActiveSegment::entry)).collect();
+        let left: Vec<_> = left
+            .chain(self.active.as_ref().map(ActiveSegment::entry))
+            .collect();
         manifest::write(&*self.disk, &left)?;
         for segment in old {
             match self.disk.remove(&segment.name()) {
@@ -253,14 +320,29 @@ impl Wal {
     /// caller may delete them, oldest first. Before that, writes the hard state to the active segment, because it may
     /// only be in the removed ones.
     pub fn purge_to(&mut self, index: u64) -> Result<Vec<String>, WalError> {
-        let covered = self.closed.iter().take_while(|segment| segment.last_index <= index).count();
+        let covered = self
+            .closed
+            .iter()
+            .take_while(|segment| segment.last_index <= index)
+            .count();
         if covered == 0 {
             return Ok(Vec::new());
         }
-        if self.active.as_ref().is_none_or(|active| !active.has_hard_state) {
-            self.append(&WalRecord { hard_state: Some(self.hard_state.clone()), entries: Vec::new() })?;
+        if self
+            .active
+            .as_ref()
+            .is_none_or(|active| !active.has_hard_state)
+        {
+            self.append(&WalRecord {
+                hard_state: Some(self.hard_state.clone()),
+                entries: Vec::new(),
+            })?;
         }
         self.sync()?;
-        Ok(self.closed.drain(..covered).map(|segment| segment.name()).collect())
+        Ok(self
+            .closed
+            .drain(..covered)
+            .map(|segment| segment.name())
+            .collect())
     }
 }

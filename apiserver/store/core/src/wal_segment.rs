@@ -125,7 +125,10 @@ pub fn scan(mut data: Vec<u8>, cipher: &FileCipher) -> Result<SegmentContents, S
         let offset = at as u64;
         let version = data[at + CHECKED_FROM];
         if u32::from(version) > VERSION {
-            return Err(SegmentError::Version { offset, found: version });
+            return Err(SegmentError::Version {
+                offset,
+                found: version,
+            });
         }
         let context = context(&data[at..at + RECORD_HEADER]);
         let sealed = &mut data[body..body + len];
@@ -137,13 +140,17 @@ pub fn scan(mut data: Vec<u8>, cipher: &FileCipher) -> Result<SegmentContents, S
     scanned.end = at as u64;
     if let ScannedRecord::Bad { reason } = parse_record(&data, at) {
         if durable_offsets(&data, at).any(|durable| durable > at as u64) {
-            return Err(SegmentError::Damaged { offset: at as u64, reason });
+            return Err(SegmentError::Damaged {
+                offset: at as u64,
+                reason,
+            });
         }
         scanned.torn = true;
     }
     let data = Bytes::from(data);
     for (offset, body) in requests {
-        let record = decode(&data.slice(body)).map_err(|source| SegmentError::Content { offset, source })?;
+        let record =
+            decode(&data.slice(body)).map_err(|source| SegmentError::Content { offset, source })?;
         scanned.records.push(record);
     }
     Ok(scanned)
@@ -169,18 +176,28 @@ fn parse_record(data: &[u8], at: usize) -> ScannedRecord {
         return ScannedRecord::End;
     }
     if rest.len() < RECORD_HEADER || magic != RECORD_MAGIC {
-        return ScannedRecord::Bad { reason: "invalid record header" };
+        return ScannedRecord::Bad {
+            reason: "invalid record header",
+        };
     }
     let len = le_u32(&rest[4..8]) as usize;
     if len < TAG_LEN || len > rest.len() - RECORD_HEADER {
-        return ScannedRecord::Bad { reason: "invalid record length" };
+        return ScannedRecord::Bad {
+            reason: "invalid record length",
+        };
     }
     let end = RECORD_HEADER + len;
     if crc32fast::hash(&rest[CHECKED_FROM..end]) != le_u32(&rest[8..12]) {
-        return ScannedRecord::Bad { reason: "checksum mismatch" };
+        return ScannedRecord::Bad {
+            reason: "checksum mismatch",
+        };
     }
     let next = at + end.next_multiple_of(ALIGN);
-    ScannedRecord::Record { body: at + RECORD_HEADER, len, next: next.min(data.len()) }
+    ScannedRecord::Record {
+        body: at + RECORD_HEADER,
+        len,
+        next: next.min(data.len()),
+    }
 }
 
 /// Returns the `durable` fields of all valid records after `at`.
@@ -244,7 +261,12 @@ fn decode(text: &Bytes) -> Result<WalRecord, DecodeError> {
             let term = input.varint()?;
             let vote = input.varint()?;
             let commit = input.varint()?;
-            let state = HardState { term, vote, commit, ..HardState::default() };
+            let state = HardState {
+                term,
+                vote,
+                commit,
+                ..HardState::default()
+            };
             Some(state)
         }
         other => return Err(DecodeError::Tag { found: other }),
@@ -262,11 +284,21 @@ fn decode(text: &Bytes) -> Result<WalRecord, DecodeError> {
         let index = input.varint()?;
         let context = input.bytes()?;
         let data = input.bytes()?;
-        let entry = Entry { entry_type, term, index, context, data, ..Entry::default() };
+        let entry = Entry {
+            entry_type,
+            term,
+            index,
+            context,
+            data,
+            ..Entry::default()
+        };
         entries.push(entry);
     }
     input.end()?;
-    Ok(WalRecord { hard_state, entries })
+    Ok(WalRecord {
+        hard_state,
+        entries,
+    })
 }
 
 #[cfg(test)]

@@ -25,16 +25,29 @@ fn member_joins_as_learner_and_is_promoted() {
     assert_eq!(group.wait_for(request_id), RequestResult::Changed(Ok(2)));
     assert_eq!(group.replica(1).node().conf_state().learners, [2]);
     group.advance_time(2000);
-    assert_eq!(group.voters(1), [1], "a member that has not started yet does not vote");
+    assert_eq!(
+        group.voters(1),
+        [1],
+        "a member that has not started yet does not vote"
+    );
     group.put(1, "meanwhile", "v");
     group.add_machine(2, Bootstrap::Join(member(2)));
-    group.wait_until(5000, |group| group.voters(1) == [1, 2] && group.is_converged());
+    group.wait_until(5000, |group| {
+        group.voters(1) == [1, 2] && group.is_converged()
+    });
     assert_eq!(group.machines[&2].replaced, 1);
     let members = group.replica(2).node().state().members().clone();
     assert_eq!(members.get(2), Some(&member(2)));
     assert_eq!(members.get(1), Some(&member(1)));
     group.put(2, "from the new one", "v");
-    assert!(group.replica(2).snapshot().get(b"from the new one").is_some(), "it reads what it wrote");
+    assert!(
+        group
+            .replica(2)
+            .snapshot()
+            .get(b"from the new one")
+            .is_some(),
+        "it reads what it wrote"
+    );
 }
 
 #[test]
@@ -52,8 +65,14 @@ fn all_members_accept_writes_and_reads() {
             );
         }
     }
-    let request_id = group.commit(2, Txn::put("k", "x").with_condition("k", store_core::Condition::Absent));
-    assert_eq!(group.wait_for(request_id), RequestResult::Outcome(TxnOutcome::Conflict { compare: 0 }));
+    let request_id = group.commit(
+        2,
+        Txn::put("k", "x").with_condition("k", store_core::Condition::Absent),
+    );
+    assert_eq!(
+        group.wait_for(request_id),
+        RequestResult::Outcome(TxnOutcome::Conflict { compare: 0 })
+    );
 }
 
 #[test]
@@ -74,7 +93,11 @@ fn lagging_member_gets_snapshot() {
     group.put(lagging, "k", "v");
     group.crash(lagging, true);
     group.boot(lagging);
-    assert!(group.machines[&lagging].stopped.is_none(), "{:?}", group.machines[&lagging].stopped);
+    assert!(
+        group.machines[&lagging].stopped.is_none(),
+        "{:?}",
+        group.machines[&lagging].stopped
+    );
     group.wait_until(5000, |group| group.is_converged());
 }
 
@@ -94,7 +117,10 @@ fn snapshot_transfer_succeeds_during_writes() {
         group.advance_time(1);
     }
     group.wait_until(5000, |group| group.is_converged());
-    assert_eq!(group.machines[&lagging].replaced, 2, "once when it joined, once now");
+    assert_eq!(
+        group.machines[&lagging].replaced, 2,
+        "once when it joined, once now"
+    );
 }
 
 #[test]
@@ -103,19 +129,32 @@ fn removed_member_stops_also_after_restart() {
     let leader = group.wait_for_leader();
     let removed = group.other_than(leader);
     let request_id = group.change(leader, ConfChangeRequest::Remove(removed));
-    assert_eq!(group.wait_for(request_id), RequestResult::Changed(Ok(removed)));
+    assert_eq!(
+        group.wait_for(request_id),
+        RequestResult::Changed(Ok(removed))
+    );
     group.wait_until(10_000, |group| group.machines[&removed].replica.is_none());
     let reason = group.machines[&removed].stopped.clone().unwrap();
-    assert!(reason.contains("removed from the cluster; rename its data directory"), "{reason}");
+    assert!(
+        reason.contains("removed from the cluster; rename its data directory"),
+        "{reason}"
+    );
     group.boot(removed);
     group.wait_until(10_000, |group| group.machines[&removed].replica.is_none());
     let rest = group.other_than(removed);
     group.put(rest, "k", "v");
 
     let request_id = group.change(rest, ConfChangeRequest::Add(member(9)));
-    assert_eq!(group.wait_for(request_id), RequestResult::Changed(Ok(4)), "ids are not reused");
+    assert_eq!(
+        group.wait_for(request_id),
+        RequestResult::Changed(Ok(4)),
+        "ids are not reused"
+    );
     let request_id = group.change(rest, ConfChangeRequest::Promote(removed));
-    assert_eq!(group.wait_for(request_id), RequestResult::Changed(Err(ConfChangeError::Removed)));
+    assert_eq!(
+        group.wait_for(request_id),
+        RequestResult::Changed(Err(ConfChangeError::Removed))
+    );
 }
 
 #[test]
@@ -125,11 +164,23 @@ fn member_removed_while_offline_learns_of_it() {
     let removed = group.other_than(leader);
     group.crash(removed, false);
     let request_id = group.change(leader, ConfChangeRequest::Remove(removed));
-    assert_eq!(group.wait_for(request_id), RequestResult::Changed(Ok(removed)));
+    assert_eq!(
+        group.wait_for(request_id),
+        RequestResult::Changed(Ok(removed))
+    );
     group.boot(removed);
     group.wait_until(10_000, |group| group.machines[&removed].replica.is_none());
-    assert!(group.machines[&removed].stopped.as_ref().unwrap().contains("removed from the cluster"));
-    assert!(group.leader() == Some(leader), "it did not disturb the others");
+    assert!(
+        group.machines[&removed]
+            .stopped
+            .as_ref()
+            .unwrap()
+            .contains("removed from the cluster")
+    );
+    assert!(
+        group.leader() == Some(leader),
+        "it did not disturb the others"
+    );
 }
 
 #[test]
@@ -138,14 +189,22 @@ fn learner_removed_while_offline_learns_of_it() {
     let request_id = group.change(1, ConfChangeRequest::Add(member(3)));
     assert_eq!(group.wait_for(request_id), RequestResult::Changed(Ok(3)));
     group.add_machine(3, Bootstrap::Join(member(3)));
-    group.wait_until(10_000, |group| group.replica(3).node().conf_state().learners.contains(&3));
+    group.wait_until(10_000, |group| {
+        group.replica(3).node().conf_state().learners.contains(&3)
+    });
     group.crash(3, false);
     let request_id = group.change(1, ConfChangeRequest::Remove(3));
     assert_eq!(group.wait_for(request_id), RequestResult::Changed(Ok(3)));
     group.advance_time(5_000);
     group.boot(3);
     group.wait_until(10_000, |group| group.machines[&3].replica.is_none());
-    assert!(group.machines[&3].stopped.as_ref().unwrap().contains("removed from the cluster"));
+    assert!(
+        group.machines[&3]
+            .stopped
+            .as_ref()
+            .unwrap()
+            .contains("removed from the cluster")
+    );
 }
 
 #[test]
@@ -159,9 +218,18 @@ fn joining_member_gives_up_without_contact() {
     group.advance_time(1_000);
     group.add_machine(2, Bootstrap::Join(member(2)));
     group.advance_time(115_000);
-    assert!(group.machines[&2].replica.is_some(), "it waits for two minutes");
+    assert!(
+        group.machines[&2].replica.is_some(),
+        "it waits for two minutes"
+    );
     group.wait_until(10_000, |group| group.machines[&2].replica.is_none());
-    assert!(group.machines[&2].stopped.as_ref().unwrap().contains("join again"));
+    assert!(
+        group.machines[&2]
+            .stopped
+            .as_ref()
+            .unwrap()
+            .contains("join again")
+    );
 }
 
 #[test]
@@ -183,7 +251,10 @@ fn removed_leader_transfers_leadership_first() {
         let leader = group.wait_for_leader();
         let request_id = group.change(leader, ConfChangeRequest::Remove(leader));
         group.wait_until(10_000, |group| group.machines[&leader].replica.is_none());
-        assert_eq!(group.results.get(&request_id), Some(&RequestResult::Changed(Ok(leader))));
+        assert_eq!(
+            group.results.get(&request_id),
+            Some(&RequestResult::Changed(Ok(leader)))
+        );
         let rest = group.ids().into_iter().find(|id| *id != leader).unwrap();
         group.put(rest, "k", "v");
         assert!(!group.voters(rest).contains(&leader));
@@ -215,7 +286,10 @@ fn last_member_leads_again_after_restart() {
         group.wait_until(10_000, |group| group.machines[&2].replica.is_none());
         group.crash(1, false);
         group.boot(1);
-        assert!(group.replica(1).node().is_up_to_date(), "immediately, because no other member can lead");
+        assert!(
+            group.replica(1).node().is_up_to_date(),
+            "immediately, because no other member can lead"
+        );
         // Read without a write before it.
         let read = group.read(1);
         assert!(matches!(group.wait_for(read), RequestResult::Confirmed(_)));
@@ -255,34 +329,55 @@ fn checkpoint_older_than_snapshot_is_deleted() {
     group.send_event(lagging, RaftEvent::TriggerCheckpoint);
     let checkpoints = |name: &String| name.starts_with("checkpoint-");
     let files = group.machines[&lagging].disk.list().unwrap();
-    assert_eq!(files.iter().filter(|name| checkpoints(name)).count(), 1, "{files:?}");
+    assert_eq!(
+        files.iter().filter(|name| checkpoints(name)).count(),
+        1,
+        "{files:?}"
+    );
 }
 
 #[test]
 fn invalid_membership_changes_are_rejected() {
     let mut group = Group::new(8);
     for (change, expected) in [
-        (ConfChangeRequest::Remove(1), Err(ConfChangeError::LastVoter)),
-        (ConfChangeRequest::Remove(7), Err(ConfChangeError::NoSuchMember)),
-        (ConfChangeRequest::Promote(7), Err(ConfChangeError::NoSuchMember)),
+        (
+            ConfChangeRequest::Remove(1),
+            Err(ConfChangeError::LastVoter),
+        ),
+        (
+            ConfChangeRequest::Remove(7),
+            Err(ConfChangeError::NoSuchMember),
+        ),
+        (
+            ConfChangeRequest::Promote(7),
+            Err(ConfChangeError::NoSuchMember),
+        ),
         (ConfChangeRequest::Promote(1), Ok(1)),
         (ConfChangeRequest::TransferLeader(1), Ok(1)),
         (ConfChangeRequest::Add(member(2)), Ok(2)),
-        (ConfChangeRequest::TransferLeader(2), Err(ConfChangeError::NotVoter)),
+        (
+            ConfChangeRequest::TransferLeader(2),
+            Err(ConfChangeError::NotVoter),
+        ),
         (ConfChangeRequest::Remove(2), Ok(2)),
         (ConfChangeRequest::Remove(2), Ok(2)),
         (ConfChangeRequest::Add(member(2)), Ok(3)),
     ] {
         let request_id = group.change(1, change.clone());
-        assert_eq!(group.wait_for(request_id), RequestResult::Changed(expected), "{change:?}");
+        assert_eq!(
+            group.wait_for(request_id),
+            RequestResult::Changed(expected),
+            "{change:?}"
+        );
     }
 }
 
 #[test]
 fn concurrent_joins_get_different_ids() {
     let mut group = Group::of(3, 9);
-    let request_ids: Vec<u64> =
-        (1..=3).map(|id| group.change(id, ConfChangeRequest::Add(member(10 + id)))).collect();
+    let request_ids: Vec<u64> = (1..=3)
+        .map(|id| group.change(id, ConfChangeRequest::Add(member(10 + id))))
+        .collect();
     let mut ids: Vec<u64> = request_ids
         .into_iter()
         .map(|request_id| match group.wait_for(request_id) {
@@ -336,7 +431,11 @@ fn lost_connection_to_leader_starts_election_early() {
         group.send_event(follower, RaftEvent::Unreachable { member: leader });
         group.advance_time(37);
     }
-    assert_eq!(group.leader(), Some(leader), "followers keep a leader that is alive");
+    assert_eq!(
+        group.leader(),
+        Some(leader),
+        "followers keep a leader that is alive"
+    );
     assert_eq!(group.replica(leader).node().term(), term);
 }
 
@@ -349,9 +448,18 @@ fn no_confirmation_without_quorum() {
     let read = group.read(leader);
     group.advance_time(3000);
     let late = group.commit(leader, Txn::put("k", "v"));
-    assert_eq!(group.wait_for(write), RequestResult::Rejected(RequestError::Unknown));
-    assert_eq!(group.wait_for(read), RequestResult::Rejected(RequestError::Unknown));
-    assert_eq!(group.wait_for(late), RequestResult::Rejected(RequestError::NotLeader { leader: None }));
+    assert_eq!(
+        group.wait_for(write),
+        RequestResult::Rejected(RequestError::Unknown)
+    );
+    assert_eq!(
+        group.wait_for(read),
+        RequestResult::Rejected(RequestError::Unknown)
+    );
+    assert_eq!(
+        group.wait_for(late),
+        RequestResult::Rejected(RequestError::NotLeader { leader: None })
+    );
 }
 
 #[test]
@@ -399,15 +507,30 @@ fn power_failure_while_installing(operation: u64) -> bool {
     }
     let disk = group.machines[&lagging].disk.clone();
     let cut_at = Some(disk.operations() + operation);
-    disk.set_faults(crate::sim_disk::DiskFaults { cut_at, ..Default::default() });
+    disk.set_faults(crate::sim_disk::DiskFaults {
+        cut_at,
+        ..Default::default()
+    });
     group.blocked_links.clear();
     let replaced = group.machines[&lagging].replaced;
-    group.wait_until(5000, |group| group.machines[&lagging].stopped.is_some() || group.is_converged());
-    let has_failed = group.machines.get_mut(&lagging).unwrap().stopped.take().is_some();
+    group.wait_until(5000, |group| {
+        group.machines[&lagging].stopped.is_some() || group.is_converged()
+    });
+    let has_failed = group
+        .machines
+        .get_mut(&lagging)
+        .unwrap()
+        .stopped
+        .take()
+        .is_some();
     group.crash(lagging, true);
     group.boot(lagging);
     let machine = &group.machines[&lagging];
-    assert!(machine.replica.is_some(), "cut at {operation}: {:?}", machine.stopped);
+    assert!(
+        machine.replica.is_some(),
+        "cut at {operation}: {:?}",
+        machine.stopped
+    );
     assert!(has_failed || machine.replaced == replaced + 1);
     group.wait_until(5000, |group| group.is_converged());
     group.put(lagging, "afterwards", "v");
@@ -471,12 +594,21 @@ fn run_with_faults(seed: u64) {
                 "seed {seed}: write {number}"
             );
         }
-        if let Some(RequestResult::Rejected(RequestError::NotLeader { .. })) = group.results.get(request_id) {
-            assert_eq!(entry, None, "seed {seed}: write {number} was reported as not executed");
+        if let Some(RequestResult::Rejected(RequestError::NotLeader { .. })) =
+            group.results.get(request_id)
+        {
+            assert_eq!(
+                entry, None,
+                "seed {seed}: write {number} was reported as not executed"
+            );
         }
         found += u64::from(entry.is_some());
     }
-    assert_eq!(snapshot.revision(), 1 + found, "seed {seed}: each write took one revision");
+    assert_eq!(
+        snapshot.revision(),
+        1 + found,
+        "seed {seed}: each write took one revision"
+    );
     assert!(found > 100, "seed {seed}: {found}");
 }
 

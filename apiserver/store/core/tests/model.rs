@@ -48,8 +48,12 @@ impl Model {
                     let at = bytes.len().min(at as usize);
                     bytes.splice(at..at, self.revision.to_string().into_bytes());
                 }
-                let created = self.live.get(&key[..]).map_or(self.revision, |(_, created, _)| *created);
-                self.live.insert(key.to_vec(), (bytes, created, self.revision));
+                let created = self
+                    .live
+                    .get(&key[..])
+                    .map_or(self.revision, |(_, created, _)| *created);
+                self.live
+                    .insert(key.to_vec(), (bytes, created, self.revision));
             }
             Op::Delete { key } => self.revision += u64::from(self.live.remove(&key[..]).is_some()),
         }
@@ -61,7 +65,14 @@ impl Model {
         let found: Vec<_> = snapshot
             .prefix(b"")
             .map(|(key, entry)| {
-                (key.to_vec(), (entry.value().to_vec(), entry.create_revision, entry.mod_revision))
+                (
+                    key.to_vec(),
+                    (
+                        entry.value().to_vec(),
+                        entry.create_revision,
+                        entry.mod_revision,
+                    ),
+                )
             })
             .collect();
         let expected: Vec<_> = self.live.clone().into_iter().collect();
@@ -79,15 +90,21 @@ fn txn() -> impl Strategy<Value = Txn> {
         3 => Just(Condition::Present),
         1 => (1u64..20).prop_map(Condition::Revision)
     ];
-    let value = ("[xyz]{0,6}", proptest::option::of(0u32..9))
-        .prop_map(|(text, revision_offset)| Value { bytes: text.into_bytes().into(), revision_offset });
+    let value =
+        ("[xyz]{0,6}", proptest::option::of(0u32..9)).prop_map(|(text, revision_offset)| Value {
+            bytes: text.into_bytes().into(),
+            revision_offset,
+        });
     let op = prop_oneof![
         3 => (key(), value, proptest::option::of(1i64..50))
             .prop_map(|(key, value, expires_at_ms)| Op::Put { key, value, expires_at_ms }),
         1 => key().prop_map(|key| Op::Delete { key })
     ];
     let compare = (key(), expect).prop_map(|(key, expect)| Compare { key, expect });
-    (prop::collection::vec(compare, 0..2), prop::collection::vec(op, 0..4))
+    (
+        prop::collection::vec(compare, 0..2),
+        prop::collection::vec(op, 0..4),
+    )
         .prop_map(|(compares, ops)| Txn { compares, ops })
 }
 

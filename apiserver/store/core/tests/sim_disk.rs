@@ -91,7 +91,10 @@ impl SimDisk {
     pub fn power_cut(&self, rng: &mut impl RngCore) {
         let mut state = self.state.lock();
         let survived = rng.random_range(0..=state.name_changes.len());
-        let changes: Vec<_> = std::mem::take(&mut state.name_changes).into_iter().take(survived).collect();
+        let changes: Vec<_> = std::mem::take(&mut state.name_changes)
+            .into_iter()
+            .take(survived)
+            .collect();
         for change in changes {
             apply(&mut state.durable_names, change);
         }
@@ -105,10 +108,16 @@ impl SimDisk {
     /// Flips one bit of a file, as silent data corruption does. Returns `false` if the file is too short.
     pub fn flip_bit(&self, name: &str, bit: u64) -> bool {
         let mut state = self.state.lock();
-        let Some(inode) = state.names.get(name).copied() else { return false };
+        let Some(inode) = state.names.get(name).copied() else {
+            return false;
+        };
         let inode = &mut state.inodes[inode];
         let at = (bit / 8) as usize;
-        let flip = |data: &mut Vec<u8>| data.get_mut(at).map(|byte| *byte ^= 1 << (bit % 8)).is_some();
+        let flip = |data: &mut Vec<u8>| {
+            data.get_mut(at)
+                .map(|byte| *byte ^= 1 << (bit % 8))
+                .is_some()
+        };
         flip(&mut inode.durable) | flip(&mut inode.data)
     }
 
@@ -119,7 +128,11 @@ impl SimDisk {
         Some(state.inodes[inode].data.clone())
     }
 
-    fn operate(&self, operation: &'static str, name: &str) -> Result<MutexGuard<'_, SimState>, DiskError> {
+    fn operate(
+        &self,
+        operation: &'static str,
+        name: &str,
+    ) -> Result<MutexGuard<'_, SimState>, DiskError> {
         let mut state = self.state.lock();
         let number = state.operations;
         state.operations += 1;
@@ -131,7 +144,11 @@ impl SimDisk {
         } else {
             return Ok(state);
         };
-        Err(DiskError::Io { operation, name: name.into(), reason: reason.into() })
+        Err(DiskError::Io {
+            operation,
+            name: name.into(),
+            reason: reason.into(),
+        })
     }
 }
 
@@ -151,11 +168,17 @@ impl Disk for SimDisk {
         file.resize(reserve as usize);
         state.inodes.push(file);
         state.change(NameChange::Set(name.into(), inode));
-        Ok(Box::new(SimFile { disk: self.clone(), name: name.into(), inode }))
+        Ok(Box::new(SimFile {
+            disk: self.clone(),
+            name: name.into(),
+            inode,
+        }))
     }
 
     fn open(&self, name: &str) -> Result<Box<dyn DiskReader>, DiskError> {
-        let data = self.content(name).ok_or_else(|| DiskError::NotFound { name: name.into() })?;
+        let data = self
+            .content(name)
+            .ok_or_else(|| DiskError::NotFound { name: name.into() })?;
         Ok(Box::new(SimReader { data, at: 0 }))
     }
 
@@ -201,7 +224,10 @@ impl Disk for SimDisk {
 
 impl SimState {
     fn inode(&self, name: &str) -> Result<usize, DiskError> {
-        self.names.get(name).copied().ok_or_else(|| DiskError::NotFound { name: name.into() })
+        self.names
+            .get(name)
+            .copied()
+            .ok_or_else(|| DiskError::NotFound { name: name.into() })
     }
 
     fn change(&mut self, change: NameChange) {
@@ -210,7 +236,10 @@ impl SimState {
     }
 
     fn used(&self) -> u64 {
-        self.names.values().map(|inode| self.inodes[*inode].data.len() as u64).sum()
+        self.names
+            .values()
+            .map(|inode| self.inodes[*inode].data.len() as u64)
+            .sum()
     }
 
     fn check_capacity(&self, more: u64) -> Result<(), DiskError> {
@@ -241,7 +270,8 @@ impl Inode {
         let end = self.written + data.len();
         self.data.resize(self.data.len().max(end), 0);
         self.data[self.written..end].copy_from_slice(data);
-        self.dirty.extend(self.written / SECTOR..end.div_ceil(SECTOR));
+        self.dirty
+            .extend(self.written / SECTOR..end.div_ceil(SECTOR));
         self.written = end;
     }
 
@@ -290,7 +320,11 @@ impl DiskFile for SimFile {
         };
         // The power failed during this write: parts of it may have reached the disk.
         let mut state = self.disk.state.lock();
-        if state.faults.cut_at.is_some_and(|at| at + 1 == state.operations) {
+        if state
+            .faults
+            .cut_at
+            .is_some_and(|at| at + 1 == state.operations)
+        {
             state.inodes[self.inode].append(data);
         }
         Err(cut)

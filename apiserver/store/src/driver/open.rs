@@ -10,7 +10,9 @@ use store_core::history::EventHistory;
 use store_core::membership::Membership;
 use store_core::raft_node::RaftSettings;
 use store_core::recovery::{self, RecoveryError};
-use store_core::replica::{Replica, ReplicaFailure, ReplicaOpenError, ReplicaOutput, ReplicaSettings};
+use store_core::replica::{
+    Replica, ReplicaFailure, ReplicaOpenError, ReplicaOutput, ReplicaSettings,
+};
 use store_core::wal::WalError;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -48,10 +50,19 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
         disk.keep_spare_space(options.spare_bytes)?;
     }
     let disk: Arc<dyn Disk> = Arc::new(disk);
-    let disk = options.disk_layer.as_ref().map_or(disk.clone(), |layer| layer(disk));
+    let disk = options
+        .disk_layer
+        .as_ref()
+        .map_or(disk.clone(), |layer| layer(disk));
     let now = now_ms();
     let settings = replica_settings(&options, now);
-    let opened = Replica::open_with(disk, options.keys(), &settings, now, &RecoveryThreads::for_host());
+    let opened = Replica::open_with(
+        disk,
+        options.keys(),
+        &settings,
+        now,
+        &RecoveryThreads::for_host(),
+    );
     let (mut replica, notes) = opened.map_err(|error| open_error(&options, error))?;
     for note in notes {
         tracing::warn!(dir = %options.dir.display(), "{note}");
@@ -70,14 +81,32 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
     let addresses = Arc::new(PeerAddresses::default());
     let members = Arc::new(ArcSwap::from_pointee(Membership::default()));
     let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| OpenError::Thread { reason: error.to_string() })?;
+    let runtime = runtime.map_err(|error| OpenError::Thread {
+        reason: error.to_string(),
+    })?;
     let own = runtime.handle().clone();
-    let service = PeerService::new(member, requests.clone(), members.clone(), addresses.clone(), own.clone());
+    let service = PeerService::new(
+        member,
+        requests.clone(),
+        members.clone(),
+        addresses.clone(),
+        own.clone(),
+    );
     let peers = options.peers.zip(shared).map(|(connector, shared)| {
         let runtimes = StoreRuntimes { own, shared };
-        PeerClients::new(member, address, connector, addresses.clone(), requests.clone(), runtimes)
+        PeerClients::new(
+            member,
+            address,
+            connector,
+            addresses.clone(),
+            requests.clone(),
+            runtimes,
+        )
     });
-    let (leadership, leaderships) = watch::channel(LeaderStatus { member, ..LeaderStatus::default() });
+    let (leadership, leaderships) = watch::channel(LeaderStatus {
+        member,
+        ..LeaderStatus::default()
+    });
     let driver = StoreThread {
         member,
         dir: options.dir,
@@ -99,7 +128,13 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
         pack_at: None,
     };
     spawn(driver, outputs, waiting, lock, runtime, options.on_fatal)?;
-    Ok(StoreHandles { shared_state, requests, leadership: leaderships, service, addresses })
+    Ok(StoreHandles {
+        shared_state,
+        requests,
+        leadership: leaderships,
+        service,
+        addresses,
+    })
 }
 
 fn replica_settings(options: &Options, now_ms: i64) -> ReplicaSettings {
@@ -131,7 +166,9 @@ fn spawn(
     // closure is dropped, and with it the runtime: that would block on its tasks and panic.
     let (runtime_sender, runtime_receiver) = std::sync::mpsc::channel::<Runtime>();
     let body = move || {
-        let Ok(runtime) = runtime_receiver.recv() else { return };
+        let Ok(runtime) = runtime_receiver.recv() else {
+            return;
+        };
         if driver.peers.is_some() {
             // Fails without CAP_SYS_NICE. Then the thread has normal priority.
             let _ = setpriority_process(None, NICE);
@@ -149,12 +186,16 @@ fn spawn(
         let (mut driver, mut waiting, closing) = match ended {
             Ok((driver, waiting, Ok(closing))) => (driver, waiting, closing),
             Ok((_, _, Err(stopped))) => {
-                on_fatal(&FatalError { reason: stopped.to_string() });
+                on_fatal(&FatalError {
+                    reason: stopped.to_string(),
+                });
                 return;
             }
             // Treat a panic as a fatal error, so that no store is left that looks alive.
             Err(panicked) => {
-                on_fatal(&FatalError { reason: panicked.to_string() });
+                on_fatal(&FatalError {
+                    reason: panicked.to_string(),
+                });
                 return;
             }
         };
@@ -173,7 +214,9 @@ fn spawn(
         }
         Err(error) => {
             runtime.shutdown_background();
-            Err(OpenError::Thread { reason: error.to_string() })
+            Err(OpenError::Thread {
+                reason: error.to_string(),
+            })
         }
     }
 }
@@ -184,6 +227,9 @@ fn open_error(options: &Options, error: ReplicaOpenError) -> OpenError {
         ReplicaOpenError::Stopped(ReplicaFailure::Log(WalError::Disk(error @ DiskError::Full))) => {
             OpenError::Disk(error)
         }
-        other => OpenError::Recovery { dir: options.dir.clone(), reason: other.to_string() },
+        other => OpenError::Recovery {
+            dir: options.dir.clone(),
+            reason: other.to_string(),
+        },
     }
 }

@@ -15,7 +15,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, Serve
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use store::{
-    CallerId, Connector, DiskWrapper, EncryptionKey, InitialCluster, Options, PEER_PROTOCOL, PeerTls, Store,
+    CallerId, Connector, DiskWrapper, EncryptionKey, InitialCluster, Options, PEER_PROTOCOL,
+    PeerTls, Store,
 };
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -41,7 +42,9 @@ impl Authority {
     pub fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "test authority");
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "test authority");
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         Self { issuer }
     }
@@ -50,7 +53,9 @@ impl Authority {
         let key = KeyPair::generate().unwrap();
         let mut params =
             CertificateParams::new(vec![format!("member-{id}"), "localhost".to_owned()]).unwrap();
-        params.distinguished_name.push(DnType::CommonName, format!("member-{id}"));
+        params
+            .distinguished_name
+            .push(DnType::CommonName, format!("member-{id}"));
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let key = PrivatePkcs8KeyDer::from(key.serialize_der());
         (vec![certificate.der().clone()], key.into())
@@ -70,12 +75,16 @@ impl Authority {
             .with_root_certificates(self.roots())
             .with_client_auth_cert(chain, key)
             .unwrap();
-        Arc::new(MutualTls { config: Arc::new(config) })
+        Arc::new(MutualTls {
+            config: Arc::new(config),
+        })
     }
 
     fn acceptor(&self, id: u64) -> TlsAcceptor {
         let (chain, key) = self.issue(id);
-        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots(), provider()).build().unwrap();
+        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots(), provider())
+            .build()
+            .unwrap();
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -94,7 +103,10 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 impl Connector for MutualTls {
     fn tls(&self) -> std::io::Result<PeerTls> {
         let name = ServerName::try_from("localhost").map_err(std::io::Error::other)?;
-        Ok(PeerTls { config: ClientConfig::clone(&self.config), name })
+        Ok(PeerTls {
+            config: ClientConfig::clone(&self.config),
+            name,
+        })
     }
 }
 
@@ -102,7 +114,9 @@ impl Connector for MutualTls {
 fn member_id(certificate: &CertificateDer<'_>, members: u64) -> Option<u64> {
     (1..=members).find(|id| {
         let name = format!("member-{id}");
-        certificate.windows(name.len()).any(|part| part == name.as_bytes())
+        certificate
+            .windows(name.len())
+            .any(|part| part == name.as_bytes())
     })
 }
 
@@ -116,9 +130,10 @@ impl Member {
         start: InitialCluster,
         disk_layer: Option<DiskWrapper>,
     ) -> Self {
-        let mut options = Options::new(dir, EncryptionKey::new(id, [id as u8; 32])).on_fatal(|error| {
-            println!("{error}");
-        });
+        let mut options =
+            Options::new(dir, EncryptionKey::new(id, [id as u8; 32])).on_fatal(|error| {
+                println!("{error}");
+            });
         options.member = id;
         options.start = start;
         options.disk_layer = disk_layer;
@@ -148,11 +163,23 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, store: Store) {
         let acceptor = acceptor.clone();
         let store = store.clone();
         connections.spawn(async move {
-            let Ok(stream) = acceptor.accept(stream).await else { return };
-            let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-            let peer = certificate.and_then(|certificate| member_id(certificate, 9)).map(CallerId);
+            let Ok(stream) = acceptor.accept(stream).await else {
+                return;
+            };
+            let certificate = stream
+                .get_ref()
+                .1
+                .peer_certificates()
+                .and_then(|chain| chain.first());
+            let peer = certificate
+                .and_then(|certificate| member_id(certificate, 9))
+                .map(CallerId);
             if let (Some(peer), Some(PEER_PROTOCOL)) = (peer, stream.get_ref().1.alpn_protocol()) {
-                return store.accept_peer(peer, stream.into(), Box::pin(std::future::pending::<()>()));
+                return store.accept_peer(
+                    peer,
+                    stream.into(),
+                    Box::pin(std::future::pending::<()>()),
+                );
             }
             let service = store.peer_service();
             let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
@@ -178,7 +205,9 @@ pub fn addresses(count: usize) -> Vec<String> {
     // Process IDs have at most 22 bits.
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     let ip = Ipv4Addr::new(127, high + 1, middle, low);
-    (0..count).map(|_| format!("{ip}:{}", NEXT_PORT.fetch_add(1, Ordering::Relaxed))).collect()
+    (0..count)
+        .map(|_| format!("{ip}:{}", NEXT_PORT.fetch_add(1, Ordering::Relaxed)))
+        .collect()
 }
 
 /// Cluster of three members.
@@ -206,7 +235,10 @@ impl TestCluster {
             dir: tempfile::tempdir().unwrap(),
             _serial: serial,
         };
-        let first = InitialCluster::New { name: "member-1".into(), address: cluster.addresses[0].clone() };
+        let first = InitialCluster::New {
+            name: "member-1".into(),
+            address: cluster.addresses[0].clone(),
+        };
         cluster.open(1, first).await;
         for id in 2..=3 {
             cluster.join(id).await;
@@ -231,8 +263,10 @@ impl TestCluster {
 
     pub async fn join(&mut self, id: u64) {
         let existing = self.members.values().next().unwrap();
-        let added =
-            existing.store.add_member(format!("member-{id}"), self.addresses[id as usize - 1].clone());
+        let added = existing.store.add_member(
+            format!("member-{id}"),
+            self.addresses[id as usize - 1].clone(),
+        );
         assert_eq!(added.await, Ok(id));
         self.open(id, self.join_options(id)).await;
         self.wait_for_voters(self.members.len()).await;
@@ -243,7 +277,11 @@ impl TestCluster {
         for member in self.members.values() {
             until("the member reports all voters", async || {
                 let members = member.store.members().await;
-                members.iter().filter(|member| member.role == store::Role::Voter).count() == count
+                members
+                    .iter()
+                    .filter(|member| member.role == store::Role::Voter)
+                    .count()
+                    == count
             })
             .await;
         }
@@ -260,7 +298,8 @@ impl TestCluster {
     /// Waits for a leader and returns its id.
     pub async fn leader(&self) -> u64 {
         let mut leadership = self.members.values().next().unwrap().store.leadership();
-        let known = leadership.wait_for(|now| now.leader.is_some_and(|id| self.members.contains_key(&id)));
+        let known =
+            leadership.wait_for(|now| now.leader.is_some_and(|id| self.members.contains_key(&id)));
         known.await.unwrap().leader.unwrap()
     }
 }

@@ -22,7 +22,12 @@ struct SlowFile {
 
 /// Returns a wrapper that delays the syncs of a disk.
 pub fn layer(delay: Delay) -> DiskWrapper {
-    Arc::new(move |disk| Arc::new(SlowDisk { disk, delay: delay.clone() }))
+    Arc::new(move |disk| {
+        Arc::new(SlowDisk {
+            disk,
+            delay: delay.clone(),
+        })
+    })
 }
 
 impl Disk for SlowDisk {
@@ -32,7 +37,10 @@ impl Disk for SlowDisk {
 
     fn create(&self, name: &str, reserve: u64) -> Result<Box<dyn DiskFile>, DiskError> {
         let file = self.disk.create(name, reserve)?;
-        Ok(Box::new(SlowFile { file, delay: self.delay.clone() }))
+        Ok(Box::new(SlowFile {
+            file,
+            delay: self.delay.clone(),
+        }))
     }
 
     fn open(&self, name: &str) -> Result<Box<dyn DiskReader>, DiskError> {

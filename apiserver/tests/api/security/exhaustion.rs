@@ -36,8 +36,13 @@ async fn unauthenticated_connections_only_displace_each_other() {
     // Start handshakes without completing them.
     let mut unfinished = Vec::new();
     for _ in 0..40 {
-        let mut stream = TcpStream::connect(cluster.address()).await.expect("connected");
-        stream.write_all(b"\x16\x03\x01\x02\x00\x01").await.expect("sent");
+        let mut stream = TcpStream::connect(cluster.address())
+            .await
+            .expect("connected");
+        stream
+            .write_all(b"\x16\x03\x01\x02\x00\x01")
+            .await
+            .expect("sent");
         unfinished.push(stream);
         if unfinished.len() % 8 == 0 {
             assert_responsive(&cluster).await;
@@ -63,8 +68,11 @@ async fn unauthenticated_connections_only_displace_each_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn incomplete_handshakes_time_out() {
-    let cluster = Cluster::start_with(|options| options.limits.handshake = scaled(SHORT_TIMEOUT)).await;
-    let mut handshake = TcpStream::connect(cluster.address()).await.expect("connected");
+    let cluster =
+        Cluster::start_with(|options| options.limits.handshake = scaled(SHORT_TIMEOUT)).await;
+    let mut handshake = TcpStream::connect(cluster.address())
+        .await
+        .expect("connected");
     handshake.write_all(b"\x16\x03\x01").await.expect("sent");
     assert_closed(&mut handshake).await;
     cluster.stop().await;
@@ -79,13 +87,22 @@ async fn incomplete_requests_time_out() {
     .await;
     let admin = cluster.admin();
     let mut head = cluster.connect(Some(&admin), "http/1.1").await;
-    head.write_all(b"GET /version HTTP/1.1\r\nhost: k\r\nx: ").await.expect("sent");
+    head.write_all(b"GET /version HTTP/1.1\r\nhost: k\r\nx: ")
+        .await
+        .expect("sent");
     let response = read_to_end(head).await;
-    assert!(codes(&response).iter().all(|code| *code >= 400), "{response}");
+    assert!(
+        codes(&response).iter().all(|code| *code >= 400),
+        "{response}"
+    );
 
     for chunked in [false, true] {
         let mut body = cluster.connect(Some(&admin), "http/1.1").await;
-        let length = if chunked { "transfer-encoding: chunked" } else { "content-length: 100" };
+        let length = if chunked {
+            "transfer-encoding: chunked"
+        } else {
+            "content-length: 100"
+        };
         let begin = if chunked { "1\r\n{\r\n" } else { "{" };
         let path = "/api/v1/namespaces/default/configmaps";
         let request = format!("POST {path} HTTP/1.1\r\nhost: k\r\n{length}\r\n\r\n{begin}");
@@ -110,13 +127,17 @@ async fn unauthenticated_request_is_rejected_before_its_body() {
 async fn endless_headers_are_rejected() {
     let cluster = Cluster::start().await;
     let mut stream = cluster.connect(None, "http/1.1").await;
-    stream.write_all(b"GET /version HTTP/1.1\r\nhost: k\r\n").await.expect("sent");
+    stream
+        .write_all(b"GET /version HTTP/1.1\r\nhost: k\r\n")
+        .await
+        .expect("sent");
     let start = Instant::now();
     let mut sent = 0;
     let line = format!("x-filler: {}\r\n", "y".repeat(4000));
     // The server reads no more than the maximum header size. The rest stays in socket buffers.
     while sent < 64 << 20 && start.elapsed() < response_timeout() {
-        let written = tokio::time::timeout(Duration::from_secs(5), stream.write_all(line.as_bytes())).await;
+        let written =
+            tokio::time::timeout(Duration::from_secs(5), stream.write_all(line.as_bytes())).await;
         if !matches!(written, Ok(Ok(()))) {
             break;
         }
@@ -124,8 +145,16 @@ async fn endless_headers_are_rejected() {
     }
     assert!(sent < 32 << 20, "{sent} bytes were accepted");
     assert_responsive(&cluster).await;
-    let many = format!("GET /version HTTP/1.1\r\nhost: k\r\n{}\r\n", "a: b\r\n".repeat(1000));
+    let many = format!(
+        "GET /version HTTP/1.1\r\nhost: k\r\n{}\r\n",
+        "a: b\r\n".repeat(1000)
+    );
     let response = super::raw_sockets::exchange(&cluster, None, many).await;
-    assert!(codes(&response).iter().all(|code| *code == 431 || *code == 400), "{response}");
+    assert!(
+        codes(&response)
+            .iter()
+            .all(|code| *code == 431 || *code == 400),
+        "{response}"
+    );
     cluster.stop().await;
 }

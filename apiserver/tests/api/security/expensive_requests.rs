@@ -23,7 +23,9 @@ async fn expensive_requests_do_not_block_other_clients() {
     let mut admin = cluster.admin_client().await;
     let data: Map<String, Value> = (0..8000).map(|n| (format!("k{n}"), "v".into())).collect();
     for name in ["a", "b", "c"] {
-        let (status, body) = admin.post(MAPS, &json!({"metadata": {"name": name}, "data": data})).await;
+        let (status, body) = admin
+            .post(MAPS, &json!({"metadata": {"name": name}, "data": data}))
+            .await;
         assert_eq!(status, 201, "{body}");
     }
     let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["*"]}]);
@@ -38,7 +40,9 @@ async fn expensive_requests_do_not_block_other_clients() {
     ] {
         let mut greedy = cluster.client(Some(&user(&cluster, "greedy"))).await;
         let mut request = greedy.request(method.clone(), &format!("{MAPS}{path}"), body);
-        request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(accept));
+        request
+            .headers_mut()
+            .insert(header::ACCEPT, HeaderValue::from_static(accept));
         if method == Method::PATCH {
             let kind = HeaderValue::from_static("application/json-patch+json");
             request.headers_mut().insert(header::CONTENT_TYPE, kind);
@@ -48,7 +52,13 @@ async fn expensive_requests_do_not_block_other_clients() {
         let mut expensive = std::pin::pin!(async {
             let mut response = greedy.send(request).await;
             // A watch encodes its objects after it has sent the headers.
-            assert!(response.body_mut().frame().await.is_some_and(|frame| frame.is_ok()));
+            assert!(
+                response
+                    .body_mut()
+                    .frame()
+                    .await
+                    .is_some_and(|frame| frame.is_ok())
+            );
             response
         });
         let response = loop {
@@ -62,16 +72,26 @@ async fn expensive_requests_do_not_block_other_clients() {
             }
         };
         assert_eq!(response.status(), 200, "{method} {path}");
-        assert!(answered >= MIN_ANSWERED, "{method} {path}: {answered} requests were answered meanwhile");
+        assert!(
+            answered >= MIN_ANSWERED,
+            "{method} {path}: {answered} requests were answered meanwhile"
+        );
     }
     cluster.stop().await;
 }
 
 async fn list(cluster: &Cluster) -> Response<ServerBody> {
-    let mut request = Request::get(MAPS).body(Full::<Bytes>::default()).expect("a request");
+    let mut request = Request::get(MAPS)
+        .body(Full::<Bytes>::default())
+        .expect("a request");
     let admin = User::from_certificate("admin", &["system:masters".to_owned()]);
     request.extensions_mut().insert(Identity(admin));
-    cluster.server.service().call(request).await.unwrap_or_else(|never| match never {})
+    cluster
+        .server
+        .service()
+        .call(request)
+        .await
+        .unwrap_or_else(|never| match never {})
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,11 +114,18 @@ async fn lists_of_slow_clients_share_the_stored_values() {
             }
         }
         let document: Value = serde_json::from_slice(&text).expect("JSON");
-        assert_eq!(document["items"].as_array().map(Vec::len), Some(found.len()));
+        assert_eq!(
+            document["items"].as_array().map(Vec::len),
+            Some(found.len())
+        );
         values.push(found);
     }
     for found in &values {
-        assert_eq!(found[0].as_ptr(), values[2][0].as_ptr(), "each list has a copy");
+        assert_eq!(
+            found[0].as_ptr(),
+            values[2][0].as_ptr(),
+            "each list has a copy"
+        );
     }
     cluster.stop().await;
 }

@@ -79,7 +79,11 @@ async fn rapid_resets_close_the_connection() {
     let burst: Vec<u8> = (0..5000u32)
         .flat_map(|number| {
             let id = 2 * number + 1;
-            [frame(HEADERS, END_STREAM | END_HEADERS, id, GET), frame(RST_STREAM, 0, id, &cancel)].concat()
+            [
+                frame(HEADERS, END_STREAM | END_HEADERS, id, GET),
+                frame(RST_STREAM, 0, id, &cancel),
+            ]
+            .concat()
         })
         .collect();
     let _ = stream.write_all(&burst).await;
@@ -93,16 +97,28 @@ async fn rapid_resets_close_the_connection() {
 async fn endless_continuation_frames_close_the_connection() {
     let cluster = Cluster::start().await;
     let mut stream = connect(&cluster).await;
-    stream.write_all(&frame(HEADERS, END_STREAM, 1, GET)).await.expect("sent");
+    stream
+        .write_all(&frame(HEADERS, END_STREAM, 1, GET))
+        .await
+        .expect("sent");
     // A header `x: yyy…`, never indexed.
     let mut header = vec![0x00, 0x01, b'x', 0x7f, 0xe1, 0x1e];
     header.extend(vec![b'y'; 4032]);
     let chunk = frame(CONTINUATION, 0, 1, &header).repeat(4);
-    assert!(flood(&mut stream, &chunk).await < MAX_FLOOD_BYTES, "everything was accepted");
+    assert!(
+        flood(&mut stream, &chunk).await < MAX_FLOOD_BYTES,
+        "everything was accepted"
+    );
     let small = frame(CONTINUATION, 0, 1, &[]).repeat(2000);
     let mut empty = connect(&cluster).await;
-    empty.write_all(&frame(HEADERS, END_STREAM, 1, GET)).await.expect("sent");
-    assert!(flood(&mut empty, &small).await < MAX_FLOOD_BYTES, "all empty frames were accepted");
+    empty
+        .write_all(&frame(HEADERS, END_STREAM, 1, GET))
+        .await
+        .expect("sent");
+    assert!(
+        flood(&mut empty, &small).await < MAX_FLOOD_BYTES,
+        "all empty frames were accepted"
+    );
     assert_responsive(&cluster).await;
     cluster.stop().await;
 }
@@ -110,11 +126,17 @@ async fn endless_continuation_frames_close_the_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_responses_do_not_accumulate() {
     let cluster = Cluster::start().await;
-    for (kind, payload) in [(PING, &[0u8; 8][..]), (SETTINGS, &[0, 4, 0, 0, 0xff, 0xff][..])] {
+    for (kind, payload) in [
+        (PING, &[0u8; 8][..]),
+        (SETTINGS, &[0, 4, 0, 0, 0xff, 0xff][..]),
+    ] {
         let mut stream = connect(&cluster).await;
         let chunk = frame(kind, 0, 0, payload).repeat(1000);
         let accepted = flood(&mut stream, &chunk).await;
-        assert!(accepted < MAX_FLOOD_BYTES, "frames of kind {kind}: everything was accepted");
+        assert!(
+            accepted < MAX_FLOOD_BYTES,
+            "frames of kind {kind}: everything was accepted"
+        );
         assert_responsive(&cluster).await;
     }
     cluster.stop().await;

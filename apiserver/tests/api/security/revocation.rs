@@ -78,10 +78,19 @@ const ROWS: &[(Identity, Way)] = &[
     (Identity::Server, Way::PruneCa),
     (Identity::Server, Way::RemoveMember),
     (Identity::Token, Way::PruneTokenKey),
-    (Identity::Token, Way::Delete("/api/v1/namespaces/default/serviceaccounts/robot")),
+    (
+        Identity::Token,
+        Way::Delete("/api/v1/namespaces/default/serviceaccounts/robot"),
+    ),
     (Identity::ExpiringToken, Way::Expiry),
-    (Identity::BoundToken, Way::Delete("/api/v1/namespaces/default/secrets/binding")),
-    (Identity::JoinToken, Way::Delete("/api/v1/namespaces/kube-system/secrets/bootstrap-token-aaaaaa")),
+    (
+        Identity::BoundToken,
+        Way::Delete("/api/v1/namespaces/default/secrets/binding"),
+    ),
+    (
+        Identity::JoinToken,
+        Way::Delete("/api/v1/namespaces/kube-system/secrets/bootstrap-token-aaaaaa"),
+    ),
     (Identity::IdToken, Way::Expiry),
     (Identity::IdToken, Way::Unbind),
 ];
@@ -138,20 +147,39 @@ impl Credential {
         stream.write_all(request.as_bytes()).await.expect("sent");
         let mut status = [0; 12];
         stream.read_exact(&mut status).await.expect("a response");
-        assert_eq!(String::from_utf8_lossy(&status), format!("HTTP/1.1 {code}"), "{name}");
+        assert_eq!(
+            String::from_utf8_lossy(&status),
+            format!("HTTP/1.1 {code}"),
+            "{name}"
+        );
 
         (name.to_owned(), read_to_end(stream).map(drop).boxed_local())
     }
 
-    async fn open_websocket(&self, cluster: &Cluster, path: &str, protocol: Option<&'static str>) -> Stream {
-        let mut request = format!("wss://kubernetes{path}").into_client_request().expect("a request");
+    async fn open_websocket(
+        &self,
+        cluster: &Cluster,
+        path: &str,
+        protocol: Option<&'static str>,
+    ) -> Stream {
+        let mut request = format!("wss://kubernetes{path}")
+            .into_client_request()
+            .expect("a request");
         let headers = request.headers_mut();
-        headers.insert(header::AUTHORIZATION, self.authorization().parse().expect("a header"));
+        headers.insert(
+            header::AUTHORIZATION,
+            self.authorization().parse().expect("a header"),
+        );
         if let Some(protocol) = protocol {
-            headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
+            headers.insert(
+                header::SEC_WEBSOCKET_PROTOCOL,
+                HeaderValue::from_static(protocol),
+            );
         }
         let stream = self.connect(cluster, "http/1.1").await;
-        let (mut socket, _) = tokio_tungstenite::client_async(request, stream).await.expect("a WebSocket");
+        let (mut socket, _) = tokio_tungstenite::client_async(request, stream)
+            .await
+            .expect("a WebSocket");
 
         let ended = async move {
             while let Some(Ok(false)) = socket.next().await.map(|it| it.map(|it| it.is_close())) {}
@@ -162,7 +190,10 @@ impl Credential {
     /// Opens a connection that sends nothing.
     async fn open_idle(&self, cluster: &Cluster, protocol: &str) -> Stream {
         let stream = self.connect(cluster, protocol).await;
-        (format!("connection {protocol}"), read_to_end(stream).map(drop).boxed_local())
+        (
+            format!("connection {protocol}"),
+            read_to_end(stream).map(drop).boxed_local(),
+        )
     }
 
     async fn open_tunnel(&self, cluster: &Cluster) -> Stream {
@@ -211,26 +242,52 @@ async fn create_image(cluster: &Cluster) {
         "spec": {"repository": "shop"}});
     create(cluster, images, &image).await;
 
-    let blob = json!({"size": BLOB_SIZE, "linkTime": Timestamp::now().to_string(), "holders": ["node-1"]});
+    let blob =
+        json!({"size": BLOB_SIZE, "linkTime": Timestamp::now().to_string(), "holders": ["node-1"]});
     let patch = json!({"status": {"blobs": {BLOB: blob}}});
     let mut admin = cluster.admin_client().await;
-    let mut request = admin.request(Method::PATCH, &format!("{images}/shop/status"), patch.to_string());
-    request
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/merge-patch+json"));
+    let mut request = admin.request(
+        Method::PATCH,
+        &format!("{images}/shop/status"),
+        patch.to_string(),
+    );
+    request.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/merge-patch+json"),
+    );
     assert_eq!(admin.send(request).await.status(), StatusCode::OK);
 }
 
-fn certificate(cluster: &Cluster, user: &str, group: Option<&str>, lifetime: Duration) -> Credential {
-    let issued = cluster.ca.issue_client(user, group, lifetime).expect("issued");
+fn certificate(
+    cluster: &Cluster,
+    user: &str,
+    group: Option<&str>,
+    lifetime: Duration,
+) -> Credential {
+    let issued = cluster
+        .ca
+        .issue_client(user, group, lifetime)
+        .expect("issued");
     Credential::Certificate(issued.cert_pem.clone(), issued.key_pem.as_str().to_owned())
 }
 
 /// Adds a signing request to `body`, and posts it as a user in `system:masters`.
-async fn request_certificate(cluster: &Cluster, user: &str, path: &str, mut body: Value) -> Credential {
-    let issued = cluster.ca.issue_client(user, Some("system:masters"), COMPONENT_LIFETIME).expect("issued");
+async fn request_certificate(
+    cluster: &Cluster,
+    user: &str,
+    path: &str,
+    mut body: Value,
+) -> Credential {
+    let issued = cluster
+        .ca
+        .issue_client(user, Some("system:masters"), COMPONENT_LIFETIME)
+        .expect("issued");
     let key = KeyPair::generate().expect("a key");
-    let csr = CertificateParams::default().serialize_request(&key).expect("a request").pem().expect("PEM");
+    let csr = CertificateParams::default()
+        .serialize_request(&key)
+        .expect("a request")
+        .pem()
+        .expect("PEM");
     body["csr"] = csr.into();
 
     let mut client = cluster.client(Some(&issued)).await;
@@ -242,7 +299,13 @@ async fn request_certificate(cluster: &Cluster, user: &str, path: &str, mut body
 /// Joins as `n1`, the node of a server: such a node can be replaced while its Node exists.
 async fn join(cluster: &Cluster) -> Credential {
     let user = apiserver::node_names::server_node_user("s1");
-    request_certificate(cluster, &user.name, admin_types::JOIN_NODE, json!({"name": "n1"})).await
+    request_certificate(
+        cluster,
+        &user.name,
+        admin_types::JOIN_NODE,
+        json!({"name": "n1"}),
+    )
+    .await
 }
 
 /// Returns the credential of an identity. If it expires, it does so after `lifetime`.
@@ -262,27 +325,46 @@ async fn issue(
         }
         Identity::Node | Identity::NodeWithFinalizer => {
             let credential = join(cluster).await;
-            let finalizers =
-                Vec::from_iter((identity == Identity::NodeWithFinalizer).then_some("example.com/stay"));
-            create(cluster, "/api/v1/nodes", &json!({"metadata": {"name": "n1", "finalizers": finalizers}}))
-                .await;
+            let finalizers = Vec::from_iter(
+                (identity == Identity::NodeWithFinalizer).then_some("example.com/stay"),
+            );
+            create(
+                cluster,
+                "/api/v1/nodes",
+                &json!({"metadata": {"name": "n1", "finalizers": finalizers}}),
+            )
+            .await;
             credential
         }
         Identity::Server => {
-            let member = cluster.store.add_member("s2", "127.0.0.1:1").await.expect("a learner");
+            let member = cluster
+                .store
+                .add_member("s2", "127.0.0.1:1")
+                .await
+                .expect("a learner");
             let user = format!("system:orlop:server:{member}");
-            certificate(cluster, &user, Some("system:orlop:servers"), COMPONENT_LIFETIME)
+            certificate(
+                cluster,
+                &user,
+                Some("system:orlop:servers"),
+                COMPONENT_LIFETIME,
+            )
         }
         Identity::Token => Credential::Token(token(cluster, "robot", &json!({})).await),
         Identity::ExpiringToken => {
             let keys = cluster.ca.signing_keys();
-            let mut claims = jwt::verify(&keys, &token(cluster, "robot", &json!({})).await).expect("valid");
+            let mut claims =
+                jwt::verify(&keys, &token(cluster, "robot", &json!({})).await).expect("valid");
             claims["exp"] = (Timestamp::now() + lifetime).as_second().into();
             Credential::Token(keys[0].sign(&claims).expect("signed"))
         }
         Identity::BoundToken => {
-            create(cluster, "/api/v1/namespaces/default/secrets", &json!({"metadata": {"name": "binding"}}))
-                .await;
+            create(
+                cluster,
+                "/api/v1/namespaces/default/secrets",
+                &json!({"metadata": {"name": "binding"}}),
+            )
+            .await;
             let spec = json!({"boundObjectRef": {"kind": "Secret", "apiVersion": "v1", "name": "binding"}});
             Credential::Token(token(cluster, "robot", &spec).await)
         }
@@ -318,14 +400,23 @@ async fn open_streams(
     }
     if identity == Identity::Server {
         streams.push(
-            credential.open_idle(cluster, std::str::from_utf8(store::PEER_PROTOCOL).expect("text")).await,
+            credential
+                .open_idle(
+                    cluster,
+                    std::str::from_utf8(store::PEER_PROTOCOL).expect("text"),
+                )
+                .await,
         );
     }
 
     // The registry asks RBAC only at the start. A node gets only the images of its pods.
     if way != Way::Unbind && !matches!(identity, Identity::Node | Identity::NodeWithFinalizer) {
         streams.push(credential.open_build(cluster).await);
-        streams.push(credential.open_response(cluster, &format!("/v2/default/shop/blobs/{BLOB}")).await);
+        streams.push(
+            credential
+                .open_response(cluster, &format!("/v2/default/shop/blobs/{BLOB}"))
+                .await,
+        );
     }
 
     let exec = format!("{POD}/exec?command=cat&stdin=true&stdout=true");
@@ -334,8 +425,12 @@ async fn open_streams(
     let channels = Some("v4.channel.k8s.io");
     streams.extend([
         credential.open_response(cluster, WATCH).await,
-        credential.open_response(cluster, &format!("{POD}/log?follow=true")).await,
-        credential.open_response(cluster, &format!("{POD}:8080/proxy/events")).await,
+        credential
+            .open_response(cluster, &format!("{POD}/log?follow=true"))
+            .await,
+        credential
+            .open_response(cluster, &format!("{POD}:8080/proxy/events"))
+            .await,
         credential.open_websocket(cluster, WATCH, None).await,
         credential.open_websocket(cluster, &exec, channels).await,
         credential.open_websocket(cluster, &attach, channels).await,
@@ -346,7 +441,11 @@ async fn open_streams(
 
 async fn revoke(cluster: &Cluster, way: Way, lifetime: Duration) {
     let delete = async |path: &str| {
-        let (status, response) = cluster.admin_client().await.text(Method::DELETE, path, "").await;
+        let (status, response) = cluster
+            .admin_client()
+            .await
+            .text(Method::DELETE, path, "")
+            .await;
         assert!(status.is_success(), "{path}: {response}");
     };
 
@@ -354,8 +453,8 @@ async fn revoke(cluster: &Cluster, way: Way, lifetime: Duration) {
         Way::Expiry => tokio::time::sleep(lifetime).await,
         // The result of a rotation and a prune, without the time that they take.
         Way::PruneCa | Way::PruneTokenKey => {
-            let other =
-                CertificateAuthority::load_or_create(&cluster.dir.path().join("other")).expect("a CA");
+            let other = CertificateAuthority::load_or_create(&cluster.dir.path().join("other"))
+                .expect("a CA");
             let mut keyring = cluster.ca.keyring();
             if way == Way::PruneCa {
                 keyring.ca = other.keyring().ca;
@@ -369,7 +468,11 @@ async fn revoke(cluster: &Cluster, way: Way, lifetime: Duration) {
         Way::Unbind => delete(&format!("{BINDINGS}/everyone")).await,
         Way::RevokeLogin => {
             let selector = format!("fieldSelector=type%3D{}", logins::SECRET_TYPE);
-            delete(&format!("/api/v1/namespaces/{}/secrets?{selector}", logins::NAMESPACE)).await;
+            delete(&format!(
+                "/api/v1/namespaces/{}/secrets?{selector}",
+                logins::NAMESPACE
+            ))
+            .await;
         }
         Way::ReplaceNode => drop(join(cluster).await),
         Way::RemoveMember => {
@@ -396,7 +499,11 @@ async fn check(identity: Identity, way: Way) {
     create(&cluster, BINDINGS, &binding).await;
 
     // On a busy machine, a credential can expire before its streams are open. The next one then lasts longer.
-    let mut lifetime = scaled(Duration::from_secs(if way == Way::Expiry { 5 } else { 600 }));
+    let mut lifetime = scaled(Duration::from_secs(if way == Way::Expiry {
+        5
+    } else {
+        600
+    }));
     let (credential, mut streams) = loop {
         let too_late = tokio::time::sleep(lifetime / 2);
         let credential = issue(&cluster, issuer.as_deref(), identity, lifetime).await;
@@ -411,20 +518,31 @@ async fn check(identity: Identity, way: Way) {
         }
     };
     for (name, ended) in &mut streams {
-        assert!(ended.now_or_never().is_none(), "{identity:?} {way:?}: {name} has ended by itself");
+        assert!(
+            ended.now_or_never().is_none(),
+            "{identity:?} {way:?}: {name} has ended by itself"
+        );
     }
 
     revoke(&cluster, way, lifetime).await;
     let deadline = Instant::now() + scaled(Duration::from_secs(5));
     for (name, ended) in streams {
-        assert!(timeout_at(deadline, ended).await.is_ok(), "{identity:?} {way:?}: {name} is still open");
+        assert!(
+            timeout_at(deadline, ended).await.is_ok(),
+            "{identity:?} {way:?}: {name} is still open"
+        );
     }
 
     // A new request fails in the handshake, or is refused.
     let mut stream = credential.connect(&cluster, "http/1.1").await;
-    let _ = stream.write_all(credential.request("/api/v1/services").as_bytes()).await;
+    let _ = stream
+        .write_all(credential.request("/api/v1/services").as_bytes())
+        .await;
     let response = read_to_end(stream).await;
-    assert!(matches!(codes(&response)[..], [] | [401 | 403]), "{identity:?} {way:?}: {response}");
+    assert!(
+        matches!(codes(&response)[..], [] | [401 | 403]),
+        "{identity:?} {way:?}: {response}"
+    );
     cluster.stop().await;
 }
 
@@ -439,11 +557,19 @@ async fn node_cannot_set_finalizers() {
     let mut host = cluster.client(Some(&cluster.node_certificate("n1"))).await;
     let held = json!({"metadata": {"name": "n1", "finalizers": ["example.com/stay"]}});
 
-    assert_eq!(host.post("/api/v1/nodes", &held).await.0, StatusCode::FORBIDDEN);
-    let (status, mut node) = host.post("/api/v1/nodes", &json!({"metadata": {"name": "n1"}})).await;
+    assert_eq!(
+        host.post("/api/v1/nodes", &held).await.0,
+        StatusCode::FORBIDDEN
+    );
+    let (status, mut node) = host
+        .post("/api/v1/nodes", &json!({"metadata": {"name": "n1"}}))
+        .await;
     assert_eq!(status, StatusCode::CREATED, "{node}");
 
     node["metadata"]["finalizers"] = held["metadata"]["finalizers"].clone();
-    assert_eq!(host.json(Method::PUT, NODE, &node).await.0, StatusCode::FORBIDDEN);
+    assert_eq!(
+        host.json(Method::PUT, NODE, &node).await.0,
+        StatusCode::FORBIDDEN
+    );
     cluster.stop().await;
 }

@@ -15,7 +15,9 @@ async fn ambiguous_message_lengths_are_rejected() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();
     let post = |lines: &str, body: &str| {
-        format!("POST /api/v1/namespaces/default/configmaps HTTP/1.1\r\nhost: k\r\n{lines}\r\n{body}")
+        format!(
+            "POST /api/v1/namespaces/default/configmaps HTTP/1.1\r\nhost: k\r\n{lines}\r\n{body}"
+        )
     };
     for (lines, body) in [
         ("content-length: 5\r\ncontent-length: 6\r\n", "{}"),
@@ -36,9 +38,17 @@ async fn ambiguous_message_lengths_are_rejected() {
         ("transfer-encoding: chunked\r\n", "-1\r\n"),
         ("transfer-encoding: chunked\r\n", "2;\n{}\r\n0\r\n\r\nx"),
     ] {
-        let responses = exchange(&cluster, Some(&admin), post(lines, &format!("{body}{SMUGGLED}"))).await;
+        let responses = exchange(
+            &cluster,
+            Some(&admin),
+            post(lines, &format!("{body}{SMUGGLED}")),
+        )
+        .await;
         let codes = codes(&responses);
-        assert!(codes.iter().all(|code| *code >= 400), "{lines:?}: {responses}");
+        assert!(
+            codes.iter().all(|code| *code >= 400),
+            "{lines:?}: {responses}"
+        );
         assert!(!responses.contains("SecretList"), "{lines:?}: {responses}");
     }
     // If both a length and chunks are given, the server uses the chunks or rejects the request.
@@ -48,9 +58,17 @@ async fn ambiguous_message_lengths_are_rejected() {
     ] {
         let hidden = format!("{:x}\r\n{SMUGGLED}\r\n0\r\n\r\n", SMUGGLED.len());
         let last = "GET /version HTTP/1.1\r\nhost: k\r\nconnection: close\r\n\r\n";
-        let responses = exchange(&cluster, Some(&admin), post(lines, &format!("{hidden}{last}"))).await;
+        let responses = exchange(
+            &cluster,
+            Some(&admin),
+            post(lines, &format!("{hidden}{last}")),
+        )
+        .await;
         assert!(!responses.contains("SecretList"), "{lines:?}: {responses}");
-        assert!(matches!(codes(&responses)[..], [400] | [400, 200] | []), "{lines:?}: {responses}");
+        assert!(
+            matches!(codes(&responses)[..], [400] | [400, 200] | []),
+            "{lines:?}: {responses}"
+        );
     }
     assert_responsive(&cluster).await;
     cluster.stop().await;
@@ -70,8 +88,9 @@ async fn internal_headers_do_not_authenticate() {
             "orlop-node: node-1",
             "grpc-metadata: x",
         ] {
-            let request =
-                format!("GET /api/v1/secrets HTTP/1.1\r\nhost: k\r\nconnection: close\r\n{header}\r\n\r\n");
+            let request = format!(
+                "GET /api/v1/secrets HTTP/1.1\r\nhost: k\r\nconnection: close\r\n{header}\r\n\r\n"
+            );
             let response = exchange(&cluster, identity, request).await;
             assert_eq!(codes(&response), [expected], "{header}: {response}");
         }
@@ -81,8 +100,14 @@ async fn internal_headers_do_not_authenticate() {
     let path = "/api/v1/namespaces/default/configmaps";
     for (leader_term, expected) in [("nonsense", 400), ("kube-system/none 1 me", 409)] {
         let mut request = admin.request(Method::POST, path, r#"{"metadata":{"name":"a"}}"#);
-        request.headers_mut().insert("orlop-leader-term", HeaderValue::from_static(leader_term));
-        assert_eq!(admin.send(request).await.status().as_u16(), expected, "{leader_term}");
+        request
+            .headers_mut()
+            .insert("orlop-leader-term", HeaderValue::from_static(leader_term));
+        assert_eq!(
+            admin.send(request).await.status().as_u16(),
+            expected,
+            "{leader_term}"
+        );
     }
     // The gRPC services for servers and agents only accept their certificates.
     for identity in [None, Some(&unprivileged), Some(&cluster.admin())] {
@@ -99,7 +124,10 @@ async fn internal_headers_do_not_authenticate() {
                 .body(Full::new(Bytes::from_static(&[0, 0, 0, 0, 0])))
                 .expect("a request");
             let response = sender.send_request(request).await.expect("an answer");
-            let status = response.headers().get("grpc-status").map(|status| status.as_bytes().to_vec());
+            let status = response
+                .headers()
+                .get("grpc-status")
+                .map(|status| status.as_bytes().to_vec());
             assert!(status.is_some_and(|status| status != b"0"), "{path}");
         }
     }
@@ -111,10 +139,19 @@ async fn impersonation_applies_to_proxied_requests() {
     let cluster = cluster_with_pod().await;
     let _agent = Agent::start(&cluster, "node-1").await;
     let mut admin = cluster.admin_client().await;
-    for path in [format!("{POD}/proxy/"), "/api/v1/nodes/node-1/proxy/pods".to_owned()] {
+    for path in [
+        format!("{POD}/proxy/"),
+        "/api/v1/nodes/node-1/proxy/pods".to_owned(),
+    ] {
         let mut request = admin.request(Method::GET, &path, "");
-        request.headers_mut().insert("impersonate-user", HeaderValue::from_static("jane"));
-        assert_eq!(admin.send(request).await.status(), StatusCode::FORBIDDEN, "{path}");
+        request
+            .headers_mut()
+            .insert("impersonate-user", HeaderValue::from_static("jane"));
+        assert_eq!(
+            admin.send(request).await.status(),
+            StatusCode::FORBIDDEN,
+            "{path}"
+        );
     }
     cluster.stop().await;
 }

@@ -13,7 +13,8 @@ async fn cluster_with_secrets() -> Cluster {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin_client().await;
     for name in ["mine", "other"] {
-        let secret = json!({"metadata": {"name": name}, "stringData": {"key": format!("{name}-key")}});
+        let secret =
+            json!({"metadata": {"name": name}, "stringData": {"key": format!("{name}-key")}});
         assert_eq!(admin.post(SECRETS, &secret).await.0, StatusCode::CREATED);
     }
     cluster
@@ -23,7 +24,12 @@ async fn cluster_with_secrets() -> Cluster {
 async fn fetch(client: &mut Client, target: &str) -> (u16, String) {
     let response = client.send(client.request(Method::GET, target, "")).await;
     let status = response.status().as_u16();
-    let body = response.into_body().collect().await.expect("a body").to_bytes();
+    let body = response
+        .into_body()
+        .collect()
+        .await
+        .expect("a body")
+        .to_bytes();
     (status, String::from_utf8_lossy(&body).into_owned())
 }
 
@@ -33,10 +39,23 @@ async fn list_permission_does_not_allow_watches() {
     let rules = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get", "list"]}]);
     let mut reader = user_with(&cluster, "reader", false, rules).await;
     assert_eq!(fetch(&mut reader, SECRETS).await.0, 200);
-    for query in ["watch=true", "watch=1", "watch", "watch=", "watch=yes", "watch=TRUE", "w%61tch=1"] {
-        let (status, body) = fetch(&mut reader, &format!("{SECRETS}?{query}&timeoutSeconds=1")).await;
+    for query in [
+        "watch=true",
+        "watch=1",
+        "watch",
+        "watch=",
+        "watch=yes",
+        "watch=TRUE",
+        "w%61tch=1",
+    ] {
+        let (status, body) =
+            fetch(&mut reader, &format!("{SECRETS}?{query}&timeoutSeconds=1")).await;
         assert_eq!(status, 403, "{query}: {body}");
-        let (status, body) = fetch(&mut reader, &format!("{SECRETS}/mine?{query}&timeoutSeconds=1")).await;
+        let (status, body) = fetch(
+            &mut reader,
+            &format!("{SECRETS}/mine?{query}&timeoutSeconds=1"),
+        )
+        .await;
         assert_eq!(status, 403, "{query}: {body}");
     }
     for target in [
@@ -47,7 +66,11 @@ async fn list_permission_does_not_allow_watches() {
         assert_eq!(fetch(&mut reader, target).await.0, 403, "{target}");
     }
     // With `watch=false`, the request is a list and ends.
-    let list = fetch(&mut reader, &format!("{SECRETS}?watch=false&allowWatchBookmarks=true")).await;
+    let list = fetch(
+        &mut reader,
+        &format!("{SECRETS}?watch=false&allowWatchBookmarks=true"),
+    )
+    .await;
     assert!(list.0 == 200 && list.1.contains("SecretList"), "{list:?}");
     cluster.stop().await;
 }
@@ -55,8 +78,7 @@ async fn list_permission_does_not_allow_watches() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn permission_to_watch_one_object_does_not_allow_others() {
     let cluster = cluster_with_secrets().await;
-    let rules =
-        json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["watch"], "resourceNames": ["mine"]}]);
+    let rules = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["watch"], "resourceNames": ["mine"]}]);
     let mut watcher = user_with(&cluster, "watcher", false, rules).await;
     for target in [
         format!("{SECRETS}/mine?watch=1&timeoutSeconds=1"),
@@ -66,17 +88,38 @@ async fn permission_to_watch_one_object_does_not_allow_others() {
     ] {
         let (status, body) = fetch(&mut watcher, &target).await;
         assert_eq!(status, 200, "{target}: {body}");
-        assert!(body.contains("\"mine\"") && !body.contains("\"other\""), "{target}: {body}");
+        assert!(
+            body.contains("\"mine\"") && !body.contains("\"other\""),
+            "{target}: {body}"
+        );
     }
     for (target, expected) in [
         (format!("{SECRETS}?watch=1"), 403),
         (format!("{SECRETS}/other?watch=1"), 403),
-        (format!("{SECRETS}?watch=1&fieldSelector=metadata.name!=mine"), 403),
-        (format!("{SECRETS}?watch=1&fieldSelector=metadata.name=other"), 403),
-        (format!("{SECRETS}/mine?watch=1&fieldSelector=metadata.name=other"), 400),
-        (format!("{SECRETS}/mine?watch=1&fieldSelector=metadata.name!=mine"), 400),
-        (format!("{SECRETS}/mine?watch=1&fieldSelector=type=Opaque"), 400),
-        ("/api/v1/secrets?watch=1&fieldSelector=metadata.name=mine".to_owned(), 403),
+        (
+            format!("{SECRETS}?watch=1&fieldSelector=metadata.name!=mine"),
+            403,
+        ),
+        (
+            format!("{SECRETS}?watch=1&fieldSelector=metadata.name=other"),
+            403,
+        ),
+        (
+            format!("{SECRETS}/mine?watch=1&fieldSelector=metadata.name=other"),
+            400,
+        ),
+        (
+            format!("{SECRETS}/mine?watch=1&fieldSelector=metadata.name!=mine"),
+            400,
+        ),
+        (
+            format!("{SECRETS}/mine?watch=1&fieldSelector=type=Opaque"),
+            400,
+        ),
+        (
+            "/api/v1/secrets?watch=1&fieldSelector=metadata.name=mine".to_owned(),
+            403,
+        ),
         (SECRETS.to_owned(), 403),
         (format!("{SECRETS}/mine"), 403),
     ] {

@@ -25,7 +25,9 @@ pub(crate) fn claims(workload: &Workload<'_, '_>, template: &Template) -> Vec<St
         return Vec::new();
     }
     let replicas = workload.main.service.replicas().clamp(1, MAX_PLACED);
-    (0..replicas).map(|ordinal| claim_name(workload, ordinal)).collect()
+    (0..replicas)
+        .map(|ordinal| claim_name(workload, ordinal))
+        .collect()
 }
 
 /// Moves the anonymous volumes of a template from `emptyDir` into a claim, or warns that they are not kept.
@@ -45,24 +47,42 @@ pub(crate) fn keep<'a>(
     let unchanged = "save its files before you change the service; from then on, it is kept";
     if let Some(advice) = obstacle(workload).or(is_deployed.then_some(unchanged)) {
         for path in template.anonymous.values() {
-            let message =
-                format!("the anonymous volume {path} is emptied when the pod is replaced; {advice}");
+            let message = format!(
+                "the anonymous volume {path} is emptied when the pod is replaced; {advice}"
+            );
             cx.warn(&key, message);
         }
         return;
     }
 
-    for container in template.containers.iter_mut().chain(&mut template.init_containers) {
-        for mount in container["volumeMounts"].as_array_mut().into_iter().flatten() {
+    for container in template
+        .containers
+        .iter_mut()
+        .chain(&mut template.init_containers)
+    {
+        for mount in container["volumeMounts"]
+            .as_array_mut()
+            .into_iter()
+            .flatten()
+        {
             if template.anonymous.contains_key(text(&mount["name"])) {
                 mount["subPath"] = std::mem::replace(&mut mount["name"], json!(ANONYMOUS_VOLUME));
             }
         }
     }
     let first = claim_name(workload, 0);
-    template.volumes.retain(|name, _| !template.anonymous.contains_key(name));
-    if template.volumes.insert(ANONYMOUS_VOLUME.to_owned(), claim_volume(&first).1).is_some() {
-        cx.refuse(&key.at("volumes"), format!("the name {ANONYMOUS_VOLUME} is reserved; rename that volume"));
+    template
+        .volumes
+        .retain(|name, _| !template.anonymous.contains_key(name));
+    if template
+        .volumes
+        .insert(ANONYMOUS_VOLUME.to_owned(), claim_volume(&first).1)
+        .is_some()
+    {
+        cx.refuse(
+            &key.at("volumes"),
+            format!("the name {ANONYMOUS_VOLUME} is reserved; rename that volume"),
+        );
     }
 
     let mut claim = claim_object(&VolumeExtension::default(), None);
@@ -93,10 +113,15 @@ fn has_data(workload: &Workload<'_, '_>, template: &Template) -> bool {
 /// Returns what to do if the workload cannot have a claim for each pod.
 fn obstacle(workload: &Workload<'_, '_>) -> Option<&'static str> {
     match workload.kind {
-        Kind::DaemonSet => Some("to keep the data of a global service, mount an absolute path there"),
+        Kind::DaemonSet => {
+            Some("to keep the data of a global service, mount an absolute path there")
+        }
         _ if workload.main.service.replicas() <= 1 => None,
         Kind::Job { .. } => Some("to keep the data of several replicas, set restart: always"),
-        _ => workload.main.idle.map(|_| "to keep the data of several replicas, remove x-orlop.idle"),
+        _ => workload
+            .main
+            .idle
+            .map(|_| "to keep the data of several replicas, remove x-orlop.idle"),
     }
 }
 

@@ -18,19 +18,35 @@ pub enum Change {
 impl Change {
     /// Returns the change that gives an App the content of `spec`.
     pub fn between(app: Option<&App>, spec: AppSpec) -> Self {
-        let Some(app) = app else { return Self::Revision(spec) };
-        let spec = AppSpec { retry: app.spec.retry, ..spec };
+        let Some(app) = app else {
+            return Self::Revision(spec);
+        };
+        let spec = AppSpec {
+            retry: app.spec.retry,
+            ..spec
+        };
         // A revision that only drops `rollbackTo` would run the Jobs of the older release.
-        if spec != (AppSpec { rollback_to: None, ..app.spec.clone() }) {
+        if spec
+            != (AppSpec {
+                rollback_to: None,
+                ..app.spec.clone()
+            })
+        {
             return Self::Revision(spec);
         }
-        let last = app.status.as_ref().and_then(|status| status.revisions.last());
+        let last = app
+            .status
+            .as_ref()
+            .and_then(|status| status.revisions.last());
         let mut workloads = app.status.iter().flat_map(|status| &status.workloads);
         let has_dead_job = workloads.any(|workload| workload.state == WorkloadState::Failed);
-        if last
-            .is_some_and(|last| (last.phase.has_failed() || has_dead_job) && last.digest == app.spec.digest())
-        {
-            return Self::Retry(AppSpec { retry: Some(spec.retry.unwrap_or(0).wrapping_add(1)), ..spec });
+        if last.is_some_and(|last| {
+            (last.phase.has_failed() || has_dead_job) && last.digest == app.spec.digest()
+        }) {
+            return Self::Retry(AppSpec {
+                retry: Some(spec.retry.unwrap_or(0).wrapping_add(1)),
+                ..spec
+            });
         }
         Self::None
     }
@@ -51,7 +67,10 @@ mod tests {
     use super::*;
 
     fn app(spec: &AppSpec, status: Value) -> App {
-        serde_json::from_value(json!({"metadata": {"name": "shop"}, "spec": spec, "status": status})).unwrap()
+        serde_json::from_value(
+            json!({"metadata": {"name": "shop"}, "spec": spec, "status": status}),
+        )
+        .unwrap()
     }
 
     fn spec(name: &str) -> AppSpec {
@@ -62,34 +81,59 @@ mod tests {
     }
 
     fn change(current: &AppSpec, phase: &str, next: &str) -> Change {
-        let status = json!({"revisions": [{"number": 1, "digest": current.digest(), "phase": phase}]});
+        let status =
+            json!({"revisions": [{"number": 1, "digest": current.digest(), "phase": phase}]});
         Change::between(Some(&app(current, status)), spec(next))
     }
 
     #[test]
     fn same_content_is_a_revision_only_after_a_failure() {
-        let retried = |name, retry| AppSpec { retry: Some(retry), ..spec(name) };
-        assert_eq!(Change::between(None, spec("a")), Change::Revision(spec("a")));
+        let retried = |name, retry| AppSpec {
+            retry: Some(retry),
+            ..spec(name)
+        };
+        assert_eq!(
+            Change::between(None, spec("a")),
+            Change::Revision(spec("a"))
+        );
         for phase in ["Progressing", "Observing", "Succeeded"] {
             assert_eq!(change(&retried("a", 1), phase, "a"), Change::None);
         }
         for phase in ["RollingBack", "RolledBack", "Failed"] {
-            assert_eq!(change(&retried("a", 1), phase, "a"), Change::Retry(retried("a", 2)));
+            assert_eq!(
+                change(&retried("a", 1), phase, "a"),
+                Change::Retry(retried("a", 2))
+            );
         }
-        assert_eq!(change(&retried("a", 1), "Failed", "b"), Change::Revision(retried("b", 1)));
+        assert_eq!(
+            change(&retried("a", 1), "Failed", "b"),
+            Change::Revision(retried("b", 1))
+        );
     }
 
     #[test]
     fn worker_that_has_died_is_started_again() {
         let revisions = json!([{"number": 1, "digest": spec("a").digest(), "phase": "Succeeded"}]);
-        let app = app(&spec("a"), json!({"revisions": revisions, "workloads": [{"state": "Failed"}]}));
-        assert!(matches!(Change::between(Some(&app), spec("a")), Change::Retry(_)));
+        let app = app(
+            &spec("a"),
+            json!({"revisions": revisions, "workloads": [{"state": "Failed"}]}),
+        );
+        assert!(matches!(
+            Change::between(Some(&app), spec("a")),
+            Change::Retry(_)
+        ));
     }
 
     #[test]
     fn next_revision_after_an_undo_runs_jobs() {
-        let undone = AppSpec { rollback_to: Some(1), ..spec("a") };
+        let undone = AppSpec {
+            rollback_to: Some(1),
+            ..spec("a")
+        };
         assert_eq!(change(&undone, "Succeeded", "a"), Change::None);
-        assert_eq!(change(&undone, "Succeeded", "b"), Change::Revision(spec("b")));
+        assert_eq!(
+            change(&undone, "Succeeded", "b"),
+            Change::Revision(spec("b"))
+        );
     }
 }

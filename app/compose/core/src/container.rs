@@ -50,13 +50,39 @@ pub(crate) fn add(
             mounts.seeds.retain(|_, seed| seed.volume.is_some());
         }
         let name = format!("{name}-pre-start-{index}");
-        let container = container(cx, &before_start(service, hook), &name, &image, &mounts, false, template);
+        let container = container(
+            cx,
+            &before_start(service, hook),
+            &name,
+            &image,
+            &mounts,
+            false,
+            template,
+        );
         template.init_containers.push(container);
     }
     let mut with_hooks = service.clone();
-    let post_start = hooks(cx, &key.at("post_start"), &service.post_start, &mut with_hooks.environment);
-    let pre_stop = hooks(cx, &key.at("pre_stop"), &service.pre_stop, &mut with_hooks.environment);
-    let mut container = container(cx, &with_hooks, &name, &member.image, mounts, is_alone, template);
+    let post_start = hooks(
+        cx,
+        &key.at("post_start"),
+        &service.post_start,
+        &mut with_hooks.environment,
+    );
+    let pre_stop = hooks(
+        cx,
+        &key.at("pre_stop"),
+        &service.pre_stop,
+        &mut with_hooks.environment,
+    );
+    let mut container = container(
+        cx,
+        &with_hooks,
+        &name,
+        &member.image,
+        mounts,
+        is_alone,
+        template,
+    );
     container["lifecycle"] = json!({"postStart": post_start, "preStop": pre_stop});
     container["stdin"] = json!(service.stdin_open.then_some(true));
     container["tty"] = json!(service.tty.then_some(true));
@@ -67,9 +93,14 @@ pub(crate) fn add(
     if let Some((startup, readiness)) = health::probes(member, workload.kind) {
         (container["startupProbe"], container["readinessProbe"]) = (startup, readiness);
     }
-    let has_no_entrypoint = service.entrypoint.as_ref().is_some_and(|it| it.iter().all(String::is_empty));
+    let has_no_entrypoint = service
+        .entrypoint
+        .as_ref()
+        .is_some_and(|it| it.iter().all(String::is_empty));
     if has_no_entrypoint && service.name == workload.main.service.name {
-        template.annotations.insert(NO_ENTRYPOINT.to_owned(), "true".to_owned());
+        template
+            .annotations
+            .insert(NO_ENTRYPOINT.to_owned(), "true".to_owned());
     }
     template.containers.push(container);
 }
@@ -86,7 +117,10 @@ fn before_start(service: &Service, hook: &Hook) -> Service {
     Service {
         entrypoint: None,
         command: hook.command.clone(),
-        user: hook.user.clone().or(settings.user.filter(|_| hook.image.is_none())),
+        user: hook
+            .user
+            .clone()
+            .or(settings.user.filter(|_| hook.image.is_none())),
         privileged: hook.privileged,
         working_dir: hook.working_dir.clone().or(settings.working_dir),
         ..settings
@@ -130,14 +164,21 @@ fn command(cx: &mut Context<'_>, service: &Service, image: &Image) -> (Vec<Strin
     let command = service.command.clone().unwrap_or_default();
     match &service.entrypoint {
         None => (Vec::new(), command),
-        Some(entrypoint) if entrypoint.iter().any(|word| !word.is_empty()) => (entrypoint.clone(), command),
+        Some(entrypoint) if entrypoint.iter().any(|word| !word.is_empty()) => {
+            (entrypoint.clone(), command)
+        }
         Some(_) if !command.is_empty() => (command, Vec::new()),
         Some(_) => {
             let key = Key::of(service).at("entrypoint");
             let of_image = image.config.as_ref().map(|config| config.cmd.clone());
             match &of_image {
-                None => cx.warn(&key, "is ignored, because the image's CMD is unknown; add command"),
-                Some(words) if words.is_empty() => cx.refuse(&key, "leaves nothing to run; add command"),
+                None => cx.warn(
+                    &key,
+                    "is ignored, because the image's CMD is unknown; add command",
+                ),
+                Some(words) if words.is_empty() => {
+                    cx.refuse(&key, "leaves nothing to run; add command")
+                }
                 Some(_) => {}
             }
             (of_image.unwrap_or_default(), Vec::new())
@@ -146,7 +187,11 @@ fn command(cx: &mut Context<'_>, service: &Service, image: &Image) -> (Vec<Strin
 }
 
 /// Returns `envFrom` and `env`. The node does not expand values that come from a Secret.
-fn environment(cx: &mut Context<'_>, service: &Service, container: &str) -> (Vec<Value>, Vec<Value>) {
+fn environment(
+    cx: &mut Context<'_>,
+    service: &Service,
+    container: &str,
+) -> (Vec<Value>, Vec<Value>) {
     let key = Key::of(service).at("environment");
     let values = service
         .environment
@@ -157,12 +202,16 @@ fn environment(cx: &mut Context<'_>, service: &Service, container: &str) -> (Vec
     let mut env_from = Vec::new();
     let mut env = Vec::new();
     if !plain.is_empty() {
-        env_from
-            .push(json!({"secretRef": {"name": cx.add_secret(&key, &format!("{container}-env"), plain)}}));
+        env_from.push(
+            json!({"secretRef": {"name": cx.add_secret(&key, &format!("{container}-env"), plain)}}),
+        );
     }
     // Names such as `Logging:Level` cannot be keys of a Secret.
     if !unusual.is_empty() {
-        let data = unusual.values().enumerate().map(|(index, value)| (index.to_string(), value.clone()));
+        let data = unusual
+            .values()
+            .enumerate()
+            .map(|(index, value)| (index.to_string(), value.clone()));
         let secret = cx.add_secret(&key, &format!("{container}-env"), data.collect());
         env.extend(unusual.keys().enumerate().map(|(index, name)| {
             json!({"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": index.to_string()}}})
@@ -175,12 +224,17 @@ fn ports(member: &Member<'_>, template: &mut Template) -> Value {
     let mut ports = Vec::new();
     for (number, protocol) in member.ports.declared.keys() {
         let published = member.ports.published.iter();
-        let mut on_host =
-            published.filter(|(port, it)| it.on_host && (it.target, port.1) == (*number, *protocol));
+        let mut on_host = published
+            .filter(|(port, it)| it.on_host && (it.target, port.1) == (*number, *protocol));
         let host_port = on_host.next().map(|((port, _), _)| port);
         template.is_exclusive |= host_port.is_some();
-        for host_port in [host_port].into_iter().chain(on_host.map(|((port, _), _)| Some(port))) {
-            ports.push(json!({"containerPort": number, "protocol": protocol, "hostPort": host_port}));
+        for host_port in [host_port]
+            .into_iter()
+            .chain(on_host.map(|((port, _), _)| Some(port)))
+        {
+            ports.push(
+                json!({"containerPort": number, "protocol": protocol, "hostPort": host_port}),
+            );
         }
     }
     ports.into()
@@ -205,14 +259,23 @@ fn hooks(
         if hooks.len() == 1 && hook.working_dir.is_none() && hook.environment.is_empty() {
             return Some(json!({"exec": {"command": command}}));
         }
-        let mut parts: Vec<String> =
-            hook.working_dir.iter().map(|path| format!("cd {}", quoted(path))).collect();
+        let mut parts: Vec<String> = hook
+            .working_dir
+            .iter()
+            .map(|path| format!("cd {}", quoted(path)))
+            .collect();
         for (name, value) in hook.environment.iter().filter(|(_, value)| value.is_some()) {
             let holder = format!("COMPOSE_HOOK_{}", environment.len());
             parts.push(format!("export {}=\"${holder}\"", quoted(name)));
             environment.insert(holder, value.clone());
         }
-        parts.push(command.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "));
+        parts.push(
+            command
+                .iter()
+                .map(|word| quoted(word))
+                .collect::<Vec<_>>()
+                .join(" "),
+        );
         steps.push(format!("({})", parts.join(" && ")));
     }
     (!steps.is_empty()).then(|| json!({"exec": {"command": ["/bin/sh", "-c", steps.join(" && ")]}}))

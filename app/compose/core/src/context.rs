@@ -56,7 +56,9 @@ pub(crate) fn prune(value: &mut Value) {
             match field {
                 Value::Null => false,
                 Value::Array(items) => !items.is_empty(),
-                Value::Object(inner) => !inner.is_empty() || KEPT_WHEN_EMPTY.contains(&name.as_str()),
+                Value::Object(inner) => {
+                    !inner.is_empty() || KEPT_WHEN_EMPTY.contains(&name.as_str())
+                }
                 _ => true,
             }
         }),
@@ -68,7 +70,11 @@ pub(crate) fn prune(value: &mut Value) {
 
 impl<'a> Key<'a> {
     pub fn new(node: &'a Node, path: impl Into<String>) -> Self {
-        Self { node: Some(node), location: node.location.clone(), path: path.into() }
+        Self {
+            node: Some(node),
+            location: node.location.clone(),
+            path: path.into(),
+        }
     }
 
     pub fn of(service: &'a Service) -> Self {
@@ -86,17 +92,27 @@ impl<'a> Key<'a> {
         } else {
             format!("{}.{step}", self.path)
         };
-        Self { node, location: node.map_or(&self.location, |node| &node.location).clone(), path }
+        Self {
+            node,
+            location: node.map_or(&self.location, |node| &node.location).clone(),
+            path,
+        }
     }
 
     /// Returns the keys of this mapping, each with its name.
     pub fn entries(&self) -> Vec<(&'a str, Self)> {
-        self.node.into_iter().flat_map(Node::entries).map(|(name, _)| (name, self.at(name))).collect()
+        self.node
+            .into_iter()
+            .flat_map(Node::entries)
+            .map(|(name, _)| (name, self.at(name)))
+            .collect()
     }
 
     /// Returns the items of this list.
     pub fn items(&self) -> Vec<Self> {
-        (0..self.node.map_or(0, |node| node.items().len())).map(|index| self.at(index)).collect()
+        (0..self.node.map_or(0, |node| node.items().len()))
+            .map(|index| self.at(index))
+            .collect()
     }
 
     pub fn is_set(&self) -> bool {
@@ -111,7 +127,10 @@ impl<'a> Key<'a> {
 
     fn diagnostic(&self, message: impl Display) -> Diagnostic {
         let separator = if self.path.is_empty() { "" } else { ": " };
-        Diagnostic { location: self.location.clone(), message: format!("{}{separator}{message}", self.path) }
+        Diagnostic {
+            location: self.location.clone(),
+            message: format!("{}{separator}{message}", self.path),
+        }
     }
 }
 
@@ -133,17 +152,27 @@ impl<'a> Context<'a> {
     }
 
     pub fn refuse(&mut self, key: &Key<'_>, message: impl Display) {
-        self.refusals.insert(key.diagnostic(message).hiding(&self.project.hidden));
+        self.refusals
+            .insert(key.diagnostic(message).hiding(&self.project.hidden));
     }
 
     pub fn warn(&mut self, key: &Key<'_>, message: impl Display) {
-        self.warnings.insert(key.diagnostic(message).hiding(&self.project.hidden));
+        self.warnings
+            .insert(key.diagnostic(message).hiding(&self.project.hidden));
     }
 
     /// Adds a Secret, and returns its name.
-    pub fn add_secret(&mut self, key: &Key<'_>, prefix: &str, data: BTreeMap<String, Vec<u8>>) -> String {
+    pub fn add_secret(
+        &mut self,
+        key: &Key<'_>,
+        prefix: &str,
+        data: BTreeMap<String, Vec<u8>>,
+    ) -> String {
         if data.values().map(Vec::len).sum::<usize>() > MAX_SECRET_BYTES {
-            self.refuse(key, "exceeds the 1 MiB of a Secret; mount the file with volumes instead");
+            self.refuse(
+                key,
+                "exceeds the 1 MiB of a Secret; mount the file with volumes instead",
+            );
         }
         let secret = HashedSecret::new(&self.options.name, prefix, &self.inputs.hash_key, data);
         let name = secret.name.clone();
@@ -164,9 +193,15 @@ impl<'a> Context<'a> {
         object["metadata"]["name"] = json!(name);
         object["metadata"]["labels"][APP_LABEL] = json!(self.options.name);
         prune(&mut object);
-        if let Some((_, other)) = self.objects.insert((kind, name.to_owned()), (object, key.clone())) {
+        if let Some((_, other)) = self
+            .objects
+            .insert((kind, name.to_owned()), (object, key.clone()))
+        {
             let other = other.path;
-            self.refuse(key, format!("needs the {kind} {name}, and so does {other}; rename one of them"));
+            self.refuse(
+                key,
+                format!("needs the {kind} {name}, and so does {other}; rename one of them"),
+            );
         }
     }
 }

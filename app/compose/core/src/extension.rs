@@ -71,8 +71,16 @@ pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
     let key = Key::new(&cx.project.source, "").at(EXTENSION);
     let rollout = key.at("rollout");
     let mounts = key.at("mounts");
-    check_keys(cx, &key, &["failover", "issuer", "mounts", "replicate", "rollout"]);
-    check_keys(cx, &rollout, &["autoRollback", "observation", "progressDeadline"]);
+    check_keys(
+        cx,
+        &key,
+        &["failover", "issuer", "mounts", "replicate", "rollout"],
+    );
+    check_keys(
+        cx,
+        &rollout,
+        &["autoRollback", "observation", "progressDeadline"],
+    );
     if mounts.is_set() && mounts.entries().is_empty() {
         cx.refuse(&mounts, "must be a mapping, such as {./data: keep}");
     }
@@ -86,8 +94,15 @@ pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
         .filter_map(|(path, key)| Some((path, (scalar(cx, &key, "keep or replace", policy)?, key))))
         .collect();
     ProjectExtension {
-        issuer: scalar(cx, &key.at("issuer"), "the name of an ACME issuer, or none", subdomain),
-        auto_rollback: scalar(cx, &rollout.at("autoRollback"), "true or false", |text| text.parse().ok()),
+        issuer: scalar(
+            cx,
+            &key.at("issuer"),
+            "the name of an ACME issuer, or none",
+            subdomain,
+        ),
+        auto_rollback: scalar(cx, &rollout.at("autoRollback"), "true or false", |text| {
+            text.parse().ok()
+        }),
         progress_deadline: duration(cx, &rollout.at("progressDeadline"), 1),
         observation: duration(cx, &rollout.at("observation"), 0),
         replication: replication(cx, &key),
@@ -97,70 +112,160 @@ pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
 
 pub(crate) fn of_service(cx: &mut Context<'_>, service: &Service) -> ServiceExtension {
     let key = Key::of(service).at(EXTENSION);
-    check_keys(cx, &key, &["follow", "host", "idle", "port", "renewAnonVolumes", "schedule", "timeZone"]);
+    check_keys(
+        cx,
+        &key,
+        &[
+            "follow",
+            "host",
+            "idle",
+            "port",
+            "renewAnonVolumes",
+            "schedule",
+            "timeZone",
+        ],
+    );
     let host = key.at("host");
-    let hosts = if host.items().is_empty() { vec![host] } else { host.items() };
+    let hosts = if host.items().is_empty() {
+        vec![host]
+    } else {
+        host.items()
+    };
     let expected = "a hostname, such as shop.example.com";
     ServiceExtension {
-        hosts: hosts.iter().filter_map(|key| scalar(cx, key, expected, names::hostname)).collect(),
-        port: scalar(cx, &key.at("port"), "a port of the container, from 1 to 65535", names::port),
+        hosts: hosts
+            .iter()
+            .filter_map(|key| scalar(cx, key, expected, names::hostname))
+            .collect(),
+        port: scalar(
+            cx,
+            &key.at("port"),
+            "a port of the container, from 1 to 65535",
+            names::port,
+        ),
         idle: duration(cx, &key.at("idle"), 1),
-        renews_volumes: scalar(cx, &key.at("renewAnonVolumes"), "true or false", |text| text.parse().ok())
-            == Some(true),
+        renews_volumes: scalar(cx, &key.at("renewAnonVolumes"), "true or false", |text| {
+            text.parse().ok()
+        }) == Some(true),
         schedule: schedule(cx, &key),
     }
 }
 
 /// Returns whether a newer image for the tag of a service is deployed, or `None` if the tag is not followed.
 pub(crate) fn follow(cx: &mut Context<'_>, key: &Key<'_>) -> Option<bool> {
-    scalar(cx, key, "notify or deploy", |text| ["notify", "deploy"].contains(&text).then(|| text == "deploy"))
+    scalar(cx, key, "notify or deploy", |text| {
+        ["notify", "deploy"]
+            .contains(&text)
+            .then(|| text == "deploy")
+    })
 }
 
 fn schedule(cx: &mut Context<'_>, key: &Key<'_>) -> Option<Schedule> {
-    let cron = |text: &str| (api::cron::check(text).is_ok() && !text.contains("TZ")).then(|| text.to_owned());
+    let cron = |text: &str| {
+        (api::cron::check(text).is_ok() && !text.contains("TZ")).then(|| text.to_owned())
+    };
     let schedule = key.at("schedule");
-    let cron = scalar(cx, &schedule, "five fields of cron, such as \"0 3 * * *\", or @daily", cron);
+    let cron = scalar(
+        cx,
+        &schedule,
+        "five fields of cron, such as \"0 3 * * *\", or @daily",
+        cron,
+    );
     let zone = |text: &str| api::cron::time_zone(text).map(|_| text.to_owned());
-    let time_zone = scalar(cx, &key.at("timeZone"), "a time zone, such as Europe/Berlin", zone);
+    let time_zone = scalar(
+        cx,
+        &key.at("timeZone"),
+        "a time zone, such as Europe/Berlin",
+        zone,
+    );
 
     // Without its schedule, the service would run at once.
-    if schedule.node.is_some_and(|node| !schedule.is_set() || node.as_str() == Some("")) {
-        cx.refuse(&schedule, "is empty; write one such as @daily, or remove the key");
+    if schedule
+        .node
+        .is_some_and(|node| !schedule.is_set() || node.as_str() == Some(""))
+    {
+        cx.refuse(
+            &schedule,
+            "is empty; write one such as @daily, or remove the key",
+        );
     }
-    if cron.as_deref().is_some_and(|text| api::cron::Schedule::parse(text).is_ok_and(|it| !it.is_ever_due()))
+    if cron
+        .as_deref()
+        .is_some_and(|text| api::cron::Schedule::parse(text).is_ok_and(|it| !it.is_ever_due()))
     {
         cx.refuse(&schedule, "is never due; choose a day that its months have");
     }
     if time_zone.is_some() && !schedule.is_set() {
-        cx.refuse(&key.at("timeZone"), "applies only to a schedule; add one, or set the variable TZ");
+        cx.refuse(
+            &key.at("timeZone"),
+            "applies only to a schedule; add one, or set the variable TZ",
+        );
     }
-    Some(Schedule { cron: cron?, time_zone })
+    Some(Schedule {
+        cron: cron?,
+        time_zone,
+    })
 }
 
 pub(crate) fn of_volume(cx: &mut Context<'_>, volume: &Key<'_>) -> VolumeExtension {
     let key = volume.at(EXTENSION);
-    check_keys(cx, &key, &["backup", "failover", "replicate", "shared", "size", "storageClass"]);
+    check_keys(
+        cx,
+        &key,
+        &[
+            "backup",
+            "failover",
+            "replicate",
+            "shared",
+            "size",
+            "storageClass",
+        ],
+    );
     // The lower bound catches `10m`, which means megabytes in Compose, and thousandths in Kubernetes.
     let size = |text: &str| {
-        text.parse::<Quantity>().ok().filter(|size| size.value() >= 1_000_000).map(|_| text.to_owned())
+        text.parse::<Quantity>()
+            .ok()
+            .filter(|size| size.value() >= 1_000_000)
+            .map(|_| text.to_owned())
     };
     VolumeExtension {
         size: scalar(cx, &key.at("size"), "a size, such as 500Mi or 10Gi", size),
-        storage_class: scalar(cx, &key.at("storageClass"), "the name of a StorageClass", subdomain),
-        backup: scalar(cx, &key.at("backup"), "true or false", |text| text.parse().ok()),
+        storage_class: scalar(
+            cx,
+            &key.at("storageClass"),
+            "the name of a StorageClass",
+            subdomain,
+        ),
+        backup: scalar(cx, &key.at("backup"), "true or false", |text| {
+            text.parse().ok()
+        }),
         replication: replication(cx, &key),
-        is_shared: scalar(cx, &key.at("shared"), "true or false", |text| text.parse().ok()) == Some(true),
+        is_shared: scalar(cx, &key.at("shared"), "true or false", |text| {
+            text.parse().ok()
+        }) == Some(true),
     }
 }
 
 fn replication(cx: &mut Context<'_>, key: &Key<'_>) -> Replication {
-    let mode = |text: &str| [FAILOVER_AUTOMATIC, FAILOVER_MANUAL].into_iter().find(|mode| *mode == text);
-    let replicate = scalar(cx, &key.at("replicate"), "true or false", |text| text.parse().ok());
+    let mode = |text: &str| {
+        [FAILOVER_AUTOMATIC, FAILOVER_MANUAL]
+            .into_iter()
+            .find(|mode| *mode == text)
+    };
+    let replicate = scalar(cx, &key.at("replicate"), "true or false", |text| {
+        text.parse().ok()
+    });
     let failover = scalar(cx, &key.at("failover"), "automatic or manual", mode);
     if replicate == Some(false) && failover == Some(FAILOVER_AUTOMATIC) {
-        cx.refuse(&key.at("failover"), "needs a replica; remove the key, or replicate: false");
+        cx.refuse(
+            &key.at("failover"),
+            "needs a replica; remove the key, or replicate: false",
+        );
     }
-    Replication { replicate, failover }
+    Replication {
+        replicate,
+        failover,
+    }
 }
 
 /// Returns the IDs of the secrets that the image of a build may have.
@@ -169,16 +274,29 @@ pub(crate) fn of_build(cx: &mut Context<'_>, build: &Key<'_>) -> BTreeSet<String
     check_keys(cx, &key, &["allowSecretsInImage"]);
 
     let allowed = key.at("allowSecretsInImage");
-    let ids = if allowed.items().is_empty() { vec![allowed] } else { allowed.items() };
-    ids.iter().filter_map(|id| scalar(cx, id, "the ID of a secret", |text| Some(text.to_owned()))).collect()
+    let ids = if allowed.items().is_empty() {
+        vec![allowed]
+    } else {
+        allowed.items()
+    };
+    ids.iter()
+        .filter_map(|id| scalar(cx, id, "the ID of a secret", |text| Some(text.to_owned())))
+        .collect()
 }
 
 fn check_keys(cx: &mut Context<'_>, key: &Key<'_>, known: &[&str]) {
     let list = known.join(", ");
     if key.is_set() && key.entries().is_empty() {
-        cx.refuse(key, format!("must be a mapping with some of the keys {list}"));
+        cx.refuse(
+            key,
+            format!("must be a mapping with some of the keys {list}"),
+        );
     }
-    for (_, unknown) in key.entries().iter().filter(|(name, _)| !known.contains(name)) {
+    for (_, unknown) in key
+        .entries()
+        .iter()
+        .filter(|(name, _)| !known.contains(name))
+    {
         cx.refuse(unknown, format!("is unknown; the keys are {list}"));
     }
 }
@@ -205,7 +323,8 @@ fn scalar<T>(
 
 fn duration(cx: &mut Context<'_>, key: &Key<'_>, minimum: u32) -> Option<u32> {
     scalar(cx, key, "a duration, such as 90s or 15m", |text| {
-        Some(seconds(parse_compose_duration(text)?).unsigned_abs()).filter(|seconds| *seconds >= minimum)
+        Some(seconds(parse_compose_duration(text)?).unsigned_abs())
+            .filter(|seconds| *seconds >= minimum)
     })
 }
 

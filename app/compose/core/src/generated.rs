@@ -40,23 +40,32 @@ pub fn wildcard_domain(address: Ipv4Addr) -> String {
 /// Returns the label and the port of a variable for a host: `web` and 3000 for `SERVICE_URL_WEB_3000`.
 pub fn host_variable(name: &str) -> Option<(String, Option<u16>)> {
     let (_, rest) = split_generated(name).filter(|(sort, _)| matches!(*sort, "FQDN" | "URL"))?;
-    let with_port = rest.rsplit_once('_').and_then(|(label, port)| Some((label, Some(names::port(port)?))));
+    let with_port = rest
+        .rsplit_once('_')
+        .and_then(|(label, port)| Some((label, Some(names::port(port)?))));
     let (label, port) = with_port.unwrap_or((rest, None));
     Some((object_name(label), port))
 }
 
 /// Returns whether a variable is generated, and keeps its first value. Hosts and Supabase's keys follow other settings.
 pub fn is_kept(name: &str) -> bool {
-    split_generated(name)
-        .is_some_and(|(sort, _)| !matches!(sort, "FQDN" | "URL" | "SUPABASEANON" | "SUPABASESERVICE"))
+    split_generated(name).is_some_and(|(sort, _)| {
+        !matches!(sort, "FQDN" | "URL" | "SUPABASEANON" | "SUPABASESERVICE")
+    })
 }
 
 /// Returns a token for a role of Supabase. Its times are fixed, so that it does not change.
 fn supabase_key(role: &str, secret: &str) -> String {
-    let claims = json!({"exp": 4_900_000_000_u64, "iat": 1_700_000_000, "iss": "supabase", "role": role});
+    let claims =
+        json!({"exp": 4_900_000_000_u64, "iat": 1_700_000_000, "iss": "supabase", "role": role});
     let parts = [json!({"alg": "HS256", "typ": "JWT"}), claims];
-    let signed = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), signed.as_bytes());
+    let signed = parts
+        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".");
+    let signature = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
+        signed.as_bytes(),
+    );
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
@@ -70,9 +79,16 @@ fn declared(
     let (label, port) = host_variable(key)?;
     let value = service.environment.get(key)?.as_ref()?;
     let usage = &project.usage;
-    let used = usage.services.get(&service.name)?.entries.get(key)?.names(key);
-    let source =
-        used.iter().find(|name| generated.get(*name) == Some(value)).and_then(|name| host_variable(name));
+    let used = usage
+        .services
+        .get(&service.name)?
+        .entries
+        .get(key)?
+        .names(key);
+    let source = used
+        .iter()
+        .find(|name| generated.get(*name) == Some(value))
+        .and_then(|name| host_variable(name));
 
     // An ordinary project can have a variable such as `SERVICE_URL_PREFIX=/api`.
     let has_path = value.starts_with('/')
@@ -93,7 +109,10 @@ fn declared(
 impl Generator<'_> {
     /// Returns the values of variables. `project` has the routes and the other variables, as far as they are known.
     pub fn values(&self, names: &BTreeSet<String>, project: &Project) -> BTreeMap<String, String> {
-        names.iter().filter_map(|name| Some((name.clone(), self.value(name, project)?))).collect()
+        names
+            .iter()
+            .filter_map(|name| Some((name.clone(), self.value(name, project)?)))
+            .collect()
     }
 
     /// Returns the routes of a project that was loaded with the values `generated`.
@@ -101,13 +120,19 @@ impl Generator<'_> {
         let mut routes = Vec::new();
         for service in project.services.values() {
             routes.extend(
-                service.environment.keys().filter_map(|key| declared(project, service, key, generated)),
+                service
+                    .environment
+                    .keys()
+                    .filter_map(|key| declared(project, service, key, generated)),
             );
         }
 
         // Workers often repeat the variable of their server, without its port.
         routes.sort_by_cached_key(|route| {
-            let node = project.source.find(&["services", &route.service, "environment", &route.variable]);
+            let node =
+                project
+                    .source
+                    .find(&["services", &route.service, "environment", &route.variable]);
             (route.port.is_none(), node.map(|node| node.location.line))
         });
         let label_of = |route: &Route| host_variable(&route.variable).unwrap_or_default().0;
@@ -135,7 +160,9 @@ impl Generator<'_> {
         project.routes = routes;
         for route in project.routes.clone() {
             let start = self.value(&route.variable, project).unwrap_or_default();
-            let Some(service) = project.services.get_mut(&route.service) else { continue };
+            let Some(service) = project.services.get_mut(&route.service) else {
+                continue;
+            };
             if let Some(Some(value)) = service.environment.get_mut(&route.variable)
                 && value.starts_with('/')
             {
@@ -151,26 +178,47 @@ impl Generator<'_> {
             .hosts
             .iter()
             .filter(|it| it.port.is_none() || route.port.is_none() || it.port == route.port);
-        let own = flags.clone().filter(|it| it.service.as_ref() == Some(&route.service));
-        let node = project.source.find(&["services", &route.service, EXTENSION, "host"]);
-        let written = node.and_then(|node| names::hostname(node.items().first().unwrap_or(node).as_str()?));
+        let own = flags
+            .clone()
+            .filter(|it| it.service.as_ref() == Some(&route.service));
+        let node = project
+            .source
+            .find(&["services", &route.service, EXTENSION, "host"]);
+        let written =
+            node.and_then(|node| names::hostname(node.items().first().unwrap_or(node).as_str()?));
         let general = flags.filter(|it| it.service.is_none());
-        own.map(|it| it.host.clone()).chain(written).chain(general.map(|it| it.host.clone())).collect()
+        own.map(|it| it.host.clone())
+            .chain(written)
+            .chain(general.map(|it| it.host.clone()))
+            .collect()
     }
 
     fn default_host(&self, label: &str) -> String {
-        let Options { name, namespace, .. } = self.options;
-        let app = if name == namespace { name.clone() } else { format!("{name}-{namespace}") };
+        let Options {
+            name, namespace, ..
+        } = self.options;
+        let app = if name == namespace {
+            name.clone()
+        } else {
+            format!("{name}-{namespace}")
+        };
         format!("{}.{}", object_name(&format!("{label}-{app}")), self.domain)
     }
 
     fn host(&self, name: &str, project: &Project) -> Option<String> {
         let (label, _) = host_variable(name)?;
-        let route =
-            project.routes.iter().find(|it| host_variable(&it.variable).is_some_and(|it| it.0 == label));
-        let only =
-            self.options.hosts.first().filter(|_| project.routes.is_empty() && !project.services.is_empty());
-        let host = route.map(|it| it.host.clone()).or(only.map(|it| it.host.clone()));
+        let route = project
+            .routes
+            .iter()
+            .find(|it| host_variable(&it.variable).is_some_and(|it| it.0 == label));
+        let only = self
+            .options
+            .hosts
+            .first()
+            .filter(|_| project.routes.is_empty() && !project.services.is_empty());
+        let host = route
+            .map(|it| it.host.clone())
+            .or(only.map(|it| it.host.clone()));
         Some(host.unwrap_or_else(|| self.default_host(&label)))
     }
 
@@ -180,28 +228,59 @@ impl Generator<'_> {
             "FQDN" => self.host(name, project),
             "URL" => {
                 let host = self.host(name, project)?;
-                let written = project.source.find(&[EXTENSION, "issuer"]).and_then(|node| node.as_str());
+                let written = project
+                    .source
+                    .find(&[EXTENSION, "issuer"])
+                    .and_then(|node| node.as_str());
                 let is_secure = has_certificate(&host, self.options.issuer.as_deref().or(written));
-                Some(format!("{}://{host}", if is_secure { "https" } else { "http" }))
+                Some(format!(
+                    "{}://{host}",
+                    if is_secure { "https" } else { "http" }
+                ))
             }
             "SUPABASEANON" | "SUPABASESERVICE" => {
-                let secret =
-                    project.environment.get(JWT_SECRET).cloned().or(self.value(JWT_SECRET, project))?;
-                Some(supabase_key(if sort == "SUPABASEANON" { "anon" } else { "service_role" }, &secret))
+                let secret = project
+                    .environment
+                    .get(JWT_SECRET)
+                    .cloned()
+                    .or(self.value(JWT_SECRET, project))?;
+                Some(supabase_key(
+                    if sort == "SUPABASEANON" {
+                        "anon"
+                    } else {
+                        "service_role"
+                    },
+                    &secret,
+                ))
             }
-            _ => Some(self.earlier.get(name).cloned().unwrap_or_else(|| self.random(name, sort, rest))),
+            _ => Some(
+                self.earlier
+                    .get(name)
+                    .cloned()
+                    .unwrap_or_else(|| self.random(name, sort, rest)),
+            ),
         }
     }
 
     /// Derives a value from the key. A change of this function would replace the passwords of existing databases.
     fn random(&self, name: &str, sort: &str, rest: &str) -> String {
-        let length = [64_usize, 128].into_iter().find(|it| rest.starts_with(&format!("{it}_"))).unwrap_or(32);
+        let length = [64_usize, 128]
+            .into_iter()
+            .find(|it| rest.starts_with(&format!("{it}_")))
+            .unwrap_or(32);
         let key = hmac::Key::new(hmac::HMAC_SHA512, self.key);
-        let block =
-            |index: u8| hmac::sign(&key, format!("variable {index} {name}").as_bytes()).as_ref().to_vec();
+        let block = |index: u8| {
+            hmac::sign(&key, format!("variable {index} {name}").as_bytes())
+                .as_ref()
+                .to_vec()
+        };
         let bytes = [block(0), block(1)].concat();
         let text = |length: usize, letters: usize| -> String {
-            bytes.iter().take(length).map(|byte| char::from(ALPHABET[usize::from(*byte) % letters])).collect()
+            bytes
+                .iter()
+                .take(length)
+                .map(|byte| char::from(ALPHABET[usize::from(*byte) % letters]))
+                .collect()
         };
 
         match sort {

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use api_typed::app::follow::FollowedTag;
 use compose_model::Service;
+use formats::units::parse_compose_duration;
 use oci::ImageName;
 use oci::name::{DEFAULT_TAG, HOST};
-use formats::units::parse_compose_duration;
 
 use crate::context::{Context, Key, seconds};
 use crate::extension::{self, EXTENSION};
@@ -49,39 +49,62 @@ pub(crate) fn followed_tags(cx: &mut Context<'_>) -> BTreeMap<String, FollowedTa
             PullPolicy::After(period) => Some(seconds(period).unsigned_abs()),
             _ => None,
         };
-        let tag = extension::follow(cx, &key).map(|deploy| FollowedTag { deploy, interval_seconds });
+        let tag = extension::follow(cx, &key).map(|deploy| FollowedTag {
+            deploy,
+            interval_seconds,
+        });
 
-        let is_tag = |image: &&str| cx.requirements.images.contains_key(*image) && !image.contains('@');
+        let is_tag =
+            |image: &&str| cx.requirements.images.contains_key(*image) && !image.contains('@');
         let Some(reference) = service.image.as_deref().filter(is_tag) else {
             if tag.is_some() {
-                cx.refuse(&key, "needs an image with a tag, and no digest or build; remove the key");
+                cx.refuse(
+                    &key,
+                    "needs an image with a tag, and no digest or build; remove the key",
+                );
             }
             continue;
         };
         let earlier = tags.insert(reference, (service.name.as_str(), tag));
         if let Some((other, _)) = earlier.filter(|(_, its)| *its != tag) {
             let advice = "give both the same follow and pull_refresh_after";
-            cx.refuse(&key, format!("{other} has the image {reference} too; {advice}"));
+            cx.refuse(
+                &key,
+                format!("{other} has the image {reference} too; {advice}"),
+            );
         }
         if tag.is_some() && cx.options.plain {
             cx.warn(&key, "only orlop deploy obeys this");
         }
     }
-    tags.into_iter().filter_map(|(reference, (_, tag))| Some((reference.to_owned(), tag?))).collect()
+    tags.into_iter()
+        .filter_map(|(reference, (_, tag))| Some((reference.to_owned(), tag?)))
+        .collect()
 }
 
 /// Returns the image with a reference of the project. As in Docker, that can be the `image` of a service with `build`.
 pub(crate) fn named(cx: &mut Context<'_>, reference: &str, policy: PullPolicy) -> Image {
     let without_tag = |name: &str| name.strip_suffix(":latest").unwrap_or(name).to_owned();
-    let mut builders = cx.project.services.values().filter(|service| service.build.is_some());
+    let mut builders = cx
+        .project
+        .services
+        .values()
+        .filter(|service| service.build.is_some());
     if let Some(builder) =
         builders.find(|it| it.image.as_deref().map(without_tag) == Some(without_tag(reference)))
     {
         return built(cx, builder);
     }
-    let greatest = cx.requirements.images.entry(reference.to_owned()).or_insert(policy);
+    let greatest = cx
+        .requirements
+        .images
+        .entry(reference.to_owned())
+        .or_insert(policy);
     *greatest = policy.max(*greatest);
-    pinned(cx, reference).unwrap_or_else(|| Image { reference: reference.to_owned(), config: None })
+    pinned(cx, reference).unwrap_or_else(|| Image {
+        reference: reference.to_owned(),
+        config: None,
+    })
 }
 
 /// Returns the full name of a repository in the App's namespace.
@@ -93,17 +116,27 @@ fn built(cx: &mut Context<'_>, service: &Service) -> Image {
     let tag = in_cluster(cx, &object_name(&service.name));
     pinned(cx, &tag).unwrap_or_else(|| {
         if !cx.options.plain {
-            return Image { reference: tag, config: None };
+            return Image {
+                reference: tag,
+                config: None,
+            };
         }
         let reference = service.image.clone().unwrap_or(tag);
-        cx.warn(&Key::of(service).at("build"), format!("is not run; build and push the image {reference}"));
-        Image { reference, config: None }
+        cx.warn(
+            &Key::of(service).at("build"),
+            format!("is not run; build and push the image {reference}"),
+        );
+        Image {
+            reference,
+            config: None,
+        }
     })
 }
 
 fn pinned(cx: &mut Context<'_>, reference: &str) -> Option<Image> {
     let image = cx.inputs.images.get(reference)?;
-    cx.pinned.insert(reference.to_owned(), image.reference.clone());
+    cx.pinned
+        .insert(reference.to_owned(), image.reference.clone());
     Some(image.clone())
 }
 
@@ -119,18 +152,25 @@ fn pull_policy(cx: &mut Context<'_>, service: &Service) -> PullPolicy {
         ("refresh", None) => return PullPolicy::Always,
         _ => return PullPolicy::Missing,
     };
-    parse_compose_duration(period).map(PullPolicy::After).unwrap_or_else(|| {
-        let message = format!("{period:?} is not a period; write it like 12h or 1w3d");
-        cx.refuse(&Key::of(service).at(name), message);
-        PullPolicy::Missing
-    })
+    parse_compose_duration(period)
+        .map(PullPolicy::After)
+        .unwrap_or_else(|| {
+            let message = format!("{period:?} is not a period; write it like 12h or 1w3d");
+            cx.refuse(&Key::of(service).at(name), message);
+            PullPolicy::Missing
+        })
 }
 
 /// Adds the build of a service, after those whose images it uses.
 fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
     let Some(build) = &service.build else { return };
     let key = Key::of(service).at("build");
-    if cx.requirements.builds.iter().any(|it| it.services.contains(&service.name)) {
+    if cx
+        .requirements
+        .builds
+        .iter()
+        .any(|it| it.services.contains(&service.name))
+    {
         return;
     }
     if depth > cx.project.services.len() {
@@ -140,15 +180,27 @@ fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
     }
     match build.network.as_deref() {
         None | Some("default") => {}
-        Some("none") => cx.warn(&key.at("network"), "is ignored: write RUN --network=none in the Dockerfile"),
-        Some("host") => cx.warn(&key.at("network"), "is ignored: builds run in the network of a pod"),
-        Some(_) => cx.refuse(&key.at("network"), "builds run in the network of a pod; remove the key"),
+        Some("none") => cx.warn(
+            &key.at("network"),
+            "is ignored: write RUN --network=none in the Dockerfile",
+        ),
+        Some("host") => cx.warn(
+            &key.at("network"),
+            "is ignored: builds run in the network of a pod",
+        ),
+        Some(_) => cx.refuse(
+            &key.at("network"),
+            "builds run in the network of a pod; remove the key",
+        ),
     }
     if !build.no_cache_filter.is_empty() {
         cx.warn(&key.at("no_cache_filter"), "applies to all stages");
     }
     let context = PathBuf::from(&build.context);
-    let directories = build.additional_contexts.iter().filter(|(_, context)| is_directory(context));
+    let directories = build
+        .additional_contexts
+        .iter()
+        .filter(|(_, context)| is_directory(context));
     let mut wanted = Build {
         services: Vec::new(),
         tags: Vec::new(),
@@ -162,17 +214,31 @@ fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
         secrets_allowed_in_image: extension::of_build(cx, &key),
         secrets: build_secrets(cx, build, &key),
         named_contexts: named_contexts(cx, build, &key, depth),
-        directories: directories.map(|(name, context)| (name.clone(), context.into())).collect(),
-        platform: service.platform.clone().or_else(|| build_platform(cx, build, &key)),
+        directories: directories
+            .map(|(name, context)| (name.clone(), context.into()))
+            .collect(),
+        platform: service
+            .platform
+            .clone()
+            .or_else(|| build_platform(cx, build, &key)),
         no_cache: build.no_cache || !build.no_cache_filter.is_empty(),
         pull: build.pull,
     };
     let tags = tags(cx, service, build, &key);
     let builds = &mut cx.requirements.builds;
-    let is_equal = |it: &Build| Build { services: Vec::new(), tags: Vec::new(), ..it.clone() } == wanted;
+    let is_equal = |it: &Build| {
+        Build {
+            services: Vec::new(),
+            tags: Vec::new(),
+            ..it.clone()
+        } == wanted
+    };
     if let Some(shared) = builds.iter_mut().find(|it| is_equal(it)) {
         shared.services.push(service.name.clone());
-        let new: Vec<String> = tags.into_iter().filter(|tag| !shared.tags.contains(tag)).collect();
+        let new: Vec<String> = tags
+            .into_iter()
+            .filter(|tag| !shared.tags.contains(tag))
+            .collect();
         shared.tags.extend(new);
     } else {
         (wanted.services, wanted.tags) = (vec![service.name.clone()], tags);
@@ -181,21 +247,34 @@ fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
 }
 
 /// Each service has a repository of its own, so that its objects do not depend on the names of other services.
-fn tags(cx: &mut Context<'_>, service: &Service, build: &compose_model::Build, key: &Key<'_>) -> Vec<String> {
+fn tags(
+    cx: &mut Context<'_>,
+    service: &Service,
+    build: &compose_model::Build,
+    key: &Key<'_>,
+) -> Vec<String> {
     let mut tags = vec![in_cluster(cx, &object_name(&service.name))];
     for (index, tag) in build.tags.iter().enumerate() {
         let namespace = &cx.options.namespace;
-        match ImageName::parse_short(tag, namespace).ok().filter(|name| name.namespace == *namespace) {
+        match ImageName::parse_short(tag, namespace)
+            .ok()
+            .filter(|name| name.namespace == *namespace)
+        {
             Some(name) => tags.push(name.to_string()),
-            None => {
-                cx.warn(&key.at("tags").at(index), "is ignored: images are stored in the App's namespace")
-            }
+            None => cx.warn(
+                &key.at("tags").at(index),
+                "is ignored: images are stored in the App's namespace",
+            ),
         }
     }
     tags
 }
 
-fn build_platform(cx: &mut Context<'_>, build: &compose_model::Build, key: &Key<'_>) -> Option<String> {
+fn build_platform(
+    cx: &mut Context<'_>,
+    build: &compose_model::Build,
+    key: &Key<'_>,
+) -> Option<String> {
     if let [platform] = build.platforms.as_slice() {
         return Some(platform.clone());
     }
@@ -217,11 +296,19 @@ fn build_secrets(
         let file = secret.and_then(|it| it.file.clone()).map(BuildSecret::File);
         match file.or_else(|| secret?.environment.clone().map(BuildSecret::Variable)) {
             Some(origin) => {
-                secrets.insert(reference.target.as_ref().unwrap_or(&reference.source).clone(), origin);
+                secrets.insert(
+                    reference
+                        .target
+                        .as_ref()
+                        .unwrap_or(&reference.source)
+                        .clone(),
+                    origin,
+                );
             }
-            None => {
-                cx.refuse(&key.at("secrets").at(index), "cannot be external; give it file or environment")
-            }
+            None => cx.refuse(
+                &key.at("secrets").at(index),
+                "cannot be external; give it file or environment",
+            ),
         }
     }
     secrets
@@ -240,7 +327,9 @@ fn named_contexts(
 ) -> BTreeMap<String, String> {
     let mut contexts = BTreeMap::new();
     for (name, context) in &build.additional_contexts {
-        let builder = context.strip_prefix("service:").and_then(|name| cx.project.services.get(name));
+        let builder = context
+            .strip_prefix("service:")
+            .and_then(|name| cx.project.services.get(name));
         if let Some(image) = context.strip_prefix("docker-image://") {
             contexts.insert(name.clone(), image.to_owned());
         } else if let Some(builder) = builder.filter(|builder| builder.build.is_some()) {
@@ -250,7 +339,10 @@ fn named_contexts(
             }
             contexts.insert(name.clone(), in_cluster(cx, &object_name(&builder.name)));
         } else if !is_directory(context) {
-            cx.refuse(&key.at("additional_contexts").at(name), "must name an active service with build");
+            cx.refuse(
+                &key.at("additional_contexts").at(name),
+                "must name an active service with build",
+            );
         }
     }
     contexts

@@ -13,17 +13,26 @@ const DEFAULT_ISSUER: &str = "default";
 /// Returns the Ingress that sends all requests for `hosts` to a port of a Service.
 ///
 /// Without an `issuer`, only public names get certificates. With the issuer `none`, no name does.
-pub fn ingress(name: &str, service: &str, port: u16, hosts: &[String], issuer: Option<&str>) -> Value {
+pub fn ingress(
+    name: &str,
+    service: &str,
+    port: u16,
+    hosts: &[String],
+    issuer: Option<&str>,
+) -> Value {
     let paths = [path("/", service, port)];
-    let rules: Vec<Value> =
-        hosts.iter().map(|host| json!({"host": host, "http": {"paths": paths}})).collect();
+    let rules: Vec<Value> = hosts
+        .iter()
+        .map(|host| json!({"host": host, "http": {"paths": paths}}))
+        .collect();
     // With one certificate for each host, a name whose DNS record is wrong does not hold up the others.
     let secured = hosts.iter().filter(|host| has_certificate(host, issuer));
     let tls: Vec<Value> = secured
         .map(|host| json!({"hosts": [host], "secretName": format!("tls-{}", host.replace('*', "wildcard"))}))
         .collect();
-    let annotations = (!tls.is_empty())
-        .then(|| json!({ACME_ISSUER: issuer.unwrap_or(DEFAULT_ISSUER), "orlop.dev/ssl-redirect": "true"}));
+    let annotations = (!tls.is_empty()).then(
+        || json!({ACME_ISSUER: issuer.unwrap_or(DEFAULT_ISSUER), "orlop.dev/ssl-redirect": "true"}),
+    );
     let mut object = json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "Ingress",
@@ -48,6 +57,8 @@ pub(crate) fn has_certificate(host: &str, issuer: Option<&str>) -> bool {
 
     match issuer {
         Some(issuer) => issuer != "none",
-        None => host.rsplit_once('.').is_some_and(|(_, domain)| !PRIVATE_DOMAINS.contains(&domain)),
+        None => host
+            .rsplit_once('.')
+            .is_some_and(|(_, domain)| !PRIVATE_DOMAINS.contains(&domain)),
     }
 }

@@ -116,7 +116,11 @@ impl FromStr for HostOption {
             None => (target, None),
         };
         let service = (!service.is_empty()).then(|| service.to_owned());
-        Ok(Self { service, port, host: crate::names::hostname(host).ok_or_else(invalid)? })
+        Ok(Self {
+            service,
+            port,
+            host: crate::names::hostname(host).ok_or_else(invalid)?,
+        })
     }
 }
 
@@ -125,19 +129,26 @@ impl FromStr for HostOption {
 impl Cluster {
     /// Returns a claim of the namespace.
     pub(crate) fn claim(&self, name: &str) -> Option<&PersistentVolumeClaim> {
-        self.claims.iter().flatten().find(|claim| claim.metadata.name.as_deref() == Some(name))
+        self.claims
+            .iter()
+            .flatten()
+            .find(|claim| claim.metadata.name.as_deref() == Some(name))
     }
 
     /// Returns a claim of the namespace that has a volume.
     pub(crate) fn bound_claim(&self, name: &str) -> Option<&PersistentVolumeClaim> {
-        self.claim(name).filter(|claim| volume_name(claim).is_some())
+        self.claim(name)
+            .filter(|claim| volume_name(claim).is_some())
     }
 
     /// Returns the node of a claim that has a local volume. If the volume is unknown, that is the node that it was
     /// created for.
     pub(crate) fn node_of_claim(&self, name: &str) -> Option<&str> {
         let claim = self.bound_claim(name)?;
-        let volume = self.volumes.iter().find(|volume| volume_name(claim) == Some(volume.name()));
+        let volume = self
+            .volumes
+            .iter()
+            .find(|volume| volume_name(claim) == Some(volume.name()));
         volume.map_or(selected_node(claim), node_of)
     }
 

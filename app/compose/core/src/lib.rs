@@ -61,4 +61,6 @@ pub use secret::HashedSecret;
 pub use selection::Selected;
 pub use storage::{FILLED_FROM, volume_claims};
 pub use translate::{requirements, translate};
-pub use variables::{Changes, VARIABLES_KEY, VariableError, Variables, check_changes, with_changes};
+pub use variables::{
+    Changes, VARIABLES_KEY, VariableError, Variables, check_changes, with_changes,
+};

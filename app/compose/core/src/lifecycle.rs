@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use api::json::fields::text;
 use api_typed::app::{
-    self, App, AppSpec, JobRuns, ObjectId, RunState, SpecError, StartCondition, runs_of, skip_after_rollback,
+    self, App, AppSpec, JobRuns, ObjectId, RunState, SpecError, StartCondition, runs_of,
+    skip_after_rollback,
 };
 use api_typed::object::Object as _;
 use serde_json::Value;
@@ -31,7 +32,9 @@ pub enum Operation {
 #[derive(Debug, thiserror::Error)]
 pub enum OperationError {
     /// No workload has this name. The second text lists the names that exist.
-    #[error("the service {0} is not deployed, or runs in the pod of another one; choose among: {1}")]
+    #[error(
+        "the service {0} is not deployed, or runs in the pod of another one; choose among: {1}"
+    )]
     UnknownService(String, String),
     /// Stopping this migration would start the services that wait for it.
     #[error(
@@ -60,15 +63,26 @@ pub fn operate(
 ) -> Result<AppSpec, OperationError> {
     let workloads = running.workloads()?;
     let scheduled = running.objects.iter().filter_map(scheduled_service);
-    let all: Vec<&str> = workloads.iter().map(|workload| workload.service).chain(scheduled).collect();
+    let all: Vec<&str> = workloads
+        .iter()
+        .map(|workload| workload.service)
+        .chain(scheduled)
+        .collect();
     let labels: Vec<String> = names.iter().map(|name| service_label(name)).collect();
     let named: BTreeSet<&str> = labels.iter().map(String::as_str).collect();
     if let Some(unknown) = named.iter().find(|name| !all.contains(*name)) {
-        return Err(OperationError::UnknownService((*unknown).to_owned(), all.join(", ")));
+        return Err(OperationError::UnknownService(
+            (*unknown).to_owned(),
+            all.join(", "),
+        ));
     }
 
     // Each workload comes after its dependencies, so one pass also finds the indirect ones.
-    let mut affected = if named.is_empty() { all.iter().copied().collect() } else { named.clone() };
+    let mut affected = if named.is_empty() {
+        all.iter().copied().collect()
+    } else {
+        named.clone()
+    };
     if follows_dependencies && operation == Operation::Restart {
         for workload in &workloads {
             let followed = text(&workload.entry["metadata"]["annotations"][RESTARTS_AFTER]);
@@ -79,15 +93,25 @@ pub fn operate(
     } else if follows_dependencies && operation == Operation::Start {
         for workload in workloads.iter().rev() {
             if affected.contains(workload.service) {
-                affected.extend(workload.dependencies.iter().filter_map(|it| all.get(it.position).copied()));
+                affected.extend(
+                    workload
+                        .dependencies
+                        .iter()
+                        .filter_map(|it| all.get(it.position).copied()),
+                );
             }
         }
     }
 
-    let others = workloads.iter().filter(|it| operation == Operation::Stop && !affected.contains(it.service));
-    let awaited =
-        others.flat_map(|it| &it.dependencies).filter(|it| it.condition == StartCondition::Completed);
-    for job in awaited.filter_map(|it| workloads.get(it.position)).filter(|it| affected.contains(it.service))
+    let others = workloads
+        .iter()
+        .filter(|it| operation == Operation::Stop && !affected.contains(it.service));
+    let awaited = others
+        .flat_map(|it| &it.dependencies)
+        .filter(|it| it.condition == StartCondition::Completed);
+    for job in awaited
+        .filter_map(|it| workloads.get(it.position))
+        .filter(|it| affected.contains(it.service))
     {
         if runs_of(app, job.entry)
             .is_some_and(|runs| runs.is_unfinished() && runs.digest == app::entry_digest(job.entry))
@@ -97,7 +121,10 @@ pub fn operate(
         }
     }
 
-    let mut spec = AppSpec { rollback_to: None, ..running.clone() };
+    let mut spec = AppSpec {
+        rollback_to: None,
+        ..running.clone()
+    };
     for entry in &mut spec.objects {
         let id = ObjectId::of(entry);
         if scheduled_service(entry).is_some_and(|service| affected.contains(service)) {
@@ -107,9 +134,12 @@ pub fn operate(
             }
         }
 
-        let Some(workload) = workloads.iter().find(|workload| workload.id == id) else { continue };
+        let Some(workload) = workloads.iter().find(|workload| workload.id == id) else {
+            continue;
+        };
         let is_named = named.contains(workload.service);
-        let runs_again = (is_named || named.is_empty()) && runs_of(app, entry).is_some_and(has_ended);
+        let runs_again =
+            (is_named || named.is_empty()) && runs_of(app, entry).is_some_and(has_ended);
         if (!is_named && skip_after_rollback(app, entry)) || !affected.contains(workload.service) {
             continue;
         }
@@ -126,7 +156,9 @@ pub fn operate(
 /// Returns the service of an entry that is a CronJob.
 pub(crate) fn scheduled_service(entry: &Value) -> Option<&str> {
     let metadata = &entry["metadata"];
-    let service = metadata["labels"][app::SERVICE_LABEL].as_str().or(metadata["name"].as_str());
+    let service = metadata["labels"][app::SERVICE_LABEL]
+        .as_str()
+        .or(metadata["name"].as_str());
     service.filter(|_| ObjectId::of(entry).is_cron_job())
 }
 

@@ -37,15 +37,31 @@ pub(crate) fn members<'a>(
     for (name, service) in &cx.project.services {
         let image = images.remove(name.as_str()).unwrap_or_default();
         let ports = ports::of(cx, service, &image);
-        let extension::ServiceExtension { hosts, port, idle, renews_volumes, schedule } =
-            extension::of_service(cx, service);
-        let member = Member { service, image, ports, hosts, http_port: port, idle, renews_volumes, schedule };
+        let extension::ServiceExtension {
+            hosts,
+            port,
+            idle,
+            renews_volumes,
+            schedule,
+        } = extension::of_service(cx, service);
+        let member = Member {
+            service,
+            image,
+            ports,
+            hosts,
+            http_port: port,
+            idle,
+            renews_volumes,
+            schedule,
+        };
         members.insert(name.as_str(), member);
     }
     apply_options(cx, &mut members);
     let project = cx.project;
     for route in &project.routes {
-        let Some(member) = members.get_mut(route.service.as_str()) else { continue };
+        let Some(member) = members.get_mut(route.service.as_str()) else {
+            continue;
+        };
         member.hosts.push(route.host.clone());
         member.http_port = member.http_port.or(route.port);
         if let Some(port) = route.port {
@@ -60,22 +76,38 @@ pub(crate) fn members<'a>(
         member.hosts.sort();
         member.hosts.dedup();
         // Services can share a host whose routes have different paths.
-        let has_route =
-            |host: &String| project.routes.iter().any(|it| it.host == *host && it.service == *name);
+        let has_route = |host: &String| {
+            project
+                .routes
+                .iter()
+                .any(|it| it.host == *host && it.service == *name)
+        };
         for host in member.hosts.iter().filter(|host| !has_route(host)) {
             if let Some(other) = owners.insert(host.clone(), name) {
-                cx.refuse(&key.at("host"), format!("{other} has the host {host} too; remove one of them"));
+                cx.refuse(
+                    &key.at("host"),
+                    format!("{other} has the host {host} too; remove one of them"),
+                );
             }
         }
         if member.hosts.is_empty() {
             member.http_port = None;
             if member.idle.take().is_some() {
-                let message = "only requests at the gateway start a service; add x-orlop.host or --host";
+                let message =
+                    "only requests at the gateway start a service; add x-orlop.host or --host";
                 cx.refuse(&key.at("idle"), message);
             }
-            member.ports.unpublished.iter().for_each(|(key, reason)| cx.warn(key, reason));
+            member
+                .ports
+                .unpublished
+                .iter()
+                .for_each(|(key, reason)| cx.warn(key, reason));
         } else {
-            member.http_port = Some(member.http_port.unwrap_or_else(|| http_port(cx, member, &key)));
+            member.http_port = Some(
+                member
+                    .http_port
+                    .unwrap_or_else(|| http_port(cx, member, &key)),
+            );
             leave_ports_to_gateway(cx, member, &key);
         }
     }
@@ -85,20 +117,27 @@ pub(crate) fn members<'a>(
 /// Applies `--host`.
 fn apply_options(cx: &mut Context<'_>, members: &mut BTreeMap<&str, Member<'_>>) {
     let routes = &cx.project.routes;
-    let default = routes.first().map(|route| route.service.clone()).or_else(|| default_service(members));
+    let default = routes
+        .first()
+        .map(|route| route.service.clone())
+        .or_else(|| default_service(members));
     let names = members.keys().copied().collect::<Vec<_>>().join(", ");
     let mut replaced = BTreeSet::new();
     for option in &cx.options.hosts {
         let host = &option.host;
-        let routed = routes.iter().find(|route| route.host == *host).map(|route| route.service.as_str());
+        let routed = routes
+            .iter()
+            .find(|route| route.host == *host)
+            .map(|route| route.service.as_str());
         let name = option.service.as_deref().or(routed).or(default.as_deref());
         let Some(member) = name.and_then(|name| members.get_mut(name)) else {
             let problem = name.map_or_else(
                 || "several services could get the requests".to_owned(),
                 |name| format!("there is no active service {name}"),
             );
-            let message =
-                format!("--host {host}: {problem}; write --host SERVICE={host} with one of {names}");
+            let message = format!(
+                "--host {host}: {problem}; write --host SERVICE={host} with one of {names}"
+            );
             cx.refuse(&Key::default(), message);
             continue;
         };
@@ -114,14 +153,27 @@ fn apply_options(cx: &mut Context<'_>, members: &mut BTreeMap<&str, Member<'_>>)
 fn default_service(members: &BTreeMap<&str, Member<'_>>) -> Option<String> {
     let conditions: [fn(&Member<'_>) -> bool; 5] = [
         |it| !it.hosts.is_empty() || it.http_port.is_some(),
-        |it| GATEWAY_PORTS.iter().any(|port| it.ports.published.contains_key(&(*port, TCP))),
+        |it| {
+            GATEWAY_PORTS
+                .iter()
+                .any(|port| it.ports.published.contains_key(&(*port, TCP)))
+        },
         |it| !it.ports.published_targets().is_empty(),
         |it| !it.ports.declared.is_empty(),
         |_| true,
     ];
-    let matching =
-        |condition: fn(&Member<'_>) -> bool| members.values().filter(|it| condition(it)).collect::<Vec<_>>();
-    match conditions.into_iter().map(matching).find(|found| !found.is_empty())?.as_slice() {
+    let matching = |condition: fn(&Member<'_>) -> bool| {
+        members
+            .values()
+            .filter(|it| condition(it))
+            .collect::<Vec<_>>()
+    };
+    match conditions
+        .into_iter()
+        .map(matching)
+        .find(|found| !found.is_empty())?
+        .as_slice()
+    {
         [member] => Some(member.service.name.clone()),
         _ => None,
     }
@@ -132,13 +184,24 @@ fn http_port(cx: &mut Context<'_>, member: &Member<'_>, extension: &Key<'_>) -> 
     let ports = &member.ports;
     let tcp = |port: &ports::Port| (port.1 == TCP).then_some(port.0);
     let choices: [BTreeSet<u16>; 4] = [
-        ports.published.get(&(HTTP_PORT, TCP)).map(|it| it.target).into_iter().collect(),
+        ports
+            .published
+            .get(&(HTTP_PORT, TCP))
+            .map(|it| it.target)
+            .into_iter()
+            .collect(),
         ports.published_targets(),
         ports.declared.keys().filter_map(tcp).collect(),
         ports.exposed.iter().filter_map(tcp).collect(),
     ];
-    let found = choices.into_iter().find(|ports| !ports.is_empty()).unwrap_or_default();
-    let remedy = format!("name it in x-orlop.port, or with --host {}:PORT=HOST", member.service.name);
+    let found = choices
+        .into_iter()
+        .find(|ports| !ports.is_empty())
+        .unwrap_or_default();
+    let remedy = format!(
+        "name it in x-orlop.port, or with --host {}:PORT=HOST",
+        member.service.name
+    );
     match found.first() {
         Some(port) if found.len() == 1 => return *port,
         Some(_) if found.contains(&HTTP_PORT) => {}
@@ -166,7 +229,10 @@ fn http_port(cx: &mut Context<'_>, member: &Member<'_>, extension: &Key<'_>) -> 
 fn leave_ports_to_gateway(cx: &mut Context<'_>, member: &mut Member<'_>, extension: &Key<'_>) {
     for port in GATEWAY_PORTS {
         if let Some(published) = member.ports.published.remove(&(port, TCP)) {
-            cx.warn(&published.key, format!("is not published: the gateway serves the hosts on port {port}"));
+            cx.warn(
+                &published.key,
+                format!("is not published: the gateway serves the hosts on port {port}"),
+            );
         }
         if let Some(holder) = ports::holder(cx, (port, TCP)).filter(|holder| !is_gateway(holder)) {
             let holder = holder.key();

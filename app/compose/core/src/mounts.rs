@@ -15,7 +15,9 @@ use crate::images;
 use crate::member::Member;
 use crate::names::{object_name, path_name};
 use crate::outputs::{PACKED_FILE, PullPolicy};
-use crate::storage::{CONTENT, Source, Storage, client_path, in_memory, is_engine_socket, is_shared};
+use crate::storage::{
+    CONTENT, Source, Storage, client_path, in_memory, is_engine_socket, is_shared,
+};
 use crate::template::Template;
 
 /// Paths that every node has, and with which a service can run on any of them.
@@ -72,20 +74,36 @@ pub(crate) fn add(
     }
     let mut result = ContainerMounts::default();
     for (path, mounted) in mounts {
-        let Mounted { volume: (name, source), mut fields, read_only, is_anonymous, seed, seed_image } =
-            mounted;
+        let Mounted {
+            volume: (name, source),
+            mut fields,
+            read_only,
+            is_anonymous,
+            seed,
+            seed_image,
+        } = mounted;
         if is_anonymous && !read_only && !is_scratch(&path) && !member.renews_volumes {
             template.anonymous.insert(name.clone(), path.clone());
         }
         // A shared claim ties its pods neither to one node nor to one writer.
-        let claim = source["persistentVolumeClaim"]["claimName"].as_str().filter(|it| !is_shared(cx, it));
+        let claim = source["persistentVolumeClaim"]["claimName"]
+            .as_str()
+            .filter(|it| !is_shared(cx, it));
         let host_path = source["hostPath"]["path"].as_str();
-        let host_path =
-            host_path.filter(|path| !ON_EVERY_NODE.iter().any(|it| Path::new(path).starts_with(it)));
+        let host_path = host_path.filter(|path| {
+            !ON_EVERY_NODE
+                .iter()
+                .any(|it| Path::new(path).starts_with(it))
+        });
         template.claims.extend(claim.map(str::to_owned));
         template.host_paths.extend(host_path.map(str::to_owned));
-        template.is_exclusive |= !read_only && (claim.or(host_path).is_some() || source["nfs"].is_object());
-        if let Some((name, image)) = seed.as_ref().and_then(|seed| seed.volume.clone()).zip(seed_image) {
+        template.is_exclusive |=
+            !read_only && (claim.or(host_path).is_some() || source["nfs"].is_object());
+        if let Some((name, image)) = seed
+            .as_ref()
+            .and_then(|seed| seed.volume.clone())
+            .zip(seed_image)
+        {
             template.volumes.insert(name, image_volume(&image));
         }
         result.seeds.extend(seed.map(|seed| (path.clone(), seed)));
@@ -100,7 +118,10 @@ pub(crate) fn add(
 
 /// Returns the name and the source of the volume for a claim.
 pub(crate) fn claim_volume(claim: &str) -> (String, Value) {
-    (object_name(claim), json!({"persistentVolumeClaim": {"claimName": claim}}))
+    (
+        object_name(claim),
+        json!({"persistentVolumeClaim": {"claimName": claim}}),
+    )
 }
 
 fn image_volume(reference: &str) -> Value {
@@ -109,17 +130,30 @@ fn image_volume(reference: &str) -> Value {
 
 /// Returns a mount of a volume that no other service has.
 fn private(service: &Service, path: &str, source: Value) -> Mounted {
-    Mounted { volume: (path_name(&object_name(&service.name), path), source), ..Mounted::default() }
+    Mounted {
+        volume: (path_name(&object_name(&service.name), path), source),
+        ..Mounted::default()
+    }
 }
 
 /// Returns the mount of an anonymous volume. `anonymous.rs` replaces its `emptyDir` if it may have data.
 fn anonymous(service: &Service, path: &str, seed: Option<Seed>) -> Mounted {
-    Mounted { seed, is_anonymous: true, ..private(service, path, json!({"emptyDir": {}})) }
+    Mounted {
+        seed,
+        is_anonymous: true,
+        ..private(service, path, json!({"emptyDir": {}}))
+    }
 }
 
 /// Returns an absolute path without repeated or trailing slashes.
 fn normalized(path: &str) -> String {
-    format!("/{}", path.split('/').filter(|part| !["", "."].contains(part)).collect::<Vec<_>>().join("/"))
+    format!(
+        "/{}",
+        path.split('/')
+            .filter(|part| !["", "."].contains(part))
+            .collect::<Vec<_>>()
+            .join("/")
+    )
 }
 
 /// Returns the paths of the image's `VOLUME` that need a volume of their own.
@@ -127,13 +161,21 @@ fn image_volumes(member: &Member<'_>, mounts: &Mounts) -> Vec<String> {
     // Docker puts an anonymous volume over a part of a named one, whose owner expects the files in the named one.
     let is_covered = |path: &String| {
         mounts.iter().any(|(mounted, it)| {
-            let is_kept =
-                ["persistentVolumeClaim", "hostPath", "nfs"].iter().any(|kind| it.volume.1[kind].is_object());
+            let is_kept = ["persistentVolumeClaim", "hostPath", "nfs"]
+                .iter()
+                .any(|kind| it.volume.1[kind].is_object());
             mounted == path || (is_kept && !it.read_only && Path::new(path).starts_with(mounted))
         })
     };
-    let paths = member.image.config.iter().flat_map(|config| config.volumes.keys());
-    paths.map(|path| normalized(path)).filter(|path| !is_covered(path)).collect()
+    let paths = member
+        .image
+        .config
+        .iter()
+        .flat_map(|config| config.volumes.keys());
+    paths
+        .map(|path| normalized(path))
+        .filter(|path| !is_covered(path))
+        .collect()
 }
 
 /// Returns the mounts of `volumes_from`.
@@ -148,8 +190,14 @@ fn inherited(
     for (index, text) in service.volumes_from.iter().enumerate() {
         let key = Key::of(service).at("volumes_from").at(index);
         let (name, mode) = text.split_once(':').unwrap_or((text, ""));
-        let Some(other) = members.get(name).filter(|_| ["", "ro", "rw"].contains(&mode)) else {
-            cx.refuse(&key, "must name an active service; mount a named volume instead");
+        let Some(other) = members
+            .get(name)
+            .filter(|_| ["", "ro", "rw"].contains(&mode))
+        else {
+            cx.refuse(
+                &key,
+                "must name an active service; mount a named volume instead",
+            );
             continue;
         };
         if !seen.insert(name.to_owned()) {
@@ -157,15 +205,24 @@ fn inherited(
         }
         let mut mounts = inherited(cx, storage, members, other.service, seen);
         add_own(cx, storage, other.service, &mut mounts);
-        let anonymous =
-            other.service.volumes.iter().filter(|it| it.kind == MountKind::Volume && it.source.is_none());
-        for path in anonymous.map(|it| it.target.clone()).chain(image_volumes(other, &mounts)) {
-            let message =
-                format!("the anonymous volume {path} cannot be shared; mount a named volume there in {name}");
+        let anonymous = other
+            .service
+            .volumes
+            .iter()
+            .filter(|it| it.kind == MountKind::Volume && it.source.is_none());
+        for path in anonymous
+            .map(|it| it.target.clone())
+            .chain(image_volumes(other, &mounts))
+        {
+            let message = format!(
+                "the anonymous volume {path} cannot be shared; mount a named volume there in {name}"
+            );
             cx.refuse(&key, message);
         }
         mounts.retain(|_, mounted| mounted.volume.1["emptyDir"]["medium"].is_null());
-        mounts.values_mut().for_each(|mounted| mounted.read_only |= mode == "ro");
+        mounts
+            .values_mut()
+            .for_each(|mounted| mounted.read_only |= mode == "ro");
         all.extend(mounts);
     }
     all
@@ -181,7 +238,10 @@ fn add_own(cx: &mut Context<'_>, storage: &Storage<'_>, service: &Service, mount
                  use x-orlop.host";
             cx.refuse(&key, message);
         } else if !mount.target.starts_with('/') || path == "/" {
-            cx.refuse(&key, "the path in the container must be absolute, and not /; correct it");
+            cx.refuse(
+                &key,
+                "the path in the container must be absolute, and not /; correct it",
+            );
         } else if let Some(mut mounted) = mounted(cx, storage, service, mount, &key) {
             mounted.read_only |= mount.read_only;
             mounts.insert(path, mounted);
@@ -199,10 +259,14 @@ fn mounted(
     let path = normalized(&mount.target);
     // As in Docker, a directory inside of a volume is not filled.
     let seed = (!mount.volume.nocopy && mount.volume.subpath.is_none()).then(Seed::default);
-    match (mount.kind, mount.source.as_deref().filter(|source| !source.is_empty())) {
+    match (
+        mount.kind,
+        mount.source.as_deref().filter(|source| !source.is_empty()),
+    ) {
         (MountKind::Volume, None) => Some(anonymous(service, &path, seed)),
         (MountKind::Volume, Some(name)) => {
-            let local = client_path(cx.project, mount).and_then(|(path, _)| storage.paths.get(path));
+            let local =
+                client_path(cx.project, mount).and_then(|(path, _)| storage.paths.get(path));
             let mut mounted = match local {
                 Some((name, source)) => from_source(service, mount, name, source),
                 None => from_source(service, mount, name, storage.volumes.get(name)?),
@@ -214,12 +278,19 @@ fn mounted(
             }
 
             let seed = seed.filter(|_| mounted.volume.1["persistentVolumeClaim"].is_object());
-            Some(Mounted { seed, fields: json!({"subPath": mount.volume.subpath}), ..mounted })
+            Some(Mounted {
+                seed,
+                fields: json!({"subPath": mount.volume.subpath}),
+                ..mounted
+            })
         }
         (MountKind::Bind, Some(source)) => match storage.paths.get(Path::new(source)) {
             Some((name, source)) if mount.relative_source.is_some() => {
                 if mount.bind.propagation.is_some() || mount.bind.recursive.is_some() {
-                    cx.warn(&key.at("bind"), "propagation and recursive are ignored for a relative path");
+                    cx.warn(
+                        &key.at("bind"),
+                        "propagation and recursive are ignored for a relative path",
+                    );
                 }
                 Some(from_source(service, mount, name, source))
             }
@@ -233,13 +304,15 @@ fn mounted(
         }
         (MountKind::Image, Some(reference)) => {
             let image = images::named(cx, reference, PullPolicy::Missing).reference;
-            let fields =
-                json!({"subPath": mount.image.subpath.as_deref().map(|path| path.trim_start_matches('/'))});
-            Some(Mounted { fields, read_only: true, ..private(service, &path, image_volume(&image)) })
+            let fields = json!({"subPath": mount.image.subpath.as_deref().map(|path| path.trim_start_matches('/'))});
+            Some(Mounted {
+                fields,
+                read_only: true,
+                ..private(service, &path, image_volume(&image))
+            })
         }
         _ => {
-            let message =
-                "must be a volume, a tmpfs, or a bind mount or an image with a source; use a named volume";
+            let message = "must be a volume, a tmpfs, or a bind mount or an image with a source; use a named volume";
             cx.refuse(key, message);
             None
         }
@@ -250,11 +323,17 @@ fn mounted(
 fn from_source(service: &Service, mount: &Mount, name: &str, source: &Source) -> Mounted {
     let files = path_name("files", name);
     let filled = |image: Option<&String>, mounted: Mounted| Mounted {
-        seed: image.map(|_| Seed { volume: Some(files.clone()), path: None }),
+        seed: image.map(|_| Seed {
+            volume: Some(files.clone()),
+            path: None,
+        }),
         seed_image: image.cloned(),
         ..mounted
     };
-    let of = |volume: (String, Value)| Mounted { volume, ..Mounted::default() };
+    let of = |volume: (String, Value)| Mounted {
+        volume,
+        ..Mounted::default()
+    };
     let file = |source: Value, name: &str| Mounted {
         fields: json!({"subPath": name}),
         read_only: true,
@@ -264,21 +343,24 @@ fn from_source(service: &Service, mount: &Mount, name: &str, source: &Source) ->
         Source::Volume(claim) => of(claim_volume(claim)),
         Source::Data { claim, image } => filled(image.as_ref(), of(claim_volume(claim))),
         Source::Directory(image) if mount.read_only => of((files.clone(), image_volume(image))),
-        Source::Directory(image) => {
-            filled(Some(image), private(service, &mount.target, json!({"emptyDir": {}})))
-        }
+        Source::Directory(image) => filled(
+            Some(image),
+            private(service, &mount.target, json!({"emptyDir": {}})),
+        ),
         Source::File(image) => file(image_volume(image), PACKED_FILE),
         // The file's own mode is unknown, and it may be a script.
-        Source::SecretFile(secret) => {
-            file(json!({"secret": {"secretName": secret, "defaultMode": 0o555}}), CONTENT)
-        }
+        Source::SecretFile(secret) => file(
+            json!({"secret": {"secretName": secret, "defaultMode": 0o555}}),
+            CONTENT,
+        ),
         Source::Other(source) => of((path_name("volume", name), source.clone())),
     }
 }
 
 fn host_path(cx: &mut Context<'_>, mount: &Mount, source: &str, key: &Key<'_>) -> Mounted {
     if !source.starts_with('/') {
-        let message = "an absolute path is one of a Linux node; write a path that is relative to the project";
+        let message =
+            "an absolute path is one of a Linux node; write a path that is relative to the project";
         cx.refuse(key, message);
     }
     let propagation = match mount.bind.propagation.as_deref() {
@@ -292,17 +374,29 @@ fn host_path(cx: &mut Context<'_>, mount: &Mount, source: &str, key: &Key<'_>) -
         cx.refuse(&key.at("bind").at("recursive"), message);
     }
     if mount.bind.create_host_path == Some(false) {
-        cx.warn(&key.at("bind").at("create_host_path"), "is ignored: the node creates a missing directory");
+        cx.warn(
+            &key.at("bind").at("create_host_path"),
+            "is ignored: the node creates a missing directory",
+        );
     }
     let is_recursive = mount.read_only && recursive == Some("readonly");
     Mounted {
-        volume: (path_name("host", source), json!({"hostPath": {"path": source}})),
+        volume: (
+            path_name("host", source),
+            json!({"hostPath": {"path": source}}),
+        ),
         fields: json!({"mountPropagation": propagation, "recursiveReadOnly": is_recursive.then_some("Enabled")}),
         ..Mounted::default()
     }
 }
 
-fn add_tmpfs(cx: &mut Context<'_>, service: &Service, text: &str, key: &Key<'_>, mounts: &mut Mounts) {
+fn add_tmpfs(
+    cx: &mut Context<'_>,
+    service: &Service,
+    text: &str,
+    key: &Key<'_>,
+    mounts: &mut Mounts,
+) {
     let (path, options) = text.split_once(':').unwrap_or((text, ""));
     let mut size = None;
     let mut read_only = false;
@@ -316,8 +410,17 @@ fn add_tmpfs(cx: &mut Context<'_>, service: &Service, text: &str, key: &Key<'_>,
         }
     }
     if !ignored.is_empty() {
-        cx.warn(key, format!("these options are ignored: {}", ignored.join(", ")));
+        cx.warn(
+            key,
+            format!("these options are ignored: {}", ignored.join(", ")),
+        );
     }
     let path = normalized(path);
-    mounts.insert(path.clone(), Mounted { read_only, ..private(service, &path, in_memory(size)) });
+    mounts.insert(
+        path.clone(),
+        Mounted {
+            read_only,
+            ..private(service, &path, in_memory(size))
+        },
+    );
 }

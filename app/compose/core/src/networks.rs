@@ -22,16 +22,21 @@ pub(crate) fn add_policies(cx: &mut Context<'_>) {
         let key = Key::new(&network.source, format!("networks.{name}"));
         match network.driver.as_deref() {
             None | Some("bridge" | "overlay" | "macvlan") => {}
-            Some("ipvlan" | "host") => {
-                cx.refuse(&key.at("driver"), "is not supported; use macvlan, or publish ports")
-            }
-            Some(_) => {
-                cx.warn(&key.at("driver"), "is ignored: networks are NetworkPolicies, and have no driver")
-            }
+            Some("ipvlan" | "host") => cx.refuse(
+                &key.at("driver"),
+                "is not supported; use macvlan, or publish ports",
+            ),
+            Some(_) => cx.warn(
+                &key.at("driver"),
+                "is ignored: networks are NetworkPolicies, and have no driver",
+            ),
         }
         macvlan::check_options(cx, &key, network);
         if network.external {
-            cx.warn(&key.at("external"), "the services of another project have the names SERVICE.PROJECT");
+            cx.warn(
+                &key.at("external"),
+                "the services of another project have the names SERVICE.PROJECT",
+            );
         }
         if !has_policies(cx) {
             continue;
@@ -39,26 +44,53 @@ pub(crate) fn add_policies(cx: &mut Context<'_>) {
         let selector = json!({"matchLabels": {member_label(name): "true"}});
         let mut peers = vec![json!({"podSelector": selector})];
         if let Some(label) = shared_label(cx, name, network) {
-            peers.push(json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {label: "true"}}}));
+            peers.push(
+                json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {label: "true"}}}),
+            );
         }
         // Policies add up, so a pod that is also in a network which is not internal reaches everything.
-        let egress = restricts_egress
-            .then(|| if network.internal { json!([{"to": peers}, dns()]) } else { json!([{}]) });
-        let types = if restricts_egress { json!(["Ingress", "Egress"]) } else { json!(["Ingress"]) };
+        let egress = restricts_egress.then(|| {
+            if network.internal {
+                json!([{"to": peers}, dns()])
+            } else {
+                json!([{}])
+            }
+        });
+        let types = if restricts_egress {
+            json!(["Ingress", "Egress"])
+        } else {
+            json!(["Ingress"])
+        };
         let spec = json!({"podSelector": selector, "policyTypes": types, "ingress": [{"from": peers}], "egress": egress});
-        cx.add(&key, POLICY, &format!("network-{}", object_name(name)), json!({"spec": spec}));
+        cx.add(
+            &key,
+            POLICY,
+            &format!("network-{}", object_name(name)),
+            json!({"spec": spec}),
+        );
     }
 }
 
 /// Adds the labels of a pod's networks, and the policy for what reaches it from outside of them.
-pub(crate) fn attach<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template: &mut Template) {
+pub(crate) fn attach<'a>(
+    cx: &mut Context<'a>,
+    workload: &Workload<'_, 'a>,
+    template: &mut Template,
+) {
     macvlan::attach(cx, workload, template);
     let networks = &workload.main.service.networks;
     for name in networks.keys() {
-        let shared = cx.project.networks.get(name).and_then(|network| shared_label(cx, name, network));
-        template
-            .labels
-            .extend(shared.into_iter().chain([member_label(name)]).map(|label| (label, "true".to_owned())));
+        let shared = cx
+            .project
+            .networks
+            .get(name)
+            .and_then(|network| shared_label(cx, name, network));
+        template.labels.extend(
+            shared
+                .into_iter()
+                .chain([member_label(name)])
+                .map(|label| (label, "true".to_owned())),
+        );
     }
     let selector = json!({"matchLabels": workload.selector(cx)});
     let name = format!("service-{}", workload.name);
@@ -70,8 +102,9 @@ pub(crate) fn attach<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, temp
     let mut rules = Vec::new();
     for member in &workload.members {
         let published = member.ports.published.iter();
-        let ports: Vec<Value> =
-            published.map(|((_, protocol), it)| json!({"port": it.target, "protocol": protocol})).collect();
+        let ports: Vec<Value> = published
+            .map(|((_, protocol), it)| json!({"port": it.target, "protocol": protocol}))
+            .collect();
         if !ports.is_empty() {
             rules.push(json!({"ports": ports}));
         }

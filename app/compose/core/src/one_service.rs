@@ -24,13 +24,18 @@ pub fn service_requirements(
 ) -> Result<Requirements, Refused> {
     // Without inputs, the objects have the references of the requirements.
     let spec = translate(project, options, &Inputs::default())?.spec;
-    let templates = spec.objects.iter().map(|object| &template_owner(object)["spec"]["template"]);
-    let own =
-        templates.filter(|template| template["metadata"]["labels"][SERVICE_LABEL] == service_label(service));
-    let parts = own
-        .flat_map(|template| ["initContainers", "containers", "volumes"].map(|list| &template["spec"][list]));
-    let references =
-        parts.flat_map(items).filter_map(|it| it["image"].as_str().or(it["image"]["reference"].as_str()));
+    let templates = spec
+        .objects
+        .iter()
+        .map(|object| &template_owner(object)["spec"]["template"]);
+    let own = templates
+        .filter(|template| template["metadata"]["labels"][SERVICE_LABEL] == service_label(service));
+    let parts = own.flat_map(|template| {
+        ["initContainers", "containers", "volumes"].map(|list| &template["spec"][list])
+    });
+    let references = parts
+        .flat_map(items)
+        .filter_map(|it| it["image"].as_str().or(it["image"]["reference"].as_str()));
     let mut needed: BTreeSet<String> = references.map(str::to_owned).collect();
 
     // A build comes after those that it uses.
@@ -42,6 +47,8 @@ pub fn service_requirements(
             builds.insert(0, build);
         }
     }
-    required.images.retain(|reference, _| needed.contains(reference));
+    required
+        .images
+        .retain(|reference, _| needed.contains(reference));
     Ok(Requirements { builds, ..required })
 }

@@ -129,7 +129,9 @@ pub struct Refused {
 impl MountSource {
     /// Returns whether the path must be packed, if it exists.
     pub fn needs_image(&self, cluster: &Cluster) -> bool {
-        self.kept_in.as_ref().is_none_or(|claim| cluster.bound_claim(claim).is_none())
+        self.kept_in
+            .as_ref()
+            .is_none_or(|claim| cluster.bound_claim(claim).is_none())
     }
 }
 

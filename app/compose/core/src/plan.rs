@@ -10,8 +10,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_typed::app::{
-    App, AppSpec, JobInputs, JobRuns, ObjectId, Phase, SERVICE_LABEL, Workload, WorkloadKind, entry_digest,
-    is_stopped, overlap, stops_first,
+    App, AppSpec, JobInputs, JobRuns, ObjectId, Phase, SERVICE_LABEL, Workload, WorkloadKind,
+    entry_digest, is_stopped, overlap, stops_first,
 };
 use api_typed::backup::data_identity;
 use api_typed::object::Object as _;
@@ -51,9 +51,17 @@ struct Comparison<'a> {
 }
 
 /// Returns the plan for a change of the App `name`, without the steps for images. `app` is the App in the cluster.
-pub fn plan(namespace: &str, name: &str, app: Option<&App>, current: &Current, change: &Change) -> Plan {
+pub fn plan(
+    namespace: &str,
+    name: &str,
+    app: Option<&App>,
+    current: &Current,
+    change: &Change,
+) -> Plan {
     let mut plan = Plan::default();
-    let Some(spec) = change.spec() else { return plan };
+    let Some(spec) = change.spec() else {
+        return plan;
+    };
 
     let own = Object::new("App", namespace, name);
     let status = app.and_then(|app| app.status.as_ref());
@@ -70,16 +78,25 @@ pub fn plan(namespace: &str, name: &str, app: Option<&App>, current: &Current, c
     let next = AppSpec::with_one_shots(Cow::Borrowed(spec), runs);
     let running = AppSpec::with_one_shots(Cow::Borrowed(&current.applied), runs);
     let old = running.unordered_workloads();
-    let new = next.workloads().unwrap_or_else(|_| next.unordered_workloads());
+    let new = next
+        .workloads()
+        .unwrap_or_else(|_| next.unordered_workloads());
 
     let rolling_out = status.filter(|it| {
         it.phase.is_some_and(Phase::is_rolling_out) && it.fallback(it.target_revision).is_some()
     });
-    let changed = rolling_out.iter().flat_map(|it| &it.workloads).filter(|it| it.earlier_restarts.is_none());
+    let changed = rolling_out
+        .iter()
+        .flat_map(|it| &it.workloads)
+        .filter(|it| it.earlier_restarts.is_none());
     let unconfirmed = changed.map(|workload| workload.service.as_str()).collect();
-    let intended = rolling_out.and(app).into_iter().flat_map(|app| app.spec.unordered_workloads());
-    let pending =
-        intended.filter(|it| it.kind != WorkloadKind::Job && running.entry(&it.id).is_none()).collect();
+    let intended = rolling_out
+        .and(app)
+        .into_iter()
+        .flat_map(|app| app.spec.unordered_workloads());
+    let pending = intended
+        .filter(|it| it.kind != WorkloadKind::Job && running.entry(&it.id).is_none())
+        .collect();
     let comparison = Comparison {
         namespace,
         current,
@@ -95,16 +112,32 @@ pub fn plan(namespace: &str, name: &str, app: Option<&App>, current: &Current, c
     comparison.add_objects(&mut plan);
     comparison.add_running_jobs(&mut plan);
     data::add_losses(&comparison, &mut plan);
-    if plan.steps.is_empty() && Variables::secret_name(&current.applied) != Variables::secret_name(spec) {
-        plan.steps.push(Step::new(Action::Update, own.clone(), "update the stored variables".to_owned()));
+    if plan.steps.is_empty()
+        && Variables::secret_name(&current.applied) != Variables::secret_name(spec)
+    {
+        plan.steps.push(Step::new(
+            Action::Update,
+            own.clone(),
+            "update the stored variables".to_owned(),
+        ));
     }
     if app.is_some_and(|app| app.spec.rollout != spec.rollout) {
-        let step = Step::new(Action::Update, own.clone(), "update the rollout policy".to_owned());
-        plan.steps.push(Step { fields: vec!["rollout".to_owned()], ..step });
+        let step = Step::new(
+            Action::Update,
+            own.clone(),
+            "update the rollout policy".to_owned(),
+        );
+        plan.steps.push(Step {
+            fields: vec!["rollout".to_owned()],
+            ..step
+        });
     }
     if app.is_some_and(|app| app.spec.follow != spec.follow) {
         let step = Step::new(Action::Update, own, "update the followed tags".to_owned());
-        plan.steps.push(Step { fields: vec!["follow".to_owned()], ..step });
+        plan.steps.push(Step {
+            fields: vec!["follow".to_owned()],
+            ..step
+        });
     }
     plan
 }
@@ -117,7 +150,11 @@ impl Comparison<'_> {
     }
 
     fn claim(&self, name: &str) -> Option<&PersistentVolumeClaim> {
-        self.current.claims.iter().flatten().find(|claim| claim.name() == name)
+        self.current
+            .claims
+            .iter()
+            .flatten()
+            .find(|claim| claim.name() == name)
     }
 
     /// Returns whether a claim is known not to exist.
@@ -132,16 +169,22 @@ impl Comparison<'_> {
             let id = ObjectId::of(entry);
             let object = self.object(&id);
             let workload = self.new.iter().find(|workload| workload.id == id);
-            let earlier = running.entry(&id).filter(|_| !(id.is_claim() && self.is_missing(&id.name)));
+            let earlier = running
+                .entry(&id)
+                .filter(|_| !(id.is_claim() && self.is_missing(&id.name)));
 
             let step = match (workload, earlier) {
                 (Some(job), _) if id.is_job() => self.job_step(job, earlier),
-                (_, None) if id.is_claim() && self.claim(&id.name).is_some() => {
-                    Some(Step::new(Action::Keep, object, format!("use {id}, with the data that it has")))
-                }
-                (_, None) if id.is_claim() && self.is_missing(&id.name) => {
-                    Some(Step::new(Action::Create, object, format!("create {id}, which starts empty")))
-                }
+                (_, None) if id.is_claim() && self.claim(&id.name).is_some() => Some(Step::new(
+                    Action::Keep,
+                    object,
+                    format!("use {id}, with the data that it has"),
+                )),
+                (_, None) if id.is_claim() && self.is_missing(&id.name) => Some(Step::new(
+                    Action::Create,
+                    object,
+                    format!("create {id}, which starts empty"),
+                )),
                 (_, None) => Some(Step::new(Action::Create, object, format!("create {id}"))),
                 (_, Some(earlier)) if earlier == entry => None,
                 (_, Some(earlier)) => Some(self.changed(Action::Update, &id, earlier, entry)),
@@ -149,10 +192,19 @@ impl Comparison<'_> {
             plan.steps.extend(step);
         }
 
-        for id in running.objects.iter().map(ObjectId::of).filter(|id| self.next.entry(id).is_none()) {
+        for id in running
+            .objects
+            .iter()
+            .map(ObjectId::of)
+            .filter(|id| self.next.entry(id).is_none())
+        {
             let object = self.object(&id);
             plan.steps.push(if id.is_claim() {
-                Step::new(Action::Keep, object, format!("keep {id} and its data, which is no longer used"))
+                Step::new(
+                    Action::Keep,
+                    object,
+                    format!("keep {id} and its data, which is no longer used"),
+                )
             } else {
                 Step::new(Action::Delete, object, format!("delete {id}"))
             });
@@ -160,25 +212,45 @@ impl Comparison<'_> {
 
         for old in self.old.iter().filter(|old| old.kind != WorkloadKind::Job) {
             let reason = self.interruption(old);
-            plan.interruptions.extend(reason.map(|reason| Impact::new(&self.object(&old.id), &reason)));
+            plan.interruptions
+                .extend(reason.map(|reason| Impact::new(&self.object(&old.id), &reason)));
         }
 
         let is_successor = |new: &&Workload| {
-            let mut removed = self.old.iter().filter(|old| self.next.entry(&old.id).is_none());
+            let mut removed = self
+                .old
+                .iter()
+                .filter(|old| self.next.entry(&old.id).is_none());
             running.entry(&new.id).is_none()
                 && removed.any(|old| overlap(&old.locations, &new.locations).is_some())
         };
-        for new in self.new.iter().filter(|new| new.kind != WorkloadKind::Job).filter(is_successor) {
-            let reason = "only if the release fails: a rollback stops it before its predecessor starts";
-            plan.interruptions.push(Impact::new(&self.object(&new.id), reason));
+        for new in self
+            .new
+            .iter()
+            .filter(|new| new.kind != WorkloadKind::Job)
+            .filter(is_successor)
+        {
+            let reason =
+                "only if the release fails: a rollback stops it before its predecessor starts";
+            plan.interruptions
+                .push(Impact::new(&self.object(&new.id), reason));
         }
     }
 
     /// Returns the step for an object that has changed. Values are left out, because they can be long or secret.
     fn changed(&self, action: Action, id: &ObjectId, old: &Value, new: &Value) -> Step {
         let (fields, summary) = fields::changed(old, new, &self.current.secrets);
-        let verb = if action == Action::Run { "run" } else { "update" };
-        Step { action, object: self.object(id), fields, message: format!("{verb} {id}: {summary}") }
+        let verb = if action == Action::Run {
+            "run"
+        } else {
+            "update"
+        };
+        Step {
+            action,
+            object: self.object(id),
+            fields,
+            message: format!("{verb} {id}: {summary}"),
+        }
     }
 
     /// Returns the step for a Job if it runs.
@@ -219,15 +291,20 @@ impl Comparison<'_> {
             let is_server = !run.will_end(!old.is_some_and(Workload::may_run_forever));
             let may_stop = self.next.rollback_to.is_none() || self.next.stop_jobs && !is_server;
             let object = self.object(&id);
-            let runs_again =
-                plan.steps.iter().any(|step| step.object == object && step.action == Action::Run);
+            let runs_again = plan
+                .steps
+                .iter()
+                .any(|step| step.object == object && step.action == Action::Run);
             let is_replaced = next.is_none_or(|next| may_stop && entry_digest(next) != run.digest)
                 || self.next.stop_jobs && runs_again;
 
             if !is_server && !self.next.stop_jobs {
-                plan.warnings.push(format!("{id} has not ended; what it works on changes only after that"));
+                plan.warnings.push(format!(
+                    "{id} has not ended; what it works on changes only after that"
+                ));
             } else if is_replaced {
-                plan.interruptions.push(Impact::new(&object, "it is stopped before it has ended"));
+                plan.interruptions
+                    .push(Impact::new(&object, "it is stopped before it has ended"));
             }
 
             if is_replaced && plan.steps.iter().all(|step| step.object != object) {
@@ -259,11 +336,18 @@ impl Comparison<'_> {
             return Some("it is stopped".to_owned());
         }
 
-        let given_up: BTreeSet<_> =
-            old.locations.iter().filter(|it| !it.is_among(&new.locations)).cloned().collect();
+        let given_up: BTreeSet<_> = old
+            .locations
+            .iter()
+            .filter(|it| !it.is_among(&new.locations))
+            .cloned()
+            .collect();
         for other in self.new.iter().filter(|other| stops_first(other.entry)) {
             if let Some(location) = overlap(&given_up, &other.locations) {
-                return Some(format!("it is stopped, because {} takes over {location}", other.service));
+                return Some(format!(
+                    "it is stopped, because {} takes over {location}",
+                    other.service
+                ));
             }
         }
 
@@ -273,8 +357,9 @@ impl Comparison<'_> {
         };
         if old.entry["spec"]["template"] == new.entry["spec"]["template"] {
             let may_return = self.unconfirmed.contains(&old.service) && is_down(old);
-            may_return
-                .then(|| "only if the release fails: the rollback can also undo the previous one".to_owned())
+            may_return.then(|| {
+                "only if the release fails: the rollback can also undo the previous one".to_owned()
+            })
         } else if is_down(new) {
             Some(stop_first_reason(new))
         } else {
@@ -285,11 +370,21 @@ impl Comparison<'_> {
 
 /// Returns what it means that a workload is stopped before its successor starts.
 fn stop_first_reason(workload: &Workload) -> String {
-    let cause = workload.locations.first().map(|location| format!(", because it writes to {location}"));
-    let held = if workload.has_route { "; the gateway holds its requests meanwhile" } else { "" };
+    let cause = workload
+        .locations
+        .first()
+        .map(|location| format!(", because it writes to {location}"));
+    let held = if workload.has_route {
+        "; the gateway holds its requests meanwhile"
+    } else {
+        ""
+    };
     let is_service = workload.entry["metadata"]["labels"][SERVICE_LABEL].is_string();
-    let setting =
-        if is_service { "deploy.update_config.order: start-first" } else { "a rolling update with maxSurge" };
+    let setting = if is_service {
+        "deploy.update_config.order: start-first"
+    } else {
+        "a rolling update with maxSurge"
+    };
     format!(
         "it is stopped before its successor starts{}{held}. If two of it may run at once, as a database must not, set \
          {setting}",

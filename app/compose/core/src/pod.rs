@@ -33,9 +33,13 @@ pub(crate) fn template(
     workload: &Workload<'_, '_>,
 ) -> Template {
     let services = || workload.members.iter().map(|member| member.service);
-    let grace_period = services().map(|it| it.stop_grace_period.map_or(GRACE_PERIOD, seconds)).max();
+    let grace_period = services()
+        .map(|it| it.stop_grace_period.map_or(GRACE_PERIOD, seconds))
+        .max();
     let restart_policy = match workload.kind {
-        Kind::Job { retries: Some(_), .. } => Some("Never"),
+        Kind::Job {
+            retries: Some(_), ..
+        } => Some("Never"),
         Kind::Job { retries: None, .. } => Some("OnFailure"),
         Kind::Deployment | Kind::DaemonSet => None,
     };
@@ -45,17 +49,31 @@ pub(crate) fn template(
         "restartPolicy": restart_policy,
         "terminationGracePeriodSeconds": grace_period,
     });
-    let mut template = Template { spec, ..Template::default() };
-    template.labels.insert(APP_LABEL.to_owned(), cx.options.name.clone());
-    template.labels.insert(SERVICE_LABEL.to_owned(), service_label(&workload.main.service.name));
+    let mut template = Template {
+        spec,
+        ..Template::default()
+    };
+    template
+        .labels
+        .insert(APP_LABEL.to_owned(), cx.options.name.clone());
+    template.labels.insert(
+        SERVICE_LABEL.to_owned(),
+        service_label(&workload.main.service.name),
+    );
     let on_host = workload.network_mode() == "host";
     for member in &workload.members {
         let service = member.service;
         let key = Key::of(member.service);
         let mounts = mounts::add(cx, storage, members, member, &mut template);
         container::add(cx, workload, member, &mounts, &mut template);
-        template.annotations.extend(annotations(cx, &key.at("labels"), &service.labels));
-        template.annotations.extend(annotations(cx, &key.at("annotations"), &service.annotations));
+        template
+            .annotations
+            .extend(annotations(cx, &key.at("labels"), &service.labels));
+        template.annotations.extend(annotations(
+            cx,
+            &key.at("annotations"),
+            &service.annotations,
+        ));
         add_namespaces(cx, service, &mut template);
         add_hostname(cx, service, on_host, &mut template);
         add_resolver(cx, service, &mut template);
@@ -63,7 +81,9 @@ pub(crate) fn template(
         add_runtime(cx, service, &mut template);
     }
     if !on_host {
-        template.annotations.insert(DOCKER_DNS.to_owned(), "true".to_owned());
+        template
+            .annotations
+            .insert(DOCKER_DNS.to_owned(), "true".to_owned());
     }
     template
 }
@@ -82,7 +102,10 @@ pub(crate) fn annotations(
     annotations.retain(|name, _| {
         let is_valid = is_qualified_name(&name.to_ascii_lowercase());
         if !is_valid && !is_traefik(name) {
-            cx.warn(&key.at(name), "is ignored: a name has at most 63 letters, digits, '-', '_' and '.'");
+            cx.warn(
+                &key.at(name),
+                "is ignored: a name has at most 63 letters, digits, '-', '_' and '.'",
+            );
         }
         is_valid
     });
@@ -90,16 +113,27 @@ pub(crate) fn annotations(
 }
 
 fn add_runtime(cx: &mut Context<'_>, service: &Service, template: &mut Template) {
-    let Some(runtime) = service.runtime.as_deref().filter(|runtime| *runtime != "runc") else { return };
+    let Some(runtime) = service
+        .runtime
+        .as_deref()
+        .filter(|runtime| *runtime != "runc")
+    else {
+        return;
+    };
     let key = Key::of(service).at("runtime");
     template.set(cx, &key, &["runtimeClassName"], json!(runtime));
 
     // In Docker, the variable NVIDIA_VISIBLE_DEVICES is enough.
-    let has_reservation =
-        service.deploy.as_ref().is_some_and(|it| !it.resources.reservations.devices.is_empty());
+    let has_reservation = service
+        .deploy
+        .as_ref()
+        .is_some_and(|it| !it.resources.reservations.devices.is_empty());
     let gets_gpu = has_reservation || !service.gpus.is_empty() || service.privileged;
     if nvidia::HANDLERS.contains(&runtime) && !gets_gpu {
-        cx.refuse(&key, "gives the container no GPU by itself; add gpus: [{count: 1}]");
+        cx.refuse(
+            &key,
+            "gives the container no GPU by itself; add gpus: [{count: 1}]",
+        );
     }
 }
 
@@ -113,12 +147,14 @@ fn add_namespaces(cx: &mut Context<'_>, service: &Service, template: &mut Templa
         }
         None | Some("none" | "bridge" | "default") => {}
         Some(_) if joined_service(service).is_some() => {}
-        Some(_) => {
-            cx.refuse(&key.at("network_mode"), "must be host, none, bridge or service:NAME; or use networks")
-        }
+        Some(_) => cx.refuse(
+            &key.at("network_mode"),
+            "must be host, none, bridge or service:NAME; or use networks",
+        ),
     }
-    let is_joined =
-        |mode: &str| joined_service(service).is_some() && service.network_mode.as_deref() == Some(mode);
+    let is_joined = |mode: &str| {
+        joined_service(service).is_some() && service.network_mode.as_deref() == Some(mode)
+    };
     let remedy = "must be host, or service:NAME together with the same network_mode";
     match service.pid.as_deref() {
         None => {}
@@ -138,21 +174,26 @@ fn add_hostname(cx: &mut Context<'_>, service: &Service, on_host: bool, template
     let (key, name) = match (&service.hostname, &service.domainname) {
         (None, None) => return,
         (Some(name), None) => ("hostname", name.clone()),
-        (name, Some(domain)) => {
-            ("domainname", format!("{}.{domain}", name.as_ref().unwrap_or(&service.name)))
-        }
+        (name, Some(domain)) => (
+            "domainname",
+            format!("{}.{domain}", name.as_ref().unwrap_or(&service.name)),
+        ),
     };
     let key = Key::of(service).at(key);
     let name = name.to_ascii_lowercase();
     if on_host {
-        cx.warn(&key, "is ignored: with network_mode: host, the pod has the name of its node");
+        cx.warn(
+            &key,
+            "is ignored: with network_mode: host, the pod has the name of its node",
+        );
     } else if is_dns1123_label(&name) {
         template.set(cx, &key, &["hostname"], json!(name));
     } else if is_dns1123_subdomain(&name) && name.len() <= MAX_HOSTNAME {
         template.set(cx, &key, &["hostnameOverride"], json!(name));
     } else {
-        let message =
-            format!("the pod cannot have the host name {name}; use at most 64 letters, digits, '-' and '.'");
+        let message = format!(
+            "the pod cannot have the host name {name}; use at most 64 letters, digits, '-' and '.'"
+        );
         cx.warn(&key, message);
     }
 }
@@ -169,14 +210,23 @@ fn add_resolver(cx: &mut Context<'_>, service: &Service, template: &mut Template
         }
     }
     if !service.dns.is_empty() {
-        cx.warn(&key.at("dns"), "these servers are asked only if the cluster's DNS does not answer");
+        cx.warn(
+            &key.at("dns"),
+            "these servers are asked only if the cluster's DNS does not answer",
+        );
     }
     for domain in service.dns_search.iter().filter(|domain| *domain != ".") {
-        template.push(&["dnsConfig", "searches"], json!(domain.to_ascii_lowercase()));
+        template.push(
+            &["dnsConfig", "searches"],
+            json!(domain.to_ascii_lowercase()),
+        );
     }
     for option in &service.dns_opt {
         let mut parts = option.splitn(2, ':');
-        template.push(&["dnsConfig", "options"], json!({"name": parts.next(), "value": parts.next()}));
+        template.push(
+            &["dnsConfig", "options"],
+            json!({"name": parts.next(), "value": parts.next()}),
+        );
     }
     let mut hosts = BTreeMap::<IpAddr, Vec<String>>::new();
     for (name, address) in &service.extra_hosts {
@@ -186,11 +236,14 @@ fn add_resolver(cx: &mut Context<'_>, service: &Service, template: &mut Template
             cx.refuse(&key.at("extra_hosts"), message);
         } else if address == "host-gateway" {
             let names = template.annotations.entry(HOST_GATEWAY.to_owned());
-            names.and_modify(|names| *names = format!("{names},{name}")).or_insert(name);
+            names
+                .and_modify(|names| *names = format!("{names},{name}"))
+                .or_insert(name);
         } else if let Ok(address) = address.trim_matches(['[', ']']).parse() {
             hosts.entry(address).or_default().push(name);
         } else {
-            let message = format!("{address} is not an IP address; give {name} one, or host-gateway");
+            let message =
+                format!("{address} is not an IP address; give {name} one, or host-gateway");
             cx.refuse(&key.at("extra_hosts"), message);
         }
     }
@@ -202,7 +255,10 @@ fn add_resolver(cx: &mut Context<'_>, service: &Service, template: &mut Template
 fn add_sysctls(cx: &mut Context<'_>, service: &Service, on_host: bool, template: &mut Template) {
     for (name, value) in &service.sysctls {
         if safe_sysctl_path(name, on_host).is_some() {
-            template.push(&["securityContext", "sysctls"], json!({"name": name, "value": value}));
+            template.push(
+                &["securityContext", "sysctls"],
+                json!({"name": name, "value": value}),
+            );
         } else {
             let message = "pods may not set this sysctl; remove it, or set it in a pre_start step with privileged: true";
             cx.refuse(&Key::of(service).at("sysctls").at(name), message);

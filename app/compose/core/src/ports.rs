@@ -44,35 +44,60 @@ pub(crate) struct Published<'a> {
 /// Returns the ports of a service.
 pub(crate) fn of<'a>(cx: &mut Context<'a>, service: &'a Service, image: &Image) -> Ports<'a> {
     let mut ports = Ports::default();
-    let exposed = image.config.iter().flat_map(|config| config.exposed_ports.keys());
-    ports.exposed.extend(exposed.filter_map(|text| parse_range(text)).flatten());
+    let exposed = image
+        .config
+        .iter()
+        .flat_map(|config| config.exposed_ports.keys());
+    ports
+        .exposed
+        .extend(exposed.filter_map(|text| parse_range(text)).flatten());
     for (index, text) in service.expose.iter().enumerate() {
         let key = Key::of(service).at("expose").at(index);
         match parse_range(text) {
-            Some(range) => ports.declared.extend(range.into_iter().map(|port| (port, None))),
+            Some(range) => ports
+                .declared
+                .extend(range.into_iter().map(|port| (port, None))),
             // All ports are reachable anyway.
-            None if text.is_empty() => {
-                cx.warn(&key, "is ignored, because it is empty; set its variable, or remove it")
-            }
-            None => cx.refuse(&key, format!("{text:?} is not a port; write it like 80, 53/udp or 8000-8010")),
+            None if text.is_empty() => cx.warn(
+                &key,
+                "is ignored, because it is empty; set its variable, or remove it",
+            ),
+            None => cx.refuse(
+                &key,
+                format!("{text:?} is not a port; write it like 80, 53/udp or 8000-8010"),
+            ),
         }
     }
     for (index, port) in service.ports.iter().enumerate() {
         let key = Key::of(service).at("ports").at(index);
-        let (Some(target), Some(protocol)) =
-            (names::port(&port.target.to_string()), protocol(&port.protocol))
-        else {
-            cx.refuse(&key, "needs a target from 1 to 65535, and the protocol tcp, udp or sctp");
+        let (Some(target), Some(protocol)) = (
+            names::port(&port.target.to_string()),
+            protocol(&port.protocol),
+        ) else {
+            cx.refuse(
+                &key,
+                "needs a target from 1 to 65535, and the protocol tcp, udp or sctp",
+            );
             continue;
         };
         let app_protocol = ports.declared.entry((target, protocol)).or_default();
         *app_protocol = port.app_protocol.as_deref().or(*app_protocol);
         match public_port(cx, service, port, &key) {
             Ok(Some(number)) => {
-                let published = Published { target, on_host: port.mode == "host", key: key.clone() };
-                if ports.published.insert((number, protocol), published).is_some_and(|it| it.target != target)
+                let published = Published {
+                    target,
+                    on_host: port.mode == "host",
+                    key: key.clone(),
+                };
+                if ports
+                    .published
+                    .insert((number, protocol), published)
+                    .is_some_and(|it| it.target != target)
                 {
-                    cx.refuse(&key, format!("port {number} is published twice; choose another one"));
+                    cx.refuse(
+                        &key,
+                        format!("port {number} is published twice; choose another one"),
+                    );
                 }
             }
             Ok(None) => {}
@@ -92,13 +117,21 @@ fn public_port(
     if !["", "ingress", "host"].contains(&port.mode.as_str()) {
         cx.refuse(&key.at("mode"), "must be ingress or host");
     }
-    if service.network_mode.as_deref().is_some_and(|mode| mode == "host" || mode == "none") {
+    if service
+        .network_mode
+        .as_deref()
+        .is_some_and(|mode| mode == "host" || mode == "none")
+    {
         return Err("is ignored because of network_mode");
     }
     if is_internal(cx, service) {
         return Err("is not published, because all networks of the service are internal");
     }
-    let Some(published) = port.published.as_deref().filter(|text| !["", "0"].contains(text)) else {
+    let Some(published) = port
+        .published
+        .as_deref()
+        .filter(|text| !["", "0"].contains(text))
+    else {
         return Err(
             "is not published, because it has no port of the host; write HOST:CONTAINER, or use x-orlop.host",
         );
@@ -123,13 +156,20 @@ fn public_port(
 }
 
 fn is_internal(cx: &Context<'_>, service: &Service) -> bool {
-    let is_internal = |name: &String| cx.project.networks.get(name).is_some_and(|network| network.internal);
+    let is_internal = |name: &String| {
+        cx.project
+            .networks
+            .get(name)
+            .is_some_and(|network| network.internal)
+    };
     !service.networks.is_empty() && service.networks.keys().all(is_internal)
 }
 
 fn protocol(text: &str) -> Option<&'static str> {
     let text = if text.is_empty() { TCP } else { text };
-    [TCP, "UDP", "SCTP"].into_iter().find(|name| name.eq_ignore_ascii_case(text))
+    [TCP, "UDP", "SCTP"]
+        .into_iter()
+        .find(|name| name.eq_ignore_ascii_case(text))
 }
 
 /// Parses `80`, `53/udp` or `8000-8010`.
@@ -138,13 +178,21 @@ fn parse_range(text: &str) -> Option<Vec<Port>> {
     let (first, last) = range.split_once('-').unwrap_or((range, range));
     let range = names::port(first)?..=names::port(last)?;
     let protocol = protocol(name)?;
-    Some(range.take(MAX_DECLARED).map(|number| (number, protocol)).collect())
+    Some(
+        range
+            .take(MAX_DECLARED)
+            .map(|number| (number, protocol))
+            .collect(),
+    )
 }
 
 /// Returns whether new load balancers get an address of their own, as far as the existing ones show it.
 pub(crate) fn has_pool(cx: &Context<'_>) -> bool {
     cx.inputs.cluster.services.iter().any(|service| {
-        let has_class = service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some());
+        let has_class = service
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.load_balancer_class.is_some());
         !has_class && AddressSource::of(service) == Some(AddressSource::Pool)
     })
 }
@@ -164,11 +212,18 @@ pub(crate) fn holder<'a>(cx: &Context<'a>, (number, protocol): Port) -> Option<&
 pub(crate) fn unavailable(cx: &Context<'_>, port: Port, has_hosts: bool) -> Option<String> {
     let (number, protocol) = port;
     let has_gateway = has_hosts || cx.inputs.cluster.has_other_ingresses;
-    if let Some((_, program)) = RESERVED_PORTS.iter().find(|(reserved, _)| *reserved == i32::from(number)) {
-        Some(format!("port {number} of the nodes is reserved for {program}; choose another one"))
+    if let Some((_, program)) = RESERVED_PORTS
+        .iter()
+        .find(|(reserved, _)| *reserved == i32::from(number))
+    {
+        Some(format!(
+            "port {number} of the nodes is reserved for {program}; choose another one"
+        ))
     } else if NODE_PORTS.contains(&i32::from(number)) {
         let (first, last) = NODE_PORTS.into_inner();
-        Some(format!("ports {first} to {last} of the nodes are reserved for node ports; choose another one"))
+        Some(format!(
+            "ports {first} to {last} of the nodes are reserved for node ports; choose another one"
+        ))
     } else if has_gateway && protocol == TCP && GATEWAY_PORTS.contains(&number) {
         Some(format!(
             "the gateway has port {number} of the nodes; give the service a host with --host or x-orlop.host, or \
@@ -176,7 +231,9 @@ pub(crate) fn unavailable(cx: &Context<'_>, port: Port, has_hosts: bool) -> Opti
         ))
     } else {
         let holder = holder(cx, port)?.key();
-        Some(format!("port {number} is in use by the Service {holder}; choose another one"))
+        Some(format!(
+            "port {number} is in use by the Service {holder}; choose another one"
+        ))
     }
 }
 
@@ -185,6 +242,10 @@ pub(crate) fn unavailable(cx: &Context<'_>, port: Port, has_hosts: bool) -> Opti
 impl Ports<'_> {
     /// Returns the TCP ports of the container that are published.
     pub fn published_targets(&self) -> BTreeSet<u16> {
-        self.published.iter().filter(|((_, protocol), _)| *protocol == TCP).map(|(_, it)| it.target).collect()
+        self.published
+            .iter()
+            .filter(|((_, protocol), _)| *protocol == TCP)
+            .map(|(_, it)| it.target)
+            .collect()
     }
 }

@@ -29,15 +29,23 @@ pub fn replica_remarks(running: &AppSpec, next: &AppSpec) -> Vec<String> {
                 "the claim templates of {id} cannot change; set {REPLICATE} and {FAILOVER} on its claims with `orlop \
                  annotate pvc`"
             ));
-        } else if is_replicated(&entry) && before.iter().filter(is_replicated).all(|it| it.0 != *id) {
-            added.push(if id.is_claim() { id.name.clone() } else { format!("those of {id}") });
+        } else if is_replicated(&entry) && before.iter().filter(is_replicated).all(|it| it.0 != *id)
+        {
+            added.push(if id.is_claim() {
+                id.name.clone()
+            } else {
+                format!("those of {id}")
+            });
         }
     }
     if added.is_empty() {
         return remarks;
     }
 
-    remarks.push(format!("these volumes get a replica if another node has room: {}", added.join(", ")));
+    remarks.push(format!(
+        "these volumes get a replica if another node has room: {}",
+        added.join(", ")
+    ));
     if !before.iter().any(|it| is_replicated(&it)) && after.iter().all(|it| !it.1.is_automatic) {
         remarks.push(format!(
             "when a node is lost, `orlop volume failover NODE` uses the replicas. With three servers, x-orlop: \
@@ -71,7 +79,10 @@ fn set_default(entry: &mut Value, key: &str, value: &str) {
         return;
     };
 
-    for metadata in claims.iter_mut().filter_map(|claim| claim.get_mut("metadata")?.as_object_mut()) {
+    for metadata in claims
+        .iter_mut()
+        .filter_map(|claim| claim.get_mut("metadata")?.as_object_mut())
+    {
         // The server refuses annotations that are no mapping. Automatic failover implies a replica.
         let annotations = metadata.entry("annotations").or_insert(Value::Null);
         let is_valid = annotations.is_null() || annotations.is_object();
@@ -106,11 +117,23 @@ fn claims_without_a_choice_get_a_replica_and_the_plan_says_so_once() {
         let metadata = json!({"name": name, "annotations": annotations});
         json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata})
     };
-    let objects = vec![claim("db", Value::Null), claim("cache", json!({REPLICATE: "false"}))];
-    let running = AppSpec { objects, ..AppSpec::default() };
+    let objects = vec![
+        claim("db", Value::Null),
+        claim("cache", json!({REPLICATE: "false"})),
+    ];
+    let running = AppSpec {
+        objects,
+        ..AppSpec::default()
+    };
     let mut next = running.clone();
     replicate_by_default(&mut next);
-    assert_eq!(next.objects, [claim("db", json!({REPLICATE: "if-possible"})), running.objects[1].clone()]);
+    assert_eq!(
+        next.objects,
+        [
+            claim("db", json!({REPLICATE: "if-possible"})),
+            running.objects[1].clone()
+        ]
+    );
 
     let remarks = replica_remarks(&running, &next);
     assert!(

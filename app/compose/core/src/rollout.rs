@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use api_typed::app::{
-    DEPENDS_ON, MAY_COMPLETE, RolloutPolicy, START_PERIOD, StartCondition, WAIT_FOR, format_dependencies,
+    DEPENDS_ON, MAY_COMPLETE, RolloutPolicy, START_PERIOD, StartCondition, WAIT_FOR,
+    format_dependencies,
 };
 use compose_model::{Condition, UpdateConfig};
 use oci::Digest;
@@ -38,31 +39,48 @@ struct Added {
 }
 
 /// Adds the objects of all workloads.
-pub(crate) fn add<'a>(cx: &mut Context<'a>, workloads: &Workloads<'_, 'a>, mut templates: Templates<'a>) {
+pub(crate) fn add<'a>(
+    cx: &mut Context<'a>,
+    workloads: &Workloads<'_, 'a>,
+    mut templates: Templates<'a>,
+) {
     let mut done = BTreeMap::<&str, Added>::new();
     // A template depends on those of its dependencies, which have no cycles.
     while let Some((name, workload)) = workloads.iter().find(|(name, it)| {
         !done.contains_key(*name) && it.dependencies.keys().all(|name| done.contains_key(name))
     }) {
         let mut template = templates.remove(name).unwrap_or_default();
-        let followed = workload.dependencies.iter().filter(|(_, dependency)| dependency.restart);
+        let followed = workload
+            .dependencies
+            .iter()
+            .filter(|(_, dependency)| dependency.restart);
         let followed: Vec<&Added> = followed.filter_map(|(name, _)| done.get(name)).collect();
         let hash = restarts_with(&followed, template.previous(cx));
-        template.annotations.extend(hash.map(|hash| (RESTARTS_WITH.to_owned(), hash)));
+        template
+            .annotations
+            .extend(hash.map(|hash| (RESTARTS_WITH.to_owned(), hash)));
         check_health_conditions(cx, workloads, workload);
 
         let plain = without_hints(&template.to_json());
         let is_deployed = is_same(&template.previous(cx)["spec"]["template"], &plain);
         // That alone is no reason to replace the pods of a server.
         if workload.may_complete && !cx.options.plain && !is_deployed {
-            template.annotations.insert(MAY_COMPLETE.to_owned(), "true".to_owned());
+            template
+                .annotations
+                .insert(MAY_COMPLETE.to_owned(), "true".to_owned());
             for container in &mut template.containers {
                 container["restartPolicy"] = json!("OnFailure");
             }
         }
         anonymous::keep(cx, workload, &mut template, is_deployed);
         let is_replaced = add_workload(cx, workload, &template);
-        done.insert(name, Added { template: plain, is_replaced });
+        done.insert(
+            name,
+            Added {
+                template: plain,
+                is_replaced,
+            },
+        );
     }
 }
 
@@ -75,7 +93,10 @@ fn restarts_with(followed: &[&Added], previous: &Value) -> Option<String> {
         return Some(earlier.to_owned());
     }
 
-    let templates: String = followed.iter().map(|added| added.template.to_string()).collect();
+    let templates: String = followed
+        .iter()
+        .map(|added| added.template.to_string())
+        .collect();
     Some(Digest::of(format!("{templates}{}", earlier.unwrap_or_default()).as_bytes()).to_string())
 }
 
@@ -97,12 +118,26 @@ pub(crate) fn policy(
     let mut policy = RolloutPolicy::default();
     let mut monitor = None;
     for workload in workloads.values() {
-        let checks = workload.members.iter().filter_map(|member| Healthcheck::of(member, workload.kind));
-        policy.progress_deadline_seconds =
-            checks.map(|it| it.deadline()).fold(policy.progress_deadline_seconds, u32::max);
-        let Some(config) = update_config(workload) else { continue };
-        monitor = monitor.max(config.monitor.map(|duration| seconds(duration).unsigned_abs()));
-        let key = workload.key().at("deploy").at("update_config").at("failure_action");
+        let checks = workload
+            .members
+            .iter()
+            .filter_map(|member| Healthcheck::of(member, workload.kind));
+        policy.progress_deadline_seconds = checks
+            .map(|it| it.deadline())
+            .fold(policy.progress_deadline_seconds, u32::max);
+        let Some(config) = update_config(workload) else {
+            continue;
+        };
+        monitor = monitor.max(
+            config
+                .monitor
+                .map(|duration| seconds(duration).unsigned_abs()),
+        );
+        let key = workload
+            .key()
+            .at("deploy")
+            .at("update_config")
+            .at("failure_action");
         match config.failure_action.as_deref() {
             None | Some("rollback") => {}
             Some("pause" | "continue") if extension.auto_rollback.is_some() => {}
@@ -115,9 +150,14 @@ pub(crate) fn policy(
     }
     RolloutPolicy {
         auto_rollback: extension.auto_rollback.unwrap_or(policy.auto_rollback),
-        progress_deadline_seconds: extension.progress_deadline.unwrap_or(policy.progress_deadline_seconds),
+        progress_deadline_seconds: extension
+            .progress_deadline
+            .unwrap_or(policy.progress_deadline_seconds),
         adaptive_deadline: extension.progress_deadline.is_none(),
-        observation_seconds: extension.observation.or(monitor).unwrap_or(policy.observation_seconds),
+        observation_seconds: extension
+            .observation
+            .or(monitor)
+            .unwrap_or(policy.observation_seconds),
     }
 }
 
@@ -126,18 +166,31 @@ fn update_config<'a>(workload: &Workload<'_, 'a>) -> Option<&'a UpdateConfig> {
 }
 
 /// A pod without probes is ready at once, so waiting for its health would mean nothing.
-fn check_health_conditions(cx: &mut Context<'_>, workloads: &Workloads<'_, '_>, workload: &Workload<'_, '_>) {
+fn check_health_conditions(
+    cx: &mut Context<'_>,
+    workloads: &Workloads<'_, '_>,
+    workload: &Workload<'_, '_>,
+) {
     for service in workload.members.iter().map(|member| member.service) {
-        for (name, _) in service.depends_on.iter().filter(|(_, it)| it.condition == Condition::Healthy) {
-            let mut all = workloads.values().flat_map(|it| it.members.iter().map(|member| (member, it.kind)));
-            let Some((other, kind)) = all.find(|(member, _)| member.service.name == *name) else { continue };
+        for (name, _) in service
+            .depends_on
+            .iter()
+            .filter(|(_, it)| it.condition == Condition::Healthy)
+        {
+            let mut all = workloads
+                .values()
+                .flat_map(|it| it.members.iter().map(|member| (member, it.kind)));
+            let Some((other, kind)) = all.find(|(member, _)| member.service.name == *name) else {
+                continue;
+            };
             let key = Key::of(service).at("depends_on").at(name);
             if Healthcheck::of(other, kind).is_some() {
                 continue;
             }
             if other.image.config.is_some() || health::is_disabled(other) {
-                let message =
-                    format!("{name} has no healthcheck; add one, or use the condition service_started");
+                let message = format!(
+                    "{name} has no healthcheck; add one, or use the condition service_started"
+                );
                 cx.refuse(&key, message);
             } else {
                 cx.warn(&key, format!("the HEALTHCHECK of the image is unknown, so it is not waited for; give {name} a healthcheck"));
@@ -147,18 +200,35 @@ fn check_health_conditions(cx: &mut Context<'_>, workloads: &Workloads<'_, '_>, 
 }
 
 /// Returns whether the workload gets new pods.
-fn add_workload<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template: &Template) -> bool {
+fn add_workload<'a>(
+    cx: &mut Context<'a>,
+    workload: &Workload<'_, 'a>,
+    template: &Template,
+) -> bool {
     let key = workload.key();
-    let labels = workload.deploy().map(|deploy| deploy.labels.clone()).unwrap_or_default();
+    let labels = workload
+        .deploy()
+        .map(|deploy| deploy.labels.clone())
+        .unwrap_or_default();
     let mut annotations = annotations(cx, &key.at("deploy").at("labels"), &labels);
     annotations.extend(depends_on(workload).map(|value| (DEPENDS_ON.to_owned(), value)));
-    let followed = workload.dependencies.iter().filter(|(_, dependency)| dependency.restart);
-    let followed = followed.map(|(name, _)| service_label(name)).reduce(|all, name| format!("{all},{name}"));
+    let followed = workload
+        .dependencies
+        .iter()
+        .filter(|(_, dependency)| dependency.restart);
+    let followed = followed
+        .map(|(name, _)| service_label(name))
+        .reduce(|all, name| format!("{all},{name}"));
     annotations.extend(followed.map(|names| (RESTARTS_AFTER.to_owned(), names)));
 
-    let checks = workload.members.iter().filter_map(|member| Healthcheck::of(member, workload.kind));
-    let start_period =
-        checks.map(|check| check.start_period).max().filter(|seconds| *seconds > 0 && !cx.options.plain);
+    let checks = workload
+        .members
+        .iter()
+        .filter_map(|member| Healthcheck::of(member, workload.kind));
+    let start_period = checks
+        .map(|check| check.start_period)
+        .max()
+        .filter(|seconds| *seconds > 0 && !cx.options.plain);
     annotations.extend(start_period.map(|seconds| (START_PERIOD.to_owned(), seconds.to_string())));
 
     if workload.members.iter().any(|member| member.renews_volumes) {
@@ -182,13 +252,15 @@ fn add_workload<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template:
             });
             (("batch/v1", "Job"), spec)
         }
-        Kind::Deployment if template.claim_template.is_some() => {
-            (("apps/v1", "StatefulSet"), stateful_set(cx, workload, template))
-        }
+        Kind::Deployment if template.claim_template.is_some() => (
+            ("apps/v1", "StatefulSet"),
+            stateful_set(cx, workload, template),
+        ),
         Kind::Deployment | Kind::DaemonSet => {
             let strategy = strategy(cx, workload, template);
             let min_ready = min_ready_seconds(workload, template);
-            let mut spec = json!({"selector": {"matchLabels": selector}, "minReadySeconds": min_ready});
+            let mut spec =
+                json!({"selector": {"matchLabels": selector}, "minReadySeconds": min_ready});
             if workload.kind == Kind::DaemonSet {
                 spec["updateStrategy"] = strategy;
                 (("apps/v1", "DaemonSet"), spec)
@@ -214,7 +286,8 @@ fn add_workload<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template:
         (Some(schedule), Kind::Job { .. }) => (("batch/v1", "CronJob"), cron_job(schedule, &spec)),
         _ => (kind, spec),
     };
-    let object = json!({"metadata": {"labels": selector, "annotations": annotations}, "spec": spec});
+    let object =
+        json!({"metadata": {"labels": selector, "annotations": annotations}, "spec": spec});
     cx.add(&key, kind, &workload.name, object);
     is_replaced
 }
@@ -235,7 +308,10 @@ fn cron_job(schedule: &Schedule, job: &Value) -> Value {
 fn stateful_set(cx: &mut Context<'_>, workload: &Workload<'_, '_>, template: &Template) -> Value {
     if workload.update_order() == Some("start-first") {
         let message = "is ignored: each replica stops before its successor gets its anonymous volumes, while the others serve";
-        cx.warn(&workload.key().at("deploy").at("update_config").at("order"), message);
+        cx.warn(
+            &workload.key().at("deploy").at("update_config").at("order"),
+            message,
+        );
     }
     let parallelism = update_config(workload).and_then(|config| config.parallelism);
     json!({
@@ -265,26 +341,41 @@ fn delay_stop_signal(pod: &mut Value) {
             container["lifecycle"]["preStop"] = json!({"sleep": {"seconds": DRAIN_SECONDS}});
         }
     }
-    let grace_period = pod["terminationGracePeriodSeconds"].as_i64().unwrap_or_default();
+    let grace_period = pod["terminationGracePeriodSeconds"]
+        .as_i64()
+        .unwrap_or_default();
     pod["terminationGracePeriodSeconds"] = json!(grace_period + i64::from(DRAIN_SECONDS));
 }
 
 /// Returns the value of [`DEPENDS_ON`], if the workload needs one.
 fn depends_on(workload: &Workload<'_, '_>) -> Option<String> {
-    let labels: Vec<String> = workload.dependencies.keys().map(|name| service_label(name)).collect();
-    let conditions = workload.dependencies.values().map(|dependency| match dependency.condition {
-        Condition::Started => StartCondition::Started,
-        Condition::Healthy => StartCondition::Healthy,
-        Condition::CompletedSuccessfully => StartCondition::Completed,
-    });
-    (!labels.is_empty()).then(|| format_dependencies(labels.iter().map(String::as_str).zip(conditions)))
+    let labels: Vec<String> = workload
+        .dependencies
+        .keys()
+        .map(|name| service_label(name))
+        .collect();
+    let conditions = workload
+        .dependencies
+        .values()
+        .map(|dependency| match dependency.condition {
+            Condition::Started => StartCondition::Started,
+            Condition::Healthy => StartCondition::Healthy,
+            Condition::CompletedSuccessfully => StartCondition::Completed,
+        });
+    (!labels.is_empty())
+        .then(|| format_dependencies(labels.iter().map(String::as_str).zip(conditions)))
 }
 
 /// A container without a probe is ready even if it is about to exit. It must not replace a working one that quickly.
 fn min_ready_seconds(workload: &Workload<'_, '_>, template: &Template) -> Option<i32> {
-    let lacks_probe = template.containers.iter().any(|container| container["startupProbe"].is_null());
-    let delay =
-        update_config(workload).and_then(|config| config.delay).map(seconds).filter(|delay| *delay > 0);
+    let lacks_probe = template
+        .containers
+        .iter()
+        .any(|container| container["startupProbe"].is_null());
+    let delay = update_config(workload)
+        .and_then(|config| config.delay)
+        .map(seconds)
+        .filter(|delay| *delay > 0);
     delay.or((lacks_probe && !template.is_exclusive).then_some(1))
 }
 
@@ -297,8 +388,7 @@ fn strategy(cx: &mut Context<'_>, workload: &Workload<'_, '_>, template: &Templa
         None => !template.is_exclusive && !fills_nodes,
         Some("start-first") => {
             if template.is_exclusive {
-                let message =
-                    "the old and the new pod use the same volumes, ports or devices at the same time";
+                let message = "the old and the new pod use the same volumes, ports or devices at the same time";
                 cx.warn(&key.at("order"), message);
             }
             true
@@ -308,12 +398,17 @@ fn strategy(cx: &mut Context<'_>, workload: &Workload<'_, '_>, template: &Templa
     let at_once = at_once(config.parallelism, starts_first);
     // A rolling update starts the new pod while the old one is still stopping.
     if !starts_first && template.is_exclusive && workload.kind == Kind::Deployment {
-        if config.parallelism.is_some_and(|count| count > 0) && workload.main.service.replicas() > 1 {
+        if config.parallelism.is_some_and(|count| count > 0) && workload.main.service.replicas() > 1
+        {
             let message = "is ignored: all pods are stopped first; or set order: start-first";
             cx.warn(&key.at("parallelism"), message);
         }
         return json!({"type": "Recreate"});
     }
-    let (surge, unavailable) = if starts_first { (at_once, json!(0)) } else { (json!(0), at_once) };
+    let (surge, unavailable) = if starts_first {
+        (at_once, json!(0))
+    } else {
+        (json!(0), at_once)
+    };
     json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}})
 }

@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_typed::app::{self, App, AppSpec, Location, ObjectId, SERVICE_LABEL, WAIT_FOR, skip_after_rollback};
+use api_typed::app::{
+    self, App, AppSpec, Location, ObjectId, SERVICE_LABEL, WAIT_FOR, skip_after_rollback,
+};
 use compose_model::{Project, Service};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -21,7 +23,9 @@ pub struct Selected(BTreeSet<String>);
 /// Returns the value of [`SERVICE_LABEL`] of the service that an entry belongs to. Claims and networks have none.
 fn service_of(entry: &Value) -> Option<&str> {
     let of_policy = &entry["spec"]["podSelector"]["matchLabels"][SERVICE_LABEL];
-    entry["metadata"]["labels"][SERVICE_LABEL].as_str().or(of_policy.as_str())
+    entry["metadata"]["labels"][SERVICE_LABEL]
+        .as_str()
+        .or(of_policy.as_str())
 }
 
 /// Returns whether the JSON text of some entries refers to a claim.
@@ -37,11 +41,26 @@ impl Selected {
         let mut selected = BTreeSet::new();
         let mut pending: Vec<&str> = names.iter().map(String::as_str).collect();
         while let Some(name) = pending.pop() {
-            let Some(service) = project.services.get(name) else { continue };
+            let Some(service) = project.services.get(name) else {
+                continue;
+            };
             if selected.insert(service_label(name)) {
-                let joining = project.services.values().filter(|other| joined_service(other) == Some(name));
-                pending.extend(joining.map(|other| other.name.as_str()).chain(joined_service(service)));
-                pending.extend(service.depends_on.keys().map(String::as_str).filter(|_| with_dependencies));
+                let joining = project
+                    .services
+                    .values()
+                    .filter(|other| joined_service(other) == Some(name));
+                pending.extend(
+                    joining
+                        .map(|other| other.name.as_str())
+                        .chain(joined_service(service)),
+                );
+                pending.extend(
+                    service
+                        .depends_on
+                        .keys()
+                        .map(String::as_str)
+                        .filter(|_| with_dependencies),
+                );
             }
         }
         Self(selected)
@@ -66,22 +85,37 @@ impl Selected {
 
     /// Removes the builds and images that only other services need.
     pub fn restrict(&self, project: &Project, required: &mut Requirements) {
-        let image_of =
-            |service: &Service| Some(service.image.as_ref()?.trim_end_matches(":latest").to_owned());
-        let (own, others): (Vec<&Service>, Vec<&Service>) =
-            project.services.values().partition(|service| self.has_service(service));
+        let image_of = |service: &Service| {
+            Some(
+                service
+                    .image
+                    .as_ref()?
+                    .trim_end_matches(":latest")
+                    .to_owned(),
+            )
+        };
+        let (own, others): (Vec<&Service>, Vec<&Service>) = project
+            .services
+            .values()
+            .partition(|service| self.has_service(service));
         let names = |services: &[&Service], image: &String| {
             services.iter().any(|it| it.image.as_ref() == Some(image))
         };
-        required.images.retain(|image, _| names(&own, image) || !names(&others, image));
+        required
+            .images
+            .retain(|image, _| names(&own, image) || !names(&others, image));
 
         // A service can use the image that another one builds. So can a later build.
-        let mut used: BTreeSet<String> = own.iter().filter_map(|service| image_of(service)).collect();
+        let mut used: BTreeSet<String> =
+            own.iter().filter_map(|service| image_of(service)).collect();
         for build in std::mem::take(&mut required.builds).into_iter().rev() {
-            let mut services = build.services.iter().filter_map(|name| project.services.get(name));
-            if services
-                .any(|it| self.has_service(it) || image_of(it).is_some_and(|image| used.contains(&image)))
-                || build.tags.iter().any(|tag| used.contains(tag))
+            let mut services = build
+                .services
+                .iter()
+                .filter_map(|name| project.services.get(name));
+            if services.any(|it| {
+                self.has_service(it) || image_of(it).is_some_and(|image| used.contains(&image))
+            }) || build.tags.iter().any(|tag| used.contains(tag))
             {
                 used.extend(build.named_contexts.values().cloned());
                 required.builds.insert(0, build);
@@ -99,17 +133,28 @@ impl Selected {
         recreated: Option<&Selected>,
         now: &str,
     ) -> AppSpec {
-        let mut spec = if self.is_all() { translated } else { self.merge(running, translated) };
+        let mut spec = if self.is_all() {
+            translated
+        } else {
+            self.merge(running, translated)
+        };
         spec.keep_stops_and_restarts(running);
 
-        for entry in spec.objects.iter_mut().filter(|entry| ObjectId::of(entry).has_pods()) {
+        for entry in spec
+            .objects
+            .iter_mut()
+            .filter(|entry| ObjectId::of(entry).has_pods())
+        {
             // The number of pods of a Job changes only with a new run.
             let is_scaled = entry["metadata"]["annotations"][WAIT_FOR] == "started"
-                && running
-                    .entry(&ObjectId::of(entry))
-                    .is_some_and(|current| current["spec"]["parallelism"] != entry["spec"]["parallelism"]);
+                && running.entry(&ObjectId::of(entry)).is_some_and(|current| {
+                    current["spec"]["parallelism"] != entry["spec"]["parallelism"]
+                });
             if self.has_entry(entry) {
-                if app::is_stopped(entry) || is_scaled || recreated.is_some_and(|it| it.has_entry(entry)) {
+                if app::is_stopped(entry)
+                    || is_scaled
+                    || recreated.is_some_and(|it| it.has_entry(entry))
+                {
                     app::restart(entry, now);
                 }
             } else if let Some(app) = app {
@@ -120,21 +165,42 @@ impl Selected {
     }
 
     /// Returns a service that would go on running although `translated` gives its files to a selected one.
-    pub fn second_writer(&self, running: &AppSpec, translated: &AppSpec) -> Option<(String, Location)> {
+    pub fn second_writer(
+        &self,
+        running: &AppSpec,
+        translated: &AppSpec,
+    ) -> Option<(String, Location)> {
         let next = translated.unordered_workloads();
-        let selected = next.iter().filter(|workload| self.has_entry(workload.entry));
-        let taken: BTreeSet<Location> = selected.flat_map(|workload| workload.locations.clone()).collect();
+        let selected = next
+            .iter()
+            .filter(|workload| self.has_entry(workload.entry));
+        let taken: BTreeSet<Location> = selected
+            .flat_map(|workload| workload.locations.clone())
+            .collect();
 
-        running.unordered_workloads().into_iter().filter(|old| !self.has_entry(old.entry)).find_map(|old| {
-            let own = next.iter().find(|workload| workload.service == old.service);
-            let is_given_up = |location: &&Location| own.is_none_or(|own| !location.is_among(&own.locations));
-            let location = old.locations.iter().filter(is_given_up).find(|it| it.is_among(&taken))?;
-            Some((old.service.to_owned(), location.clone()))
-        })
+        running
+            .unordered_workloads()
+            .into_iter()
+            .filter(|old| !self.has_entry(old.entry))
+            .find_map(|old| {
+                let own = next.iter().find(|workload| workload.service == old.service);
+                let is_given_up =
+                    |location: &&Location| own.is_none_or(|own| !location.is_among(&own.locations));
+                let location = old
+                    .locations
+                    .iter()
+                    .filter(is_given_up)
+                    .find(|it| it.is_among(&taken))?;
+                Some((old.service.to_owned(), location.clone()))
+            })
     }
 
     fn merge(&self, running: &AppSpec, translated: AppSpec) -> AppSpec {
-        let own: Vec<&Value> = translated.objects.iter().filter(|entry| self.has_entry(entry)).collect();
+        let own: Vec<&Value> = translated
+            .objects
+            .iter()
+            .filter(|entry| self.has_entry(entry))
+            .collect();
         let own = json!(own).to_string();
         let is_taken = |entry: &&Value| {
             let id = ObjectId::of(entry);
@@ -142,7 +208,10 @@ impl Selected {
             let is_new_policy = id.kind == NetworkPolicy::KIND && running.entry(&id).is_none();
             self.has_entry(entry) || is_new_policy || (id.is_claim() && mounts(&own, &id))
         };
-        let kept = running.objects.iter().filter(|entry| !self.has_entry(entry));
+        let kept = running
+            .objects
+            .iter()
+            .filter(|entry| !self.has_entry(entry));
         let entries = kept.chain(translated.objects.iter().filter(is_taken));
 
         // Later entries replace earlier ones. The order is that of a translation, so that equal content is equal.
@@ -157,11 +226,23 @@ impl Selected {
             !id.is_claim() || mounts(&all, &id) || translated.entry(&id).is_some()
         });
 
-        let secrets: BTreeSet<&String> = running.secrets.iter().chain(&translated.secrets).collect();
-        let secrets = secrets.into_iter().filter(|name| all.contains(name.as_str())).cloned().collect();
+        let secrets: BTreeSet<&String> =
+            running.secrets.iter().chain(&translated.secrets).collect();
+        let secrets = secrets
+            .into_iter()
+            .filter(|name| all.contains(name.as_str()))
+            .cloned()
+            .collect();
         let images = running.images.iter().chain(&translated.images);
         let images = images.filter(|(_, pinned)| all.contains(pinned.as_str()));
-        let images = images.map(|(reference, pinned)| (reference.clone(), pinned.clone())).collect();
-        AppSpec { objects, secrets, images, ..translated }
+        let images = images
+            .map(|(reference, pinned)| (reference.clone(), pinned.clone()))
+            .collect();
+        AppSpec {
+            objects,
+            secrets,
+            images,
+            ..translated
+        }
     }
 }

@@ -21,13 +21,21 @@ const MAX_ALIASES: usize = 64;
 
 /// Adds the Services and Ingresses.
 pub(crate) fn add<'a>(cx: &mut Context<'a>, workloads: &Workloads<'_, 'a>, issuer: Option<&str>) {
-    let has_hosts = workloads.values().flat_map(|it| &it.members).any(|member| !member.hosts.is_empty());
+    let has_hosts = workloads
+        .values()
+        .flat_map(|it| &it.members)
+        .any(|member| !member.hosts.is_empty());
     let mut publishers = BTreeMap::new();
     // The names of services come before all aliases.
-    let mut owners: BTreeMap<String, &str> =
-        workloads.iter().map(|(main, it)| (it.name.clone(), *main)).collect();
+    let mut owners: BTreeMap<String, &str> = workloads
+        .iter()
+        .map(|(main, it)| (it.name.clone(), *main))
+        .collect();
     for workload in workloads.values() {
-        let serves = workload.members.iter().any(|member| !member.ports.declared.is_empty());
+        let serves = workload
+            .members
+            .iter()
+            .any(|member| !member.ports.declared.is_empty());
         let ends = matches!(workload.kind, Kind::Job { awaited: true, .. });
         if workload.network_mode() != "none" && (serves || !ends) {
             add_cluster_ip(cx, workload, &mut owners);
@@ -51,21 +59,42 @@ fn add_cluster_ip<'a>(
     let mut known = BTreeMap::new();
     for member in &workload.members {
         let http_port = member.http_port.map(|port| (port, TCP));
-        known.extend(member.ports.exposed.iter().copied().chain(http_port).map(|it| (it, None)));
+        known.extend(
+            member
+                .ports
+                .exposed
+                .iter()
+                .copied()
+                .chain(http_port)
+                .map(|it| (it, None)),
+        );
     }
-    known.extend(workload.members.iter().flat_map(|member| member.ports.declared.clone()));
-    let mut ports: Vec<Value> =
-        known.into_iter().map(|(port, protocol)| service_port(port, port.0, protocol)).collect();
+    known.extend(
+        workload
+            .members
+            .iter()
+            .flat_map(|member| member.ports.declared.clone()),
+    );
+    let mut ports: Vec<Value> = known
+        .into_iter()
+        .map(|(port, protocol)| service_port(port, port.0, protocol))
+        .collect();
     if ports.is_empty() {
         ports.push(
             json!({"name": "all", "port": PLACEHOLDER_PORT, "targetPort": PLACEHOLDER_PORT, "protocol": TCP}),
         );
     }
-    let is_headless = match workload.deploy().and_then(|deploy| deploy.endpoint_mode.as_deref()) {
+    let is_headless = match workload
+        .deploy()
+        .and_then(|deploy| deploy.endpoint_mode.as_deref())
+    {
         None | Some("vip") => false,
         Some("dnsrr") => true,
         Some(_) => {
-            cx.refuse(&workload.key().at("deploy").at("endpoint_mode"), "must be vip or dnsrr");
+            cx.refuse(
+                &workload.key().at("deploy").at("endpoint_mode"),
+                "must be vip or dnsrr",
+            );
             false
         }
     };
@@ -92,16 +121,32 @@ fn aliases<'a>(
     owners: &mut BTreeMap<String, &'a str>,
 ) -> Vec<String> {
     let links = || {
-        cx.project.services.values().flat_map(|other| &other.links).filter_map(|link| link.split_once(':'))
+        cx.project
+            .services
+            .values()
+            .flat_map(|other| &other.links)
+            .filter_map(|link| link.split_once(':'))
     };
     let mut names = BTreeSet::new();
     for service in workload.members.iter().map(|member| member.service) {
-        let own = [Some(&service.name), service.container_name.as_ref(), service.hostname.as_ref()]
-            .into_iter()
-            .flatten();
-        let own =
-            own.chain(service.networks.values().flat_map(|network| &network.aliases)).map(String::as_str);
-        let linked = links().filter(|(name, _)| *name == service.name).map(|(_, alias)| alias);
+        let own = [
+            Some(&service.name),
+            service.container_name.as_ref(),
+            service.hostname.as_ref(),
+        ]
+        .into_iter()
+        .flatten();
+        let own = own
+            .chain(
+                service
+                    .networks
+                    .values()
+                    .flat_map(|network| &network.aliases),
+            )
+            .map(String::as_str);
+        let linked = links()
+            .filter(|(name, _)| *name == service.name)
+            .map(|(_, alias)| alias);
         names.extend(own.chain(linked).map(str::to_ascii_lowercase));
     }
     let key = workload.key();
@@ -110,22 +155,31 @@ fn aliases<'a>(
     names.retain(|name| {
         let is_label = |label: &str| {
             (1..=63).contains(&label.len())
-                && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
+                && label
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
         };
         if !name.split('.').all(is_label) {
-            cx.warn(&key, format!("the alias {name:?} is ignored; use letters, digits, '-', '_' and '.'"));
+            cx.warn(
+                &key,
+                format!("the alias {name:?} is ignored; use letters, digits, '-', '_' and '.'"),
+            );
             return false;
         }
         let owner = *owners.entry(name.clone()).or_insert(main);
         if owner != main {
-            let message =
-                format!("the name {name} leads only to {owner}, in all networks; give each service its own");
+            let message = format!(
+                "the name {name} leads only to {owner}, in all networks; give each service its own"
+            );
             cx.warn(&key, message);
         }
         owner == main
     });
     if names.len() > MAX_ALIASES {
-        let message = format!("has {} further names; remove aliases until it has {MAX_ALIASES}", names.len());
+        let message = format!(
+            "has {} further names; remove aliases until it has {MAX_ALIASES}",
+            names.len()
+        );
         cx.refuse(&key, message);
     }
     names.into_iter().collect()
@@ -146,47 +200,74 @@ fn add_load_balancer<'a>(
             let key = &published.key;
             let is_on_nodes = published.on_host || !has_pool;
             if let Some(other) = publishers.get(&(port, protocol)) {
-                cx.refuse(key, format!("{other} publishes port {port} too; choose another one"));
+                cx.refuse(
+                    key,
+                    format!("{other} publishes port {port} too; choose another one"),
+                );
             } else if let Some(problem) =
                 ports::unavailable(cx, (port, protocol), has_hosts).filter(|_| is_on_nodes)
             {
                 cx.refuse(key, problem);
             } else if protocol == "SCTP" && !published.on_host && !has_pool {
-                cx.refuse(key, "the addresses of the nodes do not serve SCTP; use mode: host");
+                cx.refuse(
+                    key,
+                    "the addresses of the nodes do not serve SCTP; use mode: host",
+                );
             }
             if workload.main.idle.is_some() {
-                cx.warn(key, "connections to this port neither start an idle service nor keep it running");
+                cx.warn(
+                    key,
+                    "connections to this port neither start an idle service nor keep it running",
+                );
             }
             if !published.on_host {
                 service_ports.push(service_port((port, protocol), published.target, None));
             }
-            publishers.entry((port, protocol)).or_insert_with(|| member.service.name.clone());
+            publishers
+                .entry((port, protocol))
+                .or_insert_with(|| member.service.name.clone());
         }
     }
     let key = workload.key().at("ports");
     if service_ports.len() > MAX_PORTS && !has_pool {
-        cx.refuse(&key, format!("a service can publish {MAX_PORTS} ports; for more, use network_mode: host"));
+        cx.refuse(
+            &key,
+            format!("a service can publish {MAX_PORTS} ports; for more, use network_mode: host"),
+        );
     }
     if !service_ports.is_empty() {
         let selector = workload.selector(cx);
         // Node ports would publish the service on further ports, which the project does not name.
         let spec = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "selector": selector, "ports": service_ports});
-        cx.add(&key, SERVICE, &name, json!({"metadata": {"labels": selector}, "spec": spec}));
+        cx.add(
+            &key,
+            SERVICE,
+            &name,
+            json!({"metadata": {"labels": selector}, "spec": spec}),
+        );
     }
 }
 
 fn add_ingresses<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, issuer: Option<&str>) {
     for member in &workload.members {
-        let Some(port) = member.http_port else { continue };
+        let Some(port) = member.http_port else {
+            continue;
+        };
         let name = object_name(&member.service.name);
         let key = Key::of(member.service).at(EXTENSION).at("host");
         if workload.network_mode() == "none" {
-            cx.refuse(&key, "a service without a network cannot have a host; remove network_mode");
+            cx.refuse(
+                &key,
+                "a service without a network cannot have a host; remove network_mode",
+            );
         }
         let mut object = ingress(&name, &workload.name, port, &member.hosts, issuer);
         for (index, host) in member.hosts.iter().enumerate() {
-            let routes =
-                cx.project.routes.iter().filter(|it| it.host == *host && it.service == member.service.name);
+            let routes = cx
+                .project
+                .routes
+                .iter()
+                .filter(|it| it.host == *host && it.service == member.service.name);
             let paths = Vec::from_iter(
                 routes.map(|route| path(&route.path, &workload.name, route.port.unwrap_or(port))),
             );

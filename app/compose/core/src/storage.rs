@@ -35,7 +35,10 @@ pub(crate) enum Source {
     /// The claim of a named volume, which is filled from the container's image.
     Volume(String),
     /// The claim of a directory, with the image that it is filled from.
-    Data { claim: String, image: Option<String> },
+    Data {
+        claim: String,
+        image: Option<String>,
+    },
     /// Image with the content of a directory. A pod that writes to it gets a copy.
     Directory(String),
     /// Image with one file.
@@ -74,24 +77,37 @@ pub(crate) fn plan<'a>(cx: &mut Context<'a>, extension: &ProjectExtension<'a>) -
     }
     let mut all = relative_paths(cx);
     for (written, (policy, key)) in &extension.mounts {
-        let trim =
-            |name: &str| name.trim_start_matches("./").trim_end_matches('/').trim_end_matches('.').to_owned();
-        match all.values_mut().find(|uses| trim(&uses.name) == trim(written)) {
+        let trim = |name: &str| {
+            name.trim_start_matches("./")
+                .trim_end_matches('/')
+                .trim_end_matches('.')
+                .to_owned()
+        };
+        match all
+            .values_mut()
+            .find(|uses| trim(&uses.name) == trim(written))
+        {
             Some(uses) => uses.policy = Some(*policy),
             None => cx.warn(key, "is ignored: no active service mounts this path"),
         }
     }
     for uses in all.values() {
-        storage.paths.insert(uses.path, (uses.name.clone(), relative_path(cx, uses)));
+        storage
+            .paths
+            .insert(uses.path, (uses.name.clone(), relative_path(cx, uses)));
     }
     let is_data = |path: &Path| matches!(storage.paths.get(path), Some((_, Source::Data { .. })));
-    for inner in
-        all.values().filter(|inner| is_data(inner.path) || is_missing(cx, inner.path)).collect::<Vec<_>>()
+    for inner in all
+        .values()
+        .filter(|inner| is_data(inner.path) || is_missing(cx, inner.path))
+        .collect::<Vec<_>>()
     {
         let mut outer = inner.path.ancestors().skip(1).filter(|path| is_data(path));
         if let Some(outer) = outer.find_map(|path| all.get(path)) {
-            let message =
-                format!("does not share its files with {}; use one named volume with subpath", outer.name);
+            let message = format!(
+                "does not share its files with {}; use one named volume with subpath",
+                outer.name
+            );
             cx.warn(&inner.key(), message);
         }
     }
@@ -106,19 +122,30 @@ pub(crate) fn is_engine_socket(mount: &Mount) -> bool {
 }
 
 fn is_socket(path: &str) -> bool {
-    ["docker.sock", "podman.sock"].iter().any(|name| path.ends_with(name))
+    ["docker.sock", "podman.sock"]
+        .iter()
+        .any(|name| path.ends_with(name))
 }
 
 /// Returns the path on the client that a mount has, and how it was written, if that is a relative one. A named volume
 /// can be a bind mount of one.
-pub(crate) fn client_path<'a>(project: &'a Project, mount: &'a Mount) -> Option<(&'a Path, &'a Path)> {
+pub(crate) fn client_path<'a>(
+    project: &'a Project,
+    mount: &'a Mount,
+) -> Option<(&'a Path, &'a Path)> {
     let source = mount.source.as_deref()?;
     if mount.kind != MountKind::Volume {
         return Some((Path::new(source), mount.relative_source.as_deref()?));
     }
 
-    let volume = project.volumes.get(source).filter(|it| !it.relative_device.as_os_str().is_empty())?;
-    Some((volume.relative_device.as_path(), Path::new(volume.bound_device()?)))
+    let volume = project
+        .volumes
+        .get(source)
+        .filter(|it| !it.relative_device.as_os_str().is_empty())?;
+    Some((
+        volume.relative_device.as_path(),
+        Path::new(volume.bound_device()?),
+    ))
 }
 
 /// Returns the source of a volume in memory.
@@ -140,16 +167,26 @@ pub(crate) fn quantity(bytes: i64) -> String {
 fn named_volume<'a>(cx: &mut Context<'a>, name: &str, volume: &'a Volume) -> Source {
     let key = Key::new(&volume.source, format!("volumes.{name}"));
     let extension = extension::of_volume(cx, &key);
-    if volume.driver.as_deref().is_some_and(|driver| driver != "local") {
+    if volume
+        .driver
+        .as_deref()
+        .is_some_and(|driver| driver != "local")
+    {
         let message = "there are no volume drivers; remove the key, and set x-orlop.storageClass";
         cx.refuse(&key.at("driver"), message);
     }
     if (volume.external || !volume.driver_opts.is_empty()) && key.at(EXTENSION).is_set() {
-        cx.warn(&key.at(EXTENSION), "is ignored with external or driver_opts");
+        cx.warn(
+            &key.at(EXTENSION),
+            "is ignored with external or driver_opts",
+        );
     }
     if volume.external {
-        let claim =
-            if is_dns1123_subdomain(&volume.name) { volume.name.clone() } else { object_name(&volume.name) };
+        let claim = if is_dns1123_subdomain(&volume.name) {
+            volume.name.clone()
+        } else {
+            object_name(&volume.name)
+        };
         let cluster = &cx.inputs.cluster;
         if cluster.claims.is_some() && cluster.claim(&claim).is_none() {
             let namespace = &cx.options.namespace;
@@ -172,7 +209,9 @@ fn named_volume<'a>(cx: &mut Context<'a>, name: &str, volume: &'a Volume) -> Sou
 /// Refuses what an existing claim cannot obey: another class, another access mode, and a smaller size.
 fn check_change(cx: &mut Context<'_>, key: &Key<'_>, name: &str, extension: &VolumeExtension) {
     let cluster = &cx.inputs.cluster;
-    let Some(claim) = cluster.claim(name) else { return };
+    let Some(claim) = cluster.claim(name) else {
+        return;
+    };
     let remedy = "or rename the volume to get an empty one";
     if let (Some(wanted), Some(class)) = (extension.storage_class.as_deref(), claim_class(claim))
         && wanted != class
@@ -181,7 +220,9 @@ fn check_change(cx: &mut Context<'_>, key: &Key<'_>, name: &str, extension: &Vol
         cx.refuse(&key.at("storageClass"), message);
     }
 
-    let is_shared = claim_access_modes(claim).iter().any(|mode| mode == READ_WRITE_MANY);
+    let is_shared = claim_access_modes(claim)
+        .iter()
+        .any(|mode| mode == READ_WRITE_MANY);
     if is_shared != extension.is_shared {
         let message = format!(
             "the claim {name} cannot change its access mode; write shared: {is_shared}, {remedy}, and copy the files \
@@ -191,21 +232,29 @@ fn check_change(cx: &mut Context<'_>, key: &Key<'_>, name: &str, extension: &Vol
     }
 
     // A claim that has grown by itself is larger than `size` too, so the previous entry counts.
-    let entry = cluster.previous_objects().find(|it| it["kind"] == CLAIM.1 && it["metadata"]["name"] == name);
+    let entry = cluster
+        .previous_objects()
+        .find(|it| it["kind"] == CLAIM.1 && it["metadata"]["name"] == name);
     let previous = entry.and_then(|it| it["spec"]["resources"]["requests"]["storage"].as_str());
     let bytes = |size: Option<&str>| size?.parse::<Quantity>().ok().map(|it| it.value());
     let minimum = bytes(previous).unwrap_or(0).min(requested_bytes(claim));
     if bytes(extension.size.as_deref()).is_some_and(|size| size < minimum) {
-        let message =
-            format!("the claim {name} cannot shrink; write at least {}, {remedy}", quantity(minimum));
+        let message = format!(
+            "the claim {name} cannot shrink; write at least {}, {remedy}",
+            quantity(minimum)
+        );
         cx.refuse(&key.at("size"), message);
     }
 }
 
 /// Returns the names of the claims that a project creates for its named volumes.
 pub fn volume_claims(project: &Project) -> BTreeSet<String> {
-    let own = project.volumes.iter().filter(|(_, volume)| !volume.external && volume.driver_opts.is_empty());
-    own.map(|(name, volume)| claim_name(project, name, volume)).collect()
+    let own = project
+        .volumes
+        .iter()
+        .filter(|(_, volume)| !volume.external && volume.driver_opts.is_empty());
+    own.map(|(name, volume)| claim_name(project, name, volume))
+        .collect()
 }
 
 fn claim_name(project: &Project, name: &str, volume: &Volume) -> String {
@@ -217,9 +266,12 @@ fn claim_name(project: &Project, name: &str, volume: &Volume) -> String {
 /// Returns the source for the `driver_opts` of Docker's local driver, which are arguments of `mount`.
 fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'_>) -> Value {
     let text = |name: &str| volume.driver_opts.get(name).map_or("", String::as_str);
-    let options = text("o").split(',').filter(|option| !["", "rw"].contains(option));
-    let mut options: BTreeMap<&str, &str> =
-        options.map(|it| it.split_once('=').unwrap_or((it, ""))).collect();
+    let options = text("o")
+        .split(',')
+        .filter(|option| !["", "rw"].contains(option));
+    let mut options: BTreeMap<&str, &str> = options
+        .map(|it| it.split_once('=').unwrap_or((it, "")))
+        .collect();
     let source = match (text("type"), text("device").rsplit_once(":/")) {
         ("nfs" | "nfs4", Some((server, path))) => {
             let server = options.remove("addr").unwrap_or(server);
@@ -233,10 +285,19 @@ fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'
             json!({"hostPath": {"path": text("device")}})
         }
         ("tmpfs", _) => {
-            let uses =
-                |mount: &Mount| mount.kind == MountKind::Volume && mount.source.as_deref() == Some(name);
-            if cx.project.services.values().filter(|it| it.volumes.iter().any(uses)).count() > 1 {
-                let message = "services cannot share a volume in memory; remove the key to get one on a disk";
+            let uses = |mount: &Mount| {
+                mount.kind == MountKind::Volume && mount.source.as_deref() == Some(name)
+            };
+            if cx
+                .project
+                .services
+                .values()
+                .filter(|it| it.volumes.iter().any(uses))
+                .count()
+                > 1
+            {
+                let message =
+                    "services cannot share a volume in memory; remove the key to get one on a disk";
                 cx.refuse(key, message);
             }
             let size = options.get("size").and_then(|size| parse_bytes(size));
@@ -252,7 +313,8 @@ fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'
     };
     if !options.is_empty() {
         let names = options.into_keys().collect::<Vec<_>>().join(", ");
-        let message = format!("these options are ignored: {names}; a PersistentVolume can have mountOptions");
+        let message =
+            format!("these options are ignored: {names}; a PersistentVolume can have mountOptions");
         cx.warn(&key.at("o"), message);
     }
     source
@@ -261,7 +323,11 @@ fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'
 /// Returns a claim without its type and its name.
 pub(crate) fn claim_object(extension: &VolumeExtension, filled_from: Option<&str>) -> Value {
     let excluded = (extension.backup == Some(false)).then_some("true");
-    let access_mode = if extension.is_shared { READ_WRITE_MANY } else { "ReadWriteOnce" };
+    let access_mode = if extension.is_shared {
+        READ_WRITE_MANY
+    } else {
+        "ReadWriteOnce"
+    };
     json!({
         "metadata": {"annotations": {
             AUTO_EXPAND: "true",
@@ -281,14 +347,26 @@ pub(crate) fn claim_object(extension: &VolumeExtension, filled_from: Option<&str
 fn relative_paths<'a>(cx: &Context<'a>) -> BTreeMap<&'a Path, Uses<'a>> {
     let mut all = BTreeMap::new();
     for service in cx.project.services.values() {
-        for (index, mount) in service.volumes.iter().enumerate().filter(|(_, mount)| !is_engine_socket(mount))
+        for (index, mount) in service
+            .volumes
+            .iter()
+            .enumerate()
+            .filter(|(_, mount)| !is_engine_socket(mount))
         {
-            let Some((path, written)) = client_path(cx.project, mount) else { continue };
+            let Some((path, written)) = client_path(cx.project, mount) else {
+                continue;
+            };
             let uses = all.entry(path).or_insert_with(|| {
                 let name = name_in_project(&cx.project.directory, path, written);
-                Uses { path, name, mounts: Vec::new(), policy: None }
+                Uses {
+                    path,
+                    name,
+                    mounts: Vec::new(),
+                    policy: None,
+                }
             });
-            uses.mounts.push((mount, Key::of(service).at("volumes").at(index)));
+            uses.mounts
+                .push((mount, Key::of(service).at("volumes").at(index)));
         }
     }
     all
@@ -300,8 +378,16 @@ fn name_in_project(directory: &Path, path: &Path, written: &Path) -> String {
     if written.starts_with("~") {
         return written.components().map(text).collect::<Vec<_>>().join("/");
     }
-    let common = directory.components().zip(path.components()).take_while(|(a, b)| a == b).count();
-    let mut parts: Vec<String> = directory.components().skip(common).map(|_| "..".to_owned()).collect();
+    let common = directory
+        .components()
+        .zip(path.components())
+        .take_while(|(a, b)| a == b)
+        .count();
+    let mut parts: Vec<String> = directory
+        .components()
+        .skip(common)
+        .map(|_| "..".to_owned())
+        .collect();
     if parts.is_empty() {
         parts.push(".".to_owned());
     }
@@ -321,14 +407,25 @@ fn relative_path<'a>(cx: &mut Context<'a>, uses: &Uses<'a>) -> Source {
     let claim = path_name("data", name);
     let kept_in = (uses.policy == Some(DirectoryPolicy::Keep)).then(|| claim.clone());
     let unpacked = images::in_cluster(cx, &repository);
-    cx.requirements.mounts.push(MountSource { path: uses.path.to_owned(), repository, kept_in });
-    let writers: Vec<&Key<'_>> =
-        uses.mounts.iter().filter(|(mount, _)| !mount.read_only).map(|(_, key)| key).collect();
-    let is_data = uses.policy.map_or(!writers.is_empty(), |policy| policy == DirectoryPolicy::Keep);
+    cx.requirements.mounts.push(MountSource {
+        path: uses.path.to_owned(),
+        repository,
+        kept_in,
+    });
+    let writers: Vec<&Key<'_>> = uses
+        .mounts
+        .iter()
+        .filter(|(mount, _)| !mount.read_only)
+        .map(|(_, key)| key)
+        .collect();
+    let is_data = uses.policy.map_or(!writers.is_empty(), |policy| {
+        policy == DirectoryPolicy::Keep
+    });
     let local = inputs.paths.get(uses.path);
     let packed = |cx: &mut Context<'_>, image: &Option<String>| {
         if image.is_none() && cx.options.plain {
-            let message = format!("{name} is not included; push an image {unpacked} that has only its files");
+            let message =
+                format!("{name} is not included; push an image {unpacked} that has only its files");
             cx.warn(&key, message);
         }
         image.clone().unwrap_or_else(|| unpacked.clone())
@@ -377,11 +474,21 @@ fn relative_path<'a>(cx: &mut Context<'a>, uses: &Uses<'a>) -> Source {
 fn check_missing(cx: &mut Context<'_>, uses: &Uses<'_>, is_data: bool) {
     let name = &uses.name;
     for (mount, key) in &uses.mounts {
-        let looks_like_file = Path::new(&mount.target).extension().is_some_and(|extension| extension != "d");
-        if mount.bind.create_host_path == Some(false) || uses.policy == Some(DirectoryPolicy::Replace) {
-            cx.refuse(key, format!("{name} does not exist; create it, or correct the path"));
+        let looks_like_file = Path::new(&mount.target)
+            .extension()
+            .is_some_and(|extension| extension != "d");
+        if mount.bind.create_host_path == Some(false)
+            || uses.policy == Some(DirectoryPolicy::Replace)
+        {
+            cx.refuse(
+                key,
+                format!("{name} does not exist; create it, or correct the path"),
+            );
         } else if looks_like_file || !is_data {
-            cx.warn(key, format!("{name} does not exist, so an empty directory is mounted"));
+            cx.warn(
+                key,
+                format!("{name} does not exist, so an empty directory is mounted"),
+            );
         }
     }
 }
@@ -395,25 +502,36 @@ fn data<'a>(
     image: Option<String>,
 ) -> Source {
     let cluster = &cx.inputs.cluster;
-    let first = cluster.bound_claim(&claim).map(|claim| claim.annotation(FILLED_FROM).unwrap_or(NOTHING));
+    let first = cluster
+        .bound_claim(&claim)
+        .map(|claim| claim.annotation(FILLED_FROM).unwrap_or(NOTHING));
     let digest = |reference: &str| reference.rsplit('@').next().map(str::to_owned);
     let image = match first {
         // The image is no longer needed, but dropping it would replace the pods. It exists while a revision has it.
         Some(first) if uses.policy.is_some() => {
             let entries = cluster.previous_objects().map(template_owner);
-            let mut volumes = entries.flat_map(|it| items(&it["spec"]["template"]["spec"]["volumes"]));
-            volumes.any(|volume| volume["image"]["reference"] == first).then(|| first.to_owned())
+            let mut volumes =
+                entries.flat_map(|it| items(&it["spec"]["template"]["spec"]["volumes"]));
+            volumes
+                .any(|volume| volume["image"]["reference"] == first)
+                .then(|| first.to_owned())
         }
         Some(first) if current.is_some_and(|current| digest(current) != digest(first)) => {
             let name = &uses.name;
             let choice = uses.choice();
-            let message = format!("{name} has changed since it was copied into the claim {claim}; {choice}");
+            let message =
+                format!("{name} has changed since it was copied into the claim {claim}; {choice}");
             cx.refuse(&uses.key(), message);
             image
         }
         _ => image,
     };
-    cx.add(&uses.key(), CLAIM, &claim, claim_object(&VolumeExtension::default(), first.or(current)));
+    cx.add(
+        &uses.key(),
+        CLAIM,
+        &claim,
+        claim_object(&VolumeExtension::default(), first.or(current)),
+    );
     Source::Data { claim, image }
 }
 
@@ -422,7 +540,10 @@ fn data<'a>(
 impl<'a> Uses<'a> {
     fn key(&self) -> Key<'a> {
         let writer = self.mounts.iter().find(|(mount, _)| !mount.read_only);
-        writer.or(self.mounts.first()).map(|(_, key)| key.clone()).unwrap_or_default()
+        writer
+            .or(self.mounts.first())
+            .map(|(_, key)| key.clone())
+            .unwrap_or_default()
     }
 
     fn choice(&self) -> String {

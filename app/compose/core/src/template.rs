@@ -57,22 +57,31 @@ impl Template {
     pub fn previous<'a>(&self, cx: &Context<'a>) -> &'a Value {
         let service = json!(self.labels.get(SERVICE_LABEL));
         let mut objects = cx.inputs.cluster.previous_objects().map(template_owner);
-        let found = objects.find(|it| it["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL] == service);
+        let found = objects
+            .find(|it| it["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL] == service);
         found.unwrap_or(&Value::Null)
     }
 
     /// Sets a field of `spec` for one of the pod's services. Refuses a value that differs from that of another one.
     pub fn set(&mut self, cx: &mut Context<'_>, key: &Key<'_>, path: &[&str], value: Value) {
-        let field = path.iter().fold(&mut self.spec, |parent, name| &mut parent[*name]);
+        let field = path
+            .iter()
+            .fold(&mut self.spec, |parent, name| &mut parent[*name]);
         if !field.is_null() && *field != value {
-            cx.refuse(key, "contradicts another setting of the same pod; remove one of them");
+            cx.refuse(
+                key,
+                "contradicts another setting of the same pod; remove one of them",
+            );
         }
         *field = value;
     }
 
     /// Adds an item to a list in `spec`.
     pub fn push(&mut self, path: &[&str], item: Value) {
-        match path.iter().fold(&mut self.spec, |parent, name| &mut parent[*name]) {
+        match path
+            .iter()
+            .fold(&mut self.spec, |parent, name| &mut parent[*name])
+        {
             Value::Array(items) if items.contains(&item) => {}
             Value::Array(items) => items.push(item),
             field => *field = json!([item]),
@@ -81,7 +90,11 @@ impl Template {
 
     pub fn to_json(&self) -> Value {
         let mut annotations = self.annotations.clone();
-        annotations.extend(self.options.to_annotation().map(|text| (CONTAINER_OPTIONS.to_owned(), text)));
+        annotations.extend(
+            self.options
+                .to_annotation()
+                .map(|text| (CONTAINER_OPTIONS.to_owned(), text)),
+        );
         let volumes = self.volumes.iter().map(|(name, source)| {
             let mut volume = source.clone();
             volume["name"] = json!(name);

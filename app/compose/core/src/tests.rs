@@ -31,8 +31,11 @@ const DIRECTORY: &str = "/home/ann/shop";
 fn try_load(directory: &str, text: &str) -> Result<Project, Diagnostic> {
     let files = BTreeMap::from([(Path::new(directory).join("compose.yaml"), text.to_owned())]);
     let environment = BTreeMap::from([("TOKEN".to_owned(), "t0ken".to_owned())]);
-    let options =
-        compose_model::Options { current_directory: directory.into(), environment, ..Default::default() };
+    let options = compose_model::Options {
+        current_directory: directory.into(),
+        environment,
+        ..Default::default()
+    };
     compose_model::load(&options, &files)
 }
 
@@ -41,7 +44,11 @@ fn load(text: &str) -> Project {
 }
 
 fn options() -> Options {
-    Options { name: "shop".into(), namespace: "shop".into(), ..Options::default() }
+    Options {
+        name: "shop".into(),
+        namespace: "shop".into(),
+        ..Options::default()
+    }
 }
 
 /// Adds a line to the inputs. Returns `false` if it is an expectation.
@@ -52,12 +59,16 @@ fn add_input(line: &str, options: &mut Options, inputs: &mut Inputs) -> bool {
     let cluster = &mut inputs.cluster;
     match word {
         "image" => {
-            let image =
-                Image { reference: format!("{name}@sha256:1"), config: serde_json::from_str(value).unwrap() };
+            let image = Image {
+                reference: format!("{name}@sha256:1"),
+                config: serde_json::from_str(value).unwrap(),
+            };
             inputs.images.insert(name.to_owned(), image);
         }
         "path" => {
-            let image = value.split_once(' ').map(|(_, digest)| format!("packed@{digest}"));
+            let image = value
+                .split_once(' ')
+                .map(|(_, digest)| format!("packed@{digest}"));
             let local = match value.split(' ').next() {
                 Some("file") => LocalPath::File(image),
                 Some("directory") => LocalPath::Directory(image),
@@ -66,14 +77,22 @@ fn add_input(line: &str, options: &mut Options, inputs: &mut Inputs) -> bool {
             inputs.paths.insert(path, local);
         }
         "file" => {
-            inputs
-                .files
-                .insert(path, if value.is_empty() { Err("not found".into()) } else { Ok(value.into()) });
+            inputs.files.insert(
+                path,
+                if value.is_empty() {
+                    Err("not found".into())
+                } else {
+                    Ok(value.into())
+                },
+            );
         }
         "host" => options.hosts.push(rest.parse().unwrap()),
         "restricted" => cluster.is_restricted = true,
         "plain" => options.plain = true,
-        "claim" => cluster.claims.get_or_insert_default().push(serde_json::from_str(rest).unwrap()),
+        "claim" => cluster
+            .claims
+            .get_or_insert_default()
+            .push(serde_json::from_str(rest).unwrap()),
         "service" => cluster.services.push(serde_json::from_str(rest).unwrap()),
         "node" => cluster.nodes.push(serde_json::from_str(rest).unwrap()),
         "local" => {
@@ -81,10 +100,19 @@ fn add_input(line: &str, options: &mut Options, inputs: &mut Inputs) -> bool {
             let source = json!({"driver": DRIVER, "volumeHandle": name, "volumeAttributes": {"node": value}});
             let metadata = json!({"name": name, "annotations": {PROVISIONED_BY: DRIVER}});
             let volume = json!({"metadata": metadata, "spec": {"csi": source}});
-            cluster.claims.get_or_insert_default().push(serde_json::from_value(claim).unwrap());
-            cluster.volumes.push(serde_json::from_value(volume).unwrap());
+            cluster
+                .claims
+                .get_or_insert_default()
+                .push(serde_json::from_value(claim).unwrap());
+            cluster
+                .volumes
+                .push(serde_json::from_value(volume).unwrap());
         }
-        "previous" => cluster.previous.get_or_insert_default().objects.push(rest.parse().unwrap()),
+        "previous" => cluster
+            .previous
+            .get_or_insert_default()
+            .objects
+            .push(rest.parse().unwrap()),
         _ => return false,
     }
     true
@@ -94,13 +122,17 @@ fn find(outcome: &Outcome, kind: &str, name: &str) -> Value {
     let translation = &outcome.translation;
     let found = match kind {
         "App" => Some(json!(translation.spec)),
-        "Data" => translation.secrets.iter().find(|secret| secret.name.starts_with(name)).map(|secret| {
-            secret
-                .data
-                .iter()
-                .map(|(key, value)| (key.clone(), json!(String::from_utf8_lossy(value))))
-                .collect()
-        }),
+        "Data" => translation
+            .secrets
+            .iter()
+            .find(|secret| secret.name.starts_with(name))
+            .map(|secret| {
+                secret
+                    .data
+                    .iter()
+                    .map(|(key, value)| (key.clone(), json!(String::from_utf8_lossy(value))))
+                    .collect()
+            }),
         _ => translation
             .spec
             .objects
@@ -113,9 +145,9 @@ fn find(outcome: &Outcome, kind: &str, name: &str) -> Value {
 
 fn matches(found: &Value, expected: &Value) -> bool {
     match (found, expected) {
-        (Value::String(found), Value::String(expected)) => {
-            expected.strip_suffix('#').map_or(found == expected, |start| found.starts_with(start))
-        }
+        (Value::String(found), Value::String(expected)) => expected
+            .strip_suffix('#')
+            .map_or(found == expected, |start| found.starts_with(start)),
         (Value::Array(a), Value::Array(b)) => {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| matches(a, b))
         }
@@ -130,18 +162,32 @@ fn matches(found: &Value, expected: &Value) -> bool {
 fn check_case(text: &str, lines: &str) -> Vec<String> {
     let mut options = options();
     let mut inputs = Inputs::default();
-    let lines = lines.lines().filter(|line| !line.is_empty() && !add_input(line, &mut options, &mut inputs));
+    let lines = lines
+        .lines()
+        .filter(|line| !line.is_empty() && !add_input(line, &mut options, &mut inputs));
     let lines: Vec<&str> = lines.collect();
     let outcome = match try_load(DIRECTORY, text) {
         Ok(project) => run(&project, &options, &inputs),
         Err(error) => return vec![error.to_string()],
     };
     let refusals = outcome.refusals.iter().map(|it| ("refusal", it));
-    let diagnostics = refusals.chain(outcome.translation.warnings.iter().map(|it| ("warning", it)));
-    let mut unexpected: Vec<String> =
-        diagnostics.map(|(word, it)| format!("{word} {}: {}", it.location.line, it.message)).collect();
+    let diagnostics = refusals.chain(
+        outcome
+            .translation
+            .warnings
+            .iter()
+            .map(|it| ("warning", it)),
+    );
+    let mut unexpected: Vec<String> = diagnostics
+        .map(|(word, it)| format!("{word} {}: {}", it.location.line, it.message))
+        .collect();
     // The spec of a refused project is never used.
-    let invalid = outcome.translation.spec.validate().err().filter(|_| outcome.refusals.is_empty());
+    let invalid = outcome
+        .translation
+        .spec
+        .validate()
+        .err()
+        .filter(|_| outcome.refusals.is_empty());
     let mut problems: Vec<String> = invalid.iter().map(ToString::to_string).collect();
     for line in lines {
         let words: Vec<&str> = line.splitn(3, ' ').collect();
@@ -172,7 +218,11 @@ fn check(cases: &str) {
     for case in cases.split("=== ").skip(1) {
         let (title, rest) = case.split_once('\n').unwrap();
         let (text, lines) = rest.split_once("---\n").unwrap();
-        problems.extend(check_case(text, lines).iter().map(|problem| format!("{title}: {problem}")));
+        problems.extend(
+            check_case(text, lines)
+                .iter()
+                .map(|problem| format!("{title}: {problem}")),
+        );
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
@@ -207,29 +257,52 @@ volumes: {data: }
 #[test]
 fn change_of_one_service_leaves_the_others() {
     let changed = |text: &str| -> Vec<String> {
-        let [before, after] =
-            [SHOP, text].map(|text| translate(&load(text), &options(), &Inputs::default()).unwrap());
-        let changed = before.spec.objects.into_iter().filter(|object| !after.spec.objects.contains(object));
-        changed.map(|it| format!("{} {}", it["kind"], it["metadata"]["name"]).replace('"', "")).collect()
+        let [before, after] = [SHOP, text]
+            .map(|text| translate(&load(text), &options(), &Inputs::default()).unwrap());
+        let changed = before
+            .spec
+            .objects
+            .into_iter()
+            .filter(|object| !after.spec.objects.contains(object));
+        changed
+            .map(|it| format!("{} {}", it["kind"], it["metadata"]["name"]).replace('"', ""))
+            .collect()
     };
-    assert_eq!(changed(&SHOP.replace("B: one", "B: two")), ["Deployment web"]);
-    assert_eq!(changed(&SHOP.replace("hunter2", "other")), ["Deployment db"]);
-    assert_eq!(changed(&SHOP.replace("8080", "8081")), ["Service web-public"]);
-    assert!(changed(&SHOP.replace("  web:", "  api: {build: ., volumes: [data:/d]}\n  web:")).is_empty());
+    assert_eq!(
+        changed(&SHOP.replace("B: one", "B: two")),
+        ["Deployment web"]
+    );
+    assert_eq!(
+        changed(&SHOP.replace("hunter2", "other")),
+        ["Deployment db"]
+    );
+    assert_eq!(
+        changed(&SHOP.replace("8080", "8081")),
+        ["Service web-public"]
+    );
+    assert!(
+        changed(&SHOP.replace("  web:", "  api: {build: ., volumes: [data:/d]}\n  web:"))
+            .is_empty()
+    );
 }
 
 /// Returns the content that a project gives to an App with the content `previous`.
 fn deploy(text: &str, previous: Option<&AppSpec>) -> AppSpec {
     let mut inputs = Inputs::default();
     inputs.cluster.previous = previous.cloned();
-    let node =
-        json!({"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-    inputs.cluster.nodes.push(serde_json::from_value(node).unwrap());
+    let node = json!({"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    inputs
+        .cluster
+        .nodes
+        .push(serde_json::from_value(node).unwrap());
     translate(&load(text), &options(), &inputs).unwrap().spec
 }
 
 fn workload<'a>(spec: &'a AppSpec, name: &str) -> &'a Value {
-    let mut workloads = spec.objects.iter().filter(|it| it["spec"]["template"].is_object());
+    let mut workloads = spec
+        .objects
+        .iter()
+        .filter(|it| it["spec"]["template"].is_object());
     workloads.find(|it| it["metadata"]["name"] == name).unwrap()
 }
 
@@ -260,25 +333,40 @@ services:
 
 #[test]
 fn running_pod_gets_a_claim_only_when_it_is_replaced_anyway() {
-    let project =
-        |more: &str| format!("services: {{db: {{image: db, restart: always, volumes: [/data], {more}}}}}");
+    let project = |more: &str| {
+        format!("services: {{db: {{image: db, restart: always, volumes: [/data], {more}}}}}")
+    };
     let before = deploy(&project("x-orlop: {renewAnonVolumes: true}"), None);
     let unchanged = deploy(&project("x-orlop: {}"), Some(&before));
-    assert_eq!(workload(&unchanged, "db")["spec"], workload(&before, "db")["spec"]);
+    assert_eq!(
+        workload(&unchanged, "db")["spec"],
+        workload(&before, "db")["spec"]
+    );
 
     let changed = deploy(&project("command: serve"), Some(&before));
-    assert_eq!(workload(&changed, "db")["spec"]["template"]["spec"]["volumes"][0]["name"], "anonymous");
+    assert_eq!(
+        workload(&changed, "db")["spec"]["template"]["spec"]["volumes"][0]["name"],
+        "anonymous"
+    );
     assert_eq!(deploy(&project("command: serve"), Some(&changed)), changed);
 }
 
 #[test]
 fn objects_depend_on_the_hash_key_but_not_on_the_directory() {
     let spec = |directory: &str, key: &str| {
-        let inputs = Inputs { hash_key: key.into(), ..Inputs::default() };
-        translate(&try_load(directory, SHOP).unwrap(), &options(), &inputs).unwrap().spec
+        let inputs = Inputs {
+            hash_key: key.into(),
+            ..Inputs::default()
+        };
+        translate(&try_load(directory, SHOP).unwrap(), &options(), &inputs)
+            .unwrap()
+            .spec
     };
     assert_eq!(spec("/a/shop", "k"), spec("/b/c/shop", "k"));
-    assert_ne!(spec("/a/shop", "k").secrets, spec("/a/shop", "other").secrets);
+    assert_ne!(
+        spec("/a/shop", "k").secrets,
+        spec("/a/shop", "other").secrets
+    );
     assert!(!json!(spec("/a/shop", "k")).to_string().contains("hunter2"));
 }
 
@@ -295,30 +383,56 @@ services:
 secrets: {key: {file: key.txt}}
 ";
     let found = requirements(&load(text), &options()).unwrap();
-    let builds: Vec<String> =
-        found.builds.iter().map(|build| build.tags.join(" ").replace("cluster.local/shop/", "")).collect();
+    let builds: Vec<String> = found
+        .builds
+        .iter()
+        .map(|build| build.tags.join(" ").replace("cluster.local/shop/", ""))
+        .collect();
     assert_eq!(builds, ["z:latest", "a:latest b:latest"]);
-    assert_eq!(found.builds[1].named_contexts["base"], found.builds[0].tags[0]);
-    assert_eq!(found.builds[0].dockerfile, PathBuf::from("git@example.com:base.git#v1/Dockerfile"));
-    assert_eq!(found.builds[0].directories["lib"], PathBuf::from(DIRECTORY).join("lib"));
+    assert_eq!(
+        found.builds[1].named_contexts["base"],
+        found.builds[0].tags[0]
+    );
+    assert_eq!(
+        found.builds[0].dockerfile,
+        PathBuf::from("git@example.com:base.git#v1/Dockerfile")
+    );
+    assert_eq!(
+        found.builds[0].directories["lib"],
+        PathBuf::from(DIRECTORY).join("lib")
+    );
     let after = PullPolicy::After(std::time::Duration::from_secs(36 * 3600));
     assert_eq!(found.images, BTreeMap::from([("redis".to_owned(), after)]));
-    assert_eq!(Vec::from_iter(found.files), [PathBuf::from(DIRECTORY).join("key.txt")]);
+    assert_eq!(
+        Vec::from_iter(found.files),
+        [PathBuf::from(DIRECTORY).join("key.txt")]
+    );
 }
 
 #[test]
 fn names_become_dns_labels() {
-    for (name, expected) in [("redis_cache", "redis-cache"), ("_Web.1_", "web-1"), ("3d", "x3d"), ("__", "x")]
-    {
+    for (name, expected) in [
+        ("redis_cache", "redis-cache"),
+        ("_Web.1_", "web-1"),
+        ("3d", "x3d"),
+        ("__", "x"),
+    ] {
         assert_eq!(object_name(name), expected);
     }
     let [a, b] = ["a", "b"].map(|end| object_name(&format!("{}{end}", "long_".repeat(20))));
-    assert!(a != b && a.len() <= 48 && api::names::is_dns1035_label(&a), "{a}");
+    assert!(
+        a != b && a.len() <= 48 && api::names::is_dns1035_label(&a),
+        "{a}"
+    );
 }
 
 #[test]
 fn host_options_are_parsed() {
-    let expected = HostOption { service: Some("web".into()), port: Some(81), host: "a.example.com".into() };
+    let expected = HostOption {
+        service: Some("web".into()),
+        port: Some(81),
+        host: "a.example.com".into(),
+    };
     assert_eq!("web:81=A.example.com".parse(), Ok(expected));
     for invalid in ["", "https://a.com", "a.com:80", "web:0=a.com", "192.0.2.1"] {
         assert!(invalid.parse::<HostOption>().is_err(), "{invalid}");

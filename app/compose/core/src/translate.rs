@@ -17,7 +17,8 @@ use crate::inputs::{Inputs, Options};
 use crate::outputs::{Refused, Requirements, Translation};
 use crate::placement::Templates;
 use crate::{
-    extension, images, keys, member, networks, placement, pod, replicas, rollout, services, storage, workload,
+    extension, images, keys, member, networks, placement, pod, replicas, rollout, services,
+    storage, workload,
 };
 
 /// Annotations that other clusters ignore, and what they stand for.
@@ -26,9 +27,15 @@ const ONLY_IN_ORLOP: [(&str, &str); 11] = [
     (DNS_ALIASES, "further names of a service"),
     (DOCKER_DNS, "DNS at 127.0.0.11"),
     (HOST_GATEWAY, "names for the node of a pod"),
-    (CONTAINER_OPTIONS, "users by name, ulimits, init, stop signals, and filling volumes from images"),
+    (
+        CONTAINER_OPTIONS,
+        "users by name, ulimits, init, stop signals, and filling volumes from images",
+    ),
     (AUTO_EXPAND, "volumes that grow"),
-    (SAME_NODE_AS, "one node for the volumes of services that share some"),
+    (
+        SAME_NODE_AS,
+        "one node for the volumes of services that share some",
+    ),
     (REPLICATE, "replicas of volumes"),
     (FAILOVER, "failover to these replicas"),
     (IDLE_AFTER, "scale to zero"),
@@ -48,17 +55,37 @@ pub(crate) struct Outcome {
 /// # Errors
 /// With all keys that cannot be obeyed.
 pub fn requirements(project: &Project, options: &Options) -> Result<Requirements, Refused> {
-    let Outcome { requirements, refusals, .. } = run(project, options, &Inputs::default());
-    if refusals.is_empty() { Ok(requirements) } else { Err(Refused { refusals }) }
+    let Outcome {
+        requirements,
+        refusals,
+        ..
+    } = run(project, options, &Inputs::default());
+    if refusals.is_empty() {
+        Ok(requirements)
+    } else {
+        Err(Refused { refusals })
+    }
 }
 
 /// Returns the objects of a project.
 ///
 /// # Errors
 /// With all keys that cannot be obeyed, or that conflict with the inputs.
-pub fn translate(project: &Project, options: &Options, inputs: &Inputs) -> Result<Translation, Refused> {
-    let Outcome { translation, refusals, .. } = run(project, options, inputs);
-    if refusals.is_empty() { Ok(translation) } else { Err(Refused { refusals }) }
+pub fn translate(
+    project: &Project,
+    options: &Options,
+    inputs: &Inputs,
+) -> Result<Translation, Refused> {
+    let Outcome {
+        translation,
+        refusals,
+        ..
+    } = run(project, options, inputs);
+    if refusals.is_empty() {
+        Ok(translation)
+    } else {
+        Err(Refused { refusals })
+    }
 }
 
 pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outcome {
@@ -84,7 +111,11 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     }
     placement::apply(cx, &workloads, &mut templates);
     networks::add_policies(cx);
-    services::add(cx, &workloads, options.issuer.as_deref().or(extension.issuer.as_deref()));
+    services::add(
+        cx,
+        &workloads,
+        options.issuer.as_deref().or(extension.issuer.as_deref()),
+    );
     rollout::add(cx, &workloads, templates);
     replicas::add_defaults(cx, &extension.replication);
     let rollout = rollout::policy(cx, &workloads, &extension);
@@ -93,10 +124,17 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
         validate(cx);
     }
     if options.plain {
-        explain_plain(cx, members.values().any(|member| member.image.config.is_none()));
+        explain_plain(
+            cx,
+            members.values().any(|member| member.image.config.is_none()),
+        );
     }
     let spec = AppSpec {
-        objects: context.objects.into_values().map(|(object, _)| object).collect(),
+        objects: context
+            .objects
+            .into_values()
+            .map(|(object, _)| object)
+            .collect(),
         secrets: context.secrets.keys().cloned().collect(),
         images: context.pinned,
         follow,
@@ -107,7 +145,11 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     let warnings = context.warnings.into_iter().collect();
     Outcome {
         requirements: context.requirements,
-        translation: Translation { spec, secrets, warnings },
+        translation: Translation {
+            spec,
+            secrets,
+            warnings,
+        },
         refusals: context.refusals.into_iter().collect(),
     }
 }
@@ -116,7 +158,9 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
 fn validate(cx: &mut Context<'_>) {
     for ((kind, name), (mut object, key)) in cx.objects.clone() {
         let api_version = object["apiVersion"].as_str().unwrap_or_default();
-        let Some(resource) = ResourceRegistry::builtin().by_type(api_version, kind) else { continue };
+        let Some(resource) = ResourceRegistry::builtin().by_type(api_version, kind) else {
+            continue;
+        };
         object["metadata"]["namespace"] = json!(cx.options.namespace);
         let mut errors: Vec<String> = resource
             .schemas()
@@ -125,12 +169,22 @@ fn validate(cx: &mut Context<'_>) {
             .map(ToString::to_string)
             .collect();
         if errors.is_empty() && api::defaults::apply(resource, &mut object).is_ok() {
-            let context = api::kind::CreateContext { uid: "0", time: "2000-01-01T00:00:00Z" };
+            let context = api::kind::CreateContext {
+                uid: "0",
+                time: "2000-01-01T00:00:00Z",
+            };
             api::strategy::create(resource, &mut object, &context);
-            errors.extend(api::validation::create(resource, &object).iter().map(ToString::to_string));
+            errors.extend(
+                api::validation::create(resource, &object)
+                    .iter()
+                    .map(ToString::to_string),
+            );
         }
         for error in errors {
-            cx.refuse(&key, format!("its {kind} {name} would be invalid: {error}; correct that value"));
+            cx.refuse(
+                &key,
+                format!("its {kind} {name} would be invalid: {error}; correct that value"),
+            );
         }
     }
 }
@@ -140,18 +194,29 @@ fn explain_plain(cx: &mut Context<'_>, has_unknown_images: bool) {
     let is_used = |cx: &Context<'_>, annotation: &str| {
         let has = |metadata: &Value| metadata["annotations"][annotation].is_string();
         let mut objects = cx.objects.values().map(|(object, _)| object);
-        objects.any(|it| has(&it["metadata"]) || has(&template_owner(it)["spec"]["template"]["metadata"]))
+        objects.any(|it| {
+            has(&it["metadata"]) || has(&template_owner(it)["spec"]["template"]["metadata"])
+        })
     };
     let key = Key::default();
     for (annotation, meaning) in ONLY_IN_ORLOP {
         if is_used(cx, annotation) {
-            cx.warn(&key, format!("only Orlop obeys the annotation {annotation}: {meaning}"));
+            cx.warn(
+                &key,
+                format!("only Orlop obeys the annotation {annotation}: {meaning}"),
+            );
         }
     }
     if is_used(cx, DEPENDS_ON) {
-        cx.warn(&key, "only orlop deploy obeys depends_on: applied as manifests, all services start at once");
+        cx.warn(
+            &key,
+            "only orlop deploy obeys depends_on: applied as manifests, all services start at once",
+        );
     }
     if has_unknown_images {
-        cx.warn(&key, "images were not read, so their HEALTHCHECK, EXPOSE and VOLUME are not included");
+        cx.warn(
+            &key,
+            "images were not read, so their HEALTHCHECK, EXPOSE and VOLUME are not included",
+        );
     }
 }

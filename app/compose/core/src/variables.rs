@@ -70,7 +70,10 @@ pub fn check_changes(changes: &Changes) -> Result<(), VariableError> {
         if !config_map_key(name).is_empty() || name.starts_with("COMPOSE_") {
             return Err(VariableError::InvalidName);
         }
-        if value.as_ref().is_some_and(|it| it.contains('\0') || name.len() + it.len() + 2 > 128 << 10) {
+        if value
+            .as_ref()
+            .is_some_and(|it| it.contains('\0') || name.len() + it.len() + 2 > 128 << 10)
+        {
             return Err(VariableError::InvalidValue(name.clone()));
         }
     }
@@ -78,24 +81,49 @@ pub fn check_changes(changes: &Changes) -> Result<(), VariableError> {
 }
 
 /// Returns values with changes.
-pub fn with_changes(values: &BTreeMap<String, String>, changes: &Changes) -> BTreeMap<String, String> {
-    let kept = values.iter().filter(|(name, _)| !changes.contains_key(*name));
-    let set = changes.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
-    kept.chain(set).map(|(name, value)| (name.clone(), value.clone())).collect()
+pub fn with_changes(
+    values: &BTreeMap<String, String>,
+    changes: &Changes,
+) -> BTreeMap<String, String> {
+    let kept = values
+        .iter()
+        .filter(|(name, _)| !changes.contains_key(*name));
+    let set = changes
+        .iter()
+        .filter_map(|(name, value)| Some((name, value.as_ref()?)));
+    kept.chain(set)
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 /// Returns the containers of an entry, also those of a CronJob.
 fn containers(entry: &mut Value) -> Vec<&mut Value> {
-    let start = if entry["spec"]["jobTemplate"].is_object() { "/spec/jobTemplate" } else { "" };
-    let pod = entry.pointer_mut(&format!("{start}/spec/template/spec")).and_then(Value::as_object_mut);
-    let lists =
-        pod.into_iter().flatten().filter(|(key, _)| matches!(key.as_str(), "containers" | "initContainers"));
-    lists.filter_map(|(_, list)| list.as_array_mut()).flatten().collect()
+    let start = if entry["spec"]["jobTemplate"].is_object() {
+        "/spec/jobTemplate"
+    } else {
+        ""
+    };
+    let pod = entry
+        .pointer_mut(&format!("{start}/spec/template/spec"))
+        .and_then(Value::as_object_mut);
+    let lists = pod
+        .into_iter()
+        .flatten()
+        .filter(|(key, _)| matches!(key.as_str(), "containers" | "initContainers"));
+    lists
+        .filter_map(|(_, list)| list.as_array_mut())
+        .flatten()
+        .collect()
 }
 
 /// Returns the data of the Secret with the environment of a container.
-fn environment_of(container: &Value, secrets: &BTreeMap<String, Data>) -> Result<Data, VariableError> {
-    let Some(name) = container["envFrom"][0]["secretRef"]["name"].as_str() else { return Ok(Data::new()) };
+fn environment_of(
+    container: &Value,
+    secrets: &BTreeMap<String, Data>,
+) -> Result<Data, VariableError> {
+    let Some(name) = container["envFrom"][0]["secretRef"]["name"].as_str() else {
+        return Ok(Data::new());
+    };
     secrets
         .get(name)
         .cloned()
@@ -106,7 +134,11 @@ fn environment_of(container: &Value, secrets: &BTreeMap<String, Data>) -> Result
 fn restart_dependents(spec: &mut AppSpec, before: &AppSpec, now: &str) -> Result<(), SpecError> {
     let mut replaced = BTreeSet::new();
     for workload in before.workloads()? {
-        let Some(entry) = spec.objects.iter_mut().find(|it| ObjectId::of(it) == workload.id) else {
+        let Some(entry) = spec
+            .objects
+            .iter_mut()
+            .find(|it| ObjectId::of(it) == workload.id)
+        else {
             continue;
         };
         let followed = text(&workload.entry["metadata"]["annotations"][RESTARTS_AFTER]);
@@ -135,9 +167,14 @@ impl Variables {
     ) -> Self {
         let mut usage = project.usage.clone();
         if !selected.is_all() {
-            let others =
-                running.usage.services.iter().filter(|(name, _)| !selected.has_label(&service_label(name)));
-            usage.services.extend(others.map(|(name, it)| (name.clone(), it.clone())));
+            let others = running
+                .usage
+                .services
+                .iter()
+                .filter(|(name, _)| !selected.has_label(&service_label(name)));
+            usage
+                .services
+                .extend(others.map(|(name, it)| (name.clone(), it.clone())));
         }
 
         let used = usage.names();
@@ -145,27 +182,41 @@ impl Variables {
         generated.retain(|name, _| used.contains(name) && !usage.values.contains_key(name));
 
         // Routes and tokens follow from these, and the key of a Secret cannot have every name.
-        let has_tokens = generated.keys().any(|name| name.starts_with("SERVICE_SUPABASE"));
-        let inputs =
-            generated.keys().filter(|it| host_variable(it).is_some() || (has_tokens && *it == JWT_SECRET));
+        let has_tokens = generated
+            .keys()
+            .any(|name| name.starts_with("SERVICE_SUPABASE"));
+        let inputs = generated
+            .keys()
+            .filter(|it| host_variable(it).is_some() || (has_tokens && *it == JWT_SECRET));
         let entries = usage.services.values().flat_map(|it| &it.entries);
-        let unusual =
-            entries.filter(|(key, _)| !config_map_key(key).is_empty()).flat_map(|(key, it)| it.names(key));
+        let unusual = entries
+            .filter(|(key, _)| !config_map_key(key).is_empty())
+            .flat_map(|(key, it)| it.names(key));
         let elsewhere = Vec::from_iter(inputs.cloned().chain(unusual));
         usage.elsewhere.extend(elsewhere);
-        Self { set: options.overrides.clone(), generated, usage }
+        Self {
+            set: options.overrides.clone(),
+            generated,
+            usage,
+        }
     }
 
     /// Returns the name of the Secret with the variables of a revision.
     pub fn secret_name(spec: &AppSpec) -> Option<&String> {
-        spec.secrets.iter().find(|name| name.starts_with(VARIABLES_PREFIX))
+        spec.secrets
+            .iter()
+            .find(|name| name.starts_with(VARIABLES_PREFIX))
     }
 
     /// Makes these the variables of a revision, and returns their Secret.
     pub fn attach(&self, spec: &mut AppSpec, app: &str, key: &[u8]) -> HashedSecret {
-        let data = Data::from([(VARIABLES_KEY.to_owned(), json!(self).to_string().into_bytes())]);
+        let data = Data::from([(
+            VARIABLES_KEY.to_owned(),
+            json!(self).to_string().into_bytes(),
+        )]);
         let secret = HashedSecret::new(app, VARIABLES_PREFIX, key, data);
-        spec.secrets.retain(|name| !name.starts_with(VARIABLES_PREFIX));
+        spec.secrets
+            .retain(|name| !name.starts_with(VARIABLES_PREFIX));
         spec.secrets.push(secret.name.clone());
         spec.secrets.sort();
         secret
@@ -181,10 +232,18 @@ impl Variables {
     pub fn changed_by_files(&self, running: &Self) -> BTreeSet<String> {
         let before = running.values();
         let after = self.values();
-        let names = running.usage.from_files.keys().chain(self.usage.from_files.keys());
-        let local = names
-            .filter(|name| !self.set.contains_key(*name) && (self.uses(name) || after.contains_key(*name)));
-        local.filter(|name| before.get(*name) != after.get(*name)).cloned().collect()
+        let names = running
+            .usage
+            .from_files
+            .keys()
+            .chain(self.usage.from_files.keys());
+        let local = names.filter(|name| {
+            !self.set.contains_key(*name) && (self.uses(name) || after.contains_key(*name))
+        });
+        local
+            .filter(|name| before.get(*name) != after.get(*name))
+            .cloned()
+            .collect()
     }
 
     /// Returns the revision that runs with changed variables, and the Secrets that it adds.
@@ -202,22 +261,35 @@ impl Variables {
         changes: &Changes,
         now: &str,
     ) -> Result<(AppSpec, Vec<HashedSecret>), VariableError> {
-        let mut next = Self { set: with_changes(&self.set, changes), ..self.clone() };
-        next.usage.values.retain(|name, _| !changes.contains_key(name));
-        next.usage.from_files.retain(|name, _| !changes.contains_key(name));
+        let mut next = Self {
+            set: with_changes(&self.set, changes),
+            ..self.clone()
+        };
+        next.usage
+            .values
+            .retain(|name, _| !changes.contains_key(name));
+        next.usage
+            .from_files
+            .retain(|name, _| !changes.contains_key(name));
         let before = self.values();
         let values = next.values();
         let is_changed = |name: &&String| before.get(*name) != values.get(*name);
         if let Some(name) = self.usage.elsewhere.iter().find(is_changed) {
-            let reason =
-                format!("{name} is also used outside of `environment`, such as in a command or an image");
+            let reason = format!(
+                "{name} is also used outside of `environment`, such as in a command or an image"
+            );
             return Err(VariableError::NeedsDeployment(reason));
         }
 
         let name = app.metadata.name.as_deref().unwrap_or_default();
-        let mut unchanged = AppSpec { rollback_to: None, ..running.clone() };
-        for entry in
-            unchanged.objects.iter_mut().filter(|entry| ObjectId::of(entry).workload_kind().is_some())
+        let mut unchanged = AppSpec {
+            rollback_to: None,
+            ..running.clone()
+        };
+        for entry in unchanged
+            .objects
+            .iter_mut()
+            .filter(|entry| ObjectId::of(entry).workload_kind().is_some())
         {
             api_typed::app::skip_after_rollback(app, entry);
         }
@@ -227,7 +299,9 @@ impl Variables {
         let mut all: Vec<&mut Value> = spec.objects.iter_mut().flat_map(containers).collect();
         for (service, environment) in &self.usage.services {
             let own = object_name(service);
-            let Some(main) = all.iter().find(|it| it["name"] == own.as_str()) else { continue };
+            let Some(main) = all.iter().find(|it| it["name"] == own.as_str()) else {
+                continue;
+            };
             let current = environment_of(main, secrets)?;
             let updates = Self::updates(environment, changes, &values)?;
 
@@ -246,10 +320,16 @@ impl Variables {
                 }
 
                 if data.is_empty() {
-                    container.as_object_mut().and_then(|fields| fields.remove("envFrom"));
+                    container
+                        .as_object_mut()
+                        .and_then(|fields| fields.remove("envFrom"));
                 } else if data != environment_of(container, secrets)? {
-                    let secret =
-                        HashedSecret::new(name, &format!("{}-env", text(&container["name"])), key, data);
+                    let secret = HashedSecret::new(
+                        name,
+                        &format!("{}-env", text(&container["name"])),
+                        key,
+                        data,
+                    );
                     container["envFrom"] = json!([{"secretRef": {"name": secret.name}}]);
                     added.push(secret);
                 }
@@ -259,7 +339,8 @@ impl Variables {
 
         let objects = json!(spec.objects).to_string();
         spec.secrets.retain(|name| objects.contains(name.as_str()));
-        spec.secrets.extend(added.iter().map(|secret| secret.name.clone()));
+        spec.secrets
+            .extend(added.iter().map(|secret| secret.name.clone()));
         added.push(next.attach(&mut spec, name, key));
         spec.secrets.dedup();
         Ok((spec, added))
@@ -267,9 +348,16 @@ impl Variables {
 
     /// Returns the value that each variable has.
     fn values(&self) -> BTreeMap<String, String> {
-        let all =
-            [&self.generated, &self.usage.from_files, &self.usage.values, &self.set].into_iter().flatten();
-        all.map(|(name, value)| (name.clone(), value.clone())).collect()
+        let all = [
+            &self.generated,
+            &self.usage.from_files,
+            &self.usage.values,
+            &self.set,
+        ]
+        .into_iter()
+        .flatten();
+        all.map(|(name, value)| (name.clone(), value.clone()))
+            .collect()
     }
 
     /// Returns the keys of an environment that depend on changed variables, with their values.
@@ -278,10 +366,18 @@ impl Variables {
         changes: &Changes,
         values: &BTreeMap<String, String>,
     ) -> Result<Changes, Diagnostic> {
-        let mut updates = if environment.takes_all { changes.clone() } else { Changes::new() };
+        let mut updates = if environment.takes_all {
+            changes.clone()
+        } else {
+            Changes::new()
+        };
         for (key, entry) in &environment.entries {
             updates.remove(key);
-            if entry.names(key).iter().any(|name| changes.contains_key(name)) {
+            if entry
+                .names(key)
+                .iter()
+                .any(|name| changes.contains_key(name))
+            {
                 let value = match entry {
                     Entry::Template(template) => Some(render(template, values)?),
                     _ => values.get(key).cloned(),

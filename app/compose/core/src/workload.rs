@@ -62,13 +62,16 @@ pub(crate) fn plan<'m, 'a>(
     cx: &mut Context<'a>,
     members: &'m BTreeMap<&'a str, Member<'a>>,
 ) -> Workloads<'m, 'a> {
-    let owners: BTreeMap<&str, &'a str> =
-        members.iter().map(|(name, member)| (*name, owner(cx, member.service))).collect();
+    let owners: BTreeMap<&str, &'a str> = members
+        .iter()
+        .map(|(name, member)| (*name, owner(cx, member.service)))
+        .collect();
     let mut workloads = Workloads::new();
     let mut names = BTreeMap::new();
     for (name, main) in members {
         if let Some(other) = names.insert(object_name(name), name) {
-            let message = format!("differs from {other} only in case or punctuation; rename one of them");
+            let message =
+                format!("differs from {other} only in case or punctuation; rename one of them");
             cx.refuse(&Key::of(main.service), message);
         }
         check_schedule(cx, main);
@@ -76,8 +79,13 @@ pub(crate) fn plan<'m, 'a>(
             check_joining(cx, main.service);
             continue;
         }
-        let others = members.iter().filter(|(other, _)| *other != name && owners.get(*other) == Some(name));
-        let members: Vec<_> = [main].into_iter().chain(others.map(|(_, member)| member)).collect();
+        let others = members
+            .iter()
+            .filter(|(other, _)| *other != name && owners.get(*other) == Some(name));
+        let members: Vec<_> = [main]
+            .into_iter()
+            .chain(others.map(|(_, member)| member))
+            .collect();
         let kind = kind(cx, main, members.len() > 1);
         let may_complete = kind == Kind::Deployment && members.len() == 1 && may_complete(cx, main);
         let workload = Workload {
@@ -108,7 +116,9 @@ pub(crate) fn joined_service(service: &Service) -> Option<&str> {
 fn owner<'a>(cx: &mut Context<'a>, service: &'a Service) -> &'a str {
     let services = &cx.project.services;
     let chain = std::iter::successors(Some(service), |it| services.get(joined_service(it)?));
-    let main = chain.take(services.len()).find(|it| joined_service(it).is_none());
+    let main = chain
+        .take(services.len())
+        .find(|it| joined_service(it).is_none());
     if main.is_none() {
         let message = "names no active service with a network; name another one";
         cx.refuse(&Key::of(service).at("network_mode"), message);
@@ -123,58 +133,97 @@ fn check_joining(cx: &mut Context<'_>, service: &Service) {
         let message = "a service that must complete needs a pod of its own; remove the key";
         cx.refuse(&key.at("network_mode"), message);
     } else if restart(cx, service) != Restart::Always {
-        let message = "the container is always restarted, because it shares the pod of another service";
+        let message =
+            "the container is always restarted, because it shares the pod of another service";
         cx.warn(&key.at("restart"), message);
     }
-    let deploy = ["endpoint_mode", "labels", "mode", "replicas", "update_config"]
-        .map(|name| key.at("deploy").at(name));
+    let deploy = [
+        "endpoint_mode",
+        "labels",
+        "mode",
+        "replicas",
+        "update_config",
+    ]
+    .map(|name| key.at("deploy").at(name));
     let others = [key.at("scale"), key.at(EXTENSION).at("idle")];
     for key in deploy.iter().chain(&others).filter(|key| key.is_set()) {
-        cx.warn(key, "is ignored: set it in the service that network_mode names");
+        cx.warn(
+            key,
+            "is ignored: set it in the service that network_mode names",
+        );
     }
 }
 
 /// Refuses a schedule for a service that must keep running.
 fn check_schedule(cx: &mut Context<'_>, member: &Member<'_>) {
     let service = member.service;
-    let is_global = service.deploy.as_ref().is_some_and(|it| it.mode.as_deref() == Some("global"));
+    let is_global = service
+        .deploy
+        .as_ref()
+        .is_some_and(|it| it.mode.as_deref() == Some("global"));
     let obstacles = [
-        (!service.ports.is_empty() || !service.expose.is_empty(), "have ports"),
+        (
+            !service.ports.is_empty() || !service.expose.is_empty(),
+            "have ports",
+        ),
         (!member.hosts.is_empty(), "have a host"),
-        (has_dependents(cx, service), "have services that depend on it"),
-        (joined_service(service).is_some(), "use the network of another service"),
+        (
+            has_dependents(cx, service),
+            "have services that depend on it",
+        ),
+        (
+            joined_service(service).is_some(),
+            "use the network of another service",
+        ),
         (is_global, "be global"),
     ];
 
-    for (_, obstacle) in obstacles.iter().filter(|(applies, _)| *applies && member.schedule.is_some()) {
-        let message = format!("a service that runs on a schedule cannot {obstacle}; add a service for it");
+    for (_, obstacle) in obstacles
+        .iter()
+        .filter(|(applies, _)| *applies && member.schedule.is_some())
+    {
+        let message =
+            format!("a service that runs on a schedule cannot {obstacle}; add a service for it");
         cx.refuse(&Key::of(service).at(EXTENSION).at("schedule"), message);
     }
 }
 
 fn has_dependents(cx: &Context<'_>, service: &Service) -> bool {
-    cx.project.services.values().any(|other| other.depends_on.contains_key(&service.name))
+    cx.project
+        .services
+        .values()
+        .any(|other| other.depends_on.contains_key(&service.name))
 }
 
 fn is_awaited(cx: &Context<'_>, service: &Service) -> bool {
-    let mut dependencies =
-        cx.project.services.values().filter_map(|other| other.depends_on.get(&service.name));
+    let mut dependencies = cx
+        .project
+        .services
+        .values()
+        .filter_map(|other| other.depends_on.get(&service.name));
     dependencies.any(|it| it.condition == Condition::CompletedSuccessfully)
 }
 
 /// Returns whether a service has a port, a host or a healthcheck.
 fn is_server(member: &Member<'_>) -> bool {
     let service = member.service;
-    let has_healthcheck = service.healthcheck.as_ref().is_some_and(|it| !it.disable && it.test != ["NONE"]);
-    has_healthcheck || !service.ports.is_empty() || !service.expose.is_empty() || !member.hosts.is_empty()
+    let has_healthcheck = service
+        .healthcheck
+        .as_ref()
+        .is_some_and(|it| !it.disable && it.test != ["NONE"]);
+    has_healthcheck
+        || !service.ports.is_empty()
+        || !service.expose.is_empty()
+        || !member.hosts.is_empty()
 }
 
 /// Returns whether Docker would not restart a service after a success, and nothing shows that it is a server. With a
 /// plain `depends_on`, a database and a migration look alike.
 fn may_complete(cx: &mut Context<'_>, member: &Member<'_>) -> bool {
     let service = member.service;
-    let runs_own_server =
-        !member.ports.exposed.is_empty() && service.command.is_none() && service.entrypoint.is_none();
+    let runs_own_server = !member.ports.exposed.is_empty()
+        && service.command.is_none()
+        && service.entrypoint.is_none();
     !is_server(member)
         && !runs_own_server
         && service.replicas() == 1
@@ -184,12 +233,19 @@ fn may_complete(cx: &mut Context<'_>, member: &Member<'_>) -> bool {
 fn kind(cx: &mut Context<'_>, member: &Member<'_>, is_shared: bool) -> Kind {
     let service = member.service;
     let key = Key::of(member.service);
-    let mode = service.deploy.as_ref().and_then(|deploy| deploy.mode.as_deref()).unwrap_or("replicated");
+    let mode = service
+        .deploy
+        .as_ref()
+        .and_then(|deploy| deploy.mode.as_deref())
+        .unwrap_or("replicated");
     let mode_key = key.at("deploy").at("mode");
     match mode {
         "replicated" | "global" | "replicated-job" => {}
         "global-job" => cx.warn(&mode_key, "the service runs once, not once on each node"),
-        _ => cx.refuse(&mode_key, "must be replicated, global, replicated-job or global-job"),
+        _ => cx.refuse(
+            &mode_key,
+            "must be replicated, global, replicated-job or global-job",
+        ),
     }
     let restart = restart(cx, service);
     let awaited = mode.ends_with("-job") || is_awaited(cx, service);
@@ -201,14 +257,24 @@ fn kind(cx: &mut Context<'_>, member: &Member<'_>, is_shared: bool) -> Kind {
                 &key.at("restart"),
                 "is ignored with a schedule; to repeat failed runs, write on-failure",
             );
-            Kind::Job { awaited: true, retries: Some(0) }
+            Kind::Job {
+                awaited: true,
+                retries: Some(0),
+            }
         }
-        Restart::OnFailure(retries) if member.schedule.is_some() => {
-            Kind::Job { awaited: true, retries: retries.or(Some(SCHEDULED_RETRIES)) }
-        }
+        Restart::OnFailure(retries) if member.schedule.is_some() => Kind::Job {
+            awaited: true,
+            retries: retries.or(Some(SCHEDULED_RETRIES)),
+        },
         Restart::Always if awaited => {
-            cx.warn(&key.at("restart"), "the service must complete, so it is restarted only after a failure");
-            Kind::Job { awaited, retries: None }
+            cx.warn(
+                &key.at("restart"),
+                "the service must complete, so it is restarted only after a failure",
+            );
+            Kind::Job {
+                awaited,
+                retries: None,
+            }
         }
         Restart::OnFailure(retries) if awaited => Kind::Job { awaited, retries },
         _ if mode == "global" => Kind::DaemonSet,
@@ -225,16 +291,17 @@ fn kind(cx: &mut Context<'_>, member: &Member<'_>, is_shared: bool) -> Kind {
         let message = "does not apply to a Job; for a server, set restart: always";
         cx.warn(&key.at("deploy").at("update_config"), message);
     }
-    let restart_key =
-        [key.at("deploy").at("restart_policy"), key.at("restart")].into_iter().find(Key::is_set);
-    if let (Restart::OnFailure(Some(_)), Some(key)) =
-        (restart, restart_key.filter(|_| !is_job && service.replicas() > 0))
-    {
+    let restart_key = [key.at("deploy").at("restart_policy"), key.at("restart")]
+        .into_iter()
+        .find(Key::is_set);
+    if let (Restart::OnFailure(Some(_)), Some(key)) = (
+        restart,
+        restart_key.filter(|_| !is_job && service.replicas() > 0),
+    ) {
         cx.warn(&key, "the service is restarted after each failure, because it has ports, a healthcheck or dependents, or is global");
     }
     if member.idle.is_some() && (has_dependents || kind != Kind::Deployment) {
-        let message =
-            "a service that is global, or that others depend on, cannot be scaled to zero; remove the key";
+        let message = "a service that is global, or that others depend on, cannot be scaled to zero; remove the key";
         cx.refuse(&key.at(EXTENSION).at("idle"), message);
     }
     kind
@@ -244,7 +311,11 @@ fn restart(cx: &mut Context<'_>, service: &Service) -> Restart {
     let key = Key::of(service);
     // Docker reads a limit of 0 as none.
     let limit = |count: u64| (count > 0).then(|| i32::try_from(count).unwrap_or(i32::MAX));
-    if let Some(policy) = service.deploy.as_ref().and_then(|deploy| deploy.restart_policy.as_ref()) {
+    if let Some(policy) = service
+        .deploy
+        .as_ref()
+        .and_then(|deploy| deploy.restart_policy.as_ref())
+    {
         let attempts = policy.max_attempts.and_then(limit);
         return match policy.condition.as_deref().unwrap_or("any") {
             "none" | "no" => Restart::OnFailure(Some(0)),
@@ -254,20 +325,30 @@ fn restart(cx: &mut Context<'_>, service: &Service) -> Restart {
                 if !["any", "always", "unless-stopped"].contains(&condition) {
                     cx.refuse(&key.at("condition"), "must be none, on-failure or any");
                 } else if attempts.is_some() {
-                    cx.warn(&key.at("max_attempts"), "is ignored without condition: on-failure");
+                    cx.warn(
+                        &key.at("max_attempts"),
+                        "is ignored without condition: on-failure",
+                    );
                 }
                 Restart::Always
             }
         };
     }
     let text = service.restart.as_deref().unwrap_or_default();
-    match (text, text.strip_prefix("on-failure:").and_then(|count| count.parse().ok())) {
+    match (
+        text,
+        text.strip_prefix("on-failure:")
+            .and_then(|count| count.parse().ok()),
+    ) {
         (_, Some(count)) => Restart::OnFailure(limit(count)),
         ("" | "no" | "false", _) => Restart::OnFailure(Some(0)),
         ("on-failure", _) => Restart::OnFailure(None),
         ("always" | "unless-stopped", _) => Restart::Always,
         _ => {
-            cx.refuse(&key.at("restart"), "must be no, always, unless-stopped or on-failure[:RETRIES]");
+            cx.refuse(
+                &key.at("restart"),
+                "must be no, always, unless-stopped or on-failure[:RETRIES]",
+            );
             Restart::Always
         }
     }
@@ -279,17 +360,29 @@ fn add_dependencies<'a>(
     owners: &BTreeMap<&str, &'a str>,
     service: &'a Service,
 ) {
-    let Some(from) = owners.get(service.name.as_str()).copied() else { return };
+    let Some(from) = owners.get(service.name.as_str()).copied() else {
+        return;
+    };
     for (name, wanted) in &service.depends_on {
         let key = Key::of(service).at("depends_on").at(name);
-        let Some(to) = owners.get(name.as_str()).copied() else { continue };
+        let Some(to) = owners.get(name.as_str()).copied() else {
+            continue;
+        };
         if from == to {
             if wanted.condition == Condition::Healthy {
-                cx.warn(&key, "is not waited for, because both services run in one pod");
+                cx.warn(
+                    &key,
+                    "is not waited for, because both services run in one pod",
+                );
             }
         } else if waits_for(workloads, to, from) {
-            cx.warn(&key, "is not waited for: with network_mode, the pods would wait for each other");
-        } else if workloads.get(to).is_some_and(|other| other.main.service.replicas() > 0)
+            cx.warn(
+                &key,
+                "is not waited for: with network_mode, the pods would wait for each other",
+            );
+        } else if workloads
+            .get(to)
+            .is_some_and(|other| other.main.service.replicas() > 0)
             && let Some(workload) = workloads.get_mut(from)
         {
             let dependency = workload.dependencies.entry(to).or_default();
@@ -306,7 +399,10 @@ fn waits_for(workloads: &Workloads<'_, '_>, from: &str, to: &str) -> bool {
     let mut seen = BTreeSet::new();
     let mut pending = vec![from];
     while let Some(name) = pending.pop() {
-        let dependencies = workloads.get(name).into_iter().flat_map(|it| it.dependencies.keys().copied());
+        let dependencies = workloads
+            .get(name)
+            .into_iter()
+            .flat_map(|it| it.dependencies.keys().copied());
         pending.extend(dependencies.filter(|name| seen.insert(*name)));
     }
     seen.contains(to)
@@ -328,7 +424,11 @@ impl<'a> Workload<'_, 'a> {
     }
 
     pub fn network_mode(&self) -> &'a str {
-        self.main.service.network_mode.as_deref().unwrap_or_default()
+        self.main
+            .service
+            .network_mode
+            .as_deref()
+            .unwrap_or_default()
     }
 
     /// Returns the labels that select its pods.

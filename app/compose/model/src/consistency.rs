@@ -21,7 +21,10 @@ const ALIASES: [(&str, &[&str]); 5] = [
     ("scale", &["deploy", "replicas"]),
     ("cpus", &["deploy", "resources", "limits", "cpus"]),
     ("mem_limit", &["deploy", "resources", "limits", "memory"]),
-    ("mem_reservation", &["deploy", "resources", "reservations", "memory"]),
+    (
+        "mem_reservation",
+        &["deploy", "resources", "reservations", "memory"],
+    ),
     ("pids_limit", &["deploy", "resources", "limits", "pids"]),
 ];
 
@@ -33,7 +36,10 @@ pub(crate) struct Reference<'a> {
     node: &'a Node,
 }
 
-pub(crate) fn entries<'a>(node: &'a Node, key: &str) -> impl Iterator<Item = (&'a str, &'a Node)> + use<'a> {
+pub(crate) fn entries<'a>(
+    node: &'a Node,
+    key: &str,
+) -> impl Iterator<Item = (&'a str, &'a Node)> + use<'a> {
     node.get(key).into_iter().flat_map(Node::entries)
 }
 
@@ -46,31 +52,48 @@ pub(crate) fn references(service: &Node) -> Vec<Reference<'_>> {
     let mut found = Vec::new();
     for (section, path, noun) in REFERENCES {
         let is_named = |item: &&Node| {
-            section != "volumes" || (item.text("type") == "volume" && !item.text("source").is_empty())
+            section != "volumes"
+                || (item.text("type") == "volume" && !item.text("source").is_empty())
         };
-        let listed = items(service, path).iter().filter(is_named).map(|item| (item.text("source"), item));
-        let uses = service.find(path).into_iter().flat_map(Node::entries).chain(listed);
-        found.extend(uses.map(|(name, node)| Reference { section, name, noun, node }));
+        let listed = items(service, path)
+            .iter()
+            .filter(is_named)
+            .map(|item| (item.text("source"), item));
+        let uses = service
+            .find(path)
+            .into_iter()
+            .flat_map(Node::entries)
+            .chain(listed);
+        found.extend(uses.map(|(name, node)| Reference {
+            section,
+            name,
+            noun,
+            node,
+        }));
     }
     found
 }
 
 /// Checks the whole project, before its empty values are removed.
 pub(crate) fn check_definitions(root: &mut Node) -> Result<()> {
-    for (name, volume) in entries(root, "volumes").filter(|(_, volume)| volume.is_true("external")) {
+    for (name, volume) in entries(root, "volumes").filter(|(_, volume)| volume.is_true("external"))
+    {
         let is_allowed = |key: &str| matches!(key, "name" | "external") || key.starts_with("x-");
         if let Some((key, node)) = volume.entries().find(|(key, _)| !is_allowed(key)) {
-            let message = format!("volumes.{name}: an external volume cannot have `{key}`; remove it");
+            let message =
+                format!("volumes.{name}: an external volume cannot have `{key}`; remove it");
             return Err(Diagnostic::at(node, message));
         }
     }
-    for (section, keys) in
-        [("secrets", &["file", "environment"][..]), ("configs", &["file", "environment", "content"])]
-    {
+    for (section, keys) in [
+        ("secrets", &["file", "environment"][..]),
+        ("configs", &["file", "environment", "content"]),
+    ] {
         for (name, object) in entries(root, section) {
             let count = keys.iter().filter(|key| object.get(key).is_some()).count();
             if count > 1 || (count == 0 && !object.is_true("external")) {
-                let message = format!("{section}.{name}: needs exactly one of {keys:?}, or `external: true`");
+                let message =
+                    format!("{section}.{name}: needs exactly one of {keys:?}, or `external: true`");
                 return Err(Diagnostic::at(object, message));
             }
         }
@@ -98,8 +121,9 @@ pub(crate) fn check_services(root: &Node, disabled: &BTreeSet<String>) -> Result
         if let Some(node) = service.get("container_name")
             && let Some(other) = container_names.insert(node.as_str(), name)
         {
-            let message =
-                format!("services.{name}: the service {other:?} has the same container_name; change one");
+            let message = format!(
+                "services.{name}: the service {other:?} has the same container_name; change one"
+            );
             return Err(Diagnostic::at(node, message));
         }
     }
@@ -112,8 +136,15 @@ fn check_references(root: &Node, service: &Node, disabled: &BTreeSet<String>) ->
         let remedy = suggest(name, known, &format!("add it to the top-level `{section}`"));
         Diagnostic::at(node, format!("the {noun} {name:?} is not defined{remedy}"))
     };
-    for Reference { section, name, noun, node } in references(service) {
-        root.find(&[section, name]).ok_or_else(|| undefined(section, noun, name, node))?;
+    for Reference {
+        section,
+        name,
+        noun,
+        node,
+    } in references(service)
+    {
+        root.find(&[section, name])
+            .ok_or_else(|| undefined(section, noun, name, node))?;
     }
     for (name, dependency) in entries(service, "depends_on") {
         if !disabled.contains(name) {
@@ -134,12 +165,17 @@ fn check_build(root: &Node, service: &Node) -> Result<()> {
         return if has_image {
             Ok(())
         } else {
-            Err(Diagnostic::at(service, "has no `image` and no `build`; add one"))
+            Err(Diagnostic::at(
+                service,
+                "has no `image` and no `build`; add one",
+            ))
         };
     };
     exclusive(build, "dockerfile", "dockerfile_inline")?;
     for (_, context) in entries(build, "additional_contexts") {
-        if let Some(name) = context.as_str().and_then(|text| text.strip_prefix("service:"))
+        if let Some(name) = context
+            .as_str()
+            .and_then(|text| text.strip_prefix("service:"))
             && root.find(&["services", name, "build"]).is_none()
         {
             let message = format!("{name:?} is not an active service with `build`; name one");
@@ -148,7 +184,10 @@ fn check_build(root: &Node, service: &Node) -> Result<()> {
     }
     match (service.get("platform"), items(build, &["platforms"])) {
         (Some(platform), platforms @ [_, ..]) if !platforms.contains(platform) => {
-            Err(Diagnostic::at(platform, "`platform` is not in `build.platforms`; add it there"))
+            Err(Diagnostic::at(
+                platform,
+                "`platform` is not in `build.platforms`; add it there",
+            ))
         }
         _ => Ok(()),
     }
@@ -156,9 +195,10 @@ fn check_build(root: &Node, service: &Node) -> Result<()> {
 
 fn exclusive(node: &Node, first: &str, second: &str) -> Result<()> {
     match node.get(first).and(node.get(second)) {
-        Some(node) => {
-            Err(Diagnostic::at(node, format!("`{first}` and `{second}` exclude each other; remove one")))
-        }
+        Some(node) => Err(Diagnostic::at(
+            node,
+            format!("`{first}` and `{second}` exclude each other; remove one"),
+        )),
         None => Ok(()),
     }
 }
@@ -168,7 +208,10 @@ fn check_keys(service: &Node) -> Result<()> {
     if let Some(first) = items(service, &["healthcheck", "test"]).first()
         && !matches!(first.as_str(), Some("CMD" | "CMD-SHELL" | "NONE"))
     {
-        return Err(Diagnostic::at(first, "`healthcheck.test` must start with CMD, CMD-SHELL or NONE"));
+        return Err(Diagnostic::at(
+            first,
+            "`healthcheck.test` must start with CMD, CMD-SHELL or NONE",
+        ));
     }
     for (key, path) in ALIASES {
         // Like Compose, this also rejects a key that is missing in an existing `limits` or `reservations`.
@@ -180,11 +223,16 @@ fn check_keys(service: &Node) -> Result<()> {
             return Err(Diagnostic::at(node, message));
         }
     }
-    let replicas = service.get("scale").or(service.find(&["deploy", "replicas"]));
+    let replicas = service
+        .get("scale")
+        .or(service.find(&["deploy", "replicas"]));
     if let Some(name) = service.get("container_name")
         && replicas.and_then(|node| node.to_json().as_i64()) > Some(1)
     {
-        return Err(Diagnostic::at(name, "several replicas cannot have one `container_name`; remove it"));
+        return Err(Diagnostic::at(
+            name,
+            "several replicas cannot have one `container_name`; remove it",
+        ));
     }
     for watch in items(service, &["develop", "watch"]) {
         if watch.get("target").is_none() && watch.text("action").starts_with("sync") {
@@ -196,10 +244,15 @@ fn check_keys(service: &Node) -> Result<()> {
 }
 
 fn check_mounts(service: &Node) -> Result<()> {
-    let tmpfs =
-        items(service, &["tmpfs"]).iter().filter_map(|it| Some((it.as_str()?.split(':').next()?, it)));
+    let tmpfs = items(service, &["tmpfs"])
+        .iter()
+        .filter_map(|it| Some((it.as_str()?.split(':').next()?, it)));
     let mut targets = BTreeMap::new();
-    for (target, node) in tmpfs.chain(items(service, &["volumes"]).iter().map(|it| (it.text("target"), it))) {
+    for (target, node) in tmpfs.chain(
+        items(service, &["volumes"])
+            .iter()
+            .map(|it| (it.text("target"), it)),
+    ) {
         if let Some(other) = targets.insert(target, &node.location) {
             let message = format!("{target} is already mounted at {other}; remove one mount");
             return Err(Diagnostic::at(node, message));
@@ -210,8 +263,11 @@ fn check_mounts(service: &Node) -> Result<()> {
 
 /// Searches the dependencies depth first, without recursion, because a chain can be as long as the file.
 fn check_cycles(root: &Node) -> Result<()> {
-    let dependencies =
-        |name| root.find(&["services", name, "depends_on"]).into_iter().flat_map(Node::entries);
+    let dependencies = |name| {
+        root.find(&["services", name, "depends_on"])
+            .into_iter()
+            .flat_map(Node::entries)
+    };
     // A service is true here while it is on the stack.
     let mut visited = BTreeMap::new();
     for (start, _) in entries(root, "services") {
@@ -226,7 +282,11 @@ fn check_cycles(root: &Node) -> Result<()> {
             match visited.get(name) {
                 Some(true) => {
                     let cycle = Vec::from_iter(
-                        stack.iter().map(|it| it.0).skip_while(|it| *it != name).chain([name]),
+                        stack
+                            .iter()
+                            .map(|it| it.0)
+                            .skip_while(|it| *it != name)
+                            .chain([name]),
                     );
                     let message = format!(
                         "services depend on each other: {}; remove one dependency",

@@ -55,7 +55,16 @@ pub(crate) fn parent(file: &Path) -> PathBuf {
 impl<'a> Context<'a> {
     pub fn new(options: &'a Options, files: &'a dyn Files) -> Self {
         let (contents, warnings, unset_variables, elsewhere) = Default::default();
-        Self { options, files, contents, warnings, unset_variables, elsewhere, hides_names: false, size: 0 }
+        Self {
+            options,
+            files,
+            contents,
+            warnings,
+            unset_variables,
+            elsewhere,
+            hides_names: false,
+            size: 0,
+        }
     }
 
     /// Counts `bytes` against the memory limit.
@@ -79,10 +88,15 @@ impl<'a> Context<'a> {
     pub fn apply_overrides(&mut self, local: &mut Variables) {
         let options = self.options;
         for (name, value) in local {
-            if let Some(stored) = options.overrides.get(name).filter(|stored| **stored != *value) {
+            if let Some(stored) = options
+                .overrides
+                .get(name)
+                .filter(|stored| **stored != *value)
+            {
                 value.clone_from(stored);
-                let message =
-                    format!("the local value of {name} is ignored, because the cluster has another one");
+                let message = format!(
+                    "the local value of {name} is ignored, because the cluster has another one"
+                );
                 self.warn(&Location::default(), message);
             }
         }
@@ -91,15 +105,21 @@ impl<'a> Context<'a> {
     /// Returns the location of a whole file.
     pub fn location(&self, path: &Path) -> Location {
         let shown = path.strip_prefix(&self.options.current_directory).ok();
-        let shown = shown.filter(|shown| !shown.as_os_str().is_empty()).unwrap_or(path);
-        Location { file: shown.to_string_lossy().into(), line: 0 }
+        let shown = shown
+            .filter(|shown| !shown.as_os_str().is_empty())
+            .unwrap_or(path);
+        Location {
+            file: shown.to_string_lossy().into(),
+            line: 0,
+        }
     }
 
     /// Returns the content of a file that is named at `named_at`.
     pub fn read(&mut self, path: &Path, named_at: &Location) -> Result<Arc<str>> {
         self.read_optional(path, named_at)?.ok_or_else(|| {
             let file = self.location(path);
-            let message = format!("cannot read {file}: no such file; create it, or correct the path");
+            let message =
+                format!("cannot read {file}: no such file; create it, or correct the path");
             Diagnostic::new(named_at, message)
         })
     }
@@ -108,17 +128,23 @@ impl<'a> Context<'a> {
     pub fn read_optional(&mut self, path: &Path, named_at: &Location) -> Result<Option<Arc<str>>> {
         if !self.contents.contains_key(path) {
             let file = self.location(path);
-            let error = |reason: &str| Diagnostic::new(named_at, format!("cannot read {file}: {reason}"));
+            let error =
+                |reason: &str| Diagnostic::new(named_at, format!("cannot read {file}: {reason}"));
             let bytes = match self.files.read(path) {
                 Ok(bytes) => bytes,
                 Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
                 Err(cause) => return Err(error(&cause.to_string())),
             };
             if bytes.len() > MAX_FILE_SIZE {
-                return Err(error(&format!("it is larger than {} MiB; split it", MAX_FILE_SIZE >> 20)));
+                return Err(error(&format!(
+                    "it is larger than {} MiB; split it",
+                    MAX_FILE_SIZE >> 20
+                )));
             }
-            let text = String::from_utf8(bytes).map_err(|_| error("it is not UTF-8; convert it"))?;
-            self.contents.insert(path.to_owned(), text.trim_start_matches('\u{feff}').into());
+            let text =
+                String::from_utf8(bytes).map_err(|_| error("it is not UTF-8; convert it"))?;
+            self.contents
+                .insert(path.to_owned(), text.trim_start_matches('\u{feff}').into());
         }
         let text = self.contents.get(path).cloned();
         self.allocate(1024 + text.as_deref().map_or(0, str::len), named_at)?;

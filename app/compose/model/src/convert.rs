@@ -28,20 +28,31 @@ pub(crate) fn convert(
             function(origin, node).map_err(|error| error.below(path))?;
             convert(origin, node, inner, path)
         }
-        (Type::Merged(_, inner) | Type::Required(inner) | Type::Nullable(inner) | Type::Kept(inner), _)
+        (
+            Type::Merged(_, inner)
+            | Type::Required(inner)
+            | Type::Nullable(inner)
+            | Type::Kept(inner),
+            _,
+        )
         | (Type::NumberOr(inner), Value::Map(_)) => convert(origin, node, inner, path),
         (Type::List(item, _), Value::List(items)) => {
             let mut items = items.iter_mut().enumerate();
-            items.try_for_each(|(index, node)| convert(origin, node, item, &format!("{path}[{index}]")))
+            items.try_for_each(|(index, node)| {
+                convert(origin, node, item, &format!("{path}[{index}]"))
+            })
         }
         (Type::Map(_) | Type::Pairs(_) | Type::Object(_), Value::Map(entries)) => {
             for (key, node) in entries {
                 let child = match expected {
                     Type::Pairs(_) => &Type::Scalar,
-                    Type::Object(fields) if !key.starts_with("x-") && fields.iter().all(|it| it.0 != key) => {
+                    Type::Object(fields)
+                        if !key.starts_with("x-") && fields.iter().all(|it| it.0 != key) =>
+                    {
                         let known = fields.iter().map(|field| field.0);
                         let remedy = suggest(key, known, "remove it, or check its indentation");
-                        return Err(Diagnostic::at(node, format!("unknown key {key:?}{remedy}")).below(path));
+                        return Err(Diagnostic::at(node, format!("unknown key {key:?}{remedy}"))
+                            .below(path));
                     }
                     _ => expected.child(key),
                 };
@@ -50,7 +61,8 @@ pub(crate) fn convert(
             Ok(())
         }
         _ => {
-            node.value = scalar(node, expected).ok_or_else(|| mismatch(node, expected).below(path))?;
+            node.value =
+                scalar(node, expected).ok_or_else(|| mismatch(node, expected).below(path))?;
             Ok(())
         }
     }
@@ -72,12 +84,19 @@ fn scalar(node: &Node, expected: &Type) -> Option<Value> {
             "false" | "n" | "no" | "off" => false.into(),
             _ => return None,
         },
-        Type::Int(min, max) => whole().filter(|number| (min..=max).contains(&number))?.into(),
+        Type::Int(min, max) => whole()
+            .filter(|number| (min..=max).contains(&number))?
+            .into(),
         Type::NumberOr(_) => whole()?.into(),
         // Compose has 32 bits, so that 0.1 and 0.100000001 are the same.
-        Type::Float => {
-            text.parse::<f32>().ok().filter(|it| it.is_finite())?.to_string().parse::<f64>().ok()?.into()
-        }
+        Type::Float => text
+            .parse::<f32>()
+            .ok()
+            .filter(|it| it.is_finite())?
+            .to_string()
+            .parse::<f64>()
+            .ok()?
+            .into(),
         Type::Bytes => whole().or_else(|| parse_bytes(&text))?.to_string().into(),
         Type::Duration => format_duration(parse_compose_duration(node.as_str()?)?).into(),
         Type::Mode => {
@@ -111,7 +130,9 @@ pub(crate) fn mismatch(node: &Node, expected: &Type) -> Diagnostic {
         Type::Map(_) | Type::Pairs(_) | Type::Object(_) => "a mapping".into(),
     };
     let found = match &node.value {
-        Value::Null => return Diagnostic::at(node, format!("has no value; write {wanted}, or remove it")),
+        Value::Null => {
+            return Diagnostic::at(node, format!("has no value; write {wanted}, or remove it"));
+        }
         Value::List(_) => "a list".into(),
         Value::Map(_) => "a mapping".into(),
         // A part of a password would escape `Diagnostic::hiding`.

@@ -23,7 +23,9 @@ const SORTS: [&str; 11] = [
 
 /// Splits the name of a generated variable into its sort and the rest: `PASSWORD` and `64_DB`.
 pub fn split_generated(name: &str) -> Option<(&str, &str)> {
-    name.strip_prefix("SERVICE_")?.split_once('_').filter(|(sort, _)| SORTS.contains(sort))
+    name.strip_prefix("SERVICE_")?
+        .split_once('_')
+        .filter(|(sort, _)| SORTS.contains(sort))
 }
 
 /// Returns the names of generated variables in the files that were read, except where they have a default.
@@ -48,19 +50,34 @@ pub(crate) fn generated_names(cx: &Context<'_>) -> BTreeSet<String> {
 /// Removes `exclude_from_hc` and `is_directory` from a document, and turns each mount with `content` into a config.
 pub(crate) fn convert_keys(root: &mut Node) {
     let mut configs = Map::new();
-    for (name, service) in root.get_mut("services").into_iter().flat_map(Node::entries_mut) {
+    for (name, service) in root
+        .get_mut("services")
+        .into_iter()
+        .flat_map(Node::entries_mut)
+    {
         service.remove("exclude_from_hc");
-        let Some(Node { value: Value::List(mounts), .. }) = service.get_mut("volumes") else { continue };
+        let Some(Node {
+            value: Value::List(mounts),
+            ..
+        }) = service.get_mut("volumes")
+        else {
+            continue;
+        };
 
         let mut files = Vec::new();
         mounts.retain_mut(|mount| {
             mount.retain(|key, _| !matches!(key, "is_directory" | "isDirectory"));
-            let Some(content) = mount.remove("content") else { return true };
+            let Some(content) = mount.remove("content") else {
+                return true;
+            };
 
             // The content is often a script, whose variables are those of the container.
             let source = format!("{name}-file-{}", files.len());
             let mut config = mount.with(Value::Null);
-            config.set("content", content.as_str().unwrap_or_default().replace('$', "$$"));
+            config.set(
+                "content",
+                content.as_str().unwrap_or_default().replace('$', "$$"),
+            );
             let mut file = mount.with(Value::Null);
             file.set("source", source.as_str());
             file.set("target", mount.text("target"));
@@ -71,14 +88,22 @@ pub(crate) fn convert_keys(root: &mut Node) {
         });
 
         if !files.is_empty() {
-            files.extend(service.get("configs").into_iter().flat_map(Node::items).cloned());
+            files.extend(
+                service
+                    .get("configs")
+                    .into_iter()
+                    .flat_map(Node::items)
+                    .cloned(),
+            );
             service.set("configs", files);
         }
     }
 
     for (name, config) in configs {
         root.set_default("configs", Map::new());
-        root.select("configs").into_iter().for_each(|all| all.insert(&name, config.clone()));
+        root.select("configs")
+            .into_iter()
+            .for_each(|all| all.insert(&name, config.clone()));
     }
 }
 
@@ -89,9 +114,14 @@ pub(crate) fn declare_volumes(cx: &Context<'_>, root: &mut Node) {
     }
 
     let used = entries(root, "services").flat_map(|(_, service)| references(service));
-    let names = Vec::from_iter(used.filter(|it| it.section == "volumes").map(|it| it.name.to_owned()));
+    let names = Vec::from_iter(
+        used.filter(|it| it.section == "volumes")
+            .map(|it| it.name.to_owned()),
+    );
     for name in names {
         root.set_default("volumes", Map::new());
-        root.select("volumes").into_iter().for_each(|all| all.set_default(&name, Map::new()));
+        root.select("volumes")
+            .into_iter()
+            .for_each(|all| all.set_default(&name, Map::new()));
     }
 }

@@ -21,7 +21,11 @@ pub(crate) fn add_local(
     for build in root.select("services.*.build") {
         build.set_default("context", directory.to_string_lossy().into_owned());
     }
-    for node in root.select("services.*.environment.*").into_iter().filter(|node| node.is_null()) {
+    for node in root
+        .select("services.*.environment.*")
+        .into_iter()
+        .filter(|node| node.is_null())
+    {
         node.template = Some("".into());
     }
     let mut value_of = |name: &str, at: &Node| {
@@ -29,7 +33,8 @@ pub(crate) fn add_local(
             cx.elsewhere.insert(name.to_owned());
         }
         let value = variables.get(name);
-        cx.allocate(value.map_or(0, String::len), &at.location).map(|()| value.cloned())
+        cx.allocate(value.map_or(0, String::len), &at.location)
+            .map(|()| value.cloned())
     };
     for pattern in ["services.*.environment", "services.*.build.args"] {
         for (name, node) in root.select(pattern).into_iter().flat_map(Node::entries_mut) {
@@ -56,29 +61,54 @@ pub(crate) fn add_local(
 pub(crate) fn add(root: &mut Node, project: &str) {
     root.set("name", project);
     root.set_default("services", Map::new());
-    root.select("services.*").into_iter().for_each(add_to_service);
+    root.select("services.*")
+        .into_iter()
+        .for_each(add_to_service);
     if !root.select("services.*.networks.default").is_empty() {
         root.set_default("networks", Map::new());
-        root.select("networks").into_iter().for_each(|networks| networks.set_default("default", Value::Null));
+        root.select("networks")
+            .into_iter()
+            .for_each(|networks| networks.set_default("default", Value::Null));
     }
     for section in ["networks", "volumes", "secrets", "configs"] {
-        for (key, entry) in root.get_mut(section).into_iter().flat_map(Node::entries_mut) {
-            let name = if entry.is_true("external") { key.to_owned() } else { format!("{project}_{key}") };
+        for (key, entry) in root
+            .get_mut(section)
+            .into_iter()
+            .flat_map(Node::entries_mut)
+        {
+            let name = if entry.is_true("external") {
+                key.to_owned()
+            } else {
+                format!("{project}_{key}")
+            };
             entry.set_default("name", name);
         }
     }
-    root.select("networks.*").into_iter().for_each(|network| network.set_default("ipam", Map::new()));
+    root.select("networks.*")
+        .into_iter()
+        .for_each(|network| network.set_default("ipam", Map::new()));
 }
 
 fn add_to_service(service: &mut Node) {
-    let has_networks = service.get("networks").is_some_and(|networks| networks.entries().next().is_some());
+    let has_networks = service
+        .get("networks")
+        .is_some_and(|networks| networks.entries().next().is_some());
     if !has_networks && service.get("network_mode").is_none() && service.get("provider").is_none() {
-        service.set("networks", Map::from([("default".to_owned(), service.with(Value::Null))]));
+        service.set(
+            "networks",
+            Map::from([("default".to_owned(), service.with(Value::Null))]),
+        );
     }
-    if let Some(build) = service.get_mut("build").filter(|build| build.get("dockerfile_inline").is_none()) {
+    if let Some(build) = service
+        .get_mut("build")
+        .filter(|build| build.get("dockerfile_inline").is_none())
+    {
         build.set_default("dockerfile", "Dockerfile");
     }
-    service.select("build.args").into_iter().for_each(|args| args.retain(|_, value| !value.is_null()));
+    service
+        .select("build.args")
+        .into_iter()
+        .for_each(|args| args.retain(|_, value| !value.is_null()));
     for secret in service.select("secrets.*") {
         secret.set_default("target", format!("/run/secrets/{}", secret.text("source")));
     }
@@ -87,18 +117,30 @@ fn add_to_service(service: &mut Node) {
         port.set_default("mode", "ingress");
     }
     for pattern in DEVICE_REQUESTS {
-        let requests = service.select(pattern).into_iter().filter(|it| it.get("device_ids").is_none());
+        let requests = service
+            .select(pattern)
+            .into_iter()
+            .filter(|it| it.get("device_ids").is_none());
         requests.for_each(|request| request.set_default("count", -1));
     }
-    for bind in service.select("volumes.*.bind").into_iter().filter(|bind| bind.is_true("create_host_path")) {
+    for bind in service
+        .select("volumes.*.bind")
+        .into_iter()
+        .filter(|bind| bind.is_true("create_host_path"))
+    {
         bind.remove("create_host_path");
     }
     if let Some(image) = service.get("image").map(|image| image.value.clone()) {
-        service.select("pre_start.*").into_iter().for_each(|hook| hook.set_default("image", image.clone()));
+        service
+            .select("pre_start.*")
+            .into_iter()
+            .for_each(|hook| hook.set_default("image", image.clone()));
     }
     for pattern in ["dns", "extra_hosts", "build.extra_hosts"] {
         for list in service.select(pattern) {
-            let Value::List(items) = &mut list.value else { continue };
+            let Value::List(items) = &mut list.value else {
+                continue;
+            };
             items.retain(|item| item.as_str() != Some(""));
             if pattern != "dns" {
                 items.sort_by(|a, b| a.as_str().cmp(&b.as_str()));
@@ -115,35 +157,54 @@ fn add_to_service(service: &mut Node) {
 
 /// Adds the dependencies that other keys imply.
 fn add_dependencies(service: &mut Node) {
-    let items =
-        |key| service.get(key).into_iter().flat_map(Node::items).filter_map(|it| Some((it.as_str()?, it)));
+    let items = |key| {
+        service
+            .get(key)
+            .into_iter()
+            .flat_map(Node::items)
+            .filter_map(|it| Some((it.as_str()?, it)))
+    };
     let name_of = |text: &str| text.split(':').next().unwrap_or_default().to_owned();
-    let mut implied = Vec::from_iter(items("links").map(|(link, item)| (name_of(link), started(item), true)));
-    for node in ["network_mode", "ipc", "pid", "uts"].into_iter().filter_map(|key| service.get(key)) {
+    let mut implied =
+        Vec::from_iter(items("links").map(|(link, item)| (name_of(link), started(item), true)));
+    for node in ["network_mode", "ipc", "pid", "uts"]
+        .into_iter()
+        .filter_map(|key| service.get(key))
+    {
         let name = node.as_str().and_then(|text| text.strip_prefix("service:"));
         implied.extend(name.map(|name| (name.to_owned(), started(node), true)));
     }
     let volumes_from = items("volumes_from").filter(|(text, _)| !text.starts_with("container:"));
     implied.extend(volumes_from.map(|(text, item)| (name_of(text), started(item), false)));
     service.set_default("depends_on", Map::new());
-    let Some(dependencies) = service.get_mut("depends_on") else { return };
+    let Some(dependencies) = service.get_mut("depends_on") else {
+        return;
+    };
     for (name, mut dependency, restart) in implied {
         dependency.set("restart", restart);
         if dependencies.get(&name).is_none() {
             dependencies.insert(&name, dependency);
         }
     }
-    dependencies.children_mut().into_iter().for_each(|dependency| dependency.set_default("required", true));
+    dependencies
+        .children_mut()
+        .into_iter()
+        .for_each(|dependency| dependency.set_default("required", true));
 }
 
 /// Removes the keys whose value means the same as none, such as `privileged: false`.
 pub(crate) fn remove_empty(node: &mut Node, expected: &Type) {
     match expected.innermost() {
         Type::List(item, _) | Type::Map(item) => {
-            node.children_mut().into_iter().for_each(|child| remove_empty(child, item));
+            node.children_mut()
+                .into_iter()
+                .for_each(|child| remove_empty(child, item));
         }
         Type::Pairs(Nulls::Empty) => {
-            node.children_mut().into_iter().filter(|it| it.is_null()).for_each(|it| it.value = "".into());
+            node.children_mut()
+                .into_iter()
+                .filter(|it| it.is_null())
+                .for_each(|it| it.value = "".into());
         }
         Type::Object(_) => node.retain(|key, child| {
             remove_empty(child, expected.child(key));
@@ -157,7 +218,12 @@ fn is_empty(node: &Node, expected: &Type) -> bool {
     match (&node.value, expected.innermost()) {
         (_, Type::Any) => false,
         (Value::Null, _) => true,
-        _ if expected.layers().any(|layer| matches!(layer, Type::Kept(_))) => false,
+        _ if expected
+            .layers()
+            .any(|layer| matches!(layer, Type::Kept(_))) =>
+        {
+            false
+        }
         (Value::Bool(value), _) => !value,
         (Value::Int(value), _) => *value == 0,
         (Value::Float(value), _) => *value == 0.0,

@@ -14,7 +14,9 @@ use crate::yaml::{self, Document};
 use crate::{coolify, defaults, dotenv};
 
 /// The top-level keys whose entries are included.
-const SECTIONS: [&str; 6] = ["services", "networks", "volumes", "secrets", "configs", "models"];
+const SECTIONS: [&str; 6] = [
+    "services", "networks", "volumes", "secrets", "configs", "models",
+];
 
 /// The main project, or an included one.
 pub(crate) struct Source<'a> {
@@ -34,18 +36,41 @@ pub(crate) fn combine(cx: &mut Context<'_>, source: &Source<'_>) -> Result<Node>
         for mut document in yaml::read(cx, file, &source.named_at)? {
             coolify::convert_keys(&mut document.root);
             interpolate(cx, &mut document.root, source.variables)?;
-            convert(&mut Origin { cx, directory: source.directory }, &mut document.root, &PROJECT, "")?;
+            convert(
+                &mut Origin {
+                    cx,
+                    directory: source.directory,
+                },
+                &mut document.root,
+                &PROJECT,
+                "",
+            )?;
             if let Some(list) = document.root.remove("include") {
-                list.items().iter().try_for_each(|item| include(cx, source, file, item, &mut document))?;
+                list.items()
+                    .iter()
+                    .try_for_each(|item| include(cx, source, file, item, &mut document))?;
             }
             let mut extended = Vec::new();
-            for (name, service) in document.root.get("services").into_iter().flat_map(Node::entries) {
-                let mut extends = Extends { cx, variables: source.variables, chain: Vec::new() };
-                extended
-                    .push((name.to_owned(), extends.resolve(file, &document, name, service.clone(), None)?));
+            for (name, service) in document
+                .root
+                .get("services")
+                .into_iter()
+                .flat_map(Node::entries)
+            {
+                let mut extends = Extends {
+                    cx,
+                    variables: source.variables,
+                    chain: Vec::new(),
+                };
+                extended.push((
+                    name.to_owned(),
+                    extends.resolve(file, &document, name, service.clone(), None)?,
+                ));
             }
             if let Some(services) = document.root.get_mut("services") {
-                extended.into_iter().for_each(|(name, service)| services.insert(&name, service));
+                extended
+                    .into_iter()
+                    .for_each(|(name, service)| services.insert(&name, service));
             }
             reset(&mut merged, &[], &document.resets);
             merge(&mut merged, document.root, &PROJECT);
@@ -68,21 +93,35 @@ fn include(
     document: &mut Document,
 ) -> Result<()> {
     let paths = |key| -> Vec<PathBuf> {
-        item.get(key).into_iter().flat_map(Node::items).filter_map(Node::as_str).map(PathBuf::from).collect()
+        item.get(key)
+            .into_iter()
+            .flat_map(Node::items)
+            .filter_map(Node::as_str)
+            .map(PathBuf::from)
+            .collect()
     };
     let files = paths("path");
     let included_by = [source.included_by, &[file.to_owned()]].concat();
-    let first =
-        files.first().ok_or_else(|| Diagnostic::at(item, "include: the key \"path\" is missing; add it"))?;
+    let first = files
+        .first()
+        .ok_or_else(|| Diagnostic::at(item, "include: the key \"path\" is missing; add it"))?;
     if included_by.contains(first) || included_by.len() > MAX_DEPTH {
-        let chain =
-            Vec::from_iter(included_by.iter().chain([first]).map(|path| cx.location(path).to_string()));
-        let message =
-            format!("include: a cycle or too long a chain: {}; remove one file", chain.join(" -> "));
+        let chain = Vec::from_iter(
+            included_by
+                .iter()
+                .chain([first])
+                .map(|path| cx.location(path).to_string()),
+        );
+        let message = format!(
+            "include: a cycle or too long a chain: {}; remove one file",
+            chain.join(" -> ")
+        );
         return Err(Diagnostic::at(item, message));
     }
-    let directory =
-        item.get("project_directory").and_then(Node::as_str).map_or_else(|| parent(first), PathBuf::from);
+    let directory = item
+        .get("project_directory")
+        .and_then(Node::as_str)
+        .map_or_else(|| parent(first), PathBuf::from);
     let mut env_files = paths("env_file");
     if env_files.is_empty() {
         env_files = dotenv::default_files(cx, &directory);
@@ -90,7 +129,13 @@ fn include(
     env_files.retain(|path| path != Path::new("/dev/null"));
     let mut variables = source.variables.clone();
     let named_at = item.location.clone();
-    cx.allocate(variables.iter().map(|(name, value)| 64 + name.len() + value.len()).sum(), &named_at)?;
+    cx.allocate(
+        variables
+            .iter()
+            .map(|(name, value)| 64 + name.len() + value.len())
+            .sum(),
+        &named_at,
+    )?;
     dotenv::add_files(cx, &env_files, &named_at, &mut variables)?;
     let source = Source {
         files: &files,
@@ -101,7 +146,12 @@ fn include(
     };
     let mut included = combine(cx, &source)?;
     for section in SECTIONS {
-        let Some(Node { value: Value::Map(entries), location, .. }) = included.remove(section) else {
+        let Some(Node {
+            value: Value::Map(entries),
+            location,
+            ..
+        }) = included.remove(section)
+        else {
             continue;
         };
         let mut all = document.root.remove(section).unwrap_or(Node {
@@ -142,10 +192,21 @@ impl Extends<'_, '_> {
     ) -> Result<Node> {
         let path = format!("services.{name}");
         if let Some(directory) = unconverted {
-            convert(&mut Origin { cx: self.cx, directory }, &mut service, &SERVICE, &path)?;
+            convert(
+                &mut Origin {
+                    cx: self.cx,
+                    directory,
+                },
+                &mut service,
+                &SERVICE,
+                &path,
+            )?;
         }
-        let Some(extends) = service.remove("extends") else { return Ok(service) };
-        let error = |message: String| Diagnostic::at(&extends, format!("{path}.extends: {message}"));
+        let Some(extends) = service.remove("extends") else {
+            return Ok(service);
+        };
+        let error =
+            |message: String| Diagnostic::at(&extends, format!("{path}.extends: {message}"));
         let link = (file.to_owned(), name.to_owned());
         if self.chain.contains(&link) || self.chain.len() >= MAX_DEPTH {
             let names = Vec::from_iter(self.chain.iter().map(|link| link.1.as_str()).chain([name]));
@@ -163,15 +224,24 @@ impl Extends<'_, '_> {
         let (file, base_document, unconverted) =
             match extends.get("file").and_then(Node::as_str).map(Path::new) {
                 Some(file) => {
-                    (other, directory) = (self.read(file, base_name, &extends.location)?, parent(file));
+                    (other, directory) =
+                        (self.read(file, base_name, &extends.location)?, parent(file));
                     (file, &other, Some(directory.as_path()))
                 }
                 None => (file, document, unconverted),
             };
         let Some(base) = base_document.root.find(&["services", base_name]) else {
-            let known = base_document.root.get("services").into_iter().flat_map(Node::entries).map(|it| it.0);
+            let known = base_document
+                .root
+                .get("services")
+                .into_iter()
+                .flat_map(Node::entries)
+                .map(|it| it.0);
             let remedy = suggest(base_name, known, "add it, or name its file with `file`");
-            return Err(error(format!("{} has no service {base_name:?}{remedy}", self.cx.location(file))));
+            return Err(error(format!(
+                "{} has no service {base_name:?}{remedy}",
+                self.cx.location(file)
+            )));
         };
         self.cx.allocate(base.size(), &extends.location)?;
         let mut merged = self.resolve(file, base_document, base_name, base.clone(), unconverted)?;
@@ -184,9 +254,14 @@ impl Extends<'_, '_> {
     /// Returns the last document of `file` that has a service, or else its first one.
     fn read(&mut self, file: &Path, service: &str, named_at: &Location) -> Result<Document> {
         let mut documents = yaml::read(self.cx, file, named_at)?;
-        let index = documents.iter().rposition(|it| it.root.find(&["services", service]).is_some());
+        let index = documents
+            .iter()
+            .rposition(|it| it.root.find(&["services", service]).is_some());
         documents.truncate(index.unwrap_or(0) + 1);
-        let mut document = documents.pop().unwrap_or(Document { root: Node::default(), resets: Vec::new() });
+        let mut document = documents.pop().unwrap_or(Document {
+            root: Node::default(),
+            resets: Vec::new(),
+        });
         interpolate(self.cx, &mut document.root, self.variables)?;
         Ok(document)
     }

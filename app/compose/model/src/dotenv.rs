@@ -40,7 +40,10 @@ pub(crate) fn parse(
     scopes: Scopes<'_>,
     found: &mut Variables,
 ) -> Result<()> {
-    let mut location = Location { line: 1, ..cx.location(path) };
+    let mut location = Location {
+        line: 1,
+        ..cx.location(path)
+    };
     let mut rest = text.trim_start();
     let mut counted = 0;
     while !rest.is_empty() {
@@ -55,7 +58,8 @@ pub(crate) fn parse(
         let (name, after) = split_name(rest, &location)?;
         let (value, after) = match after.strip_prefix(['=', ':']) {
             Some(after) => {
-                let (value, after) = split_value(cx, after.trim_start_matches(is_blank), &scopes, &location)?;
+                let (value, after) =
+                    split_value(cx, after.trim_start_matches(is_blank), &scopes, &location)?;
                 (Some(value), after)
             }
             None => (lookup(&scopes, name).map(str::to_owned), after),
@@ -80,11 +84,18 @@ pub(crate) fn parse_raw(
         if text.is_empty() || text.starts_with('#') {
             continue;
         }
-        let location = Location { line, ..file.clone() };
-        let (name, value) =
-            text.split_once('=').map_or((text, lookup(scopes, text)), |it| (it.0, Some(it.1)));
+        let location = Location {
+            line,
+            ..file.clone()
+        };
+        let (name, value) = text
+            .split_once('=')
+            .map_or((text, lookup(scopes, text)), |it| (it.0, Some(it.1)));
         if name.is_empty() || name.contains([' ', '\t']) {
-            return Err(Diagnostic::new(&location, "the name is empty or has a space; write NAME=value"));
+            return Err(Diagnostic::new(
+                &location,
+                "the name is empty or has a space; write NAME=value",
+            ));
         }
         cx.allocate(NODE_SIZE + value.map_or(0, str::len), &location)?;
         found.extend(value.map(|value| (name.to_owned(), value.to_owned())));
@@ -102,14 +113,20 @@ fn split_line(text: &str) -> (&str, &str) {
 
 /// Splits a statement before its `=`, its `:` or its end.
 fn split_name<'a>(text: &'a str, location: &Location) -> Result<(&'a str, &'a str)> {
-    let exported = text.strip_prefix("export").filter(|rest| rest.starts_with(is_blank));
+    let exported = text
+        .strip_prefix("export")
+        .filter(|rest| rest.starts_with(is_blank));
     let text = exported.unwrap_or(text);
     let (name, rest) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
     let name = name.trim();
-    match name.chars().find(|it| !it.is_alphanumeric() && !"_.-[]".contains(*it)) {
+    match name
+        .chars()
+        .find(|it| !it.is_alphanumeric() && !"_.-[]".contains(*it))
+    {
         Some(character) => {
-            let message =
-                format!("a name cannot contain {character:?}; write NAME=value, or # before a comment");
+            let message = format!(
+                "a name cannot contain {character:?}; write NAME=value, or # before a comment"
+            );
             Err(Diagnostic::new(location, message))
         }
         None => Ok((name, rest)),
@@ -126,13 +143,20 @@ fn split_value<'a>(
     let mut characters = text.chars();
     let Some(quote @ ('"' | '\'')) = characters.next() else {
         let (line, rest) = split_line(text);
-        let value = line.split_once(" #").map_or(line, |(value, _comment)| value).trim_end();
+        let value = line
+            .split_once(" #")
+            .map_or(line, |(value, _comment)| value)
+            .trim_end();
         return Ok((substitute(cx, value, scopes, location)?, rest));
     };
     let mut value = String::new();
     while let Some(character) = characters.next() {
         if character == quote {
-            let value = if quote == '"' { substitute(cx, &value, scopes, location)? } else { value };
+            let value = if quote == '"' {
+                substitute(cx, &value, scopes, location)?
+            } else {
+                value
+            };
             return Ok((value, characters.as_str()));
         }
         if character != '\\' {
@@ -153,14 +177,23 @@ fn split_value<'a>(
             None => {}
         }
     }
-    Err(Diagnostic::new(location, format!("the value has no closing quote; add {quote}")))
+    Err(Diagnostic::new(
+        location,
+        format!("the value has no closing quote; add {quote}"),
+    ))
 }
 
 /// Returns the character for the three octal digits at the start of `text`.
 fn octal(text: &str) -> Option<char> {
-    u8::from_str_radix(text.get(..3).filter(|digits| !digits.starts_with('+'))?, 8).ok().map(char::from)
+    u8::from_str_radix(text.get(..3).filter(|digits| !digits.starts_with('+'))?, 8)
+        .ok()
+        .map(char::from)
 }
 
 fn unescape(character: char) -> Option<char> {
-    "abfnrtv\\".chars().zip("\x07\x08\x0c\n\r\t\x0b\\".chars()).find(|it| it.0 == character).map(|it| it.1)
+    "abfnrtv\\"
+        .chars()
+        .zip("\x07\x08\x0c\n\r\t\x0b\\".chars())
+        .find(|it| it.0 == character)
+        .map(|it| it.1)
 }

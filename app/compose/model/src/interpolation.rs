@@ -9,25 +9,43 @@ use crate::node::{Location, Node, Value};
 pub(crate) type Scopes<'a> = &'a [&'a Variables];
 
 pub(crate) fn lookup<'a>(scopes: Scopes<'a>, name: &str) -> Option<&'a str> {
-    scopes.iter().find_map(|scope| scope.get(name)).map(String::as_str)
+    scopes
+        .iter()
+        .find_map(|scope| scope.get(name))
+        .map(String::as_str)
 }
 
 /// Returns the names of all variables in a text, also of those in defaults.
 pub(crate) fn names(text: &str) -> Vec<String> {
     let parts = text.split("$$").flat_map(|part| part.split('$').skip(1));
     let found = parts.map(|part| split_name(part.strip_prefix('{').unwrap_or(part)).0);
-    found.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    found
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Replaces the variables in all strings of a document, except in keys. The values of environments keep their templates.
-pub(crate) fn interpolate(cx: &mut Context<'_>, root: &mut Node, variables: &Variables) -> Result<()> {
+pub(crate) fn interpolate(
+    cx: &mut Context<'_>,
+    root: &mut Node,
+    variables: &Variables,
+) -> Result<()> {
     for node in root.select("services.*.environment.*") {
-        node.template = node.as_str().filter(|text| text.contains('$')).map(Into::into);
+        node.template = node
+            .as_str()
+            .filter(|text| text.contains('$'))
+            .map(Into::into);
     }
 
     // Other extensions have an effect only through their aliases, which are copies.
     root.entries_mut().try_for_each(|(key, node)| {
-        interpolate_below(cx, node, variables, key == "x-orlop" || !key.starts_with("x-"))
+        interpolate_below(
+            cx,
+            node,
+            variables,
+            key == "x-orlop" || !key.starts_with("x-"),
+        )
     })
 }
 
@@ -38,10 +56,16 @@ fn interpolate_below(
     has_effect: bool,
 ) -> Result<()> {
     if let Value::String(text) = &mut node.value {
-        let replace = if has_effect && node.template.is_none() { substitute } else { expand };
+        let replace = if has_effect && node.template.is_none() {
+            substitute
+        } else {
+            expand
+        };
         *text = replace(cx, text, &[variables], &node.location)?;
     }
-    node.children_mut().into_iter().try_for_each(|child| interpolate_below(cx, child, variables, has_effect))
+    node.children_mut()
+        .into_iter()
+        .try_for_each(|child| interpolate_below(cx, child, variables, has_effect))
 }
 
 /// Returns `text` with the values of its variables, and records that they are used outside of environments.
@@ -56,7 +80,12 @@ pub(crate) fn substitute(
 }
 
 fn expand(cx: &mut Context<'_>, text: &str, scopes: Scopes<'_>, at: &Location) -> Result<String> {
-    let mut substitution = Substitution { cx, scopes, location: at, output: String::new() };
+    let mut substitution = Substitution {
+        cx,
+        scopes,
+        location: at,
+        output: String::new(),
+    };
     substitution.text(text, 0)?;
     Ok(substitution.output)
 }
@@ -101,9 +130,12 @@ impl Substitution<'_, '_> {
         if rest.is_empty() {
             return self.variable(name);
         }
-        let is_set =
-            lookup(self.scopes, name).is_some_and(|value| !value.is_empty() || !rest.starts_with(':'));
-        match (rest.strip_prefix(':').unwrap_or(rest).split_at_checked(1), is_set) {
+        let is_set = lookup(self.scopes, name)
+            .is_some_and(|value| !value.is_empty() || !rest.starts_with(':'));
+        match (
+            rest.strip_prefix(':').unwrap_or(rest).split_at_checked(1),
+            is_set,
+        ) {
             (Some(("-" | "?", _)), true) => self.variable(name),
             (Some(("-", text)), false) | (Some(("+", text)), true) => self.text(text, depth + 1),
             (Some(("+", _)), false) => Ok(()),
@@ -111,9 +143,15 @@ impl Substitution<'_, '_> {
             (Some(("?", text)), false) if is_generated(text) => self.text(text, depth + 1),
             (Some(("?", reason)), false) if !self.cx.hides_names => {
                 // Compose replaces the variables in the reason, whose values may be passwords.
-                let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+                let reason = if reason.is_empty() {
+                    String::new()
+                } else {
+                    format!(" ({reason})")
+                };
                 let remedy = "set it in .env or in the environment";
-                Err(self.error(format!("the required variable {name} has no value{reason}; {remedy}")))
+                Err(self.error(format!(
+                    "the required variable {name} has no value{reason}; {remedy}"
+                )))
             }
             _ => Err(self.invalid()),
         }
@@ -124,9 +162,16 @@ impl Substitution<'_, '_> {
         self.cx.allocate(value.map_or(0, str::len), self.location)?;
         self.output.push_str(value.unwrap_or_default());
         if value.is_none() && self.cx.unset_variables.insert(name.to_owned()) {
-            let name = if self.cx.hides_names { "after `$`" } else { name };
+            let name = if self.cx.hides_names {
+                "after `$`"
+            } else {
+                name
+            };
             let remedy = "set it in .env, or write $$ for a literal $";
-            self.cx.warn(self.location, format!("the variable {name} is not set, so it is empty; {remedy}"));
+            self.cx.warn(
+                self.location,
+                format!("the variable {name} is not set, so it is empty; {remedy}"),
+            );
         }
         Ok(())
     }
@@ -134,7 +179,8 @@ impl Substitution<'_, '_> {
     /// Returns the error for bad syntax. It does not quote the text, which may be a password.
     fn invalid(&self) -> Diagnostic {
         self.error(
-            "invalid variable after `${`; write ${NAME} or ${NAME:-default}, or $$ for a literal $".into(),
+            "invalid variable after `${`; write ${NAME} or ${NAME:-default}, or $$ for a literal $"
+                .into(),
         )
     }
 
@@ -145,7 +191,10 @@ impl Substitution<'_, '_> {
 
 /// Returns whether a text begins with a generated variable.
 fn is_generated(text: &str) -> bool {
-    text.strip_prefix("${").or(text.strip_prefix('$')).and_then(split_generated).is_some()
+    text.strip_prefix("${")
+        .or(text.strip_prefix('$'))
+        .and_then(split_generated)
+        .is_some()
 }
 
 /// Splits `text` after the name that it starts with, which may be empty.
@@ -153,7 +202,10 @@ fn split_name(text: &str) -> (&str, &str) {
     if text.starts_with(|first: char| first.is_ascii_digit()) {
         return ("", text);
     }
-    text.split_at(text.find(|it: char| !it.is_ascii_alphanumeric() && it != '_').unwrap_or(text.len()))
+    text.split_at(
+        text.find(|it: char| !it.is_ascii_alphanumeric() && it != '_')
+            .unwrap_or(text.len()),
+    )
 }
 
 /// Returns the index of the brace that closes the one at the start, or else of the last one in the line.
@@ -161,7 +213,11 @@ fn closing_brace(text: &str) -> Option<usize> {
     let mut open = 0_usize;
     let mut last = None;
     let mut follows_opening = false;
-    for (index, byte) in text.bytes().enumerate().take_while(|(_, byte)| *byte != b'\n') {
+    for (index, byte) in text
+        .bytes()
+        .enumerate()
+        .take_while(|(_, byte)| *byte != b'\n')
+    {
         if byte == b'}' {
             last = Some(index);
         }

@@ -66,15 +66,27 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
         )));
     };
     let name = discovered.name(cx)?;
-    let Discovered { files, directory, mut variables } = discovered;
+    let Discovered {
+        files,
+        directory,
+        mut variables,
+    } = discovered;
     variables.insert("COMPOSE_PROJECT_NAME".into(), name.clone());
 
     let named_at = Location::default();
-    let source =
-        Source { files: &files, directory: &directory, variables: &variables, included_by: &[], named_at };
+    let source = Source {
+        files: &files,
+        directory: &directory,
+        variables: &variables,
+        included_by: &[],
+        named_at,
+    };
     let mut root = combine(cx, &source)?;
     if root.entries().next().is_none() {
-        return Err(Diagnostic::new(&first_file, "the file is empty; add `services`"));
+        return Err(Diagnostic::new(
+            &first_file,
+            "the file is empty; add `services`",
+        ));
     }
     coolify::declare_volumes(cx, &mut root);
     check_definitions(&mut root)?;
@@ -85,12 +97,24 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
     remove_unused(&mut root);
 
     let mut usage = Usage::default();
-    for (name, service) in root.get_mut("services").into_iter().flat_map(Node::entries_mut) {
+    for (name, service) in root
+        .get_mut("services")
+        .into_iter()
+        .flat_map(Node::entries_mut)
+    {
         let mut environment = Environment::default();
         for (key, node) in entries(service, "environment") {
-            environment.entries.insert(key.to_owned(), usage::entry(cx, key, node, &variables));
+            environment
+                .entries
+                .insert(key.to_owned(), usage::entry(cx, key, node, &variables));
         }
-        usage.from_files.extend(add_env_files(cx, service, &variables, &directory, &mut environment)?);
+        usage.from_files.extend(add_env_files(
+            cx,
+            service,
+            &variables,
+            &directory,
+            &mut environment,
+        )?);
         usage.services.insert(name.to_owned(), environment);
         add_label_files(cx, service)?;
     }
@@ -100,7 +124,9 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
     let mut services = typed(&root, "services", |it: &mut Service| &mut it.source)?;
     for (name, service) in &mut services {
         service.name.clone_from(name);
-        service.depends_on.retain(|name, _| !disabled_services.contains(name));
+        service
+            .depends_on
+            .retain(|name, _| !disabled_services.contains(name));
     }
     Ok(Project {
         name,
@@ -137,21 +163,38 @@ fn typed<T: DeserializeOwned>(
 }
 
 /// Removes the services that are not active, and returns their names.
-fn select_services(root: &mut Node, options: &Options, variables: &Variables) -> Result<BTreeSet<String>> {
+fn select_services(
+    root: &mut Node,
+    options: &Options,
+    variables: &Variables,
+) -> Result<BTreeSet<String>> {
     fn profiles_of(service: &Node) -> Vec<&str> {
-        service.get("profiles").into_iter().flat_map(Node::items).filter_map(Node::as_str).collect()
+        service
+            .get("profiles")
+            .into_iter()
+            .flat_map(Node::items)
+            .filter_map(Node::as_str)
+            .collect()
     }
     let services = BTreeMap::from_iter(entries(root, "services"));
     let mut profiles = options.named_profiles(variables);
     for name in options.services.iter().chain(&options.enabled) {
-        profiles.extend(profiles_of(services.get(name.as_str()).ok_or_else(|| {
-            let remedy = suggest(name, services.keys().copied(), "use a name below `services`");
-            Diagnostic::general(format!("the project has no service {name:?}{remedy}"))
-        })?));
+        profiles.extend(profiles_of(services.get(name.as_str()).ok_or_else(
+            || {
+                let remedy = suggest(
+                    name,
+                    services.keys().copied(),
+                    "use a name below `services`",
+                );
+                Diagnostic::general(format!("the project has no service {name:?}{remedy}"))
+            },
+        )?));
     }
     let is_enabled = |service: &Node| {
         let own = profiles_of(service);
-        own.is_empty() || profiles.contains("*") || own.iter().any(|profile| profiles.contains(profile))
+        own.is_empty()
+            || profiles.contains("*")
+            || own.iter().any(|profile| profiles.contains(profile))
     };
     let mut pending = Vec::from_iter(options.services.iter().map(String::as_str));
     if pending.is_empty() {
@@ -159,21 +202,29 @@ fn select_services(root: &mut Node, options: &Options, variables: &Variables) ->
     }
     let mut disabled = BTreeSet::from_iter(services.keys().map(|name| (*name).to_owned()));
     while let Some(name) = pending.pop() {
-        if let Some(service) = services.get(name).filter(|it| disabled.contains(name) && is_enabled(it)) {
+        if let Some(service) = services
+            .get(name)
+            .filter(|it| disabled.contains(name) && is_enabled(it))
+        {
             disabled.remove(name);
             pending.extend(entries(service, "depends_on").map(|dependency| dependency.0));
         }
     }
-    root.select("services").into_iter().for_each(|all| all.retain(|name, _| !disabled.contains(name)));
+    root.select("services")
+        .into_iter()
+        .for_each(|all| all.retain(|name, _| !disabled.contains(name)));
     Ok(disabled)
 }
 
 /// Removes the networks, volumes, secrets, configs and models that no active service uses.
 fn remove_unused(root: &mut Node) {
     let used = entries(root, "services").flat_map(|(_, service)| references(service));
-    let used = BTreeSet::from_iter(used.map(|reference| (reference.section, reference.name.to_owned())));
+    let used =
+        BTreeSet::from_iter(used.map(|reference| (reference.section, reference.name.to_owned())));
     for section in ["networks", "volumes", "secrets", "configs", "models"] {
-        let Some(mut all) = root.remove(section) else { continue };
+        let Some(mut all) = root.remove(section) else {
+            continue;
+        };
         all.retain(|name, _| used.contains(&(section, name.to_owned())));
         if all.entries().next().is_some() {
             root.insert(section, all);
@@ -189,12 +240,18 @@ fn add_env_files(
     directory: &Path,
     environment: &mut Environment,
 ) -> Result<Variables> {
-    let Some(files) = service.remove("env_file") else { return Ok(Variables::new()) };
+    let Some(files) = service.remove("env_file") else {
+        return Ok(Variables::new());
+    };
     let options = cx.options;
-    let named =
-        Vec::from_iter(options.named_env_files().iter().map(|it| join(&options.current_directory, it)));
-    let own =
-        entries(service, "environment").filter_map(|(name, it)| Some((name.to_owned(), it.scalar_text()?)));
+    let named = Vec::from_iter(
+        options
+            .named_env_files()
+            .iter()
+            .map(|it| join(&options.current_directory, it)),
+    );
+    let own = entries(service, "environment")
+        .filter_map(|(name, it)| Some((name.to_owned(), it.scalar_text()?)));
     let scopes = [variables, &own.collect()];
     let mut found = Variables::new();
     for file in files.items() {
@@ -209,8 +266,18 @@ fn add_env_files(
         } else {
             cx.read_optional(path, &file.location)?
         };
-        let parse = if file.text("format") == "raw" { dotenv::parse_raw } else { dotenv::parse };
-        parse(cx, path, text.as_deref().unwrap_or_default(), &scopes, &mut found)?;
+        let parse = if file.text("format") == "raw" {
+            dotenv::parse_raw
+        } else {
+            dotenv::parse
+        };
+        parse(
+            cx,
+            path,
+            text.as_deref().unwrap_or_default(),
+            &scopes,
+            &mut found,
+        )?;
     }
 
     found.retain(|name, _| !environment.entries.contains_key(name));
@@ -218,7 +285,9 @@ fn add_env_files(
     if environment.takes_all {
         found.extend(options.overrides.clone());
     } else {
-        environment.entries.extend(found.keys().map(|name| (name.clone(), Entry::Variable)));
+        environment
+            .entries
+            .extend(found.keys().map(|name| (name.clone(), Entry::Variable)));
     }
     add_missing(service, "environment", found.clone(), &files);
     found.retain(|name, _| !options.overrides.contains_key(name));
@@ -226,7 +295,9 @@ fn add_env_files(
 }
 
 fn add_label_files(cx: &mut Context<'_>, service: &mut Node) -> Result<()> {
-    let Some(files) = service.get("label_file").cloned() else { return Ok(()) };
+    let Some(files) = service.get("label_file").cloned() else {
+        return Ok(());
+    };
     let mut found = Variables::new();
     for file in files.items() {
         let path = Path::new(file.as_str().unwrap_or_default());
@@ -239,7 +310,9 @@ fn add_label_files(cx: &mut Context<'_>, service: &mut Node) -> Result<()> {
 
 /// Adds the pairs that the mapping at `key` does not have, with the location of `origin`.
 fn add_missing(service: &mut Node, key: &str, pairs: Variables, origin: &Node) {
-    let mut all = service.remove(key).unwrap_or_else(|| origin.with(Value::Null));
+    let mut all = service
+        .remove(key)
+        .unwrap_or_else(|| origin.with(Value::Null));
     for (name, value) in pairs {
         if all.get(&name).is_none() {
             all.insert(&name, origin.with(value));

@@ -18,7 +18,9 @@ pub(crate) fn merge(earlier: &mut Node, mut later: Node, expected: &Type) {
     match (&mut earlier.value, later.value) {
         (_, Value::Null) => {}
         (Value::List(items), Value::List(more)) => items.extend(more),
-        (Value::Map(entries), Value::Map(more)) if matches!(expected.innermost(), Type::Pairs(_)) => {
+        (Value::Map(entries), Value::Map(more))
+            if matches!(expected.innermost(), Type::Pairs(_)) =>
+        {
             entries.extend(more);
         }
         (Value::Map(entries), Value::Map(more)) => {
@@ -29,16 +31,29 @@ pub(crate) fn merge(earlier: &mut Node, mut later: Node, expected: &Type) {
                 }
             }
         }
-        (_, value) => *earlier = Node { value, location: later.location, template: later.template },
+        (_, value) => {
+            *earlier = Node {
+                value,
+                location: later.location,
+                template: later.template,
+            }
+        }
     }
 }
 
 /// Removes the keys with `!reset` or `!override` from `node`, which is at `prefix` of the document.
 pub(crate) fn reset(node: &mut Node, prefix: &[&str], resets: &[Vec<String>]) {
     for path in resets {
-        let Some((start, rest)) = path.split_at_checked(prefix.len()) else { continue };
-        let Some((last, parents)) = rest.split_last().filter(|_| start == prefix) else { continue };
-        if let Some(parent) = parents.iter().try_fold(&mut *node, |node, key| node.get_mut(key)) {
+        let Some((start, rest)) = path.split_at_checked(prefix.len()) else {
+            continue;
+        };
+        let Some((last, parents)) = rest.split_last().filter(|_| start == prefix) else {
+            continue;
+        };
+        if let Some(parent) = parents
+            .iter()
+            .try_fold(&mut *node, |node, key| node.get_mut(key))
+        {
             parent.remove(last);
         }
     }
@@ -46,15 +61,22 @@ pub(crate) fn reset(node: &mut Node, prefix: &[&str], resets: &[Vec<String>]) {
 
 /// Removes the items of lists that later ones replace, and checks that no key or value is missing.
 pub(crate) fn complete(node: &mut Node, expected: &Type, path: &str) -> Result<()> {
-    if node.is_null() && !expected.layers().any(|layer| matches!(layer, Type::Nullable(_) | Type::Any)) {
+    if node.is_null()
+        && !expected
+            .layers()
+            .any(|layer| matches!(layer, Type::Nullable(_) | Type::Any))
+    {
         return Err(mismatch(node, expected).below(path));
     }
     if let Type::Object(fields) = expected.innermost()
         && node.as_map().is_some()
-        && let Some((key, _)) =
-            fields.iter().find(|it| matches!(it.1, Type::Required(_)) && node.get(it.0).is_none())
+        && let Some((key, _)) = fields
+            .iter()
+            .find(|it| matches!(it.1, Type::Required(_)) && node.get(it.0).is_none())
     {
-        return Err(Diagnostic::at(node, format!("the key {key:?} is missing; add it")).below(path));
+        return Err(
+            Diagnostic::at(node, format!("the key {key:?} is missing; add it")).below(path),
+        );
     }
     match (expected.innermost(), &mut node.value) {
         (Type::List(item, duplicates), Value::List(items)) => {
@@ -85,7 +107,10 @@ fn deduplicate(items: &mut Vec<Node>, duplicates: Duplicates) -> Result<()> {
             }
             (Entry::Occupied(entry), Duplicates::Replaced(_)) => items[*entry.get()] = item,
             (Entry::Occupied(entry), _) => {
-                return Err(Diagnostic::at(&item, format!("{:?} occurs twice; remove one", entry.key())));
+                return Err(Diagnostic::at(
+                    &item,
+                    format!("{:?} occurs twice; remove one", entry.key()),
+                ));
             }
         }
     }

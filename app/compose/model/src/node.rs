@@ -15,7 +15,11 @@ pub struct Location {
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.line == 0 { f.write_str(&self.file) } else { write!(f, "{}:{}", self.file, self.line) }
+        if self.line == 0 {
+            f.write_str(&self.file)
+        } else {
+            write!(f, "{}:{}", self.file, self.line)
+        }
     }
 }
 
@@ -78,28 +82,44 @@ impl Node {
     /// Returns the node at a path of keys and list indexes, such as `["ports", "0", "mode"]`.
     pub fn find(&self, path: &[&str]) -> Option<&Node> {
         path.iter().try_fold(self, |node, step| {
-            node.get(step).or_else(|| node.items().get(step.parse::<usize>().ok()?))
+            node.get(step)
+                .or_else(|| node.items().get(step.parse::<usize>().ok()?))
         })
     }
 
     /// Returns the entries of a mapping, ordered by key. Other values have none.
     pub fn entries(&self) -> impl Iterator<Item = (&str, &Node)> {
-        self.as_map().into_iter().flatten().map(|(key, node)| (key.as_str(), node))
+        self.as_map()
+            .into_iter()
+            .flatten()
+            .map(|(key, node)| (key.as_str(), node))
     }
 
     /// Returns the items of a list. Other values have none.
     pub fn items(&self) -> &[Node] {
-        if let Value::List(items) = &self.value { items } else { &[] }
+        if let Value::List(items) = &self.value {
+            items
+        } else {
+            &[]
+        }
     }
 
     /// Returns the text, if this is a string.
     pub fn as_str(&self) -> Option<&str> {
-        if let Value::String(text) = &self.value { Some(text) } else { None }
+        if let Value::String(text) = &self.value {
+            Some(text)
+        } else {
+            None
+        }
     }
 
     /// Returns the entries, if this is a mapping.
     pub fn as_map(&self) -> Option<&Map> {
-        if let Value::Map(map) = &self.value { Some(map) } else { None }
+        if let Value::Map(map) = &self.value {
+            Some(map)
+        } else {
+            None
+        }
     }
 
     /// Returns the value without its locations.
@@ -111,13 +131,20 @@ impl Node {
             Value::Float(value) => (*value).into(),
             Value::String(value) => value.as_str().into(),
             Value::List(items) => items.iter().map(Node::to_json).collect(),
-            Value::Map(map) => map.iter().map(|(key, node)| (key.clone(), node.to_json())).collect(),
+            Value::Map(map) => map
+                .iter()
+                .map(|(key, node)| (key.clone(), node.to_json()))
+                .collect(),
         }
     }
 
     /// Returns a node with another value at the same location.
     pub(crate) fn with(&self, value: impl Into<Value>) -> Node {
-        Node { value: value.into(), location: self.location.clone(), template: self.template.clone() }
+        Node {
+            value: value.into(),
+            location: self.location.clone(),
+            template: self.template.clone(),
+        }
     }
 
     /// Returns the string at a key, or an empty one.
@@ -130,11 +157,19 @@ impl Node {
     }
 
     pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut Node> {
-        if let Value::Map(map) = &mut self.value { map.get_mut(key) } else { None }
+        if let Value::Map(map) = &mut self.value {
+            map.get_mut(key)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn remove(&mut self, key: &str) -> Option<Node> {
-        if let Value::Map(map) = &mut self.value { map.remove(key) } else { None }
+        if let Value::Map(map) = &mut self.value {
+            map.remove(key)
+        } else {
+            None
+        }
     }
 
     /// Adds or replaces an entry. Null becomes a mapping; other values stay as they are.
@@ -177,8 +212,15 @@ impl Node {
             return vec![self];
         }
         let (step, rest) = pattern.split_once('.').unwrap_or((pattern, ""));
-        let children = if step == "*" { self.children_mut() } else { Vec::from_iter(self.get_mut(step)) };
-        children.into_iter().flat_map(|child| child.select(rest)).collect()
+        let children = if step == "*" {
+            self.children_mut()
+        } else {
+            Vec::from_iter(self.get_mut(step))
+        };
+        children
+            .into_iter()
+            .flat_map(|child| child.select(rest))
+            .collect()
     }
 
     /// Returns the items of a list, or the values of a mapping.
@@ -191,8 +233,14 @@ impl Node {
     }
 
     pub(crate) fn entries_mut(&mut self) -> impl Iterator<Item = (&str, &mut Node)> {
-        let map = if let Value::Map(map) = &mut self.value { Some(map) } else { None };
-        map.into_iter().flatten().map(|(key, node)| (key.as_str(), node))
+        let map = if let Value::Map(map) = &mut self.value {
+            Some(map)
+        } else {
+            None
+        };
+        map.into_iter()
+            .flatten()
+            .map(|(key, node)| (key.as_str(), node))
     }
 
     /// Removes the entries of a mapping for which `keep` returns false.
@@ -204,7 +252,8 @@ impl Node {
 
     /// Returns whether the value of a key is `true`.
     pub(crate) fn is_true(&self, key: &str) -> bool {
-        self.get(key).is_some_and(|node| node.value == Value::Bool(true))
+        self.get(key)
+            .is_some_and(|node| node.value == Value::Bool(true))
     }
 
     /// Returns an estimate of the memory that the node takes, in bytes.
@@ -221,8 +270,9 @@ fn format_float(value: f64) -> String {
         return if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
     }
     let scientific = format!("{value:e}");
-    let parts =
-        scientific.split_once('e').and_then(|(digits, power)| Some((digits, power.parse::<i32>().ok()?)));
+    let parts = scientific
+        .split_once('e')
+        .and_then(|(digits, power)| Some((digits, power.parse::<i32>().ok()?)));
     match parts {
         Some((digits, power)) if !(-4..6).contains(&power) => format!("{digits}e{power:+03}"),
         _ => value.to_string(),

@@ -19,7 +19,9 @@ pub trait Files {
 /// Files in memory, by their absolute paths.
 impl Files for BTreeMap<PathBuf, String> {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.get(path).map(|text| text.clone().into_bytes()).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.get(path)
+            .map(|text| text.clone().into_bytes())
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn is_file(&self, path: &Path) -> bool {
@@ -57,21 +59,41 @@ pub struct Options {
 impl Options {
     /// Returns the variables whose values no message may have: the generated ones and those of the cluster.
     pub(crate) fn hidden(&self) -> BTreeMap<String, String> {
-        self.fallbacks.clone().into_iter().chain(self.overrides.clone()).collect()
+        self.fallbacks
+            .clone()
+            .into_iter()
+            .chain(self.overrides.clone())
+            .collect()
     }
 
     /// Returns the files of `--env-file`, or else of `COMPOSE_ENV_FILES`.
     pub fn named_env_files(&self) -> Vec<PathBuf> {
-        match self.environment.get("COMPOSE_ENV_FILES").filter(|_| self.env_files.is_empty()) {
-            Some(list) => list.split(',').filter(|file| !file.is_empty()).map(PathBuf::from).collect(),
+        match self
+            .environment
+            .get("COMPOSE_ENV_FILES")
+            .filter(|_| self.env_files.is_empty())
+        {
+            Some(list) => list
+                .split(',')
+                .filter(|file| !file.is_empty())
+                .map(PathBuf::from)
+                .collect(),
             None => self.env_files.clone(),
         }
     }
 
     /// Returns the profiles of `--profile`, or else of `COMPOSE_PROFILES` in the variables of the project.
-    pub fn named_profiles<'a>(&'a self, variables: &'a BTreeMap<String, String>) -> BTreeSet<&'a str> {
+    pub fn named_profiles<'a>(
+        &'a self,
+        variables: &'a BTreeMap<String, String>,
+    ) -> BTreeSet<&'a str> {
         if self.profiles.is_empty() {
-            variables.get("COMPOSE_PROFILES").map_or("", String::as_str).split(',').map(str::trim).collect()
+            variables
+                .get("COMPOSE_PROFILES")
+                .map_or("", String::as_str)
+                .split(',')
+                .map(str::trim)
+                .collect()
         } else {
             self.profiles.iter().map(String::as_str).collect()
         }

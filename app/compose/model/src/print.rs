@@ -12,7 +12,9 @@ impl Project {
     pub fn to_json(&self) -> String {
         let mut root = self.source.clone();
         root.remove("models");
-        root.select("services.*").into_iter().for_each(match_docker_json);
+        root.select("services.*")
+            .into_iter()
+            .for_each(match_docker_json);
         for (key, section) in root.entries_mut() {
             prepare(section, PROJECT.child(key), &["#", "x-"]);
         }
@@ -41,9 +43,12 @@ fn prepare(node: &mut Node, expected: &Type, hidden: &[&str]) {
         node.retain(|key, _| !hidden.iter().any(|prefix| key.starts_with(prefix)));
     }
     if let Value::List(items) = &mut node.value {
-        items.iter_mut().for_each(|item| prepare(item, expected.child(""), hidden));
+        items
+            .iter_mut()
+            .for_each(|item| prepare(item, expected.child(""), hidden));
     }
-    node.entries_mut().for_each(|(key, child)| prepare(child, expected.child(key), hidden));
+    node.entries_mut()
+        .for_each(|(key, child)| prepare(child, expected.child(key), hidden));
 }
 
 /// Applies the peculiarities of Docker's JSON, some of which are not valid in a Compose file.
@@ -62,7 +67,10 @@ fn match_docker_json(service: &mut Node) {
         ("pre_stop.*", "command", Value::Null),
     ];
     for (pattern, key, value) in always_printed {
-        service.select(pattern).into_iter().for_each(|node| node.set_default(key, value.clone()));
+        service
+            .select(pattern)
+            .into_iter()
+            .for_each(|node| node.set_default(key, value.clone()));
     }
     for pattern in ["ulimits.*", "build.ulimits.*"] {
         for limit in service.select(pattern) {
@@ -80,12 +88,22 @@ fn match_docker_json(service: &mut Node) {
         }
     }
     for option in service.select("provider.options.*") {
-        let values = if option.items().is_empty() { std::slice::from_ref(option) } else { option.items() };
-        option.value = Vec::from_iter(values.iter().filter_map(|it| Some(it.with(it.scalar_text()?)))).into();
+        let values = if option.items().is_empty() {
+            std::slice::from_ref(option)
+        } else {
+            option.items()
+        };
+        option.value = Vec::from_iter(
+            values
+                .iter()
+                .filter_map(|it| Some(it.with(it.scalar_text()?))),
+        )
+        .into();
     }
     for ssh in service.select("build.ssh") {
-        let key =
-            |(id, path): (&str, &Node)| path.with(path.as_str().map_or(id.into(), |it| format!("{id}={it}")));
+        let key = |(id, path): (&str, &Node)| {
+            path.with(path.as_str().map_or(id.into(), |it| format!("{id}={it}")))
+        };
         ssh.value = Vec::from_iter(ssh.entries().map(key)).into();
     }
 }
@@ -100,7 +118,9 @@ fn write_collection(output: &mut String, node: &Node, indent: usize, mut is_inli
         output.push_str(&key.map_or_else(|| "-".to_owned(), |key| format!("{}:", quote(key))));
         let scalar = match &child.value {
             Value::String(text) => quote(&text.replace('$', "$$")),
-            _ if child.items().is_empty() && child.entries().next().is_none() => child.to_json().to_string(),
+            _ if child.items().is_empty() && child.entries().next().is_none() => {
+                child.to_json().to_string()
+            }
             _ => {
                 output.push(if key.is_some() { '\n' } else { ' ' });
                 write_collection(output, child, indent + 2, key.is_none());
@@ -115,16 +135,26 @@ fn write_collection(output: &mut String, node: &Node, indent: usize, mut is_inli
 /// Returns a string as a YAML scalar, in quotes unless every version of YAML reads it as that string.
 fn quote(text: &str) -> String {
     let is_plain = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
-        && text.chars().all(|it| it.is_ascii_alphanumeric() || "_-./:=@+".contains(it))
+        && text
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "_-./:=@+".contains(it))
         && !text.ends_with(':')
-        && !["y", "n", "yes", "no", "on", "off"].iter().any(|word| text.eq_ignore_ascii_case(word))
+        && !["y", "n", "yes", "no", "on", "off"]
+            .iter()
+            .any(|word| text.eq_ignore_ascii_case(word))
         && matches!(plain_scalar(text), Value::String(_));
     if is_plain {
         return text.to_owned();
     }
     let escape = |character: char| match character {
         '"' | '\\' | '\n' | '\t' => character.escape_default().to_string(),
-        '\0'..' ' | '\x7f'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
+        '\0'..' '
+        | '\x7f'..='\u{9f}'
+        | '\u{2028}'
+        | '\u{2029}'
+        | '\u{feff}'
+        | '\u{fffe}'
+        | '\u{ffff}' => {
             format!("\\u{:04x}", u32::from(character))
         }
         _ => character.to_string(),

@@ -100,13 +100,18 @@ pub struct Volume {
 impl Volume {
     /// Returns whether the driver's `o` has an option of `mount`, such as `ro`.
     pub fn has_mount_option(&self, name: &str) -> bool {
-        self.driver_opts.get("o").is_some_and(|all| all.split(',').any(|option| option.trim() == name))
+        self.driver_opts
+            .get("o")
+            .is_some_and(|all| all.split(',').any(|option| option.trim() == name))
     }
 
     /// Returns the `device` of a volume that is a bind mount.
     pub fn bound_device(&self) -> Option<&str> {
         let is_bind = self.has_mount_option("bind") || self.has_mount_option("rbind");
-        self.driver_opts.get("device").map(String::as_str).filter(|device| is_bind && !device.is_empty())
+        self.driver_opts
+            .get("device")
+            .map(String::as_str)
+            .filter(|device| is_bind && !device.is_empty())
     }
 }
 

@@ -40,7 +40,10 @@ pub(crate) enum Type {
     /// An object, or a string that stands for one with only this key.
     StringAs(&'static str, &'static Type),
     /// A value that a function converts or checks first.
-    Converted(fn(&mut Origin<'_, '_>, &mut Node) -> Result<()>, &'static Type),
+    Converted(
+        fn(&mut Origin<'_, '_>, &mut Node) -> Result<()>,
+        &'static Type,
+    ),
     /// A value for which a function prepares the earlier and the later value before they are merged.
     Merged(fn(&mut Node, &mut Node), &'static Type),
     /// A key that its object must have.
@@ -91,9 +94,10 @@ impl Type {
     pub fn child(&self, key: &str) -> &Type {
         match self.innermost() {
             Self::List(item, _) | Self::Map(item) => item,
-            Self::Object(fields) => {
-                fields.iter().find(|field| field.0 == key).map_or(&Self::Any, |field| &field.1)
-            }
+            Self::Object(fields) => fields
+                .iter()
+                .find(|field| field.0 == key)
+                .map_or(&Self::Any, |field| &field.1),
             _ => &Self::Any,
         }
     }
@@ -107,11 +111,17 @@ const SET: Type = Type::List(&Type::Text, Duplicates::Replaced(before_equals));
 const OPTIONS: Type = Type::Pairs(Nulls::Empty);
 const LABELS: Type = Type::Converted(syntax::pairs, &OPTIONS);
 const PATH: Type = Type::Converted(syntax::path, &Type::Text);
-const PATHS: Type = Type::Converted(syntax::string_as_list, &Type::List(&PATH, Duplicates::Allowed));
+const PATHS: Type = Type::Converted(
+    syntax::string_as_list,
+    &Type::List(&PATH, Duplicates::Allowed),
+);
 const COMPOSE_FILE: Type = Type::Converted(syntax::compose_file, &Type::Text);
 
 fn before_equals(item: &Node) -> String {
-    item.as_str().and_then(|text| text.split('=').next()).unwrap_or_default().to_owned()
+    item.as_str()
+        .and_then(|text| text.split('=').next())
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// Makes the later value replace the earlier one.

@@ -4,7 +4,10 @@
 //! bytes, and `$` is a literal character. A key that is unset, empty, false or 0 has its type's default, unless the
 //! difference has a meaning. Keys without a field are in [`Service::source`].
 
-#![allow(missing_docs, reason = "the Compose specification describes the fields")]
+#![allow(
+    missing_docs,
+    reason = "the Compose specification describes the fields"
+)]
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -116,7 +119,9 @@ pub struct Service {
 impl Service {
     /// Returns `scale`, or else `deploy.replicas`, or else 1.
     pub fn replicas(&self) -> i64 {
-        self.scale.or(self.deploy.as_ref().and_then(|deploy| deploy.replicas)).unwrap_or(1)
+        self.scale
+            .or(self.deploy.as_ref().and_then(|deploy| deploy.replicas))
+            .unwrap_or(1)
     }
 }
 
@@ -336,14 +341,23 @@ pub struct Ulimit {
 #[serde(untagged)]
 enum UlimitSyntax {
     Single(i64),
-    Both { soft: Option<i64>, hard: Option<i64> },
+    Both {
+        soft: Option<i64>,
+        hard: Option<i64>,
+    },
 }
 
 impl From<UlimitSyntax> for Ulimit {
     fn from(syntax: UlimitSyntax) -> Self {
         match syntax {
-            UlimitSyntax::Single(limit) => Self { soft: limit, hard: limit },
-            UlimitSyntax::Both { soft, hard } => Self { soft: soft.unwrap_or(0), hard: hard.unwrap_or(0) },
+            UlimitSyntax::Single(limit) => Self {
+                soft: limit,
+                hard: limit,
+            },
+            UlimitSyntax::Both { soft, hard } => Self {
+                soft: soft.unwrap_or(0),
+                hard: hard.unwrap_or(0),
+            },
         }
     }
 }

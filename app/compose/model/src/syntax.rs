@@ -31,8 +31,13 @@ pub(crate) fn string_as(node: &mut Node, key: &str) {
 }
 
 /// Replaces a list of strings by a mapping.
-fn list_as_map(node: &mut Node, mut entry: impl FnMut(&str, &Node) -> Result<(String, Value)>) -> Result<()> {
-    let Value::List(items) = &node.value else { return Ok(()) };
+fn list_as_map(
+    node: &mut Node,
+    mut entry: impl FnMut(&str, &Node) -> Result<(String, Value)>,
+) -> Result<()> {
+    let Value::List(items) = &node.value else {
+        return Ok(());
+    };
     let mut map = Map::new();
     for item in items {
         let (key, value) = entry(item_text(item)?, item)?;
@@ -43,7 +48,8 @@ fn list_as_map(node: &mut Node, mut entry: impl FnMut(&str, &Node) -> Result<(St
 }
 
 fn item_text(item: &Node) -> Result<&str> {
-    item.as_str().ok_or_else(|| Diagnostic::at(item, "each item must be a string; put it in quotes"))
+    item.as_str()
+        .ok_or_else(|| Diagnostic::at(item, "each item must be a string; put it in quotes"))
 }
 
 pub(crate) fn string_as_list(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
@@ -61,16 +67,26 @@ pub(crate) fn names(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
 /// Converts a list of `NAME=value` and `NAME`.
 pub(crate) fn pairs(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     list_as_map(node, |text, _| {
-        Ok(text.split_once('=').map_or((text.to_owned(), Value::Null), |it| (it.0.to_owned(), it.1.into())))
+        Ok(text
+            .split_once('=')
+            .map_or((text.to_owned(), Value::Null), |it| {
+                (it.0.to_owned(), it.1.into())
+            }))
     })
 }
 
 /// Like [`pairs`], for names of variables.
 pub(crate) fn variables(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     for item in node.items() {
-        let name = item.as_str().and_then(|text| text.split('=').next()).unwrap_or_default();
+        let name = item
+            .as_str()
+            .and_then(|text| text.split('=').next())
+            .unwrap_or_default();
         if name.ends_with(char::is_whitespace) {
-            return Err(Diagnostic::at(item, format!("the name {name:?} ends with a space; remove it")));
+            return Err(Diagnostic::at(
+                item,
+                format!("the name {name:?} ends with a space; remove it"),
+            ));
         }
     }
     pairs(origin, node)
@@ -85,20 +101,26 @@ pub(crate) fn started(at: &Node) -> Node {
 }
 
 pub(crate) fn dependencies(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    list_as_map(node, |name, item| Ok((name.to_owned(), started(item).value)))
+    list_as_map(node, |name, item| {
+        Ok((name.to_owned(), started(item).value))
+    })
 }
 
 pub(crate) fn command(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    let Some(text) = node.as_str() else { return Ok(()) };
+    let Some(text) = node.as_str() else {
+        return Ok(());
+    };
     let (words, operator) = split_until_operator(text).ok_or_else(|| {
-        let message = "a quote is not closed, or a parenthesis is not in quotes; correct it, or use a list";
+        let message =
+            "a quote is not closed, or a parenthesis is not in quotes; correct it, or use a list";
         Diagnostic::at(node, message)
     })?;
     if let Some(operator) = operator {
         let remedy = "for a shell, write sh -c '…'";
-        origin
-            .cx
-            .warn(&node.location, format!("the command ends before `{operator}`, as in Docker; {remedy}"));
+        origin.cx.warn(
+            &node.location,
+            format!("the command ends before `{operator}`, as in Docker; {remedy}"),
+        );
     }
     node.value = Vec::from_iter(words.into_iter().map(|word| node.with(word))).into();
     origin.cx.allocate(node.size(), &node.location)
@@ -119,12 +141,17 @@ pub(crate) fn hosts(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
         let (host, addresses) = text
             .split_once('=')
             .or_else(|| text.split_once(':'))
-            .ok_or_else(|| Diagnostic::at(item, format!("{text:?} has no address; write HOST=ADDRESS")))?;
+            .ok_or_else(|| {
+                Diagnostic::at(item, format!("{text:?} has no address; write HOST=ADDRESS"))
+            })?;
         pairs.extend(addresses.split(',').map(|address| (item, host, address)));
     }
     for (host, value) in node.entries() {
-        let addresses =
-            if let Value::List(items) = &value.value { items } else { std::slice::from_ref(value) };
+        let addresses = if let Value::List(items) = &value.value {
+            items
+        } else {
+            std::slice::from_ref(value)
+        };
         for address in addresses {
             pairs.push((address, host, item_text(address)?));
         }
@@ -132,7 +159,10 @@ pub(crate) fn hosts(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
     let mut list = Vec::new();
     for (item, host, address) in pairs {
         if host.is_empty() || host.contains([':', '=']) {
-            return Err(Diagnostic::at(item, format!("{host:?} is not a host name; write HOST=ADDRESS")));
+            return Err(Diagnostic::at(
+                item,
+                format!("{host:?} is not a host name; write HOST=ADDRESS"),
+            ));
         }
         let entry = item.with(format!("{host}={}", without_brackets(address)));
         origin.cx.allocate(entry.size(), &item.location)?;
@@ -145,7 +175,10 @@ pub(crate) fn hosts(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
 }
 
 fn without_brackets(address: &str) -> &str {
-    address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address)
+    address
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+        .unwrap_or(address)
 }
 
 pub(crate) fn gpus(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
@@ -157,7 +190,10 @@ pub(crate) fn gpus(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
 }
 
 pub(crate) fn device_count(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    if node.as_str().is_some_and(|text| text.eq_ignore_ascii_case("all")) {
+    if node
+        .as_str()
+        .is_some_and(|text| text.eq_ignore_ascii_case("all"))
+    {
         node.value = Value::Int(-1);
     }
     Ok(())
@@ -167,10 +203,17 @@ pub(crate) fn pull_policy(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()>
     match node.as_str() {
         Some("if_not_present") => node.value = "missing".into(),
         None | Some("always" | "never" | "build" | "missing" | "refresh" | "daily" | "weekly") => {}
-        Some(text) if text.strip_prefix("every_").and_then(parse_compose_duration).is_some() => {}
+        Some(text)
+            if text
+                .strip_prefix("every_")
+                .and_then(parse_compose_duration)
+                .is_some() => {}
         Some(text) => {
             let known = "always, never, build, missing, daily, weekly or every_DURATION";
-            return Err(Diagnostic::at(node, format!("{text:?} is not a pull policy; use {known}")));
+            return Err(Diagnostic::at(
+                node,
+                format!("{text:?} is not a pull policy; use {known}"),
+            ));
         }
     }
     Ok(())
@@ -178,7 +221,8 @@ pub(crate) fn pull_policy(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()>
 
 pub(crate) fn container_name(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     let is_name = |pair: &[u8]| {
-        pair[0].is_ascii_alphanumeric() && (pair[1].is_ascii_alphanumeric() || b"_.-".contains(&pair[1]))
+        pair[0].is_ascii_alphanumeric()
+            && (pair[1].is_ascii_alphanumeric() || b"_.-".contains(&pair[1]))
     };
     match node.as_str() {
         Some(name) if !name.as_bytes().windows(2).any(is_name) => Err(Diagnostic::at(
@@ -191,12 +235,18 @@ pub(crate) fn container_name(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<
 
 /// Converts `external: {name: NAME}` of a network, volume, secret or config.
 pub(crate) fn external_name(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    let Some(external) = node.get("external").filter(|external| external.as_map().is_some()) else {
+    let Some(external) = node
+        .get("external")
+        .filter(|external| external.as_map().is_some())
+    else {
         return Ok(());
     };
     if let Some(name) = external.get("name").cloned() {
         if node.get("name").is_some_and(|other| *other != name) {
-            return Err(Diagnostic::at(&name, "`name` and `external.name` differ; keep only `name`"));
+            return Err(Diagnostic::at(
+                &name,
+                "`name` and `external.name` differ; keep only `name`",
+            ));
         }
         node.insert("name", name);
     }
@@ -206,19 +256,27 @@ pub(crate) fn external_name(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<(
 
 /// Returns whether a path is absolute on Unix or on Windows. The engine need not run on the client's system.
 fn is_absolute(path: &str) -> bool {
-    matches!(path.as_bytes(), [b'/', ..] | [b'\\', b'\\', ..] | [_, b':', b'/' | b'\\', ..])
+    matches!(
+        path.as_bytes(),
+        [b'/', ..] | [b'\\', b'\\', ..] | [_, b':', b'/' | b'\\', ..]
+    )
 }
 
 /// Makes a path on the client absolute.
 pub(crate) fn path(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    let Some(text) = node.as_str().filter(|text| !is_absolute(text)) else { return Ok(()) };
-    let home = ["HOME", "USERPROFILE"].iter().find_map(|name| origin.cx.options.environment.get(*name));
+    let Some(text) = node.as_str().filter(|text| !is_absolute(text)) else {
+        return Ok(());
+    };
+    let home = ["HOME", "USERPROFILE"]
+        .iter()
+        .find_map(|name| origin.cx.options.environment.get(*name));
     let absolute = match (text.strip_prefix('~'), home) {
         (Some(rest), Some(home)) => join(Path::new(home), rest.trim_start_matches(['/', '\\'])),
         (Some(_), None) => {
-            origin
-                .cx
-                .warn(&node.location, "`~` is taken as the name of a directory, because HOME is not set");
+            origin.cx.warn(
+                &node.location,
+                "`~` is taken as the name of a directory, because HOME is not set",
+            );
             join(origin.directory, text)
         }
         (None, _) => join(origin.directory, text),
@@ -234,7 +292,9 @@ pub(crate) fn is_remote(text: &str) -> bool {
 
 /// Like [`path`], for a build context, which can also be remote or a service.
 pub(crate) fn build_context(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    let is_path = node.as_str().is_some_and(|text| !is_remote(text) && !text.starts_with("service:"));
+    let is_path = node
+        .as_str()
+        .is_some_and(|text| !is_remote(text) && !text.starts_with("service:"));
     if is_path { path(origin, node) } else { Ok(()) }
 }
 

@@ -2,7 +2,9 @@
 
 /// Parses a size in Docker's syntax, such as `512m`. A whole number without a unit can be negative: -1 means no limit.
 pub fn parse_bytes(text: &str) -> Option<i64> {
-    text.parse().ok().or_else(|| formats::units::parse_size(text)?.try_into().ok())
+    text.parse()
+        .ok()
+        .or_else(|| formats::units::parse_size(text)?.try_into().ok())
 }
 
 /// Readers of the normalized values, for `deserialize_with`.
@@ -16,7 +18,9 @@ pub(crate) mod de {
         parse: fn(&str) -> Option<T>,
     ) -> Result<Option<T>, D::Error> {
         let text = String::deserialize(from)?;
-        parse(&text).map(Some).ok_or_else(|| D::Error::custom(format!("invalid value {text:?}")))
+        parse(&text)
+            .map(Some)
+            .ok_or_else(|| D::Error::custom(format!("invalid value {text:?}")))
     }
 
     pub fn bytes<'de, D: Deserializer<'de>>(from: D) -> Result<Option<i64>, D::Error> {
@@ -33,7 +37,11 @@ pub(crate) mod de {
 
     pub fn hosts<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<(String, String)>, D::Error> {
         let hosts = Vec::<String>::deserialize(from)?;
-        Ok(hosts.iter().filter_map(|it| it.split_once('=')).map(|it| (it.0.into(), it.1.into())).collect())
+        Ok(hosts
+            .iter()
+            .filter_map(|it| it.split_once('='))
+            .map(|it| (it.0.into(), it.1.into()))
+            .collect())
     }
 }
 
@@ -45,6 +53,9 @@ mod tests {
     fn sizes_are_powers_of_1024() {
         let sizes = ["-1", "7b", "1k", "1.5 MB", "2GiB"].map(parse_bytes);
         assert_eq!(sizes, [-1, 7, 1024, 3 << 19, 2 << 30].map(Some));
-        assert_eq!(["", "m", "-1m", "1Gi", "1x", "1bb", "99999999p"].map(parse_bytes), [None; 7]);
+        assert_eq!(
+            ["", "m", "-1m", "1Gi", "1x", "1bb", "99999999p"].map(parse_bytes),
+            [None; 7]
+        );
     }
 }

@@ -54,19 +54,27 @@ pub enum Entry {
 pub fn render(template: &str, variables: &BTreeMap<String, String>) -> Result<String, Diagnostic> {
     let options = Options::default();
     let files = BTreeMap::<PathBuf, String>::new();
-    substitute(&mut Context::new(&options, &files), template, &[variables], &Location::default())
+    substitute(
+        &mut Context::new(&options, &files),
+        template,
+        &[variables],
+        &Location::default(),
+    )
 }
 
 /// Returns the origin of a value of `environment`.
 pub(crate) fn entry(cx: &mut Context<'_>, key: &str, node: &Node, variables: &Variables) -> Entry {
-    let Some(written) = node.template.as_deref() else { return Entry::Literal };
+    let Some(written) = node.template.as_deref() else {
+        return Entry::Literal;
+    };
     if written.is_empty() {
         return Entry::Variable;
     }
 
     // An item of a list begins with its key. Another result means that an included project has its own variables.
     let candidates = [written.strip_prefix(&format!("{key}=")), Some(written)];
-    let gives_value = |text: &&str| render(text, variables).is_ok_and(|it| node.as_str() == Some(&it));
+    let gives_value =
+        |text: &&str| render(text, variables).is_ok_and(|it| node.as_str() == Some(&it));
     match candidates.into_iter().flatten().find(gives_value) {
         Some(template) => Entry::Template(template.to_owned()),
         None => {
@@ -95,7 +103,10 @@ impl Usage {
     /// Returns the variables that the project names.
     pub fn names(&self) -> BTreeSet<String> {
         let entries = self.services.values().flat_map(|it| &it.entries);
-        entries.flat_map(|(key, entry)| entry.names(key)).chain(self.elsewhere.iter().cloned()).collect()
+        entries
+            .flat_map(|(key, entry)| entry.names(key))
+            .chain(self.elsewhere.iter().cloned())
+            .collect()
     }
 
     /// Adds the local values of the variables that the project names.
@@ -111,7 +122,10 @@ impl Usage {
             }
 
             self.values.insert(name.clone(), value.clone());
-            if !options.environment.contains_key(name) && name != "PWD" && name != "COMPOSE_PROJECT_NAME" {
+            if !options.environment.contains_key(name)
+                && name != "PWD"
+                && name != "COMPOSE_PROJECT_NAME"
+            {
                 self.from_files.insert(name.clone(), value.clone());
             }
         }

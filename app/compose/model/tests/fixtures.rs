@@ -66,7 +66,10 @@ struct Case {
 }
 
 fn shop() -> Options {
-    Options { current_directory: "/shop".into(), ..Options::default() }
+    Options {
+        current_directory: "/shop".into(),
+        ..Options::default()
+    }
 }
 
 fn cases() -> Vec<Case> {
@@ -81,34 +84,59 @@ fn cases() -> Vec<Case> {
             match (word, word.split_once('=')) {
                 ("--env-file", _) => options.env_files.extend(words.next().map(PathBuf::from)),
                 ("--profile", _) => options.profiles.extend(words.next().map(String::from)),
-                (_, Some((name, value))) => _ = options.environment.insert(name.into(), value.into()),
+                (_, Some((name, value))) => {
+                    _ = options.environment.insert(name.into(), value.into())
+                }
                 _ => options.services.push(word.into()),
             }
         }
         let files = sections.map(|file| file.split_once('\n').unwrap());
-        let files = files.map(|(path, text)| (Path::new("/shop").join(path), format!("{text}\n"))).collect();
-        Case { title, options, files, expected }
+        let files = files
+            .map(|(path, text)| (Path::new("/shop").join(path), format!("{text}\n")))
+            .collect();
+        Case {
+            title,
+            options,
+            files,
+            expected,
+        }
     };
-    FIXTURES.iter().flat_map(|text| text[4..].split("\n=== ")).map(case).collect()
+    FIXTURES
+        .iter()
+        .flat_map(|text| text[4..].split("\n=== "))
+        .map(case)
+        .collect()
 }
 
 fn load_text(text: &str) -> Result<Project, Diagnostic> {
-    load(&shop(), &BTreeMap::from([("/shop/compose.yaml".into(), text.to_owned())]))
+    load(
+        &shop(),
+        &BTreeMap::from([("/shop/compose.yaml".into(), text.to_owned())]),
+    )
 }
 
 /// Returns the warnings and the values of a project, except for those that every project has.
 fn describe(project: &Project) -> String {
-    let mut lines = Vec::from_iter(project.warnings.iter().map(|warning| format!("warning: {warning}\n")));
+    let mut lines = Vec::from_iter(
+        project
+            .warnings
+            .iter()
+            .map(|warning| format!("warning: {warning}\n")),
+    );
     lines.extend((project.name != "shop").then(|| format!("name: {}\n", project.name)));
     let printed: Value = serde_json::from_str(&project.to_json()).unwrap();
-    let entries = |value: &Value| BTreeMap::from_iter(value.as_object().cloned().unwrap_or_default());
+    let entries =
+        |value: &Value| BTreeMap::from_iter(value.as_object().cloned().unwrap_or_default());
     for (name, service) in entries(&printed["services"]) {
-        let keys =
-            entries(&service).into_iter().filter(|it| !it.1.is_null() && it.1 != json!({"default": null}));
+        let keys = entries(&service)
+            .into_iter()
+            .filter(|it| !it.1.is_null() && it.1 != json!({"default": null}));
         lines.extend(keys.map(|(key, value)| format!("{name}.{key}: {value}\n")));
     }
     for section in ["networks", "volumes", "secrets", "configs"] {
-        let named = entries(&printed[section]).into_iter().filter(|(name, _)| name != "default");
+        let named = entries(&printed[section])
+            .into_iter()
+            .filter(|(name, _)| name != "default");
         lines.extend(named.map(|(name, value)| format!("{section}.{name}: {value}\n")));
     }
     lines.concat()
@@ -116,20 +144,38 @@ fn describe(project: &Project) -> String {
 
 #[test]
 fn projects_load_as_in_docker() {
-    for Case { title, options, files, expected } in cases() {
-        let found =
-            load(&options, &files).map_or_else(|error| format!("error: {error}\n"), |it| describe(&it));
+    for Case {
+        title,
+        options,
+        files,
+        expected,
+    } in cases()
+    {
+        let found = load(&options, &files)
+            .map_or_else(|error| format!("error: {error}\n"), |it| describe(&it));
         assert_eq!(found, expected, "{title}");
     }
 }
 
 #[test]
 fn the_printed_yaml_is_the_same_project() {
-    for Case { title, mut options, mut files, .. } in cases() {
-        let Ok(project) = load(&options, &files) else { continue };
+    for Case {
+        title,
+        mut options,
+        mut files,
+        ..
+    } in cases()
+    {
+        let Ok(project) = load(&options, &files) else {
+            continue;
+        };
         files.insert("/shop/printed.yaml".into(), project.to_yaml());
         (options.files, options.profiles) = (vec!["printed.yaml".into()], vec!["*".into()]);
-        assert_eq!(load(&options, &files).map(|it| it.to_json()), Ok(project.to_json()), "{title}");
+        assert_eq!(
+            load(&options, &files).map(|it| it.to_json()),
+            Ok(project.to_json()),
+            "{title}"
+        );
     }
 }
 
@@ -160,23 +206,64 @@ secrets:
         Vec::from_iter(web.volumes.iter().map(|it| it.relative_source.clone())),
         [Some("./data".into()), None]
     );
-    assert_eq!(web.source.find(&["ports", "1", "mode"]).unwrap().location.to_string(), "compose.yaml:7");
-    assert_eq!((web.secrets[0].mode, project.secrets["token"].content.as_deref()), (Some(0o440), Some("a")));
-    assert_eq!(web.healthcheck.as_ref().unwrap().interval, Some(Duration::from_secs(60)));
+    assert_eq!(
+        web.source
+            .find(&["ports", "1", "mode"])
+            .unwrap()
+            .location
+            .to_string(),
+        "compose.yaml:7"
+    );
+    assert_eq!(
+        (
+            web.secrets[0].mode,
+            project.secrets["token"].content.as_deref()
+        ),
+        (Some(0o440), Some("a"))
+    );
+    assert_eq!(
+        web.healthcheck.as_ref().unwrap().interval,
+        Some(Duration::from_secs(60))
+    );
     assert!(web.depends_on.is_empty() && project.disabled_services.contains("debug"));
-    assert_eq!(web.source.get("x-orlop").unwrap().to_json(), json!({"port": 80}));
+    assert_eq!(
+        web.source.get("x-orlop").unwrap().to_json(),
+        json!({"port": 80})
+    );
 }
 
 #[test]
 fn files_and_name_are_found_from_a_subdirectory_without_a_valid_project() {
-    let files =
-        BTreeMap::from([("/My Shop/compose.yml".into(), "services: {web: {image: '${A:?}'}}".to_owned())]);
-    let options = Options { current_directory: "/My Shop/src".into(), ..Options::default() };
-    assert_eq!(find_files(&options, &files), Ok(vec!["/My Shop/compose.yml".into()]));
+    let files = BTreeMap::from([(
+        "/My Shop/compose.yml".into(),
+        "services: {web: {image: '${A:?}'}}".to_owned(),
+    )]);
+    let options = Options {
+        current_directory: "/My Shop/src".into(),
+        ..Options::default()
+    };
+    assert_eq!(
+        find_files(&options, &files),
+        Ok(vec!["/My Shop/compose.yml".into()])
+    );
     assert_eq!(project_name(&options, &files).as_deref(), Ok("myshop"));
-    assert!(project_name(&Options { project_name: Some("Shop".into()), ..options }, &files).is_err());
+    assert!(
+        project_name(
+            &Options {
+                project_name: Some("Shop".into()),
+                ..options
+            },
+            &files
+        )
+        .is_err()
+    );
     assert_eq!(find_files(&shop(), &files), Ok(Vec::new()));
-    assert!(load(&shop(), &files).unwrap_err().message.starts_with("no compose.yaml in /shop"));
+    assert!(
+        load(&shop(), &files)
+            .unwrap_err()
+            .message
+            .starts_with("no compose.yaml in /shop")
+    );
 }
 
 #[test]
@@ -187,18 +274,40 @@ fn memory_and_depth_are_limited() {
     let large = format!("x-0: &a0 {}\n", "x".repeat(1 << 16));
     let chain = "services:\n  s0: {image: a}\n";
     for (text, message) in [
-        (repeated(&large, |new, old| format!("x-{new}: &a{new} [*a{old}, *a{old}]\n")), "128 MiB"),
-        (repeated("x-0: &a0 a\n", |new, old| format!("x-{new}: &a{new} [*a{old}]\n")), "nested"),
-        (repeated(chain, |new, old| format!("  s{new}: {{extends: s{old}}}\n")), "chain"),
-        (format!("x-a: {}{}", "[".repeat(200), "]".repeat(200)), "nested"),
-        (format!("x-a: {}{}", "${A:-".repeat(200), "}".repeat(200)), "nested"),
+        (
+            repeated(&large, |new, old| {
+                format!("x-{new}: &a{new} [*a{old}, *a{old}]\n")
+            }),
+            "128 MiB",
+        ),
+        (
+            repeated("x-0: &a0 a\n", |new, old| {
+                format!("x-{new}: &a{new} [*a{old}]\n")
+            }),
+            "nested",
+        ),
+        (
+            repeated(chain, |new, old| format!("  s{new}: {{extends: s{old}}}\n")),
+            "chain",
+        ),
+        (
+            format!("x-a: {}{}", "[".repeat(200), "]".repeat(200)),
+            "nested",
+        ),
+        (
+            format!("x-a: {}{}", "${A:-".repeat(200), "}".repeat(200)),
+            "nested",
+        ),
         ("#".repeat(MAX_FILE_SIZE + 1), "4 MiB"),
     ] {
         let error = load_text(&text).unwrap_err();
         assert!(error.message.contains(message), "{error}");
     }
-    let variables = repeated("A0=aaaaaaaa\n", |new, old| format!("A{new}=$A{old}$A{old}\n"));
-    let error = find_files(&shop(), &BTreeMap::from([("/shop/.env".into(), variables)])).unwrap_err();
+    let variables = repeated("A0=aaaaaaaa\n", |new, old| {
+        format!("A{new}=$A{old}$A{old}\n")
+    });
+    let error =
+        find_files(&shop(), &BTreeMap::from([("/shop/.env".into(), variables)])).unwrap_err();
     assert!(error.message.contains("128 MiB"), "{error}");
 }
 

@@ -16,8 +16,15 @@ use crate::namespace::{StoredObject, remove};
 
 /// API groups whose objects are copied. Those of others, such as routes and custom resources, can name hosts or storage
 /// of the original.
-const COPIED_GROUPS: [&str; 7] =
-    ["", "apps", "autoscaling", "batch", "policy", "rbac.authorization.k8s.io", "resource.k8s.io"];
+const COPIED_GROUPS: [&str; 7] = [
+    "",
+    "apps",
+    "autoscaling",
+    "batch",
+    "policy",
+    "rbac.authorization.k8s.io",
+    "resource.k8s.io",
+];
 /// Fields of the spec of a Service that publish it.
 const PUBLISHING_FIELDS: [&str; 7] = [
     "allocateLoadBalancerNodePorts",
@@ -51,7 +58,9 @@ pub(super) fn add_claim(
     name: &str,
 ) {
     if selection.namespace == selection.source_namespace && name == claim.name() {
-        selection.objects.extend(volume.into_iter().chain([claim]).cloned());
+        selection
+            .objects
+            .extend(volume.into_iter().chain([claim]).cloned());
         return;
     }
 
@@ -64,10 +73,15 @@ pub(super) fn add_claim(
 
     // A repeated command finds the file of an interrupted one by this name.
     let source = claim.text("/spec/volumeName");
-    let volume_name = format!("pvc-{}", &digest(&json!([source, selection.namespace, name]))[..32]);
+    let volume_name = format!(
+        "pvc-{}",
+        &digest(&json!([source, selection.namespace, name]))[..32]
+    );
     if !source.is_empty() {
         copy.object["spec"]["volumeName"] = json!(volume_name);
-        selection.sources.insert(volume_name.clone(), source.to_owned());
+        selection
+            .sources
+            .insert(volume_name.clone(), source.to_owned());
     }
     selection.objects.push(copy);
 
@@ -99,9 +113,9 @@ pub(super) fn add_app(
             let name = object.name();
             let is_needed = (kind == ServiceAccount::KIND && name == "default")
                 || (kind == Secret::KIND && spec.secrets.iter().any(|it| it == name))
-                || users
-                    .iter()
-                    .any(|it| refers_to(&it["spec"], name) || refers_to(&it["imagePullSecrets"], name));
+                || users.iter().any(|it| {
+                    refers_to(&it["spec"], name) || refers_to(&it["imagePullSecrets"], name)
+                });
             if is_needed && spec.entry(&ObjectId::of(&object.object)).is_none() {
                 users.push(object.object.clone());
                 let mut copy = selection.copy_of(object);
@@ -113,7 +127,11 @@ pub(super) fn add_app(
 
     let content = json!(spec.objects).to_string();
     for image in stored.iter().filter(|it| it.is_image()) {
-        let repository = format!("{HOST}/{}/{}", image.namespace(), image.text("/spec/repository"));
+        let repository = format!(
+            "{HOST}/{}/{}",
+            image.namespace(),
+            image.text("/spec/repository")
+        );
         if content.contains(&repository) {
             selection.objects.push(selection.copy_of(image));
         }
@@ -121,7 +139,8 @@ pub(super) fn add_app(
 
     spec.objects.retain_mut(|entry| {
         let id = ObjectId::of(entry);
-        let is_copied = COPIED_GROUPS.contains(&id.group.as_str()) || id.kind == NetworkPolicy::KIND;
+        let is_copied =
+            COPIED_GROUPS.contains(&id.group.as_str()) || id.kind == NetworkPolicy::KIND;
         let original = entry.clone();
         let change = if is_copied {
             isolate(entry)
@@ -129,7 +148,9 @@ pub(super) fn add_app(
             "is left out; give the copy its own hostnames and operators"
         };
         if !is_copied || *entry != original {
-            selection.warnings.push(format!("in the copy, {id} {change}"));
+            selection
+                .warnings
+                .push(format!("in the copy, {id} {change}"));
         }
         is_copied
     });
@@ -140,11 +161,21 @@ pub(super) fn add_app(
     );
 
     // The annotations of the original are left out: with them, the next deployment would take its hostnames.
-    let mut object =
-        json!(App::new(name, AppSpec { rollback_to: None, retry: None, stop_jobs: false, ..spec }));
+    let mut object = json!(App::new(
+        name,
+        AppSpec {
+            rollback_to: None,
+            retry: None,
+            stop_jobs: false,
+            ..spec
+        }
+    ));
     selection.rename(&mut object);
     object["metadata"]["namespace"] = json!(selection.namespace);
-    selection.objects.push(StoredObject { resource: "apps".to_owned(), object });
+    selection.objects.push(StoredObject {
+        resource: "apps".to_owned(),
+        object,
+    });
     Ok(())
 }
 
@@ -163,7 +194,11 @@ fn isolate(entry: &mut Value) -> &'static str {
             remove(entry, "/spec", &["clusterIP", "clusterIPs"]);
         }
         remove(entry, "/spec", &PUBLISHING_FIELDS);
-        remove(entry, "/metadata/annotations", &["external-dns.alpha.kubernetes.io/hostname"]);
+        remove(
+            entry,
+            "/metadata/annotations",
+            &["external-dns.alpha.kubernetes.io/hostname"],
+        );
         items_mut(entry, "/spec/ports").for_each(|port| remove(port, "", &["nodePort"]));
         return "is not published; reach it with `orlop port-forward`";
     }
@@ -188,15 +223,24 @@ fn isolate_pod(pod: &mut Value) {
 
     let written = written_locations(&json!({"spec": pod}));
     for volume in items_mut(pod, "/volumes") {
-        if Location::of(volume).is_some_and(|it| written.contains(&it) && !matches!(it, Location::Claim(_))) {
+        if Location::of(volume)
+            .is_some_and(|it| written.contains(&it) && !matches!(it, Location::Claim(_)))
+        {
             *volume = json!({"name": volume["name"], "emptyDir": {}});
         }
     }
 }
 
 /// Returns the items of the array at a JSON pointer; none if it is missing.
-fn items_mut<'a>(value: &'a mut Value, pointer: &'static str) -> impl Iterator<Item = &'a mut Value> {
-    value.pointer_mut(pointer).and_then(Value::as_array_mut).into_iter().flatten()
+fn items_mut<'a>(
+    value: &'a mut Value,
+    pointer: &'static str,
+) -> impl Iterator<Item = &'a mut Value> {
+    value
+        .pointer_mut(pointer)
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
 }
 
 // === impl Selection ===
@@ -205,7 +249,11 @@ impl Selection {
     /// Returns an object in the namespace of the copy, without its owners.
     fn copy_of(&self, stored: &StoredObject) -> StoredObject {
         let mut copy = stored.clone();
-        remove(&mut copy.object, "/metadata", &["ownerReferences", "managedFields"]);
+        remove(
+            &mut copy.object,
+            "/metadata",
+            &["ownerReferences", "managedFields"],
+        );
         self.rename(&mut copy.object);
         copy
     }
@@ -247,7 +295,11 @@ impl Selection {
 
     /// Returns a text with the names of the copy's images, Services and ServiceAccounts.
     fn renamed(&self, text: &str) -> String {
-        let Self { source_namespace: from, namespace: to, .. } = self;
+        let Self {
+            source_namespace: from,
+            namespace: to,
+            ..
+        } = self;
         if let Some(repository) = text.strip_prefix(&format!("{HOST}/{from}/")) {
             return format!("{HOST}/{to}/{repository}");
         }
@@ -260,7 +312,9 @@ impl Selection {
         let mut renamed = String::new();
         for part in text.split_inclusive(is_separator) {
             let host = part.trim_end_matches(is_separator);
-            let prefix = host.strip_suffix(from.as_str()).and_then(|it| it.strip_suffix('.'));
+            let prefix = host
+                .strip_suffix(from.as_str())
+                .and_then(|it| it.strip_suffix('.'));
             let service = prefix.and_then(|it| it.rsplit('.').next());
             match prefix.filter(|_| self.services.iter().any(|it| Some(it.as_str()) == service)) {
                 Some(prefix) => renamed.push_str(&format!("{prefix}.{to}{}", &part[host.len()..])),
@@ -270,6 +324,9 @@ impl Selection {
 
         renamed
             .replace(&format!(".{from}.svc"), &format!(".{to}.svc"))
-            .replace(&format!("system:serviceaccount:{from}:"), &format!("system:serviceaccount:{to}:"))
+            .replace(
+                &format!("system:serviceaccount:{from}:"),
+                &format!("system:serviceaccount:{to}:"),
+            )
     }
 }

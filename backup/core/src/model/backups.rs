@@ -19,8 +19,9 @@ impl World {
         }
         let index = catalog::newest(&self.manifests(), wanted).map_err(|_| Stop::Refused)?;
         let chosen = &self.backups[index];
-        let is_later =
-            |it: &Backup| it.manifest.cluster == chosen.manifest.cluster && it.number > chosen.number;
+        let is_later = |it: &Backup| {
+            it.manifest.cluster == chosen.manifest.cluster && it.number > chosen.number
+        };
         require(
             !self.backups.iter().any(is_later),
             Stop::Violation("the default backup is not the newest one"),
@@ -29,10 +30,20 @@ impl World {
     }
 
     pub fn back_up(&mut self, keep: usize) -> Outcome {
-        let mut manifest = Manifest { cluster: self.cluster.clone(), ..Manifest::default() };
+        let mut manifest = Manifest {
+            cluster: self.cluster.clone(),
+            ..Manifest::default()
+        };
         for (claim, volume) in self.objects.clone() {
-            let Some(data) = self.live_data(claim).filter(|_| volume.moving_from.is_none()) else {
-                manifest.add_failure(&volume.id.to_string(), "it cannot be read", &self.manifests());
+            let Some(data) = self
+                .live_data(claim)
+                .filter(|_| volume.moving_from.is_none())
+            else {
+                manifest.add_failure(
+                    &volume.id.to_string(),
+                    "it cannot be read",
+                    &self.manifests(),
+                );
                 continue;
             };
             self.effect()?;
@@ -52,29 +63,55 @@ impl World {
             manifest.volumes.insert(volume.id.to_string(), data);
         }
         self.effect()?;
-        for (name, data) in manifest.volumes.iter().filter(|(name, _)| !manifest.failed.contains_key(*name)) {
-            self.last_good.insert((self.cluster.clone(), name.clone()), data.tree.clone());
+        for (name, data) in manifest
+            .volumes
+            .iter()
+            .filter(|(name, _)| !manifest.failed.contains_key(*name))
+        {
+            self.last_good
+                .insert((self.cluster.clone(), name.clone()), data.tree.clone());
         }
-        let position = catalog::next_position(self.backups.last().map(|it| it.position), self.clock);
+        let position =
+            catalog::next_position(self.backups.last().map(|it| it.position), self.clock);
         let number = self.next_number();
-        self.backups.push(Backup { number, position, manifest, objects: self.objects.clone() });
+        self.backups.push(Backup {
+            number,
+            position,
+            manifest,
+            objects: self.objects.clone(),
+        });
         // The order of equal positions is undefined.
-        self.backups.sort_by_key(|it| (it.position, u64::MAX - it.number));
+        self.backups
+            .sort_by_key(|it| (it.position, u64::MAX - it.number));
         let pruned = self.prune(keep);
         let is_kept = self.backups.iter().any(|it| it.number == number);
-        require(is_kept, Stop::Violation("retention has deleted the backup that was just made")).and(pruned)
+        require(
+            is_kept,
+            Stop::Violation("retention has deleted the backup that was just made"),
+        )
+        .and(pruned)
     }
 
     pub fn prune(&mut self, keep: usize) -> Outcome {
         let is_intact = |_: &str, data: &VolumeBackup| self.snapshots.contains_key(&data.tree);
-        let verdicts =
-            retention::decide(&self.manifests(), &self.cluster, keep.try_into().unwrap(), is_intact);
-        for (index, _) in
-            verdicts.iter().enumerate().rev().filter(|(_, verdict)| **verdict == Verdict::Expired)
+        let verdicts = retention::decide(
+            &self.manifests(),
+            &self.cluster,
+            keep.try_into().unwrap(),
+            is_intact,
+        );
+        for (index, _) in verdicts
+            .iter()
+            .enumerate()
+            .rev()
+            .filter(|(_, verdict)| **verdict == Verdict::Expired)
         {
             self.effect()?;
             let is_own = self.backups.remove(index).manifest.cluster == self.cluster;
-            require(is_own, Stop::Violation("retention has deleted a backup of another cluster"))?;
+            require(
+                is_own,
+                Stop::Violation("retention has deleted a backup of another cluster"),
+            )?;
         }
         self.free_space()
     }
@@ -82,15 +119,20 @@ impl World {
     pub fn delete_backup(&mut self, pick: usize) -> Outcome {
         let index = self.select(Some(pick), Wanted::default())?;
         let is_intact = |_: &str, data: &VolumeBackup| self.snapshots.contains_key(&data.tree);
-        require(retention::losses(&self.manifests(), &[index].into(), is_intact).is_empty(), Stop::Refused)?;
+        require(
+            retention::losses(&self.manifests(), &[index].into(), is_intact).is_empty(),
+            Stop::Refused,
+        )?;
         self.effect()?;
         self.backups.remove(index);
         self.free_space()
     }
 
     fn free_space(&mut self) -> Outcome {
-        let needed: BTreeSet<_> =
-            retention::needed_trees(&self.manifests()).into_iter().map(str::to_owned).collect();
+        let needed: BTreeSet<_> = retention::needed_trees(&self.manifests())
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
         self.effect()?;
         self.snapshots.retain(|tree, _| needed.contains(tree));
         Ok(())
@@ -98,16 +140,28 @@ impl World {
 
     /// Checks that each backup has its data, and that the newest backup of each volume has its last good data.
     pub fn check_backups(&self) -> Outcome {
-        let mut trees = self.backups.iter().flat_map(|it| it.manifest.volumes.values()).map(|it| &it.tree);
+        let mut trees = self
+            .backups
+            .iter()
+            .flat_map(|it| it.manifest.volumes.values())
+            .map(|it| &it.tree);
         require(
             trees.all(|tree| self.snapshots.contains_key(tree)),
             Stop::Violation("a backup lacks its data"),
         )?;
         for ((cluster, volume), tree) in &self.last_good {
-            let own = self.backups.iter().filter(|it| it.manifest.cluster == *cluster);
-            let newest = own.filter_map(|it| Some((it.number, &it.manifest.volumes.get(volume)?.tree))).max();
+            let own = self
+                .backups
+                .iter()
+                .filter(|it| it.manifest.cluster == *cluster);
+            let newest = own
+                .filter_map(|it| Some((it.number, &it.manifest.volumes.get(volume)?.tree)))
+                .max();
             let is_kept = newest.is_some_and(|(_, found)| found == tree);
-            require(is_kept, Stop::Violation("the last good backup of a volume is lost"))?;
+            require(
+                is_kept,
+                Stop::Violation("the last good backup of a volume is lost"),
+            )?;
         }
         Ok(())
     }

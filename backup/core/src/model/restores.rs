@@ -24,7 +24,8 @@ struct Plan {
 
 fn claim_object(name: &str, volume: &Volume) -> PersistentVolumeClaim {
     let mut claim = PersistentVolumeClaim::default();
-    (claim.metadata.namespace, claim.metadata.name) = (Some(NAMESPACE.to_owned()), Some(name.to_owned()));
+    (claim.metadata.namespace, claim.metadata.name) =
+        (Some(NAMESPACE.to_owned()), Some(name.to_owned()));
     claim.spec.get_or_insert_default().volume_name = Some(volume.id.to_string());
     claim
 }
@@ -33,12 +34,23 @@ fn volume_object(claim: &str, volume: &Volume) -> PersistentVolume {
     let mut object = PersistentVolume::default();
     object.metadata.name = Some(volume.id.to_string());
     let annotations = object.metadata.annotations.insert(Default::default());
-    annotations.insert("pv.kubernetes.io/provisioned-by".to_owned(), DRIVER.to_owned());
-    annotations.extend(volume.restored_from.map(|id| (RESTORED_FROM.to_owned(), id.to_string())));
+    annotations.insert(
+        "pv.kubernetes.io/provisioned-by".to_owned(),
+        DRIVER.to_owned(),
+    );
+    annotations.extend(
+        volume
+            .restored_from
+            .map(|id| (RESTORED_FROM.to_owned(), id.to_string())),
+    );
     let spec = object.spec.get_or_insert_default();
     let namespace = Some(NAMESPACE.to_owned());
     let name = Some(claim.to_owned());
-    spec.claim_ref = Some(ObjectReference { namespace, name, ..ObjectReference::default() });
+    spec.claim_ref = Some(ObjectReference {
+        namespace,
+        name,
+        ..ObjectReference::default()
+    });
     spec.csi = Some(CSIPersistentVolumeSource {
         driver: DRIVER.to_owned(),
         volume_handle: volume.id.to_string(),
@@ -53,13 +65,27 @@ impl World {
         let index = self.select(pick, Wanted::default())?;
         let id = self.next_number().to_string();
         let backup = &self.backups[index];
-        self.cluster = ClusterId { id, ..backup.manifest.cluster.clone() };
+        self.cluster = ClusterId {
+            id,
+            ..backup.manifest.cluster.clone()
+        };
         self.objects = backup.objects.clone();
         Ok(())
     }
 
-    pub fn restore_volumes(&mut self, pick: Option<usize>, to: &'static str, choice: Choice) -> Outcome {
-        let index = self.select(pick, Wanted { cluster: Some(&self.cluster), namespace: None })?;
+    pub fn restore_volumes(
+        &mut self,
+        pick: Option<usize>,
+        to: &'static str,
+        choice: Choice,
+    ) -> Outcome {
+        let index = self.select(
+            pick,
+            Wanted {
+                cluster: Some(&self.cluster),
+                namespace: None,
+            },
+        )?;
         let mut outcome = Ok(());
         for (claim, volume) in self.objects.clone() {
             match self.plan(index, (claim, volume), to, choice) {
@@ -70,10 +96,24 @@ impl World {
         outcome
     }
 
-    pub fn restore_namespace(&mut self, pick: Option<usize>, to: &'static str, choice: Choice) -> Outcome {
-        let index = self.select(pick, Wanted { cluster: Some(&self.cluster), namespace: Some(NAMESPACE) })?;
-        let volumes: Vec<_> =
-            self.objects.iter().map(|(claim, volume)| volume_object(claim, volume)).collect();
+    pub fn restore_namespace(
+        &mut self,
+        pick: Option<usize>,
+        to: &'static str,
+        choice: Choice,
+    ) -> Outcome {
+        let index = self.select(
+            pick,
+            Wanted {
+                cluster: Some(&self.cluster),
+                namespace: Some(NAMESPACE),
+            },
+        )?;
+        let volumes: Vec<_> = self
+            .objects
+            .iter()
+            .map(|(claim, volume)| volume_object(claim, volume))
+            .collect();
         let mut plans = Vec::new();
         let mut switches = Vec::new();
         for (&claim, &stored) in &self.backups[index].objects {
@@ -91,7 +131,9 @@ impl World {
                 ClaimAction::WithoutData(_) => {
                     return Err(Stop::Violation("a claim is left without its data"));
                 }
-                ClaimAction::Bind(_) => self.plan(index, (claim, present.unwrap_or(stored)), to, choice)?,
+                ClaimAction::Bind(_) => {
+                    self.plan(index, (claim, present.unwrap_or(stored)), to, choice)?
+                }
                 ClaimAction::Replace(_) => {
                     let mut volume = present.unwrap();
                     if volume.id != stored.id {
@@ -102,8 +144,16 @@ impl World {
                         continue;
                     }
                     let backup = self.backed_up(index, stored.id);
-                    require(backup.is_some() && volume.moving_from.is_none(), Stop::Refused)?;
-                    let plan = Plan { claim, volume, action: FileAction::Upload { replace: true }, backup };
+                    require(
+                        backup.is_some() && volume.moving_from.is_none(),
+                        Stop::Refused,
+                    )?;
+                    let plan = Plan {
+                        claim,
+                        volume,
+                        action: FileAction::Upload { replace: true },
+                        backup,
+                    };
                     if self.live_data(claim).is_some() {
                         switches.push(plan);
                         continue;
@@ -117,7 +167,10 @@ impl World {
             self.execute(&plan, choice)?;
             let volume = self.objects[plan.claim];
             let is_same = volume.id == stored.id || volume.restored_from == Some(stored.id);
-            require(is_same, Stop::Violation("a restore has succeeded with another volume"))?;
+            require(
+                is_same,
+                Stop::Violation("a restore has succeeded with another volume"),
+            )?;
         }
         self.replace_in_place(&switches)
     }
@@ -128,10 +181,18 @@ impl World {
         let number = self.next_number();
         if let Err(stop) = self.switch(plans, number) {
             // Claims whose data is that of the backup anyway do not count.
-            let differing = || plans.iter().zip(&before).filter(|(plan, old)| plan.backup != **old);
+            let differing = || {
+                plans
+                    .iter()
+                    .zip(&before)
+                    .filter(|(plan, old)| plan.backup != **old)
+            };
             let has_old = differing().any(|(plan, old)| self.live_data(plan.claim) == *old);
             let has_new = differing().any(|(plan, _)| self.live_data(plan.claim) == plan.backup);
-            require(!(has_old && has_new), Stop::Violation("a restore has left old and new data usable"))?;
+            require(
+                !(has_old && has_new),
+                Stop::Violation("a restore has left old and new data usable"),
+            )?;
 
             require(stop == Stop::Crashed && number.is_multiple_of(2), stop)?;
             self.effects_until_crash = None;
@@ -140,16 +201,26 @@ impl World {
 
         for (plan, old) in plans.iter().zip(before) {
             let kept = self.file(plan.volume.node, plan.volume.id, Name::Kept(number));
-            require(kept == old, Stop::Violation("a restore has not kept the previous data"))?;
+            require(
+                kept == old,
+                Stop::Violation("a restore has not kept the previous data"),
+            )?;
             let has_data = self.live_data(plan.claim) == plan.backup;
-            require(has_data, Stop::Violation("a restore has succeeded without the data"))?;
+            require(
+                has_data,
+                Stop::Violation("a restore has succeeded without the data"),
+            )?;
         }
         Ok(())
     }
 
     fn switch(&mut self, plans: &[Plan], number: u64) -> Outcome {
         use switch_steps::Step::{Done, SetAside, Use, Write};
-        for step in [Write].into_iter().chain(switch_steps::WITHOUT_PODS).chain([Done]) {
+        for step in [Write]
+            .into_iter()
+            .chain(switch_steps::WITHOUT_PODS)
+            .chain([Done])
+        {
             for plan in plans {
                 let Volume { id, node, .. } = plan.volume;
                 let has = |name| self.file(node, id, name).is_some();
@@ -164,7 +235,8 @@ impl World {
                 match step {
                     Write => {
                         self.effect()?;
-                        self.files.insert((node, id, Name::Incoming(number)), plan.backup.unwrap());
+                        self.files
+                            .insert((node, id, Name::Incoming(number)), plan.backup.unwrap());
                     }
                     SetAside => self.rename(node, id, Name::Usable, Name::Kept(number))?,
                     Use => self.rename(node, id, Name::Incoming(number), Name::Usable)?,
@@ -175,7 +247,12 @@ impl World {
         Ok(())
     }
 
-    pub fn move_volume(&mut self, claim: &'static str, to: &'static str, choice: Choice) -> Outcome {
+    pub fn move_volume(
+        &mut self,
+        claim: &'static str,
+        to: &'static str,
+        choice: Choice,
+    ) -> Outcome {
         let mut volume = *self.objects.get(claim).ok_or(Stop::Refused)?;
         let id = volume.id;
         let before = self.live_data(claim);
@@ -187,19 +264,25 @@ impl World {
                 .map_err(|_| Stop::Refused)?
             {
                 Start::Copy => {}
-                Start::Replace => {
-                    [Name::Renamed, Name::Usable].into_iter().try_for_each(|it| self.set_aside(to, id, it))?
-                }
+                Start::Replace => [Name::Renamed, Name::Usable]
+                    .into_iter()
+                    .try_for_each(|it| self.set_aside(to, id, it))?,
                 Start::Adopt => self.make_usable(to, id)?,
             }
             self.set_aside(volume.node, id, Name::Renamed)?;
-            volume = Volume { node: to, moving_from: Some(volume.node), ..volume };
+            volume = Volume {
+                node: to,
+                moving_from: Some(volume.node),
+                ..volume
+            };
             self.assign(claim, volume)?;
         }
         if volume.moving_from == Some(to) {
             let has_copy = self.files.contains_key(&(volume.node, id, Name::Usable));
             require(
-                !has_copy && !self.lost_nodes.contains(volume.node) && self.any_file(to, id).is_some(),
+                !has_copy
+                    && !self.lost_nodes.contains(volume.node)
+                    && self.any_file(to, id).is_some(),
                 Stop::Refused,
             )?;
             self.make_usable(to, id)?;
@@ -210,27 +293,46 @@ impl World {
                 None => require(before.is_some(), Stop::Refused)?,
             }
         }
-        self.assign(claim, Volume { node: to, moving_from: None, ..volume })?;
+        self.assign(
+            claim,
+            Volume {
+                node: to,
+                moving_from: None,
+                ..volume
+            },
+        )?;
         let after = self.live_data(claim);
         let has_data = after.is_some() && (after == before || before.is_none() || choice.adopt);
-        require(has_data, Stop::Violation("a move has succeeded without the data"))
+        require(
+            has_data,
+            Stop::Violation("a move has succeeded without the data"),
+        )
     }
 
     fn finish_move(&mut self, id: VolumeId, from: &'static str, to: &'static str) -> Outcome {
         let mut is_copied = false;
         loop {
-            let source = match (self.file(from, id, Name::Usable), self.file(from, id, Name::Renamed)) {
+            let source = match (
+                self.file(from, id, Name::Usable),
+                self.file(from, id, Name::Renamed),
+            ) {
                 (Some(_), _) => SourceFile::Usable,
                 (None, Some(_)) => SourceFile::Renamed,
                 (None, None) => SourceFile::Missing,
             };
-            let state =
-                MoveState { source, is_at_destination: self.file(to, id, Name::Usable).is_some(), is_copied };
+            let state = MoveState {
+                source,
+                is_at_destination: self.file(to, id, Name::Usable).is_some(),
+                is_copied,
+            };
             match move_steps::next_step(state).map_err(|_| Stop::Refused)? {
                 Step::Stop => self.rename(from, id, Name::Usable, Name::Renamed)?,
                 Step::Copy => {
                     self.effect()?;
-                    self.files.insert((to, id, Name::Usable), self.files[&(from, id, Name::Renamed)]);
+                    self.files.insert(
+                        (to, id, Name::Usable),
+                        self.files[&(from, id, Name::Renamed)],
+                    );
                     is_copied = true;
                 }
                 Step::DeleteSource => {
@@ -251,29 +353,52 @@ impl World {
         choice: Choice,
     ) -> Outcome<Plan> {
         let present = self.objects.get(claim);
-        let target =
-            if present.is_none() || self.lost_nodes.contains(volume.node) { to } else { volume.node };
+        let target = if present.is_none() || self.lost_nodes.contains(volume.node) {
+            to
+        } else {
+            volume.node
+        };
         require(!self.lost_nodes.contains(target), Stop::Refused)?;
         let moving_from = present.and_then(|it| it.moving_from);
-        require(moving_from.is_none_or(|from| self.any_file(from, volume.id).is_none()), Stop::Refused)?;
+        require(
+            moving_from.is_none_or(|from| self.any_file(from, volume.id).is_none()),
+            Stop::Refused,
+        )?;
         let assignment = match present {
             _ if target != volume.node => Assignment::Elsewhere,
             Some(_) => Assignment::Bound,
             None => Assignment::Unbound,
         };
         let files = Vec::from_iter(
-            NODES.into_iter().filter_map(|node| Some(found(node, self.any_file(node, volume.id)?))),
+            NODES
+                .into_iter()
+                .filter_map(|node| Some(found(node, self.any_file(node, volume.id)?))),
         );
-        let backup =
-            self.backed_up(index, volume.id).or_else(|| self.backed_up(index, volume.restored_from?));
+        let backup = self
+            .backed_up(index, volume.id)
+            .or_else(|| self.backed_up(index, volume.restored_from?));
         let stored = backup.map_or(BackedUp::Missing, |data| BackedUp::Data(data.summary()));
-        let state = VolumeState { target, assignment, files: &files, backup: stored };
+        let state = VolumeState {
+            target,
+            assignment,
+            files: &files,
+            backup: stored,
+        };
         let action = volume_file::decide(&state, choice).map_err(|_| Stop::Refused)?;
         let node = match &action {
             FileAction::Use(file) => NODES.into_iter().find(|node| *node == file.node).unwrap(),
             _ => target,
         };
-        Ok(Plan { claim, volume: Volume { node, moving_from: None, ..volume }, action, backup })
+        Ok(Plan {
+            claim,
+            volume: Volume {
+                node,
+                moving_from: None,
+                ..volume
+            },
+            action,
+            backup,
+        })
     }
 
     fn execute(&mut self, plan: &Plan, choice: Choice) -> Outcome {
@@ -282,30 +407,51 @@ impl World {
         self.make_usable(node, id)?;
         if let FileAction::Upload { replace } = plan.action {
             let is_agreed = before.is_none() || before == plan.backup || choice.overwrite;
-            require(is_agreed, Stop::Violation("a restore has replaced other data without --overwrite"))?;
+            require(
+                is_agreed,
+                Stop::Violation("a restore has replaced other data without --overwrite"),
+            )?;
             if replace {
                 self.set_aside(node, id, Name::Usable)?;
             }
             self.effect()?;
-            self.files
-                .insert((node, id, Name::Usable), plan.backup.ok_or(Stop::Violation("nothing to upload"))?);
+            self.files.insert(
+                (node, id, Name::Usable),
+                plan.backup.ok_or(Stop::Violation("nothing to upload"))?,
+            );
         }
         self.assign(plan.claim, plan.volume)?;
         let after = self.live_data(plan.claim);
         let is_newer = |data: Data| after.is_some_and(|used| data.modified > used.modified);
         let hides_newer = matches!(plan.action, FileAction::Use(_))
-            && NODES.into_iter().filter_map(|node| self.any_file(node, id)).any(is_newer);
-        require(!hides_newer || choice.overwrite, Stop::Violation("a restore has passed over a newer file"))?;
+            && NODES
+                .into_iter()
+                .filter_map(|node| self.any_file(node, id))
+                .any(is_newer);
+        require(
+            !hides_newer || choice.overwrite,
+            Stop::Violation("a restore has passed over a newer file"),
+        )?;
         let has_data = after.is_some() && (after == plan.backup || after == before);
-        require(has_data, Stop::Violation("a restore has succeeded without the data"))
+        require(
+            has_data,
+            Stop::Violation("a restore has succeeded without the data"),
+        )
     }
 
     fn backed_up(&self, index: usize, volume: VolumeId) -> Option<Data> {
-        Some(self.snapshots[&self.backups[index].manifest.volumes.get(&volume.to_string())?.tree])
+        Some(
+            self.snapshots[&self.backups[index]
+                .manifest
+                .volumes
+                .get(&volume.to_string())?
+                .tree],
+        )
     }
 
     fn any_file(&self, node: &'static str, id: VolumeId) -> Option<Data> {
-        self.file(node, id, Name::Usable).or_else(|| self.file(node, id, Name::Renamed))
+        self.file(node, id, Name::Usable)
+            .or_else(|| self.file(node, id, Name::Renamed))
     }
 
     fn assign(&mut self, claim: &'static str, volume: Volume) -> Outcome {
@@ -329,7 +475,9 @@ impl World {
 
     /// Renames a file if it exists. Like a node, it refuses a name that is taken.
     fn rename(&mut self, node: &'static str, id: VolumeId, from: Name, to: Name) -> Outcome {
-        let Some(data) = self.file(node, id, from) else { return Ok(()) };
+        let Some(data) = self.file(node, id, from) else {
+            return Ok(());
+        };
         require(self.file(node, id, to).is_none(), Stop::Refused)?;
         self.effect()?;
         self.files.remove(&(node, id, from));
@@ -339,5 +487,8 @@ impl World {
 }
 
 fn found(node: &str, data: Data) -> FoundFile {
-    FoundFile { node: node.to_owned(), summary: Some(data.summary()) }
+    FoundFile {
+        node: node.to_owned(),
+        summary: Some(data.summary()),
+    }
 }

@@ -85,7 +85,11 @@ pub fn require(condition: bool, stop: Stop) -> Outcome {
 
 impl Data {
     pub fn summary(self) -> Summary {
-        Summary { digest: self.version, modified: self.modified, bytes: 1 }
+        Summary {
+            digest: self.version,
+            modified: self.modified,
+            bytes: 1,
+        }
     }
 }
 
@@ -93,7 +97,10 @@ impl World {
     pub fn new() -> Self {
         Self {
             clock: Timestamp::constant(1_800_000_000, 0),
-            cluster: ClusterId { id: "0".to_owned(), origin: "0".to_owned() },
+            cluster: ClusterId {
+                id: "0".to_owned(),
+                origin: "0".to_owned(),
+            },
             objects: Objects::new(),
             files: BTreeMap::new(),
             lost_nodes: BTreeSet::new(),
@@ -121,7 +128,10 @@ impl World {
 
     /// Returns a file, if its node can be reached.
     pub fn file(&self, node: &'static str, volume: VolumeId, name: Name) -> Option<Data> {
-        self.files.get(&(node, volume, name)).copied().filter(|_| !self.lost_nodes.contains(node))
+        self.files
+            .get(&(node, volume, name))
+            .copied()
+            .filter(|_| !self.lost_nodes.contains(node))
     }
 
     /// Returns the data that the pods of a claim see.
@@ -132,17 +142,38 @@ impl World {
 
     /// Returns all data of which a copy exists, even on a node that cannot be reached.
     pub fn surviving(&self) -> BTreeSet<Data> {
-        self.files.values().chain(self.snapshots.values()).copied().collect()
+        self.files
+            .values()
+            .chain(self.snapshots.values())
+            .copied()
+            .collect()
     }
 
     /// Creates the missing claims with empty volumes, as a user's manifests do.
     pub fn apply(&mut self) -> Outcome {
-        let node = NODES.into_iter().find(|node| !self.lost_nodes.contains(node)).ok_or(Stop::Refused)?;
+        let node = NODES
+            .into_iter()
+            .find(|node| !self.lost_nodes.contains(node))
+            .ok_or(Stop::Refused)?;
         for claim in CLAIMS {
             if !self.objects.contains_key(claim) {
                 let id = self.next_number();
-                self.objects.insert(claim, Volume { id, node, moving_from: None, restored_from: None });
-                self.files.insert((node, id, Name::Usable), Data { version: id, modified: self.clock });
+                self.objects.insert(
+                    claim,
+                    Volume {
+                        id,
+                        node,
+                        moving_from: None,
+                        restored_from: None,
+                    },
+                );
+                self.files.insert(
+                    (node, id, Name::Usable),
+                    Data {
+                        version: id,
+                        modified: self.clock,
+                    },
+                );
             }
         }
         Ok(())
@@ -153,7 +184,13 @@ impl World {
         let version = self.next_number();
         self.step_clock(1)?;
         let Volume { id, node, .. } = self.objects[claim];
-        self.files.insert((node, id, Name::Usable), Data { version, modified: self.clock });
+        self.files.insert(
+            (node, id, Name::Usable),
+            Data {
+                version,
+                modified: self.clock,
+            },
+        );
         Ok(())
     }
 
@@ -167,7 +204,8 @@ impl World {
 
     pub fn lose_node(&mut self, node: &'static str, with_disk: bool) -> Outcome {
         self.lost_nodes.insert(node);
-        self.files.retain(|(each, ..), _| !with_disk || *each != node);
+        self.files
+            .retain(|(each, ..), _| !with_disk || *each != node);
         Ok(())
     }
 
@@ -178,7 +216,10 @@ impl World {
 
     pub fn reinstall(&mut self, with_disks: bool) -> Outcome {
         let id = self.next_number().to_string();
-        self.cluster = ClusterId { id: id.clone(), origin: id };
+        self.cluster = ClusterId {
+            id: id.clone(),
+            origin: id,
+        };
         self.objects.clear();
         self.files.retain(|_, _| !with_disks);
         self.start_nodes()

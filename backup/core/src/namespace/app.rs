@@ -13,25 +13,40 @@ use crate::report::Report;
 /// Removes from the status of an App what describes the pods at the time of the backup. The deadlines of a rollout, and
 /// its observation, start again: they would include the time since the backup.
 pub(super) fn reset_rollout(status: &mut Value) {
-    let Value::Object(fields) = status else { return };
+    let Value::Object(fields) = status else {
+        return;
+    };
     fields.retain(|name, _| !matches!(name.as_str(), "workloads" | "conditions"));
     let restart = |part: &mut Value| {
-        if let Some(part) =
-            part.as_object_mut().filter(|it| it.get("phase") == Some(&json!(Phase::Observing)))
+        if let Some(part) = part
+            .as_object_mut()
+            .filter(|it| it.get("phase") == Some(&json!(Phase::Observing)))
         {
             part.insert("phase".to_owned(), json!(Phase::Progressing));
             part.remove("readyAt");
         }
     };
-    fields.get_mut("revisions").and_then(Value::as_array_mut).into_iter().flatten().for_each(restart);
+    fields
+        .get_mut("revisions")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .for_each(restart);
     restart(status);
 }
 
 /// Makes the deadlines of an unfinished rollout or rollback count from `now`, in an App that is about to be created.
 pub fn restart_deadlines(app: &mut Value, now: Timestamp) {
-    let revisions = app.pointer_mut("/status/revisions").and_then(Value::as_array_mut);
-    let Some(last) = revisions.and_then(|all| all.last_mut()) else { return };
-    for (phase, field) in [(Phase::Progressing, "startedAt"), (Phase::RollingBack, "failedAt")] {
+    let revisions = app
+        .pointer_mut("/status/revisions")
+        .and_then(Value::as_array_mut);
+    let Some(last) = revisions.and_then(|all| all.last_mut()) else {
+        return;
+    };
+    for (phase, field) in [
+        (Phase::Progressing, "startedAt"),
+        (Phase::RollingBack, "failedAt"),
+    ] {
         if last["phase"] == json!(phase) {
             last[field] = json!(Time(now));
         }
@@ -40,27 +55,41 @@ pub fn restart_deadlines(app: &mut Value, now: Timestamp) {
 
 /// Returns the objects that an App owns, also through other objects.
 pub fn owned_by<'a>(app: &StoredObject, objects: &'a [StoredObject]) -> Vec<&'a StoredObject> {
-    let all = || objects.iter().filter(|it| it.namespace() == app.namespace());
+    let all = || {
+        objects
+            .iter()
+            .filter(|it| it.namespace() == app.namespace())
+    };
     let by_uid: BTreeMap<_, _> = all().map(|it| (it.uid(), it)).collect();
-    all().filter(|it| it.ancestors(&by_uid).any(|owner| owner.uid() == app.uid())).collect()
+    all()
+        .filter(|it| it.ancestors(&by_uid).any(|owner| owner.uid() == app.uid()))
+        .collect()
 }
 
 /// Returns whether the App in the cluster has another spec or other runs than that in the backup. Its objects must
 /// not come back then: it may have pruned them, and a Job that was running may have completed.
 pub fn has_moved_on(app: &StoredObject, present: &Value) -> bool {
-    ["/spec", "/status/jobs"].iter().any(|part| present.pointer(part) != app.object.pointer(part))
+    ["/spec", "/status/jobs"]
+        .iter()
+        .any(|part| present.pointer(part) != app.object.pointer(part))
 }
 
 /// Returns an object of an App that was not restored. Its controller would take a missing Job for a failed one, and could
 /// not apply a missing revision, so the App must wait for it.
-pub fn failed_part(app: &StoredObject, objects: &[&StoredObject], report: &Report) -> Option<String> {
+pub fn failed_part(
+    app: &StoredObject,
+    objects: &[&StoredObject],
+    report: &Report,
+) -> Option<String> {
     // A copy has no UID. It waits for everything, because only its data is restored once it exists.
     if app.uid().is_empty() {
         return report.failures().next().map(|(name, _)| name.to_owned());
     }
-    let own =
-        objects.iter().filter(|it| it.object["metadata"]["labels"][APP_LABEL] == app.name() && !it.is_app());
-    own.map(|it| it.display_name()).find(|name| report.failures().any(|(failed, _)| failed == name))
+    let own = objects
+        .iter()
+        .filter(|it| it.object["metadata"]["labels"][APP_LABEL] == app.name() && !it.is_app());
+    own.map(|it| it.display_name())
+        .find(|name| report.failures().any(|(failed, _)| failed == name))
 }
 
 #[cfg(test)]
@@ -82,8 +111,7 @@ mod tests {
             "workloads": [{"startedAt": "t"}], "conditions": [{"type": "Ready", "status": "True"}],
         });
         let revisions = json!([first, {"phase": "Progressing"}]);
-        let expected =
-            json!({"observedGeneration": 1, "phase": "Progressing", "jobs": jobs, "revisions": revisions});
+        let expected = json!({"observedGeneration": 1, "phase": "Progressing", "jobs": jobs, "revisions": revisions});
         assert_eq!(app.for_creation()["status"], expected);
         for (phase, field) in [("Progressing", "startedAt"), ("RollingBack", "failedAt")] {
             let mut app = json!({"status": {"revisions": [{"phase": phase, field: "t"}]}});
@@ -101,18 +129,31 @@ mod tests {
             stored("apps/v1", "ReplicaSet", "web-1", Some("web")),
         ];
         objects[1].object["metadata"]["labels"] = json!({APP_LABEL: "shop"});
-        let names =
-            |objects: &[&StoredObject]| objects.iter().map(|it| it.name()).collect::<Vec<_>>().join(" ");
+        let names = |objects: &[&StoredObject]| {
+            objects
+                .iter()
+                .map(|it| it.name())
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
         let app = &objects[0];
         let order = creation_order(&objects, "shop");
         assert_eq!(names(&order), "web-1 web migrate-1 shop");
         assert_eq!(names(&owned_by(app, &objects)), "web web-1");
-        assert!(!has_moved_on(app, &app.object) && has_moved_on(app, &json!({"spec": {"retry": 1}})));
-        assert!(has_moved_on(app, &json!({"status": {"jobs": [{"state": "Completed"}]}})));
+        assert!(
+            !has_moved_on(app, &app.object) && has_moved_on(app, &json!({"spec": {"retry": 1}}))
+        );
+        assert!(has_moved_on(
+            app,
+            &json!({"status": {"jobs": [{"state": "Completed"}]}})
+        ));
         let mut report = Report::default();
         report.set(Subject::image("shop/other"), Outcome::Failed, "refused");
         assert_eq!(failed_part(app, &order, &report), None);
         report.set(order[2].subject(), Outcome::Failed, "refused");
-        assert_eq!(failed_part(app, &order, &report).unwrap(), "jobs.batch/migrate-1");
+        assert_eq!(
+            failed_part(app, &order, &report).unwrap(),
+            "jobs.batch/migrate-1"
+        );
     }
 }

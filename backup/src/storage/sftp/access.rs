@@ -22,7 +22,11 @@ struct SshConfig(String);
 /// Runs a program of OpenSSH, and returns its output.
 fn output_of(command: &mut Command) -> Result<String> {
     let output = command.output().context(NOT_INSTALLED)?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     Ok(String::from_utf8(output.stdout)?)
 }
 
@@ -35,29 +39,49 @@ impl SshConfig {
 
     /// Returns the value of a setting, which is empty if it is not set.
     fn get(&self, name: &str) -> &str {
-        self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap_or("")
+        self.0
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
+            .unwrap_or("")
     }
 
     /// Returns the keys of the host in the files of known hosts, and in `further`, as lines `TYPE KEY`.
     fn host_keys(&self, further: &str) -> Result<String> {
-        let name = match (self.get("hostkeyalias"), self.get("hostname"), self.get("port")) {
+        let name = match (
+            self.get("hostkeyalias"),
+            self.get("hostname"),
+            self.get("port"),
+        ) {
             ("", host, "22") => host.to_owned(),
             ("", host, port) => format!("[{host}]:{port}"),
             (alias, ..) => alias.to_owned(),
         };
 
         let mut keys = Vec::new();
-        let lists = [self.get("userknownhostsfile"), self.get("globalknownhostsfile")];
-        for file in lists.iter().flat_map(|list| list.split(' ')).chain([further]) {
+        let lists = [
+            self.get("userknownhostsfile"),
+            self.get("globalknownhostsfile"),
+        ];
+        for file in lists
+            .iter()
+            .flat_map(|list| list.split(' '))
+            .chain([further])
+        {
             // Before OpenSSH 8.4, the paths are not expanded.
-            let in_home = file.strip_prefix("~/").and_then(|rest| Some(std::env::home_dir()?.join(rest)));
+            let in_home = file
+                .strip_prefix("~/")
+                .and_then(|rest| Some(std::env::home_dir()?.join(rest)));
             let mut search = Command::new("ssh-keygen");
-            search.args(["-F", &name, "-f"]).arg(in_home.unwrap_or_else(|| file.into()));
+            search
+                .args(["-F", &name, "-f"])
+                .arg(in_home.unwrap_or_else(|| file.into()));
 
             // It fails if the file is missing or lacks the host. Lines with `@` are authorities and revoked keys.
             let found = String::from_utf8(search.output().context(NOT_INSTALLED)?.stdout)?;
             let lines = found.lines().filter(|line| !line.starts_with(['#', '@']));
-            keys.extend(lines.map(|line| Vec::from_iter(line.split_whitespace().skip(1).take(2)).join(" ")));
+            keys.extend(
+                lines.map(|line| Vec::from_iter(line.split_whitespace().skip(1).take(2)).join(" ")),
+            );
         }
         ensure!(
             !keys.is_empty(),
@@ -74,7 +98,11 @@ impl Address {
     pub fn resolved(&self) -> Result<String> {
         let config = SshConfig::of(self)?;
         let [user, host, port] = ["user", "hostname", "port"].map(|name| config.get(name));
-        let path = if self.path.is_empty() { "/" } else { &self.path };
+        let path = if self.path.is_empty() {
+            "/"
+        } else {
+            &self.path
+        };
         Ok(match port {
             _ if host.contains(':') => format!("//{user}@[{host}]:{port}/{path}"),
             "22" => format!("{user}@{host}:{path}"),
@@ -92,17 +120,28 @@ impl Address {
             output_of(Command::new("ssh-keygen").args(options).arg(&created))?;
         }
         let file = key_file.unwrap_or(&created);
-        let public_key = output_of(Command::new("ssh-keygen").args(["-y", "-P", "", "-f"]).arg(file))
-            .with_context(|| format!("{} must be a private key without a passphrase", file.display()))?;
+        let public_key = output_of(
+            Command::new("ssh-keygen")
+                .args(["-y", "-P", "", "-f"])
+                .arg(file),
+        )
+        .with_context(|| {
+            format!(
+                "{} must be a private key without a passphrase",
+                file.display()
+            )
+        })?;
 
         // The login verifies the host key as the user has configured. An accepted key goes to the first file.
         let config = SshConfig::of(self)?;
         let accepted = directory.path().join("known_hosts").display().to_string();
-        let mut options =
-            vec![format!("-oUserKnownHostsFile=\"{accepted}\" {}", config.get("userknownhostsfile"))];
+        let mut options = vec![format!(
+            "-oUserKnownHostsFile=\"{accepted}\" {}",
+            config.get("userknownhostsfile")
+        )];
         options.extend(key_file.map(|file| format!("-i{}", file.display())));
-        let sftp =
-            Sftp::start(self, &options).with_context(|| format!("cannot log in to {}", self.destination))?;
+        let sftp = Sftp::start(self, &options)
+            .with_context(|| format!("cannot log in to {}", self.destination))?;
         let host_keys = config.host_keys(&accepted)?;
 
         if key_file.is_none() {
@@ -111,11 +150,15 @@ impl Address {
                     "cannot add a key to {AUTHORIZED_KEYS}; install one yourself, and name it with --ssh-key"
                 )
             })?;
-            report(&format!("added a new key, only for SFTP, to {AUTHORIZED_KEYS} of {}", self.destination));
+            report(&format!(
+                "added a new key, only for SFTP, to {AUTHORIZED_KEYS} of {}",
+                self.destination
+            ));
         }
 
         // A recovery file does not keep white space at the ends of lines.
-        let key = Vec::from_iter(std::fs::read_to_string(file)?.trim().lines().map(str::trim)).join("\n");
+        let key =
+            Vec::from_iter(std::fs::read_to_string(file)?.trim().lines().map(str::trim)).join("\n");
         Ok([(KEY.to_owned(), key), (HOST_KEYS.to_owned(), host_keys)].into())
     }
 }
@@ -125,18 +168,24 @@ impl Address {
 impl Sftp {
     /// Appends a key to those that may log in. The file is never rewritten: a failure must not lock the user out.
     async fn authorize(&self, public_key: &str) -> Result<()> {
-        let mode = |mode: u32| FileAttributes { permissions: Some(mode), ..FileAttributes::empty() };
+        let mode = |mode: u32| FileAttributes {
+            permissions: Some(mode),
+            ..FileAttributes::empty()
+        };
         if !self.session.try_exists(SSH_DIR).await? {
             self.session.create_dir(SSH_DIR).await?;
             self.session.set_metadata(SSH_DIR, mode(0o700)).await?;
         }
 
         let flags = OpenFlags::WRITE | OpenFlags::CREATE | OpenFlags::APPEND;
-        let mut file =
-            self.session.open_with_flags_and_attributes(AUTHORIZED_KEYS, flags, mode(0o600)).await?;
+        let mut file = self
+            .session
+            .open_with_flags_and_attributes(AUTHORIZED_KEYS, flags, mode(0o600))
+            .await?;
         // Not all servers obey APPEND, and the last line may lack its end.
         file.seek(SeekFrom::End(0)).await?;
-        file.write_all(format!("\n{RESTRICTIONS} {public_key}\n").as_bytes()).await?;
+        file.write_all(format!("\n{RESTRICTIONS} {public_key}\n").as_bytes())
+            .await?;
         file.flush().await?;
         Ok(file.close().await?)
     }

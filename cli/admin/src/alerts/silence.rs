@@ -45,7 +45,9 @@ pub(super) async fn run(session: &CliSession, arguments: &SilenceArgs) -> Result
     };
 
     let (patch, result) = prepare(client, &secret, object, arguments.duration).await?;
-    client.patch::<Secret>(Some(NAMESPACE), NAME, &Patch::new(PatchType::Merge, patch)).await?;
+    client
+        .patch::<Secret>(Some(NAMESPACE), NAME, &Patch::new(PatchType::Merge, patch))
+        .await?;
     print_line(&result)
 }
 
@@ -53,10 +55,14 @@ pub(super) async fn run(session: &CliSession, arguments: &SilenceArgs) -> Result
 pub async fn current(client: &Client, secret: &Secret) -> Result<(Vec<Silence>, Timestamp)> {
     let mut silences = Silence::list(secret).map_err(|error| {
         let command = format!("orlop annotate secret {NAME} -n {NAMESPACE} {ANNOTATION}-");
-        Error::Message(format!("the silences are invalid: {error}; remove them with: {command}"))
+        Error::Message(format!(
+            "the silences are invalid: {error}; remove them with: {command}"
+        ))
     })?;
 
-    let (date, _) = client.request_with_date(Client::new_request(http::Method::GET, admin_types::CA)?).await?;
+    let (date, _) = client
+        .request_with_date(Client::new_request(http::Method::GET, admin_types::CA)?)
+        .await?;
     let now = date.unwrap_or_else(Timestamp::now);
     silences.retain(|silence| silence.until > now);
     Ok((silences, now))
@@ -75,9 +81,13 @@ pub async fn prepare(
         return message("a silence lasts at most 720h; choose a shorter time with --for");
     };
 
-    let subject = object.as_ref().map_or("the cluster".to_owned(), ToString::to_string);
-    let existing =
-        silences.iter().position(|silence| silence.object == object).map(|index| silences.remove(index));
+    let subject = object
+        .as_ref()
+        .map_or("the cluster".to_owned(), ToString::to_string);
+    let existing = silences
+        .iter()
+        .position(|silence| silence.object == object)
+        .map(|index| silences.remove(index));
     let result = if !duration.is_zero() {
         silences.push(Silence { object, until });
         format!("{subject} is silenced until {until:.0}")
@@ -88,8 +98,7 @@ pub async fn prepare(
     };
 
     let annotation = (!silences.is_empty()).then(|| json!(silences).to_string());
-    let metadata =
-        json!({"resourceVersion": secret.metadata.resource_version, "annotations": {ANNOTATION: annotation}});
+    let metadata = json!({"resourceVersion": secret.metadata.resource_version, "annotations": {ANNOTATION: annotation}});
     Ok((json!({"metadata": metadata}), result))
 }
 
@@ -99,19 +108,33 @@ async fn resolve(session: &CliSession, text: &str, may_be_missing: bool) -> Resu
     let Some((resource, name)) = text.split_once('/') else {
         return message("name one object as KIND/NAME, such as deployment/web");
     };
-    let of_all = Question { without_logs: true, ..Question::default() };
+    let of_all = Question {
+        without_logs: true,
+        ..Question::default()
+    };
     let namespace = session.namespace.clone();
-    let question =
-        Question { resource: resource.to_owned(), name: name.to_owned(), namespace, ..of_all.clone() };
+    let question = Question {
+        resource: resource.to_owned(),
+        name: name.to_owned(),
+        namespace,
+        ..of_all.clone()
+    };
     let answer = crate::why::ask(&session.client, &question).await?;
-    let Some(id) = answer.subject else { return message("the server has not named the object") };
+    let Some(id) = answer.subject else {
+        return message("the server has not named the object");
+    };
 
-    let is_missing =
-        answer.findings.iter().any(|finding| finding.object == id && finding.reason == "NotFound");
+    let is_missing = answer
+        .findings
+        .iter()
+        .any(|finding| finding.object == id && finding.reason == "NotFound");
     if is_missing && !may_be_missing {
         let problems = crate::why::ask(&session.client, &of_all).await?.problems;
         if !problems.iter().any(|problem| problem.source == id) {
-            return message(format!("{} does not exist; check its name and --namespace", id.arguments()));
+            return message(format!(
+                "{} does not exist; check its name and --namespace",
+                id.arguments()
+            ));
         }
     }
     Ok(id)

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result};
 use admin_types::BackupMetadata;
+use anyhow::{Context, Result};
 use backup::{Backup, Repository};
 use backup_core::image::{self, Selected};
 use backup_core::namespace::StoredObject;
@@ -28,9 +28,15 @@ impl BackupContents {
     pub fn images(&self) -> Result<Vec<Selected>> {
         let mut images = Vec::new();
         for (key, stored) in self.state.snapshot.prefix(b"/orlop.dev/images/") {
-            let image = serde_json::from_slice(&stored.value())
-                .and_then(|object| image::select(&StoredObject { resource: "images".to_owned(), object }));
-            images.extend(image.with_context(|| format!("cannot read {}", String::from_utf8_lossy(key)))?);
+            let image = serde_json::from_slice(&stored.value()).and_then(|object| {
+                image::select(&StoredObject {
+                    resource: "images".to_owned(),
+                    object,
+                })
+            });
+            images.extend(
+                image.with_context(|| format!("cannot read {}", String::from_utf8_lossy(key)))?,
+            );
         }
         Ok(images)
     }
@@ -42,7 +48,9 @@ impl BackupContents {
             Ok(count) => kubectl::report!(
                 "warning: a backup file does not include the content of the {count} images of the cluster; a backup with --repository does"
             ),
-            Err(error) => kubectl::report!("warning: a backup file does not include images; {error:#}"),
+            Err(error) => {
+                kubectl::report!("warning: a backup file does not include images; {error:#}")
+            }
         }
     }
 }

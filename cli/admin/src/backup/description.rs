@@ -14,15 +14,28 @@ pub(super) fn print(source: SourceArgs) -> Result<()> {
     let (contents, Some((_repository, backup))) = open(&source, Mode::ReadUnlocked)? else {
         anyhow::bail!("--describe needs a repository");
     };
-    let mut description =
-        Description { id: backup.id, time: backup.time, ca: contents.metadata.ca, ..Description::default() };
-    description
-        .servers
-        .extend(contents.state.members.iter().map(|(_, it)| (it.name.clone(), it.address.clone())));
-    for (name, why) in backup.manifest.failed.iter().chain(&backup.manifest.failed_images) {
-        description
-            .warnings
-            .insert(format!("the backup could not read {name}, and has older data of it or none: {why}"));
+    let mut description = Description {
+        id: backup.id,
+        time: backup.time,
+        ca: contents.metadata.ca,
+        ..Description::default()
+    };
+    description.servers.extend(
+        contents
+            .state
+            .members
+            .iter()
+            .map(|(_, it)| (it.name.clone(), it.address.clone())),
+    );
+    for (name, why) in backup
+        .manifest
+        .failed
+        .iter()
+        .chain(&backup.manifest.failed_images)
+    {
+        description.warnings.insert(format!(
+            "the backup could not read {name}, and has older data of it or none: {why}"
+        ));
     }
 
     for prefix in [
@@ -36,5 +49,9 @@ pub(super) fn print(source: SourceArgs) -> Result<()> {
             description.add(prefix, &serde_json::from_slice::<Value>(&stored.value())?)?;
         }
     }
-    Ok(writeln!(std::io::stdout().lock(), "{}", serde_json::to_string(&description)?)?)
+    Ok(writeln!(
+        std::io::stdout().lock(),
+        "{}",
+        serde_json::to_string(&description)?
+    )?)
 }

@@ -4,17 +4,17 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use admin_types::leader_records::{BACKUP_CHECKS, BACKUPS, BackupChecks, KEY, NAMESPACE};
+use admin_types::{MEMBERS, MemberInfo};
 use anyhow::{Context as _, bail, ensure};
 use api::cron::Schedule;
 use api::flag_duration::parse_duration;
-use admin_types::leader_records::{BACKUP_CHECKS, BACKUPS, BackupChecks, KEY, NAMESPACE};
-use admin_types::{MEMBERS, MemberInfo};
+use atomic_file::{Access, AtomicFile, Durability};
 use backup::{Location, Target};
 use backup_core::retention::Retention;
 use clap::Args;
 use client::{Client, ClientError};
 use futures::future::BoxFuture;
-use atomic_file::{Access, AtomicFile, Durability};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
@@ -83,7 +83,9 @@ struct RecoveryFile {
 }
 
 fn parse_schedule(text: &str) -> anyhow::Result<String> {
-    Schedule::parse(text)?.next(Timestamp::now(), &TimeZone::UTC).context("no time matches it")?;
+    Schedule::parse(text)?
+        .next(Timestamp::now(), &TimeZone::UTC)
+        .context("no time matches it")?;
     Ok(text.to_owned())
 }
 
@@ -96,15 +98,29 @@ fn recovery_file_name(cluster_id: &str, location: &Location) -> String {
 
 /// Returns whether a cluster has scheduled backups.
 pub fn is_enabled(client: &Client) -> BoxFuture<'_, Result<bool, ClientError>> {
-    Box::pin(async move { Ok(client.get_opt::<ConfigMap>(Some(NAMESPACE), BACKUPS).await?.is_some()) })
+    Box::pin(async move {
+        Ok(client
+            .get_opt::<ConfigMap>(Some(NAMESPACE), BACKUPS)
+            .await?
+            .is_some())
+    })
 }
 
 /// Runs `orlop backup enable`.
 pub(super) async fn enable(arguments: &EnableArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
-    let (mut stored, previous) = StoredSettings::read(&session.client).await.map_err(local_error)?;
-    let present = previous.as_ref().map(Settings::target).transpose().map_err(local_error)?;
-    let path = arguments.recovery_path(&session.client, present.as_ref()).await.map_err(local_error)?;
+    let (mut stored, previous) = StoredSettings::read(&session.client)
+        .await
+        .map_err(local_error)?;
+    let present = previous
+        .as_ref()
+        .map(Settings::target)
+        .transpose()
+        .map_err(local_error)?;
+    let path = arguments
+        .recovery_path(&session.client, present.as_ref())
+        .await
+        .map_err(local_error)?;
     let mut file = RecoveryFile::read(&path).map_err(local_error)?;
 
     let choose = {
@@ -113,7 +129,10 @@ pub(super) async fn enable(arguments: &EnableArgs) -> Result<()> {
         let saved = file.content.clone();
         move || arguments.target(present.as_ref(), saved.as_ref(), &path)
     };
-    let target = tokio::task::spawn_blocking(choose).await.map_err(local_error)?.map_err(local_error)?;
+    let target = tokio::task::spawn_blocking(choose)
+        .await
+        .map_err(local_error)?
+        .map_err(local_error)?;
     let settings = arguments.settings(&target, previous.as_ref());
     // A lost file is needed most when a server is down, and the checks fail.
     if present.as_ref() == Some(&target) {
@@ -123,20 +142,39 @@ pub(super) async fn enable(arguments: &EnableArgs) -> Result<()> {
     let prepared = async {
         // If its disk is not mounted, an empty repository must not take the place of the present one.
         if arguments.repository.is_none() {
-            on_server::run(&session, &["check".to_owned()], Some(&settings), &mut |_| {}).await?;
+            on_server::run(
+                &session,
+                &["check".to_owned()],
+                Some(&settings),
+                &mut |_| {},
+            )
+            .await?;
         }
         check_on_all_servers(&session, &mut stored, &settings).await?;
         file.write(&target).map_err(local_error)?;
-        on_server::run(&session, &["check".to_owned(), "--create".to_owned()], Some(&settings), &mut |_| {})
-            .await
+        on_server::run(
+            &session,
+            &["check".to_owned(), "--create".to_owned()],
+            Some(&settings),
+            &mut |_| {},
+        )
+        .await
     };
-    prepared.await.map_err(|error| Error::Many(vec![error, Error::Plain(UNCHANGED.to_owned())]))?;
+    prepared
+        .await
+        .map_err(|error| Error::Many(vec![error, Error::Plain(UNCHANGED.to_owned())]))?;
     activate(&session, &mut stored, &settings, previous.as_ref()).await?;
 
     let retention = settings.retention.flags().join(" ");
-    report!("backups to {} are enabled: --schedule={:?} {retention}", target.location, settings.schedule);
+    report!(
+        "backups to {} are enabled: --schedule={:?} {retention}",
+        target.location,
+        settings.schedule
+    );
     if target.location.is_directory() {
-        report!("if this directory is on a disk of a server, the backups are lost with that server");
+        report!(
+            "if this directory is on a disk of a server, the backups are lost with that server"
+        );
     }
     Ok(())
 }
@@ -151,7 +189,10 @@ async fn check_on_all_servers(
     let mark = ["check".to_owned(), format!("--mark={}", settings.id)];
     on_server::run(session, &mark, Some(settings), &mut |_| {}).await?;
 
-    stored.set(CANDIDATE, Some(settings)).await.map_err(local_error)?;
+    stored
+        .set(CANDIDATE, Some(settings))
+        .await
+        .map_err(local_error)?;
     let failures = failures_of_servers(&session.client, settings.id).await;
     stored.set(CANDIDATE, None).await.map_err(local_error)?;
     Error::all(failures?)
@@ -162,7 +203,9 @@ async fn failures_of_servers(client: &Client, id: u64) -> Result<Vec<Error>> {
     let start = Instant::now();
     loop {
         let members: Vec<MemberInfo> = client.get_path(MEMBERS).await?;
-        let map = client.get_opt::<ConfigMap>(Some(NAMESPACE), BACKUP_CHECKS).await?;
+        let map = client
+            .get_opt::<ConfigMap>(Some(NAMESPACE), BACKUP_CHECKS)
+            .await?;
         let text = map.and_then(|map| map.data?.remove(KEY));
         let checks: BackupChecks =
             serde_json::from_str(text.as_deref().unwrap_or("{}")).map_err(local_error)?;
@@ -170,7 +213,11 @@ async fn failures_of_servers(client: &Client, id: u64) -> Result<Vec<Error>> {
         let mut failures = Vec::new();
         let mut is_waiting = false;
         for member in &members {
-            let error = match checks.candidates.get(&member.id).filter(|result| result.id == id) {
+            let error = match checks
+                .candidates
+                .get(&member.id)
+                .filter(|result| result.id == id)
+            {
                 Some(result) => result.error.as_deref(),
                 None if member.applied_index.is_none() => {
                     is_waiting |= start.elapsed() < UNREACHABLE_TIMEOUT;
@@ -181,7 +228,9 @@ async fn failures_of_servers(client: &Client, id: u64) -> Result<Vec<Error>> {
                     Some("timed out without a result; it may be of an earlier release")
                 }
             };
-            failures.extend(error.map(|error| Error::Message(format!("server {}: {error}", member.name))));
+            failures.extend(
+                error.map(|error| Error::Message(format!("server {}: {error}", member.name))),
+            );
         }
 
         if !is_waiting {
@@ -198,12 +247,16 @@ async fn activate(
     settings: &Settings,
     previous: Option<&Settings>,
 ) -> Result<()> {
-    stored.set(ACTIVE, Some(settings)).await.map_err(local_error)?;
+    stored
+        .set(ACTIVE, Some(settings))
+        .await
+        .map_err(local_error)?;
 
     // A backup that lacks a volume fails too, but would do so with any settings.
     let mut has_backup = false;
     let mut observe = |line: &str| has_backup |= line.starts_with("backup ");
-    let Err(error) = on_server::run(session, &["create".to_owned()], None, &mut observe).await else {
+    let Err(error) = on_server::run(session, &["create".to_owned()], None, &mut observe).await
+    else {
         return Ok(());
     };
 
@@ -220,11 +273,19 @@ async fn activate(
 /// Runs `orlop backup disable`. The key stays: the Secret may have its only copy.
 pub(super) async fn disable(connection: &GlobalArgs) -> Result<()> {
     let session = CliSession::open(connection, "orlop").await?;
-    let (mut stored, settings) = StoredSettings::read(&session.client).await.map_err(local_error)?;
+    let (mut stored, settings) = StoredSettings::read(&session.client)
+        .await
+        .map_err(local_error)?;
     match settings {
         Some(settings) => {
             stored
-                .set(ACTIVE, Some(&Settings { is_disabled: true, ..settings }))
+                .set(
+                    ACTIVE,
+                    Some(&Settings {
+                        is_disabled: true,
+                        ..settings
+                    }),
+                )
                 .await
                 .map_err(local_error)?;
             report!(
@@ -245,7 +306,11 @@ pub(super) async fn disable(connection: &GlobalArgs) -> Result<()> {
 
 impl EnableArgs {
     /// Returns the path of the recovery file, given the repository in the cluster's settings.
-    async fn recovery_path(&self, client: &Client, present: Option<&Target>) -> anyhow::Result<PathBuf> {
+    async fn recovery_path(
+        &self,
+        client: &Client,
+        present: Option<&Target>,
+    ) -> anyhow::Result<PathBuf> {
         if let Some(path) = &self.recovery_file {
             return Ok(path.clone());
         }
@@ -253,7 +318,8 @@ impl EnableArgs {
         // The UID of kube-system is the usual identity of a Kubernetes cluster.
         let namespace = client.get_opt::<Namespace>(None, NAMESPACE).await?;
         let cluster_id = namespace.and_then(|namespace| namespace.metadata.uid);
-        let cluster_id = cluster_id.with_context(|| format!("the namespace {NAMESPACE} does not exist"))?;
+        let cluster_id =
+            cluster_id.with_context(|| format!("the namespace {NAMESPACE} does not exist"))?;
 
         let name = recovery_file_name(&cluster_id, &self.location(present)?);
         Ok(backup_key::default_directory("--recovery-file")?.join(name))
@@ -276,7 +342,10 @@ impl EnableArgs {
         path: &Path,
     ) -> anyhow::Result<Target> {
         let location = self.location(present.or(saved))?;
-        let known = present.into_iter().chain(saved).find(|it| it.location == location);
+        let known = present
+            .into_iter()
+            .chain(saved)
+            .find(|it| it.location == location);
         let key = match (&self.key_file, known.or(present)) {
             (Some(file), _) => backup_key::read(file)?,
             (None, Some(known)) => known.key.clone(),
@@ -292,27 +361,44 @@ impl EnableArgs {
         }
 
         // The environment may have the user's own credentials for S3, which a change of the schedule must not copy.
-        let known = known.filter(|_| !self.new_ssh_key).map(|it| it.credentials.clone()).unwrap_or_default();
+        let known = known
+            .filter(|_| !self.new_ssh_key)
+            .map(|it| it.credentials.clone())
+            .unwrap_or_default();
         if self.repository.is_none() && self.ssh_key.is_none() && !known.is_empty() {
-            return Ok(Target { location, key, credentials: known, is_read_only: false });
+            return Ok(Target {
+                location,
+                key,
+                credentials: known,
+                is_read_only: false,
+            });
         }
 
         // The user logs in with the location as it was given, which may be an alias with settings of its own.
         let given = self.repository.as_ref().unwrap_or(&location);
         let credentials =
-            given.credentials_for_servers(known, self.ssh_key.as_deref(), |line| report!("{line}"))?;
-        Ok(Target { credentials, ..Target::new(location, key) })
+            given.credentials_for_servers(known, self.ssh_key.as_deref(), |line| {
+                report!("{line}")
+            })?;
+        Ok(Target {
+            credentials,
+            ..Target::new(location, key)
+        })
     }
 
     pub(super) fn settings(&self, target: &Target, previous: Option<&Settings>) -> Settings {
         let schedule = self.schedule.as_ref().or(previous.map(|it| &it.schedule));
         let freeze_timeout = self.freeze_timeout.or(previous.map(|it| it.freeze_timeout));
-        let verify_interval = self.verify_interval.or(previous.map(|it| it.verify_interval));
+        let verify_interval = self
+            .verify_interval
+            .or(previous.map(|it| it.verify_interval));
         Settings {
             id: rand::random(),
             recovery_file: target.recovery_file(),
             schedule: schedule.map_or(DEFAULT_SCHEDULE, String::as_str).to_owned(),
-            retention: self.retention.applied_to(previous.map_or(Retention::DEFAULT, |it| it.retention)),
+            retention: self
+                .retention
+                .applied_to(previous.map_or(Retention::DEFAULT, |it| it.retention)),
             freeze_timeout: freeze_timeout.unwrap_or(DEFAULT_FREEZE_TIMEOUT),
             verify_interval: verify_interval.unwrap_or_else(default_verify_interval),
             is_disabled: false,
@@ -325,8 +411,12 @@ impl EnableArgs {
 impl RecoveryFile {
     fn read(path: &Path) -> anyhow::Result<Self> {
         let content = path.exists().then(|| read_recovery_file(path)).transpose();
-        let content = content.context("the recovery file must be new, or one of `orlop backup enable`")?;
-        Ok(Self { path: path.to_owned(), content })
+        let content =
+            content.context("the recovery file must be new, or one of `orlop backup enable`")?;
+        Ok(Self {
+            path: path.to_owned(),
+            content,
+        })
     }
 
     /// Creates the file, or updates its credentials.
@@ -345,7 +435,8 @@ impl RecoveryFile {
                 file.commit_new(Durability::Synced)
             }
         };
-        write().with_context(|| format!("cannot write the recovery file {}", self.path.display()))?;
+        write()
+            .with_context(|| format!("cannot write the recovery file {}", self.path.display()))?;
         self.content = Some(target.clone());
 
         report!(
@@ -378,8 +469,9 @@ mod tests {
 
     #[test]
     fn each_cluster_and_repository_has_its_own_default_file() {
-        let name =
-            |cluster_id: &str, location: &str| recovery_file_name(cluster_id, &location.parse().unwrap());
+        let name = |cluster_id: &str, location: &str| {
+            recovery_file_name(cluster_id, &location.parse().unwrap())
+        };
         assert_eq!(parse("").unwrap().recovery_file, None);
         assert_ne!(name("staging", "/a"), name("production", "/a"));
         assert_ne!(name("staging", "/a"), name("staging", "/b"));
@@ -388,9 +480,13 @@ mod tests {
     #[test]
     fn verify_interval_stays_until_it_is_changed() {
         let target = target("/a", "key");
-        let settings =
-            |flags: &str, previous: Option<&Settings>| parse(flags).unwrap().settings(&target, previous);
-        assert_eq!(settings("", None).verify_interval, default_verify_interval());
+        let settings = |flags: &str, previous: Option<&Settings>| {
+            parse(flags).unwrap().settings(&target, previous)
+        };
+        assert_eq!(
+            settings("", None).verify_interval,
+            default_verify_interval()
+        );
         let never = settings("--verify-interval 0", None);
         assert_eq!(settings("", Some(&never)).verify_interval, Duration::ZERO);
     }
@@ -407,23 +503,57 @@ mod tests {
         let present = target("/a", "present");
         assert_eq!(key("--repository /a", None, None).unwrap().len(), 64);
         assert_eq!(key("", Some(&present), None).unwrap(), "present");
-        assert_eq!(key("--repository /b", Some(&present), None).unwrap(), "present");
-        assert_eq!(key("", None, Some(&target("/b", "saved"))).unwrap(), "saved");
-        assert_eq!(key("--repository /b", Some(&present), Some(&target("/b", "saved"))).unwrap(), "saved");
+        assert_eq!(
+            key("--repository /b", Some(&present), None).unwrap(),
+            "present"
+        );
+        assert_eq!(
+            key("", None, Some(&target("/b", "saved"))).unwrap(),
+            "saved"
+        );
+        assert_eq!(
+            key(
+                "--repository /b",
+                Some(&present),
+                Some(&target("/b", "saved"))
+            )
+            .unwrap(),
+            "saved"
+        );
 
         for saved in [target("/a", "saved"), target("/b", "present")] {
-            assert!(key("", Some(&present), Some(&saved)).unwrap_err().contains("of another repository"));
+            assert!(
+                key("", Some(&present), Some(&saved))
+                    .unwrap_err()
+                    .contains("of another repository")
+            );
         }
-        assert!(key("--repository backups", None, None).unwrap_err().contains("relative path"));
-        assert!(key("--repository /a --ssh-key id", None, None).unwrap_err().contains("SFTP"));
+        assert!(
+            key("--repository backups", None, None)
+                .unwrap_err()
+                .contains("relative path")
+        );
+        assert!(
+            key("--repository /a --ssh-key id", None, None)
+                .unwrap_err()
+                .contains("SFTP")
+        );
     }
 
     #[test]
     fn credentials_stay_unless_new_ones_are_asked_for() {
         let mut present = target("/a", "present");
-        present.credentials.insert("ssh-key".to_owned(), "secret".to_owned());
+        present
+            .credentials
+            .insert("ssh-key".to_owned(), "secret".to_owned());
 
-        assert!(parse("").unwrap().target(Some(&present), None, Path::new("file")).unwrap() == present);
+        assert!(
+            parse("")
+                .unwrap()
+                .target(Some(&present), None, Path::new("file"))
+                .unwrap()
+                == present
+        );
         assert!(
             parse("--new-ssh-key")
                 .unwrap()
@@ -437,10 +567,23 @@ mod tests {
     #[test]
     fn settings_without_a_flag_stay() {
         let target = target("/a", "key");
-        let first = parse("--schedule @daily --freeze-timeout 5s").unwrap().settings(&target, None);
-        let second = parse("--keep-daily 9").unwrap().settings(&target, Some(&first));
-        assert_eq!((second.schedule.as_str(), second.freeze_timeout.as_secs()), ("@daily", 5));
-        assert_eq!(second.retention, Retention { daily: 9, ..Retention::DEFAULT });
+        let first = parse("--schedule @daily --freeze-timeout 5s")
+            .unwrap()
+            .settings(&target, None);
+        let second = parse("--keep-daily 9")
+            .unwrap()
+            .settings(&target, Some(&first));
+        assert_eq!(
+            (second.schedule.as_str(), second.freeze_timeout.as_secs()),
+            ("@daily", 5)
+        );
+        assert_eq!(
+            second.retention,
+            Retention {
+                daily: 9,
+                ..Retention::DEFAULT
+            }
+        );
 
         assert!(parse("--schedule @noon").is_err() && parse_schedule("0 0 30 2 *").is_err());
     }

@@ -39,7 +39,11 @@ pub struct CheckArgs {
 #[derive(Args, Clone, Debug)]
 pub struct DeleteArgs {
     /// IDs of the backups
-    #[arg(value_name = "ID", required_unless_present = "of_cluster", conflicts_with = "of_cluster")]
+    #[arg(
+        value_name = "ID",
+        required_unless_present = "of_cluster",
+        conflicts_with = "of_cluster"
+    )]
     ids: Vec<String>,
     /// Delete all backups of the cluster with this ID, as shown by `orlop backup list`
     #[arg(long, value_name = "ID")]
@@ -60,10 +64,21 @@ pub(super) fn list(ListArgs { source, .. }: ListArgs) -> Result<()> {
         .backups
         .iter()
         .any(|it| !it.manifest.images.is_empty() || !it.manifest.failed_images.is_empty());
-    let image_cell = |text: &str| if has_images { format!("{text}\t") } else { String::new() };
-    let mut text = format!("ID\tCREATED\tAGE\tVOLUMES\t{}FAILED\tCLUSTER\n", image_cell("IMAGES"));
+    let image_cell = |text: &str| {
+        if has_images {
+            format!("{text}\t")
+        } else {
+            String::new()
+        }
+    };
+    let mut text = format!(
+        "ID\tCREATED\tAGE\tVOLUMES\t{}FAILED\tCLUSTER\n",
+        image_cell("IMAGES")
+    );
     for backup in &catalog.backups {
-        let Backup { id, time, manifest, .. } = backup;
+        let Backup {
+            id, time, manifest, ..
+        } = backup;
         let volumes = manifest.volumes.len();
         let failed = manifest.failed.len() + manifest.failed_images.len();
         let images = image_cell(&manifest.images.len().to_string());
@@ -77,7 +92,11 @@ pub(super) fn list(ListArgs { source, .. }: ListArgs) -> Result<()> {
     for damage in &catalog.unreadable {
         kubectl::report!("{damage}");
     }
-    ensure!(catalog.unreadable.is_empty(), "cannot read {} backups", catalog.unreadable.len());
+    ensure!(
+        catalog.unreadable.is_empty(),
+        "cannot read {} backups",
+        catalog.unreadable.len()
+    );
     Ok(())
 }
 
@@ -92,17 +111,26 @@ pub(super) fn verify(ListArgs { source, .. }: ListArgs) -> Result<()> {
         kubectl::report!("{damage}");
     }
     let mut intact = 0;
-    for backup in catalog.backups.iter().filter(|backup| damages.iter().all(|it| it.backup != backup.id)) {
+    for backup in catalog
+        .backups
+        .iter()
+        .filter(|backup| damages.iter().all(|it| it.backup != backup.id))
+    {
         if let Err(error) = contents::read(&repository, backup) {
             kubectl::report!("backup {} is damaged: {error:#}", backup.id);
             continue;
         }
         intact += 1;
-        let failed = match (backup.manifest.failed.len(), backup.manifest.failed_images.len()) {
+        let failed = match (
+            backup.manifest.failed.len(),
+            backup.manifest.failed_images.len(),
+        ) {
             (0, 0) => String::new(),
             (volumes, 0) => format!(", but could not read {volumes} volumes"),
             (0, images) => format!(", but could not read {images} images"),
-            (volumes, images) => format!(", but could not read {volumes} volumes and {images} images"),
+            (volumes, images) => {
+                format!(", but could not read {volumes} volumes and {images} images")
+            }
         };
         kubectl::report!("backup {} is intact{failed}", backup.id);
     }
@@ -116,8 +144,16 @@ pub(super) fn verify(ListArgs { source, .. }: ListArgs) -> Result<()> {
 
 /// Runs `orlop backup check`.
 pub(super) fn check(arguments: CheckArgs) -> Result<()> {
-    let plain = if arguments.create { Check::Create } else { Check::Existing };
-    let check = arguments.mark.map(Check::Mark).or(arguments.expect_mark.map(Check::Marked)).unwrap_or(plain);
+    let plain = if arguments.create {
+        Check::Create
+    } else {
+        Check::Existing
+    };
+    let check = arguments
+        .mark
+        .map(Check::Mark)
+        .or(arguments.expect_mark.map(Check::Marked))
+        .unwrap_or(plain);
     let target = arguments.source.target()?;
     Repository::check(&target, check)?;
 
@@ -128,12 +164,27 @@ pub(super) fn check(arguments: CheckArgs) -> Result<()> {
 }
 
 /// Runs `orlop backup delete`.
-pub(super) fn delete(DeleteArgs { mut ids, of_cluster, force, source, .. }: DeleteArgs) -> Result<()> {
+pub(super) fn delete(
+    DeleteArgs {
+        mut ids,
+        of_cluster,
+        force,
+        source,
+        ..
+    }: DeleteArgs,
+) -> Result<()> {
     let mut repository = source.open(Mode::Write)?;
     if let Some(cluster) = of_cluster {
-        let own = repository.catalog().backups.into_iter().filter(|backup| backup.cluster() == cluster);
+        let own = repository
+            .catalog()
+            .backups
+            .into_iter()
+            .filter(|backup| backup.cluster() == cluster);
         ids.extend(own.map(|backup| backup.id));
-        ensure!(!ids.is_empty(), "there is no backup of cluster {cluster}; see `orlop backup list`");
+        ensure!(
+            !ids.is_empty(),
+            "there is no backup of cluster {cluster}; see `orlop backup list`"
+        );
     }
     repository.delete_backups(&ids, force)
 }

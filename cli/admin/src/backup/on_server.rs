@@ -5,10 +5,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
-use api::url_encoding::encode;
 use admin_types::BACKUP;
 use admin_types::backup_command::{ARGUMENT, KEEPALIVE_INTERVAL, Output};
+use anyhow::{Context as _, ensure};
+use api::url_encoding::encode;
 use clap::parser::ValueSource;
 use clap::{Command, FromArgMatches as _, Subcommand as _};
 use client::Client;
@@ -26,8 +26,7 @@ use crate::local_error;
 pub const PIPE_VARIABLE: &str = "ORLOP_INTERNAL_BACKUP_PIPE";
 /// Time after which a server that sends nothing is given up.
 const SILENCE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(6);
-const INTERRUPTED: &str =
-    "the connection to the server was lost or has timed out, which stops the command there; repeat it";
+const INTERRUPTED: &str = "the connection to the server was lost or has timed out, which stops the command there; repeat it";
 
 /// Subcommand that a server may run.
 pub struct ServerCommand {
@@ -46,31 +45,50 @@ impl ServerCommand {
         let cli = BackupCommand::augment_subcommands(Command::new("backup")).no_binary_name(true);
         let matches = cli.clone().try_get_matches_from(words)?;
         let command = BackupCommand::from_arg_matches(&matches)?;
-        ensure!(command.for_server().is_some(), "a server does not run this command");
+        ensure!(
+            command.for_server().is_some(),
+            "a server does not run this command"
+        );
 
         let (name, given) = matches.subcommand().context("the subcommand is missing")?;
         let mut arguments = vec![name.to_owned()];
         let mut positional = Vec::new();
-        for argument in cli.find_subcommand(name).into_iter().flat_map(Command::get_arguments) {
+        for argument in cli
+            .find_subcommand(name)
+            .into_iter()
+            .flat_map(Command::get_arguments)
+        {
             let id = argument.get_id().as_str();
             let is_connection = argument.is_global_set() && id != "namespace";
             if is_connection || given.value_source(id) != Some(ValueSource::CommandLine) {
                 continue;
             }
             let is_path = argument.get_value_parser().type_id() == TypeId::of::<PathBuf>();
-            ensure!(!is_path, "a command with a file needs --recovery-file, or --repository and --key-file");
+            ensure!(
+                !is_path,
+                "a command with a file needs --recovery-file, or --repository and --key-file"
+            );
 
-            let values = given.get_raw(id).into_iter().flatten().map(|it| it.to_string_lossy().into_owned());
+            let values = given
+                .get_raw(id)
+                .into_iter()
+                .flatten()
+                .map(|it| it.to_string_lossy().into_owned());
             match argument.get_long() {
                 None => positional.extend(values),
-                Some(flag) if !argument.get_action().takes_values() => arguments.push(format!("--{flag}")),
+                Some(flag) if !argument.get_action().takes_values() => {
+                    arguments.push(format!("--{flag}"))
+                }
                 Some(flag) => arguments.extend(values.map(|value| format!("--{flag}={value}"))),
             }
         }
 
         arguments.extend((!positional.is_empty()).then(|| "--".to_owned()));
         arguments.extend(positional);
-        Ok(Self { arguments, needs_all_permissions: !command.only_reads_or_backs_up() })
+        Ok(Self {
+            arguments,
+            needs_all_permissions: !command.only_reads_or_backs_up(),
+        })
     }
 }
 
@@ -112,9 +130,13 @@ pub(super) async fn run(
 ) -> Result<()> {
     let print = |output: Output| match output {
         // A closed pipe must not stop the command, whose exit status would then be 0.
-        Output::Stdout(line) => {
-            print_line(&line).or_else(|error| if error.is_broken_pipe() { Ok(()) } else { Err(error) })
-        }
+        Output::Stdout(line) => print_line(&line).or_else(|error| {
+            if error.is_broken_pipe() {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        }),
         Output::Stderr(line) => {
             kubectl::report!("{line}");
             observe(&line);
@@ -132,12 +154,25 @@ pub(super) async fn run_with(
     settings: Option<&Settings>,
     mut handle: impl FnMut(Output) -> Result<()>,
 ) -> Result<()> {
-    let query = Vec::from_iter(arguments.iter().map(|word| format!("{ARGUMENT}={}", encode(word)))).join("&");
-    let body = settings.map_or(Ok(Vec::new()), serde_json::to_vec).map_err(local_error)?;
-    let request =
-        Client::new_request_with_body(Method::POST, &format!("{BACKUP}?{query}"), "application/json", body)?;
+    let query = Vec::from_iter(
+        arguments
+            .iter()
+            .map(|word| format!("{ARGUMENT}={}", encode(word))),
+    )
+    .join("&");
+    let body = settings
+        .map_or(Ok(Vec::new()), serde_json::to_vec)
+        .map_err(local_error)?;
+    let request = Client::new_request_with_body(
+        Method::POST,
+        &format!("{BACKUP}?{query}"),
+        "application/json",
+        body,
+    )?;
     let response = session.client.stream(request).await;
-    let mut body = response.map_err(|error| session.connection_error(error.into()))?.into_body();
+    let mut body = response
+        .map_err(|error| session.connection_error(error.into()))?
+        .into_body();
 
     let mut received: Vec<u8> = Vec::new();
     while let Ok(Some(Ok(frame))) = tokio::time::timeout(SILENCE_TIMEOUT, body.frame()).await {
@@ -148,7 +183,9 @@ pub(super) async fn run_with(
             let line = Vec::from_iter(received.drain(..=end));
             match serde_json::from_slice::<Output>(&line).map_err(local_error)? {
                 Output::Exit(Some(0)) => return Ok(()),
-                Output::Exit(Some(code)) => return Err(Error::Exit(u8::try_from(code).unwrap_or(1))),
+                Output::Exit(Some(code)) => {
+                    return Err(Error::Exit(u8::try_from(code).unwrap_or(1)));
+                }
                 Output::Exit(None) => {
                     return message("the command was killed on the server; check its memory");
                 }
@@ -170,11 +207,13 @@ mod tests {
     #[test]
     fn server_gets_no_flag_of_the_connection() {
         let line = "restore-namespace --token secret shop --skip-data a --skip-data b --dry-run -ojson --kubeconfig k -n x";
-        let expected =
-            "restore-namespace --skip-data=a --skip-data=b --dry-run --output=json --namespace=x -- shop";
+        let expected = "restore-namespace --skip-data=a --skip-data=b --dry-run --output=json --namespace=x -- shop";
         assert_eq!(parse(line).unwrap().arguments.join(" "), expected);
         assert_eq!(parse(expected).unwrap().arguments.join(" "), expected);
-        assert_eq!(parse("delete -- --key-file=x").unwrap().arguments, ["delete", "--", "--key-file=x"]);
+        assert_eq!(
+            parse("delete -- --key-file=x").unwrap().arguments,
+            ["delete", "--", "--key-file=x"]
+        );
     }
 
     #[test]
@@ -195,17 +234,28 @@ mod tests {
 
     #[test]
     fn whoever_may_back_up_may_verify_the_latest_backup() {
-        assert_eq!(parse("verify --latest").unwrap().arguments, ["verify", "--latest"]);
+        assert_eq!(
+            parse("verify --latest").unwrap().arguments,
+            ["verify", "--latest"]
+        );
         assert!(!parse("verify --latest").unwrap().needs_all_permissions);
     }
 
     #[test]
     fn deletions_and_restores_need_all_permissions() {
         let needs_all = |line| parse(line).unwrap().needs_all_permissions;
-        assert_eq!(["create", "list", "inspect --backup a --describe", "verify"].map(needs_all), [false; 4]);
         assert_eq!(
-            ["create --keep 1", "delete a", "restore-volumes --replace-nodes", "check --create"]
-                .map(needs_all),
+            ["create", "list", "inspect --backup a --describe", "verify"].map(needs_all),
+            [false; 4]
+        );
+        assert_eq!(
+            [
+                "create --keep 1",
+                "delete a",
+                "restore-volumes --replace-nodes",
+                "check --create"
+            ]
+            .map(needs_all),
             [true; 4]
         );
     }

@@ -20,7 +20,9 @@ pub async fn run(
     let collect = |output: Output| {
         match output {
             Output::Stdout(line) => stdout.extend([line.as_str(), "\n"]),
-            Output::Stderr(line) if line.starts_with("error: ") => failure = line.replacen("error: ", "", 1),
+            Output::Stderr(line) if line.starts_with("error: ") => {
+                failure = line.replacen("error: ", "", 1)
+            }
             Output::Stderr(line) => progress(&line),
             Output::Keepalive | Output::Exit(_) => {}
         }
@@ -28,7 +30,11 @@ pub async fn run(
     };
 
     let result = on_server::run_with(session, arguments, None, collect).await;
-    if matches!(result, Err(Error::Exit(_))) { message(failure) } else { result.map(|()| stdout) }
+    if matches!(result, Err(Error::Exit(_))) {
+        message(failure)
+    } else {
+        result.map(|()| stdout)
+    }
 }
 
 /// Plans `restore-data` for a `target` such as `pvc/data`. An empty `backup` selects the default of the command.
@@ -53,15 +59,23 @@ pub async fn plan_restore(
     let json = run(session, &dry_run, &mut observe).await?;
     let plan: Plan = serde_json::from_str(&json).map_err(local_error)?;
 
-    let Some((id, _)) = used.strip_prefix(USING_BACKUP).and_then(|rest| rest.split_once(' ')) else {
-        return message("the server has not said which backup it would use; use `orlop backup restore-data`");
+    let Some((id, _)) = used
+        .strip_prefix(USING_BACKUP)
+        .and_then(|rest| rest.split_once(' '))
+    else {
+        return message(
+            "the server has not said which backup it would use; use `orlop backup restore-data`",
+        );
     };
     let arguments = restore_arguments(&session.namespace, target, id);
     Ok((plan, used, arguments))
 }
 
 fn restore_arguments(namespace: &str, target: &str, backup: &str) -> Vec<String> {
-    let mut arguments = vec!["restore-data".to_owned(), format!("--namespace={namespace}")];
+    let mut arguments = vec![
+        "restore-data".to_owned(),
+        format!("--namespace={namespace}"),
+    ];
     arguments.extend((!backup.is_empty()).then(|| format!("--backup={backup}")));
     arguments.extend(["--".to_owned(), target.to_owned()]);
     arguments
@@ -75,7 +89,8 @@ mod tests {
     #[test]
     fn server_accepts_the_arguments_of_a_restore() {
         let arguments = restore_arguments("shop", "pvc/data", "ab12");
-        let command = ServerCommand::parse(arguments.iter().map(std::ffi::OsString::from).collect()).unwrap();
+        let command =
+            ServerCommand::parse(arguments.iter().map(std::ffi::OsString::from).collect()).unwrap();
         assert_eq!(command.arguments.len(), arguments.len());
     }
 }

@@ -84,7 +84,12 @@ pub struct RestoreNamespaceArgs {
 pub(super) fn volume_table(backup: &Backup) -> String {
     let mut text = "\nVOLUME\tCLAIM\tCAPACITY\tAGE\n".to_owned();
     for (name, data) in &backup.manifest.volumes {
-        text.push_str(&format!("{name}\t{}\t{}\t{}\n", data.claim, human_size(data.bytes), age(data.time)));
+        text.push_str(&format!(
+            "{name}\t{}\t{}\t{}\n",
+            data.claim,
+            human_size(data.bytes),
+            age(data.time)
+        ));
     }
     for (name, why) in &backup.manifest.failed {
         text.push_str(&format!("volume {name} could not be read: {why}\n"));
@@ -99,10 +104,18 @@ pub(super) fn image_table(Backup { manifest, .. }: &Backup) -> String {
     }
     let mut text = "\nIMAGE\tTAGS\tSIZE\tAGE\n".to_owned();
     for (name, data) in &manifest.images {
-        text.push_str(&format!("{name}\t{}\t{}\t{}\n", data.tags, human_size(data.bytes), age(data.time)));
+        text.push_str(&format!(
+            "{name}\t{}\t{}\t{}\n",
+            data.tags,
+            human_size(data.bytes),
+            age(data.time)
+        ));
     }
     for (name, why) in &manifest.failed_images {
-        text.push_str(&format!("image {name} could not be read: {}\n", escape_cell(why)));
+        text.push_str(&format!(
+            "image {name} could not be read: {}\n",
+            escape_cell(why)
+        ));
     }
     text
 }
@@ -111,8 +124,9 @@ pub(super) fn image_table(Backup { manifest, .. }: &Backup) -> String {
 pub(super) async fn restore_volumes(arguments: &RestoreVolumesArgs) -> Result<()> {
     let from_node = arguments.from_node.clone();
     let replaces_nodes = arguments.replace_nodes;
-    let work =
-        move |restore: &Restore| backup::restore_volumes(restore, from_node.as_deref(), replaces_nodes);
+    let work = move |restore: &Restore| {
+        backup::restore_volumes(restore, from_node.as_deref(), replaces_nodes)
+    };
     arguments.common.run(None, work).await
 }
 
@@ -141,11 +155,17 @@ fn objects_for(restore: &Restore, name: &str) -> anyhow::Result<Vec<StoredObject
                 resource @ (Namespace::URL_PATH_SEGMENT | PersistentVolume::URL_PATH_SEGMENT),
                 _,
             ] => resource,
-            ["", group, resource, namespace, _] if namespace == name && group != "claims" => resource,
+            ["", group, resource, namespace, _] if namespace == name && group != "claims" => {
+                resource
+            }
             _ => continue,
         };
-        let object = serde_json::from_slice(&stored.value()).with_context(|| format!("cannot read {key}"))?;
-        objects.push(StoredObject { resource: resource.to_owned(), object });
+        let object = serde_json::from_slice(&stored.value())
+            .with_context(|| format!("cannot read {key}"))?;
+        objects.push(StoredObject {
+            resource: resource.to_owned(),
+            object,
+        });
     }
     Ok(objects)
 }
@@ -155,14 +175,21 @@ fn print_report(report: &Report, is_plan: bool, output: &PlanOutputArgs) -> anyh
     if output.is_json() {
         output.print(&report.plan())?;
     } else {
-        let mut text = format!("NAME\t{}\tREASON\n", if is_plan { "PLAN" } else { "RESULT" });
+        let mut text = format!(
+            "NAME\t{}\tREASON\n",
+            if is_plan { "PLAN" } else { "RESULT" }
+        );
         for row in report.rows(is_plan) {
             text.push_str(&format!("{}\n", row.map(escape_cell).join("\t")));
         }
         crate::print_table(&text)?;
     }
 
-    kubectl::report!("{}{}", if is_plan { "plan: " } else { "" }, report.totals(is_plan));
+    kubectl::report!(
+        "{}{}",
+        if is_plan { "plan: " } else { "" },
+        report.totals(is_plan)
+    );
     match report.failures().next() {
         Some((name, reason)) => anyhow::bail!("cannot restore {name}: {reason}"),
         None => Ok(()),
@@ -182,16 +209,30 @@ impl CommonRestoreArgs {
         work: impl FnOnce(&Restore) -> anyhow::Result<Report> + Send + 'static,
     ) -> Result<()> {
         let session = CliSession::open(&self.connection, "orlop").await?;
-        let mode = if restored_cluster::is_test(&session).await? { Mode::ReadUnlocked } else { Mode::Read };
+        let mode = if restored_cluster::is_test(&session).await? {
+            Mode::ReadUnlocked
+        } else {
+            Mode::Read
+        };
         let cluster = cluster_of(&session);
         blocking(
             self,
             move |Self {
-                      source, backup, to_node, overwrite, adopt, skip_data, dry_run, plan_output, ..
+                      source,
+                      backup,
+                      to_node,
+                      overwrite,
+                      adopt,
+                      skip_data,
+                      dry_run,
+                      plan_output,
+                      ..
                   }| {
                 let repository = source.open(mode)?;
-                let wanted =
-                    Wanted { cluster: Some(&cluster.known_identity()?), namespace: namespace.as_deref() };
+                let wanted = Wanted {
+                    cluster: Some(&cluster.known_identity()?),
+                    namespace: namespace.as_deref(),
+                };
                 let backup = repository.find(backup.as_deref(), wanted)?;
                 kubectl::report!(
                     "{USING_BACKUP}{} of {:.0}, {} old",

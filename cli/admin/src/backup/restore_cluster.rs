@@ -29,8 +29,15 @@ use crate::restored_cluster::{self, Description, RestoreModeArgs};
 use crate::{local_error, why};
 
 /// Kinds that must work. Routes are not among them, because they may wait for the DNS records.
-const WORKLOADS: [&str; 7] =
-    ["App", "DaemonSet", "Deployment", "PersistentVolumeClaim", "Pod", "ReplicaSet", "StatefulSet"];
+const WORKLOADS: [&str; 7] = [
+    "App",
+    "DaemonSet",
+    "Deployment",
+    "PersistentVolumeClaim",
+    "Pod",
+    "ReplicaSet",
+    "StatefulSet",
+];
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Arguments of `orlop backup restore-cluster`.
@@ -63,14 +70,26 @@ pub(super) async fn run(arguments: &RestoreClusterArgs) -> Result<()> {
     if let Some(location) = &arguments.repository {
         target.location = location.for_servers().map_err(local_error)?;
     }
-    let source = Source { target: &target, backup: arguments.backup.as_deref(), mode: &arguments.mode };
+    let source = Source {
+        target: &target,
+        backup: arguments.backup.as_deref(),
+        mode: &arguments.mode,
+    };
     let installed = restored::install(&arguments.hosts, &source, arguments.dry_run).await?;
-    let Some(Installed { client, backup, addresses }) = installed else { return Ok(()) };
+    let Some(Installed {
+        client,
+        backup,
+        addresses,
+    }) = installed
+    else {
+        return Ok(());
+    };
 
     let session = CliSession::with_client(client, "default");
     if restored_cluster::is_unfinished(&session).await? {
         let advice = Error::Plain(
-            "the restore has not finished, so the cluster makes no backups; repeat the command".to_owned(),
+            "the restore has not finished, so the cluster makes no backups; repeat the command"
+                .to_owned(),
         );
         restore_data(&session, arguments, &target, &backup)
             .await
@@ -78,22 +97,38 @@ pub(super) async fn run(arguments: &RestoreClusterArgs) -> Result<()> {
     }
 
     report!("waiting until the applications are ready");
-    let mut errors =
-        Vec::from_iter(wait_for_workloads(&session.client, &backup, arguments.hosts.deadline()).await.err());
-    let (_, settings) = StoredSettings::read(&session.client).await.map_err(local_error)?;
+    let mut errors = Vec::from_iter(
+        wait_for_workloads(&session.client, &backup, arguments.hosts.deadline())
+            .await
+            .err(),
+    );
+    let (_, settings) = StoredSettings::read(&session.client)
+        .await
+        .map_err(local_error)?;
     if !arguments.mode.test && settings.is_some_and(|it| !it.is_disabled) {
         report!("creating the first backup of the restored cluster");
-        errors.extend(on_server::run(&session, &["create".to_owned()], None, &mut |_| {}).await.err());
+        errors.extend(
+            on_server::run(&session, &["create".to_owned()], None, &mut |_| {})
+                .await
+                .err(),
+        );
     }
 
     backup.report();
     if !arguments.mode.test {
         for hostname in &backup.hostnames {
-            print_line(&format!("change the DNS record: {hostname} -> {}", addresses.join(", ")))?;
+            print_line(&format!(
+                "change the DNS record: {hostname} -> {}",
+                addresses.join(", ")
+            ))?;
         }
     }
     Error::all(errors)?;
-    print_line(&format!("backup {} is restored on {}", backup.id, addresses.join(", ")))
+    print_line(&format!(
+        "backup {} is restored on {}",
+        backup.id,
+        addresses.join(", ")
+    ))
 }
 
 /// Restores the volumes, the images and the pods without a controller, and then allows backups.
@@ -104,14 +139,27 @@ async fn restore_data(
     backup: &Description,
 ) -> Result<()> {
     // The settings in the backup may have another location, or credentials that were replaced since.
-    let (mut stored, previous) = StoredSettings::read(&session.client).await.map_err(local_error)?;
+    let (mut stored, previous) = StoredSettings::read(&session.client)
+        .await
+        .map_err(local_error)?;
     let mut settings = EnableArgs::default().settings(target, previous.as_ref());
     settings.is_disabled = previous.is_some_and(|it| it.is_disabled);
-    stored.set(ACTIVE, Some(&settings)).await.map_err(local_error)?;
+    stored
+        .set(ACTIVE, Some(&settings))
+        .await
+        .map_err(local_error)?;
 
-    let mut command =
-        vec!["restore-volumes".to_owned(), "--replace-nodes".to_owned(), format!("--backup={}", backup.id)];
-    command.extend(arguments.skip_data.iter().map(|claim| format!("--skip-data={claim}")));
+    let mut command = vec![
+        "restore-volumes".to_owned(),
+        "--replace-nodes".to_owned(),
+        format!("--backup={}", backup.id),
+    ];
+    command.extend(
+        arguments
+            .skip_data
+            .iter()
+            .map(|claim| format!("--skip-data={claim}")),
+    );
     on_server::run(session, &command, None, &mut |_| {}).await?;
 
     for pod in &backup.pods {
@@ -121,11 +169,18 @@ async fn restore_data(
             return Err(error.into());
         }
     }
-    Ok(session.client.delete::<ConfigMap>(Some(NAMESPACE), UNFINISHED, &DeleteOptions::default()).await?)
+    Ok(session
+        .client
+        .delete::<ConfigMap>(Some(NAMESPACE), UNFINISHED, &DeleteOptions::default())
+        .await?)
 }
 
 /// Waits until `orlop why` has nothing to say against any workload. Does not wait for a host that the cluster lacks.
-async fn wait_for_workloads(client: &Client, backup: &Description, deadline: Instant) -> Result<()> {
+async fn wait_for_workloads(
+    client: &Client,
+    backup: &Description,
+    deadline: Instant,
+) -> Result<()> {
     let mut missing = None;
     for host in &backup.required_hosts {
         if client.get_opt::<Node>(None, host).await?.is_none() {
@@ -133,19 +188,27 @@ async fn wait_for_workloads(client: &Client, backup: &Description, deadline: Ins
         }
     }
 
-    let question = Question { with_summary: true, without_logs: true, ..Question::default() };
+    let question = Question {
+        with_summary: true,
+        without_logs: true,
+        ..Question::default()
+    };
     loop {
         // The status of a workload follows the deletion of its pods with a delay.
         tokio::time::sleep(POLL_INTERVAL).await;
         let answer = why::ask(client, &question).await?;
         let findings = answer.summary.iter().flat_map(|summary| &summary.findings);
-        let problems = findings
-            .filter(|it| it.verdict != Verdict::Notice && WORKLOADS.contains(&it.object.kind.as_str()));
+        let problems = findings.filter(|it| {
+            it.verdict != Verdict::Notice && WORKLOADS.contains(&it.object.kind.as_str())
+        });
         // The new cluster may have too few hosts for replicas.
-        let (unprotected, waiting): (Vec<_>, Vec<_>) = problems.partition(|it| is_about_replica(it));
+        let (unprotected, waiting): (Vec<_>, Vec<_>) =
+            problems.partition(|it| is_about_replica(it));
 
         let Some(finding) = waiting.first() else {
-            unprotected.iter().for_each(|it| report!("warning: {} {}", it.object, it.message));
+            unprotected
+                .iter()
+                .for_each(|it| report!("warning: {} {}", it.object, it.message));
             return Ok(());
         };
         if let Some(host) = missing {

@@ -63,14 +63,25 @@ mod tests {
 
     #[test]
     fn flags_change_only_their_own_number_unless_there_is_keep() {
-        let applied = |flags| parse(flags).applied_to(Retention::DEFAULT).flags().join(" ");
+        let applied = |flags| {
+            parse(flags)
+                .applied_to(Retention::DEFAULT)
+                .flags()
+                .join(" ")
+        };
         assert_eq!(
             applied("--keep-daily 14 --keep-weekly 0"),
             "--keep=1 --keep-hours=24 --keep-daily=14 --keep-monthly=6"
         );
-        assert_eq!(applied("--keep 3 --keep-monthly 2"), "--keep=3 --keep-monthly=2");
+        assert_eq!(
+            applied("--keep 3 --keep-monthly 2"),
+            "--keep=3 --keep-monthly=2"
+        );
 
         assert_eq!(parse("").retention(), None);
-        assert_eq!(parse(&Retention::DEFAULT.flags().join(" ")).retention(), Some(Retention::DEFAULT));
+        assert_eq!(
+            parse(&Retention::DEFAULT.flags().join(" ")).retention(),
+            Some(Retention::DEFAULT)
+        );
     }
 }

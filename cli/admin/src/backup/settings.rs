@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
 use admin_types::backup_command::SECRET;
 use admin_types::leader_records::NAMESPACE;
+use anyhow::{Context as _, Result, anyhow, ensure};
 use backup::Target;
 use backup_core::retention::Retention;
 use client::Client;
@@ -94,7 +94,13 @@ impl StoredSettings {
         let secret = client.get_opt::<Secret>(Some(NAMESPACE), SECRET).await?;
         let value = secret.as_ref().and_then(|secret| value_of(secret, ACTIVE));
         let settings = value.as_deref().map(Settings::decode).transpose()?;
-        Ok((Self { client: client.clone(), secret }, settings))
+        Ok((
+            Self {
+                client: client.clone(),
+                secret,
+            },
+            settings,
+        ))
     }
 
     /// Sets or removes a key.
@@ -104,7 +110,9 @@ impl StoredSettings {
         secret.metadata.name = Some(SECRET.to_owned());
         let data = secret.data.get_or_insert_default();
         match settings {
-            Some(settings) => data.insert(key.to_owned(), ByteString(serde_json::to_vec(settings)?)),
+            Some(settings) => {
+                data.insert(key.to_owned(), ByteString(serde_json::to_vec(settings)?))
+            }
             None => data.remove(key),
         };
 
@@ -113,8 +121,9 @@ impl StoredSettings {
         } else {
             self.client.create(&secret).await
         };
-        self.secret =
-            Some(written.with_context(|| format!("cannot write the Secret {SECRET} in {NAMESPACE}"))?);
+        self.secret = Some(
+            written.with_context(|| format!("cannot write the Secret {SECRET} in {NAMESPACE}"))?,
+        );
         Ok(())
     }
 }

@@ -29,8 +29,9 @@ pub struct RepositoryArgs {
 
 /// Reads a recovery file.
 pub(super) fn read_recovery_file(path: &Path) -> Result<Target> {
-    let target =
-        std::fs::read_to_string(path).map_err(anyhow::Error::from).and_then(|text| text.parse::<Target>());
+    let target = std::fs::read_to_string(path)
+        .map_err(anyhow::Error::from)
+        .and_then(|text| text.parse::<Target>());
     target.with_context(|| format!("cannot read the recovery file {}", path.display()))
 }
 
@@ -44,11 +45,17 @@ impl RepositoryArgs {
     pub fn flags(&self) -> String {
         let text = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let flags = [
-            ("repository", self.repository.as_ref().map(Location::to_string)),
+            (
+                "repository",
+                self.repository.as_ref().map(Location::to_string),
+            ),
             ("key-file", text(&self.key_file)),
             ("recovery-file", text(&self.recovery_file)),
         ];
-        flags.into_iter().filter_map(|(name, value)| Some(format!(" --{name} {}", quote(&value?)))).collect()
+        flags
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!(" --{name} {}", quote(&value?))))
+            .collect()
     }
 
     /// Returns the repository that the flags name, or else that of the server that has started this process.
@@ -56,21 +63,31 @@ impl RepositoryArgs {
     /// # Errors
     /// When there is neither, or a file cannot be read.
     pub fn target(&self) -> Result<Target> {
-        Ok(Target { is_read_only: std::env::var_os(READ_ONLY_VARIABLE).is_some(), ..self.named_target()? })
+        Ok(Target {
+            is_read_only: std::env::var_os(READ_ONLY_VARIABLE).is_some(),
+            ..self.named_target()?
+        })
     }
 
     fn named_target(&self) -> Result<Target> {
         match (self.repository.clone(), &self.key_file, &self.recovery_file) {
-            (Some(location), Some(key_file), _) => Ok(Target::new(location, backup_key::read(key_file)?)),
+            (Some(location), Some(key_file), _) => {
+                Ok(Target::new(location, backup_key::read(key_file)?))
+            }
             (None, Some(_), _) => bail!("--key-file needs --repository, or a backup file"),
             (location, None, Some(path)) => {
                 let target = read_recovery_file(path)?;
-                Ok(Target { location: location.unwrap_or(target.location), ..target })
+                Ok(Target {
+                    location: location.unwrap_or(target.location),
+                    ..target
+                })
             }
             (_, None, None) => match std::env::var(TARGET_VARIABLE) {
                 Ok(text) => text.parse(),
                 Err(_) => {
-                    bail!("name the repository with --recovery-file, or with --repository and --key-file")
+                    bail!(
+                        "name the repository with --recovery-file, or with --repository and --key-file"
+                    )
                 }
             },
         }
@@ -78,7 +95,9 @@ impl RepositoryArgs {
 
     /// Returns the key for a backup file.
     pub(super) fn key(&self) -> Result<String> {
-        self.key_file.as_deref().map_or_else(|| Ok(self.target()?.key), backup_key::read)
+        self.key_file
+            .as_deref()
+            .map_or_else(|| Ok(self.target()?.key), backup_key::read)
     }
 
     /// Opens the repository.
@@ -108,13 +127,19 @@ mod tests {
         std::fs::write(&file, "repository: /a\nkey: abab\nssh-key: secret\n").unwrap();
         let path = file.path().to_str().unwrap();
 
-        let source = Line::parse_from(["list", "--recovery-file", path, "--repository", "/b"]).source;
+        let source =
+            Line::parse_from(["list", "--recovery-file", path, "--repository", "/b"]).source;
         let target = source.target().unwrap();
         assert_eq!(target.location.to_string(), "/b");
         assert_eq!((target.key.as_str(), target.credentials.len()), ("abab", 1));
-        assert_eq!(source.flags(), format!(" --repository /b --recovery-file {path}"));
+        assert_eq!(
+            source.flags(),
+            format!(" --repository /b --recovery-file {path}")
+        );
 
         assert!(Line::try_parse_from(["list", "--repository", "/b"]).is_err());
-        assert!(Line::try_parse_from(["list", "--recovery-file", path, "--key-file", path]).is_err());
+        assert!(
+            Line::try_parse_from(["list", "--recovery-file", path, "--key-file", path]).is_err()
+        );
     }
 }

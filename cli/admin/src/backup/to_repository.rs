@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use anyhow::Context as _;
 use admin_types::leader_records::{BackupRecord, NAMESPACE};
 use admin_types::restored_cluster::UNFINISHED;
+use anyhow::Context as _;
 use backup::{Backup, CreateOptions, Mode, Repository};
 use backup_core::condition::Outcome;
 use backup_core::image::Selected;
@@ -33,10 +33,16 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
     let location_text = target.location.to_string();
     let key = target.key.clone();
     let may_create = arguments.source.repository.is_some() && !arguments.require_repository;
-    let mode = if may_create { Mode::Create } else { Mode::Write };
+    let mode = if may_create {
+        Mode::Create
+    } else {
+        Mode::Write
+    };
     // The objects are read after the wait for the lock, so that a later backup never has older ones.
     let open = move || Repository::open(&target, mode, |line| kubectl::report!("{line}"));
-    let repository = tokio::task::spawn_blocking(open).await.map_err(local_error)?;
+    let repository = tokio::task::spawn_blocking(open)
+        .await
+        .map_err(local_error)?;
     let time = Timestamp::now();
     let (summary, state, images) = match read_objects(session, arguments, &key).await {
         Ok(objects) => objects,
@@ -47,8 +53,10 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
         }
     };
     let cluster = cluster_of(session);
-    let options =
-        CreateOptions { freeze_timeout: arguments.freeze_timeout, keep: arguments.retention.retention() };
+    let options = CreateOptions {
+        freeze_timeout: arguments.freeze_timeout,
+        keep: arguments.retention.retention(),
+    };
     blocking(&options, move |options| {
         let record = |outcome: Outcome| {
             if let Err(error) = backup::set_conditions(&cluster, outcome) {
@@ -57,8 +65,13 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
         };
         let created = repository.and_then(|mut repository| {
             let identity = cluster.identity()?;
-            let backup =
-                backup::create(&cluster, &identity, &mut repository, (state.into(), &images, time), options)?;
+            let backup = backup::create(
+                &cluster,
+                &identity,
+                &mut repository,
+                (state.into(), &images, time),
+                options,
+            )?;
             Ok((repository, identity, backup))
         });
         let (mut repository, identity, backup) =
@@ -71,8 +84,11 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
         };
         let volumes = backup.manifest.volumes.len();
         kubectl::report!("backup {}: {volumes} volumes, {images}{summary}", backup.id);
-        let retained = options.keep.map_or(Ok(()), |keep| repository.apply_retention(&identity, keep));
-        let retained = retained.with_context(|| format!("cannot apply --keep after backup {}", backup.id));
+        let retained = options
+            .keep
+            .map_or(Ok(()), |keep| repository.apply_retention(&identity, keep));
+        let retained =
+            retained.with_context(|| format!("cannot apply --keep after backup {}", backup.id));
         match (require_complete(&backup), retained) {
             (Err(incomplete), Err(error)) => anyhow::bail!("{incomplete}; {error:#}"),
             (complete, retained) => complete.and(retained),
@@ -80,10 +96,18 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
     })
     .await?;
 
-    let key_file = arguments.source.key_file.clone().unwrap_or_default().display().to_string();
+    let key_file = arguments
+        .source
+        .key_file
+        .clone()
+        .unwrap_or_default()
+        .display()
+        .to_string();
     let change = |record: BackupRecord| {
         if record.repository == location_text && record.verification.error.is_some() {
-            kubectl::report!("warning: this backup may reuse damaged data; see `orlop why backup/schedule`");
+            kubectl::report!(
+                "warning: this backup may reuse damaged data; see `orlop why backup/schedule`"
+            );
         }
         record.after_manual_backup(&location_text, &key_file, Timestamp::now())
     };

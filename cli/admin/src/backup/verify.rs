@@ -30,14 +30,26 @@ pub(super) async fn run(VerifyArgs { latest, common }: &VerifyArgs) -> Result<()
     }
 
     let session = CliSession::open(&common.connection, "orlop").await?;
-    let mode = if restored_cluster::is_test(&session).await? { Mode::ReadUnlocked } else { Mode::Read };
-    let location = common.source.target().map_err(local_error)?.location.to_string();
+    let mode = if restored_cluster::is_test(&session).await? {
+        Mode::ReadUnlocked
+    } else {
+        Mode::Read
+    };
+    let location = common
+        .source
+        .target()
+        .map_err(local_error)?
+        .location
+        .to_string();
     let cluster = cluster_of(&session);
     let source = common.source.clone();
 
     // Only the inner result is recorded: a wrong key of this user says nothing about the backups.
     let read = move || anyhow::Ok(read_latest(&source.open(mode)?, &cluster.known_identity()?));
-    let result = tokio::task::spawn_blocking(read).await.map_err(local_error)?.map_err(local_error)?;
+    let result = tokio::task::spawn_blocking(read)
+        .await
+        .map_err(local_error)?
+        .map_err(local_error)?;
 
     let error = result.as_ref().err().map(|error| format!("{error:#}"));
     let change = |mut record: BackupRecord| {
@@ -49,9 +61,25 @@ pub(super) async fn run(VerifyArgs { latest, common }: &VerifyArgs) -> Result<()
 }
 
 fn read_latest(repository: &Repository, cluster: &ClusterId) -> anyhow::Result<()> {
-    let backup = repository.find(None, Wanted { cluster: Some(cluster), namespace: None })?;
-    let problems = Vec::from_iter(repository.verify_backup(&backup)?.into_iter().map(|it| it.problem));
-    anyhow::ensure!(problems.is_empty(), "backup {} cannot be restored: {}", backup.id, problems.join("; "));
+    let backup = repository.find(
+        None,
+        Wanted {
+            cluster: Some(cluster),
+            namespace: None,
+        },
+    )?;
+    let problems = Vec::from_iter(
+        repository
+            .verify_backup(&backup)?
+            .into_iter()
+            .map(|it| it.problem),
+    );
+    anyhow::ensure!(
+        problems.is_empty(),
+        "backup {} cannot be restored: {}",
+        backup.id,
+        problems.join("; ")
+    );
     contents::read(repository, &backup)?;
 
     kubectl::report!("backup {} is intact", backup.id);

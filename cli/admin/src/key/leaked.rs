@@ -17,7 +17,12 @@ const OVERLAP: Duration = Duration::from_secs(24 * 3600);
 pub(crate) async fn replace(connection: &GlobalArgs) -> Result<()> {
     // The CA is last, because the credentials of the command can end with it.
     for key in [KeyType::Encryption, KeyType::ServiceAccount, KeyType::Ca] {
-        let arguments = KeyRotateArgs { key, overlap: OVERLAP, wait: true, connection: connection.clone() };
+        let arguments = KeyRotateArgs {
+            key,
+            overlap: OVERLAP,
+            wait: true,
+            connection: connection.clone(),
+        };
         loop {
             match rotate(&arguments).await {
                 // The key of a rotation that is already running can have leaked too, so another one follows it.
@@ -28,7 +33,11 @@ pub(crate) async fn replace(connection: &GlobalArgs) -> Result<()> {
         }
 
         if key != KeyType::Encryption {
-            prune(&KeyPruneArgs { key, connection: connection.clone() }).await?;
+            prune(&KeyPruneArgs {
+                key,
+                connection: connection.clone(),
+            })
+            .await?;
             wait_until_pruned(connection, key).await?;
         }
     }
@@ -39,7 +48,11 @@ async fn wait_until_pruned(connection: &GlobalArgs, key: KeyType) -> Result<()> 
     let session = CliSession::open(connection, "orlop").await?;
     loop {
         match session.client.get_path::<KeyringStatus>(KEYRING).await {
-            Ok(status) if key.rotation_status(&status).is_some_and(|it| it.retired.is_empty()) => {
+            Ok(status)
+                if key
+                    .rotation_status(&status)
+                    .is_some_and(|it| it.retired.is_empty()) =>
+            {
                 return Ok(());
             }
             Err(error) if key == KeyType::Ca && rejects_certificate(&error) => return Ok(()),
@@ -52,5 +65,8 @@ async fn wait_until_pruned(connection: &GlobalArgs, key: KeyType) -> Result<()> 
 /// Whether client and server have no CA in common any more. The TLS error is available only as text.
 fn rejects_certificate(error: &ClientError) -> bool {
     let text = error.to_string();
-    error.code() == Some(401) || ["peer certificate", "fatal alert"].iter().any(|part| text.contains(part))
+    error.code() == Some(401)
+        || ["peer certificate", "fatal alert"]
+            .iter()
+            .any(|part| text.contains(part))
 }

@@ -14,14 +14,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn list_line(session: &CliSession) -> Result<Option<String>> {
     let status: NetworkStatus = session.client.get_path(PATH).await?;
     let waiting_for = waiting_for(&status, status.key_generation);
-    Ok((!status.hosts.is_empty()).then(|| format!("wireguard\tone for each node\t\t\t{waiting_for}\n")))
+    Ok((!status.hosts.is_empty())
+        .then(|| format!("wireguard\tone for each node\t\t\t{waiting_for}\n")))
 }
 
 /// Requests new keys. With `wait`, returns when no node accepts its previous key.
 pub(super) async fn rotate(session: &CliSession, wait: bool) -> Result<()> {
     let generation: u64 = admin_client::post(&session.client, ROTATE_WIREGUARD_KEYS, &()).await?;
     if !wait {
-        kubectl::report!("rotation of the wireguard keys started; `orlop key list` shows its progress");
+        kubectl::report!(
+            "rotation of the wireguard keys started; `orlop key list` shows its progress"
+        );
         return Ok(());
     }
     let mut last_printed = String::new();
@@ -30,7 +33,10 @@ pub(super) async fn rotate(session: &CliSession, wait: bool) -> Result<()> {
         if let Ok(status) = session.client.get_path::<NetworkStatus>(PATH).await {
             let waiting_for = waiting_for(&status, generation);
             if waiting_for.is_empty() {
-                kubectl::report!("the wireguard keys of {} nodes were rotated", status.hosts.len());
+                kubectl::report!(
+                    "the wireguard keys of {} nodes were rotated",
+                    status.hosts.len()
+                );
                 return Ok(());
             }
             if waiting_for != last_printed {
@@ -44,6 +50,12 @@ pub(super) async fn rotate(session: &CliSession, wait: bool) -> Result<()> {
 
 /// Names the nodes that still accept a key from before `generation`.
 fn waiting_for(status: &NetworkStatus, generation: u64) -> String {
-    let outdated = status.hosts.iter().filter(|host| host.key_generation < generation);
-    outdated.map(|host| format!("node {}", host.name)).collect::<Vec<_>>().join(", ")
+    let outdated = status
+        .hosts
+        .iter()
+        .filter(|host| host.key_generation < generation);
+    outdated
+        .map(|host| format!("node {}", host.name))
+        .collect::<Vec<_>>()
+        .join(", ")
 }

@@ -44,7 +44,14 @@ pub async fn run(arguments: &CiLoginArgs) -> Result<()> {
     let key = NewKey::generate()?;
     let request = LoginRequest {
         name: arguments.name.clone(),
-        namespace: Some(format!("{namespace}{}", if arguments.previews { logins::PREVIEWS } else { "" })),
+        namespace: Some(format!(
+            "{namespace}{}",
+            if arguments.previews {
+                logins::PREVIEWS
+            } else {
+                ""
+            }
+        )),
         csr: key.csr.clone(),
     };
     let response: LoginResponse = admin_client::post(client, logins::CREATE, &request).await?;
@@ -54,8 +61,13 @@ pub async fn run(arguments: &CiLoginArgs) -> Result<()> {
 
     // A login whose kubeconfig nobody gets must not stay in the list.
     let credentials = Credentials::new(&session.cluster().server, &key, &response);
-    let granted = if arguments.previews { Ok(()) } else { grant(client, &login, namespace).await };
-    if let Err(error) = granted.and_then(|()| print_kubeconfig(arguments, &credentials, namespace)) {
+    let granted = if arguments.previews {
+        Ok(())
+    } else {
+        grant(client, &login, namespace).await
+    };
+    if let Err(error) = granted.and_then(|()| print_kubeconfig(arguments, &credentials, namespace))
+    {
         let revoked = login_records::revoke(client, &login).await;
         return Error::all(std::iter::once(error).chain(revoked.err()).collect());
     }
@@ -72,7 +84,11 @@ async fn grant(client: &Client, login: &Login, namespace: &str) -> Result<()> {
     login_records::revoke_unbound(client, login).await?;
 
     if let Some(existing) = client.get_opt::<Namespace>(None, namespace).await? {
-        let level = existing.metadata.labels.as_ref().and_then(|labels| labels.get(ENFORCE));
+        let level = existing
+            .metadata
+            .labels
+            .as_ref()
+            .and_then(|labels| labels.get(ENFORCE));
         if level.is_none_or(|level| level == "privileged") {
             report!(
                 "warning: namespace {namespace} allows privileged pods, with which the job can become root on a node; to prevent that, run `orlop label namespace {namespace} {ENFORCE}=baseline --overwrite`"
@@ -80,7 +96,9 @@ async fn grant(client: &Client, login: &Login, namespace: &str) -> Result<()> {
         }
     } else {
         let object = json!({"metadata": {"name": namespace, "labels": {ENFORCE: "baseline"}}});
-        client.create::<Namespace>(&from_value(object).map_err(local_error)?).await?;
+        client
+            .create::<Namespace>(&from_value(object).map_err(local_error)?)
+            .await?;
         report!("namespace {namespace} created, with the Pod Security Standard baseline");
     }
 
@@ -92,11 +110,22 @@ async fn grant(client: &Client, login: &Login, namespace: &str) -> Result<()> {
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": login.user}],
     });
     let resource = RestMapping::of::<RoleBinding>();
-    client.create_object(&resource, Some(namespace), &binding, &WriteParams::default()).await?;
+    client
+        .create_object(
+            &resource,
+            Some(namespace),
+            &binding,
+            &WriteParams::default(),
+        )
+        .await?;
     Ok(())
 }
 
-fn print_kubeconfig(arguments: &CiLoginArgs, credentials: &Credentials, namespace: &str) -> Result<()> {
+fn print_kubeconfig(
+    arguments: &CiLoginArgs,
+    credentials: &Credentials,
+    namespace: &str,
+) -> Result<()> {
     let context = format!("orlop-{namespace}-{}", arguments.name);
     let mut config = json!({"apiVersion": "v1", "kind": "Config"});
     credentials.merge(&mut config, &context)?;

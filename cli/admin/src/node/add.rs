@@ -119,15 +119,30 @@ async fn add_host(
     cidrs: Vec<(&'static str, String)>,
 ) -> Result<()> {
     let (client, cluster) = existing.unzip();
-    let request = Request { is_server: arguments.server, name: arguments.name.as_deref() };
+    let request = Request {
+        is_server: arguments.server,
+        name: arguments.name.as_deref(),
+    };
     let plan = add_plan::plan(request, &facts, cluster.as_ref())?;
-    let mut addition =
-        Addition { arguments, shell, facts, plan, address, client, token: None, restore: Vec::new(), cidrs };
+    let mut addition = Addition {
+        arguments,
+        shell,
+        facts,
+        plan,
+        address,
+        client,
+        token: None,
+        restore: Vec::new(),
+        cidrs,
+    };
     addition.check_address(cluster.is_none())?;
     if !addition.plan.is_installed {
         reachability::warn_about_ports(&addition.address, &addition.facts, &addition.plan).await;
     }
-    let installation = match cluster.as_ref().filter(|it| addition.is_promotion(Some(*it))) {
+    let installation = match cluster
+        .as_ref()
+        .filter(|it| addition.is_promotion(Some(*it)))
+    {
         Some(cluster) => Some(addition.prepare_promotion(cluster).await?),
         None => addition.prepare(cluster.as_ref()).await?,
     };
@@ -150,7 +165,10 @@ async fn log_in(arguments: &NodeAddArgs) -> Result<(String, Shell, HostFacts)> {
         Some(address) => address.trim_matches(['[', ']']).to_ascii_lowercase(),
         None => arguments.ssh.host_name(&arguments.destination).await?,
     };
-    let mut shell = arguments.ssh.connect(&arguments.destination, HostKey::Configured).await?;
+    let mut shell = arguments
+        .ssh
+        .connect(&arguments.destination, HostKey::Configured)
+        .await?;
     let facts = HostFacts::read(&mut shell).await?;
     Ok((address, shell, facts))
 }
@@ -186,26 +204,44 @@ impl Addition<'_> {
             return message("--address applies only to a new host; remove the flag");
         }
         if (is_given || is_first) && !add_plan::is_certificate_name(&self.address) {
-            return message(format!("{:?} is not a DNS name or an IP address; set --address", self.address));
+            return message(format!(
+                "{:?} is not a DNS name or an IP address; set --address",
+                self.address
+            ));
         }
         if is_first {
             let connection = self.arguments.cluster.global();
             let ca = self.facts.file("server-ca");
             let configs = kubeconfig::read_all(&connection)?;
-            kubeconfig::entry_name(&configs, connection.context.as_deref(), &self.plan.node, &ca)?;
+            kubeconfig::entry_name(
+                &configs,
+                connection.context.as_deref(),
+                &self.plan.node,
+                &ca,
+            )?;
         }
         Ok(())
     }
 
     /// Uploads the executable, and runs the checks that need it. Returns its path and the configuration to install, or
     /// `None` if the host is installed already. After a failed check, the host is as it was.
-    async fn prepare(&mut self, cluster: Option<&Cluster>) -> Result<Option<(&'static str, String)>> {
+    async fn prepare(
+        &mut self,
+        cluster: Option<&Cluster>,
+    ) -> Result<Option<(&'static str, String)>> {
         if self.plan.is_installed {
-            report!("the host is already node {}; its executable stays", self.plan.node);
+            report!(
+                "the host is already node {}; its executable stays",
+                self.plan.node
+            );
             return Ok(None);
         }
         let binary = Binary::read(self.arguments.binary.as_deref(), self.facts.get("machine"))?;
-        let executable = if self.facts.get("digest") == binary.digest { EXECUTABLE } else { STAGED };
+        let executable = if self.facts.get("digest") == binary.digest {
+            EXECUTABLE
+        } else {
+            STAGED
+        };
         if self.arguments.binary.is_none() {
             Binary::check_not_older(self.client.as_ref(), &mut self.shell).await?;
         }
@@ -230,14 +266,27 @@ impl Addition<'_> {
     async fn check_with(&mut self, executable: &str, cluster: Option<&Cluster>) -> Result<String> {
         let Plan { role, node, .. } = &self.plan;
         let doctor = r#"exec "$1" doctor --data-dir "$2""#;
-        let findings = self.shell.check("run a node", doctor, &[executable, role.data_dir()]).await?;
+        let findings = self
+            .shell
+            .check("run a node", doctor, &[executable, role.data_dir()])
+            .await?;
         for line in findings.lines().filter(|line| !line.starts_with("ok")) {
             report!("{line}");
         }
         let config = UserConfig::parse(&self.facts.file("config"))?;
-        let mut settings = vec![(if *role == Role::Server { "name" } else { "node-name" }, node.clone())];
+        let mut settings = vec![(
+            if *role == Role::Server {
+                "name"
+            } else {
+                "node-name"
+            },
+            node.clone(),
+        )];
         if *role == Role::Server && add_plan::is_certificate_name(&self.address) {
-            if config.get("tls-san").is_some_and(|names| !names.contains(&self.address)) {
+            if config
+                .get("tls-san")
+                .is_some_and(|names| !names.contains(&self.address))
+            {
                 report!(
                     "warning: the host's configuration sets tls-san, so {} is not added to it",
                     self.address
@@ -263,15 +312,24 @@ impl Addition<'_> {
         let mut failures = String::new();
         let mut addresses = add_plan::addresses_to_try(cluster);
         for (index, address) in addresses.clone().into_iter().enumerate() {
-            let output = self.shell.run(GET_CA, &[executable, &address, admin_types::CA]).await?;
+            let output = self
+                .shell
+                .run(GET_CA, &[executable, &address, admin_types::CA])
+                .await?;
             if output.is_success && is_same_cluster(&output.text, &cluster.ca) {
                 addresses[..=index].rotate_right(1);
                 return Ok(addresses.join(","));
             }
-            let reason = if output.is_success { "it belongs to another cluster" } else { &output.text };
+            let reason = if output.is_success {
+                "it belongs to another cluster"
+            } else {
+                &output.text
+            };
             failures.push_str(&format!("\n  {address}: {reason}"));
         }
-        message(format!("the host reaches no server; open the TCP port of a server's API for it{failures}"))
+        message(format!(
+            "the host reaches no server; open the TCP port of a server's API for it{failures}"
+        ))
     }
 
     /// Returns the configuration file of an installed host with the present addresses of the servers, if that differs.
@@ -282,7 +340,11 @@ impl Addition<'_> {
             Ok(join) => host_config::with_join(&file, &join).filter(|updated| *updated != file),
             Err(error) => {
                 // The only server that this host reaches can be its own, which is stopped.
-                report!("warning: `join` in {} stays as it is: {}", host_config::PATH, describe(&error));
+                report!(
+                    "warning: `join` in {} stays as it is: {}",
+                    host_config::PATH,
+                    describe(&error)
+                );
                 None
             }
         }
@@ -298,41 +360,73 @@ impl Addition<'_> {
         self.verify_or_explain().await
     }
 
-    async fn start(&mut self, new: Option<(&str, String)>, cluster: Option<&Cluster>) -> Result<()> {
+    async fn start(
+        &mut self,
+        new: Option<(&str, String)>,
+        cluster: Option<&Cluster>,
+    ) -> Result<()> {
         let role = self.plan.role;
         let node = self.plan.node.clone();
-        let needs_token =
-            new.is_some() || (role == Role::Agent && cluster.is_some_and(|it| it.node(&node).is_none()));
+        let needs_token = new.is_some()
+            || (role == Role::Agent && cluster.is_some_and(|it| it.node(&node).is_none()));
         if let Some(client) = self.client.as_ref().filter(|_| needs_token) {
             let ttl = self.arguments.timeout.saturating_add(TOKEN_MARGIN);
             // It is recorded first, so that it is also revoked if the response is lost.
             let token = self.token.insert(generate_token(client).await?);
-            let options = TokenOptions { for_server: role == Role::Server, is_single_use: true, ttl };
+            let options = TokenOptions {
+                for_server: role == Role::Server,
+                is_single_use: true,
+                ttl,
+            };
             store_token(client, token, options).await?;
         }
-        let token = self.token.as_ref().map(JoinToken::to_string).unwrap_or_default();
+        let token = self
+            .token
+            .as_ref()
+            .map(JoinToken::to_string)
+            .unwrap_or_default();
         match cluster {
-            Some(cluster) => report!("starting {} {node} in the cluster at {}", role.name(), cluster.url),
+            Some(cluster) => report!(
+                "starting {} {node} in the cluster at {}",
+                role.name(),
+                cluster.url
+            ),
             None if new.is_none() => report!("starting server {node}"),
             None => report!("starting server {node} as the first one of its cluster"),
         }
         if let Some((executable, config)) = new {
-            let mut arguments = vec![executable, role.name(), role.unit(), config.as_str(), token.as_str()];
+            let mut arguments = vec![
+                executable,
+                role.name(),
+                role.unit(),
+                config.as_str(),
+                token.as_str(),
+            ];
             arguments.extend(self.restore.iter().map(String::as_str));
             let script = if self.is_promotion(cluster) {
                 promotion::SCRIPT
             } else {
                 include_str!("scripts/install.sh")
             };
-            self.shell.check("install orlop", script, &arguments).await?;
+            self.shell
+                .check("install orlop", script, &arguments)
+                .await?;
         } else {
             // Error ignored: `updated_config` has printed it, and an empty text leaves the file as it is.
             let config = self.updated_config(cluster).await.unwrap_or_default();
             // A restart of a server can cost the quorum, and a node that is ready does not need the addresses now.
-            let is_ready = cluster.and_then(|it| it.node(&node)).is_some_and(is_node_ready);
-            let restart = if role == Role::Agent && !config.is_empty() && !is_ready { "yes" } else { "" };
+            let is_ready = cluster
+                .and_then(|it| it.node(&node))
+                .is_some_and(is_node_ready);
+            let restart = if role == Role::Agent && !config.is_empty() && !is_ready {
+                "yes"
+            } else {
+                ""
+            };
             let arguments = [role.name(), &token, &config, restart];
-            self.shell.check("start orlop", include_str!("scripts/resume.sh"), &arguments).await?;
+            self.shell
+                .check("start orlop", include_str!("scripts/resume.sh"), &arguments)
+                .await?;
         }
         Ok(())
     }
@@ -392,9 +486,15 @@ impl Addition<'_> {
         let annotations = json!({destination::ANNOTATION: self.arguments.destination.to_string()});
         let mut labels = BTreeMap::from_iter(self.arguments.label.iter().cloned());
         // The API server sets it only when the Node is created.
-        labels.extend(cluster.is_run_by_server(&node).then(|| (CONTROL_PLANE_LABEL.into(), String::new())));
-        let patch =
-            Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations, "labels": labels}}));
+        labels.extend(
+            cluster
+                .is_run_by_server(&node)
+                .then(|| (CONTROL_PLANE_LABEL.into(), String::new())),
+        );
+        let patch = Patch::new(
+            PatchType::Merge,
+            json!({"metadata": {"annotations": annotations, "labels": labels}}),
+        );
         client.patch::<Node>(None, &node, &patch).await?;
         if role == Role::Server {
             let address = with_port(&self.address, self.plan.port);
@@ -404,32 +504,55 @@ impl Addition<'_> {
         promotion::finish(&client, &cluster, &node).await?;
         let reached = probe::run(&client, &cluster, &node, deadline).await?;
         let is_active = r#"systemctl is-active "orlop-$1.service""#;
-        self.shell.check("keep the systemd unit running", is_active, &[role.name()]).await?;
-        let voters = cluster.members.iter().filter(|member| is_voter(member)).count();
+        self.shell
+            .check("keep the systemd unit running", is_active, &[role.name()])
+            .await?;
+        let voters = cluster
+            .members
+            .iter()
+            .filter(|member| is_voter(member))
+            .count();
         if role == Role::Server && voters == 2 && self.arguments.further.is_empty() {
             report!("warning: a cluster of two servers stops if either fails; add a third one");
         }
-        let kind = if role == Role::Server { "server" } else { "node" };
+        let kind = if role == Role::Server {
+            "server"
+        } else {
+            "node"
+        };
         Ok(format!("{kind} {node} is ready: {reached}"))
     }
 
     /// Returns what is missing until the host is a ready node, and a voter if it is a server.
     fn missing(&self, cluster: &Cluster) -> Option<String> {
         let name = &self.plan.node;
-        let Some(node) = cluster.node(name) else { return Some(format!("node {name} has not registered")) };
+        let Some(node) = cluster.node(name) else {
+            return Some(format!("node {name} has not registered"));
+        };
         if is_other_machine(node, self.facts.get("machine-id")) {
             return Some(format!("another machine has registered as node {name}"));
         }
         if !is_node_ready(node) {
-            return Some(format!("node {name} is not ready; see `orlop why node/{name}`"));
+            return Some(format!(
+                "node {name} is not ready; see `orlop why node/{name}`"
+            ));
         }
-        let is_promoted = self.plan.role == Role::Server && promotion::annotation(cluster, name).is_some();
+        let is_promoted =
+            self.plan.role == Role::Server && promotion::annotation(cluster, name).is_some();
         if is_promoted && !cluster.is_run_by_server(name) {
             return Some(format!("the server has not taken over node {name}"));
         }
-        let id =
-            self.facts.installation().ok().flatten().and_then(|it| it.server).map(|server| server.member);
-        let member = cluster.members.iter().find(|it| id.map_or(it.name == *name, |id| it.id == id));
+        let id = self
+            .facts
+            .installation()
+            .ok()
+            .flatten()
+            .and_then(|it| it.server)
+            .map(|server| server.member);
+        let member = cluster
+            .members
+            .iter()
+            .find(|it| id.map_or(it.name == *name, |id| it.id == id));
         let votes = member.is_some_and(|member| is_voter(member) && member.applied_index.is_some());
         (self.plan.role == Role::Server && !votes)
             .then(|| format!("server {name} is not a reachable voter; see `orlop member list`"))
@@ -443,12 +566,20 @@ impl Addition<'_> {
             node: &self.plan.node,
             address: with_port(&self.address, self.plan.port),
         };
-        server.log_in(&self.arguments.cluster.global(), &login::default_name(), deadline).await
+        server
+            .log_in(
+                &self.arguments.cluster.global(),
+                &login::default_name(),
+                deadline,
+            )
+            .await
     }
 
     /// Revokes the token unless the join has used it up, and deletes the pods of the probe.
     async fn clean_up(&mut self) -> Result<()> {
-        let Some(client) = &self.client else { return Ok(()) };
+        let Some(client) = &self.client else {
+            return Ok(());
+        };
         let mut errors = Vec::new();
         if let Some(token) = &self.token
             && let Err(error) = revoke_token(client, token.id()).await

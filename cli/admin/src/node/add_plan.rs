@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use admin_client::is_same_cluster;
-use api::names::is_dns1123_subdomain;
 use admin_types::certificates::cluster_of_pem;
 use admin_types::restored_cluster::{RestoreMode, TAKE_OVER};
+use api::names::is_dns1123_subdomain;
 use api_typed::external_kubelet;
 use api_typed::node::PROMOTION_ANNOTATION;
 use api_typed::object::Object as _;
@@ -49,14 +49,21 @@ pub struct Plan {
 /// Returns the plan for a host that joins `cluster`, or creates one.
 pub fn plan(request: Request<'_>, facts: &HostFacts, cluster: Option<&Cluster>) -> Result<Plan> {
     if facts.get("system") != "Linux" {
-        return message(format!("the host runs {}, but nodes need Linux", facts.get("system")));
+        return message(format!(
+            "the host runs {}, but nodes need Linux",
+            facts.get("system")
+        ));
     }
     if facts.get("systemd").is_empty() {
         return message(
             "the host does not run systemd; start `orlop server` or `orlop agent` with its init system",
         );
     }
-    let role = if request.is_server || cluster.is_none() { Role::Server } else { Role::Agent };
+    let role = if request.is_server || cluster.is_none() {
+        Role::Server
+    } else {
+        Role::Agent
+    };
     match facts.installation()? {
         Some(installed) => resume(request, role, installed, facts, cluster),
         None => install(request, role, facts, cluster),
@@ -82,14 +89,24 @@ fn resume(
     }
     let again = format!("run `orlop node remove {node} --ssh DESTINATION`, and add it again");
     if request.name.is_some_and(|name| name != node) {
-        return message(format!("the host is already node {node}; to rename it, {again}"));
+        return message(format!(
+            "the host is already node {node}; to rename it, {again}"
+        ));
     }
     if let Some(cluster) = cluster {
         check_restore(&installed, facts, cluster)?;
-        if server.as_ref().is_some_and(|server| cluster.member(server.member).is_none()) {
-            return message(format!("the server of this host was removed from the cluster; {again}"));
+        if server
+            .as_ref()
+            .is_some_and(|server| cluster.member(server.member).is_none())
+        {
+            return message(format!(
+                "the server of this host was removed from the cluster; {again}"
+            ));
         }
-        if cluster.node(node).is_some_and(|known| is_other_machine(known, facts.get("machine-id"))) {
+        if cluster
+            .node(node)
+            .is_some_and(|known| is_other_machine(known, facts.get("machine-id")))
+        {
             return message(format!(
                 "the host was node {node}, but another machine has that name now; stop its agent, run `orlop reset --data-dir {}` on it, and add it with another --name",
                 installed.role.data_dir()
@@ -98,7 +115,10 @@ fn resume(
         if role == Role::Server && installed.role == Role::Agent {
             check_promotion(node, facts, cluster)?;
             return install(
-                Request { is_server: true, name: Some(node.as_str()) },
+                Request {
+                    is_server: true,
+                    name: Some(node.as_str()),
+                },
                 role,
                 facts,
                 Some(cluster),
@@ -106,7 +126,12 @@ fn resume(
         }
     }
     let port = server.as_ref().map_or(DEFAULT_PORT, |server| server.port);
-    Ok(Plan { role: installed.role, node: installed.node, port, is_installed: true })
+    Ok(Plan {
+        role: installed.role,
+        node: installed.node,
+        port,
+        is_installed: true,
+    })
 }
 
 /// Fails unless a server can take over the node of this host, with its data directory.
@@ -114,7 +139,10 @@ fn check_promotion(node: &str, facts: &HostFacts, cluster: &Cluster) -> Result<(
     // The release that reports the CIDRs is the first one that hands a Node to a server.
     let obstacle = if cluster.network.pod_cidrs.is_empty() {
         "the servers have an earlier release"
-    } else if cluster.node(node).is_some_and(|it| it.label(external_kubelet::LABEL).is_some()) {
+    } else if cluster
+        .node(node)
+        .is_some_and(|it| it.label(external_kubelet::LABEL).is_some())
+    {
         "it has an external kubelet"
     } else if facts.get("agent-movable").is_empty() {
         "/var/lib/orlop-agent cannot be renamed to /var/lib/orlop: one is a mount point or on another file system, or the second is not empty"
@@ -141,7 +169,12 @@ fn check_restore(installed: &Installation, facts: &HostFacts, cluster: &Cluster)
     // Only the nodes of a backup can change to a later restore.
     let can_change =
         installed.role == Role::Agent && of_host < own && cluster.node(&installed.node).is_some();
-    let advice = match cluster.restored.as_ref().filter(|_| can_change).map(|it| it.mode) {
+    let advice = match cluster
+        .restored
+        .as_ref()
+        .filter(|_| can_change)
+        .map(|it| it.mode)
+    {
         Some(RestoreMode::TakeOver) => return Ok(()),
         Some(RestoreMode::Separate) => {
             format!(". If that cluster is lost, run `{TAKE_OVER}`, and repeat this command")
@@ -154,11 +187,18 @@ fn check_restore(installed: &Installation, facts: &HostFacts, cluster: &Cluster)
     ))
 }
 
-fn install(request: Request<'_>, role: Role, facts: &HostFacts, cluster: Option<&Cluster>) -> Result<Plan> {
+fn install(
+    request: Request<'_>,
+    role: Role,
+    facts: &HostFacts,
+    cluster: Option<&Cluster>,
+) -> Result<Plan> {
     let config = UserConfig::parse(&facts.file("config"))?;
     let path = host_config::PATH;
     let conflicts = ["join", "token", "data-dir", "disable-agent"];
-    if let Some(key) = conflicts.into_iter().find(|key| config.get(key).is_some_and(|value| value != "false"))
+    if let Some(key) = conflicts
+        .into_iter()
+        .find(|key| config.get(key).is_some_and(|value| value != "false"))
     {
         return message(format!(
             "{path} on the host sets {key}, which `orlop node add` does not support; remove that key"
@@ -168,33 +208,48 @@ fn install(request: Request<'_>, role: Role, facts: &HostFacts, cluster: Option<
         return message("a file /etc/orlop/*.env on the host sets ORLOP_JOIN; remove that line");
     }
     let configured = ["node-name", "name"].map(|key| config.get(key));
-    let names: Vec<&str> =
-        request.name.into_iter().chain(configured.iter().flatten().map(String::as_str)).collect();
-    let node = names.first().map_or_else(|| facts.get("hostname").to_lowercase(), |name| (*name).to_owned());
+    let names: Vec<&str> = request
+        .name
+        .into_iter()
+        .chain(configured.iter().flatten().map(String::as_str))
+        .collect();
+    let node = names.first().map_or_else(
+        || facts.get("hostname").to_lowercase(),
+        |name| (*name).to_owned(),
+    );
     if let Some(other) = names.iter().find(|name| **name != node) {
         return message(format!(
             "{path} on the host sets the name {other} instead of {node}; remove that key"
         ));
     }
     if !is_dns1123_subdomain(&node) {
-        return message(format!("{node:?} is not a valid name for a node; choose a DNS name with --name"));
+        return message(format!(
+            "{node:?} is not a valid name for a node; choose a DNS name with --name"
+        ));
     }
     // The host of an interrupted promotion has no identity.
     let known = cluster.and_then(|cluster| cluster.node(&node));
     let is_resumed = known.is_some_and(|it| {
-        it.annotation(PROMOTION_ANNOTATION).is_some() && !is_other_machine(it, facts.get("machine-id"))
+        it.annotation(PROMOTION_ANNOTATION).is_some()
+            && !is_other_machine(it, facts.get("machine-id"))
     });
     let is_promotion = role == Role::Server && (is_resumed || facts.get("agent-node") == node);
     if let Some(cluster) = cluster {
         // A learner that does not answer is left over from an interrupted join, and is replaced.
-        let mut servers = cluster.members.iter().filter(|it| is_voter(it) || it.applied_index.is_some());
+        let mut servers = cluster
+            .members
+            .iter()
+            .filter(|it| is_voter(it) || it.applied_index.is_some());
         if (known.is_some() && !is_promotion) || servers.any(|server| server.name == node) {
             return message(format!(
                 "the cluster already has a node or server named {node}; choose another --name. If that host is gone or was reinstalled, run `orlop node remove {node} --dead`"
             ));
         }
     }
-    let port = config.get("port").and_then(|port| port.parse().ok()).unwrap_or(DEFAULT_PORT);
+    let port = config
+        .get("port")
+        .and_then(|port| port.parse().ok())
+        .unwrap_or(DEFAULT_PORT);
     if role == Role::Server && facts.has_port("listening", port) {
         return message(format!(
             "port {port} of the host is in use; stop that program, or set `port` in {path}"
@@ -203,15 +258,27 @@ fn install(request: Request<'_>, role: Role, facts: &HostFacts, cluster: Option<
     if !is_promotion {
         check_network(facts, &config, cluster)?;
     }
-    check_space(facts, &format!("free-{}", role.name()), role.data_dir(), MIN_DATA_MIB)?;
-    Ok(Plan { role, node, port, is_installed: false })
+    check_space(
+        facts,
+        &format!("free-{}", role.name()),
+        role.data_dir(),
+        MIN_DATA_MIB,
+    )?;
+    Ok(Plan {
+        role,
+        node,
+        port,
+        is_installed: false,
+    })
 }
 
 /// Fails if the host uses the port of WireGuard, or addresses of the cluster.
 fn check_network(facts: &HostFacts, config: &UserConfig, cluster: Option<&Cluster>) -> Result<()> {
     // Error ignored: the agent reports an invalid port.
-    let port =
-        config.get("wireguard-port").and_then(|port| port.parse().ok()).unwrap_or(overlay::DEFAULT_PORT);
+    let port = config
+        .get("wireguard-port")
+        .and_then(|port| port.parse().ok())
+        .unwrap_or(overlay::DEFAULT_PORT);
     if facts.has_port("listening-udp", port) {
         return message(format!(
             "UDP port {port} of the host is in use; stop that program, or set `wireguard-port` in {}",
@@ -225,24 +292,29 @@ fn check_network(facts: &HostFacts, config: &UserConfig, cluster: Option<&Cluste
 pub fn check_space(facts: &HostFacts, key: &str, directory: &str, needed_mib: u64) -> Result<()> {
     match facts.get(key).parse::<u64>().map(|kib| kib / 1024) {
         Ok(free) if free >= needed_mib => Ok(()),
-        Ok(free) => {
-            message(format!("{directory} on the host has {free} MiB free, but needs {needed_mib} MiB"))
-        }
-        Err(_) => {
-            message(format!("cannot read the free space of {directory} on the host; check that `df` works"))
-        }
+        Ok(free) => message(format!(
+            "{directory} on the host has {free} MiB free, but needs {needed_mib} MiB"
+        )),
+        Err(_) => message(format!(
+            "cannot read the free space of {directory} on the host; check that `df` works"
+        )),
     }
 }
 
 /// Returns the addresses that a host tries. They are not shown, so they include the private ones of the servers' nodes.
 pub fn addresses_to_try(cluster: &Cluster) -> Vec<String> {
     let all = join_addresses(&cluster.members, &cluster.network, &cluster.url, |_| true);
-    all.into_iter().filter(|address| !is_loopback(address)).take(MAX_JOIN_ADDRESSES).collect()
+    all.into_iter()
+        .filter(|address| !is_loopback(address))
+        .take(MAX_JOIN_ADDRESSES)
+        .collect()
 }
 
 /// Whether a certificate can have this name.
 pub fn is_certificate_name(name: &str) -> bool {
-    let is_numeric =
-        name.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
+    let is_numeric = name
+        .rsplit('.')
+        .next()
+        .is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
     name.parse::<IpAddr>().is_ok() || (is_dns1123_subdomain(name) && !is_numeric)
 }

@@ -43,7 +43,11 @@ pub async fn run(command: &AutoRebootCommand) -> Result<()> {
         AutoRebootCommand::Disable(connection) => {
             let client = CliSession::open(connection, "orlop").await?.client;
             let options = DeleteOptions::default();
-            unless_missing(client.delete::<ConfigMap>(Some(NAMESPACE), SETTINGS, &options).await)?;
+            unless_missing(
+                client
+                    .delete::<ConfigMap>(Some(NAMESPACE), SETTINGS, &options)
+                    .await,
+            )?;
             report!("automatic reboots are disabled");
             Ok(())
         }
@@ -51,22 +55,37 @@ pub async fn run(command: &AutoRebootCommand) -> Result<()> {
 }
 
 async fn enable(arguments: &EnableArgs) -> Result<()> {
-    let EnableArgs { window, time_zone, yes, connection } = arguments;
+    let EnableArgs {
+        window,
+        time_zone,
+        yes,
+        connection,
+    } = arguments;
     let since = jiff::Timestamp::now();
-    let settings = Settings { window: window.clone(), time_zone: time_zone.clone(), since };
+    let settings = Settings {
+        window: window.clone(),
+        time_zone: time_zone.clone(),
+        since,
+    };
     let Some((start, end)) = settings.next_window(since) else {
-        return message("invalid window or zone; use --window 'Sun 03:00-05:00' --time-zone Europe/Berlin");
+        return message(
+            "invalid window or zone; use --window 'Sun 03:00-05:00' --time-zone Europe/Berlin",
+        );
     };
 
     let client = CliSession::open(connection, "orlop").await?.client;
-    report!("warning: a reboot stops running Jobs, and deletes data in containers and emptyDir volumes");
+    report!(
+        "warning: a reboot stops running Jobs, and deletes data in containers and emptyDir volumes"
+    );
     report!("warning: with fewer than three servers, the cluster has no quorum while one reboots");
     if !yes {
         confirmation::confirm("Allow this?", "automatic reboots were not changed").await?;
     }
 
     let mut map = ConfigMap::default();
-    map.data.get_or_insert_default().insert(KEY.to_owned(), json!(settings).to_string());
+    map.data
+        .get_or_insert_default()
+        .insert(KEY.to_owned(), json!(settings).to_string());
     map.metadata.name = Some(SETTINGS.to_owned());
     map.metadata.namespace = Some(NAMESPACE.to_owned());
     match client.create(&map).await {
@@ -85,12 +104,27 @@ mod tests {
 
     #[test]
     fn flags_give_the_next_window() {
-        let words = ["enable", "--window", "Sun 03:00-05:00", "--time-zone", "Asia/Tokyo"];
-        let matches = EnableArgs::augment_args(clap::Command::new("enable")).get_matches_from(words);
-        let EnableArgs { window, time_zone, .. } = EnableArgs::from_arg_matches(&matches).unwrap();
+        let words = [
+            "enable",
+            "--window",
+            "Sun 03:00-05:00",
+            "--time-zone",
+            "Asia/Tokyo",
+        ];
+        let matches =
+            EnableArgs::augment_args(clap::Command::new("enable")).get_matches_from(words);
+        let EnableArgs {
+            window, time_zone, ..
+        } = EnableArgs::from_arg_matches(&matches).unwrap();
         let since = "2026-01-01T00:00:00Z".parse().unwrap();
 
-        let (start, _) = Settings { window, time_zone, since }.next_window(since).unwrap();
+        let (start, _) = Settings {
+            window,
+            time_zone,
+            since,
+        }
+        .next_window(since)
+        .unwrap();
         assert_eq!(start.to_string(), "2026-01-03T18:00:00Z");
     }
 }

@@ -15,7 +15,8 @@ use super::ssh::Shell;
 
 /// Script that prints the version marker of the file `$1`, if there is one. The brackets keep the script from being
 /// taken for a marker of this executable.
-const PRINT_MARKER: &str = r#"[ ! -f "$1" ] || grep -ao 'orlop-version-marke[r]:[0-9]*:[!-:<-~]*;' "$1""#;
+const PRINT_MARKER: &str =
+    r#"[ ! -f "$1" ] || grep -ao 'orlop-version-marke[r]:[0-9]*:[!-:<-~]*;' "$1""#;
 
 /// Size of the parts of an executable that are compressed at the same time.
 const PART_BYTES: usize = 16 << 20;
@@ -40,11 +41,16 @@ fn machine_of(content: &[u8]) -> Option<&'static str> {
 /// Compresses on all cores. `gzip -d` reads the concatenated parts as one file (RFC 1952, 2.2).
 fn compress(content: &[u8]) -> io::Result<Vec<u8>> {
     std::thread::scope(|scope| {
-        let threads = content.chunks(PART_BYTES).map(|part| scope.spawn(|| gzip::compress(part)));
+        let threads = content
+            .chunks(PART_BYTES)
+            .map(|part| scope.spawn(|| gzip::compress(part)));
         let mut compressed = Vec::new();
         for thread in Vec::from_iter(threads) {
-            compressed
-                .extend(thread.join().map_err(|_| io::Error::other("cannot compress the executable"))??);
+            compressed.extend(
+                thread
+                    .join()
+                    .map_err(|_| io::Error::other("cannot compress the executable"))??,
+            );
         }
         Ok(compressed)
     })
@@ -75,7 +81,10 @@ impl Binary {
                 path.display()
             ));
         }
-        Ok(Binary { digest: hex::encode(Sha256::digest(&content)), content })
+        Ok(Binary {
+            digest: hex::encode(Sha256::digest(&content)),
+            content,
+        })
     }
 
     /// Fails if a server of the cluster, or the host itself, has a newer executable than the running one.
@@ -83,7 +92,10 @@ impl Binary {
         let mut installed = Vec::new();
         if let Some(client) = client {
             let cluster: Cluster = client.get_path(PATH).await?;
-            let servers = cluster.hosts.into_iter().filter(|(_, host)| host.member.is_some());
+            let servers = cluster
+                .hosts
+                .into_iter()
+                .filter(|(_, host)| host.member.is_some());
             installed.extend(servers.filter_map(|(name, host)| Some((name, host.report?.build))));
         }
 
@@ -102,10 +114,22 @@ impl Binary {
         let data = compressed.as_ref().unwrap_or(&self.content);
         let decoder = if has_gzip { "gzip -dc" } else { "cat" };
 
-        let form = if has_gzip { "compressed" } else { "not compressed, because the host has no gzip" };
-        report!("uploading orlop from this machine ({} MiB, {form})", data.len().div_ceil(1 << 20));
+        let form = if has_gzip {
+            "compressed"
+        } else {
+            "not compressed, because the host has no gzip"
+        };
+        report!(
+            "uploading orlop from this machine ({} MiB, {form})",
+            data.len().div_ceil(1 << 20)
+        );
         shell
-            .upload("store orlop", include_str!("scripts/stage.sh"), &[path, &self.digest, decoder], data)
+            .upload(
+                "store orlop",
+                include_str!("scripts/stage.sh"),
+                &[path, &self.digest, decoder],
+                data,
+            )
             .await
     }
 }
@@ -116,10 +140,15 @@ mod tests {
 
     #[test]
     fn executable_that_is_older_than_a_server_is_refused() {
-        let build = |release: &str| Build { release: release.to_owned(), ..Build::default() };
+        let build = |release: &str| Build {
+            release: release.to_owned(),
+            ..Build::default()
+        };
         let installed = [("server/a".to_owned(), build("0.10.0"))];
         assert!(check_newest(&build("0.10.0"), &installed).is_ok());
-        let error = check_newest(&build("0.9.0"), &installed).unwrap_err().to_string();
+        let error = check_newest(&build("0.9.0"), &installed)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("server/a has Orlop 0.10.0"), "{error}");
     }
 
@@ -129,7 +158,10 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, compress(&content).unwrap()).unwrap();
 
-        let output = std::process::Command::new("gzip").arg("-dc").stdin(file.reopen().unwrap()).output();
+        let output = std::process::Command::new("gzip")
+            .arg("-dc")
+            .stdin(file.reopen().unwrap())
+            .output();
         assert!(output.unwrap().stdout == content);
     }
 
@@ -139,7 +171,10 @@ mod tests {
         assert_eq!(machine_of(&elf(62)), Some("x86_64"));
         assert_eq!(machine_of(&elf(183)), Some("aarch64"));
         assert_eq!(machine_of(&elf(40)), None);
-        assert_eq!(machine_of(b"\xcf\xfa\xed\xfe and more of a Mach-O file"), None);
+        assert_eq!(
+            machine_of(b"\xcf\xfa\xed\xfe and more of a Mach-O file"),
+            None
+        );
         assert_eq!(machine_of(b""), None);
     }
 }

@@ -6,10 +6,10 @@ use admin_types::MemberInfo;
 use admin_types::leader_records::NAMESPACE;
 use admin_types::restored_cluster::{RECORD, RestoredCluster};
 use api_typed::object::Object as _;
-use formats::cidr::IpNet;
 use clap::Args;
 use client::params::ListParams;
 use client::{Client, unless_missing};
+use formats::cidr::IpNet;
 use http::Method;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
@@ -56,7 +56,10 @@ pub fn describe(error: &Error) -> String {
 
 /// Whether a Node is known to belong to another machine than the one with this `/etc/machine-id`.
 pub fn is_other_machine(node: &Node, machine_id: &str) -> bool {
-    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    let info = node
+        .status
+        .as_ref()
+        .and_then(|status| status.node_info.as_ref());
     info.is_some_and(|info| !info.machine_id.is_empty() && info.machine_id != machine_id)
 }
 
@@ -83,9 +86,14 @@ impl ClusterArgs {
 impl Cluster {
     /// Reads the state.
     pub async fn read(client: &Client) -> Result<Cluster> {
-        let ca = client.request_text(Client::new_request(Method::GET, admin_types::CA)?).await?;
+        let ca = client
+            .request_text(Client::new_request(Method::GET, admin_types::CA)?)
+            .await?;
         let network = unless_missing(client.get_path(overlay::status::PATH).await)?;
-        let service_cidrs = client.list::<ServiceCIDR>(None, &ListParams::all()).await?.items;
+        let service_cidrs = client
+            .list::<ServiceCIDR>(None, &ListParams::all())
+            .await?
+            .items;
         let record = client.get_opt::<ConfigMap>(Some(NAMESPACE), RECORD).await?;
         Ok(Cluster {
             url: client.server_url().unwrap_or_default(),
@@ -93,8 +101,14 @@ impl Cluster {
             nodes: client.list(None, &ListParams::all()).await?.items,
             members: client.get_path(admin_types::MEMBERS).await?,
             network: network.unwrap_or_default(),
-            service_cidrs: service_cidrs.iter().flat_map(api_typed::service_cidr::ranges).collect(),
-            restored: record.as_ref().map(crate::restored_cluster::parse).transpose()?,
+            service_cidrs: service_cidrs
+                .iter()
+                .flat_map(api_typed::service_cidr::ranges)
+                .collect(),
+            restored: record
+                .as_ref()
+                .map(crate::restored_cluster::parse)
+                .transpose()?,
         })
     }
 
@@ -105,7 +119,10 @@ impl Cluster {
 
     /// Whether a server has joined the node with this name. A node cannot claim that of itself.
     pub fn is_run_by_server(&self, name: &str) -> bool {
-        self.network.hosts.iter().any(|host| host.name == name && host.server.is_some())
+        self.network
+            .hosts
+            .iter()
+            .any(|host| host.name == name && host.server.is_some())
     }
 
     /// Returns the server with this ID.
@@ -116,7 +133,10 @@ impl Cluster {
     /// Returns the host of [`Cluster::url`], without brackets, and the port.
     pub fn api_address(&self) -> Option<(String, u16)> {
         let url: http::Uri = self.url.parse().ok()?;
-        Some((url.host()?.trim_matches(['[', ']']).to_owned(), url.port_u16().unwrap_or(443)))
+        Some((
+            url.host()?.trim_matches(['[', ']']).to_owned(),
+            url.port_u16().unwrap_or(443),
+        ))
     }
 
     /// Returns the known addresses of a server's API: the one that it advertises, then those that other hosts see.

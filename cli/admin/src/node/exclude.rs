@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use admin_types::{bootstrap_token, logins};
 use api::flag_duration::parse_duration;
 use api::json::fields::items;
-use admin_types::{bootstrap_token, logins};
 use api_typed::object::Object as _;
 use clap::Args;
 use client::core::writes::PatchType;
@@ -80,7 +80,9 @@ pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
     refresh_servers(&connection, None).await;
     let session = CliSession::open(&connection, "orlop").await?;
     let client = &session.client;
-    let cluster = Cluster::read(client).await.map_err(|error| session.connection_error(error))?;
+    let cluster = Cluster::read(client)
+        .await
+        .map_err(|error| session.connection_error(error))?;
     let server = remove_plan::server_of(&cluster, name);
 
     let mut exposure = read_record(client, &cluster, name).await?;
@@ -97,7 +99,8 @@ pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
     add_steps(&mut plan, name, exposure.is_server);
 
     if arguments.dry_run {
-        plan.warnings.extend(exposed_lines(client, &mut exposure).await?);
+        plan.warnings
+            .extend(exposed_lines(client, &mut exposure).await?);
         return arguments.plan_output.print(&plan);
     }
 
@@ -114,15 +117,30 @@ pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
     write_record(client, name, &exposure).await?;
 
     // The tokens of a pod end with it.
-    let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
+    let options = DeleteOptions {
+        grace_period_seconds: Some(0),
+        ..DeleteOptions::default()
+    };
     for namespace in &namespaces {
-        client.delete_collection(&pod_lookup::resource(), Some(namespace), &pods_of(name), &options).await?;
+        client
+            .delete_collection(
+                &pod_lookup::resource(),
+                Some(namespace),
+                &pods_of(name),
+                &options,
+            )
+            .await?;
     }
 
     for line in exposed_lines(client, &mut exposure).await? {
         print_line(&line)?;
     }
-    for line in (Plan { steps: Vec::new(), ..plan }).lines() {
+    for line in (Plan {
+        steps: Vec::new(),
+        ..plan
+    })
+    .lines()
+    {
         report!("{line}");
     }
     if exposure.is_server {
@@ -135,7 +153,9 @@ pub async fn run(arguments: &NodeExcludeArgs) -> Result<()> {
         // The kubeconfig must no longer trust the leaked CA, or lead to the host.
         refresh_servers(&connection, None).await;
     }
-    print_line(&format!("node {name} excluded; replace the exposed Secrets"))
+    print_line(&format!(
+        "node {name} excluded; replace the exposed Secrets"
+    ))
 }
 
 /// Returns the plan for the server and the Node. Fails if volumes would be lost without the flag.
@@ -148,7 +168,8 @@ async fn plan(
     let name = &arguments.name;
     let abandoned = remove_plan::stranded_claims(cluster, name, volumes);
     // A switchover would need the help of the host, and the user must decide whether to trust what it has written.
-    let failover = remove_plan::failover_advice(cluster, name, volumes).map(|it| format!("afterwards, {it}"));
+    let failover =
+        remove_plan::failover_advice(cluster, name, volumes).map(|it| format!("afterwards, {it}"));
     if !abandoned.is_empty() && !arguments.abandon_volumes && cluster.node(name).is_some() {
         return message(format!(
             "only node {name} has the volumes of these claims: {}; add --abandon-volumes, and restore them from a backup afterwards{}",
@@ -166,19 +187,38 @@ async fn plan(
         ..Removal::default()
     };
     let mut plan = removal.plan(cluster);
-    plan.warnings.extend(remove_plan::replica_plan(cluster, name, volumes, false).warnings);
-    plan.warnings.extend(failover.map(|advice| format!("{advice}, which have what the host has written")));
+    plan.warnings
+        .extend(remove_plan::replica_plan(cluster, name, volumes, false).warnings);
+    plan.warnings
+        .extend(failover.map(|advice| format!("{advice}, which have what the host has written")));
     Ok(plan)
 }
 
 /// Adds the steps that `node remove` does not have.
 fn add_steps(plan: &mut Plan, name: &str, is_server: bool) {
-    let step = |action, kind, message: &str| Step::new(action, Object::new(kind, "", ""), message.to_owned());
-    plan.steps.insert(0, step(Action::Delete, "JoinToken", "revoke all join tokens"));
-    plan.steps.push(step(Action::Delete, "Pod", &format!("delete the pods of node {name}")));
+    let step = |action, kind, message: &str| {
+        Step::new(action, Object::new(kind, "", ""), message.to_owned())
+    };
+    plan.steps.insert(
+        0,
+        step(Action::Delete, "JoinToken", "revoke all join tokens"),
+    );
+    plan.steps.push(step(
+        Action::Delete,
+        "Pod",
+        &format!("delete the pods of node {name}"),
+    ));
     if is_server {
-        plan.steps.push(step(Action::Delete, "Login", "revoke all logins except yours"));
-        plan.steps.push(step(Action::Update, "Key", "replace the encryption, service-account and ca keys"));
+        plan.steps.push(step(
+            Action::Delete,
+            "Login",
+            "revoke all logins except yours",
+        ));
+        plan.steps.push(step(
+            Action::Update,
+            "Key",
+            "replace the encryption, service-account and ca keys",
+        ));
         plan.warnings.extend(SERVER_WARNINGS.map(str::to_owned));
     }
 }
@@ -192,26 +232,39 @@ async fn read_record(client: &Client, cluster: &Cluster, name: &str) -> Result<E
     let record = record_name(name);
     let stored: Option<ConfigMap> = client.get_opt(Some(NAMESPACE), &record).await?;
     let json = stored.and_then(|it| it.data?.remove(RECORD_KEY));
-    let stored = json.map(|json| serde_json::from_str::<Exposure>(&json)).transpose().map_err(|error| {
-        Error::Message(format!("cannot read the ConfigMap {NAMESPACE}/{record}: {error}; delete it"))
-    })?;
+    let stored = json
+        .map(|json| serde_json::from_str::<Exposure>(&json))
+        .transpose()
+        .map_err(|error| {
+            Error::Message(format!(
+                "cannot read the ConfigMap {NAMESPACE}/{record}: {error}; delete it"
+            ))
+        })?;
 
-    let node_uid = cluster.node(name).and_then(|node| node.metadata.uid.clone());
+    let node_uid = cluster
+        .node(name)
+        .and_then(|node| node.metadata.uid.clone());
     match stored {
         Some(stored) if node_uid.is_none() || stored.node_uid == node_uid => Ok(stored),
-        None if node_uid.is_none() && remove_plan::server_of(cluster, name).is_none() => {
-            message(format!("there is no node or server named {name}; see `orlop get nodes`"))
-        }
-        _ => Ok(Exposure { node_uid, ..Exposure::default() }),
+        None if node_uid.is_none() && remove_plan::server_of(cluster, name).is_none() => message(
+            format!("there is no node or server named {name}; see `orlop get nodes`"),
+        ),
+        _ => Ok(Exposure {
+            node_uid,
+            ..Exposure::default()
+        }),
     }
 }
 
 async fn write_record(client: &Client, name: &str, exposure: &Exposure) -> Result<()> {
     let name = record_name(name);
     let data = json!({RECORD_KEY: json!(exposure).to_string()});
-    let record = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
+    let record =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
     let patch = Patch::new(PatchType::ForcedApply("orlop"), record);
-    client.patch::<ConfigMap>(Some(NAMESPACE), &name, &patch).await?;
+    client
+        .patch::<ConfigMap>(Some(NAMESPACE), &name, &patch)
+        .await?;
     Ok(())
 }
 
@@ -230,12 +283,17 @@ async fn collect(
         exposure.add_fragment(&secret)?;
     }
 
-    let list = client.list_page(&pod_lookup::resource(), None, &pods_of(name)).await?;
+    let list = client
+        .list_page(&pod_lookup::resource(), None, &pods_of(name))
+        .await?;
     let pods = items(&list["items"]);
     for pod in pods {
         exposure.add_pod(pod, volumes);
     }
-    Ok(pods.iter().map(|pod| text_at(pod, "/metadata/namespace").to_owned()).collect())
+    Ok(pods
+        .iter()
+        .map(|pod| text_at(pod, "/metadata/namespace").to_owned())
+        .collect())
 }
 
 /// Returns the list for the user. For a server it has everything, which could be too much for the record.
@@ -245,11 +303,21 @@ async fn exposed_lines(client: &Client, exposure: &mut Exposure) -> Result<Vec<S
         for secret in client.list::<Secret>(None, &params).await?.items {
             exposure.objects.insert(format!("Secret {}", secret.key()));
         }
-        for account in client.list::<ServiceAccount>(None, &ListParams::all()).await?.items {
-            exposure.objects.insert(format!("ServiceAccount {}", account.key()));
+        for account in client
+            .list::<ServiceAccount>(None, &ListParams::all())
+            .await?
+            .items
+        {
+            exposure
+                .objects
+                .insert(format!("ServiceAccount {}", account.key()));
         }
     }
-    Ok(exposure.objects.iter().map(|object| format!("exposed: {object}")).collect())
+    Ok(exposure
+        .objects
+        .iter()
+        .map(|object| format!("exposed: {object}"))
+        .collect())
 }
 
 /// Deletes all join tokens or logins, except the login of this command, which has the UID of its Secret.
@@ -258,9 +326,17 @@ async fn revoke(client: &Client, secret_type: &str) -> Result<()> {
     let review: Value = admin_client::post(client, SELF_REVIEW, &review).await?;
     let own = text_at(&review, "/status/userInfo/uid");
 
-    for secret in secrets::of_type(client, secret_type).await?.iter().filter(|it| it.uid() != own) {
+    for secret in secrets::of_type(client, secret_type)
+        .await?
+        .iter()
+        .filter(|it| it.uid() != own)
+    {
         let name = secret.name();
-        unless_missing(client.delete::<Secret>(Some(NAMESPACE), name, &DeleteOptions::default()).await)?;
+        unless_missing(
+            client
+                .delete::<Secret>(Some(NAMESPACE), name, &DeleteOptions::default())
+                .await,
+        )?;
         report!("{name} revoked");
     }
     Ok(())

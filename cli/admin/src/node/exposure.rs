@@ -34,7 +34,9 @@ impl Exposure {
             let key = format!("{namespace}/{}", reference.name);
             match reference.resource {
                 Secret::URL_PATH_SEGMENT => self.objects.extend([format!("Secret {key}")]),
-                ServiceAccount::URL_PATH_SEGMENT => self.objects.extend([format!("ServiceAccount {key}")]),
+                ServiceAccount::URL_PATH_SEGMENT => {
+                    self.objects.extend([format!("ServiceAccount {key}")])
+                }
                 PersistentVolumeClaim::URL_PATH_SEGMENT => self.add_claim(&key, volumes),
                 _ => {}
             }
@@ -43,34 +45,60 @@ impl Exposure {
 
     /// Adds the Secrets that nodes pass to the CSI driver of the volume of the claim `NAMESPACE/NAME`.
     fn add_claim(&mut self, claim: &str, volumes: &[PersistentVolume]) {
-        let is_bound =
-            |volume: &&PersistentVolume| claim_key(volume).is_some_and(|it| it.to_string() == claim);
-        for csi in volumes.iter().filter(is_bound).filter_map(|it| it.spec.as_ref()?.csi.as_ref()) {
-            let secrets =
-                [&csi.node_stage_secret_ref, &csi.node_publish_secret_ref, &csi.node_expand_secret_ref];
+        let is_bound = |volume: &&PersistentVolume| {
+            claim_key(volume).is_some_and(|it| it.to_string() == claim)
+        };
+        for csi in volumes
+            .iter()
+            .filter(is_bound)
+            .filter_map(|it| it.spec.as_ref()?.csi.as_ref())
+        {
+            let secrets = [
+                &csi.node_stage_secret_ref,
+                &csi.node_publish_secret_ref,
+                &csi.node_expand_secret_ref,
+            ];
             for secret in secrets.into_iter().flatten() {
-                self.objects.insert(format!("Secret {}", key_of(&secret.namespace, &secret.name)));
+                self.objects.insert(format!(
+                    "Secret {}",
+                    key_of(&secret.namespace, &secret.name)
+                ));
             }
         }
     }
 
     /// Adds the Secrets whose TLS keys are in a fragment of the gateway, which all nodes read.
     pub fn add_fragment(&mut self, secret: &Secret) -> Result<()> {
-        let Some(json) = secret.data.as_ref().and_then(|data| data.get(fragment::SECRET_KEY)) else {
+        let Some(json) = secret
+            .data
+            .as_ref()
+            .and_then(|data| data.get(fragment::SECRET_KEY))
+        else {
             return Ok(());
         };
         let fragment: Fragment = serde_json::from_slice(&json.0).map_err(|error| {
             let key = key_of(&secret.metadata.namespace, &secret.metadata.name);
-            Error::Message(format!("cannot read the Secret {key} of the gateway: {error}; delete it"))
+            Error::Message(format!(
+                "cannot read the Secret {key} of the gateway: {error}; delete it"
+            ))
         })?;
-        self.objects.extend(fragment.certificates.keys().map(|key| format!("Secret {key}")));
+        self.objects.extend(
+            fragment
+                .certificates
+                .keys()
+                .map(|key| format!("Secret {key}")),
+        );
         Ok(())
     }
 }
 
 /// Returns `NAMESPACE/NAME`.
 fn key_of(namespace: &Option<String>, name: &Option<String>) -> String {
-    format!("{}/{}", namespace.as_deref().unwrap_or_default(), name.as_deref().unwrap_or_default())
+    format!(
+        "{}/{}",
+        namespace.as_deref().unwrap_or_default(),
+        name.as_deref().unwrap_or_default()
+    )
 }
 
 #[cfg(test)]
@@ -95,14 +123,28 @@ mod tests {
             "containers": [{"envFrom": [{"secretRef": {"name": "env"}}, {"configMapRef": {"name": "plain"}}]}],
             "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}],
         }});
-        let certificate = Certificate { chain_pem: String::new(), key_pem: String::new() };
+        let certificate = Certificate {
+            chain_pem: String::new(),
+            key_pem: String::new(),
+        };
         let certificates = [("blog/tls".to_owned(), certificate)].into();
-        let json = ByteString(serde_json::to_vec(&Fragment { certificates, ..Fragment::default() }).unwrap());
+        let json = ByteString(
+            serde_json::to_vec(&Fragment {
+                certificates,
+                ..Fragment::default()
+            })
+            .unwrap(),
+        );
         let data = [(fragment::SECRET_KEY.to_owned(), json)];
 
         let mut exposure = Exposure::default();
         exposure.add_pod(&pod, &[volume("data"), volume("other")]);
-        exposure.add_fragment(&Secret { data: Some(data.into()), ..Secret::default() }).unwrap();
+        exposure
+            .add_fragment(&Secret {
+                data: Some(data.into()),
+                ..Secret::default()
+            })
+            .unwrap();
 
         let expected = [
             "Secret blog/tls",

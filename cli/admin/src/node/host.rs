@@ -57,12 +57,20 @@ pub struct ServerIdentity {
 impl Role {
     /// Returns the subcommand, which is also part of the names of the unit and its environment file.
     pub fn name(self) -> &'static str {
-        if self == Role::Server { "server" } else { "agent" }
+        if self == Role::Server {
+            "server"
+        } else {
+            "agent"
+        }
     }
 
     /// Returns the data directory that the unit uses.
     pub fn data_dir(self) -> &'static str {
-        if self == Role::Server { DATA_DIR } else { "/var/lib/orlop-agent" }
+        if self == Role::Server {
+            DATA_DIR
+        } else {
+            "/var/lib/orlop-agent"
+        }
     }
 
     /// Returns the text of the systemd unit.
@@ -79,14 +87,22 @@ impl Role {
 impl HostFacts {
     /// Reads the facts of a host.
     pub async fn read(shell: &mut Shell) -> Result<HostFacts> {
-        Ok(Self::parse(&shell.check("read the state", include_str!("scripts/facts.sh"), &[]).await?))
+        Ok(Self::parse(
+            &shell
+                .check("read the state", include_str!("scripts/facts.sh"), &[])
+                .await?,
+        ))
     }
 
     /// Parses lines `KEY=VALUE`.
     pub fn parse(text: &str) -> HostFacts {
         let mut facts = HostFacts::default();
         for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
-            facts.0.entry(key.to_owned()).or_default().push(value.to_owned());
+            facts
+                .0
+                .entry(key.to_owned())
+                .or_default()
+                .push(value.to_owned());
         }
         facts
     }
@@ -108,36 +124,54 @@ impl HostFacts {
 
     /// Returns the content of a file.
     pub fn file(&self, key: &str) -> String {
-        self.all(key).iter().flat_map(|line| [line.as_str(), "\n"]).collect()
+        self.all(key)
+            .iter()
+            .flat_map(|line| [line.as_str(), "\n"])
+            .collect()
     }
 
     /// Returns the identity of the host, if it has one. Fails for what the systemd units cannot have created.
     pub fn installation(&self) -> Result<Option<Installation>> {
-        match (self.all("server"), self.all("server-node"), self.all("agent-node")) {
+        match (
+            self.all("server"),
+            self.all("server-node"),
+            self.all("agent-node"),
+        ) {
             ([], [], []) => Ok(None),
             ([], [], [node]) => {
                 let ca = self.file("agent-node-ca");
-                Ok(Some(Installation { role: Role::Agent, node: node.clone(), ca, server: None }))
+                Ok(Some(Installation {
+                    role: Role::Agent,
+                    node: node.clone(),
+                    ca,
+                    server: None,
+                }))
             }
             ([_, ..], nodes @ ([] | [_]), []) => {
                 // Error ignored: the missing fields are reported below.
                 let file: Value = serde_json::from_str(&self.file("server")).unwrap_or_default();
-                let (Some(member), Ok(address)) =
-                    (file["member"].as_u64(), text_at(&file, "/address").parse::<SocketAddr>())
-                else {
+                let (Some(member), Ok(address)) = (
+                    file["member"].as_u64(),
+                    text_at(&file, "/address").parse::<SocketAddr>(),
+                ) else {
                     return message(format!(
                         "cannot read {DATA_DIR}/server.json on the host; restore that file"
                     ));
                 };
                 Ok(Some(Installation {
                     role: Role::Server,
-                    node: nodes.first().map_or(text_at(&file, "/name"), String::as_str).to_owned(),
+                    node: nodes
+                        .first()
+                        .map_or(text_at(&file, "/name"), String::as_str)
+                        .to_owned(),
                     ca: self.file("server-ca"),
                     server: Some(ServerIdentity {
                         member,
                         port: address.port(),
                         has_joined: file["joined"] == true,
-                        restore: file["networks"]["restored"]["id"].as_str().map(str::to_owned),
+                        restore: file["networks"]["restored"]["id"]
+                            .as_str()
+                            .map(str::to_owned),
                     }),
                 }))
             }

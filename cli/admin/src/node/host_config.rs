@@ -34,7 +34,10 @@ pub fn with_join(file: &str, join: &str) -> Option<String> {
     let (block, after) = rest.split_once(END)?;
     let (earlier, rest) = block.split_once("\njoin: ")?;
     let later = rest.split_once('\n')?.1;
-    Some(format!("{before}{BEGIN}{earlier}\njoin: {}\n{later}{END}{after}", Value::from(join)))
+    Some(format!(
+        "{before}{BEGIN}{earlier}\njoin: {}\n{later}{END}{after}",
+        Value::from(join)
+    ))
 }
 
 /// Returns a file that has the block, with the name of the restore that installs the host.
@@ -52,25 +55,38 @@ pub fn restore_of(file: &str) -> Option<&str> {
 impl UserConfig {
     /// Returns a file without the block of `node add`.
     pub fn parse(file: &str) -> Result<UserConfig> {
-        let parts = file.split_once(BEGIN).and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)));
-        let text = parts.map_or(file.to_owned(), |(before, after)| format!("{before}{}", after.trim_start()));
+        let parts = file
+            .split_once(BEGIN)
+            .and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)));
+        let text = parts.map_or(file.to_owned(), |(before, after)| {
+            format!("{before}{}", after.trim_start())
+        });
         // The error of the parser could quote a secret.
         let Some(values) = values(&text) else {
-            return message(format!("{PATH} on the host is not a YAML mapping; correct or remove it"));
+            return message(format!(
+                "{PATH} on the host is not a YAML mapping; correct or remove it"
+            ));
         };
         Ok(UserConfig { text, values })
     }
 
     /// Returns the value of a key as it would be on the command line.
     pub fn get(&self, key: &str) -> Option<String> {
-        self.values.get(key).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+        self.values.get(key).map(|value| {
+            value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned)
+        })
     }
 
     /// Returns the file with a block of those settings that the user has not set.
     pub fn with_settings(&self, settings: &[(&str, String)]) -> Result<String> {
-        let added = settings.iter().filter(|(key, _)| !self.values.contains_key(*key));
-        let lines: Vec<String> =
-            added.map(|(key, value)| format!("{key}: {}\n", Value::from(value.as_str()))).collect();
+        let added = settings
+            .iter()
+            .filter(|(key, _)| !self.values.contains_key(*key));
+        let lines: Vec<String> = added
+            .map(|(key, value)| format!("{key}: {}\n", Value::from(value.as_str())))
+            .collect();
         let file = format!("{}{BEGIN}\n{}{END}\n", self.text, lines.concat());
         if values(&file).is_none_or(|all| all.len() != self.values.len() + lines.len()) {
             return message(format!(
@@ -89,7 +105,10 @@ mod tests {
     fn only_the_own_block_is_replaced() {
         let user = "# mine\ntls-san: lb.example.com\n";
         let settings = |join: &str| [("join", join.to_owned()), ("tls-san", "a".to_owned())];
-        let first = UserConfig::parse(user).unwrap().with_settings(&settings("a:1")).unwrap();
+        let first = UserConfig::parse(user)
+            .unwrap()
+            .with_settings(&settings("a:1"))
+            .unwrap();
         let second = UserConfig::parse(&format!("{first}port: 1\n")).unwrap();
         assert_eq!(second.get("port").as_deref(), Some("1"));
         assert_eq!(
@@ -100,18 +119,29 @@ mod tests {
 
     #[test]
     fn only_the_own_join_is_rewritten() {
-        let file = |join: &str| format!("port: 1\n{BEGIN}\nname: \"a\"\njoin: \"{join}\"\n{END}\n# mine\n");
+        let file = |join: &str| {
+            format!("port: 1\n{BEGIN}\nname: \"a\"\njoin: \"{join}\"\n{END}\n# mine\n")
+        };
         assert_eq!(with_join(&file("a:1"), "b:1,c:1"), Some(file("b:1,c:1")));
-        assert_eq!(with_join(&format!("\njoin: a:1\n{BEGIN}\nname: a\n{END}\n"), "b:1"), None);
+        assert_eq!(
+            with_join(&format!("\njoin: a:1\n{BEGIN}\nname: a\n{END}\n"), "b:1"),
+            None
+        );
     }
 
     #[test]
     fn name_of_a_restore_lasts_until_the_host_is_installed_again() {
         let install = |file: &str| {
-            UserConfig::parse(file).unwrap().with_settings(&[("join", "a:1".to_owned())]).unwrap()
+            UserConfig::parse(file)
+                .unwrap()
+                .with_settings(&[("join", "a:1".to_owned())])
+                .unwrap()
         };
         let file = with_restore(&install(""), "ab12 on root@a");
-        assert_eq!(restore_of(&with_join(&file, "b:1").unwrap()), Some("ab12 on root@a"));
+        assert_eq!(
+            restore_of(&with_join(&file, "b:1").unwrap()),
+            Some("ab12 on root@a")
+        );
         assert_eq!(restore_of(&install(&file)), None);
     }
 
@@ -119,7 +149,10 @@ mod tests {
     fn file_that_would_become_invalid_is_refused() {
         assert!(UserConfig::parse("- a\n").is_err());
         assert!(
-            UserConfig::parse("{port: 1}\n").unwrap().with_settings(&[("join", "a:1".to_owned())]).is_err()
+            UserConfig::parse("{port: 1}\n")
+                .unwrap()
+                .with_settings(&[("join", "a:1".to_owned())])
+                .is_err()
         );
     }
 }

@@ -23,18 +23,29 @@ pub struct Credentials {
 
 /// Returns the content of all files of the kubeconfig.
 pub fn read_all(connection: &GlobalArgs) -> Result<Vec<Value>> {
-    connection.files().iter().map(|path| file::read(path)).collect()
+    connection
+        .files()
+        .iter()
+        .map(|path| file::read(path))
+        .collect()
 }
 
 /// Whether the kubeconfig has no cluster at all.
 pub fn is_empty(configs: &[Value]) -> bool {
-    configs.iter().all(|config| entries(config, "clusters").is_empty())
+    configs
+        .iter()
+        .all(|config| entries(config, "clusters").is_empty())
 }
 
 /// Fails if credentials would be saved in the file that a server on this machine writes.
 pub fn check_writable(connection: &GlobalArgs) -> Result<()> {
-    if connection.files().contains(&Path::new(DATA_DIR).join(ADMIN_KUBECONFIG)) {
-        return message("the server of this machine would overwrite the credentials; set --kubeconfig");
+    if connection
+        .files()
+        .contains(&Path::new(DATA_DIR).join(ADMIN_KUBECONFIG))
+    {
+        return message(
+            "the server of this machine would overwrite the credentials; set --kubeconfig",
+        );
     }
     Ok(())
 }
@@ -46,20 +57,31 @@ fn decode(base64: &str) -> String {
 
 /// Returns the login of the user entry with this name, if it has one.
 pub fn login_of(configs: &[Value], name: &str) -> Option<Login> {
-    let user = configs.iter().flat_map(|config| entries(config, "users")).find(|it| it["name"] == name)?;
+    let user = configs
+        .iter()
+        .flat_map(|config| entries(config, "users"))
+        .find(|it| it["name"] == name)?;
     Login::of_certificate(&decode(text_at(user, "/user/client-certificate-data")))
 }
 
 /// Returns the name for the entries of the cluster with the CA bundle `ca`: `requested`, or one made from `node`. Names
 /// of other clusters are never used.
-pub fn entry_name(configs: &[Value], requested: Option<&str>, node: &str, ca: &str) -> Result<String> {
+pub fn entry_name(
+    configs: &[Value],
+    requested: Option<&str>,
+    node: &str,
+    ca: &str,
+) -> Result<String> {
     let is_usable = |name: &str| {
-        configs.iter().filter(|config| LISTS.iter().any(|list| has_entry(config, list, name))).all(|config| {
-            entries(config, "clusters").iter().any(|entry| {
-                let known = decode(text_at(entry, "/cluster/certificate-authority-data"));
-                entry["name"] == name && is_same_cluster(&known, ca)
+        configs
+            .iter()
+            .filter(|config| LISTS.iter().any(|list| has_entry(config, list, name)))
+            .all(|config| {
+                entries(config, "clusters").iter().any(|entry| {
+                    let known = decode(text_at(entry, "/cluster/certificate-authority-data"));
+                    entry["name"] == name && is_same_cluster(&known, ca)
+                })
             })
-        })
     };
     if let Some(name) = requested {
         if !is_usable(name) {
@@ -96,7 +118,9 @@ impl Credentials {
         let files = connection.files();
         // An entry or a current context in an earlier file would hide the new one.
         let has_name = |config: &Value| LISTS.iter().any(|list| has_entry(config, list, name));
-        let path = file::choose(&files, |it| has_name(it) || !text_at(it, "/current-context").is_empty())?;
+        let path = file::choose(&files, |it| {
+            has_name(it) || !text_at(it, "/current-context").is_empty()
+        })?;
         let mut previous = String::new();
         file::modify(path, |config| {
             previous = text_at(config, "/current-context").to_owned();
@@ -107,7 +131,10 @@ impl Credentials {
         } else {
             format!(" (was {previous})")
         };
-        report!("saved the credentials in {}; the current context is {name}{previous}", path.display());
+        report!(
+            "saved the credentials in {}; the current context is {name}{previous}",
+            path.display()
+        );
         Ok(())
     }
 
@@ -115,7 +142,8 @@ impl Credentials {
     pub fn merge(&self, config: &mut Value, name: &str) -> Result<()> {
         let context = json!({"cluster": name, "user": name});
         for (list, fields) in LISTS.into_iter().zip([&self.cluster, &self.user, &context]) {
-            file::entry(config, list, name)?.extend(fields.as_object().cloned().unwrap_or_default());
+            file::entry(config, list, name)?
+                .extend(fields.as_object().cloned().unwrap_or_default());
         }
         file::map(config)?.insert("current-context".to_owned(), json!(name));
         Ok(())
@@ -134,8 +162,12 @@ mod tests {
     fn entries_of_other_clusters_are_never_replaced() {
         let first = ca("AAAA");
         let second = ca("BBBB");
-        let response = LoginResponse { certificate: "a".to_owned(), ca_bundle: first.clone() };
-        let credentials = Credentials::new("https://a:6443", &NewKey::generate().unwrap(), &response);
+        let response = LoginResponse {
+            certificate: "a".to_owned(),
+            ca_bundle: first.clone(),
+        };
+        let credentials =
+            Credentials::new("https://a:6443", &NewKey::generate().unwrap(), &response);
         let mut config = json!({"users": [{"name": "mine", "user": {"token": "t"}}]});
         credentials.merge(&mut config, "orlop-a").unwrap();
         let once = config.clone();

@@ -63,7 +63,9 @@ pub(super) struct Server<'a> {
 
 /// Runs `orlop login DESTINATION`.
 pub async fn run(arguments: &PersonalLoginArgs) -> Result<()> {
-    let Some(destination) = &arguments.destination else { return message("name a server: USER@HOST") };
+    let Some(destination) = &arguments.destination else {
+        return message("name a server: USER@HOST");
+    };
     // After a flag, clap takes the name of a subcommand for the destination.
     if ["ci", "list", "revoke"].contains(&destination.to_string().as_str()) {
         return message(format!("put the flags after `orlop login {destination}`"));
@@ -77,17 +79,30 @@ pub async fn run(arguments: &PersonalLoginArgs) -> Result<()> {
         None => arguments.ssh.host_name(destination).await?,
     };
     if !is_certificate_name(&host) {
-        return message(format!("{host:?} is not a DNS name or an IP address; set --address"));
+        return message(format!(
+            "{host:?} is not a DNS name or an IP address; set --address"
+        ));
     }
 
-    let mut shell = arguments.ssh.connect(destination, HostKey::Configured).await?;
+    let mut shell = arguments
+        .ssh
+        .connect(destination, HostKey::Configured)
+        .await?;
     let installation = HostFacts::read(&mut shell).await?.installation()?;
     let Some((identity, node)) = installation.and_then(|it| Some((it.server?, it.node))) else {
-        return message(format!("{destination} has no server in {DATA_DIR}; name a server of the cluster"));
+        return message(format!(
+            "{destination} has no server in {DATA_DIR}; name a server of the cluster"
+        ));
     };
-    let server =
-        Server { shell: &mut shell, destination, node: &node, address: with_port(&host, identity.port) };
-    let client = server.log_in(&connection, &name, Instant::now() + TIMEOUT).await?;
+    let server = Server {
+        shell: &mut shell,
+        destination,
+        node: &node,
+        address: with_port(&host, identity.port),
+    };
+    let client = server
+        .log_in(&connection, &name, Instant::now() + TIMEOUT)
+        .await?;
 
     // The first request shows whether this computer reaches the API, and whether the server accepts the login.
     if let Err(error) = Cluster::read(&client).await {
@@ -104,13 +119,17 @@ pub(super) fn default_name() -> String {
     let user = std::env::var_os("USER").or_else(|| std::env::var_os("USERNAME"));
     let user = user.unwrap_or_else(|| "admin".into());
     // Error ignored: the host only helps to tell logins apart.
-    let host = Command::new("hostname").output().map(|output| output.stdout).unwrap_or_default();
+    let host = Command::new("hostname")
+        .output()
+        .map(|output| output.stdout)
+        .unwrap_or_default();
     name_of(&user.to_string_lossy(), &String::from_utf8_lossy(&host))
 }
 
 fn name_of(user: &str, host: &str) -> String {
     let host = host.split_once('.').map_or(host, |(first, _)| first);
-    let name = format!("{user}@{host}").replace(|character: char| !logins::is_name_character(character), "");
+    let name = format!("{user}@{host}")
+        .replace(|character: char| !logins::is_name_character(character), "");
     name.trim_matches('@').to_owned()
 }
 
@@ -121,7 +140,10 @@ async fn revoke_replaced(client: &Client, previous: &Login, name: &str) {
     if previous.name() == name && login_records::revoke(client, previous).await.is_ok() {
         report!("revoked the previous login {id}");
     } else {
-        report!("the previous login {id} ({}) was not revoked; see `orlop login list`", previous.name());
+        report!(
+            "the previous login {id} ({}) was not revoked; see `orlop login list`",
+            previous.name()
+        );
     }
 }
 
@@ -139,26 +161,48 @@ impl Server<'_> {
         self.wait_until_serving(&admin_kubeconfig, deadline).await?;
 
         // A name that belongs to another cluster is refused before a login exists.
-        let ca = self.shell.check("read the CA", r#"cat "$1/pki/ca.crt""#, &[DATA_DIR]).await?;
+        let ca = self
+            .shell
+            .check("read the CA", r#"cat "$1/pki/ca.crt""#, &[DATA_DIR])
+            .await?;
         let configs = kubeconfig::read_all(connection)?;
-        let context = kubeconfig::entry_name(&configs, connection.context.as_deref(), self.node, &ca)?;
+        let context =
+            kubeconfig::entry_name(&configs, connection.context.as_deref(), self.node, &ca)?;
 
         let key = NewKey::generate()?;
-        let request = LoginRequest { name: name.to_owned(), namespace: None, csr: key.csr.clone() };
+        let request = LoginRequest {
+            name: name.to_owned(),
+            namespace: None,
+            csr: key.csr.clone(),
+        };
         let body = json!(request).to_string();
-        let output =
-            self.shell.run(POST, &[admin_kubeconfig.as_str(), logins::CREATE, body.as_str()]).await?;
+        let output = self
+            .shell
+            .run(
+                POST,
+                &[admin_kubeconfig.as_str(), logins::CREATE, body.as_str()],
+            )
+            .await?;
         // Error ignored: the other lines are warnings or errors, which are shown if there is no response.
-        let response = output.text.lines().find_map(|line| serde_json::from_str::<LoginResponse>(line).ok());
+        let response = output
+            .text
+            .lines()
+            .find_map(|line| serde_json::from_str::<LoginResponse>(line).ok());
         let Some(response) = response else {
-            return message(format!("cannot create a login on {}:\n{}", self.node, output.text));
+            return message(format!(
+                "cannot create a login on {}:\n{}",
+                self.node, output.text
+            ));
         };
 
         let credentials = Credentials::new(&format!("https://{}", self.address), &key, &response);
         let previous = kubeconfig::login_of(&configs, &context);
         credentials.save(connection, &context)?;
         remember_ssh(connection, &context, &self.destination.to_string())?;
-        let connection = GlobalArgs { context: Some(context), ..connection.clone() };
+        let connection = GlobalArgs {
+            context: Some(context),
+            ..connection.clone()
+        };
         let client = CliSession::open(&connection, "orlop").await?.client;
 
         if let Some(previous) = previous {
@@ -167,7 +211,11 @@ impl Server<'_> {
         Ok(client)
     }
 
-    async fn wait_until_serving(&mut self, admin_kubeconfig: &str, deadline: Instant) -> Result<()> {
+    async fn wait_until_serving(
+        &mut self,
+        admin_kubeconfig: &str,
+        deadline: Instant,
+    ) -> Result<()> {
         loop {
             let output = self.shell.run(IS_SERVING, &[admin_kubeconfig]).await?;
             if output.is_success {

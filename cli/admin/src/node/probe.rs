@@ -37,7 +37,10 @@ fn label_value(node: &str) -> String {
 
 /// Returns a pod on the node `host` for the test of `node`. It serves, or sends requests to `targets`.
 fn pod(node: &str, host: &str, targets: &[String]) -> Value {
-    let arguments: Vec<String> = targets.iter().map(|target| format!("--probe={target}")).collect();
+    let arguments: Vec<String> = targets
+        .iter()
+        .map(|target| format!("--probe={target}"))
+        .collect();
     json!({
         "apiVersion": "v1",
         "kind": "Pod",
@@ -63,9 +66,15 @@ fn pod(node: &str, host: &str, targets: &[String]) -> Value {
 pub async fn delete_pods(client: &Client, node: &str) -> Result<()> {
     let selector = format!("{LABEL}={}", label_value(node));
     // They have no state, and one on a node that has failed would otherwise stay.
-    let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
+    let options = DeleteOptions {
+        grace_period_seconds: Some(0),
+        ..DeleteOptions::default()
+    };
     let params = ListParams::all().labels(&selector);
-    match client.delete_collection(&pod_lookup::resource(), Some(NAMESPACE), &params, &options).await {
+    match client
+        .delete_collection(&pod_lookup::resource(), Some(NAMESPACE), &params, &options)
+        .await
+    {
         Ok(_) => Ok(()),
         Err(error) => message(format!(
             "cannot delete the pods of the probe; run `orlop delete pods -n {NAMESPACE} -l {selector}`: {}",
@@ -75,12 +84,23 @@ pub async fn delete_pods(client: &Client, node: &str) -> Result<()> {
 }
 
 /// Runs the test of `node`. Returns a description of what has worked.
-pub async fn run(client: &Client, cluster: &Cluster, node: &str, deadline: Instant) -> Result<String> {
+pub async fn run(
+    client: &Client,
+    cluster: &Cluster,
+    node: &str,
+    deadline: Instant,
+) -> Result<String> {
     // An external kubelet does not have the image.
-    let nodes = cluster.nodes.iter().filter(|node| node.label(external_kubelet::LABEL).is_none());
+    let nodes = cluster
+        .nodes
+        .iter()
+        .filter(|node| node.label(external_kubelet::LABEL).is_none());
     let (ready, not_ready): (Vec<_>, Vec<_>) = nodes.partition(|node| is_node_ready(node));
     for other in not_ready {
-        report!("warning: node {} is not ready, so the traffic to it is not tested", other.name());
+        report!(
+            "warning: node {} is not ready, so the traffic to it is not tested",
+            other.name()
+        );
     }
     report!("testing the traffic between pods");
     delete_pods(client, node).await?;
@@ -95,21 +115,39 @@ pub async fn run(client: &Client, cluster: &Cluster, node: &str, deadline: Insta
         let Ok(primary) = text_at(&server, "/status/podIP").parse() else {
             return message(format!("the pod on node {host} has no IP address"));
         };
-        for ip in std::iter::once(primary).chain(text_at(&server, "/status/podIPs/1/ip").parse().ok()) {
+        for ip in
+            std::iter::once(primary).chain(text_at(&server, "/status/podIPs/1/ip").parse().ok())
+        {
             targets.insert(SocketAddr::new(ip, PORT).to_string(), host.clone());
         }
     }
-    let sender =
-        create(client, &pod(node, node, &targets.keys().cloned().collect::<Vec<_>>()), deadline).await?;
-    let has_ended = |pod: &Value| pod.pointer("/status/containerStatuses/0/state/terminated").is_some();
+    let sender = create(
+        client,
+        &pod(node, node, &targets.keys().cloned().collect::<Vec<_>>()),
+        deadline,
+    )
+    .await?;
+    let has_ended = |pod: &Value| {
+        pod.pointer("/status/containerStatuses/0/state/terminated")
+            .is_some()
+    };
     let sender = wait(client, &sender, deadline, has_ended).await?;
     let end = &sender["status"]["containerStatuses"][0]["state"]["terminated"];
     if end["exitCode"] != 0 {
         // Error ignored: the status only adds detail to the failure that is returned.
         let network = client.get_path(overlay::status::PATH).await.ok();
-        return message(explain(node, text_at(end, "/message"), &targets, network.as_ref()));
+        return message(explain(
+            node,
+            text_at(end, "/message"),
+            &targets,
+            network.as_ref(),
+        ));
     }
-    let others: Vec<&str> = ready.iter().map(|other| other.name()).filter(|other| *other != node).collect();
+    let others: Vec<&str> = ready
+        .iter()
+        .map(|other| other.name())
+        .filter(|other| *other != node)
+        .collect();
     Ok(match others.len() {
         0 => "its pods reach each other".to_owned(),
         1..=8 => format!("its pods reach those on {}", others.join(", ")),
@@ -120,11 +158,17 @@ pub async fn run(client: &Client, cluster: &Cluster, node: &str, deadline: Insta
 async fn create(client: &Client, pod: &Value, deadline: Instant) -> Result<Value> {
     loop {
         match client
-            .create_object(&pod_lookup::resource(), Some(NAMESPACE), pod, &WriteParams::default())
+            .create_object(
+                &pod_lookup::resource(),
+                Some(NAMESPACE),
+                pod,
+                &WriteParams::default(),
+            )
             .await
         {
             // A new cluster has no ServiceAccounts yet.
-            Err(error) if error.to_string().contains("serviceaccount") && Instant::now() < deadline => {}
+            Err(error)
+                if error.to_string().contains("serviceaccount") && Instant::now() < deadline => {}
             created => return Ok(created?),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -161,8 +205,19 @@ fn pod_state(pod: &Value) -> String {
     let container = ["waiting/reason", "waiting/message", "terminated/message"];
     let container =
         container.map(|field| text_at(pod, &format!("/status/containerStatuses/0/state/{field}")));
-    let parts = [text_at(pod, "/status/phase"), text_at(pod, "/status/message")].into_iter().chain(container);
-    format!("the pod is {}", parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": "))
+    let parts = [
+        text_at(pod, "/status/phase"),
+        text_at(pod, "/status/message"),
+    ]
+    .into_iter()
+    .chain(container);
+    format!(
+        "the pod is {}",
+        parts
+            .filter(|part| !part.is_empty())
+            .collect::<Vec<_>>()
+            .join(": ")
+    )
 }
 
 /// Explains a failed test. `log` is the output of the pod, and `targets` has the node of each address.
@@ -172,13 +227,18 @@ fn explain(
     targets: &BTreeMap<String, String>,
     network: Option<&NetworkStatus>,
 ) -> String {
-    let silent: Vec<&String> = log.split_whitespace().filter_map(|word| targets.get(word)).collect();
+    let silent: Vec<&String> = log
+        .split_whitespace()
+        .filter_map(|word| targets.get(word))
+        .collect();
     if silent.is_empty() {
         return format!("the pod that tests node {node} has failed: {}", log.trim());
     }
     let host = network.and_then(|network| network.hosts.iter().find(|host| host.name == node));
     let report = host.and_then(|host| host.current_report());
-    let mut lines = vec![format!("pods on node {node} get no response from pods on these nodes:")];
+    let mut lines = vec![format!(
+        "pods on node {node} get no response from pods on these nodes:"
+    )];
     for other in silent {
         let peer = report.and_then(|report| report.peers.iter().find(|peer| peer.name == *other));
         let reason = match peer.map(|peer| &peer.path) {
@@ -188,12 +248,17 @@ fn explain(
             Some(PathKind::Connecting | PathKind::Unreachable) => {
                 "neither UDP nor a relay connects the hosts; both must reach the API port of the same server"
             }
-            Some(PathKind::Unknown) | None => "the path between the hosts is unknown; check their firewalls",
+            Some(PathKind::Unknown) | None => {
+                "the path between the hosts is unknown; check their firewalls"
+            }
         };
         lines.push(format!("  {other}: {reason}"));
     }
     lines.extend(
-        report.iter().flat_map(|report| &report.errors).map(|error| format!("{node} reports: {error}")),
+        report
+            .iter()
+            .flat_map(|report| &report.errors)
+            .map(|error| format!("{node} reports: {error}")),
     );
     lines.join("\n")
 }
@@ -204,14 +269,34 @@ mod tests {
 
     #[test]
     fn failure_names_the_silent_nodes_and_their_paths() {
-        let targets = BTreeMap::from(["a", "b", "c"].map(|name| (format!("{name}:1"), name.to_owned())));
+        let targets =
+            BTreeMap::from(["a", "b", "c"].map(|name| (format!("{name}:1"), name.to_owned())));
         let peers = json!([{"name": "a", "path": {"type": "Unreachable"}, "mtu": 0}]);
-        let network = json!({"hosts": [{"name": "n", "report": {"peers": peers, "errors": ["no route"]}}]});
+        let network =
+            json!({"hosts": [{"name": "n", "report": {"peers": peers, "errors": ["no route"]}}]});
         let network: NetworkStatus = serde_json::from_value(network).unwrap();
-        let text = explain("n", "error: no response from a:1 c:1\n", &targets, Some(&network));
-        let starts = ["pods on node n", "  a: neither UDP", "  c: the path between", "n reports: no route"];
+        let text = explain(
+            "n",
+            "error: no response from a:1 c:1\n",
+            &targets,
+            Some(&network),
+        );
+        let starts = [
+            "pods on node n",
+            "  a: neither UDP",
+            "  c: the path between",
+            "n reports: no route",
+        ];
         assert_eq!(text.lines().count(), starts.len(), "{text}");
-        assert!(text.lines().zip(starts).all(|(line, start)| line.starts_with(start)), "{text}");
-        assert_eq!(explain("n", "killed\n", &targets, None), "the pod that tests node n has failed: killed");
+        assert!(
+            text.lines()
+                .zip(starts)
+                .all(|(line, start)| line.starts_with(start)),
+            "{text}"
+        );
+        assert_eq!(
+            explain("n", "killed\n", &targets, None),
+            "the pod that tests node n has failed: killed"
+        );
     }
 }

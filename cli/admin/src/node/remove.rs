@@ -5,8 +5,8 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use api::flag_duration::parse_duration;
 use admin_types::{MEMBERS, MemberInfo};
+use api::flag_duration::parse_duration;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use clap::Args;
@@ -99,23 +99,44 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
     let name = &arguments.name;
     let session = CliSession::open(&arguments.cluster.global(), "orlop").await?;
     let client = &session.client;
-    let cluster = Cluster::read(client).await.map_err(|error| session.connection_error(error))?;
-    let mut host = if arguments.dead { None } else { Some(connect(arguments, &cluster).await?) };
+    let cluster = Cluster::read(client)
+        .await
+        .map_err(|error| session.connection_error(error))?;
+    let mut host = if arguments.dead {
+        None
+    } else {
+        Some(connect(arguments, &cluster).await?)
+    };
     let installation = host.as_ref().and_then(|host| host.installation.clone());
     let needs_drain = installation.is_some() && cluster.node(name).is_some();
-    let replicas = remove_plan::replica_plan(&cluster, name, &list_volumes(client).await?, needs_drain);
+    let replicas =
+        remove_plan::replica_plan(&cluster, name, &list_volumes(client).await?, needs_drain);
     let (mut server, mut abandoned) = check(arguments, &session, host.as_ref(), &replicas).await?;
-    if let (true, Some(host), Some(installation)) = (arguments.delete_cluster, &mut host, &installation) {
+    if let (true, Some(host), Some(installation)) =
+        (arguments.delete_cluster, &mut host, &installation)
+    {
         return delete_cluster(arguments, &session, host, installation).await;
     }
 
     let drain = DrainArgs::ignoring_daemon_sets(arguments.force, arguments.delete_emptydir_data);
-    let uncopied = if installation.is_some() { Vec::new() } else { list_images(client).await? };
+    let uncopied = if installation.is_some() {
+        Vec::new()
+    } else {
+        list_images(client).await?
+    };
     let lost_images = remove_plan::lost_images(&cluster, name, &uncopied);
 
     if arguments.dry_run {
-        let evicted = if needs_drain { Some(drain.pods_to_evict(&session, name).await?) } else { None };
-        let images = if installation.is_some() { copy_images(client, name, true).await? } else { Vec::new() };
+        let evicted = if needs_drain {
+            Some(drain.pods_to_evict(&session, name).await?)
+        } else {
+            None
+        };
+        let images = if installation.is_some() {
+            copy_images(client, name, true).await?
+        } else {
+            Vec::new()
+        };
         let removal = Removal {
             name,
             evicted: evicted.as_deref(),
@@ -126,7 +147,9 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
             abandoned: &abandoned,
             lost_images: &lost_images,
         };
-        return arguments.plan_output.print(&with_replicas(removal.plan(&cluster), replicas));
+        return arguments
+            .plan_output
+            .print(&with_replicas(removal.plan(&cluster), replicas));
     }
 
     if installation.is_some() {
@@ -140,7 +163,10 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
             drain.drain_node(&session, name, arguments.timeout).await?;
             let volumes = cluster_of(&session);
             let timeout = arguments.timeout;
-            blocking(name, move |name| backup::move_replicas_off(&volumes, &name, timeout)).await?;
+            blocking(name, move |name| {
+                backup::move_replicas_off(&volumes, &name, timeout)
+            })
+            .await?;
             // A drain takes long enough for a server or a node to fail, or for a volume or an image to be created.
             copy_images(client, name, false).await?;
             check(arguments, &session, host.as_ref(), &Plan::default()).await
@@ -164,14 +190,20 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
     }
     report_losses(&abandoned, &lost_images);
     if arguments.dead {
-        report!("{}", remove_plan::uncleaned_host_warning(name, server.is_some()));
+        report!(
+            "{}",
+            remove_plan::uncleaned_host_warning(name, server.is_some())
+        );
     }
     print_line(&format!("node {name} removed"))
 }
 
 fn report_losses(claims: &[String], images: &[String]) {
     if !claims.is_empty() {
-        report!("warning: pods that use these claims cannot start any more: {}", claims.join(", "));
+        report!(
+            "warning: pods that use these claims cannot start any more: {}",
+            claims.join(", ")
+        );
     }
     for image in images {
         report!(
@@ -189,23 +221,35 @@ async fn delete_cluster(
 ) -> Result<()> {
     let name = &arguments.name;
     if arguments.dry_run {
-        return arguments.plan_output.print(&remove_plan::last_host_plan(name));
+        return arguments
+            .plan_output
+            .print(&remove_plan::last_host_plan(name));
     }
 
     uninstall(host, installation).await.map_err(|error| {
-        let advice = "Start the unit orlop-server on the host if it has stopped, and repeat the command";
+        let advice =
+            "Start the unit orlop-server on the host if it has stopped, and repeat the command";
         Error::Message(format!("{}\n{advice}", describe(&error)))
     })?;
     let context = session.cluster().context;
-    report!("left in the kubeconfig: context {context}; the next `orlop node add` needs --new-cluster");
+    report!(
+        "left in the kubeconfig: context {context}; the next `orlop node add` needs --new-cluster"
+    );
     print_line(&format!("node {name} removed, and the cluster deleted"))
 }
 
 async fn uninstall(host: &mut Host, installation: &Installation) -> Result<()> {
     report!("uninstalling orlop from the host");
     let script = include_str!("scripts/uninstall.sh");
-    let arguments = [installation.role.name(), installation.role.data_dir(), &host.config];
-    let output = host.shell.check("uninstall orlop", script, &arguments).await?;
+    let arguments = [
+        installation.role.name(),
+        installation.role.data_dir(),
+        &host.config,
+    ];
+    let output = host
+        .shell
+        .check("uninstall orlop", script, &arguments)
+        .await?;
     for line in output.lines().filter(|it| !it.is_empty()) {
         report!("{line}");
     }
@@ -219,33 +263,54 @@ async fn connect(arguments: &NodeRemoveArgs, cluster: &Cluster) -> Result<Host> 
     let (destination, host_key) = match (&arguments.destination, cluster.node(name)) {
         (Some(destination), _) => (destination.clone(), HostKey::Configured),
         (None, None) => {
-            return message(format!("there is no node {name}; to clean a host that was one, {advice}"));
+            return message(format!(
+                "there is no node {name}; to clean a host that was one, {advice}"
+            ));
         }
         (None, Some(node)) => match node.annotation(destination::ANNOTATION).map(str::parse) {
             Some(Ok(destination)) => (destination, HostKey::MustBeKnown),
-            _ => return message(format!("node {name} has no valid SSH destination; {advice}")),
+            _ => {
+                return message(format!(
+                    "node {name} has no valid SSH destination; {advice}"
+                ));
+            }
         },
     };
     report!("checking {destination}");
     let connected = arguments.ssh.connect(&destination, host_key).await;
-    let mut shell =
-        connected.map_err(|error| Error::Message(format!("{}\nOtherwise, {advice}", describe(&error))))?;
+    let mut shell = connected
+        .map_err(|error| Error::Message(format!("{}\nOtherwise, {advice}", describe(&error))))?;
     let facts = HostFacts::read(&mut shell).await?;
     let installation = remove_plan::identify(cluster, name, &facts)?;
     if installation.is_none() {
         report!("the host has no node, so nothing is removed from it");
     }
     let mut addresses = resolve(&arguments.ssh.host_name(&destination).await?).await;
-    if std::fs::read_to_string("/etc/machine-id").is_ok_and(|own| own.trim() == facts.get("machine-id")) {
-        addresses.extend([IpAddr::from([127, 0, 0, 1]), std::net::Ipv6Addr::LOCALHOST.into()]);
+    if std::fs::read_to_string("/etc/machine-id")
+        .is_ok_and(|own| own.trim() == facts.get("machine-id"))
+    {
+        addresses.extend([
+            IpAddr::from([127, 0, 0, 1]),
+            std::net::Ipv6Addr::LOCALHOST.into(),
+        ]);
     }
     let config = UserConfig::parse(&facts.file("config"))?.text;
-    Ok(Host { shell, installation, config, addresses })
+    Ok(Host {
+        shell,
+        installation,
+        config,
+        addresses,
+    })
 }
 
 /// Returns the IP addresses of a name. One that only a jump host can resolve has none.
 pub(super) async fn resolve(host: &str) -> Vec<IpAddr> {
-    tokio::net::lookup_host((host, 0)).await.into_iter().flatten().map(|address| address.ip()).collect()
+    tokio::net::lookup_host((host, 0))
+        .await
+        .into_iter()
+        .flatten()
+        .map(|address| address.ip())
+        .collect()
 }
 
 /// Checks the present state of the cluster. Returns the server to remove, and the claims that lose their volumes.
@@ -283,14 +348,19 @@ async fn check(
     let volumes = list_volumes(client).await?;
     let mut claims = remove_plan::stranded_claims(&cluster, name, &volumes);
     claims.retain(|key| {
-        replicas.steps.iter().all(|step| step.object != Object::with_key(PersistentVolumeClaim::KIND, key))
+        replicas
+            .steps
+            .iter()
+            .all(|step| step.object != Object::with_key(PersistentVolumeClaim::KIND, key))
     });
     let is_abandoned = arguments.abandon_volumes || arguments.delete_cluster;
     if !claims.is_empty() && !is_abandoned {
         if let Some(advice) = remove_plan::failover_advice(&cluster, name, &volumes)
             && !cluster.node(name).is_some_and(is_node_ready)
         {
-            return message(format!("node {name} is lost, and still has volumes; {advice}. Run that first"));
+            return message(format!(
+                "node {name} is lost, and still has volumes; {advice}. Run that first"
+            ));
         }
         return message(format!(
             "only node {name} has the volumes of these claims: {}; move them with `orlop volume move CLAIM --to-node NODE`, delete them, or use --abandon-volumes",
@@ -317,7 +387,10 @@ async fn list_volumes(client: &Client) -> Result<Vec<PersistentVolume>> {
 
 /// Adds the plan for replicated volumes. They move after the drain, before anything is removed.
 fn with_replicas(mut plan: Plan, replicas: Plan) -> Plan {
-    let drained = plan.steps.iter().rposition(|step| matches!(step.action, Action::Cordon | Action::Evict));
+    let drained = plan
+        .steps
+        .iter()
+        .rposition(|step| matches!(step.action, Action::Cordon | Action::Evict));
     let index = drained.map_or(0, |last| last + 1);
     plan.steps.splice(index..index, replicas.steps);
     plan.interruptions.extend(replicas.interruptions);
@@ -326,13 +399,22 @@ fn with_replicas(mut plan: Plan, replicas: Plan) -> Plan {
 }
 
 pub(super) async fn list_images(client: &Client) -> Result<Vec<Image>> {
-    image_commands::list_images(client, None).await.map_err(image_commands::command_error)
+    image_commands::list_images(client, None)
+        .await
+        .map_err(image_commands::command_error)
 }
 
 /// Asks the registry to copy the images of a node to others. Returns their repositories, or fails if one would be lost.
 async fn copy_images(client: &Client, name: &str, is_dry_run: bool) -> Result<Vec<String>> {
-    let request = Client::new_request(Method::POST, &format!("/v2/_holders/{name}?dryRun={is_dry_run}"))?;
-    let problem = match client.with_request_timeout(COPY_TIMEOUT).request::<Outcome>(request).await {
+    let request = Client::new_request(
+        Method::POST,
+        &format!("/v2/_holders/{name}?dryRun={is_dry_run}"),
+    )?;
+    let problem = match client
+        .with_request_timeout(COPY_TIMEOUT)
+        .request::<Outcome>(request)
+        .await
+    {
         Ok(outcome) if outcome.failures.is_empty() => return Ok(outcome.names),
         Ok(outcome) => format!(
             "{}; make another node ready, with free disk space, or give them up with `orlop delete image NAME -n NAMESPACE`",
@@ -340,7 +422,9 @@ async fn copy_images(client: &Client, name: &str, is_dry_run: bool) -> Result<Ve
         ),
         Err(error) => describe(&error.into()),
     };
-    message(format!("cannot copy the images of node {name} to other nodes: {problem}"))
+    message(format!(
+        "cannot copy the images of node {name} to other nodes: {problem}"
+    ))
 }
 
 /// Removes a server from the cluster.
@@ -354,18 +438,26 @@ pub(super) async fn remove_server(client: &Client, server: &MemberInfo) -> Resul
 }
 
 async fn try_remove_server(client: &Client, server: &MemberInfo) -> Result<()> {
-    let request = |method, path: String| Client::new_request_with_body(method, &path, "application/json", "");
+    let request =
+        |method, path: String| Client::new_request_with_body(method, &path, "application/json", "");
     let cluster = Cluster::read(client).await?;
     // The response to an earlier attempt can have been lost.
-    let Some(server) = cluster.member(server.id) else { return Ok(()) };
+    let Some(server) = cluster.member(server.id) else {
+        return Ok(());
+    };
 
     let successor = remove_plan::check_quorum(&cluster, server)?;
     if server.leader {
         client
-            .request_bytes(request(Method::POST, format!("{MEMBERS}/{}/transfer-leader", successor.id))?)
+            .request_bytes(request(
+                Method::POST,
+                format!("{MEMBERS}/{}/transfer-leader", successor.id),
+            )?)
             .await?;
     }
-    client.request_bytes(request(Method::DELETE, format!("{MEMBERS}/{}", server.id))?).await?;
+    client
+        .request_bytes(request(Method::DELETE, format!("{MEMBERS}/{}", server.id))?)
+        .await?;
     if let Some(warning) = remove_plan::two_servers_warning(&cluster, server) {
         report!("warning: {warning}");
     }
@@ -376,7 +468,10 @@ async fn try_remove_server(client: &Client, server: &MemberInfo) -> Result<()> {
 pub(super) async fn delete_node(client: &Client, name: &str) -> Result<()> {
     let deadline = Instant::now() + RESTART_TIMEOUT;
     loop {
-        let remaining = match client.delete::<Node>(None, name, &DeleteOptions::default()).await {
+        let remaining = match client
+            .delete::<Node>(None, name, &DeleteOptions::default())
+            .await
+        {
             Ok(()) => client.get::<Node>(None, name).await,
             Err(error) => Err(error),
         };
@@ -399,7 +494,10 @@ async fn wait_to_retry(error: Error, deadline: Instant) -> Result<()> {
         return Err(error);
     }
     if Instant::now() >= deadline {
-        return message(format!("{}\nRepeat the command when the cluster answers", describe(&error)));
+        return message(format!(
+            "{}\nRepeat the command when the cluster answers",
+            describe(&error)
+        ));
     }
     tokio::time::sleep(RETRY_INTERVAL).await;
     Ok(())

@@ -54,7 +54,9 @@ pub fn identify(cluster: &Cluster, name: &str, facts: &HostFacts) -> Result<Opti
         Some(_) if reason == Some(NOT_REPORTED) => {
             "it belongs to the original of this restored cluster".to_owned()
         }
-        Some(it) if !is_same_cluster(&it.ca, &cluster.ca) => "it belongs to another cluster".to_owned(),
+        Some(it) if !is_same_cluster(&it.ca, &cluster.ca) => {
+            "it belongs to another cluster".to_owned()
+        }
         Some(it) if it.node != name => format!("it is node {}", it.node),
         _ if node.is_some_and(|node| is_other_machine(node, facts.get("machine-id"))) => {
             "its machine ID is not that of the Node".to_owned()
@@ -80,13 +82,18 @@ pub fn server_to_remove<'a>(
     installation: &Installation,
 ) -> Result<Option<&'a MemberInfo>> {
     let recorded = server_of(cluster, name);
-    let claimed = installation.server.as_ref().and_then(|server| cluster.member(server.member));
+    let claimed = installation
+        .server
+        .as_ref()
+        .and_then(|server| cluster.member(server.member));
     if recorded == claimed {
         return Ok(recorded);
     }
 
     let describe = |server: Option<&MemberInfo>| {
-        server.map_or("no server".to_owned(), |it| format!("server {} (id {})", it.name, it.id))
+        server.map_or("no server".to_owned(), |it| {
+            format!("server {} (id {})", it.name, it.id)
+        })
     };
     message(format!(
         "the host says that it runs {}, but the cluster has {} for node {name}; compare with `orlop member list`. If the host was broken into, run `orlop node exclude {name}`",
@@ -102,8 +109,9 @@ pub fn check_last_host(
     server: Option<&MemberInfo>,
     deletes_cluster: bool,
 ) -> Result<()> {
-    let is_last =
-        server.is_some() && cluster.members.len() == 1 && cluster.nodes.iter().all(|it| it.name() == name);
+    let is_last = server.is_some()
+        && cluster.members.len() == 1
+        && cluster.nodes.iter().all(|it| it.name() == name);
     match (is_last, deletes_cluster) {
         (true, false) => message(format!(
             "{name} is the last host, and the cluster would be lost with it; to delete the cluster with all its objects and images, add --delete-cluster"
@@ -119,9 +127,13 @@ pub fn check_last_host(
 pub fn check_dead(cluster: &Cluster, name: &str, server: Option<&MemberInfo>) -> Result<()> {
     let has_key = cluster.network.hosts.iter().any(|host| host.name == name);
     if cluster.node(name).is_none() && server.is_none() && !has_key {
-        return message(format!("there is no node or server named {name}; see `orlop get nodes`"));
+        return message(format!(
+            "there is no node or server named {name}; see `orlop get nodes`"
+        ));
     }
-    if cluster.node(name).is_some_and(is_node_ready) || server.is_some_and(|it| it.applied_index.is_some()) {
+    if cluster.node(name).is_some_and(is_node_ready)
+        || server.is_some_and(|it| it.applied_index.is_some())
+    {
         return message(format!(
             "{name} still counts as running; remove it without --dead, or turn it off and wait until it is NotReady. If it was broken into, run `orlop node exclude {name}`"
         ));
@@ -131,10 +143,14 @@ pub fn check_dead(cluster: &Cluster, name: &str, server: Option<&MemberInfo>) ->
 
 /// Fails unless a majority of the other voters is reachable. Returns the one that can lead instead of `server`.
 pub fn check_quorum<'a>(cluster: &'a Cluster, server: &MemberInfo) -> Result<&'a MemberInfo> {
-    let others: Vec<&MemberInfo> =
-        cluster.members.iter().filter(|it| it.id != server.id && is_voter(it)).collect();
-    let (reachable, down): (Vec<&MemberInfo>, Vec<&MemberInfo>) =
-        others.iter().partition(|member| member.applied_index.is_some());
+    let others: Vec<&MemberInfo> = cluster
+        .members
+        .iter()
+        .filter(|it| it.id != server.id && is_voter(it))
+        .collect();
+    let (reachable, down): (Vec<&MemberInfo>, Vec<&MemberInfo>) = others
+        .iter()
+        .partition(|member| member.applied_index.is_some());
     let name = &server.name;
     match reachable.iter().max_by_key(|member| member.applied_index) {
         Some(successor) if reachable.len() > others.len() / 2 => Ok(successor),
@@ -143,14 +159,20 @@ pub fn check_quorum<'a>(cluster: &'a Cluster, server: &MemberInfo) -> Result<&'a
         )),
         _ => message(format!(
             "without {name}, the cluster would lose its quorum, because these servers do not answer: {}; start them, or remove them first with --dead",
-            down.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
+            down.iter()
+                .map(|member| member.name.as_str())
+                .collect::<Vec<_>>()
+                .join(", ")
         )),
     }
 }
 
 /// Fails if other hosts need `server` as their relay.
 pub fn check_relay(cluster: &Cluster, server: &MemberInfo) -> Result<()> {
-    let others = cluster.members.iter().filter(|it| it.id != server.id && is_voter(it));
+    let others = cluster
+        .members
+        .iter()
+        .filter(|it| it.id != server.id && is_voter(it));
     let others: Vec<String> = others.map(|member| member.name.clone()).collect();
     let hosts = explain_types::network::depending_on(&cluster.network, &server.name, &others);
     if hosts.is_empty() {
@@ -165,12 +187,24 @@ pub fn check_relay(cluster: &Cluster, server: &MemberInfo) -> Result<()> {
 
 /// Fails if the kubeconfig reaches the cluster through `server`. `api` has the IP addresses of the kubeconfig's server,
 /// and `host` further ones of the host of `server`.
-pub fn check_access(cluster: &Cluster, server: &MemberInfo, api: &[IpAddr], host: &[IpAddr]) -> Result<()> {
+pub fn check_access(
+    cluster: &Cluster,
+    server: &MemberInfo,
+    api: &[IpAddr],
+    host: &[IpAddr],
+) -> Result<()> {
     let own = cluster.addresses_of(server);
-    let others = cluster.members.iter().filter(|member| member.id != server.id);
+    let others = cluster
+        .members
+        .iter()
+        .filter(|member| member.id != server.id);
     let port = cluster.api_address().map(|(_, port)| port);
-    let has_port =
-        |member: &MemberInfo| cluster.addresses_of(member).iter().any(|it| Some(it.port()) == port);
+    let has_port = |member: &MemberInfo| {
+        cluster
+            .addresses_of(member)
+            .iter()
+            .any(|it| Some(it.port()) == port)
+    };
     // Servers can share an address. A port that none of them has may be forwarded to this one.
     let is_port_of_other = !has_port(server) && others.clone().any(has_port);
     // A name for several servers keeps working.
@@ -181,7 +215,10 @@ pub fn check_access(cluster: &Cluster, server: &MemberInfo, api: &[IpAddr], host
     message(format!(
         "the kubeconfig reaches the cluster through {}; first point it to another server ({}) with `orlop config set-cluster CLUSTER --server https://ADDRESS`",
         server.name,
-        others.map(|member| format!("{} at {}", member.name, member.address)).collect::<Vec<_>>().join(", ")
+        others
+            .map(|member| format!("{} at {}", member.name, member.address))
+            .collect::<Vec<_>>()
+            .join(", ")
     ))
 }
 
@@ -189,7 +226,8 @@ pub fn check_access(cluster: &Cluster, server: &MemberInfo, api: &[IpAddr], host
 pub fn stranded_claims(cluster: &Cluster, name: &str, volumes: &[PersistentVolume]) -> Vec<String> {
     let is_stranded = |volume: &PersistentVolume| {
         if let Some(state) = Replicated::of(volume, &cluster.nodes)
-            && (state.record.source() == name || (state.record.target() == Some(name) && !state.has_source()))
+            && (state.record.source() == name
+                || (state.record.target() == Some(name) && !state.has_source()))
         {
             return true;
         }
@@ -198,32 +236,54 @@ pub fn stranded_claims(cluster: &Cluster, name: &str, volumes: &[PersistentVolum
         }
         let affinity = volume_node_affinity(volume);
         let fits = |node: &&Node| affinity.matches(node.name(), &node.metadata.labels);
-        affinity.terms.is_some() && cluster.nodes.iter().filter(fits).map(|node| node.name()).eq([name])
+        affinity.terms.is_some()
+            && cluster
+                .nodes
+                .iter()
+                .filter(fits)
+                .map(|node| node.name())
+                .eq([name])
     };
-    let claims = volumes.iter().filter(|volume| is_stranded(volume)).filter_map(claim_key);
+    let claims = volumes
+        .iter()
+        .filter(|volume| is_stranded(volume))
+        .filter_map(claim_key);
     claims.map(|claim| claim.to_string()).collect()
 }
 
 /// Returns the advice for those volumes of the node `name` that can use a replica, if there are any.
-pub fn failover_advice(cluster: &Cluster, name: &str, volumes: &[PersistentVolume]) -> Option<String> {
+pub fn failover_advice(
+    cluster: &Cluster,
+    name: &str,
+    volumes: &[PersistentVolume],
+) -> Option<String> {
     let mut all = Replicated::all(volumes, &cluster.nodes);
     all.retain(|it| it.record.source() == name && it.usable_replica().is_some());
     let claims = Vec::from_iter(all.iter().map(Replicated::claim)).join(", ");
-    (!all.is_empty()).then(|| format!("`orlop volume failover {name}` uses the replicas of {claims}"))
+    (!all.is_empty())
+        .then(|| format!("`orlop volume failover {name}` uses the replicas of {claims}"))
 }
 
 /// Returns the plan for the replicated volumes of the node `name`. They move only if it `is_drained`.
-pub fn replica_plan(cluster: &Cluster, name: &str, volumes: &[PersistentVolume], is_drained: bool) -> Plan {
+pub fn replica_plan(
+    cluster: &Cluster,
+    name: &str,
+    volumes: &[PersistentVolume],
+    is_drained: bool,
+) -> Plan {
     let mut plan = Plan::default();
     for state in Replicated::all(volumes, &cluster.nodes) {
         let claim = state.claim();
-        let target = state.switchover_target().filter(|_| is_drained && state.record.source() == name);
+        let target = state
+            .switchover_target()
+            .filter(|_| is_drained && state.record.source() == name);
         if let Some(to) = target {
             move_steps::add_to_plan(&mut plan, &claim, to, Some(Start::Copy));
         }
         if target.is_some() || state.record.target() == Some(name) {
-            plan.warnings
-                .push(format!("{claim} has no replica afterwards, unless another node can take one"));
+            plan.warnings.push(format!(
+                "{claim} has no replica afterwards, unless another node can take one"
+            ));
         }
     }
     plan
@@ -232,21 +292,36 @@ pub fn replica_plan(cluster: &Cluster, name: &str, volumes: &[PersistentVolume],
 /// Returns the repositories with a blob that no other node than `name` has.
 pub fn lost_images(cluster: &Cluster, name: &str, images: &[Image]) -> Vec<String> {
     let is_other = |holder: &String| holder != name && cluster.node(holder).is_some();
-    let is_lost = |blob: &BlobEntry| blob.holders.contains(name) && !blob.holders.iter().any(is_other);
-    let lost = images.iter().filter(|image| image.status.blobs.values().any(is_lost));
-    lost.filter_map(Image::name).map(|image| image.to_string()).collect()
+    let is_lost =
+        |blob: &BlobEntry| blob.holders.contains(name) && !blob.holders.iter().any(is_other);
+    let lost = images
+        .iter()
+        .filter(|image| image.status.blobs.values().any(is_lost));
+    lost.filter_map(Image::name)
+        .map(|image| image.to_string())
+        .collect()
 }
 
 /// Returns a warning if two voters remain without `server`.
 pub fn two_servers_warning(cluster: &Cluster, server: &MemberInfo) -> Option<&'static str> {
-    let voters = cluster.members.iter().filter(|member| member.id != server.id && is_voter(member));
-    (voters.count() == 2).then_some("a cluster of two servers stops if either fails; add a third one")
+    let voters = cluster
+        .members
+        .iter()
+        .filter(|member| member.id != server.id && is_voter(member));
+    (voters.count() == 2)
+        .then_some("a cluster of two servers stops if either fails; add a third one")
 }
 
 /// Returns the warning for a node that is removed with `--dead`.
 pub fn uncleaned_host_warning(name: &str, is_server: bool) -> String {
-    let keys = if is_server { ". Its disk has the keys of the cluster: see `orlop key rotate`" } else { "" };
-    format!("the host was not cleaned; if it returns, run `orlop node remove {name} --ssh DESTINATION`{keys}")
+    let keys = if is_server {
+        ". Its disk has the keys of the cluster: see `orlop key rotate`"
+    } else {
+        ""
+    };
+    format!(
+        "the host was not cleaned; if it returns, run `orlop node remove {name} --ssh DESTINATION`{keys}"
+    )
 }
 
 /// Returns the plan for the last host.
@@ -254,8 +329,15 @@ pub fn last_host_plan(name: &str) -> Plan {
     let node = Object::new(Node::KIND, "", name);
     let mut plan = Plan::default();
     plan.interruptions.push(Impact::new(&node, "all pods stop"));
-    plan.data_loss.push(Impact::new(&node, "the cluster is deleted, but not the files of volumes"));
-    plan.steps.push(Step::new(Action::Uninstall, node, "uninstall orlop from the host".to_owned()));
+    plan.data_loss.push(Impact::new(
+        &node,
+        "the cluster is deleted, but not the files of volumes",
+    ));
+    plan.steps.push(Step::new(
+        Action::Uninstall,
+        node,
+        "uninstall orlop from the host".to_owned(),
+    ));
     plan
 }
 
@@ -270,10 +352,18 @@ impl Removal<'_> {
 
         for image in self.images {
             let message = format!("copy image {image} to other nodes");
-            plan.steps.push(Step::new(Action::Copy, Object::new("Image", "", image), message));
+            plan.steps.push(Step::new(
+                Action::Copy,
+                Object::new("Image", "", image),
+                message,
+            ));
         }
         if let Some(pods) = self.evicted {
-            plan.steps.push(Step::new(Action::Cordon, node.clone(), format!("cordon {node}")));
+            plan.steps.push(Step::new(
+                Action::Cordon,
+                node.clone(),
+                format!("cordon {node}"),
+            ));
             for pod in pods {
                 let namespace = text_at(pod, "/metadata/namespace");
                 let pod = Object::new(Pod::KIND, namespace, text_at(pod, "/metadata/name"));
@@ -284,29 +374,44 @@ impl Removal<'_> {
 
         if let Some(server) = self.server {
             let object = Object::new("Server", "", &server.name);
-            plan.steps.push(Step::new(Action::Delete, object, format!("remove server {}", server.name)));
-            plan.warnings.extend(two_servers_warning(cluster, server).map(str::to_owned));
+            plan.steps.push(Step::new(
+                Action::Delete,
+                object,
+                format!("remove server {}", server.name),
+            ));
+            plan.warnings
+                .extend(two_servers_warning(cluster, server).map(str::to_owned));
         }
         if self.is_installed {
             let message = "uninstall orlop from the host".to_owned();
-            plan.steps.push(Step::new(Action::Uninstall, node.clone(), message));
+            plan.steps
+                .push(Step::new(Action::Uninstall, node.clone(), message));
         }
         if cluster.node(name).is_some() {
-            plan.steps.push(Step::new(Action::Delete, node.clone(), format!("delete {node}")));
+            plan.steps.push(Step::new(
+                Action::Delete,
+                node.clone(),
+                format!("delete {node}"),
+            ));
         }
 
         for key in self.abandoned {
             let claim = Object::with_key(PersistentVolumeClaim::KIND, key);
-            plan.interruptions.push(Impact::new(&claim, "pods that use it cannot start any more"));
+            plan.interruptions.push(Impact::new(
+                &claim,
+                "pods that use it cannot start any more",
+            ));
             let reason = format!("only node {name} has its volume, whose files stay on the host");
             plan.data_loss.push(Impact::new(&claim, &reason));
         }
         for image in self.lost_images {
             let reason = format!("only node {name} has some of its content");
-            plan.data_loss.push(Impact::new(&Object::new("Image", "", image), &reason));
+            plan.data_loss
+                .push(Impact::new(&Object::new("Image", "", image), &reason));
         }
         if self.is_dead {
-            plan.warnings.push(uncleaned_host_warning(name, self.server.is_some()));
+            plan.warnings
+                .push(uncleaned_host_warning(name, self.server.is_some()));
         }
         plan
     }

@@ -90,8 +90,16 @@ impl SshArgs {
         if host_key == HostKey::MustBeKnown {
             arguments.push("-oStrictHostKeyChecking=yes".into());
         }
-        arguments.extend(self.identity_file.iter().flat_map(|file| ["-i".into(), file.into()]));
-        arguments.extend(self.ssh_option.iter().flat_map(|option| ["-o".into(), option.into()]));
+        arguments.extend(
+            self.identity_file
+                .iter()
+                .flat_map(|file| ["-i".into(), file.into()]),
+        );
+        arguments.extend(
+            self.ssh_option
+                .iter()
+                .flat_map(|option| ["-o".into(), option.into()]),
+        );
         arguments.extend(DEFAULT_OPTIONS.map(Into::into));
         arguments.extend(destination.arguments().into_iter().map(Into::into));
         arguments
@@ -100,9 +108,17 @@ impl SshArgs {
     /// Returns the name or address that ssh connects to, which differs from the destination for an alias.
     pub async fn host_name(&self, destination: &Destination) -> Result<String> {
         let mut command = Command::new("ssh");
-        command.arg("-G").args(self.arguments(destination, HostKey::Configured));
-        let output = command.stdin(Stdio::null()).output().await.map_err(|error| cannot_run(&error))?;
-        match String::from_utf8_lossy(&output.stdout).lines().find_map(|line| line.strip_prefix("hostname "))
+        command
+            .arg("-G")
+            .args(self.arguments(destination, HostKey::Configured));
+        let output = command
+            .stdin(Stdio::null())
+            .output()
+            .await
+            .map_err(|error| cannot_run(&error))?;
+        match String::from_utf8_lossy(&output.stdout)
+            .lines()
+            .find_map(|line| line.strip_prefix("hostname "))
         {
             Some(name) => Ok(name.trim().trim_end_matches('.').to_ascii_lowercase()),
             None => message(format!(
@@ -115,13 +131,20 @@ impl SshArgs {
     /// Logs in and becomes root. Fails if another `orlop node` command is working on the host.
     pub async fn connect(&self, destination: &Destination, host_key: HostKey) -> Result<Shell> {
         let mut command = Command::new("ssh");
-        command.args(self.arguments(destination, host_key)).arg("sh");
+        command
+            .args(self.arguments(destination, host_key))
+            .arg("sh");
         let label = destination.to_string();
-        let mut shell = Shell::log_in(command, label.clone(), || self.sudo_password(&label)).await?;
+        let mut shell =
+            Shell::log_in(command, label.clone(), || self.sudo_password(&label)).await?;
         let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-        shell.step(&format!("export PATH={path} LC_ALL=C; umask 022; cd /")).await?;
+        shell
+            .step(&format!("export PATH={path} LC_ALL=C; umask 022; cd /"))
+            .await?;
         // The checks of the host explain why other systems are not supported.
-        let lock = format!("! command -v flock || {{ exec 9>>{LOCK}; flock -w 10 9 && echo $$ >{LOCK}; }}");
+        let lock = format!(
+            "! command -v flock || {{ exec 9>>{LOCK}; flock -w 10 9 && echo $$ >{LOCK}; }}"
+        );
         if !shell.step(&lock).await?.is_success {
             let process = shell.run(&format!("cat {LOCK}"), &[]).await?.text;
             return message(format!(
@@ -134,7 +157,8 @@ impl SshArgs {
     fn sudo_password(&self, label: &str) -> Result<String> {
         if self.sudo_password_stdin {
             let line = std::io::stdin().lines().next().transpose()?;
-            return line.ok_or_else(|| Error::Message("--sudo-password-stdin: stdin is empty".to_owned()));
+            return line
+                .ok_or_else(|| Error::Message("--sudo-password-stdin: stdin is empty".to_owned()));
         }
         kubectl::read_password(&format!("Password for sudo on {label}: "))?.ok_or_else(|| {
             Error::Message(format!(
@@ -145,14 +169,19 @@ impl SshArgs {
 }
 
 fn cannot_run(error: &std::io::Error) -> Error {
-    Error::Message(format!("cannot run ssh: {error}; install the client of OpenSSH"))
+    Error::Message(format!(
+        "cannot run ssh: {error}; install the client of OpenSSH"
+    ))
 }
 
 // === impl Shell ===
 
 impl Shell {
     fn start(mut command: Command, label: String) -> Result<Shell> {
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true);
         let mut process = command.spawn().map_err(|error| cannot_run(&error))?;
         let (Some(input), Some(output)) = (process.stdin.take(), process.stdout.take()) else {
             return message("cannot connect to the input and output of ssh");
@@ -169,12 +198,18 @@ impl Shell {
     }
 
     /// Starts `ssh`, and becomes root. `password` is called if sudo needs one.
-    async fn log_in(ssh: Command, label: String, password: impl FnOnce() -> Result<String>) -> Result<Shell> {
+    async fn log_in(
+        ssh: Command,
+        label: String,
+        password: impl FnOnce() -> Result<String>,
+    ) -> Result<Shell> {
         let mut shell = Shell::start(ssh, label)?;
         let Ok(login) = shell.run("id -u", &[]).await else {
             // An account that is disabled, or a forced command, says why on stdout.
             let lines = Vec::from_iter(shell.unfinished.trim().lines());
-            let last = lines.iter().skip(lines.len().saturating_sub(MAX_LOGIN_LINES));
+            let last = lines
+                .iter()
+                .skip(lines.len().saturating_sub(MAX_LOGIN_LINES));
             let said: String = last.flat_map(|line| ["\n  ", line]).collect();
             return message(format!(
                 "cannot log in to {}; check that `ssh` can, with the same options{said}",
@@ -191,12 +226,15 @@ impl Shell {
         let label = self.label.clone();
         let marker = self.marker.clone();
         if !self.run("command -v sudo", &[]).await?.is_success {
-            return message(format!("{label} is not root, and the host has no sudo; log in as root"));
+            return message(format!(
+                "{label} is not root, and the host has no sudo; log in as root"
+            ));
         }
         let root_shell = quote(&format!("echo; echo {marker} 0; exec sh"));
         let without_password = self.run("LC_ALL=C sudo -k -n sh -c :", &[]).await?;
         if without_password.is_success {
-            self.send(format!("exec sudo -n sh -c {root_shell}\n").as_bytes()).await?;
+            self.send(format!("exec sudo -n sh -c {root_shell}\n").as_bytes())
+                .await?;
             return self.receive().await.map(drop);
         }
         // A terminal would change the bytes of an upload.
@@ -207,11 +245,22 @@ impl Shell {
         }
         let password = password()?;
         // A wrong password must not end the shell. `printf` is built in, so no process has the password as an argument.
-        let check = self.run("printf '%s\\n' \"$1\" | sudo -k -S -p '' sh -c :", &[&password]).await?;
+        let check = self
+            .run(
+                "printf '%s\\n' \"$1\" | sudo -k -S -p '' sh -c :",
+                &[&password],
+            )
+            .await?;
         if !check.is_success {
-            return message(format!("cannot become root on {label} with sudo: {}", check.text));
+            return message(format!(
+                "cannot become root on {label} with sudo: {}",
+                check.text
+            ));
         }
-        self.send(format!("echo {marker} 0; exec sudo -k -S -p '' sh -c {root_shell}\n").as_bytes()).await?;
+        self.send(
+            format!("echo {marker} 0; exec sudo -k -S -p '' sh -c {root_shell}\n").as_bytes(),
+        )
+        .await?;
         self.receive().await?;
         self.send(format!("{password}\n").as_bytes()).await?;
         self.receive().await.map(drop)
@@ -219,11 +268,20 @@ impl Shell {
 
     /// Runs a script with `set -e` and these arguments. Once it has started, a lost connection does not stop it.
     pub async fn run(&mut self, script: &str, arguments: &[&str]) -> Result<Output> {
-        self.step(&Self::captured(&format!("{} </dev/null", Self::subshell(script, arguments)))).await
+        self.step(&Self::captured(&format!(
+            "{} </dev/null",
+            Self::subshell(script, arguments)
+        )))
+        .await
     }
 
     /// Like [`Shell::run`], but returns only the output, and fails with `cannot {action}` if the script does.
-    pub async fn check(&mut self, action: &str, script: &str, arguments: &[&str]) -> Result<String> {
+    pub async fn check(
+        &mut self,
+        action: &str,
+        script: &str,
+        arguments: &[&str],
+    ) -> Result<String> {
         let output = self.run(script, arguments).await?;
         self.require(action, output)
     }
@@ -238,11 +296,14 @@ impl Shell {
     ) -> Result<()> {
         // What the script does not read must never reach the shell, which would run it.
         let source = format!("{{ head -c {} || kill -9 $$; }}", data.len());
-        let sink =
-            format!("{{ {}; status=$?; cat >/dev/null; exit $status; }}", Self::subshell(script, arguments));
+        let sink = format!(
+            "{{ {}; status=$?; cat >/dev/null; exit $status; }}",
+            Self::subshell(script, arguments)
+        );
         let command = Self::captured(&format!("{source} | {sink}"));
         let marker = self.marker.clone();
-        self.send(format!("{{ echo {marker} 0; {command}; echo {marker} $?; }}\n").as_bytes()).await?;
+        self.send(format!("{{ echo {marker} 0; {command}; echo {marker} $?; }}\n").as_bytes())
+            .await?;
         self.receive().await?;
         let mut sent = 0;
         let mut reported = Instant::now();
@@ -262,7 +323,10 @@ impl Shell {
         if output.is_success {
             Ok(output.text)
         } else {
-            message(format!("cannot {action} on {}:\n{}", self.label, output.text))
+            message(format!(
+                "cannot {action} on {}:\n{}",
+                self.label, output.text
+            ))
         }
     }
 
@@ -292,7 +356,11 @@ impl Shell {
             self.input.write_all(bytes).await?;
             self.input.flush().await
         };
-        if matches!(timeout(STEP_TIMEOUT, sending).await, Ok(Ok(()))) { Ok(()) } else { Err(self.lost()) }
+        if matches!(timeout(STEP_TIMEOUT, sending).await, Ok(Ok(()))) {
+            Ok(())
+        } else {
+            Err(self.lost())
+        }
     }
 
     /// Returns the output up to the next marker.
@@ -304,19 +372,30 @@ impl Shell {
             match tokio::time::timeout_at(deadline, output.read_until(b'\n', &mut line)).await {
                 Ok(Ok(1..)) => {}
                 Ok(_) => return Err(self.lost()),
-                Err(_) => return message(format!("{} has not answered for {STEP_TIMEOUT:?}", self.label)),
+                Err(_) => {
+                    return message(format!(
+                        "{} has not answered for {STEP_TIMEOUT:?}",
+                        self.label
+                    ));
+                }
             }
             let line = String::from_utf8_lossy(&line);
             if let Some(status) = line.strip_prefix(&self.marker) {
                 let text = std::mem::take(&mut self.unfinished);
-                return Ok(Output { is_success: status.trim() == "0", text: text.trim_end().to_owned() });
+                return Ok(Output {
+                    is_success: status.trim() == "0",
+                    text: text.trim_end().to_owned(),
+                });
             }
             self.unfinished.push_str(&line);
         }
     }
 
     fn lost(&self) -> Error {
-        Error::Message(format!("lost the connection to {}; repeat the command to continue", self.label))
+        Error::Message(format!(
+            "lost the connection to {}; repeat the command to continue",
+            self.label
+        ))
     }
 }
 
@@ -334,8 +413,16 @@ mod tests {
 
     #[test]
     fn options_of_the_user_override_only_the_defaults() {
-        let cli = TestCli::parse_from(["t", "--identity-file", "key", "--ssh-option", "ConnectTimeout=1"]);
-        let arguments = cli.ssh.arguments(&"root@a".parse().unwrap(), HostKey::MustBeKnown);
+        let cli = TestCli::parse_from([
+            "t",
+            "--identity-file",
+            "key",
+            "--ssh-option",
+            "ConnectTimeout=1",
+        ]);
+        let arguments = cli
+            .ssh
+            .arguments(&"root@a".parse().unwrap(), HostKey::MustBeKnown);
         assert_eq!(
             arguments.join(" ".as_ref()),
             "-T -a -x -oClearAllForwardings=yes -oRemoteCommand=none -oStrictHostKeyChecking=yes -i key \
@@ -350,14 +437,31 @@ mod tests {
         command.args(["-c", "printf 'Welcome, without a newline'; exec sh"]);
         let mut shell = Shell::start(command, "a".to_owned()).unwrap();
         let hostile = "'; exit 3\n$(exit 4) \\";
-        assert_eq!(shell.check("print", "printf %s \"$1\"", &[hostile]).await.unwrap(), hostile);
+        assert_eq!(
+            shell
+                .check("print", "printf %s \"$1\"", &[hostile])
+                .await
+                .unwrap(),
+            hostile
+        );
         let data = b"exit 5\n".repeat(100_000);
-        let error = shell.upload("write", "echo full >&2; false; true", &[], &data).await.unwrap_err();
+        let error = shell
+            .upload("write", "echo full >&2; false; true", &[], &data)
+            .await
+            .unwrap_err();
         assert_eq!(error.to_string(), "cannot write on a:\nfull");
-        shell.upload("count", "[ $(wc -c) = $1 ]", &["700000"], &data).await.unwrap();
+        shell
+            .upload("count", "[ $(wc -c) = $1 ]", &["700000"], &data)
+            .await
+            .unwrap();
         assert!(!shell.run("false; true", &[]).await.unwrap().is_success);
         assert!(
-            shell.run("kill -9 $$", &[]).await.unwrap_err().to_string().starts_with("lost the connection")
+            shell
+                .run("kill -9 $$", &[])
+                .await
+                .unwrap_err()
+                .to_string()
+                .starts_with("lost the connection")
         );
     }
 
@@ -367,11 +471,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         // The shell writes the programs: a file that this process has open for writing could not be executed.
         let setup = r#"cd "$1"; echo 'echo ${FAKE_UID:-1000}' >id; printf '%s\n' "$2" >sudo; chmod +x id sudo; PATH=$1:$PATH"#;
-        let sudo = format!("{sudo}\nwhile [ \"$1\" != sh ]; do shift; done; FAKE_UID=0 exec \"$@\"");
+        let sudo =
+            format!("{sudo}\nwhile [ \"$1\" != sh ]; do shift; done; FAKE_UID=0 exec \"$@\"");
         let mut ssh = Command::new("sh");
-        ssh.args(["-c", &format!("{setup}; {login}"), "ssh"]).arg(dir.path()).arg(sudo);
-        let password =
-            || password.map(str::to_owned).ok_or(Error::Message("asked for a password".to_owned()));
+        ssh.args(["-c", &format!("{setup}; {login}"), "ssh"])
+            .arg(dir.path())
+            .arg(sudo);
+        let password = || {
+            password
+                .map(str::to_owned)
+                .ok_or(Error::Message("asked for a password".to_owned()))
+        };
         match Shell::log_in(ssh, "a".to_owned(), password).await {
             Ok(mut shell) => shell.check("run id", "id -u", &[]).await.unwrap(),
             Err(error) => error.to_string(),
@@ -390,7 +500,12 @@ mod tests {
             (noisy, asks, Some("it's \\x"), "0"),
             (noisy, asks, Some("other"), "with sudo: wrong"),
             (noisy, requires_tty, None, "!requiretty` in its sudoers"),
-            ("echo 'Use the account ubuntu.'", "", None, "same options\n  Use the account ubuntu."),
+            (
+                "echo 'Use the account ubuntu.'",
+                "",
+                None,
+                "same options\n  Use the account ubuntu.",
+            ),
         ] {
             let outcome = log_in(login, sudo, password).await;
             assert!(outcome.ends_with(expected), "{outcome}");

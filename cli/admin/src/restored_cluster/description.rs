@@ -60,14 +60,20 @@ impl Description {
         match prefix {
             "/core/nodes/" => self.nodes.extend([name.to_owned()]),
             "/core/pods/" => self.add_pod(object)?,
-            "/core/persistentvolumes/" if spec["hostPath"].is_object() || spec["local"].is_object() => {
-                self.warnings
-                    .insert(format!("the volume {name} is a path of a host, whose files are in no backup"));
+            "/core/persistentvolumes/"
+                if spec["hostPath"].is_object() || spec["local"].is_object() =>
+            {
+                self.warnings.insert(format!(
+                    "the volume {name} is a path of a host, whose files are in no backup"
+                ));
             }
             _ => {
-                let hosts =
-                    items(&spec["rules"]).iter().map(|rule| &rule["host"]).chain(items(&spec["hostnames"]));
-                self.hostnames.extend(hosts.filter_map(Value::as_str).map(str::to_owned));
+                let hosts = items(&spec["rules"])
+                    .iter()
+                    .map(|rule| &rule["host"])
+                    .chain(items(&spec["hostnames"]));
+                self.hostnames
+                    .extend(hosts.filter_map(Value::as_str).map(str::to_owned));
             }
         }
         Ok(())
@@ -88,13 +94,17 @@ impl Description {
             ));
         }
         // A DaemonSet expects the paths that each host has.
-        let is_daemon = pod.controller().is_some_and(|owner| owner.kind == DaemonSet::KIND);
+        let is_daemon = pod
+            .controller()
+            .is_some_and(|owner| owner.kind == DaemonSet::KIND);
         for path in items(&spec["volumes"])
             .iter()
             .filter_map(|it| it["hostPath"]["path"].as_str())
             .filter(|_| !is_daemon)
         {
-            self.warnings.insert(format!("pod {key} uses {path} of its host, whose files are in no backup"));
+            self.warnings.insert(format!(
+                "pod {key} uses {path} of its host, whose files are in no backup"
+            ));
         }
 
         if pod.controller().is_none() {
@@ -123,17 +133,27 @@ mod tests {
             "containers": [{"name": "db"}],
             "volumes": [{"name": "data", "hostPath": {"path": "/srv/db"}}],
         });
-        let pod = json!({"metadata": {"namespace": "shop", "name": "db", "uid": "1"}, "spec": spec});
+        let pod =
+            json!({"metadata": {"namespace": "shop", "name": "db", "uid": "1"}, "spec": spec});
         description.add("/core/pods/", &pod).unwrap();
         description
             .add("", &json!({"spec": {"rules": [{"host": "a.example"}, {}], "hostnames": ["b.example"]}}))
             .unwrap();
 
-        assert_eq!(Vec::from_iter(description.hostnames), ["a.example", "b.example"]);
+        assert_eq!(
+            Vec::from_iter(description.hostnames),
+            ["a.example", "b.example"]
+        );
         assert_eq!(Vec::from_iter(description.required_hosts), ["a"]);
         let warnings = Vec::from_iter(description.warnings).join("\n");
-        assert!(warnings.contains("host named a") && warnings.contains("/srv/db"), "{warnings}");
+        assert!(
+            warnings.contains("host named a") && warnings.contains("/srv/db"),
+            "{warnings}"
+        );
         let copy = &description.pods[0];
-        assert_eq!((copy.name(), copy.uid(), api_typed::pod::node_name(copy)), ("db", "", None));
+        assert_eq!(
+            (copy.name(), copy.uid(), api_typed::pod::node_name(copy)),
+            ("db", "", None)
+        );
     }
 }

@@ -36,6 +36,9 @@ impl RestoreModeArgs {
             ("--test", self.test),
             ("--allow-egress", self.allow_egress),
         ];
-        all.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()).collect()
+        all.into_iter()
+            .filter(|(_, is_set)| *is_set)
+            .map(|(flag, _)| flag.to_owned())
+            .collect()
     }
 }

@@ -62,22 +62,36 @@ struct PodMetadata {
 impl Reader {
     /// Reads everything once.
     pub async fn observe(&self) -> Observation {
-        let list =
-            |source: Source| async move { (source, self.list(source).await.map(|(objects, _)| objects)) };
+        let list = |source: Source| async move {
+            (source, self.list(source).await.map(|(objects, _)| objects))
+        };
         let lists = futures::future::join_all(SOURCES.iter().copied().map(list));
-        let (observation, problems, lists) = futures::join!(self.observe_server(), self.problems(), lists);
-        Observation { problems, lists: lists.into_iter().collect(), ..observation }
+        let (observation, problems, lists) =
+            futures::join!(self.observe_server(), self.problems(), lists);
+        Observation {
+            problems,
+            lists: lists.into_iter().collect(),
+            ..observation
+        }
     }
 
     /// Returns an observation without lists and problems.
     pub async fn observe_server(&self) -> Observation {
         let server = self.read_server().await;
         Observation {
-            url: self.client.server_url().unwrap_or_default().trim_end_matches('/').to_owned(),
+            url: self
+                .client
+                .server_url()
+                .unwrap_or_default()
+                .trim_end_matches('/')
+                .to_owned(),
             namespace: self.namespace.clone(),
             own_certificate: self.own_certificate.clone(),
             server,
-            problems: Err(ReadFailure::new(Cause::Pending, "the server is still looking for problems")),
+            problems: Err(ReadFailure::new(
+                Cause::Pending,
+                "the server is still looking for problems",
+            )),
             lists: Default::default(),
         }
     }
@@ -85,8 +99,13 @@ impl Reader {
     /// Asks the server for the problems, by root cause.
     pub async fn problems(&self) -> Reading<Answer> {
         let namespace = self.namespace.clone().unwrap_or_default();
-        let question = Question { namespace, with_summary: true, ..Question::default() };
-        self.read("the root causes", crate::why::ask(&self.client, &question)).await
+        let question = Question {
+            namespace,
+            with_summary: true,
+            ..Question::default()
+        };
+        self.read("the root causes", crate::why::ask(&self.client, &question))
+            .await
     }
 
     /// Reads the paths that cannot be watched.
@@ -99,11 +118,16 @@ impl Reader {
             self.read("the CA", self.text_with_offset(admin_types::CA)),
             self.read("the keyring", self.client.get_path(admin_types::KEYRING)),
             self.read("the network", self.client.get_path(overlay::status::PATH)),
-            self.read("the versions", self.client.get_path(upgrade_core::api::PATH)),
+            self.read(
+                "the versions",
+                self.client.get_path(upgrade_core::api::PATH)
+            ),
         );
         // Only the response with the CA has a date that is never cached.
-        let clock_offset =
-            ca_bundle.as_ref().or(version.as_ref()).map_or(SignedDuration::ZERO, |(_, offset)| *offset);
+        let clock_offset = ca_bundle
+            .as_ref()
+            .or(version.as_ref())
+            .map_or(SignedDuration::ZERO, |(_, offset)| *offset);
         let local = Timestamp::now();
         ServerReadings {
             now: local.checked_sub(clock_offset).unwrap_or(local),
@@ -111,7 +135,8 @@ impl Reader {
             version: version.map(|(version, _)| version),
             failed_checks,
             members,
-            heartbeats: heartbeats.map(|all| all.into_iter().map(|it| (it.node.clone(), it)).collect()),
+            heartbeats: heartbeats
+                .map(|all| all.into_iter().map(|it| (it.node.clone(), it)).collect()),
             ca_bundle: ca_bundle.map(|(pem, _)| pem),
             keys,
             network,
@@ -121,8 +146,15 @@ impl Reader {
 
     /// Returns the body of a path, and by how much the clock of this host is ahead of the server's.
     async fn text_with_offset(&self, path: &str) -> Result<(String, SignedDuration), ClientError> {
-        let (date, body) = self.client.request_with_date(Client::new_request(Method::GET, path)?).await?;
-        Ok((body, date.map(|date| Timestamp::now().duration_since(date)).unwrap_or_default()))
+        let (date, body) = self
+            .client
+            .request_with_date(Client::new_request(Method::GET, path)?)
+            .await?;
+        Ok((
+            body,
+            date.map(|date| Timestamp::now().duration_since(date))
+                .unwrap_or_default(),
+        ))
     }
 
     async fn version(&self) -> Result<(String, SignedDuration), ClientError> {
@@ -132,20 +164,34 @@ impl Reader {
     }
 
     async fn failed_checks(&self) -> Result<Vec<String>, ClientError> {
-        let Err(error) = self.client.request_text(Client::new_request(Method::GET, "/readyz?verbose")?).await
+        let Err(error) = self
+            .client
+            .request_text(Client::new_request(Method::GET, "/readyz?verbose")?)
+            .await
         else {
             return Ok(Vec::new());
         };
         let text = error.to_string();
-        let failed = text.lines().filter_map(|line| line.split_once("[-]")?.1.split(' ').next());
+        let failed = text
+            .lines()
+            .filter_map(|line| line.split_once("[-]")?.1.split(' ').next());
         let failed: Vec<String> = failed.map(str::to_owned).collect();
-        if failed.is_empty() { Err(error) } else { Ok(failed) }
+        if failed.is_empty() {
+            Err(error)
+        } else {
+            Ok(failed)
+        }
     }
 
     /// Reads the members, which a server also knows without a quorum.
     pub async fn members(&self) -> Reading<Members> {
-        let list = self.read("the servers", self.client.get_path(admin_types::MEMBERS)).await?;
-        Ok(Members { list, ..Members::default() })
+        let list = self
+            .read("the servers", self.client.get_path(admin_types::MEMBERS))
+            .await?;
+        Ok(Members {
+            list,
+            ..Members::default()
+        })
     }
 
     /// Returns the objects of a source and their resource version.
@@ -154,16 +200,28 @@ impl Reader {
         if source == PODS {
             return self.list_pods(&resource.collection_path(namespace)).await;
         }
-        let mut params = ListParams { limit: Some(PAGE_SIZE), ..params };
+        let mut params = ListParams {
+            limit: Some(PAGE_SIZE),
+            ..params
+        };
         let mut objects = Objects::new();
         loop {
-            let mut page =
-                self.read(source.name, self.client.list_page(&resource, namespace, &params)).await?;
+            let mut page = self
+                .read(
+                    source.name,
+                    self.client.list_page(&resource, namespace, &params),
+                )
+                .await?;
             if let Some(Value::Array(items)) = page.get_mut("items").map(Value::take) {
                 objects.extend(items.into_iter().map(|item| entry(source, item)));
             }
             match text_at(&page, "/metadata/continue") {
-                "" => return Ok((objects, text_at(&page, "/metadata/resourceVersion").to_owned())),
+                "" => {
+                    return Ok((
+                        objects,
+                        text_at(&page, "/metadata/resourceVersion").to_owned(),
+                    ));
+                }
                 token => params.continue_token = Some(token.to_owned()),
             }
         }
@@ -175,13 +233,29 @@ impl Reader {
         let mut path = format!("{collection}?limit={PAGE_SIZE}");
         loop {
             let page: PodList = self.read(PODS.name, self.client.get_path(&path)).await?;
-            for Pod { metadata, spec, status } in page.items {
-                let fields = [("metadata", metadata.others), ("spec", spec), ("status", status)];
+            for Pod {
+                metadata,
+                spec,
+                status,
+            } in page.items
+            {
+                let fields = [
+                    ("metadata", metadata.others),
+                    ("spec", spec),
+                    ("status", status),
+                ];
                 objects.extend([entry(PODS, Value::from_iter(fields))]);
             }
             match text_at(&page.metadata, "/continue") {
-                "" => return Ok((objects, text_at(&page.metadata, "/resourceVersion").to_owned())),
-                token => path = format!("{collection}?limit={PAGE_SIZE}&continue={}", encode(token)),
+                "" => {
+                    return Ok((
+                        objects,
+                        text_at(&page.metadata, "/resourceVersion").to_owned(),
+                    ));
+                }
+                token => {
+                    path = format!("{collection}?limit={PAGE_SIZE}&continue={}", encode(token))
+                }
             }
         }
     }
@@ -198,9 +272,18 @@ impl Reader {
             .as_deref()
             .filter(|_| source.kind == Namespace::KIND)
             .map(|it| ("metadata.name", it));
-        let field_selector = selected.or(source.field).map(|(field, value)| format!("{field}={value}"));
+        let field_selector = selected
+            .or(source.field)
+            .map(|(field, value)| format!("{field}={value}"));
         let resource = RestMapping::new(source.group, "v1", source.kind, source.plural, true);
-        (resource, namespace, ListParams { field_selector, ..ListParams::all() })
+        (
+            resource,
+            namespace,
+            ListParams {
+                field_selector,
+                ..ListParams::all()
+            },
+        )
     }
 
     /// Waits for a request until the time limit. `what` names its subject in the message of a failure.
@@ -212,24 +295,44 @@ impl Reader {
         let (cause, why) = match tokio::time::timeout(self.timeout, request).await {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => match error.code() {
-                Some(401) => (Cause::Forbidden, "the server does not accept your credentials".to_owned()),
-                Some(403) => (Cause::Forbidden, "forbidden, you have no permission".to_owned()),
+                Some(401) => (
+                    Cause::Forbidden,
+                    "the server does not accept your credentials".to_owned(),
+                ),
+                Some(403) => (
+                    Cause::Forbidden,
+                    "forbidden, you have no permission".to_owned(),
+                ),
                 Some(404) => (Cause::NotFound, error.to_string()),
                 _ => (Cause::ReadFailed, error.to_string()),
             },
-            Err(_) => (Cause::Timeout, format!("timeout, no response within {:?}", self.timeout)),
+            Err(_) => (
+                Cause::Timeout,
+                format!("timeout, no response within {:?}", self.timeout),
+            ),
         };
-        Err(ReadFailure::new(cause, format!("cannot read {what}: {why}")))
+        Err(ReadFailure::new(
+            cause,
+            format!("cannot read {what}: {why}"),
+        ))
     }
 }
 
 /// Returns an object with its key, without the largest fields that nothing reads.
 pub fn entry(source: Source, mut object: Value) -> ((String, String), Value) {
-    if let Some(status) =
-        object.get_mut("status").and_then(Value::as_object_mut).filter(|_| source.kind == "Image")
+    if let Some(status) = object
+        .get_mut("status")
+        .and_then(Value::as_object_mut)
+        .filter(|_| source.kind == "Image")
     {
         status.remove("manifests");
     }
     kubectl::printers::without_managed_fields(&mut object);
-    ((fields::namespace(&object).to_owned(), fields::name(&object).to_owned()), object)
+    (
+        (
+            fields::namespace(&object).to_owned(),
+            fields::name(&object).to_owned(),
+        ),
+        object,
+    )
 }

@@ -42,13 +42,19 @@ pub enum Scope {
 }
 
 /// Nodes, for their table.
-pub const NODES: Source = Source { scope: Scope::Cluster, ..source("", "Node", "nodes") };
+pub const NODES: Source = Source {
+    scope: Scope::Cluster,
+    ..source("", "Node", "nodes")
+};
 /// Pods, for the resources that they request.
 pub const PODS: Source = source("", "Pod", "pods");
 /// Claims, for the times of their backups.
 pub const CLAIMS: Source = source("", "PersistentVolumeClaim", "persistentvolumeclaims");
 /// Events of the type Warning.
-pub const WARNINGS: Source = Source { field: Some(("type", "Warning")), ..source("", "Event", "events") };
+pub const WARNINGS: Source = Source {
+    field: Some(("type", "Warning")),
+    ..source("", "Event", "events")
+};
 /// Record of the alerts.
 pub const ALERTS: Source = record(explain_types::alerts::NAME);
 /// Record of the scheduled backups.
@@ -58,12 +64,24 @@ pub const SOURCES: &[Source] = &[NODES, PODS, CLAIMS, WARNINGS, ALERTS, BACKUPS]
 
 /// Returns the source of all objects of a namespaced resource.
 pub const fn source(group: &'static str, kind: &'static str, plural: &'static str) -> Source {
-    Source { name: plural, group, kind, plural, scope: Scope::Selected, field: None }
+    Source {
+        name: plural,
+        group,
+        kind,
+        plural,
+        scope: Scope::Selected,
+        field: None,
+    }
 }
 
 const fn record(name: &'static str) -> Source {
     let scope = Scope::Namespace(leader_records::NAMESPACE);
-    Source { name, scope, field: Some(("metadata.name", name)), ..source("", "ConfigMap", "configmaps") }
+    Source {
+        name,
+        scope,
+        field: Some(("metadata.name", name)),
+        ..source("", "ConfigMap", "configmaps")
+    }
 }
 
 /// Kind of a failed read.
@@ -145,7 +163,10 @@ pub struct Observation {
 impl ReadFailure {
     /// Returns a failure.
     pub fn new(cause: Cause, message: impl Into<String>) -> Self {
-        Self { cause, message: message.into() }
+        Self {
+            cause,
+            message: message.into(),
+        }
     }
 }
 
@@ -154,31 +175,48 @@ impl ReadFailure {
 impl Observation {
     /// Whether the server is still working on its first list of problems.
     pub fn awaits_problems(&self) -> bool {
-        self.problems.as_ref().is_err_and(|failure| failure.cause == Cause::Pending)
+        self.problems
+            .as_ref()
+            .is_err_and(|failure| failure.cause == Cause::Pending)
     }
 
     /// Returns the server's answer.
     pub fn answer(&self) -> Reading<&Answer> {
-        self.problems.as_ref().map_err(|failure| self.explained(failure.clone()))
+        self.problems
+            .as_ref()
+            .map_err(|failure| self.explained(failure.clone()))
     }
 
     /// Returns the server's findings about the single objects.
     pub fn summary(&self) -> Reading<&Summary> {
         let message = "the server does not report this; upgrade it to the release of this command";
-        self.answer()?.summary.as_ref().ok_or_else(|| ReadFailure::new(Cause::NotFound, message))
+        self.answer()?
+            .summary
+            .as_ref()
+            .ok_or_else(|| ReadFailure::new(Cause::NotFound, message))
     }
 
     /// Returns the objects of a source.
     pub fn objects(&self, source: Source) -> Reading<&Objects> {
         match self.lists.get(&source) {
-            Some(list) => list.as_ref().map_err(|failure| self.explained(failure.clone())),
-            None => Err(ReadFailure::new(Cause::ReadFailed, format!("{} were not read", source.name))),
+            Some(list) => list
+                .as_ref()
+                .map_err(|failure| self.explained(failure.clone())),
+            None => Err(ReadFailure::new(
+                Cause::ReadFailed,
+                format!("{} were not read", source.name),
+            )),
         }
     }
 
     /// Replaces a failure by the loss of the quorum, if that is its cause.
     fn explained(&self, failure: ReadFailure) -> ReadFailure {
-        let outage = self.server.members.iter().find_map(Members::outage).filter(|it| it.reason == NO_QUORUM);
+        let outage = self
+            .server
+            .members
+            .iter()
+            .find_map(Members::outage)
+            .filter(|it| it.reason == NO_QUORUM);
         if outage.is_none() || matches!(failure.cause, Cause::Forbidden | Cause::NotFound) {
             return failure;
         }
@@ -187,20 +225,31 @@ impl Observation {
 
     /// Returns one object. The namespace of a cluster-scoped one is empty.
     pub fn get(&self, source: Source, namespace: &str, name: &str) -> Reading<Option<&Value>> {
-        Ok(self.objects(source)?.get(&(namespace.to_owned(), name.to_owned())))
+        Ok(self
+            .objects(source)?
+            .get(&(namespace.to_owned(), name.to_owned())))
     }
 
     /// Returns one of the [`leader_records`], if it exists.
     pub fn record<T: DeserializeOwned>(&self, source: Source) -> Reading<Option<T>> {
-        let Some(object) = self.objects(source)?.values().next() else { return Ok(None) };
-        let text = object["data"][leader_records::KEY].as_str().unwrap_or_default();
+        let Some(object) = self.objects(source)?.values().next() else {
+            return Ok(None);
+        };
+        let text = object["data"][leader_records::KEY]
+            .as_str()
+            .unwrap_or_default();
         serde_json::from_str(text).map(Some).map_err(|error| {
-            ReadFailure::new(Cause::ReadFailed, format!("ConfigMap {} is invalid: {error}", source.name))
+            ReadFailure::new(
+                Cause::ReadFailed,
+                format!("ConfigMap {} is invalid: {error}", source.name),
+            )
         })
     }
 
     /// Returns the time since `time` on the server's clock. A missing time counts as long ago.
     pub fn age(&self, time: Option<Timestamp>) -> SignedDuration {
-        self.server.now.duration_since(time.unwrap_or(Timestamp::UNIX_EPOCH))
+        self.server
+            .now
+            .duration_since(time.unwrap_or(Timestamp::UNIX_EPOCH))
     }
 }

@@ -103,7 +103,14 @@ impl Health {
     /// Returns a finding with this health, about the whole section.
     pub fn finding(self, reason: &str, message: impl Into<String>) -> Finding {
         let (kind, namespace, name) = Default::default();
-        Finding { health: self, reason: reason.to_owned(), message: message.into(), kind, namespace, name }
+        Finding {
+            health: self,
+            reason: reason.to_owned(),
+            message: message.into(),
+            kind,
+            namespace,
+            name,
+        }
     }
 }
 
@@ -124,7 +131,12 @@ impl From<Verdict> for Health {
 impl Finding {
     /// Returns the same finding about an object.
     pub fn about(self, id: &ObjectId) -> Self {
-        Self { kind: id.kind.clone(), namespace: id.namespace.clone(), name: id.name.clone(), ..self }
+        Self {
+            kind: id.kind.clone(),
+            namespace: id.namespace.clone(),
+            name: id.name.clone(),
+            ..self
+        }
     }
 }
 
@@ -135,7 +147,9 @@ impl From<&explain_types::Finding> for Finding {
             Some(cause) => format!("{}: {} {}", found.message, cause.object, cause.message),
             None => found.message.clone(),
         };
-        Health::from(found.verdict).finding(&found.reason, message).about(&found.object)
+        Health::from(found.verdict)
+            .finding(&found.reason, message)
+            .about(&found.object)
     }
 }
 
@@ -150,18 +164,36 @@ impl From<ReadFailure> for Finding {
 impl Section {
     /// Returns a section without details.
     pub fn new(summary: impl Into<String>, findings: Vec<Finding>) -> Self {
-        Self { summary: summary.into(), findings, ..Self::default() }
+        Self {
+            summary: summary.into(),
+            findings,
+            ..Self::default()
+        }
     }
 
     /// Returns a section whose input could not be read.
     pub fn unknown(failure: ReadFailure) -> Self {
-        Self::new(format!("unknown: {}", failure.message), vec![failure.into()])
+        Self::new(
+            format!("unknown: {}", failure.message),
+            vec![failure.into()],
+        )
     }
 
     /// Returns a section that counts objects, such as `2 of 3 ready`.
-    pub fn counting(Count { ready, total }: Count, ready_word: &str, findings: Vec<Finding>) -> Self {
-        let summary = if total == 0 { "none".to_owned() } else { format!("{ready} of {total} {ready_word}") };
-        Self { counts: [("ready", ready), ("total", total)].into(), ..Self::new(summary, findings) }
+    pub fn counting(
+        Count { ready, total }: Count,
+        ready_word: &str,
+        findings: Vec<Finding>,
+    ) -> Self {
+        let summary = if total == 0 {
+            "none".to_owned()
+        } else {
+            format!("{ready} of {total} {ready_word}")
+        };
+        Self {
+            counts: [("ready", ready), ("total", total)].into(),
+            ..Self::new(summary, findings)
+        }
     }
 
     /// Returns the health to mark it with; `None` if a green mark would mislead.
@@ -172,7 +204,11 @@ impl Section {
 
     /// Returns the health of the worst finding.
     pub fn health(&self) -> Health {
-        self.findings.iter().map(|finding| finding.health).max().unwrap_or(Health::Healthy)
+        self.findings
+            .iter()
+            .map(|finding| finding.health)
+            .max()
+            .unwrap_or(Health::Healthy)
     }
 }
 
@@ -181,7 +217,11 @@ impl Section {
 impl Report {
     /// Returns the health of the worst section.
     pub fn health(&self) -> Health {
-        self.sections.iter().map(|named| named.section.health()).max().unwrap_or(Health::Unknown)
+        self.sections
+            .iter()
+            .map(|named| named.section.health())
+            .max()
+            .unwrap_or(Health::Unknown)
     }
 
     /// Returns the sections without the paths between nodes and the replicas, whose times change constantly.

@@ -32,12 +32,16 @@ const SECTIONS: &[(&str, &str, Fill)] = &[
     (nodes::KEY, "Nodes", nodes::section),
     (network::KEY, "Network", network::section),
     ("apps", "Apps", |it| counted(it, "apps", "ready")),
-    ("workloads", "Workloads", |it| counted(it, "workloads", "ready")),
+    ("workloads", "Workloads", |it| {
+        counted(it, "workloads", "ready")
+    }),
     ("jobs", "Jobs", |it| counted(it, "jobs", "ok")),
     ("claims", "Claims", |it| counted(it, "claims", "ok")),
     (replicas::KEY, "Replicas", replicas::section),
     ("images", "Images", |it| counted(it, "images", "available")),
-    ("services", "Services", |it| counted(it, "services", "ready")),
+    ("services", "Services", |it| {
+        counted(it, "services", "ready")
+    }),
     ("routes", "Routes", |it| counted(it, "routes", "ok")),
     ("certificates", "Certificates", certificates::section),
     ("versions", "Versions", versions::section),
@@ -56,12 +60,32 @@ const KINDS: [(&str, &[&str]); 14] = [
     ("components", &["Component"]),
     (nodes::KEY, &["Node"]),
     ("apps", &["App"]),
-    ("workloads", &["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Pod"]),
+    (
+        "workloads",
+        &[
+            "Deployment",
+            "StatefulSet",
+            "DaemonSet",
+            "ReplicaSet",
+            "ReplicationController",
+            "Pod",
+        ],
+    ),
     ("jobs", &["Job", "CronJob"]),
     ("claims", &["PersistentVolumeClaim"]),
     ("images", &["Image"]),
     ("services", &["Service"]),
-    ("routes", &["Ingress", "Gateway", "HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute"]),
+    (
+        "routes",
+        &[
+            "Ingress",
+            "Gateway",
+            "HTTPRoute",
+            "GRPCRoute",
+            "TCPRoute",
+            "TLSRoute",
+        ],
+    ),
     ("certificates", &["Key"]),
     ("versions", &["Upgrade"]),
     ("backups", &["Backup"]),
@@ -73,22 +97,35 @@ pub fn report(observation: &Observation) -> Report {
     let mut sections = Vec::new();
     for &(key, title, fill) in SECTIONS {
         let mut section = fill(observation).unwrap_or_else(Section::unknown);
-        section.findings.sort_by_key(|finding| Reverse(finding.health));
+        section
+            .findings
+            .sort_by_key(|finding| Reverse(finding.health));
         section.findings.dedup();
 
-        let is_unused =
-            OPTIONAL.contains(&key) && section.counts.get("total") == Some(&0) && section.findings.is_empty();
+        let is_unused = OPTIONAL.contains(&key)
+            && section.counts.get("total") == Some(&0)
+            && section.findings.is_empty();
         if !is_unused && (key != network::KEY || network::exists(observation)) {
-            sections.push(NamedSection { key, title, section });
+            sections.push(NamedSection {
+                key,
+                title,
+                section,
+            });
         }
     }
-    Report { time: observation.server.now, sections }
+    Report {
+        time: observation.server.now,
+        sections,
+    }
 }
 
 /// Returns the key of the section that shows a finding.
 fn section_of(finding: &explain_types::Finding) -> Option<&'static str> {
     let kind = finding.object.kind.as_str();
-    let by_kind = KINDS.iter().find(|(_, kinds)| kinds.contains(&kind)).map(|(key, _)| *key);
+    let by_kind = KINDS
+        .iter()
+        .find(|(_, kinds)| kinds.contains(&kind))
+        .map(|(key, _)| *key);
     let root_reason = &finding.causes.first().unwrap_or(finding).reason;
 
     match by_kind? {
@@ -105,13 +142,22 @@ fn section_of(finding: &explain_types::Finding) -> Option<&'static str> {
 
 /// Returns the server's findings for a section, including healthy ones.
 fn found<'a>(observation: &'a Observation, key: &str) -> Reading<Vec<&'a explain_types::Finding>> {
-    Ok(observation.summary()?.findings.iter().filter(|it| section_of(it) == Some(key)).collect())
+    Ok(observation
+        .summary()?
+        .findings
+        .iter()
+        .filter(|it| section_of(it) == Some(key))
+        .collect())
 }
 
 /// Returns what the server has found wrong in a section, or why that is unknown.
 fn findings(observation: &Observation, key: &str) -> Vec<Finding> {
     match found(observation, key) {
-        Ok(all) => all.into_iter().filter(|it| it.verdict != Verdict::Healthy).map(Finding::from).collect(),
+        Ok(all) => all
+            .into_iter()
+            .filter(|it| it.verdict != Verdict::Healthy)
+            .map(Finding::from)
+            .collect(),
         Err(failure) => vec![failure.into()],
     }
 }
@@ -119,7 +165,10 @@ fn findings(observation: &Observation, key: &str) -> Vec<Finding> {
 /// Returns a section that counts the objects of its kinds.
 fn counted(observation: &Observation, key: &str, ready_word: &str) -> Reading<Section> {
     let counts = &observation.summary()?.counts;
-    let kinds = KINDS.iter().filter(|(section, _)| *section == key).flat_map(|(_, kinds)| *kinds);
+    let kinds = KINDS
+        .iter()
+        .filter(|(section, _)| *section == key)
+        .flat_map(|(_, kinds)| *kinds);
     let known: Vec<&Count> = kinds.filter_map(|kind| counts.get(*kind)).collect();
     if known.is_empty() {
         return Err(forbidden(key));
@@ -127,9 +176,16 @@ fn counted(observation: &Observation, key: &str, ready_word: &str) -> Reading<Se
 
     let total = known.iter().map(|count| count.total).sum();
     let ready = known.iter().map(|count| count.ready).sum();
-    Ok(Section::counting(Count { total, ready }, ready_word, findings(observation, key)))
+    Ok(Section::counting(
+        Count { total, ready },
+        ready_word,
+        findings(observation, key),
+    ))
 }
 
 fn forbidden(what: &str) -> ReadFailure {
-    ReadFailure::new(Cause::Forbidden, format!("cannot read {what}: forbidden, you have no permission"))
+    ReadFailure::new(
+        Cause::Forbidden,
+        format!("cannot read {what}: forbidden, you have no permission"),
+    )
 }

@@ -12,9 +12,16 @@ const MAX_MESSAGE_CHARS: usize = 400;
 
 /// Formats a report, with colours if it is printed to a terminal.
 pub fn format(report: &Report, colors: bool) -> String {
-    let mut out: String = report.sections.iter().map(|named| section(named, colors)).collect();
+    let mut out: String = report
+        .sections
+        .iter()
+        .map(|named| section(named, colors))
+        .collect();
     let health = report.health();
-    let worst = report.sections.iter().filter(|named| named.section.health() == health);
+    let worst = report
+        .sections
+        .iter()
+        .filter(|named| named.section.health() == health);
     let titles: Vec<&str> = worst.map(|named| named.title).collect();
     let summary = match health {
         Health::Healthy => health.to_string(),
@@ -29,10 +36,24 @@ pub fn section(NamedSection { title, section, .. }: &NamedSection, colors: bool)
     let mut out = headline(title, &section.summary, section.mark().filter(|_| colors));
     out.push_str(&table(&section.table));
     let is_in_summary = |it: &Finding| it.kind.is_empty() && section.summary.ends_with(&it.message);
-    let findings: Vec<&Finding> = section.findings.iter().filter(|it| !is_in_summary(it)).collect();
-    out.push_str(&table(&findings.iter().copied().take(MAX_FINDINGS).map(row).collect::<Vec<_>>()));
+    let findings: Vec<&Finding> = section
+        .findings
+        .iter()
+        .filter(|it| !is_in_summary(it))
+        .collect();
+    out.push_str(&table(
+        &findings
+            .iter()
+            .copied()
+            .take(MAX_FINDINGS)
+            .map(row)
+            .collect::<Vec<_>>(),
+    ));
     if findings.len() > MAX_FINDINGS {
-        out.push_str(&format!("  and {} more; -o json lists all\n", findings.len() - MAX_FINDINGS));
+        out.push_str(&format!(
+            "  and {} more; -o json lists all\n",
+            findings.len() - MAX_FINDINGS
+        ));
     }
     out
 }
@@ -49,13 +70,23 @@ fn headline(title: &str, summary: &str, color: Option<Health>) -> String {
 }
 
 fn row(finding: &Finding) -> Vec<String> {
-    let Finding { health, kind, namespace, name, message, .. } = finding;
+    let Finding {
+        health,
+        kind,
+        namespace,
+        name,
+        message,
+        ..
+    } = finding;
     let object = match (kind.to_lowercase().as_str(), namespace.as_str()) {
         ("", _) => None,
         (kind, "") => Some(format!("{kind}/{name}")),
         (kind, namespace) => Some(format!("{kind}/{name} ({namespace})")),
     };
-    [Some(health.to_string()), object, Some(message.clone())].into_iter().flatten().collect()
+    [Some(health.to_string()), object, Some(message.clone())]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn table(rows: &[Vec<String>]) -> String {
@@ -63,6 +94,11 @@ fn table(rows: &[Vec<String>]) -> String {
         Some((end, _)) => format!("{}...", escape_cell(&text[..end])),
         None => escape_cell(text),
     };
-    let line = |row: &Vec<String>| format!("  {}\n", row.iter().map(cell).collect::<Vec<_>>().join("\t"));
+    let line = |row: &Vec<String>| {
+        format!(
+            "  {}\n",
+            row.iter().map(cell).collect::<Vec<_>>().join("\t")
+        )
+    };
     tabwriter::align(&rows.iter().map(line).collect::<String>(), tabwriter::TABLE)
 }

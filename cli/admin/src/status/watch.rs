@@ -56,12 +56,20 @@ impl Watcher {
     /// Starts the watches of [`SOURCES`] and of `additional` ones.
     pub fn start(reader: Reader, additional: &[Source]) -> Self {
         let (sender, observation) = watch::channel(None);
-        let shared = Shared { observation: sender, changed: Arc::default() };
+        let shared = Shared {
+            observation: sender,
+            changed: Arc::default(),
+        };
         let sources = [SOURCES, additional].concat();
         let source_count = sources.len();
         let mut task = JoinSet::new();
         task.spawn(poll_server(reader, sources, shared));
-        Self { observation, source_count, batch_time: Duration::ZERO, _task: task }
+        Self {
+            observation,
+            source_count,
+            batch_time: Duration::ZERO,
+            _task: task,
+        }
     }
 
     /// Waits for a change, and calls `evaluate` with the observation. The first call waits for all sources.
@@ -70,7 +78,10 @@ impl Watcher {
             self.observation.changed().await.ok()?;
             sleep(self.batch_time).await;
             let current = self.observation.borrow_and_update();
-            if let Some(observation) = current.as_ref().filter(|it| it.lists.len() == self.source_count) {
+            if let Some(observation) = current
+                .as_ref()
+                .filter(|it| it.lists.len() == self.source_count)
+            {
                 self.batch_time = BATCH_TIME;
                 return Some(evaluate(observation));
             }
@@ -97,7 +108,10 @@ async fn poll_server(reader: Reader, sources: Vec<Source>, shared: Shared) {
         if let Some(failure) = outage(&server) {
             watches.shutdown().await;
             update(&shared, |it| {
-                it.lists = sources.iter().map(|source| (*source, Err(failure.clone()))).collect();
+                it.lists = sources
+                    .iter()
+                    .map(|source| (*source, Err(failure.clone())))
+                    .collect();
                 it.problems = Err(failure);
             });
         } else if watches.is_empty() {
@@ -120,10 +134,13 @@ async fn poll_server(reader: Reader, sources: Vec<Source>, shared: Shared) {
 /// Returns the servers and nodes that do not answer. No object changes when one of them stops.
 fn silent_hosts(server: &ServerReadings) -> Vec<String> {
     let members = server.members.iter().flat_map(|members| &members.list);
-    let servers = members.filter(|member| member.applied_index.is_none()).map(|member| &member.name);
+    let servers = members
+        .filter(|member| member.applied_index.is_none())
+        .map(|member| &member.name);
     let heartbeats = server.heartbeats.iter().flatten();
-    let nodes =
-        heartbeats.filter(|(_, heartbeat)| heartbeat.age_millis > MAX_AGE_MILLIS).map(|(name, _)| name);
+    let nodes = heartbeats
+        .filter(|(_, heartbeat)| heartbeat.age_millis > MAX_AGE_MILLIS)
+        .map(|(name, _)| name);
     servers.chain(nodes).cloned().collect()
 }
 
@@ -143,7 +160,10 @@ async fn poll_problems(reader: Reader, shared: Shared) {
 fn outage(server: &ServerReadings) -> Option<ReadFailure> {
     match &server.failed_checks {
         Ok(failed) if failed.is_empty() => None,
-        Ok(_) => Some(ReadFailure::new(Cause::ReadFailed, "the API server is not ready")),
+        Ok(_) => Some(ReadFailure::new(
+            Cause::ReadFailed,
+            "the API server is not ready",
+        )),
         Err(failure) if failure.cause == Cause::Forbidden => server.version.clone().err(),
         Err(failure) => Some(failure.clone()),
     }
@@ -156,7 +176,12 @@ async fn follow(reader: Reader, source: Source, shared: Shared) {
         let is_refused = matches!(failure.cause, Cause::Forbidden | Cause::NotFound);
         update(&shared, |it| drop(it.lists.insert(source, Err(failure))));
         shared.changed.notify_one();
-        sleep(if is_refused { REFUSED_DELAY } else { RETRY_DELAY }).await;
+        sleep(if is_refused {
+            REFUSED_DELAY
+        } else {
+            RETRY_DELAY
+        })
+        .await;
     }
 }
 
@@ -169,17 +194,25 @@ async fn list_and_watch(
     update(shared, |it| drop(it.lists.insert(source, Ok(objects))));
     let (resource, namespace, params) = reader.request_for(source);
     loop {
-        let params = ListParams { resource_version: Some(version.clone()), ..params.clone() };
-        let started = Instant::now();
-        let lines =
-            reader.read(source.name, reader.client.watch(&resource, namespace, &params, Some(WATCH_TIME)));
-        let events = receive(lines.await?, source, shared, &mut version);
-        let why = match tokio::time::timeout(WATCH_TIME.saturating_add(reader.timeout), events).await {
-            Ok(Ok(())) if started.elapsed() >= WATCH_TIME / 2 => continue,
-            Ok(Ok(())) => "the server has closed it".to_owned(),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "the server has stopped responding".to_owned(),
+        let params = ListParams {
+            resource_version: Some(version.clone()),
+            ..params.clone()
         };
+        let started = Instant::now();
+        let lines = reader.read(
+            source.name,
+            reader
+                .client
+                .watch(&resource, namespace, &params, Some(WATCH_TIME)),
+        );
+        let events = receive(lines.await?, source, shared, &mut version);
+        let why =
+            match tokio::time::timeout(WATCH_TIME.saturating_add(reader.timeout), events).await {
+                Ok(Ok(())) if started.elapsed() >= WATCH_TIME / 2 => continue,
+                Ok(Ok(())) => "the server has closed it".to_owned(),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "the server has stopped responding".to_owned(),
+            };
         let reason = format!("the watch of {} is broken: {why}", source.name);
         return Err(ReadFailure::new(Cause::ReadFailed, reason));
     }
@@ -197,7 +230,9 @@ async fn receive(
             let OwnedRawWatchEvent { kind, object } = OwnedRawWatchEvent::parse(&line)?;
             let object: Value = serde_json::from_str(object.get()).map_err(ClientError::Decode)?;
             if kind == "ERROR" {
-                return Err(ClientError::transport(text_at(&object, "/message").to_owned()));
+                return Err(ClientError::transport(
+                    text_at(&object, "/message").to_owned(),
+                ));
             }
             *version = text_at(&object, "/metadata/resourceVersion").to_owned();
             if kind == "BOOKMARK" {

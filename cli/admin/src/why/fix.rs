@@ -36,13 +36,20 @@ pub(super) async fn run(
     if fixes.is_empty() {
         return message("there is no fix that can be applied automatically; nothing was changed");
     }
-    describe(&fixes).iter().try_for_each(|line| print_line(line))?;
+    describe(&fixes)
+        .iter()
+        .try_for_each(|line| print_line(line))?;
     if !arguments.yes {
         confirm("Apply these changes?", "nothing was changed").await?;
         // The user may have taken long.
         let current = ask(client, question).await?;
         let shown = fixes.iter().map(|fix| fix.requests_without_time());
-        if !current.applicable_fixes().iter().map(|fix| fix.requests_without_time()).eq(shown) {
+        if !current
+            .applicable_fixes()
+            .iter()
+            .map(|fix| fix.requests_without_time())
+            .eq(shown)
+        {
             return message(
                 "the cluster has changed in the meantime; nothing was changed, run the command again",
             );
@@ -52,8 +59,13 @@ pub(super) async fn run(
     let requests: Vec<&WriteRequest> = fixes.iter().flat_map(|fix| &fix.requests).collect();
     for (index, request) in requests.iter().enumerate() {
         let is_last = index + 1 == requests.len();
-        if let Err(error) =
-            apply(client, request, !is_last, arguments.timeout.saturating_sub(start.elapsed())).await
+        if let Err(error) = apply(
+            client,
+            request,
+            !is_last,
+            arguments.timeout.saturating_sub(start.elapsed()),
+        )
+        .await
         {
             report!(
                 "{index} of {} changes were completed; that of {} was not",
@@ -90,7 +102,8 @@ fn describe(fixes: &[&Fix]) -> Vec<String> {
         lines.extend(fix_lines(fix).into_iter().take(1));
         for request in &fix.requests {
             let changes = request.changes.iter();
-            let changes = changes.map(|change| format!("  {}: {change}", request.object.arguments()));
+            let changes =
+                changes.map(|change| format!("  {}: {change}", request.object.arguments()));
             lines.extend(changes.map(|line| printable(&line, usize::MAX)));
         }
     }
@@ -107,12 +120,22 @@ pub fn apply<'a>(
     Box::pin(send_request(client, request, waits, timeout))
 }
 
-async fn send_request(client: &Client, request: &WriteRequest, waits: bool, timeout: Duration) -> Result<()> {
+async fn send_request(
+    client: &Client,
+    request: &WriteRequest,
+    waits: bool,
+    timeout: Duration,
+) -> Result<()> {
     let method = Method::from_bytes(request.method.as_bytes()).map_err(local_error)?;
     let waits = waits && method == Method::DELETE;
     let body = request.body.to_string();
     client
-        .request_text(Client::new_request_with_body(method, &request.path, &request.content_type, body)?)
+        .request_text(Client::new_request_with_body(
+            method,
+            &request.path,
+            &request.content_type,
+            body,
+        )?)
         .await?;
     if !waits {
         return Ok(());
@@ -120,7 +143,9 @@ async fn send_request(client: &Client, request: &WriteRequest, waits: bool, time
     let start = Instant::now();
     loop {
         match client.get_path::<Value>(&request.path).await {
-            Ok(object) if object["metadata"]["uid"] != request.body["preconditions"]["uid"] => return Ok(()),
+            Ok(object) if object["metadata"]["uid"] != request.body["preconditions"]["uid"] => {
+                return Ok(());
+            }
             Ok(_) if start.elapsed() >= timeout => {
                 let object = request.object.arguments();
                 return message(format!(
@@ -136,16 +161,18 @@ async fn send_request(client: &Client, request: &WriteRequest, waits: bool, time
 }
 
 fn is_gone(answer: &Answer) -> bool {
-    answer
-        .findings
-        .iter()
-        .any(|finding| finding.reason == "NotFound" && Some(&finding.object) == answer.subject.as_ref())
+    answer.findings.iter().any(|finding| {
+        finding.reason == "NotFound" && Some(&finding.object) == answer.subject.as_ref()
+    })
 }
 
 /// Whether the object works, and nothing remains of what was wrong with it.
 fn is_fixed(before: &Answer, after: &Answer) -> bool {
     let was_wrong = |reason: &str| {
-        before.findings.iter().any(|finding| finding.verdict == before.verdict && finding.reason == reason)
+        before
+            .findings
+            .iter()
+            .any(|finding| finding.verdict == before.verdict && finding.reason == reason)
     };
     after.findings.iter().all(|finding| match finding.verdict {
         Verdict::Healthy => true,
@@ -161,29 +188,45 @@ mod tests {
     use super::*;
 
     fn answer(findings: Vec<Finding>) -> Answer {
-        Answer { verdict: Verdict::of(&findings), findings, ..Answer::default() }
+        Answer {
+            verdict: Verdict::of(&findings),
+            findings,
+            ..Answer::default()
+        }
     }
 
     #[test]
     fn an_object_is_changed_by_one_fix_whose_risks_are_shown() {
         let id = ObjectId::new("", "Service", "shop", "web");
         let finding = |field: &str| {
-            let request =
-                WriteRequest { object: id.clone(), changes: vec![field.into()], ..WriteRequest::default() };
-            let fix = Fix::guess("remove it").write(Write::remove(id.clone(), field)).risk(Risk::DeletesData);
-            Finding::broken("Wrong", id.clone(), "is wrong").fix(Fix { requests: vec![request], ..fix })
+            let request = WriteRequest {
+                object: id.clone(),
+                changes: vec![field.into()],
+                ..WriteRequest::default()
+            };
+            let fix = Fix::guess("remove it")
+                .write(Write::remove(id.clone(), field))
+                .risk(Risk::DeletesData);
+            Finding::broken("Wrong", id.clone(), "is wrong").fix(Fix {
+                requests: vec![request],
+                ..fix
+            })
         };
         let answer = answer(vec![finding("first\nline"), finding("second")]);
         let lines = describe(&answer.applicable_fixes());
         assert_eq!(
             lines[2..],
-            ["Fix (a guess): remove it. This DELETES DATA.", "  service/web -n shop: first line"]
+            [
+                "Fix (a guess): remove it. This DELETES DATA.",
+                "  service/web -n shop: first line"
+            ]
         );
     }
 
     #[test]
     fn a_fix_has_worked_when_its_finding_is_gone_and_nothing_starts() {
-        let with = |verdict, reason| answer(vec![Finding::new(verdict, reason, ObjectId::default(), "")]);
+        let with =
+            |verdict, reason| answer(vec![Finding::new(verdict, reason, ObjectId::default(), "")]);
         let paused = with(Verdict::Notice, "Paused");
         assert!(!is_fixed(&paused, &paused));
         assert!(!is_fixed(&paused, &with(Verdict::Starting, "RollingOut")));

@@ -63,12 +63,19 @@ mod tests {
     #[test]
     fn flags_select_the_files_and_the_output() {
         let compose = "services: {web: {image: $IMAGE, volumes: ['data:/d']}}\nvolumes: {data: {}}";
-        let files =
-            BTreeMap::from([("/a/compose.yaml".into(), compose.to_owned()), ("/b".into(), "IMAGE=b".into())]);
-        let options = parse::<ProjectArgs>("--file /a/compose.yaml --env-file /b").options(None).unwrap();
+        let files = BTreeMap::from([
+            ("/a/compose.yaml".into(), compose.to_owned()),
+            ("/b".into(), "IMAGE=b".into()),
+        ]);
+        let options = parse::<ProjectArgs>("--file /a/compose.yaml --env-file /b")
+            .options(None)
+            .unwrap();
         let project = compose_model::load(&options, &files).unwrap();
         let text = |flags| parse::<ConfigArgs>(flags).text(&project);
-        assert_eq!([text("--services"), text("--volumes"), text("--quiet")], ["web", "data", ""]);
+        assert_eq!(
+            [text("--services"), text("--volumes"), text("--quiet")],
+            ["web", "data", ""]
+        );
         assert!(text("").contains("image: b") && text("--format json").starts_with('{'));
     }
 }

@@ -58,12 +58,21 @@ pub async fn run(arguments: &CpArgs, project: &ProjectArgs, connection: &GlobalA
         ));
     }
 
-    let as_root = ExecOptions { user: Some("0".to_owned()), ..ExecOptions::default() }.to_words();
+    let as_root = ExecOptions {
+        user: Some("0".to_owned()),
+        ..ExecOptions::default()
+    }
+    .to_words();
     for (pod, name) in replicas {
         // Docker copies as root. Here that can be forbidden, and without capabilities root may do less than the owner.
-        let mut container = Container { session: &deployed.session, pod, name, prefix: &as_root };
-        let dropped =
-            container_of(pod, service).and_then(|it| it.pointer("/securityContext/capabilities/drop/0"));
+        let mut container = Container {
+            session: &deployed.session,
+            pod,
+            name,
+            prefix: &as_root,
+        };
+        let dropped = container_of(pod, service)
+            .and_then(|it| it.pointer("/securityContext/capabilities/drop/0"));
         if dropped.is_some() || container.test("-d", "/").await.is_err() {
             container.prefix = &[];
         }
@@ -81,7 +90,9 @@ pub async fn run(arguments: &CpArgs, project: &ProjectArgs, connection: &GlobalA
 /// Splits `SERVICE:PATH`. Returns `None` for a local path, which can have a colon after a slash or a leading dot.
 fn in_service(argument: &str) -> Option<(&str, &str)> {
     let is_local = argument.starts_with('.') || Path::new(argument).is_absolute();
-    argument.split_once(':').filter(|(service, _)| !is_local && !service.contains('/'))
+    argument
+        .split_once(':')
+        .filter(|(service, _)| !is_local && !service.contains('/'))
 }
 
 fn with_advice(error: Error) -> Error {
@@ -95,11 +106,19 @@ fn with_advice(error: Error) -> Error {
 
 async fn upload(container: &Container<'_>, arguments: &CpArgs, destination: &str) -> Result<()> {
     let source = arguments.source.as_str();
-    let tar = ["tar", if arguments.archive { "-xpf" } else { "-xpof" }, "-", "-C"];
+    let tar = [
+        "tar",
+        if arguments.archive { "-xpf" } else { "-xpof" },
+        "-",
+        "-C",
+    ];
     if source == "-" {
         let command = [&tar[..], &[destination]].concat();
         return container
-            .upload(&command, Box::new(|output| io::copy(&mut io::stdin(), output).map(drop)))
+            .upload(
+                &command,
+                Box::new(|output| io::copy(&mut io::stdin(), output).map(drop)),
+            )
             .await;
     }
 
@@ -113,7 +132,9 @@ async fn upload(container: &Container<'_>, arguments: &CpArgs, destination: &str
     let (directory, name) = if container.test("-d", destination).await? {
         (destination, split_path(source).1)
     } else if is_directory && container.test("-e", destination).await? {
-        return message(format!("cannot copy the directory {source} to the file {destination}"));
+        return message(format!(
+            "cannot copy the directory {source} to the file {destination}"
+        ));
     } else if !is_directory && destination.ends_with('/') {
         return message(format!("the container has no directory {destination}"));
     } else {
@@ -122,31 +143,64 @@ async fn upload(container: &Container<'_>, arguments: &CpArgs, destination: &str
 
     let command = [&tar[..], &[directory]].concat();
     let name = PathBuf::from(name);
-    container.upload(&command, Box::new(move |output| archive::pack(&local, &name, true, output))).await
+    container
+        .upload(
+            &command,
+            Box::new(move |output| archive::pack(&local, &name, true, output)),
+        )
+        .await
 }
 
 async fn download(container: &Container<'_>, arguments: &CpArgs, source: &str) -> Result<()> {
     // `-h` would also follow the links inside a directory.
     let (directory, name) = split_path(source);
     let enters = arguments.follow_link && container.test("-d", source).await?;
-    let flags = if arguments.follow_link && !enters { "-chf" } else { "-cf" };
-    let member = if enters { format!("{name}/.") } else { name.to_owned() };
+    let flags = if arguments.follow_link && !enters {
+        "-chf"
+    } else {
+        "-cf"
+    };
+    let member = if enters {
+        format!("{name}/.")
+    } else {
+        name.to_owned()
+    };
     let command = ["tar", flags, "-", "-C", directory, "--", member.as_str()];
     if arguments.destination == "-" {
         container
-            .download(&command, 0, Box::new(|input| io::copy(input, &mut io::stdout()).map(drop)))
+            .download(
+                &command,
+                0,
+                Box::new(|input| io::copy(input, &mut io::stdout()).map(drop)),
+            )
             .await?;
         return Ok(io::stdout().flush()?);
     }
 
     // The destination changes only when the copy is complete, and gets only what was requested.
     let destination = Path::new(&arguments.destination);
-    let target = if destination.is_dir() { destination.join(name) } else { destination.to_owned() };
-    let parent = if destination.is_dir() { destination } else { destination.parent().unwrap_or(destination) };
-    let temporary = tempfile::Builder::new().prefix(".orlop-cp-").tempdir_in(parent)?;
+    let target = if destination.is_dir() {
+        destination.join(name)
+    } else {
+        destination.to_owned()
+    };
+    let parent = if destination.is_dir() {
+        destination
+    } else {
+        destination.parent().unwrap_or(destination)
+    };
+    let temporary = tempfile::Builder::new()
+        .prefix(".orlop-cp-")
+        .tempdir_in(parent)?;
     let files = temporary.path().join("files");
     let copy: PathBuf = files.join(name).components().collect();
-    container.download(&command, 0, Box::new(move |input| archive::extract(input, &files))).await?;
+    container
+        .download(
+            &command,
+            0,
+            Box::new(move |input| archive::extract(input, &files)),
+        )
+        .await?;
     Ok(archive::merge(&copy, &target)?)
 }
 
@@ -158,13 +212,18 @@ mod tests {
     #[test]
     fn only_a_name_before_the_first_colon_is_a_service() {
         assert_eq!(in_service("db:/a:b"), Some(("db", "/a:b")));
-        assert_eq!(["-", "./a:b", "/a:b", "dir/a:b", "file"].map(in_service), [None; 5]);
+        assert_eq!(
+            ["-", "./a:b", "/a:b", "dir/a:b", "file"].map(in_service),
+            [None; 5]
+        );
     }
 
     #[tokio::test]
     async fn exactly_one_side_is_in_a_container() {
         for line in ["--archive --follow-link a b", "--index 2 web:a db:b"] {
-            let error = run(&parse(line), &ProjectArgs::default(), &parse("")).await.unwrap_err();
+            let error = run(&parse(line), &ProjectArgs::default(), &parse(""))
+                .await
+                .unwrap_err();
             assert!(error.to_string().starts_with("either the source"), "{line}");
         }
     }

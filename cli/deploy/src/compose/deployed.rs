@@ -47,18 +47,26 @@ pub struct TerminalArgs {
 /// Returns whether a container runs a service, or one of its `pre_start` steps.
 pub fn belongs_to(container: &str, service: &str) -> bool {
     let rest = container.strip_prefix(&object_name(service));
-    container == service || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with("-pre-start-"))
+    container == service
+        || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with("-pre-start-"))
 }
 
 /// Returns the service of a container in a pod or a template, as the Compose file spells it if that is known.
 pub fn service_of<'a>(pod: &'a Value, container: &'a str) -> &'a str {
-    let labels = [SERVICE_LABEL, ONE_OFF_LABEL].map(|label| pod["metadata"]["labels"][label].as_str());
-    labels.into_iter().flatten().find(|service| belongs_to(container, service)).unwrap_or(container)
+    let labels =
+        [SERVICE_LABEL, ONE_OFF_LABEL].map(|label| pod["metadata"]["labels"][label].as_str());
+    labels
+        .into_iter()
+        .flatten()
+        .find(|service| belongs_to(container, service))
+        .unwrap_or(container)
 }
 
 /// Returns the container of a service in a pod or a template.
 pub fn container_of<'a>(pod: &'a Value, service: &str) -> Option<&'a Value> {
-    items(&pod["spec"]["containers"]).iter().find(|it| belongs_to(text_at(it, "/name"), service))
+    items(&pod["spec"]["containers"])
+        .iter()
+        .find(|it| belongs_to(text_at(it, "/name"), service))
 }
 
 /// Returns whether `compose run` has created the pod.
@@ -68,21 +76,28 @@ pub fn is_one_off(pod: &Value) -> bool {
 
 /// Returns the pod templates of a revision.
 pub fn templates(spec: &AppSpec) -> impl Iterator<Item = &Value> {
-    let workloads = spec.objects.iter().filter(|entry| ObjectId::of(entry).has_pods());
+    let workloads = spec
+        .objects
+        .iter()
+        .filter(|entry| ObjectId::of(entry).has_pods());
     workloads.map(|entry| &template_owner(entry)["spec"]["template"])
 }
 
 /// Returns the pod template that has a service.
 pub fn template_of<'a>(spec: &'a AppSpec, service: &str) -> Result<&'a Value> {
-    templates(spec).find(|template| container_of(template, service).is_some()).ok_or_else(|| {
-        let names = templates(spec).flat_map(|template| {
-            items(&template["spec"]["containers"])
-                .iter()
-                .map(move |it| service_of(template, text_at(it, "/name")))
-        });
-        let names = Vec::from_iter(names.collect::<BTreeSet<_>>()).join(", ");
-        Error::Message(format!("the service {service} is not deployed; the deployed ones are: {names}"))
-    })
+    templates(spec)
+        .find(|template| container_of(template, service).is_some())
+        .ok_or_else(|| {
+            let names = templates(spec).flat_map(|template| {
+                items(&template["spec"]["containers"])
+                    .iter()
+                    .map(move |it| service_of(template, text_at(it, "/name")))
+            });
+            let names = Vec::from_iter(names.collect::<BTreeSet<_>>()).join(", ");
+            Error::Message(format!(
+                "the service {service} is not deployed; the deployed ones are: {names}"
+            ))
+        })
 }
 
 /// Splits `SERVICE [--] [COMMAND]...`.
@@ -95,11 +110,16 @@ pub fn service_and_command(words: &[String]) -> (&str, &[String]) {
 }
 
 /// Returns the variables of `--env`. As in Docker, one without `=` has the value that `local` returns, or is left out.
-pub fn variables(flags: &[String], local: impl Fn(&str) -> Option<String>) -> Result<Vec<(&str, String)>> {
+pub fn variables(
+    flags: &[String],
+    local: impl Fn(&str) -> Option<String>,
+) -> Result<Vec<(&str, String)>> {
     let mut variables = Vec::new();
     for flag in flags {
-        let (name, value) =
-            flag.split_once('=').map_or_else(|| (flag.as_str(), local(flag)), |it| (it.0, Some(it.1.into())));
+        let (name, value) = flag.split_once('=').map_or_else(
+            || (flag.as_str(), local(flag)),
+            |it| (it.0, Some(it.1.into())),
+        );
         if name.is_empty() || name.starts_with('-') {
             return message("--env needs the name of a variable: NAME=VALUE");
         }
@@ -157,7 +177,11 @@ impl Deployed {
 
     /// Returns the command that explains its state.
     pub fn why(&self) -> String {
-        format!("orlop why app/{} -n {}", self.app.name(), self.session.namespace)
+        format!(
+            "orlop why app/{} -n {}",
+            self.app.name(),
+            self.session.namespace
+        )
     }
 }
 
@@ -166,7 +190,10 @@ impl Deployed {
 impl TerminalArgs {
     /// Returns whether the command gets a terminal.
     pub fn has_tty(&self) -> bool {
-        self.needs_tty(std::io::stdin().is_terminal(), std::io::stdout().is_terminal())
+        self.needs_tty(
+            std::io::stdin().is_terminal(),
+            std::io::stdout().is_terminal(),
+        )
     }
 
     fn needs_tty(&self, stdin_is_terminal: bool, stdout_is_terminal: bool) -> bool {
@@ -184,7 +211,8 @@ mod tests {
     /// A terminal would fail in a script (docker/compose#5696), and change the line ends of a dump.
     #[test]
     fn pipes_get_no_terminal() {
-        let check = |line: &str, stdin, stdout| parse::<TerminalArgs>(line).needs_tty(stdin, stdout);
+        let check =
+            |line: &str, stdin, stdout| parse::<TerminalArgs>(line).needs_tty(stdin, stdout);
         assert!(check("", true, true) && check("-it", true, true) && check("--tty", true, false));
         assert!(!check("", true, false) && !check("-it", false, true));
         for line in ["-T", "--no-tty", "--no-TTY", "--interactive=false"] {
@@ -198,11 +226,18 @@ mod tests {
             "metadata": {"labels": {SERVICE_LABEL: "my_db"}},
             "spec": {"containers": [{"name": "my-db"}, {"name": "backup"}]},
         });
-        let entry = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": template}});
-        let spec = AppSpec { objects: vec![entry], ..AppSpec::default() };
+        let entry =
+            json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": template}});
+        let spec = AppSpec {
+            objects: vec![entry],
+            ..AppSpec::default()
+        };
         assert!(template_of(&spec, "my_db").is_ok() && template_of(&spec, "backup").is_ok());
         let error = template_of(&spec, "my").unwrap_err().to_string();
-        assert_eq!(error, "the service my is not deployed; the deployed ones are: backup, my_db");
+        assert_eq!(
+            error,
+            "the service my is not deployed; the deployed ones are: backup, my_db"
+        );
         assert!(belongs_to("my-db-pre-start-0", "my_db"));
     }
 
@@ -210,7 +245,14 @@ mod tests {
     fn variables_without_a_value_are_local_ones() {
         let flags = ["A=b=c", "HOME", "UNSET", "EMPTY="].map(str::to_owned);
         let found = variables(&flags, |name| (name == "HOME").then(|| "/root".to_owned())).unwrap();
-        assert_eq!(found, [("A", "b=c".into()), ("HOME", "/root".into()), ("EMPTY", String::new())]);
+        assert_eq!(
+            found,
+            [
+                ("A", "b=c".into()),
+                ("HOME", "/root".into()),
+                ("EMPTY", String::new())
+            ]
+        );
         assert!(variables(&["=1".to_owned()], |_| None).is_err());
     }
 }

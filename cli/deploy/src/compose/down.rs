@@ -58,36 +58,62 @@ pub struct DownArgs {
 }
 
 /// Runs `compose down`.
-pub async fn run(arguments: &DownArgs, project: &ProjectArgs, connection: &GlobalArgs) -> Result<()> {
+pub async fn run(
+    arguments: &DownArgs,
+    project: &ProjectArgs,
+    connection: &GlobalArgs,
+) -> Result<()> {
     let (session, name) = project.open(connection).await?;
     let app = find_app(&session, &name).await?;
     let namespace = session.namespace.as_str();
     let own = ListParams::all().labels(format!("{APP_LABEL}={name}"));
-    let claims = session.client.list::<PersistentVolumeClaim>(Some(namespace), &own).await?.items;
-    let declared = if claims.is_empty() { None } else { declared_claims(app.as_ref(), || project.load(&[])) };
-    let (deleted, kept): (Vec<_>, Vec<_>) =
-        claims.iter().partition(|claim| arguments.reason_to_keep(claim, declared.as_ref()).is_none());
+    let claims = session
+        .client
+        .list::<PersistentVolumeClaim>(Some(namespace), &own)
+        .await?
+        .items;
+    let declared = if claims.is_empty() {
+        None
+    } else {
+        declared_claims(app.as_ref(), || project.load(&[]))
+    };
+    let (deleted, kept): (Vec<_>, Vec<_>) = claims
+        .iter()
+        .partition(|claim| arguments.reason_to_keep(claim, declared.as_ref()).is_none());
     if !deleted.is_empty() {
         let all = pod_lookup::list(&session, Some(namespace), ListParams::all()).await?;
-        deleted.iter().try_for_each(|claim| check_unused(claim.name(), &name, &all))?;
+        deleted
+            .iter()
+            .try_for_each(|claim| check_unused(claim.name(), &name, &all))?;
     }
 
     if arguments.dry_run {
         let mut plan = Plan::default();
         match &app {
             Some(app) => plan_app(&mut plan, app),
-            None => plan.warnings.push(format!("the namespace {namespace} has no app/{name}")),
+            None => plan
+                .warnings
+                .push(format!("the namespace {namespace} has no app/{name}")),
         }
         for claim in &claims {
-            plan_claim(&mut plan, claim, arguments.reason_to_keep(claim, declared.as_ref()));
+            plan_claim(
+                &mut plan,
+                claim,
+                arguments.reason_to_keep(claim, declared.as_ref()),
+            );
         }
         return arguments.plan_output.print(&plan);
     }
 
-    let target =
-        Target { client: session.client.clone(), name: name.clone(), namespace: namespace.to_owned() };
+    let target = Target {
+        client: session.client.clone(),
+        name: name.clone(),
+        namespace: namespace.to_owned(),
+    };
     if !arguments.yes
-        && let Some(warning) = other_project(project, &target, app.as_ref()).await.map_err(command_error)?
+        && let Some(warning) = other_project(project, &target, app.as_ref())
+            .await
+            .map_err(command_error)?
     {
         report!("warning: {warning}");
         confirm("Delete it anyway?", "nothing was deleted").await?;
@@ -111,14 +137,17 @@ pub async fn run(arguments: &DownArgs, project: &ProjectArgs, connection: &Globa
     }
     for claim in deleted {
         let target = ObjectRef::to(claim);
-        kubectl::delete::wait_until_deleted(&session, &target, Some(claim.uid()), Some(TIMEOUT)).await?;
+        kubectl::delete::wait_until_deleted(&session, &target, Some(claim.uid()), Some(TIMEOUT))
+            .await?;
         report!("persistentvolumeclaim/{} deleted", claim.name());
     }
     if arguments.volumes && kept.is_empty() {
         record::store_copy(&target, None).await;
     }
     for claim in kept {
-        let reason = arguments.reason_to_keep(claim, declared.as_ref()).unwrap_or_default();
+        let reason = arguments
+            .reason_to_keep(claim, declared.as_ref())
+            .unwrap_or_default();
         report!("persistentvolumeclaim/{} kept ({reason})", claim.name());
     }
     Ok(())
@@ -132,28 +161,45 @@ async fn other_project(
 ) -> anyhow::Result<Option<String>> {
     let options = project.options(None)?;
     // Error ignored: the command needs no valid Compose file.
-    let local = project.name.is_none().then(|| compose_model::load(&options, &Disk(&|_| ())).ok());
-    let Some(local) = local.flatten() else { return Ok(None) };
+    let local = project
+        .name
+        .is_none()
+        .then(|| compose_model::load(&options, &Disk(&|_| ())).ok());
+    let Some(local) = local.flatten() else {
+        return Ok(None);
+    };
 
     let last = Record::last(target, app).await?.origin;
-    Ok(last.and_then(|last| Origin::of_project(&local, &options).other_project(&last, &target.name)))
+    Ok(last
+        .and_then(|last| Origin::of_project(&local, &options).other_project(&last, &target.name)))
 }
 
 /// Adds the deletion of an App and its objects to a plan.
 fn plan_app(plan: &mut Plan, app: &App) {
     let own = Object::new("App", app.namespace(), app.name());
-    plan.steps.push(Step::new(Action::Delete, own.clone(), format!("delete {own}")));
+    plan.steps.push(Step::new(
+        Action::Delete,
+        own.clone(),
+        format!("delete {own}"),
+    ));
 
     // After a rollback, the cluster has objects that the spec lacks.
     let mut ids: BTreeSet<ObjectId> = app.spec.objects.iter().map(ObjectId::of).collect();
-    ids.extend(app.status.iter().flat_map(|status| &status.objects).cloned());
+    ids.extend(
+        app.status
+            .iter()
+            .flat_map(|status| &status.objects)
+            .cloned(),
+    );
 
     for id in ids.iter().filter(|id| !id.is_claim()) {
         let object = Object::new(&id.kind, app.namespace(), &id.name);
         if id.workload_kind().is_some() {
-            plan.interruptions.push(Impact::new(&object, "it is deleted"));
+            plan.interruptions
+                .push(Impact::new(&object, "it is deleted"));
         }
-        plan.steps.push(Step::new(Action::Delete, object, format!("delete {id}")));
+        plan.steps
+            .push(Step::new(Action::Delete, object, format!("delete {id}")));
     }
 }
 
@@ -164,7 +210,8 @@ fn plan_claim(plan: &mut Plan, claim: &PersistentVolumeClaim, reason_to_keep: Op
         let message = format!("keep {object} ({reason})");
         plan.steps.push(Step::new(Action::Keep, object, message));
     } else {
-        plan.data_loss.push(Impact::new(&object, "it is deleted with its data"));
+        plan.data_loss
+            .push(Impact::new(&object, "it is deleted with its data"));
         let message = format!("delete {object}");
         plan.steps.push(Step::new(Action::Delete, object, message));
     }
@@ -179,8 +226,8 @@ fn declared_claims(
         let ids = app.spec.objects.iter().map(ObjectId::of);
         return Some(ids.filter(ObjectId::is_claim).map(|id| id.name).collect());
     }
-    let project =
-        load().inspect_err(|error| report!("warning: the volumes of the project are unknown: {error:#}"));
+    let project = load()
+        .inspect_err(|error| report!("warning: the volumes of the project are unknown: {error:#}"));
     project.ok().as_ref().map(volume_claims)
 }
 
@@ -191,7 +238,11 @@ fn check_unused(claim: &str, app: &str, pods: &[Value]) -> Result<()> {
             .iter()
             .any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim)
     };
-    match pods.iter().filter(|pod| pod["metadata"]["labels"][APP_LABEL] != app).find(has_claim) {
+    match pods
+        .iter()
+        .filter(|pod| pod["metadata"]["labels"][APP_LABEL] != app)
+        .find(has_claim)
+    {
         None => Ok(()),
         Some(pod) => message(format!(
             "the pod {} uses the claim {claim}, and is not of this project; delete it, or leave out --volumes. \
@@ -202,10 +253,26 @@ fn check_unused(claim: &str, app: &str, pods: &[Value]) -> Result<()> {
 }
 
 /// Deletes an object, but no other one that has replaced it.
-async fn delete<K: TypedObject>(session: &CliSession, object: &K, propagation: Propagation) -> Result<()> {
-    let precondition = Precondition { uid: Some(object.uid().to_owned()), resource_version: None };
-    let options = DeleteOptions { precondition, propagation: Some(propagation), ..DeleteOptions::default() };
-    unless_missing(session.client.delete_object(&ObjectRef::to(object), &options).await)?;
+async fn delete<K: TypedObject>(
+    session: &CliSession,
+    object: &K,
+    propagation: Propagation,
+) -> Result<()> {
+    let precondition = Precondition {
+        uid: Some(object.uid().to_owned()),
+        resource_version: None,
+    };
+    let options = DeleteOptions {
+        precondition,
+        propagation: Some(propagation),
+        ..DeleteOptions::default()
+    };
+    unless_missing(
+        session
+            .client
+            .delete_object(&ObjectRef::to(object), &options)
+            .await,
+    )?;
     Ok(())
 }
 
@@ -225,16 +292,29 @@ async fn wait_for_app(session: &CliSession, arguments: &DownArgs, app: &App) -> 
             _ => {}
         }
         for pod in &pods {
-            grace_period =
-                grace_period.max(pod["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or(0));
-            let Some(seconds) = arguments.shorter_grace_period(pod) else { continue };
-            let options = DeleteOptions { grace_period_seconds: Some(seconds), ..DeleteOptions::default() };
-            unless_missing(session.client.delete_object(&pod_lookup::target(pod), &options).await)?;
+            grace_period = grace_period.max(
+                pod["spec"]["terminationGracePeriodSeconds"]
+                    .as_u64()
+                    .unwrap_or(0),
+            );
+            let Some(seconds) = arguments.shorter_grace_period(pod) else {
+                continue;
+            };
+            let options = DeleteOptions {
+                grace_period_seconds: Some(seconds),
+                ..DeleteOptions::default()
+            };
+            unless_missing(
+                session
+                    .client
+                    .delete_object(&pod_lookup::target(pod), &options)
+                    .await,
+            )?;
         }
         if start.elapsed() > TIMEOUT.saturating_add(Duration::from_secs(grace_period)) {
-            let left = pods
-                .first()
-                .map_or(format!("app/{name}"), |pod| format!("pod/{}", text_at(pod, "/metadata/name")));
+            let left = pods.first().map_or(format!("app/{name}"), |pod| {
+                format!("pod/{}", text_at(pod, "/metadata/name"))
+            });
             return message(format!(
                 "{left} still exists, and no volume was deleted; for the cause, run: orlop why {left} -n {namespace}"
             ));
@@ -255,8 +335,9 @@ impl DownArgs {
         if claim.annotation(FILLED_FROM).is_some() {
             Some("it has the data of a mounted directory; `orlop delete pvc` deletes it")
         } else if claim.label(ANONYMOUS_LABEL).is_some() {
-            (!self.volumes)
-                .then_some("it has anonymous volumes, which the next deployment uses; --volumes deletes it")
+            (!self.volumes).then_some(
+                "it has anonymous volumes, which the next deployment uses; --volumes deletes it",
+            )
         } else if declared.is_none() {
             Some(
                 "no App or Compose file declares it; `orlop delete pvc` deletes it, or --volumes with the project's --file",
@@ -290,8 +371,13 @@ mod tests {
     #[test]
     fn only_named_volumes_are_deleted_and_only_on_request() {
         let entry = |name: &str| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}});
-        let app =
-            App::new("shop", AppSpec { objects: vec![entry("db"), entry("data")], ..AppSpec::default() });
+        let app = App::new(
+            "shop",
+            AppSpec {
+                objects: vec![entry("db"), entry("data")],
+                ..AppSpec::default()
+            },
+        );
         let mut directory = entry("data");
         directory["metadata"]["annotations"][FILLED_FROM] = json!("nothing");
         let claims: [PersistentVolumeClaim; 3] =
@@ -306,25 +392,37 @@ mod tests {
                 ..Options::default()
             };
             let declared = declared_claims(app, || Ok(compose_model::load(&options, &files)?));
-            claims
-                .each_ref()
-                .map(|it| parse::<DownArgs>(line).reason_to_keep(it, declared.as_ref()).is_none())
+            claims.each_ref().map(|it| {
+                parse::<DownArgs>(line)
+                    .reason_to_keep(it, declared.as_ref())
+                    .is_none()
+            })
         };
         let file = "{services: {a: {image: a, volumes: ['DB:/a', 'old:/b']}}, volumes: {DB: {}, old: {external: true}}}";
-        assert_eq!(deleted("--remove-orphans", Some(&app), Some(file)), [false; 3]);
+        assert_eq!(
+            deleted("--remove-orphans", Some(&app), Some(file)),
+            [false; 3]
+        );
         assert_eq!(deleted("", None, Some(file)), [false; 3]);
         assert_eq!(deleted("--volumes", Some(&app), None), [true, false, false]);
         assert_eq!(deleted("-v", None, Some(file)), [true, false, false]);
         assert_eq!(deleted("-v", None, None), [false; 3]);
-        assert!(try_parse::<DownArgs>("web").is_err(), "the name of a service must not delete all of them");
+        assert!(
+            try_parse::<DownArgs>("web").is_err(),
+            "the name of a service must not delete all of them"
+        );
     }
 
     #[test]
     fn anonymous_volumes_are_deleted_on_request_also_without_their_service() {
-        let claim = json!({"metadata": {"name": "anonymous-old-2", "labels": {ANONYMOUS_LABEL: "old"}}});
+        let claim =
+            json!({"metadata": {"name": "anonymous-old-2", "labels": {ANONYMOUS_LABEL: "old"}}});
         let claim: PersistentVolumeClaim = serde_json::from_value(claim).unwrap();
-        let is_deleted =
-            |line| parse::<DownArgs>(line).reason_to_keep(&claim, Some(&BTreeSet::new())).is_none();
+        let is_deleted = |line| {
+            parse::<DownArgs>(line)
+                .reason_to_keep(&claim, Some(&BTreeSet::new()))
+                .is_none()
+        };
         assert_eq!(["", "--volumes"].map(is_deleted), [false, true]);
     }
 
@@ -335,15 +433,28 @@ mod tests {
             json!({"apiVersion": version, "kind": kind, "metadata": metadata})
         };
         let claim = |name| entry("v1", "PersistentVolumeClaim", name);
-        let objects = [claim("db"), entry("v1", "Service", "web"), entry("apps/v1", "Deployment", "web")];
+        let objects = [
+            claim("db"),
+            entry("v1", "Service", "web"),
+            entry("apps/v1", "Deployment", "web"),
+        ];
         let mut app = entry("orlop.dev/v1", "App", "shop");
         app["spec"] = json!({"objects": objects});
-        app["status"] = json!({"objects": [{"group": "apps", "kind": "Deployment", "name": "api"}]});
+        app["status"] =
+            json!({"objects": [{"group": "apps", "kind": "Deployment", "name": "api"}]});
 
         let mut plan = Plan::default();
         plan_app(&mut plan, &serde_json::from_value(app).unwrap());
-        plan_claim(&mut plan, &serde_json::from_value(claim("db")).unwrap(), None);
-        plan_claim(&mut plan, &serde_json::from_value(claim("files")).unwrap(), Some("it is mounted"));
+        plan_claim(
+            &mut plan,
+            &serde_json::from_value(claim("db")).unwrap(),
+            None,
+        );
+        plan_claim(
+            &mut plan,
+            &serde_json::from_value(claim("files")).unwrap(),
+            Some("it is mounted"),
+        );
 
         let expected = [
             "delete App/shop",
@@ -357,21 +468,31 @@ mod tests {
             "data loss: PersistentVolumeClaim/db in namespace prod: it is deleted with its data",
         ];
         assert_eq!(plan.lines(), expected);
-        assert!(parse::<DownArgs>("--dry-run -o json").dry_run && try_parse::<DownArgs>("-o json").is_err());
+        assert!(
+            parse::<DownArgs>("--dry-run -o json").dry_run
+                && try_parse::<DownArgs>("-o json").is_err()
+        );
     }
 
     #[test]
     fn claim_of_a_foreign_pod_is_refused() {
         let volumes = json!([{"persistentVolumeClaim": {"claimName": "db"}}]);
-        let pods = [json!({"metadata": {"labels": {APP_LABEL: "blog"}}, "spec": {"volumes": volumes}})];
+        let pods =
+            [json!({"metadata": {"labels": {APP_LABEL: "blog"}}, "spec": {"volumes": volumes}})];
         assert!(check_unused("db", "shop", &pods).is_err());
-        assert!(check_unused("db", "blog", &pods).is_ok() && check_unused("cache", "shop", &pods).is_ok());
+        assert!(
+            check_unused("db", "blog", &pods).is_ok()
+                && check_unused("cache", "shop", &pods).is_ok()
+        );
     }
 
     #[test]
     fn timeout_shortens_grace_periods() {
         let pod = json!({"metadata": {"deletionGracePeriodSeconds": 10}});
         let seconds = |line| parse::<DownArgs>(line).shorter_grace_period(&pod);
-        assert_eq!(["", "--timeout 0", "-t 3", "-t 10"].map(seconds), [None, Some(1), Some(3), None]);
+        assert_eq!(
+            ["", "--timeout 0", "-t 3", "-t 10"].map(seconds),
+            [None, Some(1), Some(3), None]
+        );
     }
 }

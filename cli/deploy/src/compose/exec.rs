@@ -25,7 +25,11 @@ const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 ]))]
 pub struct ExecArgs {
     /// Service, and the command with its arguments
-    #[arg(value_name = "SERVICE COMMAND", required = true, trailing_var_arg = true)]
+    #[arg(
+        value_name = "SERVICE COMMAND",
+        required = true,
+        trailing_var_arg = true
+    )]
     words: Vec<String>,
     /// Variable for the command; can be repeated
     #[arg(short, long, value_name = "NAME[=VALUE]")]
@@ -44,7 +48,11 @@ pub struct ExecArgs {
 }
 
 /// Runs `compose exec`. The exit status is that of the command.
-pub async fn run(arguments: &ExecArgs, project: &ProjectArgs, connection: &GlobalArgs) -> Result<()> {
+pub async fn run(
+    arguments: &ExecArgs,
+    project: &ProjectArgs,
+    connection: &GlobalArgs,
+) -> Result<()> {
     let service = service_and_command(&arguments.words).0;
     let command = arguments.command()?;
     let deployed = Deployed::open(project, connection).await?;
@@ -53,7 +61,12 @@ pub async fn run(arguments: &ExecArgs, project: &ProjectArgs, connection: &Globa
 
     let stdin = arguments.terminal.interactive;
     let tty = arguments.terminal.has_tty();
-    let streams = StreamArgs { container: Some(container.to_owned()), stdin, tty, quiet: true };
+    let streams = StreamArgs {
+        container: Some(container.to_owned()),
+        stdin,
+        tty,
+        quiet: true,
+    };
     match exec::execute(&deployed.session, pod, &streams, &command).await {
         Err(error) if error.to_string().contains(ExecOptions::PROGRAM) => message(format!(
             "--user, --workdir and --env need a container that this release of Orlop has started; replace it with: \
@@ -80,25 +93,29 @@ pub(super) fn replicas<'a>(
             "the service {service} has no running container; start one with `orlop compose run`, or see `{}`",
             deployed.why()
         )),
-        count if count < usize::from(first) => {
-            message(format!("the service {service} has only {count} running containers; lower --index"))
-        }
+        count if count < usize::from(first) => message(format!(
+            "the service {service} has only {count} running containers; lower --index"
+        )),
         _ => Ok(running.split_off(usize::from(first).saturating_sub(1))),
     }
 }
 
 /// Returns the pods in which the container of a service runs, each with the name of the container.
 fn running<'a>(pods: &'a [Value], service: &str) -> Vec<(&'a Value, &'a str)> {
-    let replicas =
-        pods.iter().filter(|pod| !is_one_off(pod) && pod["metadata"]["deletionTimestamp"].is_null());
-    let containers = replicas.filter_map(|pod| Some((pod, text_at(container_of(pod, service)?, "/name"))));
+    let replicas = pods
+        .iter()
+        .filter(|pod| !is_one_off(pod) && pod["metadata"]["deletionTimestamp"].is_null());
+    let containers =
+        replicas.filter_map(|pod| Some((pod, text_at(container_of(pod, service)?, "/name"))));
     let mut running: Vec<_> = containers
         .filter(|(pod, name)| container_status(pod, name)["state"]["running"].is_object())
         .collect();
 
     // A replica of a StatefulSet has its own volumes, so it must keep its number when its pod is replaced.
     running.sort_by_key(|(pod, _)| {
-        pod["metadata"]["labels"][POD_INDEX].as_str().map(|index| (index.len(), index))
+        pod["metadata"]["labels"][POD_INDEX]
+            .as_str()
+            .map(|index| (index.len(), index))
     });
     running
 }
@@ -110,13 +127,21 @@ impl ExecArgs {
     fn command(&self) -> Result<Vec<String>> {
         let (service, command) = service_and_command(&self.words);
         if command.is_empty() {
-            return message(format!("a command is missing, as in: orlop compose exec {service} sh"));
+            return message(format!(
+                "a command is missing, as in: orlop compose exec {service} sh"
+            ));
         }
         let variables = variables(&self.env, |name| std::env::var(name).ok())?;
         let options = ExecOptions {
             user: self.user.clone().filter(|user| !user.is_empty()),
-            workdir: self.workdir.clone().filter(|directory| !directory.is_empty()),
-            env: variables.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
+            workdir: self
+                .workdir
+                .clone()
+                .filter(|directory| !directory.is_empty()),
+            env: variables
+                .into_iter()
+                .map(|(name, value)| (name.to_owned(), value))
+                .collect(),
         };
         Ok([options.to_words().as_slice(), command].concat())
     }
@@ -131,7 +156,9 @@ mod tests {
     use crate::test_arguments::parse;
 
     fn command(line: &str) -> String {
-        parse::<ExecArgs>(line).command().map_or_else(|error| error.to_string(), |words| words.join(" "))
+        parse::<ExecArgs>(line)
+            .command()
+            .map_or_else(|error| error.to_string(), |words| words.join(" "))
     }
 
     #[test]
@@ -143,10 +170,14 @@ mod tests {
 
     #[test]
     fn flags_become_options_of_the_process() {
-        let words =
-            parse::<ExecArgs>("--env A=1 --workdir /tmp --user root --index 2 web id").command().unwrap();
+        let words = parse::<ExecArgs>("--env A=1 --workdir /tmp --user root --index 2 web id")
+            .command()
+            .unwrap();
         let (options, rest) = ExecOptions::split(&words).unwrap();
-        assert_eq!(json!(options), json!({"user": "root", "workdir": "/tmp", "env": {"A": "1"}}));
+        assert_eq!(
+            json!(options),
+            json!({"user": "root", "workdir": "/tmp", "env": {"A": "1"}})
+        );
         assert_eq!(rest, ["id"]);
     }
 
@@ -159,14 +190,19 @@ mod tests {
         };
         let pods = [
             pod(json!({"labels": {ONE_OFF_LABEL: "my_web"}}), "running"),
-            pod(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}), "running"),
+            pod(
+                json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}),
+                "running",
+            ),
             pod(json!({}), "waiting"),
             pod(json!({"name": "a"}), "running"),
             pod(json!({"name": "d", "labels": {POD_INDEX: "10"}}), "running"),
             pod(json!({"name": "c", "labels": {POD_INDEX: "2"}}), "running"),
             pod(json!({"name": "b"}), "running"),
         ];
-        let names = running(&pods, "my_web").into_iter().map(|(pod, _)| text_at(pod, "/metadata/name"));
+        let names = running(&pods, "my_web")
+            .into_iter()
+            .map(|(pod, _)| text_at(pod, "/metadata/name"));
         assert_eq!(Vec::from_iter(names), ["a", "b", "c", "d"]);
     }
 }

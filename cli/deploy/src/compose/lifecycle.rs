@@ -53,18 +53,31 @@ pub async fn run(
     project: &ProjectArgs,
     connection: &GlobalArgs,
 ) -> Result<()> {
-    let LifecycleArgs { services, no_deps, stop, .. } = arguments;
+    let LifecycleArgs {
+        services,
+        no_deps,
+        stop,
+        ..
+    } = arguments;
     stop.warn();
     let command = format!("{operation:?}").to_lowercase();
     let mut flags = RolloutArgs::defaults()?;
     flags.wait = Wait::Ready;
     flags.consent.yes = arguments.yes;
-    flags.message = Some(format!("orlop compose {command} {}", services.join(" ")).trim_end().to_owned());
+    flags.message = Some(
+        format!("orlop compose {command} {}", services.join(" "))
+            .trim_end()
+            .to_owned(),
+    );
 
     let watcher = Watcher::disabled();
     let (session, name) = project.open(connection).await?;
     let confirmed = RefCell::default();
-    let review = Review { cluster: session.cluster(), origin_change: None, confirmed: &confirmed };
+    let review = Review {
+        cluster: session.cluster(),
+        origin_change: None,
+        confirmed: &confirmed,
+    };
     let mut deployment = Deployment::open(&session, name, &flags, &watcher).await?;
     deployment.review = Some(review);
     let Deployment { target, state, .. } = &deployment;
@@ -76,8 +89,19 @@ pub async fn run(
     })?;
 
     let now = Timestamp::now().to_string();
-    let spec = compose_core::operate(app, state.known_running()?, operation, services, !no_deps, &now)?;
-    let draft = Draft { spec, secrets: Vec::new(), pending: Vec::new() };
+    let spec = compose_core::operate(
+        app,
+        state.known_running()?,
+        operation,
+        services,
+        !no_deps,
+        &now,
+    )?;
+    let draft = Draft {
+        spec,
+        secrets: Vec::new(),
+        pending: Vec::new(),
+    };
     let change = review::before_write(&mut deployment, &draft).await?;
     let written = revision::write(&deployment, &change, &[]).await?;
 
@@ -96,42 +120,71 @@ async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App
     let grace_period = |workload: &Workload<'_>| {
         workload.entry["spec"]["template"]["spec"]["terminationGracePeriodSeconds"].as_u64()
     };
-    let limit = TIMEOUT
-        .saturating_add(Duration::from_secs(stopped.iter().filter_map(grace_period).max().unwrap_or(0)));
-    let cron_jobs = written.spec.objects.iter().filter(|it| is_stopped(it) && ObjectId::of(it).is_cron_job());
-    let cron_jobs: Vec<&str> = cron_jobs.map(|entry| text(&entry["metadata"]["name"])).collect();
+    let limit = TIMEOUT.saturating_add(Duration::from_secs(
+        stopped.iter().filter_map(grace_period).max().unwrap_or(0),
+    ));
+    let cron_jobs = written
+        .spec
+        .objects
+        .iter()
+        .filter(|it| is_stopped(it) && ObjectId::of(it).is_cron_job());
+    let cron_jobs: Vec<&str> = cron_jobs
+        .map(|entry| text(&entry["metadata"]["name"]))
+        .collect();
     let start = Instant::now();
     let argument = target.argument();
 
     loop {
-        let app = target.app().await?.filter(|app| app.metadata.generation == written.metadata.generation);
-        let app = app
-            .with_context(|| format!("the App was changed again; see `orlop rollout history {argument}`"))?;
-        let status =
-            app.status.filter(|status| Some(status.observed_generation) >= written.metadata.generation);
+        let app = target
+            .app()
+            .await?
+            .filter(|app| app.metadata.generation == written.metadata.generation);
+        let app = app.with_context(|| {
+            format!("the App was changed again; see `orlop rollout history {argument}`")
+        })?;
+        let status = app
+            .status
+            .filter(|status| Some(status.observed_generation) >= written.metadata.generation);
         let pods = pods(session, &target.name).await?;
 
         let is_applied = |workload: &Workload<'_>| {
-            status.iter().flat_map(|status| &status.workloads).any(|it| {
-                it.service == workload.service
-                    && matches!(it.state, WorkloadState::Ready | WorkloadState::Completed)
-            })
+            status
+                .iter()
+                .flat_map(|status| &status.workloads)
+                .any(|it| {
+                    it.service == workload.service
+                        && matches!(it.state, WorkloadState::Ready | WorkloadState::Completed)
+                })
         };
-        let remaining = stopped.iter().find(|&it| !is_applied(it) || pods.iter().any(|pod| runs(pod, it)));
+        let remaining = stopped
+            .iter()
+            .find(|&it| !is_applied(it) || pods.iter().any(|pod| runs(pod, it)));
         let mut remaining = remaining.map(|it| it.service);
         for &name in &cron_jobs {
-            let found = target.client.get_opt::<CronJob>(Some(&target.namespace), name).await?;
-            remaining = remaining.or(found.filter(|it| it.spec.suspend != Some(true)).map(|_| name));
+            let found = target
+                .client
+                .get_opt::<CronJob>(Some(&target.namespace), name)
+                .await?;
+            remaining = remaining.or(found
+                .filter(|it| it.spec.suspend != Some(true))
+                .map(|_| name));
         }
 
         let Some(remaining) = remaining else { break };
-        ensure!(start.elapsed() < limit, "{remaining} has not stopped yet; see `orlop why {argument}`");
+        ensure!(
+            start.elapsed() < limit,
+            "{remaining} has not stopped yet; see `orlop why {argument}`"
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    stopped.iter().for_each(|workload| print_result(&format!("{} is stopped", workload.service)));
+    stopped
+        .iter()
+        .for_each(|workload| print_result(&format!("{} is stopped", workload.service)));
     for name in cron_jobs {
-        print_result(&format!("{name} starts no more runs; one that has begun goes on"));
+        print_result(&format!(
+            "{name} starts no more runs; one that has begun goes on"
+        ));
     }
     Ok(())
 }
@@ -139,7 +192,9 @@ async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App
 /// Returns whether a pod belongs to a workload, and has not ended.
 fn runs(pod: &Value, workload: &Workload<'_>) -> bool {
     let spec = &workload.entry["spec"];
-    let labels = spec.pointer("/selector/matchLabels").unwrap_or(&spec["template"]["metadata"]["labels"]);
+    let labels = spec
+        .pointer("/selector/matchLabels")
+        .unwrap_or(&spec["template"]["metadata"]["labels"]);
     let metadata = &pod["metadata"];
     text(&metadata["name"]).starts_with(&format!("{}-", workload.id.name))
         && entries(labels).all(|(name, value)| metadata["labels"][name] == *value)
@@ -159,12 +214,18 @@ mod tests {
         let selector = json!({"matchLabels": {"service": "db"}});
         let entry = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "db"},
             "spec": {"selector": selector}});
-        let spec = AppSpec { objects: vec![entry], ..AppSpec::default() };
+        let spec = AppSpec {
+            objects: vec![entry],
+            ..AppSpec::default()
+        };
         let workloads = spec.workloads().unwrap();
         let check = |service: &str, phase: &str| {
             let metadata = json!({"name": format!("{service}-1"), "labels": {"service": service},
                 "deletionTimestamp": "2026-01-01T00:00:00Z"});
-            runs(&json!({"metadata": metadata, "status": {"phase": phase}}), &workloads[0])
+            runs(
+                &json!({"metadata": metadata, "status": {"phase": phase}}),
+                &workloads[0],
+            )
         };
 
         assert!(check("db", "Running"));

@@ -57,17 +57,26 @@ fn parse_tail(text: &str) -> Result<i64, &'static str> {
     if text == "all" {
         return Ok(-1);
     }
-    text.parse().map_err(|_| "expected a number or `all`; for a namespace, write --namespace")
+    text.parse()
+        .map_err(|_| "expected a number or `all`; for a namespace, write --namespace")
 }
 
 /// Runs `compose logs`.
-pub async fn run(arguments: &LogsArgs, project: &ProjectArgs, connection: &GlobalArgs) -> Result<()> {
+pub async fn run(
+    arguments: &LogsArgs,
+    project: &ProjectArgs,
+    connection: &GlobalArgs,
+) -> Result<()> {
     let deployed = match Deployed::open(project, connection).await {
         // The nodes still have the logs after `compose down`.
         Err(missing @ Error::Message(_)) if !arguments.follow => {
             let (session, name) = project.open(connection).await?;
             let labels = format!("{APP_LABEL}={name},!{ONE_OFF_LABEL}");
-            let containers = arguments.services.iter().map(|service| object_name(service)).collect();
+            let containers = arguments
+                .services
+                .iter()
+                .map(|service| object_name(service))
+                .collect();
             let count = arguments.print(&session, labels, containers).await?;
             return if count == 0 { Err(missing) } else { Ok(()) };
         }
@@ -76,8 +85,16 @@ pub async fn run(arguments: &LogsArgs, project: &ProjectArgs, connection: &Globa
 
     let labels = arguments.selector(deployed.app.name(), &deployed.spec)?;
     let containers = arguments.containers(&deployed.spec);
-    if arguments.print(&deployed.session, labels, containers).await? == 0 && arguments.tail != 0 {
-        report!("No lines found. If a service has not started, see `{}`.", deployed.why());
+    if arguments
+        .print(&deployed.session, labels, containers)
+        .await?
+        == 0
+        && arguments.tail != 0
+    {
+        report!(
+            "No lines found. If a service has not started, see `{}`.",
+            deployed.why()
+        );
     }
     Ok(())
 }
@@ -86,10 +103,20 @@ pub async fn run(arguments: &LogsArgs, project: &ProjectArgs, connection: &Globa
 
 impl LogsArgs {
     /// Prints the lines that the flags select, and returns their number.
-    async fn print(&self, session: &CliSession, labels: String, containers: Vec<String>) -> Result<usize> {
+    async fn print(
+        &self,
+        session: &CliSession,
+        labels: String,
+        containers: Vec<String>,
+    ) -> Result<usize> {
         let tail = u64::try_from(self.tail).ok();
         let search = Search {
-            pods: Selection { labels, tail, ignores_errors: true, ..Selection::default() },
+            pods: Selection {
+                labels,
+                tail,
+                ignores_errors: true,
+                ..Selection::default()
+            },
             containers,
             since: self.since,
             until: self.until,
@@ -99,31 +126,58 @@ impl LogsArgs {
 
         let allows_color = pod_set::allows_color();
         let prefix = |pod: &str, container: &str| self.prefix(pod, container, allows_color);
-        search.print(session, self.timestamps, &prefix).await?.map_or_else(|| message(UNSUPPORTED), Ok)
+        search
+            .print(session, self.timestamps, &prefix)
+            .await?
+            .map_or_else(|| message(UNSUPPORTED), Ok)
     }
 
     /// Returns the containers of the named services; none if no service is named.
     fn containers(&self, spec: &AppSpec) -> Vec<String> {
-        let names = templates(spec).flat_map(pod_lookup::containers).map(|(name, _)| name.to_owned());
-        names.filter(|name| self.services.iter().any(|service| belongs_to(name, service))).collect()
+        let names = templates(spec)
+            .flat_map(pod_lookup::containers)
+            .map(|(name, _)| name.to_owned());
+        names
+            .filter(|name| {
+                self.services
+                    .iter()
+                    .any(|service| belongs_to(name, service))
+            })
+            .collect()
     }
 
     /// Returns the label selector of the pods that have the services. Fails if one of them is not deployed.
     fn selector(&self, app: &str, spec: &AppSpec) -> Result<String> {
-        let templates: Vec<_> =
-            self.services.iter().map(|it| template_of(spec, it)).collect::<Result<_>>()?;
-        let labels = templates.iter().map(|template| template["metadata"]["labels"][SERVICE_LABEL].as_str());
-        let labels = labels.collect::<Option<Vec<_>>>().filter(|labels| !labels.is_empty());
+        let templates: Vec<_> = self
+            .services
+            .iter()
+            .map(|it| template_of(spec, it))
+            .collect::<Result<_>>()?;
+        let labels = templates
+            .iter()
+            .map(|template| template["metadata"]["labels"][SERVICE_LABEL].as_str());
+        let labels = labels
+            .collect::<Option<Vec<_>>>()
+            .filter(|labels| !labels.is_empty());
         let services = labels.map(|labels| format!(",{SERVICE_LABEL} in ({})", labels.join(",")));
-        Ok(format!("{APP_LABEL}={app},!{ONE_OFF_LABEL}{}", services.unwrap_or_default()))
+        Ok(format!(
+            "{APP_LABEL}={app},!{ONE_OFF_LABEL}{}",
+            services.unwrap_or_default()
+        ))
     }
 
     fn prefix(&self, pod: &str, container: &str, allows_color: bool) -> String {
         if self.no_log_prefix {
             return String::new();
         }
-        let is_main = pod.strip_prefix(container).is_some_and(|rest| rest.starts_with('-'));
-        let name = if is_main { pod.to_owned() } else { format!("{pod}/{container}") };
+        let is_main = pod
+            .strip_prefix(container)
+            .is_some_and(|rest| rest.starts_with('-'));
+        let name = if is_main {
+            pod.to_owned()
+        } else {
+            format!("{pod}/{container}")
+        };
         let name = kubectl::terminal_text::escape(&name);
         if self.no_color || !allows_color {
             return format!("{name} | ");
@@ -167,10 +221,15 @@ mod tests {
             "metadata": {"labels": {SERVICE_LABEL: "vpn"}},
             "spec": {"containers": [{"name": "vpn"}, {"name": "web"}]},
         });
-        let entry = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": template}});
-        let spec = AppSpec { objects: vec![entry], ..AppSpec::default() };
+        let entry =
+            json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": template}});
+        let spec = AppSpec {
+            objects: vec![entry],
+            ..AppSpec::default()
+        };
         let arguments = parse::<LogsArgs>("--follow web");
-        let expected = "app.orlop.dev/name=shop,!app.orlop.dev/one-off,app.orlop.dev/service in (vpn)";
+        let expected =
+            "app.orlop.dev/name=shop,!app.orlop.dev/one-off,app.orlop.dev/service in (vpn)";
         assert_eq!(arguments.selector("shop", &spec).unwrap(), expected);
         assert_eq!(arguments.containers(&spec), ["web"]);
         assert!(parse::<LogsArgs>("db").selector("shop", &spec).is_err());

@@ -31,14 +31,21 @@ pub struct LsArgs {
 /// Runs `compose ls`.
 pub async fn run(arguments: &LsArgs, connection: &GlobalArgs) -> Result<()> {
     let session = CliSession::open(connection, FIELD_MANAGER).await?;
-    let namespace = session.namespace_given.then_some(session.namespace.as_str());
-    let apps = session.client.list::<App>(namespace, &ListParams::all()).await;
+    let namespace = session
+        .namespace_given
+        .then_some(session.namespace.as_str());
+    let apps = session
+        .client
+        .list::<App>(namespace, &ListParams::all())
+        .await;
     let apps = apps.map_err(|error| session.connection_error(error.into()))?;
     Ok(std::io::stdout().write_all(render(arguments, &apps.items).as_bytes())?)
 }
 
 fn state(app: &App, workload: &WorkloadStatus) -> &'static str {
-    let entry = app.spec.entry(&ObjectId::new("apps", &workload.kind, &workload.name));
+    let entry = app
+        .spec
+        .entry(&ObjectId::new("apps", &workload.kind, &workload.name));
     match workload.state {
         WorkloadState::Ready if !entry.is_some_and(is_stopped) => "running",
         WorkloadState::Ready | WorkloadState::Completed => "exited",
@@ -55,8 +62,10 @@ fn render(arguments: &LsArgs, apps: &[App]) -> String {
             *counts.entry(state(app, workload)).or_default() += 1;
         }
         if arguments.all || !counts.keys().eq([&"exited"]) {
-            let states: Vec<String> =
-                counts.iter().map(|(state, count)| format!("{state}({count})")).collect();
+            let states: Vec<String> = counts
+                .iter()
+                .map(|(state, count)| format!("{state}({count})"))
+                .collect();
             rows.push((app.name(), states.join(", "), app.namespace()));
         }
     }
@@ -72,7 +81,10 @@ fn render(arguments: &LsArgs, apps: &[App]) -> String {
         let lines: String = rows
             .map(|(name, status, namespace)| [name, "\t", &status, "\t", namespace, "\n"].concat())
             .collect();
-        tabwriter::align(&format!("NAME\tSTATUS\tNAMESPACE\n{lines}"), tabwriter::TABLE)
+        tabwriter::align(
+            &format!("NAME\tSTATUS\tNAMESPACE\n{lines}"),
+            tabwriter::TABLE,
+        )
     }
 }
 
@@ -87,7 +99,10 @@ mod tests {
     fn project_that_has_stopped_needs_all() {
         let output = |line: &str, states: &[&str]| {
             let workloads: Value = states.iter().map(|state| json!({"state": state})).collect();
-            render(&parse(line), &[app(&AppSpec::default(), json!({"workloads": workloads}))])
+            render(
+                &parse(line),
+                &[app(&AppSpec::default(), json!({"workloads": workloads}))],
+            )
         };
 
         assert!(output("", &["Ready", "Completed", "Ready"]).contains("exited(1), running(2)"));

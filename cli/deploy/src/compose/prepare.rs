@@ -60,7 +60,11 @@ pub async fn run(
         flags.progress = ProgressMode::Quiet;
     }
 
-    let files = ProjectArgs { enabled: arguments.services.clone(), ..project.clone() }.options(None)?;
+    let files = ProjectArgs {
+        enabled: arguments.services.clone(),
+        ..project.clone()
+    }
+    .options(None)?;
     let watcher = Watcher::disabled().with_named(project.named_files());
     let (session, name) = project.open(connection).await?;
     let mut deployment = Deployment::open(&session, name, &flags, &watcher).await?;
@@ -68,7 +72,8 @@ pub async fn run(
     let mut record = deployment.record.clone();
 
     let options = deployment.options()?;
-    let mut required = compose_core::requirements(&loaded, &options).map_err(from_compose::refusal)?;
+    let mut required =
+        compose_core::requirements(&loaded, &options).map_err(from_compose::refusal)?;
     Selected::new(&loaded, &arguments.services, false).restrict(&loaded, &mut required);
     required.builds.retain(|_| build.is_some());
     required.images.retain(|_, _| build.is_none());
@@ -77,18 +82,27 @@ pub async fn run(
     if build.is_some() {
         access::confirm(&mut deployment, &[]).await?;
     }
-    let builds = required.builds.iter().map(|wanted| from_compose::build(&deployment, &loaded, wanted));
+    let builds = required
+        .builds
+        .iter()
+        .map(|wanted| from_compose::build(&deployment, &loaded, wanted));
     let builds = try_join_all(builds).await?;
     if build.is_some() {
         access::confirm(&mut deployment, &[]).await?;
     }
     let images = Images::find(&deployment, builds, &required.images).await?;
     let stored = images.store(&mut deployment).await?;
-    stored.values().for_each(|image| progress(&flags, &image.reference));
+    stored
+        .values()
+        .for_each(|image| progress(&flags, &image.reference));
 
     // A deployment finds a build by its tag. Without an App, it resolves the other images anyway.
     if build.is_none() && deployment.state.app.is_some() {
-        record.pulled.extend(stored.into_iter().map(|(reference, image)| (reference, image.reference)));
+        record.pulled.extend(
+            stored
+                .into_iter()
+                .map(|(reference, image)| (reference, image.reference)),
+        );
         deployment.record = record;
         revision::write(&deployment, &Change::None, &[]).await?;
     }

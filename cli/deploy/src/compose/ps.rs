@@ -20,7 +20,9 @@ use kubectl::{pod_lookup, tabwriter};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::deployed::{Deployed, belongs_to, container_of, is_one_off, service_of, template_of, templates};
+use super::deployed::{
+    Deployed, belongs_to, container_of, is_one_off, service_of, template_of, templates,
+};
 use crate::project::ProjectArgs;
 
 /// List the containers of the services
@@ -86,33 +88,66 @@ pub async fn run(arguments: &PsArgs, project: &ProjectArgs, connection: &GlobalA
     let session = &deployed.session;
     let pods = deployed.pods().await?;
     let params = ListParams::all().labels(format!("{APP_LABEL}={}", deployed.app.name()));
-    let list =
-        session.client.list_page(&RestMapping::of::<Deployment>(), Some(&session.namespace), &params).await?;
-    let rows = rows(&deployed.spec, &pods, items(&list["items"]), Timestamp::now());
+    let list = session
+        .client
+        .list_page(
+            &RestMapping::of::<Deployment>(),
+            Some(&session.namespace),
+            &params,
+        )
+        .await?;
+    let rows = rows(
+        &deployed.spec,
+        &pods,
+        items(&list["items"]),
+        Timestamp::now(),
+    );
     Ok(std::io::stdout().write_all(arguments.render(rows).as_bytes())?)
 }
 
 /// Returns a row for each container, and for each service that should have one.
-fn rows<'a>(spec: &'a AppSpec, pods: &'a [Value], deployments: &[Value], now: Timestamp) -> Vec<Row<'a>> {
+fn rows<'a>(
+    spec: &'a AppSpec,
+    pods: &'a [Value],
+    deployments: &[Value],
+    now: Timestamp,
+) -> Vec<Row<'a>> {
     let mut rows = Vec::new();
     for pod in pods {
-        rows.extend(items(&pod["spec"]["containers"]).iter().map(|container| row(spec, pod, container, now)));
+        rows.extend(
+            items(&pod["spec"]["containers"])
+                .iter()
+                .map(|container| row(spec, pod, container, now)),
+        );
     }
     for template in templates(spec) {
         for container in items(&template["spec"]["containers"]) {
             let name = text_at(container, "/name");
             let has_container = |pod: &Value| container_of(pod, name).is_some();
-            let is_replica = |pod: &Value| !is_one_off(pod) && !is_terminal(pod) && has_container(pod);
-            let deployment = deployments.iter().find(|it| has_container(&it["spec"]["template"]));
-            let is_job =
-                |entry: &Value| ObjectId::of(entry).is_job() && has_container(&entry["spec"]["template"]);
+            let is_replica =
+                |pod: &Value| !is_one_off(pod) && !is_terminal(pod) && has_container(pod);
+            let deployment = deployments
+                .iter()
+                .find(|it| has_container(&it["spec"]["template"]));
+            let is_job = |entry: &Value| {
+                ObjectId::of(entry).is_job() && has_container(&entry["spec"]["template"])
+            };
             let replicas = deployment.and_then(|it| it["spec"]["replicas"].as_i64());
-            let record = deployment.and_then(|it| it["metadata"]["annotations"][SCALED_TO_ZERO].as_str());
-            let stops = |entry: &Value| is_stopped(entry) && has_container(&entry["spec"]["template"]);
-            let has_row = pods.iter().any(|pod| !is_one_off(pod) && has_container(pod));
+            let record =
+                deployment.and_then(|it| it["metadata"]["annotations"][SCALED_TO_ZERO].as_str());
+            let stops =
+                |entry: &Value| is_stopped(entry) && has_container(&entry["spec"]["template"]);
+            let has_row = pods
+                .iter()
+                .any(|pod| !is_one_off(pod) && has_container(pod));
             let is_own = |entry: &&Value| has_container(&template_owner(entry)["spec"]["template"]);
-            let cron_job = spec.objects.iter().filter(is_own).find(|it| ObjectId::of(it).is_cron_job());
-            let scheduled = cron_job.map(|it| format!("Scheduled ({})", text_at(it, "/spec/schedule")));
+            let cron_job = spec
+                .objects
+                .iter()
+                .filter(is_own)
+                .find(|it| ObjectId::of(it).is_cron_job());
+            let scheduled =
+                cron_job.map(|it| format!("Scheduled ({})", text_at(it, "/spec/schedule")));
             let is_suspended = cron_job.is_some_and(is_stopped);
             let (state, status) = if is_suspended || !has_row && spec.objects.iter().any(stops) {
                 (State::Exited, "Stopped")
@@ -127,7 +162,11 @@ fn rows<'a>(spec: &'a AppSpec, pods: &'a [Value], deployments: &[Value], now: Ti
             } else {
                 (State::Missing, "No pod")
             };
-            rows.push(Row { state, status: status.to_owned(), ..row(spec, template, container, now) });
+            rows.push(Row {
+                state,
+                status: status.to_owned(),
+                ..row(spec, template, container, now)
+            });
         }
     }
     rows.sort_by_key(|row| row.service);
@@ -139,13 +178,23 @@ fn row<'a>(spec: &AppSpec, pod: &'a Value, container: &'a Value, now: Timestamp)
     let status = container_status(pod, name);
     let current = &status["state"];
     let last = &status["lastState"]["terminated"];
-    let ended = if current["terminated"].is_object() { &current["terminated"] } else { last };
+    let ended = if current["terminated"].is_object() {
+        &current["terminated"]
+    } else {
+        last
+    };
     let exit_code = ended["exitCode"].as_i64().unwrap_or(0);
     let exit = format!("({exit_code}) {} ago", since(&ended["finishedAt"], now));
     let is_ready = status["ready"] == true;
     let mut health = "";
     let (state, mut text) = if is_terminal(pod) && ended.is_null() {
-        (State::Exited, format!("Failed ({})", pod["status"]["reason"].as_str().unwrap_or("not started")))
+        (
+            State::Exited,
+            format!(
+                "Failed ({})",
+                pod["status"]["reason"].as_str().unwrap_or("not started")
+            ),
+        )
     } else if is_terminal(pod)
         || (current["terminated"].is_object() && pod["spec"]["restartPolicy"] == "Never")
     {
@@ -166,12 +215,28 @@ fn row<'a>(spec: &AppSpec, pod: &'a Value, container: &'a Value, now: Timestamp)
             _ if status["started"] == true => "unhealthy",
             _ => "starting",
         };
-        let suffix = if health.is_empty() { String::new() } else { format!(" ({health})") };
-        (State::Running, format!("Up {}{suffix}", since(&current["running"]["startedAt"], now)))
+        let suffix = if health.is_empty() {
+            String::new()
+        } else {
+            format!(" ({health})")
+        };
+        (
+            State::Running,
+            format!(
+                "Up {}{suffix}",
+                since(&current["running"]["startedAt"], now)
+            ),
+        )
     } else if ended.is_object() {
         (State::Restarting, format!("Restarting {exit}"))
     } else {
-        (State::Created, format!("Created ({})", current["waiting"]["reason"].as_str().unwrap_or("Pending")))
+        (
+            State::Created,
+            format!(
+                "Created ({})",
+                current["waiting"]["reason"].as_str().unwrap_or("Pending")
+            ),
+        )
     };
     if let Some(count) = status["restartCount"].as_u64().filter(|count| *count > 0) {
         text.push_str(&format!(", restarts: {count}"));
@@ -185,15 +250,24 @@ fn row<'a>(spec: &AppSpec, pod: &'a Value, container: &'a Value, now: Timestamp)
         state,
         status: text,
         health,
-        exit_code: if state == State::Running { 0 } else { exit_code },
+        exit_code: if state == State::Running {
+            0
+        } else {
+            exit_code
+        },
         ports: ports(spec, pod, container),
         is_one_off: is_one_off(pod),
     }
 }
 
 fn since(time: &Value, now: Timestamp) -> String {
-    let time = time.as_str().and_then(|text| text.parse::<Timestamp>().ok());
-    time.map_or_else(|| "<unknown>".to_owned(), |time| api::time::human_duration(now.duration_since(time)))
+    let time = time
+        .as_str()
+        .and_then(|text| text.parse::<Timestamp>().ok());
+    time.map_or_else(
+        || "<unknown>".to_owned(),
+        |time| api::time::human_duration(now.duration_since(time)),
+    )
 }
 
 /// Returns the ports of a container, the published ones as `8080->80/tcp`.
@@ -204,15 +278,25 @@ fn ports(spec: &AppSpec, pod: &Value, container: &Value) -> String {
             && !service.is_null()
             && it["spec"]["selector"][SERVICE_LABEL] == *service
     });
-    let published: Vec<&Value> = balancers.flat_map(|it| items(&it["spec"]["ports"])).collect();
-    let protocol = |port: &Value| port["protocol"].as_str().unwrap_or("TCP").to_ascii_lowercase();
+    let published: Vec<&Value> = balancers
+        .flat_map(|it| items(&it["spec"]["ports"]))
+        .collect();
+    let protocol = |port: &Value| {
+        port["protocol"]
+            .as_str()
+            .unwrap_or("TCP")
+            .to_ascii_lowercase()
+    };
     let mut all = Vec::new();
     for port in items(&container["ports"]) {
         let target = format!("{}/{}", port["containerPort"], protocol(port));
-        let own = published
-            .iter()
-            .filter(|it| it["targetPort"] == port["containerPort"] && protocol(it) == protocol(port));
-        let outside: Vec<&Value> = own.map(|it| &it["port"]).chain(port.get("hostPort")).collect();
+        let own = published.iter().filter(|it| {
+            it["targetPort"] == port["containerPort"] && protocol(it) == protocol(port)
+        });
+        let outside: Vec<&Value> = own
+            .map(|it| &it["port"])
+            .chain(port.get("hostPort"))
+            .collect();
         all.extend(outside.iter().map(|number| format!("{number}->{target}")));
         all.extend(outside.is_empty().then_some(target));
     }
@@ -237,17 +321,33 @@ impl PsArgs {
     fn render(&self, mut rows: Vec<Row<'_>>) -> String {
         rows.retain(|row| self.shows(row));
         if self.quiet || self.services {
-            let names = rows.iter().map(|row| if self.quiet { row.name } else { row.service });
+            let names = rows
+                .iter()
+                .map(|row| if self.quiet { row.name } else { row.service });
             let names: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
             return names.into_iter().flat_map(|name| [name, "\n"]).collect();
         }
         if self.format == "json" {
-            return rows.iter().map(|row| serde_json::json!(row).to_string() + "\n").collect();
+            return rows
+                .iter()
+                .map(|row| serde_json::json!(row).to_string() + "\n")
+                .collect();
         }
         let mut table = "NAME\tSERVICE\tIMAGE\tNODE\tSTATUS\tPORTS\n".to_owned();
         for row in &rows {
-            let cells = [row.name, row.service, row.image, row.node, &row.status, &row.ports];
-            table.push_str(&cells.map(|cell| if cell.is_empty() { "-" } else { cell }).join("\t"));
+            let cells = [
+                row.name,
+                row.service,
+                row.image,
+                row.node,
+                &row.status,
+                &row.ports,
+            ];
+            table.push_str(
+                &cells
+                    .map(|cell| if cell.is_empty() { "-" } else { cell })
+                    .join("\t"),
+            );
             table.push('\n');
         }
         tabwriter::align(&table, tabwriter::TABLE)
@@ -267,7 +367,8 @@ mod tests {
         let name = compose_core::object_name(service);
         let mut container = json!({"name": name, "image": "app@sha256:1"});
         if service == "web" {
-            (container["readinessProbe"], container["ports"]) = (json!({}), json!([{"containerPort": 80}]));
+            (container["readinessProbe"], container["ports"]) =
+                (json!({}), json!([{"containerPort": 80}]));
         }
         json!({"metadata": {"labels": {SERVICE_LABEL: service}}, "spec": {"containers": [container]}})
     }
@@ -291,7 +392,8 @@ mod tests {
         );
         let mut idle = deployment("admin");
         idle["spec"]["replicas"] = json!(0);
-        idle["metadata"]["annotations"][SCALED_TO_ZERO] = json!(r#"{"replicas":1,"service":"admin"}"#);
+        idle["metadata"]["annotations"][SCALED_TO_ZERO] =
+            json!(r#"{"replicas":1,"service":"admin"}"#);
         let up = |ready: bool| json!({"state": {"running": {"startedAt": EARLIER}}, "ready": ready, "started": true});
         let exit = |code: u8| json!({"terminated": {"exitCode": code, "finishedAt": EARLIER}});
         let mut lost = pod("web", 3, "Running", up(true));
@@ -300,11 +402,24 @@ mod tests {
             pod("web", 1, "Running", up(true)),
             pod("web", 2, "Running", up(false)),
             lost,
-            pod("my_db", 1, "Running", json!({"lastState": exit(3), "restartCount": 2})),
+            pod(
+                "my_db",
+                1,
+                "Running",
+                json!({"lastState": exit(3), "restartCount": 2}),
+            ),
             pod("migrate", 1, "Succeeded", json!({"state": exit(0)})),
         ];
-        let spec = AppSpec { objects, ..AppSpec::default() };
-        parse::<PsArgs>(line).render(rows(&spec, &pods, &[idle], "2026-01-01T12:00:00Z".parse().unwrap()))
+        let spec = AppSpec {
+            objects,
+            ..AppSpec::default()
+        };
+        parse::<PsArgs>(line).render(rows(
+            &spec,
+            &pods,
+            &[idle],
+            "2026-01-01T12:00:00Z".parse().unwrap(),
+        ))
     }
 
     #[test]
@@ -324,9 +439,18 @@ web-3     web       app     -      Unknown (the pod is not ready)       8080->80
     #[test]
     fn flags_select_rows_and_formats() {
         assert_eq!(output("--quiet my_db worker"), "my-db-1\n");
-        assert_eq!(output("--services --status running --status exited"), "mail\nmigrate\nweb\n");
-        assert_eq!((output("-q migrate"), output("-q --all migrate")), (String::new(), "migrate-1\n".into()));
+        assert_eq!(
+            output("--services --status running --status exited"),
+            "mail\nmigrate\nweb\n"
+        );
+        assert_eq!(
+            (output("-q migrate"), output("-q --all migrate")),
+            (String::new(), "migrate-1\n".into())
+        );
         let row: Value = serde_json::from_str(&output("--format json my_db")).unwrap();
-        assert_eq!(json!([row["Service"], row["State"], row["ExitCode"]]), json!(["my_db", "restarting", 3]));
+        assert_eq!(
+            json!([row["Service"], row["State"], row["ExitCode"]]),
+            json!(["my_db", "restarting", 3])
+        );
     }
 }

@@ -36,7 +36,11 @@ use crate::project::ProjectArgs;
 ]))]
 pub struct RunArgs {
     /// Service, and the command with its arguments. Default: the command of the service
-    #[arg(value_name = "SERVICE [COMMAND]", required = true, trailing_var_arg = true)]
+    #[arg(
+        value_name = "SERVICE [COMMAND]",
+        required = true,
+        trailing_var_arg = true
+    )]
     words: Vec<String>,
     /// Delete the pod afterwards, unless the connection breaks while the command may still run
     #[arg(long)]
@@ -73,9 +77,20 @@ pub struct RunArgs {
 }
 
 /// Runs `compose run`. The exit status is that of the command.
-pub async fn run(arguments: &RunArgs, project: &ProjectArgs, connection: &GlobalArgs) -> Result<()> {
-    let settings = Box::pin(settings::read(arguments, project, connection)).await.map_err(command_error)?;
-    let Settings { session, app, spec, secrets } = &settings;
+pub async fn run(
+    arguments: &RunArgs,
+    project: &ProjectArgs,
+    connection: &GlobalArgs,
+) -> Result<()> {
+    let settings = Box::pin(settings::read(arguments, project, connection))
+        .await
+        .map_err(command_error)?;
+    let Settings {
+        session,
+        app,
+        spec,
+        secrets,
+    } = &settings;
     let tty = !arguments.detach && arguments.terminal.has_tty();
     let id = format!("{:08x}", rand::random::<u32>());
     let mut pod = pod::one_off(app.as_ref(), spec, arguments, tty, &id)?;
@@ -104,7 +119,9 @@ pub async fn run(arguments: &RunArgs, project: &ProjectArgs, connection: &Global
     };
 
     // A broken connection must not kill the command, which may be a migration.
-    let lacks_status = result.as_ref().is_err_and(|error| !matches!(error, Error::Exit(_)));
+    let lacks_status = result
+        .as_ref()
+        .is_err_and(|error| !matches!(error, Error::Exit(_)));
     if lacks_status && (may_run || !arguments.rm) {
         report!(
             "The pod is kept, because the command may still run. To follow it: orlop logs -f {name} -n {namespace}"
@@ -117,10 +134,15 @@ pub async fn run(arguments: &RunArgs, project: &ProjectArgs, connection: &Global
     if !arguments.rm && !is_interrupted {
         return result;
     }
-    let precondition =
-        Precondition { uid: Some(text_at(&pod, "/metadata/uid").to_owned()), resource_version: None };
+    let precondition = Precondition {
+        uid: Some(text_at(&pod, "/metadata/uid").to_owned()),
+        resource_version: None,
+    };
     let target = pod_lookup::target(&pod);
-    let options = DeleteOptions { precondition, ..DeleteOptions::default() };
+    let options = DeleteOptions {
+        precondition,
+        ..DeleteOptions::default()
+    };
     let deleted = tokio::select! {
         deleted = client.delete_object(&target, &options) => match deleted {
             Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error.into()),
@@ -128,20 +150,42 @@ pub async fn run(arguments: &RunArgs, project: &ProjectArgs, connection: &Global
         },
         _ = signals.next() => message(format!("interrupted; the pod {name} may still exist")),
     };
-    Error::all([result, deleted].into_iter().filter_map(Result::err).collect())
+    Error::all(
+        [result, deleted]
+            .into_iter()
+            .filter_map(Result::err)
+            .collect(),
+    )
 }
 
-async fn create(session: &CliSession, resource: &RestMapping, object: &Value) -> Result<Value, ClientError> {
-    session.client.create_object(resource, Some(&session.namespace), object, &WriteParams::default()).await
+async fn create(
+    session: &CliSession,
+    resource: &RestMapping,
+    object: &Value,
+) -> Result<Value, ClientError> {
+    session
+        .client
+        .create_object(
+            resource,
+            Some(&session.namespace),
+            object,
+            &WriteParams::default(),
+        )
+        .await
 }
 
 /// Creates the claims of volumes that are not deployed. They stay, and a later deployment uses them.
 async fn create_claims(settings: &Settings, pod: &Value) -> Result<()> {
-    let Settings { session, app, spec, .. } = settings;
+    let Settings {
+        session, app, spec, ..
+    } = settings;
     let resource = RestMapping::of::<PersistentVolumeClaim>();
     for claim in objects::new_claims(pod, spec, app.as_ref().map(|app| &app.spec)) {
         match create(session, &resource, claim).await {
-            Ok(_) => report!("persistentvolumeclaim/{} created", text_at(claim, "/metadata/name")),
+            Ok(_) => report!(
+                "persistentvolumeclaim/{} created",
+                text_at(claim, "/metadata/name")
+            ),
             Err(error) if error.is_already_exists() => {}
             Err(error) => return Err(error.into()),
         }
@@ -166,7 +210,10 @@ async fn create_dependents(
     }
 
     let patch = Patch::new(PatchType::Merge, json!({"spec": {"schedulingGates": null}}));
-    session.client.patch_object(&pod_lookup::target(pod), &patch).await?;
+    session
+        .client
+        .patch_object(&pod_lookup::target(pod), &patch)
+        .await?;
     Ok(())
 }
 
@@ -187,8 +234,20 @@ async fn follow(
 
     if !arguments.detach {
         let stdin = arguments.terminal.interactive;
-        let streams = StreamArgs { container: Some(container.to_owned()), stdin, tty, quiet: true };
-        return foreground::run(session, pod, &streams, &DetachKeys::default(), Some(timeout)).await;
+        let streams = StreamArgs {
+            container: Some(container.to_owned()),
+            stdin,
+            tty,
+            quiet: true,
+        };
+        return foreground::run(
+            session,
+            pod,
+            &streams,
+            &DetachKeys::default(),
+            Some(timeout),
+        )
+        .await;
     }
 
     print_line(text_at(pod, "/metadata/name"))?;

@@ -43,8 +43,15 @@ pub async fn run(arguments: &UpArgs, project: &ProjectArgs, connection: &GlobalA
     let mut flags = arguments.rollout.clone();
     flags.up = arguments.selected.clone();
 
-    let project = &ProjectArgs { enabled: flags.up.services.clone(), ..project.clone() };
-    let selection = Selection { project, directory: None, service: &Default::default() };
+    let project = &ProjectArgs {
+        enabled: flags.up.services.clone(),
+        ..project.clone()
+    };
+    let selection = Selection {
+        project,
+        directory: None,
+        service: &Default::default(),
+    };
     release::run(selection, &flags, connection).await
 }
 
@@ -58,11 +65,18 @@ mod tests {
 
     #[test]
     fn flags_of_docker_are_read_as_docker_reads_them() {
-        let up: UpArgs = parse("--detach --build --remove-orphans --quiet-pull --no-color --wait web");
-        assert_eq!((up.rollout.wait, up.selected.services), (Wait::Succeeded, vec!["web".to_owned()]));
+        let up: UpArgs =
+            parse("--detach --build --remove-orphans --quiet-pull --no-color --wait web");
+        assert_eq!(
+            (up.rollout.wait, up.selected.services),
+            (Wait::Succeeded, vec!["web".to_owned()])
+        );
 
         let up: UpArgs = parse("--pull always --timeout 5 --wait-timeout 30 --scale web=3");
-        assert_eq!((up.rollout.pull, up.rollout.timeout), (Some(Pull::Always), Duration::from_secs(30)));
+        assert_eq!(
+            (up.rollout.pull, up.rollout.timeout),
+            (Some(Pull::Always), Duration::from_secs(30))
+        );
         assert_eq!(up.selected.scale, [("web".to_owned(), 3)]);
         assert!(up.selected.services.is_empty());
 
@@ -77,26 +91,40 @@ mod tests {
     #[test]
     fn flags_of_a_rollout_are_checked() {
         let flags = parse::<UpArgs>("--wait=ready --url-timeout 5s --message fix").rollout;
-        assert_eq!((flags.wait, flags.url_timeout), (Wait::Ready, Duration::from_secs(5)));
+        assert_eq!(
+            (flags.wait, flags.url_timeout),
+            (Wait::Ready, Duration::from_secs(5))
+        );
         assert_eq!(flags.message.as_deref(), Some("fix"));
-        for line in ["--watch --dry-run", "--watch --wait=none", "--host a.org --no-host", "--host 192.0.2.1"]
-        {
+        for line in [
+            "--watch --dry-run",
+            "--watch --wait=none",
+            "--host a.org --no-host",
+            "--host 192.0.2.1",
+        ] {
             assert!(try_parse::<UpArgs>(line).is_err(), "{line}");
         }
     }
 
     #[test]
     fn flags_that_messages_about_builds_advise_are_accepted() {
-        let line =
-            "--memory 1g --cpus 2 --node a --platform linux/arm64 --build-arg A=1 --secret id=a -m text";
+        let line = "--memory 1g --cpus 2 --node a --platform linux/arm64 --build-arg A=1 --secret id=a -m text";
         let mut pod = build_protocol::PodOptions::default();
         parse::<UpArgs>(line).rollout.builds.apply_to_pod(&mut pod);
-        assert_eq!([pod.memory, pod.cpu, pod.node].map(Option::unwrap), ["1Gi", "2", "a"]);
+        assert_eq!(
+            [pod.memory, pod.cpu, pod.node].map(Option::unwrap),
+            ["1Gi", "2", "a"]
+        );
     }
 
     #[test]
     fn output_requires_a_dry_run() {
-        assert!(parse::<UpArgs>("--dry-run --output json").rollout.plan_output.is_json());
+        assert!(
+            parse::<UpArgs>("--dry-run --output json")
+                .rollout
+                .plan_output
+                .is_json()
+        );
         assert!(!parse::<UpArgs>("--dry-run").rollout.plan_output.is_json());
         for line in ["-o json", "--watch -o json", "--dry-run -o yaml"] {
             assert!(try_parse::<UpArgs>(line).is_err(), "{line}");

@@ -29,7 +29,10 @@ pub struct Diagnosis<'a> {
 impl<'a> Diagnosis<'a> {
     /// Returns a diagnosis without answers.
     pub fn new(target: &'a Target) -> Self {
-        Self { target, last_problem: RefCell::default() }
+        Self {
+            target,
+            last_problem: RefCell::default(),
+        }
     }
 
     /// Asks while the rollout runs, and warns once of each root cause. Causes in other objects, such as a Service that
@@ -39,7 +42,9 @@ impl<'a> Diagnosis<'a> {
         loop {
             tokio::time::sleep(INTERVAL).await;
             // The watch of the App reports a server that does not answer.
-            let Ok(answer) = self.ask(None).await else { continue };
+            let Ok(answer) = self.ask(None).await else {
+                continue;
+            };
 
             let all = answer.findings.iter().flat_map(Finding::all);
             for root in all.filter(|it| it.verdict == Verdict::Broken && it.causes.is_empty()) {
@@ -47,7 +52,8 @@ impl<'a> Diagnosis<'a> {
                     report!("warning: {} {}", root.object, root.message);
                 }
             }
-            self.last_problem.replace((answer.verdict == Verdict::Broken).then(|| render(&answer)));
+            self.last_problem
+                .replace((answer.verdict == Verdict::Broken).then(|| render(&answer)));
         }
     }
 
@@ -61,7 +67,10 @@ impl<'a> Diagnosis<'a> {
 
         match self.ask(rolled_back.map(|revision| revision.number)).await {
             Ok(answer) => report!("\n{}", render(&answer)),
-            Err(error) => report!("\n`orlop why {}` has failed: {error:#}\n", self.target.argument()),
+            Err(error) => report!(
+                "\n`orlop why {}` has failed: {error:#}\n",
+                self.target.argument()
+            ),
         }
     }
 
@@ -73,8 +82,11 @@ impl<'a> Diagnosis<'a> {
             revision,
             ..Question::default()
         };
-        let answer =
-            tokio::time::timeout(REQUEST_TIMEOUT, admin_commands::why::ask(&self.target.client, &question)).await;
+        let answer = tokio::time::timeout(
+            REQUEST_TIMEOUT,
+            admin_commands::why::ask(&self.target.client, &question),
+        )
+        .await;
         Ok(answer.context("the server does not answer")??)
     }
 }

@@ -46,7 +46,11 @@ fn endpoints(spec: &AppSpec) -> Vec<Endpoint> {
             ingresses.push(object);
         }
     }
-    urls(&ingresses).into_iter().map(|(ingress, url)| Endpoint::Host(ingress, url)).chain(services).collect()
+    urls(&ingresses)
+        .into_iter()
+        .map(|(ingress, url)| Endpoint::Host(ingress, url))
+        .chain(services)
+        .collect()
 }
 
 /// Prints each endpoint as soon as it is reachable. Returns whether all were within `--url-timeout`.
@@ -59,26 +63,48 @@ pub async fn print(target: &Target, spec: &AppSpec, flags: &RolloutArgs) -> bool
     let flags = &flags;
 
     let all = endpoints(spec);
-    join_all(all.iter().map(|endpoint| endpoint.print(target, flags))).await.into_iter().all(|is_ok| is_ok)
+    join_all(all.iter().map(|endpoint| endpoint.print(target, flags)))
+        .await
+        .into_iter()
+        .all(|is_ok| is_ok)
 }
 
 /// Returns the lines for the ports of a load balancer.
 fn published_ports(service: &Service) -> Result<Vec<String>> {
-    let address =
-        load_balancer::ingress(service).iter().find_map(|it| it.ip.as_ref().or(it.hostname.as_ref()));
+    let address = load_balancer::ingress(service)
+        .iter()
+        .find_map(|it| it.ip.as_ref().or(it.hostname.as_ref()));
     let Some(address) = address else {
         let condition = load_balancer::ready_condition(service);
-        bail!("it has no address{}", condition.map(|it| format!(": {}", it.message)).unwrap_or_default());
+        bail!(
+            "it has no address{}",
+            condition
+                .map(|it| format!(": {}", it.message))
+                .unwrap_or_default()
+        );
     };
     if let Some(condition) = load_balancer::ready_condition(service) {
         ensure!(condition.status == "True", "{}", condition.message);
     }
-    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let ports = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.ports.iter().flatten());
     let lines = ports.map(|port| {
-        let socket =
-            address.parse().ok().zip(port.port.try_into().ok()).map(|(ip, port)| SocketAddr::new(ip, port));
-        let socket = socket.map_or_else(|| format!("{address}:{}", port.port), |socket| socket.to_string());
-        format!("{socket}/{} (service/{})", port.protocol.as_deref().unwrap_or("TCP"), service.name())
+        let socket = address
+            .parse()
+            .ok()
+            .zip(port.port.try_into().ok())
+            .map(|(ip, port)| SocketAddr::new(ip, port));
+        let socket = socket.map_or_else(
+            || format!("{address}:{}", port.port),
+            |socket| socket.to_string(),
+        );
+        format!(
+            "{socket}/{} (service/{})",
+            port.protocol.as_deref().unwrap_or("TCP"),
+            service.name()
+        )
     });
     Ok(lines.collect())
 }
@@ -136,18 +162,32 @@ impl Endpoint {
         let client = &target.client;
         let namespace = Some(target.namespace.as_str());
         let (name, url) = match self {
-            Self::LoadBalancer(name) => return published_ports(&client.get(namespace, name).await?),
+            Self::LoadBalancer(name) => {
+                return published_ports(&client.get(namespace, name).await?);
+            }
             Self::Host(name, url) => (name, url),
         };
         let ingress: Ingress = client.get(namespace, name).await?;
-        let listed =
-            ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-        let listed = listed.filter(|listed| !listed.is_empty()).context("the Ingress has no address")?;
-        let addresses: Vec<IpAddr> = listed.iter().filter_map(|it| it.ip.as_ref()?.parse().ok()).collect();
+        let listed = ingress
+            .status
+            .as_ref()
+            .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        let listed = listed
+            .filter(|listed| !listed.is_empty())
+            .context("the Ingress has no address")?;
+        let addresses: Vec<IpAddr> = listed
+            .iter()
+            .filter_map(|it| it.ip.as_ref()?.parse().ok())
+            .collect();
         let problem = certificate_problem(&ingress).filter(|_| url.has_tls);
         // The problem can be that of another host of the Ingress.
-        match (probe::check(url, &addresses, problem.is_none()).await, problem) {
-            (Ok(warnings), _) => warnings.iter().for_each(|warning| report!("warning: {warning}")),
+        match (
+            probe::check(url, &addresses, problem.is_none()).await,
+            problem,
+        ) {
+            (Ok(warnings), _) => warnings
+                .iter()
+                .for_each(|warning| report!("warning: {warning}")),
             (Err(_), Some(problem)) => bail!(problem),
             (Err(error), None) => return Err(error),
         }
@@ -172,8 +212,11 @@ mod tests {
             Endpoint::Host(_, url) => format!("{url} {}", url.is_pattern()),
             Endpoint::LoadBalancer(name) => name,
         });
-        let expected =
-            ["https://*.example.com true", "https://shop.example.com false", "http://shop.localhost false"];
+        let expected = [
+            "https://*.example.com true",
+            "https://shop.example.com false",
+            "http://shop.localhost false",
+        ];
         assert_eq!(Vec::from_iter(urls), expected);
     }
 
@@ -182,9 +225,13 @@ mod tests {
         let ports = |ingress: Value| {
             let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 8080}]},
                 "status": {"loadBalancer": {"ingress": ingress}}});
-            published_ports(&serde_json::from_value(service).unwrap()).map_err(|error| error.to_string())
+            published_ports(&serde_json::from_value(service).unwrap())
+                .map_err(|error| error.to_string())
         };
-        assert_eq!(ports(json!([{"ip": "fd00::1"}])).unwrap(), ["[fd00::1]:8080/TCP (service/web)"]);
+        assert_eq!(
+            ports(json!([{"ip": "fd00::1"}])).unwrap(),
+            ["[fd00::1]:8080/TCP (service/web)"]
+        );
         assert_eq!(ports(json!([])).unwrap_err(), "it has no address");
     }
 }

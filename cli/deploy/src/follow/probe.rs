@@ -32,17 +32,32 @@ enum Problem {
 /// Checks that a URL answers, and returns warnings. With `is_issued`, this host need not know the certificate's issuer.
 pub async fn check(url: &Url, addresses: &[IpAddr], is_issued: bool) -> Result<Vec<String>> {
     let port = if url.has_tls { 443 } else { 80 };
-    let sockets: Vec<_> = addresses.iter().map(|address| SocketAddr::new(*address, port)).collect();
+    let sockets: Vec<_> = addresses
+        .iter()
+        .map(|address| SocketAddr::new(*address, port))
+        .collect();
     let resolve = async {
-        let found =
-            tokio::time::timeout(HEAD_START, tokio::net::lookup_host((url.host.as_str(), port))).await;
+        let found = tokio::time::timeout(
+            HEAD_START,
+            tokio::net::lookup_host((url.host.as_str(), port)),
+        )
+        .await;
         // Error ignored: without an answer in time, the DNS records are unknown.
-        found.ok().map(|found| found.into_iter().flatten().map(|socket| socket.ip()).collect::<Vec<_>>())
+        found.ok().map(|found| {
+            found
+                .into_iter()
+                .flatten()
+                .map(|socket| socket.ip())
+                .collect::<Vec<_>>()
+        })
     };
     let (mut answer, resolved) = tokio::join!(request_either(url, &sockets, true), resolve);
     let mut warnings = Vec::from_iter(dns_warning(&url.host, resolved.as_deref(), addresses));
     if is_issued && matches!(answer, Err(Problem::Untrusted)) {
-        warnings.push(format!("this host does not trust the issuer of the certificate of {}", url.host));
+        warnings.push(format!(
+            "this host does not trust the issuer of the certificate of {}",
+            url.host
+        ));
         answer = request_either(url, &sockets, false).await;
     }
     answer.map(|()| warnings).map_err(|problem| match problem {
@@ -53,12 +68,21 @@ pub async fn check(url: &Url, addresses: &[IpAddr], is_issued: bool) -> Result<V
 
 /// Returns a warning if a name may not lead to the gateway. `resolved` is `None` if DNS has not answered.
 fn dns_warning(host: &str, resolved: Option<&[IpAddr]>, gateway: &[IpAddr]) -> Option<String> {
-    let list =
-        |addresses: &[IpAddr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let list = |addresses: &[IpAddr]| {
+        addresses
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     let own = gateway.first().map(|_| list(gateway))?;
     match resolved {
-        None => Some(format!("DNS has not answered in time whether {host} leads to the gateway at {own}")),
-        Some([]) => Some(format!("{host} has no address in DNS; point it to the gateway at {own}")),
+        None => Some(format!(
+            "DNS has not answered in time whether {host} leads to the gateway at {own}"
+        )),
+        Some([]) => Some(format!(
+            "{host} has no address in DNS; point it to the gateway at {own}"
+        )),
         Some(found) if found.iter().any(|address| gateway.contains(address)) => None,
         Some(found) => Some(format!(
             "{host} has the address {}, and the gateway has {own}; correct the name, unless that forwards to the gateway",
@@ -69,14 +93,20 @@ fn dns_warning(host: &str, resolved: Option<&[IpAddr]>, gateway: &[IpAddr]) -> O
 
 /// Requests a URL at the gateway's addresses, and by its name if they do not accept a connection.
 async fn request_either(url: &Url, gateway: &[SocketAddr], verifies: bool) -> Result<(), Problem> {
-    let connections = gateway
-        .iter()
-        .map(|socket| Box::pin(async move { tokio::net::TcpStream::connect(socket).await.map(|_| *socket) }));
+    let connections = gateway.iter().map(|socket| {
+        Box::pin(async move {
+            tokio::net::TcpStream::connect(socket)
+                .await
+                .map(|_| *socket)
+        })
+    });
     if gateway.is_empty() {
         return request(url, None, verifies).await;
     }
-    let mut connect =
-        std::pin::pin!(tokio::time::timeout(CONNECT_TIMEOUT, futures::future::select_ok(connections)));
+    let mut connect = std::pin::pin!(tokio::time::timeout(
+        CONNECT_TIMEOUT,
+        futures::future::select_ok(connections)
+    ));
     let mut by_name = std::pin::pin!(async {
         tokio::time::sleep(HEAD_START).await;
         request(url, None, verifies).await
@@ -101,9 +131,10 @@ async fn request_either(url: &Url, gateway: &[SocketAddr], verifies: bool) -> Re
         None => by_name.await,
     };
     answer.map_err(|problem| match problem {
-        Problem::Unreachable(other) => {
-            Problem::Unreachable(format!("cannot connect to {} ({cause}), nor by name ({other})", gateway[0]))
-        }
+        Problem::Unreachable(other) => Problem::Unreachable(format!(
+            "cannot connect to {} ({cause}), nor by name ({other})",
+            gateway[0]
+        )),
         problem => problem,
     })
 }
@@ -115,7 +146,9 @@ fn http_client(url: &Url, address: Option<SocketAddr>, verifies: bool) -> Result
             .timeout(REQUEST_TIMEOUT)
             .redirect(reqwest::redirect::Policy::none())
             .tls_danger_accept_invalid_certs(!verifies);
-        address.into_iter().fold(builder, |builder, address| builder.no_proxy().resolve(&url.host, address))
+        address.into_iter().fold(builder, |builder, address| {
+            builder.no_proxy().resolve(&url.host, address)
+        })
     };
 
     // Reading the host's CA certificates takes time.
@@ -128,12 +161,15 @@ fn http_client(url: &Url, address: Option<SocketAddr>, verifies: bool) -> Result
 }
 
 async fn request(url: &Url, address: Option<SocketAddr>, verifies: bool) -> Result<(), Problem> {
-    let client =
-        http_client(url, address, verifies).map_err(|error| Problem::Broken(format!("{error:#}")))?;
+    let client = http_client(url, address, verifies)
+        .map_err(|error| Problem::Broken(format!("{error:#}")))?;
     let mut response = client.get(url.to_string()).send().await.map_err(|error| {
         let is_connect = error.is_connect();
         let cause = anyhow!(error).root_cause().to_string();
-        match (cause.contains("UnknownIssuer"), is_connect && !cause.contains("certificate")) {
+        match (
+            cause.contains("UnknownIssuer"),
+            is_connect && !cause.contains("certificate"),
+        ) {
             (true, _) => Problem::Untrusted,
             (_, true) => Problem::Unreachable(cause),
             _ => Problem::Broken(cause),
@@ -144,10 +180,16 @@ async fn request(url: &Url, address: Option<SocketAddr>, verifies: bool) -> Resu
         // Error ignored: the gateway's own 404 always has its body, so this one is the application's.
         let body = response.chunk().await.ok().flatten().unwrap_or_default();
         if body.starts_with(Failure::NoRoute.to_string().as_bytes()) {
-            return Err(Problem::Broken("the gateway has no route for it".to_owned()));
+            return Err(Problem::Broken(
+                "the gateway has no route for it".to_owned(),
+            ));
         }
     }
-    if status.is_server_error() { Err(Problem::Broken(format!("the response is {status}"))) } else { Ok(()) }
+    if status.is_server_error() {
+        Err(Problem::Broken(format!("the response is {status}")))
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -164,13 +206,19 @@ mod tests {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 if stream.read(&mut [0; 4096]).await.unwrap() > 0 {
-                    let response =
-                        format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                    let response = format!(
+                        "HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}",
+                        body.len()
+                    );
                     stream.write_all(response.as_bytes()).await.unwrap();
                 }
             }
         };
-        let url = Url { has_tls: false, host: "shop.invalid".into(), path: "/".into() };
+        let url = Url {
+            has_tls: false,
+            host: "shop.invalid".into(),
+            path: "/".into(),
+        };
         tokio::select! {
             answer = request_either(&url, &gateway, true) => answer.is_ok(),
             never = serve => never,
@@ -185,10 +233,19 @@ mod tests {
 
     #[test]
     fn name_that_leads_elsewhere_gets_a_warning() {
-        let [own, other]: [IpAddr; 2] = ["192.0.2.1", "192.0.2.2"].map(|text| text.parse().unwrap());
+        let [own, other]: [IpAddr; 2] =
+            ["192.0.2.1", "192.0.2.2"].map(|text| text.parse().unwrap());
         let warning = |resolved: &[IpAddr]| dns_warning("a.org", Some(resolved), &[own]);
         assert_eq!(warning(&[other, own]), None);
-        assert!(warning(&[other]).unwrap().starts_with("a.org has the address 192.0.2.2"));
-        assert!(warning(&[]).unwrap().ends_with("point it to the gateway at 192.0.2.1"));
+        assert!(
+            warning(&[other])
+                .unwrap()
+                .starts_with("a.org has the address 192.0.2.2")
+        );
+        assert!(
+            warning(&[])
+                .unwrap()
+                .ends_with("point it to the gateway at 192.0.2.1")
+        );
     }
 }

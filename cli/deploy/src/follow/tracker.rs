@@ -51,7 +51,10 @@ pub struct Tracker {
 fn stage_of(status: &AppStatus, revision: &Revision) -> Stage {
     let number = revision.number;
     let is_last = status.revisions.last() == Some(revision);
-    let ready = status.conditions.iter().find(|condition| condition.type_ == READY);
+    let ready = status
+        .conditions
+        .iter()
+        .find(|condition| condition.type_ == READY);
     match revision.phase {
         Phase::Progressing => Stage::Progressing,
         // A workload that the revision does not change can be down.
@@ -59,12 +62,14 @@ fn stage_of(status: &AppStatus, revision: &Revision) -> Stage {
         Phase::Observing => Stage::Observing(number),
         Phase::Succeeded if is_last && ready.is_none_or(|ready| ready.status != "True") => {
             let cause = ready.map_or("it has no condition Ready", |ready| &ready.message);
-            Stage::NotReady(format!("revision {number} was rolled out, but the App is not ready: {cause}"))
+            Stage::NotReady(format!(
+                "revision {number} was rolled out, but the App is not ready: {cause}"
+            ))
         }
         Phase::Succeeded => Stage::Succeeded(number, revision.message.clone()),
-        Phase::Superseded => {
-            Stage::Replaced(format!("revision {number} was replaced before it had succeeded"))
-        }
+        Phase::Superseded => Stage::Replaced(format!(
+            "revision {number} was replaced before it had succeeded"
+        )),
         Phase::RollingBack | Phase::RolledBack | Phase::Failed => {
             let replaced = || {
                 let cause = revision.message.as_deref().unwrap_or_default();
@@ -72,7 +77,10 @@ fn stage_of(status: &AppStatus, revision: &Revision) -> Stage {
             };
             Stage::Failed(Box::new(Failure {
                 revision: revision.clone(),
-                message: status.failure().filter(|_| is_last).unwrap_or_else(replaced),
+                message: status
+                    .failure()
+                    .filter(|_| is_last)
+                    .unwrap_or_else(replaced),
                 is_rolling_back: is_last && revision.phase == Phase::RollingBack,
             }))
         }
@@ -84,7 +92,10 @@ fn stage_of(status: &AppStatus, revision: &Revision) -> Stage {
 impl Tracker {
     /// Returns the tracker for an App as it was written.
     pub fn new(app: &App) -> Self {
-        let last = app.status.as_ref().and_then(|status| status.revisions.last());
+        let last = app
+            .status
+            .as_ref()
+            .and_then(|status| status.revisions.last());
         Self {
             uid: app.uid().to_owned(),
             generation: app.metadata.generation.unwrap_or(0),
@@ -98,26 +109,42 @@ impl Tracker {
     /// Returns the stage in a later state of the App, and lines about what has changed.
     pub fn handle(&mut self, app: Option<&App>) -> (Stage, Vec<String>) {
         let Some(app) = app.filter(|app| app.uid() == self.uid && !app.is_terminating()) else {
-            return (Stage::Replaced("the App was deleted".to_owned()), Vec::new());
+            return (
+                Stage::Replaced("the App was deleted".to_owned()),
+                Vec::new(),
+            );
         };
-        let Some(status) = app.status.as_ref().filter(|status| status.observed_generation >= self.generation)
+        let Some(status) = app
+            .status
+            .as_ref()
+            .filter(|status| status.observed_generation >= self.generation)
         else {
             return (Stage::Unseen, Vec::new());
         };
         // An older revision can have the same content.
         let last = status.revisions.last().map_or(0, |last| last.number);
-        let is_own =
-            |it: &&Revision| it.digest == self.digest && (it.number > self.earlier || it.number == last);
-        self.number = self.number.or_else(|| status.revisions.iter().find(is_own).map(|own| own.number));
+        let is_own = |it: &&Revision| {
+            it.digest == self.digest && (it.number > self.earlier || it.number == last)
+        };
+        self.number = self
+            .number
+            .or_else(|| status.revisions.iter().find(is_own).map(|own| own.number));
         let Some(revision) = self.number.and_then(|number| status.revision(number)) else {
             return (
                 Stage::Replaced("the App was changed again before the rollout had a result".into()),
                 Vec::new(),
             );
         };
-        let is_news =
-            revision.number == last && (revision.number > self.earlier || revision.phase != Phase::Succeeded);
-        (stage_of(status, revision), if is_news { self.changes(status, revision) } else { Vec::new() })
+        let is_news = revision.number == last
+            && (revision.number > self.earlier || revision.phase != Phase::Succeeded);
+        (
+            stage_of(status, revision),
+            if is_news {
+                self.changes(status, revision)
+            } else {
+                Vec::new()
+            },
+        )
     }
 
     fn changes(&mut self, status: &AppStatus, revision: &Revision) -> Vec<String> {
@@ -136,8 +163,11 @@ impl Tracker {
                 WorkloadState::Completed => "completed",
                 WorkloadState::Failed => "failed",
             };
-            let details =
-                if workload.message.is_empty() { String::new() } else { format!(" ({})", workload.message) };
+            let details = if workload.message.is_empty() {
+                String::new()
+            } else {
+                format!(" ({})", workload.message)
+            };
             (
                 format!("{}/{}", workload.kind, workload.service),
                 format!("{}: {state}{details}", workload.service),
@@ -162,7 +192,11 @@ mod tests {
     /// Returns the status with revisions from 1. The phases of those with the App's content start with `*`.
     fn status(generation: i64, phases: &str, ready: &str) -> Value {
         let revisions = phases.split(' ').zip(1..).map(|(phase, number)| {
-            let digest = if phase.starts_with('*') { AppSpec::default().digest() } else { "other".into() };
+            let digest = if phase.starts_with('*') {
+                AppSpec::default().digest()
+            } else {
+                "other".into()
+            };
             json!({"number": number, "digest": digest, "phase": phase.trim_start_matches('*')})
         });
         let time = "2026-01-01T00:00:00Z";
@@ -179,7 +213,10 @@ mod tests {
         let mut tracker = Tracker::new(&app(&AppSpec::default(), status(1, at_write, "True")));
         let later = app(&AppSpec::default(), later);
         let (stage, lines) = tracker.handle(Some(&later));
-        assert!(tracker.handle(Some(&later)).1.is_empty(), "lines are not repeated");
+        assert!(
+            tracker.handle(Some(&later)).1.is_empty(),
+            "lines are not repeated"
+        );
         assert!(matches!(tracker.handle(None).0, Stage::Replaced(_)));
         let stage = match stage {
             Stage::Failed(failure) => format!("{} {}", failure.is_rolling_back, failure.message),
@@ -200,9 +237,24 @@ mod tests {
             (3, " *Succeeded Progressing", "False", "Succeeded(3, None)"),
             (3, " Succeeded", "True", "Replaced("),
             (4, " *Superseded Superseded *Succeeded", "True", "Replaced("),
-            (2, " *RollingBack", "False", "true revision 3 has failed; rolling back to revision 1"),
-            (2, " *RolledBack", "True", "false revision 3 has failed; rolled back to revision 1"),
-            (3, " *RollingBack Succeeded", "True", "false revision 3 has failed, and was replaced"),
+            (
+                2,
+                " *RollingBack",
+                "False",
+                "true revision 3 has failed; rolling back to revision 1",
+            ),
+            (
+                2,
+                " *RolledBack",
+                "True",
+                "false revision 3 has failed; rolled back to revision 1",
+            ),
+            (
+                3,
+                " *RollingBack Succeeded",
+                "True",
+                "false revision 3 has failed, and was replaced",
+            ),
         ] {
             let (stage, _) = check(before, status(generation, &format!("{before}{new}"), ready));
             assert!(stage.starts_with(expected), "{new}: {stage}");

@@ -35,13 +35,21 @@ pub struct Objects {
 
 /// Returns the path of the pod template of an object. A pod is its own.
 fn template_path(object: &Value) -> Option<&'static str> {
-    let has_pod = |path: &&str| object.pointer(path).is_some_and(|it| it["spec"]["containers"].is_array());
-    ["/spec/template", "/spec/jobTemplate/spec/template", ""].into_iter().find(has_pod)
+    let has_pod = |path: &&str| {
+        object
+            .pointer(path)
+            .is_some_and(|it| it["spec"]["containers"].is_array())
+    };
+    ["/spec/template", "/spec/jobTemplate/spec/template", ""]
+        .into_iter()
+        .find(has_pod)
 }
 
 /// Returns the paths of the images in an object, each with the path of its pull policy.
 fn image_paths(object: &Value) -> Vec<(String, String)> {
-    let Some(template) = template_path(object) else { return Vec::new() };
+    let Some(template) = template_path(object) else {
+        return Vec::new();
+    };
     let places = [
         ("containers", "image", "imagePullPolicy"),
         ("initContainers", "image", "imagePullPolicy"),
@@ -50,10 +58,16 @@ fn image_paths(object: &Value) -> Vec<(String, String)> {
     let mut paths = Vec::new();
     for (list, image, policy) in places {
         let list = format!("{template}/spec/{list}");
-        let count = object.pointer(&list).and_then(Value::as_array).map_or(0, Vec::len);
-        paths.extend(
-            (0..count).map(|index| (format!("{list}/{index}/{image}"), format!("{list}/{index}/{policy}"))),
-        );
+        let count = object
+            .pointer(&list)
+            .and_then(Value::as_array)
+            .map_or(0, Vec::len);
+        paths.extend((0..count).map(|index| {
+            (
+                format!("{list}/{index}/{image}"),
+                format!("{list}/{index}/{policy}"),
+            )
+        }));
     }
     paths.retain(|(image, _)| !text_at(object, image).is_empty());
     paths
@@ -62,18 +76,32 @@ fn image_paths(object: &Value) -> Vec<(String, String)> {
 /// Adds the Secrets and ConfigMaps that a part of a pod refers to.
 fn add_references(value: &Value, found: &mut BTreeSet<ObjectId>) {
     for (field, kind) in REFERENCES {
-        let name = value[field]["name"].as_str().or(value[field]["secretName"].as_str());
+        let name = value[field]["name"]
+            .as_str()
+            .or(value[field]["secretName"].as_str());
         found.extend(name.map(|name| ObjectId::new("", kind, name)));
     }
-    let members = value.as_object().into_iter().flat_map(|members| members.values());
-    members.chain(value.as_array().into_iter().flatten()).for_each(|child| add_references(child, found));
+    let members = value
+        .as_object()
+        .into_iter()
+        .flat_map(|members| members.values());
+    members
+        .chain(value.as_array().into_iter().flatten())
+        .for_each(|child| add_references(child, found));
 }
 
 /// Sets an annotation. Metadata of the wrong type is left for the server to refuse.
 fn annotate(object: &mut Value, key: &str, text: String) {
-    let annotations = ["metadata", "annotations"].into_iter().try_fold(object, |parent, name| {
-        Some(parent.as_object_mut()?.entry(name).or_insert_with(|| json!({})))
-    });
+    let annotations = ["metadata", "annotations"]
+        .into_iter()
+        .try_fold(object, |parent, name| {
+            Some(
+                parent
+                    .as_object_mut()?
+                    .entry(name)
+                    .or_insert_with(|| json!({})),
+            )
+        });
     if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
         annotations.insert(key.to_owned(), text.into());
     }
@@ -85,7 +113,9 @@ fn http_port(service: &Value, wanted: Option<u16>) -> Option<u16> {
     let port = match (wanted, ports.as_slice()) {
         (Some(number), _) => ports.iter().find(|port| port["port"] == number)?,
         (None, [only]) => only,
-        (None, _) => ports.iter().find(|port| port["name"] == "http" || port["port"] == 80)?,
+        (None, _) => ports
+            .iter()
+            .find(|port| port["name"] == "http" || port["port"] == 80)?,
     };
     port["port"].as_u64()?.try_into().ok()
 }
@@ -102,14 +132,20 @@ impl Objects {
             own.is_empty() || own == namespace,
             "its namespace is {own}, but that of the App is {namespace}"
         );
-        ensure!(!self.entries.contains_key(&id), "it occurs twice; remove one");
+        ensure!(
+            !self.entries.contains_key(&id),
+            "it occurs twice; remove one"
+        );
         // The server may remove nulls too, and the next deployment would then see a change.
         api::json::remove_nulls(&mut object);
         let members = object.as_object_mut().context("it is not an object")?;
         members.remove("status");
         if let Some(metadata) = members.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.retain(|field, _| matches!(field.as_str(), "name" | "labels" | "annotations"));
-            if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
+            if let Some(annotations) = metadata
+                .get_mut("annotations")
+                .and_then(Value::as_object_mut)
+            {
                 annotations.remove(LAST_APPLIED);
                 // On a Secret, it would say what the user has confirmed for an App of this namespace.
                 annotations.remove(record::ANNOTATION);
@@ -124,8 +160,15 @@ impl Objects {
             // Error ignored: it could quote the data, so the next line returns another one.
             let plain = serde_json::from_value::<BTreeMap<String, String>>(take("stringData")).ok();
             let plain = plain.context("a value of stringData is not a string; quote it")?;
-            let mut data: BTreeMap<_, _> = encoded.into_iter().map(|(key, bytes)| (key, bytes.0)).collect();
-            data.extend(plain.into_iter().map(|(key, text)| (key, text.into_bytes())));
+            let mut data: BTreeMap<_, _> = encoded
+                .into_iter()
+                .map(|(key, bytes)| (key, bytes.0))
+                .collect();
+            data.extend(
+                plain
+                    .into_iter()
+                    .map(|(key, text)| (key, text.into_bytes())),
+            );
             if !data.is_empty() {
                 self.data.insert(id.clone(), data);
             }
@@ -137,10 +180,17 @@ impl Objects {
     /// Adds an Ingress for each port of a Service that has hosts.
     pub fn add_ingresses(&mut self, hosts: &[HostOption], issuer: Option<&str>) -> Result<()> {
         let mut backends = BTreeMap::<(String, u16), Vec<String>>::new();
-        for HostOption { service, port, host } in hosts {
+        for HostOption {
+            service,
+            port,
+            host,
+        } in hosts
+        {
             let services = self.entries.iter().filter(|(id, _)| id.is("", "Service"));
             let is_candidate = |(id, object): &(&ObjectId, &Value)| {
-                service.as_ref().map_or(!is_headless(object), |name| *name == id.name)
+                service
+                    .as_ref()
+                    .map_or(!is_headless(object), |name| *name == id.name)
             };
             let [(id, object)] = services.filter(is_candidate).collect::<Vec<_>>()[..] else {
                 bail!(
@@ -153,10 +203,14 @@ impl Objects {
                     "cannot tell which port gets {host}; name one of the Service: --host {name}:PORT={host}"
                 )
             })?;
-            backends.entry((name.clone(), port)).or_default().push(host.clone());
+            backends
+                .entry((name.clone(), port))
+                .or_default()
+                .push(host.clone());
         }
         for ((service, port), hosts) in backends {
-            let ingress = compose_core::ingress(&format!("{service}-{port}"), &service, port, &hosts, issuer);
+            let ingress =
+                compose_core::ingress(&format!("{service}-{port}"), &service, port, &hosts, issuer);
             let id = ObjectId::of(&ingress);
             ensure!(
                 !self.entries.contains_key(&id),
@@ -180,7 +234,8 @@ impl Objects {
                     _ => PullPolicy::Missing,
                 };
                 let reference = text_at(object, &image).to_owned();
-                if template.is_some_and(|template| template["spec"]["imagePullSecrets"].is_array()) {
+                if template.is_some_and(|template| template["spec"]["imagePullSecrets"].is_array())
+                {
                     private.insert(reference.clone());
                 }
                 let greatest = images.entry(reference).or_insert(policy);
@@ -200,14 +255,17 @@ impl Objects {
         let mut secrets = BTreeMap::new();
         for (id, data) in self.data {
             let secret = HashedSecret::new(app, &object_name(&id.name), hash_key, data);
-            self.entries.entry(id).and_modify(|entry| annotate(entry, DATA_FROM, secret.name.clone()));
+            self.entries
+                .entry(id)
+                .and_modify(|entry| annotate(entry, DATA_FROM, secret.name.clone()));
             secrets.insert(secret.name.clone(), secret);
         }
         let complete = |entry: &Value| {
             let mut object = entry.clone();
             for (path, _) in image_paths(entry) {
-                if let Some((image, pinned)) =
-                    object.pointer_mut(&path).zip(images.get(text_at(entry, &path)))
+                if let Some((image, pinned)) = object
+                    .pointer_mut(&path)
+                    .zip(images.get(text_at(entry, &path)))
                 {
                     *image = json!(pinned);
                 }
@@ -216,19 +274,34 @@ impl Objects {
                 let mut references = BTreeSet::new();
                 add_references(&template["spec"], &mut references);
                 let content = |it: &Value| {
-                    json!([it["data"], it["binaryData"], it["metadata"]["annotations"][DATA_FROM]])
+                    json!([
+                        it["data"],
+                        it["binaryData"],
+                        it["metadata"]["annotations"][DATA_FROM]
+                    ])
                 };
-                let used: Vec<_> =
-                    references.iter().filter_map(|id| self.entries.get(id)).map(content).collect();
+                let used: Vec<_> = references
+                    .iter()
+                    .filter_map(|id| self.entries.get(id))
+                    .map(content)
+                    .collect();
                 if !used.is_empty() {
-                    annotate(template, CONFIG_DIGEST, digest(&used.into())[..16].to_owned());
+                    annotate(
+                        template,
+                        CONFIG_DIGEST,
+                        digest(&used.into())[..16].to_owned(),
+                    );
                 }
             }
             object
         };
         let objects = self.entries.values().map(complete).collect();
-        let spec =
-            AppSpec { objects, secrets: secrets.keys().cloned().collect(), images, ..AppSpec::default() };
+        let spec = AppSpec {
+            objects,
+            secrets: secrets.keys().cloned().collect(),
+            images,
+            ..AppSpec::default()
+        };
         (spec, secrets.into_values().collect())
     }
 }
@@ -282,16 +355,29 @@ spec:
     fn app_has_pinned_images_and_neither_secret_data_nor_fields_of_the_server() {
         let (spec, secrets) = spec(MANIFESTS);
         let text = json!(spec.objects).to_string();
-        for absent in ["PASSWORD", "YQ==", "uid", "status", "namespace", "creationTimestamp"] {
+        for absent in [
+            "PASSWORD",
+            "YQ==",
+            "uid",
+            "status",
+            "namespace",
+            "creationTimestamp",
+        ] {
             assert!(!text.contains(absent), "{absent} in {text}");
         }
-        assert!(text.contains("shop@pinned") && text.contains(&spec.secrets[0]), "{text}");
+        assert!(
+            text.contains("shop@pinned") && text.contains(&spec.secrets[0]),
+            "{text}"
+        );
         assert_eq!(
             secrets[0].data,
             BTreeMap::from([("a".into(), "a".into()), ("b".into(), "PASSWORD".into())])
         );
         let (images, private) = objects(MANIFESTS).unwrap().images();
-        assert_eq!((images["private"], images["shop"]), (PullPolicy::Always, PullPolicy::Missing));
+        assert_eq!(
+            (images["private"], images["shop"]),
+            (PullPolicy::Always, PullPolicy::Missing)
+        );
         assert_eq!(Vec::from_iter(private), ["private"]);
     }
 
@@ -301,7 +387,10 @@ spec:
             let old = spec(MANIFESTS).0.objects;
             let new = spec(&MANIFESTS.replace(word, "other")).0.objects;
             Vec::from_iter(
-                old.iter().zip(&new).filter(|(old, new)| old != new).map(|(it, _)| ObjectId::of(it).kind),
+                old.iter()
+                    .zip(&new)
+                    .filter(|(old, new)| old != new)
+                    .map(|(it, _)| ObjectId::of(it).kind),
             )
         };
         assert_eq!(changed("PASSWORD"), ["Secret", "Deployment"]);
@@ -328,7 +417,11 @@ spec:
     #[test]
     fn mistakes_are_refused_without_quoting_secrets() {
         for (from, to, expected) in [
-            ("namespace: shop", "namespace: other", "its namespace is other, but that of the App is shop"),
+            (
+                "namespace: shop",
+                "namespace: other",
+                "its namespace is other, but that of the App is shop",
+            ),
             ("YQ==", "PASSWORD!", "a value of data is not in base64"),
             (
                 "kind: ConfigMap, metadata: {name: site}",
@@ -336,7 +429,10 @@ spec:
                 "it occurs twice; remove one",
             ),
         ] {
-            assert_eq!(format!("{:#}", objects(&MANIFESTS.replace(from, to)).err().unwrap()), expected);
+            assert_eq!(
+                format!("{:#}", objects(&MANIFESTS.replace(from, to)).err().unwrap()),
+                expected
+            );
         }
     }
 }

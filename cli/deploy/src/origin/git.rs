@@ -43,24 +43,37 @@ impl WorkTree {
     pub fn around(directory: &Path) -> Option<Self> {
         // Error ignored: without a repository, the names of the services identify the project.
         let directory = directory.canonicalize().ok()?;
-        let root = directory.ancestors().find(|ancestor| ancestor.join(".git").exists())?;
-        Some(Self { root: root.to_owned(), project: super::relative(&directory, root) })
+        let root = directory
+            .ancestors()
+            .find(|ancestor| ancestor.join(".git").exists())?;
+        Some(Self {
+            root: root.to_owned(),
+            project: super::relative(&directory, root),
+        })
     }
 
     /// Returns the output of Git, if it is installed and succeeds.
     pub fn git(&self, arguments: &[&str]) -> Option<String> {
         // `--git-dir` would skip Git's check that the repository belongs to this user.
         let mut command = Command::new("git");
-        command.current_dir(&self.root).args(["--no-optional-locks", "--literal-pathspecs"]);
+        command
+            .current_dir(&self.root)
+            .args(["--no-optional-locks", "--literal-pathspecs"]);
         command.args(SETTINGS.into_iter().flat_map(|setting| ["-c", setting]));
         // A partial clone would fetch missing objects, with a program that its configuration names. Older
         // versions of Git ignore the first variable. They may use only a protocol that no project can have defined.
         command.env("GIT_NO_LAZY_FETCH", "1");
-        command.env("GIT_ALLOW_PROTOCOL", format!("none-{:x}", rand::random::<u128>()));
+        command.env(
+            "GIT_ALLOW_PROTOCOL",
+            format!("none-{:x}", rand::random::<u128>()),
+        );
 
         // Error ignored: a deployment does not need Git.
         let output = command.args(arguments).output().ok()?;
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
     /// Returns whether the project has changes that are not committed, if Git can tell.
@@ -69,7 +82,13 @@ impl WorkTree {
         let mut arguments: Vec<&str> = overrides.iter().map(String::as_str).collect();
 
         // Each submodule has its own configuration, so only its commit is compared.
-        arguments.extend(["status", "--porcelain", "--ignore-submodules=dirty", "--", &self.project]);
+        arguments.extend([
+            "status",
+            "--porcelain",
+            "--ignore-submodules=dirty",
+            "--",
+            &self.project,
+        ]);
         Some(!self.git(&arguments)?.is_empty())
     }
 }
@@ -84,7 +103,11 @@ mod tests {
         for name in [".git", "deploy/objects", "deploy/refs"] {
             std::fs::create_dir_all(checkout.path().join(name)).unwrap();
         }
-        std::fs::write(checkout.path().join("deploy/HEAD"), "ref: refs/heads/main\n").unwrap();
+        std::fs::write(
+            checkout.path().join("deploy/HEAD"),
+            "ref: refs/heads/main\n",
+        )
+        .unwrap();
 
         let tree = WorkTree::around(&checkout.path().join("deploy")).unwrap();
         assert_eq!(tree.root, checkout.path().canonicalize().unwrap());
@@ -94,8 +117,14 @@ mod tests {
     #[test]
     fn every_filter_is_turned_off_or_git_does_not_run() {
         let arguments = without_filters("core.bare\0filter.a b.clean\0filter.c.process\0").unwrap();
-        assert_eq!(arguments, ["-c", "filter.a b.clean=", "-c", "filter.c.process="]);
+        assert_eq!(
+            arguments,
+            ["-c", "filter.a b.clean=", "-c", "filter.c.process="]
+        );
         assert_eq!(without_filters("filter.a=b.clean\0"), None);
-        assert_eq!(without_filters(&String::from_utf8_lossy(b"filter.\xff.clean\0")), None);
+        assert_eq!(
+            without_filters(&String::from_utf8_lossy(b"filter.\xff.clean\0")),
+            None
+        );
     }
 }

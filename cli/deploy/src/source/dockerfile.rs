@@ -33,7 +33,11 @@ struct WithFile<'a>(&'a dyn Files, PathBuf, String);
 
 impl Files for WithFile<'_> {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        if path == self.1 { Ok(self.2.clone().into_bytes()) } else { self.0.read(path) }
+        if path == self.1 {
+            Ok(self.2.clone().into_bytes())
+        } else {
+            self.0.read(path)
+        }
     }
 
     fn is_file(&self, path: &Path) -> bool {
@@ -51,7 +55,11 @@ impl ServiceArgs {
 
     /// Returns the names of the variables.
     pub fn variable_names(&self) -> BTreeSet<String> {
-        self.env.iter().filter_map(|flag| flag.split('=').next()).map(str::to_owned).collect()
+        self.env
+            .iter()
+            .filter_map(|flag| flag.split('=').next())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns the project for the current directory of `options`. `ports` has the values of `--port`.
@@ -67,17 +75,23 @@ impl ServiceArgs {
         for flag in &self.env {
             let inherited = || Some((flag.as_str(), options.environment.get(flag)?.as_str()));
             let variable = flag.split_once('=').or_else(inherited);
-            let (name, value) = variable.with_context(|| format!("--env {flag}: the variable is not set"))?;
+            let (name, value) =
+                variable.with_context(|| format!("--env {flag}: the variable is not set"))?;
             environment.insert(name, value.replace('$', "$$"));
         }
         let text = |path: &Path| path.to_string_lossy().replace('$', "$$");
-        let mut env_files: Vec<_> = options.env_files.iter().map(|path| json!(text(path))).collect();
+        let mut env_files: Vec<_> = options
+            .env_files
+            .iter()
+            .map(|path| json!(text(path)))
+            .collect();
         if env_files.is_empty() {
             env_files.push(json!({"path": ".env", "required": false}));
         }
         let dockerfile =
             Dockerfile::find(directory).map_or_else(|| "Dockerfile".to_owned(), |path| text(&path));
-        let (published, exposed): (Vec<_>, Vec<_>) = ports.iter().partition(|port| port.contains(':'));
+        let (published, exposed): (Vec<_>, Vec<_>) =
+            ports.iter().partition(|port| port.contains(':'));
         let mut service = json!({
             "build": {"context": ".", "dockerfile": dockerfile},
             "restart": "always",
@@ -89,10 +103,16 @@ impl ServiceArgs {
         if let Some(port) = exposed.first().and_then(|port| port.parse::<u16>().ok()) {
             service["x-orlop"] = json!({"port": port});
         }
-        let files =
-            WithFile(files, directory.join(FILE), json!({"services": {SERVICE: service}}).to_string());
-        let options =
-            Options { files: vec![files.1.clone()], project_name: Some(name.to_owned()), ..options.clone() };
+        let files = WithFile(
+            files,
+            directory.join(FILE),
+            json!({"services": {SERVICE: service}}).to_string(),
+        );
+        let options = Options {
+            files: vec![files.1.clone()],
+            project_name: Some(name.to_owned()),
+            ..options.clone()
+        };
         Ok(compose_model::load(&options, &files)?)
     }
 }
@@ -110,19 +130,41 @@ mod tests {
             ("/other".into(), "D=1".into()),
         ]);
         let environment = BTreeMap::from([("C".to_owned(), "shell".to_owned())]);
-        let options = Options { current_directory: "/shop".into(), environment, ..Options::default() };
+        let options = Options {
+            current_directory: "/shop".into(),
+            environment,
+            ..Options::default()
+        };
         let flags: ServiceArgs = parse("--port 8000 --port 53:5353/udp --env B=$A -e C");
         let service = |options| {
-            let project = flags.project("shop", &flags.ports, options, &files).unwrap();
+            let project = flags
+                .project("shop", &flags.ports, options, &files)
+                .unwrap();
             assert!(compose_core::requirements(&project, &crate::test_arguments::shop()).is_ok());
             project.services[SERVICE].source.to_json()
         };
         let found = service(&options);
-        assert_eq!(found["environment"], json!({"A": "file", "B": "$A", "C": "shell"}));
-        assert_eq!((&found["restart"], &found["x-orlop"]["port"]), (&json!("always"), &json!(8000)));
+        assert_eq!(
+            found["environment"],
+            json!({"A": "file", "B": "$A", "C": "shell"})
+        );
+        assert_eq!(
+            (&found["restart"], &found["x-orlop"]["port"]),
+            (&json!("always"), &json!(8000))
+        );
         assert_eq!(found["ports"][0]["published"], "53");
-        let other = Options { env_files: vec!["/other".into()], ..options.clone() };
-        assert_eq!(service(&other)["environment"], json!({"B": "$A", "C": "shell", "D": "1"}));
-        assert!(parse::<ServiceArgs>("-e UNSET").project("shop", &[], &options, &files).is_err());
+        let other = Options {
+            env_files: vec!["/other".into()],
+            ..options.clone()
+        };
+        assert_eq!(
+            service(&other)["environment"],
+            json!({"B": "$A", "C": "shell", "D": "1"})
+        );
+        assert!(
+            parse::<ServiceArgs>("-e UNSET")
+                .project("shop", &[], &options, &files)
+                .is_err()
+        );
     }
 }

@@ -48,9 +48,13 @@ pub fn prepare(tar: &Slice, spool: &mut Slice, bar: &ProgressBar) -> Result<Laye
         media_type::OCI_LAYER => {
             let mut diff_id = Digest::of(b"");
             let content = spool.append(|spool| {
-                let mut encoder = BufWriter::with_capacity(1 << 16, GzEncoder::new(spool, GZIP_LEVEL));
+                let mut encoder =
+                    BufWriter::with_capacity(1 << 16, GzEncoder::new(spool, GZIP_LEVEL));
                 diff_id = check_tar(reader, &mut encoder)?;
-                encoder.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?;
+                encoder
+                    .into_inner()
+                    .map_err(io::IntoInnerError::into_error)?
+                    .finish()?;
                 Ok(())
             })?;
             (media_type::OCI_LAYER_GZIP, diff_id, content)
@@ -58,13 +62,24 @@ pub fn prepare(tar: &Slice, spool: &mut Slice, bar: &ProgressBar) -> Result<Laye
         compressed => (compressed, check_tar(reader, io::sink())?, tar.clone()),
     };
     let descriptor = Descriptor::new(media_type, content.digest()?, content.size());
-    Ok(Layer { descriptor, diff_id, content })
+    Ok(Layer {
+        descriptor,
+        diff_id,
+        content,
+    })
 }
 
 /// Reads all entries of a tar file, copies it to `writer`, and returns its digest.
 fn check_tar(reader: impl Read, writer: impl Write) -> Result<Digest> {
-    let mut archive = tar::Archive::new(Tee { reader, hash: Sha256::new(), writer });
-    archive.entries()?.try_for_each(|entry| entry.map(drop)).context("cannot read it as a tar file")?;
+    let mut archive = tar::Archive::new(Tee {
+        reader,
+        hash: Sha256::new(),
+        writer,
+    });
+    archive
+        .entries()?
+        .try_for_each(|entry| entry.map(drop))
+        .context("cannot read it as a tar file")?;
     let mut tee = archive.into_inner();
     io::copy(&mut tee, &mut io::sink())?;
     Ok(Digest::from_hash(tee.hash.finalize().into()))

@@ -41,7 +41,9 @@ pub fn read(mut input: Slice, bar: &ProgressBar) -> Result<Archive> {
         input = Slice::copy_of(bar.wrap_read(input.decompressed()?))?;
     }
     let files = index_files(&input).context("cannot read it as a tar file")?;
-    let index = files.get("index.json").map(|file| anyhow::Ok(Manifest::parse(&file.bytes()?, None)?));
+    let index = files
+        .get("index.json")
+        .map(|file| anyhow::Ok(Manifest::parse(&file.bytes()?, None)?));
     let archive = match (index, files.get("manifest.json")) {
         (Some(Ok(index)), _) if !index.manifests.is_empty() => read_oci(&files, &index.manifests)?,
         (_, Some(manifest)) => read_docker(&files, manifest, bar)?,
@@ -84,10 +86,14 @@ fn index_files(input: &Slice) -> Result<BTreeMap<String, Slice>> {
     let mut links = BTreeMap::new();
     let mut archive = tar::Archive::new(BufReader::with_capacity(1 << 16, input.clone()));
     for (number, entry) in archive.entries()?.enumerate() {
-        ensure!(number < MAX_ENTRIES, "it has more than {MAX_ENTRIES} entries");
+        ensure!(
+            number < MAX_ENTRIES,
+            "it has more than {MAX_ENTRIES} entries"
+        );
         let entry = entry?;
         let path = normalized(&String::from_utf8_lossy(&entry.path_bytes()));
-        let target = String::from_utf8_lossy(&entry.link_name_bytes().unwrap_or_default()).into_owned();
+        let target =
+            String::from_utf8_lossy(&entry.link_name_bytes().unwrap_or_default()).into_owned();
         let kind = entry.header().entry_type();
         if kind.is_file() {
             let content = input.part(entry.raw_file_position(), entry.size());
@@ -99,7 +105,8 @@ fn index_files(input: &Slice) -> Result<BTreeMap<String, Slice>> {
         }
     }
     for (path, target) in &links {
-        let mut chain = std::iter::successors(Some(target), |target| links.get(*target)).take(MAX_LINKS);
+        let mut chain =
+            std::iter::successors(Some(target), |target| links.get(*target)).take(MAX_LINKS);
         if let Some(content) = chain.find_map(|target| files.get(target)).cloned() {
             files.insert(path.clone(), content);
         }
@@ -109,19 +116,31 @@ fn index_files(input: &Slice) -> Result<BTreeMap<String, Slice>> {
 
 /// Returns a path without `.`, `..` and a leading slash.
 fn normalized(path: &str) -> String {
-    builder_core::resolve_path("/", path).trim_start_matches('/').to_owned()
+    builder_core::resolve_path("/", path)
+        .trim_start_matches('/')
+        .to_owned()
 }
 
 fn read_oci(files: &BTreeMap<String, Slice>, entries: &[Descriptor]) -> Result<Archive> {
     let digest = |path: &str| Digest::from_hex(path.strip_prefix("blobs/sha256/")?).ok();
-    let blobs =
-        LocalBlobs(files.iter().filter_map(|(path, file)| Some((digest(path)?, file.clone()))).collect());
+    let blobs = LocalBlobs(
+        files
+            .iter()
+            .filter_map(|(path, file)| Some((digest(path)?, file.clone())))
+            .collect(),
+    );
     // Some tools list the platforms of one image under the same name, without an index of their own.
     let mut groups: Vec<(Option<&String>, Vec<Descriptor>)> = Vec::new();
     for entry in entries {
         let name = image_name(entry);
-        let entry = Descriptor { annotations: BTreeMap::new(), ..entry.clone() };
-        match groups.iter_mut().find(|(known, _)| *known == name && entry.platform.is_some()) {
+        let entry = Descriptor {
+            annotations: BTreeMap::new(),
+            ..entry.clone()
+        };
+        match groups
+            .iter_mut()
+            .find(|(known, _)| *known == name && entry.platform.is_some())
+        {
             Some((_, group)) if group.iter().all(|other| other.platform != entry.platform) => {
                 group.push(entry)
             }
@@ -134,16 +153,30 @@ fn read_oci(files: &BTreeMap<String, Slice>, entries: &[Descriptor]) -> Result<A
             [entry] => blobs.read_document(&entry.digest)?,
             _ => Document::encode(Manifest::index(group)),
         };
-        images.push(ArchivedImage { names: name.into_iter().cloned().collect(), root });
+        images.push(ArchivedImage {
+            names: name.into_iter().cloned().collect(),
+            root,
+        });
     }
     Ok(Archive { images, blobs })
 }
 
-fn read_docker(files: &BTreeMap<String, Slice>, manifest: &Slice, bar: &ProgressBar) -> Result<Archive> {
+fn read_docker(
+    files: &BTreeMap<String, Slice>,
+    manifest: &Slice,
+    bar: &ProgressBar,
+) -> Result<Archive> {
     let listed: Vec<DockerImage> =
         serde_json::from_slice(&manifest.bytes()?).context("invalid manifest.json")?;
-    let file = |path: &str| files.get(&normalized(path)).with_context(|| format!("the archive lacks {path}"));
-    let mut archive = Archive { images: Vec::new(), blobs: LocalBlobs::default() };
+    let file = |path: &str| {
+        files
+            .get(&normalized(path))
+            .with_context(|| format!("the archive lacks {path}"))
+    };
+    let mut archive = Archive {
+        images: Vec::new(),
+        blobs: LocalBlobs::default(),
+    };
     let mut spool = Slice::temporary()?;
     let mut prepared = BTreeMap::<String, Layer>::new();
     for image in listed {
@@ -152,27 +185,41 @@ fn read_docker(files: &BTreeMap<String, Slice>, manifest: &Slice, bar: &Progress
             serde_json::from_slice(&bytes).with_context(|| format!("invalid {}", image.config))?;
         let paths = image.layers;
         let mut layers = Vec::new();
-        let diff_ids = config["rootfs"]["diff_ids"].as_array().map(Vec::as_slice).unwrap_or_default();
-        ensure!(diff_ids.len() == paths.len(), "manifest.json and {} list different layers", image.config);
+        let diff_ids = config["rootfs"]["diff_ids"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        ensure!(
+            diff_ids.len() == paths.len(),
+            "manifest.json and {} list different layers",
+            image.config
+        );
         for (path, diff_id) in paths.into_iter().zip(diff_ids) {
             let layer = match prepared.get(&path) {
                 Some(layer) => layer.clone(),
-                None => {
-                    layer::prepare(file(&path)?, &mut spool, bar).with_context(|| format!("layer {path}"))?
-                }
+                None => layer::prepare(file(&path)?, &mut spool, bar)
+                    .with_context(|| format!("layer {path}"))?,
             };
             ensure!(
                 diff_id == layer.diff_id.as_str(),
                 "the layer {path} is corrupt: it has the digest {}",
                 layer.diff_id
             );
-            archive.blobs.0.insert(layer.descriptor.digest.clone(), layer.content.clone());
+            archive
+                .blobs
+                .0
+                .insert(layer.descriptor.digest.clone(), layer.content.clone());
             layers.push(layer.descriptor.clone());
             prepared.insert(path, layer);
         }
-        let config = archive.blobs.add(&mut spool, media_type::OCI_CONFIG, &bytes)?;
+        let config = archive
+            .blobs
+            .add(&mut spool, media_type::OCI_CONFIG, &bytes)?;
         let root = Document::encode(Manifest::image(config, layers));
-        archive.images.push(ArchivedImage { names: image.repo_tags, root });
+        archive.images.push(ArchivedImage {
+            names: image.repo_tags,
+            root,
+        });
     }
     Ok(archive)
 }

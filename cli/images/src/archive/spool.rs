@@ -49,7 +49,11 @@ pub fn open(path: &Path, bar: &ProgressBar) -> Result<Slice> {
     if !metadata.is_file() {
         return Slice::copy_of(bar.wrap_read(file));
     }
-    Ok(Slice { file: Arc::new(Mutex::new(file)), start: 0, size: metadata.len() })
+    Ok(Slice {
+        file: Arc::new(Mutex::new(file)),
+        start: 0,
+        size: metadata.len(),
+    })
 }
 
 // === impl Slice ===
@@ -59,13 +63,20 @@ impl Slice {
     pub fn temporary() -> Result<Self> {
         let file = tempfile::tempfile()
             .context("cannot create a temporary file; set TMPDIR to another directory")?;
-        Ok(Self { file: Arc::new(Mutex::new(file)), start: 0, size: 0 })
+        Ok(Self {
+            file: Arc::new(Mutex::new(file)),
+            start: 0,
+            size: 0,
+        })
     }
 
     /// Copies all of a reader into a temporary file.
     pub fn copy_of(reader: impl Read) -> Result<Self> {
         let mut copy = Self::temporary()?;
-        io::copy(&mut BufReader::with_capacity(READ_BYTES as usize, reader), &mut copy)?;
+        io::copy(
+            &mut BufReader::with_capacity(READ_BYTES as usize, reader),
+            &mut copy,
+        )?;
         Ok(copy)
     }
 
@@ -87,12 +98,19 @@ impl Slice {
     pub fn append(&mut self, write: impl FnOnce(&mut Self) -> Result<()>) -> Result<Self> {
         let offset = self.size;
         write(self)?;
-        Ok(Self { file: self.file.clone(), start: self.start + offset, size: self.size - offset })
+        Ok(Self {
+            file: self.file.clone(),
+            start: self.start + offset,
+            size: self.size - offset,
+        })
     }
 
     /// Reads content that must fit into memory.
     pub fn bytes(&self) -> Result<Bytes> {
-        ensure!(self.size <= MAX_DOCUMENT_BYTES, "a document is larger than {MAX_DOCUMENT_BYTES} bytes");
+        ensure!(
+            self.size <= MAX_DOCUMENT_BYTES,
+            "a document is larger than {MAX_DOCUMENT_BYTES} bytes"
+        );
         let mut bytes = Vec::new();
         self.clone().read_to_end(&mut bytes)?;
         Ok(bytes.into())
@@ -101,7 +119,10 @@ impl Slice {
     /// Returns the digest of the content.
     pub fn digest(&self) -> Result<Digest> {
         let mut hash = Sha256::new();
-        io::copy(&mut BufReader::with_capacity(READ_BYTES as usize, self.clone()), &mut hash)?;
+        io::copy(
+            &mut BufReader::with_capacity(READ_BYTES as usize, self.clone()),
+            &mut hash,
+        )?;
         Ok(Digest::from_hash(hash.finalize().into()))
     }
 
@@ -111,7 +132,9 @@ impl Slice {
         Ok(match reader.fill_buf()? {
             start if start.starts_with(GZIP) => media_type::OCI_LAYER_GZIP,
             start if start.starts_with(ZSTD) => media_type::OCI_LAYER_ZSTD,
-            start if start.starts_with(XZ) => bail!("xz is not supported; decompress the file with `xz -d`"),
+            start if start.starts_with(XZ) => {
+                bail!("xz is not supported; decompress the file with `xz -d`")
+            }
             [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..] => {
                 bail!("bzip2 is not supported; decompress the file with `bzip2 -d`")
             }
@@ -147,7 +170,10 @@ impl Write for Slice {
         file.seek(SeekFrom::Start(self.start + self.size))?;
         let count = file.write(bytes).map_err(|error| {
             let advice = "set TMPDIR to another directory";
-            io::Error::new(error.kind(), format!("cannot write a temporary file: {error}; {advice}"))
+            io::Error::new(
+                error.kind(),
+                format!("cannot write a temporary file: {error}; {advice}"),
+            )
         })?;
         self.size += count as u64;
         Ok(count)
@@ -164,19 +190,27 @@ impl LocalBlobs {
     /// Appends a small blob to `spool`, and adds it.
     pub fn add(&mut self, spool: &mut Slice, media_type: &str, bytes: &[u8]) -> Result<Descriptor> {
         let descriptor = Descriptor::of(media_type, bytes);
-        self.0.insert(descriptor.digest.clone(), spool.append(|spool| Ok(spool.write_all(bytes)?))?);
+        self.0.insert(
+            descriptor.digest.clone(),
+            spool.append(|spool| Ok(spool.write_all(bytes)?))?,
+        );
         Ok(descriptor)
     }
 
     /// Reads a manifest or an index, and verifies its digest.
     pub fn read_document(&self, digest: &Digest) -> Result<Document> {
         let bytes = self.get(digest)?.bytes()?;
-        ensure!(Digest::of(&bytes) == *digest, "the manifest {digest} in the archive is corrupt");
+        ensure!(
+            Digest::of(&bytes) == *digest,
+            "the manifest {digest} in the archive is corrupt"
+        );
         Document::parse(bytes, None)
     }
 
     fn get(&self, digest: &Digest) -> Result<&Slice> {
-        self.0.get(digest).with_context(|| format!("the archive lacks the blob {digest}"))
+        self.0
+            .get(digest)
+            .with_context(|| format!("the archive lacks the blob {digest}"))
     }
 }
 
@@ -196,9 +230,12 @@ impl Source for LocalBlobs {
 
     async fn lacks(&self, manifest: &Digest) -> bool {
         let is_missing = |blob: &Descriptor| {
-            !self.0.contains_key(&blob.digest) && !media_type::is_non_distributable(&blob.media_type)
+            !self.0.contains_key(&blob.digest)
+                && !media_type::is_non_distributable(&blob.media_type)
         };
         !self.0.contains_key(manifest)
-            || self.read_document(manifest).is_ok_and(|document| document.manifest.blobs().any(is_missing))
+            || self
+                .read_document(manifest)
+                .is_ok_and(|document| document.manifest.blobs().any(is_missing))
     }
 }

@@ -44,16 +44,30 @@ impl Destination {
                 !std::io::stdout().is_terminal(),
                 "cannot write an archive to a terminal; set -o, or redirect stdout"
             );
-            return Ok(Self { writer: Box::new(tokio::io::stdout()), rename: None });
+            return Ok(Self {
+                writer: Box::new(tokio::io::stdout()),
+                rename: None,
+            });
         };
         let failed = || format!("cannot write {}", path.display());
         // A device, a pipe or a link, such as /dev/stdout, must not be replaced.
-        if path.symlink_metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        if path
+            .symlink_metadata()
+            .is_ok_and(|metadata| !metadata.is_file())
+        {
             let file = tokio::fs::File::create(path).await.with_context(failed)?;
-            return Ok(Self { writer: Box::new(file), rename: None });
+            return Ok(Self {
+                writer: Box::new(file),
+                rename: None,
+            });
         }
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let (file, temporary) = tempfile::NamedTempFile::new_in(dir).with_context(failed)?.into_parts();
+        let dir = path
+            .parent()
+            .filter(|dir| !dir.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
+        let (file, temporary) = tempfile::NamedTempFile::new_in(dir)
+            .with_context(failed)?
+            .into_parts();
         Ok(Self {
             writer: Box::new(tokio::fs::File::from_std(file)),
             rename: Some((temporary, path.to_owned())),
@@ -71,16 +85,27 @@ impl Destination {
 
     /// Completes the file.
     pub async fn finish(mut self) -> Result<()> {
-        self.writer.flush().await.context("cannot write the archive")?;
+        self.writer
+            .flush()
+            .await
+            .context("cannot write the archive")?;
         drop(self.writer);
-        let Some((temporary, path)) = self.rename else { return Ok(()) };
-        let sync = std::fs::File::options().write(true).open(&temporary).and_then(|file| file.sync_all());
+        let Some((temporary, path)) = self.rename else {
+            return Ok(());
+        };
+        let sync = std::fs::File::options()
+            .write(true)
+            .open(&temporary)
+            .and_then(|file| file.sync_all());
         sync.and_then(|()| Ok(temporary.persist(&path)?))
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        self.writer.write_all(bytes).await.context("cannot write the archive")
+        self.writer
+            .write_all(bytes)
+            .await
+            .context("cannot write the archive")
     }
 }
 
@@ -89,7 +114,12 @@ impl Destination {
 impl ArchiveWriter {
     /// Returns an empty archive.
     pub fn new(destination: Destination) -> Self {
-        Self { destination, written: BTreeSet::new(), index: Vec::new(), docker_images: Vec::new() }
+        Self {
+            destination,
+            written: BTreeSet::new(),
+            index: Vec::new(),
+            docker_images: Vec::new(),
+        }
     }
 
     /// Adds an image or an index.
@@ -103,24 +133,39 @@ impl ArchiveWriter {
         let tree = ImageTree::read(source, root).await?;
         for blob in tree.blobs() {
             if self.written.insert(blob.digest.clone()) {
-                let bar = progress.bar(&format!("{}: Saving", blob.digest.short()), Some(blob.size));
+                let bar =
+                    progress.bar(&format!("{}: Saving", blob.digest.short()), Some(blob.size));
                 let chunks = verified(source.content(&blob.digest).await?, blob);
                 self.header(&blob_path(&blob.digest), blob.size).await?;
                 self.destination.write_chunks(chunks, &bar).await?;
                 self.padding(blob.size).await?;
             }
         }
-        for Document { descriptor, bytes, .. } in tree.documents() {
+        for Document {
+            descriptor, bytes, ..
+        } in tree.documents()
+        {
             if self.written.insert(descriptor.digest.clone()) {
                 self.file(&blob_path(&descriptor.digest), bytes).await?;
             }
         }
-        let tagged = name.tag.as_ref().map(|_| ImageName { digest: None, ..name.clone() }.to_string());
+        let tagged = name.tag.as_ref().map(|_| {
+            ImageName {
+                digest: None,
+                ..name.clone()
+            }
+            .to_string()
+        });
         let mut entry = tree.root.descriptor.clone();
-        entry
-            .annotations
-            .insert(NAME_ANNOTATION.to_owned(), tagged.clone().unwrap_or_else(|| name.to_string()));
-        entry.annotations.extend(name.tag.clone().map(|tag| (REFERENCE_ANNOTATION.to_owned(), tag)));
+        entry.annotations.insert(
+            NAME_ANNOTATION.to_owned(),
+            tagged.clone().unwrap_or_else(|| name.to_string()),
+        );
+        entry.annotations.extend(
+            name.tag
+                .clone()
+                .map(|tag| (REFERENCE_ANNOTATION.to_owned(), tag)),
+        );
         if !self.index.contains(&entry) {
             self.index.push(entry);
         }
@@ -129,12 +174,19 @@ impl ArchiveWriter {
         }
         // Docker's format has one platform for each name.
         let image = tree::single_image(source, &tree.root, None).await?.manifest;
-        let Some(config) = image.config.filter(|config| media_type::is_config(&config.media_type)) else {
+        let Some(config) = image
+            .config
+            .filter(|config| media_type::is_config(&config.media_type))
+        else {
             return Ok(());
         };
         let config = blob_path(&config.digest);
         let layers = image.layers.iter().map(|it| blob_path(&it.digest));
-        match self.docker_images.iter_mut().find(|known| known.config == config) {
+        match self
+            .docker_images
+            .iter_mut()
+            .find(|known| known.config == config)
+        {
             Some(known) => known.repo_tags.extend(tagged),
             None => self.docker_images.push(DockerImage {
                 config,
@@ -177,6 +229,8 @@ impl ArchiveWriter {
 
     async fn padding(&mut self, size: u64) -> Result<()> {
         let count = size.wrapping_neg() % BLOCK_BYTES as u64;
-        self.destination.write(&[0; BLOCK_BYTES][..count as usize]).await
+        self.destination
+            .write(&[0; BLOCK_BYTES][..count as usize])
+            .await
     }
 }

@@ -18,9 +18,18 @@ use crate::error::{command_error, until_signal};
 use crate::output::OutputArgs;
 
 const EXAMPLES: &[(&str, &str)] = &[
-    ("Build the Dockerfile in this directory as cluster.local/NAMESPACE/shop:v1", "orlop build -t shop:v1 ."),
-    ("Give a token to `RUN --mount=type=secret,id=npm`", "orlop build --secret id=npm,env=NPM_TOKEN ."),
-    ("Build the directory web of a branch", "orlop build -t web https://example.com/shop.git#main:web"),
+    (
+        "Build the Dockerfile in this directory as cluster.local/NAMESPACE/shop:v1",
+        "orlop build -t shop:v1 .",
+    ),
+    (
+        "Give a token to `RUN --mount=type=secret,id=npm`",
+        "orlop build --secret id=npm,env=NPM_TOKEN .",
+    ),
+    (
+        "Build the directory web of a branch",
+        "orlop build -t web https://example.com/shop.git#main:web",
+    ),
 ];
 /// Build argument that is taken from the environment without a flag.
 const EPOCH: &str = "SOURCE_DATE_EPOCH";
@@ -57,7 +66,12 @@ pub struct BuildArgs {
     #[arg(long = "build-context", value_name = "CONTEXT")]
     build_contexts: Vec<String>,
     /// How to show the progress
-    #[arg(long, value_name = "MODE", default_value = "auto", env = "BUILDKIT_PROGRESS")]
+    #[arg(
+        long,
+        value_name = "MODE",
+        default_value = "auto",
+        env = "BUILDKIT_PROGRESS"
+    )]
     progress: ProgressMode,
     /// Show no progress, and print only the name of the image with its digest
     #[arg(short, long)]
@@ -95,7 +109,11 @@ impl BuildArgs {
         let mut options = BuildOptions {
             build_args: flags::build_args(&[EPOCH.to_owned()], environment)?,
             target: self.target.clone(),
-            labels: self.labels.iter().map(|flag| flags::label(flag)).collect::<Result<_>>()?,
+            labels: self
+                .labels
+                .iter()
+                .map(|flag| flags::label(flag))
+                .collect::<Result<_>>()?,
             ..BuildOptions::default()
         };
 
@@ -104,7 +122,9 @@ impl BuildArgs {
         for flag in &self.build_contexts {
             let (name, location) = flags::named_context(flag)?;
             if let Some(image) = location.strip_prefix("docker-image://") {
-                options.named_contexts.insert(name.to_owned(), image.to_owned());
+                options
+                    .named_contexts
+                    .insert(name.to_owned(), image.to_owned());
             } else {
                 let directory = contexts.open(Path::new(location)).await?;
                 contexts.named.insert(name.to_owned(), directory);
@@ -112,10 +132,16 @@ impl BuildArgs {
         }
 
         // With a Git repository, -f names one of its files.
-        let is_in_context = |file: &&PathBuf| contexts.is_checkout(&context) && file.as_os_str() != "-";
-        let in_context = self.file.as_ref().filter(is_in_context).map(|file| context.join(file));
+        let is_in_context =
+            |file: &&PathBuf| contexts.is_checkout(&context) && file.as_os_str() != "-";
+        let in_context = self
+            .file
+            .as_ref()
+            .filter(is_in_context)
+            .map(|file| context.join(file));
         let mut request = BuildRequest {
-            dockerfile: contexts.read_dockerfile(&context, in_context.as_deref().or(self.file.as_deref()))?,
+            dockerfile: contexts
+                .read_dockerfile(&context, in_context.as_deref().or(self.file.as_deref()))?,
             context,
             contexts,
             tags: self.tags.clone(),
@@ -128,19 +154,30 @@ impl BuildArgs {
         self.shared.apply(&mut request, environment)?;
 
         if request.tags.is_empty() {
-            request.tags = vec![flags::default_tag(&request.context, &request.outline().base_images)?];
+            request.tags = vec![flags::default_tag(
+                &request.context,
+                &request.outline().base_images,
+            )?];
         }
         Ok(request)
     }
 
     /// Builds the image, and writes `--iidfile`.
-    pub(super) async fn build(&self, session: &CliSession, request: &BuildRequest) -> Result<BuiltImage> {
+    pub(super) async fn build(
+        &self,
+        session: &CliSession,
+        request: &BuildRequest,
+    ) -> Result<BuiltImage> {
         let failed = |path: &PathBuf| format!("cannot write {}", path.display());
         // After a failure, the file must not name an earlier image.
         if let Some(path) = self.iidfile.as_ref().filter(|path| path.is_file()) {
             std::fs::write(path, "").with_context(|| failed(path))?;
         }
-        let mode = if self.quiet { ProgressMode::Quiet } else { self.progress };
+        let mode = if self.quiet {
+            ProgressMode::Quiet
+        } else {
+            self.progress
+        };
         let image = super::build(&session.client, &session.namespace, request, mode).await?;
         if let Some(path) = &self.iidfile {
             std::fs::write(path, image.digest.as_str()).with_context(|| failed(path))?;
@@ -151,7 +188,12 @@ impl BuildArgs {
     /// Returns the names by which pods use the image.
     pub(super) fn lines(&self, image: &BuiltImage) -> Vec<String> {
         if self.quiet {
-            return image.names.iter().take(1).map(|name| format!("{name}@{}", image.digest)).collect();
+            return image
+                .names
+                .iter()
+                .take(1)
+                .map(|name| format!("{name}@{}", image.digest))
+                .collect();
         }
         image.names.clone()
     }

@@ -22,7 +22,8 @@ use crate::recovery_file;
 
 /// What to do about a file that cannot be sent.
 const ADVICE: &str = "add it to .dockerignore";
-const WRITE_FAILED: &str = "cannot copy the context to a temporary file; set TMPDIR to another directory";
+const WRITE_FAILED: &str =
+    "cannot copy the context to a temporary file; set TMPDIR to another directory";
 
 /// Directory of a context, and which of its files a build needs.
 pub struct Root {
@@ -148,16 +149,21 @@ impl Context {
 
         // A link can lead to any other file.
         drop(context);
-        roots.iter_mut().for_each(|root| root.patterns = vec![Pattern::default()]);
+        roots
+            .iter_mut()
+            .for_each(|root| root.patterns = vec![Pattern::default()]);
         Self::read(&roots)
     }
 
     /// Opens the listing or file with a digest.
     pub fn open(&self, digest: &Digest) -> Result<ContentReader<'_>> {
         let found = self.contents.get(digest).cloned();
-        let left =
-            found.with_context(|| format!("the node asks for {digest}, which is not in the context"))?;
-        Ok(ContentReader { copy: &self.copy, left })
+        let left = found
+            .with_context(|| format!("the node asks for {digest}, which is not in the context"))?;
+        Ok(ContentReader {
+            copy: &self.copy,
+            left,
+        })
     }
 
     fn read(roots: &[Root]) -> Result<Self> {
@@ -184,7 +190,12 @@ impl Context {
                 context.root = listing;
             } else {
                 let kind = EntryKind::Directory { listing };
-                directories.push(Entry { name: directory_entry(&root.name), mode: 0o755, mtime: 0, kind });
+                directories.push(Entry {
+                    name: directory_entry(&root.name),
+                    mode: 0o755,
+                    mtime: 0,
+                    kind,
+                });
             }
         }
 
@@ -197,15 +208,22 @@ impl Context {
     /// Returns the entries of a directory. `prefix` is its path in the context, with a slash unless it is the root.
     fn scan_directory(&mut self, root: &Root, dir: &Path, prefix: &str) -> Result<Vec<Entry>> {
         // All entries are read first, so that a deep tree does not need a file descriptor for each level.
-        let listed = fs::read_dir(dir).and_then(|listed| listed.map(|it| Ok(it?.file_name())).collect());
-        let names: BTreeSet<_> = listed.with_context(|| format!("cannot read {}", dir.display()))?;
+        let listed =
+            fs::read_dir(dir).and_then(|listed| listed.map(|it| Ok(it?.file_name())).collect());
+        let names: BTreeSet<_> =
+            listed.with_context(|| format!("cannot read {}", dir.display()))?;
         let depth = prefix.matches('/').count() + 1;
         let mut entries = Vec::new();
         for name in names {
             let path = dir.join(&name);
             let relative = format!("{prefix}{}", name.to_string_lossy());
-            let patterns = root.patterns.iter().filter(|pattern| pattern.overlaps(&relative));
-            let Some(pattern_depth) = patterns.map(|pattern| pattern.0.len()).max() else { continue };
+            let patterns = root
+                .patterns
+                .iter()
+                .filter(|pattern| pattern.overlaps(&relative));
+            let Some(pattern_depth) = patterns.map(|pattern| pattern.0.len()).max() else {
+                continue;
+            };
             let is_excluded = root.rules.is_excluded(&relative);
             if is_excluded && root.rules.can_skip(&relative) {
                 continue;
@@ -217,17 +235,24 @@ impl Context {
                 found => found.with_context(|| format!("cannot read {}", path.display()))?,
             };
             let kind = if metadata.is_dir() {
-                ensure!(depth < MAX_CONTEXT_DEPTH, "{relative} is nested too deeply; {ADVICE}");
+                ensure!(
+                    depth < MAX_CONTEXT_DEPTH,
+                    "{relative} is nested too deeply; {ADVICE}"
+                );
                 let children = self.scan_directory(root, &path, &format!("{relative}/"))?;
                 if is_excluded && children.is_empty() {
                     continue;
                 }
-                EntryKind::Directory { listing: self.add_listing(children)? }
+                EntryKind::Directory {
+                    listing: self.add_listing(children)?,
+                }
             } else if is_excluded {
                 continue;
             } else if metadata.is_symlink() {
                 self.follows_link |= depth <= pattern_depth;
-                EntryKind::Symlink { target: link_target(&path)? }
+                EntryKind::Symlink {
+                    target: link_target(&path)?,
+                }
             } else if metadata.is_file() {
                 self.add_file(&path, &relative, &metadata)?
             } else {
@@ -249,10 +274,27 @@ impl Context {
                 EntryKind::Symlink { target } => target.clone(),
                 EntryKind::Directory { .. } => String::new(),
             };
-            let path = if root.name.is_empty() { relative } else { format!("{}//{relative}", root.name) };
-            self.summaries.push(Summary { path, mode, is_link: metadata.is_symlink(), content });
-            let mtime = metadata.modified().ok().and_then(|time| jiff::Timestamp::try_from(time).ok());
-            entries.push(Entry { name, mode, mtime: mtime.map_or(0, jiff::Timestamp::as_second), kind });
+            let path = if root.name.is_empty() {
+                relative
+            } else {
+                format!("{}//{relative}", root.name)
+            };
+            self.summaries.push(Summary {
+                path,
+                mode,
+                is_link: metadata.is_symlink(),
+                content,
+            });
+            let mtime = metadata
+                .modified()
+                .ok()
+                .and_then(|time| jiff::Timestamp::try_from(time).ok());
+            entries.push(Entry {
+                name,
+                mode,
+                mtime: mtime.map_or(0, jiff::Timestamp::as_second),
+                kind,
+            });
         }
         Ok(entries)
     }
@@ -283,19 +325,33 @@ impl Context {
             "{shown} was replaced while it was read; build again, or {ADVICE}"
         );
         let mut reader = BufReader::with_capacity(1 << 16, file.take(MAX_CONTEXT_BYTES));
-        recovery_file::refuse(path, reader.fill_buf().with_context(|| format!("cannot read {shown}"))?)?;
-        let (digest, size) = self.add_content(&mut reader).with_context(|| format!("cannot read {shown}"))?;
+        recovery_file::refuse(
+            path,
+            reader
+                .fill_buf()
+                .with_context(|| format!("cannot read {shown}"))?,
+        )?;
+        let (digest, size) = self
+            .add_content(&mut reader)
+            .with_context(|| format!("cannot read {shown}"))?;
 
         // Unlike an inode, a hash of the first name is the same in each checkout.
-        let number =
-            || Sha256::digest(relative).iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
-        let link = has_several_names(metadata).then(|| *self.links.entry(inode).or_insert_with(number));
+        let number = || {
+            Sha256::digest(relative)
+                .iter()
+                .fold(0, |number, byte| number << 8 | u64::from(*byte))
+        };
+        let link =
+            has_several_names(metadata).then(|| *self.links.entry(inode).or_insert_with(number));
         Ok(EntryKind::File { size, digest, link })
     }
 
     /// Copies a content, and returns the digest and the size of what was copied.
     fn add_content(&mut self, input: &mut dyn BufRead) -> Result<(Digest, u64)> {
-        let start = self.copy.seek(SeekFrom::Start(self.end)).context(WRITE_FAILED)?;
+        let start = self
+            .copy
+            .seek(SeekFrom::Start(self.end))
+            .context(WRITE_FAILED)?;
         let mut hash = Sha256::new();
         let mut size = 0;
         while let chunk @ [_, ..] = input.fill_buf()? {
@@ -308,14 +364,19 @@ impl Context {
 
         // The next content overwrites one that was already there.
         let digest = Digest::from_hash(hash.finalize().into());
-        let position = self.contents.entry(digest.clone()).or_insert(start..start + size);
+        let position = self
+            .contents
+            .entry(digest.clone())
+            .or_insert(start..start + size);
         self.end = self.end.max(position.end);
         Ok((digest, size))
     }
 }
 
 fn link_target(path: &Path) -> Result<String> {
-    let target = path.read_link().with_context(|| format!("cannot read {}", path.display()))?;
+    let target = path
+        .read_link()
+        .with_context(|| format!("cannot read {}", path.display()))?;
     let target = target
         .to_str()
         .with_context(|| format!("the target of {} is not UTF-8; {ADVICE}", path.display()))?;
@@ -327,10 +388,13 @@ fn link_target(path: &Path) -> Result<String> {
 impl ContentReader<'_> {
     /// Returns the next chunk, and whether it is the last.
     pub fn next_chunk(&mut self) -> Result<(Bytes, bool)> {
-        let mut chunk = vec![0; (self.left.end - self.left.start).min(MAX_CHUNK_BYTES as u64) as usize];
+        let mut chunk =
+            vec![0; (self.left.end - self.left.start).min(MAX_CHUNK_BYTES as u64) as usize];
         // Builds that share the context also share the position in its file.
         self.copy.seek(SeekFrom::Start(self.left.start))?;
-        self.copy.read_exact(&mut chunk).context("cannot read the copy of the context")?;
+        self.copy
+            .read_exact(&mut chunk)
+            .context("cannot read the copy of the context")?;
         self.left.start += chunk.len() as u64;
         Ok((chunk.into(), self.left.is_empty()))
     }
@@ -356,7 +420,10 @@ mod tests {
                 patterns: vec![Pattern::default()],
                 is_checkout: false,
             };
-            let entries = Context::read(&[]).unwrap().scan_directory(&root, dir.path(), "").unwrap();
+            let entries = Context::read(&[])
+                .unwrap()
+                .scan_directory(&root, dir.path(), "")
+                .unwrap();
             Vec::from_iter(entries.into_iter().map(|entry| match entry.kind {
                 EntryKind::File { link, .. } => link,
                 kind => panic!("{kind:?}"),

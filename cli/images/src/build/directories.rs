@@ -12,7 +12,14 @@ use tempfile::TempDir;
 use super::Dockerfile;
 
 /// Starts of the locations that are Git repositories. Other transports, such as `ext::`, can run commands.
-const GIT_PREFIXES: [&str; 6] = ["https://", "http://", "ssh://", "git://", "git@", "github.com/"];
+const GIT_PREFIXES: [&str; 6] = [
+    "https://",
+    "http://",
+    "ssh://",
+    "git://",
+    "git@",
+    "github.com/",
+];
 /// Settings of each command: a repository cannot run programs or read local ones, and files are as they were committed.
 const GIT_SETTINGS: [&str; 4] = [
     "protocol.ext.allow=never",
@@ -43,14 +50,26 @@ pub struct Contexts {
 /// Runs `git` in a directory.
 async fn git(directory: &Path, arguments: &[&str]) -> Result<()> {
     let mut command = tokio::process::Command::new("git");
-    command.args(GIT_SETTINGS.iter().flat_map(|setting| ["-c", *setting])).args(arguments);
+    command
+        .args(GIT_SETTINGS.iter().flat_map(|setting| ["-c", *setting]))
+        .args(arguments);
     for name in REPOSITORY_VARIABLES {
         command.env_remove(name);
     }
 
-    let output = command.current_dir(directory).stdin(Stdio::null()).kill_on_drop(true).output().await;
-    let output = output.context("cannot run git; install it, or name a directory as the context")?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+    let output = command
+        .current_dir(directory)
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output()
+        .await;
+    let output =
+        output.context("cannot run git; install it, or name a directory as the context")?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     Ok(())
 }
 
@@ -58,27 +77,61 @@ async fn git(directory: &Path, arguments: &[&str]) -> Result<()> {
 async fn check_out(location: &str, parent: &Path) -> Result<PathBuf> {
     let (url, fragment) = location.split_once('#').unwrap_or((location, ""));
     let (reference, directory) = fragment.split_once(':').unwrap_or((fragment, ""));
-    let reference = if reference.is_empty() { "HEAD" } else { reference };
-    let url = if url.starts_with("github.com/") { format!("https://{url}") } else { url.to_owned() };
+    let reference = if reference.is_empty() {
+        "HEAD"
+    } else {
+        reference
+    };
+    let url = if url.starts_with("github.com/") {
+        format!("https://{url}")
+    } else {
+        url.to_owned()
+    };
 
     // An image without -t is named after this directory.
-    let mut parts = url.trim_end_matches('/').trim_end_matches(".git").rsplit(['/', ':']);
-    let root =
-        parent.join(parts.next().unwrap_or_default().replace(|c: char| !c.is_ascii_alphanumeric(), "-"));
+    let mut parts = url
+        .trim_end_matches('/')
+        .trim_end_matches(".git")
+        .rsplit(['/', ':']);
+    let root = parent.join(
+        parts
+            .next()
+            .unwrap_or_default()
+            .replace(|c: char| !c.is_ascii_alphanumeric(), "-"),
+    );
     std::fs::create_dir_all(&root)?;
 
     let commands: [&[&str]; 5] = [
         &["init", "--quiet"],
         &["remote", "add", "--", "origin", &url],
-        &["fetch", "--quiet", "--no-tags", SHALLOW, "--", "origin", reference],
+        &[
+            "fetch",
+            "--quiet",
+            "--no-tags",
+            SHALLOW,
+            "--",
+            "origin",
+            reference,
+        ],
         &["checkout", "--quiet", "FETCH_HEAD"],
-        &["submodule", "--quiet", "update", "--init", "--recursive", SHALLOW],
+        &[
+            "submodule",
+            "--quiet",
+            "update",
+            "--init",
+            "--recursive",
+            SHALLOW,
+        ],
     ];
     for arguments in commands {
         match git(&root, arguments).await {
             // A plain web server can only send the whole history.
             Err(error) if error.to_string().contains("shallow") => {
-                git(&root, &Vec::from_iter(arguments.iter().copied().filter(|it| *it != SHALLOW))).await?;
+                git(
+                    &root,
+                    &Vec::from_iter(arguments.iter().copied().filter(|it| *it != SHALLOW)),
+                )
+                .await?;
             }
             result => result?,
         }
@@ -87,7 +140,9 @@ async fn check_out(location: &str, parent: &Path) -> Result<PathBuf> {
     // `..` or a link must not lead to the user's own files.
     let path = root.join(directory.trim_start_matches('/'));
     let real_root = root.canonicalize()?;
-    let is_inside = path.canonicalize().is_ok_and(|real| real.is_dir() && real.starts_with(real_root));
+    let is_inside = path
+        .canonicalize()
+        .is_ok_and(|real| real.is_dir() && real.starts_with(real_root));
     ensure!(is_inside, "the repository has no directory {directory}");
     Ok(path)
 }
@@ -122,7 +177,9 @@ impl Contexts {
 
     /// Returns whether a path is in a checkout that [`Self::open`] has made.
     pub fn is_checkout(&self, path: &Path) -> bool {
-        self.checkouts.iter().any(|checkout| path.starts_with(checkout.path()))
+        self.checkouts
+            .iter()
+            .any(|checkout| path.starts_with(checkout.path()))
     }
 
     /// Reads a Dockerfile like [`Dockerfile::read`].
@@ -130,7 +187,10 @@ impl Contexts {
     /// # Errors
     /// Also if it is in a checkout, and leads out of that.
     pub fn read_dockerfile(&self, context: &Path, file: Option<&Path>) -> Result<Dockerfile> {
-        if let Some(path) = file.map(Path::to_owned).or_else(|| Dockerfile::find(context)) {
+        if let Some(path) = file
+            .map(Path::to_owned)
+            .or_else(|| Dockerfile::find(context))
+        {
             self.check_file(&path)?;
         }
         Dockerfile::read(context, file)
@@ -138,12 +198,21 @@ impl Contexts {
 
     /// Fails if a path in a checkout leads to the user's own files.
     pub(super) fn check_file(&self, path: &Path) -> Result<()> {
-        let checkout = self.checkouts.iter().find(|checkout| path.starts_with(checkout.path()));
-        let Some(checkout) = checkout.filter(|_| path.exists()) else { return Ok(()) };
+        let checkout = self
+            .checkouts
+            .iter()
+            .find(|checkout| path.starts_with(checkout.path()));
+        let Some(checkout) = checkout.filter(|_| path.exists()) else {
+            return Ok(());
+        };
 
         let root = checkout.path().canonicalize()?;
         let is_inside = path.canonicalize().is_ok_and(|real| real.starts_with(root));
-        ensure!(is_inside, "cannot read {}: it leads out of its Git repository", path.display());
+        ensure!(
+            is_inside,
+            "cannot read {}: it leads out of its Git repository",
+            path.display()
+        );
         Ok(())
     }
 }
@@ -161,9 +230,22 @@ mod tests {
         std::os::unix::fs::symlink("file", root.join("inside")).unwrap();
         std::os::unix::fs::symlink(own.path(), root.join("Dockerfile")).unwrap();
 
-        let contexts = Contexts { checkouts: vec![checkout.clone()], ..Contexts::default() };
-        assert!(contexts.read_dockerfile(root, None).unwrap_err().to_string().contains("leads out"));
-        assert!(contexts.read_dockerfile(root, Some(&root.join("inside"))).is_ok());
+        let contexts = Contexts {
+            checkouts: vec![checkout.clone()],
+            ..Contexts::default()
+        };
+        assert!(
+            contexts
+                .read_dockerfile(root, None)
+                .unwrap_err()
+                .to_string()
+                .contains("leads out")
+        );
+        assert!(
+            contexts
+                .read_dockerfile(root, Some(&root.join("inside")))
+                .is_ok()
+        );
         assert!(contexts.check_file(&root.join(".dockerignore")).is_ok());
         assert!(Contexts::default().read_dockerfile(root, None).is_ok());
     }

@@ -6,9 +6,9 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use build_protocol::{Event, StepId};
 use clap::ValueEnum;
+use formats::units::format_size;
 use indicatif::{MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
 use kubectl::report;
-use formats::units::format_size;
 
 use super::BuiltImage;
 use super::context::Context;
@@ -46,8 +46,9 @@ pub struct Display {
 /// Returns whether a file is named like one with the variables of an application, and not like a template for it.
 fn is_env_file(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or(path);
-    let is_template =
-        [".example", ".sample", ".template", ".dist"].iter().any(|suffix| name.ends_with(suffix));
+    let is_template = [".example", ".sample", ".template", ".dist"]
+        .iter()
+        .any(|suffix| name.ends_with(suffix));
     name == ".env" || (name.starts_with(".env.") && !is_template)
 }
 
@@ -57,7 +58,10 @@ impl Display {
     /// Returns the display of a build that starts now.
     pub fn new(mode: ProgressMode) -> Result<Self> {
         let can_redraw = std::io::stderr().is_terminal() && !MultiProgress::new().is_hidden();
-        ensure!(can_redraw || mode != ProgressMode::Tty, "stderr is not a terminal; use --progress plain");
+        ensure!(
+            can_redraw || mode != ProgressMode::Tty,
+            "stderr is not a terminal; use --progress plain"
+        );
         let is_tty = can_redraw && matches!(mode, ProgressMode::Auto | ProgressMode::Tty);
         Ok(Self {
             start: Instant::now(),
@@ -71,19 +75,26 @@ impl Display {
 
     /// Returns the display of one of several builds that run at the same time. Its lines start with the label.
     pub fn labeled(label: &str) -> Result<Self> {
-        Ok(Self { prefix: format!("{label} | "), ..Self::new(ProgressMode::Plain)? })
+        Ok(Self {
+            prefix: format!("{label} | "),
+            ..Self::new(ProgressMode::Plain)?
+        })
     }
 
     /// Shows that the context is being read.
     pub fn context_started(&mut self) {
-        self.event(Event::StepStarted { id: CONTEXT_STEP, name: "[internal] load build context".to_owned() });
+        self.event(Event::StepStarted {
+            id: CONTEXT_STEP,
+            name: "[internal] load build context".to_owned(),
+        });
         self.tick(0);
     }
 
     /// Shows the size of the context.
     pub fn context_read(&mut self, context: &Context) {
         let size = format!("{} files, {}", context.entries, format_size(context.bytes));
-        self.steps.transfer(CONTEXT_STEP, size, self.start.elapsed());
+        self.steps
+            .transfer(CONTEXT_STEP, size, self.start.elapsed());
         self.event(Event::StepFinished { id: CONTEXT_STEP });
         for path in &context.skipped {
             self.event(Event::Warning(format!(
@@ -91,8 +102,11 @@ impl Display {
             )));
         }
 
-        let mut paths =
-            context.summaries.iter().filter(|it| !it.is_link && !it.content.is_empty()).map(|it| &it.path);
+        let mut paths = context
+            .summaries
+            .iter()
+            .filter(|it| !it.is_link && !it.content.is_empty())
+            .map(|it| &it.path);
         if let Some(path) = paths.find(|path| is_env_file(path)) {
             self.event(Event::Warning(format!(
                 "the build reads {path}, and everyone who may view the namespace can pull the image; if the file is \
@@ -113,14 +127,22 @@ impl Display {
     /// Updates times, and the number of bytes of the context that were sent.
     pub fn tick(&mut self, sent_bytes: u64) {
         let Some((terminal, bars)) = &mut self.terminal else {
-            if sent_bytes > self.reported.0 + (1 << 20) && self.reported.1.elapsed().as_secs() >= 5 {
+            if sent_bytes > self.reported.0 + (1 << 20) && self.reported.1.elapsed().as_secs() >= 5
+            {
                 self.reported = (sent_bytes, Instant::now());
-                self.event(Event::Status(format!("transferring context: {}", format_size(sent_bytes))));
+                self.event(Event::Status(format!(
+                    "transferring context: {}",
+                    format_size(sent_bytes)
+                )));
             }
             return;
         };
         let elapsed = self.start.elapsed();
-        let title = format!("[+] Building {:.1}s, {} sent", elapsed.as_secs_f64(), format_size(sent_bytes));
+        let title = format!(
+            "[+] Building {:.1}s, {} sent",
+            elapsed.as_secs_f64(),
+            format_size(sent_bytes)
+        );
         let mut lines = self.steps.live_lines(elapsed);
         lines.truncate(MAX_LIVE_LINES);
         lines.push((title, String::new()));
@@ -130,7 +152,11 @@ impl Display {
         bars.resize_with(lines.len(), || {
             let style = ProgressStyle::with_template("{wide_msg} {prefix}")
                 .unwrap_or_else(|_| ProgressStyle::default_spinner());
-            terminal.add(ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear))
+            terminal.add(
+                ProgressBar::no_length()
+                    .with_style(style)
+                    .with_finish(ProgressFinish::AndClear),
+            )
         });
         for (bar, (text, time)) in bars.iter().zip(lines) {
             bar.set_prefix(time);
@@ -141,8 +167,15 @@ impl Display {
     /// Shows the summary of a successful build.
     pub fn done(&mut self, image: &BuiltImage) {
         self.clear();
-        self.steps.note(format!("transferred context: {}", format_size(image.sent_bytes)));
-        self.steps.note(format!("built {} in {:.1}s", image.digest, self.start.elapsed().as_secs_f64()));
+        self.steps.note(format!(
+            "transferred context: {}",
+            format_size(image.sent_bytes)
+        ));
+        self.steps.note(format!(
+            "built {} in {:.1}s",
+            image.digest,
+            self.start.elapsed().as_secs_f64()
+        ));
         self.flush();
     }
 
@@ -167,7 +200,13 @@ impl Display {
         if self.is_quiet || lines.is_empty() {
             return;
         }
-        let print = || report!("{}{}", self.prefix, lines.join(&format!("\n{}", self.prefix)));
+        let print = || {
+            report!(
+                "{}{}",
+                self.prefix,
+                lines.join(&format!("\n{}", self.prefix))
+            )
+        };
         match &self.terminal {
             Some((terminal, _)) => terminal.suspend(print),
             None => print(),
@@ -181,7 +220,13 @@ mod tests {
 
     #[test]
     fn env_files_are_told_from_their_templates() {
-        let paths = [".env", "api/.env.production", ".env.example", ".envrc", "a.env/b"];
+        let paths = [
+            ".env",
+            "api/.env.production",
+            ".env.example",
+            ".envrc",
+            "a.env/b",
+        ];
         assert_eq!(paths.map(is_env_file), [true, true, false, false, false]);
     }
 }

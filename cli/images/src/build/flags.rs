@@ -18,10 +18,16 @@ pub type Environment<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 const MIN_MEMORY_BYTES: i64 = 6 << 20;
 
 /// Parses `--build-arg NAME[=VALUE]`. A name without a value takes that of the environment, if it has one.
-pub fn build_args(flags: &[String], environment: Environment<'_>) -> Result<BTreeMap<String, String>> {
+pub fn build_args(
+    flags: &[String],
+    environment: Environment<'_>,
+) -> Result<BTreeMap<String, String>> {
     let mut arguments = BTreeMap::new();
     for flag in flags {
-        ensure!(!flag.is_empty() && !flag.starts_with('='), "a --build-arg has no name; use NAME=VALUE");
+        ensure!(
+            !flag.is_empty() && !flag.starts_with('='),
+            "a --build-arg has no name; use NAME=VALUE"
+        );
         if let Some((name, value)) = flag.split_once('=') {
             arguments.insert(name.to_owned(), value.to_owned());
         } else if let Some(value) = environment(flag) {
@@ -44,8 +50,12 @@ pub fn label(flag: &str) -> Result<(String, String)> {
 
 /// Splits `--build-context NAME=CONTEXT`.
 pub fn named_context(flag: &str) -> Result<(&str, &str)> {
-    let parts = flag.split_once('=').filter(|(name, context)| !name.is_empty() && !context.is_empty());
-    parts.context("invalid --build-context: expected NAME=DIRECTORY, NAME=URL or NAME=docker-image://IMAGE")
+    let parts = flag
+        .split_once('=')
+        .filter(|(name, context)| !name.is_empty() && !context.is_empty());
+    parts.context(
+        "invalid --build-context: expected NAME=DIRECTORY, NAME=URL or NAME=docker-image://IMAGE",
+    )
 }
 
 /// Parses `--secret id=ID[,type=file|env][,src=FILE|,env=VARIABLE]`, and reads the secret.
@@ -64,8 +74,13 @@ pub fn secret(flag: &str, environment: Environment<'_>) -> Result<(String, Secre
             _ => bail!("invalid --secret: expected id=ID,src=FILE or id=ID,env=VARIABLE"),
         }
     }
-    let id = id.filter(|id| !id.is_empty()).context("a --secret has no id")?;
-    ensure!(source.is_none() || variable.is_none(), "the secret {id} has both src and env");
+    let id = id
+        .filter(|id| !id.is_empty())
+        .context("a --secret has no id")?;
+    ensure!(
+        source.is_none() || variable.is_none(),
+        "the secret {id} has both src and env"
+    );
     let variable = match (kind, variable, source) {
         (_, Some(variable), _) => Some(variable),
         (Some("env"), None, source) => source.or(Some(id)),
@@ -75,7 +90,8 @@ pub fn secret(flag: &str, environment: Environment<'_>) -> Result<(String, Secre
     let bytes = if let Some(variable) = variable {
         let value = environment(variable)
             .with_context(|| format!("secret {id}: the variable {variable} is not set"))?;
-        read_at_most(value.as_encoded_bytes(), MAX_SECRET_BYTES).with_context(|| format!("secret {id}"))?
+        read_at_most(value.as_encoded_bytes(), MAX_SECRET_BYTES)
+            .with_context(|| format!("secret {id}"))?
     } else {
         let path = source.unwrap_or(id);
         let bytes = File::open(path).and_then(|file| read_at_most(file, MAX_SECRET_BYTES));
@@ -88,15 +104,20 @@ pub fn secret(flag: &str, environment: Environment<'_>) -> Result<(String, Secre
 pub fn memory(flag: &str) -> Result<String> {
     let units = [("k", "Ki"), ("m", "Mi"), ("g", "Gi"), ("t", "Ti")];
     let text = flag.strip_suffix('b').unwrap_or(flag);
-    let converted =
-        units.iter().find_map(|(docker, unit)| Some(format!("{}{unit}", text.strip_suffix(docker)?)));
+    let converted = units
+        .iter()
+        .find_map(|(docker, unit)| Some(format!("{}{unit}", text.strip_suffix(docker)?)));
     let text = converted.unwrap_or_else(|| text.to_owned());
     let quantity = text.parse::<Quantity>().ok();
-    let bytes = quantity.with_context(|| format!("invalid --memory {flag}; use a size such as 2Gi"))?.value();
+    let bytes = quantity
+        .with_context(|| format!("invalid --memory {flag}; use a size such as 2Gi"))?
+        .value();
     // 0 means no limit.
     if bytes != 0 && bytes < MIN_MEMORY_BYTES {
         let hint = match text.parse::<u32>() {
-            Ok(number @ 6..) => format!("; a number without a unit is bytes: did you mean {number}Mi?"),
+            Ok(number @ 6..) => {
+                format!("; a number without a unit is bytes: did you mean {number}Mi?")
+            }
             Ok(number) => format!("; a number without a unit is bytes: did you mean {number}Gi?"),
             Err(_) => String::new(),
         };
@@ -108,21 +129,38 @@ pub fn memory(flag: &str) -> Result<String> {
 /// Returns the name of an image that has no `-t`. It is not that of a base image, which it would replace in later builds.
 pub fn default_tag(context: &Path, base_images: &BTreeSet<String>) -> Result<String> {
     let name = repository_of(context)?;
-    let has_name =
-        |base: &String| oci::ImageName::parse_short(base, "default").is_ok_and(|it| it.repository == name);
-    Ok(if base_images.iter().any(has_name) { format!("{name}-build") } else { name })
+    let has_name = |base: &String| {
+        oci::ImageName::parse_short(base, "default").is_ok_and(|it| it.repository == name)
+    };
+    Ok(if base_images.iter().any(has_name) {
+        format!("{name}-build")
+    } else {
+        name
+    })
 }
 
 /// Returns the name of a directory as that of a repository.
 fn repository_of(context: &Path) -> Result<String> {
-    let path = context.canonicalize().with_context(|| format!("cannot read {}", context.display()))?;
-    let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let path = context
+        .canonicalize()
+        .with_context(|| format!("cannot read {}", context.display()))?;
+    let name = path
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .to_ascii_lowercase();
     if oci::ImageName::new("default", &name).is_ok() {
         return Ok(name);
     }
-    let words: Vec<&str> =
-        name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
-    ensure!(!words.is_empty(), "cannot name the image after {}; name it with -t", path.display());
+    let words: Vec<&str> = name
+        .split(|c: char| !c.is_ascii_alphanumeric())
+        .filter(|word| !word.is_empty())
+        .collect();
+    ensure!(
+        !words.is_empty(),
+        "cannot name the image after {}; name it with -t",
+        path.display()
+    );
     Ok(words.join("-"))
 }
 
@@ -144,7 +182,13 @@ mod tests {
         for flag in ["id=KEY", "id=a,env=KEY", "type=env,id=a,src=KEY"] {
             assert_eq!(secret(flag, &environment).unwrap().1.0, b"value", "{flag}");
         }
-        for flag in ["id=missing", "id=a,env=OTHER", "type=file,id=KEY", "env=KEY", "id=a,hunter2"] {
+        for flag in [
+            "id=missing",
+            "id=a,env=OTHER",
+            "type=file,id=KEY",
+            "env=KEY",
+            "id=a,hunter2",
+        ] {
             assert!(!format!("{:#}", secret(flag, &environment).unwrap_err()).contains("hunter2"));
         }
     }

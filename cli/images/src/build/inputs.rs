@@ -50,13 +50,19 @@ impl BuildRequest {
     pub async fn scan(&self, outline: &Outline, excluded: &[&str]) -> Result<ScannedContext> {
         let mut roots = vec![self.root("", &self.context, &self.dockerfile, outline, excluded)?];
         // `DOCKERFILE.dockerignore` applies only to the main context.
-        let without_path = Dockerfile { path: None, ..self.dockerfile.clone() };
+        let without_path = Dockerfile {
+            path: None,
+            ..self.dockerfile.clone()
+        };
         for (name, path) in &self.contexts.named {
             roots.push(self.root(name, path, &without_path, outline, excluded)?);
         }
 
         let files = tokio::task::spawn_blocking(move || Context::scan(roots)).await??;
-        Ok(ScannedContext { files, outline: outline.clone() })
+        Ok(ScannedContext {
+            files,
+            outline: outline.clone(),
+        })
     }
 
     fn root(
@@ -70,14 +76,27 @@ impl BuildRequest {
         let is_checkout = self.contexts.is_checkout(path);
         let mut excluded = excluded.to_vec();
         excluded.extend(is_checkout.then_some("**/.git"));
-        dockerfile.ignore_files(path).iter().try_for_each(|file| self.contexts.check_file(file))?;
+        dockerfile
+            .ignore_files(path)
+            .iter()
+            .try_for_each(|file| self.contexts.check_file(file))?;
         let rules = dockerfile.ignore_rules_with(path, &excluded)?;
 
         let patterns = match &outline.paths {
-            Some(paths) => paths.iter().filter(|it| it.context == name).map(Pattern::new).collect(),
+            Some(paths) => paths
+                .iter()
+                .filter(|it| it.context == name)
+                .map(Pattern::new)
+                .collect(),
             None => vec![Pattern::default()],
         };
-        Ok(Root { name: name.to_owned(), path: path.to_owned(), rules, patterns, is_checkout })
+        Ok(Root {
+            name: name.to_owned(),
+            path: path.to_owned(),
+            rules,
+            patterns,
+            is_checkout,
+        })
     }
 
     /// Plans the build as if its base images were empty.
@@ -87,20 +106,34 @@ impl BuildRequest {
 
         // A path may contain the architecture of the cluster, which is not known yet.
         if let (Some(paths), None) = (&mut paths, &self.pod.platform) {
-            paths.extend(self.plan(Platform::linux("arm64")).0.iter().flat_map(|plan| plan.context_paths()));
+            paths.extend(
+                self.plan(Platform::linux("arm64"))
+                    .0
+                    .iter()
+                    .flat_map(|plan| plan.context_paths()),
+            );
         }
-        Outline { base_images, config: plan.as_deref().and_then(planned_config), paths }
+        Outline {
+            base_images,
+            config: plan.as_deref().and_then(planned_config),
+            paths,
+        }
     }
 
     /// Returns the plan with empty base images, and their names.
     fn plan(&self, platform: Platform) -> (Option<Box<Plan>>, BTreeSet<String>) {
         let options = self.options_for(platform);
-        let empty = json!({"os": options.platform.os, "architecture": options.platform.architecture});
+        let empty =
+            json!({"os": options.platform.os, "architecture": options.platform.architecture});
         let mut images = BTreeMap::new();
         let plan = loop {
             match builder_core::plan(&self.dockerfile.text, &options, &images) {
                 Ok(Planned::NeedsImages(needed)) => {
-                    images.extend(needed.into_iter().map(|it| (it.name, empty.to_string().into_bytes())));
+                    images.extend(
+                        needed
+                            .into_iter()
+                            .map(|it| (it.name, empty.to_string().into_bytes())),
+                    );
                 }
                 Ok(Planned::Ready(plan)) => break Some(plan),
                 // The build reports it, unless it is caused by the empty images.
@@ -114,12 +147,25 @@ impl BuildRequest {
     /// images that are known. It is the same in each checkout: times and what the umask removes are left out.
     ///
     /// It lacks the files that only the base images make the build read. [`super::build_scanned`] reports that.
-    pub fn inputs_hash(&self, context: &ScannedContext, bases: &BTreeMap<String, Digest>) -> Digest {
+    pub fn inputs_hash(
+        &self,
+        context: &ScannedContext,
+        bases: &BTreeMap<String, Digest>,
+    ) -> Digest {
         let options = self.options_for(self.pod.platform.clone().unwrap_or_default());
         let mut hash = Sha256::new();
         hash.update(json!([self.dockerfile.text, options, self.pod.platform, bases]).to_string());
-        for Summary { path, mode, is_link, content } in &context.files.summaries {
-            hash.update(format!("{path}\0{}\0{is_link}\0{content}\0", mode & !UMASK_BITS));
+        for Summary {
+            path,
+            mode,
+            is_link,
+            content,
+        } in &context.files.summaries
+        {
+            hash.update(format!(
+                "{path}\0{}\0{is_link}\0{content}\0",
+                mode & !UMASK_BITS
+            ));
         }
         Digest::from_hash(hash.finalize().into())
     }
@@ -130,7 +176,9 @@ impl BuildRequest {
 impl Outline {
     /// Returns whether the steps read all of the main context.
     pub fn reads_all_files(&self) -> bool {
-        self.paths.as_ref().is_none_or(|paths| paths.contains(&ContextPath::whole("")))
+        self.paths
+            .as_ref()
+            .is_none_or(|paths| paths.contains(&ContextPath::whole("")))
     }
 }
 
@@ -155,7 +203,11 @@ mod tests {
         BuildRequest {
             context: context.to_owned(),
             contexts: Default::default(),
-            dockerfile: Dockerfile { name: "Dockerfile".into(), text: text.into(), path: None },
+            dockerfile: Dockerfile {
+                name: "Dockerfile".into(),
+                text: text.into(),
+                path: None,
+            },
             tags: Vec::new(),
             options: Default::default(),
             secrets: BTreeMap::new(),
@@ -178,9 +230,16 @@ mod tests {
                 change(dir.path()).unwrap();
             }
             let mut request = request(dir.path(), &format!("FROM base\n{instructions}"));
-            request.contexts.named.insert("shared".into(), dir.path().join("src"));
-            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            let context = runtime.block_on(request.scan(&request.outline(), &[])).unwrap();
+            request
+                .contexts
+                .named
+                .insert("shared".into(), dir.path().join("src"));
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .build()
+                .unwrap();
+            let context = runtime
+                .block_on(request.scan(&request.outline(), &[]))
+                .unwrap();
             request.inputs_hash(&context, &BTreeMap::new())
         };
         hash(false) != hash(true)
@@ -215,11 +274,15 @@ mod tests {
 
     #[test]
     fn times_and_the_umask_do_not_change_the_hash() {
-        let chmod =
-            |mode| move |dir: &Path| fs::set_permissions(dir.join("src2"), fs::Permissions::from_mode(mode));
-        assert!(
-            !changes("COPY . .", |dir| fs::File::open(dir.join("src2"))?.set_modified(std::time::UNIX_EPOCH))
-        );
+        let chmod = |mode| {
+            move |dir: &Path| {
+                fs::set_permissions(dir.join("src2"), fs::Permissions::from_mode(mode))
+            }
+        };
+        assert!(!changes("COPY . .", |dir| fs::File::open(
+            dir.join("src2")
+        )?
+        .set_modified(std::time::UNIX_EPOCH)));
         assert!(!changes("COPY . .", chmod(0o664)));
         assert!(changes("COPY . .", chmod(0o755)));
     }
@@ -229,6 +292,9 @@ mod tests {
         let text = "FROM a AS first\nRUN x\nFROM first\nCOPY --from=b /x /x\nEXPOSE 8000";
         let outline = request(Path::new("."), text).outline();
         assert_eq!(Vec::from_iter(outline.base_images), ["a", "b"]);
-        assert_eq!(outline.config.unwrap()["config"]["ExposedPorts"], json!({"8000/tcp": {}}));
+        assert_eq!(
+            outline.config.unwrap()["config"]["ExposedPorts"],
+            json!({"8000/tcp": {}})
+        );
     }
 }

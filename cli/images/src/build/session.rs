@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use build_protocol::{
-    Event, Failure, FrameError, FrameReader, KEEP_ALIVE_INTERVAL, MAX_CONTEXT_ENTRIES, Request, Start,
-    UPGRADE_PROTOCOL, write_frame,
+    Event, Failure, FrameError, FrameReader, KEEP_ALIVE_INTERVAL, MAX_CONTEXT_ENTRIES, Request,
+    Start, UPGRADE_PROTOCOL, write_frame,
 };
 use client::Client;
 use http::{HeaderValue, Method, StatusCode, header};
@@ -34,17 +34,26 @@ const LOST_ADVICE: &str =
 pub async fn connect(client: &Client, namespace: &str) -> Result<impl AsyncRead + AsyncWrite> {
     let connect = async {
         let mut request = Client::new_request(Method::POST, &format!("/v2/_builds/{namespace}"))?;
-        request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-        request.headers_mut().insert(header::UPGRADE, HeaderValue::from_static(UPGRADE_PROTOCOL));
+        request
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+        request
+            .headers_mut()
+            .insert(header::UPGRADE, HeaderValue::from_static(UPGRADE_PROTOCOL));
         let response = client.send(request).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            response::check(response, "a build needs the permissions to create builds and to update images")
-                .await?;
+            response::check(
+                response,
+                "a build needs the permissions to create builds and to update images",
+            )
+            .await?;
             bail!("the connection was not upgraded; a proxy before the API server must allow that");
         }
         Ok(TokioIo::new(hyper::upgrade::on(response).await?))
     };
-    response::in_time(connect).await.context("cannot start the build")
+    response::in_time(connect)
+        .await
+        .context("cannot start the build")
 }
 
 /// Runs a build until its last event. The outer error is one of this side, or of the connection.
@@ -89,15 +98,23 @@ pub async fn run(
         last_event = Instant::now();
         match event {
             Event::Need(digests) => {
-                let is_full =
-                    |digest| matches!(needs.try_send(digest), Err(mpsc::error::TrySendError::Full(_)));
+                let is_full = |digest| {
+                    matches!(
+                        needs.try_send(digest),
+                        Err(mpsc::error::TrySendError::Full(_))
+                    )
+                };
                 ensure!(
                     !digests.into_iter().any(is_full),
                     "the node asks for more files than the context has"
                 );
             }
             Event::Done { names, digest } => {
-                let image = BuiltImage { names, digest, sent_bytes: sent_bytes.get() };
+                let image = BuiltImage {
+                    names,
+                    digest,
+                    sent_bytes: sent_bytes.get(),
+                };
                 display.done(&image);
                 return Ok(Ok(image));
             }

@@ -43,15 +43,24 @@ impl BuildFlags {
     /// # Errors
     /// If a flag is invalid, or a secret cannot be read.
     pub fn apply(&self, request: &mut BuildRequest, environment: Environment<'_>) -> Result<()> {
-        request.options.build_args.extend(flags::build_args(&self.build_args, environment)?);
+        request
+            .options
+            .build_args
+            .extend(flags::build_args(&self.build_args, environment)?);
         for flag in &self.secrets {
             request.secrets.extend([flags::secret(flag, environment)?]);
         }
-        request.options.secrets_allowed_in_image.extend(self.allow_secret_in_image.iter().cloned());
+        request
+            .options
+            .secrets_allowed_in_image
+            .extend(self.allow_secret_in_image.iter().cloned());
         request.options.host_users |= self.host_users;
 
         if let Some(platform) = &self.platform {
-            ensure!(!platform.contains(','), "several platforms in one build are not supported");
+            ensure!(
+                !platform.contains(','),
+                "several platforms in one build are not supported"
+            );
             request.pod.platform = Some(platform.parse()?);
         }
         self.apply_to_pod(&mut request.pod);

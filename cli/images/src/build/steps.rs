@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use build_protocol::{Event, StepId};
-use kubectl::terminal_text::{StreamFilter, escape_cell};
 use formats::units::format_size;
+use kubectl::terminal_text::{StreamFilter, escape_cell};
 
 /// Step in which the client reads the context. Those of the node begin at 1.
 pub const CONTEXT_STEP: StepId = 0;
@@ -54,7 +54,12 @@ fn seconds(duration: Duration) -> String {
 impl Steps {
     /// Returns a build without steps.
     pub fn new(is_plain: bool) -> Self {
-        Self { is_plain, steps: BTreeMap::new(), current: None, lines: Vec::new() }
+        Self {
+            is_plain,
+            steps: BTreeMap::new(),
+            current: None,
+            lines: Vec::new(),
+        }
     }
 
     /// Returns the lines that were added since the last call.
@@ -82,29 +87,52 @@ impl Steps {
                 self.steps.remove(&id);
             }
             Event::StepOutput { id, text } => {
-                let lines = self.steps.get_mut(&id).map(|step| step.output(&text, now)).unwrap_or_default();
+                let lines = self
+                    .steps
+                    .get_mut(&id)
+                    .map(|step| step.output(&text, now))
+                    .unwrap_or_default();
                 lines.iter().for_each(|line| self.print(id, line));
             }
             Event::StepProgress { id, done, total } => {
-                let total = total.map(|total| format!(" / {}", format_size(total))).unwrap_or_default();
+                let total = total
+                    .map(|total| format!(" / {}", format_size(total)))
+                    .unwrap_or_default();
                 self.transfer(id, format!("{}{total}", format_size(done)), now);
             }
             Event::StepFinished { id } => {
-                let took = self.steps.get(&id).map(|step| now.saturating_sub(step.start)).unwrap_or_default();
+                let took = self
+                    .steps
+                    .get(&id)
+                    .map(|step| now.saturating_sub(step.start))
+                    .unwrap_or_default();
                 self.end(id, &format!("DONE {}", seconds(took)), "", now);
                 self.steps.remove(&id);
             }
             Event::StepFailed { id, message } => {
-                self.end(id, &format!("ERROR: {}", escape_cell(&message)), "ERROR ", now);
-                self.steps.entry(id).and_modify(|step| step.has_failed = true);
+                self.end(
+                    id,
+                    &format!("ERROR: {}", escape_cell(&message)),
+                    "ERROR ",
+                    now,
+                );
+                self.steps
+                    .entry(id)
+                    .and_modify(|step| step.has_failed = true);
             }
-            Event::Need(_) | Event::Built(_) | Event::Done { .. } | Event::Failed(_) | Event::KeepAlive => {}
+            Event::Need(_)
+            | Event::Built(_)
+            | Event::Done { .. }
+            | Event::Failed(_)
+            | Event::KeepAlive => {}
         }
     }
 
     /// Sets the state of a step's transfer, which is printed at its end.
     pub fn transfer(&mut self, id: StepId, state: String, now: Duration) {
-        let Some(step) = self.steps.get_mut(&id) else { return };
+        let Some(step) = self.steps.get_mut(&id) else {
+            return;
+        };
         let is_due = now.saturating_sub(step.transfer.1) >= PROGRESS_INTERVAL;
         step.transfer = (state.clone(), if is_due { now } else { step.transfer.1 });
         if is_due {
@@ -114,14 +142,23 @@ impl Steps {
 
     /// Ends the running steps. Returns the last output of the step that has failed.
     pub fn fail(&mut self, failed: Option<StepId>, now: Duration) -> Vec<String> {
-        let running = self.steps.iter().filter(|(_, step)| !step.has_failed).map(|(id, _)| *id);
+        let running = self
+            .steps
+            .iter()
+            .filter(|(_, step)| !step.has_failed)
+            .map(|(id, _)| *id);
         for id in running.collect::<Vec<_>>() {
-            let (plain, prefix) =
-                if Some(id) == failed { ("ERROR", "ERROR ") } else { ("CANCELED", "CANCELED ") };
+            let (plain, prefix) = if Some(id) == failed {
+                ("ERROR", "ERROR ")
+            } else {
+                ("CANCELED", "CANCELED ")
+            };
             self.end(id, plain, prefix, now);
         }
         let steps = std::mem::take(&mut self.steps);
-        let Some(step) = failed.and_then(|id| steps.get(&id)) else { return Vec::new() };
+        let Some(step) = failed.and_then(|id| steps.get(&id)) else {
+            return Vec::new();
+        };
         let mut lines = vec!["------".to_owned(), format!(" > {}:", step.name)];
         lines.extend(step.last_lines.iter().cloned().chain(["------".to_owned()]));
         lines
@@ -135,8 +172,13 @@ impl Steps {
                 format!(" => {} {}", step.name, step.transfer.0),
                 seconds(now.saturating_sub(step.start)),
             ));
-            let output = step.last_lines.iter().skip(step.last_lines.len().saturating_sub(LIVE_LINES));
-            lines.extend(output.map(|line| (format!(" => => # {}", escape_cell(line)), String::new())));
+            let output = step
+                .last_lines
+                .iter()
+                .skip(step.last_lines.len().saturating_sub(LIVE_LINES));
+            lines.extend(
+                output.map(|line| (format!(" => => # {}", escape_cell(line)), String::new())),
+            );
         }
         lines
     }
@@ -150,16 +192,25 @@ impl Steps {
 
     /// Prints the end of a step: `plain` in that format, else its name after `prefix`.
     fn end(&mut self, id: StepId, plain: &str, prefix: &str, now: Duration) {
-        let Some(step) = self.steps.get_mut(&id) else { return };
-        let mut lines = if step.partial.is_empty() { Vec::new() } else { step.output("\n", now) };
+        let Some(step) = self.steps.get_mut(&id) else {
+            return;
+        };
+        let mut lines = if step.partial.is_empty() {
+            Vec::new()
+        } else {
+            step.output("\n", now)
+        };
         let transfer = Some(step.transfer.0.clone()).filter(|state| !state.is_empty());
         if self.is_plain {
             lines.extend(transfer.into_iter().chain([plain.to_owned()]));
             lines.iter().for_each(|line| self.print(id, line));
         } else {
-            let transfer = transfer.map(|state| format!(" ({state})")).unwrap_or_default();
+            let transfer = transfer
+                .map(|state| format!(" ({state})"))
+                .unwrap_or_default();
             let took = seconds(now.saturating_sub(step.start));
-            self.lines.push(format!(" => {prefix}{}{transfer}  {took}", step.name));
+            self.lines
+                .push(format!(" => {prefix}{}{transfer}  {took}", step.name));
         }
     }
 
@@ -172,7 +223,11 @@ impl Steps {
 
     /// Prints the name of a step, if the last line belongs to another one.
     fn switch_to(&mut self, id: StepId) {
-        if let Some(step) = self.steps.get(&id).filter(|_| self.is_plain && self.current != Some(id)) {
+        if let Some(step) = self
+            .steps
+            .get(&id)
+            .filter(|_| self.is_plain && self.current != Some(id))
+        {
             self.note(format!("#{id} {}", step.name));
             self.current = Some(id);
         }
@@ -200,7 +255,10 @@ impl Step {
         // Progress bars redraw their line after a carriage return.
         let mut unified = String::with_capacity(text.len());
         for letter in text.chars() {
-            match (letter, std::mem::replace(&mut self.after_return, letter == '\r')) {
+            match (
+                letter,
+                std::mem::replace(&mut self.after_return, letter == '\r'),
+            ) {
                 ('\n' | '\r', true) => {}
                 ('\r', false) => unified.push('\n'),
                 _ => unified.push(letter),
@@ -208,14 +266,16 @@ impl Step {
         }
         let mut lines = Vec::new();
         for letter in String::from_utf8_lossy(&self.filter.push(unified.as_bytes())).chars() {
-            self.partial.extend(Some(letter).filter(|letter| *letter != '\n'));
+            self.partial
+                .extend(Some(letter).filter(|letter| *letter != '\n'));
             if letter == '\n' || self.partial.len() >= MAX_LINE_BYTES {
                 let time = now.saturating_sub(self.start).as_secs_f64();
                 lines.push(format!("{time:.3} {}", std::mem::take(&mut self.partial)));
             }
         }
         self.last_lines.extend(lines.iter().cloned());
-        self.last_lines.drain(..self.last_lines.len().saturating_sub(FAILURE_LINES));
+        self.last_lines
+            .drain(..self.last_lines.len().saturating_sub(FAILURE_LINES));
         lines
     }
 }
@@ -227,21 +287,46 @@ mod tests {
     /// Returns the text of a build with one event each second, which then fails in step 2.
     fn text(is_plain: bool) -> String {
         let events = [
-            Event::StepCached { id: 1, name: "[1/3] FROM a".into() },
-            Event::StepStarted { id: 2, name: "[2/3] RUN x".into() },
-            Event::StepStarted { id: 3, name: "[b 1/1] ADD y".into() },
-            Event::StepOutput { id: 2, text: "\x1b[31mred\x1b[0m\r".into() },
-            Event::StepOutput { id: 2, text: "\n\x1b]0;title\x07\nno end".into() },
-            Event::StepProgress { id: 3, done: 1000, total: Some(2000) },
-            Event::StepFailed { id: 2, message: "exit code 1".into() },
+            Event::StepCached {
+                id: 1,
+                name: "[1/3] FROM a".into(),
+            },
+            Event::StepStarted {
+                id: 2,
+                name: "[2/3] RUN x".into(),
+            },
+            Event::StepStarted {
+                id: 3,
+                name: "[b 1/1] ADD y".into(),
+            },
+            Event::StepOutput {
+                id: 2,
+                text: "\x1b[31mred\x1b[0m\r".into(),
+            },
+            Event::StepOutput {
+                id: 2,
+                text: "\n\x1b]0;title\x07\nno end".into(),
+            },
+            Event::StepProgress {
+                id: 3,
+                done: 1000,
+                total: Some(2000),
+            },
+            Event::StepFailed {
+                id: 2,
+                message: "exit code 1".into(),
+            },
         ];
         let mut steps = Steps::new(is_plain);
-        (0..).zip(events).for_each(|(second, event)| steps.handle(event, Duration::from_secs(second)));
+        (0..)
+            .zip(events)
+            .for_each(|(second, event)| steps.handle(event, Duration::from_secs(second)));
         let summary = steps.fail(Some(2), Duration::from_secs(7));
         [steps.take_lines(), summary].concat().join("\n")
     }
 
-    const SUMMARY: &str = "------\n > [2/3] RUN x:\n2.000 red\n3.000 ^[]0;title^G\n5.000 no end\n------";
+    const SUMMARY: &str =
+        "------\n > [2/3] RUN x:\n2.000 red\n3.000 ^[]0;title^G\n5.000 no end\n------";
 
     #[test]
     fn plain_format_names_the_step_again_after_each_switch() {

@@ -57,7 +57,8 @@ struct Committed {
 /// Runs `orlop image commit`.
 pub async fn run(arguments: &CommitArgs, session: &CliSession, report: &mut Report) -> Result<()> {
     let name = names::target(&arguments.name, &session.namespace)?;
-    let container = Container::find(session, &arguments.pod, arguments.container.as_deref()).await?;
+    let container =
+        Container::find(session, &arguments.pod, arguments.container.as_deref()).await?;
     let committed = commit(arguments, session, &container, &name, report).await;
     committed.with_context(|| format!("cannot commit the container {}", container.path))
 }
@@ -70,13 +71,22 @@ async fn commit(
     report: &mut Report,
 ) -> Result<()> {
     let progress = Progress::new(arguments.quiet);
-    let image: Value = serde_json::from_slice(&response::collect(container.read("image").await?).await?)?;
+    let image: Value =
+        serde_json::from_slice(&response::collect(container.read("image").await?).await?)?;
     let mut config = image["config"].clone();
-    ensure!(config.is_object(), "the node has sent no configuration of its image");
-    let base = match image["reference"].as_str().filter(|reference| is_in_cluster(reference)) {
+    ensure!(
+        config.is_object(),
+        "the node has sent no configuration of its image"
+    );
+    let base = match image["reference"]
+        .as_str()
+        .filter(|reference| is_in_cluster(reference))
+    {
         Some(reference) => base_layers(session, reference, &config)
             .await
-            .inspect_err(|error| progress.line(&format!("note: the image gets a single layer: {error:#}")))
+            .inspect_err(|error| {
+                progress.line(&format!("note: the image gets a single layer: {error:#}"))
+            })
             .ok(),
         // Nodes do not keep the compressed layers of other images.
         None => None,
@@ -89,7 +99,9 @@ async fn commit(
     if let Some(author) = &arguments.author {
         config["author"] = author.as_str().into();
     }
-    let mut chunks = container.read(if base.is_some() { "changes" } else { "export" }).await?;
+    let mut chunks = container
+        .read(if base.is_some() { "changes" } else { "export" })
+        .await?;
     let mut tar = Slice::temporary()?;
     let bar = progress.bar("Reading", None);
     while let Some(chunk) = chunks.next().await.transpose()? {
@@ -105,7 +117,15 @@ async fn commit(
         comment: arguments.message.clone(),
     };
     let (root, blobs) = image.finish(tar, &progress).await?;
-    copy_into_cluster(&Committed { blobs, base }, root, &session.client, name, &progress, report).await
+    copy_into_cluster(
+        &Committed { blobs, base },
+        root,
+        &session.client,
+        name,
+        &progress,
+        report,
+    )
+    .await
 }
 
 /// Returns the repository and the layers of the image with this configuration.
@@ -114,7 +134,11 @@ async fn base_layers(
     reference: &str,
     config: &Value,
 ) -> Result<(Repository, Vec<Descriptor>)> {
-    let NamedImage { name, repository, root } = NamedImage::read(session, reference).await?;
+    let NamedImage {
+        name,
+        repository,
+        root,
+    } = NamedImage::read(session, reference).await?;
     for (_, entry) in tree::images(&repository, &root).await? {
         let image = repository.document(&entry.digest).await?;
         if tree::configuration(&repository, &image).await?["rootfs"]["diff_ids"]

@@ -26,13 +26,21 @@ impl Container {
             text_at(&pod, "/metadata/namespace"),
             text_at(&pod, "/metadata/name")
         );
-        Ok(Self { client: session.client.clone(), path })
+        Ok(Self {
+            client: session.client.clone(),
+            path,
+        })
     }
 
     /// Returns a part of the container: `export` and `changes` are tar files, `image` is JSON.
     pub async fn read(&self, part: &str) -> Result<Chunks> {
         Ok(response::chunks(
-            call_cluster(&self.client, Method::GET, &format!("/v2/_containers/{}/{part}", self.path)).await?,
+            call_cluster(
+                &self.client,
+                Method::GET,
+                &format!("/v2/_containers/{}/{part}", self.path),
+            )
+            .await?,
         ))
     }
 }

@@ -28,12 +28,20 @@ pub struct ExportArgs {
 
 /// Runs `orlop image export`.
 pub async fn run(arguments: &ExportArgs, session: &CliSession) -> Result<()> {
-    let container = Container::find(session, &arguments.pod, arguments.container.as_deref()).await?;
+    let container =
+        Container::find(session, &arguments.pod, arguments.container.as_deref()).await?;
     let export = async {
         let chunks = container.read("export").await?;
         let mut destination = Destination::open(arguments.output.as_deref()).await?;
-        destination.write_chunks(chunks, &Progress::new(arguments.quiet).bar("Exporting", None)).await?;
+        destination
+            .write_chunks(
+                chunks,
+                &Progress::new(arguments.quiet).bar("Exporting", None),
+            )
+            .await?;
         destination.finish().await
     };
-    export.await.with_context(|| format!("cannot export the container {}", container.path))
+    export
+        .await
+        .with_context(|| format!("cannot export the container {}", container.path))
 }

@@ -47,13 +47,19 @@ pub async fn run(arguments: &ImportArgs, session: &CliSession, report: &mut Repo
         "a URL is not supported; download it to stdin, and import -"
     );
     let platform = arguments.platform.clone().unwrap_or_else(Platform::host);
-    let mut config = json!({"os": platform.os, "architecture": platform.architecture, "config": {}});
+    let mut config =
+        json!({"os": platform.os, "architecture": platform.architecture, "config": {}});
     if !platform.variant.is_empty() {
         config["variant"] = platform.variant.into();
     }
     apply_changes(&mut config, &arguments.changes)?;
     let created_by = "orlop image import".to_owned();
-    let image = NewImage { config, layers: Vec::new(), created_by, comment: arguments.message.clone() };
+    let image = NewImage {
+        config,
+        layers: Vec::new(),
+        created_by,
+        comment: arguments.message.clone(),
+    };
     let progress = Progress::new(arguments.quiet);
     let import = async {
         let bar = progress.bar("Reading", None);
@@ -70,5 +76,7 @@ pub async fn run(arguments: &ImportArgs, session: &CliSession, report: &mut Repo
         let (root, blobs) = image.finish(tar, &progress).await?;
         copy_into_cluster(&blobs, root, &session.client, &name, &progress, report).await
     };
-    import.await.with_context(|| format!("cannot import {}", arguments.file.display()))
+    import
+        .await
+        .with_context(|| format!("cannot import {}", arguments.file.display()))
 }

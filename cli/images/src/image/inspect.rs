@@ -29,8 +29,13 @@ pub struct InspectArgs {
 
 /// Runs `orlop image inspect`.
 pub async fn run(arguments: &InspectArgs, session: &CliSession, report: &mut Report) -> Result<()> {
-    let template = arguments.format.as_deref().filter(|format| *format != "json");
-    let template = template.map(|text| OutputFormat::with_template(None, Some(text), false)).transpose()?;
+    let template = arguments
+        .format
+        .as_deref()
+        .filter(|format| *format != "json");
+    let template = template
+        .map(|text| OutputFormat::with_template(None, Some(text), false))
+        .transpose()?;
     let mut items = Vec::new();
     for name in &arguments.names {
         items.push(describe(session, name, arguments.platform.as_ref()).await?);
@@ -45,22 +50,37 @@ pub async fn run(arguments: &InspectArgs, session: &CliSession, report: &mut Rep
         }
         None => write_json(&json!(items), &mut text)?,
     }
-    report.lines.extend(String::from_utf8_lossy(&text).lines().map(str::to_owned));
+    report
+        .lines
+        .extend(String::from_utf8_lossy(&text).lines().map(str::to_owned));
     report.items = items;
     Ok(())
 }
 
 async fn describe(session: &CliSession, text: &str, platform: Option<&Platform>) -> Result<Value> {
-    let NamedImage { name, repository, root } = NamedImage::read(session, text).await?;
+    let NamedImage {
+        name,
+        repository,
+        root,
+    } = NamedImage::read(session, text).await?;
     let digest = &root.descriptor.digest;
     let (object, _) = objects::resolve(&session.client, &by_digest(&name, digest)).await?;
     let image = tree::single_image(&repository, &root, platform).await?;
     let config = tree::configuration(&repository, &image).await?;
     let platforms = tree::images(&repository, &root).await?;
-    let tagged =
-        |tag: &String| ImageName { tag: Some(tag.clone()), digest: None, ..name.clone() }.to_string();
+    let tagged = |tag: &String| {
+        ImageName {
+            tag: Some(tag.clone()),
+            digest: None,
+            ..name.clone()
+        }
+        .to_string()
+    };
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let last_step = config["history"].as_array().and_then(|history| history.last()).unwrap_or(&Value::Null);
+    let last_step = config["history"]
+        .as_array()
+        .and_then(|history| history.last())
+        .unwrap_or(&Value::Null);
     let health = Health::of(&object, digest);
     Ok(json!({
         "Id": digest,

@@ -39,12 +39,23 @@ pub struct LoadArgs {
 
 /// Runs `orlop image load`.
 pub async fn run(arguments: &LoadArgs, session: &CliSession, report: &mut Report) -> Result<()> {
-    let tag = arguments.tag.as_deref().map(|tag| names::target(tag, &session.namespace)).transpose()?;
+    let tag = arguments
+        .tag
+        .as_deref()
+        .map(|tag| names::target(tag, &session.namespace))
+        .transpose()?;
     let files = arguments.files();
     let progress = Progress::new(arguments.quiet);
-    ensure!(tag.is_none() || files.len() == 1, "--tag names one image, but there are several archives");
+    ensure!(
+        tag.is_none() || files.len() == 1,
+        "--tag names one image, but there are several archives"
+    );
     for path in files {
-        let label = if path.as_os_str() == "-" { "stdin".to_owned() } else { path.display().to_string() };
+        let label = if path.as_os_str() == "-" {
+            "stdin".to_owned()
+        } else {
+            path.display().to_string()
+        };
         let bar = progress.bar(&format!("{label}: Reading"), None);
         let load = async {
             let read = move || read::read(spool::open(&path, &bar)?, &bar);
@@ -71,7 +82,11 @@ fn assign_names<'a>(
         let digest = &image.root.descriptor.digest;
         let names = match tag {
             Some(tag) => vec![tag.clone()],
-            None => image.names.iter().map(|name| names::adopted(name, namespace)).collect::<Result<_>>()?,
+            None => image
+                .names
+                .iter()
+                .map(|name| names::adopted(name, namespace))
+                .collect::<Result<_>>()?,
         };
         ensure!(
             !names.is_empty() && names.iter().all(|name| name.tag.is_some()),
@@ -95,6 +110,10 @@ impl LoadArgs {
     /// Returns the archives. `-` is stdin.
     pub fn files(&self) -> Vec<PathBuf> {
         let files: Vec<PathBuf> = self.input.iter().chain(&self.files).cloned().collect();
-        if files.is_empty() { vec![PathBuf::from("-")] } else { files }
+        if files.is_empty() {
+            vec![PathBuf::from("-")]
+        } else {
+            files
+        }
     }
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use api::time::human_duration;
 use clap::Args;
+use formats::units::format_size;
 use jiff::Timestamp;
 use kubectl::client_config::CliSession;
 use oci::{Digest, ImageName};
 use registry_core::Image;
 use serde_json::json;
-use formats::units::format_size;
 
 use super::objects::{self, Health};
 use crate::output::{OutputArgs, Report, by_digest};
@@ -39,27 +39,52 @@ pub struct LsArgs {
 
 /// Runs `orlop image ls`.
 pub async fn run(arguments: &LsArgs, session: &CliSession, report: &mut Report) -> Result<()> {
-    let filter =
-        arguments.name.as_deref().map(|name| ImageName::parse_short(name, &session.namespace)).transpose()?;
-    let namespace = filter.as_ref().map_or(&session.namespace, |filter| &filter.namespace);
+    let filter = arguments
+        .name
+        .as_deref()
+        .map(|name| ImageName::parse_short(name, &session.namespace))
+        .transpose()?;
+    let namespace = filter
+        .as_ref()
+        .map_or(&session.namespace, |filter| &filter.namespace);
     let images = match &filter {
-        Some(name) if !arguments.all_namespaces => Vec::from_iter(objects::get(&session.client, name).await?),
+        Some(name) if !arguments.all_namespaces => {
+            Vec::from_iter(objects::get(&session.client, name).await?)
+        }
         _ => {
-            objects::list(&session.client, Some(namespace.as_str()).filter(|_| !arguments.all_namespaces))
-                .await?
+            objects::list(
+                &session.client,
+                Some(namespace.as_str()).filter(|_| !arguments.all_namespaces),
+            )
+            .await?
         }
     };
     let id = if arguments.digests { "DIGEST" } else { "ID" };
-    let headings = ["NAMESPACE", "REPOSITORY", "TAG", id, "AGE", "SIZE", "COPIES", "STATUS"];
+    let headings = [
+        "NAMESPACE",
+        "REPOSITORY",
+        "TAG",
+        id,
+        "AGE",
+        "SIZE",
+        "COPIES",
+        "STATUS",
+    ];
     let mut rows = vec![headings.map(str::to_owned).to_vec()];
     for image in &images {
-        for (name, digest) in entries(image, arguments.all).into_iter().filter(|(name, digest)| {
-            filter.as_ref().is_none_or(|filter| {
-                filter.repository == name.repository
-                    && (filter.tag.is_none() || filter.tag == name.tag)
-                    && filter.digest.as_ref().is_none_or(|wanted| wanted == *digest)
+        for (name, digest) in entries(image, arguments.all)
+            .into_iter()
+            .filter(|(name, digest)| {
+                filter.as_ref().is_none_or(|filter| {
+                    filter.repository == name.repository
+                        && (filter.tag.is_none() || filter.tag == name.tag)
+                        && filter
+                            .digest
+                            .as_ref()
+                            .is_none_or(|wanted| wanted == *digest)
+                })
             })
-        }) {
+        {
             rows.push(add(arguments, image, &name, digest, report));
         }
     }
@@ -67,36 +92,60 @@ pub async fn run(arguments: &LsArgs, session: &CliSession, report: &mut Report) 
         kubectl::report!("{}", nothing_found(arguments, namespace));
     } else if !arguments.quiet {
         let first_column = usize::from(!arguments.all_namespaces);
-        report.table(rows.into_iter().map(|mut row| row.split_off(first_column)).collect());
+        report.table(
+            rows.into_iter()
+                .map(|mut row| row.split_off(first_column))
+                .collect(),
+        );
     }
     Ok(())
 }
 
 fn nothing_found(arguments: &LsArgs, namespace: &str) -> String {
-    let place = if arguments.all_namespaces { String::new() } else { format!(" in {namespace} namespace") };
+    let place = if arguments.all_namespaces {
+        String::new()
+    } else {
+        format!(" in {namespace} namespace")
+    };
     match &arguments.name {
-        Some(name) => format!("No image named {name} found{place}. Without a name, all images are listed."),
+        Some(name) => {
+            format!("No image named {name} found{place}. Without a name, all images are listed.")
+        }
         None => format!("No images found{place}."),
     }
 }
 
 /// Returns the names of a repository's images with their digests, the newest first.
 fn entries(image: &Image, with_untagged: bool) -> Vec<(ImageName, &Digest)> {
-    let Some(name) = image.name() else { return Vec::new() };
+    let Some(name) = image.name() else {
+        return Vec::new();
+    };
     let status = &image.status;
-    let tagged = status
-        .tags
-        .iter()
-        .map(|(tag, digest)| (ImageName { tag: Some(tag.clone()), ..name.clone() }, digest));
+    let tagged = status.tags.iter().map(|(tag, digest)| {
+        (
+            ImageName {
+                tag: Some(tag.clone()),
+                ..name.clone()
+            },
+            digest,
+        )
+    });
     let mut entries: Vec<_> = tagged.collect();
     if with_untagged {
-        let children = status.manifests.values().flat_map(|manifest| &manifest.children);
+        let children = status
+            .manifests
+            .values()
+            .flat_map(|manifest| &manifest.children);
         let listed: BTreeSet<&Digest> = status.tags.values().chain(children).collect();
-        let untagged = status.manifests.keys().filter(|digest| !listed.contains(digest));
+        let untagged = status
+            .manifests
+            .keys()
+            .filter(|digest| !listed.contains(digest));
         entries.extend(untagged.map(|digest| (by_digest(&name, digest), digest)));
     }
-    entries
-        .sort_by_key(|(_, digest)| std::cmp::Reverse(status.manifests.get(*digest).map(|it| it.push_time)));
+    entries.sort_by_key(|(_, digest)| {
+        std::cmp::Reverse(status.manifests.get(*digest).map(|it| it.push_time))
+    });
     entries
 }
 
@@ -108,7 +157,11 @@ fn add(
     digest: &Digest,
     report: &mut Report,
 ) -> Vec<String> {
-    let Health { copies, status, message } = Health::of(image, digest);
+    let Health {
+        copies,
+        status,
+        message,
+    } = Health::of(image, digest);
     let size = image.status.content_size(digest);
     let pushed = image.status.manifests.get(digest).map(|it| it.push_time);
     report.items.push(json!({
@@ -125,7 +178,12 @@ fn add(
         name.namespace.clone(),
         name.repository.clone(),
         name.tag.clone().unwrap_or_else(|| "<none>".to_owned()),
-        if arguments.digests { digest.as_str() } else { digest.short() }.to_owned(),
+        if arguments.digests {
+            digest.as_str()
+        } else {
+            digest.short()
+        }
+        .to_owned(),
         pushed.map_or_else(
             || "<unknown>".to_owned(),
             |time| human_duration(Timestamp::now().duration_since(time)),
@@ -144,8 +202,17 @@ mod tests {
     fn an_empty_list_names_its_filter() {
         let name = Some("shpo".to_owned());
         let output = OutputArgs::default();
-        let arguments =
-            LsArgs { name, all_namespaces: false, all: false, quiet: false, digests: false, output };
-        assert!(nothing_found(&arguments, "dev").starts_with("No image named shpo found in dev namespace."));
+        let arguments = LsArgs {
+            name,
+            all_namespaces: false,
+            all: false,
+            quiet: false,
+            digests: false,
+            output,
+        };
+        assert!(
+            nothing_found(&arguments, "dev")
+                .starts_with("No image named shpo found in dev namespace.")
+        );
     }
 }

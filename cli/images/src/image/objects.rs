@@ -43,12 +43,19 @@ struct Page<T> {
 }
 
 /// Returns the Images of a namespace, or of all.
-pub fn list<'a>(client: &'a Client, namespace: Option<&'a str>) -> BoxFuture<'a, Result<Vec<Image>>> {
+pub fn list<'a>(
+    client: &'a Client,
+    namespace: Option<&'a str>,
+) -> BoxFuture<'a, Result<Vec<Image>>> {
     Box::pin(async move {
-        let scope = namespace.map(|namespace| format!("/namespaces/{namespace}")).unwrap_or_default();
+        let scope = namespace
+            .map(|namespace| format!("/namespaces/{namespace}"))
+            .unwrap_or_default();
         let mut images = Vec::new();
         let path = format!("/apis/{API_VERSION}{scope}/images");
-        for_each(client, &path, |image| images.push(image)).await.context("cannot list the images")?;
+        for_each(client, &path, |image| images.push(image))
+            .await
+            .context("cannot list the images")?;
         Ok(images)
     })
 }
@@ -61,9 +68,14 @@ pub async fn for_each<T: DeserializeOwned>(
 ) -> Result<(), client::ClientError> {
     let mut token = String::new();
     loop {
-        let page: Page<T> = client.get_path(&format!("{path}?limit={PAGE_SIZE}{token}")).await?;
+        let page: Page<T> = client
+            .get_path(&format!("{path}?limit={PAGE_SIZE}{token}"))
+            .await?;
         page.items.into_iter().for_each(&mut visit);
-        let Some(next) = page.metadata["continue"].as_str().filter(|next| !next.is_empty()) else {
+        let Some(next) = page.metadata["continue"]
+            .as_str()
+            .filter(|next| !next.is_empty())
+        else {
             return Ok(());
         };
         token = format!(
@@ -75,21 +87,37 @@ pub async fn for_each<T: DeserializeOwned>(
 
 /// Returns the Image of a repository, if it exists.
 pub async fn get(client: &Client, name: &ImageName) -> Result<Option<Image>> {
-    let path = format!("/apis/{API_VERSION}/namespaces/{}/images/{}", name.namespace, name.object_name());
+    let path = format!(
+        "/apis/{API_VERSION}/namespaces/{}/images/{}",
+        name.namespace,
+        name.object_name()
+    );
     unless_missing(client.get_path(&path).await).with_context(|| format!("cannot read {name}"))
 }
 
 /// Returns the Image of a name, and the digest that the name selects.
 pub async fn resolve(client: &Client, name: &ImageName) -> Result<(Image, Digest)> {
     let image = get(client, name).await?.unwrap_or_default();
-    let digest = image.status.resolve(&name.reference()).map(|(digest, _)| digest.clone());
+    let digest = image
+        .status
+        .resolve(&name.reference())
+        .map(|(digest, _)| digest.clone());
     let advice = "`orlop image ls` lists the images";
-    Ok((image, digest.with_context(|| format!("{name} does not exist; {advice}"))?))
+    Ok((
+        image,
+        digest.with_context(|| format!("{name} does not exist; {advice}"))?,
+    ))
 }
 
 /// Returns the tags of a manifest.
 pub fn tags<'a>(image: &'a Image, digest: &Digest) -> Vec<&'a String> {
-    image.status.tags.iter().filter(|(_, tagged)| *tagged == digest).map(|(tag, _)| tag).collect()
+    image
+        .status
+        .tags
+        .iter()
+        .filter(|(_, tagged)| *tagged == digest)
+        .map(|(tag, _)| tag)
+        .collect()
 }
 
 // === impl NamedImage ===
@@ -99,9 +127,15 @@ impl NamedImage {
     pub async fn read(session: &CliSession, text: &str) -> Result<Self> {
         let name = names::existing(text, &session.namespace)?;
         let repository = Repository::in_cluster(&session.client, &name);
-        let root =
-            repository.manifest(&name.reference()).await.with_context(|| format!("cannot read {name}"))?;
-        Ok(Self { name, repository, root })
+        let root = repository
+            .manifest(&name.reference())
+            .await
+            .with_context(|| format!("cannot read {name}"))?;
+        Ok(Self {
+            name,
+            repository,
+            root,
+        })
     }
 }
 
@@ -112,13 +146,30 @@ impl Health {
     pub fn of(image: &Image, manifest: &Digest) -> Self {
         let status = &image.status;
         let content = status.content(manifest);
-        let children =
-            content.iter().filter_map(|digest| status.manifests.get(*digest)).flat_map(|it| &it.children);
-        let holders = |digest: &Digest| status.blobs.get(digest).map_or(0, |blob| blob.holders.len());
-        let copies = content.iter().copied().chain(children).map(holders).min().unwrap_or(0);
+        let children = content
+            .iter()
+            .filter_map(|digest| status.manifests.get(*digest))
+            .flat_map(|it| &it.children);
+        let holders = |digest: &Digest| {
+            status
+                .blobs
+                .get(digest)
+                .map_or(0, |blob| blob.holders.len())
+        };
+        let copies = content
+            .iter()
+            .copied()
+            .chain(children)
+            .map(holders)
+            .min()
+            .unwrap_or(0);
         if copies == 0 {
             let message = "no node has some of its blobs; build or push it again".to_owned();
-            return Self { copies: Some(0), status: "Lost", message: Some(message) };
+            return Self {
+                copies: Some(0),
+                status: "Lost",
+                message: Some(message),
+            };
         }
         let health = health::Health::of(status);
         let copies = (!matches!(health, health::Health::Unavailable(_))).then_some(copies);
@@ -128,6 +179,10 @@ impl Health {
             health::Health::Unavailable(message) => ("Unavailable", Some(message)),
             health::Health::Empty | health::Health::Unknown => ("Unknown", None),
         };
-        Self { copies, status, message: message.map(|message| format!("in its repository: {message}")) }
+        Self {
+            copies,
+            status,
+            message: message.map(|message| format!("in its repository: {message}")),
+        }
     }
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use formats::units::format_size;
 use http::Method;
 use kubectl::client_config::CliSession;
 use registry_core::Outcome;
 use serde_json::json;
-use formats::units::format_size;
 
 use crate::output::{OutputArgs, Report};
 use crate::registry::{call_cluster, response};
@@ -34,9 +34,14 @@ pub struct PruneArgs {
 }
 
 fn parse_filter(text: &str) -> Result<Duration> {
-    let age = text.strip_prefix("until=").context("the only filter is until=DURATION, such as until=24h")?;
+    let age = text
+        .strip_prefix("until=")
+        .context("the only filter is until=DURATION, such as until=24h")?;
     // For Docker, a number is a Unix time.
-    ensure!(age.ends_with(char::is_alphabetic), "expected a duration with a unit, such as until=24h");
+    ensure!(
+        age.ends_with(char::is_alphabetic),
+        "expected a duration with a unit, such as until=24h"
+    );
     Ok(api::flag_duration::parse_duration(age)?)
 }
 
@@ -51,8 +56,10 @@ pub async fn run(arguments: &PruneArgs, session: &CliSession, report: &mut Repor
             kubectl::report!("{line}");
         }
         kubectl::report!("Remove this? [y/N]");
-        let answer = tokio::task::spawn_blocking(|| std::io::stdin().lines().next().transpose()).await??;
-        let is_confirmed = answer.is_some_and(|it| ["y", "yes"].contains(&it.trim().to_lowercase().as_str()));
+        let answer =
+            tokio::task::spawn_blocking(|| std::io::stdin().lines().next().transpose()).await??;
+        let is_confirmed =
+            answer.is_some_and(|it| ["y", "yes"].contains(&it.trim().to_lowercase().as_str()));
         ensure!(is_confirmed, "nothing was removed");
     }
 
@@ -60,29 +67,45 @@ pub async fn run(arguments: &PruneArgs, session: &CliSession, report: &mut Repor
     report.lines = lines(&outcome, arguments.dry_run);
     report.items.push(json!(outcome));
     let failures = outcome.failures.join("; ");
-    ensure!(failures.is_empty(), "not all nodes were pruned: {failures}; repeat the command when they work");
+    ensure!(
+        failures.is_empty(),
+        "not all nodes were pruned: {failures}; repeat the command when they work"
+    );
     Ok(())
 }
 
 async fn prune(arguments: &PruneArgs, session: &CliSession, is_dry_run: bool) -> Result<Outcome> {
     let namespace = &session.namespace;
     let seconds = arguments.filter.map_or(0, |age| age.as_secs());
-    let path =
-        format!("/v2/_prune/{namespace}?all={}&dryRun={is_dry_run}&minAgeSeconds={seconds}", arguments.all);
+    let path = format!(
+        "/v2/_prune/{namespace}?all={}&dryRun={is_dry_run}&minAgeSeconds={seconds}",
+        arguments.all
+    );
     let answer = call_cluster(&session.client, Method::POST, &path).await;
-    let answer = answer.with_context(|| format!("cannot prune the images of namespace {namespace}"))?;
-    Ok(serde_json::from_slice(&response::read_document(answer).await?)?)
+    let answer =
+        answer.with_context(|| format!("cannot prune the images of namespace {namespace}"))?;
+    Ok(serde_json::from_slice(
+        &response::read_document(answer).await?,
+    )?)
 }
 
 fn lines(outcome: &Outcome, is_dry_run: bool) -> Vec<String> {
     let [untag, delete, total] = if is_dry_run {
-        ["Would untag", "Would delete", "Reclaimable space, with the build cache"]
+        [
+            "Would untag",
+            "Would delete",
+            "Reclaimable space, with the build cache",
+        ]
     } else {
         ["Untagged", "Deleted", "Total reclaimed space"]
     };
-    let names = outcome
-        .names
-        .iter()
-        .map(|name| format!("{}: {name}", if name.contains('@') { delete } else { untag }));
-    names.chain([format!("{total}: {}", format_size(outcome.bytes))]).collect()
+    let names = outcome.names.iter().map(|name| {
+        format!(
+            "{}: {name}",
+            if name.contains('@') { delete } else { untag }
+        )
+    });
+    names
+        .chain([format!("{total}: {}", format_size(outcome.bytes))])
+        .collect()
 }

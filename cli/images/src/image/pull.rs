@@ -60,8 +60,15 @@ pub async fn run(arguments: &PullArgs, session: &CliSession, report: &mut Report
             default_platforms(&session.client, &repository, &root).await?
         };
         let root = tree::select(&repository, root, &platforms).await?;
-        copy_into_cluster(&repository, root, &session.client, &name, &Progress::new(arguments.quiet), report)
-            .await
+        copy_into_cluster(
+            &repository,
+            root,
+            &session.client,
+            &name,
+            &Progress::new(arguments.quiet),
+            report,
+        )
+        .await
     };
     pull.await.with_context(|| format!("cannot pull {source}"))
 }
@@ -76,8 +83,10 @@ async fn default_platforms(
         Err(error) if error.code() == Some(403) => Vec::new(),
         listed => listed.context("cannot list the nodes")?.items,
     };
-    let mut architectures: Vec<_> =
-        nodes.iter().filter_map(|node| node.metadata.labels.as_ref()?.get(ARCHITECTURE_LABEL)).collect();
+    let mut architectures: Vec<_> = nodes
+        .iter()
+        .filter_map(|node| node.metadata.labels.as_ref()?.get(ARCHITECTURE_LABEL))
+        .collect();
     architectures.sort();
     architectures.dedup();
     let images = tree::images(repository, root).await?;
@@ -89,7 +98,9 @@ async fn default_platforms(
         }
         return Ok(Vec::new());
     }
-    let platforms = architectures.into_iter().map(|architecture| Platform::linux(architecture));
+    let platforms = architectures
+        .into_iter()
+        .map(|architecture| Platform::linux(architecture));
     let (common, missing): (Vec<_>, Vec<_>) =
         platforms.partition(|it| images.iter().any(|(found, _)| found == it));
     let available = tree::platform_list(&images);

@@ -37,13 +37,26 @@ pub async fn run(arguments: &PushArgs, session: &CliSession, report: &mut Report
     let Reference::Tag(tag) = &destination.reference() else {
         bail!("cannot push to a digest; use REPOSITORY:TAG")
     };
-    let NamedImage { name, repository, root } = NamedImage::read(session, &arguments.name).await?;
+    let NamedImage {
+        name,
+        repository,
+        root,
+    } = NamedImage::read(session, &arguments.name).await?;
     let push = async {
         let root = tree::select(&repository, root, &arguments.platform).await?;
         let target = Repository::remote(&destination, "pull,push", &arguments.remote).await?;
-        copy(&repository, root, &target, tag, &Progress::new(arguments.quiet)).await
+        copy(
+            &repository,
+            root,
+            &target,
+            tag,
+            &Progress::new(arguments.quiet),
+        )
+        .await
     };
-    let digest = push.await.with_context(|| format!("cannot push {name} to {destination}"))?;
+    let digest = push
+        .await
+        .with_context(|| format!("cannot push {name} to {destination}"))?;
     report.stored(&destination, &digest);
     Ok(())
 }

@@ -30,10 +30,18 @@ pub struct RmArgs {
 
 /// Runs `orlop image rm`. As in Docker, it continues after a name that cannot be removed.
 pub async fn run(arguments: &RmArgs, session: &CliSession, report: &mut Report) -> Result<()> {
-    let names = arguments.names.iter().map(|name| names::existing(name, &session.namespace));
+    let names = arguments
+        .names
+        .iter()
+        .map(|name| names::existing(name, &session.namespace));
     let mut errors = Vec::new();
     for name in names.collect::<Result<Vec<_>>>()? {
-        errors.extend(remove(&session.client, &name, arguments.force, report).await.err().map(command_error));
+        errors.extend(
+            remove(&session.client, &name, arguments.force, report)
+                .await
+                .err()
+                .map(command_error),
+        );
     }
     Ok(Error::all(errors)?)
 }
@@ -42,7 +50,12 @@ async fn remove(client: &Client, name: &ImageName, force: bool, report: &mut Rep
     let (image, digest) = objects::resolve(client, name).await?;
     let mut removed = vec![name.reference()];
     if name.digest.is_some() {
-        removed.extend(objects::tags(&image, &digest).into_iter().cloned().map(Reference::Tag));
+        removed.extend(
+            objects::tags(&image, &digest)
+                .into_iter()
+                .cloned()
+                .map(Reference::Tag),
+        );
         ensure!(
             force || removed.len() <= 2,
             "{name} has several tags; to remove it with all of them, set --force"
@@ -52,13 +65,21 @@ async fn remove(client: &Client, name: &ImageName, force: bool, report: &mut Rep
         require_unused(client, name, &removed).await?;
     }
     let repository = Repository::in_cluster(client, name);
-    repository.delete_manifest(&name.reference()).await.with_context(|| format!("cannot remove {name}"))?;
+    repository
+        .delete_manifest(&name.reference())
+        .await
+        .with_context(|| format!("cannot remove {name}"))?;
     for reference in removed.into_iter().rev() {
         let (action, tag, digest) = match reference {
             Reference::Tag(tag) => ("Untagged", Some(tag), None),
             Reference::Digest(digest) => ("Deleted", None, Some(digest)),
         };
-        let name = ImageName { tag, digest, ..name.clone() }.to_string();
+        let name = ImageName {
+            tag,
+            digest,
+            ..name.clone()
+        }
+        .to_string();
         report.lines.push(format!("{action}: {name}"));
         report.items.push(json!({action.to_lowercase(): name}));
     }
@@ -75,19 +96,35 @@ async fn require_unused(client: &Client, name: &ImageName, references: &[Referen
                 uses.add(resource.kind, &object);
             }
         };
-        let path = format!("{}/namespaces/{}/{}", resource.api, name.namespace, resource.plural);
+        let path = format!(
+            "{}/namespaces/{}/{}",
+            resource.api, name.namespace, resource.plural
+        );
         match objects::for_each(client, &path, add).await {
             Err(error) if error.code() == Some(403) => forbidden.push(resource.plural),
             listed => listed.with_context(|| {
-                format!("cannot check whether {} use {name}, which --force skips", resource.plural)
+                format!(
+                    "cannot check whether {} use {name}, which --force skips",
+                    resource.plural
+                )
             })?,
         }
-        if let Some(used) = uses.of(&name.repository).iter().find(|it| references.contains(&it.reference)) {
-            bail!("{} uses {name}; to remove it nevertheless, set --force", used.workload);
+        if let Some(used) = uses
+            .of(&name.repository)
+            .iter()
+            .find(|it| references.contains(&it.reference))
+        {
+            bail!(
+                "{} uses {name}; to remove it nevertheless, set --force",
+                used.workload
+            );
         }
     }
     if !forbidden.is_empty() {
-        kubectl::report!("warning: you may not list {}, so they may still use {name}", forbidden.join(", "));
+        kubectl::report!(
+            "warning: you may not list {}, so they may still use {name}",
+            forbidden.join(", ")
+        );
     }
     Ok(())
 }
@@ -98,5 +135,7 @@ fn has_finished(object: &Value) -> bool {
     let is_final =
         |it: &Value| it["status"] == "True" && (it["type"] == "Complete" || it["type"] == "Failed");
     matches!(status["phase"].as_str(), Some("Succeeded" | "Failed"))
-        || status["conditions"].as_array().is_some_and(|conditions| conditions.iter().any(is_final))
+        || status["conditions"]
+            .as_array()
+            .is_some_and(|conditions| conditions.iter().any(is_final))
 }

@@ -33,15 +33,29 @@ pub struct SaveArgs {
 pub async fn run(arguments: &SaveArgs, session: &CliSession) -> Result<()> {
     let mut images = Vec::new();
     for text in &arguments.names {
-        let NamedImage { mut name, repository, root } = NamedImage::read(session, text).await?;
-        let root =
-            tree::select(&repository, root, &arguments.platform).await.with_context(|| name.to_string())?;
+        let NamedImage {
+            mut name,
+            repository,
+            root,
+        } = NamedImage::read(session, text).await?;
+        let root = tree::select(&repository, root, &arguments.platform)
+            .await
+            .with_context(|| name.to_string())?;
         name.digest = name.digest.map(|_| root.descriptor.digest.clone());
-        images.push(NamedImage { name, repository, root });
+        images.push(NamedImage {
+            name,
+            repository,
+            root,
+        });
     }
     let mut archive = ArchiveWriter::new(Destination::open(arguments.output.as_deref()).await?);
     let progress = Progress::new(arguments.quiet);
-    for NamedImage { name, repository, root } in images {
+    for NamedImage {
+        name,
+        repository,
+        root,
+    } in images
+    {
         archive
             .add(&repository, root, &name, &progress)
             .await

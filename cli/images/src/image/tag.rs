@@ -24,9 +24,21 @@ pub struct TagArgs {
 /// Runs `orlop image tag`.
 pub async fn run(arguments: &TagArgs, session: &CliSession, report: &mut Report) -> Result<()> {
     let target = names::target(&arguments.target, &session.namespace)?;
-    let NamedImage { name, repository, root } = NamedImage::read(session, &arguments.source).await?;
+    let NamedImage {
+        name,
+        repository,
+        root,
+    } = NamedImage::read(session, &arguments.source).await?;
     // Within a namespace, no content is copied.
     let progress = Progress::new(name.namespace == target.namespace);
-    let copied = copy_into_cluster(&repository, root, &session.client, &target, &progress, report).await;
+    let copied = copy_into_cluster(
+        &repository,
+        root,
+        &session.client,
+        &target,
+        &progress,
+        report,
+    )
+    .await;
     copied.with_context(|| format!("cannot tag {name}"))
 }

@@ -50,7 +50,9 @@ struct HelperOutput {
 /// `dir` is the directory of `config.json`, if it is not the default one.
 pub async fn find(dir: Option<&OsStr>, registry: &str) -> Result<Option<Credentials>> {
     let dir = dir.filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let Some(dir) = dir.or_else(|| Some(std::env::home_dir()?.join(".docker"))) else { return Ok(None) };
+    let Some(dir) = dir.or_else(|| Some(std::env::home_dir()?.join(".docker"))) else {
+        return Ok(None);
+    };
     let path = dir.join("config.json");
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -64,10 +66,23 @@ pub async fn find(dir: Option<&OsStr>, registry: &str) -> Result<Option<Credenti
         Ok(config) => config,
         Err(error) => bail!("{} is invalid in line {}", path.display(), error.line()),
     };
-    let key = if host_of(registry) == DOCKER_HUB { DOCKER_HUB_KEY } else { registry };
+    let key = if host_of(registry) == DOCKER_HUB {
+        DOCKER_HUB_KEY
+    } else {
+        registry
+    };
     match config.helper(key) {
-        Some(helper) => run_helper(format!("docker-credential-{helper}").as_ref(), &["get"], key).await,
-        None => config.stored(key).with_context(|| format!("invalid credentials in {}", path.display())),
+        Some(helper) => {
+            run_helper(
+                format!("docker-credential-{helper}").as_ref(),
+                &["get"],
+                key,
+            )
+            .await
+        }
+        None => config
+            .stored(key)
+            .with_context(|| format!("invalid credentials in {}", path.display())),
     }
 }
 
@@ -81,25 +96,41 @@ fn host_of(key: &str) -> &str {
 }
 
 fn entry<'a, T>(entries: &'a BTreeMap<String, T>, key: &str) -> Option<&'a T> {
-    let similar = || entries.iter().find(|(known, _)| host_of(known) == host_of(key)).map(|(_, value)| value);
+    let similar = || {
+        entries
+            .iter()
+            .find(|(known, _)| host_of(known) == host_of(key))
+            .map(|(_, value)| value)
+    };
     entries.get(key).or_else(similar)
 }
 
 async fn run_helper(program: &OsStr, arguments: &[&str], key: &str) -> Result<Option<Credentials>> {
     let name = program.display();
     let mut command = tokio::process::Command::new(program);
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-    let mut child = command
-        .spawn()
-        .with_context(|| format!("cannot start {name}, the credential helper in Docker's config.json"))?;
+    command
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true);
+    let mut child = command.spawn().with_context(|| {
+        format!("cannot start {name}, the credential helper in Docker's config.json")
+    })?;
     if let Some(mut input) = child.stdin.take() {
         // If the helper does not read its input, its exit status tells the result.
         let _ = input.write_all(key.as_bytes()).await;
     }
-    let output = child.wait_with_output().await.with_context(|| format!("cannot run {name}"))?;
+    let output = child
+        .wait_with_output()
+        .await
+        .with_context(|| format!("cannot run {name}"))?;
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stdout);
-        ensure!(message.contains("credentials not found"), "{name} failed: {}", message.trim());
+        ensure!(
+            message.contains("credentials not found"),
+            "{name} failed: {}",
+            message.trim()
+        );
         return Ok(None);
     }
     let Ok(HelperOutput { username, secret }) = serde_json::from_slice(&output.stdout) else {
@@ -116,18 +147,24 @@ async fn run_helper(program: &OsStr, arguments: &[&str], key: &str) -> Result<Op
 
 impl DockerConfig {
     fn helper(&self, key: &str) -> Option<&String> {
-        Some(entry(&self.cred_helpers, key).unwrap_or(&self.creds_store)).filter(|name| !name.is_empty())
+        Some(entry(&self.cred_helpers, key).unwrap_or(&self.creds_store))
+            .filter(|name| !name.is_empty())
     }
 
     fn stored(&self, key: &str) -> Result<Option<Credentials>> {
-        let Some(entry) = entry(&self.auths, key) else { return Ok(None) };
+        let Some(entry) = entry(&self.auths, key) else {
+            return Ok(None);
+        };
         Ok(if !entry.registrytoken.is_empty() {
             Some(Credentials::RegistryToken(entry.registrytoken.clone()))
         } else if !entry.identitytoken.is_empty() {
             Some(Credentials::IdentityToken(entry.identitytoken.clone()))
         } else if !entry.auth.is_empty() {
             // Error ignored: it could quote the password, so another one is returned below.
-            let text = STANDARD.decode(&entry.auth).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+            let text = STANDARD
+                .decode(&entry.auth)
+                .ok()
+                .and_then(|bytes| String::from_utf8(bytes).ok());
             let pair = text.as_deref().and_then(|text| text.split_once(':'));
             let (user, password) =
                 pair.with_context(|| format!("`auth` of {key} is not USER:PASSWORD in base64"))?;
@@ -135,7 +172,10 @@ impl DockerConfig {
         } else if entry.username.is_empty() {
             None
         } else {
-            Some(Credentials::Password(entry.username.clone(), entry.password.clone()))
+            Some(Credentials::Password(
+                entry.username.clone(),
+                entry.password.clone(),
+            ))
         })
     }
 }
@@ -153,18 +193,43 @@ mod tests {
         let config: DockerConfig = serde_json::from_value(config).unwrap();
         let password = Credentials::Password("a".into(), "b:c".into());
         assert_eq!(config.stored(DOCKER_HUB_KEY).unwrap(), Some(password));
-        assert_eq!(config.stored("x.io").unwrap(), Some(Credentials::IdentityToken("t".into())));
+        assert_eq!(
+            config.stored("x.io").unwrap(),
+            Some(Credentials::IdentityToken("t".into()))
+        );
         assert_eq!(config.stored("x.io:5000").unwrap(), None);
-        assert_eq!((config.helper("y.io").map(String::as_str), config.helper("x.io")), (Some("ecr"), None));
+        assert_eq!(
+            (
+                config.helper("y.io").map(String::as_str),
+                config.helper("x.io")
+            ),
+            (Some("ecr"), None)
+        );
     }
 
     #[cfg(unix)]
     #[tokio::test]
     async fn helper_gets_the_registry_and_may_have_no_credentials() {
         let run = async |script: &str| run_helper("sh".as_ref(), &["-c", script], "x.io").await;
-        let found = run(r#"printf '{"Username": "u", "Secret": "%s"}' "$(cat)""#).await.unwrap();
-        assert_eq!(found, Some(Credentials::Password("u".into(), "x.io".into())));
-        assert_eq!(run("echo credentials not found in native keychain; exit 1").await.unwrap(), None);
-        assert!(run("echo locked; exit 1").await.unwrap_err().to_string().contains("locked"));
+        let found = run(r#"printf '{"Username": "u", "Secret": "%s"}' "$(cat)""#)
+            .await
+            .unwrap();
+        assert_eq!(
+            found,
+            Some(Credentials::Password("u".into(), "x.io".into()))
+        );
+        assert_eq!(
+            run("echo credentials not found in native keychain; exit 1")
+                .await
+                .unwrap(),
+            None
+        );
+        assert!(
+            run("echo locked; exit 1")
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("locked")
+        );
     }
 }

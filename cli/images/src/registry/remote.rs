@@ -41,7 +41,11 @@ pub struct Remote(Client);
 impl Remote {
     /// Connects to the registry `HOST[:PORT]`, with the credentials of `docker login`.
     pub async fn connect(registry: &str, scope: String, flags: &RemoteArgs) -> Result<Self> {
-        let host = if registry == DOCKER_HUB { DOCKER_HUB_HOST } else { registry };
+        let host = if registry == DOCKER_HUB {
+            DOCKER_HUB_HOST
+        } else {
+            registry
+        };
         let url = |scheme: &str| {
             Url::parse(&format!("{scheme}://{host}/v2/"))
                 .with_context(|| format!("invalid registry {registry}"))
@@ -50,7 +54,10 @@ impl Remote {
             url: url(if flags.plain_http { "http" } else { "https" })?,
             scope,
             credentials: credentials::find(flags.docker_config.as_deref(), registry).await?,
-            tls: TlsConfig { ca_file: flags.registry_ca.clone(), ..TlsConfig::default() },
+            tls: TlsConfig {
+                ca_file: flags.registry_ca.clone(),
+                ..TlsConfig::default()
+            },
             // The response to a large upload comes late. The callers limit the time without progress.
             read_timeout: None,
             localhost: None,
@@ -58,15 +65,28 @@ impl Remote {
 
         let probe = tokio::time::timeout(PROBE_TIMEOUT, client.probe()).await;
         // Error ignored: the timeout gets a clearer message.
-        match probe.ok().with_context(|| format!("{registry} does not respond"))? {
+        match probe
+            .ok()
+            .with_context(|| format!("{registry} does not respond"))?
+        {
             Ok(()) => Ok(Self(client)),
-            Err(Error::Tls { cause: cause @ rustls::Error::InvalidCertificate(_), .. }) => {
-                bail!("cannot verify {registry}: {cause}; if it has a private CA, set --registry-ca")
+            Err(Error::Tls {
+                cause: cause @ rustls::Error::InvalidCertificate(_),
+                ..
+            }) => {
+                bail!(
+                    "cannot verify {registry}: {cause}; if it has a private CA, set --registry-ca"
+                )
             }
-            Err(_) if is_loopback(client.config().url.authority()) && flags.registry_ca.is_none() => {
+            Err(_)
+                if is_loopback(client.config().url.authority()) && flags.registry_ca.is_none() =>
+            {
                 Ok(Self(client.with_url(url("http")?)))
             }
-            Err(Error::Tls { cause: rustls::Error::InvalidMessage(_), .. }) => {
+            Err(Error::Tls {
+                cause: rustls::Error::InvalidMessage(_),
+                ..
+            }) => {
                 bail!("{registry} does not use TLS; to connect without it, set --plain-http")
             }
             Err(error) => Err(error.into()),
@@ -81,7 +101,8 @@ impl Remote {
         headers: HeaderMap,
         body: Bytes,
     ) -> Result<Response> {
-        self.convert(self.0.send(method, target, headers, body).await).await
+        self.convert(self.0.send(method, target, headers, body).await)
+            .await
     }
 
     /// Sends a `PUT` request with a body that cannot be sent again.
@@ -91,7 +112,8 @@ impl Remote {
         headers: HeaderMap,
         body: reqwest::Body,
     ) -> Result<Response> {
-        self.convert(self.0.put_stream(target, headers, body).await).await
+        self.convert(self.0.put_stream(target, headers, body).await)
+            .await
     }
 
     /// Returns what to do if access is denied.
@@ -112,9 +134,9 @@ impl Remote {
 
         let message = error.to_string();
         match error {
-            Error::TokenDenied(denial) => {
-                response::check(boxed(*denial), self.access_advice()).await.context(message)
-            }
+            Error::TokenDenied(denial) => response::check(boxed(*denial), self.access_advice())
+                .await
+                .context(message),
             Error::Connect { .. } | Error::Tls { .. } | Error::Interrupted { .. } => {
                 bail!(Transient(message))
             }
@@ -125,5 +147,8 @@ impl Remote {
 
 fn boxed(response: reqwest::Response) -> Response {
     let response = http::Response::from(response);
-    response.map(|body: reqwest::Body| body.map_err(|error| error.without_url().into()).boxed_unsync())
+    response.map(|body: reqwest::Body| {
+        body.map_err(|error| error.without_url().into())
+            .boxed_unsync()
+    })
 }

@@ -30,8 +30,14 @@ pub struct Transient(pub String);
 
 /// Waits for a response or a part of one.
 pub async fn in_time<T>(response: impl Future<Output = Result<T>>) -> Result<T> {
-    let silent = |_| Transient(format!("the registry has not responded for {IDLE_TIMEOUT:?}"));
-    tokio::time::timeout(IDLE_TIMEOUT, response).await.map_err(silent)?
+    let silent = |_| {
+        Transient(format!(
+            "the registry has not responded for {IDLE_TIMEOUT:?}"
+        ))
+    };
+    tokio::time::timeout(IDLE_TIMEOUT, response)
+        .await
+        .map_err(silent)?
 }
 
 /// Returns the error of an unsuccessful response. `access_advice` is appended if access was denied.
@@ -44,10 +50,19 @@ pub async fn check(response: Response, access_advice: &str) -> Result<Response> 
     let body = read_document(response).await.unwrap_or_default();
     // Error ignored: the body can also be plain text.
     let json: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let plain = str::from_utf8(&body).ok().map(str::trim).filter(|text| !text.starts_with(['<', '{']));
-    let message = json["errors"][0]["message"].as_str().or(json["message"].as_str()).or(plain);
+    let plain = str::from_utf8(&body)
+        .ok()
+        .map(str::trim)
+        .filter(|text| !text.starts_with(['<', '{']));
+    let message = json["errors"][0]["message"]
+        .as_str()
+        .or(json["message"].as_str())
+        .or(plain);
     let text = match message.filter(|message| !message.is_empty()) {
-        Some(message) => format!("{} ({status})", message.chars().take(MAX_MESSAGE).collect::<String>()),
+        Some(message) => format!(
+            "{} ({status})",
+            message.chars().take(MAX_MESSAGE).collect::<String>()
+        ),
         None => format!("the registry responded with {status}"),
     };
     match status {
@@ -64,8 +79,8 @@ pub fn chunks(response: Response) -> Chunks {
     let next = |mut body: http_body_util::BodyDataStream<client::ResponseBody>| {
         in_time(async move {
             let chunk = body.next().await.transpose();
-            let chunk =
-                chunk.map_err(|error| Transient(client::ClientError::Transport(error).to_string()))?;
+            let chunk = chunk
+                .map_err(|error| Transient(client::ClientError::Transport(error).to_string()))?;
             Ok(chunk.map(|chunk| (chunk, body)))
         })
     };

@@ -21,11 +21,21 @@ const CHUNK_BYTES: usize = if cfg!(test) { 1024 } else { 8 << 20 };
 
 impl Repository {
     /// Starts an upload, and returns its location. Returns `None` if the blob was mounted from the repository `from`.
-    pub async fn start_upload(&self, digest: &Digest, from: Option<&str>) -> Result<Option<String>> {
+    pub async fn start_upload(
+        &self,
+        digest: &Digest,
+        from: Option<&str>,
+    ) -> Result<Option<String>> {
         let from = from.filter(|_| self.cluster_path().is_some());
-        let query = from.map(|from| format!("?mount={digest}&from={from}")).unwrap_or_default();
-        let response =
-            self.check(self.request(Method::POST, &self.url("blobs/uploads", query)).await?).await?;
+        let query = from
+            .map(|from| format!("?mount={digest}&from={from}"))
+            .unwrap_or_default();
+        let response = self
+            .check(
+                self.request(Method::POST, &self.url("blobs/uploads", query))
+                    .await?,
+            )
+            .await?;
         if from.is_some() && response.status() == StatusCode::CREATED {
             return Ok(None);
         }
@@ -35,12 +45,18 @@ impl Repository {
     /// Sends the content of a blob, and completes its upload.
     pub async fn upload(&self, location: String, blob: &Descriptor, chunks: Chunks) -> Result<()> {
         let response = match &self.transport {
-            Transport::Cluster(_) => self.upload_in_chunks(location, &blob.digest, chunks).await?,
+            Transport::Cluster(_) => {
+                self.upload_in_chunks(location, &blob.digest, chunks)
+                    .await?
+            }
             // Several large registries do not accept chunks.
             Transport::Remote(remote) => upload_at_once(remote, &location, blob, chunks).await?,
         };
         let status = self.check(response).await?.status();
-        ensure!(status == StatusCode::CREATED, "the registry has not completed the upload: {status}");
+        ensure!(
+            status == StatusCode::CREATED,
+            "the registry has not completed the upload: {status}"
+        );
         Ok(())
     }
 
@@ -58,23 +74,38 @@ impl Repository {
                 let end = offset + CHUNK_BYTES as u64;
                 let mut headers = binary_headers();
                 headers.insert(CONTENT_RANGE, format!("{offset}-{}", end - 1).try_into()?);
-                let response =
-                    self.send(Method::PATCH, &location, headers, pending.split_to(CHUNK_BYTES).freeze());
+                let response = self.send(
+                    Method::PATCH,
+                    &location,
+                    headers,
+                    pending.split_to(CHUNK_BYTES).freeze(),
+                );
                 location = self.location(&self.check(response.await?).await?)?;
                 offset = end;
             }
         }
-        self.send(Method::PUT, &with_digest(&location, digest), binary_headers(), pending.freeze()).await
+        self.send(
+            Method::PUT,
+            &with_digest(&location, digest),
+            binary_headers(),
+            pending.freeze(),
+        )
+        .await
     }
 
     fn location(&self, response: &Response) -> Result<String> {
-        let location =
-            header(response, LOCATION.as_str()).context("the registry names no location for the upload")?;
+        let location = header(response, LOCATION.as_str())
+            .context("the registry names no location for the upload")?;
         if self.cluster_path().is_none() {
             return Ok(location.to_owned());
         }
-        let uri: http::Uri = location.parse().context("the location of the upload is invalid")?;
-        Ok(uri.path_and_query().map(ToString::to_string).unwrap_or_default())
+        let uri: http::Uri = location
+            .parse()
+            .context("the location of the upload is invalid")?;
+        Ok(uri
+            .path_and_query()
+            .map(ToString::to_string)
+            .unwrap_or_default())
     }
 }
 
@@ -84,16 +115,24 @@ async fn upload_at_once(
     blob: &Descriptor,
     mut chunks: Chunks,
 ) -> Result<Response> {
-    let (mut sender, receiver) = futures::channel::mpsc::channel::<Result<Frame<Bytes>, Infallible>>(1);
+    let (mut sender, receiver) =
+        futures::channel::mpsc::channel::<Result<Frame<Bytes>, Infallible>>(1);
     let mut headers = binary_headers();
     headers.insert(CONTENT_LENGTH, blob.size.into());
     let target = with_digest(location, &blob.digest);
-    let mut put = pin!(remote.put_stream(&target, headers, reqwest::Body::wrap(StreamBody::new(receiver))));
+    let mut put = pin!(remote.put_stream(
+        &target,
+        headers,
+        reqwest::Body::wrap(StreamBody::new(receiver))
+    ));
     let feed = async move {
         while let Some(chunk) = chunks.next().await {
             let sent =
-                tokio::time::timeout(response::IDLE_TIMEOUT, sender.send(Ok(Frame::data(chunk?)))).await;
-            if sent.map_err(|_| Transient("the registry has stopped reading the upload".to_owned()))?.is_err()
+                tokio::time::timeout(response::IDLE_TIMEOUT, sender.send(Ok(Frame::data(chunk?))))
+                    .await;
+            if sent
+                .map_err(|_| Transient("the registry has stopped reading the upload".to_owned()))?
+                .is_err()
             {
                 // The request has ended, and has the reason.
                 break;
@@ -110,9 +149,15 @@ async fn upload_at_once(
 }
 
 fn binary_headers() -> HeaderMap {
-    HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"))])
+    HeaderMap::from_iter([(
+        CONTENT_TYPE,
+        HeaderValue::from_static("application/octet-stream"),
+    )])
 }
 
 fn with_digest(location: &str, digest: &Digest) -> String {
-    format!("{location}{}digest={digest}", if location.contains('?') { '&' } else { '?' })
+    format!(
+        "{location}{}digest={digest}",
+        if location.contains('?') { '&' } else { '?' }
+    )
 }

@@ -80,16 +80,30 @@ async fn compare(arguments: &DiffArgs) -> Result<()> {
     let selector = arguments.selector.as_deref();
     let labels = parse_selector(selector.unwrap_or_default())?;
     let documents = arguments.files.read()?;
-    let manager = if arguments.server_side { "kubectl" } else { "kubectl-client-side-apply" };
-    let session =
-        CliSession::open(&arguments.connection, arguments.field_manager.as_deref().unwrap_or(manager))
-            .await?;
+    let manager = if arguments.server_side {
+        "kubectl"
+    } else {
+        "kubectl-client-side-apply"
+    };
+    let session = CliSession::open(
+        &arguments.connection,
+        arguments.field_manager.as_deref().unwrap_or(manager),
+    )
+    .await?;
     let mut objects = manifest::resolve(&session, documents).await?;
     objects.retain(|object| labels.matches(&object.value["metadata"]["labels"]));
-    let dry_runs = futures::stream::iter(&objects).map(|object| dry_run(&session, arguments, object));
-    let mut changes: Vec<Change> = dry_runs.buffered(arguments.concurrency.max(1)).try_collect().await?;
+    let dry_runs =
+        futures::stream::iter(&objects).map(|object| dry_run(&session, arguments, object));
+    let mut changes: Vec<Change> = dry_runs
+        .buffered(arguments.concurrency.max(1))
+        .try_collect()
+        .await?;
     for pruned in arguments.prune.find(&session, &objects, selector).await? {
-        changes.push(Change { target: pruned.target, live: pruned.value, merged: Value::Null });
+        changes.push(Change {
+            target: pruned.target,
+            live: pruned.value,
+            merged: Value::Null,
+        });
     }
     let mut builder = tempfile::Builder::new();
     builder.prefix("orlop-diff-");
@@ -109,18 +123,29 @@ async fn compare(arguments: &DiffArgs) -> Result<()> {
             if !arguments.show_managed_fields {
                 without_managed_fields(&mut object);
             }
-            let text = if object.is_null() { String::new() } else { yaml::to_string(&object) };
+            let text = if object.is_null() {
+                String::new()
+            } else {
+                yaml::to_string(&object)
+            };
             std::fs::write(directory.join(&name), text)?;
         }
     }
     run_diff(&live, &merged)
 }
 
-async fn dry_run(session: &CliSession, arguments: &DiffArgs, object: &ManifestObject) -> Result<Change> {
+async fn dry_run(
+    session: &CliSession,
+    arguments: &DiffArgs,
+    object: &ManifestObject,
+) -> Result<Change> {
     let client = &session.client;
     let target = &object.target;
     if target.key.name.is_empty() {
-        return message(format!("error validating \"{}\": resource name may not be empty", object.source));
+        return message(format!(
+            "error validating \"{}\": resource name may not be empty",
+            object.source
+        ));
     }
     // The annotation would repeat each difference, so it stays as it is.
     let mut modified = with_last_applied(&object.value);
@@ -133,17 +158,24 @@ async fn dry_run(session: &CliSession, arguments: &DiffArgs, object: &ManifestOb
         let live = client::unless_missing(client.get_object(target).await)?.unwrap_or(Value::Null);
         let merged = if arguments.server_side {
             let mut request = DryRun::Server.patch(PatchType::Apply, object.value.clone());
-            request.params = WriteParams { force: arguments.force_conflicts, ..DryRun::Server.params() };
+            request.params = WriteParams {
+                force: arguments.force_conflicts,
+                ..DryRun::Server.params()
+            };
             client.patch_object(target, &request).await?
         } else if live.is_null() {
-            object.create(client, &object.value, &DryRun::Server.params()).await?
+            object
+                .create(client, &object.value, &DryRun::Server.params())
+                .await?
         } else if let Some((kind, body)) = patch(object, &modified, &live) {
-            client.patch_object(target, &DryRun::Server.patch(kind, body)).await?
+            client
+                .patch_object(target, &DryRun::Server.patch(kind, body))
+                .await?
         } else {
             live.clone()
         };
-        let is_consistent =
-            live.is_null() || live["metadata"]["resourceVersion"] == merged["metadata"]["resourceVersion"];
+        let is_consistent = live.is_null()
+            || live["metadata"]["resourceVersion"] == merged["metadata"]["resourceVersion"];
         if !is_consistent && attempts < MAX_ATTEMPTS {
             continue;
         }
@@ -153,21 +185,40 @@ async fn dry_run(session: &CliSession, arguments: &DiffArgs, object: &ManifestOb
                 target.key.name
             );
         }
-        return Ok(Change { target: target.clone(), live, merged });
+        return Ok(Change {
+            target: target.clone(),
+            live,
+            merged,
+        });
     }
 }
 
 /// Replaces the values of two versions of a Secret by texts that only show whether they differ.
 fn mask(live: &mut Value, merged: &mut Value) {
     let originals = (live.clone(), merged.clone());
-    for (object, other, when) in [(live, &originals.1, "before"), (merged, &originals.0, "after")] {
+    for (object, other, when) in [
+        (live, &originals.1, "before"),
+        (merged, &originals.0, "after"),
+    ] {
         // The last-applied annotation contains the values, too.
-        for (pointer, only) in [("/data", None), ("/metadata/annotations", Some(LAST_APPLIED))] {
-            let Some(Value::Object(values)) = object.pointer_mut(pointer) else { continue };
-            for (key, value) in values.iter_mut().filter(|(key, _)| only.is_none_or(|only| *key == only)) {
+        for (pointer, only) in [
+            ("/data", None),
+            ("/metadata/annotations", Some(LAST_APPLIED)),
+        ] {
+            let Some(Value::Object(values)) = object.pointer_mut(pointer) else {
+                continue;
+            };
+            for (key, value) in values
+                .iter_mut()
+                .filter(|(key, _)| only.is_none_or(|only| *key == only))
+            {
                 let other = other.pointer(pointer).and_then(|values| values.get(key));
                 let differs = other.is_some_and(|other| *other != *value);
-                *value = if differs { json!(format!("*** ({when})")) } else { json!("***") };
+                *value = if differs {
+                    json!(format!("*** ({when})"))
+                } else {
+                    json!("***")
+                };
             }
         }
     }
@@ -176,13 +227,21 @@ fn mask(live: &mut Value, merged: &mut Value) {
 /// Returns a name such as `apps.v1.Deployment.default.web`.
 fn file_name(target: &ObjectRef) -> String {
     let version = target.resource.api_version().replace('/', ".");
-    let name = format!("{version}.{}.{}.{}", target.resource.kind, target.key.namespace, target.key.name);
+    let name = format!(
+        "{version}.{}.{}.{}",
+        target.resource.kind, target.key.namespace, target.key.name
+    );
     api::url_encoding::encode_segment(&name).to_string()
 }
 
 fn run_diff(live: &Path, merged: &Path) -> Result<()> {
-    let external = std::env::var("KUBECTL_EXTERNAL_DIFF").ok().filter(|line| !line.trim().is_empty());
-    let mut words = external.as_deref().unwrap_or("diff -u -N").split_whitespace();
+    let external = std::env::var("KUBECTL_EXTERNAL_DIFF")
+        .ok()
+        .filter(|line| !line.trim().is_empty());
+    let mut words = external
+        .as_deref()
+        .unwrap_or("diff -u -N")
+        .split_whitespace();
     let program = words.next().unwrap_or_default();
     let status =
         std::process::Command::new(program).args(words).args([live, merged]).status().map_err(|error| {
@@ -204,11 +263,13 @@ mod tests {
     #[test]
     fn secrets_show_only_which_values_differ() {
         let metadata = |text: &str| json!({"annotations": {LAST_APPLIED: text, "a": "b"}});
-        let mut live =
-            json!({"metadata": metadata("x"), "data": {"same": "x", "changed": "x", "removed": "x"}});
+        let mut live = json!({"metadata": metadata("x"), "data": {"same": "x", "changed": "x", "removed": "x"}});
         let mut merged = json!({"metadata": metadata("x"), "data": {"same": "x", "changed": "y"}});
         mask(&mut live, &mut merged);
-        assert_eq!(live["data"], json!({"same": "***", "changed": "*** (before)", "removed": "***"}));
+        assert_eq!(
+            live["data"],
+            json!({"same": "***", "changed": "*** (before)", "removed": "***"})
+        );
         assert_eq!(
             merged,
             json!({"metadata": metadata("***"), "data": {"same": "***", "changed": "*** (after)"}})

@@ -108,7 +108,13 @@ async fn set(session: &CliSession, arguments: &SetLastAppliedArgs) -> Result<()>
             live["metadata"]["annotations"][LAST_APPLIED] =
                 annotation(&with_last_applied(&object.value)).clone();
         } else {
-            live = record(session, &object.target, &object.value, arguments.dry_run.params()).await?;
+            live = record(
+                session,
+                &object.target,
+                &object.value,
+                arguments.dry_run.params(),
+            )
+            .await?;
         }
         printer.print_result(live, &format!("configured{}", arguments.dry_run.suffix()))?;
     }
@@ -124,12 +130,17 @@ async fn edit(session: &CliSession, arguments: &EditLastAppliedArgs) -> Result<(
     };
     for found in arguments.resources.find_or_all(session).await? {
         let original = last_applied(&found.value)?;
-        let text = if is_json { format!("{original:#}\n") } else { yaml::to_string(&original) };
+        let text = if is_json {
+            format!("{original:#}\n")
+        } else {
+            yaml::to_string(&original)
+        };
         let text = editor::with_line_endings(text, arguments.windows_line_endings);
         let documents = yaml::parse(editor::edit_text(&text)?.as_bytes())
             .map_err(|error| Error::Message(format!("the edited file is not valid: {error}")))?;
         let identity = |object: &Value| {
-            ["/apiVersion", "/kind", "/metadata/name"].map(|field| text_at(object, field).to_owned())
+            ["/apiVersion", "/kind", "/metadata/name"]
+                .map(|field| text_at(object, field).to_owned())
         };
         match documents.as_slice() {
             [] => report!("Edit cancelled, no changes made."),
@@ -155,10 +166,14 @@ fn annotation(object: &Value) -> &Value {
 fn last_applied(object: &Value) -> Result<Value> {
     let name = text_at(object, "/metadata/name");
     let Some(text) = annotation(object).as_str() else {
-        return message(format!("no last-applied-configuration annotation found on resource: {name}"));
+        return message(format!(
+            "no last-applied-configuration annotation found on resource: {name}"
+        ));
     };
     serde_json::from_str(text).map_err(|error| {
-        Error::Message(format!("the last-applied-configuration of {name} is not JSON: {error}"))
+        Error::Message(format!(
+            "the last-applied-configuration of {name} is not JSON: {error}"
+        ))
     })
 }
 

@@ -60,8 +60,10 @@ impl PruneArgs {
         if applied.is_empty() {
             return message("no objects passed to apply");
         }
-        let namespaces: BTreeSet<&str> =
-            applied.iter().filter_map(|object| object.target.key.namespace_opt()).collect();
+        let namespaces: BTreeSet<&str> = applied
+            .iter()
+            .filter_map(|object| object.target.key.namespace_opt())
+            .collect();
         let params = ListParams {
             label_selector: selector.map(str::to_owned),
             limit: Some(PAGE_SIZE),
@@ -78,9 +80,12 @@ impl PruneArgs {
                     let live = ResourceInfo::new(api, value);
                     // Versions and groups are not compared: a server can have one object in several of them.
                     let is_applied = applied.iter().any(|object| {
-                        object.target.key == live.target.key && object.api.resource.kind == api.resource.kind
+                        object.target.key == live.target.key
+                            && object.api.resource.kind == api.resource.kind
                     });
-                    if !is_applied && live.value["metadata"]["annotations"][LAST_APPLIED].is_string() {
+                    if !is_applied
+                        && live.value["metadata"]["annotations"][LAST_APPLIED].is_string()
+                    {
                         found.push(live);
                     }
                 })
@@ -93,7 +98,10 @@ impl PruneArgs {
     fn kinds<'a>(&self, discovery: &'a Discovery) -> Result<Vec<&'a ApiResource>> {
         let find = |text: &str| {
             let (version, kind) = text.rsplit_once('/')?;
-            discovery.by_kind(version.trim_start_matches("core/").trim_start_matches('/'), kind)
+            discovery.by_kind(
+                version.trim_start_matches("core/").trim_start_matches('/'),
+                kind,
+            )
         };
         if self.prune_allowlist.is_empty() {
             return Ok(DEFAULT_KINDS.into_iter().filter_map(find).collect());
@@ -122,8 +130,18 @@ pub async fn delete(
         return Ok(Some(object.value));
     }
     let uid = Some(text_at(&object.value, "/metadata/uid").to_owned());
-    let precondition = Precondition { uid, resource_version: None };
-    let options = DeleteOptions { precondition, dry_run: dry_run == DryRun::Server, ..options.clone() };
-    let deleted = client::unless_missing(session.client.delete_object(&object.target, &options).await);
-    Ok(deleted.map_err(|error| session.connection_error(error.into()))?.map(|_| object.value))
+    let precondition = Precondition {
+        uid,
+        resource_version: None,
+    };
+    let options = DeleteOptions {
+        precondition,
+        dry_run: dry_run == DryRun::Server,
+        ..options.clone()
+    };
+    let deleted =
+        client::unless_missing(session.client.delete_object(&object.target, &options).await);
+    Ok(deleted
+        .map_err(|error| session.connection_error(error.into()))?
+        .map(|_| object.value))
 }

@@ -40,13 +40,15 @@ pub async fn run(session: &CliSession, arguments: &ReconcileArgs) -> Result<()> 
     arguments.files.require()?;
     let printer = arguments.print.printer()?;
     let mut documents = arguments.files.read()?;
-    documents
-        .retain(|document| text_at(&document.value, "/apiVersion").starts_with("rbac.authorization.k8s.io/"));
+    documents.retain(|document| {
+        text_at(&document.value, "/apiVersion").starts_with("rbac.authorization.k8s.io/")
+    });
     let mut errors = Vec::new();
     for object in manifest::resolve(session, documents).await? {
         match reconcile(session, arguments, &object).await {
             Ok((result, detail)) => {
-                printer.print_result(result, &format!("reconciled{}", arguments.dry_run.suffix()))?;
+                printer
+                    .print_result(result, &format!("reconciled{}", arguments.dry_run.suffix()))?;
                 if let Some(detail) = detail {
                     report!("\treconciliation {detail}");
                 }
@@ -68,12 +70,18 @@ async fn reconcile(
     let dry_run = arguments.dry_run;
     let live = match client.get_object(target).await {
         Err(error) if error.is_not_found() => {
-            return Ok((create(session, object, dry_run).await?, Some("required create")));
+            return Ok((
+                create(session, object, dry_run).await?,
+                Some("required create"),
+            ));
         }
         live => live?,
     };
     if live["metadata"]["annotations"][AUTOUPDATE] == "false" {
-        return Ok((live, Some("opted out by the annotation rbac.authorization.kubernetes.io/autoupdate")));
+        return Ok((
+            live,
+            Some("opted out by the annotation rbac.authorization.kubernetes.io/autoupdate"),
+        ));
     }
     if ["/roleRef/kind", "/roleRef/name"]
         .iter()
@@ -91,19 +99,31 @@ async fn reconcile(
         }
         let uid = Some(text_at(&live, "/metadata/uid").to_owned());
         let options = DeleteOptions {
-            precondition: Precondition { uid, resource_version: None },
+            precondition: Precondition {
+                uid,
+                resource_version: None,
+            },
             ..DeleteOptions::default()
         };
         client.delete_object(target, &options).await?;
-        return Ok((create(session, object, dry_run).await?, Some("required recreate")));
+        return Ok((
+            create(session, object, dry_run).await?,
+            Some("required recreate"),
+        ));
     }
     let mut result = arguments.merge(&live, &object.value);
-    let Some(mut body) = json_merge(MergeInput { original: &live, modified: &result, current: &live }) else {
+    let Some(mut body) = json_merge(MergeInput {
+        original: &live,
+        modified: &result,
+        current: &live,
+    }) else {
         return Ok((live, None));
     };
     if dry_run != DryRun::Client {
         body["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
-        result = client.patch_object(target, &dry_run.patch(PatchType::Merge, body)).await?;
+        result = client
+            .patch_object(target, &dry_run.patch(PatchType::Merge, body))
+            .await?;
     }
     Ok((result, Some("required update")))
 }
@@ -124,9 +144,13 @@ async fn create(session: &CliSession, object: &ManifestObject, dry_run: DryRun) 
             .is_err_and(|error| error.is_not_found())
     {
         let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-        client.create_object(&namespaces, None, &body, &params).await?;
+        client
+            .create_object(&namespaces, None, &body, &params)
+            .await?;
     }
-    Ok(client.create_object(&object.api.resource, namespace, &object.value, &params).await?)
+    Ok(client
+        .create_object(&object.api.resource, namespace, &object.value, &params)
+        .await?)
 }
 
 // === impl ReconcileArgs ===
@@ -145,18 +169,29 @@ impl ReconcileArgs {
         let selectors = |role: &Value| role["aggregationRule"]["clusterRoleSelectors"].clone();
         let permissions = self.remove_extra_permissions;
         let subjects = self.remove_extra_subjects;
-        if let Some(list) =
-            merge_list(&selectors(live), &selectors(expected), permissions, |all, one| all.contains(one))
-        {
-            result["aggregationRule"] =
-                if list.is_empty() { Value::Null } else { json!({"clusterRoleSelectors": list}) };
+        if let Some(list) = merge_list(
+            &selectors(live),
+            &selectors(expected),
+            permissions,
+            |all, one| all.contains(one),
+        ) {
+            result["aggregationRule"] = if list.is_empty() {
+                Value::Null
+            } else {
+                json!({"clusterRoleSelectors": list})
+            };
         }
         // The rules of an aggregated role belong to its controller.
         let removes_rules = permissions && expected["aggregationRule"].is_null();
         if let Some(list) = merge_list(&live["rules"], &expected["rules"], removes_rules, allows) {
             result["rules"] = Value::Array(list);
         }
-        if let Some(list) = merge_list(&live["subjects"], &expected["subjects"], subjects, has_subject) {
+        if let Some(list) = merge_list(
+            &live["subjects"],
+            &expected["subjects"],
+            subjects,
+            has_subject,
+        ) {
             result["subjects"] = Value::Array(list);
         }
         result
@@ -182,7 +217,9 @@ fn merge_list(
 
 fn has_subject(subjects: &[Value], subject: &Value) -> bool {
     subjects.iter().any(|known| {
-        ["/kind", "/name", "/namespace"].iter().all(|field| text_at(known, field) == text_at(subject, field))
+        ["/kind", "/name", "/namespace"]
+            .iter()
+            .all(|field| text_at(known, field) == text_at(subject, field))
     })
 }
 
@@ -191,14 +228,18 @@ fn allows(rules: &[Value], rule: &Value) -> bool {
     rules.iter().any(|known| {
         let own_names = items(&known["resourceNames"]);
         let names = items(&rule["resourceNames"]);
-        let has_names =
-            own_names.is_empty() || (!names.is_empty() && names.iter().all(|name| own_names.contains(name)));
+        let has_names = own_names.is_empty()
+            || (!names.is_empty() && names.iter().all(|name| own_names.contains(name)));
         has_names
-            && ["verbs", "apiGroups", "resources", "nonResourceURLs"].into_iter().all(|field| {
-                items(&rule[field])
-                    .iter()
-                    .all(|word| items(&known[field]).iter().any(|own| *own == "*" || own == word))
-            })
+            && ["verbs", "apiGroups", "resources", "nonResourceURLs"]
+                .into_iter()
+                .all(|field| {
+                    items(&rule[field]).iter().all(|word| {
+                        items(&known[field])
+                            .iter()
+                            .any(|own| *own == "*" || own == word)
+                    })
+                })
     })
 }
 
@@ -217,12 +258,37 @@ mod tests {
         let get = rule("get");
         let list = rule("list");
         let all = rule("*");
-        assert_eq!(merge("", "rules", json!([get]), json!([list])), json!([get, list]));
-        assert_eq!(merge("", "rules", json!([all]), json!([list])), json!([all]));
-        assert_eq!(merge("--remove-extra-permissions", "rules", json!([all]), json!([list])), json!([list]));
+        assert_eq!(
+            merge("", "rules", json!([get]), json!([list])),
+            json!([get, list])
+        );
+        assert_eq!(
+            merge("", "rules", json!([all]), json!([list])),
+            json!([all])
+        );
+        assert_eq!(
+            merge(
+                "--remove-extra-permissions",
+                "rules",
+                json!([all]),
+                json!([list])
+            ),
+            json!([list])
+        );
         let a = json!({"kind": "User", "name": "a"});
         let b = json!({"kind": "User", "name": "b"});
-        assert_eq!(merge("", "subjects", json!([a]), json!([a, b])), json!([a, b]));
-        assert_eq!(merge("--remove-extra-subjects", "subjects", json!([a]), json!([b])), json!([b]));
+        assert_eq!(
+            merge("", "subjects", json!([a]), json!([a, b])),
+            json!([a, b])
+        );
+        assert_eq!(
+            merge(
+                "--remove-extra-subjects",
+                "subjects",
+                json!([a]),
+                json!([b])
+            ),
+            json!([b])
+        );
     }
 }

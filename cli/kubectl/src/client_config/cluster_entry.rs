@@ -31,11 +31,23 @@ pub(super) struct ClusterEntry {
 /// then on, the entry follows the servers of the cluster.
 pub fn remember_ssh(connection: &GlobalArgs, context: &str, destination: &str) -> Result<()> {
     let destination = Destination::from_str(destination).map_err(std::io::Error::other)?;
-    let selection = GlobalArgs { context: Some(context.to_owned()), cluster: None, ..connection.clone() };
-    let entry = connection.read()?.and_then(|config| ClusterEntry::selected(&selection, &config));
-    let Some(entry) = entry else { return message(format!("context \"{context}\" does not exist")) };
+    let selection = GlobalArgs {
+        context: Some(context.to_owned()),
+        cluster: None,
+        ..connection.clone()
+    };
+    let entry = connection
+        .read()?
+        .and_then(|config| ClusterEntry::selected(&selection, &config));
+    let Some(entry) = entry else {
+        return message(format!("context \"{context}\" does not exist"));
+    };
 
-    ClusterEntry { is_own: true, ..entry }.update(&|known| {
+    ClusterEntry {
+        is_own: true,
+        ..entry
+    }
+    .update(&|known| {
         // A restored cluster has the CA and the entry of its original, whose servers must not take its requests.
         if !known.learnt.contains(&Endpoint::direct(&known.address)) {
             known.given.clear();
@@ -50,23 +62,45 @@ pub fn remember_ssh(connection: &GlobalArgs, context: &str, destination: &str) -
 impl ClusterEntry {
     /// Returns the entry that the options select.
     pub fn selected(connection: &GlobalArgs, config: &Kubeconfig) -> Option<Self> {
-        let context = connection.context.as_ref().or(config.current_context.as_ref())?;
-        let context = config.contexts.iter().find(|it| it.name == *context)?.context.as_ref()?;
-        let name = connection.cluster.as_ref().unwrap_or(&context.cluster).clone();
+        let context = connection
+            .context
+            .as_ref()
+            .or(config.current_context.as_ref())?;
+        let context = config
+            .contexts
+            .iter()
+            .find(|it| it.name == *context)?
+            .context
+            .as_ref()?;
+        let name = connection
+            .cluster
+            .as_ref()
+            .unwrap_or(&context.cluster)
+            .clone();
 
         // Earlier releases wrote entries with such names, and without the extension.
-        Some(Self { files: connection.files(), is_own: name.starts_with("orlop-"), name })
+        Some(Self {
+            files: connection.files(),
+            is_own: name.starts_with("orlop-"),
+            name,
+        })
     }
 
     /// Returns what the entry knows, or `None` if Orlop does not maintain it.
     pub fn read(&self, config: &Kubeconfig) -> Option<KnownServers> {
-        let cluster = &config.clusters.iter().find(|it| it.name == self.name)?.cluster;
+        let cluster = &config
+            .clusters
+            .iter()
+            .find(|it| it.name == self.name)?
+            .cluster;
         KnownServers::read(&json!(cluster), self.is_own)
     }
 
     /// Applies a change to the entry as it is now. Its file is only locked and written if that makes a difference.
     pub fn update(&self, change: &dyn Fn(&mut KnownServers)) -> Result<()> {
-        let path = file::choose(&self.files, |config| file::has_entry(config, "clusters", &self.name))?;
+        let path = file::choose(&self.files, |config| {
+            file::has_entry(config, "clusters", &self.name)
+        })?;
         if file::is_read_only(path)? || self.apply(&mut file::read(path)?, change).is_none() {
             return Ok(());
         }
@@ -80,7 +114,10 @@ impl ClusterEntry {
     /// Returns `None` if nothing has changed.
     fn apply(&self, config: &mut Value, change: &dyn Fn(&mut KnownServers)) -> Option<()> {
         let entries = config.get_mut("clusters")?.as_array_mut()?;
-        let cluster = entries.iter_mut().find(|entry| entry["name"] == self.name)?.get_mut("cluster")?;
+        let cluster = entries
+            .iter_mut()
+            .find(|entry| entry["name"] == self.name)?
+            .get_mut("cluster")?;
         let before = KnownServers::read(cluster, self.is_own)?;
 
         let mut after = before.clone();
@@ -91,7 +128,9 @@ impl ClusterEntry {
     /// Returns whether a refresh is due, and notes its start. The time is that of a file in kubectl's cache directory,
     /// so that the kubeconfig is not written for it.
     pub fn start_refresh(&self, known: &KnownServers) -> bool {
-        let Some(home) = std::env::home_dir() else { return true };
+        let Some(home) = std::env::home_dir() else {
+            return true;
+        };
         let directory = home.join(".kube/cache/orlop");
         let key = Sha256::digest(format!("{:?} {}", self.files, self.name));
         let path = directory.join(URL_SAFE_NO_PAD.encode(key));
@@ -102,7 +141,11 @@ impl ClusterEntry {
         // Errors ignored: without the file, or with a time in the future, a refresh is due.
         let is_recent = |time: SystemTime| time.elapsed().is_ok_and(|age| age < REFRESH_INTERVAL);
         let is_unchanged = std::fs::read_to_string(&path).is_ok_and(|text| text == state);
-        if is_unchanged && std::fs::metadata(&path).and_then(|it| it.modified()).is_ok_and(is_recent) {
+        if is_unchanged
+            && std::fs::metadata(&path)
+                .and_then(|it| it.modified())
+                .is_ok_and(is_recent)
+        {
             return false;
         }
         let _ = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(&path, &state));
@@ -127,10 +170,15 @@ mod tests {
             "current-context": "x",
         });
         std::fs::write(&path, config.to_string()).unwrap();
-        let connection = GlobalArgs { kubeconfig: Some(path.clone()), ..GlobalArgs::default() };
+        let connection = GlobalArgs {
+            kubeconfig: Some(path.clone()),
+            ..GlobalArgs::default()
+        };
         let known = || {
             let config = connection.read().unwrap().unwrap();
-            ClusterEntry::selected(&connection, &config).unwrap().read(&config)
+            ClusterEntry::selected(&connection, &config)
+                .unwrap()
+                .read(&config)
         };
 
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o400)).unwrap();
@@ -140,6 +188,9 @@ mod tests {
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
         assert!(remember_ssh(&connection, "x", "-oProxyCommand=id").is_err());
         remember_ssh(&connection, "x", "root@a").unwrap();
-        assert_eq!(json!(known().unwrap().given), json!([{"address": "127.0.0.1:7443", "ssh": "root@a"}]));
+        assert_eq!(
+            json!(known().unwrap().given),
+            json!([{"address": "127.0.0.1:7443", "ssh": "root@a"}])
+        );
     }
 }

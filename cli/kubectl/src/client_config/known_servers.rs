@@ -51,17 +51,26 @@ pub(super) struct Endpoint {
 
 /// Returns the known addresses of a server's API: the one that it advertises, then those of its node.
 pub fn addresses_of(member: &MemberInfo, network: &NetworkStatus) -> Vec<SocketAddr> {
-    let Ok(advertised) = member.address.parse::<SocketAddr>() else { return Vec::new() };
-    let hosts = network.hosts.iter().filter(|host| host.server.as_ref() == Some(&member.name));
-    let seen =
-        hosts.flat_map(|host| &host.endpoints).map(|endpoint| (endpoint.ip(), advertised.port()).into());
+    let Ok(advertised) = member.address.parse::<SocketAddr>() else {
+        return Vec::new();
+    };
+    let hosts = network
+        .hosts
+        .iter()
+        .filter(|host| host.server.as_ref() == Some(&member.name));
+    let seen = hosts
+        .flat_map(|host| &host.endpoints)
+        .map(|endpoint| (endpoint.ip(), advertised.port()).into());
     std::iter::once(advertised).chain(seen).collect()
 }
 
 /// Returns the port of `HOST:PORT`.
 pub(super) fn port_of(address: &str) -> u16 {
     // Error ignored: without a port, the last part is that of a host.
-    address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(443)
+    address
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse().ok())
+        .unwrap_or(443)
 }
 
 /// Returns the endpoints of a server, whose host was added through `destination`.
@@ -81,24 +90,36 @@ pub(super) fn endpoints_of(
     // A fixed order avoids writes. Public addresses come first, because they work from most places.
     let mut addresses = addresses_of(member, network);
     addresses.sort_by_key(|address| (!overlay::is_public(address.ip()), *address));
-    endpoints.extend(addresses.iter().map(|address| Endpoint::direct(&address.to_string())));
+    endpoints.extend(
+        addresses
+            .iter()
+            .map(|address| Endpoint::direct(&address.to_string())),
+    );
     without_repeats(endpoints).take(MAX_PER_SERVER).collect()
 }
 
 fn without_repeats(endpoints: Vec<Endpoint>) -> impl Iterator<Item = Endpoint> {
     let mut seen = BTreeSet::new();
-    endpoints.into_iter().filter(move |endpoint| seen.insert(endpoint.clone()))
+    endpoints
+        .into_iter()
+        .filter(move |endpoint| seen.insert(endpoint.clone()))
 }
 
 // === impl Endpoint ===
 
 impl Endpoint {
     pub fn direct(address: &str) -> Self {
-        Self { address: address.to_owned(), ssh: String::new() }
+        Self {
+            address: address.to_owned(),
+            ssh: String::new(),
+        }
     }
 
     pub fn through(destination: &Destination, port: u16) -> Self {
-        Self { address: with_port("127.0.0.1", port), ssh: destination.to_string() }
+        Self {
+            address: with_port("127.0.0.1", port),
+            ssh: destination.to_string(),
+        }
     }
 }
 
@@ -108,10 +129,13 @@ impl KnownServers {
     /// Reads the fields of a cluster entry. Returns `None` unless Orlop has written the entry, and each server can take
     /// the place of the one in it. `is_own` says that an entry without the extension is Orlop's.
     pub fn read(cluster: &Value, is_own: bool) -> Option<Self> {
-        let address = cluster["server"].as_str()?.strip_prefix("https://")?.trim_end_matches('/');
+        let address = cluster["server"]
+            .as_str()?
+            .strip_prefix("https://")?
+            .trim_end_matches('/');
         let ca = cluster[CA_FIELD].as_str()?;
-        let is_verified =
-            cluster["tls-server-name"] == SERVER_NAME && cluster["insecure-skip-tls-verify"] != true;
+        let is_verified = cluster["tls-server-name"] == SERVER_NAME
+            && cluster["insecure-skip-tls-verify"] != true;
         if !is_verified || address.contains(['/', '@']) {
             return None;
         }
@@ -122,12 +146,19 @@ impl KnownServers {
             Some(extension) => Self::deserialize(&extension["extension"]).ok()?,
             None => is_own.then(Self::default)?,
         };
-        Some(Self { address: address.to_owned(), ca: ca.to_owned(), ..known })
+        Some(Self {
+            address: address.to_owned(),
+            ca: ca.to_owned(),
+            ..known
+        })
     }
 
     /// Changes the fields of the cluster entry that [`KnownServers::read`] has accepted.
     pub fn write(&self, cluster: &mut Value) {
-        let mut extensions = cluster["extensions"].as_array().cloned().unwrap_or_default();
+        let mut extensions = cluster["extensions"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
         extensions.retain(|extension| extension["name"] != EXTENSION);
         extensions.push(json!({"name": EXTENSION, "extension": self}));
 
@@ -164,7 +195,8 @@ impl KnownServers {
 
     /// Takes the endpoints of all present servers, and forgets those that the cluster no longer reports.
     pub fn learn(&mut self, learnt: &[Endpoint]) {
-        self.given.retain(|given| learnt.contains(given) || !self.learnt.contains(given));
+        self.given
+            .retain(|given| learnt.contains(given) || !self.learnt.contains(given));
         self.learnt = learnt.to_vec();
     }
 }
@@ -185,16 +217,32 @@ mod tests {
     /// Returns the endpoints of a server behind NAT.
     fn server(id: u64) -> Vec<Endpoint> {
         let address = format!("10.0.0.{id}:6443");
-        let member = json!({"id": id, "name": "s", "address": address, "role": "voter", "leader": false});
+        let member =
+            json!({"id": id, "name": "s", "address": address, "role": "voter", "leader": false});
         let network = json!({"hosts": [{"server": "s", "endpoints": ["203.0.113.1:7"]}]});
         let member = serde_json::from_value(member).unwrap();
         let destination: Destination = format!("root@s{id}").parse().unwrap();
-        endpoints_of(&member, &serde_json::from_value(network).unwrap(), Some(&destination))
+        endpoints_of(
+            &member,
+            &serde_json::from_value(network).unwrap(),
+            Some(&destination),
+        )
     }
 
     fn order(known: &KnownServers) -> String {
-        let name = |it: Endpoint| if it.ssh.is_empty() { it.address.replace(":6443", "") } else { it.ssh };
-        known.endpoints().into_iter().map(name).collect::<Vec<_>>().join(" ")
+        let name = |it: Endpoint| {
+            if it.ssh.is_empty() {
+                it.address.replace(":6443", "")
+            } else {
+                it.ssh
+            }
+        };
+        known
+            .endpoints()
+            .into_iter()
+            .map(name)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]
@@ -219,12 +267,18 @@ mod tests {
         let mut known = KnownServers::read(&cluster, true).unwrap();
         known.give(Endpoint::direct("s1:6443"));
         known.learn(&[server(1), server(2)].concat());
-        assert_eq!(order(&known), "lb.example s1 10.0.0.1 203.0.113.1 s2 10.0.0.2 root@s1 root@s2");
+        assert_eq!(
+            order(&known),
+            "lb.example s1 10.0.0.1 203.0.113.1 s2 10.0.0.2 root@s1 root@s2"
+        );
 
         known.prefer(&server(2)[0]);
         known.learn(&[server(2), server(3)].concat());
         known.prefer(&server(3)[1]);
-        assert_eq!(order(&known), "s2 lb.example 10.0.0.2 203.0.113.1 s3 10.0.0.3 root@s3 root@s2");
+        assert_eq!(
+            order(&known),
+            "s2 lb.example 10.0.0.2 203.0.113.1 s3 10.0.0.3 root@s3 root@s2"
+        );
 
         known.write(&mut cluster);
         assert_eq!(cluster["server"], "https://s2:6443");

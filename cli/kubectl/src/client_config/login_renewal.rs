@@ -48,7 +48,9 @@ struct Entry {
 /// Renews the certificate of a login before a command. If a refresh keeps the CAs of the kubeconfig up to date
 /// (`is_refreshed`), the server is asked only if these or the local clock call for a renewal.
 pub(super) async fn check_at_start(connection: &GlobalArgs, client: &Client, is_refreshed: bool) {
-    let Some(saved) = SavedLogin::find(connection) else { return };
+    let Some(saved) = SavedLogin::find(connection) else {
+        return;
+    };
     let known = decode(&saved.cluster.value["cluster"][CA_FIELD]);
     if is_refreshed && !is_due(&saved.certificate, &known, Timestamp::now()) {
         return;
@@ -62,25 +64,38 @@ pub(super) async fn check_at_start(connection: &GlobalArgs, client: &Client, is_
 
 /// Renews the certificate of a login, if it is old or its CA is no longer the current one. A failure is only a warning:
 /// `client` goes on with the previous certificate.
-pub(super) async fn renew_if_due(connection: &GlobalArgs, client: &Client, bundle: &str, now: Timestamp) {
-    let saved = SavedLogin::find(connection).filter(|saved| is_due(&saved.certificate, bundle, now));
+pub(super) async fn renew_if_due(
+    connection: &GlobalArgs,
+    client: &Client,
+    bundle: &str,
+    now: Timestamp,
+) {
+    let saved =
+        SavedLogin::find(connection).filter(|saved| is_due(&saved.certificate, bundle, now));
     if let Some(saved) = saved
         && let Err(error) = saved.renew(&client.with_request_timeout(TIMEOUT)).await
     {
-        report!("warning: cannot renew the certificate of login {}: {error}", saved.login.name());
+        report!(
+            "warning: cannot renew the certificate of login {}: {error}",
+            saved.login.name()
+        );
     }
 }
 
 /// Returns the server's time and its CA bundle.
 pub(super) async fn read_ca_bundle(client: &Client) -> Result<(Timestamp, String), ClientError> {
-    let (now, bundle) = client.request_with_date(Client::new_request(Method::GET, admin_types::CA)?).await?;
+    let (now, bundle) = client
+        .request_with_date(Client::new_request(Method::GET, admin_types::CA)?)
+        .await?;
     Ok((now.unwrap_or_else(Timestamp::now), bundle))
 }
 
 /// Returns the PEM text in a field of the kubeconfig.
 fn decode(field: &Value) -> String {
     // Error ignored: creating the client reports an invalid certificate.
-    let pem = STANDARD.decode(field.as_str().unwrap_or("")).unwrap_or_default();
+    let pem = STANDARD
+        .decode(field.as_str().unwrap_or(""))
+        .unwrap_or_default();
     String::from_utf8_lossy(&pem).into_owned()
 }
 
@@ -97,16 +112,28 @@ fn is_due(certificate: &str, bundle: &str, now: Timestamp) -> bool {
 impl NewKey {
     /// Generates a P-256 key.
     pub fn generate() -> Result<NewKey> {
-        let failed = |error: rcgen::Error| Error::Message(format!("cannot create a private key: {error}"));
+        let failed =
+            |error: rcgen::Error| Error::Message(format!("cannot create a private key: {error}"));
         let key = KeyPair::generate().map_err(failed)?;
-        let request = CertificateParams::default().serialize_request(&key).map_err(failed)?;
-        Ok(NewKey { csr: request.pem().map_err(failed)?, pem: key.serialize_pem() })
+        let request = CertificateParams::default()
+            .serialize_request(&key)
+            .map_err(failed)?;
+        Ok(NewKey {
+            csr: request.pem().map_err(failed)?,
+            pem: key.serialize_pem(),
+        })
     }
 
     /// Returns the fields of a kubeconfig user with this key and its certificate (PEM).
     pub fn user_fields(&self, certificate: &str) -> serde_json::Map<String, Value> {
-        let fields = [("client-certificate-data", certificate), ("client-key-data", self.pem.as_str())];
-        fields.into_iter().map(|(field, pem)| (field.to_owned(), json!(STANDARD.encode(pem)))).collect()
+        let fields = [
+            ("client-certificate-data", certificate),
+            ("client-key-data", self.pem.as_str()),
+        ];
+        fields
+            .into_iter()
+            .map(|(field, pem)| (field.to_owned(), json!(STANDARD.encode(pem))))
+            .collect()
     }
 }
 
@@ -115,7 +142,15 @@ impl NewKey {
 impl SavedLogin {
     /// Returns the personal login of `connection.context`; `None` if the context or a flag has other credentials.
     fn find(connection: &GlobalArgs) -> Option<SavedLogin> {
-        let GlobalArgs { server, cluster, user, token, client_certificate, impersonate, .. } = connection;
+        let GlobalArgs {
+            server,
+            cluster,
+            user,
+            token,
+            client_certificate,
+            impersonate,
+            ..
+        } = connection;
         let overrides = [server, cluster, user, token, impersonate];
         if client_certificate.is_some() || overrides.iter().any(|flag| flag.is_some()) {
             return None;
@@ -123,11 +158,18 @@ impl SavedLogin {
 
         // Error ignored: opening a session reports a file that cannot be read.
         let read = |path: PathBuf| Some((file::read(&path).ok()?, path));
-        let configs: Vec<(Value, PathBuf)> = connection.files().into_iter().filter_map(read).collect();
+        let configs: Vec<(Value, PathBuf)> =
+            connection.files().into_iter().filter_map(read).collect();
         let find = |list: &str, name: &str| {
             configs.iter().find_map(|(config, path)| {
-                let value = entries(config, list).iter().find(|entry| entry["name"] == name)?;
-                Some(Entry { path: path.clone(), name: name.to_owned(), value: value.clone() })
+                let value = entries(config, list)
+                    .iter()
+                    .find(|entry| entry["name"] == name)?;
+                Some(Entry {
+                    path: path.clone(),
+                    name: name.to_owned(),
+                    value: value.clone(),
+                })
             })
         };
         let context = find("contexts", connection.context.as_deref()?)?.value;
@@ -136,19 +178,30 @@ impl SavedLogin {
 
         // A CI job cannot keep a renewed certificate, so a renewal would only hide that its own one is about to end.
         let certificate = decode(&user.value["user"]["client-certificate-data"]);
-        let login = Login::of_certificate(&certificate).filter(|login| login.namespace().is_none())?;
-        Some(SavedLogin { login, certificate, user, cluster })
+        let login =
+            Login::of_certificate(&certificate).filter(|login| login.namespace().is_none())?;
+        Some(SavedLogin {
+            login,
+            certificate,
+            user,
+            cluster,
+        })
     }
 
     async fn renew(&self, client: &Client) -> Result<()> {
         let path = &self.user.path;
         if file::is_read_only(path)? {
-            return message(format!("{} is read-only; make it writable for one command", path.display()));
+            return message(format!(
+                "{} is read-only; make it writable for one command",
+                path.display()
+            ));
         }
 
         let key = NewKey::generate()?;
-        let body =
-            serde_json::to_vec(&RenewalRequest { csr: key.csr.clone() }).map_err(ClientError::request)?;
+        let body = serde_json::to_vec(&RenewalRequest {
+            csr: key.csr.clone(),
+        })
+        .map_err(ClientError::request)?;
         let request = Client::new_request_with_body(Method::POST, RENEW, "application/json", body)?;
         let response: LoginResponse = client.request(request).await?;
         // The kubeconfig can have got another login since the client was created.
@@ -157,18 +210,26 @@ impl SavedLogin {
         }
 
         // The CAs come first: if only they are written, the next command renews the certificate.
-        if self.cluster.value["cluster"][CA_FIELD].is_string() && !file::is_read_only(&self.cluster.path)? {
+        if self.cluster.value["cluster"][CA_FIELD].is_string()
+            && !file::is_read_only(&self.cluster.path)?
+        {
             file::modify(&self.cluster.path, |config| {
                 let bundle = json!(STANDARD.encode(&response.ca_bundle));
-                file::entry(config, "clusters", &self.cluster.name)?.insert(CA_FIELD.to_owned(), bundle);
+                file::entry(config, "clusters", &self.cluster.name)?
+                    .insert(CA_FIELD.to_owned(), bundle);
                 Ok(())
             })?;
         }
         file::modify(path, |config| {
             // Another command can have renewed it meanwhile.
             if entries(config, "users").contains(&self.user.value) {
-                file::entry(config, "users", &self.user.name)?.extend(key.user_fields(&response.certificate));
-                report!("renewing the certificate of login {} in {}", self.login.name(), path.display());
+                file::entry(config, "users", &self.user.name)?
+                    .extend(key.user_fields(&response.certificate));
+                report!(
+                    "renewing the certificate of login {} in {}",
+                    self.login.name(),
+                    path.display()
+                );
             }
             Ok(())
         })
@@ -191,7 +252,9 @@ mod tests {
         let mut params = CertificateParams::default();
         params.not_after = date_time_ymd(2027, 1, 1);
         params.use_authority_key_identifier_extension = true;
-        let certificate = params.signed_by(&KeyPair::generate().unwrap(), &Issuer::new(ca, ca_key)).unwrap();
+        let certificate = params
+            .signed_by(&KeyPair::generate().unwrap(), &Issuer::new(ca, ca_key))
+            .unwrap();
         (ca_pem, certificate.pem())
     }
 

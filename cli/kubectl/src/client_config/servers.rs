@@ -63,10 +63,16 @@ pub(crate) async fn finish_refresh() {
 /// Moves the kubeconfig to a server that is ready, if the one of a failed command is not. A server that is cut off from
 /// the others still accepts connections, so the routes would choose it again.
 pub(crate) async fn leave_unready_server() {
-    let Some(servers) = CONNECTED.lock().take() else { return };
+    let Some(servers) = CONNECTED.lock().take() else {
+        return;
+    };
     let known = servers.known.lock().clone();
-    let direct = known.endpoints().into_iter().filter(|endpoint| endpoint.ssh.is_empty());
-    let mut checks = Vec::from_iter(direct.map(|endpoint| check_ready(servers.config.clone(), endpoint)));
+    let direct = known
+        .endpoints()
+        .into_iter()
+        .filter(|endpoint| endpoint.ssh.is_empty());
+    let mut checks =
+        Vec::from_iter(direct.map(|endpoint| check_ready(servers.config.clone(), endpoint)));
     if checks.len() < 2 || !known.tunnel.is_empty() || checks.remove(0).await.is_ok() {
         return;
     }
@@ -77,7 +83,10 @@ pub(crate) async fn leave_unready_server() {
 }
 
 /// Returns a direct endpoint if its server is ready, which it is only with a quorum.
-fn check_ready(mut config: kube::Config, endpoint: Endpoint) -> BoxFuture<'static, Result<Endpoint>> {
+fn check_ready(
+    mut config: kube::Config,
+    endpoint: Endpoint,
+) -> BoxFuture<'static, Result<Endpoint>> {
     Box::pin(async move {
         config.cluster_url = url_of(endpoint.clone(), false).await?;
         let client = Client::from_config(config)?.with_request_timeout(DIRECT_TIMEOUT);
@@ -94,7 +103,9 @@ pub fn refresh_servers<'a>(
     added: Option<(&'a str, &'a Destination)>,
 ) -> BoxFuture<'a, bool> {
     let refreshing = async move {
-        let Some(servers) = CliSession::open(connection, "orlop").await?.servers else { return Ok(false) };
+        let Some(servers) = CliSession::open(connection, "orlop").await?.servers else {
+            return Ok(false);
+        };
         if let Some((address, destination)) = added {
             servers.update(&|known| {
                 known.give(Endpoint::through(destination, port_of(address)));
@@ -105,7 +116,9 @@ pub fn refresh_servers<'a>(
         servers.refresh().await.map(|()| true)
     };
     Box::pin(async move {
-        let warn = |error: &Error| report!("warning: cannot update the servers in the kubeconfig: {error}");
+        let warn = |error: &Error| {
+            report!("warning: cannot update the servers in the kubeconfig: {error}")
+        };
         refreshing.await.inspect_err(warn).unwrap_or(false)
     })
 }
@@ -118,8 +131,14 @@ async fn read_endpoints(client: &Client) -> Result<Vec<Endpoint>> {
 
     let mut endpoints = Vec::new();
     for member in &members {
-        let host = network.hosts.iter().find(|host| host.server.as_ref() == Some(&member.name));
-        let path = format!("/api/v1/nodes/{}", host.map_or(&member.name, |host| &host.name));
+        let host = network
+            .hosts
+            .iter()
+            .find(|host| host.server.as_ref() == Some(&member.name));
+        let path = format!(
+            "/api/v1/nodes/{}",
+            host.map_or(&member.name, |host| &host.name)
+        );
         let node = client::unless_missing(client.get_path(&path).await)?.unwrap_or(Value::Null);
         let annotation = node["metadata"]["annotations"][ANNOTATION].as_str();
         // Error ignored: the server is still reached at its addresses.
@@ -135,15 +154,22 @@ async fn url_of(endpoint: Endpoint, is_given: bool) -> io::Result<Uri> {
     } else {
         ssh_tunnel::open(&endpoint, is_given).await?.to_string()
     };
-    format!("https://{address}").parse().map_err(io::Error::other)
+    format!("https://{address}")
+        .parse()
+        .map_err(io::Error::other)
 }
 
 // === impl Servers ===
 
 impl Servers {
     /// Returns `None` unless Orlop maintains the selected entry, and no option overrides its server or the verification.
-    pub fn new(connection: &GlobalArgs, kubeconfig: &Kubeconfig, config: &kube::Config) -> Option<Arc<Self>> {
-        let is_overridden = connection.server.is_some() || connection.certificate_authority.is_some();
+    pub fn new(
+        connection: &GlobalArgs,
+        kubeconfig: &Kubeconfig,
+        config: &kube::Config,
+    ) -> Option<Arc<Self>> {
+        let is_overridden =
+            connection.server.is_some() || connection.certificate_authority.is_some();
         if is_overridden || connection.tls_server_name.is_some() || config.accept_invalid_certs {
             return None;
         }
@@ -162,7 +188,10 @@ impl Servers {
     /// Returns a client whose connections go to a server that answers.
     pub fn client(self: Arc<Self>) -> Result<Client> {
         let config = self.config.clone();
-        Ok(Client::with_routes(config, Some(Arc::new(move || self.routes())))?)
+        Ok(Client::with_routes(
+            config,
+            Some(Arc::new(move || self.routes())),
+        )?)
     }
 
     fn routes(self: &Arc<Self>) -> Vec<Route> {
@@ -180,9 +209,19 @@ impl Servers {
             let is_given = known.given.contains(&endpoint);
             let url = Box::pin(url_of(endpoint.clone(), is_given));
             let servers = self.clone();
-            Route { delay, timeout, url, on_use: Box::new(move || servers.connected(&endpoint)) }
+            Route {
+                delay,
+                timeout,
+                url,
+                on_use: Box::new(move || servers.connected(&endpoint)),
+            }
         };
-        known.endpoints().into_iter().enumerate().map(route).collect()
+        known
+            .endpoints()
+            .into_iter()
+            .enumerate()
+            .map(route)
+            .collect()
     }
 
     /// Notes the endpoint of a new connection, and starts a refresh if one is due.
@@ -212,7 +251,11 @@ impl Servers {
             return;
         }
         if known.address != before.address {
-            report!("server {} is not available; using {}", before.address, known.address);
+            report!(
+                "server {} is not available; using {}",
+                before.address,
+                known.address
+            );
         }
 
         // A kubeconfig that cannot be written is no error: each command then finds a server by itself.

@@ -61,15 +61,27 @@ pub async fn run(session: &CliSession, arguments: &DumpArgs) -> Result<()> {
     if printer.is_table() {
         printer.format = OutputFormat::Json;
     }
-    let directory = arguments.output_directory.as_deref().filter(|path| *path != Path::new("-"));
-    let log_timeout =
-        Some(arguments.pod_running_timeout).filter(|timeout| !timeout.is_zero()).unwrap_or(Duration::MAX);
-    let dump = Dump { session, printer, directory, log_timeout };
+    let directory = arguments
+        .output_directory
+        .as_deref()
+        .filter(|path| *path != Path::new("-"));
+    let log_timeout = Some(arguments.pod_running_timeout)
+        .filter(|timeout| !timeout.is_zero())
+        .unwrap_or(Duration::MAX);
+    let dump = Dump {
+        session,
+        printer,
+        directory,
+        log_timeout,
+    };
     dump.write_list(&["nodes"], dump.list("nodes", None).await?)?;
     let mut namespaces = arguments.namespaces.clone();
     if arguments.all_namespaces {
         let all = dump.list("namespaces", None).await?;
-        namespaces = items(&all).into_iter().map(|one| text_at(one, "/metadata/name").to_owned()).collect();
+        namespaces = items(&all)
+            .into_iter()
+            .map(|one| text_at(one, "/metadata/name").to_owned())
+            .collect();
     } else if namespaces.is_empty() {
         namespaces = vec!["kube-system".to_owned(), session.namespace.clone()];
         namespaces.dedup();
@@ -83,7 +95,9 @@ pub async fn run(session: &CliSession, arguments: &DumpArgs) -> Result<()> {
             }
         }
     }
-    directory.map_or(Ok(()), |path| print_line(&format!("Cluster info dumped to {}", path.display())))
+    directory.map_or(Ok(()), |path| {
+        print_line(&format!("Cluster info dumped to {}", path.display()))
+    })
 }
 
 // === impl Dump ===
@@ -92,14 +106,22 @@ impl Dump<'_> {
     async fn list(&self, resource: &str, namespace: Option<&str>) -> Result<Value> {
         let api = self.session.find(resource).await?;
         let mut objects = Vec::new();
-        let params = ListParams { limit: Some(PAGE_SIZE), ..ListParams::default() };
-        visit_list(self.session, &api.resource, namespace, params, |object| objects.push(object)).await?;
+        let params = ListParams {
+            limit: Some(PAGE_SIZE),
+            ..ListParams::default()
+        };
+        visit_list(self.session, &api.resource, namespace, params, |object| {
+            objects.push(object)
+        })
+        .await?;
         let kind = format!("{}List", api.resource.kind);
         Ok(json!({"apiVersion": api.resource.api_version(), "kind": kind, "items": objects}))
     }
 
     fn write_list(&self, path: &[&str], mut list: Value) -> Result<()> {
-        let Some(directory) = self.directory else { return self.printer.print(list) };
+        let Some(directory) = self.directory else {
+            return self.printer.print(list);
+        };
         if !self.printer.show_managed_fields {
             without_managed_fields(&mut list);
         }
@@ -117,19 +139,33 @@ impl Dump<'_> {
         let name = text_at(pod, "/metadata/name");
         let mut text = Vec::new();
         for (container, _) in pod_lookup::containers(pod) {
-            writeln!(text, "==== START logs for container {container} of pod {namespace}/{name} ====")?;
-            let path =
-                format!("{}?container={}", pod_lookup::target(pod).path(Some("log")), encode(container));
-            let request = self.session.client.request_bytes(Client::new_request(http::Method::GET, &path)?);
+            writeln!(
+                text,
+                "==== START logs for container {container} of pod {namespace}/{name} ===="
+            )?;
+            let path = format!(
+                "{}?container={}",
+                pod_lookup::target(pod).path(Some("log")),
+                encode(container)
+            );
+            let request = self
+                .session
+                .client
+                .request_bytes(Client::new_request(http::Method::GET, &path)?);
             // That a container has no log belongs to the diagnosis.
             match tokio::time::timeout(self.log_timeout, request).await {
                 Ok(Ok(log)) => text.extend_from_slice(&log),
-                Ok(Err(error)) => {
-                    writeln!(text, "Request log error: {}", Error::from(error).lines().join(" "))?
-                }
+                Ok(Err(error)) => writeln!(
+                    text,
+                    "Request log error: {}",
+                    Error::from(error).lines().join(" ")
+                )?,
                 Err(_) => writeln!(text, "Request log error: timed out")?,
             }
-            writeln!(text, "==== END logs for container {container} of pod {namespace}/{name} ====")?;
+            writeln!(
+                text,
+                "==== END logs for container {container} of pod {namespace}/{name} ===="
+            )?;
         }
         match self.directory {
             Some(directory) => write_file(directory, &[namespace, name, "logs"], "txt", &text),
@@ -141,7 +177,11 @@ impl Dump<'_> {
 fn write_file(directory: &Path, names: &[&str], extension: &str, content: &[u8]) -> Result<()> {
     let mut path = directory.to_owned();
     // Names from the server must not lead out of the directory.
-    path.extend(names.iter().map(|name| encode_segment(name).to_string().replace("..", "%2E%2E")));
+    path.extend(
+        names
+            .iter()
+            .map(|name| encode_segment(name).to_string().replace("..", "%2E%2E")),
+    );
     path.set_extension(extension);
     std::fs::create_dir_all(path.parent().unwrap_or(directory))
         .and_then(|()| std::fs::write(&path, content))

@@ -86,16 +86,26 @@ pub fn run(command: &ChangeCommand, flags: &GlobalArgs) -> Result<()> {
             })?;
             print_line(&format!("Switched to context \"{name}\"."))
         }
-        ChangeCommand::SetContext { name, current } => set_context(flags, name.as_deref(), *current),
+        ChangeCommand::SetContext { name, current } => {
+            set_context(flags, name.as_deref(), *current)
+        }
         ChangeCommand::SetCluster(arguments) => {
-            change_entry(files, "clusters", &arguments.name, |cluster| arguments.apply(flags, cluster))?;
+            change_entry(files, "clusters", &arguments.name, |cluster| {
+                arguments.apply(flags, cluster)
+            })?;
             print_line(&format!("Cluster \"{}\" set.", arguments.name))
         }
         ChangeCommand::SetCredentials(arguments) => {
-            change_entry(files, "users", &arguments.name, |user| arguments.apply(flags, user))?;
+            change_entry(files, "users", &arguments.name, |user| {
+                arguments.apply(flags, user)
+            })?;
             print_line(&format!("User \"{}\" set.", arguments.name))
         }
-        ChangeCommand::Set { property, value, set_raw_bytes } => {
+        ChangeCommand::Set {
+            property,
+            value,
+            set_raw_bytes,
+        } => {
             let parsed = Property::parse(property)?;
             let is_raw = *set_raw_bytes == Some(true);
             modify(choose(files, |config| parsed.is_in(config))?, |config| {
@@ -105,7 +115,9 @@ pub fn run(command: &ChangeCommand, flags: &GlobalArgs) -> Result<()> {
         }
         ChangeCommand::Unset { property } => {
             let parsed = Property::parse(property)?;
-            modify(choose(files, |config| parsed.is_in(config))?, |config| parsed.unset(config))?;
+            modify(choose(files, |config| parsed.is_in(config))?, |config| {
+                parsed.unset(config)
+            })?;
             print_line(&format!("Property \"{property}\" unset."))
         }
         ChangeCommand::RenameContext { name, new_name } => rename_context(files, name, new_name),
@@ -121,7 +133,9 @@ fn exists(files: &[PathBuf], list: &str, name: &str) -> Result<bool> {
 }
 
 fn current_context(files: &[PathBuf]) -> Result<String> {
-    let path = choose(files, |config| !text_at(config, "/current-context").is_empty())?;
+    let path = choose(files, |config| {
+        !text_at(config, "/current-context").is_empty()
+    })?;
     Ok(text_at(&file::read(path)?, "/current-context").to_owned())
 }
 
@@ -134,9 +148,10 @@ fn change_entry(
     if name.is_empty() {
         return message("you must specify a non-empty name");
     }
-    modify(choose(files, |config| has_entry(config, list, name))?, |config| {
-        change(file::entry(config, list, name)?)
-    })
+    modify(
+        choose(files, |config| has_entry(config, list, name))?,
+        |config| change(file::entry(config, list, name)?),
+    )
 }
 
 fn set_context(flags: &GlobalArgs, name: Option<&str>, is_current: bool) -> Result<()> {
@@ -150,7 +165,11 @@ fn set_context(flags: &GlobalArgs, name: Option<&str>, is_current: bool) -> Resu
     if name.is_empty() && is_current {
         return message("no current context is set");
     }
-    let done = if exists(files, "contexts", &name)? { "modified" } else { "created" };
+    let done = if exists(files, "contexts", &name)? {
+        "modified"
+    } else {
+        "created"
+    };
     change_entry(files, "contexts", &name, |context| {
         for (field, flag) in [("cluster", &flags.cluster), ("user", &flags.user)] {
             context.extend(flag.as_ref().map(|text| (field.to_owned(), json!(text))));
@@ -169,10 +188,16 @@ fn rename_context(files: &[PathBuf], name: &str, new_name: &str) -> Result<()> {
         return message(format!("{failure}, it's not in {shown}"));
     }
     if new_name.is_empty() || exists(files, "contexts", new_name)? {
-        return message(format!("{failure}, the context \"{new_name}\" already exists in {shown}"));
+        return message(format!(
+            "{failure}, the context \"{new_name}\" already exists in {shown}"
+        ));
     }
     let rename = |config: &mut Value| {
-        let contexts = config.get_mut("contexts").and_then(Value::as_array_mut).into_iter().flatten();
+        let contexts = config
+            .get_mut("contexts")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten();
         for context in contexts.filter(|context| context["name"] == name) {
             context["name"] = json!(new_name);
         }
@@ -184,7 +209,10 @@ fn rename_context(files: &[PathBuf], name: &str, new_name: &str) -> Result<()> {
     modify(path, rename)?;
     // Another file may name the context as the current one.
     if current_context(files)? == name {
-        modify(choose(files, |config| config["current-context"] == name)?, rename)?;
+        modify(
+            choose(files, |config| config["current-context"] == name)?,
+            rename,
+        )?;
     }
     print_line(&format!("Context \"{name}\" renamed to \"{new_name}\"."))
 }
@@ -196,7 +224,10 @@ fn delete(files: &[PathBuf], list: &str, name: &str) -> Result<()> {
         if file::remove_entry(config, list, name) {
             Ok(())
         } else {
-            message(format!("cannot delete {noun} {name}, not in {}", path.display()))
+            message(format!(
+                "cannot delete {noun} {name}, not in {}",
+                path.display()
+            ))
         }
     })?;
     if list == "contexts" && current_context(files)? == name {

@@ -47,7 +47,12 @@ pub struct SetCredentialsArgs {
     #[arg(long, value_name = "VERSION")]
     exec_api_version: Option<String>,
     /// Its arguments; can be repeated
-    #[arg(long, value_name = "ARGUMENT", value_delimiter = ',', allow_hyphen_values = true)]
+    #[arg(
+        long,
+        value_name = "ARGUMENT",
+        value_delimiter = ',',
+        allow_hyphen_values = true
+    )]
     exec_arg: Vec<String>,
     /// Its environment variable to set (NAME=VALUE) or remove (NAME-); can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
@@ -72,7 +77,9 @@ impl SetClusterArgs {
                     "you cannot specify a certificate authority and insecure mode at the same time",
                 );
             }
-            (None, _) if embeds => return message("you must specify a --certificate-authority to embed"),
+            (None, _) if embeds => {
+                return message("you must specify a --certificate-authority to embed");
+            }
             (Some(path), _) => {
                 set_file(cluster, "certificate-authority", path, embeds)?;
                 cluster.remove("insecure-skip-tls-verify");
@@ -104,15 +111,19 @@ impl SetCredentialsArgs {
         if embeds && flags.client_certificate.is_none() && flags.client_key.is_none() {
             return message("you must specify a --client-certificate or --client-key to embed");
         }
-        for (field, path) in
-            [("client-certificate", &flags.client_certificate), ("client-key", &flags.client_key)]
-        {
+        for (field, path) in [
+            ("client-certificate", &flags.client_certificate),
+            ("client-key", &flags.client_key),
+        ] {
             if let Some(path) = path {
                 set_file(user, field, path, embeds)?;
             }
         }
         let is_set = |flag: &Option<String>| flag.as_ref().is_some_and(|text| !text.is_empty());
-        match (is_set(&flags.token), is_set(&flags.username) || is_set(&flags.password)) {
+        match (
+            is_set(&flags.token),
+            is_set(&flags.username) || is_set(&flags.password),
+        ) {
             (true, true) => {
                 return message(
                     "you cannot specify more than one authentication method at the same time: --token, --username/--password",
@@ -131,7 +142,9 @@ impl SetCredentialsArgs {
 
     fn set_provider(&self, user: &mut Fields) -> Result<()> {
         if let Some(name) = &self.auth_provider
-            && user.get("auth-provider").is_none_or(|provider| provider["name"] != *name)
+            && user
+                .get("auth-provider")
+                .is_none_or(|provider| provider["name"] != *name)
         {
             user.insert("auth-provider".to_owned(), json!({"name": name}));
         }
@@ -154,20 +167,36 @@ impl SetCredentialsArgs {
             exec.remove("args");
             // In the file, a relative path would start at the directory of the kubeconfig.
             let is_path = command.contains(std::path::is_separator);
-            let command = if is_path { std::path::absolute(command)? } else { command.into() };
+            let command = if is_path {
+                std::path::absolute(command)?
+            } else {
+                command.into()
+            };
             exec.insert("command".to_owned(), json!(command.to_string_lossy()));
         }
-        let mut env = user.get("exec").and_then(|exec| exec["env"].as_array()).cloned().unwrap_or_default();
+        let mut env = user
+            .get("exec")
+            .and_then(|exec| exec["env"].as_array())
+            .cloned()
+            .unwrap_or_default();
         for text in &self.exec_env {
             let (name, value) = parse_change(text)?;
             env.retain(|variable| variable["name"] != name);
             env.extend(value.map(|value| json!({"name": name, "value": value})));
         }
         for (field, is_set, value) in [
-            ("apiVersion", self.exec_api_version.is_some(), json!(self.exec_api_version)),
+            (
+                "apiVersion",
+                self.exec_api_version.is_some(),
+                json!(self.exec_api_version),
+            ),
             ("args", !self.exec_arg.is_empty(), json!(self.exec_arg)),
             ("env", !self.exec_env.is_empty(), json!(env)),
-            ("interactiveMode", self.exec_interactive_mode.is_some(), json!(self.exec_interactive_mode)),
+            (
+                "interactiveMode",
+                self.exec_interactive_mode.is_some(),
+                json!(self.exec_interactive_mode),
+            ),
             (
                 "provideClusterInfo",
                 self.exec_provide_cluster_info.is_some(),
@@ -195,12 +224,19 @@ pub fn set_text(fields: &mut Fields, name: &str, flag: Option<&str>) {
 
 /// Sets either the absolute path of a file, or its content.
 fn set_file(fields: &mut Fields, name: &str, path: &Path, embeds: bool) -> Result<()> {
-    let failed = |error: std::io::Error| Error::Message(format!("cannot read {}: {error}", path.display()));
+    let failed =
+        |error: std::io::Error| Error::Message(format!("cannot read {}: {error}", path.display()));
     fields.retain(|field, _| !field.starts_with(name));
     if embeds {
-        fields.insert(format!("{name}-data"), json!(STANDARD.encode(std::fs::read(path).map_err(failed)?)));
+        fields.insert(
+            format!("{name}-data"),
+            json!(STANDARD.encode(std::fs::read(path).map_err(failed)?)),
+        );
     } else {
-        fields.insert(name.to_owned(), json!(std::path::absolute(path).map_err(failed)?.to_string_lossy()));
+        fields.insert(
+            name.to_owned(),
+            json!(std::path::absolute(path).map_err(failed)?.to_string_lossy()),
+        );
     }
     Ok(())
 }
@@ -210,7 +246,9 @@ fn parse_change(text: &str) -> Result<(&str, Option<&str>)> {
     match (text.split_once('='), text.strip_suffix('-')) {
         (Some((key, value)), _) => Ok((key, Some(value))),
         (None, Some(key)) => Ok((key, None)),
-        (None, None) => message(format!("invalid setting \"{text}\": expected KEY=VALUE or KEY-")),
+        (None, None) => message(format!(
+            "invalid setting \"{text}\": expected KEY=VALUE or KEY-"
+        )),
     }
 }
 
@@ -223,13 +261,18 @@ mod tests {
     fn certificate_authority_replaces_insecure_mode() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "1").unwrap();
-        let flags =
-            GlobalArgs { certificate_authority: Some(file.path().to_owned()), ..GlobalArgs::default() };
+        let flags = GlobalArgs {
+            certificate_authority: Some(file.path().to_owned()),
+            ..GlobalArgs::default()
+        };
         let mut cluster = json!({"insecure-skip-tls-verify": true, "certificate-authority": "a"});
         parse::<SetClusterArgs>("c --embed-certs --proxy-url=p")
             .apply(&flags, cluster.as_object_mut().unwrap())
             .unwrap();
-        assert_eq!(cluster, json!({"certificate-authority-data": "MQ==", "proxy-url": "p"}));
+        assert_eq!(
+            cluster,
+            json!({"certificate-authority-data": "MQ==", "proxy-url": "p"})
+        );
     }
 
     #[test]
@@ -239,9 +282,14 @@ mod tests {
              --exec-provide-cluster-info --auth-provider=oidc --auth-provider-arg=k=v",
         );
         let mut user = json!({"exec": {"installHint": "h", "env": [{"name": "B", "value": "2"}]}});
-        arguments.apply(&GlobalArgs::default(), user.as_object_mut().unwrap()).unwrap();
+        arguments
+            .apply(&GlobalArgs::default(), user.as_object_mut().unwrap())
+            .unwrap();
         let exec = json!({"installHint": "h", "command": "c", "apiVersion": "v", "args": ["a"],
             "env": [{"name": "A", "value": "1"}], "interactiveMode": "Never", "provideClusterInfo": true});
-        assert_eq!(user, json!({"exec": exec, "auth-provider": {"name": "oidc", "config": {"k": "v"}}}));
+        assert_eq!(
+            user,
+            json!({"exec": exec, "auth-provider": {"name": "oidc", "config": {"k": "v"}}})
+        );
     }
 }

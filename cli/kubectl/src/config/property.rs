@@ -22,8 +22,12 @@ const FIELDS: [(&str, &str); 3] = [
     ),
 ];
 /// Fields that are true or false.
-const BOOLEANS: [&str; 4] =
-    ["insecure-skip-tls-verify", "disable-compression", "provideClusterInfo", "colors"];
+const BOOLEANS: [&str; 4] = [
+    "insecure-skip-tls-verify",
+    "disable-compression",
+    "provideClusterInfo",
+    "colors",
+];
 
 /// Place in a kubeconfig.
 #[derive(Debug)]
@@ -39,14 +43,29 @@ pub struct Property<'a> {
 impl<'a> Property<'a> {
     /// Parses a property. The names of entries may contain dots.
     pub fn parse(text: &'a str) -> Result<Self> {
-        if ["current-context", "preferences", "preferences.colors", "clusters", "contexts", "users"]
-            .contains(&text)
+        if [
+            "current-context",
+            "preferences",
+            "preferences.colors",
+            "clusters",
+            "contexts",
+            "users",
+        ]
+        .contains(&text)
         {
-            return Ok(Self { entry: None, path: text.split('.').collect() });
+            return Ok(Self {
+                entry: None,
+                path: text.split('.').collect(),
+            });
         }
         let (list, rest) = text.split_once('.').unwrap_or((text, ""));
-        let Some((_, fields)) = FIELDS.iter().find(|(known, _)| *known == list && !rest.is_empty()) else {
-            return message(format!("unknown property \"{text}\"; an example is contexts.NAME.namespace"));
+        let Some((_, fields)) = FIELDS
+            .iter()
+            .find(|(known, _)| *known == list && !rest.is_empty())
+        else {
+            return message(format!(
+                "unknown property \"{text}\"; an example is contexts.NAME.namespace"
+            ));
         };
         for (position, _) in rest.match_indices('.') {
             let name = &rest[..position];
@@ -55,24 +74,34 @@ impl<'a> Property<'a> {
                 .split(' ')
                 .any(|known| known == field || (known.ends_with('.') && field.starts_with(known)))
             {
-                return Ok(Self { entry: Some((list, name)), path: field.splitn(3, '.').collect() });
+                return Ok(Self {
+                    entry: Some((list, name)),
+                    path: field.splitn(3, '.').collect(),
+                });
             }
         }
-        Ok(Self { entry: Some((list, rest)), path: Vec::new() })
+        Ok(Self {
+            entry: Some((list, rest)),
+            path: Vec::new(),
+        })
     }
 
     /// Whether a file defines the entry or the field at the top level.
     pub fn is_in(&self, config: &Value) -> bool {
         match self.entry {
             Some((list, name)) => has_entry(config, list, name),
-            None => self.path.first().is_some_and(|field| !config[*field].is_null() && config[*field] != ""),
+            None => self
+                .path
+                .first()
+                .is_some_and(|field| !config[*field].is_null() && config[*field] != ""),
         }
     }
 
     /// Sets the field. The text for a field with data is base64, unless `is_raw` is set.
     pub fn set(&self, config: &mut Value, text: &str, is_raw: bool) -> Result<()> {
         let value = match self.path.last().copied() {
-            None | Some("preferences" | "clusters" | "contexts" | "users" | "exec" | "auth-provider") => {
+            None
+            | Some("preferences" | "clusters" | "contexts" | "users" | "exec" | "auth-provider") => {
                 return message(
                     "the property is not a field with a single value; an example is contexts.NAME.namespace",
                 );
@@ -83,7 +112,9 @@ impl<'a> Property<'a> {
             },
             Some(field) if field.ends_with("-data") && is_raw => json!(STANDARD.encode(text)),
             Some(field) if field.ends_with("-data") && STANDARD.decode(text).is_err() => {
-                return message(format!("{field} must be base64; otherwise use --set-raw-bytes"));
+                return message(format!(
+                    "{field} must be base64; otherwise use --set-raw-bytes"
+                ));
             }
             Some(_) => json!(text),
         };
@@ -107,7 +138,9 @@ impl<'a> Property<'a> {
     }
 
     fn write(&self, config: &mut Value, value: Option<Value>) -> Result<()> {
-        let Some((field, parents)) = self.path.split_last() else { return Ok(()) };
+        let Some((field, parents)) = self.path.split_last() else {
+            return Ok(());
+        };
         let mut fields = match self.entry {
             Some((list, name)) => entry(config, list, name)?,
             None => map(config)?,
@@ -133,7 +166,8 @@ mod tests {
     #[test]
     fn names_may_contain_dots_and_values_have_types() {
         let mut config = json!({});
-        let mut set = |property: &str, text: &str| Property::parse(property)?.set(&mut config, text, false);
+        let mut set =
+            |property: &str, text: &str| Property::parse(property)?.set(&mut config, text, false);
         set("clusters.a.example.insecure-skip-tls-verify", "true").unwrap();
         set("users.u.auth-provider.config.a.b", "c").unwrap();
         set("users.u.client-key-data", "!").expect_err("no base64");
@@ -142,8 +176,14 @@ mod tests {
             config["clusters"],
             json!([{"name": "a.example", "cluster": {"insecure-skip-tls-verify": true}}])
         );
-        assert_eq!(config["users"][0]["user"], json!({"auth-provider": {"config": {"a.b": "c"}}}));
-        Property::parse("clusters.a.example").unwrap().unset(&mut config).unwrap();
+        assert_eq!(
+            config["users"][0]["user"],
+            json!({"auth-provider": {"config": {"a.b": "c"}}})
+        );
+        Property::parse("clusters.a.example")
+            .unwrap()
+            .unset(&mut config)
+            .unwrap();
         assert_eq!(config["clusters"], json!([]));
     }
 }

@@ -22,7 +22,12 @@ struct LimitedReader<'a, R> {
 /// Writes an archive in which the file or directory `source` is called `name`. Symbolic links are not followed.
 ///
 /// Without `all_directories`, only empty directories get an entry, so that existing ones keep their owner and mode.
-pub fn pack(source: &Path, name: &Path, all_directories: bool, output: impl Write) -> io::Result<()> {
+pub fn pack(
+    source: &Path,
+    name: &Path,
+    all_directories: bool,
+    output: impl Write,
+) -> io::Result<()> {
     let mut builder = Builder::new(output);
     builder.follow_symlinks(false);
     // The tar of BusyBox cannot read sparse files.
@@ -39,15 +44,24 @@ fn append(
 ) -> io::Result<()> {
     let mut children = Vec::new();
     if fs::symlink_metadata(path).map_err(in_file(path))?.is_dir() {
-        children = fs::read_dir(path).and_then(Iterator::collect).map_err(in_file(path))?;
+        children = fs::read_dir(path)
+            .and_then(Iterator::collect)
+            .map_err(in_file(path))?;
     }
     // `.` is the directory that the archive is extracted into.
     if (children.is_empty() || all_directories) && name != Path::new(".") {
-        builder.append_path_with_name(path, name).map_err(in_file(path))?;
+        builder
+            .append_path_with_name(path, name)
+            .map_err(in_file(path))?;
     }
-    children
-        .iter()
-        .try_for_each(|child| append(builder, &child.path(), &name.join(child.file_name()), all_directories))
+    children.iter().try_for_each(|child| {
+        append(
+            builder,
+            &child.path(),
+            &name.join(child.file_name()),
+            all_directories,
+        )
+    })
 }
 
 /// Extracts the output of `tar cf - SOURCE`, so that `source` becomes `destination`. Calls `warn` for skipped entries.
@@ -61,17 +75,31 @@ pub fn unpack(
 ) -> io::Result<()> {
     let prefix = name_in_archive(source);
     let remaining = Cell::new(MAX_HEADER_BYTES);
-    let mut archive = Archive::new(LimitedReader { inner: input, remaining: &remaining });
+    let mut archive = Archive::new(LimitedReader {
+        inner: input,
+        remaining: &remaining,
+    });
     for entry in archive.entries()? {
         let mut entry = entry?;
-        let name: PathBuf = entry.path()?.components().filter(|part| !is_root_or_current(part)).collect();
+        let name: PathBuf = entry
+            .path()?
+            .components()
+            .filter(|part| !is_root_or_current(part))
+            .collect();
         let Ok(relative) = name.strip_prefix(&prefix) else {
-            return Err(io::Error::other(format!("tar contents corrupted: {name:?} was not requested")));
+            return Err(io::Error::other(format!(
+                "tar contents corrupted: {name:?} was not requested"
+            )));
         };
-        let path: PathBuf = destination.components().chain(relative.components()).collect();
+        let path: PathBuf = destination
+            .components()
+            .chain(relative.components())
+            .collect();
         match entry.header().entry_type() {
             _ if !stays_below(destination, relative) => {
-                warn(format!("file {path:?} is outside target destination, skipping"));
+                warn(format!(
+                    "file {path:?} is outside target destination, skipping"
+                ));
             }
             EntryType::Directory => fs::create_dir_all(&path).map_err(in_file(&path))?,
             EntryType::Regular | EntryType::Continuous => {
@@ -95,10 +123,17 @@ pub fn unpack(
 pub fn extract(input: impl Read, directory: &Path) -> io::Result<()> {
     fs::create_dir(directory)?;
     let remaining = Cell::new(MAX_HEADER_BYTES);
-    let mut archive = Archive::new(LimitedReader { inner: input, remaining: &remaining });
+    let mut archive = Archive::new(LimitedReader {
+        inner: input,
+        remaining: &remaining,
+    });
     for entry in archive.entries()? {
         let mut entry = entry?;
-        let name: PathBuf = entry.path()?.components().filter(|part| !is_root_or_current(part)).collect();
+        let name: PathBuf = entry
+            .path()?
+            .components()
+            .filter(|part| !is_root_or_current(part))
+            .collect();
         remaining.set(u64::MAX);
         match entry.header().entry_type() {
             EntryType::Char | EntryType::Block | EntryType::Fifo => {
@@ -119,12 +154,15 @@ pub fn extract(input: impl Read, directory: &Path) -> io::Result<()> {
 
 /// Renames `source` to `destination`, or merges them if both are directories. Symbolic links are not followed.
 pub fn merge(source: &Path, destination: &Path) -> io::Result<()> {
-    let is_directory = |path: &Path| fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir());
+    let is_directory =
+        |path: &Path| fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir());
     if !is_directory(source) || !is_directory(destination) {
         return fs::rename(source, destination).map_err(in_file(destination));
     }
     let children: Vec<fs::DirEntry> = fs::read_dir(source).and_then(Iterator::collect)?;
-    children.iter().try_for_each(|child| merge(&child.path(), &destination.join(child.file_name())))
+    children
+        .iter()
+        .try_for_each(|child| merge(&child.path(), &destination.join(child.file_name())))
 }
 
 fn write_file(path: &Path, contents: &mut impl Read, size: u64) -> io::Result<()> {
@@ -173,8 +211,9 @@ impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         let remaining = self.remaining.get().checked_sub(count as u64);
-        self.remaining
-            .set(remaining.ok_or_else(|| io::Error::other("tar contents corrupted: header too long"))?);
+        self.remaining.set(
+            remaining.ok_or_else(|| io::Error::other("tar contents corrupted: header too long"))?,
+        );
         Ok(count)
     }
 }
@@ -218,9 +257,18 @@ mod tests {
         let mut bytes = Vec::new();
         let mut warnings = Vec::new();
         pack(&source, Path::new("data/x"), false, &mut bytes).unwrap();
-        unpack(&*bytes, "/tmp/../data/./x/", &copy, |warning| warnings.push(warning)).unwrap();
+        unpack(&*bytes, "/tmp/../data/./x/", &copy, |warning| {
+            warnings.push(warning)
+        })
+        .unwrap();
         assert!(copy.join("empty").is_dir() && fs::read(copy.join(long_name)).unwrap() == contents);
-        assert_eq!(warnings, [format!("skipping symlink: {:?} -> \"/etc/passwd\"", copy.join("link"))]);
+        assert_eq!(
+            warnings,
+            [format!(
+                "skipping symlink: {:?} -> \"/etc/passwd\"",
+                copy.join("link")
+            )]
+        );
     }
 
     #[test]
@@ -245,21 +293,42 @@ mod tests {
         unpack(&*bytes, "/data", &copy, |warning| warnings.push(warning)).unwrap();
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 1);
         assert_eq!(fs::read_to_string(outside.join("key")).unwrap(), "secret");
-        assert_eq!(fs::metadata(copy.join("link/c")).unwrap().permissions().mode() & 0o7111, 0);
-        assert!(warnings.len() == 5 && !warnings.concat().contains('\x1b'), "{warnings:?}");
+        assert_eq!(
+            fs::metadata(copy.join("link/c"))
+                .unwrap()
+                .permissions()
+                .mode()
+                & 0o7111,
+            0
+        );
+        assert!(
+            warnings.len() == 5 && !warnings.concat().contains('\x1b'),
+            "{warnings:?}"
+        );
     }
 
     #[test]
     fn corrupted_archives_are_errors() {
         let root = tempfile::tempdir().unwrap();
         let check = |bytes: &[u8], expected: &str| {
-            let error = unpack(bytes, "data", &root.path().join("copy"), drop).unwrap_err().to_string();
+            let error = unpack(bytes, "data", &root.path().join("copy"), drop)
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(expected), "{error}");
         };
-        check(&archive(&[("data2", EntryType::Regular, "x")]), "was not requested");
-        check(&archive(&[("data", EntryType::Regular, "abcdef")])[..515], "ends inside the file");
+        check(
+            &archive(&[("data2", EntryType::Regular, "x")]),
+            "was not requested",
+        );
+        check(
+            &archive(&[("data", EntryType::Regular, "abcdef")])[..515],
+            "ends inside the file",
+        );
         let name = "n".repeat(2 * MAX_HEADER_BYTES as usize);
-        check(&archive(&[("././@LongLink", EntryType::GNULongName, &name)]), "header too long");
+        check(
+            &archive(&[("././@LongLink", EntryType::GNULongName, &name)]),
+            "header too long",
+        );
     }
 
     #[test]
@@ -279,11 +348,20 @@ mod tests {
             merge(&root.path().join(name).join("data"), &copy).unwrap();
         }
         assert_eq!(fs::read_dir(&copy).unwrap().count(), 4);
-        assert_eq!(fs::metadata(copy.join("hard")).unwrap().permissions().mode() & 0o7100, 0o100);
+        assert_eq!(
+            fs::metadata(copy.join("hard"))
+                .unwrap()
+                .permissions()
+                .mode()
+                & 0o7100,
+            0o100
+        );
         assert_eq!(fs::read_link(copy.join("link")).unwrap(), Path::new("tool"));
 
-        let hostile =
-            archive(&[("link", EntryType::Symlink, "../copy"), ("link/kept", EntryType::Regular, "x")]);
+        let hostile = archive(&[
+            ("link", EntryType::Symlink, "../copy"),
+            ("link/kept", EntryType::Regular, "x"),
+        ]);
         assert!(extract(&*hostile, &root.path().join("third")).is_err());
         assert_eq!(fs::read_to_string(copy.join("kept")).unwrap(), "local");
     }

@@ -50,13 +50,16 @@ impl CreateJobArgs {
     pub async fn object(&self, session: &CliSession) -> Result<Value> {
         let mut job = named_object("batch/v1", "Job", &self.name);
         match (&self.image, &self.from) {
-            (Some(image), None) => job["spec"] = job_spec(&self.name, image, &self.command, "Never"),
+            (Some(image), None) => {
+                job["spec"] = job_spec(&self.name, image, &self.command, "Never")
+            }
             (None, Some(_)) if !self.command.is_empty() => {
                 return message("cannot specify --from and command");
             }
             (None, Some(from)) => {
                 let cron_jobs = RestMapping::new("batch", "v1", "CronJob", "cronjobs", true);
-                let path = cron_jobs.object_path(Some(&session.namespace), cron_job_name(from)?, None);
+                let path =
+                    cron_jobs.object_path(Some(&session.namespace), cron_job_name(from)?, None);
                 let cron_job = session.get_path(&path).await?;
                 instantiate(&cron_job, &mut job);
             }
@@ -69,9 +72,15 @@ impl CreateJobArgs {
 
 fn cron_job_name(from: &str) -> Result<&str> {
     let (resource, name) = from.split_once('/').unwrap_or_default();
-    match resource.to_lowercase().trim_end_matches(".batch").trim_end_matches(".v1") {
+    match resource
+        .to_lowercase()
+        .trim_end_matches(".batch")
+        .trim_end_matches(".v1")
+    {
         "cronjob" | "cronjobs" | "cj" if !name.is_empty() => Ok(name),
-        _ => message(format!("cannot create a job from {from:?}: use --from=cronjob/NAME")),
+        _ => message(format!(
+            "cannot create a job from {from:?}: use --from=cronjob/NAME"
+        )),
     }
 }
 
@@ -79,8 +88,13 @@ fn cron_job_name(from: &str) -> Result<&str> {
 fn instantiate(cron_job: &Value, job: &mut Value) {
     let owner = &cron_job["metadata"];
     let template = &cron_job["spec"]["jobTemplate"];
-    let mut annotations = template["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
-    annotations.entry("cronjob.kubernetes.io/instantiate").or_insert("manual".into());
+    let mut annotations = template["metadata"]["annotations"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    annotations
+        .entry("cronjob.kubernetes.io/instantiate")
+        .or_insert("manual".into());
     job["metadata"]["annotations"] = annotations.into();
     if let Some(labels) = template["metadata"].get("labels") {
         job["metadata"]["labels"] = labels.clone();
@@ -120,10 +134,26 @@ mod tests {
         assert_eq!(cron_job_name("cronjob.batch/c").unwrap(), "c");
         assert!(cron_job_name("deployment/c").is_err());
         let [name, image, schedule, restart] = ["c", "i", "@daily", "Never"].map(String::from);
-        let cron_job = CreateCronJobArgs { name, image, schedule, restart, command: Vec::new() }.object();
+        let cron_job = CreateCronJobArgs {
+            name,
+            image,
+            schedule,
+            restart,
+            command: Vec::new(),
+        }
+        .object();
         let mut job = named_object("batch/v1", "Job", "j");
         instantiate(&cron_job, &mut job);
-        assert_eq!(job["spec"]["template"]["spec"]["containers"][0]["image"], "i");
-        assert_eq!([&job["metadata"]["name"], &job["metadata"]["ownerReferences"][0]["name"]], ["j", "c"]);
+        assert_eq!(
+            job["spec"]["template"]["spec"]["containers"][0]["image"],
+            "i"
+        );
+        assert_eq!(
+            [
+                &job["metadata"]["name"],
+                &job["metadata"]["ownerReferences"][0]["name"]
+            ],
+            ["j", "c"]
+        );
     }
 }

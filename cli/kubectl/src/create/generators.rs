@@ -98,7 +98,11 @@ pub enum CreateSecretCommand {
         /// Name of the Secret
         name: String,
         /// Address of the registry
-        #[arg(long, value_name = "URL", default_value = "https://index.docker.io/v1/")]
+        #[arg(
+            long,
+            value_name = "URL",
+            default_value = "https://index.docker.io/v1/"
+        )]
         docker_server: String,
         /// User name
         #[arg(long, value_name = "USER", required_unless_present = "from_file")]
@@ -213,7 +217,12 @@ impl CreateDeploymentArgs {
         let multiple = self.image.len() > 1;
         let containers = self.image.iter().map(|image| {
             let base = image.rsplit('/').next().unwrap_or(image);
-            let base = base.split(['@', ':']).next().unwrap_or(base).replace('_', "-").to_lowercase();
+            let base = base
+                .split(['@', ':'])
+                .next()
+                .unwrap_or(base)
+                .replace('_', "-")
+                .to_lowercase();
             let mut container = json!({"image": image, "name": base, "resources": {}});
             if let (Some(port), false) = (self.port, multiple) {
                 container["ports"] = json!([{"containerPort": port}]);
@@ -246,11 +255,15 @@ impl DataSourceArgs {
         let mut data = BTreeMap::new();
         let mut add = |key: &str, bytes: Vec<u8>| match data.insert(key.to_owned(), bytes) {
             None => Ok(()),
-            Some(_) => message(format!("cannot add key {key}, another key by that name already exists")),
+            Some(_) => message(format!(
+                "cannot add key {key}, another key by that name already exists"
+            )),
         };
         for literal in &self.from_literal {
             let Some((key, value)) = literal.split_once('=') else {
-                return message(format!("invalid literal source {literal}, expected key=value"));
+                return message(format!(
+                    "invalid literal source {literal}, expected key=value"
+                ));
             };
             add(key, value.as_bytes().to_vec())?;
         }
@@ -269,8 +282,10 @@ impl DataSourceArgs {
         }
         for path in &self.from_env_file {
             let text = String::from_utf8_lossy(&read_file(Path::new(path))?).into_owned();
-            for line in
-                text.lines().map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with('#'))
+            for line in text
+                .lines()
+                .map(str::trim_start)
+                .filter(|line| !line.is_empty() && !line.starts_with('#'))
             {
                 match line.split_once('=') {
                     Some((key, value)) => add(key, value.as_bytes().to_vec())?,
@@ -281,7 +296,10 @@ impl DataSourceArgs {
         for key in data.keys() {
             let problems = api::names::config_map_key(key);
             if !problems.is_empty() {
-                return message(format!("\"{key}\" is not a valid key name: {}", problems.join("; ")));
+                return message(format!(
+                    "\"{key}\" is not a valid key name: {}",
+                    problems.join("; ")
+                ));
             }
         }
         Ok(data)
@@ -290,12 +308,19 @@ impl DataSourceArgs {
 
 /// Returns the keys and paths for a value of `--from-file`: one file, or all files of a directory.
 fn source_files(path: &Path, key: Option<&str>) -> Result<Vec<(String, std::path::PathBuf)>> {
-    let unreadable =
-        |error: std::io::Error| Error::Message(format!("error reading {}: {error}", path.display()));
-    let name_of =
-        |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let unreadable = |error: std::io::Error| {
+        Error::Message(format!("error reading {}: {error}", path.display()))
+    };
+    let name_of = |path: &Path| {
+        path.file_name()
+            .map(|name| name.to_string_lossy().into_owned())
+            .unwrap_or_default()
+    };
     if !std::fs::metadata(path).map_err(unreadable)?.is_dir() {
-        return Ok(vec![(key.map_or_else(|| name_of(path), str::to_owned), path.to_owned())]);
+        return Ok(vec![(
+            key.map_or_else(|| name_of(path), str::to_owned),
+            path.to_owned(),
+        )]);
     }
     if key.is_some() {
         return message("cannot give a key name for a directory path");
@@ -356,17 +381,35 @@ impl CreateSecretCommand {
     pub fn object(&self) -> Result<Value> {
         let (name, kind, data) = match self {
             Self::Generic { name, kind, data } => (name, kind.clone(), data.read()?),
-            Self::Tls { name, cert, key, .. } => {
+            Self::Tls {
+                name, cert, key, ..
+            } => {
                 let data = BTreeMap::from([
                     ("tls.crt".to_owned(), read_file(Path::new(cert))?),
                     ("tls.key".to_owned(), read_file(Path::new(key))?),
                 ]);
                 (name, Some("kubernetes.io/tls".to_owned()), data)
             }
-            Self::DockerRegistry { name, from_file: Some(file), .. } => {
-                let source = if file.contains('=') { file.clone() } else { format!("{DOCKER_KEY}={file}") };
-                let data = DataSourceArgs { from_file: vec![source], ..DataSourceArgs::default() }.read()?;
-                (name, Some("kubernetes.io/dockerconfigjson".to_owned()), data)
+            Self::DockerRegistry {
+                name,
+                from_file: Some(file),
+                ..
+            } => {
+                let source = if file.contains('=') {
+                    file.clone()
+                } else {
+                    format!("{DOCKER_KEY}={file}")
+                };
+                let data = DataSourceArgs {
+                    from_file: vec![source],
+                    ..DataSourceArgs::default()
+                }
+                .read()?;
+                (
+                    name,
+                    Some("kubernetes.io/dockerconfigjson".to_owned()),
+                    data,
+                )
             }
             Self::DockerRegistry {
                 name,
@@ -380,16 +423,27 @@ impl CreateSecretCommand {
                     .map(|flag| flag.as_deref().unwrap_or_default());
                 let auth = STANDARD.encode(format!("{user}:{password}"));
                 // The order of the fields is that of kubectl, because it affects --append-hash.
-                let fields: Vec<String> =
-                    [("username", user), ("password", password), ("email", email), ("auth", auth.as_str())]
-                        .into_iter()
-                        .filter(|(_, text)| !text.is_empty())
-                        .map(|(field, text)| format!("\"{field}\":{}", go_json(&json!(text))))
-                        .collect();
-                let text =
-                    format!("{{\"auths\":{{{}:{{{}}}}}}}", go_json(&json!(docker_server)), fields.join(","));
+                let fields: Vec<String> = [
+                    ("username", user),
+                    ("password", password),
+                    ("email", email),
+                    ("auth", auth.as_str()),
+                ]
+                .into_iter()
+                .filter(|(_, text)| !text.is_empty())
+                .map(|(field, text)| format!("\"{field}\":{}", go_json(&json!(text))))
+                .collect();
+                let text = format!(
+                    "{{\"auths\":{{{}:{{{}}}}}}}",
+                    go_json(&json!(docker_server)),
+                    fields.join(",")
+                );
                 let data = BTreeMap::from([(DOCKER_KEY.to_owned(), text.into_bytes())]);
-                (name, Some("kubernetes.io/dockerconfigjson".to_owned()), data)
+                (
+                    name,
+                    Some("kubernetes.io/dockerconfigjson".to_owned()),
+                    data,
+                )
             }
         };
         let mut object = named_object("v1", "Secret", name);
@@ -399,7 +453,10 @@ impl CreateSecretCommand {
         if let Some(kind) = kind {
             object["type"] = json!(kind);
         }
-        let (Self::Generic { data: DataSourceArgs { append_hash, .. }, .. }
+        let (Self::Generic {
+            data: DataSourceArgs { append_hash, .. },
+            ..
+        }
         | Self::Tls { append_hash, .. }
         | Self::DockerRegistry { append_hash, .. }) = self;
         if *append_hash {
@@ -424,15 +481,24 @@ impl CreateServiceCommand {
         if tcp.is_empty() && !headless && kind != "ExternalName" {
             return message("at least one tcp port specifier must be provided");
         }
-        let ports: Vec<Value> = tcp.iter().map(|text| service_port(text)).collect::<Result<_>>()?;
+        let ports: Vec<Value> = tcp
+            .iter()
+            .map(|text| service_port(text))
+            .collect::<Result<_>>()?;
         let labels = json!({"app": name});
         let mut spec = json!({"type": kind, "selector": labels});
         if !ports.is_empty() {
             spec["ports"] = Value::Array(ports);
         }
         match self {
-            Self::Clusterip { clusterip: Some(ip), .. } => spec["clusterIP"] = json!(ip),
-            Self::Nodeport { node_port: Some(port), .. } => spec["ports"][0]["nodePort"] = json!(port),
+            Self::Clusterip {
+                clusterip: Some(ip),
+                ..
+            } => spec["clusterIP"] = json!(ip),
+            Self::Nodeport {
+                node_port: Some(port),
+                ..
+            } => spec["ports"][0]["nodePort"] = json!(port),
             Self::Externalname { external_name, .. } => spec["externalName"] = json!(external_name),
             _ => {}
         }
@@ -445,9 +511,13 @@ impl CreateServiceCommand {
 fn service_port(text: &str) -> Result<Value> {
     let (port, target) = text.split_once(':').unwrap_or((text, text));
     let Ok(number) = port.parse::<u16>() else {
-        return message(format!("invalid port specifier {text:?}: expected PORT or PORT:TARGET"));
+        return message(format!(
+            "invalid port specifier {text:?}: expected PORT or PORT:TARGET"
+        ));
     };
-    let target_port = target.parse::<u16>().map_or_else(|_| json!(target), |number| json!(number));
+    let target_port = target
+        .parse::<u16>()
+        .map_or_else(|_| json!(target), |number| json!(number));
     let name = text.replace(':', "-");
     Ok(json!({"name": name, "port": number, "protocol": "TCP", "targetPort": target_port}))
 }
@@ -480,18 +550,25 @@ pub async fn token(session: &CliSession, arguments: &CreateTokenArgs) -> Result<
         spec.insert("expirationSeconds".to_owned(), json!(duration.as_secs()));
     }
     if let Some(kind) = &arguments.bound_object_kind {
-        let mut object = json!({"apiVersion": "v1", "kind": kind, "name": arguments.bound_object_name});
+        let mut object =
+            json!({"apiVersion": "v1", "kind": kind, "name": arguments.bound_object_name});
         if let Some(uid) = &arguments.bound_object_uid {
             object["uid"] = json!(uid);
         }
         spec.insert("boundObjectRef".to_owned(), object);
     }
-    let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
+    let request =
+        json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
     let accounts = RestMapping::new("", "v1", "ServiceAccount", "serviceaccounts", true);
     let path = accounts.object_path(Some(&session.namespace), &arguments.name, Some("token"));
     let body = serde_json::to_vec(&request).map_err(std::io::Error::from)?;
-    let request = client::Client::new_request_with_body(http::Method::POST, &path, "application/json", body)?;
-    session.client.request(request).await.map_err(|error| session.connection_error(error.into()))
+    let request =
+        client::Client::new_request_with_body(http::Method::POST, &path, "application/json", body)?;
+    session
+        .client
+        .request(request)
+        .await
+        .map_err(|error| session.connection_error(error.into()))
 }
 
 #[cfg(test)]
@@ -533,10 +610,23 @@ mod tests {
             from_literal: literals.iter().map(|text| (*text).to_owned()).collect(),
             ..DataSourceArgs::default()
         };
-        let map = CreateConfigMapArgs { name: "c".to_owned(), data: data(&["a=1", "b=x=y"]) };
-        assert_eq!(map.object().expect("a map")["data"], json!({"a": "1", "b": "x=y"}));
-        let secret = CreateSecretCommand::Generic { name: "s".to_owned(), kind: None, data: data(&["a=1"]) };
-        assert_eq!(secret.object().expect("a secret")["data"], json!({"a": "MQ=="}));
+        let map = CreateConfigMapArgs {
+            name: "c".to_owned(),
+            data: data(&["a=1", "b=x=y"]),
+        };
+        assert_eq!(
+            map.object().expect("a map")["data"],
+            json!({"a": "1", "b": "x=y"})
+        );
+        let secret = CreateSecretCommand::Generic {
+            name: "s".to_owned(),
+            kind: None,
+            data: data(&["a=1"]),
+        };
+        assert_eq!(
+            secret.object().expect("a secret")["data"],
+            json!({"a": "MQ=="})
+        );
         data(&["a"]).read().expect_err("no value");
         data(&["a=1", "a=2"]).read().expect_err("twice");
     }

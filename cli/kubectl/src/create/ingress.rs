@@ -61,11 +61,13 @@ impl CreateIngressArgs {
                 _ => {}
             }
         }
-        let rules =
-            paths.iter().map(|(host, paths)| without_empty(json!({"host": host, "http": {"paths": paths}})));
+        let rules = paths
+            .iter()
+            .map(|(host, paths)| without_empty(json!({"host": host, "http": {"paths": paths}})));
         spec.insert("rules".to_owned(), rules.collect());
-        let tls =
-            secrets.iter().map(|(name, hosts)| without_empty(json!({"hosts": hosts, "secretName": name})));
+        let tls = secrets
+            .iter()
+            .map(|(name, hosts)| without_empty(json!({"hosts": hosts, "secretName": name})));
         spec.insert("tls".to_owned(), tls.collect());
         spec.insert("ingressClassName".to_owned(), json!(self.class));
         if let Some(text) = &self.default_backend {
@@ -91,13 +93,21 @@ fn parse_rule(text: &str) -> Option<Rule<'_>> {
     };
     let (url, backend) = route.rsplit_once('=')?;
     let (host, path) = url.split_at(url.find('/')?);
-    let (path, kind) = path.strip_suffix('*').map_or((path, "Exact"), |prefix| (prefix, "Prefix"));
+    let (path, kind) = path
+        .strip_suffix('*')
+        .map_or((path, "Exact"), |prefix| (prefix, "Prefix"));
     let backend = parse_backend(backend)?;
-    Some(Rule { host, path: json!({"path": path, "pathType": kind, "backend": backend}), secret })
+    Some(Rule {
+        host,
+        path: json!({"path": path, "pathType": kind, "backend": backend}),
+        secret,
+    })
 }
 
 fn parse_backend(text: &str) -> Option<Value> {
-    let (name, port) = text.split_once(':').filter(|(name, port)| !name.is_empty() && !port.is_empty())?;
+    let (name, port) = text
+        .split_once(':')
+        .filter(|(name, port)| !name.is_empty() && !port.is_empty())?;
     let port = number_or_name(port);
     let field = if port.is_number() { "number" } else { "name" };
     Some(json!({"service": {"name": name, "port": {field: port}}}))
@@ -143,9 +153,13 @@ mod tests {
         });
         assert_eq!(ingress["spec"], expected);
         assert_eq!(ingress["metadata"]["annotations"], json!({"k": "v"}));
-        for flags in
-            ["a", "a --rule=h=s:80", "a --rule=h/=s", "a --rule=h/=s:80,tsl", "a --default-backend=d"]
-        {
+        for flags in [
+            "a",
+            "a --rule=h=s:80",
+            "a --rule=h/=s",
+            "a --rule=h/=s:80,tsl",
+            "a --default-backend=d",
+        ] {
             object(flags).expect_err(flags);
         }
     }

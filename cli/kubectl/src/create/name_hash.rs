@@ -20,13 +20,20 @@ pub fn append(object: &mut Value) {
         content["binaryData"] = binary.clone();
     }
     let digest = Sha256::digest(go_json(&content));
-    let nibbles = digest.iter().take(5).flat_map(|byte| [byte >> 4, byte & 15]);
-    let hash: String = nibbles.map(|nibble| char::from(DIGITS[usize::from(nibble)])).collect();
+    let nibbles = digest
+        .iter()
+        .take(5)
+        .flat_map(|byte| [byte >> 4, byte & 15]);
+    let hash: String = nibbles
+        .map(|nibble| char::from(DIGITS[usize::from(nibble)]))
+        .collect();
     object["metadata"]["name"] = json!(format!("{name}-{hash}"));
 }
 
 /// Returns compact JSON with the escapes of Go's `encoding/json`, on which the hash depends.
 pub fn go_json(value: &Value) -> String {
     let escape = |text: String, c: char| text.replace(c, &format!("\\u{:04x}", u32::from(c)));
-    ['<', '>', '&', '\u{2028}', '\u{2029}'].into_iter().fold(value.to_string(), escape)
+    ['<', '>', '&', '\u{2028}', '\u{2029}']
+        .into_iter()
+        .fold(value.to_string(), escape)
 }

@@ -42,10 +42,13 @@ impl CreateQuotaArgs {
     /// Returns the ResourceQuota.
     pub fn object(&self) -> Result<Value> {
         let is_invalid = |pair: &&String| {
-            pair.split_once('=').is_none_or(|(_, amount)| amount.parse::<api::quantity::Quantity>().is_err())
+            pair.split_once('=')
+                .is_none_or(|(_, amount)| amount.parse::<api::quantity::Quantity>().is_err())
         };
         if let Some(pair) = self.hard.iter().find(is_invalid) {
-            return message(format!("invalid argument syntax {pair}, expected <resource>=<quantity>"));
+            return message(format!(
+                "invalid argument syntax {pair}, expected <resource>=<quantity>"
+            ));
         }
         let mut object = named_object("v1", "ResourceQuota", &self.name);
         object["spec"] = json!({});
@@ -67,11 +70,20 @@ impl CreateDisruptionBudgetArgs {
         let (field, count) = match (&self.min_available, &self.max_unavailable) {
             (Some(count), None) => ("minAvailable", count),
             (None, Some(count)) => ("maxUnavailable", count),
-            (None, None) => return message("one of min-available or max-unavailable must be specified"),
+            (None, None) => {
+                return message("one of min-available or max-unavailable must be specified");
+            }
             _ => return message("min-available and max-unavailable cannot be both specified"),
         };
-        if count.strip_suffix('%').unwrap_or(count).parse::<u32>().is_err() {
-            return message(format!("invalid {field} {count:?}: use a number or a percentage"));
+        if count
+            .strip_suffix('%')
+            .unwrap_or(count)
+            .parse::<u32>()
+            .is_err()
+        {
+            return message(format!(
+                "invalid {field} {count:?}: use a number or a percentage"
+            ));
         }
         let mut object = named_object("policy/v1", "PodDisruptionBudget", &self.name);
         object["spec"]["selector"] = label_selector(&self.selector)?;
@@ -87,19 +99,34 @@ mod tests {
 
     #[test]
     fn quota_has_limits_and_scopes() {
-        let quota = parse::<CreateQuotaArgs>("q --hard=cpu=1,pods=2 --scopes=BestEffort").object().unwrap();
-        assert_eq!(quota["spec"], json!({"hard": {"cpu": "1", "pods": "2"}, "scopes": ["BestEffort"]}));
-        parse::<CreateQuotaArgs>("q --hard=cpu=much").object().expect_err("no quantity");
+        let quota = parse::<CreateQuotaArgs>("q --hard=cpu=1,pods=2 --scopes=BestEffort")
+            .object()
+            .unwrap();
+        assert_eq!(
+            quota["spec"],
+            json!({"hard": {"cpu": "1", "pods": "2"}, "scopes": ["BestEffort"]})
+        );
+        parse::<CreateQuotaArgs>("q --hard=cpu=much")
+            .object()
+            .expect_err("no quantity");
     }
 
     #[test]
     fn budget_has_exactly_one_limit() {
-        let budget =
-            |flags| parse::<CreateDisruptionBudgetArgs>(&format!("b --selector=a=b {flags}")).object();
+        let budget = |flags| {
+            parse::<CreateDisruptionBudgetArgs>(&format!("b --selector=a=b {flags}")).object()
+        };
         let expected = json!({"minAvailable": "50%", "selector": {"matchLabels": {"a": "b"}}});
         assert_eq!(budget("--min-available=50%").unwrap()["spec"], expected);
-        assert_eq!(budget("--max-unavailable=1").unwrap()["spec"]["maxUnavailable"], 1);
-        for flags in ["", "--min-available=1 --max-unavailable=1", "--min-available=x"] {
+        assert_eq!(
+            budget("--max-unavailable=1").unwrap()["spec"]["maxUnavailable"],
+            1
+        );
+        for flags in [
+            "",
+            "--min-available=1 --max-unavailable=1",
+            "--min-available=x",
+        ] {
             budget(flags).expect_err(flags);
         }
     }

@@ -104,9 +104,16 @@ impl RuleArgs {
                 ("*".to_owned(), "*".to_owned())
             } else {
                 let api = discovery.find(word)?;
-                (api.resource.group.to_string(), api.resource.plural.to_string())
+                (
+                    api.resource.group.to_string(),
+                    api.resource.plural.to_string(),
+                )
             };
-            let name = if subresource.is_empty() { plural } else { format!("{plural}/{subresource}") };
+            let name = if subresource.is_empty() {
+                plural
+            } else {
+                format!("{plural}/{subresource}")
+            };
             groups.entry(group).or_default().push(name);
         }
         let mut verbs: Vec<&String> = Vec::new();
@@ -118,7 +125,8 @@ impl RuleArgs {
         Ok(groups
             .into_iter()
             .map(|(group, resources)| {
-                let mut rule = json!({"apiGroups": [group], "resources": resources, "verbs": verbs});
+                let mut rule =
+                    json!({"apiGroups": [group], "resources": resources, "verbs": verbs});
                 if !self.resource_name.is_empty() {
                     rule["resourceNames"] = json!(self.resource_name);
                 }
@@ -149,8 +157,10 @@ impl CreateClusterRoleArgs {
     pub fn object(&self, discovery: &Discovery) -> Result<Value> {
         let mut object = named_object(&format!("{GROUP}/v1"), "ClusterRole", &self.name);
         if let Some(labels) = &self.aggregation_rule {
-            let pairs: BTreeMap<&str, &str> =
-                labels.split(',').filter_map(|pair| pair.split_once('=')).collect();
+            let pairs: BTreeMap<&str, &str> = labels
+                .split(',')
+                .filter_map(|pair| pair.split_once('='))
+                .collect();
             object["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": pairs}]});
             object["rules"] = json!([]);
             return Ok(object);
@@ -172,13 +182,14 @@ impl CreateClusterRoleArgs {
 impl SubjectArgs {
     /// Returns the subjects. `namespace` is used for service accounts without one.
     pub fn to_values(&self, namespace: &str) -> Result<Vec<Value>> {
-        let subject =
-            |kind: &'static str| move |name: &String| json!({"apiGroup": GROUP, "kind": kind, "name": name});
+        let subject = |kind: &'static str| move |name: &String| json!({"apiGroup": GROUP, "kind": kind, "name": name});
         let mut subjects: Vec<Value> = self.users.iter().map(subject("User")).collect();
         subjects.extend(self.groups.iter().map(subject("Group")));
         for account in &self.service_accounts {
             let (namespace, name) = match account.split_once(':') {
-                Some((namespace, name)) if !namespace.is_empty() && !name.is_empty() => (namespace, name),
+                Some((namespace, name)) if !namespace.is_empty() && !name.is_empty() => {
+                    (namespace, name)
+                }
                 Some(_) => return message("serviceaccount must be <namespace>:<name>"),
                 None => (namespace, account.as_str()),
             };
@@ -211,7 +222,8 @@ impl CreateClusterRoleBindingArgs {
     /// Returns the ClusterRoleBinding.
     pub fn object(&self, namespace: &str) -> Result<Value> {
         let mut object = named_object(&format!("{GROUP}/v1"), "ClusterRoleBinding", &self.name);
-        object["roleRef"] = json!({"apiGroup": GROUP, "kind": "ClusterRole", "name": self.clusterrole});
+        object["roleRef"] =
+            json!({"apiGroup": GROUP, "kind": "ClusterRole", "name": self.clusterrole});
         object["subjects"] = Value::Array(self.subjects.to_values(namespace)?);
         Ok(object)
     }

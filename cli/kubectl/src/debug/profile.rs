@@ -56,5 +56,8 @@ impl Profile {
 fn add_capabilities(container: &mut Value, capabilities: &[&str]) {
     let added = &mut container["securityContext"]["capabilities"]["add"];
     let existing = added.as_array().cloned().unwrap_or_default();
-    *added = existing.into_iter().chain(capabilities.iter().map(|name| json!(name))).collect();
+    *added = existing
+        .into_iter()
+        .chain(capabilities.iter().map(|name| json!(name)))
+        .collect();
 }

@@ -19,8 +19,7 @@ pub fn ephemeral_container(arguments: &DebugArgs, name: &str) -> Result<Value> {
 /// Returns the pod for debugging a node.
 pub fn node_pod(arguments: &DebugArgs, node: &str, name: &str, container: &str) -> Result<Value> {
     let mut container = json!({"name": container});
-    let mut spec =
-        json!({"nodeName": node, "restartPolicy": "Never", "tolerations": [{"operator": "Exists"}]});
+    let mut spec = json!({"nodeName": node, "restartPolicy": "Never", "tolerations": [{"operator": "Exists"}]});
     if arguments.profile.uses_host_namespaces() {
         for field in ["hostNetwork", "hostPID", "hostIPC"] {
             spec[field] = true.into();
@@ -32,7 +31,8 @@ pub fn node_pod(arguments: &DebugArgs, node: &str, name: &str, container: &str) 
     }
     configure(arguments, &mut container, true)?;
     spec["containers"] = json!([container]);
-    let metadata = json!({"name": name, "labels": {"app.kubernetes.io/managed-by": "kubectl-debug"}});
+    let metadata =
+        json!({"name": name, "labels": {"app.kubernetes.io/managed-by": "kubectl-debug"}});
     Ok(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}))
 }
 
@@ -45,12 +45,23 @@ pub fn pod_copy(
     container: Option<&str>,
 ) -> Result<(Value, Option<Value>)> {
     let mut copy = plain_copy(&arguments.copy, pod, name);
-    let Some(name) = container else { return Ok((copy, None)) };
+    let Some(name) = container else {
+        return Ok((copy, None));
+    };
     let spec = &mut copy["spec"];
     let find = |spec: &Value, list: &'static str| {
-        Some((list, spec[list].as_array()?.iter().position(|container| container["name"] == name)?))
+        Some((
+            list,
+            spec[list]
+                .as_array()?
+                .iter()
+                .position(|container| container["name"] == name)?,
+        ))
     };
-    let (list, index) = match (find(spec, "containers").or(find(spec, "initContainers")), &arguments.image) {
+    let (list, index) = match (
+        find(spec, "containers").or(find(spec, "initContainers")),
+        &arguments.image,
+    ) {
         (Some(existing), _) => existing,
         (None, Some(_)) => {
             let mut containers = spec["containers"].as_array().cloned().unwrap_or_default();
@@ -73,7 +84,10 @@ pub fn pod_copy(
 /// Returns the copy of a pod with the requested images, and without what the flags do not keep.
 fn plain_copy(flags: &CopyArgs, pod: &Value, name: &str) -> Value {
     let mut metadata = json!({"name": name});
-    for (field, keep) in [("labels", flags.keep_labels), ("annotations", flags.keep_annotations)] {
+    for (field, keep) in [
+        ("labels", flags.keep_labels),
+        ("annotations", flags.keep_annotations),
+    ] {
         if let Some(value) = pod["metadata"].get(field).filter(|_| keep) {
             metadata[field] = value.clone();
         }
@@ -88,9 +102,18 @@ fn plain_copy(flags: &CopyArgs, pod: &Value, name: &str) -> Value {
     if let Some(share) = flags.share_processes {
         spec["shareProcessNamespace"] = share.into();
     }
-    let image_of = |name: &str| flags.set_image.iter().rfind(|(container, _)| container == name);
+    let image_of = |name: &str| {
+        flags
+            .set_image
+            .iter()
+            .rfind(|(container, _)| container == name)
+    };
     for container in spec["containers"].as_array_mut().into_iter().flatten() {
-        if let Some((_, image)) = container["name"].as_str().and_then(image_of).or(image_of("*")) {
+        if let Some((_, image)) = container["name"]
+            .as_str()
+            .and_then(image_of)
+            .or(image_of("*"))
+        {
             container["image"] = json!(image);
         }
         let probes = [
@@ -104,20 +127,33 @@ fn plain_copy(flags: &CopyArgs, pod: &Value, name: &str) -> Value {
 }
 
 fn remove_unless_kept(object: &mut Value, fields: [(&str, bool); 3]) {
-    fields.into_iter().filter(|(_, keep)| !keep).for_each(|(field, _)| remove_fields(object, "", &[field]));
+    fields
+        .into_iter()
+        .filter(|(_, keep)| !keep)
+        .for_each(|(field, _)| remove_fields(object, "", &[field]));
 }
 
 /// Applies the flags, the profile and the custom profile to a container, in this order.
 fn configure(arguments: &DebugArgs, container: &mut Value, is_on_node: bool) -> Result<()> {
     if !arguments.command.is_empty() {
         remove_fields(container, "", &["args"]);
-        container[if arguments.arguments_only { "args" } else { "command" }] = json!(arguments.command);
+        container[if arguments.arguments_only {
+            "args"
+        } else {
+            "command"
+        }] = json!(arguments.command);
     }
     if !arguments.env.is_empty() {
-        container["env"] =
-            arguments.env.iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
+        container["env"] = arguments
+            .env
+            .iter()
+            .map(|(name, value)| json!({"name": name, "value": value}))
+            .collect();
     }
-    for (field, value) in [("image", &arguments.image), ("imagePullPolicy", &arguments.image_pull_policy)] {
+    for (field, value) in [
+        ("image", &arguments.image),
+        ("imagePullPolicy", &arguments.image_pull_policy),
+    ] {
         if let Some(value) = value {
             container[field] = json!(value);
         }
@@ -130,7 +166,11 @@ fn configure(arguments: &DebugArgs, container: &mut Value, is_on_node: bool) -> 
     container["tty"] = arguments.tty.into();
     arguments.profile.apply(container, is_on_node);
     let schemas = api::schema::builtin();
-    let Some((custom, schema)) = arguments.custom.as_ref().zip(schemas.by_name("core.v1.Container")) else {
+    let Some((custom, schema)) = arguments
+        .custom
+        .as_ref()
+        .zip(schemas.by_name("core.v1.Container"))
+    else {
         return Ok(());
     };
     api::patch::strategic(schemas, schema, container, custom)

@@ -14,14 +14,21 @@ pub fn write_all(
     statuses: Option<&Value>,
     level: usize,
 ) {
-    let Some(containers) = containers.and_then(Value::as_array).filter(|all| !all.is_empty()) else { return };
+    let Some(containers) = containers
+        .and_then(Value::as_array)
+        .filter(|all| !all.is_empty())
+    else {
+        return;
+    };
     text.line(level, format!("{title}:"));
     // As in kubectl, names in a pod template are indented by one more blank, but their fields are not.
     let indent = if level > 0 { " " } else { "" };
     let statuses = statuses.map(items).unwrap_or_default();
     for container in containers {
         let name = text_at(container, "/name");
-        let status = statuses.iter().find(|status| text_at(status, "/name") == name);
+        let status = statuses
+            .iter()
+            .find(|status| text_at(status, "/name") == name);
         text.line(1, format!("{indent}{name}:"));
         image_and_ports(text, container, status, 2);
         command(text, container, 2);
@@ -35,7 +42,12 @@ pub fn write_all(
     }
 }
 
-fn image_and_ports(text: &mut PrefixWriter, container: &Value, status: Option<&Value>, level: usize) {
+fn image_and_ports(
+    text: &mut PrefixWriter,
+    container: &Value,
+    status: Option<&Value>,
+    level: usize,
+) {
     if let Some(status) = status {
         text.field(level, "Container ID", text_at(status, "/containerID"));
     }
@@ -46,7 +58,11 @@ fn image_and_ports(text: &mut PrefixWriter, container: &Value, status: Option<&V
 
     let ports = items(&container["ports"]);
     let number = |port: &Value, pointer: &str| {
-        format!("{}/{}", number_at(port, pointer), plain_or(&port["protocol"], "TCP"))
+        format!(
+            "{}/{}",
+            number_at(port, pointer),
+            plain_or(&port["protocol"], "TCP")
+        )
     };
     let with_name = |port: &Value| match text_at(port, "/name") {
         "" => number(port, "/containerPort"),
@@ -57,7 +73,11 @@ fn image_and_ports(text: &mut PrefixWriter, container: &Value, status: Option<&V
     let title = if ports.len() > 1 { "Ports" } else { "Port" };
     text.field_or_none(level, title, &container_ports.join(", "));
     text.field_or_none(level, &format!("Host {title}"), &host_ports.join(", "));
-    text.unless_empty(level, "SeccompProfile", text_at(container, "/securityContext/seccompProfile/type"));
+    text.unless_empty(
+        level,
+        "SeccompProfile",
+        text_at(container, "/securityContext/seccompProfile/type"),
+    );
 }
 
 fn command(text: &mut PrefixWriter, container: &Value, level: usize) {
@@ -79,46 +99,77 @@ fn states(text: &mut PrefixWriter, status: &Value, level: usize) {
     if status["lastState"].get("terminated").is_some() {
         state(text, "Last State", &status["lastState"], level);
     }
-    text.field(level, "Ready", if status["ready"] == true { "True" } else { "False" });
+    text.field(
+        level,
+        "Ready",
+        if status["ready"] == true {
+            "True"
+        } else {
+            "False"
+        },
+    );
     text.field(level, "Restart Count", number_at(status, "/restartCount"));
 }
 
 fn state(text: &mut PrefixWriter, title: &str, state: &Value, level: usize) {
     if let Some(running) = state.get("running") {
         text.field(level, title, "Running");
-        text.field(level + 1, "Started", long_time(text_at(running, "/startedAt")));
+        text.field(
+            level + 1,
+            "Started",
+            long_time(text_at(running, "/startedAt")),
+        );
     } else if let Some(waiting) = state.get("waiting") {
         text.field(level, title, "Waiting");
         text.unless_empty(level + 1, "Reason", text_at(waiting, "/reason"));
     } else if let Some(terminated) = state.get("terminated") {
         text.field(level, title, "Terminated");
         text.unless_empty(level + 1, "Reason", text_at(terminated, "/reason"));
-        text.unless_empty(level + 1, "Message", text_at(terminated, "/message").trim_end());
+        text.unless_empty(
+            level + 1,
+            "Message",
+            text_at(terminated, "/message").trim_end(),
+        );
         text.field(level + 1, "Exit Code", number_at(terminated, "/exitCode"));
         if let signal @ 1.. = number_at(terminated, "/signal") {
             text.field(level + 1, "Signal", signal);
         }
-        text.field(level + 1, "Started", long_time(text_at(terminated, "/startedAt")));
-        text.field(level + 1, "Finished", long_time(text_at(terminated, "/finishedAt")));
+        text.field(
+            level + 1,
+            "Started",
+            long_time(text_at(terminated, "/startedAt")),
+        );
+        text.field(
+            level + 1,
+            "Finished",
+            long_time(text_at(terminated, "/finishedAt")),
+        );
     } else {
         text.field(level, title, "Waiting");
     }
 }
 
 fn resources(text: &mut PrefixWriter, container: &Value, level: usize) {
-    for (title, name) in [("Limits", "/resources/limits"), ("Requests", "/resources/requests")] {
+    for (title, name) in [
+        ("Limits", "/resources/limits"),
+        ("Requests", "/resources/requests"),
+    ] {
         let amounts = pairs(container.pointer(name), ":\t");
         if !amounts.is_empty() {
             text.line(level, format!("{title}:"));
-            amounts.iter().for_each(|amount| text.line(level + 1, amount));
+            amounts
+                .iter()
+                .for_each(|amount| text.line(level + 1, amount));
         }
     }
 }
 
 fn probes(text: &mut PrefixWriter, container: &Value, level: usize) {
-    for (title, name) in
-        [("Liveness", "livenessProbe"), ("Readiness", "readinessProbe"), ("Startup", "startupProbe")]
-    {
+    for (title, name) in [
+        ("Liveness", "livenessProbe"),
+        ("Readiness", "readinessProbe"),
+        ("Startup", "startupProbe"),
+    ] {
         if let Some(probe) = container.get(name) {
             text.field(level, title, probe_text(probe));
         }
@@ -126,8 +177,12 @@ fn probes(text: &mut PrefixWriter, container: &Value, level: usize) {
 }
 
 fn probe_text(probe: &Value) -> String {
-    let number_or =
-        |pointer: &str, default: i64| probe.pointer(pointer).and_then(Value::as_i64).unwrap_or(default);
+    let number_or = |pointer: &str, default: i64| {
+        probe
+            .pointer(pointer)
+            .and_then(Value::as_i64)
+            .unwrap_or(default)
+    };
     let attributes = format!(
         "delay={}s timeout={}s period={}s #success={} #failure={}",
         number_or("/initialDelaySeconds", 0),
@@ -142,11 +197,23 @@ fn probe_text(probe: &Value) -> String {
     } else if let Some(get) = probe.get("httpGet") {
         let scheme = plain_or(&get["scheme"], "http").to_lowercase();
         let port = plain(&get["port"]);
-        format!("http-get {scheme}://{}:{port}{}", text_at(get, "/host"), text_at(get, "/path"))
+        format!(
+            "http-get {scheme}://{}:{port}{}",
+            text_at(get, "/host"),
+            text_at(get, "/path")
+        )
     } else if let Some(socket) = probe.get("tcpSocket") {
-        format!("tcp-socket {}:{}", text_at(socket, "/host"), plain(&socket["port"]))
+        format!(
+            "tcp-socket {}:{}",
+            text_at(socket, "/host"),
+            plain(&socket["port"])
+        )
     } else if let Some(grpc) = probe.get("grpc") {
-        format!("grpc <pod>:{} {}", number_at(grpc, "/port"), text_at(grpc, "/service"))
+        format!(
+            "grpc <pod>:{} {}",
+            number_at(grpc, "/port"),
+            text_at(grpc, "/service")
+        )
     } else {
         "unknown".to_owned()
     };
@@ -162,12 +229,18 @@ fn environment(text: &mut PrefixWriter, container: &Value, level: usize) {
                 Some(reference) => ("ConfigMap", reference),
                 None => ("Secret", source.get("secretRef").unwrap_or(&Value::Null)),
             };
-            let optional = reference.get("optional").and_then(Value::as_bool).unwrap_or(false);
+            let optional = reference
+                .get("optional")
+                .and_then(Value::as_bool)
+                .unwrap_or(false);
             let prefix = match text_at(source, "/prefix") {
                 "" => String::new(),
                 prefix => format!(" with prefix '{prefix}'"),
             };
-            let row = format!("{}\t{kind}{prefix}\tOptional: {optional}", text_at(reference, "/name"));
+            let row = format!(
+                "{}\t{kind}{prefix}\tOptional: {optional}",
+                text_at(reference, "/name")
+            );
             text.line(level + 1, row);
         }
     }
@@ -177,7 +250,14 @@ fn environment(text: &mut PrefixWriter, container: &Value, level: usize) {
     }
     text.line(level, "Environment:");
     for variable in variables {
-        text.line(level + 1, format!("{}:\t{}", text_at(variable, "/name"), variable_text(variable)));
+        text.line(
+            level + 1,
+            format!(
+                "{}:\t{}",
+                text_at(variable, "/name"),
+                variable_text(variable)
+            ),
+        );
     }
 }
 
@@ -187,10 +267,17 @@ fn variable_text(variable: &Value) -> String {
     };
     let from_key = |key: &Value, source: &str| {
         let [name, object] = ["/key", "/name"].map(|pointer| text_at(key, pointer));
-        format!("<set to the key '{name}' {source} '{object}'>\tOptional: {}", key["optional"] == true)
+        format!(
+            "<set to the key '{name}' {source} '{object}'>\tOptional: {}",
+            key["optional"] == true
+        )
     };
     if let Some(field) = from.get("fieldRef") {
-        format!(" ({}:{})", plain_or(&field["apiVersion"], "v1"), text_at(field, "/fieldPath"))
+        format!(
+            " ({}:{})",
+            plain_or(&field["apiVersion"], "v1"),
+            text_at(field, "/fieldPath")
+        )
     } else if let Some(resource) = from.get("resourceFieldRef") {
         format!(" ({})", text_at(resource, "/resource"))
     } else if let Some(key) = from.get("secretKeyRef") {
@@ -210,12 +297,19 @@ fn mounts(text: &mut PrefixWriter, container: &Value, level: usize) {
     mounts.sort_by_key(|mount| text_at(mount, "/mountPath"));
     text.line(level, "Mounts:");
     for mount in mounts {
-        let mode = if mount["readOnly"] == true { "ro" } else { "rw" };
+        let mode = if mount["readOnly"] == true {
+            "ro"
+        } else {
+            "rw"
+        };
         let flags = match text_at(mount, "/subPath") {
             "" => mode.to_owned(),
             path => format!("{mode},path=\"{path}\""),
         };
         let path = text_at(mount, "/mountPath");
-        text.line(level + 1, format!("{path} from {} ({flags})", text_at(mount, "/name")));
+        text.line(
+            level + 1,
+            format!("{path} from {} ({flags})", text_at(mount, "/name")),
+        );
     }
 }

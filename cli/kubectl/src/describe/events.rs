@@ -27,14 +27,23 @@ pub async fn of(session: &CliSession, info: &ResourceInfo) -> Vec<Value> {
         selector.push_str(&format!(",involvedObject.uid={uid}"));
     }
     let params = ListParams::all().fields(selector);
-    let mut events = super::list(session, &resource(), info.target.key.namespace_opt(), params).await;
+    let mut events = super::list(
+        session,
+        &resource(),
+        info.target.key.namespace_opt(),
+        params,
+    )
+    .await;
     events.sort_by_key(|event| last_seen(event).to_owned());
     events
 }
 
 /// Returns the time of the last occurrence.
 pub fn last_seen(event: &Value) -> &str {
-    first_time(event, &["/series/lastObservedTime", "/lastTimestamp", "/eventTime"])
+    first_time(
+        event,
+        &["/series/lastObservedTime", "/lastTimestamp", "/eventTime"],
+    )
 }
 
 /// Returns the time of the first occurrence.
@@ -44,13 +53,18 @@ pub fn first_seen(event: &Value) -> &str {
 
 /// Returns the first of the times that is set, or else the time of creation.
 fn first_time<'a>(event: &'a Value, pointers: &[&str]) -> &'a str {
-    let time = pointers.iter().map(|pointer| text_at(event, pointer)).find(|time| !time.is_empty());
+    let time = pointers
+        .iter()
+        .map(|pointer| text_at(event, pointer))
+        .find(|time| !time.is_empty());
     time.unwrap_or_else(|| text_at(event, "/metadata/creationTimestamp"))
 }
 
 /// Returns the number of occurrences.
 pub fn count(event: &Value) -> i64 {
-    let count = event.pointer("/series/count").or_else(|| event.get("count"));
+    let count = event
+        .pointer("/series/count")
+        .or_else(|| event.get("count"));
     count.and_then(Value::as_i64).unwrap_or(1)
 }
 
@@ -82,7 +96,12 @@ pub fn write(text: &mut PrefixWriter, events: &[Value], now: Timestamp) {
     for event in events {
         let message = text_at(event, "/message").trim().replace('\n', " ");
         let age = age(event, now);
-        let cells = [text_at(event, "/type"), text_at(event, "/reason"), &age, source(event)];
+        let cells = [
+            text_at(event, "/type"),
+            text_at(event, "/reason"),
+            &age,
+            source(event),
+        ];
         text.line(1, format!("{}\t{message}", cells.join("\t")));
     }
 }

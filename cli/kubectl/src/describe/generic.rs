@@ -11,10 +11,18 @@ pub fn write(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Name", text_at(object, "/metadata/name"));
     text.field(0, "Namespace", text_at(object, "/metadata/namespace"));
     text.labels_and_annotations(object);
-    let Some(map) = object.as_object() else { return };
+    let Some(map) = object.as_object() else {
+        return;
+    };
     let mut rest = map.clone();
     if let Some(Value::Object(metadata)) = rest.get_mut("metadata") {
-        for name in ["name", "namespace", "labels", "annotations", "managedFields"] {
+        for name in [
+            "name",
+            "namespace",
+            "labels",
+            "annotations",
+            "managedFields",
+        ] {
             metadata.remove(name);
         }
     }
@@ -22,7 +30,10 @@ pub fn write(text: &mut PrefixWriter, object: &Value) {
 }
 
 fn members(text: &mut PrefixWriter, map: &Map<String, Value>, level: usize) {
-    let mut entries: Vec<(String, &Value)> = map.iter().map(|(name, value)| (title(name), value)).collect();
+    let mut entries: Vec<(String, &Value)> = map
+        .iter()
+        .map(|(name, value)| (title(name), value))
+        .collect();
     entries.sort_by(|(left, _), (right, _)| left.cmp(right));
     for (title, value) in entries {
         match value {
@@ -60,7 +71,11 @@ fn title(name: &str) -> String {
         if starts_word && !title.is_empty() {
             title.push(' ');
         }
-        title.extend(if title.is_empty() { c.to_uppercase().collect::<Vec<_>>() } else { vec![c] });
+        title.extend(if title.is_empty() {
+            c.to_uppercase().collect::<Vec<_>>()
+        } else {
+            vec![c]
+        });
         before = c;
     }
     let mut words = title.split(' ');
@@ -83,11 +98,21 @@ fn title(name: &str) -> String {
 pub fn config_map(text: &mut PrefixWriter, object: &Value) {
     text.header(object);
     text.line(0, "\nData\n====");
-    for (name, value) in object.get("data").and_then(Value::as_object).into_iter().flatten() {
+    for (name, value) in object
+        .get("data")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten()
+    {
         text.line(0, format!("{name}:\n----\n{}\n\n", plain(value)));
     }
     text.line(0, "\nBinaryData\n====");
-    for (name, value) in object.get("binaryData").and_then(Value::as_object).into_iter().flatten() {
+    for (name, value) in object
+        .get("binaryData")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten()
+    {
         text.line(0, format!("{name}: {} bytes", decoded_length(value)));
     }
 }
@@ -96,7 +121,10 @@ pub fn config_map(text: &mut PrefixWriter, object: &Value) {
 pub fn service_account(text: &mut PrefixWriter, object: &Value) {
     text.header(object);
     let names = |list: &str| -> Vec<String> {
-        items(&object[list]).iter().map(|one| text_at(one, "/name").to_owned()).collect()
+        items(&object[list])
+            .iter()
+            .map(|one| text_at(one, "/name").to_owned())
+            .collect()
     };
     text.lines(0, "Image pull secrets", &names("imagePullSecrets"));
     text.lines(0, "Mountable secrets", &names("secrets"));
@@ -108,8 +136,14 @@ pub fn role(text: &mut PrefixWriter, object: &Value) {
     text.field(0, "Name", text_at(object, "/metadata/name"));
     text.labels_and_annotations(object);
     text.line(0, "PolicyRule:");
-    text.titles(1, &["Resources", "Non-Resource URLs", "Resource Names", "Verbs"]);
-    items(&object["rules"]).iter().flat_map(rule_rows).for_each(|row| text.line(1, row));
+    text.titles(
+        1,
+        &["Resources", "Non-Resource URLs", "Resource Names", "Verbs"],
+    );
+    items(&object["rules"])
+        .iter()
+        .flat_map(rule_rows)
+        .for_each(|row| text.line(1, row));
 }
 
 /// Returns the rows of a table for an RBAC rule: one for each resource and each non-resource URL.
@@ -125,7 +159,11 @@ pub fn rule_rows(rule: &Value) -> Vec<String> {
             rows.push(format!("{resource}\t[]\t[{names}]\t[{verbs}]"));
         }
     }
-    rows.extend(words("nonResourceURLs").iter().map(|url| format!("\t[{url}]\t[]\t[{verbs}]")));
+    rows.extend(
+        words("nonResourceURLs")
+            .iter()
+            .map(|url| format!("\t[{url}]\t[]\t[{verbs}]")),
+    );
     rows
 }
 
@@ -139,7 +177,12 @@ pub fn binding(text: &mut PrefixWriter, object: &Value) {
     text.line(0, "Subjects:");
     text.titles(1, &["Kind", "Name", "Namespace"]);
     for subject in items(&object["subjects"]) {
-        text.line(1, ["/kind", "/name", "/namespace"].map(|pointer| text_at(subject, pointer)).join("\t"));
+        text.line(
+            1,
+            ["/kind", "/name", "/namespace"]
+                .map(|pointer| text_at(subject, pointer))
+                .join("\t"),
+        );
     }
 }
 
@@ -148,7 +191,12 @@ pub fn secret(text: &mut PrefixWriter, object: &Value) {
     text.header(object);
     text.line(0, format!("\nType:\t{}", text_at(object, "/type")));
     text.line(0, "\nData\n====");
-    for (name, value) in object.get("data").and_then(Value::as_object).into_iter().flatten() {
+    for (name, value) in object
+        .get("data")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten()
+    {
         text.field(0, name, format!("{} bytes", decoded_length(value)));
     }
 }

@@ -21,12 +21,24 @@ pub struct ResourceTotals {
 }
 
 /// Writes a node.
-pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObjects, now: Timestamp) {
+pub(super) fn write(
+    text: &mut PrefixWriter,
+    node: &Value,
+    related: &RelatedObjects,
+    now: Timestamp,
+) {
     text.field(0, "Name", text_at(node, "/metadata/name"));
     text.field_or_none(0, "Roles", &roles(node).join(","));
     text.labels_and_annotations(node);
-    text.field(0, "CreationTimestamp", long_time(text_at(node, "/metadata/creationTimestamp")));
-    let taints: Vec<String> = items(&node["spec"]["taints"]).iter().map(taint_text).collect();
+    text.field(
+        0,
+        "CreationTimestamp",
+        long_time(text_at(node, "/metadata/creationTimestamp")),
+    );
+    let taints: Vec<String> = items(&node["spec"]["taints"])
+        .iter()
+        .map(taint_text)
+        .collect();
     text.lines(0, "Taints", &taints);
     text.field(0, "Unschedulable", node["spec"]["unschedulable"] == true);
     lease(text, related.lease.as_ref());
@@ -35,12 +47,20 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
     for address in items(&node["status"]["addresses"]) {
         text.field(1, text_at(address, "/type"), text_at(address, "/address"));
     }
-    for (title, pointer) in [("Capacity", "/status/capacity"), ("Allocatable", "/status/allocatable")] {
+    for (title, pointer) in [
+        ("Capacity", "/status/capacity"),
+        ("Allocatable", "/status/allocatable"),
+    ] {
         text.line(0, format!("{title}:"));
-        pairs(node.pointer(pointer), ":\t").iter().for_each(|amount| text.line(1, amount));
+        pairs(node.pointer(pointer), ":\t")
+            .iter()
+            .for_each(|amount| text.line(1, amount));
     }
     system_info(text, node);
-    for (title, pointer) in [("PodCIDR", "/spec/podCIDR"), ("ProviderID", "/spec/providerID")] {
+    for (title, pointer) in [
+        ("PodCIDR", "/spec/podCIDR"),
+        ("ProviderID", "/spec/providerID"),
+    ] {
         text.unless_empty(0, title, text_at(node, pointer));
     }
     if let Some(cidrs) = node.pointer("/spec/podCIDRs").and_then(Value::as_array) {
@@ -52,20 +72,32 @@ pub(super) fn write(text: &mut PrefixWriter, node: &Value, related: &RelatedObje
 
 fn lease(text: &mut PrefixWriter, lease: Option<&Value>) {
     text.line(0, "Lease:");
-    let Some(lease) = lease else { return text.line(1, "Failed to get lease") };
-    text.field(1, "HolderIdentity", plain_or(&lease["spec"]["holderIdentity"], "<unset>"));
-    text.field(1, "AcquireTime", long_time(text_at(lease, "/spec/acquireTime")));
+    let Some(lease) = lease else {
+        return text.line(1, "Failed to get lease");
+    };
+    text.field(
+        1,
+        "HolderIdentity",
+        plain_or(&lease["spec"]["holderIdentity"], "<unset>"),
+    );
+    text.field(
+        1,
+        "AcquireTime",
+        long_time(text_at(lease, "/spec/acquireTime")),
+    );
     text.field(1, "RenewTime", long_time(text_at(lease, "/spec/renewTime")));
 }
 
 /// Returns the roles of a node, from its labels.
 pub fn roles(node: &Value) -> Vec<String> {
     let mut roles: Vec<String> = entries(&node["metadata"]["labels"])
-        .filter_map(|(label, value)| match label.strip_prefix("node-role.kubernetes.io/") {
-            Some(role) => Some(role.to_owned()),
-            None if label == "kubernetes.io/role" => value.as_str().map(str::to_owned),
-            None => None,
-        })
+        .filter_map(
+            |(label, value)| match label.strip_prefix("node-role.kubernetes.io/") {
+                Some(role) => Some(role.to_owned()),
+                None if label == "kubernetes.io/role" => value.as_str().map(str::to_owned),
+                None => None,
+            },
+        )
         .collect();
     roles.sort();
     roles
@@ -77,7 +109,11 @@ pub fn taint_text(taint: &Value) -> String {
         "" => String::new(),
         value => format!("={value}"),
     };
-    format!("{}{value}:{}", text_at(taint, "/key"), text_at(taint, "/effect"))
+    format!(
+        "{}{value}:{}",
+        text_at(taint, "/key"),
+        text_at(taint, "/effect")
+    )
 }
 
 fn system_info(text: &mut PrefixWriter, node: &Value) {
@@ -99,14 +135,31 @@ fn system_info(text: &mut PrefixWriter, node: &Value) {
 }
 
 fn pods(text: &mut PrefixWriter, node: &Value, pods: &[Value], now: Timestamp) {
-    text.line(0, format!("Non-terminated Pods:\t({} in total)", pods.len()));
-    text.line(1, "Namespace\tName\t\tCPU Requests\tCPU Limits\tMemory Requests\tMemory Limits\tAge");
-    text.line(1, "---------\t----\t\t------------\t----------\t---------------\t-------------\t---");
-    let allocatable =
-        |resource: &str| quantity(node.pointer("/status/allocatable").and_then(|all| all.get(resource)));
+    text.line(
+        0,
+        format!("Non-terminated Pods:\t({} in total)", pods.len()),
+    );
+    text.line(
+        1,
+        "Namespace\tName\t\tCPU Requests\tCPU Limits\tMemory Requests\tMemory Limits\tAge",
+    );
+    text.line(
+        1,
+        "---------\t----\t\t------------\t----------\t---------------\t-------------\t---",
+    );
+    let allocatable = |resource: &str| {
+        quantity(
+            node.pointer("/status/allocatable")
+                .and_then(|all| all.get(resource)),
+        )
+    };
     let with_percentage = |amount: Quantity, resource: &str| {
         let allocatable = allocatable(resource).as_f64();
-        let percent = if allocatable > 0.0 { (amount.as_f64() / allocatable * 100.0) as i64 } else { 0 };
+        let percent = if allocatable > 0.0 {
+            (amount.as_f64() / allocatable * 100.0) as i64
+        } else {
+            0
+        };
         format!("{amount} ({percent}%)")
     };
     for pod in pods {
@@ -125,7 +178,10 @@ fn pods(text: &mut PrefixWriter, node: &Value, pods: &[Value], now: Timestamp) {
         text.line(1, row);
     }
     text.line(0, "Allocated resources:");
-    text.line(1, "(Total limits may be over 100 percent, i.e., overcommitted.)");
+    text.line(
+        1,
+        "(Total limits may be over 100 percent, i.e., overcommitted.)",
+    );
     text.line(1, "Resource\tRequests\tLimits");
     text.line(1, "--------\t--------\t------");
     const FIRST: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
@@ -133,24 +189,44 @@ fn pods(text: &mut PrefixWriter, node: &Value, pods: &[Value], now: Timestamp) {
     let others = others.filter(|name| *name != "pods" && !FIRST.contains(name));
     for resource in FIRST.into_iter().chain(others) {
         let total = sum(pods.iter().map(|pod| pod_totals(pod, resource)));
-        let [requests, limits] = [total.requests, total.limits].map(|sum| with_percentage(sum, resource));
+        let [requests, limits] =
+            [total.requests, total.limits].map(|sum| with_percentage(sum, resource));
         text.line(1, format!("{resource}\t{requests}\t{limits}"));
     }
 }
 
 fn quantity(value: Option<&Value>) -> Quantity {
-    value.and_then(Value::as_str).and_then(|text| text.parse().ok()).unwrap_or(Quantity::ZERO)
+    value
+        .and_then(Value::as_str)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(Quantity::ZERO)
 }
 
 /// Returns the requests and limits of a pod for a resource.
 pub fn pod_totals(pod: &Value, resource: &str) -> ResourceTotals {
-    let total = |kind| pod_resources(pod, kind).effective().get(resource).copied().unwrap_or_default();
-    ResourceTotals { requests: total(ResourceKind::Requests), limits: total(ResourceKind::Limits) }
+    let total = |kind| {
+        pod_resources(pod, kind)
+            .effective()
+            .get(resource)
+            .copied()
+            .unwrap_or_default()
+    };
+    ResourceTotals {
+        requests: total(ResourceKind::Requests),
+        limits: total(ResourceKind::Limits),
+    }
 }
 
 /// Returns the sum of requests and limits.
 pub fn sum(all: impl Iterator<Item = ResourceTotals>) -> ResourceTotals {
-    all.fold(ResourceTotals { requests: Quantity::ZERO, limits: Quantity::ZERO }, |total, one| {
-        ResourceTotals { requests: total.requests + one.requests, limits: total.limits + one.limits }
-    })
+    all.fold(
+        ResourceTotals {
+            requests: Quantity::ZERO,
+            limits: Quantity::ZERO,
+        },
+        |total, one| ResourceTotals {
+            requests: total.requests + one.requests,
+            limits: total.limits + one.limits,
+        },
+    )
 }

@@ -9,18 +9,39 @@ use super::text::{CONDITIONS, PrefixWriter, joined, long_time, plain, plain_or, 
 use crate::client_config::text_at;
 
 /// Fields of a limit, in the order of the columns.
-const LIMIT_FIELDS: [&str; 5] = ["min", "max", "defaultRequest", "default", "maxLimitRequestRatio"];
+const LIMIT_FIELDS: [&str; 5] = [
+    "min",
+    "max",
+    "defaultRequest",
+    "default",
+    "maxLimitRequestRatio",
+];
 
 /// Writes the quotas and limit ranges of a namespace.
 pub fn of_namespace(text: &mut PrefixWriter, objects: &[Value]) {
-    let (ranges, quotas): (Vec<&Value>, Vec<&Value>) =
-        objects.iter().partition(|object| object["spec"].get("limits").is_some());
-    text.line(0, if quotas.is_empty() { "\nNo resource quota." } else { "\nResource Quotas" });
+    let (ranges, quotas): (Vec<&Value>, Vec<&Value>) = objects
+        .iter()
+        .partition(|object| object["spec"].get("limits").is_some());
+    text.line(
+        0,
+        if quotas.is_empty() {
+            "\nNo resource quota."
+        } else {
+            "\nResource Quotas"
+        },
+    );
     for quota in quotas {
         text.field(1, "Name", text_at(quota, "/metadata/name"));
         usage(text, 1, quota);
     }
-    text.line(0, if ranges.is_empty() { "\nNo LimitRange resource." } else { "\nResource Limits" });
+    text.line(
+        0,
+        if ranges.is_empty() {
+            "\nNo LimitRange resource."
+        } else {
+            "\nResource Limits"
+        },
+    );
     for range in ranges {
         limits(text, 1, range);
     }
@@ -37,7 +58,11 @@ fn usage(text: &mut PrefixWriter, level: usize, quota: &Value) {
     text.optional(level, "Scopes", spec.get("scopes").map(joined));
     for scope in items(&spec["scopeSelector"]["matchExpressions"]) {
         let [name, operator] = ["/scopeName", "/operator"].map(|pointer| text_at(scope, pointer));
-        text.field(level, "Scope", format!("{name} {operator} {}", joined(&scope["values"])));
+        text.field(
+            level,
+            "Scope",
+            format!("{name} {operator} {}", joined(&scope["values"])),
+        );
     }
     text.titles(level, &["Resource", "Used", "Hard"]);
     for (name, hard) in spec["hard"].as_object().into_iter().flatten() {
@@ -55,13 +80,26 @@ pub fn limit_range(text: &mut PrefixWriter, object: &Value) {
 fn limits(text: &mut PrefixWriter, level: usize, range: &Value) {
     text.titles(
         level,
-        &["Type", "Resource", "Min", "Max", "Default Request", "Default Limit", "Max Limit/Request Ratio"],
+        &[
+            "Type",
+            "Resource",
+            "Min",
+            "Max",
+            "Default Request",
+            "Default Limit",
+            "Max Limit/Request Ratio",
+        ],
     );
     for limit in items(&range["spec"]["limits"]) {
-        let maps = LIMIT_FIELDS.into_iter().filter_map(|field| limit[field].as_object());
+        let maps = LIMIT_FIELDS
+            .into_iter()
+            .filter_map(|field| limit[field].as_object());
         for name in maps.flat_map(|map| map.keys()).collect::<BTreeSet<_>>() {
             let cells = LIMIT_FIELDS.map(|field| plain_or(&limit[field][name], "-"));
-            text.line(level, format!("{}\t{name}\t{}", text_at(limit, "/type"), cells.join("\t")));
+            text.line(
+                level,
+                format!("{}\t{name}\t{}", text_at(limit, "/type"), cells.join("\t")),
+            );
         }
     }
 }
@@ -73,7 +111,11 @@ pub fn disruption_budget(text: &mut PrefixWriter, object: &Value) {
     text.optional(0, "Min available", spec.get("minAvailable").map(plain));
     text.optional(0, "Max unavailable", spec.get("maxUnavailable").map(plain));
     text.field(0, "Selector", selector_text(&spec["selector"]));
-    text.optional(0, "Unhealthy pod eviction policy", spec.get("unhealthyPodEvictionPolicy").map(plain));
+    text.optional(
+        0,
+        "Unhealthy pod eviction policy",
+        spec.get("unhealthyPodEvictionPolicy").map(plain),
+    );
     text.line(0, "Status:");
     for (title, field) in [
         ("Allowed disruptions", "/disruptionsAllowed"),
@@ -90,7 +132,11 @@ pub fn disruption_budget(text: &mut PrefixWriter, object: &Value) {
 pub fn priority_class(text: &mut PrefixWriter, object: &Value) {
     text.header(object);
     text.field(0, "Value", number_at(object, "/value"));
-    text.field(0, "GlobalDefault", plain_or(&object["globalDefault"], "false"));
+    text.field(
+        0,
+        "GlobalDefault",
+        plain_or(&object["globalDefault"], "false"),
+    );
     text.field(0, "PreemptionPolicy", text_at(object, "/preemptionPolicy"));
     text.field(0, "Description", text_at(object, "/description"));
 }
@@ -99,15 +145,23 @@ pub fn priority_class(text: &mut PrefixWriter, object: &Value) {
 pub fn signing_request(text: &mut PrefixWriter, object: &Value) {
     let spec = &object["spec"];
     text.header(object);
-    text.field(0, "CreationTimestamp", long_time(text_at(object, "/metadata/creationTimestamp")));
+    text.field(
+        0,
+        "CreationTimestamp",
+        long_time(text_at(object, "/metadata/creationTimestamp")),
+    );
     text.field(0, "Requesting User", text_at(spec, "/username"));
     text.field_or_none(0, "Requesting Groups", &joined(&spec["groups"]));
     text.field(0, "Signer", text_at(spec, "/signerName"));
     text.field(0, "Usages", joined(&spec["usages"]));
-    let duration = spec.get("expirationSeconds").map(|seconds| format!("{seconds}s"));
+    let duration = spec
+        .get("expirationSeconds")
+        .map(|seconds| format!("{seconds}s"));
     text.optional(0, "Requested Duration", duration);
-    let mut status: Vec<&str> =
-        items(&object["status"]["conditions"]).iter().map(|condition| text_at(condition, "/type")).collect();
+    let mut status: Vec<&str> = items(&object["status"]["conditions"])
+        .iter()
+        .map(|condition| text_at(condition, "/type"))
+        .collect();
     if status.is_empty() {
         status.push("Pending");
     }

@@ -25,7 +25,10 @@ fn described(group: &str, kind: &str, value: Value, related: RelatedObjects) -> 
         verbs: Vec::new(),
         preferred: true,
     };
-    let target = ObjectRef { resource, key: ObjectKey::new("default", "web") };
+    let target = ObjectRef {
+        resource,
+        key: ObjectKey::new("default", "web"),
+    };
     let now = "2026-11-21T10:00:00Z".parse().expect("a time");
     let text = describe(&ResourceInfo { api, target, value }, &related, now);
     tabwriter::align(&text, tabwriter::DESCRIPTION)
@@ -54,7 +57,10 @@ fn pod() {
         json!({"type": "Normal", "reason": "Scheduled", "message": "Successfully assigned", "source": {"component": "default-scheduler"},
         "firstTimestamp": "2026-11-21T09:58:00Z", "lastTimestamp": "2026-11-21T09:59:50Z", "count": 3}),
     ];
-    let related = RelatedObjects { events: Some(events), ..RelatedObjects::default() };
+    let related = RelatedObjects {
+        events: Some(events),
+        ..RelatedObjects::default()
+    };
     check(
         "",
         "Pod",
@@ -124,7 +130,10 @@ fn custom_resource() {
         "example.com",
         "Widget",
         json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "w", "uid": "u"}, "spec": {"maxSize": 3, "parts": [{"name": "a"}, "b"]}}),
-        RelatedObjects { events: Some(Vec::new()), ..RelatedObjects::default() },
+        RelatedObjects {
+            events: Some(Vec::new()),
+            ..RelatedObjects::default()
+        },
         "Name:         w
 Namespace:    
 Labels:       <none>
@@ -151,7 +160,10 @@ fn claim_names_the_pods_that_use_it() {
         "status": {"phase": "Bound", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}},
     });
     let pod = |name: &str| json!({"metadata": {"name": name}, "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": name}}]}});
-    let related = RelatedObjects { objects: vec![pod("data"), pod("other")], ..RelatedObjects::default() };
+    let related = RelatedObjects {
+        objects: vec![pod("data"), pod("other")],
+        ..RelatedObjects::default()
+    };
     let expected = "\
 Name:          data
 Namespace:     default
@@ -193,14 +205,55 @@ fn kinds_have_their_own_views() {
             json!({"metrics": [metric]}),
             "cpu on pods: <unknown> / 70%",
         ),
-        ("", "ResourceQuota", json!({"hard": {"pods": "5"}}), "pods <unknown> 5"),
-        ("", "LimitRange", json!({"limits": [{"type": "Pod", "max": {"cpu": "1"}}]}), "Pod cpu - 1 - - -"),
-        ("", "ReplicationController", json!({"selector": {"a": "b"}}), "Selector: a=b"),
-        ("policy", "PodDisruptionBudget", json!({"minAvailable": 1}), "Min available: 1 Selector: <unset>"),
-        ("certificates.k8s.io", "CertificateSigningRequest", json!({"username": "\u{1b}[2J"}), "User: ^[[2J"),
-        ("resource.k8s.io", "ResourceClaim", json!({}), "Status: Pending"),
+        (
+            "",
+            "ResourceQuota",
+            json!({"hard": {"pods": "5"}}),
+            "pods <unknown> 5",
+        ),
+        (
+            "",
+            "LimitRange",
+            json!({"limits": [{"type": "Pod", "max": {"cpu": "1"}}]}),
+            "Pod cpu - 1 - - -",
+        ),
+        (
+            "",
+            "ReplicationController",
+            json!({"selector": {"a": "b"}}),
+            "Selector: a=b",
+        ),
+        (
+            "policy",
+            "PodDisruptionBudget",
+            json!({"minAvailable": 1}),
+            "Min available: 1 Selector: <unset>",
+        ),
+        (
+            "certificates.k8s.io",
+            "CertificateSigningRequest",
+            json!({"username": "\u{1b}[2J"}),
+            "User: ^[[2J",
+        ),
+        (
+            "resource.k8s.io",
+            "ResourceClaim",
+            json!({}),
+            "Status: Pending",
+        ),
     ] {
-        let text = described(group, kind, json!({"kind": kind, "spec": spec}), RelatedObjects::default());
-        assert!(text.split_whitespace().collect::<Vec<_>>().join(" ").contains(expected), "{text}");
+        let text = described(
+            group,
+            kind,
+            json!({"kind": kind, "spec": spec}),
+            RelatedObjects::default(),
+        );
+        assert!(
+            text.split_whitespace()
+                .collect::<Vec<_>>()
+                .join(" ")
+                .contains(expected),
+            "{text}"
+        );
     }
 }

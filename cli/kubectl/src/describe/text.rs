@@ -12,8 +12,12 @@ const ANNOTATION_WIDTH: usize = 140;
 /// Annotation that is not shown.
 const HIDDEN_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Titles and JSON pointers of the usual columns of conditions.
-pub const CONDITIONS: &[(&str, &str)] =
-    &[("Type", "/type"), ("Status", "/status"), ("Reason", "/reason"), ("Message", "/message")];
+pub const CONDITIONS: &[(&str, &str)] = &[
+    ("Type", "/type"),
+    ("Status", "/status"),
+    ("Reason", "/reason"),
+    ("Message", "/message"),
+];
 
 /// Text of a description. Cells are separated by tabs, and aligned later.
 #[derive(Debug, Default)]
@@ -36,7 +40,11 @@ impl PrefixWriter {
 
     /// Writes a title and a value, or `<none>` if the value is empty.
     pub fn field_or_none(&mut self, level: usize, title: &str, value: &str) {
-        self.field(level, title, if value.is_empty() { "<none>" } else { value });
+        self.field(
+            level,
+            title,
+            if value.is_empty() { "<none>" } else { value },
+        );
     }
 
     /// Writes a field, unless its value is empty.
@@ -55,7 +63,9 @@ impl PrefixWriter {
 
     /// Writes a title and several values, one per line.
     pub fn lines(&mut self, level: usize, title: &str, values: &[String]) {
-        let Some((first, rest)) = values.split_first() else { return self.field(level, title, "<none>") };
+        let Some((first, rest)) = values.split_first() else {
+            return self.field(level, title, "<none>");
+        };
         self.field(level, title, first);
         for value in rest {
             self.line(level, format!("\t{value}"));
@@ -73,7 +83,11 @@ impl PrefixWriter {
         let mut first = true;
         for (key, value) in map.filter(|(key, _)| *key != HIDDEN_ANNOTATION) {
             let value = value.as_str().unwrap_or_default().trim_end_matches('\n');
-            let title = if std::mem::take(&mut first) { "Annotations:" } else { "" };
+            let title = if std::mem::take(&mut first) {
+                "Annotations:"
+            } else {
+                ""
+            };
             if value.len() + key.len() + 2 <= ANNOTATION_WIDTH && !value.contains('\n') {
                 self.line(level, format!("{title}\t{key}: {value}"));
                 continue;
@@ -81,7 +95,11 @@ impl PrefixWriter {
             self.line(level, format!("{title}\t{key}:"));
             for line in value.lines() {
                 let shortened: String = line.chars().take(ANNOTATION_WIDTH - 2).collect();
-                let dots = if shortened.len() < line.len() { "..." } else { "" };
+                let dots = if shortened.len() < line.len() {
+                    "..."
+                } else {
+                    ""
+                };
                 self.line(level, format!("\t  {shortened}{dots}"));
             }
         }
@@ -111,7 +129,14 @@ impl PrefixWriter {
     /// Writes the underlined titles of a table.
     pub fn titles(&mut self, level: usize, titles: &[&str]) {
         self.line(level, titles.join("\t"));
-        self.line(level, titles.iter().map(|title| "-".repeat(title.len())).collect::<Vec<_>>().join("\t"));
+        self.line(
+            level,
+            titles
+                .iter()
+                .map(|title| "-".repeat(title.len()))
+                .collect::<Vec<_>>()
+                .join("\t"),
+        );
     }
 
     /// Writes the conditions of an object. Each column has a title and a JSON pointer.
@@ -128,7 +153,10 @@ impl PrefixWriter {
             self.line(1, titles.join("\t"));
         }
         for condition in conditions {
-            let cells: Vec<&str> = columns.iter().map(|(_, pointer)| text_at(condition, pointer)).collect();
+            let cells: Vec<&str> = columns
+                .iter()
+                .map(|(_, pointer)| text_at(condition, pointer))
+                .collect();
             let first = cells.first().copied().unwrap_or_default();
             let rest = cells.get(1..).unwrap_or_default();
             let end = if columns.len() > 2 { "" } else { " " };
@@ -145,10 +173,24 @@ impl PrefixWriter {
         }
 
         self.line(0, "Conditions:");
-        self.line(1, format!("Type\tStatus\t{title}\tLastTransitionTime\tReason\tMessage"));
-        self.line(1, "----\t------\t-----------------\t------------------\t------\t-------");
+        self.line(
+            1,
+            format!("Type\tStatus\t{title}\tLastTransitionTime\tReason\tMessage"),
+        );
+        self.line(
+            1,
+            "----\t------\t-----------------\t------------------\t------\t-------",
+        );
         for condition in conditions {
-            let cells = ["type", "status", field, "lastTransitionTime", "reason", "message"].map(|name| {
+            let cells = [
+                "type",
+                "status",
+                field,
+                "lastTransitionTime",
+                "reason",
+                "message",
+            ]
+            .map(|name| {
                 let value = &condition[name];
                 if name.ends_with("Time") {
                     long_time(value.as_str().unwrap_or(missing))
@@ -169,17 +211,26 @@ impl PrefixWriter {
 /// Returns the entries of a map as `key`, `separator` and value, sorted by key.
 pub fn pairs(map: Option<&Value>, separator: &str) -> Vec<String> {
     let map = map.and_then(Value::as_object);
-    map.into_iter().flatten().map(|(key, value)| format!("{key}{separator}{}", plain(value))).collect()
+    map.into_iter()
+        .flatten()
+        .map(|(key, value)| format!("{key}{separator}{}", plain(value)))
+        .collect()
 }
 
 /// Formats a scalar, or returns `default` if it is missing or empty.
 pub fn plain_or(value: &Value, default: &str) -> String {
-    Some(plain(value)).filter(|text| !text.is_empty()).unwrap_or_else(|| default.to_owned())
+    Some(plain(value))
+        .filter(|text| !text.is_empty())
+        .unwrap_or_else(|| default.to_owned())
 }
 
 /// Formats a list of scalars with commas.
 pub fn joined(value: &Value) -> String {
-    items(value).iter().map(plain).collect::<Vec<_>>().join(", ")
+    items(value)
+        .iter()
+        .map(plain)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Formats a label selector. An empty one selects everything, and a missing one nothing.

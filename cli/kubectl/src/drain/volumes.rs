@@ -27,14 +27,23 @@ pub(super) struct Switchover {
 }
 
 /// Returns the volumes that move when `pods` are evicted from `node`, and says what happens to its replicated volumes.
-pub(super) async fn announce(client: &Client, node: &str, pods: &[Value]) -> Result<Vec<Switchover>> {
+pub(super) async fn announce(
+    client: &Client,
+    node: &str,
+    pods: &[Value],
+) -> Result<Vec<Switchover>> {
     let (volumes, nodes) = read(client).await?;
     let all = Replicated::all(&volumes, &nodes);
 
     let mut used = BTreeSet::new();
-    for pod in pods.iter().filter(|pod| !api::component::json::is_terminal(pod)) {
+    for pod in pods
+        .iter()
+        .filter(|pod| !api::component::json::is_terminal(pod))
+    {
         let namespace = text(&pod["metadata"]["namespace"]);
-        let sources = items(&pod["spec"]["volumes"]).iter().map(|it| &it["persistentVolumeClaim"]);
+        let sources = items(&pod["spec"]["volumes"])
+            .iter()
+            .map(|it| &it["persistentVolumeClaim"]);
         used.extend(sources.map(|source| format!("{namespace}/{}", text(&source["claimName"]))));
     }
 
@@ -42,21 +51,31 @@ pub(super) async fn announce(client: &Client, node: &str, pods: &[Value]) -> Res
     for state in &all {
         let claim = state.claim();
         if state.record.target() == Some(node) {
-            report!("node {node} has the replica of {claim}, which moves if another node can take it");
+            report!(
+                "node {node} has the replica of {claim}, which moves if another node can take it"
+            );
         } else if state.record.source() == node && used.contains(&claim) {
-            let is_group_current =
-                all.iter().all(|other| !state.moves_with(other) || other.switchover_target().is_some());
+            let is_group_current = all
+                .iter()
+                .all(|other| !state.moves_with(other) || other.switchover_target().is_some());
             if let Some(to) = state.switchover_target().filter(|_| is_group_current) {
                 report!("{claim} moves to its replica on node {to}, and loses no writes");
-                switchovers.push(Switchover { claim, to: to.to_owned() });
+                switchovers.push(Switchover {
+                    claim,
+                    to: to.to_owned(),
+                });
             } else {
-                report!("Warning: no replica of {claim} can take over now, so its pods wait for node {node}");
+                report!(
+                    "Warning: no replica of {claim} can take over now, so its pods wait for node {node}"
+                );
             }
         }
     }
 
     // The server of a shared volume is created again on the node of the volume, also if that is cordoned.
-    let served = volumes.iter().filter(|volume| Export::of(volume).is_some_and(|it| it.node == node));
+    let served = volumes
+        .iter()
+        .filter(|volume| Export::of(volume).is_some_and(|it| it.node == node));
     for claim in served.filter_map(claim_key).map(|key| key.to_string()) {
         if switchovers.iter().all(|it| it.claim != claim) {
             report!(
@@ -92,13 +111,21 @@ pub(super) async fn wait(
 async fn has_moved(client: &Client, claim: &str, to: &str) -> Result<bool> {
     let (volumes, nodes) = read(client).await?;
     let all = Replicated::all(&volumes, &nodes);
-    Ok(all.iter().all(|state| state.claim() != claim || state.progress(to) == Progress::Done))
+    Ok(all
+        .iter()
+        .all(|state| state.claim() != claim || state.progress(to) == Progress::Done))
 }
 
 /// Returns no volumes and nodes to a user who may not list them: a drain needs no such permission.
 async fn read(client: &Client) -> Result<(Vec<PersistentVolume>, Vec<Node>)> {
-    let volumes = unless_forbidden(client.list::<PersistentVolume>(None, &ListParams::all()).await)?;
+    let volumes = unless_forbidden(
+        client
+            .list::<PersistentVolume>(None, &ListParams::all())
+            .await,
+    )?;
     let nodes = unless_forbidden(client.list::<Node>(None, &ListParams::all()).await)?;
-    let Some((volumes, nodes)) = volumes.zip(nodes) else { return Ok((Vec::new(), Vec::new())) };
+    let Some((volumes, nodes)) = volumes.zip(nodes) else {
+        return Ok((Vec::new(), Vec::new()));
+    };
     Ok((volumes.items, nodes.items))
 }

@@ -64,7 +64,9 @@ pub async fn communicate(
 ) -> Result<Option<Status>> {
     let phase = text_at(pod, "/status/phase");
     if command.is_some() && matches!(phase, "Succeeded" | "Failed") {
-        return message(format!("cannot exec into a container in a completed pod; current phase is {phase}"));
+        return message(format!(
+            "cannot exec into a container in a completed pod; current phase is {phase}"
+        ));
     }
     let Some(client) = session.client.kube() else {
         return message("exec and attach need a connection over the network");
@@ -76,15 +78,29 @@ pub async fn communicate(
         pod_lookup::target(pod).path(Some(if command.is_some() { "exec" } else { "attach" })),
         encode(container),
         if input.tty { "tty" } else { "stderr" },
-        if input.stdin.is_some() { "&stdin=true" } else { "" },
+        if input.stdin.is_some() {
+            "&stdin=true"
+        } else {
+            ""
+        },
     );
-    path.extend(command.into_iter().flatten().map(|word| format!("&command={}", encode(word))));
-    let request = http::Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError)?;
+    path.extend(
+        command
+            .into_iter()
+            .flatten()
+            .map(|word| format!("&command={}", encode(word))),
+    );
+    let request = http::Request::get(path)
+        .body(Vec::new())
+        .map_err(kube::Error::HttpError)?;
     let connection = client.connect(request).await?;
 
     // Before version 5 of the protocol, stdin ends only with the connection.
-    let end =
-        if connection.supports_stream_close() { on_channel(CLOSE, &[STDIN]) } else { Message::Close(None) };
+    let end = if connection.supports_stream_close() {
+        on_channel(CLOSE, &[STDIN])
+    } else {
+        Message::Close(None)
+    };
     let (sink, messages) = connection.into_stream().split();
     let _raw_mode = if input.tty { RawMode::enter()? } else { None };
     tokio::select! {
@@ -102,7 +118,11 @@ fn on_channel(channel: u8, data: &[u8]) -> Message {
 impl Input {
     /// Sends stdin, then `end`, and each size of the terminal. Returns when the user detaches, which is a success.
     async fn send(self, mut sink: impl Sink<Message> + Unpin, end: Message) -> Result<Status> {
-        let Self { stdin, tty, mut keys } = self;
+        let Self {
+            stdin,
+            tty,
+            mut keys,
+        } = self;
         let mut is_open = stdin.is_some();
         let mut stdin = stdin.unwrap_or_else(|| Box::new(tokio::io::empty()));
         let mut resizes = futures::stream::iter([()]).chain(terminal::resizes()?);
@@ -130,7 +150,10 @@ impl Input {
                 std::future::pending::<()>().await;
             }
         }
-        Ok(Status { status: Some("Success".to_owned()), ..Status::default() })
+        Ok(Status {
+            status: Some("Success".to_owned()),
+            ..Status::default()
+        })
     }
 }
 
@@ -144,7 +167,9 @@ impl Output {
     ) -> Result<Option<Status>> {
         let mut stderr = tokio::io::stderr();
         while let Some(Ok(next)) = messages.next().await {
-            let Message::Binary(bytes) = next else { continue };
+            let Message::Binary(bytes) = next else {
+                continue;
+            };
             match &bytes[..] {
                 [STDOUT, data @ ..] => {
                     self.stdout.write_all(data).await?;
@@ -152,13 +177,17 @@ impl Output {
                     self.received += data.len() as u64;
                 }
                 [STDERR, data @ ..] => {
-                    let escaped =
-                        self.escapes_errors.then(|| escape(&String::from_utf8_lossy(data)).into_owned());
-                    stderr.write_all(escaped.as_ref().map_or(data, String::as_bytes)).await?;
+                    let escaped = self
+                        .escapes_errors
+                        .then(|| escape(&String::from_utf8_lossy(data)).into_owned());
+                    stderr
+                        .write_all(escaped.as_ref().map_or(data, String::as_bytes))
+                        .await?;
                     stderr.flush().await?;
                 }
                 [STATUS, data @ ..] if !data.is_empty() => {
-                    let status = serde_json::from_slice::<Status>(data).map_err(client::ClientError::Decode);
+                    let status =
+                        serde_json::from_slice::<Status>(data).map_err(client::ClientError::Decode);
                     return status.map(Some).map_err(Error::Server);
                 }
                 _ => {}
@@ -181,7 +210,11 @@ mod tests {
         ];
         for count in 1..=all.len() {
             let (writer, mut reader) = tokio::io::duplex(16);
-            let mut output = Output { stdout: Box::new(writer), received: 0, escapes_errors: false };
+            let mut output = Output {
+                stdout: Box::new(writer),
+                received: 0,
+                escapes_errors: false,
+            };
             let messages = futures::stream::iter(all[..count].iter().cloned().map(Ok));
             let status = output.receive(messages).await.unwrap();
             assert_eq!((status.is_some(), output.received), (count == all.len(), 2));

@@ -14,7 +14,10 @@ pub struct DetachKeys {
 
 impl Default for DetachKeys {
     fn default() -> Self {
-        Self { keys: DEFAULT_KEYS.to_vec(), pending: Vec::new() }
+        Self {
+            keys: DEFAULT_KEYS.to_vec(),
+            pending: Vec::new(),
+        }
     }
 }
 
@@ -27,12 +30,22 @@ impl DetachKeys {
         let keys = text.split(',').map(|key| match key.as_bytes() {
             [byte] => Ok(*byte),
             b"DEL" => Ok(0x7f),
-            [b'c', b't', b'r', b'l', b'-', byte @ (b'a'..=b'z' | b'@' | b'['..=b'_')] => Ok(*byte & 0x1f),
+            [
+                b'c',
+                b't',
+                b'r',
+                b'l',
+                b'-',
+                byte @ (b'a'..=b'z' | b'@' | b'['..=b'_'),
+            ] => Ok(*byte & 0x1f),
             _ => crate::error::message(format!(
                 "unknown key {key:?}; use characters, DEL, or keys such as ctrl-p"
             )),
         });
-        Ok(Self { keys: keys.collect::<crate::error::Result<_>>()?, pending: Vec::new() })
+        Ok(Self {
+            keys: keys.collect::<crate::error::Result<_>>()?,
+            pending: Vec::new(),
+        })
     }
 
     /// Returns the bytes to send, and whether the sequence is complete. Holds back what may be its beginning.

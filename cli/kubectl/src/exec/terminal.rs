@@ -52,7 +52,9 @@ impl Drop for RawMode {
 /// When the terminal cannot be read, or the user presses Ctrl-C.
 pub fn read_password(prompt: &str) -> io::Result<Option<String>> {
     use std::io::Write as _;
-    let Some(raw_mode) = RawMode::enter()? else { return Ok(None) };
+    let Some(raw_mode) = RawMode::enter()? else {
+        return Ok(None);
+    };
     write!(io::stderr(), "{prompt}")?;
     let password = read_typed_line(io::stdin().lock());
     drop(raw_mode);
@@ -92,14 +94,18 @@ pub fn size() -> Option<(u16, u16)> {
 pub fn resizes() -> io::Result<impl Stream<Item = ()> + Unpin> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut changes = signal(SignalKind::window_change())?;
-    Ok(futures::stream::poll_fn(move |context| changes.poll_recv(context)))
+    Ok(futures::stream::poll_fn(move |context| {
+        changes.poll_recv(context)
+    }))
 }
 
 /// Returns a stream with an item whenever the size may have changed. Windows has no signal for that.
 #[cfg(windows)]
 pub fn resizes() -> io::Result<impl Stream<Item = ()> + Unpin> {
     let mut interval = tokio::time::interval(std::time::Duration::from_millis(250));
-    Ok(futures::stream::poll_fn(move |context| interval.poll_tick(context).map(|_| Some(()))))
+    Ok(futures::stream::poll_fn(move |context| {
+        interval.poll_tick(context).map(|_| Some(()))
+    }))
 }
 
 #[cfg(test)]

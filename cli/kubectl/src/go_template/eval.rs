@@ -37,7 +37,13 @@ pub(super) fn render(
 ) -> Result<String, Error> {
     let dot = Cow::Borrowed(value);
     let variables = vec![("", dot.clone())];
-    let mut evaluator = Evaluator { template, allow_missing_keys, variables, depth: 0, out: String::new() };
+    let mut evaluator = Evaluator {
+        template,
+        allow_missing_keys,
+        variables,
+        depth: 0,
+        out: String::new(),
+    };
     evaluator.list(&template.nodes, &dot)?;
     Ok(evaluator.out)
 }
@@ -108,7 +114,12 @@ impl<'a> Evaluator<'a> {
         Ok(Flow::Next)
     }
 
-    fn range(&mut self, pipeline: &'a Pipeline, body: &'a [Node], value: Data<'a>) -> Result<Flow, Error> {
+    fn range(
+        &mut self,
+        pipeline: &'a Pipeline,
+        body: &'a [Node],
+        value: Data<'a>,
+    ) -> Result<Flow, Error> {
         let keys: Box<dyn Iterator<Item = Value>> = match &*value {
             Value::Array(items) => Box::new((0..items.len()).map(Value::from)),
             Value::Object(map) => {
@@ -118,9 +129,17 @@ impl<'a> Evaluator<'a> {
             other => Box::new((0..other.as_i64().unwrap_or(0)).map(Value::from)),
         };
         for key in keys {
-            let item =
-                if value.is_number() { Cow::Owned(key.clone()) } else { functions::index(&value, &key)? };
-            for (name, value) in pipeline.variables.iter().rev().zip([item.clone(), Cow::Owned(key)]) {
+            let item = if value.is_number() {
+                Cow::Owned(key.clone())
+            } else {
+                functions::index(&value, &key)?
+            };
+            for (name, value) in pipeline
+                .variables
+                .iter()
+                .rev()
+                .zip([item.clone(), Cow::Owned(key)])
+            {
                 *self.variable(name)? = value;
             }
             if self.list(body, &item)? == Flow::Break {
@@ -141,9 +160,13 @@ impl<'a> Evaluator<'a> {
         let mut piped = None;
         for command in &pipeline.commands {
             piped = Some(match command.as_slice() {
-                [Operand { term: Term::Function(name), .. }, arguments @ ..] => {
-                    self.call(name, arguments, piped.take(), dot)?
-                }
+                [
+                    Operand {
+                        term: Term::Function(name),
+                        ..
+                    },
+                    arguments @ ..,
+                ] => self.call(name, arguments, piped.take(), dot)?,
                 [operand] if piped.is_none() => self.operand(operand, dot)?,
                 _ => return eval_error("can't give argument to non-function"),
             });
@@ -189,7 +212,9 @@ impl<'a> Evaluator<'a> {
         };
         for name in &operand.fields {
             if !value.is_object() && !value.is_null() {
-                return eval_error(format!("can't evaluate field {name}: the value is not an object"));
+                return eval_error(format!(
+                    "can't evaluate field {name}: the value is not an object"
+                ));
             }
             if !self.allow_missing_keys && value.get(name).is_none() {
                 return eval_error(format!("map has no entry for key {name:?}"));

@@ -65,10 +65,12 @@ fn position(value: &Value) -> Option<usize> {
 pub(super) fn index<'a>(value: &Data<'a>, key: &Value) -> Result<Data<'a>, Error> {
     match (value.as_ref(), key) {
         (Value::Object(_), Value::String(name)) => Ok(select(value, |object| object.get(name))),
-        (Value::Array(items), Value::Number(_)) => match position(key).filter(|at| *at < items.len()) {
-            Some(at) => Ok(select(value, |list| list.get(at))),
-            None => eval_error(format!("index out of range: {key}")),
-        },
+        (Value::Array(items), Value::Number(_)) => {
+            match position(key).filter(|at| *at < items.len()) {
+                Some(at) => Ok(select(value, |list| list.get(at))),
+                None => eval_error(format!("index out of range: {key}")),
+            }
+        }
         (Value::Null, _) => eval_error("index of untyped nil"),
         _ => eval_error(format!("cannot index this value with {key}")),
     }
@@ -79,10 +81,14 @@ pub(super) fn call<'a>(name: &str, arguments: &[Data<'a>]) -> Result<Data<'a>, E
     match (name, arguments) {
         ("and" | "or", [.., last]) => return Ok(last.clone()),
         ("index", [first, keys @ ..]) => {
-            return keys.iter().try_fold(first.clone(), |value, key| index(&value, key));
+            return keys
+                .iter()
+                .try_fold(first.clone(), |value, key| index(&value, key));
         }
         ("exists", [first, keys @ ..]) => {
-            let found = keys.iter().try_fold(first.clone(), |value, key| index(&value, key));
+            let found = keys
+                .iter()
+                .try_fold(first.clone(), |value, key| index(&value, key));
             return Ok(Cow::Owned(found.is_ok_and(|value| !value.is_null()).into()));
         }
         _ => {}
@@ -98,7 +104,9 @@ pub(super) fn call<'a>(name: &str, arguments: &[Data<'a>]) -> Result<Data<'a>, E
         }
         ("eq", [first, others @ ..]) if !others.is_empty() => others
             .iter()
-            .try_fold(false, |found, other| Ok::<_, Error>(found || equal(first, other)?))?
+            .try_fold(false, |found, other| {
+                Ok::<_, Error>(found || equal(first, other)?)
+            })?
             .into(),
         ("ne", [left, right]) => (!equal(left, right)?).into(),
         ("lt", [left, right]) => compare(left, right)?.is_lt().into(),
@@ -111,14 +119,18 @@ pub(super) fn call<'a>(name: &str, arguments: &[Data<'a>]) -> Result<Data<'a>, E
             format!("{}\n", texts.join(" ")).into()
         }
         ("printf", [Value::String(format), values @ ..]) => printf(format, values).into(),
-        ("html" | "js" | "urlquery", values) => {
-            print(values).chars().map(|c| escape(name, c)).collect::<String>().into()
-        }
+        ("html" | "js" | "urlquery", values) => print(values)
+            .chars()
+            .map(|c| escape(name, c))
+            .collect::<String>()
+            .into(),
         ("base64decode", [Value::String(text)]) => match STANDARD.decode(text) {
             // Replacing the invalid bytes would silently damage a key.
             Ok(bytes) => String::from_utf8(bytes)
                 .or_else(|_| {
-                    eval_error("base64decode: the data is binary; print it encoded, and use base64 -d")
+                    eval_error(
+                        "base64decode: the data is binary; print it encoded, and use base64 -d",
+                    )
                 })?
                 .into(),
             Err(error) => return eval_error(format!("base64 decode failed: {error}")),
@@ -129,10 +141,18 @@ pub(super) fn call<'a>(name: &str, arguments: &[Data<'a>]) -> Result<Data<'a>, E
 }
 
 fn slice(value: &Value, bounds: &[&Value]) -> Option<Value> {
-    let bound = |at: usize, default: usize| bounds.get(at).map_or(Some(default), |bound| position(bound));
+    let bound = |at: usize, default: usize| {
+        bounds
+            .get(at)
+            .map_or(Some(default), |bound| position(bound))
+    };
     match value {
-        Value::String(text) => text.get(bound(0, 0)?..bound(1, text.len())?).map(Value::from),
-        Value::Array(items) => Some(Value::Array(items.get(bound(0, 0)?..bound(1, items.len())?)?.to_vec())),
+        Value::String(text) => text
+            .get(bound(0, 0)?..bound(1, text.len())?)
+            .map(Value::from),
+        Value::Array(items) => Some(Value::Array(
+            items.get(bound(0, 0)?..bound(1, items.len())?)?.to_vec(),
+        )),
         _ => None,
     }
 }
@@ -145,7 +165,8 @@ fn equal(left: &Value, right: &Value) -> Result<bool, Error> {
 }
 
 fn compare(left: &Value, right: &Value) -> Result<Ordering, Error> {
-    let order = api::json_path::compare(left, right).filter(|_| left.is_string() || left.is_number());
+    let order =
+        api::json_path::compare(left, right).filter(|_| left.is_string() || left.is_number());
     order.map_or_else(|| eval_error("incompatible types for comparison"), Ok)
 }
 

@@ -27,16 +27,27 @@ struct Parser<'a> {
 }
 
 pub(super) fn template(text: &str) -> Result<GoTemplate, Error> {
-    let mut parser = Parser { rest: text, definitions: BTreeMap::new(), depth: 0, ranges: 0 };
+    let mut parser = Parser {
+        rest: text,
+        definitions: BTreeMap::new(),
+        depth: 0,
+        ranges: 0,
+    };
     match parser.list()? {
-        (nodes, ListEnd::Input) => Ok(GoTemplate { nodes, definitions: parser.definitions }),
+        (nodes, ListEnd::Input) => Ok(GoTemplate {
+            nodes,
+            definitions: parser.definitions,
+        }),
         (_, ListEnd::End) => error("unexpected {{end}}"),
         (_, ListEnd::Else) => error("unexpected {{else}}"),
     }
 }
 
 fn error<T>(text: impl Into<String>) -> Result<T, Error> {
-    Err(Error::Message(format!("error parsing template: {}", text.into())))
+    Err(Error::Message(format!(
+        "error parsing template: {}",
+        text.into()
+    )))
 }
 
 fn is_name(c: char) -> bool {
@@ -47,13 +58,17 @@ fn is_name(c: char) -> bool {
 
 impl<'a> Parser<'a> {
     fn eat(&mut self, prefix: &str) -> bool {
-        let Some(rest) = self.rest.strip_prefix(prefix) else { return false };
+        let Some(rest) = self.rest.strip_prefix(prefix) else {
+            return false;
+        };
         self.rest = rest;
         true
     }
 
     fn take_while(&mut self, belongs: impl Fn(char) -> bool) -> &'a str {
-        let (taken, rest) = self.rest.split_at(self.rest.find(|c| !belongs(c)).unwrap_or(self.rest.len()));
+        let (taken, rest) = self
+            .rest
+            .split_at(self.rest.find(|c| !belongs(c)).unwrap_or(self.rest.len()));
         self.rest = rest;
         taken
     }
@@ -71,7 +86,11 @@ impl<'a> Parser<'a> {
 
     fn descend(&mut self) -> Result<(), Error> {
         self.depth += 1;
-        if self.depth > MAX_DEPTH { error("the template is nested too deeply") } else { Ok(()) }
+        if self.depth > MAX_DEPTH {
+            error("the template is nested too deeply")
+        } else {
+            Ok(())
+        }
     }
 
     /// Reads the end of an action.
@@ -92,12 +111,23 @@ impl<'a> Parser<'a> {
                 nodes.push(Node::Text(std::mem::take(&mut self.rest).to_owned()));
                 return Ok((nodes, ListEnd::Input));
             };
-            let trimmed = action.strip_prefix('-').filter(|rest| rest.starts_with(char::is_whitespace));
-            nodes.push(Node::Text(if trimmed.is_some() { text.trim_end() } else { text }.to_owned()));
+            let trimmed = action
+                .strip_prefix('-')
+                .filter(|rest| rest.starts_with(char::is_whitespace));
+            nodes.push(Node::Text(
+                if trimmed.is_some() {
+                    text.trim_end()
+                } else {
+                    text
+                }
+                .to_owned(),
+            ));
             let action = trimmed.unwrap_or(action).trim_start();
             self.rest = action;
             if self.eat("/*") {
-                let Some((_, rest)) = self.rest.split_once("*/") else { return error("unclosed comment") };
+                let Some((_, rest)) = self.rest.split_once("*/") else {
+                    return error("unclosed comment");
+                };
                 self.rest = rest;
                 self.close()?;
                 continue;
@@ -113,9 +143,15 @@ impl<'a> Parser<'a> {
                         return error(format!("{word} outside of range"));
                     }
                     self.close()?;
-                    nodes.push(if word == "break" { Node::Break } else { Node::Continue });
+                    nodes.push(if word == "break" {
+                        Node::Break
+                    } else {
+                        Node::Continue
+                    });
                 }
-                word @ ("define" | "template" | "block") => nodes.extend(self.named_template(word)?),
+                word @ ("define" | "template" | "block") => {
+                    nodes.extend(self.named_template(word)?)
+                }
                 _ => {
                     self.rest = action;
                     nodes.push(Node::Action(self.pipeline()?));
@@ -166,7 +202,11 @@ impl<'a> Parser<'a> {
         let Term::Literal(Value::String(name)) = self.term()? else {
             return error(format!("{keyword} needs a name in quotes"));
         };
-        let argument = if self.command_ends() { None } else { Some(self.pipeline()?) };
+        let argument = if self.command_ends() {
+            None
+        } else {
+            Some(self.pipeline()?)
+        };
         self.close()?;
         if keyword != "template" {
             self.descend()?;
@@ -181,7 +221,9 @@ impl<'a> Parser<'a> {
 
     fn command_ends(&mut self) -> bool {
         self.skip_blanks();
-        ["}}", "-}}", "|", ")"].iter().any(|end| self.rest.starts_with(end))
+        ["}}", "-}}", "|", ")"]
+            .iter()
+            .any(|end| self.rest.starts_with(end))
     }
 
     fn pipeline(&mut self) -> Result<Pipeline, Error> {
@@ -213,7 +255,11 @@ impl<'a> Parser<'a> {
             self.skip_blanks();
             let assigns = self.eat("=");
             if assigns || self.eat(":=") {
-                return Pipeline { variables, assigns, commands: Vec::new() };
+                return Pipeline {
+                    variables,
+                    assigns,
+                    commands: Vec::new(),
+                };
             }
             if !self.eat(",") {
                 break;
@@ -237,7 +283,9 @@ impl<'a> Parser<'a> {
             return Ok(Operand { term, fields });
         }
         if self.rest.starts_with(['-', '/']) {
-            return error("bad character in a field name; use (index . \"some-name\") for such keys");
+            return error(
+                "bad character in a field name; use (index . \"some-name\") for such keys",
+            );
         }
         self.unexpected()
     }
@@ -257,7 +305,11 @@ impl<'a> Parser<'a> {
         }
         if self.eat("(") {
             let pipeline = self.pipeline()?;
-            return if self.eat(")") { Ok(Term::Pipeline(pipeline)) } else { error("unclosed left paren") };
+            return if self.eat(")") {
+                Ok(Term::Pipeline(pipeline))
+            } else {
+                error("unclosed left paren")
+            };
         }
         if self.eat("`") {
             let text = self.take_while(|c| c != '`');
@@ -271,13 +323,20 @@ impl<'a> Parser<'a> {
             return Ok(Term::Literal(self.quoted('"')?.into()));
         }
         if self.eat("'") {
-            let character =
-                self.quoted('\'')?.parse::<char>().or_else(|_| error("malformed character constant"))?;
+            let character = self
+                .quoted('\'')?
+                .parse::<char>()
+                .or_else(|_| error("malformed character constant"))?;
             return Ok(Term::Literal(u32::from(character).into()));
         }
-        if self.rest.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.')) {
+        if self
+            .rest
+            .starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.'))
+        {
             let text = self.take_while(|c| is_name(c) || matches!(c, '+' | '-' | '.'));
-            let Some(number) = number(text) else { return error(format!("bad number {text:?}")) };
+            let Some(number) = number(text) else {
+                return error(format!("bad number {text:?}"));
+            };
             return Ok(Term::Literal(number));
         }
         match self.take_while(is_name) {
@@ -327,7 +386,9 @@ fn unescape(chars: &mut std::str::Chars<'_>) -> Option<char> {
 fn number(text: &str) -> Option<Value> {
     let text = text.replace('_', "");
     for (prefix, radix) in [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8), ("", 10)] {
-        if let Some(Ok(integer)) = text.strip_prefix(prefix).map(|digits| i64::from_str_radix(digits, radix))
+        if let Some(Ok(integer)) = text
+            .strip_prefix(prefix)
+            .map(|digits| i64::from_str_radix(digits, radix))
         {
             return Some(integer.into());
         }

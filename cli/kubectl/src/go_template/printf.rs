@@ -22,10 +22,14 @@ pub(super) fn text_of(value: &Value) -> String {
 pub(crate) fn go_format(value: &Value, scalar: fn(&Value) -> String) -> String {
     let item = |item| go_format(item, scalar);
     match value {
-        Value::Array(items) => format!("[{}]", items.iter().map(item).collect::<Vec<_>>().join(" ")),
+        Value::Array(items) => {
+            format!("[{}]", items.iter().map(item).collect::<Vec<_>>().join(" "))
+        }
         Value::Object(map) => {
-            let entries: Vec<String> =
-                map.iter().map(|(key, value)| format!("{key}:{}", item(value))).collect();
+            let entries: Vec<String> = map
+                .iter()
+                .map(|(key, value)| format!("{key}:{}", item(value)))
+                .collect();
             format!("map[{}]", entries.join(" "))
         }
         other => scalar(other),
@@ -42,7 +46,8 @@ pub(super) fn printf(format: &str, values: &[&Value]) -> String {
             out.push(c);
             continue;
         }
-        let flags: String = std::iter::from_fn(|| chars.next_if(|c| "+-0# ".contains(*c))).collect();
+        let flags: String =
+            std::iter::from_fn(|| chars.next_if(|c| "+-0# ".contains(*c))).collect();
         let width = digits(&mut chars);
         let precision = chars.next_if_eq(&'.').map(|_| digits(&mut chars));
         match chars.next() {
@@ -71,19 +76,25 @@ fn digits(chars: &mut Peekable<Chars<'_>>) -> usize {
 
 /// Returns `None` if the verb does not apply to the value.
 fn convert(verb: char, precision: Option<usize>, value: &Value) -> Option<String> {
-    let sign = if value.as_i64().is_some_and(i64::is_negative) { "-" } else { "" };
+    let sign = if value.as_i64().is_some_and(i64::is_negative) {
+        "-"
+    } else {
+        ""
+    };
     let magnitude = value.as_i64().map(i64::unsigned_abs);
     Some(match (verb, value) {
-        ('s' | 'v', Value::String(text)) => text.chars().take(precision.unwrap_or(usize::MAX)).collect(),
+        ('s' | 'v', Value::String(text)) => {
+            text.chars().take(precision.unwrap_or(usize::MAX)).collect()
+        }
         ('v', _)
         | ('s', Value::Array(_) | Value::Object(_))
         | ('t', Value::Bool(_))
         | ('g', Value::Number(_)) => text_of(value),
         ('T', _) => type_of(value).to_owned(),
         ('q', Value::String(_)) => value.to_string(),
-        ('x', Value::String(text)) => {
-            text.bytes().fold(String::new(), |hex, byte| hex + &format!("{byte:02x}"))
-        }
+        ('x', Value::String(text)) => text
+            .bytes()
+            .fold(String::new(), |hex, byte| hex + &format!("{byte:02x}")),
         ('X', _) => convert('x', precision, value)?.to_uppercase(),
         ('d', _) => format!("{sign}{:01$}", magnitude?, precision.unwrap_or(0)),
         ('x', _) => format!("{sign}{:x}", magnitude?),
@@ -103,7 +114,10 @@ fn pad(mut text: String, flags: &str, width: usize, is_number: bool) -> String {
     if flags.contains('-') {
         text.push_str(&" ".repeat(missing));
     } else if flags.contains('0') {
-        text.insert_str(usize::from(is_number && text.starts_with(['+', '-'])), &"0".repeat(missing));
+        text.insert_str(
+            usize::from(is_number && text.starts_with(['+', '-'])),
+            &"0".repeat(missing),
+        );
     } else {
         text.insert_str(0, &" ".repeat(missing));
     }
@@ -111,7 +125,11 @@ fn pad(mut text: String, flags: &str, width: usize, is_number: bool) -> String {
 }
 
 fn with_type(value: &Value) -> String {
-    if value.is_null() { text_of(value) } else { format!("{}={}", type_of(value), text_of(value)) }
+    if value.is_null() {
+        text_of(value)
+    } else {
+        format!("{}={}", type_of(value), text_of(value))
+    }
 }
 
 fn type_of(value: &Value) -> &'static str {

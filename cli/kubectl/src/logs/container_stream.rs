@@ -83,11 +83,14 @@ impl ContainerStream<'_> {
         let mut was_failing = false;
         loop {
             let is_closed = status.has_changed().is_err();
-            self.follower.handle_status(status.borrow_and_update().clone(), is_closed);
+            self.follower
+                .handle_status(status.borrow_and_update().clone(), is_closed);
             let action = self.follower.poll_action();
             if self.follower.take_gap() {
                 self.options
-                    .warn(format!("lines of {name} may be missing: its log is no longer available"))
+                    .warn(format!(
+                        "lines of {name} may be missing: its log is no longer available"
+                    ))
                     .await;
                 is_complete = false;
             }
@@ -95,7 +98,9 @@ impl ContainerStream<'_> {
                 Action::Stop => return Ok(is_complete),
                 Action::Wait(Some(delay)) if is_closed => tokio::time::sleep(delay).await,
                 // The next iteration finds out what has ended the wait.
-                Action::Wait(Some(delay)) => _ = tokio::time::timeout(delay, status.changed()).await,
+                Action::Wait(Some(delay)) => {
+                    _ = tokio::time::timeout(delay, status.changed()).await
+                }
                 Action::Wait(None) => _ = status.changed().await,
                 Action::Read(attempt) => {
                     let outcome = match self.read(&attempt).await {
@@ -104,7 +109,9 @@ impl ContainerStream<'_> {
                         Err(Error::Server(error)) if error.is_transient() => {
                             if !was_failing {
                                 self.options
-                                    .warn(format!("cannot read the log of {name}, retrying: {error}"))
+                                    .warn(format!(
+                                        "cannot read the log of {name}, retrying: {error}"
+                                    ))
                                     .await;
                             }
                             Outcome::Failed
@@ -141,22 +148,48 @@ impl ContainerStream<'_> {
         Ok(Outcome::Ended)
     }
 
-    async fn open(&self, attempt: &Attempt, is_previous: bool) -> Result<ResponseBody, ClientError> {
+    async fn open(
+        &self,
+        attempt: &Attempt,
+        is_previous: bool,
+    ) -> Result<ResponseBody, ClientError> {
         let options = self.options;
         let flag = |is_set: bool| is_set.then(|| "true".to_owned());
         let since = options.since.filter(|_| attempt.since.is_none());
-        let since = since.map(|since| since.saturating_add(options.start.elapsed()).as_secs().max(1));
+        let since = since.map(|since| {
+            since
+                .saturating_add(options.start.elapsed())
+                .as_secs()
+                .max(1)
+        });
         let parameters = [
             ("container", Some(self.container.clone())),
             ("follow", flag(attempt.follow && !is_previous)),
             ("previous", flag(is_previous)),
-            ("insecureSkipTLSVerifyBackend", flag(options.skips_verification)),
+            (
+                "insecureSkipTLSVerifyBackend",
+                flag(options.skips_verification),
+            ),
             ("sinceSeconds", since.map(|seconds| seconds.to_string())),
-            ("sinceTime", attempt.since.map(|time| time.to_string()).or_else(|| options.since_time.clone())),
+            (
+                "sinceTime",
+                attempt
+                    .since
+                    .map(|time| time.to_string())
+                    .or_else(|| options.since_time.clone()),
+            ),
             ("tailLines", attempt.tail.map(|lines| lines.to_string())),
         ];
-        let path = format!("{}?timestamps=true{}", self.pod.path(Some("log")), query_suffix(&parameters));
-        Ok(self.client.stream(Client::new_request(Method::GET, &path)?).await?.into_body())
+        let path = format!(
+            "{}?timestamps=true{}",
+            self.pod.path(Some("log")),
+            query_suffix(&parameters)
+        );
+        Ok(self
+            .client
+            .stream(Client::new_request(Method::GET, &path)?)
+            .await?
+            .into_body())
     }
 
     async fn copy(&mut self, mut body: ResponseBody) -> Result<()> {
@@ -170,7 +203,9 @@ impl ContainerStream<'_> {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        let Some(sink) = &self.options.sink else { return self.print() };
+        let Some(sink) = &self.options.sink else {
+            return self.print();
+        };
         for line in self.follower.take_lines() {
             let (time, content) = line.bytes.split_at(line.content_start);
             let event = LogEvent::Line {
@@ -179,7 +214,9 @@ impl ContainerStream<'_> {
                 time: String::from_utf8_lossy(time).trim_end().to_owned(),
                 content: String::from_utf8_lossy(content).into_owned(),
             };
-            sink.send(event).await.map_err(|_| std::io::Error::from(std::io::ErrorKind::BrokenPipe))?;
+            sink.send(event)
+                .await
+                .map_err(|_| std::io::Error::from(std::io::ErrorKind::BrokenPipe))?;
         }
         Ok(())
     }
@@ -190,7 +227,11 @@ impl ContainerStream<'_> {
         for mut line in self.follower.take_lines() {
             // The filter holds nothing back after a line feed.
             line.bytes.push(b'\n');
-            let start = if self.options.timestamps { 0 } else { line.content_start };
+            let start = if self.options.timestamps {
+                0
+            } else {
+                line.content_start
+            };
             text.extend_from_slice(self.prefix.as_bytes());
             text.extend_from_slice(&filter.push(&line.bytes[start..]));
         }

@@ -41,12 +41,16 @@ pub(super) struct Cursor {
 impl Cursor {
     /// Returns a cursor that has returned all lines up to this time.
     pub fn after(time: Timestamp) -> Self {
-        Self { returned: Some((time, usize::MAX)), ..Self::default() }
+        Self {
+            returned: Some((time, usize::MAX)),
+            ..Self::default()
+        }
     }
 
     /// Returns the `sinceTime` for the next request, if a line has been returned.
     pub fn since(&self) -> Option<Timestamp> {
-        self.returned.and_then(|(time, _)| Timestamp::from_second(time.as_second()).ok())
+        self.returned
+            .and_then(|(time, _)| Timestamp::from_second(time.as_second()).ok())
     }
 
     /// Returns the position of the last line that was returned.
@@ -111,16 +115,31 @@ impl Cursor {
     fn take_if_new(&mut self) -> Option<Line> {
         let bytes = std::mem::take(&mut self.incomplete);
         let Some((time, content_start)) = parse_timestamp(&bytes) else {
-            return Some(Line { bytes, content_start: 0 });
+            return Some(Line {
+                bytes,
+                content_start: 0,
+            });
         };
-        let before = self.received.filter(|(last, _)| *last == time).map_or(0, |(_, count)| count);
+        let before = self
+            .received
+            .filter(|(last, _)| *last == time)
+            .map_or(0, |(_, count)| count);
         self.received = Some((time, before + 1));
-        (self.has_advanced || self.received > self.returned).then_some(Line { bytes, content_start })
+        (self.has_advanced || self.received > self.returned).then_some(Line {
+            bytes,
+            content_start,
+        })
     }
 }
 
 /// Returns the timestamp of a line, and the offset of its content.
 fn parse_timestamp(line: &[u8]) -> Option<(Timestamp, usize)> {
-    let end = line.iter().take(MAX_TIMESTAMP_BYTES).position(|byte| *byte == b' ')?;
-    Some((std::str::from_utf8(&line[..end]).ok()?.parse().ok()?, end + 1))
+    let end = line
+        .iter()
+        .take(MAX_TIMESTAMP_BYTES)
+        .position(|byte| *byte == b' ')?;
+    Some((
+        std::str::from_utf8(&line[..end]).ok()?.parse().ok()?,
+        end + 1,
+    ))
 }

@@ -106,11 +106,19 @@ impl Instance {
     pub fn of(pod: &Value, container: &str) -> Option<Self> {
         let status = container_status(pod, container);
         let is_running = status["state"]["running"].is_object();
-        let exited = status.pointer("/state/terminated").or_else(|| status.pointer("/lastState/terminated"));
+        let exited = status
+            .pointer("/state/terminated")
+            .or_else(|| status.pointer("/lastState/terminated"));
         // A pod that is deleted before its start has terminated containers without an ID.
-        let exited_id = exited.map_or("", |state| text_at(state, "/containerID")).to_owned();
+        let exited_id = exited
+            .map_or("", |state| text_at(state, "/containerID"))
+            .to_owned();
         let restarts = status["restartCount"].as_u64().unwrap_or(0);
-        (is_running || !exited_id.is_empty()).then_some(Self { restarts, is_running, exited_id })
+        (is_running || !exited_id.is_empty()).then_some(Self {
+            restarts,
+            is_running,
+            exited_id,
+        })
     }
 }
 
@@ -121,12 +129,21 @@ impl Follower {
     /// shown from its first line.
     pub fn new(status: Option<Instance>, tail: Option<u64>) -> Self {
         let first = status.as_ref().map_or(0, |status| status.restarts);
-        Self { tail: tail.filter(|_| status.is_some()), status, first, unread: first, ..Self::default() }
+        Self {
+            tail: tail.filter(|_| status.is_some()),
+            status,
+            first,
+            unread: first,
+            ..Self::default()
+        }
     }
 
     /// Returns a follower that shows the lines after this time.
     pub fn after(status: Option<Instance>, time: Timestamp) -> Self {
-        Self { cursor: Cursor::after(time), ..Self::new(status, None) }
+        Self {
+            cursor: Cursor::after(time),
+            ..Self::new(status, None)
+        }
     }
 
     /// Takes the latest status. If `is_closed`, it is the last one: the pod is gone, or its Job has finished.
@@ -141,7 +158,11 @@ impl Follower {
     /// Returns the next step.
     pub fn poll_action(&mut self) -> Action {
         let Some(status) = self.status.as_ref().filter(|_| !self.is_drained) else {
-            return if self.is_closed { Action::Stop } else { Action::Wait(None) };
+            return if self.is_closed {
+                Action::Stop
+            } else {
+                Action::Wait(None)
+            };
         };
         if let Some(delay) = self.delay.take() {
             return Action::Wait(Some(delay));
@@ -179,7 +200,12 @@ impl Follower {
             }
         }
         if self.tail.is_some()
-            && self.lines.iter().map(|line| line.bytes.len()).sum::<usize>() > MAX_HELD_BYTES
+            && self
+                .lines
+                .iter()
+                .map(|line| line.bytes.len())
+                .sum::<usize>()
+                > MAX_HELD_BYTES
         {
             if self.tail == Some(0) {
                 self.lines.clear();
@@ -198,12 +224,22 @@ impl Follower {
     /// Takes the end of an attempt.
     pub fn handle_outcome(&mut self, outcome: Outcome) {
         let has_advanced = self.cursor.end_response();
-        let Some(attempted) = self.attempted.clone() else { return };
+        let Some(attempted) = self.attempted.clone() else {
+            return;
+        };
         let was_tail = self.tail.is_some() || self.tail_start.is_some();
         self.end_tail(outcome);
         let cannot_grow = !attempted.is_running || self.is_closed;
-        self.retries = if has_advanced { 0 } else { self.retries.saturating_add(1) };
-        self.failures = if outcome != Outcome::Ended && cannot_grow { self.failures + 1 } else { 0 };
+        self.retries = if has_advanced {
+            0
+        } else {
+            self.retries.saturating_add(1)
+        };
+        self.failures = if outcome != Outcome::Ended && cannot_grow {
+            self.failures + 1
+        } else {
+            0
+        };
         self.delay = Some(retry_delay(self.retries));
         match outcome {
             Outcome::Ended if was_tail => self.delay = None,
@@ -212,7 +248,9 @@ impl Follower {
                 // A stopping server ends a response early, so only an attempt without new lines proves the end.
                 self.is_drained = cannot_grow && !has_advanced;
             }
-            Outcome::Failed if attempted.is_running => self.unread = self.unread.min(attempted.restarts),
+            Outcome::Failed if attempted.is_running => {
+                self.unread = self.unread.min(attempted.restarts)
+            }
             Outcome::Failed | Outcome::Missing => {}
         }
         let gives_up = match outcome {
@@ -231,7 +269,11 @@ impl Follower {
 
     /// Returns the lines to print.
     pub fn take_lines(&mut self) -> Vec<Line> {
-        if self.tail.is_some() { Vec::new() } else { std::mem::take(&mut self.lines) }
+        if self.tail.is_some() {
+            Vec::new()
+        } else {
+            std::mem::take(&mut self.lines)
+        }
     }
 
     /// Returns whether a log has become unavailable before its end was read, since the last call.

@@ -85,7 +85,8 @@ struct PodSet<'a> {
 
 /// Returns whether stdout may have colours.
 pub fn allows_color() -> bool {
-    std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+    std::io::stdout().is_terminal()
+        && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
 /// Returns the colour for a name, which is always the same.
@@ -102,11 +103,23 @@ pub fn follow<'a>(
     Box::pin(follow_pods(session, selection, options))
 }
 
-async fn follow_pods(session: &CliSession, selection: &Selection, options: &StreamOptions) -> Result<()> {
+async fn follow_pods(
+    session: &CliSession,
+    selection: &Selection,
+    options: &StreamOptions,
+) -> Result<()> {
     let has_colors = allows_color();
     let pods = BTreeMap::new();
     let streams = FuturesUnordered::new();
-    let mut set = PodSet { session, selection, options, has_colors, has_listed: false, pods, streams };
+    let mut set = PodSet {
+        session,
+        selection,
+        options,
+        has_colors,
+        has_listed: false,
+        pods,
+        streams,
+    };
     let (sender, mut events) = mpsc::channel(16);
     let mut watching = watch_pods(session, selection, sender).boxed().fuse();
     let mut is_watching = true;
@@ -129,7 +142,11 @@ async fn follow_pods(session: &CliSession, selection: &Selection, options: &Stre
             },
         }
     }
-    if is_complete || selection.ignores_errors { Ok(()) } else { Err(Error::Exit(1)) }
+    if is_complete || selection.ignores_errors {
+        Ok(())
+    } else {
+        Err(Error::Exit(1))
+    }
 }
 
 /// Sends the changes of pods. Only returns after an error, or after the last state of a finished Job.
@@ -150,7 +167,10 @@ async fn watch_pods(
                 version = Some(list(session, &params, &events).await?);
                 return Ok(has_finished);
             };
-            let params = ListParams { resource_version: Some(listed), ..params.clone() };
+            let params = ListParams {
+                resource_version: Some(listed),
+                ..params.clone()
+            };
             tokio::select! {
                 result = forward_changes(session, &params, &events) => result?,
                 result = job_finished(session, selection.job.as_ref()) => {
@@ -184,7 +204,10 @@ async fn list(
     params: &ListParams,
     events: &mpsc::Sender<PodEvent>,
 ) -> Result<String, ClientError> {
-    let mut page = session.client.list_page(&pod_lookup::resource(), session.scope(false), params).await?;
+    let mut page = session
+        .client
+        .list_page(&pod_lookup::resource(), session.scope(false), params)
+        .await?;
     let pods = take_items(&mut page);
     // The receiver outlives this future.
     let _ = events.send(PodEvent::Listed(pods)).await;
@@ -197,12 +220,18 @@ async fn forward_changes(
     params: &ListParams,
     events: &mpsc::Sender<PodEvent>,
 ) -> Result<(), ClientError> {
-    let mut lines = session.client.watch(&pod_lookup::resource(), session.scope(false), params, None).await?;
+    let mut lines = session
+        .client
+        .watch(&pod_lookup::resource(), session.scope(false), params, None)
+        .await?;
     while let Some(batch) = lines.next_batch().await? {
         for line in batch {
             // A stopping server can cut a line. The next list has the change.
-            let Ok(event) = OwnedRawWatchEvent::parse(&line) else { return Ok(()) };
-            let pod: Value = serde_json::from_str(event.object.get()).map_err(ClientError::Decode)?;
+            let Ok(event) = OwnedRawWatchEvent::parse(&line) else {
+                return Ok(());
+            };
+            let pod: Value =
+                serde_json::from_str(event.object.get()).map_err(ClientError::Decode)?;
             let event = match event.kind.as_str() {
                 "ADDED" | "MODIFIED" => PodEvent::Changed(pod),
                 "DELETED" => PodEvent::Deleted(pod),
@@ -218,12 +247,17 @@ async fn forward_changes(
 
 /// Waits until a Job has finished or is deleted. Without a Job, it never returns.
 async fn job_finished(session: &CliSession, job: Option<&ObjectRef>) -> Result<(), ClientError> {
-    let Some(target) = job else { return std::future::pending().await };
+    let Some(target) = job else {
+        return std::future::pending().await;
+    };
     loop {
         let Some(job) = client::unless_missing(session.client.get_object(target).await)? else {
             return Ok(());
         };
-        if ["Complete", "Failed"].into_iter().any(|kind| pod_lookup::condition(&job, kind) == "True") {
+        if ["Complete", "Failed"]
+            .into_iter()
+            .any(|kind| pod_lookup::condition(&job, kind) == "True")
+        {
             return Ok(());
         }
         tokio::time::sleep(JOB_POLL_INTERVAL).await;
@@ -235,7 +269,11 @@ async fn job_finished(session: &CliSession, job: Option<&ObjectRef>) -> Result<(
 impl Selection {
     /// Selects the pod of a build.
     pub fn of_build(name: &str) -> Self {
-        Self { labels: format!("{BUILD_LABEL}={name}"), is_build: true, ..Self::default() }
+        Self {
+            labels: format!("{BUILD_LABEL}={name}"),
+            is_build: true,
+            ..Self::default()
+        }
     }
 
     /// Selects a pod, or the pods of an App or a build. The name is enough for these, so they may have been deleted.
@@ -243,11 +281,18 @@ impl Selection {
         let resource = &target.resource;
         let name = target.key.name.to_string();
         if resource.is::<Pod>() {
-            Some(Self { pod: Some(name), ..Self::default() })
+            Some(Self {
+                pod: Some(name),
+                ..Self::default()
+            })
         } else if resource.is::<App>() {
-            Some(Self { labels: format!("{APP_LABEL}={name}"), ..Self::default() })
+            Some(Self {
+                labels: format!("{APP_LABEL}={name}"),
+                ..Self::default()
+            })
         } else {
-            (resource.group == "orlop.dev" && resource.plural == "builds").then(|| Self::of_build(&name))
+            (resource.group == "orlop.dev" && resource.plural == "builds")
+                .then(|| Self::of_build(&name))
         }
     }
 
@@ -259,23 +304,41 @@ impl Selection {
         let kind = text_at(object, "/kind");
         if kind == "CronJob" {
             let cron_job = Some(text_at(object, "/metadata/name").to_owned());
-            return Ok(Self { labels: JOB_NAME.to_owned(), cron_job, ..Self::default() });
+            return Ok(Self {
+                labels: JOB_NAME.to_owned(),
+                cron_job,
+                ..Self::default()
+            });
         }
         let labels = pod_lookup::required_selector(object)?;
-        Ok(Self { labels, job: (kind == "Job").then_some(target), ..Self::default() })
+        Ok(Self {
+            labels,
+            job: (kind == "Job").then_some(target),
+            ..Self::default()
+        })
     }
 
     /// Returns the parameters of a request for the pods.
     pub(super) fn list_params(&self) -> ListParams {
-        let field_selector = self.pod.as_ref().map(|name| format!("metadata.name={name}"));
-        ListParams { field_selector, ..ListParams::all().labels(self.labels.as_str()) }
+        let field_selector = self
+            .pod
+            .as_ref()
+            .map(|name| format!("metadata.name={name}"));
+        ListParams {
+            field_selector,
+            ..ListParams::all().labels(self.labels.as_str())
+        }
     }
 
     /// Whether a pod with matching labels is selected. The pods of a CronJob are named `CRONJOB-MINUTES-SUFFIX`, and a
     /// long name keeps five digits.
     pub(super) fn includes(&self, pod: &str) -> bool {
-        let Some(cron_job) = &self.cron_job else { return true };
-        let minutes = pod.strip_prefix(&format!("{cron_job}-")).and_then(|rest| rest.get(..5));
+        let Some(cron_job) = &self.cron_job else {
+            return true;
+        };
+        let minutes = pod
+            .strip_prefix(&format!("{cron_job}-"))
+            .and_then(|rest| rest.get(..5));
         minutes.is_some_and(|minutes| minutes.bytes().all(|byte| byte.is_ascii_digit()))
     }
 }
@@ -286,14 +349,20 @@ impl PodSet<'_> {
     fn handle(&mut self, event: PodEvent) -> Result<()> {
         match event {
             PodEvent::Listed(pods) => {
-                let uids: BTreeSet<&str> = pods.iter().map(|pod| text_at(pod, "/metadata/uid")).collect();
+                let uids: BTreeSet<&str> = pods
+                    .iter()
+                    .map(|pod| text_at(pod, "/metadata/uid"))
+                    .collect();
                 self.pods.retain(|uid, _| uids.contains(uid.as_str()));
                 for pod in &pods {
                     self.update(pod);
                 }
                 if !self.has_listed && self.pods.is_empty() {
                     if self.options.sink.is_none() {
-                        report!("No pods found in {} namespace, waiting for them.", self.session.namespace);
+                        report!(
+                            "No pods found in {} namespace, waiting for them.",
+                            self.session.namespace
+                        );
                     }
                 } else if !self.has_listed && self.streams.is_empty() {
                     return message("no pod has this container; choose another one with -c");
@@ -306,9 +375,12 @@ impl PodSet<'_> {
                 self.pods.remove(text_at(&pod, "/metadata/uid"));
             }
         }
-        let Some(limit) = self.selection.max_streams else { return Ok(()) };
+        let Some(limit) = self.selection.max_streams else {
+            return Ok(());
+        };
         let statuses = self.pods.values().flat_map(|pod| pod.containers.values());
-        let running = statuses.filter(|status| status.borrow().as_ref().is_some_and(|it| it.is_running));
+        let running =
+            statuses.filter(|status| status.borrow().as_ref().is_some_and(|it| it.is_running));
         check_stream_limit(running.count(), limit)
     }
 
@@ -322,11 +394,21 @@ impl PodSet<'_> {
         let uid = text_at(pod, "/metadata/uid");
         let (mut followed, is_new) = match self.pods.remove(uid) {
             Some(followed) => (followed, false),
-            None => (FollowedPod { color: self.least_used_color(), containers: BTreeMap::new() }, true),
+            None => (
+                FollowedPod {
+                    color: self.least_used_color(),
+                    containers: BTreeMap::new(),
+                },
+                true,
+            ),
         };
         let mut names = Vec::new();
         if selection.all_containers {
-            names.extend(pod_lookup::containers(pod).into_iter().map(|(name, _)| name.to_owned()));
+            names.extend(
+                pod_lookup::containers(pod)
+                    .into_iter()
+                    .map(|(name, _)| name.to_owned()),
+            );
         } else if is_new {
             match pod_lookup::container(pod, selection.container.as_deref()) {
                 Ok(name) => names.push(name),
@@ -338,7 +420,12 @@ impl PodSet<'_> {
         for container in names {
             let initial = Instance::of(pod, &container).filter(|_| !self.has_listed);
             let key = (text_at(pod, "/metadata/name").to_owned(), container.clone());
-            let follower = match selection.last_times.get(&key).copied().filter(|_| !self.has_listed) {
+            let follower = match selection
+                .last_times
+                .get(&key)
+                .copied()
+                .filter(|_| !self.has_listed)
+            {
                 Some(time) => Follower::after(initial, time),
                 None => Follower::new(initial, selection.tail),
             };
@@ -395,15 +482,29 @@ mod tests {
     #[test]
     fn only_the_prefix_has_a_color() {
         assert_eq!(prefix("web", "main", None), "[pod/web/main] ");
-        assert_eq!(prefix("web", "main", Some(32)), "\x1b[32m[pod/web/main]\x1b[0m ");
+        assert_eq!(
+            prefix("web", "main", Some(32)),
+            "\x1b[32m[pod/web/main]\x1b[0m "
+        );
     }
 
     #[test]
     fn cron_job_includes_only_the_pods_of_its_jobs() {
-        let selection = Selection { cron_job: Some("mail".to_owned()), ..Selection::default() };
-        let jobs = [("mail-29000000", true), ("mail-eu-29000000", false), ("mail-2-29000000", false)];
+        let selection = Selection {
+            cron_job: Some("mail".to_owned()),
+            ..Selection::default()
+        };
+        let jobs = [
+            ("mail-29000000", true),
+            ("mail-eu-29000000", false),
+            ("mail-2-29000000", false),
+        ];
         for (job, expected) in jobs {
-            assert_eq!(selection.includes(&format!("{job}-x7k2p")), expected, "{job}");
+            assert_eq!(
+                selection.includes(&format!("{job}-x7k2p")),
+                expected,
+                "{job}"
+            );
         }
     }
 }

@@ -53,11 +53,16 @@ pub fn parse_time(text: &str) -> Result<Timestamp> {
 
 /// Returns the time at this duration before now, but none before 1970.
 pub(super) fn ago(duration: Duration) -> Timestamp {
-    Timestamp::now().checked_sub(duration).unwrap_or(Timestamp::MIN).max(Timestamp::UNIX_EPOCH)
+    Timestamp::now()
+        .checked_sub(duration)
+        .unwrap_or(Timestamp::MIN)
+        .max(Timestamp::UNIX_EPOCH)
 }
 
 async fn send(sink: &Sender<LogEvent>, event: LogEvent) -> Result<()> {
-    sink.send(event).await.map_err(|_| Error::Io(std::io::ErrorKind::BrokenPipe.into()))
+    sink.send(event)
+        .await
+        .map_err(|_| Error::Io(std::io::ErrorKind::BrokenPipe.into()))
 }
 
 // === impl Search ===
@@ -75,9 +80,17 @@ impl Search {
             while let Some(event) = events.recv().await {
                 match event {
                     LogEvent::Warning(warning) => report!("Warning: {warning}"),
-                    LogEvent::Line { pod, container, time, content } => {
-                        let line =
-                            if timestamps { format!("{time} {content}\n") } else { format!("{content}\n") };
+                    LogEvent::Line {
+                        pod,
+                        container,
+                        time,
+                        content,
+                    } => {
+                        let line = if timestamps {
+                            format!("{time} {content}\n")
+                        } else {
+                            format!("{content}\n")
+                        };
                         let mut out = std::io::stdout().lock();
                         out.write_all(prefix(&pod, &container).as_bytes())?;
                         out.write_all(&StreamFilter::for_stdout().finish(line.as_bytes()))?;
@@ -109,7 +122,11 @@ impl Search {
 
             let pattern = Regex::new(&self.pattern);
             let pattern = pattern.or_else(|error| message(format!("invalid pattern: {error}")))?;
-            let found = if self.pods.tail == Some(0) { Ok(Some(0)) } else { self.read(session, &sink).await };
+            let found = if self.pods.tail == Some(0) {
+                Ok(Some(0))
+            } else {
+                self.read(session, &sink).await
+            };
 
             // The followers retry the nodes that were silent.
             if self.follow && matches!(found, Ok(_) | Err(Error::Exit(_))) {
@@ -121,19 +138,30 @@ impl Search {
     }
 
     /// Sends the lines that exist, and notes in `pods` where the followers continue.
-    async fn read(&mut self, session: &CliSession, sink: &Sender<LogEvent>) -> Result<Option<usize>> {
+    async fn read(
+        &mut self,
+        session: &CliSession,
+        sink: &Sender<LogEvent>,
+    ) -> Result<Option<usize>> {
         let query = Query {
             selector: self.pods.labels.clone(),
             containers: self.containers.clone(),
             since: self.since,
             until: self.until,
             pattern: self.pattern.clone(),
-            tail: self.pods.tail.map(|lines| usize::try_from(lines).unwrap_or(usize::MAX)),
+            tail: self
+                .pods
+                .tail
+                .map(|lines| usize::try_from(lines).unwrap_or(usize::MAX)),
         };
         let path = log_search::path(&session.namespace, self.pods.pod.as_deref(), &query);
 
         // Kubernetes ignores the parameter. It finds no such pod, asks for a container, or sends a plain log.
-        let mut records = match session.client.stream(Client::new_request(Method::GET, &path)?).await {
+        let mut records = match session
+            .client
+            .stream(Client::new_request(Method::GET, &path)?)
+            .await
+        {
             Ok(response) => LineStream::new(response.into_body()),
             Err(error) if error.is_not_found() => return Ok(None),
             Err(error) if error.code() == Some(400) && self.pods.pod.is_some() => return Ok(None),
@@ -147,36 +175,69 @@ impl Search {
         while let Some(batch) = records.next_batch().await? {
             for record in batch {
                 match serde_json::from_slice(&record) {
-                    Ok(Record::Line(Line { time, pod, container, text })) if self.pods.includes(&pod) => {
+                    Ok(Record::Line(Line {
+                        time,
+                        pod,
+                        container,
+                        text,
+                    })) if self.pods.includes(&pod) => {
                         count += 1;
-                        self.pods.last_times.insert((pod.clone(), container.clone()), time);
+                        self.pods
+                            .last_times
+                            .insert((pod.clone(), container.clone()), time);
                         let time = format!("{time:.9}");
-                        send(sink, LogEvent::Line { pod, container, time, content: text }).await?;
+                        send(
+                            sink,
+                            LogEvent::Line {
+                                pod,
+                                container,
+                                time,
+                                content: text,
+                            },
+                        )
+                        .await?;
                     }
                     Ok(Record::Line(_)) => {}
-                    Ok(Record::Notice { message }) => send(sink, LogEvent::Warning(message)).await?,
+                    Ok(Record::Notice { message }) => {
+                        send(sink, LogEvent::Warning(message)).await?
+                    }
                     Ok(Record::Silent { message }) => {
                         is_complete = false;
                         send(sink, LogEvent::Warning(message)).await?;
                     }
                     Ok(Record::End) => has_end = true,
                     Err(_) if !has_records => return Ok(None),
-                    Err(error) => return message(format!("the answer is incomplete: {error}; try again")),
+                    Err(error) => {
+                        return message(format!("the answer is incomplete: {error}; try again"));
+                    }
                 }
                 has_records = true;
             }
         }
         if !has_end {
-            return if has_records { message("the answer is incomplete; try again") } else { Ok(None) };
+            return if has_records {
+                message("the answer is incomplete; try again")
+            } else {
+                Ok(None)
+            };
         }
 
         // All lines of a container that has none in the result are new.
         self.pods.tail = None;
-        if is_complete { Ok(Some(count)) } else { Err(Error::Exit(1)) }
+        if is_complete {
+            Ok(Some(count))
+        } else {
+            Err(Error::Exit(1))
+        }
     }
 
     /// Sends the matching lines that follow those of [`Search::read`].
-    async fn follow_pods(self, session: &CliSession, pattern: &Regex, sink: &Sender<LogEvent>) -> Result<()> {
+    async fn follow_pods(
+        self,
+        session: &CliSession,
+        pattern: &Regex,
+        sink: &Sender<LogEvent>,
+    ) -> Result<()> {
         let (unfiltered, mut events) = mpsc::channel(BUFFERED_LINES);
         let options = StreamOptions {
             since: None,
@@ -186,7 +247,10 @@ impl Search {
             start: Instant::now(),
             sink: Some(unfiltered),
         };
-        let selection = Selection { all_containers: true, ..self.pods };
+        let selection = Selection {
+            all_containers: true,
+            ..self.pods
+        };
         let containers = self.containers;
 
         // The end of this future drops the sender, which ends the other one.
@@ -195,7 +259,12 @@ impl Search {
             while let Some(event) = events.recv().await {
                 // A line without a time is a message of the node.
                 let is_wanted = match &event {
-                    LogEvent::Line { container, time, content, .. } => {
+                    LogEvent::Line {
+                        container,
+                        time,
+                        content,
+                        ..
+                    } => {
                         (containers.is_empty() || containers.contains(container))
                             && (time.is_empty() || pattern.is_match(content))
                     }
@@ -214,7 +283,10 @@ impl Search {
 
 #[test]
 fn times_are_absolute_or_before_now() {
-    assert_eq!(parse_time("2026-01-31T12:00:00+01:00").unwrap().to_string(), "2026-01-31T11:00:00Z");
+    assert_eq!(
+        parse_time("2026-01-31T12:00:00+01:00").unwrap().to_string(),
+        "2026-01-31T11:00:00Z"
+    );
     assert!(parse_time("2h").unwrap() < parse_time("1h").unwrap());
     assert!(parse_time("1769860800").is_err() && parse_time("yesterday").is_err());
     assert_eq!(ago(Duration::MAX), Timestamp::UNIX_EPOCH);

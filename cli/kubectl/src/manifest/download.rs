@@ -18,18 +18,25 @@ pub fn is_url(name: &str) -> bool {
 pub fn read(url: &str, max_bytes: u64) -> Result<Vec<u8>> {
     // The callers are not asynchronous, and a runtime cannot be started on the thread of another one.
     let download = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         runtime.block_on(fetch(url, max_bytes))
     };
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, download)?;
-        thread.join().unwrap_or_else(|_| message(format!("unable to read URL \"{url}\"")))
+        thread
+            .join()
+            .unwrap_or_else(|_| message(format!("unable to read URL \"{url}\"")))
     })
 }
 
 async fn fetch(url: &str, max_bytes: u64) -> Result<Vec<u8>> {
     let failed = |error: reqwest::Error| {
-        Error::Message(format!("unable to read URL \"{url}\": {}", with_causes(&error.without_url())))
+        Error::Message(format!(
+            "unable to read URL \"{url}\": {}",
+            with_causes(&error.without_url())
+        ))
     };
     let mut builder = hosthttp::builder()
         .connect_timeout(TIMEOUT)
@@ -41,7 +48,13 @@ async fn fetch(url: &str, max_bytes: u64) -> Result<Vec<u8>> {
     {
         builder = builder.no_proxy();
     }
-    let mut response = builder.build().map_err(failed)?.get(url).send().await.map_err(failed)?;
+    let mut response = builder
+        .build()
+        .map_err(failed)?
+        .get(url)
+        .send()
+        .await
+        .map_err(failed)?;
     let status = response.status();
     if status != http::StatusCode::OK {
         return message(format!(
@@ -72,8 +85,13 @@ mod tests {
         std::thread::spawn(move || {
             for response in responses {
                 let (mut stream, _) = listener.accept().unwrap();
-                BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
-                stream.write_all(format!("HTTP/1.0 {response}").as_bytes()).unwrap();
+                BufReader::new(&stream)
+                    .lines()
+                    .map_while(Result::ok)
+                    .find(String::is_empty);
+                stream
+                    .write_all(format!("HTTP/1.0 {response}").as_bytes())
+                    .unwrap();
             }
         });
         read(&url, 8)
@@ -81,9 +99,17 @@ mod tests {
 
     #[test]
     fn redirects_are_followed_and_incomplete_content_is_rejected() {
-        assert_eq!(download(&["302 Found\r\nLocation: /b\r\n\r\n", "200 OK\r\n\r\na: 1"]).unwrap(), b"a: 1");
-        let error = download(&["404 Not Found\r\n\r\na: 1"]).unwrap_err().to_string();
-        assert!(error.ends_with("server reported 404 Not Found, status code=404"), "{error}");
+        assert_eq!(
+            download(&["302 Found\r\nLocation: /b\r\n\r\n", "200 OK\r\n\r\na: 1"]).unwrap(),
+            b"a: 1"
+        );
+        let error = download(&["404 Not Found\r\n\r\na: 1"])
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.ends_with("server reported 404 Not Found, status code=404"),
+            "{error}"
+        );
         download(&["200 OK\r\nContent-Length: 6\r\n\r\na: 1"]).expect_err("truncated");
         download(&["200 OK\r\n\r\na: 123456789"]).expect_err("too large");
     }

@@ -15,7 +15,12 @@ pub struct FilterArgs {
     )]
     accept_hosts: Vec<Regex>,
     /// Regular expressions for the paths to accept
-    #[arg(long, value_name = "REGEX", value_delimiter = ',', default_value = "^.*")]
+    #[arg(
+        long,
+        value_name = "REGEX",
+        value_delimiter = ',',
+        default_value = "^.*"
+    )]
     accept_paths: Vec<Regex>,
     /// Regular expressions for the paths to reject, even if --accept-paths matches
     #[arg(
@@ -26,7 +31,12 @@ pub struct FilterArgs {
     )]
     reject_paths: Vec<Regex>,
     /// Regular expressions for the HTTP methods to reject, such as POST,PUT,PATCH
-    #[arg(long, value_name = "REGEX", value_delimiter = ',', default_value = "^$")]
+    #[arg(
+        long,
+        value_name = "REGEX",
+        value_delimiter = ',',
+        default_value = "^$"
+    )]
     reject_methods: Vec<Regex>,
     /// Accept all requests. On a port, every web page that you open can then use your credentials
     #[arg(long)]
@@ -41,9 +51,15 @@ impl FilterArgs {
         if self.disable_filter {
             return true;
         }
-        let Some(path) = canonical_path(path) else { return false };
-        let host = host.rsplit_once(':').filter(|_| !host.ends_with(']')).map_or(host, |(name, _)| name);
-        let matches = |patterns: &[Regex], text: &str| patterns.iter().any(|pattern| pattern.is_match(text));
+        let Some(path) = canonical_path(path) else {
+            return false;
+        };
+        let host = host
+            .rsplit_once(':')
+            .filter(|_| !host.ends_with(']'))
+            .map_or(host, |(name, _)| name);
+        let matches =
+            |patterns: &[Regex], text: &str| patterns.iter().any(|pattern| pattern.is_match(text));
         matches(&self.accept_hosts, host)
             && matches(&self.accept_paths, &path)
             && !matches(&self.reject_paths, &path)
@@ -53,21 +69,31 @@ impl FilterArgs {
     /// Whether a web page with this Origin header may send a request. Browsers let every page send a POST to a local
     /// port, and read from a WebSocket, such as a watch of Secrets (RFC 6455, section 10.2).
     pub fn accepts_origin(&self, origin: &[u8]) -> bool {
-        let uri = http::Uri::try_from(origin).ok().filter(|uri| uri.scheme().is_some());
+        let uri = http::Uri::try_from(origin)
+            .ok()
+            .filter(|uri| uri.scheme().is_some());
         let host = uri.as_ref().and_then(http::Uri::host);
         self.disable_filter
-            || host.is_some_and(|host| self.accept_hosts.iter().any(|pattern| pattern.is_match(host)))
+            || host.is_some_and(|host| {
+                self.accept_hosts
+                    .iter()
+                    .any(|pattern| pattern.is_match(host))
+            })
     }
 }
 
 /// Decodes a path. Returns `None` if a server could resolve it to another one than the patterns see.
 pub fn canonical_path(path: &str) -> Option<String> {
-    let segments: Vec<String> =
-        path.split('/').map(api::url_encoding::decode_segment).collect::<Option<_>>()?;
+    let segments: Vec<String> = path
+        .split('/')
+        .map(api::url_encoding::decode_segment)
+        .collect::<Option<_>>()?;
     let path = segments.join("/");
     let is_ambiguous = path.contains("//")
         || path.contains(char::is_control)
-        || path.split('/').any(|segment| segment == "." || segment == "..");
+        || path
+            .split('/')
+            .any(|segment| segment == "." || segment == "..");
     (!is_ambiguous).then_some(path)
 }
 
@@ -79,12 +105,22 @@ mod tests {
     fn check(flags: &str, request: &str, expected: bool) {
         let words: Vec<&str> = request.split(' ').collect();
         let filter: FilterArgs = crate::test_arguments::parse(flags);
-        assert_eq!(filter.accepts(words[0], words[1], words[2]), expected, "{request}");
+        assert_eq!(
+            filter.accepts(words[0], words[1], words[2]),
+            expected,
+            "{request}"
+        );
     }
 
     #[test]
     fn only_local_hosts_are_accepted_by_default() {
-        for host in ["localhost", "localhost:8001", "127.0.0.1:1", "[::1]", "[::1]:8001"] {
+        for host in [
+            "localhost",
+            "localhost:8001",
+            "127.0.0.1:1",
+            "[::1]",
+            "[::1]:8001",
+        ] {
             check("", &format!("GET {host} /api/"), true);
         }
         for host in ["", "localhost.example.com", "example.com:8001"] {
@@ -105,7 +141,11 @@ mod tests {
             ("--disable-filter", "null", true),
         ] {
             let filter: FilterArgs = crate::test_arguments::parse(flags);
-            assert_eq!(filter.accepts_origin(origin.as_bytes()), expected, "{origin}");
+            assert_eq!(
+                filter.accepts_origin(origin.as_bytes()),
+                expected,
+                "{origin}"
+            );
         }
     }
 
@@ -120,9 +160,17 @@ mod tests {
             check("", &format!("POST localhost {path}"), false);
             check("--disable-filter", &format!("POST other {path}"), true);
         }
-        check("--accept-paths=^/version", "GET localhost /version/%2e%2e/api", false);
+        check(
+            "--accept-paths=^/version",
+            "GET localhost /version/%2e%2e/api",
+            false,
+        );
         check("--accept-paths=^/version", "GET localhost /api", false);
-        check("--reject-paths=secrets", "GET localhost /api/v1/secrets", false);
+        check(
+            "--reject-paths=secrets",
+            "GET localhost /api/v1/secrets",
+            false,
+        );
         check("--reject-methods=POST,PUT", "PUT localhost /api", false);
     }
 }

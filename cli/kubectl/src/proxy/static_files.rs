@@ -21,7 +21,9 @@ pub async fn get(root: &Path, path: &str) -> Option<Response<ResponseBody>> {
     }
     // Error ignored: a file that cannot be opened is not found.
     let chunks = ReaderStream::new(tokio::fs::File::open(&path).await.ok()?);
-    let frames = chunks.map_ok(Frame::data).map_err(Box::<dyn std::error::Error + Send + Sync>::from);
+    let frames = chunks
+        .map_ok(Frame::data)
+        .map_err(Box::<dyn std::error::Error + Send + Sync>::from);
     let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
     let content_type = match path.extension().and_then(|extension| extension.to_str()) {
         Some("html" | "htm") => "text/html; charset=utf-8",
@@ -33,6 +35,8 @@ pub async fn get(root: &Path, path: &str) -> Option<Response<ResponseBody>> {
         // Browsers recognize other types by their content.
         _ => return Some(response),
     };
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     Some(response)
 }

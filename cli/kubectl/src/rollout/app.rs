@@ -38,15 +38,18 @@ pub(super) fn is_app(object: &Value) -> bool {
 }
 
 fn decode(object: &Value) -> Result<(App, AppStatus)> {
-    let mut app =
-        App::deserialize(object).or_else(|error| message(format!("cannot decode the App: {error}")))?;
+    let mut app = App::deserialize(object)
+        .or_else(|error| message(format!("cannot decode the App: {error}")))?;
     let status = app.status.take().unwrap_or_default();
     Ok((app, status))
 }
 
 /// Returns the last revision, if it is that of the current `spec`.
 fn current<'a>(app: &App, status: &'a AppStatus) -> Option<&'a Revision> {
-    status.revisions.last().filter(|_| status.observed_generation >= app.metadata.generation.unwrap_or(0))
+    status
+        .revisions
+        .last()
+        .filter(|_| status.observed_generation >= app.metadata.generation.unwrap_or(0))
 }
 
 /// Returns a message about the last revision, and whether it is rolled out. Fails if it has failed, also after a
@@ -55,7 +58,9 @@ pub(super) fn progress(object: &Value, revision: i64) -> Result<(String, bool)> 
     let (app, status) = decode(object)?;
     let name = app.name();
     let waiting = |what: String| Ok((format!("Waiting for app {name:?} {what}..."), false));
-    let Some(last) = current(&app, &status) else { return waiting("spec update to be observed".to_owned()) };
+    let Some(last) = current(&app, &status) else {
+        return waiting("spec update to be observed".to_owned());
+    };
     let number = last.number;
     if revision > 0 && revision != number {
         return message(format!(
@@ -70,7 +75,11 @@ pub(super) fn progress(object: &Value, revision: i64) -> Result<(String, bool)> 
     }
     let ready = condition::find(&status.conditions, READY);
     if last.phase == Phase::Succeeded && ready.is_some_and(|ready| ready.status == "True") {
-        let warning = last.message.as_ref().map(|text| format!(", but {text}")).unwrap_or_default();
+        let warning = last
+            .message
+            .as_ref()
+            .map(|text| format!(", but {text}"))
+            .unwrap_or_default();
         let text = format!("app {name:?} successfully rolled out revision {number}{warning}");
         return Ok((text, true));
     }
@@ -78,12 +87,26 @@ pub(super) fn progress(object: &Value, revision: i64) -> Result<(String, bool)> 
         .workloads
         .iter()
         .filter(|it| matches!(it.state, WorkloadState::Progressing | WorkloadState::Failed));
-    let mut details: Vec<_> = unready.map(|it| format!("{}/{}: {}", it.kind, it.name, it.message)).collect();
+    let mut details: Vec<_> = unready
+        .map(|it| format!("{}/{}: {}", it.kind, it.name, it.message))
+        .collect();
     if details.is_empty() {
-        details.extend(ready.map(|ready| ready.message.clone()).filter(|text| !text.is_empty()));
+        details.extend(
+            ready
+                .map(|ready| ready.message.clone())
+                .filter(|text| !text.is_empty()),
+        );
     }
-    let goal = if last.phase == Phase::Succeeded { "to be ready again" } else { "rollout to finish" };
-    waiting(if details.is_empty() { goal.to_owned() } else { format!("{goal}: {}", details.join("; ")) })
+    let goal = if last.phase == Phase::Succeeded {
+        "to be ready again"
+    } else {
+        "rollout to finish"
+    };
+    waiting(if details.is_empty() {
+        goal.to_owned()
+    } else {
+        format!("{goal}: {}", details.join("; "))
+    })
 }
 
 /// Prints the list of revisions, or the objects and images of one revision.
@@ -96,17 +119,35 @@ pub(super) async fn show(
     let (app, status) = decode(&found.value)?;
     let name = format!("{}/{}", found.api.qualified_kind(), app.name());
     if number <= 0 && output.is_table() {
-        print_line(&format!("{name}\n{}", table(&status, Timestamp::now()).trim_end()))?;
-        let failed = status.revisions.last().filter(|last| last.phase.has_failed());
+        print_line(&format!(
+            "{name}\n{}",
+            table(&status, Timestamp::now()).trim_end()
+        ))?;
+        let failed = status
+            .revisions
+            .last()
+            .filter(|last| last.phase.has_failed());
         return print_failure(session, found, failed.map(|last| last.number)).await;
     }
-    let selected = if number > 0 { vec![kept(&status, number)?] } else { status.revisions.iter().collect() };
+    let selected = if number > 0 {
+        vec![kept(&status, number)?]
+    } else {
+        status.revisions.iter().collect()
+    };
     let stored = read(session, &app, &selected).await?;
     for revision in selected {
         let (spec, object) = content(&stored, revision)?;
         if output.is_table() {
-            print_line(&format!("{name} with revision #{number}\n{}", details(revision, &spec).trim_end()))?;
-            print_failure(session, found, revision.phase.has_failed().then_some(number)).await?;
+            print_line(&format!(
+                "{name} with revision #{number}\n{}",
+                details(revision, &spec).trim_end()
+            ))?;
+            print_failure(
+                session,
+                found,
+                revision.phase.has_failed().then_some(number),
+            )
+            .await?;
         } else {
             output.print(object.clone())?;
         }
@@ -118,26 +159,72 @@ fn table(status: &AppStatus, now: Timestamp) -> String {
     let mut text = String::from("REVISION\tPHASE\tAGE\tAUTHOR\tCOMMIT\tCHANGE-CAUSE\tMESSAGE\n");
     for revision in &status.revisions {
         let Revision { number, phase, .. } = revision;
-        let mark = if *number == status.target_revision { " (current)" } else { "" };
-        let age =
-            revision.started_at.as_ref().map(|time| api::time::human_duration(now.duration_since(time.0)));
+        let mark = if *number == status.target_revision {
+            " (current)"
+        } else {
+            ""
+        };
+        let age = revision
+            .started_at
+            .as_ref()
+            .map(|time| api::time::human_duration(now.duration_since(time.0)));
         let commit = revision.commit.as_ref().map(ToString::to_string);
-        let cells = [age, revision.author.clone(), commit, revision.change_cause.clone(), outcome(revision)];
-        text.push_str(&format!("{number}{mark}\t{phase:?}\t{}\n", cells.map(cell).join("\t")));
+        let cells = [
+            age,
+            revision.author.clone(),
+            commit,
+            revision.change_cause.clone(),
+            outcome(revision),
+        ];
+        text.push_str(&format!(
+            "{number}{mark}\t{phase:?}\t{}\n",
+            cells.map(cell).join("\t")
+        ));
     }
-    tabwriter::align(&text, TabwriterOptions { minimum: 0, padding: 2 })
+    tabwriter::align(
+        &text,
+        TabwriterOptions {
+            minimum: 0,
+            padding: 2,
+        },
+    )
 }
 
 fn details(revision: &Revision, spec: &AppSpec) -> String {
-    let commit = revision.commit.as_ref().map(|commit| format!("{commit} {}", commit.subject));
-    let [author, commit, cause, outcome] =
-        [revision.author.clone(), commit, revision.change_cause.clone(), outcome(revision)].map(cell);
-    let mut text = format!("Phase:         {:?}\nAuthor:        {author}\n", revision.phase);
-    text.push_str(&format!("Commit:        {commit}\nChange-Cause:  {cause}\nMessage:       {outcome}\n"));
+    let commit = revision
+        .commit
+        .as_ref()
+        .map(|commit| format!("{commit} {}", commit.subject));
+    let [author, commit, cause, outcome] = [
+        revision.author.clone(),
+        commit,
+        revision.change_cause.clone(),
+        outcome(revision),
+    ]
+    .map(cell);
+    let mut text = format!(
+        "Phase:         {:?}\nAuthor:        {author}\n",
+        revision.phase
+    );
+    text.push_str(&format!(
+        "Commit:        {commit}\nChange-Cause:  {cause}\nMessage:       {outcome}\n"
+    ));
     let lists: [(&str, Vec<String>); 4] = [
         ("Builds", revision.builds.clone()),
-        ("Objects", spec.objects.iter().map(|object| ObjectId::of(object).to_string()).collect()),
-        ("Images", spec.images.iter().map(|(written, pinned)| format!("{written}: {pinned}")).collect()),
+        (
+            "Objects",
+            spec.objects
+                .iter()
+                .map(|object| ObjectId::of(object).to_string())
+                .collect(),
+        ),
+        (
+            "Images",
+            spec.images
+                .iter()
+                .map(|(written, pinned)| format!("{written}: {pinned}"))
+                .collect(),
+        ),
         ("Secrets", spec.secrets.clone()),
     ];
     for (title, lines) in lists.iter().filter(|(_, lines)| !lines.is_empty()) {
@@ -155,13 +242,21 @@ fn outcome(revision: &Revision) -> Option<String> {
 
 /// Returns a text on one line.
 fn cell(text: Option<String>) -> String {
-    text.map_or_else(|| "<none>".to_owned(), |text| text.replace(char::is_control, " "))
+    text.map_or_else(
+        || "<none>".to_owned(),
+        |text| text.replace(char::is_control, " "),
+    )
 }
 
 fn kept(status: &AppStatus, number: i64) -> Result<&Revision> {
-    status
-        .revision(number)
-        .map_or_else(|| message(format!("unable to find specified revision {number} in history")), Ok)
+    status.revision(number).map_or_else(
+        || {
+            message(format!(
+                "unable to find specified revision {number} in history"
+            ))
+        },
+        Ok,
+    )
 }
 
 /// Reads the ControllerRevisions that exist of these revisions.
@@ -169,7 +264,10 @@ async fn read(session: &CliSession, app: &App, revisions: &[&Revision]) -> Resul
     let mut stored = Stored::new();
     for revision in revisions {
         let key = ObjectKey::new(app.namespace(), revision.name.as_str());
-        let target = ObjectRef { resource: RestMapping::of::<ControllerRevision>(), key };
+        let target = ObjectRef {
+            resource: RestMapping::of::<ControllerRevision>(),
+            key,
+        };
         let object = client::unless_missing(session.client.get_object(&target).await)?;
         stored.extend(object.map(|object| (revision.number, object)));
     }
@@ -179,7 +277,10 @@ async fn read(session: &CliSession, app: &App, revisions: &[&Revision]) -> Resul
 /// Returns the spec of a revision, and its ControllerRevision.
 fn content<'a>(stored: &'a Stored, revision: &Revision) -> Result<(AppSpec, &'a Value)> {
     let Revision { number, name, .. } = revision;
-    match stored.get(number).and_then(|object| Some((revision.verified_spec(&object["data"])?, object))) {
+    match stored
+        .get(number)
+        .and_then(|object| Some((revision.verified_spec(&object["data"])?, object)))
+    {
         Some(content) => Ok(content),
         None => message(format!(
             "the content of revision {number} is lost, because the ControllerRevision {name} was deleted or changed; choose another revision"
@@ -208,13 +309,26 @@ pub(super) async fn review(
     may_ask: bool,
 ) -> Result<()> {
     let (app, status) = decode(&found.value)?;
-    let app = App { status: Some(status), ..app };
+    let app = App {
+        status: Some(status),
+        ..app
+    };
     let (patched, _) = decode(&found.patch(session, patch, DryRun::Client).await?)?;
-    let current = current::current(&session.client, app.namespace(), Some(&app), &patched.spec, &[]).await?;
+    let current = current::current(
+        &session.client,
+        app.namespace(),
+        Some(&app),
+        &patched.spec,
+        &[],
+    )
+    .await?;
     let change = Change::Revision(patched.spec);
     let mut plan = compose_core::plan(app.namespace(), app.name(), Some(&app), &current, &change);
     plan.cluster = Some(session.cluster());
-    plan.header().iter().chain(&plan.lines()).for_each(|line| crate::report!("{line}"));
+    plan.header()
+        .iter()
+        .chain(&plan.lines())
+        .for_each(|line| crate::report!("{line}"));
     if !may_ask || plan.data_loss.is_empty() {
         return Ok(());
     }
@@ -225,7 +339,9 @@ pub(super) async fn review(
     let now = session.client.get_object(&found.target).await?;
     let is_changed = |part: &str| now.pointer(part) != found.value.pointer(part);
     if is_changed("/metadata/generation") || is_changed("/status/targetRevision") {
-        return message("the App has changed in the meantime; nothing was changed, run the command again");
+        return message(
+            "the App has changed in the meantime; nothing was changed, run the command again",
+        );
     }
     Ok(())
 }
@@ -238,14 +354,32 @@ fn plan_rollback(
     stop_jobs: bool,
 ) -> Result<(i64, Option<Value>)> {
     // With --stop-jobs, a rollback that waits is repeated, instead of going back further.
-    let is_waiting = App { status: Some(status.clone()), ..app.clone() }.may_wait_for_jobs();
+    let is_waiting = App {
+        status: Some(status.clone()),
+        ..app.clone()
+    }
+    .may_wait_for_jobs();
     let ends_wait = stop_jobs && is_waiting;
-    let to_revision = app.spec.rollback_to.filter(|_| ends_wait && to_revision == 0).unwrap_or(to_revision);
+    let to_revision = app
+        .spec
+        .rollback_to
+        .filter(|_| ends_wait && to_revision == 0)
+        .unwrap_or(to_revision);
 
     // Stops and restarts are revisions, but no releases: a rollback neither returns to them nor undoes them.
     let is_same = |spec: &AppSpec| {
-        let AppSpec { rollback_to, retry, stop_jobs, .. } = app.spec;
-        let mut spec = AppSpec { rollback_to, retry, stop_jobs, ..spec.clone() };
+        let AppSpec {
+            rollback_to,
+            retry,
+            stop_jobs,
+            ..
+        } = app.spec;
+        let mut spec = AppSpec {
+            rollback_to,
+            retry,
+            stop_jobs,
+            ..spec.clone()
+        };
         spec.keep_stops_and_restarts(&app.spec);
         spec == app.spec
     };
@@ -269,8 +403,14 @@ fn plan_rollback(
     spec.rollback_to = Some(number);
     let cause = format!("rollback to revision {number}");
     let (path, annotation) = match app.metadata.annotations {
-        Some(_) => (format!("/metadata/annotations/{}", CHANGE_CAUSE.replace('/', "~1")), json!(cause)),
-        None => ("/metadata/annotations".to_owned(), json!({CHANGE_CAUSE: cause})),
+        Some(_) => (
+            format!("/metadata/annotations/{}", CHANGE_CAUSE.replace('/', "~1")),
+            json!(cause),
+        ),
+        None => (
+            "/metadata/annotations".to_owned(),
+            json!({CHANGE_CAUSE: cause}),
+        ),
     };
     // The resource version is no precondition, because the status changes all the time during a rollout.
     let patch = json!([
@@ -290,7 +430,8 @@ fn previous(
     is_same: impl Fn(&AppSpec) -> bool,
 ) -> Result<(i64, AppSpec)> {
     let before = current(app, status).map_or(i64::MAX, |last| last.number);
-    for revision in std::iter::successors(status.fallback(before), |it| status.fallback(it.number)) {
+    for revision in std::iter::successors(status.fallback(before), |it| status.fallback(it.number))
+    {
         let (spec, _) = content(stored, revision)?;
         if !is_same(&spec) {
             return Ok((revision.number, spec));

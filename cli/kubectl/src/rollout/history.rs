@@ -52,7 +52,10 @@ pub struct Rollback {
 impl Revision {
     /// Returns the pod template.
     pub fn template(&self) -> Value {
-        let template = self.object.pointer("/data/spec/template").or(self.object.pointer("/spec/template"));
+        let template = self
+            .object
+            .pointer("/data/spec/template")
+            .or(self.object.pointer("/spec/template"));
         template.cloned().unwrap_or_default()
     }
 
@@ -63,8 +66,9 @@ impl Revision {
 
     /// Returns whether the controller of automatic rollbacks has recorded that it has failed.
     pub fn has_failed(&self) -> bool {
-        let record =
-            self.object["metadata"]["annotations"][RECORD].as_str().map(serde_json::from_str::<Record>);
+        let record = self.object["metadata"]["annotations"][RECORD]
+            .as_str()
+            .map(serde_json::from_str::<Record>);
         matches!(record, Some(Ok(Record { state: State::Failed(failure), .. })) if failure.revision == self.number)
     }
 }
@@ -90,7 +94,9 @@ pub async fn show(
         return print_failure(session, found, selected.has_failed().then_some(revision)).await;
     }
     if !output.is_table() {
-        return revisions.into_iter().try_for_each(|revision| output.print(revision.object));
+        return revisions
+            .into_iter()
+            .try_for_each(|revision| output.print(revision.object));
     }
     let mut text = String::from("REVISION\tCHANGE-CAUSE\n");
     for revision in &revisions {
@@ -100,11 +106,21 @@ pub async fn show(
         };
         text.push_str(&format!("{}\t{cause}\n", revision.number));
     }
-    let text = tabwriter::align(&text, tabwriter::TabwriterOptions { minimum: 0, padding: 2 });
+    let text = tabwriter::align(
+        &text,
+        tabwriter::TabwriterOptions {
+            minimum: 0,
+            padding: 2,
+        },
+    );
     print_line(&format!("{name} \n{text}"))?;
 
     // A rollback is a revision too, so the one that has failed can be the last but one.
-    let failed = revisions.iter().rev().take(2).find(|revision| revision.has_failed());
+    let failed = revisions
+        .iter()
+        .rev()
+        .take(2)
+        .find(|revision| revision.has_failed());
     print_failure(session, found, failed.map(|revision| revision.number)).await
 }
 
@@ -117,15 +133,27 @@ pub async fn undo(
     consent: ConsentArgs,
     output: &ObjectPrinter,
 ) -> Result<()> {
-    let Rollback { revision, patch } = plan_rollback(session, found, to_revision, consent.stop_jobs).await?;
+    let Rollback { revision, patch } =
+        plan_rollback(session, found, to_revision, consent.stop_jobs).await?;
     let Some((kind, body)) = patch else {
-        let part = if app::is_app(&found.value) { "spec" } else { "template" };
-        let result = format!("skipped rollback (current {part} already matches revision {revision})");
+        let part = if app::is_app(&found.value) {
+            "spec"
+        } else {
+            "template"
+        };
+        let result =
+            format!("skipped rollback (current {part} already matches revision {revision})");
         return output.print_result(found.value.clone(), &result);
     };
     let patch = dry_run.patch(kind, body);
     if app::is_app(&found.value) {
-        app::review(session, found, &patch, dry_run == DryRun::None && !consent.yes).await?;
+        app::review(
+            session,
+            found,
+            &patch,
+            dry_run == DryRun::None && !consent.yes,
+        )
+        .await?;
     }
     let object = found.patch(session, &patch, dry_run).await?;
     output.print_result(object, &format!("rolled back{}", dry_run.suffix()))
@@ -168,9 +196,16 @@ async fn plan_rollback(
             ));
         }
         0 => revisions.swap_remove(revisions.len() - 2),
-        number => match revisions.iter().position(|revision| revision.number == number) {
+        number => match revisions
+            .iter()
+            .position(|revision| revision.number == number)
+        {
             Some(index) => revisions.swap_remove(index),
-            None => return message(format!("unable to find specified revision {number} in history")),
+            None => {
+                return message(format!(
+                    "unable to find specified revision {number} in history"
+                ));
+            }
         },
     };
     let patch = match (&*found.api.resource.kind, target.object.get("data")) {
@@ -182,7 +217,10 @@ async fn plan_rollback(
         }
         (_, None) => return message(format!("revision {} has no data", target.number)),
     };
-    Ok(Rollback { revision: target.number, patch })
+    Ok(Rollback {
+        revision: target.number,
+        patch,
+    })
 }
 
 /// Whether the workload already has the template of the revision.
@@ -195,13 +233,20 @@ fn is_current_template(workload: &Value, data: &Value) -> bool {
 /// Returns the patch that gives a Deployment the template and annotations of a ReplicaSet, or `None` if it already has
 /// that template.
 fn deployment_patch(deployment: &Value, replica_set: &Value) -> Option<Value> {
-    let mut template = replica_set.pointer("/spec/template").cloned().unwrap_or_default();
+    let mut template = replica_set
+        .pointer("/spec/template")
+        .cloned()
+        .unwrap_or_default();
     remove_fields(&mut template, "/metadata/labels", &[POD_TEMPLATE_HASH]);
     if deployment.pointer("/spec/template") == Some(&template) {
         return None;
     }
     let annotations_of = |object: &Value| {
-        object.pointer("/metadata/annotations").and_then(Value::as_object).cloned().unwrap_or_default()
+        object
+            .pointer("/metadata/annotations")
+            .and_then(Value::as_object)
+            .cloned()
+            .unwrap_or_default()
     };
     let mut annotations = annotations_of(replica_set);
     annotations.retain(|name, _| !SKIPPED_ANNOTATIONS.contains(&&**name));
@@ -227,21 +272,40 @@ pub fn revisions<'a>(
 async fn list_revisions(session: &CliSession, found: &ResourceInfo) -> Result<Vec<Revision>> {
     let kind = match &*found.api.resource.kind {
         "Deployment" => RestMapping::new("apps", "v1", "ReplicaSet", "replicasets", true),
-        "DaemonSet" | "StatefulSet" => {
-            RestMapping::new("apps", "v1", "ControllerRevision", "controllerrevisions", true)
+        "DaemonSet" | "StatefulSet" => RestMapping::new(
+            "apps",
+            "v1",
+            "ControllerRevision",
+            "controllerrevisions",
+            true,
+        ),
+        other => {
+            return message(format!(
+                "no history viewer has been implemented for \"{other}\""
+            ));
         }
-        other => return message(format!("no history viewer has been implemented for \"{other}\"")),
     };
     let selector = selector_of(&found.value);
     let mut revisions = Vec::new();
-    let params = ListParams { label_selector: selector, ..ListParams::all() };
-    visit_list(session, &kind, found.target.key.namespace_opt(), params, |object| {
-        if owned_by(&object, &found.value) {
-            let number =
-                object.get("revision").and_then(Value::as_i64).unwrap_or_else(|| revision_of(&object));
-            revisions.push(Revision { number, object });
-        }
-    })
+    let params = ListParams {
+        label_selector: selector,
+        ..ListParams::all()
+    };
+    visit_list(
+        session,
+        &kind,
+        found.target.key.namespace_opt(),
+        params,
+        |object| {
+            if owned_by(&object, &found.value) {
+                let number = object
+                    .get("revision")
+                    .and_then(Value::as_i64)
+                    .unwrap_or_else(|| revision_of(&object));
+                revisions.push(Revision { number, object });
+            }
+        },
+    )
     .await?;
     revisions.retain(|revision| revision.number > 0);
     revisions.sort_by_key(|revision| revision.number);

@@ -22,7 +22,9 @@ pub struct Progress {
 pub fn of(kind: &str, object: &Value, revision: i64) -> Result<Progress> {
     match kind {
         "Deployment" => deployment(object, revision),
-        "DaemonSet" | "StatefulSet" if text_at(object, "/spec/updateStrategy/type") == "OnDelete" => {
+        "DaemonSet" | "StatefulSet"
+            if text_at(object, "/spec/updateStrategy/type") == "OnDelete" =>
+        {
             message("rollout status is only available for RollingUpdate strategy type")
         }
         "DaemonSet" => daemon_set(object),
@@ -58,10 +60,17 @@ fn deployment(object: &Value, revision: i64) -> Result<Progress> {
         return waiting("Waiting for deployment spec update to be observed...".to_owned());
     }
     let progressing = api::component::json::condition(object, "Progressing");
-    if progressing.is_some_and(|condition| text_at(condition, "/reason") == "ProgressDeadlineExceeded") {
-        return message(format!("deployment \"{name}\" exceeded its progress deadline"));
+    if progressing
+        .is_some_and(|condition| text_at(condition, "/reason") == "ProgressDeadlineExceeded")
+    {
+        return message(format!(
+            "deployment \"{name}\" exceeded its progress deadline"
+        ));
     }
-    let desired = object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1);
+    let desired = object
+        .pointer("/spec/replicas")
+        .and_then(Value::as_i64)
+        .unwrap_or(1);
     let updated = number_at(object, "/status/updatedReplicas");
     let total = number_at(object, "/status/replicas");
     let available = number_at(object, "/status/availableReplicas");
@@ -94,12 +103,23 @@ fn observed_rollout(object: &Value, name: &str) -> Result<Progress> {
     }
     let generation = number_at(object, "/metadata/generation").to_string();
     let is_current = annotations[auto_rollback::OBSERVED_GENERATION].as_str() == Some(&generation);
-    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    let mut conditions = object["status"]["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten();
     let condition = conditions.find(|it| is_current && it["type"] == auto_rollback::CONDITION);
-    match condition.map(|it| (text_at(it, "/status"), text_at(it, "/reason"), text_at(it, "/message"))) {
-        None | Some((_, auto_rollback::PROGRESSING | auto_rollback::OBSERVING, _)) => waiting(format!(
-            "Waiting for deployment \"{name}\" rollout to finish: observing it for crashes and errors..."
-        )),
+    match condition.map(|it| {
+        (
+            text_at(it, "/status"),
+            text_at(it, "/reason"),
+            text_at(it, "/message"),
+        )
+    }) {
+        None | Some((_, auto_rollback::PROGRESSING | auto_rollback::OBSERVING, _)) => {
+            waiting(format!(
+                "Waiting for deployment \"{name}\" rollout to finish: observing it for crashes and errors..."
+            ))
+        }
         Some(("False", _, text)) => message(format!("deployment \"{name}\": {text}")),
         Some(("Unknown", _, text) | (_, auto_rollback::SUCCEEDED_WITH_WARNING, text)) => {
             done(format!("{success}, but {text}"))
@@ -133,20 +153,29 @@ fn stateful_set(object: &Value) -> Result<Progress> {
     if !is_observed(object) {
         return waiting("Waiting for statefulset spec update to be observed...".to_owned());
     }
-    let desired = object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1);
+    let desired = object
+        .pointer("/spec/replicas")
+        .and_then(Value::as_i64)
+        .unwrap_or(1);
     let ready = number_at(object, "/status/readyReplicas");
     if ready < desired {
-        return waiting(format!("Waiting for {} pods to be ready...", desired - ready));
+        return waiting(format!(
+            "Waiting for {} pods to be ready...",
+            desired - ready
+        ));
     }
     let updated = number_at(object, "/status/updatedReplicas");
-    if let Some(partition) = object["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_i64() {
+    if let Some(partition) = object["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_i64()
+    {
         if updated < desired - partition {
             return waiting(format!(
                 "Waiting for partitioned roll out to finish: {updated} out of {} new pods have been updated...",
                 desired - partition
             ));
         }
-        return done(format!("partitioned roll out complete: {updated} new pods have been updated..."));
+        return done(format!(
+            "partitioned roll out complete: {updated} new pods have been updated..."
+        ));
     }
     if text_at(object, "/status/updateRevision") != text_at(object, "/status/currentRevision") {
         return waiting(format!(
@@ -168,8 +197,7 @@ mod tests {
     use super::*;
 
     fn check(kind: &str, status: Value, expected: &str) {
-        let object =
-            json!({"metadata": {"name": "web", "generation": 2}, "spec": {"replicas": 3}, "status": status});
+        let object = json!({"metadata": {"name": "web", "generation": 2}, "spec": {"replicas": 3}, "status": status});
         let text = match of(kind, &object, 0) {
             Ok(progress) if progress.done => format!("done: {}", progress.text),
             Ok(progress) => progress.text,
@@ -181,21 +209,43 @@ mod tests {
     #[test]
     fn rollback_is_no_success() {
         let progress = |generation: &str, status: &str, reason: &str| {
-            let annotations = json!({AUTO_ROLLBACK: "true", auto_rollback::OBSERVED_GENERATION: generation});
+            let annotations =
+                json!({AUTO_ROLLBACK: "true", auto_rollback::OBSERVED_GENERATION: generation});
             let condition = json!({"type": auto_rollback::CONDITION, "status": status, "reason": reason, "message": "why"});
             let object = json!({
                 "metadata": {"name": "web", "generation": 2, "annotations": annotations},
                 "spec": {"replicas": 0},
                 "status": {"observedGeneration": 2, "conditions": [condition]},
             });
-            of("Deployment", &object, 0).map(|it| it.done.then_some(it.text)).map_err(|it| it.to_string())
+            of("Deployment", &object, 0)
+                .map(|it| it.done.then_some(it.text))
+                .map_err(|it| it.to_string())
         };
         assert_eq!(progress("1", "True", "Succeeded"), Ok(None));
         assert_eq!(progress("2", "Unknown", "Observing"), Ok(None));
-        assert!(progress("2", "False", "Crashed").unwrap_err().ends_with("deployment \"web\": why"));
-        assert!(progress("2", "True", "Succeeded").unwrap().unwrap().ends_with("rolled out"));
-        assert!(progress("2", "Unknown", "Paused").unwrap().unwrap().ends_with(", but why"));
-        assert!(progress("2", "True", "SucceededWithWarning").unwrap().unwrap().ends_with(", but why"));
+        assert!(
+            progress("2", "False", "Crashed")
+                .unwrap_err()
+                .ends_with("deployment \"web\": why")
+        );
+        assert!(
+            progress("2", "True", "Succeeded")
+                .unwrap()
+                .unwrap()
+                .ends_with("rolled out")
+        );
+        assert!(
+            progress("2", "Unknown", "Paused")
+                .unwrap()
+                .unwrap()
+                .ends_with(", but why")
+        );
+        assert!(
+            progress("2", "True", "SucceededWithWarning")
+                .unwrap()
+                .unwrap()
+                .ends_with(", but why")
+        );
     }
 
     #[test]
@@ -239,6 +289,10 @@ mod tests {
             json!({"observedGeneration": 2, "desiredNumberScheduled": 3, "updatedNumberScheduled": 3, "numberAvailable": 3}),
             "done: daemon set \"web\" successfully rolled out",
         );
-        check("Pod", json!({}), "error: no status viewer has been implemented for Pod");
+        check(
+            "Pod",
+            json!({}),
+            "error: no status viewer has been implemented for Pod",
+        );
     }
 }

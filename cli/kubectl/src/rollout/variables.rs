@@ -7,7 +7,9 @@ use api_typed::object::Object as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::Client;
-use compose_core::{Changes, HashedSecret, VARIABLES_KEY, VariableError, Variables, is_kept, with_changes};
+use compose_core::{
+    Changes, HashedSecret, VARIABLES_KEY, VariableError, Variables, is_kept, with_changes,
+};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Secret;
 use serde::Serialize;
@@ -64,10 +66,16 @@ pub fn staging_name(app: &str) -> String {
 }
 
 fn decode<T: DeserializeOwned>(secret: &Secret, key: &str) -> Result<Option<T>> {
-    let Some(bytes) = secret.data.as_ref().and_then(|data| data.get(key)) else { return Ok(None) };
+    let Some(bytes) = secret.data.as_ref().and_then(|data| data.get(key)) else {
+        return Ok(None);
+    };
     // The error of the parser would quote a value.
-    serde_json::from_slice(&bytes.0)
-        .or_else(|_| message(format!("the key {key} of the Secret {} is invalid; remove it", secret.name())))
+    serde_json::from_slice(&bytes.0).or_else(|_| {
+        message(format!(
+            "the key {key} of the Secret {} is invalid; remove it",
+            secret.name()
+        ))
+    })
 }
 
 // === impl Stored ===
@@ -77,15 +85,35 @@ impl Stored {
     ///
     /// # Errors
     /// If a Secret cannot be read or decoded.
-    pub async fn read(client: &Client, namespace: &str, name: &str, app: Option<&App>) -> Result<Self> {
+    pub async fn read(
+        client: &Client,
+        namespace: &str,
+        name: &str,
+        app: Option<&App>,
+    ) -> Result<Self> {
         let mut stored = Self::default();
-        if let Some(secret) = client.get_opt::<Secret>(Some(namespace), &staging_name(name)).await? {
+        if let Some(secret) = client
+            .get_opt::<Secret>(Some(namespace), &staging_name(name))
+            .await?
+        {
             stored.has_staging = true;
-            stored.set.extend(decode::<BTreeMap<String, String>>(&secret, LAST)?.into_iter().flatten());
-            stored.generated.extend(decode::<BTreeMap<_, _>>(&secret, GENERATED)?.into_iter().flatten());
+            stored.set.extend(
+                decode::<BTreeMap<String, String>>(&secret, LAST)?
+                    .into_iter()
+                    .flatten(),
+            );
+            stored.generated.extend(
+                decode::<BTreeMap<_, _>>(&secret, GENERATED)?
+                    .into_iter()
+                    .flatten(),
+            );
             for key in secret.data.iter().flat_map(BTreeMap::keys) {
-                let Some(variable) = key.strip_prefix(STAGED) else { continue };
-                stored.staged.insert(variable.to_owned(), decode(&secret, key)?);
+                let Some(variable) = key.strip_prefix(STAGED) else {
+                    continue;
+                };
+                stored
+                    .staged
+                    .insert(variable.to_owned(), decode(&secret, key)?);
             }
         }
 
@@ -108,9 +136,11 @@ impl Stored {
                 .values
                 .iter()
                 .filter(|(name, _)| is_kept(name) && !running.set.contains_key(*name));
-            stored
-                .generated
-                .extend(local.chain(&running.generated).map(|(name, value)| (name.clone(), value.clone())));
+            stored.generated.extend(
+                local
+                    .chain(&running.generated)
+                    .map(|(name, value)| (name.clone(), value.clone())),
+            );
         }
         Ok(stored)
     }
@@ -123,13 +153,26 @@ impl Stored {
         }
         for (name, value) in &self.set {
             let is_used = self.running.as_ref().is_none_or(|it| it.uses(name));
-            all.insert(name, (if is_used { "set" } else { "unused" }, value.clone()));
+            all.insert(
+                name,
+                (if is_used { "set" } else { "unused" }, value.clone()),
+            );
         }
         for (name, value) in &self.staged {
-            let state = if value.is_some() { "staged" } else { "removal staged" };
+            let state = if value.is_some() {
+                "staged"
+            } else {
+                "removal staged"
+            };
             all.insert(name, (state, value.clone().unwrap_or_default()));
         }
-        all.into_iter().map(|(name, (state, value))| Listed { name: name.clone(), state, value }).collect()
+        all.into_iter()
+            .map(|(name, (state, value))| Listed {
+                name: name.clone(),
+                state,
+                value,
+            })
+            .collect()
     }
 
     /// Returns the Secret [`staging_name`], to create or as a merge patch. `None` if it is not needed.
@@ -138,11 +181,16 @@ impl Stored {
     /// effect are removed.
     pub fn staging(&self, app: &str, changes: &Changes, are_staged: bool) -> Option<Value> {
         let encoded = |value: Value| json!(STANDARD.encode(value.to_string()));
-        let set = if are_staged { self.set.clone() } else { with_changes(&self.set, changes) };
+        let set = if are_staged {
+            self.set.clone()
+        } else {
+            with_changes(&self.set, changes)
+        };
         let mut data = Map::from_iter([(LAST.to_owned(), encoded(json!(set)))]);
         data.insert(GENERATED.to_owned(), encoded(json!(self.generated)));
         for (name, value) in &self.staged {
-            if changes.contains_key(name) || (changes.is_empty() && set.get(name) == value.as_ref()) {
+            if changes.contains_key(name) || (changes.is_empty() && set.get(name) == value.as_ref())
+            {
                 data.insert(format!("{STAGED}{name}"), Value::Null);
             }
         }
@@ -151,8 +199,10 @@ impl Stored {
         }
 
         let metadata = json!({"name": staging_name(app)});
-        let secret = json!({"apiVersion": "v1", "kind": Secret::KIND, "metadata": metadata, "data": data});
-        (self.has_staging || are_staged || !set.is_empty() || !self.generated.is_empty()).then_some(secret)
+        let secret =
+            json!({"apiVersion": "v1", "kind": Secret::KIND, "metadata": metadata, "data": data});
+        (self.has_staging || are_staged || !set.is_empty() || !self.generated.is_empty())
+            .then_some(secret)
     }
 
     /// Returns the revision that runs with these changes, and the Secrets that it adds.
@@ -167,28 +217,48 @@ impl Stored {
     ) -> Result<(AppSpec, Vec<HashedSecret>)> {
         let refusal = |error: VariableError| Error::Message(error.to_string());
         let running = running_spec(client, app).await?;
-        let key = client.get_opt::<Secret>(Some(app.namespace()), &key_name(app.name())).await?;
+        let key = client
+            .get_opt::<Secret>(Some(app.namespace()), &key_name(app.name()))
+            .await?;
         let key = key.and_then(|secret| secret.data?.remove(KEY_ENTRY));
         let (Some(variables), Some(running), Some(key)) = (&self.running, running, key) else {
             let reason = "the revision that runs has no record of how its services use variables";
             return Err(refusal(VariableError::NeedsDeployment(reason.to_owned())));
         };
 
-        let secrets = current(client, app.namespace(), None, &running, &[]).await?.secrets;
+        let secrets = current(client, app.namespace(), None, &running, &[])
+            .await?
+            .secrets;
         let now = jiff::Timestamp::now().to_string();
-        variables.revision(app, &running, &secrets, &key.0, changes, &now).map_err(refusal)
+        variables
+            .revision(app, &running, &secrets, &key.0, changes, &now)
+            .map_err(refusal)
     }
 }
 
 #[test]
 fn staged_change_stays_until_it_has_taken_effect() {
-    let staged = Changes::from([("A".into(), Some("1".into())), ("B".into(), Some("2".into()))]);
-    let stored = Stored { set: [("A".into(), "1".into())].into(), staged, ..Stored::default() };
+    let staged = Changes::from([
+        ("A".into(), Some("1".into())),
+        ("B".into(), Some("2".into())),
+    ]);
+    let stored = Stored {
+        set: [("A".into(), "1".into())].into(),
+        staged,
+        ..Stored::default()
+    };
     let states = Vec::from_iter(stored.list().iter().map(|it| it.state));
     assert_eq!(states, ["staged", "staged"]);
 
     let secret = stored.staging("shop", &Changes::new(), false).unwrap();
     let last = STANDARD.encode(r#"{"A":"1"}"#);
-    assert_eq!(secret["data"], json!({"generated": STANDARD.encode("{}"), "last": last, "staged.A": null}));
-    assert!(Stored::default().staging("shop", &Changes::new(), false).is_none());
+    assert_eq!(
+        secret["data"],
+        json!({"generated": STANDARD.encode("{}"), "last": last, "staged.A": null})
+    );
+    assert!(
+        Stored::default()
+            .staging("shop", &Changes::new(), false)
+            .is_none()
+    );
 }

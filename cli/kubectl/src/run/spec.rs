@@ -21,11 +21,27 @@ pub fn pod(arguments: &RunArgs) -> Result<Value> {
             json!(arguments.words),
         ),
         ("env", !env.is_empty(), json!(env)),
-        ("imagePullPolicy", arguments.image_pull_policy.is_some(), json!(arguments.image_pull_policy)),
-        ("ports", arguments.port.is_some(), json!([{"containerPort": arguments.port}])),
-        ("securityContext", arguments.privileged, json!({"privileged": true})),
+        (
+            "imagePullPolicy",
+            arguments.image_pull_policy.is_some(),
+            json!(arguments.image_pull_policy),
+        ),
+        (
+            "ports",
+            arguments.port.is_some(),
+            json!([{"containerPort": arguments.port}]),
+        ),
+        (
+            "securityContext",
+            arguments.privileged,
+            json!({"privileged": true}),
+        ),
         ("stdin", arguments.stdin, json!(true)),
-        ("stdinOnce", arguments.stdin && !arguments.leave_stdin_open, json!(true)),
+        (
+            "stdinOnce",
+            arguments.stdin && !arguments.leave_stdin_open,
+            json!(true),
+        ),
         ("tty", arguments.tty, json!(true)),
     ] {
         if is_set {
@@ -39,8 +55,7 @@ pub fn pod(arguments: &RunArgs) -> Result<Value> {
     if !arguments.annotations.is_empty() {
         metadata["annotations"] = pairs("annotation", &arguments.annotations)?;
     }
-    let spec =
-        json!({"containers": [container], "dnsPolicy": "ClusterFirst", "restartPolicy": arguments.restart});
+    let spec = json!({"containers": [container], "dnsPolicy": "ClusterFirst", "restartPolicy": arguments.restart});
     Ok(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}))
 }
 
@@ -70,7 +85,10 @@ mod tests {
              --labels=l=1 --annotations=n=1 --restart=Never --command -- sh -c x",
         );
         let found = pod(&arguments).unwrap();
-        assert_eq!(found["metadata"], json!({"name": "a", "labels": {"l": "1"}, "annotations": {"n": "1"}}));
+        assert_eq!(
+            found["metadata"],
+            json!({"name": "a", "labels": {"l": "1"}, "annotations": {"n": "1"}})
+        );
         let container = json!({"name": "a", "image": "i", "imagePullPolicy": "Never", "command": ["sh", "-c", "x"],
             "env": [{"name": "A", "value": "1,2"}], "ports": [{"containerPort": 80}], "resources": {},
             "securityContext": {"privileged": true}, "stdin": true, "tty": true});
@@ -78,7 +96,10 @@ mod tests {
             found["spec"],
             json!({"containers": [container], "dnsPolicy": "ClusterFirst", "restartPolicy": "Never"})
         );
-        assert_eq!(service(&arguments, &found)["spec"]["selector"], json!({"l": "1"}));
+        assert_eq!(
+            service(&arguments, &found)["spec"]["selector"],
+            json!({"l": "1"})
+        );
     }
 
     #[test]

@@ -42,9 +42,14 @@ pub(super) struct EnvArgs {
 }
 
 /// Runs `set env`.
-pub(super) async fn run(change: &AssignmentArgs, arguments: &EnvArgs, connection: &GlobalArgs) -> Result<()> {
-    let (selection, mut pairs) =
-        change.selection.split_changes(|word| word.contains('=') || word.ends_with('-'));
+pub(super) async fn run(
+    change: &AssignmentArgs,
+    arguments: &EnvArgs,
+    connection: &GlobalArgs,
+) -> Result<()> {
+    let (selection, mut pairs) = change
+        .selection
+        .split_changes(|word| word.contains('=') || word.ends_with('-'));
     pairs.extend(arguments.env.iter().cloned());
     let mut changes = parse_changes(&pairs)?;
     if arguments.resolve && !arguments.list {
@@ -55,11 +60,17 @@ pub(super) async fn run(change: &AssignmentArgs, arguments: &EnvArgs, connection
         (None, true, true) => {
             let mut errors = Vec::new();
             for found in selection.find(&session).await? {
-                errors.extend(list(&session, &found, &change.containers, arguments.resolve).await.err());
+                errors.extend(
+                    list(&session, &found, &change.containers, arguments.resolve)
+                        .await
+                        .err(),
+                );
             }
             return Error::all(errors);
         }
-        (None, false, true) => return message("at least one environment variable must be provided"),
+        (None, false, true) => {
+            return message("at least one environment variable must be provided");
+        }
         (None, false, false) => {}
         (Some(source), _, true) => changes = import(&session, source, arguments).await?,
         _ => return message("--from and --list cannot be combined with NAME=VALUE or NAME-"),
@@ -68,24 +79,37 @@ pub(super) async fn run(change: &AssignmentArgs, arguments: &EnvArgs, connection
     for variable in changes.iter_mut().filter(|variable| !is_removal(variable)) {
         variable["name"] = json!(format!("{prefix}{}", text_at(variable, "/name")));
     }
-    patch_each(&session, &selection, &change.options, "env updated", |object| {
-        let pattern = &change.containers;
-        if containers(object, pattern).next().is_none() {
-            report!("Warning: {} does not have any containers matching \"{pattern}\"", name_of(object));
-        }
-        let mut variables = containers(object, pattern).flat_map(|container| items(&container["env"]));
-        let overwritten = variables.find(|existing| {
-            find(&changes, &existing["name"]).is_some_and(|other| !is_removal(other) && other != *existing)
-        });
-        if let Some(existing) = overwritten.filter(|_| !arguments.overwrite) {
-            let name = text_at(existing, "/name");
-            return message(format!("'{name}' already has a value, and --overwrite is false"));
-        }
-        Ok(containers_patch(object, |container| {
-            env_patch(items(&container["env"]), &changes)
-                .filter(|_| is_selected(pattern, text_at(container, "/name")))
-        }))
-    })
+    patch_each(
+        &session,
+        &selection,
+        &change.options,
+        "env updated",
+        |object| {
+            let pattern = &change.containers;
+            if containers(object, pattern).next().is_none() {
+                report!(
+                    "Warning: {} does not have any containers matching \"{pattern}\"",
+                    name_of(object)
+                );
+            }
+            let mut variables =
+                containers(object, pattern).flat_map(|container| items(&container["env"]));
+            let overwritten = variables.find(|existing| {
+                find(&changes, &existing["name"])
+                    .is_some_and(|other| !is_removal(other) && other != *existing)
+            });
+            if let Some(existing) = overwritten.filter(|_| !arguments.overwrite) {
+                let name = text_at(existing, "/name");
+                return message(format!(
+                    "'{name}' already has a value, and --overwrite is false"
+                ));
+            }
+            Ok(containers_patch(object, |container| {
+                env_patch(items(&container["env"]), &changes)
+                    .filter(|_| is_selected(pattern, text_at(container, "/name")))
+            }))
+        },
+    )
     .await
 }
 
@@ -95,7 +119,9 @@ fn parse_changes(pairs: &[String]) -> Result<Vec<Value>> {
         (Some((name, "")), _) => Ok(json!({"name": name})),
         (Some((name, value)), _) => Ok(json!({"name": name, "value": value})),
         (None, Some(name)) => Ok(json!({"name": name, "$patch": "delete"})),
-        (None, None) => message(format!("invalid variable \"{pair}\": expected NAME=VALUE or NAME-")),
+        (None, None) => message(format!(
+            "invalid variable \"{pair}\": expected NAME=VALUE or NAME-"
+        )),
     };
     let mut changes = Vec::new();
     for pair in pairs {
@@ -104,8 +130,10 @@ fn parse_changes(pairs: &[String]) -> Result<Vec<Value>> {
             continue;
         }
         let text = std::io::read_to_string(std::io::stdin())?;
-        for line in
-            text.lines().map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with('#'))
+        for line in text
+            .lines()
+            .map(str::trim_start)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
         {
             changes.push(parse(line)?);
         }
@@ -129,7 +157,11 @@ fn env_patch(existing: &[Value], changes: &[Value]) -> Option<Value> {
     let mut seen = Vec::new();
     let mut order = Vec::new();
     let mut items = Vec::new();
-    for name in existing.iter().chain(changes).map(|variable| &variable["name"]) {
+    for name in existing
+        .iter()
+        .chain(changes)
+        .map(|variable| &variable["name"])
+    {
         if seen.contains(&name) {
             continue;
         }
@@ -141,11 +173,19 @@ fn env_patch(existing: &[Value], changes: &[Value]) -> Option<Value> {
             continue;
         }
         order.push(json!({"name": name}));
-        let Some(change) = change.filter(|_| change != current) else { continue };
+        let Some(change) = change.filter(|_| change != current) else {
+            continue;
+        };
         // The fields of the previous source, such as `valueFrom`, must be removed.
         let current = current.unwrap_or(&Value::Null);
-        let documents = MergeInput { original: current, modified: change, current };
-        let Some(mut item) = three_way_merge::json_merge(documents) else { continue };
+        let documents = MergeInput {
+            original: current,
+            modified: change,
+            current,
+        };
+        let Some(mut item) = three_way_merge::json_merge(documents) else {
+            continue;
+        };
         item["name"] = name.clone();
         items.push(item);
     }
@@ -156,10 +196,16 @@ fn env_patch(existing: &[Value], changes: &[Value]) -> Option<Value> {
     }
 }
 
-pub(super) fn containers<'a>(object: &'a Value, pattern: &'a str) -> impl Iterator<Item = &'a Value> {
+pub(super) fn containers<'a>(
+    object: &'a Value,
+    pattern: &'a str,
+) -> impl Iterator<Item = &'a Value> {
     let spec = pod_spec(object).map_or(&Value::Null, |(_, spec)| spec);
-    let all = ["containers", "initContainers"].into_iter().filter_map(move |kind| spec[kind].as_array());
-    all.flatten().filter(move |container| is_selected(pattern, text_at(container, "/name")))
+    let all = ["containers", "initContainers"]
+        .into_iter()
+        .filter_map(move |kind| spec[kind].as_array());
+    all.flatten()
+        .filter(move |container| is_selected(pattern, text_at(container, "/name")))
 }
 
 /// Returns a variable for each requested key of a ConfigMap or Secret.
@@ -171,27 +217,49 @@ async fn import(session: &CliSession, source: &str, arguments: &EnvArgs) -> Resu
         "Secret" if !name.is_empty() => "secretKeyRef",
         _ => return message("--from must be configmap/NAME or secret/NAME"),
     };
-    let object = session.client.get_object(&session.target(&api, name)).await?;
-    if let Some(key) = arguments.keys.iter().find(|key| object["data"].get(key.as_str()).is_none()) {
+    let object = session
+        .client
+        .get_object(&session.target(&api, name))
+        .await?;
+    if let Some(key) = arguments
+        .keys
+        .iter()
+        .find(|key| object["data"].get(key.as_str()).is_none())
+    {
         return message(format!("{source} has no key \"{key}\""));
     }
     let mut imported = Vec::new();
     for (key, _) in object["data"].as_object().into_iter().flatten() {
         if arguments.keys.is_empty() || arguments.keys.contains(key) {
-            let upper = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_uppercase();
-            imported.push(json!({"name": upper, "valueFrom": {reference: {"name": name, "key": key}}}));
+            let upper = key
+                .replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+                .to_uppercase();
+            imported
+                .push(json!({"name": upper, "valueFrom": {reference: {"name": name, "key": key}}}));
         }
     }
-    if imported.is_empty() { message(format!("{source} has no keys")) } else { Ok(imported) }
+    if imported.is_empty() {
+        message(format!("{source} has no keys"))
+    } else {
+        Ok(imported)
+    }
 }
 
 /// Prints the variables. A reference that cannot be resolved is printed as such, and is an error.
-async fn list(session: &CliSession, found: &ResourceInfo, pattern: &str, resolves: bool) -> Result<()> {
+async fn list(
+    session: &CliSession,
+    found: &ResourceInfo,
+    pattern: &str,
+    resolves: bool,
+) -> Result<()> {
     let kind = text_at(&found.value, "/kind");
     let name = text_at(&found.value, "/metadata/name");
     let mut errors = Vec::new();
     for container in containers(&found.value, pattern) {
-        print_line(&format!("# {kind} {name}, container {}", text_at(container, "/name")))?;
+        print_line(&format!(
+            "# {kind} {name}, container {}",
+            text_at(container, "/name")
+        ))?;
         for variable in items(&container["env"]) {
             let name = text_at(variable, "/name");
             let from = &variable["valueFrom"];
@@ -207,8 +275,11 @@ async fn list(session: &CliSession, found: &ResourceInfo, pattern: &str, resolve
                     continue;
                 }
             };
-            let mut line =
-                format!("# {name} from {kind} {}, key {}", text_at(source, "/name"), text_at(source, "/key"));
+            let mut line = format!(
+                "# {name} from {kind} {}, key {}",
+                text_at(source, "/name"),
+                text_at(source, "/key")
+            );
             if resolves {
                 match resolve(session, &found.target, kind, source).await {
                     Ok(value) => line = format!("{name}={value}"),
@@ -222,7 +293,12 @@ async fn list(session: &CliSession, found: &ResourceInfo, pattern: &str, resolve
 }
 
 /// Returns the value of a key of a ConfigMap or Secret in the namespace of `workload`.
-async fn resolve(session: &CliSession, workload: &ObjectRef, kind: &str, source: &Value) -> Result<String> {
+async fn resolve(
+    session: &CliSession,
+    workload: &ObjectRef,
+    kind: &str,
+    source: &Value,
+) -> Result<String> {
     let name = text_at(source, "/name");
     let key = text_at(source, "/key");
     let target = ObjectRef {
@@ -246,8 +322,10 @@ mod tests {
 
     #[test]
     fn added_variables_come_last_and_references_are_replaced() {
-        let existing =
-            [json!({"name": "A", "valueFrom": {"fieldRef": {}}}), json!({"name": "B", "value": "1"})];
+        let existing = [
+            json!({"name": "A", "valueFrom": {"fieldRef": {}}}),
+            json!({"name": "B", "value": "1"}),
+        ];
         let patch = |pairs: &[&str]| {
             let pairs: Vec<String> = pairs.iter().map(|pair| (*pair).to_owned()).collect();
             env_patch(&existing, &parse_changes(&pairs).unwrap())

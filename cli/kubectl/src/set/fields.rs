@@ -54,40 +54,69 @@ pub struct FieldArgs {
 /// Runs a subcommand.
 pub async fn run(command: &FieldCommand, connection: &GlobalArgs) -> Result<()> {
     match command {
-        FieldCommand::Selector { target, resource_version } => {
+        FieldCommand::Selector {
+            target,
+            resource_version,
+        } => {
             let (selection, text) = split_last(&target.selection, "one selector is required")?;
             let selector = label_selector(&text)?;
             if !selector["matchExpressions"].is_null() || selector["matchLabels"].is_null() {
-                return message("the selector of a Service must have the form KEY=VALUE[,KEY=VALUE]");
+                return message(
+                    "the selector of a Service must have the form KEY=VALUE[,KEY=VALUE]",
+                );
             }
-            update(target, &selection, connection, "selector updated", &|object, _| {
-                if object["kind"] != "Service" {
-                    return message("setting a selector is only supported for Services");
-                }
-                if let Some(version) = resource_version {
-                    set(object, "/metadata/resourceVersion", json!(version))?;
-                }
-                set(object, "/spec/selector", selector["matchLabels"].clone())
-            })
+            update(
+                target,
+                &selection,
+                connection,
+                "selector updated",
+                &|object, _| {
+                    if object["kind"] != "Service" {
+                        return message("setting a selector is only supported for Services");
+                    }
+                    if let Some(version) = resource_version {
+                        set(object, "/metadata/resourceVersion", json!(version))?;
+                    }
+                    set(object, "/spec/selector", selector["matchLabels"].clone())
+                },
+            )
             .await
         }
         FieldCommand::Serviceaccount(target) => {
             let (selection, account) = split_last(&target.selection, "serviceaccount is required")?;
-            update(target, &selection, connection, "serviceaccount updated", &|object, _| {
-                let Some((pointer, spec)) = super::pod_spec(object) else {
-                    return message(format!("{} has no pod template", name_of(object)));
-                };
-                if spec.get("serviceAccount").is_some() {
-                    set(object, &format!("{pointer}/serviceAccount"), json!(account))?;
-                }
-                set(object, &format!("{pointer}/serviceAccountName"), json!(account))
-            })
+            update(
+                target,
+                &selection,
+                connection,
+                "serviceaccount updated",
+                &|object, _| {
+                    let Some((pointer, spec)) = super::pod_spec(object) else {
+                        return message(format!("{} has no pod template", name_of(object)));
+                    };
+                    if spec.get("serviceAccount").is_some() {
+                        set(object, &format!("{pointer}/serviceAccount"), json!(account))?;
+                    }
+                    set(
+                        object,
+                        &format!("{pointer}/serviceAccountName"),
+                        json!(account),
+                    )
+                },
+            )
             .await
         }
         FieldCommand::Subject { target, subjects } => {
-            let change =
-                |object: &mut Value, namespace: &str| add_subjects(object, subjects.to_values(namespace)?);
-            update(target, &target.selection, &connection.without_user(), "subjects updated", &change).await
+            let change = |object: &mut Value, namespace: &str| {
+                add_subjects(object, subjects.to_values(namespace)?)
+            };
+            update(
+                target,
+                &target.selection,
+                &connection.without_user(),
+                "subjects updated",
+                &change,
+            )
+            .await
         }
     }
 }
@@ -95,7 +124,9 @@ pub async fn run(command: &FieldCommand, connection: &GlobalArgs) -> Result<()> 
 /// Splits the last positional argument from the resources.
 fn split_last(selection: &ResourceArgs, if_missing: &str) -> Result<(ResourceArgs, String)> {
     let mut words = selection.names.words.clone();
-    let Some(last) = words.pop() else { return message(if_missing) };
+    let Some(last) = words.pop() else {
+        return message(if_missing);
+    };
     Ok((selection.with_words(words), last))
 }
 
@@ -110,7 +141,10 @@ fn set(object: &mut Value, pointer: &str, value: Value) -> Result<()> {
 }
 
 fn add_subjects(binding: &mut Value, added: Vec<Value>) -> Result<()> {
-    if !matches!(text_at(binding, "/kind"), "RoleBinding" | "ClusterRoleBinding") {
+    if !matches!(
+        text_at(binding, "/kind"),
+        "RoleBinding" | "ClusterRoleBinding"
+    ) {
         return message("setting subjects is only supported for RoleBinding/ClusterRoleBinding");
     }
     if added.is_empty() {
@@ -135,13 +169,18 @@ async fn update(
 ) -> Result<()> {
     let FieldArgs { local, dry_run, .. } = *arguments;
     let printer = arguments.print.printer()?;
-    let session = CliSession::open_unless_local(connection, &arguments.field_manager, local).await?;
+    let session =
+        CliSession::open_unless_local(connection, &arguments.field_manager, local).await?;
     let mut errors = Vec::new();
     for ResourceInfo { target, value, .. } in selection.find(&session).await? {
         let result = async {
             let mut changed = value.clone();
             change(&mut changed, &session.namespace)?;
-            let patch = json_merge(MergeInput { original: &value, modified: &changed, current: &value });
+            let patch = json_merge(MergeInput {
+                original: &value,
+                modified: &changed,
+                current: &value,
+            });
             let Some(mut body) = patch.filter(|_| !local && dry_run != DryRun::Client) else {
                 return Ok(changed);
             };
@@ -150,7 +189,10 @@ async fn update(
                 body["metadata"]["resourceVersion"] = value["metadata"]["resourceVersion"].clone();
             }
             Ok::<Value, Error>(
-                session.client.patch_object(&target, &dry_run.patch(PatchType::Merge, body)).await?,
+                session
+                    .client
+                    .patch_object(&target, &dry_run.patch(PatchType::Merge, body))
+                    .await?,
             )
         };
         match result.await {

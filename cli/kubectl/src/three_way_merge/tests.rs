@@ -1,10 +1,21 @@
 use super::*;
 
 /// Checks the patch, and the object after applying it.
-fn check(kind: &str, original: Value, modified: Value, current: Value, patch: Option<Value>, result: Value) {
+fn check(
+    kind: &str,
+    original: Value,
+    modified: Value,
+    current: Value,
+    patch: Option<Value>,
+    result: Value,
+) {
     let schemas = api::schema::builtin();
     let id = schemas.by_name(kind).expect("a type");
-    let documents = MergeInput { original: &original, modified: &modified, current: &current };
+    let documents = MergeInput {
+        original: &original,
+        modified: &modified,
+        current: &current,
+    };
     let found = strategic(schemas, id, documents);
     assert_eq!(found, patch);
     let mut patched = current.clone();
@@ -12,7 +23,11 @@ fn check(kind: &str, original: Value, modified: Value, current: Value, patch: Op
         api::patch::strategic(schemas, id, &mut patched, found).expect("the patch applies");
     }
     assert_eq!(patched, result);
-    let again = MergeInput { original: &modified, modified: &modified, current: &patched };
+    let again = MergeInput {
+        original: &modified,
+        modified: &modified,
+        current: &patched,
+    };
     assert_eq!(strategic(schemas, id, again), None, "applied twice");
 }
 
@@ -90,9 +105,17 @@ fn finalizers_are_merged_as_a_set() {
 
 #[test]
 fn unchanged_object_needs_no_patch() {
-    let object = json!({"spec": {"containers": [{"name": "a", "ports": [{"containerPort": 80}]}], "n": 1}});
+    let object =
+        json!({"spec": {"containers": [{"name": "a", "ports": [{"containerPort": 80}]}], "n": 1}});
     let current = json!({"spec": {"containers": [{"name": "a", "image": "x", "ports": [{"containerPort": 80, "protocol": "TCP"}]}], "n": 1.0}, "status": {}});
-    check("core.v1.Pod", object.clone(), object, current.clone(), None, current);
+    check(
+        "core.v1.Pod",
+        object.clone(),
+        object,
+        current.clone(),
+        None,
+        current,
+    );
 }
 
 #[test]
@@ -100,17 +123,28 @@ fn json_merge_patch_replaces_lists() {
     let original = json!({"spec": {"l": [{"name": "a"}], "x": 1}});
     let modified = json!({"spec": {"l": [{"name": "b"}]}});
     let current = json!({"spec": {"l": [{"name": "a"}], "x": 1, "y": 2}});
-    let documents = MergeInput { original: &original, modified: &modified, current: &current };
+    let documents = MergeInput {
+        original: &original,
+        modified: &modified,
+        current: &current,
+    };
     let patch = json_merge(documents).expect("changes");
     assert_eq!(patch, json!({"spec": {"l": [{"name": "b"}], "x": null}}));
 }
 
 #[test]
 fn patches_conflict_only_in_the_same_field_of_the_same_item() {
-    let patch = |item: Value| json!({"$setElementOrder/l": [{"name": "a"}, {"name": "b"}], "l": [item]});
+    let patch =
+        |item: Value| json!({"$setElementOrder/l": [{"name": "a"}, {"name": "b"}], "l": [item]});
     let with = |item: Value| conflict(&patch(json!({"name": "a", "image": "1"})), &patch(item));
     assert_eq!(with(json!({"name": "b", "image": "2"})), None);
     assert_eq!(with(json!({"name": "a", "image": "1", "tty": true})), None);
-    assert_eq!(with(json!({"name": "a", "image": "2"})).unwrap(), ".l[name=\"a\"].image");
-    assert_eq!(with(json!({"name": "a", "$patch": "delete"})).unwrap(), ".l[name=\"a\"]");
+    assert_eq!(
+        with(json!({"name": "a", "image": "2"})).unwrap(),
+        ".l[name=\"a\"].image"
+    );
+    assert_eq!(
+        with(json!({"name": "a", "$patch": "delete"})).unwrap(),
+        ".l[name=\"a\"]"
+    );
 }

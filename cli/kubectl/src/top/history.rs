@@ -28,13 +28,17 @@ type Row = (&'static str, &'static str, fn(f64) -> String);
 const ROWS: [Row; 10] = [
     ("cpuCores", "cpu", |cores| format!("{:.0}m", cores * 1e3)),
     ("memoryBytes", "memory", mebibytes),
-    ("throttledSeconds", "throttled", |seconds| format!("{seconds:.1}s")),
+    ("throttledSeconds", "throttled", |seconds| {
+        format!("{seconds:.1}s")
+    }),
     ("restarts", "restarts", count),
     ("usedBytes", "used", mebibytes),
     ("capacityBytes", "capacity", mebibytes),
     ("requests", "requests", count),
     ("errors", "errors (5xx)", count),
-    ("requestSeconds", "latency", |seconds| format!("{:.1}ms", seconds * 1e3)),
+    ("requestSeconds", "latency", |seconds| {
+        format!("{:.1}ms", seconds * 1e3)
+    }),
     ("slowRequests", "slow (>1s)", count),
 ];
 
@@ -75,7 +79,10 @@ pub(super) async fn run(
     let tables = tables(command)?;
     let name = tables.first().and_then(|table| table.name);
     // Each request waits for a silent node, so they must not wait for each other.
-    let paths: Vec<String> = tables.iter().map(|table| table.path(&session.namespace, seconds)).collect();
+    let paths: Vec<String> = tables
+        .iter()
+        .map(|table| table.path(&session.namespace, seconds))
+        .collect();
     let responses: Vec<Result<Value, ClientError>> =
         futures::future::join_all(paths.iter().map(|path| session.client.get_path(path))).await;
     for (table, response) in tables.iter().zip(responses) {
@@ -102,7 +109,11 @@ pub(super) async fn run(
     if let Some(name) = name.filter(|_| is_empty) {
         return message(no_history(name));
     }
-    if is_complete { Ok(()) } else { Err(Error::Exit(1)) }
+    if is_complete {
+        Ok(())
+    } else {
+        Err(Error::Exit(1))
+    }
 }
 
 fn no_history(name: &str) -> String {
@@ -118,10 +129,19 @@ fn tables(command: Option<&TopCommand>) -> Result<Vec<Table<'_>>> {
     let table = match command {
         None => {
             let scopes = [Scope::Workload, Scope::Volume, Scope::Route];
-            return Ok(scopes.into_iter().map(|scope| Table { scope, ..Table::default() }).collect());
+            return Ok(scopes
+                .into_iter()
+                .map(|scope| Table {
+                    scope,
+                    ..Table::default()
+                })
+                .collect());
         }
         Some(TopCommand::Node(node)) if !node.show_capacity && node.common.selector.is_none() => {
-            Table { name: node.name.as_deref(), ..Table::with_flags(Scope::Node, &node.common) }
+            Table {
+                name: node.name.as_deref(),
+                ..Table::with_flags(Scope::Node, &node.common)
+            }
         }
         Some(TopCommand::Pod(pod))
             if !pod.sum && pod.field_selector.is_none() && pod.common.selector.is_none() =>
@@ -146,14 +166,34 @@ fn tables(command: Option<&TopCommand>) -> Result<Vec<Table<'_>>> {
 }
 
 fn missing_parts(list: &Value) -> Vec<String> {
-    let nodes: Vec<&str> = items(&list["silentNodes"]).iter().filter_map(Value::as_str).collect();
-    let nodes = if nodes.is_empty() { "some nodes".to_owned() } else { nodes.join(", ") };
+    let nodes: Vec<&str> = items(&list["silentNodes"])
+        .iter()
+        .filter_map(Value::as_str)
+        .collect();
+    let nodes = if nodes.is_empty() {
+        "some nodes".to_owned()
+    } else {
+        nodes.join(", ")
+    };
     let warnings = [
-        ("incomplete", format!("no answer from {nodes}: their pods and latest values are missing")),
-        ("truncated", "there are too many series to show all; specify a namespace or a name".to_owned()),
-        ("evicted", "some history was evicted for lack of memory, first that of ended pods".to_owned()),
+        (
+            "incomplete",
+            format!("no answer from {nodes}: their pods and latest values are missing"),
+        ),
+        (
+            "truncated",
+            "there are too many series to show all; specify a namespace or a name".to_owned(),
+        ),
+        (
+            "evicted",
+            "some history was evicted for lack of memory, first that of ended pods".to_owned(),
+        ),
     ];
-    warnings.into_iter().filter(|(field, _)| list[*field] == true).map(|(_, text)| text).collect()
+    warnings
+        .into_iter()
+        .filter(|(field, _)| list[*field] == true)
+        .map(|(_, text)| text)
+        .collect()
 }
 
 // === impl Table ===
@@ -162,11 +202,22 @@ impl<'a> Table<'a> {
     fn of(scope: Scope, arguments: &'a HistoryArgs) -> Self {
         let all_namespaces = arguments.all_namespaces;
         let no_headers = arguments.no_headers;
-        Table { scope, name: arguments.name.as_deref(), all_namespaces, no_headers, ..Table::default() }
+        Table {
+            scope,
+            name: arguments.name.as_deref(),
+            all_namespaces,
+            no_headers,
+            ..Table::default()
+        }
     }
 
     fn with_flags(scope: Scope, common: &TopCommonArgs) -> Self {
-        Table { scope, no_headers: common.no_headers, sort_by: common.sort_by, ..Table::default() }
+        Table {
+            scope,
+            no_headers: common.no_headers,
+            sort_by: common.sort_by,
+            ..Table::default()
+        }
     }
 
     fn path(&self, namespace: &str, seconds: u64) -> String {
@@ -174,7 +225,11 @@ impl<'a> Table<'a> {
         if self.scope != Scope::Node && !self.all_namespaces {
             path += &format!("namespaces/{}/", encode(namespace));
         }
-        path += &format!("{}?sinceSeconds={seconds}&containers={}", self.scope.names().1, self.containers);
+        path += &format!(
+            "{}?sinceSeconds={seconds}&containers={}",
+            self.scope.names().1,
+            self.containers
+        );
         match self.name {
             Some(owner) if owner.contains('/') => format!("{path}&owner={}", encode(owner)),
             Some(name) => format!("{path}&fieldSelector=metadata.name%3D{}", encode(name)),
@@ -186,8 +241,13 @@ impl<'a> Table<'a> {
     fn draw(&self, list: &Value) -> String {
         let mut entries: Vec<&Value> = items(&list["items"]).iter().collect();
         if let Some(sort_by) = self.sort_by {
-            let series = if matches!(sort_by, SortBy::Cpu) { "cpuCores" } else { "memoryBytes" };
-            let peak = |item: &Value| highest(&numbers(&item["series"][series]["peaks"])).unwrap_or(0.0);
+            let series = if matches!(sort_by, SortBy::Cpu) {
+                "cpuCores"
+            } else {
+                "memoryBytes"
+            };
+            let peak =
+                |item: &Value| highest(&numbers(&item["series"][series]["peaks"])).unwrap_or(0.0);
             entries.sort_by_cached_key(|item| std::cmp::Reverse((peak(item) * 1e6) as u64));
         }
         let mut text = String::new();
@@ -218,11 +278,21 @@ impl<'a> Table<'a> {
     }
 
     fn name_of(&self, item: &Value) -> String {
-        let namespace = if self.all_namespaces { text_at(item, "/metadata/namespace") } else { "" };
+        let namespace = if self.all_namespaces {
+            text_at(item, "/metadata/namespace")
+        } else {
+            ""
+        };
         let has_kind = matches!(self.scope, Scope::Workload | Scope::Route);
         let name = text_at(item, if has_kind { "/owner" } else { "/metadata/name" });
         let parts = [namespace, name, text_at(item, "/container")];
-        escape_cell(&parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/"))
+        escape_cell(
+            &parts
+                .into_iter()
+                .filter(|part| !part.is_empty())
+                .collect::<Vec<_>>()
+                .join("/"),
+        )
     }
 }
 
@@ -233,13 +303,24 @@ fn cells(all: &Value, (name, title, show): Row) -> Option<String> {
     let peaks = numbers(&series["peaks"]);
     let (columns, summary) = if name == "requestSeconds" {
         let requests = numbers(&all["requests"]["values"]);
-        let ratio =
-            |seconds: Option<f64>, requests: Option<f64>| Some(seconds? / requests.filter(|it| *it > 0.0)?);
-        let pairs = columns(&values, mean).into_iter().zip(columns(&requests, mean));
+        let ratio = |seconds: Option<f64>, requests: Option<f64>| {
+            Some(seconds? / requests.filter(|it| *it > 0.0)?)
+        };
+        let pairs = columns(&values, mean)
+            .into_iter()
+            .zip(columns(&requests, mean));
         let summary = ratio(mean(&values), mean(&requests)).map(|it| format!("mean {}", show(it)));
-        (pairs.map(|(seconds, requests)| ratio(seconds, requests)).collect(), summary)
+        (
+            pairs
+                .map(|(seconds, requests)| ratio(seconds, requests))
+                .collect(),
+            summary,
+        )
     } else if peaks.is_empty() {
-        (columns(&values, mean), Some(format!("total {}", show(values.iter().flatten().sum()))))
+        (
+            columns(&values, mean),
+            Some(format!("total {}", show(values.iter().flatten().sum()))),
+        )
     } else {
         let summary = mean(&values).zip(highest(&peaks));
         (
@@ -255,7 +336,11 @@ fn cells(all: &Value, (name, title, show): Row) -> Option<String> {
 
 /// Reduces points to at most [`WIDTH`] columns.
 fn columns(points: &[Option<f64>], reduce: fn(&[Option<f64>]) -> Option<f64>) -> Vec<Option<f64>> {
-    points.rchunks(points.len().div_ceil(WIDTH).max(1)).rev().map(reduce).collect()
+    points
+        .rchunks(points.len().div_ceil(WIDTH).max(1))
+        .rev()
+        .map(reduce)
+        .collect()
 }
 
 fn mean(points: &[Option<f64>]) -> Option<f64> {
@@ -298,12 +383,21 @@ mod tests {
         let path = |line: &[&str]| {
             let top = Line::parse_from(line).top;
             let tables = tables(top.command.as_ref()).ok()?;
-            Some(tables[0].path("shop", top.history?.as_secs()).split_once("v1alpha1/")?.1.to_owned())
+            Some(
+                tables[0]
+                    .path("shop", top.history?.as_secs())
+                    .split_once("v1alpha1/")?
+                    .1
+                    .to_owned(),
+            )
         };
         let expected = "namespaces/shop/workloadhistories?sinceSeconds=3600&containers=false";
         assert_eq!(path(&["top", "--history"]).unwrap(), expected);
         let expected = "podhistories?sinceSeconds=86400&containers=true&owner=Job%2Fa";
-        assert_eq!(path(&["top", "pod", "--history=24h", "-A", "--containers", "Job/a"]).unwrap(), expected);
+        assert_eq!(
+            path(&["top", "pod", "--history=24h", "-A", "--containers", "Job/a"]).unwrap(),
+            expected
+        );
         assert_eq!(path(&["top", "node", "--history", "-l", "a=b"]), None);
     }
 
@@ -312,11 +406,17 @@ mod tests {
         let list = json!({"stepSeconds": 10, "incomplete": true, "silentNodes": ["n2"], "items": [
             {"owner": "Ingress/\u{1b}web", "series": {
                 "requests": {"values": [0, null, 10, 10]}, "requestSeconds": {"values": [0, null, 0.1, 0.7]}}}]});
-        let text = Table { scope: Scope::Route, ..Table::default() }.draw(&list);
-        let expected =
-            "ROUTE METRIC LAST 40s (· no data) SUMMARY Ingress/^[web requests ▁·██ total 20 latency";
+        let text = Table {
+            scope: Scope::Route,
+            ..Table::default()
+        }
+        .draw(&list);
+        let expected = "ROUTE METRIC LAST 40s (· no data) SUMMARY Ingress/^[web requests ▁·██ total 20 latency";
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(words.starts_with(expected) && words.ends_with("█ mean 40.0ms"), "{text}");
+        assert!(
+            words.starts_with(expected) && words.ends_with("█ mean 40.0ms"),
+            "{text}"
+        );
         assert!(missing_parts(&list)[0].starts_with("no answer from n2:"));
     }
 

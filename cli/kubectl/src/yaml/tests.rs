@@ -18,19 +18,28 @@ fn yaml_1_1_scalars_are_parsed() {
 fn several_documents_are_parsed() {
     let text = "\u{feff}---\r\na: 1\r\n---\r\n---\r\n# nothing\r\n---\r\nb: |\r\n  x\r\n  y\r\n";
     assert_eq!(read(text), [json!({"a": 1}), json!({"b": "x\ny\n"})]);
-    assert_eq!(read("{\"a\": 1}\n{\"b\": [1, \"x\"]}\n"), [json!({"a": 1}), json!({"b": [1, "x"]})]);
+    assert_eq!(
+        read("{\"a\": 1}\n{\"b\": [1, \"x\"]}\n"),
+        [json!({"a": 1}), json!({"b": [1, "x"]})]
+    );
     assert_eq!(read(""), Vec::<Value>::new());
 }
 
 #[test]
 fn flow_style_can_have_trailing_commas_and_tabs() {
-    assert_eq!(read("{\n\t\"a\": [1, 2,],\n\tb: c,\n\t}"), [json!({"a": [1, 2], "b": "c"})]);
+    assert_eq!(
+        read("{\n\t\"a\": [1, 2,],\n\tb: c,\n\t}"),
+        [json!({"a": [1, 2], "b": "c"})]
+    );
 }
 
 #[test]
 fn anchors_are_merged() {
     let text = "base: &base\n  x: 1\n  y: 2\nmore:\n  <<: *base\n  y: 3\n";
-    assert_eq!(read(text), [json!({"base": {"x": 1, "y": 2}, "more": {"x": 1, "y": 3}})]);
+    assert_eq!(
+        read(text),
+        [json!({"base": {"x": 1, "y": 2}, "more": {"x": 1, "y": 3}})]
+    );
 }
 
 #[test]
@@ -38,7 +47,11 @@ fn errors_have_a_location() {
     let error = parse(b"a: 1\nb: [1, 2\nc: 3\n").expect_err("not closed");
     assert!(error.line >= 2, "{error}");
     let error = parse(b"a: 1\nb: 2\n\tc: 3\n").expect_err("a tab");
-    assert_eq!((error.line, error.column), (2, 4), "the scalar before the tab: {error}");
+    assert_eq!(
+        (error.line, error.column),
+        (2, 4),
+        "the scalar before the tab: {error}"
+    );
     let error = parse(b"a: 1\nb: \xff\n").expect_err("not UTF-8");
     assert_eq!((error.line, error.column), (2, 4));
     let error = parse(b"{\"a\": 1,, }").expect_err("not JSON");
@@ -50,7 +63,10 @@ fn alias_bombs_are_rejected() {
     let mut text = String::from("a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n");
     for level in 1..12 {
         let before = format!("*a{}", level - 1);
-        text.push_str(&format!("a{level}: &a{level} [{}]\n", vec![before; 10].join(",")));
+        text.push_str(&format!(
+            "a{level}: &a{level} [{}]\n",
+            vec![before; 10].join(",")
+        ));
     }
     parse(text.as_bytes()).expect_err("a bomb");
     parse(format!("a: {}", "[".repeat(50_000)).as_bytes()).expect_err("too deep");
@@ -69,7 +85,10 @@ fn documents_are_written_like_kubectl() {
                "metadata": {"labels": {"app": "web"}}}),
         "apiVersion: v1\nkind: Pod\nmetadata:\n  labels:\n    app: web\nspec:\n  containers:\n  - args:\n    - x\n    - \"y\"\n    env: []\n    name: a\n  m: {}\n",
     );
-    check(json!([[1, 2], [{"a": 1}], null]), "- - 1\n  - 2\n- - a: 1\n- null\n");
+    check(
+        json!([[1, 2], [{"a": 1}], null]),
+        "- - 1\n  - 2\n- - a: 1\n- null\n",
+    );
 }
 
 #[test]
@@ -95,8 +114,13 @@ fn ambiguous_strings_are_quoted() {
     ] {
         check(json!({"a": word}), &format!("a: \"{word}\"\n"));
     }
-    for word in ["*", "a: b", "- x", "#x", "a #b", "@x", "%x", "{a}", " x", "x ", "a:", "'x"] {
-        check(json!({"a": word}), &format!("a: '{}'\n", word.replace('\'', "''")));
+    for word in [
+        "*", "a: b", "- x", "#x", "a #b", "@x", "%x", "{a}", " x", "x ", "a:", "'x",
+    ] {
+        check(
+            json!({"a": word}),
+            &format!("a: '{}'\n", word.replace('\'', "''")),
+        );
     }
     for word in [
         "a",
@@ -117,7 +141,10 @@ fn ambiguous_strings_are_quoted() {
         check(json!({"a": word}), &format!("a: {word}\n"));
     }
     check(json!({"a": "x\ty"}), "a: \"x\\ty\"\n");
-    check(json!({"yes": 1, "a b": {"on": 2}}), "a b:\n  \"on\": 2\n\"yes\": 1\n");
+    check(
+        json!({"yes": 1, "a b": {"on": 2}}),
+        "a b:\n  \"on\": 2\n\"yes\": 1\n",
+    );
 }
 
 #[test]
@@ -137,7 +164,13 @@ fn long_lines_are_folded() {
     assert!(text.lines().all(|line| line.len() < 90), "{text}");
     assert_eq!(read(&text), [json!({"message": words})]);
     let quoted = format!("0/3 nodes: {words}  {words}");
-    assert_eq!(read(&to_string(&json!({"a": [{"m": quoted}]}))), [json!({"a": [{"m": quoted}]})]);
+    assert_eq!(
+        read(&to_string(&json!({"a": [{"m": quoted}]}))),
+        [json!({"a": [{"m": quoted}]})]
+    );
     let double = format!("tab\t{words}  {words}");
-    assert_eq!(read(&to_string(&json!({"m": double}))), [json!({"m": double})]);
+    assert_eq!(
+        read(&to_string(&json!({"m": double}))),
+        [json!({"m": double})]
+    );
 }

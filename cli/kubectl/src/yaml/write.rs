@@ -7,7 +7,10 @@ const FOLD_WIDTH: usize = 80;
 
 /// Formats a document, with a line feed at its end.
 pub fn to_string(value: &Value) -> String {
-    let mut out = Writer { text: String::new(), line_start: 0 };
+    let mut out = Writer {
+        text: String::new(),
+        line_start: 0,
+    };
     match value {
         Value::Object(map) if !map.is_empty() => out.map(map, 0, true),
         Value::Array(items) if !items.is_empty() => out.list(items, 0, true),
@@ -102,7 +105,8 @@ impl Writer {
         let mut before = ' ';
         let mut rest = text.chars().peekable();
         while let Some(c) = rest.next() {
-            let single_blank = c == ' ' && before != ' ' && rest.peek().is_some_and(|next| *next != ' ');
+            let single_blank =
+                c == ' ' && before != ' ' && rest.peek().is_some_and(|next| *next != ' ');
             if single_blank && !key && self.column() > FOLD_WIDTH {
                 self.newline();
                 self.spaces(indent);
@@ -179,7 +183,9 @@ impl Writer {
     }
 
     fn column(&self) -> usize {
-        self.text.get(self.line_start..).map_or(0, |line| line.chars().count())
+        self.text
+            .get(self.line_start..)
+            .map_or(0, |line| line.chars().count())
     }
 }
 
@@ -198,7 +204,11 @@ fn style(text: &str, key: bool) -> Style {
     let special = text.chars().any(|c| c != '\n' && !printable(c));
     if text.contains('\n') {
         let trailing_blank = text.split('\n').any(|line| line.ends_with(' '));
-        return if key || special || trailing_blank { Style::Double } else { Style::Literal };
+        return if key || special || trailing_blank {
+            Style::Double
+        } else {
+            Style::Literal
+        };
     }
     match () {
         () if special => Style::Double,
@@ -208,7 +218,11 @@ fn style(text: &str, key: bool) -> Style {
 }
 
 fn can_be_plain(text: &str) -> bool {
-    if text.starts_with(' ') || text.ends_with(' ') || text.starts_with("---") || text.starts_with("...") {
+    if text.starts_with(' ')
+        || text.ends_with(' ')
+        || text.starts_with("---")
+        || text.starts_with("...")
+    {
         return false;
     }
     let mut before = None;
@@ -235,10 +249,14 @@ fn printable(c: char) -> bool {
 
 /// Whether YAML 1.1 or 1.2 parsers would read unquoted text as another type, such as a number or boolean.
 fn resolves_to_other_type(text: &str) -> bool {
-    const WORDS: [&str; 12] =
-        ["y", "n", "yes", "no", "on", "off", "true", "false", "null", ".nan", ".inf", "~"];
+    const WORDS: [&str; 12] = [
+        "y", "n", "yes", "no", "on", "off", "true", "false", "null", ".nan", ".inf", "~",
+    ];
     if text.is_empty()
-        || matches!(text, "<<" | "=" | "+.inf" | "-.inf" | "+.Inf" | "-.Inf" | "+.INF" | "-.INF")
+        || matches!(
+            text,
+            "<<" | "=" | "+.inf" | "-.inf" | "+.Inf" | "-.Inf" | "+.INF" | "-.INF"
+        )
     {
         return true;
     }
@@ -253,18 +271,29 @@ fn resolves_to_other_type(text: &str) -> bool {
 fn number(text: &str) -> bool {
     let plain: String = text.chars().filter(|c| *c != '_').collect();
     let unsigned = plain.strip_prefix(['+', '-']).unwrap_or(&plain);
-    for (prefix, radix) in [("0x", 16), ("0X", 16), ("0b", 2), ("0B", 2), ("0o", 8), ("0O", 8)] {
+    for (prefix, radix) in [
+        ("0x", 16),
+        ("0X", 16),
+        ("0b", 2),
+        ("0B", 2),
+        ("0o", 8),
+        ("0O", 8),
+    ] {
         if let Some(digits) = unsigned.strip_prefix(prefix) {
             return !digits.is_empty() && digits.chars().all(|c| c.is_digit(radix));
         }
     }
     let (mantissa, exponent) = match unsigned.find(['e', 'E']) {
-        Some(at) => (unsigned.get(..at).unwrap_or_default(), unsigned.get(at + 1..)),
+        Some(at) => (
+            unsigned.get(..at).unwrap_or_default(),
+            unsigned.get(at + 1..),
+        ),
         None => (unsigned, None),
     };
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let valid_mantissa = digits(whole) && digits(fraction) && !(whole.is_empty() && fraction.is_empty());
+    let valid_mantissa =
+        digits(whole) && digits(fraction) && !(whole.is_empty() && fraction.is_empty());
     let valid_exponent = exponent.is_none_or(|exponent| {
         let exponent = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
         !exponent.is_empty() && digits(exponent)
@@ -281,14 +310,24 @@ fn sexagesimal(text: &str) -> bool {
     let valid = parts.all(|part| {
         has_colon = true;
         let whole = part.split('.').next().unwrap_or_default();
-        !whole.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'_'))
+        !whole.is_empty()
+            && part
+                .bytes()
+                .all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'_'))
     });
-    has_colon && valid && !first.is_empty() && first.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_')
+    has_colon
+        && valid
+        && !first.is_empty()
+        && first
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte == b'_')
 }
 
 fn timestamp(text: &str) -> bool {
     let bytes = text.as_bytes();
     let digit = |at: usize| bytes.get(at).is_some_and(u8::is_ascii_digit);
     let date = (0..4).all(digit) && bytes.get(4) == Some(&b'-') && digit(5);
-    date && text.bytes().all(|byte| byte.is_ascii_digit() || b"-:.TtZz+ ".contains(&byte))
+    date && text
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || b"-:.TtZz+ ".contains(&byte))
 }

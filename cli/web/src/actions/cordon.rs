@@ -24,7 +24,11 @@ pub const UNCORDON: Action = Action {
 
 /// Whether a node is unschedulable; `None` for other kinds.
 pub fn is_cordoned(found: &ResourceInfo) -> Option<bool> {
-    found.api.resource.is::<Node>().then(|| found.value["spec"]["unschedulable"] == true)
+    found
+        .api
+        .resource
+        .is::<Node>()
+        .then(|| found.value["spec"]["unschedulable"] == true)
 }
 
 /// Returns the request that sets `spec.unschedulable`.
@@ -32,7 +36,12 @@ pub fn request(node: &ResourceInfo, unschedulable: bool) -> Result<WriteRequest>
     if is_cordoned(node).is_none() {
         return message(format!("{} is not a node", id_of(node)));
     }
-    Ok(patch(node, None, PatchType::Merge, json!({"spec": {"unschedulable": unschedulable.then_some(true)}})))
+    Ok(patch(
+        node,
+        None,
+        PatchType::Merge,
+        json!({"spec": {"unschedulable": unschedulable.then_some(true)}}),
+    ))
 }
 
 async fn prepare(stream: &Stream, unschedulable: bool) -> Result<Prepared> {

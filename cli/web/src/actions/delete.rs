@@ -13,7 +13,13 @@ use crate::stream::Stream;
 
 pub const ACTION: Action = Action {
     name: "delete",
-    accesses: |found| access_if(!admin_commands::status::fields::is_terminating(&found.value), "delete", found),
+    accesses: |found| {
+        access_if(
+            !admin_commands::status::fields::is_terminating(&found.value),
+            "delete",
+            found,
+        )
+    },
     prepare: |stream| Box::pin(prepare(stream)),
 };
 
@@ -27,10 +33,22 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
 
     let preconditions = json!({"uid": found.value["metadata"]["uid"]});
     let body = json!({"preconditions": preconditions, "propagationPolicy": "Background"});
-    let write = WriteRequest::new(id_of(&found), "DELETE", found.target.path(None), "application/json", body);
+    let write = WriteRequest::new(
+        id_of(&found),
+        "DELETE",
+        found.target.path(None),
+        "application/json",
+        body,
+    );
     let risks = evident_risk(&Write::delete(id_of(&found)))
         .or(retention_risk(&found, "whenDeleted"))
         .into_iter()
         .collect();
-    Ok(Prepared { risks, ..Prepared::new(format!("orlop delete {}", write.object.arguments()), [write]) })
+    Ok(Prepared {
+        risks,
+        ..Prepared::new(
+            format!("orlop delete {}", write.object.arguments()),
+            [write],
+        )
+    })
 }

@@ -21,8 +21,17 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let found = stream.object().await?;
     let original = parse(stream.text("original"))?;
     let edited = parse(stream.text("yaml"))?;
-    for field in ["/apiVersion", "/kind", "/metadata/name", "/metadata/namespace", "/status"] {
-        if edited.pointer(field).is_some_and(|value| Some(value) != original.pointer(field)) {
+    for field in [
+        "/apiVersion",
+        "/kind",
+        "/metadata/name",
+        "/metadata/namespace",
+        "/status",
+    ] {
+        if edited
+            .pointer(field)
+            .is_some_and(|value| Some(value) != original.pointer(field))
+        {
             return message(format!("{} cannot be edited", field[1..].replace('/', ".")));
         }
     }
@@ -41,7 +50,10 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     if is_secret(&found.value) {
         check_values(&body)?;
     }
-    Ok(Prepared::new(format!("orlop edit {}", id_of(&found).arguments()), [patch(&found, None, kind, body)]))
+    Ok(Prepared::new(
+        format!("orlop edit {}", id_of(&found).arguments()),
+        [patch(&found, None, kind, body)],
+    ))
 }
 
 fn parse(text: &str) -> Result<Value> {

@@ -18,12 +18,19 @@ use super::{Action, Prepared, access_if, patch};
 use crate::session::Access;
 use crate::stream::{Stream, decode};
 
-pub const ACTION: Action = Action { name: "env", accesses, prepare: |stream| Box::pin(prepare(stream)) };
+pub const ACTION: Action = Action {
+    name: "env",
+    accesses,
+    prepare: |stream| Box::pin(prepare(stream)),
+};
 
 fn accesses(found: &ResourceInfo) -> Option<Vec<Access>> {
     let mut all = access_if(found.api.resource.is::<App>(), "patch", found)?;
     let secrets = RestMapping::of::<Secret>();
-    all.extend(["get", "create"].map(|verb| Access::to_all(verb, &secrets, &found.target.key.namespace, "")));
+    all.extend(
+        ["get", "create"]
+            .map(|verb| Access::to_all(verb, &secrets, &found.target.key.namespace, "")),
+    );
     Some(all)
 }
 
@@ -33,7 +40,11 @@ fn write_secret(namespace: &str, body: Value, exists: bool) -> WriteRequest {
     let object = ObjectId::new("", Secret::KIND, namespace, name);
     let collection = RestMapping::of::<Secret>().collection_path(Some(namespace));
     let (method, path, content_type) = if exists {
-        ("PATCH", format!("{collection}/{name}"), PatchType::Merge.content_type())
+        (
+            "PATCH",
+            format!("{collection}/{name}"),
+            PatchType::Merge.content_type(),
+        )
     } else {
         ("POST", collection, "application/json")
     };
@@ -57,14 +68,21 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
 
     let mut writes = Vec::new();
     for secret in &secrets {
-        if client.get_opt::<Secret>(Some(namespace), &secret.name).await?.is_none() {
+        if client
+            .get_opt::<Secret>(Some(namespace), &secret.name)
+            .await?
+            .is_none()
+        {
             writes.push(write_secret(namespace, secret.to_object(), false));
         }
     }
 
     let change = Change::between(Some(&app), spec.clone());
     let mut annotations = app.metadata.annotations.clone().unwrap_or_default();
-    annotations.insert(CHANGE_CAUSE.to_owned(), format!("{cause} by {}", stream.session.user));
+    annotations.insert(
+        CHANGE_CAUSE.to_owned(),
+        format!("{cause} by {}", stream.session.user),
+    );
     let body = json!([
         {"op": "add", "path": "/metadata/annotations", "value": annotations},
         {"op": "add", "path": "/spec", "value": change.spec().unwrap_or(&app.spec)},

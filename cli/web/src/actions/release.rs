@@ -18,13 +18,27 @@ pub async fn with_plan(
     prepared: Prepared,
 ) -> Result<Prepared> {
     let current =
-        kubectl::rollout::current(&session.client, app.namespace(), Some(app), &next, added).await?;
+        kubectl::rollout::current(&session.client, app.namespace(), Some(app), &next, added)
+            .await?;
     let mut summary = compose_core::summary(&current, &next);
 
-    let mut plan =
-        compose_core::plan(app.namespace(), app.name(), Some(app), &current, &Change::Revision(next));
+    let mut plan = compose_core::plan(
+        app.namespace(),
+        app.name(),
+        Some(app),
+        &current,
+        &Change::Revision(next),
+    );
     plan.steps.clear();
     summary.extend(plan.lines());
-    let risks = if plan.data_loss.is_empty() { Vec::new() } else { vec![Risk::DeletesData] };
-    Ok(Prepared { risks, summary, ..prepared })
+    let risks = if plan.data_loss.is_empty() {
+        Vec::new()
+    } else {
+        vec![Risk::DeletesData]
+    };
+    Ok(Prepared {
+        risks,
+        summary,
+        ..prepared
+    })
 }

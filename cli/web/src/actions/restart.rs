@@ -18,7 +18,8 @@ use crate::stream::{Stream, decode};
 pub const ACTION: Action = Action {
     name: "restart",
     accesses: |found| {
-        let is_workload = found.api.resource.group == Deployment::GROUP && restart_patch(found).is_ok();
+        let is_workload =
+            found.api.resource.group == Deployment::GROUP && restart_patch(found).is_ok();
         access_if(is_workload || id_of(found).is::<App>(), "patch", found)
     },
     prepare: |stream| Box::pin(prepare(stream)),
@@ -30,7 +31,10 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
         return prepare_app(stream, &found).await;
     }
     let write = patch(&found, None, PatchType::Strategic, restart_patch(&found)?);
-    Ok(Prepared::new(format!("orlop rollout restart {}", id_of(&found).arguments()), [write]))
+    Ok(Prepared::new(
+        format!("orlop rollout restart {}", id_of(&found).arguments()),
+        [write],
+    ))
 }
 
 /// Prepares the revision of `orlop compose restart`.
@@ -41,18 +45,28 @@ async fn prepare_app(stream: &Stream, found: &ResourceInfo) -> Result<Prepared> 
     };
     let services = Vec::from_iter(stream.params["service"].as_str().map(str::to_owned));
     let now = jiff::Timestamp::now().to_string();
-    let spec =
-        operate(&app, &running, Operation::Restart, &services, true, &now).map_err(admin_commands::local_error)?;
-    let spec = AppSpec { retry: app.spec.retry, stop_jobs: false, ..spec };
+    let spec = operate(&app, &running, Operation::Restart, &services, true, &now)
+        .map_err(admin_commands::local_error)?;
+    let spec = AppSpec {
+        retry: app.spec.retry,
+        stop_jobs: false,
+        ..spec
+    };
 
-    let verb = services.iter().fold("restart".to_owned(), |verb, name| format!("{verb} {}", quote(name)));
+    let verb = services.iter().fold("restart".to_owned(), |verb, name| {
+        format!("{verb} {}", quote(name))
+    });
     let mut annotations = app.metadata.annotations.clone().unwrap_or_default();
     annotations.insert(CHANGE_CAUSE.to_owned(), verb.clone());
     let body = json!([
         {"op": "replace", "path": "/spec", "value": spec},
         {"op": "add", "path": "/metadata/annotations", "value": annotations},
     ]);
-    let command = format!("orlop compose -p {} -n {} {verb}", app.name(), app.namespace());
+    let command = format!(
+        "orlop compose -p {} -n {} {verb}",
+        app.name(),
+        app.namespace()
+    );
     let prepared = Prepared::new(command, [patch(found, None, PatchType::Json, body)]);
     release::with_plan(&stream.session, &app, spec, &[], prepared).await
 }

@@ -14,7 +14,9 @@ use crate::stream::Stream;
 pub const ACTION: Action = Action {
     name: "scale",
     accesses: |found| {
-        found.value["spec"]["replicas"].is_number().then(|| vec![Access::to("patch", &found.target, "scale")])
+        found.value["spec"]["replicas"]
+            .is_number()
+            .then(|| vec![Access::to("patch", &found.target, "scale")])
     },
     prepare: |stream| Box::pin(prepare(stream)),
 };
@@ -24,14 +26,29 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let Ok(replicas @ 0..) = stream.text("replicas").parse::<i32>() else {
         return message("the number of replicas must be a whole number, 0 or more");
     };
-    let write = patch(&found, Some("scale"), PatchType::Merge, json!({"spec": {"replicas": replicas}}));
+    let write = patch(
+        &found,
+        Some("scale"),
+        PatchType::Merge,
+        json!({"spec": {"replicas": replicas}}),
+    );
     let shrinks = found.value["spec"]["replicas"].as_i64() > Some(replicas.into());
     // Such a workload is replaced without overlap, because two of its pods would damage its files.
     let owns_files = found.api.resource.is::<Deployment>()
         && stops_first(&found.value)
         && !written_locations(&found.value).is_empty();
     let second_writer = (owns_files && replicas > 1).then_some(Risk::DeletesData);
-    let risks = Vec::from_iter(retention_risk(&found, "whenScaled").filter(|_| shrinks).or(second_writer));
-    let command = format!("orlop scale {} --replicas {replicas}", id_of(&found).arguments());
-    Ok(Prepared { risks, ..Prepared::new(command, [write]) })
+    let risks = Vec::from_iter(
+        retention_risk(&found, "whenScaled")
+            .filter(|_| shrinks)
+            .or(second_writer),
+    );
+    let command = format!(
+        "orlop scale {} --replicas {replicas}",
+        id_of(&found).arguments()
+    );
+    Ok(Prepared {
+        risks,
+        ..Prepared::new(command, [write])
+    })
 }

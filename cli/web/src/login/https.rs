@@ -18,8 +18,14 @@ pub fn client(ca_file: Option<&Path>) -> Result<reqwest::Client> {
     };
     let pem = ca_file.map(read).transpose()?.unwrap_or_default();
     let certificates = reqwest::Certificate::from_pem_bundle(&pem).map_err(local_error)?;
-    let builder = hosthttp::builder().https_only(true).redirect(reqwest::redirect::Policy::none());
-    builder.timeout(TIMEOUT).tls_certs_merge(certificates).build().map_err(local_error)
+    let builder = hosthttp::builder()
+        .https_only(true)
+        .redirect(reqwest::redirect::Policy::none());
+    builder
+        .timeout(TIMEOUT)
+        .tls_certs_merge(certificates)
+        .build()
+        .map_err(local_error)
 }
 
 /// Sends a request, and decodes the body of a successful response.
@@ -34,7 +40,11 @@ pub async fn json<T: DeserializeOwned>(request: reqwest::RequestBuilder) -> Resu
         body.extend(chunk);
     }
     if !status.is_success() {
-        return message(format!("{url} has answered {status}: {:.300}", String::from_utf8_lossy(&body)));
+        return message(format!(
+            "{url} has answered {status}: {:.300}",
+            String::from_utf8_lossy(&body)
+        ));
     }
-    serde_json::from_slice(&body).or_else(|error| message(format!("invalid response of {url}: {error}")))
+    serde_json::from_slice(&body)
+        .or_else(|error| message(format!("invalid response of {url}: {error}")))
 }

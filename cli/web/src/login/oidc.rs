@@ -68,11 +68,16 @@ pub struct Tokens {
 impl Provider {
     /// Reads the endpoints of the issuer. Returns `None` if the flags name none.
     pub async fn discover(arguments: &OidcArgs, page: &Url) -> Result<Option<Self>> {
-        let (Some(issuer), Some(client_id)) = (&arguments.oidc_issuer_url, &arguments.oidc_client_id) else {
+        let (Some(issuer), Some(client_id)) =
+            (&arguments.oidc_issuer_url, &arguments.oidc_client_id)
+        else {
             return Ok(None);
         };
         let http = https::client(arguments.oidc_ca_file.as_deref())?;
-        let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let url = format!(
+            "{}/.well-known/openid-configuration",
+            issuer.trim_end_matches('/')
+        );
         let document: Value = https::json(http.get(&url)).await?;
         if document["issuer"] != issuer.as_str() {
             return message(format!(
@@ -81,13 +86,19 @@ impl Provider {
             ));
         }
         let endpoint = |name: &str| {
-            let endpoint = document[name].as_str().and_then(|text| Url::parse(text).ok());
+            let endpoint = document[name]
+                .as_str()
+                .and_then(|text| Url::parse(text).ok());
             let endpoint = endpoint.filter(|it| it.scheme() == "https");
             endpoint.ok_or_else(|| Error::Message(format!("{url} has no {name} with HTTPS")))
         };
-        let secret = arguments.oidc_client_secret_file.as_ref().map(std::fs::read_to_string).transpose();
-        let secret =
-            secret.or_else(|error| message(format!("cannot read --oidc-client-secret-file: {error}")))?;
+        let secret = arguments
+            .oidc_client_secret_file
+            .as_ref()
+            .map(std::fs::read_to_string)
+            .transpose();
+        let secret = secret
+            .or_else(|error| message(format!("cannot read --oidc-client-secret-file: {error}")))?;
         Ok(Some(Self {
             authorization_endpoint: endpoint("authorization_endpoint")?,
             token_endpoint: endpoint("token_endpoint")?,
@@ -119,7 +130,11 @@ impl Provider {
 
     /// Exchanges an authorization code.
     pub async fn finish(&self, code: &str, verifier: &str) -> Result<Tokens> {
-        let grant = [("code", code), ("code_verifier", verifier), ("redirect_uri", &self.redirect_uri)];
+        let grant = [
+            ("code", code),
+            ("code_verifier", verifier),
+            ("redirect_uri", &self.redirect_uri),
+        ];
         let tokens = self.request("authorization_code", &grant).await?;
         // This binds the code to the browser also if the issuer ignores PKCE.
         if tokens.claims()["nonce"] != hash(verifier) {
@@ -130,13 +145,20 @@ impl Provider {
 
     /// Renews the ID token of a session until the session ends, or until the token has expired without a renewal.
     pub async fn keep_refreshed(self: Arc<Self>, mut tokens: Tokens, session: Weak<Session>) {
-        let Some(mut refresh_token) = tokens.refresh_token.take() else { return };
+        let Some(mut refresh_token) = tokens.refresh_token.take() else {
+            return;
+        };
         let mut issued = Instant::now();
         while issued.elapsed() < tokens.lifetime() {
             // After a failure, there is time for two more attempts.
             sleep(tokens.lifetime() / 4).await;
-            let Some(client) = session.upgrade().map(|session| session.client.clone()) else { return };
-            match self.request("refresh_token", &[("refresh_token", &refresh_token)]).await {
+            let Some(client) = session.upgrade().map(|session| session.client.clone()) else {
+                return;
+            };
+            match self
+                .request("refresh_token", &[("refresh_token", &refresh_token)])
+                .await
+            {
                 Ok(next) if next.claims()["sub"] != tokens.claims()["sub"] => return,
                 Ok(next) if client.replace_token(&next.id_token).is_err() => return,
                 Ok(next) => (tokens, issued) = (next, Instant::now()),
@@ -148,15 +170,22 @@ impl Provider {
 
     async fn request(&self, grant_type: &str, grant: &[(&str, &str)]) -> Result<Tokens> {
         let common = [("grant_type", grant_type), ("client_id", &self.client_id)];
-        let form =
-            form_urlencoded::Serializer::new(String::new()).extend_pairs(common).extend_pairs(grant).finish();
+        let form = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(common)
+            .extend_pairs(grant)
+            .finish();
         let mut request = self.http.post(self.token_endpoint.clone()).body(form);
         if let Some(secret) = &self.client_secret {
             // RFC 6749, section 2.3.1.
-            let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+            let encode =
+                |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
             request = request.basic_auth(encode(&self.client_id), Some(encode(secret)));
         }
-        https::json(request.header(http::header::CONTENT_TYPE, "application/x-www-form-urlencoded")).await
+        https::json(request.header(
+            http::header::CONTENT_TYPE,
+            "application/x-www-form-urlencoded",
+        ))
+        .await
     }
 }
 
@@ -166,9 +195,15 @@ impl Tokens {
     /// Returns the claims of the ID token, without verifying them; null if it is malformed.
     fn claims(&self) -> Value {
         // Error ignored: the API server verifies the token, and refuses a malformed one.
-        let payload = self.id_token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
+        let payload = self
+            .id_token
+            .split('.')
+            .nth(1)
+            .and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
         // Error ignored: the API server verifies the token, and refuses a malformed one.
-        payload.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+        payload
+            .and_then(|json| serde_json::from_slice(&json).ok())
+            .unwrap_or_default()
     }
 
     /// Returns for how long the ID token was issued. That does not depend on the clock of this host.

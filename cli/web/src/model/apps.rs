@@ -61,21 +61,37 @@ struct Service {
 type Rows<'a> = BTreeMap<&'a ObjectId, &'a Application>;
 
 /// Returns all Apps, the least healthy first.
-pub(super) fn all(observation: &Observation, marks: &Marks<'_>, rows: &[Application]) -> Reading<Vec<App>> {
-    let rows: Rows<'_> = rows.iter().filter_map(|row| Some((&row.workload.as_ref()?.id, row))).collect();
+pub(super) fn all(
+    observation: &Observation,
+    marks: &Marks<'_>,
+    rows: &[Application],
+) -> Reading<Vec<App>> {
+    let rows: Rows<'_> = rows
+        .iter()
+        .filter_map(|row| Some((&row.workload.as_ref()?.id, row)))
+        .collect();
     let describe = |value: &Value| {
         // The server has a finding about one that cannot be decoded.
         let app = app::App::deserialize(value);
         let objects: Vec<ObjectId> = app.iter().flat_map(explain_types::apps::objects).collect();
 
         let phase = value["status"]["phase"].as_str().unwrap_or("Pending");
-        let last = app.iter().find_map(|app| app.status.as_ref()?.revisions.last());
+        let last = app
+            .iter()
+            .find_map(|app| app.status.as_ref()?.revisions.last());
         App {
             item: marks.item(id_of(APPS, value), phase.to_owned()),
-            revision: value["status"]["targetRevision"].as_i64().filter(|number| *number > 0),
-            failed: last.filter(|last| last.phase.has_failed()).map(|last| last.number),
+            revision: value["status"]["targetRevision"]
+                .as_i64()
+                .filter(|number| *number > 0),
+            failed: last
+                .filter(|last| last.phase.has_failed())
+                .map(|last| last.number),
             addresses: addresses(observation, &objects),
-            services: app.iter().flat_map(|app| services(observation, &rows, app, &objects)).collect(),
+            services: app
+                .iter()
+                .flat_map(|app| services(observation, &rows, app, &objects))
+                .collect(),
             objects,
         }
     };
@@ -92,20 +108,40 @@ pub(super) fn all(observation: &Observation, marks: &Marks<'_>, rows: &[Applicat
 fn addresses(observation: &Observation, objects: &[ObjectId]) -> Vec<String> {
     let ids = objects.iter().filter(|id| id.is::<Ingress>());
     // Error ignored: the gaps of the applications name it.
-    let ingresses: Vec<&Value> =
-        ids.filter_map(|id| observation.get(INGRESSES, &id.namespace, &id.name).ok()?).collect();
-    let is_link =
-        |url: &Url| !url.is_pattern() && is_dns1123_subdomain(&url.host) && url.path.starts_with('/');
-    urls(&ingresses).into_iter().map(|(_, url)| url).filter(is_link).map(|url| url.to_string()).collect()
+    let ingresses: Vec<&Value> = ids
+        .filter_map(|id| observation.get(INGRESSES, &id.namespace, &id.name).ok()?)
+        .collect();
+    let is_link = |url: &Url| {
+        !url.is_pattern() && is_dns1123_subdomain(&url.host) && url.path.starts_with('/')
+    };
+    urls(&ingresses)
+        .into_iter()
+        .map(|(_, url)| url)
+        .filter(is_link)
+        .map(|url| url.to_string())
+        .collect()
 }
 
 /// Returns the services in the order in which they start, and then those with a schedule.
-fn services(observation: &Observation, rows: &Rows<'_>, app: &app::App, ids: &[ObjectId]) -> Vec<Service> {
+fn services(
+    observation: &Observation,
+    rows: &Rows<'_>,
+    app: &app::App,
+    ids: &[ObjectId],
+) -> Vec<Service> {
     let mut services = Vec::new();
     for workload in app.status.iter().flat_map(|status| &status.workloads) {
-        let mut service = service(observation, rows, app, workload_id(app, &workload.kind, &workload.name));
+        let mut service = service(
+            observation,
+            rows,
+            app,
+            workload_id(app, &workload.kind, &workload.name),
+        );
         service.name.clone_from(&workload.service);
-        if matches!(workload.state, WorkloadState::Waiting | WorkloadState::Completed) {
+        if matches!(
+            workload.state,
+            WorkloadState::Waiting | WorkloadState::Completed
+        ) {
             service.health = None;
             service.state = format!("{:?}", workload.state);
         }
@@ -130,24 +166,48 @@ fn service(observation: &Observation, rows: &Rows<'_>, app: &app::App, id: Objec
     let containers = items(&template["spec"]["containers"]).iter();
     let runs = !is_stopped(object);
     Service {
-        name: object["metadata"]["labels"][SERVICE_LABEL].as_str().unwrap_or(&id.name).to_owned(),
-        health: runs.then_some(item.map_or(Health::Unknown, |item| item.health)),
-        state: if runs { item.map_or("not found", |item| item.detail.as_str()) } else { "stopped" }
+        name: object["metadata"]["labels"][SERVICE_LABEL]
+            .as_str()
+            .unwrap_or(&id.name)
             .to_owned(),
+        health: runs.then_some(item.map_or(Health::Unknown, |item| item.health)),
+        state: if runs {
+            item.map_or("not found", |item| item.detail.as_str())
+        } else {
+            "stopped"
+        }
+        .to_owned(),
         replicas: spec["replicas"].as_i64().filter(|_| runs),
         schedule: spec["schedule"].as_str().map(str::to_owned),
-        images: images(template).into_iter().map(|image| image_name(app, &id.namespace, image)).collect(),
+        images: images(template)
+            .into_iter()
+            .map(|image| image_name(app, &id.namespace, image))
+            .collect(),
         container: text(&template["spec"]["containers"][0]["name"]).to_owned(),
-        memory_limit: containers.map(|container| amount(&container["resources"]["limits"]["memory"])).sum(),
-        pods: row.iter().flat_map(|row| row.pods()).map(|pod| pod.item.id.name.clone()).collect(),
+        memory_limit: containers
+            .map(|container| amount(&container["resources"]["limits"]["memory"]))
+            .sum(),
+        pods: row
+            .iter()
+            .flat_map(|row| row.pods())
+            .map(|pod| pod.item.id.name.clone())
+            .collect(),
         id,
     }
 }
 
 /// Returns an image as the project names it, without a digest.
 fn image_name(app: &app::App, namespace: &str, image: &str) -> String {
-    let written = app.spec.images.iter().find(|(_, pinned)| pinned.as_str() == image);
+    let written = app
+        .spec
+        .images
+        .iter()
+        .find(|(_, pinned)| pinned.as_str() == image);
     let reference = written.map_or(image, |(written, _)| written.as_str());
-    let name = reference.split_once('@').map_or(reference, |(name, _)| name);
-    name.strip_prefix(&format!("{HOST}/{namespace}/")).unwrap_or(name).to_owned()
+    let name = reference
+        .split_once('@')
+        .map_or(reference, |(name, _)| name);
+    name.strip_prefix(&format!("{HOST}/{namespace}/"))
+        .unwrap_or(name)
+        .to_owned()
 }

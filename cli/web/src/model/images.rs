@@ -63,7 +63,11 @@ pub(super) fn all(observation: &Observation, marks: &Marks<'_>) -> Reading<Vec<I
             created: fields::created(image),
         }
     };
-    let mut images: Vec<Image> = observation.objects(IMAGES)?.values().map(describe).collect();
+    let mut images: Vec<Image> = observation
+        .objects(IMAGES)?
+        .values()
+        .map(describe)
+        .collect();
     images.sort_by_key(|image| Reverse(image.item.health));
     Ok(images)
 }
@@ -72,7 +76,9 @@ pub(super) fn all(observation: &Observation, marks: &Marks<'_>) -> Reading<Vec<I
 pub(super) fn builds(observation: &Observation, marks: &Marks<'_>) -> Reading<Vec<Build>> {
     let describe = |build: &Value| {
         // Error ignored: the build is shown as unknown below.
-        let status = Option::<BuildStatus>::deserialize(&build["status"]).map(Option::unwrap_or_default).ok();
+        let status = Option::<BuildStatus>::deserialize(&build["status"])
+            .map(Option::unwrap_or_default)
+            .ok();
         let phase = status.as_ref().map(|status| status.phase);
         let status = status.unwrap_or_default();
         let detail = phase.map_or("Unknown".to_owned(), |phase| format!("{phase:?}"));
@@ -80,7 +86,10 @@ pub(super) fn builds(observation: &Observation, marks: &Marks<'_>) -> Reading<Ve
         // The problems of `why` lack builds that a later one has replaced.
         (item.health, item.message) = match phase {
             Some(Phase::Succeeded) => (Health::Healthy, String::new()),
-            Some(Phase::Failed) => (Health::Problem, failure_text(status.failure.unwrap_or_default())),
+            Some(Phase::Failed) => (
+                Health::Problem,
+                failure_text(status.failure.unwrap_or_default()),
+            ),
             Some(Phase::Cancelled) => (Health::Warning, String::new()),
             Some(Phase::Pending | Phase::Running) if item.health == Health::Healthy => {
                 (Health::Progressing, String::new())
@@ -88,7 +97,10 @@ pub(super) fn builds(observation: &Observation, marks: &Marks<'_>) -> Reading<Ve
             Some(Phase::Pending | Phase::Running) => (item.health, item.message),
             None => (Health::Unknown, "its status is invalid".to_owned()),
         };
-        let tags: Vec<&str> = items(&build["spec"]["tags"]).iter().filter_map(Value::as_str).collect();
+        let tags: Vec<&str> = items(&build["spec"]["tags"])
+            .iter()
+            .filter_map(Value::as_str)
+            .collect();
         Build {
             item,
             tags: tags.join(", "),
@@ -98,12 +110,18 @@ pub(super) fn builds(observation: &Observation, marks: &Marks<'_>) -> Reading<Ve
             created: fields::created(build),
         }
     };
-    let mut builds: Vec<Build> = observation.objects(BUILDS)?.values().map(describe).collect();
+    let mut builds: Vec<Build> = observation
+        .objects(BUILDS)?
+        .values()
+        .map(describe)
+        .collect();
     builds.sort_by_key(|build| Reverse(build.created));
     Ok(builds)
 }
 
 fn failure_text(Failure { line, message, .. }: Failure) -> String {
-    let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
+    let place = line
+        .map(|line| format!("line {line}: "))
+        .unwrap_or_default();
     explain_types::render::printable(&format!("{place}{message}"), MAX_FAILURE_CHARS)
 }

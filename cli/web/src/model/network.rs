@@ -47,15 +47,36 @@ struct Link {
 
 /// Returns the network; `None` if no node uses it.
 pub fn of(observation: &Observation, report: &Report) -> Reading<Option<Map>> {
-    let Some(named) = report.sections.iter().find(|named| named.key == network::KEY) else { return Ok(None) };
-    let Network { hosts, pairs, quorum, .. } = network::evaluate(observation)?;
+    let Some(named) = report
+        .sections
+        .iter()
+        .find(|named| named.key == network::KEY)
+    else {
+        return Ok(None);
+    };
+    let Network {
+        hosts,
+        pairs,
+        quorum,
+        ..
+    } = network::evaluate(observation)?;
     let findings = &named.section.findings;
     let drawn = |host: Host| {
-        let own = findings.iter().filter(|it| it.name == host.name).map(|it| it.health);
-        let health = if host.is_down { Health::Problem } else { own.max().unwrap_or(Health::Healthy) };
-        let is_needed =
-            matches!((&quorum, &host.server), (Quorum::DependsOn(all), Some(it)) if all.contains(it));
-        DrawnHost { host, health, is_needed }
+        let own = findings
+            .iter()
+            .filter(|it| it.name == host.name)
+            .map(|it| it.health);
+        let health = if host.is_down {
+            Health::Problem
+        } else {
+            own.max().unwrap_or(Health::Healthy)
+        };
+        let is_needed = matches!((&quorum, &host.server), (Quorum::DependsOn(all), Some(it)) if all.contains(it));
+        DrawnHost {
+            host,
+            health,
+            is_needed,
+        }
     };
     let mut hosts: Vec<DrawnHost> = hosts.into_iter().map(drawn).collect();
     let omitted_hosts = hosts.len().saturating_sub(MAX_HOSTS);
@@ -63,12 +84,19 @@ pub fn of(observation: &Observation, report: &Report) -> Reading<Option<Map>> {
     hosts.truncate(MAX_HOSTS);
     hosts.sort_by(|a, b| a.host.name.cmp(&b.host.name));
     let is_drawn = |name: &String| hosts.iter().any(|it| it.host.name == *name);
-    let links = pairs.iter().filter(|pair| pair.state != PathState::Down && pair.nodes.iter().all(is_drawn));
+    let links = pairs
+        .iter()
+        .filter(|pair| pair.state != PathState::Down && pair.nodes.iter().all(is_drawn));
     Ok(Some(Map {
         summary: named.section.summary.clone(),
         findings: findings.iter().take(MAX_FINDINGS).cloned().collect(),
         omitted_findings: findings.len().saturating_sub(MAX_FINDINGS),
-        links: links.map(|pair| Link { nodes: pair.nodes.clone(), state: pair.state }).collect(),
+        links: links
+            .map(|pair| Link {
+                nodes: pair.nodes.clone(),
+                state: pair.state,
+            })
+            .collect(),
         hosts,
         omitted_hosts,
         pairs,

@@ -47,30 +47,52 @@ pub fn amount(quantity: &Value) -> Option<f64> {
 }
 
 /// Returns all nodes, the least healthy first.
-pub(super) fn all(observation: &Observation, marks: &Marks<'_>, pods: &[Arc<Pod>]) -> Reading<Vec<Node>> {
+pub(super) fn all(
+    observation: &Observation,
+    marks: &Marks<'_>,
+    pods: &[Arc<Pod>],
+) -> Reading<Vec<Node>> {
     let mut workloads: BTreeMap<&str, BTreeMap<&ObjectId, (Health, usize)>> = BTreeMap::new();
     for pod in pods.iter().filter(|pod| !pod.is_terminal) {
-        let entry =
-            workloads.entry(&pod.node).or_default().entry(pod.workload()).or_insert((Health::Healthy, 0));
+        let entry = workloads
+            .entry(&pod.node)
+            .or_default()
+            .entry(pod.workload())
+            .or_insert((Health::Healthy, 0));
         *entry = (entry.0.max(pod.item.health), entry.1 + 1);
     }
     let by_node = pods_by_node(observation);
     let knows_pods = observation.objects(PODS).is_ok();
     let describe = |node: &Value| {
         let name = fields::name(node);
-        let own = by_node.as_ref().map(|all| all.get(name).map_or(&[][..], Vec::as_slice));
+        let own = by_node
+            .as_ref()
+            .map(|all| all.get(name).map_or(&[][..], Vec::as_slice));
         let [cpu, memory] = ["cpu", "memory"].map(|resource| Resource {
             allocatable: amount(&node["status"]["allocatable"][resource]),
-            requested: own
-                .map(|pods| sum(pods.iter().map(|pod| pod_totals(pod, resource))).requests.as_f64()),
+            requested: own.map(|pods| {
+                sum(pods.iter().map(|pod| pod_totals(pod, resource)))
+                    .requests
+                    .as_f64()
+            }),
         });
         let disk = amount(&node["status"]["capacity"]["ephemeral-storage"]);
-        let address = items(&node["status"]["addresses"]).first().and_then(|it| it["address"].as_str());
+        let address = items(&node["status"]["addresses"])
+            .first()
+            .and_then(|it| it["address"].as_str());
         let here = workloads.get(name).into_iter().flatten();
-        let mut here: Vec<_> = here.map(|(id, (health, count))| ((*id).clone(), *health, *count)).collect();
+        let mut here: Vec<_> = here
+            .map(|(id, (health, count))| ((*id).clone(), *health, *count))
+            .collect();
         here.sort_by_key(|(_, health, _)| Reverse(*health));
         let item = marks.item(id_of(NODES, node), address.unwrap_or_default().to_owned());
-        Node { item, cpu, memory, disk, workloads: knows_pods.then_some(here) }
+        Node {
+            item,
+            cpu,
+            memory,
+            disk,
+            workloads: knows_pods.then_some(here),
+        }
     };
     let mut nodes: Vec<Node> = observation.objects(NODES)?.values().map(describe).collect();
     // The length puts node-2 before node-10.

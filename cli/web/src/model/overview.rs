@@ -53,22 +53,47 @@ pub struct ShownFix {
 
 impl ShownFix {
     pub fn of(fix: &Fix) -> Self {
-        let objects: Vec<String> = fix.requests.iter().map(|request| request.object.arguments()).collect();
+        let objects: Vec<String> = fix
+            .requests
+            .iter()
+            .map(|request| request.object.arguments())
+            .collect();
         let key = (!objects.is_empty()).then(|| format!("{objects:?} {}", fix.summary));
-        let Fix { summary, confidence, caveat, changes, command, risks, .. } = fix.clone();
-        Self { summary, confidence, caveat, changes, command, risks, key }
+        let Fix {
+            summary,
+            confidence,
+            caveat,
+            changes,
+            command,
+            risks,
+            ..
+        } = fix.clone();
+        Self {
+            summary,
+            confidence,
+            caveat,
+            changes,
+            command,
+            risks,
+            key,
+        }
     }
 }
 
 impl Overview {
     pub fn of(observation: &Observation, report: &Report) -> Self {
         let shown = |mut problem: Problem| {
-            let mut fixes: Vec<_> =
-                std::mem::take(&mut problem.cause.fixes).iter().map(ShownFix::of).collect();
+            let mut fixes: Vec<_> = std::mem::take(&mut problem.cause.fixes)
+                .iter()
+                .map(ShownFix::of)
+                .collect();
             fixes.sort_by_key(|fix| fix.key.is_none());
             ShownProblem { problem, fixes }
         };
-        let problems = observation.problems.as_ref().map_or(&[][..], |answer| &answer.problems);
+        let problems = observation
+            .problems
+            .as_ref()
+            .map_or(&[][..], |answer| &answer.problems);
         Self {
             state: state(observation, report, problems),
             problems: problems.iter().cloned().map(shown).collect(),
@@ -80,16 +105,27 @@ impl Overview {
 
 fn state(observation: &Observation, report: &Report, problems: &[Problem]) -> State {
     let health = report.health();
-    let broken = problems.iter().filter(|problem| problem.verdict == Verdict::Broken).count();
-    let worst =
-        report.sections.iter().flat_map(|named| named.section.findings.iter().map(move |it| (named, it)));
-    let worst =
-        worst.filter(|(_, finding)| finding.health == health).min_by_key(|(_, it)| it.reason != "NoQuorum");
+    let broken = problems
+        .iter()
+        .filter(|problem| problem.verdict == Verdict::Broken)
+        .count();
+    let worst = report
+        .sections
+        .iter()
+        .flat_map(|named| named.section.findings.iter().map(move |it| (named, it)));
+    let worst = worst
+        .filter(|(_, finding)| finding.health == health)
+        .min_by_key(|(_, it)| it.reason != "NoQuorum");
     let selected = observation.namespace.as_deref();
     if let Some(name) = selected.filter(|name| observation.get(NAMESPACES, "", name) == Ok(None)) {
-        return State { health: Health::Unknown, sentence: format!("There is no namespace {name}.") };
+        return State {
+            health: Health::Unknown,
+            sentence: format!("There is no namespace {name}."),
+        };
     }
-    let place = selected.map(|name| format!(" in {name}")).unwrap_or_default();
+    let place = selected
+        .map(|name| format!(" in {name}"))
+        .unwrap_or_default();
     let sentence = match (health, worst) {
         (Health::Problem, Some((named, finding)))
             if broken == 0 || matches!(named.key, "apiServer" | "servers") =>
@@ -100,17 +136,36 @@ fn state(observation: &Observation, report: &Report, problems: &[Problem]) -> St
                 format!("{} {}", finding.kind, finding.name)
             };
             let separator = if finding.name.is_empty() { ":" } else { "" };
-            format!("{subject}{separator} {}.", finding.message.trim_end_matches('.'))
+            format!(
+                "{subject}{separator} {}.",
+                finding.message.trim_end_matches('.')
+            )
         }
         (Health::Problem, _) => {
-            let is_cut = observation.problems.as_ref().is_ok_and(|answer| answer.omitted_problems > 0);
-            let noun = if broken == 1 { "problem needs" } else { "problems need" };
-            format!("{}{broken} {noun} your attention{place}.", if is_cut { "At least " } else { "" })
+            let is_cut = observation
+                .problems
+                .as_ref()
+                .is_ok_and(|answer| answer.omitted_problems > 0);
+            let noun = if broken == 1 {
+                "problem needs"
+            } else {
+                "problems need"
+            };
+            format!(
+                "{}{broken} {noun} your attention{place}.",
+                if is_cut { "At least " } else { "" }
+            )
         }
         (Health::Unknown, _) if observation.awaits_problems() => "Looking for problems…".to_owned(),
-        (Health::Unknown, _) if observation.objects(PODS).is_err() => format!("The state{place} is unknown."),
-        (Health::Unknown, _) => format!("No problem was found{place}, but not everything could be checked."),
-        (Health::Progressing, _) => format!("Nothing is broken{place}, but some parts are not ready yet."),
+        (Health::Unknown, _) if observation.objects(PODS).is_err() => {
+            format!("The state{place} is unknown.")
+        }
+        (Health::Unknown, _) => {
+            format!("No problem was found{place}, but not everything could be checked.")
+        }
+        (Health::Progressing, _) => {
+            format!("Nothing is broken{place}, but some parts are not ready yet.")
+        }
         (Health::Warning, Some((_, finding))) if finding.reason == "NotChecked" => {
             format!("Everything is running{place}, but some observations are missing.")
         }
@@ -120,14 +175,22 @@ fn state(observation: &Observation, report: &Report, problems: &[Problem]) -> St
     State { health, sentence }
 }
 
-fn section(NamedSection { key, title, section }: &NamedSection) -> Value {
+fn section(
+    NamedSection {
+        key,
+        title,
+        section,
+    }: &NamedSection,
+) -> Value {
     let mut seen = BTreeSet::new();
     // Root causes are shown with their fixes; only what could not be checked remains here.
-    let is_shown =
-        |it: &&Finding| !section.summary.contains(&it.message) && (*key != "problems" || it.kind.is_empty());
+    let is_shown = |it: &&Finding| {
+        !section.summary.contains(&it.message) && (*key != "problems" || it.kind.is_empty())
+    };
     let findings = section.findings.iter().filter(is_shown);
-    let findings: Vec<&Finding> =
-        findings.filter(|it| seen.insert((&it.namespace, &it.name, &it.message))).collect();
+    let findings: Vec<&Finding> = findings
+        .filter(|it| seen.insert((&it.namespace, &it.name, &it.message)))
+        .collect();
     json!({
         "key": key,
         "title": title,
@@ -142,13 +205,26 @@ fn section(NamedSection { key, title, section }: &NamedSection) -> Value {
 }
 
 fn servers(observation: &Observation, report: &Report) -> Vec<Value> {
-    let findings = || report.sections.iter().flat_map(|named| &named.section.findings);
-    let members = observation.server.members.iter().flat_map(|members| &members.list);
+    let findings = || {
+        report
+            .sections
+            .iter()
+            .flat_map(|named| &named.section.findings)
+    };
+    let members = observation
+        .server
+        .members
+        .iter()
+        .flat_map(|members| &members.list);
     members
         .map(|member| {
             let own = findings().filter(|it| it.kind == "Server" && it.name == member.name);
             let health = own.map(|it| it.health).max().unwrap_or(Health::Healthy);
-            let role = if member.leader && member.applied_index.is_some() { "leader" } else { &member.role };
+            let role = if member.leader && member.applied_index.is_some() {
+                "leader"
+            } else {
+                &member.role
+            };
             json!({"name": member.name, "role": role, "health": health})
         })
         .collect()

@@ -17,7 +17,11 @@ impl<'a> PodIndex<'a> {
         let mut index = Self::default();
         for ((namespace, _), pod) in pods {
             for (key, value) in pairs(&pod["metadata"]["labels"]) {
-                index.by_label.entry((namespace, key, value)).or_default().push(pod);
+                index
+                    .by_label
+                    .entry((namespace, key, value))
+                    .or_default()
+                    .push(pod);
             }
         }
         index
@@ -27,7 +31,12 @@ impl<'a> PodIndex<'a> {
     pub fn select(&self, namespace: &'a str, labels: &'a Value) -> Vec<&'a Value> {
         let lists = pairs(labels).map(|(key, value)| self.by_label.get(&(namespace, key, value)));
         let shortest = lists.min_by_key(|pods| pods.map_or(0, Vec::len)).flatten();
-        shortest.into_iter().flatten().copied().filter(|pod| has_labels(pod, labels)).collect()
+        shortest
+            .into_iter()
+            .flatten()
+            .copied()
+            .filter(|pod| has_labels(pod, labels))
+            .collect()
     }
 }
 
@@ -37,5 +46,9 @@ pub fn has_labels(object: &Value, labels: &Value) -> bool {
 }
 
 fn pairs(labels: &Value) -> impl Iterator<Item = (&str, &str)> {
-    labels.as_object().into_iter().flatten().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))
+    labels
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))
 }

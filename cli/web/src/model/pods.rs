@@ -50,21 +50,33 @@ impl Pod {
 
 /// Returns all pods, those with a problem first.
 pub(super) fn all(observation: &Observation, marks: &Marks<'_>) -> Reading<Vec<Arc<Pod>>> {
-    let mut pods: Vec<_> =
-        observation.objects(PODS)?.values().map(|pod| Arc::new(describe(observation, marks, pod))).collect();
+    let mut pods: Vec<_> = observation
+        .objects(PODS)?
+        .values()
+        .map(|pod| Arc::new(describe(observation, marks, pod)))
+        .collect();
     pods.sort_by_key(|pod| pod.item.health != Health::Problem);
     Ok(pods)
 }
 
 /// Returns a caveat if it is unknown whether the nodes of the pods work.
 pub fn gaps(observation: &Observation) -> Vec<String> {
-    let caveat = |why| format!("pods are shown as they last reported, without checking their nodes ({why})");
-    observation.objects(NODES).err().map(|failure| caveat(failure.message)).into_iter().collect()
+    let caveat =
+        |why| format!("pods are shown as they last reported, without checking their nodes ({why})");
+    observation
+        .objects(NODES)
+        .err()
+        .map(|failure| caveat(failure.message))
+        .into_iter()
+        .collect()
 }
 
 /// Returns the images of a pod or a template.
 pub fn images(pod: &Value) -> Vec<&str> {
-    items(&pod["spec"]["containers"]).iter().filter_map(|container| container["image"].as_str()).collect()
+    items(&pod["spec"]["containers"])
+        .iter()
+        .filter_map(|container| container["image"].as_str())
+        .collect()
 }
 
 fn describe(observation: &Observation, marks: &Marks<'_>, pod: &Value) -> Pod {
@@ -81,16 +93,24 @@ fn describe(observation: &Observation, marks: &Marks<'_>, pod: &Value) -> Pod {
         };
     }
 
-    let statuses =
-        ["initContainerStatuses", "containerStatuses"].iter().flat_map(|list| items(&pod["status"][list]));
+    let statuses = ["initContainerStatuses", "containerStatuses"]
+        .iter()
+        .flat_map(|list| items(&pod["status"][list]));
     let controller = controller_of(&id.namespace, pod);
-    let workload = controller.as_ref().and_then(|controller| controller_above(observation, pod, controller));
+    let workload = controller
+        .as_ref()
+        .and_then(|controller| controller_above(observation, pod, controller));
     Pod {
         node: text(&pod["spec"]["nodeName"]),
         created: text(&pod["metadata"]["creationTimestamp"]),
-        restarts: statuses.filter_map(|status| status["restartCount"].as_i64()).sum(),
+        restarts: statuses
+            .filter_map(|status| status["restartCount"].as_i64())
+            .sum(),
         is_terminal: json::is_terminal(pod),
-        owners: [Some(id), controller, workload].into_iter().flatten().collect(),
+        owners: [Some(id), controller, workload]
+            .into_iter()
+            .flatten()
+            .collect(),
         is_ready: is_ready && item.health <= Health::Warning,
         item,
     }
@@ -100,23 +120,41 @@ fn describe(observation: &Observation, marks: &Marks<'_>, pod: &Value) -> Pod {
 fn status_column(observation: &Observation, pod: &Value) -> String {
     let columns = (api::kinds::POD.columns)(pod, observation.server.now);
     let status = columns.iter().find(|column| column.name == "Status");
-    status.and_then(|column| column.cell.as_str()).unwrap_or_default().to_owned()
+    status
+        .and_then(|column| column.cell.as_str())
+        .unwrap_or_default()
+        .to_owned()
 }
 
 fn controller_of(namespace: &str, object: &Value) -> Option<ObjectId> {
     let owner = json::controller_of(object)?;
     let (group, _) = api::registry::split_api_version(owner["apiVersion"].as_str()?);
-    Some(ObjectId::new(group, owner["kind"].as_str()?, namespace, owner["name"].as_str()?))
+    Some(ObjectId::new(
+        group,
+        owner["kind"].as_str()?,
+        namespace,
+        owner["name"].as_str()?,
+    ))
 }
 
 /// Returns the Deployment of a pod's ReplicaSet, or the CronJob of its Job.
-fn controller_above(observation: &Observation, pod: &Value, controller: &ObjectId) -> Option<ObjectId> {
-    let ObjectId { namespace, name, .. } = controller;
+fn controller_above(
+    observation: &Observation,
+    pod: &Value,
+    controller: &ObjectId,
+) -> Option<ObjectId> {
+    let ObjectId {
+        namespace, name, ..
+    } = controller;
     if controller.is::<Job>() {
         let job = observation.get(JOBS, namespace, name).ok()??;
         return controller_of(namespace, job).filter(ObjectId::is::<CronJob>);
     }
-    let hash =
-        pod["metadata"]["labels"][POD_TEMPLATE_HASH].as_str().filter(|_| controller.is::<ReplicaSet>())?;
-    Some(ObjectId::named::<Deployment>(namespace, name.strip_suffix(hash)?.strip_suffix('-')?))
+    let hash = pod["metadata"]["labels"][POD_TEMPLATE_HASH]
+        .as_str()
+        .filter(|_| controller.is::<ReplicaSet>())?;
+    Some(ObjectId::named::<Deployment>(
+        namespace,
+        name.strip_suffix(hash)?.strip_suffix('-')?,
+    ))
 }

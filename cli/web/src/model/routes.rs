@@ -27,7 +27,11 @@ pub(super) fn by_service(
     let mut routes: BTreeMap<ObjectId, Shortlist<Item>> = BTreeMap::new();
     for source in [INGRESSES, HTTP_ROUTES, GRPC_ROUTES] {
         for route in readable(observation, source) {
-            let backends = if source == INGRESSES { of_ingress(route) } else { of_route(route) };
+            let backends = if source == INGRESSES {
+                of_ingress(route)
+            } else {
+                of_route(route)
+            };
             for (service, addresses) in backends {
                 let more = (addresses.len() > MAX_ADDRESSES).then(|| "…".to_owned());
                 let addresses = addresses.into_iter().take(MAX_ADDRESSES).chain(more);
@@ -49,7 +53,10 @@ fn of_ingress(ingress: &Value) -> Backends {
                 .insert(address);
         }
     };
-    add(&ingress["spec"]["defaultBackend"], "default backend".to_owned());
+    add(
+        &ingress["spec"]["defaultBackend"],
+        "default backend".to_owned(),
+    );
     for rule in items(&ingress["spec"]["rules"]) {
         for path in items(&rule["http"]["paths"]) {
             add(&path["backend"], address(&rule["host"], &path["path"]));
@@ -62,16 +69,23 @@ fn of_route(route: &Value) -> Backends {
     let mut backends = Backends::new();
     for rule in items(&route["spec"]["rules"]) {
         for backend in items(&rule["backendRefs"]) {
-            let ("Service", Some(name)) =
-                (backend["kind"].as_str().unwrap_or("Service"), backend["name"].as_str())
-            else {
+            let ("Service", Some(name)) = (
+                backend["kind"].as_str().unwrap_or("Service"),
+                backend["name"].as_str(),
+            ) else {
                 continue;
             };
-            let namespace = backend["namespace"].as_str().unwrap_or(fields::namespace(route));
-            let addresses = backends.entry(ObjectId::named::<Service>(namespace, name)).or_default();
+            let namespace = backend["namespace"]
+                .as_str()
+                .unwrap_or(fields::namespace(route));
+            let addresses = backends
+                .entry(ObjectId::named::<Service>(namespace, name))
+                .or_default();
             for host in items_or_null(&route["spec"]["hostnames"]) {
                 addresses.extend(
-                    items_or_null(&rule["matches"]).iter().map(|it| address(host, &it["path"]["value"])),
+                    items_or_null(&rule["matches"])
+                        .iter()
+                        .map(|it| address(host, &it["path"]["value"])),
                 );
             }
         }
@@ -81,13 +95,17 @@ fn of_route(route: &Value) -> Backends {
 
 /// Returns the items of a list, or one null: an empty list of hostnames or matches selects everything.
 fn items_or_null(list: &Value) -> &[Value] {
-    Some(items(list)).filter(|items| !items.is_empty()).unwrap_or(&[Value::Null])
+    Some(items(list))
+        .filter(|items| !items.is_empty())
+        .unwrap_or(&[Value::Null])
 }
 
 fn address(host: &Value, path: &Value) -> String {
     format!(
         "{}{:.100}",
         host.as_str().unwrap_or("*"),
-        path.as_str().filter(|path| *path != "/").unwrap_or_default()
+        path.as_str()
+            .filter(|path| *path != "/")
+            .unwrap_or_default()
     )
 }

@@ -20,13 +20,20 @@ pub struct Shortlist<T> {
 
 impl<T> Default for Shortlist<T> {
     fn default() -> Self {
-        Self { shown: Vec::new(), omitted: 0 }
+        Self {
+            shown: Vec::new(),
+            omitted: 0,
+        }
     }
 }
 
 impl<T: HasHealth> Shortlist<T> {
     pub fn push(&mut self, object: T) {
-        self.shown.insert(self.shown.partition_point(|it| it.health() >= object.health()), object);
+        self.shown.insert(
+            self.shown
+                .partition_point(|it| it.health() >= object.health()),
+            object,
+        );
         self.omitted += self.shown.len().saturating_sub(MAX_SHOWN);
         self.shown.truncate(MAX_SHOWN);
     }

@@ -3,7 +3,10 @@
 pub use admin_commands::status::observation::{CLAIMS, NODES, PODS};
 use admin_commands::status::observation::{Scope, Source, source};
 
-pub const NAMESPACES: Source = Source { scope: Scope::Cluster, ..source("", "Namespace", "namespaces") };
+pub const NAMESPACES: Source = Source {
+    scope: Scope::Cluster,
+    ..source("", "Namespace", "namespaces")
+};
 pub const APPS: Source = source("orlop.dev", "App", "apps");
 pub const DEPLOYMENTS: Source = source("apps", "Deployment", "deployments");
 pub const STATEFUL_SETS: Source = source("apps", "StatefulSet", "statefulsets");

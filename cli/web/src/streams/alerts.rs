@@ -21,12 +21,19 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let (silences, _) = admin_commands::alerts::silence::current(client, &secret).await?;
     let record = admin_commands::alerts::read_record(client).await?;
 
-    let stored = client.get_opt::<Secret>(Some(NAMESPACE), STATE_NAME).await?;
+    let stored = client
+        .get_opt::<Secret>(Some(NAMESPACE), STATE_NAME)
+        .await?;
     let bytes = stored.and_then(|secret| secret.data?.remove(KEY));
-    let state =
-        bytes.map(|it| serde_json::from_slice::<Value>(&it.0)).transpose().map_err(admin_commands::local_error)?;
+    let state = bytes
+        .map(|it| serde_json::from_slice::<Value>(&it.0))
+        .transpose()
+        .map_err(admin_commands::local_error)?;
 
     let silencing = Access::to_all("patch", &RestMapping::of::<Secret>(), NAMESPACE, "");
     let may_silence = stream.session.may(&silencing).await?;
-    Ok((json!({"state": state, "record": record, "silences": silences, "maySilence": may_silence}), refresh))
+    Ok((
+        json!({"state": state, "record": record, "silences": silences, "maySilence": may_silence}),
+        refresh,
+    ))
 }

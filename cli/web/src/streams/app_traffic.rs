@@ -25,18 +25,33 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let seconds: u64 = decode(&stream.params["seconds"])?;
     let found = stream.object().await?;
     let app: App = decode(&found.value)?;
-    let is_route = |id: &ObjectId| matches!(id.kind.as_str(), Ingress::KIND | "HTTPRoute" | "GRPCRoute");
-    let routes = explain_types::apps::objects(&app).into_iter().filter(is_route);
-    let routes: Vec<String> = routes.map(|id| format!("{}/{}", id.kind, id.name)).collect();
+    let is_route =
+        |id: &ObjectId| matches!(id.kind.as_str(), Ingress::KIND | "HTTPRoute" | "GRPCRoute");
+    let routes = explain_types::apps::objects(&app)
+        .into_iter()
+        .filter(is_route);
+    let routes: Vec<String> = routes
+        .map(|id| format!("{}/{}", id.kind, id.name))
+        .collect();
 
     let client = &stream.session.client;
-    let base = format!("/apis/{GROUP}/{VERSION}/namespaces/{}", found.target.key.namespace);
-    let history: Value = client.get_path(&format!("{base}/routehistories?sinceSeconds={seconds}")).await?;
+    let base = format!(
+        "/apis/{GROUP}/{VERSION}/namespaces/{}",
+        found.target.key.namespace
+    );
+    let history: Value = client
+        .get_path(&format!("{base}/routehistories?sinceSeconds={seconds}"))
+        .await?;
     let mut traffic = totals(&history, &routes);
 
     if !routes.is_empty() {
-        let query = format!("routes={}&sinceSeconds={KEPT_SECONDS}", encode(&routes.join(",")));
-        traffic["failures"] = client.get_path(&format!("{base}/{FAILURES_RESOURCE}?{query}")).await?;
+        let query = format!(
+            "routes={}&sinceSeconds={KEPT_SECONDS}",
+            encode(&routes.join(","))
+        );
+        traffic["failures"] = client
+            .get_path(&format!("{base}/{FAILURES_RESOURCE}?{query}"))
+            .await?;
     }
     Ok((traffic, Refresh::After(Duration::from_secs(5))))
 }
@@ -44,13 +59,20 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
 /// Returns a history with one item for all `routes` together.
 fn totals(history: &Value, routes: &[String]) -> Value {
     let is_selected = |item: &&Value| routes.iter().any(|route| route == text_at(item, "/owner"));
-    let selected: Vec<&Value> = items(&history["items"]).iter().filter(is_selected).collect();
-    let steps = selected.first().map_or(0, |item| items(&item["series"]["requests"]["values"]).len());
+    let selected: Vec<&Value> = items(&history["items"])
+        .iter()
+        .filter(is_selected)
+        .collect();
+    let steps = selected
+        .first()
+        .map_or(0, |item| items(&item["series"]["requests"]["values"]).len());
     let sum = |metric: Metric| -> Vec<Option<f64>> {
         let name = json!(metric);
         let name = name.as_str().unwrap_or_default();
         let at = |step: usize| {
-            let values = selected.iter().filter_map(|item| item["series"][name]["values"][step].as_f64());
+            let values = selected
+                .iter()
+                .filter_map(|item| item["series"][name]["values"][step].as_f64());
             values.reduce(|total, value| total + value)
         };
         (0..steps).map(at).collect()
@@ -58,13 +80,21 @@ fn totals(history: &Value, routes: &[String]) -> Value {
 
     // A series that was always zero is absent.
     let requests = sum(Metric::Requests);
-    let errors = requests.iter().zip(sum(Metric::Errors)).map(|(all, errors)| errors.or(all.map(|_| 0.0)));
-    let mut series = json!({"requests": {"values": requests}, "errors": {"values": Vec::from_iter(errors)}});
+    let errors = requests
+        .iter()
+        .zip(sum(Metric::Errors))
+        .map(|(all, errors)| errors.or(all.map(|_| 0.0)));
+    let mut series =
+        json!({"requests": {"values": requests}, "errors": {"values": Vec::from_iter(errors)}});
 
     let buckets = LATENCY_BUCKETS.map(|(_, metric)| sum(metric));
     for (name, share) in PERCENTILES {
         let at = |step: usize| {
-            percentile(requests[step]?, buckets.each_ref().map(|values| values[step].unwrap_or(0.0)), share)
+            percentile(
+                requests[step]?,
+                buckets.each_ref().map(|values| values[step].unwrap_or(0.0)),
+                share,
+            )
         };
         series[name] = json!({"values": Vec::from_iter((0..steps).map(at))});
     }
@@ -89,7 +119,9 @@ fn percentile(requests: f64, slower: [f64; LATENCY_BUCKETS.len()], share: f64) -
     let mut above_lower = requests;
     for ((upper, _), above_upper) in LATENCY_BUCKETS.into_iter().zip(slower) {
         if above_upper <= wanted {
-            return Some(lower + (upper - lower) * (above_lower - wanted) / (above_lower - above_upper));
+            return Some(
+                lower + (upper - lower) * (above_lower - wanted) / (above_lower - above_upper),
+            );
         }
         lower = upper;
         above_lower = above_upper;
@@ -112,6 +144,11 @@ fn percentiles_come_from_the_sum_of_the_buckets() {
     assert_eq!(series["errors"]["values"], json!([null, 0.0, 0.0]));
     assert!(series["p95"]["values"][1].is_null());
 
-    let milliseconds = |name: &str| format!("{:.0}", 1000.0 * series[name]["values"][2].as_f64().unwrap());
+    let milliseconds = |name: &str| {
+        format!(
+            "{:.0}",
+            1000.0 * series[name]["values"][2].as_f64().unwrap()
+        )
+    };
     assert_eq!(["p50", "p95", "p99"].map(milliseconds), ["6", "175", "235"]);
 }

@@ -17,7 +17,9 @@ pub struct Query {
 
 /// Sends the health of the cluster, which all views show.
 pub async fn state(stream: &Stream) -> Result<()> {
-    stream.follow_model(|model| Ok(json!(model.overview.state))).await
+    stream
+        .follow_model(|model| Ok(json!(model.overview.state)))
+        .await
 }
 
 /// Sends the result of `select`, whenever it changes.
@@ -34,16 +36,23 @@ pub async fn follow(stream: &Stream, select: fn(&Model, &Query) -> Result<Value>
 /// Returns the state of the cluster with one page of its problems.
 pub fn overview(model: &Model, Query { paging, .. }: &Query) -> Result<Value> {
     let mut overview = json!(model.overview);
-    overview["problems"] = paging.select(8, &model.overview.problems, |it| it.problem.source.name.clone());
+    overview["problems"] = paging.select(8, &model.overview.problems, |it| {
+        it.problem.source.name.clone()
+    });
     Ok(overview)
 }
 
 /// Returns a page of the applications, or of those that contain `object`.
 pub fn applications(model: &Model, Query { paging, object, .. }: &Query) -> Result<Value> {
     let selected = model.applications.iter();
-    let selected =
-        selected.filter(|it| object.as_ref().is_none_or(|id| it.items().any(|item| item.id == *id)));
-    let mut page = paging.select(20, selected, |it| it.items().map(|item| item.search_text()).collect());
+    let selected = selected.filter(|it| {
+        object
+            .as_ref()
+            .is_none_or(|id| it.items().any(|item| item.id == *id))
+    });
+    let mut page = paging.select(20, selected, |it| {
+        it.items().map(|item| item.search_text()).collect()
+    });
     page["gaps"] = json!(model.application_gaps);
     page["caveats"] = json!(model.pod_gaps);
     Ok(page)
@@ -51,19 +60,28 @@ pub fn applications(model: &Model, Query { paging, object, .. }: &Query) -> Resu
 
 /// Returns a page of the Apps, or only `object`.
 pub fn apps(model: &Model, Query { paging, object, .. }: &Query) -> Result<Value> {
-    let apps = read(&model.apps)?.iter().filter(|app| object.as_ref().is_none_or(|id| app.item.id == *id));
+    let apps = read(&model.apps)?
+        .iter()
+        .filter(|app| object.as_ref().is_none_or(|id| app.item.id == *id));
     Ok(paging.select(10, apps, |app| app.item.search_text()))
 }
 
 /// Returns a page of the nodes, which is shorter with `brief`.
-pub fn nodes(model: &Model, Query { paging, is_brief, .. }: &Query) -> Result<Value> {
+pub fn nodes(
+    model: &Model,
+    Query {
+        paging, is_brief, ..
+    }: &Query,
+) -> Result<Value> {
     let size = if *is_brief { 5 } else { 24 };
     Ok(paging.select(size, read(&model.nodes)?, |node| node.item.search_text()))
 }
 
 /// Returns the drawing of the network with a page of its pairs; null if no node uses it.
 pub fn network(model: &Model, Query { paging, .. }: &Query) -> Result<Value> {
-    let Some(map) = read(&model.network)? else { return Ok(json!(null)) };
+    let Some(map) = read(&model.network)? else {
+        return Ok(json!(null));
+    };
     let mut network = json!(map);
     network["pairs"] = paging.select(50, &map.pairs, |pair| pair.line());
     Ok(network)
@@ -71,7 +89,9 @@ pub fn network(model: &Model, Query { paging, .. }: &Query) -> Result<Value> {
 
 /// Returns a page of the pods, or of those that belong to `object`: a node, a workload, a controller or the pod itself.
 pub fn pods(model: &Model, Query { paging, object, .. }: &Query) -> Result<Value> {
-    let pods = read(&model.pods)?.iter().filter(|pod| object.as_ref().is_none_or(|id| pod.belongs_to(id)));
+    let pods = read(&model.pods)?
+        .iter()
+        .filter(|pod| object.as_ref().is_none_or(|id| pod.belongs_to(id)));
     let mut page = paging.select(50, pods, |pod| pod.item.search_text() + &pod.node);
     page["caveats"] = json!(model.pod_gaps);
     Ok(page)
@@ -79,12 +99,16 @@ pub fn pods(model: &Model, Query { paging, object, .. }: &Query) -> Result<Value
 
 /// Returns a page of the images.
 pub fn images(model: &Model, Query { paging, .. }: &Query) -> Result<Value> {
-    Ok(paging.select(50, read(&model.images)?, |it| it.item.search_text() + &it.repository))
+    Ok(paging.select(50, read(&model.images)?, |it| {
+        it.item.search_text() + &it.repository
+    }))
 }
 
 /// Returns a page of the builds.
 pub fn builds(model: &Model, Query { paging, .. }: &Query) -> Result<Value> {
-    Ok(paging.select(50, read(&model.builds)?, |it| it.item.search_text() + &it.tags))
+    Ok(paging.select(50, read(&model.builds)?, |it| {
+        it.item.search_text() + &it.tags
+    }))
 }
 
 /// Returns the first objects that match the filter.
@@ -93,5 +117,7 @@ pub fn search(model: &Model, Query { paging, .. }: &Query) -> Result<Value> {
 }
 
 fn read<T>(reading: &Reading<T>) -> Result<&T> {
-    reading.as_ref().map_err(|failure| Error::Message(failure.message.clone()))
+    reading
+        .as_ref()
+        .map_err(|failure| Error::Message(failure.message.clone()))
 }

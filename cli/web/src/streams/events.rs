@@ -19,16 +19,30 @@ use crate::stream::{Paging, Refresh, Stream, decode, field_equals};
 pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let object: Option<ObjectId> = decode(&stream.params["object"])?;
     let (namespace, params) = match object.clone() {
-        Some(ObjectId { kind, namespace, name, .. }) => {
-            let fields =
-                [field_equals("involvedObject.kind", &kind), field_equals("involvedObject.name", &name)];
+        Some(ObjectId {
+            kind,
+            namespace,
+            name,
+            ..
+        }) => {
+            let fields = [
+                field_equals("involvedObject.kind", &kind),
+                field_equals("involvedObject.name", &name),
+            ];
             (namespace, ListParams::all().fields(fields.join(",")))
         }
         None => (stream.text("namespace").to_owned(), ListParams::all()),
     };
-    let params = ListParams { limit: Some(MAX_ROWS), ..params };
+    let params = ListParams {
+        limit: Some(MAX_ROWS),
+        ..params
+    };
     let resource = RestMapping::of::<Event>();
-    let list = stream.session.client.list_page(&resource, selected_namespace(&namespace)?, &params).await?;
+    let list = stream
+        .session
+        .client
+        .list_page(&resource, selected_namespace(&namespace)?, &params)
+        .await?;
     let mut events: Vec<&Value> = items(&list["items"]).iter().rev().collect();
     events.sort_by_cached_key(|event| Reverse(last_seen(event)));
     let rows = events.into_iter().map(|event| {
@@ -44,10 +58,20 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
         })
     });
     // Kinds of different groups can have the same name.
-    let rows = rows.filter(|row| object.as_ref().is_none_or(|id| row["object"]["group"] == id.group));
-    let text =
-        |row: &Value| ["/type", "/reason", "/message", "/object/name"].map(|it| text_at(row, it)).join(" ");
+    let rows = rows.filter(|row| {
+        object
+            .as_ref()
+            .is_none_or(|id| row["object"]["group"] == id.group)
+    });
+    let text = |row: &Value| {
+        ["/type", "/reason", "/message", "/object/name"]
+            .map(|it| text_at(row, it))
+            .join(" ")
+    };
     let mut page = decode::<Paging>(&stream.params)?.select(50, rows, text);
     page["gaps"] = gaps(&list);
-    Ok((page, Refresh::with_list(resource, &namespace, params, &list)))
+    Ok((
+        page,
+        Refresh::with_list(resource, &namespace, params, &list),
+    ))
 }

@@ -18,14 +18,31 @@ use crate::stream::{Refresh, Stream, decode};
 pub async fn why(stream: &Stream) -> Result<()> {
     let mut question = question(&stream.session, &decode(&stream.params["object"])?).await?;
     question.revision = stream.params["revision"].as_i64();
-    let pause = Duration::from_millis(if question.revision.is_some() { 10_000 } else { 750 });
+    let pause = Duration::from_millis(if question.revision.is_some() {
+        10_000
+    } else {
+        750
+    });
     let read = || async {
         let mut answer = admin_commands::why::ask(&stream.session.client, &question).await?;
-        let fixes: Vec<ShownFix> = answer.recommended_fixes().into_iter().map(ShownFix::of).collect();
-        answer.findings.iter_mut().for_each(|finding| finding.visit_mut(&mut |it| it.fixes.clear()));
+        let fixes: Vec<ShownFix> = answer
+            .recommended_fixes()
+            .into_iter()
+            .map(ShownFix::of)
+            .collect();
+        answer
+            .findings
+            .iter_mut()
+            .for_each(|finding| finding.visit_mut(&mut |it| it.fixes.clear()));
         // The releases of an App show the same without digests and paths of fields.
-        for finding in answer.findings.iter_mut().filter(|finding| finding.object.is::<App>()) {
-            finding.evidence.retain(|line| !line.starts_with(CHANGED_SINCE));
+        for finding in answer
+            .findings
+            .iter_mut()
+            .filter(|finding| finding.object.is::<App>())
+        {
+            finding
+                .evidence
+                .retain(|line| !line.starts_with(CHANGED_SINCE));
         }
         let value = json!({"verdict": answer.verdict, "findings": answer.findings, "fixes": fixes, "gaps": gaps(&answer)});
         // Causes are in other objects and on nodes, so there is nothing to watch.
@@ -36,11 +53,21 @@ pub async fn why(stream: &Stream) -> Result<()> {
 
 /// Sends what would happen if the node `name` failed.
 pub async fn node_failure(stream: &Stream) -> Result<()> {
-    let spec = PlanSpec { lose: stream.text("name").to_owned(), ..PlanSpec::default() };
-    let command = format!("orlop plan --lose {}{}", quote(&spec.lose), stream.session.flags);
+    let spec = PlanSpec {
+        lose: stream.text("name").to_owned(),
+        ..PlanSpec::default()
+    };
+    let command = format!(
+        "orlop plan --lose {}{}",
+        quote(&spec.lose),
+        stream.session.flags
+    );
     let read = || async {
         let report = admin_commands::plan::ask(&stream.session.client, &spec).await?;
-        Ok((json!({"plan": report, "command": command}), Refresh::After(Duration::from_secs(5))))
+        Ok((
+            json!({"plan": report, "command": command}),
+            Refresh::After(Duration::from_secs(5)),
+        ))
     };
     stream.follow(read).await
 }

@@ -11,13 +11,20 @@ use crate::stream::{Refresh, Stream};
 
 pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let session = &stream.session;
-    let namespace = Some(stream.text("namespace")).filter(|it| !it.is_empty()).unwrap_or("default");
+    let namespace = Some(stream.text("namespace"))
+        .filter(|it| !it.is_empty())
+        .unwrap_or("default");
     let spec = json!({"spec": {"namespace": namespace}});
-    let review = session.review("authorization.k8s.io/v1/selfsubjectrulesreviews", spec).await?;
+    let review = session
+        .review("authorization.k8s.io/v1/selfsubjectrulesreviews", spec)
+        .await?;
     let discovery = session.discovery().await?;
     let allowed = |verb| {
         let review = &review;
-        let stored = discovery.resources.iter().filter(|api| api.preferred && api.supports("watch"));
+        let stored = discovery
+            .resources
+            .iter()
+            .filter(|api| api.preferred && api.supports("watch"));
         stored.filter(move |api| allows(review, verb, api))
     };
     let kind = |api: &ApiResource| {
@@ -25,7 +32,8 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
         json!({"group": resource.group, "kind": resource.kind, "plural": resource.plural, "shortNames": api.short_names})
     };
     let may_apply = allowed("create").chain(allowed("patch")).next().is_some();
-    let value = json!({"kinds": allowed("list").map(kind).collect::<Value>(), "mayApply": may_apply});
+    let value =
+        json!({"kinds": allowed("list").map(kind).collect::<Value>(), "mayApply": may_apply});
     Ok((value, Refresh::After(Duration::from_secs(5))))
 }
 

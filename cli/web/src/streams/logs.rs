@@ -32,13 +32,19 @@ static COLORS: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new("\x1b\\[[0-
 
 /// Returns the permissions for the logs of an object; `None` if it has no pods.
 pub fn accesses(found: &ResourceInfo) -> Option<Vec<Access>> {
-    let has_pods = found.api.resource.namespaced && Selection::of(found.target.clone(), &found.value).is_ok();
+    let has_pods =
+        found.api.resource.namespaced && Selection::of(found.target.clone(), &found.value).is_ok();
     has_pods.then(|| accesses_in(&found.target.key.namespace))
 }
 
 fn accesses_in(namespace: &str) -> Vec<Access> {
-    let access = |verb, subresource| Access::to_all(verb, &pod_lookup::resource(), namespace, subresource);
-    vec![access("get", "log"), access("list", ""), access("watch", "")]
+    let access =
+        |verb, subresource| Access::to_all(verb, &pod_lookup::resource(), namespace, subresource);
+    vec![
+        access("get", "log"),
+        access("list", ""),
+        access("watch", ""),
+    ]
 }
 
 /// Sends the lines of `object`, or of the `build` in its namespace. `container`, `since`, `until` and `pattern` select
@@ -54,9 +60,9 @@ pub async fn run(stream: &Stream) -> Result<()> {
             Ok(Some(_)) => Ok(()),
             Ok(None) => message(UNSUPPORTED),
             Err(Error::Exit(_)) => message("lines are missing; the warnings say which"),
-            Err(Error::Message(text)) if text.contains("--max-log-requests") => {
-                message(format!("more than {MAX_CONTAINERS} containers are running; open one pod"))
-            }
+            Err(Error::Message(text)) if text.contains("--max-log-requests") => message(format!(
+                "more than {MAX_CONTAINERS} containers are running; open one pod"
+            )),
             Err(error) => Err(error),
         }
     };
@@ -64,7 +70,10 @@ pub async fn run(stream: &Stream) -> Result<()> {
         let mut batch = Vec::new();
         stream.output.send(&json!([])).await;
         while events.recv_many(&mut batch, BATCH.0).await > 0 {
-            stream.output.send(&batch.drain(..).map(encode).collect()).await;
+            stream
+                .output
+                .send(&batch.drain(..).map(encode).collect())
+                .await;
             tokio::time::sleep(BATCH.1).await;
         }
     };
@@ -82,9 +91,10 @@ async fn search(stream: &Stream, id: &ObjectId) -> Result<Search> {
     let pods = match (stream.object().await, given("build")) {
         (Ok(_), Some(build)) => Selection::of_build(build),
         (Ok(found), None) => Selection::of(found.target, &found.value)?,
-        (Err(error), _) if error.is_not_found() && id.is::<Pod>() => {
-            Selection { pod: Some(id.name.clone()), ..Selection::default() }
-        }
+        (Err(error), _) if error.is_not_found() && id.is::<Pod>() => Selection {
+            pod: Some(id.name.clone()),
+            ..Selection::default()
+        },
         (Err(error), _) => return Err(error),
     };
     Ok(Search {
@@ -93,14 +103,23 @@ async fn search(stream: &Stream, id: &ObjectId) -> Result<Search> {
         until,
         pattern: stream.text("pattern").to_owned(),
         follow: until.is_none() && !pods.is_build,
-        pods: Selection { tail: Some(TAIL_LINES), max_streams: Some(MAX_CONTAINERS), ..pods },
+        pods: Selection {
+            tail: Some(TAIL_LINES),
+            max_streams: Some(MAX_CONTAINERS),
+            ..pods
+        },
     })
 }
 
 fn encode(event: LogEvent) -> Value {
     match event {
         LogEvent::Warning(warning) => json!({"warning": warning}),
-        LogEvent::Line { pod, container, time, content } => {
+        LogEvent::Line {
+            pod,
+            container,
+            time,
+            content,
+        } => {
             json!({"pod": pod, "container": container, "time": time, "text": plain_text(&content)})
         }
     }
@@ -109,10 +128,16 @@ fn encode(event: LogEvent) -> Value {
 /// Removes colours, makes other control characters visible, and cuts a long line.
 fn plain_text(line: &str) -> String {
     let line = line.trim_end_matches('\r');
-    let line = COLORS.as_ref().map_or(line.into(), |colors| colors.replace_all(line, ""));
+    let line = COLORS
+        .as_ref()
+        .map_or(line.into(), |colors| colors.replace_all(line, ""));
     match line.char_indices().nth(MAX_LINE_CHARS) {
         Some((end, _)) => {
-            format!("{} … ({} more bytes)", terminal_text::escape(&line[..end]), line.len() - end)
+            format!(
+                "{} … ({} more bytes)",
+                terminal_text::escape(&line[..end]),
+                line.len() - end
+            )
         }
         None => terminal_text::escape(&line).into_owned(),
     }

@@ -26,23 +26,30 @@ const INTERVAL: Refresh = Refresh::After(Duration::from_secs(5));
 const TRAFFIC_SECONDS: u64 = 60;
 
 fn histories(plural: &'static str) -> RestMapping {
-    RestMapping::new(api::history::GROUP, "v1alpha1", "", plural, plural != "nodehistories")
+    RestMapping::new(
+        api::history::GROUP,
+        "v1alpha1",
+        "",
+        plural,
+        plural != "nodehistories",
+    )
 }
 
 /// Returns the resource with the history of an object, and the query that selects it.
 fn history_of(id: &ObjectId) -> Option<(RestMapping, String)> {
-    let by_name = format!("fieldSelector={}", encode(&format!("metadata.name={}", id.name)));
+    let by_name = format!(
+        "fieldSelector={}",
+        encode(&format!("metadata.name={}", id.name))
+    );
     let by_owner = format!("owner={}", encode(&format!("{}/{}", id.kind, id.name)));
     let (plural, query) = match (id.group.as_str(), id.kind.as_str()) {
         ("", Node::KIND) => ("nodehistories", by_name),
         ("", Pod::KIND) => ("podhistories", by_name),
         ("", PersistentVolumeClaim::KIND) => ("volumehistories", by_name),
-        (Deployment::GROUP, Deployment::KIND | StatefulSet::KIND | DaemonSet::KIND) | (Job::GROUP, _) => {
-            ("workloadhistories", by_owner)
-        }
-        (Ingress::GROUP, Ingress::KIND) | ("gateway.networking.k8s.io", "HTTPRoute" | "GRPCRoute") => {
-            ("routehistories", by_owner)
-        }
+        (Deployment::GROUP, Deployment::KIND | StatefulSet::KIND | DaemonSet::KIND)
+        | (Job::GROUP, _) => ("workloadhistories", by_owner),
+        (Ingress::GROUP, Ingress::KIND)
+        | ("gateway.networking.k8s.io", "HTTPRoute" | "GRPCRoute") => ("routehistories", by_owner),
         _ => return None,
     };
     Some((histories(plural), query))
@@ -57,12 +64,16 @@ pub fn accesses(id: &ObjectId) -> Option<Vec<Access>> {
 pub async fn history(stream: &Stream) -> Result<()> {
     let id: ObjectId = decode(&stream.params["object"])?;
     let seconds: u32 = decode(&stream.params["seconds"])?;
-    let Some((resource, query)) = history_of(&id) else { return message("this kind has no history") };
+    let Some((resource, query)) = history_of(&id) else {
+        return message("this kind has no history");
+    };
     let path = format!(
         "{}?sinceSeconds={seconds}&{query}",
         resource.collection_path(selected_namespace(&id.namespace)?)
     );
-    stream.follow(|| async { Ok((stream.session.client.get_path(&path).await?, INTERVAL)) }).await
+    stream
+        .follow(|| async { Ok((stream.session.client.get_path(&path).await?, INTERVAL)) })
+        .await
 }
 
 /// Sends the bytes that each pod of the App `object` uses, by the name of the pod.
@@ -70,15 +81,23 @@ pub async fn pod_memory(stream: &Stream) -> Result<()> {
     let id: ObjectId = decode(&stream.params["object"])?;
     let resource = RestMapping::new("metrics.k8s.io", "v1beta1", "", "pods", true);
     let collection = resource.collection_path(selected_namespace(&id.namespace)?);
-    let path = format!("{collection}?labelSelector={}", encode(&format!("{APP_LABEL}={}", id.name)));
+    let path = format!(
+        "{collection}?labelSelector={}",
+        encode(&format!("{APP_LABEL}={}", id.name))
+    );
     let memory = |pod: &Value| {
-        let bytes: Option<f64> =
-            items(&pod["containers"]).iter().map(|it| amount(&it["usage"]["memory"])).sum();
+        let bytes: Option<f64> = items(&pod["containers"])
+            .iter()
+            .map(|it| amount(&it["usage"]["memory"]))
+            .sum();
         (fields::name(pod).to_owned(), json!(bytes))
     };
     let read = || async {
         let list: Value = stream.session.client.get_path(&path).await?;
-        Ok((Value::Object(items(&list["items"]).iter().map(memory).collect()), INTERVAL))
+        Ok((
+            Value::Object(items(&list["items"]).iter().map(memory).collect()),
+            INTERVAL,
+        ))
     };
     stream.follow(read).await
 }
@@ -90,10 +109,17 @@ pub async fn node_usage(stream: &Stream) -> Result<()> {
         let id = ObjectId::new("metrics.k8s.io", "NodeMetrics", "", name);
         async move {
             // Error ignored: the page gets null, which means unknown.
-            let usage = stream.session.find(&id).await.ok().map(|found| found.value["usage"].clone());
+            let usage = stream
+                .session
+                .find(&id)
+                .await
+                .ok()
+                .map(|found| found.value["usage"].clone());
             (
                 id.name,
-                usage.map(|it| json!({"cpu": amount(&it["cpu"]), "memory": amount(&it["memory"])})).into(),
+                usage
+                    .map(|it| json!({"cpu": amount(&it["cpu"]), "memory": amount(&it["memory"])}))
+                    .into(),
             )
         }
     };
@@ -109,7 +135,14 @@ pub async fn traffic(stream: &Stream) -> Result<()> {
     let collection =
         histories("routehistories").collection_path(selected_namespace(stream.text("namespace"))?);
     let path = format!("{collection}?sinceSeconds={TRAFFIC_SECONDS}");
-    stream.follow(|| async { Ok((rates(&stream.session.client.get_path(&path).await?), INTERVAL)) }).await
+    stream
+        .follow(|| async {
+            Ok((
+                rates(&stream.session.client.get_path(&path).await?),
+                INTERVAL,
+            ))
+        })
+        .await
 }
 
 fn rates(list: &Value) -> Value {
@@ -117,10 +150,15 @@ fn rates(list: &Value) -> Value {
     let route = |item: &Value| {
         // The last step is not complete.
         let steps = |name: &str| {
-            items(&item["series"][name]["values"]).iter().rev().skip(1).filter_map(Value::as_f64)
+            items(&item["series"][name]["values"])
+                .iter()
+                .rev()
+                .skip(1)
+                .filter_map(Value::as_f64)
         };
         let seconds = steps("requests").count().max(1) as f64 * step;
-        let [requests, errors] = ["requests", "errors"].map(|name| steps(name).sum::<f64>() / seconds);
+        let [requests, errors] =
+            ["requests", "errors"].map(|name| steps(name).sum::<f64>() / seconds);
         let key = format!("{}/{}", fields::namespace(item), text_at(item, "/owner"));
         (key, json!({"requests": requests, "errors": errors}))
     };
@@ -130,9 +168,11 @@ fn rates(list: &Value) -> Value {
 
 #[test]
 fn rates_leave_out_gaps_and_the_incomplete_step() {
-    let series =
-        json!({"requests": {"values": [null, 100, 300, 7]}, "errors": {"values": [null, null, 20, 7]}});
+    let series = json!({"requests": {"values": [null, 100, 300, 7]}, "errors": {"values": [null, null, 20, 7]}});
     let item = json!({"metadata": {"namespace": "shop"}, "owner": "Ingress/web", "series": series});
     let rates = rates(&json!({"stepSeconds": 10, "items": [item]}));
-    assert_eq!(rates["routes"]["shop/Ingress/web"], json!({"requests": 20.0, "errors": 1.0}));
+    assert_eq!(
+        rates["routes"]["shop/Ingress/web"],
+        json!({"requests": 20.0, "errors": 1.0})
+    );
 }

@@ -36,22 +36,52 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
 pub async fn offers(stream: &Stream) -> Result<(Value, Refresh)> {
     let id: ObjectId = decode(&stream.params["object"])?;
     let found = stream.object().await?;
-    let list_pods = || vec![Access::to_all("list", &RestMapping::of::<Pod>(), &id.namespace, "")];
-    let is_workload = matches!(&*id.group, Deployment::GROUP | Job::GROUP) && found.value["spec"].is_object();
-    let scale = || vec![Access::to_all("patch", &RestMapping::of::<Deployment>(), &id.namespace, "scale")];
+    let list_pods = || {
+        vec![Access::to_all(
+            "list",
+            &RestMapping::of::<Pod>(),
+            &id.namespace,
+            "",
+        )]
+    };
+    let is_workload =
+        matches!(&*id.group, Deployment::GROUP | Job::GROUP) && found.value["spec"].is_object();
+    let scale = || {
+        vec![Access::to_all(
+            "patch",
+            &RestMapping::of::<Deployment>(),
+            &id.namespace,
+            "scale",
+        )]
+    };
     let mut candidates = vec![
         ("summary", Some(Vec::new())),
         ("yaml", Some(Vec::new())),
         ("pods", (is_workload || id.is::<Node>()).then(list_pods)),
         ("failure", id.is::<Node>().then(list_pods)),
         ("charts", measurements::accesses(&id)),
-        ("events", Some(vec![Access::to_all("list", &RestMapping::of::<Event>(), &id.namespace, "")])),
+        (
+            "events",
+            Some(vec![Access::to_all(
+                "list",
+                &RestMapping::of::<Event>(),
+                &id.namespace,
+                "",
+            )]),
+        ),
         ("logs", logs::accesses(&found)),
-        ("revisions", actions::rollback::history_access(&found).map(|access| vec![access])),
+        (
+            "revisions",
+            actions::rollback::history_access(&found).map(|access| vec![access]),
+        ),
         ("scaleServices", id.is::<App>().then(scale)),
         ("terminal", terminal::accesses(&found)),
     ];
-    candidates.extend(ACTIONS.iter().map(|action| (action.name, (action.accesses)(&found))));
+    candidates.extend(
+        ACTIONS
+            .iter()
+            .map(|action| (action.name, (action.accesses)(&found))),
+    );
     let mut offered = Vec::new();
     for (name, accesses) in candidates {
         if let Some(accesses) = accesses
@@ -67,11 +97,17 @@ pub async fn offers(stream: &Stream) -> Result<(Value, Refresh)> {
 pub async fn secret_value(stream: &Stream) -> Result<(Value, Refresh)> {
     let found = stream.object().await?;
     let key = stream.text("key");
-    let Some(encoded) = found.value["data"][key].as_str().filter(|_| is_secret(&found.value)) else {
+    let Some(encoded) = found.value["data"][key]
+        .as_str()
+        .filter(|_| is_secret(&found.value))
+    else {
         return message(format!("the Secret has no key {key}"));
     };
     // Error ignored: the value is then sent as it is stored.
-    let text = STANDARD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let text = STANDARD
+        .decode(encoded)
+        .ok()
+        .and_then(|bytes| String::from_utf8(bytes).ok());
     let value = text.map_or_else(|| json!({"base64": encoded}), |text| json!({"text": text}));
     Ok((value, Refresh::with_object(&found)))
 }

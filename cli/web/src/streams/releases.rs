@@ -17,24 +17,47 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let app: App = decode(&found.value)?;
     let client = &stream.session.client;
     let own = ListParams::all().labels(format!("{APP_LABEL}={}", app.name()));
-    let stored = unless_forbidden(client.list::<ControllerRevision>(Some(app.namespace()), &own).await)?;
+    let stored = unless_forbidden(
+        client
+            .list::<ControllerRevision>(Some(app.namespace()), &own)
+            .await,
+    )?;
 
     // Only a user who may read the Secrets learns which of their variables have changed.
     let secrets = unless_forbidden(client.list::<Secret>(Some(app.namespace()), &own).await)?;
     let mut current = Current::default();
     for secret in secrets.iter().flat_map(|list| &list.items) {
-        let data = secret.data.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone()));
-        current.secrets.insert(secret.name().to_owned(), data.collect());
+        let data = secret
+            .data
+            .iter()
+            .flatten()
+            .map(|(key, value)| (key.clone(), value.0.clone()));
+        current
+            .secrets
+            .insert(secret.name().to_owned(), data.collect());
     }
 
     let content = |revision: &Revision| {
-        revision.verified_spec_of(stored.as_ref()?.items.iter().find(|it| it.name() == revision.name)?)
+        revision.verified_spec_of(
+            stored
+                .as_ref()?
+                .items
+                .iter()
+                .find(|it| it.name() == revision.name)?,
+        )
     };
     let status = app.status.clone().unwrap_or_default();
     let mut releases = Vec::new();
     for revision in status.revisions.iter().rev() {
-        let base = status.revisions.iter().rfind(|it| it.number < revision.number && !it.phase.has_failed());
-        let before = if revision.number == 1 { Some(AppSpec::default()) } else { base.and_then(content) };
+        let base = status
+            .revisions
+            .iter()
+            .rfind(|it| it.number < revision.number && !it.phase.has_failed());
+        let before = if revision.number == 1 {
+            Some(AppSpec::default())
+        } else {
+            base.and_then(content)
+        };
         let changes = before.zip(content(revision)).map(|(before, after)| {
             current.applied = before;
             compose_core::summary(&current, &after)

@@ -27,19 +27,27 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
             "difference": index.checked_sub(1).map(|before| difference(&all[before], revision)),
         })
     };
-    Ok((all.iter().enumerate().rev().map(describe).collect(), Refresh::with_object(&found)))
+    Ok((
+        all.iter().enumerate().rev().map(describe).collect(),
+        Refresh::with_object(&found),
+    ))
 }
 
 /// Returns when the rollout of a revision began, if that is known. A rollback reuses an old object with a new number.
 fn started(workload: &Value, all: &[Revision], index: usize) -> Option<Timestamp> {
     let created = |revision: &Revision| fields::created(&revision.object);
-    let is_reused = all[..index].iter().any(|earlier| created(earlier) > created(&all[index]));
+    let is_reused = all[..index]
+        .iter()
+        .any(|earlier| created(earlier) > created(&all[index]));
     if !is_reused {
         return created(&all[index]);
     }
     let writers = items(&workload["metadata"]["managedFields"]).iter();
     let of_template = writers.filter(|it| it["fieldsV1"]["f:spec"]["f:template"].is_object());
-    of_template.filter_map(|it| fields::time_at(it, "/time")).max().filter(|_| index + 1 == all.len())
+    of_template
+        .filter_map(|it| fields::time_at(it, "/time"))
+        .max()
+        .filter(|_| index + 1 == all.len())
 }
 
 /// Returns the unified diff of two pod templates.

@@ -20,7 +20,11 @@ pub const MAX_ROWS: u32 = 10_000;
 pub async fn namespaces(stream: &Stream) -> Result<(Value, Refresh)> {
     let resource = RestMapping::of::<Namespace>();
     let params = ListParams::all();
-    let list = stream.session.client.list_page(&resource, None, &params).await?;
+    let list = stream
+        .session
+        .client
+        .list_page(&resource, None, &params)
+        .await?;
     let names = items(&list["items"]).iter().map(name).collect();
     Ok((names, Refresh::with_list(resource, "", params, &list)))
 }
@@ -35,32 +39,58 @@ pub async fn get(session: &Session, path: &str) -> Result<Value> {
 
 /// Returns the name of each column of a Table, and whether only `-o wide` has it.
 pub fn column_names(table: &Value) -> Value {
-    let column = |it: &Value| json!({"name": it["name"], "isWide": it["priority"].as_i64() > Some(0)});
-    items(&table["columnDefinitions"]).iter().map(column).collect()
+    let column =
+        |it: &Value| json!({"name": it["name"], "isWide": it["priority"].as_i64() > Some(0)});
+    items(&table["columnDefinitions"])
+        .iter()
+        .map(column)
+        .collect()
 }
 
 /// Returns a note if a list is incomplete.
 pub fn gaps(list: &Value) -> Value {
     let is_cut = !text_at(list, "/metadata/continue").is_empty();
-    json!(is_cut.then(|| [format!("only the first {MAX_ROWS} objects were read; choose a namespace")]))
+    json!(is_cut.then(|| [format!(
+        "only the first {MAX_ROWS} objects were read; choose a namespace"
+    )]))
 }
 
 /// Reads a page of the objects of `group` and `kind`.
 pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
-    let resource = stream.session.resource(stream.text("group"), stream.text("kind")).await?.resource;
+    let resource = stream
+        .session
+        .resource(stream.text("group"), stream.text("kind"))
+        .await?
+        .resource;
     let namespace = stream.text("namespace");
-    let path = format!("{}?limit={MAX_ROWS}", resource.collection_path(selected_namespace(namespace)?));
+    let path = format!(
+        "{}?limit={MAX_ROWS}",
+        resource.collection_path(selected_namespace(namespace)?)
+    );
     let table = get(&stream.session, &path).await?;
     // The rest of the metadata stays here: an annotation of a Secret can contain its values.
     let rows = items(&table["rows"]).iter().map(|row| {
-        let text = |field| row["object"]["metadata"][field].as_str().unwrap_or_default();
-        (text("namespace"), text("name"), text("creationTimestamp"), &row["cells"])
+        let text = |field| {
+            row["object"]["metadata"][field]
+                .as_str()
+                .unwrap_or_default()
+        };
+        (
+            text("namespace"),
+            text("name"),
+            text("creationTimestamp"),
+            &row["cells"],
+        )
     });
     let paging: Paging = decode(&stream.params)?;
-    let mut page =
-        paging.select(50, rows, |(namespace, name, _, cells)| format!("{namespace} {name} {cells}"));
+    let mut page = paging.select(50, rows, |(namespace, name, _, cells)| {
+        format!("{namespace} {name} {cells}")
+    });
     page["columns"] = column_names(&table);
     page["namespaced"] = resource.namespaced.into();
     page["gaps"] = gaps(&table);
-    Ok((page, Refresh::with_list(resource, namespace, ListParams::all(), &table)))
+    Ok((
+        page,
+        Refresh::with_list(resource, namespace, ListParams::all(), &table),
+    ))
 }

@@ -32,9 +32,18 @@ pub fn accesses(found: &ResourceInfo) -> Option<Vec<Access>> {
         if found.api.resource.is::<Pod>() {
             return Some(Access::to(verb, &found.target, "exec"));
         }
-        let is_workload = found.value.pointer("/spec/template/spec/containers").is_some();
-        is_workload
-            .then(|| Access::to_all(verb, &pod_lookup::resource(), &found.target.key.namespace, "exec"))
+        let is_workload = found
+            .value
+            .pointer("/spec/template/spec/containers")
+            .is_some();
+        is_workload.then(|| {
+            Access::to_all(
+                verb,
+                &pod_lookup::resource(),
+                &found.target.key.namespace,
+                "exec",
+            )
+        })
     };
     // A WebSocket starts with GET, and also needs `create` (KEP-4006).
     ["get", "create"].into_iter().map(access).collect()
@@ -47,15 +56,22 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
     let (Some(accesses), Some(client)) = (accesses, stream.session.client.kube()) else {
         return message("only a pod has a terminal");
     };
-    let params =
-        AttachParams::interactive_tty().container(stream.text("container")).max_stdout_buf_size(CHUNK.0);
+    let params = AttachParams::interactive_tty()
+        .container(stream.text("container"))
+        .max_stdout_buf_size(CHUNK.0);
     let command: Vec<String> = decode(&stream.params["command"])?;
     let key = &found.target.key;
     let pods: Api<Pod> = Api::namespaced(client, &key.namespace);
-    let mut process = pods.exec(&key.name, command, &params).await.map_err(Error::Stream)?;
-    let (Some(mut stdin), Some(mut stdout), Some(mut sizes), Some(status)) =
-        (process.stdin(), process.stdout(), process.terminal_size(), process.take_status())
-    else {
+    let mut process = pods
+        .exec(&key.name, command, &params)
+        .await
+        .map_err(Error::Stream)?;
+    let (Some(mut stdin), Some(mut stdout), Some(mut sizes), Some(status)) = (
+        process.stdin(),
+        process.stdout(),
+        process.terminal_size(),
+        process.take_status(),
+    ) else {
         return message("the server has not opened a terminal");
     };
     let copy_input = async {
@@ -63,7 +79,9 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
             // These fail once the process has ended, which its status reports.
             match decode(&input)? {
                 Input::Keys(keys) => _ = stdin.write_all(keys.as_bytes()).await,
-                Input::Size { width, height } => _ = sizes.send(TerminalSize { width, height }).await,
+                Input::Size { width, height } => {
+                    _ = sizes.send(TerminalSize { width, height }).await
+                }
             }
         }
         Ok(())
@@ -71,12 +89,19 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
     let copy_output = async {
         let mut buffer = vec![0; CHUNK.0];
         while let length @ 1.. = stdout.read(&mut buffer).await? {
-            stream.output.send(&STANDARD.encode(&buffer[..length]).into()).await;
+            stream
+                .output
+                .send(&STANDARD.encode(&buffer[..length]).into())
+                .await;
             tokio::time::sleep(CHUNK.1).await;
         }
         match status.await {
             Some(status) if status.status.as_deref() == Some("Success") => Ok(()),
-            Some(status) => message(status.message.unwrap_or_else(|| "the command has failed".to_owned())),
+            Some(status) => message(
+                status
+                    .message
+                    .unwrap_or_else(|| "the command has failed".to_owned()),
+            ),
             None => message("the connection to the container was lost"),
         }
     };

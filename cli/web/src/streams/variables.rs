@@ -11,8 +11,21 @@ use crate::stream::{Refresh, Stream, decode};
 pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let found = stream.object().await?;
     let app: App = decode(&found.value)?;
-    let all = Stored::read(&stream.session.client, app.namespace(), app.name(), Some(&app)).await?.list();
+    let all = Stored::read(
+        &stream.session.client,
+        app.namespace(),
+        app.name(),
+        Some(&app),
+    )
+    .await?
+    .list();
 
-    let revealed = all.iter().find(|it| it.name == stream.text("reveal")).map(|it| &it.value);
-    Ok((json!({"variables": all, "revealed": revealed}), Refresh::with_object(&found)))
+    let revealed = all
+        .iter()
+        .find(|it| it.name == stream.text("reveal"))
+        .map(|it| &it.value);
+    Ok((
+        json!({"variables": all, "revealed": revealed}),
+        Refresh::with_object(&found),
+    ))
 }

@@ -26,12 +26,24 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let session = &stream.session;
     let app: App = decode(&stream.object().await?.value)?;
     let namespace = app.namespace();
-    let claims =
-        session.client.list::<PersistentVolumeClaim>(Some(namespace), &ListParams::all()).await?.items;
+    let claims = session
+        .client
+        .list::<PersistentVolumeClaim>(Some(namespace), &ListParams::all())
+        .await?
+        .items;
     let used = used_bytes(session, &format!("namespaces/{namespace}/volumehistories")).await?;
-    let question = Question { with_summary: true, without_logs: true, ..Question::default() };
-    let question = Question { namespace: namespace.to_owned(), ..question };
-    let summary = admin_commands::why::ask(&session.client, &question).await?.summary;
+    let question = Question {
+        with_summary: true,
+        without_logs: true,
+        ..Question::default()
+    };
+    let question = Question {
+        namespace: namespace.to_owned(),
+        ..question
+    };
+    let summary = admin_commands::why::ask(&session.client, &question)
+        .await?
+        .summary;
 
     let describe = |claim: &PersistentVolumeClaim| {
         let mut replicas = summary.iter().flat_map(|summary| &summary.replicas);
@@ -47,11 +59,15 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
             "backedUp": backup.and_then(|it| it.last_good),
         })
     };
-    let volumes: Vec<Value> =
-        claims.iter().filter(|it| has_claim(&app.spec, it.name())).map(describe).collect();
+    let volumes: Vec<Value> = claims
+        .iter()
+        .filter(|it| has_claim(&app.spec, it.name()))
+        .map(describe)
+        .collect();
 
     // These are the permissions that the server checks.
-    let backing_up = json!({"nonResourceAttributes": {"verb": "post", "path": admin_types::BACKUP}});
+    let backing_up =
+        json!({"nonResourceAttributes": {"verb": "post", "path": admin_types::BACKUP}});
     let everything = json!({"resourceAttributes": {"verb": "*", "group": "*", "resource": "*"}});
     let may_back_up = session.is_allowed(backing_up).await?;
     let may_restore = may_back_up && session.is_allowed(everything).await?;
@@ -61,7 +77,8 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
 
 /// Reads the `table` of `orlop backup list`. A failure is a value: the page would retry at once, and each attempt starts a process.
 pub async fn backups(stream: &Stream) -> Result<(Value, Refresh)> {
-    let value = match remote::run(&stream.session.cli(""), &["list".to_owned()], &mut |_| {}).await {
+    let value = match remote::run(&stream.session.cli(""), &["list".to_owned()], &mut |_| {}).await
+    {
         Ok(table) => json!({"table": table}),
         Err(error) => json!({"failure": error_text(&error)}),
     };
@@ -79,8 +96,14 @@ async fn used_bytes(session: &Session, collection: &str) -> Result<BTreeMap<Stri
     let path = format!("/apis/{GROUP}/{VERSION}/{collection}?sinceSeconds=60");
     let list: Value = session.client.get_path(&path).await?;
     let latest = |item: &Value| {
-        let bytes = items(&item["series"]["usedBytes"]["values"]).iter().rev().find_map(Value::as_f64)?;
-        Some((format!("{}/{}", fields::namespace(item), fields::name(item)), bytes))
+        let bytes = items(&item["series"]["usedBytes"]["values"])
+            .iter()
+            .rev()
+            .find_map(Value::as_f64)?;
+        Some((
+            format!("{}/{}", fields::namespace(item), fields::name(item)),
+            bytes,
+        ))
     };
     Ok(items(&list["items"]).iter().filter_map(latest).collect())
 }

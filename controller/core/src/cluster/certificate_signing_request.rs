@@ -12,12 +12,16 @@ use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
-use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
+use k8s_openapi::api::certificates::v1::{
+    CertificateSigningRequest, CertificateSigningRequestCondition,
+};
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{LiveRead, LiveReadResult, Plan, PlannedWrite, delete, merge_patch_at_revision};
+use crate::framework::plan::{
+    LiveRead, LiveReadResult, Plan, PlannedWrite, delete, merge_patch_at_revision,
+};
 use crate::framework::settings::{CertificateIssuer, ControllerSettings, IssueError};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -60,13 +64,24 @@ impl Controller for CertificateController {
     const NAME: &'static str = "certificate-controller";
     /// The permissions for single signers are among the default roles of the API server.
     const RULES: &'static [Rule] = &[
-        rule(GROUP, &["certificatesigningrequests"], &["delete", "get", "list", "watch"]),
         rule(
             GROUP,
-            &["certificatesigningrequests/approval", "certificatesigningrequests/status"],
+            &["certificatesigningrequests"],
+            &["delete", "get", "list", "watch"],
+        ),
+        rule(
+            GROUP,
+            &[
+                "certificatesigningrequests/approval",
+                "certificatesigningrequests/status",
+            ],
             &["patch", "update"],
         ),
-        rule("authorization.k8s.io", &["subjectaccessreviews"], &["create"]),
+        rule(
+            "authorization.k8s.io",
+            &["subjectaccessreviews"],
+            &["create"],
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -76,7 +91,9 @@ impl Controller for CertificateController {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         let request = cache.get::<CertificateSigningRequest>(key).map(|it| &**it);
-        let Some(request) = request.filter(|it| !it.is_terminating()) else { return plan };
+        let Some(request) = request.filter(|it| !it.is_terminating()) else {
+            return plan;
+        };
         let has = |kind| request.condition(kind).is_some();
         if plan.is_due(deletion_time(request), cx.now) {
             plan.push_sequential(delete::<CertificateSigningRequest>(&request.metadata));
@@ -95,24 +112,43 @@ impl Controller for CertificateController {
 impl CertificateController {
     /// Creates the controller.
     pub fn new(settings: &ControllerSettings) -> Self {
-        Self { issuer: settings.certificate_issuer.clone() }
+        Self {
+            issuer: settings.certificate_issuer.clone(),
+        }
     }
 
     /// Issues the certificate of an approved request for a built-in signer, or marks the request as failed.
     fn sign(&self, request: &CertificateSigningRequest, now: Timestamp, plan: &mut Plan) {
         let spec = &request.spec;
         let is_built_in = BUILT_IN_SIGNERS.contains(&&*spec.signer_name);
-        let Some(issuer) = self.issuer.as_ref().filter(|_| is_built_in) else { return };
-        let lifetime = spec.expiration_seconds.map_or(MAX_LIFETIME, i64::from).min(MAX_LIFETIME);
+        let Some(issuer) = self.issuer.as_ref().filter(|_| is_built_in) else {
+            return;
+        };
+        let lifetime = spec
+            .expiration_seconds
+            .map_or(MAX_LIFETIME, i64::from)
+            .min(MAX_LIFETIME);
         let not_before = after(now, -BACKDATE);
-        let not_after = after(if lifetime < LONG_LIFETIME { now } else { not_before }, lifetime);
-        let issued = checked_contents(request)
-            .and_then(|contents| Ok(issuer.issue(&contents, usages(request), not_before..=not_after)?));
+        let not_after = after(
+            if lifetime < LONG_LIFETIME {
+                now
+            } else {
+                not_before
+            },
+            lifetime,
+        );
+        let issued = checked_contents(request).and_then(|contents| {
+            Ok(issuer.issue(&contents, usages(request), not_before..=not_after)?)
+        });
         let status = match issued {
             Ok(pem) => json!({"certificate": k8s_openapi::ByteString(pem.into_bytes())}),
             Err(error) => {
-                let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
-                let why = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+                let causes =
+                    std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
+                let why = causes
+                    .map(ToString::to_string)
+                    .collect::<Vec<_>>()
+                    .join(": ");
                 with_condition(request, "Failed", "SignerValidationFailure", &why, now)
             }
         };
@@ -124,9 +160,15 @@ impl CertificateController {
 fn approve(request: &CertificateSigningRequest, cx: &Context, plan: &mut Plan) {
     let spec = &request.spec;
     let is_for_node = spec.signer_name == NODE_CLIENT_SIGNER;
-    let Some(Ok(contents)) = is_for_node.then(|| checked_contents(request)) else { return };
+    let Some(Ok(contents)) = is_for_node.then(|| checked_contents(request)) else {
+        return;
+    };
     let is_for_requestor = spec.username.as_ref() == Some(&contents.common_name);
-    for subresource in is_for_requestor.then_some("selfnodeclient").into_iter().chain(["nodeclient"]) {
+    for subresource in is_for_requestor
+        .then_some("selfnodeclient")
+        .into_iter()
+        .chain(["nodeclient"])
+    {
         let attributes = json!({"verb": "create", "group": GROUP, "version": "*",
             "resource": "certificatesigningrequests", "subresource": subresource});
         let review = json!({"user": spec.username, "uid": spec.uid, "groups": spec.groups, "extra": spec.extra,
@@ -134,7 +176,8 @@ fn approve(request: &CertificateSigningRequest, cx: &Context, plan: &mut Plan) {
         let read = LiveRead::AccessReview(review.to_string());
         match cx.live_reads.get(&read) {
             Some(LiveReadResult::Document(review)) if review["status"]["allowed"] == true => {
-                let message = format!("The requestor may create certificatesigningrequests/{subresource}.");
+                let message =
+                    format!("The requestor may create certificatesigningrequests/{subresource}.");
                 let status = with_condition(request, "Approved", "AutoApproved", &message, cx.now);
                 plan.has_next_stage = true;
                 return plan.push_sequential(patch_status(request, "approval", status));
@@ -151,11 +194,22 @@ fn approve(request: &CertificateSigningRequest, cx: &Context, plan: &mut Plan) {
 /// Returns the time at which a request is deleted.
 fn deletion_time(request: &CertificateSigningRequest) -> Timestamp {
     let created = request.creation_timestamp();
-    let since =
-        |kind| Some(request.condition(kind)?.last_update_time.as_ref().map_or(created, |time| time.0));
+    let since = |kind| {
+        Some(
+            request
+                .condition(kind)?
+                .last_update_time
+                .as_ref()
+                .map_or(created, |time| time.0),
+        )
+    };
     let approved = since("Approved");
     let issued = approved.filter(|_| certificate(request).is_some());
-    let Some(finished) = [issued, since("Denied"), since("Failed")].into_iter().flatten().min() else {
+    let Some(finished) = [issued, since("Denied"), since("Failed")]
+        .into_iter()
+        .flatten()
+        .min()
+    else {
         return after(approved.unwrap_or(created), PENDING_RETENTION);
     };
     let expiry = certificate(request).and_then(api::component::certificate_request::not_after);

@@ -45,7 +45,11 @@ struct TerminatingDefinition {
 impl Controller for CrdFinalizer {
     const NAME: &'static str = "custom-resource-definition-controller";
     const RULES: &'static [Rule] = &[
-        rule(GROUP, &[PLURAL], &["get", "list", "patch", "update", "watch"]),
+        rule(
+            GROUP,
+            &[PLURAL],
+            &["get", "list", "patch", "update", "watch"],
+        ),
         rule("*", &["*"], &["delete", "get", "list"]),
     ];
 
@@ -55,7 +59,9 @@ impl Controller for CrdFinalizer {
 
     fn reconcile(&self, _: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let definition = self.waiting.lock().get(key).cloned();
-        definition.map_or_else(Plan::default, |definition| reconcile(&definition, cx.live_reads, cx.now))
+        definition.map_or_else(Plan::default, |definition| {
+            reconcile(&definition, cx.live_reads, cx.now)
+        })
     }
 }
 
@@ -67,7 +73,8 @@ impl CrdFinalizer {
         let mut waiting = self.waiting.lock();
         if resource.group == GROUP && resource.plural == PLURAL {
             let key = Key::cluster(object.name);
-            let is_waiting = object.is_terminating && object.finalizers.iter().any(|each| each == FINALIZER);
+            let is_waiting =
+                object.is_terminating && object.finalizers.iter().any(|each| each == FINALIZER);
             if change.kind == ChangeKind::Deleted || !is_waiting {
                 waiting.remove(&key);
                 return Vec::new();
@@ -85,7 +92,10 @@ impl CrdFinalizer {
             return Vec::new();
         }
         let defined_by = Key::cluster(format!("{}.{}", resource.plural, resource.group));
-        Some(defined_by).filter(|key| waiting.contains_key(key)).into_iter().collect()
+        Some(defined_by)
+            .filter(|key| waiting.contains_key(key))
+            .into_iter()
+            .collect()
     }
 }
 
@@ -110,7 +120,9 @@ fn reconcile(
     let objects = LiveRead::List(served_resource.clone(), String::new());
     match live_read_results.get(&objects) {
         None => Plan::with_live_reads(vec![objects]),
-        Some(LiveReadResult::Listed(remaining)) if remaining.is_empty() => remove_finalizer(definition),
+        Some(LiveReadResult::Listed(remaining)) if remaining.is_empty() => {
+            remove_finalizer(definition)
+        }
         Some(LiveReadResult::Listed(remaining)) => {
             let mut plan = Plan::with_requeue(retry_at);
             plan.push_parallel(delete_listed(&served_resource, remaining));
@@ -123,7 +135,10 @@ fn reconcile(
 
 fn target(definition: &TerminatingDefinition) -> ObjectRef {
     let resource = RestMapping::new(GROUP, "v1", "CustomResourceDefinition", PLURAL, false);
-    ObjectRef { resource, key: definition.key.clone() }
+    ObjectRef {
+        resource,
+        key: definition.key.clone(),
+    }
 }
 
 /// Returns the resource for a served version, or `None` if the CRD is not established.
@@ -133,7 +148,10 @@ fn served_resource(definition: &Value) -> Option<RestMapping> {
     let established =
         |condition: &&Value| condition["type"] == "Established" && condition["status"] == "True";
     status["conditions"].as_array()?.iter().find(established)?;
-    let version = spec["versions"].as_array()?.iter().find(|version| version["served"] == true)?;
+    let version = spec["versions"]
+        .as_array()?
+        .iter()
+        .find(|version| version["served"] == true)?;
     let text = |value: &Value| value.as_str().map(str::to_owned);
     Some(RestMapping::new(
         text(&spec["group"])?,
@@ -146,7 +164,12 @@ fn served_resource(definition: &Value) -> Option<RestMapping> {
 
 fn remove_finalizer(definition: &TerminatingDefinition) -> Plan {
     let body = finalizer::merge_patch(&definition.finalizers, FINALIZER, false);
-    Plan::with_write(merge_patch_any(target(definition), &definition.uid, definition.revision, body))
+    Plan::with_write(merge_patch_any(
+        target(definition),
+        &definition.uid,
+        definition.revision,
+        body,
+    ))
 }
 
 #[cfg(test)]
@@ -184,8 +207,14 @@ mod tests {
         });
         let widgets = RestMapping::new("example.com", "v1", "Widget", "widgets", true);
         let live_read_results = LiveReadResults::from([
-            (LiveRead::GetObject(target(&definition)), LiveReadResult::Document(Box::new(document))),
-            (LiveRead::List(widgets, String::new()), LiveReadResult::Listed(objects.collect())),
+            (
+                LiveRead::GetObject(target(&definition)),
+                LiveReadResult::Document(Box::new(document)),
+            ),
+            (
+                LiveRead::List(widgets, String::new()),
+                LiveReadResult::Listed(objects.collect()),
+            ),
         ]);
         let plan = reconcile(&definition, &live_read_results, now);
         let shown: Vec<String> = plan

@@ -41,17 +41,29 @@ impl Controller for DeviceTaintEvictionController {
     const RULES: &'static [Rule] = &[
         rule("", &["pods"], &["delete", "get", "list", "watch"]),
         rule("", &["pods/status"], &["patch"]),
-        rule("resource.k8s.io", &["devicetaintrules", "resourceclaims", "resourceslices"], READ),
+        rule(
+            "resource.k8s.io",
+            &["devicetaintrules", "resourceclaims", "resourceslices"],
+            READ,
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<ResourceClaim>()
             .maps::<ResourceSlice>(|_, change| reserved_claims(&change.cache))
-            .when(|change| change.old.into_iter().chain(change.new).any(|slice| has_no_execute_taint(slice)))
+            .when(|change| {
+                change
+                    .old
+                    .into_iter()
+                    .chain(change.new)
+                    .any(|slice| has_no_execute_taint(slice))
+            })
             .maps::<DeviceTaintRule>(|_, change| reserved_claims(&change.cache))
             .maps::<Pod>(|_, change| {
                 let names = pod_claim_names(change.object);
-                names.map(|name| Key::new(change.object.namespace(), name)).collect()
+                names
+                    .map(|name| Key::new(change.object.namespace(), name))
+                    .collect()
             })
             .when(|change| change.has_become(|pod| node_name(pod).is_some()));
     }
@@ -59,7 +71,10 @@ impl Controller for DeviceTaintEvictionController {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         let previous = self.first_seen.lock().remove(key).unwrap_or_default();
-        let Some(claim) = cache.get::<ResourceClaim>(key).filter(|claim| !consumers(claim).is_empty()) else {
+        let Some(claim) = cache
+            .get::<ResourceClaim>(key)
+            .filter(|claim| !consumers(claim).is_empty())
+        else {
             return plan;
         };
         let status = to_json(&claim.status);
@@ -71,7 +86,9 @@ impl Controller for DeviceTaintEvictionController {
                 let since = previous.get(name).copied().unwrap_or(cx.moment);
                 first_seen.insert(name.to_owned(), since);
                 let elapsed = cx.moment.saturating_sub(since);
-                remaining.extend(toleration_time(result, &taint).map(|time| time.saturating_sub(elapsed)));
+                remaining.extend(
+                    toleration_time(result, &taint).map(|time| time.saturating_sub(elapsed)),
+                );
             }
         }
         if !first_seen.is_empty() {
@@ -98,22 +115,37 @@ fn reserved_claims(cache: &Cache) -> Vec<Key> {
 }
 
 fn has_no_execute_taint(slice: &ResourceSlice) -> bool {
-    let mut taints = slice.spec.devices.iter().flatten().flat_map(|device| device.taints.iter().flatten());
+    let mut taints = slice
+        .spec
+        .devices
+        .iter()
+        .flatten()
+        .flat_map(|device| device.taints.iter().flatten());
     taints.any(|taint| taint.effect == NO_EXECUTE)
 }
 
 /// Returns the NoExecute taints of a device, from the newest generation of its pool and from rules.
 fn no_execute_taints(cache: &Cache, id: DeviceId<'_>) -> Vec<Value> {
-    let pool =
-        cache.all::<ResourceSlice>().filter(|it| it.spec.driver == id.driver && it.spec.pool.name == id.pool);
+    let pool = cache
+        .all::<ResourceSlice>()
+        .filter(|it| it.spec.driver == id.driver && it.spec.pool.name == id.pool);
     let pool: Vec<_> = pool.collect();
     let newest = pool.iter().map(|slice| slice.spec.pool.generation).max();
-    let slices = pool.iter().filter(|slice| Some(slice.spec.pool.generation) == newest);
-    let devices =
-        slices.flat_map(|slice| slice.spec.devices.iter().flatten()).filter(|it| it.name == id.device);
+    let slices = pool
+        .iter()
+        .filter(|slice| Some(slice.spec.pool.generation) == newest);
+    let devices = slices
+        .flat_map(|slice| slice.spec.devices.iter().flatten())
+        .filter(|it| it.name == id.device);
     let own = devices.flat_map(|device| device.taints.iter().flatten());
-    let mut taints: Vec<Value> = own.filter(|taint| taint.effect == NO_EXECUTE).map(to_json).collect();
-    for rule in cache.all::<DeviceTaintRule>().filter(|rule| rule.spec.taint.effect == NO_EXECUTE) {
+    let mut taints: Vec<Value> = own
+        .filter(|taint| taint.effect == NO_EXECUTE)
+        .map(to_json)
+        .collect();
+    for rule in cache
+        .all::<DeviceTaintRule>()
+        .filter(|rule| rule.spec.taint.effect == NO_EXECUTE)
+    {
         let rule = to_json(&**rule);
         if id.is_selected_by(&rule) {
             taints.push(rule["spec"]["taint"].clone());
@@ -128,7 +160,9 @@ fn toleration_time(result: &Value, taint: &Value) -> Option<Duration> {
     if matching.peek().is_none() {
         return Some(Duration::ZERO);
     }
-    let seconds = matching.filter_map(|toleration| toleration["tolerationSeconds"].as_i64()).min()?;
+    let seconds = matching
+        .filter_map(|toleration| toleration["tolerationSeconds"].as_i64())
+        .min()?;
     Some(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }
 
@@ -137,16 +171,30 @@ fn evict(cache: &Cache, claim: &ResourceClaim, cx: &Context, plan: &mut Plan) {
     let mut conditions = Vec::new();
     let mut deletions = Vec::new();
     for consumer in consumers(claim).iter().filter(|consumer| is_pod(consumer)) {
-        let Some(pod) = cache.named::<Pod>(claim.namespace(), &consumer.name).map(|pod| &**pod) else {
+        let Some(pod) = cache
+            .named::<Pod>(claim.namespace(), &consumer.name)
+            .map(|pod| &**pod)
+        else {
             continue;
         };
-        if pod.uid() != consumer.uid || node_name(pod).is_none() || pod.is_terminating() || is_terminal(pod) {
+        if pod.uid() != consumer.uid
+            || node_name(pod).is_none()
+            || pod.is_terminating()
+            || is_terminal(pod)
+        {
             continue;
         }
         let message = "Device Taint manager: deleting due to NoExecute taint";
-        conditions.push(add_disruption_target(pod, "DeletionByDeviceTaintManager", message, cx.now));
-        let message =
-            format!("Marking for deletion: a device of ResourceClaim {} has a NoExecute taint", claim.name());
+        conditions.push(add_disruption_target(
+            pod,
+            "DeletionByDeviceTaintManager",
+            message,
+            cx.now,
+        ));
+        let message = format!(
+            "Marking for deletion: a device of ResourceClaim {} has a NoExecute taint",
+            claim.name()
+        );
         let event = EventInfo::normal(pod, "DeviceTaintManagerEviction", message);
         deletions.push(delete::<Pod>(&pod.metadata).on_success(event));
     }
@@ -164,15 +212,24 @@ mod tests {
     #[test]
     fn pod_is_deleted_when_its_toleration_of_a_rule_ends() {
         let mut cluster = FakeCluster::new(1, &[DeviceTaintEvictionController::NAME]);
-        cluster.put("pods", json!({"metadata": {"name": "p", "uid": "u"}, "spec": {"nodeName": "n"}}));
+        cluster.put(
+            "pods",
+            json!({"metadata": {"name": "p", "uid": "u"}, "spec": {"nodeName": "n"}}),
+        );
         let tolerations = json!([{"operator": "Exists", "tolerationSeconds": 30}]);
-        let result =
-            json!({"request": "r", "driver": "d", "pool": "n", "device": "a", "tolerations": tolerations});
+        let result = json!({"request": "r", "driver": "d", "pool": "n", "device": "a", "tolerations": tolerations});
         let consumer = json!({"resource": "pods", "name": "p", "uid": "u"});
-        let status = json!({"allocation": {"devices": {"results": [result]}}, "reservedFor": [consumer]});
-        cluster.put("resourceclaims", json!({"metadata": {"name": "c"}, "status": status}));
+        let status =
+            json!({"allocation": {"devices": {"results": [result]}}, "reservedFor": [consumer]});
+        cluster.put(
+            "resourceclaims",
+            json!({"metadata": {"name": "c"}, "status": status}),
+        );
         let spec = json!({"deviceSelector": {"driver": "d"}, "taint": {"key": "k", "effect": "NoExecute"}});
-        cluster.put("devicetaintrules", json!({"metadata": {"name": "r"}, "spec": spec}));
+        cluster.put(
+            "devicetaintrules",
+            json!({"metadata": {"name": "r"}, "spec": spec}),
+        );
         cluster.settle();
         assert!(cluster.get("pods", "p")["metadata"]["deletionTimestamp"].is_null());
         cluster.advance(30);

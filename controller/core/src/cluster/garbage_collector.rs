@@ -22,7 +22,9 @@ use crate::framework::plan::{
 };
 use crate::framework::time::after;
 use crate::framework::watches::{MetadataChange, Watches};
-use crate::framework::write::{ApiWrite, ObjectKey, ObjectRef, Precondition, Propagation, RestMapping};
+use crate::framework::write::{
+    ApiWrite, ObjectKey, ObjectRef, Precondition, Propagation, RestMapping,
+};
 
 /// Delay before a failed lookup of an owner is retried.
 const RETRY_SECONDS: i64 = 5;
@@ -50,12 +52,20 @@ enum OwnerState {
 
 impl Controller for GarbageCollector {
     const NAME: &'static str = "generic-garbage-collector";
-    const RULES: &'static [Rule] =
-        &[rule("*", &["*"], &["delete", "get", "list", "patch", "update", "watch"])];
+    const RULES: &'static [Rule] = &[rule(
+        "*",
+        &["*"],
+        &["delete", "get", "list", "patch", "update", "watch"],
+    )];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.all_metadata(|this, change: &MetadataChange| {
-            this.graph.lock().process_event(change).into_iter().map(Key::cluster).collect()
+            this.graph
+                .lock()
+                .process_event(change)
+                .into_iter()
+                .map(Key::cluster)
+                .collect()
         });
         w.api_resources(Self::resources_changed);
         w.api_resources(Self::resources_removed);
@@ -69,7 +79,9 @@ impl Controller for GarbageCollector {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let graph = self.graph.lock();
         let uid = &*key.name;
-        let Some(node) = graph.node(uid) else { return Plan::default() };
+        let Some(node) = graph.node(uid) else {
+            return Plan::default();
+        };
         if node.is_terminating && node.has(ORPHAN) {
             return orphan(&graph, uid, node);
         }
@@ -86,8 +98,11 @@ impl Controller for GarbageCollector {
 impl GarbageCollector {
     /// Checks the owners of objects whose API was removed or has become unavailable.
     fn resources_removed(&self, cache: &Cache, previous: &ApiResources) -> Vec<Key> {
-        let removed: Vec<_> =
-            previous.watchable.iter().filter(|each| !cache.resources().serves(each)).collect();
+        let removed: Vec<_> = previous
+            .watchable
+            .iter()
+            .filter(|each| !cache.resources().serves(each))
+            .collect();
         if removed.is_empty() {
             return Vec::new();
         }
@@ -96,37 +111,63 @@ impl GarbageCollector {
         let owners = dependents
             .filter(|node| removed.contains(&node.resource.as_ref()))
             .flat_map(|node| node.owners.iter());
-        owners.map(|owner| Key::cluster(owner.uid.as_str())).collect()
+        owners
+            .map(|owner| Key::cluster(owner.uid.as_str()))
+            .collect()
     }
 
     /// Checks the objects whose owners have a kind that was unknown before.
     fn resources_changed(&self, cache: &Cache, previous: &ApiResources) -> Vec<Key> {
         let kinds = cache.resources().by_kind.keys();
-        let new: BTreeSet<_> = kinds.filter(|kind| !previous.by_kind.contains_key(*kind)).collect();
+        let new: BTreeSet<_> = kinds
+            .filter(|kind| !previous.by_kind.contains_key(*kind))
+            .collect();
         if new.is_empty() {
             return Vec::new();
         }
-        let is_new = |owner: &OwnerReference| new.contains(&(owner.api_version.clone(), owner.kind.clone()));
-        self.graph.lock().owned_by(is_new).cloned().map(Key::cluster).collect()
+        let is_new =
+            |owner: &OwnerReference| new.contains(&(owner.api_version.clone(), owner.kind.clone()));
+        self.graph
+            .lock()
+            .owned_by(is_new)
+            .cloned()
+            .map(Key::cluster)
+            .collect()
     }
 }
 
 /// Removes the owner from its dependents, then removes its finalizer.
 fn orphan(graph: &DependencyGraph, uid: &str, node: &GraphNode) -> Plan {
     let mut plan = Plan::default();
-    let dependents = graph.dependents(uid).filter_map(|dependent| Some((dependent, graph.node(dependent)?)));
-    plan.push_parallel(dependents.map(|(dependent, each)| remove_owners(each, dependent, &[uid])).collect());
+    let dependents = graph
+        .dependents(uid)
+        .filter_map(|dependent| Some((dependent, graph.node(dependent)?)));
+    plan.push_parallel(
+        dependents
+            .map(|(dependent, each)| remove_owners(each, dependent, &[uid]))
+            .collect(),
+    );
     plan.push_sequential(remove_finalizer(node, uid, ORPHAN));
     plan
 }
 
 /// Waits until no dependent blocks the deletion of the owner, then removes the owner's finalizer. The dependents are
 /// deleted by their own requests; those of an unavailable API do not block, and are deleted when it returns.
-fn foreground(graph: &DependencyGraph, uid: &str, node: &GraphNode, resources: &ApiResources) -> Plan {
+fn foreground(
+    graph: &DependencyGraph,
+    uid: &str,
+    node: &GraphNode,
+    resources: &ApiResources,
+) -> Plan {
     let mut plan = Plan::default();
-    let mut blocking =
-        graph.dependents(uid).filter_map(|dependent| graph.node(dependent)).filter(|dependent| {
-            dependent.owners.iter().any(|owner| owner.uid == uid && owner.block_owner_deletion == Some(true))
+    let mut blocking = graph
+        .dependents(uid)
+        .filter_map(|dependent| graph.node(dependent))
+        .filter(|dependent| {
+            dependent
+                .owners
+                .iter()
+                .any(|owner| owner.uid == uid && owner.block_owner_deletion == Some(true))
         });
     if !blocking.any(|dependent| resources.serves(&dependent.resource)) {
         plan.push_sequential(remove_finalizer(node, uid, FOREGROUND));
@@ -146,14 +187,26 @@ fn collect(
     let owner_states: Vec<OwnerState> = node
         .owners
         .iter()
-        .map(|owner| owner_state(graph, node, owner, resources, live_read_results, &mut live_reads))
+        .map(|owner| {
+            owner_state(
+                graph,
+                node,
+                owner,
+                resources,
+                live_read_results,
+                &mut live_reads,
+            )
+        })
         .collect();
     if !live_reads.is_empty() {
         return Plan::with_live_reads(live_reads);
     }
     let owners_in = |state: OwnerState| {
-        let owners =
-            node.owners.iter().zip(&owner_states).filter(move |(_, owner_state)| **owner_state == state);
+        let owners = node
+            .owners
+            .iter()
+            .zip(&owner_states)
+            .filter(move |(_, owner_state)| **owner_state == state);
         owners.map(|(owner, _)| &*owner.uid).collect::<Vec<_>>()
     };
     let absent = owners_in(OwnerState::Dangling);
@@ -172,7 +225,9 @@ fn collect(
     let has_dependents = graph.dependents(uid).next().is_some();
     let has_waiting_owner = !waiting.is_empty() && has_dependents;
     // Break cycles of owners that wait for each other.
-    let mut dependents = graph.dependents(uid).filter_map(|dependent| graph.node(dependent));
+    let mut dependents = graph
+        .dependents(uid)
+        .filter_map(|dependent| graph.node(dependent));
     let is_cycle = has_waiting_owner
         && dependents.any(|dependent| dependent.is_terminating && dependent.has(FOREGROUND));
     if is_cycle {
@@ -189,7 +244,10 @@ fn collect(
     };
     plan.push_sequential(
         PlannedWrite::from(ApiWrite::Delete {
-            target: ObjectRef { resource: RestMapping::clone(&node.resource), key: node.key.clone() },
+            target: ObjectRef {
+                resource: RestMapping::clone(&node.resource),
+                key: node.key.clone(),
+            },
             // Delete only the resourceVersion that the graph has seen, because an owner may have been added since.
             // Skipped for ownership cycles, where our own patch has just changed the version.
             precondition: Precondition {
@@ -213,7 +271,11 @@ fn owner_state(
     live_reads: &mut Vec<LiveRead>,
 ) -> OwnerState {
     let existing_owner = |terminating: bool, is_foreground: bool| {
-        if terminating && is_foreground { OwnerState::Waiting } else { OwnerState::Solid }
+        if terminating && is_foreground {
+            OwnerState::Waiting
+        } else {
+            OwnerState::Solid
+        }
     };
     if graph.is_deleted(&owner.uid) {
         return OwnerState::Dangling;
@@ -221,7 +283,11 @@ fn owner_state(
     let Some(resource) = resources.of_kind(&owner.api_version, &owner.kind).cloned() else {
         return OwnerState::Unknown;
     };
-    let namespace = if resource.namespaced { &*node.key.namespace } else { "" };
+    let namespace = if resource.namespaced {
+        &*node.key.namespace
+    } else {
+        ""
+    };
     if resource.namespaced && node.key.namespace.is_empty() {
         // A cluster-scoped object cannot have a namespaced owner.
         return OwnerState::Unknown;
@@ -235,7 +301,10 @@ fn owner_state(
     if cached.is_none() && graph.exists(&owner.uid, namespace, &resource) {
         return OwnerState::Solid;
     }
-    let live_read = LiveRead::Get(ObjectRef { resource, key: ObjectKey::new(namespace, &*owner.name) });
+    let live_read = LiveRead::Get(ObjectRef {
+        resource,
+        key: ObjectKey::new(namespace, &*owner.name),
+    });
     match live_read_results.get(&live_read) {
         None => {
             live_reads.push(live_read);
@@ -253,30 +322,55 @@ fn owner_state(
 // === writes ===
 
 fn patch(node: &GraphNode, uid: &str, body: serde_json::Value) -> PlannedWrite {
-    let target = ObjectRef { resource: RestMapping::clone(&node.resource), key: node.key.clone() };
+    let target = ObjectRef {
+        resource: RestMapping::clone(&node.resource),
+        key: node.key.clone(),
+    };
     merge_patch_any(target, uid, node.revision, body)
 }
 
 /// Returns a patch that removes the owners `removed`.
 fn remove_owners(node: &GraphNode, uid: &str, removed: &[&str]) -> PlannedWrite {
-    set_owners(node, uid, node.owners.iter().filter(|owner| !removed.contains(&&*owner.uid)).cloned())
+    set_owners(
+        node,
+        uid,
+        node.owners
+            .iter()
+            .filter(|owner| !removed.contains(&&*owner.uid))
+            .cloned(),
+    )
 }
 
 fn unblock_owner_deletion(node: &GraphNode, uid: &str) -> PlannedWrite {
-    let unblocked = |owner: &OwnerReference| OwnerReference { block_owner_deletion: None, ..owner.clone() };
+    let unblocked = |owner: &OwnerReference| OwnerReference {
+        block_owner_deletion: None,
+        ..owner.clone()
+    };
     set_owners(node, uid, node.owners.iter().map(unblocked))
 }
 
 /// Returns a patch that replaces the owner references. Their fields that are false are left out.
-fn set_owners(node: &GraphNode, uid: &str, owners: impl Iterator<Item = OwnerReference>) -> PlannedWrite {
+fn set_owners(
+    node: &GraphNode,
+    uid: &str,
+    owners: impl Iterator<Item = OwnerReference>,
+) -> PlannedWrite {
     let owners = owners.map(|owner| OwnerReference {
         controller: owner.controller.filter(|is_set| *is_set),
         block_owner_deletion: owner.block_owner_deletion.filter(|is_set| *is_set),
         ..owner
     });
-    patch(node, uid, json!({"metadata": {"ownerReferences": owners.collect::<Vec<_>>()}}))
+    patch(
+        node,
+        uid,
+        json!({"metadata": {"ownerReferences": owners.collect::<Vec<_>>()}}),
+    )
 }
 
 fn remove_finalizer(node: &GraphNode, uid: &str, finalizer: &str) -> PlannedWrite {
-    patch(node, uid, finalizer::merge_patch(&node.finalizers, finalizer, false))
+    patch(
+        node,
+        uid,
+        finalizer::merge_patch(&node.finalizers, finalizer, false),
+    )
 }

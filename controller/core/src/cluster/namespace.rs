@@ -39,20 +39,33 @@ impl Controller for NamespaceController {
     const NAME: &'static str = "namespace-controller";
     const RULES: &'static [Rule] = &[
         rule("", &["namespaces"], &["delete", "get", "list", "watch"]),
-        rule("", &["namespaces/finalize", "namespaces/status"], &["patch", "update"]),
-        rule("*", &["*"], &["delete", "deletecollection", "get", "list", "watch"]),
+        rule(
+            "",
+            &["namespaces/finalize", "namespaces/status"],
+            &["patch", "update"],
+        ),
+        rule(
+            "*",
+            &["*"],
+            &["delete", "deletecollection", "get", "list", "watch"],
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
-        w.reconciles::<Namespace>()
-            .when(|change| change.new.is_some_and(|namespace| namespace.is_terminating()));
+        w.reconciles::<Namespace>().when(|change| {
+            change
+                .new
+                .is_some_and(|namespace| namespace.is_terminating())
+        });
         w.all_metadata(Self::object_changed);
         w.api_resources(Self::resources_changed);
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let namespace = cache.get::<Namespace>(key);
-        namespace.map_or_else(Plan::default, |each| reconcile(each, cache.resources(), cx.live_reads, cx.now))
+        namespace.map_or_else(Plan::default, |each| {
+            reconcile(each, cache.resources(), cx.live_reads, cx.now)
+        })
     }
 }
 
@@ -64,7 +77,11 @@ impl NamespaceController {
         }
         let key = Key::cluster(change.object.namespace);
         let namespace = change.cache.get::<Namespace>(&key);
-        namespace.filter(|namespace| namespace.is_terminating()).map(|_| key).into_iter().collect()
+        namespace
+            .filter(|namespace| namespace.is_terminating())
+            .map(|_| key)
+            .into_iter()
+            .collect()
     }
 
     /// Checks all terminating namespaces again when API discovery succeeds after a failure.
@@ -72,8 +89,12 @@ impl NamespaceController {
         if previous.failure.is_none() {
             return Vec::new();
         }
-        let terminating = cache.all::<Namespace>().filter(|namespace| namespace.is_terminating());
-        terminating.map(|namespace| Key::of_meta(&namespace.metadata)).collect()
+        let terminating = cache
+            .all::<Namespace>()
+            .filter(|namespace| namespace.is_terminating());
+        terminating
+            .map(|namespace| Key::of_meta(&namespace.metadata))
+            .collect()
     }
 }
 
@@ -84,11 +105,16 @@ fn reconcile(
     live_read_results: &LiveReadResults,
     now: Timestamp,
 ) -> Plan {
-    let finalizers = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_deref()).unwrap_or_default();
+    let finalizers = namespace
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.finalizers.as_deref())
+        .unwrap_or_default();
     if !namespace.is_terminating() || !finalizers.iter().any(|each| each == FINALIZER) {
         return Plan::default();
     }
-    let live_read = |resource: &RestMapping| LiveRead::List(resource.clone(), namespace.name().to_owned());
+    let live_read =
+        |resource: &RestMapping| LiveRead::List(resource.clone(), namespace.name().to_owned());
     let missing: Vec<LiveRead> = discovery
         .namespaced()
         .map(live_read)
@@ -113,9 +139,17 @@ fn reconcile(
         return Plan::with_write(finalize(namespace, finalizers));
     }
     // Delete pods first: they may need other objects while they stop.
-    let pods_left = remaining.iter().any(|remaining| remaining.resource.is::<Pod>());
-    let to_delete = remaining.iter().filter(|remaining| !pods_left || remaining.resource.is::<Pod>());
-    plan.push_parallel(to_delete.flat_map(|it| delete_listed(it.resource, it.objects)).collect());
+    let pods_left = remaining
+        .iter()
+        .any(|remaining| remaining.resource.is::<Pod>());
+    let to_delete = remaining
+        .iter()
+        .filter(|remaining| !pods_left || remaining.resource.is::<Pod>());
+    plan.push_parallel(
+        to_delete
+            .flat_map(|it| delete_listed(it.resource, it.objects))
+            .collect(),
+    );
     let conditions = conditions(namespace, discovery, &failures, &remaining, now);
     let mut status = namespace.status.clone().unwrap_or_default();
     status.conditions = Some(conditions);
@@ -125,7 +159,10 @@ fn reconcile(
 }
 
 fn finalize(namespace: &Namespace, finalizers: &[String]) -> PlannedWrite {
-    let rest: Vec<&String> = finalizers.iter().filter(|each| *each != FINALIZER).collect();
+    let rest: Vec<&String> = finalizers
+        .iter()
+        .filter(|each| *each != FINALIZER)
+        .collect();
     let object = json!({
         "apiVersion": "v1",
         "kind": "Namespace",
@@ -137,8 +174,12 @@ fn finalize(namespace: &Namespace, finalizers: &[String]) -> PlannedWrite {
         "spec": {"finalizers": to_json(&rest)},
     });
     let target = target_of::<Namespace>(&namespace.metadata);
-    PlannedWrite::from(ApiWrite::ReplaceSubresource { target, subresource: "finalize", object })
-        .ignore_missing_or_existing()
+    PlannedWrite::from(ApiWrite::ReplaceSubresource {
+        target,
+        subresource: "finalize",
+        object,
+    })
+    .ignore_missing_or_existing()
 }
 
 fn conditions(
@@ -149,12 +190,28 @@ fn conditions(
     now: Timestamp,
 ) -> Vec<NamespaceCondition> {
     let discovery_failure = match &discovery.failure {
-        Some(failure) => (true, "DiscoveryFailed", format!("Discovery failed for some groups, {failure}")),
-        None => (false, "ResourcesDiscovered", "All resources successfully discovered".into()),
+        Some(failure) => (
+            true,
+            "DiscoveryFailed",
+            format!("Discovery failed for some groups, {failure}"),
+        ),
+        None => (
+            false,
+            "ResourcesDiscovered",
+            "All resources successfully discovered".into(),
+        ),
     };
-    let parsing_failure = (false, "ParsedGroupVersions", "All legacy kube types successfully parsed".into());
+    let parsing_failure = (
+        false,
+        "ParsedGroupVersions",
+        "All legacy kube types successfully parsed".into(),
+    );
     let content_failure = if failures.is_empty() {
-        (false, "ContentDeleted", "All content successfully deleted, may be waiting on finalization".into())
+        (
+            false,
+            "ContentDeleted",
+            "All content successfully deleted, may be waiting on finalization".into(),
+        )
     } else {
         let message = format!(
             "Failed to delete all resource types, {} remaining: {}",
@@ -164,7 +221,11 @@ fn conditions(
         (true, "ContentDeletionFailed", message)
     };
     let content_remaining = if remaining.is_empty() {
-        (false, "ContentRemoved", "All content successfully removed".into())
+        (
+            false,
+            "ContentRemoved",
+            "All content successfully removed".into(),
+        )
     } else {
         let each = remaining.iter().map(|remaining| {
             format!(
@@ -173,8 +234,16 @@ fn conditions(
                 remaining.objects.len()
             )
         });
-        let list = each.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ");
-        (true, "SomeResourcesRemain", format!("Some resources are remaining: {list}"))
+        let list = each
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect::<Vec<_>>()
+            .join(", ");
+        (
+            true,
+            "SomeResourcesRemain",
+            format!("Some resources are remaining: {list}"),
+        )
     };
     let mut finalizers: BTreeMap<&str, usize> = BTreeMap::new();
     for finalizer in remaining
@@ -185,10 +254,15 @@ fn conditions(
         *finalizers.entry(finalizer.as_str()).or_default() += 1;
     }
     let finalizers_remaining = if finalizers.is_empty() {
-        (false, "ContentHasNoFinalizers", "All content-preserving finalizers finished".into())
+        (
+            false,
+            "ContentHasNoFinalizers",
+            "All content-preserving finalizers finished".into(),
+        )
     } else {
-        let each =
-            finalizers.iter().map(|(finalizer, count)| format!("{finalizer} in {count} resource instances"));
+        let each = finalizers
+            .iter()
+            .map(|(finalizer, count)| format!("{finalizer} in {count} resource instances"));
         let list = each.collect::<Vec<_>>().join(", ");
         let message = format!("Some content in the namespace has finalizers remaining: {list}");
         (true, "SomeFinalizersRemain", message)
@@ -196,13 +270,19 @@ fn conditions(
     let current = namespace.conditions();
     let computed = [
         ("NamespaceDeletionDiscoveryFailure", discovery_failure),
-        ("NamespaceDeletionGroupVersionParsingFailure", parsing_failure),
+        (
+            "NamespaceDeletionGroupVersionParsingFailure",
+            parsing_failure,
+        ),
         ("NamespaceDeletionContentFailure", content_failure),
         ("NamespaceContentRemaining", content_remaining),
         ("NamespaceFinalizersRemaining", finalizers_remaining),
     ];
-    let mut next: Vec<NamespaceCondition> =
-        current.iter().filter(|each| computed.iter().all(|(kind, _)| *kind != each.type_)).cloned().collect();
+    let mut next: Vec<NamespaceCondition> = current
+        .iter()
+        .filter(|each| computed.iter().all(|(kind, _)| *kind != each.type_))
+        .cloned()
+        .collect();
     for (kind, (is_true, reason, message)) in computed {
         let status = if is_true { "True" } else { "False" };
         let condition = NamespaceCondition {
@@ -232,23 +312,30 @@ mod tests {
         namespace.metadata.name = Some("gone".into());
         namespace.metadata.uid = Some("u".into());
         namespace.metadata.deletion_timestamp = Some(to_api_time(Timestamp::UNIX_EPOCH));
-        namespace.spec.get_or_insert_default().finalizers = Some(vec!["kubernetes".into(), "other".into()]);
+        namespace.spec.get_or_insert_default().finalizers =
+            Some(vec!["kubernetes".into(), "other".into()]);
         namespace
     }
 
     /// `content`: objects by resource, as `name` or `name!finalizer`.
     fn check(content: &[(&str, &[&str])], expected: &[&str]) {
         let namespace = terminating();
-        let resources = content.iter().map(|(plural, _)| RestMapping::new("", "v1", *plural, *plural, true));
-        let discovery = ApiResources { deletable: resources.collect(), ..ApiResources::default() };
+        let resources = content
+            .iter()
+            .map(|(plural, _)| RestMapping::new("", "v1", *plural, *plural, true));
+        let discovery = ApiResources {
+            deletable: resources.collect(),
+            ..ApiResources::default()
+        };
         let now = Timestamp::UNIX_EPOCH;
         let listing = reconcile(&namespace, &discovery, &LiveReadResults::new(), now);
         assert_eq!(listing.live_reads.len(), content.len());
         let mut live_read_results = LiveReadResults::new();
         for (resource, (_, objects)) in discovery.deletable.iter().zip(content) {
             let objects = objects.iter().map(|text| {
-                let (object, finalizer) =
-                    text.split_once('!').map_or((*text, None), |(object, rest)| (object, Some(rest)));
+                let (object, finalizer) = text
+                    .split_once('!')
+                    .map_or((*text, None), |(object, rest)| (object, Some(rest)));
                 ObjectMeta {
                     name: Some(object.into()),
                     finalizers: finalizer.map(|finalizer| vec![finalizer.to_owned()]),
@@ -274,7 +361,9 @@ mod tests {
                     let bad = conditions.iter().filter(|each| each["status"] == "True");
                     format!(
                         "status {}",
-                        bad.map(|each| each["message"].as_str().unwrap()).collect::<Vec<_>>().join("; ")
+                        bad.map(|each| each["message"].as_str().unwrap())
+                            .collect::<Vec<_>>()
+                            .join("; ")
                     )
                 }
                 other => format!("{other:?}"),
@@ -299,6 +388,9 @@ mod tests {
                 "status Some resources are remaining: configmaps. has 2 resource instances; Some content in the namespace has finalizers remaining: keep in 1 resource instances",
             ],
         );
-        check(&[("configmaps", &[]), ("pods", &[])], &["finalize [\"other\"]"]);
+        check(
+            &[("configmaps", &[]), ("pods", &[])],
+            &["finalize [\"other\"]"],
+        );
     }
 }

@@ -45,7 +45,11 @@ pub struct NodeLifecycleController {
 impl Controller for NodeLifecycleController {
     const NAME: &'static str = "node-controller";
     const RULES: &'static [Rule] = &[
-        rule("", &["nodes"], &["delete", "get", "list", "patch", "update", "watch"]),
+        rule(
+            "",
+            &["nodes"],
+            &["delete", "get", "list", "patch", "update", "watch"],
+        ),
         rule("", &["nodes/status"], &["patch", "update"]),
         rule("", &["pods"], &["delete", "get", "list", "watch"]),
         rule("", &["pods/status"], &["patch", "update"]),
@@ -56,7 +60,10 @@ impl Controller for NodeLifecycleController {
     fn watches(w: &mut impl Watches<Self>) {
         w.heartbeats(|this, poll, at| {
             let changed = this.health.lock().observe_poll(poll, at);
-            changed.iter().map(|name| Key::cluster(name.as_str())).collect()
+            changed
+                .iter()
+                .map(|name| Key::cluster(name.as_str()))
+                .collect()
         });
         w.reconciles::<Node>()
             .when(|change| !change.is_deleted() && change.differs(|node| lifecycle_state(node)))
@@ -68,7 +75,9 @@ impl Controller for NodeLifecycleController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let Some(node) = cache.get::<Node>(key) else { return Plan::default() };
+        let Some(node) = cache.get::<Node>(key) else {
+            return Plan::default();
+        };
         let pods: Vec<&Arc<Pod>> = cache.on_node(&key.name).collect();
         reconcile(node, &pods, &mut self.health.lock(), cx.now)
     }
@@ -77,7 +86,9 @@ impl Controller for NodeLifecycleController {
 impl NodeLifecycleController {
     /// Creates the controller.
     pub fn new(settings: &ControllerSettings) -> Self {
-        Self { health: ControllerState::new(NodeHealthTracker::new(settings.node_lifecycle.clone())) }
+        Self {
+            health: ControllerState::new(NodeHealthTracker::new(settings.node_lifecycle.clone())),
+        }
     }
 
     /// Records a change of a Node. Another watch decides whether it requires a reconcile.
@@ -103,21 +114,31 @@ impl NodeLifecycleController {
 fn unready_node_of(change: &Change<Pod>) -> Option<Key> {
     let key = Key::cluster(node_name(change.new?)?);
     let node = change.cache.get::<Node>(&key)?;
-    node.condition("Ready").filter(|ready| ready.status != "True").map(|_| key)
+    node.condition("Ready")
+        .filter(|ready| ready.status != "True")
+        .map(|_| key)
 }
 
 /// Reconciles a node: its conditions, its taints, and the readiness of its pods.
-fn reconcile(node: &Node, pods: &[&Arc<Pod>], tracker: &mut NodeHealthTracker, now: Timestamp) -> Plan {
+fn reconcile(
+    node: &Node,
+    pods: &[&Arc<Pod>],
+    tracker: &mut NodeHealthTracker,
+    now: Timestamp,
+) -> Plan {
     let mut plan = Plan::default();
     let responsiveness = tracker.responsiveness(node.name());
     let is_unresponsive = responsiveness.is_unresponsive();
-    let reported = node.condition("Ready").map_or("Unknown", |ready| ready.status.as_str());
+    let reported = node
+        .condition("Ready")
+        .map_or("Unknown", |ready| ready.status.as_str());
     let never_reported = node.condition("Ready").is_none() && !is_unresponsive;
     let ready = if is_unresponsive { "Unknown" } else { reported };
 
     if tracker.update_readiness(node.name(), ready == "True") {
         let message = format!("Node {} status is now: NodeNotReady", node.name());
-        plan.events.push(EventInfo::normal(node, "NodeNotReady", message));
+        plan.events
+            .push(EventInfo::normal(node, "NodeNotReady", message));
     }
 
     // Decide on the taints. The one that evicts pods is rate limited.
@@ -128,7 +149,8 @@ fn reconcile(node: &Node, pods: &[&Arc<Pod>], tracker: &mut NodeHealthTracker, n
         && previous_denial != Some(denial)
         && !pods.is_empty()
     {
-        plan.events.extend(eviction_withheld(node, denial, is_unresponsive));
+        plan.events
+            .extend(eviction_withheld(node, denial, is_unresponsive));
     }
 
     // Taints first, because their patch requires the unchanged resourceVersion.
@@ -170,7 +192,9 @@ fn limit_eviction(
 /// so that is no warning.
 fn eviction_withheld(node: &Node, denial: Denial, is_unresponsive: bool) -> Option<EventInfo> {
     let why = match denial {
-        Denial::ServerOutage => "the API server has just returned, and the node may still be starting",
+        Denial::ServerOutage => {
+            "the API server has just returned, and the node may still be starting"
+        }
         Denial::Disruption => {
             "most nodes have failed at once, so the cause is probably the network or the servers"
         }
@@ -213,12 +237,22 @@ fn set_conditions_unknown(node: &Node, now: Timestamp) -> Option<PlannedWrite> {
     }
 
     let body = json!({"status": {"conditions": to_json(&changed)}});
-    Some(patch_with_uid::<Node>(&node.metadata, Some("status"), PatchType::Strategic, body))
+    Some(patch_with_uid::<Node>(
+        &node.metadata,
+        Some("status"),
+        PatchType::Strategic,
+        body,
+    ))
 }
 
 fn set_pod_not_ready(pod: &Pod, now: Timestamp) -> PlannedWrite {
-    let not_ready = PodCondition { type_: "Ready".into(), status: "False".into(), ..PodCondition::default() };
-    let body = json!({"status": {"conditions": [not_ready.replacing(pod.condition("Ready"), now)]}});
+    let not_ready = PodCondition {
+        type_: "Ready".into(),
+        status: "False".into(),
+        ..PodCondition::default()
+    };
+    let body =
+        json!({"status": {"conditions": [not_ready.replacing(pod.condition("Ready"), now)]}});
     let event = EventInfo::warning(pod, "NodeNotReady", "Node is not ready");
     patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body)
         .on_success(event)

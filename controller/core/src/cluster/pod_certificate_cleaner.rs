@@ -18,8 +18,11 @@ pub struct PodCertificateCleaner;
 
 impl Controller for PodCertificateCleaner {
     const NAME: &'static str = "podcertificaterequestcleaner";
-    const RULES: &'static [Rule] =
-        &[rule("certificates.k8s.io", &["podcertificaterequests"], &["delete", "get", "list", "watch"])];
+    const RULES: &'static [Rule] = &[rule(
+        "certificates.k8s.io",
+        &["podcertificaterequests"],
+        &["delete", "get", "list", "watch"],
+    )];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<PodCertificateRequest>();
@@ -28,7 +31,9 @@ impl Controller for PodCertificateCleaner {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         let request = cache.get::<PodCertificateRequest>(key).map(|it| &**it);
-        let Some(request) = request.filter(|it| !it.is_terminating()) else { return plan };
+        let Some(request) = request.filter(|it| !it.is_terminating()) else {
+            return plan;
+        };
         if plan.is_due(after(request.creation_timestamp(), MAX_AGE_SECONDS), cx.now) {
             plan.push_sequential(delete::<PodCertificateRequest>(&request.metadata));
         }
@@ -44,7 +49,10 @@ mod tests {
     #[test]
     fn request_is_deleted_after_15_minutes() {
         let mut cluster = FakeCluster::new(1, &[PodCertificateCleaner::NAME]);
-        cluster.put("podcertificaterequests", serde_json::json!({"metadata": {"name": "r"}, "spec": {}}));
+        cluster.put(
+            "podcertificaterequests",
+            serde_json::json!({"metadata": {"name": "r"}, "spec": {}}),
+        );
         for (seconds, left) in [(MAX_AGE_SECONDS - 1, 1), (2, 0)] {
             cluster.advance(seconds);
             cluster.settle();

@@ -57,24 +57,38 @@ impl Controller for PodGarbageCollector {
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
-        w.maps::<Node>(Self::node_changed).maps::<Pod>(Self::pod_changed);
+        w.maps::<Node>(Self::node_changed)
+            .maps::<Pod>(Self::pod_changed);
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         // A key with a namespace is a pod, the empty key stands for all finished pods, and any other key is a node.
         if !key.namespace.is_empty() {
-            return cache.get::<Pod>(key).map_or_else(Plan::default, |pod| delete_unscheduled(pod));
+            return cache
+                .get::<Pod>(key)
+                .map_or_else(Plan::default, |pod| delete_unscheduled(pod));
         }
 
         if key.name.is_empty() {
             let finished = self.finished.lock();
             let surplus = finished.len().saturating_sub(MAX_FINISHED_PODS);
-            return delete_finished(finished.iter().take(surplus).filter_map(|(_, key)| cache.get(key)));
+            return delete_finished(
+                finished
+                    .iter()
+                    .take(surplus)
+                    .filter_map(|(_, key)| cache.get(key)),
+            );
         }
 
         let pods: Vec<Arc<Pod>> = cache.on_node(&key.name).cloned().collect();
         let Some(node) = cache.get::<Node>(key) else {
-            return plan_orphans(&key.name, &pods, &mut self.missing_nodes.lock(), cx.live_reads, cx.now);
+            return plan_orphans(
+                &key.name,
+                &pods,
+                &mut self.missing_nodes.lock(),
+                cx.live_reads,
+                cx.now,
+            );
         };
         self.missing_nodes.lock().remove(&*key.name);
 
@@ -82,13 +96,21 @@ impl Controller for PodGarbageCollector {
         let out_of_service = taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE);
         if out_of_service && !is_node_ready(node) {
             let message = "PodGC: node is out of service";
-            force_delete(pods.iter().filter(|pod| pod.is_terminating()), message, cx.now, &mut plan);
+            force_delete(
+                pods.iter().filter(|pod| pod.is_terminating()),
+                message,
+                cx.now,
+                &mut plan,
+            );
         }
         plan
     }
 
     fn clock_stepped(&self, step: ClockStep) {
-        self.missing_nodes.lock().values_mut().for_each(|since| step.shift(since));
+        self.missing_nodes
+            .lock()
+            .values_mut()
+            .for_each(|since| step.shift(since));
     }
 }
 
@@ -109,7 +131,9 @@ impl PodGarbageCollector {
         if let Some(old) = change.old.filter(|old| is_terminal(old)) {
             finished.remove(&(old.creation_timestamp(), change.key()));
         }
-        let Some(new) = change.new else { return Vec::new() };
+        let Some(new) = change.new else {
+            return Vec::new();
+        };
         if is_terminal(new) {
             finished.insert((new.creation_timestamp(), change.key()));
         }
@@ -123,7 +147,9 @@ impl PodGarbageCollector {
             keys.push(Key::cluster(""));
         }
 
-        let Some(node) = node_name(new).map(Key::cluster) else { return keys };
+        let Some(node) = node_name(new).map(Key::cluster) else {
+            return keys;
+        };
         let is_affected = match change.cache.get::<Node>(&node) {
             None => change.has_become(|pod| node_name(pod).is_some()),
             Some(node) => change.has_become(Pod::is_terminating) && !is_node_ready(node),
@@ -176,7 +202,8 @@ fn delete_unscheduled(pod: &Pod) -> Plan {
         // No kubelet ends this pod, and a Job may keep its finalizer until it has ended.
         if !is_terminal(pod) {
             let body = json!({"status": {"phase": "Failed"}});
-            let write = patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body);
+            let write =
+                patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body);
             plan.push_sequential(write.ignore_missing_or_existing());
         }
         plan.push_sequential(delete_with::<Pod>(&pod.metadata, Some(0), None));
@@ -202,9 +229,15 @@ fn force_delete<'a>(
     plan: &mut Plan,
 ) {
     plan.push_parallel(
-        pods.clone().filter(|pod| !is_terminal(pod)).map(|pod| mark_failed(pod, message, now)).collect(),
+        pods.clone()
+            .filter(|pod| !is_terminal(pod))
+            .map(|pod| mark_failed(pod, message, now))
+            .collect(),
     );
-    plan.push_parallel(pods.map(|pod| delete_with::<Pod>(&pod.metadata, Some(0), None)).collect());
+    plan.push_parallel(
+        pods.map(|pod| delete_with::<Pod>(&pod.metadata, Some(0), None))
+            .collect(),
+    );
 }
 
 /// Returns the patch that ends a pod which no kubelet will end, with the condition `DisruptionTarget`.
@@ -234,7 +267,13 @@ mod tests {
         let mut missing = MissingNodes::new();
         for (node, second) in [("a", 0), ("b", 3000), ("c", 4000)] {
             let now = Timestamp::from_second(second).unwrap();
-            plan_orphans(node, &[Arc::default()], &mut missing, &LiveReadResults::default(), now);
+            plan_orphans(
+                node,
+                &[Arc::default()],
+                &mut missing,
+                &LiveReadResults::default(),
+                now,
+            );
         }
         assert_eq!(Vec::from_iter(missing.keys()), ["b", "c"]);
     }

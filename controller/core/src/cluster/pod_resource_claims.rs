@@ -35,8 +35,16 @@ impl Controller for PodResourceClaimsController {
         rule("", &["pods"], READ),
         rule("", &["pods/finalizers"], &["update"]),
         rule("", &["pods/status"], &["patch"]),
-        rule("resource.k8s.io", &["resourceclaims"], &["create", "get", "list", "watch"]),
-        rule("resource.k8s.io", &["resourceclaims/binding", "resourceclaims/status"], &["patch"]),
+        rule(
+            "resource.k8s.io",
+            &["resourceclaims"],
+            &["create", "get", "list", "watch"],
+        ),
+        rule(
+            "resource.k8s.io",
+            &["resourceclaims/binding", "resourceclaims/status"],
+            &["patch"],
+        ),
         rule("resource.k8s.io", &["resourceclaimtemplates"], READ),
     ];
 
@@ -52,14 +60,22 @@ impl Controller for PodResourceClaimsController {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         let pod = cache.get::<Pod>(key).map(|pod| &**pod);
-        let Some(pod) = pod.filter(|pod| !pod.is_terminating() && !is_terminal(pod)) else { return plan };
-        let known =
-            pod.status.as_ref().and_then(|status| status.resource_claim_statuses.clone()).unwrap_or_default();
+        let Some(pod) = pod.filter(|pod| !pod.is_terminating() && !is_terminal(pod)) else {
+            return plan;
+        };
+        let known = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.resource_claim_statuses.clone())
+            .unwrap_or_default();
         let mut statuses = known.clone();
         let mut writes = Vec::new();
         for used in pod_device_claims(pod) {
-            let claim = used.claim.and_then(|name| cache.named::<ResourceClaim>(&key.namespace, name));
-            if let Some(claim) = claim.filter(|it| used.template.is_none() || it.is_controlled_by(pod.uid()))
+            let claim = used
+                .claim
+                .and_then(|name| cache.named::<ResourceClaim>(&key.namespace, name));
+            if let Some(claim) =
+                claim.filter(|it| used.template.is_none() || it.is_controlled_by(pod.uid()))
             {
                 writes.extend(reserve(pod, claim));
                 continue;
@@ -69,7 +85,10 @@ impl Controller for PodResourceClaimsController {
             }
             // A claim that the status names may be newer than the cache.
             if let Some(name) = used.claim.filter(|_| claim.is_none()) {
-                let read = LiveRead::Get(ObjectRef::of::<ResourceClaim>(Key::new(pod.namespace(), name)));
+                let read = LiveRead::Get(ObjectRef::of::<ResourceClaim>(Key::new(
+                    pod.namespace(),
+                    name,
+                )));
                 match cx.live_reads.get(&read) {
                     None => return Plan::with_live_reads(vec![read]),
                     Some(LiveReadResult::Absent) => {}
@@ -81,19 +100,28 @@ impl Controller for PodResourceClaimsController {
             }
             let mut owned = cache.owned_by::<ResourceClaim>(pod.uid());
             let generated = owned.find(|it| {
-                it.namespace() == pod.namespace() && it.annotation(POD_CLAIM_ANNOTATION) == Some(used.entry)
+                it.namespace() == pod.namespace()
+                    && it.annotation(POD_CLAIM_ANNOTATION) == Some(used.entry)
             });
             if let Some(generated) = generated {
                 statuses.retain(|status| status.name != used.entry);
                 let resource_claim_name = Some(generated.name().to_owned());
-                statuses.push(PodResourceClaimStatus { name: used.entry.to_owned(), resource_claim_name });
+                statuses.push(PodResourceClaimStatus {
+                    name: used.entry.to_owned(),
+                    resource_claim_name,
+                });
             } else {
                 writes.extend(generate(cache, pod, used, cx, &mut plan));
             }
         }
         if statuses != known {
             let body = json!({"status": {"resourceClaimStatuses": statuses}});
-            writes.push(patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Merge, body));
+            writes.push(patch_with_uid::<Pod>(
+                &pod.metadata,
+                Some("status"),
+                PatchType::Merge,
+                body,
+            ));
         }
         plan.has_next_stage = !writes.is_empty();
         plan.push_parallel(writes);
@@ -104,7 +132,10 @@ impl Controller for PodResourceClaimsController {
 /// Returns the pods that name a claim or a template.
 fn pods_of(cache: &Cache, key: &Key) -> Vec<Key> {
     let reference = resource_claim_reference(&key.namespace, &key.name);
-    cache.referring_to::<Pod>(&reference).map(|pod| pod.key()).collect()
+    cache
+        .referring_to::<Pod>(&reference)
+        .map(|pod| pod.key())
+        .collect()
 }
 
 /// Returns the write that creates a claim, or adds an event if the template is missing.
@@ -121,7 +152,9 @@ fn generate(
     };
     let name = used.template?;
     let Some(template) = cache.named::<ResourceClaimTemplate>(pod.namespace(), name) else {
-        plan.events.push(failure(&format!("resource claim template {name:?} not found")));
+        plan.events.push(failure(&format!(
+            "resource claim template {name:?} not found"
+        )));
         return None;
     };
     let template = template.spec.clone().unwrap_or_default();
@@ -138,12 +171,16 @@ fn generate(
         },
         "spec": template.spec.unwrap_or_default(),
     });
-    Some(create::<ResourceClaim>(Some(pod.namespace()), object).on_failure(failure("create ResourceClaim: ")))
+    Some(
+        create::<ResourceClaim>(Some(pod.namespace()), object)
+            .on_failure(failure("create ResourceClaim: ")),
+    )
 }
 
 /// Returns the write that reserves an allocated claim for a bound pod, if that is missing.
 fn reserve(pod: &Pod, claim: &ResourceClaim) -> Option<PlannedWrite> {
-    let is_missing = node_name(pod).is_some() && is_allocated(claim) && !is_reserved_for(claim, pod.uid());
+    let is_missing =
+        node_name(pod).is_some() && is_allocated(claim) && !is_reserved_for(claim, pod.uid());
     (is_missing && accepts_consumer(claim)).then(|| {
         let mut all = consumers(claim).to_vec();
         all.push(pod_consumer(pod.name(), pod.uid()));
@@ -160,18 +197,33 @@ mod tests {
     fn generates_one_claim_once_the_template_exists_and_reserves_it_for_a_bound_pod() {
         const CLAIMS: &str = "resourceclaims";
         let mut cluster = FakeCluster::new(1, &[PodResourceClaimsController::NAME]);
-        let spec =
-            json!({"nodeName": "n", "resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}]});
-        cluster.put("pods", json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec}));
+        let spec = json!({"nodeName": "n", "resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}]});
+        cluster.put(
+            "pods",
+            json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec}),
+        );
         cluster.settle();
         assert!(cluster.events[0].ends_with("resource claim template \"t\" not found"));
-        cluster.put("resourceclaimtemplates", json!({"metadata": {"name": "t"}, "spec": {"spec": {}}}));
+        cluster.put(
+            "resourceclaimtemplates",
+            json!({"metadata": {"name": "t"}, "spec": {"spec": {}}}),
+        );
         cluster.settle();
         let name = cluster.names(CLAIMS);
         let statuses = &cluster.get("pods", "p")["status"]["resourceClaimStatuses"];
-        assert_eq!(*statuses, json!([{"name": "gpu", "resourceClaimName": name}]));
-        cluster.patch(CLAIMS, &name, json!({"status": {"allocation": {"devices": {}}}}));
+        assert_eq!(
+            *statuses,
+            json!([{"name": "gpu", "resourceClaimName": name}])
+        );
+        cluster.patch(
+            CLAIMS,
+            &name,
+            json!({"status": {"allocation": {"devices": {}}}}),
+        );
         cluster.settle();
-        assert_eq!(cluster.get(CLAIMS, &name)["status"]["reservedFor"][0]["uid"], "u");
+        assert_eq!(
+            cluster.get(CLAIMS, &name)["status"]["reservedFor"][0]["uid"],
+            "u"
+        );
     }
 }

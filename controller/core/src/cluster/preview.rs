@@ -29,33 +29,53 @@ pub struct PreviewController {
 
 impl Controller for PreviewController {
     const NAME: &'static str = "preview-controller";
-    const RULES: &'static [Rule] = &[rule("", &["namespaces"], &["delete", "get", "list", "watch"])];
+    const RULES: &'static [Rule] = &[rule(
+        "",
+        &["namespaces"],
+        &["delete", "get", "list", "watch"],
+    )];
 
     fn watches(w: &mut impl Watches<Self>) {
-        w.reconciles::<Namespace>().when(|change| ttl(change.object).is_some());
+        w.reconciles::<Namespace>()
+            .when(|change| ttl(change.object).is_some());
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         let mut seen = self.seen.lock();
         let last = seen.remove(key);
-        let Some(namespace) = cache.get::<Namespace>(key).filter(|it| !it.is_terminating()) else {
+        let Some(namespace) = cache
+            .get::<Namespace>(key)
+            .filter(|it| !it.is_terminating())
+        else {
             return plan;
         };
         let renewed = namespace.annotation(RENEWED).map(str::parse::<Timestamp>);
-        let (Some(seconds), Some(Ok(renewed))) = (ttl(namespace), renewed) else { return plan };
+        let (Some(seconds), Some(Ok(renewed))) = (ttl(namespace), renewed) else {
+            return plan;
+        };
 
-        let since = last.filter(|(time, _)| *time == renewed).map_or(cx.moment, |(_, since)| since);
+        let since = last
+            .filter(|(time, _)| *time == renewed)
+            .map_or(cx.moment, |(_, since)| since);
         seen.insert(key.clone(), (renewed, since));
         let watched = u32::try_from(cx.moment.saturating_sub(since).as_secs()).unwrap_or(u32::MAX);
-        let earliest = after(cx.now, seconds.min(MIN_WATCH_SECONDS).saturating_sub(watched).into());
+        let earliest = after(
+            cx.now,
+            seconds
+                .min(MIN_WATCH_SECONDS)
+                .saturating_sub(watched)
+                .into(),
+        );
         let expiry = after(self.clock_steps.adjust(renewed, cx.now), seconds.into());
 
         if plan.is_due(expiry.max(earliest), cx.now) {
             let mut deletion = delete::<Namespace>(&namespace.metadata);
             // A deployment may have renewed it since the cached revision.
             if let ApiWrite::Delete { precondition, .. } = &mut deletion.write {
-                precondition.resource_version.clone_from(&namespace.metadata.resource_version);
+                precondition
+                    .resource_version
+                    .clone_from(&namespace.metadata.resource_version);
             }
             plan.push_sequential(deletion);
         }
@@ -81,7 +101,10 @@ mod tests {
         let now = cluster.now;
         for (name, renewed) in [("a", now), ("b", after(now, -1_000_000))] {
             let annotations = json!({TTL: "7200", RENEWED: renewed.to_string()});
-            cluster.put("namespaces", json!({"metadata": {"name": name, "annotations": annotations}}));
+            cluster.put(
+                "namespaces",
+                json!({"metadata": {"name": name, "annotations": annotations}}),
+            );
         }
         cluster.put("namespaces", json!({"metadata": {"name": "c"}}));
         cluster.settle();

@@ -31,8 +31,16 @@ impl Controller for ResourceClaimController {
     const NAME: &'static str = "resource-claim-controller";
     const RULES: &'static [Rule] = &[
         rule("", &["pods"], READ),
-        rule("resource.k8s.io", &["resourceclaims"], &["delete", "get", "list", "patch", "watch"]),
-        rule("resource.k8s.io", &["resourceclaims/binding", "resourceclaims/status"], &["patch"]),
+        rule(
+            "resource.k8s.io",
+            &["resourceclaims"],
+            &["delete", "get", "list", "patch", "watch"],
+        ),
+        rule(
+            "resource.k8s.io",
+            &["resourceclaims/binding", "resourceclaims/status"],
+            &["patch"],
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -51,7 +59,9 @@ impl Controller for ResourceClaimController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(claim) = cache.get::<ResourceClaim>(key) else { return plan };
+        let Some(claim) = cache.get::<ResourceClaim>(key) else {
+            return plan;
+        };
         let claim: &ResourceClaim = claim;
 
         // Find the consumers that still need the claim.
@@ -59,7 +69,10 @@ impl Controller for ResourceClaimController {
         let mut missing = Vec::new();
         for consumer in consumers(claim) {
             let pod_key = Key::new(claim.namespace(), consumer.name.as_str());
-            let is_released = match cache.get::<Pod>(&pod_key).filter(|pod| pod.uid() == consumer.uid) {
+            let is_released = match cache
+                .get::<Pod>(&pod_key)
+                .filter(|pod| pod.uid() == consumer.uid)
+            {
                 _ if !is_pod(consumer) => false,
                 Some(pod) => is_done(pod),
                 // The pod may be newer than the cache.
@@ -88,7 +101,8 @@ impl Controller for ResourceClaimController {
         // Remove the others from the status, and deallocate the claim if none is left.
         let has_released = remaining.len() < consumers(claim).len();
         // Without the finalizer, something other than the scheduler has allocated the claim.
-        let is_unused = remaining.is_empty() && is_allocated(claim) && claim.has_finalizer(FINALIZER);
+        let is_unused =
+            remaining.is_empty() && is_allocated(claim) && claim.has_finalizer(FINALIZER);
         let status = if is_unused && (has_released || claim.is_terminating()) {
             Some(json!({"allocation": null, "devices": null, "reservedFor": null}))
         } else {
@@ -96,7 +110,10 @@ impl Controller for ResourceClaimController {
         };
 
         let write = match status {
-            Some(status) => Some(status_patch::<ResourceClaim>(&claim.metadata, json!({"status": status}))),
+            Some(status) => Some(status_patch::<ResourceClaim>(
+                &claim.metadata,
+                json!({"status": status}),
+            )),
             None if !remaining.is_empty() => None,
             // The finalizer stays until the deletion: the scheduler adds it before it writes the allocation.
             None if claim.is_terminating() => set_finalizer(claim, FINALIZER, false),
@@ -140,14 +157,24 @@ mod tests {
     fn claim_is_deallocated_after_its_last_pod_and_deleted_only_then() {
         const CLAIMS: &str = "resourceclaims";
         let mut cluster = FakeCluster::new(1, &[ResourceClaimController::NAME]);
-        let spec = json!({"nodeName": "n", "resourceClaims": [{"name": "gpu", "resourceClaimName": "c"}]});
-        cluster.put("pods", json!({"metadata": {"name": "a", "uid": "a"}, "spec": spec}));
+        let spec =
+            json!({"nodeName": "n", "resourceClaims": [{"name": "gpu", "resourceClaimName": "c"}]});
+        cluster.put(
+            "pods",
+            json!({"metadata": {"name": "a", "uid": "a"}, "spec": spec}),
+        );
         let consumer = |name: &str| json!({"resource": "pods", "name": name, "uid": name});
         let status = json!({"allocation": {"devices": {}}, "reservedFor": [consumer("a"), consumer("gone")]});
-        cluster.put(CLAIMS, json!({"metadata": {"name": "c", "finalizers": [FINALIZER]}, "status": status}));
+        cluster.put(
+            CLAIMS,
+            json!({"metadata": {"name": "c", "finalizers": [FINALIZER]}, "status": status}),
+        );
         cluster.delete(CLAIMS, "c");
         cluster.settle();
-        assert_eq!(cluster.get(CLAIMS, "c")["status"]["reservedFor"], json!([consumer("a")]));
+        assert_eq!(
+            cluster.get(CLAIMS, "c")["status"]["reservedFor"],
+            json!([consumer("a")])
+        );
         assert!(cluster.get(CLAIMS, "c")["status"]["allocation"].is_object());
         cluster.patch("pods", "a", json!({"status": {"phase": "Succeeded"}}));
         cluster.settle();
@@ -157,18 +184,21 @@ mod tests {
     #[test]
     fn claim_for_extended_resources_is_deleted_when_its_pod_ends() {
         let mut cluster = FakeCluster::new(1, &[ResourceClaimController::NAME]);
-        let status =
-            json!({"extendedResourceClaimStatus": {"resourceClaimName": "c", "requestMappings": []}});
+        let status = json!({"extendedResourceClaimStatus": {"resourceClaimName": "c", "requestMappings": []}});
         cluster.put(
             "pods",
             json!({"metadata": {"name": "a", "uid": "a"}, "spec": {"nodeName": "n"}, "status": status}),
         );
-        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": "a", "controller": true});
+        let owner =
+            json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": "a", "controller": true});
         let annotations = json!({api::component::devices::EXTENDED_CLAIM_ANNOTATION: "true"});
         let metadata = json!({"name": "c", "annotations": annotations, "finalizers": [FINALIZER], "ownerReferences": [owner]});
         let consumer = json!({"resource": "pods", "name": "a", "uid": "a"});
         let status = json!({"allocation": {"devices": {}}, "reservedFor": [consumer]});
-        cluster.put("resourceclaims", json!({"metadata": metadata, "status": status}));
+        cluster.put(
+            "resourceclaims",
+            json!({"metadata": metadata, "status": status}),
+        );
         cluster.settle();
         assert_eq!(cluster.names("resourceclaims"), "c");
         cluster.patch("pods", "a", json!({"status": {"phase": "Failed"}}));

@@ -16,7 +16,9 @@ use api_typed::object::{Object as _, TypedObject};
 use api_typed::pod::{container_statuses, is_terminal};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::Resource as _;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ResourceRequirements, Service};
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, Pod, ResourceQuota, ResourceRequirements, Service,
+};
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
@@ -43,8 +45,10 @@ struct CachedObject {
 
 impl Controller for ResourceQuotaController {
     const NAME: &'static str = "resourcequota-controller";
-    const RULES: &'static [Rule] =
-        &[rule("*", &["*"], &["list", "watch"]), rule("", &["resourcequotas/status"], &["patch", "update"])];
+    const RULES: &'static [Rule] = &[
+        rule("*", &["*"], &["list", "watch"]),
+        rule("", &["resourcequotas/status"], &["patch", "update"]),
+    ];
     // A reconcile converts and lists the pods of a whole namespace. Admission counts new objects without waiting for it.
     const MAX_COOLDOWN: Duration = Duration::from_secs(1);
 
@@ -52,12 +56,23 @@ impl Controller for ResourceQuotaController {
         w.reconciles::<ResourceQuota>()
             .when(|change| !change.is_deleted())
             .maps::<Pod>(|_, change| quotas_of(change))
-            .when(|change| change.old.zip(change.new).is_some_and(|(old, new)| is_usage_changed(old, new)))
+            .when(|change| {
+                change
+                    .old
+                    .zip(change.new)
+                    .is_some_and(|(old, new)| is_usage_changed(old, new))
+            })
             .maps::<Service>(|_, change| quotas_of(change))
             .when(|change| !change.is_created() && !change.is_deleted())
             .maps::<PersistentVolumeClaim>(|_, change| quotas_of(change))
             .when(|change| !change.is_created() && !change.is_deleted())
-            .maps::<DeviceClass>(|_, change| change.cache.all::<ResourceQuota>().map(|it| it.key()).collect())
+            .maps::<DeviceClass>(|_, change| {
+                change
+                    .cache
+                    .all::<ResourceQuota>()
+                    .map(|it| it.key())
+                    .collect()
+            })
             .reads::<ResourceClaim>();
         // Created and deleted objects, of any resource.
         w.all_metadata(|_, change: &MetadataChange| {
@@ -69,14 +84,22 @@ impl Controller for ResourceQuotaController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let quota = cache.get::<ResourceQuota>(key).filter(|quota| !quota.is_terminating());
-        quota.map_or_else(Plan::default, |quota| reconcile(cache, quota, cx.live_reads, cx.now))
+        let quota = cache
+            .get::<ResourceQuota>(key)
+            .filter(|quota| !quota.is_terminating());
+        quota.map_or_else(Plan::default, |quota| {
+            reconcile(cache, quota, cx.live_reads, cx.now)
+        })
     }
 }
 
 /// Returns the quotas that limit the kind of a changed object.
 fn quotas_of<K: TypedObject>(change: &Change<K>) -> Vec<Key> {
-    limiting_quotas(&change.cache, &RestMapping::of::<K>(), change.object.namespace())
+    limiting_quotas(
+        &change.cache,
+        &RestMapping::of::<K>(),
+        change.object.namespace(),
+    )
 }
 
 /// Returns the quotas of a namespace that limit a resource.
@@ -86,9 +109,13 @@ fn limiting_quotas(cache: &Cache, resource: &RestMapping, namespace: &str) -> Ve
     }
     let limits = |quota: &ResourceQuota| {
         let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
-        hard.into_iter().flatten().any(|(name, _)| quota_resource(resource).counts_as(name))
+        hard.into_iter()
+            .flatten()
+            .any(|(name, _)| quota_resource(resource).counts_as(name))
     };
-    let quotas = cache.in_namespace::<ResourceQuota>(namespace).filter(|quota| limits(quota));
+    let quotas = cache
+        .in_namespace::<ResourceQuota>(namespace)
+        .filter(|quota| limits(quota));
     quotas.map(|quota| Key::of_meta(&quota.metadata)).collect()
 }
 
@@ -104,13 +131,22 @@ fn is_usage_changed(old: &Pod, new: &Pod) -> bool {
 
 /// Returns the actual resources of all containers, and of the whole pod.
 fn actuated_resources(pod: &Pod) -> Vec<Option<&ResourceRequirements>> {
-    let total = pod.status.as_ref().and_then(|status| status.resources.as_ref());
-    container_statuses(pod).map(|status| status.resources.as_ref()).chain([total]).collect()
+    let total = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.resources.as_ref());
+    container_statuses(pod)
+        .map(|status| status.resources.as_ref())
+        .chain([total])
+        .collect()
 }
 
 /// Converts a resource to the form that quotas use.
 fn quota_resource(resource: &RestMapping) -> QuotaResource<'_> {
-    QuotaResource { group: &resource.group, plural: &resource.plural }
+    QuotaResource {
+        group: &resource.group,
+        plural: &resource.plural,
+    }
 }
 
 /// Reconciles a quota.
@@ -126,27 +162,45 @@ fn reconcile(
     let hard = quota::amounts(&document["spec"]["hard"]);
     // `stored` is the quota as last written to status; `wanted` uses the current spec.hard.
     let stored = Quota::of(&document);
-    let wanted = Quota { hard: hard.clone(), ..stored.clone() };
+    let wanted = Quota {
+        hard: hard.clone(),
+        ..stored.clone()
+    };
     let resources = limited_resources(cache, &hard);
     let caches = CachedUsage::of(cache, ns, &resources);
     let used = caches.used(&wanted, &resources, now);
-    let is_reduced = |name: &String| stored.used.get(name).is_none_or(|before| used[name] < *before);
+    let is_reduced = |name: &String| {
+        stored
+            .used
+            .get(name)
+            .is_none_or(|before| used[name] < *before)
+    };
     let reduced: BTreeSet<&String> = used.keys().filter(|name| is_reduced(name)).collect();
-    let to_verify = resources.iter().filter(|(_, names)| names.iter().any(|name| reduced.contains(name)));
-    let live_reads: Vec<LiveRead> =
-        to_verify.map(|(resource, _)| LiveRead::List((*resource).clone(), ns.to_owned())).collect();
-    let missing: Vec<LiveRead> =
-        live_reads.iter().filter(|each| !live_read_results.contains_key(each)).cloned().collect();
+    let to_verify = resources
+        .iter()
+        .filter(|(_, names)| names.iter().any(|name| reduced.contains(name)));
+    let live_reads: Vec<LiveRead> = to_verify
+        .map(|(resource, _)| LiveRead::List((*resource).clone(), ns.to_owned()))
+        .collect();
+    let missing: Vec<LiveRead> = live_reads
+        .iter()
+        .filter(|each| !live_read_results.contains_key(each))
+        .cloned()
+        .collect();
     if !missing.is_empty() {
         return Plan::with_live_reads(missing);
     }
-    if !live_reads.iter().all(|live_read| caches.is_confirmed(live_read, live_read_results)) {
+    if !live_reads
+        .iter()
+        .all(|live_read| caches.is_confirmed(live_read, live_read_results))
+    {
         return Plan::with_requeue(after(now, STALE_CACHE_RETRY_SECONDS));
     }
     if let Some(next) = caches.next_expiry(&wanted, now) {
         plan.requeue_at(next);
     }
-    let old_status = json!({"hard": document["status"]["hard"], "used": document["status"]["used"]});
+    let old_status =
+        json!({"hard": document["status"]["hard"], "used": document["status"]["used"]});
     let new_status = json!({"hard": quota::document(&hard), "used": quota::document(&used)});
     if (&stored.hard, &stored.used) != (&hard, &used)
         && let Some(change) = diff(&old_status, &new_status)
@@ -158,16 +212,25 @@ fn reconcile(
 }
 
 /// Returns the resources that the quota limits, each with the names of its limits.
-fn limited_resources<'a>(cache: &Cache<'a>, hard: &ResourceList) -> Vec<(&'a RestMapping, Vec<String>)> {
+fn limited_resources<'a>(
+    cache: &Cache<'a>,
+    hard: &ResourceList,
+) -> Vec<(&'a RestMapping, Vec<String>)> {
     let limits = |resource: &'a RestMapping| {
-        let names: Vec<String> =
-            hard.keys().filter(|name| quota_resource(resource).counts_as(name)).cloned().collect();
+        let names: Vec<String> = hard
+            .keys()
+            .filter(|name| quota_resource(resource).counts_as(name))
+            .cloned()
+            .collect();
         (resource.namespaced && !names.is_empty()).then_some((resource, names))
     };
     let mut limited: Vec<(&RestMapping, Vec<String>)> = Vec::new();
     for (resource, names) in cache.resources().by_kind.values().filter_map(limits) {
         // A resource that is served in several versions counts once.
-        if !limited.iter().any(|(known, _)| quota_resource(known) == quota_resource(resource)) {
+        if !limited
+            .iter()
+            .any(|(known, _)| quota_resource(known) == quota_resource(resource))
+        {
             limited.push((resource, names));
         }
     }
@@ -185,7 +248,11 @@ struct CachedUsage<'a> {
 // === impl CachedUsage ===
 
 impl<'a> CachedUsage<'a> {
-    fn of(cache: &'a Cache<'a>, namespace: &'a str, resources: &[(&'a RestMapping, Vec<String>)]) -> Self {
+    fn of(
+        cache: &'a Cache<'a>,
+        namespace: &'a str,
+        resources: &[(&'a RestMapping, Vec<String>)],
+    ) -> Self {
         let mut objects = BTreeMap::new();
         for &(resource, _) in resources {
             let QuotaResource { group, plural } = quota_resource(resource);
@@ -202,7 +269,11 @@ impl<'a> CachedUsage<'a> {
             };
             objects.insert((group, plural), cached);
         }
-        Self { objects, cache, namespace }
+        Self {
+            objects,
+            cache,
+            namespace,
+        }
     }
 
     fn objects(&self, resource: &RestMapping) -> Option<&BTreeMap<String, CachedObject>> {
@@ -212,12 +283,21 @@ impl<'a> CachedUsage<'a> {
     }
 
     fn pod(&self, name: &str) -> Option<&Value> {
-        let mut pods = self.objects.get(&("", "pods"))?.values().map(|cached| &cached.document);
+        let mut pods = self
+            .objects
+            .get(&("", "pods"))?
+            .values()
+            .map(|cached| &cached.document);
         pods.find(|pod| pod["metadata"]["name"] == name)
     }
 
     /// Returns the usage for each limit. Limits that no resource counts towards are omitted.
-    fn used(&self, quota: &Quota, resources: &[(&RestMapping, Vec<String>)], now: Timestamp) -> ResourceList {
+    fn used(
+        &self,
+        quota: &Quota,
+        resources: &[(&RestMapping, Vec<String>)],
+        now: Timestamp,
+    ) -> ResourceList {
         let mut used = ResourceList::new();
         for (resource, names) in resources {
             // Both pods and claims count towards extended resources.
@@ -227,20 +307,27 @@ impl<'a> CachedUsage<'a> {
             let kind = quota_resource(resource);
             let Some(objects) = self.objects(resource) else {
                 if quota.scopes.is_empty() {
-                    let count = i64::try_from(self.cache.count(resource, self.namespace)).unwrap_or(i64::MAX);
+                    let count = i64::try_from(self.cache.count(resource, self.namespace))
+                        .unwrap_or(i64::MAX);
                     let count = api::quantity::Quantity::from_value(count, Default::default());
                     used.extend(names.iter().map(|name| (name.clone(), count)));
                 }
                 continue;
             };
-            for object in objects.values().filter(|each| quota.covers(kind, &each.document)) {
+            for object in objects
+                .values()
+                .filter(|each| quota.covers(kind, &each.document))
+            {
                 let mut usage = kind.usage(&object.document, now);
                 if (kind.group, kind.plural) == ("resource.k8s.io", "resourceclaims") {
                     let pod = |name: &str| self.pod(name).cloned().unwrap_or_default();
                     let class = |name: &str| to_json(&self.cache.named::<DeviceClass>("", name));
                     quota::add_extended_resources(&object.document, &class, &pod, now, &mut usage);
                 }
-                let usage = usage.into_iter().filter(|(name, _)| names.contains(name)).collect();
+                let usage = usage
+                    .into_iter()
+                    .filter(|(name, _)| names.contains(name))
+                    .collect();
                 quota::add(&mut used, &usage);
             }
         }
@@ -265,17 +352,40 @@ impl<'a> CachedUsage<'a> {
 
     /// Returns when the next terminating pod stops counting because its grace period ends.
     fn next_expiry(&self, quota: &Quota, now: Timestamp) -> Option<Timestamp> {
-        let pods = self.objects.get(&("", "pods"))?.values().map(|cached| &cached.document);
-        let pods = pods.filter(|pod| quota.covers(QuotaResource { group: "", plural: "pods" }, pod));
-        let expiries = pods.filter_map(counted_until).filter(|expiry| *expiry >= now);
-        expiries.min()?.checked_add(SignedDuration::from_secs(1)).ok()
+        let pods = self
+            .objects
+            .get(&("", "pods"))?
+            .values()
+            .map(|cached| &cached.document);
+        let pods = pods.filter(|pod| {
+            quota.covers(
+                QuotaResource {
+                    group: "",
+                    plural: "pods",
+                },
+                pod,
+            )
+        });
+        let expiries = pods
+            .filter_map(counted_until)
+            .filter(|expiry| *expiry >= now);
+        expiries
+            .min()?
+            .checked_add(SignedDuration::from_secs(1))
+            .ok()
     }
 }
 
-fn cached_objects<K: TypedObject>(cache: &Cache, namespace: &str) -> BTreeMap<String, CachedObject> {
+fn cached_objects<K: TypedObject>(
+    cache: &Cache,
+    namespace: &str,
+) -> BTreeMap<String, CachedObject> {
     let to_entry = |object: &Arc<K>| {
         let meta: &ObjectMeta = object.metadata();
-        let cached = CachedObject { document: to_json(&**object), revision: meta.revision().unwrap_or(0) };
+        let cached = CachedObject {
+            document: to_json(&**object),
+            revision: meta.revision().unwrap_or(0),
+        };
         (meta.uid().to_owned(), cached)
     };
     cache.in_namespace::<K>(namespace).map(to_entry).collect()

@@ -27,14 +27,20 @@ pub struct RootCaPublisher {
 impl RootCaPublisher {
     /// Creates the controller.
     pub fn new(settings: &ControllerSettings) -> Self {
-        Self { certificate: settings.root_ca.clone() }
+        Self {
+            certificate: settings.root_ca.clone(),
+        }
     }
 }
 
 impl Controller for RootCaPublisher {
     const NAME: &'static str = "root-ca-cert-publisher";
     const RULES: &'static [Rule] = &[
-        rule("", &["configmaps"], &["create", "get", "list", "update", "patch", "watch"]),
+        rule(
+            "",
+            &["configmaps"],
+            &["create", "get", "list", "update", "patch", "watch"],
+        ),
         rule("", &["namespaces"], READ),
     ];
 
@@ -47,19 +53,27 @@ impl Controller for RootCaPublisher {
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let is_active = cache.get::<Namespace>(key).is_some_and(|namespace| !namespace.is_terminating());
+        let is_active = cache
+            .get::<Namespace>(key)
+            .is_some_and(|namespace| !namespace.is_terminating());
         if !is_active || self.certificate.is_empty() {
             return plan;
         }
         let data = BTreeMap::from([("ca.crt".to_owned(), self.certificate.clone())]);
         let Some(published) = cache.named::<ConfigMap>(&key.name, ROOT_CA) else {
             let annotations = json!({"kubernetes.io/description": DESCRIPTION});
-            let metadata = json!({"name": ROOT_CA, "namespace": &*key.name, "annotations": annotations});
-            let write = create::<ConfigMap>(Some(&key.name), json!({"metadata": metadata, "data": data}));
+            let metadata =
+                json!({"name": ROOT_CA, "namespace": &*key.name, "annotations": annotations});
+            let write =
+                create::<ConfigMap>(Some(&key.name), json!({"metadata": metadata, "data": data}));
             return Plan::with_write(write.ignore_missing_or_existing());
         };
         if let Some(body) = diff_field("data", &published.data, &Some(data)) {
-            plan.push_sequential(merge_patch_at_revision::<ConfigMap>(&published.metadata, None, body));
+            plan.push_sequential(merge_patch_at_revision::<ConfigMap>(
+                &published.metadata,
+                None,
+                body,
+            ));
         }
         plan
     }

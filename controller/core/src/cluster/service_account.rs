@@ -19,7 +19,11 @@ pub struct ServiceAccountController;
 impl Controller for ServiceAccountController {
     const NAME: &'static str = "service-account-controller";
     const RULES: &'static [Rule] = &[
-        rule("", &["serviceaccounts"], &["create", "get", "list", "watch"]),
+        rule(
+            "",
+            &["serviceaccounts"],
+            &["create", "get", "list", "watch"],
+        ),
         rule("", &["namespaces"], READ),
     ];
 
@@ -33,8 +37,14 @@ impl Controller for ServiceAccountController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let exists = cache.named::<ServiceAccount>(&key.name, DEFAULT_ACCOUNT).is_some();
-        if !exists && cache.get::<Namespace>(key).is_some_and(|namespace| !namespace.is_terminating()) {
+        let exists = cache
+            .named::<ServiceAccount>(&key.name, DEFAULT_ACCOUNT)
+            .is_some();
+        if !exists
+            && cache
+                .get::<Namespace>(key)
+                .is_some_and(|namespace| !namespace.is_terminating())
+        {
             let document = json!({"metadata": {"name": DEFAULT_ACCOUNT, "namespace": &*key.name}});
             let write = create::<ServiceAccount>(Some(&key.name), document);
             plan.push_sequential(write.ignore_missing_or_existing());

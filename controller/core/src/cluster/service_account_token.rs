@@ -37,27 +37,37 @@ impl Controller for TokenController {
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
-        w.reconciles::<Secret>().selected(FieldSelector { path: "type", value: TYPE }, |secret| {
-            secret.type_.as_deref().unwrap_or_default()
-        });
+        w.reconciles::<Secret>().selected(
+            FieldSelector {
+                path: "type",
+                value: TYPE,
+            },
+            |secret| secret.type_.as_deref().unwrap_or_default(),
+        );
         w.all_metadata(|_, change| {
             if !change.resource.is::<ServiceAccount>() {
                 return Vec::new();
             }
             let secrets = change.cache.in_namespace::<Secret>(change.object.namespace);
-            let of_account =
-                secrets.filter(|secret| secret.annotation(ACCOUNT_NAME) == Some(change.object.name));
+            let of_account = secrets
+                .filter(|secret| secret.annotation(ACCOUNT_NAME) == Some(change.object.name));
             of_account.map(|secret| secret.key()).collect()
         });
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(secret) = cache.get::<Secret>(key).filter(|secret| !secret.is_terminating()) else {
+        let Some(secret) = cache
+            .get::<Secret>(key)
+            .filter(|secret| !secret.is_terminating())
+        else {
             return plan;
         };
         let name = secret.annotation(ACCOUNT_NAME).unwrap_or_default();
-        let read = LiveRead::Get(ObjectRef::of::<ServiceAccount>(Key::new(secret.namespace(), name)));
+        let read = LiveRead::Get(ObjectRef::of::<ServiceAccount>(Key::new(
+            secret.namespace(),
+            name,
+        )));
         let account_uid = match cx.live_reads.get(&read) {
             None => return Plan::with_live_reads(vec![read]),
             Some(LiveReadResult::Found(account)) => account.uid.as_deref(),
@@ -67,14 +77,20 @@ impl Controller for TokenController {
         let subject = InvolvedObject::of(&**secret);
         let issued_for = secret.annotation(ACCOUNT_UID).filter(|uid| !uid.is_empty());
         if issued_for.is_some() && issued_for != account_uid {
-            let message = format!("Deleted the Secret: its ServiceAccount {name} was deleted or replaced");
+            let message =
+                format!("Deleted the Secret: its ServiceAccount {name} was deleted or replaced");
             let event = EventInfo::normal(&subject, "ServiceAccountDeleted", message);
             plan.push_sequential(delete::<Secret>(&secret.metadata).on_success(event));
         } else if let Some(uid) = account_uid {
             self.fill(secret, uid, &mut plan);
         } else {
-            let message = format!("The Secret gets its token when the ServiceAccount {name} exists");
-            plan.events.push(EventInfo::warning(&subject, "ServiceAccountNotFound", message));
+            let message =
+                format!("The Secret gets its token when the ServiceAccount {name} exists");
+            plan.events.push(EventInfo::warning(
+                &subject,
+                "ServiceAccountNotFound",
+                message,
+            ));
         }
         plan
     }
@@ -83,16 +99,25 @@ impl Controller for TokenController {
 impl TokenController {
     /// Creates the controller.
     pub fn new(settings: &ControllerSettings) -> Self {
-        Self { root_ca: settings.root_ca.clone() }
+        Self {
+            root_ca: settings.root_ca.clone(),
+        }
     }
 
     /// Adds the write that completes a Secret, if it lacks something or has an outdated CA certificate.
     fn fill(&self, secret: &Secret, account_uid: &str, plan: &mut Plan) {
         let stored = |key: &str| {
-            secret.data.as_ref().and_then(|data| data.get(key)).map_or(&[][..], |value| &value.0[..])
+            secret
+                .data
+                .as_ref()
+                .and_then(|data| data.get(key))
+                .map_or(&[][..], |value| &value.0[..])
         };
         let mut data = serde_json::Map::new();
-        for (key, value) in [("ca.crt", self.root_ca.as_str()), ("namespace", secret.namespace())] {
+        for (key, value) in [
+            ("ca.crt", self.root_ca.as_str()),
+            ("namespace", secret.namespace()),
+        ] {
             if !value.is_empty() && stored(key) != value.as_bytes() {
                 data.insert(key.into(), json!(ByteString(value.into())));
             }
@@ -115,15 +140,25 @@ mod tests {
 
     #[test]
     fn secret_waits_for_its_account_and_is_deleted_with_it() {
-        let settings = ControllerSettings { root_ca: "ca".into(), ..ControllerSettings::default() };
+        let settings = ControllerSettings {
+            root_ca: "ca".into(),
+            ..ControllerSettings::default()
+        };
         let mut cluster = FakeCluster::with(&settings, 1, &[CONTROLLER]);
         // The fake API server adds no token.
         for (name, type_) in [("ci", TYPE), ("other", "Opaque")] {
             let metadata = json!({"name": name, "annotations": {ACCOUNT_NAME: "robot"}});
-            cluster.put("secrets", json!({"metadata": metadata, "type": type_, "data": {TOKEN: "dA=="}}));
+            cluster.put(
+                "secrets",
+                json!({"metadata": metadata, "type": type_, "data": {TOKEN: "dA=="}}),
+            );
         }
         cluster.settle();
-        assert!(cluster.events[0].starts_with("ServiceAccountNotFound"), "{:?}", cluster.events);
+        assert!(
+            cluster.events[0].starts_with("ServiceAccountNotFound"),
+            "{:?}",
+            cluster.events
+        );
 
         cluster.put("serviceaccounts", json!({"metadata": {"name": "robot"}}));
         cluster.settle();

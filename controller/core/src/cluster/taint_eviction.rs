@@ -18,7 +18,9 @@ use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, delete, patch_with_uid};
+use crate::framework::plan::{
+    EventInfo, InvolvedObject, Plan, PlannedWrite, delete, patch_with_uid,
+};
 use crate::framework::watches::Watches;
 use crate::framework::write::PatchType;
 
@@ -59,27 +61,44 @@ impl Controller for TaintEvictionController {
         w.reconciles::<Node>()
             .when(|change| {
                 change.differs(taints)
-                    && change.old.into_iter().chain(change.new).any(|node| has_no_execute_taint(node))
+                    && change
+                        .old
+                        .into_iter()
+                        .chain(change.new)
+                        .any(|node| has_no_execute_taint(node))
             })
             .maps::<Pod>(|_, change| {
                 let node = change.new.and_then(|pod| node_name(pod)).map(Key::cluster);
                 let node = node.filter(|key| {
-                    change.cache.get::<Node>(key).is_some_and(|node| has_no_execute_taint(node))
+                    change
+                        .cache
+                        .get::<Node>(key)
+                        .is_some_and(|node| has_no_execute_taint(node))
                 });
                 node.into_iter().collect()
             })
-            .when(|change| change.has_become(|pod| node_name(pod).is_some()) || change.differs(tolerations));
+            .when(|change| {
+                change.has_become(|pod| node_name(pod).is_some()) || change.differs(tolerations)
+            });
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let previous = self.timers.lock().remove(key).unwrap_or_default();
-        let Some(node) = cache.get::<Node>(key) else { return Plan::default() };
+        let Some(node) = cache.get::<Node>(key) else {
+            return Plan::default();
+        };
         let pods: Vec<Arc<Pod>> = cache.on_node(&key.name).cloned().collect();
         let step = cx.moment.saturating_sub(previous.updated).min(MAX_STEP);
-        let mut current = NodeTimers { updated: cx.moment, elapsed: BTreeMap::new() };
+        let mut current = NodeTimers {
+            updated: cx.moment,
+            elapsed: BTreeMap::new(),
+        };
         let plan = reconcile(node, &pods, cx.now, |pod, taint| {
             let id = (pod.uid().to_owned(), taint.key.clone());
-            let elapsed = previous.elapsed.get(&id).map_or(Duration::ZERO, |elapsed| *elapsed + step);
+            let elapsed = previous
+                .elapsed
+                .get(&id)
+                .map_or(Duration::ZERO, |elapsed| *elapsed + step);
             current.elapsed.insert(id, elapsed);
             elapsed
         });
@@ -96,7 +115,10 @@ fn has_no_execute_taint(node: &Node) -> bool {
 }
 
 fn tolerations(pod: &Pod) -> &[Toleration] {
-    pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default()
+    pod.spec
+        .as_ref()
+        .and_then(|spec| spec.tolerations.as_deref())
+        .unwrap_or_default()
 }
 
 /// Reconciles a node. `elapsed` returns the time that a pod has spent under a taint.
@@ -107,14 +129,19 @@ fn reconcile(
     mut elapsed: impl FnMut(&Pod, &Taint) -> Duration,
 ) -> Plan {
     let mut plan = Plan::default();
-    let taints_to_check: Vec<&Taint> =
-        taints(node).iter().filter(|taint| taint.effect == "NoExecute").collect();
+    let taints_to_check: Vec<&Taint> = taints(node)
+        .iter()
+        .filter(|taint| taint.effect == "NoExecute")
+        .collect();
     if taints_to_check.is_empty() {
         return plan;
     }
     let mut conditions = Vec::new();
     let mut deletions = Vec::new();
-    for pod in pods.iter().filter(|pod| !pod.is_terminating() && !is_terminal(pod)) {
+    for pod in pods
+        .iter()
+        .filter(|pod| !pod.is_terminating() && !is_terminal(pod))
+    {
         match remaining_toleration(pod, &taints_to_check, |taint| elapsed(pod, taint)) {
             None => {}
             Some(remaining) if !remaining.is_zero() => {
@@ -127,8 +154,13 @@ fn reconcile(
                     "Taint manager: deleting due to NoExecute taint",
                     now,
                 ));
-                let message = format!("Marking for deletion Pod {}/{}", pod.namespace(), pod.name());
-                let event = EventInfo::normal(&InvolvedObject::of(&**pod), "TaintManagerEviction", message);
+                let message = format!(
+                    "Marking for deletion Pod {}/{}",
+                    pod.namespace(),
+                    pod.name()
+                );
+                let event =
+                    EventInfo::normal(&InvolvedObject::of(&**pod), "TaintManagerEviction", message);
                 deletions.push(delete::<Pod>(&pod.metadata).on_success(event));
             }
         }
@@ -139,7 +171,12 @@ fn reconcile(
 }
 
 /// Returns the patch that adds the condition `DisruptionTarget`, which tells why a pod is deleted.
-pub(crate) fn add_disruption_target(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> PlannedWrite {
+pub(crate) fn add_disruption_target(
+    pod: &Pod,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) -> PlannedWrite {
     let condition = disruption_target(reason, message, pod.metadata.generation, now);
     let body = json!({"status": {"conditions": [condition]}});
     patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body)
@@ -160,8 +197,12 @@ fn remaining_toleration(
         if matching.peek().is_none() {
             return Some(Duration::ZERO);
         }
-        let seconds = matching.filter_map(|toleration| toleration.toleration_seconds).min()?;
-        Some(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)).saturating_sub(elapsed(taint)))
+        let seconds = matching
+            .filter_map(|toleration| toleration.toleration_seconds)
+            .min()?;
+        Some(
+            Duration::from_secs(u64::try_from(seconds).unwrap_or(0)).saturating_sub(elapsed(taint)),
+        )
     });
     remaining.min()
 }
@@ -176,10 +217,15 @@ mod tests {
 
     /// The pod has been under the taint for 10 seconds. Tolerations are `key[=seconds]`.
     fn check(tolerations: &[&str], expected: Option<u64>) {
-        let taint = Taint { key: "gone".into(), effect: "NoExecute".into(), ..Taint::default() };
+        let taint = Taint {
+            key: "gone".into(),
+            effect: "NoExecute".into(),
+            ..Taint::default()
+        };
         let parse = |text: &&str| {
-            let (key, seconds) =
-                text.split_once('=').map_or((*text, None), |(key, rest)| (key, rest.parse().ok()));
+            let (key, seconds) = text
+                .split_once('=')
+                .map_or((*text, None), |(key, rest)| (key, rest.parse().ok()));
             Toleration {
                 key: Some(key.into()),
                 operator: Some("Exists".into()),
@@ -187,11 +233,20 @@ mod tests {
                 ..Toleration::default()
             }
         };
-        let spec =
-            PodSpec { tolerations: Some(tolerations.iter().map(parse).collect()), ..PodSpec::default() };
-        let pod = Pod { spec: Some(spec), ..Pod::default() };
+        let spec = PodSpec {
+            tolerations: Some(tolerations.iter().map(parse).collect()),
+            ..PodSpec::default()
+        };
+        let pod = Pod {
+            spec: Some(spec),
+            ..Pod::default()
+        };
         let remaining = remaining_toleration(&pod, &[&taint], |_| Duration::from_secs(10));
-        assert_eq!(remaining, expected.map(Duration::from_secs), "{tolerations:?}");
+        assert_eq!(
+            remaining,
+            expected.map(Duration::from_secs),
+            "{tolerations:?}"
+        );
     }
 
     /// Returns a cluster with a pod that tolerates the taint of its node for 60 seconds.
@@ -200,12 +255,18 @@ mod tests {
         let tolerations = json!([{"key": "k", "operator": "Exists", "tolerationSeconds": 60}]);
         let spec = json!({"nodeName": "n", "containers": [], "tolerations": tolerations});
         cluster.put("pods", json!({"metadata": {"name": "p"}, "spec": spec}));
-        set_taints(&mut cluster, &json!([{"key": "k", "effect": "NoExecute", "timeAdded": time_added}]));
+        set_taints(
+            &mut cluster,
+            &json!([{"key": "k", "effect": "NoExecute", "timeAdded": time_added}]),
+        );
         cluster
     }
 
     fn set_taints(cluster: &mut FakeCluster, taints: &Value) {
-        cluster.put("nodes", json!({"metadata": {"name": "n", "uid": "n"}, "spec": {"taints": taints}}));
+        cluster.put(
+            "nodes",
+            json!({"metadata": {"name": "n", "uid": "n"}, "spec": {"taints": taints}}),
+        );
         cluster.settle();
     }
 

@@ -63,19 +63,35 @@ impl ApiResources {
         for GroupDiscovery { metadata, versions } in list.items {
             let group = metadata.name.unwrap_or_default();
             let mut seen = BTreeSet::new();
-            for VersionDiscovery { version, freshness, resources } in versions {
+            for VersionDiscovery {
+                version,
+                freshness,
+                resources,
+            } in versions
+            {
                 if freshness == "Stale" {
                     self.unavailable.insert(format!("{group}/{version}"));
                     continue;
                 }
-                self.preferred_versions.entry(group.clone()).or_insert_with(|| version.clone());
+                self.preferred_versions
+                    .entry(group.clone())
+                    .or_insert_with(|| version.clone());
                 for mut each in resources {
-                    let Some(kind) = each.response_kind.remove("kind").filter(|kind| !kind.is_empty()) else {
+                    let Some(kind) = each
+                        .response_kind
+                        .remove("kind")
+                        .filter(|kind| !kind.is_empty())
+                    else {
                         continue;
                     };
                     let is_preferred = seen.insert(each.resource.clone());
-                    let resource =
-                        RestMapping::new(&*group, &*version, kind, each.resource, each.scope == "Namespaced");
+                    let resource = RestMapping::new(
+                        &*group,
+                        &*version,
+                        kind,
+                        each.resource,
+                        each.scope == "Namespaced",
+                    );
                     self.add(resource, &each.verbs.unwrap_or_default(), is_preferred);
                 }
             }
@@ -84,7 +100,8 @@ impl ApiResources {
 
     /// Whether a resource is served and available.
     pub fn serves(&self, resource: &RestMapping) -> bool {
-        self.of_kind(&resource.api_version(), &resource.kind).is_some()
+        self.of_kind(&resource.api_version(), &resource.kind)
+            .is_some()
     }
 
     /// Adds a resource with its verbs.
@@ -93,11 +110,17 @@ impl ApiResources {
         if is_preferred_version && can("delete") && can("list") {
             self.deletable.push(resource.clone());
             // Events expire on their own.
-            if can("watch") && !resource.is::<core::v1::Event>() && !resource.is::<events::v1::Event>() {
+            if can("watch")
+                && !resource.is::<core::v1::Event>()
+                && !resource.is::<events::v1::Event>()
+            {
                 self.watchable.push(resource.clone());
             }
         }
-        self.by_kind.insert((resource.api_version(), resource.kind.to_string()), resource);
+        self.by_kind.insert(
+            (resource.api_version(), resource.kind.to_string()),
+            resource,
+        );
     }
 
     /// Returns the resource of an apiVersion and kind.
@@ -108,7 +131,11 @@ impl ApiResources {
     /// Like [`Self::of_kind`], but uses another version of the group if this one is not served.
     pub fn of_group_kind(&self, api_version: &str, kind: &str) -> Option<&RestMapping> {
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
-        let any_version = || self.by_kind.values().find(|each| &*each.group == group && &*each.kind == kind);
+        let any_version = || {
+            self.by_kind
+                .values()
+                .find(|each| &*each.group == group && &*each.kind == kind)
+        };
         self.of_kind(api_version, kind).or_else(any_version)
     }
 
@@ -136,8 +163,14 @@ mod tests {
             {"version": "v1", "resources": [resource("a"), resource("b")]}]}]});
         let mut resources = ApiResources::default();
         resources.add_groups(serde_json::from_value(list).unwrap());
-        let paths: Vec<String> = resources.namespaced().map(|each| each.collection_path(None)).collect();
+        let paths: Vec<String> = resources
+            .namespaced()
+            .map(|each| each.collection_path(None))
+            .collect();
         assert_eq!(paths, ["/apis/g/v2/a", "/apis/g/v1/b"]);
-        assert_eq!((resources.unavailable, resources.failure), (["g/v3".to_owned()].into(), None));
+        assert_eq!(
+            (resources.unavailable, resources.failure),
+            (["g/v3".to_owned()].into(), None)
+        );
     }
 }

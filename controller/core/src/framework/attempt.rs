@@ -152,7 +152,9 @@ impl<'m> Attempt<'m> {
         response: Result<Bytes, ClientError>,
         now: Timestamp,
     ) -> Vec<ControllerIndex> {
-        let Some(operation) = self.operations.remove(&id) else { return Vec::new() };
+        let Some(operation) = self.operations.remove(&id) else {
+            return Vec::new();
+        };
         self.in_flight -= 1;
 
         match operation {
@@ -161,7 +163,11 @@ impl<'m> Attempt<'m> {
                 let live = metadata_in(response);
                 let guard = write.guard.as_ref().zip(live.ok());
                 let holds = guard.is_some_and(|(guard, live)| guard.holds(live.as_ref()));
-                if holds { self.send_write(write) } else { self.write_ended(ReconcileResult::Failed(None)) }
+                if holds {
+                    self.send_write(write)
+                } else {
+                    self.write_ended(ReconcileResult::Failed(None))
+                }
             }
             Operation::Write(write, mut retry) => match response {
                 Ok(response) => return self.write_succeeded(write, &response, now),
@@ -171,7 +177,10 @@ impl<'m> Attempt<'m> {
                         self.request(delay, call, Operation::Write(write, retry));
                     }
                     RetryDecision::Read(target) => {
-                        let call = ApiCall::Get { path: target.path(None), accept: JSON };
+                        let call = ApiCall::Get {
+                            path: target.path(None),
+                            accept: JSON,
+                        };
                         self.request(Duration::ZERO, call, Operation::ReadCreated(write));
                     }
                     RetryDecision::Fail => self.write_failed(write, &error),
@@ -194,7 +203,11 @@ impl<'m> Attempt<'m> {
     /// Simulations need not wait.
     pub fn cooldown(&self) -> Duration {
         // A failed attempt has its own backoff.
-        if matches!(self.result, Some(ReconcileResult::Failed(_))) { Duration::ZERO } else { self.cooldown }
+        if matches!(self.result, Some(ReconcileResult::Failed(_))) {
+            Duration::ZERO
+        } else {
+            self.cooldown
+        }
     }
 
     /// Ends the attempt, and returns the key to the controller's queue. All responses to the controller's own writes
@@ -206,18 +219,27 @@ impl<'m> Attempt<'m> {
         if let Some((step, time)) = clock.observe(now).zip(requeue_at.as_mut()) {
             step.shift(time);
         }
-        self.manager.release(self.controller, &self.key, &result, requeue_at, now);
+        self.manager
+            .release(self.controller, &self.key, &result, requeue_at, now);
     }
 
     fn plan(&mut self, now: ClockReading, rng: &mut dyn RngCore) {
         let live_reads = &self.live_reads;
         let failure = self.failure.as_ref();
-        let mut cx = Context { now: now.wall, moment: now.moment, rng, live_reads, failure };
+        let mut cx = Context {
+            now: now.wall,
+            moment: now.moment,
+            rng,
+            live_reads,
+            failure,
+        };
         let mut plan = self.manager.plan(self.controller, &self.key, &mut cx);
 
         // A plan that asks for live reads is discarded, and made again with their results.
         if let Some(live_reads) = self.rounds.next_live_reads(&mut plan) {
-            live_reads.into_iter().for_each(|read| self.send_live_read(read, Vec::new(), None));
+            live_reads
+                .into_iter()
+                .for_each(|read| self.send_live_read(read, Vec::new(), None));
             return;
         }
         self.events.append(&mut plan.events);
@@ -243,7 +265,10 @@ impl<'m> Attempt<'m> {
         for write in writes {
             match &write.guard {
                 Some(guard) => {
-                    let call = ApiCall::Get { path: guard.target.path(None), accept: METADATA };
+                    let call = ApiCall::Get {
+                        path: guard.target.path(None),
+                        accept: METADATA,
+                    };
                     self.request(Duration::ZERO, call, Operation::CheckGuard(write));
                 }
                 None => self.send_write(write),
@@ -262,7 +287,11 @@ impl<'m> Attempt<'m> {
 
     fn send_write(&mut self, write: PlannedWrite) {
         let retry = WriteRetry::new(&write.write);
-        self.request(Duration::ZERO, ApiCall::Write(write.write.clone()), Operation::Write(write, retry));
+        self.request(
+            Duration::ZERO,
+            ApiCall::Write(write.write.clone()),
+            Operation::Write(write, retry),
+        );
     }
 
     fn write_succeeded(
@@ -273,8 +302,11 @@ impl<'m> Attempt<'m> {
     ) -> Vec<ControllerIndex> {
         self.events.extend(write.succeeded);
         self.write_ended(ReconcileResult::Done);
-        let Some(target) = WriteTarget::of(&write.write) else { return Vec::new() };
-        self.manager.update(now, |cache| cache.apply_response(&target, response))
+        let Some(target) = WriteTarget::of(&write.write) else {
+            return Vec::new();
+        };
+        self.manager
+            .update(now, |cache| cache.apply_response(&target, response))
     }
 
     fn write_failed(&mut self, write: PlannedWrite, error: &ClientError) {
@@ -285,7 +317,10 @@ impl<'m> Attempt<'m> {
             ErrorClass::Failed => ReconcileResult::Failed(write.failed.map(|mut event| {
                 let message = error.to_string();
                 event.message.push_str(&message);
-                let failure = ReconcileFailure { reason: event.reason, message };
+                let failure = ReconcileFailure {
+                    reason: event.reason,
+                    message,
+                };
                 self.events.push(event);
                 failure
             })),
@@ -301,7 +336,12 @@ impl<'m> Attempt<'m> {
 
     // === live reads ===
 
-    fn send_live_read(&mut self, read: LiveRead, items: Vec<ObjectMeta>, continue_token: Option<&str>) {
+    fn send_live_read(
+        &mut self,
+        read: LiveRead,
+        items: Vec<ObjectMeta>,
+        continue_token: Option<&str>,
+    ) {
         let (path, accept) = match &read {
             LiveRead::Get(target) => (target.path(None), METADATA),
             LiveRead::GetObject(target) => (target.path(None), JSON),
@@ -311,18 +351,29 @@ impl<'m> Attempt<'m> {
                 let resource = RestMapping::of::<SubjectAccessReview>();
                 // Error ignored: the controller has encoded the spec, and the API server refuses a review without one.
                 let spec = serde_json::from_str::<Value>(spec).unwrap_or_default();
-                let object =
-                    json!({"apiVersion": resource.api_version(), "kind": resource.kind, "spec": spec});
-                let call = ApiCall::Write(ApiWrite::Create { resource, namespace: String::new(), object });
+                let object = json!({"apiVersion": resource.api_version(), "kind": resource.kind, "spec": spec});
+                let call = ApiCall::Write(ApiWrite::Create {
+                    resource,
+                    namespace: String::new(),
+                    object,
+                });
                 return self.request(Duration::ZERO, call, Operation::LiveRead(read, items));
             }
             LiveRead::List(resource, namespace) => {
                 let path = resource.collection_path(Some(namespace));
-                let next = continue_token.map(|token| format!("&continue={}", url_encoding::encode(token)));
-                (format!("{path}?limit={PAGE_SIZE}{}", next.unwrap_or_default()), METADATA_LIST)
+                let next = continue_token
+                    .map(|token| format!("&continue={}", url_encoding::encode(token)));
+                (
+                    format!("{path}?limit={PAGE_SIZE}{}", next.unwrap_or_default()),
+                    METADATA_LIST,
+                )
             }
         };
-        self.request(Duration::ZERO, ApiCall::Get { path, accept }, Operation::LiveRead(read, items));
+        self.request(
+            Duration::ZERO,
+            ApiCall::Get { path, accept },
+            Operation::LiveRead(read, items),
+        );
     }
 
     fn handle_live_read(
@@ -332,17 +383,29 @@ impl<'m> Attempt<'m> {
         response: Result<Bytes, ClientError>,
     ) {
         let result = match &read {
-            LiveRead::Get(_) => metadata_in(response)
-                .map(|metadata| metadata.map(Box::new).map_or(LiveReadResult::Absent, LiveReadResult::Found)),
+            LiveRead::Get(_) => metadata_in(response).map(|metadata| {
+                metadata
+                    .map(Box::new)
+                    .map_or(LiveReadResult::Absent, LiveReadResult::Found)
+            }),
             LiveRead::GetObject(_) | LiveRead::GetScale(_) => existing(response)
                 .map(|document| document.map_or(LiveReadResult::Absent, LiveReadResult::Document)),
-            LiveRead::Path(_) | LiveRead::AccessReview(_) => {
-                response.and_then(|response| decode(&response)).map(LiveReadResult::Document)
-            }
+            LiveRead::Path(_) | LiveRead::AccessReview(_) => response
+                .and_then(|response| decode(&response))
+                .map(LiveReadResult::Document),
             LiveRead::List(..) => match response.and_then(|response| decode::<Page>(&response)) {
                 Ok(page) => {
-                    items.extend(page.items.unwrap_or_default().into_iter().map(|object| object.metadata));
-                    if let Some(token) = page.metadata.continue_token.filter(|token| !token.is_empty()) {
+                    items.extend(
+                        page.items
+                            .unwrap_or_default()
+                            .into_iter()
+                            .map(|object| object.metadata),
+                    );
+                    if let Some(token) = page
+                        .metadata
+                        .continue_token
+                        .filter(|token| !token.is_empty())
+                    {
                         return self.send_live_read(read, items, Some(&token));
                     }
                     Ok(LiveReadResult::Listed(items))
@@ -377,7 +440,9 @@ fn decode<T: serde::de::DeserializeOwned>(response: &Bytes) -> Result<T, ClientE
 fn existing<T: serde::de::DeserializeOwned>(
     response: Result<Bytes, ClientError>,
 ) -> Result<Option<T>, ClientError> {
-    client_core::error::unless_missing(response)?.map(|response| decode(&response)).transpose()
+    client_core::error::unless_missing(response)?
+        .map(|response| decode(&response))
+        .transpose()
 }
 
 fn metadata_in(response: Result<Bytes, ClientError>) -> Result<Option<ObjectMeta>, ClientError> {

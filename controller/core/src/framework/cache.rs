@@ -69,8 +69,12 @@ pub struct Cache<'a> {
 type Objects<'a, 'q> = Box<dyn Iterator<Item = &'a dyn SharedObject> + 'q>;
 
 /// Returns the keys of a set that are in a namespace.
-pub fn keys_in_namespace<'a>(keys: &'a BTreeSet<Key>, namespace: &'a str) -> impl Iterator<Item = &'a Key> {
-    keys.range(Key::new(namespace, "")..).take_while(move |key| &*key.namespace == namespace)
+pub fn keys_in_namespace<'a>(
+    keys: &'a BTreeSet<Key>,
+    namespace: &'a str,
+) -> impl Iterator<Item = &'a Key> {
+    keys.range(Key::new(namespace, "")..)
+        .take_while(move |key| &*key.namespace == namespace)
 }
 
 // === impl CacheSnapshot ===
@@ -95,7 +99,11 @@ impl CacheSnapshot {
     /// Returns how many objects have been unpacked so far, for [`Self::make_room_since`].
     pub(crate) fn unpack_counts(&self) -> UnpackCounts {
         let tables = self.packed_kinds.iter().map(|kind| self.table(*kind));
-        UnpackCounts(tables.map(|table| table.map_or(0, |table| table.unpacked.lock().reads())).collect())
+        UnpackCounts(
+            tables
+                .map(|table| table.map_or(0, |table| table.unpacked.lock().reads()))
+                .collect(),
+        )
     }
 
     /// Lets the objects that were unpacked since `before` stay so for a while. Returns whether there are any:
@@ -103,7 +111,9 @@ impl CacheSnapshot {
     pub(crate) fn make_room_since(&self, before: &UnpackCounts, now: Timestamp) -> bool {
         let mut has_unpacked = false;
         for (kind, before) in self.packed_kinds.iter().zip(&before.0) {
-            let Some(table) = self.table(*kind) else { continue };
+            let Some(table) = self.table(*kind) else {
+                continue;
+            };
             let mut unpacked = table.unpacked.lock();
             let count = unpacked.reads().wrapping_sub(*before);
             unpacked.make_room(count, now);
@@ -116,7 +126,9 @@ impl CacheSnapshot {
     pub(crate) fn limit_unpacked(self: &mut Arc<Self>, now: Timestamp) {
         for index in 0..self.packed_kinds.len() {
             let kind = self.packed_kinds[index];
-            let Some(table) = self.table(kind) else { continue };
+            let Some(table) = self.table(kind) else {
+                continue;
+            };
             let excess = table.unpacked.lock().take_excess(table.count(), now);
             if !excess.is_empty() {
                 Arc::make_mut(self).table_mut(kind).drop_copies(excess);
@@ -128,7 +140,11 @@ impl CacheSnapshot {
     pub fn count_change(&mut self, resource: &RestMapping, namespace: &str, is_created: bool) {
         let key = (resource.to_string(), Arc::from(namespace));
         let count = self.counts.get(&key).copied().unwrap_or(0);
-        match if is_created { count + 1 } else { count.saturating_sub(1) } {
+        match if is_created {
+            count + 1
+        } else {
+            count.saturating_sub(1)
+        } {
             0 => self.counts.remove(&key),
             count => self.counts.insert(key, count),
         };
@@ -138,9 +154,17 @@ impl CacheSnapshot {
     /// not served any more no longer count.
     pub fn set_resources(&mut self, resources: ApiResources) -> Arc<ApiResources> {
         if resources.failure.is_none() {
-            let served: BTreeSet<String> = resources.by_kind.values().map(ToString::to_string).collect();
-            let removed: Vec<_> =
-                self.counts.keys().filter(|(resource, _)| !served.contains(resource)).cloned().collect();
+            let served: BTreeSet<String> = resources
+                .by_kind
+                .values()
+                .map(ToString::to_string)
+                .collect();
+            let removed: Vec<_> = self
+                .counts
+                .keys()
+                .filter(|(resource, _)| !served.contains(resource))
+                .cloned()
+                .collect();
             for key in removed {
                 self.counts.remove(&key);
             }
@@ -159,12 +183,19 @@ impl CacheSnapshot {
 impl<'a> Cache<'a> {
     /// Returns the view of a controller.
     pub fn new(snapshot: &'a CacheSnapshot, readable: &'a ReadableKinds) -> Self {
-        Self { snapshot, readable, listed: None }
+        Self {
+            snapshot,
+            readable,
+            listed: None,
+        }
     }
 
     /// Returns a view that adds the number of objects which it returns in lists to `listed`.
     pub(crate) fn counting(self, listed: &'a Cell<usize>) -> Self {
-        Self { listed: Some(listed), ..self }
+        Self {
+            listed: Some(listed),
+            ..self
+        }
     }
 
     fn list<'q>(
@@ -174,7 +205,9 @@ impl<'a> Cache<'a> {
     where
         'a: 'q,
     {
-        let Some(objects) = objects else { return Box::new(std::iter::empty()) };
+        let Some(objects) = objects else {
+            return Box::new(std::iter::empty());
+        };
         let listed = self.listed;
         Box::new(objects.into_iter().inspect(move |_| {
             if let Some(listed) = listed {
@@ -219,24 +252,37 @@ impl<'a> Cache<'a> {
         &self,
         namespace: &str,
     ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.list(self.table::<K>().map(|table| table.in_namespace(namespace))).map(typed)
+        self.list(self.table::<K>().map(|table| table.in_namespace(namespace)))
+            .map(typed)
     }
 
     /// Returns the objects that the controller with this uid owns.
-    pub fn owned_by<K: TypedObject>(&self, owner: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.list(self.table::<K>().map(|table| table.owned_by(owner))).map(typed)
+    pub fn owned_by<K: TypedObject>(
+        &self,
+        owner: &str,
+    ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+        self.list(self.table::<K>().map(|table| table.owned_by(owner)))
+            .map(typed)
     }
 
     /// Returns the objects that an owner may claim: its own, and those without a controller that it may select.
     pub fn claimable<K: TypedObject>(&self, owner: &impl TypedObject) -> Vec<Arc<K>> {
-        let Some(table) = self.table::<K>() else { return Vec::new() };
-        let objects = table.owned_by(owner.uid()).chain(table.adoptable_by(owner.namespace(), owner));
+        let Some(table) = self.table::<K>() else {
+            return Vec::new();
+        };
+        let objects = table
+            .owned_by(owner.uid())
+            .chain(table.adoptable_by(owner.namespace(), owner));
         self.list(Some(objects)).map(typed).cloned().collect()
     }
 
     /// Returns the objects that belong to a node, for example its pods.
-    pub fn on_node<K: TypedObject>(&self, node: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.list(self.table::<K>().map(|table| table.on_node(node))).map(typed)
+    pub fn on_node<K: TypedObject>(
+        &self,
+        node: &str,
+    ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+        self.list(self.table::<K>().map(|table| table.on_node(node)))
+            .map(typed)
     }
 
     /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to their unique name.
@@ -244,7 +290,8 @@ impl<'a> Cache<'a> {
         &self,
         target: &Key,
     ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.list(self.table::<K>().map(|table| table.referring_to(target))).map(typed)
+        self.list(self.table::<K>().map(|table| table.referring_to(target)))
+            .map(typed)
     }
 
     /// Returns the objects of a namespace that have a label with this value.
@@ -257,38 +304,62 @@ impl<'a> Cache<'a> {
     where
         'a: 'q,
     {
-        self.list(self.table::<K>().map(|table| table.labeled(namespace, name, value))).map(typed)
+        self.list(
+            self.table::<K>()
+                .map(|table| table.labeled(namespace, name, value)),
+        )
+        .map(typed)
     }
 
     /// Returns the objects of a namespace that have all of these labels, ordered by name.
     pub fn with_labels<K: TypedObject>(&self, namespace: &str, labels: &Labels) -> Vec<&'a Arc<K>> {
-        let labels = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let objects = self.table::<K>().map(|table| table.with_rarest_label(namespace, &mut labels.clone()));
-        let has_labels =
-            |object: &&Arc<K>| labels.clone().all(|(name, value)| object.label(name) == Some(value));
+        let labels = labels
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()));
+        let objects = self
+            .table::<K>()
+            .map(|table| table.with_rarest_label(namespace, &mut labels.clone()));
+        let has_labels = |object: &&Arc<K>| {
+            labels
+                .clone()
+                .all(|(name, value)| object.label(name) == Some(value))
+        };
         self.list(objects).map(typed).filter(has_labels).collect()
     }
 
     /// Returns the objects of a namespace that a selector selects, ordered by name.
-    pub fn selected<K: TypedObject>(&self, namespace: &str, selector: &LabelSelector) -> Vec<&'a Arc<K>> {
+    pub fn selected<K: TypedObject>(
+        &self,
+        namespace: &str,
+        selector: &LabelSelector,
+    ) -> Vec<&'a Arc<K>> {
         let objects = self
             .table::<K>()
             .map(|table| table.with_rarest_label(namespace, &mut selector.required_labels()));
-        self.list(objects).filter(|object| selector.matches(&object.metadata().labels)).map(typed).collect()
+        self.list(objects)
+            .filter(|object| selector.matches(&object.metadata().labels))
+            .map(typed)
+            .collect()
     }
 
     /// Returns the Services, workloads or PodDisruptionBudgets whose selector may select an object, ordered by name. The
     /// caller must check the selectors.
     pub fn selecting<K: TypedObject>(&self, object: &impl TypedObject) -> Vec<&'a Arc<K>> {
         let labels = object.metadata().labels.as_ref();
-        let objects = self.table::<K>().map(|table| table.selecting(object.namespace(), labels));
+        let objects = self
+            .table::<K>()
+            .map(|table| table.selecting(object.namespace(), labels));
         self.list(objects).map(typed).collect()
     }
 
     /// Returns the number of objects of a resource in a namespace. Every served resource is counted, in all its
     /// versions.
     pub fn count(&self, resource: &RestMapping, namespace: &str) -> usize {
-        self.snapshot.counts.get(&(resource.to_string(), Arc::from(namespace))).copied().unwrap_or(0)
+        self.snapshot
+            .counts
+            .get(&(resource.to_string(), Arc::from(namespace)))
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Returns the resources that the API server serves.
@@ -304,5 +375,8 @@ fn typed<K: TypedObject>(object: &dyn SharedObject) -> &Arc<K> {
 #[test]
 fn keys_of_other_namespaces_are_left_out() {
     let keys = BTreeSet::from([Key::new("a", "x"), Key::new("b", "x"), Key::new("bb", "x")]);
-    assert_eq!(Vec::from_iter(keys_in_namespace(&keys, "b")), [&Key::new("b", "x")]);
+    assert_eq!(
+        Vec::from_iter(keys_in_namespace(&keys, "b")),
+        [&Key::new("b", "x")]
+    );
 }

@@ -63,5 +63,9 @@ pub const fn rule(
     resources: &'static [&'static str],
     verbs: &'static [&'static str],
 ) -> Rule {
-    Rule { group, resources, verbs }
+    Rule {
+        group,
+        resources,
+        verbs,
+    }
 }

@@ -78,7 +78,10 @@ impl ControllerManager {
             event_source: C::EVENT_SOURCE,
             rules: C::RULES,
             max_cooldown: C::MAX_COOLDOWN,
-            readable: ReadableKinds { controller: C::NAME, types },
+            readable: ReadableKinds {
+                controller: C::NAME,
+                types,
+            },
             reconcile: Box::new(move |cache, key, cx| controller.reconcile(cache, key, cx)),
             clock_stepped: Box::new(move |step| stepped.clock_stepped(step)),
             queue: Mutex::default(),
@@ -97,11 +100,20 @@ impl ControllerManager {
     }
 
     /// Changes the cache, and queues the affected keys. Returns the controllers that have new keys.
-    pub fn update(&self, now: Timestamp, change: impl FnOnce(&mut CacheUpdate)) -> Vec<ControllerIndex> {
+    pub fn update(
+        &self,
+        now: Timestamp,
+        change: impl FnOnce(&mut CacheUpdate),
+    ) -> Vec<ControllerIndex> {
         let keys = {
             let mut snapshot = self.snapshot.lock();
             let before = snapshot.unpack_counts();
-            let mut update = CacheUpdate { manager: self, snapshot: &mut snapshot, now, keys: Vec::new() };
+            let mut update = CacheUpdate {
+                manager: self,
+                snapshot: &mut snapshot,
+                now,
+                keys: Vec::new(),
+            };
             change(&mut update);
             let keys = update.keys;
             snapshot.make_room_since(&before, now);
@@ -112,7 +124,9 @@ impl ControllerManager {
         // Queue the affected keys, and collect the controllers that have work.
         let mut ready: Vec<ControllerIndex> = Vec::new();
         for (index, key) in keys {
-            let Some(controller) = self.controllers.get(index) else { continue };
+            let Some(controller) = self.controllers.get(index) else {
+                continue;
+            };
             controller.queue.lock().add(key);
             if !ready.contains(&index) {
                 ready.push(index);
@@ -126,7 +140,9 @@ impl ControllerManager {
     pub fn observe_clock(&self, now: ClockReading) {
         // The lock keeps other reconciles waiting until all times are moved.
         let mut detector = self.clock.lock();
-        let Some(step) = detector.observe(now) else { return };
+        let Some(step) = detector.observe(now) else {
+            return;
+        };
         for controller in &self.controllers {
             (controller.clock_stepped)(step);
             controller.queue.lock().end_delays();
@@ -140,7 +156,9 @@ impl ControllerManager {
         index: ControllerIndex,
         now: MonotonicTime,
     ) -> (Option<Key>, Option<MonotonicTime>) {
-        let Some(controller) = self.controllers.get(index) else { return (None, None) };
+        let Some(controller) = self.controllers.get(index) else {
+            return (None, None);
+        };
         let mut queue = controller.queue.lock();
         (queue.pop(now), queue.poll_timeout())
     }
@@ -162,7 +180,10 @@ impl ControllerManager {
 
     /// Returns the counters of a controller's queue.
     pub fn queue_stats(&self, index: ControllerIndex) -> WorkQueueStats {
-        self.controllers.get(index).map(|controller| controller.queue.lock().stats()).unwrap_or_default()
+        self.controllers
+            .get(index)
+            .map(|controller| controller.queue.lock().stats())
+            .unwrap_or_default()
     }
 
     /// Returns a key to the queue. A failed key is retried with exponential backoff, others at `requeue_at` if set.
@@ -174,11 +195,16 @@ impl ControllerManager {
         requeue_at: Option<Timestamp>,
         now: ClockReading,
     ) {
-        let Some(controller) = self.controllers.get(index) else { return };
+        let Some(controller) = self.controllers.get(index) else {
+            return;
+        };
         match result {
             ReconcileResult::Done => drop(controller.failures.lock().remove(key)),
             ReconcileResult::Failed(Some(failure)) => {
-                controller.failures.lock().insert(key.clone(), failure.clone());
+                controller
+                    .failures
+                    .lock()
+                    .insert(key.clone(), failure.clone());
             }
             ReconcileResult::TerminalError | ReconcileResult::Failed(None) => {}
         }
@@ -187,13 +213,23 @@ impl ControllerManager {
 
     /// Returns the latest failure of a key, if it should be shown to users.
     pub(crate) fn failure(&self, index: ControllerIndex, key: &Key) -> Option<ReconcileFailure> {
-        self.controllers.get(index)?.failures.lock().get(key).cloned()
+        self.controllers
+            .get(index)?
+            .failures
+            .lock()
+            .get(key)
+            .cloned()
     }
 
     /// Computes the plan for a key, on a snapshot of the cache.
     pub(crate) fn plan(&self, index: ControllerIndex, key: &Key, cx: &mut Context) -> Plan {
-        let Some(controller) = self.controllers.get(index) else { return Plan::default() };
-        self.observe_clock(ClockReading { moment: cx.moment, wall: cx.now });
+        let Some(controller) = self.controllers.get(index) else {
+            return Plan::default();
+        };
+        self.observe_clock(ClockReading {
+            moment: cx.moment,
+            wall: cx.now,
+        });
 
         // Count the objects that the controller reads, starting with its live reads.
         let snapshot = Arc::clone(&self.snapshot.lock());
@@ -216,7 +252,9 @@ impl ControllerManager {
         // The more objects a reconcile has read, the longer its cooldown.
         if objects.get() >= MIN_OBJECTS_FOR_COOLDOWN {
             let objects = u32::try_from(objects.get()).unwrap_or(u32::MAX);
-            plan.cooldown = COOLDOWN_PER_OBJECT.saturating_mul(objects).min(controller.max_cooldown);
+            plan.cooldown = COOLDOWN_PER_OBJECT
+                .saturating_mul(objects)
+                .min(controller.max_cooldown);
         }
 
         plan

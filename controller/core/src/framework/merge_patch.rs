@@ -15,7 +15,11 @@ pub fn diff(old: &Value, new: &Value) -> Option<Value> {
                 None => Some((name.clone(), value.clone())),
             });
             let removed = old.keys().filter(|name| !new.contains_key(*name));
-            Some(Value::Object(changed.chain(removed.map(|name| (name.clone(), Value::Null))).collect()))
+            Some(Value::Object(
+                changed
+                    .chain(removed.map(|name| (name.clone(), Value::Null)))
+                    .collect(),
+            ))
         }
         (_, new) => Some(new.clone()),
     }
@@ -50,7 +54,10 @@ mod tests {
     fn patch_contains_only_changes() {
         let old = json!({"a": 1, "b": {"c": [1], "d": 2}, "e": 3});
         let new = json!({"a": 1, "b": {"c": [2], "d": 2}, "f": 4});
-        assert_eq!(diff(&old, &new), Some(json!({"b": {"c": [2]}, "e": null, "f": 4})));
+        assert_eq!(
+            diff(&old, &new),
+            Some(json!({"b": {"c": [2]}, "e": null, "f": 4}))
+        );
         assert_eq!(diff(&old, &old), None);
     }
 }

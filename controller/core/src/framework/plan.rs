@@ -176,17 +176,26 @@ impl Plan {
 
     /// Creates a plan that only has live reads.
     pub fn with_live_reads(live_reads: Vec<LiveRead>) -> Plan {
-        Plan { live_reads, ..Plan::default() }
+        Plan {
+            live_reads,
+            ..Plan::default()
+        }
     }
 
     /// Creates a plan that only has one write.
     pub fn with_write(write: PlannedWrite) -> Plan {
-        Plan { steps: vec![Step::Sequential(write)], ..Plan::default() }
+        Plan {
+            steps: vec![Step::Sequential(write)],
+            ..Plan::default()
+        }
     }
 
     /// Creates a plan that only requests the next reconcile.
     pub fn with_requeue(at: Timestamp) -> Plan {
-        Plan { requeue_at: Some(at), ..Plan::default() }
+        Plan {
+            requeue_at: Some(at),
+            ..Plan::default()
+        }
     }
 
     /// Adds a write that later steps depend on.
@@ -200,7 +209,12 @@ impl Plan {
     }
 
     /// Adds the write of a status that has changed. It is executed even after a failure.
-    pub fn push_status<K: TypedObject, S: Serialize + PartialEq>(&mut self, object: &K, old: &S, new: &S) {
+    pub fn push_status<K: TypedObject, S: Serialize + PartialEq>(
+        &mut self,
+        object: &K,
+        old: &S,
+        new: &S,
+    ) {
         if let Some(body) = diff_field("status", old, new) {
             self.push_finally(status_patch::<K>(object.metadata(), body));
         }
@@ -225,7 +239,13 @@ impl Plan {
 
 impl From<ApiWrite> for PlannedWrite {
     fn from(write: ApiWrite) -> Self {
-        PlannedWrite { write, guard: None, succeeded: None, failed: None, ignore_missing_or_existing: false }
+        PlannedWrite {
+            write,
+            guard: None,
+            succeeded: None,
+            failed: None,
+            ignore_missing_or_existing: false,
+        }
     }
 }
 
@@ -244,7 +264,10 @@ impl PlannedWrite {
 
     /// Executes the write only if a live read shows that `owner` exists, and is not being deleted.
     pub fn guarded_by<K: TypedObject>(mut self, owner: &K) -> Self {
-        self.guard = Some(LivePrecondition { target: ObjectRef::to(owner), uid: owner.uid().to_owned() });
+        self.guard = Some(LivePrecondition {
+            target: ObjectRef::to(owner),
+            uid: owner.uid().to_owned(),
+        });
         self
     }
 
@@ -260,7 +283,9 @@ impl PlannedWrite {
 impl LivePrecondition {
     /// Returns whether the live metadata satisfies the precondition. `None` means that the object was not found.
     pub fn holds(&self, live: Option<&ObjectMeta>) -> bool {
-        live.is_some_and(|meta| meta.uid.as_deref() == Some(self.uid.as_str()) && !meta.is_terminating())
+        live.is_some_and(|meta| {
+            meta.uid.as_deref() == Some(self.uid.as_str()) && !meta.is_terminating()
+        })
     }
 }
 
@@ -268,13 +293,31 @@ impl LivePrecondition {
 
 impl EventInfo {
     /// Creates an event of type `Normal`.
-    pub fn normal(regarding: &impl EventSubject, reason: &'static str, message: impl Into<String>) -> Self {
-        EventInfo { regarding: regarding.involved_object(), warning: false, reason, message: message.into() }
+    pub fn normal(
+        regarding: &impl EventSubject,
+        reason: &'static str,
+        message: impl Into<String>,
+    ) -> Self {
+        EventInfo {
+            regarding: regarding.involved_object(),
+            warning: false,
+            reason,
+            message: message.into(),
+        }
     }
 
     /// Creates an event of type `Warning`.
-    pub fn warning(regarding: &impl EventSubject, reason: &'static str, message: impl Into<String>) -> Self {
-        EventInfo { regarding: regarding.involved_object(), warning: true, reason, message: message.into() }
+    pub fn warning(
+        regarding: &impl EventSubject,
+        reason: &'static str,
+        message: impl Into<String>,
+    ) -> Self {
+        EventInfo {
+            regarding: regarding.involved_object(),
+            warning: true,
+            reason,
+            message: message.into(),
+        }
     }
 }
 
@@ -321,7 +364,12 @@ pub fn create<K: TypedObject>(namespace: Option<&str>, mut object: Value) -> Pla
         map.insert("kind".into(), K::kind(&()).into());
     }
     let namespace = namespace.unwrap_or_default().to_owned();
-    ApiWrite::Create { resource: RestMapping::of::<K>(), namespace, object }.into()
+    ApiWrite::Create {
+        resource: RestMapping::of::<K>(),
+        namespace,
+        object,
+    }
+    .into()
 }
 
 /// Returns a merge patch that requires the resourceVersion of `meta`.
@@ -330,15 +378,26 @@ pub fn merge_patch_at_revision<K: TypedObject>(
     subresource: Option<&'static str>,
     body: Value,
 ) -> PlannedWrite {
-    let precondition =
-        Precondition { uid: meta.uid.clone(), resource_version: meta.resource_version.clone() };
+    let precondition = Precondition {
+        uid: meta.uid.clone(),
+        resource_version: meta.resource_version.clone(),
+    };
     patch::<K>(meta, subresource, precondition, PatchType::Merge, body)
 }
 
 /// Like [`merge_patch_at_revision`], for an object of any resource. A missing object counts as success.
 pub fn merge_patch_any(target: ObjectRef, uid: &str, revision: u64, body: Value) -> PlannedWrite {
-    let precondition = Precondition { uid: Some(uid.into()), resource_version: Some(revision.to_string()) };
-    let write = ApiWrite::Patch { target, subresource: None, precondition, kind: PatchType::Merge, body };
+    let precondition = Precondition {
+        uid: Some(uid.into()),
+        resource_version: Some(revision.to_string()),
+    };
+    let write = ApiWrite::Patch {
+        target,
+        subresource: None,
+        precondition,
+        kind: PatchType::Merge,
+        body,
+    };
     PlannedWrite::from(write).ignore_missing_or_existing()
 }
 
@@ -348,7 +407,11 @@ pub fn status_patch<K: TypedObject>(meta: &ObjectMeta, body: Value) -> PlannedWr
 }
 
 /// Returns the write that adds or removes a finalizer at the cached revision. `None` if nothing would change.
-pub fn set_finalizer<K: TypedObject>(object: &K, name: &str, is_present: bool) -> Option<PlannedWrite> {
+pub fn set_finalizer<K: TypedObject>(
+    object: &K,
+    name: &str,
+    is_present: bool,
+) -> Option<PlannedWrite> {
     (object.has_finalizer(name) != is_present).then(|| {
         let body = finalizer::merge_patch(object.finalizers(), name, is_present);
         merge_patch_at_revision::<K>(object.metadata(), None, body)
@@ -362,7 +425,10 @@ pub fn patch_with_uid<K: TypedObject>(
     kind: PatchType,
     body: Value,
 ) -> PlannedWrite {
-    let precondition = Precondition { uid: meta.uid.clone(), resource_version: None };
+    let precondition = Precondition {
+        uid: meta.uid.clone(),
+        resource_version: None,
+    };
     patch::<K>(meta, subresource, precondition, kind, body)
 }
 
@@ -373,7 +439,14 @@ fn patch<K: TypedObject>(
     kind: PatchType,
     body: Value,
 ) -> PlannedWrite {
-    ApiWrite::Patch { target: target_of::<K>(meta), subresource, precondition, kind, body }.into()
+    ApiWrite::Patch {
+        target: target_of::<K>(meta),
+        subresource,
+        precondition,
+        kind,
+        body,
+    }
+    .into()
 }
 
 /// Returns a write that deletes the object with this uid, with its own grace period. A missing object counts as
@@ -384,13 +457,24 @@ pub fn delete<K: TypedObject>(meta: &ObjectMeta) -> PlannedWrite {
 
 /// Returns the writes that delete the objects of a [`LiveRead::List`], except those that are terminating.
 pub fn delete_listed(resource: &RestMapping, objects: &[ObjectMeta]) -> Vec<PlannedWrite> {
-    let deletions = objects.iter().filter(|meta| !meta.is_terminating()).map(|meta| ApiWrite::Delete {
-        target: ObjectRef { resource: resource.clone(), key: ObjectKey::of_meta(meta) },
-        precondition: Precondition { uid: meta.uid.clone(), resource_version: None },
-        grace_period_seconds: None,
-        propagation: Some(Propagation::Background),
-    });
-    deletions.map(|write| PlannedWrite::from(write).ignore_missing_or_existing()).collect()
+    let deletions = objects
+        .iter()
+        .filter(|meta| !meta.is_terminating())
+        .map(|meta| ApiWrite::Delete {
+            target: ObjectRef {
+                resource: resource.clone(),
+                key: ObjectKey::of_meta(meta),
+            },
+            precondition: Precondition {
+                uid: meta.uid.clone(),
+                resource_version: None,
+            },
+            grace_period_seconds: None,
+            propagation: Some(Propagation::Background),
+        });
+    deletions
+        .map(|write| PlannedWrite::from(write).ignore_missing_or_existing())
+        .collect()
 }
 
 /// Like [`delete`], with grace period and propagation policy.
@@ -399,7 +483,10 @@ pub fn delete_with<K: TypedObject>(
     grace_period_seconds: Option<i64>,
     propagation: Option<Propagation>,
 ) -> PlannedWrite {
-    let precondition = Precondition { uid: meta.uid.clone(), resource_version: None };
+    let precondition = Precondition {
+        uid: meta.uid.clone(),
+        resource_version: None,
+    };
     PlannedWrite::from(ApiWrite::Delete {
         target: target_of::<K>(meta),
         precondition,
@@ -411,7 +498,14 @@ pub fn delete_with<K: TypedObject>(
 
 impl From<EventInfo> for client_core::event_correlator::EventInfo {
     fn from(event: EventInfo) -> Self {
-        let InvolvedObject { api_version, kind, namespace, name, uid, resource_version } = event.regarding;
+        let InvolvedObject {
+            api_version,
+            kind,
+            namespace,
+            name,
+            uid,
+            resource_version,
+        } = event.regarding;
         let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
         client_core::event_correlator::EventInfo {
             regarding: k8s_openapi::api::core::v1::ObjectReference {
@@ -423,7 +517,11 @@ impl From<EventInfo> for client_core::event_correlator::EventInfo {
                 resource_version: non_empty(resource_version),
                 field_path: None,
             },
-            kind: if event.warning { EventType::Warning } else { EventType::Normal },
+            kind: if event.warning {
+                EventType::Warning
+            } else {
+                EventType::Normal
+            },
             reason: event.reason.to_owned(),
             action: String::new(),
             message: event.message,
@@ -432,7 +530,15 @@ impl From<EventInfo> for client_core::event_correlator::EventInfo {
 }
 
 /// Returns whether a write was rejected because its namespace is being deleted.
-pub fn is_namespace_terminating(status: &k8s_openapi::apimachinery::pkg::apis::meta::v1::Status) -> bool {
-    let causes = status.details.as_ref().and_then(|details| details.causes.as_deref()).unwrap_or_default();
-    causes.iter().any(|cause| cause.reason.as_deref() == Some("NamespaceTerminating"))
+pub fn is_namespace_terminating(
+    status: &k8s_openapi::apimachinery::pkg::apis::meta::v1::Status,
+) -> bool {
+    let causes = status
+        .details
+        .as_ref()
+        .and_then(|details| details.causes.as_deref())
+        .unwrap_or_default();
+    causes
+        .iter()
+        .any(|cause| cause.reason.as_deref() == Some("NamespaceTerminating"))
 }

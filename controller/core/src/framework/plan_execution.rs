@@ -106,7 +106,11 @@ impl ReconcileResult {
 impl PlanExecution {
     /// Starts the execution of a plan.
     pub fn new(steps: Vec<Step>) -> Self {
-        Self { steps: steps.into(), slow: None, outcome: ReconcileResult::Done }
+        Self {
+            steps: steps.into(),
+            slow: None,
+            outcome: ReconcileResult::Done,
+        }
     }
 
     /// Returns the next batch of independent writes. Report their results with [`PlanExecution::record_result`]. After
@@ -174,17 +178,23 @@ impl WriteRetry {
     /// Creates the state before the first attempt.
     pub fn new(write: &ApiWrite) -> Self {
         let created_object = match write {
-            ApiWrite::Create { resource, .. } => {
-                Some(ObjectRef { resource: resource.clone(), key: write.key() })
-            }
+            ApiWrite::Create { resource, .. } => Some(ObjectRef {
+                resource: resource.clone(),
+                key: write.key(),
+            }),
             _ => None,
         };
-        Self { created_object, retries: 0 }
+        Self {
+            created_object,
+            retries: 0,
+        }
     }
 
     /// Decides what to do after a failed attempt.
     pub fn failed(&mut self, error: &ClientError) -> RetryDecision {
-        let Some(created_object) = &self.created_object else { return RetryDecision::Fail };
+        let Some(created_object) = &self.created_object else {
+            return RetryDecision::Fail;
+        };
         if self.retries > 0 && error.is_already_exists() {
             return RetryDecision::Read(created_object.clone());
         }
@@ -204,7 +214,9 @@ impl ErrorClass {
         match error {
             _ if tolerant && (error.is_not_found() || error.is_already_exists()) => Self::Done,
             _ if error.status().is_some_and(is_namespace_terminating) => Self::GivenUp,
-            _ if error.is_conflict() || error.is_already_exists() || error.is_not_found() => Self::Stale,
+            _ if error.is_conflict() || error.is_already_exists() || error.is_not_found() => {
+                Self::Stale
+            }
             _ => Self::Failed,
         }
     }
@@ -249,7 +261,9 @@ mod tests {
     fn error(code: StatusCode, reason: &str) -> ClientError {
         ClientError::from_response(
             code,
-            json!({"code": code.as_u16(), "reason": reason}).to_string().as_bytes(),
+            json!({"code": code.as_u16(), "reason": reason})
+                .to_string()
+                .as_bytes(),
         )
     }
 
@@ -281,12 +295,27 @@ mod tests {
     #[test]
     fn slow_start_doubles_until_a_failure_and_finally_steps_always_run() {
         let steps = || {
-            let pods = (0..10).map(|number| action(&format!("pod-{number}"))).collect();
-            vec![Step::Sequential(action("first")), Step::SlowStart(pods), Step::Finally(action("status"))]
+            let pods = (0..10)
+                .map(|number| action(&format!("pod-{number}")))
+                .collect();
+            vec![
+                Step::Sequential(action("first")),
+                Step::SlowStart(pods),
+                Step::Finally(action("status")),
+            ]
         };
-        assert_eq!(sizes(steps(), 99), (vec![1, 1, 2, 4, 3, 1], ReconcileResult::Done));
-        assert_eq!(sizes(steps(), 2), (vec![1, 1, 2, 1], ReconcileResult::Failed(None)));
-        assert_eq!(sizes(steps(), 0), (vec![1, 1], ReconcileResult::Failed(None)));
+        assert_eq!(
+            sizes(steps(), 99),
+            (vec![1, 1, 2, 4, 3, 1], ReconcileResult::Done)
+        );
+        assert_eq!(
+            sizes(steps(), 2),
+            (vec![1, 1, 2, 1], ReconcileResult::Failed(None))
+        );
+        assert_eq!(
+            sizes(steps(), 0),
+            (vec![1, 1], ReconcileResult::Failed(None))
+        );
         assert_eq!(sizes(Vec::new(), 0), (vec![], ReconcileResult::Done));
     }
 
@@ -294,15 +323,30 @@ mod tests {
     fn create_with_unknown_outcome_is_retried() {
         let write = action("a").write;
         let mut retry = WriteRetry::new(&write);
-        assert_eq!(retry.failed(&unknown_outcome()), RetryDecision::Again(Duration::from_millis(100)));
-        assert_eq!(retry.failed(&unknown_outcome()), RetryDecision::Again(Duration::from_millis(300)));
+        assert_eq!(
+            retry.failed(&unknown_outcome()),
+            RetryDecision::Again(Duration::from_millis(100))
+        );
+        assert_eq!(
+            retry.failed(&unknown_outcome()),
+            RetryDecision::Again(Duration::from_millis(300))
+        );
         let exists = error(StatusCode::CONFLICT, "AlreadyExists");
-        let target = ObjectRef { resource: RestMapping::of::<Pod>(), key: ObjectKey::new("default", "a") };
+        let target = ObjectRef {
+            resource: RestMapping::of::<Pod>(),
+            key: ObjectKey::new("default", "a"),
+        };
         assert_eq!(retry.failed(&exists), RetryDecision::Read(target));
         let mut first = WriteRetry::new(&write);
-        assert_eq!(first.failed(&exists), RetryDecision::Fail, "the first attempt cannot have created it");
+        assert_eq!(
+            first.failed(&exists),
+            RetryDecision::Fail,
+            "the first attempt cannot have created it"
+        );
         let mut repeated = WriteRetry::new(&write);
-        let retries = (0..9).filter(|_| repeated.failed(&unknown_outcome()) != RetryDecision::Fail).count();
+        let retries = (0..9)
+            .filter(|_| repeated.failed(&unknown_outcome()) != RetryDecision::Fail)
+            .count();
         assert_eq!(retries, 5);
         assert_eq!(
             WriteRetry::new(&crate::framework::plan::delete::<Pod>(&Default::default()).write)
@@ -314,10 +358,22 @@ mod tests {
     #[test]
     fn error_classes() {
         let class = |code, reason, tolerant| ErrorClass::of(&error(code, reason), tolerant);
-        assert_eq!(class(StatusCode::NOT_FOUND, "NotFound", true), ErrorClass::Done);
-        assert_eq!(class(StatusCode::NOT_FOUND, "NotFound", false), ErrorClass::Stale);
-        assert_eq!(class(StatusCode::CONFLICT, "Conflict", true), ErrorClass::Stale);
-        assert_eq!(class(StatusCode::FORBIDDEN, "Forbidden", true), ErrorClass::Failed);
+        assert_eq!(
+            class(StatusCode::NOT_FOUND, "NotFound", true),
+            ErrorClass::Done
+        );
+        assert_eq!(
+            class(StatusCode::NOT_FOUND, "NotFound", false),
+            ErrorClass::Stale
+        );
+        assert_eq!(
+            class(StatusCode::CONFLICT, "Conflict", true),
+            ErrorClass::Stale
+        );
+        assert_eq!(
+            class(StatusCode::FORBIDDEN, "Forbidden", true),
+            ErrorClass::Failed
+        );
         let details = json!({"causes": [{"reason": "NamespaceTerminating"}]});
         let body = json!({"code": 403, "reason": "Forbidden", "details": details}).to_string();
         let terminating = ClientError::from_response(StatusCode::FORBIDDEN, body.as_bytes());
@@ -336,21 +392,42 @@ mod tests {
         }
         plan = Plan::with_live_reads(vec![live_read]);
         assert_eq!(rounds.next_live_reads(&mut plan), None);
-        assert!(!plan.live_reads.is_empty(), "no rounds of live reads are left");
+        assert!(
+            !plan.live_reads.is_empty(),
+            "no rounds of live reads are left"
+        );
     }
 
     #[test]
     fn failed_key_is_requeued_with_backoff() {
         let key = ObjectKey::new("default", "a");
-        let now = |ms| ClockReading { moment: Duration::from_millis(ms), wall: Timestamp::UNIX_EPOCH };
+        let now = |ms| ClockReading {
+            moment: Duration::from_millis(ms),
+            wall: Timestamp::UNIX_EPOCH,
+        };
         let mut queue = WorkQueue::default();
         queue.add(key.clone());
         assert!(queue.pop(now(0).moment).is_some());
-        requeue(&mut queue, &key, &ReconcileResult::Failed(None), None, now(0));
+        requeue(
+            &mut queue,
+            &key,
+            &ReconcileResult::Failed(None),
+            None,
+            now(0),
+        );
         assert_eq!(queue.poll_timeout(), Some(Duration::from_millis(5)));
         assert!(queue.pop(now(5).moment).is_some());
         let later = Timestamp::from_second(3).expect("a time");
-        requeue(&mut queue, &key, &ReconcileResult::TerminalError, Some(later), now(5));
-        assert_eq!((queue.requeue_count(&key), queue.poll_timeout()), (0, Some(Duration::from_millis(3005))));
+        requeue(
+            &mut queue,
+            &key,
+            &ReconcileResult::TerminalError,
+            Some(later),
+            now(5),
+        );
+        assert_eq!(
+            (queue.requeue_count(&key), queue.poll_timeout()),
+            (0, Some(Duration::from_millis(3005)))
+        );
     }
 }

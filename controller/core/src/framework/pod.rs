@@ -3,21 +3,35 @@
 use std::sync::Arc;
 
 use api_typed::object::Object as _;
-use api_typed::pod::{addresses, container_statuses, is_ready, is_terminal, node_name, ready_condition};
+use api_typed::pod::{
+    addresses, container_statuses, is_ready, is_terminal, node_name, ready_condition,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::framework::plan::Plan;
 
 /// Requests a reconcile for the next time at which a ready pod becomes available.
-pub fn requeue_until_available(pods: &[Arc<Pod>], min_ready_seconds: i32, now: Timestamp, plan: &mut Plan) {
-    let times = pods.iter().filter_map(|pod| ready_condition(pod).available_at(min_ready_seconds));
-    times.filter(|at| *at > now).for_each(|at| plan.requeue_at(at));
+pub fn requeue_until_available(
+    pods: &[Arc<Pod>],
+    min_ready_seconds: i32,
+    now: Timestamp,
+    plan: &mut Plan,
+) {
+    let times = pods
+        .iter()
+        .filter_map(|pod| ready_condition(pod).available_at(min_ready_seconds));
+    times
+        .filter(|at| *at > now)
+        .for_each(|at| plan.requeue_at(at));
 }
 
 /// Returns the highest restart count of the pod's containers.
 pub fn max_restarts(pod: &Pod) -> i32 {
-    container_statuses(pod).map(|container| container.restart_count).max().unwrap_or(0)
+    container_statuses(pod)
+        .map(|container| container.restart_count)
+        .max()
+        .unwrap_or(0)
 }
 
 /// Returns a number of pods for a status.
@@ -35,8 +49,11 @@ pub fn affects_endpoints(old: &Pod, new: &Pod) -> bool {
         || old.metadata.labels != new.metadata.labels
         || old.metadata.uid != new.metadata.uid
         || {
-            let names =
-                |pod: &Pod| pod.spec.as_ref().map(|spec| (spec.hostname.clone(), spec.subdomain.clone()));
+            let names = |pod: &Pod| {
+                pod.spec
+                    .as_ref()
+                    .map(|spec| (spec.hostname.clone(), spec.subdomain.clone()))
+            };
             names(old) != names(new)
         }
 }

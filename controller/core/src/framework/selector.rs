@@ -16,7 +16,9 @@ pub fn matches(selector: &LabelSelector, labels: Option<&Labels>) -> bool {
 /// Returns whether a Service's selector (a map of labels) matches `labels`. An empty one matches nothing.
 pub fn map_matches(selector: &Labels, labels: Option<&Labels>) -> bool {
     !selector.is_empty()
-        && selector.iter().all(|(key, value)| labels.and_then(|labels| labels.get(key)) == Some(value))
+        && selector
+            .iter()
+            .all(|(key, value)| labels.and_then(|labels| labels.get(key)) == Some(value))
 }
 
 /// Returns whether the selector matches every object.

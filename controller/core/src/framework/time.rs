@@ -42,7 +42,8 @@ impl ClockSteps {
 
 /// Returns `time` plus `seconds`, saturating at the maximum timestamp.
 pub fn after(time: Timestamp, seconds: i64) -> Timestamp {
-    time.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX)
+    time.saturating_add(SignedDuration::from_secs(seconds))
+        .unwrap_or(Timestamp::MAX)
 }
 
 #[cfg(test)]
@@ -55,9 +56,16 @@ mod tests {
         let check = |steps: &[(i64, i64)], time: i64, now: i64, expected: i64| {
             let known = ClockSteps::default();
             for (from, to) in steps {
-                known.record(ClockStep { from: at(*from), size: SignedDuration::from_secs(to - from) });
+                known.record(ClockStep {
+                    from: at(*from),
+                    size: SignedDuration::from_secs(to - from),
+                });
             }
-            assert_eq!(known.adjust(at(time), at(now)), at(expected), "{steps:?} {time}");
+            assert_eq!(
+                known.adjust(at(time), at(now)),
+                at(expected),
+                "{steps:?} {time}"
+            );
         };
         check(&[(100, 9100)], 90, 9110, 9090);
         check(&[(100, 9100)], 9105, 9110, 9105);

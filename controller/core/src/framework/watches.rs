@@ -80,7 +80,8 @@ pub struct ObjectSummary<'a> {
 pub trait Watches<C>: Sized {
     /// Reconciles the objects of kind `K` whenever they change.
     fn reconciles<K: TypedObject>(&mut self) -> Watch<'_, Self, C, K, K> {
-        self.maps::<K>(|_, change| vec![Key::of_meta(change.object.metadata())]).reconciling()
+        self.maps::<K>(|_, change| vec![Key::of_meta(change.object.metadata())])
+            .reconciling()
     }
 
     /// Reconciles the keys that `keys` returns for a change of an object of kind `K`.
@@ -89,7 +90,10 @@ pub trait Watches<C>: Sized {
         keys: impl Fn(&C, &Change<K>) -> Vec<Key> + Send + Sync + 'static,
     ) -> Watch<'_, Self, C, (), K> {
         self.add_watch::<K>(Some(Box::new(keys)));
-        Watch { watches: self, kinds: PhantomData }
+        Watch {
+            watches: self,
+            kinds: PhantomData,
+        }
     }
 
     /// Follows the metadata of every resource, also of those that are found at run time.
@@ -139,28 +143,42 @@ pub struct Watch<'w, W, C, O, K> {
 
 impl<'w, W: Watches<C>, C, O, K: TypedObject> Watch<'w, W, C, O, K> {
     fn reconciling(self) -> Watch<'w, W, C, K, K> {
-        Watch { watches: self.watches, kinds: PhantomData }
+        Watch {
+            watches: self.watches,
+            kinds: PhantomData,
+        }
     }
 
     fn then<T: TypedObject>(self, keys: Option<ChangeHandler<C, T>>) -> Watch<'w, W, C, O, T> {
         self.watches.add_watch::<T>(keys);
-        Watch { watches: self.watches, kinds: PhantomData }
+        Watch {
+            watches: self.watches,
+            kinds: PhantomData,
+        }
     }
 
     /// Ignores changes of `K` that do not satisfy the condition, for example heartbeats.
     pub fn when(self, condition: fn(&Change<K>) -> bool) -> Self {
-        self.watches.restrict_last_watch::<K>(Restriction::When(condition));
+        self.watches
+            .restrict_last_watch::<K>(Restriction::When(condition));
         self
     }
 
     /// Watches only the objects of `K` with this name, in all namespaces.
     pub fn named(self, name: &'static str) -> Self {
-        self.selected(FieldSelector { path: "metadata.name", value: name }, |object| object.name())
+        self.selected(
+            FieldSelector {
+                path: "metadata.name",
+                value: name,
+            },
+            |object| object.name(),
+        )
     }
 
     /// Watches only the objects of `K` that the selector selects. `field` returns the value of its field.
     pub fn selected(self, selector: FieldSelector, field: fn(&K) -> &str) -> Self {
-        self.watches.restrict_last_watch::<K>(Restriction::Field(selector, field));
+        self.watches
+            .restrict_last_watch::<K>(Restriction::Field(selector, field));
         self
     }
 
@@ -186,7 +204,10 @@ impl<'w, W: Watches<C>, C: 'static, O: TypedObject, K: TypedObject> Watch<'w, W,
 
     /// Like [`Watch::owns`]. If the object has no controller, reconciles those that select it by its labels, because
     /// they will adopt it. `O` must be a kind that [`Cache::selecting`] finds.
-    pub fn adopts<T: TypedObject>(self, selects: fn(&O, Option<&Labels>) -> bool) -> Watch<'w, W, C, O, T> {
+    pub fn adopts<T: TypedObject>(
+        self,
+        selects: fn(&O, Option<&Labels>) -> bool,
+    ) -> Watch<'w, W, C, O, T> {
         self.maps(move |_, change: &Change<T>| {
             let mut keys = change.controllers::<O>();
             if let Some(orphan) = change.new.filter(|new| new.controller().is_none()) {
@@ -230,9 +251,13 @@ impl<'a, K: TypedObject> Change<'a, K> {
 
     /// Returns the objects of kind `O` whose selector may select the object now, or may have before the change.
     pub fn selecting<O: TypedObject>(&self) -> Vec<&'a Arc<O>> {
-        let relabeled = self.old.filter(|old| old.metadata().labels != self.object.metadata().labels);
+        let relabeled = self
+            .old
+            .filter(|old| old.metadata().labels != self.object.metadata().labels);
         let states = relabeled.into_iter().chain([self.object]);
-        states.flat_map(|state| self.cache.selecting(state.as_ref())).collect()
+        states
+            .flat_map(|state| self.cache.selecting(state.as_ref()))
+            .collect()
     }
 
     /// Updates a set that has the keys of the objects which satisfy a condition.
@@ -250,11 +275,16 @@ impl<'a, K: TypedObject> Change<'a, K> {
         let new = self.new.and_then(|new| new.controller());
         let new = new.filter(|new| old.is_none_or(|old| old.uid != new.uid));
         let is_of_kind = |owner: &&OwnerReference| {
-            let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
+            let group = owner
+                .api_version
+                .split_once('/')
+                .map_or("", |(group, _)| group);
             owner.kind == O::kind(&()) && group == O::group(&())
         };
         let owners = old.into_iter().chain(new).filter(is_of_kind);
-        owners.map(|owner| Key::new(self.object.namespace(), owner.name.as_str())).collect()
+        owners
+            .map(|owner| Key::new(self.object.namespace(), owner.name.as_str()))
+            .collect()
     }
 }
 
@@ -283,7 +313,9 @@ impl<'a> From<&'a CompactMeta> for ObjectSummary<'a> {
             name: &meta.key().name,
             revision: meta.revision(),
             is_terminating: gc_meta.is_some_and(|gc_meta| gc_meta.deletion_timestamp.is_some()),
-            finalizers: gc_meta.map(|gc_meta| &*gc_meta.finalizers).unwrap_or_default(),
+            finalizers: gc_meta
+                .map(|gc_meta| &*gc_meta.finalizers)
+                .unwrap_or_default(),
             owners: gc_meta.map(|gc_meta| &*gc_meta.owners).unwrap_or_default(),
         }
     }

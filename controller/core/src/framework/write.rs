@@ -19,7 +19,10 @@ impl WriteTarget {
     /// Returns the target of `write`, or `None` if its response is not the written object.
     pub fn of(write: &ApiWrite) -> Option<Self> {
         let (resource, is_deletion) = match write {
-            ApiWrite::Patch { subresource: Some("scale"), .. } => return None,
+            ApiWrite::Patch {
+                subresource: Some("scale"),
+                ..
+            } => return None,
             ApiWrite::Create { resource, .. } => (resource, false),
             ApiWrite::Patch { target, .. } | ApiWrite::ReplaceSubresource { target, .. } => {
                 (&target.resource, false)
@@ -27,6 +30,9 @@ impl WriteTarget {
             ApiWrite::Delete { target, .. } => (&target.resource, true),
             ApiWrite::CreateSubresource { .. } | ApiWrite::Event(_) => return None,
         };
-        Some(Self { resource: resource.clone(), is_deletion })
+        Some(Self {
+            resource: resource.clone(),
+            is_deletion,
+        })
     }
 }

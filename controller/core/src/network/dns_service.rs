@@ -33,7 +33,9 @@ impl Controller for DnsServiceController {
     fn watches(w: &mut impl Watches<Self>) {
         w.maps::<Service>(|_, _| vec![Key::cluster(SERVICE)])
             .when(|change| {
-                change.is_created() || change.is_deleted() || change.differs(|it| cluster_ips(it).count())
+                change.is_created()
+                    || change.is_deleted()
+                    || change.differs(|it| cluster_ips(it).count())
             })
             .maps::<ServiceCIDR>(|_, _| vec![Key::cluster(SERVICE)]);
     }
@@ -41,14 +43,23 @@ impl Controller for DnsServiceController {
     fn reconcile(&self, cache: &Cache, _: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
         let default = cache.get::<ServiceCIDR>(&Key::cluster(DEFAULT_NAME));
-        let addresses: Vec<IpAddr> =
-            default.into_iter().flat_map(|it| ranges(it)).filter_map(dns_address).collect();
-        let Some(primary) = addresses.first() else { return plan };
+        let addresses: Vec<IpAddr> = default
+            .into_iter()
+            .flat_map(|it| ranges(it))
+            .filter_map(dns_address)
+            .collect();
+        let Some(primary) = addresses.first() else {
+            return plan;
+        };
         let mut warn = |service: &Service, message: String| {
-            plan.events.push(EventInfo::warning(service, "DNSAddressConflict", message));
+            plan.events
+                .push(EventInfo::warning(service, "DNSAddressConflict", message));
         };
         if let Some(service) = cache.named::<Service>(NAMESPACE, SERVICE) {
-            if let Some(address) = addresses.iter().find(|ip| !cluster_ips(service).any(|own| own == **ip)) {
+            if let Some(address) = addresses
+                .iter()
+                .find(|ip| !cluster_ips(service).any(|own| own == **ip))
+            {
                 warn(
                     service,
                     format!(
@@ -66,13 +77,19 @@ impl Controller for DnsServiceController {
             warn(holder, message);
         } else {
             let port = |name: &str, protocol: &str| json!({"name": name, "protocol": protocol, "port": 53});
-            let policy = if addresses.len() > 1 { "RequireDualStack" } else { "SingleStack" };
+            let policy = if addresses.len() > 1 {
+                "RequireDualStack"
+            } else {
+                "SingleStack"
+            };
             let service = json!({
                 "metadata": {"name": SERVICE, "namespace": NAMESPACE, "labels": {"k8s-app": SERVICE}},
                 "spec": {"clusterIP": primary, "clusterIPs": addresses, "ipFamilyPolicy": policy,
                     "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")]},
             });
-            plan.push_sequential(create::<Service>(Some(NAMESPACE), service).ignore_missing_or_existing());
+            plan.push_sequential(
+                create::<Service>(Some(NAMESPACE), service).ignore_missing_or_existing(),
+            );
         }
         plan
     }
@@ -87,9 +104,15 @@ mod tests {
     fn cluster(namespace: &str, name: &str, address: &str) -> FakeCluster {
         let mut cluster = FakeCluster::new(1, &[DnsServiceController::NAME]);
         let metadata = json!({"namespace": namespace, "name": name});
-        cluster.put("services", json!({"metadata": metadata, "spec": {"clusterIP": address}}));
+        cluster.put(
+            "services",
+            json!({"metadata": metadata, "spec": {"clusterIP": address}}),
+        );
         let spec = json!({"cidrs": ["10.96.0.0/16", "fd00::/112"]});
-        cluster.put("servicecidrs", json!({"metadata": {"name": DEFAULT_NAME}, "spec": spec}));
+        cluster.put(
+            "servicecidrs",
+            json!({"metadata": {"name": DEFAULT_NAME}, "spec": spec}),
+        );
         cluster.settle();
         cluster
     }
@@ -98,16 +121,29 @@ mod tests {
     fn service_is_created_when_its_addresses_are_free() {
         let mut cluster = cluster("default", "other", "fd00::a");
         assert!(!cluster.names("services").contains(SERVICE));
-        assert!(cluster.events.iter().any(|event| event.starts_with("DNSAddressConflict: fd00::a is")));
+        assert!(
+            cluster
+                .events
+                .iter()
+                .any(|event| event.starts_with("DNSAddressConflict: fd00::a is"))
+        );
         cluster.delete("services", "other");
         cluster.settle();
         assert_eq!(cluster.names("services"), SERVICE);
-        assert_eq!(cluster.list("services")[0]["spec"]["clusterIPs"], json!(["10.96.0.10", "fd00::a"]));
+        assert_eq!(
+            cluster.list("services")[0]["spec"]["clusterIPs"],
+            json!(["10.96.0.10", "fd00::a"])
+        );
     }
 
     #[test]
     fn service_with_another_address_is_reported() {
         let cluster = cluster(NAMESPACE, SERVICE, "10.96.7.7");
-        assert!(cluster.events.iter().any(|event| event.contains("has the address 10.96.0.10")));
+        assert!(
+            cluster
+                .events
+                .iter()
+                .any(|event| event.contains("has the address 10.96.0.10"))
+        );
     }
 }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use api::rbac::{READ, Rule};
 use api_typed::object::Object as _;
 use api_typed::pod::{is_ready, node_name};
-use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
+use k8s_openapi::api::core::v1::{
+    EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service,
+};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
@@ -15,8 +17,8 @@ use crate::framework::merge_patch::{diff, to_json};
 use crate::framework::plan::{EventInfo, Plan, create, delete, merge_patch_at_revision};
 use crate::framework::watches::Watches;
 use crate::network::service_endpoints::{
-    TargetPort, address_of_family, affects_endpoints, families, hostname, inherited_labels, is_headless,
-    is_published, ports, publishes_not_ready, selected_pods, services_of, target_ref,
+    TargetPort, address_of_family, affects_endpoints, families, hostname, inherited_labels,
+    is_headless, is_published, ports, publishes_not_ready, selected_pods, services_of, target_ref,
 };
 
 /// Maximum number of addresses in one Endpoints object.
@@ -31,7 +33,13 @@ impl Controller for EndpointController {
     const NAME: &'static str = "endpoint-controller";
     const RULES: &'static [Rule] = &[
         rule("", &["pods", "services"], READ),
-        rule("", &["endpoints"], &["create", "delete", "get", "list", "patch", "update", "watch"]),
+        rule(
+            "",
+            &["endpoints"],
+            &[
+                "create", "delete", "get", "list", "patch", "update", "watch",
+            ],
+        ),
         rule("", &["endpoints/restricted"], &["create"]),
     ];
 
@@ -49,7 +57,9 @@ impl Controller for EndpointController {
             return pods.map_or_else(Plan::default, |pods| reconcile(service, &pods, endpoints));
         }
         let own = endpoints.filter(|endpoints| endpoints.label(MANAGED_BY) == Some(Self::NAME));
-        own.map_or_else(Plan::default, |endpoints| Plan::with_write(delete::<Endpoints>(&endpoints.metadata)))
+        own.map_or_else(Plan::default, |endpoints| {
+            Plan::with_write(delete::<Endpoints>(&endpoints.metadata))
+        })
     }
 }
 
@@ -77,23 +87,35 @@ fn reconcile(service: &Service, pods: &[Arc<Pod>], endpoints: Option<&Arc<Endpoi
             },
             "subsets": to_json(&subsets),
         });
-        let message =
-            format!("Failed to create endpoint for service {}/{}: ", service.namespace(), service.name());
+        let message = format!(
+            "Failed to create endpoint for service {}/{}: ",
+            service.namespace(),
+            service.name()
+        );
         let failed = EventInfo::warning(service, "FailedToCreateEndpoint", message);
-        return Plan::with_write(create::<Endpoints>(Some(service.namespace()), document).on_failure(failed));
+        return Plan::with_write(
+            create::<Endpoints>(Some(service.namespace()), document).on_failure(failed),
+        );
     };
     let mut next = current.clone();
     next.subsets = subsets;
     next.metadata.labels = Some(labels);
     if truncated {
-        next.metadata.annotations.get_or_insert_default().insert(OVER_CAPACITY.into(), "truncated".into());
+        next.metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(OVER_CAPACITY.into(), "truncated".into());
     } else if let Some(annotations) = &mut next.metadata.annotations {
         annotations.remove(OVER_CAPACITY);
     }
     if next != *current
         && let Some(body) = diff(&to_json(current), &to_json(&next))
     {
-        plan.push_sequential(merge_patch_at_revision::<Endpoints>(&current.metadata, None, body));
+        plan.push_sequential(merge_patch_at_revision::<Endpoints>(
+            &current.metadata,
+            None,
+            body,
+        ));
     }
     plan
 }
@@ -104,10 +126,18 @@ type AddressMap = BTreeMap<String, EndpointAddress>;
 /// Returns the endpoint addresses, grouped by ports and sorted.
 fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     let publish_not_ready = publishes_not_ready(service);
-    let family = families(service).into_iter().next().unwrap_or_else(|| "IPv4".into());
+    let family = families(service)
+        .into_iter()
+        .next()
+        .unwrap_or_else(|| "IPv4".into());
     let mut by_ports: BTreeMap<Vec<TargetPort>, (AddressMap, AddressMap)> = BTreeMap::new();
-    for pod in pods.iter().filter(|pod| is_published(pod) && (publish_not_ready || !pod.is_terminating())) {
-        let Some(ip) = address_of_family(pod, &family) else { continue };
+    for pod in pods
+        .iter()
+        .filter(|pod| is_published(pod) && (publish_not_ready || !pod.is_terminating()))
+    {
+        let Some(ip) = address_of_family(pod, &family) else {
+            continue;
+        };
         let target_ports = ports(service, pod);
         if target_ports.is_empty() && !(is_headless(service) && has_no_ports(service)) {
             continue;
@@ -119,7 +149,11 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
             target_ref: Some(target_ref(pod)),
         };
         let (ready, unready) = by_ports.entry(target_ports).or_default();
-        let group = if publish_not_ready || is_ready(pod) { ready } else { unready };
+        let group = if publish_not_ready || is_ready(pod) {
+            ready
+        } else {
+            unready
+        };
         group.insert(format!("{ip}/{}", pod.name()), address);
     }
     let list = |addresses: BTreeMap<String, EndpointAddress>| {
@@ -130,14 +164,23 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
         .map(|(target_ports, (ready, unready))| EndpointSubset {
             addresses: list(ready),
             not_ready_addresses: list(unready),
-            ports: Some(target_ports.into_iter().map(endpoint_port).collect::<Vec<_>>())
-                .filter(|list| !list.is_empty()),
+            ports: Some(
+                target_ports
+                    .into_iter()
+                    .map(endpoint_port)
+                    .collect::<Vec<_>>(),
+            )
+            .filter(|list| !list.is_empty()),
         })
         .collect()
 }
 
 fn has_no_ports(service: &Service) -> bool {
-    service.spec.as_ref().and_then(|spec| spec.ports.as_ref()).is_none_or(Vec::is_empty)
+    service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.ports.as_ref())
+        .is_none_or(Vec::is_empty)
 }
 
 fn endpoint_port(port: TargetPort) -> EndpointPort {
@@ -152,8 +195,10 @@ fn endpoint_port(port: TargetPort) -> EndpointPort {
 /// Truncates the subsets to the maximum number of addresses. Ready addresses are kept first.
 fn truncate(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
     let count = |list: &Option<Vec<EndpointAddress>>| list.as_ref().map_or(0, Vec::len);
-    let total: usize =
-        subsets.iter().map(|subset| count(&subset.addresses) + count(&subset.not_ready_addresses)).sum();
+    let total: usize = subsets
+        .iter()
+        .map(|subset| count(&subset.addresses) + count(&subset.not_ready_addresses))
+        .sum();
     if total <= MAX_ADDRESSES {
         return (subsets, false);
     }
@@ -165,8 +210,12 @@ fn truncate(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
         }
         *list = list.take().filter(|list| !list.is_empty());
     };
-    subsets.iter_mut().for_each(|subset| truncate_list(&mut subset.addresses));
-    subsets.iter_mut().for_each(|subset| truncate_list(&mut subset.not_ready_addresses));
+    subsets
+        .iter_mut()
+        .for_each(|subset| truncate_list(&mut subset.addresses));
+    subsets
+        .iter_mut()
+        .for_each(|subset| truncate_list(&mut subset.not_ready_addresses));
     subsets.retain(|subset| subset.addresses.is_some() || subset.not_ready_addresses.is_some());
     (subsets, true)
 }

@@ -27,12 +27,15 @@ use serde_json::{Value, json};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::{diff, to_json};
-use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, delete, merge_patch_at_revision};
+use crate::framework::plan::{
+    EventInfo, Plan, PlannedWrite, create, delete, merge_patch_at_revision,
+};
 use crate::framework::selector::{Labels, map_matches};
 use crate::framework::watches::{Change, Watches};
 use crate::network::service_endpoints::{
-    TRIGGER_TIME, TargetPort, address_of_family, affects_endpoints, families, hostname, inherited_labels,
-    is_published, managed_selector, ports, publishes_not_ready, selected_pods, services_of, target_ref,
+    TRIGGER_TIME, TargetPort, address_of_family, affects_endpoints, families, hostname,
+    inherited_labels, is_published, managed_selector, ports, publishes_not_ready, selected_pods,
+    services_of, target_ref,
 };
 
 /// Maximum number of endpoints per slice.
@@ -96,7 +99,9 @@ impl Controller for EndpointSliceController {
         rule(
             "discovery.k8s.io",
             &["endpointslices"],
-            &["create", "delete", "get", "list", "patch", "update", "watch"],
+            &[
+                "create", "delete", "get", "list", "patch", "update", "watch",
+            ],
         ),
     ];
 
@@ -104,7 +109,10 @@ impl Controller for EndpointSliceController {
         w.reconciles::<Service>()
             .maps::<EndpointSlice>(|_, change| {
                 let service = change.object.label(SERVICE_NAME);
-                service.map(|service| Key::new(change.object.namespace(), service)).into_iter().collect()
+                service
+                    .map(|service| Key::new(change.object.namespace(), service))
+                    .into_iter()
+                    .collect()
             })
             .maps::<Pod>(|_, change| services_of(change))
             .when(affects_endpoints)
@@ -137,7 +145,9 @@ impl Controller for EndpointSliceController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let slices = cache.labeled::<EndpointSlice>(&key.namespace, SERVICE_NAME, &key.name);
-        let Some(service) = cache.get::<Service>(key) else { return delete_mirrored(slices) };
+        let Some(service) = cache.get::<Service>(key) else {
+            return delete_mirrored(slices);
+        };
         let mut plan = Plan::default();
         if service.is_terminating() {
             return plan;
@@ -160,7 +170,11 @@ impl Controller for EndpointSliceController {
                 desired,
             }
         } else {
-            mirror::desired_slices(service, cache.get::<Endpoints>(key).map(AsRef::as_ref), &mut plan)
+            mirror::desired_slices(
+                service,
+                cache.get::<Endpoints>(key).map(AsRef::as_ref),
+                &mut plan,
+            )
         };
         plan_writes(service, &slices, &desired_slices, events, &mut plan, cx.rng);
         plan
@@ -173,7 +187,8 @@ fn services_on_node(change: &Change<Node>) -> Vec<Key> {
     for pod in change.cache.on_node::<Pod>(change.object.name()) {
         for service in change.cache.selecting::<Service>(pod.as_ref()) {
             let selector = managed_selector(service);
-            if selector.is_some_and(|selector| map_matches(selector, pod.metadata.labels.as_ref())) {
+            if selector.is_some_and(|selector| map_matches(selector, pod.metadata.labels.as_ref()))
+            {
                 keys.push(Key::of_meta(&service.metadata));
             }
         }
@@ -185,7 +200,11 @@ fn services_on_node(change: &Change<Node>) -> Vec<Key> {
 fn delete_mirrored<'a>(slices: impl Iterator<Item = &'a Arc<EndpointSlice>>) -> Plan {
     let mut plan = Plan::default();
     let mirrored = slices.filter(|slice| mirror::is_mirrored(slice) && !slice.is_terminating());
-    plan.push_parallel(mirrored.map(|slice| delete::<EndpointSlice>(&slice.metadata)).collect());
+    plan.push_parallel(
+        mirrored
+            .map(|slice| delete::<EndpointSlice>(&slice.metadata))
+            .collect(),
+    );
     plan
 }
 
@@ -204,13 +223,23 @@ fn plan_writes(
     let mut groups: BTreeMap<(String, Vec<TargetPort>), Vec<PlannedSlice>> = BTreeMap::new();
     for slice in slices.iter().filter(|slice| !slice.is_terminating()) {
         match slice.label(MANAGED_BY) {
-            Some(manager) if desired_slices.labels.get(MANAGED_BY).is_some_and(|value| value == manager) => {
+            Some(manager)
+                if desired_slices
+                    .labels
+                    .get(MANAGED_BY)
+                    .is_some_and(|value| value == manager) =>
+            {
                 let group = (slice.address_type.clone(), slice_ports(slice));
-                groups.entry(group).or_default().push(PlannedSlice::of(slice));
+                groups
+                    .entry(group)
+                    .or_default()
+                    .push(PlannedSlice::of(slice));
             }
             // Another controller's slice: the Service has gained or lost its selector, or its Endpoints are no longer
             // mirrored.
-            Some(MANAGER | mirror::MANAGER) => deletions.push(delete::<EndpointSlice>(&slice.metadata)),
+            Some(MANAGER | mirror::MANAGER) => {
+                deletions.push(delete::<EndpointSlice>(&slice.metadata))
+            }
             _ => {}
         }
     }
@@ -220,7 +249,14 @@ fn plan_writes(
         for chunk in rest.chunks(MAX_ENDPOINTS) {
             let trigger = chunk.iter().filter_map(|desired| desired.changed_at).min();
             let endpoints: Vec<&Endpoint> = chunk.iter().map(|desired| &desired.endpoint).collect();
-            creations.push(create_slice(service, group, desired_slices, &endpoints, trigger, rng));
+            creations.push(create_slice(
+                service,
+                group,
+                desired_slices,
+                &endpoints,
+                trigger,
+                rng,
+            ));
         }
         // Keep one empty slice as a placeholder if the Service has no endpoints.
         let keep_placeholder = desired.is_empty();
@@ -237,9 +273,18 @@ fn plan_writes(
             creations.push(create_slice(service, group, desired_slices, &[], None, rng));
         }
     }
-    deletions
-        .extend(groups.into_values().flatten().map(|slice| delete::<EndpointSlice>(&slice.current.metadata)));
-    for (write, event) in creations.iter_mut().chain(&mut changes).chain(&mut deletions).zip(events) {
+    deletions.extend(
+        groups
+            .into_values()
+            .flatten()
+            .map(|slice| delete::<EndpointSlice>(&slice.current.metadata)),
+    );
+    for (write, event) in creations
+        .iter_mut()
+        .chain(&mut changes)
+        .chain(&mut deletions)
+        .zip(events)
+    {
         write.succeeded = Some(event);
     }
     // Add new endpoints before old slices are deleted.
@@ -252,11 +297,23 @@ fn desired(cache: &Cache, service: &Service, pods: &[Arc<Pod>]) -> DesiredEndpoi
     let mut desired = DesiredEndpoints::new();
     for family in families(service) {
         for pod in pods.iter().filter(|pod| is_published(pod)) {
-            let Some(address) = address_of_family(pod, &family) else { continue };
+            let Some(address) = address_of_family(pod, &family) else {
+                continue;
+            };
             let endpoint = endpoint(cache, service, pod, address);
-            let changed_at = pod.condition("Ready").and_then(|ready| ready.transition_time());
-            let group = desired.entry((family.clone(), ports(service, pod))).or_default();
-            group.insert(identity(&endpoint), DesiredEndpoint { endpoint, changed_at });
+            let changed_at = pod
+                .condition("Ready")
+                .and_then(|ready| ready.transition_time());
+            let group = desired
+                .entry((family.clone(), ports(service, pod)))
+                .or_default();
+            group.insert(
+                identity(&endpoint),
+                DesiredEndpoint {
+                    endpoint,
+                    changed_at,
+                },
+            );
         }
         if desired.keys().all(|(other, _)| *other != family) {
             desired.insert((family, Vec::new()), BTreeMap::new());
@@ -287,7 +344,11 @@ fn endpoint(cache: &Cache, service: &Service, pod: &Pod, address: &str) -> Endpo
 
 /// Returns the identity of an endpoint, which does not depend on its conditions.
 pub fn identity(endpoint: &Endpoint) -> String {
-    let uid = endpoint.target_ref.as_ref().and_then(|target| target.uid.as_deref()).unwrap_or_default();
+    let uid = endpoint
+        .target_ref
+        .as_ref()
+        .and_then(|target| target.uid.as_deref())
+        .unwrap_or_default();
     format!("{uid} {}", endpoint.addresses.join(","))
 }
 
@@ -296,8 +357,10 @@ fn assign_endpoints(
     mut slices: Vec<PlannedSlice>,
     desired: &BTreeMap<String, DesiredEndpoint>,
 ) -> (Vec<PlannedSlice>, Vec<&DesiredEndpoint>) {
-    let mut unassigned: BTreeMap<&str, &DesiredEndpoint> =
-        desired.iter().map(|(key, desired)| (key.as_str(), desired)).collect();
+    let mut unassigned: BTreeMap<&str, &DesiredEndpoint> = desired
+        .iter()
+        .map(|(key, desired)| (key.as_str(), desired))
+        .collect();
     for slice in &mut slices {
         let current = std::mem::take(&mut slice.endpoints);
         for endpoint in current {
@@ -311,12 +374,20 @@ fn assign_endpoints(
     let mut rest: Vec<&DesiredEndpoint> = unassigned.into_values().collect();
     rest.reverse();
     // First fill slices that are written anyway, then the fullest slice with enough space for the rest.
-    for slice in slices.iter_mut().filter(|slice| slice.changed && !slice.endpoints.is_empty()) {
+    for slice in slices
+        .iter_mut()
+        .filter(|slice| slice.changed && !slice.endpoints.is_empty())
+    {
         slice.fill(&mut rest);
     }
     if !rest.is_empty() {
-        let has_room = |slice: &&mut PlannedSlice| slice.endpoints.len() + rest.len() <= MAX_ENDPOINTS;
-        if let Some(slice) = slices.iter_mut().filter(has_room).max_by_key(|slice| slice.endpoints.len()) {
+        let has_room =
+            |slice: &&mut PlannedSlice| slice.endpoints.len() + rest.len() <= MAX_ENDPOINTS;
+        if let Some(slice) = slices
+            .iter_mut()
+            .filter(has_room)
+            .max_by_key(|slice| slice.endpoints.len())
+        {
             slice.fill(&mut rest);
         }
     }
@@ -338,14 +409,21 @@ fn change(slice: PlannedSlice, desired_slices: &DesiredSlices) -> Option<Planned
         next.metadata.annotations = Some(annotations.clone());
     }
     if let Some(trigger) = slice.trigger {
-        next.metadata.annotations.get_or_insert_default().insert(TRIGGER_TIME.into(), trigger.to_string());
+        next.metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(TRIGGER_TIME.into(), trigger.to_string());
     }
     let mut body = diff(&to_json(current), &to_json(&next))?;
     // The API stores a missing list like an empty one.
     if let (Some(map), Some([]) | None) = (body.as_object_mut(), next.endpoints.as_deref()) {
         map.insert("endpoints".into(), Value::Array(Vec::new()));
     }
-    Some(merge_patch_at_revision::<EndpointSlice>(&current.metadata, None, body))
+    Some(merge_patch_at_revision::<EndpointSlice>(
+        &current.metadata,
+        None,
+        body,
+    ))
 }
 
 fn labels(service: &Service, is_stopped: bool) -> Labels {
@@ -420,7 +498,10 @@ impl DesiredSlices {
         let meta = &slice.metadata;
         meta.labels.as_ref() == Some(&self.labels)
             && meta.owner_references.as_deref() == Some(std::slice::from_ref(&self.owner))
-            && self.annotations.as_ref().is_none_or(|desired| meta.annotations.iter().flatten().eq(desired))
+            && self
+                .annotations
+                .as_ref()
+                .is_none_or(|desired| meta.annotations.iter().flatten().eq(desired))
     }
 }
 

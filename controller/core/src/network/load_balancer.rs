@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use api::rbac::{READ, Rule};
 use api_typed::condition::{self, Condition as _, HasConditions as _};
 use api_typed::load_balancer::{
-    AddressSource, READY_CONDITION, has_local_policy, host_address, ingress, is_gateway, is_load_balancer,
-    ready_condition,
+    AddressSource, READY_CONDITION, has_local_policy, host_address, ingress, is_gateway,
+    is_load_balancer, ready_condition,
 };
 use api_typed::object::Object as _;
 use formats::cidr::IpFamily;
@@ -73,18 +73,27 @@ impl Controller for LoadBalancerController {
             .maps::<Node>(|this, _| this.load_balancers.lock().iter().cloned().collect())
             .when(|change| {
                 change.differs(|node| {
-                    (public_addresses::offered(node), IpFamily::ALL.map(|family| host_address(node, family)))
+                    (
+                        public_addresses::offered(node),
+                        IpFamily::ALL.map(|family| host_address(node, family)),
+                    )
                 })
             })
             .reads::<Ingress>()
             .reads::<IngressClass>()
             .maps::<EndpointSlice>(|_, change| {
                 let name = change.object.label(SERVICE_NAME);
-                let service =
-                    name.and_then(|name| change.cache.named::<Service>(change.object.namespace(), name));
-                let service =
-                    service.filter(|service| is_load_balancer(service) && has_local_policy(service));
-                service.map(|service| Key::of_meta(&service.metadata)).into_iter().collect()
+                let service = name.and_then(|name| {
+                    change
+                        .cache
+                        .named::<Service>(change.object.namespace(), name)
+                });
+                let service = service
+                    .filter(|service| is_load_balancer(service) && has_local_policy(service));
+                service
+                    .map(|service| Key::of_meta(&service.metadata))
+                    .into_iter()
+                    .collect()
             });
     }
 
@@ -102,7 +111,13 @@ impl Controller for LoadBalancerController {
             return plan;
         };
 
-        let request = Request { cache, key, service, pool: &self.options.pool, allocations: &allocations };
+        let request = Request {
+            cache,
+            key,
+            service,
+            pool: &self.options.pool,
+            allocations: &allocations,
+        };
         let assignment = request.assign(source);
         allocations.reserve(key, assignment.claims.clone());
         drop(allocations);
@@ -118,7 +133,12 @@ impl Controller for LoadBalancerController {
         let has_changed = ready_condition(service) != Some(&condition);
         let mut conditions = vec![condition];
         if source == AddressSource::Nodes && !is_gateway(service) {
-            conditions.extend(assignment.ports.iter().map(|port| condition_of_port(service, port, cx.now)));
+            conditions.extend(
+                assignment
+                    .ports
+                    .iter()
+                    .map(|port| condition_of_port(service, port, cx.now)),
+            );
         }
 
         if has_changed {
@@ -130,7 +150,11 @@ impl Controller for LoadBalancerController {
             }));
             plan.push_sequential(set_status(service, &desired, &conditions).on_success(event));
         } else if ingress(service) != desired
-            || !service.conditions().iter().filter(|it| is_own(it)).eq(&conditions)
+            || !service
+                .conditions()
+                .iter()
+                .filter(|it| is_own(it))
+                .eq(&conditions)
         {
             plan.push_sequential(set_status(service, &desired, &conditions));
         }
@@ -150,7 +174,8 @@ impl LoadBalancerController {
 
     /// Returns the origin of a Service's addresses. `None` if this controller is not responsible for it.
     fn source(&self, service: &Service) -> Option<AddressSource> {
-        let has_foreign_address = ready_condition(service).is_none() && !ingress(service).is_empty();
+        let has_foreign_address =
+            ready_condition(service).is_none() && !ingress(service).is_empty();
         match service.spec.as_ref()?.load_balancer_class.as_deref() {
             _ if !is_load_balancer(service) => None,
             Some(NODES_CLASS) => Some(AddressSource::Nodes),
@@ -171,16 +196,29 @@ impl LoadBalancerController {
 
         let key = change.key();
         let mut allocations = self.allocations.lock();
-        let claims = change.new.map(|service| Claim::observed(service)).unwrap_or_default();
+        let claims = change
+            .new
+            .map(|service| Claim::observed(service))
+            .unwrap_or_default();
         let mut has_released = allocations.observe(&key, claims);
         if change.is_deleted() {
             has_released |= allocations.reserve(&key, BTreeSet::new());
         }
 
-        let is_waiting =
-            |service: &Service| ready_condition(service).is_some_and(|ready| ready.status != "True");
-        let mut keys = if has_released { services(&change.cache, is_waiting) } else { Vec::new() };
-        if change.old.into_iter().chain(change.new).any(|service| sharing::key(service).is_some()) {
+        let is_waiting = |service: &Service| {
+            ready_condition(service).is_some_and(|ready| ready.status != "True")
+        };
+        let mut keys = if has_released {
+            services(&change.cache, is_waiting)
+        } else {
+            Vec::new()
+        };
+        if change
+            .old
+            .into_iter()
+            .chain(change.new)
+            .any(|service| sharing::key(service).is_some())
+        {
             let shares = |other: &Service| {
                 other.namespace() == change.object.namespace() && sharing::key(other).is_some()
             };
@@ -198,32 +236,65 @@ fn is_relevant(change: &Change<Service>) -> bool {
 
 fn services(cache: &Cache, matches: impl Fn(&Service) -> bool) -> Vec<Key> {
     let services = cache.all::<Service>().filter(|service| matches(service));
-    services.map(|service| Key::of_meta(&service.metadata)).collect()
+    services
+        .map(|service| Key::of_meta(&service.metadata))
+        .collect()
 }
 
 fn desired_ingress(assignment: &Assignment, source: AddressSource) -> Vec<LoadBalancerIngress> {
     let ports = assignment.ports.iter().cloned();
-    let ports: Vec<_> = ports.map(|(protocol, port)| PortStatus { protocol, port, error: None }).collect();
-    let ingress = assignment.addresses.iter().map(|address| LoadBalancerIngress {
-        ip: Some(address.to_string()),
-        ip_mode: Some(source.ip_mode().to_owned()),
-        ports: Some(ports.clone()),
-        hostname: None,
-    });
+    let ports: Vec<_> = ports
+        .map(|(protocol, port)| PortStatus {
+            protocol,
+            port,
+            error: None,
+        })
+        .collect();
+    let ingress = assignment
+        .addresses
+        .iter()
+        .map(|address| LoadBalancerIngress {
+            ip: Some(address.to_string()),
+            ip_mode: Some(source.ip_mode().to_owned()),
+            ports: Some(ports.clone()),
+            hostname: None,
+        });
     ingress.collect()
 }
 
 fn condition(service: &Service, assignment: &Assignment, now: Timestamp) -> Condition {
-    let problems: Vec<&str> = assignment.problems.iter().take(MAX_PROBLEMS).map(String::as_str).collect();
+    let problems: Vec<&str> = assignment
+        .problems
+        .iter()
+        .take(MAX_PROBLEMS)
+        .map(String::as_str)
+        .collect();
     let (status, reason, message) = match (problems.is_empty(), assignment.addresses.is_empty()) {
-        (true, _) => ("True", "Assigned", "The Service has its addresses and ports".to_owned()),
-        (false, true) => ("False", "Pending", format!("No address: {}", problems.join(". Also, "))),
+        (true, _) => (
+            "True",
+            "Assigned",
+            "The Service has its addresses and ports".to_owned(),
+        ),
+        (false, true) => (
+            "False",
+            "Pending",
+            format!("No address: {}", problems.join(". Also, ")),
+        ),
         (false, false) => {
-            let reason = if assignment.lacks_address { "AddressUnavailable" } else { "PortsUnavailable" };
-            ("False", reason, format!("Incomplete: {}", problems.join(". Also, ")))
+            let reason = if assignment.lacks_address {
+                "AddressUnavailable"
+            } else {
+                "PortsUnavailable"
+            };
+            (
+                "False",
+                reason,
+                format!("Incomplete: {}", problems.join(". Also, ")),
+            )
         }
     };
-    condition::standard(READY_CONDITION, status, reason, message).replacing(ready_condition(service), now)
+    condition::standard(READY_CONDITION, status, reason, message)
+        .replacing(ready_condition(service), now)
 }
 
 /// Returns the condition that tells the nodes since when a Service has a port, so that pods keep their older host ports.
@@ -238,7 +309,11 @@ fn is_own(condition: &Condition) -> bool {
 }
 
 /// Returns the write that replaces the addresses and the conditions of this controller.
-fn set_status(service: &Service, ingress: &[LoadBalancerIngress], own: &[Condition]) -> PlannedWrite {
+fn set_status(
+    service: &Service,
+    ingress: &[LoadBalancerIngress],
+    own: &[Condition],
+) -> PlannedWrite {
     let others = service.conditions().iter().filter(|other| !is_own(other));
     let conditions: Vec<&Condition> = others.chain(own).collect();
     let conditions = (!conditions.is_empty()).then(|| to_json(&conditions));

@@ -32,25 +32,41 @@ impl Controller for NetworkAttachmentController {
             .when(|change| has_networks(change.object))
             .maps::<NetworkAttachmentDefinition>(|_, change| {
                 let pods = change.cache.in_namespace::<Pod>(change.object.namespace());
-                pods.filter(|pod| has_networks(pod)).map(|pod| pod.key()).collect()
+                pods.filter(|pod| has_networks(pod))
+                    .map(|pod| pod.key())
+                    .collect()
             })
             .reads::<Namespace>();
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let pod = cache.get::<Pod>(key).filter(|pod| has_networks(pod) && phase(pod) == "Pending");
-        let (Some(pod), Some(cluster)) = (pod, cache.named::<Namespace>("", CLUSTER_NAMESPACE)) else {
+        let pod = cache
+            .get::<Pod>(key)
+            .filter(|pod| has_networks(pod) && phase(pod) == "Pending");
+        let (Some(pod), Some(cluster)) = (pod, cache.named::<Namespace>("", CLUSTER_NAMESPACE))
+        else {
             return plan;
         };
 
         let config = |name: &str| {
-            Some(cache.named::<NetworkAttachmentDefinition>(&key.namespace, name)?.spec.config.clone())
+            Some(
+                cache
+                    .named::<NetworkAttachmentDefinition>(&key.namespace, name)?
+                    .spec
+                    .config
+                    .clone(),
+            )
         };
         // A definition can be missing because the cache is behind. The addresses must stay reserved then.
-        let Ok(found) = attachments(pod, cluster.uid(), &config) else { return plan };
+        let Ok(found) = attachments(pod, cluster.uid(), &config) else {
+            return plan;
+        };
         let wanted = scheduling_annotations(Ok(found));
-        if wanted.iter().any(|(name, value)| pod.annotation(name) != Some(value.as_str())) {
+        if wanted
+            .iter()
+            .any(|(name, value)| pod.annotation(name) != Some(value.as_str()))
+        {
             let body = json!({"metadata": {"annotations": Value::from_iter(wanted)}});
             plan.push_sequential(merge_patch_at_revision::<Pod>(&pod.metadata, None, body));
         }
@@ -70,17 +86,32 @@ mod tests {
     fn pod_follows_its_definition_until_it_has_started() {
         let mut cluster = FakeCluster::new(1, &[NetworkAttachmentController::NAME]);
         cluster.serve(&[RestMapping::of::<NetworkAttachmentDefinition>()]);
-        cluster.put("namespaces", json!({"metadata": {"name": CLUSTER_NAMESPACE}}));
-        cluster.put("pods", json!({"metadata": {"name": "p", "annotations": {NETWORKS: "lan"}}}));
+        cluster.put(
+            "namespaces",
+            json!({"metadata": {"name": CLUSTER_NAMESPACE}}),
+        );
+        cluster.put(
+            "pods",
+            json!({"metadata": {"name": "p", "annotations": {NETWORKS: "lan"}}}),
+        );
 
-        for (phase, parent, expected) in [("Pending", "a", "a"), ("Pending", "b", "b"), ("Running", "c", "b")]
-        {
+        for (phase, parent, expected) in [
+            ("Pending", "a", "a"),
+            ("Pending", "b", "b"),
+            ("Running", "c", "b"),
+        ] {
             cluster.patch("pods", "p", json!({"status": {"phase": phase}}));
             cluster.settle();
             let config = json!({"type": "macvlan", "master": parent}).to_string();
-            cluster.put(RESOURCE, json!({"metadata": {"name": "lan"}, "spec": {"config": config}}));
+            cluster.put(
+                RESOURCE,
+                json!({"metadata": {"name": "lan"}, "spec": {"config": config}}),
+            );
             cluster.settle();
-            assert_eq!(cluster.get("pods", "p")["metadata"]["annotations"][PARENTS], expected);
+            assert_eq!(
+                cluster.get("pods", "p")["metadata"]["annotations"][PARENTS],
+                expected
+            );
         }
     }
 }

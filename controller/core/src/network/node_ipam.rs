@@ -49,15 +49,24 @@ impl Controller for NodeIpamController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
-        cache.get::<Node>(key).map_or_else(Plan::default, |node| reconcile(node, &mut self.allocators.lock()))
+        cache.get::<Node>(key).map_or_else(Plan::default, |node| {
+            reconcile(node, &mut self.allocators.lock())
+        })
     }
 }
 
 impl NodeIpamController {
     /// Creates the controller.
     pub fn new(settings: &ControllerSettings) -> Self {
-        let allocators = settings.cluster_cidrs.iter().cloned().map(CidrAllocator::new).collect();
-        Self { allocators: ControllerState::new(allocators) }
+        let allocators = settings
+            .cluster_cidrs
+            .iter()
+            .cloned()
+            .map(CidrAllocator::new)
+            .collect();
+        Self {
+            allocators: ControllerState::new(allocators),
+        }
     }
 
     /// Updates the allocations.
@@ -77,7 +86,11 @@ impl NodeIpamController {
 impl CidrAllocator {
     /// Creates an allocator without allocations.
     fn new(cidr_set: CidrSet) -> Self {
-        CidrAllocator { cidr_set, by_node: BTreeMap::new(), used: BTreeSet::new() }
+        CidrAllocator {
+            cidr_set,
+            by_node: BTreeMap::new(),
+            used: BTreeSet::new(),
+        }
     }
 
     /// Records the subnet of an existing node. A CIDR outside the cluster CIDR is ignored.
@@ -98,12 +111,14 @@ impl CidrAllocator {
     /// Releases the subnet of a deleted node.
     fn forget(&mut self, node: &str) {
         if let Some(indexes) = self.by_node.remove(node) {
-            self.used.remove(&(indexes.start, indexes.end, node.to_owned()));
+            self.used
+                .remove(&(indexes.start, indexes.end, node.to_owned()));
         }
     }
 
     fn insert(&mut self, node: &str, indexes: Range<u64>) {
-        self.used.insert((indexes.start, indexes.end, node.to_owned()));
+        self.used
+            .insert((indexes.start, indexes.end, node.to_owned()));
         self.by_node.insert(node.to_owned(), indexes);
     }
 
@@ -129,7 +144,10 @@ impl CidrAllocator {
     /// Returns why a node cannot use its CIDR.
     fn conflict(&self, node: &Node, cidr: &str) -> Option<String> {
         let Some(own) = self.cidr_set.indexes_of(cidr) else {
-            return Some(format!("it is not within the cluster CIDR {}", self.cidr_set));
+            return Some(format!(
+                "it is not within the cluster CIDR {}",
+                self.cidr_set
+            ));
         };
         self.used
             .iter()
@@ -153,10 +171,14 @@ fn pod_cidrs(node: &Node) -> &[String] {
 /// Returns why a node cannot use its pod CIDRs, which must have the order of the cluster CIDRs.
 fn conflict(node: &Node, allocators: &[CidrAllocator]) -> Option<String> {
     let cidrs = pod_cidrs(node);
-    let conflict = allocators.iter().zip(cidrs).find_map(|(allocator, cidr)| allocator.conflict(node, cidr));
+    let conflict = allocators
+        .iter()
+        .zip(cidrs)
+        .find_map(|(allocator, cidr)| allocator.conflict(node, cidr));
     let is_incomplete = cidrs.len() != allocators.len();
     conflict.or_else(|| {
-        is_incomplete.then(|| "a node needs exactly one for each IP family of the cluster".to_owned())
+        is_incomplete
+            .then(|| "a node needs exactly one for each IP family of the cluster".to_owned())
     })
 }
 
@@ -175,11 +197,15 @@ fn reconcile(node: &Node, allocators: &mut [CidrAllocator]) -> Plan {
             let message = format!(
                 "Pod CIDR {cidr} cannot be used: {conflict}. Delete the Node object and restart its agent to get another one"
             );
-            plan.events.push(EventInfo::warning(node, "CIDRNotAvailable", message));
+            plan.events
+                .push(EventInfo::warning(node, "CIDRNotAvailable", message));
         }
         return plan;
     }
-    let subnets: Option<Vec<String>> = allocators.iter_mut().map(|it| it.reserve(node.name())).collect();
+    let subnets: Option<Vec<String>> = allocators
+        .iter_mut()
+        .map(|it| it.reserve(node.name()))
+        .collect();
     match subnets {
         Some(subnets) => {
             let body = json!({"spec": {"podCIDR": subnets.first(), "podCIDRs": subnets}});
@@ -190,15 +216,20 @@ fn reconcile(node: &Node, allocators: &mut [CidrAllocator]) -> Plan {
             );
         }
         None => {
-            let sizes = allocators
-                .iter()
-                .map(|it| format!("{} has room for {} nodes", it.cidr_set, it.cidr_set.subnet_count()));
+            let sizes = allocators.iter().map(|it| {
+                format!(
+                    "{} has room for {} nodes",
+                    it.cidr_set,
+                    it.cidr_set.subnet_count()
+                )
+            });
             let message = format!(
                 "Node {} gets no pod CIDR, and cannot run pods: {}. Delete unused Nodes, or create the cluster with a larger --cluster-cidr",
                 node.name(),
                 sizes.collect::<Vec<_>>().join(", ")
             );
-            plan.events.push(EventInfo::warning(node, "CIDRNotAvailable", message));
+            plan.events
+                .push(EventInfo::warning(node, "CIDRNotAvailable", message));
         }
     }
     plan
@@ -234,24 +265,48 @@ mod tests {
     #[test]
     fn foreign_cidrs_are_neither_used_nor_allocated_twice() {
         let mut allocator = CidrAllocator::new(CidrSet::new("10.244.0.0/16", 24).unwrap());
-        let check = |allocator: &mut CidrAllocator, name: &str, cidr: &str, expected: Option<&str>| {
-            let node = node(name, Some(cidr));
-            allocator.observe(&node);
-            let plan = reconcile(&node, from_mut(allocator));
-            assert!(plan.is_empty());
-            let message = plan.events.first().map(|event| event.message.as_str());
-            match expected {
-                Some(expected) => {
-                    assert!(message.unwrap_or_default().contains(expected), "{cidr}: {message:?}")
+        let check =
+            |allocator: &mut CidrAllocator, name: &str, cidr: &str, expected: Option<&str>| {
+                let node = node(name, Some(cidr));
+                allocator.observe(&node);
+                let plan = reconcile(&node, from_mut(allocator));
+                assert!(plan.is_empty());
+                let message = plan.events.first().map(|event| event.message.as_str());
+                match expected {
+                    Some(expected) => {
+                        assert!(
+                            message.unwrap_or_default().contains(expected),
+                            "{cidr}: {message:?}"
+                        )
+                    }
+                    None => assert_eq!(message, None, "{cidr}"),
                 }
-                None => assert_eq!(message, None, "{cidr}"),
-            }
-        };
+            };
         check(&mut allocator, "a", "10.244.0.0/24", None);
-        check(&mut allocator, "everything", "0.0.0.0/1", Some("not within the cluster CIDR 10.244.0.0/16"));
-        check(&mut allocator, "outside", "10.245.0.0/24", Some("not within"));
-        check(&mut allocator, "thief", "10.244.0.0/24", Some("node a uses it too"));
-        check(&mut allocator, "part", "10.244.0.128/25", Some("node a uses it too"));
+        check(
+            &mut allocator,
+            "everything",
+            "0.0.0.0/1",
+            Some("not within the cluster CIDR 10.244.0.0/16"),
+        );
+        check(
+            &mut allocator,
+            "outside",
+            "10.245.0.0/24",
+            Some("not within"),
+        );
+        check(
+            &mut allocator,
+            "thief",
+            "10.244.0.0/24",
+            Some("node a uses it too"),
+        );
+        check(
+            &mut allocator,
+            "part",
+            "10.244.0.128/25",
+            Some("node a uses it too"),
+        );
         check(&mut allocator, "large", "10.244.2.0/23", None);
         assert_eq!(allocator.reserve("b").as_deref(), Some("10.244.1.0/24"));
         assert_eq!(allocator.reserve("c").as_deref(), Some("10.244.4.0/24"));
@@ -265,20 +320,31 @@ mod tests {
 
     #[test]
     fn node_gets_a_subnet_of_each_family() {
-        let sets =
-            [("fd00::/56", 64), ("10.244.0.0/16", 24)].map(|(cidr, size)| CidrSet::new(cidr, size).unwrap());
-        let settings = ControllerSettings { cluster_cidrs: sets.into(), ..ControllerSettings::default() };
+        let sets = [("fd00::/56", 64), ("10.244.0.0/16", 24)]
+            .map(|(cidr, size)| CidrSet::new(cidr, size).unwrap());
+        let settings = ControllerSettings {
+            cluster_cidrs: sets.into(),
+            ..ControllerSettings::default()
+        };
         let mut cluster = FakeCluster::with(&settings, 1, &[NodeIpamController::NAME]);
         cluster.put("nodes", json!({"metadata": {"name": "a"}}));
         cluster.settle();
         cluster.restart();
         cluster.put("nodes", json!({"metadata": {"name": "b"}}));
-        cluster.put("nodes", json!({"metadata": {"name": "c"}, "spec": {"podCIDR": "fd00:0:0:9::/64"}}));
+        cluster.put(
+            "nodes",
+            json!({"metadata": {"name": "c"}, "spec": {"podCIDR": "fd00:0:0:9::/64"}}),
+        );
         cluster.settle();
         let expected =
             json!({"podCIDR": "fd00:0:0:1::/64", "podCIDRs": ["fd00:0:0:1::/64", "10.244.1.0/24"]});
         assert_eq!(cluster.get("nodes", "b")["spec"], expected);
-        assert!(cluster.events.iter().any(|event| event.contains("one for each IP family")));
+        assert!(
+            cluster
+                .events
+                .iter()
+                .any(|event| event.contains("one for each IP family"))
+        );
     }
 
     #[test]
@@ -288,6 +354,10 @@ mod tests {
         let plan = reconcile(&node("c", None), from_mut(&mut allocator));
         assert!(plan.is_empty());
         assert_eq!(plan.events[0].reason, "CIDRNotAvailable");
-        assert!(plan.events[0].message.contains("10.0.0.0/24 has room for 2 nodes"));
+        assert!(
+            plan.events[0]
+                .message
+                .contains("10.0.0.0/24 has room for 2 nodes")
+        );
     }
 }

@@ -14,4 +14,6 @@ pub use super::gateway::ingress::served::path_text;
 pub use super::gateway::ingress::{SECRET_PREFIX as INGRESS_SECRET_PREFIX, dialect};
 pub use super::gateway::publisher::has_problems;
 pub use super::gateway::service_port::{BackendError, PortRef, find_in as find_backend_port};
-pub use super::service_endpoints::{is_headless, managed_selector, publishes_not_ready, target_port};
+pub use super::service_endpoints::{
+    is_headless, managed_selector, publishes_not_ready, target_port,
+};

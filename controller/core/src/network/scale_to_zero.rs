@@ -76,29 +76,44 @@ impl Controller for ScaleToZeroController {
             .maps::<Lease>(|this, change| this.known(gateways::changed_services(change)))
             .when(|change| change.differs(|lease| lease.annotation(REPORTS_ANNOTATION)))
             .maps::<Node>(|this, _| this.services.lock().iter().cloned().collect())
-            .when(|change| change.differs(|node| node.condition("Ready").map(|ready| &ready.status)))
+            .when(|change| {
+                change.differs(|node| node.condition("Ready").map(|ready| &ready.status))
+            })
             .reads::<Pod>();
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let service = cache.get::<Service>(key);
         let target = service.map_or(Ok(None), |service| Target::of(cache, service));
-        let kept = target.as_ref().ok().and_then(Option::as_ref).map(|it| it.deployment);
+        let kept = target
+            .as_ref()
+            .ok()
+            .and_then(Option::as_ref)
+            .map(|it| it.deployment);
         let mut plan = Plan::default();
 
         // Nothing else would scale up a Deployment that the Service no longer stands for.
         for deployment in cache.in_namespace::<Deployment>(&key.namespace) {
-            let is_kept =
-                kept.is_some_and(|it| it.name() == deployment.name() && scaled_to_zero(it).is_some());
+            let is_kept = kept
+                .is_some_and(|it| it.name() == deployment.name() && scaled_to_zero(it).is_some());
             if !is_kept && waking_service(deployment).as_ref() == Some(key) {
-                plan.push_sequential(scale_up(deployment, "the Service no longer keeps it at zero"));
+                plan.push_sequential(scale_up(
+                    deployment,
+                    "the Service no longer keeps it at zero",
+                ));
             }
         }
 
         let Some(service) = service else { return plan };
         let state = State::parse(service.annotation(STATE_ANNOTATION));
-        let mut reconciler =
-            Reconciler { cache, service, state, clock_steps: &self.clock_steps, now: cx.now, plan };
+        let mut reconciler = Reconciler {
+            cache,
+            service,
+            state,
+            clock_steps: &self.clock_steps,
+            now: cx.now,
+            plan,
+        };
         match target {
             Ok(Some(target)) => reconciler.follow(&target),
             Ok(None) => reconciler.release(),
@@ -117,8 +132,11 @@ impl Controller for ScaleToZeroController {
 
 impl ScaleToZeroController {
     fn service_changed(&self, change: &Change<Service>) -> Vec<Key> {
-        let is_managed =
-            |it: &Service| it.annotation(IDLE_AFTER).or(it.annotation(STATE_ANNOTATION)).is_some();
+        let is_managed = |it: &Service| {
+            it.annotation(IDLE_AFTER)
+                .or(it.annotation(STATE_ANNOTATION))
+                .is_some()
+        };
         let key = change.key();
         let mut services = self.services.lock();
         if change.new.is_some_and(|it| is_managed(it)) {
@@ -137,14 +155,22 @@ impl ScaleToZeroController {
         let services = self.services.lock();
         let selecting = keys_in_namespace(&services, change.object.namespace()).filter(|key| {
             let mut versions = change.old.into_iter().chain(change.new);
-            change.cache.get::<Service>(key).is_some_and(|service| versions.any(|it| selects(service, it)))
+            change
+                .cache
+                .get::<Service>(key)
+                .is_some_and(|service| versions.any(|it| selects(service, it)))
         });
-        selecting.cloned().chain(waking_service(change.object)).collect()
+        selecting
+            .cloned()
+            .chain(waking_service(change.object))
+            .collect()
     }
 
     fn known(&self, keys: impl IntoIterator<Item = Key>) -> Vec<Key> {
         let services = self.services.lock();
-        keys.into_iter().filter(|key| services.contains(key)).collect()
+        keys.into_iter()
+            .filter(|key| services.contains(key))
+            .collect()
     }
 }
 
@@ -163,8 +189,16 @@ fn scale_up(deployment: &Deployment, why: &str) -> PlannedWrite {
 
     body["spec"] = json!({"replicas": replicas});
     merge_patch_at_revision::<Deployment>(&deployment.metadata, None, body)
-        .on_success(EventInfo::normal(deployment, "ScaledFromZero", format!("Scaled to {replicas}: {why}")))
-        .on_failure(EventInfo::warning(deployment, "FailedScaleFromZero", "Cannot scale up: "))
+        .on_success(EventInfo::normal(
+            deployment,
+            "ScaledFromZero",
+            format!("Scaled to {replicas}: {why}"),
+        ))
+        .on_failure(EventInfo::warning(
+            deployment,
+            "FailedScaleFromZero",
+            "Cannot scale up: ",
+        ))
 }
 
 // === impl Reconciler ===
@@ -173,7 +207,8 @@ impl Reconciler<'_> {
     /// Takes the next step for a Service that can scale its Deployment.
     fn follow(&mut self, target: &Target) {
         let deployment = target.deployment;
-        let is_idle = scaled_to_zero(deployment).is_some_and(|it| it.service == self.service.name());
+        let is_idle =
+            scaled_to_zero(deployment).is_some_and(|it| it.service == self.service.name());
         if !is_idle && deployment.spec.replicas == Some(0) {
             return self.write_state(None);
         }
@@ -187,8 +222,13 @@ impl Reconciler<'_> {
                 self.write_state(Some(running))
             };
         };
-        let gateways =
-            Gateways::read(self.cache, &self.service.key(), state.round, self.clock_steps, self.now);
+        let gateways = Gateways::read(
+            self.cache,
+            &self.service.key(),
+            state.round,
+            self.clock_steps,
+            self.now,
+        );
         if let Some(gone_at) = gateways.silent_until {
             self.plan.requeue_at(gone_at);
         }
@@ -196,11 +236,15 @@ impl Reconciler<'_> {
         let may_stop = is_current && is_available(deployment) && gateways.silent_until.is_none();
 
         match state.phase {
-            Phase::Zero if gateways.is_needed => self.wake(deployment, running, "a request has arrived"),
+            Phase::Zero if gateways.is_needed => {
+                self.wake(deployment, running, "a request has arrived")
+            }
             Phase::Zero if gateways.all(Usage::Unrouted) => {
                 self.wake(deployment, running, "no route uses its Service")
             }
-            Phase::Confirming if gateways.is_needed || !may_stop || gateways.all(Usage::Unrouted) => {
+            Phase::Confirming
+                if gateways.is_needed || !may_stop || gateways.all(Usage::Unrouted) =>
+            {
                 self.write_state(Some(running));
             }
             Phase::Confirming if gateways.all(Usage::Holding) => self.scale_down(deployment, state),
@@ -209,10 +253,16 @@ impl Reconciler<'_> {
                 self.write_state(Some(running));
             }
             Phase::Running if may_stop && gateways.all(Usage::Idle) => {
-                self.write_state(Some(State { phase: Phase::Confirming, ..running }));
+                self.write_state(Some(State {
+                    phase: Phase::Confirming,
+                    ..running
+                }));
             }
             Phase::Running if gateways.all(Usage::Unrouted) => {
-                if self.plan.is_due(after(self.service.creation_timestamp(), ROUTE_GRACE_SECONDS), self.now) {
+                if self.plan.is_due(
+                    after(self.service.creation_timestamp(), ROUTE_GRACE_SECONDS),
+                    self.now,
+                ) {
                     self.warn(
                         "no Ingress or route has the Service as a backend, so no request could scale it up",
                     );
@@ -225,38 +275,65 @@ impl Reconciler<'_> {
     /// Removes the state of a Service that no longer scales a Deployment. Gateways hold requests until it has a pod.
     fn release(&mut self) {
         let is_starting = |it: &Deployment| {
-            let available = it.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0);
+            let available = it
+                .status
+                .as_ref()
+                .and_then(|status| status.available_replicas)
+                .unwrap_or(0);
             scaled_to_zero(it).is_some() || (it.spec.replicas != Some(0) && available == 0)
         };
 
-        let mut deployments = self.cache.in_namespace::<Deployment>(self.service.namespace());
-        match self.state.filter(|_| deployments.any(|it| selects(self.service, it) && is_starting(it))) {
+        let mut deployments = self
+            .cache
+            .in_namespace::<Deployment>(self.service.namespace());
+        match self
+            .state
+            .filter(|_| deployments.any(|it| selects(self.service, it) && is_starting(it)))
+        {
             Some(state) if state.phase == Phase::Running => {}
-            state => self.write_state(state.map(|it| self.next_round(Phase::Running, it.idle_millis))),
+            state => {
+                self.write_state(state.map(|it| self.next_round(Phase::Running, it.idle_millis)))
+            }
         }
     }
 
     fn scale_down(&mut self, deployment: &Deployment, state: State) {
         // First, because its precondition proves that the confirmed round is not over.
-        self.write_state(Some(State { phase: Phase::Zero, ..state }));
+        self.write_state(Some(State {
+            phase: Phase::Zero,
+            ..state
+        }));
 
         let service = self.service.name().to_owned();
-        let message =
-            format!("Scaled to 0: the Service {service} had no request for {}s", state.idle_millis / 1000);
-        let record =
-            json!(ScaledToZero { replicas: deployment.spec.replicas.unwrap_or(1), service }).to_string();
-        let body = json!({"metadata": {"annotations": {SCALED_TO_ZERO: record}}, "spec": {"replicas": 0}});
+        let message = format!(
+            "Scaled to 0: the Service {service} had no request for {}s",
+            state.idle_millis / 1000
+        );
+        let record = json!(ScaledToZero {
+            replicas: deployment.spec.replicas.unwrap_or(1),
+            service
+        })
+        .to_string();
+        let body =
+            json!({"metadata": {"annotations": {SCALED_TO_ZERO: record}}, "spec": {"replicas": 0}});
 
         self.plan.push_sequential(
             merge_patch_at_revision::<Deployment>(&deployment.metadata, None, body)
                 .on_success(EventInfo::normal(deployment, "ScaledToZero", message))
-                .on_failure(EventInfo::warning(deployment, "FailedScaleToZero", "Cannot scale down: ")),
+                .on_failure(EventInfo::warning(
+                    deployment,
+                    "FailedScaleToZero",
+                    "Cannot scale down: ",
+                )),
         );
     }
 
     /// Scales up, once no EndpointSlice offers a pod that is being stopped: gateways would send the held requests to it.
     fn wake(&mut self, deployment: &Deployment, running: State, why: &str) {
-        if self.slices().any(|slice| target::offers_pod_of(self.cache, slice, deployment)) {
+        if self
+            .slices()
+            .any(|slice| target::offers_pod_of(self.cache, slice, deployment))
+        {
             return;
         }
         self.plan.push_sequential(scale_up(deployment, why));
@@ -264,27 +341,48 @@ impl Reconciler<'_> {
     }
 
     fn slices(&self) -> impl Iterator<Item = &EndpointSlice> {
-        let slices =
-            self.cache.labeled::<EndpointSlice>(self.service.namespace(), SERVICE_NAME, self.service.name());
+        let slices = self.cache.labeled::<EndpointSlice>(
+            self.service.namespace(),
+            SERVICE_NAME,
+            self.service.name(),
+        );
         slices.map(AsRef::as_ref)
     }
 
     /// Returns the state of a round that begins. No earlier round had its number, because each write changes the Service.
     fn next_round(&self, phase: Phase, idle_millis: u64) -> State {
-        let slice_revision = self.slices().filter_map(|slice| slice.revision()).max().unwrap_or(0);
-        State { phase, round: self.service.revision().unwrap_or(0), idle_millis, slice_revision }
+        let slice_revision = self
+            .slices()
+            .filter_map(|slice| slice.revision())
+            .max()
+            .unwrap_or(0);
+        State {
+            phase,
+            round: self.service.revision().unwrap_or(0),
+            idle_millis,
+            slice_revision,
+        }
     }
 
     fn write_state(&mut self, state: Option<State>) {
         let value = state.map(|state| json!(state).to_string());
         if value.as_deref() != self.service.annotation(STATE_ANNOTATION) {
             let body = json!({"metadata": {"annotations": {STATE_ANNOTATION: value}}});
-            self.plan.push_sequential(merge_patch_at_revision::<Service>(&self.service.metadata, None, body));
+            self.plan
+                .push_sequential(merge_patch_at_revision::<Service>(
+                    &self.service.metadata,
+                    None,
+                    body,
+                ));
         }
     }
 
     fn warn(&mut self, problem: &str) {
         let message = format!("Annotation {IDLE_AFTER} is ignored: {problem}");
-        self.plan.events.push(EventInfo::warning(self.service, "CannotScaleToZero", message));
+        self.plan.events.push(EventInfo::warning(
+            self.service,
+            "CannotScaleToZero",
+            message,
+        ));
     }
 }

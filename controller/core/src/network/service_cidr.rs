@@ -47,7 +47,11 @@ pub struct ServiceCidrController {
 impl Controller for ServiceCidrController {
     const NAME: &'static str = "service-cidrs-controller";
     const RULES: &'static [Rule] = &[
-        rule("networking.k8s.io", &["servicecidrs"], &["get", "list", "patch", "watch"]),
+        rule(
+            "networking.k8s.io",
+            &["servicecidrs"],
+            &["get", "list", "patch", "watch"],
+        ),
         rule("networking.k8s.io", &["servicecidrs/status"], &["patch"]),
         rule("", &["endpoints", "nodes", "services"], READ),
     ];
@@ -64,7 +68,9 @@ impl Controller for ServiceCidrController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(cidr) = cache.get::<ServiceCIDR>(key).map(|cidr| cidr.as_ref()) else { return plan };
+        let Some(cidr) = cache.get::<ServiceCIDR>(key).map(|cidr| cidr.as_ref()) else {
+            return plan;
+        };
         match &cidr.metadata.deletion_timestamp {
             Some(deleted) => release(cache, cidr, deleted.0, cx.now, &mut plan),
             None if !cidr.has_finalizer(FINALIZER) => write_finalizer(cidr, true, &mut plan),
@@ -79,16 +85,21 @@ impl Controller for ServiceCidrController {
 impl ServiceCidrController {
     /// Creates the controller.
     pub fn new(settings: &ControllerSettings) -> Self {
-        Self { pods: settings.cluster_cidrs.clone() }
+        Self {
+            pods: settings.cluster_cidrs.clone(),
+        }
     }
 
     /// Returns the condition of a range that is not ready yet. Nodes refuse connections to unused addresses of a ready
     /// range, so it must contain nothing else that they use. A node that cannot reach the servers would not even learn
     /// that the range was deleted.
     fn readiness(&self, cache: &Cache, cidr: &ServiceCIDR) -> Condition {
-        let refused = |reason: &str, message: String| condition::standard(READY, "False", reason, message);
+        let refused =
+            |reason: &str, message: String| condition::standard(READY, "False", reason, message);
         let mut used = ranges(cidr);
-        used.retain(|range| self.pods.is_empty() || self.pods.iter().any(|pods| pods.family().has(*range)));
+        used.retain(|range| {
+            self.pods.is_empty() || self.pods.iter().any(|pods| pods.family().has(*range))
+        });
         if let ([], [pods]) = (used.as_slice(), self.pods.as_slice()) {
             let family = pods.family();
             return refused(
@@ -96,7 +107,10 @@ impl ServiceCidrController {
                 format!("Services only have {family} addresses; use an {family} range"),
             );
         }
-        match used.into_iter().find_map(|range| self.conflict(cache, range)) {
+        match used
+            .into_iter()
+            .find_map(|range| self.conflict(cache, range))
+        {
             Some(conflict) => refused("Overlap", format!("{conflict}; use another range")),
             None => condition::standard(READY, "True", READY, READY_MESSAGE.to_owned()),
         }
@@ -110,12 +124,19 @@ impl ServiceCidrController {
         if let Some(reserved) = RESERVED.iter().find(|reserved| overlap(**reserved, range)) {
             return Some(format!("{range} overlaps the reserved range {reserved}"));
         }
-        if let Some(server) = api_servers(cache).into_iter().find(|address| range.contains(address)) {
+        if let Some(server) = api_servers(cache)
+            .into_iter()
+            .find(|address| range.contains(address))
+        {
             return Some(format!("{range} contains the API server {server}"));
         }
-        let node =
-            cache.all::<Node>().find(|node| addresses(node).any(|address| range.contains(&address)))?;
-        Some(format!("{range} contains an address of node {}", node.name()))
+        let node = cache
+            .all::<Node>()
+            .find(|node| addresses(node).any(|address| range.contains(&address)))?;
+        Some(format!(
+            "{range} contains an address of node {}",
+            node.name()
+        ))
     }
 }
 
@@ -128,7 +149,8 @@ fn release(cache: &Cache, cidr: &ServiceCIDR, deleted: Timestamp, now: Timestamp
     }
     if ready_condition(cidr).is_some_and(|ready| ready.is_true()) {
         plan.has_next_stage = true;
-        let message = "no new Service gets an address in this range; it is removed when no Service needs it";
+        let message =
+            "no new Service gets an address in this range; it is removed when no Service needs it";
         return write_condition(
             cidr,
             condition::standard(READY, "False", TERMINATING, message.to_owned()),
@@ -139,7 +161,9 @@ fn release(cache: &Cache, cidr: &ServiceCIDR, deleted: Timestamp, now: Timestamp
     if !plan.is_due(after(deleted, DELETION_GRACE), now) {
         return;
     }
-    let remaining = cache.all::<ServiceCIDR>().filter(|other| !other.is_terminating());
+    let remaining = cache
+        .all::<ServiceCIDR>()
+        .filter(|other| !other.is_terminating());
     let remaining: Vec<IpNet> = remaining.flat_map(|other| served_ranges(other)).collect();
     if cache
         .all::<Service>()
@@ -160,7 +184,11 @@ fn write_finalizer(cidr: &ServiceCIDR, is_present: bool, plan: &mut Plan) {
 }
 
 fn write_condition(cidr: &ServiceCIDR, ready: Condition, now: Timestamp, plan: &mut Plan) {
-    let current = cidr.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let current = cidr
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_deref())
+        .unwrap_or_default();
     let mut conditions = current.to_vec();
     condition::set(&mut conditions, ready, now);
     if conditions != current {
@@ -171,20 +199,30 @@ fn write_condition(cidr: &ServiceCIDR, ready: Condition, now: Timestamp, plan: &
 
 /// Returns the keys of the ranges that wait for a change of Services, API servers or nodes.
 fn waiting(cache: &Cache) -> Vec<Key> {
-    let waiting =
-        cache.all::<ServiceCIDR>().filter(|cidr| ready_condition(cidr).is_some_and(|it| !it.is_true()));
+    let waiting = cache
+        .all::<ServiceCIDR>()
+        .filter(|cidr| ready_condition(cidr).is_some_and(|it| !it.is_true()));
     waiting.map(|cidr| Key::of_meta(&cidr.metadata)).collect()
 }
 
 /// Returns the addresses of the API servers, which need not be nodes.
 fn api_servers(cache: &Cache) -> Vec<IpAddr> {
-    let Some(endpoints) = cache.named::<Endpoints>("default", API_SERVERS) else { return Vec::new() };
-    let all = endpoints.subsets.iter().flatten().flat_map(|subset| subset.addresses.iter().flatten());
+    let Some(endpoints) = cache.named::<Endpoints>("default", API_SERVERS) else {
+        return Vec::new();
+    };
+    let all = endpoints
+        .subsets
+        .iter()
+        .flatten()
+        .flat_map(|subset| subset.addresses.iter().flatten());
     all.filter_map(|address| address.ip.parse().ok()).collect()
 }
 
 fn addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
-    let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let all = node
+        .status
+        .iter()
+        .flat_map(|status| status.addresses.iter().flatten());
     all.filter_map(|entry| entry.address.parse().ok())
 }
 
@@ -196,7 +234,10 @@ mod tests {
     const CIDRS: &str = "servicecidrs";
 
     fn add(cluster: &mut FakeCluster, name: &str, range: &str) {
-        cluster.put(CIDRS, json!({"metadata": {"name": name}, "spec": {"cidrs": [range]}}));
+        cluster.put(
+            CIDRS,
+            json!({"metadata": {"name": name}, "spec": {"cidrs": [range]}}),
+        );
         cluster.settle();
     }
 
@@ -207,12 +248,21 @@ mod tests {
     #[test]
     fn ranges_with_addresses_in_use_are_refused() {
         let pods = CidrSet::new("10.244.0.0/16", 24).unwrap();
-        let settings = ControllerSettings { cluster_cidrs: vec![pods], ..ControllerSettings::default() };
+        let settings = ControllerSettings {
+            cluster_cidrs: vec![pods],
+            ..ControllerSettings::default()
+        };
         let mut cluster = FakeCluster::with(&settings, 1, &[ServiceCidrController::NAME]);
         let status = json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]});
-        cluster.put("nodes", json!({"metadata": {"name": "n"}, "status": status}));
+        cluster.put(
+            "nodes",
+            json!({"metadata": {"name": "n"}, "status": status}),
+        );
         let subsets = json!([{"addresses": [{"ip": "198.51.100.1"}]}]);
-        cluster.put("endpoints", json!({"metadata": {"name": API_SERVERS}, "subsets": subsets}));
+        cluster.put(
+            "endpoints",
+            json!({"metadata": {"name": API_SERVERS}, "subsets": subsets}),
+        );
         for (name, range, expected) in [
             ("free", "10.1.0.0/24", READY),
             ("in-pods", "10.244.1.0/28", "Overlap"),
@@ -234,15 +284,22 @@ mod tests {
 
     #[test]
     fn ranges_of_both_families_are_checked_and_kept() {
-        let sets =
-            [("10.244.0.0/16", 24), ("fd01::/56", 64)].map(|(cidr, size)| CidrSet::new(cidr, size).unwrap());
-        let settings = ControllerSettings { cluster_cidrs: sets.into(), ..ControllerSettings::default() };
+        let sets = [("10.244.0.0/16", 24), ("fd01::/56", 64)]
+            .map(|(cidr, size)| CidrSet::new(cidr, size).unwrap());
+        let settings = ControllerSettings {
+            cluster_cidrs: sets.into(),
+            ..ControllerSettings::default()
+        };
         let mut cluster = FakeCluster::with(&settings, 1, &[ServiceCidrController::NAME]);
-        for (name, second, expected) in
-            [("a", "fd02::/108", READY), ("b", "fd01::/108", "Overlap"), ("c", "fe80::/108", "Overlap")]
-        {
-            cluster
-                .put(CIDRS, json!({"metadata": {"name": name}, "spec": {"cidrs": ["10.1.0.0/24", second]}}));
+        for (name, second, expected) in [
+            ("a", "fd02::/108", READY),
+            ("b", "fd01::/108", "Overlap"),
+            ("c", "fe80::/108", "Overlap"),
+        ] {
+            cluster.put(
+                CIDRS,
+                json!({"metadata": {"name": name}, "spec": {"cidrs": ["10.1.0.0/24", second]}}),
+            );
             cluster.settle();
             assert_eq!(reason(&cluster, name), expected, "{name}");
         }
@@ -260,7 +317,10 @@ mod tests {
         let mut cluster = FakeCluster::new(1, &[ServiceCidrController::NAME]);
         add(&mut cluster, "a", "10.1.0.0/24");
         add(&mut cluster, "b", "10.1.0.0/16");
-        cluster.put("services", json!({"metadata": {"name": "s"}, "spec": {"clusterIP": "10.1.0.7"}}));
+        cluster.put(
+            "services",
+            json!({"metadata": {"name": "s"}, "spec": {"clusterIP": "10.1.0.7"}}),
+        );
         for name in ["a", "b"] {
             cluster.delete(CIDRS, name);
             cluster.settle();

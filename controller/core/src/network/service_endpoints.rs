@@ -38,12 +38,20 @@ pub fn managed_selector(service: &Service) -> Option<&Labels> {
     if spec.type_.as_deref() == Some("ExternalName") {
         return None;
     }
-    spec.selector.as_ref().filter(|selector| !selector.is_empty())
+    spec.selector
+        .as_ref()
+        .filter(|selector| !selector.is_empty())
 }
 
 /// Returns the pods of a Service. `None` if it has no selector.
 pub fn selected_pods(cache: &Cache, service: &Service) -> Option<Vec<Arc<Pod>>> {
-    Some(cache.with_labels(service.namespace(), managed_selector(service)?).into_iter().cloned().collect())
+    Some(
+        cache
+            .with_labels(service.namespace(), managed_selector(service)?)
+            .into_iter()
+            .cloned()
+            .collect(),
+    )
 }
 
 /// Returns the Services that select a pod now, or did so before it changed.
@@ -54,17 +62,26 @@ pub fn services_of(change: &Change<Pod>) -> Vec<Key> {
         managed_selector(service)
             .is_some_and(|selector| map_matches(selector, old) || map_matches(selector, new))
     });
-    selecting.map(|service| Key::of_meta(&service.metadata)).collect()
+    selecting
+        .map(|service| Key::of_meta(&service.metadata))
+        .collect()
 }
 
 /// Returns whether a change of a pod can affect endpoints.
 pub fn affects_endpoints(change: &Change<Pod>) -> bool {
-    change.old.zip(change.new).is_none_or(|(old, new)| crate::framework::pod::affects_endpoints(old, new))
+    change
+        .old
+        .zip(change.new)
+        .is_none_or(|(old, new)| crate::framework::pod::affects_endpoints(old, new))
 }
 
 /// Returns whether the Service is headless.
 pub fn is_headless(service: &Service) -> bool {
-    service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
+    service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.cluster_ip.as_deref())
+        == Some("None")
 }
 
 /// Returns the labels that Endpoints and EndpointSlices get from their Service.
@@ -79,7 +96,11 @@ pub fn inherited_labels(service: &Service) -> Labels {
 
 /// Returns `publishNotReadyAddresses`.
 pub fn publishes_not_ready(service: &Service) -> bool {
-    service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses).unwrap_or(false)
+    service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.publish_not_ready_addresses)
+        .unwrap_or(false)
 }
 
 /// Returns the address family (`IPv4` or `IPv6`).
@@ -92,18 +113,28 @@ pub fn family_of(address: &str) -> Option<&'static str> {
 
 /// Returns the pod's IP of an address family.
 pub fn address_of_family<'a>(pod: &'a Pod, family: &str) -> Option<&'a str> {
-    addresses(pod).into_iter().find(|address| family_of(address) == Some(family))
+    addresses(pod)
+        .into_iter()
+        .find(|address| family_of(address) == Some(family))
 }
 
 /// Returns the address families of the Service.
 pub fn families(service: &Service) -> Vec<String> {
     let spec = service.spec.as_ref();
-    let listed = spec.and_then(|spec| spec.ip_families.clone()).unwrap_or_default();
+    let listed = spec
+        .and_then(|spec| spec.ip_families.clone())
+        .unwrap_or_default();
     if !listed.is_empty() {
         return listed;
     }
-    let address = spec.and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default();
-    vec![if address.contains(':') { "IPv6".into() } else { "IPv4".into() }]
+    let address = spec
+        .and_then(|spec| spec.cluster_ip.as_deref())
+        .unwrap_or_default();
+    vec![if address.contains(':') {
+        "IPv6".into()
+    } else {
+        "IPv4".into()
+    }]
 }
 
 /// Returns whether the pod can be an endpoint: it has an IP and is not finished.
@@ -113,7 +144,11 @@ pub fn is_published(pod: &Pod) -> bool {
 
 /// Returns the Service's ports, resolved for this pod and sorted. Named ports that the pod does not have are omitted.
 pub fn ports(service: &Service, pod: &Pod) -> Vec<TargetPort> {
-    let declared = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
+    let declared = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.ports.as_deref())
+        .unwrap_or_default();
     let resolve = |port: &ServicePort| {
         Some(TargetPort {
             name: port.name.clone().unwrap_or_default(),
@@ -138,7 +173,11 @@ pub fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
         Some(IntOrString::Int(target_port)) => Some(*target_port),
         Some(IntOrString::String(name)) => {
             let spec = pod.spec.as_ref()?;
-            let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
+            let sidecars = spec
+                .init_containers
+                .iter()
+                .flatten()
+                .filter(|container| is_sidecar(container));
             let containers = spec.containers.iter().chain(sidecars);
             containers
                 .flat_map(|container| container.ports.iter().flatten())
@@ -165,7 +204,10 @@ pub fn target_ref(pod: &Pod) -> ObjectReference {
 /// Returns the pod's DNS host name within the Service.
 pub fn hostname(pod: &Pod, service: &Service) -> Option<String> {
     let spec = pod.spec.as_ref()?;
-    let hostname = spec.hostname.as_deref().filter(|hostname| !hostname.is_empty())?;
+    let hostname = spec
+        .hostname
+        .as_deref()
+        .filter(|hostname| !hostname.is_empty())?;
     let is_in_service =
         spec.subdomain.as_deref() == Some(service.name()) && pod.namespace() == service.namespace();
     is_in_service.then(|| hostname.to_owned())

@@ -51,33 +51,64 @@ struct Need<'a> {
 impl Controller for AttachDetachController {
     const NAME: &'static str = "attachdetach-controller";
     const RULES: &'static [Rule] = &[
-        rule("", &["nodes", "persistentvolumeclaims", "persistentvolumes", "pods"], READ),
+        rule(
+            "",
+            &[
+                "nodes",
+                "persistentvolumeclaims",
+                "persistentvolumes",
+                "pods",
+            ],
+            READ,
+        ),
         rule("", &["nodes/status"], &["patch"]),
         rule("storage.k8s.io", &["csidrivers"], READ),
-        rule("storage.k8s.io", &["volumeattachments"], &["create", "delete", "get", "list", "watch"]),
+        rule(
+            "storage.k8s.io",
+            &["volumeattachments"],
+            &["create", "delete", "get", "list", "watch"],
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.maps::<Pod>(|_, change| {
-            change.old.into_iter().chain(change.new).flat_map(|pod| keys_of_pod(&change.cache, pod)).collect()
+            change
+                .old
+                .into_iter()
+                .chain(change.new)
+                .flat_map(|pod| keys_of_pod(&change.cache, pod))
+                .collect()
         })
         .when(|change| change.differs(|pod| (pod.uid(), node_name(pod), is_terminal(pod))))
         .maps::<PersistentVolumeClaim>(|_, change| keys_of_claim(&change.cache, &change.key()))
         .when(|change| change.differs(|claim| (claim.uid(), bound_volume_name(claim))))
         .maps::<PersistentVolume>(|_, change| {
-            let claims = change.old.into_iter().chain(change.new).filter_map(|volume| claim_key(volume));
-            claims.flat_map(|claim| keys_of_claim(&change.cache, &claim)).collect()
+            let claims = change
+                .old
+                .into_iter()
+                .chain(change.new)
+                .filter_map(|volume| claim_key(volume));
+            claims
+                .flat_map(|claim| keys_of_claim(&change.cache, &claim))
+                .collect()
         })
         .maps::<CSIDriver>(|_, change| {
             let claims = change.cache.all::<PersistentVolumeClaim>();
-            claims.flat_map(|claim| keys_of_claim(&change.cache, &claim.key())).collect()
+            claims
+                .flat_map(|claim| keys_of_claim(&change.cache, &claim.key()))
+                .collect()
         })
         .when(|change| change.differs(Object::uid))
         .maps::<VolumeAttachment>(|_, change| keys_of_attachment(change))
         .maps::<Node>(|_, change| {
             let node = change.object.name();
-            let pods = change.cache.on_node::<Pod>(node).filter(|_| change.is_created());
-            pods.flat_map(|pod| keys_of_pod(&change.cache, pod)).chain([Key::new(NODE_KEYS, node)]).collect()
+            let pods = change
+                .cache
+                .on_node::<Pod>(node)
+                .filter(|_| change.is_created());
+            pods.flat_map(|pod| keys_of_pod(&change.cache, pod))
+                .chain([Key::new(NODE_KEYS, node)])
+                .collect()
         })
         .when(|change| change.differs(detach::NodeVolumes::of));
     }
@@ -98,14 +129,20 @@ impl Controller for AttachDetachController {
 
     fn clock_stepped(&self, step: ClockStep) {
         let mut detaches = self.detaches.lock();
-        detaches.values_mut().flat_map(BTreeMap::values_mut).for_each(|it| step.shift(&mut it.since));
+        detaches
+            .values_mut()
+            .flat_map(BTreeMap::values_mut)
+            .for_each(|it| step.shift(&mut it.since));
     }
 }
 
 /// Returns the keys of the node and the volumes of a pod, if it has both a node and claims.
 fn keys_of_pod(cache: &Cache, pod: &Pod) -> Vec<Key> {
-    let Some(node) = node_name(pod).filter(|_| pod_claims(pod).next().is_some()) else { return Vec::new() };
-    let volumes = pod_claim_keys(pod).flat_map(|claim| cache.referring_to::<PersistentVolume>(&claim));
+    let Some(node) = node_name(pod).filter(|_| pod_claims(pod).next().is_some()) else {
+        return Vec::new();
+    };
+    let volumes =
+        pod_claim_keys(pod).flat_map(|claim| cache.referring_to::<PersistentVolume>(&claim));
     volumes
         .filter_map(|volume| unique_name(volume))
         .map(Key::cluster)
@@ -114,20 +151,30 @@ fn keys_of_pod(cache: &Cache, pod: &Pod) -> Vec<Key> {
 }
 
 fn keys_of_claim(cache: &Cache, claim: &Key) -> Vec<Key> {
-    cache.referring_to::<Pod>(claim).flat_map(|pod| keys_of_pod(cache, pod)).collect()
+    cache
+        .referring_to::<Pod>(claim)
+        .flat_map(|pod| keys_of_pod(cache, pod))
+        .collect()
 }
 
 fn keys_of_attachment(change: &Change<VolumeAttachment>) -> Vec<Key> {
     let spec = &change.object.spec;
     let name = spec.source.persistent_volume_name.as_deref();
     let volume = name.and_then(|name| change.cache.named::<PersistentVolume>("", name));
-    let volume = volume.and_then(|volume| unique_name(volume)).map(Key::cluster);
-    volume.into_iter().chain([Key::new(NODE_KEYS, &*spec.node_name)]).collect()
+    let volume = volume
+        .and_then(|volume| unique_name(volume))
+        .map(Key::cluster);
+    volume
+        .into_iter()
+        .chain([Key::new(NODE_KEYS, &*spec.node_name)])
+        .collect()
 }
 
 /// Returns whether the volumes of a driver must be attached. This is the default without a CSIDriver.
 fn requires_attach(cache: &Cache, driver: &str) -> bool {
-    cache.named::<CSIDriver>("", driver).is_none_or(|driver| driver.spec.attach_required != Some(false))
+    cache
+        .named::<CSIDriver>("", driver)
+        .is_none_or(|driver| driver.spec.attach_required != Some(false))
 }
 
 /// Returns the volumes that must be attached for a pod.
@@ -138,8 +185,15 @@ fn needs_of<'a>(cache: Cache<'a>, pod: &'a Pod) -> impl Iterator<Item = Need<'a>
         let volume = cache.named::<PersistentVolume>("", bound_volume_name(claim)?)?;
         let source = csi_source(volume)?;
 
-        let may_use = is_bound_to(volume, claim) && (!used.is_ephemeral || claim.is_controlled_by(pod.uid()));
-        let need = Need { pod, node, volume, driver: &source.driver, handle: &source.volume_handle };
+        let may_use =
+            is_bound_to(volume, claim) && (!used.is_ephemeral || claim.is_controlled_by(pod.uid()));
+        let need = Need {
+            pod,
+            node,
+            volume,
+            driver: &source.driver,
+            handle: &source.volume_handle,
+        };
         (may_use && requires_attach(&cache, need.driver)).then_some(need)
     })
 }

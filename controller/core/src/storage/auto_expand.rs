@@ -18,24 +18,40 @@ pub struct AutoExpandController;
 
 impl Controller for AutoExpandController {
     const NAME: &'static str = "volume-auto-expand-controller";
-    const RULES: &'static [Rule] =
-        &[rule("", &["persistentvolumeclaims"], &["get", "list", "patch", "watch"])];
+    const RULES: &'static [Rule] = &[rule(
+        "",
+        &["persistentvolumeclaims"],
+        &["get", "list", "patch", "watch"],
+    )];
 
     fn watches(w: &mut impl Watches<Self>) {
-        w.reconciles::<PersistentVolumeClaim>().when(|change| auto_expand::is_enabled(change.object));
+        w.reconciles::<PersistentVolumeClaim>()
+            .when(|change| auto_expand::is_enabled(change.object));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(claim) = cache.get::<PersistentVolumeClaim>(key).map(|claim| &**claim) else { return plan };
-        if !auto_expand::is_enabled(claim) || !auto_expand::is_needed(claim) || claim.is_terminating() {
+        let Some(claim) = cache
+            .get::<PersistentVolumeClaim>(key)
+            .map(|claim| &**claim)
+        else {
+            return plan;
+        };
+        if !auto_expand::is_enabled(claim)
+            || !auto_expand::is_needed(claim)
+            || claim.is_terminating()
+        {
             return plan;
         }
         // A volume can be larger than its claim has requested.
-        let capacity = storage::storage_bytes(claim.status.as_ref().and_then(|it| it.capacity.as_ref()));
-        let bytes = storage::requested_bytes(claim).max(capacity).saturating_mul(2);
+        let capacity =
+            storage::storage_bytes(claim.status.as_ref().and_then(|it| it.capacity.as_ref()));
+        let bytes = storage::requested_bytes(claim)
+            .max(capacity)
+            .saturating_mul(2);
         let size = Quantity::from_value(bytes, QuantityFormat::BinarySi).to_string();
-        let done = format!("Requested {size}, because the volume is at least {THRESHOLD_PERCENT}% full");
+        let done =
+            format!("Requested {size}, because the volume is at least {THRESHOLD_PERCENT}% full");
         let failed = format!(
             "The volume is at least {THRESHOLD_PERCENT}% full, but its request cannot grow to {size}: "
         );
@@ -61,9 +77,11 @@ mod tests {
 
     #[test]
     fn condition_doubles_the_request_once_and_only_with_the_annotation() {
-        for (annotation, capacity, expected) in
-            [("true", "1Gi", "2Gi"), ("true", "5Gi", "10Gi"), ("false", "1Gi", "1Gi")]
-        {
+        for (annotation, capacity, expected) in [
+            ("true", "1Gi", "2Gi"),
+            ("true", "5Gi", "10Gi"),
+            ("false", "1Gi", "1Gi"),
+        ] {
             let mut cluster = FakeCluster::new(1, &[AutoExpandController::NAME]);
             let claim = json!({
                 "metadata": {"name": "data", "annotations": {AUTO_EXPAND: annotation}},
@@ -77,7 +95,11 @@ mod tests {
             };
             cluster.put(CLAIMS, claim);
             assert_eq!(request(&mut cluster), "1Gi");
-            cluster.patch(CLAIMS, "data", json!({"status": {"conditions": [condition]}}));
+            cluster.patch(
+                CLAIMS,
+                "data",
+                json!({"status": {"conditions": [condition]}}),
+            );
             assert_eq!(request(&mut cluster), expected);
         }
     }

@@ -6,13 +6,19 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use crate::framework::cache::Cache;
 
 /// Returns the volume that a claim is bound to.
-pub fn volume_of<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Option<&'a PersistentVolume> {
+pub fn volume_of<'a>(
+    cache: &Cache<'a>,
+    claim: &PersistentVolumeClaim,
+) -> Option<&'a PersistentVolume> {
     let volume = cache.named::<PersistentVolume>("", storage::volume_name(claim)?)?;
     storage::is_bound_to(volume, claim).then_some(volume.as_ref())
 }
 
 /// Returns the claim that a volume is bound to.
-pub fn claim_of<'a>(cache: &Cache<'a>, volume: &PersistentVolume) -> Option<&'a PersistentVolumeClaim> {
+pub fn claim_of<'a>(
+    cache: &Cache<'a>,
+    volume: &PersistentVolume,
+) -> Option<&'a PersistentVolumeClaim> {
     let claim = cache.get::<PersistentVolumeClaim>(&storage::claim_key(volume)?)?;
     storage::is_bound_to(volume, claim).then_some(claim.as_ref())
 }

@@ -21,29 +21,43 @@ impl Controller for EphemeralVolumeController {
     const RULES: &'static [Rule] = &[
         rule("", &["pods"], READ),
         rule("", &["pods/finalizers"], &["update"]),
-        rule("", &["persistentvolumeclaims"], &["create", "get", "list", "watch"]),
+        rule(
+            "",
+            &["persistentvolumeclaims"],
+            &["create", "get", "list", "watch"],
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Pod>()
             .when(|change| {
-                change.differs(Object::uid) && pod_claims(change.object).any(|claim| claim.is_ephemeral)
+                change.differs(Object::uid)
+                    && pod_claims(change.object).any(|claim| claim.is_ephemeral)
             })
             .maps::<PersistentVolumeClaim>(|_, change| {
-                change.cache.referring_to::<Pod>(&change.key()).map(|pod| pod.key()).collect()
+                change
+                    .cache
+                    .referring_to::<Pod>(&change.key())
+                    .map(|pod| pod.key())
+                    .collect()
             })
             .when(|change| change.differs(Object::uid));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(pod) = cache.get::<Pod>(key).map(|pod| &**pod).filter(|pod| !pod.is_terminating()) else {
+        let Some(pod) = cache
+            .get::<Pod>(key)
+            .map(|pod| &**pod)
+            .filter(|pod| !pod.is_terminating())
+        else {
             return plan;
         };
         let mut creations = Vec::new();
         for claim in pod_claims(pod) {
             let source = claim.volume.ephemeral.as_ref();
-            let Some(template) = source.and_then(|source| source.volume_claim_template.as_ref()) else {
+            let Some(template) = source.and_then(|source| source.volume_claim_template.as_ref())
+            else {
                 continue;
             };
             let failure = |why: &str| {
@@ -52,7 +66,9 @@ impl Controller for EphemeralVolumeController {
             };
             match cache.named::<PersistentVolumeClaim>(&key.namespace, &claim.name) {
                 Some(existing) if existing.is_controlled_by(pod.uid()) => {}
-                Some(_) => plan.events.push(failure(&foreign_claim_message(key, &claim.name))),
+                Some(_) => plan
+                    .events
+                    .push(failure(&foreign_claim_message(key, &claim.name))),
                 None => {
                     let metadata = template.metadata.clone().unwrap_or_default();
                     let object = json!({
@@ -66,7 +82,8 @@ impl Controller for EphemeralVolumeController {
                         "spec": template.spec,
                     });
                     let write = create::<PersistentVolumeClaim>(Some(&key.namespace), object);
-                    creations.push(write.on_failure(failure(&format!("create PVC {}: ", claim.name))));
+                    creations
+                        .push(write.on_failure(failure(&format!("create PVC {}: ", claim.name))));
                 }
             }
         }
@@ -85,16 +102,23 @@ mod tests {
         const CLAIMS: &str = "persistentvolumeclaims";
         let mut cluster = FakeCluster::new(1, &[EphemeralVolumeController::NAME]);
         cluster.put(CLAIMS, json!({"metadata": {"name": "db-scratch"}}));
-        let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"storageClassName": "fast"}});
+        let template =
+            json!({"metadata": {"labels": {"a": "b"}}, "spec": {"storageClassName": "fast"}});
         let volumes = json!([{"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}}]);
-        cluster.put("pods", json!({"metadata": {"name": "db", "uid": "u"}, "spec": {"volumes": volumes}}));
+        cluster.put(
+            "pods",
+            json!({"metadata": {"name": "db", "uid": "u"}, "spec": {"volumes": volumes}}),
+        );
         cluster.settle();
         let expected = "FailedBinding: ephemeral volume scratch: PVC default/db-scratch was not created for pod default/db (pod is not owner)";
         assert_eq!(cluster.events, [expected]);
         cluster.delete(CLAIMS, "db-scratch");
         cluster.settle();
         let claim = cluster.get(CLAIMS, "db-scratch");
-        assert_eq!((&claim["spec"], &claim["metadata"]["labels"]), (&template["spec"], &json!({"a": "b"})));
+        assert_eq!(
+            (&claim["spec"], &claim["metadata"]["labels"]),
+            (&template["spec"], &json!({"a": "b"}))
+        );
         assert_eq!(claim["metadata"]["ownerReferences"][0]["uid"], "u");
     }
 }

@@ -32,7 +32,11 @@ pub struct LocalStorageClassController;
 impl Controller for LocalStorageClassController {
     const NAME: &'static str = "local-storage-class-controller";
     const RULES: &'static [Rule] = &[
-        rule("storage.k8s.io", &["csidrivers", "storageclasses"], &["create", "get", "list", "watch"]),
+        rule(
+            "storage.k8s.io",
+            &["csidrivers", "storageclasses"],
+            &["create", "get", "list", "watch"],
+        ),
         rule("", &["namespaces", "persistentvolumeclaims"], READ),
     ];
 
@@ -45,7 +49,8 @@ impl Controller for LocalStorageClassController {
             // A user who deletes a copy is about to define that class.
             .when(|change| !change.is_deleted())
             .maps::<PersistentVolumeClaim>(|_, change| {
-                let alias = claim_class(change.object).filter(|name| DEFAULT_CLASS_ALIASES.contains(name));
+                let alias =
+                    claim_class(change.object).filter(|name| DEFAULT_CLASS_ALIASES.contains(name));
                 alias.map(Key::cluster).into_iter().collect()
             })
             .when(|change| change.is_created());
@@ -60,7 +65,8 @@ impl Controller for LocalStorageClassController {
             return plan;
         }
         if cache.get::<StorageClass>(&Key::cluster(CLASS)).is_none() {
-            let has_default = default_class(cache.all::<StorageClass>().map(AsRef::as_ref)).is_some();
+            let has_default =
+                default_class(cache.all::<StorageClass>().map(AsRef::as_ref)).is_some();
             let class = json!({
                 "metadata": {"name": CLASS, "annotations": {IS_DEFAULT_CLASS[0]: (!has_default).to_string()}},
                 "provisioner": DRIVER,
@@ -81,9 +87,10 @@ fn copy_default_class(cache: &Cache, alias: &str, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let default = default_class(cache.all::<StorageClass>().map(AsRef::as_ref));
     let claims = cache.all::<PersistentVolumeClaim>();
-    let waiting = claims.filter(|claim| claim_class(claim) == Some(alias) && volume_name(claim).is_none());
-    if let Some(default) =
-        default.filter(|it| it.provisioner != DRIVER && !it.provisioner.starts_with("kubernetes.io/"))
+    let waiting =
+        claims.filter(|claim| claim_class(claim) == Some(alias) && volume_name(claim).is_none());
+    if let Some(default) = default
+        .filter(|it| it.provisioner != DRIVER && !it.provisioner.starts_with("kubernetes.io/"))
         && cache.named::<StorageClass>("", alias).is_none()
         && let Some(created) = waiting.map(|claim| claim.creation_timestamp()).min()
     {
@@ -119,7 +126,10 @@ mod tests {
         let mut cluster = cluster();
         cluster.restart_after::<LocalStorageClassController>(&Key::cluster(DRIVER), 1);
         cluster.settle();
-        assert_eq!(cluster.get(CLASSES, CLASS)["metadata"]["annotations"][IS_DEFAULT_CLASS[0]], "true");
+        assert_eq!(
+            cluster.get(CLASSES, CLASS)["metadata"]["annotations"][IS_DEFAULT_CLASS[0]],
+            "true"
+        );
         cluster.delete(CLASSES, CLASS);
         cluster.restart();
         cluster.settle();
@@ -130,9 +140,15 @@ mod tests {
     fn existing_default_class_stays_the_default() {
         let mut cluster = cluster();
         let metadata = json!({"name": "nfs", "annotations": {IS_DEFAULT_CLASS[0]: "true"}});
-        cluster.put(CLASSES, json!({"metadata": metadata, "provisioner": "nfs.csi.k8s.io"}));
+        cluster.put(
+            CLASSES,
+            json!({"metadata": metadata, "provisioner": "nfs.csi.k8s.io"}),
+        );
         cluster.settle();
-        assert_eq!(cluster.get(CLASSES, CLASS)["metadata"]["annotations"][IS_DEFAULT_CLASS[0]], "false");
+        assert_eq!(
+            cluster.get(CLASSES, CLASS)["metadata"]["annotations"][IS_DEFAULT_CLASS[0]],
+            "false"
+        );
         let claim = json!({"metadata": {"name": "data"}, "spec": {"storageClassName": "standard"}});
         cluster.put("persistentvolumeclaims", claim);
         cluster.settle();
@@ -141,7 +157,12 @@ mod tests {
         cluster.settle();
         let copy = cluster.get(CLASSES, "standard");
         assert_eq!(copy["provisioner"], "nfs.csi.k8s.io");
-        let applied = copy["metadata"]["annotations"][LAST_APPLIED].as_str().unwrap();
-        assert!(applied.contains(COPY_OF_CLASS) && applied.contains("nfs.csi.k8s.io"), "{applied}");
+        let applied = copy["metadata"]["annotations"][LAST_APPLIED]
+            .as_str()
+            .unwrap();
+        assert!(
+            applied.contains(COPY_OF_CLASS) && applied.contains("nfs.csi.k8s.io"),
+            "{applied}"
+        );
     }
 }

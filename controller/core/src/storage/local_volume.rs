@@ -16,7 +16,8 @@ use api::rbac::{READ, Rule};
 use api_typed::local_volume::{NodeRequests, PLACEMENT, Placement, node_of};
 use api_typed::object::Object as _;
 use api_typed::snapshot::{
-    GROUP as SNAPSHOT_GROUP, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, source_snapshot,
+    GROUP as SNAPSHOT_GROUP, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent,
+    source_snapshot,
 };
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -39,14 +40,34 @@ impl Controller for LocalVolumeController {
     const NAME: &'static str = "local-volume-controller";
     const EVENT_SOURCE: &'static str = api_typed::local_volume::DRIVER;
     const RULES: &'static [Rule] = &[
-        rule("", &["nodes", "persistentvolumeclaims"], &["get", "list", "patch", "watch"]),
+        rule(
+            "",
+            &["nodes", "persistentvolumeclaims"],
+            &["get", "list", "patch", "watch"],
+        ),
         rule("", &["persistentvolumeclaims/status"], &["patch"]),
-        rule("", &["persistentvolumes"], &["create", "delete", "get", "list", "patch", "watch"]),
+        rule(
+            "",
+            &["persistentvolumes"],
+            &["create", "delete", "get", "list", "patch", "watch"],
+        ),
         rule("storage.k8s.io", &["storageclasses"], READ),
         rule("", &["pods"], READ),
-        rule(SNAPSHOT_GROUP, &["volumesnapshotclasses", "volumesnapshots"], READ),
-        rule(SNAPSHOT_GROUP, &["volumesnapshotcontents"], &["get", "list", "patch", "watch"]),
-        rule(SNAPSHOT_GROUP, &["volumesnapshotcontents/status"], &["patch"]),
+        rule(
+            SNAPSHOT_GROUP,
+            &["volumesnapshotclasses", "volumesnapshots"],
+            READ,
+        ),
+        rule(
+            SNAPSHOT_GROUP,
+            &["volumesnapshotcontents"],
+            &["get", "list", "patch", "watch"],
+        ),
+        rule(
+            SNAPSHOT_GROUP,
+            &["volumesnapshotcontents/status"],
+            &["patch"],
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -55,27 +76,42 @@ impl Controller for LocalVolumeController {
             .maps::<PersistentVolumeClaim>(|_, change| {
                 let states = change.old.into_iter().chain([change.object]);
                 // A snapshot that is being deleted may have waited for this claim.
-                let snapshot =
-                    source_snapshot(change.object).and_then(|key| change.cache.get::<VolumeSnapshot>(&key));
-                let handle = snapshot.and_then(|snapshot| bound_content(snapshot, &change.cache)?.handle());
+                let snapshot = source_snapshot(change.object)
+                    .and_then(|key| change.cache.get::<VolumeSnapshot>(&key));
+                let handle =
+                    snapshot.and_then(|snapshot| bound_content(snapshot, &change.cache)?.handle());
                 let keys = states.flat_map(|claim| keys_of(&change.cache, claim));
-                keys.chain(handle.map(|handle| Key::cluster(handle.node))).collect()
+                keys.chain(handle.map(|handle| Key::cluster(handle.node)))
+                    .collect()
             })
             .maps::<PersistentVolume>(|_, change| {
                 // A node that the volume has left may still have a request for it.
                 let states = change.old.into_iter().chain([change.object]);
-                states.filter_map(|volume| node_of(volume)).map(Key::cluster).collect()
+                states
+                    .filter_map(|volume| node_of(volume))
+                    .map(Key::cluster)
+                    .collect()
             })
             .maps::<StorageClass>(|_, change| {
-                let claims =
-                    change.cache.all::<PersistentVolumeClaim>().filter(|claim| provision::is_waiting(claim));
-                claims.flat_map(|claim| keys_of(&change.cache, claim)).collect()
+                let claims = change
+                    .cache
+                    .all::<PersistentVolumeClaim>()
+                    .filter(|claim| provision::is_waiting(claim));
+                claims
+                    .flat_map(|claim| keys_of(&change.cache, claim))
+                    .collect()
             })
             .maps::<VolumeSnapshotContent>(|_, change| {
-                keys_of_snapshot(&change.cache, &change.object.snapshot_key(), Some(change.object))
+                keys_of_snapshot(
+                    &change.cache,
+                    &change.object.snapshot_key(),
+                    Some(change.object),
+                )
             })
             .maps::<VolumeSnapshot>(|_, change| {
-                let content = change.cache.get::<VolumeSnapshotContent>(&change.object.content_key());
+                let content = change
+                    .cache
+                    .get::<VolumeSnapshotContent>(&change.object.content_key());
                 keys_of_snapshot(&change.cache, &change.key(), content.map(AsRef::as_ref))
             })
             .reads::<VolumeSnapshotClass>()
@@ -99,10 +135,14 @@ impl Controller for LocalVolumeController {
 
         // Expand its bound volumes, and reclaim those that neither a claim nor a snapshot needs.
         let snapshot_sources = snapshot::reconcile(cache, &mut work);
-        for volume in cache.all::<PersistentVolume>().filter(|volume| node_of(volume) == Some(&key.name)) {
+        for volume in cache
+            .all::<PersistentVolume>()
+            .filter(|volume| node_of(volume) == Some(&key.name))
+        {
             match claim_of(cache, volume) {
                 Some(claim) => expand::expand(volume, claim, &mut work),
-                None if is_being_bound(cache, volume) || snapshot_sources.contains(volume.name()) => {}
+                None if is_being_bound(cache, volume)
+                    || snapshot_sources.contains(volume.name()) => {}
                 None => delete::reclaim(volume, &mut work),
             }
         }
@@ -113,28 +153,41 @@ impl Controller for LocalVolumeController {
 
 /// Returns the keys that depend on a claim.
 fn keys_of(cache: &Cache, claim: &PersistentVolumeClaim) -> Vec<Key> {
-    let volume =
-        storage::volume_name(claim).and_then(|name| cache.get::<PersistentVolume>(&Key::cluster(name)));
+    let volume = storage::volume_name(claim)
+        .and_then(|name| cache.get::<PersistentVolume>(&Key::cluster(name)));
     let selected = storage::selected_node(claim).filter(|_| provision::is_waiting(claim));
     let node = volume.and_then(|volume| node_of(volume)).or(selected);
 
     let is_relevant = provision::is_waiting(claim) || claim.annotation(PLACEMENT).is_some();
-    node.map(Key::cluster).into_iter().chain(is_relevant.then(|| claim.key())).collect()
+    node.map(Key::cluster)
+        .into_iter()
+        .chain(is_relevant.then(|| claim.key()))
+        .collect()
 }
 
 /// Returns the keys that depend on a snapshot: the node of its content, and the keys of the claims that wait for it.
-fn keys_of_snapshot(cache: &Cache, snapshot: &Key, content: Option<&VolumeSnapshotContent>) -> Vec<Key> {
+fn keys_of_snapshot(
+    cache: &Cache,
+    snapshot: &Key,
+    content: Option<&VolumeSnapshotContent>,
+) -> Vec<Key> {
     let claims = cache.in_namespace::<PersistentVolumeClaim>(&snapshot.namespace);
     let restored = claims.filter(|claim| source_snapshot(claim).as_ref() == Some(snapshot));
-    let node = content.and_then(|content| snapshot::node_of_content(cache, content)).map(Key::cluster);
-    restored.flat_map(|claim| keys_of(cache, claim)).chain(node).collect()
+    let node = content
+        .and_then(|content| snapshot::node_of_content(cache, content))
+        .map(Key::cluster);
+    restored
+        .flat_map(|claim| keys_of(cache, claim))
+        .chain(node)
+        .collect()
 }
 
 /// Whether the binder has reserved a volume for a claim, but has not updated the claim yet.
 fn is_being_bound(cache: &Cache, volume: &PersistentVolume) -> bool {
     let claim = storage::claim_key(volume).and_then(|key| cache.get::<PersistentVolumeClaim>(&key));
-    claim
-        .is_some_and(|claim| storage::is_reserved_for(volume, claim) && storage::volume_name(claim).is_none())
+    claim.is_some_and(|claim| {
+        storage::is_reserved_for(volume, claim) && storage::volume_name(claim).is_none()
+    })
 }
 
 /// Explains why a claim that has no node cannot be provisioned, and removes its [`Placement`] when that has expired.
@@ -142,13 +195,20 @@ fn reconcile_claim(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -
     let mut plan = Plan::default();
     if provision::is_waiting(claim) && storage::selected_node(claim).is_none() {
         let error = provision::check(cache, claim).err();
-        plan.events.extend(error.map(|why| provision::failure(claim, why)));
+        plan.events
+            .extend(error.map(|why| provision::failure(claim, why)));
     }
 
-    let Some(placement) = Placement::of(claim) else { return plan };
+    let Some(placement) = Placement::of(claim) else {
+        return plan;
+    };
     if storage::volume_name(claim).is_some() || plan.is_due(placement.until, cx.now) {
         let body = json!({"metadata": {"annotations": {PLACEMENT: null}}});
-        plan.push_sequential(merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body));
+        plan.push_sequential(merge_patch_at_revision::<PersistentVolumeClaim>(
+            &claim.metadata,
+            None,
+            body,
+        ));
     }
     plan
 }

@@ -33,8 +33,16 @@ impl Controller for PersistentVolumeBinder {
     const NAME: &'static str = "persistent-volume-binder";
     const EVENT_SOURCE: &'static str = "persistentvolume-controller";
     const RULES: &'static [Rule] = &[
-        rule("", &["persistentvolumeclaims", "persistentvolumes"], &["get", "list", "patch", "watch"]),
-        rule("", &["persistentvolumeclaims/status", "persistentvolumes/status"], &["patch"]),
+        rule(
+            "",
+            &["persistentvolumeclaims", "persistentvolumes"],
+            &["get", "list", "patch", "watch"],
+        ),
+        rule(
+            "",
+            &["persistentvolumeclaims/status", "persistentvolumes/status"],
+            &["patch"],
+        ),
         rule("", &["pods"], READ),
         rule("storage.k8s.io", &["storageclasses"], READ),
     ];
@@ -42,7 +50,10 @@ impl Controller for PersistentVolumeBinder {
     fn watches(w: &mut impl Watches<Self>) {
         w.maps::<PersistentVolumeClaim>(|_, change| {
             let reserved = change.cache.referring_to::<PersistentVolume>(&change.key());
-            reserved.map(|volume| Key::of_meta(&volume.metadata)).chain([change.key()]).collect()
+            reserved
+                .map(|volume| Key::of_meta(&volume.metadata))
+                .chain([change.key()])
+                .collect()
         })
         .maps::<PersistentVolume>(|_, change| keys_of_volume(change))
         .maps::<StorageClass>(|_, change| {
@@ -55,19 +66,30 @@ impl Controller for PersistentVolumeBinder {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         // Claims have a namespace, and volumes have none.
         let plan = match key.namespace_opt() {
-            Some(_) => {
-                cache.get::<PersistentVolumeClaim>(key).map(|claim| claims::reconcile(cache, claim, cx.now))
-            }
-            None => cache.get::<PersistentVolume>(key).map(|volume| volumes::reconcile(cache, volume, cx)),
+            Some(_) => cache
+                .get::<PersistentVolumeClaim>(key)
+                .map(|claim| claims::reconcile(cache, claim, cx.now)),
+            None => cache
+                .get::<PersistentVolume>(key)
+                .map(|volume| volumes::reconcile(cache, volume, cx)),
         };
-        Plan { has_next_stage: true, ..plan.unwrap_or_default() }
+        Plan {
+            has_next_stage: true,
+            ..plan.unwrap_or_default()
+        }
     }
 }
 
 /// Returns the key of a changed volume, and those of the claims that have it or may get it.
 fn keys_of_volume(change: &Change<PersistentVolume>) -> Vec<Key> {
     let mut keys = vec![change.key()];
-    keys.extend(change.old.into_iter().chain(change.new).filter_map(|volume| claim_key(volume)));
+    keys.extend(
+        change
+            .old
+            .into_iter()
+            .chain(change.new)
+            .filter_map(|volume| claim_key(volume)),
+    );
 
     let is_free = change.new.is_some_and(|volume| is_available(volume));
     if is_free || change.differs(claim_ref) {
@@ -79,6 +101,8 @@ fn keys_of_volume(change: &Change<PersistentVolume>) -> Vec<Key> {
 }
 
 fn claims_where(cache: &Cache, condition: impl Fn(&PersistentVolumeClaim) -> bool) -> Vec<Key> {
-    let claims = cache.all::<PersistentVolumeClaim>().filter(|claim| condition(claim));
+    let claims = cache
+        .all::<PersistentVolumeClaim>()
+        .filter(|claim| condition(claim));
     claims.map(|claim| Key::of_meta(&claim.metadata)).collect()
 }

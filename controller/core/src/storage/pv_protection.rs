@@ -16,15 +16,23 @@ pub struct PvProtection;
 
 impl Controller for PvProtection {
     const NAME: &'static str = "pv-protection-controller";
-    const RULES: &'static [Rule] = &[rule("", &["persistentvolumes"], &["get", "list", "patch", "watch"])];
+    const RULES: &'static [Rule] = &[rule(
+        "",
+        &["persistentvolumes"],
+        &["get", "list", "patch", "watch"],
+    )];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<PersistentVolume>();
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
-        let Some(volume) = cache.get::<PersistentVolume>(key) else { return Plan::default() };
-        protect(&**volume, PV_PROTECTION, || Ok(volume_phase(volume) == "Bound"))
+        let Some(volume) = cache.get::<PersistentVolume>(key) else {
+            return Plan::default();
+        };
+        protect(&**volume, PV_PROTECTION, || {
+            Ok(volume_phase(volume) == "Bound")
+        })
     }
 }
 
@@ -38,11 +46,18 @@ mod tests {
     #[test]
     fn keeps_a_deleted_volume_while_it_is_bound() {
         let mut cluster = FakeCluster::new(1, &[PvProtection::NAME]);
-        cluster.put("persistentvolumes", json!({"metadata": {"name": "v"}, "status": {"phase": "Bound"}}));
+        cluster.put(
+            "persistentvolumes",
+            json!({"metadata": {"name": "v"}, "status": {"phase": "Bound"}}),
+        );
         cluster.settle();
         cluster.delete("persistentvolumes", "v");
         cluster.settle();
-        cluster.patch("persistentvolumes", "v", json!({"status": {"phase": "Released"}}));
+        cluster.patch(
+            "persistentvolumes",
+            "v",
+            json!({"status": {"phase": "Released"}}),
+        );
         cluster.settle();
         assert_eq!(cluster.names("persistentvolumes"), "");
     }

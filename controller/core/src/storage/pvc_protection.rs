@@ -23,7 +23,11 @@ pub struct PvcProtection;
 impl Controller for PvcProtection {
     const NAME: &'static str = "pvc-protection-controller";
     const RULES: &'static [Rule] = &[
-        rule("", &["persistentvolumeclaims"], &["get", "list", "patch", "watch"]),
+        rule(
+            "",
+            &["persistentvolumeclaims"],
+            &["get", "list", "patch", "watch"],
+        ),
         rule("", &["persistentvolumeclaims/status"], &["patch"]),
         rule("", &["pods"], &["get", "list", "watch"]),
     ];
@@ -31,13 +35,21 @@ impl Controller for PvcProtection {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<PersistentVolumeClaim>()
             .maps::<Pod>(|_, change| {
-                change.old.into_iter().chain(change.new).flat_map(|pod| pod_claim_keys(pod)).collect()
+                change
+                    .old
+                    .into_iter()
+                    .chain(change.new)
+                    .flat_map(|pod| pod_claim_keys(pod))
+                    .collect()
             })
             .when(|change| change.differs(|pod| (pod.uid(), is_terminal(pod), is_shut_down(pod))));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let Some(claim) = cache.get::<PersistentVolumeClaim>(key).map(|claim| &**claim) else {
+        let Some(claim) = cache
+            .get::<PersistentVolumeClaim>(key)
+            .map(|claim| &**claim)
+        else {
             return Plan::default();
         };
         if !claim.is_terminating() && claim.has_finalizer(PVC_PROTECTION) {
@@ -48,13 +60,22 @@ impl Controller for PvcProtection {
 }
 
 /// Returns whether a pod blocks the deletion of a claim, or the live reads that the answer requires.
-fn is_needed(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Result<bool, Vec<LiveRead>> {
-    if cache.referring_to::<Pod>(&Key::of_meta(&claim.metadata)).any(|pod| blocks_deletion(pod, claim)) {
+fn is_needed(
+    cache: &Cache,
+    claim: &PersistentVolumeClaim,
+    cx: &Context,
+) -> Result<bool, Vec<LiveRead>> {
+    if cache
+        .referring_to::<Pod>(&Key::of_meta(&claim.metadata))
+        .any(|pod| blocks_deletion(pod, claim))
+    {
         return Ok(true);
     }
     // The cache may lack a pod that was just created or scheduled. A list has only metadata, so these pods are read.
     let list = LiveRead::List(RestMapping::of::<Pod>(), claim.namespace().to_owned());
-    let Some(LiveReadResult::Listed(pods)) = cx.live_reads.get(&list) else { return Err(vec![list]) };
+    let Some(LiveReadResult::Listed(pods)) = cx.live_reads.get(&list) else {
+        return Err(vec![list]);
+    };
     let mut missing = Vec::new();
     for meta in pods {
         if cache
@@ -65,12 +86,18 @@ fn is_needed(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Resu
         }
         let read = LiveRead::GetObject(target_of::<Pod>(meta));
         match cx.live_reads.get(&read) {
-            Some(LiveReadResult::Document(pod)) if may_block(&pod.to_string(), claim) => return Ok(true),
+            Some(LiveReadResult::Document(pod)) if may_block(&pod.to_string(), claim) => {
+                return Ok(true);
+            }
             Some(LiveReadResult::Document(_) | LiveReadResult::Absent) => {}
             _ => missing.push(read),
         }
     }
-    if missing.is_empty() { Ok(false) } else { Err(missing) }
+    if missing.is_empty() {
+        Ok(false)
+    } else {
+        Err(missing)
+    }
 }
 
 /// Whether a pod, as JSON, blocks the deletion of a claim. One that cannot be decoded does if it contains the name.
@@ -90,11 +117,22 @@ fn set_unused_condition(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Conte
     let key = claim.key();
     let mut pods = cache.referring_to::<Pod>(&key);
     let (status, reason, message) = if pods.any(|pod| !is_terminal(pod) && uses_claim(pod, claim)) {
-        ("False", "PodUsingPVC", "A pod is currently referencing this PVC")
+        (
+            "False",
+            "PodUsingPVC",
+            "A pod is currently referencing this PVC",
+        )
     } else {
-        ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC")
+        (
+            "True",
+            "NoPodsUsingPVC",
+            "No pods are currently referencing this PVC",
+        )
     };
-    if claim.condition("Unused").is_none_or(|stored| stored.status != status) {
+    if claim
+        .condition("Unused")
+        .is_none_or(|stored| stored.status != status)
+    {
         let unused = PersistentVolumeClaimCondition {
             type_: "Unused".into(),
             status: status.into(),
@@ -125,18 +163,30 @@ mod tests {
         let mut cluster = FakeCluster::new(1, &[PvcProtection::NAME]);
         cluster.put(CLAIMS, json!({"metadata": {"name": "data"}}));
         cluster.settle();
-        assert_eq!(cluster.list(CLAIMS)[0]["metadata"]["finalizers"], json!([PVC_PROTECTION]));
+        assert_eq!(
+            cluster.list(CLAIMS)[0]["metadata"]["finalizers"],
+            json!([PVC_PROTECTION])
+        );
     }
 
     #[test]
     fn keeps_a_deleted_claim_for_a_pod_that_is_not_cached_yet() {
         let mut cluster = FakeCluster::new(1, &[PvcProtection::NAME]);
-        cluster.put(CLAIMS, json!({"metadata": {"name": "data"}, "status": {"phase": "Bound"}}));
+        cluster.put(
+            CLAIMS,
+            json!({"metadata": {"name": "data"}, "status": {"phase": "Bound"}}),
+        );
         cluster.settle();
-        assert_eq!(cluster.get(CLAIMS, "data")["status"]["conditions"][0]["reason"], "NoPodsUsingPVC");
-        let spec = json!({"nodeName": "n", "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
+        assert_eq!(
+            cluster.get(CLAIMS, "data")["status"]["conditions"][0]["reason"],
+            "NoPodsUsingPVC"
+        );
+        let spec =
+            json!({"nodeName": "n", "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
         let pod = json!({"metadata": {"namespace": "default", "name": "db"}, "spec": spec});
-        cluster.objects.insert(("pods".into(), Key::new("default", "db")), pod);
+        cluster
+            .objects
+            .insert(("pods".into(), Key::new("default", "db")), pod);
         cluster.delete(CLAIMS, "data");
         cluster.settle();
         assert_eq!(cluster.names(CLAIMS), "data");
@@ -152,7 +202,9 @@ mod tests {
 
         let spec = json!({"priority": "high", "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
         let pod = json!({"metadata": {"namespace": "default", "name": "db"}, "spec": spec});
-        cluster.objects.insert(("pods".into(), Key::new("default", "db")), pod);
+        cluster
+            .objects
+            .insert(("pods".into(), Key::new("default", "db")), pod);
         cluster.delete(CLAIMS, "data");
         cluster.delete(CLAIMS, "other");
         cluster.settle();

@@ -28,12 +28,16 @@ pub struct SharedClaimController {
 
 impl Controller for SharedClaimController {
     const NAME: &'static str = "shared-claim-controller";
-    const RULES: &'static [Rule] =
-        &[rule("apps", &["daemonsets", "deployments"], READ), rule("", &["persistentvolumeclaims"], READ)];
+    const RULES: &'static [Rule] = &[
+        rule("apps", &["daemonsets", "deployments"], READ),
+        rule("", &["persistentvolumeclaims"], READ),
+    ];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.maps::<Deployment>(|this, change| {
-            change.track(&mut this.with_claims.lock(), |it| claims(&it.spec.template).next().is_some());
+            change.track(&mut this.with_claims.lock(), |it| {
+                claims(&it.spec.template).next().is_some()
+            });
             Vec::new()
         });
         w.maps::<Deployment>(|_, change| vec![change.key()])
@@ -53,8 +57,9 @@ impl Controller for SharedClaimController {
                 let deployments = keys_in_namespace(&with_claims, namespace)
                     .filter_map(|key| cache.get::<Deployment>(key))
                     .map(|it| (&it.metadata, &it.spec.template));
-                let sets =
-                    cache.in_namespace::<DaemonSet>(namespace).map(|it| (&it.metadata, &it.spec.template));
+                let sets = cache
+                    .in_namespace::<DaemonSet>(namespace)
+                    .map(|it| (&it.metadata, &it.spec.template));
                 let users = deployments
                     .chain(sets)
                     .filter(|(_, pod)| claims(pod).any(|it| it == change.object.name()));
@@ -64,13 +69,21 @@ impl Controller for SharedClaimController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
-        let events = event::<Deployment>(cache, key).into_iter().chain(event::<DaemonSet>(cache, key));
-        Plan { events: events.collect(), ..Plan::default() }
+        let events = event::<Deployment>(cache, key)
+            .into_iter()
+            .chain(event::<DaemonSet>(cache, key));
+        Plan {
+            events: events.collect(),
+            ..Plan::default()
+        }
     }
 }
 
 fn claims(template: &PodTemplateSpec) -> impl Iterator<Item = &str> {
-    let volumes = template.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let volumes = template
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(|volume| Some(volume.persistent_volume_claim.as_ref()?.claim_name.as_str()))
 }
 
@@ -103,17 +116,26 @@ mod tests {
             "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "db"}}],
         });
         let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%"}});
-        let deployment =
-            json!({"metadata": {"name": "db"}, "spec": {"strategy": strategy, "template": {"spec": pod}}});
-        assert_eq!(events_after(&|it| it.put("deployments", deployment.clone())), "");
+        let deployment = json!({"metadata": {"name": "db"}, "spec": {"strategy": strategy, "template": {"spec": pod}}});
+        assert_eq!(
+            events_after(&|it| it.put("deployments", deployment.clone())),
+            ""
+        );
         let claim = json!({"metadata": {"name": "db"}, "spec": {"accessModes": ["ReadWriteOnce"]}});
         assert!(
             events_after(&|it| it.put("persistentvolumeclaims", claim.clone()))
                 .contains("strategy: Recreate")
         );
         let recreate = json!({"spec": {"strategy": {"type": "Recreate"}}});
-        assert_eq!(events_after(&|it| it.patch("deployments", "db", recreate.clone())), "");
-        let scaled = events_after(&|it| it.patch("deployments", "db", json!({"spec": {"replicas": 2}})));
-        assert!(scaled.starts_with("MultipleWriters: its replicas"), "{scaled}");
+        assert_eq!(
+            events_after(&|it| it.patch("deployments", "db", recreate.clone())),
+            ""
+        );
+        let scaled =
+            events_after(&|it| it.patch("deployments", "db", json!({"spec": {"replicas": 2}})));
+        assert!(
+            scaled.starts_with("MultipleWriters: its replicas"),
+            "{scaled}"
+        );
     }
 }

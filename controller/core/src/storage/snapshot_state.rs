@@ -1,7 +1,9 @@
 //! What the controllers of snapshots and of local volumes both read from the cache about snapshots, and write to them.
 
 use api_typed::object::Object as _;
-use api_typed::snapshot::{VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, source_snapshot};
+use api_typed::snapshot::{
+    VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, source_snapshot,
+};
 use api_typed::storage;
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
@@ -28,13 +30,19 @@ pub fn restoring_claim<'a>(
     snapshot: &VolumeSnapshot,
     cache: &Cache<'a>,
 ) -> Option<&'a PersistentVolumeClaim> {
-    let mut claims = cache.in_namespace::<PersistentVolumeClaim>(snapshot.namespace()).map(|claim| &**claim);
-    claims
-        .find(|claim| source_snapshot(claim) == Some(snapshot.key()) && storage::volume_name(claim).is_none())
+    let mut claims = cache
+        .in_namespace::<PersistentVolumeClaim>(snapshot.namespace())
+        .map(|claim| &**claim);
+    claims.find(|claim| {
+        source_snapshot(claim) == Some(snapshot.key()) && storage::volume_name(claim).is_none()
+    })
 }
 
 /// Returns the content of a snapshot, if it belongs to a local volume and is bound to this snapshot.
-pub fn bound_content<'a>(snapshot: &VolumeSnapshot, cache: &Cache<'a>) -> Option<&'a VolumeSnapshotContent> {
+pub fn bound_content<'a>(
+    snapshot: &VolumeSnapshot,
+    cache: &Cache<'a>,
+) -> Option<&'a VolumeSnapshotContent> {
     let content = cache.get::<VolumeSnapshotContent>(&snapshot.content_key())?;
     (content.is_local() && content.is_bound_to(snapshot)).then_some(content)
 }
@@ -43,7 +51,8 @@ pub fn bound_content<'a>(snapshot: &VolumeSnapshot, cache: &Cache<'a>) -> Option
 pub fn is_released(content: &VolumeSnapshotContent, cache: &Cache) -> bool {
     let snapshot = cache.get::<VolumeSnapshot>(&content.snapshot_key());
     let needs_it = |snapshot: &VolumeSnapshot| {
-        !snapshot.is_terminating() || content.handle().is_some() && restoring_claim(snapshot, cache).is_some()
+        !snapshot.is_terminating()
+            || content.handle().is_some() && restoring_claim(snapshot, cache).is_some()
     };
     content.is_terminating() && !snapshot.is_some_and(|it| content.is_bound_to(it) && needs_it(it))
 }
@@ -56,5 +65,8 @@ pub fn patch_content_status(content: &VolumeSnapshotContent, status: Value) -> P
 /// Returns the write that records the failure of a content. The snapshot is not tried again.
 pub fn fail_content(content: &VolumeSnapshotContent, why: &str, now: Timestamp) -> PlannedWrite {
     let message = format!("{why}; create a new VolumeSnapshot to try again");
-    patch_content_status(content, json!({"readyToUse": false, "error": status_error(&message, now)}))
+    patch_content_status(
+        content,
+        json!({"readyToUse": false, "error": status_error(&message, now)}),
+    )
 }

@@ -17,42 +17,73 @@ pub struct VacProtection;
 impl Controller for VacProtection {
     const NAME: &'static str = "volumeattributesclass-protection-controller";
     const RULES: &'static [Rule] = &[
-        rule("storage.k8s.io", &["volumeattributesclasses"], &["get", "list", "patch", "watch"]),
+        rule(
+            "storage.k8s.io",
+            &["volumeattributesclasses"],
+            &["get", "list", "patch", "watch"],
+        ),
         rule("", &["persistentvolumeclaims", "persistentvolumes"], READ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<VolumeAttributesClass>()
             .maps::<PersistentVolume>(|_, change| {
-                change.old.and_then(|old| class_of_volume(old)).map(Key::cluster).into_iter().collect()
+                change
+                    .old
+                    .and_then(|old| class_of_volume(old))
+                    .map(Key::cluster)
+                    .into_iter()
+                    .collect()
             })
             .maps::<PersistentVolumeClaim>(|_, change| {
-                change.old.into_iter().flat_map(|old| classes_of_claim(old)).map(Key::cluster).collect()
+                change
+                    .old
+                    .into_iter()
+                    .flat_map(|old| classes_of_claim(old))
+                    .map(Key::cluster)
+                    .collect()
             });
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
-        let Some(class) = cache.get::<VolumeAttributesClass>(key) else { return Plan::default() };
+        let Some(class) = cache.get::<VolumeAttributesClass>(key) else {
+            return Plan::default();
+        };
         protect(&**class, VAC_PROTECTION, || {
-            let of_volumes = cache.all::<PersistentVolume>().filter_map(|volume| class_of_volume(volume));
-            let of_claims = cache.all::<PersistentVolumeClaim>().flat_map(|claim| classes_of_claim(claim));
+            let of_volumes = cache
+                .all::<PersistentVolume>()
+                .filter_map(|volume| class_of_volume(volume));
+            let of_claims = cache
+                .all::<PersistentVolumeClaim>()
+                .flat_map(|claim| classes_of_claim(claim));
             Ok(of_volumes.chain(of_claims).any(|name| *name == *key.name))
         })
     }
 }
 
 fn class_of_volume(volume: &PersistentVolume) -> Option<&str> {
-    volume.spec.as_ref()?.volume_attributes_class_name.as_deref()
+    volume
+        .spec
+        .as_ref()?
+        .volume_attributes_class_name
+        .as_deref()
 }
 
 /// Returns the requested class of a claim, the current one, and the target of a modification.
 fn classes_of_claim(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &str> {
     let status = claim.status.as_ref();
     [
-        claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref()),
+        claim
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.volume_attributes_class_name.as_deref()),
         status.and_then(|status| status.current_volume_attributes_class_name.as_deref()),
         status.and_then(|status| {
-            status.modify_volume_status.as_ref()?.target_volume_attributes_class_name.as_deref()
+            status
+                .modify_volume_status
+                .as_ref()?
+                .target_volume_attributes_class_name
+                .as_deref()
         }),
     ]
     .into_iter()
@@ -71,13 +102,22 @@ mod tests {
         const CLASSES: &str = "volumeattributesclasses";
         let mut cluster = FakeCluster::new(1, &[VacProtection::NAME]);
         for name in ["of-claim", "of-volume", "unused"] {
-            cluster.put(CLASSES, json!({"metadata": {"name": name}, "driverName": "d"}));
+            cluster.put(
+                CLASSES,
+                json!({"metadata": {"name": name}, "driverName": "d"}),
+            );
             cluster.settle();
             cluster.delete(CLASSES, name);
             let status = json!({"currentVolumeAttributesClassName": "of-claim"});
-            cluster.put("persistentvolumeclaims", json!({"metadata": {"name": "c"}, "status": status}));
+            cluster.put(
+                "persistentvolumeclaims",
+                json!({"metadata": {"name": "c"}, "status": status}),
+            );
             let spec = json!({"volumeAttributesClassName": "of-volume"});
-            cluster.put("persistentvolumes", json!({"metadata": {"name": "v"}, "spec": spec}));
+            cluster.put(
+                "persistentvolumes",
+                json!({"metadata": {"name": "v"}, "spec": spec}),
+            );
         }
         cluster.settle();
         assert_eq!(cluster.names(CLASSES), "of-claim of-volume");

@@ -24,7 +24,9 @@ use serde_json::{Value, json};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::to_json;
-use crate::framework::plan::{EventInfo, Plan, create, delete, delete_with, merge_patch_at_revision};
+use crate::framework::plan::{
+    EventInfo, Plan, create, delete, delete_with, merge_patch_at_revision,
+};
 use crate::framework::watches::{Change, Watches};
 use crate::storage::binding::claim_of;
 
@@ -54,8 +56,16 @@ impl Controller for VolumeExportController {
     const NAME: &'static str = "volume-export-controller";
     const RULES: &'static [Rule] = &[
         rule("", &["nodes", "persistentvolumeclaims"], READ),
-        rule("", &["persistentvolumes"], &["get", "list", "patch", "watch"]),
-        rule("", &["pods", "services"], &["create", "delete", "get", "list", "watch"]),
+        rule(
+            "",
+            &["persistentvolumes"],
+            &["get", "list", "patch", "watch"],
+        ),
+        rule(
+            "",
+            &["pods", "services"],
+            &["create", "delete", "get", "list", "watch"],
+        ),
         rule("discovery.k8s.io", &["endpointslices"], WRITE),
         rule("networking.k8s.io", &["networkpolicies"], WRITE),
     ];
@@ -63,13 +73,20 @@ impl Controller for VolumeExportController {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<PersistentVolume>()
             .when(|change| is_shared(change.object))
-            .maps::<PersistentVolumeClaim>(|_, change| shared_volumes_of(&change.cache, &change.key()))
+            .maps::<PersistentVolumeClaim>(|_, change| {
+                shared_volumes_of(&change.cache, &change.key())
+            })
             .maps::<Pod>(|_, change| {
                 let claims = storage::pod_claim_keys(change.object);
-                claims.flat_map(|claim| shared_volumes_of(&change.cache, &claim)).collect()
+                claims
+                    .flat_map(|claim| shared_volumes_of(&change.cache, &claim))
+                    .collect()
             })
             .maps::<Node>(|_, change| {
-                let shared = change.cache.all::<PersistentVolume>().filter(|volume| is_shared(volume));
+                let shared = change
+                    .cache
+                    .all::<PersistentVolume>()
+                    .filter(|volume| is_shared(volume));
                 shared.map(|volume| volume.key()).collect()
             })
             .when(|change| {
@@ -85,22 +102,37 @@ impl Controller for VolumeExportController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         // The garbage collector deletes the objects of a claim that is gone.
-        let Some(mut reconciler) = Reconciler::new(*cache, key) else { return Plan::default() };
+        let Some(mut reconciler) = Reconciler::new(*cache, key) else {
+            return Plan::default();
+        };
         if !reconciler.update_affinity() {
             reconciler.update_export(cx);
         }
 
         // Each object needs the previous one: its address, or its uid.
-        Plan { has_next_stage: !reconciler.plan.is_empty(), ..reconciler.plan }
+        Plan {
+            has_next_stage: !reconciler.plan.is_empty(),
+            ..reconciler.plan
+        }
     }
 }
 
 fn shared_volumes_of(cache: &Cache, claim: &Key) -> Vec<Key> {
-    cache.referring_to::<PersistentVolume>(claim).filter(|it| is_shared(it)).map(|it| it.key()).collect()
+    cache
+        .referring_to::<PersistentVolume>(claim)
+        .filter(|it| is_shared(it))
+        .map(|it| it.key())
+        .collect()
 }
 
 fn volume_in_name<K: TypedObject>(change: &Change<K>) -> Vec<Key> {
-    change.object.name().strip_prefix(PREFIX).map(Key::cluster).into_iter().collect()
+    change
+        .object
+        .name()
+        .strip_prefix(PREFIX)
+        .map(Key::cluster)
+        .into_iter()
+        .collect()
 }
 
 fn metadata<K: TypedObject>(namespace: &str, name: &str, owner: &K) -> Value {
@@ -113,16 +145,27 @@ fn metadata<K: TypedObject>(namespace: &str, name: &str, owner: &K) -> Value {
 
 impl<'a> Reconciler<'a> {
     fn new(cache: Cache<'a>, key: &Key) -> Option<Self> {
-        let volume: &PersistentVolume = cache.get::<PersistentVolume>(key).filter(|it| is_shared(it))?;
+        let volume: &PersistentVolume = cache
+            .get::<PersistentVolume>(key)
+            .filter(|it| is_shared(it))?;
         let claim = claim_of(&cache, volume)?;
         let node = node_of(volume)?;
         let name = format!("{PREFIX}{}", volume.name());
-        Some(Self { cache, volume, claim, node, name, plan: Plan::default() })
+        Some(Self {
+            cache,
+            volume,
+            claim,
+            node,
+            name,
+            plan: Plan::default(),
+        })
     }
 
     /// Admits other nodes again after a move, and follows the kernel of the node. Returns whether that needs a write.
     fn update_affinity(&mut self) -> bool {
-        let Some(node) = self.cache.named::<Node>("", self.node) else { return false };
+        let Some(node) = self.cache.named::<Node>("", self.node) else {
+            return false;
+        };
         let current = json!(self.volume.spec);
         let mut wanted = current.clone();
         set_node(&mut wanted, node);
@@ -134,16 +177,25 @@ impl<'a> Reconciler<'a> {
     }
 
     fn update_export(&mut self, cx: &mut Context) {
-        let pods = self.cache.referring_to::<Pod>(&self.claim.key()).map(|pod| -> &Pod { pod });
-        let (servers, mut users): (Vec<&Pod>, Vec<&Pod>) =
-            pods.filter(|pod| storage::uses_claim(pod, self.claim)).partition(|pod| pod.name() == self.name);
+        let pods = self
+            .cache
+            .referring_to::<Pod>(&self.claim.key())
+            .map(|pod| -> &Pod { pod });
+        let (servers, mut users): (Vec<&Pod>, Vec<&Pod>) = pods
+            .filter(|pod| storage::uses_claim(pod, self.claim))
+            .partition(|pod| pod.name() == self.name);
         let previous = Export::of(self.volume);
-        let was_client = |pod: &Pod| previous.as_ref().is_some_and(|it| it.pods.contains(pod.uid()));
+        let was_client = |pod: &Pod| {
+            previous
+                .as_ref()
+                .is_some_and(|it| it.pods.contains(pod.uid()))
+        };
         users.retain(|pod| !is_terminal(pod));
 
         // After a move, the clients are replaced: their caches may be ahead of the volume. In a planned one, the previous
         // node serves them until they have stopped, so that it gets all their writes.
-        let is_switching = Record::of(self.volume).is_some_and(|record| record.source() != self.node)
+        let is_switching = Record::of(self.volume)
+            .is_some_and(|record| record.source() != self.node)
             || self.volume.annotation(MOVING_FROM).is_some();
         if previous.as_ref().is_some_and(|it| it.node != self.node) {
             users.retain(|pod| was_client(pod));
@@ -162,16 +214,28 @@ impl<'a> Reconciler<'a> {
             return self.remove_export(&servers);
         }
 
-        let Some((service, address)) = self.service() else { return };
-        let family = if address.is_ipv4() { IpFamily::V4 } else { IpFamily::V6 };
-        let nodes = users.iter().filter_map(|pod| self.cache.named::<Node>("", node_name(pod)?));
+        let Some((service, address)) = self.service() else {
+            return;
+        };
+        let family = if address.is_ipv4() {
+            IpFamily::V4
+        } else {
+            IpFamily::V6
+        };
+        let nodes = users
+            .iter()
+            .filter_map(|pod| self.cache.named::<Node>("", node_name(pod)?));
         let export = Export {
             node: self.node.to_owned(),
             server_pod: self.name.clone(),
             address,
-            key: previous.as_ref().map_or_else(|| cx.rng.random(), |it| it.key),
+            key: previous
+                .as_ref()
+                .map_or_else(|| cx.rng.random(), |it| it.key),
             pods: users.iter().map(|pod| pod.uid().to_owned()).collect(),
-            clients: nodes.filter_map(|node| node_address(node, family)).collect(),
+            clients: nodes
+                .filter_map(|node| node_address(node, family))
+                .collect(),
         };
 
         if previous.as_ref() != Some(&export) {
@@ -189,8 +253,13 @@ impl<'a> Reconciler<'a> {
 
     /// Deletes a server pod without its delay.
     fn stop_server(&mut self, pod: &Pod) {
-        if pod.metadata.deletion_grace_period_seconds.is_none_or(|seconds| seconds > 1) {
-            self.plan.push_sequential(delete_with::<Pod>(&pod.metadata, Some(1), None));
+        if pod
+            .metadata
+            .deletion_grace_period_seconds
+            .is_none_or(|seconds| seconds > 1)
+        {
+            self.plan
+                .push_sequential(delete_with::<Pod>(&pod.metadata, Some(1), None));
         }
     }
 
@@ -204,7 +273,11 @@ impl<'a> Reconciler<'a> {
     }
 
     fn remove<K: TypedObject>(&mut self, namespace: &str) {
-        if let Some(object) = self.cache.named::<K>(namespace, &self.name).filter(|it| !it.is_terminating()) {
+        if let Some(object) = self
+            .cache
+            .named::<K>(namespace, &self.name)
+            .filter(|it| !it.is_terminating())
+        {
             self.plan.push_sequential(delete::<K>(object.metadata()));
         }
     }
@@ -226,7 +299,8 @@ impl<'a> Reconciler<'a> {
         let Some(service) = self.cache.named::<Service>(SERVICE_NAMESPACE, &self.name) else {
             let metadata = metadata(SERVICE_NAMESPACE, &self.name, self.volume);
             let service = json!({"metadata": metadata, "spec": {"ports": [{"port": PORT}]}});
-            self.plan.push_sequential(create::<Service>(Some(SERVICE_NAMESPACE), service));
+            self.plan
+                .push_sequential(create::<Service>(Some(SERVICE_NAMESPACE), service));
             return None;
         };
         Some((service.as_ref(), cluster_ips(service).next()?))
@@ -234,8 +308,10 @@ impl<'a> Reconciler<'a> {
 
     /// Lets only the nodes of the clients connect, whatever other policies the namespace has.
     fn admit(&mut self, clients: &BTreeSet<IpAddr>) {
-        let peers: Vec<_> =
-            clients.iter().map(|it| json!({"ipBlock": {"cidr": IpNet::from(*it).to_string()}})).collect();
+        let peers: Vec<_> = clients
+            .iter()
+            .map(|it| json!({"ipBlock": {"cidr": IpNet::from(*it).to_string()}}))
+            .collect();
         // A rule without peers would admit all.
         if peers.is_empty() {
             return;
@@ -257,8 +333,9 @@ impl<'a> Reconciler<'a> {
         let Some(pod) = self.cache.named::<Pod>(namespace, &self.name) else {
             let message = "Cannot create the pod that serves the volume to other nodes: ";
             let failure = EventInfo::warning(self.claim, "FailedCreate", message);
-            self.plan
-                .push_sequential(create::<Pod>(Some(namespace), self.server_document()).on_failure(failure));
+            self.plan.push_sequential(
+                create::<Pod>(Some(namespace), self.server_document()).on_failure(failure),
+            );
             return None;
         };
         if is_terminal(pod)
@@ -303,7 +380,9 @@ impl<'a> Reconciler<'a> {
     fn route(&mut self, service: &Service, family: IpFamily, server: Option<&Pod>) {
         let mut ips = server.into_iter().flat_map(addresses);
         let ip = ips.find(|ip| ip.parse::<IpAddr>().is_ok_and(|ip| family.has(ip)));
-        let Some(ip) = ip else { return self.remove::<EndpointSlice>(SERVICE_NAMESPACE) };
+        let Some(ip) = ip else {
+            return self.remove::<EndpointSlice>(SERVICE_NAMESPACE);
+        };
 
         let mut metadata = metadata(SERVICE_NAMESPACE, &self.name, service);
         metadata["labels"] = json!({"kubernetes.io/service-name": self.name});

@@ -62,7 +62,11 @@ impl Controller for VolumeReplicationController {
     const NAME: &'static str = "volume-replication-controller";
     const EVENT_SOURCE: &'static str = DRIVER;
     const RULES: &'static [Rule] = &[
-        rule("", &["nodes", "persistentvolumes"], &["get", "list", "patch", "watch"]),
+        rule(
+            "",
+            &["nodes", "persistentvolumes"],
+            &["get", "list", "patch", "watch"],
+        ),
         rule("", &["persistentvolumeclaims"], READ),
         rule("", &["pods"], &["delete", "get", "list", "watch"]),
         rule("", &["pods/status"], &["patch"]),
@@ -75,15 +79,25 @@ impl Controller for VolumeReplicationController {
             .maps::<PersistentVolume>(|this, change| {
                 let mut tracked = this.tracked.lock();
                 let was_tracked = tracked.volumes.contains(&change.key());
-                change.track(&mut tracked.volumes, |volume| is_relevant(&change.cache, volume));
+                change.track(&mut tracked.volumes, |volume| {
+                    is_relevant(&change.cache, volume)
+                });
                 keys(was_tracked || tracked.volumes.contains(&change.key()))
             })
             .maps::<PersistentVolumeClaim>(|this, change| {
-                keys(volume_of(&change.cache, change.object).is_some_and(|it| this.track(&change.cache, it)))
+                keys(
+                    volume_of(&change.cache, change.object)
+                        .is_some_and(|it| this.track(&change.cache, it)),
+                )
             })
             .maps::<StorageClass>(|this, change| {
                 let volumes = change.cache.all::<PersistentVolume>();
-                keys(volumes.filter(|volume| this.track(&change.cache, volume)).count() > 0)
+                keys(
+                    volumes
+                        .filter(|volume| this.track(&change.cache, volume))
+                        .count()
+                        > 0,
+                )
             })
             .maps::<Pod>(Self::pod_changed);
     }
@@ -91,32 +105,58 @@ impl Controller for VolumeReplicationController {
     fn reconcile(&self, cache: &Cache, _: &Key, cx: &mut Context) -> Plan {
         let tracked = self.tracked.lock().clone();
         let mut timers = self.timers.lock();
-        let mut nodes = Nodes::new(*cache, tracked.silence, std::mem::take(&mut *timers), cx.moment);
+        let mut nodes = Nodes::new(
+            *cache,
+            tracked.silence,
+            std::mem::take(&mut *timers),
+            cx.moment,
+        );
 
         // Decide the next record of each volume.
-        let objects = tracked.volumes.iter().filter_map(|key| cache.get::<PersistentVolume>(key));
-        let (mut volumes, replicated): (Vec<Volume>, Vec<Volume>) =
-            objects.filter_map(|it| Volume::read(it, &nodes)).partition(|it| it.is_ending(&nodes));
-        volumes.iter_mut().for_each(|volume| volume.end_replication(&nodes));
-        let records = volumes.iter().chain(&replicated).map(|it| &it.record).filter(|it| it.is_assigned());
-        records.flat_map(|record| record.nodes()).for_each(|node| nodes.assign(node));
+        let objects = tracked
+            .volumes
+            .iter()
+            .filter_map(|key| cache.get::<PersistentVolume>(key));
+        let (mut volumes, replicated): (Vec<Volume>, Vec<Volume>) = objects
+            .filter_map(|it| Volume::read(it, &nodes))
+            .partition(|it| it.is_ending(&nodes));
+        volumes
+            .iter_mut()
+            .for_each(|volume| volume.end_replication(&nodes));
+        let records = volumes
+            .iter()
+            .chain(&replicated)
+            .map(|it| &it.record)
+            .filter(|it| it.is_assigned());
+        records
+            .flat_map(|record| record.nodes())
+            .for_each(|node| nodes.assign(node));
         for mut group in group::groups(replicated) {
             group.advance(&mut nodes);
             volumes.append(&mut group.volumes);
         }
         *timers = std::mem::take(&mut nodes.timers);
 
-        let mut writes = match assignments::writes(&volumes, &tracked.nodes, &mut nodes, cx.live_reads) {
-            Ok(writes) => writes,
-            Err(live_reads) => return Plan::with_live_reads(live_reads),
-        };
+        let mut writes =
+            match assignments::writes(&volumes, &tracked.nodes, &mut nodes, cx.live_reads) {
+                Ok(writes) => writes,
+                Err(live_reads) => return Plan::with_live_reads(live_reads),
+            };
         writes.extend(volumes.iter().filter_map(|volume| volume.write(&nodes)));
-        let deletions: BTreeMap<_, _> = volumes.iter().flat_map(|it| it.pod_deletions(&nodes)).collect();
+        let deletions: BTreeMap<_, _> = volumes
+            .iter()
+            .flat_map(|it| it.pod_deletions(&nodes))
+            .collect();
         let mut deletes = Vec::new();
         for (pod, grace) in deletions.into_values() {
             // A Job replaces a pod only when that has ended, and its policy can ignore a disruption.
             if grace.is_none() {
-                writes.push(add_disruption_target(pod, "DeletionByVolumeMove", POD_MESSAGE, cx.now));
+                writes.push(add_disruption_target(
+                    pod,
+                    "DeletionByVolumeMove",
+                    POD_MESSAGE,
+                    cx.now,
+                ));
             } else if !is_terminal(pod) {
                 writes.push(mark_failed(pod, POD_MESSAGE, cx.now));
             }
@@ -124,7 +164,11 @@ impl Controller for VolumeReplicationController {
         }
 
         let requeue_at = nodes.is_waiting.then(|| after(cx.now, 1));
-        let mut plan = Plan { has_next_stage: !writes.is_empty(), requeue_at, ..Plan::default() };
+        let mut plan = Plan {
+            has_next_stage: !writes.is_empty(),
+            requeue_at,
+            ..Plan::default()
+        };
         plan.push_parallel(writes);
         plan.push_parallel(deletes);
         plan
@@ -143,7 +187,9 @@ impl VolumeReplicationController {
 
     fn node_changed(&self, change: &Change<Node>) -> Vec<Key> {
         let mut tracked = self.tracked.lock();
-        change.track(&mut tracked.nodes, |node| assignments::annotations(node).next().is_some());
+        change.track(&mut tracked.nodes, |node| {
+            assignments::annotations(node).next().is_some()
+        });
 
         let is_used = !tracked.volumes.is_empty() || !tracked.nodes.is_empty();
         keys(
@@ -156,9 +202,16 @@ impl VolumeReplicationController {
 
     fn pod_changed(&self, change: &Change<Pod>) -> Vec<Key> {
         let tracked = self.tracked.lock();
-        let mut volumes = storage::pod_claim_keys(change.object)
-            .filter_map(|key| volume_of(&change.cache, change.cache.get::<PersistentVolumeClaim>(&key)?));
-        keys(!tracked.volumes.is_empty() && volumes.any(|volume| tracked.volumes.contains(&volume.key())))
+        let mut volumes = storage::pod_claim_keys(change.object).filter_map(|key| {
+            volume_of(
+                &change.cache,
+                change.cache.get::<PersistentVolumeClaim>(&key)?,
+            )
+        });
+        keys(
+            !tracked.volumes.is_empty()
+                && volumes.any(|volume| tracked.volumes.contains(&volume.key())),
+        )
     }
 
     /// Records the silence of the tracked nodes. Each server measures it, so a new leader does not begin again.
@@ -167,8 +220,13 @@ impl VolumeReplicationController {
         tracked.silence.clear();
         if let HeartbeatPoll::Report(report) = poll {
             for node in &tracked.nodes {
-                let millis = report.silence_millis.get(&*node.name).unwrap_or(&report.uptime_millis);
-                tracked.silence.insert(node.clone(), Duration::from_millis(*millis));
+                let millis = report
+                    .silence_millis
+                    .get(&*node.name)
+                    .unwrap_or(&report.uptime_millis);
+                tracked
+                    .silence
+                    .insert(node.clone(), Duration::from_millis(*millis));
             }
         }
         Vec::new()
@@ -177,5 +235,8 @@ impl VolumeReplicationController {
 
 /// Returns the only key if a reconcile is needed.
 fn keys(is_needed: bool) -> Vec<Key> {
-    is_needed.then(|| Key::cluster("replicas")).into_iter().collect()
+    is_needed
+        .then(|| Key::cluster("replicas"))
+        .into_iter()
+        .collect()
 }

@@ -21,14 +21,16 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff;
 use crate::framework::plan::{
-    EventInfo, Plan, PlannedWrite, create, delete, merge_patch_at_revision, set_finalizer, status_patch,
+    EventInfo, Plan, PlannedWrite, create, delete, merge_patch_at_revision, set_finalizer,
+    status_patch,
 };
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::RestMapping;
 use crate::storage::binding::volume_of;
 use crate::storage::snapshot_state::{
-    bound_content, fail_content, is_listing, is_released, patch_content_status, restoring_claim, status_error,
+    bound_content, fail_content, is_listing, is_released, patch_content_status, restoring_claim,
+    status_error,
 };
 
 /// Finalizer that keeps a snapshot while claims are restored from it, and until its content is deleted.
@@ -46,35 +48,68 @@ impl Controller for VolumeSnapshotController {
     const EVENT_SOURCE: &'static str = DRIVER;
     const RULES: &'static [Rule] = &[
         rule("", &["persistentvolumeclaims", "persistentvolumes"], READ),
-        rule(GROUP, &["volumesnapshotclasses"], &["create", "get", "list", "watch"]),
-        rule(GROUP, &["volumesnapshots"], &["get", "list", "patch", "watch"]),
-        rule(GROUP, &["volumesnapshotcontents"], &["create", "delete", "get", "list", "patch", "watch"]),
-        rule(GROUP, &["volumesnapshotcontents/status", "volumesnapshots/status"], &["patch"]),
+        rule(
+            GROUP,
+            &["volumesnapshotclasses"],
+            &["create", "get", "list", "watch"],
+        ),
+        rule(
+            GROUP,
+            &["volumesnapshots"],
+            &["get", "list", "patch", "watch"],
+        ),
+        rule(
+            GROUP,
+            &["volumesnapshotcontents"],
+            &["create", "delete", "get", "list", "patch", "watch"],
+        ),
+        rule(
+            GROUP,
+            &["volumesnapshotcontents/status", "volumesnapshots/status"],
+            &["patch"],
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.api_resources(|_, _, _| vec![Key::cluster(VolumeSnapshotClass::kind(&()))])
             .maps::<VolumeSnapshot>(|_, change| vec![change.key(), change.object.content_key()])
-            .maps::<VolumeSnapshotContent>(|_, change| vec![change.key(), change.object.snapshot_key()])
+            .maps::<VolumeSnapshotContent>(|_, change| {
+                vec![change.key(), change.object.snapshot_key()]
+            })
             .maps::<VolumeSnapshotClass>(|_, change| {
-                let snapshots = change.cache.all::<VolumeSnapshot>().map(|snapshot| snapshot.key());
-                snapshots.chain([Key::cluster(VolumeSnapshotClass::kind(&()))]).collect()
+                let snapshots = change
+                    .cache
+                    .all::<VolumeSnapshot>()
+                    .map(|snapshot| snapshot.key());
+                snapshots
+                    .chain([Key::cluster(VolumeSnapshotClass::kind(&()))])
+                    .collect()
             })
             .maps::<PersistentVolumeClaim>(|_, change| {
                 let claim = change.object;
-                let snapshots = change.cache.in_namespace::<VolumeSnapshot>(claim.namespace());
+                let snapshots = change
+                    .cache
+                    .in_namespace::<VolumeSnapshot>(claim.namespace());
                 let of_claim = snapshots.filter(|it| {
                     it.spec.source.persistent_volume_claim_name.as_deref() == Some(claim.name())
                 });
-                of_claim.map(|snapshot| snapshot.key()).chain(source_snapshot(claim)).collect()
+                of_claim
+                    .map(|snapshot| snapshot.key())
+                    .chain(source_snapshot(claim))
+                    .collect()
             })
             .maps::<PersistentVolume>(|_, change| {
                 let contents = change.cache.all::<VolumeSnapshotContent>();
-                let pending = contents.filter(|it| it.pending_volume() == Some(change.object.name()));
+                let pending =
+                    contents.filter(|it| it.pending_volume() == Some(change.object.name()));
                 let claim = storage::claim_key(change.object);
-                let snapshots =
-                    claim.iter().flat_map(|it| change.cache.in_namespace::<VolumeSnapshot>(&it.namespace));
-                pending.map(|it| it.key()).chain(snapshots.map(|it| it.key())).collect()
+                let snapshots = claim
+                    .iter()
+                    .flat_map(|it| change.cache.in_namespace::<VolumeSnapshot>(&it.namespace));
+                pending
+                    .map(|it| it.key())
+                    .chain(snapshots.map(|it| it.key()))
+                    .collect()
             });
     }
 
@@ -91,7 +126,10 @@ impl Controller for VolumeSnapshotController {
             } else {
                 bind(cache, snapshot, cx.now).unwrap_or_else(|why| fail(snapshot, &why, cx.now))
             }
-        } else if let Some(content) = cache.get::<VolumeSnapshotContent>(key).filter(|it| it.is_local()) {
+        } else if let Some(content) = cache
+            .get::<VolumeSnapshotContent>(key)
+            .filter(|it| it.is_local())
+        {
             reconcile_content(cache, content, cx.now)
         } else if *key == Key::cluster(VolumeSnapshotClass::kind(&())) {
             default_class(cache)
@@ -106,7 +144,11 @@ impl Controller for VolumeSnapshotController {
 }
 
 /// Returns the next write for a snapshot, or why it cannot be taken now. Ignores the snapshots of other drivers.
-fn bind(cache: &Cache, snapshot: &VolumeSnapshot, now: Timestamp) -> Result<Option<PlannedWrite>, String> {
+fn bind(
+    cache: &Cache,
+    snapshot: &VolumeSnapshot,
+    now: Timestamp,
+) -> Result<Option<PlannedWrite>, String> {
     let key = snapshot.content_key();
     let Some(content) = cache.get::<VolumeSnapshotContent>(&key) else {
         return match &snapshot.spec.source.persistent_volume_claim_name {
@@ -123,7 +165,12 @@ fn bind(cache: &Cache, snapshot: &VolumeSnapshot, now: Timestamp) -> Result<Opti
         return Ok(None);
     }
 
-    let is_unbound = content.spec.volume_snapshot_ref.uid.as_deref().is_none_or(str::is_empty);
+    let is_unbound = content
+        .spec
+        .volume_snapshot_ref
+        .uid
+        .as_deref()
+        .is_none_or(str::is_empty);
     let is_reserved = is_unbound && content.snapshot_key() == snapshot.key();
     if !is_reserved && !content.is_bound_to(snapshot) {
         return Err(format!(
@@ -138,7 +185,11 @@ fn bind(cache: &Cache, snapshot: &VolumeSnapshot, now: Timestamp) -> Result<Opti
             return copy_status(snapshot, content, now);
         }
         let body = json!({"spec": {"volumeSnapshotRef": {"uid": snapshot.uid()}}});
-        Some(merge_patch_at_revision::<VolumeSnapshotContent>(&content.metadata, None, body))
+        Some(merge_patch_at_revision::<VolumeSnapshotContent>(
+            &content.metadata,
+            None,
+            body,
+        ))
     }))
 }
 
@@ -157,7 +208,12 @@ fn create_content(
         let may_be_local = match class {
             Some(class) => is_local(&class),
             // Without a class, only the volume tells the driver.
-            None => bound.is_none() && cache.all::<VolumeSnapshotClass>().all(|class| is_local(&class)),
+            None => {
+                bound.is_none()
+                    && cache
+                        .all::<VolumeSnapshotClass>()
+                        .all(|class| is_local(&class))
+            }
         };
 
         let why = format!("claim {claim:?} does not exist, or is not bound to a local volume");
@@ -166,7 +222,10 @@ fn create_content(
 
     let class = find_class(cache, named)?;
     class.freeze_timeout().map_err(|error| error.to_string())?;
-    let mode = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
+    let mode = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_mode.as_deref());
     let content = json!({
         "metadata": {"name": &*snapshot.content_key().name, "finalizers": [CONTENT_FINALIZER]},
         "spec": {
@@ -190,16 +249,23 @@ fn create_content(
 }
 
 /// Returns the class with this name, or else the default class of the driver.
-fn find_class<'a>(cache: &Cache<'a>, name: Option<&str>) -> Result<&'a VolumeSnapshotClass, String> {
-    let mut classes =
-        cache.all::<VolumeSnapshotClass>().filter(|class| class.spec.driver == DRIVER).filter(|class| {
-            name.map_or(class.annotation(IS_DEFAULT_CLASS) == Some("true"), |name| class.name() == name)
+fn find_class<'a>(
+    cache: &Cache<'a>,
+    name: Option<&str>,
+) -> Result<&'a VolumeSnapshotClass, String> {
+    let mut classes = cache
+        .all::<VolumeSnapshotClass>()
+        .filter(|class| class.spec.driver == DRIVER)
+        .filter(|class| {
+            name.map_or(class.annotation(IS_DEFAULT_CLASS) == Some("true"), |name| {
+                class.name() == name
+            })
         });
     match (classes.next(), classes.next(), name) {
         (Some(class), None, _) => Ok(class),
-        (_, _, Some(name)) => {
-            Err(format!("there is no VolumeSnapshotClass {name:?} with the driver {DRIVER}"))
-        }
+        (_, _, Some(name)) => Err(format!(
+            "there is no VolumeSnapshotClass {name:?} with the driver {DRIVER}"
+        )),
         _ => Err(format!(
             "{DRIVER} needs exactly one default VolumeSnapshotClass; or set volumeSnapshotClassName"
         )),
@@ -212,13 +278,20 @@ fn copy_status(
     now: Timestamp,
 ) -> Option<PlannedWrite> {
     let is_ready = content.handle().is_some();
-    let mut status = json!({"boundVolumeSnapshotContentName": content.name(), "readyToUse": is_ready});
+    let mut status =
+        json!({"boundVolumeSnapshotContentName": content.name(), "readyToUse": is_ready});
     if let Some(nanoseconds) = content.status().creation_time {
-        status["creationTime"] =
-            json!(to_api_time(Timestamp::from_nanosecond(nanoseconds.into()).unwrap_or(now)));
+        status["creationTime"] = json!(to_api_time(
+            Timestamp::from_nanosecond(nanoseconds.into()).unwrap_or(now)
+        ));
     }
-    if let Some(bytes) = content.status().restore_size.and_then(|bytes| i64::try_from(bytes).ok()) {
-        status["restoreSize"] = json!(Quantity::from_value(bytes, QuantityFormat::BinarySi).to_string());
+    if let Some(bytes) = content
+        .status()
+        .restore_size
+        .and_then(|bytes| i64::try_from(bytes).ok())
+    {
+        status["restoreSize"] =
+            json!(Quantity::from_value(bytes, QuantityFormat::BinarySi).to_string());
     }
     if let Some(error) = &content.status().error {
         status["error"] = error.clone();
@@ -227,9 +300,11 @@ fn copy_status(
     let write = patch_status(snapshot, diff(snapshot.status(), &status)?);
     Some(match status["error"]["message"].as_str() {
         Some(why) => write.on_success(EventInfo::warning(snapshot, "SnapshotCreationFailed", why)),
-        None if is_ready => {
-            write.on_success(EventInfo::normal(snapshot, "SnapshotReady", "The snapshot is ready to use"))
-        }
+        None if is_ready => write.on_success(EventInfo::normal(
+            snapshot,
+            "SnapshotReady",
+            "The snapshot is ready to use",
+        )),
         None => write,
     })
 }
@@ -239,10 +314,15 @@ fn copy_status(
 fn fail(snapshot: &VolumeSnapshot, why: &str, now: Timestamp) -> Option<PlannedWrite> {
     let message = format!("{DRIVER}: {why}");
     let stored = snapshot.status()["error"]["message"].as_str();
-    stored.is_none_or(|stored| stored.starts_with(DRIVER) && stored != message).then(|| {
-        patch_status(snapshot, json!({"readyToUse": false, "error": status_error(&message, now)}))
+    stored
+        .is_none_or(|stored| stored.starts_with(DRIVER) && stored != message)
+        .then(|| {
+            patch_status(
+                snapshot,
+                json!({"readyToUse": false, "error": status_error(&message, now)}),
+            )
             .on_success(EventInfo::warning(snapshot, "SnapshotCreationFailed", why))
-    })
+        })
 }
 
 fn patch_status(snapshot: &VolumeSnapshot, status: Value) -> PlannedWrite {
@@ -252,15 +332,23 @@ fn patch_status(snapshot: &VolumeSnapshot, status: Value) -> PlannedWrite {
 /// Returns the next write for a snapshot that is being deleted.
 fn finalize(cache: &Cache, snapshot: &VolumeSnapshot, plan: &mut Plan) -> Option<PlannedWrite> {
     if let Some(content) = bound_content(snapshot, cache) {
-        if let Some(claim) = restoring_claim(snapshot, cache).filter(|_| content.handle().is_some()) {
-            let message =
-                format!("waiting until claim {:?} is restored from the snapshot, or deleted", claim.name());
-            plan.events.push(EventInfo::warning(snapshot, "SnapshotDeletePending", message));
+        if let Some(claim) = restoring_claim(snapshot, cache).filter(|_| content.handle().is_some())
+        {
+            let message = format!(
+                "waiting until claim {:?} is restored from the snapshot, or deleted",
+                claim.name()
+            );
+            plan.events.push(EventInfo::warning(
+                snapshot,
+                "SnapshotDeletePending",
+                message,
+            ));
             return None;
         }
 
         if content.deletes_data() {
-            return (!content.is_terminating()).then(|| delete::<VolumeSnapshotContent>(&content.metadata));
+            return (!content.is_terminating())
+                .then(|| delete::<VolumeSnapshotContent>(&content.metadata));
         }
     }
 
@@ -268,7 +356,11 @@ fn finalize(cache: &Cache, snapshot: &VolumeSnapshot, plan: &mut Plan) -> Option
 }
 
 /// Returns the next write for a content, unless it depends on a node.
-fn reconcile_content(cache: &Cache, content: &VolumeSnapshotContent, now: Timestamp) -> Option<PlannedWrite> {
+fn reconcile_content(
+    cache: &Cache,
+    content: &VolumeSnapshotContent,
+    now: Timestamp,
+) -> Option<PlannedWrite> {
     if content.is_terminating() {
         let must_delete_file = content.handle().is_some() && content.deletes_data();
         return set_finalizer(content, CONTENT_FINALIZER, false)
@@ -280,24 +372,44 @@ fn reconcile_content(cache: &Cache, content: &VolumeSnapshotContent, now: Timest
     }
 
     if let Some(name) = content.pending_volume() {
-        let exists =
-            cache.named::<PersistentVolume>("", name).is_some_and(|volume| node_of(volume).is_some());
-        return (!exists)
-            .then(|| fail_content(content, &format!("the local volume {name} does not exist"), now));
+        let exists = cache
+            .named::<PersistentVolume>("", name)
+            .is_some_and(|volume| node_of(volume).is_some());
+        return (!exists).then(|| {
+            fail_content(
+                content,
+                &format!("the local volume {name} does not exist"),
+                now,
+            )
+        });
     }
 
     // A content that a user has created for an existing snapshot is ready if its handle is valid.
     let is_new = content.status().snapshot_handle.is_none() && content.status().error.is_none();
-    let handle = content.spec.source.snapshot_handle.as_deref().filter(|_| is_new)?;
+    let handle = content
+        .spec
+        .source
+        .snapshot_handle
+        .as_deref()
+        .filter(|_| is_new)?;
     Some(match Handle::parse(handle) {
-        Some(_) => patch_content_status(content, json!({"readyToUse": true, "snapshotHandle": handle})),
-        None => fail_content(content, "snapshotHandle must have the form NODE/snapshot-UID", now),
+        Some(_) => patch_content_status(
+            content,
+            json!({"readyToUse": true, "snapshotHandle": handle}),
+        ),
+        None => fail_content(
+            content,
+            "snapshotHandle must have the form NODE/snapshot-UID",
+            now,
+        ),
     })
 }
 
 /// Returns the write that creates the default class, if the driver has no class.
 fn default_class(cache: &Cache) -> Option<PlannedWrite> {
-    let is_missing = cache.resources().serves(&RestMapping::of::<VolumeSnapshotClass>())
+    let is_missing = cache
+        .resources()
+        .serves(&RestMapping::of::<VolumeSnapshotClass>())
         && cache
             .all::<VolumeSnapshotClass>()
             .all(|class| class.spec.driver != DRIVER && class.name() != CLASS);

@@ -29,7 +29,9 @@ use api_typed::object::Object as _;
 use api_typed::time::to_api_time;
 use client_core::clock::ClockStep;
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::apps::v1::{
+    ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
+};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
@@ -71,7 +73,9 @@ impl Controller for AppController {
     const RULES: &'static [Rule] = &[rule(
         "*",
         &["*"],
-        &["bind", "create", "delete", "escalate", "get", "list", "patch", "update", "watch"],
+        &[
+            "bind", "create", "delete", "escalate", "get", "list", "patch", "update", "watch",
+        ],
     )];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -81,7 +85,11 @@ impl Controller for AppController {
             .owns::<StatefulSet>()
             .owns::<DaemonSet>()
             .owns::<Job>()
-            .maps::<Pod>(|_, change| observing_app(&change.cache, change.object).into_iter().collect())
+            .maps::<Pod>(|_, change| {
+                observing_app(&change.cache, change.object)
+                    .into_iter()
+                    .collect()
+            })
             .reads::<PersistentVolumeClaim>()
             .reads::<ReplicaSet>();
         w.all_metadata(|this, change| this.live.changed(change));
@@ -107,10 +115,17 @@ impl Controller for AppController {
             .and_then(|spec| self.roll_out(cache, app, &spec, &mut status, cx, &mut plan))
             .unwrap_or_else(|message| {
                 status.workloads.clear();
-                let failure =
-                    Failure { reason: APPLY_FAILED, message: message.clone(), workload: None, pod: None };
+                let failure = Failure {
+                    reason: APPLY_FAILED,
+                    message: message.clone(),
+                    workload: None,
+                    pod: None,
+                };
                 history::fail(cache, app, &mut status, failure, cx.now);
-                Outcome { writes: Vec::new(), problem: Some(message) }
+                Outcome {
+                    writes: Vec::new(),
+                    problem: Some(message),
+                }
             });
         if !plan.live_reads.is_empty() {
             return Plan::with_live_reads(plan.live_reads);
@@ -120,7 +135,9 @@ impl Controller for AppController {
         let expired = history::delete_expired(cache, app, &status);
         write_status(app, status, &mut plan);
         for batch in outcome.writes.into_iter().chain([expired]) {
-            batch.iter().for_each(|write| self.live.written(key, &write.write));
+            batch
+                .iter()
+                .for_each(|write| self.live.written(key, &write.write));
             plan.push_parallel(batch);
         }
         plan.has_next_stage = !plan.is_empty();
@@ -140,12 +157,19 @@ impl AppController {
             return;
         }
 
-        let last =
-            status.revisions.last_mut().map(|it| [&mut it.started_at, &mut it.ready_at, &mut it.failed_at]);
-        let workloads =
-            status.workloads.iter_mut().flat_map(|it| [&mut it.started_at, &mut it.dependencies_ready_at]);
+        let last = status
+            .revisions
+            .last_mut()
+            .map(|it| [&mut it.started_at, &mut it.ready_at, &mut it.failed_at]);
+        let workloads = status
+            .workloads
+            .iter_mut()
+            .flat_map(|it| [&mut it.started_at, &mut it.dependencies_ready_at]);
         let times = last.into_iter().flatten().chain(workloads);
-        for time in times.flatten().filter(|time| self.clock_steps.adjust(time.0, now) > now) {
+        for time in times
+            .flatten()
+            .filter(|time| self.clock_steps.adjust(time.0, now) > now)
+        {
             *time = to_api_time(now);
         }
     }
@@ -163,8 +187,12 @@ impl AppController {
     ) -> Result<Outcome, String> {
         // Read the objects of the App. If that needs live reads, continue when their results are there.
         let workloads = spec.workloads().map_err(|error| error.to_string())?;
-        let ids = objects::relevant(spec, status).into_iter().chain(jobs::uncached(cache, app, status));
-        let live = self.live.read(cache, app, ids.collect(), cx.live_reads, plan);
+        let ids = objects::relevant(spec, status)
+            .into_iter()
+            .chain(jobs::uncached(cache, app, status));
+        let live = self
+            .live
+            .read(cache, app, ids.collect(), cx.live_reads, plan);
         if !plan.live_reads.is_empty() {
             return Ok(Outcome::default());
         }
@@ -176,8 +204,11 @@ impl AppController {
         let reads = cx.live_reads;
         let write_error = cx.failure.map(|it| it.message.as_str());
         let starts = &self.starts;
-        let digests =
-            spec.objects.iter().map(|entry| (ObjectId::of(entry), app::entry_digest(entry))).collect();
+        let digests = spec
+            .objects
+            .iter()
+            .map(|entry| (ObjectId::of(entry), app::entry_digest(entry)))
+            .collect();
         let view = View {
             cache,
             app,
@@ -202,54 +233,94 @@ impl AppController {
         kept::record(&view, &rollout.workloads, status, plan);
         let mut removed = objects::removed(&view, status, &rollout.replaced, plan);
         orphans::replace_deletions(&view, &workloads, &mut removed, status, plan);
-        let phases = Phases { controller: self, view: &view, rollout: &rollout, removed: &removed };
+        let phases = Phases {
+            controller: self,
+            view: &view,
+            rollout: &rollout,
+            removed: &removed,
+        };
         let kept = status.kept.clone();
         let failure = phases.advance(status, plan);
         let problem = rollout.problem(&view);
-        status.workloads = rollout.workloads.iter().map(|each| each.status.clone()).collect();
+        status.workloads = rollout
+            .workloads
+            .iter()
+            .map(|each| each.status.clone())
+            .collect();
 
         if let Some(failure) = failure {
-            let is_cause =
-                |it: &&mut WorkloadStatus| failure.workload == Some(format!("{}/{}", it.kind, it.name));
-            status.workloads.iter_mut().filter(is_cause).for_each(|it| it.state = WorkloadState::Failed);
+            let is_cause = |it: &&mut WorkloadStatus| {
+                failure.workload == Some(format!("{}/{}", it.kind, it.name))
+            };
+            status
+                .workloads
+                .iter_mut()
+                .filter(is_cause)
+                .for_each(|it| it.state = WorkloadState::Failed);
             history::fail(cache, app, status, failure, cx.now);
             // The next reconcile applies the revision that it returns to.
-            return Ok(Outcome { writes: Vec::new(), problem });
+            return Ok(Outcome {
+                writes: Vec::new(),
+                problem,
+            });
         }
         if stage == Stage::Stopped || status.kept != kept {
-            return Ok(Outcome { writes: Vec::new(), problem });
+            return Ok(Outcome {
+                writes: Vec::new(),
+                problem,
+            });
         }
 
         let (routes, deletions) = deletions(&phases, status, plan);
         let (objects, workloads) = rollout.take_writes();
-        Ok(Outcome { writes: vec![objects, workloads, routes, deletions], problem })
+        Ok(Outcome {
+            writes: vec![objects, workloads, routes, deletions],
+            problem,
+        })
     }
 }
 
 /// Returns the deletions that are due: those of routes, and those that follow them.
-fn deletions(phases: &Phases, status: &AppStatus, plan: &mut Plan) -> (Vec<PlannedWrite>, Vec<PlannedWrite>) {
-    let Phases { view, rollout, removed, .. } = *phases;
+fn deletions(
+    phases: &Phases,
+    status: &AppStatus,
+    plan: &mut Plan,
+) -> (Vec<PlannedWrite>, Vec<PlannedWrite>) {
+    let Phases {
+        view,
+        rollout,
+        removed,
+        ..
+    } = *phases;
 
     // Objects that the revision no longer has are deleted only after the rollout, unless they must be replaced.
     let may_prune = Stage::of(status) != Stage::Progressing;
     let mut deletions = jobs::clean_up(view, status, &rollout.replaced, may_prune);
 
     // Workloads stay for a running migration, and so do their Services: it may not have connected yet.
-    let has_workload =
-        |name: &str| removed.iter().any(|(id, _)| id.workload_kind().is_some() && id.name == name);
-    let may_serve_job =
-        |id: &ObjectId| id.workload_kind().is_some() || id.is("", "Service") && has_workload(&id.name);
+    let has_workload = |name: &str| {
+        removed
+            .iter()
+            .any(|(id, _)| id.workload_kind().is_some() && id.name == name)
+    };
+    let may_serve_job = |id: &ObjectId| {
+        id.workload_kind().is_some() || id.is("", "Service") && has_workload(&id.name)
+    };
     let mut is_unused = |id: &ObjectId| {
         (rollout.protected.is_empty() || !may_serve_job(id))
             && !phases.is_needed_in_rollback(id, status, plan)
     };
-    let is_due = |(id, _): &&(ObjectId, _)| may_prune && is_unused(id) || rollout.replaced.contains(id);
+    let is_due =
+        |(id, _): &&(ObjectId, _)| may_prune && is_unused(id) || rollout.replaced.contains(id);
     let removed = removed.iter().filter(is_due).cloned();
 
     // Routes go first: one whose Service is missing would fail the requests that its successor is about to get.
     let (routes, others): (Vec<_>, Vec<_>) =
         removed.partition(|(id, _)| route_name(&id.kind, &id.name).is_some());
-    let routes: Vec<PlannedWrite> = routes.into_iter().filter_map(|(_, deletion)| deletion).collect();
+    let routes: Vec<PlannedWrite> = routes
+        .into_iter()
+        .filter_map(|(_, deletion)| deletion)
+        .collect();
     deletions.extend(others.into_iter().filter_map(|(_, deletion)| deletion));
 
     if status.phase.is_some_and(Phase::is_rolling_out) {
@@ -275,10 +346,18 @@ fn set_ready_condition(status: &mut AppStatus, problem: Option<&str>, now: Times
         (Some(failure), _) => ("False", reason.as_str(), failure),
         (None, _) if phase == Phase::Progressing => {
             let problem = problem.unwrap_or("applying its objects");
-            ("False", reason.as_str(), format!("revision {number} is being rolled out: {problem}"))
+            (
+                "False",
+                reason.as_str(),
+                format!("revision {number} is being rolled out: {problem}"),
+            )
         }
         (None, Some(problem)) => ("False", "Degraded", problem.to_owned()),
-        (None, None) => ("True", reason.as_str(), format!("revision {number} is ready")),
+        (None, None) => (
+            "True",
+            reason.as_str(),
+            format!("revision {number} is ready"),
+        ),
     };
 
     let mut ready = condition::standard(READY, value, reason, message);
@@ -288,12 +367,20 @@ fn set_ready_condition(status: &mut AppStatus, problem: Option<&str>, now: Times
 
 /// Adds the write of the status if it has changed, with an event if the phase has.
 fn write_status(app: &App, status: AppStatus, plan: &mut Plan) {
-    let last = |status: &AppStatus| status.revisions.last().map(|last| (last.number, last.phase));
+    let last = |status: &AppStatus| {
+        status
+            .revisions
+            .last()
+            .map(|last| (last.number, last.phase))
+    };
     let event = event(app, &status).filter(|_| app.status.as_ref().and_then(last) != last(&status));
     if let Some(body) = diff_field("status", &app.status, &Some(status)) {
         let write = status_patch::<App>(&app.metadata, body);
         // It also reports that the ControllerRevision cannot be created.
-        plan.push_finally(PlannedWrite { succeeded: event, ..write });
+        plan.push_finally(PlannedWrite {
+            succeeded: event,
+            ..write
+        });
     }
 }
 
@@ -303,12 +390,20 @@ fn event(app: &App, status: &AppStatus) -> Option<EventInfo> {
     let text = |text: &str| format!("revision {} {text}", last.number);
 
     Some(match (last.phase, &last.message) {
-        (Phase::Progressing, _) => EventInfo::normal(app, "RolloutStarted", text("is being rolled out")),
-        (Phase::Observing, _) => EventInfo::normal(app, "RolloutReady", text("is ready, and being observed")),
-        (Phase::Succeeded, None) => EventInfo::normal(app, "RolloutSucceeded", text("has succeeded")),
-        (Phase::Succeeded, Some(warning)) => {
-            EventInfo::warning(app, "RolloutSucceeded", text(&format!("has succeeded, but {warning}")))
+        (Phase::Progressing, _) => {
+            EventInfo::normal(app, "RolloutStarted", text("is being rolled out"))
         }
+        (Phase::Observing, _) => {
+            EventInfo::normal(app, "RolloutReady", text("is ready, and being observed"))
+        }
+        (Phase::Succeeded, None) => {
+            EventInfo::normal(app, "RolloutSucceeded", text("has succeeded"))
+        }
+        (Phase::Succeeded, Some(warning)) => EventInfo::warning(
+            app,
+            "RolloutSucceeded",
+            text(&format!("has succeeded, but {warning}")),
+        ),
         (Phase::RollingBack, _) => EventInfo::warning(app, "RollingBack", status.failure()?),
         (Phase::RolledBack, _) => EventInfo::warning(app, "RolledBack", status.failure()?),
         (Phase::Failed, _) => EventInfo::warning(app, "RolloutFailed", status.failure()?),

@@ -31,7 +31,9 @@ use serde_json::{Value, json};
 use self::rollout::Rollout;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{EventInfo, Plan, PlannedWrite, merge_patch_at_revision, status_patch};
+use crate::framework::plan::{
+    EventInfo, Plan, PlannedWrite, merge_patch_at_revision, status_patch,
+};
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, PatchType};
@@ -54,7 +56,11 @@ type Report = (&'static str, String, String);
 impl Controller for AutoRollbackController {
     const NAME: &'static str = "auto-rollback-controller";
     const RULES: &'static [Rule] = &[
-        rule("apps", &["deployments", "replicasets"], &["get", "list", "patch", "watch"]),
+        rule(
+            "apps",
+            &["deployments", "replicasets"],
+            &["get", "list", "patch", "watch"],
+        ),
         rule("apps", &["deployments/status"], &["patch"]),
         rule("", &["pods", "services"], READ),
         rule("networking.k8s.io", &["ingresses"], READ),
@@ -64,16 +70,27 @@ impl Controller for AutoRollbackController {
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Deployment>()
-            .when(|change| is_enabled(change.object) || change.object.condition(CONDITION).is_some())
-            .maps::<ReplicaSet>(|_, change| enabled_owner(&change.cache, change.object).into_iter().collect())
+            .when(|change| {
+                is_enabled(change.object) || change.object.condition(CONDITION).is_some()
+            })
+            .maps::<ReplicaSet>(|_, change| {
+                enabled_owner(&change.cache, change.object)
+                    .into_iter()
+                    .collect()
+            })
             .maps::<Pod>(|_, change| {
                 let cache = &change.cache;
                 let pod = change.object;
-                let set =
-                    pod.controller().and_then(|it| cache.named::<ReplicaSet>(pod.namespace(), &it.name));
-                set.and_then(|set| enabled_owner(cache, set)).into_iter().collect()
+                let set = pod
+                    .controller()
+                    .and_then(|it| cache.named::<ReplicaSet>(pod.namespace(), &it.name));
+                set.and_then(|set| enabled_owner(cache, set))
+                    .into_iter()
+                    .collect()
             })
-            .when(|change| container_statuses(change.object).any(|container| container.restart_count > 0))
+            .when(|change| {
+                container_statuses(change.object).any(|container| container.restart_count > 0)
+            })
             .reads::<Service>()
             .reads::<Ingress>()
             .reads::<HttpRoute>()
@@ -81,20 +98,33 @@ impl Controller for AutoRollbackController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let Some(deployment) = cache.get::<Deployment>(key).filter(|it| !it.is_terminating()) else {
+        let Some(deployment) = cache
+            .get::<Deployment>(key)
+            .filter(|it| !it.is_terminating())
+        else {
             return Plan::default();
         };
-        let mut sets: Vec<&ReplicaSet> =
-            cache.owned_by::<ReplicaSet>(deployment.uid()).map(AsRef::as_ref).collect();
+        let mut sets: Vec<&ReplicaSet> = cache
+            .owned_by::<ReplicaSet>(deployment.uid())
+            .map(AsRef::as_ref)
+            .collect();
         sets.sort_by_key(|set| revision(set));
         let mut plan = Plan::default();
         if !is_enabled(deployment) {
             let recorded = sets.iter().filter(|set| set.annotation(RECORD).is_some());
             recorded.for_each(|set| plan.push_sequential(write_record(set, None)));
             write_condition(deployment, None, cx.now, &mut plan);
-        } else if deployment.controller().is_some_and(|owner| owner.kind == "App") {
+        } else if deployment
+            .controller()
+            .is_some_and(|owner| owner.kind == "App")
+        {
             let message = "the App that owns this Deployment decides about rollbacks".to_owned();
-            write_condition(deployment, Some(("Unknown", "OwnedByApp".into(), message)), cx.now, &mut plan);
+            write_condition(
+                deployment,
+                Some(("Unknown", "OwnedByApp".into(), message)),
+                cx.now,
+                &mut plan,
+            );
         } else if let Some((set, earlier)) = sets.split_last()
             && deployment
                 .status
@@ -102,7 +132,16 @@ impl Controller for AutoRollbackController {
                 .is_some_and(|it| it.observed_generation >= deployment.metadata.generation)
             && same_template(set, &deployment.spec.template)
         {
-            return plan_rollout(&Rollout { controller: self, cache, deployment, set, earlier }, cx);
+            return plan_rollout(
+                &Rollout {
+                    controller: self,
+                    cache,
+                    deployment,
+                    set,
+                    earlier,
+                },
+                cx,
+            );
         }
         plan
     }
@@ -118,12 +157,18 @@ fn is_enabled(deployment: &Deployment) -> bool {
 
 /// Returns the revision of a ReplicaSet.
 fn revision(set: &ReplicaSet) -> i64 {
-    set.metadata.annotations.as_ref().map_or(0, annotations::revision)
+    set.metadata
+        .annotations
+        .as_ref()
+        .map_or(0, annotations::revision)
 }
 
 fn enabled_owner(cache: &Cache, set: &ReplicaSet) -> Option<Key> {
     let key = Key::new(set.namespace(), set.controller()?.name.as_str());
-    cache.get::<Deployment>(&key).is_some_and(|deployment| is_enabled(deployment)).then_some(key)
+    cache
+        .get::<Deployment>(&key)
+        .is_some_and(|deployment| is_enabled(deployment))
+        .then_some(key)
 }
 
 fn plan_rollout(rollout: &Rollout, cx: &Context) -> Plan {
@@ -136,7 +181,10 @@ fn plan_rollout(rollout: &Rollout, cx: &Context) -> Plan {
         return plan;
     }
     let target = match &record.state {
-        State::Failed(failure) => rollout.earlier.iter().find(|set| Some(revision(set)) == failure.return_to),
+        State::Failed(failure) => rollout
+            .earlier
+            .iter()
+            .find(|set| Some(revision(set)) == failure.return_to),
         _ => None,
     };
     let report = rollout.report(&record, target.is_some());
@@ -151,7 +199,9 @@ fn plan_rollout(rollout: &Rollout, cx: &Context) -> Plan {
     }
     match target {
         Some(target) => {
-            plan.push_sequential(restore_template(deployment, target).on_success(event("RolledBack")));
+            plan.push_sequential(
+                restore_template(deployment, target).on_success(event("RolledBack")),
+            );
             plan.has_next_stage = true;
         }
         None => write_condition(deployment, Some(report), cx.now, &mut plan),
@@ -172,13 +222,20 @@ fn write_record(set: &ReplicaSet, record: Option<&Record>) -> PlannedWrite {
 /// that a newer release is never overwritten.
 fn restore_template(deployment: &Deployment, set: &ReplicaSet) -> PlannedWrite {
     let mut template = set.spec.template.clone().unwrap_or_default();
-    if let Some(labels) = template.metadata.as_mut().and_then(|meta| meta.labels.as_mut()) {
+    if let Some(labels) = template
+        .metadata
+        .as_mut()
+        .and_then(|meta| meta.labels.as_mut())
+    {
         labels.remove(POD_TEMPLATE_HASH);
     }
     // The Deployment controller would copy the cause of the failed change to the good ReplicaSet.
     let mut annotations = deployment.metadata.annotations.clone().unwrap_or_default();
     annotations.remove(CHANGE_CAUSE);
-    annotations.extend(set.annotation(CHANGE_CAUSE).map(|cause| (CHANGE_CAUSE.to_owned(), cause.to_owned())));
+    annotations.extend(
+        set.annotation(CHANGE_CAUSE)
+            .map(|cause| (CHANGE_CAUSE.to_owned(), cause.to_owned())),
+    );
     let operations = json!([
         {"op": "replace", "path": "/spec/template", "value": template},
         {"op": "replace", "path": "/metadata/annotations", "value": annotations},
@@ -191,11 +248,21 @@ fn restore_template(deployment: &Deployment, set: &ReplicaSet) -> PlannedWrite {
 }
 
 /// Sets or removes the condition, together with the generation that it describes.
-fn write_condition(deployment: &Deployment, report: Option<Report>, now: Timestamp, plan: &mut Plan) {
-    let generation = report.as_ref().map(|_| deployment.metadata.generation.unwrap_or(0).to_string());
-    let known =
-        deployment.condition(CONDITION).map(|it| [&it.status, &it.reason, &it.message].map(Option::as_deref));
-    let wanted = report.as_ref().map(|it| [Some(it.0), Some(it.1.as_str()), Some(it.2.as_str())]);
+fn write_condition(
+    deployment: &Deployment,
+    report: Option<Report>,
+    now: Timestamp,
+    plan: &mut Plan,
+) {
+    let generation = report
+        .as_ref()
+        .map(|_| deployment.metadata.generation.unwrap_or(0).to_string());
+    let known = deployment
+        .condition(CONDITION)
+        .map(|it| [&it.status, &it.reason, &it.message].map(Option::as_deref));
+    let wanted = report
+        .as_ref()
+        .map(|it| [Some(it.0), Some(it.1.as_str()), Some(it.2.as_str())]);
     if known == wanted && deployment.annotation(OBSERVED_GENERATION) == generation.as_deref() {
         return;
     }

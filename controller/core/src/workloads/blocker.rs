@@ -37,29 +37,51 @@ pub struct ReportedBlockers(ControllerState<BTreeMap<Key, Blocker>>);
 impl Blocker {
     /// Creates a blocker that the specification asks for, such as a backoff.
     pub fn normal(reason: &'static str, message: String) -> Self {
-        Self { reason, message, is_warning: false }
+        Self {
+            reason,
+            message,
+            is_warning: false,
+        }
     }
 
     /// Creates a blocker that may need a user's attention.
     pub fn warning(reason: &'static str, message: String) -> Self {
-        Self { reason, message, is_warning: true }
+        Self {
+            reason,
+            message,
+            is_warning: true,
+        }
     }
 
     /// Returns why a pod does not start, or does not terminate. Requeues the plan if it is too early to tell.
     pub fn of_pod(pod: &Pod, now: Timestamp, plan: &mut Plan) -> Option<Self> {
         let pod_name = pod.name();
         if let Some(deletion) = &pod.metadata.deletion_timestamp {
-            let cause = match pod.metadata.finalizers.iter().flatten().next().filter(|_| is_terminal(pod)) {
+            let cause = match pod
+                .metadata
+                .finalizers
+                .iter()
+                .flatten()
+                .next()
+                .filter(|_| is_terminal(pod))
+            {
                 Some(finalizer) => format!("it has the finalizer {finalizer}"),
-                None => format!("node {} has not confirmed that it has stopped", node_name(pod)?),
+                None => format!(
+                    "node {} has not confirmed that it has stopped",
+                    node_name(pod)?
+                ),
             };
             let message = format!("Pod {pod_name} is still terminating: {cause}");
-            return is_overdue(deletion.0, now, plan).then(|| Self::warning("PodTerminating", message));
+            return is_overdue(deletion.0, now, plan)
+                .then(|| Self::warning("PodTerminating", message));
         }
         if is_terminal(pod) {
             return None;
         }
-        if let Some(scheduled) = pod.condition("PodScheduled").filter(|each| each.status == "False") {
+        if let Some(scheduled) = pod
+            .condition("PodScheduled")
+            .filter(|each| each.status == "False")
+        {
             let cause = scheduled.message.as_deref().unwrap_or("no node fits");
             return Some(Self::warning(
                 "PodUnschedulable",
@@ -83,10 +105,20 @@ impl Blocker {
     pub fn of_unready_pod(pod: &Pod, now: Timestamp, plan: &mut Plan) -> Option<Self> {
         Self::of_pod(pod, now, plan).or_else(|| {
             let ready = pod.condition("Ready");
-            let since = ready.and_then(|ready| ready.transition_time()).unwrap_or(pod.creation_timestamp());
-            let cause = ready.and_then(|ready| ready.message.as_deref()).unwrap_or("see its events");
-            (api_typed::pod::is_active(pod) && !is_ready(pod) && is_overdue(since, now, plan))
-                .then(|| Self::warning("PodNotReady", format!("Pod {} is not ready: {cause}", pod.name())))
+            let since = ready
+                .and_then(|ready| ready.transition_time())
+                .unwrap_or(pod.creation_timestamp());
+            let cause = ready
+                .and_then(|ready| ready.message.as_deref())
+                .unwrap_or("see its events");
+            (api_typed::pod::is_active(pod) && !is_ready(pod) && is_overdue(since, now, plan)).then(
+                || {
+                    Self::warning(
+                        "PodNotReady",
+                        format!("Pod {} is not ready: {cause}", pod.name()),
+                    )
+                },
+            )
         })
     }
 }
@@ -101,10 +133,21 @@ impl ReportedBlockers {
     /// Adds the blocker to the events of the plan if it has changed.
     pub fn report(&self, subject: &InvolvedObject, blocker: Option<Blocker>, plan: &mut Plan) {
         let key = Key::new(subject.namespace.as_str(), subject.name.as_str());
-        let Some(blocker) = blocker else { return self.forget(&key) };
+        let Some(blocker) = blocker else {
+            return self.forget(&key);
+        };
         if self.0.lock().insert(key, blocker.clone()).as_ref() != Some(&blocker) {
-            let Blocker { reason, message, is_warning } = blocker;
-            plan.events.push(EventInfo { regarding: subject.clone(), warning: is_warning, reason, message });
+            let Blocker {
+                reason,
+                message,
+                is_warning,
+            } = blocker;
+            plan.events.push(EventInfo {
+                regarding: subject.clone(),
+                warning: is_warning,
+                reason,
+                message,
+            });
         }
     }
 

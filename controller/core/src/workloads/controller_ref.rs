@@ -39,7 +39,15 @@ pub fn claim<O: TypedObject, K: TypedObject>(
     selector: &LabelSelector,
     candidates: impl IntoIterator<Item = Arc<K>>,
 ) -> ClaimedObjects<K> {
-    claim_with(owner, selector, candidates, &ClaimOptions { is_member: &|_| true, finalizer: None })
+    claim_with(
+        owner,
+        selector,
+        candidates,
+        &ClaimOptions {
+            is_member: &|_| true,
+            finalizer: None,
+        },
+    )
 }
 
 /// Like [`claim`], with further rules.
@@ -49,7 +57,10 @@ pub fn claim_with<O: TypedObject, K: TypedObject>(
     candidates: impl IntoIterator<Item = Arc<K>>,
     options: &ClaimOptions<K>,
 ) -> ClaimedObjects<K> {
-    let mut claimed = ClaimedObjects { owned: Vec::new(), patches: Vec::new() };
+    let mut claimed = ClaimedObjects {
+        owned: Vec::new(),
+        patches: Vec::new(),
+    };
     let selector = label_selector(Some(selector));
     for object in candidates {
         let meta = object.metadata();
@@ -61,7 +72,9 @@ pub fn claim_with<O: TypedObject, K: TypedObject>(
             Some(_) => claimed.patches.push(release::<O, K>(owner, &object)),
             None if owner.is_terminating() || !is_selected || object.is_terminating() => {}
             None => {
-                claimed.patches.push(adopt(owner, &object, options.finalizer));
+                claimed
+                    .patches
+                    .push(adopt(owner, &object, options.finalizer));
                 claimed.owned.push(object);
             }
         }
@@ -71,7 +84,9 @@ pub fn claim_with<O: TypedObject, K: TypedObject>(
 
 /// Returns whether a change of a pod can affect the controller that owns it.
 pub fn affects_owner(change: &Change<Pod>) -> bool {
-    let (Some(old), Some(new)) = (change.old, change.new) else { return true };
+    let (Some(old), Some(new)) = (change.old, change.new) else {
+        return true;
+    };
     affects_endpoints(old, new)
         || pod::phase(old) != pod::phase(new)
         || pod::ready_since(old) != pod::ready_since(new)
@@ -84,12 +99,14 @@ fn adopt<O: TypedObject, K: TypedObject>(
     object: &Arc<K>,
     finalizer: Option<&str>,
 ) -> PlannedWrite {
-    let mut body = finalizer.map_or_else(|| json!({}), |name| finalizer::strategic_patch(name, true));
+    let mut body =
+        finalizer.map_or_else(|| json!({}), |name| finalizer::strategic_patch(name, true));
     body["metadata"]["ownerReferences"] = json!([controller_reference(owner)]);
     patch_with_uid::<K>(object.metadata(), None, PatchType::Strategic, body).guarded_by(owner)
 }
 
 fn release<O: TypedObject, K: TypedObject>(owner: &O, object: &Arc<K>) -> PlannedWrite {
     let body = json!({"metadata": {"ownerReferences": [{"$patch": "delete", "uid": owner.uid()}]}});
-    patch_with_uid::<K>(object.metadata(), None, PatchType::Strategic, body).ignore_missing_or_existing()
+    patch_with_uid::<K>(object.metadata(), None, PatchType::Strategic, body)
+        .ignore_missing_or_existing()
 }

@@ -46,7 +46,12 @@ impl<O: TypedObject> History<'_, O> {
         let mut data = json!({"spec": {"template": to_json(template)}});
         let hash = revision_hash(&data["spec"]["template"], self.collision_count);
         data["spec"]["template"]["$patch"] = "replace".into();
-        let newest = self.revisions.iter().filter_map(|revision| revision.revision).max().unwrap_or(0);
+        let newest = self
+            .revisions
+            .iter()
+            .filter_map(|revision| revision.revision)
+            .max()
+            .unwrap_or(0);
         let comparable =
             |patch: &Value| api::defaults::comparable_template(patch["spec"]["template"].clone());
         let desired = comparable(&data);
@@ -65,14 +70,21 @@ impl<O: TypedObject> History<'_, O> {
                 ));
             }
             let hash = found.label(self.hash_label).map_or(hash, str::to_owned);
-            return Some(RevisionId { name: found.name().to_owned(), hash });
+            return Some(RevisionId {
+                name: found.name().to_owned(),
+                hash,
+            });
         }
         let owner = self.owner;
         let name = format!("{}-{hash}", owner.name());
         if is_taken(&name) {
             return None;
         }
-        let mut labels = template.metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default();
+        let mut labels = template
+            .metadata
+            .as_ref()
+            .and_then(|meta| meta.labels.clone())
+            .unwrap_or_default();
         labels.insert(self.hash_label.into(), hash.clone());
         let document = json!({
             "metadata": {
@@ -85,7 +97,11 @@ impl<O: TypedObject> History<'_, O> {
             "data": data,
             "revision": newest.saturating_add(1),
         });
-        let failure = EventInfo::warning(owner, "FailedCreate", format!("Error creating revision {name}: "));
+        let failure = EventInfo::warning(
+            owner,
+            "FailedCreate",
+            format!("Error creating revision {name}: "),
+        );
         plan.push_sequential(
             create::<ControllerRevision>(Some(owner.namespace()), document).on_failure(failure),
         );
@@ -105,11 +121,16 @@ pub fn truncate<'a>(
     limit: Option<i32>,
     plan: &mut Plan,
 ) {
-    let Ok(limit) = usize::try_from(limit.unwrap_or(10)) else { return };
+    let Ok(limit) = usize::try_from(limit.unwrap_or(10)) else {
+        return;
+    };
     let mut unused: Vec<_> = unused.collect();
     unused.sort_by_key(|revision| revision.revision);
     unused.truncate(unused.len().saturating_sub(limit));
     plan.push_parallel(
-        unused.iter().map(|revision| delete::<ControllerRevision>(&revision.metadata)).collect(),
+        unused
+            .iter()
+            .map(|revision| delete::<ControllerRevision>(&revision.metadata))
+            .collect(),
     );
 }

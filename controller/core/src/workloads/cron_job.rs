@@ -52,13 +52,23 @@ impl Controller for CronJobController {
         rule("batch", &["cronjobs"], READ),
         rule("batch", &["cronjobs/status"], &["patch", "update"]),
         rule("batch", &["cronjobs/finalizers"], &["update"]),
-        rule("batch", &["jobs"], &["create", "delete", "get", "list", "watch"]),
+        rule(
+            "batch",
+            &["jobs"],
+            &["create", "delete", "get", "list", "watch"],
+        ),
         quota_wait::RULE,
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<CronJob>().owns::<Job>().when(|change| {
-            change.differs(|job| (job.uid(), &job.metadata.owner_references, finished_condition(job)))
+            change.differs(|job| {
+                (
+                    job.uid(),
+                    &job.metadata.owner_references,
+                    finished_condition(job),
+                )
+            })
         });
         quota_wait::watch::<Self, CronJob>(w);
     }
@@ -71,15 +81,20 @@ impl Controller for CronJobController {
         };
         let subject = InvolvedObject::of(cron_job);
         let jobs = cache.owned_by::<Job>(cron_job.uid()).map(|job| &**job);
-        let jobs: Vec<&Job> = jobs.filter(|job| job.namespace() == cron_job.namespace()).collect();
+        let jobs: Vec<&Job> = jobs
+            .filter(|job| job.namespace() == cron_job.namespace())
+            .collect();
         let stored = cron_job.status.clone().unwrap_or_default();
         let mut status = observe(cron_job, &stored, &jobs, cx.now, &mut plan);
         let run = due_run(cache, cron_job, &status, cx.now, &mut plan);
-        self.blockers.report(&subject, run.as_ref().err().cloned(), &mut plan);
+        self.blockers
+            .report(&subject, run.as_ref().err().cloned(), &mut plan);
         let run = run.ok().flatten();
         if run.is_some() && cron_job.spec.concurrency_policy.as_deref() == Some("Replace") {
             let active = status.active.take().unwrap_or_default();
-            let replaced = jobs.iter().filter(|job| active.iter().any(|each| each.uid == job.metadata.uid));
+            let replaced = jobs
+                .iter()
+                .filter(|job| active.iter().any(|each| each.uid == job.metadata.uid));
             plan.push_parallel(replaced.map(|job| delete_job(job, &subject)).collect());
         }
         let expired = beyond_history_limits(cron_job, &jobs, cx.now);
@@ -92,7 +107,13 @@ impl Controller for CronJobController {
                 plan.push_finally(write)
             }
         }
-        plan.push_parallel(expired.iter().map(|job| delete_job(job, &subject)).chain(run).collect());
+        plan.push_parallel(
+            expired
+                .iter()
+                .map(|job| delete_job(job, &subject))
+                .chain(run)
+                .collect(),
+        );
         plan
     }
 }
@@ -109,21 +130,31 @@ fn observe(
     let mut active = status.active.take().unwrap_or_default();
     // A time from a wrong clock is replaced by that of the next Job, which may be observed late.
     let known = |time: &Option<Time>| match time {
-        Some(time) if is_from_wrong_clock(time.0, now) => Some(Time(after(now, -MAX_FUTURE_SECONDS))),
+        Some(time) if is_from_wrong_clock(time.0, now) => {
+            Some(Time(after(now, -MAX_FUTURE_SECONDS)))
+        }
         time => time.clone(),
     };
     for job in jobs {
-        let scheduled = scheduled_time(cron_job, job).filter(|time| *time <= now).map(Time);
+        let scheduled = scheduled_time(cron_job, job)
+            .filter(|time| *time <= now)
+            .map(Time);
         if scheduled > known(&stored.last_schedule_time)
             && active.iter().all(|each| each.uid != job.metadata.uid)
         {
             let resource_version = job.metadata.resource_version.clone();
-            active.push(ObjectReference { resource_version, ..job.object_ref(&()) });
+            active.push(ObjectReference {
+                resource_version,
+                ..job.object_ref(&())
+            });
         }
         if scheduled > known(&status.last_schedule_time) {
             status.last_schedule_time = scheduled;
         }
-        let completion = job.status.as_ref().and_then(|status| status.completion_time.clone());
+        let completion = job
+            .status
+            .as_ref()
+            .and_then(|status| status.completion_time.clone());
         let completion = completion.filter(|time| !is_from_wrong_clock(time.0, now));
         if completion > known(&status.last_successful_time) {
             status.last_successful_time = completion;
@@ -134,12 +165,14 @@ fn observe(
         let job = jobs.iter().find(|job| job.metadata.uid == reference.uid);
         let (reason, message) = match job.map(|job| finished_condition(job)) {
             Some(None) => return true,
-            Some(Some(end)) => {
-                ("SawCompletedJob", format!("Saw completed job: {job_name}, condition: {}", end.type_))
-            }
+            Some(Some(end)) => (
+                "SawCompletedJob",
+                format!("Saw completed job: {job_name}, condition: {}", end.type_),
+            ),
             None => ("MissingJob", format!("Active job went missing: {job_name}")),
         };
-        plan.events.push(EventInfo::normal(cron_job, reason, message));
+        plan.events
+            .push(EventInfo::normal(cron_job, reason, message));
         false
     });
     status.active = Some(active).filter(|active| !active.is_empty());
@@ -175,25 +208,48 @@ fn due_run(
     }
     let text = &spec.schedule;
     let zone = spec.time_zone.as_deref().unwrap_or("UTC");
-    let zone = time_zone(zone)
-        .ok_or_else(|| Blocker::warning("UnknownTimeZone", format!("invalid timeZone: {zone:?}")))?;
-    let schedule = Schedule::parse(text).map_err(|error| {
-        Blocker::warning("UnparseableSchedule", format!("unparseable schedule: {text:?} : {error}"))
+    let zone = time_zone(zone).ok_or_else(|| {
+        Blocker::warning("UnknownTimeZone", format!("invalid timeZone: {zone:?}"))
     })?;
-    let last =
-        status.last_schedule_time.as_ref().map_or_else(|| cron_job.creation_timestamp(), |time| time.0);
-    let last = if is_from_wrong_clock(last, now) { restart(&schedule, now, &zone) } else { last };
+    let schedule = Schedule::parse(text).map_err(|error| {
+        Blocker::warning(
+            "UnparseableSchedule",
+            format!("unparseable schedule: {text:?} : {error}"),
+        )
+    })?;
+    let last = status
+        .last_schedule_time
+        .as_ref()
+        .map_or_else(|| cron_job.creation_timestamp(), |time| time.0);
+    let last = if is_from_wrong_clock(last, now) {
+        restart(&schedule, now, &zone)
+    } else {
+        last
+    };
     // Earlier times were not missed: the CronJob had another schedule then.
-    let changed_at = cron_job.annotation(SCHEDULE_CHANGED_AT).and_then(|time| time.parse().ok());
-    let last = changed_at.filter(|time| !is_from_wrong_clock(*time, now)).map_or(last, |time| last.max(time));
+    let changed_at = cron_job
+        .annotation(SCHEDULE_CHANGED_AT)
+        .and_then(|time| time.parse().ok());
+    let last = changed_at
+        .filter(|time| !is_from_wrong_clock(*time, now))
+        .map_or(last, |time| last.max(time));
     let due = schedule.latest(last, now, &zone);
-    let never =
-        || Blocker::warning("InvalidSchedule", format!("invalid schedule: {text} : no date matches it"));
-    plan.requeue_at(schedule.next(due.unwrap_or(last), &zone).ok_or_else(never)?);
+    let never = || {
+        Blocker::warning(
+            "InvalidSchedule",
+            format!("invalid schedule: {text} : no date matches it"),
+        )
+    };
+    plan.requeue_at(
+        schedule
+            .next(due.unwrap_or(last), &zone)
+            .ok_or_else(never)?,
+    );
     let Some(due) = due else { return Ok(None) };
 
-    let earliest =
-        spec.starting_deadline_seconds.map_or(last, |seconds| last.max(after(now, seconds.saturating_neg())));
+    let earliest = spec.starting_deadline_seconds.map_or(last, |seconds| {
+        last.max(after(now, seconds.saturating_neg()))
+    });
     if due < earliest {
         let time = due.strftime("%a, %d %b %Y %T %z");
         return Err(Blocker::warning(
@@ -202,21 +258,32 @@ fn due_run(
         ));
     }
     if let Some(existing) = cache.named::<Job>(cron_job.namespace(), &job_name(cron_job, due)) {
-        let message = format!("Not starting job because job {} exists already", existing.name());
+        let message = format!(
+            "Not starting job because job {} exists already",
+            existing.name()
+        );
         return Err(Blocker::normal("JobAlreadyExists", message));
     }
     if spec.concurrency_policy.as_deref() == Some("Forbid")
-        && let Some(running) = status.active.iter().flatten().find_map(|job| job.name.as_deref())
+        && let Some(running) = status
+            .active
+            .iter()
+            .flatten()
+            .find_map(|job| job.name.as_deref())
     {
         let message = format!(
             "Not starting job because prior execution is running and concurrency policy is Forbid: {running}"
         );
         return Err(Blocker::normal("JobAlreadyActive", message));
     }
-    if schedule.times(earliest, now, &zone).nth(MAX_MISSED).is_some() {
-        let message =
-            "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-        plan.events.push(EventInfo::warning(cron_job, "TooManyMissedTimes", message));
+    if schedule
+        .times(earliest, now, &zone)
+        .nth(MAX_MISSED)
+        .is_some()
+    {
+        let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
+        plan.events
+            .push(EventInfo::warning(cron_job, "TooManyMissedTimes", message));
     }
     Ok(Some(create_job(cron_job, due, &zone)))
 }
@@ -236,8 +303,11 @@ fn create_job(cron_job: &CronJob, time: Timestamp, zone: &TimeZone) -> PlannedWr
     let template = &cron_job.spec.job_template;
     let meta = template.metadata.clone().unwrap_or_default();
     let offset = zone.to_offset(time);
-    let local_time =
-        if offset.is_zero() { time.to_string() } else { time.display_with_offset(offset).to_string() };
+    let local_time = if offset.is_zero() {
+        time.to_string()
+    } else {
+        time.display_with_offset(offset).to_string()
+    };
     let mut annotations = meta.annotations.unwrap_or_default();
     annotations.insert(SCHEDULED_TIMESTAMP.into(), local_time);
     let job_name = job_name(cron_job, time);
@@ -254,13 +324,25 @@ fn create_job(cron_job: &CronJob, time: Timestamp, zone: &TimeZone) -> PlannedWr
         document["metadata"]["labels"] = json!(labels);
     }
     create::<Job>(Some(cron_job.namespace()), document)
-        .on_success(EventInfo::normal(cron_job, "SuccessfulCreate", format!("Created job {job_name}")))
-        .on_failure(EventInfo::warning(cron_job, "FailedCreate", "Error creating job: "))
+        .on_success(EventInfo::normal(
+            cron_job,
+            "SuccessfulCreate",
+            format!("Created job {job_name}"),
+        ))
+        .on_failure(EventInfo::warning(
+            cron_job,
+            "FailedCreate",
+            "Error creating job: ",
+        ))
 }
 
 fn delete_job(job: &Job, subject: &InvolvedObject) -> PlannedWrite {
     delete_with::<Job>(&job.metadata, None, Some(Propagation::Background))
-        .on_success(EventInfo::normal(subject, "SuccessfulDelete", format!("Deleted job {}", job.name())))
+        .on_success(EventInfo::normal(
+            subject,
+            "SuccessfulDelete",
+            format!("Deleted job {}", job.name()),
+        ))
         .on_failure(EventInfo::warning(
             subject,
             "FailedDelete",
@@ -272,18 +354,28 @@ fn delete_job(job: &Job, subject: &InvolvedObject) -> PlannedWrite {
 fn beyond_history_limits<'a>(cron_job: &CronJob, jobs: &[&'a Job], now: Timestamp) -> Vec<&'a Job> {
     let spec = &cron_job.spec;
     let mut expired = Vec::new();
-    for (kind, limit) in
-        [("Complete", spec.successful_jobs_history_limit), ("Failed", spec.failed_jobs_history_limit)]
-    {
-        let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else { continue };
+    for (kind, limit) in [
+        ("Complete", spec.successful_jobs_history_limit),
+        ("Failed", spec.failed_jobs_history_limit),
+    ] {
+        let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else {
+            continue;
+        };
         let mut finished = jobs.to_vec();
         finished.retain(|job| {
             !job.is_terminating() && finished_condition(job).is_some_and(|end| end.type_ == kind)
         });
         finished.sort_by_key(|job| {
-            job.status.as_ref().and_then(|status| status.start_time.as_ref()).map_or(Timestamp::MAX, |time| {
-                if is_from_wrong_clock(time.0, now) { Timestamp::MIN } else { time.0 }
-            })
+            job.status
+                .as_ref()
+                .and_then(|status| status.start_time.as_ref())
+                .map_or(Timestamp::MAX, |time| {
+                    if is_from_wrong_clock(time.0, now) {
+                        Timestamp::MIN
+                    } else {
+                        time.0
+                    }
+                })
         });
         finished.truncate(finished.len().saturating_sub(limit));
         expired.append(&mut finished);

@@ -76,12 +76,18 @@ impl Controller for DaemonSetController {
         rule("apps", &["daemonsets/status"], &["patch", "update"]),
         rule("apps", &["daemonsets/finalizers"], &["update"]),
         rule("", &["nodes"], READ),
-        rule("", &["pods"], &["create", "delete", "get", "list", "patch", "watch"]),
+        rule(
+            "",
+            &["pods"],
+            &["create", "delete", "get", "list", "patch", "watch"],
+        ),
         rule("", &["pods/binding"], &["create"]),
         rule(
             "apps",
             &["controllerrevisions"],
-            &["create", "delete", "get", "list", "patch", "update", "watch"],
+            &[
+                "create", "delete", "get", "list", "patch", "update", "watch",
+            ],
         ),
         quota_wait::RULE,
     ];
@@ -93,7 +99,11 @@ impl Controller for DaemonSetController {
             .when(affects_owner)
             .owns::<ControllerRevision>()
             .maps::<Node>(|_, change| {
-                change.cache.all::<DaemonSet>().map(|set| Key::of_meta(&set.metadata)).collect()
+                change
+                    .cache
+                    .all::<DaemonSet>()
+                    .map(|set| Key::of_meta(&set.metadata))
+                    .collect()
             })
             .when(affects_eligibility)
             .maps::<DaemonSet>(|this, change| {
@@ -105,12 +115,16 @@ impl Controller for DaemonSetController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let Some(set) = cache.get::<DaemonSet>(key) else { return Plan::default() };
+        let Some(set) = cache.get::<DaemonSet>(key) else {
+            return Plan::default();
+        };
         let set: &DaemonSet = set;
         let mut plan = Plan::default();
         if selector::selects_all(&set.spec.selector) {
-            let message = "This daemon set is selecting all pods. A non-empty selector is required.";
-            plan.events.push(EventInfo::warning(set, "SelectingAll", message));
+            let message =
+                "This daemon set is selecting all pods. A non-empty selector is required.";
+            plan.events
+                .push(EventInfo::warning(set, "SelectingAll", message));
             return plan;
         }
         if set.is_terminating() {
@@ -118,7 +132,11 @@ impl Controller for DaemonSetController {
         }
 
         let pods = claim(set, &set.spec.selector, cache.claimable::<Pod>(set));
-        let revisions = claim(set, &set.spec.selector, cache.claimable::<ControllerRevision>(set));
+        let revisions = claim(
+            set,
+            &set.spec.selector,
+            cache.claimable::<ControllerRevision>(set),
+        );
         plan.push_parallel(pods.patches);
         plan.push_parallel(revisions.patches);
         let Some(hash) = history::sync(set, &revisions.owned, &mut plan) else {
@@ -127,11 +145,19 @@ impl Controller for DaemonSetController {
             return plan;
         };
 
-        let requirements =
-            NodeRequirements::of(set.spec.template.spec.as_ref().unwrap_or(&PodSpec::default()));
+        let requirements = NodeRequirements::of(
+            set.spec
+                .template
+                .spec
+                .as_ref()
+                .unwrap_or(&PodSpec::default()),
+        );
         let state = SetState {
             set,
-            nodes: cache.all::<Node>().map(|node| (node.name(), requirements.eligibility(node))).collect(),
+            nodes: cache
+                .all::<Node>()
+                .map(|node| (node.name(), requirements.eligibility(node)))
+                .collect(),
             by_node: nodes::by_node(&pods.owned),
             hash: &hash,
             now: cx.now,
@@ -145,12 +171,21 @@ impl Controller for DaemonSetController {
 
         history::delete_old_revisions(set, &revisions.owned, &pods.owned, &hash, &mut plan);
         status::write(&state, &mut plan);
-        requeue_until_available(&pods.owned, set.spec.min_ready_seconds.unwrap_or(0), cx.now, &mut plan);
+        requeue_until_available(
+            &pods.owned,
+            set.spec.min_ready_seconds.unwrap_or(0),
+            cx.now,
+            &mut plan,
+        );
         plan
     }
 
     fn clock_stepped(&self, step: ClockStep) {
-        self.backoffs.lock().backoffs.values_mut().for_each(|backoff| step.shift(&mut backoff.until));
+        self.backoffs
+            .lock()
+            .backoffs
+            .values_mut()
+            .for_each(|backoff| step.shift(&mut backoff.until));
     }
 }
 
@@ -158,7 +193,9 @@ impl Controller for DaemonSetController {
 fn affects_eligibility(change: &Change<Node>) -> bool {
     let taints = |node| {
         let taints = taints(node).iter();
-        taints.map(|taint| (&taint.key, &taint.value, &taint.effect)).collect::<Vec<_>>()
+        taints
+            .map(|taint| (&taint.key, &taint.value, &taint.effect))
+            .collect::<Vec<_>>()
     };
     change.differs(|node| (&node.metadata.labels, taints(node)))
 }
@@ -167,12 +204,20 @@ fn affects_eligibility(change: &Change<Node>) -> bool {
 
 impl SetState<'_> {
     fn pods_on(&self, node: &str) -> &[Arc<Pod>] {
-        self.by_node.get(node).map(Vec::as_slice).unwrap_or_default()
+        self.by_node
+            .get(node)
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 
     /// Returns whether the controller replaces the pods of other templates.
     fn is_rolling(&self) -> bool {
-        self.set.spec.update_strategy.as_ref().and_then(|it| it.type_.as_deref()) != Some("OnDelete")
+        self.set
+            .spec
+            .update_strategy
+            .as_ref()
+            .and_then(|it| it.type_.as_deref())
+            != Some("OnDelete")
     }
 
     /// Returns whether a pod has the current template.
@@ -198,21 +243,34 @@ impl PodBackoff {
 
 impl PodBackoffs {
     /// Returns `Ok` if the failed `pod` may be replaced now, otherwise the time when it may.
-    fn may_replace(&mut self, set: &str, node: &str, pod: &str, now: Timestamp) -> Result<(), Timestamp> {
+    fn may_replace(
+        &mut self,
+        set: &str,
+        node: &str,
+        pod: &str,
+        now: Timestamp,
+    ) -> Result<(), Timestamp> {
         let key = (set.to_owned(), node.to_owned());
         match self.backoffs.get_mut(&key) {
             Some(backoff) if backoff.pod == pod => {}
             Some(backoff) => {
                 let doubled = (backoff.seconds * 2).min(MAX_BACKOFF_SECONDS);
-                backoff.seconds = if backoff.is_expired(now) { INITIAL_BACKOFF_SECONDS } else { doubled };
+                backoff.seconds = if backoff.is_expired(now) {
+                    INITIAL_BACKOFF_SECONDS
+                } else {
+                    doubled
+                };
                 backoff.until = crate::framework::time::after(now, backoff.seconds);
                 pod.clone_into(&mut backoff.pod);
             }
             None => {
                 // Otherwise the entries of deleted nodes would stay as long as their DaemonSet.
                 self.backoffs.retain(|_, backoff| !backoff.is_expired(now));
-                let backoff =
-                    PodBackoff { seconds: INITIAL_BACKOFF_SECONDS, until: now, pod: pod.to_owned() };
+                let backoff = PodBackoff {
+                    seconds: INITIAL_BACKOFF_SECONDS,
+                    until: now,
+                    pod: pod.to_owned(),
+                };
                 self.backoffs.insert(key, backoff);
                 return Ok(());
             }

@@ -41,17 +41,29 @@ pub struct DeploymentController {
 impl Controller for DeploymentController {
     const NAME: &'static str = "deployment-controller";
     const RULES: &'static [Rule] = &[
-        rule("apps", &["deployments"], &["get", "list", "patch", "update", "watch"]),
+        rule(
+            "apps",
+            &["deployments"],
+            &["get", "list", "patch", "update", "watch"],
+        ),
         rule("apps", &["deployments/status"], &["patch", "update"]),
         rule("apps", &["deployments/finalizers"], &["update"]),
-        rule("apps", &["replicasets"], &["create", "delete", "get", "list", "patch", "update", "watch"]),
+        rule(
+            "apps",
+            &["replicasets"],
+            &[
+                "create", "delete", "get", "list", "patch", "update", "watch",
+            ],
+        ),
         rule("", &["pods"], &["get", "list", "update", "watch"]),
         quota_wait::RULE,
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Deployment>()
-            .adopts::<ReplicaSet>(|deployment, labels| selector::matches(&deployment.spec.selector, labels))
+            .adopts::<ReplicaSet>(|deployment, labels| {
+                selector::matches(&deployment.spec.selector, labels)
+            })
             .maps::<Pod>(|_, change| recreating_deployment(change).into_iter().collect())
             .when(|change| {
                 change.new.is_none_or(|pod| is_terminal(pod))
@@ -61,7 +73,9 @@ impl Controller for DeploymentController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let Some(deployment) = cache.get::<Deployment>(key) else { return Plan::default() };
+        let Some(deployment) = cache.get::<Deployment>(key) else {
+            return Plan::default();
+        };
         let deployment: &Deployment = deployment;
         let now = cx.now;
         let mut plan = Plan::default();
@@ -69,7 +83,11 @@ impl Controller for DeploymentController {
         if selector::selects_all(&spec.selector) {
             return reject_empty_selector(deployment);
         }
-        let claimed = claim(deployment, &spec.selector, cache.claimable::<ReplicaSet>(deployment));
+        let claimed = claim(
+            deployment,
+            &spec.selector,
+            cache.claimable::<ReplicaSet>(deployment),
+        );
         plan.push_parallel(claimed.patches);
         let mut sets = PlannedReplicaSets::new(deployment, claimed.owned);
         let mut next = status::StatusBuilder::new(deployment, &self.clock_steps);
@@ -122,23 +140,38 @@ impl Controller for DeploymentController {
 
 /// Returns the Deployment with the strategy `Recreate` that waits for a pod to finish.
 fn recreating_deployment(change: &Change<Pod>) -> Option<Key> {
-    let set = change.object.controller().filter(|owner| owner.kind == ReplicaSet::KIND)?;
-    let set = change.cache.named::<ReplicaSet>(change.object.namespace(), &set.name)?;
-    let owner = set.controller().filter(|owner| owner.kind == Deployment::KIND)?;
+    let set = change
+        .object
+        .controller()
+        .filter(|owner| owner.kind == ReplicaSet::KIND)?;
+    let set = change
+        .cache
+        .named::<ReplicaSet>(change.object.namespace(), &set.name)?;
+    let owner = set
+        .controller()
+        .filter(|owner| owner.kind == Deployment::KIND)?;
     let key = Key::new(set.namespace(), owner.name.as_str());
-    let strategy = change.cache.get::<Deployment>(&key)?.spec.strategy.as_ref()?;
+    let strategy = change
+        .cache
+        .get::<Deployment>(&key)?
+        .spec
+        .strategy
+        .as_ref()?;
     (strategy.type_.as_deref() == Some("Recreate")).then_some(key)
 }
 
 /// Copies the revision annotation from the newest ReplicaSet to the Deployment. Uses the status subresource, because a
 /// change of annotations in the main resource would increment the generation.
 fn write_revision(deployment: &Deployment, sets: &PlannedReplicaSets, plan: &mut Plan) {
-    let Some(revision) = sets.new_revision() else { return };
+    let Some(revision) = sets.new_revision() else {
+        return;
+    };
     if deployment.annotation(annotations::REVISION) == Some(revision.as_str()) {
         return;
     }
     let body = json!({"metadata": {"annotations": {annotations::REVISION: revision}}});
-    let write = patch_with_uid::<Deployment>(&deployment.metadata, Some("status"), PatchType::Merge, body);
+    let write =
+        patch_with_uid::<Deployment>(&deployment.metadata, Some("status"), PatchType::Merge, body);
     plan.push_sequential(write);
 }
 

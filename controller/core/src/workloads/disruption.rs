@@ -48,9 +48,17 @@ impl Controller for DisruptionController {
     const NAME: &'static str = "disruption-controller";
     const RULES: &'static [Rule] = &[
         rule("policy", &["poddisruptionbudgets"], READ),
-        rule("policy", &["poddisruptionbudgets/status"], &["patch", "update"]),
+        rule(
+            "policy",
+            &["poddisruptionbudgets/status"],
+            &["patch", "update"],
+        ),
         rule("", &["pods", "replicationcontrollers"], READ),
-        rule("apps", &["deployments", "replicasets", "statefulsets"], READ),
+        rule(
+            "apps",
+            &["deployments", "replicasets", "statefulsets"],
+            READ,
+        ),
         rule("*", &["*/scale"], &["get"]),
     ];
     // Evictions trust the status, so it must not lag.
@@ -67,15 +75,21 @@ impl Controller for DisruptionController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let Some(budget) = cache.get::<PodDisruptionBudget>(key) else { return Plan::default() };
+        let Some(budget) = cache.get::<PodDisruptionBudget>(key) else {
+            return Plan::default();
+        };
         let spec = budget.spec.clone().unwrap_or_default();
         let selector = label_selector(spec.selector.as_ref());
-        let pods: Vec<&Pod> =
-            cache.selected::<Pod>(&key.namespace, &selector).into_iter().map(AsRef::as_ref).collect();
+        let pods: Vec<&Pod> = cache
+            .selected::<Pod>(&key.namespace, &selector)
+            .into_iter()
+            .map(AsRef::as_ref)
+            .collect();
         let subject = InvolvedObject::of(&**budget);
         let mut plan = Plan::default();
-        let mut event =
-            pods.is_empty().then(|| EventInfo::normal(&subject, "NoPods", "No matching pods found"));
+        let mut event = pods
+            .is_empty()
+            .then(|| EventInfo::normal(&subject, "NoPods", "No matching pods found"));
         let counts = expected_and_desired(&spec, count(pods.iter()), || {
             if let Some(pod) = pods.iter().find(|pod| pod.controller().is_none()) {
                 let message = format!(
@@ -91,22 +105,34 @@ impl Controller for DisruptionController {
             Err(UnknownScale::Reads(reads)) => return Plan::with_live_reads(reads.clone()),
             Err(UnknownScale::Failed(error)) => {
                 let message = format!("Failed to calculate the number of expected pods: {error}");
-                event = Some(EventInfo::warning(&subject, "CalculateExpectedPodCountFailed", message));
+                event = Some(EventInfo::warning(
+                    &subject,
+                    "CalculateExpectedPodCountFailed",
+                    message,
+                ));
                 plan.requeue_at(after(cx.now, RETRY_INTERVAL));
                 Err(error.as_str())
             }
             Ok((expected, desired)) => {
                 let evicted = pending_evictions(status.disrupted_pods.take(), &pods, cx.now);
-                plan.requeue_at = evicted.values().map(|time| after(time.0, DELETION_TIMEOUT)).min();
-                let is_healthy =
-                    |pod: &Pod| is_ready(pod) && !pod.is_terminating() && !evicted.contains_key(pod.name());
+                plan.requeue_at = evicted
+                    .values()
+                    .map(|time| after(time.0, DELETION_TIMEOUT))
+                    .min();
+                let is_healthy = |pod: &Pod| {
+                    is_ready(pod) && !pod.is_terminating() && !evicted.contains_key(pod.name())
+                };
                 let healthy = count(pods.iter().filter(|pod| is_healthy(pod)));
                 status.current_healthy = Some(healthy);
                 status.desired_healthy = Some(*desired);
                 status.expected_pods = Some(*expected);
                 status.disrupted_pods = Some(evicted).filter(|evicted| !evicted.is_empty());
                 status.observed_generation = budget.metadata.generation;
-                Ok(if *expected > 0 { i64::from(healthy) - i64::from(*desired) } else { 0 })
+                Ok(if *expected > 0 {
+                    i64::from(healthy) - i64::from(*desired)
+                } else {
+                    0
+                })
             }
         };
         let mut status = to_json(&status);
@@ -122,11 +148,21 @@ impl Controller for DisruptionController {
 
 /// Returns the budgets that select a pod before or after its change.
 fn budgets_of_pod(change: &Change<Pod>) -> Vec<Key> {
-    let selecting = change.selecting::<PodDisruptionBudget>().into_iter().filter(|budget| {
-        let selector = label_selector(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
-        change.old.into_iter().chain([change.object]).any(|pod| selector.matches(&pod.metadata.labels))
-    });
-    selecting.map(|budget| Key::of_meta(&budget.metadata)).collect()
+    let selecting = change
+        .selecting::<PodDisruptionBudget>()
+        .into_iter()
+        .filter(|budget| {
+            let selector =
+                label_selector(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
+            change
+                .old
+                .into_iter()
+                .chain([change.object])
+                .any(|pod| selector.matches(&pod.metadata.labels))
+        });
+    selecting
+        .map(|budget| Key::of_meta(&budget.metadata))
+        .collect()
 }
 
 /// Returns the budgets in the namespace of a workload whose specification has changed.
@@ -134,8 +170,12 @@ fn budgets_of_workload<K: TypedObject>(change: &Change<K>) -> Vec<Key> {
     if !change.differs(|workload| workload.metadata().generation) {
         return Vec::new();
     }
-    let budgets = change.cache.in_namespace::<PodDisruptionBudget>(change.object.namespace());
-    budgets.map(|budget| Key::of_meta(&budget.metadata)).collect()
+    let budgets = change
+        .cache
+        .in_namespace::<PodDisruptionBudget>(change.object.namespace());
+    budgets
+        .map(|budget| Key::of_meta(&budget.metadata))
+        .collect()
 }
 
 /// Returns the number of pods that should exist, and the number that must be healthy.
@@ -145,9 +185,13 @@ fn expected_and_desired(
     scale: impl FnOnce() -> Result<i32, UnknownScale>,
 ) -> Result<(i32, i32), UnknownScale> {
     match (&spec.max_unavailable, &spec.min_available) {
-        (Some(max), _) => scale().map(|scale| (scale, (scale - scaled_value(max, scale, Round::Up)).max(0))),
+        (Some(max), _) => {
+            scale().map(|scale| (scale, (scale - scaled_value(max, scale, Round::Up)).max(0)))
+        }
         (None, Some(IntOrString::Int(min))) => Ok((pods, *min)),
-        (None, Some(percent)) => scale().map(|scale| (scale, scaled_value(percent, scale, Round::Up))),
+        (None, Some(percent)) => {
+            scale().map(|scale| (scale, scaled_value(percent, scale, Round::Up)))
+        }
         (None, None) => Ok((0, 0)),
     }
 }
@@ -159,27 +203,47 @@ fn pending_evictions(
     now: Timestamp,
 ) -> BTreeMap<String, Time> {
     let mut evicted = evicted.unwrap_or_default();
-    let pending =
-        pods.iter().filter(|pod| !pod.is_terminating()).filter_map(|pod| evicted.remove_entry(pod.name()));
-    pending.filter(|(_, time)| after(time.0, DELETION_TIMEOUT) > now).collect()
+    let pending = pods
+        .iter()
+        .filter(|pod| !pod.is_terminating())
+        .filter_map(|pod| evicted.remove_entry(pod.name()));
+    pending
+        .filter(|(_, time)| after(time.0, DELETION_TIMEOUT) > now)
+        .collect()
 }
 
 /// Returns the sum of the desired replicas of the workloads that control the pods.
-fn total_scale(cache: &Cache, pods: &[&Pod], results: &LiveReadResults) -> Result<i32, UnknownScale> {
+fn total_scale(
+    cache: &Cache,
+    pods: &[&Pod],
+    results: &LiveReadResults,
+) -> Result<i32, UnknownScale> {
     let mut scales = BTreeMap::new();
     let mut reads = Vec::new();
     for &pod in pods {
-        let Some(owner) = pod.controller() else { continue };
+        let Some(owner) = pod.controller() else {
+            continue;
+        };
         if let Some((workload, replicas)) = cached_scale(cache, pod.namespace(), owner) {
             scales.insert(workload, replicas.unwrap_or(1));
             continue;
         }
         let failed = |why: &str| {
-            UnknownScale::Failed(format!("{} {} of pod {} {why}", owner.kind, owner.name, pod.name()))
+            UnknownScale::Failed(format!(
+                "{} {} of pod {} {why}",
+                owner.kind,
+                owner.name,
+                pod.name()
+            ))
         };
         let resource = cache.resources().of_kind(&owner.api_version, &owner.kind);
-        let resource = resource.ok_or_else(|| failed("has an unknown kind"))?.clone();
-        let read = LiveRead::GetScale(ObjectRef { resource, key: Key::new(pod.namespace(), &*owner.name) });
+        let resource = resource
+            .ok_or_else(|| failed("has an unknown kind"))?
+            .clone();
+        let read = LiveRead::GetScale(ObjectRef {
+            resource,
+            key: Key::new(pod.namespace(), &*owner.name),
+        });
         match results.get(&read) {
             None if reads.contains(&read) => {}
             None => reads.push(read),
@@ -187,7 +251,9 @@ fn total_scale(cache: &Cache, pods: &[&Pod], results: &LiveReadResults) -> Resul
                 let replicas = scale["spec"]["replicas"].as_u64().unwrap_or(0);
                 scales.insert(&owner.uid, i32::try_from(replicas).unwrap_or(i32::MAX));
             }
-            Some(LiveReadResult::Failed(error)) => return Err(failed(&format!("cannot be read: {error}"))),
+            Some(LiveReadResult::Failed(error)) => {
+                return Err(failed(&format!("cannot be read: {error}")));
+            }
             Some(_) => return Err(failed("does not exist, or has no scale subresource")),
         }
     }
@@ -203,17 +269,26 @@ fn cached_scale<'a>(
     namespace: &str,
     owner: &OwnerReference,
 ) -> Option<(&'a str, Option<i32>)> {
-    fn find<'a, K: TypedObject>(cache: &Cache<'a>, namespace: &str, owner: &OwnerReference) -> Option<&'a K> {
+    fn find<'a, K: TypedObject>(
+        cache: &Cache<'a>,
+        namespace: &str,
+        owner: &OwnerReference,
+    ) -> Option<&'a K> {
         cache
             .named::<K>(namespace, &owner.name)
             .map(|found| &**found)
             .filter(|found| found.uid() == owner.uid)
     }
     if let Some(set) = find::<ReplicaSet>(cache, namespace, owner) {
-        return Some(match set.controller().and_then(|owner| find::<Deployment>(cache, namespace, owner)) {
-            Some(deployment) => (deployment.uid(), deployment.spec.replicas),
-            None => (set.uid(), set.spec.replicas),
-        });
+        return Some(
+            match set
+                .controller()
+                .and_then(|owner| find::<Deployment>(cache, namespace, owner))
+            {
+                Some(deployment) => (deployment.uid(), deployment.spec.replicas),
+                None => (set.uid(), set.spec.replicas),
+            },
+        );
     }
     if let Some(set) = find::<StatefulSet>(cache, namespace, owner) {
         return Some((set.uid(), set.spec.replicas));
@@ -235,8 +310,11 @@ mod tests {
 
     /// Returns a cluster with a Deployment and its budget.
     fn cluster(replicas: i32, max_surge: i32, mut budget: Value) -> FakeCluster {
-        let controllers =
-            [DisruptionController::NAME, DeploymentController::NAME, ReplicaSetController::NAME];
+        let controllers = [
+            DisruptionController::NAME,
+            DeploymentController::NAME,
+            ReplicaSetController::NAME,
+        ];
         let mut cluster = FakeCluster::new(1, &controllers);
         budget["selector"] = json!({"matchLabels": {"app": "web"}});
         let spec = json!({
@@ -245,8 +323,14 @@ mod tests {
             "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": max_surge, "maxUnavailable": 1}},
             "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c"}]}},
         });
-        cluster.put("deployments", json!({"metadata": {"name": "web"}, "spec": spec}));
-        cluster.put("poddisruptionbudgets", json!({"metadata": {"name": "web"}, "spec": budget}));
+        cluster.put(
+            "deployments",
+            json!({"metadata": {"name": "web"}, "spec": spec}),
+        );
+        cluster.put(
+            "poddisruptionbudgets",
+            json!({"metadata": {"name": "web"}, "spec": budget}),
+        );
         cluster
     }
 
@@ -257,8 +341,13 @@ mod tests {
             cluster.settle();
         }
         let budget = cluster.list("poddisruptionbudgets").remove(0);
-        ["expectedPods", "desiredHealthy", "currentHealthy", "disruptionsAllowed"]
-            .map(|field| budget["status"][field].as_i64().unwrap())
+        [
+            "expectedPods",
+            "desiredHealthy",
+            "currentHealthy",
+            "disruptionsAllowed",
+        ]
+        .map(|field| budget["status"][field].as_i64().unwrap())
     }
 
     #[test]
@@ -271,7 +360,11 @@ mod tests {
             (json!({"maxUnavailable": 9}), [5, 0, 5, 5]),
             (json!({}), [0, 0, 5, 0]),
         ] {
-            assert_eq!(status(&mut cluster(5, 1, budget.clone())), expected, "{budget}");
+            assert_eq!(
+                status(&mut cluster(5, 1, budget.clone())),
+                expected,
+                "{budget}"
+            );
         }
     }
 
@@ -292,13 +385,24 @@ mod tests {
     fn custom_workload_blocks_evictions_until_its_scale_is_known() {
         let mut cluster = cluster(2, 1, json!({"maxUnavailable": 2}));
         status(&mut cluster);
-        cluster.serve(&[RestMapping::new("example.com", "v1", "Database", "databases", true)]);
+        cluster.serve(&[RestMapping::new(
+            "example.com",
+            "v1",
+            "Database",
+            "databases",
+            true,
+        )]);
         let owner = json!({"apiVersion": "example.com/v1", "kind": "Database", "name": "d", "uid": "d", "controller": true});
         let metadata = json!({"name": "d-0", "labels": {"app": "web"}, "ownerReferences": [owner]});
-        cluster.put("pods", json!({"metadata": metadata, "spec": {"containers": []}}));
+        cluster.put(
+            "pods",
+            json!({"metadata": metadata, "spec": {"containers": []}}),
+        );
         assert_eq!(status(&mut cluster)[3], 0);
         let database = json!({"metadata": {"uid": "d"}, "spec": {"replicas": 2}});
-        cluster.objects.insert(("databases".into(), Key::new("default", "d")), database);
+        cluster
+            .objects
+            .insert(("databases".into(), Key::new("default", "d")), database);
         cluster.advance(RETRY_INTERVAL);
         assert_eq!(status(&mut cluster), [4, 2, 3, 1]);
     }
@@ -309,7 +413,11 @@ mod tests {
             let mut cluster = cluster(1, 1 - max_surge, json!({"minAvailable": 1}));
             status(&mut cluster);
             let strategy = json!({"rollingUpdate": {"maxSurge": max_surge}});
-            cluster.patch("deployments", "web", json!({"spec": {"strategy": strategy}}));
+            cluster.patch(
+                "deployments",
+                "web",
+                json!({"spec": {"strategy": strategy}}),
+            );
             status(&mut cluster);
             let mut pod = cluster.list("pods").remove(0);
             pod["metadata"]["annotations"] = json!({SURGE_UNTIL: after(cluster.now, 60)});

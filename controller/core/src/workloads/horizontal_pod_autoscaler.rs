@@ -81,7 +81,11 @@ impl Controller for HorizontalController {
     const NAME: &'static str = "horizontal-pod-autoscaler";
     const RULES: &'static [Rule] = &[
         rule("autoscaling", &["horizontalpodautoscalers"], READ),
-        rule("autoscaling", &["horizontalpodautoscalers/status"], &["patch", "update"]),
+        rule(
+            "autoscaling",
+            &["horizontalpodautoscalers/status"],
+            &["patch", "update"],
+        ),
         rule("*", &["*/scale"], &["get", "patch", "update"]),
         rule("", &["pods"], &["list", "watch"]),
         rule(metrics::RESOURCE_GROUP, &["pods"], &["list"]),
@@ -103,8 +107,14 @@ impl Controller for HorizontalController {
             return Plan::default();
         };
         let status = StatusUpdate::new(autoscaler, cx.now);
-        let mut evaluation =
-            Evaluation { controller: self, cache, key, autoscaler, status, plan: Plan::default() };
+        let mut evaluation = Evaluation {
+            controller: self,
+            cache,
+            key,
+            autoscaler,
+            status,
+            plan: Plan::default(),
+        };
         let is_resource = |metric: &MetricSpec| metric.type_.ends_with("Resource");
         let seconds = match evaluation.run(cx) {
             Ok(()) if evaluation.metric_specs().iter().all(is_resource) => RESOURCE_SYNC_SECONDS,
@@ -122,7 +132,10 @@ impl Controller for HorizontalController {
     }
 
     fn clock_stepped(&self, step: ClockStep) {
-        self.histories.lock().values_mut().for_each(|history| history.shift(step));
+        self.histories
+            .lock()
+            .values_mut()
+            .for_each(|history| history.shift(step));
     }
 }
 
@@ -138,13 +151,19 @@ fn read_all<'c>(
             Err(error) => documents.push(Err(error)),
             Ok(read) => match cx.live_reads.get(&read) {
                 Some(LiveReadResult::Document(document)) => documents.push(Ok(&**document)),
-                Some(LiveReadResult::Failed(error)) => documents.push(Err(MetricError::Read(error.clone()))),
+                Some(LiveReadResult::Failed(error)) => {
+                    documents.push(Err(MetricError::Read(error.clone())))
+                }
                 _ if missing.contains(&read) => {}
                 _ => missing.push(read),
             },
         }
     }
-    if missing.is_empty() { Ok(documents) } else { Err(Stop::Read(missing)) }
+    if missing.is_empty() {
+        Ok(documents)
+    } else {
+        Err(Stop::Read(missing))
+    }
 }
 
 // === impl Evaluation ===
@@ -153,7 +172,8 @@ impl<'a> Evaluation<'a> {
     fn run(&mut self, cx: &Context) -> Result<(), Stop> {
         let target = self.read_scale(cx)?;
         let message = "the HPA controller was able to get the target's current scale";
-        self.status.set(ABLE_TO_SCALE, true, "SucceededGetScale", message);
+        self.status
+            .set(ABLE_TO_SCALE, true, "SucceededGetScale", message);
         let spec = &self.autoscaler.spec;
         let current = target.replicas;
         self.status.next.current_replicas = Some(current);
@@ -162,16 +182,28 @@ impl<'a> Evaluation<'a> {
         let min = spec.min_replicas.unwrap_or(1);
         let (desired, reason) = if current == 0 && !self.status.is_true(SCALED_TO_ZERO) {
             let message = "scaling is disabled since the replica count of the target is zero";
-            self.status.set(SCALING_ACTIVE, false, "ScalingDisabled", message);
+            self.status
+                .set(SCALING_ACTIVE, false, "ScalingDisabled", message);
             (0, message.to_owned())
         } else if current > spec.max_replicas {
-            (spec.max_replicas, "Current number of replicas above Spec.MaxReplicas".to_owned())
+            (
+                spec.max_replicas,
+                "Current number of replicas above Spec.MaxReplicas".to_owned(),
+            )
         } else if current < min {
-            (min, "Current number of replicas below Spec.MinReplicas".to_owned())
+            (
+                min,
+                "Current number of replicas below Spec.MinReplicas".to_owned(),
+            )
         } else {
-            let Proposal { replicas, description, .. } = self.propose(&target, cx)?;
-            let desired = self
-                .with_history(|history, status| history.normalize(spec, current, replicas, cx.now, status));
+            let Proposal {
+                replicas,
+                description,
+                ..
+            } = self.propose(&target, cx)?;
+            let desired = self.with_history(|history, status| {
+                history.normalize(spec, current, replicas, cx.now, status)
+            });
             match desired > current {
                 true => (desired, format!("{description} above target")),
                 false => (desired, "All metrics below target".to_owned()),
@@ -196,25 +228,36 @@ impl<'a> Evaluation<'a> {
     }
 
     fn warn(&mut self, reason: &'static str, message: String) {
-        self.plan.events.push(EventInfo::warning(self.autoscaler, reason, message));
+        self.plan
+            .events
+            .push(EventInfo::warning(self.autoscaler, reason, message));
     }
 
     fn read_scale(&self, cx: &Context) -> Result<ScaleTarget, Stop> {
         let failed = |error: &dyn Display| {
             self.controller.selectors.lock().remove(self.key);
-            let message = format!("the HPA controller was unable to get the target's current scale: {error}");
+            let message =
+                format!("the HPA controller was unable to get the target's current scale: {error}");
             Stop::Blocked(ABLE_TO_SCALE, "FailedGetScale", message)
         };
         let reference = &self.autoscaler.spec.scale_target_ref;
-        let resource =
-            metrics::resource_of(reference, self.cache.resources()).map_err(|error| failed(&error))?.clone();
+        let resource = metrics::resource_of(reference, self.cache.resources())
+            .map_err(|error| failed(&error))?
+            .clone();
         // Otherwise the users of one namespace could scale objects of the whole cluster.
         if !resource.namespaced {
-            return Err(failed(&format!("{} is not a namespaced kind", reference.kind)));
+            return Err(failed(&format!(
+                "{} is not a namespaced kind",
+                reference.kind
+            )));
         }
-        let object = ObjectRef { resource, key: Key::new(&*self.key.namespace, &*reference.name) };
-        let document =
-            read_all(cx, [Ok(object.path(Some("scale")))])?.remove(0).map_err(|error| failed(&error))?;
+        let object = ObjectRef {
+            resource,
+            key: Key::new(&*self.key.namespace, &*reference.name),
+        };
+        let document = read_all(cx, [Ok(object.path(Some("scale")))])?
+            .remove(0)
+            .map_err(|error| failed(&error))?;
         let scale = Scale::deserialize(document).map_err(|error| failed(&error))?;
         let status = scale.status.unwrap_or_default();
         Ok(ScaleTarget {
@@ -230,23 +273,37 @@ impl<'a> Evaluation<'a> {
     fn select_pods(&self, text: &str) -> Result<Vec<&'a Pod>, Stop> {
         let invalid = |message: String| Stop::Blocked(SCALING_ACTIVE, "InvalidSelector", message);
         if text.is_empty() {
-            return Err(invalid("the HPA target's scale is missing a selector".to_owned()));
+            return Err(invalid(
+                "the HPA target's scale is missing a selector".to_owned(),
+            ));
         }
-        let selector = LabelSelector::parse(text)
-            .map_err(|error| invalid(format!("the HPA target's scale has an invalid selector: {error}")))?;
+        let selector = LabelSelector::parse(text).map_err(|error| {
+            invalid(format!(
+                "the HPA target's scale has an invalid selector: {error}"
+            ))
+        })?;
         let pods = self.cache.selected::<Pod>(&self.key.namespace, &selector);
         let pods: Vec<&Pod> = pods.into_iter().map(AsRef::as_ref).collect();
         let mut selectors = self.controller.selectors.lock();
         selectors.insert(self.key.clone(), selector);
-        let selects_pods =
-            |selector: &LabelSelector| pods.iter().any(|pod| selector.matches(&pod.metadata.labels));
-        let autoscalers = self.cache.in_namespace::<HorizontalPodAutoscaler>(&self.key.namespace);
-        let selecting =
-            autoscalers.filter(|each| selectors.get(&Key::of_meta(&each.metadata)).is_some_and(selects_pods));
+        let selects_pods = |selector: &LabelSelector| {
+            pods.iter()
+                .any(|pod| selector.matches(&pod.metadata.labels))
+        };
+        let autoscalers = self
+            .cache
+            .in_namespace::<HorizontalPodAutoscaler>(&self.key.namespace);
+        let selecting = autoscalers.filter(|each| {
+            selectors
+                .get(&Key::of_meta(&each.metadata))
+                .is_some_and(selects_pods)
+        });
         let names: Vec<&str> = selecting.map(|each| each.name()).take(2).collect();
         if names.len() > 1 {
-            let message =
-                format!("pods by selector {text} are controlled by more than one HPA: {}", names.join(", "));
+            let message = format!(
+                "pods by selector {text} are controlled by more than one HPA: {}",
+                names.join(", ")
+            );
             return Err(Stop::Blocked(SCALING_ACTIVE, "AmbiguousSelector", message));
         }
         Ok(pods)
@@ -255,12 +312,21 @@ impl<'a> Evaluation<'a> {
     /// Returns the highest proposal of all metrics. While one of them is missing, the others cannot scale down.
     fn propose(&mut self, target: &ScaleTarget, cx: &Context) -> Result<Proposal, Stop> {
         let metrics: Option<Vec<Metric>> = self.metric_specs().iter().map(Metric::of).collect();
-        let invalid =
-            || Stop::Blocked(SCALING_ACTIVE, "InvalidMetricSourceType", "a metric has no source".into());
+        let invalid = || {
+            Stop::Blocked(
+                SCALING_ACTIVE,
+                "InvalidMetricSourceType",
+                "a metric has no source".into(),
+            )
+        };
         let metrics = metrics.ok_or_else(invalid)?;
-        let paths = metrics
-            .iter()
-            .map(|metric| metric.path(self.cache.resources(), &self.key.namespace, &target.selector));
+        let paths = metrics.iter().map(|metric| {
+            metric.path(
+                self.cache.resources(),
+                &self.key.namespace,
+                &target.selector,
+            )
+        });
         let documents = read_all(cx, paths)?;
         let calculator = ReplicaCalculator {
             pods: self.select_pods(&target.selector)?,
@@ -280,12 +346,18 @@ impl<'a> Evaluation<'a> {
                 }
                 Err(error) => {
                     statuses.push(MetricStatus::default());
-                    failures.push((metric.failure_reason(), format!("failed to get {metric}: {error}")));
+                    failures.push((
+                        metric.failure_reason(),
+                        format!("failed to get {metric}: {error}"),
+                    ));
                 }
             }
         }
         self.status.next.current_metrics = Some(statuses);
-        let highest = proposals.into_iter().rev().max_by_key(|proposal| proposal.replicas);
+        let highest = proposals
+            .into_iter()
+            .rev()
+            .max_by_key(|proposal| proposal.replicas);
         let Some(highest) =
             highest.filter(|highest| failures.is_empty() || highest.replicas >= target.replicas)
         else {
@@ -301,15 +373,19 @@ impl<'a> Evaluation<'a> {
             message = format!("{message}; {error}");
             self.warn(reason, error);
         }
-        self.status.set(SCALING_ACTIVE, true, "ValidMetricFound", &message);
+        self.status
+            .set(SCALING_ACTIVE, true, "ValidMetricFound", &message);
         Ok(highest)
     }
 
     fn rescale(&mut self, target: ScaleTarget, desired: i32, reason: &str, cx: &Context) {
         if let Some(failure) = cx.failure {
-            let message =
-                format!("the HPA controller was unable to update the target scale: {}", failure.message);
-            self.status.set(ABLE_TO_SCALE, false, "FailedUpdateScale", &message);
+            let message = format!(
+                "the HPA controller was unable to update the target scale: {}",
+                failure.message
+            );
+            self.status
+                .set(ABLE_TO_SCALE, false, "FailedUpdateScale", &message);
             self.status.write(&mut self.plan);
         }
         if desired == 0 {
@@ -323,22 +399,33 @@ impl<'a> Evaluation<'a> {
             self.status.write(&mut self.plan);
         } else {
             let message = "the HPA controller did not scale the workload to zero";
-            self.status.set(SCALED_TO_ZERO, false, "NotScaledToZero", message);
+            self.status
+                .set(SCALED_TO_ZERO, false, "NotScaledToZero", message);
         }
         self.with_history(|history, _| history.record_scaling(target.replicas, desired, cx.now));
         let write = PlannedWrite::from(ApiWrite::Patch {
             target: target.object,
             subresource: Some("scale"),
-            precondition: Precondition { uid: target.uid, resource_version: None },
+            precondition: Precondition {
+                uid: target.uid,
+                resource_version: None,
+            },
             kind: PatchType::Merge,
             body: json!({"spec": {"replicas": desired}}),
         });
         let message = format!("New size: {desired}; reason: {reason}");
-        let failed = EventInfo::warning(self.autoscaler, "FailedRescale", format!("{message}; error: "));
+        let failed = EventInfo::warning(
+            self.autoscaler,
+            "FailedRescale",
+            format!("{message}; error: "),
+        );
         let succeeded = EventInfo::normal(self.autoscaler, "SuccessfulRescale", &message);
-        self.plan.push_sequential(write.on_success(succeeded).on_failure(failed));
-        let message = format!("the HPA controller was able to update the target scale to {desired}");
-        self.status.set(ABLE_TO_SCALE, true, "SucceededRescale", &message);
+        self.plan
+            .push_sequential(write.on_success(succeeded).on_failure(failed));
+        let message =
+            format!("the HPA controller was able to update the target scale to {desired}");
+        self.status
+            .set(ABLE_TO_SCALE, true, "SucceededRescale", &message);
         self.status.next.last_scale_time = Some(to_api_time(cx.now));
     }
 }

@@ -32,6 +32,9 @@ mod tests {
         assert_eq!(scaled_value(&quarter, 10, Round::Down), 2);
         assert_eq!(scaled_value(&quarter, 0, Round::Up), 0);
         assert_eq!(scaled_value(&IntOrString::Int(7), 3, Round::Up), 7);
-        assert_eq!(scaled_value(&IntOrString::String("x".into()), 3, Round::Up), 0);
+        assert_eq!(
+            scaled_value(&IntOrString::String("x".into()), 3, Round::Up),
+            0
+        );
     }
 }

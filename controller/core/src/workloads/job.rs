@@ -33,7 +33,9 @@ use self::pods::PodChanges;
 use self::progress::Progress;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
-use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision, patch_with_uid};
+use crate::framework::plan::{
+    InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision, patch_with_uid,
+};
 use crate::framework::selector::matches;
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::{Change, Watches};
@@ -67,7 +69,11 @@ impl Controller for JobController {
         rule("batch", &["jobs"], READ),
         rule("batch", &["jobs/status"], &["patch", "update"]),
         rule("batch", &["jobs/finalizers"], &["update"]),
-        rule("", &["pods"], &["create", "delete", "get", "list", "patch", "watch"]),
+        rule(
+            "",
+            &["pods"],
+            &["create", "delete", "get", "list", "patch", "watch"],
+        ),
         quota_wait::RULE,
     ];
 
@@ -92,18 +98,27 @@ impl Controller for JobController {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         if let Some(pod_name) = key.name.strip_prefix(POD_KEY_PREFIX) {
-            let pod = cache.named::<Pod>(&key.namespace, pod_name).filter(|pod| is_orphan(cache, pod));
+            let pod = cache
+                .named::<Pod>(&key.namespace, pod_name)
+                .filter(|pod| is_orphan(cache, pod));
             plan.push_parallel(pod.iter().map(|pod| untrack_orphan(pod)).collect());
             return plan;
         }
-        let job = cache.get::<Job>(key).filter(|job| is_managed(job) && finished_condition(job).is_none());
+        let job = cache
+            .get::<Job>(key)
+            .filter(|job| is_managed(job) && finished_condition(job).is_none());
         let Some((job, spec)) = job.and_then(|job| Some((&**job, job.spec.as_ref()?))) else {
             self.backoffs.lock().remove(key);
             self.blockers.forget(key);
             return plan;
         };
-        let Some(selector) = &spec.selector else { return plan };
-        let options = ClaimOptions { is_member: &|_| true, finalizer: Some(TRACKING_FINALIZER) };
+        let Some(selector) = &spec.selector else {
+            return plan;
+        };
+        let options = ClaimOptions {
+            is_member: &|_| true,
+            finalizer: Some(TRACKING_FINALIZER),
+        };
         let claimed = claim_with(job, selector, cache.claimable::<Pod>(job), &options);
         if !claimed.patches.is_empty() {
             plan.push_parallel(claimed.patches);
@@ -123,28 +138,36 @@ impl JobController {
         let mut plan = Plan::default();
         let subject = InvolvedObject::of(progress.job);
         let mut status = status::StatusUpdate::new(progress, cx.now);
-        let start = status.start_time().map(|time| self.clock_steps.adjust(time, cx.now));
+        let start = status
+            .start_time()
+            .map(|time| self.clock_steps.adjust(time, cx.now));
         let outcome = outcome::decide(progress, start, cx.now, &mut plan);
         let mut untracked = status.count_pods(outcome.as_ref());
         let changes = match &outcome {
             Some(outcome) => {
                 status.set_outcome(outcome);
                 // A pod that still has to be counted is deleted by a later plan.
-                let is_counted =
-                    |pod: &&Arc<Pod>| !is_tracked(pod) || untracked.iter().any(|each| Arc::ptr_eq(each, pod));
+                let is_counted = |pod: &&Arc<Pod>| {
+                    !is_tracked(pod) || untracked.iter().any(|each| Arc::ptr_eq(each, pod))
+                };
                 let delete = progress.active.iter().filter(is_counted).cloned().collect();
-                PodChanges { delete, ..PodChanges::default() }
+                PodChanges {
+                    delete,
+                    ..PodChanges::default()
+                }
             }
             None if progress.job.is_terminating() => PodChanges::default(),
             None => {
                 status.set_suspended();
-                let changes = pods::plan_changes(progress, &self.backoff(key, progress, cx), cx, &mut plan);
+                let changes =
+                    pods::plan_changes(progress, &self.backoff(key, progress, cx), cx, &mut plan);
                 // Surplus pods have not failed: without the finalizer, they are not counted.
                 untracked.extend(changes.delete.iter().filter(|pod| is_tracked(pod)).cloned());
                 changes
             }
         };
-        let changes_pods = !(untracked.is_empty() && changes.delete.is_empty() && changes.create.is_empty());
+        let changes_pods =
+            !(untracked.is_empty() && changes.delete.is_empty() && changes.create.is_empty());
         plan.has_next_stage = untracked.len().max(changes.create.len()) >= MAX_PODS_PER_PLAN
             || !changes.delete.is_empty()
             || !(changes.create.is_empty() || progress.awaiting_replacement.is_empty());
@@ -154,11 +177,18 @@ impl JobController {
             None => {}
         }
         plan.push_parallel(untracked.iter().map(|pod| untrack(pod)).collect());
-        plan.push_parallel(changes.delete.iter().map(|pod| delete_pod(pod, &subject)).collect());
+        plan.push_parallel(
+            changes
+                .delete
+                .iter()
+                .map(|pod| delete_pod(pod, &subject))
+                .collect(),
+        );
         plan.push_slow_start(changes.create);
         let mut unfinished = progress.active.iter().chain(&progress.terminating);
-        let blocker =
-            changes.blocker.or_else(|| unfinished.find_map(|pod| Blocker::of_pod(pod, cx.now, &mut plan)));
+        let blocker = changes
+            .blocker
+            .or_else(|| unfinished.find_map(|pod| Blocker::of_pod(pod, cx.now, &mut plan)));
         self.blockers.report(&subject, blocker, &mut plan);
         plan
     }
@@ -166,17 +196,24 @@ impl JobController {
     /// Returns the backoff of a Job, including its pods that have just finished.
     fn backoff(&self, key: &Key, progress: &Progress, cx: &Context) -> Backoff {
         let job_uid = progress.job.uid();
-        let known = self.backoffs.lock().remove(key).filter(|(owner, _)| owner == job_uid);
+        let known = self
+            .backoffs
+            .lock()
+            .remove(key)
+            .filter(|(owner, _)| owner == job_uid);
         let mut backoff = known.map(|(_, backoff)| backoff).unwrap_or_default();
         backoff.observe(progress, cx.now);
-        self.backoffs.lock().insert(key.clone(), (job_uid.to_owned(), backoff.clone()));
+        self.backoffs
+            .lock()
+            .insert(key.clone(), (job_uid.to_owned(), backoff.clone()));
         backoff
     }
 }
 
 /// Returns the condition `Complete` or `Failed` of a finished Job.
 pub(crate) fn finished_condition(job: &Job) -> Option<&JobCondition> {
-    job.true_condition("Complete").or_else(|| job.true_condition("Failed"))
+    job.true_condition("Complete")
+        .or_else(|| job.true_condition("Failed"))
 }
 
 fn is_managed(job: &Job) -> bool {
@@ -194,7 +231,9 @@ fn is_tracked(pod: &Pod) -> bool {
 fn is_orphan(cache: &Cache, pod: &Pod) -> bool {
     is_tracked(pod)
         && pod.controller().is_none_or(|owner| {
-            let job = cache.named::<Job>(pod.namespace(), &owner.name).filter(|job| job.uid() == owner.uid);
+            let job = cache
+                .named::<Job>(pod.namespace(), &owner.name)
+                .filter(|job| job.uid() == owner.uid);
             (owner.api_version == Job::API_VERSION && owner.kind == Job::KIND)
                 && job.is_none_or(|job| is_managed(job) && finished_condition(job).is_some())
         })
@@ -202,12 +241,15 @@ fn is_orphan(cache: &Cache, pod: &Pod) -> bool {
 
 fn orphan_keys<'a>(cache: &Cache, pods: impl Iterator<Item = &'a Arc<Pod>>) -> Vec<Key> {
     let orphans = pods.filter(|pod| is_orphan(cache, pod));
-    orphans.map(|pod| Key::new(pod.namespace(), format!("{POD_KEY_PREFIX}{}", pod.name()))).collect()
+    orphans
+        .map(|pod| Key::new(pod.namespace(), format!("{POD_KEY_PREFIX}{}", pod.name())))
+        .collect()
 }
 
 fn untrack(pod: &Pod) -> PlannedWrite {
     let body = finalizer::strategic_patch(TRACKING_FINALIZER, false);
-    patch_with_uid::<Pod>(&pod.metadata, None, PatchType::Strategic, body).ignore_missing_or_existing()
+    patch_with_uid::<Pod>(&pod.metadata, None, PatchType::Strategic, body)
+        .ignore_missing_or_existing()
 }
 
 /// Requires the cached revision, because a Job may adopt the pod at the same time.

@@ -18,7 +18,11 @@ use crate::framework::cache::{Key, keys_in_namespace};
 use crate::framework::watches::{Change, Watches};
 
 /// Permission that [`watch`] needs.
-pub const RULE: Rule = Rule { group: "", resources: &["resourcequotas"], verbs: READ };
+pub const RULE: Rule = Rule {
+    group: "",
+    resources: &["resourcequotas"],
+    verbs: READ,
+};
 
 /// Workload whose controller creates objects that a quota can refuse.
 pub trait QuotaUser: TypedObject {
@@ -36,21 +40,30 @@ pub fn watch<C: 'static, K: QuotaUser>(w: &mut impl Watches<C>) {
         Vec::new()
     })
     .maps::<ResourceQuota>(move |_, change| {
-        keys_in_namespace(&waiting.lock(), change.object.namespace()).cloned().collect()
+        keys_in_namespace(&waiting.lock(), change.object.namespace())
+            .cloned()
+            .collect()
     })
     .when(has_more_room);
 }
 
 fn has_more_room(change: &Change<ResourceQuota>) -> bool {
-    change.old.is_some_and(|old| change.new.is_none_or(|new| allows_more(old, new)))
+    change
+        .old
+        .is_some_and(|old| change.new.is_none_or(|new| allows_more(old, new)))
 }
 
 fn allows_more(old: &ResourceQuota, new: &ResourceQuota) -> bool {
-    let (Some(old), Some(new)) = (&old.status, &new.status) else { return false };
+    let (Some(old), Some(new)) = (&old.status, &new.status) else {
+        return false;
+    };
     let before = amounts(old.used.as_ref());
     let after = amounts(new.used.as_ref());
     // A quota also refuses objects while its usage is unknown.
-    old.hard != new.hard || after.iter().any(|(name, used)| before.get(name).is_none_or(|was| used < was))
+    old.hard != new.hard
+        || after
+            .iter()
+            .any(|(name, used)| before.get(name).is_none_or(|was| used < was))
 }
 
 // === impl QuotaUser ===
@@ -58,14 +71,21 @@ fn allows_more(old: &ResourceQuota, new: &ResourceQuota) -> bool {
 impl QuotaUser for ReplicaSet {
     fn may_wait(&self) -> bool {
         self.condition("ReplicaFailure").is_some()
-            || self.status.as_ref().map_or(0, |status| status.replicas) < self.spec.replicas.unwrap_or(1)
+            || self.status.as_ref().map_or(0, |status| status.replicas)
+                < self.spec.replicas.unwrap_or(1)
     }
 }
 
 impl QuotaUser for ReplicationController {
     fn may_wait(&self) -> bool {
-        let wanted = self.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
-        self.status.as_ref().is_none_or(|status| status.ready_replicas.unwrap_or(0) < wanted)
+        let wanted = self
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.replicas)
+            .unwrap_or(1);
+        self.status
+            .as_ref()
+            .is_none_or(|status| status.ready_replicas.unwrap_or(0) < wanted)
     }
 }
 
@@ -86,7 +106,8 @@ impl QuotaUser for DaemonSet {
 
 impl QuotaUser for Deployment {
     fn may_wait(&self) -> bool {
-        self.condition("Progressing").is_none_or(|progressing| !progressing.is_true())
+        self.condition("Progressing")
+            .is_none_or(|progressing| !progressing.is_true())
     }
 }
 
@@ -121,23 +142,46 @@ mod tests {
         cluster.settle();
         for used in ["2", "1"] {
             let status = json!({"used": {"pods": used}});
-            cluster.put("resourcequotas", json!({"metadata": {"name": "q", "uid": "q"}, "status": status}));
+            cluster.put(
+                "resourcequotas",
+                json!({"metadata": {"name": "q", "uid": "q"}, "status": status}),
+            );
         }
-        let index = cluster.manager.controllers().iter().position(|it| it.name == name).unwrap();
-        let next = || cluster.manager.next_key(index, std::time::Duration::from_secs(10)).0;
-        assert_eq!([next(), next()], [Some(Key::new("default", "waiting")), None]);
+        let index = cluster
+            .manager
+            .controllers()
+            .iter()
+            .position(|it| it.name == name)
+            .unwrap();
+        let next = || {
+            cluster
+                .manager
+                .next_key(index, std::time::Duration::from_secs(10))
+                .0
+        };
+        assert_eq!(
+            [next(), next()],
+            [Some(Key::new("default", "waiting")), None]
+        );
     }
 
     #[test]
     fn only_a_quota_with_more_room_ends_the_wait() {
         let quota = |hard: &str, used: Value| -> ResourceQuota {
-            from_value(json!({"metadata": {}, "status": {"hard": {"memory": hard}, "used": used}})).unwrap()
+            from_value(json!({"metadata": {}, "status": {"hard": {"memory": hard}, "used": used}}))
+                .unwrap()
         };
         let full = quota("1Gi", json!({"memory": "1Gi"}));
-        assert!(allows_more(&full, &quota("1Gi", json!({"memory": "512Mi"}))));
+        assert!(allows_more(
+            &full,
+            &quota("1Gi", json!({"memory": "512Mi"}))
+        ));
         assert!(allows_more(&full, &quota("2Gi", json!({"memory": "1Gi"}))));
         assert!(allows_more(&quota("1Gi", json!({})), &full));
-        assert!(!allows_more(&quota("1Gi", json!({"memory": "512Mi"})), &full));
+        assert!(!allows_more(
+            &quota("1Gi", json!({"memory": "512Mi"})),
+            &full
+        ));
         assert!(!allows_more(&full, &full));
     }
 }

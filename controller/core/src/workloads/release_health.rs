@@ -27,8 +27,11 @@ pub const CRASHED: &str = "Crashed";
 /// Reason of a failure that [`check_routes`] has found.
 pub const GATEWAY_ERRORS: &str = "GatewayErrors";
 /// Permission that [`check_routes`] needs.
-pub const RULE: Rule =
-    Rule { group: GROUP, resources: &[ERRORS_RESOURCE, PROBES_RESOURCE], verbs: &["list"] };
+pub const RULE: Rule = Rule {
+    group: GROUP,
+    resources: &[ERRORS_RESOURCE, PROBES_RESOURCE],
+    verbs: &["list"],
+};
 
 /// Seconds between two reads of the counts.
 const POLL_SECONDS: i64 = 3;
@@ -77,7 +80,9 @@ pub enum RouteVerdict {
 
 /// Returns the name of an object in [`Release::routes`]. `None` if the gateway counts no requests for its kind.
 pub fn route_name(kind: &str, name: &str) -> Option<String> {
-    ROUTE_KINDS.contains(&kind).then(|| format!("{kind}/{name}"))
+    ROUTE_KINDS
+        .contains(&kind)
+        .then(|| format!("{kind}/{name}"))
 }
 
 /// Compares the errors of a release with those before it. Without routes, it only waits for the end of the observation.
@@ -92,7 +97,11 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
     }
 
     let poll = after(now, POLL_SECONDS);
-    let next = RouteVerdict::Observing(if is_over { poll } else { poll.min(release.observed_until) });
+    let next = RouteVerdict::Observing(if is_over {
+        poll
+    } else {
+        poll.min(release.observed_until)
+    });
     if !is_over && now < after(release.observed_from, SETTLE_SECONDS) {
         return next;
     }
@@ -104,13 +113,21 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
         Some(Ok(summary)) => summary,
         Some(Err(_)) if may_wait => return next,
         Some(Err(error)) => {
-            return RouteVerdict::Passed(Some(format!("errors at the gateway were not observed: {error}")));
+            return RouteVerdict::Passed(Some(format!(
+                "errors at the gateway were not observed: {error}"
+            )));
         }
     };
 
     // The earlier requests for the probed path may be only those that have found another release to be broken.
-    if release.last_rollback.is_some_and(|time| after(time, BASELINE_SECONDS.cast_signed()) > release.began) {
-        summary.routes.values_mut().for_each(|counts| counts.before.probed_path = Tally::default());
+    if release
+        .last_rollback
+        .is_some_and(|time| after(time, BASELINE_SECONDS.cast_signed()) > release.began)
+    {
+        summary
+            .routes
+            .values_mut()
+            .for_each(|counts| counts.before.probed_path = Tally::default());
     }
 
     let suspects = match find_suspects(&summary) {
@@ -120,8 +137,13 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
 
     // A rise that comes from one client counts only if the cluster's own probes confirm it.
     let with_fewer_probes = |limit: u64| {
-        let routes = suspects.iter().filter(move |(_, counts)| counts.during.probes.requests() < limit);
-        routes.map(|(name, _)| (*name).clone()).take(MAX_PROBED_ROUTES).collect::<Vec<_>>()
+        let routes = suspects
+            .iter()
+            .filter(move |(_, counts)| counts.during.probes.requests() < limit);
+        routes
+            .map(|(name, _)| (*name).clone())
+            .take(MAX_PROBED_ROUTES)
+            .collect::<Vec<_>>()
     };
     let awaits_probes = !with_fewer_probes(PROBES_PER_ROUND).is_empty();
     if !is_over || may_wait && (awaits_probes || summary.incomplete) {
@@ -132,8 +154,12 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
         return RouteVerdict::Read(release.read(PROBES_RESOURCE, &routes, now));
     }
 
-    let warnings: Vec<_> =
-        suspects.first().map(unconfirmed).into_iter().chain(gaps(release, &summary)).collect();
+    let warnings: Vec<_> = suspects
+        .first()
+        .map(unconfirmed)
+        .into_iter()
+        .chain(gaps(release, &summary))
+        .collect();
     RouteVerdict::Passed((!warnings.is_empty()).then(|| warnings.join("; ")))
 }
 
@@ -141,7 +167,10 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
 
 impl Release<'_> {
     fn path(&self, resource: &str) -> String {
-        format!("/apis/{GROUP}/{VERSION}/namespaces/{}/{resource}?", self.namespace)
+        format!(
+            "/apis/{GROUP}/{VERSION}/namespaces/{}/{resource}?",
+            self.namespace
+        )
     }
 
     fn read(&self, resource: &str, routes: &[String], now: Timestamp) -> LiveRead {
@@ -151,14 +180,20 @@ impl Release<'_> {
         let observed = age(after(self.observed_from, SETTLE_SECONDS));
         let released = age(self.began).max(observed);
         let path = self.path(resource);
-        LiveRead::Path(format!("{path}routes={routes}&releaseSeconds={released}&sinceSeconds={observed}"))
+        LiveRead::Path(format!(
+            "{path}routes={routes}&releaseSeconds={released}&sinceSeconds={observed}"
+        ))
     }
 
     /// Returns the result of [`Self::read`], whose ages were those of an earlier moment.
     fn result<'r>(&self, resource: &str, reads: &'r LiveReadResults) -> Option<&'r LiveReadResult> {
         let prefix = self.path(resource);
-        let is_match = |read: &LiveRead| matches!(read, LiveRead::Path(path) if path.starts_with(&prefix));
-        reads.iter().find(|(read, _)| is_match(read)).map(|(_, result)| result)
+        let is_match =
+            |read: &LiveRead| matches!(read, LiveRead::Path(path) if path.starts_with(&prefix));
+        reads
+            .iter()
+            .find(|(read, _)| is_match(read))
+            .map(|(_, result)| result)
     }
 }
 
@@ -189,12 +224,18 @@ fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, Stri
     match error_rate::rise(&sum) {
         Rise::SeveralClients(before, during) => return Err(describe("its routes", before, during)),
         Rise::OneClient if suspects.is_empty() => {
-            suspects.extend(summary.routes.iter().max_by_key(|(_, counts)| counts.during.errors.total()));
+            suspects.extend(
+                summary
+                    .routes
+                    .iter()
+                    .max_by_key(|(_, counts)| counts.during.errors.total()),
+            );
         }
         _ => {}
     }
 
-    let is_confirmed = |it: &RouteCounts| error_rate::is_higher(it.before.probed_path, it.during.probes);
+    let is_confirmed =
+        |it: &RouteCounts| error_rate::is_higher(it.before.probed_path, it.during.probes);
     let Some((name, counts)) = suspects.iter().find(|(_, counts)| is_confirmed(counts)) else {
         return Ok(suspects);
     };
@@ -218,7 +259,9 @@ fn describe(subject: &str, before: Tally, during: Tally) -> String {
     let errors = during.errors;
     let requests = during.requests();
     let now = percent(during);
-    format!("{errors} of {requests} requests to {subject} failed ({now:.0}%), {before} before the release")
+    format!(
+        "{errors} of {requests} requests to {subject} failed ({now:.0}%), {before} before the release"
+    )
 }
 
 /// Returns the warning about errors that rest on one client.
@@ -229,7 +272,11 @@ fn unconfirmed(&(name, counts): &(&String, &RouteCounts)) -> String {
     } else if error_rate::is_higher(Tally::default(), probes) {
         "the path that the cluster requests itself failed before the release too".to_owned()
     } else {
-        format!("only {} of {} requests of the cluster itself failed", probes.errors, probes.requests())
+        format!(
+            "only {} of {} requests of the cluster itself failed",
+            probes.errors,
+            probes.requests()
+        )
     };
 
     let rise = describe(name, counts.before.total(), counts.during.total());
@@ -239,27 +286,43 @@ fn unconfirmed(&(name, counts): &(&String, &RouteCounts)) -> String {
 /// Returns the warnings about what was not observed.
 fn gaps(release: &Release, summary: &Summary) -> Vec<String> {
     let list = |names: &[String]| match names.split_at_checked(MAX_NAMES) {
-        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
         _ => names.join(", "),
     };
 
     let mut warnings = Vec::new();
     if summary.incomplete {
-        let nodes =
-            if summary.silent_nodes.is_empty() { "a node".into() } else { list(&summary.silent_nodes) };
+        let nodes = if summary.silent_nodes.is_empty() {
+            "a node".into()
+        } else {
+            list(&summary.silent_nodes)
+        };
         warnings.push(format!(
             "errors at the gateway were not observed completely: {nodes} did not answer, or restarted its gateway"
         ));
     }
 
-    let (asked, omitted) = release.routes.split_at(release.routes.len().min(MAX_ROUTES));
-    let unserved: Vec<_> = asked.iter().filter(|name| !summary.routes.contains_key(*name)).cloned().collect();
+    let (asked, omitted) = release
+        .routes
+        .split_at(release.routes.len().min(MAX_ROUTES));
+    let unserved: Vec<_> = asked
+        .iter()
+        .filter(|name| !summary.routes.contains_key(*name))
+        .cloned()
+        .collect();
     if !unserved.is_empty() {
-        warnings.push(format!("errors of {} were not observed: no gateway reports them", list(&unserved)));
+        warnings.push(format!(
+            "errors of {} were not observed: no gateway reports them",
+            list(&unserved)
+        ));
     }
     if !omitted.is_empty() {
-        warnings
-            .push(format!("errors of {} were not observed: the limit is {MAX_ROUTES} routes", list(omitted)));
+        warnings.push(format!(
+            "errors of {} were not observed: the limit is {MAX_ROUTES} routes",
+            list(omitted)
+        ));
     }
     warnings
 }

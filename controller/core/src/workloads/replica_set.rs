@@ -68,10 +68,20 @@ pub struct ReplicaSetInput<'a, O> {
 impl Controller for ReplicaSetController {
     const NAME: &'static str = "replicaset-controller";
     const RULES: &'static [Rule] = &[
-        rule("apps", &["replicasets"], &["get", "list", "update", "patch", "watch"]),
+        rule(
+            "apps",
+            &["replicasets"],
+            &["get", "list", "update", "patch", "watch"],
+        ),
         rule("apps", &["replicasets/status"], &["patch", "update"]),
         rule("apps", &["replicasets/finalizers"], &["update"]),
-        rule("", &["pods"], &["create", "delete", "get", "list", "patch", "update", "watch"]),
+        rule(
+            "",
+            &["pods"],
+            &[
+                "create", "delete", "get", "list", "patch", "update", "watch",
+            ],
+        ),
         rule("", &["nodes"], READ),
         quota_wait::RULE,
     ];
@@ -85,11 +95,17 @@ impl Controller for ReplicaSetController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let Some(set) = cache.get::<ReplicaSet>(key) else { return Plan::default() };
+        let Some(set) = cache.get::<ReplicaSet>(key) else {
+            return Plan::default();
+        };
         let pods = cache.claimable(&**set);
         let desired = usize::try_from(set.spec.replicas.unwrap_or(1)).unwrap_or(0);
         // The pods of related ReplicaSets only matter for choosing the pods to delete.
-        let related = if pods.len() > desired { related_pods(cache, set) } else { Vec::new() };
+        let related = if pods.len() > desired {
+            related_pods(cache, set)
+        } else {
+            Vec::new()
+        };
         let input = ReplicaSetInput {
             owner: &**set,
             replica_set: set,
@@ -109,29 +125,55 @@ fn related_pods(cache: &Cache, set: &ReplicaSet) -> Vec<Arc<Pod>> {
         return cache.owned_by(set.uid()).cloned().collect();
     };
     let siblings = cache.owned_by::<ReplicaSet>(&owner.uid);
-    siblings.flat_map(|sibling| cache.owned_by(sibling.uid())).cloned().collect()
+    siblings
+        .flat_map(|sibling| cache.owned_by(sibling.uid()))
+        .cloned()
+        .collect()
 }
 
 /// Reconciles a ReplicaSet, or an object that behaves like one.
-pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng: &mut dyn RngCore) -> Plan {
+pub fn reconcile<O: TypedObject>(
+    input: &ReplicaSetInput<O>,
+    now: Timestamp,
+    rng: &mut dyn RngCore,
+) -> Plan {
     let owner = input.owner;
     let set = input.replica_set;
     let mut plan = Plan::default();
     let spec = &set.spec;
     // The one-shot service of an App must not run twice.
-    let candidates = input.pods.iter().filter(|pod| is_active(pod) || has_completed(pod)).cloned();
+    let candidates = input
+        .pods
+        .iter()
+        .filter(|pod| is_active(pod) || has_completed(pod))
+        .cloned();
     let claimed = claim(owner, &spec.selector, candidates);
     plan.push_parallel(claimed.patches);
     let active = claimed.owned;
 
-    let scaling_input =
-        ScalingInput { set, active: &active, related: &input.related, lost_nodes: &input.lost_nodes, now };
-    let scaling = if set.is_terminating() { Scaling::default() } else { Scaling::of(&scaling_input) };
-    scaling.changes_at.into_iter().for_each(|at| plan.requeue_at(at));
+    let scaling_input = ScalingInput {
+        set,
+        active: &active,
+        related: &input.related,
+        lost_nodes: &input.lost_nodes,
+        now,
+    };
+    let scaling = if set.is_terminating() {
+        Scaling::default()
+    } else {
+        Scaling::of(&scaling_input)
+    };
+    scaling
+        .changes_at
+        .into_iter()
+        .for_each(|at| plan.requeue_at(at));
     scale(owner, &scaling_input, &scaling, &mut plan, rng);
     let is_scaling = scaling.changes() > 0;
     let failure = input.failure.filter(|_| is_scaling);
-    let terminating = input.pods.iter().filter(|pod| pod.is_terminating() && !is_terminal(pod));
+    let terminating = input
+        .pods
+        .iter()
+        .filter(|pod| pod.is_terminating() && !is_terminal(pod));
     let terminating = terminating.filter(|pod| pod.is_controlled_by(set.uid()));
     // Creating or deleting pods triggers another reconcile, which updates the status. Only a failure is written
     // immediately. After a cooldown, the next reconcile may have to scale again, and no status would ever be written.
@@ -144,11 +186,13 @@ pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng
         if let Some(body) = diff_field("status", &set.status, &Some(status)) {
             plan.push_finally(status_patch::<O>(owner.metadata(), body));
             // Only with a change of the status, so that the events are not repeated at every reconcile.
-            plan.events.extend(scaling.exempt.iter().map(|(pod, reason)| {
-                let pod = describe(&scaling_input, pod);
-                let message = format!("Pod {pod} is not replaced before it is evicted: {reason}");
-                EventInfo::warning(owner, "ReplacementDelayed", message)
-            }));
+            plan.events
+                .extend(scaling.exempt.iter().map(|(pod, reason)| {
+                    let pod = describe(&scaling_input, pod);
+                    let message =
+                        format!("Pod {pod} is not replaced before it is evicted: {reason}");
+                    EventInfo::warning(owner, "ReplacementDelayed", message)
+                }));
         }
     }
     let min_ready = spec.min_ready_seconds.unwrap_or(0);
@@ -166,15 +210,28 @@ fn scale<O: TypedObject>(
 ) {
     let subject = InvolvedObject::of(owner);
     let replaced = scaling.replaced.iter().map(|pod| {
-        let message = format!("Deleted pod: {}; enough other pods are available", describe(input, pod));
-        delete_pod(pod, &subject).on_success(EventInfo::normal(&subject, "SuccessfulDelete", message))
+        let message = format!(
+            "Deleted pod: {}; enough other pods are available",
+            describe(input, pod)
+        );
+        delete_pod(pod, &subject).on_success(EventInfo::normal(
+            &subject,
+            "SuccessfulDelete",
+            message,
+        ))
     });
     let surplus = scaling.surplus.iter().map(|pod| delete_pod(pod, &subject));
     let deletions: Vec<PlannedWrite> = replaced.chain(surplus).take(BURST_REPLICAS).collect();
     plan.push_parallel(deletions);
     let missing = scaling.missing.min(BURST_REPLICAS);
     let creations = (0..missing).map(|index| {
-        create_replica(owner, input, scaling.to_replace.get(index).map(Arc::as_ref), &subject, rng)
+        create_replica(
+            owner,
+            input,
+            scaling.to_replace.get(index).map(Arc::as_ref),
+            &subject,
+            rng,
+        )
     });
     plan.push_slow_start(creations.collect());
 }
@@ -205,17 +262,33 @@ fn create_replica<O: TypedObject>(
 }
 
 /// Returns the write that creates a pod, with events about its owner. `message` reports the success.
-pub(crate) fn create_pod(document: Value, subject: &InvolvedObject, message: String) -> PlannedWrite {
+pub(crate) fn create_pod(
+    document: Value,
+    subject: &InvolvedObject,
+    message: String,
+) -> PlannedWrite {
     create::<Pod>(Some(&subject.namespace), document)
         .on_success(EventInfo::normal(subject, "SuccessfulCreate", message))
-        .on_failure(EventInfo::warning(subject, "FailedCreate", "Error creating: "))
+        .on_failure(EventInfo::warning(
+            subject,
+            "FailedCreate",
+            "Error creating: ",
+        ))
 }
 
 /// Returns the write that deletes a pod, with events about its owner.
 pub(crate) fn delete_pod(pod: &Pod, subject: &InvolvedObject) -> PlannedWrite {
     delete::<Pod>(&pod.metadata)
-        .on_success(EventInfo::normal(subject, "SuccessfulDelete", format!("Deleted pod: {}", pod.name())))
-        .on_failure(EventInfo::warning(subject, "FailedDelete", "Error deleting: "))
+        .on_success(EventInfo::normal(
+            subject,
+            "SuccessfulDelete",
+            format!("Deleted pod: {}", pod.name()),
+        ))
+        .on_failure(EventInfo::warning(
+            subject,
+            "FailedDelete",
+            "Error deleting: ",
+        ))
 }
 
 /// Returns the JSON of a pod created from `template` and controlled by `owner`.
@@ -224,7 +297,9 @@ pub(crate) fn pod_from_template<O: TypedObject>(
     template: Option<&PodTemplateSpec>,
     pod_name: &str,
 ) -> Value {
-    let inherited = template.and_then(|template| template.metadata.clone()).unwrap_or_default();
+    let inherited = template
+        .and_then(|template| template.metadata.clone())
+        .unwrap_or_default();
     let metadata = ObjectMeta {
         name: Some(pod_name.to_owned()),
         namespace: Some(owner.namespace().to_owned()),

@@ -28,10 +28,18 @@ pub struct ReplicationManager {
 impl Controller for ReplicationManager {
     const NAME: &'static str = "replication-controller";
     const RULES: &'static [Rule] = &[
-        rule("", &["replicationcontrollers"], &["get", "list", "update", "watch"]),
+        rule(
+            "",
+            &["replicationcontrollers"],
+            &["get", "list", "update", "watch"],
+        ),
         rule("", &["replicationcontrollers/status"], &["patch", "update"]),
         rule("", &["replicationcontrollers/finalizers"], &["update"]),
-        rule("", &["pods"], &["create", "delete", "list", "patch", "watch"]),
+        rule(
+            "",
+            &["pods"],
+            &["create", "delete", "list", "patch", "watch"],
+        ),
         rule("", &["nodes"], READ),
         quota_wait::RULE,
     ];
@@ -39,7 +47,10 @@ impl Controller for ReplicationManager {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<ReplicationController>()
             .adopts::<Pod>(|controller, labels| {
-                let selector = controller.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+                let selector = controller
+                    .spec
+                    .as_ref()
+                    .and_then(|spec| spec.selector.as_ref());
                 selector.is_some_and(|selector| map_matches(selector, labels))
             })
             .when(affects_owner)
@@ -48,7 +59,9 @@ impl Controller for ReplicationManager {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let Some(controller) = cache.get::<ReplicationController>(key) else { return Plan::default() };
+        let Some(controller) = cache.get::<ReplicationController>(key) else {
+            return Plan::default();
+        };
         let controller: &ReplicationController = controller;
 
         // Reconcile it as a ReplicaSet with the same spec.
@@ -73,7 +86,10 @@ fn as_replica_set(controller: &ReplicationController) -> ReplicaSet {
         spec: ReplicaSetSpec {
             min_ready_seconds: spec.min_ready_seconds,
             replicas: spec.replicas,
-            selector: LabelSelector { match_labels: spec.selector, match_expressions: None },
+            selector: LabelSelector {
+                match_labels: spec.selector,
+                match_expressions: None,
+            },
             template: spec.template,
         },
         // Error ignored: both have the same fields, but different types.
@@ -106,7 +122,10 @@ mod tests {
     #[test]
     fn runs_pods_adopts_orphans_and_releases_others() {
         let mut cluster = FakeCluster::new(1, &[ReplicationManager::NAME]);
-        cluster.put("pods", json!({"metadata": {"name": "orphan", "labels": {"app": "web"}}}));
+        cluster.put(
+            "pods",
+            json!({"metadata": {"name": "orphan", "labels": {"app": "web"}}}),
+        );
         cluster.put("replicationcontrollers", controller(2));
         for _ in 0..4 {
             cluster.settle();
@@ -117,7 +136,11 @@ mod tests {
         assert_eq!(pods.len(), 2);
         let owner = json!({"apiVersion": "v1", "kind": "ReplicationController", "name": "web", "uid": "u-web",
             "controller": true, "blockOwnerDeletion": true});
-        assert!(pods.iter().all(|pod| pod["metadata"]["ownerReferences"] == json!([owner])), "{pods:#?}");
+        assert!(
+            pods.iter()
+                .all(|pod| pod["metadata"]["ownerReferences"] == json!([owner])),
+            "{pods:#?}"
+        );
         let counts = json!({"replicas": 2, "fullyLabeledReplicas": 2, "readyReplicas": 2, "availableReplicas": 2,
             "observedGeneration": 1});
         assert_eq!(status(&cluster), counts);
@@ -127,8 +150,13 @@ mod tests {
         cluster.put("pods", released);
         cluster.settle();
         let pods = cluster.list("pods");
-        let released = pods.iter().find(|pod| pod["metadata"]["labels"]["app"] == "other");
-        assert_eq!(released.map(|pod| &pod["metadata"]["ownerReferences"]), Some(&json!([])));
+        let released = pods
+            .iter()
+            .find(|pod| pod["metadata"]["labels"]["app"] == "other");
+        assert_eq!(
+            released.map(|pod| &pod["metadata"]["ownerReferences"]),
+            Some(&json!([]))
+        );
         assert_eq!(pods.len(), 3, "the released pod is replaced");
 
         cluster.put("replicationcontrollers", controller(0));

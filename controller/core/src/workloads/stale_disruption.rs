@@ -25,15 +25,21 @@ pub struct StaleDisruptionController;
 
 impl Controller for StaleDisruptionController {
     const NAME: &'static str = "stale-pod-disruption-controller";
-    const RULES: &'static [Rule] = &[rule("", &["pods"], READ), rule("", &["pods/status"], &["patch"])];
+    const RULES: &'static [Rule] = &[
+        rule("", &["pods"], READ),
+        rule("", &["pods/status"], &["patch"]),
+    ];
 
     fn watches(w: &mut impl Watches<Self>) {
-        w.reconciles::<Pod>().when(|change| stale_at(change.object).is_some());
+        w.reconciles::<Pod>()
+            .when(|change| stale_at(change.object).is_some());
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(pod) = cache.get::<Pod>(key) else { return plan };
+        let Some(pod) = cache.get::<Pod>(key) else {
+            return plan;
+        };
         if stale_at(pod).is_some_and(|time| plan.is_due(time, cx.now)) {
             // JSON, because only null removes a field.
             let reset = json!({"type": DISRUPTION_TARGET, "status": "False", "reason": null, "message": null,
@@ -43,7 +49,8 @@ impl Controller for StaleDisruptionController {
                 "metadata": {"resourceVersion": pod.metadata.resource_version},
                 "status": {"conditions": [condition]},
             });
-            let write = patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body);
+            let write =
+                patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body);
             plan.push_sequential(write);
         }
         plan
@@ -53,8 +60,9 @@ impl Controller for StaleDisruptionController {
 /// Returns when the condition of a pod becomes stale. The kubelet stops pods without deleting them.
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
     let target = pod.condition(DISRUPTION_TARGET)?;
-    let awaits_deletion =
-        target.status == "True" && target.reason.as_deref() != Some("TerminationByKubelet") && is_active(pod);
+    let awaits_deletion = target.status == "True"
+        && target.reason.as_deref() != Some("TerminationByKubelet")
+        && is_active(pod);
     let since = target.transition_time().unwrap_or(Timestamp::UNIX_EPOCH);
     awaits_deletion.then(|| after(since, TIMEOUT))
 }
@@ -75,11 +83,17 @@ mod tests {
         ] {
             let mut cluster = FakeCluster::new(1, &[StaleDisruptionController::NAME]);
             let conditions = [disruption_target(reason, "", None, cluster.now)];
-            cluster.put("pods", json!({"metadata": {"name": "p"}, "status": {"conditions": conditions}}));
+            cluster.put(
+                "pods",
+                json!({"metadata": {"name": "p"}, "status": {"conditions": conditions}}),
+            );
             cluster.settle();
             cluster.advance(seconds);
             cluster.settle();
-            assert_eq!(cluster.list("pods")[0]["status"]["conditions"][0]["status"], expected);
+            assert_eq!(
+                cluster.list("pods")[0]["status"]["conditions"][0]["status"],
+                expected
+            );
         }
     }
 }

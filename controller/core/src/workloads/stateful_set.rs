@@ -58,10 +58,22 @@ impl Controller for StatefulSetController {
         rule("apps", &["statefulsets"], READ),
         rule("apps", &["statefulsets/status"], &["patch", "update"]),
         rule("apps", &["statefulsets/finalizers"], &["update"]),
-        rule("apps", &["controllerrevisions"], &["create", "delete", "get", "list", "patch", "watch"]),
-        rule("", &["pods"], &["create", "delete", "get", "list", "patch", "watch"]),
+        rule(
+            "apps",
+            &["controllerrevisions"],
+            &["create", "delete", "get", "list", "patch", "watch"],
+        ),
+        rule(
+            "",
+            &["pods"],
+            &["create", "delete", "get", "list", "patch", "watch"],
+        ),
         rule("", &["pods/finalizers"], &["update"]),
-        rule("", &["persistentvolumeclaims"], &["create", "get", "list", "patch", "watch"]),
+        rule(
+            "",
+            &["persistentvolumeclaims"],
+            &["create", "get", "list", "patch", "watch"],
+        ),
         quota_wait::RULE,
     ];
 
@@ -72,7 +84,9 @@ impl Controller for StatefulSetController {
                 // By name and not by owner: a pod of another owner can occupy the name.
                 let pod = &**change.object;
                 let key = split_ordinal(pod.name()).map(|(set, _)| Key::new(pod.namespace(), set));
-                key.into_iter().filter(|key| change.cache.get::<StatefulSet>(key).is_some()).collect()
+                key.into_iter()
+                    .filter(|key| change.cache.get::<StatefulSet>(key).is_some())
+                    .collect()
             })
             .maps::<PersistentVolumeClaim>(|_, change| sets_of_claim(change));
         quota_wait::watch::<Self, StatefulSet>(w);
@@ -85,11 +99,25 @@ impl Controller for StatefulSetController {
             return plan;
         };
         let ordinal = |pod: &Pod| {
-            split_ordinal(pod.name()).filter(|(parent, _)| *parent == set.name()).map(|(_, ordinal)| ordinal)
+            split_ordinal(pod.name())
+                .filter(|(parent, _)| *parent == set.name())
+                .map(|(_, ordinal)| ordinal)
         };
-        let options = ClaimOptions { is_member: &|pod| ordinal(pod).is_some(), finalizer: None };
-        let pods = claim_with(set, &set.spec.selector, cache.claimable::<Pod>(set), &options);
-        let revisions = claim(set, &set.spec.selector, cache.claimable::<ControllerRevision>(set));
+        let options = ClaimOptions {
+            is_member: &|pod| ordinal(pod).is_some(),
+            finalizer: None,
+        };
+        let pods = claim_with(
+            set,
+            &set.spec.selector,
+            cache.claimable::<Pod>(set),
+            &options,
+        );
+        let revisions = claim(
+            set,
+            &set.spec.selector,
+            cache.claimable::<ControllerRevision>(set),
+        );
         plan.push_parallel(pods.patches.into_iter().chain(revisions.patches).collect());
         let pods = pods.owned;
         let revisions = revisions.owned;
@@ -105,7 +133,11 @@ impl Controller for StatefulSetController {
                 hash_label: "controller.kubernetes.io/hash",
                 collision_count,
             };
-            let is_taken = |name: &str| cache.named::<ControllerRevision>(&key.namespace, name).is_some();
+            let is_taken = |name: &str| {
+                cache
+                    .named::<ControllerRevision>(&key.namespace, name)
+                    .is_some()
+            };
             let revision = history.sync(&set.spec.template, is_taken, &mut plan);
             if revision.is_none() {
                 status::increment_collision_count(set, &mut plan);
@@ -114,19 +146,30 @@ impl Controller for StatefulSetController {
         };
         // Pods and the status only refer to revisions that are stored.
         let Some(update_revision) = update_revision.filter(|_| plan.is_empty()) else {
-            return Plan { has_next_stage: true, ..plan };
+            return Plan {
+                has_next_stage: true,
+                ..plan
+            };
         };
-        let current =
-            stored.current_revision.filter(|current| revisions.iter().any(|each| each.name() == current));
+        let current = stored
+            .current_revision
+            .filter(|current| revisions.iter().any(|each| each.name() == current));
         let state = SetState {
             cache: *cache,
             set,
-            pods: pods.iter().filter_map(|pod| Some((ordinal(pod)?, &**pod))).collect(),
+            pods: pods
+                .iter()
+                .filter_map(|pod| Some((ordinal(pod)?, &**pod)))
+                .collect(),
             current_revision: current.as_deref().unwrap_or(&update_revision),
             update_revision: &update_revision,
             now: cx.now,
         };
-        let blocker = if set.is_terminating() { None } else { rollout::plan(&state, &mut plan) };
+        let blocker = if set.is_terminating() {
+            None
+        } else {
+            rollout::plan(&state, &mut plan)
+        };
         let failure = cx
             .failure
             .filter(|_| !plan.is_empty())
@@ -143,7 +186,8 @@ impl Controller for StatefulSetController {
         );
         health::record_working_revisions(&state, &mut plan);
         status::write(&state, failure.as_ref().or(blocker.as_ref()), &mut plan);
-        self.blockers.report(&InvolvedObject::of(set), blocker, &mut plan);
+        self.blockers
+            .report(&InvolvedObject::of(set), blocker, &mut plan);
         requeue_until_available(&pods, state.min_ready_seconds(), cx.now, &mut plan);
         plan
     }
@@ -158,8 +202,14 @@ impl SetState<'_> {
 
     /// Returns the ordinals that should have a pod (KEP-3335).
     fn ordinals(&self) -> Range<i64> {
-        let start =
-            i64::from(self.set.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0));
+        let start = i64::from(
+            self.set
+                .spec
+                .ordinals
+                .as_ref()
+                .and_then(|ordinals| ordinals.start)
+                .unwrap_or(0),
+        );
         start..start + i64::from(self.replicas())
     }
 
@@ -177,15 +227,21 @@ impl SetState<'_> {
 
     /// Returns whether the controller replaces the pods of other revisions.
     fn is_rolling(&self) -> bool {
-        self.set.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref())
+        self.set
+            .spec
+            .update_strategy
+            .as_ref()
+            .and_then(|strategy| strategy.type_.as_deref())
             != Some("OnDelete")
     }
 
     /// Returns the number of pods that an update may make unavailable (KEP-961).
     fn max_unavailable(&self) -> i32 {
         let strategy = self.set.spec.update_strategy.as_ref();
-        let max = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.max_unavailable.as_ref());
-        max.map_or(1, |max| scaled_value(max, self.replicas(), Round::Down)).max(1)
+        let max = strategy
+            .and_then(|strategy| strategy.rolling_update.as_ref()?.max_unavailable.as_ref());
+        max.map_or(1, |max| scaled_value(max, self.replicas(), Round::Down))
+            .max(1)
     }
 
     fn min_ready_seconds(&self) -> i32 {
@@ -208,14 +264,22 @@ fn revision_of(pod: &Pod) -> &str {
 /// Splits a name such as `web-2`.
 fn split_ordinal(name: &str) -> Option<(&str, i64)> {
     let (parent, digits) = name.rsplit_once('-')?;
-    let ordinal = digits.parse().ok().filter(|_| digits == "0" || !digits.starts_with('0'))?;
+    let ordinal = digits
+        .parse()
+        .ok()
+        .filter(|_| digits == "0" || !digits.starts_with('0'))?;
     Some((parent, ordinal))
 }
 
 /// Returns the StatefulSets that a claim can belong to. Its name is `TEMPLATE-SET-ORDINAL`.
 fn sets_of_claim(change: &Change<PersistentVolumeClaim>) -> Vec<Key> {
     let claim = &**change.object;
-    let Some((prefix, _)) = split_ordinal(claim.name()) else { return Vec::new() };
-    let keys = prefix.match_indices('-').map(|(at, _)| Key::new(claim.namespace(), &prefix[at + 1..]));
-    keys.filter(|key| change.cache.get::<StatefulSet>(key).is_some()).collect()
+    let Some((prefix, _)) = split_ordinal(claim.name()) else {
+        return Vec::new();
+    };
+    let keys = prefix
+        .match_indices('-')
+        .map(|(at, _)| Key::new(claim.namespace(), &prefix[at + 1..]));
+    keys.filter(|key| change.cache.get::<StatefulSet>(key).is_some())
+        .collect()
 }

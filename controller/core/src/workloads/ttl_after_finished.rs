@@ -23,22 +23,32 @@ pub struct TtlAfterFinishedController {
 
 impl Controller for TtlAfterFinishedController {
     const NAME: &'static str = "ttl-after-finished-controller";
-    const RULES: &'static [Rule] = &[rule("batch", &["jobs"], &["delete", "get", "list", "watch"])];
+    const RULES: &'static [Rule] = &[rule(
+        "batch",
+        &["jobs"],
+        &["delete", "get", "list", "watch"],
+    )];
 
     fn watches(w: &mut impl Watches<Self>) {
-        w.reconciles::<Job>().when(|change| finished_with_ttl(change.object).is_some());
+        w.reconciles::<Job>()
+            .when(|change| finished_with_ttl(change.object).is_some());
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(job) = cache.get::<Job>(key).filter(|job| !job.is_terminating()) else { return plan };
-        let expiry =
-            finished_with_ttl(job).map(|(time, ttl)| after(self.clock_steps.adjust(time, cx.now), ttl));
+        let Some(job) = cache.get::<Job>(key).filter(|job| !job.is_terminating()) else {
+            return plan;
+        };
+        let expiry = finished_with_ttl(job)
+            .map(|(time, ttl)| after(self.clock_steps.adjust(time, cx.now), ttl));
         if expiry.is_some_and(|expiry| plan.is_due(expiry, cx.now)) {
-            let mut deletion = delete_with::<Job>(&job.metadata, None, Some(Propagation::Foreground));
+            let mut deletion =
+                delete_with::<Job>(&job.metadata, None, Some(Propagation::Foreground));
             // The TTL may have been extended since the cached revision.
             if let ApiWrite::Delete { precondition, .. } = &mut deletion.write {
-                precondition.resource_version.clone_from(&job.metadata.resource_version);
+                precondition
+                    .resource_version
+                    .clone_from(&job.metadata.resource_version);
             }
             plan.push_sequential(deletion);
         }
@@ -66,11 +76,12 @@ mod tests {
     #[test]
     fn deletes_only_finished_jobs_whose_time_has_passed() {
         let mut cluster = FakeCluster::new(1, &[TtlAfterFinishedController::NAME]);
-        for (name, kind, ttl) in
-            [("a", "Failed", Some(60)), ("b", "FailureTarget", Some(0)), ("c", "Complete", None)]
-        {
-            let condition =
-                json!({"type": kind, "status": "True", "lastTransitionTime": cluster.now.to_string()});
+        for (name, kind, ttl) in [
+            ("a", "Failed", Some(60)),
+            ("b", "FailureTarget", Some(0)),
+            ("c", "Complete", None),
+        ] {
+            let condition = json!({"type": kind, "status": "True", "lastTransitionTime": cluster.now.to_string()});
             let spec = json!({"ttlSecondsAfterFinished": ttl});
             cluster.put(
                 "jobs",

@@ -52,7 +52,9 @@ pub fn is_wireguard(pid: u32) -> bool {
 /// Starts `command` on a host in the background. `lab start` would take longer than the join of an agent.
 async fn start(host: &Host, binary: &Path, command: &str) -> Result<()> {
     let install = format!("ln -s '{}' /usr/local/bin/orlop", binary.display());
-    host.run(&format!("{install}; setsid --fork {command} >{LOG} 2>&1")).await.map(drop)
+    host.run(&format!("{install}; setsid --fork {command} >{LOG} 2>&1"))
+        .await
+        .map(drop)
 }
 
 // === impl Cluster ===
@@ -60,16 +62,24 @@ async fn start(host: &Host, binary: &Path, command: &str) -> Result<()> {
 impl Cluster {
     /// Starts the server on the first host of `lab`. The workers and the observed agents are among the first
     /// `first_size` agents.
-    pub async fn start(orlop: &Orlop, lab: &Lab, first_size: usize, no_probes: bool) -> Result<Cluster> {
+    pub async fn start(
+        orlop: &Orlop,
+        lab: &Lab,
+        first_size: usize,
+        no_probes: bool,
+    ) -> Result<Cluster> {
         orlop.command()?;
         let mut hosts = lab.hosts().await?;
         let server = hosts.remove(0);
         start(&server, &orlop.binary, "orlop server --disable-agent").await?;
-        let join_command = retry::within(START_TIMEOUT, async || server.run("orlop token create").await);
+        let join_command = retry::within(START_TIMEOUT, async || {
+            server.run("orlop token create").await
+        });
         let join_command = join_command.await?.trim().to_owned();
 
         let pid = *server.daemons()?.first().context("the server has exited")?;
-        let mut target = Target::from_kubeconfig(&lab.directory().join("server/data/orlop/kubeconfig"), pid)?;
+        let mut target =
+            Target::from_kubeconfig(&lab.directory().join("server/data/orlop/kubeconfig"), pid)?;
         target.address = "127.0.0.1:6443".to_owned();
         target.netns = Some(server.netns());
         let ready = Tracker::start(&target, NODES, "", tracker::is_ready).await?;
@@ -95,17 +105,31 @@ impl Cluster {
 
     /// Starts to count what the server sends to the observed agents. Their own counters include the other nodes.
     async fn add_counter(&self) -> Result<()> {
-        let addresses: Vec<&str> = self.observed().iter().map(|host| host.address.as_str()).collect();
+        let addresses: Vec<&str> = self
+            .observed()
+            .iter()
+            .map(|host| host.address.as_str())
+            .collect();
         let rule = format!("ip daddr {{ {} }} counter name sent", addresses.join(", "));
         let chain = format!("chain output {{ type filter hook output priority 0; {rule}; }}");
-        self.server.run(&format!("nft 'table ip bench {{ counter sent {{}}; {chain}; }}'")).await.map(drop)
+        self.server
+            .run(&format!(
+                "nft 'table ip bench {{ counter sent {{}}; {chain}; }}'"
+            ))
+            .await
+            .map(drop)
     }
 
     /// Returns the bytes that the server has sent to all observed agents so far, including the headers of IP and TCP.
     pub async fn sent_to_observed(&self) -> Result<f64> {
         let counter = self.server.run("nft list counter ip bench sent").await?;
-        let bytes = counter.split_whitespace().skip_while(|word| *word != "bytes").nth(1);
-        Ok(bytes.with_context(|| format!("unexpected output of nft: {counter}"))?.parse()?)
+        let bytes = counter
+            .split_whitespace()
+            .skip_while(|word| *word != "bytes")
+            .nth(1);
+        Ok(bytes
+            .with_context(|| format!("unexpected output of nft: {counter}"))?
+            .parse()?)
     }
 
     /// Returns the number of agents.
@@ -128,11 +152,20 @@ impl Cluster {
         let join = async |index: usize| {
             let host = &self.hosts[index];
             if self.no_probes {
-                host.run("echo 1 >/proc/sys/net/ipv4/icmp_echo_ignore_all").await?;
+                host.run("echo 1 >/proc/sys/net/ipv4/icmp_echo_ignore_all")
+                    .await?;
             }
-            let label =
-                if index < self.workers { format!("--node-label {WORKER_LABEL}=") } else { String::new() };
-            start(host, &self.binary, &format!("{} {label}", self.join_command)).await
+            let label = if index < self.workers {
+                format!("--node-label {WORKER_LABEL}=")
+            } else {
+                String::new()
+            };
+            start(
+                host,
+                &self.binary,
+                &format!("{} {label}", self.join_command),
+            )
+            .await
         };
         try_join_all((self.size..self.size + count).map(join)).await?;
 
@@ -144,10 +177,17 @@ impl Cluster {
 
     /// Kills all WireGuard processes at once. The agents start new ones, which have no sessions.
     pub fn restart_wireguard(&self) -> Result<()> {
-        let daemons: Vec<Vec<u32>> = self.agents().iter().map(Host::daemons).collect::<Result<_>>()?;
+        let daemons: Vec<Vec<u32>> = self
+            .agents()
+            .iter()
+            .map(Host::daemons)
+            .collect::<Result<_>>()?;
         for daemons in daemons {
             // The process and its helper end together.
-            let pid = daemons.into_iter().find(|pid| is_wireguard(*pid)).context("WireGuard does not run")?;
+            let pid = daemons
+                .into_iter()
+                .find(|pid| is_wireguard(*pid))
+                .context("WireGuard does not run")?;
             kill(Pid::from_raw(pid.try_into()?), Signal::SIGKILL)?;
         }
         Ok(())
@@ -156,16 +196,30 @@ impl Cluster {
     /// Fails if a node has ever become NotReady, or reports that its probes have no answer.
     pub async fn check_nodes(&self) -> Result<()> {
         let not_ready = self.ready.state().left.clone();
-        ensure!(not_ready.is_empty(), "these nodes have become NotReady: {not_ready:?}");
+        ensure!(
+            not_ready.is_empty(),
+            "these nodes have become NotReady: {not_ready:?}"
+        );
 
-        let expected = if self.no_probes { "ProbesBlocked" } else { "PeersReachable" };
-        let is_expected = |it: &Value| it["type"] == "PodNetworkUnreachable" && it["reason"] == expected;
+        let expected = if self.no_probes {
+            "ProbesBlocked"
+        } else {
+            "PeersReachable"
+        };
+        let is_expected =
+            |it: &Value| it["type"] == "PodNetworkUnreachable" && it["reason"] == expected;
         let mut connection = self.target.connect().await?;
         for host in self.agents() {
             let node = connection.get(&format!("{NODES}/{}", host.name)).await?;
             let conditions = &node["status"]["conditions"];
-            let has_expected = conditions.as_array().is_some_and(|all| all.iter().any(is_expected));
-            ensure!(has_expected, "node {} does not report {expected}: {conditions}", host.name);
+            let has_expected = conditions
+                .as_array()
+                .is_some_and(|all| all.iter().any(is_expected));
+            ensure!(
+                has_expected,
+                "node {} does not report {expected}: {conditions}",
+                host.name
+            );
         }
         Ok(())
     }
@@ -173,7 +227,10 @@ impl Cluster {
     /// Prints the end of the logs of the server and of the first and last agent.
     pub async fn print_logs(&self) {
         let agents = self.agents();
-        for host in [Some(&self.server), agents.first(), agents.last()].into_iter().flatten() {
+        for host in [Some(&self.server), agents.first(), agents.last()]
+            .into_iter()
+            .flatten()
+        {
             match host.run(&format!("tail -n 15 {LOG}")).await {
                 Ok(log) => eprint!("log of {}:\n{log}", host.name),
                 Err(error) => eprintln!("cannot read the log of {}: {error:#}", host.name),

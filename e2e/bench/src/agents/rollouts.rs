@@ -54,9 +54,19 @@ pub async fn run(cluster: &Cluster, idle: &Usage, report: &mut Report) -> Result
     connection.create(&policies, &policy).await?;
 
     for namespace in [ISOLATED, UNRELATED] {
-        cluster.target.connect().await?.create(&deployments(namespace), &deployment()).await?;
-        let mut ready =
-            Tracker::start(&cluster.target, &core(namespace, "pods"), "", tracker::is_ready).await?;
+        cluster
+            .target
+            .connect()
+            .await?
+            .create(&deployments(namespace), &deployment())
+            .await?;
+        let mut ready = Tracker::start(
+            &cluster.target,
+            &core(namespace, "pods"),
+            "",
+            tracker::is_ready,
+        )
+        .await?;
         ready.wait_for(REPLICAS).await?;
     }
     tokio::time::sleep(EVENT_TIME).await;
@@ -65,16 +75,35 @@ pub async fn run(cluster: &Cluster, idle: &Usage, report: &mut Report) -> Result
         let before = Counters::read(cluster).await?;
         let duration = roll_out(cluster, namespace).await?;
         tokio::time::sleep(EVENT_TIME).await;
-        let cost = Counters::read(cluster).await?.since(&before).above(&idle.rates);
+        let cost = Counters::read(cluster)
+            .await?
+            .since(&before)
+            .above(&idle.rates);
 
         let pods = REPLICAS as f64;
         for (what, value, unit) in [
             ("time", duration.as_secs_f64(), "s"),
-            ("CPU of the server per pod", cost.server_cpu * 1e3 / pods, "ms"),
-            ("sent to an uninvolved agent per pod", cost.agent_received_from_server / pods, "B"),
-            ("CPU of an uninvolved agent per pod", cost.agent_cpu * 1e3 / pods, "ms"),
+            (
+                "CPU of the server per pod",
+                cost.server_cpu * 1e3 / pods,
+                "ms",
+            ),
+            (
+                "sent to an uninvolved agent per pod",
+                cost.agent_received_from_server / pods,
+                "B",
+            ),
+            (
+                "CPU of an uninvolved agent per pod",
+                cost.agent_cpu * 1e3 / pods,
+                "ms",
+            ),
         ] {
-            report.add(Row::plain(format!("rollout of {REPLICAS} {namespace} pods: {what}"), value, unit));
+            report.add(Row::plain(
+                format!("rollout of {REPLICAS} {namespace} pods: {what}"),
+                value,
+                unit,
+            ));
         }
     }
     check_connections(cluster).await
@@ -102,9 +131,15 @@ async fn roll_out(cluster: &Cluster, namespace: &str) -> Result<Duration> {
     let started = Instant::now();
     let patch = json!({"spec": {"template": {"metadata": {"annotations": {"release": "2"}}}}});
     let path = format!("{}/web", deployments(namespace));
-    connection.send(&Method::PATCH, &path, patch.to_string().into()).await?;
-    existing.wait_until(|state| state.left.len() >= REPLICAS).await?;
-    ready.wait_until(|state| state.left.len() >= REPLICAS && state.matching.len() >= REPLICAS).await?;
+    connection
+        .send(&Method::PATCH, &path, patch.to_string().into())
+        .await?;
+    existing
+        .wait_until(|state| state.left.len() >= REPLICAS)
+        .await?;
+    ready
+        .wait_until(|state| state.left.len() >= REPLICAS && state.matching.len() >= REPLICAS)
+        .await?;
     Ok(started.elapsed())
 }
 
@@ -114,11 +149,13 @@ async fn check_connections(cluster: &Cluster) -> Result<()> {
     let unrelated = running_pods(cluster, UNRELATED).await?;
     let elsewhere = |pods: &[Pod], node: &str| {
         let pod = pods.iter().find(|pod| pod.node != node);
-        pod.map(|pod| pod.address).context("all pods are on one node")
+        pod.map(|pod| pod.address)
+            .context("all pods are on one node")
     };
     let reach = async |node: &str, netns: &Path, pods: &[Pod]| {
         let address = elsewhere(pods, node)?;
-        let connected = retry::within(CONNECT_TIMEOUT, async || connect(netns, address).await).await;
+        let connected =
+            retry::within(CONNECT_TIMEOUT, async || connect(netns, address).await).await;
         connected.with_context(|| format!("cannot reach the pod {address} from node {node}"))
     };
 
@@ -133,34 +170,58 @@ async fn check_connections(cluster: &Cluster) -> Result<()> {
 
     let outsider = unrelated.first().context("no pod runs")?;
     let attempt = connect(&outsider.netns, elsewhere(&isolated, &outsider.node)?);
-    let is_connected = matches!(tokio::time::timeout(DENIED_TIMEOUT, attempt).await, Ok(Ok(())));
+    let is_connected = matches!(
+        tokio::time::timeout(DENIED_TIMEOUT, attempt).await,
+        Ok(Ok(()))
+    );
     ensure!(!is_connected, "the NetworkPolicy is not enforced");
     Ok(())
 }
 
 async fn connect(netns: &Path, address: IpAddr) -> Result<()> {
     let socket = hostnet::netns::run_in(Some(netns), TcpSocket::new_v4)??;
-    Ok(socket.connect(SocketAddr::new(address, PORT)).await.map(drop)?)
+    Ok(socket
+        .connect(SocketAddr::new(address, PORT))
+        .await
+        .map(drop)?)
 }
 
 /// Returns the pods of a namespace. Their processes are found by the variable `POD_UID`.
 async fn running_pods(cluster: &Cluster, namespace: &str) -> Result<Vec<Pod>> {
     // A process can exit at any time.
-    let processes = std::fs::read_dir("/proc")?.flatten().map(|entry| entry.path());
+    let processes = std::fs::read_dir("/proc")?
+        .flatten()
+        .map(|entry| entry.path());
     let environments: Vec<(String, PathBuf)> = processes
         .filter_map(|path| Some((std::fs::read_to_string(path.join("environ")).ok()?, path)))
         .collect();
 
     let pod = |pod: &Value| {
-        let text = |pointer| pod.pointer(pointer).and_then(Value::as_str).context("a pod does not run");
+        let text = |pointer| {
+            pod.pointer(pointer)
+                .and_then(Value::as_str)
+                .context("a pod does not run")
+        };
         let variable = format!("POD_UID={}", text("/metadata/uid")?);
-        let process = environments.iter().find(|(environment, _)| environment.contains(&variable));
+        let process = environments
+            .iter()
+            .find(|(environment, _)| environment.contains(&variable));
         Ok(Pod {
             node: text("/spec/nodeName")?.to_owned(),
             address: text("/status/podIP")?.parse()?,
             netns: process.context("a pod has no process")?.1.join("ns/net"),
         })
     };
-    let list = cluster.target.connect().await?.get(&core(namespace, "pods")).await?;
-    list["items"].as_array().context("the list has no items")?.iter().map(pod).collect()
+    let list = cluster
+        .target
+        .connect()
+        .await?
+        .get(&core(namespace, "pods"))
+        .await?;
+    list["items"]
+        .as_array()
+        .context("the list has no items")?
+        .iter()
+        .map(pod)
+        .collect()
 }

@@ -104,7 +104,11 @@ impl Counters {
 }
 
 fn observed_daemons(cluster: &Cluster) -> Result<Vec<u32>> {
-    let daemons: Result<Vec<_>> = cluster.observed().iter().map(|host| host.daemons()).collect();
+    let daemons: Result<Vec<_>> = cluster
+        .observed()
+        .iter()
+        .map(|host| host.daemons())
+        .collect();
     Ok(daemons?.concat())
 }
 
@@ -117,9 +121,13 @@ impl Usage {
         let busy_percent = busy_percent(window).await?;
         let increase = Counters::read(cluster).await?.since(&before);
 
-        let list = "ss --no-header --numeric --tcp state established sport :6443 and not dst 127.0.0.1";
+        let list =
+            "ss --no-header --numeric --tcp state established sport :6443 and not dst 127.0.0.1";
         let connections = cluster.server.run(list).await?.lines().count();
-        let agents = retry::within(START_TIMEOUT, async || Memory::of(&observed_daemons(cluster)?)).await?;
+        let agents = retry::within(START_TIMEOUT, async || {
+            Memory::of(&observed_daemons(cluster)?)
+        })
+        .await?;
         Ok(Usage {
             agents: cluster.size(),
             rates: increase.combine(&increase, |value, _| value / increase.seconds),
@@ -135,9 +143,17 @@ impl Usage {
         let server = self.server_figures().map(|figure| ("server", figure));
         let agent = self.agent_figures().map(|figure| ("an agent", figure));
         let machine = ("machine", ("busy", self.busy_percent, "%"));
-        server.into_iter().chain(agent).chain([machine]).map(|(who, (what, value, unit))| {
-            Row::plain(format!("{} agents, {who}: {what}", self.agents), value, unit)
-        })
+        server
+            .into_iter()
+            .chain(agent)
+            .chain([machine])
+            .map(|(who, (what, value, unit))| {
+                Row::plain(
+                    format!("{} agents, {who}: {what}", self.agents),
+                    value,
+                    unit,
+                )
+            })
     }
 
     /// Returns the growth for each agent that was added since `first`.
@@ -147,7 +163,10 @@ impl Usage {
             Row::plain(format!("{who}: {what}"), (last - first) / added, unit)
         };
 
-        let server = self.server_figures().into_iter().zip(first.server_figures());
+        let server = self
+            .server_figures()
+            .into_iter()
+            .zip(first.server_figures());
         let agent = self.agent_figures().into_iter().zip(first.agent_figures());
         let server = server.map(move |pair| slope("server, per agent", pair));
         server.chain(agent.map(move |pair| slope("an agent, per other node", pair)))
@@ -164,7 +183,11 @@ impl Usage {
         [
             row("CPU of the server", cost.server_cpu * 1e3, "ms"),
             row("CPU of another agent", cost.agent_cpu * 1e3, "ms"),
-            row("sent by the server to another agent", cost.agent_received_from_server, "B"),
+            row(
+                "sent by the server to another agent",
+                cost.agent_received_from_server,
+                "B",
+            ),
         ]
     }
 
@@ -182,9 +205,17 @@ impl Usage {
         [
             ("anonymous memory", self.agent_memory * 1e3, "KB"),
             ("CPU", self.rates.agent_cpu * 1e6, "µs/s"),
-            ("CPU of WireGuard alone", self.rates.wireguard_cpu * 1e6, "µs/s"),
+            (
+                "CPU of WireGuard alone",
+                self.rates.wireguard_cpu * 1e6,
+                "µs/s",
+            ),
             ("received", self.rates.agent_received, "B/s"),
-            ("received from the server", self.rates.agent_received_from_server, "B/s"),
+            (
+                "received from the server",
+                self.rates.agent_received_from_server,
+                "B/s",
+            ),
         ]
     }
 }
@@ -196,15 +227,30 @@ mod tests {
     #[test]
     fn costs_leave_out_what_is_constant() {
         let usage = |agents, server_cpu| {
-            let rates = Counters { seconds: 1.0, server_cpu, ..Counters::default() };
-            Usage { agents, rates, ..Usage::default() }
+            let rates = Counters {
+                seconds: 1.0,
+                server_cpu,
+                ..Counters::default()
+            };
+            Usage {
+                agents,
+                rates,
+                ..Usage::default()
+            }
         };
         let first = usage(25, 0.25);
         let last = usage(125, 0.5);
-        let slope = last.slopes(&first).find(|row| row.what == "server, per agent: CPU").unwrap();
+        let slope = last
+            .slopes(&first)
+            .find(|row| row.what == "server, per agent: CPU")
+            .unwrap();
         assert_eq!(slope.figure, "2500 µs/s");
 
-        let increase = Counters { seconds: 10.0, server_cpu: 7.0, ..Counters::default() };
+        let increase = Counters {
+            seconds: 10.0,
+            server_cpu: 7.0,
+            ..Counters::default()
+        };
         assert_eq!(last.join_rows(&first, &increase)[0].figure, "20 ms");
     }
 }

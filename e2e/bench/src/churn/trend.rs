@@ -36,7 +36,9 @@ pub fn growth_per_hour(samples: &[Sample]) -> Option<f64> {
 fn level(samples: &[Sample]) -> Option<f64> {
     let mut values: Vec<f64> = samples.iter().map(|sample| sample.value).collect();
     values.sort_unstable_by(f64::total_cmp);
-    values.get((values.len() as f64 * QUANTILE) as usize).copied()
+    values
+        .get((values.len() as f64 * QUANTILE) as usize)
+        .copied()
 }
 
 #[cfg(test)]
@@ -45,8 +47,10 @@ mod tests {
 
     /// Returns whether a size, as a function of hours, levels off in a run of `hours`.
     fn levels_off(hours: u64, size: impl Fn(f64) -> f64) -> Option<bool> {
-        let sample =
-            |seconds: u64| Sample { at: Duration::from_secs(seconds), value: size(seconds as f64 / 3600.0) };
+        let sample = |seconds: u64| Sample {
+            at: Duration::from_secs(seconds),
+            value: size(seconds as f64 / 3600.0),
+        };
         let samples: Vec<Sample> = (0..=hours * 3600).step_by(10).map(sample).collect();
         growth_per_hour(&samples).map(|growth| growth <= LEVEL)
     }
@@ -55,12 +59,30 @@ mod tests {
     fn only_growth_after_the_first_hour_counts() {
         let events = |hours: f64| 50.0 + 50.0 * hours.min(1.0);
         let sawtooth = |hours: f64| 40.0 * (hours * 2.7).fract();
-        let spike = |hours: f64| if (2.0..2.02).contains(&hours) { 500.0 } else { 0.0 };
+        let spike = |hours: f64| {
+            if (2.0..2.02).contains(&hours) {
+                500.0
+            } else {
+                0.0
+            }
+        };
         assert_eq!(levels_off(6, events), Some(true));
-        assert_eq!(levels_off(6, |hours| events(hours) + sawtooth(hours)), Some(true));
-        assert_eq!(levels_off(6, |hours| events(hours) + sawtooth(hours) + 3.0 * hours), Some(false));
-        assert_eq!(levels_off(6, |hours| events(hours) + spike(hours) + 2.0 * hours), Some(false));
-        assert_eq!(levels_off(6, |hours| events(hours) + 20.0 * (hours - 5.0).max(0.0)), Some(false));
+        assert_eq!(
+            levels_off(6, |hours| events(hours) + sawtooth(hours)),
+            Some(true)
+        );
+        assert_eq!(
+            levels_off(6, |hours| events(hours) + sawtooth(hours) + 3.0 * hours),
+            Some(false)
+        );
+        assert_eq!(
+            levels_off(6, |hours| events(hours) + spike(hours) + 2.0 * hours),
+            Some(false)
+        );
+        assert_eq!(
+            levels_off(6, |hours| events(hours) + 20.0 * (hours - 5.0).max(0.0)),
+            Some(false)
+        );
     }
 
     #[test]

@@ -46,10 +46,16 @@ struct Times {
 /// Runs the benchmark.
 pub async fn run(orlop: &Orlop, arguments: Arguments) -> Result<Vec<Row>> {
     let mut engines = vec![(Role::Orlop, Engine::Orlop(orlop.binary.clone()))];
-    engines.extend(arguments.earlier.map(|binary| (Role::Earlier, Engine::Orlop(binary))));
+    engines.extend(
+        arguments
+            .earlier
+            .map(|binary| (Role::Earlier, Engine::Orlop(binary))),
+    );
     if !arguments.no_docker {
-        let found = output(Command::new("which").args(["dockerd", "docker", "docker-buildx"])).await;
-        found.context("Docker or buildx is not on the PATH; see docs/contributing/benchmarks.md")?;
+        let found =
+            output(Command::new("which").args(["dockerd", "docker", "docker-buildx"])).await;
+        found
+            .context("Docker or buildx is not on the PATH; see docs/contributing/benchmarks.md")?;
         engines.push((Role::Docker, Engine::Docker));
     }
     let base = output(&mut Command::new(format!("{E2E}/{PREPARE_BASE}"))).await?;
@@ -62,7 +68,10 @@ pub async fn run(orlop: &Orlop, arguments: Arguments) -> Result<Vec<Row>> {
             let lab = Lab::up(&["host"]).await?;
             let measured = measure(&lab, engine, base.trim()).await;
             lab.down().await?;
-            rounds.entry(*role).or_default().push(measured.context(name)?);
+            rounds
+                .entry(*role)
+                .or_default()
+                .push(measured.context(name)?);
         }
         engines.reverse();
     }
@@ -74,13 +83,20 @@ async fn measure(lab: &Lab, engine: &Engine, base: &str) -> Result<Vec<Measureme
     engine.start(lab, &host, &[]).await?;
 
     // The base image is present, and has been built on and run once.
-    let program = if matches!(engine, Engine::Docker) { "docker load --input" } else { "orlop image load" };
-    host.run(&format!("{program} '{base}'; mkdir ~/app")).await?;
-    host.run("printf 'FROM debian:bookworm\\nRUN true\\n' > ~/app/Dockerfile").await?;
+    let program = if matches!(engine, Engine::Docker) {
+        "docker load --input"
+    } else {
+        "orlop image load"
+    };
+    host.run(&format!("{program} '{base}'; mkdir ~/app"))
+        .await?;
+    host.run("printf 'FROM debian:bookworm\\nRUN true\\n' > ~/app/Dockerfile")
+        .await?;
     host.run(&build_command(engine, "base")).await?;
     host.run(&run_command(engine, "base", "true")).await?;
 
-    host.run(&format!("cp -r '{E2E}/../deploy/examples/guestbook/app' ~")).await?;
+    host.run(&format!("cp -r '{E2E}/../deploy/examples/guestbook/app' ~"))
+        .await?;
     let first = build_and_run(&host, engine, 0).await?;
     let mut changes = Vec::new();
     for version in 1..=CHANGES {
@@ -89,25 +105,40 @@ async fn measure(lab: &Lab, engine: &Engine, base: &str) -> Result<Vec<Measureme
 
     let built: Vec<f64> = changes.iter().map(|times| times.built).collect();
     let has_run: Vec<f64> = changes.iter().map(|times| times.has_run).collect();
-    let change = Times { built: median(&built), has_run: median(&has_run) };
+    let change = Times {
+        built: median(&built),
+        has_run: median(&has_run),
+    };
     let first = first.measurements("first build", &[(Role::Docker, 1.0)]);
-    Ok([first, change.measurements("one changed line", &[(Role::Docker, 2.0)])].concat())
+    Ok([
+        first,
+        change.measurements("one changed line", &[(Role::Docker, 2.0)]),
+    ]
+    .concat())
 }
 
 /// Adds a line to the application, builds it, and checks that a container has that line.
 async fn build_and_run(host: &Host, engine: &Engine, version: u32) -> Result<Times> {
     let tag = format!("v{version}");
     let line = format!("# {tag}");
-    host.run(&format!("echo '{line}' >> ~/app/app.py; sync --file-system ~")).await?;
+    host.run(&format!(
+        "echo '{line}' >> ~/app/app.py; sync --file-system ~"
+    ))
+    .await?;
     tokio::time::sleep(SETTLE_TIME).await;
 
     let started = Instant::now();
     host.run(&build_command(engine, &tag)).await?;
     let built = started.elapsed().as_secs_f64();
-    let printed = host.run(&run_command(engine, &tag, "tail -n1 app.py")).await?;
+    let printed = host
+        .run(&run_command(engine, &tag, "tail -n1 app.py"))
+        .await?;
     let has_run = started.elapsed().as_secs_f64();
 
-    ensure!(printed.trim() == line, "the container has printed {printed:?} instead of {line:?}");
+    ensure!(
+        printed.trim() == line,
+        "the container has printed {printed:?} instead of {line:?}"
+    );
     Ok(Times { built, has_run })
 }
 
@@ -132,8 +163,12 @@ impl Times {
     fn measurements(&self, what: &str, targets: Targets) -> [Measurement; 2] {
         [
             Measurement::cost(format!("{what}, the command alone"), self.built, "s"),
-            Measurement::cost(format!("{what}, until a container has run"), self.has_run, "s")
-                .with(targets, false),
+            Measurement::cost(
+                format!("{what}, until a container has run"),
+                self.has_run,
+                "s",
+            )
+            .with(targets, false),
         ]
     }
 }

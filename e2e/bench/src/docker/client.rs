@@ -56,7 +56,10 @@ impl Client<'_> {
                 if let Some(seconds) = answered.filter(|_| is_deployed.get()) {
                     return Ok(Observed { seconds, failures });
                 }
-                ensure!(started.elapsed() < DEPLOY_TIMEOUT, "the deployment of {expected:?} has timed out");
+                ensure!(
+                    started.elapsed() < DEPLOY_TIMEOUT,
+                    "the deployment of {expected:?} has timed out"
+                );
                 tokio::time::sleep(INTERVAL).await;
             }
         };
@@ -65,7 +68,15 @@ impl Client<'_> {
 
     /// Returns the requests per second that nginx answers by itself, over 64 connections.
     pub async fn request_rate(&self) -> Result<f64> {
-        rate(&self.host.run(&format!("wrk -t1 -c64 -d3s http://{}/constant", self.server)).await?)
+        rate(
+            &self
+                .host
+                .run(&format!(
+                    "wrk -t1 -c64 -d3s http://{}/constant",
+                    self.server
+                ))
+                .await?,
+        )
     }
 
     async fn get(&self) -> Result<String> {
@@ -86,8 +97,13 @@ fn rate(report: &str) -> Result<f64> {
         !report.contains("Non-2xx") && !report.contains("Socket errors"),
         "requests have failed: {report}"
     );
-    let rate = report.lines().find_map(|line| line.strip_prefix("Requests/sec:"));
-    Ok(rate.with_context(|| format!("wrk has printed no rate: {report}"))?.trim().parse()?)
+    let rate = report
+        .lines()
+        .find_map(|line| line.strip_prefix("Requests/sec:"));
+    Ok(rate
+        .with_context(|| format!("wrk has printed no rate: {report}"))?
+        .trim()
+        .parse()?)
 }
 
 #[cfg(test)]
@@ -96,7 +112,10 @@ mod tests {
 
     #[test]
     fn failed_requests_give_no_rate() {
-        assert_eq!(rate("  9 requests in 3.00s\nRequests/sec:      3.00\n").unwrap(), 3.0);
+        assert_eq!(
+            rate("  9 requests in 3.00s\nRequests/sec:      3.00\n").unwrap(),
+            3.0
+        );
         assert!(rate("  Non-2xx or 3xx responses: 9\nRequests/sec:      3.00\n").is_err());
     }
 }

@@ -33,12 +33,14 @@ pub enum Engine {
 impl Engine {
     /// Starts the engine on `host`, and waits until it can run containers. Only Orlop uses the hosts `agents`.
     pub async fn start(&self, lab: &Lab, host: &Host, agents: &[Host]) -> Result<()> {
-        let eventually =
-            async |script: &str| retry::within(START_TIMEOUT, async || host.run(script).await).await;
+        let eventually = async |script: &str| {
+            retry::within(START_TIMEOUT, async || host.run(script).await).await
+        };
         let Engine::Orlop(binary) = self else {
             host.run(INSTALL_PLUGINS).await?;
             // The lab removes the cgroups below `/orlop`.
-            lab.start(host, "engine", "exec dockerd --cgroup-parent /orlop/docker").await?;
+            lab.start(host, "engine", "exec dockerd --cgroup-parent /orlop/docker")
+                .await?;
             return eventually("docker version").await.map(drop);
         };
 
@@ -46,10 +48,18 @@ impl Engine {
             // With its own copy, a host shares no page of the executable with another one.
             output(lab.command().args(["install", &node.name]).arg(binary)).await?;
             let is_server = node.name == host.name;
-            let command =
-                if is_server { "orlop server".to_owned() } else { host.run("orlop token create").await? };
-            lab.start(node, "engine", &format!("exec {command}")).await?;
-            eventually(&format!("orlop wait --for=condition=Ready node/{}", node.name)).await?;
+            let command = if is_server {
+                "orlop server".to_owned()
+            } else {
+                host.run("orlop token create").await?
+            };
+            lab.start(node, "engine", &format!("exec {command}"))
+                .await?;
+            eventually(&format!(
+                "orlop wait --for=condition=Ready node/{}",
+                node.name
+            ))
+            .await?;
         }
         Ok(())
     }

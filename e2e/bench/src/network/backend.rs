@@ -34,10 +34,13 @@ pub async fn serve() -> Result<()> {
 
 async fn accept(listener: TcpListener) -> io::Result<()> {
     let responses = ["", "connection: close\r\n"].map(|connection| {
-        let headers =
-            format!("date: Thu, 01 Jan 2026 00:00:00 GMT\r\ncontent-type: text/plain\r\n{connection}");
+        let headers = format!(
+            "date: Thu, 01 Jan 2026 00:00:00 GMT\r\ncontent-type: text/plain\r\n{connection}"
+        );
         let body = "x".repeat(BODY_BYTES);
-        Bytes::from(format!("HTTP/1.1 200 OK\r\n{headers}content-length: {BODY_BYTES}\r\n\r\n{body}"))
+        Bytes::from(format!(
+            "HTTP/1.1 200 OK\r\n{headers}content-length: {BODY_BYTES}\r\n\r\n{body}"
+        ))
     });
     loop {
         // An error of a connection means that the client has left.

@@ -18,7 +18,10 @@ use crate::report::Row;
 const LOADS: [(&str, &[&str]); 3] = [
     ("HTTP/1.1, 64 connections", &["--h1", "--clients=64"]),
     ("HTTP/2, 64 connections", &["--npn-list=h2", "--clients=64"]),
-    ("HTTP/2, 8 connections with 8 streams", &["--npn-list=h2", "--clients=8", "--max-concurrent-streams=8"]),
+    (
+        "HTTP/2, 8 connections with 8 streams",
+        &["--npn-list=h2", "--clients=8", "--max-concurrent-streams=8"],
+    ),
 ];
 const IDLE_CONNECTIONS: usize = 10_000;
 
@@ -29,13 +32,22 @@ pub async fn run(orlop: &Orlop, length: Rounds) -> Result<Vec<Row>> {
     let (_, descriptors) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, descriptors, descriptors)?;
     let missing = proxies::missing().map(|(name, package)| {
-        Row::plain(format!("{name} not measured: it is not installed (package {package})"), 0.0, "")
+        Row::plain(
+            format!("{name} not measured: it is not installed (package {package})"),
+            0.0,
+            "",
+        )
     });
     let mut rows: Vec<Row> = missing.collect();
     rows.extend(testbed::with(orlop, async |testbed| requests(testbed, length).await).await?);
     for (name, protocol) in [("HTTP/1.1", Protocol::Http1), ("HTTP/2", Protocol::Http2)] {
         // New processes: allocators keep memory of earlier connections.
-        rows.extend(testbed::with(orlop, async |testbed| idle_memory(testbed, name, protocol).await).await?);
+        rows.extend(
+            testbed::with(orlop, async |testbed| {
+                idle_memory(testbed, name, protocol).await
+            })
+            .await?,
+        );
     }
     Ok(rows)
 }
@@ -59,12 +71,19 @@ async fn requests(testbed: &Testbed<'_>, length: Rounds) -> Result<Vec<Row>> {
         let rounds = h2load::compare(&routes, arguments, length, testbed.folder).await?;
         rows.extend(h2load::rows(load, &routes, &rounds));
         let efficiency = |index: &usize| median(&rounds, |round| round[*index].per_cpu_second);
-        let Some(best) = (1..routes.len()).max_by(|a, b| efficiency(a).total_cmp(&efficiency(b))) else {
+        let Some(best) = (1..routes.len()).max_by(|a, b| efficiency(a).total_cmp(&efficiency(b)))
+        else {
             continue;
         };
-        let ratio = |value: fn(Stats) -> f64| median(&rounds, |round| value(round[0]) / value(round[best]));
+        let ratio =
+            |value: fn(Stats) -> f64| median(&rounds, |round| value(round[0]) / value(round[best]));
         let what = |value| format!("{load}: {value}, gateway / {}", routes[best].name);
-        rows.push(Row::at_least(what("per CPU second"), ratio(|it| it.per_cpu_second), 0.95, "×"));
+        rows.push(Row::at_least(
+            what("per CPU second"),
+            ratio(|it| it.per_cpu_second),
+            0.95,
+            "×",
+        ));
         rows.push(Row::at_most(what("p99"), ratio(|it| it.p99_ms), 2.0, "×"));
     }
     Ok(rows)
@@ -77,9 +96,20 @@ async fn idle_memory(testbed: &Testbed<'_>, name: &str, protocol: Protocol) -> R
     for proxy in &proxies {
         let connections = client.open_many(&proxy.address, IDLE_CONNECTIONS).await?;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let memory = process_tree(proxy.pid).into_iter().map(pss_kib).sum::<u64>() as f64 / 1024.0;
-        ensure!(!connections.iter().any(Connection::is_closed), "{} has closed idle connections", proxy.name);
-        let what = format!("{name}, {IDLE_CONNECTIONS} idle connections: {}, memory (PSS)", proxy.name);
+        let memory = process_tree(proxy.pid)
+            .into_iter()
+            .map(pss_kib)
+            .sum::<u64>() as f64
+            / 1024.0;
+        ensure!(
+            !connections.iter().any(Connection::is_closed),
+            "{} has closed idle connections",
+            proxy.name
+        );
+        let what = format!(
+            "{name}, {IDLE_CONNECTIONS} idle connections: {}, memory (PSS)",
+            proxy.name
+        );
         rows.push(match rows.is_empty() {
             true => Row::at_most(what, memory, 400.0, "MiB"),
             false => Row::plain(what, memory, "MiB"),

@@ -54,16 +54,25 @@ pub struct Stats {
 
 /// Fails if h2load is not installed.
 pub fn require() -> Result<()> {
-    ensure!(Path::new(H2LOAD).exists(), "{H2LOAD} is missing: install the package nghttp2-client");
+    ensure!(
+        Path::new(H2LOAD).exists(),
+        "{H2LOAD} is missing: install the package nghttp2-client"
+    );
     Ok(())
 }
 
 /// Waits until a request from the network namespace of the process `client` succeeds.
 pub async fn wait_until_served(client: u32, url: &str) -> Result<()> {
     eventually(async || {
-        let output = command_beside(client, H2LOAD).args(["--h1", url]).kill_on_drop(true).output();
+        let output = command_beside(client, H2LOAD)
+            .args(["--h1", url])
+            .kill_on_drop(true)
+            .output();
         let output = tokio::time::timeout(Duration::from_secs(2), output).await??;
-        ensure!(String::from_utf8_lossy(&output.stdout).contains(" 1 succeeded"), "{url} does not respond");
+        ensure!(
+            String::from_utf8_lossy(&output.stdout).contains(" 1 succeeded"),
+            "{url} does not respond"
+        );
         Ok(())
     })
     .await
@@ -100,29 +109,52 @@ pub fn median(rounds: &[Vec<Stats>], value: impl Fn(&[Stats]) -> f64) -> f64 {
 
 /// Returns the medians of each route.
 pub fn rows(load: &str, routes: &[Route], rounds: &[Vec<Stats>]) -> Vec<Row> {
-    let rows = routes.iter().enumerate().flat_map(|(index, Route { name, .. })| {
-        let median = |value: fn(Stats) -> f64| median(rounds, |round| value(round[index]));
-        [
-            Row::plain(format!("{load}: {name}"), median(|it| it.per_second), "/s"),
-            Row::plain(format!("{load}: {name}, per CPU second"), median(|it| it.per_cpu_second), ""),
-            Row::plain(format!("{load}: {name}, p99"), median(|it| it.p99_ms), "ms"),
-        ]
-    });
+    let rows = routes
+        .iter()
+        .enumerate()
+        .flat_map(|(index, Route { name, .. })| {
+            let median = |value: fn(Stats) -> f64| median(rounds, |round| value(round[index]));
+            [
+                Row::plain(format!("{load}: {name}"), median(|it| it.per_second), "/s"),
+                Row::plain(
+                    format!("{load}: {name}, per CPU second"),
+                    median(|it| it.per_cpu_second),
+                    "",
+                ),
+                Row::plain(format!("{load}: {name}, p99"), median(|it| it.p99_ms), "ms"),
+            ]
+        });
     rows.collect()
 }
 
 async fn run(route: &Route, load: &[&str], seconds: u64, folder: &Path) -> Result<Stats> {
     let log = tempfile::NamedTempFile::new_in(folder)?;
     let mut command = command_beside(route.client, H2LOAD);
-    command.args(load).args(&route.arguments).arg(WARM_UP).arg(format!("--duration={seconds}"));
-    let mut child =
-        command.arg("--log-file").arg(log.path()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let processes = route.processes.iter().copied().chain(child.id().filter(|_| route.counts_client));
+    command
+        .args(load)
+        .args(&route.arguments)
+        .arg(WARM_UP)
+        .arg(format!("--duration={seconds}"));
+    let mut child = command
+        .arg("--log-file")
+        .arg(log.path())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    let processes = route
+        .processes
+        .iter()
+        .copied()
+        .chain(child.id().filter(|_| route.counts_client));
     let cpu = || processes.clone().map(cpu_seconds).sum::<f64>();
     let mut lines = BufReader::new(child.stdout.take().context("no standard output")?).lines();
     let mut wait_for = async |prefix: &str| loop {
-        let line = tokio::time::timeout(Duration::from_secs(seconds + 10), lines.next_line()).await??;
-        if line.with_context(|| format!("h2load has failed for {}", route.name))?.starts_with(prefix) {
+        let line =
+            tokio::time::timeout(Duration::from_secs(seconds + 10), lines.next_line()).await??;
+        if line
+            .with_context(|| format!("h2load has failed for {}", route.name))?
+            .starts_with(prefix)
+        {
             return anyhow::Ok(());
         }
     };
@@ -150,7 +182,10 @@ fn latencies(log: &str) -> Result<Vec<Duration>> {
         _ => bail!("a request has failed (time, status, duration): {line}"),
     };
     let mut latencies: Vec<Duration> = log.lines().map(parse).collect::<Result<_>>()?;
-    ensure!(!latencies.is_empty(), "no request has finished; the host may be overloaded");
+    ensure!(
+        !latencies.is_empty(),
+        "no request has finished; the host may be overloaded"
+    );
     latencies.sort_unstable();
     Ok(latencies)
 }
@@ -161,7 +196,10 @@ mod tests {
 
     #[test]
     fn only_successful_requests_have_latencies() {
-        assert_eq!(latencies("1\t200\t30\n2\t200\t10\n").unwrap(), [10, 30].map(Duration::from_micros));
+        assert_eq!(
+            latencies("1\t200\t30\n2\t200\t10\n").unwrap(),
+            [10, 30].map(Duration::from_micros)
+        );
         assert_eq!(latencies("1\t0\t30\n").unwrap().len(), 1);
         assert!(latencies("1\t200\t30\n2\t503\t200\n").is_err());
         assert!(latencies("1\t-1\t30\n").is_err());

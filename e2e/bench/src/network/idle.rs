@@ -44,7 +44,11 @@ pub enum Connection {
 
 impl Client {
     /// Creates a client that trusts only `certificate`.
-    pub fn new(host: &'static str, certificate: &CertificateDer<'_>, protocol: Protocol) -> Result<Client> {
+    pub fn new(
+        host: &'static str,
+        certificate: &CertificateDer<'_>,
+        protocol: Protocol,
+    ) -> Result<Client> {
         let mut roots = RootCertStore::empty();
         roots.add(certificate.clone())?;
         let mut config =
@@ -53,8 +57,19 @@ impl Client {
                 .with_root_certificates(roots)
                 .with_no_client_auth();
         config.resumption = Resumption::disabled();
-        config.alpn_protocols = vec![if protocol == Protocol::Http2 { "h2" } else { "http/1.1" }.into()];
-        Ok(Client { host, tls: Arc::new(config).into(), protocol })
+        config.alpn_protocols = vec![
+            if protocol == Protocol::Http2 {
+                "h2"
+            } else {
+                "http/1.1"
+            }
+            .into(),
+        ];
+        Ok(Client {
+            host,
+            tls: Arc::new(config).into(),
+            protocol,
+        })
     }
 
     /// Opens `count` connections.
@@ -75,19 +90,31 @@ impl Client {
             Protocol::Http1 => {
                 let (mut sender, connection) = http1::handshake(stream).await?;
                 tokio::spawn(connection);
-                let request = Request::get("/").header(header::HOST, self.host).body(Empty::new())?;
-                (sender.send_request(request).await?, Connection::Http1(sender))
+                let request = Request::get("/")
+                    .header(header::HOST, self.host)
+                    .body(Empty::new())?;
+                (
+                    sender.send_request(request).await?,
+                    Connection::Http1(sender),
+                )
             }
             Protocol::Http2 => {
-                let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+                let (mut sender, connection) =
+                    http2::handshake(TokioExecutor::new(), stream).await?;
                 tokio::spawn(connection);
                 let request = Request::get(format!("https://{}/", self.host)).body(Empty::new())?;
-                (sender.send_request(request).await?, Connection::Http2(sender))
+                (
+                    sender.send_request(request).await?,
+                    Connection::Http2(sender),
+                )
             }
         };
         let status = response.status();
         let length = response.into_body().collect().await?.to_bytes().len();
-        ensure!(status.is_success() && length == BODY_BYTES, "status {status} with {length} bytes");
+        ensure!(
+            status.is_success() && length == BODY_BYTES,
+            "status {status} with {length} bytes"
+        );
         Ok(connection)
     }
 }

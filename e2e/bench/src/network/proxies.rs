@@ -60,7 +60,10 @@ pub struct Proxy {
 
 /// Returns the name and the package of each peer that is not installed.
 pub fn missing() -> impl Iterator<Item = (&'static str, &'static str)> {
-    PEERS.iter().filter(|peer| !peer.is_installed()).map(|peer| (peer.name, peer.package))
+    PEERS
+        .iter()
+        .filter(|peer| !peer.is_installed())
+        .map(|peer| (peer.name, peer.package))
 }
 
 /// Starts the gateway, which comes first, and the installed peers. Also returns their certificate.
@@ -68,7 +71,10 @@ pub async fn start(testbed: &Testbed<'_>) -> Result<(Vec<Proxy>, CertificateDer<
     let issued = rcgen::generate_simple_self_signed([HOST.to_owned()])?;
     let certificate = issued.cert.pem();
     let key = issued.signing_key.serialize_pem();
-    std::fs::write(testbed.folder.join("tls.pem"), format!("{certificate}{key}"))?;
+    std::fs::write(
+        testbed.folder.join("tls.pem"),
+        format!("{certificate}{key}"),
+    )?;
     let mut proxies = vec![start_gateway(testbed, &certificate, &key).await?];
     for peer in PEERS.iter().filter(|peer| peer.is_installed()) {
         proxies.push(peer.start(testbed, proxies[0].pid)?);
@@ -99,12 +105,22 @@ async fn start_gateway(testbed: &Testbed<'_>, certificate: &str, key: &str) -> R
     testbed::create(testbed.api, "ingresses", ingress).await?;
     // The process has a root directory of its own only after it has entered the network namespace of the node.
     let is_gateway = |pid: &u32| {
-        std::fs::read_link(format!("/proc/{pid}/root")).is_ok_and(|root| root.ends_with("gateway/empty"))
+        std::fs::read_link(format!("/proc/{pid}/root"))
+            .is_ok_and(|root| root.ends_with("gateway/empty"))
     };
-    let find =
-        async || process_tree(testbed.api.pid).into_iter().find(is_gateway).context("no gateway has started");
+    let find = async || {
+        process_tree(testbed.api.pid)
+            .into_iter()
+            .find(is_gateway)
+            .context("no gateway has started")
+    };
     let pid = testbed::eventually(find).await?;
-    Ok(Proxy { name: "gateway", address: format!("{}:443", testbed.backend.node_ip), pid, child: None })
+    Ok(Proxy {
+        name: "gateway",
+        address: format!("{}:443", testbed.backend.node_ip),
+        pid,
+        child: None,
+    })
 }
 
 // === impl Peer ===
@@ -121,14 +137,26 @@ impl Peer {
             .replace("@FOLDER@", &testbed.folder.to_string_lossy())
             .replace("@WORKERS@", &workers.to_string())
             .replace("@PORT@", &self.port.to_string())
-            .replace("@BACKEND@", &format!("{}:{DIRECT_PORT}", testbed.backend.ip));
+            .replace(
+                "@BACKEND@",
+                &format!("{}:{DIRECT_PORT}", testbed.backend.ip),
+            );
         let path = testbed.folder.join(self.name);
         std::fs::write(&path, configuration)?;
-        let child =
-            testbed::command_beside(gateway, self.command[0]).args(&self.command[1..]).arg(path).spawn()?;
-        let pid = child.id().with_context(|| format!("{} exited immediately", self.name))?;
+        let child = testbed::command_beside(gateway, self.command[0])
+            .args(&self.command[1..])
+            .arg(path)
+            .spawn()?;
+        let pid = child
+            .id()
+            .with_context(|| format!("{} exited immediately", self.name))?;
         let address = format!("{}:{}", testbed.backend.node_ip, self.port);
-        Ok(Proxy { name: self.name, address, pid, child: Some(child) })
+        Ok(Proxy {
+            name: self.name,
+            address,
+            pid,
+            child: Some(child),
+        })
     }
 }
 

@@ -49,20 +49,41 @@ struct Samples {
 pub async fn run(orlop: &Orlop, count: u64) -> Result<Vec<Row>> {
     testbed::with(orlop, async |testbed| {
         let client = testbed::start_pod(testbed.api, "client").await?;
-        let probe = Probe { netns: format!("/proc/{}/ns/net", client.pid).into() };
+        let probe = Probe {
+            netns: format!("/proc/{}/ns/net", client.pid).into(),
+        };
         let mut api = testbed.api.connect().await?;
         let started = Instant::now();
         create_others(testbed, count).await?;
         // Rules are applied in order, so all others are in force before this Service.
         let backend = testbed.backend.ip.parse()?;
-        api.expect(&Method::POST, SLICES, slice("changed", &[backend], SERVICE_PORT)).await?;
-        let address = cluster_address(&api.expect(&Method::POST, SERVICES, service("changed")).await?)?;
+        api.expect(
+            &Method::POST,
+            SLICES,
+            slice("changed", &[backend], SERVICE_PORT),
+        )
+        .await?;
+        let address = cluster_address(
+            &api.expect(&Method::POST, SERVICES, service("changed"))
+                .await?,
+        )?;
         let loaded = probe.wait_until(address, true)? - started;
 
-        let mut rows =
-            vec![Row::plain(format!("{count} Services: created and in force"), loaded.as_secs_f64(), "s")];
-        rows.extend(replace_endpoints(&mut api, &probe, backend, address).await?.rows("endpoint replaced"));
-        rows.extend(add_services(&mut api, &probe, backend).await?.rows("Service created"));
+        let mut rows = vec![Row::plain(
+            format!("{count} Services: created and in force"),
+            loaded.as_secs_f64(),
+            "s",
+        )];
+        rows.extend(
+            replace_endpoints(&mut api, &probe, backend, address)
+                .await?
+                .rows("endpoint replaced"),
+        );
+        rows.extend(
+            add_services(&mut api, &probe, backend)
+                .await?
+                .rows("Service created"),
+        );
         Ok(rows)
     })
     .await
@@ -74,11 +95,17 @@ async fn create_others(testbed: &Testbed<'_>, count: u64) -> Result<()> {
         let first = UNUSED_ENDPOINTS.to_bits() + (number / 2) as u32 * 3;
         let endpoints = [first, first + 1, first + 2].map(Ipv4Addr::from_bits);
         match number % 2 {
-            0 => (Method::POST, SLICES.to_owned(), slice(&name, &endpoints, SERVICE_PORT)),
+            0 => (
+                Method::POST,
+                SLICES.to_owned(),
+                slice(&name, &endpoints, SERVICE_PORT),
+            ),
             _ => (Method::POST, SERVICES.to_owned(), service(&name)),
         }
     };
-    load::run(testbed.api, 16, count * 2, Arc::new(request)).await.map(drop)
+    load::run(testbed.api, 16, count * 2, Arc::new(request))
+        .await
+        .map(drop)
 }
 
 /// Switches the only endpoint of the Service `changed` between an open and a closed port.
@@ -91,11 +118,19 @@ async fn replace_endpoints(
     let path = format!("{SLICES}/changed");
     let mut samples = Samples::default();
     for is_open in [false, true].into_iter().cycle().take(CHANGES) {
-        let slice = slice("changed", &[backend], if is_open { SERVICE_PORT } else { CLOSED_PORT });
+        let slice = slice(
+            "changed",
+            &[backend],
+            if is_open { SERVICE_PORT } else { CLOSED_PORT },
+        );
         tokio::time::sleep(PAUSE).await;
         let requested = Instant::now();
         api.expect(&Method::PUT, &path, slice).await?;
-        samples.push(requested, Instant::now(), probe.wait_until(address, is_open)?);
+        samples.push(
+            requested,
+            Instant::now(),
+            probe.wait_until(address, is_open)?,
+        );
     }
     Ok(samples)
 }
@@ -104,11 +139,20 @@ async fn replace_endpoints(
 async fn add_services(api: &mut Connection, probe: &Probe, backend: Ipv4Addr) -> Result<Samples> {
     let mut samples = Samples::default();
     for name in (0..CHANGES).map(|number| format!("added-{number}")) {
-        api.expect(&Method::POST, SLICES, slice(&name, &[backend], SERVICE_PORT)).await?;
+        api.expect(
+            &Method::POST,
+            SLICES,
+            slice(&name, &[backend], SERVICE_PORT),
+        )
+        .await?;
         tokio::time::sleep(PAUSE).await;
         let requested = Instant::now();
         let created = api.expect(&Method::POST, SERVICES, service(&name)).await?;
-        samples.push(requested, Instant::now(), probe.wait_until(cluster_address(&created)?, true)?);
+        samples.push(
+            requested,
+            Instant::now(),
+            probe.wait_until(cluster_address(&created)?, true)?,
+        );
     }
     Ok(samples)
 }
@@ -121,7 +165,10 @@ fn service(name: &str) -> Bytes {
 }
 
 fn slice(service: &str, addresses: &[Ipv4Addr], port: u16) -> Bytes {
-    let endpoints: Vec<Value> = addresses.iter().map(|address| json!({"addresses": [address]})).collect();
+    let endpoints: Vec<Value> = addresses
+        .iter()
+        .map(|address| json!({"addresses": [address]}))
+        .collect();
     let slice = json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {"name": service, "labels": {"kubernetes.io/service-name": service}},
@@ -132,7 +179,9 @@ fn slice(service: &str, addresses: &[Ipv4Addr], port: u16) -> Bytes {
 
 fn cluster_address(service: &[u8]) -> Result<SocketAddr> {
     let service: Value = serde_json::from_slice(service)?;
-    let ip = service["spec"]["clusterIP"].as_str().context("the Service has no cluster IP")?;
+    let ip = service["spec"]["clusterIP"]
+        .as_str()
+        .context("the Service has no cluster IP")?;
     Ok(SocketAddr::new(ip.parse()?, 80))
 }
 
@@ -148,7 +197,10 @@ impl Probe {
         let deadline = Instant::now() + TIMEOUT;
         netns::run_in(Some(&self.netns), || {
             while connects().with_context(|| format!("connecting to {address}"))? != is_open {
-                ensure!(Instant::now() < deadline, "the change of {address} is not in force");
+                ensure!(
+                    Instant::now() < deadline,
+                    "the change of {address} is not in force"
+                );
                 std::thread::sleep(PROBE_INTERVAL);
             }
             Ok(Instant::now())
@@ -170,8 +222,17 @@ impl Samples {
         let mut rows = Vec::new();
         for (name, share) in [("median", 0.5), ("p99", 0.99)] {
             let what = |start| format!("{change}: {start} → in force, {name}");
-            rows.push(Row::at_most(what("stored"), quantile_ms(&self.since_response, share), 5.0, "ms"));
-            rows.push(Row::plain(what("request"), quantile_ms(&self.since_request, share), "ms"));
+            rows.push(Row::at_most(
+                what("stored"),
+                quantile_ms(&self.since_response, share),
+                5.0,
+                "ms",
+            ));
+            rows.push(Row::plain(
+                what("request"),
+                quantile_ms(&self.since_request, share),
+                "ms",
+            ));
         }
         rows
     }

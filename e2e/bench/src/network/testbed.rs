@@ -40,14 +40,23 @@ pub struct Pod {
 }
 
 /// Starts a testbed, calls `measure`, and stops it.
-pub async fn with<T>(orlop: &Orlop, measure: impl AsyncFnOnce(&Testbed<'_>) -> Result<T>) -> Result<T> {
+pub async fn with<T>(
+    orlop: &Orlop,
+    measure: impl AsyncFnOnce(&Testbed<'_>) -> Result<T>,
+) -> Result<T> {
     let folder = tempfile::tempdir()?;
     let cluster = Cluster::start(&folder.path().join("data"), orlop, &[]).await?;
     let measured = async {
         let backend = start_pod(&cluster.target, "backend").await?;
         let server = start_backend(&backend).await?;
         let backend_pid = server.id().context("the backend has exited")?;
-        measure(&Testbed { api: &cluster.target, folder: folder.path(), backend, backend_pid }).await
+        measure(&Testbed {
+            api: &cluster.target,
+            folder: folder.path(),
+            backend,
+            backend_pid,
+        })
+        .await
     };
     let measured = measured.await;
     cluster.stop().await?;
@@ -57,7 +66,10 @@ pub async fn with<T>(orlop: &Orlop, measure: impl AsyncFnOnce(&Testbed<'_>) -> R
 /// Returns a command that runs in the network namespace of the process `pid`.
 pub fn command_beside(pid: u32, program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("nsenter");
-    command.arg(format!("--net=/proc/{pid}/ns/net")).arg(program).stdin(Stdio::null());
+    command
+        .arg(format!("--net=/proc/{pid}/ns/net"))
+        .arg(program)
+        .stdin(Stdio::null());
     command
 }
 
@@ -69,9 +81,15 @@ pub async fn eventually<T>(attempt: impl AsyncFnMut() -> Result<T>) -> Result<T>
 /// Creates an object in the namespace `default`, and returns it.
 pub async fn create(api: &Target, resource: &str, object: Value) -> Result<Value> {
     let version = object["apiVersion"].as_str().unwrap_or_default();
-    let path =
-        format!("/{}/{version}/namespaces/default/{resource}", if version == "v1" { "api" } else { "apis" });
-    let created = api.connect().await?.expect(&Method::POST, &path, object.to_string().into()).await?;
+    let path = format!(
+        "/{}/{version}/namespaces/default/{resource}",
+        if version == "v1" { "api" } else { "apis" }
+    );
+    let created = api
+        .connect()
+        .await?
+        .expect(&Method::POST, &path, object.to_string().into())
+        .await?;
     Ok(serde_json::from_slice(&created)?)
 }
 
@@ -82,7 +100,10 @@ pub async fn create_service(api: &Target, target_port: u16) -> Result<String> {
         "spec": {"selector": {"app": "backend"}, "ports": [{"port": 80, "targetPort": target_port}]},
     });
     let service = create(api, "services", service).await?;
-    Ok(service["spec"]["clusterIP"].as_str().context("the Service has no cluster IP")?.to_owned())
+    Ok(service["spec"]["clusterIP"]
+        .as_str()
+        .context("the Service has no cluster IP")?
+        .to_owned())
 }
 
 /// Starts an idle pod with the label `app: NAME`.
@@ -94,17 +115,28 @@ pub async fn start_pod(api: &Target, name: &str) -> Result<Pod> {
     create(api, "pods", pod).await?;
     let path = format!("/api/v1/namespaces/default/pods/{name}");
     eventually(async || {
-        let pod = api.connect().await?.expect(&Method::GET, &path, Bytes::new()).await?;
+        let pod = api
+            .connect()
+            .await?
+            .expect(&Method::GET, &path, Bytes::new())
+            .await?;
         let pod: Value = serde_json::from_slice(&pod)?;
         let text = |pointer| {
-            let text = pod.pointer(pointer).and_then(Value::as_str).map(str::to_owned);
+            let text = pod
+                .pointer(pointer)
+                .and_then(Value::as_str)
+                .map(str::to_owned);
             text.with_context(|| format!("the pod {name} is not running: {}", pod["status"]))
         };
         text("/status/containerStatuses/0/state/running/startedAt")?;
         let container = text("/status/containerStatuses/0/containerID")?;
         let pid = process_of(container.rsplit('/').next().unwrap_or_default());
         let pid = pid.with_context(|| format!("the container {container} has no process"))?;
-        Ok(Pod { ip: text("/status/podIP")?, node_ip: text("/status/hostIP")?, pid })
+        Ok(Pod {
+            ip: text("/status/podIP")?,
+            node_ip: text("/status/hostIP")?,
+            pid,
+        })
     })
     .await
 }
@@ -112,16 +144,29 @@ pub async fn start_pod(api: &Target, name: &str) -> Result<Pod> {
 /// Returns a process of the container with this ID, which is a part of the name of its cgroup.
 fn process_of(container: &str) -> Option<u32> {
     let processes = std::fs::read_dir("/proc").ok()?.flatten();
-    processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(|pid: &u32| {
-        std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|text| text.contains(container))
-    })
+    processes
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .find(|pid: &u32| {
+            std::fs::read_to_string(format!("/proc/{pid}/cgroup"))
+                .is_ok_and(|text| text.contains(container))
+        })
 }
 
 async fn start_backend(pod: &Pod) -> Result<Child> {
     let mut command = command_beside(pod.pid, std::env::current_exe()?);
-    command.arg("backend-server").env("TOKIO_WORKER_THREADS", "1").stdout(Stdio::piped());
-    let mut child = command.kill_on_drop(true).spawn().context("starting nsenter")?;
+    command
+        .arg("backend-server")
+        .env("TOKIO_WORKER_THREADS", "1")
+        .stdout(Stdio::piped());
+    let mut child = command
+        .kill_on_drop(true)
+        .spawn()
+        .context("starting nsenter")?;
     let stdout = child.stdout.take().context("no standard output")?;
-    BufReader::new(stdout).lines().next_line().await?.context("the backend has exited")?;
+    BufReader::new(stdout)
+        .lines()
+        .next_line()
+        .await?
+        .context("the backend has exited")?;
     Ok(child)
 }

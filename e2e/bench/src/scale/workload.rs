@@ -37,19 +37,36 @@ pub fn namespace_name(index: usize) -> String {
 pub fn plan(pods: usize) -> Vec<Namespace> {
     let namespace = |index: usize| {
         let pods = PODS_PER_NAMESPACE.min(pods - index * PODS_PER_NAMESPACE);
-        let mut replicas = LARGER_SIZES.map(|size| vec![size; pods / 4 / size]).concat();
+        let mut replicas = LARGER_SIZES
+            .map(|size| vec![size; pods / 4 / size])
+            .concat();
         let rest = pods - replicas.iter().sum::<usize>();
-        replicas.extend((0..rest).step_by(SMALL_SIZE).map(|start| SMALL_SIZE.min(rest - start)));
-        Namespace { name: namespace_name(index), replicas }
+        replicas.extend(
+            (0..rest)
+                .step_by(SMALL_SIZE)
+                .map(|start| SMALL_SIZE.min(rest - start)),
+        );
+        Namespace {
+            name: namespace_name(index),
+            replicas,
+        }
     };
-    (0..pods.div_ceil(PODS_PER_NAMESPACE)).map(namespace).collect()
+    (0..pods.div_ceil(PODS_PER_NAMESPACE))
+        .map(namespace)
+        .collect()
 }
 
 /// Returns the numbers of objects as text.
 pub fn describe(namespaces: &[Namespace]) -> String {
     let deployments: usize = namespaces.iter().map(|one| one.replicas.len()).sum();
-    let services: usize = namespaces.iter().map(|one| one.replicas.len().div_ceil(2)).sum();
-    format!("{} namespaces, {deployments} Deployments, {services} Services", namespaces.len())
+    let services: usize = namespaces
+        .iter()
+        .map(|one| one.replicas.len().div_ceil(2))
+        .sum();
+    format!(
+        "{} namespaces, {deployments} Deployments, {services} Services",
+        namespaces.len()
+    )
 }
 
 /// Creates all objects, and waits until their pods are ready. The pods of at most two namespaces start at a time, so that
@@ -67,9 +84,15 @@ pub async fn create(server: &Server, namespaces: &[Namespace], pods: &mut Tracke
         for (index, replicas) in replicas.iter().enumerate() {
             let app = format!("app-{index}");
             if index % 2 == 0 {
-                posts.push((objects::core(name, "services"), objects::service(&app).to_string().into()));
+                posts.push((
+                    objects::core(name, "services"),
+                    objects::service(&app).to_string().into(),
+                ));
             }
-            posts.push((objects::deployments(name), objects::deployment(&app, *replicas).to_string().into()));
+            posts.push((
+                objects::deployments(name),
+                objects::deployment(&app, *replicas).to_string().into(),
+            ));
         }
         let count = posts.len() as u64;
         let request: Request = Arc::new(move |number| {
@@ -94,14 +117,23 @@ pub async fn create(server: &Server, namespaces: &[Namespace], pods: &mut Tracke
 pub async fn wait_until_available(target: &Target, namespaces: &[Namespace]) -> Result<()> {
     for Namespace { name, replicas } in namespaces {
         retry::within(STATUS_TIMEOUT, async || {
-            let list = target.connect().await?.get(&objects::deployments(name)).await?;
+            let list = target
+                .connect()
+                .await?
+                .get(&objects::deployments(name))
+                .await?;
             let all = list["items"].as_array().into_iter().flatten();
-            let available = all.filter(|deployment| objects::is_rolled_out(deployment)).count();
+            let available = all
+                .filter(|deployment| objects::is_rolled_out(deployment))
+                .count();
             if available < replicas.len() {
                 // Frequent lists would add to the CPU time of the server.
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
-            ensure!(available == replicas.len(), "only {available} Deployments in {name} are available");
+            ensure!(
+                available == replicas.len(),
+                "only {available} Deployments in {name} are available"
+            );
             Ok(())
         })
         .await?;
@@ -116,8 +148,17 @@ mod tests {
     #[test]
     fn plan_has_exactly_the_requested_pods() {
         for pods in [1, 7, 2999, 3001, 150_000] {
-            assert_eq!(plan(pods).iter().flat_map(|one| &one.replicas).sum::<usize>(), pods);
+            assert_eq!(
+                plan(pods)
+                    .iter()
+                    .flat_map(|one| &one.replicas)
+                    .sum::<usize>(),
+                pods
+            );
         }
-        assert_eq!(describe(&plan(150_000)), "50 namespaces, 16400 Deployments, 8200 Services");
+        assert_eq!(
+            describe(&plan(150_000)),
+            "50 namespaces, 16400 Deployments, 8200 Services"
+        );
     }
 }

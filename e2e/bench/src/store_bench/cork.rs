@@ -26,7 +26,10 @@ pub async fn serve<S, C: Future>(stream: S, connect: impl FnOnce(CorkedStream<S>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let corked = Arc::new(Mutex::new(Corked { stream, buffer: Vec::new() }));
+    let corked = Arc::new(Mutex::new(Corked {
+        stream,
+        buffer: Vec::new(),
+    }));
     let mut connection = pin!(connect(CorkedStream(corked.clone())));
     poll_fn(|cx| {
         let result = connection.as_mut().poll(cx);
@@ -59,13 +62,21 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
 // === impl CorkedStream ===
 
 impl<S: AsyncRead + Unpin> AsyncRead for CorkedStream<S> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0.lock().stream).poll_read(cx, into)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for CorkedStream<S> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(data)])
     }
 
@@ -78,7 +89,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CorkedStream<S> {
         if corked.buffer.len() >= MAX_BUFFER_BYTES {
             ready!(corked.poll_write_buffer(cx))?;
         }
-        data.iter().for_each(|part| corked.buffer.extend_from_slice(part));
+        data.iter()
+            .for_each(|part| corked.buffer.extend_from_slice(part));
         Poll::Ready(Ok(data.iter().map(|part| part.len()).sum()))
     }
 

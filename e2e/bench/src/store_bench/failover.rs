@@ -18,17 +18,26 @@ pub async fn run(kills: usize) -> Result<Vec<Row>> {
     let mut times = Vec::new();
     for kill in 0..kills {
         let mut known_leader = servers.members[kill % 3].leader.clone();
-        let leader =
-            tokio::time::timeout(TIMEOUT, known_leader.wait_for(|leader| *leader > 0)).await??.to_owned();
+        let leader = tokio::time::timeout(TIMEOUT, known_leader.wait_for(|leader| *leader > 0))
+            .await??
+            .to_owned();
         let survivor = leader as usize % 3;
         let leader = leader as usize - 1;
         let mut client = servers.client(survivor)?;
-        let put = |number: usize| PutRequest { key: "k".into(), value: number.to_string().into() };
+        let put = |number: usize| PutRequest {
+            key: "k".into(),
+            value: number.to_string().into(),
+        };
         // Open the connection before the measurement starts.
-        client.put(put(kill)).await.context("a write before the kill")?;
+        client
+            .put(put(kill))
+            .await
+            .context("a write before the kill")?;
         servers.kill(leader).await?;
         let start = Instant::now();
-        tokio::time::timeout(TIMEOUT, client.put(put(kill))).await.context("no new leader")??;
+        tokio::time::timeout(TIMEOUT, client.put(put(kill)))
+            .await
+            .context("no new leader")??;
         times.push(start.elapsed().as_secs_f64() * 1000.0);
         servers.restart(leader).await?;
         // Wait until all members know the new leader.
@@ -39,7 +48,17 @@ pub async fn run(kills: usize) -> Result<Vec<Row>> {
     let slowest = times.last().copied().unwrap_or_default();
     Ok(vec![
         Row::plain("leaders killed", times.len() as f64, ""),
-        Row::at_most("kill -9 of the leader → next acknowledged write, median", median, 500.0, "ms"),
-        Row::at_most("kill -9 of the leader → next acknowledged write, slowest", slowest, 1500.0, "ms"),
+        Row::at_most(
+            "kill -9 of the leader → next acknowledged write, median",
+            median,
+            500.0,
+            "ms",
+        ),
+        Row::at_most(
+            "kill -9 of the leader → next acknowledged write, slowest",
+            slowest,
+            1500.0,
+            "ms",
+        ),
     ])
 }

@@ -40,11 +40,21 @@ struct LoadResult {
 pub async fn run(seconds: u64, only: &str, rounds: usize) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     if !has_etcd() {
-        rows.push(Row::plain("etcd not measured: it is not installed (package etcd-server)", 0.0, ""));
+        rows.push(Row::plain(
+            "etcd not measured: it is not installed (package etcd-server)",
+            0.0,
+            "",
+        ));
     }
     let mut quiet = Vec::new();
-    for (busy, loads) in [(false, loads(&[256, 1024], &[1, 64])), (true, loads(&[1024], &[64]))] {
-        let loads: Vec<_> = loads.into_iter().filter(|load| load.name(busy).contains(only)).collect();
+    for (busy, loads) in [
+        (false, loads(&[256, 1024], &[1, 64])),
+        (true, loads(&[1024], &[64])),
+    ] {
+        let loads: Vec<_> = loads
+            .into_iter()
+            .filter(|load| load.name(busy).contains(only))
+            .collect();
         if loads.is_empty() {
             continue;
         }
@@ -58,10 +68,14 @@ pub async fn run(seconds: u64, only: &str, rounds: usize) -> Result<Vec<Row>> {
             let mut results = vec![Vec::new(); targets.len()];
             for _ in 0..rounds.max(1) {
                 for (servers, results) in targets.iter().zip(&mut results) {
-                    results.push(run_load(servers, load, busy, Duration::from_secs(seconds)).await?);
+                    results
+                        .push(run_load(servers, load, busy, Duration::from_secs(seconds)).await?);
                 }
             }
-            let results: Vec<_> = results.iter().map(|results| LoadResult::median(results)).collect();
+            let results: Vec<_> = results
+                .iter()
+                .map(|results| LoadResult::median(results))
+                .collect();
             compare(&mut rows, load, busy, results[0], results.get(1).copied());
             if busy {
                 compare_with_quiet(&mut rows, load, results[0], &quiet);
@@ -78,19 +92,31 @@ fn loads(values: &[usize], connections: &[usize]) -> Vec<Load> {
     for write in [true, false] {
         for value_bytes in values.iter().copied() {
             for connections in connections.iter().copied() {
-                loads.push(Load { write, value_bytes, connections });
+                loads.push(Load {
+                    write,
+                    value_bytes,
+                    connections,
+                });
             }
         }
     }
     loads
 }
 
-fn compare_with_quiet(rows: &mut Vec<Row>, load: Load, results: LoadResult, quiet: &[(Load, LoadResult)]) {
+fn compare_with_quiet(
+    rows: &mut Vec<Row>,
+    load: Load,
+    results: LoadResult,
+    quiet: &[(Load, LoadResult)],
+) {
     let same = quiet.iter().find(|(quiet, _)| load.write && *quiet == load);
     if let Some((_, before)) = same {
         let p99 = results.p99_ms / before.p99_ms.max(1e-9);
         rows.push(Row::at_most(
-            format!("{}: p99, relative to the store without snapshots", load.name(true)),
+            format!(
+                "{}: p99, relative to the store without snapshots",
+                load.name(true)
+            ),
             p99,
             2.0,
             "×",
@@ -98,20 +124,52 @@ fn compare_with_quiet(rows: &mut Vec<Row>, load: Load, results: LoadResult, quie
     }
 }
 
-fn compare(rows: &mut Vec<Row>, load: Load, busy: bool, store: LoadResult, etcd: Option<LoadResult>) {
+fn compare(
+    rows: &mut Vec<Row>,
+    load: Load,
+    busy: bool,
+    store: LoadResult,
+    etcd: Option<LoadResult>,
+) {
     let load = load.name(busy);
     for (name, result) in [("store", Some(store)), ("etcd", etcd)] {
         let Some(result) = result else { continue };
-        rows.push(Row::plain(format!("{load}: {name}"), result.per_second, "/s"));
-        rows.push(Row::plain(format!("{load}: {name}, per CPU second"), result.per_cpu_second, ""));
-        rows.push(Row::plain(format!("{load}: {name}, p50"), result.p50_ms, "ms"));
-        rows.push(Row::plain(format!("{load}: {name}, p99"), result.p99_ms, "ms"));
+        rows.push(Row::plain(
+            format!("{load}: {name}"),
+            result.per_second,
+            "/s",
+        ));
+        rows.push(Row::plain(
+            format!("{load}: {name}, per CPU second"),
+            result.per_cpu_second,
+            "",
+        ));
+        rows.push(Row::plain(
+            format!("{load}: {name}, p50"),
+            result.p50_ms,
+            "ms",
+        ));
+        rows.push(Row::plain(
+            format!("{load}: {name}, p99"),
+            result.p99_ms,
+            "ms",
+        ));
     }
     if let Some(etcd) = etcd {
         let ratio = store.per_cpu_second / etcd.per_cpu_second.max(1e-9);
-        rows.push(Row::at_least(format!("{load}: per CPU second, store / etcd"), ratio, 3.0, "×"));
+        rows.push(Row::at_least(
+            format!("{load}: per CPU second, store / etcd"),
+            ratio,
+            3.0,
+            "×",
+        ));
         let p99 = store.p99_ms / etcd.p99_ms.max(1e-9);
-        rows.push(Row::at_most(format!("{load}: p99, store / etcd"), p99, 1.0, "×"));
+        rows.push(Row::at_most(
+            format!("{load}: p99, store / etcd"),
+            p99,
+            1.0,
+            "×",
+        ));
     }
 }
 
@@ -121,10 +179,18 @@ impl Load {
     fn name(self, busy: bool) -> String {
         format!(
             "{} of {} B, {} connections{}",
-            if self.write { "durable writes" } else { "linearizable reads" },
+            if self.write {
+                "durable writes"
+            } else {
+                "linearizable reads"
+            },
             self.value_bytes,
             self.connections,
-            if busy { ", during snapshots and compaction" } else { "" }
+            if busy {
+                ", during snapshots and compaction"
+            } else {
+                ""
+            }
         )
     }
 }
@@ -169,12 +235,22 @@ async fn run_load(servers: &Servers, load: Load, busy: bool, time: Duration) -> 
                 let key = Bytes::from(format!("/bench/{:05}", number % KEYS));
                 let start = Instant::now();
                 if load.write {
-                    let reply = client.put(PutRequest { key, value: value.clone() }).await?;
+                    let reply = client
+                        .put(PutRequest {
+                            key,
+                            value: value.clone(),
+                        })
+                        .await?;
                     if let Some(header) = reply.into_inner().header {
                         newest.fetch_max(header.revision, Ordering::Relaxed);
                     }
                 } else {
-                    client.range(RangeRequest { key, ..RangeRequest::default() }).await?;
+                    client
+                        .range(RangeRequest {
+                            key,
+                            ..RangeRequest::default()
+                        })
+                        .await?;
                 }
                 if counting.load(Ordering::Relaxed) {
                     times.push(start.elapsed());
@@ -192,7 +268,13 @@ async fn run_load(servers: &Servers, load: Load, busy: bool, time: Duration) -> 
         let revision = newest.load(Ordering::Relaxed) - 1000;
         if busy && revision > 0 {
             // Fails if this revision was already compacted, which is fine.
-            let _ = servers.client(0)?.compact(CompactionRequest { revision, physical: true }).await;
+            let _ = servers
+                .client(0)?
+                .compact(CompactionRequest {
+                    revision,
+                    physical: true,
+                })
+                .await;
         }
     }
     counting.store(false, Ordering::Relaxed);
@@ -206,7 +288,9 @@ async fn run_load(servers: &Servers, load: Load, busy: bool, time: Duration) -> 
     times.sort_unstable();
     let quantile = |share: f64| {
         let index = (times.len() as f64 * share) as usize;
-        times.get(index).map_or(0.0, |time| time.as_secs_f64() * 1000.0)
+        times
+            .get(index)
+            .map_or(0.0, |time| time.as_secs_f64() * 1000.0)
     };
     let count = times.len() as f64;
     Ok(LoadResult {

@@ -42,13 +42,26 @@ pub struct Arguments {
 /// Serves until standard input is closed. Reads lines `NAME ADDRESS` of members to add, and prints the IDs of added
 /// members and of the current leader.
 pub async fn run(arguments: Arguments) -> Result<()> {
-    let Arguments { id, data, pki, peer, client, checkpoint_log_bytes } = arguments;
+    let Arguments {
+        id,
+        data,
+        pki,
+        peer,
+        client,
+        checkpoint_log_bytes,
+    } = arguments;
     let name = format!("member-{id}");
     let mut options = Options::new(data, EncryptionKey::new(1, [7; 32]));
     options.member = id;
     options.start = match id {
-        1 => InitialCluster::New { name: name.clone(), address: peer.clone() },
-        _ => InitialCluster::Join { name: name.clone(), address: peer.clone() },
+        1 => InitialCluster::New {
+            name: name.clone(),
+            address: peer.clone(),
+        },
+        _ => InitialCluster::Join {
+            name: name.clone(),
+            address: peer.clone(),
+        },
     };
     options.peers = Some(std::sync::Arc::new(MtlsConnector::new(&pki, &name)?));
     options.checkpoint_log_bytes = checkpoint_log_bytes.unwrap_or(options.checkpoint_log_bytes);
@@ -68,9 +81,12 @@ pub async fn run(arguments: Arguments) -> Result<()> {
             }
         }
     });
-    let mut lines = tokio::io::AsyncBufReadExt::lines(tokio::io::BufReader::new(tokio::io::stdin()));
+    let mut lines =
+        tokio::io::AsyncBufReadExt::lines(tokio::io::BufReader::new(tokio::io::stdin()));
     while let Some(line) = lines.next_line().await? {
-        let (name, address) = line.split_once(' ').context("expected a name and an address")?;
+        let (name, address) = line
+            .split_once(' ')
+            .context("expected a name and an address")?;
         println!("added {}", store.add_member(name, address).await?);
     }
     store.close().await;
@@ -84,13 +100,17 @@ async fn serve_clients(listener: TcpListener, tls: TlsAcceptor, store: Store) {
         let service = service.clone();
         tokio::spawn(async move {
             let _ = stream.set_nodelay(true);
-            let Ok(stream) = tls.accept(stream).await else { return };
+            let Ok(stream) = tls.accept(stream).await else {
+                return;
+            };
             let mut http = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             let serving = http.timer(TokioTimer::new());
             let service = TowerToHyperService::new(service);
             // Errors mean that the client has disconnected.
-            let _ =
-                cork::serve(stream, |stream| serving.serve_connection(TokioIo::new(stream), service)).await;
+            let _ = cork::serve(stream, |stream| {
+                serving.serve_connection(TokioIo::new(stream), service)
+            })
+            .await;
         });
     }
 }
@@ -101,11 +121,17 @@ async fn serve_peers(listener: TcpListener, tls: TlsAcceptor, store: Store) {
         let store = store.clone();
         tokio::spawn(async move {
             let _ = stream.set_nodelay(true);
-            let Ok(stream) = tls.accept(stream).await else { return };
+            let Ok(stream) = tls.accept(stream).await else {
+                return;
+            };
             let certificates = stream.get_ref().1.peer_certificates();
             let peer = certificates.and_then(|chain| member_of(chain.first()?));
             if let (Some(peer), Some(PEER_PROTOCOL)) = (peer, stream.get_ref().1.alpn_protocol()) {
-                return store.accept_peer(peer, stream.into(), Box::pin(std::future::pending::<()>()));
+                return store.accept_peer(
+                    peer,
+                    stream.into(),
+                    Box::pin(std::future::pending::<()>()),
+                );
             }
             let service = store.peer_service();
             let service = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
@@ -117,7 +143,9 @@ async fn serve_peers(listener: TcpListener, tls: TlsAcceptor, store: Store) {
             let mut http = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             let serving = http.timer(TokioTimer::new());
             // Errors mean that the peer has disconnected.
-            let _ = serving.serve_connection(TokioIo::new(stream), service).await;
+            let _ = serving
+                .serve_connection(TokioIo::new(stream), service)
+                .await;
         });
     }
 }
@@ -126,7 +154,9 @@ async fn serve_peers(listener: TcpListener, tls: TlsAcceptor, store: Store) {
 fn member_of(certificate: &[u8]) -> Option<CallerId> {
     let is_named = |id: &u64| {
         let name = format!("member-{id}");
-        certificate.windows(name.len()).any(|part| part == name.as_bytes())
+        certificate
+            .windows(name.len())
+            .any(|part| part == name.as_bytes())
     };
     (1..=3).find(is_named).map(CallerId)
 }

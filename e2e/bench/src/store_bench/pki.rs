@@ -6,7 +6,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use hyper_util::rt::TokioIo;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -21,16 +22,24 @@ use tonic::transport::{Channel, Endpoint};
 pub fn write(folder: &Path, names: &[&str]) -> Result<()> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.distinguished_name.push(DnType::CommonName, "bench CA");
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "bench CA");
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
     std::fs::write(folder.join("ca.crt"), ca.pem())?;
     for name in names {
         let key = KeyPair::generate()?;
-        let mut params = CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()])?;
+        let mut params =
+            CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()])?;
         params.distinguished_name.push(DnType::CommonName, *name);
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        std::fs::write(folder.join(format!("{name}.crt")), params.signed_by(&key, &ca)?.pem())?;
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
+        std::fs::write(
+            folder.join(format!("{name}.crt")),
+            params.signed_by(&key, &ca)?.pem(),
+        )?;
         std::fs::write(folder.join(format!("{name}.key")), key.serialize_pem())?;
     }
     Ok(())
@@ -42,9 +51,15 @@ fn roots(folder: &Path) -> Result<Arc<RootCertStore>> {
     Ok(Arc::new(roots))
 }
 
-fn identity(folder: &Path, name: &str) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
+fn identity(
+    folder: &Path,
+    name: &str,
+) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
     let certificate = CertificateDer::from_pem_file(folder.join(format!("{name}.crt")))?;
-    Ok((vec![certificate], PrivateKeyDer::from_pem_file(folder.join(format!("{name}.key")))?))
+    Ok((
+        vec![certificate],
+        PrivateKeyDer::from_pem_file(folder.join(format!("{name}.key")))?,
+    ))
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
@@ -54,7 +69,8 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 /// TLS acceptor of a server that requires client certificates of the CA.
 pub fn acceptor(folder: &Path, name: &str) -> Result<TlsAcceptor> {
     let (chain, key) = identity(folder, name)?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots(folder)?, provider()).build()?;
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(roots(folder)?, provider()).build()?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
@@ -105,6 +121,9 @@ impl MtlsConnector {
 impl Connector for MtlsConnector {
     fn tls(&self) -> std::io::Result<PeerTls> {
         let name = ServerName::try_from("localhost").map_err(std::io::Error::other)?;
-        Ok(PeerTls { config: ClientConfig::clone(self.0.config()), name })
+        Ok(PeerTls {
+            config: ClientConfig::clone(self.0.config()),
+            name,
+        })
     }
 }

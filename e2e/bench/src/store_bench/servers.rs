@@ -54,9 +54,19 @@ impl Servers {
     /// Starts three members. If `busy`, they write snapshots or checkpoints very often.
     pub async fn start(kind: Kind, ports: u16, busy: bool) -> Result<Self> {
         let folder = tempfile::tempdir()?;
-        pki::write(folder.path(), &["member-1", "member-2", "member-3", "client"])?;
+        pki::write(
+            folder.path(),
+            &["member-1", "member-2", "member-3", "client"],
+        )?;
         let tls = MtlsConnector::new(folder.path(), "client")?;
-        let mut servers = Self { kind, members: Vec::new(), tls, folder, ports, busy };
+        let mut servers = Self {
+            kind,
+            members: Vec::new(),
+            tls,
+            folder,
+            ports,
+            busy,
+        };
         match kind {
             Kind::Etcd => {
                 for id in 1..=3 {
@@ -96,7 +106,13 @@ impl Servers {
     fn member(&self, id: u64) -> Result<Member> {
         let mut command = Command::new(std::env::current_exe()?);
         command
-            .args(["store-member", "--id", &id.to_string(), "--peer", &self.peer_address(id)])
+            .args([
+                "store-member",
+                "--id",
+                &id.to_string(),
+                "--peer",
+                &self.peer_address(id),
+            ])
             .args(["--client", &self.client_address(id)])
             .arg("--data")
             .arg(self.path(&format!("data-{id}")))
@@ -112,20 +128,53 @@ impl Servers {
         let url = |address: String| format!("https://{address}");
         let peer = url(self.peer_address(id));
         let client = url(self.client_address(id));
-        let cluster: Vec<_> =
-            (1..=3).map(|id| format!("member-{id}={}", url(self.peer_address(id)))).collect();
+        let cluster: Vec<_> = (1..=3)
+            .map(|id| format!("member-{id}={}", url(self.peer_address(id))))
+            .collect();
         let file = |name: String| self.path(&name).to_string_lossy().into_owned();
         let ca = file("ca.crt".into());
         let certificate = file(format!("member-{id}.crt"));
         let key = file(format!("member-{id}.key"));
         let mut command = Command::new(ETCD);
         command
-            .args(["--name", &format!("member-{id}"), "--data-dir", &file(format!("data-{id}"))])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--initial-cluster", &cluster.join(","), "--initial-cluster-state", "new"])
-            .args(["--cert-file", &certificate, "--key-file", &key, "--client-cert-auth"])
-            .args(["--trusted-ca-file", &ca, "--peer-trusted-ca-file", &ca, "--peer-client-cert-auth"])
+            .args([
+                "--name",
+                &format!("member-{id}"),
+                "--data-dir",
+                &file(format!("data-{id}")),
+            ])
+            .args([
+                "--listen-peer-urls",
+                &peer,
+                "--initial-advertise-peer-urls",
+                &peer,
+            ])
+            .args([
+                "--listen-client-urls",
+                &client,
+                "--advertise-client-urls",
+                &client,
+            ])
+            .args([
+                "--initial-cluster",
+                &cluster.join(","),
+                "--initial-cluster-state",
+                "new",
+            ])
+            .args([
+                "--cert-file",
+                &certificate,
+                "--key-file",
+                &key,
+                "--client-cert-auth",
+            ])
+            .args([
+                "--trusted-ca-file",
+                &ca,
+                "--peer-trusted-ca-file",
+                &ca,
+                "--peer-client-cert-auth",
+            ])
             .args(["--peer-cert-file", &certificate, "--peer-key-file", &key])
             .args(["--logger", "zap", "--log-level", "error"]);
         if self.busy {
@@ -148,8 +197,10 @@ impl Servers {
         tokio::spawn(async move {
             let mut lines = BufReader::new(stdout).lines();
             while let Ok(Some(line)) = lines.next_line().await {
-                let number_after =
-                    |word: &str| line.strip_prefix(word).and_then(|number| number.parse::<u64>().ok());
+                let number_after = |word: &str| {
+                    line.strip_prefix(word)
+                        .and_then(|number| number.parse::<u64>().ok())
+                };
                 if let Some(leader) = number_after("leader ") {
                     leader_sender.send_replace(leader);
                 }
@@ -159,15 +210,28 @@ impl Servers {
             }
         });
         let stdin = child.stdin.take();
-        Ok(Member { client: self.client_address(id), child, stdin, leader, added })
+        Ok(Member {
+            client: self.client_address(id),
+            child,
+            stdin,
+            leader,
+            added,
+        })
     }
 
     async fn add(&mut self, id: u64) -> Result<()> {
         let line = format!("member-{id} {}\n", self.peer_address(id));
         let first = self.members.first_mut().context("no first member")?;
-        first.stdin.as_mut().context("no standard input")?.write_all(line.as_bytes()).await?;
+        first
+            .stdin
+            .as_mut()
+            .context("no standard input")?
+            .write_all(line.as_bytes())
+            .await?;
         let added = first.added.wait_for(|added| *added == id);
-        tokio::time::timeout(READY_TIMEOUT, added).await.context("the member was not added")??;
+        tokio::time::timeout(READY_TIMEOUT, added)
+            .await
+            .context("the member was not added")??;
         Ok(())
     }
 
@@ -181,18 +245,32 @@ impl Servers {
         let deadline = tokio::time::Instant::now() + READY_TIMEOUT;
         while tokio::time::Instant::now() < deadline {
             let mut client = self.client(index)?;
-            let read = client.range(RangeRequest { key: "k".into(), ..RangeRequest::default() });
-            if matches!(tokio::time::timeout(Duration::from_secs(2), read).await, Ok(Ok(_))) {
+            let read = client.range(RangeRequest {
+                key: "k".into(),
+                ..RangeRequest::default()
+            });
+            if matches!(
+                tokio::time::timeout(Duration::from_secs(2), read).await,
+                Ok(Ok(_))
+            ) {
                 return Ok(());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        bail!("{:?} member {} was not ready within {READY_TIMEOUT:?}", self.kind, index + 1)
+        bail!(
+            "{:?} member {} was not ready within {READY_TIMEOUT:?}",
+            self.kind,
+            index + 1
+        )
     }
 
     /// CPU seconds of all members so far.
     pub fn cpu_seconds(&self) -> f64 {
-        self.members.iter().filter_map(|member| member.child.id()).map(cpu_seconds).sum()
+        self.members
+            .iter()
+            .filter_map(|member| member.child.id())
+            .map(cpu_seconds)
+            .sum()
     }
 
     /// Kills a member with SIGKILL.

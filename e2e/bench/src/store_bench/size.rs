@@ -48,11 +48,23 @@ async fn measure(kind: Kind, ports: u16, objects: u64) -> Result<Vec<Row>> {
     let mut servers = Servers::start(kind, ports, false).await?;
     let start = Instant::now();
     write(&servers, 0..objects).await?;
-    let mut rows = vec![Row::plain(label("time to write them"), start.elapsed().as_secs_f64(), "s")];
+    let mut rows = vec![Row::plain(
+        label("time to write them"),
+        start.elapsed().as_secs_f64(),
+        "s",
+    )];
     let stored_kib = (objects * VALUE_BYTES as u64) as f64 / 1024.0;
     let per_kib = |kib: u64| kib as f64 / stored_kib;
-    let memory = (0..3).map(|index| pss_kib(servers.pid(index))).max().unwrap_or(0);
-    rows.push(with_target("memory per KiB stored, largest member", per_kib(memory), 1.6, "KiB"));
+    let memory = (0..3)
+        .map(|index| pss_kib(servers.pid(index)))
+        .max()
+        .unwrap_or(0);
+    rows.push(with_target(
+        "memory per KiB stored, largest member",
+        per_kib(memory),
+        1.6,
+        "KiB",
+    ));
 
     servers.kill(2).await?;
     let start = Instant::now();
@@ -71,10 +83,14 @@ async fn measure(kind: Kind, ports: u16, objects: u64) -> Result<Vec<Row>> {
 
     servers.kill(2).await?;
     write(&servers, 0..MISSED_BYTES / VALUE_BYTES as u64).await?;
-    let quiet = write_while(&servers, async { tokio::time::sleep(Duration::from_secs(5)).await }).await?;
+    let quiet = write_while(&servers, async {
+        tokio::time::sleep(Duration::from_secs(5)).await
+    })
+    .await?;
     let start = Instant::now();
     servers.spawn_stopped(2)?;
-    let caught_up = async { tokio::time::timeout(CATCH_UP_TIMEOUT, servers.wait_until_ready(2)).await };
+    let caught_up =
+        async { tokio::time::timeout(CATCH_UP_TIMEOUT, servers.wait_until_ready(2)).await };
     let busy = write_while(&servers, caught_up).await?;
     rows.push(Row::plain(
         label("restart of an outdated member → linearizable read"),
@@ -86,8 +102,16 @@ async fn measure(kind: Kind, ports: u16, objects: u64) -> Result<Vec<Row>> {
         per_kib(peak_rss_kib(servers.pid(2))),
         "KiB",
     ));
-    rows.push(Row::plain(label("p99 of writes before its restart"), quiet, "ms"));
-    rows.push(Row::plain(label("p99 of writes while it catches up"), busy, "ms"));
+    rows.push(Row::plain(
+        label("p99 of writes before its restart"),
+        quiet,
+        "ms",
+    ));
+    rows.push(Row::plain(
+        label("p99 of writes while it catches up"),
+        busy,
+        "ms",
+    ));
     Ok(rows)
 }
 
@@ -116,10 +140,19 @@ async fn write(servers: &Servers, numbers: std::ops::Range<u64>) -> Result<()> {
                 if from >= end {
                     return Ok::<_, tonic::Status>(());
                 }
-                let put = |number| PutRequest { key: key(number), value: value(number) };
-                let success = (from..end.min(from + OBJECTS_PER_TXN))
-                    .map(|number| RequestOp { request: Some(request_op::Request::RequestPut(put(number))) });
-                client.txn(TxnRequest { success: success.collect(), ..TxnRequest::default() }).await?;
+                let put = |number| PutRequest {
+                    key: key(number),
+                    value: value(number),
+                };
+                let success = (from..end.min(from + OBJECTS_PER_TXN)).map(|number| RequestOp {
+                    request: Some(request_op::Request::RequestPut(put(number))),
+                });
+                client
+                    .txn(TxnRequest {
+                        success: success.collect(),
+                        ..TxnRequest::default()
+                    })
+                    .await?;
             }
         }));
     }
@@ -141,7 +174,10 @@ async fn write_while(servers: &Servers, done: impl Future<Output = impl Sized>) 
             let mut number = writer as u64;
             while !stop.load(Ordering::Relaxed) {
                 number += WRITERS as u64;
-                let put = PutRequest { key: key(number % 10_000), value: value(number) };
+                let put = PutRequest {
+                    key: key(number % 10_000),
+                    value: value(number),
+                };
                 let start = Instant::now();
                 client.put(put).await?;
                 times.push(start.elapsed());
@@ -156,5 +192,7 @@ async fn write_while(servers: &Servers, done: impl Future<Output = impl Sized>) 
         times.extend(task.await?.context("a write failed")?);
     }
     times.sort_unstable();
-    Ok(times.get(times.len() * 99 / 100).map_or(0.0, |time| time.as_secs_f64() * 1000.0))
+    Ok(times
+        .get(times.len() * 99 / 100)
+        .map_or(0.0, |time| time.as_secs_f64() * 1000.0))
 }

@@ -43,7 +43,10 @@ impl Controllers {
     pub fn new(store: &Store, mutation: fn(&mut ApiWrite)) -> Result<Self> {
         let manager = controller_core::registry::manager(&ControllerSettings::default());
         let index = |name: &&str| {
-            let position = manager.controllers().iter().position(|controller| controller.name == *name);
+            let position = manager
+                .controllers()
+                .iter()
+                .position(|controller| controller.name == *name);
             position.with_context(|| format!("there is no {name}"))
         };
         let running = RUNNING.iter().map(index).collect::<Result<_>>()?;
@@ -64,7 +67,12 @@ impl Controllers {
             served.add(resource, &verbs, true);
         }
         manager.update(store.clock().wall, |cache| cache.set_api_resources(served));
-        Ok(Self { manager, timer: None, running, mutation })
+        Ok(Self {
+            manager,
+            timer: None,
+            running,
+            mutation,
+        })
     }
 
     /// Reconciles one key. Returns whether there was one. The cache must get the events before the next call.
@@ -74,7 +82,11 @@ impl Controllers {
         for &index in &self.running {
             let (key, timer) = self.manager.next_key(index, now.moment);
             let Some(key) = key else {
-                self.timer = self.timer.into_iter().chain(timer.map(super::whole_seconds)).min();
+                self.timer = self
+                    .timer
+                    .into_iter()
+                    .chain(timer.map(super::whole_seconds))
+                    .min();
                 continue;
             };
 
@@ -101,8 +113,12 @@ impl Controllers {
         };
 
         let segments: Vec<&str> = path.split('/').collect();
-        let [.., "namespaces", _, plural, name] = segments[..] else { bail!("cannot get {path}") };
-        let Some(object) = store.get(plural, name) else { return Ok(Err(Refusal::NotFound)) };
+        let [.., "namespaces", _, plural, name] = segments[..] else {
+            bail!("cannot get {path}")
+        };
+        let Some(object) = store.get(plural, name) else {
+            return Ok(Err(Refusal::NotFound));
+        };
         let body = if accept == METADATA {
             format!(r#"{{"metadata":{}}}"#, object["metadata"])
         } else {

@@ -78,7 +78,10 @@ impl Kubelet {
 
     /// Returns the time of the next restart.
     pub fn timer(&self) -> Option<u64> {
-        self.pods.values().filter_map(|worker| worker.starts_at.or(worker.waits_until)).min()
+        self.pods
+            .values()
+            .filter_map(|worker| worker.starts_at.or(worker.waits_until))
+            .min()
     }
 }
 
@@ -97,8 +100,14 @@ impl Worker {
             if self.starts_at.is_some() {
                 return self.end(store, "Failed");
             }
-            let hook = container.lifecycle.as_ref().and_then(|it| it.pre_stop.as_ref()?.sleep.as_ref());
-            programs.stop(pod.name(), now + hook.map_or(0, |sleep| sleep.seconds.unsigned_abs()));
+            let hook = container
+                .lifecycle
+                .as_ref()
+                .and_then(|it| it.pre_stop.as_ref()?.sleep.as_ref());
+            programs.stop(
+                pod.name(),
+                now + hook.map_or(0, |sleep| sleep.seconds.unsigned_abs()),
+            );
         }
 
         let mut has_changed = false;
@@ -107,30 +116,40 @@ impl Worker {
             let exit = json!({"exitCode": code, "containerID": id, "startedAt": self.started_at, "finishedAt": store.time()});
             self.last_exit = Some(json!({"terminated": exit}));
 
-            let policy =
-                container.restart_policy.as_deref().or(spec.restart_policy.as_deref()).unwrap_or("Always");
+            let policy = container
+                .restart_policy
+                .as_deref()
+                .or(spec.restart_policy.as_deref())
+                .unwrap_or("Always");
             if self.is_stopping || policy == "Never" || policy == "OnFailure" && code == 0 {
                 return self.end(store, if code == 0 { "Succeeded" } else { "Failed" });
             }
-            let backoff = self.restarts.checked_sub(1).map_or(0, |count| FIRST_BACKOFF << count.min(5));
+            let backoff = self
+                .restarts
+                .checked_sub(1)
+                .map_or(0, |count| FIRST_BACKOFF << count.min(5));
             self.starts_at = Some(now + backoff.min(MAX_BACKOFF));
             has_changed = true;
         }
 
-        if self.last_exit.is_none() && self.starts_at.is_some() && programs.has_stopping_writer(&self.program)
+        if self.last_exit.is_none()
+            && self.starts_at.is_some()
+            && programs.has_stopping_writer(&self.program)
         {
             self.starts_at = Some(now + 1);
             return Ok(false);
         }
         if self.starts_at.take_if(|at| *at <= now).is_some() {
             self.started_at = Some(store.time());
-            self.waits_until = AwaitedPorts::of(&pod).map(|it| now + u64::from(it.seconds.unsigned_abs()));
+            self.waits_until =
+                AwaitedPorts::of(&pod).map(|it| now + u64::from(it.seconds.unsigned_abs()));
             self.restarts += u32::from(self.last_exit.is_some());
             programs.start(pod.name(), self.program.clone(), now);
             has_changed = true;
         }
 
-        self.waits_until.take_if(|until| *until <= now || programs.answers(pod.name()));
+        self.waits_until
+            .take_if(|until| *until <= now || programs.answers(pod.name()));
         let has_probe = container.startup_probe.is_some() || self.waits_until.is_some();
         let is_ready = self.starts_at.is_none() && (!has_probe || programs.answers(pod.name()));
         if has_changed || is_ready != self.is_ready {
@@ -156,11 +175,19 @@ impl Worker {
         let has_ended = phase != "Running";
         let (state, last_state) = match self.starts_at {
             _ if has_ended => (json!(self.last_exit), None),
-            Some(_) => (json!({"waiting": {"reason": "CrashLoopBackOff"}}), self.last_exit.as_ref()),
-            None => (json!({"running": {"startedAt": self.started_at}}), self.last_exit.as_ref()),
+            Some(_) => (
+                json!({"waiting": {"reason": "CrashLoopBackOff"}}),
+                self.last_exit.as_ref(),
+            ),
+            None => (
+                json!({"running": {"startedAt": self.started_at}}),
+                self.last_exit.as_ref(),
+            ),
         };
 
-        let stored = store.get("pods", self.pod.name()).context("a running pod was removed")?;
+        let stored = store
+            .get("pods", self.pod.name())
+            .context("a running pod was removed")?;
         let mut pod = Value::clone(stored);
         let container = json!({
             "name": pod["spec"]["containers"][0]["name"],
@@ -174,9 +201,13 @@ impl Worker {
         });
         let ready = if self.is_ready { "True" } else { "False" };
         let previous = pod["status"]["conditions"].get(0);
-        let condition =
-            condition::replacing(json!({"type": "Ready", "status": ready}), previous, &store.time());
-        pod["status"] = json!({"phase": phase, "conditions": [condition], "containerStatuses": [container]});
+        let condition = condition::replacing(
+            json!({"type": "Ready", "status": ready}),
+            previous,
+            &store.time(),
+        );
+        pod["status"] =
+            json!({"phase": phase, "conditions": [condition], "containerStatuses": [container]});
 
         if has_ended && self.is_stopping {
             pod["metadata"]["deletionGracePeriodSeconds"] = 0.into();

@@ -26,8 +26,9 @@ pub fn add_objects(store: &mut Store) -> Result<()> {
             "allocatable": {"cpu": "2", "memory": "4Gi", "pods": "110"},
             "conditions": [{"type": "Ready", "status": "True"}],
         });
-        store
-            .put::<Node>(json!({"metadata": {"name": name, "labels": {HOSTNAME: name}}, "status": status}))?;
+        store.put::<Node>(
+            json!({"metadata": {"name": name, "labels": {HOSTNAME: name}}, "status": status}),
+        )?;
     }
     store.put::<StorageClass>(json!({
         "metadata": {"name": CLASS},
@@ -64,7 +65,11 @@ pub fn step(scheduler: &mut Scheduler, store: &mut Store, rng: &mut ChaCha8Rng) 
 
 /// Gives a claim the default class, and a volume when the scheduler has selected its node.
 pub fn provision(store: &mut Store, claim: &str) -> Result<()> {
-    let mut claim = Value::clone(store.get("persistentvolumeclaims", claim).context("a claim was deleted")?);
+    let mut claim = Value::clone(
+        store
+            .get("persistentvolumeclaims", claim)
+            .context("a claim was deleted")?,
+    );
     if claim["spec"]["storageClassName"].is_null() {
         claim["spec"]["storageClassName"] = CLASS.into();
         return store.put::<PersistentVolumeClaim>(claim);
@@ -75,7 +80,8 @@ pub fn provision(store: &mut Store, claim: &str) -> Result<()> {
     }
 
     let name = name(&claim)?.to_owned();
-    let on_node = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [node]}]});
+    let on_node =
+        json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [node]}]});
     let spec = json!({
         "accessModes": claim["spec"]["accessModes"],
         "capacity": claim["spec"]["resources"]["requests"],

@@ -20,8 +20,10 @@ use serde_json::{Value, json};
 /// Time at which every run starts.
 const START: Timestamp = Timestamp::constant(1_700_000_000, 0);
 /// Annotations that controllers own, so that an apply leaves them.
-const FOREIGN_ANNOTATIONS: [&str; 2] =
-    ["deployment.kubernetes.io/revision", "pv.kubernetes.io/bind-completed"];
+const FOREIGN_ANNOTATIONS: [&str; 2] = [
+    "deployment.kubernetes.io/revision",
+    "pv.kubernetes.io/bind-completed",
+];
 /// The same for fields of the spec of a claim.
 const FOREIGN_FIELDS: [&str; 2] = ["storageClassName", "volumeName"];
 
@@ -56,7 +58,10 @@ pub enum Refusal {
 impl Store {
     pub fn clock(&self) -> ClockReading {
         let moment = Duration::from_secs(self.now);
-        ClockReading { moment, wall: START + moment }
+        ClockReading {
+            moment,
+            wall: START + moment,
+        }
     }
 
     pub fn time(&self) -> String {
@@ -68,7 +73,11 @@ impl Store {
     }
 
     pub fn list(&self, plural: &str) -> impl Iterator<Item = &Value> {
-        self.objects.get(plural).into_iter().flat_map(BTreeMap::values).map(Rc::as_ref)
+        self.objects
+            .get(plural)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .map(Rc::as_ref)
     }
 
     /// Stores an object of kind `K` as it is.
@@ -79,35 +88,57 @@ impl Store {
     /// Executes a write of a component. The outer error is for those that this model does not support.
     pub fn write(&mut self, write: ApiWrite) -> Result<Result<(), Refusal>> {
         let (target, precondition) = match &write {
-            ApiWrite::Create { resource, object, .. } => {
+            ApiWrite::Create {
+                resource, object, ..
+            } => {
                 return self.create(resource.clone(), object.clone());
             }
             ApiWrite::Event(_) => return Ok(Ok(())),
-            ApiWrite::Patch { target, precondition, .. } | ApiWrite::Delete { target, precondition, .. } => {
-                (target.clone(), precondition.clone())
+            ApiWrite::Patch {
+                target,
+                precondition,
+                ..
             }
-            ApiWrite::CreateSubresource { target, .. } | ApiWrite::ReplaceSubresource { target, .. } => {
-                (target.clone(), Precondition::none())
-            }
+            | ApiWrite::Delete {
+                target,
+                precondition,
+                ..
+            } => (target.clone(), precondition.clone()),
+            ApiWrite::CreateSubresource { target, .. }
+            | ApiWrite::ReplaceSubresource { target, .. } => (target.clone(), Precondition::none()),
         };
         let ObjectRef { resource, key } = target;
         let Some(old) = self.get(&resource.plural, &key.name).cloned() else {
             return match write {
-                ApiWrite::Patch { kind: PatchType::ForcedApply(_), body, .. } => self.create(resource, body),
+                ApiWrite::Patch {
+                    kind: PatchType::ForcedApply(_),
+                    body,
+                    ..
+                } => self.create(resource, body),
                 _ => Ok(Err(Refusal::NotFound)),
             };
         };
-        let differs =
-            |expected: Option<String>, field| expected.is_some_and(|it| old["metadata"][field] != it);
-        if differs(precondition.uid, "uid") || differs(precondition.resource_version, "resourceVersion") {
+        let differs = |expected: Option<String>, field| {
+            expected.is_some_and(|it| old["metadata"][field] != it)
+        };
+        if differs(precondition.uid, "uid")
+            || differs(precondition.resource_version, "resourceVersion")
+        {
             return Ok(Err(Refusal::Conflict));
         }
 
         let new = match write {
-            ApiWrite::Patch { kind: PatchType::ForcedApply(_), body, .. } => {
-                self.applied(&resource, &old, body)?
-            }
-            ApiWrite::Patch { kind, body, subresource, .. } => {
+            ApiWrite::Patch {
+                kind: PatchType::ForcedApply(_),
+                body,
+                ..
+            } => self.applied(&resource, &old, body)?,
+            ApiWrite::Patch {
+                kind,
+                body,
+                subresource,
+                ..
+            } => {
                 let Some(mut new) = patched(&resource, &old, kind, &body)? else {
                     return Ok(Err(Refusal::Conflict));
                 };
@@ -117,7 +148,11 @@ impl Store {
                 new
             }
             ApiWrite::Delete { propagation, .. } => self.deleted(&resource, &old, propagation),
-            ApiWrite::CreateSubresource { subresource: "binding", object, .. } => {
+            ApiWrite::CreateSubresource {
+                subresource: "binding",
+                object,
+                ..
+            } => {
                 let mut pod = Value::clone(&old);
                 pod["spec"]["nodeName"] = object["target"]["name"].clone();
                 pod
@@ -139,7 +174,10 @@ impl Store {
         if !resource.is::<Pod>() && !resource.is::<ReplicaSet>() {
             api::defaults::apply(builtin, &mut object)?;
         }
-        let context = CreateContext { uid: &self.next_uid(), time: &self.time() };
+        let context = CreateContext {
+            uid: &self.next_uid(),
+            time: &self.time(),
+        };
         api::strategy::create(builtin, &mut object, &context);
         self.commit(resource, object).map(Ok)
     }
@@ -164,23 +202,39 @@ impl Store {
     }
 
     /// Returns an object whose deletion has been requested.
-    fn deleted(&self, resource: &RestMapping, old: &Value, propagation: Option<Propagation>) -> Value {
+    fn deleted(
+        &self,
+        resource: &RestMapping,
+        old: &Value,
+        propagation: Option<Propagation>,
+    ) -> Value {
         let mut new = old.clone();
         if old["metadata"]["deletionTimestamp"].is_string() {
             return new;
         }
 
-        let has_ended = matches!(old["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        let has_ended = matches!(
+            old["status"]["phase"].as_str(),
+            Some("Succeeded" | "Failed")
+        );
         let is_running = resource.is::<Pod>() && old["spec"]["nodeName"].is_string() && !has_ended;
-        let grace_period = old["spec"]["terminationGracePeriodSeconds"].as_i64().filter(|_| is_running);
+        let grace_period = old["spec"]["terminationGracePeriodSeconds"]
+            .as_i64()
+            .filter(|_| is_running);
         let grace_period = grace_period.unwrap_or(0);
 
         let metadata = &mut new["metadata"];
         metadata["deletionGracePeriodSeconds"] = grace_period.into();
-        metadata["deletionTimestamp"] =
-            (self.clock().wall + SignedDuration::from_secs(grace_period)).to_string().into();
+        metadata["deletionTimestamp"] = (self.clock().wall
+            + SignedDuration::from_secs(grace_period))
+        .to_string()
+        .into();
         if propagation == Some(Propagation::Foreground) {
-            let others = metadata["finalizers"].as_array().into_iter().flatten().cloned();
+            let others = metadata["finalizers"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .cloned();
             metadata["finalizers"] = others.chain([json!("foregroundDeletion")]).collect();
         }
         new
@@ -197,11 +251,21 @@ impl Store {
         object["metadata"]["resourceVersion"] = self.revision.to_string().into();
 
         let metadata = &object["metadata"];
-        let is_deleted = metadata["deletionGracePeriodSeconds"] == 0 && metadata["finalizers"][0].is_null();
+        let is_deleted =
+            metadata["deletionGracePeriodSeconds"] == 0 && metadata["finalizers"][0].is_null();
         let object = Rc::new(object);
         let objects = self.objects.entry(resource.plural.to_string()).or_default();
-        let old = if is_deleted { objects.remove(&name) } else { objects.insert(name, Rc::clone(&object)) };
-        self.events.push_back(Event { resource, object, is_created: old.is_none(), is_deleted });
+        let old = if is_deleted {
+            objects.remove(&name)
+        } else {
+            objects.insert(name, Rc::clone(&object))
+        };
+        self.events.push_back(Event {
+            resource,
+            object,
+            is_created: old.is_none(),
+            is_deleted,
+        });
         Ok(())
     }
 
@@ -211,7 +275,9 @@ impl Store {
 }
 
 pub fn name(object: &Value) -> Result<&str> {
-    object["metadata"]["name"].as_str().context("an object has no name")
+    object["metadata"]["name"]
+        .as_str()
+        .context("an object has no name")
 }
 
 pub fn increment_generation(object: &mut Value) {
@@ -220,7 +286,12 @@ pub fn increment_generation(object: &mut Value) {
 }
 
 /// Returns a patched object, or `None` if a test of a JSON patch fails.
-fn patched(resource: &RestMapping, old: &Value, kind: PatchType, body: &Value) -> Result<Option<Value>> {
+fn patched(
+    resource: &RestMapping,
+    old: &Value,
+    kind: PatchType,
+    body: &Value,
+) -> Result<Option<Value>> {
     let mut new = old.clone();
     match kind {
         PatchType::Merge => api::patch::merge(&mut new, body)?,

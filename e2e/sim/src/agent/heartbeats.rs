@@ -10,7 +10,8 @@ use client_core::writes::PatchType;
 use futures::future::select;
 use http::Method;
 use nodeagent_core::heartbeat::{
-    ACK_TIMEOUT, Ack, Acks, HEARTBEAT_INTERVAL, LEASE_NAMESPACE, LeaseSchedule, lease_patch, new_lease,
+    ACK_TIMEOUT, Ack, Acks, HEARTBEAT_INTERVAL, LEASE_NAMESPACE, LeaseSchedule, lease_patch,
+    new_lease,
 };
 
 use super::SimKubelet;
@@ -49,11 +50,22 @@ impl Acknowledgements {
 /// Sends a heartbeat per second to each server.
 pub(super) async fn send_heartbeats(agent: Rc<SimKubelet>, acks: Rc<Acknowledgements>) {
     loop {
-        let heartbeat = Heartbeat { usage: None, unreachable_nodes: unreachable_nodes(&agent) };
+        let heartbeat = Heartbeat {
+            usage: None,
+            unreachable_nodes: unreachable_nodes(&agent),
+        };
         for server in agent.cluster.servers() {
-            agent.in_process(send_heartbeat(agent.clone(), acks.clone(), server.member, heartbeat.clone()));
+            agent.in_process(send_heartbeat(
+                agent.clone(),
+                acks.clone(),
+                server.member,
+                heartbeat.clone(),
+            ));
         }
-        agent.sim().sleep(HEARTBEAT_INTERVAL.as_micros() as Time).await;
+        agent
+            .sim()
+            .sleep(HEARTBEAT_INTERVAL.as_micros() as Time)
+            .await;
     }
 }
 
@@ -74,7 +86,9 @@ async fn send_heartbeat(
             Box::pin(async move { server.record_heartbeat(&node, heartbeat) })
         },
     );
-    let Some(ack) = response.await.flatten() else { return };
+    let Some(ack) = response.await.flatten() else {
+        return;
+    };
     let now = agent.sim().now();
     acks.received_at.borrow_mut().insert(member, now);
     acks.set(member, Some(ack));
@@ -96,7 +110,11 @@ fn unreachable_nodes(agent: &SimKubelet) -> Vec<String> {
 }
 
 /// Renews the Lease of a registered node. `uid` is that of the Node.
-pub(super) async fn maintain_lease(agent: Rc<SimKubelet>, acks: Rc<Acknowledgements>, uid: Option<String>) {
+pub(super) async fn maintain_lease(
+    agent: Rc<SimKubelet>,
+    acks: Rc<Acknowledgements>,
+    uid: Option<String>,
+) {
     let mut schedule = LeaseSchedule::default();
     loop {
         schedule.observe(&acks.acks.borrow());
@@ -106,7 +124,11 @@ pub(super) async fn maintain_lease(agent: Rc<SimKubelet>, acks: Rc<Acknowledgeme
             schedule.complete(is_renewed, agent.clock.now().moment);
         } else {
             let changed = std::pin::pin!(acks.changed.wait());
-            select(changed, agent.sim().sleep((delay.as_micros() as Time).max(MS))).await;
+            select(
+                changed,
+                agent.sim().sleep((delay.as_micros() as Time).max(MS)),
+            )
+            .await;
         }
     }
 }
@@ -116,10 +138,20 @@ async fn renew(agent: &SimKubelet, uid: Option<&str>, reach: HeartbeatReach) -> 
     let now = agent.clock.wall();
     let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{LEASE_NAMESPACE}/leases");
     let patch = lease_patch(name, reach, now);
-    match agent.client.patch(&format!("{leases}/{name}"), PatchType::Merge.content_type(), &patch).await {
-        Err(error) if error.is_not_found() => {
-            agent.client.send_object(Method::POST, &leases, &new_lease(name, uid, reach, now)).await.is_ok()
-        }
+    match agent
+        .client
+        .patch(
+            &format!("{leases}/{name}"),
+            PatchType::Merge.content_type(),
+            &patch,
+        )
+        .await
+    {
+        Err(error) if error.is_not_found() => agent
+            .client
+            .send_object(Method::POST, &leases, &new_lease(name, uid, reach, now))
+            .await
+            .is_ok(),
         result => result.is_ok(),
     }
 }

@@ -45,7 +45,9 @@ impl OneShots {
 
     /// Records a store event of the Deployment of the database.
     pub fn database(&self, event: &KvEvent) {
-        let KvChange::Put { value, .. } = &event.change else { return };
+        let KvChange::Put { value, .. } = &event.change else {
+            return;
+        };
         let mut deployment = super::decode(value);
         let template = deployment["spec"]["template"].take();
         if self.database.replace(template.clone()) != template {
@@ -57,7 +59,9 @@ impl OneShots {
     pub fn applied(&self, event: &KvEvent) {
         let key = String::from_utf8_lossy(&event.key).into_owned();
         let mut running = self.running.borrow_mut();
-        let KvChange::Put { value, previous } = &event.change else { return drop(running.remove(&key)) };
+        let KvChange::Put { value, previous } = &event.change else {
+            return drop(running.remove(&key));
+        };
         let job = super::decode(value);
         if job["metadata"]["labels"][APP_LABEL].is_null() {
             return;
@@ -68,17 +72,28 @@ impl OneShots {
                 self.completed.take();
             }
             if *image == *self.completed.borrow() || running.values().any(|other| other == image) {
-                self.sim.report_violation("one-shot-runs-once", format!("{key} runs {image} a second time"));
+                self.sim.report_violation(
+                    "one-shot-runs-once",
+                    format!("{key} runs {image} a second time"),
+                );
             }
             running.insert(key.clone(), image.clone());
         }
         let has = |kind: &str| {
-            job["status"]["conditions"].as_array().into_iter().flatten().any(|it| it["type"] == kind)
+            job["status"]["conditions"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .any(|it| it["type"] == kind)
         };
         if (has("Complete") || has("Failed")) && running.remove(&key).is_some() && has("Complete") {
             // Whether a Job that was being stopped has had its effect is unknown.
             let is_stopped = !job["metadata"]["deletionTimestamp"].is_null();
-            self.completed.replace(if is_stopped { Value::Null } else { image.clone() });
+            self.completed.replace(if is_stopped {
+                Value::Null
+            } else {
+                image.clone()
+            });
         }
     }
 }
@@ -96,18 +111,29 @@ pub fn differences(state: &State) -> Vec<String> {
         }
         let number = &status["targetRevision"];
         let is_own = |object: &Value| object["metadata"]["labels"][APP_LABEL] == *name;
-        let mut revisions = objects(state, "/apps/controllerrevisions/").map(|(_, it)| it).filter(is_own);
+        let mut revisions = objects(state, "/apps/controllerrevisions/")
+            .map(|(_, it)| it)
+            .filter(is_own);
         let spec = revisions
             .find(|it| it["revision"] == *number)
             .map(|mut it| it["data"].take())
             .unwrap_or_default();
         if status["phase"] == "Succeeded" && spec["objects"] != app["spec"]["objects"] {
-            found.push(format!("{key} has succeeded with revision {number}, which is not its spec"));
+            found.push(format!(
+                "{key} has succeeded with revision {number}, which is not its spec"
+            ));
         }
-        let entries: Vec<&Value> =
-            spec["objects"].as_array().into_iter().flatten().filter(|it| it["kind"] != "Job").collect();
-        let mut live: Vec<_> =
-            PREFIXES.iter().flat_map(|prefix| objects(state, prefix)).filter(|(_, it)| is_own(it)).collect();
+        let entries: Vec<&Value> = spec["objects"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|it| it["kind"] != "Job")
+            .collect();
+        let mut live: Vec<_> = PREFIXES
+            .iter()
+            .flat_map(|prefix| objects(state, prefix))
+            .filter(|(_, it)| is_own(it))
+            .collect();
         for entry in entries {
             match live.iter().position(|(_, object)| contains(object, entry)) {
                 Some(index) => drop(live.swap_remove(index)),
@@ -118,7 +144,8 @@ pub fn differences(state: &State) -> Vec<String> {
             }
         }
         found.extend(
-            live.iter().map(|(other, _)| format!("{other} is not that of revision {number} of {key}")),
+            live.iter()
+                .map(|(other, _)| format!("{other} is not that of revision {number} of {key}")),
         );
     }
     found
@@ -127,9 +154,15 @@ pub fn differences(state: &State) -> Vec<String> {
 /// Returns whether an object has all fields of an entry, and lists of the same length.
 fn contains(object: &Value, entry: &Value) -> bool {
     match (object, entry) {
-        (_, Value::Object(fields)) => fields.iter().all(|(name, value)| contains(&object[name], value)),
+        (_, Value::Object(fields)) => fields
+            .iter()
+            .all(|(name, value)| contains(&object[name], value)),
         (Value::Array(live), Value::Array(items)) => {
-            live.len() == items.len() && live.iter().zip(items).all(|(live, item)| contains(live, item))
+            live.len() == items.len()
+                && live
+                    .iter()
+                    .zip(items)
+                    .all(|(live, item)| contains(live, item))
         }
         _ => object == entry,
     }

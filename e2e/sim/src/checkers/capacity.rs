@@ -21,15 +21,24 @@ pub struct Capacity {
 impl Capacity {
     /// Creates the checker.
     pub fn new(sim: &Sim) -> Self {
-        Self { sim: sim.clone(), nodes: RefCell::default(), placed: RefCell::default() }
+        Self {
+            sim: sim.clone(),
+            nodes: RefCell::default(),
+            placed: RefCell::default(),
+        }
     }
 
     /// Records the CPU of a node from a store event.
     pub fn node(&self, event: &KvEvent) {
         if let KvChange::Put { value, .. } = &event.change {
             let node = super::decode(value);
-            let name = node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-            let cpu = node["status"]["allocatable"]["cpu"].as_str().map_or(i64::MAX, milli);
+            let name = node["metadata"]["name"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned();
+            let cpu = node["status"]["allocatable"]["cpu"]
+                .as_str()
+                .map_or(i64::MAX, milli);
             self.nodes.borrow_mut().insert(name, cpu);
         }
     }
@@ -42,24 +51,33 @@ impl Capacity {
             return;
         };
         let pod = super::decode(value);
-        let ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        let ended = matches!(
+            pod["status"]["phase"].as_str(),
+            Some("Succeeded" | "Failed")
+        );
         let Some(node) = pod["spec"]["nodeName"].as_str().filter(|_| !ended) else {
             placed.remove(&event.key);
             return;
         };
         let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
-        let requested =
-            containers.map(|it| it["resources"]["requests"]["cpu"].as_str().map_or(0, milli)).sum();
+        let requested = containers
+            .map(|it| it["resources"]["requests"]["cpu"].as_str().map_or(0, milli))
+            .sum();
         let before = placed.insert(event.key.clone(), (node.to_owned(), requested));
         if before.is_some() {
             return;
         }
-        let used: i64 = placed.values().filter(|(on, _)| on == node).map(|(_, cpu)| cpu).sum();
+        let used: i64 = placed
+            .values()
+            .filter(|(on, _)| on == node)
+            .map(|(_, cpu)| cpu)
+            .sum();
         let allocatable = self.nodes.borrow().get(node).copied().unwrap_or(i64::MAX);
         if used > allocatable {
             let key = String::from_utf8_lossy(&event.key);
-            let message =
-                format!("{key} is bound to {node}, whose pods now request {used}m of {allocatable}m");
+            let message = format!(
+                "{key} is bound to {node}, whose pods now request {used}m of {allocatable}m"
+            );
             self.sim.report_violation("node-not-overcommitted", message);
         }
     }

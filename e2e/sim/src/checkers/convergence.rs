@@ -16,7 +16,12 @@ pub(crate) fn objects<'a>(
     state
         .range(Bytes::from_static(prefix.as_bytes())..)
         .take_while(move |(key, _)| key.starts_with(prefix.as_bytes()))
-        .map(|(key, (_, value))| (String::from_utf8_lossy(key).into_owned(), super::decode(value)))
+        .map(|(key, (_, value))| {
+            (
+                String::from_utf8_lossy(key).into_owned(),
+                super::decode(value),
+            )
+        })
 }
 
 /// Returns the differences from the desired state, one line each. `running` has the UIDs of the running pods by node.
@@ -46,7 +51,11 @@ pub fn writes_after_convergence(event_log: &EventLog, after: u64) -> Vec<String>
     later
         .filter(|event| !is_heartbeat(&event.key))
         .map(|event| {
-            format!("{} was written at revision {}", String::from_utf8_lossy(&event.key), event.revision)
+            format!(
+                "{} was written at revision {}",
+                String::from_utf8_lossy(&event.key),
+                event.revision
+            )
         })
         .collect()
 }
@@ -56,25 +65,40 @@ fn is_deleted(object: &Value) -> bool {
 }
 
 fn replicas(state: &State, found: &mut Vec<String>) {
-    for (key, object) in objects(state, "/apps/deployments/").chain(objects(state, "/apps/statefulsets/")) {
+    for (key, object) in
+        objects(state, "/apps/deployments/").chain(objects(state, "/apps/statefulsets/"))
+    {
         let spec = &object["spec"];
         let status = &object["status"];
         let wanted = number(&spec["replicas"]);
-        let counts = ["replicas", "updatedReplicas", "availableReplicas"].map(|field| number(&status[field]));
-        let seen = number(&status["observedGeneration"]) == number(&object["metadata"]["generation"]);
+        let counts = ["replicas", "updatedReplicas", "availableReplicas"]
+            .map(|field| number(&status[field]));
+        let seen =
+            number(&status["observedGeneration"]) == number(&object["metadata"]["generation"]);
         if is_deleted(&object) || !seen || counts != [wanted; 3] {
             found.push(format!("{key} wants {wanted} replicas and has {counts:?}"));
         }
     }
     let mut pods: BTreeMap<String, i64> = BTreeMap::new();
     for (_, pod) in objects(state, "/core/pods/").filter(|(_, it)| is_ready(it)) {
-        for owner in pod["metadata"]["ownerReferences"].as_array().into_iter().flatten() {
-            *pods.entry(owner["uid"].as_str().unwrap_or_default().to_owned()).or_default() += 1;
+        for owner in pod["metadata"]["ownerReferences"]
+            .as_array()
+            .into_iter()
+            .flatten()
+        {
+            *pods
+                .entry(owner["uid"].as_str().unwrap_or_default().to_owned())
+                .or_default() += 1;
         }
     }
-    for (key, set) in objects(state, "/apps/replicasets/").chain(objects(state, "/apps/statefulsets/")) {
+    for (key, set) in
+        objects(state, "/apps/replicasets/").chain(objects(state, "/apps/statefulsets/"))
+    {
         let wanted = number(&set["spec"]["replicas"]);
-        let have = pods.get(set["metadata"]["uid"].as_str().unwrap_or_default()).copied().unwrap_or(0);
+        let have = pods
+            .get(set["metadata"]["uid"].as_str().unwrap_or_default())
+            .copied()
+            .unwrap_or(0);
         if wanted != have {
             found.push(format!("{key} wants {wanted} and has {have} ready pods"));
         }
@@ -84,11 +108,15 @@ fn replicas(state: &State, found: &mut Vec<String>) {
 /// Checks that each Job has finished or is suspended, and that no pod waits to be counted.
 fn jobs(state: &State, found: &mut Vec<String>) {
     for (key, job) in objects(state, "/batch/jobs/") {
-        let is_idle = job["status"]["conditions"].as_array().into_iter().flatten().any(|it| {
-            it["type"] == "Complete"
-                || it["type"] == "Failed"
-                || (it["type"] == "Suspended" && job["spec"]["suspend"] == true)
-        });
+        let is_idle = job["status"]["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|it| {
+                it["type"] == "Complete"
+                    || it["type"] == "Failed"
+                    || (it["type"] == "Suspended" && job["spec"]["suspend"] == true)
+            });
         if is_deleted(&job) || !is_idle {
             found.push(format!("{key} has not finished: {}", job["status"]));
         }
@@ -104,12 +132,19 @@ fn daemon_sets(state: &State, found: &mut Vec<String>) {
     for (key, object) in objects(state, "/apps/daemonsets/") {
         let status = &object["status"];
         let wanted = number(&status["desiredNumberScheduled"]);
-        let fields = ["currentNumberScheduled", "updatedNumberScheduled", "numberReady"];
+        let fields = [
+            "currentNumberScheduled",
+            "updatedNumberScheduled",
+            "numberReady",
+        ];
         let counts = fields.map(|field| number(&status[field]));
-        let seen = number(&status["observedGeneration"]) == number(&object["metadata"]["generation"]);
+        let seen =
+            number(&status["observedGeneration"]) == number(&object["metadata"]["generation"]);
         let nodes = objects(state, "/core/nodes/").count() as i64;
         if is_deleted(&object) || !seen || counts != [wanted; 3] || wanted != nodes {
-            found.push(format!("{key} wants {wanted} on {nodes} nodes and has {counts:?}"));
+            found.push(format!(
+                "{key} wants {wanted} on {nodes} nodes and has {counts:?}"
+            ));
         }
     }
 }
@@ -123,7 +158,10 @@ pub(super) fn is_ready(pod: &Value) -> bool {
 fn pods(state: &State, running: &BTreeMap<String, BTreeSet<String>>, found: &mut Vec<String>) {
     let mut bound: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (key, pod) in objects(state, "/core/pods/") {
-        let ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        let ended = matches!(
+            pod["status"]["phase"].as_str(),
+            Some("Succeeded" | "Failed")
+        );
         // Terminated pods remain until the pod garbage collector's threshold.
         if ended && !is_deleted(&pod) {
             continue;
@@ -131,8 +169,14 @@ fn pods(state: &State, running: &BTreeMap<String, BTreeSet<String>>, found: &mut
         if !is_ready(&pod) {
             found.push(format!("{key} is not ready: {}", pod["status"]["phase"]));
         }
-        let node = pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned();
-        let uid = pod["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
+        let node = pod["spec"]["nodeName"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
+        let uid = pod["metadata"]["uid"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
         bound.entry(node).or_default().insert(uid);
     }
     for (node, uids) in running {
@@ -140,17 +184,24 @@ fn pods(state: &State, running: &BTreeMap<String, BTreeSet<String>>, found: &mut
         if *uids != wanted {
             let surplus: Vec<_> = uids.difference(&wanted).collect();
             let missing: Vec<_> = wanted.difference(uids).collect();
-            found.push(format!("{node} runs unexpected pods {surplus:?} and does not run {missing:?}"));
+            found.push(format!(
+                "{node} runs unexpected pods {surplus:?} and does not run {missing:?}"
+            ));
         }
     }
 }
 
 fn nodes(state: &State, found: &mut Vec<String>) {
     for (key, node) in objects(state, "/core/nodes/") {
-        let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+        let mut conditions = node["status"]["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten();
         let ready = conditions.any(|it| it["type"] == "Ready" && it["status"] == "True");
         let spec = &node["spec"];
-        let is_tainted = spec["taints"].as_array().is_some_and(|taints| !taints.is_empty());
+        let is_tainted = spec["taints"]
+            .as_array()
+            .is_some_and(|taints| !taints.is_empty());
         if !ready || is_tainted || spec["podCIDR"].is_null() {
             found.push(format!("{key}: ready {ready}, {spec}"));
         }
@@ -159,15 +210,22 @@ fn nodes(state: &State, found: &mut Vec<String>) {
 
 /// Checks that the ready endpoints of each Service are exactly the ready pods that it selects.
 fn services(state: &State, found: &mut Vec<String>) {
-    let slices: Vec<(String, Value)> = objects(state, "/discovery.k8s.io/endpointslices/").collect();
-    let pods: Vec<(String, Value)> = objects(state, "/core/pods/").filter(|(_, it)| is_ready(it)).collect();
+    let slices: Vec<(String, Value)> =
+        objects(state, "/discovery.k8s.io/endpointslices/").collect();
+    let pods: Vec<(String, Value)> = objects(state, "/core/pods/")
+        .filter(|(_, it)| is_ready(it))
+        .collect();
     for (key, service) in objects(state, "/core/services/") {
-        let Some(selector) = service["spec"]["selector"].as_object() else { continue };
+        let Some(selector) = service["spec"]["selector"].as_object() else {
+            continue;
+        };
         let name = &service["metadata"]["name"];
         let namespace = &service["metadata"]["namespace"];
         let selects = |pod: &Value| {
             pod["metadata"]["namespace"] == *namespace
-                && selector.iter().all(|(label, value)| pod["metadata"]["labels"][label] == *value)
+                && selector
+                    .iter()
+                    .all(|(label, value)| pod["metadata"]["labels"][label] == *value)
         };
         let wanted: BTreeSet<&str> = pods
             .iter()
@@ -184,8 +242,9 @@ fn services(state: &State, found: &mut Vec<String>) {
         if own_slices.is_empty() {
             found.push(format!("{key} has no EndpointSlice"));
         }
-        let endpoints =
-            own_slices.into_iter().flat_map(|(_, slice)| slice["endpoints"].as_array().into_iter().flatten());
+        let endpoints = own_slices
+            .into_iter()
+            .flat_map(|(_, slice)| slice["endpoints"].as_array().into_iter().flatten());
         let ready = endpoints.filter(|it| it["conditions"]["ready"] == true);
         let have: BTreeSet<&str> = ready
             .flat_map(|it| it["addresses"].as_array().into_iter().flatten())

@@ -32,7 +32,11 @@ pub struct Fences {
 impl Fences {
     /// Creates the checker.
     pub fn new(sim: &Sim) -> Self {
-        Self { sim: sim.clone(), terms: RefCell::default(), writes: RefCell::default() }
+        Self {
+            sim: sim.clone(),
+            terms: RefCell::default(),
+            writes: RefCell::default(),
+        }
     }
 
     /// Records a planned transaction and the leader term of the client, if any.
@@ -44,13 +48,19 @@ impl Fences {
                 Op::Put { key, value, .. } => (key, Some(value.clone())),
                 Op::Delete { key } => (key, None),
             };
-            writes.entry(key.clone()).or_default().push(FencedWrite { value, term: term.clone() });
+            writes.entry(key.clone()).or_default().push(FencedWrite {
+                value,
+                term: term.clone(),
+            });
         }
     }
 
     /// Checks an applied write against the current leader term. `value` is `None` for a delete.
     pub fn applied(&self, key: &Bytes, revision: u64, value: Option<&Bytes>) {
-        if let Some(lease) = std::str::from_utf8(key).ok().and_then(|key| key.strip_prefix(FENCES)) {
+        if let Some(lease) = std::str::from_utf8(key)
+            .ok()
+            .and_then(|key| key.strip_prefix(FENCES))
+        {
             let mut terms = self.terms.borrow_mut();
             match value {
                 Some(term) => drop(terms.insert(lease.to_owned(), term.clone())),
@@ -59,7 +69,11 @@ impl Fences {
             return;
         }
         let writes = self.writes.borrow();
-        let writes = writes.get(key).into_iter().flatten().filter(|write| write.matches(revision, value));
+        let writes = writes
+            .get(key)
+            .into_iter()
+            .flatten()
+            .filter(|write| write.matches(revision, value));
         let terms: Vec<_> = writes.map(|write| write.term.as_deref()).collect();
         if !terms.is_empty() && !terms.iter().any(|term| self.is_current(*term)) {
             let key = String::from_utf8_lossy(key);
@@ -72,10 +86,14 @@ impl Fences {
 
     /// Whether a term is the current one of its lease. Writes without a term are always allowed.
     fn is_current(&self, term: Option<&str>) -> bool {
-        let Some((lease, term)) = term.map(|term| term.split_once(' ').unwrap_or((term, ""))) else {
+        let Some((lease, term)) = term.map(|term| term.split_once(' ').unwrap_or((term, "")))
+        else {
             return true;
         };
-        self.terms.borrow().get(lease).is_some_and(|current| *current == term.as_bytes())
+        self.terms
+            .borrow()
+            .get(lease)
+            .is_some_and(|current| *current == term.as_bytes())
     }
 }
 
@@ -86,10 +104,17 @@ impl FencedWrite {
     fn matches(&self, revision: u64, found: Option<&Bytes>) -> bool {
         match (&self.value, found) {
             (Some(value), Some(found)) => {
-                let digits = value.revision_offset.map_or(String::new(), |_| revision.to_string());
-                let at = value.revision_offset.map_or(0, |at| at as usize).min(value.bytes.len());
+                let digits = value
+                    .revision_offset
+                    .map_or(String::new(), |_| revision.to_string());
+                let at = value
+                    .revision_offset
+                    .map_or(0, |at| at as usize)
+                    .min(value.bytes.len());
                 let (head, tail) = value.bytes.split_at(at);
-                let rest = found.strip_prefix(head).and_then(|rest| rest.strip_prefix(digits.as_bytes()));
+                let rest = found
+                    .strip_prefix(head)
+                    .and_then(|rest| rest.strip_prefix(digits.as_bytes()));
                 rest == Some(tail)
             }
             (None, None) => true,
@@ -104,7 +129,11 @@ mod tests {
 
     #[test]
     fn reports_write_of_previous_term() {
-        for (term, found) in [(Some("a/b 1 x"), true), (Some("a/b 2 y"), false), (None, false)] {
+        for (term, found) in [
+            (Some("a/b 1 x"), true),
+            (Some("a/b 2 y"), false),
+            (None, false),
+        ] {
             let sim = Sim::new(1, false);
             let fences = Fences::new(&sim);
             let op = Op::Put {
@@ -112,7 +141,10 @@ mod tests {
                 value: Value::with_revision_offset("vw", 1),
                 expires_at_ms: None,
             };
-            let txn = Txn { compares: Vec::new(), ops: vec![op] };
+            let txn = Txn {
+                compares: Vec::new(),
+                ops: vec![op],
+            };
             fences.planned(term, &txn);
             fences.applied(&"/fences/a/b".into(), 1, Some(&"1 x".into()));
             fences.applied(&"/fences/a/b".into(), 2, Some(&"2 y".into()));

@@ -14,7 +14,9 @@ use crate::event_loop::Sim;
 pub fn check_deleted_namespace(sim: &Sim, state: &State, namespace: &[u8]) {
     // Keys of namespaced objects: /GROUP/RESOURCE/NAMESPACE/NAME.
     let is_in_namespace = |key: &[u8]| key.split(|byte| *byte == b'/').nth(3) == Some(namespace);
-    let mut left = state.keys().filter(|key| key.iter().filter(|byte| **byte == b'/').count() == 4);
+    let mut left = state
+        .keys()
+        .filter(|key| key.iter().filter(|byte| **byte == b'/').count() == 4);
     if let Some(key) = left.find(|key| is_in_namespace(key)) {
         let key = String::from_utf8_lossy(key);
         let namespace = String::from_utf8_lossy(namespace);
@@ -36,7 +38,10 @@ pub fn orphans(state: &State) -> Vec<String> {
             (String::from_utf8_lossy(key).into_owned(), value)
         })
         .collect();
-    let uids: BTreeSet<&str> = objects.iter().filter_map(|(_, it)| it["metadata"]["uid"].as_str()).collect();
+    let uids: BTreeSet<&str> = objects
+        .iter()
+        .filter_map(|(_, it)| it["metadata"]["uid"].as_str())
+        .collect();
     let mut found = Vec::new();
     for (key, object) in &objects {
         let owners: Vec<&str> = object["metadata"]["ownerReferences"]
@@ -63,7 +68,9 @@ pub fn orphans(state: &State) -> Vec<String> {
 /// Returns reserved addresses and ports that no service uses.
 fn claims(state: &State) -> Vec<String> {
     let claims = [NODE_PORTS, SERVICE_IPS].into_iter().flat_map(|prefix| {
-        state.range(bytes::Bytes::from_static(prefix)..).take_while(move |(key, _)| key.starts_with(prefix))
+        state
+            .range(bytes::Bytes::from_static(prefix)..)
+            .take_while(move |(key, _)| key.starts_with(prefix))
     });
     let services: Vec<Value> = state
         .range(bytes::Bytes::from_static(b"/core/services/")..)
@@ -73,10 +80,15 @@ fn claims(state: &State) -> Vec<String> {
     let is_used = |claim: &str| {
         services.iter().any(|service| {
             let spec = &service["spec"];
-            let addresses = spec["clusterIPs"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            let addresses = spec["clusterIPs"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_str);
             let ports = spec["ports"].as_array().into_iter().flatten();
             let mut ports = ports.filter_map(|port| port["nodePort"].as_u64());
-            addresses.into_iter().any(|it| it == claim) || ports.any(|port| port.to_string() == claim)
+            addresses.into_iter().any(|it| it == claim)
+                || ports.any(|port| port.to_string() == claim)
         })
     };
     claims

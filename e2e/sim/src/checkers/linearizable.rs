@@ -53,7 +53,9 @@ impl Linearizable {
 
     /// Checks an applied event: its value must be new, and must not belong to a rejected write.
     pub fn applied(&self, event: &KvEvent) {
-        let KvChange::Put { value, .. } = &event.change else { return };
+        let KvChange::Put { value, .. } = &event.change else {
+            return;
+        };
         if !event.key.starts_with(b"/registers/") {
             return;
         }
@@ -97,8 +99,9 @@ impl Linearizable {
                 ));
             }
         }
-        if let Some(first) =
-            revisions.first().filter(|_| txn.ops.iter().all(|op| matches!(op, Op::Put { .. })))
+        if let Some(first) = revisions
+            .first()
+            .filter(|_| txn.ops.iter().all(|op| matches!(op, Op::Put { .. })))
         {
             let violated = txn
                 .compares
@@ -110,13 +113,20 @@ impl Linearizable {
                 ));
             }
         }
-        revisions.iter().for_each(|revision| self.acknowledge(*revision));
+        revisions
+            .iter()
+            .for_each(|revision| self.acknowledge(*revision));
     }
 
     /// Checks a conflict. `floor` is the newest acknowledged revision when the transaction began.
     pub fn conflicted(&self, event_log: &EventLog, floor: u64, txn: &Txn, compare: usize) {
-        let Some(compare) = txn.compares.get(compare) else { return };
-        let changes = event_log.versions(&compare.key).iter().map(|(revision, _)| *revision);
+        let Some(compare) = txn.compares.get(compare) else {
+            return;
+        };
+        let changes = event_log
+            .versions(&compare.key)
+            .iter()
+            .map(|(revision, _)| *revision);
         let mut states = changes.filter(|revision| *revision > floor).chain([floor]);
         if states.all(|revision| is_true_at(event_log, &compare.key, compare.expect, revision)) {
             self.report(format!(
@@ -131,20 +141,32 @@ impl Linearizable {
         for op in &txn.ops {
             let Op::Put { value, .. } = op else { continue };
             if self.seen.borrow().contains(&value.bytes) {
-                self.report(format!("{} was rejected, but was applied", shorten(&value.bytes)));
+                self.report(format!(
+                    "{} was rejected, but was applied",
+                    shorten(&value.bytes)
+                ));
             }
             self.rejected.borrow_mut().insert(value.bytes.clone());
         }
     }
 
     /// Checks a read. `floor` is the newest acknowledged revision when it began.
-    pub fn read(&self, event_log: &EventLog, floor: u64, key: &[u8], revision: u64, found: Option<&Bytes>) {
+    pub fn read(
+        &self,
+        event_log: &EventLog,
+        floor: u64,
+        key: &[u8],
+        revision: u64,
+        found: Option<&Bytes>,
+    ) {
         if revision < floor {
             self.report(format!(
                 "a read returns revision {revision}, but {floor} was acknowledged before it began"
             ));
         }
-        let Some(state) = event_log.state(revision) else { return };
+        let Some(state) = event_log.state(revision) else {
+            return;
+        };
         let expected = state.get(key).map(|(_, value)| value);
         if expected != found {
             let key = String::from_utf8_lossy(key);
@@ -167,7 +189,10 @@ fn exists(event_log: &EventLog, key: &[u8], revision: u64) -> bool {
 fn is_true_at(event_log: &EventLog, key: &[u8], expect: Condition, revision: u64) -> bool {
     let versions = event_log.versions(key);
     let known = versions.partition_point(|(at, _)| *at <= revision);
-    let current = known.checked_sub(1).and_then(|index| versions.get(index)).filter(|(_, exists)| *exists);
+    let current = known
+        .checked_sub(1)
+        .and_then(|index| versions.get(index))
+        .filter(|(_, exists)| *exists);
     match expect {
         Condition::Absent => current.is_none(),
         Condition::Present => current.is_some(),

@@ -22,17 +22,24 @@ pub struct Pods {
 impl Pods {
     /// Creates the checker.
     pub fn new(sim: &Sim) -> Self {
-        Self { sim: sim.clone(), started: RefCell::default(), bound: RefCell::default() }
+        Self {
+            sim: sim.clone(),
+            started: RefCell::default(),
+            bound: RefCell::default(),
+        }
     }
 
     /// Checks a container start. `count` is the number of running containers with this name in the pod.
     pub fn started(&self, node: &str, uid: &str, container: &str, count: usize) {
         if count > 1 {
-            let message = format!("the container {container} of pod {uid} runs {count} times on {node}");
+            let message =
+                format!("the container {container} of pod {uid} runs {count} times on {node}");
             self.sim.report_violation("pod-runs-once", message);
         }
         let mut started = self.started.borrow_mut();
-        let first = started.entry(uid.to_owned()).or_insert_with(|| node.to_owned());
+        let first = started
+            .entry(uid.to_owned())
+            .or_insert_with(|| node.to_owned());
         if first != node {
             let message = format!("the pod {uid} was started on {first}, and now on {node}");
             self.sim.report_violation("pod-runs-once", message);
@@ -41,14 +48,20 @@ impl Pods {
 
     /// Checks a store event of a pod.
     pub fn applied(&self, event: &KvEvent) {
-        let KvChange::Put { value, .. } = &event.change else { return };
+        let KvChange::Put { value, .. } = &event.change else {
+            return;
+        };
         let pod = super::decode(value);
-        let (Some(uid), Some(node)) = (pod["metadata"]["uid"].as_str(), pod["spec"]["nodeName"].as_str())
-        else {
+        let (Some(uid), Some(node)) = (
+            pod["metadata"]["uid"].as_str(),
+            pod["spec"]["nodeName"].as_str(),
+        ) else {
             return;
         };
         let mut bound = self.bound.borrow_mut();
-        let first = bound.entry(uid.to_owned()).or_insert_with(|| node.to_owned());
+        let first = bound
+            .entry(uid.to_owned())
+            .or_insert_with(|| node.to_owned());
         if first != node {
             let key = String::from_utf8_lossy(&event.key);
             self.sim.report_violation(

@@ -43,12 +43,17 @@ struct Decision<'a> {
 impl Preemptions {
     /// Creates the checker.
     pub fn new(sim: &Sim) -> Self {
-        Self { sim: sim.clone(), selected: RefCell::default() }
+        Self {
+            sim: sim.clone(),
+            selected: RefCell::default(),
+        }
     }
 
     /// Records that a scheduler has selected a node for a pod.
     pub fn selected(&self, uid: &str, node: &str) {
-        self.selected.borrow_mut().insert((uid.to_owned(), node.to_owned()));
+        self.selected
+            .borrow_mut()
+            .insert((uid.to_owned(), node.to_owned()));
     }
 
     /// Checks a preemption. `node` and `pods` are from the scheduler's informers.
@@ -59,18 +64,29 @@ impl Preemptions {
         node: Option<&Node>,
         pods: &[Arc<Pod>],
     ) {
-        let victims: Vec<String> = preemption.victims.iter().map(|victim| victim.key.to_string()).collect();
-        let summary = format!("{} preempts {victims:?} on {}", preemptor.key, preemption.node);
+        let victims: Vec<String> = preemption
+            .victims
+            .iter()
+            .map(|victim| victim.key.to_string())
+            .collect();
+        let summary = format!(
+            "{} preempts {victims:?} on {}",
+            preemptor.key, preemption.node
+        );
         self.sim.trace(format_args!("{summary}"));
         self.selected(&preemptor.uid, &preemption.node);
 
         let decision = node.and_then(|node| self.decision(preemptor, preemption, node, pods));
         let result = match decision {
             Some(decision) => decision.check(),
-            None => Err((NEEDED, "the node or one of the pods does not exist".to_owned())),
+            None => Err((
+                NEEDED,
+                "the node or one of the pods does not exist".to_owned(),
+            )),
         };
         if let Err((id, reason)) = result {
-            self.sim.report_violation(id, format!("{summary}, but {reason}"));
+            self.sim
+                .report_violation(id, format!("{summary}, but {reason}"));
         }
     }
 
@@ -83,20 +99,34 @@ impl Preemptions {
     ) -> Option<Decision<'a>> {
         let pods = || pods.iter().map(Arc::as_ref).filter(|pod| !is_terminal(pod));
         let find = |uid: &str| pods().find(|pod| pod.uid() == uid);
-        let victims: Vec<&Pod> =
-            preemption.victims.iter().map(|victim| find(&victim.uid)).collect::<Option<_>>()?;
+        let victims: Vec<&Pod> = preemption
+            .victims
+            .iter()
+            .map(|victim| find(&victim.uid))
+            .collect::<Option<_>>()?;
 
         let is_victim = |pod: &Pod| victims.iter().any(|victim| victim.uid() == pod.uid());
         let others = || pods().filter(|pod| pod.uid() != preemptor.uid && !is_victim(pod));
-        let bound = others().filter(|pod| node_name(pod) == Some(node.name())).collect();
+        let bound = others()
+            .filter(|pod| node_name(pod) == Some(node.name()))
+            .collect();
 
         // No action tells the node of a pod that waits for its volumes.
         let selected = self.selected.borrow();
-        let may_be_reserved =
-            |pod: &Pod| has_claims(pod) || selected.contains(&(pod.uid().to_owned(), node.name().to_owned()));
-        let reserved = others().filter(|pod| node_name(pod).is_none() && may_be_reserved(pod)).collect();
+        let may_be_reserved = |pod: &Pod| {
+            has_claims(pod) || selected.contains(&(pod.uid().to_owned(), node.name().to_owned()))
+        };
+        let reserved = others()
+            .filter(|pod| node_name(pod).is_none() && may_be_reserved(pod))
+            .collect();
 
-        Some(Decision { node, preemptor: find(&preemptor.uid)?, victims, bound, reserved })
+        Some(Decision {
+            node,
+            preemptor: find(&preemptor.uid)?,
+            victims,
+            bound,
+            reserved,
+        })
     }
 }
 
@@ -105,11 +135,18 @@ impl Preemptions {
 impl Decision<'_> {
     /// Returns the ID of a violated invariant, and the reason.
     fn check(&self) -> Result<(), (&'static str, String)> {
-        let policy = self.preemptor.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref());
+        let policy = self
+            .preemptor
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.preemption_policy.as_deref());
         if policy == Some("Never") {
             return Err((PRIORITY, "its preemptionPolicy is Never".to_owned()));
         }
-        if let Some(victim) = self.victims.iter().find(|victim| priority(victim) >= priority(self.preemptor))
+        if let Some(victim) = self
+            .victims
+            .iter()
+            .find(|victim| priority(victim) >= priority(self.preemptor))
         {
             return Err((PRIORITY, format!("{} has no lower priority", victim.key())));
         }
@@ -128,8 +165,16 @@ impl Decision<'_> {
 
     /// Whether the preemptor fits on the node if these pods run there.
     fn fits_beside(&self, others: &[&Pod]) -> bool {
-        let allocatable = self.node.status.as_ref().and_then(|status| status.allocatable.as_ref());
-        let thousandths = |name: &str| allocatable.and_then(|all| all.get(name)).map_or(0, |it| milli(&it.0));
+        let allocatable = self
+            .node
+            .status
+            .as_ref()
+            .and_then(|status| status.allocatable.as_ref());
+        let thousandths = |name: &str| {
+            allocatable
+                .and_then(|all| all.get(name))
+                .map_or(0, |it| milli(&it.0))
+        };
         let free_cpu = thousandths("cpu") - others.iter().map(|pod| cpu(pod)).sum::<i64>();
         let max_pods = thousandths("pods") / 1000;
 
@@ -138,19 +183,25 @@ impl Decision<'_> {
 }
 
 fn priority(pod: &Pod) -> i32 {
-    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
+    pod.spec
+        .as_ref()
+        .and_then(|spec| spec.priority)
+        .unwrap_or(0)
 }
 
 /// Returns the CPU request of a pod, in millicores.
 fn cpu(pod: &Pod) -> i64 {
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-    let requests =
-        containers.filter_map(|container| container.resources.as_ref()?.requests.as_ref()?.get("cpu"));
+    let requests = containers
+        .filter_map(|container| container.resources.as_ref()?.requests.as_ref()?.get("cpu"));
     requests.map(|quantity| milli(&quantity.0)).sum()
 }
 
 fn has_claims(pod: &Pod) -> bool {
-    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let mut volumes = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten());
     volumes.any(|volume| volume.persistent_volume_claim.is_some())
 }
 
@@ -162,7 +213,8 @@ mod tests {
 
     fn pod(priority: i32, cpu: &str) -> Pod {
         let container = json!({"name": "app", "resources": {"requests": {"cpu": cpu}}});
-        serde_json::from_value(json!({"spec": {"priority": priority, "containers": [container]}})).unwrap()
+        serde_json::from_value(json!({"spec": {"priority": priority, "containers": [container]}}))
+            .unwrap()
     }
 
     /// Returns the invariant that a preemption on a node with three cores and room for three pods violates.
@@ -173,7 +225,8 @@ mod tests {
         reserved: &[&Pod],
     ) -> Option<&'static str> {
         let node =
-            serde_json::from_value(json!({"status": {"allocatable": {"cpu": "3", "pods": "3"}}})).unwrap();
+            serde_json::from_value(json!({"status": {"allocatable": {"cpu": "3", "pods": "3"}}}))
+                .unwrap();
         let decision = Decision {
             node: &node,
             preemptor,
@@ -188,10 +241,16 @@ mod tests {
     fn victims_need_a_lower_priority() {
         let mut preemptor = pod(5, "3");
         assert_eq!(violated(&preemptor, &[&pod(4, "1")], &[], &[]), None);
-        assert_eq!(violated(&preemptor, &[&pod(5, "1")], &[], &[]), Some(PRIORITY));
+        assert_eq!(
+            violated(&preemptor, &[&pod(5, "1")], &[], &[]),
+            Some(PRIORITY)
+        );
 
         preemptor.spec.as_mut().unwrap().preemption_policy = Some("Never".to_owned());
-        assert_eq!(violated(&preemptor, &[&pod(4, "1")], &[], &[]), Some(PRIORITY));
+        assert_eq!(
+            violated(&preemptor, &[&pod(4, "1")], &[], &[]),
+            Some(PRIORITY)
+        );
     }
 
     #[test]
@@ -204,6 +263,9 @@ mod tests {
         assert_eq!(violated(preemptor, &[small], &[], &[small]), None);
         assert_eq!(violated(preemptor, &[idle], &[idle, idle], &[]), None);
         assert_eq!(violated(preemptor, &[small, small], &[], &[]), Some(NEEDED));
-        assert_eq!(violated(preemptor, &[small], &[small, small], &[]), Some(NEEDED));
+        assert_eq!(
+            violated(preemptor, &[small], &[small, small], &[]),
+            Some(NEEDED)
+        );
     }
 }

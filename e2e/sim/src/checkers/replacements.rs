@@ -39,12 +39,20 @@ impl Replacements {
     pub fn new(sim: &Sim, replicas: usize, forbids_deletions: bool) -> Self {
         let existing = BTreeMap::new();
         let started = BTreeSet::new();
-        Self { sim: sim.clone(), replicas, revision: 0, existing, started, forbids_deletions }
+        Self {
+            sim: sim.clone(),
+            replicas,
+            revision: 0,
+            existing,
+            started,
+            forbids_deletions,
+        }
     }
 
     /// Checks the events since the last call.
     pub fn check(&mut self, event_log: &EventLog) {
-        let events = (self.revision + 1..=event_log.revision()).filter_map(|at| event_log.event(at));
+        let events =
+            (self.revision + 1..=event_log.revision()).filter_map(|at| event_log.event(at));
         for event in events.filter(|event| event.key.starts_with(b"/core/pods/")) {
             match &event.change {
                 KvChange::Put { value, .. } => {
@@ -62,11 +70,16 @@ impl Replacements {
     }
 
     fn written(&mut self, key: &Bytes, pod: &Value) {
-        let app = pod["metadata"]["labels"]["app"].as_str().unwrap_or_default();
+        let app = pod["metadata"]["labels"]["app"]
+            .as_str()
+            .unwrap_or_default();
         let existing = self.existing.entry(app.to_owned()).or_default();
         existing.insert(key.clone());
         if app != STATELESS && existing.len() > self.replicas {
-            let message = format!("{app} has {} replicas, and the pods {existing:?}", self.replicas);
+            let message = format!(
+                "{app} has {} replicas, and the pods {existing:?}",
+                self.replicas
+            );
             self.sim.report_violation("state-not-doubled", message);
         }
         if !pod["metadata"]["deletionTimestamp"].is_null() {
@@ -78,7 +91,8 @@ impl Replacements {
 
     fn deleted(&mut self, key: &Bytes) {
         if self.forbids_deletions {
-            self.sim.report_violation("stalls-evict-nothing", format!("{key:?} was deleted"));
+            self.sim
+                .report_violation("stalls-evict-nothing", format!("{key:?} was deleted"));
         } else if self.started.remove(key) && self.started.len() < self.replicas {
             let message = format!("{key:?} was deleted before its replacement was ready");
             self.sim.report_violation("replacement-first", message);
@@ -90,7 +104,9 @@ impl Replacements {
 pub fn stateless_nodes(state: &State) -> Vec<String> {
     let pods = objects(state, "/core/pods/").map(|(_, pod)| pod);
     let ready = pods.filter(|pod| pod["metadata"]["labels"]["app"] == STATELESS && is_ready(pod));
-    ready.filter_map(|pod| pod["spec"]["nodeName"].as_str().map(str::to_owned)).collect()
+    ready
+        .filter_map(|pod| pod["spec"]["nodeName"].as_str().map(str::to_owned))
+        .collect()
 }
 
 /// Returns what is missing until the stateless pods of a lost node are replaced, or `None` if they are.
@@ -101,10 +117,13 @@ pub fn unhealed(state: &State, lost: &str, replicas: usize) -> Option<String> {
         if slice["metadata"]["labels"]["kubernetes.io/service-name"] == STATELESS {
             let all = slice["endpoints"].as_array().into_iter().flatten();
             let ready = all.filter(|endpoint| endpoint["conditions"]["ready"] == true);
-            endpoints.extend(ready.filter_map(|endpoint| endpoint["nodeName"].as_str().map(str::to_owned)));
+            endpoints.extend(
+                ready.filter_map(|endpoint| endpoint["nodeName"].as_str().map(str::to_owned)),
+            );
         }
     }
-    let is_healed = |nodes: &[String]| nodes.len() == replicas && nodes.iter().all(|node| node != lost);
+    let is_healed =
+        |nodes: &[String]| nodes.len() == replicas && nodes.iter().all(|node| node != lost);
     (!is_healed(&pods) || !is_healed(&endpoints)).then(|| {
         format!("{replicas} pods are wanted; ready pods are on {pods:?}, ready endpoints on {endpoints:?}")
     })

@@ -45,7 +45,8 @@ impl EventLog {
 
     /// Returns the event of a revision.
     pub fn event(&self, revision: u64) -> Option<&Arc<KvEvent>> {
-        self.events.get(usize::try_from(revision.checked_sub(INITIAL_REVISION + 1)?).ok()?)
+        self.events
+            .get(usize::try_from(revision.checked_sub(INITIAL_REVISION + 1)?).ok()?)
     }
 
     /// Returns all events, oldest first.
@@ -60,12 +61,18 @@ impl EventLog {
 
     /// Returns the newest state.
     pub fn newest(&self) -> State {
-        self.states.last_key_value().map(|(_, state)| state.clone()).unwrap_or_default()
+        self.states
+            .last_key_value()
+            .map(|(_, state)| state.clone())
+            .unwrap_or_default()
     }
 
     /// Returns the revisions at which a key changed, and whether it existed afterwards.
     pub fn versions(&self, key: &[u8]) -> &[(u64, bool)] {
-        self.versions.get(key).map(Vec::as_slice).unwrap_or_default()
+        self.versions
+            .get(key)
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 
     fn push(&mut self, event: &Arc<KvEvent>) {
@@ -85,7 +92,10 @@ impl EventLog {
                 false
             }
         };
-        self.versions.entry(event.key.clone()).or_default().push((event.revision, exists));
+        self.versions
+            .entry(event.key.clone())
+            .or_default()
+            .push((event.revision, exists));
         self.events.push(event.clone());
         self.hashes.push(sum);
         self.states.insert(event.revision, state);
@@ -101,9 +111,16 @@ impl Replicas {
     /// Creates the checker.
     pub fn new(sim: &Sim) -> Self {
         let states = BTreeMap::from([(INITIAL_REVISION, State::new())]);
-        let event_log =
-            EventLog { events: Vec::new(), hashes: Vec::new(), states, versions: BTreeMap::new() };
-        Self { sim: sim.clone(), event_log: RefCell::new(event_log) }
+        let event_log = EventLog {
+            events: Vec::new(),
+            hashes: Vec::new(),
+            states,
+            versions: BTreeMap::new(),
+        };
+        Self {
+            sim: sim.clone(),
+            event_log: RefCell::new(event_log),
+        }
     }
 
     /// Returns the event log.
@@ -122,17 +139,23 @@ impl Replicas {
         match event_log.event(revision) {
             Some(known) if known == event => {}
             Some(known) => {
-                let id = if revision <= acknowledged { "acknowledged-survives" } else { "replicas-agree" };
+                let id = if revision <= acknowledged {
+                    "acknowledged-survives"
+                } else {
+                    "replicas-agree"
+                };
                 let one = describe(known);
                 let other = describe(event);
-                let message =
-                    format!("at revision {revision}, member {member} has {other}, others have {one}");
+                let message = format!(
+                    "at revision {revision}, member {member} has {other}, others have {one}"
+                );
                 self.sim.report_violation(id, message);
             }
             None => {
                 let newest = event_log.revision();
-                let message =
-                    format!("member {member} publishes revision {revision}, but the newest one is {newest}");
+                let message = format!(
+                    "member {member} publishes revision {revision}, but the newest one is {newest}"
+                );
                 self.sim.report_violation("replicas-agree", message);
             }
         }
@@ -161,7 +184,8 @@ fn describe(event: &KvEvent) -> String {
     let key = String::from_utf8_lossy(&event.key);
     match &event.change {
         KvChange::Put { value, .. } => {
-            let value = String::from_utf8_lossy(value.get(..value.len().min(200)).unwrap_or_default());
+            let value =
+                String::from_utf8_lossy(value.get(..value.len().min(200)).unwrap_or_default());
             format!("put {key} = {value}")
         }
         KvChange::Delete { .. } => format!("delete {key}"),

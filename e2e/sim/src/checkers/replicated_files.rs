@@ -61,9 +61,16 @@ struct NodeFiles {
 
 /// Checks the volumes that a pod gets. It writes to all of them, so they must have the same content.
 pub fn check_mount(sim: &Sim, node: &'static str, volumes: &[Rc<ReplicatedFiles>]) {
-    let contents: Vec<Option<Content>> = volumes.iter().map(|volume| volume.content(node)).collect();
-    if contents.iter().any(|content| Some(content) != contents.first()) {
-        sim.report_violation("replica-is-a-cut", format!("{node} mounts volumes from different cuts"));
+    let contents: Vec<Option<Content>> =
+        volumes.iter().map(|volume| volume.content(node)).collect();
+    if contents
+        .iter()
+        .any(|content| Some(content) != contents.first())
+    {
+        sim.report_violation(
+            "replica-is-a-cut",
+            format!("{node} mounts volumes from different cuts"),
+        );
     }
 }
 
@@ -72,9 +79,20 @@ pub fn check_mount(sim: &Sim, node: &'static str, volumes: &[Rc<ReplicatedFiles>
 impl ReplicatedFiles {
     /// Creates an empty volume on a node.
     pub fn new(sim: &Sim, name: &'static str, primary: &'static str) -> Rc<Self> {
-        let files = NodeFiles { volume: Some(Content::new()), ..NodeFiles::default() };
-        let state = State { nodes: BTreeMap::from([(primary, files)]), primary, ..State::default() };
-        Rc::new(Self { name, sim: sim.clone(), state: RefCell::new(state) })
+        let files = NodeFiles {
+            volume: Some(Content::new()),
+            ..NodeFiles::default()
+        };
+        let state = State {
+            nodes: BTreeMap::from([(primary, files)]),
+            primary,
+            ..State::default()
+        };
+        Rc::new(Self {
+            name,
+            sim: sim.clone(),
+            state: RefCell::new(state),
+        })
     }
 
     /// Returns the node that has last promoted its replica.
@@ -90,13 +108,19 @@ impl ReplicatedFiles {
     /// Returns the files of a node, without `is_copied`.
     pub fn files(&self, node: &str) -> Files {
         let state = self.state.borrow();
-        let Some(files) = state.nodes.get(node) else { return Files::default() };
+        let Some(files) = state.nodes.get(node) else {
+            return Files::default();
+        };
         let replica = match files.replica {
             Some(_) => File::Replica,
             None if files.is_partial => File::Partial,
             None => File::Missing,
         };
-        Files { has_volume: files.volume.is_some(), is_copied: false, replica }
+        Files {
+            has_volume: files.volume.is_some(),
+            is_copied: false,
+            replica,
+        }
     }
 
     /// Returns the content of the file that pods can mount on a node.
@@ -106,39 +130,74 @@ impl ReplicatedFiles {
 
     /// Returns the time of the last write in the replica of a node.
     pub fn replicated_at(&self, node: &str) -> Option<Time> {
-        Some(self.state.borrow().nodes.get(node)?.replica.as_ref()?.last()?.at)
+        Some(
+            self.state
+                .borrow()
+                .nodes
+                .get(node)?
+                .replica
+                .as_ref()?
+                .last()?
+                .at,
+        )
     }
 
     /// Appends a write to the file of a node, and acknowledges it.
     pub fn write(&self, node: &'static str) {
         let state = &mut *self.state.borrow_mut();
         state.writes += 1;
-        let write = Write { number: state.writes, at: self.sim.now() };
-        state.nodes.entry(node).or_default().volume.get_or_insert_default().push(write);
+        let write = Write {
+            number: state.writes,
+            at: self.sim.now(),
+        };
+        state
+            .nodes
+            .entry(node)
+            .or_default()
+            .volume
+            .get_or_insert_default()
+            .push(write);
 
         if node == state.primary {
             state.acknowledged.push(write);
         } else if !state.abandoned.contains(node) {
-            let message =
-                format!("{node} acknowledges write {}, but {} has taken over", write.number, state.primary);
+            let message = format!(
+                "{node} acknowledges write {}, but {} has taken over",
+                write.number, state.primary
+            );
             self.report("one-writer", &message);
         }
     }
 
     /// Begins the first copy to a node, unless it has a replica.
     pub fn begin_copy(&self, node: &'static str) {
-        self.state.borrow_mut().nodes.entry(node).or_default().is_partial = true;
+        self.state
+            .borrow_mut()
+            .nodes
+            .entry(node)
+            .or_default()
+            .is_partial = true;
     }
 
     /// Applies a cut to the replica of a node.
     pub fn apply(&self, node: &'static str, cut: Content) {
-        let replaced = self.state.borrow_mut().nodes.entry(node).or_default().replica.replace(cut);
+        let replaced = self
+            .state
+            .borrow_mut()
+            .nodes
+            .entry(node)
+            .or_default()
+            .replica
+            .replace(cut);
         self.check_removal(node, replaced);
     }
 
     /// Changes the files of a node. Unlike a real node, it does not check again that the step is safe.
     pub fn execute(&self, node: &'static str, step: Step, record: &Record) {
-        self.sim.trace(format_args!("{node}: {step:?} of {} in epoch {}", self.name, record.epoch));
+        self.sim.trace(format_args!(
+            "{node}: {step:?} of {} in epoch {}",
+            self.name, record.epoch
+        ));
         let removed = {
             let mut state = self.state.borrow_mut();
             let files = state.nodes.entry(node).or_default();
@@ -167,17 +226,24 @@ impl ReplicatedFiles {
     fn check_removal(&self, node: &str, removed: Option<Content>) {
         let Some(removed) = removed else { return };
         let state = self.state.borrow();
-        let mut remaining =
-            state.nodes.values().flat_map(|it| it.volume.iter().chain(&it.replica).chain(&it.kept));
+        let mut remaining = state
+            .nodes
+            .values()
+            .flat_map(|it| it.volume.iter().chain(&it.replica).chain(&it.kept));
         if !remaining.any(|content| content.starts_with(&removed)) {
-            self.report("only-copy-kept", &format!("{node} removes the only copy of {:?}", removed.last()));
+            self.report(
+                "only-copy-kept",
+                &format!("{node} removes the only copy of {:?}", removed.last()),
+            );
         }
     }
 
     fn check_promotion(&self, node: &'static str, record: &Record) {
         let Some(content) = self.content(node) else {
-            return self
-                .report("replica-is-a-cut", &format!("{node} promotes a replica without a complete cut"));
+            return self.report(
+                "replica-is-a-cut",
+                &format!("{node} promotes a replica without a complete cut"),
+            );
         };
         let state = &mut *self.state.borrow_mut();
         if record.epoch < state.epoch {
@@ -186,13 +252,27 @@ impl ReplicatedFiles {
             return;
         }
 
-        let common = state.acknowledged.iter().zip(&content).take_while(|(one, other)| one == other).count();
+        let common = state
+            .acknowledged
+            .iter()
+            .zip(&content)
+            .take_while(|(one, other)| one == other)
+            .count();
         let lost = &state.acknowledged[common..];
-        let span = lost.first().zip(lost.last()).map_or(0, |(first, last)| last.at - first.at);
-        let message = format!("{node} takes over without {} writes, which span {} ms", lost.len(), span / MS);
+        let span = lost
+            .first()
+            .zip(lost.last())
+            .map_or(0, |(first, last)| last.at - first.at);
+        let message = format!(
+            "{node} takes over without {} writes, which span {} ms",
+            lost.len(),
+            span / MS
+        );
         match record.takeover {
             Some(Takeover::Forced) => _ = state.abandoned.insert(state.primary),
-            Some(Takeover::Failover) if span > MAX_LEASE => self.report("failover-loses-one-lease", &message),
+            Some(Takeover::Failover) if span > MAX_LEASE => {
+                self.report("failover-loses-one-lease", &message)
+            }
             Some(Takeover::Failover) => {}
             _ if !lost.is_empty() => self.report("switchover-loses-nothing", &message),
             _ => {}
@@ -205,6 +285,7 @@ impl ReplicatedFiles {
     }
 
     fn report(&self, checker: &'static str, message: &str) {
-        self.sim.report_violation(checker, format!("volume {}: {message}", self.name));
+        self.sim
+            .report_violation(checker, format!("volume {}: {message}", self.name));
     }
 }

@@ -21,7 +21,10 @@ pub struct Services {
 impl Services {
     /// Creates the checker.
     pub fn new(sim: &Sim) -> Self {
-        Self { sim: sim.clone(), addresses_by_service: RefCell::default() }
+        Self {
+            sim: sim.clone(),
+            addresses_by_service: RefCell::default(),
+        }
     }
 
     /// Checks a store event of a service.
@@ -32,15 +35,26 @@ impl Services {
             return;
         };
         let service = super::decode(value);
-        let addresses = service["spec"]["clusterIPs"].as_array().into_iter().flatten();
-        let addresses = addresses.filter_map(Value::as_str).filter(|it| *it != "None").map(str::to_owned);
+        let addresses = service["spec"]["clusterIPs"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let addresses = addresses
+            .filter_map(Value::as_str)
+            .filter(|it| *it != "None")
+            .map(str::to_owned);
         let ports = service["spec"]["ports"].as_array().into_iter().flatten();
-        let ports =
-            ports.filter_map(|port| port["nodePort"].as_u64()).map(|port| format!("node port {port}"));
+        let ports = ports
+            .filter_map(|port| port["nodePort"].as_u64())
+            .map(|port| format!("node port {port}"));
         let own: Vec<String> = addresses.chain(ports).collect();
-        for (other, theirs) in addresses_by_service.iter().filter(|(other, _)| **other != event.key) {
+        for (other, theirs) in addresses_by_service
+            .iter()
+            .filter(|(other, _)| **other != event.key)
+        {
             if let Some(shared) = own.iter().find(|it| theirs.contains(it)) {
-                let names = [&event.key, other].map(|key| String::from_utf8_lossy(key).into_owned());
+                let names =
+                    [&event.key, other].map(|key| String::from_utf8_lossy(key).into_owned());
                 let message = format!("{} and {} both have {shared}", names[0], names[1]);
                 self.sim.report_violation("service-address-unique", message);
             }

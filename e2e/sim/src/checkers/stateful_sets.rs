@@ -22,12 +22,17 @@ pub struct StatefulSets {
 impl StatefulSets {
     /// Creates the checker.
     pub fn new(sim: &Sim) -> Self {
-        Self { sim: sim.clone(), started: RefCell::default() }
+        Self {
+            sim: sim.clone(),
+            started: RefCell::default(),
+        }
     }
 
     /// Checks a container start.
     pub fn started(&self, target: &Pod, runtime: &Rc<Runtime>) {
-        let runs = |runtime: &Runtime, uid: &str| runtime.running().iter().any(|(running, _)| running == uid);
+        let runs = |runtime: &Runtime, uid: &str| {
+            runtime.running().iter().any(|(running, _)| running == uid)
+        };
         let key = ObjectKey::of_meta(&target.metadata);
         let uid = target.uid();
         let is_stateful = target
@@ -38,8 +43,13 @@ impl StatefulSets {
         if !is_stateful || !runs(runtime, uid) {
             return;
         }
-        let previous = self.started.borrow_mut().insert(key.clone(), (uid.to_owned(), runtime.clone()));
-        if let Some((other, _)) = previous.filter(|(other, runtime)| other != uid && runs(runtime, other)) {
+        let previous = self
+            .started
+            .borrow_mut()
+            .insert(key.clone(), (uid.to_owned(), runtime.clone()));
+        if let Some((other, _)) =
+            previous.filter(|(other, runtime)| other != uid && runs(runtime, other))
+        {
             self.sim.report_violation(
                 "stateful-pod-unique",
                 format!("the pod {key} runs as {other} and as {uid}"),

@@ -38,10 +38,18 @@ fn object_of(event: &KvEvent) -> Value {
 /// Returns the differences from the desired state: exactly the volumes of running pods are attached, and each volume
 /// has the phase that its claim requires.
 pub fn differences(state: &State) -> Vec<String> {
-    let get =
-        |key: String| state.get(key.as_bytes()).and_then(|(_, it)| serde_json::from_slice::<Value>(it).ok());
+    let get = |key: String| {
+        state
+            .get(key.as_bytes())
+            .and_then(|(_, it)| serde_json::from_slice::<Value>(it).ok())
+    };
     let claim = |namespace: &Value, name: &Value| {
-        get(format!("/core/persistentvolumeclaims/{}/{}", text(namespace), text(name))).unwrap_or_default()
+        get(format!(
+            "/core/persistentvolumeclaims/{}/{}",
+            text(namespace),
+            text(name)
+        ))
+        .unwrap_or_default()
     };
     let mut found = Vec::new();
     for (key, volume) in objects(state, "/core/persistentvolumes/") {
@@ -49,7 +57,9 @@ pub fn differences(state: &State) -> Vec<String> {
         let claim = claim(&reference["namespace"], &reference["name"]);
         let is_settled = match text(&volume["status"]["phase"]) {
             "Available" => reference.is_null(),
-            "Bound" => claim["metadata"]["uid"] == reference["uid"] && claim["status"]["phase"] == "Bound",
+            "Bound" => {
+                claim["metadata"]["uid"] == reference["uid"] && claim["status"]["phase"] == "Bound"
+            }
             "Released" => {
                 claim["metadata"]["uid"] != reference["uid"]
                     && volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
@@ -64,9 +74,13 @@ pub fn differences(state: &State) -> Vec<String> {
         }
     }
     let mut needed = BTreeSet::new();
-    for (_, pod) in objects(state, "/core/pods/").filter(|(_, pod)| pod["status"]["phase"] == "Running") {
+    for (_, pod) in
+        objects(state, "/core/pods/").filter(|(_, pod)| pod["status"]["phase"] == "Running")
+    {
         let name = &pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"];
-        if let Some(volume) = claim(&pod["metadata"]["namespace"], name)["spec"]["volumeName"].as_str() {
+        if let Some(volume) =
+            claim(&pod["metadata"]["namespace"], name)["spec"]["volumeName"].as_str()
+        {
             needed.insert(format!("{volume} on {}", text(&pod["spec"]["nodeName"])));
         }
     }
@@ -106,12 +120,17 @@ impl Volumes {
             self.claims.borrow_mut().remove(&event.key[..]);
             return;
         };
-        self.claims.borrow_mut().insert(event.key.to_vec(), volume.to_owned());
+        self.claims
+            .borrow_mut()
+            .insert(event.key.to_vec(), volume.to_owned());
         let mut bound = self.bound.borrow_mut();
         let uid = text(&claim["metadata"]["uid"]);
-        let first = bound.entry(volume.to_owned()).or_insert_with(|| uid.to_owned());
+        let first = bound
+            .entry(volume.to_owned())
+            .or_insert_with(|| uid.to_owned());
         if first != uid {
-            let message = format!("the volume {volume} was bound to the claim {first}, and now to {uid}");
+            let message =
+                format!("the volume {volume} was bound to the claim {first}, and now to {uid}");
             self.sim.report_violation("volume-bound-once", message);
         }
     }
@@ -120,7 +139,8 @@ impl Volumes {
     pub fn volume(&self, event: &KvEvent) {
         let volume = object_of(event);
         let name = text(&volume["metadata"]["name"]);
-        if volume["status"]["phase"] == "Released" && self.claims.borrow().values().any(|bound| bound == name)
+        if volume["status"]["phase"] == "Released"
+            && self.claims.borrow().values().any(|bound| bound == name)
         {
             self.sim.report_violation(
                 "volume-bound-once",
@@ -133,9 +153,15 @@ impl Volumes {
     pub fn node(&self, event: &KvEvent) {
         let node = object_of(event);
         let name = text(&node["metadata"]["name"]);
-        let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+        let mut conditions = node["status"]["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten();
         if conditions.any(|it| it["type"] == "Ready" && it["status"] == "True") {
-            self.mounted.borrow_mut().entry(name.to_owned()).or_default();
+            self.mounted
+                .borrow_mut()
+                .entry(name.to_owned())
+                .or_default();
         } else {
             self.mounted.borrow_mut().remove(name);
         }
@@ -143,9 +169,13 @@ impl Volumes {
 
     /// Checks that the storage system may attach a volume to a node.
     pub fn attach(&self, volume: &str, node: &str) {
-        self.sim.trace(format_args!("{volume} is attached to {node}"));
-        if let Some(other) =
-            self.attached.borrow_mut().insert(volume.to_owned(), node.to_owned()).filter(|it| it != node)
+        self.sim
+            .trace(format_args!("{volume} is attached to {node}"));
+        if let Some(other) = self
+            .attached
+            .borrow_mut()
+            .insert(volume.to_owned(), node.to_owned())
+            .filter(|it| it != node)
         {
             let message = format!("the volume {volume} is attached to {other}, and now to {node}");
             self.sim.report_violation("volume-published-once", message);
@@ -154,10 +184,19 @@ impl Volumes {
 
     /// Checks that the storage system may detach a volume from a node.
     pub fn detach(&self, volume: &str, node: &str) {
-        self.sim.trace(format_args!("{volume} is detached from {node}"));
-        self.attached.borrow_mut().retain(|each, on| each != volume || on != node);
-        if self.mounted.borrow().get(node).is_some_and(|volumes| volumes.contains(volume)) {
-            let message = format!("the volume {volume} is detached from {node}, which has mounted it");
+        self.sim
+            .trace(format_args!("{volume} is detached from {node}"));
+        self.attached
+            .borrow_mut()
+            .retain(|each, on| each != volume || on != node);
+        if self
+            .mounted
+            .borrow()
+            .get(node)
+            .is_some_and(|volumes| volumes.contains(volume))
+        {
+            let message =
+                format!("the volume {volume} is detached from {node}, which has mounted it");
             self.sim.report_violation("volume-published-once", message);
         }
     }

@@ -56,7 +56,8 @@ impl Selection {
             }
             Self::Field(path, expected) => {
                 let path: Vec<&str> = path.split('.').collect();
-                apiserver_core::json_scan::text(value, &path).is_some_and(|found| found == *expected)
+                apiserver_core::json_scan::text(value, &path)
+                    .is_some_and(|found| found == *expected)
             }
             Self::OnNode(node) => {
                 let pod = super::decode(value);
@@ -70,7 +71,9 @@ impl Selection {
         match &event.change {
             KvChange::Put { value, previous } => {
                 let is = self.matches(&event.key, value);
-                let was = previous.as_ref().is_some_and(|previous| self.matches(&event.key, previous));
+                let was = previous
+                    .as_ref()
+                    .is_some_and(|previous| self.matches(&event.key, previous));
                 match (was, is) {
                     (false, true) => Some("ADDED"),
                     (true, true) => Some("MODIFIED"),
@@ -78,7 +81,9 @@ impl Selection {
                     (false, false) => None,
                 }
             }
-            KvChange::Delete { previous, .. } => self.matches(&event.key, previous).then_some("DELETED"),
+            KvChange::Delete { previous, .. } => {
+                self.matches(&event.key, previous).then_some("DELETED")
+            }
         }
     }
 }
@@ -88,7 +93,11 @@ impl Selection {
 impl Stream {
     /// Creates the state of a watch that starts after a resourceVersion.
     pub fn new(resource: &RestMapping, selection: Selection, after: &str) -> Self {
-        Self { prefix: prefix(resource), selection, at: after.parse().unwrap_or(0) }
+        Self {
+            prefix: prefix(resource),
+            selection,
+            at: after.parse().unwrap_or(0),
+        }
     }
 }
 
@@ -110,11 +119,17 @@ impl Watches {
         let received: u64 = version.parse().unwrap_or(0);
         let is_bookmark = kind == "BOOKMARK";
         if received < stream.at || (received == stream.at && !is_bookmark) {
-            self.report(stream, format!("{kind} with revision {received} after {}", stream.at));
+            self.report(
+                stream,
+                format!("{kind} with revision {received} after {}", stream.at),
+            );
         }
         for revision in stream.at + 1..=received {
             let Some(event) = event_log.event(revision) else {
-                self.report(stream, format!("{kind} with revision {received}, which does not exist yet"));
+                self.report(
+                    stream,
+                    format!("{kind} with revision {received}, which does not exist yet"),
+                );
                 return;
             };
             let expected = event
@@ -127,7 +142,9 @@ impl Watches {
                 let key = String::from_utf8_lossy(&event.key);
                 self.report(
                     stream,
-                    format!("revision {revision} ({key}): expected {expected:?}, received {actual:?}"),
+                    format!(
+                        "revision {revision} ({key}): expected {expected:?}, received {actual:?}"
+                    ),
                 );
             }
         }
@@ -183,14 +200,21 @@ impl Watches {
         objects: Vec<(ObjectKey, String)>,
         source: &str,
     ) {
-        let Some(state) = event_log.state(revision) else { return };
+        let Some(state) = event_log.state(revision) else {
+            return;
+        };
         let prefix = prefix(resource);
         let from = bytes::Bytes::from(prefix.clone());
         let expected: BTreeMap<String, String> = state
             .range(from..)
             .take_while(|(key, _)| key.starts_with(prefix.as_bytes()))
             .filter(|(key, (_, value))| selection.matches(key, value))
-            .map(|(key, (revision, _))| (String::from_utf8_lossy(key).into_owned(), revision.to_string()))
+            .map(|(key, (revision, _))| {
+                (
+                    String::from_utf8_lossy(key).into_owned(),
+                    revision.to_string(),
+                )
+            })
             .collect();
         let objects: BTreeMap<String, String> = objects
             .into_iter()
@@ -205,9 +229,14 @@ impl Watches {
             })
             .collect();
         if objects != expected {
-            let differs = |(key, version): &(&String, &String)| expected.get(*key) != Some(*version);
+            let differs =
+                |(key, version): &(&String, &String)| expected.get(*key) != Some(*version);
             let unexpected: Vec<_> = objects.iter().filter(differs).take(3).collect();
-            let missing: Vec<_> = expected.keys().filter(|key| !objects.contains_key(*key)).take(3).collect();
+            let missing: Vec<_> = expected
+                .keys()
+                .filter(|key| !objects.contains_key(*key))
+                .take(3)
+                .collect();
             let message = format!(
                 "{source} of {} at revision {revision}: unexpected {unexpected:?}, missing {missing:?}",
                 resource.plural
@@ -217,7 +246,10 @@ impl Watches {
     }
 
     fn report(&self, stream: &Stream, message: String) {
-        let Stream { prefix, selection, .. } = stream;
-        self.sim.report_violation(ID, format!("watch of {prefix} {selection:?}: {message}"));
+        let Stream {
+            prefix, selection, ..
+        } = stream;
+        self.sim
+            .report_violation(ID, format!("watch of {prefix} {selection:?}: {message}"));
     }
 }

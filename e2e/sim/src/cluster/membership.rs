@@ -51,7 +51,10 @@ struct RaftConfig {
 impl RaftConfig {
     fn of(config: &ConfState) -> RaftConfig {
         let ids = |ids: &[u64]| ids.iter().copied().collect();
-        RaftConfig { voters: ids(&config.voters), learners: ids(&config.learners) }
+        RaftConfig {
+            voters: ids(&config.voters),
+            learners: ids(&config.learners),
+        }
     }
 }
 
@@ -76,8 +79,12 @@ pub(super) fn settings(sim: &Sim) -> RaftSettings {
 impl MembershipState {
     /// Whether a member was removed, and knows no current member that could tell it so.
     fn is_forgotten(&self, member: u64) -> bool {
-        let is_member = |id: &u64| self.newest.1.voters.contains(id) || self.newest.1.learners.contains(id);
-        let knows_a_member = self.known.get(&member).is_none_or(|known| known.voters.iter().any(is_member));
+        let is_member =
+            |id: &u64| self.newest.1.voters.contains(id) || self.newest.1.learners.contains(id);
+        let knows_a_member = self
+            .known
+            .get(&member)
+            .is_none_or(|known| known.voters.iter().any(is_member));
         self.leaving.contains(&member) && !is_member(&member) && !knows_a_member
     }
 }
@@ -95,12 +102,16 @@ impl SimCluster {
                 self.sim.spawn(process_id, self.clone().join());
             }
             let cluster = self.clone();
-            self.sim
-                .run_until(self.sim.now() + JOIN_TIMEOUT, move || cluster.voters().len() as u64 == voters);
+            self.sim.run_until(self.sim.now() + JOIN_TIMEOUT, move || {
+                cluster.voters().len() as u64 == voters
+            });
         }
         let voters = self.voters().len() as u64;
         if self.sim.violation().is_none() && voters != count {
-            self.sim.report_violation("converges", format!("only {voters} of {count} members became voters"));
+            self.sim.report_violation(
+                "converges",
+                format!("only {voters} of {count} members became voters"),
+            );
         }
     }
 
@@ -134,7 +145,9 @@ impl SimCluster {
 
     /// Records the configuration that a member has on disk.
     pub fn remember(&self, member: u64, config: &ConfState) {
-        self.state_mut().known.insert(member, RaftConfig::of(config));
+        self.state_mut()
+            .known
+            .insert(member, RaftConfig::of(config));
     }
 
     /// Whether the removal of a member was requested.
@@ -145,7 +158,9 @@ impl SimCluster {
     /// Stops a server permanently.
     pub fn retire(&self, server: &SimServer) {
         server.retire();
-        self.servers.borrow_mut().retain(|other| other.member != server.member);
+        self.servers
+            .borrow_mut()
+            .retain(|other| other.member != server.member);
     }
 
     /// Stops removed members that cannot learn of their removal, because they know no current member. In a real
@@ -180,7 +195,10 @@ impl SimCluster {
 
     /// Destroys the disk of a member, and replaces it with a new member.
     pub async fn replace(self: Rc<Self>, member: u64) {
-        if self.is_leaving(member) || !self.others_know_configuration(member) || !self.begin_change(1, 1) {
+        if self.is_leaving(member)
+            || !self.others_know_configuration(member)
+            || !self.begin_change(1, 1)
+        {
             return;
         }
         if let Some(server) = self.server(member) {
@@ -197,7 +215,10 @@ impl SimCluster {
     fn others_know_configuration(&self, member: u64) -> bool {
         let state = self.membership_state.borrow();
         let newest = &state.newest.1;
-        let mut others = newest.voters.iter().filter(|id| **id != member && self.server(**id).is_some());
+        let mut others = newest
+            .voters
+            .iter()
+            .filter(|id| **id != member && self.server(**id).is_some());
         others.all(|id| state.known.get(id) == Some(newest))
     }
 
@@ -209,7 +230,12 @@ impl SimCluster {
     /// many changes are in progress, or if the remaining members might have no quorum.
     fn begin_change(&self, removing: usize, lost: usize) -> bool {
         let mut state = self.state_mut();
-        let remaining = state.newest.1.voters.len().saturating_sub(state.removing + removing);
+        let remaining = state
+            .newest
+            .1
+            .voters
+            .len()
+            .saturating_sub(state.removing + removing);
         let has_quorum = remaining > state.lost + lost && remaining >= 1;
         if state.changing >= MAX_CONCURRENT_CHANGES || (removing > 0 && !has_quorum) {
             return false;
@@ -231,7 +257,9 @@ impl SimCluster {
     async fn join(self: Rc<Self>) {
         let new_member = self.new_member();
         loop {
-            let added = self.request_change(ConfChangeRequest::Add(new_member.clone())).await;
+            let added = self
+                .request_change(ConfChangeRequest::Add(new_member.clone()))
+                .await;
             if let Some(Ok(member)) = added {
                 self.start_member(member, Bootstrap::Join(new_member));
                 return;
@@ -253,7 +281,10 @@ impl SimCluster {
         }
     }
 
-    async fn request_change(&self, change: ConfChangeRequest) -> Option<Result<u64, ConfChangeError>> {
+    async fn request_change(
+        &self,
+        change: ConfChangeRequest,
+    ) -> Option<Result<u64, ConfChangeError>> {
         let server = self.any().filter(|server| server.process_id().is_some())?;
         let request = format!("request {change:?} at server {}", server.member);
         let result = server.change(change).await.ok();
@@ -265,22 +296,35 @@ impl SimCluster {
         let mut state = self.state_mut();
         state.hosts += 1;
         let number = state.hosts;
-        Member { name: format!("server-{number}"), address: format!("host-{number}:6443") }
+        Member {
+            name: format!("server-{number}"),
+            address: format!("host-{number}:6443"),
+        }
     }
 
     /// Starts a new member, and checks that its ID is unique.
     fn start_member(self: &Rc<Self>, member: u64, start: Bootstrap) {
         let (Bootstrap::NewCluster(new_member) | Bootstrap::Join(new_member)) = &start;
-        let owner = self.state_mut().ids.entry(member).or_insert_with(|| new_member.name.clone()).clone();
+        let owner = self
+            .state_mut()
+            .ids
+            .entry(member)
+            .or_insert_with(|| new_member.name.clone())
+            .clone();
         if owner != new_member.name {
-            let message = format!("{} and {owner} both got the member ID {member}", new_member.name);
+            let message = format!(
+                "{} and {owner} both got the member ID {member}",
+                new_member.name
+            );
             self.sim.report_violation("member-id-unique", message);
         }
         if self.server(member).is_some() {
             return;
         }
         let server = SimServer::new(&self.sim, Rc::<Self>::downgrade(self), member, start);
-        server.clock.drift(self.sim.between(0, 400).cast_signed() - 200);
+        server
+            .clock
+            .drift(self.sim.between(0, 400).cast_signed() - 200);
         self.servers.borrow_mut().push(server.clone());
         server.start();
     }

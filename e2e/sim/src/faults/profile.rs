@@ -69,7 +69,11 @@ impl FaultProfile {
             return FaultProfile::Anything;
         }
         let more: &[FaultProfile] = if full_cluster {
-            &[FaultProfile::Managers, FaultProfile::Nodes, FaultProfile::Managers]
+            &[
+                FaultProfile::Managers,
+                FaultProfile::Nodes,
+                FaultProfile::Managers,
+            ]
         } else {
             &[]
         };
@@ -84,70 +88,89 @@ impl FaultProfile {
     /// Creates the fault schedule of a run.
     pub fn schedule(self, sim: &Sim) -> FaultSchedule {
         use Fault::*;
-        let (kinds, min_interval, max_interval, bias): (&[Fault], Time, Time, FaultBias) = match self {
-            FaultProfile::Anything => return random_schedule(sim),
-            FaultProfile::Leaders => {
-                (&[Pause, Pause, Isolate, OneWay, Transfer, Kill], SECOND, 5 * SECOND, FaultBias::Leader)
-            }
-            FaultProfile::Elections => (
-                &[
-                    CrashAfterVote,
-                    CrashAfterVote,
-                    CrashAfterVote,
-                    CrashAfterSend,
-                    LossyNetwork,
-                    LossyNetwork,
-                    Kill,
-                    Isolate,
-                    Transfer,
-                    Transfer,
-                ],
-                300 * MS,
-                1500 * MS,
-                FaultBias::Leader,
-            ),
-            FaultProfile::Clocks => (
-                &[ClockJump, ClockJump, CrashLoop, CrashLoop, Kill, Isolate],
-                SECOND,
-                5 * SECOND,
-                FaultBias::Leader,
-            ),
-            FaultProfile::Disks => (
-                &[
-                    PowerCut,
-                    PowerLossAll,
-                    TornWrite,
-                    SyncFails,
-                    DiskFull,
-                    BitFlip,
-                    Checkpoint,
-                    CrashAfterSend,
-                ],
-                SECOND,
-                4 * SECOND,
-                FaultBias::Anyone,
-            ),
-            FaultProfile::Members => (
-                &[Join, Leave, Replace, Transfer, Checkpoint, Kill, Isolate],
-                SECOND,
-                5 * SECOND,
-                FaultBias::Leader,
-            ),
-            FaultProfile::Managers => {
-                let kinds = &[Manager, Manager, CrashAfterSend, CrashAfterSend, Isolate, Pause, Overload];
-                (kinds, SECOND, 5 * SECOND, FaultBias::Manager)
-            }
-            FaultProfile::Nodes => {
-                (&[Agent, Agent, Container, LossyNetwork, Overload], SECOND, 4 * SECOND, FaultBias::Anyone)
-            }
-            FaultProfile::Quorum => (
-                &[FullPartition, FullPartition, PowerLossAll, Isolate],
-                2 * SECOND,
-                8 * SECOND,
-                FaultBias::Leader,
-            ),
-        };
-        FaultSchedule { kinds: kinds.to_vec(), interval: sim.between(min_interval, max_interval), bias }
+        let (kinds, min_interval, max_interval, bias): (&[Fault], Time, Time, FaultBias) =
+            match self {
+                FaultProfile::Anything => return random_schedule(sim),
+                FaultProfile::Leaders => (
+                    &[Pause, Pause, Isolate, OneWay, Transfer, Kill],
+                    SECOND,
+                    5 * SECOND,
+                    FaultBias::Leader,
+                ),
+                FaultProfile::Elections => (
+                    &[
+                        CrashAfterVote,
+                        CrashAfterVote,
+                        CrashAfterVote,
+                        CrashAfterSend,
+                        LossyNetwork,
+                        LossyNetwork,
+                        Kill,
+                        Isolate,
+                        Transfer,
+                        Transfer,
+                    ],
+                    300 * MS,
+                    1500 * MS,
+                    FaultBias::Leader,
+                ),
+                FaultProfile::Clocks => (
+                    &[ClockJump, ClockJump, CrashLoop, CrashLoop, Kill, Isolate],
+                    SECOND,
+                    5 * SECOND,
+                    FaultBias::Leader,
+                ),
+                FaultProfile::Disks => (
+                    &[
+                        PowerCut,
+                        PowerLossAll,
+                        TornWrite,
+                        SyncFails,
+                        DiskFull,
+                        BitFlip,
+                        Checkpoint,
+                        CrashAfterSend,
+                    ],
+                    SECOND,
+                    4 * SECOND,
+                    FaultBias::Anyone,
+                ),
+                FaultProfile::Members => (
+                    &[Join, Leave, Replace, Transfer, Checkpoint, Kill, Isolate],
+                    SECOND,
+                    5 * SECOND,
+                    FaultBias::Leader,
+                ),
+                FaultProfile::Managers => {
+                    let kinds = &[
+                        Manager,
+                        Manager,
+                        CrashAfterSend,
+                        CrashAfterSend,
+                        Isolate,
+                        Pause,
+                        Overload,
+                    ];
+                    (kinds, SECOND, 5 * SECOND, FaultBias::Manager)
+                }
+                FaultProfile::Nodes => (
+                    &[Agent, Agent, Container, LossyNetwork, Overload],
+                    SECOND,
+                    4 * SECOND,
+                    FaultBias::Anyone,
+                ),
+                FaultProfile::Quorum => (
+                    &[FullPartition, FullPartition, PowerLossAll, Isolate],
+                    2 * SECOND,
+                    8 * SECOND,
+                    FaultBias::Leader,
+                ),
+            };
+        FaultSchedule {
+            kinds: kinds.to_vec(),
+            interval: sim.between(min_interval, max_interval),
+            bias,
+        }
     }
 }
 
@@ -158,7 +181,16 @@ fn random_schedule(sim: &Sim) -> FaultSchedule {
         kinds.extend(super::ALL);
     }
 
-    let biases = [FaultBias::Anyone, FaultBias::Anyone, FaultBias::Leader, FaultBias::Manager];
+    let biases = [
+        FaultBias::Anyone,
+        FaultBias::Anyone,
+        FaultBias::Leader,
+        FaultBias::Manager,
+    ];
     let bias = biases[sim.index(biases.len())];
-    FaultSchedule { kinds, interval: sim.between(SECOND, 8 * SECOND), bias }
+    FaultSchedule {
+        kinds,
+        interval: sim.between(SECOND, 8 * SECOND),
+        bias,
+    }
 }

@@ -49,7 +49,10 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
     let spec = spec(sim, Release::default());
     sim.spawn(sim.new_process(), async move {
         if let Err(error) = deploy(&first, spec).await {
-            first.cluster.sim.report_violation("converges", format!("cannot create the App: {error}"));
+            first
+                .cluster
+                .sim
+                .report_violation("converges", format!("cannot create the App: {error}"));
         }
     });
     for _ in 0..100 {
@@ -88,9 +91,18 @@ async fn deploy_releases(client: ApiClient, done: Rc<Cell<u64>>) {
         } else {
             let release = Release {
                 number,
-                database: if sim.chance(0.2) { number } else { last.database },
-                migration: if sim.chance(0.4) { number } else { last.migration },
-                defect: [None, None, Some(Defect::Crashes), Some(Defect::NeverStarts)][sim.index(4)],
+                database: if sim.chance(0.2) {
+                    number
+                } else {
+                    last.database
+                },
+                migration: if sim.chance(0.4) {
+                    number
+                } else {
+                    last.migration
+                },
+                defect: [None, None, Some(Defect::Crashes), Some(Defect::NeverStarts)]
+                    [sim.index(4)],
             };
             releases.push(release);
             spec(&sim, release)
@@ -102,11 +114,16 @@ async fn deploy_releases(client: ApiClient, done: Rc<Cell<u64>>) {
 }
 
 async fn deploy(client: &ApiClient, spec: Value) -> Result<(), ClientError> {
-    let app =
-        json!({"apiVersion": "orlop.dev/v1", "kind": "App", "metadata": {"name": "shop"}, "spec": spec});
+    let app = json!({"apiVersion": "orlop.dev/v1", "kind": "App", "metadata": {"name": "shop"}, "spec": spec});
     let kind = PatchType::ForcedApply("user");
-    let path = format!("/apis/orlop.dev/v1/namespaces/default/apps/shop{}", kind.query());
-    client.patch(&path, kind.content_type(), &app).await.map(drop)
+    let path = format!(
+        "/apis/orlop.dev/v1/namespaces/default/apps/shop{}",
+        kind.query()
+    );
+    client
+        .patch(&path, kind.content_type(), &app)
+        .await
+        .map(drop)
 }
 
 async fn crash_containers(targets: FaultTargets) {
@@ -123,7 +140,15 @@ async fn crash_containers(targets: FaultTargets) {
     }
 }
 
-fn spec(sim: &Sim, Release { number, database, migration, defect }: Release) -> Value {
+fn spec(
+    sim: &Sim,
+    Release {
+        number,
+        database,
+        migration,
+        defect,
+    }: Release,
+) -> Value {
     let object = |api_version: &str, kind: &str, name: &str, field: &str, content: Value| json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, field: content});
     let template = |name: &str, version: u64| {
         let containers = json!([{"name": name, "image": format!("{name}:v{version}")}]);
@@ -145,8 +170,7 @@ fn spec(sim: &Sim, Release { number, database, migration, defect }: Release) -> 
     let is_first = number == 0;
     // The database has no volume, so each version needs its own run. The checker tells runs apart by their images.
     let migration = migration * 1000 + database;
-    let mut job =
-        json!({"backoffLimit": if is_first { 10 } else { 0 }, "template": template("migrate", migration)});
+    let mut job = json!({"backoffLimit": if is_first { 10 } else { 0 }, "template": template("migrate", migration)});
     job["template"]["spec"]["restartPolicy"] = json!("Never");
     job["ttlSecondsAfterFinished"] = json!([0, 100_000][sim.index(2)]);
     let mut migrate = object("batch/v1", "Job", "migrate", "spec", job);
@@ -162,10 +186,26 @@ fn spec(sim: &Sim, Release { number, database, migration, defect }: Release) -> 
             "spec",
             json!({"selector": {"app": "web"}, "ports": [{"port": 80 + number}]}),
         ),
-        object("v1", "ConfigMap", "settings", "data", json!({"release": number.to_string()})),
-        object("v1", "ConfigMap", &format!("files-{number}"), "data", json!({"index.html": "hello"})),
+        object(
+            "v1",
+            "ConfigMap",
+            "settings",
+            "data",
+            json!({"release": number.to_string()}),
+        ),
+        object(
+            "v1",
+            "ConfigMap",
+            &format!("files-{number}"),
+            "data",
+            json!({"index.html": "hello"}),
+        ),
     ];
     let deadline = if is_first { 200 } else { sim.between(5, 40) };
-    let observation = if defect == Some(Defect::Crashes) { 30 } else { sim.between(0, 5) };
+    let observation = if defect == Some(Defect::Crashes) {
+        30
+    } else {
+        sim.between(0, 5)
+    };
     json!({"objects": objects, "rollout": {"progressDeadlineSeconds": deadline, "observationSeconds": observation}})
 }

@@ -37,7 +37,10 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
     sim.run_until(sim.now() + 20 * SECOND, || false);
     let expected = other_containers(&targets);
     if expected.len() + 1 != CONTAINERS {
-        sim.report_violation("converges", format!("the workloads do not start: {expected:?}"));
+        sim.report_violation(
+            "converges",
+            format!("the workloads do not start: {expected:?}"),
+        );
     }
     let injector = sim.new_process();
     sim.spawn(injector, set_clocks(targets.clone()));
@@ -45,7 +48,11 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
     let mut crashes = 0;
     while sim.now() < end && sim.violation().is_none() {
         // As in the kubelet: the first restart is immediate, then the delay doubles from 10 s to 300 s.
-        let backoff = if crashes == 0 { 0 } else { (5 << crashes.min(6)).min(300) * SECOND };
+        let backoff = if crashes == 0 {
+            0
+        } else {
+            (5 << crashes.min(6)).min(300) * SECOND
+        };
         crash(&targets, backoff);
         crashes += 1;
         check_containers(&targets, &expected);
@@ -59,7 +66,10 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
     let mut found = full_cluster::differences(&targets);
     found.retain(|line| !line.contains("/batch/jobs/") && !line.contains("job-tracking"));
     if !found.is_empty() {
-        sim.report_violation("converges", format!("after the last step of a clock: {}", found.join("; ")));
+        sim.report_violation(
+            "converges",
+            format!("after the last step of a clock: {}", found.join("; ")),
+        );
     }
     crashes
 }
@@ -75,14 +85,23 @@ async fn set_clocks(targets: FaultTargets) {
         let hosts = servers.len() + targets.agents.len();
         let host = (!sim.chance(0.2)).then(|| sim.index(hosts));
         let is_set = |index: usize| host.is_none_or(|host| host == index);
-        sim.trace(format_args!("the clock of host {host:?} is wrong by {offset_ms} ms"));
-        for (_, (server, manager)) in
-            servers.iter().zip(&targets.managers).enumerate().filter(|(index, _)| is_set(*index))
+        sim.trace(format_args!(
+            "the clock of host {host:?} is wrong by {offset_ms} ms"
+        ));
+        for (_, (server, manager)) in servers
+            .iter()
+            .zip(&targets.managers)
+            .enumerate()
+            .filter(|(index, _)| is_set(*index))
         {
             server.clock.jump(offset_ms);
             manager.clock.jump(offset_ms);
         }
-        for (_, agent) in targets.agents.iter().enumerate().filter(|(index, _)| is_set(servers.len() + index))
+        for (_, agent) in targets
+            .agents
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| is_set(servers.len() + index))
         {
             agent.clock.jump(offset_ms);
         }
@@ -93,7 +112,10 @@ async fn set_clocks(targets: FaultTargets) {
 fn crash(targets: &FaultTargets, backoff: Time) {
     let sim = &targets.cluster.sim;
     let Some((agent, uid, id)) = crashing_container(targets) else {
-        return sim.report_violation("steps-stop-nothing", format!("the container {CRASHING} has stopped"));
+        return sim.report_violation(
+            "steps-stop-nothing",
+            format!("the container {CRASHING} has stopped"),
+        );
     };
     let exited_at = sim.now();
     agent.crash(&uid, &id);
@@ -105,23 +127,37 @@ fn crash(targets: &FaultTargets, backoff: Time) {
     }
     let waited = sim.now() - exited_at;
     if waited.abs_diff(backoff) > START_TIME {
-        let message =
-            format!("{} has a backoff of {} ms, and has waited {} ms", id.0, backoff / MS, waited / MS);
+        let message = format!(
+            "{} has a backoff of {} ms, and has waited {} ms",
+            id.0,
+            backoff / MS,
+            waited / MS
+        );
         sim.report_violation("restarts-on-time", message);
     }
 }
 
 fn crashing_container(targets: &FaultTargets) -> Option<(Rc<SimKubelet>, String, ContainerId)> {
     targets.agents.iter().find_map(|agent| {
-        let (uid, id) = agent.runtime.running().into_iter().find(|(_, id)| id.0.contains(CRASHING))?;
+        let (uid, id) = agent
+            .runtime
+            .running()
+            .into_iter()
+            .find(|(_, id)| id.0.contains(CRASHING))?;
         Some((agent.clone(), uid, id))
     })
 }
 
 /// Returns the running containers, except the one that crashes. A restarted container has another ID.
 fn other_containers(targets: &FaultTargets) -> BTreeSet<String> {
-    let running = targets.agents.iter().flat_map(|agent| agent.runtime.running());
-    running.map(|(_, id)| id.0).filter(|id| !id.contains(CRASHING) && !id.contains("later")).collect()
+    let running = targets
+        .agents
+        .iter()
+        .flat_map(|agent| agent.runtime.running());
+    running
+        .map(|(_, id)| id.0)
+        .filter(|id| !id.contains(CRASHING) && !id.contains("later"))
+        .collect()
 }
 
 fn check_containers(targets: &FaultTargets, expected: &BTreeSet<String>) {
@@ -129,7 +165,10 @@ fn check_containers(targets: &FaultTargets, expected: &BTreeSet<String>) {
     if running != *expected {
         let changed: Vec<&String> = running.symmetric_difference(expected).collect();
         let message = format!("these containers have stopped or started: {changed:?}");
-        targets.cluster.sim.report_violation("steps-stop-nothing", message);
+        targets
+            .cluster
+            .sim
+            .report_violation("steps-stop-nothing", message);
     }
 }
 
@@ -167,14 +206,21 @@ fn workloads(duration: u64) -> [(&'static str, Value); 4] {
     let deadline = duration + 3600;
     let pod = |name: &str| {
         let spec = json!({"activeDeadlineSeconds": deadline, "containers": [{"name": name, "image": name}]});
-        let object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
+        let object =
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
         ("/api/v1/namespaces/default/pods", object)
     };
-    let template = json!({"restartPolicy": "OnFailure", "containers": [{"name": "job", "image": "job"}]});
+    let template =
+        json!({"restartPolicy": "OnFailure", "containers": [{"name": "job", "image": "job"}]});
     let job = json!({
         "apiVersion": "batch/v1", "kind": "Job",
         "metadata": {"name": "job"},
         "spec": {"activeDeadlineSeconds": deadline, "template": {"spec": template}},
     });
-    [deployment("web"), pod("limited"), pod(CRASHING), ("/apis/batch/v1/namespaces/default/jobs", job)]
+    [
+        deployment("web"),
+        pod("limited"),
+        pod(CRASHING),
+        ("/apis/batch/v1/namespaces/default/jobs", job),
+    ]
 }

@@ -28,15 +28,26 @@ pub(super) fn start(sim: &Sim, min_nodes: u64) -> (FaultTargets, i64) {
     cluster.bootstrap(3);
     let count = sim.between(min_nodes, 5) as u8;
     let size = sim.between(2, 5).cast_signed() * 1000;
-    let agents: Vec<_> = (1..=count).map(|number| SimKubelet::new(&cluster, number, size)).collect();
-    let managers: Vec<_> = (1..=3).map(|number| ElectedManager::new(&cluster, number)).collect();
+    let agents: Vec<_> = (1..=count)
+        .map(|number| SimKubelet::new(&cluster, number, size))
+        .collect();
+    let managers: Vec<_> = (1..=3)
+        .map(|number| ElectedManager::new(&cluster, number))
+        .collect();
     for agent in &agents {
         agent.clock.jump(sim.between(0, 4000).cast_signed() - 2000);
         agent.start();
     }
     managers.iter().for_each(|manager| manager.start());
     sim.run_until(sim.now() + 15 * SECOND, || false);
-    (FaultTargets { cluster, agents, managers }, size)
+    (
+        FaultTargets {
+            cluster,
+            agents,
+            managers,
+        },
+        size,
+    )
 }
 
 /// Runs the simulation. Returns the number of successful client operations.
@@ -44,9 +55,20 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
     let (targets, size) = start(sim, 2);
     let cluster = targets.cluster.clone();
     let never = || false;
-    let names = targets.agents.iter().map(|agent| agent.name.clone()).collect();
+    let names = targets
+        .agents
+        .iter()
+        .map(|agent| agent.name.clone())
+        .collect();
     let clients = sim.new_process();
-    let users = kubectl_users::start(&cluster, clients, sim.between(1, 5), names, size, options.action);
+    let users = kubectl_users::start(
+        &cluster,
+        clients,
+        sim.between(1, 5),
+        names,
+        size,
+        options.action,
+    );
     let registers = registers::start(&cluster, clients, 1);
     csi_driver::start(&cluster);
     let injector = sim.new_process();
@@ -87,8 +109,10 @@ pub(super) fn check_desired_state(sim: &Sim, targets: &FaultTargets) {
             } else {
                 "converges"
             };
-            let message =
-                format!("{CONVERGENCE_TIMEOUT_SECONDS} s after the end of all faults: {}", found.join("; "));
+            let message = format!(
+                "{CONVERGENCE_TIMEOUT_SECONDS} s after the end of all faults: {}",
+                found.join("; ")
+            );
             sim.report_violation(id, message);
             return;
         }
@@ -103,7 +127,10 @@ pub(super) fn check_desired_state(sim: &Sim, targets: &FaultTargets) {
         revision,
     ));
     if !found.is_empty() {
-        let message = format!("the cluster does not stay in the desired state: {}", found.join("; "));
+        let message = format!(
+            "the cluster does not stay in the desired state: {}",
+            found.join("; ")
+        );
         sim.report_violation("converges", message);
     }
     targets.agents.iter().for_each(|agent| agent.check());
@@ -116,7 +143,12 @@ pub(super) fn differences(targets: &FaultTargets) -> Vec<String> {
         .agents
         .iter()
         .map(|agent: &Rc<SimKubelet>| {
-            let uids = agent.runtime.running().into_iter().map(|(uid, _)| uid).collect();
+            let uids = agent
+                .runtime
+                .running()
+                .into_iter()
+                .map(|(uid, _)| uid)
+                .collect();
             (agent.name.clone(), uids)
         })
         .collect();
@@ -125,7 +157,11 @@ pub(super) fn differences(targets: &FaultTargets) -> Vec<String> {
     found.extend(garbage::orphans(&state));
     found.extend(apps::differences(&state));
     found.extend(volumes::differences(&state));
-    let active = targets.managers.iter().filter(|manager| manager.is_active()).count();
+    let active = targets
+        .managers
+        .iter()
+        .filter(|manager| manager.is_active())
+        .count();
     if active != 1 {
         found.push(format!("{active} processes run controllers and scheduler"));
     }

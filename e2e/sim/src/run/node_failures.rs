@@ -55,7 +55,11 @@ pub fn stalls(sim: &Sim, options: Options) -> u64 {
     // Virtual machines on one host share a disk.
     let shares_disk = sim.chance(0.5);
     for server in targets.cluster.servers() {
-        let offset = if shares_disk { 0 } else { sim.between(0, 60 * SECOND) };
+        let offset = if shares_disk {
+            0
+        } else {
+            sim.between(0, 60 * SECOND)
+        };
         let sim = sim.clone();
         targets.cluster.sim.spawn(injector, async move {
             sim.sleep(offset).await;
@@ -75,16 +79,34 @@ pub fn stalls(sim: &Sim, options: Options) -> u64 {
     for agent in &targets.agents {
         let paused = agent.clone();
         let resumed = agent.clone();
-        sim.spawn(injector, slow_down(sim.clone(), move || paused.pause(), move || resumed.resume()));
+        sim.spawn(
+            injector,
+            slow_down(
+                sim.clone(),
+                move || paused.pause(),
+                move || resumed.resume(),
+            ),
+        );
     }
     for manager in &targets.managers {
         let paused = manager.clone();
         let resumed = manager.clone();
-        sim.spawn(injector, slow_down(sim.clone(), move || paused.pause(), move || resumed.resume()));
+        sim.spawn(
+            injector,
+            slow_down(
+                sim.clone(),
+                move || paused.pause(),
+                move || resumed.resume(),
+            ),
+        );
     }
     scenario.wait(options.duration * SECOND);
     sim.kill(injector);
-    scenario.targets.agents.iter().for_each(|agent| agent.resume());
+    scenario
+        .targets
+        .agents
+        .iter()
+        .for_each(|agent| agent.resume());
     scenario.recover();
     options.duration.div_ceil(60)
 }
@@ -118,7 +140,11 @@ impl Scenario {
             }
         });
         let checker = Replacements::new(sim, REPLICAS, forbids_deletions);
-        let mut scenario = Scenario { sim: sim.clone(), targets, checker };
+        let mut scenario = Scenario {
+            sim: sim.clone(),
+            targets,
+            checker,
+        };
         scenario.recover();
         if replacements::stateless_nodes(&scenario.state()).len() != REPLICAS {
             sim.report_violation("converges", "the workloads do not start".to_owned());
@@ -134,8 +160,10 @@ impl Scenario {
     fn wait(&mut self, time: Time) {
         let end = self.sim.now() + time;
         while self.sim.now() < end && self.sim.violation().is_none() {
-            self.sim.run_until(end.min(self.sim.now() + SECOND), || false);
-            self.checker.check(&self.targets.cluster.checkers.replicas.event_log());
+            self.sim
+                .run_until(end.min(self.sim.now() + SECOND), || false);
+            self.checker
+                .check(&self.targets.cluster.checkers.replicas.event_log());
         }
     }
 
@@ -143,23 +171,34 @@ impl Scenario {
     fn select_node(&self) -> Option<Rc<SimKubelet>> {
         let nodes = replacements::stateless_nodes(&self.state());
         let name = nodes.get(self.sim.index(nodes.len().max(1)))?;
-        self.targets.agents.iter().find(|agent| agent.name == *name).cloned()
+        self.targets
+            .agents
+            .iter()
+            .find(|agent| agent.name == *name)
+            .cloned()
     }
 
     fn cut_power(&mut self) {
-        let Some(agent) = self.select_node() else { return };
+        let Some(agent) = self.select_node() else {
+            return;
+        };
         agent.cut_power();
         self.wait(HEALING_TIME);
         if let Some(missing) = replacements::unhealed(&self.state(), &agent.name, REPLICAS) {
-            let message =
-                format!("{} s after the power cut of {}: {missing}", HEALING_TIME / SECOND, agent.name);
+            let message = format!(
+                "{} s after the power cut of {}: {missing}",
+                HEALING_TIME / SECOND,
+                agent.name
+            );
             self.sim.report_violation("node-loss-heals", message);
         }
     }
 
     /// Isolates a node until about the time at which its pods are replaced. The controllers may restart then.
     fn raise_false_alarm(&mut self) {
-        let Some(agent) = self.select_node() else { return };
+        let Some(agent) = self.select_node() else {
+            return;
+        };
         let cluster = self.targets.cluster.clone();
         self.sim.trace(format_args!("{} is isolated", agent.name));
         for server in cluster.servers() {
@@ -168,7 +207,11 @@ impl Scenario {
         }
         self.wait(self.sim.between(9 * SECOND, 13 * SECOND));
         if self.sim.chance(0.3) {
-            self.targets.managers.iter().filter(|it| it.is_active()).for_each(|it| it.kill());
+            self.targets
+                .managers
+                .iter()
+                .filter(|it| it.is_active())
+                .for_each(|it| it.kill());
         }
     }
 
@@ -211,7 +254,8 @@ fn workloads() -> [(&'static str, Value); 5] {
     };
     let mut files = workload("Deployment", "files");
     let mut recreated = workload("Deployment", "recreated");
-    files["spec"]["template"]["spec"]["volumes"] = json!([{"name": "data", "hostPath": {"path": "/srv"}}]);
+    files["spec"]["template"]["spec"]["volumes"] =
+        json!([{"name": "data", "hostPath": {"path": "/srv"}}]);
     recreated["spec"]["strategy"] = json!({"type": "Recreate"});
     let service = json!({
         "apiVersion": "v1", "kind": "Service",
@@ -221,7 +265,10 @@ fn workloads() -> [(&'static str, Value); 5] {
     [
         (DEPLOYMENTS, files),
         (DEPLOYMENTS, recreated),
-        ("/apis/apps/v1/namespaces/default/statefulsets", workload("StatefulSet", "db")),
+        (
+            "/apis/apps/v1/namespaces/default/statefulsets",
+            workload("StatefulSet", "db"),
+        ),
         ("/api/v1/namespaces/default/services", service),
         (DEPLOYMENTS, workload("Deployment", STATELESS)),
     ]

@@ -131,7 +131,10 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
     let (disruption, causes_takeover) = DISRUPTIONS[options.seed as usize % DISRUPTIONS.len()];
     scenario.disrupt(disruption);
     if !scenario.wait_for_takeover(NODES[0]) && causes_takeover {
-        sim.report_violation("volume-moves", format!("no other node has taken over after {disruption:?}"));
+        sim.report_violation(
+            "volume-moves",
+            format!("no other node has taken over after {disruption:?}"),
+        );
     }
     scenario.recover();
 
@@ -163,13 +166,22 @@ impl Scenario {
         let admin = ApiClient::new(&targets.cluster, HostId::Host(500), user);
 
         let names = NAMES.into_iter().take(1 + sim.index(NAMES.len()));
-        let volumes: Vec<_> = names.map(|name| ReplicatedFiles::new(sim, name, NODES[0])).collect();
+        let volumes: Vec<_> = names
+            .map(|name| ReplicatedFiles::new(sim, name, NODES[0]))
+            .collect();
         let kubelets = NODES.into_iter().zip(&targets.agents);
-        let nodes =
-            kubelets.map(|(name, kubelet)| ReplicatingNode::new(&admin, name, kubelet, &volumes)).collect();
+        let nodes = kubelets
+            .map(|(name, kubelet)| ReplicatingNode::new(&admin, name, kubelet, &volumes))
+            .collect();
 
-        let scenario =
-            Scenario { sim: sim.clone(), targets, admin, nodes, volumes, injector: sim.new_process() };
+        let scenario = Scenario {
+            sim: sim.clone(),
+            targets,
+            admin,
+            nodes,
+            volumes,
+            injector: sim.new_process(),
+        };
         scenario.create_objects();
         scenario
     }
@@ -178,11 +190,14 @@ impl Scenario {
     fn create_objects(&self) {
         let nodes = self.list::<Node>("/core/nodes/");
         let Some(primary) = nodes.iter().find(|node| node.name() == NODES[0]) else {
-            return self.sim.report_violation("converges", format!("{} has not registered", NODES[0]));
+            return self
+                .sim
+                .report_violation("converges", format!("{} has not registered", NODES[0]));
         };
         let process_id = self.sim.new_process();
-        let create =
-            |path: &str, object: Value| self.send(process_id, Method::POST, path.to_owned(), &object);
+        let create = |path: &str, object: Value| {
+            self.send(process_id, Method::POST, path.to_owned(), &object)
+        };
 
         let mut mounts = Vec::new();
         for name in self.volumes.iter().map(|volume| volume.name) {
@@ -220,11 +235,17 @@ impl Scenario {
 
     /// Repeats a request until it has succeeded, or until its process is killed.
     fn send(&self, process_id: ProcessId, method: Method, path: String, body: &Value) {
-        let content_type = if method == Method::PATCH { PatchType::Merge.content_type() } else { JSON };
+        let content_type = if method == Method::PATCH {
+            PatchType::Merge.content_type()
+        } else {
+            JSON
+        };
         let body = body.to_string();
         let client = self.admin.clone();
         self.sim.spawn(process_id, async move {
-            while let Err(error) = client.send(method.clone(), &path, content_type, body.clone().into()).await
+            while let Err(error) = client
+                .send(method.clone(), &path, content_type, body.clone().into())
+                .await
                 && !error.is_already_exists()
             {
                 client.cluster.sim.sleep(SECOND).await;
@@ -236,12 +257,17 @@ impl Scenario {
     fn list<T: DeserializeOwned>(&self, prefix: &'static str) -> Vec<T> {
         let state = self.targets.cluster.checkers.replicas.event_log().newest();
         // Error ignored: the object counts as missing, so the run does not converge.
-        objects(&state, prefix).filter_map(|(_, object)| serde_json::from_value(object).ok()).collect()
+        objects(&state, prefix)
+            .filter_map(|(_, object)| serde_json::from_value(object).ok())
+            .collect()
     }
 
     /// Returns the node that has a role in the stored record of the first volume.
     fn node(&self, role: Role) -> Option<&Rc<ReplicatingNode>> {
-        let record = Record::of(self.list::<PersistentVolume>("/core/persistentvolumes/").first()?)?;
+        let record = Record::of(
+            self.list::<PersistentVolume>("/core/persistentvolumes/")
+                .first()?,
+        )?;
         let name = match role {
             Role::Primary => record.primary,
             Role::Replica => record.replica?,
@@ -256,7 +282,8 @@ impl Scenario {
     /// Waits until another node has taken over, and for the writes of both. Returns whether one has.
     fn wait_for_takeover(&self, previous: &str) -> bool {
         let has_moved = || self.volumes[0].primary() != previous;
-        self.sim.run_until(self.sim.now() + TAKEOVER_TIME, has_moved);
+        self.sim
+            .run_until(self.sim.now() + TAKEOVER_TIME, has_moved);
         self.wait(self.sim.between(2 * SECOND, 10 * SECOND));
         has_moved()
     }
@@ -266,7 +293,10 @@ impl Scenario {
         let sim = &self.sim;
         let previous = self.volumes[0].primary();
         if sim.chance(0.7) {
-            sim.spawn(self.injector, inject_background_faults(self.targets.clone(), self.injector));
+            sim.spawn(
+                self.injector,
+                inject_background_faults(self.targets.clone(), self.injector),
+            );
         }
 
         for _ in 0..sim.between(1, 5) {
@@ -284,20 +314,29 @@ impl Scenario {
         self.sim.trace(format_args!("disruption {disruption:?}"));
         let servers = self.targets.cluster.servers();
         let server_hosts: Vec<HostId> = servers.iter().map(|server| server.host_id()).collect();
-        let hosts: Vec<HostId> =
-            self.nodes.iter().map(|it| it.host_id()).chain(server_hosts.clone()).collect();
+        let hosts: Vec<HostId> = self
+            .nodes
+            .iter()
+            .map(|it| it.host_id())
+            .chain(server_hosts.clone())
+            .collect();
 
         match disruption {
             Disruption::Isolation(role) => self.partition(self.node(role)?, &hosts),
             Disruption::NoServer(role) => self.partition(self.node(role)?, &server_hosts),
-            Disruption::NoPeer => {
-                self.partition(self.node(Role::Primary)?, &[self.node(Role::Replica)?.host_id()])
-            }
+            Disruption::NoPeer => self.partition(
+                self.node(Role::Primary)?,
+                &[self.node(Role::Replica)?.host_id()],
+            ),
             Disruption::OneWay(role) => {
                 let own = self.node(role)?.host_id();
                 let is_outgoing = self.sim.chance(0.5);
                 for other in hosts {
-                    let (from, to) = if is_outgoing { (own, other) } else { (other, own) };
+                    let (from, to) = if is_outgoing {
+                        (own, other)
+                    } else {
+                        (other, own)
+                    };
                     self.targets.cluster.network.cut(from, to);
                 }
             }
@@ -312,19 +351,26 @@ impl Scenario {
                 self.partition(self.node(Role::Primary)?, &hosts);
                 self.disrupt(Disruption::Reboot(Role::Primary))?;
             }
-            Disruption::NoQuorum => {
-                servers.iter().skip(self.sim.index(2)).take(2).for_each(|it| it.cut_power())
-            }
+            Disruption::NoQuorum => servers
+                .iter()
+                .skip(self.sim.index(2))
+                .take(2)
+                .for_each(|it| it.cut_power()),
             Disruption::Drain(role) => self.set_unschedulable(self.node(role)?.name, true),
             Disruption::Move => {
                 let primary = self.node(Role::Primary)?.name;
-                let others: Vec<&str> =
-                    self.nodes.iter().map(|it| it.name).filter(|it| *it != primary).collect();
+                let others: Vec<&str> = self
+                    .nodes
+                    .iter()
+                    .map(|it| it.name)
+                    .filter(|it| *it != primary)
+                    .collect();
                 self.request(others[self.sim.index(others.len())], None);
             }
-            Disruption::Adopt => {
-                self.request(self.node(Role::Replica)?.name, Some(self.node(Role::Primary)?.name))
-            }
+            Disruption::Adopt => self.request(
+                self.node(Role::Replica)?.name,
+                Some(self.node(Role::Primary)?.name),
+            ),
         }
         Some(())
     }
@@ -350,15 +396,28 @@ impl Scenario {
 
     fn set_unschedulable(&self, node: &str, is_unschedulable: bool) {
         let body = json!({"spec": {"unschedulable": is_unschedulable}});
-        self.send(self.injector, Method::PATCH, format!("/api/v1/nodes/{node}"), &body);
+        self.send(
+            self.injector,
+            Method::PATCH,
+            format!("/api/v1/nodes/{node}"),
+            &body,
+        );
     }
 
     /// Asks to move one volume. The other one must follow.
     fn request(&self, to: &str, abandon: Option<&str>) {
-        let request = MoveRequest { to: to.to_owned(), abandon: abandon.map(str::to_owned) };
+        let request = MoveRequest {
+            to: to.to_owned(),
+            abandon: abandon.map(str::to_owned),
+        };
         let body = json!({"metadata": {"annotations": {MOVE_REQUEST: encode(&request)}}});
         let name = self.volumes[self.sim.index(self.volumes.len())].name;
-        self.send(self.injector, Method::PATCH, format!("{VOLUMES}/{name}"), &body);
+        self.send(
+            self.injector,
+            Method::PATCH,
+            format!("{VOLUMES}/{name}"),
+            &body,
+        );
     }
 
     /// Ends all faults, and waits until the volumes have a writer and a standby.
@@ -382,7 +441,9 @@ impl Scenario {
             }
 
             if found.is_empty() {
-                return self.sim.trace(format_args!("the volumes have a writer and a standby"));
+                return self
+                    .sim
+                    .trace(format_args!("the volumes have a writer and a standby"));
             }
             if self.sim.now() >= end {
                 let message = format!("after the end of all faults: {}", found.join("; "));
@@ -395,8 +456,9 @@ impl Scenario {
     fn volume_differences(&self) -> Vec<String> {
         let stored = self.list::<PersistentVolume>("/core/persistentvolumes/");
         let records: Vec<Record> = stored.iter().filter_map(Record::of).collect();
-        let is_one_group =
-            records.iter().all(|it| it.group == records[0].group && it.replica == records[0].replica);
+        let is_one_group = records
+            .iter()
+            .all(|it| it.group == records[0].group && it.replica == records[0].replica);
         if records.len() != self.volumes.len() || !is_one_group {
             return vec![format!("the records are {records:?}")];
         }
@@ -404,17 +466,27 @@ impl Scenario {
         let mut found = Vec::new();
         for ((volume, object), record) in self.volumes.iter().zip(&stored).zip(&records) {
             let name = volume.name;
-            if !record.is_standby || !record.former.is_empty() || MoveRequest::of(object).is_some() {
-                found.push(format!("{name} has {record:?} and {:?}", MoveRequest::of(object)));
+            if !record.is_standby || !record.former.is_empty() || MoveRequest::of(object).is_some()
+            {
+                found.push(format!(
+                    "{name} has {record:?} and {:?}",
+                    MoveRequest::of(object)
+                ));
             }
 
-            let replicated_at = record.replica.as_ref().and_then(|node| volume.replicated_at(node));
+            let replicated_at = record
+                .replica
+                .as_ref()
+                .and_then(|node| volume.replicated_at(node));
             if replicated_at.is_none_or(|at| at + MAX_REPLICA_AGE < self.sim.now()) {
                 found.push(format!("the replica of {name} has no recent write"));
             }
 
-            let holders =
-                self.nodes.iter().map(|node| node.name).filter(|node| volume.files(node).has_volume);
+            let holders = self
+                .nodes
+                .iter()
+                .map(|node| node.name)
+                .filter(|node| volume.files(node).has_volume);
             let holders: Vec<&str> = holders.collect();
             if holders != [record.primary.as_str()] {
                 found.push(format!(

@@ -12,7 +12,9 @@ use store_core::disk::DiskError;
 use store_core::history::EventHistory;
 use store_core::raft_node::RaftSettings;
 use store_core::recovery::RecoveryError;
-use store_core::replica::{Replica, ReplicaFailure, ReplicaOpenError, ReplicaOutput, ReplicaSettings};
+use store_core::replica::{
+    Replica, ReplicaFailure, ReplicaOpenError, ReplicaOutput, ReplicaSettings,
+};
 use store_core::wal::WalError;
 
 use super::{CrashTrigger, HISTORY, ServerProcess, SimServer, View};
@@ -30,8 +32,13 @@ impl SimServer {
         }
         self.starts.set(self.starts.get() + 1);
         let now_ms = self.clock.wall_ms();
-        let Some(cluster) = self.cluster.upgrade() else { return };
-        let node = RaftSettings { member: self.member, ..cluster.settings() };
+        let Some(cluster) = self.cluster.upgrade() else {
+            return;
+        };
+        let node = RaftSettings {
+            member: self.member,
+            ..cluster.settings()
+        };
         let seed = self.sim.rng(rand::Rng::random);
         let incarnation = now_ms.max(1).cast_unsigned();
         let settings = ReplicaSettings {
@@ -47,7 +54,8 @@ impl SimServer {
             Err(error) => return self.handle_start_error(&error),
         };
         for note in notes {
-            self.sim.trace(format_args!("server {} recovery: {note}", self.member));
+            self.sim
+                .trace(format_args!("server {} recovery: {note}", self.member));
         }
         let outputs = replica.take_outputs();
         let first = outputs.iter().find_map(|output| match output {
@@ -56,7 +64,10 @@ impl SimServer {
         });
         let compacted_revision = first.unwrap_or(replica.snapshot().revision());
         let history = EventHistory::new(compacted_revision, HISTORY);
-        let snapshot = replica.snapshot().clone().with_compacted_revision(compacted_revision);
+        let snapshot = replica
+            .snapshot()
+            .clone()
+            .with_compacted_revision(compacted_revision);
         let process_id = self.sim.new_process();
         self.sim.trace(format_args!(
             "server {} starts: applied index {}, revision {}",
@@ -64,7 +75,10 @@ impl SimServer {
             replica.node().state().applied().index,
             snapshot.revision()
         ));
-        let published = View { derived: StateIndexes::build(&snapshot), snapshot };
+        let published = View {
+            derived: StateIndexes::build(&snapshot),
+            snapshot,
+        };
         *self.running.borrow_mut() = Some(ServerProcess {
             process_id,
             replica,
@@ -81,7 +95,10 @@ impl SimServer {
         });
         self.perform(outputs);
         if let Some(view) = self.view() {
-            cluster.checkers().replicas.state(self.member, &view.snapshot);
+            cluster
+                .checkers()
+                .replicas
+                .state(self.member, &view.snapshot);
         }
         self.schedule_tick();
         self.run_watchers(process_id);
@@ -89,7 +106,10 @@ impl SimServer {
     }
 
     fn handle_start_error(self: &Rc<Self>, error: &ReplicaOpenError) {
-        self.sim.trace(format_args!("server {} does not start: {error}", self.member));
+        self.sim.trace(format_args!(
+            "server {} does not start: {error}",
+            self.member
+        ));
         if let ReplicaOpenError::Recovery(RecoveryError::Disk(disk))
         | ReplicaOpenError::Stopped(ReplicaFailure::Log(WalError::Disk(disk))) = error
         {
@@ -106,8 +126,10 @@ impl SimServer {
             self.disk.flip_bit(&name, bit);
             return;
         }
-        self.sim
-            .report_violation("member-recovers", format!("member {} does not recover: {error}", self.member));
+        self.sim.report_violation(
+            "member-recovers",
+            format!("member {} does not recover: {error}", self.member),
+        );
     }
 
     /// Kills the process with SIGKILL. Its unsynced writes remain in the page cache.
@@ -115,7 +137,8 @@ impl SimServer {
         let process = self.running.borrow_mut().take();
         *self.backlog.borrow_mut() = None;
         if let Some(running) = process {
-            self.sim.trace(format_args!("server {} is killed", self.member));
+            self.sim
+                .trace(format_args!("server {} is killed", self.member));
             self.sim.kill(running.process_id);
         }
     }
@@ -153,18 +176,25 @@ impl SimServer {
     /// Blocks the store in a write to its disk until [`SimServer::resume`]. The rest of the process keeps running.
     pub fn stall_disk(&self) {
         if self.process_id().is_some() {
-            self.sim.trace(format_args!("the disk of server {} stalls", self.member));
+            self.sim
+                .trace(format_args!("the disk of server {} stalls", self.member));
             self.backlog.borrow_mut().get_or_insert_default();
         }
     }
 
     /// Resumes a paused process, like SIGCONT.
     pub fn resume(self: &Rc<Self>) {
-        let Some(events) = self.backlog.borrow_mut().take() else { return };
+        let Some(events) = self.backlog.borrow_mut().take() else {
+            return;
+        };
         if let Some(process_id) = self.process_id() {
             self.sim.resume(process_id);
         }
-        let txns = self.running.borrow_mut().as_mut().map(|running| std::mem::take(&mut running.queued_txns));
+        let txns = self
+            .running
+            .borrow_mut()
+            .as_mut()
+            .map(|running| std::mem::take(&mut running.queued_txns));
         self.drive(|replica, now_ms| replica.process(txns.unwrap_or_default(), events, now_ms));
         self.schedule_tick();
     }
@@ -188,7 +218,10 @@ impl SimServer {
             return false;
         }
         let bit = self.sim.between(0, used as u64 / 2 * 8);
-        self.sim.trace(format_args!("server {}: bit {bit} of {name} is flipped", self.member));
+        self.sim.trace(format_args!(
+            "server {}: bit {bit} of {name} is flipped",
+            self.member
+        ));
         self.disk.flip_bit(&name, bit);
         *self.flipped.borrow_mut() = Some((name, bit));
         true

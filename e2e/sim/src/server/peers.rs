@@ -20,9 +20,13 @@ const MAX_TRANSFER_TIME: Time = SECOND;
 
 impl SimServer {
     pub(super) fn send(self: &Rc<Self>, messages: Vec<Message>) {
-        let Some(cluster) = self.cluster.upgrade() else { return };
+        let Some(cluster) = self.cluster.upgrade() else {
+            return;
+        };
         for message in messages {
-            let Some(to) = cluster.peer(message.to) else { continue };
+            let Some(to) = cluster.peer(message.to) else {
+                continue;
+            };
             let delays = cluster.network().delays(self.host_id(), to.host_id());
             if delays.is_empty() && self.sim.chance(NOTICED_LOSS) {
                 self.handle_event_later(
@@ -37,7 +41,11 @@ impl SimServer {
                 let message = message.clone();
                 self.sim.after(delay, move || from.deliver(&to, message));
             }
-            if let Some((_, trigger)) = self.crash_trigger.get().filter(|(expected, _)| *expected == kind) {
+            if let Some((_, trigger)) = self
+                .crash_trigger
+                .get()
+                .filter(|(expected, _)| *expected == kind)
+            {
                 self.crash_trigger.set(None);
                 self.crash(trigger, kind);
             }
@@ -52,12 +60,19 @@ impl SimServer {
             if server.process_id() != process_id {
                 return;
             }
-            server.sim.trace(format_args!("server {}: {trigger:?} after {kind:?}", server.member));
+            server.sim.trace(format_args!(
+                "server {}: {trigger:?} after {kind:?}",
+                server.member
+            ));
             let restarted = server.clone();
             match (trigger, server.cluster.upgrade()) {
                 (CrashTrigger::PowerCut, _) => {
                     server.cut_power();
-                    server.sim.after(server.sim.between(MS, SECOND / 4), move || restarted.start());
+                    server
+                        .sim
+                        .after(server.sim.between(MS, SECOND / 4), move || {
+                            restarted.start()
+                        });
                 }
                 (CrashTrigger::CutOff, Some(cluster)) => cluster.isolate(&server, 10 * SECOND),
                 (CrashTrigger::CutOff, None) => {}
@@ -90,7 +105,9 @@ impl SimServer {
     fn is_rejected_by(self: &Rc<Self>, peer: &Rc<SimServer>) -> bool {
         let was_removed = |server: &SimServer| {
             let running = server.running.borrow();
-            running.as_ref().is_some_and(|it| it.replica.node().state().members().was_removed(self.member))
+            running
+                .as_ref()
+                .is_some_and(|it| it.replica.node().state().members().was_removed(self.member))
         };
         let rejected = was_removed(peer);
         let cluster = self.cluster.upgrade();
@@ -103,14 +120,29 @@ impl SimServer {
         rejected
     }
 
-    pub(super) fn send_snapshot(self: &Rc<Self>, message: Box<Message>, checkpoint: CheckpointData) {
-        let Some(cluster) = self.cluster.upgrade() else { return };
+    pub(super) fn send_snapshot(
+        self: &Rc<Self>,
+        message: Box<Message>,
+        checkpoint: CheckpointData,
+    ) {
+        let Some(cluster) = self.cluster.upgrade() else {
+            return;
+        };
         let duration = self.sim.between(MS, MAX_TRANSFER_TIME);
         let to = cluster.peer(message.to);
-        let delay = to.as_ref().and_then(|to| cluster.network().delay_in_order(self.host_id(), to.host_id()));
+        let delay = to.as_ref().and_then(|to| {
+            cluster
+                .network()
+                .delay_in_order(self.host_id(), to.host_id())
+        });
         let (Some(to), Some(delay)) = (to, delay) else {
-            return self
-                .handle_event_later(duration, RaftEvent::SnapshotSent { member: message.to, ok: false });
+            return self.handle_event_later(
+                duration,
+                RaftEvent::SnapshotSent {
+                    member: message.to,
+                    ok: false,
+                },
+            );
         };
         self.sim.trace(format_args!(
             "{} -> {} snapshot at index {}",
@@ -120,9 +152,15 @@ impl SimServer {
         let process_id = self.process_id();
         self.sim.after(delay + duration, move || {
             // The transfer fails if the sender has exited.
-            let ok =
-                from.process_id() == process_id && from.transfer(cluster.network(), &to, message, checkpoint);
-            from.handle_event_later(MS, RaftEvent::SnapshotSent { member: to.member, ok });
+            let ok = from.process_id() == process_id
+                && from.transfer(cluster.network(), &to, message, checkpoint);
+            from.handle_event_later(
+                MS,
+                RaftEvent::SnapshotSent {
+                    member: to.member,
+                    ok,
+                },
+            );
         });
     }
 
@@ -134,12 +172,15 @@ impl SimServer {
         message: Box<Message>,
         checkpoint: CheckpointData,
     ) -> bool {
-        if to.is_paused() || network.is_cut(self.host_id(), to.host_id()) || self.is_rejected_by(to) {
+        if to.is_paused() || network.is_cut(self.host_id(), to.host_id()) || self.is_rejected_by(to)
+        {
             return false;
         }
         let receiver = {
             let mut running = to.running.borrow_mut();
-            let Some(running) = running.as_mut() else { return false };
+            let Some(running) = running.as_mut() else {
+                return false;
+            };
             running.replica.receiver(checkpoint::VERSION)
         };
         let mut source = ChunkEncoder::new(checkpoint);
@@ -148,7 +189,10 @@ impl SimServer {
         let received = receiver.and_then(|mut receiver| {
             if fails {
                 // The incomplete file remains on the disk. Recovery must ignore it.
-                return chunks.next().map_or(Ok(()), |chunk| receiver.push(&chunk)).map(|()| None);
+                return chunks
+                    .next()
+                    .map_or(Ok(()), |chunk| receiver.push(&chunk))
+                    .map(|()| None);
             }
             chunks.try_for_each(|chunk| receiver.push(&chunk))?;
             receiver.finish().map(Some)
@@ -160,7 +204,10 @@ impl SimServer {
             }
             Ok(None) => false,
             Err(error) => {
-                self.sim.trace(format_args!("server {} cannot receive a snapshot: {error}", to.member));
+                self.sim.trace(format_args!(
+                    "server {} cannot receive a snapshot: {error}",
+                    to.member
+                ));
                 false
             }
         }

@@ -124,7 +124,10 @@ pub fn start(
         cluster.sim.spawn(process_id, async move {
             users.sim.trace(format_args!("user {number} starts"));
             loop {
-                users.sim.sleep(users.sim.between(interval / 2, interval * 2)).await;
+                users
+                    .sim
+                    .sleep(users.sim.between(interval / 2, interval * 2))
+                    .await;
                 if users.run_action(&client).await.is_ok() {
                     users.done.set(users.done.get() + 1);
                 }
@@ -190,7 +193,12 @@ impl KubectlUsers {
         }
     }
 
-    async fn create_deployment(&self, client: &ApiClient, path: &str, name: &str) -> Result<(), ClientError> {
+    async fn create_deployment(
+        &self,
+        client: &ApiClient,
+        path: &str,
+        name: &str,
+    ) -> Result<(), ClientError> {
         let replicas = self.sim.between(0, 5);
         let cpu = self.sim.between(1, 7).cast_signed() * 100;
         let key = format!("{path}/{name}");
@@ -199,8 +207,12 @@ impl KubectlUsers {
         }
         let strategy = match self.sim.between(0, 4) {
             0 => json!({"type": "Recreate"}),
-            1 => json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}),
-            2 => json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}),
+            1 => {
+                json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}})
+            }
+            2 => {
+                json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}})
+            }
             _ => Value::Null,
         };
         let document = json!({
@@ -221,7 +233,9 @@ impl KubectlUsers {
             },
         });
         let result = client.send_object(Method::POST, path, &document).await;
-        if result.as_ref().is_err_and(|failure| !failure.is_outcome_unknown() && !failure.is_already_exists())
+        if result
+            .as_ref()
+            .is_err_and(|failure| !failure.is_outcome_unknown() && !failure.is_already_exists())
         {
             self.reserved.borrow_mut().remove(&key);
         }
@@ -244,12 +258,16 @@ impl KubectlUsers {
 
     async fn scale(&self, client: &ApiClient, path: &str) -> Result<(), ClientError> {
         let body = json!({"spec": {"replicas": self.sim.between(0, 6)}});
-        client.patch(&format!("{path}/scale"), MERGE, &body).await.map(drop)
+        client
+            .patch(&format!("{path}/scale"), MERGE, &body)
+            .await
+            .map(drop)
     }
 
     async fn delete_deployment(&self, client: &ApiClient, path: &str) -> Result<(), ClientError> {
         let policy = self.pick(&["Background", "Foreground"]);
-        let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": policy});
+        let options =
+            json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": policy});
         let body = options.to_string().into();
         client.send(Method::DELETE, path, JSON, body).await?;
         // Its pods will be deleted soon. A new Deployment with the same name reserves CPU again.
@@ -261,7 +279,10 @@ impl KubectlUsers {
         let path = format!("/apis/apps/v1/namespaces/{namespace}/daemonsets");
         let object_path = format!("{path}/logs");
         match self.sim.between(0, 4) {
-            0 => client.send(Method::DELETE, &object_path, JSON, "{}".into()).await.map(drop),
+            0 => client
+                .send(Method::DELETE, &object_path, JSON, "{}".into())
+                .await
+                .map(drop),
             1 => {
                 let image = format!("logs:v{}", self.sim.between(1, 5));
                 let body = json!({"spec": {"template": {"spec": {"containers": [{"name": "app", "image": image}]}}}});
@@ -280,16 +301,27 @@ impl KubectlUsers {
                         },
                     },
                 });
-                client.send_object(Method::POST, &path, &document).await.map(drop)
+                client
+                    .send_object(Method::POST, &path, &document)
+                    .await
+                    .map(drop)
             }
         }
     }
 
-    async fn service(&self, client: &ApiClient, namespace: &str, name: &str) -> Result<(), ClientError> {
+    async fn service(
+        &self,
+        client: &ApiClient,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(), ClientError> {
         let path = format!("/api/v1/namespaces/{namespace}/services");
         if self.sim.chance(0.3) {
             let object_path = format!("{path}/{name}");
-            return client.send(Method::DELETE, &object_path, JSON, "{}".into()).await.map(drop);
+            return client
+                .send(Method::DELETE, &object_path, JSON, "{}".into())
+                .await
+                .map(drop);
         }
         let kind = self.pick(&["ClusterIP", "ClusterIP", "NodePort"]);
         let document = |name: &str| {
@@ -300,7 +332,10 @@ impl KubectlUsers {
             })
         };
         if self.sim.chance(0.7) {
-            return client.send_object(Method::POST, &path, &document(name)).await.map(drop);
+            return client
+                .send_object(Method::POST, &path, &document(name))
+                .await
+                .map(drop);
         }
         // Two users request the same address at the same time.
         let address = format!("10.96.0.{}", self.sim.between(40, 44));
@@ -310,9 +345,11 @@ impl KubectlUsers {
         second_service["spec"]["clusterIP"] = json!(address);
         let other_path = format!("/api/v1/namespaces/{}/services", self.pick(&NAMESPACES));
         let first = client.send_object(Method::POST, &path, &first_service);
-        let (result, _) =
-            futures::future::join(first, client.send_object(Method::POST, &other_path, &second_service))
-                .await;
+        let (result, _) = futures::future::join(
+            first,
+            client.send_object(Method::POST, &other_path, &second_service),
+        )
+        .await;
         result.map(drop)
     }
 
@@ -325,9 +362,15 @@ impl KubectlUsers {
             Err(failure) if failure.is_already_exists() => {
                 let object_path = format!("{path}/{name}");
                 if self.sim.chance(0.3) {
-                    return client.send(Method::DELETE, &object_path, JSON, "{}".into()).await.map(drop);
+                    return client
+                        .send(Method::DELETE, &object_path, JSON, "{}".into())
+                        .await
+                        .map(drop);
                 }
-                client.patch(&object_path, MERGE, &json!({"data": {"k": value}})).await.map(drop)
+                client
+                    .patch(&object_path, MERGE, &json!({"data": {"k": value}}))
+                    .await
+                    .map(drop)
             }
             result => result.map(drop),
         }
@@ -336,13 +379,21 @@ impl KubectlUsers {
     async fn namespace(&self, client: &ApiClient, namespace: &str) -> Result<(), ClientError> {
         if namespace != "default" && self.sim.chance(0.35) {
             let path = format!("/api/v1/namespaces/{namespace}");
-            client.send(Method::DELETE, &path, JSON, "{}".into()).await?;
+            client
+                .send(Method::DELETE, &path, JSON, "{}".into())
+                .await?;
             let inside = format!("/namespaces/{namespace}/");
-            self.reserved.borrow_mut().retain(|key, _| !key.contains(&inside));
+            self.reserved
+                .borrow_mut()
+                .retain(|key, _| !key.contains(&inside));
             return Ok(());
         }
-        let document = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
-        client.send_object(Method::POST, "/api/v1/namespaces", &document).await.map(drop)
+        let document =
+            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
+        client
+            .send_object(Method::POST, "/api/v1/namespaces", &document)
+            .await
+            .map(drop)
     }
 
     async fn taint(&self, client: &ApiClient) -> Result<(), ClientError> {
@@ -368,14 +419,26 @@ impl KubectlUsers {
             .flatten()
             .filter_map(|it| it["metadata"]["name"].as_str())
             .collect();
-        let Some(name) = names.get(self.sim.index(names.len().max(1))) else { return Ok(()) };
+        let Some(name) = names.get(self.sim.index(names.len().max(1))) else {
+            return Ok(());
+        };
         // A user who forces the deletion of a StatefulSet's pod accepts that it may run twice.
-        let options = match self.sim.chance(0.3) && !name.starts_with(jobs_and_stateful_sets::STATEFUL_SET) {
+        let options = match self.sim.chance(0.3)
+            && !name.starts_with(jobs_and_stateful_sets::STATEFUL_SET)
+        {
             true => json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0}),
             false => json!({}),
         };
         let object_path = format!("{path}/{name}");
-        client.send(Method::DELETE, &object_path, JSON, options.to_string().into()).await.map(drop)
+        client
+            .send(
+                Method::DELETE,
+                &object_path,
+                JSON,
+                options.to_string().into(),
+            )
+            .await
+            .map(drop)
     }
 
     /// Creates a pod and binds it, like a custom scheduler. The cluster's scheduler also tries to bind it, and only one
@@ -395,7 +458,10 @@ impl KubectlUsers {
             "metadata": {"name": name},
             "target": {"apiVersion": "v1", "kind": "Node", "name": node},
         });
-        client.send_object(Method::POST, &format!("{path}/{name}/binding"), &binding).await.map(drop)
+        client
+            .send_object(Method::POST, &format!("{path}/{name}/binding"), &binding)
+            .await
+            .map(drop)
     }
 
     /// Removes all taints, uncordons all nodes, and deletes pods that cannot get their volume or exceed the CPU budget.

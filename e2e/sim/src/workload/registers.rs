@@ -57,7 +57,11 @@ pub async fn write_to_all(cluster: Rc<SimCluster>, timeout: u64) -> BTreeSet<u64
     let mut number = 0;
     loop {
         cluster.stop_forgotten();
-        let mut remaining: BTreeSet<u64> = cluster.servers().iter().map(|server| server.member).collect();
+        let mut remaining: BTreeSet<u64> = cluster
+            .servers()
+            .iter()
+            .map(|server| server.member)
+            .collect();
         remaining.retain(|member| !acknowledged.contains(member));
         if remaining.is_empty() || cluster.sim.now() >= end {
             return remaining;
@@ -81,18 +85,23 @@ fn check(cluster: &SimCluster, floor: u64, txn: &Txn, result: &WriteResult) {
     let event_log = cluster.checkers.replicas.event_log();
     let store = &cluster.checkers.store;
     match result {
-        Some(Ok(TxnOutcome::Committed { revisions })) => store.committed(&event_log, floor, txn, revisions),
-        Some(Ok(TxnOutcome::Conflict { compare })) => store.conflicted(&event_log, floor, txn, *compare),
+        Some(Ok(TxnOutcome::Committed { revisions })) => {
+            store.committed(&event_log, floor, txn, revisions)
+        }
+        Some(Ok(TxnOutcome::Conflict { compare })) => {
+            store.conflicted(&event_log, floor, txn, *compare)
+        }
         Some(Err(CommitError::NotLeader | CommitError::DiskFull)) => store.reject(txn),
         Some(Err(CommitError::Unknown)) | None => {}
     }
 }
 
 async fn write(cluster: &Rc<SimCluster>, from: HostId, member: u64, txn: Txn) -> WriteResult {
-    let serve = |server: Rc<SimServer>| -> crate::cluster::RequestFuture<Result<TxnOutcome, CommitError>> {
-        let outcome = server.commit(txn);
-        Box::pin(async move { outcome.await.unwrap_or(Err(CommitError::Unknown)) })
-    };
+    let serve =
+        |server: Rc<SimServer>| -> crate::cluster::RequestFuture<Result<TxnOutcome, CommitError>> {
+            let outcome = server.commit(txn);
+            Box::pin(async move { outcome.await.unwrap_or(Err(CommitError::Unknown)) })
+        };
     cluster.send_request(from, member, TIMEOUT, serve).await
 }
 
@@ -102,17 +111,18 @@ async fn read(
     member: u64,
     key: String,
 ) -> Option<Option<(u64, Option<Bytes>)>> {
-    let serve = |server: Rc<SimServer>| -> crate::cluster::RequestFuture<Option<(u64, Option<Bytes>)>> {
-        let confirmed = server.confirm();
-        Box::pin(async move {
-            if !confirmed.await.unwrap_or(false) {
-                return None;
-            }
-            let view = server.view()?;
-            let found = view.snapshot.get(key.as_bytes()).map(|entry| entry.value());
-            Some((view.snapshot.revision(), found))
-        })
-    };
+    let serve =
+        |server: Rc<SimServer>| -> crate::cluster::RequestFuture<Option<(u64, Option<Bytes>)>> {
+            let confirmed = server.confirm();
+            Box::pin(async move {
+                if !confirmed.await.unwrap_or(false) {
+                    return None;
+                }
+                let view = server.view()?;
+                let found = view.snapshot.get(key.as_bytes()).map(|entry| entry.value());
+                Some((view.snapshot.revision(), found))
+            })
+        };
     cluster.send_request(from, member, TIMEOUT, serve).await
 }
 
@@ -123,7 +133,11 @@ impl Client {
         loop {
             let sim = self.cluster.sim.clone();
             sim.sleep(sim.between(MS, 60 * MS)).await;
-            let is_ok = if sim.chance(0.35) { self.read().await } else { self.write().await };
+            let is_ok = if sim.chance(0.35) {
+                self.read().await
+            } else {
+                self.write().await
+            };
             if is_ok {
                 self.done.set(self.done.get() + 1);
             } else if let Some(server) = self.cluster.any() {
@@ -139,19 +153,44 @@ impl Client {
     async fn read(&mut self) -> bool {
         let key = self.key();
         let floor = self.cluster.checkers.store.acknowledged();
-        let found = read(&self.cluster, self.host_id, self.preferred_server, key.clone()).await;
-        let Some(Some((revision, value))) = found else { return false };
-        self.cluster.sim.trace(format_args!("client {} reads {key} at {revision}", self.number));
+        let found = read(
+            &self.cluster,
+            self.host_id,
+            self.preferred_server,
+            key.clone(),
+        )
+        .await;
+        let Some(Some((revision, value))) = found else {
+            return false;
+        };
+        self.cluster.sim.trace(format_args!(
+            "client {} reads {key} at {revision}",
+            self.number
+        ));
         let event_log = self.cluster.checkers.replicas.event_log();
-        self.cluster.checkers.store.read(&event_log, floor, key.as_bytes(), revision, value.as_ref());
+        self.cluster.checkers.store.read(
+            &event_log,
+            floor,
+            key.as_bytes(),
+            revision,
+            value.as_ref(),
+        );
         true
     }
 
     async fn write(&mut self) -> bool {
         let txn = self.txn();
         let floor = self.cluster.checkers.store.acknowledged();
-        let result = write(&self.cluster, self.host_id, self.preferred_server, txn.clone()).await;
-        self.cluster.sim.trace(format_args!("client {} writes: {result:?}", self.number));
+        let result = write(
+            &self.cluster,
+            self.host_id,
+            self.preferred_server,
+            txn.clone(),
+        )
+        .await;
+        self.cluster
+            .sim
+            .trace(format_args!("client {} writes: {result:?}", self.number));
         check(&self.cluster, floor, &txn, &result);
         matches!(result, Some(Ok(_)))
     }
@@ -160,7 +199,11 @@ impl Client {
         let sim = &self.cluster.sim;
         self.result += 1;
         let mut value = format!("{}-{}-", self.number, self.result);
-        let length = if sim.chance(0.1) { sim.between(100, 5000) } else { sim.between(0, 60) } as usize;
+        let length = if sim.chance(0.1) {
+            sim.between(100, 5000)
+        } else {
+            sim.between(0, 60)
+        } as usize;
         value.extend(std::iter::repeat_n('.', length));
         value
     }
@@ -183,7 +226,9 @@ impl Client {
             let newest = self.cluster.checkers.replicas.event_log().newest();
             let known = newest.get(key.as_bytes()).map(|(revision, _)| *revision);
             txn = match known {
-                Some(revision) if sim.chance(0.8) => txn.with_condition(key, Condition::Revision(revision)),
+                Some(revision) if sim.chance(0.8) => {
+                    txn.with_condition(key, Condition::Revision(revision))
+                }
                 Some(_) => txn.with_condition(key, Condition::Present),
                 None => txn.with_condition(key, Condition::Absent),
             };

@@ -19,7 +19,10 @@ pub struct Generator {
 
 impl Generator {
     pub fn new(addresses: Vec<Ipv4Addr>) -> Self {
-        Self { rng: StdRng::seed_from_u64(1), addresses }
+        Self {
+            rng: StdRng::seed_from_u64(1),
+            addresses,
+        }
     }
 
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
@@ -37,7 +40,9 @@ impl Generator {
     }
 
     fn list(&mut self, item: fn(&mut Self) -> Value) -> Value {
-        (0..*self.pick(&[0, 1, 1, 2, 3])).map(|_| item(self)).collect()
+        (0..*self.pick(&[0, 1, 1, 2, 3]))
+            .map(|_| item(self))
+            .collect()
     }
 
     fn pods(&mut self) -> Value {
@@ -59,11 +64,18 @@ impl Generator {
     fn peer(&mut self) -> Value {
         let key = *self.pick(&["team", "kubernetes.io/metadata.name"]);
         let address = self.addresses[self.rng.random_range(0..self.addresses.len())].to_bits();
-        let cidr = |bits: u32| format!("{}/{bits}", Ipv4Addr::from_bits(address & (u32::MAX << (32 - bits))));
+        let cidr = |bits: u32| {
+            format!(
+                "{}/{bits}",
+                Ipv4Addr::from_bits(address & (u32::MAX << (32 - bits)))
+            )
+        };
         match self.rng.random_range(0..6) {
             0 => json!({"podSelector": self.pods()}),
             1 => json!({"namespaceSelector": self.selector(key, &NAMESPACES)}),
-            2 => json!({"namespaceSelector": self.selector(key, &NAMESPACES), "podSelector": self.pods()}),
+            2 => {
+                json!({"namespaceSelector": self.selector(key, &NAMESPACES), "podSelector": self.pods()})
+            }
             3 => json!({"ipBlock": {"cidr": cidr(*self.pick(&[16, 24, 32]))}}),
             4 => json!({"ipBlock": {"cidr": cidr(16), "except": [cidr(32)]}}),
             _ => json!({"ipBlock": {"cidr": "0.0.0.0/0", "except": [cidr(24)]}}),

@@ -28,31 +28,51 @@ pub struct Request {
 }
 
 /// Returns the request for some alerts. Only Alertmanager takes more than one.
-pub(super) fn alerts(config: &Config, receiver: &Receiver, alerts: &[&Alert], now: Timestamp) -> Request {
+pub(super) fn alerts(
+    config: &Config,
+    receiver: &Receiver,
+    alerts: &[&Alert],
+    now: Timestamp,
+) -> Request {
     let post = |body: Value| Request {
         url: receiver.url.clone(),
         body: Some(("application/json", body.to_string())),
     };
     match (receiver.format, alerts.first()) {
         (Format::Heartbeat, _) | (_, None) => heartbeat(receiver),
-        (Format::Alertmanager, _) => post(alerts.iter().map(|it| alertmanager(config, it, now)).collect()),
+        (Format::Alertmanager, _) => post(
+            alerts
+                .iter()
+                .map(|it| alertmanager(config, it, now))
+                .collect(),
+        ),
         (Format::Webhook, Some(alert)) => post(webhook(config, alert)),
         (Format::Slack, Some(alert)) => post(slack(config, alert)),
         (Format::Ntfy, Some(alert)) => {
             // Parameters can have characters that headers cannot.
             let mut url = receiver.url.clone();
-            let priority = if status(alert) == "firing" { "high" } else { "default" };
+            let priority = if status(alert) == "firing" {
+                "high"
+            } else {
+                "default"
+            };
             url.query_pairs_mut()
                 .append_pair("title", &title(config, alert))
                 .append_pair("priority", priority);
-            Request { url, body: Some(("text/plain; charset=utf-8", text(alert))) }
+            Request {
+                url,
+                body: Some(("text/plain; charset=utf-8", text(alert))),
+            }
         }
     }
 }
 
 /// Returns the request of a heartbeat.
 pub(super) fn heartbeat(receiver: &Receiver) -> Request {
-    Request { url: receiver.url.clone(), body: None }
+    Request {
+        url: receiver.url.clone(),
+        body: None,
+    }
 }
 
 /// Returns the request of a test.
@@ -79,8 +99,15 @@ fn status(alert: &Alert) -> &'static str {
 fn title(config: &Config, alert: &Alert) -> String {
     let cluster = &config.cluster_name;
     let status = status(alert).to_uppercase();
-    let site = alert.sites.first().map(|site| format!("{site}: ")).unwrap_or_default();
-    let title = format!("[{cluster}] {status}: {site}{} {}", alert.reason, alert.source);
+    let site = alert
+        .sites
+        .first()
+        .map(|site| format!("{site}: "))
+        .unwrap_or_default();
+    let title = format!(
+        "[{cluster}] {status}: {site}{} {}",
+        alert.reason, alert.source
+    );
     explain_types::render::printable(&title, 200)
 }
 
@@ -94,7 +121,10 @@ fn text(alert: &Alert) -> String {
         return alert.text.clone();
     }
     let since = alert.started.strftime("%Y-%m-%d %H:%M UTC");
-    format!("This cause is no longer found. It began at {since}. {}", summary(alert))
+    format!(
+        "This cause is no longer found. It began at {since}. {}",
+        summary(alert)
+    )
 }
 
 fn webhook(config: &Config, alert: &Alert) -> Value {
@@ -117,14 +147,24 @@ fn webhook(config: &Config, alert: &Alert) -> Value {
 /// Escapes what could mention a channel or disguise a link (<https://docs.slack.dev/messaging/formatting-message-text>).
 fn slack(config: &Config, alert: &Alert) -> Value {
     let text = format!("{}\n{}", title(config, alert), text(alert));
-    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    let text = text
+        .replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;");
     json!({"text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false})
 }
 
 /// The labels are the identity of an alert, so they do not change while it lasts.
 fn alertmanager(config: &Config, alert: &Alert, now: Timestamp) -> Value {
-    let lifetime = if alert.reason == TEST_REASON { TEST_LIFETIME } else { ALERTMANAGER_LIFETIME };
-    let expiry = now.max(alert.started).checked_add(lifetime).unwrap_or(Timestamp::MAX);
+    let lifetime = if alert.reason == TEST_REASON {
+        TEST_LIFETIME
+    } else {
+        ALERTMANAGER_LIFETIME
+    };
+    let expiry = now
+        .max(alert.started)
+        .checked_add(lifetime)
+        .unwrap_or(Timestamp::MAX);
     json!({
         "labels": {
             "alertname": alert.reason,

@@ -80,8 +80,15 @@ impl State {
         elapsed: Duration,
         now: Timestamp,
     ) -> usize {
-        let problems = answer.problems.iter().filter(|problem| !problem.is_tolerated);
-        let broken = || problems.clone().filter(|problem| problem.verdict == Verdict::Broken);
+        let problems = answer
+            .problems
+            .iter()
+            .filter(|problem| !problem.is_tolerated);
+        let broken = || {
+            problems
+                .clone()
+                .filter(|problem| problem.verdict == Verdict::Broken)
+        };
         self.alerts.retain_mut(|alert| {
             let problem = broken().find(|problem| alert.is_about(problem));
             match (alert.phase, problem) {
@@ -98,9 +105,17 @@ impl State {
             }
             true
         });
-        let mut omitted = if is_cut_at(answer, Verdict::Broken) { answer.omitted_problems } else { 0 };
+        let mut omitted = if is_cut_at(answer, Verdict::Broken) {
+            answer.omitted_problems
+        } else {
+            0
+        };
         for problem in broken() {
-            if self.alerts.iter().any(|alert| alert.phase != Phase::Resolved && alert.is_about(problem)) {
+            if self
+                .alerts
+                .iter()
+                .any(|alert| alert.phase != Phase::Resolved && alert.is_about(problem))
+            {
                 continue;
             }
             if !self.make_room(&problem.source.namespace) {
@@ -125,19 +140,32 @@ impl State {
     /// Forgets the alerts whose end all receivers know, and the receivers that were removed.
     pub(super) fn remove_delivered(&mut self, config: &Config) {
         self.alerts.retain_mut(|alert| {
-            alert.delivered.retain(|name| config.message_receivers().any(|receiver| receiver.name == *name));
-            alert.phase != Phase::Resolved || alert.delivered.len() < config.message_receivers().count()
+            alert.delivered.retain(|name| {
+                config
+                    .message_receivers()
+                    .any(|receiver| receiver.name == *name)
+            });
+            alert.phase != Phase::Resolved
+                || alert.delivered.len() < config.message_receivers().count()
         });
     }
 
     /// Returns whether a further alert fits. Ended alerts that wait for a failing receiver do not block the others.
     fn make_room(&mut self, namespace: &str) -> bool {
-        let active = self.alerts.iter().filter(|alert| alert.phase != Phase::Resolved);
-        let neighbours = active.filter(|alert| alert.source.namespace == namespace).count();
+        let active = self
+            .alerts
+            .iter()
+            .filter(|alert| alert.phase != Phase::Resolved);
+        let neighbours = active
+            .filter(|alert| alert.source.namespace == namespace)
+            .count();
         if !namespace.is_empty() && neighbours >= MAX_ALERTS_PER_NAMESPACE {
             return false;
         }
-        let ended = self.alerts.iter().position(|alert| alert.phase == Phase::Resolved);
+        let ended = self
+            .alerts
+            .iter()
+            .position(|alert| alert.phase == Phase::Resolved);
         if let Some(oldest) = ended.filter(|_| self.alerts.len() >= MAX_ALERTS) {
             self.alerts.remove(oldest);
         }
@@ -174,9 +202,17 @@ impl Alert {
     fn persist(&mut self, config: &Config, problem: &Problem, elapsed: Duration, now: Timestamp) {
         // The limit keeps a silenced alert from causing a write in each round.
         self.progress = self.progress.saturating_add(elapsed).min(config.delay);
-        self.affected = problem.affected.iter().take(MAX_AFFECTED).cloned().collect();
+        self.affected = problem
+            .affected
+            .iter()
+            .take(MAX_AFFECTED)
+            .cloned()
+            .collect();
 
-        let is_silenced = config.silences.iter().any(|it| it.covers(&problem.source, &problem.affected, now));
+        let is_silenced = config
+            .silences
+            .iter()
+            .any(|it| it.covers(&problem.source, &problem.affected, now));
         if self.progress >= config.delay && !is_silenced {
             self.phase = Phase::Firing;
             self.progress = Duration::ZERO;
@@ -197,7 +233,11 @@ impl Alert {
 
 /// Whether problems that are at least as bad as `verdict` may be missing in an answer.
 fn is_cut_at(answer: &Answer, verdict: Verdict) -> bool {
-    answer.omitted_problems > 0 && answer.problems.last().is_none_or(|last| last.verdict >= verdict)
+    answer.omitted_problems > 0
+        && answer
+            .problems
+            .last()
+            .is_none_or(|last| last.verdict >= verdict)
 }
 
 fn text(problem: &Problem, has_evidence: bool) -> String {
@@ -207,18 +247,42 @@ fn text(problem: &Problem, has_evidence: bool) -> String {
         text = format!("Affected sites: {}. {text}", problem.sites.join(", "));
     }
 
-    let fix = cause.fixes.iter().find(|fix| !fix.writes.is_empty()).or(cause.fixes.first());
+    let fix = cause
+        .fixes
+        .iter()
+        .find(|fix| !fix.writes.is_empty())
+        .or(cause.fixes.first());
     // Only the reader knows whether a host is lost or will return.
-    let restore = cause.fixes.iter().skip(1).find(|fix| fix.command.starts_with(RESTORE_VOLUMES));
-    let subject = problem.affected.first().map(|id| format!(" {}", id.arguments())).unwrap_or_default();
+    let restore = cause
+        .fixes
+        .iter()
+        .skip(1)
+        .find(|fix| fix.command.starts_with(RESTORE_VOLUMES));
+    let subject = problem
+        .affected
+        .first()
+        .map(|id| format!(" {}", id.arguments()))
+        .unwrap_or_default();
     let details = printable(&format!("Details: orlop why{subject}"), MAX_TEXT_BYTES);
-    let silence = format!("Silence: orlop alerts silence {} --for 4h", problem.source.arguments());
+    let silence = format!(
+        "Silence: orlop alerts silence {} --for 4h",
+        problem.source.arguments()
+    );
     let silence = printable(&silence, MAX_TEXT_BYTES);
     // Evidence can quote a termination message, which is often the end of a log.
-    let evidence = cause.evidence.iter().take(if has_evidence { MAX_EVIDENCE } else { 0 });
+    let evidence = cause
+        .evidence
+        .iter()
+        .take(if has_evidence { MAX_EVIDENCE } else { 0 });
     let evidence = evidence.map(|line| format!("- {}", printable(line, MAX_TEXT_BYTES)));
     // The caveat is about the sender, which may apply no fix, and not about the reader.
-    let lines = |fix: &Fix| fix_lines(&Fix { caveat: String::new(), ..fix.clone() }).join("\n");
+    let lines = |fix: &Fix| {
+        fix_lines(&Fix {
+            caveat: String::new(),
+            ..fix.clone()
+        })
+        .join("\n")
+    };
     let fixes = fix.into_iter().chain(restore).map(lines);
     for line in fixes.chain([details, silence]).chain(evidence) {
         // A command is never cut, nor separated from its risks.
@@ -232,8 +296,14 @@ fn text(problem: &Problem, has_evidence: bool) -> String {
 
 #[test]
 fn stored_state_has_the_fields_that_the_web_page_reads() {
-    let alert = Alert { phase: Phase::Firing, ..Alert::default() };
-    let state = serde_json::json!(State { alerts: vec![alert], ..State::default() });
+    let alert = Alert {
+        phase: Phase::Firing,
+        ..Alert::default()
+    };
+    let state = serde_json::json!(State {
+        alerts: vec![alert],
+        ..State::default()
+    });
     let alert = &state["alerts"][0];
 
     assert_eq!(alert["phase"], "Firing");

@@ -45,8 +45,18 @@ pub(super) fn complete(
     subject: Option<&Subject>,
     answer: &mut Answer,
 ) {
-    let before = answer.findings.iter().flat_map(Finding::all).map(signature).collect();
-    let mut trial = Trial { observations, subject, before, results: Vec::new() };
+    let before = answer
+        .findings
+        .iter()
+        .flat_map(Finding::all)
+        .map(signature)
+        .collect();
+    let mut trial = Trial {
+        observations,
+        subject,
+        before,
+        results: Vec::new(),
+    };
     for finding in &mut answer.findings {
         complete_tree(cx, &mut trial, finding);
     }
@@ -67,12 +77,23 @@ fn complete_tree(cx: &Context<'_>, trial: &mut Trial<'_>, finding: &mut Finding)
     for cause in &mut finding.causes {
         complete_tree(cx, trial, cause);
     }
-    let fixes = std::mem::take(&mut finding.fixes).into_iter().filter_map(|fix| with_requests(cx, fix));
-    let mut fixes: Vec<Fix> = fixes.filter_map(|fix| trial.check(cx, finding, fix)).collect();
+    let fixes = std::mem::take(&mut finding.fixes)
+        .into_iter()
+        .filter_map(|fix| with_requests(cx, fix));
+    let mut fixes: Vec<Fix> = fixes
+        .filter_map(|fix| trial.check(cx, finding, fix))
+        .collect();
     // Harmless fixes come first, and of those the ones that were tried. Otherwise the order of the explanation stays.
-    let has_simulated = fixes.iter().any(|fix| fix.confidence == Confidence::Simulated);
+    let has_simulated = fixes
+        .iter()
+        .any(|fix| fix.confidence == Confidence::Simulated);
     fixes.sort_by_key(|fix| {
-        let harm = fix.risks.iter().copied().filter(|risk| *risk >= Risk::SkipsCleanup).max();
+        let harm = fix
+            .risks
+            .iter()
+            .copied()
+            .filter(|risk| *risk >= Risk::SkipsCleanup)
+            .max();
         (harm, has_simulated && !fix.caveat.is_empty())
     });
     finding.fixes = fixes;
@@ -95,12 +116,18 @@ fn with_requests(view: &View<'_>, mut fix: Fix) -> Option<Fix> {
     match write_request::requests(view, &fix.writes) {
         Ok(requests) => fix.requests = requests,
         Err(WriteError::Unreadable(error)) => fix.caveat = error.to_string(),
-        Err(WriteError::NotFound(_) | WriteError::NoField(_) | WriteError::SecretData) => return None,
+        Err(WriteError::NotFound(_) | WriteError::NoField(_) | WriteError::SecretData) => {
+            return None;
+        }
     }
     if fix.command.is_empty() {
         display::describe(view, &mut fix);
     }
-    if let Some(permission) = fix.requests.iter().find_map(|request| missing_permission(view, request)) {
+    if let Some(permission) = fix
+        .requests
+        .iter()
+        .find_map(|request| missing_permission(view, request))
+    {
         fix.caveat = format!("you may not {permission}");
         fix.requests.clear();
     }
@@ -110,9 +137,14 @@ fn with_requests(view: &View<'_>, mut fix: Fix) -> Option<Fix> {
 /// Whether an object is a claim that has never had a volume, and so has no data.
 fn is_claim_without_volume(view: &View<'_>, id: &ObjectId) -> bool {
     id.is::<PersistentVolumeClaim>()
-        && view.get::<PersistentVolumeClaim>(&id.namespace, &id.name).ok().flatten().is_some_and(|claim| {
-            storage::volume_name(&claim).is_none() && claim.metadata.deletion_timestamp.is_none()
-        })
+        && view
+            .get::<PersistentVolumeClaim>(&id.namespace, &id.name)
+            .ok()
+            .flatten()
+            .is_some_and(|claim| {
+                storage::volume_name(&claim).is_none()
+                    && claim.metadata.deletion_timestamp.is_none()
+            })
 }
 
 fn missing_permission(view: &View<'_>, request: &WriteRequest) -> Option<Permission> {
@@ -122,8 +154,12 @@ fn missing_permission(view: &View<'_>, request: &WriteRequest) -> Option<Permiss
         "PATCH" => ("patch", id.name.as_str()),
         _ => ("delete", id.name.as_str()),
     };
-    let permission =
-        Permission::new(verb, &id.group, &view.resource(&id.group, &id.kind)?.plural, &id.namespace);
+    let permission = Permission::new(
+        verb,
+        &id.group,
+        &view.resource(&id.group, &id.kind)?.plural,
+        &id.namespace,
+    );
     (!view.may(&permission, name)).then_some(permission)
 }
 
@@ -168,26 +204,37 @@ impl Trial<'_> {
                 && other.causes.is_empty()
                 && !self.before.contains(&signature(other));
             // An object that was being deleted is supposed to be gone.
-            let is_deleted =
-                other.reason == "NotFound" && self.subject.is_some_and(|subject| subject.id == other.object);
+            let is_deleted = other.reason == "NotFound"
+                && self
+                    .subject
+                    .is_some_and(|subject| subject.id == other.object);
             !remains && (!is_new || is_deleted)
         })
     }
 
     fn findings_after(&mut self, cx: &Context<'_>, requests: &[WriteRequest]) -> TrialResult {
         let Some(subject) = self.subject else {
-            return Err(SimulationError::Unsupported("the question is not about one object".into()));
+            return Err(SimulationError::Unsupported(
+                "the question is not about one object".into(),
+            ));
         };
         if let Some((_, result)) = self.results.iter().find(|(tried, _)| tried == requests) {
             return result.clone();
         }
         if self.results.len() >= MAX_SIMULATIONS {
-            return Err(SimulationError::Unsupported("there are too many fixes".into()));
+            return Err(SimulationError::Unsupported(
+                "there are too many fixes".into(),
+            ));
         }
         let result = simulation::simulate(cx, requests, cx.now()).map(|after| {
             // Observations stay valid for pods that the fix does not change.
             let view = View::with_cache(after.state(cx.config()), cx.user(), cx.cache.clone());
-            subject.explain(&Context::new(view, after.now, cx.registry(), self.observations))
+            subject.explain(&Context::new(
+                view,
+                after.now,
+                cx.registry(),
+                self.observations,
+            ))
         });
         self.results.push((requests.to_vec(), result.clone()));
         result

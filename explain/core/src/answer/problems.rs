@@ -46,8 +46,11 @@ pub(super) fn list(cx: &Context<'_>, question: &Question) -> Answer {
     let may_list_nodes = cx.may_list("", "nodes", "");
     let includes_hosts = namespace.is_empty() || (question.with_summary && may_list_nodes);
 
-    let mut results =
-        Results { verdict: Verdict::Healthy, groups: Groups::new(), summary: Summary::default() };
+    let mut results = Results {
+        verdict: Verdict::Healthy,
+        groups: Groups::new(),
+        summary: Summary::default(),
+    };
     let objects = objects(cx, namespace, includes_hosts, &mut results.summary);
     if !cx.missing_permissions().is_empty() {
         results.verdict = Verdict::Unknown;
@@ -65,8 +68,11 @@ pub(super) fn list(cx: &Context<'_>, question: &Question) -> Answer {
     for (id, _) in &objects {
         waiting.entry(&id.namespace).or_default().push_back(id);
     }
-    let counted: BTreeSet<&ObjectId> =
-        objects.iter().filter(|(_, counts)| *counts).map(|(id, _)| id).collect();
+    let counted: BTreeSet<&ObjectId> = objects
+        .iter()
+        .filter(|(_, counts)| *counts)
+        .map(|(id, _)| id)
+        .collect();
     let unchecked_namespaces = take_turns(cx, waiting, &mut |id| {
         let findings = cx.registry().listed_findings(cx, id);
         for finding in &findings {
@@ -77,11 +83,26 @@ pub(super) fn list(cx: &Context<'_>, question: &Question) -> Answer {
         }
     });
 
-    let Results { verdict, groups, summary } = results;
-    let verdict = if unchecked_namespaces.is_empty() { verdict } else { verdict.max(Verdict::Unknown) };
+    let Results {
+        verdict,
+        groups,
+        summary,
+    } = results;
+    let verdict = if unchecked_namespaces.is_empty() {
+        verdict
+    } else {
+        verdict.max(Verdict::Unknown)
+    };
     let summary = question.with_summary.then(|| summary::finish(cx, summary));
     let (problems, omitted_problems) = worst_first(groups);
-    Answer { verdict, problems, omitted_problems, unchecked_namespaces, summary, ..Answer::default() }
+    Answer {
+        verdict,
+        problems,
+        omitted_problems,
+        unchecked_namespaces,
+        summary,
+        ..Answer::default()
+    }
 }
 
 /// Returns the objects to check, each with whether it is in the counts of the summary.
@@ -93,9 +114,16 @@ fn objects(
 ) -> Vec<(ObjectId, bool)> {
     let mut all = Vec::new();
     for (group, kind) in cx.registry().listed_kinds() {
-        let scope = if includes_nodes && (group, kind) == ("", "Node") { "" } else { namespace };
+        let scope = if includes_nodes && (group, kind) == ("", "Node") {
+            ""
+        } else {
+            namespace
+        };
         all.extend(cx.ids(group, kind, scope));
-        if cx.resource(group, kind).is_some_and(|it| cx.may_list(group, &it.plural, scope)) {
+        if cx
+            .resource(group, kind)
+            .is_some_and(|it| cx.may_list(group, &it.plural, scope))
+        {
             summary.counts.insert(kind.to_owned(), Count::default());
         }
     }
@@ -110,15 +138,25 @@ fn objects(
     };
     let mut objects = Vec::new();
     for (id, controller) in &all {
-        if !controller.as_ref().is_some_and(|owner| is_represented(id, owner)) {
-            summary.counts.entry(id.kind.clone()).and_modify(|count| count.total += 1);
+        if !controller
+            .as_ref()
+            .is_some_and(|owner| is_represented(id, owner))
+        {
+            summary
+                .counts
+                .entry(id.kind.clone())
+                .and_modify(|count| count.total += 1);
             objects.push((id.clone(), true));
         } else if cx.is_terminating(id) == Ok(true) {
             objects.push((id.clone(), false));
         }
     }
 
-    objects.extend(custom_objects(cx, namespace).into_iter().map(|id| (id, false)));
+    objects.extend(
+        custom_objects(cx, namespace)
+            .into_iter()
+            .map(|id| (id, false)),
+    );
     objects
 }
 
@@ -130,12 +168,17 @@ fn custom_objects(cx: &Context<'_>, namespace: &str) -> Vec<ObjectId> {
             && !cx.registry().has_kind(&resource.group, &resource.kind)
             && cx.may_list(&resource.group, &resource.plural, namespace)
     });
-    let kinds: BTreeSet<(&str, &str)> =
-        resources.map(|resource| (&*resource.group, &*resource.kind)).collect();
+    let kinds: BTreeSet<(&str, &str)> = resources
+        .map(|resource| (&*resource.group, &*resource.kind))
+        .collect();
 
-    let ids = kinds.iter().flat_map(|(group, kind)| cx.ids(group, kind, namespace));
+    let ids = kinds
+        .iter()
+        .flat_map(|(group, kind)| cx.ids(group, kind, namespace));
     let is_custom = |owner: &ObjectId| kinds.contains(&(owner.group.as_str(), owner.kind.as_str()));
-    ids.filter(|(_, controller)| !controller.as_ref().is_some_and(is_custom)).map(|(id, _)| id).collect()
+    ids.filter(|(_, controller)| !controller.as_ref().is_some_and(is_custom))
+        .map(|(id, _)| id)
+        .collect()
 }
 
 /// Returns the problems that an answer has room for, and the number of the others.
@@ -143,11 +186,20 @@ fn worst_first(groups: Groups) -> (Vec<Problem>, usize) {
     let mut problems = Vec::new();
     for ((source, _, _), (problem, affected)) in groups {
         let omitted_affected = affected.len().saturating_sub(MAX_AFFECTED);
-        problems.push(Problem { source, omitted_affected, affected: most_telling(affected), ..problem });
+        problems.push(Problem {
+            source,
+            omitted_affected,
+            affected: most_telling(affected),
+            ..problem
+        });
     }
 
-    problems
-        .sort_by_key(|problem| Reverse((problem.verdict, problem.affected.len() + problem.omitted_affected)));
+    problems.sort_by_key(|problem| {
+        Reverse((
+            problem.verdict,
+            problem.affected.len() + problem.omitted_affected,
+        ))
+    });
     if problems.len() > MAX_PROBLEMS {
         share_between_namespaces(&mut problems);
     }
@@ -213,26 +265,49 @@ impl Results {
 
         // What merely starts is no cause of a problem, if there is another.
         let mut chains = finding.chains();
-        let is_problem = |chain: &Vec<&Finding>| chain.iter().all(|link| link.verdict >= Verdict::Notice);
+        let is_problem =
+            |chain: &Vec<&Finding>| chain.iter().all(|link| link.verdict >= Verdict::Notice);
         if chains.iter().any(is_problem) {
             chains.retain(is_problem);
         }
 
-        let sites = if finding.verdict == Verdict::Broken { sites(cx, id) } else { Vec::new() };
+        let sites = if finding.verdict == Verdict::Broken {
+            sites(cx, id)
+        } else {
+            Vec::new()
+        };
         for chain in chains {
             let Some(&root) = chain.last() else { continue };
-            let key = (source_of(cx, &root.object), root.reason.clone(), root.field.clone());
+            let key = (
+                source_of(cx, &root.object),
+                root.reason.clone(),
+                root.field.clone(),
+            );
             let (problem, affected) = self.groups.entry(key).or_insert_with(|| {
-                let fixes = chain.iter().rev().flat_map(|link| link.fixes.iter().cloned()).collect();
-                let cause = Finding { fixes, ..root.clone() };
-                let is_tolerated = is_preview(cx, &root.object.namespace) || is_planned(cx, &root.object);
-                let problem = Problem { verdict: finding.verdict, cause, is_tolerated, ..Problem::default() };
+                let fixes = chain
+                    .iter()
+                    .rev()
+                    .flat_map(|link| link.fixes.iter().cloned())
+                    .collect();
+                let cause = Finding {
+                    fixes,
+                    ..root.clone()
+                };
+                let is_tolerated =
+                    is_preview(cx, &root.object.namespace) || is_planned(cx, &root.object);
+                let problem = Problem {
+                    verdict: finding.verdict,
+                    cause,
+                    is_tolerated,
+                    ..Problem::default()
+                };
                 (problem, BTreeSet::new())
             });
 
             problem.verdict = problem.verdict.max(finding.verdict);
             // A preview can break what is outside it, for example with a webhook.
-            problem.is_tolerated &= root.object.namespace.is_empty() || id.namespace == root.object.namespace;
+            problem.is_tolerated &=
+                root.object.namespace.is_empty() || id.namespace == root.object.namespace;
             affected.insert(id.clone());
             for site in &sites {
                 if problem.sites.len() < MAX_SITES && !problem.sites.contains(site) {
@@ -246,30 +321,51 @@ impl Results {
 /// Returns the first host names of an Ingress or a route.
 fn sites(cx: &Context<'_>, id: &ObjectId) -> Vec<String> {
     // It was just explained, so it can be read.
-    let Some(Ok(Some(object))) = is_route(id).then(|| cx.get_json(id)) else { return Vec::new() };
+    let Some(Ok(Some(object))) = is_route(id).then(|| cx.get_json(id)) else {
+        return Vec::new();
+    };
 
-    let of_rules = items(&object["spec"]["rules"]).iter().map(|rule| &rule["host"]);
-    let hosts = of_rules.chain(items(&object["spec"]["hostnames"])).filter_map(Value::as_str);
-    hosts.take(MAX_SITES).map(|host| printable(host, MAX_HOST_CHARS)).collect()
+    let of_rules = items(&object["spec"]["rules"])
+        .iter()
+        .map(|rule| &rule["host"]);
+    let hosts = of_rules
+        .chain(items(&object["spec"]["hostnames"]))
+        .filter_map(Value::as_str);
+    hosts
+        .take(MAX_SITES)
+        .map(|host| printable(host, MAX_HOST_CHARS))
+        .collect()
 }
 
 /// Returns the workload of a pod or the CronJob of a Job, whose names change while the problem lasts, or else the object.
 fn source_of(cx: &Context<'_>, id: &ObjectId) -> ObjectId {
-    if let Some(Ok(Some(pod))) = id.is::<Pod>().then(|| cx.get::<Pod>(&id.namespace, &id.name)) {
+    if let Some(Ok(Some(pod))) = id
+        .is::<Pod>()
+        .then(|| cx.get::<Pod>(&id.namespace, &id.name))
+    {
         return cx.pod_template(&pod).object;
     }
 
-    let Some(Ok(Some(job))) = id.is::<Job>().then(|| cx.get::<Job>(&id.namespace, &id.name)) else {
+    let Some(Ok(Some(job))) = id
+        .is::<Job>()
+        .then(|| cx.get::<Job>(&id.namespace, &id.name))
+    else {
         return id.clone();
     };
-    let owner = job.controller().map(|owner| ObjectId::of_owner(&id.namespace, owner));
-    owner.filter(ObjectId::is::<CronJob>).unwrap_or_else(|| id.clone())
+    let owner = job
+        .controller()
+        .map(|owner| ObjectId::of_owner(&id.namespace, owner));
+    owner
+        .filter(ObjectId::is::<CronJob>)
+        .unwrap_or_else(|| id.clone())
 }
 
 #[test]
 fn one_namespace_does_not_displace_the_others() {
-    let problem =
-        |namespace| Problem { source: ObjectId::new("", "Pod", namespace, "a"), ..Problem::default() };
+    let problem = |namespace| Problem {
+        source: ObjectId::new("", "Pod", namespace, "a"),
+        ..Problem::default()
+    };
     let mut problems = Vec::from(["loud", "loud", "loud", "quiet"].map(problem));
     share_between_namespaces(&mut problems);
     assert_eq!(problems[1].source.namespace, "quiet");

@@ -19,12 +19,18 @@ pub(super) fn add(cx: &Context<'_>, summary: &mut Summary, id: &ObjectId, findin
         summary.replicas.extend(replicas::state(cx, id));
     }
 
-    let is_ready = findings.iter().all(|it| matches!(it.verdict, Verdict::Healthy | Verdict::Notice));
+    let is_ready = findings
+        .iter()
+        .all(|it| matches!(it.verdict, Verdict::Healthy | Verdict::Notice));
     if let Some(count) = summary.counts.get_mut(&id.kind) {
         count.ready += usize::from(is_ready);
     }
 
-    for finding in findings.iter().filter(|it| it.verdict != Verdict::Healthy).map(shortened) {
+    for finding in findings
+        .iter()
+        .filter(|it| it.verdict != Verdict::Healthy)
+        .map(shortened)
+    {
         // It can be about the object's template, or about what the object refers to.
         if finding.object == *id {
             summary.findings.push(finding);
@@ -37,7 +43,11 @@ pub(super) fn add(cx: &Context<'_>, summary: &mut Summary, id: &ObjectId, findin
 
 /// Adds the pods, and applies the limits.
 pub(super) fn finish(cx: &Context<'_>, mut summary: Summary) -> Summary {
-    summary.pods = cx.worst_findings(|id| id.is::<Pod>() || id.is::<Job>()).iter().map(shortened).collect();
+    summary.pods = cx
+        .worst_findings(|id| id.is::<Pod>() || id.is::<Job>())
+        .iter()
+        .map(shortened)
+        .collect();
 
     for findings in [&mut summary.findings, &mut summary.pods] {
         findings.sort_by_key(|finding| Reverse(finding.verdict));
@@ -52,12 +62,18 @@ pub(super) fn finish(cx: &Context<'_>, mut summary: Summary) -> Summary {
 
 /// Returns a finding with only its first root cause, and the sentence of its first fix.
 pub(super) fn shortened(finding: &Finding) -> Finding {
-    let statement = |it: &Finding| Finding::new(it.verdict, &it.reason, it.object.clone(), &it.message);
+    let statement =
+        |it: &Finding| Finding::new(it.verdict, &it.reason, it.object.clone(), &it.message);
     let root = std::iter::successors(finding.causes.first(), |cause| cause.causes.first()).last();
 
     Finding {
         causes: root.map(statement).into_iter().collect(),
-        fixes: finding.fixes.first().map(|fix| Fix::guess(&fix.summary)).into_iter().collect(),
+        fixes: finding
+            .fixes
+            .first()
+            .map(|fix| Fix::guess(&fix.summary))
+            .into_iter()
+            .collect(),
         ..statement(finding)
     }
 }

@@ -21,9 +21,16 @@ fn pod(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
         return Ok(vec![Finding::healthy("Runs", id, "runs")]);
     }
     let fix = Fix::guess("need nothing").write(Write::remove(id.clone(), "metadata.labels[needs]"));
-    let deletion =
-        Fix::guess("start again").write(Write::delete(ObjectId::new("", "Namespace", "", "default")));
-    let mut finding = Finding::broken("Fails", id, "fails").because(causes).fix(deletion).fix(fix);
+    let deletion = Fix::guess("start again").write(Write::delete(ObjectId::new(
+        "",
+        "Namespace",
+        "",
+        "default",
+    )));
+    let mut finding = Finding::broken("Fails", id, "fails")
+        .because(causes)
+        .fix(deletion)
+        .fix(fix);
     finding.evidence = cx.log(pod, "main", false).unwrap_or_default();
     Ok(vec![finding])
 }
@@ -41,7 +48,11 @@ fn service(cx: &Context<'_>, service: &Service) -> ExplainResult {
 #[test]
 fn fixtures() {
     let mut registry = Registry::default();
-    registry.add(pod).add(service).add::<ConfigMap>(|_, _| Ok(Vec::new())).only_when_asked();
+    registry
+        .add(pod)
+        .add(service)
+        .add::<ConfigMap>(|_, _| Ok(Vec::new()))
+        .only_when_asked();
     fixture::check_with(&registry, include_str!("testdata/answer.txt"));
 }
 
@@ -50,7 +61,11 @@ fn a_namespace_with_too_much_work_does_not_hide_the_others() {
     let mut registry = Registry::default();
     registry.add::<ConfigMap>(|_, map| {
         api::work::charge(if map.name() == "large" { usize::MAX } else { 0 });
-        Ok(vec![Finding::broken("Wrong", ObjectId::of(map), "is wrong")])
+        Ok(vec![Finding::broken(
+            "Wrong",
+            ObjectId::of(map),
+            "is wrong",
+        )])
     });
     let steps = "object {apiVersion: v1, kind: ConfigMap, metadata: {name: large, namespace: busy}}\n\
         object {apiVersion: v1, kind: ConfigMap, metadata: {name: small}}\n\
@@ -65,7 +80,11 @@ fn a_failed_read_is_named_even_if_the_explanation_drops_it() {
     let mut registry = Registry::default();
     registry.add::<Service>(|cx, service| {
         let maps = cx.list::<ConfigMap>("default").unwrap_or_default();
-        Ok(vec![Finding::healthy("Works", ObjectId::of(service), format!("has {} maps", maps.len()))])
+        Ok(vec![Finding::healthy(
+            "Works",
+            ObjectId::of(service),
+            format!("has {} maps", maps.len()),
+        )])
     });
     let steps = "object {apiVersion: v1, kind: Service, metadata: {name: web}}\n\
         object {apiVersion: v1, kind: ConfigMap, metadata: {name: odd}}\n\
@@ -87,8 +106,15 @@ fn gateway_errors_name_only_readable_nodes() {
     let mut registry = Registry::default();
     registry.add::<Service>(|cx, service| {
         let errors = cx.gateway_errors("default", "web").unwrap_or_default();
-        let message = format!("fails on [{}]", errors.first().map_or("?", |error| error.node.as_str()));
-        Ok(vec![Finding::broken("Fails", ObjectId::of(service), message)])
+        let message = format!(
+            "fails on [{}]",
+            errors.first().map_or("?", |error| error.node.as_str())
+        );
+        Ok(vec![Finding::broken(
+            "Fails",
+            ObjectId::of(service),
+            message,
+        )])
     });
     let steps = "object {apiVersion: v1, kind: Service, metadata: {name: web}}\n\
         observe gateways {gatewayErrors: {unanswered: [{service: default/web, node: edge}]}}\n\

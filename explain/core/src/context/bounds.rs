@@ -36,10 +36,16 @@ pub(super) fn apply(findings: &mut Vec<Finding>) {
 /// Leaves out the findings between the first `levels` and the root causes.
 fn limit_levels(finding: &mut Finding, levels: usize) {
     if levels > 1 {
-        finding.causes.iter_mut().for_each(|cause| limit_levels(cause, levels - 1));
+        finding
+            .causes
+            .iter_mut()
+            .for_each(|cause| limit_levels(cause, levels - 1));
     } else {
         let all = finding.causes.iter().flat_map(Finding::all);
-        let roots: Vec<Finding> = all.filter(|cause| cause.causes.is_empty()).cloned().collect();
+        let roots: Vec<Finding> = all
+            .filter(|cause| cause.causes.is_empty())
+            .cloned()
+            .collect();
         finding.causes = roots;
     }
 }
@@ -57,8 +63,16 @@ fn limit_size(finding: &mut Finding) -> usize {
         bytes += fix.changes.iter().map(String::len).sum::<usize>();
     }
     let summaries = finding.fixes.iter_mut().map(|fix| &mut fix.summary);
-    let texts = [&mut finding.message, &mut finding.field, &mut finding.object.name];
-    for text in texts.into_iter().chain(&mut finding.evidence).chain(summaries) {
+    let texts = [
+        &mut finding.message,
+        &mut finding.field,
+        &mut finding.object.name,
+    ];
+    for text in texts
+        .into_iter()
+        .chain(&mut finding.evidence)
+        .chain(summaries)
+    {
         if text.len() > MAX_TEXT_BYTES {
             *text = text.chars().take(MAX_TEXT_BYTES / 4).collect();
         }
@@ -77,11 +91,15 @@ mod tests {
     fn a_chain_of_any_length_stays_short_and_keeps_its_root_cause() {
         let mut findings = vec![Finding::broken("Root", ObjectId::default(), "is wrong")];
         for _ in 0..1000 {
-            findings = vec![Finding::broken("Effect", ObjectId::default(), "fails").because(findings)];
+            findings =
+                vec![Finding::broken("Effect", ObjectId::default(), "fails").because(findings)];
             apply(&mut findings);
         }
         let chain = findings[0].all();
-        assert_eq!((chain.len(), chain[MAX_LEVELS].reason.as_str()), (MAX_LEVELS + 1, "Root"));
+        assert_eq!(
+            (chain.len(), chain[MAX_LEVELS].reason.as_str()),
+            (MAX_LEVELS + 1, "Root")
+        );
     }
 
     #[test]
@@ -90,6 +108,8 @@ mod tests {
         let fix = Fix::guess("copy it").set(ObjectId::default(), "data.a", large.as_str());
         let mut findings = vec![Finding::broken("Wrong", ObjectId::default(), large).fix(fix)];
         apply(&mut findings);
-        assert!(findings[0].message.len() <= MAX_TEXT_BYTES && findings[0].fixes[0].writes.is_empty());
+        assert!(
+            findings[0].message.len() <= MAX_TEXT_BYTES && findings[0].fixes[0].writes.is_empty()
+        );
     }
 }

@@ -13,8 +13,9 @@ use k8s_openapi::api::core::v1::{Pod, Secret};
 
 use super::Context;
 use crate::observation::{
-    ControlPlane, DeniedRequest, FailedLookup, Failures, GatewayError, ListeningSocket, NetworkStatus,
-    NodeHeartbeat, NodeStorage, Observation, ObservationRequest, PodRef, PodUsage, PolicyDrop, Unavailable,
+    ControlPlane, DeniedRequest, FailedLookup, Failures, GatewayError, ListeningSocket,
+    NetworkStatus, NodeHeartbeat, NodeStorage, Observation, ObservationRequest, PodRef, PodUsage,
+    PolicyDrop, Unavailable,
 };
 
 /// Maximum number of observations for one answer.
@@ -30,17 +31,34 @@ const MAX_MASKED_BYTES: usize = 128 * 1024;
 
 impl<'a> Context<'a> {
     /// Returns the last lines that a container has logged, oldest first, without the values of the pod's Secrets.
-    pub fn log(&self, pod: &Pod, container: &str, previous: bool) -> Result<Vec<String>, Unavailable> {
-        let request = ObservationRequest::Log { pod: pod_ref(pod)?, container: container.into(), previous };
-        let Observation::Log(lines) = self.observe(request)? else { return Err(Unavailable::NotCollected) };
-        Ok(self.mask_secrets(pod, &lines.join("\n")).lines().map(str::to_owned).collect())
+    pub fn log(
+        &self,
+        pod: &Pod,
+        container: &str,
+        previous: bool,
+    ) -> Result<Vec<String>, Unavailable> {
+        let request = ObservationRequest::Log {
+            pod: pod_ref(pod)?,
+            container: container.into(),
+            previous,
+        };
+        let Observation::Log(lines) = self.observe(request)? else {
+            return Err(Unavailable::NotCollected);
+        };
+        Ok(self
+            .mask_secrets(pod, &lines.join("\n"))
+            .lines()
+            .map(str::to_owned)
+            .collect())
     }
 
     /// Like [`Context::log`] for the current run, with the age of each line in seconds. The answer says why if it
     /// cannot be read.
     pub fn timed_log(&self, pod: &Pod, container: &str) -> Vec<(i64, String)> {
-        let request =
-            pod_ref(pod).map(|pod| ObservationRequest::TimedLog { pod, container: container.into() });
+        let request = pod_ref(pod).map(|pod| ObservationRequest::TimedLog {
+            pod,
+            container: container.into(),
+        });
         let Ok(Observation::TimedLog(lines)) = request.and_then(|it| self.observe(it)) else {
             return Vec::new();
         };
@@ -54,10 +72,30 @@ impl<'a> Context<'a> {
     }
 
     /// Returns the last lines that a node has kept of a deleted pod. The caller masks the Secrets in them.
-    pub fn kept_log(&self, namespace: &str, failed: &FailedPod) -> Result<&'a [String], Unavailable> {
-        let FailedPod { name, uid, node, container, restarts, .. } = failed.clone();
-        let pod = PodRef { node, namespace: namespace.into(), name, uid };
-        match self.observe(ObservationRequest::KeptLog { pod, container, restarts })? {
+    pub fn kept_log(
+        &self,
+        namespace: &str,
+        failed: &FailedPod,
+    ) -> Result<&'a [String], Unavailable> {
+        let FailedPod {
+            name,
+            uid,
+            node,
+            container,
+            restarts,
+            ..
+        } = failed.clone();
+        let pod = PodRef {
+            node,
+            namespace: namespace.into(),
+            name,
+            uid,
+        };
+        match self.observe(ObservationRequest::KeptLog {
+            pod,
+            container,
+            restarts,
+        })? {
             Observation::KeptLog(lines) => Ok(lines),
             _ => Err(Unavailable::NotCollected),
         }
@@ -99,7 +137,9 @@ impl<'a> Context<'a> {
     /// observations, so that thousands of healthy pods leave room for the logs of broken ones.
     pub fn optional_usage(&self, pod: &Pod) -> Option<&'a PodUsage> {
         let has_room = self.observations.len() + self.needed.borrow().len() < MAX_OBSERVATIONS / 2;
-        let is_known = self.observations.contains_key(&ObservationRequest::Usage(pod_ref(pod).ok()?));
+        let is_known = self
+            .observations
+            .contains_key(&ObservationRequest::Usage(pod_ref(pod).ok()?));
         if has_room || is_known {
             return self.usage(pod).ok();
         }
@@ -113,7 +153,11 @@ impl<'a> Context<'a> {
         if !self.observations.contains_key(&request) {
             let needed = self.needed.borrow();
             let all = self.observations.keys().chain(needed.iter());
-            if all.filter(|it| matches!(it, ObservationRequest::Storage(_))).count() >= MAX_STORAGE_NODES {
+            if all
+                .filter(|it| matches!(it, ObservationRequest::Storage(_)))
+                .count()
+                >= MAX_STORAGE_NODES
+            {
                 self.has_skipped_usage.set(true);
                 return None;
             }
@@ -131,13 +175,21 @@ impl<'a> Context<'a> {
     }
 
     /// Returns the last failures of the gateways to reach a Service. A node that the caller may not read has no name.
-    pub fn gateway_errors(&self, namespace: &str, service: &str) -> Result<Vec<GatewayError>, Unavailable> {
+    pub fn gateway_errors(
+        &self,
+        namespace: &str,
+        service: &str,
+    ) -> Result<Vec<GatewayError>, Unavailable> {
         let permission = explain_types::Permission::new("get", "", "services", namespace);
-        self.require(permission.clone(), service).map_err(|_| Unavailable::Forbidden(permission))?;
+        self.require(permission.clone(), service)
+            .map_err(|_| Unavailable::Forbidden(permission))?;
 
         let name = format!("{namespace}/{service}");
         let all = self.gateway_failures()?.unanswered.iter();
-        let mut errors: Vec<_> = all.filter(|error| service_name(&error.service) == name).cloned().collect();
+        let mut errors: Vec<_> = all
+            .filter(|error| service_name(&error.service) == name)
+            .cloned()
+            .collect();
 
         for error in &mut errors {
             if !self.may_get("", "nodes", "", &error.node) {
@@ -151,14 +203,21 @@ impl<'a> Context<'a> {
     ///
     /// This checks no permission: the caller must have read the route.
     pub(crate) fn failure_series(&self, route: &ObjectId) -> Vec<&'a Series> {
-        let Ok(failures) = self.gateway_failures() else { return Vec::new() };
+        let Ok(failures) = self.gateway_failures() else {
+            return Vec::new();
+        };
         let name = format!("{}/{}/{}", route.kind, route.namespace, route.name);
-        failures.series.iter().filter(|series| series.route == name).collect()
+        failures
+            .series
+            .iter()
+            .filter(|series| series.route == name)
+            .collect()
     }
 
     /// Whether a gateway has not said in time which of its requests fail.
     pub(crate) fn has_silent_gateways(&self) -> bool {
-        self.gateway_failures().is_ok_and(|failures| failures.silent_gateways > 0)
+        self.gateway_failures()
+            .is_ok_and(|failures| failures.silent_gateways > 0)
     }
 
     fn gateway_failures(&self) -> Result<&'a Failures, Unavailable> {
@@ -209,10 +268,12 @@ impl<'a> Context<'a> {
             return None;
         }
 
-        let Ok(Observation::Heartbeats(all)) = self.collected(ObservationRequest::Heartbeats) else {
+        let Ok(Observation::Heartbeats(all)) = self.collected(ObservationRequest::Heartbeats)
+        else {
             return None;
         };
-        all.get(all.partition_point(|it| it.node.as_str() < node)).filter(|it| it.node == node)
+        all.get(all.partition_point(|it| it.node.as_str() < node))
+            .filter(|it| it.node == node)
     }
 
     /// Replaces the values of a pod's Secrets in a text that the pod wrote, such as a termination message.
@@ -232,12 +293,18 @@ impl<'a> Context<'a> {
 
     /// Like [`Context::mask_secrets`], for the Secrets with these names.
     pub fn mask_values(&self, namespace: &str, names: &BTreeSet<&str>, text: &str) -> String {
-        let secrets = names.iter().filter_map(|name| self.readable_secret(namespace, name));
+        let secrets = names
+            .iter()
+            .filter_map(|name| self.readable_secret(namespace, name));
         let mut parts: Vec<(String, String)> = Vec::new();
         for (key, value) in secrets.flat_map(|secret| secret.data.unwrap_or_default()) {
-            let Ok(value) = String::from_utf8(value.0) else { continue };
-            let lines =
-                value.lines().map(str::trim).filter(|it| (MIN_SECRET_BYTES..=text.len()).contains(&it.len()));
+            let Ok(value) = String::from_utf8(value.0) else {
+                continue;
+            };
+            let lines = value
+                .lines()
+                .map(str::trim)
+                .filter(|it| (MIN_SECRET_BYTES..=text.len()).contains(&it.len()));
             parts.extend(lines.map(|line| (line.to_owned(), mask(&key))));
         }
         api::work::charge(parts.len().saturating_mul(text.len()));
@@ -246,7 +313,11 @@ impl<'a> Context<'a> {
         parts.iter().fold(text.to_owned(), |text, (part, mask)| {
             // Keys can contain values too, and the text must not grow with each of them.
             let masked = text.replace(part.as_str(), mask);
-            if masked.len() > MAX_MASKED_BYTES { text.replace(part.as_str(), "***") } else { masked }
+            if masked.len() > MAX_MASKED_BYTES {
+                text.replace(part.as_str(), "***")
+            } else {
+                masked
+            }
         })
     }
 
@@ -262,7 +333,8 @@ impl<'a> Context<'a> {
 
     fn observe(&self, request: ObservationRequest) -> Result<&'a Observation, Unavailable> {
         let (permission, name) = request.permission();
-        self.require(permission.clone(), name).map_err(|_| Unavailable::Forbidden(permission))?;
+        self.require(permission.clone(), name)
+            .map_err(|_| Unavailable::Forbidden(permission))?;
         self.collected(request)
     }
 
@@ -276,7 +348,8 @@ impl<'a> Context<'a> {
             };
         }
         // This one serves all routes, so the sockets of many pods must not displace it.
-        let has_room = !self.is_at_observation_limit() || request == ObservationRequest::GatewayErrors;
+        let has_room =
+            !self.is_at_observation_limit() || request == ObservationRequest::GatewayErrors;
         if has_room && !self.needed.borrow().contains(&request) {
             self.needed.borrow_mut().push(request);
         }
@@ -290,7 +363,11 @@ pub(crate) fn mask(key: &str) -> String {
 }
 
 fn pod_ref(pod: &Pod) -> Result<PodRef, Unavailable> {
-    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).filter(|node| !node.is_empty());
+    let node = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.node_name.clone())
+        .filter(|node| !node.is_empty());
     Ok(PodRef {
         node: node.ok_or(Unavailable::NotScheduled)?,
         namespace: pod.namespace().into(),
@@ -303,16 +380,35 @@ fn pod_ref(pod: &Pod) -> Result<PodRef, Unavailable> {
 fn secret_names(pod: &Pod) -> BTreeSet<&str> {
     let mut names = BTreeSet::new();
     let Some(spec) = &pod.spec else { return names };
-    for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
-        let keys =
-            container.env.iter().flatten().filter_map(|env| env.value_from.as_ref()?.secret_key_ref.as_ref());
+    for container in spec
+        .containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten())
+    {
+        let keys = container
+            .env
+            .iter()
+            .flatten()
+            .filter_map(|env| env.value_from.as_ref()?.secret_key_ref.as_ref());
         names.extend(keys.map(|key| key.name.as_str()));
-        let sources = container.env_from.iter().flatten().filter_map(|source| source.secret_ref.as_ref());
+        let sources = container
+            .env_from
+            .iter()
+            .flatten()
+            .filter_map(|source| source.secret_ref.as_ref());
         names.extend(sources.map(|secret| secret.name.as_str()));
     }
     for volume in spec.volumes.iter().flatten() {
-        names.extend(volume.secret.as_ref().and_then(|secret| secret.secret_name.as_deref()));
-        let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+        names.extend(
+            volume
+                .secret
+                .as_ref()
+                .and_then(|secret| secret.secret_name.as_deref()),
+        );
+        let sources = volume
+            .projected
+            .iter()
+            .flat_map(|projected| projected.sources.iter().flatten());
         names.extend(sources.filter_map(|source| Some(source.secret.as_ref()?.name.as_str())));
     }
     names

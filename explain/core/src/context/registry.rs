@@ -47,17 +47,25 @@ struct Entry {
 
 impl Registry {
     /// Adds the explanation of a kind. For a healthy object it returns one finding that says so.
-    pub fn add<K: TypedObject>(&mut self, explain: fn(&Context<'_>, &K) -> ExplainResult) -> &mut Self {
+    pub fn add<K: TypedObject>(
+        &mut self,
+        explain: fn(&Context<'_>, &K) -> ExplainResult,
+    ) -> &mut Self {
         let explain: ExplainId = Box::new(move |cx, id| {
-            cx.get::<K>(&id.namespace, &id.name)?.map(|object| explain(cx, &object)).transpose()
+            cx.get::<K>(&id.namespace, &id.name)?
+                .map(|object| explain(cx, &object))
+                .transpose()
         });
         self.push(&K::group(&()), &K::kind(&()), explain)
     }
 
     /// Like [`Registry::add`], for a kind without a type in `api_typed`.
     pub fn add_json(&mut self, group: &str, kind: &str, explain: ExplainJson) -> &mut Self {
-        let explain: ExplainId =
-            Box::new(move |cx, id| cx.get_json(id)?.map(|object| explain(cx, id, &object)).transpose());
+        let explain: ExplainId = Box::new(move |cx, id| {
+            cx.get_json(id)?
+                .map(|object| explain(cx, id, &object))
+                .transpose()
+        });
         self.push(group, kind, explain)
     }
 
@@ -78,17 +86,31 @@ impl Registry {
 
     /// Returns the findings about an object that count as problems of the cluster.
     pub fn listed_findings(&self, cx: &Context<'_>, id: &ObjectId) -> Vec<Finding> {
-        let entry = self.kinds.iter().find(|entry| entry.kind == id.kind && entry.group == id.group);
+        let entry = self
+            .kinds
+            .iter()
+            .find(|entry| entry.kind == id.kind && entry.group == id.group);
         let Some(entry) = entry else {
             // Many custom resources have no condition at all, which needs nobody.
             let mut findings = cx.explain_subject(id);
-            findings.retain(|finding| finding.verdict == Verdict::Broken || finding.reason == "Undecodable");
+            findings.retain(|finding| {
+                finding.verdict == Verdict::Broken || finding.reason == "Undecodable"
+            });
             return findings;
         };
 
-        let Some(filter) = entry.filter else { return cx.explain_subject(id) };
-        let mut findings = if filter(cx, id) { cx.explain_subject(id) } else { Vec::new() };
-        for finding in findings.iter_mut().filter(|finding| finding.verdict == Verdict::Broken) {
+        let Some(filter) = entry.filter else {
+            return cx.explain_subject(id);
+        };
+        let mut findings = if filter(cx, id) {
+            cx.explain_subject(id)
+        } else {
+            Vec::new()
+        };
+        for finding in findings
+            .iter_mut()
+            .filter(|finding| finding.verdict == Verdict::Broken)
+        {
             finding.verdict = Verdict::Notice;
         }
         findings
@@ -124,7 +146,11 @@ impl Registry {
         if !self.cluster_checks.is_empty() {
             cx.require(Permission::new("list", "", "nodes", ""), "")?;
         }
-        Ok(self.cluster_checks.iter().flat_map(|check| check(cx)).collect())
+        Ok(self
+            .cluster_checks
+            .iter()
+            .flat_map(|check| check(cx))
+            .collect())
     }
 
     /// Returns the findings of these checks about one part of the cluster.
@@ -134,8 +160,9 @@ impl Registry {
             Err(error) => return vec![error.finding(id.clone())],
         };
 
-        let has_others =
-            findings.iter().any(|it| it.object.kind == id.kind && it.verdict == Verdict::Healthy);
+        let has_others = findings
+            .iter()
+            .any(|it| it.object.kind == id.kind && it.verdict == Verdict::Healthy);
         findings.retain(|finding| finding.object == *id);
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
         if findings.is_empty() && has_others {
@@ -143,7 +170,9 @@ impl Registry {
         }
         if findings.is_empty() {
             let missing = cx.missing_permissions().into_iter().next();
-            findings.extend(missing.map(|permission| Unreadable::Forbidden(permission).finding(id.clone())));
+            findings.extend(
+                missing.map(|permission| Unreadable::Forbidden(permission).finding(id.clone())),
+            );
         }
         findings
     }
@@ -163,7 +192,9 @@ impl Registry {
 
     /// Iterates over group and name of all kinds with an explanation.
     pub fn kinds(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.kinds.iter().map(|entry| (entry.group.as_str(), entry.kind.as_str()))
+        self.kinds
+            .iter()
+            .map(|entry| (entry.group.as_str(), entry.kind.as_str()))
     }
 
     pub(super) fn explain(&self, cx: &Context<'_>, id: &ObjectId) -> ExplainResult {
@@ -172,16 +203,22 @@ impl Registry {
             && let Some(object) = cx.get_json(id)?
         {
             for explain in &self.terminating {
-                findings
-                    .extend(explain(cx, id, &object).unwrap_or_else(|error| vec![error.finding(id.clone())]));
+                findings.extend(
+                    explain(cx, id, &object)
+                        .unwrap_or_else(|error| vec![error.finding(id.clone())]),
+                );
             }
         }
-        let entry = self.kinds.iter().find(|entry| entry.kind == id.kind && entry.group == id.group);
+        let entry = self
+            .kinds
+            .iter()
+            .find(|entry| entry.kind == id.kind && entry.group == id.group);
         let own = match (entry, self.other_kinds) {
             (Some(entry), _) => (entry.explain)(cx, id),
-            (None, Some(explain)) if findings.is_empty() => {
-                cx.get_json(id)?.map(|object| explain(cx, id, &object)).transpose()
-            }
+            (None, Some(explain)) if findings.is_empty() => cx
+                .get_json(id)?
+                .map(|object| explain(cx, id, &object))
+                .transpose(),
             (None, _) => Ok(Some(Vec::new())),
         };
         match own {
@@ -195,7 +232,12 @@ impl Registry {
         Ok(findings)
     }
 
-    pub(super) fn connect(&self, cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainResult {
+    pub(super) fn connect(
+        &self,
+        cx: &Context<'_>,
+        from: &ObjectId,
+        to: &Destination,
+    ) -> ExplainResult {
         match self.connections {
             Some(explain) => explain(cx, from, to),
             None => Ok(vec![Finding::unknown(

@@ -15,13 +15,24 @@ pub fn check(cx: &Context<'_>) -> Vec<Finding> {
 
     let mut findings = Vec::new();
     if let Some((first, others)) = record.errors.split_first() {
-        let fix = Fix::guess("remove the cause, and test the receivers").command("orlop alerts test");
-        let finding =
-            Finding::broken("AlertsFailing", id.clone(), format!("may miss alerts: {first}")).fix(fix);
-        findings.push(Finding { evidence: others.to_vec(), ..finding });
+        let fix =
+            Fix::guess("remove the cause, and test the receivers").command("orlop alerts test");
+        let finding = Finding::broken(
+            "AlertsFailing",
+            id.clone(),
+            format!("may miss alerts: {first}"),
+        )
+        .fix(fix);
+        findings.push(Finding {
+            evidence: others.to_vec(),
+            ..finding
+        });
     }
     if record.omitted > 0 {
-        let message = format!("is not told of {} root causes, because there are too many", record.omitted);
+        let message = format!(
+            "is not told of {} root causes, because there are too many",
+            record.omitted
+        );
         findings.push(Finding::notice("TooManyAlerts", id, message));
     }
     findings

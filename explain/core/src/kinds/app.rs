@@ -17,15 +17,26 @@ use crate::context::{Context, ExplainResult};
 pub fn explain(cx: &Context<'_>, app: &App) -> ExplainResult {
     let id = ObjectId::of(app);
     let mut main = apps::state(app, cx.now());
-    let Some(status) = app.status.as_ref().filter(|_| !app.is_terminating()) else { return Ok(vec![main]) };
-    let phase = status.revisions.last().map(|last| last.phase).unwrap_or_default();
-    let (notices, causes): (Vec<_>, Vec<_>) =
-        object_findings(cx, app, phase).into_iter().partition(|it| it.verdict == Verdict::Notice);
+    let Some(status) = app.status.as_ref().filter(|_| !app.is_terminating()) else {
+        return Ok(vec![main]);
+    };
+    let phase = status
+        .revisions
+        .last()
+        .map(|last| last.phase)
+        .unwrap_or_default();
+    let (notices, causes): (Vec<_>, Vec<_>) = object_findings(cx, app, phase)
+        .into_iter()
+        .partition(|it| it.verdict == Verdict::Notice);
     let target = status.target_revision;
     let mut findings = Vec::new();
     if main.verdict == Verdict::Broken && phase.has_failed() {
         main = with_remedy(main.because(failed_job(cx, app, status)), status);
-        if status.revisions.last().is_some_and(|last| last.number == target) {
+        if status
+            .revisions
+            .last()
+            .is_some_and(|last| last.number == target)
+        {
             main = main.because(causes);
         } else if !causes.is_empty() {
             // The objects are those of the earlier revision again, so their state does not explain the failure.
@@ -46,8 +57,9 @@ pub fn explain(cx: &Context<'_>, app: &App) -> ExplainResult {
     }
     findings.insert(0, main);
     if !notices.is_empty() {
-        findings
-            .push(Finding::notice("ObjectNotice", id, "has objects that need attention").because(notices));
+        findings.push(
+            Finding::notice("ObjectNotice", id, "has objects that need attention").because(notices),
+        );
     }
     findings.extend(followed_tags(app));
     Ok(findings)
@@ -70,9 +82,19 @@ fn followed_tags(app: &App) -> Vec<Finding> {
             };
             let compose = format!("orlop compose -p {} -n {}", app.name(), app.namespace());
             let fix = Fix::guess("deploy the newest images, in the folder of the project");
-            let fix = fix.command(format!("{compose} up -d --pull always")).risk(Risk::RestartsPods);
-            let notice = Finding::notice("NewerImage", id, format!("has a newer image for the tag {tag}"));
-            notices.push(notice.with_evidence(deploys.then(|| reason.to_owned())).fix(fix));
+            let fix = fix
+                .command(format!("{compose} up -d --pull always"))
+                .risk(Risk::RestartsPods);
+            let notice = Finding::notice(
+                "NewerImage",
+                id,
+                format!("has a newer image for the tag {tag}"),
+            );
+            notices.push(
+                notice
+                    .with_evidence(deploys.then(|| reason.to_owned()))
+                    .fix(fix),
+            );
         }
     }
     notices
@@ -81,12 +103,19 @@ fn followed_tags(app: &App) -> Vec<Finding> {
 /// Returns what is not healthy about the objects. The others than workloads count when a rollout has applied them all.
 fn object_findings(cx: &Context<'_>, app: &App, phase: Phase) -> Vec<Finding> {
     let is_settled = matches!(phase, Phase::Succeeded | Phase::RolledBack);
-    let mut ids: Vec<ObjectId> =
-        active_workloads(app).map(|it| workload_id(app, &it.kind, &it.name)).collect();
+    let mut ids: Vec<ObjectId> = active_workloads(app)
+        .map(|it| workload_id(app, &it.kind, &it.name))
+        .collect();
     if is_settled || phase == Phase::Observing {
-        let is_listed = |id: &ObjectId| cx.registry().listed_kinds().any(|it| it == (&*id.group, &*id.kind));
-        let others: Vec<_> =
-            apps::objects(app).into_iter().filter(|id| is_listed(id) && !ids.contains(id)).collect();
+        let is_listed = |id: &ObjectId| {
+            cx.registry()
+                .listed_kinds()
+                .any(|it| it == (&*id.group, &*id.kind))
+        };
+        let others: Vec<_> = apps::objects(app)
+            .into_iter()
+            .filter(|id| is_listed(id) && !ids.contains(id))
+            .collect();
         ids.extend(others);
     }
     let mut findings: Vec<Finding> = ids.iter().flat_map(|id| cx.explain(id)).collect();
@@ -104,14 +133,17 @@ fn unused_claims(cx: &Context<'_>, app: &App) -> Vec<Finding> {
     if !cx.may_list("", "persistentvolumeclaims", namespace) {
         return Vec::new();
     }
-    let Ok(claims) = cx.list_with_label::<PersistentVolumeClaim>(namespace, APP_LABEL, app.name()) else {
+    let Ok(claims) = cx.list_with_label::<PersistentVolumeClaim>(namespace, APP_LABEL, app.name())
+    else {
         return Vec::new();
     };
 
     let declared = apps::objects(app);
     let unused = claims.iter().filter(|claim| {
         let is_left = !declared.contains(&ObjectId::of::<PersistentVolumeClaim>(claim));
-        is_left && bound_volume_name(claim).is_some() && users(cx, claim).is_ok_and(|pods| pods.is_empty())
+        is_left
+            && bound_volume_name(claim).is_some()
+            && users(cx, claim).is_ok_and(|pods| pods.is_empty())
     });
     let notices = unused.map(|claim| {
         let id = ObjectId::of::<PersistentVolumeClaim>(claim);
@@ -127,7 +159,9 @@ fn unused_claims(cx: &Context<'_>, app: &App) -> Vec<Finding> {
 
 /// Returns why the Job has failed that has failed the last revision. Unlike other workloads, it outlasts a rollback.
 fn failed_job(cx: &Context<'_>, app: &App, status: &AppStatus) -> Vec<Finding> {
-    let Some(last) = status.revisions.last() else { return Vec::new() };
+    let Some(last) = status.revisions.last() else {
+        return Vec::new();
+    };
     let workload = last.workload.as_deref().and_then(|it| it.split_once('/'));
     let Some((_, name)) = workload.filter(|(kind, _)| kind.eq_ignore_ascii_case("Job")) else {
         return Vec::new();
@@ -140,21 +174,38 @@ fn failed_job(cx: &Context<'_>, app: &App, status: &AppStatus) -> Vec<Finding> {
 fn with_remedy(finding: Finding, status: &AppStatus) -> Finding {
     let finding = finding.advice("remove the cause in the project, and run orlop deploy again");
     // An undo would also return the services that the rollback has left alone because of their data.
-    let earlier = status.revisions.last().and_then(|last| status.fallback(last.number));
-    let Some(earlier) = earlier.filter(|_| status.kept.is_empty()) else { return finding };
+    let earlier = status
+        .revisions
+        .last()
+        .and_then(|last| status.fallback(last.number));
+    let Some(earlier) = earlier.filter(|_| status.kept.is_empty()) else {
+        return finding;
+    };
 
-    let command =
-        format!("orlop rollout undo {} --to-revision={}", finding.object.arguments(), earlier.number);
-    let fix = Fix::guess(format!("give up the change, and declare revision {} again", earlier.number))
-        .command(command);
+    let command = format!(
+        "orlop rollout undo {} --to-revision={}",
+        finding.object.arguments(),
+        earlier.number
+    );
+    let fix = Fix::guess(format!(
+        "give up the change, and declare revision {} again",
+        earlier.number
+    ))
+    .command(command);
     let is_running = earlier.number == status.target_revision;
-    finding.fix(if is_running { fix } else { fix.risk(Risk::RestartsPods) })
+    finding.fix(if is_running {
+        fix
+    } else {
+        fix.risk(Risk::RestartsPods)
+    })
 }
 
 /// Returns why a Service of an App selects no pod, if its workload is not applied yet or is a Job.
 pub(super) fn service_without_pods(cx: &Context<'_>, service: &Service) -> Option<Finding> {
     let owner = ObjectId::of_owner(service.namespace(), service.controller()?);
-    let app = owner.is::<App>().then(|| cx.get_if_allowed::<App>(&owner.namespace, &owner.name))??;
+    let app = owner
+        .is::<App>()
+        .then(|| cx.get_if_allowed::<App>(&owner.namespace, &owner.name))??;
     let id = ObjectId::of(service);
     let status = app.status.as_ref()?;
     let label = service.label(SERVICE_LABEL);
@@ -169,13 +220,21 @@ pub(super) fn service_without_pods(cx: &Context<'_>, service: &Service) -> Optio
         }
         None => {}
     }
-    let workload = status.workloads.iter().find(|workload| Some(workload.service.as_str()) == label)?;
+    let workload = status
+        .workloads
+        .iter()
+        .find(|workload| Some(workload.service.as_str()) == label)?;
     let cause = match workload.state {
         WorkloadState::Waiting => ObjectId::of::<App>(&app),
         _ if workload.kind == "Job" => workload_id(&app, &workload.kind, &workload.name),
         _ => return None,
     };
-    Some(effect("NoEndpoints", id, "has no endpoints", cx.causes(&cause)))
+    Some(effect(
+        "NoEndpoints",
+        id,
+        "has no endpoints",
+        cx.causes(&cause),
+    ))
 }
 
 #[test]

@@ -22,100 +22,179 @@ pub fn explain(cx: &Context<'_>, autoscaler: &HorizontalPodAutoscaler) -> Explai
     let id = ObjectId::of(autoscaler);
     let spec = &autoscaler.spec;
     let target_id = target_of(autoscaler);
-    let Some(target) = cx.get_json(&target_id)? else { return Ok(vec![no_target(cx, id, &target_id)]) };
-    let is_failing = |kind: &str| autoscaler.condition(kind).filter(|condition| !condition.is_true());
+    let Some(target) = cx.get_json(&target_id)? else {
+        return Ok(vec![no_target(cx, id, &target_id)]);
+    };
+    let is_failing = |kind: &str| {
+        autoscaler
+            .condition(kind)
+            .filter(|condition| !condition.is_true())
+    };
     let failure = is_failing("AbleToScale").or(is_failing("ScalingActive"));
     if failure.is_none() && autoscaler.true_condition("ScalingActive").is_some() {
-        let limit = autoscaler.true_condition("ScalingLimited").and_then(|limited| limited.reason.as_deref());
+        let limit = autoscaler
+            .true_condition("ScalingLimited")
+            .and_then(|limited| limited.reason.as_deref());
         return Ok(vec![if limit == Some("TooManyReplicas") {
-            let message = format!("needs more than its maximum of {} replicas", spec.max_replicas);
+            let message = format!(
+                "needs more than its maximum of {} replicas",
+                spec.max_replicas
+            );
             Finding::notice("AtMaximum", id, message).field("spec.maxReplicas")
         } else {
-            Finding::healthy("Scaling", id, format!("keeps {target_id} {}", range(autoscaler)))
+            Finding::healthy(
+                "Scaling",
+                id,
+                format!("keeps {target_id} {}", range(autoscaler)),
+            )
         }]);
     }
-    let reason = failure.and_then(|failure| failure.reason.as_deref()).unwrap_or_default();
+    let reason = failure
+        .and_then(|failure| failure.reason.as_deref())
+        .unwrap_or_default();
     if reason == "ScalingDisabled" {
         let message = format!("does nothing while {target_id} has 0 replicas");
         return Ok(vec![Finding::notice("Disabled", id, message)]);
     }
     let selector = LabelSelector::from_object(&target["spec"]["selector"]).ok();
-    let selector =
-        selector.filter(|selector| !selector.is_everything()).unwrap_or_else(LabelSelector::nothing);
+    let selector = selector
+        .filter(|selector| !selector.is_everything())
+        .unwrap_or_else(LabelSelector::nothing);
     let mut pods = cx.select::<Pod>(&id.namespace, &selector)?;
     pods.retain(|pod| is_active(pod));
     // The newest pod has the current template.
     let newest = pods.iter().max_by_key(|pod| pod.creation_timestamp());
     let metrics = spec.metrics.iter().flatten();
-    let causes: Vec<Finding> = metrics.filter_map(|metric| no_request(cx, metric, newest?)).collect();
+    let causes: Vec<Finding> = metrics
+        .filter_map(|metric| no_request(cx, metric, newest?))
+        .collect();
     if !causes.is_empty() {
         let message = "cannot compute a utilization, which is a share of the request";
-        return Ok(vec![Finding::broken("NoUtilization", id, message).because(causes)]);
+        return Ok(vec![
+            Finding::broken("NoUtilization", id, message).because(causes),
+        ]);
     }
     let oldest = pods.iter().map(|pod| pod.creation_timestamp()).min();
     let since = autoscaler.creation_timestamp();
     let is_new = cx.age(oldest.map_or(since, |oldest| oldest.max(since))) < FIRST_METRICS;
     let lacks_usage = reason.ends_with("ResourceMetric");
-    let causes = if lacks_usage { cx.causes(&target_id) } else { Vec::new() };
+    let causes = if lacks_usage {
+        cx.causes(&target_id)
+    } else {
+        Vec::new()
+    };
     let message = failure.and_then(|failure| failure.message.as_deref());
     let finding = match message {
-        _ if is_new && (lacks_usage || failure.is_none()) && Verdict::of(&causes) < Verdict::Unknown => {
-            Finding::starting("NoMetricsYet", id, "waits for the first metrics of its pods")
+        _ if is_new
+            && (lacks_usage || failure.is_none())
+            && Verdict::of(&causes) < Verdict::Unknown =>
+        {
+            Finding::starting(
+                "NoMetricsYet",
+                id,
+                "waits for the first metrics of its pods",
+            )
         }
         Some(message) => {
-            let mut finding = Finding::broken("NotScaling", id, format!("does not scale: {message}"));
+            let mut finding =
+                Finding::broken("NotScaling", id, format!("does not scale: {message}"));
             if reason == "AmbiguousSelector" {
-                finding = finding.advice("keep one autoscaler for these pods, with the metrics of all");
+                finding =
+                    finding.advice("keep one autoscaler for these pods, with the metrics of all");
             }
             finding.because(causes)
         }
-        None => Finding::unknown("NotEvaluated", id, "has no condition that says whether it scales"),
+        None => Finding::unknown(
+            "NotEvaluated",
+            id,
+            "has no condition that says whether it scales",
+        ),
     };
     Ok(vec![finding])
 }
 
 /// Adds to the findings about a workload that an autoscaler sets its replicas.
-pub fn add_to_target(cx: &Context<'_>, id: &ObjectId, workload: &dyn Object, findings: &mut Vec<Finding>) {
+pub fn add_to_target(
+    cx: &Context<'_>,
+    id: &ObjectId,
+    workload: &dyn Object,
+    findings: &mut Vec<Finding>,
+) {
     // The answer names the permission if it is missing.
-    let autoscalers = cx.list::<HorizontalPodAutoscaler>(&id.namespace).unwrap_or_default();
-    let is_target =
-        |it: &HorizontalPodAutoscaler| it.spec.scale_target_ref.name == id.name && target_of(it) == *id;
-    let Some(autoscaler) = autoscalers.iter().find(|it| is_target(it)) else { return };
+    let autoscalers = cx
+        .list::<HorizontalPodAutoscaler>(&id.namespace)
+        .unwrap_or_default();
+    let is_target = |it: &HorizontalPodAutoscaler| {
+        it.spec.scale_target_ref.name == id.name && target_of(it) == *id
+    };
+    let Some(autoscaler) = autoscalers.iter().find(|it| is_target(it)) else {
+        return;
+    };
     let own = ObjectId::of::<HorizontalPodAutoscaler>(autoscaler);
     let spec = &autoscaler.spec;
     // Error ignored: without the last manifest, only a notice about it is left out.
-    let applied = workload.annotation(LAST_APPLIED).and_then(|json| serde_json::from_str::<Value>(json).ok());
+    let applied = workload
+        .annotation(LAST_APPLIED)
+        .and_then(|json| serde_json::from_str::<Value>(json).ok());
     let applied = applied.and_then(|manifest| manifest["spec"]["replicas"].as_i64());
     let min = i64::from(spec.min_replicas.unwrap_or(1));
     let max = i64::from(spec.max_replicas);
-    if let Some(replicas) = applied.filter(|replicas| *replicas > 0 && !(min..=max).contains(replicas)) {
-        let cause = Finding::notice("OverridesReplicas", own, format!("keeps it {}", range(autoscaler)))
-            .field(if replicas < min { "spec.minReplicas" } else { "spec.maxReplicas" })
-            .advice("remove replicas from the manifest, and set the range in the autoscaler");
-        let message = format!("does not keep the number of replicas in its manifest, which is {replicas}");
+    if let Some(replicas) =
+        applied.filter(|replicas| *replicas > 0 && !(min..=max).contains(replicas))
+    {
+        let cause = Finding::notice(
+            "OverridesReplicas",
+            own,
+            format!("keeps it {}", range(autoscaler)),
+        )
+        .field(if replicas < min {
+            "spec.minReplicas"
+        } else {
+            "spec.maxReplicas"
+        })
+        .advice("remove replicas from the manifest, and set the range in the autoscaler");
+        let message =
+            format!("does not keep the number of replicas in its manifest, which is {replicas}");
         findings.push(Finding::notice("ReplicasOverridden", id.clone(), message).because([cause]));
     } else if let Some(main) = findings.first_mut() {
-        main.evidence.push(format!("{own} keeps it {}", range(autoscaler)));
+        main.evidence
+            .push(format!("{own} keeps it {}", range(autoscaler)));
     }
 }
 
 fn target_of(autoscaler: &HorizontalPodAutoscaler) -> ObjectId {
     let reference = &autoscaler.spec.scale_target_ref;
-    let (group, _) = api::registry::split_api_version(reference.api_version.as_deref().unwrap_or_default());
-    ObjectId::new(group, &reference.kind, autoscaler.namespace(), &reference.name)
+    let (group, _) =
+        api::registry::split_api_version(reference.api_version.as_deref().unwrap_or_default());
+    ObjectId::new(
+        group,
+        &reference.kind,
+        autoscaler.namespace(),
+        &reference.name,
+    )
 }
 
 fn range(autoscaler: &HorizontalPodAutoscaler) -> String {
     let spec = &autoscaler.spec;
-    format!("between {} (minReplicas) and {} replicas", spec.min_replicas.unwrap_or(1), spec.max_replicas)
+    format!(
+        "between {} (minReplicas) and {} replicas",
+        spec.min_replicas.unwrap_or(1),
+        spec.max_replicas
+    )
 }
 
 fn no_target(cx: &Context<'_>, id: ObjectId, target: &ObjectId) -> Finding {
-    let finding = Finding::broken("NoTarget", id.clone(), "has no target").field("spec.scaleTargetRef");
+    let finding =
+        Finding::broken("NoTarget", id.clone(), "has no target").field("spec.scaleTargetRef");
     if cx.resource(&target.group, &target.kind).is_none() {
-        let finding =
-            finding.evidence(format!("the API group {:?} has no kind {}", target.group, target.kind));
-        let Some(meant) = cx.resources().find(|it| it.kind.eq_ignore_ascii_case(&target.kind)) else {
+        let finding = finding.evidence(format!(
+            "the API group {:?} has no kind {}",
+            target.group, target.kind
+        ));
+        let Some(meant) = cx
+            .resources()
+            .find(|it| it.kind.eq_ignore_ascii_case(&target.kind))
+        else {
             return finding;
         };
         let version = meant.api_version().into_owned();
@@ -127,11 +206,16 @@ fn no_target(cx: &Context<'_>, id: ObjectId, target: &ObjectId) -> Finding {
     }
     let finding = finding.because([cx.not_found(target)]);
     // A DaemonSet cannot be scaled.
-    if let Some(other) = cx.of_other_kind(target).filter(|other| other.kind != "DaemonSet") {
+    if let Some(other) = cx
+        .of_other_kind(target)
+        .filter(|other| other.kind != "DaemonSet")
+    {
         let fix = Fix::guess(format!("scale {other}"));
         return finding.fix(fix.set(id, "spec.scaleTargetRef.kind", other.kind));
     }
-    let rename = |name: String| Fix::guess(format!("scale {name}")).set(id, "spec.scaleTargetRef.name", name);
+    let rename = |name: String| {
+        Fix::guess(format!("scale {name}")).set(id, "spec.scaleTargetRef.name", name)
+    };
     finding.optional_fix(cx.similar_name(target).map(rename))
 }
 
@@ -139,30 +223,58 @@ fn no_target(cx: &Context<'_>, id: ObjectId, target: &ObjectId) -> Finding {
 fn no_request(cx: &Context<'_>, metric: &MetricSpec, pod: &Pod) -> Option<Finding> {
     let (resource, only, target) = match (&metric.resource, &metric.container_resource) {
         (Some(source), _) => (source.name.as_str(), None, &source.target),
-        (None, Some(source)) => (source.name.as_str(), Some(source.container.as_str()), &source.target),
+        (None, Some(source)) => (
+            source.name.as_str(),
+            Some(source.container.as_str()),
+            &source.target,
+        ),
         (None, None) => return None,
     };
-    let why = missing_request(pod, resource, only).filter(|_| target.average_utilization.is_some())?;
+    let why =
+        missing_request(pod, resource, only).filter(|_| target.average_utilization.is_some())?;
     let template = cx.pod_template(pod);
     let spec = pod.spec.as_ref()?;
-    let mut finding =
-        Finding::broken("NoRequest", template.object.clone(), format!("lacks a request: {why}"));
-    let stored = cx.get_json(&template.object).ok().flatten().unwrap_or_default();
-    let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
-    let names: Vec<&str> =
-        spec.containers.iter().chain(sidecars).map(|container| container.name.as_str()).collect();
+    let mut finding = Finding::broken(
+        "NoRequest",
+        template.object.clone(),
+        format!("lacks a request: {why}"),
+    );
+    let stored = cx
+        .get_json(&template.object)
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    let sidecars = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .filter(|container| is_sidecar(container));
+    let names: Vec<&str> = spec
+        .containers
+        .iter()
+        .chain(sidecars)
+        .map(|container| container.name.as_str())
+        .collect();
     let lacks = |name: &str| missing_request(pod, resource, Some(name)).is_some();
     // A small request keeps the utilization about the containers that have one already.
-    let amount = match (resource, only.is_none() && !names.iter().all(|name| lacks(name))) {
+    let amount = match (
+        resource,
+        only.is_none() && !names.iter().all(|name| lacks(name)),
+    ) {
         ("cpu", true) => "10m",
         ("cpu", false) => "100m",
         (_, true) => "32Mi",
         (_, false) => "128Mi",
     };
-    let mut fix = Fix::guess(format!("request {amount} of {resource} for each container without a request"));
+    let mut fix = Fix::guess(format!(
+        "request {amount} of {resource} for each container without a request"
+    ));
     for list in ["containers", "initContainers"] {
         // A webhook may have added containers to the pod, so the positions are those of the template.
-        let containers = stored["spec"]["template"]["spec"][list].as_array().into_iter().flatten();
+        let containers = stored["spec"]["template"]["spec"][list]
+            .as_array()
+            .into_iter()
+            .flatten();
         for (index, container) in containers.enumerate() {
             let name = container["name"].as_str().unwrap_or_default();
             if names.contains(&name) && only.is_none_or(|only| only == name) && lacks(name) {
@@ -172,5 +284,9 @@ fn no_request(cx: &Context<'_>, metric: &MetricSpec, pod: &Pod) -> Option<Findin
             }
         }
     }
-    Some(if fix.writes.is_empty() { finding } else { finding.fix(fix) })
+    Some(if fix.writes.is_empty() {
+        finding
+    } else {
+        finding.fix(fix)
+    })
 }

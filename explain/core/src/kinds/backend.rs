@@ -28,14 +28,21 @@ pub struct Backend<'a> {
 
 /// Returns why requests for a backend fail, or that this is unknown.
 pub fn problem(cx: &Context<'_>, backend: &Backend<'_>) -> Option<Finding> {
-    let problem = check(cx, backend).unwrap_or_else(|error| Some(error.finding(backend.service.clone())));
+    let problem =
+        check(cx, backend).unwrap_or_else(|error| Some(error.finding(backend.service.clone())));
     if problem.is_some() || !cx.has_silent_gateways() {
         return problem;
     }
 
-    let message =
-        format!("may or may not get responses from {}: not all gateways have answered", backend.service);
-    Some(Finding::unknown("ResponsesNotObserved", backend.owner.clone(), message))
+    let message = format!(
+        "may or may not get responses from {}: not all gateways have answered",
+        backend.service
+    );
+    Some(Finding::unknown(
+        "ResponsesNotObserved",
+        backend.owner.clone(),
+        message,
+    ))
 }
 
 fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unreadable> {
@@ -43,25 +50,39 @@ fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unr
     let id = &backend.service;
     let Some(service) = cx.get::<Service>(&id.namespace, &id.name)? else {
         let field = format!("{}.name", backend.path);
-        let message = format!("sends requests to {id}, which does not exist in namespace {}", id.namespace);
-        let finding = Finding::broken("BackendNotFound", owner.clone(), message).field(field.as_str());
-        let finding = finding.with_evidence(cx.namesakes(id)).with_evidence(alternatives::of(cx, id));
-        let fix =
-            |name: String| Fix::simulated(format!("use the Service {name}")).set(owner.clone(), field, name);
+        let message = format!(
+            "sends requests to {id}, which does not exist in namespace {}",
+            id.namespace
+        );
+        let finding =
+            Finding::broken("BackendNotFound", owner.clone(), message).field(field.as_str());
+        let finding = finding
+            .with_evidence(cx.namesakes(id))
+            .with_evidence(alternatives::of(cx, id));
+        let fix = |name: String| {
+            Fix::simulated(format!("use the Service {name}")).set(owner.clone(), field, name)
+        };
         return Ok(Some(finding.optional_fix(cx.similar_name(id).map(fix))));
     };
     let key = ObjectKey::new(id.namespace.as_str(), id.name.as_str());
     let name = match find_backend_port(Some(service.as_ref()), &key, backend.port) {
         Ok(port) => port.port_name,
-        Err(BackendError::NoPort { port, .. }) => return no_port(cx, backend, &service, &port).map(Some),
+        Err(BackendError::NoPort { port, .. }) => {
+            return no_port(cx, backend, &service, &port).map(Some);
+        }
         Err(error) => {
-            let finding =
-                Finding::broken("InvalidBackend", owner.clone(), format!("has an invalid backend: {error}"));
+            let finding = Finding::broken(
+                "InvalidBackend",
+                owner.clone(),
+                format!("has an invalid backend: {error}"),
+            );
             return Ok(Some(finding.field(backend.path.as_str())));
         }
     };
     let mut all = ports(&service).iter().enumerate();
-    let Some((index, port)) = all.find(|(_, port)| port.name.as_deref().unwrap_or_default() == name) else {
+    let Some((index, port)) =
+        all.find(|(_, port)| port.name.as_deref().unwrap_or_default() == name)
+    else {
         return Ok(None);
     };
     let traffic = service::follow(cx, &service, index)?;
@@ -69,13 +90,23 @@ fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unr
     let client_port = u16::try_from(port.port).unwrap_or_default();
     if causes.iter().any(|cause| cause.reason == service::STOPPED) {
         let message = format!("cannot send requests to {id}, whose workload is stopped");
-        return Ok(Some(Finding::notice("BackendStopped", owner.clone(), message)));
+        return Ok(Some(Finding::notice(
+            "BackendStopped",
+            owner.clone(),
+            message,
+        )));
     }
     // The gateway holds a request for an idle Service until it has a pod.
     causes.retain(|cause| cause.reason != service::IDLE);
-    let family = ip_families(&service).first().copied().unwrap_or(cx.config().primary_family());
+    let family = ip_families(&service)
+        .first()
+        .copied()
+        .unwrap_or(cx.config().primary_family());
     for (pod, port) in &traffic.targets {
-        let connection = Connection { client_port, ..Connection::from_gateway(pod, family, *port) };
+        let connection = Connection {
+            client_port,
+            ..Connection::from_gateway(pod, family, *port)
+        };
         causes.extend(flow::check(cx, &connection)?);
     }
     if !causes.is_empty() {
@@ -85,7 +116,10 @@ fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unr
 
     // A setting that fails requests says more than their number, and that says more than one error without a cause.
     let last_error = exchange::problem(cx, backend, (index, port), &traffic.targets);
-    if last_error.as_ref().is_some_and(|finding| finding.verdict == Verdict::Broken) {
+    if last_error
+        .as_ref()
+        .is_some_and(|finding| finding.verdict == Verdict::Broken)
+    {
         return Ok(last_error);
     }
     Ok(responses::problem(cx, backend, &service, &traffic.targets)?.or(last_error))
@@ -98,7 +132,10 @@ fn no_port(
     port: &str,
 ) -> Result<Finding, Unreadable> {
     let owner = backend.owner;
-    let message = format!("has an invalid backend: {} has no TCP port {port}", backend.service);
+    let message = format!(
+        "has an invalid backend: {} has no TCP port {port}",
+        backend.service
+    );
     let mut finding = Finding::broken("BackendPortNotFound", owner.clone(), message)
         .field(format!("{}.port", backend.path))
         .evidence(format!(
@@ -106,14 +143,26 @@ fn no_port(
             port_list(service)
         ));
     let (pods, _) = service::ready_pods(cx, service)?;
-    let tcp: Vec<&ServicePort> =
-        ports(service).iter().filter(|port| service::protocol(port) == "TCP").collect();
+    let tcp: Vec<&ServicePort> = ports(service)
+        .iter()
+        .filter(|port| service::protocol(port) == "TCP")
+        .collect();
     let leads_there = |each: &&ServicePort| {
-        pods.first().and_then(|pod| target_port(each, pod)).is_some_and(|target| target.to_string() == port)
+        pods.first()
+            .and_then(|pod| target_port(each, pod))
+            .is_some_and(|target| target.to_string() == port)
     };
-    let meant = if let [only] = tcp[..] { Some(only) } else { tcp.iter().copied().find(leads_there) };
+    let meant = if let [only] = tcp[..] {
+        Some(only)
+    } else {
+        tcp.iter().copied().find(leads_there)
+    };
     if let Some(ServicePort { port, .. }) = meant {
-        let value: Value = if owner.kind == "Ingress" { json!({"number": port}) } else { json!(port) };
+        let value: Value = if owner.kind == "Ingress" {
+            json!({"number": port})
+        } else {
+            json!(port)
+        };
         finding = finding.fix_field(Fix::simulated(format!("use port {port}")), value);
     }
     Ok(finding)

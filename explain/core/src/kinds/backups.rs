@@ -3,10 +3,10 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use api::cron::Schedule;
-use api::time::{self, human_duration};
 use admin_types::leader_records::{self, BackupChecks, BackupRecord};
 use admin_types::restore::{RESTORING, RestoreLock};
+use api::cron::Schedule;
+use api::time::{self, human_duration};
 use api_typed::anonymous_volume::ANONYMOUS_LABEL;
 use api_typed::app::APP_LABEL;
 use api_typed::backup::{self, BACKED_UP, EXCLUDE, FAILED, NOT_LOCAL};
@@ -64,15 +64,16 @@ pub fn check_schedule(cx: &Context<'_>) -> Vec<Finding> {
 fn check_creation(cx: &Context<'_>) -> Vec<Finding> {
     let problem = cx.cached("", || {
         ScheduleProblem(match &read_record(cx).0 {
-            Ok(Some(record)) => {
-                failure(cx, record).or_else(|| failed_check(cx)).or_else(|| delay(cx, record))
-            }
+            Ok(Some(record)) => failure(cx, record)
+                .or_else(|| failed_check(cx))
+                .or_else(|| delay(cx, record)),
             Ok(None) => failed_check(cx),
             // The answer names a permission that is missing.
             Err(Unreadable::Forbidden(_)) => None,
-            Err(error) => {
-                Some(Finding { reason: "BackupUnknown".to_owned(), ..error.finding(schedule_id()) })
-            }
+            Err(error) => Some(Finding {
+                reason: "BackupUnknown".to_owned(),
+                ..error.finding(schedule_id())
+            }),
         })
     });
     Vec::from_iter(problem.0.clone())
@@ -88,9 +89,15 @@ fn schedule_id() -> ObjectId {
 
 /// Returns the finding that the last scheduled backup has failed.
 fn failure(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
-    let message = format!("reports that the last backup has failed: {}", record.error.as_ref()?);
+    let message = format!(
+        "reports that the last backup has failed: {}",
+        record.error.as_ref()?
+    );
     let success = match record.last_success {
-        Some(time) => format!("the last one that succeeded was {} ago", human_duration(cx.age(time))),
+        Some(time) => format!(
+            "the last one that succeeded was {} ago",
+            human_duration(cx.age(time))
+        ),
         None => "none has succeeded yet".to_owned(),
     };
     let finding = Finding::broken("BackupFailed", schedule_id(), message).evidence(success);
@@ -100,9 +107,17 @@ fn failure(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
         return Some(finding.because(causes));
     }
 
-    let place = if record.is_from_secret() { "" } else { " on a server" };
-    let summary = format!("remove the cause, and create a backup{place}; its success ends this problem");
-    let command = format!("orlop backup create --require-repository{}", repository_flags(cx));
+    let place = if record.is_from_secret() {
+        ""
+    } else {
+        " on a server"
+    };
+    let summary =
+        format!("remove the cause, and create a backup{place}; its success ends this problem");
+    let command = format!(
+        "orlop backup create --require-repository{}",
+        repository_flags(cx)
+    );
     Some(finding.fix(Fix::guess(summary).command(command)))
 }
 
@@ -110,18 +125,22 @@ fn failure(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
 fn unverified(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
     let verification = &record.verification;
     let command = format!("orlop backup verify --latest{}", repository_flags(cx));
-    let repeat = Fix::guess("verify the newest backup; its success ends this problem").command(command);
+    let repeat =
+        Fix::guess("verify the newest backup; its success ends this problem").command(command);
 
     let Some(error) = &verification.error else {
         let age = cx.age(verification.last_success.or(verification.first_start)?);
-        let interval = SignedDuration::from_secs(i64::try_from(verification.interval_seconds).ok()?);
+        let interval =
+            SignedDuration::from_secs(i64::try_from(verification.interval_seconds).ok()?);
         let message = format!("has not verified a backup for {}", human_duration(age));
-        let finding = Finding::broken("BackupVerificationOverdue", schedule_id(), message).fix(repeat);
+        let finding =
+            Finding::broken("BackupVerificationOverdue", schedule_id(), message).fix(repeat);
         return (!interval.is_zero() && age - VERIFY_TIME > interval).then_some(finding);
     };
 
     // This also works with the flags of the servers, because the settings take precedence.
-    let replace = Fix::guess("if data is damaged, change to a new repository; keep the old one and its key");
+    let replace =
+        Fix::guess("if data is damaged, change to a new repository; keep the old one and its key");
     let replace = replace.command(format!("{ENABLE} --recovery-file FILE"));
     let message = format!("could not verify a backup: {error}");
     let finding = Finding::broken("BackupVerificationFailed", schedule_id(), message);
@@ -131,7 +150,10 @@ fn unverified(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
 
 /// Returns the finding that the last scheduled backup has warnings.
 fn warning(record: &BackupRecord) -> Option<Finding> {
-    let message = format!("reports a warning of the last backup: {}", record.warning.as_ref()?);
+    let message = format!(
+        "reports a warning of the last backup: {}",
+        record.warning.as_ref()?
+    );
     let fix = Fix::guess("remove the cause; the next scheduled backup then ends this warning");
     Some(Finding::notice("BackupWarning", schedule_id(), message).fix(fix))
 }
@@ -139,18 +161,31 @@ fn warning(record: &BackupRecord) -> Option<Finding> {
 /// Returns the finding that servers cannot use the repository.
 fn failed_check(cx: &Context<'_>) -> Option<Finding> {
     // The answer names a record that cannot be read, and another check reports that the servers are unknown.
-    let Ok(Some(checks)) = cx.record::<BackupChecks>(leader_records::BACKUP_CHECKS) else { return None };
-    let Ok(plane) = cx.control_plane() else { return None };
+    let Ok(Some(checks)) = cx.record::<BackupChecks>(leader_records::BACKUP_CHECKS) else {
+        return None;
+    };
+    let Ok(plane) = cx.control_plane() else {
+        return None;
+    };
     let failures = plane.members.reachable().filter_map(|member| {
-        Some(format!("on the server {}: {}", member.name, checks.failures.get(&member.id)?))
+        Some(format!(
+            "on the server {}: {}",
+            member.name,
+            checks.failures.get(&member.id)?
+        ))
     });
     let failures = Vec::from_iter(failures);
 
     let (first, others) = failures.split_first()?;
-    let finding = Finding::broken("BackupRepositoryUnusable", schedule_id(), format!("cannot work {first}"))
-        .with_evidence(others.to_vec());
+    let finding = Finding::broken(
+        "BackupRepositoryUnusable",
+        schedule_id(),
+        format!("cannot work {first}"),
+    )
+    .with_evidence(others.to_vec());
     let finding = finding.advice("remove the cause; each server tries again within 5 minutes");
-    let change = Fix::guess("to change the repository or its credentials, enable the backups again");
+    let change =
+        Fix::guess("to change the repository or its credentials, enable the backups again");
     Some(finding.fix(change.command(ENABLE)))
 }
 
@@ -174,10 +209,20 @@ fn unreadable_volumes(cx: &Context<'_>) -> Vec<Finding> {
 
 /// Returns the finding that a scheduled backup has not started, or never will.
 fn delay(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
-    let last = record.running_since.max(record.last_success).map_or(record.since, |it| it.max(record.since));
+    let last = record
+        .running_since
+        .max(record.last_success)
+        .map_or(record.since, |it| it.max(record.since));
     if last.duration_since(cx.now()) > START_TIME {
-        let message = format!("cannot be checked: its last time is in the future, {}", time::format(last));
-        return Some(Finding::unknown("BackupTimeInFuture", schedule_id(), message));
+        let message = format!(
+            "cannot be checked: its last time is in the future, {}",
+            time::format(last)
+        );
+        return Some(Finding::unknown(
+            "BackupTimeInFuture",
+            schedule_id(),
+            message,
+        ));
     }
 
     let Some(due) = next_time(record, last) else {
@@ -188,37 +233,55 @@ fn delay(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
         let fix = Fix::guess("correct --backup-schedule on all servers, and restart them");
         return Some(Finding::broken("BackupNeverDue", schedule_id(), message).fix(fix));
     };
-    let is_waiting = record.running_since.is_some_and(|start| cx.age(start) <= LONG_RUN_TIME);
+    let is_waiting = record
+        .running_since
+        .is_some_and(|start| cx.age(start) <= LONG_RUN_TIME);
     if cx.age(due) <= START_TIME || is_waiting {
         return None;
     }
 
     // A reboot at the wrong moment skips one backup, and the next one needs no help.
-    let verdict = if was_due_twice(cx, record, last) { Verdict::Broken } else { Verdict::Notice };
-    let message = format!("is overdue: the backup of {} has not started", time::format(due));
+    let verdict = if was_due_twice(cx, record, last) {
+        Verdict::Broken
+    } else {
+        Verdict::Notice
+    };
+    let message = format!(
+        "is overdue: the backup of {} has not started",
+        time::format(due)
+    );
     let finding = Finding::new(verdict, "BackupOverdue", schedule_id(), message);
     if record.running_since.is_some() {
-        let fix =
-            Fix::guess("check that the servers can reach the repository; a backup is stopped after 24 hours");
-        return Some(finding.evidence("the previous one is still in progress").fix(fix));
-    }
-
-    if record.is_from_secret() {
+        let fix = Fix::guess(
+            "check that the servers can reach the repository; a backup is stopped after 24 hours",
+        );
         return Some(
-            finding.fix(Fix::guess("check all servers, and create a backup").command("orlop backup enable")),
+            finding
+                .evidence("the previous one is still in progress")
+                .fix(fix),
         );
     }
 
-    let summary =
-        "check that all servers have --backup-repository; if backups were turned off, delete their record";
-    let command =
-        format!("orlop delete configmap {} -n {}", leader_records::BACKUPS, leader_records::NAMESPACE);
+    if record.is_from_secret() {
+        return Some(finding.fix(
+            Fix::guess("check all servers, and create a backup").command("orlop backup enable"),
+        ));
+    }
+
+    let summary = "check that all servers have --backup-repository; if backups were turned off, delete their record";
+    let command = format!(
+        "orlop delete configmap {} -n {}",
+        leader_records::BACKUPS,
+        leader_records::NAMESPACE
+    );
     Some(finding.fix(Fix::guess(summary).command(command)))
 }
 
 /// Returns the first time of the schedule after `after`. An invalid schedule has none.
 fn next_time(record: &BackupRecord, after: Timestamp) -> Option<Timestamp> {
-    let Ok(schedule) = Schedule::parse(&record.schedule) else { return None };
+    let Ok(schedule) = Schedule::parse(&record.schedule) else {
+        return None;
+    };
     schedule.next(after, &TimeZone::UTC)
 }
 
@@ -235,7 +298,11 @@ pub(crate) fn is_preview(cx: &Context<'_>, name: &str) -> bool {
 }
 
 /// Returns the finding that a bound claim has no recent backup.
-pub(super) fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local: bool) -> Option<Finding> {
+pub(super) fn of_claim(
+    cx: &Context<'_>,
+    claim: &PersistentVolumeClaim,
+    is_local: bool,
+) -> Option<Finding> {
     let is_ephemeral = claim.controller().is_some_and(|owner| owner.kind == "Pod");
     if backup::is_excluded(claim) || is_ephemeral || is_preview(cx, claim.namespace()) {
         return None;
@@ -244,23 +311,39 @@ pub(super) fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local
     let id = ObjectId::of(claim);
     let last_good = last_good(claim);
     let has_failed = last_result(claim) == Some(FAILED);
-    let why = claim.condition(BACKED_UP).and_then(|it| it.message.as_deref()).unwrap_or("no reason is given");
-    let left_out = Finding::notice("NotInBackup", id.clone(), format!("is not in the last backup: {why}"));
+    let why = claim
+        .condition(BACKED_UP)
+        .and_then(|it| it.message.as_deref())
+        .unwrap_or("no reason is given");
+    let left_out = Finding::notice(
+        "NotInBackup",
+        id.clone(),
+        format!("is not in the last backup: {why}"),
+    );
     let left_out = left_out.field("status.conditions");
     let roles = local_volume(cx, claim).and_then(|volume| replication::Record::of(&volume));
     let has_replica = roles.is_some_and(|roles| roles.replica.is_some());
     let mut finding = match last_good {
         _ if last_result(claim) == Some(NOT_LOCAL) => {
-            return Some(
-                left_out.fix(exclude(claim, "if it is backed up in another way, or needs no backup")),
-            );
+            return Some(left_out.fix(exclude(
+                claim,
+                "if it is backed up in another way, or needs no backup",
+            )));
         }
         _ if has_failed => left_out.evidence(format!("it {}", describe(cx, claim))),
-        None if has_replica => {
-            Finding::notice("NoBackup", id, "has no backup, and a replica does not bring back deleted data")
+        None if has_replica => Finding::notice(
+            "NoBackup",
+            id,
+            "has no backup, and a replica does not bring back deleted data",
+        ),
+        None if is_local => Finding::notice(
+            "NoBackup",
+            id,
+            "has no backup, so its data is only on one disk",
+        ),
+        Some(time) if cx.age(time) > MAX_AGE => {
+            Finding::notice("BackupTooOld", id, describe(cx, claim))
         }
-        None if is_local => Finding::notice("NoBackup", id, "has no backup, so its data is only on one disk"),
-        Some(time) if cx.age(time) > MAX_AGE => Finding::notice("BackupTooOld", id, describe(cx, claim)),
         _ => return None,
     };
 
@@ -269,7 +352,13 @@ pub(super) fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local
     if let Ok(Some(record)) = &record.0 {
         let causes = check_creation(cx);
         if Verdict::of(&causes) == Verdict::Broken {
-            if was_due_twice(cx, record, last_good.unwrap_or(claim.creation_timestamp()).max(record.since)) {
+            if was_due_twice(
+                cx,
+                record,
+                last_good
+                    .unwrap_or(claim.creation_timestamp())
+                    .max(record.since),
+            ) {
                 finding.verdict = Verdict::Broken;
             }
             return Some(finding.because(causes));
@@ -285,7 +374,11 @@ pub(super) fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local
     } else {
         Fix::guess("turn scheduled backups on").command(ENABLE)
     };
-    is_reported.then(|| finding.fix(create).fix(exclude(claim, "if its data needs no backup")))
+    is_reported.then(|| {
+        finding
+            .fix(create)
+            .fix(exclude(claim, "if its data needs no backup"))
+    })
 }
 
 /// Returns the advice to exclude a claim. It has no writes: only its owner can decide that, so `--fix` must not.
@@ -295,7 +388,10 @@ fn exclude(claim: &PersistentVolumeClaim, condition: &str) -> Fix {
     } else {
         ""
     };
-    let command = format!("orlop annotate {} {EXCLUDE}=true --overwrite", ObjectId::of(claim).arguments());
+    let command = format!(
+        "orlop annotate {} {EXCLUDE}=true --overwrite",
+        ObjectId::of(claim).arguments()
+    );
     Fix::guess(format!("{condition}, exclude it{in_project}")).command(command)
 }
 
@@ -323,7 +419,11 @@ fn repository_flags(cx: &Context<'_>) -> String {
     match &record.0 {
         Ok(Some(record)) if record.is_from_secret() => String::new(),
         Ok(Some(record)) if !record.repository.is_empty() => {
-            format!(" --repository {} --key-file {}", quote(&record.repository), quote(&record.key_file))
+            format!(
+                " --repository {} --key-file {}",
+                quote(&record.repository),
+                quote(&record.key_file)
+            )
         }
         _ => " --repository LOCATION --key-file FILE".to_owned(),
     }
@@ -341,27 +441,43 @@ pub(super) fn with_restore(
 ) -> Finding {
     let listed = claims.iter().take(MAX_LISTED_CLAIMS);
     finding.evidence.extend(listed.map(|claim| {
-        format!("the claim {} has its data only there, and {}", claim.key(), describe(cx, claim))
+        format!(
+            "the claim {} has its data only there, and {}",
+            claim.key(),
+            describe(cx, claim)
+        )
     }));
     if claims.len() > MAX_LISTED_CLAIMS {
-        finding = finding.evidence(format!("and {} more claims", claims.len() - MAX_LISTED_CLAIMS));
+        finding = finding.evidence(format!(
+            "and {} more claims",
+            claims.len() - MAX_LISTED_CLAIMS
+        ));
     }
 
     // The command fails for a claim that is not in the backup. If none is known to be, the user may know better: the
     // objects in a backup are older than its result.
     let mut command = format!("{RESTORE_VOLUMES}{nodes}{}", repository_flags(cx));
-    let unsaved: Vec<_> =
-        claims.iter().filter(|claim| last_good(claim).is_none() && !backup::is_excluded(claim)).collect();
+    let unsaved: Vec<_> = claims
+        .iter()
+        .filter(|claim| last_good(claim).is_none() && !backup::is_excluded(claim))
+        .collect();
     if unsaved.len() < claims.len() {
-        command.extend(unsaved.iter().map(|claim| format!(" --skip-data {}", claim.key())));
+        command.extend(
+            unsaved
+                .iter()
+                .map(|claim| format!(" --skip-data {}", claim.key())),
+        );
     }
 
-    let mut summary = format!("{advice}, restore the volumes from a backup, without the writes since then");
+    let mut summary =
+        format!("{advice}, restore the volumes from a backup, without the writes since then");
     if let Some(time) = claims.iter().filter_map(|claim| last_good(claim)).min() {
         summary.push_str(&format!(" (up to {})", human_duration(cx.age(time))));
     }
     if !unsaved.is_empty() {
-        summary.push_str("; for a claim without one, delete it and its pods to start with an empty volume");
+        summary.push_str(
+            "; for a claim without one, delete it and its pods to start with an empty volume",
+        );
     }
     finding.fix(Fix::guess(summary).command(command).risk(Risk::DeletesData))
 }
@@ -371,22 +487,40 @@ pub fn amend_namespace(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Findi
     if !id.is::<Namespace>() || cx.is_terminating(id) != Ok(false) {
         return;
     }
-    let Ok(Some(namespace)) = cx.get_json(id) else { return };
-    let Some(lock) = RestoreLock::of(&namespace) else { return };
+    let Ok(Some(namespace)) = cx.get_json(id) else {
+        return;
+    };
+    let Some(lock) = RestoreLock::of(&namespace) else {
+        return;
+    };
 
     if files::is_any_node_transferring(cx) {
-        return add(findings, vec![Finding::starting("Restoring", id.clone(), "is being restored")]);
+        return add(
+            findings,
+            vec![Finding::starting(
+                "Restoring",
+                id.clone(),
+                "is being restored",
+            )],
+        );
     }
 
     let name = quote(&id.name);
     let words: Vec<String> = lock.arguments(&id.name).into_iter().map(quote).collect();
-    let flags = if lock.backup.is_empty() { String::new() } else { repository_flags(cx) };
+    let flags = if lock.backup.is_empty() {
+        String::new()
+    } else {
+        repository_flags(cx)
+    };
     let command = format!("orlop {}{flags}", words.join(" "));
     let repeat = Fix::guess("if the restore was interrupted, repeat it").command(command);
-    let give_up =
-        Fix::guess("give the restore up").command(format!("orlop annotate namespace {name} {RESTORING}-"));
-    let finding =
-        Finding::broken("RestoreUnfinished", id.clone(), "is locked, because its restore has not finished");
+    let give_up = Fix::guess("give the restore up")
+        .command(format!("orlop annotate namespace {name} {RESTORING}-"));
+    let finding = Finding::broken(
+        "RestoreUnfinished",
+        id.clone(),
+        "is locked, because its restore has not finished",
+    );
     add(findings, vec![finding.fix(repeat).fix(give_up)]);
 }
 

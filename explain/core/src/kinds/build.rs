@@ -32,12 +32,16 @@ pub fn explain(cx: &Context<'_>, id: &ObjectId, object: &Value) -> ExplainResult
     let build = Build::deserialize(object).map_err(|_| Unreadable::Undecodable(id.to_string()))?;
     let id = id.clone();
     Ok(vec![match build.status.phase {
-        Phase::Succeeded => {
-            Finding::healthy("Succeeded", id, format!("has built {}", build.spec.tags.join(", ")))
-        }
-        Phase::Cancelled => {
-            Finding::notice("Cancelled", id, "was cancelled: its client closed the connection")
-        }
+        Phase::Succeeded => Finding::healthy(
+            "Succeeded",
+            id,
+            format!("has built {}", build.spec.tags.join(", ")),
+        ),
+        Phase::Cancelled => Finding::notice(
+            "Cancelled",
+            id,
+            "was cancelled: its client closed the connection",
+        ),
         Phase::Failed => failed(id, &build),
         Phase::Pending | Phase::Running => unfinished(cx, id, &build),
     }])
@@ -47,12 +51,16 @@ pub fn explain(cx: &Context<'_>, id: &ObjectId, object: &Value) -> ExplainResult
 pub fn is_current(cx: &Context<'_>, id: &ObjectId) -> bool {
     let object = cx.get_json(id).ok().flatten();
     // Error ignored: the Build is then explained, which reports it.
-    let Some(build) = object.and_then(|object| Build::deserialize(object).ok()) else { return true };
+    let Some(build) = object.and_then(|object| Build::deserialize(object).ok()) else {
+        return true;
+    };
     let is_last = |name: ImageName| {
         latest(cx, &name).as_ref() == Some(id)
             && !was_pushed_after(cx, &name, build.metadata.creation_timestamp)
     };
-    !build.status.phase.is_finished() || cx.is_terminating(id) == Ok(true) || tags(&build).any(is_last)
+    !build.status.phase.is_finished()
+        || cx.is_terminating(id) == Ok(true)
+        || tags(&build).any(is_last)
 }
 
 /// Returns the latest Build of a tag, if the caller may list Builds.
@@ -65,11 +73,18 @@ pub fn latest(cx: &Context<'_>, name: &ImageName) -> Option<ObjectId> {
         // The explanation of a Build reports that it cannot be decoded.
         let objects = cx.list_json(GROUP, KIND, namespace).unwrap_or_default();
         // Error ignored: the explanation of that Build reports it.
-        let builds = objects.iter().filter_map(|object| Build::deserialize(object).ok());
-        let mut builds: Vec<Build> = builds.filter(|build| build.status.phase != Phase::Cancelled).collect();
+        let builds = objects
+            .iter()
+            .filter_map(|object| Build::deserialize(object).ok());
+        let mut builds: Vec<Build> = builds
+            .filter(|build| build.status.phase != Phase::Cancelled)
+            .collect();
         // Creation times have whole seconds.
         builds.sort_by_key(|it| {
-            (it.metadata.creation_timestamp, it.status.completion_time.unwrap_or(Timestamp::MAX))
+            (
+                it.metadata.creation_timestamp,
+                it.status.completion_time.unwrap_or(Timestamp::MAX),
+            )
         });
         Latest(
             builds
@@ -78,16 +93,29 @@ pub fn latest(cx: &Context<'_>, name: &ImageName) -> Option<ObjectId> {
                 .collect(),
         )
     });
-    index.0.get(&with_tag(name)).map(|build| ObjectId::new(GROUP, KIND, namespace, build))
+    index
+        .0
+        .get(&with_tag(name))
+        .map(|build| ObjectId::new(GROUP, KIND, namespace, build))
 }
 
 fn tags(build: &Build) -> impl Iterator<Item = ImageName> {
-    let names = build.spec.tags.iter().filter_map(|tag| tag.parse::<ImageName>().ok());
-    names.filter(|name| name.namespace == build.metadata.namespace).map(|name| with_tag(&name))
+    let names = build
+        .spec
+        .tags
+        .iter()
+        .filter_map(|tag| tag.parse::<ImageName>().ok());
+    names
+        .filter(|name| name.namespace == build.metadata.namespace)
+        .map(|name| with_tag(&name))
 }
 
 fn with_tag(name: &ImageName) -> ImageName {
-    ImageName { tag: Some(name.tag_or_default().to_owned()), digest: None, ..name.clone() }
+    ImageName {
+        tag: Some(name.tag_or_default().to_owned()),
+        digest: None,
+        ..name.clone()
+    }
 }
 
 fn was_pushed_after(cx: &Context<'_>, name: &ImageName, time: Option<Timestamp>) -> bool {
@@ -99,19 +127,42 @@ fn was_pushed_after(cx: &Context<'_>, name: &ImageName, time: Option<Timestamp>)
 
 fn failed(id: ObjectId, build: &Build) -> Finding {
     let failure = build.status.failure.clone().unwrap_or_default();
-    let place = failure.line.map(|line| format!(" at line {line} of the Dockerfile")).unwrap_or_default();
-    let cause = if failure.message.is_empty() { "no reason was recorded" } else { &failure.message };
+    let place = failure
+        .line
+        .map(|line| format!(" at line {line} of the Dockerfile"))
+        .unwrap_or_default();
+    let cause = if failure.message.is_empty() {
+        "no reason was recorded"
+    } else {
+        &failure.message
+    };
     let mut finding = Finding::broken("Failed", id, format!("has failed{place}: {cause}"));
-    finding.evidence.extend(failure.instruction.map(|text| format!("instruction: {text}")));
-    let output = failure.output.iter().skip(failure.output.len().saturating_sub(OUTPUT_LINES));
-    finding.evidence.extend(output.map(|line| format!("{OUTPUT_PREFIX}{line}")));
-    let action = failure.line.map_or("remove the cause".to_owned(), |line| format!("correct line {line}"));
-    finding.advice(format!("{action}, and run `orlop build` again; or delete the Build to dismiss it"))
+    finding.evidence.extend(
+        failure
+            .instruction
+            .map(|text| format!("instruction: {text}")),
+    );
+    let output = failure
+        .output
+        .iter()
+        .skip(failure.output.len().saturating_sub(OUTPUT_LINES));
+    finding
+        .evidence
+        .extend(output.map(|line| format!("{OUTPUT_PREFIX}{line}")));
+    let action = failure.line.map_or("remove the cause".to_owned(), |line| {
+        format!("correct line {line}")
+    });
+    finding.advice(format!(
+        "{action}, and run `orlop build` again; or delete the Build to dismiss it"
+    ))
 }
 
 fn unfinished(cx: &Context<'_>, id: ObjectId, build: &Build) -> Finding {
     let pod = ObjectId::named::<Pod>(&id.namespace, &pod::name(build));
-    let is_own = |pod: &Pod| pod.controller().is_some_and(|owner| owner.uid == build.metadata.uid);
+    let is_own = |pod: &Pod| {
+        pod.controller()
+            .is_some_and(|owner| owner.uid == build.metadata.uid)
+    };
     let mut causes = match cx.get::<Pod>(&pod.namespace, &pod.name) {
         Ok(Some(found)) if is_own(&found) => cx.causes(&pod),
         Ok(_) => Vec::new(),
@@ -121,14 +172,21 @@ fn unfinished(cx: &Context<'_>, id: ObjectId, build: &Build) -> Finding {
     for cause in &mut causes {
         cause.visit_mut(&mut |finding| {
             if finding.object.is::<Pod>() {
-                finding.fixes.retain(|fix| fix.writes.iter().all(|write| !write.object.is::<Pod>()));
+                finding
+                    .fixes
+                    .retain(|fix| fix.writes.iter().all(|write| !write.object.is::<Pod>()));
             }
         });
     }
-    let renewed = build.status.renew_time.or(build.metadata.creation_timestamp);
+    let renewed = build
+        .status
+        .renew_time
+        .or(build.metadata.creation_timestamp);
     if renewed.is_none_or(|time| cx.age(time).unsigned_abs() > RENEW_DEADLINE) {
         let message = "is not finished, but no server reports that it runs the build";
-        return Finding::unknown("NotRenewed", id, message).field("status.renewTime").because(causes);
+        return Finding::unknown("NotRenewed", id, message)
+            .field("status.renewTime")
+            .because(causes);
     }
     let (reason, message) = match (build.status.phase, &build.status.node) {
         (Phase::Running, Some(node)) => ("Running", format!("is running on node {node}")),

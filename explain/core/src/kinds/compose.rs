@@ -71,13 +71,19 @@ pub(super) fn causes_of_errors(
 ) -> Vec<Finding> {
     let workload = cx.pod_template(pod).object;
     let members = Member::all(cx, pod, &workload);
-    let Some(member) = members.iter().find(|member| member.container.name == container) else {
+    let Some(member) = members
+        .iter()
+        .find(|member| member.container.name == container)
+    else {
         return Vec::new();
     };
 
     let mut causes = connections::of_failing(member, errors);
     causes.extend(variables::missing(member, errors));
-    causes.extend(shared::mismatch(member, &errors.iter().map(String::as_str).collect::<Vec<_>>()));
+    causes.extend(shared::mismatch(
+        member,
+        &errors.iter().map(String::as_str).collect::<Vec<_>>(),
+    ));
     causes
 }
 
@@ -85,38 +91,66 @@ pub(super) fn causes_of_errors(
 pub(super) fn variable_with_url(cx: &Context<'_>, pod: &Pod, address: &str) -> Option<Finding> {
     let workload = cx.pod_template(pod).object;
     let member = Member::all(cx, pod, &workload).into_iter().next()?;
-    let has_address = |value: &str| value.starts_with("http") && value.split('/').nth(2) == Some(address);
-    let (name, _) = member.environment()?.into_iter().find(|(_, value)| has_address(value))?;
+    let has_address =
+        |value: &str| value.starts_with("http") && value.split('/').nth(2) == Some(address);
+    let (name, _) = member
+        .environment()?
+        .into_iter()
+        .find(|(_, value)| has_address(value))?;
 
-    let fix = member.origin.edit(Fix::guess(format!("set {name} to the public URL")), Vec::new());
+    let fix = member.origin.edit(
+        Fix::guess(format!("set {name} to the public URL")),
+        Vec::new(),
+    );
     let message = format!("has a URL with {address} in {name}");
-    Some(member.broken("InternalUrl", &format!("environment.{name}"), message).fix(fix))
+    Some(
+        member
+            .broken("InternalUrl", &format!("environment.{name}"), message)
+            .fix(fix),
+    )
 }
 
 /// Returns the line of evidence that a volume of a Compose service can hide the file for the path of a request.
 pub(super) fn hiding_volume(cx: &Context<'_>, pod: &Pod, path: &str) -> Option<String> {
     let workload = cx.pod_template(pod).object;
     let members = Member::all(cx, pod, &workload);
-    members.iter().find_map(|member| volumes::hiding(member, path))
+    members
+        .iter()
+        .find_map(|member| volumes::hiding(member, path))
 }
 
 /// Adds the wrong addresses of the service that has failed a revision. The rollback has deleted its pods.
 pub(super) fn amend_app(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
-    let Some(app) = cx.find::<App>(id) else { return };
-    let Some((workload, template)) = rolled_back_workload(&app) else { return };
-    let is_failure = |finding: &Finding| finding.object == *id && finding.verdict == Verdict::Broken;
-    let Some(index) = findings.iter().position(is_failure) else { return };
+    let Some(app) = cx.find::<App>(id) else {
+        return;
+    };
+    let Some((workload, template)) = rolled_back_workload(&app) else {
+        return;
+    };
+    let is_failure =
+        |finding: &Finding| finding.object == *id && finding.verdict == Verdict::Broken;
+    let Some(index) = findings.iter().position(is_failure) else {
+        return;
+    };
 
     let known = findings[index].all();
     let evidence = known.iter().flat_map(|finding| &finding.evidence);
-    let lines: Vec<String> =
-        evidence.filter_map(|line| line.strip_prefix("log: ")).map(str::to_owned).collect();
+    let lines: Vec<String> = evidence
+        .filter_map(|line| line.strip_prefix("log: "))
+        .map(str::to_owned)
+        .collect();
     let members = Member::all(cx, &template, &workload);
-    let mut causes: Vec<Finding> =
-        members.iter().flat_map(|it| connections::of_failing(it, &lines)).collect();
+    let mut causes: Vec<Finding> = members
+        .iter()
+        .flat_map(|it| connections::of_failing(it, &lines))
+        .collect();
 
     // The other services are those of the earlier revision again. It may lack some, or have other ports and networks.
-    let mut services = app.spec.objects.iter().filter(|entry| entry["kind"] == "Service");
+    let mut services = app
+        .spec
+        .objects
+        .iter()
+        .filter(|entry| entry["kind"] == "Service");
     let has_all_services = services.all(|entry| {
         let name = entry["metadata"]["name"].as_str().unwrap_or_default();
         matches!(cx.get::<Service>(&id.namespace, name), Ok(Some(_)))
@@ -135,16 +169,22 @@ pub(super) fn amend_app(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Find
 /// Returns the workload whose pods have failed the last revision, and such a pod, if the App was rolled back.
 fn rolled_back_workload(app: &App) -> Option<(ObjectId, Pod)> {
     let status = app.status.as_ref()?;
-    let last = status.revisions.last().filter(|last| last.number != status.target_revision)?;
+    let last = status
+        .revisions
+        .last()
+        .filter(|last| last.number != status.target_revision)?;
     let (kind, name) = last.workload.as_deref()?.split_once('/')?;
     let mut entries = app.spec.objects.iter();
     let entry = entries.find(|entry| entry["kind"] == kind && entry["metadata"]["name"] == name)?;
 
     let template = &entry["spec"]["template"];
     let metadata = json!({"namespace": app.namespace(), "labels": template["metadata"]["labels"]});
-    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]});
+    let pod =
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]});
     // The API server has refused a template that is invalid, and the revision says so.
-    let Ok(pod) = Pod::from_json(&pod.to_string()) else { return None };
+    let Ok(pod) = Pod::from_json(&pod.to_string()) else {
+        return None;
+    };
     Some((explain_types::apps::workload_id(app, kind, name), pod))
 }
 
@@ -158,7 +198,9 @@ fn add_causes(member: &Member<'_>, failure: &mut Finding) {
     let mut causes = connections::of_failing(member, &lines);
     if !causes.is_empty() {
         // They are the same mistakes in the words of Kubernetes.
-        failure.causes.retain(|cause| cause.reason != "ConnectionFails");
+        failure
+            .causes
+            .retain(|cause| cause.reason != "ConnectionFails");
     } else if failure.causes.is_empty() {
         causes = connections::failed_peers(member, &lines);
         causes.extend(variables::missing(member, &lines).filter(|_| has_exited));
@@ -171,13 +213,17 @@ fn add_causes(member: &Member<'_>, failure: &mut Finding) {
 
     if causes.is_empty() {
         if has_exited && failure.causes.is_empty() {
-            failure.evidence.extend(variables::dollar_hint(member, &errors));
+            failure
+                .evidence
+                .extend(variables::dollar_hint(member, &errors));
             failure.evidence.extend(variables::empty_hint(member));
         }
         return;
     }
     if has_exited {
-        failure.evidence.retain(|line| !HINTS.iter().any(|hint| line.starts_with(hint)));
+        failure
+            .evidence
+            .retain(|line| !HINTS.iter().any(|hint| line.starts_with(hint)));
         failure.fixes.clear();
     }
     *failure = std::mem::take(failure).because(causes);

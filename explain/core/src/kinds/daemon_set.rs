@@ -28,23 +28,36 @@ pub fn explain(cx: &Context<'_>, set: &DaemonSet) -> ExplainResult {
         return Ok(vec![Finding::healthy("Stopped", id, "is stopped")]);
     }
     let spec = &set.spec;
-    let Some(pod_spec) = &spec.template.spec else { return Ok(Vec::new()) };
+    let Some(pod_spec) = &spec.template.spec else {
+        return Ok(Vec::new());
+    };
     let pods = cx.controlled_by::<Pod>(set)?;
     let nodes = cx.list::<Node>("").ok();
     let eligible = nodes.as_ref().map(|nodes| daemon_nodes(pod_spec, nodes));
-    let reported = set.status.as_ref().map_or(0, |status| workload::count(status.desired_number_scheduled));
+    let reported = set
+        .status
+        .as_ref()
+        .map_or(0, |status| workload::count(status.desired_number_scheduled));
     let wanted = eligible.as_ref().map_or(reported, Vec::len);
-    let skipped = nodes.iter().flatten().filter_map(|node| skipped_node(pod_spec, node));
+    let skipped = nodes
+        .iter()
+        .flatten()
+        .filter_map(|node| skipped_node(pod_spec, node));
     if wanted == 0 {
         let finding = no_nodes(&id, pod_spec, nodes.as_deref().unwrap_or_default());
         return Ok(vec![finding.with_evidence(skipped.take(MAX_NODES))]);
     }
     let history = revisions::history(cx, set);
     let outdated = history.first().map_or(0, |newest| {
-        pods.iter().filter(|pod| is_active(pod) && !revisions::is_from(pod, newest)).count()
+        pods.iter()
+            .filter(|pod| is_active(pod) && !revisions::is_from(pod, newest))
+            .count()
     });
-    let is_on_delete =
-        spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete");
+    let is_on_delete = spec
+        .update_strategy
+        .as_ref()
+        .and_then(|strategy| strategy.type_.as_deref())
+        == Some("OnDelete");
     let mut causes = workload::pod_findings(cx, &pods);
     let count = wanted.saturating_sub(pods.len());
     let missing_pods = MissingPods::new("daemon-set-controller", &spec.template, count);
@@ -89,20 +102,37 @@ fn skipped_node(spec: &PodSpec, node: &Arc<Node>) -> Option<String> {
 
 /// A DaemonSet for nodes that may come later is fine, so only a near match of a label makes it broken.
 fn no_nodes(id: &ObjectId, spec: &PodSpec, nodes: &[Arc<Node>]) -> Finding {
-    let finding = Finding::notice("NoNodes", id.clone(), "has no pods, because no node is eligible");
-    let Some(selector) = spec.node_selector.as_ref().filter(|selector| !selector.is_empty()) else {
+    let finding = Finding::notice(
+        "NoNodes",
+        id.clone(),
+        "has no pods, because no node is eligible",
+    );
+    let Some(selector) = spec
+        .node_selector
+        .as_ref()
+        .filter(|selector| !selector.is_empty())
+    else {
         return finding;
     };
-    let finding =
-        finding.field("spec.template.spec.nodeSelector").evidence(format!("it selects {}", json!(selector)));
+    let finding = finding
+        .field("spec.template.spec.nodeSelector")
+        .evidence(format!("it selects {}", json!(selector)));
     for (key, value) in selector {
         let values = || nodes.iter().filter_map(|node| node.label(key));
         if let Some(meant) =
             near_match::closest(value, values()).filter(|_| values().all(|other| other != value))
         {
-            let write = Write::set(id.clone(), format!("spec.template.spec.nodeSelector[{key}]"), meant);
+            let write = Write::set(
+                id.clone(),
+                format!("spec.template.spec.nodeSelector[{key}]"),
+                meant,
+            );
             let fix = Fix::simulated(format!("select the nodes with {key}={meant}")).write(write);
-            return Finding { verdict: Verdict::Broken, ..finding }.fix(fix);
+            return Finding {
+                verdict: Verdict::Broken,
+                ..finding
+            }
+            .fix(fix);
         }
     }
     finding

@@ -46,8 +46,15 @@ pub fn explain(cx: &Context<'_>, deployment: &Deployment) -> ExplainResult {
     let mut current = None;
     let mut old = Vec::new();
     for object in owned {
-        let mut set = Set { pods: cx.controlled_by::<Pod>(&*object)?, object };
-        if rollout.current.as_ref().is_some_and(|current| current.name() == set.object.name()) {
+        let mut set = Set {
+            pods: cx.controlled_by::<Pod>(&*object)?,
+            object,
+        };
+        if rollout
+            .current
+            .as_ref()
+            .is_some_and(|current| current.name() == set.object.name())
+        {
             current = Some(set);
         } else {
             // Pods of earlier templates that have ended say nothing about the present.
@@ -71,7 +78,14 @@ pub fn explain(cx: &Context<'_>, deployment: &Deployment) -> ExplainResult {
         causes.extend(refusal::of_message(cx, &id, "a ReplicaSet", message));
     }
     if let Some(current) = current.as_ref().filter(|_| !is_paused) {
-        check_lack_of_room(cx, deployment, rollout.needs_surge, current, &old, &mut causes);
+        check_lack_of_room(
+            cx,
+            deployment,
+            rollout.needs_surge,
+            current,
+            &old,
+            &mut causes,
+        );
     }
 
     // Compare the replicas with the spec. A paused rollout is expected to have outdated pods.
@@ -90,17 +104,23 @@ pub fn explain(cx: &Context<'_>, deployment: &Deployment) -> ExplainResult {
         if main.verdict == Verdict::Healthy
             && let Some(idle) = scaled_to_zero(deployment)
         {
-            main.message =
-                format!("is idle; the next request for service/{} at the gateway starts it", idle.service);
+            main.message = format!(
+                "is idle; the next request for service/{} at the gateway starts it",
+                idle.service
+            );
         }
 
         let is_past_deadline = matches!(failure, Some(("ProgressDeadlineExceeded", _)));
         if is_past_deadline && main.verdict > Verdict::Healthy {
             main.verdict = Verdict::Broken;
-            main.evidence.push("it has made no progress within spec.progressDeadlineSeconds".to_owned());
+            main.evidence
+                .push("it has made no progress within spec.progressDeadlineSeconds".to_owned());
         }
 
-        if let Some(earlier) = current.as_ref().and_then(|current| earlier_revision(cx, current, &old)) {
+        if let Some(earlier) = current
+            .as_ref()
+            .and_then(|current| earlier_revision(cx, current, &old))
+        {
             revisions::compare(main, deployment, &spec.template, earlier);
         }
     }
@@ -119,24 +139,38 @@ pub fn explain(cx: &Context<'_>, deployment: &Deployment) -> ExplainResult {
 
 /// Returns the reason and the message of the condition `Progressing`, unless it is true.
 fn progress_failure(deployment: &Deployment) -> Option<(&str, &str)> {
-    let condition = deployment.condition("Progressing").filter(|progressing| !progressing.is_true())?;
-    condition.reason.as_deref().zip(condition.message.as_deref())
+    let condition = deployment
+        .condition("Progressing")
+        .filter(|progressing| !progressing.is_true())?;
+    condition
+        .reason
+        .as_deref()
+        .zip(condition.message.as_deref())
 }
 
 /// Adds that the last rollout has failed its observation. After an automatic rollback, the pods do not show that.
 fn add_failed_rollout(cx: &Context<'_>, deployment: &Deployment, findings: &mut Vec<Finding>) {
     let condition = deployment.condition(auto_rollback::CONDITION);
-    let Some(failure) = condition.filter(|it| it.status.as_deref() == Some("False")) else { return };
+    let Some(failure) = condition.filter(|it| it.status.as_deref() == Some("False")) else {
+        return;
+    };
 
     let message = "has failed in its last rollout";
-    let mut finding = Finding::broken(failed_revision::ROLLOUT_FAILED, ObjectId::of(deployment), message)
-        .evidence(failure.message.clone().unwrap_or_default())
-        .advice("remove the cause, and roll out again");
+    let mut finding = Finding::broken(
+        failed_revision::ROLLOUT_FAILED,
+        ObjectId::of(deployment),
+        message,
+    )
+    .evidence(failure.message.clone().unwrap_or_default())
+    .advice("remove the cause, and roll out again");
     failed_revision::add_of_last_rollout(cx, deployment, &mut finding);
 
     findings.retain(|other| other.verdict != Verdict::Healthy);
     // Findings about current failures stay ahead of this one.
-    let position = findings.iter().take_while(|other| other.verdict == Verdict::Broken).count();
+    let position = findings
+        .iter()
+        .take_while(|other| other.verdict == Verdict::Broken)
+        .count();
     findings.insert(position, finding);
 }
 
@@ -159,9 +193,13 @@ fn paused(id: ObjectId, has_changes: bool) -> Finding {
         "a change will not be rolled out"
     };
 
-    let fix =
-        Fix::simulated("resume the rollout").command(format!("orlop rollout resume {}", id.arguments()));
-    let fix = if has_changes { fix.risk(Risk::RestartsPods) } else { fix };
+    let fix = Fix::simulated("resume the rollout")
+        .command(format!("orlop rollout resume {}", id.arguments()));
+    let fix = if has_changes {
+        fix.risk(Risk::RestartsPods)
+    } else {
+        fix
+    };
 
     Finding::notice("Paused", id, format!("is paused, so {effect}"))
         .field("spec.paused")
@@ -182,7 +220,11 @@ fn earlier_revision(cx: &Context<'_>, current: &Set, old: &[Set]) -> Option<Revi
     let set = working.or(old.first().filter(|_| is_recent))?;
 
     let template = json!(set.object.spec.template);
-    Some(Revision { number: set.revision()?, template, works: working.is_some() })
+    Some(Revision {
+        number: set.revision()?,
+        template,
+        works: working.is_some(),
+    })
 }
 
 /// Handles new pods that lack a node or quota while old pods hold them. That is temporary while the rollout makes
@@ -203,7 +245,10 @@ fn check_lack_of_room(
 
     let lacks_room = |cause: &Finding| {
         (cause.object.is::<Pod>() && unschedulable.contains(cause.object.name.as_str()))
-            || cause.causes.iter().any(|cause| cause.reason == refusal::QUOTA_EXCEEDED)
+            || cause
+                .causes
+                .iter()
+                .any(|cause| cause.reason == refusal::QUOTA_EXCEEDED)
     };
     if !causes.iter().any(lacks_room) {
         return;
@@ -217,17 +262,26 @@ fn check_lack_of_room(
             && Verdict::of(&cx.causes(&ObjectId::of::<Pod>(pod))) <= Verdict::Starting
     };
     let has_old_pods = old.iter().any(|set| set.active().next().is_some());
-    let is_stopping = old.iter().flat_map(|set| &set.pods).any(|pod| workload::is_stopping(cx, pod));
+    let is_stopping = old
+        .iter()
+        .flat_map(|set| &set.pods)
+        .any(|pod| workload::is_stopping(cx, pod));
     if is_stopping || (has_old_pods && current.active().any(is_starting)) {
         causes.retain(|cause| !lacks_room(cause));
         let message = "waits until an old pod makes room for the next new one";
-        causes.push(Finding::starting("WaitsForRoom", ObjectId::of::<ReplicaSet>(&current.object), message));
+        causes.push(Finding::starting(
+            "WaitsForRoom",
+            ObjectId::of::<ReplicaSet>(&current.object),
+            message,
+        ));
         return;
     }
 
     // Stopping an old pod first helps only if a new pod can take its place.
     let needs = placement(Some(&deployment.spec.template));
-    let mut alike = old.iter().filter(|set| placement(set.object.spec.template.as_ref()) == needs);
+    let mut alike = old
+        .iter()
+        .filter(|set| placement(set.object.spec.template.as_ref()) == needs);
     if needs_surge && alike.any(|set| set.active().any(|pod| leaves_room(cx, pod))) {
         let root = no_surge(ObjectId::of(deployment));
         for cause in causes.iter_mut().filter(|cause| lacks_room(cause)) {
@@ -238,22 +292,46 @@ fn check_lack_of_room(
 
 /// Returns the parts of a template that decide where its pods fit, and what quota they use.
 fn placement(template: Option<&PodTemplateSpec>) -> Value {
-    let Some(spec) = template.and_then(|template| template.spec.as_ref()) else { return Value::Null };
+    let Some(spec) = template.and_then(|template| template.spec.as_ref()) else {
+        return Value::Null;
+    };
 
-    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let containers = spec
+        .containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten());
     let resources: Vec<_> = containers.map(|container| &container.resources).collect();
-    let claims: Vec<_> =
-        spec.volumes.iter().flatten().filter_map(|volume| volume.persistent_volume_claim.as_ref()).collect();
+    let claims: Vec<_> = spec
+        .volumes
+        .iter()
+        .flatten()
+        .filter_map(|volume| volume.persistent_volume_claim.as_ref())
+        .collect();
 
-    json!([resources, claims, spec.resources, spec.affinity, spec.node_selector, spec.tolerations])
+    json!([
+        resources,
+        claims,
+        spec.resources,
+        spec.affinity,
+        spec.node_selector,
+        spec.tolerations
+    ])
 }
 
 /// Whether the node of a pod would accept a pod like it. A node that the caller cannot read is assumed to.
 fn leaves_room(cx: &Context<'_>, pod: &Pod) -> bool {
-    let Some(name) = node_name(pod) else { return false };
-    let Ok(node) = cx.get::<Node>("", name) else { return true };
+    let Some(name) = node_name(pod) else {
+        return false;
+    };
+    let Ok(node) = cx.get::<Node>("", name) else {
+        return true;
+    };
 
-    let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
+    let tolerations = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.tolerations.as_deref())
+        .unwrap_or_default();
     node.is_some_and(|node| {
         node.spec.as_ref().and_then(|spec| spec.unschedulable) != Some(true)
             && untolerated_taint(&node, tolerations, &[NO_SCHEDULE]).is_none()
@@ -261,17 +339,26 @@ fn leaves_room(cx: &Context<'_>, pod: &Pod) -> bool {
 }
 
 fn no_surge(id: ObjectId) -> Finding {
-    let fix = Fix::simulated("set maxUnavailable to 1, so that an old pod stops before its successor starts");
-    Finding::broken("NoRoomForSurge", id, "may stop no old pod before an additional (surge) pod is available")
-        .field("spec.strategy.rollingUpdate.maxUnavailable")
-        .evidence("maxUnavailable amounts to 0 pods; percentages are rounded down")
-        .fix_field(fix.risk(Risk::RestartsPods), 1)
+    let fix = Fix::simulated(
+        "set maxUnavailable to 1, so that an old pod stops before its successor starts",
+    );
+    Finding::broken(
+        "NoRoomForSurge",
+        id,
+        "may stop no old pod before an additional (surge) pod is available",
+    )
+    .field("spec.strategy.rollingUpdate.maxUnavailable")
+    .evidence("maxUnavailable amounts to 0 pods; percentages are rounded down")
+    .fix_field(fix.risk(Risk::RestartsPods), 1)
 }
 
 fn add_root(finding: &mut Finding, root: &Finding) {
     if finding.causes.is_empty() {
         finding.causes.push(root.clone());
     } else {
-        finding.causes.iter_mut().for_each(|cause| add_root(cause, root));
+        finding
+            .causes
+            .iter_mut()
+            .for_each(|cause| add_root(cause, root));
     }
 }

@@ -30,9 +30,16 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
     let status = budget.status.clone().unwrap_or_default();
 
     // The status counts only if the controller has computed it for this spec.
-    let allowed = status.conditions.iter().flatten().find(|condition| condition.type_ == DISRUPTION_ALLOWED);
+    let allowed = status
+        .conditions
+        .iter()
+        .flatten()
+        .find(|condition| condition.type_ == DISRUPTION_ALLOWED);
     if let Some(failure) = allowed.filter(|condition| condition.reason == SYNC_FAILED) {
-        let message = format!("allows no eviction, because its pods cannot be counted: {}", failure.message);
+        let message = format!(
+            "allows no eviction, because its pods cannot be counted: {}",
+            failure.message
+        );
         return Ok(vec![Finding::broken("SyncFailed", id, message)]);
     }
     if status.observed_generation < budget.metadata.generation {
@@ -42,12 +49,20 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
 
     let healthy = status.current_healthy.unwrap_or(0);
     let desired = status.desired_healthy.unwrap_or(0);
-    let counts =
-        format!("it has {} and requires {desired}", workload::counted(workload::count(healthy), "ready pod"));
-    let allows = status.disruptions_allowed.filter(|allowed| *allowed > 0).map(|allowed| {
-        let message = format!("allows {}: {counts}", workload::counted(workload::count(allowed), "eviction"));
-        vec![Finding::healthy("AllowsDisruption", id.clone(), message)]
-    });
+    let counts = format!(
+        "it has {} and requires {desired}",
+        workload::counted(workload::count(healthy), "ready pod")
+    );
+    let allows = status
+        .disruptions_allowed
+        .filter(|allowed| *allowed > 0)
+        .map(|allowed| {
+            let message = format!(
+                "allows {}: {counts}",
+                workload::counted(workload::count(allowed), "eviction")
+            );
+            vec![Finding::healthy("AllowsDisruption", id.clone(), message)]
+        });
 
     let rivals = may_overlap(cx, budget);
     // Selecting the pods of every budget would be slow.
@@ -72,22 +87,36 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
         && Some(healthy) == status.expected_pods
         && would_be_replaced_first(cx, &pods)
     {
-        let message = format!("allows a drain to evict a pod when its replacement is ready: {counts}");
+        let message =
+            format!("allows a drain to evict a pod when its replacement is ready: {counts}");
         return Ok(vec![Finding::healthy("ReplacesFirst", id, message)]);
     }
 
     // A budget that requires all of its pods never allows an eviction. Any other is used up for the moment.
     let drained = on_cordoned_nodes(cx, &pods);
     let finding = if desired >= status.expected_pods.unwrap_or(0) {
-        let field = if spec.max_unavailable.is_some() { "spec.maxUnavailable" } else { "spec.minAvailable" };
-        let verdict = if drained.is_empty() { Verdict::Notice } else { Verdict::Broken };
+        let field = if spec.max_unavailable.is_some() {
+            "spec.maxUnavailable"
+        } else {
+            "spec.minAvailable"
+        };
+        let verdict = if drained.is_empty() {
+            Verdict::Notice
+        } else {
+            Verdict::Broken
+        };
         let summary = if spec.max_unavailable.is_some() {
             "raise maxUnavailable"
         } else {
             "run more replicas, or lower minAvailable"
         };
-        let message = format!("never allows an eviction, such as that of pod/{}: {counts}", first.name());
-        Finding::new(verdict, "NeverAllowsDisruption", id, message).field(field).advice(summary)
+        let message = format!(
+            "never allows an eviction, such as that of pod/{}: {counts}",
+            first.name()
+        );
+        Finding::new(verdict, "NeverAllowsDisruption", id, message)
+            .field(field)
+            .advice(summary)
     } else {
         let message = format!("allows no eviction now: {counts}");
         Finding::waiting("BudgetUsedUp", id, message, unavailable(cx, &pods))
@@ -96,10 +125,16 @@ pub fn explain(cx: &Context<'_>, budget: &PodDisruptionBudget) -> ExplainResult 
 }
 
 /// Returns the finding that another budget selects one of the pods too.
-fn overlap(id: &ObjectId, pods: &[Arc<Pod>], rivals: &[Arc<PodDisruptionBudget>]) -> Option<Finding> {
+fn overlap(
+    id: &ObjectId,
+    pods: &[Arc<Pod>],
+    rivals: &[Arc<PodDisruptionBudget>],
+) -> Option<Finding> {
     let (pod, other) = rivals.iter().find_map(|other| {
         let selector = label_selector(selector_of(other));
-        let pod = pods.iter().find(|pod| selector.matches(&pod.metadata.labels))?;
+        let pod = pods
+            .iter()
+            .find(|pod| selector.matches(&pod.metadata.labels))?;
         Some((pod.name(), other.name()))
     })?;
 
@@ -107,7 +142,11 @@ fn overlap(id: &ObjectId, pods: &[Arc<Pod>], rivals: &[Arc<PodDisruptionBudget>]
         "selects pod/{pod}, and so does the budget {other}; a pod with two budgets cannot be evicted"
     );
     let fix = Fix::guess("delete one of the budgets, or narrow its selector");
-    Some(Finding::broken("Overlaps", id.clone(), message).field("spec.selector").fix(fix))
+    Some(
+        Finding::broken("Overlaps", id.clone(), message)
+            .field("spec.selector")
+            .fix(fix),
+    )
 }
 
 /// Whether a refused eviction would start a replacement for each of these pods (docs/guides/drain.md). It has not, if
@@ -116,39 +155,63 @@ fn would_be_replaced_first(cx: &Context<'_>, pods: &[Arc<Pod>]) -> bool {
     let owners: BTreeSet<Option<&str>> = pods
         .iter()
         .map(|pod| {
-            pod.controller().filter(|owner| owner.kind == "ReplicaSet").map(|owner| owner.name.as_str())
+            pod.controller()
+                .filter(|owner| owner.kind == "ReplicaSet")
+                .map(|owner| owner.name.as_str())
         })
         .collect();
     let may_surge = |name: Option<&str>| {
-        let set = cx.get::<ReplicaSet>(pods.first()?.namespace(), name?).ok()??;
+        let set = cx
+            .get::<ReplicaSet>(pods.first()?.namespace(), name?)
+            .ok()??;
         max_surge(&set.metadata).filter(|surge| *surge > 0)
     };
 
-    pods.iter().all(|pod| is_stateless(pod) && !workload::is_being_replaced(cx, pod))
+    pods.iter()
+        .all(|pod| is_stateless(pod) && !workload::is_being_replaced(cx, pod))
         && owners.into_iter().all(|name| may_surge(name).is_some())
 }
 
 /// Explains a selector that matches no pod, with the labels that are nearest to it.
 fn without_pods(cx: &Context<'_>, id: ObjectId, selector: Option<&LabelSelector>) -> Finding {
-    let mut finding =
-        Finding::notice("NoPods", id.clone(), "selects no pods, and protects nothing").field("spec.selector");
-    let Some(written) = selector else { return finding.evidence("it has no selector") };
+    let mut finding = Finding::notice(
+        "NoPods",
+        id.clone(),
+        "selects no pods, and protects nothing",
+    )
+    .field("spec.selector");
+    let Some(written) = selector else {
+        return finding.evidence("it has no selector");
+    };
 
     let wanted = written.match_labels.clone().unwrap_or_default();
-    let mut terms: Vec<String> = wanted.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let mut terms: Vec<String> = wanted
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
     terms.extend(written.match_expressions.iter().flatten().map(|term| {
-        format!("{} {} ({})", term.key, term.operator, term.values.as_deref().unwrap_or_default().join(","))
+        format!(
+            "{} {} ({})",
+            term.key,
+            term.operator,
+            term.values.as_deref().unwrap_or_default().join(",")
+        )
     }));
     if !terms.is_empty() {
         finding = finding.evidence(format!("its selector is {}", terms.join(",")));
     }
 
     // Show the labels that differ least from the selector.
-    let pods = cx.one_per_label_set::<Pod>(&id.namespace).unwrap_or_default();
+    let pods = cx
+        .one_per_label_set::<Pod>(&id.namespace)
+        .unwrap_or_default();
     let mut others: Vec<_> = pods.iter().map(|pod| (stable_labels(pod), pod)).collect();
     others.sort_by_cached_key(|(labels, _)| {
         let is_far = near_match::label_mismatch(&wanted, labels).is_none();
-        let missing = wanted.values().filter(|value| !labels.values().any(|other| other == *value)).count();
+        let missing = wanted
+            .values()
+            .filter(|value| !labels.values().any(|other| other == *value))
+            .count();
         (is_far, missing, labels.clone())
     });
     others.dedup_by(|a, b| a.0 == b.0);
@@ -162,7 +225,9 @@ fn without_pods(cx: &Context<'_>, id: ObjectId, selector: Option<&LabelSelector>
 
     let elsewhere = cx.other_namespace_with_pods(&id.namespace, &label_selector(selector));
     finding.evidence.extend(elsewhere.map(|namespace| {
-        format!("pods in namespace {namespace} match, but a budget selects only in its own namespace")
+        format!(
+            "pods in namespace {namespace} match, but a budget selects only in its own namespace"
+        )
     }));
 
     finding.advice("select the labels of the pods that it is meant to protect")
@@ -175,11 +240,18 @@ fn selector_of(budget: &PodDisruptionBudget) -> Option<&LabelSelector> {
 /// Returns the other budgets, except for those that require another value of a label.
 fn may_overlap(cx: &Context<'_>, budget: &PodDisruptionBudget) -> Vec<Arc<PodDisruptionBudget>> {
     let own = selector_of(budget).and_then(|selector| selector.match_labels.as_ref());
-    let mut others = cx.list::<PodDisruptionBudget>(budget.namespace()).unwrap_or_default();
+    let mut others = cx
+        .list::<PodDisruptionBudget>(budget.namespace())
+        .unwrap_or_default();
     others.retain(|other| {
-        let mut labels = selector_of(other).into_iter().flat_map(|it| it.match_labels.iter().flatten());
+        let mut labels = selector_of(other)
+            .into_iter()
+            .flat_map(|it| it.match_labels.iter().flatten());
         other.name() != budget.name()
-            && labels.all(|(key, value)| own.and_then(|own| own.get(key)).is_none_or(|own| own == value))
+            && labels.all(|(key, value)| {
+                own.and_then(|own| own.get(key))
+                    .is_none_or(|own| own == value)
+            })
     });
     others
 }
@@ -188,8 +260,13 @@ fn on_cordoned_nodes(cx: &Context<'_>, pods: &[Arc<Pod>]) -> Vec<String> {
     let lines = pods.iter().filter_map(|pod| {
         let node = cx.get::<Node>("", node_name(pod)?).ok()??;
         let is_cordoned = node.spec.as_ref()?.unschedulable?;
-        is_cordoned
-            .then(|| format!("pod/{} keeps the cordoned node {} from being drained", pod.name(), node.name()))
+        is_cordoned.then(|| {
+            format!(
+                "pod/{} keeps the cordoned node {} from being drained",
+                pod.name(),
+                node.name()
+            )
+        })
     });
     lines.take(MAX_NAMED).collect()
 }
@@ -201,8 +278,13 @@ fn unavailable(cx: &Context<'_>, pods: &[Arc<Pod>]) -> Vec<Finding> {
         return workload::pod_findings(cx, &unready);
     }
 
-    let workloads: BTreeSet<ObjectId> = pods.iter().map(|pod| cx.pod_template(pod).object).collect();
-    workloads.iter().take(MAX_NAMED).flat_map(|workload| cx.causes(workload)).collect()
+    let workloads: BTreeSet<ObjectId> =
+        pods.iter().map(|pod| cx.pod_template(pod).object).collect();
+    workloads
+        .iter()
+        .take(MAX_NAMED)
+        .flat_map(|workload| cx.causes(workload))
+        .collect()
 }
 
 #[test]

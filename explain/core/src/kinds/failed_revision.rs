@@ -31,7 +31,11 @@ const LOG_LINES: usize = 10;
 
 /// Returns why a revision of an App or a Deployment has failed.
 pub fn explain(cx: &Context<'_>, id: &ObjectId, number: i64) -> Finding {
-    let found = if id.is::<App>() { of_app(cx, id, number) } else { of_deployment(cx, id, number) };
+    let found = if id.is::<App>() {
+        of_app(cx, id, number)
+    } else {
+        of_deployment(cx, id, number)
+    };
     match found {
         Ok(Some(finding)) => finding,
         Ok(None) => Finding::unknown(
@@ -45,52 +49,88 @@ pub fn explain(cx: &Context<'_>, id: &ObjectId, number: i64) -> Finding {
 
 fn of_app(cx: &Context<'_>, id: &ObjectId, number: i64) -> Result<Option<Finding>, Unreadable> {
     let app = cx.get::<App>(&id.namespace, &id.name)?;
-    let Some(status) = app.as_ref().and_then(|app| app.status.as_ref()) else { return Ok(None) };
-    let Some(revision) = status.revision(number).filter(|it| it.phase.has_failed()) else { return Ok(None) };
+    let Some(status) = app.as_ref().and_then(|app| app.status.as_ref()) else {
+        return Ok(None);
+    };
+    let Some(revision) = status.revision(number).filter(|it| it.phase.has_failed()) else {
+        return Ok(None);
+    };
 
     let mut finding = apps::failed(id.clone(), status, revision);
     add_of_app(cx, status, revision, &mut finding);
     Ok(Some(finding))
 }
 
-fn of_deployment(cx: &Context<'_>, id: &ObjectId, number: i64) -> Result<Option<Finding>, Unreadable> {
+fn of_deployment(
+    cx: &Context<'_>,
+    id: &ObjectId,
+    number: i64,
+) -> Result<Option<Finding>, Unreadable> {
     if !id.is::<Deployment>() {
         return Ok(None);
     }
-    let Some(deployment) = cx.get::<Deployment>(&id.namespace, &id.name)? else { return Ok(None) };
+    let Some(deployment) = cx.get::<Deployment>(&id.namespace, &id.name)? else {
+        return Ok(None);
+    };
     let sets = cx.controlled_by::<ReplicaSet>(&*deployment)?;
-    let Some(failure) = failures(&sets).find(|failure| failure.revision == number) else { return Ok(None) };
+    let Some(failure) = failures(&sets).find(|failure| failure.revision == number) else {
+        return Ok(None);
+    };
 
     let message = format!("has failed in revision {number} ({})", failure.reason);
-    let mut finding = Finding::broken(ROLLOUT_FAILED, id.clone(), message).evidence(failure.message.as_str());
+    let mut finding =
+        Finding::broken(ROLLOUT_FAILED, id.clone(), message).evidence(failure.message.as_str());
     add_of_rollout(cx, &sets, &failure, &mut finding);
     Ok(Some(finding))
 }
 
 /// Adds what is kept of a failed revision to the finding about its App. Causes that still exist take the place of the pod.
-pub fn add_of_app(cx: &Context<'_>, status: &AppStatus, revision: &Revision, finding: &mut Finding) {
+pub fn add_of_app(
+    cx: &Context<'_>,
+    status: &AppStatus,
+    revision: &Revision,
+    finding: &mut Finding,
+) {
     let namespace = finding.object.namespace.clone();
     // The answer names a permission that is missing.
-    let stored =
-        |revision: &Revision| cx.get::<ControllerRevision>(&namespace, &revision.name).ok().flatten();
+    let stored = |revision: &Revision| {
+        cx.get::<ControllerRevision>(&namespace, &revision.name)
+            .ok()
+            .flatten()
+    };
     let failed = stored(revision);
     let content = failed.as_ref().map(|stored| &stored.data.0);
 
-    let earlier = status.fallback(revision.number).and_then(|it| Some((it.number, stored(it)?)));
+    let earlier = status
+        .fallback(revision.number)
+        .and_then(|it| Some((it.number, stored(it)?)));
     if let Some((content, (number, earlier))) = content.zip(earlier) {
-        let objects = [items(&earlier.data.0["objects"]), items(&content["objects"])];
+        let objects = [
+            items(&earlier.data.0["objects"]),
+            items(&content["objects"]),
+        ];
         let lines = changes::of_objects(cx, &namespace, objects, revision.workload.as_deref());
-        finding.evidence.extend(lines.iter().map(|line| format!("{CHANGED_SINCE} {number}: {line}")));
+        finding.evidence.extend(
+            lines
+                .iter()
+                .map(|line| format!("{CHANGED_SINCE} {number}: {line}")),
+        );
     }
 
-    if let Some(pod) = revision.pod.as_ref().filter(|_| Verdict::of(&finding.causes) != Verdict::Broken) {
+    if let Some(pod) = revision
+        .pod
+        .as_ref()
+        .filter(|_| Verdict::of(&finding.causes) != Verdict::Broken)
+    {
         add_pod(cx, pod, content, finding);
     }
 }
 
 /// Adds what is kept of the last failed rollout of a Deployment, if that was rolled back. Otherwise its pods still exist.
 pub fn add_of_last_rollout(cx: &Context<'_>, deployment: &Deployment, finding: &mut Finding) {
-    let Ok(sets) = cx.controlled_by::<ReplicaSet>(deployment) else { return };
+    let Ok(sets) = cx.controlled_by::<ReplicaSet>(deployment) else {
+        return;
+    };
     let last = failures(&sets).max_by_key(|failure| failure.revision);
     if let Some(failure) = last.filter(|failure| failure.return_to.is_some()) {
         add_of_rollout(cx, &sets, &failure, finding);
@@ -105,16 +145,28 @@ fn failures(sets: &[Arc<ReplicaSet>]) -> impl Iterator<Item = Failure> {
     })
 }
 
-fn add_of_rollout(cx: &Context<'_>, sets: &[Arc<ReplicaSet>], failure: &Failure, finding: &mut Finding) {
+fn add_of_rollout(
+    cx: &Context<'_>,
+    sets: &[Arc<ReplicaSet>],
+    failure: &Failure,
+    finding: &mut Finding,
+) {
     let template = |set: &Arc<ReplicaSet>| normalized(json!(set.spec.template));
     let revision = failure.revision.to_string();
-    let failed =
-        sets.iter().find(|set| set.annotation(DEPLOYMENT_REVISION) == Some(revision.as_str())).map(template);
-    let earlier = sets.iter().find(|set| failure.replica_set.as_deref() == Some(set.name())).map(template);
+    let failed = sets
+        .iter()
+        .find(|set| set.annotation(DEPLOYMENT_REVISION) == Some(revision.as_str()))
+        .map(template);
+    let earlier = sets
+        .iter()
+        .find(|set| failure.replica_set.as_deref() == Some(set.name()))
+        .map(template);
 
     if let (Some(number), Some(earlier), Some(failed)) = (failure.return_to, &earlier, &failed) {
         let line = changes::of_fields(cx, &finding.object.namespace, earlier, failed);
-        finding.evidence.extend(line.map(|line| format!("{CHANGED_SINCE} {number}: {line}")));
+        finding
+            .evidence
+            .extend(line.map(|line| format!("{CHANGED_SINCE} {number}: {line}")));
     }
     if let Some(pod) = &failure.pod {
         add_pod(cx, pod, failed.as_ref(), finding);
@@ -134,23 +186,34 @@ fn add_pod(cx: &Context<'_>, pod: &FailedPod, content: Option<&Value>, finding: 
 
     if let Some(warning) = last_warning(cx, &namespace, pod) {
         let warning = cx.mask_values(&namespace, &secrets, &warning);
-        finding.evidence.push(format!("last warning about pod/{}: {warning}", pod.name));
+        finding
+            .evidence
+            .push(format!("last warning about pod/{}: {warning}", pod.name));
     }
 
     if pod.node.is_empty() || pod.container.is_empty() {
         return;
     }
     // The answer says why a log cannot be read.
-    let Ok(lines) = log(cx, &namespace, pod) else { return };
+    let Ok(lines) = log(cx, &namespace, pod) else {
+        return;
+    };
     let text = cx.mask_values(&namespace, &secrets, &lines.join("\n"));
-    let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
+    let lines: Vec<&str> = text
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .collect();
     let source = format!("container {} of pod/{}", pod.container, pod.name);
     if lines.is_empty() {
-        finding.evidence.push(format!("{source} has logged nothing, or its node no longer has the lines"));
+        finding.evidence.push(format!(
+            "{source} has logged nothing, or its node no longer has the lines"
+        ));
     } else {
         finding.evidence.push(format!("last lines of {source}:"));
         let last = lines.iter().skip(lines.len().saturating_sub(LOG_LINES));
-        finding.evidence.extend(last.map(|line| format!("log: {line}")));
+        finding
+            .evidence
+            .extend(last.map(|line| format!("log: {line}")));
         finding.fixes.splice(..0, super::pod::advice(&lines));
     }
 }
@@ -158,7 +221,11 @@ fn add_pod(cx: &Context<'_>, pod: &FailedPod, content: Option<&Value>, finding: 
 /// Returns the last lines of the recorded run, from the pod or, after its deletion, from those that its node keeps.
 fn log(cx: &Context<'_>, namespace: &str, failed: &FailedPod) -> Result<Vec<String>, Unavailable> {
     // The pod must be in this namespace, because a user who may write a ReplicaSet can forge the record.
-    let pod = cx.get::<Pod>(namespace, &failed.name).ok().flatten().filter(|pod| pod.uid() == failed.uid);
+    let pod = cx
+        .get::<Pod>(namespace, &failed.name)
+        .ok()
+        .flatten()
+        .filter(|pod| pod.uid() == failed.uid);
     if let Some(pod) = pod {
         let status = container_statuses(&pod).find(|status| status.name == failed.container);
         let is_previous = status.is_some_and(|status| status.restart_count > failed.restarts);
@@ -184,7 +251,10 @@ fn last_warning(cx: &Context<'_>, namespace: &str, failed: &FailedPod) -> Option
     let warnings = events.iter().filter(|event| {
         event.type_.as_deref() == Some("Warning") && event.reason.as_deref() != Some("BackOff")
     });
-    warnings.max_by_key(|event| last_seen(event))?.message.clone()
+    warnings
+        .max_by_key(|event| last_seen(event))?
+        .message
+        .clone()
 }
 
 /// Collects the names of the Secrets that the spec of an App, or a pod template, refers to.
@@ -196,7 +266,9 @@ fn add_secret_names<'a>(value: &'a Value, names: &mut BTreeSet<&'a str>) {
             for reference in ["secret", "secretKeyRef", "secretRef"] {
                 names.extend(value[reference]["name"].as_str());
             }
-            fields.values().for_each(|field| add_secret_names(field, names));
+            fields
+                .values()
+                .for_each(|field| add_secret_names(field, names));
         }
         Value::Array(list) => list.iter().for_each(|item| add_secret_names(item, names)),
         _ => {}

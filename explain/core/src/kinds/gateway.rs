@@ -17,12 +17,21 @@ use crate::Destination;
 use crate::context::{Context, ExplainResult};
 
 /// Reasons of the warnings that the status of a Gateway or route does not show.
-pub const WARNINGS: [&str; 5] =
-    ["FailedListen", "FailedPublish", "FailedService", "InvalidConfiguration", "PortConflict"];
+pub const WARNINGS: [&str; 5] = [
+    "FailedListen",
+    "FailedPublish",
+    "FailedService",
+    "InvalidConfiguration",
+    "PortConflict",
+];
 
 pub fn explain(cx: &Context<'_>, gateway: &Gateway) -> ExplainResult {
     let all: Vec<usize> = (0..gateway.spec.listeners.len()).collect();
-    let healthy = Finding::healthy("Programmed", ObjectId::of(gateway), "serves all its listeners");
+    let healthy = Finding::healthy(
+        "Programmed",
+        ObjectId::of(gateway),
+        "serves all its listeners",
+    );
     let mut findings = problems(cx, gateway, &all);
     warnings::add(cx, &healthy.object, gateway, &WARNINGS, &mut findings);
     Ok(or_healthy(findings, healthy))
@@ -42,16 +51,33 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
         let others = alternatives::of(cx, &ObjectId::named::<GatewayClass>("", class));
         return vec![finding.with_evidence(others).fix_field(fix, OWN_CLASS)];
     }
-    let order = conditions(status).find(|condition| condition["type"] == acme_core::source::CONDITION);
-    let specs = || listeners.iter().filter_map(|index| gateway.spec.listeners.get(*index));
+    let order =
+        conditions(status).find(|condition| condition["type"] == acme_core::source::CONDITION);
+    let specs = || {
+        listeners
+            .iter()
+            .filter_map(|index| gateway.spec.listeners.get(*index))
+    };
     let uses_tls = specs().any(|it| !it.tls.certificate_refs.is_empty());
     let mut findings = Vec::from_iter(
-        order.filter(|_| uses_tls).and_then(|condition| tls_secret::order_problem(cx, &id, condition)),
+        order
+            .filter(|_| uses_tls)
+            .and_then(|condition| tls_secret::order_problem(cx, &id, condition)),
     );
-    if findings.iter().all(|finding| finding.verdict == Verdict::Notice) {
-        findings.extend(listeners.iter().flat_map(|index| listener_problems(cx, gateway, *index)));
+    if findings
+        .iter()
+        .all(|finding| finding.verdict == Verdict::Notice)
+    {
+        findings.extend(
+            listeners
+                .iter()
+                .flat_map(|index| listener_problems(cx, gateway, *index)),
+        );
     }
-    if findings.iter().any(|finding| finding.verdict != Verdict::Notice) {
+    if findings
+        .iter()
+        .any(|finding| finding.verdict != Verdict::Notice)
+    {
         return findings;
     }
     findings.extend(
@@ -76,15 +102,26 @@ pub fn problems(cx: &Context<'_>, gateway: &Gateway, listeners: &[usize]) -> Vec
 
 fn listener_problems(cx: &Context<'_>, gateway: &Gateway, index: usize) -> Vec<Finding> {
     let id = ObjectId::of(gateway);
-    let Some(listener) = gateway.spec.listeners.get(index) else { return Vec::new() };
+    let Some(listener) = gateway.spec.listeners.get(index) else {
+        return Vec::new();
+    };
     let field = format!("spec.listeners[{index}]");
 
     // With several certificates, each can be for other hostnames. With passthrough, the backend has its own.
     let references = &listener.tls.certificate_refs;
-    let hosts = if references.len() == 1 { vec![listener.hostname.as_str()] } else { Vec::new() };
+    let hosts = if references.len() == 1 {
+        vec![listener.hostname.as_str()]
+    } else {
+        Vec::new()
+    };
     let mut findings = Vec::new();
-    for (number, reference) in references.iter().enumerate().filter(|_| listener.tls.mode != "Passthrough") {
-        let secret = ObjectId::named::<Secret>(reference.namespace_or(gateway.namespace()), &reference.name);
+    for (number, reference) in references
+        .iter()
+        .enumerate()
+        .filter(|_| listener.tls.mode != "Passthrough")
+    {
+        let secret =
+            ObjectId::named::<Secret>(reference.namespace_or(gateway.namespace()), &reference.name);
         let field = format!("{field}.tls.certificateRefs[{number}].name");
         findings.extend(tls_secret::problem(cx, &id, &field, &secret, &hosts));
     }
@@ -93,7 +130,9 @@ fn listener_problems(cx: &Context<'_>, gateway: &Gateway, index: usize) -> Vec<F
     }
 
     let entries = items(&GatewayKind::status(gateway)["listeners"]);
-    let entry = entries.iter().find(|entry| entry["name"] == listener.name.as_str());
+    let entry = entries
+        .iter()
+        .find(|entry| entry["name"] == listener.name.as_str());
     let types = ["Accepted", "ResolvedRefs", "Programmed"];
     if let Some(condition) =
         entry.and_then(|entry| failed_condition(entry, gateway.metadata.generation, &types))
@@ -109,12 +148,20 @@ fn conditions(status: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Returns the first condition with one of the types that is not true, unless it is about an earlier generation.
-pub fn failed_condition<'a>(status: &'a Value, generation: Option<i64>, types: &[&str]) -> Option<&'a Value> {
+pub fn failed_condition<'a>(
+    status: &'a Value,
+    generation: Option<i64>,
+    types: &[&str],
+) -> Option<&'a Value> {
     let is_current = |condition: &Value| {
-        condition["observedGeneration"].as_i64().zip(generation).is_none_or(|(seen, now)| seen >= now)
+        condition["observedGeneration"]
+            .as_i64()
+            .zip(generation)
+            .is_none_or(|(seen, now)| seen >= now)
     };
     types.iter().find_map(|name| {
-        conditions(status).find(|it| it["type"] == *name && it["status"] != "True" && is_current(it))
+        conditions(status)
+            .find(|it| it["type"] == *name && it["status"] != "True" && is_current(it))
     })
 }
 
@@ -132,30 +179,58 @@ pub fn of_condition(
     } else {
         Verdict::Broken
     };
-    Finding::new(verdict, "NotAccepted", id, format!("{effect}: {} ({})", text("message"), text("reason")))
+    Finding::new(
+        verdict,
+        "NotAccepted",
+        id,
+        format!("{effect}: {} ({})", text("message"), text("reason")),
+    )
 }
 
 /// Returns the finding that nodes cannot listen on one of the ports, if the caller may see nodes.
 pub fn port_problem(cx: &Context<'_>, id: &ObjectId, ports: &[u16]) -> Option<Finding> {
     let nodes = cx.list_if_allowed::<Node>("");
     let names_port = |message: &&str| {
-        let mut numbers = message
-            .split(':')
-            .filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse::<u16>().ok());
+        let mut numbers = message.split(':').filter_map(|rest| {
+            rest.split(|c: char| !c.is_ascii_digit())
+                .next()?
+                .parse::<u16>()
+                .ok()
+        });
         numbers.any(|number| ports.contains(&number))
     };
     let failures = nodes.iter().filter_map(|node| {
-        Some((node.name(), node.true_condition("GatewayUnavailable")?.message.as_deref().filter(names_port)?))
+        Some((
+            node.name(),
+            node.true_condition("GatewayUnavailable")?
+                .message
+                .as_deref()
+                .filter(names_port)?,
+        ))
     });
     let failures: Vec<(&str, &str)> = failures.collect();
     let (node, message) = failures.first()?;
-    let verdict = if failures.len() == nodes.len() { Verdict::Broken } else { Verdict::Notice };
-    let summary =
-        format!("is not served on {} of {} nodes, whose gateway cannot listen", failures.len(), nodes.len());
-    Some(Finding::new(verdict, "FailedListen", id.clone(), summary).evidence(format!("{node}: {message}")))
+    let verdict = if failures.len() == nodes.len() {
+        Verdict::Broken
+    } else {
+        Verdict::Notice
+    };
+    let summary = format!(
+        "is not served on {} of {} nodes, whose gateway cannot listen",
+        failures.len(),
+        nodes.len()
+    );
+    Some(
+        Finding::new(verdict, "FailedListen", id.clone(), summary)
+            .evidence(format!("{node}: {message}")),
+    )
 }
 
 /// Returns the path of a request, without its query.
 pub fn request_path(to: &Destination) -> &str {
-    to.path.split('?').next().filter(|path| !path.is_empty()).unwrap_or("/")
+    to.path
+        .split('?')
+        .next()
+        .filter(|path| !path.is_empty())
+        .unwrap_or("/")
 }

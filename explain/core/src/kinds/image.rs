@@ -42,30 +42,49 @@ pub fn explain(cx: &Context<'_>, id: &ObjectId, object: &Value) -> ExplainResult
         Health::Unavailable(message) => {
             unavailable(id.clone(), "has blobs that no reachable node has", lost).evidence(message)
         }
-        Health::Unknown => {
-            Finding::unknown("NoConditions", id.clone(), "has no condition that says whether its blobs exist")
-        }
+        Health::Unknown => Finding::unknown(
+            "NoConditions",
+            id.clone(),
+            "has no condition that says whether its blobs exist",
+        ),
     };
     Ok(vec![finding])
 }
 
 /// Returns the finding about an image with one copy. That needs a person if the second copy is not made in time.
 fn single_copy(cx: &Context<'_>, id: &ObjectId, status: &ImageStatus) -> Finding {
-    let condition = status.conditions.iter().find(|condition| condition["type"] == REPLICATED);
-    let since =
-        condition.and_then(api::component::condition::transition_time).and_then(|time| time.parse().ok());
+    let condition = status
+        .conditions
+        .iter()
+        .find(|condition| condition["type"] == REPLICATED);
+    let since = condition
+        .and_then(api::component::condition::transition_time)
+        .and_then(|time| time.parse().ok());
     let is_overdue = since.is_some_and(|time| cx.age(time) > COPY_TIME);
-    let verdict = if is_overdue { Verdict::Broken } else { Verdict::Notice };
+    let verdict = if is_overdue {
+        Verdict::Broken
+    } else {
+        Verdict::Notice
+    };
 
     // A node that is down is one root cause for all images.
     let lacks_nodes = condition.is_some_and(|condition| condition["reason"] == "NodesNotReady");
     let may_list = cx.may_list("", "nodes", "");
-    let nodes = if lacks_nodes && may_list { cx.ids("", "Node", "") } else { Vec::new() };
+    let nodes = if lacks_nodes && may_list {
+        cx.ids("", "Node", "")
+    } else {
+        Vec::new()
+    };
     let causes = nodes.iter().flat_map(|(node, _)| cx.causes(node));
 
-    Finding::new(verdict, "SingleCopy", id.clone(), "has only one copy, and is lost with its node")
-        .because(causes)
-        .advice("make a second node ready, with free disk space; the copy is then made for you")
+    Finding::new(
+        verdict,
+        "SingleCopy",
+        id.clone(),
+        "has only one copy, and is lost with its node",
+    )
+    .because(causes)
+    .advice("make a second node ready, with free disk space; the copy is then made for you")
 }
 
 /// Returns the identity of the Image of a repository.
@@ -76,7 +95,11 @@ pub fn id(name: &ImageName) -> ObjectId {
 /// Returns the Image of a repository. It is decoded once for all pods.
 pub fn get(cx: &Context<'_>, name: &ImageName) -> Rc<Result<Option<Image>, Unreadable>> {
     let id = id(name);
-    cx.cached(&name.path(), || cx.get_json(&id)?.map(|object| decode(cx, &id, &object)).transpose())
+    cx.cached(&name.path(), || {
+        cx.get_json(&id)?
+            .map(|object| decode(cx, &id, &object))
+            .transpose()
+    })
 }
 
 /// Whether the caller may read an Image. Optional checks use it to name no missing permission.
@@ -87,23 +110,40 @@ pub fn may_get(cx: &Context<'_>, name: &ImageName) -> bool {
 /// Returns the evidence that names the tags, the newest first.
 pub fn tags(status: &ImageStatus) -> String {
     let mut tags: Vec<_> = status.tags.iter().collect();
-    tags.sort_by_key(|(_, digest)| std::cmp::Reverse(status.manifests.get(digest).map(|it| it.push_time)));
+    tags.sort_by_key(|(_, digest)| {
+        std::cmp::Reverse(status.manifests.get(digest).map(|it| it.push_time))
+    });
     let names: Vec<&str> = tags.into_iter().map(|(tag, _)| tag.as_str()).collect();
-    if names.is_empty() { "it has no tags".to_owned() } else { format!("its tags: {}", enumerate(names)) }
+    if names.is_empty() {
+        "it has no tags".to_owned()
+    } else {
+        format!("its tags: {}", enumerate(names))
+    }
 }
 
 /// Returns what is wrong with the nodes of the blobs that have no ready node, if the caller may list nodes.
-pub fn lost_holders<'a>(cx: &Context<'_>, blobs: impl Iterator<Item = &'a BlobEntry>) -> Vec<Finding> {
+pub fn lost_holders<'a>(
+    cx: &Context<'_>,
+    blobs: impl Iterator<Item = &'a BlobEntry>,
+) -> Vec<Finding> {
     if !cx.may_list("", "nodes", "") {
         return Vec::new();
     }
     let is_ready = |name: &String| {
-        cx.get::<Node>("", name).ok().flatten().is_some_and(|node| node.true_condition("Ready").is_some())
+        cx.get::<Node>("", name)
+            .ok()
+            .flatten()
+            .is_some_and(|node| node.true_condition("Ready").is_some())
     };
     let holders: BTreeSet<_> = blobs.map(|blob| &blob.holders).collect();
-    let lost: BTreeSet<_> =
-        holders.into_iter().filter(|nodes| !nodes.iter().any(is_ready)).flatten().collect();
-    lost.into_iter().flat_map(|name| cx.node_causes(name)).collect()
+    let lost: BTreeSet<_> = holders
+        .into_iter()
+        .filter(|nodes| !nodes.iter().any(is_ready))
+        .flatten()
+        .collect();
+    lost.into_iter()
+        .flat_map(|name| cx.node_causes(name))
+        .collect()
 }
 
 /// Returns the finding about lost blobs. `holders` is the result of [`lost_holders`].
@@ -111,18 +151,33 @@ pub fn unavailable(id: ObjectId, message: &str, holders: Vec<Finding>) -> Findin
     // That a node was removed is nothing to repair, so the image is the root cause.
     let (removed, holders): (Vec<Finding>, Vec<Finding>) =
         holders.into_iter().partition(|it| it.reason == "NotFound");
-    let evidence =
-        Vec::from_iter(removed.iter().map(|it| format!("it was on {}, which does not exist", it.object)));
+    let evidence = Vec::from_iter(
+        removed
+            .iter()
+            .map(|it| format!("it was on {}, which does not exist", it.object)),
+    );
 
-    let node = if holders.is_empty() { "" } else { "bring back a node that has a copy, " };
-    let advice =
-        format!("{node}build or push the image again, or restore it with `orlop backup restore-volumes`");
-    Finding { evidence, ..Finding::broken("Unavailable", id, message) }.because(holders).advice(advice)
+    let node = if holders.is_empty() {
+        ""
+    } else {
+        "bring back a node that has a copy, "
+    };
+    let advice = format!(
+        "{node}build or push the image again, or restore it with `orlop backup restore-volumes`"
+    );
+    Finding {
+        evidence,
+        ..Finding::broken("Unavailable", id, message)
+    }
+    .because(holders)
+    .advice(advice)
 }
 
 /// Returns the finding that the repository, or else its tag or digest, does not exist.
 pub fn missing(cx: &Context<'_>, name: &ImageName, status: Option<&ImageStatus>) -> Finding {
-    let Some(status) = status else { return cx.not_found(&id(name)) };
+    let Some(status) = status else {
+        return cx.not_found(&id(name));
+    };
     let (reason, message) = match name.reference() {
         Reference::Tag(tag) => ("NoSuchTag", format!("has no tag {tag}")),
         Reference::Digest(digest) => ("NoSuchManifest", format!("has no manifest {digest}")),
@@ -137,20 +192,29 @@ pub fn create(name: &ImageName) -> Fix {
     }
     let namespace = &name.namespace;
     let text = name.to_string();
-    Fix::guess(format!("build it with `orlop build -n {namespace} -t {} .`, or push it", quote(&text)))
+    Fix::guess(format!(
+        "build it with `orlop build -n {namespace} -t {} .`, or push it",
+        quote(&text)
+    ))
 }
 
 /// Returns the image that a question means with a name that no Image can have, such as `a/b_c` or `web:v1`.
 pub fn name_in_question(id: &ObjectId) -> Option<ImageName> {
-    let is_image_name = id.group == GROUP && id.kind == KIND && id.name.contains(['/', '_', ':', '@']);
+    let is_image_name =
+        id.group == GROUP && id.kind == KIND && id.name.contains(['/', '_', ':', '@']);
     is_image_name.then(|| ImageName::parse_short(&id.name, &id.namespace).ok())?
 }
 
 /// Returns the finding that a repository lacks the tag or digest of a name that has one.
 pub fn missing_reference(cx: &Context<'_>, name: &ImageName) -> Option<Finding> {
     let image = (name.tag.is_some() || name.digest.is_some()).then(|| get(cx, name))?;
-    let Ok(Some(Image { status, .. })) = image.as_ref() else { return None };
-    status.resolve(&name.reference()).is_none().then(|| missing(cx, name, Some(status)).fix(create(name)))
+    let Ok(Some(Image { status, .. })) = image.as_ref() else {
+        return None;
+    };
+    status
+        .resolve(&name.reference())
+        .is_none()
+        .then(|| missing(cx, name, Some(status)).fix(create(name)))
 }
 
 fn decode(cx: &Context<'_>, id: &ObjectId, object: &Value) -> Result<Image, Unreadable> {

@@ -41,21 +41,41 @@ pub fn amend_node(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) 
         Err(Unavailable::NotCollected) => return,
         Err(error) => return add(findings, vec![unknown(id, error)]),
     };
-    let pairs = || network.pairs.iter().filter(|pair| pair.nodes.contains(&id.name));
-    let mut own: Vec<Finding> = network.findings.iter().filter(|it| it.object == *id).cloned().collect();
+    let pairs = || {
+        network
+            .pairs
+            .iter()
+            .filter(|pair| pair.nodes.contains(&id.name))
+    };
+    let mut own: Vec<Finding> = network
+        .findings
+        .iter()
+        .filter(|it| it.object == *id)
+        .cloned()
+        .collect();
     // A missing path is a finding about only one of its nodes, but affects both.
-    let peers = pairs().filter(|pair| pair.state == PathState::Unreachable).flat_map(|pair| &pair.nodes);
+    let peers = pairs()
+        .filter(|pair| pair.state == PathState::Unreachable)
+        .flat_map(|pair| &pair.nodes);
     let peers: Vec<&String> = peers.filter(|name| **name != id.name).collect();
-    let causes =
-        network.findings.iter().filter(|it| it.reason == "NoPath" && peers.contains(&&it.object.name));
+    let causes = network
+        .findings
+        .iter()
+        .filter(|it| it.reason == "NoPath" && peers.contains(&&it.object.name));
     if !peers.is_empty() && !own.iter().any(|it| it.reason == "NoPath") {
         own.push(
-            Finding::broken("PeerUnreachable", id.clone(), "cannot reach all nodes").because(causes.cloned()),
+            Finding::broken("PeerUnreachable", id.clone(), "cannot reach all nodes")
+                .because(causes.cloned()),
         );
     }
     add(findings, own);
-    if let Some(healthy) = findings.iter_mut().find(|it| it.verdict == Verdict::Healthy) {
-        healthy.evidence.extend(pairs().take(MAX_SHOWN).map(|pair| pair.line()));
+    if let Some(healthy) = findings
+        .iter_mut()
+        .find(|it| it.verdict == Verdict::Healthy)
+    {
+        healthy
+            .evidence
+            .extend(pairs().take(MAX_SHOWN).map(|pair| pair.line()));
     }
 }
 
@@ -69,7 +89,11 @@ pub(super) fn add(findings: &mut Vec<Finding>, more: Vec<Finding>) {
 }
 
 fn unknown(id: &ObjectId, error: &Unavailable) -> Finding {
-    Finding::unknown("PathUnknown", id.clone(), format!("has unknown paths to other nodes, because {error}"))
+    Finding::unknown(
+        "PathUnknown",
+        id.clone(),
+        format!("has unknown paths to other nodes, because {error}"),
+    )
 }
 
 fn evaluate(cx: &Context<'_>) -> Result<Network, Unavailable> {
@@ -88,14 +112,24 @@ fn evaluate(cx: &Context<'_>) -> Result<Network, Unavailable> {
 /// Checks the paths from the node of a client to those of its endpoints. A caller who may not list nodes learns only
 /// whether they work, which the pods could find out themselves.
 pub(super) fn paths(cx: &Context<'_>, client: &Pod, endpoints: &[Arc<Pod>]) -> Paths {
-    let Some(from) = node_name(client) else { return Paths::default() };
+    let Some(from) = node_name(client) else {
+        return Paths::default();
+    };
     check(cx, &ObjectId::of(client), &[from], &targets(endpoints))
 }
 
 /// Returns the problems of the path from the node of a client to the node `to`, whose overlay address it connects to.
 pub(super) fn to_node(cx: &Context<'_>, client: &Pod, to: &str) -> Vec<Finding> {
-    let Some(from) = node_name(client) else { return Vec::new() };
-    check(cx, &ObjectId::of(client), &[from], &[(to, "has the address".to_owned())].into()).problems
+    let Some(from) = node_name(client) else {
+        return Vec::new();
+    };
+    check(
+        cx,
+        &ObjectId::of(client),
+        &[from],
+        &[(to, "has the address".to_owned())].into(),
+    )
+    .problems
 }
 
 /// Returns the problems of the paths from the nodes that forward connections for `subject` to those of its endpoints.
@@ -109,7 +143,12 @@ pub(super) fn forwarded(
     let nodes = cx.list_if_allowed::<Node>("");
     // A node that is down is a cause of its own.
     let entries = Vec::from_iter(nodes.iter().filter(|node| has_address(node, addresses)));
-    let from = Vec::from_iter(entries.iter().filter(|node| is_node_ready(node)).map(|node| node.name()));
+    let from = Vec::from_iter(
+        entries
+            .iter()
+            .filter(|node| is_node_ready(node))
+            .map(|node| node.name()),
+    );
     if from.is_empty() && !entries.is_empty() {
         return Vec::new();
     }
@@ -124,31 +163,53 @@ pub(super) fn to_backend(
     backend: &ObjectId,
 ) -> Vec<Finding> {
     // The check of the backend reports what cannot be read.
-    let found = cx.get::<Service>(&backend.namespace, &backend.name).ok().flatten();
-    let endpoints = found.and_then(|found| service::ready_pods(cx, &found).ok()).unwrap_or_default().0;
+    let found = cx
+        .get::<Service>(&backend.namespace, &backend.name)
+        .ok()
+        .flatten();
+    let endpoints = found
+        .and_then(|found| service::ready_pods(cx, &found).ok())
+        .unwrap_or_default()
+        .0;
     forwarded(cx, owner, addresses, &endpoints)
 }
 
 /// Whether a node has one of the addresses.
 pub(super) fn has_address(node: &Node, addresses: &[&str]) -> bool {
-    let mut own = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let mut own = node
+        .status
+        .iter()
+        .flat_map(|status| status.addresses.iter().flatten());
     own.any(|it| addresses.contains(&it.address.as_str()))
 }
 
 /// Returns the nodes of endpoints, each with the reason why it matters.
 fn targets(endpoints: &[Arc<Pod>]) -> BTreeMap<&str, String> {
-    endpoints.iter().filter_map(|pod| Some((node_name(pod)?, format!("runs pod/{}", pod.name())))).collect()
+    endpoints
+        .iter()
+        .filter_map(|pod| Some((node_name(pod)?, format!("runs pod/{}", pod.name()))))
+        .collect()
 }
 
 /// Checks the paths from some nodes to `targets`. Without any in `from`, a connection can come from each running node.
-fn check(cx: &Context<'_>, subject: &ObjectId, from: &[&str], targets: &BTreeMap<&str, String>) -> Paths {
+fn check(
+    cx: &Context<'_>,
+    subject: &ObjectId,
+    from: &[&str],
+    targets: &BTreeMap<&str, String>,
+) -> Paths {
     let mut paths = Paths::default();
     if targets.keys().all(|to| from == [*to]) {
         return paths;
     }
     let reports = match cx.network() {
         Ok((status, _)) => Reports::new(status, &|_| false),
-        Err(error) => return Paths { problems: vec![unknown(subject, &error)], ..paths },
+        Err(error) => {
+            return Paths {
+                problems: vec![unknown(subject, &error)],
+                ..paths
+            };
+        }
     };
     let sees_nodes = cx.may_list("", "nodes", "");
     let is_certain = !from.is_empty();
@@ -159,18 +220,31 @@ fn check(cx: &Context<'_>, subject: &ObjectId, from: &[&str], targets: &BTreeMap
             host.current_report().is_some()
         }
     };
-    let running = || reports.hosts.values().filter(is_running).map(|host| host.name.as_str()).collect();
+    let running = || {
+        reports
+            .hosts
+            .values()
+            .filter(is_running)
+            .map(|host| host.name.as_str())
+            .collect()
+    };
     let from: Vec<&str> = if is_certain { from.to_vec() } else { running() };
-    let pairs = from.iter().flat_map(|from| targets.iter().map(move |(to, why)| (*from, *to, why)));
+    let pairs = from
+        .iter()
+        .flat_map(|from| targets.iter().map(move |(to, why)| (*from, *to, why)));
     for (from, to, why) in pairs.filter(|(from, to, _)| from != to) {
-        let Some(pair) = reports.pair(from, to) else { continue };
+        let Some(pair) = reports.pair(from, to) else {
+            continue;
+        };
         let (verdict, reason, statement) = match pair.state {
             PathState::Unreachable => (Verdict::Broken, "NoPath", "has no path"),
             PathState::Unknown | PathState::Connecting => {
                 (Verdict::Unknown, "PathUnknown", "has no known path")
             }
             _ => {
-                paths.evidence.extend((sees_nodes && paths.evidence.len() < MAX_SHOWN).then(|| pair.line()));
+                paths
+                    .evidence
+                    .extend((sees_nodes && paths.evidence.len() < MAX_SHOWN).then(|| pair.line()));
                 continue;
             }
         };
@@ -185,15 +259,23 @@ fn check(cx: &Context<'_>, subject: &ObjectId, from: &[&str], targets: &BTreeMap
                 format!("{message}; this matters if a connection arrives at {from}"),
             )
         } else {
-            Finding::unknown(reason, subject.clone(), format!("may get connections at a node that {message}"))
+            Finding::unknown(
+                reason,
+                subject.clone(),
+                format!("may get connections at a node that {message}"),
+            )
         };
         if sees_nodes {
             finding.evidence.push(pair.line());
-            finding.fixes.extend((!pair.advice.is_empty()).then(|| Fix::guess(&pair.advice)));
+            finding
+                .fixes
+                .extend((!pair.advice.is_empty()).then(|| Fix::guess(&pair.advice)));
         }
         if !paths.problems.contains(&finding) {
             paths.problems.push(finding);
-            paths.problems.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
+            paths
+                .problems
+                .sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
             paths.problems.truncate(MAX_SHOWN);
         }
     }

@@ -56,25 +56,46 @@ const SETUP_FAILURES: [&str; 6] = [
     "NetworkNotReady",
 ];
 /// Parts of the errors with which a node waits for something that is in progress.
-const TRANSIENT_ERRORS: [&str; 7] =
-    [" yet", "is not bound", "waiting ", "not ready", "registered", "multi-attach", "kube-root-ca.crt"];
+const TRANSIENT_ERRORS: [&str; 7] = [
+    " yet",
+    "is not bound",
+    "waiting ",
+    "not ready",
+    "registered",
+    "multi-attach",
+    "kube-root-ca.crt",
+];
 
 pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
     let Some(spec) = &pod.spec else {
-        return Ok(vec![Finding::unknown("NoSpec", ObjectId::of(pod), "has no spec")]);
+        return Ok(vec![Finding::unknown(
+            "NoSpec",
+            ObjectId::of(pod),
+            "has no spec",
+        )]);
     };
     let subject = Subject::new(cx, pod, spec);
     match phase(pod) {
-        "Succeeded" => return Ok(vec![Finding::healthy("Completed", subject.id(), "has completed")]),
+        "Succeeded" => {
+            return Ok(vec![Finding::healthy(
+                "Completed",
+                subject.id(),
+                "has completed",
+            )]);
+        }
         _ if pod.is_terminating() => return Ok(vec![terminating(&subject)]),
         "Failed" => return Ok(failed::explain(&subject)),
         _ if is_stopped_by_node(pod) => return Ok(failed::explain(&subject)),
         _ => {}
     }
-    if !is_ready(pod) || node_name(pod).is_some_and(|node| super::node::silence(cx, node).is_some()) {
-        let Some(node) = node_name(pod) else { return scheduling::explain_unscheduled(cx, pod) };
+    if !is_ready(pod) || node_name(pod).is_some_and(|node| super::node::silence(cx, node).is_some())
+    {
+        let Some(node) = node_name(pod) else {
+            return scheduling::explain_unscheduled(cx, pod);
+        };
         // The statuses of the containers are outdated if the node does not report.
-        if let Some(finding) = node_problem(&subject, node).or_else(|| volumes::unmounted(cx, pod)) {
+        if let Some(finding) = node_problem(&subject, node).or_else(|| volumes::unmounted(cx, pod))
+        {
             return Ok(vec![finding]);
         }
     }
@@ -88,15 +109,28 @@ pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
         findings.extend(volume_notice(&subject));
         findings.extend(containers.iter().flat_map(paths::notices));
         if findings.is_empty() {
-            findings.push(Finding::healthy("Ready", subject.id(), "is running and ready"));
+            findings.push(Finding::healthy(
+                "Ready",
+                subject.id(),
+                "is running and ready",
+            ));
         }
-    } else if findings.iter().all(|finding| finding.verdict == Verdict::Notice) {
-        let is_set_up = containers.iter().any(|it| it.running_since().is_some() || it.last_exit().is_some());
+    } else if findings
+        .iter()
+        .all(|finding| finding.verdict == Verdict::Notice)
+    {
+        let is_set_up = containers
+            .iter()
+            .any(|it| it.running_since().is_some() || it.last_exit().is_some());
         // After a reboot, a pod whose containers have run is set up again.
         let is_set_up = is_set_up
             && (containers.iter().any(|it| it.running_since().is_some())
                 || !last_of_node(&subject).is_some_and(is_setup_failure));
-        findings.push(if is_set_up { not_ready(&subject) } else { setting_up(&subject) });
+        findings.push(if is_set_up {
+            not_ready(&subject)
+        } else {
+            setting_up(&subject)
+        });
     }
     Ok(findings)
 }
@@ -104,7 +138,9 @@ pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
 /// Explains a deleted pod. Only its node can confirm that it has stopped.
 fn terminating(subject: &Subject<'_>) -> Finding {
     let node = node_name(subject.pod).filter(|name| subject.may_get("nodes", "", name));
-    let causes = node.map(|name| subject.cx.node_problems(name, &["Unreachable"])).unwrap_or_default();
+    let causes = node
+        .map(|name| subject.cx.node_problems(name, &["Unreachable"]))
+        .unwrap_or_default();
     let message = "stays Terminating until its node confirms that it has stopped";
     if !causes.is_empty() {
         return Finding::broken("NodeNotReady", subject.id(), message).because(causes);
@@ -113,19 +149,25 @@ fn terminating(subject: &Subject<'_>) -> Finding {
     // Finalizers have findings of their own.
     let pod = subject.pod;
     let has_stopped = is_terminal(pod) || node_name(pod).is_none();
-    if (has_stopped && !pod.finalizers().is_empty()) || !is_stuck_terminating(pod, subject.cx.now()) {
+    if (has_stopped && !pod.finalizers().is_empty()) || !is_stuck_terminating(pod, subject.cx.now())
+    {
         return Finding::starting("Terminating", subject.id(), "is shutting down");
     }
 
     Finding::broken("StuckTerminating", subject.id(), message)
         .evidence("its grace period has been over for more than a minute")
-        .advice("read in the log of its node why a container does not stop or a volume stays mounted")
+        .advice(
+            "read in the log of its node why a container does not stop or a volume stays mounted",
+        )
         .with_evidence(last_of_node(subject).map(|event| format!("last event: {}", event.message)))
 }
 
 /// Returns the last event, except for that of the scheduler, whose time is more precise and can seem later.
 fn last_of_node<'a>(subject: &'a Subject<'_>) -> Option<&'a PodEvent> {
-    subject.events().iter().rfind(|event| event.reason != "Scheduled")
+    subject
+        .events()
+        .iter()
+        .rfind(|event| event.reason != "Scheduled")
 }
 
 fn is_setup_failure(event: &PodEvent) -> bool {
@@ -151,7 +193,11 @@ fn node_problem(subject: &Subject<'_>, name: &str) -> Option<Finding> {
         return None;
     }
     let causes = cx.causes(&id);
-    let verdict = if causes.is_empty() { Verdict::Broken } else { Verdict::of(&causes) };
+    let verdict = if causes.is_empty() {
+        Verdict::Broken
+    } else {
+        Verdict::of(&causes)
+    };
     let message = format!("is not ready, and neither is its node {name}");
     Some(Finding::new(verdict, "NodeNotReady", subject.id(), message).because(causes))
 }
@@ -172,8 +218,12 @@ fn volume_notice(subject: &Subject<'_>) -> Option<Finding> {
         problems = volumes::shortages_of_pod(subject.cx, subject.pod);
     }
     (!problems.is_empty()).then(|| {
-        Finding::notice("VolumeProblem", subject.id(), "is ready, but has a problem with a volume")
-            .because(problems)
+        Finding::notice(
+            "VolumeProblem",
+            subject.id(),
+            "is ready, but has a problem with a volume",
+        )
+        .because(problems)
     })
 }
 
@@ -184,52 +234,88 @@ fn setting_up(subject: &Subject<'_>) -> Finding {
     let mut causes = missing.unwrap_or_default();
     causes.extend(volume_problems(subject));
     if Verdict::of(&causes) == Verdict::Broken {
-        return Finding::broken("VolumesNotMounted", subject.id(), "cannot mount its volumes")
-            .because(causes);
+        return Finding::broken(
+            "VolumesNotMounted",
+            subject.id(),
+            "cannot mount its volumes",
+        )
+        .because(causes);
     }
     if let Some(finding) = subject.containers().iter().find_map(resources::too_low) {
         return finding;
     }
 
-    let scheduled = subject.pod.true_condition("PodScheduled").and_then(|it| it.transition_time());
+    let scheduled = subject
+        .pod
+        .true_condition("PodScheduled")
+        .and_then(|it| it.transition_time());
     let age = subject.age(scheduled.unwrap_or_else(|| subject.pod.creation_timestamp()));
     // Any later event shows that the node got further.
     let last = last_of_node(subject);
     let failure = last.filter(|event| {
-        let is_about_config =
-            ["configmap \"", "secret \"", "non-existent"].iter().any(|part| event.message.contains(part));
+        let is_about_config = ["configmap \"", "secret \"", "non-existent"]
+            .iter()
+            .any(|part| event.message.contains(part));
         is_setup_failure(event) && !(is_about_config && is_config_complete)
     });
-    let is_about_lan = |text: &str| text.contains("NetworkAttachmentDefinition") || text.contains(NETWORKS);
+    let is_about_lan =
+        |text: &str| text.contains("NetworkAttachmentDefinition") || text.contains(NETWORKS);
     let (verdict, reason, message) = match failure {
-        Some(event) if is_about_lan(&event.message) && (age > SETUP_RETRY_SECONDS || event.count > 1) => {
-            (Verdict::Broken, LAN_FAILS, "cannot get its interface on the LAN".to_owned())
+        Some(event)
+            if is_about_lan(&event.message) && (age > SETUP_RETRY_SECONDS || event.count > 1) =>
+        {
+            (
+                Verdict::Broken,
+                LAN_FAILS,
+                "cannot get its interface on the LAN".to_owned(),
+            )
         }
         Some(event)
             if age > SETUP_RETRY_SECONDS
                 || (event.count > 1 && !mentions(&event.message, &TRANSIENT_ERRORS)) =>
         {
-            (Verdict::Broken, "SetupFails", "cannot be set up by its node".to_owned())
+            (
+                Verdict::Broken,
+                "SetupFails",
+                "cannot be set up by its node".to_owned(),
+            )
         }
-        _ if age > START_SECONDS => {
-            (overdue_verdict(subject, &causes), NOT_STARTED, format!("has not started for {}", duration(age)))
-        }
-        _ => (Verdict::Starting, "Creating", "is being started by its node".to_owned()),
+        _ if age > START_SECONDS => (
+            overdue_verdict(subject, &causes),
+            NOT_STARTED,
+            format!("has not started for {}", duration(age)),
+        ),
+        _ => (
+            Verdict::Starting,
+            "Creating",
+            "is being started by its node".to_owned(),
+        ),
     };
-    let evidence =
-        last.map(|event| format!("last event, {} ago: {}", duration(subject.age(event.time)), event.message));
+    let evidence = last.map(|event| {
+        format!(
+            "last event, {} ago: {}",
+            duration(subject.age(event.time)),
+            event.message
+        )
+    });
     if let Some(node) = node_name(subject.pod).filter(|_| verdict != Verdict::Starting) {
         let mut problems = subject.cx.node_causes(node);
         problems.retain(|problem| problem.verdict >= verdict);
         causes.extend(problems);
     }
-    Finding::new(verdict, reason, subject.id(), message).with_evidence(evidence).because(causes)
+    Finding::new(verdict, reason, subject.id(), message)
+        .with_evidence(evidence)
+        .because(causes)
 }
 
 /// Returns the verdict about a start that is overdue. A large image or volume can take that long without a fault.
 fn overdue_verdict(subject: &Subject<'_>, causes: &[Finding]) -> Verdict {
     let is_pulling = last_of_node(subject).is_some_and(|event| event.reason == "Pulling");
-    if is_pulling || Verdict::of(causes) == Verdict::Starting { Verdict::Unknown } else { Verdict::Broken }
+    if is_pulling || Verdict::of(causes) == Verdict::Starting {
+        Verdict::Unknown
+    } else {
+        Verdict::Broken
+    }
 }
 
 /// Explains a pod that is not ready, although none of its containers has a problem.
@@ -240,29 +326,52 @@ fn not_ready(subject: &Subject<'_>) -> Finding {
     if let Some(done) = regular().find(|it| it.current_exit().is_some_and(|exit| !is_lost(exit))) {
         // It will not be ready again, which only a Job does not need.
         let is_of_job = pod.controller().is_some_and(|owner| owner.kind == "Job");
-        let verdict = if is_of_job { Verdict::Healthy } else { Verdict::Notice };
+        let verdict = if is_of_job {
+            Verdict::Healthy
+        } else {
+            Verdict::Notice
+        };
         let message = format!("is running, and its {done} has completed");
         return Finding::new(verdict, "PartlyCompleted", subject.id(), message);
     }
-    let starts = containers.iter().filter_map(|container| container.running_since());
-    let ends = containers.iter().filter_map(|container| Some(container.last_exit()?.finished_at.as_ref()?.0));
+    let starts = containers
+        .iter()
+        .filter_map(|container| container.running_since());
+    let ends = containers
+        .iter()
+        .filter_map(|container| Some(container.last_exit()?.finished_at.as_ref()?.0));
     let ready = pod.condition("Ready");
-    let changed = starts.chain(ends).chain(ready.and_then(|ready| ready.transition_time())).max();
+    let changed = starts
+        .chain(ends)
+        .chain(ready.and_then(|ready| ready.transition_time()))
+        .max();
     let age = changed.map_or(0, |time| subject.age(time));
-    if let Some(waiting) =
-        containers.iter().find(|it| it.running_since().is_none() && it.current_exit().is_none_or(is_lost))
+    if let Some(waiting) = containers
+        .iter()
+        .find(|it| it.running_since().is_none() && it.current_exit().is_none_or(is_lost))
     {
-        let verdict = if age > START_SECONDS { overdue_verdict(subject, &[]) } else { Verdict::Starting };
+        let verdict = if age > START_SECONDS {
+            overdue_verdict(subject, &[])
+        } else {
+            Verdict::Starting
+        };
         let message = format!("waits for the start of its {waiting}");
-        let evidence = subject.events().last().map(|event| format!("last event: {}", event.message));
+        let evidence = subject
+            .events()
+            .last()
+            .map(|event| format!("last event: {}", event.message));
         return Finding::new(verdict, "Creating", subject.id(), message).with_evidence(evidence);
     }
     if let Some(finding) = gates::explain(subject, age) {
         return finding;
     }
     // The node controller marks the pods of a lost node like this. The caller may be unable to read that node.
-    let finding = Finding::unknown("NotReady", subject.id(), "is not ready, although its containers were")
-        .with_evidence(ready.and_then(|ready| ready.message.clone()));
+    let finding = Finding::unknown(
+        "NotReady",
+        subject.id(),
+        "is not ready, although its containers were",
+    )
+    .with_evidence(ready.and_then(|ready| ready.message.clone()));
     let node = node_name(pod).map(|node| subject.cx.node_causes(node));
     finding.because(node.unwrap_or_default())
 }

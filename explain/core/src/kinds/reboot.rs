@@ -21,30 +21,59 @@ fn of_node(cx: &Context<'_>, node: &Node) -> Option<Finding> {
     let id = ObjectId::of(node);
     if let Some(reboot) = Reboot::active(node) {
         if !reboot.is_late(cx.now()) {
-            return Some(Finding::notice("Rebooting", id, "is being rebooted for updates"));
+            return Some(Finding::notice(
+                "Rebooting",
+                id,
+                "is being rebooted for updates",
+            ));
         }
-        let failed = Finding::broken("RebootFailed", id, "has not ended its reboot; other hosts wait");
+        let failed = Finding::broken(
+            "RebootFailed",
+            id,
+            "has not ended its reboot; other hosts wait",
+        );
         return Some(failed.advice("read the log of its agent, and start or reboot the host"));
     }
 
     required_since(node)?;
     let notice = Finding::notice("RebootRequired", id.clone(), "asks for a reboot");
-    match cx.may_get("", "configmaps", NAMESPACE, SETTINGS).then(|| cx.record::<Settings>(SETTINGS)) {
+    match cx
+        .may_get("", "configmaps", NAMESPACE, SETTINGS)
+        .then(|| cx.record::<Settings>(SETTINGS))
+    {
         Some(Ok(Some(settings))) if settings.is_overdue(node, cx.now()) => {
             let finding = Finding::broken(OVERDUE, id, "has waited for its reboot for over a week");
-            Some(finding.advice("remove other problems and what `orlop plan --drain` shows, or reboot it"))
+            Some(
+                finding.advice(
+                    "remove other problems and what `orlop plan --drain` shows, or reboot it",
+                ),
+            )
         }
-        Some(Ok(None)) => Some(notice.advice("reboot it, or see `orlop node auto-reboot enable --help`")),
+        Some(Ok(None)) => {
+            Some(notice.advice("reboot it, or see `orlop node auto-reboot enable --help`"))
+        }
         _ => Some(notice),
     }
 }
 
 /// Whether a root cause is a node or server whose reboot is on time, or the quorum without that server.
 pub(crate) fn is_planned(cx: &Context<'_>, cause: &ObjectId) -> bool {
-    let is_on_time = |node: &Node| Reboot::active(node).is_some_and(|reboot| !reboot.is_late(cx.now()));
+    let is_on_time =
+        |node: &Node| Reboot::active(node).is_some_and(|reboot| !reboot.is_late(cx.now()));
     let is_server = |node: &Node| node.label(CONTROL_PLANE_LABEL).is_some();
     let is_host = cause.is::<Node>() || *cause == ObjectId::part("Server", &cause.name);
     let is_quorum = *cause == ObjectId::part("Cluster", "servers");
-    let is_cause = |it: &Node| if is_host { it.name() == cause.name } else { is_server(it) };
-    (is_host || is_quorum) && cx.list_visible::<Node>().items.iter().any(|it| is_cause(it) && is_on_time(it))
+    let is_cause = |it: &Node| {
+        if is_host {
+            it.name() == cause.name
+        } else {
+            is_server(it)
+        }
+    };
+    (is_host || is_quorum)
+        && cx
+            .list_visible::<Node>()
+            .items
+            .iter()
+            .any(|it| is_cause(it) && is_on_time(it))
 }

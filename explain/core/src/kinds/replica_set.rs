@@ -29,8 +29,13 @@ pub fn explain(cx: &Context<'_>, set: &ReplicaSet) -> ExplainResult {
     Ok(findings)
 }
 
-pub fn explain_replication_controller(cx: &Context<'_>, controller: &ReplicationController) -> ExplainResult {
-    let Some(spec) = &controller.spec else { return Ok(Vec::new()) };
+pub fn explain_replication_controller(
+    cx: &Context<'_>,
+    controller: &ReplicationController,
+) -> ExplainResult {
+    let Some(spec) = &controller.spec else {
+        return Ok(Vec::new());
+    };
     let pods = cx.controlled_by::<Pod>(controller)?;
     let wanted = workload::count(spec.replicas.unwrap_or(1));
     let mut causes = workload::pod_findings(cx, &pods);
@@ -54,9 +59,12 @@ pub fn explain_replication_controller(cx: &Context<'_>, controller: &Replication
 
 /// Returns why the missing pods of a ReplicaSet cannot be created.
 pub fn refused(cx: &Context<'_>, set: &ReplicaSet, pods: &[Arc<Pod>]) -> Option<Finding> {
-    let count = workload::count(set.spec.replicas.unwrap_or(1)).saturating_sub(workload::active(pods));
+    let count =
+        workload::count(set.spec.replicas.unwrap_or(1)).saturating_sub(workload::active(pods));
     let missing = MissingPods {
-        failure: set.condition("ReplicaFailure").and_then(|failure| failure.message.as_deref()),
+        failure: set
+            .condition("ReplicaFailure")
+            .and_then(|failure| failure.message.as_deref()),
         ..MissingPods::new("replicaset-controller", set.spec.template.as_ref()?, count)
     };
     refusal::of_pods(cx, set, &missing)

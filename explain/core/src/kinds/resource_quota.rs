@@ -12,7 +12,11 @@ pub fn explain(_: &Context<'_>, id: &ObjectId, object: &Value) -> ExplainResult 
     let mut others = Vec::new();
     for (name, hard) in &quota.hard {
         let Some(used) = quota.used.get(name) else {
-            return Ok(vec![Finding::starting("UsageUnknown", id.clone(), "has not been counted yet")]);
+            return Ok(vec![Finding::starting(
+                "UsageUnknown",
+                id.clone(),
+                "has not been counted yet",
+            )]);
         };
         // A limit of zero is a ban, not a shortage.
         let is_full = used >= hard && !used.is_zero();
@@ -20,9 +24,15 @@ pub fn explain(_: &Context<'_>, id: &ObjectId, object: &Value) -> ExplainResult 
         lines.push(format!("{name}: {used} of {hard} are used"));
     }
     Ok(vec![if full.is_empty() {
-        Finding { evidence: others, ..Finding::healthy("HasRoom", id.clone(), "is not used up") }
+        Finding {
+            evidence: others,
+            ..Finding::healthy("HasRoom", id.clone(), "is not used up")
+        }
     } else {
         let message = "is used up, and refuses objects that need more";
-        Finding { evidence: full, ..Finding::notice("UsedUp", id.clone(), message).field("spec.hard") }
+        Finding {
+            evidence: full,
+            ..Finding::notice("UsedUp", id.clone(), message).field("spec.hard")
+        }
     }])
 }

@@ -31,9 +31,9 @@ pub fn check(cx: &Context<'_>) -> Vec<Finding> {
         "is a test restore: it sends no alerts, backups or ACME orders, and pods {egress} connect outwards"
     );
     let finding = Finding::notice("TestRestore", ObjectId::part("Cluster", "restore"), message);
-    vec![
-        finding.evidence("the restore has suspended CronJobs and Jobs, and --load-balancer-pool is not used"),
-    ]
+    vec![finding.evidence(
+        "the restore has suspended CronJobs and Jobs, and --load-balancer-pool is not used",
+    )]
 }
 
 /// Withdraws the notices about what a test restore has switched off.
@@ -46,7 +46,11 @@ pub fn amend(cx: &Context<'_>, _: &ObjectId, findings: &mut Vec<Finding>) {
     }
 
     for finding in findings.iter_mut().filter(|it| is_expected(it)) {
-        *finding = Finding::healthy(&finding.reason, finding.object.clone(), finding.message.clone());
+        *finding = Finding::healthy(
+            &finding.reason,
+            finding.object.clone(),
+            finding.message.clone(),
+        );
     }
 }
 
@@ -63,7 +67,12 @@ pub(super) fn not_reported(cx: &Context<'_>, id: ObjectId) -> Finding {
         _ => Fix::guess("if the original is lost and the host has survived, take it over permanently")
             .command(TAKE_OVER),
     };
-    Finding::broken("Unreachable", id, "is a node of the cluster that this one was restored from").fix(fix)
+    Finding::broken(
+        "Unreachable",
+        id,
+        "is a node of the cluster that this one was restored from",
+    )
+    .fix(fix)
 }
 
 #[test]

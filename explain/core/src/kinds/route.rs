@@ -33,25 +33,62 @@ struct Route<'a> {
 pub fn explain<K: RouteKind>(cx: &Context<'_>, route: &K) -> ExplainResult {
     let route = Route::of(route);
     let mut findings = route.parent_problems(cx, None);
-    findings.extend((0..route.spec.rules.len()).flat_map(|index| route.backend_problems(cx, index)));
-    if findings.iter().all(|finding| finding.verdict == Verdict::Notice) {
+    findings
+        .extend((0..route.spec.rules.len()).flat_map(|index| route.backend_problems(cx, index)));
+    if findings
+        .iter()
+        .all(|finding| finding.verdict == Verdict::Notice)
+    {
         findings.extend(route.unresolved().map(|condition| {
-            of_condition(cx, route.object, route.id.clone(), "has an invalid reference", condition)
+            of_condition(
+                cx,
+                route.object,
+                route.id.clone(),
+                "has an invalid reference",
+                condition,
+            )
         }));
     }
-    if findings.iter().all(|finding| finding.reason != "RedirectLoop") {
+    if findings
+        .iter()
+        .all(|finding| finding.reason != "RedirectLoop")
+    {
         findings.extend(backend::redirect_loop(cx, &route.id));
     }
-    let mut conditions = route.entries().iter().filter_map(|entry| entry["conditions"].as_array()).flatten();
-    if let Some(partial) = conditions.find(|it| it["type"] == "PartiallyInvalid" && it["status"] == "True") {
-        let finding = Finding::notice("PartiallyInvalid", route.id.clone(), "is served without some rules");
-        findings.push(finding.field("spec.rules").evidence(partial["message"].as_str().unwrap_or_default()));
+    let mut conditions = route
+        .entries()
+        .iter()
+        .filter_map(|entry| entry["conditions"].as_array())
+        .flatten();
+    if let Some(partial) =
+        conditions.find(|it| it["type"] == "PartiallyInvalid" && it["status"] == "True")
+    {
+        let finding = Finding::notice(
+            "PartiallyInvalid",
+            route.id.clone(),
+            "is served without some rules",
+        );
+        findings.push(
+            finding
+                .field("spec.rules")
+                .evidence(partial["message"].as_str().unwrap_or_default()),
+        );
     }
     findings.extend(backend::too_large(cx, &route.id));
-    warnings::add(cx, &route.id, route.object, &gateway::WARNINGS, &mut findings);
+    warnings::add(
+        cx,
+        &route.id,
+        route.object,
+        &gateway::WARNINGS,
+        &mut findings,
+    );
     Ok(or_healthy(
         findings,
-        Finding::healthy("Accepted", route.id, "is accepted, and its backends have ready endpoints"),
+        Finding::healthy(
+            "Accepted",
+            route.id,
+            "is accepted, and its backends have ready endpoints",
+        ),
     ))
 }
 
@@ -72,27 +109,35 @@ impl<'a> Route<'a> {
     }
 
     fn unresolved(&self) -> Option<&'a Value> {
-        self.entries()
-            .iter()
-            .find_map(|entry| failed_condition(entry, self.object.metadata().generation, &["ResolvedRefs"]))
+        self.entries().iter().find_map(|entry| {
+            failed_condition(entry, self.object.metadata().generation, &["ResolvedRefs"])
+        })
     }
 
     /// Returns the problems of the parents. With a port, only the listeners on it matter.
     fn parent_problems(&self, cx: &Context<'_>, port: Option<u16>) -> Vec<Finding> {
         if self.spec.parent_refs.is_empty() {
             return vec![
-                Finding::broken("NoParent", self.id.clone(), "names no Gateway").field("spec.parentRefs"),
+                Finding::broken("NoParent", self.id.clone(), "names no Gateway")
+                    .field("spec.parentRefs"),
             ];
         }
-        let problems = self.spec.parent_refs.iter().enumerate().filter_map(|(index, parent)| {
-            let field = format!("spec.parentRefs[{index}]");
-            match self.gateway_problem(cx, parent, &field, port) {
-                Ok(Some(finding)) => Some(finding),
-                Ok(None) => self.status_problem(cx, parent, &field, parent.is(GROUP, "Gateway")),
-                // Tenants often may not read a shared Gateway. The answer names the permission.
-                Err(_) => self.status_problem(cx, parent, &field, false),
-            }
-        });
+        let problems = self
+            .spec
+            .parent_refs
+            .iter()
+            .enumerate()
+            .filter_map(|(index, parent)| {
+                let field = format!("spec.parentRefs[{index}]");
+                match self.gateway_problem(cx, parent, &field, port) {
+                    Ok(Some(finding)) => Some(finding),
+                    Ok(None) => {
+                        self.status_problem(cx, parent, &field, parent.is(GROUP, "Gateway"))
+                    }
+                    // Tenants often may not read a shared Gateway. The answer names the permission.
+                    Err(_) => self.status_problem(cx, parent, &field, false),
+                }
+            });
         problems.collect()
     }
 
@@ -108,13 +153,22 @@ impl<'a> Route<'a> {
             let text = |field: &str| entry["parentRef"][field].as_str();
             text("name") == Some(parent.name.as_str())
                 && text("sectionName") == parent.section_name.as_deref()
-                && text("namespace").unwrap_or(&self.id.namespace) == parent.namespace_or(&self.id.namespace)
+                && text("namespace").unwrap_or(&self.id.namespace)
+                    == parent.namespace_or(&self.id.namespace)
         });
         let Some(entry) = entry else {
-            let message = format!("has no status for its parent {}: no controller has taken it", parent.name);
+            let message = format!(
+                "has no status for its parent {}: no controller has taken it",
+                parent.name
+            );
             return Some(
-                Finding::new(without_status(cx, self.object), "NoStatus", self.id.clone(), message)
-                    .field(field),
+                Finding::new(
+                    without_status(cx, self.object),
+                    "NoStatus",
+                    self.id.clone(),
+                    message,
+                )
+                .field(field),
             );
         };
         let condition = failed_condition(entry, self.object.metadata().generation, &["Accepted"])?;
@@ -123,7 +177,8 @@ impl<'a> Route<'a> {
         if is_allowed && condition["reason"] == "NotAllowedByListeners" {
             finding.verdict = Verdict::Unknown;
             finding.evidence.push(
-                "a listener allows the namespace now; check its protocol and allowedRoutes.kinds".to_owned(),
+                "a listener allows the namespace now; check its protocol and allowedRoutes.kinds"
+                    .to_owned(),
             );
         }
         Some(finding.field(field))
@@ -144,10 +199,15 @@ impl<'a> Route<'a> {
             return Ok(Some(self.missing_parent(cx, &id, field)));
         };
         let all = &gateway.spec.listeners;
-        let mut listeners: Vec<(usize, &ListenerSpec)> =
-            all.iter().enumerate().filter(|(_, it)| names_listener(parent, it)).collect();
+        let mut listeners: Vec<(usize, &ListenerSpec)> = all
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| names_listener(parent, it))
+            .collect();
         let Some(&named) = listeners.first() else {
-            return Ok(Some(attachment::not_named(&self.id, &id, all, parent, field)));
+            return Ok(Some(attachment::not_named(
+                &self.id, &id, all, parent, field,
+            )));
         };
         let not_allowed = |cause: Finding| {
             let message = "is not accepted (NotAllowedByListeners)";
@@ -155,14 +215,27 @@ impl<'a> Route<'a> {
         };
         listeners.retain(|(_, it)| attachment::takes_kind(it, &self.id.kind));
         let Some(&first) = listeners.first() else {
-            return Ok(not_allowed(attachment::kind_refused(&id, named, &self.id.kind)));
+            return Ok(not_allowed(attachment::kind_refused(
+                &id,
+                named,
+                &self.id.kind,
+            )));
         };
         let has_hostname = |listener: &ListenerSpec| shares_hostname(self.spec, listener);
-        let meant = listeners.iter().copied().find(|(_, it)| has_hostname(it)).unwrap_or(first);
+        let meant = listeners
+            .iter()
+            .copied()
+            .find(|(_, it)| has_hostname(it))
+            .unwrap_or(first);
         let namespace = cx.get::<Namespace>("", &self.id.namespace)?;
         let is_same = id.namespace == self.id.namespace;
         listeners.retain(|(_, it)| {
-            allows_namespace(&it.allowed_routes.namespaces, "Same", is_same, namespace.as_deref())
+            allows_namespace(
+                &it.allowed_routes.namespaces,
+                "Same",
+                is_same,
+                namespace.as_deref(),
+            )
         });
         if listeners.is_empty() {
             return Ok(not_allowed(self.namespace_refused(&id, meant)));
@@ -170,18 +243,30 @@ impl<'a> Route<'a> {
         listeners.retain(|(_, it)| has_hostname(it));
         if listeners.is_empty() {
             let lack = format!("for its hostnames {}", self.spec.hostnames.join(", "));
-            let finding = attachment::no_listener(&self.id, &id, all, "NoMatchingListenerHostname", &lack);
+            let finding =
+                attachment::no_listener(&self.id, &id, all, "NoMatchingListenerHostname", &lack);
             return Ok(Some(finding.field("spec.hostnames")));
         }
         listeners.retain(|(_, it)| port.is_none_or(|port| port == it.port));
-        let causes =
-            gateway::problems(cx, &gateway, &listeners.iter().map(|(index, _)| *index).collect::<Vec<_>>());
+        let causes = gateway::problems(
+            cx,
+            &gateway,
+            &listeners
+                .iter()
+                .map(|(index, _)| *index)
+                .collect::<Vec<_>>(),
+        );
         if causes.is_empty() {
             return Ok(listeners
                 .iter()
                 .find_map(|(_, it)| attachment::redirect_loop(cx, self, &id, it, field)));
         }
-        Ok(Some(effect("GatewayFails", self.id.clone(), format!("depends on {id}"), causes)))
+        Ok(Some(effect(
+            "GatewayFails",
+            self.id.clone(),
+            format!("depends on {id}"),
+            causes,
+        )))
     }
 
     fn missing_parent(&self, cx: &Context<'_>, parent: &ObjectId, field: &str) -> Finding {
@@ -189,73 +274,107 @@ impl<'a> Route<'a> {
             "names the Gateway {}, which does not exist in namespace {}",
             parent.name, parent.namespace
         );
-        let mut finding =
-            Finding::broken("ParentNotFound", self.id.clone(), message).field(format!("{field}.name"));
+        let mut finding = Finding::broken("ParentNotFound", self.id.clone(), message)
+            .field(format!("{field}.name"));
         finding.evidence.extend(alternatives::of(cx, parent));
-        let set = |name: &str, value: &str| Write::set(self.id.clone(), format!("{field}.{name}"), value);
+        let set =
+            |name: &str, value: &str| Write::set(self.id.clone(), format!("{field}.{name}"), value);
         if let Some(name) = cx.similar_name(parent) {
-            finding.fixes.push(Fix::simulated(format!("use the Gateway {name}")).write(set("name", &name)));
-        } else if let Some(other) =
-            cx.list_visible::<Gateway>().items.iter().find(|it| it.name() == parent.name)
+            finding
+                .fixes
+                .push(Fix::simulated(format!("use the Gateway {name}")).write(set("name", &name)));
+        } else if let Some(other) = cx
+            .list_visible::<Gateway>()
+            .items
+            .iter()
+            .find(|it| it.name() == parent.name)
         {
             let namespace = other.namespace();
-            finding.evidence.push(format!("namespace {namespace} has a Gateway with this name"));
+            finding.evidence.push(format!(
+                "namespace {namespace} has a Gateway with this name"
+            ));
             finding.fixes.push(
-                Fix::simulated(format!("name the namespace {namespace}")).write(set("namespace", namespace)),
+                Fix::simulated(format!("name the namespace {namespace}"))
+                    .write(set("namespace", namespace)),
             );
         }
         finding
     }
 
-    fn namespace_refused(&self, gateway: &ObjectId, (index, listener): (usize, &ListenerSpec)) -> Finding {
+    fn namespace_refused(
+        &self,
+        gateway: &ObjectId,
+        (index, listener): (usize, &ListenerSpec),
+    ) -> Finding {
         let field = format!("spec.listeners[{index}].allowedRoutes");
         let namespace = self.id.namespace.as_str();
-        let message =
-            format!("does not allow routes of namespace {namespace} on the listener {}", listener.name);
-        let finding =
-            Finding::broken("NotAllowedByListeners", gateway.clone(), message).field(field.as_str());
+        let message = format!(
+            "does not allow routes of namespace {namespace} on the listener {}",
+            listener.name
+        );
+        let finding = Finding::broken("NotAllowedByListeners", gateway.clone(), message)
+            .field(field.as_str());
         let allowed = &listener.allowed_routes.namespaces;
         if allowed.from.as_deref().unwrap_or("Same") == "Same" {
-            let names =
-                json!({"key": NAME_LABEL, "operator": "In", "values": [gateway.namespace, namespace]});
+            let names = json!({"key": NAME_LABEL, "operator": "In", "values": [gateway.namespace, namespace]});
             let value = json!({"from": "Selector", "selector": {"matchExpressions": [names]}});
             let write = Write::set(gateway.clone(), format!("{field}.namespaces"), value);
-            return finding.fix(Fix::simulated(format!("allow namespace {namespace} too")).write(write));
+            return finding
+                .fix(Fix::simulated(format!("allow namespace {namespace} too")).write(write));
         }
         finding
-            .evidence(format!("it selects namespaces with {}", json!(allowed.selector)))
-            .advice(format!("give namespace {namespace} these labels, or extend the selector"))
+            .evidence(format!(
+                "it selects namespaces with {}",
+                json!(allowed.selector)
+            ))
+            .advice(format!(
+                "give namespace {namespace} these labels, or extend the selector"
+            ))
     }
 
     /// Returns the problems of the backends of the rule with this index.
     fn backend_problems(&self, cx: &Context<'_>, index: usize) -> Vec<Finding> {
-        let Some(rule) = self.spec.rules.get(index) else { return Vec::new() };
+        let Some(rule) = self.spec.rules.get(index) else {
+            return Vec::new();
+        };
         let field = format!("spec.rules[{index}].backendRefs");
         if rule.filters.is_empty() && rule.backend_refs.is_empty() {
             let message = "has a rule without backends and filters, whose requests fail";
             return vec![Finding::notice("NoBackends", self.id.clone(), message).field(field)];
         }
-        if rule.filters.iter().all(|filter| filter.request_redirect.is_none())
+        if rule
+            .filters
+            .iter()
+            .all(|filter| filter.request_redirect.is_none())
             && !rule.backend_refs.is_empty()
-            && rule.backend_refs.iter().all(|backend| backend.weight == Some(0))
+            && rule
+                .backend_refs
+                .iter()
+                .all(|backend| backend.weight == Some(0))
         {
-            let message = "has a rule whose backends all have the weight 0, so none gets its requests";
-            let finding =
-                Finding::broken("NoWeight", self.id.clone(), message).field(format!("{field}[0].weight"));
+            let message =
+                "has a rule whose backends all have the weight 0, so none gets its requests";
+            let finding = Finding::broken("NoWeight", self.id.clone(), message)
+                .field(format!("{field}[0].weight"));
             return vec![finding.advice("give one backend a weight above 0")];
         }
         let references = rule.backend_refs.iter().enumerate();
-        let used = references
-            .filter(|(_, backend)| backend.weight != Some(0) && backend.reference.is("", "Service"));
+        let used = references.filter(|(_, backend)| {
+            backend.weight != Some(0) && backend.reference.is("", "Service")
+        });
         let problems = used.filter_map(|(number, backend)| {
             let reference = &backend.reference;
             let path = format!("spec.rules[{index}].backendRefs[{number}]");
-            let service =
-                ObjectId::named::<Service>(reference.namespace_or(&self.id.namespace), &reference.name);
+            let service = ObjectId::named::<Service>(
+                reference.namespace_or(&self.id.namespace),
+                &reference.name,
+            );
             let refusal = self.unresolved().filter(|condition| {
                 let named = format!("Service {}/{} ", service.namespace, service.name);
                 condition["reason"] == "RefNotPermitted"
-                    && condition["message"].as_str().is_some_and(|text| text.contains(&named))
+                    && condition["message"]
+                        .as_str()
+                        .is_some_and(|text| text.contains(&named))
             });
             if refusal.is_some() {
                 return Some(
@@ -265,26 +384,45 @@ impl<'a> Route<'a> {
                 );
             }
             let port = PortRef::Number(reference.port.unwrap_or_default());
-            backend::problem(cx, &Backend { owner: &self.id, path, service, port })
+            backend::problem(
+                cx,
+                &Backend {
+                    owner: &self.id,
+                    path,
+                    service,
+                    port,
+                },
+            )
         });
         problems.collect()
     }
 
     fn missing_grant(&self, service: &ObjectId) -> Finding {
-        let ObjectId { kind, namespace, name, .. } = &self.id;
+        let ObjectId {
+            kind,
+            namespace,
+            name,
+            ..
+        } = &self.id;
         let from = json!({"group": GROUP, "kind": kind, "namespace": namespace});
-        let spec = json!({"from": [from], "to": [{"group": "", "kind": "Service", "name": service.name}]});
+        let spec =
+            json!({"from": [from], "to": [{"group": "", "kind": "Service", "name": service.name}]});
         let grant_name = format!("{namespace}-{name}-{}", service.name);
         let grant = ObjectId::named::<ReferenceGrant>(&service.namespace, &grant_name);
-        let message =
-            format!("may not use {service}: namespace {} has no ReferenceGrant for it", service.namespace);
-        let fix =
-            Fix::simulated("create the ReferenceGrant").write(Write::create(grant, json!({"spec": spec})));
+        let message = format!(
+            "may not use {service}: namespace {} has no ReferenceGrant for it",
+            service.namespace
+        );
+        let fix = Fix::simulated("create the ReferenceGrant")
+            .write(Write::create(grant, json!({"spec": spec})));
         Finding::broken("RefNotPermitted", self.id.clone(), message).fix(fix)
     }
 }
 
 #[test]
 fn fixtures() {
-    crate::fixture::check(concat!(include_str!("testdata/network.txt"), include_str!("testdata/route.txt")));
+    crate::fixture::check(concat!(
+        include_str!("testdata/network.txt"),
+        include_str!("testdata/route.txt")
+    ));
 }

@@ -53,13 +53,22 @@ pub fn explain_unscheduled(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
     let info = PodInfo::read(pod);
     let template = cx.pod_template(pod);
     // Replicas have the same result, unless they have claims.
-    let finding = match pod.controller().filter(|_| !template.prefix.is_empty() && info.claims.is_empty()) {
+    let finding = match pod
+        .controller()
+        .filter(|_| !template.prefix.is_empty() && info.claims.is_empty())
+    {
         Some(owner) => {
             let class = &info.equivalence_class.id;
             let is_nominated = info.nominated_node.is_some();
-            let key = format!("{} {} {is_nominated} {class} {:?}", owner.uid, info.gated, info.labels);
+            let key = format!(
+                "{} {} {is_nominated} {class} {:?}",
+                owner.uid, info.gated, info.labels
+            );
             let shared = cx.cached(&key, || ReplicaFinding(explain(cx, pod, &info, &template)));
-            Finding { object: ObjectId::of(pod), ..shared.0.clone() }
+            Finding {
+                object: ObjectId::of(pod),
+                ..shared.0.clone()
+            }
         }
         None => explain(cx, pod, &info, &template),
     };
@@ -72,17 +81,20 @@ struct ReplicaFinding(Finding);
 fn explain(cx: &Context<'_>, pod: &Pod, info: &PodInfo, template: &PodTemplate) -> Finding {
     let id = ObjectId::of(pod);
     if info.gated {
-        return Finding::broken("SchedulingGated", id, "is not scheduled").because([gates(pod, template)]);
+        return Finding::broken("SchedulingGated", id, "is not scheduled")
+            .because([gates(pod, template)]);
     }
     if info.scheduler != DEFAULT_SCHEDULER {
         return other_scheduler(cx, pod, &info.scheduler, template);
     }
-    let claims = volumes::problems_of_pod(cx, pod).unwrap_or_else(|error| vec![error.finding(id.clone())]);
+    let claims =
+        volumes::problems_of_pod(cx, pod).unwrap_or_else(|error| vec![error.finding(id.clone())]);
     // The scheduler also allocates the devices of ResourceClaims, which are not loaded here.
     let has_devices = cx.may_need_devices(info);
     let cluster = Cluster::of(cx);
     let checked = Result::as_ref(&cluster).ok().filter(|_| !has_devices);
-    let Some((cluster, result)) = checked.and_then(|cluster| Some((cluster, cluster.check(cx, info).ok()?)))
+    let Some((cluster, result)) =
+        checked.and_then(|cluster| Some((cluster, cluster.check(cx, info).ok()?)))
     else {
         return reported(cx, pod, claims);
     };
@@ -91,28 +103,56 @@ fn explain(cx: &Context<'_>, pod: &Pod, info: &PodInfo, template: &PodTemplate) 
         Ok(reasons) => reasons,
         Err(reason) => {
             let evidence = claims.is_empty().then(|| reason.to_string());
-            let finding =
-                Finding::waiting("WaitsForClaim", id, "cannot be scheduled without its claims", claims);
+            let finding = Finding::waiting(
+                "WaitsForClaim",
+                id,
+                "cannot be scheduled without its claims",
+                claims,
+            );
             return finding.with_evidence(evidence);
         }
     };
     if reasons.is_empty() {
-        let finding = Finding::broken("NoNodes", id, "cannot be scheduled, because the cluster has no nodes");
+        let finding = Finding::broken(
+            "NoNodes",
+            id,
+            "cannot be scheduled, because the cluster has no nodes",
+        );
         return finding.advice("add a node");
     }
     if let Some((node, _)) = reasons.iter().find(|(_, reasons)| reasons.is_empty()) {
         return if has_broken_claim {
-            Finding::broken("WaitsForClaim", id, "cannot be scheduled without its claims").because(claims)
+            Finding::broken(
+                "WaitsForClaim",
+                id,
+                "cannot be scheduled without its claims",
+            )
+            .because(claims)
         } else {
             fits(cx, cluster, pod, node).because(claims)
         };
     }
-    let unschedulable = Unschedulable { cx, cluster, pod, info, template, reasons: &reasons };
-    unschedulable.finding(claims.into_iter().filter(|claim| claim.verdict == Verdict::Broken).collect())
+    let unschedulable = Unschedulable {
+        cx,
+        cluster,
+        pod,
+        info,
+        template,
+        reasons: &reasons,
+    };
+    unschedulable.finding(
+        claims
+            .into_iter()
+            .filter(|claim| claim.verdict == Verdict::Broken)
+            .collect(),
+    )
 }
 
 fn gates(pod: &Pod, template: &PodTemplate) -> Finding {
-    let gates = pod.spec.iter().flat_map(|spec| spec.scheduling_gates.iter().flatten());
+    let gates = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.scheduling_gates.iter().flatten());
     let gates = enumerate(gates.map(|gate| gate.name.as_str()));
     let field = template.field("spec.schedulingGates");
     // Gates can be removed from a pod, but not from the template of a Job.
@@ -121,25 +161,45 @@ fn gates(pod: &Pod, template: &PodTemplate) -> Finding {
     } else {
         Write::remove(ObjectId::of(pod), "spec.schedulingGates")
     };
-    Finding::broken("HasSchedulingGates", template.object.clone(), format!("has the scheduling gate {gates}"))
-        .field(field)
-        .evidence("no scheduler looks at a pod until the controller that owns each gate has removed it")
-        .fix(Fix::simulated("remove the gate, if no controller is meant to do that").write(write))
+    Finding::broken(
+        "HasSchedulingGates",
+        template.object.clone(),
+        format!("has the scheduling gate {gates}"),
+    )
+    .field(field)
+    .evidence("no scheduler looks at a pod until the controller that owns each gate has removed it")
+    .fix(Fix::simulated("remove the gate, if no controller is meant to do that").write(write))
 }
 
-fn other_scheduler(cx: &Context<'_>, pod: &Pod, scheduler: &str, template: &PodTemplate) -> Finding {
+fn other_scheduler(
+    cx: &Context<'_>,
+    pod: &Pod,
+    scheduler: &str,
+    template: &PodTemplate,
+) -> Finding {
     let age = cx.age(pod.creation_timestamp());
-    let is_known =
-        || Result::as_ref(&Cluster::of(cx)).is_ok_and(|cluster| cluster.has_pod_of_scheduler(scheduler));
-    if pod.condition("PodScheduled").is_some() || age < FIRST_ATTEMPT || (age < BINDING && is_known()) {
+    let is_known = || {
+        Result::as_ref(&Cluster::of(cx))
+            .is_ok_and(|cluster| cluster.has_pod_of_scheduler(scheduler))
+    };
+    if pod.condition("PodScheduled").is_some()
+        || age < FIRST_ATTEMPT
+        || (age < BINDING && is_known())
+    {
         return reported(cx, pod, Vec::new()).evidence(format!("its scheduler is {scheduler}"));
     }
     let message = format!("asks for the scheduler {scheduler}, which has not looked at the pod");
-    let fix =
-        change(template, "use the built-in scheduler", "spec.schedulerName", Some(DEFAULT_SCHEDULER.into()));
+    let fix = change(
+        template,
+        "use the built-in scheduler",
+        "spec.schedulerName",
+        Some(DEFAULT_SCHEDULER.into()),
+    );
     let cause = Finding::broken("SchedulerNotRunning", template.object.clone(), message)
         .field(template.field("spec.schedulerName"))
-        .evidence(format!("the built-in scheduler only handles pods that name {DEFAULT_SCHEDULER}"))
+        .evidence(format!(
+            "the built-in scheduler only handles pods that name {DEFAULT_SCHEDULER}"
+        ))
         .fix(fix)
         .advice(format!("install or start the scheduler {scheduler}"));
     Finding::broken("NotScheduled", ObjectId::of(pod), "is not scheduled").because([cause])
@@ -149,9 +209,11 @@ fn other_scheduler(cx: &Context<'_>, pod: &Pod, scheduler: &str, template: &PodT
 fn reported(cx: &Context<'_>, pod: &Pod, claims: Vec<Finding>) -> Finding {
     let id = ObjectId::of(pod);
     let finding = match last_attempt(pod) {
-        _ if Verdict::of(&claims) == Verdict::Broken => {
-            Finding::broken("WaitsForClaim", id, "cannot be scheduled without its claims")
-        }
+        _ if Verdict::of(&claims) == Verdict::Broken => Finding::broken(
+            "WaitsForClaim",
+            id,
+            "cannot be scheduled without its claims",
+        ),
         _ if Verdict::of(&claims) == Verdict::Starting => {
             Finding::starting("WaitsForClaim", id, "waits for its claims")
         }
@@ -164,9 +226,11 @@ fn reported(cx: &Context<'_>, pod: &Pod, claims: Vec<Finding>) -> Finding {
         None if cx.age(pod.creation_timestamp()) < BINDING => {
             Finding::starting("Scheduling", id, "waits for the scheduler")
         }
-        None => {
-            Finding::unknown("NotScheduled", id, "is not scheduled, and its scheduler has given no reason")
-        }
+        None => Finding::unknown(
+            "NotScheduled",
+            id,
+            "is not scheduled, and its scheduler has given no reason",
+        ),
     };
     finding.because(claims)
 }
@@ -179,20 +243,38 @@ fn fits(cx: &Context<'_>, cluster: &Cluster, pod: &Pod, node: &str) -> Finding {
         return Finding::starting("Scheduling", id, message);
     }
     if cx.age(pod.creation_timestamp()) < BINDING {
-        return Finding::starting("Scheduling", id, format!("fits on {node}, and waits for the scheduler"));
+        return Finding::starting(
+            "Scheduling",
+            id,
+            format!("fits on {node}, and waits for the scheduler"),
+        );
     }
-    let finding =
-        Finding::unknown("NotScheduled", id, format!("fits on {node}, but has not been bound to it"));
-    let attempt = last_attempt(pod).map(|message| format!("the last attempt of the scheduler: {message}"));
-    finding.with_evidence(attempt).advice("if this lasts, check the servers with: orlop status")
+    let finding = Finding::unknown(
+        "NotScheduled",
+        id,
+        format!("fits on {node}, but has not been bound to it"),
+    );
+    let attempt =
+        last_attempt(pod).map(|message| format!("the last attempt of the scheduler: {message}"));
+    finding
+        .with_evidence(attempt)
+        .advice("if this lasts, check the servers with: orlop status")
 }
 
 fn last_attempt(pod: &Pod) -> Option<&str> {
-    pod.condition("PodScheduled").filter(|condition| condition.status == "False")?.message.as_deref()
+    pod.condition("PodScheduled")
+        .filter(|condition| condition.status == "False")?
+        .message
+        .as_deref()
 }
 
 /// Returns the fix that sets a field of the pod's template, or removes it. It is advice if the template is immutable.
-pub(super) fn change(template: &PodTemplate, summary: &str, field: &str, value: Option<Value>) -> Fix {
+pub(super) fn change(
+    template: &PodTemplate,
+    summary: &str,
+    field: &str,
+    value: Option<Value>,
+) -> Fix {
     if !template.is_mutable() {
         return Fix::guess(format!("{summary}, and create {} again", template.object));
     }
@@ -207,7 +289,11 @@ pub(super) fn change(template: &PodTemplate, summary: &str, field: &str, value: 
 /// Returns the first names, and the number of the others.
 pub(super) fn enumerate<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names = names.into_iter();
-    let shown = names.by_ref().take(MAX_NAMES).collect::<Vec<_>>().join(", ");
+    let shown = names
+        .by_ref()
+        .take(MAX_NAMES)
+        .collect::<Vec<_>>()
+        .join(", ");
     match names.count() {
         0 => shown,
         more => format!("{shown} and {more} more"),
@@ -219,21 +305,31 @@ pub(super) fn enumerate<'a>(names: impl IntoIterator<Item = &'a str>) -> String 
 impl Unschedulable<'_> {
     fn finding(&self, broken_claims: Vec<Finding>) -> Finding {
         let cost = |reasons: &[Reason]| {
-            obstacle::decisive(reasons).map(|reason| Obstacle::of(reason).cost()).sum::<u32>()
+            obstacle::decisive(reasons)
+                .map(|reason| Obstacle::of(reason).cost())
+                .sum::<u32>()
         };
         // Among equals, a node that the pod selects says more than one that it does not.
         let has_architecture = |name: &str| {
             let node = self.cluster.nodes.get(name);
-            node.is_none_or(|node| self.info.equivalence_class.missing_architecture(&node.labels).is_none())
+            node.is_none_or(|node| {
+                self.info
+                    .equivalence_class
+                    .missing_architecture(&node.labels)
+                    .is_none()
+            })
         };
-        let closest =
-            self.reasons.iter().min_by_key(|(name, reasons)| (cost(reasons), has_architecture(name)));
+        let closest = self
+            .reasons
+            .iter()
+            .min_by_key(|(name, reasons)| (cost(reasons), has_architecture(name)));
         let mut causes = Vec::new();
         if let Some((node, reasons)) =
             closest.and_then(|(name, reasons)| Some((self.cluster.nodes.get(name)?, reasons)))
         {
-            let is_explained =
-                |reason: &&Reason| !broken_claims.is_empty() && Obstacle::of(reason).is_about_volumes();
+            let is_explained = |reason: &&Reason| {
+                !broken_claims.is_empty() && Obstacle::of(reason).is_about_volumes()
+            };
             causes.extend(
                 obstacle::decisive(reasons)
                     .filter(|reason| !is_explained(reason))
@@ -246,7 +342,9 @@ impl Unschedulable<'_> {
             count => format!("fits on none of the {count} nodes"),
         };
         let finding = Finding::waiting("Unschedulable", ObjectId::of(self.pod), message, causes);
-        finding.with_evidence(self.summary()).with_evidence(self.shared_local_claim())
+        finding
+            .with_evidence(self.summary())
+            .with_evidence(self.shared_local_claim())
     }
 
     fn causes(&self, node: &NodeInfo, reason: &Reason) -> Vec<Finding> {
@@ -290,16 +388,29 @@ impl Unschedulable<'_> {
         }
         let mut groups: Vec<_> = groups.into_iter().collect();
         groups.sort_by_key(|(reasons, _)| {
-            reasons.iter().map(|reason| Obstacle::of(reason).cost()).sum::<u32>()
+            reasons
+                .iter()
+                .map(|reason| Obstacle::of(reason).cost())
+                .sum::<u32>()
         });
         let claims = enumerate(self.info.claims.iter().map(|claim| &*claim.key.name));
         let line = |(reasons, nodes): &(&[Reason], Vec<&str>)| {
-            let reasons: Vec<String> =
-                reasons.iter().map(|reason| obstacle::describe(reason, &claims)).collect();
-            format!("{}: {}", enumerate(nodes.iter().copied()), reasons.join("; "))
+            let reasons: Vec<String> = reasons
+                .iter()
+                .map(|reason| obstacle::describe(reason, &claims))
+                .collect();
+            format!(
+                "{}: {}",
+                enumerate(nodes.iter().copied()),
+                reasons.join("; ")
+            )
         };
         let mut lines: Vec<String> = groups.iter().take(MAX_NAMES).map(line).collect();
-        let others: usize = groups.iter().skip(MAX_NAMES).map(|(_, nodes)| nodes.len()).sum();
+        let others: usize = groups
+            .iter()
+            .skip(MAX_NAMES)
+            .map(|(_, nodes)| nodes.len())
+            .sum();
         if others > 0 {
             lines.push(format!("{others} more nodes have other reasons"));
         }
@@ -308,8 +419,11 @@ impl Unschedulable<'_> {
 
     /// Returns the nodes that only other pods keep the pod from.
     fn contended_nodes(&self) -> BTreeSet<&str> {
-        let is_contended =
-            |reasons: &[Reason]| reasons.iter().all(|reason| reason.rule.resolved_by_preemption);
+        let is_contended = |reasons: &[Reason]| {
+            reasons
+                .iter()
+                .all(|reason| reason.rule.resolved_by_preemption)
+        };
         self.reasons
             .iter()
             .filter(|(_, reasons)| is_contended(reasons))
@@ -320,7 +434,11 @@ impl Unschedulable<'_> {
     /// Returns the claims of the pod that exist and can be read.
     fn claims(&self) -> impl Iterator<Item = Arc<PersistentVolumeClaim>> {
         let keys = self.info.claims.iter().map(|used| &used.key);
-        keys.filter_map(|key| self.cx.get::<PersistentVolumeClaim>(&key.namespace, &key.name).ok()?)
+        keys.filter_map(|key| {
+            self.cx
+                .get::<PersistentVolumeClaim>(&key.namespace, &key.name)
+                .ok()?
+        })
     }
 
     /// Returns the fix that sets a field of the pod's template.
@@ -330,12 +448,17 @@ impl Unschedulable<'_> {
 
     /// Returns the fix that makes the spread constraint at `path` a preference.
     fn schedule_anyway(&self, path: &str) -> Fix {
-        self.set("make the constraint a preference", &format!("{path}.whenUnsatisfiable"), "ScheduleAnyway")
+        self.set(
+            "make the constraint a preference",
+            &format!("{path}.whenUnsatisfiable"),
+            "ScheduleAnyway",
+        )
     }
 
     /// Returns a finding about a field of the pod's template.
     fn about_template(&self, reason: &str, field: &str, message: impl Into<String>) -> Finding {
-        Finding::broken(reason, self.template.object.clone(), message).field(self.template.field(field))
+        Finding::broken(reason, self.template.object.clone(), message)
+            .field(self.template.field(field))
     }
 }
 

@@ -10,15 +10,28 @@ pub fn check(cx: &Context<'_>) -> Vec<Finding> {
         Ok(plane) => plane,
         Err(error) => {
             let message = format!("cannot be checked, because {error}");
-            return vec![Finding::unknown("NotObserved", ObjectId::part("Cluster", "servers"), message)];
+            return vec![Finding::unknown(
+                "NotObserved",
+                ObjectId::part("Cluster", "servers"),
+                message,
+            )];
         }
     };
 
-    let mut findings = Vec::from_iter(plane.members.findings().into_iter().map(|it| with_cause(cx, it)));
+    let mut findings = Vec::from_iter(
+        plane
+            .members
+            .findings()
+            .into_iter()
+            .map(|it| with_cause(cx, it)),
+    );
     let has_no_node = cx.names("", "Node", "").is_ok_and(|names| names.is_empty());
     if has_no_node && !plane.members.list.is_empty() {
-        let finding =
-            Finding::broken("NoNodes", ObjectId::part("Cluster", "nodes"), "is empty, so no pod can run");
+        let finding = Finding::broken(
+            "NoNodes",
+            ObjectId::part("Cluster", "nodes"),
+            "is empty, so no pod can run",
+        );
         findings.push(finding.advice("add a node with `orlop node add`"));
     }
     findings

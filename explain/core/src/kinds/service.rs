@@ -14,14 +14,16 @@ use api_typed::load_balancer;
 use api_typed::object::Object;
 use api_typed::pod::{addresses, is_ready, is_terminal};
 use api_typed::service::cluster_ips;
-use formats::cidr::IpFamily;
 use controller_core::network_rules::{managed_selector, publishes_not_ready};
 use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
+use formats::cidr::IpFamily;
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use proxy_core::services::has_all_ports;
-use proxy_core::zone::{ClusterZone, DNS_SERVICE, MAX_DNS_ALIASES, dns_aliases, first_excess_alias};
+use proxy_core::zone::{
+    ClusterZone, DNS_SERVICE, MAX_DNS_ALIASES, dns_aliases, first_excess_alias,
+};
 
 use super::network_policy::drops;
 use super::warnings;
@@ -87,35 +89,50 @@ pub fn explain(cx: &Context<'_>, service: &Service) -> ExplainResult {
         let (ready, problem) = ready_pods(cx, service)?;
         findings.extend(problem);
         let pods = samples(&ready);
-        let by_port: Vec<Traffic> =
-            (0..ports(service).len()).map(|index| sockets::of_port(cx, service, index, &pods)).collect();
+        let by_port: Vec<Traffic> = (0..ports(service).len())
+            .map(|index| sockets::of_port(cx, service, index, &pods))
+            .collect();
         for (port, traffic) in ports(service).iter().zip(&by_port) {
             for (pod, target) in &traffic.targets {
                 let notices = drops::notices(cx, pod, &|it| {
                     !it.egress && it.port == *target && it.protocol == protocol(port)
                 });
                 if !notices.is_empty() {
-                    let message = format!("has clients whose connections to port {} are dropped", port.port);
+                    let message = format!(
+                        "has clients whose connections to port {} are dropped",
+                        port.port
+                    );
                     findings.push(effect("ClientsDropped", id.clone(), message, notices));
                 }
             }
         }
         // Charts declare ports, such as one for metrics, that the program opens only with some settings.
         let has_working_port = by_port.iter().any(|traffic| traffic.problems.is_empty());
-        let problems = ports(service).iter().zip(by_port).flat_map(|(port, traffic)| {
-            traffic.problems.into_iter().filter(move |problem| !is_harmless(service, port, problem))
-        });
+        let problems = ports(service)
+            .iter()
+            .zip(by_port)
+            .flat_map(|(port, traffic)| {
+                traffic
+                    .problems
+                    .into_iter()
+                    .filter(move |problem| !is_harmless(service, port, problem))
+            });
         for mut problem in problems {
             if has_working_port {
                 problem.visit_mut(&mut |link| link.verdict = link.verdict.min(Verdict::Notice));
             }
             findings.push(problem);
         }
-        format!("has {} ready endpoint{}", ready.len(), if ready.len() == 1 { "" } else { "s" })
+        format!(
+            "has {} ready endpoint{}",
+            ready.len(),
+            if ready.len() == 1 { "" } else { "s" }
+        )
     } else {
         match without_selector::problem(cx, service, ports(service))? {
             Some(_) if without_selector::has_no_clients(cx, service) => {
-                "needs no endpoints: all nodes are hollow, so no container can connect to it".to_owned()
+                "needs no endpoints: all nodes are hollow, so no container can connect to it"
+                    .to_owned()
             }
             problem => {
                 findings.extend(problem);
@@ -137,16 +154,25 @@ pub fn explain(cx: &Context<'_>, service: &Service) -> ExplainResult {
 /// Whether a problem is only that nothing listens on a port which the Service would forward without declaring it.
 fn is_harmless(service: &Service, port: &ServicePort, problem: &Finding) -> bool {
     has_all_ports(service)
-        && port.target_port.as_ref().is_none_or(|target| *target == IntOrString::Int(port.port))
-        && problem.all().iter().all(|link| link.reason != "ListensOnLoopback")
+        && port
+            .target_port
+            .as_ref()
+            .is_none_or(|target| *target == IntOrString::Int(port.port))
+        && problem
+            .all()
+            .iter()
+            .all(|link| link.reason != "ListensOnLoopback")
 }
 
 /// Returns the Service that has a DNS alias in a namespace, if the caller may list its Services.
 pub(super) fn with_alias(cx: &Context<'_>, namespace: &str, alias: &str) -> Option<Arc<Service>> {
     let owners = cx.cached(namespace, || {
         let services = cx.list_if_allowed::<Service>(namespace);
-        let aliases =
-            services.iter().flat_map(|it| dns_aliases(it).into_iter().map(|name| (name, Arc::clone(it))));
+        let aliases = services.iter().flat_map(|it| {
+            dns_aliases(it)
+                .into_iter()
+                .map(|name| (name, Arc::clone(it)))
+        });
         Aliases(aliases.collect())
     });
     owners.0.get(&alias.to_ascii_lowercase()).cloned()
@@ -155,43 +181,77 @@ pub(super) fn with_alias(cx: &Context<'_>, namespace: &str, alias: &str) -> Opti
 /// Returns the finding that a Service has more aliases than the DNS serves.
 fn excess_aliases(service: &Service) -> Option<Finding> {
     let first = first_excess_alias(service)?;
-    let message = format!("has more than {MAX_DNS_ALIASES} DNS aliases; those from {first:?} on are ignored");
-    Some(Finding::notice("TooManyAliases", ObjectId::of(service), message))
+    let message =
+        format!("has more than {MAX_DNS_ALIASES} DNS aliases; those from {first:?} on are ignored");
+    Some(Finding::notice(
+        "TooManyAliases",
+        ObjectId::of(service),
+        message,
+    ))
 }
 
 /// Returns how a Service disturbs the cluster DNS: by its address, or as its Service by invalid settings.
 fn dns_problems(cx: &Context<'_>, service: &Service) -> Vec<Finding> {
     let id = ObjectId::of(service);
     let is_dns = (service.namespace(), service.name()) == DNS_SERVICE;
-    let is_allocated = service.spec.as_ref().is_some_and(|spec| spec.cluster_ip.is_some());
-    let mut addresses = cx.config().service_cidrs.iter().copied().filter_map(dns_address);
+    let is_allocated = service
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.cluster_ip.is_some());
+    let mut addresses = cx
+        .config()
+        .service_cidrs
+        .iter()
+        .copied()
+        .filter_map(dns_address);
     let mut findings = Vec::new();
     if let Some(expected) =
         addresses.find(|dns| is_allocated && cluster_ips(service).any(|ip| ip == *dns) != is_dns)
     {
-        let message =
-            format!("{} the address of the cluster DNS, {expected}", if is_dns { "lacks" } else { "has" });
-        let finding = Finding::notice("DNSAddressConflict", id.clone(), message).field("spec.clusterIP");
+        let message = format!(
+            "{} the address of the cluster DNS, {expected}",
+            if is_dns { "lacks" } else { "has" }
+        );
+        let finding =
+            Finding::notice("DNSAddressConflict", id.clone(), message).field("spec.clusterIP");
         findings.push(finding.advice("delete it, so that it can be created with another address"));
     }
     if is_dns {
         let mut zone = ClusterZone::new(&cx.config().cluster_domain);
-        zone.set(DNS_SERVICE.0, DNS_SERVICE.1, Some((service, &mut std::iter::empty::<&EndpointSlice>())));
+        zone.set(
+            DNS_SERVICE.0,
+            DNS_SERVICE.1,
+            Some((service, &mut std::iter::empty::<&EndpointSlice>())),
+        );
         let evidence = zone.custom().problems.clone();
         if !evidence.is_empty() {
-            let finding = Finding::notice("InvalidDNSConfig", id, "has invalid settings for the cluster DNS");
-            findings.push(Finding { evidence, ..finding.field("metadata.annotations") });
+            let finding = Finding::notice(
+                "InvalidDNSConfig",
+                id,
+                "has invalid settings for the cluster DNS",
+            );
+            findings.push(Finding {
+                evidence,
+                ..finding.field("metadata.annotations")
+            });
         }
     }
     findings
 }
 
 /// Follows the traffic for the port with this index to the sockets of the pods.
-pub(super) fn follow(cx: &Context<'_>, service: &Service, index: usize) -> Result<Traffic, Unreadable> {
+pub(super) fn follow(
+    cx: &Context<'_>,
+    service: &Service,
+    index: usize,
+) -> Result<Traffic, Unreadable> {
     if managed_selector(service).is_none() {
         let port = ports(service).get(index..=index).unwrap_or_default();
         let problems = Vec::from_iter(without_selector::problem(cx, service, port)?);
-        return Ok(Traffic { problems, ..Traffic::default() });
+        return Ok(Traffic {
+            problems,
+            ..Traffic::default()
+        });
     }
     let (ready, problem) = ready_pods(cx, service)?;
     let mut traffic = sockets::of_port(cx, service, index, &samples(&ready));
@@ -212,7 +272,9 @@ pub(super) fn ready_pods(
     cx: &Context<'_>,
     service: &Service,
 ) -> Result<(Vec<Arc<Pod>>, Option<Finding>), Unreadable> {
-    let Some(labels) = managed_selector(service) else { return Ok((Vec::new(), None)) };
+    let Some(labels) = managed_selector(service) else {
+        return Ok((Vec::new(), None));
+    };
     let selector = selector_of(labels);
     let is_live = |pod: &Pod| !is_terminal(pod) && !pod.is_terminating();
     let gets_traffic =
@@ -229,15 +291,28 @@ pub(super) fn ready_pods(
     } else if unready.is_empty() {
         Some(selector::without_pods(cx, service, labels)?)
     } else {
-        let causes = samples(&unready).iter().flat_map(|pod| cx.causes(&ObjectId::of::<Pod>(pod))).collect();
-        Some(effect("NoEndpoints", ObjectId::of(service), "has no ready endpoints", causes))
+        let causes = samples(&unready)
+            .iter()
+            .flat_map(|pod| cx.causes(&ObjectId::of::<Pod>(pod)))
+            .collect();
+        Some(effect(
+            "NoEndpoints",
+            ObjectId::of(service),
+            "has no ready endpoints",
+            causes,
+        ))
     };
     Ok((ready, problem))
 }
 
 /// Returns the pods to which a Service with all ports sends connections while none is ready.
-pub(super) fn unready_pods(cx: &Context<'_>, service: &Service) -> Result<Vec<Arc<Pod>>, Unreadable> {
-    let Some(labels) = managed_selector(service) else { return Ok(Vec::new()) };
+pub(super) fn unready_pods(
+    cx: &Context<'_>,
+    service: &Service,
+) -> Result<Vec<Arc<Pod>>, Unreadable> {
+    let Some(labels) = managed_selector(service) else {
+        return Ok(Vec::new());
+    };
     let mut pods = cx.select::<Pod>(service.namespace(), &selector_of(labels))?;
     pods.retain(|pod| !is_terminal(pod) && !pod.is_terminating() && !addresses(pod).is_empty());
     Ok(pods)
@@ -250,22 +325,39 @@ fn published_pods(cx: &Context<'_>, service: &Service) -> Result<Vec<Arc<Pod>>, 
     if !cx.may(&Permission::new("get", "", "endpoints", namespace), name) {
         return Ok(Vec::new());
     }
-    let Some(endpoints) = cx.get::<Endpoints>(namespace, name)? else { return Ok(Vec::new()) };
-    let addresses = endpoints.subsets.iter().flatten().flat_map(|subset| subset.addresses.iter().flatten());
-    let names: BTreeSet<&str> =
-        addresses.filter_map(|address| address.target_ref.as_ref()?.name.as_deref()).collect();
-    names.into_iter().filter_map(|name| cx.get::<Pod>(namespace, name).transpose()).collect()
+    let Some(endpoints) = cx.get::<Endpoints>(namespace, name)? else {
+        return Ok(Vec::new());
+    };
+    let addresses = endpoints
+        .subsets
+        .iter()
+        .flatten()
+        .flat_map(|subset| subset.addresses.iter().flatten());
+    let names: BTreeSet<&str> = addresses
+        .filter_map(|address| address.target_ref.as_ref()?.name.as_deref())
+        .collect();
+    names
+        .into_iter()
+        .filter_map(|name| cx.get::<Pod>(namespace, name).transpose())
+        .collect()
 }
 
 /// Returns one pod of each controller: its pods run the same program with the same labels.
 pub(super) fn samples(pods: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
-    one_per_controller(pods).take(MAX_SAMPLES).cloned().collect()
+    one_per_controller(pods)
+        .take(MAX_SAMPLES)
+        .cloned()
+        .collect()
 }
 
 fn one_per_controller(pods: &[Arc<Pod>]) -> impl Iterator<Item = &Arc<Pod>> {
     let mut seen = BTreeSet::new();
     pods.iter().filter(move |pod| {
-        seen.insert(pod.controller().map_or(pod.uid(), |owner| owner.uid.as_str()).to_owned())
+        seen.insert(
+            pod.controller()
+                .map_or(pod.uid(), |owner| owner.uid.as_str())
+                .to_owned(),
+        )
     })
 }
 
@@ -276,13 +368,21 @@ pub(super) fn effect(
     message: impl Into<String>,
     causes: Vec<Finding>,
 ) -> Finding {
-    let verdict = if causes.is_empty() { Verdict::Unknown } else { Verdict::of(&causes) };
+    let verdict = if causes.is_empty() {
+        Verdict::Unknown
+    } else {
+        Verdict::of(&causes)
+    };
     Finding::new(verdict, reason, object, message).because(causes)
 }
 
 /// Returns the problems, or `healthy` if there are none.
 pub(super) fn or_healthy(problems: Vec<Finding>, healthy: Finding) -> Vec<Finding> {
-    if problems.is_empty() { vec![healthy] } else { problems }
+    if problems.is_empty() {
+        vec![healthy]
+    } else {
+        problems
+    }
 }
 
 /// Returns the verdict about an object for which a controller has not written a status.
@@ -295,7 +395,11 @@ pub(super) fn without_status(cx: &Context<'_>, object: &dyn Object) -> Verdict {
 }
 
 pub(super) fn ports(service: &Service) -> &[ServicePort] {
-    service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default()
+    service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.ports.as_deref())
+        .unwrap_or_default()
 }
 
 pub(super) fn protocol(port: &ServicePort) -> &str {
@@ -314,16 +418,27 @@ pub(super) fn port_list(service: &Service) -> String {
         )
     };
     let all: Vec<String> = ports(service).iter().map(text).collect();
-    if all.is_empty() { "none".to_owned() } else { all.join(", ") }
+    if all.is_empty() {
+        "none".to_owned()
+    } else {
+        all.join(", ")
+    }
 }
 
 pub(super) fn external_name(service: &Service) -> Option<&str> {
-    let spec = service.spec.as_ref().filter(|spec| spec.type_.as_deref() == Some("ExternalName"))?;
+    let spec = service
+        .spec
+        .as_ref()
+        .filter(|spec| spec.type_.as_deref() == Some("ExternalName"))?;
     spec.external_name.as_deref()
 }
 
 pub(super) fn selector_of(labels: &Labels) -> LabelSelector {
-    LabelSelector::from_map(labels.iter().map(|(key, value)| (key.as_str(), value.as_str())))
+    LabelSelector::from_map(
+        labels
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_str())),
+    )
 }
 
 /// Returns the labels that the successors of a pod have too.
@@ -335,18 +450,29 @@ pub(super) fn stable_labels(pod: &Pod) -> Labels {
 
 /// Returns labels as a selector is written: `app=web,tier=front`.
 pub(super) fn label_list(labels: &Labels) -> String {
-    let all: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    if all.is_empty() { "(none)".to_owned() } else { all.join(",") }
+    let all: Vec<String> = labels
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    if all.is_empty() {
+        "(none)".to_owned()
+    } else {
+        all.join(",")
+    }
 }
 
 /// Explains a Service of the type ExternalName.
 pub(super) fn alias(cx: &Context<'_>, id: ObjectId, name: &str) -> Finding {
     let name = name.trim_end_matches('.');
     if name.parse::<IpAddr>().is_ok() {
-        let message =
-            format!("is an alias of {name}, which resolvers take for a name, and not for an address");
-        let fix = Fix::guess("use a Service without a selector, and an EndpointSlice with the address");
-        return Finding::broken("AliasOfAddress", id, message).field("spec.externalName").fix(fix);
+        let message = format!(
+            "is an alias of {name}, which resolvers take for a name, and not for an address"
+        );
+        let fix =
+            Fix::guess("use a Service without a selector, and an EndpointSlice with the address");
+        return Finding::broken("AliasOfAddress", id, message)
+            .field("spec.externalName")
+            .fix(fix);
     }
     if let Some(full) = qualified(cx, &id.namespace, name) {
         let message = format!(
@@ -354,10 +480,14 @@ pub(super) fn alias(cx: &Context<'_>, id: ObjectId, name: &str) -> Finding {
         );
         let fix = Fix::simulated(format!("use the fully qualified name {full}"));
         let finding = Finding::broken("AliasNotQualified", id, message).field("spec.externalName");
-        return finding.evidence(format!("the fully qualified name is {full}")).fix_field(fix, full);
+        return finding
+            .evidence(format!("the fully qualified name is {full}"))
+            .fix_field(fix, full);
     }
     let message = format!("is an alias of {name}");
-    let inner = name.strip_suffix(&format!(".svc.{}", cx.config().cluster_domain)).unwrap_or_default();
+    let inner = name
+        .strip_suffix(&format!(".svc.{}", cx.config().cluster_domain))
+        .unwrap_or_default();
     let causes = match inner.rsplit('.').collect::<Vec<_>>()[..] {
         [namespace, service, ..] => cx.causes(&ObjectId::named::<Service>(namespace, service)),
         _ => Vec::new(),
@@ -393,20 +523,35 @@ pub(super) fn load_balancer_problem(cx: &Context<'_>, service: &Service) -> Opti
     match load_balancer::ready_condition(service) {
         Some(condition) if condition.status != "True" => {
             let is_named = |port: &ServicePort| {
-                condition.message.contains(&format!("port {}/{}", port.port, protocol(port)))
+                condition
+                    .message
+                    .contains(&format!("port {}/{}", port.port, protocol(port)))
             };
-            let field =
-                ports(service).iter().position(is_named).map(|index| format!("spec.ports[{index}].port"));
+            let field = ports(service)
+                .iter()
+                .position(is_named)
+                .map(|index| format!("spec.ports[{index}].port"));
             let message = format!("is not served as a load balancer. {}", condition.message);
-            Some(Finding::broken("LoadBalancerNotReady", id, message).field(field.unwrap_or_default()))
+            Some(
+                Finding::broken("LoadBalancerNotReady", id, message)
+                    .field(field.unwrap_or_default()),
+            )
         }
         None if load_balancer::ingress(service).is_empty() => {
-            let class = service.spec.as_ref().and_then(|spec| spec.load_balancer_class.as_deref());
+            let class = service
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.load_balancer_class.as_deref());
             let message = "has no external address, and no controller has said why";
             let is_new = without_status(cx, service) == Verdict::Starting;
-            let verdict = if is_new { Verdict::Starting } else { Verdict::Broken };
-            let evidence =
-                class.map(|class| format!("spec.loadBalancerClass leaves it to the controller of {class}"));
+            let verdict = if is_new {
+                Verdict::Starting
+            } else {
+                Verdict::Broken
+            };
+            let evidence = class.map(|class| {
+                format!("spec.loadBalancerClass leaves it to the controller of {class}")
+            });
             Some(Finding::new(verdict, "NoExternalAddress", id, message).with_evidence(evidence))
         }
         _ => None,

@@ -28,10 +28,18 @@ pub fn add(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
     }
 
     let pod_name = if id.is::<Pod>() { id.name.as_str() } else { "" };
-    if cx.may(&Permission::new("get", "", "pods/log", &id.namespace), pod_name) {
+    if cx.may(
+        &Permission::new("get", "", "pods/log", &id.namespace),
+        pod_name,
+    ) {
         let sources = sources(cx, id, Verdict::of(findings));
         // The answer says why if a pod cannot be read.
-        for pod in sources.iter().take(MAX_PODS).flat_map(|source| connection::client(cx, source)).flatten() {
+        for pod in sources
+            .iter()
+            .take(MAX_PODS)
+            .flat_map(|source| connection::client(cx, source))
+            .flatten()
+        {
             pod::logged_errors::add(cx, &pod, findings);
         }
     }
@@ -51,7 +59,9 @@ fn sources(cx: &Context<'_>, id: &ObjectId, verdict: Verdict) -> Vec<ObjectId> {
         return workloads(cx, &id.namespace, &id.name);
     }
     if id.is::<CronJob>() {
-        let Ok(Some(cron_job)) = cx.get::<CronJob>(&id.namespace, &id.name) else { return Vec::new() };
+        let Ok(Some(cron_job)) = cx.get::<CronJob>(&id.namespace, &id.name) else {
+            return Vec::new();
+        };
         let jobs = cx.controlled_by::<Job>(&*cron_job).into_iter().flatten();
         let last = jobs
             .filter(|job| job.true_condition("Complete").is_some())
@@ -59,7 +69,9 @@ fn sources(cx: &Context<'_>, id: &ObjectId, verdict: Verdict) -> Vec<ObjectId> {
         return Vec::from_iter(last.map(|job| ObjectId::of::<Job>(&job)));
     }
 
-    let Some(Ok(Some(route))) = is_route(id).then(|| cx.get_json(id)) else { return Vec::new() };
+    let Some(Ok(Some(route))) = is_route(id).then(|| cx.get_json(id)) else {
+        return Vec::new();
+    };
     // The backend of a site that fails is often a proxy, and the error is in the log of another service.
     let app = route["metadata"]["labels"][APP_LABEL].as_str();
     if let Some(app) =
@@ -69,18 +81,28 @@ fn sources(cx: &Context<'_>, id: &ObjectId, verdict: Verdict) -> Vec<ObjectId> {
     }
 
     let rules = items(&route["spec"]["rules"]);
-    let of_paths =
-        rules.iter().flat_map(|rule| items(&rule["http"]["paths"])).map(|path| &path["backend"]["service"]);
+    let of_paths = rules
+        .iter()
+        .flat_map(|rule| items(&rule["http"]["paths"]))
+        .map(|path| &path["backend"]["service"]);
     let backends = of_paths.chain(rules.iter().flat_map(|rule| items(&rule["backendRefs"])));
-    let names = backends.filter(|it| it["namespace"].is_null()).filter_map(|it| it["name"].as_str());
+    let names = backends
+        .filter(|it| it["namespace"].is_null())
+        .filter_map(|it| it["name"].as_str());
     let names: BTreeSet<&str> = names.collect();
-    names.into_iter().map(|name| ObjectId::named::<Service>(&id.namespace, name)).collect()
+    names
+        .into_iter()
+        .map(|name| ObjectId::named::<Service>(&id.namespace, name))
+        .collect()
 }
 
 fn workloads(cx: &Context<'_>, namespace: &str, name: &str) -> Vec<ObjectId> {
-    let Ok(Some(app)) = cx.get::<App>(namespace, name) else { return Vec::new() };
+    let Ok(Some(app)) = cx.get::<App>(namespace, name) else {
+        return Vec::new();
+    };
     let all = app.status.iter().flat_map(|status| &status.workloads);
-    all.map(|workload| workload_id(&app, &workload.kind, &workload.name)).collect()
+    all.map(|workload| workload_id(&app, &workload.kind, &workload.name))
+        .collect()
 }
 
 #[test]

@@ -29,19 +29,26 @@ struct Needs {
 ///
 /// That is no cause of the problems of other objects: a Service works as long as the old pods run.
 pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
-    let Some(Needs { images, is_idle }) = needs(cx, id) else { return };
+    let Some(Needs { images, is_idle }) = needs(cx, id) else {
+        return;
+    };
     for text in images.iter().take(MAX_IMAGES) {
         let is_reported =
             |it: &Finding| it.reason.starts_with("Image") && it.message.ends_with(text.as_str());
         if findings.iter().flat_map(Finding::all).any(is_reported) {
             continue;
         }
-        let Some(mut finding) = check(cx, id, text) else { continue };
+        let Some(mut finding) = check(cx, id, text) else {
+            continue;
+        };
         if is_idle {
             finding.verdict = Verdict::Notice;
         }
         findings.retain(|it| it.verdict != Verdict::Healthy);
-        findings.insert(findings.partition_point(|it| it.verdict >= finding.verdict), finding);
+        findings.insert(
+            findings.partition_point(|it| it.verdict >= finding.verdict),
+            finding,
+        );
     }
 }
 
@@ -53,31 +60,54 @@ fn needs(cx: &Context<'_>, id: &ObjectId) -> Option<Needs> {
     } else if let Some(it) = cx.find::<DaemonSet>(id) {
         (images(&it.spec.template), false)
     } else if let Some(it) = cx.find::<ReplicaSet>(id) {
-        (images(it.spec.template.as_ref()?), it.spec.replicas == Some(0))
+        (
+            images(it.spec.template.as_ref()?),
+            it.spec.replicas == Some(0),
+        )
     } else if let Some(it) = cx.find::<ReplicationController>(id) {
         let spec = it.spec.as_ref()?;
         (images(spec.template.as_ref()?), spec.replicas == Some(0))
     } else if let Some(it) = cx.find::<Job>(id) {
         let ends = ["Complete", "SuccessCriteriaMet", "Failed", "FailureTarget"];
-        let spec = it.spec.as_ref().filter(|_| ends.iter().all(|end| it.true_condition(end).is_none()))?;
+        let spec = it
+            .spec
+            .as_ref()
+            .filter(|_| ends.iter().all(|end| it.true_condition(end).is_none()))?;
         (images(&spec.template), spec.suspend == Some(true))
     } else {
         let it = cx.find::<CronJob>(id)?;
-        (images(&it.spec.job_template.spec.as_ref()?.template), it.spec.suspend == Some(true))
+        (
+            images(&it.spec.job_template.spec.as_ref()?.template),
+            it.spec.suspend == Some(true),
+        )
     };
     (!images.is_empty() && cx.is_terminating(id) != Ok(true)).then_some(Needs { images, is_idle })
 }
 
 /// Returns the images that the pods of a template pull from the cluster.
 fn images(template: &PodTemplateSpec) -> BTreeSet<String> {
-    let Some(spec) = &template.spec else { return BTreeSet::new() };
-    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    let volumes = spec.volumes.iter().flatten().filter_map(|volume| volume.image.as_ref());
+    let Some(spec) = &template.spec else {
+        return BTreeSet::new();
+    };
+    let containers = spec
+        .containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten());
+    let volumes = spec
+        .volumes
+        .iter()
+        .flatten()
+        .filter_map(|volume| volume.image.as_ref());
     containers
         .map(|it| (&it.image, &it.image_pull_policy))
         .chain(volumes.map(|it| (&it.reference, &it.pull_policy)))
         .filter(|(_, policy)| policy.as_deref() != Some("Never"))
-        .filter_map(|(image, _)| image.as_deref().filter(|text| is_in_cluster(text)).map(str::to_owned))
+        .filter_map(|(image, _)| {
+            image
+                .as_deref()
+                .filter(|text| is_in_cluster(text))
+                .map(str::to_owned)
+        })
         .collect()
 }
 
@@ -87,9 +117,17 @@ fn check(cx: &Context<'_>, id: &ObjectId, text: &str) -> Option<Finding> {
         Finding::new(verdict, "TemplateImage", id.clone(), message)
     };
     let broken = || {
-        finding(Verdict::Broken, "which cannot be pulled: new pods will not start unless their node has it")
+        finding(
+            Verdict::Broken,
+            "which cannot be pulled: new pods will not start unless their node has it",
+        )
     };
-    let unknown = || finding(Verdict::Unknown, "and it is unknown whether new pods can pull it");
+    let unknown = || {
+        finding(
+            Verdict::Unknown,
+            "and it is unknown whether new pods can pull it",
+        )
+    };
     let name = match text.parse::<ImageName>() {
         Ok(name) => name,
         Err(error) => return Some(broken().evidence(error.to_string())),
@@ -102,26 +140,39 @@ fn check(cx: &Context<'_>, id: &ObjectId, text: &str) -> Option<Finding> {
         Ok(image) => image.as_ref().map(|image| &image.status),
         Err(error) => return Some(unknown().because([error.finding(image::id(&name))])),
     };
-    let Some((status, (manifest, _))) = status.and_then(|it| Some((it, it.resolve(&name.reference())?)))
+    let Some((status, (manifest, _))) =
+        status.and_then(|it| Some((it, it.resolve(&name.reference())?)))
     else {
         let missing = image::missing(cx, &name, status);
-        let builds = build::latest(cx, &name).map(|build| cx.causes(&build)).unwrap_or_default();
-        let cause =
-            if builds.is_empty() { missing.fix(image::create(&name)) } else { missing.because(builds) };
+        let builds = build::latest(cx, &name)
+            .map(|build| cx.causes(&build))
+            .unwrap_or_default();
+        let cause = if builds.is_empty() {
+            missing.fix(image::create(&name))
+        } else {
+            missing.because(builds)
+        };
         return Some(broken().because([cause]));
     };
     let finding = match Health::of(status) {
         Health::Unavailable(_) => {
             // The condition is about the whole repository, whose lost blobs may be those of another tag.
             let content = status.content(manifest);
-            let blobs = || content.iter().filter_map(|digest| status.blobs.get(*digest));
+            let blobs = || {
+                content
+                    .iter()
+                    .filter_map(|digest| status.blobs.get(*digest))
+            };
             let is_lost = content.len() == status.blobs.len()
                 || blobs().any(|blob| blob.holders.is_empty())
                 || !image::lost_holders(cx, blobs()).is_empty();
             if is_lost {
                 broken()
             } else {
-                finding(Verdict::Notice, "whose repository has lost blobs: new pods may not start")
+                finding(
+                    Verdict::Notice,
+                    "whose repository has lost blobs: new pods may not start",
+                )
             }
         }
         Health::Unknown => unknown(),

@@ -41,11 +41,21 @@ pub fn order_problem(cx: &Context<'_>, owner: &ObjectId, condition: &Value) -> O
         "Issued" => return None,
         "Pending" if is_overdue => (Verdict::Broken, "has waited too long for its certificate"),
         "Pending" => (Verdict::Starting, "waits for its certificate"),
-        "RenewalFailed" => (Verdict::Notice, "has a valid certificate, but its renewal fails"),
+        "RenewalFailed" => (
+            Verdict::Notice,
+            "has a valid certificate, but its renewal fails",
+        ),
         _ => (Verdict::Broken, "gets no certificate"),
     };
-    let message = format!("{message}: {}", condition["message"].as_str().unwrap_or_default());
-    let field = if condition["reason"] == "InvalidRequest" { "metadata.annotations" } else { "" };
+    let message = format!(
+        "{message}: {}",
+        condition["message"].as_str().unwrap_or_default()
+    );
+    let field = if condition["reason"] == "InvalidRequest" {
+        "metadata.annotations"
+    } else {
+        ""
+    };
     Some(Finding::new(verdict, "CertificateNotIssued", owner.clone(), message).field(field))
 }
 
@@ -95,25 +105,49 @@ pub fn problem(
 
 /// Whether the caller can see that the default certificate is valid for `hosts`.
 pub fn has_default(cx: &Context<'_>, hosts: &[&str]) -> bool {
-    cx.may(&Permission::new("get", "", "secrets", NAMESPACE), DEFAULT_SECRET)
-        && matches!(cx.secret_with_values(NAMESPACE, DEFAULT_SECRET), Ok(Some(secret)) if first_problem(cx, &secret, hosts).is_none())
+    cx.may(
+        &Permission::new("get", "", "secrets", NAMESPACE),
+        DEFAULT_SECRET,
+    ) && matches!(cx.secret_with_values(NAMESPACE, DEFAULT_SECRET), Ok(Some(secret)) if first_problem(cx, &secret, hosts).is_none())
 }
 
 /// Returns the worst finding about the certificate in a Secret.
-fn content_problem(cx: &Context<'_>, secret: &Secret, hosts: &[&str]) -> Result<Option<Finding>, Unreadable> {
+fn content_problem(
+    cx: &Context<'_>,
+    secret: &Secret,
+    hosts: &[&str],
+) -> Result<Option<Finding>, Unreadable> {
     let id = ObjectId::of(secret);
-    let file =
-        |name: &str| secret.data.as_ref().and_then(|data| data.get(name)).map_or(&[][..], |it| &it.0[..]);
+    let file = |name: &str| {
+        secret
+            .data
+            .as_ref()
+            .and_then(|data| data.get(name))
+            .map_or(&[][..], |it| &it.0[..])
+    };
     let period = validity(file("tls.crt"));
 
     if let Some(message) = first_problem(cx, secret, hosts) {
         let has_expired = period.is_some_and(|(_, end)| end <= cx.now());
-        let reason = if has_expired { EXPIRES } else { "CertificateInvalid" };
-        let fix = Fix::guess("store a valid certificate for the hostnames, with its own key, in the Secret");
-        return Ok(Some(Finding::broken(reason, id, message).field("data").fix(fix)));
+        let reason = if has_expired {
+            EXPIRES
+        } else {
+            "CertificateInvalid"
+        };
+        let fix = Fix::guess(
+            "store a valid certificate for the hostnames, with its own key, in the Secret",
+        );
+        return Ok(Some(
+            Finding::broken(reason, id, message).field("data").fix(fix),
+        ));
     }
 
-    let mut findings = Vec::from_iter(chain::problem(&id, file("tls.crt"), file("ca.crt"), cx.now()));
+    let mut findings = Vec::from_iter(chain::problem(
+        &id,
+        file("tls.crt"),
+        file("ca.crt"),
+        cx.now(),
+    ));
     if let Some((start, end)) = period {
         findings.extend(expiry_problem(cx, secret, start, end)?);
     }
@@ -129,8 +163,8 @@ fn expiry_problem(
 ) -> Result<Option<Finding>, Unreadable> {
     let manager = secret.annotation(CERT_MANAGER_ANNOTATION);
     let is_from_acme = manager.is_none() && secret.annotation(DIRECTORY_ANNOTATION).is_some();
-    let is_urgent =
-        end.duration_since(cx.now()) < MANUAL_RENEWAL_TIME && end.duration_since(start) > SHORT_LIFETIME;
+    let is_urgent = end.duration_since(cx.now()) < MANUAL_RENEWAL_TIME
+        && end.duration_since(start) > SHORT_LIFETIME;
 
     // ACME renews with a third of the lifetime left, so with a quarter it has failed for some time.
     let verdict = match expiry::verdict(start, end, cx.now()) {
@@ -142,8 +176,12 @@ fn expiry_problem(
 
     // The schedule of cert-manager can be later than that.
     if let Some(name) = manager {
-        let certificate =
-            cx.get_json(&ObjectId::new("cert-manager.io", "Certificate", secret.namespace(), name))?;
+        let certificate = cx.get_json(&ObjectId::new(
+            "cert-manager.io",
+            "Certificate",
+            secret.namespace(),
+            name,
+        ))?;
         let renewal = certificate.and_then(|it| time(&it["status"]["renewalTime"]));
         if renewal.is_some_and(|renewal| cx.age(renewal) < RENEWAL_TIME) {
             return Ok(None);
@@ -156,7 +194,11 @@ fn expiry_problem(
         "store a new certificate in the Secret, or order one with the annotation orlop.dev/acme-issuer"
     };
     let message = format!("has a certificate that {}", expiry::text(end, cx.now()));
-    Ok(Some(Finding::new(verdict, EXPIRES, ObjectId::of(secret), message).field("data").advice(advice)))
+    Ok(Some(
+        Finding::new(verdict, EXPIRES, ObjectId::of(secret), message)
+            .field("data")
+            .advice(advice),
+    ))
 }
 
 fn time(value: &Value) -> Option<Timestamp> {
@@ -165,13 +207,21 @@ fn time(value: &Value) -> Option<Timestamp> {
 
 fn first_problem(cx: &Context<'_>, secret: &Secret, hosts: &[&str]) -> Option<String> {
     let document = json!({"data": secret.data});
-    hosts.iter().chain(&[""]).find_map(|host| secret_problem(&document, host, cx.now()))
+    hosts
+        .iter()
+        .chain(&[""])
+        .find_map(|host| secret_problem(&document, host, cx.now()))
 }
 
-fn replacement(cx: &Context<'_>, namespace: &str, hosts: &[&str]) -> Result<Option<String>, Unreadable> {
+fn replacement(
+    cx: &Context<'_>,
+    namespace: &str,
+    hosts: &[&str],
+) -> Result<Option<String>, Unreadable> {
     let secrets = cx.list::<Secret>(namespace)?;
-    let candidates =
-        secrets.iter().filter(|secret| secret.type_.as_deref() == Some(acme_core::tls_secret::TYPE));
+    let candidates = secrets
+        .iter()
+        .filter(|secret| secret.type_.as_deref() == Some(acme_core::tls_secret::TYPE));
     for candidate in candidates.take(MAX_CANDIDATES) {
         let secret = cx.secret_with_values(namespace, candidate.name())?;
         if secret.is_some_and(|secret| first_problem(cx, &secret, hosts).is_none()) {

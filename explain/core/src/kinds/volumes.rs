@@ -56,7 +56,8 @@ pub fn problems_of_pod(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
         match cx.get::<PersistentVolumeClaim>(pod.namespace(), &used.name) {
             Ok(Some(claim)) if is_pending => {
                 findings.extend(
-                    unusable(cx, pod, &used, &claim).map_or_else(|| state_of(cx, &claim), |it| vec![it]),
+                    unusable(cx, pod, &used, &claim)
+                        .map_or_else(|| state_of(cx, &claim), |it| vec![it]),
                 );
             }
             Ok(Some(claim)) => findings.extend(state_of(cx, &claim)),
@@ -74,16 +75,25 @@ pub fn problems_of_pod(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
 
 /// Returns the finding that a pod waits for a volume. After a reboot, its containers show only how they have ended.
 pub(super) fn unmounted(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
-    if container_statuses(pod).any(|status| status.state.as_ref().is_some_and(|it| it.running.is_some())) {
+    if container_statuses(pod)
+        .any(|status| status.state.as_ref().is_some_and(|it| it.running.is_some()))
+    {
         return None;
     }
 
-    let mut causes: Vec<Finding> = claims_of(cx, pod).iter().flat_map(|claim| state_of(cx, claim)).collect();
+    let mut causes: Vec<Finding> = claims_of(cx, pod)
+        .iter()
+        .flat_map(|claim| state_of(cx, claim))
+        .collect();
     causes.retain(files::is_about_data);
     // A pending pod has other reasons to wait, which `problems_of_pod` knows.
     if causes.is_empty()
         && phase(pod) != "Pending"
-        && pod.spec.iter().flat_map(|it| it.volumes.iter().flatten()).any(holds_state)
+        && pod
+            .spec
+            .iter()
+            .flat_map(|it| it.volumes.iter().flatten())
+            .any(holds_state)
     {
         causes.extend(mount_failure(cx, pod));
     }
@@ -92,7 +102,12 @@ pub(super) fn unmounted(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
     }
 
     let message = "cannot mount its volumes";
-    let finding = Finding::new(Verdict::of(&causes), "VolumesNotMounted", ObjectId::of(pod), message);
+    let finding = Finding::new(
+        Verdict::of(&causes),
+        "VolumesNotMounted",
+        ObjectId::of(pod),
+        message,
+    );
     Some(finding.because(causes))
 }
 
@@ -106,15 +121,20 @@ pub(super) fn shortages_of_pod(cx: &Context<'_>, pod: &Pod) -> Vec<Finding> {
 }
 
 /// Returns the volume of a claim, if it is one of the built-in provisioner. The answer names a permission that is missing.
-pub(super) fn local_volume(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<Arc<PersistentVolume>> {
-    let Ok(volume) = cx.get::<PersistentVolume>("", bound_volume_name(claim)?) else { return None };
+pub(super) fn local_volume(
+    cx: &Context<'_>,
+    claim: &PersistentVolumeClaim,
+) -> Option<Arc<PersistentVolume>> {
+    let Ok(volume) = cx.get::<PersistentVolume>("", bound_volume_name(claim)?) else {
+        return None;
+    };
     volume.filter(|volume| node_of(volume).is_some())
 }
 
 /// Returns the claims of a pod that exist. The answer names a permission that is missing.
 fn claims_of(cx: &Context<'_>, pod: &Pod) -> Vec<Arc<PersistentVolumeClaim>> {
-    let claims =
-        pod_claims(pod).flat_map(|used| cx.get::<PersistentVolumeClaim>(pod.namespace(), &used.name));
+    let claims = pod_claims(pod)
+        .flat_map(|used| cx.get::<PersistentVolumeClaim>(pod.namespace(), &used.name));
     claims.flatten().collect()
 }
 
@@ -131,13 +151,19 @@ pub(super) fn state_of(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Vec<F
 }
 
 /// Returns the pods that name a claim.
-pub(super) fn users(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Result<Vec<Arc<Pod>>, Unreadable> {
+pub(super) fn users(
+    cx: &Context<'_>,
+    claim: &PersistentVolumeClaim,
+) -> Result<Vec<Arc<Pod>>, Unreadable> {
     let index = cx.cached(claim.namespace(), || {
         Users(cx.list::<Pod>(claim.namespace()).map(|pods| {
             let mut users: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
             for pod in &pods {
                 for used in pod_claims(pod) {
-                    users.entry(used.name.into_owned()).or_default().push(Arc::clone(pod));
+                    users
+                        .entry(used.name.into_owned())
+                        .or_default()
+                        .push(Arc::clone(pod));
                 }
             }
             users
@@ -148,7 +174,11 @@ pub(super) fn users(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Result<V
 }
 
 /// Returns the message of the last warning with this reason, if it is recent.
-pub(super) fn last_warning(cx: &Context<'_>, claim: &PersistentVolumeClaim, reason: &str) -> Option<String> {
+pub(super) fn last_warning(
+    cx: &Context<'_>,
+    claim: &PersistentVolumeClaim,
+    reason: &str,
+) -> Option<String> {
     let index = cx.cached(claim.namespace(), || {
         let mut warnings = BTreeMap::new();
         // The answer names a permission that is missing.
@@ -163,7 +193,10 @@ pub(super) fn last_warning(cx: &Context<'_>, claim: &PersistentVolumeClaim, reas
                 event.involved_object.uid.clone().unwrap_or_default(),
                 event.reason.clone().unwrap_or_default(),
             );
-            warnings.insert(key, (last_seen(event), event.message.clone().unwrap_or_default()));
+            warnings.insert(
+                key,
+                (last_seen(event), event.message.clone().unwrap_or_default()),
+            );
         }
         Warnings(warnings)
     });
@@ -177,8 +210,16 @@ pub(super) fn size(bytes: i64) -> String {
 }
 
 fn volume_path(pod: &Pod, volume: &Volume) -> String {
-    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    format!("spec.volumes[{}]", volumes.position(|other| other.name == volume.name).unwrap_or(0))
+    let mut volumes = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten());
+    format!(
+        "spec.volumes[{}]",
+        volumes
+            .position(|other| other.name == volume.name)
+            .unwrap_or(0)
+    )
 }
 
 fn missing(cx: &Context<'_>, pod: &Pod, used: &PodClaim<'_>, id: ObjectId) -> Finding {
@@ -187,18 +228,35 @@ fn missing(cx: &Context<'_>, pod: &Pod, used: &PodClaim<'_>, id: ObjectId) -> Fi
             return Finding::starting("Creating", id, "is about to be created for the pod");
         }
         let events = cx.events(pod).unwrap_or_default();
-        let failure = events.iter().rev().find(|event| event.reason.as_deref() == Some("FailedBinding"));
-        let finding =
-            Finding::broken("NotCreated", id, "has not been created for the pod's ephemeral volume");
+        let failure = events
+            .iter()
+            .rev()
+            .find(|event| event.reason.as_deref() == Some("FailedBinding"));
+        let finding = Finding::broken(
+            "NotCreated",
+            id,
+            "has not been created for the pod's ephemeral volume",
+        );
         return finding.with_evidence(failure.and_then(|event| event.message.clone()));
     }
     let mut finding = cx.not_found(&id).with_evidence(alternatives::of(cx, &id));
     if let Some(meant) = cx.similar_name(&id) {
-        let field = format!("{}.persistentVolumeClaim.claimName", volume_path(pod, used.volume));
+        let field = format!(
+            "{}.persistentVolumeClaim.claimName",
+            volume_path(pod, used.volume)
+        );
         let summary = format!("use the claim {meant}");
-        finding = finding.fix(change(&cx.pod_template(pod), &summary, &field, Some(meant.as_str().into())));
+        finding = finding.fix(change(
+            &cx.pod_template(pod),
+            &summary,
+            &field,
+            Some(meant.as_str().into()),
+        ));
     }
-    finding.fix(Fix::guess(format!("create the claim {} in the namespace {}", id.name, id.namespace)))
+    finding.fix(Fix::guess(format!(
+        "create the claim {} in the namespace {}",
+        id.name, id.namespace
+    )))
 }
 
 /// Returns why a pod that has not started cannot have a claim that others may have.
@@ -213,12 +271,20 @@ fn unusable(
         let message = "has the name for the pod's ephemeral volume, but another owner";
         let finding = Finding::broken("ForeignClaim", id, message);
         return Some(
-            finding.field("metadata.ownerReferences").fix(Fix::guess("rename the pod or its volume")),
+            finding
+                .field("metadata.ownerReferences")
+                .fix(Fix::guess("rename the pod or its volume")),
         );
     }
     if claim.is_terminating() {
-        let finding = Finding::broken("ClaimTerminating", id, "is being deleted, so no new pod can use it");
-        return Some(finding.fix(Fix::guess("stop the pods that still use it, then create it again")));
+        let finding = Finding::broken(
+            "ClaimTerminating",
+            id,
+            "is being deleted, so no new pod can use it",
+        );
+        return Some(finding.fix(Fix::guess(
+            "stop the pods that still use it, then create it again",
+        )));
     }
     bound::attached_elsewhere(cx, pod, claim)
 }
@@ -226,24 +292,42 @@ fn unusable(
 /// Returns the error with which the node currently fails to mount a volume.
 fn mount_failure(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
     // The sandbox starts while the volumes are mounted, so only the start of a container shows that they are.
-    let states = || container_statuses(pod).flat_map(|status| status.state.iter().chain(&status.last_state));
+    let states =
+        || container_statuses(pod).flat_map(|status| status.state.iter().chain(&status.last_state));
     let is_running = states().any(|state| state.running.is_some());
-    let last_start =
-        states().filter_map(|state| Some(state.terminated.as_ref()?.started_at.as_ref()?.0)).max();
+    let last_start = states()
+        .filter_map(|state| Some(state.terminated.as_ref()?.started_at.as_ref()?.0))
+        .max();
     let node = node_name(pod).filter(|_| !is_running)?;
 
     let events = cx.events(pod).ok()?;
     // Any later event shows that the node got further.
-    let last = events.iter().rfind(|event| event.reason.as_deref() != Some("Scheduled"));
+    let last = events
+        .iter()
+        .rfind(|event| event.reason.as_deref() != Some("Scheduled"));
     let event = last.filter(|event| event.reason.as_deref() == Some("FailedMount"))?;
     if last_start.is_some_and(|start| start >= last_seen(event)) {
         return None;
     }
 
-    let failure = event.message.as_deref()?.strip_prefix("MountVolume.SetUp failed for volume \"")?;
+    let failure = event
+        .message
+        .as_deref()?
+        .strip_prefix("MountVolume.SetUp failed for volume \"")?;
     let (name, cause) = failure.split_once("\" : ")?;
-    let volume = pod.spec.as_ref()?.volumes.iter().flatten().find(|volume| volume.name == name)?;
-    let attempts = event.series.as_ref().and_then(|series| series.count).or(event.count).unwrap_or(1);
+    let volume = pod
+        .spec
+        .as_ref()?
+        .volumes
+        .iter()
+        .flatten()
+        .find(|volume| volume.name == name)?;
+    let attempts = event
+        .series
+        .as_ref()
+        .and_then(|series| series.count)
+        .or(event.count)
+        .unwrap_or(1);
     if volume.config_map.is_some()
         || volume.secret.is_some()
         || volume.projected.is_some()
@@ -260,29 +344,59 @@ fn mount_failure(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
     let template = cx.pod_template(pod);
     let field = template.field(&volume_path(pod, volume));
     let message = format!("has the volume {name}, which {node} cannot mount");
-    let finding = Finding::broken("MountFailed", template.object, message).field(field).evidence(cause);
-    let Some(host) = &volume.host_path else { return Some(finding) };
-    Some(finding.advice(format!("create {} on {node}, or correct the path or its type", host.path)))
+    let finding = Finding::broken("MountFailed", template.object, message)
+        .field(field)
+        .evidence(cause);
+    let Some(host) = &volume.host_path else {
+        return Some(finding);
+    };
+    Some(finding.advice(format!(
+        "create {} on {node}, or correct the path or its type",
+        host.path
+    )))
 }
 
 /// Returns the finding that a node cannot mount the volume of a claim. The volume says what is mounted, not the pod.
 fn unmountable_claim(cx: &Context<'_>, namespace: &str, name: &str, node: &str) -> Finding {
     // The answer names a permission that is missing.
-    let claim = cx.get::<PersistentVolumeClaim>(namespace, name).ok().flatten();
-    let volume = claim.and_then(|claim| cx.get::<PersistentVolume>("", bound_volume_name(&claim)?).ok()?);
+    let claim = cx
+        .get::<PersistentVolumeClaim>(namespace, name)
+        .ok()
+        .flatten();
+    let volume = claim.and_then(|claim| {
+        cx.get::<PersistentVolume>("", bound_volume_name(&claim)?)
+            .ok()?
+    });
     let Some(volume) = volume else {
         let id = ObjectId::named::<PersistentVolumeClaim>(namespace, name);
-        return Finding::broken("MountFailed", id, format!("has a volume that {node} cannot mount"));
+        return Finding::broken(
+            "MountFailed",
+            id,
+            format!("has a volume that {node} cannot mount"),
+        );
     };
     let message = format!("is the volume of the claim {name}, and {node} cannot mount it");
-    let finding = Finding::broken("MountFailed", ObjectId::of::<PersistentVolume>(&volume), message);
+    let finding = Finding::broken(
+        "MountFailed",
+        ObjectId::of::<PersistentVolume>(&volume),
+        message,
+    );
     let path = volume.spec.as_ref().and_then(|spec| {
-        let local = spec.local.as_ref().map(|local| ("spec.local.path", &local.path));
-        local.or(spec.host_path.as_ref().map(|host| ("spec.hostPath.path", &host.path)))
+        let local = spec
+            .local
+            .as_ref()
+            .map(|local| ("spec.local.path", &local.path));
+        local.or(spec
+            .host_path
+            .as_ref()
+            .map(|host| ("spec.hostPath.path", &host.path)))
     });
-    let Some((field, path)) = path else { return finding };
-    let advice =
-        format!("create {path} on {node} or mount its disk; another path needs a new PersistentVolume");
+    let Some((field, path)) = path else {
+        return finding;
+    };
+    let advice = format!(
+        "create {path} on {node} or mount its disk; another path needs a new PersistentVolume"
+    );
     finding.field(field).fix(Fix::guess(advice))
 }
 

@@ -48,31 +48,49 @@ impl Replicas<'_> {
     pub fn findings(&self, cx: &Context<'_>, mut causes: Vec<Finding>) -> Vec<Finding> {
         let active = || self.pods.iter().filter(|pod| is_active(pod));
         let ready = active().filter(|pod| is_ready(pod)).count();
-        let available = active().filter(|pod| is_available(pod, self.min_ready_seconds, cx.now())).count();
+        let available = active()
+            .filter(|pod| is_available(pod, self.min_ready_seconds, cx.now()))
+            .count();
         let is_complete = ready >= self.wanted && self.outdated == 0;
         if !is_complete {
             // A pod that does not end keeps its successor from being created.
-            let stuck = self.pods.iter().filter(|pod| is_stuck_terminating(pod, cx.now())).take(MAX_READY);
+            let stuck = self
+                .pods
+                .iter()
+                .filter(|pod| is_stuck_terminating(pod, cx.now()))
+                .take(MAX_READY);
             causes.extend(stuck.flat_map(|pod| cx.causes(&ObjectId::of::<Pod>(pod))));
         }
-        let (notices, causes): (Vec<Finding>, Vec<Finding>) =
-            causes.into_iter().partition(|cause| cause.verdict == Verdict::Notice);
+        let (notices, causes): (Vec<Finding>, Vec<Finding>) = causes
+            .into_iter()
+            .partition(|cause| cause.verdict == Verdict::Notice);
         let id = self.id.clone();
         let wanted = self.wanted;
         let state = match self.outdated {
             0 => format!("has {ready} of {wanted} pods ready"),
-            old => format!("has not finished its rollout: {ready} of {wanted} pods ready, {old} outdated"),
+            old => format!(
+                "has not finished its rollout: {ready} of {wanted} pods ready, {old} outdated"
+            ),
         };
         let main = if !causes.is_empty() {
-            let reason = if self.outdated > 0 { "RolloutIncomplete" } else { "PodsUnavailable" };
-            let state = if is_complete { format!("{state}, but not all of them work") } else { state };
+            let reason = if self.outdated > 0 {
+                "RolloutIncomplete"
+            } else {
+                "PodsUnavailable"
+            };
+            let state = if is_complete {
+                format!("{state}, but not all of them work")
+            } else {
+                state
+            };
             Finding::new(Verdict::of(&causes), reason, id, state).because(causes)
         } else if wanted == 0 {
             Finding::healthy("ScaledToZero", id, "is scaled to 0 replicas").field("spec.replicas")
         } else if available < ready {
             let seconds = self.min_ready_seconds;
-            let message =
-                format!("{state}; a pod counts as available when it has been ready for {seconds} s");
+            let message = format!(
+                "{state}; a pod counts as available when it has been ready for {seconds} s"
+            );
             Finding::starting("MinReadySeconds", id, message).field("spec.minReadySeconds")
         } else if is_complete {
             Finding::healthy("Available", id, state)
@@ -84,12 +102,16 @@ impl Replicas<'_> {
             match spread::exceeded(cx, &self.id, self.pods) {
                 Ok(notice) => findings.extend(notice),
                 // Users of one namespace may not list nodes, and the workload runs in any case.
-                Err(error) => {
-                    findings[0].evidence.push(format!("its topology spread is not checked, because {error}"))
-                }
+                Err(error) => findings[0].evidence.push(format!(
+                    "its topology spread is not checked, because {error}"
+                )),
             }
         }
-        findings.extend(is_complete.then(|| versions::explain(&self.id, self.pods)).flatten());
+        findings.extend(
+            is_complete
+                .then(|| versions::explain(&self.id, self.pods))
+                .flatten(),
+        );
         findings.extend(pod_notice(&self.id, notices));
         findings.extend(self.failed_pods(cx).or_else(|| replaced::explain(cx, self)));
         findings.extend(access(cx, &self.id, self.pods));
@@ -102,21 +124,40 @@ impl Replicas<'_> {
             .pods
             .iter()
             .filter(|pod| phase(pod) == "Failed" && !pod.is_terminating() && !was_shut_down(pod));
-        let recent: Vec<&Arc<Pod>> =
-            failed.filter(|pod| cx.age(last_transition(pod)) < RECENT_FAILURE).collect();
-        let last = recent.iter().max_by_key(|pod| last_transition(pod)).filter(|_| self.wanted > 0)?;
-        let why = last.status.as_ref().and_then(|status| status.message.as_deref());
+        let recent: Vec<&Arc<Pod>> = failed
+            .filter(|pod| cx.age(last_transition(pod)) < RECENT_FAILURE)
+            .collect();
+        let last = recent
+            .iter()
+            .max_by_key(|pod| last_transition(pod))
+            .filter(|_| self.wanted > 0)?;
+        let why = last
+            .status
+            .as_ref()
+            .and_then(|status| status.message.as_deref());
         // After one failure of each replica that is due to its node, the replacements may well work.
         let is_due_to_node = |pod: &&Arc<Pod>| {
-            let message = pod.status.as_ref().and_then(|status| status.message.as_deref());
-            message.map_or(recent.len() == 1, |message| message.to_lowercase().contains("node"))
+            let message = pod
+                .status
+                .as_ref()
+                .and_then(|status| status.message.as_deref());
+            message.map_or(recent.len() == 1, |message| {
+                message.to_lowercase().contains("node")
+            })
         };
         let is_chance = recent.len() <= self.wanted && recent.iter().all(is_due_to_node);
-        let verdict = if is_chance { Verdict::Notice } else { Verdict::Broken };
-        let message =
-            format!("had to replace {} in the last 10 minutes", counted(recent.len(), "failed pod"));
+        let verdict = if is_chance {
+            Verdict::Notice
+        } else {
+            Verdict::Broken
+        };
+        let message = format!(
+            "had to replace {} in the last 10 minutes",
+            counted(recent.len(), "failed pod")
+        );
         let causes = cx.explain(&ObjectId::of::<Pod>(last));
-        let mut finding = Finding::new(verdict, "PodsFailed", self.id.clone(), message).because(causes);
+        let mut finding =
+            Finding::new(verdict, "PodsFailed", self.id.clone(), message).because(causes);
         if finding.causes.is_empty() {
             finding.evidence.extend(why.map(str::to_owned));
         }
@@ -141,22 +182,32 @@ pub fn active(pods: &[Arc<Pod>]) -> usize {
 
 /// Returns what is not healthy about the active pods. Of many pods, it looks at the most suspicious ones.
 pub fn pod_findings(cx: &Context<'_>, pods: &[Arc<Pod>]) -> Vec<Finding> {
-    let (mut ready, mut unready): (Vec<&Arc<Pod>>, Vec<&Arc<Pod>>) =
-        pods.iter().filter(|pod| is_active(pod)).partition(|pod| is_ready(pod));
+    let (mut ready, mut unready): (Vec<&Arc<Pod>>, Vec<&Arc<Pod>>) = pods
+        .iter()
+        .filter(|pod| is_active(pod))
+        .partition(|pod| is_ready(pod));
     ready.sort_by_key(|pod| {
-        let restarts = container_statuses(pod).map(|status| status.restart_count).max();
+        let restarts = container_statuses(pod)
+            .map(|status| status.restart_count)
+            .max();
         Reverse((is_stopped_by_node(pod), restarts))
     });
     unready.sort_by_key(|pod| pod.creation_timestamp());
-    let chosen = unready.into_iter().take(MAX_UNREADY).chain(ready.into_iter().take(MAX_READY));
+    let chosen = unready
+        .into_iter()
+        .take(MAX_UNREADY)
+        .chain(ready.into_iter().take(MAX_READY));
     let findings = chosen.flat_map(|pod| cx.explain(&ObjectId::of::<Pod>(pod)));
-    findings.filter(|finding| finding.verdict != Verdict::Healthy).collect()
+    findings
+        .filter(|finding| finding.verdict != Verdict::Healthy)
+        .collect()
 }
 
 /// Returns the finding of a workload about the notices of its pods.
 pub fn pod_notice(id: &ObjectId, notices: Vec<Finding>) -> Option<Finding> {
-    (!notices.is_empty())
-        .then(|| Finding::notice("PodNotice", id.clone(), "has pods that need attention").because(notices))
+    (!notices.is_empty()).then(|| {
+        Finding::notice("PodNotice", id.clone(), "has pods that need attention").because(notices)
+    })
 }
 
 /// Returns the finding about a workload that is incomplete although nothing is known to hinder its controller.
@@ -169,14 +220,18 @@ pub fn without_cause(
 ) -> Finding {
     let writes = workload.metadata().managed_fields.iter().flatten();
     let writes = writes.filter_map(|entry| Some(entry.time.as_ref()?.0));
-    let last = writes.chain(pods.iter().map(|pod| last_transition(pod))).max();
+    let last = writes
+        .chain(pods.iter().map(|pod| last_transition(pod)))
+        .max();
     let last = last.unwrap_or(workload.creation_timestamp());
     if cx.age(last) < CONTROLLER_DELAY || pods.iter().any(|pod| is_stopping(cx, pod)) {
         return Finding::starting("Progressing", id, state);
     }
     let finding = Finding::broken("NoProgress", id, format!("{state}, and no cause was found"));
     let events = cx.events(workload).unwrap_or_default();
-    let last = events.iter().rfind(|event| event.type_.as_deref() == Some("Warning"));
+    let last = events
+        .iter()
+        .rfind(|event| event.type_.as_deref() == Some("Warning"));
     let warning = last.map(|event| event.message.as_deref().unwrap_or_default());
     finding.with_evidence(warning.map(|warning| format!("last warning: {warning}")))
 }
@@ -199,7 +254,9 @@ pub fn is_stopping(cx: &Context<'_>, pod: &Pod) -> bool {
 
 /// Whether a drain or the rebalancer requests a replacement for an active pod.
 pub fn is_being_replaced(cx: &Context<'_>, pod: &Pod) -> bool {
-    let until = pod.annotation(SURGE_UNTIL).and_then(|time| api::time::parse(time).ok());
+    let until = pod
+        .annotation(SURGE_UNTIL)
+        .and_then(|time| api::time::parse(time).ok());
     is_active(pod) && until.is_some_and(|until| until > cx.now())
 }
 
@@ -219,7 +276,9 @@ pub fn access(cx: &Context<'_>, id: &ObjectId, pods: &[Arc<Pod>]) -> Option<Find
     let message = format!("runs as the ServiceAccount {name}, which lacks access to the API");
     let mut finding = Finding::notice("NoAccess", id.clone(), message);
     // A faulty binding that is meant for this account is the better explanation.
-    if let Some(denial) = causes.iter_mut().find(|it| it.reason == "RequestsDenied" && it.causes.is_empty())
+    if let Some(denial) = causes
+        .iter_mut()
+        .find(|it| it.reason == "RequestsDenied" && it.causes.is_empty())
         && let Some((request, others)) = super::rbac::allowed_accounts(cx, &account)
     {
         let others = others.join(" or ");
@@ -228,7 +287,9 @@ pub fn access(cx: &Context<'_>, id: &ObjectId, pods: &[Arc<Pod>]) -> Option<Find
         let summary = format!(
             "if {others} is meant for {id}, set serviceAccountName in its template; the pods get all permissions of that account"
         );
-        denial.fixes.insert(0, Fix::guess(summary).risk(Risk::WeakensSecurity));
+        denial
+            .fixes
+            .insert(0, Fix::guess(summary).risk(Risk::WeakensSecurity));
     }
     (!causes.is_empty()).then(|| finding.because(causes))
 }
@@ -236,13 +297,18 @@ pub fn access(cx: &Context<'_>, id: &ObjectId, pods: &[Arc<Pod>]) -> Option<Find
 /// Whether a pod has ended because its host was shut down, as for a reboot.
 fn was_shut_down(pod: &Pod) -> bool {
     matches!(
-        pod.status.as_ref().and_then(|status| status.reason.as_deref()),
+        pod.status
+            .as_ref()
+            .and_then(|status| status.reason.as_deref()),
         Some("Terminated" | "NodeShutdown")
     )
 }
 
 fn last_transition(pod: &Pod) -> Timestamp {
-    let times = pod.conditions().iter().filter_map(|condition| condition.transition_time());
+    let times = pod
+        .conditions()
+        .iter()
+        .filter_map(|condition| condition.transition_time());
     times.fold(pod.creation_timestamp(), Timestamp::max)
 }
 

@@ -28,7 +28,9 @@ pub(super) fn add_effects(view: &View<'_>, states: [&Snapshot; 2], report: &mut 
         {
             continue;
         }
-        let Some(apps) = read(view, states, &id) else { continue };
+        let Some(apps) = read(view, states, &id) else {
+            continue;
+        };
         // Error ignored: the API server has validated the App.
         let [before, after] = apps.map(|app| serde_json::from_value::<App>(app?).ok());
         let generation = |app: &Option<App>| app.as_ref().map(|app| app.metadata.generation);
@@ -36,11 +38,23 @@ pub(super) fn add_effects(view: &View<'_>, states: [&Snapshot; 2], report: &mut 
             continue;
         }
         let declared = after.as_ref().map(objects).unwrap_or_default();
-        for object in before.iter().flat_map(objects).chain(declared.clone()).collect::<BTreeSet<_>>() {
-            report.changes.extend(object_change(view, states, &object, declared.contains(&object)));
+        for object in before
+            .iter()
+            .flat_map(objects)
+            .chain(declared.clone())
+            .collect::<BTreeSet<_>>()
+        {
+            report.changes.extend(object_change(
+                view,
+                states,
+                &object,
+                declared.contains(&object),
+            ));
         }
         let failure = after.and_then(|app| app.status?.failure());
-        report.problems.extend(failure.map(|failure| format!("{}: {failure}", id.arguments())));
+        report
+            .problems
+            .extend(failure.map(|failure| format!("{}: {failure}", id.arguments())));
     }
     if !seen.is_empty() {
         report.assumptions.push(ASSUMPTION.to_owned());
@@ -50,8 +64,12 @@ pub(super) fn add_effects(view: &View<'_>, states: [&Snapshot; 2], report: &mut 
 /// Returns the objects of an App, with the latest run of each Job.
 fn objects(app: &App) -> BTreeSet<ObjectId> {
     let runs = app.status.iter().flat_map(|status| &status.jobs);
-    let jobs = runs.map(|it| explain_types::apps::workload_id(app, "Job", &job_name(&it.name, it.revision)));
-    explain_types::apps::objects(app).into_iter().chain(jobs).collect()
+    let jobs = runs
+        .map(|it| explain_types::apps::workload_id(app, "Job", &job_name(&it.name, it.revision)));
+    explain_types::apps::objects(app)
+        .into_iter()
+        .chain(jobs)
+        .collect()
 }
 
 /// Returns an object before and after the change. `None` if the caller may not read it.
@@ -70,7 +88,10 @@ fn object_change(
     is_declared: bool,
 ) -> Option<ObjectChange> {
     let (action, fields) = match read(view, states, id) {
-        None => (Action::Configured, vec!["you may not read it, so it may also be unchanged".to_owned()]),
+        None => (
+            Action::Configured,
+            vec!["you may not read it, so it may also be unchanged".to_owned()],
+        ),
         Some([None, None]) => return None,
         Some([None, Some(_)]) => (Action::Created, Vec::new()),
         Some([Some(_), None]) => (Action::Deleted, Vec::new()),
@@ -80,16 +101,27 @@ fn object_change(
         ),
         Some([Some(before), Some(after)]) => {
             let fields = changed_fields(&settings(id, before), &settings(id, after));
-            (Action::Configured, Some(fields).filter(|fields| !fields.is_empty())?)
+            (
+                Action::Configured,
+                Some(fields).filter(|fields| !fields.is_empty())?,
+            )
         }
     };
-    Some(ObjectChange { object: id.clone(), action, fields })
+    Some(ObjectChange {
+        object: id.clone(),
+        action,
+        fields,
+    })
 }
 
 /// Returns an object without what controllers record in it.
 fn settings(id: &ObjectId, mut object: Value) -> Value {
     (object["kind"], object["status"]) = (json!(id.kind), Value::Null);
-    for name in [APPLIED_DIGEST, APPLIED_REPLICAS, api::component::revision::DEPLOYMENT_REVISION] {
+    for name in [
+        APPLIED_DIGEST,
+        APPLIED_REPLICAS,
+        api::component::revision::DEPLOYMENT_REVISION,
+    ] {
         object["metadata"]["annotations"][name] = Value::Null;
     }
     object

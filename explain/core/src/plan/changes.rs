@@ -35,14 +35,20 @@ pub(super) fn write(
     let before = is_update.then(|| cluster.send(Request::get(path.to_owned(), JSON)));
     let (action, fields) = match (cluster.write(write), before) {
         (Err(SimulationError::Refused(message)), _) => {
-            report.problems.push(format!("{} is refused: {message}", write.object.arguments()));
+            report.problems.push(format!(
+                "{} is refused: {message}",
+                write.object.arguments()
+            ));
             (Action::Refused, Vec::new())
         }
         (Err(error), _) => return Err(error),
         (Ok(_), None) if write.method == "DELETE" => (Action::Deleted, Vec::new()),
         (Ok(_), None) => (Action::Created, Vec::new()),
         (Ok(_), Some(Err(error))) if error.is_not_found() => (Action::Created, Vec::new()),
-        (Ok(_), Some(Err(_))) => (Action::Configured, vec!["you may not read its fields".to_owned()]),
+        (Ok(_), Some(Err(_))) => (
+            Action::Configured,
+            vec!["you may not read its fields".to_owned()],
+        ),
         (Ok(after), Some(Ok(before))) => {
             // Error ignored: the simulated API server answers with JSON.
             let parse = |json: &[u8]| serde_json::from_slice::<Value>(json).unwrap_or_default();
@@ -52,16 +58,28 @@ pub(super) fn write(
                 write.object.is::<App>() && take_revision(&mut before) != take_revision(&mut after);
             let mut fields = changed_fields(&before, &after);
             fields.extend(has_revision.then(|| "spec: a new revision".to_owned()));
-            (if fields.is_empty() { Action::Unchanged } else { Action::Configured }, fields)
+            (
+                if fields.is_empty() {
+                    Action::Unchanged
+                } else {
+                    Action::Configured
+                },
+                fields,
+            )
         }
     };
-    report.changes.push(ObjectChange { object: write.object.clone(), action, fields });
+    report.changes.push(ObjectChange {
+        object: write.object.clone(),
+        action,
+        fields,
+    });
     Ok(())
 }
 
 /// Removes the fields of an App whose effect the changes of its objects show, and returns them.
 fn take_revision(app: &mut Value) -> [Option<Value>; 3] {
-    ["/spec/objects", "/spec/secrets", "/spec/images"].map(|field| app.pointer_mut(field).map(Value::take))
+    ["/spec/objects", "/spec/secrets", "/spec/images"]
+        .map(|field| app.pointer_mut(field).map(Value::take))
 }
 
 pub(super) fn changed_fields(before: &Value, after: &Value) -> Vec<String> {
@@ -91,12 +109,19 @@ fn compare(path: &str, old: &Value, new: &Value, found: &mut dyn FnMut(&str, &Va
     if old == new || IGNORED.contains(&path) {
         return;
     }
-    let both = |test: fn(&Value) -> bool| [old, new].into_iter().all(|value| test(value) || value.is_null());
+    let both = |test: fn(&Value) -> bool| {
+        [old, new]
+            .into_iter()
+            .all(|value| test(value) || value.is_null())
+    };
     // An added or removed item of a list is one line.
     let is_item = path.ends_with(']') && (old.is_null() || new.is_null());
     if both(Value::is_object) && !is_item {
-        let keys: BTreeSet<&String> =
-            [old, new].into_iter().filter_map(Value::as_object).flat_map(|fields| fields.keys()).collect();
+        let keys: BTreeSet<&String> = [old, new]
+            .into_iter()
+            .filter_map(Value::as_object)
+            .flat_map(|fields| fields.keys())
+            .collect();
         for key in keys {
             let field = if key.contains(['.', '/']) {
                 format!("{path}[{key}]")
@@ -109,8 +134,9 @@ fn compare(path: &str, old: &Value, new: &Value, found: &mut dyn FnMut(&str, &Va
         }
     } else if both(Value::is_array) {
         let length = |list: &Value| list.as_array().map_or(0, Vec::len);
-        (0..length(old).max(length(new)))
-            .for_each(|index| compare(&format!("{path}[{index}]"), &old[index], &new[index], found));
+        (0..length(old).max(length(new))).for_each(|index| {
+            compare(&format!("{path}[{index}]"), &old[index], &new[index], found)
+        });
     } else {
         found(path, old, new);
     }

@@ -39,13 +39,24 @@ pub(super) fn run(
     let node = spec.node().unwrap_or_default();
     report.stranded_volumes = stranded_volumes(cluster, node);
     let moves = replicated_volumes(view, spec, report)?;
-    let attributes = AuthzAttributes { verb: "get", path: MEMBERS, ..AuthzAttributes::default() };
+    let attributes = AuthzAttributes {
+        verb: "get",
+        path: MEMBERS,
+        ..AuthzAttributes::default()
+    };
     let may_read_voters = authz::authorize(&input.state, input.user, &attributes).allowed();
     let knows_voters = may_read_voters && !input.voters.is_empty();
     if knows_voters && input.voters.iter().any(|voter| voter.name == node) {
-        let remaining = input.voters.iter().filter(|voter| voter.is_reachable && voter.name != node).count();
-        report.quorum =
-            Some(Quorum { voters: input.voters.len(), remaining, needed: input.voters.len() / 2 + 1 });
+        let remaining = input
+            .voters
+            .iter()
+            .filter(|voter| voter.is_reachable && voter.name != node)
+            .count();
+        report.quorum = Some(Quorum {
+            voters: input.voters.len(),
+            remaining,
+            needed: input.voters.len() / 2 + 1,
+        });
     }
     if spec.lose.is_empty() {
         report
@@ -60,21 +71,34 @@ pub(super) fn run(
             .extend((!may_read_voters).then(|| Permission::new("get", "", MEMBERS, "")));
     }
     for claim in &report.stranded_volumes {
-        report.problems.push(format!("the data of {} is only on this node", claim.arguments()));
+        report.problems.push(format!(
+            "the data of {} is only on this node",
+            claim.arguments()
+        ));
     }
-    if report.quorum.is_some_and(|quorum| quorum.remaining < quorum.needed) {
+    if report
+        .quorum
+        .is_some_and(|quorum| quorum.remaining < quorum.needed)
+    {
+        report.problems.insert(
+            0,
+            "the servers lose their quorum: no pod is replaced, and the API stops".into(),
+        );
         report
-            .problems
-            .insert(0, "the servers lose their quorum: no pod is replaced, and the API stops".into());
-        report.stranded_volumes.extend(report.failovers.drain(..).map(|replica| claim_of(&replica)));
+            .stranded_volumes
+            .extend(report.failovers.drain(..).map(|replica| claim_of(&replica)));
         return Ok(());
     }
-    report.assumptions.push("the node controller has its default thresholds".into());
+    report
+        .assumptions
+        .push("the node controller has its default thresholds".into());
     cluster.lose_node(node);
     cluster.settle()?;
 
     if !moves.is_empty() {
-        report.assumptions.push(format!("you run `orlop volume failover {node}`"));
+        report
+            .assumptions
+            .push(format!("you run `orlop volume failover {node}`"));
     }
     for request in moves {
         cluster.api.send_as_system(request);
@@ -93,39 +117,64 @@ fn replicated_volumes(
     let node = spec.node().unwrap_or_default();
     let mut requests = Vec::new();
     for volume in view.list::<PersistentVolume>("")? {
-        let Some(record) = Record::of(&volume).filter(|_| storage::volume_phase(&volume) == "Bound") else {
+        let Some(record) =
+            Record::of(&volume).filter(|_| storage::volume_phase(&volume) == "Bound")
+        else {
             continue;
         };
-        let Some(replica) = Replica::of(&volume, &record) else { continue };
-        let Some(target) = record.target() else { continue };
+        let Some(replica) = Replica::of(&volume, &record) else {
+            continue;
+        };
+        let Some(target) = record.target() else {
+            continue;
+        };
         let claim = claim_of(&replica);
         if target == spec.lose {
             let source = record.source();
-            let has_source = view.get::<Node>("", source)?.is_some_and(|it| is_node_ready(&it));
+            let has_source = view
+                .get::<Node>("", source)?
+                .is_some_and(|it| is_node_ready(&it));
             let holder = view.get::<Node>("", target)?;
-            if !has_source && holder.is_some_and(|it| record.has_usable_replica(&it, volume.name())) {
+            if !has_source && holder.is_some_and(|it| record.has_usable_replica(&it, volume.name()))
+            {
                 let name = claim.arguments();
-                report
-                    .problems
-                    .push(format!("this node has the last reachable copy of {name}: {source} is not ready"));
+                report.problems.push(format!(
+                    "this node has the last reachable copy of {name}: {source} is not ready"
+                ));
             }
             report.lost_replicas.push(claim);
             continue;
         }
 
-        let Some(target) = view.get::<Node>("", target)?.filter(|it| is_node_ready(it)) else { continue };
-        let Some(request) = MoveRequest::failover(&volume, node, &target) else { continue };
+        let Some(target) = view.get::<Node>("", target)?.filter(|it| is_node_ready(it)) else {
+            continue;
+        };
+        let Some(request) = MoveRequest::failover(&volume, node, &target) else {
+            continue;
+        };
 
         // A volume moves only if its pods can follow. A drain also avoids a cordoned node.
-        let is_cordoned = target.spec.as_ref().is_some_and(|it| it.unschedulable == Some(true));
-        if (spec.lose.is_empty() && is_cordoned) || matches!(record.obstacle, Some(Obstacle::Immovable(_))) {
+        let is_cordoned = target
+            .spec
+            .as_ref()
+            .is_some_and(|it| it.unschedulable == Some(true));
+        if (spec.lose.is_empty() && is_cordoned)
+            || matches!(record.obstacle, Some(Obstacle::Immovable(_)))
+        {
             continue;
         }
-        report.stranded_volumes.retain(|stranded| *stranded != claim);
-        report.failovers.extend((!spec.lose.is_empty()).then_some(replica));
+        report
+            .stranded_volumes
+            .retain(|stranded| *stranded != claim);
+        report
+            .failovers
+            .extend((!spec.lose.is_empty()).then_some(replica));
         if !record.is_standby {
             let patch = json!({"metadata": {"annotations": {MOVE_REQUEST: local_volume::encode(&request)}}});
-            requests.push(Request::merge_patch(&ObjectRef::of::<PersistentVolume>(volume.key()), &patch));
+            requests.push(Request::merge_patch(
+                &ObjectRef::of::<PersistentVolume>(volume.key()),
+                &patch,
+            ));
         }
     }
     Ok(requests)
@@ -136,61 +185,105 @@ fn claim_of(replica: &Replica) -> ObjectId {
 }
 
 /// Cordons the node and evicts its pods, as the caller. Gives up when no pod has left for a long time.
-fn drain(cluster: &mut Cluster<'_>, node: &str, report: &mut Report) -> Result<(), SimulationError> {
+fn drain(
+    cluster: &mut Cluster<'_>,
+    node: &str,
+    report: &mut Report,
+) -> Result<(), SimulationError> {
     let target = ObjectRef::of::<Node>(ObjectKey::cluster(node));
-    if let Err(error) = cluster.send(Request::merge_patch(&target, &json!({"spec": {"unschedulable": true}})))
-    {
-        report.problems.push(format!("node/{node} cannot be cordoned: {error}"));
+    if let Err(error) = cluster.send(Request::merge_patch(
+        &target,
+        &json!({"spec": {"unschedulable": true}}),
+    )) {
+        report
+            .problems
+            .push(format!("node/{node} cannot be cordoned: {error}"));
         return Ok(());
     }
     let stays = |pod: &Pod| {
-        let is_daemon = pod.controller().is_some_and(|owner| owner.kind == "DaemonSet") && !is_terminal(pod);
+        let is_daemon = pod
+            .controller()
+            .is_some_and(|owner| owner.kind == "DaemonSet")
+            && !is_terminal(pod);
         is_daemon || pod.annotation(MIRROR_POD).is_some()
     };
-    let pods = cluster.nodes.pods.values().filter(|pod| node_name(pod) == Some(node) && !stays(pod));
+    let pods = cluster
+        .nodes
+        .pods
+        .values()
+        .filter(|pod| node_name(pod) == Some(node) && !stays(pod));
     // Each pod has the refusal of its last eviction; `None` once it is evicted.
-    let mut left: Vec<(Arc<Pod>, Option<String>)> =
-        pods.map(|pod| (Arc::clone(pod), Some(String::new()))).collect();
+    let mut left: Vec<(Arc<Pod>, Option<String>)> = pods
+        .map(|pod| (Arc::clone(pod), Some(String::new())))
+        .collect();
     let mut stalled = Duration::ZERO;
     while !left.is_empty() && stalled < QUIET_PERIOD {
         for (pod, refusal) in left.iter_mut().filter(|(_, refusal)| refusal.is_some()) {
-            let eviction =
-                json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name()}});
+            let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name()}});
             let path = ObjectRef::of::<Pod>(pod.key()).path(Some("eviction"));
-            *refusal = cluster.send(Request::post(path, &eviction)).err().map(|error| error.to_string());
+            *refusal = cluster
+                .send(Request::post(path, &eviction))
+                .err()
+                .map(|error| error.to_string());
         }
         cluster.run_for(RETRY_INTERVAL)?;
         let before = left.len();
-        left.retain(|(pod, _)| cluster.nodes.pods.get(&pod.key()).is_some_and(|now| now.uid() == pod.uid()));
-        stalled = if left.len() < before { Duration::ZERO } else { stalled + RETRY_INTERVAL };
+        left.retain(|(pod, _)| {
+            cluster
+                .nodes
+                .pods
+                .get(&pod.key())
+                .is_some_and(|now| now.uid() == pod.uid())
+        });
+        stalled = if left.len() < before {
+            Duration::ZERO
+        } else {
+            stalled + RETRY_INTERVAL
+        };
     }
     for (pod, refusal) in &left {
         let name = ObjectId::named::<Pod>(pod.namespace(), pod.name()).arguments();
         let reason = refusal.as_deref().unwrap_or("it stays Terminating");
-        report.problems.push(format!("the drain does not finish, because of {name}: {reason}"));
+        report.problems.push(format!(
+            "the drain does not finish, because of {name}: {reason}"
+        ));
     }
     // The report of a blocked drain shows the cluster while the drain still waits.
-    if left.is_empty() { cluster.settle() } else { Ok(()) }
+    if left.is_empty() {
+        cluster.settle()
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns the claims whose volumes can be used on the node, and on no other ready one.
 fn stranded_volumes(cluster: &Cluster<'_>, name: &str) -> Vec<ObjectId> {
     let nodes = &cluster.nodes.nodes;
-    let Some(node) = nodes.get(name) else { return Vec::new() };
+    let Some(node) = nodes.get(name) else {
+        return Vec::new();
+    };
     let stranded_claim = |json: &[u8]| {
         // Error ignored: the API server has validated the volume.
         let volume: PersistentVolume = api_typed::json::decode(json).ok()?;
-        let claim = storage::claim_key(&volume).filter(|_| storage::volume_phase(&volume) == "Bound")?;
+        let claim =
+            storage::claim_key(&volume).filter(|_| storage::volume_phase(&volume) == "Bound")?;
         let affinity = storage::volume_node_affinity(&volume);
         let fits = |node: &Node| affinity.matches(node.name(), &node.metadata.labels);
         // The node affinity of a shared local volume also admits the nodes that it is served to.
         let is_stranded = api_typed::local_volume::node_of(&volume) == Some(name)
             || (affinity.terms.is_some()
                 && fits(node)
-                && !nodes.values().any(|other| other.name() != name && is_node_ready(other) && fits(other)));
+                && !nodes
+                    .values()
+                    .any(|other| other.name() != name && is_node_ready(other) && fits(other)));
         is_stranded.then(|| ObjectId::named::<PersistentVolumeClaim>(&claim.namespace, &claim.name))
     };
-    let volumes =
-        cluster.api.state().snapshot.prefix(storage_keys::prefix("", "persistentvolumes").as_bytes());
-    volumes.filter_map(|(_, entry)| stranded_claim(&entry.value())).collect()
+    let volumes = cluster
+        .api
+        .state()
+        .snapshot
+        .prefix(storage_keys::prefix("", "persistentvolumes").as_bytes());
+    volumes
+        .filter_map(|(_, entry)| stranded_claim(&entry.value()))
+        .collect()
 }

@@ -52,7 +52,11 @@ fn fixtures() {
         match verb {
             "" | "#" => {}
             "case" => fixture = common.get_or_insert_with(|| fixture.clone()).clone(),
-            _ => assert!(fixture.step(verb, rest), "{}", render(&fixture.report).join("\n")),
+            _ => assert!(
+                fixture.step(verb, rest),
+                "{}",
+                render(&fixture.report).join("\n")
+            ),
         }
     }
 }
@@ -90,13 +94,20 @@ fn assert_does_not_settle(fixture: &Fixture, object: Value) {
     let derived = StateIndexes::build(&fixture.snapshot);
     let user = admin();
     let view = View::new(
-        ClusterState { snapshot: &fixture.snapshot, derived: &derived, config: &fixture.config },
+        ClusterState {
+            snapshot: &fixture.snapshot,
+            derived: &derived,
+            config: &fixture.config,
+        },
         &user,
     );
     let mut cluster = crate::simulation::Cluster::start(&view, &writes, fixture.now).unwrap();
     cluster.max_work = cluster.api.work + 2000;
     let result = cluster.write(&writes[0]).and_then(|_| cluster.settle());
-    assert_eq!(result.unwrap_err().to_string(), "the cluster does not settle");
+    assert_eq!(
+        result.unwrap_err().to_string(),
+        "the cluster does not settle"
+    );
 }
 
 // === impl Fixture ===
@@ -108,13 +119,29 @@ impl Fixture {
         let mut store = StateMachine::new();
         let mut rng = rand::rngs::StdRng::seed_from_u64(1);
         let now = "2026-01-01T00:00:00Z".parse().unwrap();
-        let txns = bootstrap::bootstrap_txns(store.snapshot(), &config, now, &mut IdGenerator::new(&mut rng));
+        let txns = bootstrap::bootstrap_txns(
+            store.snapshot(),
+            &config,
+            now,
+            &mut IdGenerator::new(&mut rng),
+        );
         txns.iter().for_each(|txn| drop(store.commit(txn)));
-        let voters = vec![Voter { name: "server".into(), is_reachable: true }];
+        let voters = vec![Voter {
+            name: "server".into(),
+            is_reachable: true,
+        }];
         let snapshot = store.snapshot().clone();
         let report = Report::default();
         let previous = Report::default();
-        Self { snapshot, config, now, user: admin(), voters, report, previous }
+        Self {
+            snapshot,
+            config,
+            now,
+            user: admin(),
+            voters,
+            report,
+            previous,
+        }
     }
 
     /// Returns whether the expectation of the step holds.
@@ -125,31 +152,62 @@ impl Fixture {
             "node" => self.apply(vec![node(words[0], words[1])]),
             "app" => {
                 let mut objects = app(words[0], words[1].parse().unwrap(), words[2]);
-                api::patch::merge(&mut objects[0], &yaml(words.get(3).copied().unwrap_or("{}"))).unwrap();
+                api::patch::merge(
+                    &mut objects[0],
+                    &yaml(words.get(3).copied().unwrap_or("{}")),
+                )
+                .unwrap();
                 self.apply(objects.into());
             }
             "apply" => self.apply(vec![yaml(text)]),
             "servers" => {
-                self.voters =
-                    words.iter().map(|name| Voter { name: (*name).into(), is_reachable: true }).collect()
+                self.voters = words
+                    .iter()
+                    .map(|name| Voter {
+                        name: (*name).into(),
+                        is_reachable: true,
+                    })
+                    .collect()
             }
             "user" => self.user = User::authenticated(text, &[]),
             "plan" => {
-                let writes = text.split(" --- ").map(|object| apply(yaml(object))).collect();
-                self.plan(&PlanSpec { writes, ..PlanSpec::default() });
+                let writes = text
+                    .split(" --- ")
+                    .map(|object| apply(yaml(object)))
+                    .collect();
+                self.plan(&PlanSpec {
+                    writes,
+                    ..PlanSpec::default()
+                });
             }
             "delete" => {
                 let write = apply(yaml(text));
                 let path = format!("{}/{}", write.path, write.object.name);
                 let body = json!({"propagationPolicy": "Foreground"});
-                let writes = vec![WriteRequest { method: "DELETE".into(), path, body, ..write }];
-                self.plan(&PlanSpec { writes, ..PlanSpec::default() });
+                let writes = vec![WriteRequest {
+                    method: "DELETE".into(),
+                    path,
+                    body,
+                    ..write
+                }];
+                self.plan(&PlanSpec {
+                    writes,
+                    ..PlanSpec::default()
+                });
             }
-            "drain" => self.plan(&PlanSpec { drain: text.into(), ..PlanSpec::default() }),
-            "lose" => self.plan(&PlanSpec { lose: text.into(), ..PlanSpec::default() }),
+            "drain" => self.plan(&PlanSpec {
+                drain: text.into(),
+                ..PlanSpec::default()
+            }),
+            "lose" => self.plan(&PlanSpec {
+                lose: text.into(),
+                ..PlanSpec::default()
+            }),
             "verdict" => return format!("{:?}", self.report.verdict) == text,
             "says" => return shown.contains(text),
-            "never" => return !json!(self.report).to_string().contains(text) && !shown.contains(text),
+            "never" => {
+                return !json!(self.report).to_string().contains(text) && !shown.contains(text);
+            }
             "same" => return self.report == self.previous,
             _ => panic!("unknown step"),
         }
@@ -159,7 +217,11 @@ impl Fixture {
     fn apply(&mut self, objects: Vec<Value>) {
         let derived = StateIndexes::build(&self.snapshot);
         let user = admin();
-        let state = ClusterState { snapshot: &self.snapshot, derived: &derived, config: &self.config };
+        let state = ClusterState {
+            snapshot: &self.snapshot,
+            derived: &derived,
+            config: &self.config,
+        };
         let writes: Vec<WriteRequest> = objects.into_iter().map(apply).collect();
         let after = simulate(&View::new(state, &user), &writes, self.now).unwrap();
         (self.snapshot, self.now) = (after.snapshot, after.now);
@@ -167,9 +229,21 @@ impl Fixture {
 
     fn plan(&mut self, spec: &PlanSpec) {
         let derived = StateIndexes::build(&self.snapshot);
-        let state = ClusterState { snapshot: &self.snapshot, derived: &derived, config: &self.config };
-        let report =
-            plan(Input { state, user: &self.user, now: self.now, voters: &self.voters }, spec).unwrap();
+        let state = ClusterState {
+            snapshot: &self.snapshot,
+            derived: &derived,
+            config: &self.config,
+        };
+        let report = plan(
+            Input {
+                state,
+                user: &self.user,
+                now: self.now,
+                voters: &self.voters,
+            },
+            spec,
+        )
+        .unwrap();
         self.previous = std::mem::replace(&mut self.report, report);
     }
 }
@@ -180,7 +254,8 @@ fn admin() -> User {
 
 fn node(name: &str, cpu: &str) -> Value {
     let resources = json!({"cpu": cpu, "memory": "16Gi", "pods": "110"});
-    let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-01-01T00:00:00Z"});
+    let ready =
+        json!({"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-01-01T00:00:00Z"});
     json!({
         "apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
         "status": {"capacity": resources, "allocatable": resources, "conditions": [ready]},
@@ -188,10 +263,11 @@ fn node(name: &str, cpu: &str) -> Value {
 }
 
 fn app(name: &str, replicas: u32, cpu: &str) -> [Value; 2] {
-    let container = json!({"name": "app", "image": "app:1", "resources": {"requests": {"cpu": cpu}}});
-    let template = json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [container]}});
-    let deployment =
-        json!({"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template});
+    let container =
+        json!({"name": "app", "image": "app:1", "resources": {"requests": {"cpu": cpu}}});
+    let template =
+        json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [container]}});
+    let deployment = json!({"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template});
     let service = json!({"selector": {"app": name}, "ports": [{"port": 80}]});
     [
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": deployment}),
@@ -205,7 +281,9 @@ fn apply(mut body: Value) -> WriteRequest {
     let text = |pointer: &str| body.pointer(pointer).and_then(Value::as_str).unwrap();
     let builtin = ResourceRegistry::builtin().by_type(text("/apiVersion"), text("/kind"));
     let is_own = builtin.is_none();
-    let own = || apiserver_core::cluster_state::orlop_registry::stored().find(|it| it.kind == text("/kind"));
+    let own = || {
+        apiserver_core::cluster_state::orlop_registry::stored().find(|it| it.kind == text("/kind"))
+    };
     let resource = builtin.or_else(own).unwrap();
     let group: &str = &resource.group;
     let version: &str = &resource.version;
@@ -217,10 +295,18 @@ fn apply(mut body: Value) -> WriteRequest {
         (
             "PATCH",
             mapping.object_path(Some(namespace), &object.name, None),
-            if is_own { "application/merge-patch+json" } else { "application/strategic-merge-patch+json" },
+            if is_own {
+                "application/merge-patch+json"
+            } else {
+                "application/strategic-merge-patch+json"
+            },
         )
     } else {
-        ("POST", mapping.collection_path(Some(namespace)), "application/json")
+        (
+            "POST",
+            mapping.collection_path(Some(namespace)),
+            "application/json",
+        )
     };
     WriteRequest {
         object,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use apiserver_core::webhook_calls::{ReviewKind, WebhookError};
 use apiserver_core::{
-    ApiServerConfig, ClusterState, CommitResponse, IdGenerator, ParsedRequest, PlanProgress, RequestInfo,
-    RequestPlan, Response, StateIndexes, User, resume_request,
+    ApiServerConfig, ClusterState, CommitResponse, IdGenerator, ParsedRequest, PlanProgress,
+    RequestInfo, RequestPlan, Response, StateIndexes, User, resume_request,
 };
 use bytes::Bytes;
 use client_core::clock::{ClockReading, MonotonicTime};
@@ -72,7 +72,13 @@ impl Request {
     }
 
     pub fn get(target: String, accept: &'static str) -> Self {
-        Self { method: Method::GET, target, content_type: JSON.into(), accept, body: Bytes::new() }
+        Self {
+            method: Method::GET,
+            target,
+            content_type: JSON.into(),
+            accept,
+            body: Bytes::new(),
+        }
     }
 
     pub fn post(target: String, body: &Value) -> Self {
@@ -80,12 +86,22 @@ impl Request {
     }
 
     pub fn merge_patch(target: &ObjectRef, body: &Value) -> Self {
-        Self::new(Method::PATCH, target.path(None), PatchType::Merge.content_type(), body)
+        Self::new(
+            Method::PATCH,
+            target.path(None),
+            PatchType::Merge.content_type(),
+            body,
+        )
     }
 
     pub fn patch_status(target: &ObjectRef, status: &Value) -> Self {
         let content_type = PatchType::Strategic.content_type();
-        Self::new(Method::PATCH, target.path(Some("status")), content_type, &json!({"status": status}))
+        Self::new(
+            Method::PATCH,
+            target.path(Some("status")),
+            content_type,
+            &json!({"status": status}),
+        )
     }
 
     pub fn delete(target: &ObjectRef, grace_period_seconds: Option<i64>) -> Self {
@@ -96,20 +112,42 @@ impl Request {
     /// Returns the request for a write of a controller or of the scheduler; `None` for an event.
     pub fn of(write: ApiWrite) -> Option<Self> {
         Some(match write {
-            ApiWrite::Create { resource, namespace, object } => {
-                Self::post(resource.collection_path(Some(&namespace)), &object)
-            }
-            ApiWrite::CreateSubresource { target, subresource, object } => {
-                Self::post(target.path(Some(subresource)), &object)
-            }
-            ApiWrite::ReplaceSubresource { target, subresource, object } => {
-                Self::new(Method::PUT, target.path(Some(subresource)), JSON, &object)
-            }
-            ApiWrite::Patch { target, subresource, precondition, kind, mut body } => {
+            ApiWrite::Create {
+                resource,
+                namespace,
+                object,
+            } => Self::post(resource.collection_path(Some(&namespace)), &object),
+            ApiWrite::CreateSubresource {
+                target,
+                subresource,
+                object,
+            } => Self::post(target.path(Some(subresource)), &object),
+            ApiWrite::ReplaceSubresource {
+                target,
+                subresource,
+                object,
+            } => Self::new(Method::PUT, target.path(Some(subresource)), JSON, &object),
+            ApiWrite::Patch {
+                target,
+                subresource,
+                precondition,
+                kind,
+                mut body,
+            } => {
                 precondition.add_to_patch(kind, &mut body);
-                Self::new(Method::PATCH, target.path(subresource) + &kind.query(), kind.content_type(), &body)
+                Self::new(
+                    Method::PATCH,
+                    target.path(subresource) + &kind.query(),
+                    kind.content_type(),
+                    &body,
+                )
             }
-            ApiWrite::Delete { target, precondition, grace_period_seconds, propagation } => {
+            ApiWrite::Delete {
+                target,
+                precondition,
+                grace_period_seconds,
+                propagation,
+            } => {
                 let options = delete_options(&precondition, grace_period_seconds, propagation);
                 Self::new(Method::DELETE, target.path(None), JSON, &options)
             }
@@ -119,9 +157,13 @@ impl Request {
 
     /// Parses the request line.
     pub fn info(&self) -> Result<RequestInfo, ClientError> {
-        let (path, query) = self.target.split_once('?').unwrap_or((self.target.as_str(), ""));
-        RequestInfo::parse(&self.method, path, query)
-            .map_err(|response| ClientError::from_response(response.status, &response.body.to_bytes()))
+        let (path, query) = self
+            .target
+            .split_once('?')
+            .unwrap_or((self.target.as_str(), ""));
+        RequestInfo::parse(&self.method, path, query).map_err(|response| {
+            ClientError::from_response(response.status, &response.body.to_bytes())
+        })
     }
 }
 
@@ -134,7 +176,10 @@ impl<'a> ApiServer<'a> {
             indexes: state.derived.fork(),
             config: state.config,
             rng: StdRng::seed_from_u64(seed),
-            now: ClockReading { moment: MonotonicTime::ZERO, wall: now },
+            now: ClockReading {
+                moment: MonotonicTime::ZERO,
+                wall: now,
+            },
             written_at: MonotonicTime::ZERO,
             events: VecDeque::new(),
             work: 0,
@@ -144,7 +189,11 @@ impl<'a> ApiServer<'a> {
     }
 
     pub fn state(&self) -> ClusterState<'_> {
-        ClusterState { snapshot: self.store.snapshot(), derived: &self.indexes, config: self.config }
+        ClusterState {
+            snapshot: self.store.snapshot(),
+            derived: &self.indexes,
+            config: self.config,
+        }
     }
 
     /// Returns the stored JSON of an object.
@@ -165,10 +214,17 @@ impl<'a> ApiServer<'a> {
         self.work += REQUEST_WORK;
         let mut headers = HeaderMap::new();
         headers.insert(header::ACCEPT, HeaderValue::from_static(request.accept));
-        let content_type = HeaderValue::from_str(&request.content_type).map_err(ClientError::request)?;
+        let content_type =
+            HeaderValue::from_str(&request.content_type).map_err(ClientError::request)?;
         headers.insert(header::CONTENT_TYPE, content_type);
-        let response =
-            self.respond(user, &ParsedRequest { info: request.info()?, headers, body: request.body });
+        let response = self.respond(
+            user,
+            &ParsedRequest {
+                info: request.info()?,
+                headers,
+                body: request.body,
+            },
+        );
         let body = response.body.to_bytes();
         self.work += body.len() / BYTES_PER_WORK;
         if response.status.is_success() {
@@ -185,7 +241,10 @@ impl<'a> ApiServer<'a> {
 
     /// Like [`Self::send_as_system`], but returns the error.
     pub fn try_send_as_system(&mut self, request: Request) -> Result<(), ClientError> {
-        let user = User::authenticated("system:simulation", &[apiserver_core::user::MASTERS.to_owned()]);
+        let user = User::authenticated(
+            "system:simulation",
+            &[apiserver_core::user::MASTERS.to_owned()],
+        );
         self.send(&user, request).map(drop)
     }
 
@@ -229,6 +288,10 @@ impl<'a> ApiServer<'a> {
             }
             self.work += REQUEST_WORK;
         }
-        Response::failure(StatusCode::BAD_REQUEST, "BadRequest", "this request cannot be simulated")
+        Response::failure(
+            StatusCode::BAD_REQUEST,
+            "BadRequest",
+            "this request cannot be simulated",
+        )
     }
 }

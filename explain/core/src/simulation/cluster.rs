@@ -117,15 +117,22 @@ impl<'a> Cluster<'a> {
         now: Timestamp,
     ) -> Result<Self, SimulationError> {
         if caller.config().component_roles.is_empty() {
-            return Err(SimulationError::Unsupported("this server has no controllers".into()));
+            return Err(SimulationError::Unsupported(
+                "this server has no controllers".into(),
+            ));
         }
         let manager = controller_core::registry::manager(&ControllerSettings::default());
         let informers = Informers::new(&manager);
         let required = informers.required_permissions(caller);
         let state = caller.unrestricted(&required)?;
-        let enabled = manager.controllers().iter().enumerate().filter(|(_, it)| !DISABLED.contains(&it.name));
-        let controllers =
-            enabled.map(|(index, it)| (index, User::service_account("kube-system", it.name))).collect();
+        let enabled = manager
+            .controllers()
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| !DISABLED.contains(&it.name));
+        let controllers = enabled
+            .map(|(index, it)| (index, User::service_account("kube-system", it.name)))
+            .collect();
         let mut cluster = Self {
             caller,
             real: state,
@@ -167,20 +174,31 @@ impl<'a> Cluster<'a> {
     pub fn write(&mut self, write: &WriteRequest) -> Result<Bytes, SimulationError> {
         let refused = |message: &str| SimulationError::Refused(message.to_owned());
         let methods = [Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
-        let method = methods.into_iter().find(|method| method.as_str() == write.method);
-        let method = method.ok_or_else(|| refused("the method must be POST, PUT, PATCH or DELETE"))?;
+        let method = methods
+            .into_iter()
+            .find(|method| method.as_str() == write.method);
+        let method =
+            method.ok_or_else(|| refused("the method must be POST, PUT, PATCH or DELETE"))?;
         let request = Request::new(method, write.path.clone(), &write.content_type, &write.body);
-        let info = request.info().map_err(|error| refused(&error.to_string()))?;
+        let info = request
+            .info()
+            .map_err(|error| refused(&error.to_string()))?;
         // Other subresources issue tokens, or connect to nodes.
-        if !info.is_resource || !["", "resize", "scale", "status"].contains(&info.subresource.as_str()) {
+        if !info.is_resource
+            || !["", "resize", "scale", "status"].contains(&info.subresource.as_str())
+        {
             return Err(refused("only writes of objects can be simulated"));
         }
         let conversions = self.api.skipped_conversions;
         let response = self.send(request);
         if self.api.skipped_conversions > conversions {
-            return Err(SimulationError::Unsupported(format!("{} need a conversion webhook", info.resource)));
+            return Err(SimulationError::Unsupported(format!(
+                "{} need a conversion webhook",
+                info.resource
+            )));
         }
-        let response = response.map_err(|error| SimulationError::Refused(refusal(&info, &error)))?;
+        let response =
+            response.map_err(|error| SimulationError::Refused(refusal(&info, &error)))?;
         if info.group == ADMISSION_GROUP {
             self.check_policy_parameters()?;
         }
@@ -196,8 +214,14 @@ impl<'a> Cluster<'a> {
     /// writes, and no audit log has them.
     pub fn send(&mut self, request: Request) -> Result<Bytes, ClientError> {
         let info = request.info()?;
-        authz::check(&self.real, self.caller.user(), &AuthzAttributes::of(&info, &info.method_verb()))
-            .map_err(|response| ClientError::from_response(response.status, &response.body.to_bytes()))?;
+        authz::check(
+            &self.real,
+            self.caller.user(),
+            &AuthzAttributes::of(&info, &info.method_verb()),
+        )
+        .map_err(|response| {
+            ClientError::from_response(response.status, &response.body.to_bytes())
+        })?;
         self.api.send(self.caller.user(), request)
     }
 
@@ -210,7 +234,10 @@ impl<'a> Cluster<'a> {
 
     /// Runs until nothing changes any more.
     pub fn settle(&mut self) -> Result<(), SimulationError> {
-        while let Some(next) = self.run_turns()?.filter(|next| *next <= self.api.written_at + QUIET_PERIOD) {
+        while let Some(next) = self
+            .run_turns()?
+            .filter(|next| *next <= self.api.written_at + QUIET_PERIOD)
+        {
             self.api.advance_to(next);
         }
         Ok(())
@@ -270,8 +297,13 @@ impl<'a> Cluster<'a> {
 
     /// Returns why a pod is still pending.
     pub fn pending_reason(&self, pod: &Pod) -> String {
-        let scheduler = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
-        let unscheduled = pod.condition("PodScheduled").filter(|condition| condition.status == "False");
+        let scheduler = pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.scheduler_name.as_deref());
+        let unscheduled = pod
+            .condition("PodScheduled")
+            .filter(|condition| condition.status == "False");
         if let Some(reason) = self.nodes.waiting.get(&pod.key()) {
             reason.clone()
         } else if let Some(node) = api_typed::pod::node_name(pod) {
@@ -290,10 +322,15 @@ impl<'a> Cluster<'a> {
         let current = View::new(self.api.state(), self.caller.user());
         for kind in ["MutatingAdmissionPolicy", "ValidatingAdmissionPolicy"] {
             for policy in current.list_json(ADMISSION_GROUP, kind, "")? {
-                let text = |field: &str| policy["spec"]["paramKind"][field].as_str().unwrap_or_default();
+                let text = |field: &str| {
+                    policy["spec"]["paramKind"][field]
+                        .as_str()
+                        .unwrap_or_default()
+                };
                 let (group, _) = api::registry::split_api_version(text("apiVersion"));
                 if let Some(resource) = current.resource(group, text("kind")) {
-                    self.caller.require(Permission::new("list", group, &resource.plural, ""), "")?;
+                    self.caller
+                        .require(Permission::new("list", group, &resource.plural, ""), "")?;
                 }
             }
         }
@@ -311,9 +348,13 @@ impl<'a> Cluster<'a> {
             for prefix in self.informers.prefixes() {
                 for (key, entry) in snapshot.prefix(prefix.as_bytes()) {
                     let known = decoded.get(key).cloned();
-                    if let Some(object) =
-                        self.informers.apply(cache, key, || entry.value(), ChangeKind::Created, known)
-                    {
+                    if let Some(object) = self.informers.apply(
+                        cache,
+                        key,
+                        || entry.value(),
+                        ChangeKind::Created,
+                        known,
+                    ) {
                         decoded.insert(key.clone(), Arc::clone(&object));
                         objects.push(object);
                     }
@@ -331,17 +372,33 @@ impl<'a> Cluster<'a> {
                 self.manager.clear_queue(index);
             }
         }
-        let has_lost_nodes = self.nodes.nodes.keys().any(|name| !self.nodes.is_alive(name));
-        self.polls = Some((now.moment, if has_lost_nodes { POLL_PERIOD } else { now.moment }));
+        let has_lost_nodes = self
+            .nodes
+            .nodes
+            .keys()
+            .any(|name| !self.nodes.is_alive(name));
+        self.polls = Some((
+            now.moment,
+            if has_lost_nodes {
+                POLL_PERIOD
+            } else {
+                now.moment
+            },
+        ));
     }
 
     fn discover(&mut self) {
-        let served = self.informers.discover(&View::new(self.api.state(), self.caller.user()), self.caller);
-        self.manager.update(self.api.now.wall, |cache| cache.set_api_resources(served));
+        let served = self.informers.discover(
+            &View::new(self.api.state(), self.caller.user()),
+            self.caller,
+        );
+        self.manager
+            .update(self.api.now.wall, |cache| cache.set_api_resources(served));
     }
 
     fn observe(&mut self, object: &Decoded, is_deleted: bool) {
-        self.scheduler.observe(object, is_deleted, self.api.now.moment);
+        self.scheduler
+            .observe(object, is_deleted, self.api.now.moment);
         if let Some(slice) = object.downcast_ref::<EndpointSlice>() {
             self.endpoints.observe(slice, is_deleted);
         }
@@ -351,21 +408,28 @@ impl<'a> Cluster<'a> {
     fn deliver(&mut self) -> Result<(), SimulationError> {
         while let Some(event) = self.api.events.pop_front() {
             let (value, kind) = match &event.change {
-                KvChange::Put { value, previous: None } => (value, ChangeKind::Created),
+                KvChange::Put {
+                    value,
+                    previous: None,
+                } => (value, ChangeKind::Created),
                 KvChange::Put { value, .. } => (value, ChangeKind::Updated),
                 KvChange::Delete { final_value, .. } => (final_value, ChangeKind::Deleted),
             };
             let mut object = None;
             self.manager.update(self.api.now.wall, |cache| {
-                object = self.informers.apply(cache, &event.key, || value, kind, None);
+                object = self
+                    .informers
+                    .apply(cache, &event.key, || value, kind, None);
             });
             if let Some(object) = &object {
-                self.nodes.observe(object, kind == ChangeKind::Deleted, self.api.now.moment);
+                self.nodes
+                    .observe(object, kind == ChangeKind::Deleted, self.api.now.moment);
                 self.observe(object, kind == ChangeKind::Deleted);
             }
             if event.key.starts_with(storage_keys::DEFINITIONS) {
                 self.discover();
-            } else if event.key.starts_with(b"/core/configmaps/") || event.key.starts_with(b"/core/secrets/")
+            } else if event.key.starts_with(b"/core/configmaps/")
+                || event.key.starts_with(b"/core/secrets/")
             {
                 self.nodes.retry_waiting();
             }
@@ -406,7 +470,11 @@ impl<'a> Cluster<'a> {
             self.api.advance_to(self.api.now.moment + TURN_TIME);
             if self.api.work == work {
                 let poll = self.polls.map(|(next, _)| next);
-                timers.extend([self.nodes.poll_timeout(), self.scheduler.poll_timeout(), poll]);
+                timers.extend([
+                    self.nodes.poll_timeout(),
+                    self.scheduler.poll_timeout(),
+                    poll,
+                ]);
                 self.api.work += 1;
                 return Ok(timers.into_iter().flatten().min());
             }
@@ -415,9 +483,13 @@ impl<'a> Cluster<'a> {
 
     fn poll_heartbeats(&mut self) {
         let now = self.api.now;
-        let Some((_, last)) = self.polls.filter(|(next, _)| *next <= now.moment) else { return };
+        let Some((_, last)) = self.polls.filter(|(next, _)| *next <= now.moment) else {
+            return;
+        };
         let poll = HeartbeatPoll::Report(self.nodes.heartbeats(now.moment));
-        self.manager.update(now.wall, |cache| cache.observe_heartbeats(&poll, now.moment));
+        self.manager.update(now.wall, |cache| {
+            cache.observe_heartbeats(&poll, now.moment)
+        });
         self.polls = (now.moment < last).then_some((now.moment + POLL_INTERVAL, last));
     }
 
@@ -432,7 +504,10 @@ impl<'a> Cluster<'a> {
             // All controllers get their turn, so none has to be woken.
             drop(attempt.handle_response(request.id, response, self.api.now.wall));
         }
-        match attempt.take_events().into_iter().find(|event| event.warning && event.reason == "FailedCreate")
+        match attempt
+            .take_events()
+            .into_iter()
+            .find(|event| event.warning && event.reason == "FailedCreate")
         {
             Some(event) => self.failures.insert((index, key), event.message),
             None => self.failures.remove(&(index, key)),
@@ -445,19 +520,29 @@ impl<'a> Cluster<'a> {
         let request = match call {
             ApiCall::Get { path, accept } => Request::get(path, accept),
             ApiCall::Write(write) => {
-                let Some(request) = Request::of(write) else { return Ok(Bytes::new()) };
+                let Some(request) = Request::of(write) else {
+                    return Ok(Bytes::new());
+                };
                 request
             }
         };
-        if request.method == Method::GET || request.target.starts_with("/apis/authorization.k8s.io/") {
+        if request.method == Method::GET
+            || request.target.starts_with("/apis/authorization.k8s.io/")
+        {
             let info = request.info()?;
             // A copy of the state has no measurements, whoever asks.
             if info.group == api::history::GROUP {
-                return Err(ClientError::from_response(StatusCode::SERVICE_UNAVAILABLE, b""));
+                return Err(ClientError::from_response(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    b"",
+                ));
             }
-            let permission = |verb: &str| Permission::new(verb, &info.group, &info.resource, &info.namespace);
+            let permission =
+                |verb: &str| Permission::new(verb, &info.group, &info.resource, &info.namespace);
             if !(info.verb == RequestVerb::Get && self.caller.may(&permission("list"), ""))
-                && let Err(error) = self.caller.require(permission(info.verb.as_str()), &info.name)
+                && let Err(error) = self
+                    .caller
+                    .require(permission(info.verb.as_str()), &info.name)
             {
                 self.unreadable.get_or_insert(error);
                 return Err(ClientError::from_response(StatusCode::FORBIDDEN, b""));
@@ -470,7 +555,10 @@ impl<'a> Cluster<'a> {
 /// Returns the message of a refused write. That of a Secret can quote its values.
 fn refusal(info: &RequestInfo, error: &ClientError) -> String {
     if info.group.is_empty() && info.resource == "secrets" {
-        format!("{}; the message is not shown for a Secret", error.reason().unwrap_or("Failure"))
+        format!(
+            "{}; the message is not shown for a Secret",
+            error.reason().unwrap_or("Failure")
+        )
     } else {
         error.to_string()
     }
@@ -478,9 +566,12 @@ fn refusal(info: &RequestInfo, error: &ClientError) -> String {
 
 /// Returns a hash (FNV-1a) of the writes. The revision and the time are left out, so that answers can be repeated.
 fn seed(writes: &[WriteRequest]) -> u64 {
-    let bytes = writes.iter().flat_map(|write| format!("{}{}", write.path, write.body).into_bytes());
-    bytes
-        .fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    let bytes = writes
+        .iter()
+        .flat_map(|write| format!("{}{}", write.path, write.body).into_bytes());
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+    })
 }
 
 #[cfg(test)]
@@ -491,7 +582,10 @@ mod tests {
     fn named_controllers_exist() {
         let roles = controller_core::registry::roles();
         for name in DISABLED.into_iter().chain(ONLY_CHANGES) {
-            assert!(roles.iter().any(|role| role.service_account == name), "{name}");
+            assert!(
+                roles.iter().any(|role| role.service_account == name),
+                "{name}"
+            );
         }
     }
 }

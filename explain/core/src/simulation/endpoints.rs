@@ -23,17 +23,29 @@ pub(crate) struct EndpointCounts {
 
 impl EndpointCounts {
     pub(super) fn observe(&mut self, slice: &EndpointSlice, is_deleted: bool) {
-        let Some(name) = slice.label(SERVICE_LABEL) else { return };
+        let Some(name) = slice.label(SERVICE_LABEL) else {
+            return;
+        };
         let service = ObjectKey::new(slice.namespace(), name);
         let before = self.ready(&service);
-        self.history.entry(service.clone()).or_insert((before, before));
+        self.history
+            .entry(service.clone())
+            .or_insert((before, before));
         let slices = self.slices.entry(service.clone()).or_default();
         if is_deleted {
             slices.remove(slice.name());
         } else {
-            let conditions = slice.endpoints.iter().flatten().map(|endpoint| endpoint.conditions.as_ref());
-            let ready = conditions.filter(|conditions| conditions.and_then(|it| it.ready) != Some(false));
-            slices.insert(slice.name().to_owned(), (slice.address_type == "IPv6", ready.count()));
+            let conditions = slice
+                .endpoints
+                .iter()
+                .flatten()
+                .map(|endpoint| endpoint.conditions.as_ref());
+            let ready =
+                conditions.filter(|conditions| conditions.and_then(|it| it.ready) != Some(false));
+            slices.insert(
+                slice.name().to_owned(),
+                (slice.address_type == "IPv6", ready.count()),
+            );
         }
         self.changed.insert(service);
     }
@@ -62,9 +74,18 @@ impl EndpointCounts {
 
     fn ready(&self, service: &ObjectKey) -> usize {
         // A pod with two addresses is in a slice of each family.
-        let slices = self.slices.get(service).into_iter().flat_map(BTreeMap::values);
-        let count =
-            |is_ipv6| slices.clone().filter(|slice| slice.0 == is_ipv6).map(|slice| slice.1).sum::<usize>();
+        let slices = self
+            .slices
+            .get(service)
+            .into_iter()
+            .flat_map(BTreeMap::values);
+        let count = |is_ipv6| {
+            slices
+                .clone()
+                .filter(|slice| slice.0 == is_ipv6)
+                .map(|slice| slice.1)
+                .sum::<usize>()
+        };
         count(false).max(count(true))
     }
 }

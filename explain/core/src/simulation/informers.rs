@@ -25,27 +25,50 @@ use k8s_openapi::api::storage::v1::{CSINode, CSIStorageCapacity};
 use crate::view::View;
 
 /// Resources that only controllers which do not run in a simulation watch.
-const UNUSED: [&str; 4] =
-    ["certificatesigningrequests", "cronjobs", "horizontalpodautoscalers", "podcertificaterequests"];
+const UNUSED: [&str; 4] = [
+    "certificatesigningrequests",
+    "cronjobs",
+    "horizontalpodautoscalers",
+    "podcertificaterequests",
+];
 
 /// Resources that admission reads, and that no informer of a simulation decodes.
 const ADMISSION_INPUTS: [(&str, &str); 10] = [
     ("", "limitranges"),
     ("", "serviceaccounts"),
     ("admissionregistration.k8s.io", "mutatingadmissionpolicies"),
-    ("admissionregistration.k8s.io", "mutatingadmissionpolicybindings"),
-    ("admissionregistration.k8s.io", "mutatingwebhookconfigurations"),
-    ("admissionregistration.k8s.io", "validatingadmissionpolicies"),
-    ("admissionregistration.k8s.io", "validatingadmissionpolicybindings"),
-    ("admissionregistration.k8s.io", "validatingwebhookconfigurations"),
+    (
+        "admissionregistration.k8s.io",
+        "mutatingadmissionpolicybindings",
+    ),
+    (
+        "admissionregistration.k8s.io",
+        "mutatingwebhookconfigurations",
+    ),
+    (
+        "admissionregistration.k8s.io",
+        "validatingadmissionpolicies",
+    ),
+    (
+        "admissionregistration.k8s.io",
+        "validatingadmissionpolicybindings",
+    ),
+    (
+        "admissionregistration.k8s.io",
+        "validatingwebhookconfigurations",
+    ),
     ("node.k8s.io", "runtimeclasses"),
     ("scheduling.k8s.io", "priorityclasses"),
 ];
 
 /// Starts of the keys that are loaded last: Services, and what refers to them. Otherwise the controllers would match each
 /// pod against all Services of its namespace.
-const AFTER_PODS: [&str; 4] =
-    ["/core/services/", "/discovery.k8s.io/", "/gateway.networking.k8s.io/", "/networking.k8s.io/"];
+const AFTER_PODS: [&str; 4] = [
+    "/core/services/",
+    "/discovery.k8s.io/",
+    "/gateway.networking.k8s.io/",
+    "/networking.k8s.io/",
+];
 
 /// Decoded object of any type.
 pub(super) type Decoded = AnyObject;
@@ -66,7 +89,11 @@ impl Informers {
     pub fn new(manager: &ControllerManager) -> Self {
         let mut informers = Self::default();
         // Only ConfigMaps and Secrets have selectors, for controllers that do not run.
-        for watched in manager.watched_kinds().iter().filter(|watched| watched.selector().is_none()) {
+        for watched in manager
+            .watched_kinds()
+            .iter()
+            .filter(|watched| watched.selector().is_none())
+        {
             informers.start(watched.kind());
         }
         informers.start(CachedKind::of::<CSINode>());
@@ -77,17 +104,24 @@ impl Informers {
     fn start(&mut self, kind: CachedKind) {
         let resource = kind.resource();
         if !UNUSED.contains(&resource.plural.as_ref()) {
-            self.typed.insert(storage_keys::prefix(&resource.group, &resource.plural), kind);
+            self.typed.insert(
+                storage_keys::prefix(&resource.group, &resource.plural),
+                kind,
+            );
         }
     }
 
     /// Returns the permissions without which there is no simulation.
     pub fn required_permissions(&self, view: &View<'_>) -> Vec<Permission> {
         let resources = self.typed.values().map(CachedKind::resource);
-        let served = resources.filter(|resource| view.resource(&resource.group, &resource.kind).is_some());
-        let mut all: Vec<_> =
-            served.map(|resource| Permission::new("list", &resource.group, &resource.plural, "")).collect();
-        all.extend(ADMISSION_INPUTS.map(|(group, plural)| Permission::new("list", group, plural, "")));
+        let served =
+            resources.filter(|resource| view.resource(&resource.group, &resource.kind).is_some());
+        let mut all: Vec<_> = served
+            .map(|resource| Permission::new("list", &resource.group, &resource.plural, ""))
+            .collect();
+        all.extend(
+            ADMISSION_INPUTS.map(|(group, plural)| Permission::new("list", group, plural, "")),
+        );
         all
     }
 
@@ -103,8 +137,15 @@ impl Informers {
             let kind: &str = &resource.kind;
             let mapping = RestMapping::new(group, version, kind, plural, resource.namespaced());
             let is_deletable = resource.verbs.contains(&ResourceVerb::Delete);
-            served.preferred_versions.entry(group.to_owned()).or_insert_with(|| version.to_owned());
-            served.add(mapping, &verbs, is_deletable && seen.insert((group, plural)));
+            served
+                .preferred_versions
+                .entry(group.to_owned())
+                .or_insert_with(|| version.to_owned());
+            served.add(
+                mapping,
+                &verbs,
+                is_deletable && seen.insert((group, plural)),
+            );
         }
         for resource in &served.watchable {
             let prefix = storage_keys::prefix(&resource.group, &resource.plural);
@@ -122,7 +163,12 @@ impl Informers {
 
     /// Returns the prefixes of the keys to load. Pods are late, so that their owners and nodes are known.
     pub fn prefixes(&self) -> Vec<String> {
-        let mut prefixes: Vec<String> = self.typed.keys().chain(self.metadata.keys()).cloned().collect();
+        let mut prefixes: Vec<String> = self
+            .typed
+            .keys()
+            .chain(self.metadata.keys())
+            .cloned()
+            .collect();
         prefixes.sort_by_key(|prefix| {
             (
                 AFTER_PODS.iter().any(|start| prefix.starts_with(start)),
@@ -149,13 +195,19 @@ impl Informers {
         if let Some(cached_kind) = self.typed.get(prefix) {
             let object = known.or_else(|| {
                 let value = value();
-                let json = transform::without_managed_fields(std::str::from_utf8(value.as_ref()).ok()?);
+                let json =
+                    transform::without_managed_fields(std::str::from_utf8(value.as_ref()).ok()?);
                 decode(cached_kind, &json)
             })?;
             let change = if kind == ChangeKind::Deleted {
-                CacheChange::Deleted { last: Arc::clone(&object) }
+                CacheChange::Deleted {
+                    last: Arc::clone(&object),
+                }
             } else {
-                CacheChange::Applied { new: Arc::clone(&object), old: None }
+                CacheChange::Applied {
+                    new: Arc::clone(&object),
+                    old: None,
+                }
             };
             cache.apply_any(cached_kind, change);
             return Some(object);
@@ -163,12 +215,20 @@ impl Informers {
         let resource = self.metadata.get(prefix)?;
         let unpacked = value();
         let value: &[u8] = unpacked.as_ref();
-        let metadata = std::str::from_utf8(value.get(json_scan::locate(value, &["metadata"])?)?).ok()?;
+        let metadata =
+            std::str::from_utf8(value.get(json_scan::locate(value, &["metadata"])?)?).ok()?;
         // Error ignored: the real controllers skip such an object too.
-        let object = Arc::new(CompactMeta::from_json(&format!("{{\"metadata\":{metadata}}}")).ok()?);
+        let object =
+            Arc::new(CompactMeta::from_json(&format!("{{\"metadata\":{metadata}}}")).ok()?);
         let change = match kind {
-            ChangeKind::Created => CacheChange::Applied { new: object, old: None },
-            ChangeKind::Updated => CacheChange::Applied { old: Some(Arc::clone(&object)), new: object },
+            ChangeKind::Created => CacheChange::Applied {
+                new: object,
+                old: None,
+            },
+            ChangeKind::Updated => CacheChange::Applied {
+                old: Some(Arc::clone(&object)),
+                new: object,
+            },
             ChangeKind::Deleted => CacheChange::Deleted { last: object },
         };
         cache.apply_metadata(resource, change);

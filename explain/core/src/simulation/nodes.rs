@@ -63,13 +63,17 @@ impl Nodes {
     /// Handles an object that exists at the start.
     pub(super) fn load(&mut self, object: &Decoded, now: ClockReading) {
         if let Some(node) = object.downcast_ref::<Node>() {
-            if node.condition("Ready").is_none_or(|ready| ready.status == "Unknown") {
+            if node
+                .condition("Ready")
+                .is_none_or(|ready| ready.status == "Unknown")
+            {
                 self.silent.insert(node.name().to_owned(), None);
             }
         } else if let Some(pod) = object.downcast_ref::<Pod>().filter(|pod| is_starting(pod)) {
             let mut reasons = container_statuses(pod)
                 .filter_map(|status| status.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
-            if reasons.any(is_start_failure) || now.wall.duration_since(pod.creation_timestamp()) > STUCK_AGE
+            if reasons.any(is_start_failure)
+                || now.wall.duration_since(pod.creation_timestamp()) > STUCK_AGE
             {
                 self.stuck.insert(pod.uid().to_owned());
                 self.tasks.add(Task::Pod(pod.key()));
@@ -88,7 +92,8 @@ impl Nodes {
                 return;
             }
             if is_starting(&pod) || is_stopping(&pod) {
-                self.tasks.add_after(Task::Pod(key.clone()), TRANSITION_TIME, now);
+                self.tasks
+                    .add_after(Task::Pod(key.clone()), TRANSITION_TIME, now);
             }
             self.pods.insert(key, pod);
         } else if let Some(node) = downcast::<Node>(object) {
@@ -135,7 +140,11 @@ impl Nodes {
         SilenceReport {
             has_quorum: true,
             uptime_millis: millis(LONG_AGO),
-            silence_millis: self.nodes.keys().map(|name| (name.clone(), silence(name))).collect(),
+            silence_millis: self
+                .nodes
+                .keys()
+                .map(|name| (name.clone(), silence(name)))
+                .collect(),
             unreachable_nodes: self.silent.keys().cloned().collect(),
         }
     }
@@ -147,13 +156,17 @@ impl Nodes {
 
     /// Does one task. Returns whether there was any.
     pub(super) fn step(&mut self, api: &mut ApiServer<'_>, caller: &View<'_>) -> bool {
-        let Some(task) = self.tasks.pop(api.now.moment) else { return false };
+        let Some(task) = self.tasks.pop(api.now.moment) else {
+            return false;
+        };
         self.tasks.done(&task);
         api.work += 1;
         match task {
             Task::Pod(key) => {
-                let pod =
-                    self.pods.get(&key).filter(|pod| node_name(pod).is_some_and(|it| self.is_alive(it)));
+                let pod = self
+                    .pods
+                    .get(&key)
+                    .filter(|pod| node_name(pod).is_some_and(|it| self.is_alive(it)));
                 if let Some(pod) = pod.cloned() {
                     self.sync_pod(api, caller, &pod);
                 }
@@ -177,7 +190,10 @@ impl Nodes {
         let is_of_job = pod.controller().is_some_and(|owner| owner.kind == "Job");
         if is_stopping(pod) {
             if !is_terminal(pod) {
-                api.send_as_system(Request::patch_status(&target, &pod_status::ended(pod, !is_of_job, now)));
+                api.send_as_system(Request::patch_status(
+                    &target,
+                    &pod_status::ended(pod, !is_of_job, now),
+                ));
             }
             api.send_as_system(Request::delete(&target, Some(0)));
         } else if is_starting(pod) {
@@ -189,13 +205,20 @@ impl Nodes {
                 return;
             }
             self.started += 1;
-            api.send_as_system(Request::patch_status(&target, &pod_status::running(pod, self.started, now)));
+            api.send_as_system(Request::patch_status(
+                &target,
+                &pod_status::running(pod, self.started, now),
+            ));
             if is_of_job {
                 self.finishing.insert(pod.uid().to_owned());
-                self.tasks.add_after(Task::Pod(target.key), JOB_TIME, api.now.moment);
+                self.tasks
+                    .add_after(Task::Pod(target.key), JOB_TIME, api.now.moment);
             }
         } else if self.finishing.remove(pod.uid()) {
-            api.send_as_system(Request::patch_status(&target, &pod_status::ended(pod, true, now)));
+            api.send_as_system(Request::patch_status(
+                &target,
+                &pod_status::ended(pod, true, now),
+            ));
         }
     }
 }
@@ -206,5 +229,6 @@ fn is_starting(pod: &Pod) -> bool {
 
 /// Whether a pod is deleted, and waits for its node rather than for finalizers.
 fn is_stopping(pod: &Pod) -> bool {
-    pod.is_terminating() && !(is_terminal(pod) && pod.metadata.deletion_grace_period_seconds == Some(0))
+    pod.is_terminating()
+        && !(is_terminal(pod) && pod.metadata.deletion_grace_period_seconds == Some(0))
 }

@@ -10,7 +10,8 @@ use client_core::reflector::CacheChange;
 use client_core::writes::ApiWrite;
 use k8s_openapi::api::core::v1::Pod;
 use scheduler_core::state_machine::{
-    DEFAULT_SCHEDULER_NAME, RequestResult, Scheduler, SchedulerAction, SchedulerEvent, VictimDeletion,
+    DEFAULT_SCHEDULER_NAME, RequestResult, Scheduler, SchedulerAction, SchedulerEvent,
+    VictimDeletion,
 };
 use scheduler_core::{StorageChange, StorageObject};
 
@@ -31,14 +32,18 @@ pub(super) struct SimulatedScheduler {
 
 impl SimulatedScheduler {
     pub fn new() -> Self {
-        Self { core: Scheduler::new(DEFAULT_SCHEDULER_NAME, usize::MAX), preempted: BTreeSet::new() }
+        Self {
+            core: Scheduler::new(DEFAULT_SCHEDULER_NAME, usize::MAX),
+            preempted: BTreeSet::new(),
+        }
     }
 
     /// Handles a change of an object of any kind.
     pub fn observe(&mut self, object: &Decoded, is_deleted: bool, now: MonotonicTime) {
         if let Some(pod) = object.downcast_ref::<Pod>() {
             if is_deleted {
-                self.core.handle_event(SchedulerEvent::PodDeleted(&pod.key()), now);
+                self.core
+                    .handle_event(SchedulerEvent::PodDeleted(&pod.key()), now);
             } else {
                 self.core.handle_event(SchedulerEvent::PodApplied(pod), now);
             }
@@ -69,7 +74,8 @@ impl SimulatedScheduler {
         while let Some(action) = self.core.poll_action() {
             has_worked = true;
             if let Some(result) = self.execute(action, api, pods) {
-                self.core.handle_event(SchedulerEvent::Finished(result), api.now.moment);
+                self.core
+                    .handle_event(SchedulerEvent::Finished(result), api.now.moment);
             }
         }
         has_worked
@@ -105,9 +111,10 @@ impl SimulatedScheduler {
                 None
             }
             // The caller need not be allowed to list devices. `Cluster::check_devices` reports the pods that wait for them.
-            SchedulerAction::ReserveClaims(request) => {
-                Some(RequestResult::Claims(request, Err("devices are not simulated".into())))
-            }
+            SchedulerAction::ReserveClaims(request) => Some(RequestResult::Claims(
+                request,
+                Err("devices are not simulated".into()),
+            )),
             SchedulerAction::WatchDevices
             | SchedulerAction::DeleteStaleClaims { .. }
             | SchedulerAction::DeallocateClaims { .. }
@@ -131,7 +138,8 @@ fn other_event(object: &Decoded, is_deleted: bool) -> Option<SchedulerEvent<'sta
     } else if let Some(budget) = downcast(object) {
         Some(SchedulerEvent::Budget(change(budget, is_deleted)))
     } else {
-        storage_object(object).map(|object| SchedulerEvent::Storage(StorageChange { object, is_deleted }))
+        storage_object(object)
+            .map(|object| SchedulerEvent::Storage(StorageChange { object, is_deleted }))
     }
 }
 
@@ -139,7 +147,10 @@ fn change<K>(object: Arc<K>, is_deleted: bool) -> CacheChange<K> {
     if is_deleted {
         CacheChange::Deleted { last: object }
     } else {
-        CacheChange::Applied { new: object, old: None }
+        CacheChange::Applied {
+            new: object,
+            old: None,
+        }
     }
 }
 

@@ -46,7 +46,11 @@ pub(super) fn identity<T: Any>(json: &StoredValue) -> Identity {
 impl ObjectCache {
     /// Removes what was not used since the last call. Returns whether anything remains.
     pub fn evict_unused(&self) -> bool {
-        let Entries { objects, bytes, aggregates } = &mut *self.0.lock();
+        let Entries {
+            objects,
+            bytes,
+            aggregates,
+        } = &mut *self.0.lock();
         objects.retain(|_, entry| std::mem::take(&mut entry.is_used));
         aggregates.retain(|_, entry| std::mem::take(&mut entry.is_used));
         *bytes = objects.keys().map(|(_, length, _)| length).sum();
@@ -76,7 +80,10 @@ impl ObjectCache {
 
     /// Stores an aggregate for the next answer.
     pub(crate) fn put<T: Any + Send>(&self, value: T) {
-        let entry: Entry<Box<dyn Any + Send>> = Entry { value: Box::new(value), is_used: true };
+        let entry: Entry<Box<dyn Any + Send>> = Entry {
+            value: Box::new(value),
+            is_used: true,
+        };
         // It is freed after the mutex is released.
         let _replaced = self.0.lock().aggregates.insert(TypeId::of::<T>(), entry);
     }
@@ -92,7 +99,13 @@ impl ObjectCache {
         let mut entries = self.0.lock();
         if entries.bytes + json.len() <= MAX_BYTES {
             entries.bytes += json.len();
-            entries.objects.insert(id, Entry { value: (json.clone(), object), is_used: true });
+            entries.objects.insert(
+                id,
+                Entry {
+                    value: (json.clone(), object),
+                    is_used: true,
+                },
+            );
         }
     }
 }
@@ -114,7 +127,10 @@ mod tests {
         let cache = ObjectCache::default();
         let used = value("a");
         let unused = value("b");
-        assert_eq!([decode(&cache, &used, 1), decode(&cache, &unused, 2)], [1, 2]);
+        assert_eq!(
+            [decode(&cache, &used, 1), decode(&cache, &unused, 2)],
+            [1, 2]
+        );
         for _ in 0..2 {
             assert!(cache.evict_unused());
             assert_eq!(decode(&cache, &used, 3), 1);
@@ -129,6 +145,9 @@ mod tests {
         let cache = ObjectCache::default();
         let small = value("a");
         decode(&cache, &value(vec![0; MAX_BYTES]), 1);
-        assert_eq!([decode(&cache, &small, 2), decode(&cache, &small, 3)], [2, 3]);
+        assert_eq!(
+            [decode(&cache, &small, 2), decode(&cache, &small, 3)],
+            [2, 3]
+        );
     }
 }

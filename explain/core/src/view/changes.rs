@@ -25,11 +25,18 @@ type StoredChange<'a> = (Option<Stored<'a>>, Option<Stored<'a>>);
 
 impl View<'_> {
     /// Lists a kind in the whole cluster, and returns how it differs from `listed`, which is updated on success.
-    pub(crate) fn changes<K: TypedObject>(&self, listed: &mut Listed) -> Result<Vec<Change<K>>, Unreadable> {
+    pub(crate) fn changes<K: TypedObject>(
+        &self,
+        listed: &mut Listed,
+    ) -> Result<Vec<Change<K>>, Unreadable> {
         let mut changes = Vec::new();
         self.compare::<K>(listed, &mut |(before, after)| {
-            let [before, after] = [before, after].map(|stored| stored.map(|it| self.decode_shared(it)));
-            changes.push(Change { before: before.transpose()?, after: after.transpose()? });
+            let [before, after] =
+                [before, after].map(|stored| stored.map(|it| self.decode_shared(it)));
+            changes.push(Change {
+                before: before.transpose()?,
+                after: after.transpose()?,
+            });
             Ok(())
         })?;
         Ok(changes)
@@ -43,9 +50,14 @@ impl View<'_> {
         mut apply: impl FnMut(ObjectKey, Option<K>),
     ) -> Result<(), Unreadable> {
         self.compare::<K>(listed, &mut |(before, after)| {
-            let Some((key, _)) = after.or(before) else { return Ok(()) };
+            let Some((key, _)) = after.or(before) else {
+                return Ok(());
+            };
             let (namespace, name) = split_key(key);
-            let object = after.map(decode_value::<K>).transpose().map_err(|error| self.fail(error))?;
+            let object = after
+                .map(decode_value::<K>)
+                .transpose()
+                .map_err(|error| self.fail(error))?;
             apply(ObjectKey::new(namespace, name), object);
             Ok(())
         })
@@ -64,7 +76,10 @@ impl View<'_> {
         let mut changed = Vec::new();
         let mut is_outdated = false;
         for &(key, json) in &stored {
-            if known.next_if(|(_, other)| other.address() == json.address()).is_some() {
+            if known
+                .next_if(|(_, other)| other.address() == json.address())
+                .is_some()
+            {
                 continue;
             }
             is_outdated = true;
@@ -79,7 +94,10 @@ impl View<'_> {
         changed.extend(known.map(|deleted| (Some(deleted), None)));
         if is_outdated || !changed.is_empty() {
             changed.into_iter().try_for_each(handle)?;
-            listed.0 = stored.into_iter().map(|(key, json)| (key.clone(), json.clone())).collect();
+            listed.0 = stored
+                .into_iter()
+                .map(|(key, json)| (key.clone(), json.clone()))
+                .collect();
         }
         Ok(())
     }

@@ -56,7 +56,10 @@ impl View<'_> {
     }
 
     /// Returns one object for each different set of labels in a namespace.
-    pub fn one_per_label_set<K: TypedObject>(&self, namespace: &str) -> Result<Vec<Arc<K>>, Unreadable> {
+    pub fn one_per_label_set<K: TypedObject>(
+        &self,
+        namespace: &str,
+    ) -> Result<Vec<Arc<K>>, Unreadable> {
         let index = self.by_labels(&K::group(&()), &K::plural(&()), namespace)?;
         let first = index.iter().filter_map(|(_, objects)| objects.first());
         self.decode_keys(first)
@@ -66,14 +69,21 @@ impl View<'_> {
     pub fn other_namespace_with_pods(&self, own: &str, selector: &LabelSelector) -> Option<String> {
         let namespaces = self.indexes.pod_namespaces.get_or_init(|| {
             let mut pods = self.stored_visible("", "pods").items;
-            pods.dedup_by_key(|&mut (key, _)| memchr::memrchr(b'/', key).and_then(|end| key.get(..end)));
-            pods.into_iter().map(|(key, _)| split_key(key).0.to_owned()).collect()
+            pods.dedup_by_key(|&mut (key, _)| {
+                memchr::memrchr(b'/', key).and_then(|end| key.get(..end))
+            });
+            pods.into_iter()
+                .map(|(key, _)| split_key(key).0.to_owned())
+                .collect()
         });
         let has_match = |namespace: &str| {
             let index = self.by_labels("", "pods", namespace);
             index.is_ok_and(|index| index.iter().any(|(labels, _)| selector.matches(labels)))
         };
-        namespaces.iter().find(|namespace| *namespace != own && has_match(namespace)).cloned()
+        namespaces
+            .iter()
+            .find(|namespace| *namespace != own && has_match(namespace))
+            .cloned()
     }
 
     /// Returns the objects of a namespace that have a label anywhere, such as in a template. Only these are decoded.
@@ -99,7 +109,9 @@ impl View<'_> {
         let group = K::group(&());
         let plural = K::plural(&());
         let mut indexes = self.indexes.references.borrow_mut();
-        let index = indexes.entry(format!("{group}/{plural}/{namespace}")).or_default();
+        let index = indexes
+            .entry(format!("{group}/{plural}/{namespace}"))
+            .or_default();
         if index.searches < MAX_SEARCHES {
             index.searches += 1;
             let finder = memmem::Finder::new(uid);
@@ -111,12 +123,20 @@ impl View<'_> {
             let mut by_uid: BTreeMap<String, Objects> = BTreeMap::new();
             for (key, json) in self.stored_list(&group, &plural, namespace)? {
                 if let Some(uid) = reference(json) {
-                    by_uid.entry(uid).or_default().push((key.clone(), json.clone()));
+                    by_uid
+                        .entry(uid)
+                        .or_default()
+                        .push((key.clone(), json.clone()));
                 }
             }
             index.by_uid = Some(by_uid);
         }
-        let stored = index.by_uid.as_ref().and_then(|by_uid| by_uid.get(uid)).into_iter().flatten();
+        let stored = index
+            .by_uid
+            .as_ref()
+            .and_then(|by_uid| by_uid.get(uid))
+            .into_iter()
+            .flatten();
         stored.map(|(key, json)| self.decode((key, json))).collect()
     }
 
@@ -125,11 +145,17 @@ impl View<'_> {
         &self,
         keys: impl Iterator<Item = &'k Bytes>,
     ) -> Result<Vec<Arc<K>>, Unreadable> {
-        keys.filter_map(|key| Some(self.decode((key, self.state.snapshot.get(key)?.stored())))).collect()
+        keys.filter_map(|key| Some(self.decode((key, self.state.snapshot.get(key)?.stored()))))
+            .collect()
     }
 
     /// Returns the index of a namespace.
-    fn by_labels(&self, group: &str, plural: &str, namespace: &str) -> Result<Rc<ByLabels>, Unreadable> {
+    fn by_labels(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+    ) -> Result<Rc<ByLabels>, Unreadable> {
         let scope = format!("{group}/{plural}/{namespace}");
         let known = self.indexes.labels.borrow().get(&scope).cloned();
         if let Some(index) = known {
@@ -137,7 +163,10 @@ impl View<'_> {
             return Ok(index);
         }
         let index = Rc::new(group_by_labels(self.stored_list(group, plural, namespace)?));
-        self.indexes.labels.borrow_mut().insert(scope, Rc::clone(&index));
+        self.indexes
+            .labels
+            .borrow_mut()
+            .insert(scope, Rc::clone(&index));
         Ok(index)
     }
 }
@@ -147,14 +176,17 @@ fn group_by_labels(stored: Vec<Stored<'_>>) -> ByLabels {
     let mut positions: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
     for (key, json) in stored {
         let json = &json.bytes();
-        let text = json_scan::locate(json, &["metadata", "labels"]).and_then(|range| json.get(range));
+        let text =
+            json_scan::locate(json, &["metadata", "labels"]).and_then(|range| json.get(range));
         let text = text.unwrap_or_default();
         let position = positions.get(text).copied().unwrap_or(index.len());
         if position == index.len() {
             positions.insert(text.to_vec(), position);
             let labels = json_scan::strings(json, &["metadata", "labels"]).into_iter();
             index.push((
-                labels.map(|(key, value)| (key.into_owned(), value.into_owned())).collect(),
+                labels
+                    .map(|(key, value)| (key.into_owned(), value.into_owned()))
+                    .collect(),
                 Vec::new(),
             ));
         }

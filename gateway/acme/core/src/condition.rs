@@ -30,7 +30,11 @@ pub(crate) struct Condition {
 }
 
 /// Returns the write that sets or removes the condition of a source. `None` if nothing changes.
-pub(crate) fn write(source: &Source, condition: Option<&Condition>, now: Timestamp) -> Option<ApiWrite> {
+pub(crate) fn write(
+    source: &Source,
+    condition: Option<&Condition>,
+    now: Timestamp,
+) -> Option<ApiWrite> {
     let existing = match &source.conditions {
         Conditions::Status(all) => condition::find(all, CONDITION),
         Conditions::Annotation(condition) => condition.as_ref(),
@@ -42,22 +46,36 @@ pub(crate) fn write(source: &Source, condition: Option<&Condition>, now: Timesta
     let (subresource, body) = match &source.conditions {
         Conditions::Status(all) => {
             let others = all.iter().filter(|each| each["type"] != CONDITION).cloned();
-            (Some("status"), json!({"status": {"conditions": others.chain(wanted).collect::<Value>()}}))
+            (
+                Some("status"),
+                json!({"status": {"conditions": others.chain(wanted).collect::<Value>()}}),
+            )
         }
-        Conditions::Annotation(_) => {
-            (None, json!({"metadata": {"annotations": {CONDITION: wanted.as_ref().map(Value::to_string)}}}))
-        }
+        Conditions::Annotation(_) => (
+            None,
+            json!({"metadata": {"annotations": {CONDITION: wanted.as_ref().map(Value::to_string)}}}),
+        ),
     };
     let target = source.target.clone();
     let precondition = source.version.clone();
-    Some(ApiWrite::Patch { target, subresource, precondition, kind: PatchType::Merge, body })
+    Some(ApiWrite::Patch {
+        target,
+        subresource,
+        precondition,
+        kind: PatchType::Merge,
+        body,
+    })
 }
 
 // === impl Condition ===
 
 impl Condition {
     fn to_json(&self, source: &Source, existing: Option<&Value>, now: Timestamp) -> Value {
-        let status = if self.reason <= Reason::RenewalFailed { "True" } else { "False" };
+        let status = if self.reason <= Reason::RenewalFailed {
+            "True"
+        } else {
+            "False"
+        };
         let new = json!({
             "type": CONDITION,
             "status": status,
@@ -82,7 +100,11 @@ impl Condition {
                 uid: source.version.uid.clone(),
                 ..ObjectReference::default()
             },
-            kind: if is_normal { EventType::Normal } else { EventType::Warning },
+            kind: if is_normal {
+                EventType::Normal
+            } else {
+                EventType::Warning
+            },
             reason: format!("Certificate{:?}", self.reason),
             action: String::new(),
             message: self.message.clone(),

@@ -100,13 +100,17 @@ fn dns_name(text: &str) -> Option<String> {
 }
 
 fn socket_address(text: &str) -> Option<SocketAddr> {
-    text.parse().ok().or_else(|| Some(SocketAddr::new(text.parse::<IpAddr>().ok()?, PORT)))
+    text.parse()
+        .ok()
+        .or_else(|| Some(SocketAddr::new(text.parse::<IpAddr>().ok()?, PORT)))
 }
 
 fn host_and_port(text: &str) -> Option<String> {
     match (socket_address(text), text.split_once(':')) {
         (Some(address), _) => Some(address.to_string()),
-        (None, Some((host, port))) => Some(format!("{}:{}", dns_name(host)?, port.parse::<u16>().ok()?)),
+        (None, Some((host, port))) => {
+            Some(format!("{}:{}", dns_name(host)?, port.parse::<u16>().ok()?))
+        }
         (None, None) => Some(format!("{}:{PORT}", dns_name(text)?)),
     }
 }
@@ -129,11 +133,17 @@ impl DnsSettings {
         let provider = match text("dns-provider").as_deref() {
             None => return Ok(None),
             Some("rfc2136") => Provider::Rfc2136 {
-                server: read.required("dns-server", "a host, or a host and a port", host_and_port)?,
+                server: read.required(
+                    "dns-server",
+                    "a host, or a host and a port",
+                    host_and_port,
+                )?,
                 key: read.tsig_key()?,
             },
             Some("cloudflare") => Provider::Cloudflare {
-                url: read.optional("dns-url", "a URL", url)?.unwrap_or_else(|| CLOUDFLARE_URL.to_owned()),
+                url: read
+                    .optional("dns-url", "a URL", url)?
+                    .unwrap_or_else(|| CLOUDFLARE_URL.to_owned()),
                 token: read.required("dns-token", "an API token", token)?,
             },
             Some("webhook") => Provider::Webhook {
@@ -141,19 +151,33 @@ impl DnsSettings {
                 token: read.optional("dns-token", "a bearer token", token)?,
             },
             Some(_) => {
-                return Err(SettingError { key: "dns-provider", expected: "rfc2136, cloudflare or webhook" });
+                return Err(SettingError {
+                    key: "dns-provider",
+                    expected: "rfc2136, cloudflare or webhook",
+                });
             }
         };
-        let addresses =
-            |text: &str| text.split(',').map(|each| socket_address(each.trim())).collect::<Option<Vec<_>>>();
+        let addresses = |text: &str| {
+            text.split(',')
+                .map(|each| socket_address(each.trim()))
+                .collect::<Option<Vec<_>>>()
+        };
         let (default, maximum) = PROPAGATION_SECONDS;
-        let seconds = |text: &str| text.parse::<u64>().ok().filter(|seconds| *seconds <= maximum);
+        let seconds = |text: &str| {
+            text.parse::<u64>()
+                .ok()
+                .filter(|seconds| *seconds <= maximum)
+        };
         let seconds = read.optional("dns-propagation-seconds", "a number up to 1800", seconds)?;
         Ok(Some(Self {
             provider,
             alias: read.optional("dns-alias", "a DNS name", dns_name)?,
             resolvers: read
-                .optional("dns-resolvers", "IP addresses, separated by commas", addresses)?
+                .optional(
+                    "dns-resolvers",
+                    "IP addresses, separated by commas",
+                    addresses,
+                )?
                 .unwrap_or_default(),
             propagation: Duration::from_secs(seconds.unwrap_or(default)),
         }))
@@ -162,7 +186,10 @@ impl DnsSettings {
     /// Returns the record that answers the challenge for a hostname or wildcard.
     pub fn record(&self, hostname: &str, value: String) -> TxtRecord {
         let own = || format!("_acme-challenge.{}", hostname.trim_start_matches("*."));
-        TxtRecord { name: self.alias.clone().unwrap_or_else(own), value }
+        TxtRecord {
+            name: self.alias.clone().unwrap_or_else(own),
+            value,
+        }
     }
 }
 
@@ -171,7 +198,10 @@ impl DnsSettings {
 impl TxtRecord {
     /// Returns the names that the zone of the record can have, the longest first.
     pub fn zones(&self) -> Vec<&str> {
-        let parents = self.name.match_indices('.').map(|(dot, _)| &self.name[dot + 1..]);
+        let parents = self
+            .name
+            .match_indices('.')
+            .map(|(dot, _)| &self.name[dot + 1..]);
         std::iter::once(&*self.name).chain(parents).collect()
     }
 }
@@ -185,7 +215,9 @@ impl Reader<'_> {
         expected: &'static str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Option<T>, SettingError> {
-        self.0(key).map(|text| parse(&text).ok_or(SettingError { key, expected })).transpose()
+        self.0(key)
+            .map(|text| parse(&text).ok_or(SettingError { key, expected }))
+            .transpose()
     }
 
     fn required<T>(
@@ -194,7 +226,8 @@ impl Reader<'_> {
         expected: &'static str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<T, SettingError> {
-        self.optional(key, expected, parse)?.ok_or(SettingError { key, expected })
+        self.optional(key, expected, parse)?
+            .ok_or(SettingError { key, expected })
     }
 
     fn tsig_key(&self) -> Result<TsigKey, SettingError> {
@@ -205,10 +238,18 @@ impl Reader<'_> {
             "hmacsha512" => Some(TsigAlgorithm::Sha512),
             _ => None,
         };
-        let algorithm =
-            self.optional("tsig-algorithm", "hmac-sha256, hmac-sha384 or hmac-sha512", algorithm)?;
+        let algorithm = self.optional(
+            "tsig-algorithm",
+            "hmac-sha256, hmac-sha384 or hmac-sha512",
+            algorithm,
+        )?;
         // Error ignored: it could quote the secret, and `required` reports the invalid setting.
-        let secret = |text: &str| STANDARD.decode(text).ok().filter(|secret| !secret.is_empty());
+        let secret = |text: &str| {
+            STANDARD
+                .decode(text)
+                .ok()
+                .filter(|secret| !secret.is_empty())
+        };
         Ok(TsigKey {
             name: self.required("tsig-key-name", "the name of the key", dns_name)?,
             algorithm: algorithm.unwrap_or(TsigAlgorithm::Sha256),

@@ -17,7 +17,10 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const BUILT_IN: [(&str, &str); 3] = [
     (DEFAULT, LETS_ENCRYPT),
     (DEFAULT_ALIAS, LETS_ENCRYPT),
-    ("letsencrypt-staging", "https://acme-staging-v02.api.letsencrypt.org/directory"),
+    (
+        "letsencrypt-staging",
+        "https://acme-staging-v02.api.letsencrypt.org/directory",
+    ),
 ];
 
 /// ACME server, with the settings of the cluster's account there.
@@ -82,9 +85,21 @@ impl Issuer {
     /// # Errors
     /// Why the issuer cannot be used. Tenants see the message, so it contains nothing of the Secret.
     pub fn new(name: &str, secret: Option<&Secret>) -> Result<Self, IssuerError> {
-        let text = |key: &str| Some(String::from_utf8_lossy(storage::value(secret?, key)?).trim().to_owned());
-        let built_in = BUILT_IN.iter().find(|(known, _)| *known == name).map(|(_, url)| (*url).to_owned());
-        let unusable = |problem| IssuerError { issuer: name.to_owned(), problem };
+        let text = |key: &str| {
+            Some(
+                String::from_utf8_lossy(storage::value(secret?, key)?)
+                    .trim()
+                    .to_owned(),
+            )
+        };
+        let built_in = BUILT_IN
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, url)| (*url).to_owned());
+        let unusable = |problem| IssuerError {
+            issuer: name.to_owned(),
+            problem,
+        };
         let directory = match text("directory").or(built_in) {
             None => return Err(unusable(IssuerProblem::Missing)),
             Some(url) if url.is_empty() => return Err(unusable(IssuerProblem::Disabled)),
@@ -106,7 +121,8 @@ impl Issuer {
             ca_pem: text("ca.crt"),
             external_account,
             allows_shared_hostnames,
-            namespaces: text("namespaces").map(|all| all.split(',').map(|it| it.trim().to_owned()).collect()),
+            namespaces: text("namespaces")
+                .map(|all| all.split(',').map(|it| it.trim().to_owned()).collect()),
             dns: DnsSettings::new(&text).map_err(|error| unusable(IssuerProblem::Dns(error)))?,
         })
     }
@@ -114,6 +130,9 @@ impl Issuer {
     /// Returns the name of the Secret with the account. Another server, address or external account needs a new one.
     pub fn account_name(&self) -> String {
         let external = self.external_account.as_ref().map(|(id, _)| id);
-        format!("acme-account-{}", storage::digest(&json!([self.directory, self.email, external])))
+        format!(
+            "acme-account-{}",
+            storage::digest(&json!([self.directory, self.email, external]))
+        )
     }
 }

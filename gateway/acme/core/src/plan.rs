@@ -20,9 +20,15 @@ use crate::tls_secret::Contents;
 mod tests;
 
 /// Maximum number of attempts that run at the same time.
-const MAX_RUNNING: Limit = Limit { namespace: 2, cluster: 8 };
+const MAX_RUNNING: Limit = Limit {
+    namespace: 2,
+    cluster: 8,
+};
 /// Maximum number of orders within three hours. Let's Encrypt allows 300 per account.
-const MAX_ORDERS: Limit = Limit { namespace: 50, cluster: 250 };
+const MAX_ORDERS: Limit = Limit {
+    namespace: 50,
+    cluster: 250,
+};
 
 /// Limit for the cluster, and a smaller one so that one tenant cannot use it up.
 struct Limit {
@@ -71,9 +77,13 @@ struct Planner<'a> {
 
 /// Returns what to do now.
 pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
-    let secrets = snapshot.storage.iter().filter(|secret| secret.name().starts_with(record::NAME_PREFIX));
-    let mut records: BTreeMap<&str, (&Secret, Record)> =
-        secrets.map(|secret| (secret.name(), (secret, Record::decode(secret)))).collect();
+    let secrets = snapshot
+        .storage
+        .iter()
+        .filter(|secret| secret.name().starts_with(record::NAME_PREFIX));
+    let mut records: BTreeMap<&str, (&Secret, Record)> = secrets
+        .map(|secret| (secret.name(), (secret, Record::decode(secret))))
+        .collect();
     let mut planner = Planner::new(snapshot, records.values().map(|(_, record)| record), now);
 
     // Without a record, the Ingress is that of another controller.
@@ -89,13 +99,18 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
     // Decide on each certificate that is asked for, and report the results at its sources.
     let mut conditions = BTreeMap::new();
     for (secret, request) in request::collect(&sources, snapshot.storage) {
-        let record =
-            records.remove(&*record::secret_name(&secret)).map(|(_, record)| record).unwrap_or_default();
+        let record = records
+            .remove(&*record::secret_name(&secret))
+            .map(|(_, record)| record)
+            .unwrap_or_default();
         let (reason, message) = match request {
             Ok(request) => planner.certificate(record.for_request(&request), request),
             Err(error) => (Reason::InvalidRequest, error.to_string()),
         };
-        let message = format!("Secret {}: {message}", secret.name.chars().take(253).collect::<String>());
+        let message = format!(
+            "Secret {}: {message}",
+            secret.name.chars().take(253).collect::<String>()
+        );
         conditions.insert(secret, Condition { reason, message });
     }
 
@@ -105,7 +120,10 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
 
     // Nothing asks for the remaining records. Delete them once they are no longer needed.
     for (secret, record) in records.into_values().filter(|_| snapshot.is_complete) {
-        if record.needed_until().is_none_or(|time| planner.is_due(time)) {
+        if record
+            .needed_until()
+            .is_none_or(|time| planner.is_due(time))
+        {
             planner.plan.writes.push((ApiWrite::delete(secret), None));
         }
     }
@@ -125,11 +143,19 @@ impl<'a> Planner<'a> {
         now: Timestamp,
     ) -> Self {
         let mut owners = Owners::default();
-        let claims = snapshot.fragments.iter().filter_map(|secret| secret.annotation(RECORD_ANNOTATION));
+        let claims = snapshot
+            .fragments
+            .iter()
+            .filter_map(|secret| secret.annotation(RECORD_ANNOTATION));
         // Error ignored: the source counts as not served until its record is written again.
-        claims.filter_map(|json| serde_json::from_str(json).ok()).for_each(|record| owners.add(&record));
-        let unserved: Vec<_> =
-            snapshot.sources.iter().filter(|source| !owners.has_record(source.uid())).collect();
+        claims
+            .filter_map(|json| serde_json::from_str(json).ok())
+            .for_each(|record| owners.add(&record));
+        let unserved: Vec<_> = snapshot
+            .sources
+            .iter()
+            .filter(|source| !owners.has_record(source.uid()))
+            .collect();
 
         let mut planner = Self {
             snapshot,
@@ -142,13 +168,21 @@ impl<'a> Planner<'a> {
 
         for source in unserved {
             for hostname in &source.hostnames {
-                planner.unserved.entry(parent(hostname)).or_default().push((hostname, source));
+                planner
+                    .unserved
+                    .entry(parent(hostname))
+                    .or_default()
+                    .push((hostname, source));
             }
         }
 
         for record in records {
-            let counted = record.counted_until().filter(|until| crate::record::is_counted(*until, now));
-            planner.orders.extend(counted.map(|until| (record.namespace.clone(), until)));
+            let counted = record
+                .counted_until()
+                .filter(|until| crate::record::is_counted(*until, now));
+            planner
+                .orders
+                .extend(counted.map(|until| (record.namespace.clone(), until)));
         }
         planner
     }
@@ -164,8 +198,17 @@ impl<'a> Planner<'a> {
 
         let valid = format!("the certificate is valid until {}", certificate.not_after);
         if !self.is_due(certificate.renew_at) {
-            let problem = self.clean_up(&record, request).map(|it| format!("; {it}")).unwrap_or_default();
-            return (Reason::Issued, format!("{valid}, and is renewed at {}{problem}", certificate.renew_at));
+            let problem = self
+                .clean_up(&record, request)
+                .map(|it| format!("; {it}"))
+                .unwrap_or_default();
+            return (
+                Reason::Issued,
+                format!(
+                    "{valid}, and is renewed at {}{problem}",
+                    certificate.renew_at
+                ),
+            );
         }
 
         let (reason, why) = self.order(&record, request);
@@ -184,28 +227,43 @@ impl<'a> Planner<'a> {
             return (Reason::HostnameConflict, why);
         }
         if request.addresses.is_empty() && request.dns().is_none() {
-            let why = "waiting for an IP address in the status; check that the class is served by Orlop";
+            let why =
+                "waiting for an IP address in the status; check that the class is served by Orlop";
             return (Reason::Pending, why.to_owned());
         }
 
         // Only the other challenges show that the requests for a name reach the cluster.
         let needs_claims = request.dns().is_some() && !request.issuer.allows_shared_hostnames;
-        let is_unclaimed =
-            |name: &&String| self.owners.certificate_rank(&request.secret.namespace, name).is_none();
-        if let Some(name) = request.hostnames.iter().filter(|_| needs_claims).find(is_unclaimed) {
-            let why = format!("waiting until {name} is served; check that the class is served by Orlop");
+        let is_unclaimed = |name: &&String| {
+            self.owners
+                .certificate_rank(&request.secret.namespace, name)
+                .is_none()
+        };
+        if let Some(name) = request
+            .hostnames
+            .iter()
+            .filter(|_| needs_claims)
+            .find(is_unclaimed)
+        {
+            let why =
+                format!("waiting until {name} is served; check that the class is served by Orlop");
             return (Reason::Pending, why);
         }
 
         if self.may_start(record, &request) {
-            if let Some(until) =
-                self.limited_until(&request.secret.namespace).filter(|_| record.order.is_none())
+            if let Some(until) = self
+                .limited_until(&request.secret.namespace)
+                .filter(|_| record.order.is_none())
             {
                 self.is_due(until);
                 let Limit { namespace, cluster } = MAX_ORDERS;
-                let limit =
-                    format!("{namespace} orders of the namespace or {cluster} of the cluster in three hours");
-                return (Reason::RateLimited, format!("there were {limit}; next attempt at {until}"));
+                let limit = format!(
+                    "{namespace} orders of the namespace or {cluster} of the cluster in three hours"
+                );
+                return (
+                    Reason::RateLimited,
+                    format!("there were {limit}; next attempt at {until}"),
+                );
             }
             self.start(request);
         }
@@ -218,7 +276,10 @@ impl<'a> Planner<'a> {
             FailureKind::NotOwned => Reason::SecretNotOwned,
             FailureKind::RateLimited => Reason::RateLimited,
         };
-        (reason, format!("{}; next attempt at {retry_at}", failure.message))
+        (
+            reason,
+            format!("{}; next attempt at {retry_at}", failure.message),
+        )
     }
 
     /// Starts an attempt that removes the TXT records of a finished order, if any are left. Returns its last failure.
@@ -227,7 +288,10 @@ impl<'a> Planner<'a> {
             return None;
         }
         if self.may_start(record, &request) {
-            self.start(Request { is_cleanup: true, ..request });
+            self.start(Request {
+                is_cleanup: true,
+                ..request
+            });
         }
         record.failure().map(|(failure, _)| &*failure.message)
     }
@@ -235,7 +299,9 @@ impl<'a> Planner<'a> {
     /// Returns whether neither a backoff nor another attempt delays an attempt.
     fn may_start(&mut self, record: &Record, request: &Request) -> bool {
         let is_due = !record.is_backing_off(self.now)
-            || record.failure().is_none_or(|(_, retry_at)| self.is_due(*retry_at));
+            || record
+                .failure()
+                .is_none_or(|(_, retry_at)| self.is_due(*retry_at));
         is_due && !self.snapshot.running.contains(&request.secret)
     }
 
@@ -244,7 +310,8 @@ impl<'a> Planner<'a> {
         let namespace = &*request.secret.namespace;
         let conflict = |hostname: &String| {
             if let Some(owner) =
-                self.owners.certificate_refusal(namespace, request.gateway.as_deref(), hostname)
+                self.owners
+                    .certificate_refusal(namespace, request.gateway.as_deref(), hostname)
             {
                 let owner = &owner.description;
                 return Some(format!(
@@ -253,8 +320,10 @@ impl<'a> Planner<'a> {
             }
 
             // The hostnames of the last certificate are exempt, so that nobody can prevent its renewal.
-            let unserved =
-                self.unserved.get(parent(hostname)).filter(|_| !record.issued.contains(hostname))?;
+            let unserved = self
+                .unserved
+                .get(parent(hostname))
+                .filter(|_| !record.issued.contains(hostname))?;
             let rank = self.owners.certificate_rank(namespace, hostname);
             let (name, source) = unserved.iter().find(|(name, source)| {
                 (name == hostname || name.starts_with('*') || hostname.starts_with('*'))
@@ -266,22 +335,38 @@ impl<'a> Planner<'a> {
                 source.target.key
             ))
         };
-        request.hostnames.iter().filter(|_| !request.issuer.allows_shared_hostnames).find_map(conflict)
+        request
+            .hostnames
+            .iter()
+            .filter(|_| !request.issuer.allows_shared_hostnames)
+            .find_map(conflict)
     }
 
     /// Returns the time at which a namespace can order again, if it cannot now.
     fn limited_until(&self, namespace: &str) -> Option<Timestamp> {
         let all = || self.orders.iter();
         let own = || all().filter(|(each, _)| each == namespace);
-        let own = own().map(|(_, until)| *until).min().filter(|_| own().count() >= MAX_ORDERS.namespace);
-        own.or(all().map(|(_, until)| *until).min().filter(|_| self.orders.len() >= MAX_ORDERS.cluster))
+        let own = own()
+            .map(|(_, until)| *until)
+            .min()
+            .filter(|_| own().count() >= MAX_ORDERS.namespace);
+        own.or(all()
+            .map(|(_, until)| *until)
+            .min()
+            .filter(|_| self.orders.len() >= MAX_ORDERS.cluster))
     }
 
     /// Starts an attempt, unless too many are running. The end of one causes the next plan.
     fn start(&mut self, request: Request) {
-        let running =
-            || self.snapshot.running.iter().chain(self.plan.attempts.iter().map(|request| &request.secret));
-        let own = running().filter(|secret| secret.namespace == request.secret.namespace).count();
+        let running = || {
+            self.snapshot
+                .running
+                .iter()
+                .chain(self.plan.attempts.iter().map(|request| &request.secret))
+        };
+        let own = running()
+            .filter(|secret| secret.namespace == request.secret.namespace)
+            .count();
         if own < MAX_RUNNING.namespace && running().count() < MAX_RUNNING.cluster {
             self.plan.attempts.push(request);
         }
@@ -291,25 +376,35 @@ impl<'a> Planner<'a> {
     fn report(&mut self, source: &Source, certificates: &BTreeMap<ObjectKey, Condition>) {
         let condition = source.has_issuer().then(|| {
             let namespace = &source.target.key.namespace;
-            let secrets = source.secrets.keys().map(|name| ObjectKey::new(namespace.clone(), name.as_str()));
+            let secrets = source
+                .secrets
+                .keys()
+                .map(|name| ObjectKey::new(namespace.clone(), name.as_str()));
             let worst = secrets
                 .filter_map(|secret| certificates.get(&secret))
                 .max_by_key(|condition| condition.reason);
             worst.cloned().unwrap_or_else(|| Condition {
                 reason: Reason::InvalidRequest,
-                message: "the TLS settings name no Secret of this namespace for the certificate".to_owned(),
+                message: "the TLS settings name no Secret of this namespace for the certificate"
+                    .to_owned(),
             })
         });
 
         if let Some(write) = condition::write(source, condition.as_ref(), self.now) {
-            self.plan.writes.push((write, condition.map(|condition| condition.event(source))));
+            self.plan
+                .writes
+                .push((write, condition.map(|condition| condition.event(source))));
         }
     }
 
     /// Returns whether a time has come. If not, requests a plan for that time.
     fn is_due(&mut self, time: Timestamp) -> bool {
         if time > self.now {
-            self.plan.requeue_at = Some(self.plan.requeue_at.map_or(time, |earlier| earlier.min(time)));
+            self.plan.requeue_at = Some(
+                self.plan
+                    .requeue_at
+                    .map_or(time, |earlier| earlier.min(time)),
+            );
         }
         time <= self.now
     }

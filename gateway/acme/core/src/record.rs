@@ -23,9 +23,11 @@ const HOUR: u64 = 60 * 60;
 /// Time for which an order counts against the limits.
 const ORDER_WINDOW: Duration = Duration::from_secs(3 * HOUR);
 /// First and longest delay after a rejection. Let's Encrypt allows five failed validations of a hostname per hour.
-const REJECTION_BACKOFF: (Duration, Duration) = (Duration::from_secs(2 * 60), Duration::from_secs(12 * HOUR));
+const REJECTION_BACKOFF: (Duration, Duration) =
+    (Duration::from_secs(2 * 60), Duration::from_secs(12 * HOUR));
 /// First and longest delay after an interruption.
-const INTERRUPTION_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(HOUR));
+const INTERRUPTION_BACKOFF: (Duration, Duration) =
+    (Duration::from_secs(2), Duration::from_secs(HOUR));
 /// Longest `Retry-After` that is respected. No limit of Let's Encrypt lasts longer.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 24 * HOUR);
 /// Largest expected difference between the clocks of servers.
@@ -96,12 +98,17 @@ pub enum FailureKind {
 
 /// Returns the name of the Secret with the record of a TLS Secret.
 pub fn secret_name(tls_secret: &ObjectKey) -> String {
-    format!("{NAME_PREFIX}{}", storage::digest(&json!(tls_secret.to_string())))
+    format!(
+        "{NAME_PREFIX}{}",
+        storage::digest(&json!(tls_secret.to_string()))
+    )
 }
 
 /// Returns `time` plus `delay` in whole seconds, saturating at the maximum timestamp.
 fn after(time: Timestamp, delay: Duration) -> Timestamp {
-    let time = time.saturating_add(delay).and_then(|time| Timestamp::from_second(time.as_second()));
+    let time = time
+        .saturating_add(delay)
+        .and_then(|time| Timestamp::from_second(time.as_second()));
     time.unwrap_or(Timestamp::MAX)
 }
 
@@ -116,7 +123,9 @@ impl Record {
     /// Reads a record. A damaged one counts as empty.
     pub fn decode(secret: &Secret) -> Self {
         // Error ignored: a new order starts, and its record replaces this one.
-        storage::value(secret, KEY).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+        storage::value(secret, KEY)
+            .and_then(|json| serde_json::from_slice(json).ok())
+            .unwrap_or_default()
     }
 
     /// Returns the Secret with this record.
@@ -151,20 +160,32 @@ impl Record {
 
     /// Whether the delay after a failure still lasts. It ends if the failure was recorded while the clock was ahead.
     pub fn is_backing_off(&self, now: Timestamp) -> bool {
-        let was_set_back = self.failed_at.is_some_and(|time| time > after(now, MAX_CLOCK_SKEW));
-        !was_set_back && self.failure.as_ref().is_some_and(|(_, retry_at)| now < *retry_at)
+        let was_set_back = self
+            .failed_at
+            .is_some_and(|time| time > after(now, MAX_CLOCK_SKEW));
+        !was_set_back
+            && self
+                .failure
+                .as_ref()
+                .is_some_and(|(_, retry_at)| now < *retry_at)
     }
 
     /// Counts an order. Must be stored before the order is sent.
     pub fn count_order(&mut self, now: Timestamp) {
-        self.ordered_at.retain(|time| is_counted(after(*time, ORDER_WINDOW), now));
+        self.ordered_at
+            .retain(|time| is_counted(after(*time, ORDER_WINDOW), now));
         self.ordered_at.push(now);
     }
 
     /// Notes that the certificate of a request is stored.
     pub fn succeed(&mut self, request: &Request) {
         self.issued.clone_from(&request.hostnames);
-        (self.order, self.failure, self.rejections, self.interruptions) = (None, None, 0, 0);
+        (
+            self.order,
+            self.failure,
+            self.rejections,
+            self.interruptions,
+        ) = (None, None, 0, 0);
     }
 
     /// Notes a failure. `retry_after` is the time that the issuer has asked for; `jitter` is random, from 0 to 1.
@@ -182,12 +203,15 @@ impl Record {
             FailureKind::Interrupted | FailureKind::NotOwned => {
                 (INTERRUPTION_BACKOFF, &mut self.interruptions)
             }
-            FailureKind::RateLimited | FailureKind::Rejected => (REJECTION_BACKOFF, &mut self.rejections),
+            FailureKind::RateLimited | FailureKind::Rejected => {
+                (REJECTION_BACKOFF, &mut self.rejections)
+            }
         };
         let delay = exponential(first, longest, *count).mul_f64(1.0 + jitter / 5.0);
         *count = count.saturating_add(1);
-        let requested = retry_after
-            .map_or(now, |time| after(time, Duration::from_secs(1)).min(after(now, MAX_RETRY_AFTER)));
+        let requested = retry_after.map_or(now, |time| {
+            after(time, Duration::from_secs(1)).min(after(now, MAX_RETRY_AFTER))
+        });
         failure.message = failure.message.chars().take(MAX_MESSAGE_CHARS).collect();
         self.failed_at = Some(now);
         self.failure = Some((failure, after(now, delay).max(requested)));
@@ -195,13 +219,19 @@ impl Record {
 
     /// Returns the times until which the orders count against the limits.
     pub(crate) fn counted_until(&self) -> impl Iterator<Item = Timestamp> {
-        self.ordered_at.iter().map(|time| after(*time, ORDER_WINDOW))
+        self.ordered_at
+            .iter()
+            .map(|time| after(*time, ORDER_WINDOW))
     }
 
     /// Returns the time until which the record is needed without a request: deleting an Ingress must not reset limits.
     pub(crate) fn needed_until(&self) -> Option<Timestamp> {
         let counted = self.counted_until().max()?;
-        Some(self.failure.as_ref().map_or(counted, |(_, retry_at)| counted.max(*retry_at)))
+        Some(
+            self.failure
+                .as_ref()
+                .map_or(counted, |(_, retry_at)| counted.max(*retry_at)),
+        )
     }
 }
 
@@ -210,23 +240,35 @@ impl Record {
 impl Failure {
     /// Returns a failure of the kind [`FailureKind::Interrupted`].
     pub fn interrupted(message: impl Into<String>) -> Self {
-        Self { kind: FailureKind::Interrupted, message: message.into() }
+        Self {
+            kind: FailureKind::Interrupted,
+            message: message.into(),
+        }
     }
 
     /// Returns a failure of the kind [`FailureKind::NotOwned`].
     pub fn not_owned() -> Self {
         let message = "it exists and belongs to someone else; delete it, or choose another name";
-        Self { kind: FailureKind::NotOwned, message: message.to_owned() }
+        Self {
+            kind: FailureKind::NotOwned,
+            message: message.to_owned(),
+        }
     }
 
     /// Returns a failure of the kind [`FailureKind::Rejected`].
     pub fn rejected(message: impl Into<String>) -> Self {
-        Self { kind: FailureKind::Rejected, message: message.into() }
+        Self {
+            kind: FailureKind::Rejected,
+            message: message.into(),
+        }
     }
 
     /// Returns the failure for an error response with this type and HTTP status (RFC 8555, section 6.7).
     pub fn of_problem(problem_type: &str, status: Option<u16>, message: String) -> Self {
-        let kind = match (problem_type.trim_start_matches("urn:ietf:params:acme:error:"), status) {
+        let kind = match (
+            problem_type.trim_start_matches("urn:ietf:params:acme:error:"),
+            status,
+        ) {
             ("rateLimited", _) | (_, Some(429)) => FailureKind::RateLimited,
             ("badNonce" | "serverInternal" | "orderNotReady", _) | (_, Some(500..)) => {
                 FailureKind::Interrupted
@@ -249,6 +291,10 @@ mod tests {
         record.count_order(ahead);
         record.fail(Failure::not_owned(), None, ahead, 0.0);
         assert!(record.is_backing_off(ahead) && !record.is_backing_off(now));
-        assert!(record.counted_until().all(|until| is_counted(until, ahead) && !is_counted(until, now)));
+        assert!(
+            record
+                .counted_until()
+                .all(|until| is_counted(until, ahead) && !is_counted(until, now))
+        );
     }
 }

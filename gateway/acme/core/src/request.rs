@@ -89,7 +89,10 @@ pub(crate) fn collect(
     for source in sources {
         for secret in source.secrets.keys() {
             users
-                .entry(ObjectKey::new(source.target.key.namespace.clone(), &**secret))
+                .entry(ObjectKey::new(
+                    source.target.key.namespace.clone(),
+                    &**secret,
+                ))
                 .or_default()
                 .push(source);
         }
@@ -112,7 +115,10 @@ fn check_hostnames(hostnames: &BTreeSet<String>, challenge: Challenge) -> Result
     if !(1..=MAX_HOSTNAMES).contains(&hostnames.len()) {
         return Err(RequestError::HostnameCount(hostnames.len()));
     }
-    match hostnames.iter().find(|name| name.starts_with('*') && challenge != Challenge::Dns01) {
+    match hostnames
+        .iter()
+        .find(|name| name.starts_with('*') && challenge != Challenge::Dns01)
+    {
         Some(name) => Err(RequestError::Wildcard(name.clone())),
         None => Ok(()),
     }
@@ -129,8 +135,14 @@ impl Request {
         if !api::names::is_dns1123_subdomain(&secret.name) {
             return Err(RequestError::SecretName);
         }
-        let wanted = || sources.iter().filter_map(|source| source.secrets.get(&*secret.name));
-        let mut names = wanted().flat_map(|wanted| &wanted.issuers).map(String::as_str);
+        let wanted = || {
+            sources
+                .iter()
+                .filter_map(|source| source.secrets.get(&*secret.name))
+        };
+        let mut names = wanted()
+            .flat_map(|wanted| &wanted.issuers)
+            .map(String::as_str);
         let mut challenges = sources.iter().map(|source| source.challenge.as_deref());
         let name = names.next();
         let challenge = challenges.next().flatten();
@@ -139,14 +151,19 @@ impl Request {
         }
         let name = name.filter(|name| api::names::is_dns1123_label(name));
         let name = name.ok_or(RequestError::IssuerName)?;
-        let configuration = |name: &str| settings.get_by_name(storage::NAMESPACE, &issuer::secret_name(name));
+        let configuration =
+            |name: &str| settings.get_by_name(storage::NAMESPACE, &issuer::secret_name(name));
         let name = if name == issuer::DEFAULT && configuration(name).is_none() {
             issuer::DEFAULT_ALIAS
         } else {
             name
         };
         let issuer = Issuer::new(name, configuration(name))?;
-        if issuer.namespaces.as_ref().is_some_and(|all| !all.iter().any(|each| **each == *secret.namespace)) {
+        if issuer
+            .namespaces
+            .as_ref()
+            .is_some_and(|all| !all.iter().any(|each| **each == *secret.namespace))
+        {
             return Err(RequestError::Namespace);
         }
         let challenge = match challenge {
@@ -158,7 +175,10 @@ impl Request {
             None if sources.iter().all(|source| source.serves_http) => Challenge::Http01,
             None => Challenge::TlsAlpn01,
         };
-        let hostnames = wanted().flat_map(|wanted| &wanted.hostnames).cloned().collect();
+        let hostnames = wanted()
+            .flat_map(|wanted| &wanted.hostnames)
+            .cloned()
+            .collect();
         check_hostnames(&hostnames, challenge)?;
         Ok(Self {
             secret: secret.clone(),
@@ -167,20 +187,36 @@ impl Request {
             gateway: sources.iter().find_map(|source| source.gateway_uid()),
             challenge,
             is_cleanup: false,
-            addresses: sources.iter().flat_map(|source| source.addresses.iter().copied()).collect(),
+            addresses: sources
+                .iter()
+                .flat_map(|source| source.addresses.iter().copied())
+                .collect(),
         })
     }
 
     /// Returns a digest of everything that an order depends on. If it changes, earlier failures say nothing any more.
     pub(crate) fn digest(&self) -> String {
-        let Issuer { ca_pem, external_account, .. } = &self.issuer;
+        let Issuer {
+            ca_pem,
+            external_account,
+            ..
+        } = &self.issuer;
         let is_http = self.challenge == Challenge::Http01;
-        let inputs = json!([self.hostnames, is_http, self.issuer.account_name(), ca_pem, external_account]);
+        let inputs = json!([
+            self.hostnames,
+            is_http,
+            self.issuer.account_name(),
+            ca_pem,
+            external_account
+        ]);
         storage::digest(&self.dns().map(|dns| json!([inputs, dns])).unwrap_or(inputs))
     }
 
     /// Returns the DNS settings if the challenge is DNS-01.
     pub fn dns(&self) -> Option<&DnsSettings> {
-        self.issuer.dns.as_ref().filter(|_| self.challenge == Challenge::Dns01)
+        self.issuer
+            .dns
+            .as_ref()
+            .filter(|_| self.challenge == Challenge::Dns01)
     }
 }

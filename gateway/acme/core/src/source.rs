@@ -24,7 +24,8 @@ pub const CONDITION: &str = "orlop.dev/CertificateReady";
 /// Annotation of an Ingress: with the value `true`, it asks for certificates from the default issuer.
 const TLS_ACME_ANNOTATION: &str = "kubernetes.io/tls-acme";
 /// Annotations with which an Ingress asks cert-manager for its certificates.
-const CERT_MANAGER_ANNOTATIONS: [&str; 2] = ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer"];
+const CERT_MANAGER_ANNOTATIONS: [&str; 2] =
+    ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer"];
 
 /// Ingress or Gateway.
 #[derive(Clone, Debug)]
@@ -93,46 +94,79 @@ impl Source {
     /// Reads an Ingress.
     pub fn of_ingress(ingress: &Ingress) -> Self {
         // Error ignored: an invalid condition differs from the wanted one, and so is replaced.
-        let condition =
-            ingress.annotation(CONDITION).map(|json| serde_json::from_str(json).unwrap_or_default());
-        let mut source = Self { serves_http: true, ..Self::new(ingress, Conditions::Annotation(condition)) };
-        let Some(spec) = &ingress.spec else { return source };
-        source.hostnames.extend(spec.rules.iter().flatten().filter_map(|rule| rule.host.clone()));
+        let condition = ingress
+            .annotation(CONDITION)
+            .map(|json| serde_json::from_str(json).unwrap_or_default());
+        let mut source = Self {
+            serves_http: true,
+            ..Self::new(ingress, Conditions::Annotation(condition))
+        };
+        let Some(spec) = &ingress.spec else {
+            return source;
+        };
+        source.hostnames.extend(
+            spec.rules
+                .iter()
+                .flatten()
+                .filter_map(|rule| rule.host.clone()),
+        );
         let named = ingress.annotation(ISSUER_ANNOTATION);
         source.is_implicit = named.is_none()
             && ingress.annotation(TLS_ACME_ANNOTATION) == Some("true")
-            && CERT_MANAGER_ANNOTATIONS.iter().all(|name| ingress.annotation(name).is_none());
+            && CERT_MANAGER_ANNOTATIONS
+                .iter()
+                .all(|name| ingress.annotation(name).is_none());
         source.has_issuer |= source.is_implicit && !ingress.is_terminating();
-        let issuer = source.has_issuer.then_some(named.unwrap_or(issuer::DEFAULT));
+        let issuer = source
+            .has_issuer
+            .then_some(named.unwrap_or(issuer::DEFAULT));
         for tls in spec.tls.iter().flatten() {
             let hosts = || tls.hosts.iter().flatten().cloned();
             source.hostnames.extend(hosts());
-            if let Some((secret, issuer)) =
-                tls.secret_name.as_deref().filter(|name| !name.is_empty()).zip(issuer)
+            if let Some((secret, issuer)) = tls
+                .secret_name
+                .as_deref()
+                .filter(|name| !name.is_empty())
+                .zip(issuer)
             {
                 source.request(secret, issuer, hosts());
             }
         }
-        let points =
-            ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-        source.addresses =
-            points.into_iter().flatten().filter_map(|point| point.ip.as_ref()?.parse().ok()).collect();
+        let points = ingress
+            .status
+            .as_ref()
+            .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        source.addresses = points
+            .into_iter()
+            .flatten()
+            .filter_map(|point| point.ip.as_ref()?.parse().ok())
+            .collect();
         source
     }
 
     /// Reads a Gateway. Listeners that refer to a Secret of another namespace get no certificate.
     pub fn of_gateway(gateway: &Gateway) -> Self {
-        let mut source =
-            Self::new(gateway, Conditions::Status(items(&gateway.status()["conditions"]).to_vec()));
+        let mut source = Self::new(
+            gateway,
+            Conditions::Status(items(&gateway.status()["conditions"]).to_vec()),
+        );
         for listener in &gateway.spec.listeners {
             let hostname = Some(listener.hostname.clone()).filter(|hostname| !hostname.is_empty());
             source.hostnames.extend(hostname.clone());
             source.serves_http |= listener.protocol == "HTTP" && listener.port == 80;
-            let issuer = listener.tls.options.get(ISSUER_ANNOTATION).and_then(Value::as_str);
+            let issuer = listener
+                .tls
+                .options
+                .get(ISSUER_ANNOTATION)
+                .and_then(Value::as_str);
             let issuer = issuer.or(gateway.annotation(ISSUER_ANNOTATION));
-            let Some(issuer) = issuer.filter(|_| !gateway.is_terminating()) else { continue };
+            let Some(issuer) = issuer.filter(|_| !gateway.is_terminating()) else {
+                continue;
+            };
             source.has_issuer = true;
-            let Some(reference) = listener.tls.certificate_refs.first() else { continue };
+            let Some(reference) = listener.tls.certificate_refs.first() else {
+                continue;
+            };
             let is_own_secret = (reference.is("", "Secret") || reference.is("", ""))
                 && reference.namespace_or(gateway.namespace()) == gateway.namespace();
             if is_own_secret && listener.tls.mode != "Passthrough" {
@@ -140,7 +174,9 @@ impl Source {
             }
         }
         let addresses = items(&gateway.status()["addresses"]).iter();
-        source.addresses = addresses.filter_map(|address| address["value"].as_str()?.parse().ok()).collect();
+        source.addresses = addresses
+            .filter_map(|address| address["value"].as_str()?.parse().ok())
+            .collect();
         source
     }
 
@@ -152,7 +188,11 @@ impl Source {
 
     /// Returns the source as if it asked for no certificates.
     pub(crate) fn without_issuer(&self) -> Self {
-        Self { has_issuer: false, secrets: BTreeMap::new(), ..self.clone() }
+        Self {
+            has_issuer: false,
+            secrets: BTreeMap::new(),
+            ..self.clone()
+        }
     }
 
     pub(crate) fn uid(&self) -> &str {

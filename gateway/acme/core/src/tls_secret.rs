@@ -99,7 +99,11 @@ pub fn write(
     let Some(secret) = existing else {
         body["type"] = TYPE.into();
         let namespace = request.secret.namespace.to_string();
-        return Some(ApiWrite::Create { resource: RestMapping::of::<Secret>(), namespace, object: body });
+        return Some(ApiWrite::Create {
+            resource: RestMapping::of::<Secret>(),
+            namespace,
+            object: body,
+        });
     };
     let target = ObjectRef::to(secret);
     let precondition = Precondition::same_version(secret);
@@ -117,13 +121,18 @@ pub fn write(
 impl Contents {
     /// Compares a Secret, if it exists, with its request.
     pub fn of(secret: Option<&Secret>, request: &Request) -> Self {
-        let Some(secret) = secret else { return Self::Missing };
+        let Some(secret) = secret else {
+            return Self::Missing;
+        };
         if !is_owned(secret) {
             return Self::Foreign;
         }
-        let is_from_issuer = secret.annotation(DIRECTORY_ANNOTATION) == Some(&request.issuer.directory);
+        let is_from_issuer =
+            secret.annotation(DIRECTORY_ANNOTATION) == Some(&request.issuer.directory);
         let chain = storage::value(secret, "tls.crt").filter(|_| is_from_issuer);
-        chain.and_then(|chain| Certificate::parse(chain, request)).map_or(Self::Missing, Self::Certificate)
+        chain
+            .and_then(|chain| Certificate::parse(chain, request))
+            .map_or(Self::Missing, Self::Certificate)
     }
 
     /// Whether there is a certificate that needs no renewal yet.
@@ -141,8 +150,16 @@ impl Certificate {
         let (_, pem) = parse_x509_pem(chain_pem).ok()?;
         // Error ignored: a malformed certificate is ordered again.
         let certificate = pem.parse_x509().ok()?;
-        let names = &certificate.subject_alternative_name().ok()??.value.general_names;
-        if !request.hostnames.iter().all(|hostname| names.contains(&GeneralName::DNSName(hostname))) {
+        let names = &certificate
+            .subject_alternative_name()
+            .ok()??
+            .value
+            .general_names;
+        if !request
+            .hostnames
+            .iter()
+            .all(|hostname| names.contains(&GeneralName::DNSName(hostname)))
+        {
             return None;
         }
         let start = certificate.validity().not_before.timestamp();

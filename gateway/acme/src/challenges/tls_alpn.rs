@@ -10,7 +10,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// Returns `None` unless a handshake for the challenge of `hostname` gets `certificate`.
-pub(super) async fn probe(address: SocketAddr, hostname: &str, certificate: &Certificate) -> Option<()> {
+pub(super) async fn probe(
+    address: SocketAddr,
+    hostname: &str,
+    certificate: &Certificate,
+) -> Option<()> {
     // Error ignored: a failure is the result of this probe.
     let expected = CertificateDer::from_pem_slice(certificate.chain_pem.as_bytes()).ok()?;
     // Signatures are not verified: the connection carries no data, and rustls cannot parse a certificate with the
@@ -21,7 +25,11 @@ pub(super) async fn probe(address: SocketAddr, hostname: &str, certificate: &Cer
     // Error ignored: a failure is the result of this probe.
     let stream = TcpStream::connect(address).await.ok()?;
     // Error ignored: a failure is the result of this probe.
-    TlsConnector::from(Arc::new(config)).connect(name, stream).await.ok().map(drop)
+    TlsConnector::from(Arc::new(config))
+        .connect(name, stream)
+        .await
+        .ok()
+        .map(drop)
 }
 
 #[cfg(test)]
@@ -39,15 +47,32 @@ mod tests {
     /// Returns the certificate of a challenge, and a server for it.
     fn challenge() -> (Certificate, TlsAcceptor) {
         let mut params = CertificateParams::new(["a.example".to_owned()]).unwrap();
-        params.custom_extensions.push(CustomExtension::new_acme_identifier(&[0; 32]));
+        params
+            .custom_extensions
+            .push(CustomExtension::new_acme_identifier(&[0; 32]));
         let key = KeyPair::generate().unwrap();
         let provider = Arc::new(default_provider());
         let issued = params.self_signed(&key).unwrap();
-        let signer = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()));
-        let served = SingleCertAndKey::from(CertifiedKey::new(vec![issued.der().clone()], signer.unwrap()));
-        let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = builder.unwrap().with_no_client_auth().with_cert_resolver(Arc::new(served));
-        (Certificate { chain_pem: issued.pem(), key_pem: String::new() }, Arc::new(config).into())
+        let signer = provider
+            .key_provider
+            .load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()));
+        let served = SingleCertAndKey::from(CertifiedKey::new(
+            vec![issued.der().clone()],
+            signer.unwrap(),
+        ));
+        let builder =
+            ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let config = builder
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(served));
+        (
+            Certificate {
+                chain_pem: issued.pem(),
+                key_pem: String::new(),
+            },
+            Arc::new(config).into(),
+        )
     }
 
     #[tokio::test]

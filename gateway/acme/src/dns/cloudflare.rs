@@ -14,24 +14,38 @@ struct Api<'a> {
 }
 
 /// Adds or removes a record.
-pub(super) async fn apply(url: &str, token: &str, change: Change, record: &TxtRecord) -> Result<(), Failure> {
+pub(super) async fn apply(
+    url: &str,
+    token: &str,
+    change: Change,
+    record: &TxtRecord,
+) -> Result<(), Failure> {
     let api = Api { url, token };
     let records = format!("zones/{}/dns_records", api.zone(record).await?);
-    let listed =
-        api.call(Method::GET, &format!("{records}?type=TXT&name={}&per_page=500", record.name), None).await?;
+    let listed = api
+        .call(
+            Method::GET,
+            &format!("{records}?type=TXT&name={}&per_page=500", record.name),
+            None,
+        )
+        .await?;
     // Cloudflare may add quotation marks.
-    let has_value =
-        |each: &&Value| each["content"].as_str().map(|text| text.trim_matches('"')) == Some(&*record.value);
-    let existing = listed.as_array().and_then(|all| all.iter().find(has_value)?["id"].as_str());
+    let has_value = |each: &&Value| {
+        each["content"].as_str().map(|text| text.trim_matches('"')) == Some(&*record.value)
+    };
+    let existing = listed
+        .as_array()
+        .and_then(|all| all.iter().find(has_value)?["id"].as_str());
     match (change, existing) {
         (Change::Add, None) => {
             let content = format!("\"{}\"", record.value);
             let body = json!({"type": "TXT", "name": record.name, "content": content, "ttl": TTL});
             api.call(Method::POST, &records, Some(body)).await.map(drop)
         }
-        (Change::Remove, Some(id)) => {
-            api.call(Method::DELETE, &format!("{records}/{id}"), None).await.map(drop)
-        }
+        (Change::Remove, Some(id)) => api
+            .call(Method::DELETE, &format!("{records}/{id}"), None)
+            .await
+            .map(drop),
         (Change::Add, Some(_)) | (Change::Remove, None) => Ok(()),
     }
 }
@@ -41,9 +55,15 @@ pub(super) async fn apply(url: &str, token: &str, change: Change, record: &TxtRe
 impl Api<'_> {
     /// Returns the ID of the zone of a record. The API is asked, because the host's resolver may see another zone.
     async fn zone(&self, record: &TxtRecord) -> Result<String, Failure> {
-        for zone in record.zones().into_iter().filter(|zone| zone.contains('.') && !zone.contains('_')) {
-            if let Some(id) =
-                self.call(Method::GET, &format!("zones?name={zone}"), None).await?[0]["id"].as_str()
+        for zone in record
+            .zones()
+            .into_iter()
+            .filter(|zone| zone.contains('.') && !zone.contains('_'))
+        {
+            if let Some(id) = self
+                .call(Method::GET, &format!("zones?name={zone}"), None)
+                .await?[0]["id"]
+                .as_str()
             {
                 return Ok(id.to_owned());
             }
@@ -54,13 +74,27 @@ impl Api<'_> {
     }
 
     /// Returns the field `result` of the response.
-    async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Result<Value, Failure> {
-        let (status, response) =
-            http_api::send(method, &format!("{}/{path}", self.url), Some(self.token), body).await?;
+    async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Value>,
+    ) -> Result<Value, Failure> {
+        let (status, response) = http_api::send(
+            method,
+            &format!("{}/{path}", self.url),
+            Some(self.token),
+            body,
+        )
+        .await?;
         if status.is_success() && response["success"] == true {
             return Ok(response["result"].clone());
         }
-        let reason = response["errors"][0]["message"].as_str().unwrap_or("no reason given");
-        Err(Failure::interrupted(format!("Cloudflare answers {status}: {reason}")))
+        let reason = response["errors"][0]["message"]
+            .as_str()
+            .unwrap_or("no reason given");
+        Err(Failure::interrupted(format!(
+            "Cloudflare answers {status}: {reason}"
+        )))
     }
 }

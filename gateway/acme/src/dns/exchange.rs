@@ -28,7 +28,9 @@ pub(super) async fn exchange(server: impl ToSocketAddrs, request: &[u8]) -> io::
     let length = u16::try_from(request.len()).map_err(io::Error::other)?;
     let response = async {
         let mut stream = TcpStream::connect(server).await?;
-        stream.write_all(&[&length.to_be_bytes()[..], request].concat()).await?;
+        stream
+            .write_all(&[&length.to_be_bytes()[..], request].concat())
+            .await?;
         let mut response = vec![0; stream.read_u16().await?.into()];
         stream.read_exact(&mut response).await?;
         Message::from_vec(&response).map_err(io::Error::other)

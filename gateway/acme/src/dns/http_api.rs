@@ -27,20 +27,28 @@ pub(super) async fn send(
     if url.starts_with("http://") {
         builder = builder.tls_certs_only([]);
     }
-    let mut request =
-        builder.build().map_err(interrupted("cannot load the CA certificates"))?.request(method, url);
+    let mut request = builder
+        .build()
+        .map_err(interrupted("cannot load the CA certificates"))?
+        .request(method, url);
     if let Some(token) = token {
         request = request.bearer_auth(token);
     }
     if let Some(body) = body {
-        request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
+        request = request
+            .header(CONTENT_TYPE, "application/json")
+            .body(body.to_string());
     }
     // Tenants see the message, and the URL can contain a secret.
     let response = request.send().await.map_err(reqwest::Error::without_url);
     let response = response.map_err(interrupted("no response from the DNS provider"))?;
     let (head, body) = http::Response::<reqwest::Body>::from(response).into_parts();
     let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-    let body = body.map_err(|_| Failure::interrupted("cannot read the response of the DNS provider"))?;
+    let body =
+        body.map_err(|_| Failure::interrupted("cannot read the response of the DNS provider"))?;
     // Error ignored: some providers answer without JSON, and the callers check the status.
-    Ok((head.status, serde_json::from_slice(&body.to_bytes()).unwrap_or_default()))
+    Ok((
+        head.status,
+        serde_json::from_slice(&body.to_bytes()).unwrap_or_default(),
+    ))
 }

@@ -19,8 +19,11 @@ const MAX_NAME_SERVERS: usize = 13;
 
 /// Waits until all name servers have the records, or for the time in the settings.
 pub(crate) async fn wait_until_served(settings: &DnsSettings, records: &BTreeSet<TxtRecord>) {
-    let resolvers =
-        if settings.resolvers.is_empty() { host_resolvers().await } else { settings.resolvers.clone() };
+    let resolvers = if settings.resolvers.is_empty() {
+        host_resolvers().await
+    } else {
+        settings.resolvers.clone()
+    };
     let all = async {
         for record in records {
             while is_served(&resolvers, record).await.is_none() {
@@ -34,21 +37,30 @@ pub(crate) async fn wait_until_served(settings: &DnsSettings, records: &BTreeSet
 
 async fn host_resolvers() -> Vec<SocketAddr> {
     // Error ignored: without resolvers, the whole time is waited.
-    let text = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
-    let addresses =
-        text.lines().filter_map(|line| line.strip_prefix("nameserver")?.trim().parse::<IpAddr>().ok());
-    addresses.map(|address| SocketAddr::new(address, PORT)).collect()
+    let text = tokio::fs::read_to_string("/etc/resolv.conf")
+        .await
+        .unwrap_or_default();
+    let addresses = text.lines().filter_map(|line| {
+        line.strip_prefix("nameserver")?
+            .trim()
+            .parse::<IpAddr>()
+            .ok()
+    });
+    addresses
+        .map(|address| SocketAddr::new(address, PORT))
+        .collect()
 }
 
 /// Returns `None` unless each name server of the zone has the record.
 async fn is_served(resolvers: &[SocketAddr], record: &TxtRecord) -> Option<()> {
     let name = absolute(&record.name).ok()?;
-    let has_value =
-        |data: &RData| matches!(data, RData::TXT(txt) if txt.txt_data.concat() == record.value.as_bytes());
+    let has_value = |data: &RData| matches!(data, RData::TXT(txt) if txt.txt_data.concat() == record.value.as_bytes());
     for server in name_servers(resolvers, record).await? {
         let response = ask(resolvers, &server, RecordType::A).await?;
         let addresses = response.answers.iter().filter_map(|it| it.data.ip_addr());
-        let addresses: Vec<_> = addresses.map(|address| SocketAddr::new(address, PORT)).collect();
+        let addresses: Vec<_> = addresses
+            .map(|address| SocketAddr::new(address, PORT))
+            .collect();
         let response = ask(&addresses, &name, RecordType::TXT).await?;
         response.answers.iter().find(|it| has_value(&it.data))?;
     }
@@ -78,7 +90,10 @@ async fn ask(servers: &[SocketAddr], name: &Name, kind: RecordType) -> Option<Me
     let request = message.to_vec().ok()?;
     for server in servers {
         if let Ok(response) = exchange(*server, &request).await
-            && matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
+            && matches!(
+                response.metadata.response_code,
+                ResponseCode::NoError | ResponseCode::NXDomain
+            )
         {
             return Some(response);
         }

@@ -51,17 +51,25 @@ async fn zone(server: &str, key: &TsigKey, record: &TxtRecord) -> Result<Name, F
         let zone = absolute(zone).map_err(interrupted("the name is invalid"))?;
         let response = send(server, key, question(zone.clone(), RecordType::SOA)).await?;
         // After a CNAME, the response has the SOA record of another name.
-        if response.answers.iter().any(|it| it.name == zone && it.record_type() == RecordType::SOA) {
+        if response
+            .answers
+            .iter()
+            .any(|it| it.name == zone && it.record_type() == RecordType::SOA)
+        {
             return Ok(zone);
         }
     }
-    Err(Failure::interrupted("the DNS server has no zone for this name"))
+    Err(Failure::interrupted(
+        "the DNS server has no zone for this name",
+    ))
 }
 
 async fn send(server: &str, key: &TsigKey, message: Message) -> Result<Message, Failure> {
-    let request = sign(message, key, Timestamp::now()).map_err(interrupted("cannot sign the message"))?;
-    let response =
-        exchange(server, &request).await.map_err(interrupted("no response from the DNS server"))?;
+    let request =
+        sign(message, key, Timestamp::now()).map_err(interrupted("cannot sign the message"))?;
+    let response = exchange(server, &request)
+        .await
+        .map_err(interrupted("no response from the DNS server"))?;
     if response.metadata.response_code == ResponseCode::NotAuth {
         return Err(Failure::interrupted(
             "the DNS server does not accept the TSIG key; check its name, algorithm and secret, and the clocks",
@@ -79,12 +87,23 @@ pub(super) fn sign(mut message: Message, key: &TsigKey, now: Timestamp) -> io::R
     };
     let name = absolute(&key.name)?;
     let time = now.as_second().unsigned_abs();
-    let mut data = TSIG::new(algorithm, time, FUDGE, Vec::new(), message.metadata.id, None, Vec::new());
+    let mut data = TSIG::new(
+        algorithm,
+        time,
+        FUDGE,
+        Vec::new(),
+        message.metadata.id,
+        None,
+        Vec::new(),
+    );
     let mut signed = message.to_vec().map_err(io::Error::other)?;
     let mut variables = Vec::new();
-    data.emit_tsig_for_mac(&mut BinEncoder::new(&mut variables), &name).map_err(io::Error::other)?;
+    data.emit_tsig_for_mac(&mut BinEncoder::new(&mut variables), &name)
+        .map_err(io::Error::other)?;
     signed.append(&mut variables);
-    data.mac = hmac::sign(&hmac::Key::new(hash, &key.secret), &signed).as_ref().to_vec();
+    data.mac = hmac::sign(&hmac::Key::new(hash, &key.secret), &signed)
+        .as_ref()
+        .to_vec();
     message.signature = Some(Box::new(tsig::make_tsig_record(name, data)));
     message.to_vec().map_err(io::Error::other)
 }

@@ -11,7 +11,10 @@ use tokio::task::JoinHandle;
 use super::*;
 
 fn record() -> TxtRecord {
-    TxtRecord { name: "_acme-challenge.a.shop.example".into(), value: "v".into() }
+    TxtRecord {
+        name: "_acme-challenge.a.shop.example".into(),
+        value: "v".into(),
+    }
 }
 
 /// Starts a server that sends these responses. Its task returns the requests, each as `METHOD PATH TOKEN BODY`.
@@ -31,7 +34,10 @@ async fn serve(responses: Vec<(u16, Value)>) -> (String, JoinHandle<Vec<String>>
             stream.read_exact(&mut body).await.unwrap();
             let line = head.split(" HTTP/").next().unwrap();
             let token = header("authorization: Bearer ").unwrap();
-            requests.push(format!("{line} {token} {}", String::from_utf8(body).unwrap()));
+            requests.push(format!(
+                "{line} {token} {}",
+                String::from_utf8(body).unwrap()
+            ));
             let response = format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{response}");
             stream.write_all(response.as_bytes()).await.unwrap();
         }
@@ -46,49 +52,110 @@ async fn cloudflare_changes_only_the_record_with_the_value() {
     let other = json!({"id": "1", "content": "w"});
     let own = json!({"id": "2", "content": "\"v\""});
     for (change, existing, expected) in [
-        (Change::Add, json!([other]), Some("POST /zones/z/dns_records t {")),
+        (
+            Change::Add,
+            json!([other]),
+            Some("POST /zones/z/dns_records t {"),
+        ),
         (Change::Add, json!([other, own]), None),
-        (Change::Remove, json!([other, own]), Some("DELETE /zones/z/dns_records/2 t")),
+        (
+            Change::Remove,
+            json!([other, own]),
+            Some("DELETE /zones/z/dns_records/2 t"),
+        ),
         (Change::Remove, json!([other]), None),
     ] {
         let mut responses = vec![ok(json!([])), ok(json!([{"id": "z"}])), ok(existing)];
         responses.extend(expected.map(|_| ok(json!({}))));
         let (url, server) = serve(responses).await;
-        apply(&Provider::Cloudflare { url, token: "t".into() }, change, &record()).await.unwrap();
+        apply(
+            &Provider::Cloudflare {
+                url,
+                token: "t".into(),
+            },
+            change,
+            &record(),
+        )
+        .await
+        .unwrap();
         let requests = server.await.unwrap();
-        assert_eq!(requests[..2], ["GET /zones?name=a.shop.example t ", "GET /zones?name=shop.example t "]);
-        assert!(expected.is_none_or(|start| requests[3].starts_with(start)), "{requests:?}");
+        assert_eq!(
+            requests[..2],
+            [
+                "GET /zones?name=a.shop.example t ",
+                "GET /zones?name=shop.example t "
+            ]
+        );
+        assert!(
+            expected.is_none_or(|start| requests[3].starts_with(start)),
+            "{requests:?}"
+        );
     }
-    let (url, _server) = serve(vec![(403, json!({"errors": [{"message": "Invalid token"}]}))]).await;
-    let failure =
-        apply(&Provider::Cloudflare { url, token: "t".into() }, Change::Add, &record()).await.unwrap_err();
-    assert!(failure.message.ends_with("Cloudflare answers 403 Forbidden: Invalid token"), "{failure:?}");
+    let (url, _server) = serve(vec![(
+        403,
+        json!({"errors": [{"message": "Invalid token"}]}),
+    )])
+    .await;
+    let failure = apply(
+        &Provider::Cloudflare {
+            url,
+            token: "t".into(),
+        },
+        Change::Add,
+        &record(),
+    )
+    .await
+    .unwrap_err();
+    assert!(
+        failure
+            .message
+            .ends_with("Cloudflare answers 403 Forbidden: Invalid token"),
+        "{failure:?}"
+    );
 }
 
 #[tokio::test]
 async fn webhook_gets_the_requests_of_lego() {
     let (url, server) = serve(vec![(200, Value::Null), (500, Value::Null)]).await;
-    let provider = Provider::Webhook { url, token: Some("t".into()) };
+    let provider = Provider::Webhook {
+        url,
+        token: Some("t".into()),
+    };
     apply(&provider, Change::Add, &record()).await.unwrap();
     assert!(apply(&provider, Change::Remove, &record()).await.is_err());
     let body = r#"{"fqdn":"_acme-challenge.a.shop.example.","value":"v"}"#;
-    assert_eq!(server.await.unwrap(), [format!("POST /present t {body}"), format!("POST /cleanup t {body}")]);
+    assert_eq!(
+        server.await.unwrap(),
+        [
+            format!("POST /present t {body}"),
+            format!("POST /cleanup t {body}")
+        ]
+    );
 }
 
 #[test]
 fn signature_agrees_with_that_of_dnspython() {
-    let mut message = exchange::question(exchange::absolute("shop.example").unwrap(), RecordType::SOA);
+    let mut message =
+        exchange::question(exchange::absolute("shop.example").unwrap(), RecordType::SOA);
     message.metadata.id = 7;
     let key = TsigKey {
         name: "key.shop.example".into(),
         algorithm: TsigAlgorithm::Sha256,
         secret: b"secret".into(),
     };
-    let signed = rfc2136::sign(message, &key, Timestamp::from_second(1_700_000_000).unwrap()).unwrap();
+    let signed = rfc2136::sign(
+        message,
+        &key,
+        Timestamp::from_second(1_700_000_000).unwrap(),
+    )
+    .unwrap();
     let signed: String = signed
         .iter()
         .flat_map(|byte| [byte >> 4, byte & 15])
         .filter_map(|it| char::from_digit(it.into(), 16))
         .collect();
-    assert!(signed.contains("d8ff86f79c42a7addecb1ad7a20d57b3e4104ab6b996545e0de8f65f3500b705"), "{signed}");
+    assert!(
+        signed.contains("d8ff86f79c42a7addecb1ad7a20d57b3e4104ab6b996545e0de8f65f3500b705"),
+        "{signed}"
+    );
 }

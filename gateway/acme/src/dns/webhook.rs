@@ -14,12 +14,19 @@ pub(super) async fn apply(
     change: Change,
     record: &TxtRecord,
 ) -> Result<(), Failure> {
-    let path = if change == Change::Add { "present" } else { "cleanup" };
+    let path = if change == Change::Add {
+        "present"
+    } else {
+        "cleanup"
+    };
     let body = json!({"fqdn": format!("{}.", record.name), "value": record.value});
-    let (status, _) = http_api::send(Method::POST, &format!("{url}/{path}"), token, Some(body)).await?;
+    let (status, _) =
+        http_api::send(Method::POST, &format!("{url}/{path}"), token, Some(body)).await?;
     if status.is_success() {
         Ok(())
     } else {
-        Err(Failure::interrupted(format!("the webhook answers {status}")))
+        Err(Failure::interrupted(format!(
+            "the webhook answers {status}"
+        )))
     }
 }

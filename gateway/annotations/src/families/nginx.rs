@@ -4,14 +4,17 @@ use super::snippet::{restricts_nothing, sets_usual_auth_headers};
 use crate::settings::{Settings, Verification};
 use crate::table::{Entry, Family, Handling, block, enforce, harmless, obey, report};
 use crate::value::{
-    Invalid, Parsed, allow, boolean, choice, deny, duration, is_off, items, line, location, networks,
-    nginx_size, number, once, protocol, reference, same_site, set, token, tokens, url,
+    Invalid, Parsed, allow, boolean, choice, deny, duration, is_off, items, line, location,
+    networks, nginx_size, number, once, protocol, reference, same_site, set, token, tokens, url,
 };
 
 const SNIPPET: &str = "snippets are never executed; to serve the Ingress without one, name its key in orlop.dev/ignore-annotations";
 
-pub(crate) const FAMILY: Family =
-    Family { title: "ingress-nginx", prefixes: "nginx.ingress.kubernetes.io", entries: ENTRIES };
+pub(crate) const FAMILY: Family = Family {
+    title: "ingress-nginx",
+    prefixes: "nginx.ingress.kubernetes.io",
+    entries: ENTRIES,
+};
 
 #[rustfmt::skip]
 const ENTRIES: &[Entry] = &[
@@ -194,7 +197,10 @@ const ENTRIES: &[Entry] = &[
 
 fn secret_type(settings: &mut Settings, text: &str) -> Parsed {
     let choices = [("auth-file", false), ("auth-map", true)];
-    set(&mut settings.access.basic.is_map, choice(text, &choices, "the value must be auth-file or auth-map"))
+    set(
+        &mut settings.access.basic.is_map,
+        choice(text, &choices, "the value must be auth-file or auth-map"),
+    )
 }
 
 fn client_ca(settings: &mut Settings, text: &str) -> Parsed {
@@ -209,18 +215,28 @@ fn verification(settings: &mut Settings, text: &str) -> Parsed {
         ("optional", Verification::Optional),
         ("optional_no_ca", Verification::OptionalNoCa),
     ];
-    let chosen = choice(text, &choices, "the value must be on, off, optional or optional_no_ca");
+    let chosen = choice(
+        text,
+        &choices,
+        "the value must be on, off, optional or optional_no_ca",
+    );
     once(&mut settings.access.client.verification, chosen)
 }
 
 fn app_root(settings: &mut Settings, text: &str) -> Parsed {
-    let path =
-        if text.starts_with('/') { line(text) } else { Err(Invalid("the value must begin with a slash")) };
+    let path = if text.starts_with('/') {
+        line(text)
+    } else {
+        Err(Invalid("the value must begin with a slash"))
+    };
     once(&mut settings.redirects.app_root, path)
 }
 
 fn redirect_status(text: &str) -> Parsed<u16> {
-    let status = text.parse().ok().filter(|status: &u16| matches!(status, 301..=303 | 307 | 308));
+    let status = text
+        .parse()
+        .ok()
+        .filter(|status: &u16| matches!(status, 301..=303 | 307 | 308));
     status.ok_or(Invalid("the value must be 301, 302, 303, 307 or 308"))
 }
 
@@ -235,8 +251,13 @@ fn origins(settings: &mut Settings, text: &str) -> Parsed {
         if item == "*" || item.contains("://") {
             line(item)
         } else {
-            Err(Invalid("each origin must be * or have a scheme, such as https://example.com"))
+            Err(Invalid(
+                "each origin must be * or have a scheme, such as https://example.com",
+            ))
         }
     };
-    once(&mut settings.cors.origins, items(text).map(origin).collect())
+    once(
+        &mut settings.cors.origins,
+        items(text).map(origin).collect(),
+    )
 }

@@ -5,11 +5,15 @@ use std::time::Duration;
 use crate::settings::Settings;
 use crate::table::{Entry, Family, enforce, obey};
 use crate::value::{
-    Invalid, Parsed, allow, boolean, choice, deny, duration, location, once, protocol, quantity_bytes,
-    reference, set, token, tokens, url,
+    Invalid, Parsed, allow, boolean, choice, deny, duration, location, once, protocol,
+    quantity_bytes, reference, set, token, tokens, url,
 };
 
-pub(super) const FAMILY: Family = Family { title: "Orlop", prefixes: "orlop.dev", entries: ENTRIES };
+pub(super) const FAMILY: Family = Family {
+    title: "Orlop",
+    prefixes: "orlop.dev",
+    entries: ENTRIES,
+};
 
 #[rustfmt::skip]
 const ENTRIES: &[Entry] = &[
@@ -63,7 +67,11 @@ fn rate(text: &str) -> Parsed<(u32, Duration)> {
     let problem = "the value must be a rate such as 10/s, 100/m or 1000/h";
     let (count, unit) = text.split_once('/').ok_or(Invalid(problem))?;
     let seconds = choice(unit, &[("s", 1), ("m", 60), ("h", 3600)], problem)?;
-    let count = count.parse().ok().filter(|count: &u32| *count > 0).ok_or(Invalid(problem))?;
+    let count = count
+        .parse()
+        .ok()
+        .filter(|count: &u32| *count > 0)
+        .ok_or(Invalid(problem))?;
     Ok((count, Duration::from_secs(seconds)))
 }
 

@@ -17,10 +17,16 @@ pub(super) const KUBERNETES: Family = Family {
             "class of the Ingress, unless `spec.ingressClassName` names one that is no IngressClass of Orlop",
             |_, _| Ok(()),
         ),
-        obey("tls-acme", "see [certificates](../guides/certificates.md)", |_, _| Ok(())),
-        obey("ingress.allow-http", "`false` serves the paths only over HTTPS", |s, v| {
-            boolean(v).map(|allows| s.routing.omits_http |= !allows)
-        }),
+        obey(
+            "tls-acme",
+            "see [certificates](../guides/certificates.md)",
+            |_, _| Ok(()),
+        ),
+        obey(
+            "ingress.allow-http",
+            "`false` serves the paths only over HTTPS",
+            |s, v| boolean(v).map(|allows| s.routing.omits_http |= !allows),
+        ),
         report("ingress.*", UNSUPPORTED),
         harmless("*", "no Ingress controller reads it"),
     ],
@@ -36,7 +42,10 @@ pub(super) const F5_NGINX: Family = Family {
     title: "F5 NGINX and BIG-IP",
     prefixes: "nginx.org nginx.com *.nginx.org *.f5.com",
     entries: &[
-        block("app-protect-* irules listen-ports listen-ports-ssl", RESTRICTS),
+        block(
+            "app-protect-* irules listen-ports listen-ports-ssl",
+            RESTRICTS,
+        ),
         block(
             "mergeable-ingress-type",
             "a minion inherits the restrictions of its master; merge the Ingresses",
@@ -47,28 +56,40 @@ pub(super) const F5_NGINX: Family = Family {
 pub(super) const KONG: Family = Family {
     title: "Kong",
     prefixes: "konghq.com *.konghq.com",
-    entries: &[block("headers.* methods override snis", RESTRICTS), report("upstream-policy", UNSUPPORTED)],
+    entries: &[
+        block("headers.* methods override snis", RESTRICTS),
+        report("upstream-policy", UNSUPPORTED),
+    ],
 };
 
 pub(super) const AWS: Family = Family {
     title: "AWS Load Balancer Controller",
     prefixes: "alb.ingress.kubernetes.io",
     entries: &[
-        block("scheme", "an internal load balancer is not public, but the nodes may be")
-            .unless(|v| v == "internet-facing"),
+        block(
+            "scheme",
+            "an internal load balancer is not public, but the nodes may be",
+        )
+        .unless(|v| v == "internet-facing"),
         block("auth-type", RESTRICTS).unless(|v| v == "none"),
         block("actions.* conditions.*", RESTRICTS),
         report("ssl-policy", UNSUPPORTED),
     ],
 };
 
-pub(super) const CONTOUR: Family =
-    Family { title: "Contour", prefixes: "projectcontour.io contour.heptio.com", entries: &[] };
+pub(super) const CONTOUR: Family = Family {
+    title: "Contour",
+    prefixes: "projectcontour.io contour.heptio.com",
+    entries: &[],
+};
 
 pub(super) const APISIX: Family = Family {
     title: "APISIX",
     prefixes: "*.apisix.apache.org",
-    entries: &[block("enable-csrf", RESTRICTS).unless(is_off), block("svc-namespace", UNSUPPORTED)],
+    entries: &[
+        block("enable-csrf", RESTRICTS).unless(is_off),
+        block("svc-namespace", UNSUPPORTED),
+    ],
 };
 
 pub(super) const AUTHENTICATING_PROXIES: Family = Family {
@@ -81,8 +102,12 @@ pub(super) const LEGACY: Family = Family {
     title: "Former prefix of several controllers",
     prefixes: "ingress.kubernetes.io",
     entries: &[
-        obey("proxy-body-size", "as in ingress-nginx", |s, v| once(&mut s.max_body_bytes, nginx_size(v))),
-        obey("ssl-redirect", "as in ingress-nginx", |s, v| once(&mut s.redirects.to_https, boolean(v))),
+        obey("proxy-body-size", "as in ingress-nginx", |s, v| {
+            once(&mut s.max_body_bytes, nginx_size(v))
+        }),
+        obey("ssl-redirect", "as in ingress-nginx", |s, v| {
+            once(&mut s.redirects.to_https, boolean(v))
+        }),
         obey("force-ssl-redirect", "as in ingress-nginx", |s, v| {
             boolean(v).map(|forces| s.redirects.forces_https |= forces)
         }),
@@ -98,7 +123,10 @@ pub(crate) const GKE_SERVICE: Family = Family {
     title: "GKE, at a Service",
     prefixes: "cloud.google.com beta.cloud.google.com",
     entries: &[
-        block("backend-config", "a BackendConfig can require Identity-Aware Proxy or Cloud Armor"),
+        block(
+            "backend-config",
+            "a BackendConfig can require Identity-Aware Proxy or Cloud Armor",
+        ),
         harmless("*", "it restricts nothing"),
     ],
 };

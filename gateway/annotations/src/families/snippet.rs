@@ -19,21 +19,29 @@ const AUTH_HEADERS: [(&str, &str); 7] = [
 
 /// Returns whether each line is empty, or sets one of [`AUTH_HEADERS`].
 pub(super) fn sets_usual_auth_headers(snippet: &str) -> bool {
-    snippet.lines().all(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        ["proxy_set_header", name, value] => {
-            AUTH_HEADERS.iter().any(|it| it.0.eq_ignore_ascii_case(name) && it.1 == value)
-        }
-        ref words => words.is_empty(),
-    })
+    snippet.lines().all(
+        |line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["proxy_set_header", name, value] => AUTH_HEADERS
+                .iter()
+                .any(|it| it.0.eq_ignore_ascii_case(name) && it.1 == value),
+            ref words => words.is_empty(),
+        },
+    )
 }
 
 /// Returns whether each line is a comment, or exactly one of [`DIRECTIVES`].
 pub(super) fn restricts_nothing(snippet: &str) -> bool {
-    snippet.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#') || is_known(line))
+    snippet
+        .lines()
+        .map(str::trim)
+        .all(|line| line.is_empty() || line.starts_with('#') || is_known(line))
 }
 
 fn is_known(line: &str) -> bool {
-    let Some((name, arguments)) = line.strip_suffix(';').and_then(|it| it.split_once([' ', '\t'])) else {
+    let Some((name, arguments)) = line
+        .strip_suffix(';')
+        .and_then(|it| it.split_once([' ', '\t']))
+    else {
         return false;
     };
     // As in nginx, a quote only counts at the start of an argument.

@@ -3,15 +3,22 @@
 use crate::settings::{PathMatcher, Settings};
 use crate::table::{Entry, Family, TRAEFIK_PREFIX, block, enforce, harmless, obey, report};
 use crate::value::{
-    Invalid, Parsed, boolean, choice, is_off, items, line, number, once, protocol, same_site, set, token,
+    Invalid, Parsed, boolean, choice, is_off, items, line, number, once, protocol, same_site, set,
+    token,
 };
 
 /// Annotations of an Ingress.
-pub(crate) const FAMILY: Family =
-    Family { title: "Traefik", prefixes: TRAEFIK_PREFIX, entries: INGRESS_ENTRIES };
+pub(crate) const FAMILY: Family = Family {
+    title: "Traefik",
+    prefixes: TRAEFIK_PREFIX,
+    entries: INGRESS_ENTRIES,
+};
 /// Annotations of a Service that is the backend of an Ingress.
-pub(crate) const SERVICE: Family =
-    Family { title: "Traefik, at a Service", prefixes: TRAEFIK_PREFIX, entries: SERVICE_ENTRIES };
+pub(crate) const SERVICE: Family = Family {
+    title: "Traefik, at a Service",
+    prefixes: TRAEFIK_PREFIX,
+    entries: SERVICE_ENTRIES,
+};
 
 #[rustfmt::skip]
 const INGRESS_ENTRIES: &[Entry] = &[
@@ -61,17 +68,27 @@ pub fn is_service_middlewares(key: &str) -> bool {
 
 fn middlewares(settings: &mut Settings, text: &str) -> Parsed {
     for item in items(text) {
-        let problem = Invalid("only Middleware objects are supported, as NAMESPACE-NAME@kubernetescrd");
-        settings.access.middlewares.push(token(item.strip_suffix("@kubernetescrd").ok_or(problem)?)?);
+        let problem =
+            Invalid("only Middleware objects are supported, as NAMESPACE-NAME@kubernetescrd");
+        settings
+            .access
+            .middlewares
+            .push(token(item.strip_suffix("@kubernetescrd").ok_or(problem)?)?);
     }
     Ok(())
 }
 
 fn entry_points(settings: &mut Settings, text: &str) -> Parsed {
-    let choices = [("web", false), ("http", false), ("websecure", true), ("https", true)];
+    let choices = [
+        ("web", false),
+        ("http", false),
+        ("websecure", true),
+        ("https", true),
+    ];
     let problem = "only the entry points web and websecure exist, and both are public";
-    let uses_tls: Vec<bool> =
-        items(text).map(|item| choice(item, &choices, problem)).collect::<Parsed<_>>()?;
+    let uses_tls: Vec<bool> = items(text)
+        .map(|item| choice(item, &choices, problem))
+        .collect::<Parsed<_>>()?;
     settings.routing.omits_http |= !uses_tls.contains(&false);
     settings.routing.omits_https |= !uses_tls.contains(&true);
     Ok(())
@@ -80,7 +97,8 @@ fn entry_points(settings: &mut Settings, text: &str) -> Parsed {
 fn priority(settings: &mut Settings, text: &str) -> Parsed {
     once(
         &mut settings.routing.priority,
-        text.parse().map_err(|_| Invalid("the value must be a whole number")),
+        text.parse()
+            .map_err(|_| Invalid("the value must be a whole number")),
     )
 }
 
@@ -90,6 +108,10 @@ fn path_matcher(settings: &mut Settings, text: &str) -> Parsed {
         ("PathPrefix", PathMatcher::Prefix),
         ("PathRegexp", PathMatcher::Regex),
     ];
-    let chosen = choice(text, &choices, "the value must be Path, PathPrefix or PathRegexp");
+    let chosen = choice(
+        text,
+        &choices,
+        "the value must be Path, PathPrefix or PathRegexp",
+    );
     once(&mut settings.routing.path_matcher, chosen)
 }

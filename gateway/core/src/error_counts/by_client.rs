@@ -97,12 +97,18 @@ impl ByClient {
 
     /// Returns the client with most requests.
     pub fn largest(&self) -> Option<ClientId> {
-        self.clients.iter().max_by_key(|(_, count)| *count).map(|(client, _)| *client)
+        self.clients
+            .iter()
+            .max_by_key(|(_, count)| *count)
+            .map(|(client, _)| *client)
     }
 
     /// Returns the lower bound for the requests of a client. `None` stands for any that is not named.
     pub fn at_least(&self, client: Option<ClientId>) -> u64 {
-        self.clients.iter().find(|it| Some(it.0) == client).map_or(0, |(_, count)| *count)
+        self.clients
+            .iter()
+            .find(|it| Some(it.0) == client)
+            .map_or(0, |(_, count)| *count)
     }
 
     /// Returns the upper bound for the requests of a client. `None` stands for any that is not named.
@@ -131,14 +137,21 @@ mod tests {
         for part in 0..20_u64 {
             let mut counts = ByClient::default();
             for request in 0..500 {
-                let client = ClientId(if request % 4 == 0 { 0 } else { (request * request + part) % 97 });
+                let client = ClientId(if request % 4 == 0 {
+                    0
+                } else {
+                    (request * request + part) % 97
+                });
                 counts.record(client);
                 *exact.entry(client).or_insert(0) += 1;
             }
             sum.add(&counts);
         }
         for (client, count) in exact {
-            assert!((sum.at_least(Some(client))..=sum.at_most(Some(client))).contains(&count), "{client:?}");
+            assert!(
+                (sum.at_least(Some(client))..=sum.at_most(Some(client))).contains(&count),
+                "{client:?}"
+            );
         }
         assert!(sum.clients.len() <= MAX_CLIENTS && sum.uncertainty <= sum.total / 9);
         assert_eq!((sum.total, sum.largest()), (10_000, Some(ClientId(0))));

@@ -31,16 +31,27 @@ pub enum Rise {
 pub fn rise(counts: &RouteCounts) -> Rise {
     let RouteCounts { before, during } = counts;
     // One client can also hide a rise: with many successes now, or with many errors before.
-    let hiding = [during.successes.largest(), before.errors.largest()].into_iter().flatten().map(Some);
+    let hiding = [during.successes.largest(), before.errors.largest()]
+        .into_iter()
+        .flatten()
+        .map(Some);
     let mut rise = Rise::None;
     for ignored in [None].into_iter().chain(hiding) {
         let all = (before.total(), during.total());
-        let rest = if ignored.is_some() { without(counts, all, ignored) } else { all };
+        let rest = if ignored.is_some() {
+            without(counts, all, ignored)
+        } else {
+            all
+        };
         if !is_higher(rest.0, rest.1) {
             continue;
         }
         // One client can fake a rise: with many errors now, or with many successes before.
-        let named = during.errors.clients().chain(before.successes.clients()).map(Some);
+        let named = during
+            .errors
+            .clients()
+            .chain(before.successes.clients())
+            .map(Some);
         let mut others = named.filter(|client| *client != ignored).chain([None]);
         if others.all(|client| {
             let (before, during) = without(counts, rest, client);
@@ -82,7 +93,8 @@ pub fn is_higher(before: Tally, during: Tally) -> bool {
     let known = before.requests() as f64;
     let known_errors = before.errors as f64;
     // The few errors of a small baseline may be too few by chance, so two standard deviations are added.
-    let assumed = ((known_errors + 2.0 * known_errors.sqrt()) / known.max(1.0)).clamp(ASSUMED_SHARE, 1.0);
+    let assumed =
+        ((known_errors + 2.0 * known_errors.sqrt()) / known.max(1.0)).clamp(ASSUMED_SHARE, 1.0);
     let baseline = known.max(MIN_BASELINE);
     let baseline_errors = known_errors + (baseline - known) * assumed;
     let requests = during.requests() as f64;
@@ -96,6 +108,12 @@ pub fn is_higher(before: Tally, during: Tally) -> bool {
 
 /// Returns the logarithm of the probability of a sequence of requests, if errors have the share that they have in it.
 fn log_likelihood(errors: f64, requests: f64) -> f64 {
-    let term = |count: f64| if count > 0.0 { count * (count / requests).ln() } else { 0.0 };
+    let term = |count: f64| {
+        if count > 0.0 {
+            count * (count / requests).ln()
+        } else {
+            0.0
+        }
+    };
     term(errors) + term(requests - errors)
 }

@@ -35,12 +35,23 @@ pub struct FailureLog(Vec<(u64, FailedRequests)>);
 /// Adds up the entries with equal status and path, and returns the most frequent ones. Server errors are first.
 pub fn merge(all: Vec<FailedRequests>) -> Vec<FailedRequests> {
     let mut counts: BTreeMap<(u16, String), u64> = BTreeMap::new();
-    for FailedRequests { status, path, count } in all {
+    for FailedRequests {
+        status,
+        path,
+        count,
+    } in all
+    {
         let total = counts.entry((status, path)).or_default();
         *total = total.saturating_add(count);
     }
 
-    let merged = counts.into_iter().map(|((status, path), count)| FailedRequests { status, path, count });
+    let merged = counts
+        .into_iter()
+        .map(|((status, path), count)| FailedRequests {
+            status,
+            path,
+            count,
+        });
     let mut merged: Vec<_> = merged.collect();
     merged.sort_by_key(|it| (it.status < 500, Reverse(it.count)));
     merged.truncate(MAX_LISTED);
@@ -55,15 +66,32 @@ impl FailureLog {
         let current = &mut self.0[first..];
 
         let mut path = pattern(path);
-        let is_known = current.iter().any(|(_, it)| it.status == status && it.path == path);
-        if !is_known && current.iter().filter(|(_, it)| it.status / 100 == status / 100).count() >= MAX_PATHS
+        let is_known = current
+            .iter()
+            .any(|(_, it)| it.status == status && it.path == path);
+        if !is_known
+            && current
+                .iter()
+                .filter(|(_, it)| it.status / 100 == status / 100)
+                .count()
+                >= MAX_PATHS
         {
             path = String::new();
         }
 
-        match current.iter_mut().find(|(_, it)| it.status == status && it.path == path) {
+        match current
+            .iter_mut()
+            .find(|(_, it)| it.status == status && it.path == path)
+        {
             Some((_, known)) => known.count += 1,
-            None => self.0.push((step, FailedRequests { status, path, count: 1 })),
+            None => self.0.push((
+                step,
+                FailedRequests {
+                    status,
+                    path,
+                    count: 1,
+                },
+            )),
         }
     }
 
@@ -76,7 +104,11 @@ impl FailureLog {
     /// Returns the entries of the steps that overlap with the last `seconds`.
     pub fn query(&self, now: u64, seconds: u64) -> Vec<FailedRequests> {
         let since = now.saturating_sub(seconds);
-        self.0.iter().filter(|(start, _)| start + STEP_SECONDS > since).map(|(_, it)| it.clone()).collect()
+        self.0
+            .iter()
+            .filter(|(start, _)| start + STEP_SECONDS > since)
+            .map(|(_, it)| it.clone())
+            .collect()
     }
 }
 
@@ -95,8 +127,22 @@ mod tests {
 
         let listed = merge(log.query(700, KEPT_SECONDS));
         assert_eq!(listed.len(), MAX_PATHS + 2);
-        assert_eq!(listed[0], FailedRequests { status: 500, path: "/orders/*".into(), count: 2 });
-        assert_eq!(listed[1], FailedRequests { status: 404, path: String::new(), count: 14 });
+        assert_eq!(
+            listed[0],
+            FailedRequests {
+                status: 500,
+                path: "/orders/*".into(),
+                count: 2
+            }
+        );
+        assert_eq!(
+            listed[1],
+            FailedRequests {
+                status: 404,
+                path: String::new(),
+                count: 14
+            }
+        );
         assert_eq!(log.query(700, 60).len(), 1);
 
         log.compact(700 + KEPT_SECONDS);

@@ -117,7 +117,12 @@ impl Failures {
         let series = fit(series, |it| it.route.split('/').nth(1));
         let unanswered = fit(unanswered, |it| it.service.split('/').next());
         let is_truncated = series.len() + unanswered.len() < count;
-        Failures { series, unanswered, is_truncated, silent_gateways: 0 }
+        Failures {
+            series,
+            unanswered,
+            is_truncated,
+            silent_gateways: 0,
+        }
     }
 }
 
@@ -126,7 +131,9 @@ fn fit<T: Serialize>(items: Vec<T>, namespace: fn(&T) -> Option<&str>) -> Vec<T>
     let mut counts: BTreeMap<Option<String>, usize> = BTreeMap::new();
     let mut turns = Vec::new();
     for item in items {
-        let count = counts.entry(namespace(&item).map(str::to_owned)).or_default();
+        let count = counts
+            .entry(namespace(&item).map(str::to_owned))
+            .or_default();
         *count += 1;
         turns.push((*count, item));
     }
@@ -137,7 +144,11 @@ fn fit<T: Serialize>(items: Vec<T>, namespace: fn(&T) -> Option<&str>) -> Vec<T>
         bytes += json!(item).to_string().len() + 1;
         bytes <= MAX_LIST_BYTES
     };
-    turns.into_iter().map(|(_, item)| item).take_while(fits).collect()
+    turns
+        .into_iter()
+        .map(|(_, item)| item)
+        .take_while(fits)
+        .collect()
 }
 
 // === impl Series ===
@@ -145,26 +156,40 @@ fn fit<T: Serialize>(items: Vec<T>, namespace: fn(&T) -> Option<&str>) -> Vec<T>
 impl Series {
     /// Returns the requests of all clients.
     pub fn total(&self) -> Tally {
-        Tally { successes: self.successes.total(), errors: self.errors.total() }
+        Tally {
+            successes: self.successes.total(),
+            errors: self.errors.total(),
+        }
     }
 
     /// Returns whether there are too many errors, as for a release without earlier requests to compare.
     pub fn rise(&self) -> Rise {
-        let during =
-            Counts { successes: self.successes.clone(), errors: self.errors.clone(), ..Counts::default() };
-        error_rate::rise(&RouteCounts { before: Counts::default(), during })
+        let during = Counts {
+            successes: self.successes.clone(),
+            errors: self.errors.clone(),
+            ..Counts::default()
+        };
+        error_rate::rise(&RouteCounts {
+            before: Counts::default(),
+            during,
+        })
     }
 
     /// Adds the series of another gateway with the same scope.
     pub fn add(&mut self, other: &Series) {
         self.errors.add(&other.errors);
         self.successes.add(&other.successes);
-        self.known_path_errors = self.known_path_errors.saturating_add(other.known_path_errors);
+        self.known_path_errors = self
+            .known_path_errors
+            .saturating_add(other.known_path_errors);
         self.has_probed_path |= other.has_probed_path;
         self.duration_seconds = self.duration_seconds.max(other.duration_seconds);
         self.longest_gap_seconds = self.longest_gap_seconds.max(other.longest_gap_seconds);
-        self.accepted_age_seconds =
-            self.accepted_age_seconds.into_iter().chain(other.accepted_age_seconds).min();
+        self.accepted_age_seconds = self
+            .accepted_age_seconds
+            .into_iter()
+            .chain(other.accepted_age_seconds)
+            .min();
 
         if other.age_seconds < self.age_seconds {
             self.age_seconds = other.age_seconds;
@@ -181,7 +206,10 @@ mod tests {
 
     #[test]
     fn one_namespace_does_not_displace_the_others() {
-        let series = |route: &str| Series { route: route.into(), ..Series::default() };
+        let series = |route: &str| Series {
+            route: route.into(),
+            ..Series::default()
+        };
         let mut all = vec![series("Ingress/loud/web"); 1000];
         all.push(series("Ingress/quiet/web"));
 

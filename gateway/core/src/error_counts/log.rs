@@ -30,7 +30,12 @@ impl ErrorLog {
     /// Counts the request of a client. `is_probed_path`: whether it is a GET request for the path that probes use.
     pub fn record(&mut self, now: u64, client: ClientId, is_error: bool, is_probed_path: bool) {
         self.update(now, |counts| {
-            if is_error { &mut counts.errors } else { &mut counts.successes }.record(client);
+            if is_error {
+                &mut counts.errors
+            } else {
+                &mut counts.successes
+            }
+            .record(client);
             if is_probed_path {
                 counts.probed_path.record(is_error);
             }
@@ -49,7 +54,11 @@ impl ErrorLog {
         if self.fine.back().is_none_or(|last| last.end <= now) {
             self.compact(now);
             let start = now - now % FINE_SECONDS;
-            self.fine.push_back(Bucket { start, end: start + FINE_SECONDS, counts: Counts::default() });
+            self.fine.push_back(Bucket {
+                start,
+                end: start + FINE_SECONDS,
+                counts: Counts::default(),
+            });
         }
         if let Some(last) = self.fine.back_mut() {
             change(&mut last.counts);
@@ -58,10 +67,17 @@ impl ErrorLog {
 
     /// Merges and drops buckets by their age. A route without requests in the last hour has no memory afterwards.
     pub fn compact(&mut self, now: u64) {
-        while self.fine.front().is_some_and(|first| first.end + COARSE_SECONDS <= now)
+        while self
+            .fine
+            .front()
+            .is_some_and(|first| first.end + COARSE_SECONDS <= now)
             && let Some(bucket) = self.fine.pop_front()
         {
-            match self.coarse.back_mut().filter(|last| bucket.end <= last.start + COARSE_SECONDS) {
+            match self
+                .coarse
+                .back_mut()
+                .filter(|last| bucket.end <= last.start + COARSE_SECONDS)
+            {
                 Some(last) => {
                     last.end = bucket.end;
                     last.counts.add(&bucket.counts);
@@ -85,7 +101,9 @@ impl ErrorLog {
             let newest = now.checked_sub(bucket.end);
             if oldest <= query.observed {
                 counts.during.add(&bucket.counts);
-            } else if oldest <= query.baseline_start && newest.is_some_and(|age| age >= query.baseline_end) {
+            } else if oldest <= query.baseline_start
+                && newest.is_some_and(|age| age >= query.baseline_end)
+            {
                 counts.before.add(&bucket.counts);
             }
         }
@@ -106,14 +124,42 @@ mod tests {
         // The release begins at 9000, all requests fail until it is ready at 9041, and then every tenth.
         for now in 0..9100_u64 {
             let is_error = (9000..9041).contains(&now) || now > 9041 && now % 10 == 0;
-            log.record(now, IpAddr::from([10, 0, 0, now as u8]).into(), is_error, now % 2 == 0);
+            log.record(
+                now,
+                IpAddr::from([10, 0, 0, now as u8]).into(),
+                is_error,
+                now % 2 == 0,
+            );
             assert!(log.fine.len() + log.coarse.len() <= 93);
         }
-        let query = Query { baseline_start: 700, baseline_end: 100, observed: 59, ..Query::default() };
+        let query = Query {
+            baseline_start: 700,
+            baseline_end: 100,
+            observed: 59,
+            ..Query::default()
+        };
         let counts = log.query(9100, &query);
-        assert_eq!(counts.before.total(), Tally { successes: 600, errors: 0 });
-        assert_eq!(counts.during.total(), Tally { successes: 53, errors: 5 });
-        assert_eq!(counts.during.probed_path, Tally { successes: 24, errors: 5 });
+        assert_eq!(
+            counts.before.total(),
+            Tally {
+                successes: 600,
+                errors: 0
+            }
+        );
+        assert_eq!(
+            counts.during.total(),
+            Tally {
+                successes: 53,
+                errors: 5
+            }
+        );
+        assert_eq!(
+            counts.during.probed_path,
+            Tally {
+                successes: 24,
+                errors: 5
+            }
+        );
         log.compact(9100 + KEPT_SECONDS);
         assert_eq!(log.fine.capacity() + log.coarse.capacity(), 0);
     }

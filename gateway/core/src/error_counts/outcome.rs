@@ -21,14 +21,19 @@ impl Outcome {
             StatusCode::NOT_IMPLEMENTED
             | StatusCode::HTTP_VERSION_NOT_SUPPORTED
             | StatusCode::TOO_MANY_REQUESTS => None,
-            status if status.is_server_error() || has_grpc_error(response.headers()) => Some(Outcome::Error),
+            status if status.is_server_error() || has_grpc_error(response.headers()) => {
+                Some(Outcome::Error)
+            }
             _ => Some(Outcome::Success),
         }
     }
 
     /// Returns the outcome for the response of a filter, such as a redirect or the refusal of a rate limit.
     pub fn of_filter<B>(response: &Response<B>) -> Option<Outcome> {
-        response.extensions().get::<BrokenRoute>().map(|_| Outcome::Error)
+        response
+            .extensions()
+            .get::<BrokenRoute>()
+            .map(|_| Outcome::Error)
     }
 
     /// Returns the outcome for a failure that has not occurred while the gateway waited for the client.
@@ -50,7 +55,9 @@ impl Outcome {
 /// Whether headers or trailers have the gRPC status UNKNOWN, INTERNAL, UNAVAILABLE or DATA_LOSS. The client chooses the
 /// deadline and the method, so DEADLINE_EXCEEDED and UNIMPLEMENTED are no errors.
 pub fn has_grpc_error(headers: &HeaderMap) -> bool {
-    headers.get("grpc-status").is_some_and(|status| matches!(status.as_bytes(), b"2" | b"13" | b"14" | b"15"))
+    headers
+        .get("grpc-status")
+        .is_some_and(|status| matches!(status.as_bytes(), b"2" | b"13" | b"14" | b"15"))
 }
 
 #[cfg(test)]
@@ -70,11 +77,23 @@ mod tests {
             (200, "13", error),
             (200, "4", success),
         ] {
-            let response = Response::builder().status(status).header("grpc-status", grpc).body(()).unwrap();
+            let response = Response::builder()
+                .status(status)
+                .header("grpc-status", grpc)
+                .body(())
+                .unwrap();
             assert_eq!(Outcome::of_backend(&response), expected, "{status} {grpc}");
         }
-        assert_eq!([Failure::NoEndpoints, Failure::NotStarted].map(Outcome::of_failure), [error; 2]);
-        for failure in [Failure::TooManyPasswords, Failure::BodyTimeout, Failure::Loop, Failure::Connect] {
+        assert_eq!(
+            [Failure::NoEndpoints, Failure::NotStarted].map(Outcome::of_failure),
+            [error; 2]
+        );
+        for failure in [
+            Failure::TooManyPasswords,
+            Failure::BodyTimeout,
+            Failure::Loop,
+            Failure::Connect,
+        ] {
             assert_eq!(Outcome::of_failure(failure), None, "{failure}");
         }
     }

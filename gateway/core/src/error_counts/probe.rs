@@ -42,16 +42,31 @@ pub enum Probe<'a> {
 pub fn targets(config: &Config) -> BTreeMap<&str, Arc<Target>> {
     let hosts = config.listeners.iter().flat_map(|listener| &listener.hosts);
     let own = hosts.filter_map(|host| match &host.protocol {
-        Protocol::Http(routes) | Protocol::Https(_, routes) => Some((host.hostname.as_str(), routes)),
+        Protocol::Http(routes) | Protocol::Https(_, routes) => {
+            Some((host.hostname.as_str(), routes))
+        }
         _ => None,
     });
     let mut targets: BTreeMap<&str, Arc<Target>> = BTreeMap::new();
     for (hostname, routes) in own.chain(config.route_tables.values().map(|routes| ("", routes))) {
-        for route in routes.iter().filter(|route| route.canary.is_none() && !route.backends.is_empty()) {
-            let Some((host, path)) = host_of(route, hostname).zip(path_of(route)) else { continue };
-            if targets.get(route.name.as_str()).is_none_or(|known| path.len() < known.path.len()) {
-                targets
-                    .insert(&route.name, Arc::new(Target { host: host.to_owned(), path: path.to_owned() }));
+        for route in routes
+            .iter()
+            .filter(|route| route.canary.is_none() && !route.backends.is_empty())
+        {
+            let Some((host, path)) = host_of(route, hostname).zip(path_of(route)) else {
+                continue;
+            };
+            if targets
+                .get(route.name.as_str())
+                .is_none_or(|known| path.len() < known.path.len())
+            {
+                targets.insert(
+                    &route.name,
+                    Arc::new(Target {
+                        host: host.to_owned(),
+                        path: path.to_owned(),
+                    }),
+                );
             }
         }
     }
@@ -59,22 +74,38 @@ pub fn targets(config: &Config) -> BTreeMap<&str, Arc<Target>> {
 }
 
 fn host_of<'a>(route: &'a Route, virtual_host: &'a str) -> Option<&'a str> {
-    let names = route.hostnames.iter().map(String::as_str).chain([virtual_host]);
+    let names = route
+        .hostnames
+        .iter()
+        .map(String::as_str)
+        .chain([virtual_host]);
     let mut names = names.filter(|name| !name.is_empty()).peekable();
-    if names.peek().is_none() { Some("localhost") } else { names.find(|name| !name.starts_with('*')) }
+    if names.peek().is_none() {
+        Some("localhost")
+    } else {
+        names.find(|name| !name.starts_with('*'))
+    }
 }
 
 fn path_of(route: &Route) -> Option<&str> {
     let is_plain = |it: &&Match| {
-        it.headers.is_empty() && it.query.is_empty() && it.method.as_deref().is_none_or(|it| it == "GET")
+        it.headers.is_empty()
+            && it.query.is_empty()
+            && it.method.as_deref().is_none_or(|it| it == "GET")
     };
-    let paths = route.matches.iter().filter(is_plain).filter_map(|it| match &it.path {
-        PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::StartsWith(path) => {
-            Some(if path.is_empty() { "/" } else { path.as_str() })
-        }
-        _ => None,
-    });
-    paths.chain(route.matches.is_empty().then_some("/")).min_by_key(|path| path.len())
+    let paths = route
+        .matches
+        .iter()
+        .filter(is_plain)
+        .filter_map(|it| match &it.path {
+            PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::StartsWith(path) => {
+                Some(if path.is_empty() { "/" } else { path.as_str() })
+            }
+            _ => None,
+        });
+    paths
+        .chain(route.matches.is_empty().then_some("/"))
+        .min_by_key(|path| path.len())
 }
 
 /// Plans a probe of the route `name`. `None` if it is refused, redirected or taken by another route on all listeners.
@@ -86,15 +117,35 @@ pub fn plan<'a>(
 ) -> Option<Probe<'a>> {
     let peer = config.node_address.unwrap_or(Ipv4Addr::LOCALHOST.into());
     config.listeners.iter().find_map(|listener| {
-        let host = context.router.listener(listener.address)?.host(&target.host)?;
+        let host = context
+            .router
+            .listener(listener.address)?
+            .host(&target.host)?;
         let hostname = host.hostname.clone();
-        let tls = host.tls.map(|_| Handshake { hostname, client_validation: None, certificate: None });
-        let connection = Connection { listener: listener.address, peer: peer.into(), tls };
+        let tls = host.tls.map(|_| Handshake {
+            hostname,
+            client_validation: None,
+            certificate: None,
+        });
+        let connection = Connection {
+            listener: listener.address,
+            peer: peer.into(),
+            tls,
+        };
         let request = Request::get(&target.path).header(header::HOST, &target.host);
-        let (mut head, ()) = request.header(header::USER_AGENT, USER_AGENT).body(()).ok()?.into_parts();
+        let (mut head, ()) = request
+            .header(header::USER_AGENT, USER_AGENT)
+            .body(())
+            .ok()?
+            .into_parts();
         let mut plan = plan_request(context, &connection, &mut head, random);
-        plan.route
-            .filter(|route| context.router.route_names.get(route.index).is_some_and(|it| it == name))?;
+        plan.route.filter(|route| {
+            context
+                .router
+                .route_names
+                .get(route.index)
+                .is_some_and(|it| it == name)
+        })?;
         while let Some(pending) = plan.take_pending() {
             // Probes have a limit of their own.
             if !matches!(pending.check, Check::Limit(_)) {
@@ -121,8 +172,15 @@ mod tests {
         Route {
             name: name.into(),
             hostnames: vec![host.into()],
-            matches: vec![Match { path, ..Match::default() }],
-            backends: vec![Backend { service: Some(name.into()), weight: 1, filters: Vec::new() }],
+            matches: vec![Match {
+                path,
+                ..Match::default()
+            }],
+            backends: vec![Backend {
+                service: Some(name.into()),
+                weight: 1,
+                filters: Vec::new(),
+            }],
             filters,
             ..Route::default()
         }
@@ -131,19 +189,41 @@ mod tests {
     #[test]
     fn probe_requests_the_shortest_path_and_stays_within_its_route() {
         let prefix = |path: &str| PathMatch::Prefix(path.into());
-        let maintenance = Filter::Respond(Page { status: 503, ..Page::default() });
+        let maintenance = Filter::Respond(Page {
+            status: 503,
+            ..Page::default()
+        });
         let routes = vec![
             route("web", "a.test", prefix("/shop/cart"), Vec::new()),
             route("web", "a.test", prefix("/shop"), Vec::new()),
             route("shadowed", "a.test", prefix("/shop"), Vec::new()),
-            route("regex", "b.test", PathMatch::Regex("/.*".into()), Vec::new()),
+            route(
+                "regex",
+                "b.test",
+                PathMatch::Regex("/.*".into()),
+                Vec::new(),
+            ),
             route("wildcard", "*.c.test", prefix("/"), Vec::new()),
-            route("broken", "d.test", prefix("/"), vec![Filter::Unavailable("no Secret".into())]),
+            route(
+                "broken",
+                "d.test",
+                prefix("/"),
+                vec![Filter::Unavailable("no Secret".into())],
+            ),
             route("maintenance", "e.test", prefix("/"), vec![maintenance]),
         ];
-        let hosts = vec![VirtualHost::new("", Protocol::Https(ServerTls::default(), routes))];
-        let listeners = vec![Listener { address: "0.0.0.0:443".parse().unwrap(), hosts }];
-        let config = Config { listeners, ..Config::default() };
+        let hosts = vec![VirtualHost::new(
+            "",
+            Protocol::Https(ServerTls::default(), routes),
+        )];
+        let listeners = vec![Listener {
+            address: "0.0.0.0:443".parse().unwrap(),
+            hosts,
+        }];
+        let config = Config {
+            listeners,
+            ..Config::default()
+        };
         let router = &Router::new(&config);
         let targets = targets(&config);
         let trusted_proxies = &Default::default();
@@ -154,10 +234,13 @@ mod tests {
             services: &config.services,
             unix_time: || 0,
         };
-        let probe = |name: &str| match plan(context, &config, (name, targets.get(name)?), &mut || 0)? {
-            Probe::Send(service, head) => Some(format!("{service} {} {:?}", head.uri, head.headers["host"])),
-            Probe::Failed => Some("failed".to_owned()),
-        };
+        let probe =
+            |name: &str| match plan(context, &config, (name, targets.get(name)?), &mut || 0)? {
+                Probe::Send(service, head) => {
+                    Some(format!("{service} {} {:?}", head.uri, head.headers["host"]))
+                }
+                Probe::Failed => Some("failed".to_owned()),
+            };
         assert_eq!(probe("web").unwrap(), "web /shop \"a.test\"");
         assert_eq!(probe("broken").unwrap(), "failed");
         for name in ["shadowed", "regex", "wildcard", "maintenance"] {

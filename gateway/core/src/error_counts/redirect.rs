@@ -38,7 +38,11 @@ impl Requested {
         // Also the header of an untrusted proxy: that the gateway ignores it is a common cause of loops.
         let is_https = has_tls || is_forwarded_https(&request.headers) == Some(true);
         let is_get = matches!(request.method, Method::GET | Method::HEAD);
-        Requested { target: request.uri.path_and_query().cloned(), is_https, is_get }
+        Requested {
+            target: request.uri.path_and_query().cloned(),
+            is_https,
+            is_get,
+        }
     }
 
     /// Returns the path, without the query.
@@ -62,18 +66,28 @@ impl Requested {
         let from = hash_url(self.is_https, host, self.target.as_ref()?);
 
         let location = Uri::try_from(response.headers().get(header::LOCATION)?.as_bytes()).ok()?;
-        let internal_address = endpoint.and_then(|endpoint| internal_address(&location, host, endpoint));
+        let internal_address =
+            endpoint.and_then(|endpoint| internal_address(&location, host, endpoint));
         // With the cookie, the next request is another one.
-        let sets_cookie =
-            response.headers().contains_key(header::SET_COOKIE) && !headers.contains_key(header::COOKIE);
+        let sets_cookie = response.headers().contains_key(header::SET_COOKIE)
+            && !headers.contains_key(header::COOKIE);
         if sets_cookie && internal_address.is_none() {
             return None;
         }
 
-        let is_https = location.scheme_str().map_or(self.is_https, |scheme| scheme == "https");
-        let host = location.authority().map_or(host, |authority| authority.as_str());
+        let is_https = location
+            .scheme_str()
+            .map_or(self.is_https, |scheme| scheme == "https");
+        let host = location
+            .authority()
+            .map_or(host, |authority| authority.as_str());
         let to = hash_url(is_https, host, location.path_and_query()?);
-        Some(Redirect { from, to, path: location.path().to_owned(), internal_address })
+        Some(Redirect {
+            from,
+            to,
+            path: location.path().to_owned(),
+            internal_address,
+        })
     }
 }
 
@@ -85,14 +99,19 @@ pub(super) fn is_redirect(status: u16) -> bool {
 /// port of the endpoint. `requested` is the host and port that the client has used.
 fn internal_address(location: &Uri, requested: &str, endpoint: SocketAddr) -> Option<String> {
     let is_local = |host: &str| {
-        ["localhost", "127.0.0.1", "0.0.0.0", "[::1]"].contains(&host) || host.ends_with(".localhost")
+        ["localhost", "127.0.0.1", "0.0.0.0", "[::1]"].contains(&host)
+            || host.ends_with(".localhost")
     };
     let target = location
         .authority()
         .filter(|it| it.as_str().len() <= MAX_ADDRESS_BYTES && !it.as_str().contains('@'))?;
     let requested = Authority::try_from(requested).ok()?;
     // A developer reaches localhost, and so does the program to which a login sends its code.
-    if is_local(requested.host()) || location.query().is_some_and(|query| query.contains("code=")) {
+    if is_local(requested.host())
+        || location
+            .query()
+            .is_some_and(|query| query.contains("code="))
+    {
         return None;
     }
 
@@ -107,9 +126,17 @@ fn internal_address(location: &Uri, requested: &str, endpoint: SocketAddr) -> Op
 }
 
 fn hash_url(is_https: bool, host: &str, target: &PathAndQuery) -> u64 {
-    let host = host.strip_suffix(if is_https { ":443" } else { ":80" }).unwrap_or(host);
+    let host = host
+        .strip_suffix(if is_https { ":443" } else { ":80" })
+        .unwrap_or(host);
     let mut hasher = DefaultHasher::new();
-    (is_https, host.to_ascii_lowercase(), target.path(), target.query()).hash(&mut hasher);
+    (
+        is_https,
+        host.to_ascii_lowercase(),
+        target.path(),
+        target.query(),
+    )
+        .hash(&mut hasher);
     hasher.finish()
 }
 
@@ -122,22 +149,45 @@ mod tests {
     #[test]
     fn urls_are_compared_as_the_client_sees_them() {
         for (method, has_tls, scheme, location, cookie, is_loop) in [
-            ("GET", true, "", "https://A.test:443/shop?a", "x-other", true),
+            (
+                "GET",
+                true,
+                "",
+                "https://A.test:443/shop?a",
+                "x-other",
+                true,
+            ),
             ("GET", false, "", "/shop?a", "x-other", true),
-            ("GET", false, "https", "https://a.test/shop?a", "x-other", true),
+            (
+                "GET",
+                false,
+                "https",
+                "https://a.test/shop?a",
+                "x-other",
+                true,
+            ),
             ("GET", false, "", "https://a.test/shop?a", "x-other", false),
             ("GET", true, "", "/shop", "x-other", false),
             ("GET", true, "", "/shop?a", "set-cookie", false),
             ("POST", true, "", "/shop?a", "x-other", false),
         ] {
             let request = Request::builder().method(method).uri("/shop?a");
-            let request = request.header("x-forwarded-host", "a.test").header("x-forwarded-proto", scheme);
+            let request = request
+                .header("x-forwarded-host", "a.test")
+                .header("x-forwarded-proto", scheme);
             let (request, ()) = request.body(()).unwrap().into_parts();
-            let response = Response::builder().status(302).header("location", location).header(cookie, "a=b");
+            let response = Response::builder()
+                .status(302)
+                .header("location", location)
+                .header(cookie, "a=b");
 
             let requested = Requested::new(&request, has_tls);
             let redirect = requested.redirect(&request.headers, &response.body(()).unwrap(), None);
-            assert_eq!(redirect.is_some_and(|it| it.from == it.to), is_loop, "{method} {location} {cookie}");
+            assert_eq!(
+                redirect.is_some_and(|it| it.from == it.to),
+                is_loop,
+                "{method} {location} {cookie}"
+            );
         }
     }
 
@@ -145,7 +195,11 @@ mod tests {
     fn addresses_of_the_backend_are_internal() {
         let endpoint = SocketAddr::from(([10, 42, 0, 2], 8080));
         for (requested, location, expected) in [
-            ("a.test", "http://localhost:3000/login", Some("localhost:3000")),
+            (
+                "a.test",
+                "http://localhost:3000/login",
+                Some("localhost:3000"),
+            ),
             ("a.test", "http://web/", Some("web")),
             ("a.test", "http://10.42.0.2:8080/", Some("10.42.0.2:8080")),
             ("a.test", "http://a.test:8080/shop/", Some("a.test:8080")),

@@ -102,26 +102,39 @@ impl Tracker {
             fail(&mut self.refused, Scope::Rejected(String::new()));
         }
 
-        let Some((key, endpoint)) = sample.backend else { return };
+        let Some((key, endpoint)) = sample.backend else {
+            return;
+        };
         if !self.services.contains_key(key) && self.services.len() < MAX_SERVICES {
-            self.services.insert(key.to_owned(), ServiceState::default());
+            self.services
+                .insert(key.to_owned(), ServiceState::default());
         }
-        let Some(service) = self.services.get_mut(key) else { return };
+        let Some(service) = self.services.get_mut(key) else {
+            return;
+        };
         service.last_request = now;
 
         if REJECTIONS.contains(&sample.status) {
             fail(&mut service.series, Scope::Rejected(pattern(sample.path)));
         } else {
             service.last_accepted = Some(now);
-            service.series.retain(|open| !matches!(open.series.scope, Scope::Rejected(_)));
+            service
+                .series
+                .retain(|open| !matches!(open.series.scope, Scope::Rejected(_)));
         }
 
         if sample.is_error {
-            for scope in [Scope::Service, Scope::Endpoint(endpoint), Scope::Path(pattern(sample.path))] {
+            for scope in [
+                Scope::Service,
+                Scope::Endpoint(endpoint),
+                Scope::Path(pattern(sample.path)),
+            ] {
                 fail(&mut service.series, scope);
             }
         } else {
-            service.series.retain_mut(|open| !open.covers(sample) || open.record_success(sample.client));
+            service
+                .series
+                .retain_mut(|open| !open.covers(sample) || open.record_success(sample.client));
         }
     }
 
@@ -129,8 +142,9 @@ impl Tracker {
     fn record_path(&mut self, sample: &Sample<'_>) -> bool {
         // FNV-1a.
         let bytes = segments(sample.path).flat_map(|segment| segment.bytes().chain([b'/']));
-        let hash =
-            bytes.fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        let hash = bytes.fold(0x811c_9dc5_u32, |hash, byte| {
+            (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+        });
         let word = (hash >> 16) as usize % FILTER_WORDS;
         let bit = 1_u64 << (hash % 64);
 
@@ -138,7 +152,9 @@ impl Tracker {
             self.known_paths.resize(FILTER_WORDS, 0);
             self.known_paths[word] |= bit;
         }
-        self.known_paths.get(word).is_some_and(|bits| bits & bit != 0)
+        self.known_paths
+            .get(word)
+            .is_some_and(|bits| bits & bit != 0)
     }
 
     /// Returns the pattern of the path to which a redirect leads back: directly, or with the client's previous one.
@@ -157,22 +173,29 @@ impl Tracker {
         if redirect.internal_address.is_some() {
             return Some(pattern(sample.path));
         }
-        self.loops.retain(|open| open.series.internal_address.is_none() || !open.covers(sample));
+        self.loops
+            .retain(|open| open.series.internal_address.is_none() || !open.covers(sample));
 
-        let previous = self.last_redirect.replace((sample.client, redirect.from, redirect.to));
-        let is_loop =
-            redirect.from == redirect.to || previous == Some((sample.client, redirect.to, redirect.from));
+        let previous = self
+            .last_redirect
+            .replace((sample.client, redirect.from, redirect.to));
+        let is_loop = redirect.from == redirect.to
+            || previous == Some((sample.client, redirect.to, redirect.from));
         is_loop.then(|| pattern(&redirect.path))
     }
 
     /// Drops what is old. A route without requests in the last day has no memory afterwards.
     pub fn compact(&mut self, now: u64) {
-        self.services.retain(|_, service| now < service.last_request + SERVICE_SECONDS);
+        self.services
+            .retain(|_, service| now < service.last_request + SERVICE_SECONDS);
         if self.services.is_empty() {
             self.known_paths = Vec::new();
         }
 
-        let of_services = self.services.values_mut().map(|service| &mut service.series);
+        let of_services = self
+            .services
+            .values_mut()
+            .map(|service| &mut service.series);
         for all in of_services.chain([&mut self.loops, &mut self.refused]) {
             all.retain(|open| now < open.last_failure + SERIES_SECONDS);
             if all.is_empty() {
@@ -183,18 +206,25 @@ impl Tracker {
 
     /// Returns the series that have not ended. `route` is the name of the route.
     pub fn report(&self, now: u64, route: &str) -> Vec<Series> {
-        let services = self.services.iter().map(|(key, it)| (key.as_str(), it.last_accepted, &it.series));
+        let services = self
+            .services
+            .iter()
+            .map(|(key, it)| (key.as_str(), it.last_accepted, &it.series));
         let mut report = Vec::new();
         for (service, last_accepted, all) in
             services.chain([("", None, &self.loops), ("", None, &self.refused)])
         {
-            report.extend(all.iter().filter(|open| open.is_reported()).map(|open| Series {
-                route: route.to_owned(),
-                service: service.to_owned(),
-                age_seconds: now.saturating_sub(open.last_failure),
-                accepted_age_seconds: last_accepted.map(|time| now.saturating_sub(time)),
-                ..open.series.clone()
-            }));
+            report.extend(
+                all.iter()
+                    .filter(|open| open.is_reported())
+                    .map(|open| Series {
+                        route: route.to_owned(),
+                        service: service.to_owned(),
+                        age_seconds: now.saturating_sub(open.last_failure),
+                        accepted_age_seconds: last_accepted.map(|time| now.saturating_sub(time)),
+                        ..open.series.clone()
+                    }),
+            );
         }
         report
     }
@@ -207,14 +237,26 @@ fn find_or_open(all: &mut Vec<OpenSeries>, scope: Scope, now: u64) -> Option<&mu
     }
 
     let kind = discriminant(&scope);
-    let similar = all.iter().enumerate().filter(|(_, open)| discriminant(&open.series.scope) == kind);
+    let similar = all
+        .iter()
+        .enumerate()
+        .filter(|(_, open)| discriminant(&open.series.scope) == kind);
     let is_full = similar.clone().count() >= MAX_SERIES;
-    let smallest = similar.min_by_key(|(_, open)| open.series.errors.total()).map(|(index, _)| index);
+    let smallest = similar
+        .min_by_key(|(_, open)| open.series.errors.total())
+        .map(|(index, _)| index);
     if let Some(index) = smallest.filter(|_| is_full) {
         all.remove(index);
     }
 
-    all.push(OpenSeries { series: Series { scope, ..Series::default() }, last_failure: now, run: 0 });
+    all.push(OpenSeries {
+        series: Series {
+            scope,
+            ..Series::default()
+        },
+        last_failure: now,
+        run: 0,
+    });
     all.last_mut()
 }
 
@@ -223,8 +265,14 @@ fn segments(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').skip(1).take(MAX_SEGMENTS).map(|segment| {
         let has_digit = segment.bytes().any(|byte| byte.is_ascii_digit());
         let is_version = segment.starts_with('v') && segment.len() <= 3;
-        let is_plain = segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        if segment.len() <= 24 && is_plain && (is_version || !has_digit) { segment } else { "*" }
+        let is_plain = segment
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        if segment.len() <= 24 && is_plain && (is_version || !has_digit) {
+            segment
+        } else {
+            "*"
+        }
     })
 }
 
@@ -239,8 +287,12 @@ impl OpenSeries {
     fn covers(&self, sample: &Sample<'_>) -> bool {
         match &self.series.scope {
             Scope::Service => true,
-            Scope::Endpoint(address) => sample.backend.is_some_and(|(_, endpoint)| endpoint == *address),
-            Scope::Path(path) | Scope::Loop(path) => path.split('/').skip(1).eq(segments(sample.path)),
+            Scope::Endpoint(address) => sample
+                .backend
+                .is_some_and(|(_, endpoint)| endpoint == *address),
+            Scope::Path(path) | Scope::Loop(path) => {
+                path.split('/').skip(1).eq(segments(sample.path))
+            }
             Scope::Rejected(_) | Scope::TooLarge(_) => false,
         }
     }
@@ -256,7 +308,10 @@ impl OpenSeries {
         series.has_probed_path |= sample.is_probed_path;
         series.status = sample.status;
         series.endpoint = sample.backend.map(|(_, endpoint)| endpoint);
-        series.internal_address = sample.redirect.as_ref().and_then(|it| it.internal_address.clone());
+        series.internal_address = sample
+            .redirect
+            .as_ref()
+            .and_then(|it| it.internal_address.clone());
         series.duration_seconds += gap;
         series.longest_gap_seconds = series.longest_gap_seconds.max(gap);
     }
@@ -267,11 +322,16 @@ impl OpenSeries {
         self.run += 1;
 
         let total = self.series.total();
-        if total.requests() >= MAX_HARMLESS_REQUESTS && !error_rate::is_higher(Tally::default(), total) {
+        if total.requests() >= MAX_HARMLESS_REQUESTS
+            && !error_rate::is_higher(Tally::default(), total)
+        {
             return false;
         }
         // The share before the run, with one of its successes, so that it is less than 1.
-        let share = error_rate::share(Tally { successes: total.successes + 1 - self.run, ..total });
+        let share = error_rate::share(Tally {
+            successes: total.successes + 1 - self.run,
+            ..total
+        });
         (1.0 - share).powf(self.run as f64) >= END_PROBABILITY
     }
 
@@ -305,7 +365,11 @@ mod tests {
     }
 
     fn scopes(tracker: &Tracker) -> Vec<Scope> {
-        tracker.report(0, "").into_iter().map(|series| series.scope).collect()
+        tracker
+            .report(0, "")
+            .into_iter()
+            .map(|series| series.scope)
+            .collect()
     }
 
     #[test]
@@ -335,10 +399,22 @@ mod tests {
         }
 
         let report = tracker.report(600, "");
-        let [pod, path] = &report[..] else { panic!("{report:?}") };
-        assert_eq!(pod.scope, Scope::Endpoint(SocketAddr::from(([10, 0, 0, 2], 80))));
+        let [pod, path] = &report[..] else {
+            panic!("{report:?}")
+        };
+        assert_eq!(
+            pod.scope,
+            Scope::Endpoint(SocketAddr::from(([10, 0, 0, 2], 80)))
+        );
         assert_eq!(path.scope, Scope::Path("/orders/*/pay".into()));
-        assert_eq!((path.known_path_errors, path.longest_gap_seconds, path.age_seconds), (10, 60, 60));
+        assert_eq!(
+            (
+                path.known_path_errors,
+                path.longest_gap_seconds,
+                path.age_seconds
+            ),
+            (10, 60, 60)
+        );
     }
 
     #[test]
@@ -361,7 +437,13 @@ mod tests {
     fn small_requests_do_not_hide_large_ones() {
         let mut tracker = Tracker::default();
         for _ in 0..3 {
-            tracker.record(0, &Sample { backend: None, ..sample(1, "/upload", 413) });
+            tracker.record(
+                0,
+                &Sample {
+                    backend: None,
+                    ..sample(1, "/upload", 413)
+                },
+            );
             send(&mut tracker, 20, "/upload", 200);
         }
         assert_eq!(scopes(&tracker), [Scope::TooLarge("/upload".into())]);
@@ -371,7 +453,13 @@ mod tests {
     fn refusals_of_the_gateway_are_one_series() {
         let mut tracker = Tracker::default();
         for path in ["/", "/a", "/b"] {
-            tracker.record(0, &Sample { backend: None, ..sample(1, path, 429) });
+            tracker.record(
+                0,
+                &Sample {
+                    backend: None,
+                    ..sample(1, path, 429)
+                },
+            );
         }
         assert_eq!(scopes(&tracker), [Scope::Rejected(String::new())]);
     }
@@ -380,13 +468,27 @@ mod tests {
     fn redirects_to_an_internal_address_end_with_one_to_another() {
         let redirect = |tracker: &mut Tracker, address: Option<&str>| {
             let internal_address = address.map(str::to_owned);
-            let redirect = Some(Redirect { from: 1, to: 2, path: "/login".into(), internal_address });
-            tracker.record(0, &Sample { redirect, ..sample(1, "/", 302) });
+            let redirect = Some(Redirect {
+                from: 1,
+                to: 2,
+                path: "/login".into(),
+                internal_address,
+            });
+            tracker.record(
+                0,
+                &Sample {
+                    redirect,
+                    ..sample(1, "/", 302)
+                },
+            );
         };
 
         let mut tracker = Tracker::default();
         (0..3).for_each(|_| redirect(&mut tracker, Some("localhost")));
-        assert_eq!(tracker.report(0, "")[0].internal_address.as_deref(), Some("localhost"));
+        assert_eq!(
+            tracker.report(0, "")[0].internal_address.as_deref(),
+            Some("localhost")
+        );
         redirect(&mut tracker, None);
         assert!(scopes(&tracker).is_empty());
     }
@@ -395,8 +497,19 @@ mod tests {
     fn two_redirects_are_a_loop_unless_the_client_arrives() {
         let there_and_back = |tracker: &mut Tracker| {
             for (from, to, path) in [(1, 2, "/login"), (2, 1, "/")] {
-                let redirect = Some(Redirect { from, to, path: path.into(), internal_address: None });
-                tracker.record(0, &Sample { redirect, ..sample(1, "", 302) });
+                let redirect = Some(Redirect {
+                    from,
+                    to,
+                    path: path.into(),
+                    internal_address: None,
+                });
+                tracker.record(
+                    0,
+                    &Sample {
+                        redirect,
+                        ..sample(1, "", 302)
+                    },
+                );
             }
         };
 

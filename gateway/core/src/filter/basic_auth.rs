@@ -43,7 +43,9 @@ impl model::BasicAuth {
     /// Returns the users who cannot sign in, because their hash has an unsupported format or is too expensive.
     pub fn unusable_users(&self) -> Vec<&str> {
         let users = htpasswd::parse(&self.htpasswd).into_iter();
-        users.filter_map(|(user, hash)| hash.is_none().then_some(user)).collect()
+        users
+            .filter_map(|(user, hash)| hash.is_none().then_some(user))
+            .collect()
     }
 }
 
@@ -52,8 +54,9 @@ impl model::BasicAuth {
 impl BasicAuth {
     pub(super) fn new(auth: &model::BasicAuth) -> Result<BasicAuth, RouteError> {
         let users = htpasswd::parse(&auth.htpasswd).into_iter();
-        let users: BTreeMap<_, _> =
-            users.filter_map(|(user, hash)| Some((user.as_bytes().to_vec(), hash?))).collect();
+        let users: BTreeMap<_, _> = users
+            .filter_map(|(user, hash)| Some((user.as_bytes().to_vec(), hash?)))
+            .collect();
         if users.is_empty() {
             return Err(RouteError::NoUsers);
         }
@@ -62,29 +65,46 @@ impl BasicAuth {
             users,
             challenge: header_value(&format!("Basic realm=\"{realm}\""))?,
             remove_authorization: auth.remove_authorization,
-            user_header: auth.user_header.as_deref().map(header_name).transpose()?.filter(|it| !is_fixed(it)),
+            user_header: auth
+                .user_header
+                .as_deref()
+                .map(header_name)
+                .transpose()?
+                .filter(|it| !is_fixed(it)),
         })
     }
 
     /// Returns the password of a request, and gives the request the headers that it has if the password is correct.
     pub(super) fn take_password(&self, request: &mut Parts) -> Option<Password<'_>> {
         let credentials = credentials(request)?;
-        let (user, password) = credentials.split_at(credentials.iter().position(|byte| *byte == b':')?);
+        let (user, password) =
+            credentials.split_at(credentials.iter().position(|byte| *byte == b':')?);
         let known = self.users.get(user);
         let hash = known.or_else(|| self.users.values().next())?;
         if self.remove_authorization {
             request.headers.remove(header::AUTHORIZATION);
         }
         if let Some(name) = &self.user_header {
-            set_header(&mut request.headers, name, HeaderValue::from_bytes(user).ok());
+            set_header(
+                &mut request.headers,
+                name,
+                HeaderValue::from_bytes(user).ok(),
+            );
         }
-        Some(Password { password: password[1..].to_vec(), hash, has_user: known.is_some(), filter: self })
+        Some(Password {
+            password: password[1..].to_vec(),
+            hash,
+            has_user: known.is_some(),
+            filter: self,
+        })
     }
 
     pub(super) fn refusal(&self) -> Response<Bytes> {
         let text = "this route requires a valid user name and password\n".to_owned();
         let mut response = text_response(StatusCode::UNAUTHORIZED, text);
-        response.headers_mut().insert(header::WWW_AUTHENTICATE, self.challenge.clone());
+        response
+            .headers_mut()
+            .insert(header::WWW_AUTHENTICATE, self.challenge.clone());
         response
     }
 }
@@ -92,11 +112,18 @@ impl BasicAuth {
 /// Returns `USER:PASSWORD`. `None` also if there are several headers, of which a backend might believe another one.
 fn credentials(request: &Parts) -> Option<Vec<u8>> {
     let mut values = request.headers.get_all(header::AUTHORIZATION).iter();
-    let (Some(value), None) = (values.next(), values.next()) else { return None };
-    let (_, encoded) =
-        value.to_str().ok()?.split_once(' ').filter(|(it, _)| it.eq_ignore_ascii_case("basic"))?;
+    let (Some(value), None) = (values.next(), values.next()) else {
+        return None;
+    };
+    let (_, encoded) = value
+        .to_str()
+        .ok()?
+        .split_once(' ')
+        .filter(|(it, _)| it.eq_ignore_ascii_case("basic"))?;
     // Error ignored: a request without valid credentials is refused.
-    STANDARD_NO_PAD.decode(encoded.trim().trim_end_matches('=')).ok()
+    STANDARD_NO_PAD
+        .decode(encoded.trim().trim_end_matches('='))
+        .ok()
 }
 
 // === impl Password ===

@@ -43,9 +43,20 @@ impl ClientCertificate {
         settings: &model::ClientCertificate,
         patterns: &mut Patterns,
     ) -> Result<ClientCertificate, RouteError> {
-        settings.error_page.as_deref().map(header_value).transpose()?;
-        let subject = settings.subject_pattern.as_deref().map(|it| patterns.compile(it)).transpose()?;
-        Ok(ClientCertificate { settings: settings.clone(), subject })
+        settings
+            .error_page
+            .as_deref()
+            .map(header_value)
+            .transpose()?;
+        let subject = settings
+            .subject_pattern
+            .as_deref()
+            .map(|it| patterns.compile(it))
+            .transpose()?;
+        Ok(ClientCertificate {
+            settings: settings.clone(),
+            subject,
+        })
     }
 
     /// Returns the refusal of a request, or sets the headers that describe its certificate.
@@ -65,22 +76,46 @@ impl ClientCertificate {
         };
         match (refusal, &self.settings.error_page) {
             (Some(_), Some(page)) => return redirect_response(302, page.as_bytes()).map(Some),
-            (Some(text), None) => return Ok(Some(text_response(StatusCode::BAD_REQUEST, text.to_owned()))),
+            (Some(text), None) => {
+                return Ok(Some(text_response(
+                    StatusCode::BAD_REQUEST,
+                    text.to_owned(),
+                )));
+            }
             (None, _) => {}
         }
         // Anybody can make a certificate with any subject.
-        let subject = certificate.filter(|_| is_valid == Some(true)).map(|it| it.subject.as_bytes());
-        if self.subject.as_ref().is_some_and(|pattern| !subject.is_some_and(|it| pattern.is_match(it))) {
-            let text = "this route does not allow the subject of the client certificate\n".to_owned();
+        let subject = certificate
+            .filter(|_| is_valid == Some(true))
+            .map(|it| it.subject.as_bytes());
+        if self
+            .subject
+            .as_ref()
+            .is_some_and(|pattern| !subject.is_some_and(|it| pattern.is_match(it)))
+        {
+            let text =
+                "this route does not allow the subject of the client certificate\n".to_owned();
             return Ok(Some(text_response(StatusCode::FORBIDDEN, text)));
         }
-        let result = is_valid.map_or("NONE", |is_valid| if is_valid { "SUCCESS" } else { "FAILED" });
+        let result = is_valid.map_or(
+            "NONE",
+            |is_valid| if is_valid { "SUCCESS" } else { "FAILED" },
+        );
         let passed = certificate.filter(|_| self.settings.pass_certificate);
         for (name, value) in [
             ("ssl-client-verify", Some(result.to_owned())),
-            ("ssl-client-subject-dn", certificate.map(|it| it.subject.clone())),
-            ("ssl-client-issuer-dn", certificate.map(|it| it.issuer.clone())),
-            ("ssl-client-cert", passed.map(|it| percent_encode(it.pem.as_bytes(), COMPONENT).to_string())),
+            (
+                "ssl-client-subject-dn",
+                certificate.map(|it| it.subject.clone()),
+            ),
+            (
+                "ssl-client-issuer-dn",
+                certificate.map(|it| it.issuer.clone()),
+            ),
+            (
+                "ssl-client-cert",
+                passed.map(|it| percent_encode(it.pem.as_bytes(), COMPONENT).to_string()),
+            ),
         ] {
             let value = value.and_then(|value| HeaderValue::try_from(value).ok());
             set_header(&mut request.headers, &HeaderName::from_static(name), value);

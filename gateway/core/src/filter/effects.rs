@@ -71,7 +71,8 @@ impl<'a> Effects<'a> {
                     self.response_changes.push(ResponseChange::Headers(changes))
                 }
                 Filter::Cors(policy) => {
-                    self.response_changes.push(ResponseChange::Cors(policy, policy.allowed_origin(request)));
+                    self.response_changes
+                        .push(ResponseChange::Cors(policy, policy.allowed_origin(request)));
                 }
                 Filter::UnavailablePage(page) => self.unavailable_page = Some(page),
                 Filter::FallbackService(service) => self.fallback_service = Some(service),
@@ -97,7 +98,9 @@ impl<'a> Effects<'a> {
             Filter::ComputedHeaders(headers) => {
                 headers.apply(matched, &request.clone(), &mut request.headers)
             }
-            Filter::Redirect(redirect) => return Ok(Some(Stop::Respond(matched.redirect(redirect)?))),
+            Filter::Redirect(redirect) => {
+                return Ok(Some(Stop::Respond(matched.redirect(redirect)?)));
+            }
             Filter::RedirectTo(redirect) => {
                 return Ok(redirect.respond(matched, request)?.map(Stop::Respond));
             }
@@ -117,8 +120,15 @@ impl<'a> Effects<'a> {
             }
             Filter::RegexRewrite(rewrite) => rewrite.apply(matched, request)?,
             Filter::StripPrefix(prefixes) => rewrite::strip_prefix(prefixes, matched, request)?,
-            Filter::Mirror(Mirror { service, numerator, denominator }) => {
-                if random().checked_rem((*denominator).into()).is_some_and(|n| n < u64::from(*numerator)) {
+            Filter::Mirror(Mirror {
+                service,
+                numerator,
+                denominator,
+            }) => {
+                if random()
+                    .checked_rem((*denominator).into())
+                    .is_some_and(|n| n < u64::from(*numerator))
+                {
                     self.mirrors.push((service, request.clone()));
                 }
             }
@@ -136,18 +146,26 @@ impl<'a> Effects<'a> {
             Filter::SourceRanges(ranges) if ranges.contains(matched.client) => {}
             Filter::SourceRanges(_) => {
                 let text = "this route does not allow requests from your address\n".to_owned();
-                return Ok(Some(Stop::Respond(text_response(StatusCode::FORBIDDEN, text))));
+                return Ok(Some(Stop::Respond(text_response(
+                    StatusCode::FORBIDDEN,
+                    text,
+                ))));
             }
             Filter::BasicAuth(auth) => {
                 let check = auth.take_password(request).map(Check::Password);
-                return Ok(Some(check.map_or_else(|| Stop::Respond(auth.refusal()), Stop::Check)));
+                return Ok(Some(
+                    check.map_or_else(|| Stop::Respond(auth.refusal()), Stop::Check),
+                ));
             }
             Filter::ForwardAuth(auth) => return Ok(Some(Stop::Check(Check::ForwardAuth(auth)))),
             Filter::ClientCertificate(policy) => {
                 return Ok(policy.apply(matched, request)?.map(Stop::Respond));
             }
             Filter::Limit(limit)
-                if limit.exempt.iter().any(|it| it.contains(&matched.client.to_canonical())) => {}
+                if limit
+                    .exempt
+                    .iter()
+                    .any(|it| it.contains(&matched.client.to_canonical())) => {}
             Filter::Limit(limit) => return Ok(Some(Stop::Check(Check::Limit(limit)))),
             Filter::ResponseHeaders(_)
             | Filter::UnavailablePage(_)
@@ -159,11 +177,21 @@ impl<'a> Effects<'a> {
     }
 
     /// Sets the preferred endpoint, if a session or a hash selects one.
-    pub(crate) fn select_endpoint<'e>(&mut self, service: &str, endpoints: impl Fn() -> &'e [SocketAddr]) {
-        let by_session = self.session.as_ref().and_then(|session| session.endpoint(service, endpoints()));
+    pub(crate) fn select_endpoint<'e>(
+        &mut self,
+        service: &str,
+        endpoints: impl Fn() -> &'e [SocketAddr],
+    ) {
+        let by_session = self
+            .session
+            .as_ref()
+            .and_then(|session| session.endpoint(service, endpoints()));
         self.preferred_endpoint = by_session.or_else(|| {
             let hash = self.hash?;
-            endpoints().iter().copied().max_by_key(|endpoint| session::endpoint_hash(hash, *endpoint))
+            endpoints()
+                .iter()
+                .copied()
+                .max_by_key(|endpoint| session::endpoint_hash(hash, *endpoint))
         });
     }
 
@@ -176,8 +204,10 @@ impl<'a> Effects<'a> {
 
     /// Returns the response to a failure: the page of the route if it is one of the backend.
     pub fn failure_response(&self, failure: Failure, is_grpc: bool) -> Response<Bytes> {
-        let is_unavailable =
-            matches!(failure, Failure::NoEndpoints | Failure::BackendUnavailable | Failure::Timeout);
+        let is_unavailable = matches!(
+            failure,
+            Failure::NoEndpoints | Failure::BackendUnavailable | Failure::Timeout
+        );
         let page = self.unavailable_page.filter(|_| is_unavailable && !is_grpc);
         page.map_or_else(|| failure.response(is_grpc), Page::response)
     }
@@ -203,8 +233,9 @@ impl<'a> Effects<'a> {
         headers: &mut HeaderMap,
         compressor: impl FnOnce() -> Option<T>,
     ) -> Option<T> {
-        let (_, is_accepted) =
-            self.compression.filter(|(it, _)| compression::applies(it, status, headers))?;
+        let (_, is_accepted) = self
+            .compression
+            .filter(|(it, _)| compression::applies(it, status, headers))?;
         headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
         let compressor = is_accepted.then(compressor)??;
         compression::set_headers(headers);

@@ -9,7 +9,9 @@ use super::headers::{ComputedHeaders, header_name, header_value, is_fixed};
 use super::matched::{Matched, redirect_response};
 use super::rewrite::StrippedPrefix;
 use super::template::Template;
-use crate::message::{CDN_LOOP, is_spelling_of, remove_matching, remove_spellings, text_response, with_path};
+use crate::message::{
+    CDN_LOOP, is_spelling_of, remove_matching, remove_spellings, text_response, with_path,
+};
 use crate::model::{self, AuthDialect};
 use crate::path::{has_parent_segment, normalize};
 use crate::route_error::RouteError;
@@ -59,10 +61,17 @@ impl ForwardAuth {
             return Err(RouteError::Url(auth.url.0.clone()));
         }
         let method = |name: &String| name.parse().map_err(|_| RouteError::Method(name.clone()));
-        let names =
-            |names: &Vec<String>| names.iter().map(|it| header_name(it)).collect::<Result<Vec<_>, _>>();
+        let names = |names: &Vec<String>| {
+            names
+                .iter()
+                .map(|it| header_name(it))
+                .collect::<Result<Vec<_>, _>>()
+        };
         names(&auth.response_headers)?;
-        auth.sign_in.as_ref().map(|location| header_value(&location.0)).transpose()?;
+        auth.sign_in
+            .as_ref()
+            .map(|location| header_value(&location.0))
+            .transpose()?;
         Ok(ForwardAuth {
             service: auth.service.clone(),
             server_namespaces: auth.server_namespaces.clone(),
@@ -71,7 +80,11 @@ impl ForwardAuth {
             method: auth.method.as_ref().map(method).transpose()?,
             request_headers: auth.request_headers.as_ref().map(names).transpose()?,
             set_headers: ComputedHeaders::new(&auth.set_headers)?,
-            response_headers: auth.response_headers.iter().map(|name| name.to_ascii_lowercase()).collect(),
+            response_headers: auth
+                .response_headers
+                .iter()
+                .map(|name| name.to_ascii_lowercase())
+                .collect(),
             sign_in: auth.sign_in.as_ref().map(Template::new).transpose()?,
             cookies: auth.cookies.clone(),
         })
@@ -92,20 +105,32 @@ impl ForwardAuth {
         let matched = &matched.normalized()?;
         let url = Uri::try_from(self.url.expand(matched, original, None)).ok()?;
         let mut request = original.clone();
-        let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
-        request.uri =
-            format!("{}{query}", url.path()).parse().ok().filter(|_| !has_parent_segment(url.path()))?;
+        let query = url
+            .query()
+            .map(|query| format!("?{query}"))
+            .unwrap_or_default();
+        request.uri = format!("{}{query}", url.path())
+            .parse()
+            .ok()
+            .filter(|_| !has_parent_segment(url.path()))?;
         remove_matching(&mut request.headers, |name| !self.sends(name));
-        request.headers.insert(header::HOST, url.authority()?.as_str().parse().ok()?);
-        request.headers.insert("x-forwarded-host", matched.host.clone().into_owned());
-        request.headers.insert("x-forwarded-for", matched.client.to_string().parse().ok()?);
+        request
+            .headers
+            .insert(header::HOST, url.authority()?.as_str().parse().ok()?);
+        request
+            .headers
+            .insert("x-forwarded-host", matched.host.clone().into_owned());
+        request
+            .headers
+            .insert("x-forwarded-for", matched.client.to_string().parse().ok()?);
         if original.extensions.get::<StrippedPrefix>().is_none() {
             request.headers.remove("x-forwarded-prefix");
         }
         let method = original.method.as_str().as_bytes();
         let original_url = matched.url();
         // As in Traefik, earlier filters have changed it.
-        let current_uri = with_path(&original.uri, normalize(original.uri.path())?.into_owned())?.to_string();
+        let current_uri =
+            with_path(&original.uri, normalize(original.uri.path())?.into_owned())?.to_string();
         let described: Vec<(&'static str, &[u8])> = match self.dialect {
             AuthDialect::Nginx => vec![
                 ("x-original-url", original_url.as_slice()),
@@ -114,14 +139,20 @@ impl ForwardAuth {
                 ("x-sent-from", "nginx-ingress-controller".as_bytes()),
             ],
             AuthDialect::Traefik => {
-                vec![("x-forwarded-method", method), ("x-forwarded-uri", current_uri.as_bytes())]
+                vec![
+                    ("x-forwarded-method", method),
+                    ("x-forwarded-uri", current_uri.as_bytes()),
+                ]
             }
             AuthDialect::GatewayApi => vec![("content-length", "0".as_bytes())],
         };
         for (name, value) in described {
-            request.headers.insert(name, HeaderValue::from_bytes(value).ok()?);
+            request
+                .headers
+                .insert(name, HeaderValue::from_bytes(value).ok()?);
         }
-        self.set_headers.apply(matched, original, &mut request.headers);
+        self.set_headers
+            .apply(matched, original, &mut request.headers);
         if self.dialect != AuthDialect::GatewayApi || self.method.is_some() {
             request.method = self.method.clone().unwrap_or(Method::GET);
         }
@@ -135,7 +166,9 @@ impl ForwardAuth {
         {
             return false;
         }
-        self.request_headers.as_ref().is_none_or(|names| names.iter().any(|it| it.as_str() == name))
+        self.request_headers
+            .as_ref()
+            .is_none_or(|names| names.iter().any(|it| it.as_str() == name))
             || name.starts_with("x-forwarded-")
             || name == CDN_LOOP.as_str()
             || (name == "authorization" && self.dialect == AuthDialect::GatewayApi)
@@ -143,8 +176,14 @@ impl ForwardAuth {
 
     /// Removes the headers that the backend must get only from the server. A bare `*` names none in particular.
     pub(crate) fn remove_identity(&self, headers: &mut HeaderMap) {
-        let patterns = || self.response_headers.iter().filter(|pattern| *pattern != "*");
-        remove_matching(headers, |name| name != "host" && patterns().any(|it| names_header(it, name)));
+        let patterns = || {
+            self.response_headers
+                .iter()
+                .filter(|pattern| *pattern != "*")
+        };
+        remove_matching(headers, |name| {
+            name != "host" && patterns().any(|it| names_header(it, name))
+        });
     }
 
     /// Decides about a request. If it is allowed, it gets headers from the response, and `cookies` those for the client.
@@ -161,12 +200,19 @@ impl ForwardAuth {
             status.is_success()
         };
         let is_relayed = self.dialect != AuthDialect::Nginx && !status.is_informational();
-        let sign_in = self.sign_in.as_ref().filter(|_| status == StatusCode::UNAUTHORIZED);
+        let sign_in = self
+            .sign_in
+            .as_ref()
+            .filter(|_| status == StatusCode::UNAUTHORIZED);
         if !is_allowed && is_relayed && sign_in.is_none() {
             return Verdict::Relay;
         }
         let set_cookies = headers.get_all(header::SET_COOKIE).iter();
-        cookies.extend(set_cookies.filter(|it| !is_allowed || self.passes_cookie(it)).cloned());
+        cookies.extend(
+            set_cookies
+                .filter(|it| !is_allowed || self.passes_cookie(it))
+                .cloned(),
+        );
         if is_allowed {
             self.copy_identity(headers, &mut request.headers);
             return Verdict::Allow;
@@ -177,11 +223,20 @@ impl ForwardAuth {
         }
         let is_refusal = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
         let mut response = text_response(
-            if is_refusal { status } else { StatusCode::INTERNAL_SERVER_ERROR },
-            format!("the authentication server has responded with status {}\n", status.as_u16()),
+            if is_refusal {
+                status
+            } else {
+                StatusCode::INTERNAL_SERVER_ERROR
+            },
+            format!(
+                "the authentication server has responded with status {}\n",
+                status.as_u16()
+            ),
         );
         for challenge in headers.get_all(header::WWW_AUTHENTICATE) {
-            response.headers_mut().append(header::WWW_AUTHENTICATE, challenge.clone());
+            response
+                .headers_mut()
+                .append(header::WWW_AUTHENTICATE, challenge.clone());
         }
         Verdict::Respond(response)
     }
@@ -189,10 +244,14 @@ impl ForwardAuth {
     fn copy_identity(&self, response: &HeaderMap, request: &mut HeaderMap) {
         self.remove_identity(request);
         // These describe the response itself.
-        let is_own =
-            |name: &str| matches!(name, "host" | "date" | "set-cookie") || name.starts_with("content-");
+        let is_own = |name: &str| {
+            matches!(name, "host" | "date" | "set-cookie") || name.starts_with("content-")
+        };
         let is_copied = |name: &&HeaderName| {
-            let is_named = self.response_headers.iter().any(|it| names_header(it, name.as_str()));
+            let is_named = self
+                .response_headers
+                .iter()
+                .any(|it| names_header(it, name.as_str()));
             is_named && !is_fixed(name) && !is_own(name.as_str())
         };
         for name in response.keys().filter(is_copied) {
@@ -205,14 +264,18 @@ impl ForwardAuth {
 
     fn passes_cookie(&self, set_cookie: &HeaderValue) -> bool {
         let name = set_cookie.as_bytes().split(|byte| *byte == b'=').next();
-        self.cookies.iter().any(|it| it == "*" || Some(it.as_bytes()) == name)
+        self.cookies
+            .iter()
+            .any(|it| it == "*" || Some(it.as_bytes()) == name)
     }
 }
 
 /// Whether a name, which can end with `*`, stands for a header in any spelling.
 fn names_header(pattern: &str, name: &str) -> bool {
     match pattern.strip_suffix('*') {
-        Some(start) => name.get(..start.len()).is_some_and(|name| is_spelling_of(name, start)),
+        Some(start) => name
+            .get(..start.len())
+            .is_some_and(|name| is_spelling_of(name, start)),
         None => is_spelling_of(name, pattern),
     }
 }

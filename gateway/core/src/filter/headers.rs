@@ -22,11 +22,13 @@ pub(crate) struct HeaderChanges {
 pub(crate) struct ComputedHeaders(Vec<(HeaderName, Template)>);
 
 pub(super) fn header_name(text: &str) -> Result<HeaderName, RouteError> {
-    text.parse().map_err(|_| RouteError::HeaderName(text.to_owned()))
+    text.parse()
+        .map_err(|_| RouteError::HeaderName(text.to_owned()))
 }
 
 pub(super) fn header_value(text: &str) -> Result<HeaderValue, RouteError> {
-    text.parse().map_err(|_| RouteError::HeaderValue(text.to_owned()))
+    text.parse()
+        .map_err(|_| RouteError::HeaderValue(text.to_owned()))
 }
 
 /// Whether filters must leave a header alone. With those that delimit messages, a route could make one message look like
@@ -47,7 +49,9 @@ pub(super) fn set_header(headers: &mut HeaderMap, name: &HeaderName, value: Opti
 
 impl ComputedHeaders {
     /// Omits the [fixed](is_fixed) headers.
-    pub(super) fn new(headers: &[(String, model::Template)]) -> Result<ComputedHeaders, RouteError> {
+    pub(super) fn new(
+        headers: &[(String, model::Template)],
+    ) -> Result<ComputedHeaders, RouteError> {
         let mut compiled = Vec::new();
         for (name, value) in headers {
             header_value(&value.0)?;
@@ -71,7 +75,8 @@ impl ComputedHeaders {
 impl HeaderChanges {
     /// Omits changes of the [fixed](is_fixed) headers.
     pub(super) fn new(modifier: &HeaderModifier) -> Result<HeaderChanges, RouteError> {
-        let name = |text: &String| header_name(text).map(|name| Some(name).filter(|name| !is_fixed(name)));
+        let name =
+            |text: &String| header_name(text).map(|name| Some(name).filter(|name| !is_fixed(name)));
         let headers = |pairs: &[(String, String)]| {
             let mut headers = Vec::new();
             for (key, value) in pairs {
@@ -79,9 +84,16 @@ impl HeaderChanges {
             }
             Ok::<_, RouteError>(headers)
         };
-        let remove =
-            modifier.remove.iter().filter_map(|key| name(key).transpose()).collect::<Result<_, _>>()?;
-        Ok(HeaderChanges { set: headers(&modifier.set)?, add: headers(&modifier.add)?, remove })
+        let remove = modifier
+            .remove
+            .iter()
+            .filter_map(|key| name(key).transpose())
+            .collect::<Result<_, _>>()?;
+        Ok(HeaderChanges {
+            set: headers(&modifier.set)?,
+            add: headers(&modifier.add)?,
+            remove,
+        })
     }
 
     /// Also removes the other spellings of the headers that are set or removed.

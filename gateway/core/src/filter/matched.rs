@@ -37,8 +37,17 @@ pub(crate) struct Matched<'a> {
 
 /// Returns the value of the first cookie with this name.
 pub(super) fn cookie<'a>(request: &'a Parts, name: &str) -> Option<&'a [u8]> {
-    let mut cookies = request.headers.get(header::COOKIE)?.as_bytes().split(|byte| *byte == b';');
-    cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+    let mut cookies = request
+        .headers
+        .get(header::COOKIE)?
+        .as_bytes()
+        .split(|byte| *byte == b';');
+    cookies.find_map(|cookie| {
+        cookie
+            .trim_ascii()
+            .strip_prefix(name.as_bytes())?
+            .strip_prefix(b"=")
+    })
 }
 
 /// Returns a redirect.
@@ -55,13 +64,19 @@ impl Matched<'_> {
     pub(crate) fn into_owned(self) -> Matched<'static> {
         let host = Cow::Owned(self.host.into_owned());
         let host_name = Cow::Owned(self.host_name.into_owned());
-        Matched { host, host_name, ..self }
+        Matched {
+            host,
+            host_name,
+            ..self
+        }
     }
 
     /// Returns the request with host and path in the normal form, for which the route was selected.
     pub(super) fn normalized(&self) -> Option<Matched<'_>> {
         let host = self.host.to_str().ok()?;
-        let port = host.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+        let port = host
+            .rsplit_once(':')
+            .and_then(|(_, port)| port.parse::<u16>().ok());
         let port = port.map(|port| format!(":{port}")).unwrap_or_default();
         Some(Matched {
             host: Cow::Owned(format!("{}{port}", self.host_name).try_into().ok()?),
@@ -76,9 +91,13 @@ impl Matched<'_> {
     /// Returns the URL with host and path in the normal form, if the client has spelled them in another way.
     pub(super) fn differing_normal_url(&self) -> Option<Vec<u8>> {
         let port = self.host.as_bytes().strip_prefix(self.host_name.as_bytes());
-        let is_normal =
-            matches!(port, Some([] | [b':', b'1'..=b'9', ..])) && self.sent.path() == self.uri.path();
-        if is_normal { None } else { self.normalized().map(|normal| normal.url()) }
+        let is_normal = matches!(port, Some([] | [b':', b'1'..=b'9', ..]))
+            && self.sent.path() == self.uri.path();
+        if is_normal {
+            None
+        } else {
+            self.normalized().map(|normal| normal.url())
+        }
     }
 
     /// Returns the scheme that the client has used.
@@ -88,26 +107,40 @@ impl Matched<'_> {
 
     /// Returns path and query for others to decide about. They must not take `/public/../admin` for a public path.
     pub(super) fn request_uri(&self) -> &str {
-        let uri = if has_parent_segment(self.sent.path()) { &self.uri } else { &self.sent };
+        let uri = if has_parent_segment(self.sent.path()) {
+            &self.uri
+        } else {
+            &self.sent
+        };
         uri.path_and_query().map_or("/", |it| it.as_str())
     }
 
     /// Returns the URL that the client has requested.
     pub(super) fn url(&self) -> Vec<u8> {
-        [self.client_scheme().as_bytes(), b"://", self.host.as_bytes(), self.request_uri().as_bytes()]
-            .concat()
+        [
+            self.client_scheme().as_bytes(),
+            b"://",
+            self.host.as_bytes(),
+            self.request_uri().as_bytes(),
+        ]
+        .concat()
     }
 
     /// Returns the path as earlier filters have left it, or else its normal form.
     pub(super) fn current_path<'a>(&'a self, request: &'a Parts) -> &'a str {
-        if request.uri.path() == self.sent.path() { self.uri.path() } else { request.uri.path() }
+        if request.uri.path() == self.sent.path() {
+            self.uri.path()
+        } else {
+            request.uri.path()
+        }
     }
 
     /// Returns what follows the first `length` bytes of the normal path, if possible as the client has spelled it.
     pub(super) fn path_after(&self, length: usize) -> &str {
         let (prefix, normal) = self.uri.path().split_at(length);
         let sent = self.sent.path().strip_prefix(prefix);
-        sent.filter(|rest| rest.starts_with('/') && !has_parent_segment(rest)).unwrap_or(normal)
+        sent.filter(|rest| rest.starts_with('/') && !has_parent_segment(rest))
+            .unwrap_or(normal)
     }
 
     pub(super) fn modified_uri(&self, modifier: &PathModifier) -> Result<Uri, Failure> {
@@ -116,7 +149,9 @@ impl Matched<'_> {
                 "" => prefix.trim_end_matches('/').to_owned(),
                 rest => [prefix.trim_end_matches('/'), rest].concat(),
             },
-            (PathModifier::ReplaceFull(path) | PathModifier::ReplacePrefix(path), _) => path.clone(),
+            (PathModifier::ReplaceFull(path) | PathModifier::ReplacePrefix(path), _) => {
+                path.clone()
+            }
         };
         if !path.starts_with('/') {
             path.insert(0, '/');
@@ -127,14 +162,27 @@ impl Matched<'_> {
     pub(super) fn redirect(&self, redirect: &Redirect) -> Result<Response<Bytes>, Failure> {
         let scheme = redirect.scheme.as_deref().unwrap_or(self.scheme);
         let default_port = if scheme == "https" { 443 } else { 80 };
-        let port = redirect.port.unwrap_or(if redirect.scheme.is_some() { default_port } else { self.port });
-        let port = if port == default_port { String::new() } else { format!(":{port}") };
+        let port = redirect.port.unwrap_or(if redirect.scheme.is_some() {
+            default_port
+        } else {
+            self.port
+        });
+        let port = if port == default_port {
+            String::new()
+        } else {
+            format!(":{port}")
+        };
         let host = redirect.hostname.as_deref().unwrap_or(&self.host_name);
         if host.is_empty() {
             return Err(Failure::BadRequest("it must name exactly one host"));
         }
-        let uri =
-            redirect.path.as_ref().map_or_else(|| Ok(self.sent.clone()), |path| self.modified_uri(path))?;
-        redirect_response(redirect.status, format!("{scheme}://{host}{port}{uri}").as_bytes())
+        let uri = redirect
+            .path
+            .as_ref()
+            .map_or_else(|| Ok(self.sent.clone()), |path| self.modified_uri(path))?;
+        redirect_response(
+            redirect.status,
+            format!("{scheme}://{host}{port}{uri}").as_bytes(),
+        )
     }
 }

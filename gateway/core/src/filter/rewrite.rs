@@ -56,23 +56,35 @@ pub(super) fn strip_prefix(
     request: &mut Parts,
 ) -> Result<(), Failure> {
     let path = matched.current_path(request);
-    let Some((prefix, mut rest)) = prefixes.iter().find_map(|it| Some((it, path.strip_prefix(it.as_str())?)))
+    let Some((prefix, mut rest)) = prefixes
+        .iter()
+        .find_map(|it| Some((it, path.strip_prefix(it.as_str())?)))
     else {
         return Ok(());
     };
     if path == matched.uri.path() {
         rest = matched.path_after(prefix.len());
     }
-    let path = if rest.starts_with('/') { rest.to_owned() } else { format!("/{rest}") };
+    let path = if rest.starts_with('/') {
+        rest.to_owned()
+    } else {
+        format!("/{rest}")
+    };
     request.uri = with_path(&request.uri, path).ok_or(INVALID_PATH)?;
     let prefix = header_value(prefix).map_err(|_| Failure::InvalidRoute)?;
-    set_header(&mut request.headers, &HeaderName::from_static("x-forwarded-prefix"), Some(prefix));
+    set_header(
+        &mut request.headers,
+        &HeaderName::from_static("x-forwarded-prefix"),
+        Some(prefix),
+    );
     request.extensions.insert(StrippedPrefix);
     Ok(())
 }
 
 fn replace(pattern: &Regex, text: &[u8], expand: impl Fn(&Captures<'_>) -> Vec<u8>) -> Vec<u8> {
-    pattern.replacen(text, MAX_REPLACEMENTS, expand).into_owned()
+    pattern
+        .replacen(text, MAX_REPLACEMENTS, expand)
+        .into_owned()
 }
 
 // === impl RegexRewrite ===
@@ -91,10 +103,16 @@ impl RegexRewrite {
 
     pub(super) fn apply(&self, matched: &Matched<'_>, request: &mut Parts) -> Result<(), Failure> {
         let path = matched.current_path(request).as_bytes();
-        let Some(groups) = self.pattern.captures(path) else { return Ok(()) };
-        let expand = |groups: &Captures<'_>| self.replacement.expand(matched, request, Some(groups));
-        let mut target =
-            if self.replaces_matches { replace(&self.pattern, path, expand) } else { expand(&groups) };
+        let Some(groups) = self.pattern.captures(path) else {
+            return Ok(());
+        };
+        let expand =
+            |groups: &Captures<'_>| self.replacement.expand(matched, request, Some(groups));
+        let mut target = if self.replaces_matches {
+            replace(&self.pattern, path, expand)
+        } else {
+            expand(&groups)
+        };
         if !target.starts_with(b"/") {
             target.insert(0, b'/');
         }
@@ -104,7 +122,9 @@ impl RegexRewrite {
             target.push(if target.contains(&b'?') { b'&' } else { b'?' });
             target.extend_from_slice(query.as_bytes());
         }
-        request.uri = PathAndQuery::try_from(target).map_err(|_| INVALID_PATH)?.into();
+        request.uri = PathAndQuery::try_from(target)
+            .map_err(|_| INVALID_PATH)?
+            .into();
         Ok(())
     }
 }
@@ -116,7 +136,12 @@ impl RedirectTo {
         redirect: &model::RedirectTo,
         patterns: &mut Patterns,
     ) -> Result<RedirectTo, RouteError> {
-        let model::RedirectTo { condition, location, status, preserves_method } = redirect;
+        let model::RedirectTo {
+            condition,
+            location,
+            status,
+            preserves_method,
+        } = redirect;
         if !(300..400).contains(status) {
             return Err(RouteError::Status(*status));
         }
@@ -130,7 +155,12 @@ impl RedirectTo {
             RedirectCondition::SchemeIsNot(scheme) => Condition::SchemeIsNot(scheme.clone()),
         };
         let location = Template::new(location)?;
-        Ok(RedirectTo { condition, location, status: *status, preserves_method: *preserves_method })
+        Ok(RedirectTo {
+            condition,
+            location,
+            status: *status,
+            preserves_method: *preserves_method,
+        })
     }
 
     /// Returns the redirect, if the request meets the condition.
@@ -139,8 +169,11 @@ impl RedirectTo {
         matched: &Matched<'_>,
         request: &Parts,
     ) -> Result<Option<Response<Bytes>>, Failure> {
-        let Some(location) = self.location(matched, request) else { return Ok(None) };
-        let must_preserve = self.preserves_method && ![Method::GET, Method::HEAD].contains(&request.method);
+        let Some(location) = self.location(matched, request) else {
+            return Ok(None);
+        };
+        let must_preserve =
+            self.preserves_method && ![Method::GET, Method::HEAD].contains(&request.method);
         let status = match self.status {
             301 if must_preserve => 308,
             302 if must_preserve => 307,
@@ -155,17 +188,20 @@ impl RedirectTo {
         match &self.condition {
             Condition::Always => Some(plain()),
             Condition::SchemeIsNot(scheme) => (scheme != matched.client_scheme()).then(plain),
-            Condition::Path(pattern) => {
-                Some(expand(&pattern.captures(matched.current_path(request).as_bytes())?))
-            }
+            Condition::Path(pattern) => Some(expand(
+                &pattern.captures(matched.current_path(request).as_bytes())?,
+            )),
             // A redirect to the same URL would never end.
             Condition::Url(pattern) => {
                 let url = matched.url();
-                Some(replace(pattern, &url, expand)).filter(|location| *location != url).or_else(|| {
-                    // Otherwise `//admin` would avoid a redirect of `/admin`.
-                    let normal = matched.differing_normal_url()?;
-                    Some(replace(pattern, &normal, expand)).filter(|it| *it != normal && *it != url)
-                })
+                Some(replace(pattern, &url, expand))
+                    .filter(|location| *location != url)
+                    .or_else(|| {
+                        // Otherwise `//admin` would avoid a redirect of `/admin`.
+                        let normal = matched.differing_normal_url()?;
+                        Some(replace(pattern, &normal, expand))
+                            .filter(|it| *it != normal && *it != url)
+                    })
             }
         }
     }

@@ -19,7 +19,11 @@ pub(crate) struct SessionPolicy {
 
 #[derive(Debug)]
 enum Carrier {
-    Cookie { name: String, attributes: String, is_always_secure: bool },
+    Cookie {
+        name: String,
+        attributes: String,
+        is_always_secure: bool,
+    },
     Header(HeaderName),
 }
 
@@ -72,7 +76,10 @@ impl SessionPolicy {
             None if is_fixed(&name) => return Err(RouteError::HeaderName(session.name.clone())),
             None => Carrier::Header(name),
         };
-        Ok(SessionPolicy { carrier, lifetime_seconds: session.lifetime_seconds })
+        Ok(SessionPolicy {
+            carrier,
+            lifetime_seconds: session.lifetime_seconds,
+        })
     }
 
     /// Returns the session of a request. `now` is in seconds since 1970.
@@ -81,16 +88,26 @@ impl SessionPolicy {
             Carrier::Cookie { name, .. } => cookie(request, name),
             Carrier::Header(name) => request.headers.get(name).map(HeaderValue::as_bytes),
         };
-        Session { policy: self, token: value.and_then(|value| self.parse(value, now)), is_https, now }
+        Session {
+            policy: self,
+            token: value.and_then(|value| self.parse(value, now)),
+            is_https,
+            now,
+        }
     }
 
     /// Parses `SERVICE.ENDPOINT.TIME`, unless it has expired.
     fn parse(&self, value: &[u8], now: u64) -> Option<(u64, u64)> {
-        let mut numbers = str::from_utf8(value).ok()?.split('.').map(|it| u64::from_str_radix(it, 16).ok());
+        let mut numbers = str::from_utf8(value)
+            .ok()?
+            .split('.')
+            .map(|it| u64::from_str_radix(it, 16).ok());
         let service = numbers.next()??;
         let endpoint = numbers.next()??;
         let issued = numbers.next()??;
-        let is_current = self.lifetime_seconds.is_none_or(|lifetime| now.saturating_sub(issued) < lifetime);
+        let is_current = self
+            .lifetime_seconds
+            .is_none_or(|lifetime| now.saturating_sub(issued) < lifetime);
         is_current.then_some((service, endpoint))
     }
 }
@@ -121,8 +138,13 @@ fn attributes(cookie: &CookieAttributes) -> Result<String, RouteError> {
 impl Session<'_> {
     /// Returns the endpoint of the session, if it is among these of a service.
     pub(crate) fn endpoint(&self, service: &str, endpoints: &[SocketAddr]) -> Option<SocketAddr> {
-        let (service, wanted) = self.token.filter(|token| token.0 == hash(0, service.as_bytes()))?;
-        endpoints.iter().copied().find(|endpoint| endpoint_hash(service, *endpoint) == wanted)
+        let (service, wanted) = self
+            .token
+            .filter(|token| token.0 == hash(0, service.as_bytes()))?;
+        endpoints
+            .iter()
+            .copied()
+            .find(|endpoint| endpoint_hash(service, *endpoint) == wanted)
     }
 
     /// Adds the cookie or header for the endpoint that has responded, unless the client has it already.
@@ -133,9 +155,20 @@ impl Session<'_> {
         }
         let value = format!("{:x}.{:x}.{:x}", token.0, token.1, self.now);
         let (name, value) = match &self.policy.carrier {
-            Carrier::Cookie { name, attributes, is_always_secure } => {
-                let secure = if self.is_https || *is_always_secure { "; Secure" } else { "" };
-                (header::SET_COOKIE, format!("{name}={value}{attributes}{secure}"))
+            Carrier::Cookie {
+                name,
+                attributes,
+                is_always_secure,
+            } => {
+                let secure = if self.is_https || *is_always_secure {
+                    "; Secure"
+                } else {
+                    ""
+                };
+                (
+                    header::SET_COOKIE,
+                    format!("{name}={value}{attributes}{secure}"),
+                )
             }
             Carrier::Header(name) => {
                 headers.remove(name);

@@ -10,7 +10,11 @@ use crate::model;
 use crate::route_error::RouteError;
 
 /// Characters that are encoded in a component of a URI: all but the unreserved ones (RFC 3986, section 2.3).
-pub(super) const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+pub(super) const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 /// Compiled [`model::Template`].
 #[derive(Debug)]
@@ -46,7 +50,9 @@ impl Template {
             parts.push(Part::Text(text.to_owned()));
             let name;
             (name, rest) = split_name(variable);
-            parts.push(Part::variable(name).ok_or_else(|| RouteError::Variable(format!("${name}")))?);
+            parts.push(
+                Part::variable(name).ok_or_else(|| RouteError::Variable(format!("${name}")))?,
+            );
         }
         parts.push(Part::Text(rest.to_owned()));
         Ok(Template(parts))
@@ -54,7 +60,11 @@ impl Template {
 
     /// Returns the text before the first variable.
     pub(super) fn literal_start(&self) -> &str {
-        if let Some(Part::Text(text)) = self.0.first() { text } else { "" }
+        if let Some(Part::Text(text)) = self.0.first() {
+            text
+        } else {
+            ""
+        }
     }
 
     /// Whether there are no variables.
@@ -75,9 +85,10 @@ impl Template {
             let computed: String;
             text.extend_from_slice(match part {
                 Part::Text(text) => text.as_bytes(),
-                Part::Group(index) => {
-                    groups.and_then(|it| it.get(*index)).map(|it| it.as_bytes()).unwrap_or_default()
-                }
+                Part::Group(index) => groups
+                    .and_then(|it| it.get(*index))
+                    .map(|it| it.as_bytes())
+                    .unwrap_or_default(),
                 Part::Scheme => matched.client_scheme().as_bytes(),
                 Part::HostName => matched.host_name.as_bytes(),
                 Part::Host => matched.host.as_bytes(),
@@ -87,11 +98,18 @@ impl Template {
                 Part::Query => query.as_bytes(),
                 Part::QuestionMark if query.is_empty() => continue,
                 Part::QuestionMark => "?".as_bytes(),
-                Part::Header(name) => request.headers.get(name).map(|it| it.as_bytes()).unwrap_or_default(),
+                Part::Header(name) => request
+                    .headers
+                    .get(name)
+                    .map(|it| it.as_bytes())
+                    .unwrap_or_default(),
                 Part::Cookie(name) => cookie(request, name).unwrap_or_default(),
                 Part::Parameter(name) => {
                     let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-                    pairs.find(|(key, _)| key.eq_ignore_ascii_case(name)).map_or("", |it| it.1).as_bytes()
+                    pairs
+                        .find(|(key, _)| key.eq_ignore_ascii_case(name))
+                        .map_or("", |it| it.1)
+                        .as_bytes()
                 }
                 Part::Port => {
                     computed = matched.port.to_string();
@@ -102,7 +120,8 @@ impl Template {
                     computed.as_bytes()
                 }
                 Part::EscapedRequestUri => {
-                    computed = percent_encode(matched.request_uri().as_bytes(), COMPONENT).to_string();
+                    computed =
+                        percent_encode(matched.request_uri().as_bytes(), COMPONENT).to_string();
                     computed.as_bytes()
                 }
             });
@@ -119,7 +138,10 @@ fn split_name(text: &str) -> (&str, &str) {
     if text.starts_with(|it: char| it == '$' || it.is_ascii_digit()) {
         return text.split_at(1);
     }
-    text.split_at(text.find(|it: char| !it.is_ascii_alphanumeric() && it != '_').unwrap_or(text.len()))
+    text.split_at(
+        text.find(|it: char| !it.is_ascii_alphanumeric() && it != '_')
+            .unwrap_or(text.len()),
+    )
 }
 
 // === impl Part ===

@@ -28,7 +28,13 @@ impl Gate {
     /// Creates a gate. The idle time starts, because an earlier process may have had requests.
     pub fn new(state: State, endpoints: BTreeSet<SocketAddr>, now: Duration) -> Gate {
         let needed_since = (state.phase == Phase::Confirming).then_some(now);
-        Gate { state, endpoints, open: 0, last_use: now, needed_since }
+        Gate {
+            state,
+            endpoints,
+            open: 0,
+            last_use: now,
+            needed_since,
+        }
     }
 
     /// Applies a configuration. The idle time starts again with each new pod.
@@ -37,7 +43,8 @@ impl Gate {
         if is_next_round {
             self.needed_since = None;
         }
-        if !endpoints.is_subset(&self.endpoints) || (is_next_round && state.phase == Phase::Running) {
+        if !endpoints.is_subset(&self.endpoints) || (is_next_round && state.phase == Phase::Running)
+        {
             self.last_use = now;
         }
         (self.state, self.endpoints) = (state, endpoints);
@@ -86,7 +93,10 @@ impl Gate {
             Phase::Confirming => Usage::Holding,
             Phase::Running | Phase::Zero => return None,
         };
-        Some(Report { round: self.state.round, usage })
+        Some(Report {
+            round: self.state.round,
+            usage,
+        })
     }
 
     /// Returns the earliest time at which the report can change without [`Gate::begin`] or [`Gate::configure`].
@@ -98,14 +108,20 @@ impl Gate {
     fn idle_at(&self, now: Duration) -> Duration {
         let start = if self.is_in_use() { now } else { self.last_use };
         // Users can write the state, and 0 would make an open request idle.
-        start + Duration::from_millis(self.state.idle_millis.clamp(1000, u64::from(u32::MAX) * 1000))
+        start
+            + Duration::from_millis(
+                self.state
+                    .idle_millis
+                    .clamp(1000, u64::from(u32::MAX) * 1000),
+            )
     }
 }
 
 /// Returns the delay before another attempt to connect, for a request that has waited for `waited`. A pod without a
 /// readiness probe is an endpoint before its program listens. `None` if the request has waited too long.
 pub fn connect_delay(waited: Duration) -> Option<Duration> {
-    (waited < MAX_HOLD).then(|| (waited / 20).clamp(Duration::from_millis(5), Duration::from_millis(250)))
+    (waited < MAX_HOLD)
+        .then(|| (waited / 20).clamp(Duration::from_millis(5), Duration::from_millis(250)))
 }
 
 #[cfg(test)]
@@ -117,11 +133,19 @@ mod tests {
     }
 
     fn state(phase: Phase, round: u64) -> State {
-        State { phase, round, idle_millis: 10_000, slice_revision: 0 }
+        State {
+            phase,
+            round,
+            idle_millis: 10_000,
+            slice_revision: 0,
+        }
     }
 
     fn pods(hosts: &[u8]) -> BTreeSet<SocketAddr> {
-        hosts.iter().map(|host| SocketAddr::from(([10, 1, 0, *host], 80))).collect()
+        hosts
+            .iter()
+            .map(|host| SocketAddr::from(([10, 1, 0, *host], 80)))
+            .collect()
     }
 
     fn usage(gate: &Gate, second: u64) -> Option<Usage> {
@@ -132,7 +156,13 @@ mod tests {
     fn holding() -> Gate {
         let mut gate = Gate::new(state(Phase::Running, 1), pods(&[1]), at(0));
         gate.configure(state(Phase::Confirming, 2), pods(&[1]), at(10));
-        assert_eq!(gate.report(at(10)), Some(Report { round: 2, usage: Usage::Holding }));
+        assert_eq!(
+            gate.report(at(10)),
+            Some(Report {
+                round: 2,
+                usage: Usage::Holding
+            })
+        );
         gate
     }
 
@@ -142,7 +172,10 @@ mod tests {
         assert_eq!(usage(&gate, 100), None);
         gate.configure(state(Phase::Running, 1), pods(&[1]), at(100));
         assert_eq!(gate.poll_timeout(at(100)), Some(at(110)));
-        assert_eq!([usage(&gate, 109), usage(&gate, 110)], [None, Some(Usage::Idle)]);
+        assert_eq!(
+            [usage(&gate, 109), usage(&gate, 110)],
+            [None, Some(Usage::Idle)]
+        );
     }
 
     /// sablier #576.
@@ -153,7 +186,10 @@ mod tests {
         gate.end(at(22));
         assert_eq!(usage(&gate, 1000), None);
         gate.end(at(1000));
-        assert_eq!([usage(&gate, 1009), usage(&gate, 1010)], [None, Some(Usage::Idle)]);
+        assert_eq!(
+            [usage(&gate, 1009), usage(&gate, 1010)],
+            [None, Some(Usage::Idle)]
+        );
     }
 
     #[test]
@@ -163,8 +199,17 @@ mod tests {
         gate.end(at(11));
         gate.configure(state(Phase::Confirming, 2), pods(&[1]), at(12));
         assert_eq!(usage(&gate, 100), Some(Usage::Needed));
-        assert_eq!(usage(&Gate::new(state(Phase::Confirming, 2), pods(&[1]), at(0)), 0), Some(Usage::Needed));
-        assert_eq!(usage(&Gate::new(state(Phase::Zero, 2), pods(&[]), at(0)), 0), None);
+        assert_eq!(
+            usage(
+                &Gate::new(state(Phase::Confirming, 2), pods(&[1]), at(0)),
+                0
+            ),
+            Some(Usage::Needed)
+        );
+        assert_eq!(
+            usage(&Gate::new(state(Phase::Zero, 2), pods(&[]), at(0)), 0),
+            None
+        );
     }
 
     #[test]
@@ -182,6 +227,9 @@ mod tests {
     fn requests_pass_if_the_controller_does_not_answer() {
         let mut gate = holding();
         gate.begin(at(100));
-        assert_eq!([gate.holds_until(at(104)), gate.holds_until(at(105))], [Some(at(105)), None]);
+        assert_eq!(
+            [gate.holds_until(at(104)), gate.holds_until(at(105))],
+            [Some(at(105)), None]
+        );
     }
 }

@@ -272,7 +272,10 @@ impl Filter {
         use super::RedirectCondition::{Path, Url};
         match self {
             Filter::RegexRewrite(RegexRewrite { pattern, .. })
-            | Filter::RedirectTo(RedirectTo { condition: Path(pattern) | Url(pattern), .. }) => Some(pattern),
+            | Filter::RedirectTo(RedirectTo {
+                condition: Path(pattern) | Url(pattern),
+                ..
+            }) => Some(pattern),
             Filter::ClientCertificate(policy) => policy.subject_pattern.as_deref(),
             _ => None,
         }

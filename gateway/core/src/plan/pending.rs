@@ -27,7 +27,10 @@ impl Limit {
     /// Returns the response to a request beyond the limit.
     pub fn refusal(&self) -> Response<Bytes> {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::TOO_MANY_REQUESTS);
-        message::text_response(status, "too many requests from your address; try again later\n".to_owned())
+        message::text_response(
+            status,
+            "too many requests from your address; try again later\n".to_owned(),
+        )
     }
 }
 
@@ -46,9 +49,13 @@ impl<'a> Pending<'a> {
     ) -> Result<(&'a str, Parts), Failure> {
         let invalid = Failure::AuthUnavailable("its URL is invalid");
         let (url, mut head) = server.request(&self.matched, request).ok_or(invalid)?;
-        let service = server.service.as_deref().or_else(|| self.route(server, &url, &mut head, random));
-        let unrouted =
-            Failure::AuthUnavailable("no trusted route of the gateway forwards its URL; name its Service");
+        let service = server
+            .service
+            .as_deref()
+            .or_else(|| self.route(server, &url, &mut head, random));
+        let unrouted = Failure::AuthUnavailable(
+            "no trusted route of the gateway forwards its URL; name its Service",
+        );
         Ok((service.ok_or(unrouted)?, head))
     }
 
@@ -78,21 +85,38 @@ impl<'a> Pending<'a> {
         let listener = self.cursor.listener;
         let host = head.headers.get(header::HOST)?.clone();
         let host_name = message::host_name(&host)?;
-        let (scheme, default_port) = if url.scheme_str()? == "https" { ("https", 443) } else { ("http", 80) };
+        let (scheme, default_port) = if url.scheme_str()? == "https" {
+            ("https", 443)
+        } else {
+            ("http", 80)
+        };
         // A NAT or a proxy can make the port in the `Host` header differ from that of the listener.
         let is_same_origin = host == *self.matched.host && scheme == self.matched.scheme;
-        let port = if is_same_origin { self.matched.port } else { url.port_u16().unwrap_or(default_port) };
+        let port = if is_same_origin {
+            self.matched.port
+        } else {
+            url.port_u16().unwrap_or(default_port)
+        };
         let addresses = [listener.ip(), Ipv4Addr::UNSPECIFIED.into()];
-        let mut listeners =
-            addresses.into_iter().filter_map(|ip| context.router.listener(SocketAddr::new(ip, port)));
-        let virtual_host = listeners.find_map(|it| it.host(&host_name)).filter(|it| it.is_http)?;
+        let mut listeners = addresses
+            .into_iter()
+            .filter_map(|ip| context.router.listener(SocketAddr::new(ip, port)));
+        let virtual_host = listeners
+            .find_map(|it| it.host(&host_name))
+            .filter(|it| it.is_http)?;
         let normal = path::normalize(head.uri.path())?.into_owned();
         head.uri = message::with_path(&head.uri, normal)?;
-        let candidate =
-            virtual_host.find(&host_name, head).filter(|it| self.may_ask(auth, it, &host_name))?;
+        let candidate = virtual_host
+            .find(&host_name, head)
+            .filter(|it| self.may_ask(auth, it, &host_name))?;
         // The request does not leave the gateway, so it needs no redirect to HTTPS.
-        let filters =
-            https_redirect::filters(&candidate.route, context.router, listener, &host_name, Some(true));
+        let filters = https_redirect::filters(
+            &candidate.route,
+            context.router,
+            listener,
+            &host_name,
+            Some(true),
+        );
         let matched = Matched {
             scheme,
             forwarded_scheme: None,
@@ -124,7 +148,9 @@ impl<'a> Pending<'a> {
             plan.resume(*pending, head, random);
         }
 
-        let Ok(Action::Forward(service, _)) = plan.action else { return None };
+        let Ok(Action::Forward(service, _)) = plan.action else {
+            return None;
+        };
         Some(service)
     }
 
@@ -135,9 +161,15 @@ impl<'a> Pending<'a> {
         let protected = self.cursor.candidate;
         let namespace = |it: &Candidate| self.cursor.context.router.namespace_of(&it.route);
         let is_trusted = namespace(server) == namespace(protected)
-            || auth.server_namespaces.iter().any(|it| Some(it.as_str()) == namespace(server));
+            || auth
+                .server_namespaces
+                .iter()
+                .any(|it| Some(it.as_str()) == namespace(server));
         if host_name != self.matched.host_name {
-            return is_trusted && server.has_exact_hostname && !server.is_default && auth.has_fixed_host();
+            return is_trusted
+                && server.has_exact_hostname
+                && !server.is_default
+                && auth.has_fixed_host();
         }
         // Another namespace has the same exact hostname only if its owner allows that.
         let has_same_owner = server.has_exact_hostname && protected.has_exact_hostname;

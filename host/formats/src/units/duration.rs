@@ -82,7 +82,9 @@ fn parse(text: &str, unit_of: fn(&str) -> Option<u64>) -> Option<SignedDuration>
         rest = tail;
     }
 
-    i64::try_from(sign * i128::from(total)).ok().map(SignedDuration::from_nanos)
+    i64::try_from(sign * i128::from(total))
+        .ok()
+        .map(SignedDuration::from_nanos)
 }
 
 /// Multiplies a number, which consists of digits and dots, by the nanoseconds of its unit.
@@ -92,8 +94,14 @@ fn nanoseconds(number: &str, unit: u64) -> Option<u64> {
         return None;
     }
 
-    let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    whole.checked_mul(unit)?.checked_add(fraction_of(unit, fraction))
+    let whole: u64 = if whole.is_empty() {
+        0
+    } else {
+        whole.parse().ok()?
+    };
+    whole
+        .checked_mul(unit)?
+        .checked_add(fraction_of(unit, fraction))
 }
 
 /// Returns the nanoseconds that the digits after a dot stand for.
@@ -104,7 +112,12 @@ fn fraction_of(unit: u64, digits: &str) -> u64 {
     let mut numerator = 0_i64;
     let mut denominator = 1.0;
     for digit in digits.bytes().map(|digit| i64::from(digit - b'0')) {
-        let Some(longer) = numerator.checked_mul(10).and_then(|tens| tens.checked_add(digit)) else { break };
+        let Some(longer) = numerator
+            .checked_mul(10)
+            .and_then(|tens| tens.checked_add(digit))
+        else {
+            break;
+        };
         numerator = longer;
         denominator *= 10.0;
     }
@@ -141,15 +154,25 @@ mod tests {
             ("2562047h47m16.854775807s", i64::MAX),
             ("-2562047h47m16.854775808s", i64::MIN),
         ] {
-            assert_eq!(parse_signed_duration(text), Some(SignedDuration::from_nanos(nanoseconds)), "{text}");
+            assert_eq!(
+                parse_signed_duration(text),
+                Some(SignedDuration::from_nanos(nanoseconds)),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn what_go_refuses_is_refused() {
-        let malformed = ["", "-", "00", "10", "1m30", "s", ".s", "1.2.3s", "--1s", "1s-1s", " 1s", "1e3s"];
+        let malformed = [
+            "", "-", "00", "10", "1m30", "s", ".s", "1.2.3s", "--1s", "1s-1s", " 1s", "1e3s",
+        ];
         let other_units = ["1 s", "1S", "1d", "30secs", "PT30S"];
-        let too_long = ["2562047h47m16.854775808s", "-2562047h47m16.854775809s", "99999999999999999999ns"];
+        let too_long = [
+            "2562047h47m16.854775808s",
+            "-2562047h47m16.854775809s",
+            "99999999999999999999ns",
+        ];
 
         for text in [&malformed[..], &other_units, &too_long].concat() {
             assert_eq!(parse_signed_duration(text), None, "{text}");
@@ -158,7 +181,10 @@ mod tests {
 
     #[test]
     fn unsigned_durations_are_not_negative() {
-        assert_eq!(["1s", "-1ns"].map(parse_duration), [Some(Duration::from_secs(1)), None]);
+        assert_eq!(
+            ["1s", "-1ns"].map(parse_duration),
+            [Some(Duration::from_secs(1)), None]
+        );
     }
 
     #[test]
@@ -180,11 +206,40 @@ mod tests {
 
     #[test]
     fn durations_of_compose_have_days_and_weeks() {
-        let normalized = |text| parse_compose_duration(text).map(format_duration).unwrap_or_default();
-        let valid = ["0", "90s", "1.5h", "1d", ".1s", "1500us", "1m0.25s", "10s", "1w1ns"];
-        let written =
-            ["0s", "1m30s", "1h30m0s", "24h0m0s", "100ms", "1.5ms", "1m0.25s", "10s", "168h0m0.000000001s"];
+        let normalized = |text| {
+            parse_compose_duration(text)
+                .map(format_duration)
+                .unwrap_or_default()
+        };
+        let valid = [
+            "0", "90s", "1.5h", "1d", ".1s", "1500us", "1m0.25s", "10s", "1w1ns",
+        ];
+        let written = [
+            "0s",
+            "1m30s",
+            "1h30m0s",
+            "24h0m0s",
+            "100ms",
+            "1.5ms",
+            "1m0.25s",
+            "10s",
+            "168h0m0.000000001s",
+        ];
         assert_eq!(valid.map(normalized), written);
-        assert_eq!(["", "10", "s", ".s", "1.2.3s", "-1s", "1 s", "1y", "99999999w"].map(normalized), [""; 9]);
+        assert_eq!(
+            [
+                "",
+                "10",
+                "s",
+                ".s",
+                "1.2.3s",
+                "-1s",
+                "1 s",
+                "1y",
+                "99999999w"
+            ]
+            .map(normalized),
+            [""; 9]
+        );
     }
 }

@@ -14,7 +14,9 @@ pub fn parse_size(text: &str) -> Option<u64> {
 
     let count: f64 = number.strip_suffix(' ').unwrap_or(number).parse().ok()?;
     let bytes = count * (1_u64 << (10 * power)) as f64;
-    (0.0..i64::MAX as f64).contains(&bytes).then_some(bytes as u64)
+    (0.0..i64::MAX as f64)
+        .contains(&bytes)
+        .then_some(bytes as u64)
 }
 
 /// Formats a number of bytes with three digits and a decimal unit, such as `12.3kB`.
@@ -61,9 +63,21 @@ mod tests {
 
     #[test]
     fn other_sizes_are_refused() {
-        for text in
-            ["", "m", "-1", "-1m", "1Gi", "1x", "1bb", "1ib", " 1m", "1  m", "1m ", "inf", "99999999p"]
-        {
+        for text in [
+            "",
+            "m",
+            "-1",
+            "-1m",
+            "1Gi",
+            "1x",
+            "1bb",
+            "1ib",
+            " 1m",
+            "1  m",
+            "1m ",
+            "inf",
+            "99999999p",
+        ] {
             assert_eq!(parse_size(text), None, "{text}");
         }
     }

@@ -17,7 +17,8 @@ pub fn update(family: IpFamily, owner: &str, rules: &[AcceptRule]) -> Result<(),
         IpFamily::V6 => ("ip6_tables", ["ip6tables-legacy", "ip6tables"]),
     };
     // The file is missing without the module.
-    let tables = std::fs::read_to_string(format!("/proc/thread-self/net/{module}_names")).unwrap_or_default();
+    let tables = std::fs::read_to_string(format!("/proc/thread-self/net/{module}_names"))
+        .unwrap_or_default();
     if !tables.lines().any(|table| table == "filter") {
         return Ok(());
     }
@@ -28,18 +29,31 @@ pub fn update(family: IpFamily, owner: &str, rules: &[AcceptRule]) -> Result<(),
         }
         return Err(NetError::new(
             format!("change the rules of {module}"),
-            format!("the program {} is missing; install the package iptables", programs[0]),
+            format!(
+                "the program {} is missing; install the package iptables",
+                programs[0]
+            ),
         ));
     };
     let present = run(program, &["-S"])?;
-    let own: Vec<&str> = present.lines().filter(|line| line.contains(&owner_comment(owner))).collect();
-    if own.len() == wanted.len() && wanted.iter().all(|(comment, _)| present.contains(comment.as_str())) {
+    let own: Vec<&str> = present
+        .lines()
+        .filter(|line| line.contains(&owner_comment(owner)))
+        .collect();
+    if own.len() == wanted.len()
+        && wanted
+            .iter()
+            .all(|(comment, _)| present.contains(comment.as_str()))
+    {
         return Ok(());
     }
     for line in own {
         let rule = line.replace('"', "");
         let arguments = rule.split_whitespace().skip(1);
-        run(program, &["-D"].into_iter().chain(arguments).collect::<Vec<_>>())?;
+        run(
+            program,
+            &["-D"].into_iter().chain(arguments).collect::<Vec<_>>(),
+        )?;
     }
     for (comment, rule) in wanted.iter().rev() {
         let mut command = vec!["-I".to_owned()];
@@ -51,7 +65,10 @@ pub fn update(family: IpFamily, owner: &str, rules: &[AcceptRule]) -> Result<(),
 }
 
 fn is_legacy(program: &str) -> bool {
-    let output = Command::new(program).env("PATH", PATH).arg("--version").output();
+    let output = Command::new(program)
+        .env("PATH", PATH)
+        .arg("--version")
+        .output();
     output.is_ok_and(|output| {
         output.status.success() && !String::from_utf8_lossy(&output.stdout).contains("nf_tables")
     })
@@ -65,7 +82,10 @@ fn run(program: &str, arguments: &[impl AsRef<std::ffi::OsStr>]) -> Result<Strin
     let failed = || format!("run {program}");
     let output = command.output().map_err(NetError::of(failed()))?;
     if !output.status.success() {
-        return Err(NetError::new(failed(), String::from_utf8_lossy(&output.stderr).trim()));
+        return Err(NetError::new(
+            failed(),
+            String::from_utf8_lossy(&output.stderr).trim(),
+        ));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -109,6 +129,9 @@ mod tests {
                 Match::Port(Transport::Udp, 53),
             ],
         };
-        assert_eq!(arguments(&rule).join(" "), "INPUT -s 10.244.0.0/16 -d 10.96.0.10/32 -p udp --dport 53");
+        assert_eq!(
+            arguments(&rule).join(" "),
+            "INPUT -s 10.244.0.0/16 -d 10.96.0.10/32 -p udp --dport 53"
+        );
     }
 }

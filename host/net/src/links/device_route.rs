@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope};
+use rtnetlink::packet_route::route::{
+    RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope,
+};
 
 use super::{Netlink, routes};
 use crate::{IpNet, NetError};
@@ -33,7 +35,9 @@ impl DeviceRoute {
             .scope(RouteScope::Link)
             .protocol(RouteProtocol::from(self.protocol))
             .build();
-        message.attributes.push(RouteAttribute::PrefSource(self.source.into()));
+        message
+            .attributes
+            .push(RouteAttribute::PrefSource(self.source.into()));
         message
     }
 }
@@ -49,7 +53,10 @@ impl Netlink {
         }
         message.attributes.push(RouteAttribute::Metrics(metrics));
         let request = self.handle.route().add(message).replace();
-        request.execute().await.map_err(NetError::of(format!("set the route to {}", route.to)))
+        request
+            .execute()
+            .await
+            .map_err(NetError::of(format!("set the route to {}", route.to)))
     }
 
     /// Deletes a route. Succeeds if it does not exist.

@@ -9,7 +9,9 @@ use futures::{FutureExt, StreamExt};
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope};
+use rtnetlink::packet_route::address::{
+    AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope,
+};
 use tokio::sync::watch;
 
 use super::Netlink;
@@ -29,17 +31,26 @@ pub fn watch_addresses(
     Box::pin(spawn_watcher(netns))
 }
 
-async fn spawn_watcher(netns: Option<&Path>) -> Result<watch::Receiver<BTreeSet<IpAddr>>, NetError> {
+async fn spawn_watcher(
+    netns: Option<&Path>,
+) -> Result<watch::Receiver<BTreeSet<IpAddr>>, NetError> {
     let runtime = tokio::runtime::Handle::current();
     let subscribe = || {
         let _context = runtime.enter();
-        rtnetlink::new_multicast_connection(&[MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr])
+        rtnetlink::new_multicast_connection(&[
+            MulticastGroup::Ipv4Ifaddr,
+            MulticastGroup::Ipv6Ifaddr,
+        ])
     };
     let subscribed = crate::netns::run_in(netns, subscribe).flatten();
-    let (connection, handle, mut messages) = subscribed.map_err(NetError::of("open a netlink socket"))?;
+    let (connection, handle, mut messages) =
+        subscribed.map_err(NetError::of("open a netlink socket"))?;
     // A dump on the socket of the notifications could be mixed up with them.
-    let subscription =
-        Netlink { handle, task: tokio::spawn(connection), dumping: tokio::sync::Mutex::default() };
+    let subscription = Netlink {
+        handle,
+        task: tokio::spawn(connection),
+        dumping: tokio::sync::Mutex::default(),
+    };
     let links = Netlink::open(netns)?;
     let (sender, receiver) = watch::channel(links.host_addresses().await?);
     tokio::spawn(async move {
@@ -56,7 +67,8 @@ async fn spawn_watcher(netns: Option<&Path>) -> Result<watch::Receiver<BTreeSet<
             while let Some(Some(_)) = messages.next().now_or_never() {}
             // After a failure, the known addresses stay in use until the next change.
             if let Ok(current) = links.host_addresses().await {
-                sender.send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
+                sender
+                    .send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
             }
         }
     });
@@ -67,7 +79,9 @@ async fn spawn_watcher(netns: Option<&Path>) -> Result<watch::Receiver<BTreeSet<
 /// renewed every second.
 fn is_relevant(message: &NetlinkMessage<RouteNetlinkMessage>) -> bool {
     match &message.payload {
-        NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewAddress(it)) => lasting_address(it).is_some(),
+        NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewAddress(it)) => {
+            lasting_address(it).is_some()
+        }
         NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelAddress(it)) => {
             it.header.scope == AddressScope::Universe
         }
@@ -94,7 +108,10 @@ fn lasting_address(message: &AddressMessage) -> Option<IpAddr> {
     let ip = local.or(address)?;
     // For IPv6, this flag is `IFA_F_TEMPORARY`.
     let is_temporary = ip.is_ipv6() && message.header.flags.contains(AddressHeaderFlags::Secondary);
-    (message.header.scope == AddressScope::Universe && !ip.is_loopback() && !is_floating && !is_temporary)
+    (message.header.scope == AddressScope::Universe
+        && !ip.is_loopback()
+        && !is_floating
+        && !is_temporary)
         .then_some(ip)
 }
 
@@ -102,7 +119,10 @@ impl Netlink {
     /// Returns the addresses that [`watch_addresses`] follows.
     pub async fn host_addresses(&self) -> Result<BTreeSet<IpAddr>, NetError> {
         let failed = NetError::of::<rtnetlink::Error>("list addresses");
-        let messages: Vec<_> = self.dump(|| self.handle.address().get().execute()).await.map_err(failed)?;
+        let messages: Vec<_> = self
+            .dump(|| self.handle.address().get().execute())
+            .await
+            .map_err(failed)?;
         Ok(messages.iter().filter_map(lasting_address).collect())
     }
 }
@@ -121,16 +141,32 @@ mod tests {
             ("203.0.113.1", AddressScope::Universe, secondary, 3600, true),
             ("203.0.113.1", AddressScope::Universe, none, 3, false),
             ("2001:db8::1", AddressScope::Universe, none, 3600, true),
-            ("2001:db8::1", AddressScope::Universe, secondary, 3600, false),
+            (
+                "2001:db8::1",
+                AddressScope::Universe,
+                secondary,
+                3600,
+                false,
+            ),
             ("fe80::1", AddressScope::Link, none, u32::MAX, false),
         ] {
             let mut message = AddressMessage::default();
             let mut lifetime = CacheInfo::default();
-            (message.header.prefix_len, message.header.scope, message.header.flags) = (32, scope, flags);
+            (
+                message.header.prefix_len,
+                message.header.scope,
+                message.header.flags,
+            ) = (32, scope, flags);
             lifetime.ifa_valid = seconds;
             let address = AddressAttribute::Address(ip.parse().unwrap());
-            message.attributes.extend([address, AddressAttribute::CacheInfo(lifetime)]);
-            assert_eq!(lasting_address(&message).is_some(), expected, "{ip} {flags:?} {seconds}");
+            message
+                .attributes
+                .extend([address, AddressAttribute::CacheInfo(lifetime)]);
+            assert_eq!(
+                lasting_address(&message).is_some(),
+                expected,
+                "{ip} {flags:?} {seconds}"
+            );
         }
     }
 }

@@ -16,27 +16,52 @@ const PRIORITY: u32 = 80;
 impl Netlink {
     /// Adds a rule by which `main` decides about packets to `network`. Succeeds if the rule exists.
     pub async fn add_main_rule(&self, network: IpNet, protocol: u8) -> Result<(), NetError> {
-        let family = if network.addr().is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-        let mut request = self.handle.rule().add().action(RuleAction::ToTable).priority(PRIORITY);
+        let family = if network.addr().is_ipv4() {
+            AddressFamily::Inet
+        } else {
+            AddressFamily::Inet6
+        };
+        let mut request = self
+            .handle
+            .rule()
+            .add()
+            .action(RuleAction::ToTable)
+            .priority(PRIORITY);
         let rule = request.message_mut();
         rule.header.family = family;
         rule.header.dst_len = network.prefix_len();
-        rule.attributes.extend([Destination(network.network()), Protocol(protocol.into())]);
+        rule.attributes
+            .extend([Destination(network.network()), Protocol(protocol.into())]);
 
-        let added = request.execute().await.or_else(|error| tolerate(error, libc::EEXIST));
+        let added = request
+            .execute()
+            .await
+            .or_else(|error| tolerate(error, libc::EEXIST));
         added.map_err(NetError::of(format!("add the routing rule for {network}")))
     }
 
     /// Adds a rule by which `table` decides about packets from `source`. Succeeds if the rule exists.
     pub async fn add_source_rule(&self, source: IpAddr, table: u32) -> Result<(), NetError> {
-        let mut request =
-            self.handle.rule().add().action(RuleAction::ToTable).priority(PRIORITY).table_id(table);
+        let mut request = self
+            .handle
+            .rule()
+            .add()
+            .action(RuleAction::ToTable)
+            .priority(PRIORITY)
+            .table_id(table);
         let rule = request.message_mut();
-        rule.header.family = if source.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        rule.header.family = if source.is_ipv4() {
+            AddressFamily::Inet
+        } else {
+            AddressFamily::Inet6
+        };
         rule.header.src_len = IpNet::from(source).prefix_len();
         rule.attributes.push(Source(source));
 
-        let added = request.execute().await.or_else(|error| tolerate(error, libc::EEXIST));
+        let added = request
+            .execute()
+            .await
+            .or_else(|error| tolerate(error, libc::EEXIST));
         added.map_err(NetError::of(format!("add the routing rule for {source}")))
     }
 
@@ -62,5 +87,9 @@ impl Netlink {
 /// Takes the error `code` for a success, and also those of a kernel without policy routing, which uses only `main`.
 fn tolerate(error: rtnetlink::Error, code: i32) -> Result<(), rtnetlink::Error> {
     let codes = [code, libc::EOPNOTSUPP, libc::EAFNOSUPPORT];
-    if codes.into_iter().any(|code| has_code(&error, code)) { Ok(()) } else { Err(error) }
+    if codes.into_iter().any(|code| has_code(&error, code)) {
+        Ok(())
+    } else {
+        Err(error)
+    }
 }

@@ -25,13 +25,20 @@ impl Netlink {
         Box::pin(async move {
             let links = self.links().await?;
             let routes = self.all_routes().await?;
-            let used =
-                routes.iter().filter(|it| matches!(it.header.kind, RouteType::Unicast | RouteType::Local));
+            let used = routes
+                .iter()
+                .filter(|it| matches!(it.header.kind, RouteType::Unicast | RouteType::Local));
             let used = used.filter_map(|message| {
                 let route = route(message)?;
-                let link =
-                    links.iter().find(|link| Some(link.index) == route.link).map(|link| link.name.clone());
-                Some(UsedNetwork { network: route.to, link, protocol: message.header.protocol.into() })
+                let link = links
+                    .iter()
+                    .find(|link| Some(link.index) == route.link)
+                    .map(|link| link.name.clone());
+                Some(UsedNetwork {
+                    network: route.to,
+                    link,
+                    protocol: message.header.protocol.into(),
+                })
             });
             Ok(used.collect())
         })

@@ -46,12 +46,22 @@ pub fn load_address(family: IpFamily, register: u32, address: HeaderAddress) -> 
         (IpFamily::V6, HeaderAddress::Source) => 8,
         (IpFamily::V6, HeaderAddress::Destination) => 24,
     };
-    NftExpr::NetworkHeader { register, offset, length: 4 * address_registers(family) }
+    NftExpr::NetworkHeader {
+        register,
+        offset,
+        length: 4 * address_registers(family),
+    }
 }
 
 /// Returns expressions that continue only for packets of `family`, in a table of the family inet.
 pub fn match_family(family: IpFamily, register: u32) -> [NftExpr; 2] {
-    [NftExpr::Family { register }, NftExpr::Equal { register, value: vec![table_family(family)] }]
+    [
+        NftExpr::Family { register },
+        NftExpr::Equal {
+            register,
+            value: vec![table_family(family)],
+        },
+    ]
 }
 
 /// Returns expressions that continue only if an address of the packet is inside (or outside) a network. The packet must
@@ -64,11 +74,17 @@ pub fn match_network(
 ) -> [NftExpr; 3] {
     let network = network.into();
     let value = address_bytes(network.network());
-    let compare =
-        if inside { NftExpr::Equal { register, value } } else { NftExpr::NotEqual { register, value } };
+    let compare = if inside {
+        NftExpr::Equal { register, value }
+    } else {
+        NftExpr::NotEqual { register, value }
+    };
     [
         load_address(IpFamily::of(network), register, address),
-        NftExpr::Mask { register, mask: address_bytes(network.netmask()) },
+        NftExpr::Mask {
+            register,
+            mask: address_bytes(network.netmask()),
+        },
         compare,
     ]
 }

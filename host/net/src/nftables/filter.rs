@@ -29,12 +29,20 @@ pub fn replace_owned_table(
         transaction.add_table();
         transaction.delete_table();
         let attributes = NlAttributes::default().text(1, table).number(2, flags);
-        transaction.message(NEW_TABLE, NLM_F_CREATE, &attributes, format!("table {table}"));
+        transaction.message(
+            NEW_TABLE,
+            NLM_F_CREATE,
+            &attributes,
+            format!("table {table}"),
+        );
         fill(&mut transaction);
         transaction.commit(socket)
     };
     match replace(TABLE_OWNER | TABLE_PERSIST) {
-        Err(NetlinkError::Refused { errno: Errno::EOPNOTSUPP | Errno::EINVAL, .. }) => replace(0),
+        Err(NetlinkError::Refused {
+            errno: Errno::EOPNOTSUPP | Errno::EINVAL,
+            ..
+        }) => replace(0),
         outcome => outcome,
     }
 }
@@ -49,8 +57,15 @@ pub fn match_established() -> [NftExpr; 3] {
     let mask = (STATE_ESTABLISHED | STATE_RELATED).to_ne_bytes();
     [
         NftExpr::ConntrackState { register: REGISTER },
-        NftExpr::Bitwise { register: REGISTER, mask, xor: [0; 4] },
-        NftExpr::NotEqual { register: REGISTER, value: vec![0; 4] },
+        NftExpr::Bitwise {
+            register: REGISTER,
+            mask,
+            xor: [0; 4],
+        },
+        NftExpr::NotEqual {
+            register: REGISTER,
+            value: vec![0; 4],
+        },
     ]
 }
 
@@ -58,8 +73,15 @@ pub fn match_established() -> [NftExpr; 3] {
 pub fn match_mark(bits: u32) -> [NftExpr; 3] {
     [
         NftExpr::LoadMark { register: REGISTER },
-        NftExpr::Bitwise { register: REGISTER, mask: bits.to_ne_bytes(), xor: [0; 4] },
-        NftExpr::Equal { register: REGISTER, value: bits.to_ne_bytes().to_vec() },
+        NftExpr::Bitwise {
+            register: REGISTER,
+            mask: bits.to_ne_bytes(),
+            xor: [0; 4],
+        },
+        NftExpr::Equal {
+            register: REGISTER,
+            value: bits.to_ne_bytes().to_vec(),
+        },
     ]
 }
 
@@ -68,7 +90,11 @@ pub fn set_mark(bits: u32, is_set: bool) -> [NftExpr; 3] {
     let xor = if is_set { bits.to_ne_bytes() } else { [0; 4] };
     [
         NftExpr::LoadMark { register: REGISTER },
-        NftExpr::Bitwise { register: REGISTER, mask: (!bits).to_ne_bytes(), xor },
+        NftExpr::Bitwise {
+            register: REGISTER,
+            mask: (!bits).to_ne_bytes(),
+            xor,
+        },
         NftExpr::StoreMark { register: REGISTER },
     ]
 }
@@ -79,13 +105,27 @@ pub fn match_ports(protocol: u8, ports: RangeInclusive<u16>) -> [NftExpr; 4] {
     let [first, last] = [ports.start(), ports.end()].map(|port| port.to_be_bytes().to_vec());
     [
         NftExpr::Protocol { register: REGISTER },
-        NftExpr::Equal { register: REGISTER, value: vec![protocol] },
-        NftExpr::TransportHeader { register: REGISTER, offset: 2, length: 2 },
+        NftExpr::Equal {
+            register: REGISTER,
+            value: vec![protocol],
+        },
+        NftExpr::TransportHeader {
+            register: REGISTER,
+            offset: 2,
+            length: 2,
+        },
         // `nft` does not parse a range of one value.
         if first == last {
-            NftExpr::Equal { register: REGISTER, value: first }
+            NftExpr::Equal {
+                register: REGISTER,
+                value: first,
+            }
         } else {
-            NftExpr::InRange { register: REGISTER, first, last }
+            NftExpr::InRange {
+                register: REGISTER,
+                first,
+                last,
+            }
         },
     ]
 }
@@ -96,6 +136,11 @@ impl NftTransaction {
     /// Deletes all rules of a chain.
     pub fn flush_chain(&mut self, name: &str) {
         let attributes = NlAttributes::default().text(1, &self.table).text(2, name);
-        self.message(DELETE_RULE, 0, &attributes, format!("deletion of the rules of chain {name}"));
+        self.message(
+            DELETE_RULE,
+            0,
+            &attributes,
+            format!("deletion of the rules of chain {name}"),
+        );
     }
 }

@@ -28,8 +28,16 @@ impl Fingerprint {
                 handle = Some(attribute(found, TABLE_HANDLE).unwrap_or_default().to_vec());
             }
         })?;
-        let Some(handle) = handle else { return Ok(None) };
-        let rules = rules(socket, family, table, chain)?.iter().map(|rule| rule.handle).collect();
-        Ok(Some(Fingerprint { table: handle, rules }))
+        let Some(handle) = handle else {
+            return Ok(None);
+        };
+        let rules = rules(socket, family, table, chain)?
+            .iter()
+            .map(|rule| rule.handle)
+            .collect();
+        Ok(Some(Fingerprint {
+            table: handle,
+            rules,
+        }))
     }
 }

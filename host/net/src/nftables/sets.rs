@@ -81,7 +81,9 @@ impl Field {
 
 fn type_and_length(fields: &[Field], family: u8) -> (u32, u32) {
     let fields = fields.iter().map(|field| field.type_and_length(family));
-    fields.fold((0, 0), |(all, sum), (kind, length)| (all << TYPE_BITS | kind, sum + length))
+    fields.fold((0, 0), |(all, sum), (kind, length)| {
+        (all << TYPE_BITS | kind, sum + length)
+    })
 }
 
 /// Encodes an entry of the user data. The fields of a concatenation need none.
@@ -106,7 +108,10 @@ pub fn recorded_keys(
     let request = dump_request(GET_ELEMENTS, family, &names, &format!("set {set}"));
     let parse = |element: &[u8]| {
         let key = attribute(attribute(element, 1)?, DATA_VALUE)?.to_vec();
-        Some((key, Duration::from_millis(u64::from_be_bytes(attribute(element, 5)?.try_into().ok()?))))
+        Some((
+            key,
+            Duration::from_millis(u64::from_be_bytes(attribute(element, 5)?.try_into().ok()?)),
+        ))
     };
     let mut keys = Vec::new();
     let result = socket.dump(&request, |message| {
@@ -114,7 +119,11 @@ pub fn recorded_keys(
         keys.extend(elements.filter_map(|(_, element)| parse(element)));
     });
     match result {
-        Ok(()) | Err(NetlinkError::Refused { errno: Errno::ENOENT, .. }) => Ok(keys),
+        Ok(())
+        | Err(NetlinkError::Refused {
+            errno: Errno::ENOENT,
+            ..
+        }) => Ok(keys),
         Err(error) => Err(error),
     }
 }
@@ -134,8 +143,14 @@ impl NftTransaction {
             let start = (address_bytes(*range.start()), ElementValue::Nothing);
             // A range that includes the highest address has no end.
             let end = match range.end() {
-                IpAddr::V4(ip) => ip.to_bits().checked_add(1).map(|end| end.to_be_bytes().to_vec()),
-                IpAddr::V6(ip) => ip.to_bits().checked_add(1).map(|end| end.to_be_bytes().to_vec()),
+                IpAddr::V4(ip) => ip
+                    .to_bits()
+                    .checked_add(1)
+                    .map(|end| end.to_be_bytes().to_vec()),
+                IpAddr::V6(ip) => ip
+                    .to_bits()
+                    .checked_add(1)
+                    .map(|end| end.to_be_bytes().to_vec()),
             };
             std::iter::once(start).chain(end.map(|end| (end, ElementValue::IntervalEnd)))
         });
@@ -145,13 +160,23 @@ impl NftTransaction {
     /// Deletes all elements of a set or map.
     pub fn flush_set(&mut self, name: &str) {
         let attributes = NlAttributes::default().text(1, &self.table).text(2, name);
-        self.message(DELETE_ELEMENTS, 0, &attributes, format!("deletion of the elements of {name}"));
+        self.message(
+            DELETE_ELEMENTS,
+            0,
+            &attributes,
+            format!("deletion of the elements of {name}"),
+        );
     }
 
     /// Deletes a set or map that no rule uses.
     pub fn delete_set(&mut self, name: &str) {
         let attributes = NlAttributes::default().text(1, &self.table).text(2, name);
-        self.message(DELETE_SET, 0, &attributes, format!("deletion of set {name}"));
+        self.message(
+            DELETE_SET,
+            0,
+            &attributes,
+            format!("deletion of set {name}"),
+        );
     }
 
     fn add_set_with_flags(&mut self, name: &str, key: &[Field], value: MapType, flags: u32) {
@@ -160,20 +185,37 @@ impl NftTransaction {
         let mut user_data = byte_order(KEY_BYTE_ORDER, key);
         attributes = match value {
             MapType::Set => attributes.number(3, flags),
-            MapType::Expiring => attributes.number(3, flags | SET_TIMEOUT).number(12, GC_INTERVAL_MS),
+            MapType::Expiring => attributes
+                .number(3, flags | SET_TIMEOUT)
+                .number(12, GC_INTERVAL_MS),
             MapType::Recorded(size) => {
                 let description = NlAttributes::default().number(1, size);
-                attributes.number(3, flags | SET_DYNAMIC).nested(9, description).number(12, GC_INTERVAL_MS)
+                attributes
+                    .number(3, flags | SET_DYNAMIC)
+                    .nested(9, description)
+                    .number(12, GC_INTERVAL_MS)
             }
-            MapType::Verdict => attributes.number(3, flags | SET_MAP).number(6, TYPE_VERDICT),
+            MapType::Verdict => attributes
+                .number(3, flags | SET_MAP)
+                .number(6, TYPE_VERDICT),
             MapType::Data(fields) | MapType::Dynamic(fields) => {
-                let dynamic = if matches!(value, MapType::Dynamic(_)) { SET_DYNAMIC } else { 0 };
+                let dynamic = if matches!(value, MapType::Dynamic(_)) {
+                    SET_DYNAMIC
+                } else {
+                    0
+                };
                 let (kind, length) = type_and_length(fields, self.family);
                 user_data.extend(byte_order(VALUE_BYTE_ORDER, fields));
-                attributes.number(3, flags | SET_MAP | dynamic).number(6, kind).number(7, length)
+                attributes
+                    .number(3, flags | SET_MAP | dynamic)
+                    .number(6, kind)
+                    .number(7, length)
             }
         };
-        attributes = attributes.number(4, key_type).number(5, key_length).bytes(13, &user_data);
+        attributes = attributes
+            .number(4, key_type)
+            .number(5, key_length)
+            .bytes(13, &user_data);
         // The kernel requires an id that is unique in the batch.
         attributes = attributes.number(10, self.batch.count() as u32);
         self.message(NEW_SET, NLM_F_CREATE, &attributes, format!("set {name}"));

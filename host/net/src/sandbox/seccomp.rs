@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use libc::{c_int, c_long};
 use seccompiler::{
-    BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
-    SeccompRule,
+    BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition,
+    SeccompFilter, SeccompRule,
 };
 
 /// System calls that are allowed with any arguments.
@@ -40,7 +40,12 @@ const ALLOWED: &[c_long] = &[
 pub(super) fn apply() -> Result<(), seccompiler::Error> {
     let denied = SeccompAction::Errno(libc::ENOSYS.cast_unsigned());
     let architecture = std::env::consts::ARCH;
-    let filter = SeccompFilter::new(rules()?, denied, SeccompAction::Allow, architecture.try_into()?)?;
+    let filter = SeccompFilter::new(
+        rules()?,
+        denied,
+        SeccompAction::Allow,
+        architecture.try_into()?,
+    )?;
     seccompiler::apply_filter_all_threads(&BpfProgram::try_from(filter)?)
 }
 
@@ -48,9 +53,16 @@ fn rules() -> Result<BTreeMap<c_long, Vec<SeccompRule>>, BackendError> {
     // Requires that the bits `mask` of an argument have a value.
     let bits = |index, mask: c_int, value: c_int| {
         let operator = SeccompCmpOp::MaskedEq(mask.cast_unsigned().into());
-        SeccompCondition::new(index, SeccompCmpArgLen::Dword, operator, value.cast_unsigned().into())
+        SeccompCondition::new(
+            index,
+            SeccompCmpArgLen::Dword,
+            operator,
+            value.cast_unsigned().into(),
+        )
     };
-    let only = |index, mask, value| SeccompRule::new(vec![bits(index, mask, value)?]).map(|rule| vec![rule]);
+    let only = |index, mask, value| {
+        SeccompRule::new(vec![bits(index, mask, value)?]).map(|rule| vec![rule])
+    };
     let kind = !(libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK);
     let tcp = |family, protocol| {
         SeccompRule::new(vec![
@@ -71,7 +83,10 @@ fn rules() -> Result<BTreeMap<c_long, Vec<SeccompRule>>, BackendError> {
         ),
         // Each runtime of tokio creates a pair. With datagrams, it could reach the abstract sockets of the host.
         (libc::SYS_socketpair, only(1, kind, libc::SOCK_STREAM)?),
-        (libc::SYS_clone, only(0, libc::CLONE_THREAD, libc::CLONE_THREAD)?),
+        (
+            libc::SYS_clone,
+            only(0, libc::CLONE_THREAD, libc::CLONE_THREAD)?,
+        ),
         (libc::SYS_mmap, only(2, libc::PROT_EXEC, 0)?),
         (libc::SYS_mprotect, only(2, libc::PROT_EXEC, 0)?),
         (libc::SYS_ioctl, only(1, !0, libc::FIONBIO as c_int)?),
@@ -88,9 +103,13 @@ mod tests {
     #[test]
     fn filter_allows_no_files_and_no_programs() {
         let rules = rules().unwrap();
-        for number in
-            [libc::SYS_openat, libc::SYS_execve, libc::SYS_clone3, libc::SYS_bind, libc::SYS_unshare]
-        {
+        for number in [
+            libc::SYS_openat,
+            libc::SYS_execve,
+            libc::SYS_clone3,
+            libc::SYS_bind,
+            libc::SYS_unshare,
+        ] {
             assert!(!rules.contains_key(&number), "{number}");
         }
         assert!(!rules[&libc::SYS_socketpair].is_empty());

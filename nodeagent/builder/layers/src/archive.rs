@@ -50,8 +50,13 @@ impl<R: Read, M> Read for Counted<R, M> {
 
 /// Waits for the memory that a decoder may take once it reads.
 fn counted<'a>(decoder: impl Read + 'a, meter: &Meter<'a>) -> io::Result<Box<dyn Read + 'a>> {
-    let memory = meter.hold_decoder(u64::from(MAX_XZ_KIB) << 10).map_err(io::Error::other)?;
-    Ok(Box::new(Counted { decoder, _memory: memory }))
+    let memory = meter
+        .hold_decoder(u64::from(MAX_XZ_KIB) << 10)
+        .map_err(io::Error::other)?;
+    Ok(Box::new(Counted {
+        decoder,
+        _memory: memory,
+    }))
 }
 
 /// Returns the uncompressed content of a file if it is a tar archive. As in Docker, only the content decides.
@@ -63,12 +68,17 @@ pub(crate) fn detect<'a>(
     let mut plain: Box<dyn Read + 'a> = match file.fill_buf()? {
         [0x1f, 0x8b, 0x08, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
         [b'B', b'Z', b'h', b'1'..=b'9', ..] => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),
-        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
-            counted(lzma_rust2::XzReader::new_mem_limit(file, true, MAX_XZ_KIB), meter)?
+        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => counted(
+            lzma_rust2::XzReader::new_mem_limit(file, true, MAX_XZ_KIB),
+            meter,
+        )?,
+        head if head.starts_with(image_store::zstd::MAGIC) => {
+            counted(image_store::zstd::ZstdReader::new(file)?, meter)?
         }
-        head if head.starts_with(image_store::zstd::MAGIC) => counted(image_store::zstd::ZstdReader::new(file)?, meter)?,
         // Skippable frame of zstd, with which pzstd begins.
-        [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => counted(image_store::zstd::ZstdReader::new(file)?, meter)?,
+        [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+            counted(image_store::zstd::ZstdReader::new(file)?, meter)?
+        }
         _ => Box::new(file),
     };
     let mut block = [0; BLOCK_BYTES];
@@ -78,7 +88,9 @@ pub(crate) fn detect<'a>(
         Err(error)
             if error.raw_os_error().is_some()
                 || error.kind() == io::ErrorKind::OutOfMemory
-                || error.get_ref().is_some_and(|cause| cause.is::<LayerError>()) =>
+                || error
+                    .get_ref()
+                    .is_some_and(|cause| cause.is::<LayerError>()) =>
         {
             return Err(error);
         }
@@ -90,7 +102,10 @@ pub(crate) fn detect<'a>(
     if checksum != header.cksum().ok() {
         return Ok(None);
     }
-    Ok(Some(Box::new(BufReader::with_capacity(64 << 10, Cursor::new(block).chain(plain)))))
+    Ok(Some(Box::new(BufReader::with_capacity(
+        64 << 10,
+        Cursor::new(block).chain(plain),
+    ))))
 }
 
 /// Unpacks the archive that was read from `source` into the existing directory `root`.
@@ -102,8 +117,16 @@ pub(crate) fn unpack(
     writer: &mut LayerWriter,
 ) -> Result<(), LayerError> {
     let recording = Recording::new(Some(Vec::new()));
-    let mut archive = tar::Archive::new(RecordingReader { inner: archive, recording: &recording });
-    let mut unpacker = Unpacker { root, owner, writer, directory: None };
+    let mut archive = tar::Archive::new(RecordingReader {
+        inner: archive,
+        recording: &recording,
+    });
+    let mut unpacker = Unpacker {
+        root,
+        owner,
+        writer,
+        directory: None,
+    };
     for entry in archive.entries().context("unpack", source)? {
         let mut entry = entry.context("unpack", source)?;
         let recorded = recording.take().unwrap_or_default();
@@ -125,21 +148,33 @@ pub(crate) fn unpack(
 /// Whether a decoder has found no further stream. They tell that from a wrong checksum only in their message.
 fn is_trailing_garbage(error: &io::Error) -> bool {
     let message = error.to_string();
-    ["invalid gzip header", "bz2 header missing", "Unknown frame descriptor"]
-        .iter()
-        .any(|text| message.contains(text))
+    [
+        "invalid gzip header",
+        "bz2 header missing",
+        "Unknown frame descriptor",
+    ]
+    .iter()
+    .any(|text| message.contains(text))
 }
 
 /// Key and value of a PAX record.
 type Record<'a> = (&'a [u8], &'a [u8]);
 
 fn record<'a>(records: &[Record<'a>], key: &str) -> Option<&'a [u8]> {
-    records.iter().rfind(|record| record.0 == key.as_bytes()).map(|record| record.1)
+    records
+        .iter()
+        .rfind(|record| record.0 == key.as_bytes())
+        .map(|record| record.1)
 }
 
 /// Returns the whole part of a number in a PAX record.
 fn number<T: std::str::FromStr>(records: &[Record], key: &str) -> Option<T> {
-    str::from_utf8(record(records, key)?).ok()?.split('.').next()?.parse().ok()
+    str::from_utf8(record(records, key)?)
+        .ok()?
+        .split('.')
+        .next()?
+        .parse()
+        .ok()
 }
 
 fn to_path(bytes: &[u8]) -> PathBuf {
@@ -156,13 +191,19 @@ struct Unpacker<'a, 'w> {
 
 impl Unpacker<'_, '_> {
     /// Writes an entry. Returns the number of bytes of its content that were not read.
-    fn unpack(&mut self, entry: &mut tar::Entry<impl Read>, recorded: &[u8]) -> Result<u64, LayerError> {
+    fn unpack(
+        &mut self,
+        entry: &mut tar::Entry<impl Read>,
+        recorded: &[u8],
+    ) -> Result<u64, LayerError> {
         let records = &headers::records(recorded);
         let name = to_path(record(records, "path").unwrap_or(&entry.path_bytes()));
         let link = entry.link_name_bytes().unwrap_or_default();
         let link = to_path(record(records, "linkpath").unwrap_or(&link));
         let header = entry.header();
-        if header.entry_type() == EntryType::XGlobalHeader || self.confine(&name)?.as_os_str().is_empty() {
+        if header.entry_type() == EntryType::XGlobalHeader
+            || self.confine(&name)?.as_os_str().is_empty()
+        {
             self.writer.meter.entry(self.root)?;
             return Ok(entry.size());
         }
@@ -171,15 +212,20 @@ impl Unpacker<'_, '_> {
         let major = device(header.device_major());
         let minor = device(header.device_minor());
         let kind = match header.entry_type() {
-            _ if records.iter().any(|record| record.0.starts_with(b"GNU.sparse.")) => {
-                let detail =
-                    "sparse files in PAX archives are not supported; create the archive without --sparse";
+            _ if records
+                .iter()
+                .any(|record| record.0.starts_with(b"GNU.sparse.")) =>
+            {
+                let detail = "sparse files in PAX archives are not supported; create the archive without --sparse";
                 return Err(LayerError::invalid(&path, detail));
             }
             EntryType::Link => {
                 let original = self.confine(&link)?;
                 let directory = resolve_below(&self.writer.view, self.root, parent(&original))?;
-                self.writer.hard_link(&directory.join(original.file_name().unwrap_or_default()), &path)?;
+                self.writer.hard_link(
+                    &directory.join(original.file_name().unwrap_or_default()),
+                    &path,
+                )?;
                 return Ok(entry.size());
             }
             EntryType::Directory => Kind::Directory,
@@ -190,20 +236,41 @@ impl Unpacker<'_, '_> {
             EntryType::Fifo => Kind::Fifo,
             EntryType::Char => Kind::CharDevice(major, minor),
             EntryType::Block => Kind::BlockDevice(major, minor),
-            other => return Err(LayerError::invalid(&path, format!("unsupported type of entry {other:?}"))),
+            other => {
+                return Err(LayerError::invalid(
+                    &path,
+                    format!("unsupported type of entry {other:?}"),
+                ));
+            }
         };
-        let (size, unread) = if kind == Kind::File { (entry.size(), 0) } else { (0, entry.size()) };
-        let xattrs =
-            headers::attributes(recorded).into_iter().filter(|(name, _)| !is_acl(OsStr::from_bytes(name)));
-        let xattrs =
-            xattrs.map(|(name, value)| (OsStr::from_bytes(name).to_owned(), value.to_vec())).collect();
-        let metadata = Metadata { kind, size, xattrs, ..self.metadata(header, records, &path)? };
+        let (size, unread) = if kind == Kind::File {
+            (entry.size(), 0)
+        } else {
+            (0, entry.size())
+        };
+        let xattrs = headers::attributes(recorded)
+            .into_iter()
+            .filter(|(name, _)| !is_acl(OsStr::from_bytes(name)));
+        let xattrs = xattrs
+            .map(|(name, value)| (OsStr::from_bytes(name).to_owned(), value.to_vec()))
+            .collect();
+        let metadata = Metadata {
+            kind,
+            size,
+            xattrs,
+            ..self.metadata(header, records, &path)?
+        };
         self.writer.write(&path, &metadata, entry)?;
         Ok(unread)
     }
 
     /// Blank fields count as 0, because some tools leave out those that are not relevant.
-    fn metadata(&self, header: &Header, records: &[Record], path: &Path) -> Result<Metadata, LayerError> {
+    fn metadata(
+        &self,
+        header: &Header,
+        records: &[Record],
+        path: &Path,
+    ) -> Result<Metadata, LayerError> {
         let id = |key, field: io::Result<u64>| {
             let id = number(records, key).or(field.ok()).unwrap_or(0);
             let valid = u32::try_from(id).ok().filter(|id| *id != u32::MAX);
@@ -211,28 +278,44 @@ impl Unpacker<'_, '_> {
         };
         let Owner { uid, gid } = match self.owner {
             Some(owner) => owner,
-            None => Owner { uid: id("uid", header.uid())?, gid: id("gid", header.gid())? },
+            None => Owner {
+                uid: id("uid", header.uid())?,
+                gid: id("gid", header.gid())?,
+            },
         };
-        let seconds = number(records, "mtime").unwrap_or_else(|| header.mtime().unwrap_or(0) as i64);
-        let file = Metadata::file(header.mode().unwrap_or(0) & 0o7777, 0, Time { seconds, nanos: 0 });
+        let seconds =
+            number(records, "mtime").unwrap_or_else(|| header.mtime().unwrap_or(0) as i64);
+        let file = Metadata::file(
+            header.mode().unwrap_or(0) & 0o7777,
+            0,
+            Time { seconds, nanos: 0 },
+        );
         Ok(Metadata { uid, gid, ..file })
     }
 
     /// Returns a name of the archive relative to the destination.
     fn confine(&self, name: &Path) -> Result<PathBuf, LayerError> {
-        let depth = name.components().try_fold(0usize, |depth, component| match component {
-            Component::Normal(_) => Some(depth + 1),
-            Component::ParentDir => depth.checked_sub(1),
-            _ => Some(depth),
-        });
+        let depth = name
+            .components()
+            .try_fold(0usize, |depth, component| match component {
+                Component::Normal(_) => Some(depth + 1),
+                Component::ParentDir => depth.checked_sub(1),
+                _ => Some(depth),
+            });
         let detail = || format!("the archive's entry {name:?} is outside of this destination");
-        depth.map(|_| clean(name)).ok_or_else(|| LayerError::invalid(self.root, detail()))
+        depth
+            .map(|_| clean(name))
+            .ok_or_else(|| LayerError::invalid(self.root, detail()))
     }
 
     /// Returns the path at which an entry is written, and creates its missing parents.
     fn place(&mut self, name: &Path) -> Result<PathBuf, LayerError> {
         let name = clean(name);
-        let directory = match self.directory.take().filter(|(last, _)| last == parent(&name)) {
+        let directory = match self
+            .directory
+            .take()
+            .filter(|(last, _)| last == parent(&name))
+        {
             Some((_, directory)) => directory,
             None => {
                 let directory = resolve_below(&self.writer.view, self.root, parent(&name))?;

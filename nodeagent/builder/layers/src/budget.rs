@@ -64,7 +64,11 @@ pub(crate) struct Meter<'a> {
 
 fn add(counter: &Cell<u64>, amount: u64, limit: u64, unit: &'static str) -> Result<(), LayerError> {
     counter.set(counter.get().saturating_add(amount));
-    if counter.get() > limit { Err(LayerError::Limit { limit, unit }) } else { Ok(()) }
+    if counter.get() > limit {
+        Err(LayerError::Limit { limit, unit })
+    } else {
+        Ok(())
+    }
 }
 
 impl<'a> Meter<'a> {
@@ -85,14 +89,25 @@ impl<'a> Meter<'a> {
     /// Returns the meter of an operation that writes to the file system of `directory`.
     pub fn writing(budget: &'a Budget, directory: &Path) -> Result<Meter<'a>, LayerError> {
         let disk = std::fs::File::open(directory).context("open", Path::new(""))?;
-        Ok(Meter { disk: Some(disk.into()), ..Meter::new(budget) })
+        Ok(Meter {
+            disk: Some(disk.into()),
+            ..Meter::new(budget)
+        })
     }
 
     /// Counts a file or directory.
     pub fn entry(&self, path: &Path) -> Result<(), LayerError> {
-        add(&self.entries, 1, self.budget.max_entries, "files and directories")?;
+        add(
+            &self.entries,
+            1,
+            self.budget.max_entries,
+            "files and directories",
+        )?;
         if path.as_os_str().len() > MAX_PATH_BYTES {
-            return Err(LayerError::Limit { limit: MAX_PATH_BYTES as u64, unit: "bytes in a path" });
+            return Err(LayerError::Limit {
+                limit: MAX_PATH_BYTES as u64,
+                unit: "bytes in a path",
+            });
         }
         if path.iter().count() > self.budget.max_depth {
             return Err(LayerError::Limit {
@@ -115,7 +130,9 @@ impl<'a> Meter<'a> {
 
     /// Counts the memory of a decoder, until the result is dropped.
     pub fn hold_decoder(&self, bytes: u64) -> Result<impl Sized + use<'a>, LayerError> {
-        self.budget.memory.for_decoder(bytes, &self.budget.cancelled)
+        self.budget
+            .memory
+            .for_decoder(bytes, &self.budget.cancelled)
     }
 
     /// Ends an operation whose result keeps the memory.
@@ -128,7 +145,9 @@ impl<'a> Meter<'a> {
         if self.budget.cancelled.load(Ordering::Relaxed) {
             return Err(LayerError::Cancelled);
         }
-        let Some(disk) = &self.disk else { return Ok(()) };
+        let Some(disk) = &self.disk else {
+            return Ok(());
+        };
         self.unchecked.set(self.unchecked.get() + bytes);
         if self.unchecked.get() >= DISK_CHECK_BYTES {
             self.unchecked.set(0);

@@ -51,12 +51,20 @@ pub fn copy(
     budget: &Budget,
 ) -> Result<Option<String>, LayerError> {
     let stage = LayerStack::open(lower)?;
-    let (owner, unknown) =
-        options.chown.as_deref().map(|text| Owner::parse(text, &stage)).transpose()?.unzip();
+    let (owner, unknown) = options
+        .chown
+        .as_deref()
+        .map(|text| Owner::parse(text, &stage))
+        .transpose()?
+        .unzip();
     drop(stage);
     let meter = meter_for(budget, target)?;
     let writer = LayerWriter::create(if options.link { &[] } else { lower }, target, &meter)?;
-    let mut copier = Copier { writer, owner, chmod: options.chmod.as_ref() };
+    let mut copier = Copier {
+        writer,
+        owner,
+        chmod: options.chmod.as_ref(),
+    };
     for source in sources {
         for found in &source.selection.matches {
             if !(source.unpack && copier.unpack(source.tree, found, &options.destination)?) {
@@ -71,18 +79,40 @@ pub fn copy(
 ///
 /// `None` if the copy must ignore `--link`, as Docker does without the containerd image store: its layer would replace a
 /// symlink on the way to the destination, such as `/bin`, or the mode or owner of a directory, such as `/tmp`.
-pub fn link_destination(destination: &str, lower: &[PathBuf]) -> Result<Option<String>, LayerError> {
+pub fn link_destination(
+    destination: &str,
+    lower: &[PathBuf],
+) -> Result<Option<String>, LayerError> {
     let stage = LayerStack::open(lower)?;
     let path = clean(Path::new(destination));
-    for ancestor in path.ancestors().filter(|ancestor| !ancestor.as_os_str().is_empty()) {
-        let Some(Metadata { kind, mode, uid, gid, .. }) = lookup(&stage, ancestor)? else { continue };
-        if !matches!((kind, mode, uid, gid), (Kind::File, ..) | (Kind::Directory, DIRECTORY_MODE, 0, 0)) {
+    for ancestor in path
+        .ancestors()
+        .filter(|ancestor| !ancestor.as_os_str().is_empty())
+    {
+        let Some(Metadata {
+            kind,
+            mode,
+            uid,
+            gid,
+            ..
+        }) = lookup(&stage, ancestor)?
+        else {
+            continue;
+        };
+        if !matches!(
+            (kind, mode, uid, gid),
+            (Kind::File, ..) | (Kind::Directory, DIRECTORY_MODE, 0, 0)
+        ) {
             return Ok(None);
         }
     }
 
     let is_directory = lookup(&stage, &path)?.is_some_and(|existing| existing.is_dir());
-    let slash = if is_directory && !destination.ends_with('/') { "/" } else { "" };
+    let slash = if is_directory && !destination.ends_with('/') {
+        "/"
+    } else {
+        ""
+    };
     Ok(Some(format!("{destination}{slash}")))
 }
 
@@ -100,7 +130,10 @@ pub fn create_directory(
     if lookup(&stage, &path)?.is_some_and(|existing| existing.is_dir()) {
         return Ok(false);
     }
-    let owner = user.map(|text| Owner::parse(text, &stage)).transpose()?.map(|(owner, _)| owner);
+    let owner = user
+        .map(|text| Owner::parse(text, &stage))
+        .transpose()?
+        .map(|(owner, _)| owner);
     let meter = meter_for(budget, target)?;
     let mut writer = LayerWriter::create(lower, target, &meter)?;
     writer.create_directories(&path, owner)?;
@@ -117,7 +150,10 @@ pub fn extract(
     budget: &Budget,
 ) -> Result<(), LayerError> {
     let ([found], Some(name)) = (&selection.matches[..], target.file_name()) else {
-        return Err(LayerError::invalid(Path::new(""), "a mount needs exactly one source and one target"));
+        return Err(LayerError::invalid(
+            Path::new(""),
+            "a mount needs exactly one source and one target",
+        ));
     };
     let meter = meter_for(budget, target)?;
     match found.metadata.kind {
@@ -126,13 +162,21 @@ pub fn extract(
             writer.copy(tree, &found.path, Path::new(name), &found.metadata)
         }
         Kind::Directory => {
-            let mut copier =
-                Copier { writer: LayerWriter::create(&[], target, &meter)?, owner: None, chmod: None };
+            let mut copier = Copier {
+                writer: LayerWriter::create(&[], target, &meter)?,
+                owner: None,
+                chmod: None,
+            };
             copier.copy_entries(tree, found, Path::new(""))?;
-            copier.writer.write(Path::new(""), &found.metadata, &mut io::empty())?;
+            copier
+                .writer
+                .write(Path::new(""), &found.metadata, &mut io::empty())?;
             copier.writer.finish()
         }
-        _ => Err(LayerError::invalid(&found.path, "only a regular file or a directory can be mounted")),
+        _ => Err(LayerError::invalid(
+            &found.path,
+            "only a regular file or a directory can be mounted",
+        )),
     }
 }
 
@@ -144,18 +188,32 @@ struct Copier<'a> {
 
 impl Copier<'_> {
     /// Unpacks a file into the directory `destination`. Returns false if it is no archive.
-    fn unpack(&mut self, tree: &dyn Tree, found: &Match, destination: &str) -> Result<bool, LayerError> {
+    fn unpack(
+        &mut self,
+        tree: &dyn Tree,
+        found: &Match,
+        destination: &str,
+    ) -> Result<bool, LayerError> {
         if found.metadata.kind != Kind::File {
             return Ok(false);
         }
-        let content = tree.open(&found.path).and_then(|file| archive::detect(file, self.writer.meter));
-        let Some(content) = content.context("unpack", &found.path)? else { return Ok(false) };
+        let content = tree
+            .open(&found.path)
+            .and_then(|file| archive::detect(file, self.writer.meter));
+        let Some(content) = content.context("unpack", &found.path)? else {
+            return Ok(false);
+        };
         let root = resolve(&self.writer.view, Path::new(destination))?;
         self.writer.create_directories(&root, self.owner)?;
         archive::unpack(content, &found.path, &root, self.owner, &mut self.writer).map(|()| true)
     }
 
-    fn copy(&mut self, tree: &dyn Tree, found: &Match, destination: &str) -> Result<(), LayerError> {
+    fn copy(
+        &mut self,
+        tree: &dyn Tree,
+        found: &Match,
+        destination: &str,
+    ) -> Result<(), LayerError> {
         let mut path = resolve(&self.writer.view, Path::new(destination))?;
         let is_directory = found.metadata.is_dir()
             || destination.ends_with('/')
@@ -178,7 +236,12 @@ impl Copier<'_> {
         self.writer.copy(tree, &found.path, &path, &metadata)
     }
 
-    fn copy_entries(&mut self, tree: &dyn Tree, found: &Match, destination: &Path) -> Result<(), LayerError> {
+    fn copy_entries(
+        &mut self,
+        tree: &dyn Tree,
+        found: &Match,
+        destination: &Path,
+    ) -> Result<(), LayerError> {
         let mut links: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
         for entry in &found.entries {
             let path = found.place(entry, destination);
@@ -188,7 +251,8 @@ impl Copier<'_> {
                     .copy_up(&path)?
                     .set_mode(entry.metadata.mode)
                     .context("set the mode of", &path)?;
-            } else if let Some(original) = entry.metadata.inode.and_then(|inode| links.get(&inode)) {
+            } else if let Some(original) = entry.metadata.inode.and_then(|inode| links.get(&inode))
+            {
                 self.writer.hard_link(original, &path)?;
             } else {
                 let metadata = self.adjust(&entry.metadata);
@@ -205,20 +269,30 @@ impl Copier<'_> {
     /// Returns whether there is a file at `path`. Fails if only one of it and its replacement is a directory.
     fn check_replacement(&self, path: &Path, replacement: &Metadata) -> Result<bool, LayerError> {
         match lookup(&self.writer.view, path)? {
-            Some(existing) if existing.is_dir() && !replacement.is_dir() => {
-                Err(LayerError::invalid(path, "cannot replace a directory with a file"))
-            }
-            Some(existing) if !existing.is_dir() && replacement.is_dir() => {
-                Err(LayerError::invalid(path, "cannot copy a directory to a file or symlink"))
-            }
+            Some(existing) if existing.is_dir() && !replacement.is_dir() => Err(
+                LayerError::invalid(path, "cannot replace a directory with a file"),
+            ),
+            Some(existing) if !existing.is_dir() && replacement.is_dir() => Err(
+                LayerError::invalid(path, "cannot copy a directory to a file or symlink"),
+            ),
             existing => Ok(existing.is_some()),
         }
     }
 
     /// Applies `--chown` and `--chmod`.
     fn adjust(&self, metadata: &Metadata) -> Metadata {
-        let Owner { uid, gid } = self.owner.unwrap_or(Owner { uid: metadata.uid, gid: metadata.gid });
-        let mode = self.chmod.map_or(metadata.mode, |chmod| chmod.apply(metadata.mode, metadata.is_dir()));
-        Metadata { uid, gid, mode, ..metadata.clone() }
+        let Owner { uid, gid } = self.owner.unwrap_or(Owner {
+            uid: metadata.uid,
+            gid: metadata.gid,
+        });
+        let mode = self.chmod.map_or(metadata.mode, |chmod| {
+            chmod.apply(metadata.mode, metadata.is_dir())
+        });
+        Metadata {
+            uid,
+            gid,
+            mode,
+            ..metadata.clone()
+        }
     }
 }

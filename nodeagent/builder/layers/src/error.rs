@@ -19,7 +19,9 @@ pub enum LayerError {
         unit: &'static str,
     },
     /// Other operations have held the memory of the node for too long.
-    #[error("other large builds or exports have used the node's memory for ten minutes; try again later")]
+    #[error(
+        "other large builds or exports have used the node's memory for ten minutes; try again later"
+    )]
     Busy,
     /// The disk of the node is nearly full, or cannot be measured.
     #[error(transparent)]
@@ -43,7 +45,10 @@ pub enum LayerError {
 impl LayerError {
     pub(crate) fn invalid(path: &Path, detail: impl Into<String>) -> LayerError {
         let path = path.strip_prefix("/").unwrap_or(path).to_owned();
-        LayerError::Invalid { path, detail: detail.into() }
+        LayerError::Invalid {
+            path,
+            detail: detail.into(),
+        }
     }
 
     pub(crate) fn option(option: &'static str, value: &str, detail: impl Display) -> LayerError {
@@ -61,7 +66,9 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
         // A reader can only report a limit of the budget inside an I/O error.
         self.map_err(|error| match error.into().downcast::<LayerError>() {
             Ok(error) => error,
-            Err(error) => LayerError::Other(format!("cannot {verb} \"/{}\": {error}", path.display())),
+            Err(error) => {
+                LayerError::Other(format!("cannot {verb} \"/{}\": {error}", path.display()))
+            }
         })
     }
 }

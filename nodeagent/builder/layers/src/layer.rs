@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use cri::IdMapping;
 use image_store::lower_layers::{self, DIRECTORY, OPAQUE_ATTRIBUTE};
 use rustix::fs::{
-    AtFlags, CWD, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid, XattrFlags,
+    AtFlags, CWD, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid,
+    XattrFlags,
 };
 use rustix::io::Errno;
 
@@ -77,16 +78,27 @@ pub(crate) struct Node {
 impl Layer {
     pub fn open(directory: &Path, mapping: Option<IdMapping>) -> Result<Layer, LayerError> {
         let root = rustix::fs::open(directory, DIRECTORY, Mode::empty());
-        Ok(Layer { root: root.context("open the layer with", Path::new(""))?, mapping })
+        Ok(Layer {
+            root: root.context("open the layer with", Path::new(""))?,
+            mapping,
+        })
     }
 
     /// Returns a file or a whiteout.
     pub fn find(&self, path: &Path) -> io::Result<Option<Node>> {
-        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+        let path = if path.as_os_str().is_empty() {
+            Path::new(".")
+        } else {
+            path
+        };
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         match rustix::fs::openat2(&self.root, path, flags, Mode::empty(), how) {
-            Ok(fd) => Ok(Some(Node { stat: rustix::fs::fstat(&fd)?, fd, mapping: self.mapping })),
+            Ok(fd) => Ok(Some(Node {
+                stat: rustix::fs::fstat(&fd)?,
+                fd,
+                mapping: self.mapping,
+            })),
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -101,7 +113,9 @@ impl Layer {
     pub fn names(&self, path: &Path) -> io::Result<Vec<OsString>> {
         let mut names = Vec::new();
         let mut bytes = 0;
-        let Some(node) = self.find(path)?.filter(Node::is_dir) else { return Ok(names) };
+        let Some(node) = self.find(path)?.filter(Node::is_dir) else {
+            return Ok(names);
+        };
         for entry in std::fs::read_dir(node.path())? {
             let name = entry?.file_name();
             count_name(&mut bytes, &name)?;
@@ -133,7 +147,10 @@ impl Node {
 
     /// Whether this is a directory that hides those of lower layers.
     pub fn is_opaque(&self) -> io::Result<bool> {
-        Ok(self.is_dir() && self.xattr(OsStr::new(OPAQUE_ATTRIBUTE))?.is_some_and(|value| value == b"y"))
+        Ok(self.is_dir()
+            && self
+                .xattr(OsStr::new(OPAQUE_ATTRIBUTE))?
+                .is_some_and(|value| value == b"y"))
     }
 
     /// Returns the number of names that the file has.
@@ -143,13 +160,19 @@ impl Node {
     }
 
     pub fn mtime(&self) -> Time {
-        Time { seconds: self.stat.st_mtime, nanos: self.stat.st_mtime_nsec as u32 }
+        Time {
+            seconds: self.stat.st_mtime,
+            nanos: self.stat.st_mtime_nsec as u32,
+        }
     }
 
     /// Opens a regular file. A FIFO would block, and a device belongs to the host.
     pub fn open(&self) -> io::Result<File> {
         if self.file_type() != FileType::RegularFile {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "not a regular file"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "not a regular file",
+            ));
         }
         File::open(self.path())
     }
@@ -175,17 +198,24 @@ impl Node {
             mode: stat.st_mode & 0o7777,
             uid: self.id_in_pod(stat.st_uid),
             gid: self.id_in_pod(stat.st_gid),
-            size: if kind == Kind::File { stat.st_size as u64 } else { 0 },
+            size: if kind == Kind::File {
+                stat.st_size as u64
+            } else {
+                0
+            },
             mtime: self.mtime(),
             xattrs: self.portable_xattrs()?,
-            inode: (kind != Kind::Directory && stat.st_nlink > 1).then_some((stat.st_dev, stat.st_ino)),
+            inode: (kind != Kind::Directory && stat.st_nlink > 1)
+                .then_some((stat.st_dev, stat.st_ino)),
             kind,
         })
     }
 
     /// Ids outside of the mapping stay: the runtime creates mount points as root of the host.
     fn id_in_pod(&self, id: u32) -> u32 {
-        self.mapping.filter(|mapping| mapping.contains_host(id)).map_or(id, |mapping| id - mapping.host_id)
+        self.mapping
+            .filter(|mapping| mapping.contains_host(id))
+            .map_or(id, |mapping| id - mapping.host_id)
     }
 
     fn portable_xattrs(&self) -> io::Result<Xattrs> {
@@ -201,7 +231,9 @@ impl Node {
             if !is_portable(&name) {
                 continue;
             }
-            let Some(mut value) = self.xattr(&name)? else { continue };
+            let Some(mut value) = self.xattr(&name)? else {
+                continue;
+            };
             if name == CAPABILITY {
                 self.convert_capability(&mut value);
             } else if is_acl(&name) {
@@ -221,7 +253,9 @@ impl Node {
     fn convert_capability(&self, value: &mut Vec<u8>) {
         const REVISION: usize = 3;
         const REVISION_2_BYTES: usize = 20;
-        let Some(Ok(root)) = value.get(REVISION_2_BYTES..).map(<[u8; 4]>::try_from) else { return };
+        let Some(Ok(root)) = value.get(REVISION_2_BYTES..).map(<[u8; 4]>::try_from) else {
+            return;
+        };
         let root = self.id_in_pod(u32::from_le_bytes(root));
         value.truncate(REVISION_2_BYTES);
         if root == 0 {
@@ -243,8 +277,12 @@ impl Node {
     pub fn xattr_names(&self) -> io::Result<Vec<OsString>> {
         let path = self.path();
         let list = read_sized(|buffer| rustix::fs::listxattr(&path, buffer))?.unwrap_or_default();
-        let names = list.split(|byte| *byte == 0).filter(|name| !name.is_empty());
-        Ok(names.map(|name| OsStr::from_bytes(name).to_owned()).collect())
+        let names = list
+            .split(|byte| *byte == 0)
+            .filter(|name| !name.is_empty());
+        Ok(names
+            .map(|name| OsStr::from_bytes(name).to_owned())
+            .collect())
     }
 
     fn xattr(&self, name: &OsStr) -> io::Result<Option<Vec<u8>>> {
@@ -253,7 +291,12 @@ impl Node {
     }
 
     pub fn set_xattr(&self, name: &OsStr, value: &[u8]) -> io::Result<()> {
-        Ok(rustix::fs::setxattr(self.path(), name, value, XattrFlags::empty())?)
+        Ok(rustix::fs::setxattr(
+            self.path(),
+            name,
+            value,
+            XattrFlags::empty(),
+        )?)
     }
 
     /// Sets owner, mode, portable attributes and time.
@@ -263,7 +306,10 @@ impl Node {
         let group = Gid::from_raw_unchecked(metadata.gid);
         rustix::fs::chownat(&self.fd, "", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
         // Other types cannot have attributes of users, and capabilities mean nothing for them.
-        if matches!(self.file_type(), FileType::RegularFile | FileType::Directory) {
+        if matches!(
+            self.file_type(),
+            FileType::RegularFile | FileType::Directory
+        ) {
             for (name, value) in metadata.xattrs.iter().filter(|(name, _)| is_portable(name)) {
                 self.set_xattr(name, value)?;
             }
@@ -276,13 +322,27 @@ impl Node {
     }
 
     pub fn set_mode(&self, mode: u32) -> io::Result<()> {
-        Ok(rustix::fs::chmod(self.path(), Mode::from_raw_mode(mode & 0o7777))?)
+        Ok(rustix::fs::chmod(
+            self.path(),
+            Mode::from_raw_mode(mode & 0o7777),
+        )?)
     }
 
     pub fn set_mtime(&self, time: Time) -> io::Result<()> {
-        let time = Timespec { tv_sec: time.seconds, tv_nsec: time.nanos.min(999_999_999).into() };
-        let times = Timestamps { last_access: time, last_modification: time };
-        Ok(rustix::fs::utimensat(CWD, self.path(), &times, AtFlags::empty())?)
+        let time = Timespec {
+            tv_sec: time.seconds,
+            tv_nsec: time.nanos.min(999_999_999).into(),
+        };
+        let times = Timestamps {
+            last_access: time,
+            last_modification: time,
+        };
+        Ok(rustix::fs::utimensat(
+            CWD,
+            self.path(),
+            &times,
+            AtFlags::empty(),
+        )?)
     }
 }
 

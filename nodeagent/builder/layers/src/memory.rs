@@ -49,7 +49,10 @@ pub(crate) struct Held {
 
 impl Pool {
     const fn new() -> Pool {
-        Pool { holders: Mutex::new(Vec::new()), released: Condvar::new() }
+        Pool {
+            holders: Mutex::new(Vec::new()),
+            released: Condvar::new(),
+        }
     }
 }
 
@@ -96,7 +99,9 @@ impl MemoryAccount {
                     if waiting_since.get_or_insert_with(Instant::now).elapsed() > MAX_WAIT {
                         return Err(LayerError::Busy);
                     }
-                    self.pool.released.wait_for(&mut holders, CANCEL_CHECK_INTERVAL);
+                    self.pool
+                        .released
+                        .wait_for(&mut holders, CANCEL_CHECK_INTERVAL);
                     continue;
                 }
                 holders.push(self.namespace.clone());
@@ -111,7 +116,10 @@ impl MemoryAccount {
         let had_slot = *bytes > SMALL_BYTES;
         *bytes -= amount;
         if had_slot && *bytes <= SMALL_BYTES {
-            self.pool.holders.lock().retain(|holder| *holder != self.namespace);
+            self.pool
+                .holders
+                .lock()
+                .retain(|holder| *holder != self.namespace);
             self.pool.released.notify_all();
         }
     }
@@ -119,7 +127,10 @@ impl MemoryAccount {
 
 impl Held {
     pub fn new(account: &Arc<MemoryAccount>) -> Held {
-        Held { account: Arc::clone(account), bytes: AtomicU64::new(0) }
+        Held {
+            account: Arc::clone(account),
+            bytes: AtomicU64::new(0),
+        }
     }
 
     /// Charges more bytes. Blocks while other accounts have the memory.
@@ -158,10 +169,19 @@ mod tests {
         };
         let build = account("a");
         let first = hold(&build, MAX_BYTES, true).unwrap();
-        assert!(matches!(hold(&build, 1, true), Err(LayerError::Limit { .. })));
-        assert!(matches!(hold(&account("a"), SMALL_BYTES + 1, true), Err(LayerError::Cancelled)));
+        assert!(matches!(
+            hold(&build, 1, true),
+            Err(LayerError::Limit { .. })
+        ));
+        assert!(matches!(
+            hold(&account("a"), SMALL_BYTES + 1, true),
+            Err(LayerError::Cancelled)
+        ));
         let _second = hold(&account("b"), SMALL_BYTES + 1, true).unwrap();
-        assert!(matches!(hold(&account("c"), SMALL_BYTES + 1, true), Err(LayerError::Cancelled)));
+        assert!(matches!(
+            hold(&account("c"), SMALL_BYTES + 1, true),
+            Err(LayerError::Cancelled)
+        ));
         hold(&account("c"), SMALL_BYTES, true).unwrap();
         std::thread::scope(|scope| {
             scope.spawn(|| hold(&account("c"), MAX_BYTES, false).unwrap());

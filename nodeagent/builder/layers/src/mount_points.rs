@@ -10,7 +10,14 @@ use crate::stack::LayerStack;
 use crate::tree::{Kind, Metadata, Tree, resolve};
 
 /// What the runtime mounts in every container.
-const STANDARD: [&str; 6] = ["/proc", "/sys", "/dev", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
+const STANDARD: [&str; 6] = [
+    "/proc",
+    "/sys",
+    "/dev",
+    "/etc/hosts",
+    "/etc/hostname",
+    "/etc/resolv.conf",
+];
 
 /// Returns the mount points in `upper`, and the parents that exist only for them.
 ///
@@ -22,7 +29,11 @@ pub(crate) fn find(
     targets: &[PathBuf],
 ) -> Result<BTreeSet<PathBuf>, LayerError> {
     let mut candidates = BTreeSet::new();
-    for target in STANDARD.iter().map(Path::new).chain(targets.iter().map(PathBuf::as_path)) {
+    for target in STANDARD
+        .iter()
+        .map(Path::new)
+        .chain(targets.iter().map(PathBuf::as_path))
+    {
         match resolve(lower, target) {
             Ok(path) => candidates.extend(path.ancestors().map(Path::to_owned)),
             // The runtime cannot have mounted anything at such a path.
@@ -48,8 +59,14 @@ fn is_leftover(
     path: &Path,
     found: &BTreeSet<PathBuf>,
 ) -> io::Result<bool> {
-    let Some(node) = upper.find(path)? else { return Ok(false) };
-    if upper.names(path)?.iter().any(|name| !found.contains(&path.join(name))) {
+    let Some(node) = upper.find(path)? else {
+        return Ok(false);
+    };
+    if upper
+        .names(path)?
+        .iter()
+        .any(|name| !found.contains(&path.join(name)))
+    {
         return Ok(false);
     }
     let metadata = node.metadata()?;
@@ -62,7 +79,16 @@ fn is_leftover(
         }
     }
     // Overlayfs has copied it up. A mount point in a directory has changed its time.
-    let mtime = if metadata.is_dir() { original.mtime } else { metadata.mtime };
+    let mtime = if metadata.is_dir() {
+        original.mtime
+    } else {
+        metadata.mtime
+    };
     let is_plain = matches!(metadata.kind, Kind::Directory | Kind::File);
-    Ok(is_plain && Metadata { mtime, inode: original.inode, ..metadata } == original)
+    Ok(is_plain
+        && Metadata {
+            mtime,
+            inode: original.inode,
+            ..metadata
+        } == original)
 }

@@ -29,7 +29,10 @@ pub fn normalize(
 ) -> Result<(), LayerError> {
     let upper = Layer::open(upper, mapping)?;
     let lower = LayerStack::open(lower)?;
-    for path in mount_points::find(&upper, &lower, mount_targets)?.iter().rev() {
+    for path in mount_points::find(&upper, &lower, mount_targets)?
+        .iter()
+        .rev()
+    {
         remove(&upper, path).context("remove the mount point", path)?;
     }
     let meter = Meter::new(budget);
@@ -85,7 +88,11 @@ fn normalize_file(upper: &Layer, lower: &LayerStack, path: &Path, node: &Node) -
 /// Removes a file or an empty directory. The time of its parent stays.
 fn remove(upper: &Layer, path: &Path) -> io::Result<()> {
     let directory = upper.get(parent(path))?;
-    let flags = if upper.get(path)?.is_dir() { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+    let flags = if upper.get(path)?.is_dir() {
+        AtFlags::REMOVEDIR
+    } else {
+        AtFlags::empty()
+    };
     rustix::fs::unlinkat(&directory.fd, path.file_name().unwrap_or_default(), flags)?;
     directory.set_mtime(directory.mtime())
 }
@@ -99,7 +106,10 @@ fn create_whiteout(upper: &Layer, path: &Path) -> io::Result<()> {
 }
 
 /// Returns a file of a layer whose user or group does not exist in the user namespace of a pod.
-pub fn find_unmapped_owner(directory: &Path, budget: &Budget) -> Result<Option<PathBuf>, LayerError> {
+pub fn find_unmapped_owner(
+    directory: &Path,
+    budget: &Budget,
+) -> Result<Option<PathBuf>, LayerError> {
     let layer = Layer::open(directory, None)?;
     let mut found = None;
     let visit = |path: &Path| {
@@ -109,7 +119,12 @@ pub fn find_unmapped_owner(directory: &Path, budget: &Budget) -> Result<Option<P
         }
         Ok(found.is_none() && node.is_dir())
     };
-    walk(Path::new(""), &Meter::new(budget), |path| layer.names(path), visit)?;
+    walk(
+        Path::new(""),
+        &Meter::new(budget),
+        |path| layer.names(path),
+        visit,
+    )?;
     Ok(found)
 }
 
@@ -118,11 +133,18 @@ pub fn disk_usage(directory: &Path, budget: &Budget) -> Result<u64, LayerError> 
     let layer = Layer::open(directory, None)?;
     let mut bytes = 0u64;
     let visit = |path: &Path| {
-        let Some(node) = layer.find(path).context("read", path)? else { return Ok(false) };
+        let Some(node) = layer.find(path).context("read", path)? else {
+            return Ok(false);
+        };
         let names = if node.is_dir() { 1 } else { node.links() };
         bytes = bytes.saturating_add(node.stat.st_blocks as u64 * 512 / names);
         Ok(node.is_dir())
     };
-    walk(Path::new(""), &Meter::new(budget), |path| layer.names(path), visit)?;
+    walk(
+        Path::new(""),
+        &Meter::new(budget),
+        |path| layer.names(path),
+        visit,
+    )?;
     Ok(bytes)
 }

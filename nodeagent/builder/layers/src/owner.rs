@@ -25,7 +25,10 @@ impl Owner {
             Some(id) => (Owner { uid: id, gid: id }, None),
             None => match find(tree, "/etc/passwd", user)?[..] {
                 [Some(uid), Some(gid)] => (Owner { uid, gid }, None),
-                _ => (Owner { uid: 0, gid: 0 }, Some(format!("/etc/passwd has no user {user:?}"))),
+                _ => (
+                    Owner { uid: 0, gid: 0 },
+                    Some(format!("/etc/passwd has no user {user:?}")),
+                ),
             },
         };
 
@@ -45,7 +48,11 @@ impl Owner {
 
 /// Returns the id of a user or group that needs no lookup.
 fn well_known(name: &str) -> Option<u32> {
-    if name.is_empty() || name == "root" { Some(0) } else { parse_id(name) }
+    if name.is_empty() || name == "root" {
+        Some(0)
+    } else {
+        parse_id(name)
+    }
 }
 
 /// The largest number is no id: `chown` would leave the owner as it is.
@@ -56,15 +63,25 @@ fn parse_id(text: &str) -> Option<u32> {
 /// Returns the third and fourth field of the first line for `name`. Nothing if there is none.
 fn find(tree: &dyn Tree, file: &str, name: &str) -> Result<Vec<Option<u32>>, LayerError> {
     let path = resolve(tree, Path::new(file))?;
-    let Some(metadata) = lookup(tree, &path)? else { return Ok(Vec::new()) };
+    let Some(metadata) = lookup(tree, &path)? else {
+        return Ok(Vec::new());
+    };
     if metadata.kind != Kind::File || metadata.size > MAX_DATABASE_BYTES {
-        return Err(LayerError::invalid(Path::new(file), "not a regular file of at most 10 MiB"));
+        return Err(LayerError::invalid(
+            Path::new(file),
+            "not a regular file of at most 10 MiB",
+        ));
     }
     let mut bytes = Vec::new();
     tree.open(&path)
         .and_then(|file| file.take(metadata.size).read_to_end(&mut bytes))
         .context("read", &path)?;
     let text = String::from_utf8_lossy(&bytes);
-    let line = text.lines().map(str::trim).find(|line| line.split(':').next() == Some(name));
-    Ok(line.map(|line| line.split(':').skip(2).take(2).map(parse_id).collect()).unwrap_or_default())
+    let line = text
+        .lines()
+        .map(str::trim)
+        .find(|line| line.split(':').next() == Some(name));
+    Ok(line
+        .map(|line| line.split(':').skip(2).take(2).map(parse_id).collect())
+        .unwrap_or_default())
 }

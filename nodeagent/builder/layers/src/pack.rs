@@ -72,19 +72,46 @@ pub fn pack(
     let meter = Meter::writing(budget, layer)?;
     let mut digest = Sha256::new();
     let mut diff_id = Sha256::new();
-    let mut compressed = Hashing { inner: output, hash: &mut digest, size: 0 };
+    let mut compressed = Hashing {
+        inner: output,
+        hash: &mut digest,
+        size: 0,
+    };
     let encoder = GzEncoder::new(&mut compressed, flate2::Compression::new(COMPRESSION_LEVEL));
-    let plain =
-        BufWriter::with_capacity(BUFFER_BYTES, Hashing { inner: encoder, hash: &mut diff_id, size: 0 });
+    let plain = BufWriter::with_capacity(
+        BUFFER_BYTES,
+        Hashing {
+            inner: encoder,
+            hash: &mut diff_id,
+            size: 0,
+        },
+    );
     let mut archive = TarWriter::new(plain, epoch, &meter);
-    append_layer(&Layer::open(layer, None)?, &BTreeSet::new(), &mut archive, &meter)?;
+    append_layer(
+        &Layer::open(layer, None)?,
+        &BTreeSet::new(),
+        &mut archive,
+        &meter,
+    )?;
     let is_empty = archive.is_empty;
-    let finish =
-        || archive.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?.inner.finish()?.flush();
+    let finish = || {
+        archive
+            .finish()?
+            .into_inner()
+            .map_err(io::IntoInnerError::into_error)?
+            .inner
+            .finish()?
+            .flush()
+    };
     finish().context("pack", Path::new(""))?;
     let size = compressed.size;
     let [digest, diff_id] = [digest, diff_id].map(|hash| Digest::from_hash(hash.finalize().into()));
-    Ok(PackedLayer { digest, diff_id, size, is_empty })
+    Ok(PackedLayer {
+        digest,
+        diff_id,
+        size,
+        is_empty,
+    })
 }
 
 /// Writes the upper directory of a container as an uncompressed OCI layer, without changing it. The arguments are those
@@ -103,7 +130,9 @@ pub fn pack_changes(
     let upper = Layer::open(upper, mapping)?;
     let meter = Meter::new(budget);
     let skipped = mount_points::find(&upper, &LayerStack::open(lower)?, mount_targets)?;
-    write_plain(output, &meter, |archive| append_layer(&upper, &skipped, archive, &meter))
+    write_plain(output, &meter, |archive| {
+        append_layer(&upper, &skipped, archive, &meter)
+    })
 }
 
 /// Writes all files of a tree as an uncompressed archive. Files may change meanwhile, as for [`pack_changes`].
@@ -111,7 +140,9 @@ pub fn export(tree: &dyn Tree, output: impl Write, budget: &Budget) -> Result<()
     let meter = Meter::new(budget);
     write_plain(output, &meter, |archive| {
         let visit = |path: &Path| {
-            let Some(metadata) = lookup(tree, path)? else { return Ok(false) };
+            let Some(metadata) = lookup(tree, path)? else {
+                return Ok(false);
+            };
             let mut content: Box<dyn Read> = Box::new(io::empty());
             if metadata.kind == Kind::File {
                 content = match tree.open(path) {
@@ -134,8 +165,12 @@ fn write_plain<W: Write>(
 ) -> Result<(), LayerError> {
     let mut output = BufWriter::with_capacity(BUFFER_BYTES, output);
     let mut archive = TarWriter::new(&mut output, None, meter);
-    let result = append(&mut archive)
-        .and_then(|()| archive.finish().and_then(Write::flush).context("pack", Path::new("")));
+    let result = append(&mut archive).and_then(|()| {
+        archive
+            .finish()
+            .and_then(Write::flush)
+            .context("pack", Path::new(""))
+    });
     // Dropping would write the buffer. Without that, the caller can report an early error instead of an archive.
     drop(output.into_parts());
     result
@@ -149,8 +184,13 @@ fn append_layer(
 ) -> Result<(), LayerError> {
     let marker = Metadata::file(0, 0, Time::default());
     let visit = |path: &Path| {
-        let node = layer.find(path).context("read", path)?.filter(|_| !skipped.contains(path));
-        let (Some(node), Some(name)) = (node, path.file_name()) else { return Ok(false) };
+        let node = layer
+            .find(path)
+            .context("read", path)?
+            .filter(|_| !skipped.contains(path));
+        let (Some(node), Some(name)) = (node, path.file_name()) else {
+            return Ok(false);
+        };
         if name.as_bytes().starts_with(WHITEOUT.as_bytes()) {
             let detail = "an image cannot contain a file whose name begins with .wh., which marks a deletion; rename it";
             return Err(LayerError::invalid(path, detail));

@@ -69,7 +69,10 @@ struct Filter {
 impl Source {
     /// Returns the source for exactly this path.
     pub fn literal(path: impl Into<String>) -> Source {
-        Source { path: path.into(), ..Source::default() }
+        Source {
+            path: path.into(),
+            ..Source::default()
+        }
     }
 }
 
@@ -82,16 +85,30 @@ pub fn select(tree: &dyn Tree, source: &Source, budget: &Budget) -> Result<Selec
         (source.path.as_str(), "")
     };
     if source.parents && !has_wildcards(&source.path) {
-        existing(tree, &clean(Path::new(base)).join(clean(Path::new(pattern))))?;
+        existing(
+            tree,
+            &clean(Path::new(base)).join(clean(Path::new(pattern))),
+        )?;
     }
-    let filter = Filter::new(&clean(Path::new(pattern)).to_string_lossy(), &source.excludes)?;
+    let filter = Filter::new(
+        &clean(Path::new(pattern)).to_string_lossy(),
+        &source.excludes,
+    )?;
     let base = clean(Path::new(base));
-    let paths = if source.wildcards { expand(tree, &base, &meter)? } else { vec![base] };
+    let paths = if source.wildcards {
+        expand(tree, &base, &meter)?
+    } else {
+        vec![base]
+    };
     let mut matches = Vec::new();
     for named in paths {
         let (path, metadata) = existing(tree, &named)?;
         account(&meter, &path, &metadata)?;
-        let entries = if metadata.is_dir() { collect(tree, &path, &filter, &meter)? } else { Vec::new() };
+        let entries = if metadata.is_dir() {
+            collect(tree, &path, &filter, &meter)?
+        } else {
+            Vec::new()
+        };
         matches.push(Match {
             name: named.file_name().unwrap_or_default().to_owned(),
             path,
@@ -99,7 +116,10 @@ pub fn select(tree: &dyn Tree, source: &Source, budget: &Budget) -> Result<Selec
             entries,
         });
     }
-    Ok(Selection { matches, _memory: Arc::new(meter.into_held()) })
+    Ok(Selection {
+        matches,
+        _memory: Arc::new(meter.into_held()),
+    })
 }
 
 fn existing(tree: &dyn Tree, path: &Path) -> Result<(PathBuf, Metadata), LayerError> {
@@ -109,8 +129,16 @@ fn existing(tree: &dyn Tree, path: &Path) -> Result<(PathBuf, Metadata), LayerEr
 }
 
 fn held_bytes(path: &Path, metadata: &Metadata) -> usize {
-    let xattrs: usize = metadata.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
-    let target = if let Kind::Symlink(target) = &metadata.kind { target.as_os_str().len() } else { 0 };
+    let xattrs: usize = metadata
+        .xattrs
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum();
+    let target = if let Kind::Symlink(target) = &metadata.kind {
+        target.as_os_str().len()
+    } else {
+        0
+    };
     size_of::<Entry>() + path.as_os_str().len() + xattrs + target
 }
 
@@ -118,19 +146,31 @@ fn held_bytes(path: &Path, metadata: &Metadata) -> usize {
 fn account(meter: &Meter, path: &Path, metadata: &Metadata) -> Result<(), LayerError> {
     meter.hold(held_bytes(path, metadata))?;
     // Hard links share their content, which is counted when it is copied.
-    meter.content(if metadata.inode.is_some() { 0 } else { metadata.size })
+    meter.content(if metadata.inode.is_some() {
+        0
+    } else {
+        metadata.size
+    })
 }
 
 /// Returns the paths that match a pattern. As in BuildKit, symlinks are only followed before the first wildcard.
 fn expand(tree: &dyn Tree, pattern: &Path, meter: &Meter) -> Result<Vec<PathBuf>, LayerError> {
-    let components: Vec<_> = pattern.iter().map(|component| component.to_string_lossy()).collect();
-    let Some(first) = components.iter().position(|component| has_wildcards(component)) else {
+    let components: Vec<_> = pattern
+        .iter()
+        .map(|component| component.to_string_lossy())
+        .collect();
+    let Some(first) = components
+        .iter()
+        .position(|component| has_wildcards(component))
+    else {
         return Ok(vec![pattern.to_owned()]);
     };
-    let wildcards = components[first..].iter().map(|component| Wildcard::new(component));
+    let wildcards = components[first..]
+        .iter()
+        .map(|component| Wildcard::new(component));
     let wildcards = wildcards.collect::<Result<Vec<_>, _>>();
-    let wildcards =
-        wildcards.map_err(|error| LayerError::option("source", &pattern.to_string_lossy(), error))?;
+    let wildcards = wildcards
+        .map_err(|error| LayerError::option("source", &pattern.to_string_lossy(), error))?;
     let (root, metadata) = existing(tree, &pattern.iter().take(first).collect::<PathBuf>())?;
     let mut paths = Vec::new();
     let depth = root.iter().count();
@@ -139,7 +179,9 @@ fn expand(tree: &dyn Tree, pattern: &Path, meter: &Meter) -> Result<Vec<PathBuf>
         if !wildcards[index].matches(path.file_name().unwrap_or_default().as_bytes()) {
             return Ok(false);
         }
-        let Some(metadata) = lookup(tree, path)? else { return Ok(false) };
+        let Some(metadata) = lookup(tree, path)? else {
+            return Ok(false);
+        };
         if index + 1 < wildcards.len() {
             return Ok(metadata.is_dir());
         }
@@ -154,7 +196,12 @@ fn expand(tree: &dyn Tree, pattern: &Path, meter: &Meter) -> Result<Vec<PathBuf>
 }
 
 /// Returns the selected content of a directory.
-fn collect(tree: &dyn Tree, root: &Path, filter: &Filter, meter: &Meter) -> Result<Vec<Entry>, LayerError> {
+fn collect(
+    tree: &dyn Tree,
+    root: &Path,
+    filter: &Filter,
+    meter: &Meter,
+) -> Result<Vec<Entry>, LayerError> {
     let mut entries = Vec::new();
     // The parents of the current path that are not selected yet.
     let mut pending: Vec<Entry> = Vec::new();
@@ -171,7 +218,11 @@ fn collect(tree: &dyn Tree, root: &Path, filter: &Filter, meter: &Meter) -> Resu
         let is_selected = filter.selects(relative);
         if is_selected || is_dir {
             account(meter, path, &metadata)?;
-            pending.push(Entry { path: path.to_owned(), metadata, is_implied: !is_selected });
+            pending.push(Entry {
+                path: path.to_owned(),
+                metadata,
+                is_implied: !is_selected,
+            });
         }
         if is_selected {
             entries.append(&mut pending);
@@ -187,11 +238,17 @@ fn collect(tree: &dyn Tree, root: &Path, filter: &Filter, meter: &Meter) -> Resu
 impl Filter {
     fn new(pattern: &str, excludes: &[String]) -> Result<Filter, LayerError> {
         // After `./`, a leading `!` is part of the name.
-        let include = (!pattern.is_empty()).then(|| IgnoreRules::new([format!("./{pattern}")])).transpose();
-        let leading = pattern.split_terminator('/').take_while(|component| !component.contains("**"));
+        let include = (!pattern.is_empty())
+            .then(|| IgnoreRules::new([format!("./{pattern}")]))
+            .transpose();
+        let leading = pattern
+            .split_terminator('/')
+            .take_while(|component| !component.contains("**"));
         Ok(Filter {
             include: include.map_err(|error| LayerError::option("source", pattern, error))?,
-            leading: leading.map_while(|component| Wildcard::new(component).ok()).collect(),
+            leading: leading
+                .map_while(|component| Wildcard::new(component).ok())
+                .collect(),
             exclude: IgnoreRules::new(excludes)
                 .map_err(|error| LayerError::option("--exclude", &excludes.join(" "), error))?,
         })
@@ -199,12 +256,18 @@ impl Filter {
 
     fn selects(&self, path: &Path) -> bool {
         let path = path.as_os_str().as_bytes();
-        self.include.as_ref().is_none_or(|rules| rules.is_excluded(path)) && !self.exclude.is_excluded(path)
+        self.include
+            .as_ref()
+            .is_none_or(|rules| rules.is_excluded(path))
+            && !self.exclude.is_excluded(path)
     }
 
     /// Whether neither a path nor anything below it is selected.
     fn can_skip(&self, path: &Path) -> bool {
-        self.leading.iter().zip(path).any(|(wildcard, name)| !wildcard.matches(name.as_bytes()))
+        self.leading
+            .iter()
+            .zip(path)
+            .any(|(wildcard, name)| !wildcard.matches(name.as_bytes()))
             || self.exclude.can_skip(path.as_os_str().as_bytes())
     }
 }
@@ -214,7 +277,10 @@ impl Filter {
 impl Match {
     /// Returns the path of an entry if this match is copied to `destination`.
     pub fn place(&self, entry: &Entry, destination: &Path) -> PathBuf {
-        join(destination, entry.path.strip_prefix(&self.path).unwrap_or(&entry.path))
+        join(
+            destination,
+            entry.path.strip_prefix(&self.path).unwrap_or(&entry.path),
+        )
     }
 }
 
@@ -224,24 +290,44 @@ impl Selection {
     /// Returns the regular files that a copy reads, with their paths in the tree.
     pub fn files(&self) -> impl Iterator<Item = (&Path, &Metadata)> {
         let all = self.matches.iter().flat_map(|found| {
-            let entries = found.entries.iter().map(|entry| (entry.path.as_path(), &entry.metadata));
-            [(found.path.as_path(), &found.metadata)].into_iter().chain(entries)
+            let entries = found
+                .entries
+                .iter()
+                .map(|entry| (entry.path.as_path(), &entry.metadata));
+            [(found.path.as_path(), &found.metadata)]
+                .into_iter()
+                .chain(entries)
         });
         all.filter(|(_, metadata)| metadata.kind == Kind::File)
     }
 
     /// Returns a checksum of names, types, modes, attributes, links and content, for a cache key. It does not depend on
     /// times, and on owners only `with_owner`. Files are only opened if `tree` does not know their digest.
-    pub fn checksum(&self, tree: &dyn Tree, with_owner: bool, budget: &Budget) -> Result<Digest, LayerError> {
+    pub fn checksum(
+        &self,
+        tree: &dyn Tree,
+        with_owner: bool,
+        budget: &Budget,
+    ) -> Result<Digest, LayerError> {
         let meter = Meter::new(budget);
-        let mut checksum = Checksum { tree, with_owner, meter, hash: Sha256::new(), links: BTreeMap::new() };
+        let mut checksum = Checksum {
+            tree,
+            with_owner,
+            meter,
+            hash: Sha256::new(),
+            links: BTreeMap::new(),
+        };
         for found in &self.matches {
             checksum.links.clear();
             checksum.number(found.entries.len() as u64);
             checksum.file(Path::new(&found.name), &found.path, &found.metadata)?;
             for entry in &found.entries {
                 checksum.number(entry.is_implied.into());
-                checksum.file(&found.place(entry, Path::new("")), &entry.path, &entry.metadata)?;
+                checksum.file(
+                    &found.place(entry, Path::new("")),
+                    &entry.path,
+                    &entry.metadata,
+                )?;
             }
         }
         Ok(Digest::from_hash(checksum.hash.finalize().into()))
@@ -271,7 +357,11 @@ impl Checksum<'_> {
     fn file(&mut self, name: &Path, path: &Path, metadata: &Metadata) -> Result<(), LayerError> {
         self.meter.progress(0)?;
         self.bytes(name.as_os_str().as_bytes());
-        let (uid, gid) = if self.with_owner { (metadata.uid, metadata.gid) } else { (0, 0) };
+        let (uid, gid) = if self.with_owner {
+            (metadata.uid, metadata.gid)
+        } else {
+            (0, 0)
+        };
         for number in [metadata.mode, uid, gid, metadata.xattrs.len() as u32] {
             self.number(number.into());
         }
@@ -304,7 +394,12 @@ impl Checksum<'_> {
             return Ok(digest);
         }
         let mut hash = Sha256::new();
-        self.meter.copy(path, size, &mut self.tree.open(path).context("open", path)?, &mut hash)?;
+        self.meter.copy(
+            path,
+            size,
+            &mut self.tree.open(path).context("open", path)?,
+            &mut hash,
+        )?;
         Ok(Digest::from_hash(hash.finalize().into()))
     }
 }

@@ -24,8 +24,15 @@ pub struct LayerStack {
 impl LayerStack {
     /// Opens directories, lowest first. Without any, the tree is an empty root directory.
     pub fn open(layers: &[PathBuf]) -> Result<LayerStack, LayerError> {
-        let layers = layers.iter().rev().map(|layer| Layer::open(layer, None)).collect::<Result<_, _>>()?;
-        Ok(LayerStack { layers, recent: Mutex::default() })
+        let layers = layers
+            .iter()
+            .rev()
+            .map(|layer| Layer::open(layer, None))
+            .collect::<Result<_, _>>()?;
+        Ok(LayerStack {
+            layers,
+            recent: Mutex::default(),
+        })
     }
 
     /// Opens the root file system of a container. Owners in `upper` are shifted back by `mapping`.
@@ -47,7 +54,11 @@ impl LayerStack {
     /// Returns the indexes of the layers whose files are visible in a directory.
     fn merged(&self, directory: &Path) -> io::Result<Vec<usize>> {
         let mut recent = self.recent.lock();
-        let known = directory.iter().zip(recent.iter()).take_while(|(name, known)| known.0 == *name).count();
+        let known = directory
+            .iter()
+            .zip(recent.iter())
+            .take_while(|(name, known)| known.0 == *name)
+            .count();
         let mut indexes = match known.checked_sub(1) {
             Some(last) => recent[last].1.clone(),
             None => (0..self.layers.len()).collect(),
@@ -56,7 +67,9 @@ impl LayerStack {
         for (depth, name) in directory.iter().enumerate().skip(known) {
             path.push(name);
             for index in std::mem::take(&mut indexes) {
-                let Some(node) = self.layers[index].find(&path)? else { continue };
+                let Some(node) = self.layers[index].find(&path)? else {
+                    continue;
+                };
                 if node.is_dir() {
                     indexes.push(index);
                 }
@@ -103,6 +116,8 @@ impl Tree for LayerStack {
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read + '_>> {
-        Ok(Box::new(self.find(path)?.ok_or(io::ErrorKind::NotFound)?.open()?))
+        Ok(Box::new(
+            self.find(path)?.ok_or(io::ErrorKind::NotFound)?.open()?,
+        ))
     }
 }

@@ -29,7 +29,13 @@ pub(crate) struct TarWriter<'a, W> {
 
 impl<'a, W: Write> TarWriter<'a, W> {
     pub fn new(output: W, epoch: Option<i64>, meter: &'a Meter<'a>) -> Self {
-        TarWriter { output, meter, epoch, links: BTreeMap::new(), is_empty: true }
+        TarWriter {
+            output,
+            meter,
+            epoch,
+            links: BTreeMap::new(),
+            is_empty: true,
+        }
     }
 
     /// Appends a file. `content` is only read for the first name of a regular file.
@@ -39,7 +45,10 @@ impl<'a, W: Write> TarWriter<'a, W> {
         metadata: &Metadata,
         content: &mut dyn Read,
     ) -> Result<(), LayerError> {
-        let original = metadata.inode.and_then(|inode| self.links.get(&inode)).cloned();
+        let original = metadata
+            .inode
+            .and_then(|inode| self.links.get(&inode))
+            .cloned();
         let (entry_type, link, device) = match (&original, &metadata.kind) {
             (_, Kind::Socket) => return Ok(()),
             (Some(original), _) => (EntryType::Link, Some(original), (0, 0)),
@@ -54,19 +63,39 @@ impl<'a, W: Write> TarWriter<'a, W> {
             self.meter.hold(path.as_os_str().len())?;
             self.links.insert(inode, path.to_owned());
         }
-        let size = if entry_type == EntryType::Regular { metadata.size } else { 0 };
+        let size = if entry_type == EntryType::Regular {
+            metadata.size
+        } else {
+            0
+        };
         let mut header = new_header(entry_type, size);
         header.set_mode(metadata.mode);
         header.set_uid(metadata.uid.into());
         header.set_gid(metadata.gid.into());
-        header.set_mtime(metadata.mtime.seconds.min(self.epoch.unwrap_or(i64::MAX)).max(0) as u64);
+        header.set_mtime(
+            metadata
+                .mtime
+                .seconds
+                .min(self.epoch.unwrap_or(i64::MAX))
+                .max(0) as u64,
+        );
         header
             .set_device_major(device.0)
             .and_then(|()| header.set_device_minor(device.1))
             .context("pack", path)?;
-        let name = [path.as_os_str().as_bytes(), if metadata.is_dir() { b"/" } else { b"" }].concat();
-        let link = link.map(|link| link.as_os_str().as_bytes()).unwrap_or_default();
-        if metadata.xattrs.keys().any(|name| name.as_bytes().contains(&b'=')) {
+        let name = [
+            path.as_os_str().as_bytes(),
+            if metadata.is_dir() { b"/" } else { b"" },
+        ]
+        .concat();
+        let link = link
+            .map(|link| link.as_os_str().as_bytes())
+            .unwrap_or_default();
+        if metadata
+            .xattrs
+            .keys()
+            .any(|name| name.as_bytes().contains(&b'='))
+        {
             return Err(LayerError::invalid(
                 path,
                 "an archive cannot have an extended attribute with = in its name",
@@ -75,7 +104,8 @@ impl<'a, W: Write> TarWriter<'a, W> {
         self.is_empty = false;
         let mut xattrs = metadata.xattrs.clone();
         xattrs.retain(|name, _| !is_acl(name));
-        self.write_headers(header, &name, link, &xattrs).context("pack", path)?;
+        self.write_headers(header, &name, link, &xattrs)
+            .context("pack", path)?;
         self.meter.copy(path, size, content, &mut self.output)?;
         self.pad(size).context("pack", path)
     }
@@ -90,7 +120,10 @@ impl<'a, W: Write> TarWriter<'a, W> {
         if !xattrs.is_empty() {
             self.write_extension(EntryType::XHeader, b"././@PaxHeader", &pax_records(xattrs))?;
         }
-        for (entry_type, text) in [(EntryType::GNULongName, name), (EntryType::GNULongLink, link)] {
+        for (entry_type, text) in [
+            (EntryType::GNULongName, name),
+            (EntryType::GNULongLink, link),
+        ] {
             if text.len() > NAME_BYTES {
                 self.write_extension(entry_type, b"././@LongLink", &[text, b"\0"].concat())?;
             }
@@ -99,7 +132,12 @@ impl<'a, W: Write> TarWriter<'a, W> {
         self.write_header(header, name)
     }
 
-    fn write_extension(&mut self, entry_type: EntryType, name: &[u8], data: &[u8]) -> io::Result<()> {
+    fn write_extension(
+        &mut self,
+        entry_type: EntryType,
+        name: &[u8],
+        data: &[u8],
+    ) -> io::Result<()> {
         let mut header = new_header(entry_type, data.len() as u64);
         if entry_type == EntryType::XHeader {
             // The magic number and version of POSIX.
@@ -150,7 +188,11 @@ fn pax_records(xattrs: &Xattrs) -> Vec<u8> {
         let rest = [b" SCHILY.xattr.", name.as_bytes(), b"=", value, b"\n"].concat();
         // The length includes its own digits.
         let digits = |length: usize| length.to_string().len();
-        records.extend((rest.len() + digits(rest.len() + digits(rest.len()))).to_string().into_bytes());
+        records.extend(
+            (rest.len() + digits(rest.len() + digits(rest.len())))
+                .to_string()
+                .into_bytes(),
+        );
         records.extend(rest);
     }
     records

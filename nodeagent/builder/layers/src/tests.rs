@@ -21,7 +21,9 @@ use crate::budget::Meter;
 use crate::*;
 
 /// `cap_dac_override,cap_fowner=ep` in revision 2. It contains a newline.
-const CAPABILITIES: [u8; 20] = [1, 0, 0, 2, b'\n', 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+const CAPABILITIES: [u8; 20] = [
+    1, 0, 0, 2, b'\n', 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
+];
 
 struct Fixture {
     directory: tempfile::TempDir,
@@ -30,18 +32,26 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Fixture {
-        Fixture { directory: tempfile::tempdir().unwrap(), count: Cell::new(0) }
+        Fixture {
+            directory: tempfile::tempdir().unwrap(),
+            count: Cell::new(0),
+        }
     }
 
     /// Returns a path that does not exist.
     fn target(&self) -> PathBuf {
-        self.directory.path().join(self.count.replace(self.count.get() + 1).to_string())
+        self.directory
+            .path()
+            .join(self.count.replace(self.count.get() + 1).to_string())
     }
 
     fn layer(&self, files: &str) -> PathBuf {
         let root = self.target();
         create(&root, "/");
-        files.split(", ").filter(|file| !file.is_empty()).for_each(|file| create(&root, file));
+        files
+            .split(", ")
+            .filter(|file| !file.is_empty())
+            .for_each(|file| create(&root, file));
         root
     }
 
@@ -58,7 +68,11 @@ impl Fixture {
         let target = self.target();
         let selection = select(&tree, source, &budget())?;
         copy(
-            &[CopySource { tree: &tree, selection: &selection, unpack }],
+            &[CopySource {
+                tree: &tree,
+                selection: &selection,
+                unpack,
+            }],
             options,
             lower,
             &target,
@@ -71,7 +85,9 @@ impl Fixture {
 fn create(root: &Path, file: &str) {
     let mut words = file.split(' ');
     let word = words.next().unwrap();
-    let node = |name: &str, kind| rustix::fs::mknodat(CWD, root.join(name), kind, Mode::empty(), 0).unwrap();
+    let node = |name: &str, kind| {
+        rustix::fs::mknodat(CWD, root.join(name), kind, Mode::empty(), 0).unwrap()
+    };
     let (name, mode) = if let Some((name, target)) = word.split_once("->") {
         symlink(target, root.join(name)).unwrap();
         (name, None)
@@ -95,7 +111,11 @@ fn create(root: &Path, file: &str) {
     if let Some((uid, gid)) = owner.first().and_then(|owner| owner.split_once(':')) {
         lchown(root.join(name), uid.parse().ok(), gid.parse().ok()).unwrap();
     }
-    if let Some(mode) = modes.first().map(|mode| u32::from_str_radix(mode, 8).unwrap()).or(mode) {
+    if let Some(mode) = modes
+        .first()
+        .map(|mode| u32::from_str_radix(mode, 8).unwrap())
+        .or(mode)
+    {
         fs::set_permissions(root.join(name), fs::Permissions::from_mode(mode)).unwrap();
     }
 }
@@ -117,7 +137,10 @@ fn metadata(layer: &Path, path: &str) -> Metadata {
 }
 
 fn to(destination: &str) -> CopyOptions {
-    CopyOptions { destination: destination.into(), ..CopyOptions::default() }
+    CopyOptions {
+        destination: destination.into(),
+        ..CopyOptions::default()
+    }
 }
 
 /// Returns the files that are visible in layers, as text.
@@ -125,7 +148,9 @@ fn show(layers: &[PathBuf]) -> String {
     let tree = LayerStack::open(layers).unwrap();
     let mut files = Vec::new();
     let visit = |path: &Path| {
-        let Some(metadata) = tree.metadata(path).unwrap() else { return Ok(false) };
+        let Some(metadata) = tree.metadata(path).unwrap() else {
+            return Ok(false);
+        };
         let (mut text, usual_mode) = match &metadata.kind {
             Kind::Directory => (format!("{}/", path.display()), 0o755),
             Kind::Symlink(target) => (format!("{}->{}", path.display(), target.display()), 0o777),
@@ -144,7 +169,13 @@ fn show(layers: &[PathBuf]) -> String {
         files.push(text);
         Ok(metadata.is_dir())
     };
-    walk::walk(Path::new(""), &Meter::new(&budget()), |path| tree.read_dir(path), visit).unwrap();
+    walk::walk(
+        Path::new(""),
+        &Meter::new(&budget()),
+        |path| tree.read_dir(path),
+        visit,
+    )
+    .unwrap();
     files.join(", ")
 }
 

@@ -73,17 +73,32 @@ pub struct Metadata {
 impl Metadata {
     /// Returns the metadata of a regular file of root.
     pub fn file(mode: u32, size: u64, mtime: Time) -> Metadata {
-        Metadata { kind: Kind::File, mode, uid: 0, gid: 0, size, mtime, xattrs: Xattrs::new(), inode: None }
+        Metadata {
+            kind: Kind::File,
+            mode,
+            uid: 0,
+            gid: 0,
+            size,
+            mtime,
+            xattrs: Xattrs::new(),
+            inode: None,
+        }
     }
 
     /// Returns the metadata of a directory of root.
     pub fn directory(mode: u32, mtime: Time) -> Metadata {
-        Metadata { kind: Kind::Directory, ..Metadata::file(mode, 0, mtime) }
+        Metadata {
+            kind: Kind::Directory,
+            ..Metadata::file(mode, 0, mtime)
+        }
     }
 
     /// Returns the metadata of a symlink of root.
     pub fn symlink(target: PathBuf, mtime: Time) -> Metadata {
-        Metadata { kind: Kind::Symlink(target), ..Metadata::file(0o777, 0, mtime) }
+        Metadata {
+            kind: Kind::Symlink(target),
+            ..Metadata::file(0o777, 0, mtime)
+        }
     }
 
     /// Whether the file is a directory.
@@ -120,7 +135,11 @@ pub fn resolve(tree: &dyn Tree, path: &Path) -> Result<PathBuf, LayerError> {
 }
 
 /// Like [`resolve`], as if the directory `root` were the root. The result begins with `root`.
-pub(crate) fn resolve_below(tree: &dyn Tree, root: &Path, path: &Path) -> Result<PathBuf, LayerError> {
+pub(crate) fn resolve_below(
+    tree: &dyn Tree,
+    root: &Path,
+    path: &Path,
+) -> Result<PathBuf, LayerError> {
     let reversed = |path: &Path| path.iter().rev().map(OsString::from).collect::<Vec<_>>();
     let mut pending = reversed(&clean(path));
     let mut resolved = root.to_owned();
@@ -140,7 +159,10 @@ pub(crate) fn resolve_below(tree: &dyn Tree, root: &Path, path: &Path) -> Result
             if let Some(Kind::Symlink(target)) = lookup(tree, &resolved)?.map(|it| it.kind) {
                 symlinks += 1;
                 if symlinks > MAX_SYMLINKS {
-                    return Err(LayerError::invalid(path, "too many levels of symbolic links"));
+                    return Err(LayerError::invalid(
+                        path,
+                        "too many levels of symbolic links",
+                    ));
                 }
                 resolved.pop();
                 pending.extend(reversed(&target));
@@ -157,7 +179,11 @@ pub(crate) fn lookup(tree: &dyn Tree, path: &Path) -> Result<Option<Metadata>, L
 
 /// Joins two relative paths. Unlike `Path::join`, it adds no slash if `path` is empty.
 pub(crate) fn join(base: &Path, path: &Path) -> PathBuf {
-    if path.as_os_str().is_empty() { base.to_owned() } else { base.join(path) }
+    if path.as_os_str().is_empty() {
+        base.to_owned()
+    } else {
+        base.join(path)
+    }
 }
 
 /// Returns the directory of a path. The root is its own parent.

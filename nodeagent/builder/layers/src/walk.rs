@@ -17,7 +17,12 @@ pub(crate) fn walk(
 ) -> Result<(), LayerError> {
     let enter = |directory: PathBuf| {
         let mut names = list(&directory).context("list", &directory)?;
-        meter.hold(names.iter().map(|name| name.len() + size_of::<OsString>()).sum())?;
+        meter.hold(
+            names
+                .iter()
+                .map(|name| name.len() + size_of::<OsString>())
+                .sum(),
+        )?;
         names.sort_unstable();
         Ok::<_, LayerError>((directory, names.into_iter()))
     };
@@ -28,7 +33,10 @@ pub(crate) fn walk(
             continue;
         };
         if matches!(name.as_bytes(), b"" | b"." | b"..") || name.as_bytes().contains(&b'/') {
-            return Err(LayerError::invalid(directory, format!("{name:?} is not a valid file name")));
+            return Err(LayerError::invalid(
+                directory,
+                format!("{name:?} is not a valid file name"),
+            ));
         }
         let path = directory.join(name);
         meter.entry(&path)?;

@@ -37,28 +37,51 @@ pub(crate) fn meter_for<'a>(budget: &'a Budget, target: &Path) -> Result<Meter<'
 }
 
 fn file_name(path: &Path) -> Result<&OsStr, LayerError> {
-    path.file_name().ok_or_else(|| LayerError::invalid(path, "cannot replace the root directory"))
+    path.file_name()
+        .ok_or_else(|| LayerError::invalid(path, "cannot replace the root directory"))
 }
 
 impl<'a> LayerWriter<'a> {
     /// Creates the directory `target` for a layer above `lower`.
-    pub fn create(lower: &[PathBuf], target: &Path, meter: &'a Meter<'a>) -> Result<Self, LayerError> {
+    pub fn create(
+        lower: &[PathBuf],
+        target: &Path,
+        meter: &'a Meter<'a>,
+    ) -> Result<Self, LayerError> {
         let root = Path::new("");
-        let metadata = lookup(&LayerStack::open(lower)?, root)?.ok_or(LayerError::NotFound(root.into()))?;
+        let metadata =
+            lookup(&LayerStack::open(lower)?, root)?.ok_or(LayerError::NotFound(root.into()))?;
         std::fs::create_dir(target).context("create", root)?;
         let writer = LayerWriter::open(lower, target, meter)?;
-        writer.upper.get(root).and_then(|node| node.set_metadata(&metadata)).context("create", root)?;
+        writer
+            .upper
+            .get(root)
+            .and_then(|node| node.set_metadata(&metadata))
+            .context("create", root)?;
         Ok(writer)
     }
 
     /// Writes into a directory that exists.
-    pub fn open(lower: &[PathBuf], directory: &Path, meter: &'a Meter<'a>) -> Result<Self, LayerError> {
+    pub fn open(
+        lower: &[PathBuf],
+        directory: &Path,
+        meter: &'a Meter<'a>,
+    ) -> Result<Self, LayerError> {
         let view = LayerStack::with_upper(lower, directory, None)?;
-        Ok(LayerWriter { view, meter, upper: Layer::open(directory, None)?, times: BTreeMap::new() })
+        Ok(LayerWriter {
+            view,
+            meter,
+            upper: Layer::open(directory, None)?,
+            times: BTreeMap::new(),
+        })
     }
 
     /// Creates a directory and its parents, where they do not exist.
-    pub fn create_directories(&mut self, path: &Path, owner: Option<Owner>) -> Result<(), LayerError> {
+    pub fn create_directories(
+        &mut self,
+        path: &Path,
+        owner: Option<Owner>,
+    ) -> Result<(), LayerError> {
         let mut missing = Vec::new();
         let mut inherited_group = None;
         for ancestor in path.ancestors() {
@@ -71,12 +94,31 @@ impl<'a> LayerWriter<'a> {
                 None => missing.push(ancestor),
             }
         }
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = Time { seconds: now.as_secs() as i64, nanos: now.subsec_nanos() };
-        let Owner { uid, gid } = owner.unwrap_or(Owner { uid: 0, gid: inherited_group.unwrap_or(0) });
-        let mode = if inherited_group.is_some() { DIRECTORY_MODE | SETGID } else { DIRECTORY_MODE };
-        let metadata = Metadata { uid, gid, ..Metadata::directory(mode, now) };
-        missing.into_iter().rev().try_for_each(|directory| self.write(directory, &metadata, &mut io::empty()))
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        let now = Time {
+            seconds: now.as_secs() as i64,
+            nanos: now.subsec_nanos(),
+        };
+        let Owner { uid, gid } = owner.unwrap_or(Owner {
+            uid: 0,
+            gid: inherited_group.unwrap_or(0),
+        });
+        let mode = if inherited_group.is_some() {
+            DIRECTORY_MODE | SETGID
+        } else {
+            DIRECTORY_MODE
+        };
+        let metadata = Metadata {
+            uid,
+            gid,
+            ..Metadata::directory(mode, now)
+        };
+        missing
+            .into_iter()
+            .rev()
+            .try_for_each(|directory| self.write(directory, &metadata, &mut io::empty()))
     }
 
     /// Writes a file of any type in an existing directory. A directory is merged with an existing one; in all other
@@ -89,7 +131,8 @@ impl<'a> LayerWriter<'a> {
     ) -> Result<(), LayerError> {
         self.meter.entry(path)?;
         if metadata.kind == Kind::CharDevice(0, 0) {
-            let detail = "a layer cannot contain the character device 0:0, which marks a deleted file";
+            let detail =
+                "a layer cannot contain the character device 0:0, which marks a deleted file";
             return Err(LayerError::invalid(path, detail));
         }
         if metadata.kind == Kind::Socket {
@@ -103,7 +146,8 @@ impl<'a> LayerWriter<'a> {
         if metadata.is_dir() {
             self.set_time(path, metadata.mtime)?;
         }
-        node.set_metadata(metadata).context("set the metadata of", path)
+        node.set_metadata(metadata)
+            .context("set the metadata of", path)
     }
 
     fn replace(
@@ -117,13 +161,21 @@ impl<'a> LayerWriter<'a> {
         let was_written = self.remove(&directory, path)?;
         let private = Mode::from_raw_mode(0o600);
         let special = |kind, major, minor| {
-            rustix::fs::mknodat(&directory.fd, name, kind, private, rustix::fs::makedev(major, minor))
+            rustix::fs::mknodat(
+                &directory.fd,
+                name,
+                kind,
+                private,
+                rustix::fs::makedev(major, minor),
+            )
         };
         match &metadata.kind {
             Kind::File => {
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-                let file = rustix::fs::openat(&directory.fd, name, flags, private).context("create", path)?;
-                self.meter.copy(path, metadata.size, content, &mut File::from(file))?;
+                let file = rustix::fs::openat(&directory.fd, name, flags, private)
+                    .context("create", path)?;
+                self.meter
+                    .copy(path, metadata.size, content, &mut File::from(file))?;
                 Ok(())
             }
             Kind::Directory => rustix::fs::mkdirat(&directory.fd, name, private),
@@ -137,7 +189,8 @@ impl<'a> LayerWriter<'a> {
         let node = self.upper.get(path).context("create", path)?;
         if was_written && metadata.is_dir() {
             // The file that was here may have hidden a directory of a lower layer.
-            node.set_xattr(OsStr::new(OPAQUE_ATTRIBUTE), b"y").context("create", path)?;
+            node.set_xattr(OsStr::new(OPAQUE_ATTRIBUTE), b"y")
+                .context("create", path)?;
         }
         Ok(node)
     }
@@ -146,8 +199,16 @@ impl<'a> LayerWriter<'a> {
     /// never get one.
     pub fn hard_link(&mut self, original: &Path, path: &Path) -> Result<(), LayerError> {
         self.meter.entry(path)?;
-        if self.upper.find(original).context("read", original)?.is_none_or(|node| node.is_dir()) {
-            let detail = format!("it is a hard link to \"/{}\", which was not copied", original.display());
+        if self
+            .upper
+            .find(original)
+            .context("read", original)?
+            .is_none_or(|node| node.is_dir())
+        {
+            let detail = format!(
+                "it is a hard link to \"/{}\", which was not copied",
+                original.display()
+            );
             return Err(LayerError::invalid(path, detail));
         }
         if original == path {
@@ -156,8 +217,14 @@ impl<'a> LayerWriter<'a> {
         let directory = self.copy_up(parent(path))?;
         self.remove(&directory, path)?;
         let from = self.upper.get(parent(original)).context("link", path)?;
-        rustix::fs::linkat(&from.fd, file_name(original)?, &directory.fd, file_name(path)?, AtFlags::empty())
-            .context("link", path)
+        rustix::fs::linkat(
+            &from.fd,
+            file_name(original)?,
+            &directory.fd,
+            file_name(path)?,
+            AtFlags::empty(),
+        )
+        .context("link", path)
     }
 
     /// Removes what this layer has at `path`, in `directory`. Returns whether there was something.
@@ -167,7 +234,9 @@ impl<'a> LayerWriter<'a> {
         match rustix::fs::unlinkat(&directory.fd, name, AtFlags::empty()) {
             Ok(()) => Ok(true),
             Err(rustix::io::Errno::NOENT) => Ok(false),
-            Err(rustix::io::Errno::ISDIR) => hostfs::remove_tree(&directory.path().join(name)).map(|()| true),
+            Err(rustix::io::Errno::ISDIR) => {
+                hostfs::remove_tree(&directory.path().join(name)).map(|()| true)
+            }
             Err(error) => Err(error.into()),
         }
         .context("replace", path)
@@ -176,7 +245,12 @@ impl<'a> LayerWriter<'a> {
     /// Returns a visible directory in this layer. If only lower layers have it, it is created with their metadata,
     /// because overlayfs shows that of the topmost.
     pub fn copy_up(&mut self, path: &Path) -> Result<Node, LayerError> {
-        if let Some(node) = self.upper.find(path).context("read", path)?.filter(Node::is_dir) {
+        if let Some(node) = self
+            .upper
+            .find(path)
+            .context("read", path)?
+            .filter(Node::is_dir)
+        {
             return Ok(node);
         }
         let mut current = PathBuf::new();
@@ -184,15 +258,24 @@ impl<'a> LayerWriter<'a> {
         for name in path {
             current.push(name);
             let metadata = lookup(&self.view, &current)?.filter(Metadata::is_dir);
-            let metadata = metadata.ok_or_else(|| LayerError::invalid(&current, "not a directory"))?;
-            if self.upper.find(&current).context("read", &current)?.is_none() {
+            let metadata =
+                metadata.ok_or_else(|| LayerError::invalid(&current, "not a directory"))?;
+            if self
+                .upper
+                .find(&current)
+                .context("read", &current)?
+                .is_none()
+            {
                 self.view.invalidate(&current);
-                rustix::fs::mkdirat(&directory.fd, name, Mode::empty()).context("create", &current)?;
+                rustix::fs::mkdirat(&directory.fd, name, Mode::empty())
+                    .context("create", &current)?;
                 self.upper
                     .get(&current)
                     .and_then(|it| it.set_metadata(&metadata))
                     .context("create", &current)?;
-                directory.set_mtime(directory.mtime()).context("create", &current)?;
+                directory
+                    .set_mtime(directory.mtime())
+                    .context("create", &current)?;
             }
             directory = self.upper.get(&current).context("read", &current)?;
         }
@@ -223,7 +306,12 @@ impl<'a> LayerWriter<'a> {
     pub fn finish(self) -> Result<(), LayerError> {
         for (path, time) in &self.times {
             self.meter.progress(0)?;
-            if let Some(node) = self.upper.find(path).context("read", path)?.filter(Node::is_dir) {
+            if let Some(node) = self
+                .upper
+                .find(path)
+                .context("read", path)?
+                .filter(Node::is_dir)
+            {
                 node.set_mtime(*time).context("set the time of", path)?;
             }
         }

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use build_protocol::{
-    Entry, EntryKind, Event, Failure, FrameReader, MAX_CHUNK_BYTES, Request, Start, encode_directory,
-    write_frame,
+    Entry, EntryKind, Event, Failure, FrameReader, MAX_CHUNK_BYTES, Request, Start,
+    encode_directory, write_frame,
 };
 use builder_core::BuildOptions;
 use bytes::Bytes;
@@ -56,21 +56,33 @@ pub struct Outcome {
 impl Pod {
     pub fn new(namespace: &'static str) -> Arc<Self> {
         let (commands, name_servers) = Default::default();
-        Arc::new(Self { namespace, commands, name_servers, barrier: Barrier::new(2) })
+        Arc::new(Self {
+            namespace,
+            commands,
+            name_servers,
+            barrier: Barrier::new(2),
+        })
     }
 }
 
 /// Returns where a path of the container is written, and what it has.
 fn locate(step: &StepConfig, path: &str) -> (PathBuf, Vec<u8>) {
     let in_layers = |layers: &[PathBuf], path: &Path| {
-        layers.iter().rev().find_map(|layer| fs::read(layer.join(path)).ok()).unwrap_or_default()
+        layers
+            .iter()
+            .rev()
+            .find_map(|layer| fs::read(layer.join(path)).ok())
+            .unwrap_or_default()
     };
     for mount in &step.mounts {
-        let Ok(rest) = Path::new(path).strip_prefix(&mount.target) else { continue };
+        let Ok(rest) = Path::new(path).strip_prefix(&mount.target) else {
+            continue;
+        };
         return match &mount.source {
-            StepMountSource::Path { path, .. } => {
-                (path.join(rest), fs::read(path.join(rest)).unwrap_or_default())
-            }
+            StepMountSource::Path { path, .. } => (
+                path.join(rest),
+                fs::read(path.join(rest)).unwrap_or_default(),
+            ),
             StepMountSource::Layers { layers, sub_path } => {
                 (PathBuf::new(), in_layers(layers, &sub_path.join(rest)))
             }
@@ -78,7 +90,10 @@ fn locate(step: &StepConfig, path: &str) -> (PathBuf, Vec<u8>) {
             StepMountSource::Tmpfs { .. } => unreachable!(),
         };
     }
-    (step.changes.join(&path[1..]), in_layers(&step.layers, Path::new(&path[1..])))
+    (
+        step.changes.join(&path[1..]),
+        in_layers(&step.layers, Path::new(&path[1..])),
+    )
 }
 
 impl BuildPod for Pod {
@@ -103,7 +118,9 @@ impl BuildPod for Pod {
             for command in script.split(';') {
                 match command.split_whitespace().collect::<Vec<_>>()[..] {
                     ["write", path, text] => fs::write(locate(&step, path).0, text).unwrap(),
-                    ["cp", from, to] => fs::write(locate(&step, to).0, locate(&step, from).1).unwrap(),
+                    ["cp", from, to] => {
+                        fs::write(locate(&step, to).0, locate(&step, from).1).unwrap()
+                    }
                     ["cat", path] => {
                         for byte in locate(&step, path).1 {
                             output.send(vec![byte].into()).await.unwrap();
@@ -121,7 +138,10 @@ impl BuildPod for Pod {
                     _ => code = 127,
                 }
             }
-            Ok(StepExit { code, oom_killed: false })
+            Ok(StepExit {
+                code,
+                oom_killed: false,
+            })
         })
     }
 
@@ -150,16 +170,30 @@ impl Client {
         for (name, text) in files {
             let digest = Digest::of(text.as_bytes());
             contents.insert(digest.clone(), text.as_bytes().to_vec());
-            let kind = EntryKind::File { size: text.len() as u64, digest, link: None };
-            entries.push(Entry { name: (*name).to_owned(), mode: 0o644, mtime: 1000, kind });
+            let kind = EntryKind::File {
+                size: text.len() as u64,
+                digest,
+                link: None,
+            };
+            entries.push(Entry {
+                name: (*name).to_owned(),
+                mode: 0o644,
+                mtime: 1000,
+                kind,
+            });
         }
-        let context =
-            encode_directory(entries, |digest, bytes| drop(contents.insert(digest, bytes))).unwrap();
+        let context = encode_directory(entries, |digest, bytes| {
+            drop(contents.insert(digest, bytes))
+        })
+        .unwrap();
         let start = Start {
             dockerfile: dockerfile.to_owned(),
             dockerfile_name: "Dockerfile".to_owned(),
             tags: Vec::new(),
-            options: BuildOptions { platform: Platform::host(), ..Default::default() },
+            options: BuildOptions {
+                platform: Platform::host(),
+                ..Default::default()
+            },
             secrets: BTreeMap::new(),
             no_cache: false,
             pull: false,
@@ -173,12 +207,16 @@ impl Client {
 
 impl Outcome {
     pub fn digest(&self) -> &Digest {
-        let Some(Event::Built(manifest)) = self.events.last() else { panic!("{:?}", self.events.last()) };
+        let Some(Event::Built(manifest)) = self.events.last() else {
+            panic!("{:?}", self.events.last())
+        };
         &manifest.digest
     }
 
     pub fn failure(&self) -> &Failure {
-        let Some(Event::Failed(failure)) = self.events.last() else { panic!("{:?}", self.events.last()) };
+        let Some(Event::Failed(failure)) = self.events.last() else {
+            panic!("{:?}", self.events.last())
+        };
         failure
     }
 }
@@ -199,8 +237,14 @@ impl Node {
         });
         let images = images.unwrap();
         let blobs = BlobStore::open(&dir.path().join("blobs")).unwrap();
-        let builder = Builder::open(dir.path().join("cache"), images, blobs).await.unwrap();
-        Self { dir, builder, pod: Pod::new("team") }
+        let builder = Builder::open(dir.path().join("cache"), images, blobs)
+            .await
+            .unwrap();
+        Self {
+            dir,
+            builder,
+            pod: Pod::new("team"),
+        }
     }
 
     /// Runs a build, which is cancelled when a command hangs. It must leave no temporary files.
@@ -209,7 +253,9 @@ impl Node {
         let served = tokio::spawn(Arc::clone(&self.builder).serve(self.pod.clone(), far));
         let (reader, mut writer) = tokio::io::split(near);
         let mut reader = FrameReader::new(reader);
-        write_frame(&mut writer, &Request::Start(Box::new(client.start.clone()))).await.unwrap();
+        write_frame(&mut writer, &Request::Start(Box::new(client.start.clone())))
+            .await
+            .unwrap();
         let mut outcome = Outcome::default();
         while !outcome.output.contains("hanging")
             && let Some(event) = reader.read().await.unwrap()
@@ -231,7 +277,12 @@ impl Node {
         }
         drop((reader, writer));
         served.await.unwrap();
-        assert_eq!(fs::read_dir(self.dir.path().join("cache/tmp")).unwrap().count(), 0);
+        assert_eq!(
+            fs::read_dir(self.dir.path().join("cache/tmp"))
+                .unwrap()
+                .count(),
+            0
+        );
         outcome
     }
 
@@ -254,7 +305,10 @@ impl Node {
     }
 
     pub fn blob(&self, digest: &Digest) -> PathBuf {
-        self.files_in("blobs").into_iter().find(|path| path.ends_with(digest.hex())).unwrap()
+        self.files_in("blobs")
+            .into_iter()
+            .find(|path| path.ends_with(digest.hex()))
+            .unwrap()
     }
 
     pub fn manifest(&self, outcome: &Outcome) -> Manifest {
@@ -266,7 +320,11 @@ impl Node {
         let mut files = Vec::new();
         for layer in self.manifest(outcome).layers {
             let root = tempfile::tempdir_in(self.dir.path()).unwrap();
-            image_store::unpack::unpack(fs::File::open(self.blob(&layer.digest)).unwrap(), root.path()).unwrap();
+            image_store::unpack::unpack(
+                fs::File::open(self.blob(&layer.digest)).unwrap(),
+                root.path(),
+            )
+            .unwrap();
             let mut paths = self.files_in(root.path().to_str().unwrap());
             paths.sort();
             for path in paths {

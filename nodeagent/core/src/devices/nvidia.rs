@@ -28,11 +28,18 @@ pub struct VisibleDevices {
 
 /// Returns the CDI devices for the variable in the response of a device plugin, unless that names CDI devices itself.
 pub(super) fn allocated(allocation: &Allocation) -> Vec<String> {
-    match allocation.env.get(VARIABLE).filter(|_| allocation.cdi_devices.is_empty()) {
+    match allocation
+        .env
+        .get(VARIABLE)
+        .filter(|_| allocation.cdi_devices.is_empty())
+    {
         Some(value) if value == DEVICE_MOUNTS => {
             let paths = allocation.mounts.iter().map(|mount| &mount.container_path);
             let paths = paths.filter(|path| path.parent() == Some(Path::new(DEVICE_MOUNTS)));
-            paths.filter_map(|path| path.file_name()?.to_str()).flat_map(cdi_names).collect()
+            paths
+                .filter_map(|path| path.file_name()?.to_str())
+                .flat_map(cdi_names)
+                .collect()
         }
         Some(value) => cdi_names(value),
         None => Vec::new(),
@@ -41,8 +48,18 @@ pub(super) fn allocated(allocation: &Allocation) -> Vec<String> {
 
 /// Returns the CDI devices for a list of indexes, UUIDs and fully qualified names, or for `all`.
 fn cdi_names(value: &str) -> Vec<String> {
-    let ids = value.split(',').map(str::trim).filter(|id| !matches!(*id, "" | "none" | "void"));
-    ids.map(|id| if id.contains('=') { id.to_owned() } else { format!("{NVIDIA_GPU_PREFIX}{id}") }).collect()
+    let ids = value
+        .split(',')
+        .map(str::trim)
+        .filter(|id| !matches!(*id, "" | "none" | "void"));
+    ids.map(|id| {
+        if id.contains('=') {
+            id.to_owned()
+        } else {
+            format!("{NVIDIA_GPU_PREFIX}{id}")
+        }
+    })
+    .collect()
 }
 
 // === impl VisibleDevices ===
@@ -51,28 +68,47 @@ impl VisibleDevices {
     /// Returns the value in the environment from a container's spec, otherwise that of its image.
     pub fn of(env: &[(String, OsString)], image: &Image) -> Option<Self> {
         if let Some((_, value)) = env.iter().rfind(|(name, _)| name == VARIABLE) {
-            return Some(Self { value: value.to_string_lossy().into_owned(), is_of_image: false });
+            return Some(Self {
+                value: value.to_string_lossy().into_owned(),
+                is_of_image: false,
+            });
         }
 
-        let value = image.env.iter().rev().find_map(|pair| pair.strip_prefix(VARIABLE)?.strip_prefix('='))?;
-        Some(Self { value: value.to_owned(), is_of_image: true })
+        let value = image
+            .env
+            .iter()
+            .rev()
+            .find_map(|pair| pair.strip_prefix(VARIABLE)?.strip_prefix('='))?;
+        Some(Self {
+            value: value.to_owned(),
+            is_of_image: true,
+        })
     }
 
     /// Gives a container the GPUs, if it may choose them. `config` already has those that are allocated to it, and
     /// `handler` is that of the pod's RuntimeClass. Returns a warning if the container seems to expect other GPUs.
     pub fn apply(&self, pod: &Pod, handler: &str, config: &mut ContainerConfig) -> Option<String> {
         let names = cdi_names(&self.value);
-        let has_gpus = config.cdi_devices.names.iter().any(|name| name.contains("nvidia.com/"));
+        let has_gpus = config
+            .cdi_devices
+            .names
+            .iter()
+            .any(|name| name.contains("nvidia.com/"));
         if names.is_empty() || (has_gpus && (self.is_of_image || self.value == "all")) {
             return None;
         }
 
         // NVIDIA's plugin is not privileged. But whoever can register a plugin can give any device to a container.
         let spec = pod::spec(pod);
-        let mut host_paths = spec.volumes.iter().flatten().filter_map(|volume| volume.host_path.as_ref());
+        let mut host_paths = spec
+            .volumes
+            .iter()
+            .flatten()
+            .filter_map(|volume| volume.host_path.as_ref());
         let is_plugin = host_paths.any(|it| Path::new(&it.path) == Path::new(DEVICE_PLUGINS));
         // In a user namespace, a privileged container does not get the devices of the host.
-        let may_choose = is_plugin || (config.security.privileged && spec.host_users != Some(false));
+        let may_choose =
+            is_plugin || (config.security.privileged && spec.host_users != Some(false));
         let has_handler = HANDLERS.contains(&handler);
         if may_choose && has_handler {
             config.cdi_devices.add(names);
@@ -100,7 +136,10 @@ mod tests {
     use crate::devices::NodeFile;
 
     fn allocation(value: &str) -> Allocation {
-        Allocation { env: [(VARIABLE.to_owned(), value.to_owned())].into(), ..Allocation::default() }
+        Allocation {
+            env: [(VARIABLE.to_owned(), value.to_owned())].into(),
+            ..Allocation::default()
+        }
     }
 
     /// Checks the GPUs and the end of the warning of a container. `words` has the values of `image`, `pod` and `plugin`,
@@ -108,13 +147,22 @@ mod tests {
     #[track_caller]
     fn check(words: &str, gpus: &str, advice: &str) {
         let get = |key: &str| words.split(' ').find_map(|word| word.strip_prefix(key));
-        let volumes = get("hostPath=").map(|path| json!([{"name": "v", "hostPath": {"path": path}}]));
-        let spec = json!({"containers": [], "volumes": volumes, "hostUsers": get("userns").is_none()});
+        let volumes =
+            get("hostPath=").map(|path| json!([{"name": "v", "hostPath": {"path": path}}]));
+        let spec =
+            json!({"containers": [], "volumes": volumes, "hostUsers": get("userns").is_none()});
         let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
         let env = Vec::from_iter(get("image=").map(|value| format!("{VARIABLE}={value}")));
-        let image = Image { env, ..Image::default() };
-        let env = Vec::from_iter(get("pod=").map(|value| (VARIABLE.to_owned(), OsString::from(value))));
-        let mut config = ContainerConfig { env, ..ContainerConfig::default() };
+        let image = Image {
+            env,
+            ..Image::default()
+        };
+        let env =
+            Vec::from_iter(get("pod=").map(|value| (VARIABLE.to_owned(), OsString::from(value))));
+        let mut config = ContainerConfig {
+            env,
+            ..ContainerConfig::default()
+        };
         config.security.privileged = get("privileged").is_some();
 
         let visible = VisibleDevices::of(&config.env, &image);
@@ -123,10 +171,22 @@ mod tests {
         }
         config.cdi_devices.add(get("dra=").map(str::to_owned));
         let handler = get("handler=").unwrap_or_default();
-        let warning = visible.and_then(|it| it.apply(&pod, handler, &mut config)).unwrap_or_default();
+        let warning = visible
+            .and_then(|it| it.apply(&pod, handler, &mut config))
+            .unwrap_or_default();
 
-        assert_eq!(config.cdi_devices.names.join(" ").replace(NVIDIA_GPU_PREFIX, "#"), gpus);
-        assert!(warning.ends_with(advice) && warning.is_empty() == advice.is_empty(), "{warning}");
+        assert_eq!(
+            config
+                .cdi_devices
+                .names
+                .join(" ")
+                .replace(NVIDIA_GPU_PREFIX, "#"),
+            gpus
+        );
+        assert!(
+            warning.ends_with(advice) && warning.is_empty() == advice.is_empty(),
+            "{warning}"
+        );
     }
 
     #[test]
@@ -134,29 +194,73 @@ mod tests {
         check("image=all", "", "");
         check("image=all handler=nvidia", "", "in a Compose file");
         check("pod=all", "", "in a Compose file");
-        check("pod=a.io/disk=0 handler=nvidia-cdi", "", "in a Compose file");
-        check("pod=all handler=nvidia hostPath=/var/lib/kubelet/pods", "", "in a Compose file");
-        check("pod=all handler=nvidia privileged userns", "", "in a Compose file");
+        check(
+            "pod=a.io/disk=0 handler=nvidia-cdi",
+            "",
+            "in a Compose file",
+        );
+        check(
+            "pod=all handler=nvidia hostPath=/var/lib/kubelet/pods",
+            "",
+            "in a Compose file",
+        );
+        check(
+            "pod=all handler=nvidia privileged userns",
+            "",
+            "in a Compose file",
+        );
         check("image=all pod=void handler=nvidia", "", "");
     }
 
     #[test]
     fn container_gets_what_the_plugin_has_allocated() {
         check("plugin=GPU-a,GPU-b", "#GPU-a #GPU-b", "");
-        check("plugin=GPU-a image=0,1 handler=nvidia privileged", "#GPU-a", "");
+        check(
+            "plugin=GPU-a image=0,1 handler=nvidia privileged",
+            "#GPU-a",
+            "",
+        );
         check("plugin=GPU-a pod=all handler=nvidia", "#GPU-a", "");
-        check("plugin=GPU-a pod=GPU-b handler=nvidia", "#GPU-a", "remove the variable");
-        check("dra=k8s.gpu.nvidia.com/claim=a image=all handler=nvidia", "k8s.gpu.nvidia.com/claim=a", "");
+        check(
+            "plugin=GPU-a pod=GPU-b handler=nvidia",
+            "#GPU-a",
+            "remove the variable",
+        );
+        check(
+            "dra=k8s.gpu.nvidia.com/claim=a image=all handler=nvidia",
+            "k8s.gpu.nvidia.com/claim=a",
+            "",
+        );
     }
 
     #[test]
     fn privileged_containers_and_plugins_choose_their_gpus() {
-        check("image=all pod=0,1:0 handler=nvidia privileged", "#0 #1:0", "");
-        check("pod=management.nvidia.com/gpu=all handler=nvidia-cdi privileged", "management.#all", "");
+        check(
+            "image=all pod=0,1:0 handler=nvidia privileged",
+            "#0 #1:0",
+            "",
+        );
+        check(
+            "pod=management.nvidia.com/gpu=all handler=nvidia-cdi privileged",
+            "management.#all",
+            "",
+        );
         check("image=all pod=none handler=nvidia privileged", "", "");
-        check("image=all handler=nvidia hostPath=/var/lib/kubelet/device-plugins/", "#all", "");
-        check("image=all hostPath=/var/lib/kubelet/device-plugins", "", "set runtimeClassName: nvidia");
-        check("pod=all handler=runc privileged", "", "set runtimeClassName: nvidia");
+        check(
+            "image=all handler=nvidia hostPath=/var/lib/kubelet/device-plugins/",
+            "#all",
+            "",
+        );
+        check(
+            "image=all hostPath=/var/lib/kubelet/device-plugins",
+            "",
+            "set runtimeClassName: nvidia",
+        );
+        check(
+            "pod=all handler=runc privileged",
+            "",
+            "set runtimeClassName: nvidia",
+        );
         check("image=all privileged", "", "");
     }
 
@@ -167,11 +271,19 @@ mod tests {
             container_path: Path::new(DEVICE_MOUNTS).join(name),
             read_only: false,
         };
-        let by_mounts =
-            Allocation { mounts: vec![mount("GPU-a"), mount("imex/0")], ..allocation(DEVICE_MOUNTS) };
+        let by_mounts = Allocation {
+            mounts: vec![mount("GPU-a"), mount("imex/0")],
+            ..allocation(DEVICE_MOUNTS)
+        };
         assert_eq!(allocated(&by_mounts), ["nvidia.com/gpu=GPU-a"]);
 
         let cdi_devices = vec!["k8s.device-plugin.nvidia.com/gpu=GPU-a".to_owned()];
-        assert!(allocated(&Allocation { cdi_devices, ..allocation("GPU-a") }).is_empty());
+        assert!(
+            allocated(&Allocation {
+                cdi_devices,
+                ..allocation("GPU-a")
+            })
+            .is_empty()
+        );
     }
 }

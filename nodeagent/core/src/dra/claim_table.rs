@@ -48,7 +48,11 @@ pub struct PreparedDevice {
 
 impl PreparedDevice {
     pub(super) fn serves(&self, request: &str) -> bool {
-        self.requests.is_empty() || self.requests.iter().any(|it| it.split('/').next() == Some(request))
+        self.requests.is_empty()
+            || self
+                .requests
+                .iter()
+                .any(|it| it.split('/').next() == Some(request))
     }
 }
 
@@ -57,7 +61,9 @@ impl PreparedDevice {
 impl ClaimTable {
     /// Returns a claim by its name.
     pub fn get(&self, namespace: &str, name: &str) -> Option<&ClaimRecord> {
-        self.claims.iter().find(|it| it.namespace == namespace && it.name == name)
+        self.claims
+            .iter()
+            .find(|it| it.namespace == namespace && it.name == name)
     }
 
     /// Returns all claims.
@@ -73,7 +79,10 @@ impl ClaimTable {
     pub fn add_pod(&mut self, claim: &ClaimRecord, pod_uid: &str) -> Result<(), ClaimError> {
         match self.get(&claim.namespace, &claim.name) {
             Some(known) if known.uid != claim.uid => {
-                return Err(ClaimError::Replaced { name: known.name.clone(), uid: known.uid.clone() });
+                return Err(ClaimError::Replaced {
+                    name: known.name.clone(),
+                    uid: known.uid.clone(),
+                });
             }
             Some(known) if known.allocated != claim.allocated => {
                 return Err(ClaimError::Reallocated(known.name.clone()));
@@ -98,7 +107,9 @@ impl ClaimTable {
     /// Ends a pod's use of a claim. For its last pod, returns the claim: it must be unprepared, then
     /// [removed](Self::remove).
     pub fn release(&mut self, claim_uid: &str, pod_uid: &str) -> Option<ClaimRecord> {
-        let known = self.by_uid(claim_uid).filter(|it| it.pods.contains(pod_uid))?;
+        let known = self
+            .by_uid(claim_uid)
+            .filter(|it| it.pods.contains(pod_uid))?;
         if known.pods.len() > 1 {
             known.pods.remove(pod_uid);
             return None;

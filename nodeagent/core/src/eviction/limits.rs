@@ -32,32 +32,59 @@ pub fn exceeded_limit(pod: &Pod, usage: &PodUsage) -> Option<Eviction> {
         Scope::Pod => usage.of(Signal::NodeFsAvailable),
         Scope::Container(name) => usage.containers.get(name).map_or(0, |it| it.disk.bytes),
     };
-    let (scope, limit) = limits(pod).find(|(scope, limit)| used(scope) > limit.value().unsigned_abs())?;
+    let (scope, limit) =
+        limits(pod).find(|(scope, limit)| used(scope) > limit.value().unsigned_abs())?;
     let message = match scope {
-        Scope::EmptyDir(name) => format!("Usage of EmptyDir volume {name:?} exceeds the limit \"{limit}\". "),
+        Scope::EmptyDir(name) => {
+            format!("Usage of EmptyDir volume {name:?} exceeds the limit \"{limit}\". ")
+        }
         Scope::Pod => {
-            format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ")
+            format!(
+                "Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "
+            )
         }
         Scope::Container(name) => {
             format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". ")
         }
     };
-    (!node_shutdown::is_critical(pod)).then_some(Eviction { message, is_disruption: false })
+    (!node_shutdown::is_critical(pod)).then_some(Eviction {
+        message,
+        is_disruption: false,
+    })
 }
 
 /// Returns the limits of a pod, in the order in which the kubelet checks them.
 fn limits(pod: &Pod) -> impl Iterator<Item = (Scope<'_>, Quantity)> {
-    let volumes = pod::spec(pod).volumes.iter().flatten().filter_map(|volume| {
-        // The kernel limits the size of a tmpfs.
-        let source = volume.empty_dir.as_ref().filter(|it| it.medium.as_deref() != Some("Memory"))?;
-        Some((Scope::EmptyDir(&volume.name), source.size_limit.as_ref()?.0.parse().ok()?))
-    });
-    let total = component::pod_resources(pod, ResourceKind::Limits).desired().get(RESOURCE).copied();
-    let sidecars = pod::init_containers(pod).iter().filter(|it| pod::is_sidecar(it));
-    let containers = sidecars.chain(&pod::spec(pod).containers).filter_map(|container| {
-        let limit = qos::resource_quantity(&container.resources.as_ref()?.limits, RESOURCE)?;
-        Some((Scope::Container(&container.name), limit))
-    });
-    let all = volumes.chain(total.map(|limit| (Scope::Pod, limit))).chain(containers);
+    let volumes = pod::spec(pod)
+        .volumes
+        .iter()
+        .flatten()
+        .filter_map(|volume| {
+            // The kernel limits the size of a tmpfs.
+            let source = volume
+                .empty_dir
+                .as_ref()
+                .filter(|it| it.medium.as_deref() != Some("Memory"))?;
+            Some((
+                Scope::EmptyDir(&volume.name),
+                source.size_limit.as_ref()?.0.parse().ok()?,
+            ))
+        });
+    let total = component::pod_resources(pod, ResourceKind::Limits)
+        .desired()
+        .get(RESOURCE)
+        .copied();
+    let sidecars = pod::init_containers(pod)
+        .iter()
+        .filter(|it| pod::is_sidecar(it));
+    let containers = sidecars
+        .chain(&pod::spec(pod).containers)
+        .filter_map(|container| {
+            let limit = qos::resource_quantity(&container.resources.as_ref()?.limits, RESOURCE)?;
+            Some((Scope::Container(&container.name), limit))
+        });
+    let all = volumes
+        .chain(total.map(|limit| (Scope::Pod, limit)))
+        .chain(containers);
     all.filter(|(_, limit)| limit.value() > 0)
 }

@@ -30,17 +30,34 @@ pub fn select_victim(
     });
     let (index, (pod, usage)) = candidates.min_by_key(|(_, (pod, usage))| {
         let requests = component::pod_resources(pod, ResourceKind::Requests).desired();
-        let request = requests.get(met.signal.resource()).map_or(0, |it| it.value());
+        let request = requests
+            .get(met.signal.resource())
+            .map_or(0, |it| it.value());
         let excess = i128::from(usage.of(met.signal)) - i128::from(request);
         let is_within_request = met.signal != Signal::PidAvailable && excess <= 0;
-        (!is_build(pod), is_within_request, node_shutdown::priority(pod), Reverse(excess))
+        (
+            !is_build(pod),
+            is_within_request,
+            node_shutdown::priority(pod),
+            Reverse(excess),
+        )
     })?;
-    Some((index, Eviction { message: message(pod, usage, met), is_disruption: true }))
+    Some((
+        index,
+        Eviction {
+            message: message(pod, usage, met),
+            is_disruption: true,
+        },
+    ))
 }
 
 /// Returns the kubelet's message, which names the containers that use more than they request.
 fn message(pod: &Pod, usage: &PodUsage, met: MetThreshold) -> String {
-    let MetThreshold { signal, threshold, available } = met;
+    let MetThreshold {
+        signal,
+        threshold,
+        available,
+    } = met;
     let resource = signal.resource();
     let threshold = signal.quantity(threshold);
     let available = signal.quantity(available);

@@ -136,9 +136,16 @@ impl FromStr for Thresholds {
             let (name, amount) = item.split_once('<').ok_or_else(unknown)?;
             let signal = name.trim().parse::<Signal>().map_err(|_| unknown())?;
             let threshold = parse_threshold(amount.trim());
-            Ok((signal, threshold.ok_or_else(|| ThresholdsError::Amount(amount.to_owned()))?))
+            Ok((
+                signal,
+                threshold.ok_or_else(|| ThresholdsError::Amount(amount.to_owned()))?,
+            ))
         };
-        text.split(',').filter(|item| !item.is_empty()).map(parse_item).collect::<Result<_, _>>().map(Self)
+        text.split(',')
+            .filter(|item| !item.is_empty())
+            .map(parse_item)
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 }
 
@@ -154,7 +161,13 @@ impl fmt::Display for Thresholds {
 
 fn parse_threshold(text: &str) -> Option<Threshold> {
     match text.strip_suffix('%') {
-        Some(percent) => percent.parse().ok().filter(|it| (0.0..100.0).contains(it)).map(Threshold::Percent),
-        None => u64::try_from(text.parse::<Quantity>().ok()?.value()).ok().map(Threshold::Amount),
+        Some(percent) => percent
+            .parse()
+            .ok()
+            .filter(|it| (0.0..100.0).contains(it))
+            .map(Threshold::Percent),
+        None => u64::try_from(text.parse::<Quantity>().ok()?.value())
+            .ok()
+            .map(Threshold::Amount),
     }
 }

@@ -60,7 +60,9 @@ impl PodUsage {
     /// Returns the pod's usage of the resource of a signal.
     pub(super) fn of(&self, signal: Signal) -> u64 {
         let containers = self.containers.values().map(|it| it.disk);
-        let disk = containers.chain(self.volumes.values().copied()).chain([self.managed_files]);
+        let disk = containers
+            .chain(self.volumes.values().copied())
+            .chain([self.managed_files]);
         match signal {
             Signal::MemoryAvailable => self.memory,
             Signal::NodeFsAvailable => disk.sum::<DiskUsage>().bytes,

@@ -20,19 +20,28 @@ struct Counters {
 impl RouteCounters {
     /// Returns the increases since the last call. `metrics` is [`super::Sample::gateway`].
     pub(super) fn increases(&mut self, metrics: Option<&str>) -> Vec<(Subject, Metric, f64)> {
-        let Some(metrics) = metrics else { return Vec::new() };
+        let Some(metrics) = metrics else {
+            return Vec::new();
+        };
         if metrics.is_empty() {
             // If the same process answers again, its requests must not be counted twice.
             self.0.get_or_insert_default();
             return Vec::new();
         }
         let previous = self.0.replace(parse(metrics));
-        let (Some(previous), Some(current)) = (previous, &self.0) else { return Vec::new() };
+        let (Some(previous), Some(current)) = (previous, &self.0) else {
+            return Vec::new();
+        };
         let mut increases = Vec::new();
         for (route, now) in current {
-            let Some(subject) = subject(route) else { continue };
+            let Some(subject) = subject(route) else {
+                continue;
+            };
             // A lower counter is that of a new process, or of a route that was created again.
-            let before = previous.get(route).copied().filter(|it| it.requests <= now.requests);
+            let before = previous
+                .get(route)
+                .copied()
+                .filter(|it| it.requests <= now.requests);
             let before = before.unwrap_or_default();
             let requests = now.requests - before.requests;
             let values = [
@@ -43,7 +52,11 @@ impl RouteCounters {
             increases.extend(values.map(|(metric, value)| (subject.clone(), metric, value)));
 
             for (index, (_, metric)) in LATENCY_BUCKETS.into_iter().enumerate() {
-                increases.push((subject.clone(), metric, requests - (now.fast[index] - before.fast[index])));
+                increases.push((
+                    subject.clone(),
+                    metric,
+                    requests - (now.fast[index] - before.fast[index]),
+                ));
             }
         }
         increases
@@ -57,7 +70,13 @@ fn subject(route: &str) -> Option<Subject> {
     let namespace = namespace.to_owned();
     let owner = format!("{kind}/{name}");
     let name = name.to_owned();
-    Some(Subject { scope: Scope::Route, namespace, name, owner, container: String::new() })
+    Some(Subject {
+        scope: Scope::Route,
+        namespace,
+        name,
+        owner,
+        container: String::new(),
+    })
 }
 
 fn parse(metrics: &str) -> BTreeMap<String, Counters> {
@@ -65,10 +84,14 @@ fn parse(metrics: &str) -> BTreeMap<String, Counters> {
     for (name, labels, route, value) in metrics.lines().filter_map(parse_line) {
         let counters = routes.entry(route.to_owned());
         match (name, bucket_index(labels)) {
-            ("requests_total", _) if labels.contains(r#"code="5xx""#) => counters.or_default().errors = value,
+            ("requests_total", _) if labels.contains(r#"code="5xx""#) => {
+                counters.or_default().errors = value
+            }
             ("request_duration_seconds_count", _) => counters.or_default().requests = value,
             ("request_duration_seconds_sum", _) => counters.or_default().seconds = value,
-            ("request_duration_seconds_bucket", Some(index)) => counters.or_default().fast[index] = value,
+            ("request_duration_seconds_bucket", Some(index)) => {
+                counters.or_default().fast[index] = value
+            }
             _ => {}
         }
     }
@@ -80,7 +103,9 @@ fn bucket_index(labels: &str) -> Option<usize> {
     let (text, _) = labels.split_once("le=\"")?.1.split_once('"')?;
     // Error ignored: such a label is none of the bounds.
     let bound: f64 = text.parse().ok()?;
-    LATENCY_BUCKETS.iter().position(|(known, _)| known.total_cmp(&bound).is_eq())
+    LATENCY_BUCKETS
+        .iter()
+        .position(|(known, _)| known.total_cmp(&bound).is_eq())
 }
 
 /// Returns the name, labels, route and value of a series.

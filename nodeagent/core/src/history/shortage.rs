@@ -47,12 +47,19 @@ impl Recorder {
         volumes: &BTreeMap<ObjectKey, VolumeUsage>,
     ) -> NodeStorage {
         let previous = std::mem::take(&mut self.reported);
-        let mut check = |subject: Subject, usage: &observation::VolumeUsage, margin_percent: u64| {
+        let mut check = |subject: Subject,
+                         usage: &observation::VolumeUsage,
+                         margin_percent: u64| {
             let usable = usage.used_bytes.saturating_add(usage.available_bytes);
             let margin = (usable / 100 * margin_percent).min(MAX_MARGIN_BYTES);
             let lasts = |it: &Reported| now < it.until && usage.available_bytes < it.enough_bytes;
 
-            let current = detect(&self.used_bytes(now, &subject), usage.available_bytes, margin, now);
+            let current = detect(
+                &self.used_bytes(now, &subject),
+                usage.available_bytes,
+                margin,
+                now,
+            );
             let reported = current.or(previous.get(&subject).copied().filter(lasts))?;
             self.reported.insert(subject, reported);
             Some(reported.growth_bytes_per_hour)
@@ -74,17 +81,31 @@ impl Recorder {
 
         let mut claims = BTreeMap::new();
         for (claim, measured) in volumes {
-            let Some(usage) = measured.observed("") else { continue };
+            let Some(usage) = measured.observed("") else {
+                continue;
+            };
             let growth = check(volume_subject(claim), &usage, VOLUME_MARGIN_PERCENT);
-            let lacks_inodes =
-                measured.inodes.is_some_and(|it| it.available < it.total / 100 * VOLUME_MARGIN_PERCENT);
+            let lacks_inodes = measured
+                .inodes
+                .is_some_and(|it| it.available < it.total / 100 * VOLUME_MARGIN_PERCENT);
 
             if (growth.is_some() || lacks_inodes) && claims.len() < MAX_CLAIMS {
                 let growth_bytes_per_hour = growth.unwrap_or(0);
-                claims.insert(claim.to_string(), Shortage { usage, growth_bytes_per_hour, lacks_inodes });
+                claims.insert(
+                    claim.to_string(),
+                    Shortage {
+                        usage,
+                        growth_bytes_per_hour,
+                        lacks_inodes,
+                    },
+                );
             }
         }
-        NodeStorage { disk, claims, ..NodeStorage::default() }
+        NodeStorage {
+            disk,
+            claims,
+            ..NodeStorage::default()
+        }
     }
 
     /// Returns the coarse points of the used space, the newest first.
@@ -114,13 +135,22 @@ fn detect(used: &[Option<Point>], available: u64, margin: u64, now: Duration) ->
 
     let (growth_bytes_per_hour, seconds) = filling.or((available < margin).then_some((0, DAY)))?;
     let enough_bytes = available.max(margin).saturating_mul(2);
-    Some(Reported { until: now + Duration::from_secs(seconds), enough_bytes, growth_bytes_per_hour })
+    Some(Reported {
+        until: now + Duration::from_secs(seconds),
+        enough_bytes,
+        growth_bytes_per_hour,
+    })
 }
 
 /// Returns the bytes per hour by which all parts of a window have grown at least. `None` if a point is missing.
 fn steady_growth(used: &[Option<Point>], steps: usize) -> Option<u64> {
     // The newest step is not complete.
-    let before = |parts: usize| used.get(1 + parts * steps).copied().flatten().map(|(mean, _)| mean as u64);
+    let before = |parts: usize| {
+        used.get(1 + parts * steps)
+            .copied()
+            .flatten()
+            .map(|(mean, _)| mean as u64)
+    };
 
     let mut slowest = u64::MAX;
     for part in 0..PARTS {
@@ -141,10 +171,23 @@ mod tests {
         let mut changes = Vec::new();
         for minute in 0..minutes {
             let now = Duration::from_secs(minute * 60);
-            let disk = Observation { capacity: 100_000 << 20, available: (100_000 - used(minute)) << 20 };
-            recorder.record(now, &Sample { node: "a".into(), disk: Some(disk), ..Sample::default() });
+            let disk = Observation {
+                capacity: 100_000 << 20,
+                available: (100_000 - used(minute)) << 20,
+            };
+            recorder.record(
+                now,
+                &Sample {
+                    node: "a".into(),
+                    disk: Some(disk),
+                    ..Sample::default()
+                },
+            );
 
-            let is_short = recorder.shortages(now, disk, 2000 << 20, &BTreeMap::new()).disk.is_some();
+            let is_short = recorder
+                .shortages(now, disk, 2000 << 20, &BTreeMap::new())
+                .disk
+                .is_some();
             if is_short != (changes.len() % 2 == 1) {
                 changes.push(minute);
             }
@@ -161,7 +204,13 @@ mod tests {
 
     #[test]
     fn fast_growth_is_reported_within_minutes_and_ends_with_a_cleanup() {
-        let changes = changes(60, |minute| if minute < 20 { 10_000 + minute * 4000 } else { 10_000 });
+        let changes = changes(60, |minute| {
+            if minute < 20 {
+                10_000 + minute * 4000
+            } else {
+                10_000
+            }
+        });
         assert!(matches!(changes[..], [10..=12, 20..=22]), "{changes:?}");
     }
 
@@ -169,7 +218,10 @@ mod tests {
     fn a_burst_and_slow_growth_are_no_shortage() {
         // A build writes 15,000 MiB within half an hour.
         let build = |minute: u64| minute.saturating_sub(400).min(30) * 500;
-        assert_eq!(changes(900, |minute| 10_000 + minute + build(minute)), [0_u64; 0]);
+        assert_eq!(
+            changes(900, |minute| 10_000 + minute + build(minute)),
+            [0_u64; 0]
+        );
     }
 
     #[test]
@@ -184,15 +236,36 @@ mod tests {
 
     #[test]
     fn a_volume_can_lack_space_or_inodes() {
-        let amount = |used: u64| Some(Amount { total: 1000, used, available: 1000 - used });
-        let volumes =
-            [("fine", 900, 900), ("inodes", 10, 990), ("space", 960, 10)].map(|(name, bytes, inodes)| {
-                (ObjectKey::new("shop", name), VolumeUsage { bytes: amount(bytes), inodes: amount(inodes) })
-            });
-        let disk = Observation { capacity: 1 << 40, available: 1 << 39 };
+        let amount = |used: u64| {
+            Some(Amount {
+                total: 1000,
+                used,
+                available: 1000 - used,
+            })
+        };
+        let volumes = [("fine", 900, 900), ("inodes", 10, 990), ("space", 960, 10)].map(
+            |(name, bytes, inodes)| {
+                (
+                    ObjectKey::new("shop", name),
+                    VolumeUsage {
+                        bytes: amount(bytes),
+                        inodes: amount(inodes),
+                    },
+                )
+            },
+        );
+        let disk = Observation {
+            capacity: 1 << 40,
+            available: 1 << 39,
+        };
 
-        let report = Recorder::default().shortages(Duration::ZERO, disk, 0, &BTreeMap::from(volumes));
-        let found: Vec<_> = report.claims.iter().map(|(name, it)| (name.as_str(), it.lacks_inodes)).collect();
+        let report =
+            Recorder::default().shortages(Duration::ZERO, disk, 0, &BTreeMap::from(volumes));
+        let found: Vec<_> = report
+            .claims
+            .iter()
+            .map(|(name, it)| (name.as_str(), it.lacks_inodes))
+            .collect();
         assert_eq!(found, [("shop/inodes", true), ("shop/space", false)]);
     }
 }

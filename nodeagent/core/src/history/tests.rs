@@ -26,16 +26,31 @@ fn sample(containers: &[(Arc<Pod>, u32, u64)]) -> Sample {
             memory_usage_bytes: 200,
             memory_rss_bytes: 50,
         });
-        sample.instances.push(Instance { pod: pod.clone(), container: "c".into(), id, attempt: *attempt });
+        sample.instances.push(Instance {
+            pod: pod.clone(),
+            container: "c".into(),
+            id,
+            attempt: *attempt,
+        });
     }
     sample
 }
 
 /// Returns the values of the first series of a metric, the newest first.
 fn values(recorder: &Recorder, now: u64, scope: Scope, metric: Metric) -> Vec<Option<f32>> {
-    let query = Query { scope: Some(scope), histogram: true, seconds: HOUR, ..Query::default() };
+    let query = Query {
+        scope: Some(scope),
+        histogram: true,
+        seconds: HOUR,
+        ..Query::default()
+    };
     let report = recorder.query(Duration::from_secs(now), &query);
-    let points = report.series.into_iter().find(|it| it.1 == metric).map(|it| it.2).unwrap_or_default();
+    let points = report
+        .series
+        .into_iter()
+        .find(|it| it.1 == metric)
+        .map(|it| it.2)
+        .unwrap_or_default();
     points.into_iter().map(|point| Some(point?.0)).collect()
 }
 
@@ -43,13 +58,28 @@ fn values(recorder: &Recorder, now: u64, scope: Scope, metric: Metric) -> Vec<Op
 fn restart_is_counted_and_causes_no_spike() {
     let mut recorder = Recorder::default();
     let web = pod("web-abc-1", "ReplicaSet", "web-abc");
-    for (now, attempt, cpu) in [(0, 0, 900), (10, 0, 905), (15, 0, 906), (20, 0, 0), (30, 1, 10)] {
-        recorder.record(Duration::from_secs(now), &sample(&[(web.clone(), attempt, cpu)]));
+    for (now, attempt, cpu) in [
+        (0, 0, 900),
+        (10, 0, 905),
+        (15, 0, 906),
+        (20, 0, 0),
+        (30, 1, 10),
+    ] {
+        recorder.record(
+            Duration::from_secs(now),
+            &sample(&[(web.clone(), attempt, cpu)]),
+        );
     }
     recorder.record(Duration::from_secs(40), &sample(&[]));
     for scope in [Scope::Pod, Scope::Workload] {
-        assert_eq!(values(&recorder, 40, scope, Metric::CpuCores), [None, Some(1.0), None, Some(0.5)]);
-        assert_eq!(values(&recorder, 40, scope, Metric::Restarts), [None, Some(1.0)]);
+        assert_eq!(
+            values(&recorder, 40, scope, Metric::CpuCores),
+            [None, Some(1.0), None, Some(0.5)]
+        );
+        assert_eq!(
+            values(&recorder, 40, scope, Metric::Restarts),
+            [None, Some(1.0)]
+        );
     }
 }
 
@@ -71,13 +101,23 @@ fn ten_thousand_short_pods_stay_within_8_mib() {
     let database = pod("db-0", "StatefulSet", "db");
     for round in 0..100 {
         let name = |index: u64| format!("{:x>60}", round * 100 + index);
-        let mut containers: Vec<_> = (0..100).map(|it| (pod(&name(it), "Job", &name(it)), 1, 1)).collect();
+        let mut containers: Vec<_> = (0..100)
+            .map(|it| (pod(&name(it), "Job", &name(it)), 1, 1))
+            .collect();
         containers.push((database.clone(), 0, round));
         recorder.record(Duration::from_secs(round * 10), &sample(&containers));
         assert!(recorder.history.bytes() <= MAX_BYTES);
     }
-    assert_eq!((recorder.containers.len(), recorder.attempts.len()), (101, 101));
-    let query = Query { scope: Some(Scope::Pod), name: "db-0".into(), seconds: DAY, ..Query::default() };
+    assert_eq!(
+        (recorder.containers.len(), recorder.attempts.len()),
+        (101, 101)
+    );
+    let query = Query {
+        scope: Some(Scope::Pod),
+        name: "db-0".into(),
+        seconds: DAY,
+        ..Query::default()
+    };
     let report = recorder.query(Duration::from_secs(990), &query);
     assert!(report.evicted);
     assert_eq!(report.series[1].2, [Some((100.0, 100.0)); 100]);
@@ -99,10 +139,28 @@ fn requests_survive_a_restart_of_the_gateway() {
                 requests - 1
             )
         });
-        recorder.record(Duration::from_secs(now), &Sample { gateway, ..Sample::default() });
+        recorder.record(
+            Duration::from_secs(now),
+            &Sample {
+                gateway,
+                ..Sample::default()
+            },
+        );
     }
-    assert_eq!(values(&recorder, 30, Scope::Route, Metric::Requests), [Some(4.0), None, Some(10.0)]);
-    assert_eq!(values(&recorder, 30, Scope::Route, Metric::Errors), [Some(2.0), None, Some(5.0)]);
-    assert_eq!(values(&recorder, 30, Scope::Route, Metric::SlowRequests), [Some(1.0)]);
-    assert_eq!(values(&recorder, 30, Scope::Route, Metric::Over25ms), [Some(3.0)]);
+    assert_eq!(
+        values(&recorder, 30, Scope::Route, Metric::Requests),
+        [Some(4.0), None, Some(10.0)]
+    );
+    assert_eq!(
+        values(&recorder, 30, Scope::Route, Metric::Errors),
+        [Some(2.0), None, Some(5.0)]
+    );
+    assert_eq!(
+        values(&recorder, 30, Scope::Route, Metric::SlowRequests),
+        [Some(1.0)]
+    );
+    assert_eq!(
+        values(&recorder, 30, Scope::Route, Metric::Over25ms),
+        [Some(3.0)]
+    );
 }

@@ -30,7 +30,10 @@ impl PodStateMachine {
             &mut self.image_changed_at,
             &mut self.wake,
         ];
-        deadlines.into_iter().flatten().for_each(|time| step.shift(time));
+        deadlines
+            .into_iter()
+            .flatten()
+            .for_each(|time| step.shift(time));
         let retries = [
             &mut self.volumes,
             &mut self.release,
@@ -40,31 +43,51 @@ impl PodStateMachine {
             &mut self.delete,
         ];
         retries.into_iter().for_each(|retry| retry.shift(step));
-        for sandbox in self.sandboxes.iter_mut().chain(&mut self.replaced_sandboxes) {
+        for sandbox in self
+            .sandboxes
+            .iter_mut()
+            .chain(&mut self.replaced_sandboxes)
+        {
             step.shift(&mut sandbox.since);
             sandbox.stopped.shift(step);
             sandbox.removed.shift(step);
         }
-        self.containers.iter_mut().for_each(|managed| managed.shift_timers(step));
+        self.containers
+            .iter_mut()
+            .for_each(|managed| managed.shift_timers(step));
     }
 }
 
 impl ManagedContainer {
     fn shift_timers(&mut self, step: ClockStep) {
-        self.current.iter_mut().chain(&mut self.previous).for_each(|it| step.shift(&mut it.since));
-        self.restart_deadline.iter_mut().for_each(|time| step.shift(time));
+        self.current
+            .iter_mut()
+            .chain(&mut self.previous)
+            .for_each(|it| step.shift(&mut it.since));
+        self.restart_deadline
+            .iter_mut()
+            .for_each(|time| step.shift(time));
         self.shifted_exit = self.exited().map(|(_, time)| time);
-        self.shifted_exit.iter_mut().for_each(|time| step.shift(time));
+        self.shifted_exit
+            .iter_mut()
+            .for_each(|time| step.shift(time));
         if let StopPhase::Signalled(time) | StopPhase::RetryAt(time) = &mut self.stop_phase {
             step.shift(time);
         }
-        if let ImagePull::Failed { shown_until, retry_at, .. } = &mut self.pull {
+        if let ImagePull::Failed {
+            shown_until,
+            retry_at,
+            ..
+        } = &mut self.pull
+        {
             step.shift(shown_until);
             step.shift(retry_at);
         }
         self.create.shift(step);
         self.resize.retry.shift(step);
         self.crash_backoff.shift(step);
-        self.probe_workers.iter_mut().for_each(|worker| worker.shift(step));
+        self.probe_workers
+            .iter_mut()
+            .for_each(|worker| worker.shift(step));
     }
 }

@@ -3,7 +3,9 @@
 use api_typed::awaited_ports::AwaitedPorts;
 use cri::{ContainerId, ContainerState, ContainerStatus, Image, SandboxId};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, ContainerStatus as ApiStatus, LinuxContainerUser, Pod};
+use k8s_openapi::api::core::v1::{
+    Container, ContainerStatus as ApiStatus, LinuxContainerUser, Pod,
+};
 
 use super::resize::ResizeState;
 use super::retry::RetryState;
@@ -12,8 +14,10 @@ use crate::pod::{self, RestartPolicy};
 use crate::probe_worker::{ProbeType, ProbeWorker};
 
 /// Reason and message of an instance that the runtime no longer has.
-pub(super) const NOT_LOCATED: (&str, &str) =
-    ("ContainerStatusUnknown", "The container could not be located when the pod was terminated");
+pub(super) const NOT_LOCATED: (&str, &str) = (
+    "ContainerStatusUnknown",
+    "The container could not be located when the pod was terminated",
+);
 
 /// Type of a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -126,10 +130,17 @@ pub(super) struct ManagedContainer {
 
 /// Returns the state of all containers of a pod.
 pub(super) fn managed_containers(pod: &Pod) -> Vec<ManagedContainer> {
-    let init = pod::init_containers(pod).iter().enumerate().map(|(index, container)| {
-        let role = if pod::is_sidecar(container) { ContainerType::Sidecar } else { ContainerType::Init };
-        ManagedContainer::new(container, role, index)
-    });
+    let init = pod::init_containers(pod)
+        .iter()
+        .enumerate()
+        .map(|(index, container)| {
+            let role = if pod::is_sidecar(container) {
+                ContainerType::Sidecar
+            } else {
+                ContainerType::Init
+            };
+            ManagedContainer::new(container, role, index)
+        });
     let containers = pod::spec(pod)
         .containers
         .iter()
@@ -140,20 +151,29 @@ pub(super) fn managed_containers(pod: &Pod) -> Vec<ManagedContainer> {
 
 /// Returns the state of the ephemeral containers from index `from` on. Such containers can be added, but never removed.
 pub(super) fn ephemeral(pod: &Pod, from: usize) -> impl Iterator<Item = ManagedContainer> {
-    pod::ephemeral_containers(pod).iter().enumerate().skip(from).map(|(index, it)| {
-        let spec = Box::new(pod::as_container(it));
-        ManagedContainer {
-            ephemeral_spec: Some(spec.clone()),
-            ..ManagedContainer::new(&spec, ContainerType::Ephemeral, index)
-        }
-    })
+    pod::ephemeral_containers(pod)
+        .iter()
+        .enumerate()
+        .skip(from)
+        .map(|(index, it)| {
+            let spec = Box::new(pod::as_container(it));
+            ManagedContainer {
+                ephemeral_spec: Some(spec.clone()),
+                ..ManagedContainer::new(&spec, ContainerType::Ephemeral, index)
+            }
+        })
 }
 
 // === impl ManagedContainer ===
 
 impl ManagedContainer {
     fn new(container: &Container, role: ContainerType, index: usize) -> Self {
-        Self { name: container.name.as_str().into(), role, index, ..Self::default() }
+        Self {
+            name: container.name.as_str().into(),
+            role,
+            index,
+            ..Self::default()
+        }
     }
 
     /// Sets the image name from the spec. Results for another image are discarded, including that of a pull in flight.
@@ -173,7 +193,9 @@ impl ManagedContainer {
         match self.role {
             ContainerType::Ephemeral => self.ephemeral_spec.as_deref(),
             ContainerType::App => pod::spec(pod).containers.get(self.index),
-            ContainerType::Init | ContainerType::Sidecar => pod::init_containers(pod).get(self.index),
+            ContainerType::Init | ContainerType::Sidecar => {
+                pod::init_containers(pod).get(self.index)
+            }
         }
     }
 
@@ -191,7 +213,9 @@ impl ManagedContainer {
     pub(super) fn field_path(&self) -> String {
         match self.role {
             ContainerType::App => format!("spec.containers{{{}}}", self.name),
-            ContainerType::Init | ContainerType::Sidecar => format!("spec.initContainers{{{}}}", self.name),
+            ContainerType::Init | ContainerType::Sidecar => {
+                format!("spec.initContainers{{{}}}", self.name)
+            }
             ContainerType::Ephemeral => format!("spec.ephemeralContainers{{{}}}", self.name),
         }
     }
@@ -208,7 +232,10 @@ impl ManagedContainer {
 
     /// Returns whether there may be a running process.
     pub(super) fn may_have_process(&self) -> bool {
-        matches!(self.state(), Some(ContainerState::Running { .. } | ContainerState::Created))
+        matches!(
+            self.state(),
+            Some(ContainerState::Running { .. } | ContainerState::Created)
+        )
     }
 
     /// Returns the state of the current instance.
@@ -219,16 +246,22 @@ impl ManagedContainer {
     /// Returns exit code and exit time of the current instance, if it has exited. The time is for timers.
     pub(super) fn exited(&self) -> Option<(i32, Timestamp)> {
         match self.state()? {
-            ContainerState::Exited { exit_code, finished_at, .. } => {
-                Some((*exit_code, self.shifted_exit.unwrap_or(*finished_at)))
-            }
+            ContainerState::Exited {
+                exit_code,
+                finished_at,
+                ..
+            } => Some((*exit_code, self.shifted_exit.unwrap_or(*finished_at))),
             _ => None,
         }
     }
 
     /// Returns whether it has an instance in this sandbox that is not superseded.
     pub(super) fn ran_in(&self, sandbox: &SandboxId) -> bool {
-        !self.superseded && self.current.as_ref().is_some_and(|it| it.status.sandbox == *sandbox)
+        !self.superseded
+            && self
+                .current
+                .as_ref()
+                .is_some_and(|it| it.status.sandbox == *sandbox)
     }
 
     /// Returns whether it exited with code 0 in this sandbox.
@@ -245,7 +278,9 @@ impl ManagedContainer {
         {
             return true;
         }
-        let policy = spec.map_or(RestartPolicy::Always, |it| pod::container_restart_policy(pod, it));
+        let policy = spec.map_or(RestartPolicy::Always, |it| {
+            pod::container_restart_policy(pod, it)
+        });
         match (self.role, policy) {
             (ContainerType::Sidecar, _) | (ContainerType::App, RestartPolicy::Always) => true,
             (ContainerType::Ephemeral, _) | (_, RestartPolicy::Never) => false,
@@ -255,8 +290,13 @@ impl ManagedContainer {
 
     /// Makes `instance` the current one and the current one the previous. Returns the previous one that was dropped.
     pub(super) fn set_current_instance(&mut self, instance: Instance) -> Option<Instance> {
-        self.next_attempt = self.next_attempt.max(instance.status.attempt.saturating_add(1));
-        let dropped = self.current.replace(instance).and_then(|old| self.previous.replace(old));
+        self.next_attempt = self
+            .next_attempt
+            .max(instance.status.attempt.saturating_add(1));
+        let dropped = self
+            .current
+            .replace(instance)
+            .and_then(|old| self.previous.replace(old));
         self.reset_phases();
         self.superseded = false;
         self.restarts_for_resize = false;
@@ -268,15 +308,22 @@ impl ManagedContainer {
 
     /// Starts the probes of the current instance, which is running since `started`.
     pub(super) fn begin_probes(&mut self, pod: &Pod, started: Timestamp) {
-        let Some(container) = self.spec(pod) else { return };
+        let Some(container) = self.spec(pod) else {
+            return;
+        };
         let is_first = self.role == ContainerType::App && self.index == 0;
-        let awaited = AwaitedPorts::of(pod).filter(|_| is_first && container.startup_probe.is_none());
-        let probe_workers: Vec<ProbeWorker> = [ProbeType::Startup, ProbeType::Liveness, ProbeType::Readiness]
-            .into_iter()
-            .filter(|_| !matches!(self.role, ContainerType::Init | ContainerType::Ephemeral))
-            .filter_map(|kind| Some(ProbeWorker::new(kind, kind.of(container)?, started)))
-            .chain(awaited.map(|it| ProbeWorker::awaiting_ports(it.seconds, started)))
-            .collect();
+        let awaited =
+            AwaitedPorts::of(pod).filter(|_| is_first && container.startup_probe.is_none());
+        let probe_workers: Vec<ProbeWorker> = [
+            ProbeType::Startup,
+            ProbeType::Liveness,
+            ProbeType::Readiness,
+        ]
+        .into_iter()
+        .filter(|_| !matches!(self.role, ContainerType::Init | ContainerType::Ephemeral))
+        .filter_map(|kind| Some(ProbeWorker::new(kind, kind.of(container)?, started)))
+        .chain(awaited.map(|it| ProbeWorker::awaiting_ports(it.seconds, started)))
+        .collect();
         self.probe_workers = probe_workers;
         self.update_readiness();
     }
@@ -284,7 +331,10 @@ impl ManagedContainer {
     /// Updates `started` and `ready` from container state and probes.
     pub(super) fn update_readiness(&mut self) {
         let result = |kind: ProbeType| {
-            self.probe_workers.iter().find(|worker| worker.kind() == kind).map(|worker| worker.result())
+            self.probe_workers
+                .iter()
+                .find(|worker| worker.kind() == kind)
+                .map(|worker| worker.result())
         };
         let is_up = self.is_running() && !self.superseded && self.start_phase == StartPhase::None;
         let startup = result(ProbeType::Startup).is_none_or(|result| result == Some(true));
@@ -308,9 +358,17 @@ impl ManagedContainer {
         let state = status.state.as_ref();
         let terminated = state.and_then(|it| it.terminated.as_ref());
         let running = state.and_then(|it| it.running.as_ref());
-        let last_terminated = status.last_state.as_ref().and_then(|it| it.terminated.as_ref());
-        let Some(id) = status.container_id.as_deref().filter(|id| !id.is_empty()) else { return };
-        let exited = match (terminated.or(last_terminated.filter(|_| running.is_none())), running) {
+        let last_terminated = status
+            .last_state
+            .as_ref()
+            .and_then(|it| it.terminated.as_ref());
+        let Some(id) = status.container_id.as_deref().filter(|id| !id.is_empty()) else {
+            return;
+        };
+        let exited = match (
+            terminated.or(last_terminated.filter(|_| running.is_none())),
+            running,
+        ) {
             (Some(terminated), _) => ContainerState::Exited {
                 started_at: terminated.started_at.as_ref().map(|time| time.0),
                 finished_at: terminated.finished_at.as_ref().map_or(now, |time| time.0),
@@ -319,9 +377,11 @@ impl ManagedContainer {
                 reason: terminated.reason.clone().unwrap_or_default(),
                 message: terminated.message.clone().unwrap_or_default(),
             },
-            (None, Some(running)) => {
-                killed_state(running.started_at.as_ref().map(|time| time.0), now, NOT_LOCATED)
-            }
+            (None, Some(running)) => killed_state(
+                running.started_at.as_ref().map(|time| time.0),
+                now,
+                NOT_LOCATED,
+            ),
             (None, None) => return,
         };
         let id = id.split_once("://").map_or(id, |(_, id)| id);
@@ -345,7 +405,9 @@ impl ManagedContainer {
     pub(super) fn mark_killed(&mut self, cause: (&str, &str), now: Timestamp) {
         self.reset_phases();
 
-        let Some(instance) = &mut self.current else { return };
+        let Some(instance) = &mut self.current else {
+            return;
+        };
         let started_at = match instance.status.state {
             ContainerState::Exited { .. } => return,
             ContainerState::Running { started_at } => Some(started_at),

@@ -23,10 +23,20 @@ impl PodStateMachine {
             return Some(LocalPod::Unknown);
         }
         let sandbox = self.current_sandbox()?;
-        let ips = if pod::host_network(&self.pod) { &self.settings.host_ips } else { &sandbox.status.ips };
+        let ips = if pod::host_network(&self.pod) {
+            &self.settings.host_ips
+        } else {
+            &sandbox.status.ips
+        };
         let address = *ips.first()?;
-        let is_ready = self.containers.iter().all(|managed| managed.ready || !managed.affects_readiness());
-        Some(LocalPod::Running { address, is_ready: is_ready && self.readiness_gates().0 })
+        let is_ready = self
+            .containers
+            .iter()
+            .all(|managed| managed.ready || !managed.affects_readiness());
+        Some(LocalPod::Running {
+            address,
+            is_ready: is_ready && self.readiness_gates().0,
+        })
     }
 
     /// Replaces what was restored from the saved status with the status of `latest`, which comes from the API.
@@ -38,7 +48,12 @@ impl PodStateMachine {
         if let Some(total) = &status.resources {
             self.actuated_total = total.clone().into();
         }
-        for reported in status.container_statuses.iter().chain(&status.init_container_statuses).flatten() {
+        for reported in status
+            .container_statuses
+            .iter()
+            .chain(&status.init_container_statuses)
+            .flatten()
+        {
             for managed in &mut self.containers {
                 let id = managed.current.as_ref().and_then(container_id);
                 if id.is_some() && id == reported.container_id {
@@ -50,8 +65,19 @@ impl PodStateMachine {
 
     pub(super) fn server_returned(&mut self) {
         self.volumes_outdated = true;
-        let of_pod = [&mut self.volumes, &mut self.run_sandbox, &mut self.patch, &mut self.delete];
-        let of_containers = self.containers.iter_mut().map(|managed| &mut managed.create);
-        of_pod.into_iter().chain(of_containers).for_each(RetryState::end_backoff);
+        let of_pod = [
+            &mut self.volumes,
+            &mut self.run_sandbox,
+            &mut self.patch,
+            &mut self.delete,
+        ];
+        let of_containers = self
+            .containers
+            .iter_mut()
+            .map(|managed| &mut managed.create);
+        of_pod
+            .into_iter()
+            .chain(of_containers)
+            .for_each(RetryState::end_backoff);
     }
 }

@@ -11,7 +11,9 @@ impl PodStateMachine {
     pub(super) fn probe(&mut self, now: Timestamp) {
         let stopping = self.state == PodWorkerState::Terminating;
         for managed in &mut self.containers {
-            let Some(id) = managed.current.as_ref().map(|it| it.status.id.clone()) else { continue };
+            let Some(id) = managed.current.as_ref().map(|it| it.status.id.clone()) else {
+                continue;
+            };
             if managed.probe_workers.is_empty()
                 || !managed.is_running()
                 || managed.restarting
@@ -38,7 +40,12 @@ impl PodStateMachine {
                 if worker.begin(now) {
                     let container = managed.name.to_string();
                     let timeout = worker.timeout();
-                    self.actions.push_back(PodAction::Probe { container, id: id.clone(), kind, timeout });
+                    self.actions.push_back(PodAction::Probe {
+                        container,
+                        id: id.clone(),
+                        kind,
+                        timeout,
+                    });
                 }
                 self.wake = saturating_time::earliest(self.wake, worker.next_at());
             }
@@ -54,7 +61,11 @@ impl PodStateMachine {
     ) {
         let pod = self.pod.clone();
         let managed = &mut self.containers[index];
-        let Some(worker) = managed.probe_workers.iter_mut().find(|worker| worker.kind() == kind) else {
+        let Some(worker) = managed
+            .probe_workers
+            .iter_mut()
+            .find(|worker| worker.kind() == kind)
+        else {
             return;
         };
         let result = worker.report(outcome, now);
@@ -63,7 +74,8 @@ impl PodStateMachine {
         managed.update_readiness();
 
         let name = managed.name.clone();
-        let needs_restart = result == Some(false) && kind != ProbeType::Readiness && !managed.restarting;
+        let needs_restart =
+            result == Some(false) && kind != ProbeType::Readiness && !managed.restarting;
         let probe_spec = managed.spec(&pod).and_then(|spec| kind.of(spec));
         let grace = probe_spec
             .and_then(|probe| probe.termination_grace_period_seconds)

@@ -13,7 +13,11 @@ use crate::pod;
 impl PodStateMachine {
     pub(super) fn relisted(&mut self, relist: RuntimePodStatus, now: Timestamp) {
         // If the clock was set back during the listing, it is unknown what the listing should contain.
-        let began = if relist.began <= now { relist.began } else { Timestamp::MIN };
+        let began = if relist.began <= now {
+            relist.began
+        } else {
+            Timestamp::MIN
+        };
         self.merge_sandboxes(relist.sandboxes, began, now);
         self.merge_containers(relist.containers, began, now);
         if self.state == PodWorkerState::Restoring {
@@ -38,7 +42,12 @@ impl PodStateMachine {
         }
     }
 
-    fn merge_containers(&mut self, mut listed: Vec<ContainerStatus>, began: Timestamp, now: Timestamp) {
+    fn merge_containers(
+        &mut self,
+        mut listed: Vec<ContainerStatus>,
+        began: Timestamp,
+        now: Timestamp,
+    ) {
         let restoring = self.state == PodWorkerState::Restoring;
         listed.sort_by_key(|status| status.attempt);
         let pod = self.pod.clone();
@@ -62,7 +71,10 @@ impl PodStateMachine {
             }
             let name = managed.name.clone();
             for status in listed.iter().filter(|it| *it.name == *name) {
-                managed.set_current_instance(Instance { status: status.clone(), since: now });
+                managed.set_current_instance(Instance {
+                    status: status.clone(),
+                    since: now,
+                });
             }
             if let Some(ContainerState::Running { started_at }) = managed.state().cloned() {
                 managed.begin_probes(&pod, started_at);
@@ -76,7 +88,9 @@ impl PodStateMachine {
         let status = pod::status(&pod);
         let ephemeral = status.ephemeral_container_statuses.iter().flatten();
         for api in container_statuses(&pod).chain(ephemeral) {
-            let Some(managed) = self.containers.iter_mut().find(|it| *it.name == *api.name) else { continue };
+            let Some(managed) = self.containers.iter_mut().find(|it| *it.name == *api.name) else {
+                continue;
+            };
             if managed.current.is_none() {
                 managed.restore_from_status(api, now);
             }
@@ -87,22 +101,36 @@ impl PodStateMachine {
             let count = u32::try_from(api.restart_count).unwrap_or(0);
             managed.next_attempt = managed.next_attempt.max(count);
             if api.started == Some(true) {
-                managed.probe_workers.iter_mut().for_each(|worker| worker.restore(api.ready, now));
+                managed
+                    .probe_workers
+                    .iter_mut()
+                    .for_each(|worker| worker.restore(api.ready, now));
             }
             managed.update_readiness();
         }
         // Containers that still run get their grace period.
         self.had_finished &= !self.containers.iter().any(|managed| managed.is_running());
-        self.state = if self.had_finished { PodWorkerState::Terminated } else { PodWorkerState::Syncing };
+        self.state = if self.had_finished {
+            PodWorkerState::Terminated
+        } else {
+            PodWorkerState::Syncing
+        };
     }
 
     /// Marks the containers of a lost sandbox as exited, whatever the runtime reports.
     pub(super) fn end_instances_without_sandbox(&mut self, now: Timestamp) {
-        let current_sandbox =
-            self.sandboxes.last().filter(|it| it.status.ready).map(|it| it.status.id.clone());
+        let current_sandbox = self
+            .sandboxes
+            .last()
+            .filter(|it| it.status.ready)
+            .map(|it| it.status.id.clone());
         for managed in &mut self.containers {
-            let Some(known) = &managed.current else { continue };
-            if Some(&known.status.sandbox) != current_sandbox.as_ref() && rank(&known.status.state) < 2 {
+            let Some(known) = &managed.current else {
+                continue;
+            };
+            if Some(&known.status.sandbox) != current_sandbox.as_ref()
+                && rank(&known.status.state) < 2
+            {
                 managed.mark_killed(NOT_LOCATED, now);
             }
         }

@@ -76,13 +76,19 @@ impl Size {
     pub(super) fn with_inherited_limits(&self) -> ResourceRequirements {
         let mut limits = self.pod.limits.clone().unwrap_or_default();
         limits.extend(self.container.limits.clone().unwrap_or_default());
-        ResourceRequirements { limits: Some(limits), ..self.container.clone() }
+        ResourceRequirements {
+            limits: Some(limits),
+            ..self.container.clone()
+        }
     }
 
     /// Returns the container's request and its own or inherited limit of one resource.
     fn amounts<'s>(&'s self, name: &str) -> [Option<&'s Quantity>; 2] {
         let find = |list: &'s Option<Amounts>| list.as_ref()?.get(name);
-        [find(&self.container.requests), find(&self.container.limits).or(find(&self.pod.limits))]
+        [
+            find(&self.container.requests),
+            find(&self.container.limits).or(find(&self.pod.limits)),
+        ]
     }
 }
 
@@ -92,22 +98,35 @@ impl ResizeState {
     /// Returns the resources that the next instance keeps, because the node does not have those of the spec.
     pub(super) fn kept_size(&self) -> Option<&Size> {
         let is_pending = self.error.as_ref().is_some_and(ResizeError::is_pending);
-        self.actuated.as_ref().filter(|_| is_pending && self.step == Step::BeforeRestart)
+        self.actuated
+            .as_ref()
+            .filter(|_| is_pending && self.step == Step::BeforeRestart)
     }
 
     /// Returns the state of a container that was just created with the [kept](Self::kept_size) size, or else the `requested` one.
     pub(super) fn after_creation(&self, requested: Size) -> ResizeState {
         let actuated = Some(self.kept_size().cloned().unwrap_or(requested));
-        ResizeState { actuated, is_incomplete: self.is_incomplete, ..ResizeState::default() }
+        ResizeState {
+            actuated,
+            is_incomplete: self.is_incomplete,
+            ..ResizeState::default()
+        }
     }
 
     /// Takes over the size that a previous agent has reported for the container and its `pod`.
     pub(super) fn restore(&mut self, status: &ContainerStatus, pod: &Arc<ResourceRequirements>) {
-        self.actuated = status.resources.clone().map(|container| Size { container, pod: pod.clone() });
+        self.actuated = status.resources.clone().map(|container| Size {
+            container,
+            pod: pod.clone(),
+        });
     }
 
     fn is_actuated(&self, requested: &Size) -> bool {
-        let is_same = |size: &Size| COMPUTE.iter().all(|name| size.amounts(name) == requested.amounts(name));
+        let is_same = |size: &Size| {
+            COMPUTE
+                .iter()
+                .all(|name| size.amounts(name) == requested.amounts(name))
+        };
         !self.is_incomplete && self.actuated.as_ref().is_none_or(is_same)
     }
 }
@@ -117,15 +136,26 @@ impl ResizeState {
 impl ManagedContainer {
     /// Returns the size in the spec. `total` is that of the whole pod.
     pub(super) fn requested_size(&self, pod: &Pod, total: &Arc<ResourceRequirements>) -> Size {
-        let container = self.spec(pod).and_then(|spec| spec.resources.clone()).unwrap_or_default();
-        Size { container, pod: total.clone() }
+        let container = self
+            .spec(pod)
+            .and_then(|spec| spec.resources.clone())
+            .unwrap_or_default();
+        Size {
+            container,
+            pod: total.clone(),
+        }
     }
 
     /// Returns whether the `resizePolicy` requires a restart to get the size `new`.
     fn resize_requires_restart(&self, pod: &Pod, new: &Size) -> bool {
-        let Some((spec, old)) = self.spec(pod).zip(self.resize.actuated.as_ref()) else { return false };
-        let mut restart =
-            spec.resize_policy.iter().flatten().filter(|it| it.restart_policy == "RestartContainer");
+        let Some((spec, old)) = self.spec(pod).zip(self.resize.actuated.as_ref()) else {
+            return false;
+        };
+        let mut restart = spec
+            .resize_policy
+            .iter()
+            .flatten()
+            .filter(|it| it.restart_policy == "RestartContainer");
         self.affects_readiness()
             && restart.any(|it| old.amounts(&it.resource_name) != new.amounts(&it.resource_name))
     }
@@ -137,17 +167,26 @@ impl PodStateMachine {
     /// Returns whether each container that runs, or will run again, has the size in the spec.
     fn are_containers_resized(&self) -> bool {
         self.containers.iter().all(|managed| {
-            let has_finished = managed.exited().is_some_and(|(code, _)| !managed.restarts(&self.pod, code));
+            let has_finished = managed
+                .exited()
+                .is_some_and(|(code, _)| !managed.restarts(&self.pod, code));
             has_finished
-                || managed.resize.is_actuated(&managed.requested_size(&self.pod, &self.desired_total))
+                || managed
+                    .resize
+                    .is_actuated(&managed.requested_size(&self.pod, &self.desired_total))
         })
     }
 
     /// Requests a resize if the running container or its pod differs from the spec.
     pub(super) fn resize(&mut self, index: usize, now: Timestamp) {
-        let conditions = self.reported_status().conditions.as_deref().unwrap_or_default();
+        let conditions = self
+            .reported_status()
+            .conditions
+            .as_deref()
+            .unwrap_or_default();
         let is_announced = condition::find(conditions, IN_PROGRESS).is_some_and(|it| it.is_true());
-        let is_only_pod_outdated = self.actuated_total != self.desired_total && self.are_containers_resized();
+        let is_only_pod_outdated =
+            self.actuated_total != self.desired_total && self.are_containers_resized();
         let managed = &mut self.containers[index];
         if managed.resize.retry.is_in_flight() {
             return;
@@ -159,7 +198,10 @@ impl PodStateMachine {
         managed.restarts_for_resize &= admit_only;
         let resize = &mut managed.resize;
         if resize.is_actuated(&requested) {
-            *resize = ResizeState { actuated: Some(requested), ..ResizeState::default() };
+            *resize = ResizeState {
+                actuated: Some(requested),
+                ..ResizeState::default()
+            };
             return;
         }
         if resize.requested.as_ref() != Some(&requested) {
@@ -171,17 +213,32 @@ impl PodStateMachine {
             if is_announced {
                 managed.restarts_for_resize = true;
                 let message = format!("Container {} resize requires restart", managed.name);
-                self.restart(index, pod::termination_grace_period(&self.pod), message, now);
+                self.restart(
+                    index,
+                    pod::termination_grace_period(&self.pod),
+                    message,
+                    now,
+                );
             }
             return;
         }
         if matches!(resize.error, Some(ResizeError::Infeasible(_))) {
             return;
         }
-        let Some(id) = managed.id().cloned() else { return };
+        let Some(id) = managed.id().cloned() else {
+            return;
+        };
         if managed.resize.retry.try_begin(&mut self.wake, now) {
-            managed.resize.step = if admit_only { Step::Admitting } else { Step::InPlace };
-            self.actions.push_back(PodAction::Resize { container: managed.name.to_string(), id, admit_only });
+            managed.resize.step = if admit_only {
+                Step::Admitting
+            } else {
+                Step::InPlace
+            };
+            self.actions.push_back(PodAction::Resize {
+                container: managed.name.to_string(),
+                id,
+                admit_only,
+            });
         }
     }
 
@@ -198,11 +255,17 @@ impl PodStateMachine {
             return false;
         }
         // A new sandbox has the limits of the spec.
-        let current = managed.current.as_ref().filter(|it| it.status.sandbox == *sandbox);
-        let Some(id) = current.map(|it| it.status.id.clone()) else { return true };
+        let current = managed
+            .current
+            .as_ref()
+            .filter(|it| it.status.sandbox == *sandbox);
+        let Some(id) = current.map(|it| it.status.id.clone()) else {
+            return true;
+        };
         let requested = managed.requested_size(&self.pod, &self.desired_total);
         let resize = &mut managed.resize;
-        let has_failed = resize.step == Step::BeforeRestart && resize.requested.as_ref() == Some(&requested);
+        let has_failed =
+            resize.step == Step::BeforeRestart && resize.requested.as_ref() == Some(&requested);
         if has_failed || resize.is_actuated(&requested) {
             return true;
         }
@@ -210,7 +273,11 @@ impl PodStateMachine {
         resize.retry.reset();
         if resize.retry.try_begin(&mut self.wake, now) {
             let container = managed.name.to_string();
-            self.actions.push_back(PodAction::Resize { container, id, admit_only: false });
+            self.actions.push_back(PodAction::Resize {
+                container,
+                id,
+                admit_only: false,
+            });
         }
         false
     }
@@ -221,10 +288,22 @@ impl PodStateMachine {
             return;
         }
         for reported in container_statuses(&self.pod) {
-            let was_running = reported.state.as_ref().is_some_and(|it| it.running.is_some());
-            let last = reported.last_state.as_ref().and_then(|it| it.terminated.as_ref());
-            for managed in self.containers.iter_mut().filter(|it| *it.name == *reported.name) {
-                let Some(id) = managed.current.as_ref().and_then(container_id) else { continue };
+            let was_running = reported
+                .state
+                .as_ref()
+                .is_some_and(|it| it.running.is_some());
+            let last = reported
+                .last_state
+                .as_ref()
+                .and_then(|it| it.terminated.as_ref());
+            for managed in self
+                .containers
+                .iter_mut()
+                .filter(|it| *it.name == *reported.name)
+            {
+                let Some(id) = managed.current.as_ref().and_then(container_id) else {
+                    continue;
+                };
                 let requested = managed.requested_size(&self.pod, &self.desired_total);
                 let was_stopping = was_running
                     && reported.container_id.as_ref() == Some(&id)
@@ -251,7 +330,10 @@ impl PodStateMachine {
             Ok(()) => {
                 let actuated = managed.resize.requested.take();
                 let total = actuated.as_ref().map(|size| size.pod.clone());
-                managed.resize = ResizeState { actuated, ..ResizeState::default() };
+                managed.resize = ResizeState {
+                    actuated,
+                    ..ResizeState::default()
+                };
                 let message = format!("Container {} resized", managed.name);
                 if let Some(total) = total.filter(|_| self.are_containers_resized()) {
                     self.actuated_total = total;
@@ -265,7 +347,9 @@ impl PodStateMachine {
         let reported = managed.resize.error.as_ref() == Some(&error);
         match &error {
             ResizeError::Infeasible(_) => managed.resize.retry.reset(),
-            ResizeError::Deferred(_) | ResizeError::Failed(_) => managed.resize.retry.complete(false, now),
+            ResizeError::Deferred(_) | ResizeError::Failed(_) => {
+                managed.resize.retry.complete(false, now)
+            }
         }
         let (reason, message) = error.reason_and_message();
         let reason = format!("Resize{reason}");
@@ -285,8 +369,13 @@ impl PodStateMachine {
         let errors = || resizing().filter_map(|managed| managed.resize.error.as_ref());
         let pending = errors().find(|error| !matches!(error, ResizeError::Failed(_)));
         let failed = errors().find(|error| matches!(error, ResizeError::Failed(_)));
-        let in_progress =
-            resizing().any(|managed| !managed.resize.error.as_ref().is_some_and(ResizeError::is_pending));
+        let in_progress = resizing().any(|managed| {
+            !managed
+                .resize
+                .error
+                .as_ref()
+                .is_some_and(ResizeError::is_pending)
+        });
         for (kind, is_true, error) in [
             (RESIZE_PENDING, pending.is_some(), pending),
             (IN_PROGRESS, in_progress && !self.is_stopped(), failed),
@@ -296,7 +385,11 @@ impl PodStateMachine {
                 continue;
             }
             let (reason, message) = error.map(ResizeError::reason_and_message).unzip();
-            condition::set_last(conditions, self.new_condition(kind, true, reason, message), now);
+            condition::set_last(
+                conditions,
+                self.new_condition(kind, true, reason, message),
+                now,
+            );
         }
     }
 }

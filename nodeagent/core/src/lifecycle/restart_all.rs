@@ -14,16 +14,23 @@ use crate::pod;
 const ACTION: &str = "RestartAllContainers";
 const CONDITION: &str = "AllContainersRestarting";
 /// Reason and message of a container that waits for its turn, as in the kubelet.
-pub(super) const WAITING: (&str, &str) =
-    ("RestartingAllContainers", "The container is removed because RestartAllContainers in place");
+pub(super) const WAITING: (&str, &str) = (
+    "RestartingAllContainers",
+    "The container is removed because RestartAllContainers in place",
+);
 
 impl PodStateMachine {
     /// Returns whether a container has exited with a code for which its rules restart all containers.
     pub(super) fn has_exit_that_restarts_all(&self) -> bool {
-        self.containers.iter().filter(|it| !it.superseded && !it.restarts_for_resize).any(|managed| {
-            let exit = managed.spec(&self.pod).zip(managed.exited());
-            exit.is_some_and(|(spec, (code, _))| pod::restart_rule_action(spec, code) == Some(ACTION))
-        })
+        self.containers
+            .iter()
+            .filter(|it| !it.superseded && !it.restarts_for_resize)
+            .any(|managed| {
+                let exit = managed.spec(&self.pod).zip(managed.exited());
+                exit.is_some_and(|(spec, (code, _))| {
+                    pod::restart_rule_action(spec, code) == Some(ACTION)
+                })
+            })
     }
 
     /// Stops all containers without their grace period and hooks. Returns whether all have stopped.
@@ -51,8 +58,15 @@ impl PodStateMachine {
     pub(super) fn restore_restart_all(&mut self) {
         self.restarting_all = self.pod.true_condition(CONDITION).is_some();
         for reported in container_statuses(&self.pod) {
-            let reason = reported.state.as_ref().and_then(|it| it.waiting.as_ref()?.reason.as_deref());
-            for managed in self.containers.iter_mut().filter(|it| *it.name == *reported.name) {
+            let reason = reported
+                .state
+                .as_ref()
+                .and_then(|it| it.waiting.as_ref()?.reason.as_deref());
+            for managed in self
+                .containers
+                .iter_mut()
+                .filter(|it| *it.name == *reported.name)
+            {
                 managed.superseded = reason == Some(WAITING.0)
                     && managed.current.as_ref().and_then(container_id) == reported.container_id;
             }
@@ -74,11 +88,17 @@ impl PodStateMachine {
         let (is_true, reason, message) = match phase {
             "Succeeded" => (false, Some("PodCompleted"), None),
             "Failed" => (false, Some("PodFailed"), None),
-            _ if self.restarting_all => {
-                (true, Some("RestartAllContainersStarted"), Some("container exited with restart policy rule"))
-            }
+            _ if self.restarting_all => (
+                true,
+                Some("RestartAllContainersStarted"),
+                Some("container exited with restart policy rule"),
+            ),
             _ => (false, None, None),
         };
-        condition::set_last(list, self.new_condition(CONDITION, is_true, reason, message), now);
+        condition::set_last(
+            list,
+            self.new_condition(CONDITION, is_true, reason, message),
+            now,
+        );
     }
 }

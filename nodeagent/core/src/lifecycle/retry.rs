@@ -66,7 +66,10 @@ impl RetryState {
     /// Records the result. After a failure, the action is retried after 0.5 s, doubling to 60 s.
     pub(super) fn complete(&mut self, ok: bool, now: Timestamp) {
         if ok {
-            *self = Self { phase: Phase::Done, failures: 0 };
+            *self = Self {
+                phase: Phase::Done,
+                failures: 0,
+            };
             return;
         }
         let delay = Duration::from_millis(500_u64 << self.failures.min(7)).min(MAX_BACKOFF);
@@ -116,7 +119,10 @@ mod tests {
         for _ in 0..10 {
             retry.complete(false, at(5000));
         }
-        assert!(!retry.try_begin(&mut wake, at(5000)), "must wait one minute");
+        assert!(
+            !retry.try_begin(&mut wake, at(5000)),
+            "must wait one minute"
+        );
         assert_eq!(wake, Some(at(5060)));
         assert!(retry.try_begin(&mut wake, at(1000)));
         assert!(retry.is_in_flight());

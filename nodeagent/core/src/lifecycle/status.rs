@@ -8,12 +8,15 @@ use api_typed::time::to_api_time;
 use cri::ContainerState;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ContainerState as ApiState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
-    ContainerStatus as ApiStatus, ContainerUser, HostIP, PodCondition, PodIP, PodStatus,
+    ContainerState as ApiState, ContainerStateRunning, ContainerStateTerminated,
+    ContainerStateWaiting, ContainerStatus as ApiStatus, ContainerUser, HostIP, PodCondition,
+    PodIP, PodStatus,
 };
 
 use super::container::{ContainerType, ImagePull, Instance, ManagedContainer};
-use super::{PodAction, PodStateMachine, PodWorkerState, StatusPatchError, restart_all, status_patch};
+use super::{
+    PodAction, PodStateMachine, PodWorkerState, StatusPatchError, restart_all, status_patch,
+};
 use crate::{pod, qos, saturating_time};
 
 /// Delay of the status after a change of an image. The kubelet replaces the container within one sync and reports the
@@ -25,7 +28,10 @@ impl PodStateMachine {
     pub(super) fn sync_status(&mut self, now: Timestamp) {
         if self.removed_from_api
             || self.is_unconfirmed
-            || matches!(self.state, PodWorkerState::Restoring | PodWorkerState::Removed)
+            || matches!(
+                self.state,
+                PodWorkerState::Restoring | PodWorkerState::Removed
+            )
             || self.suspended && !self.is_deleted()
             || self.patch.is_in_flight()
         {
@@ -42,9 +48,11 @@ impl PodStateMachine {
             return;
         };
         self.reported = false;
-        let delayed_until =
-            self.image_changed_at.map(|at| saturating_time::saturating_add(at, IMAGE_CHANGE_DELAY));
-        if delayed_until.is_some_and(|at| saturating_time::is_plausible_deadline(at, now, IMAGE_CHANGE_DELAY))
+        let delayed_until = self
+            .image_changed_at
+            .map(|at| saturating_time::saturating_add(at, IMAGE_CHANGE_DELAY));
+        if delayed_until
+            .is_some_and(|at| saturating_time::is_plausible_deadline(at, now, IMAGE_CHANGE_DELAY))
         {
             self.wake = saturating_time::earliest(self.wake, delayed_until);
         } else if self.patch.try_begin(&mut self.wake, now) {
@@ -53,12 +61,20 @@ impl PodStateMachine {
         }
     }
 
-    pub(super) fn status_patched(&mut self, outcome: Result<u64, StatusPatchError>, now: Timestamp) {
+    pub(super) fn status_patched(
+        &mut self,
+        outcome: Result<u64, StatusPatchError>,
+        now: Timestamp,
+    ) {
         match outcome {
             Ok(revision) => {
                 self.patch.reset();
                 let seen = self.pod.revision().is_some_and(|seen| seen >= revision);
-                self.acknowledged = self.sent.take().filter(|_| !seen).map(|status| (revision, status));
+                self.acknowledged = self
+                    .sent
+                    .take()
+                    .filter(|_| !seen)
+                    .map(|status| (revision, status));
             }
             Err(StatusPatchError::Gone) => self.removed_from_api = true,
             Err(StatusPatchError::Transient) => self.patch.complete(false, now),
@@ -67,7 +83,9 @@ impl PodStateMachine {
 
     /// Returns the status that the API has.
     pub(super) fn reported_status(&self) -> &PodStatus {
-        self.acknowledged.as_ref().map_or_else(|| pod::status(&self.pod), |(_, status)| &**status)
+        self.acknowledged
+            .as_ref()
+            .map_or_else(|| pod::status(&self.pod), |(_, status)| &**status)
     }
 
     /// Returns the current status.
@@ -76,10 +94,18 @@ impl PodStateMachine {
         let mut status = PodStatus {
             conditions: old.conditions.clone(),
             host_ip: self.settings.host_ips.first().map(ToString::to_string),
-            host_ips: Some(self.settings.host_ips.iter().map(|ip| HostIP { ip: ip.to_string() }).collect()),
+            host_ips: Some(
+                self.settings
+                    .host_ips
+                    .iter()
+                    .map(|ip| HostIP { ip: ip.to_string() })
+                    .collect(),
+            ),
             observed_generation: self.pod.metadata.generation,
             qos_class: Some(
-                old.qos_class.clone().unwrap_or_else(|| qos::qos_class(&self.pod).as_str().into()),
+                old.qos_class
+                    .clone()
+                    .unwrap_or_else(|| qos::qos_class(&self.pod).as_str().into()),
             ),
             start_time: Some(to_api_time(self.started_at)),
             ..PodStatus::default()
@@ -88,7 +114,12 @@ impl PodStateMachine {
             status.reason = Some(failure.reason.clone());
             status.message = Some(failure.message.clone());
             if failure.kind == super::FailureKind::Rejected {
-                status.phase = Some(self.terminal_phase.as_ref().map_or("Failed", |it| &it.phase).into());
+                status.phase = Some(
+                    self.terminal_phase
+                        .as_ref()
+                        .map_or("Failed", |it| &it.phase)
+                        .into(),
+                );
                 return status;
             }
         } else if let Some(terminal) = &self.terminal_phase {
@@ -96,14 +127,19 @@ impl PodStateMachine {
             status.message.clone_from(&terminal.message);
         }
         self.set_addresses(&mut status);
-        status.allocated_resources.clone_from(&self.actuated_total.requests);
+        status
+            .allocated_resources
+            .clone_from(&self.actuated_total.requests);
         status.resources = Some(self.actuated_total.as_ref().clone());
         let statuses = |roles: &[ContainerType]| -> Vec<ApiStatus> {
             let containers = self.containers.iter().filter(|it| roles.contains(&it.role));
-            containers.map(|it| self.container_status(it, now)).collect()
+            containers
+                .map(|it| self.container_status(it, now))
+                .collect()
         };
         let non_empty = |list: Vec<ApiStatus>| (!list.is_empty()).then_some(list);
-        status.init_container_statuses = non_empty(statuses(&[ContainerType::Init, ContainerType::Sidecar]));
+        status.init_container_statuses =
+            non_empty(statuses(&[ContainerType::Init, ContainerType::Sidecar]));
         status.container_statuses = Some(statuses(&[ContainerType::App]));
         status.ephemeral_container_statuses = non_empty(statuses(&[ContainerType::Ephemeral]));
         let phase = self.phase();
@@ -122,7 +158,12 @@ impl PodStateMachine {
             Vec::new()
         } else {
             // A finished pod keeps its IPs.
-            self.reported_status().pod_ips.iter().flatten().filter_map(|it| it.ip.parse().ok()).collect()
+            self.reported_status()
+                .pod_ips
+                .iter()
+                .flatten()
+                .filter_map(|it| it.ip.parse().ok())
+                .collect()
         };
         if !ips.is_empty() {
             status.pod_ip = ips.first().map(ToString::to_string);
@@ -145,17 +186,22 @@ impl PodStateMachine {
                 });
             return if failed { "Failed" } else { "Succeeded" };
         }
-        let of_type =
-            |role: ContainerType| self.containers.iter().filter(move |managed| managed.role == role);
+        let of_type = |role: ContainerType| {
+            self.containers
+                .iter()
+                .filter(move |managed| managed.role == role)
+        };
         let never_started = |managed: &ManagedContainer| {
-            !matches!(managed.state(), Some(ContainerState::Running { .. } | ContainerState::Exited { .. }))
-                && managed.previous.is_none()
+            !matches!(
+                managed.state(),
+                Some(ContainerState::Running { .. } | ContainerState::Exited { .. })
+            ) && managed.previous.is_none()
         };
         if of_type(ContainerType::App).any(never_started) {
             return "Pending";
         }
-        let initializing =
-            !self.is_initialized() && of_type(ContainerType::App).all(|managed| !managed.is_running());
+        let initializing = !self.is_initialized()
+            && of_type(ContainerType::App).all(|managed| !managed.is_running());
         if initializing
             && of_type(ContainerType::Init).next().is_some()
             && self.state == PodWorkerState::Syncing
@@ -172,13 +218,17 @@ impl PodStateMachine {
         let succeeded = phase == "Succeeded";
         // A pod that failed during initialization keeps `Initialized: False`, because users look there for the reason.
         let app_ran = || {
-            let mut apps = self.containers.iter().filter(|managed| managed.role == ContainerType::App);
+            let mut apps = self
+                .containers
+                .iter()
+                .filter(|managed| managed.role == ContainerType::App);
             apps.any(|managed| {
                 managed.is_running() || managed.exited().is_some() || managed.previous.is_some()
             })
         };
         let has_no_init = || self.containers.iter().all(|managed| !managed.is_init());
-        let initialized = succeeded || self.is_initialized() || finished && (has_no_init() || app_ran());
+        let initialized =
+            succeeded || self.is_initialized() || finished && (has_no_init() || app_ran());
         let list = status.conditions.get_or_insert_default();
         let mut set = |kind: &str, ok: bool, reason: Option<&str>, message: Option<String>| {
             let reason = reason.filter(|_| !ok || succeeded);
@@ -186,9 +236,14 @@ impl PodStateMachine {
             condition::set(list, self.new_condition(kind, ok, reason, message), now);
         };
         set("PodReadyToStartContainers", sandbox, None, None);
-        let uninitialized = self.names_of(|managed| managed.is_init() && !self.is_init_done(managed));
+        let uninitialized =
+            self.names_of(|managed| managed.is_init() && !self.is_init_done(managed));
         let detail = format!("containers with incomplete status: [{uninitialized}]");
-        let reason = if succeeded { "PodCompleted" } else { "ContainersNotInitialized" };
+        let reason = if succeeded {
+            "PodCompleted"
+        } else {
+            "ContainersNotInitialized"
+        };
         set("Initialized", initialized, Some(reason), Some(detail));
 
         let unready = self.names_of(|managed| managed.affects_readiness() && !managed.ready);
@@ -202,14 +257,20 @@ impl PodStateMachine {
         let (readiness_gates, gates_message) = self.readiness_gates();
         let ready = containers_ready && readiness_gates;
         if containers_ready && !readiness_gates {
-            set("Ready", false, Some("ReadinessGatesNotReady"), gates_message);
+            set(
+                "Ready",
+                false,
+                Some("ReadinessGatesNotReady"),
+                gates_message,
+            );
         } else {
             set("Ready", ready, Some(reason), detail.clone());
         }
         set("ContainersReady", containers_ready, Some(reason), detail);
         // After the clock was set back, `minReadySeconds` would count from a time in the future.
-        let is_future =
-            |it: &&PodCondition| it.is_true() && it.transition_time().is_some_and(|time| time > now);
+        let is_future = |it: &&PodCondition| {
+            it.is_true() && it.transition_time().is_some_and(|time| time > now)
+        };
         if let Some(ready) = condition::find(list, "Ready").filter(is_future).cloned() {
             condition::insert(list, ready.changed_at(now));
         }
@@ -221,7 +282,10 @@ impl PodStateMachine {
             // The scheduler is done with a bound pod, so the node keeps this condition current.
             scheduled.observed_generation = generation.or(scheduled.observed_generation);
         } else {
-            list.push(self.new_condition("PodScheduled", true, None, None).changed_at(now));
+            list.push(
+                self.new_condition("PodScheduled", true, None, None)
+                    .changed_at(now),
+            );
         }
     }
 
@@ -244,8 +308,12 @@ impl PodStateMachine {
     }
 
     fn names_of(&self, matches: impl Fn(&ManagedContainer) -> bool) -> String {
-        let names: Vec<_> =
-            self.containers.iter().filter(|managed| matches(managed)).map(|managed| &*managed.name).collect();
+        let names: Vec<_> = self
+            .containers
+            .iter()
+            .filter(|managed| matches(managed))
+            .map(|managed| &*managed.name)
+            .collect();
         names.join(" ")
     }
 
@@ -271,11 +339,17 @@ impl PodStateMachine {
                 )),
             }
         }
-        (missing.is_empty(), (!missing.is_empty()).then(|| missing.join(", ")))
+        (
+            missing.is_empty(),
+            (!missing.is_empty()).then(|| missing.join(", ")),
+        )
     }
 
     fn container_status(&self, managed: &ManagedContainer, now: Timestamp) -> ApiStatus {
-        let spec_image = managed.spec(&self.pod).and_then(|it| it.image.clone()).unwrap_or_default();
+        let spec_image = managed
+            .spec(&self.pod)
+            .and_then(|it| it.image.clone())
+            .unwrap_or_default();
         let current = managed.current.as_ref();
         let status = current.map(|it| &it.status);
         let (state, last_state) = self.container_states(managed, now);
@@ -284,7 +358,10 @@ impl PodStateMachine {
         let resources = managed.resize.actuated.as_ref().map(|size| &size.container);
         ApiStatus {
             container_id: current.and_then(container_id),
-            image: status.map(|it| it.image.clone()).filter(|image| !image.is_empty()).unwrap_or(spec_image),
+            image: status
+                .map(|it| it.image.clone())
+                .filter(|image| !image.is_empty())
+                .unwrap_or(spec_image),
             image_id: status.map(|it| it.image_id.clone()).unwrap_or_default(),
             allocated_resources: resources.and_then(|it| it.requests.clone()),
             resources: resources.cloned(),
@@ -305,21 +382,44 @@ impl PodStateMachine {
 
     /// Returns `state` and `lastState`.
     fn container_states(&self, managed: &ManagedContainer, now: Timestamp) -> (ApiState, ApiState) {
-        let previous = || managed.previous.as_ref().map(terminated_state).unwrap_or_default();
-        let Some(current) = &managed.current else { return (self.waiting_reason(managed), previous()) };
+        let previous = || {
+            managed
+                .previous
+                .as_ref()
+                .map(terminated_state)
+                .unwrap_or_default()
+        };
+        let Some(current) = &managed.current else {
+            return (self.waiting_reason(managed), previous());
+        };
         match &current.status.state {
             ContainerState::Running { started_at } => {
-                let running = ContainerStateRunning { started_at: Some(to_api_time(*started_at)) };
-                (ApiState { running: Some(running), ..ApiState::default() }, previous())
+                let running = ContainerStateRunning {
+                    started_at: Some(to_api_time(*started_at)),
+                };
+                (
+                    ApiState {
+                        running: Some(running),
+                        ..ApiState::default()
+                    },
+                    previous(),
+                )
             }
             ContainerState::Created => (self.waiting_reason(managed), previous()),
-            ContainerState::Exited { exit_code, finished_at, .. } => {
+            ContainerState::Exited {
+                exit_code,
+                finished_at,
+                ..
+            } => {
                 let exited_at = managed.shifted_exit.unwrap_or(*finished_at);
-                let will_restart =
-                    self.state == PodWorkerState::Syncing && managed.restarts(&self.pod, *exit_code);
+                let will_restart = self.state == PodWorkerState::Syncing
+                    && managed.restarts(&self.pod, *exit_code);
                 let in_backoff = will_restart
                     && !managed.restarts_for_resize
-                    && managed.crash_backoff.backoff_until(exited_at, now).is_some();
+                    && managed
+                        .crash_backoff
+                        .backoff_until(exited_at, now)
+                        .is_some();
                 if in_backoff {
                     let message = format!(
                         "back-off {} restarting failed container={} pod={}",
@@ -327,7 +427,10 @@ impl PodStateMachine {
                         managed.name,
                         pod::full_name(&self.pod)
                     );
-                    (waiting_state("CrashLoopBackOff", message), terminated_state(current))
+                    (
+                        waiting_state("CrashLoopBackOff", message),
+                        terminated_state(current),
+                    )
                 } else if will_restart
                     && (managed.restarts_for_resize
                         || managed.start_error.is_some()
@@ -336,7 +439,10 @@ impl PodStateMachine {
                     (self.waiting_reason(managed), terminated_state(current))
                 } else if will_restart && managed.superseded {
                     let (reason, message) = restart_all::WAITING;
-                    (waiting_state(reason, message.to_owned()), terminated_state(current))
+                    (
+                        waiting_state(reason, message.to_owned()),
+                        terminated_state(current),
+                    )
                 } else {
                     (terminated_state(current), previous())
                 }
@@ -348,14 +454,24 @@ impl PodStateMachine {
         if let Some((reason, message)) = &managed.start_error {
             return waiting_state(reason, message.clone());
         }
-        if let ImagePull::Failed { reason, message, .. } = &managed.pull {
+        if let ImagePull::Failed {
+            reason, message, ..
+        } = &managed.pull
+        {
             return waiting_state(reason, message.clone());
         }
         if let Some((reason, message)) = &managed.previous_pull_error {
             return waiting_state(reason, message.clone());
         }
         let has_init = self.containers.iter().any(ManagedContainer::is_init);
-        waiting_state(if has_init { "PodInitializing" } else { "ContainerCreating" }, String::new())
+        waiting_state(
+            if has_init {
+                "PodInitializing"
+            } else {
+                "ContainerCreating"
+            },
+            String::new(),
+        )
     }
 
     /// Returns why a container that was never created has no log. The text starts like that of the kubelet
@@ -370,12 +486,19 @@ impl PodStateMachine {
         };
         let waiting = self.waiting_reason(managed).waiting.unwrap_or_default();
         let reason = match waiting.reason.as_deref().unwrap_or_default() {
-            "ErrImagePull" => format!("image can't be pulled: failed to pull image {:?}", managed.pull_image),
+            "ErrImagePull" => format!(
+                "image can't be pulled: failed to pull image {:?}",
+                managed.pull_image
+            ),
             "ImagePullBackOff" => "trying and failing to pull image".to_owned(),
             other => other.to_owned(),
         };
         let is_set_up = self.has_volumes && !self.sandboxes.is_empty();
-        match waiting.message.as_deref().or(self.set_up_error.as_deref().filter(|_| !is_set_up)) {
+        match waiting
+            .message
+            .as_deref()
+            .or(self.set_up_error.as_deref().filter(|_| !is_set_up))
+        {
             Some(cause) => format!("{subject} is waiting to start: {reason}: {cause}"),
             None => format!("{subject} is waiting to start: {reason}"),
         }
@@ -390,14 +513,23 @@ pub(super) fn container_id(instance: &Instance) -> Option<String> {
 fn waiting_state(reason: &str, message: String) -> ApiState {
     let message = (!message.is_empty()).then_some(message);
     ApiState {
-        waiting: Some(ContainerStateWaiting { message, reason: Some(reason.to_owned()) }),
+        waiting: Some(ContainerStateWaiting {
+            message,
+            reason: Some(reason.to_owned()),
+        }),
         ..ApiState::default()
     }
 }
 
 fn terminated_state(instance: &Instance) -> ApiState {
-    let ContainerState::Exited { started_at, finished_at, exit_code, oom_killed, reason, message } =
-        &instance.status.state
+    let ContainerState::Exited {
+        started_at,
+        finished_at,
+        exit_code,
+        oom_killed,
+        reason,
+        message,
+    } = &instance.status.state
     else {
         return ApiState::default();
     };

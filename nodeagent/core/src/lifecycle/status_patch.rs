@@ -15,16 +15,38 @@ pub fn status_patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<Value
     diff_field(&mut fields, "podIP", &old.pod_ip, &new.pod_ip);
     diff_field(&mut fields, "qosClass", &old.qos_class, &new.qos_class);
     diff_field(&mut fields, "startTime", &old.start_time, &new.start_time);
-    diff_field(&mut fields, "observedGeneration", &old.observed_generation, &new.observed_generation);
+    diff_field(
+        &mut fields,
+        "observedGeneration",
+        &old.observed_generation,
+        &new.observed_generation,
+    );
     diff_merged_list(&mut fields, "hostIPs", &old.host_ips, &new.host_ips);
     diff_merged_list(&mut fields, "podIPs", &old.pod_ips, &new.pod_ips);
-    diff_field(&mut fields, "allocatedResources", &old.allocated_resources, &new.allocated_resources);
+    diff_field(
+        &mut fields,
+        "allocatedResources",
+        &old.allocated_resources,
+        &new.allocated_resources,
+    );
     diff_field(&mut fields, "resources", &old.resources, &new.resources);
 
     let atomic_lists = [
-        ("containerStatuses", &old.container_statuses, &new.container_statuses),
-        ("initContainerStatuses", &old.init_container_statuses, &new.init_container_statuses),
-        ("ephemeralContainerStatuses", &old.ephemeral_container_statuses, &new.ephemeral_container_statuses),
+        (
+            "containerStatuses",
+            &old.container_statuses,
+            &new.container_statuses,
+        ),
+        (
+            "initContainerStatuses",
+            &old.init_container_statuses,
+            &new.init_container_statuses,
+        ),
+        (
+            "ephemeralContainerStatuses",
+            &old.ephemeral_container_statuses,
+            &new.ephemeral_container_statuses,
+        ),
     ];
     for (name, old, new) in atomic_lists {
         let old = old.as_deref().unwrap_or_default();
@@ -75,7 +97,10 @@ fn diff_merged_list<T: Serialize + PartialEq>(
     let old = old.as_deref().unwrap_or_default();
     let new = new.as_deref().unwrap_or_default();
     if old != new {
-        let items = new.iter().filter_map(|it| serde_json::to_value(it).ok()).collect();
+        let items = new
+            .iter()
+            .filter_map(|it| serde_json::to_value(it).ok())
+            .collect();
         fields.insert(name.into(), strategic_list(items, !old.is_empty()));
     }
 }
@@ -83,7 +108,9 @@ fn diff_merged_list<T: Serialize + PartialEq>(
 fn changed_conditions(old: Option<&[PodCondition]>, new: Option<&[PodCondition]>) -> Vec<Value> {
     let old = old.unwrap_or_default();
     let new = new.unwrap_or_default();
-    let removed = old.iter().filter(|it| condition::find(new, &it.type_).is_none());
+    let removed = old
+        .iter()
+        .filter(|it| condition::find(new, &it.type_).is_none());
     let removed = removed.map(|it| json!({ "type": it.type_, "$patch": "delete" }));
     new.iter()
         .filter_map(|condition| {

@@ -9,8 +9,8 @@ use k8s_openapi::api::core::v1::LinuxContainerUser;
 use super::container::{ContainerType, ImagePull, Instance, StartPhase, StopPhase};
 use super::resize::Size;
 use super::{
-    CreateContainerError, HookError, ImagePullError, LifecycleHook, PodAction, PodEvent, PodStateMachine,
-    PodWorkerState,
+    CreateContainerError, HookError, ImagePullError, LifecycleHook, PodAction, PodEvent,
+    PodStateMachine, PodWorkerState,
 };
 use crate::{backoff, pod, saturating_time};
 
@@ -28,9 +28,14 @@ impl PodStateMachine {
             self.actions.push_back(PodAction::MountVolumes);
         }
         let sandbox = self.current_sandbox().map(|sandbox| sandbox.status.clone());
-        if sandbox.is_none() && self.sandboxes.is_empty() && self.run_sandbox.try_begin(&mut self.wake, now) {
+        if sandbox.is_none()
+            && self.sandboxes.is_empty()
+            && self.run_sandbox.try_begin(&mut self.wake, now)
+        {
             self.actuated_total = self.desired_total.clone();
-            self.actions.push_back(PodAction::RunSandbox { attempt: self.next_sandbox });
+            self.actions.push_back(PodAction::RunSandbox {
+                attempt: self.next_sandbox,
+            });
         }
         if self.restarting_all && !self.stop_for_restart(now) {
             return;
@@ -41,7 +46,9 @@ impl PodStateMachine {
             match self.containers[index].role {
                 ContainerType::Init if initialized => {}
                 ContainerType::Init => {
-                    let done = sandbox.as_ref().is_some_and(|it| self.containers[index].completed_in(&it.id));
+                    let done = sandbox
+                        .as_ref()
+                        .is_some_and(|it| self.containers[index].completed_in(&it.id));
                     if previous_done && !done {
                         self.sync_container(index, sandbox.as_ref(), now);
                         previous_done = false;
@@ -64,7 +71,9 @@ impl PodStateMachine {
 
     /// Returns whether all init containers have completed and all sidecars have started in the current sandbox.
     pub(super) fn is_initialized(&self) -> bool {
-        let Some(sandbox) = self.sandboxes.last().map(|it| &it.status.id) else { return false };
+        let Some(sandbox) = self.sandboxes.last().map(|it| &it.status.id) else {
+            return false;
+        };
         let app_ran = self
             .containers
             .iter()
@@ -83,12 +92,20 @@ impl PodStateMachine {
             return;
         }
         self.end_instances_without_sandbox(now);
-        if self.sandboxes.iter().all(|sandbox| sandbox.stopped.is_pending()) {
+        if self
+            .sandboxes
+            .iter()
+            .all(|sandbox| sandbox.stopped.is_pending())
+        {
             let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
             self.record_event(false, "SandboxChanged", message, None);
         }
         self.stop_sandboxes(now);
-        if self.sandboxes.iter().all(|sandbox| sandbox.stopped.is_done()) {
+        if self
+            .sandboxes
+            .iter()
+            .all(|sandbox| sandbox.stopped.is_done())
+        {
             // The runtime keeps the old sandbox, with the logs of its containers, until the pod is deleted.
             self.replaced_sandboxes.append(&mut self.sandboxes);
         }
@@ -100,12 +117,17 @@ impl PodStateMachine {
             return;
         }
         match managed.state() {
-            Some(ContainerState::Running { .. }) => return self.check_running_container(index, now),
+            Some(ContainerState::Running { .. }) => {
+                return self.check_running_container(index, now);
+            }
             Some(ContainerState::Created) => {
-                let Some(id) = managed.id().cloned() else { return };
+                let Some(id) = managed.id().cloned() else {
+                    return;
+                };
                 managed.start_phase = StartPhase::Starting;
                 let container = managed.name.to_string();
-                self.actions.push_back(PodAction::StartContainer { container, id });
+                self.actions
+                    .push_back(PodAction::StartContainer { container, id });
                 return;
             }
             Some(ContainerState::Exited { .. }) | None => {}
@@ -114,7 +136,10 @@ impl PodStateMachine {
         if let Some((code, at)) = managed.exited() {
             let in_old_sandbox = sandbox.is_some_and(|it| {
                 managed.role == ContainerType::Init
-                    && managed.current.as_ref().is_some_and(|instance| instance.status.sandbox != it.id)
+                    && managed
+                        .current
+                        .as_ref()
+                        .is_some_and(|instance| instance.status.sandbox != it.id)
             });
             if !in_old_sandbox && !managed.restarts_for_resize {
                 if !managed.restarts(&self.pod, code) {
@@ -128,8 +153,12 @@ impl PodStateMachine {
                 }
             }
         }
-        let Some(image) = self.ensure_image(index, now) else { return };
-        let Some(sandbox) = sandbox.filter(|_| self.has_volumes).cloned() else { return };
+        let Some(image) = self.ensure_image(index, now) else {
+            return;
+        };
+        let Some(sandbox) = sandbox.filter(|_| self.has_volumes).cloned() else {
+            return;
+        };
         if !self.resize_before_restart(index, &sandbox.id, now) {
             return;
         }
@@ -142,11 +171,18 @@ impl PodStateMachine {
         }
         managed.start_phase = StartPhase::Creating;
         let resources = managed.resize.kept_size().map(Size::with_inherited_limits);
-        managed.resize =
-            managed.resize.after_creation(managed.requested_size(&self.pod, &self.desired_total));
+        managed.resize = managed
+            .resize
+            .after_creation(managed.requested_size(&self.pod, &self.desired_total));
         let container = managed.name.to_string();
         let attempt = managed.next_attempt;
-        self.actions.push_back(PodAction::CreateContainer { container, attempt, sandbox, image, resources });
+        self.actions.push_back(PodAction::CreateContainer {
+            container,
+            attempt,
+            sandbox,
+            image,
+            resources,
+        });
     }
 
     /// Restarts or resizes a running container if its spec requires it.
@@ -154,10 +190,16 @@ impl PodStateMachine {
         let pod = self.pod.clone();
         let managed = &mut self.containers[index];
         let image = managed.spec(&pod).and_then(|spec| spec.image.as_deref());
-        let current = managed.current.as_ref().and_then(|it| it.status.labels.get(pod::LABEL_IMAGE));
+        let current = managed
+            .current
+            .as_ref()
+            .and_then(|it| it.status.labels.get(pod::LABEL_IMAGE));
         let changed = matches!((image, current), (Some(image), Some(current)) if image != current);
         if changed && !managed.restarting && !self.is_unconfirmed {
-            let message = format!("Container {} definition changed, will be restarted", managed.name);
+            let message = format!(
+                "Container {} definition changed, will be restarted",
+                managed.name
+            );
             self.image_changed_at = Some(now);
             self.restart(index, pod::termination_grace_period(&pod), message, now);
         }
@@ -172,7 +214,13 @@ impl PodStateMachine {
         }
     }
 
-    pub(super) fn restart(&mut self, index: usize, grace: Duration, message: String, now: Timestamp) {
+    pub(super) fn restart(
+        &mut self,
+        index: usize,
+        grace: Duration,
+        message: String,
+        now: Timestamp,
+    ) {
         let managed = &mut self.containers[index];
         managed.restarting = true;
         managed.restart_deadline = Some(saturating_time::saturating_add(now, grace));
@@ -183,8 +231,10 @@ impl PodStateMachine {
         let managed = &mut self.containers[index];
         if !std::mem::replace(&mut managed.backoff_event_sent, true) {
             let name = managed.name.clone();
-            let message =
-                format!("Back-off restarting failed container {name} in pod {}", pod::full_name(&self.pod));
+            let message = format!(
+                "Back-off restarting failed container {name} in pod {}",
+                pod::full_name(&self.pod)
+            );
             self.record_event(true, "BackOff", message, Some(index));
         }
     }
@@ -193,39 +243,62 @@ impl PodStateMachine {
     fn ensure_image(&mut self, index: usize, now: Timestamp) -> Option<Image> {
         let managed = &mut self.containers[index];
         let name = managed.name.to_string();
-        let image = managed.spec(&self.pod).and_then(|spec| spec.image.clone()).unwrap_or_default();
+        let image = managed
+            .spec(&self.pod)
+            .and_then(|spec| spec.image.clone())
+            .unwrap_or_default();
         managed.set_image(&image);
         let mut backoff_message = None;
         match &mut managed.pull {
             ImagePull::Ready(image) => return Some((**image).clone()),
             ImagePull::Busy => return None,
             ImagePull::None => {}
-            ImagePull::Failed { reason, image, message, shown_until, retry_at } => {
-                let waiting = saturating_time::is_plausible_deadline(*retry_at, now, backoff::LIMIT);
+            ImagePull::Failed {
+                reason,
+                image,
+                message,
+                shown_until,
+                retry_at,
+            } => {
+                let waiting =
+                    saturating_time::is_plausible_deadline(*retry_at, now, backoff::LIMIT);
                 if *reason == "ErrImagePull"
                     && !saturating_time::is_plausible_deadline(*shown_until, now, SHOW_FAILURE)
                 {
                     *reason = "ImagePullBackOff";
-                    *message = format!("Back-off pulling image \"{image}\": ErrImagePull: {message}");
+                    *message =
+                        format!("Back-off pulling image \"{image}\": ErrImagePull: {message}");
                     backoff_message = Some(format!("Back-off pulling image \"{image}\""));
                 }
-                let next = if *reason == "ErrImagePull" { *shown_until } else { *retry_at };
+                let next = if *reason == "ErrImagePull" {
+                    *shown_until
+                } else {
+                    *retry_at
+                };
                 if waiting {
                     self.wake = saturating_time::earliest(self.wake, Some(next));
                     if let Some(message) = backoff_message {
                         self.record_event(false, "BackOff", message, Some(index));
-                        self.record_event(true, "Failed", "Error: ImagePullBackOff".into(), Some(index));
+                        self.record_event(
+                            true,
+                            "Failed",
+                            "Error: ImagePullBackOff".into(),
+                            Some(index),
+                        );
                     }
                     return None;
                 }
             }
         }
         managed.previous_pull_error = match std::mem::replace(&mut managed.pull, ImagePull::Busy) {
-            ImagePull::Failed { reason, message, .. } => Some((reason, message)),
+            ImagePull::Failed {
+                reason, message, ..
+            } => Some((reason, message)),
             _ => None,
         };
         managed.pull_image = image.into();
-        self.actions.push_back(PodAction::PullImage { container: name });
+        self.actions
+            .push_back(PodAction::PullImage { container: name });
         None
     }
 
@@ -261,20 +334,28 @@ impl PodStateMachine {
                     supplemental_groups: Some(user.groups.into_iter().map(i64::from).collect()),
                 });
             }
-            PodEvent::HookFinished { hook, outcome, .. } => self.hook_finished(index, hook, outcome, now),
+            PodEvent::HookFinished { hook, outcome, .. } => {
+                self.hook_finished(index, hook, outcome, now)
+            }
             PodEvent::Stopped { outcome, .. } => self.container_stopped(index, outcome, now),
-            PodEvent::ProbeFinished { kind, outcome, .. } => self.probe_finished(index, kind, &outcome, now),
+            PodEvent::ProbeFinished { kind, outcome, .. } => {
+                self.probe_finished(index, kind, &outcome, now)
+            }
             PodEvent::Resized { outcome, .. } => self.container_resized(index, outcome, now),
             _ => {}
         }
     }
 
     fn find_container(&self, container: &str) -> Option<usize> {
-        self.containers.iter().position(|managed| *managed.name == *container)
+        self.containers
+            .iter()
+            .position(|managed| *managed.name == *container)
     }
 
     fn find_instance(&self, id: &ContainerId) -> Option<usize> {
-        self.containers.iter().position(|managed| managed.id() == Some(id))
+        self.containers
+            .iter()
+            .position(|managed| managed.id() == Some(id))
     }
 
     fn on_image_pulled(
@@ -284,7 +365,10 @@ impl PodStateMachine {
         now: Timestamp,
     ) {
         let managed = &mut self.containers[index];
-        let name = managed.spec(&self.pod).and_then(|it| it.image.clone()).unwrap_or_default();
+        let name = managed
+            .spec(&self.pod)
+            .and_then(|it| it.image.clone())
+            .unwrap_or_default();
         managed.previous_pull_error = None;
         if *managed.pull_image != *name {
             // The image name in the spec has changed during the pull: the new image is pulled next.
@@ -314,9 +398,14 @@ impl PodStateMachine {
         // The container now waits for the image, whatever failed before.
         managed.start_error = None;
         managed.pull_failures = managed.pull_failures.saturating_add(1);
-        let retry_at = saturating_time::saturating_add(now, backoff::pull_delay(managed.pull_failures));
+        let retry_at =
+            saturating_time::saturating_add(now, backoff::pull_delay(managed.pull_failures));
         let (reason, event, message) = failure.describe(&name);
-        let name = if let ImagePullError::Volume { image, .. } = failure { image } else { name };
+        let name = if let ImagePullError::Volume { image, .. } = failure {
+            image
+        } else {
+            name
+        };
         managed.pull = ImagePull::Failed {
             reason,
             image: name.as_str().into(),
@@ -324,8 +413,11 @@ impl PodStateMachine {
             shown_until: saturating_time::saturating_add(now, SHOW_FAILURE),
             retry_at,
         };
-        let event_message =
-            if event == "Failed" { format!("Failed to pull image \"{name}\": {message}") } else { message };
+        let event_message = if event == "Failed" {
+            format!("Failed to pull image \"{name}\": {message}")
+        } else {
+            message
+        };
         self.record_event(true, event, event_message, Some(index));
         self.record_event(true, "Failed", format!("Error: {reason}"), Some(index));
     }
@@ -343,7 +435,9 @@ impl PodStateMachine {
             Ok(id) => id,
             Err(failure) => {
                 let (reason, message) = match failure {
-                    CreateContainerError::Config(message) => ("CreateContainerConfigError", message),
+                    CreateContainerError::Config(message) => {
+                        ("CreateContainerConfigError", message)
+                    }
                     CreateContainerError::Runtime(message) => {
                         // The image may have been removed since the pull: look it up again.
                         managed.pull = ImagePull::None;
@@ -360,8 +454,11 @@ impl PodStateMachine {
             ImagePull::Ready(image) => Some(*image),
             _ => None,
         };
-        let Some(sandbox) =
-            self.sandboxes.last().or(self.replaced_sandboxes.last()).map(|it| it.status.id.clone())
+        let Some(sandbox) = self
+            .sandboxes
+            .last()
+            .or(self.replaced_sandboxes.last())
+            .map(|it| it.status.id.clone())
         else {
             return;
         };
@@ -383,22 +480,32 @@ impl PodStateMachine {
         };
         let dropped = managed.set_current_instance(Instance { status, since: now });
         if let Some(dropped) = dropped {
-            self.actions.push_back(PodAction::RemoveContainer { id: dropped.status.id });
+            self.actions.push_back(PodAction::RemoveContainer {
+                id: dropped.status.id,
+            });
         }
         self.record_event(false, "Created", "Container created".into(), Some(index));
         if self.state == PodWorkerState::Syncing {
             let managed = &mut self.containers[index];
             managed.start_phase = StartPhase::Starting;
             let container = managed.name.to_string();
-            self.actions.push_back(PodAction::StartContainer { container, id });
+            self.actions
+                .push_back(PodAction::StartContainer { container, id });
         }
     }
 
-    fn container_started(&mut self, index: usize, outcome: Result<(), RuntimeError>, now: Timestamp) {
+    fn container_started(
+        &mut self,
+        index: usize,
+        outcome: Result<(), RuntimeError>,
+        now: Timestamp,
+    ) {
         let pod = self.pod.clone();
         let managed = &mut self.containers[index];
         managed.start_phase = StartPhase::None;
-        let Some(instance) = &mut managed.current else { return };
+        let Some(instance) = &mut managed.current else {
+            return;
+        };
         let ended = matches!(instance.status.state, ContainerState::Exited { .. });
         if let Err(error) = outcome {
             let message = error.to_string();
@@ -425,7 +532,9 @@ impl PodStateMachine {
             };
             instance.status.state = ContainerState::Running { started_at };
             let id = instance.status.id.clone();
-            let post_start = managed.spec(&pod).and_then(|it| it.lifecycle.as_ref()?.post_start.as_ref());
+            let post_start = managed
+                .spec(&pod)
+                .and_then(|it| it.lifecycle.as_ref()?.post_start.as_ref());
             if post_start.is_some() {
                 managed.start_phase = StartPhase::PostStart;
                 hook = Some(PodAction::RunHook {
@@ -473,7 +582,12 @@ impl PodStateMachine {
                 let message = format!("PostStartHook failed: {error}");
                 self.record_event(true, "FailedPostStartHook", message, Some(index));
                 if !self.containers[index].restarting {
-                    self.restart(index, grace, format!("FailedPostStartHook: container {name}"), now);
+                    self.restart(
+                        index,
+                        grace,
+                        format!("FailedPostStartHook: container {name}"),
+                        now,
+                    );
                 }
             }
         }

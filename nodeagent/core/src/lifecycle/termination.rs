@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::PodCondition;
 
 use super::container::{ContainerType, StopPhase};
 use super::{
-    FailureKind, LifecycleHook, NodeStopReason, PodAction, PodFailure, PodStateMachine, PodWorkerState,
-    ReleaseVolumesError,
+    FailureKind, LifecycleHook, NodeStopReason, PodAction, PodFailure, PodStateMachine,
+    PodWorkerState, ReleaseVolumesError,
 };
 use crate::eviction::{self, Eviction};
 use crate::pod::{self, RestartPolicy};
@@ -22,13 +22,18 @@ use crate::{dra, saturating_time, volume};
 /// <https://kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle/#pod-termination-forced>
 const MIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Reason and message of pods that a host shutdown has ended, as in the kubelet.
-const NODE_SHUTDOWN: (&str, &str) =
-    ("Terminated", "Pod was terminated in response to imminent node shutdown.");
+const NODE_SHUTDOWN: (&str, &str) = (
+    "Terminated",
+    "Pod was terminated in response to imminent node shutdown.",
+);
 
 impl PodStateMachine {
     /// Changes the state of the pod if necessary.
     pub(super) fn update_state(&mut self, now: Timestamp) {
-        let rejected = self.failure.as_ref().is_some_and(|failure| failure.kind == FailureKind::Rejected);
+        let rejected = self
+            .failure
+            .as_ref()
+            .is_some_and(|failure| failure.kind == FailureKind::Rejected);
         if self.state == PodWorkerState::Restoring && rejected {
             self.state = PodWorkerState::Terminated;
         }
@@ -53,13 +58,18 @@ impl PodStateMachine {
     fn shorten_stop_deadline(&mut self, now: Timestamp) {
         let grace = self.pod.metadata.deletion_grace_period_seconds;
         let has_changed = std::mem::replace(&mut self.stop_grace, grace) != grace;
-        let changed =
-            grace.filter(|_| has_changed).map(|it| saturating_time::saturating_add(now, pod::seconds(it)));
+        let changed = grace
+            .filter(|_| has_changed)
+            .map(|it| saturating_time::saturating_add(now, pod::seconds(it)));
 
         // If the pod was force-deleted while it was terminating, the rest of its grace period does not count.
-        let forced = self.removed_from_api.then(|| saturating_time::saturating_add(now, MIN_GRACE_PERIOD));
-        self.stop_deadline =
-            [self.stop_deadline, changed, forced, self.kill_deadline].into_iter().flatten().min();
+        let forced = self
+            .removed_from_api
+            .then(|| saturating_time::saturating_add(now, MIN_GRACE_PERIOD));
+        self.stop_deadline = [self.stop_deadline, changed, forced, self.kill_deadline]
+            .into_iter()
+            .flatten()
+            .min();
     }
 
     /// Returns whether the pod is being deleted, or was removed from the API.
@@ -68,10 +78,18 @@ impl PodStateMachine {
     }
 
     /// Stops the pod because its node stops.
-    pub(super) fn node_stopping(&mut self, reason: NodeStopReason, grace: Duration, now: Timestamp) {
+    pub(super) fn node_stopping(
+        &mut self,
+        reason: NodeStopReason,
+        grace: Duration,
+        now: Timestamp,
+    ) {
         let grace = grace.min(pod::termination_grace_period(&self.pod));
         self.kill_deadline = Some(saturating_time::saturating_add(now, grace));
-        if !matches!(self.state, PodWorkerState::Restoring | PodWorkerState::Syncing) {
+        if !matches!(
+            self.state,
+            PodWorkerState::Restoring | PodWorkerState::Syncing
+        ) {
             return;
         }
         match reason {
@@ -90,20 +108,37 @@ impl PodStateMachine {
     }
 
     /// Stops the pod without its grace period.
-    pub(super) fn evict(&mut self, Eviction { message, is_disruption }: Eviction, now: Timestamp) {
+    pub(super) fn evict(
+        &mut self,
+        Eviction {
+            message,
+            is_disruption,
+        }: Eviction,
+        now: Timestamp,
+    ) {
         if self.is_evicted() || self.is_stopped() {
             return;
         }
         self.record_event(true, eviction::REASON, message.clone(), None);
-        let kind = if is_disruption { FailureKind::Disruption } else { FailureKind::LimitExceeded };
-        self.failure = Some(PodFailure { reason: eviction::REASON.into(), message, kind });
+        let kind = if is_disruption {
+            FailureKind::Disruption
+        } else {
+            FailureKind::LimitExceeded
+        };
+        self.failure = Some(PodFailure {
+            reason: eviction::REASON.into(),
+            message,
+            kind,
+        });
         self.kill_deadline = Some(now);
     }
 
     /// Returns whether this or a previous agent process has evicted the pod.
     pub fn is_evicted(&self) -> bool {
         let reason = self.failure.as_ref().map(|failure| &failure.reason);
-        reason.or(pod::status(&self.pod).reason.as_ref()).is_some_and(|reason| reason == eviction::REASON)
+        reason
+            .or(pod::status(&self.pod).reason.as_ref())
+            .is_some_and(|reason| reason == eviction::REASON)
     }
 
     /// Returns whether the pod's containers, logs and volumes are removed.
@@ -114,34 +149,58 @@ impl PodStateMachine {
 
     /// Returns the condition `DisruptionTarget` of a pod that a host shutdown or node pressure has ended.
     pub(super) fn disruption_target(&self, now: Timestamp) -> Option<PodCondition> {
-        let failure = self.failure.as_ref().filter(|failure| failure.kind == FailureKind::Disruption)?;
+        let failure = self
+            .failure
+            .as_ref()
+            .filter(|failure| failure.kind == FailureKind::Disruption)?;
         let reason = Some("TerminationByKubelet");
-        let target = self.new_condition("DisruptionTarget", true, reason, Some(failure.message.as_str()));
+        let target = self.new_condition(
+            "DisruptionTarget",
+            true,
+            reason,
+            Some(failure.message.as_str()),
+        );
         Some(target.changed_at(now))
     }
 
     fn check_deadline(&mut self, now: Timestamp) {
-        let Some(limit) = pod::spec(&self.pod).active_deadline_seconds else { return };
+        let Some(limit) = pod::spec(&self.pod).active_deadline_seconds else {
+            return;
+        };
         let at = saturating_time::saturating_add(self.active_since, pod::seconds(limit));
         if at > now {
             return self.wake_at(at);
         }
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
         self.record_event(false, "DeadlineExceeded", message.clone(), None);
-        self.failure =
-            Some(PodFailure { reason: "DeadlineExceeded".into(), message, kind: FailureKind::LimitExceeded });
+        self.failure = Some(PodFailure {
+            reason: "DeadlineExceeded".into(),
+            message,
+            kind: FailureKind::LimitExceeded,
+        });
     }
 
     /// Returns whether its containers have exited and none will be restarted.
     fn has_completed(&self) -> bool {
-        if self.restarting_all || self.containers.iter().any(|managed| managed.start_phase.is_in_flight()) {
+        if self.restarting_all
+            || self
+                .containers
+                .iter()
+                .any(|managed| managed.start_phase.is_in_flight())
+        {
             return false;
         }
         let pod = &self.pod;
         let finished = |managed: &super::ManagedContainer| {
-            managed.exited().is_some_and(|(code, _)| !managed.restarts(pod, code))
+            managed
+                .exited()
+                .is_some_and(|(code, _)| !managed.restarts(pod, code))
         };
-        let app_containers = || self.containers.iter().filter(|managed| managed.role == ContainerType::App);
+        let app_containers = || {
+            self.containers
+                .iter()
+                .filter(|managed| managed.role == ContainerType::App)
+        };
         if app_containers().next().is_some() && app_containers().all(finished) {
             return true;
         }
@@ -150,7 +209,8 @@ impl PodStateMachine {
                 && finished(managed)
                 && managed.exited().is_some_and(|(code, _)| code != 0)
         });
-        let lost = !self.sandboxes.is_empty() && self.sandboxes.iter().all(|sandbox| !sandbox.status.ready);
+        let lost = !self.sandboxes.is_empty()
+            && self.sandboxes.iter().all(|sandbox| !sandbox.status.ready);
         init_failed
             || lost
                 && pod::restart_policy(pod) == RestartPolicy::Never
@@ -168,7 +228,10 @@ impl PodStateMachine {
                 .map_or_else(|| pod::termination_grace_period(&self.pod), pod::seconds)
         };
         self.stop_deadline = Some(saturating_time::saturating_add(now, grace));
-        let is_ready = self.containers.iter().any(|managed| managed.ready && managed.is_running());
+        let is_ready = self
+            .containers
+            .iter()
+            .any(|managed| managed.ready && managed.is_running());
         let drain = self.settings.endpoint_drain_timeout.min(grace);
         if deleted && !self.removed_from_api && is_ready && !drain.is_zero() {
             self.drain_until = Some(saturating_time::saturating_add(now, drain));
@@ -204,8 +267,11 @@ impl PodStateMachine {
             }
         }
         if !active {
-            self.state =
-                if self.is_deleted() { PodWorkerState::CleaningUp } else { PodWorkerState::Terminated };
+            self.state = if self.is_deleted() {
+                PodWorkerState::CleaningUp
+            } else {
+                PodWorkerState::Terminated
+            };
         }
     }
 
@@ -219,14 +285,27 @@ impl PodStateMachine {
     ) {
         let pod = self.pod.clone();
         let managed = &mut self.containers[index];
-        let Some(id) = managed.id().cloned() else { return };
+        let Some(id) = managed.id().cloned() else {
+            return;
+        };
         if managed.stop_phase == StopPhase::NotStopping {
-            let pre_stop = managed.spec(&pod).and_then(|it| it.lifecycle.as_ref()?.pre_stop.as_ref());
+            let pre_stop = managed
+                .spec(&pod)
+                .and_then(|it| it.lifecycle.as_ref()?.pre_stop.as_ref());
             let runs_hook = pre_stop.is_some() && managed.is_running() && deadline > now;
-            managed.stop_phase = if runs_hook { StopPhase::Hook } else { StopPhase::Ready };
+            managed.stop_phase = if runs_hook {
+                StopPhase::Hook
+            } else {
+                StopPhase::Ready
+            };
             let container = managed.name.to_string();
             if !managed.restarting {
-                self.record_event(false, "Killing", format!("Stopping container {container}"), Some(index));
+                self.record_event(
+                    false,
+                    "Killing",
+                    format!("Stopping container {container}"),
+                    Some(index),
+                );
             }
             if runs_hook {
                 let timeout = saturating_time::saturating_since(now, deadline);
@@ -243,7 +322,8 @@ impl PodStateMachine {
             StopPhase::Hook if deadline > now => return self.wake_at(deadline),
             StopPhase::RetryAt(at) if at > now => return self.wake_at(at),
             StopPhase::Signalled(kill_at)
-                if saturating_time::saturating_since(deadline, kill_at) < Duration::from_secs(1) =>
+                if saturating_time::saturating_since(deadline, kill_at)
+                    < Duration::from_secs(1) =>
             {
                 return;
             }
@@ -254,7 +334,8 @@ impl PodStateMachine {
         }
         managed.stop_phase = StopPhase::Signalled(deadline);
         let grace = saturating_time::saturating_since(now, deadline).max(MIN_GRACE_PERIOD);
-        self.actions.push_back(PodAction::StopContainer { id, grace });
+        self.actions
+            .push_back(PodAction::StopContainer { id, grace });
     }
 
     pub(super) fn container_stopped(
@@ -268,18 +349,30 @@ impl PodStateMachine {
             Ok(()) => managed.mark_killed(("Error", ""), now),
             Err(error) => {
                 if managed.may_have_process() {
-                    managed.stop_phase =
-                        StopPhase::RetryAt(saturating_time::saturating_add(now, Duration::from_secs(1)));
+                    managed.stop_phase = StopPhase::RetryAt(saturating_time::saturating_add(
+                        now,
+                        Duration::from_secs(1),
+                    ));
                 }
-                self.record_event(true, "FailedKillPod", format!("error killing pod: {error}"), Some(index));
+                self.record_event(
+                    true,
+                    "FailedKillPod",
+                    format!("error killing pod: {error}"),
+                    Some(index),
+                );
             }
         }
     }
 
     pub(super) fn stop_sandboxes(&mut self, now: Timestamp) {
-        for sandbox in self.sandboxes.iter_mut().chain(&mut self.replaced_sandboxes) {
+        for sandbox in self
+            .sandboxes
+            .iter_mut()
+            .chain(&mut self.replaced_sandboxes)
+        {
             if sandbox.stopped.try_begin(&mut self.wake, now) {
-                self.actions.push_back(PodAction::StopSandbox(sandbox.status.id.clone()));
+                self.actions
+                    .push_back(PodAction::StopSandbox(sandbox.status.id.clone()));
             }
         }
     }
@@ -288,8 +381,11 @@ impl PodStateMachine {
     /// sandboxes and volumes.
     pub(super) fn clean_up(&mut self, now: Timestamp) {
         self.stop_sandboxes(now);
-        let all_stopped =
-            self.sandboxes.iter().chain(&self.replaced_sandboxes).all(|it| it.stopped.is_done());
+        let all_stopped = self
+            .sandboxes
+            .iter()
+            .chain(&self.replaced_sandboxes)
+            .all(|it| it.stopped.is_done());
         let is_released = self.release.is_done() || !self.needs_release();
         if all_stopped && !is_released && self.release.try_begin(&mut self.wake, now) {
             self.actions.push_back(PodAction::ReleaseVolumes);
@@ -297,9 +393,14 @@ impl PodStateMachine {
         if self.state != PodWorkerState::CleaningUp && !self.is_evicted() {
             return;
         }
-        for sandbox in self.sandboxes.iter_mut().chain(&mut self.replaced_sandboxes) {
+        for sandbox in self
+            .sandboxes
+            .iter_mut()
+            .chain(&mut self.replaced_sandboxes)
+        {
             if sandbox.stopped.is_done() && sandbox.removed.try_begin(&mut self.wake, now) {
-                self.actions.push_back(PodAction::RemoveSandbox(sandbox.status.id.clone()));
+                self.actions
+                    .push_back(PodAction::RemoveSandbox(sandbox.status.id.clone()));
             }
         }
         if all_stopped && is_released && self.unmount.try_begin(&mut self.wake, now) {
@@ -316,13 +417,18 @@ impl PodStateMachine {
     /// are deallocated, so it does not count as finished until they are unprepared.
     pub(super) fn phase_to_report<'a>(&self, phase: &'a str, reported: Option<&'a str>) -> &'a str {
         let holds_devices = dra::uses_claims(&self.pod) && !self.release.is_done();
-        if holds_devices && self.terminal_phase.is_none() && matches!(phase, "Succeeded" | "Failed") {
+        if holds_devices && self.terminal_phase.is_none() && matches!(phase, "Succeeded" | "Failed")
+        {
             return reported.unwrap_or("Pending");
         }
         phase
     }
 
-    pub(super) fn volumes_released(&mut self, outcome: Result<(), ReleaseVolumesError>, now: Timestamp) {
+    pub(super) fn volumes_released(
+        &mut self,
+        outcome: Result<(), ReleaseVolumesError>,
+        now: Timestamp,
+    ) {
         self.release.complete(outcome.is_ok(), now);
         if let Err(error) = outcome {
             let reason = match error {
@@ -339,7 +445,9 @@ impl PodStateMachine {
             return;
         }
         if !self.removed_from_api && self.reported && self.delete.try_begin(&mut self.wake, now) {
-            self.actions.push_back(PodAction::DeletePod { uid: self.pod.uid().to_owned() });
+            self.actions.push_back(PodAction::DeletePod {
+                uid: self.pod.uid().to_owned(),
+            });
         }
         if self.has_released_resources() && (self.removed_from_api || self.delete.is_done()) {
             self.state = PodWorkerState::Removed;

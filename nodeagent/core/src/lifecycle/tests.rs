@@ -66,29 +66,50 @@ impl TestNode {
             status: json!({}),
             resize_result: Ok(()),
         };
-        let empty = RuntimePodStatus { began: at(0), sandboxes: vec![], containers: vec![] };
+        let empty = RuntimePodStatus {
+            began: at(0),
+            sandboxes: vec![],
+            containers: vec![],
+        };
         node.handle(PodEvent::Relisted(empty));
         node
     }
 
     fn handle(&mut self, event: PodEvent) {
         let moment = std::time::Duration::from_secs((self.second - self.stepped).unsigned_abs());
-        self.machine.observe_clock(client_core::clock::ClockReading { moment, wall: at(self.second) });
+        self.machine
+            .observe_clock(client_core::clock::ClockReading {
+                moment,
+                wall: at(self.second),
+            });
         self.machine.handle(event, at(self.second));
         while let Some(action) = self.machine.poll_action() {
             let line = match &action {
-                PodAction::CreateContainer { container, attempt, resources: Some(resources), .. } => {
+                PodAction::CreateContainer {
+                    container,
+                    attempt,
+                    resources: Some(resources),
+                    ..
+                } => {
                     let pod = crate::pod::with_resources(self.machine.pod(), container, resources);
                     let spec = json!(crate::pod::container(&pod, container));
-                    let cpu = spec["resources"]["limits"]["cpu"].as_str().unwrap_or_default();
+                    let cpu = spec["resources"]["limits"]["cpu"]
+                        .as_str()
+                        .unwrap_or_default();
                     format!("create {container}/{attempt} with cpu {cpu}")
                 }
-                PodAction::CreateContainer { container, attempt, .. } => {
+                PodAction::CreateContainer {
+                    container, attempt, ..
+                } => {
                     format!("create {container}/{attempt}")
                 }
                 PodAction::StartContainer { container, .. } => format!("start {container}"),
-                PodAction::StopContainer { id, grace } => format!("stop {} {}", id.0, grace.as_secs()),
-                PodAction::RunHook { container, hook, .. } => format!("{hook:?} {container}"),
+                PodAction::StopContainer { id, grace } => {
+                    format!("stop {} {}", id.0, grace.as_secs())
+                }
+                PodAction::RunHook {
+                    container, hook, ..
+                } => format!("{hook:?} {container}"),
                 PodAction::DeletePod { .. } => "delete".into(),
                 PodAction::RunSandbox { attempt } => format!("sandbox {attempt}"),
                 PodAction::ReleaseVolumes => "release".into(),
@@ -108,23 +129,44 @@ impl TestNode {
             PodAction::MountVolumes => PodEvent::VolumesMounted(Ok(())),
             PodAction::ReleaseVolumes => PodEvent::VolumesReleased(Ok(())),
             PodAction::UnmountVolumes => PodEvent::Unmounted(Ok(())),
-            PodAction::PullImage { container } => {
-                PodEvent::ImagePulled { container, outcome: Ok((image(), None)) }
-            }
+            PodAction::PullImage { container } => PodEvent::ImagePulled {
+                container,
+                outcome: Ok((image(), None)),
+            },
             PodAction::RunSandbox { attempt } => PodEvent::SandboxStarted(Ok(sandbox(attempt))),
             PodAction::StopSandbox(id) => PodEvent::SandboxStopped(id, Ok(())),
             PodAction::RemoveSandbox(id) => PodEvent::SandboxRemoved(id, Ok(())),
-            PodAction::CreateContainer { container, attempt, .. } => {
+            PodAction::CreateContainer {
+                container, attempt, ..
+            } => {
                 let id = ContainerId(format!("{container}-{attempt}"));
-                PodEvent::Created { container, outcome: Ok(id) }
+                PodEvent::Created {
+                    container,
+                    outcome: Ok(id),
+                }
             }
-            PodAction::StartContainer { container, .. } => PodEvent::Started { container, outcome: Ok(()) },
-            PodAction::RunHook { id, hook, .. } => PodEvent::HookFinished { id, hook, outcome: Ok(()) },
-            PodAction::StopContainer { id, .. } => PodEvent::Stopped { id, outcome: Ok(()) },
-            PodAction::Probe { id, kind, .. } => {
-                PodEvent::ProbeFinished { id, kind, outcome: ProbeResult::Success }
-            }
-            PodAction::Resize { id, .. } => PodEvent::Resized { id, outcome: self.resize_result.clone() },
+            PodAction::StartContainer { container, .. } => PodEvent::Started {
+                container,
+                outcome: Ok(()),
+            },
+            PodAction::RunHook { id, hook, .. } => PodEvent::HookFinished {
+                id,
+                hook,
+                outcome: Ok(()),
+            },
+            PodAction::StopContainer { id, .. } => PodEvent::Stopped {
+                id,
+                outcome: Ok(()),
+            },
+            PodAction::Probe { id, kind, .. } => PodEvent::ProbeFinished {
+                id,
+                kind,
+                outcome: ProbeResult::Success,
+            },
+            PodAction::Resize { id, .. } => PodEvent::Resized {
+                id,
+                outcome: self.resize_result.clone(),
+            },
             PodAction::WaitForEndpointDrain => PodEvent::EndpointsDrained,
             PodAction::PatchStatus(body) => {
                 merge(&mut self.status, &body["status"]);
@@ -145,7 +187,10 @@ impl TestNode {
     }
 
     fn exit(&mut self, container: &str, exit_code: i32) {
-        let (current, _) = self.machine.container_instances(container).expect("a container");
+        let (current, _) = self
+            .machine
+            .container_instances(container)
+            .expect("a container");
         let mut status = current.expect("an instance").clone();
         status.state = ContainerState::Exited {
             started_at: Some(at(self.second)),
@@ -156,7 +201,11 @@ impl TestNode {
             message: String::new(),
         };
         self.containers.insert(status.id.0.clone(), status.clone());
-        let relist = RuntimePodStatus { began: at(-1), sandboxes: vec![], containers: vec![status] };
+        let relist = RuntimePodStatus {
+            began: at(-1),
+            sandboxes: vec![],
+            containers: vec![status],
+        };
         self.handle(PodEvent::Relisted(relist));
         self.settle();
     }
@@ -180,15 +229,23 @@ impl TestNode {
 
     fn state(&self, container: usize) -> String {
         let state = &self.status["containerStatuses"][container]["state"];
-        let (kind, body) = state.as_object().and_then(|it| it.iter().next()).expect("a state");
-        format!("{kind} {}", body["reason"].as_str().unwrap_or_default()).trim_end().to_owned()
+        let (kind, body) = state
+            .as_object()
+            .and_then(|it| it.iter().next())
+            .expect("a state");
+        format!("{kind} {}", body["reason"].as_str().unwrap_or_default())
+            .trim_end()
+            .to_owned()
     }
 }
 
 fn merge(into: &mut serde_json::Value, patch: &serde_json::Value) {
     if let (Some(into), Some(patch)) = (into.as_object_mut(), patch.as_object()) {
         into.extend(patch.clone());
-        for object in into.values_mut().filter_map(serde_json::Value::as_object_mut) {
+        for object in into
+            .values_mut()
+            .filter_map(serde_json::Value::as_object_mut)
+        {
             object.remove("$patch");
         }
     }
@@ -237,7 +294,10 @@ fn init_containers_start_first_and_sidecars_stop_last() {
     assert_eq!(node.status["podIP"], "10.0.0.9");
     node.delete(30);
     node.settle();
-    assert_eq!(node.take_log(), "PreStop a, stop a-0 30, stop s-0 30, unmount, delete");
+    assert_eq!(
+        node.take_log(),
+        "PreStop a, stop a-0 30, stop s-0 30, unmount, delete"
+    );
     assert_eq!(node.machine.state(), PodWorkerState::Removed);
 }
 
@@ -256,8 +316,14 @@ fn finished_pod_reports_whether_it_was_initialized() {
         }
         let (_, status) = node.machine.acknowledged.as_ref().expect("a status");
         let mut conditions = status.conditions.iter().flatten();
-        let condition = conditions.find(|it| it.type_ == "Initialized").expect("a condition");
-        let text = format!("{} {}", condition.status, condition.reason.as_deref().unwrap_or_default());
+        let condition = conditions
+            .find(|it| it.type_ == "Initialized")
+            .expect("a condition");
+        let text = format!(
+            "{} {}",
+            condition.status,
+            condition.reason.as_deref().unwrap_or_default()
+        );
         assert_eq!(text.trim_end(), expected);
     };
     check(3, None, "False ContainersNotInitialized");
@@ -270,10 +336,19 @@ fn crashing_container_backs_off() {
     let mut node = TestNode::new(pod(json!({"containers": [{"name": "a", "image": "x"}]})));
     node.settle();
     node.exit("a", 1);
-    assert_eq!(node.take_log(), "sandbox 0, create a/0, start a, create a/1, start a");
+    assert_eq!(
+        node.take_log(),
+        "sandbox 0, create a/0, start a, create a/1, start a"
+    );
     node.exit("a", 1);
-    assert_eq!((node.take_log().as_str(), node.state(0).as_str()), ("", "waiting CrashLoopBackOff"));
-    assert_eq!(node.status["containerStatuses"][0]["lastState"]["terminated"]["reason"], "Error");
+    assert_eq!(
+        (node.take_log().as_str(), node.state(0).as_str()),
+        ("", "waiting CrashLoopBackOff")
+    );
+    assert_eq!(
+        node.status["containerStatuses"][0]["lastState"]["terminated"]["reason"],
+        "Error"
+    );
     node.advance_time(11);
     assert_eq!(node.take_log(), "create a/2, start a");
     assert_eq!(node.status["containerStatuses"][0]["restartCount"], 2);
@@ -281,7 +356,10 @@ fn crashing_container_backs_off() {
 
 #[test]
 fn change_of_image_or_resources_resets_the_backoff() {
-    for (field, value) in [("image", json!("y")), ("resources", json!({"requests": {"memory": "1Gi"}}))] {
+    for (field, value) in [
+        ("image", json!("y")),
+        ("resources", json!({"requests": {"memory": "1Gi"}})),
+    ] {
         let mut node = TestNode::new(pod(json!({"containers": [{"name": "a", "image": "x"}]})));
         node.settle();
         node.exit("a", 1);
@@ -290,20 +368,28 @@ fn change_of_image_or_resources_resets_the_backoff() {
         assert_eq!(node.state(0), "running", "{field}");
         node.exit("a", 1);
         node.advance_time(11);
-        assert_eq!(node.status["containerStatuses"][0]["restartCount"], 3, "{field}");
+        assert_eq!(
+            node.status["containerStatuses"][0]["restartCount"], 3,
+            "{field}"
+        );
     }
 }
 
 #[test]
 fn pod_with_restart_policy_never_finishes() {
-    for (code, phase, reason) in [(0, "Succeeded", "terminated Completed"), (3, "Failed", "terminated Error")]
-    {
+    for (code, phase, reason) in [
+        (0, "Succeeded", "terminated Completed"),
+        (3, "Failed", "terminated Error"),
+    ] {
         let spec = json!({"restartPolicy": "Never", "containers": [{"name": "a", "image": "x"}]});
         let mut node = TestNode::new(pod(spec));
         node.settle();
         node.exit("a", code);
         assert_eq!(node.machine.state(), PodWorkerState::Terminated);
-        assert_eq!((node.status["phase"].as_str(), node.state(0).as_str()), (Some(phase), reason));
+        assert_eq!(
+            (node.status["phase"].as_str(), node.state(0).as_str()),
+            (Some(phase), reason)
+        );
     }
 }
 
@@ -321,15 +407,24 @@ fn running_containers_of_a_previous_agent_are_not_restarted() {
         attempt: 4,
         image: "x".into(),
         image_id: "sha256:1".into(),
-        state: ContainerState::Running { started_at: at(-100) },
+        state: ContainerState::Running {
+            started_at: at(-100),
+        },
         log_path: std::path::PathBuf::new(),
         labels: BTreeMap::new(),
     };
-    let relist = RuntimePodStatus { began: at(0), sandboxes: vec![sandbox(0)], containers: vec![running] };
+    let relist = RuntimePodStatus {
+        began: at(0),
+        sandboxes: vec![sandbox(0)],
+        containers: vec![running],
+    };
     machine.handle(PodEvent::Relisted(relist), at(0));
     let actions: Vec<_> = std::iter::from_fn(|| machine.poll_action()).collect();
     assert!(
-        matches!(actions.as_slice(), [PodAction::MountVolumes, PodAction::PatchStatus(_)]),
+        matches!(
+            actions.as_slice(),
+            [PodAction::MountVolumes, PodAction::PatchStatus(_)]
+        ),
         "{actions:?}"
     );
     let status = machine.status(at(0));
@@ -358,7 +453,10 @@ fn any_order_of_results_converges() {
                 let action = node.pending.remove(rng.random_range(0..node.pending.len()));
                 node.complete(action);
             }
-            let init = node.machine.container_instances("i").and_then(|(current, _)| current.cloned());
+            let init = node
+                .machine
+                .container_instances("i")
+                .and_then(|(current, _)| current.cloned());
             if init.is_some_and(|it| matches!(it.state, ContainerState::Running { .. }))
                 && rng.random_bool(0.5)
             {
@@ -379,10 +477,25 @@ fn any_order_of_results_converges() {
                 }));
             }
         }
-        assert_eq!(node.machine.state(), PodWorkerState::Removed, "seed {seed}: {:?}", node.log);
-        for name in ["create a/0", "create b/0", "create i/0", "unmount", "delete", "sandbox 0"] {
+        assert_eq!(
+            node.machine.state(),
+            PodWorkerState::Removed,
+            "seed {seed}: {:?}",
+            node.log
+        );
+        for name in [
+            "create a/0",
+            "create b/0",
+            "create i/0",
+            "unmount",
+            "delete",
+            "sandbox 0",
+        ] {
             let count = node.log.iter().filter(|line| *line == name).count();
-            assert!(count <= 1, "seed {seed}: {name} was requested {count} times");
+            assert!(
+                count <= 1,
+                "seed {seed}: {name} was requested {count} times"
+            );
         }
     }
 }
@@ -403,8 +516,19 @@ impl TestNode {
     /// Completes the next image pull of the container `a`.
     fn complete_pull(&mut self, outcome: Result<&str, ImagePullError>) {
         self.run_until(|action| matches!(action, PodAction::PullImage { .. }));
-        let outcome = outcome.map(|id| (Image { id: id.into(), ..image() }, None));
-        self.handle(PodEvent::ImagePulled { container: "a".into(), outcome });
+        let outcome = outcome.map(|id| {
+            (
+                Image {
+                    id: id.into(),
+                    ..image()
+                },
+                None,
+            )
+        });
+        self.handle(PodEvent::ImagePulled {
+            container: "a".into(),
+            outcome,
+        });
     }
 
     /// Changes the image of the first container.
@@ -420,14 +544,23 @@ impl TestNode {
         change(&mut pod["spec"]);
         pod["status"] = self.status.clone();
         pod["metadata"]["resourceVersion"] = self.revision.to_string().into();
-        self.handle(PodEvent::PodUpdated(Arc::new(serde_json::from_value(pod).expect("a pod"))));
+        self.handle(PodEvent::PodUpdated(Arc::new(
+            serde_json::from_value(pod).expect("a pod"),
+        )));
         self.settle();
     }
 
     fn condition(&self, kind: &str) -> String {
         let (_, status) = self.machine.acknowledged.as_ref().expect("a status");
-        let condition = status.conditions.iter().flatten().find(|it| it.type_ == kind);
-        condition.map_or_else(|| "none".to_owned(), |it| it.reason.clone().unwrap_or_default())
+        let condition = status
+            .conditions
+            .iter()
+            .flatten()
+            .find(|it| it.type_ == kind);
+        condition.map_or_else(
+            || "none".to_owned(),
+            |it| it.reason.clone().unwrap_or_default(),
+        )
     }
 }
 
@@ -437,10 +570,14 @@ fn ephemeral_container_does_not_affect_the_pod() {
     node.settle();
     node.take_log();
     node.update_spec(|spec| {
-        spec["ephemeralContainers"] = json!([{"name": "debug", "image": "y", "targetContainerName": "a"}]);
+        spec["ephemeralContainers"] =
+            json!([{"name": "debug", "image": "y", "targetContainerName": "a"}]);
     });
     assert_eq!(node.take_log(), "create debug/0, start debug");
-    assert_eq!(node.status["ephemeralContainerStatuses"][0]["name"], "debug");
+    assert_eq!(
+        node.status["ephemeralContainerStatuses"][0]["name"],
+        "debug"
+    );
     assert_eq!(node.condition("Ready"), "");
     // Its exit does not affect the pod, and it is not restarted.
     node.exit("debug", 1);
@@ -452,18 +589,27 @@ fn ephemeral_container_does_not_affect_the_pod() {
     // The pod does not wait for it.
     node.update_spec(|spec| {
         let more = json!({"name": "more", "image": "y"});
-        spec["ephemeralContainers"].as_array_mut().expect("a list").push(more);
+        spec["ephemeralContainers"]
+            .as_array_mut()
+            .expect("a list")
+            .push(more);
     });
     assert_eq!(node.take_log(), "create more/0, start more");
     node.delete(5);
     node.settle();
-    assert_eq!(node.take_log(), "stop a-0 5, stop more-0 5, unmount, delete");
+    assert_eq!(
+        node.take_log(),
+        "stop a-0 5, stop more-0 5, unmount, delete"
+    );
 }
 
 #[test]
 fn image_changed_during_the_pull_is_not_used() {
     let spec = json!({"containers": [{"name": "a", "image": "x"}]});
-    for first_pull in [Ok("sha256:x"), Err(ImagePullError::Pull("no such image".into()))] {
+    for first_pull in [
+        Ok("sha256:x"),
+        Err(ImagePullError::Pull("no such image".into())),
+    ] {
         let mut node = TestNode::new(pod(spec.clone()));
         node.set_image("y");
         node.complete_pull(first_pull);
@@ -472,7 +618,10 @@ fn image_changed_during_the_pull_is_not_used() {
         node.settle();
         assert_eq!(node.take_log(), "sandbox 0, create a/0, start a");
         let status = &node.status["containerStatuses"][0];
-        assert_eq!((&status["image"], &status["imageID"]), (&json!("y"), &json!("sha256:y")));
+        assert_eq!(
+            (&status["image"], &status["imageID"]),
+            (&json!("y"), &json!("sha256:y"))
+        );
     }
     let mut node = TestNode::new(pod(spec));
     node.complete_pull(Err(ImagePullError::Pull("no such image".into())));
@@ -487,10 +636,19 @@ fn container_created_from_an_outdated_image_is_restarted() {
     let mut node = TestNode::new(pod(json!({"containers": [{"name": "a", "image": "x"}]})));
     node.run_until(|action| matches!(action, PodAction::CreateContainer { .. }));
     node.set_image("y");
-    node.handle(PodEvent::Created { container: "a".into(), outcome: Ok(ContainerId("a-0".into())) });
+    node.handle(PodEvent::Created {
+        container: "a".into(),
+        outcome: Ok(ContainerId("a-0".into())),
+    });
     node.settle();
-    assert_eq!(node.take_log(), "sandbox 0, create a/0, start a, stop a-0 30, create a/1, start a");
-    assert_ne!(node.status["containerStatuses"][0]["restartCount"], 1, "the status is delayed");
+    assert_eq!(
+        node.take_log(),
+        "sandbox 0, create a/0, start a, stop a-0 30, create a/1, start a"
+    );
+    assert_ne!(
+        node.status["containerStatuses"][0]["restartCount"], 1,
+        "the status is delayed"
+    );
     node.second += 1;
     node.handle(PodEvent::Tick);
     node.settle();
@@ -503,7 +661,10 @@ fn image_removed_before_container_creation_is_pulled_again() {
     let mut node = TestNode::new(pod(json!({"containers": [{"name": "a", "image": "x"}]})));
     node.run_until(|action| matches!(action, PodAction::CreateContainer { .. }));
     let missing = CreateContainerError::Runtime("image \"sha256:1\" not found".into());
-    node.handle(PodEvent::Created { container: "a".into(), outcome: Err(missing) });
+    node.handle(PodEvent::Created {
+        container: "a".into(),
+        outcome: Err(missing),
+    });
     node.complete_pull(Err(ImagePullError::Pull("no such image".into())));
     node.settle();
     assert_eq!(node.state(0), "waiting ErrImagePull");
@@ -511,7 +672,10 @@ fn image_removed_before_container_creation_is_pulled_again() {
     node.handle(PodEvent::Tick);
     node.complete_pull(Ok("sha256:1"));
     node.settle();
-    assert_eq!(node.take_log(), "sandbox 0, create a/0, create a/0, start a");
+    assert_eq!(
+        node.take_log(),
+        "sandbox 0, create a/0, create a/0, start a"
+    );
 }
 
 #[test]
@@ -566,7 +730,10 @@ fn host_shutdown_fails_the_pod_after_its_hooks() {
     node.settle();
     node.take_log();
     let grace = std::time::Duration::from_secs(20);
-    node.handle(PodEvent::NodeStopping { reason: NodeStopReason::HostShutdown, grace });
+    node.handle(PodEvent::NodeStopping {
+        reason: NodeStopReason::HostShutdown,
+        grace,
+    });
     assert!(!node.machine.is_stopped());
     node.settle();
     assert_eq!(node.take_log(), "PreStop a, stop a-0 20");
@@ -574,21 +741,32 @@ fn host_shutdown_fails_the_pod_after_its_hooks() {
     assert_eq!(node.status["phase"], "Failed");
     assert_eq!(node.status["reason"], "Terminated");
     let conditions = node.machine.status(at(0)).conditions.expect("conditions");
-    assert!(conditions.iter().any(|it| it.type_ == "DisruptionTarget" && it.status == "True"));
+    assert!(
+        conditions
+            .iter()
+            .any(|it| it.type_ == "DisruptionTarget" && it.status == "True")
+    );
 }
 
 #[test]
 fn pod_of_a_stopped_cluster_keeps_its_status_and_runs_again() {
-    let spec = json!({"terminationGracePeriodSeconds": 5, "containers": [{"name": "a", "image": "x"}]});
+    let spec =
+        json!({"terminationGracePeriodSeconds": 5, "containers": [{"name": "a", "image": "x"}]});
     let mut node = TestNode::new(pod(spec.clone()));
     node.settle();
     node.take_log();
     let reason = NodeStopReason::ClusterStop;
-    node.handle(PodEvent::NodeStopping { reason, grace: std::time::Duration::from_secs(20) });
+    node.handle(PodEvent::NodeStopping {
+        reason,
+        grace: std::time::Duration::from_secs(20),
+    });
     node.settle();
     assert_eq!(node.take_log(), "stop a-0 5");
     assert!(node.machine.is_stopped() && node.machine.is_reported());
-    assert_eq!((&node.status["phase"], &*node.state(0)), (&json!("Running"), "running"));
+    assert_eq!(
+        (&node.status["phase"], &*node.state(0)),
+        (&json!("Running"), "running")
+    );
 
     let mut resumed = pod(spec);
     resumed.status = Some(serde_json::from_value(node.status.clone()).expect("a status"));

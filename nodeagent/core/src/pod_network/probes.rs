@@ -30,9 +30,16 @@ pub fn peers<'a>(
     nodes: impl Iterator<Item = &'a Node>,
 ) -> BTreeMap<String, Peer> {
     let peer = |node: &Node| {
-        node.condition(CONDITION).filter(|it| it.reason.as_deref() != Some(PROBES_BLOCKED))?;
+        node.condition(CONDITION)
+            .filter(|it| it.reason.as_deref() != Some(PROBES_BLOCKED))?;
         let address = probe_address(*plan.peer_cidrs.get(node.name())?);
-        Some((node.name().to_owned(), Peer { address, is_ready: is_node_ready(node) }))
+        Some((
+            node.name().to_owned(),
+            Peer {
+                address,
+                is_ready: is_node_ready(node),
+            },
+        ))
     };
     select_peers(own_name, nodes.filter_map(peer).collect())
 }
@@ -41,11 +48,18 @@ pub fn peers<'a>(
 /// does not run. After a reboot it does, and other nodes would send traffic to these pods again. The containers of an
 /// external kubelet are not known, and do not count.
 pub fn may_answer<'a>(pods: impl Iterator<Item = &'a Pod>, containers: &[ContainerStatus]) -> bool {
-    let running = containers.iter().filter(|it| matches!(it.state, ContainerState::Running { .. }));
+    let running = containers
+        .iter()
+        .filter(|it| matches!(it.state, ContainerState::Running { .. }));
     let running: BTreeSet<&str> = running.map(|container| container.id.0.as_str()).collect();
     pods.filter(|it| pod::is_ready(it))
         .flat_map(pod::container_statuses)
-        .filter(|status| status.state.as_ref().is_some_and(|state| state.running.is_some()))
+        .filter(|status| {
+            status
+                .state
+                .as_ref()
+                .is_some_and(|state| state.running.is_some())
+        })
         .filter_map(|status| status.container_id.as_deref()?.strip_prefix("orlop://"))
         .all(|id| running.contains(id))
 }
@@ -54,9 +68,11 @@ pub fn may_answer<'a>(pods: impl Iterator<Item = &'a Pod>, containers: &[Contain
 pub fn condition_patch(node: &Node, health: &NetworkHealth, now: Timestamp) -> Option<Value> {
     let (status, reason, message) = match health {
         NetworkHealth::Pending => return None,
-        NetworkHealth::Healthy => {
-            ("False", "PeersReachable", "all probed nodes answer over the pod network".to_owned())
-        }
+        NetworkHealth::Healthy => (
+            "False",
+            "PeersReachable",
+            "all probed nodes answer over the pod network".to_owned(),
+        ),
         NetworkHealth::Broken(peers) => ("True", "PeersUnreachable", unreachable_message(peers)),
         NetworkHealth::ProbesBlocked => {
             let message = "the pod network is not probed, because this host does not answer ICMP echo requests; \
@@ -69,7 +85,12 @@ pub fn condition_patch(node: &Node, health: &NetworkHealth, now: Timestamp) -> O
 }
 
 fn unreachable_message(peers: &BTreeSet<String>) -> String {
-    let mut names = peers.iter().take(MAX_NAMES).cloned().collect::<Vec<_>>().join(", ");
+    let mut names = peers
+        .iter()
+        .take(MAX_NAMES)
+        .cloned()
+        .collect::<Vec<_>>()
+        .join(", ");
     if peers.len() > MAX_NAMES {
         names = format!("{names} and {} more", peers.len() - MAX_NAMES);
     }
@@ -107,28 +128,50 @@ mod tests {
             node("without-route", &NetworkHealth::Healthy),
         ];
         let cidr = |node: &Node| (node.name().to_owned(), "10.244.1.0/24".parse().unwrap());
-        let plan = PeerPlan { peer_cidrs: nodes[..4].iter().map(cidr).collect(), ..PeerPlan::default() };
-        assert_eq!(peers("a", &plan, nodes.iter()).into_keys().collect::<Vec<_>>(), ["broken", "healthy"]);
+        let plan = PeerPlan {
+            peer_cidrs: nodes[..4].iter().map(cidr).collect(),
+            ..PeerPlan::default()
+        };
+        assert_eq!(
+            peers("a", &plan, nodes.iter())
+                .into_keys()
+                .collect::<Vec<_>>(),
+            ["broken", "healthy"]
+        );
     }
 
     #[test]
     fn condition_is_written_only_when_it_changes() {
-        let all = [NetworkHealth::Healthy, NetworkHealth::ProbesBlocked, broken(1), broken(12)];
+        let all = [
+            NetworkHealth::Healthy,
+            NetworkHealth::ProbesBlocked,
+            broken(1),
+            broken(12),
+        ];
         let patch = |old, new| condition_patch(&node("a", old), new, Timestamp::UNIX_EPOCH);
         for old in &all {
             assert_eq!(patch(old, &NetworkHealth::Pending), None);
-            all.iter().for_each(|new| assert_eq!(patch(old, new).is_some(), old != new));
+            all.iter()
+                .for_each(|new| assert_eq!(patch(old, new).is_some(), old != new));
         }
-        assert!(patch(&all[0], &all[3]).unwrap().to_string().contains("node-7 and 2 more; "));
+        assert!(
+            patch(&all[0], &all[3])
+                .unwrap()
+                .to_string()
+                .contains("node-7 and 2 more; ")
+        );
     }
 
     #[test]
     fn node_does_not_answer_while_the_api_shows_a_lost_pod_as_ready() {
         let pod = |ready: &str| -> Pod {
-            let container = json!({"name": "web", "containerID": "orlop://1", "state": {"running": {}}});
+            let container =
+                json!({"name": "web", "containerID": "orlop://1", "state": {"running": {}}});
             let conditions = json!([{"type": "Ready", "status": ready}]);
-            from_value(json!({"status": {"conditions": conditions, "containerStatuses": [container]}}))
-                .unwrap()
+            from_value(
+                json!({"status": {"conditions": conditions, "containerStatuses": [container]}}),
+            )
+            .unwrap()
         };
         let running = |id: &str| ContainerStatus {
             id: cri::ContainerId(id.to_owned()),
@@ -137,7 +180,9 @@ mod tests {
             attempt: 0,
             image: String::new(),
             image_id: String::new(),
-            state: ContainerState::Running { started_at: Timestamp::UNIX_EPOCH },
+            state: ContainerState::Running {
+                started_at: Timestamp::UNIX_EPOCH,
+            },
             log_path: Default::default(),
             labels: BTreeMap::new(),
         };
@@ -145,7 +190,12 @@ mod tests {
         assert!(may_answer([pod("True")].iter(), &[running("1")]));
         assert!(may_answer([pod("False")].iter(), &[]));
 
-        let external = json!(pod("True")).to_string().replace("orlop://", "containerd://");
-        assert!(may_answer([serde_json::from_str::<Pod>(&external).unwrap()].iter(), &[]));
+        let external = json!(pod("True"))
+            .to_string()
+            .replace("orlop://", "containerd://");
+        assert!(may_answer(
+            [serde_json::from_str::<Pod>(&external).unwrap()].iter(),
+            &[]
+        ));
     }
 }

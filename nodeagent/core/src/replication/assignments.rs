@@ -34,7 +34,9 @@ pub enum MountRefusal {
     #[error("the volume is on node {0} now; delete the pod, so that it is created there")]
     Elsewhere(String),
     /// The primary has made its promise, and has no lease.
-    #[error("the volume may have failed over to its replica; waiting for the replica's node or a server")]
+    #[error(
+        "the volume may have failed over to its replica; waiting for the replica's node or a server"
+    )]
     NoLease,
     /// The primary has made a promise that it could not keep for the pod.
     #[error(
@@ -58,19 +60,28 @@ pub struct Group {
 
 /// Returns the uses of a local volume by pods.
 fn uses<'a>(mounts: &'a MountTable, volume: &'a str) -> impl Iterator<Item = &'a Record> {
-    mounts.records().filter(move |record| record.driver == DRIVER && record.handle == volume)
+    mounts
+        .records()
+        .filter(move |record| record.driver == DRIVER && record.handle == volume)
 }
 
 impl Assignments {
     /// Returns what must be on the disk. `None` while that is unknown.
     pub fn saved(&self) -> Option<BTreeMap<String, Saved>> {
-        let saved = self.volumes.iter().map(|(name, volume)| (name.clone(), volume.saved().clone()));
+        let saved = self
+            .volumes
+            .iter()
+            .map(|(name, volume)| (name.clone(), volume.saved().clone()));
         (!self.is_unknown).then(|| saved.collect())
     }
 
     /// Returns the images that pods would need after a failover to this node.
     pub fn images(&self) -> BTreeSet<String> {
-        self.volumes.values().flat_map(|volume| &volume.saved().assignment.images).cloned().collect()
+        self.volumes
+            .values()
+            .flat_map(|volume| &volume.saved().assignment.images)
+            .cloned()
+            .collect()
     }
 
     /// Processes the Node with this name, as a server has listed it.
@@ -105,20 +116,27 @@ impl Assignments {
         now: Duration,
     ) -> BTreeMap<String, String> {
         let too_few = servers.filter(|count| *count < MIN_SERVERS);
-        let too_few = too_few
-            .map(|it| format!("automatic failover needs {MIN_SERVERS} servers, but the cluster has {it}"));
+        let too_few = too_few.map(|it| {
+            format!("automatic failover needs {MIN_SERVERS} servers, but the cluster has {it}")
+        });
 
         let mut unfenced = BTreeMap::new();
         for (name, state) in &mut self.volumes {
             let host_pod = uses(mounts, name).find(|record| record.cannot_be_isolated);
-            let why =
-                "a pod of the volume has hostNetwork or an interface on the LAN, and cannot be isolated";
+            let why = "a pod of the volume has hostNetwork or an interface on the LAN, and cannot be isolated";
             let own = host_pod.map(|_| why.to_owned());
             let cause = too_few.clone().or(own).or(obstacle.clone());
 
             // A restarted agent keeps a promise while no server answers, but makes none.
-            state.handle_tick(cause.is_none() && (servers.is_some() || state.saved.fence != Fence::Off), now);
-            unfenced.extend(cause.filter(|_| state.wants_fence()).map(|cause| (name.clone(), cause)));
+            state.handle_tick(
+                cause.is_none() && (servers.is_some() || state.saved.fence != Fence::Off),
+                now,
+            );
+            unfenced.extend(
+                cause
+                    .filter(|_| state.wants_fence())
+                    .map(|cause| (name.clone(), cause)),
+            );
         }
         unfenced
     }
@@ -129,17 +147,30 @@ impl Assignments {
     /// sends nothing until it has all volumes.
     pub fn groups(&self, has_file: &dyn Fn(&str) -> bool) -> Vec<Group> {
         let mut groups = BTreeMap::new();
-        for (name, state) in self.volumes.iter().filter(|(name, _)| has_file(name.as_str())) {
-            let Assignment { record, peer_address, .. } = &state.saved.assignment;
+        for (name, state) in self
+            .volumes
+            .iter()
+            .filter(|(name, _)| has_file(name.as_str()))
+        {
+            let Assignment {
+                record,
+                peer_address,
+                ..
+            } = &state.saved.assignment;
             let is_switchover = record.takeover == Some(Takeover::Switchover);
-            if let Some(peer) = state.sends_to().filter(|_| is_switchover || record.takeover.is_none()) {
+            if let Some(peer) = state
+                .sends_to()
+                .filter(|_| is_switchover || record.takeover.is_none())
+            {
                 let empty = Group {
                     peer: peer.to_owned(),
                     address: *peer_address,
                     is_switchover,
                     volumes: BTreeSet::new(),
                 };
-                let group = groups.entry((&record.group, peer, state.cut_at.is_some())).or_insert(empty);
+                let group = groups
+                    .entry((&record.group, peer, state.cut_at.is_some()))
+                    .or_insert(empty);
                 group.volumes.insert(name.clone());
             }
         }
@@ -149,11 +180,18 @@ impl Assignments {
     /// Processes the acknowledgement of a cut. A volume becomes current only by a cut together with the other volumes of its
     /// group that have one, because a failover must not promote cuts of different times.
     pub fn handle_acknowledgement(&mut self, group: &Group, cut_at: Duration, now: Duration) {
-        let left_out =
-            self.volumes.iter().filter(|(name, it)| !group.volumes.contains(*name) && it.cut_at.is_some());
-        let incomplete: BTreeSet<String> = left_out.map(|(_, it)| it.record().group.clone()).collect();
+        let left_out = self
+            .volumes
+            .iter()
+            .filter(|(name, it)| !group.volumes.contains(*name) && it.cut_at.is_some());
+        let incomplete: BTreeSet<String> =
+            left_out.map(|(_, it)| it.record().group.clone()).collect();
 
-        for (_, state) in self.volumes.iter_mut().filter(|(name, _)| group.volumes.contains(*name)) {
+        for (_, state) in self
+            .volumes
+            .iter_mut()
+            .filter(|(name, _)| group.volumes.contains(*name))
+        {
             let may_be_current = state.is_current || !incomplete.contains(&state.record().group);
             state.handle_acknowledgement(&group.peer, cut_at, now);
             state.is_current &= may_be_current;
@@ -165,7 +203,9 @@ impl Assignments {
         let mut pods = BTreeMap::new();
         for (name, volume) in &self.volumes {
             for record in uses(mounts, name) {
-                let access = pods.entry(record.pod_uid.clone()).or_insert(Access::Unlimited);
+                let access = pods
+                    .entry(record.pod_uid.clone())
+                    .or_insert(Access::Unlimited);
                 *access = volume.access().min(*access);
             }
         }
@@ -178,7 +218,11 @@ impl Assignments {
     /// Returns what it must wait for.
     pub fn check_mount(&self, mount: &Record, now: Duration) -> Result<(), MountRefusal> {
         let Some(volume) = self.volumes.get(&mount.handle) else {
-            return if self.is_unknown { Err(MountRefusal::Unknown) } else { Ok(()) };
+            return if self.is_unknown {
+                Err(MountRefusal::Unknown)
+            } else {
+                Ok(())
+            };
         };
 
         let record = volume.record();
@@ -205,16 +249,19 @@ mod tests {
     use crate::volume::spec::VolumePaths;
 
     const NOW: Duration = Duration::ZERO;
-    const OWN: &str = r#"{"record": {"epoch": 1, "primary": "a", "replica": "b", "isAutomatic": true}}"#;
-    const STANDBY: &str =
-        r#"{"record": {"epoch": 1, "primary": "a", "replica": "b", "isAutomatic": true, "isStandby": true}}"#;
+    const OWN: &str =
+        r#"{"record": {"epoch": 1, "primary": "a", "replica": "b", "isAutomatic": true}}"#;
+    const STANDBY: &str = r#"{"record": {"epoch": 1, "primary": "a", "replica": "b", "isAutomatic": true, "isStandby": true}}"#;
 
     fn mount(pod: &str, volume: &str) -> Record {
         Record {
             pod_uid: pod.into(),
             driver: DRIVER.into(),
             handle: volume.into(),
-            paths: VolumePaths { staging: None, target: format!("{pod}/{volume}").into() },
+            paths: VolumePaths {
+                staging: None,
+                target: format!("{pod}/{volume}").into(),
+            },
             attach: false,
             cannot_be_isolated: false,
             phase: Phase::Ready,
@@ -224,14 +271,18 @@ mod tests {
     /// Returns the mounts of a pod `p` with the volumes `v` and `w`, and a pod `q` with `w`.
     fn mounts() -> MountTable {
         let mut table = MountTable::default();
-        [("p", "v"), ("p", "w"), ("q", "w")].into_iter().for_each(|(pod, it)| table.add(mount(pod, it)));
+        [("p", "v"), ("p", "w"), ("q", "w")]
+            .into_iter()
+            .for_each(|(pod, it)| table.add(mount(pod, it)));
         table
     }
 
     /// Lists the Node `a` with a UID, and with an assignment for each of some volumes.
     fn list(assignments: &mut Assignments, uid: &str, values: &[(&str, &str)]) {
-        let annotations: BTreeMap<String, &str> =
-            values.iter().map(|(volume, value)| (format!("{ASSIGNMENT_PREFIX}{volume}"), *value)).collect();
+        let annotations: BTreeMap<String, &str> = values
+            .iter()
+            .map(|(volume, value)| (format!("{ASSIGNMENT_PREFIX}{volume}"), *value))
+            .collect();
         let node = json!({"metadata": {"uid": uid, "annotations": annotations}});
         assignments.handle_node("a", &serde_json::from_value(node).unwrap(), &mounts(), NOW);
     }
@@ -241,8 +292,14 @@ mod tests {
         let mut assignments = Assignments::default();
         list(&mut assignments, "1", &[("v", STANDBY), ("w", OWN)]);
         let access = assignments.pod_access(&mounts());
-        assert_eq!([access["p"], access["q"]], [Access::Leased(None), Access::Unlimited]);
-        assert_eq!(assignments.check_mount(&mount("r", "v"), NOW), Err(MountRefusal::NoLease));
+        assert_eq!(
+            [access["p"], access["q"]],
+            [Access::Leased(None), Access::Unlimited]
+        );
+        assert_eq!(
+            assignments.check_mount(&mount("r", "v"), NOW),
+            Err(MountRefusal::NoLease)
+        );
         assert_eq!(assignments.check_mount(&mount("r", "w"), NOW), Ok(()));
     }
 
@@ -260,8 +317,14 @@ mod tests {
 
     #[test]
     fn damaged_assignments_allow_no_mount_until_the_node_is_listed() {
-        let mut assignments = Assignments { is_unknown: true, ..Assignments::default() };
-        assert_eq!(assignments.check_mount(&mount("p", "v"), NOW), Err(MountRefusal::Unknown));
+        let mut assignments = Assignments {
+            is_unknown: true,
+            ..Assignments::default()
+        };
+        assert_eq!(
+            assignments.check_mount(&mount("p", "v"), NOW),
+            Err(MountRefusal::Unknown)
+        );
         list(&mut assignments, "1", &[]);
         assert_eq!(assignments.check_mount(&mount("p", "v"), NOW), Ok(()));
     }
@@ -270,9 +333,20 @@ mod tests {
     fn pod_with_the_network_of_the_host_waits_for_the_end_of_the_promise() {
         let mut assignments = Assignments::default();
         list(&mut assignments, "1", &[("v", STANDBY)]);
-        assignments.volumes.get_mut("v").unwrap().handle_acknowledgement("b", NOW, NOW);
-        let waiting = Record { cannot_be_isolated: true, phase: Phase::InUse, ..mount("r", "v") };
-        assert_eq!(assignments.check_mount(&waiting, NOW), Err(MountRefusal::HostNetwork));
+        assignments
+            .volumes
+            .get_mut("v")
+            .unwrap()
+            .handle_acknowledgement("b", NOW, NOW);
+        let waiting = Record {
+            cannot_be_isolated: true,
+            phase: Phase::InUse,
+            ..mount("r", "v")
+        };
+        assert_eq!(
+            assignments.check_mount(&waiting, NOW),
+            Err(MountRefusal::HostNetwork)
+        );
 
         let mut mounts = mounts();
         mounts.add(waiting);
@@ -284,13 +358,21 @@ mod tests {
         let tick = |servers: Option<u64>, obstacle: Option<&str>| {
             let mut assignments = Assignments::default();
             list(&mut assignments, "1", &[("v", OWN)]);
-            assignments.volumes.get_mut("v").unwrap().handle_acknowledgement("b", NOW, NOW);
-            let unfenced = assignments.handle_tick(&mounts(), servers, obstacle.map(str::to_owned), NOW);
+            assignments
+                .volumes
+                .get_mut("v")
+                .unwrap()
+                .handle_acknowledgement("b", NOW, NOW);
+            let unfenced =
+                assignments.handle_tick(&mounts(), servers, obstacle.map(str::to_owned), NOW);
             (assignments.volumes["v"].saved().fence, unfenced.len())
         };
         assert_eq!(tick(Some(3), None), (Fence::On, 0));
         assert_eq!(tick(None, None), (Fence::Off, 0));
-        assert_eq!([tick(Some(2), None), tick(Some(3), Some("no nf_tables"))], [(Fence::Off, 1); 2]);
+        assert_eq!(
+            [tick(Some(2), None), tick(Some(3), Some("no nf_tables"))],
+            [(Fence::Off, 1); 2]
+        );
     }
 
     #[test]
@@ -302,7 +384,11 @@ mod tests {
             for group in assignments.groups(&|_| true) {
                 assignments.handle_acknowledgement(&group, NOW, NOW);
             }
-            assignments.volumes.values().filter(|it| it.is_current).count()
+            assignments
+                .volumes
+                .values()
+                .filter(|it| it.is_current)
+                .count()
         });
         assert_eq!(current, [1, 1, 2]);
     }
@@ -313,7 +399,11 @@ mod tests {
         list(&mut assignments, "1", &[("v", OWN), ("w", OWN)]);
         assert_eq!(assignments.groups(&|_| true).len(), 1);
         let counts = ["v", "w"].map(|name| {
-            assignments.volumes.get_mut(name).unwrap().handle_acknowledgement("b", NOW, NOW);
+            assignments
+                .volumes
+                .get_mut(name)
+                .unwrap()
+                .handle_acknowledgement("b", NOW, NOW);
             assignments.groups(&|_| true).len()
         });
         assert_eq!(counts, [2, 1]);

@@ -20,7 +20,10 @@ pub(super) struct Throttling {
 
 impl Throttling {
     pub(super) fn add_sample(&mut self, uptime: Duration, containers: &[ContainerStats]) {
-        if self.copied_at.is_some_and(|at| uptime.saturating_sub(at) < INTERVAL) {
+        if self
+            .copied_at
+            .is_some_and(|at| uptime.saturating_sub(at) < INTERVAL)
+        {
             return;
         }
         let limited = containers.iter().filter(|it| it.cpu_periods.total > 0);
@@ -32,8 +35,14 @@ impl Throttling {
     /// Returns the percentage up to the counters `current`. Without earlier ones, it is that since the container's start.
     pub(super) fn percent(&self, id: &ContainerId, current: CpuPeriods) -> Option<u8> {
         let before = self.older.get(id).copied().unwrap_or_default();
-        let total = current.total.checked_sub(before.total).filter(|total| *total >= MIN_PERIODS)?;
-        let throttled = current.throttled.saturating_sub(before.throttled).min(total);
+        let total = current
+            .total
+            .checked_sub(before.total)
+            .filter(|total| *total >= MIN_PERIODS)?;
+        let throttled = current
+            .throttled
+            .saturating_sub(before.throttled)
+            .min(total);
         u8::try_from(throttled.saturating_mul(100) / total).ok()
     }
 }

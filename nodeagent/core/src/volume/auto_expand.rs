@@ -29,7 +29,14 @@ impl FullnessWatch {
     /// Records the usage of a volume of `bytes`. Returns whether to read its claim now.
     pub fn observe(&mut self, usage: &VolumeUsage, bytes: i64) -> bool {
         let earlier = if self.bytes == bytes { self.full } else { 0 };
-        *self = Self { bytes, full: if is_full(usage, bytes) { earlier.saturating_add(1) } else { 0 } };
+        *self = Self {
+            bytes,
+            full: if is_full(usage, bytes) {
+                earlier.saturating_add(1)
+            } else {
+                0
+            },
+        };
         self.full.is_power_of_two()
     }
 }
@@ -38,19 +45,31 @@ impl FullnessWatch {
 fn is_full(usage: &VolumeUsage, bytes: i64) -> bool {
     // A larger claim does not help a directory of a shared file system, nor a file system that has not grown with it.
     let size = bytes.unsigned_abs();
-    let has_that_size = usage.bytes.is_some_and(|it| it.total > size / 2 && it.total <= size + size / 4);
+    let has_that_size = usage
+        .bytes
+        .is_some_and(|it| it.total > size / 2 && it.total <= size + size / 4);
     // Not `available`: a thin volume has little of that if the disk is full.
-    let exceeds = |it: Amount| it.total > 0 && it.used.saturating_mul(100) / it.total >= THRESHOLD_PERCENT;
-    has_that_size && [usage.bytes, usage.inodes].into_iter().flatten().any(exceeds)
+    let exceeds =
+        |it: Amount| it.total > 0 && it.used.saturating_mul(100) / it.total >= THRESHOLD_PERCENT;
+    has_that_size
+        && [usage.bytes, usage.inodes]
+            .into_iter()
+            .flatten()
+            .any(exceeds)
 }
 
 /// Returns the merge patch that sets or removes the condition in the status of a claim, if that is needed. `usage` was
 /// measured after the claim was read.
-pub fn status_patch(claim: &PersistentVolumeClaim, usage: &VolumeUsage, now: Timestamp) -> Option<Value> {
+pub fn status_patch(
+    claim: &PersistentVolumeClaim,
+    usage: &VolumeUsage,
+    now: Timestamp,
+) -> Option<Value> {
     let mut conditions = claim.conditions().to_vec();
     if !auto_expand::is_enabled(claim) || !is_full(usage, claim_bytes(claim)) {
         condition::remove(&mut conditions, EXPANSION_NEEDED)?;
-    } else if auto_expand::is_needed(claim) || claim_bytes(claim) < storage::requested_bytes(claim) {
+    } else if auto_expand::is_needed(claim) || claim_bytes(claim) < storage::requested_bytes(claim)
+    {
         return None;
     } else {
         condition::set(&mut conditions, auto_expand::condition(claim), now);
@@ -68,7 +87,14 @@ mod tests {
     use super::*;
 
     fn usage(used: u64, total: u64) -> VolumeUsage {
-        VolumeUsage { bytes: Some(Amount { total, used, available: 0 }), inodes: Some(Amount::default()) }
+        VolumeUsage {
+            bytes: Some(Amount {
+                total,
+                used,
+                available: 0,
+            }),
+            inodes: Some(Amount::default()),
+        }
     }
 
     #[test]
@@ -76,14 +102,23 @@ mod tests {
         assert!(is_full(&usage(700, 1000), 1024) && !is_full(&usage(699, 1000), 1024));
         assert!(!is_full(&usage(9000, 10_000), 1024), "a shared file system");
         assert!(!is_full(&usage(900, 1000), 2048), "it has not grown");
-        assert!(is_full(&VolumeUsage { inodes: usage(7, 10).bytes, ..usage(1, 1000) }, 1024));
+        assert!(is_full(
+            &VolumeUsage {
+                inodes: usage(7, 10).bytes,
+                ..usage(1, 1000)
+            },
+            1024
+        ));
     }
 
     #[test]
     fn claim_is_read_with_a_backoff() {
         let mut watch = FullnessWatch::default();
         let mut observe = |used, total: u64| watch.observe(&usage(used, total), total as i64);
-        assert_eq!([1, 9, 9, 9, 9, 9].map(|used| observe(used, 10)), [false, true, true, false, true, false]);
+        assert_eq!(
+            [1, 9, 9, 9, 9, 9].map(|used| observe(used, 10)),
+            [false, true, true, false, true, false]
+        );
         assert!(observe(19, 20));
     }
 

@@ -6,7 +6,9 @@ use api_typed::condition::{self, HasConditions as _};
 use api_typed::object::Object;
 use api_typed::storage;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition};
+use k8s_openapi::api::core::v1::{
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition,
+};
 use serde_json::{Value, json};
 
 /// Annotation of a claim whose driver needs no call on the node.
@@ -15,8 +17,13 @@ const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
 const FILE_SYSTEM_PENDING: &str = "FileSystemResizePending";
 const NODE_ERROR: &str = "NodeResizeError";
 /// Conditions that end with an expansion.
-const CONDITIONS: [&str; 5] =
-    [FILE_SYSTEM_PENDING, NODE_ERROR, "Resizing", "ControllerResizeError", EXPANSION_NEEDED];
+const CONDITIONS: [&str; 5] = [
+    FILE_SYSTEM_PENDING,
+    NODE_ERROR,
+    "Resizing",
+    "ControllerResizeError",
+    EXPANSION_NEEDED,
+];
 const IN_PROGRESS: &str = "NodeResizeInProgress";
 
 /// Reason to expand a volume on a node.
@@ -43,7 +50,12 @@ pub enum Progress<'a> {
 
 /// Returns the size of a claim according to its status.
 pub fn claim_bytes(claim: &PersistentVolumeClaim) -> i64 {
-    storage::storage_bytes(claim.status.as_ref().and_then(|status| status.capacity.as_ref()))
+    storage::storage_bytes(
+        claim
+            .status
+            .as_ref()
+            .and_then(|status| status.capacity.as_ref()),
+    )
 }
 
 /// Returns the size that a volume has when a node publishes it. The status of a claim that was just bound has none yet.
@@ -55,11 +67,21 @@ pub fn published_bytes(claim: &PersistentVolumeClaim, volume: &PersistentVolume)
 }
 
 fn resize_status(claim: &PersistentVolumeClaim) -> Option<&str> {
-    claim.status.as_ref()?.allocated_resource_statuses.as_ref()?.get("storage").map(String::as_str)
+    claim
+        .status
+        .as_ref()?
+        .allocated_resource_statuses
+        .as_ref()?
+        .get("storage")
+        .map(String::as_str)
 }
 
 /// Returns why the node must expand a volume that it knows with a size of `node_bytes`.
-pub fn due(claim: &PersistentVolumeClaim, volume: &PersistentVolume, node_bytes: i64) -> Option<Expansion> {
+pub fn due(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+    node_bytes: i64,
+) -> Option<Expansion> {
     if let Some(status) = resize_status(claim) {
         return matches!(status, "NodeResizePending" | IN_PROGRESS).then_some(Expansion::Pending);
     }
@@ -69,15 +91,26 @@ pub fn due(claim: &PersistentVolumeClaim, volume: &PersistentVolume, node_bytes:
             || volume.annotation(PRE_RESIZE_CAPACITY).is_some();
         return is_pending.then_some(Expansion::Pending);
     }
-    let is_shared = storage::claim_access_modes(claim).iter().any(|mode| mode == "ReadWriteMany");
+    let is_shared = storage::claim_access_modes(claim)
+        .iter()
+        .any(|mode| mode == "ReadWriteMany");
     (is_shared && node_bytes < claim_bytes(claim) && claim.annotation(NOT_REQUIRED).is_none())
         .then_some(Expansion::Shared)
 }
 
 /// Returns the merge patch for the status of a claim. It fails if the claim has changed.
-pub fn status_patch(claim: &PersistentVolumeClaim, progress: Progress<'_>, now: Timestamp) -> Value {
+pub fn status_patch(
+    claim: &PersistentVolumeClaim,
+    progress: Progress<'_>,
+    now: Timestamp,
+) -> Value {
     let without = |types: &[&str]| -> Vec<_> {
-        claim.conditions().iter().filter(|it| !types.contains(&it.type_.as_str())).cloned().collect()
+        claim
+            .conditions()
+            .iter()
+            .filter(|it| !types.contains(&it.type_.as_str()))
+            .cloned()
+            .collect()
     };
     let with_error = |message: &str| {
         let error = PersistentVolumeClaimCondition {
@@ -131,14 +164,50 @@ mod tests {
         let resize = |status: &str| json!({"allocatedResourceStatuses": {"storage": status}});
         let condition = json!({"conditions": [{"type": FILE_SYSTEM_PENDING, "status": "True"}]});
         for (mode, size, status, node_bytes, expected) in [
-            ("ReadWriteOnce", "1Gi", resize("ControllerResizeInProgress"), GIB, None),
-            ("ReadWriteOnce", "1Gi", resize("NodeResizePending"), GIB, Some(Expansion::Pending)),
-            ("ReadWriteOnce", "1Gi", resize(IN_PROGRESS), GIB, Some(Expansion::Pending)),
-            ("ReadWriteOnce", "1Gi", resize("NodeResizeInfeasible"), GIB, None),
-            ("ReadWriteOnce", "1Gi", condition, GIB, Some(Expansion::Pending)),
+            (
+                "ReadWriteOnce",
+                "1Gi",
+                resize("ControllerResizeInProgress"),
+                GIB,
+                None,
+            ),
+            (
+                "ReadWriteOnce",
+                "1Gi",
+                resize("NodeResizePending"),
+                GIB,
+                Some(Expansion::Pending),
+            ),
+            (
+                "ReadWriteOnce",
+                "1Gi",
+                resize(IN_PROGRESS),
+                GIB,
+                Some(Expansion::Pending),
+            ),
+            (
+                "ReadWriteOnce",
+                "1Gi",
+                resize("NodeResizeInfeasible"),
+                GIB,
+                None,
+            ),
+            (
+                "ReadWriteOnce",
+                "1Gi",
+                condition,
+                GIB,
+                Some(Expansion::Pending),
+            ),
             ("ReadWriteOnce", "1Gi", json!({}), GIB, None),
             ("ReadWriteOnce", "2Gi", json!({}), GIB, None),
-            ("ReadWriteMany", "2Gi", json!({}), GIB, Some(Expansion::Shared)),
+            (
+                "ReadWriteMany",
+                "2Gi",
+                json!({}),
+                GIB,
+                Some(Expansion::Shared),
+            ),
             ("ReadWriteMany", "2Gi", json!({}), 2 * GIB, None),
         ] {
             let claim = claim(mode, size, status);

@@ -97,42 +97,63 @@ impl MountTable {
 
     /// Returns the staging path of a record, unless another record needs it.
     pub fn unshared_staging<'a>(&self, record: &'a Record) -> Option<&'a Path> {
-        let mut others = self.records().filter(|other| other.paths.target != record.paths.target);
-        let is_shared =
-            others.any(|other| other.phase >= Phase::Staged && other.paths.staging == record.paths.staging);
+        let mut others = self
+            .records()
+            .filter(|other| other.paths.target != record.paths.target);
+        let is_shared = others.any(|other| {
+            other.phase >= Phase::Staged && other.paths.staging == record.paths.staging
+        });
         record.paths.staging.as_deref().filter(|_| !is_shared)
     }
 
     /// Returns whether the volume of a record may be published for another pod.
     pub fn is_published_for_another_pod(&self, record: &Record) -> bool {
-        self.other_uses(record).any(|other| other.phase >= Phase::Published)
+        self.other_uses(record)
+            .any(|other| other.phase >= Phase::Published)
     }
 
     /// Returns whether another pod has asked for the volume of a record, and has not got it yet.
     pub fn is_awaited_by_another_pod(&self, record: &Record) -> bool {
-        self.other_uses(record).any(|other| other.phase < Phase::Published)
+        self.other_uses(record)
+            .any(|other| other.phase < Phase::Published)
     }
 
     /// Returns the uid of a deleted pod that may still write to the volume of a record. A controller replaces such a pod
     /// at once, so the replacement must wait. `pods` are those of the node in the API.
     pub fn stopping_writer<'a>(&'a self, record: &'a Record, pods: &[&Pod]) -> Option<&'a str> {
-        if self.get(&record.paths.target).is_some_and(|own| own.phase >= Phase::Published) {
+        if self
+            .get(&record.paths.target)
+            .is_some_and(|own| own.phase >= Phase::Published)
+        {
             return None;
         }
-        let is_deleted = |uid: &&str| !pods.iter().any(|pod| pod.uid() == *uid && !pod.is_terminating());
-        let published = self.other_uses(record).filter(|other| other.phase >= Phase::Published);
-        published.map(|other| other.pod_uid.as_str()).find(is_deleted)
+        let is_deleted = |uid: &&str| {
+            !pods
+                .iter()
+                .any(|pod| pod.uid() == *uid && !pod.is_terminating())
+        };
+        let published = self
+            .other_uses(record)
+            .filter(|other| other.phase >= Phase::Published);
+        published
+            .map(|other| other.pod_uid.as_str())
+            .find(is_deleted)
     }
 
     fn other_uses<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = &'a Record> {
         self.records().filter(move |other| {
-            other.pod_uid != record.pod_uid && other.driver == record.driver && other.handle == record.handle
+            other.pod_uid != record.pod_uid
+                && other.driver == record.driver
+                && other.handle == record.handle
         })
     }
 
     /// Returns `status.volumesInUse` of the node: the volumes that must not be detached.
     pub fn volumes_in_use(&self) -> BTreeSet<String> {
-        self.records().filter(|record| record.attach).map(Record::unique_name).collect()
+        self.records()
+            .filter(|record| record.attach)
+            .map(Record::unique_name)
+            .collect()
     }
 }
 
@@ -141,7 +162,10 @@ mod tests {
     use super::*;
 
     fn record(pod: &str, phase: Phase) -> Record {
-        let paths = VolumePaths { staging: Some("staging".into()), target: pod.into() };
+        let paths = VolumePaths {
+            staging: Some("staging".into()),
+            target: pod.into(),
+        };
         Record {
             pod_uid: pod.into(),
             driver: "d".into(),
@@ -170,8 +194,15 @@ mod tests {
     fn volume_is_in_use_until_its_last_record_is_removed() {
         let mut table = MountTable::default();
         table.add(record("a", Phase::InUse));
-        table.add(Record { attach: false, handle: "other".into(), ..record("b", Phase::Ready) });
-        assert_eq!(Vec::from_iter(table.volumes_in_use()), ["kubernetes.io/csi/d^h"]);
+        table.add(Record {
+            attach: false,
+            handle: "other".into(),
+            ..record("b", Phase::Ready)
+        });
+        assert_eq!(
+            Vec::from_iter(table.volumes_in_use()),
+            ["kubernetes.io/csi/d^h"]
+        );
         table.remove(Path::new("a"));
         assert!(table.volumes_in_use().is_empty());
     }
@@ -180,11 +211,15 @@ mod tests {
     fn restarted_agent_forgets_no_progress() {
         let mut table = MountTable::default();
         table.add(record("a", Phase::Published));
-        let mut table: MountTable = serde_json::from_str(&serde_json::to_string(&table).unwrap()).unwrap();
+        let mut table: MountTable =
+            serde_json::from_str(&serde_json::to_string(&table).unwrap()).unwrap();
         let mut again = record("a", Phase::InUse);
         again.paths.staging = None;
         table.add(again);
-        assert_eq!(table.get(Path::new("a")), Some(&record("a", Phase::Published)));
+        assert_eq!(
+            table.get(Path::new("a")),
+            Some(&record("a", Phase::Published))
+        );
     }
 
     #[test]
@@ -202,10 +237,18 @@ mod tests {
         table.add(new.clone());
         assert_eq!(table.stopping_writer(&new, &[&running]), None);
         assert_eq!(table.stopping_writer(&new, &[&terminating]), Some("a"));
-        assert_eq!(table.stopping_writer(&new, &[]), Some("a"), "deleted by force");
+        assert_eq!(
+            table.stopping_writer(&new, &[]),
+            Some("a"),
+            "deleted by force"
+        );
         assert!(table.is_awaited_by_another_pod(&old));
         table.set_phase(Path::new("b"), Phase::Ready);
-        assert_eq!(table.stopping_writer(&new, &[]), None, "it had the volume before the agent restarted");
+        assert_eq!(
+            table.stopping_writer(&new, &[]),
+            None,
+            "it had the volume before the agent restarted"
+        );
         table.set_phase(Path::new("b"), Phase::InUse);
         table.remove(Path::new("a"));
         assert_eq!(table.stopping_writer(&new, &[]), None);

@@ -95,18 +95,27 @@ impl DriverPolicy {
     /// # Errors
     /// If `volumeLifecycleModes` does not list the mode of the volume.
     pub fn check(&self, volume: &VolumeSpec) -> Result<(), UnsupportedMode> {
-        let (allowed, mode) =
-            if volume.is_inline { (self.inline, "Ephemeral") } else { (self.persistent, "Persistent") };
+        let (allowed, mode) = if volume.is_inline {
+            (self.inline, "Ephemeral")
+        } else {
+            (self.persistent, "Persistent")
+        };
         if allowed {
             return Ok(());
         }
-        Err(UnsupportedMode { mode, driver: volume.driver.clone() })
+        Err(UnsupportedMode {
+            mode,
+            driver: volume.driver.clone(),
+        })
     }
 
     /// Returns whether the files of a volume are given to the `fsGroup` of its pod.
     pub fn changes_ownership(&self, volume: &VolumeSpec) -> bool {
-        let is_for_one_node =
-            volume.is_inline || volume.access_modes.iter().any(|mode| mode.starts_with("ReadWriteOnce"));
+        let is_for_one_node = volume.is_inline
+            || volume
+                .access_modes
+                .iter()
+                .any(|mode| mode.starts_with("ReadWriteOnce"));
         let selected = match self.fs_group {
             FsGroupPolicy::None => false,
             FsGroupPolicy::File => true,
@@ -121,18 +130,31 @@ impl DriverPolicy {
             ("pod.name", pod.name()),
             ("pod.namespace", pod.namespace()),
             ("pod.uid", pod.uid()),
-            ("serviceAccount.name", pod::spec(pod).service_account_name.as_deref().unwrap_or_default()),
+            (
+                "serviceAccount.name",
+                pod::spec(pod)
+                    .service_account_name
+                    .as_deref()
+                    .unwrap_or_default(),
+            ),
             ("ephemeral", if volume.is_inline { "true" } else { "false" }),
         ];
         let attributes = attributes.into_iter().filter(|_| self.pod_info);
-        attributes.map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value.to_owned())).collect()
+        attributes
+            .map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value.to_owned()))
+            .collect()
     }
 }
 
 /// Returns whether a pod only reads a claim. Several volumes of the pod can name it, and share one mount.
 pub fn only_reads(pod: &Pod, claim: &str) -> bool {
     let mut uses = storage::pod_claims(pod).filter(|it| it.name == claim);
-    uses.all(|it| it.volume.persistent_volume_claim.as_ref().is_some_and(|it| it.read_only == Some(true)))
+    uses.all(|it| {
+        it.volume
+            .persistent_volume_claim
+            .as_ref()
+            .is_some_and(|it| it.read_only == Some(true))
+    })
 }
 
 #[cfg(test)]
@@ -142,32 +164,62 @@ mod tests {
     use super::*;
 
     fn policy(spec: Value) -> DriverPolicy {
-        DriverPolicy::of(Some(&from_value(json!({"metadata": {}, "spec": spec})).unwrap()))
+        DriverPolicy::of(Some(
+            &from_value(json!({"metadata": {}, "spec": spec})).unwrap(),
+        ))
     }
 
     #[test]
     fn inline_volumes_need_the_consent_of_the_driver() {
-        let inline = VolumeSpec { is_inline: true, ..VolumeSpec::default() };
+        let inline = VolumeSpec {
+            is_inline: true,
+            ..VolumeSpec::default()
+        };
         let ephemeral = policy(json!({"volumeLifecycleModes": ["Ephemeral"]}));
         assert!(DriverPolicy::of(None).check(&inline).is_err() && DriverPolicy::of(None).attach);
         assert!(DriverPolicy::BUILT_IN.check(&inline).is_err());
-        assert!(ephemeral.check(&inline).is_ok() && ephemeral.check(&VolumeSpec::default()).is_err());
+        assert!(
+            ephemeral.check(&inline).is_ok() && ephemeral.check(&VolumeSpec::default()).is_err()
+        );
     }
 
     #[test]
     fn ownership_follows_the_policy() {
         for (name, mode, fs_type, read_only, expected) in [
-            ("ReadWriteOnceWithFSType", "ReadWriteOnce", "ext4", false, true),
-            ("ReadWriteOnceWithFSType", "ReadWriteOncePod", "ext4", false, true),
+            (
+                "ReadWriteOnceWithFSType",
+                "ReadWriteOnce",
+                "ext4",
+                false,
+                true,
+            ),
+            (
+                "ReadWriteOnceWithFSType",
+                "ReadWriteOncePod",
+                "ext4",
+                false,
+                true,
+            ),
             ("ReadWriteOnceWithFSType", "ReadWriteOnce", "", false, false),
-            ("ReadWriteOnceWithFSType", "ReadWriteMany", "ext4", false, false),
+            (
+                "ReadWriteOnceWithFSType",
+                "ReadWriteMany",
+                "ext4",
+                false,
+                false,
+            ),
             ("File", "ReadWriteMany", "", false, true),
             ("File", "ReadWriteOnce", "ext4", true, false),
             ("None", "ReadWriteOnce", "ext4", false, false),
         ] {
             let access_modes = vec![mode.to_owned()];
             let fs_type = fs_type.to_owned();
-            let volume = VolumeSpec { access_modes, fs_type, read_only, ..VolumeSpec::default() };
+            let volume = VolumeSpec {
+                access_modes,
+                fs_type,
+                read_only,
+                ..VolumeSpec::default()
+            };
             let found = policy(json!({"fsGroupPolicy": name})).changes_ownership(&volume);
             assert_eq!(found, expected, "{name} {volume:?}");
         }

@@ -7,8 +7,8 @@ use api::component::storage::unique_volume_name;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::storage::{self, PodClaim};
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, CSIVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim,
-    Pod, SecretReference,
+    CSIPersistentVolumeSource, CSIVolumeSource, NFSVolumeSource, PersistentVolume,
+    PersistentVolumeClaim, Pod, SecretReference,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -79,7 +79,9 @@ pub enum ClaimError {
     #[error("PersistentVolume {0:?} is not bound to PVC {1}")]
     ForeignVolume(String, ObjectKey),
     /// The volume has a source for which the node has no driver.
-    #[error("the source of PersistentVolume {0:?} is not supported; use csi, local, hostPath or nfs")]
+    #[error(
+        "the source of PersistentVolume {0:?} is not supported; use csi, local, hostPath or nfs"
+    )]
     UnsupportedSource(String),
 }
 
@@ -112,7 +114,9 @@ pub fn own_parents(path: &Path) -> impl Iterator<Item = &Path> {
         _ if path.starts_with("plugins") => 4,
         _ => 1,
     };
-    path.ancestors().skip(1).filter(move |parent| parent.components().count() > shared_depth)
+    path.ancestors()
+        .skip(1)
+        .filter(move |parent| parent.components().count() > shared_depth)
 }
 
 // === impl VolumeSpec ===
@@ -122,9 +126,16 @@ impl VolumeSpec {
     ///
     /// # Errors
     /// If the volume is not bound to this claim, or has an unsupported source.
-    pub fn of_claim(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<Self, ClaimError> {
+    pub fn of_claim(
+        claim: &PersistentVolumeClaim,
+        volume: &PersistentVolume,
+    ) -> Result<Self, ClaimError> {
         let name = volume.name().to_owned();
-        let Some(spec) = volume.spec.as_ref().filter(|_| storage::is_bound_to(volume, claim)) else {
+        let Some(spec) = volume
+            .spec
+            .as_ref()
+            .filter(|_| storage::is_bound_to(volume, claim))
+        else {
             return Err(ClaimError::ForeignVolume(name, claim.key()));
         };
         let source = if let Some(csi) = &spec.csi {
@@ -133,10 +144,17 @@ impl VolumeSpec {
             Self::of_nfs(&name, nfs)
         } else if let Some(local) = &spec.local {
             let fs_type = local.fs_type.clone().unwrap_or_default();
-            Self { fs_type, ..Self::built_in(LOCAL_DRIVER, &name, [("path", &local.path)]) }
+            Self {
+                fs_type,
+                ..Self::built_in(LOCAL_DRIVER, &name, [("path", &local.path)])
+            }
         } else if let Some(host) = &spec.host_path {
             let type_ = host.type_.clone().unwrap_or_default();
-            Self::built_in(HOST_PATH_DRIVER, &name, [("path", &host.path), ("type", &type_)])
+            Self::built_in(
+                HOST_PATH_DRIVER,
+                &name,
+                [("path", &host.path), ("type", &type_)],
+            )
         } else {
             return Err(ClaimError::UnsupportedSource(name));
         };
@@ -161,7 +179,8 @@ impl VolumeSpec {
             read_only: source.read_only.unwrap_or(false),
             fs_type: source.fs_type.clone().unwrap_or_default(),
             attributes: source.volume_attributes.clone().unwrap_or_default(),
-            publish_secret: secret.map(|secret| ObjectKey::new(pod.namespace(), secret.name.as_str())),
+            publish_secret: secret
+                .map(|secret| ObjectKey::new(pod.namespace(), secret.name.as_str())),
             ..Self::default()
         }
     }
@@ -169,13 +188,20 @@ impl VolumeSpec {
     /// Describes the `nfs` volume `name` of a pod.
     pub fn of_inline_nfs(pod: &Pod, name: &str, source: &NFSVolumeSource) -> Self {
         let handle = format!("{}/{name}", pod.uid());
-        Self { name: name.to_owned(), is_inline: true, ..Self::of_nfs(&handle, source) }
+        Self {
+            name: name.to_owned(),
+            is_inline: true,
+            ..Self::of_nfs(&handle, source)
+        }
     }
 
     fn of_csi(source: &CSIPersistentVolumeSource) -> Self {
         let secret = |reference: &Option<SecretReference>| {
             let reference = reference.as_ref()?;
-            Some(ObjectKey::new(reference.namespace.as_deref()?, reference.name.as_deref()?))
+            Some(ObjectKey::new(
+                reference.namespace.as_deref()?,
+                reference.name.as_deref()?,
+            ))
         };
         Self {
             driver: source.driver.clone(),
@@ -198,9 +224,20 @@ impl VolumeSpec {
         }
     }
 
-    fn built_in<const N: usize>(driver: &str, handle: &str, attributes: [(&str, &String); N]) -> Self {
-        let attributes = attributes.map(|(key, value)| (key.to_owned(), value.clone())).into();
-        Self { driver: driver.to_owned(), handle: handle.to_owned(), attributes, ..Self::default() }
+    fn built_in<const N: usize>(
+        driver: &str,
+        handle: &str,
+        attributes: [(&str, &String); N],
+    ) -> Self {
+        let attributes = attributes
+            .map(|(key, value)| (key.to_owned(), value.clone()))
+            .into();
+        Self {
+            driver: driver.to_owned(),
+            handle: handle.to_owned(),
+            attributes,
+            ..Self::default()
+        }
     }
 
     /// Returns an attribute; empty if it is missing.
@@ -215,19 +252,33 @@ impl VolumeSpec {
 
     /// Returns the paths of the volume for a pod. `stages` tells whether its driver stages volumes.
     pub fn paths(&self, pod_uid: &str, stages: bool) -> VolumePaths {
-        let Self { name, driver, handle, .. } = self;
+        let Self {
+            name,
+            driver,
+            handle,
+            ..
+        } = self;
         let (staging, target) = if self.is_block {
-            (format!("{BLOCK_DIR}/staging/{name}"), format!("{BLOCK_DIR}/publish/{name}/{pod_uid}"))
+            (
+                format!("{BLOCK_DIR}/staging/{name}"),
+                format!("{BLOCK_DIR}/publish/{name}/{pod_uid}"),
+            )
         } else {
             // A pod chooses the names of its inline volumes, which must not collide with those of PersistentVolumes.
             let suffix = if self.is_inline { "~inline" } else { "" };
             let driver = driver.replace('/', "~");
             (
-                format!("plugins/kubernetes.io/csi/{driver}/{:x}/globalmount", Sha256::digest(handle)),
+                format!(
+                    "plugins/kubernetes.io/csi/{driver}/{:x}/globalmount",
+                    Sha256::digest(handle)
+                ),
                 format!("pods/{pod_uid}/volumes/kubernetes.io~csi/{name}{suffix}/mount"),
             )
         };
-        VolumePaths { staging: (stages && !self.is_inline).then(|| staging.into()), target: target.into() }
+        VolumePaths {
+            staging: (stages && !self.is_inline).then(|| staging.into()),
+            target: target.into(),
+        }
     }
 }
 
@@ -239,8 +290,10 @@ mod tests {
 
     fn claim(phase: &str) -> PersistentVolumeClaim {
         let metadata = json!({"name": "db-data", "namespace": "shop", "uid": "c1"});
-        from_value(json!({"metadata": metadata, "spec": {"volumeName": "pv"}, "status": {"phase": phase}}))
-            .unwrap()
+        from_value(
+            json!({"metadata": metadata, "spec": {"volumeName": "pv"}, "status": {"phase": phase}}),
+        )
+        .unwrap()
     }
 
     fn describe(claim_uid: &str, mut spec: Value) -> Result<VolumeSpec, String> {
@@ -261,14 +314,17 @@ mod tests {
         let named = json!({"name": "data", "persistentVolumeClaim": {"claimName": "db-data"}});
         assert_eq!(check(named.clone(), "Bound"), "pv");
         assert_eq!(check(named, "Pending"), "PVC shop/db-data is not bound");
-        assert!(check(json!({"name": "data", "ephemeral": {}}), "Bound").contains("pod is not owner"));
+        assert!(
+            check(json!({"name": "data", "ephemeral": {}}), "Bound").contains("pod is not owner")
+        );
     }
 
     #[test]
     fn completed_binding_counts_before_the_phase_is_written() {
         let source = json!({"name": "data", "persistentVolumeClaim": {"claimName": "db-data"}});
         let pod: Pod =
-            from_value(json!({"metadata": {}, "spec": {"containers": [], "volumes": [source]}})).unwrap();
+            from_value(json!({"metadata": {}, "spec": {"containers": [], "volumes": [source]}}))
+                .unwrap();
         let reference = storage::pod_claims(&pod).next().unwrap();
         for (phase, expected) in [("Pending", Some("pv")), ("Lost", None)] {
             let mut claim = claim(phase);
@@ -281,21 +337,38 @@ mod tests {
     #[test]
     fn volume_of_another_claim_or_with_an_unknown_source_is_refused() {
         let error = describe("c2", json!({"hostPath": {"path": "/a"}})).unwrap_err();
-        assert_eq!(error, "PersistentVolume \"pv\" is not bound to PVC shop/db-data");
-        assert!(describe("c1", json!({"fc": {}})).unwrap_err().contains("not supported"));
+        assert_eq!(
+            error,
+            "PersistentVolume \"pv\" is not bound to PVC shop/db-data"
+        );
+        assert!(
+            describe("c1", json!({"fc": {}}))
+                .unwrap_err()
+                .contains("not supported")
+        );
     }
 
     #[test]
     fn paths_are_those_of_the_kubelet_whatever_the_handle_is() {
-        let mut volume = describe("c1", json!({"csi": {"driver": "d.io", "volumeHandle": "abc"}})).unwrap();
+        let mut volume = describe(
+            "c1",
+            json!({"csi": {"driver": "d.io", "volumeHandle": "abc"}}),
+        )
+        .unwrap();
         let digest = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         let paths = volume.paths("p1", true);
         assert_eq!(
             paths.staging,
             Some(format!("plugins/kubernetes.io/csi/d.io/{digest}/globalmount").into())
         );
-        assert_eq!(paths.target, PathBuf::from("pods/p1/volumes/kubernetes.io~csi/pv/mount"));
-        assert_eq!(own_parents(&paths.target).last(), Some(Path::new("pods/p1")));
+        assert_eq!(
+            paths.target,
+            PathBuf::from("pods/p1/volumes/kubernetes.io~csi/pv/mount")
+        );
+        assert_eq!(
+            own_parents(&paths.target).last(),
+            Some(Path::new("pods/p1"))
+        );
         assert_eq!(own_parents(paths.staging.as_ref().unwrap()).count(), 1);
         volume.is_inline = true;
         assert_eq!(volume.paths("p1", true).staging, None);

@@ -28,31 +28,46 @@ pub struct VolumeUsage {
 impl VolumeUsage {
     /// Returns the usage as that of the volume `name` of a pod. `None` if its space is unknown.
     pub fn observed(&self, name: &str) -> Option<observation::VolumeUsage> {
-        let Amount { total, used, available } = self.bytes.filter(|bytes| bytes.total > 0)?;
+        let Amount {
+            total,
+            used,
+            available,
+        } = self.bytes.filter(|bytes| bytes.total > 0)?;
         Some(observation::VolumeUsage {
             name: name.to_owned(),
             used_bytes: used,
             available_bytes: available,
             capacity_bytes: total,
             // A file system without a limit, such as Btrfs, reports zero for all.
-            free_inodes: self.inodes.filter(|inodes| inodes.total > 0).map(|inodes| inodes.available),
+            free_inodes: self
+                .inodes
+                .filter(|inodes| inodes.total > 0)
+                .map(|inodes| inodes.available),
         })
     }
 
     /// Returns the message of an event if the volume is nearly full.
     pub fn warning(&self) -> Option<String> {
-        [("space", self.bytes), ("inodes", self.inodes)].into_iter().find_map(|(resource, amount)| {
-            let Amount { total, used, available } = amount?;
-            let percent = used.saturating_mul(100).checked_div(used.saturating_add(available))?;
-            // A thin volume has less available than its size permits if the disk is short of space.
-            let advice = if used.saturating_add(available) < total / 10 * 9 {
-                "delete files, or free space on the disk of its node"
-            } else {
-                "delete files, or request more storage"
-            };
-            (percent >= NEARLY_FULL)
-                .then(|| format!("The volume uses {percent}% of its {resource}; {advice}"))
-        })
+        [("space", self.bytes), ("inodes", self.inodes)]
+            .into_iter()
+            .find_map(|(resource, amount)| {
+                let Amount {
+                    total,
+                    used,
+                    available,
+                } = amount?;
+                let percent = used
+                    .saturating_mul(100)
+                    .checked_div(used.saturating_add(available))?;
+                // A thin volume has less available than its size permits if the disk is short of space.
+                let advice = if used.saturating_add(available) < total / 10 * 9 {
+                    "delete files, or free space on the disk of its node"
+                } else {
+                    "delete files, or request more storage"
+                };
+                (percent >= NEARLY_FULL)
+                    .then(|| format!("The volume uses {percent}% of its {resource}; {advice}"))
+            })
     }
 }
 
@@ -61,14 +76,25 @@ mod tests {
     use super::*;
 
     fn amount(used: u64, available: u64) -> Option<Amount> {
-        Some(Amount { total: 1000, used, available })
+        Some(Amount {
+            total: 1000,
+            used,
+            available,
+        })
     }
 
     #[test]
     fn unlimited_inodes_are_not_used_up() {
-        let usage =
-            VolumeUsage { bytes: amount(1, 2), inodes: Some(Amount::default()) }.observed("data").unwrap();
-        assert_eq!((usage.used_bytes, usage.available_bytes, usage.free_inodes), (1, 2, None));
+        let usage = VolumeUsage {
+            bytes: amount(1, 2),
+            inodes: Some(Amount::default()),
+        }
+        .observed("data")
+        .unwrap();
+        assert_eq!(
+            (usage.used_bytes, usage.available_bytes, usage.free_inodes),
+            (1, 2, None)
+        );
     }
 
     #[test]

@@ -55,9 +55,15 @@ impl BlobStore {
         let due = self.blocking(|store| {
             let verified = fs::metadata(store.dir.join(VERIFIED_FILE));
             let is_recent = verified.is_ok_and(|metadata| age(&metadata) < VERIFY_INTERVAL);
-            if is_recent { Ok(None) } else { store.inventory().map(Some) }
+            if is_recent {
+                Ok(None)
+            } else {
+                store.inventory().map(Some)
+            }
         });
-        let Some(inventory) = due.await? else { return Ok(()) };
+        let Some(inventory) = due.await? else {
+            return Ok(());
+        };
         for blob in inventory.blobs {
             match self.verify_slowly(blob.clone()).await {
                 // A corrupt blob was logged and deleted. The API server sees that in the next inventory.
@@ -74,13 +80,20 @@ impl BlobStore {
     }
 
     async fn verify_slowly(self: &Arc<Self>, blob: StoredBlob) -> Result<(), BlobError> {
-        let mut file = self.blocking(move |store| store.open_blob(&blob.namespace, &blob.digest)).await?;
+        let mut file = self
+            .blocking(move |store| store.open_blob(&blob.namespace, &blob.digest))
+            .await?;
         loop {
-            file = self.blocking(move |_| Ok(file.read_chunk().map(|_| file)?)).await?;
+            file = self
+                .blocking(move |_| Ok(file.read_chunk().map(|_| file)?))
+                .await?;
             if file.is_at_end() {
                 return Ok(());
             }
-            tokio::time::sleep(Duration::from_millis(1000 * CHUNK_BYTES / VERIFY_BYTES_PER_SECOND)).await;
+            tokio::time::sleep(Duration::from_millis(
+                1000 * CHUNK_BYTES / VERIFY_BYTES_PER_SECOND,
+            ))
+            .await;
         }
     }
 }

@@ -61,18 +61,33 @@ impl Drop for UploadLock {
 
 impl BlobStore {
     /// Starts a blob of at least `size` bytes. It is discarded unless it is committed.
-    pub(crate) fn write_blob(self: &Arc<Self>, namespace: &str, size: u64) -> Result<BlobWriter, BlobError> {
+    pub(crate) fn write_blob(
+        self: &Arc<Self>,
+        namespace: &str,
+        size: u64,
+    ) -> Result<BlobWriter, BlobError> {
         let dir = self.blobs_dir(namespace)?;
         let temp_path = self.temp_path()?;
         let file = File::create_new(temp_path.path())?;
         disk_space::check(&file, size)?;
         let store = Arc::clone(self);
         let target = Target::Temporary(temp_path);
-        Ok(BlobWriter { store, dir, target, file, size: 0, hash: Some(Sha256::new()) })
+        Ok(BlobWriter {
+            store,
+            dir,
+            target,
+            file,
+            size: 0,
+            hash: Some(Sha256::new()),
+        })
     }
 
     /// Creates an upload unless it exists. Returns its size.
-    pub(crate) fn create_upload(self: &Arc<Self>, namespace: &str, id: &str) -> Result<u64, BlobError> {
+    pub(crate) fn create_upload(
+        self: &Arc<Self>,
+        namespace: &str,
+        id: &str,
+    ) -> Result<u64, BlobError> {
         let dir = self.namespace_dir(UPLOADS_DIR, namespace)?;
         let lock = self.lock_upload(self.upload_path(namespace, id)?)?;
         let _names = blob_file::lock_names();
@@ -81,7 +96,12 @@ impl BlobStore {
         }
         self.create_dir(&dir)?;
         disk_space::check(File::open(&dir)?, 0)?;
-        Ok(File::options().create(true).append(true).open(&lock.path)?.metadata()?.len())
+        Ok(File::options()
+            .create(true)
+            .append(true)
+            .open(&lock.path)?
+            .metadata()?
+            .len())
     }
 
     /// Returns the size of an upload.
@@ -105,11 +125,22 @@ impl BlobStore {
         let store = Arc::clone(self);
         let dir = self.blobs_dir(namespace)?;
         let hash = (size == 0).then(Sha256::new);
-        Ok(BlobWriter { store, dir, target: Target::Upload(lock), file, size, hash })
+        Ok(BlobWriter {
+            store,
+            dir,
+            target: Target::Upload(lock),
+            file,
+            size,
+            hash,
+        })
     }
 
     /// Deletes an upload. Returns the size that it had.
-    pub(crate) fn delete_upload(self: &Arc<Self>, namespace: &str, id: &str) -> Result<u64, BlobError> {
+    pub(crate) fn delete_upload(
+        self: &Arc<Self>,
+        namespace: &str,
+        id: &str,
+    ) -> Result<u64, BlobError> {
         let lock = self.lock_upload(self.upload_path(namespace, id)?)?;
         let size = fs::metadata(&lock.path)?.len();
         fs::remove_file(&lock.path)?;
@@ -120,7 +151,10 @@ impl BlobStore {
     pub(super) fn expire_uploads(self: &Arc<Self>) -> io::Result<()> {
         let is_expired = |metadata: &fs::Metadata| age(metadata) >= UPLOAD_LIFETIME;
         for dir in atomic_file::entries(&self.dir.join(UPLOADS_DIR))? {
-            for (path, _) in files(&dir.path())?.into_iter().filter(|(_, metadata)| is_expired(metadata)) {
+            for (path, _) in files(&dir.path())?
+                .into_iter()
+                .filter(|(_, metadata)| is_expired(metadata))
+            {
                 if let Ok(lock) = self.lock_upload(path)
                     && fs::metadata(&lock.path).is_ok_and(|metadata| is_expired(&metadata))
                 {
@@ -145,7 +179,10 @@ impl BlobStore {
         if !self.locked_uploads.lock().insert(path.clone()) {
             return Err(BlobError::Busy);
         }
-        Ok(UploadLock { store: Arc::clone(self), path })
+        Ok(UploadLock {
+            store: Arc::clone(self),
+            path,
+        })
     }
 }
 
@@ -160,7 +197,9 @@ impl BlobWriter {
     /// Appends bytes. If that fails, the content is discarded, so that it does not keep the disk full.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), BlobError> {
         let size = self.size + bytes.len() as u64;
-        let written = self.check_space(size).and_then(|()| self.file.write_all(bytes));
+        let written = self
+            .check_space(size)
+            .and_then(|()| self.file.write_all(bytes));
         written.inspect_err(|_| self.discard())?;
         if let Some(hash) = &mut self.hash {
             hash.update(bytes);
@@ -175,15 +214,21 @@ impl BlobWriter {
             Some(hash) => Digest::from_hash(hash.finalize().into()),
             None => blob_file::digest_of(File::open(self.path())?)?,
         };
-        self.store.commit(self.path(), &self.dir, digest, actual).inspect_err(|_| self.discard())?;
+        self.store
+            .commit(self.path(), &self.dir, digest, actual)
+            .inspect_err(|_| self.discard())?;
         Ok(self.size)
     }
 
     fn check_space(&self, size: u64) -> io::Result<()> {
         disk_space::check(&self.file, size - self.size)?;
-        let Target::Upload(lock) = &self.target else { return Ok(()) };
+        let Target::Upload(lock) = &self.target else {
+            return Ok(());
+        };
         let is_due = self.size == 0 || self.size / QUOTA_INTERVAL != size / QUOTA_INTERVAL;
-        let Some(dir) = lock.path.parent().filter(|_| is_due) else { return Ok(()) };
+        let Some(dir) = lock.path.parent().filter(|_| is_due) else {
+            return Ok(());
+        };
         let used: u64 = files(dir)?.iter().map(|(_, metadata)| metadata.len()).sum();
         let limit = disk_space::measure(&self.file)?.0.bytes / 100 * MAX_UPLOADS_PERCENT;
         if limit > 0 && used + (size - self.size) > limit {

@@ -26,7 +26,12 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) fn new(root: OwnedFd) -> Budget {
-        Budget { root, bytes: 0, next_check: CHECK_INTERVAL, directory_bytes: 0 }
+        Budget {
+            root,
+            bytes: 0,
+            next_check: CHECK_INTERVAL,
+            directory_bytes: 0,
+        }
     }
 
     /// Counts an entry with this size of its headers.
@@ -44,7 +49,11 @@ impl Budget {
     }
 
     /// Copies the content of an entry. Counts what is written, because a sparse file is larger than its entry.
-    pub(super) fn copy(&mut self, content: &mut impl Read, target: &mut impl Write) -> io::Result<()> {
+    pub(super) fn copy(
+        &mut self,
+        content: &mut impl Read,
+        target: &mut impl Write,
+    ) -> io::Result<()> {
         loop {
             let copied = io::copy(&mut content.by_ref().take(CHECK_INTERVAL), target)?;
             self.add(copied)?;
@@ -57,7 +66,10 @@ impl Budget {
     fn add(&mut self, bytes: u64) -> io::Result<()> {
         self.bytes += bytes;
         if self.bytes > MAX_BYTES {
-            return Err(super::invalid_entry(&format!("the archive is larger than {} GiB", MAX_BYTES >> 30)));
+            return Err(super::invalid_entry(&format!(
+                "the archive is larger than {} GiB",
+                MAX_BYTES >> 30
+            )));
         }
         if self.bytes >= self.next_check {
             self.next_check = self.bytes + CHECK_INTERVAL;

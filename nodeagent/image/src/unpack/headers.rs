@@ -39,7 +39,9 @@ impl<R: Read> Read for RecordingReader<'_, R> {
 /// Returns names and values of the extended attributes in a recording.
 pub fn attributes(recorded: &[u8]) -> Vec<(&[u8], &[u8])> {
     let records = records(recorded).into_iter();
-    records.filter_map(|(key, value)| Some((key.strip_prefix(b"SCHILY.xattr.")?, value))).collect()
+    records
+        .filter_map(|(key, value)| Some((key.strip_prefix(b"SCHILY.xattr.")?, value)))
+        .collect()
 }
 
 /// Returns keys and values of the PAX records in a recording, which starts with the padding of the previous entry.

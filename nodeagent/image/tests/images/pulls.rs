@@ -31,11 +31,19 @@ impl FakeRegistry {
                 }
             });
         });
-        FakeRegistry { address, layer, requests }
+        FakeRegistry {
+            address,
+            layer,
+            requests,
+        }
     }
 
     fn count(&self, part: &str) -> usize {
-        self.requests.lock().iter().filter(|line| line.contains(part)).count()
+        self.requests
+            .lock()
+            .iter()
+            .filter(|line| line.contains(part))
+            .count()
     }
 }
 
@@ -59,7 +67,10 @@ fn handle_connection(
         }
         let header = header.to_ascii_lowercase();
         if let Some(from) = header.strip_prefix("range: bytes=") {
-            range = from.split('-').next().and_then(|from| from.parse::<usize>().ok());
+            range = from
+                .split('-')
+                .next()
+                .and_then(|from| from.parse::<usize>().ok());
         }
         token |= header.trim() == "authorization: bearer secret";
     }
@@ -77,17 +88,27 @@ fn handle_connection(
     };
     if path.starts_with("/token") {
         let body = br#"{"token":"secret","expires_in":300}"#;
-        return send("200 OK", "content-type: application/json\r\n", body, body.len());
+        return send(
+            "200 OK",
+            "content-type: application/json\r\n",
+            body,
+            body.len(),
+        );
     }
     if !token {
-        let challenge = format!("www-authenticate: Bearer realm=\"http://{own}/token\",service=\"test\"\r\n");
+        let challenge =
+            format!("www-authenticate: Bearer realm=\"http://{own}/token\",service=\"test\"\r\n");
         return send("401 Unauthorized", &challenge, b"", 0);
     }
     if path.contains("/manifests/v1") {
         let kind = "content-type: application/vnd.oci.image.manifest.v1+json\r\n";
         return send("200 OK", kind, manifest, manifest.len());
     }
-    match path.rsplit('/').next().and_then(|digest| blobs.get_key_value(digest)) {
+    match path
+        .rsplit('/')
+        .next()
+        .and_then(|digest| blobs.get_key_value(digest))
+    {
         Some((digest, body)) if digest == layer && !was_interrupted => {
             let (first, rest) = body.split_at(body.len() / 2);
             send("200 OK", "", first, body.len())?;
@@ -111,8 +132,9 @@ fn handle_connection(
 }
 
 fn start_registry() -> FakeRegistry {
-    let noise: String =
-        (0..200_000u32).map(|n| char::from(b'a' + (n.wrapping_mul(2_654_435_761) >> 28) as u8)).collect();
+    let noise: String = (0..200_000u32)
+        .map(|n| char::from(b'a' + (n.wrapping_mul(2_654_435_761) >> 28) as u8))
+        .collect();
     let plain = Layer::new().file("hello", &noise).bytes();
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&plain).unwrap();
@@ -132,12 +154,20 @@ fn start_registry() -> FakeRegistry {
         layer.len()
     );
     let name = digest_of(&layer);
-    let blobs = BTreeMap::from([(digest_of(config.as_bytes()), config.into_bytes()), (name.clone(), layer)]);
+    let blobs = BTreeMap::from([
+        (digest_of(config.as_bytes()), config.into_bytes()),
+        (name.clone(), layer),
+    ]);
     FakeRegistry::start(blobs, manifest.into_bytes(), name)
 }
 
 pub fn in_runtime<T>(work: impl std::future::Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(work)
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap()
+        .block_on(work)
 }
 
 pub fn pull_is_authorized_resumed_and_shared() {
@@ -145,18 +175,30 @@ pub fn pull_is_authorized_resumed_and_shared() {
     let images = store(&dir.path().join("content"), "node-1");
     let registry = start_registry();
     let name = format!("{}/team/hello:v1", registry.address);
-    let (one, two) =
-        in_runtime(async { futures::future::join(images.pull(&name, None), images.pull(&name, None)).await });
+    let (one, two) = in_runtime(async {
+        futures::future::join(images.pull(&name, None), images.pull(&name, None)).await
+    });
     let record = one.unwrap();
     assert_eq!(record.id, two.unwrap().id);
-    assert_eq!(registry.count("/manifests/v1"), 1, "two pulls of one image are one");
+    assert_eq!(
+        registry.count("/manifests/v1"),
+        1,
+        "two pulls of one image are one"
+    );
     assert!(registry.count("Some(") >= 1, "the download was not resumed");
     assert_eq!(images.find(&name).unwrap().unwrap().id, record.id);
     assert!(record.digests[0].starts_with(&format!("{}/team/hello@sha256:", registry.address)));
-    let text = std::fs::read_to_string(images.layers_dir().join(&record.layers[0]).join("hello")).unwrap();
+    let text =
+        std::fs::read_to_string(images.layers_dir().join(&record.layers[0]).join("hello")).unwrap();
     assert_eq!(text.len(), 200_000);
-    assert_eq!(images.find(&record.digests[0]).unwrap().unwrap().id, record.id);
-    assert!(Image::from(&*record).last_used_at.is_some(), "an image that has just come is not the oldest");
+    assert_eq!(
+        images.find(&record.digests[0]).unwrap().unwrap().id,
+        record.id
+    );
+    assert!(
+        Image::from(&*record).last_used_at.is_some(),
+        "an image that has just come is not the oldest"
+    );
 }
 
 pub fn nodes_with_shared_content_download_layer_once() {
@@ -166,8 +208,9 @@ pub fn nodes_with_shared_content_download_layer_once() {
     let two = store(&content, "node-2");
     let registry = start_registry();
     let name = format!("{}/slow/hello:v1", registry.address);
-    let (first, second) =
-        in_runtime(async { futures::future::join(one.pull(&name, None), two.pull(&name, None)).await });
+    let (first, second) = in_runtime(async {
+        futures::future::join(one.pull(&name, None), two.pull(&name, None)).await
+    });
     assert_eq!(first.unwrap().layers, second.unwrap().layers);
     assert_eq!(registry.count(&registry.layer), 1);
 }
@@ -182,9 +225,15 @@ pub fn registry_error_is_reported() {
         matches!(&error, ImageError::Registry(text) if text.to_lowercase().contains("manifest unknown")),
         "{error:?}"
     );
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
     let error = in_runtime(images.pull(&format!("{free}/x:v1"), None)).unwrap_err();
-    assert!(error.to_string().to_lowercase().contains("refused"), "{error}");
+    assert!(
+        error.to_string().to_lowercase().contains("refused"),
+        "{error}"
+    );
 }
 
 /// Starts a server that answers each request head with a status line, further headers and a body. Returns its address.
@@ -199,16 +248,21 @@ pub fn serve(
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let mut stream: Box<dyn Stream> = match tls.clone() {
-                Some(tls) => {
-                    Box::new(rustls::StreamOwned::new(rustls::ServerConnection::new(tls).unwrap(), stream))
-                }
+                Some(tls) => Box::new(rustls::StreamOwned::new(
+                    rustls::ServerConnection::new(tls).unwrap(),
+                    stream,
+                )),
                 None => Box::new(stream),
             };
             let mut request = [0; 8192];
-            let Ok(length) = stream.read(&mut request) else { continue };
+            let Ok(length) = stream.read(&mut request) else {
+                continue;
+            };
             let (head, body) = respond(&String::from_utf8_lossy(&request[..length]));
-            let head =
-                format!("HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
+            let head = format!(
+                "HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
+                body.len()
+            );
             // The client may have given up.
             let _ = stream.write_all(&[head.as_bytes(), &body].concat());
         }
@@ -219,10 +273,20 @@ pub fn serve(
 /// Answers requests for an image that has more layers than are downloaded in parallel, some of them equal.
 fn serve_image(request: &str) -> (String, Vec<u8>) {
     let mut blobs = Blobs::default();
-    let image = blobs.image(&["a", "b", "a", "a", "c"].map(|name| Layer::new().file(name, "").bytes()));
-    let wanted = if request.contains("/manifests/v1") { image["digest"].as_str().unwrap() } else { request };
-    let found = blobs.0.into_iter().find(|(digest, _)| wanted.contains(digest));
-    found.map_or(("404 Not Found".to_owned(), Vec::new()), |(_, body)| ("200 OK".to_owned(), body))
+    let image =
+        blobs.image(&["a", "b", "a", "a", "c"].map(|name| Layer::new().file(name, "").bytes()));
+    let wanted = if request.contains("/manifests/v1") {
+        image["digest"].as_str().unwrap()
+    } else {
+        request
+    };
+    let found = blobs
+        .0
+        .into_iter()
+        .find(|(digest, _)| wanted.contains(digest));
+    found.map_or(("404 Not Found".to_owned(), Vec::new()), |(_, body)| {
+        ("200 OK".to_owned(), body)
+    })
 }
 
 pub fn password_goes_only_to_the_registry() {
@@ -232,16 +296,28 @@ pub fn password_goes_only_to_the_registry() {
     });
     let registry = serve(None, move |request| match request.contains("Basic YTpi") {
         true => (
-            format!("307 Moved\r\nlocation: http://{storage}{}", request.split(' ').nth(1).unwrap()),
+            format!(
+                "307 Moved\r\nlocation: http://{storage}{}",
+                request.split(' ').nth(1).unwrap()
+            ),
             Vec::new(),
         ),
-        false => ("401 Unauthorized\r\nwww-authenticate: Basic realm=\"r\"".to_owned(), Vec::new()),
+        false => (
+            "401 Unauthorized\r\nwww-authenticate: Basic realm=\"r\"".to_owned(),
+            Vec::new(),
+        ),
     });
     let dir = tempfile::tempdir().unwrap();
     let images = store(dir.path(), "n");
     let name = format!("{registry}/a:v1");
     let pull = |password: &str| {
-        images.pull(&name, Some(AuthConfig { username: "a".into(), password: password.into() }))
+        images.pull(
+            &name,
+            Some(AuthConfig {
+                username: "a".into(),
+                password: password.into(),
+            }),
+        )
     };
     let (right, wrong) = in_runtime(futures::future::join(pull("b"), pull("wrong")));
     assert_eq!(right.unwrap().layers.len(), 5);
@@ -275,9 +351,14 @@ pub fn registries_file_sets_mirrors_and_tls() {
     roots.add(own.cert.der().clone()).unwrap();
     let tls = rustls::ServerConfig::builder()
         .with_client_cert_verifier(
-            rustls::server::WebPkiClientVerifier::builder(roots.into()).build().unwrap(),
+            rustls::server::WebPkiClientVerifier::builder(roots.into())
+                .build()
+                .unwrap(),
         )
-        .with_single_cert(vec![own.cert.der().clone()], own.signing_key.serialize_der().try_into().unwrap());
+        .with_single_cert(
+            vec![own.cert.der().clone()],
+            own.signing_key.serialize_der().try_into().unwrap(),
+        );
     let secure = serve(Some(tls.unwrap().into()), serve_image);
     let plain = serve(None, serve_image);
     let pull = |endpoint: String, tls: &str| {
@@ -293,6 +374,9 @@ pub fn registries_file_sets_mirrors_and_tls() {
     pull(format!("https://{secure}"), "insecure_skip_verify: true").unwrap();
     for (host, expected) in [(&plain, "does not use TLS"), (&secure, "unknown CA")] {
         let error = pull(format!("https://{host}"), "").unwrap_err();
-        assert!(error.contains(expected) && error.contains("registries.yaml"), "{error}");
+        assert!(
+            error.contains(expected) && error.contains("registries.yaml"),
+            "{error}"
+        );
     }
 }

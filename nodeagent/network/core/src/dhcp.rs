@@ -71,7 +71,12 @@ pub struct DhcpClient {
 impl DhcpClient {
     /// Creates a client. It uses a `saved` lease at once, and asks for its renewal. `transaction` must be random.
     pub fn new(mac: [u8; 6], transaction: u32, saved: Option<Lease>) -> Self {
-        Self { mac, transaction, lease: saved, ..Self::default() }
+        Self {
+            mac,
+            transaction,
+            lease: saved,
+            ..Self::default()
+        }
     }
 
     /// Returns the current lease.
@@ -81,7 +86,8 @@ impl DhcpClient {
 
     /// Returns when [`Self::handle_timeout`] must be called.
     pub fn poll_timeout(&self) -> Duration {
-        self.lease.map_or(self.due, |lease| lease.expires_at.min(self.due))
+        self.lease
+            .map_or(self.due, |lease| lease.expires_at.min(self.due))
     }
 
     /// Ends an expired lease, or returns the packet that is due.
@@ -97,7 +103,13 @@ impl DhcpClient {
 
         self.due = now + Duration::from_secs(2 << self.attempts.min(3));
         self.attempts = self.attempts.saturating_add(1);
-        Some(self.encode(if self.lease.is_some() || self.offer.is_some() { REQUEST } else { DISCOVER }))
+        Some(
+            self.encode(if self.lease.is_some() || self.offer.is_some() {
+                REQUEST
+            } else {
+                DISCOVER
+            }),
+        )
     }
 
     /// Processes a packet with [`REPLY_BYTES`]. Returns `None` if it is invalid, or not the awaited answer.
@@ -107,11 +119,20 @@ impl DhcpClient {
         (is_answer && header[28..34] == self.mac && self.attempts > 0).then_some(())?;
 
         let options = parse_options(options.strip_prefix(&COOKIE)?);
-        let number = |code: u8| options.get(&code)?.first_chunk::<4>().copied().map(u32::from_be_bytes);
+        let number = |code: u8| {
+            options
+                .get(&code)?
+                .first_chunk::<4>()
+                .copied()
+                .map(u32::from_be_bytes)
+        };
         let address = Ipv4Addr::new(header[16], header[17], header[18], header[19]);
         let is_unicast = |ip: Ipv4Addr| !matches!(ip.octets()[0], 0 | 127 | 224..);
         let server = Ipv4Addr::from(number(SERVER)?);
-        let chosen = self.offer.map(|(_, server)| server).or(self.lease.map(|lease| lease.server));
+        let chosen = self
+            .offer
+            .map(|(_, server)| server)
+            .or(self.lease.map(|lease| lease.server));
 
         match *options.get(&MESSAGE_TYPE)?.first()? {
             OFFER if chosen.is_none() && is_unicast(address) => {
@@ -121,13 +142,17 @@ impl DhcpClient {
             }
             ACK if chosen.is_some() && is_unicast(address) => {
                 let seconds = number(LEASE_TIME)?.max(2 * MIN_RENEWAL_SECONDS);
-                let renewal = number(RENEWAL_TIME).unwrap_or(seconds).clamp(MIN_RENEWAL_SECONDS, seconds / 2);
+                let renewal = number(RENEWAL_TIME)
+                    .unwrap_or(seconds)
+                    .clamp(MIN_RENEWAL_SECONDS, seconds / 2);
                 // The route to a larger network would take the pod's packets for the cluster.
                 let mask = number(SUBNET_MASK).filter(|mask| mask.leading_ones() >= 8)?;
                 let lease = Lease {
                     // Error ignored: an answer with an invalid mask counts as none.
                     address: Ipv4Net::with_netmask(address, mask.into()).ok()?,
-                    router: number(ROUTER).map(Ipv4Addr::from).filter(|ip| is_unicast(*ip) && *ip != address),
+                    router: number(ROUTER)
+                        .map(Ipv4Addr::from)
+                        .filter(|ip| is_unicast(*ip) && *ip != address),
                     server,
                     expires_at: now + Duration::from_secs(seconds.into()),
                 };
@@ -141,7 +166,10 @@ impl DhcpClient {
 
     /// Gives up the lease, because another host has its address. Returns the packet that tells the server.
     pub fn decline(&mut self, now: Duration) -> Vec<u8> {
-        self.offer = self.lease.take().map(|lease| (lease.address.addr(), lease.server));
+        self.offer = self
+            .lease
+            .take()
+            .map(|lease| (lease.address.addr(), lease.server));
         let packet = self.encode(DECLINE);
         self.begin(None, now + Duration::from_secs(10));
         packet
@@ -149,19 +177,38 @@ impl DhcpClient {
 
     /// Prepares the next transaction, which starts at `due`.
     fn begin(&mut self, lease: Option<Lease>, due: Duration) {
-        *self = Self { due, ..Self::new(self.mac, self.transaction.wrapping_add(1), lease) };
+        *self = Self {
+            due,
+            ..Self::new(self.mac, self.transaction.wrapping_add(1), lease)
+        };
     }
 
     fn encode(&self, kind: u8) -> Vec<u8> {
-        let own = self.lease.map_or([0; 4], |lease| lease.address.addr().octets());
+        let own = self
+            .lease
+            .map_or([0; 4], |lease| lease.address.addr().octets());
         let transaction = self.transaction.to_be_bytes();
-        let mut message = [&[1, 1, 6, 0][..], &transaction, &[0; 4], &own, &[0; 12], &self.mac].concat();
+        let mut message = [
+            &[1, 1, 6, 0][..],
+            &transaction,
+            &[0; 4],
+            &own,
+            &[0; 12],
+            &self.mac,
+        ]
+        .concat();
         message.resize(236, 0);
         message.extend(COOKIE);
         message.extend([MESSAGE_TYPE, 1, kind]);
         if let Some((address, server)) = self.offer {
             message.extend(
-                [&[REQUESTED_ADDRESS, 4][..], &address.octets(), &[SERVER, 4], &server.octets()].concat(),
+                [
+                    &[REQUESTED_ADDRESS, 4][..],
+                    &address.octets(),
+                    &[SERVER, 4],
+                    &server.octets(),
+                ]
+                .concat(),
             );
         }
         if kind != DECLINE {
@@ -171,8 +218,18 @@ impl DhcpClient {
         message.resize(REQUEST_BYTES, 0);
 
         // The lengths are 328 and 308 bytes. UDP needs no checksum.
-        let mut ip = [&[0x45, 0, 1, 72, 0, 0, 0, 0, 64, 17, 0, 0][..], &own, &[255; 4]].concat();
-        let sum: u32 = ip.as_chunks::<2>().0.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
+        let mut ip = [
+            &[0x45, 0, 1, 72, 0, 0, 0, 0, 64, 17, 0, 0][..],
+            &own,
+            &[255; 4],
+        ]
+        .concat();
+        let sum: u32 = ip
+            .as_chunks::<2>()
+            .0
+            .iter()
+            .map(|word| u32::from(u16::from_be_bytes(*word)))
+            .sum();
         ip[10..12].copy_from_slice(&(0xffff - sum % 0xffff).to_be_bytes()[2..]);
         [&ip[..], &[0, 68, 0, 67, 1, 52, 0, 0], &message].concat()
     }
@@ -185,8 +242,11 @@ fn parse_options(mut bytes: &[u8]) -> BTreeMap<u8, &[u8]> {
         && *code != END
     {
         // Code 0 is padding, and has no length.
-        let split =
-            if *code == 0 { bytes.split_at_checked(1) } else { rest.split_at_checked((*length).into()) };
+        let split = if *code == 0 {
+            bytes.split_at_checked(1)
+        } else {
+            rest.split_at_checked((*length).into())
+        };
         let Some((value, next)) = split else { break };
         options.entry(*code).or_insert(value);
         bytes = next;
@@ -210,24 +270,34 @@ mod tests {
         let mut packet = request[..HEADERS + 240].to_vec();
         packet[HEADERS] = 2;
         packet[HEADERS + 16..HEADERS + 20].copy_from_slice(&ADDRESS);
-        packet.extend([53, 1, kind, 0, 54, 4, 192, 0, 2, server, 51, 4, 0, 0, 0, 120, 58, 4, 0, 0, 0, 50]);
-        packet.extend([1, 4, 255, 255, 255, 0, 3, 8, 192, 0, 2, 1, 192, 0, 2, 2, 255]);
+        packet.extend([
+            53, 1, kind, 0, 54, 4, 192, 0, 2, server, 51, 4, 0, 0, 0, 120, 58, 4, 0, 0, 0, 50,
+        ]);
+        packet.extend([
+            1, 4, 255, 255, 255, 0, 3, 8, 192, 0, 2, 1, 192, 0, 2, 2, 255,
+        ]);
         packet
     }
 
     fn option(request: &[u8], code: u8) -> Option<Vec<u8>> {
-        parse_options(&request[HEADERS + 240..]).get(&code).map(|value| value.to_vec())
+        parse_options(&request[HEADERS + 240..])
+            .get(&code)
+            .map(|value| value.to_vec())
     }
 
     fn bound() -> DhcpClient {
         let mut client = DhcpClient::new(MAC, 7, None);
         let discover = client.handle_timeout(at(0)).unwrap();
         assert_eq!(option(&discover, MESSAGE_TYPE), Some(vec![DISCOVER]));
-        client.handle_packet(&answer(&discover, OFFER, 1), at(0)).unwrap();
+        client
+            .handle_packet(&answer(&discover, OFFER, 1), at(0))
+            .unwrap();
 
         let request = client.handle_timeout(at(0)).unwrap();
         assert_eq!(option(&request, REQUESTED_ADDRESS), Some(ADDRESS.to_vec()));
-        client.handle_packet(&answer(&request, ACK, 1), at(0)).unwrap();
+        client
+            .handle_packet(&answer(&request, ACK, 1), at(0))
+            .unwrap();
         client
     }
 
@@ -242,8 +312,16 @@ mod tests {
         let request = client.handle_timeout(at(50)).unwrap();
         assert_eq!(request[HEADERS + 12..HEADERS + 16], ADDRESS);
         assert_eq!(option(&request, SERVER), None);
-        client.handle_packet(&answer(&request, ACK, 1), at(50)).unwrap();
-        assert_eq!(client.lease(), Some(Lease { expires_at: at(170), ..lease }));
+        client
+            .handle_packet(&answer(&request, ACK, 1), at(50))
+            .unwrap();
+        assert_eq!(
+            client.lease(),
+            Some(Lease {
+                expires_at: at(170),
+                ..lease
+            })
+        );
     }
 
     #[test]
@@ -257,22 +335,33 @@ mod tests {
 
         assert_eq!(client.handle_timeout(at(120)), None);
         assert_eq!(client.lease(), None);
-        assert_eq!(option(&client.handle_timeout(at(120)).unwrap(), MESSAGE_TYPE), Some(vec![DISCOVER]));
+        assert_eq!(
+            option(&client.handle_timeout(at(120)).unwrap(), MESSAGE_TYPE),
+            Some(vec![DISCOVER])
+        );
     }
 
     #[test]
     fn only_its_server_ends_a_lease() {
         let mut client = bound();
         let request = client.handle_timeout(at(50)).unwrap();
-        assert_eq!(client.handle_packet(&answer(&request, NAK, 2), at(50)), None);
-        client.handle_packet(&answer(&request, NAK, 1), at(50)).unwrap();
+        assert_eq!(
+            client.handle_packet(&answer(&request, NAK, 2), at(50)),
+            None
+        );
+        client
+            .handle_packet(&answer(&request, NAK, 1), at(50))
+            .unwrap();
         assert_eq!(client.lease(), None);
     }
 
     #[test]
     fn declined_address_is_named_and_given_up() {
         let mut client = bound();
-        assert_eq!(option(&client.decline(at(1)), REQUESTED_ADDRESS), Some(ADDRESS.to_vec()));
+        assert_eq!(
+            option(&client.decline(at(1)), REQUESTED_ADDRESS),
+            Some(ADDRESS.to_vec())
+        );
         assert_eq!((client.lease(), client.poll_timeout()), (None, at(11)));
     }
 
@@ -299,14 +388,25 @@ mod tests {
             client.handle_packet(&ack, at(50)).map(|()| client)
         };
         assert!(renew(&[SUBNET_MASK, 4, 128, 0, 0, 0]).is_none());
-        assert_eq!(renew(&[ROUTER, 4, 0, 0, 0, 0]).unwrap().lease().unwrap().router, None);
-        assert_eq!(renew(&[LEASE_TIME, 4, 0, 0, 0, 0]).unwrap().poll_timeout(), at(55));
+        assert_eq!(
+            renew(&[ROUTER, 4, 0, 0, 0, 0])
+                .unwrap()
+                .lease()
+                .unwrap()
+                .router,
+            None
+        );
+        assert_eq!(
+            renew(&[LEASE_TIME, 4, 0, 0, 0, 0]).unwrap().poll_timeout(),
+            at(55)
+        );
     }
 
     #[test]
     fn request_has_valid_lengths_and_checksum() {
         let packet = DhcpClient::new(MAC, 7, None).handle_timeout(at(0)).unwrap();
-        let word = |offset: usize| usize::from(u16::from_be_bytes([packet[offset], packet[offset + 1]]));
+        let word =
+            |offset: usize| usize::from(u16::from_be_bytes([packet[offset], packet[offset + 1]]));
         assert_eq!((word(2), word(24)), (packet.len(), packet.len() - 20));
         assert_eq!((0..20).step_by(2).map(word).sum::<usize>() % 0xffff, 0);
     }

@@ -30,11 +30,23 @@ pub fn pod_traffic(config: &NetworkConfig) -> Vec<PodTraffic> {
     let mut traffic = Vec::new();
     for &pods in &config.cluster_cidrs {
         let family = IpFamily::of(pods);
-        traffic.extend([PodTraffic::ForwardedFrom(pods), PodTraffic::ForwardedTo(pods)]);
-        if let Some(dns) = family.first(&config.cluster_dns).map(|ip| SocketAddr::new(ip, DNS_LISTEN_PORT)) {
-            traffic.extend([PodTraffic::UdpToNode(pods, dns), PodTraffic::TcpToNode(pods, dns)]);
+        traffic.extend([
+            PodTraffic::ForwardedFrom(pods),
+            PodTraffic::ForwardedTo(pods),
+        ]);
+        if let Some(dns) = family
+            .first(&config.cluster_dns)
+            .map(|ip| SocketAddr::new(ip, DNS_LISTEN_PORT))
+        {
+            traffic.extend([
+                PodTraffic::UdpToNode(pods, dns),
+                PodTraffic::TcpToNode(pods, dns),
+            ]);
         }
-        let own = [family.first(&config.node_ips), config.overlay.as_ref().map(|overlay| overlay.host_ip)];
+        let own = [
+            family.first(&config.node_ips),
+            config.overlay.as_ref().map(|overlay| overlay.host_ip),
+        ];
         let on_this_node = config
             .api_servers
             .iter()
@@ -45,7 +57,13 @@ pub fn pod_traffic(config: &NetworkConfig) -> Vec<PodTraffic> {
 
     // Without WireGuard, these are addresses of the host, which its firewall is meant to protect.
     if config.overlay.is_some() {
-        traffic.extend(config.node_ips.iter().copied().map(PodTraffic::ToHostNetwork));
+        traffic.extend(
+            config
+                .node_ips
+                .iter()
+                .copied()
+                .map(PodTraffic::ToHostNetwork),
+        );
     }
     traffic
 }
@@ -95,6 +113,9 @@ mod tests {
             overlay: Some(overlay),
             ..NetworkConfig::default()
         };
-        assert_eq!(pod_traffic(&config), [PodTraffic::ToHostNetwork([10, 245, 0, 1].into())]);
+        assert_eq!(
+            pod_traffic(&config),
+            [PodTraffic::ToHostNetwork([10, 245, 0, 1].into())]
+        );
     }
 }

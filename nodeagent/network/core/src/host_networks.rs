@@ -36,13 +36,27 @@ pub fn find_overlaps(
     host: &[HostNetwork],
 ) -> Vec<Overlap> {
     let pods = pods.iter().map(|cidr| ("pod", "--cluster-cidr", *cidr));
-    let services = services.iter().map(|cidr| ("service", "--service-cidr", *cidr));
-    let overlay = overlay.iter().map(|cidr| ("overlay", "--overlay-cidr", *cidr));
+    let services = services
+        .iter()
+        .map(|cidr| ("service", "--service-cidr", *cidr));
+    let overlay = overlay
+        .iter()
+        .map(|cidr| ("overlay", "--overlay-cidr", *cidr));
     let find = |(name, flag, cidr): (_, _, IpNet)| {
-        let all = host.iter().filter(|it| it.cidr.prefix_len() >= MIN_PREFIX && overlap(it.cidr, cidr));
-        Some(Overlap { name, flag, cidr, host: all.min_by_key(|it| it.cidr.prefix_len())?.clone() })
+        let all = host
+            .iter()
+            .filter(|it| it.cidr.prefix_len() >= MIN_PREFIX && overlap(it.cidr, cidr));
+        Some(Overlap {
+            name,
+            flag,
+            cidr,
+            host: all.min_by_key(|it| it.cidr.prefix_len())?.clone(),
+        })
     };
-    pods.chain(services).chain(overlay).filter_map(find).collect()
+    pods.chain(services)
+        .chain(overlay)
+        .filter_map(find)
+        .collect()
 }
 
 // === impl HostNetwork ===
@@ -62,20 +76,27 @@ mod tests {
     use crate::list;
 
     fn check(host: &str, expected: &[&str]) {
-        let host = list(host).into_iter().map(|cidr| HostNetwork { cidr, device: Some("wg0".to_owned()) });
+        let host = list(host).into_iter().map(|cidr| HostNetwork {
+            cidr,
+            device: Some("wg0".to_owned()),
+        });
         let found = find_overlaps(
             &list("10.244.0.0/16"),
             &list("10.96.0.0/16"),
             &list("172.30.0.0/16"),
             &host.collect::<Vec<_>>(),
         );
-        assert_eq!(found.iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
+        assert_eq!(
+            found.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            expected
+        );
     }
 
     #[test]
     fn smaller_and_larger_networks_overlap_but_parts_of_a_default_route_do_not() {
         let pods = "the pod CIDR 10.244.0.0/16 (--cluster-cidr) overlaps this host's network";
-        let services = "the service CIDR 10.96.0.0/16 (--service-cidr) overlaps this host's network";
+        let services =
+            "the service CIDR 10.96.0.0/16 (--service-cidr) overlaps this host's network";
         check("192.168.0.0/24 10.97.0.0/16 0.0.0.0/1 8.0.0.0/6", &[]);
         check(
             "172.30.1.0/24",
@@ -83,10 +104,16 @@ mod tests {
                 "the overlay CIDR 172.30.0.0/16 (--overlay-cidr) overlaps this host's network 172.30.1.0/24 on wg0",
             ],
         );
-        check("10.244.7.1/32 10.244.7.0/24", &[&format!("{pods} 10.244.7.0/24 on wg0")]);
+        check(
+            "10.244.7.1/32 10.244.7.0/24",
+            &[&format!("{pods} 10.244.7.0/24 on wg0")],
+        );
         check(
             "10.0.0.0/8",
-            &[&format!("{pods} 10.0.0.0/8 on wg0"), &format!("{services} 10.0.0.0/8 on wg0")],
+            &[
+                &format!("{pods} 10.0.0.0/8 on wg0"),
+                &format!("{services} 10.0.0.0/8 on wg0"),
+            ],
         );
     }
 }

@@ -46,7 +46,11 @@ impl HostLocalIpam {
     pub fn new(used: impl IntoIterator<Item = (IpAddr, String)>) -> HostLocalIpam {
         let used: BTreeMap<IpAddr, String> = used.into_iter().collect();
         let last = used.keys().map(|ip| (IpFamily::of(*ip), *ip)).collect();
-        HostLocalIpam { used, last, ..HostLocalIpam::default() }
+        HostLocalIpam {
+            used,
+            last,
+            ..HostLocalIpam::default()
+        }
     }
 
     /// Allocates one address of each of the node's pod CIDRs, in their order. None of them is in `reserved`.
@@ -59,7 +63,9 @@ impl HostLocalIpam {
         sandbox: &str,
         reserved: &BTreeSet<IpAddr>,
     ) -> Result<Vec<IpAddr>, Exhausted> {
-        let ips = pod_cidrs.iter().map(|cidr| self.next_free(*cidr, reserved).ok_or(Exhausted(*cidr)));
+        let ips = pod_cidrs
+            .iter()
+            .map(|cidr| self.next_free(*cidr, reserved).ok_or(Exhausted(*cidr)));
         let ips = ips.collect::<Result<Vec<_>, _>>()?;
         for ip in &ips {
             self.used.insert(*ip, sandbox.to_owned());
@@ -98,8 +104,9 @@ impl HostLocalIpam {
     /// address to its former pod. Of those that were never used, it takes the next one after the last allocated one.
     fn next_free(&self, pod_cidr: IpNet, reserved: &BTreeSet<IpAddr>) -> Option<IpAddr> {
         let offsets = NODE_OFFSET + 1..formats::cidr::last_offset(pod_cidr);
-        let pod_offset =
-            |ip: &IpAddr| formats::cidr::offset(pod_cidr, *ip).filter(|offset| offsets.contains(offset));
+        let pod_offset = |ip: &IpAddr| {
+            formats::cidr::offset(pod_cidr, *ip).filter(|offset| offsets.contains(offset))
+        };
         let is_free = |ip: &IpAddr| !self.used.contains_key(ip) && !reserved.contains(ip);
         let last = self.last.get(&IpFamily::of(pod_cidr)).and_then(pod_offset);
         let next = last.map_or(offsets.start, |last| last + 1);
@@ -122,10 +129,14 @@ impl HostLocalIpam {
 
     /// Releases the addresses of a sandbox, and returns them.
     pub fn release(&mut self, sandbox: &str) -> Vec<IpAddr> {
-        let ips: Vec<IpAddr> =
-            self.used.extract_if(.., |_, owner| owner == sandbox).map(|(ip, _)| ip).collect();
+        let ips: Vec<IpAddr> = self
+            .used
+            .extract_if(.., |_, owner| owner == sandbox)
+            .map(|(ip, _)| ip)
+            .collect();
         self.releases += 1;
-        self.released.extend(ips.iter().map(|ip| (*ip, self.releases)));
+        self.released
+            .extend(ips.iter().map(|ip| (*ip, self.releases)));
         while self.released.len() > MAX_RELEASED
             && let Some(earliest) = self.first_released(|_| true)
         {
@@ -136,7 +147,9 @@ impl HostLocalIpam {
 
     /// Returns the allocated addresses, each with the id of its sandbox.
     pub fn allocated(&self) -> impl Iterator<Item = (IpAddr, &str)> {
-        self.used.iter().map(|(ip, sandbox)| (*ip, sandbox.as_str()))
+        self.used
+            .iter()
+            .map(|(ip, sandbox)| (*ip, sandbox.as_str()))
     }
 }
 
@@ -145,7 +158,11 @@ mod tests {
     use super::*;
     use crate::list;
 
-    fn allocate(ipam: &mut HostLocalIpam, cidrs: &str, sandbox: &str) -> Result<Vec<IpAddr>, Exhausted> {
+    fn allocate(
+        ipam: &mut HostLocalIpam,
+        cidrs: &str,
+        sandbox: &str,
+    ) -> Result<Vec<IpAddr>, Exhausted> {
         ipam.allocate(&list(cidrs), sandbox, &BTreeSet::new())
     }
 
@@ -155,16 +172,25 @@ mod tests {
             let ip = |number: u8| list::<IpAddr>(&format!("{prefix}{number}"));
             let mut ipam = HostLocalIpam::default();
             for number in 2..=5 {
-                assert_eq!(allocate(&mut ipam, cidr, &number.to_string()), Ok(ip(number)));
+                assert_eq!(
+                    allocate(&mut ipam, cidr, &number.to_string()),
+                    Ok(ip(number))
+                );
             }
             for number in [5, 2, 3] {
                 assert_eq!(ipam.release(&number.to_string()), ip(number));
             }
             assert_eq!(allocate(&mut ipam, cidr, "a"), Ok(ip(6)));
             assert_eq!(allocate(&mut ipam, cidr, "b"), Ok(ip(5)));
-            assert_eq!(ipam.allocate(&list(cidr), "c", &ip(2).into_iter().collect()), Ok(ip(3)));
+            assert_eq!(
+                ipam.allocate(&list(cidr), "c", &ip(2).into_iter().collect()),
+                Ok(ip(3))
+            );
             assert_eq!(allocate(&mut ipam, cidr, "d"), Ok(ip(2)));
-            assert_eq!(allocate(&mut ipam, cidr, "e"), Err(Exhausted(cidr.parse().unwrap())));
+            assert_eq!(
+                allocate(&mut ipam, cidr, "e"),
+                Err(Exhausted(cidr.parse().unwrap()))
+            );
         }
     }
 
@@ -173,8 +199,14 @@ mod tests {
         let running = list("10.244.1.253 10.244.1.2 fd00::ffff:ffff:ffff:fffd").into_iter();
         let mut ipam = HostLocalIpam::new(running.map(|ip| (ip, "running".to_owned())));
         let cidrs = "fd00::/64 10.244.1.0/24";
-        assert_eq!(allocate(&mut ipam, cidrs, "a"), Ok(list("fd00::ffff:ffff:ffff:fffe 10.244.1.254")));
-        assert_eq!(allocate(&mut ipam, cidrs, "b"), Ok(list("fd00::2 10.244.1.3")));
+        assert_eq!(
+            allocate(&mut ipam, cidrs, "a"),
+            Ok(list("fd00::ffff:ffff:ffff:fffe 10.244.1.254"))
+        );
+        assert_eq!(
+            allocate(&mut ipam, cidrs, "b"),
+            Ok(list("fd00::2 10.244.1.3"))
+        );
     }
 
     #[test]
@@ -184,7 +216,14 @@ mod tests {
         let reserved = list::<IpAddr>("10.244.1.8").into_iter().collect();
         let mut claim = |ips: &str| ipam.claim(&list(cidr), "a", &list(ips), &reserved);
         assert!(claim("10.244.1.9") && claim("10.244.1.4"));
-        for ips in ["10.244.1.9", "10.244.1.8", "10.244.1.1", "10.244.2.3", "fd00::3", "10.244.1.5 fd00::5"] {
+        for ips in [
+            "10.244.1.9",
+            "10.244.1.8",
+            "10.244.1.1",
+            "10.244.2.3",
+            "fd00::3",
+            "10.244.1.5 fd00::5",
+        ] {
             assert!(!claim(ips), "{ips}");
         }
         assert_eq!(allocate(&mut ipam, cidr, "b"), Ok(list("10.244.1.10")));
@@ -194,8 +233,14 @@ mod tests {
     fn pod_gets_an_address_of_each_family_or_none() {
         let mut ipam = HostLocalIpam::default();
         let cidrs = "fd00::/64 10.244.1.0/30";
-        assert_eq!(allocate(&mut ipam, cidrs, "a"), Ok(list("fd00::2 10.244.1.2")));
-        assert_eq!(allocate(&mut ipam, cidrs, "b"), Err(Exhausted("10.244.1.0/30".parse().unwrap())));
+        assert_eq!(
+            allocate(&mut ipam, cidrs, "a"),
+            Ok(list("fd00::2 10.244.1.2"))
+        );
+        assert_eq!(
+            allocate(&mut ipam, cidrs, "b"),
+            Err(Exhausted("10.244.1.0/30".parse().unwrap()))
+        );
         assert_eq!(ipam.release("a"), list::<IpAddr>("10.244.1.2 fd00::2"));
         assert_eq!(ipam.allocated().count(), 0);
     }
@@ -205,7 +250,13 @@ mod tests {
         let mut ipam = HostLocalIpam::default();
         allocate(&mut ipam, "10.244.2.0/24", "a").unwrap();
         ipam.release("a");
-        for cidr in ["10.244.1.0/31", "10.244.1.0/32", "10.244.2.2/31", "fd00::/127", "fd00::/128"] {
+        for cidr in [
+            "10.244.1.0/31",
+            "10.244.1.0/32",
+            "10.244.2.2/31",
+            "fd00::/127",
+            "fd00::/128",
+        ] {
             assert!(allocate(&mut ipam, cidr, "b").is_err(), "{cidr}");
         }
     }

@@ -58,5 +58,7 @@ pub struct OverlayConfig {
 /// Parses a list of addresses or networks that are separated by spaces.
 #[cfg(test)]
 fn list<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> Vec<T> {
-    text.split_whitespace().map(|word| word.parse().unwrap()).collect()
+    text.split_whitespace()
+        .map(|word| word.parse().unwrap())
+        .collect()
 }

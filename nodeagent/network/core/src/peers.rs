@@ -69,7 +69,13 @@ pub enum Rejection {
 pub fn plan_peers(config: &NetworkConfig, nodes: impl IntoIterator<Item = NodeClaim>) -> PeerPlan {
     let mut nodes: Vec<NodeClaim> = nodes.into_iter().collect();
     // The oldest node wins, after this node itself.
-    nodes.sort_by_cached_key(|node| (node.name != config.node_name, node.created_at, node.name.clone()));
+    nodes.sort_by_cached_key(|node| {
+        (
+            node.name != config.node_name,
+            node.created_at,
+            node.name.clone(),
+        )
+    });
 
     let mut plan = PeerPlan::default();
     for cluster_cidr in &config.cluster_cidrs {
@@ -84,12 +90,17 @@ impl PeerPlan {
     /// Adds the CIDRs that have the family of `cluster_cidr`. Earlier `nodes` win.
     fn add_family(&mut self, config: &NetworkConfig, cluster_cidr: IpNet, nodes: &[NodeClaim]) {
         let family = IpFamily::of(cluster_cidr);
-        let node_ips: BTreeSet<IpAddr> = nodes.iter().filter_map(|node| family.first(&node.ips)).collect();
+        let node_ips: BTreeSet<IpAddr> = nodes
+            .iter()
+            .filter_map(|node| family.first(&node.ips))
+            .collect();
 
         // They do not overlap, so only the last one that starts in or before a CIDR can overlap it.
         let mut used: BTreeMap<IpAddr, IpNet> = BTreeMap::new();
         for node in nodes {
-            let Some(cidr) = family.first(&node.pod_cidrs).map(|cidr| cidr.trunc()) else { continue };
+            let Some(cidr) = family.first(&node.pod_cidrs).map(|cidr| cidr.trunc()) else {
+                continue;
+            };
             if node.name == config.node_name {
                 self.own_cidrs.push(cidr);
                 used.insert(cidr.network(), cidr);
@@ -97,14 +108,26 @@ impl PeerPlan {
             }
 
             // Reject a CIDR whose route would redirect the traffic of others.
-            let Some(via) = family.first(&node.ips) else { continue };
+            let Some(via) = family.first(&node.ips) else {
+                continue;
+            };
             let rejection = if !cluster_cidr.contains(&cidr) {
                 Rejection::OutsideCluster(cidr, cluster_cidr)
-            } else if let Some(services) = config.service_cidrs.iter().find(|it| overlap(cidr, **it)) {
+            } else if let Some(services) =
+                config.service_cidrs.iter().find(|it| overlap(cidr, **it))
+            {
                 Rejection::OverlapsServices(cidr, *services)
-            } else if node_ips.range(cidr.network()..=cidr.broadcast()).next().is_some() {
+            } else if node_ips
+                .range(cidr.network()..=cidr.broadcast())
+                .next()
+                .is_some()
+            {
                 Rejection::ContainsNode(cidr)
-            } else if used.range(..=cidr.broadcast()).next_back().is_some_and(|(_, it)| overlap(*it, cidr)) {
+            } else if used
+                .range(..=cidr.broadcast())
+                .next_back()
+                .is_some_and(|(_, it)| overlap(*it, cidr))
+            {
                 Rejection::OverlapsNode(cidr)
             } else {
                 self.routes.push(PodRoute { cidr, via });
@@ -126,7 +149,12 @@ mod tests {
 
     fn node(name: &str, pod_cidrs: &str, ips: &str, created: i64) -> NodeClaim {
         let created_at = Timestamp::from_second(created).ok();
-        NodeClaim { name: name.to_owned(), created_at, ips: list(ips), pod_cidrs: list(pod_cidrs) }
+        NodeClaim {
+            name: name.to_owned(),
+            created_at,
+            ips: list(ips),
+            pod_cidrs: list(pod_cidrs),
+        }
     }
 
     /// Returns the plan of the node `a`.
@@ -141,27 +169,45 @@ mod tests {
     }
 
     fn routes(plan: &PeerPlan) -> Vec<String> {
-        plan.routes.iter().map(|route| format!("{} via {}", route.cidr, route.via)).collect()
+        plan.routes
+            .iter()
+            .map(|route| format!("{} via {}", route.cidr, route.via))
+            .collect()
     }
 
     #[test]
     fn pods_are_routed_through_the_node_address_of_their_family() {
         let nodes = [
             node("a", "fd00::/64 10.244.0.7/24", "10.89.0.11 2001:db8::11", 1),
-            node("b", "10.244.1.0/24 fd00:0:0:1::/64", "2001:db8::12 10.89.0.12", 2),
+            node(
+                "b",
+                "10.244.1.0/24 fd00:0:0:1::/64",
+                "2001:db8::12 10.89.0.12",
+                2,
+            ),
             node("c", "10.244.2.0/24 fd00:0:0:2::/64", "10.89.0.13", 3),
             NodeClaim::default(),
         ];
-        let ipv4 = ["10.244.1.0/24 via 10.89.0.12", "10.244.2.0/24 via 10.89.0.13"];
+        let ipv4 = [
+            "10.244.1.0/24 via 10.89.0.12",
+            "10.244.2.0/24 via 10.89.0.13",
+        ];
         let ipv6 = ["fd00:0:0:1::/64 via 2001:db8::12"];
         for (cluster_cidrs, own_cidrs, expected) in [
             ("10.244.0.0/16", "10.244.0.0/24", ipv4.to_vec()),
             ("fd00::/48", "fd00::/64", ipv6.to_vec()),
-            (DUAL_STACK, "10.244.0.0/24 fd00::/64", [&ipv4[..], &ipv6].concat()),
+            (
+                DUAL_STACK,
+                "10.244.0.0/24 fd00::/64",
+                [&ipv4[..], &ipv6].concat(),
+            ),
         ] {
             let plan = plan(cluster_cidrs, &nodes);
             assert_eq!(routes(&plan), expected);
-            assert_eq!((plan.own_cidrs, plan.rejected), (list(own_cidrs), BTreeSet::new()));
+            assert_eq!(
+                (plan.own_cidrs, plan.rejected),
+                (list(own_cidrs), BTreeSet::new())
+            );
         }
     }
 
@@ -170,7 +216,10 @@ mod tests {
         for (claimed, expected) in [
             ("10.244.2.0/24", None),
             ("0.0.0.0/1", Some("is not in the cluster's 10.244.0.0/16")),
-            ("10.244.255.0/25", Some("overlaps the service CIDR 10.244.255.0/24")),
+            (
+                "10.244.255.0/25",
+                Some("overlaps the service CIDR 10.244.255.0/24"),
+            ),
             ("10.244.0.0/25", Some("overlaps that of another node")),
             ("10.244.1.0/24", Some("overlaps that of another node")),
             ("10.244.1.128/25", Some("overlaps that of another node")),
@@ -178,7 +227,10 @@ mod tests {
             ("10.244.200.0/24", Some("contains the address of a node")),
             ("fd00:0:0:2::/64", None),
             ("::/0", Some("is not in the cluster's fd00::/48")),
-            ("fd00:0:0:ffff::/64", Some("overlaps the service CIDR fd00:0:0:ffff::/108")),
+            (
+                "fd00:0:0:ffff::/64",
+                Some("overlaps the service CIDR fd00:0:0:ffff::/108"),
+            ),
             ("fd00:0:0:1::/80", Some("overlaps that of another node")),
             ("fd00:0:0:200::/64", Some("contains the address of a node")),
         ] {
@@ -186,11 +238,20 @@ mod tests {
             let nodes = [
                 node("mallory", claimed, "10.89.0.77 2001:db8::77", 5),
                 node("a", "10.244.0.0/24 fd00::/64", "10.89.0.11", 9),
-                node("z", "10.244.1.0/24 fd00:0:0:1::/64", "10.244.200.1 fd00:0:0:200::1", 2),
+                node(
+                    "z",
+                    "10.244.1.0/24 fd00:0:0:1::/64",
+                    "10.244.200.1 fd00:0:0:200::1",
+                    2,
+                ),
             ];
             let plan = plan(DUAL_STACK, &nodes);
-            let rejected = plan.rejected.iter().map(|(node, reason)| format!("{node}: {reason}"));
-            let expected = expected.map(|reason| format!("mallory: its pod CIDR {claimed} {reason}"));
+            let rejected = plan
+                .rejected
+                .iter()
+                .map(|(node, reason)| format!("{node}: {reason}"));
+            let expected =
+                expected.map(|reason| format!("mallory: its pod CIDR {claimed} {reason}"));
             assert_eq!(rejected.collect::<Vec<_>>(), Vec::from_iter(expected));
             assert_eq!(plan.routes.len(), 3 - plan.rejected.len(), "{claimed}");
         }
@@ -199,10 +260,18 @@ mod tests {
     #[test]
     fn further_claims_of_a_family_are_ignored() {
         let nodes = [
-            node("mallory", "10.244.2.0/24 10.244.1.0/24", "10.89.0.77 10.244.1.1", 1),
+            node(
+                "mallory",
+                "10.244.2.0/24 10.244.1.0/24",
+                "10.89.0.77 10.244.1.1",
+                1,
+            ),
             node("b", "10.244.1.0/24", "10.89.0.12", 2),
         ];
-        let expected = ["10.244.2.0/24 via 10.89.0.77", "10.244.1.0/24 via 10.89.0.12"];
+        let expected = [
+            "10.244.2.0/24 via 10.89.0.77",
+            "10.244.1.0/24 via 10.89.0.12",
+        ];
         assert_eq!(routes(&plan(DUAL_STACK, &nodes)), expected);
     }
 }

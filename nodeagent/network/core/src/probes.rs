@@ -89,8 +89,9 @@ pub fn probe_address(pod_cidr: IpNet) -> IpAddr {
 /// Returns the peers that the node `own_name` probes: the next [`MAX_PEERS`] in the cyclic order of names. So each node
 /// is probed by equally many others.
 pub fn select_peers(own_name: &str, candidates: BTreeMap<String, Peer>) -> BTreeMap<String, Peer> {
-    let (after, before): (Vec<_>, Vec<_>) =
-        candidates.into_iter().partition(|(name, _)| name.as_str() > own_name);
+    let (after, before): (Vec<_>, Vec<_>) = candidates
+        .into_iter()
+        .partition(|(name, _)| name.as_str() > own_name);
     after.into_iter().chain(before).take(MAX_PEERS).collect()
 }
 
@@ -99,9 +100,16 @@ pub fn select_peers(own_name: &str, candidates: BTreeMap<String, Peer>) -> BTree
 impl Prober {
     /// Replaces the peers. Those with the same name and address keep their state.
     pub fn set_peers(&mut self, peers: &BTreeMap<String, Peer>) {
-        self.peers.retain(|name, state| peers.get(name).is_some_and(|it| it.address == state.peer.address));
+        self.peers.retain(|name, state| {
+            peers
+                .get(name)
+                .is_some_and(|it| it.address == state.peer.address)
+        });
         for (name, peer) in peers {
-            self.peers.entry(name.clone()).or_insert_with(|| PeerState::new(*peer)).peer = *peer;
+            self.peers
+                .entry(name.clone())
+                .or_insert_with(|| PeerState::new(*peer))
+                .peer = *peer;
         }
     }
 
@@ -122,7 +130,9 @@ impl Prober {
         }
         self.own_failures = Some(self.own_failures.unwrap_or(0).saturating_add(1));
         if self.is_blocked() {
-            self.peers.values_mut().for_each(|state| *state = PeerState::new(state.peer));
+            self.peers
+                .values_mut()
+                .for_each(|state| *state = PeerState::new(state.peer));
         }
     }
 
@@ -135,8 +145,9 @@ impl Prober {
     pub fn report(&self) -> ProbeReport {
         let unreachable = self.names(|state| state.reachability == Reachability::Unreachable);
         let broken = self.names(|state| state.failing_rounds >= REPORT_THRESHOLD);
-        let is_failing =
-            |state: &PeerState| state.peer.is_ready && state.reachability != Reachability::Reachable;
+        let is_failing = |state: &PeerState| {
+            state.peer.is_ready && state.reachability != Reachability::Reachable
+        };
         let health = if self.is_blocked() {
             NetworkHealth::ProbesBlocked
         } else if !broken.is_empty() {
@@ -146,7 +157,10 @@ impl Prober {
         } else {
             NetworkHealth::Healthy
         };
-        ProbeReport { unreachable, health }
+        ProbeReport {
+            unreachable,
+            health,
+        }
     }
 
     fn is_blocked(&self) -> bool {
@@ -154,7 +168,11 @@ impl Prober {
     }
 
     fn names(&self, matches: impl Fn(&PeerState) -> bool) -> BTreeSet<String> {
-        self.peers.iter().filter(|(_, state)| matches(state)).map(|(name, _)| name.clone()).collect()
+        self.peers
+            .iter()
+            .filter(|(_, state)| matches(state))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 }
 
@@ -162,21 +180,36 @@ impl Prober {
 
 impl PeerState {
     fn new(peer: Peer) -> PeerState {
-        PeerState { peer, reachability: Reachability::NeverAnswered, contrary_rounds: 0, failing_rounds: 0 }
+        PeerState {
+            peer,
+            reachability: Reachability::NeverAnswered,
+            contrary_rounds: 0,
+            failing_rounds: 0,
+        }
     }
 
     fn handle_round(&mut self, has_answered: bool) {
         let (is_contrary, threshold, next) = match self.reachability {
             Reachability::NeverAnswered => (has_answered, 1, Reachability::Reachable),
-            Reachability::Reachable => (!has_answered, FAILURE_THRESHOLD, Reachability::Unreachable),
+            Reachability::Reachable => {
+                (!has_answered, FAILURE_THRESHOLD, Reachability::Unreachable)
+            }
             Reachability::Unreachable => (has_answered, SUCCESS_THRESHOLD, Reachability::Reachable),
         };
-        self.contrary_rounds = if is_contrary { self.contrary_rounds + 1 } else { 0 };
+        self.contrary_rounds = if is_contrary {
+            self.contrary_rounds + 1
+        } else {
+            0
+        };
         if self.contrary_rounds >= threshold {
             (self.reachability, self.contrary_rounds) = (next, 0);
         }
         let is_failing = self.peer.is_ready && self.reachability != Reachability::Reachable;
-        self.failing_rounds = if is_failing { self.failing_rounds.saturating_add(1) } else { 0 };
+        self.failing_rounds = if is_failing {
+            self.failing_rounds.saturating_add(1)
+        } else {
+            0
+        };
     }
 }
 

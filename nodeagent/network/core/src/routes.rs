@@ -32,18 +32,30 @@ pub struct RouteProber {
 }
 
 /// Returns the plain routes that a node may have. With WireGuard, each must also pass [`RouteProber`].
-pub fn allowed_routes(config: &NetworkConfig, plan: &PeerPlan, nodes: &[NodeClaim]) -> Vec<PodRoute> {
-    let Some(overlay) = &config.overlay else { return plan.routes.clone() };
-    let trusted: Vec<&IpNet> =
-        overlay.trusted_networks.iter().filter(|it| it.contains(&overlay.host_ip)).collect();
+pub fn allowed_routes(
+    config: &NetworkConfig,
+    plan: &PeerPlan,
+    nodes: &[NodeClaim],
+) -> Vec<PodRoute> {
+    let Some(overlay) = &config.overlay else {
+        return plan.routes.clone();
+    };
+    let trusted: Vec<&IpNet> = overlay
+        .trusted_networks
+        .iter()
+        .filter(|it| it.contains(&overlay.host_ip))
+        .collect();
 
     let route = |node: &NodeClaim| {
         let cidr = *plan.peer_cidrs.get(&node.name)?;
         let is_trusted = |ip: &IpAddr| {
             let is_overlay = overlay.cidrs.iter().any(|cidr| cidr.contains(ip));
-            trusted.iter().any(|network| network.contains(ip)) && !is_overlay && *ip != overlay.host_ip
+            trusted.iter().any(|network| network.contains(ip))
+                && !is_overlay
+                && *ip != overlay.host_ip
         };
-        let via = IpFamily::of(cidr).first(&Vec::from_iter(node.ips.iter().copied().filter(is_trusted)))?;
+        let via = IpFamily::of(cidr)
+            .first(&Vec::from_iter(node.ips.iter().copied().filter(is_trusted)))?;
         Some(PodRoute { cidr, via })
     };
 
@@ -62,7 +74,11 @@ impl RouteProber {
         let first = self.next.checked_rem(routes.len()).unwrap_or(0);
         self.next = first + ROUTES_PER_ROUND;
         let in_turn = routes.iter().cycle().skip(first).take(ROUTES_PER_ROUND);
-        let changing = self.routes.iter().filter(|(_, (_, rounds))| *rounds > 0).map(|(route, _)| route);
+        let changing = self
+            .routes
+            .iter()
+            .filter(|(_, (_, rounds))| *rounds > 0)
+            .map(|(route, _)| route);
         in_turn.chain(changing).copied().collect()
     }
 
@@ -83,7 +99,11 @@ impl RouteProber {
 
     /// Returns the routes that work.
     pub fn working(&self) -> Vec<PodRoute> {
-        self.routes.iter().filter(|(_, (works, _))| *works).map(|(route, _)| *route).collect()
+        self.routes
+            .iter()
+            .filter(|(_, (works, _))| *works)
+            .map(|(route, _)| *route)
+            .collect()
     }
 }
 
@@ -101,8 +121,11 @@ mod tests {
                 host_ip: [10, 0, 0, 1].into(),
                 trusted_networks: list(trusted),
             });
-            let config =
-                NetworkConfig { cluster_cidrs: list("10.244.0.0/16"), overlay, ..NetworkConfig::default() };
+            let config = NetworkConfig {
+                cluster_cidrs: list("10.244.0.0/16"),
+                overlay,
+                ..NetworkConfig::default()
+            };
             let node = |(number, host): (u8, &str)| NodeClaim {
                 name: number.to_string(),
                 created_at: None,
@@ -111,7 +134,10 @@ mod tests {
             };
             let nodes = [(2, "10.0.0.2"), (3, "192.168.0.3"), (4, "10.0.0.1")].map(node);
             let routes = allowed_routes(&config, &plan_peers(&config, nodes.clone()), &nodes);
-            assert_eq!(Vec::from_iter(routes.iter().map(|route| route.via)), list::<IpAddr>(expected));
+            assert_eq!(
+                Vec::from_iter(routes.iter().map(|route| route.via)),
+                list::<IpAddr>(expected)
+            );
         };
         check(None, "10.243.0.2 10.243.0.3 10.243.0.4");
         check(Some(""), "");
@@ -122,7 +148,9 @@ mod tests {
     #[test]
     fn probes_per_round_are_bounded_and_reach_all_routes() {
         let route = |it: u32| PodRoute {
-            cidr: format!("10.{}.{}.0/24", it / 256, it % 256).parse().unwrap(),
+            cidr: format!("10.{}.{}.0/24", it / 256, it % 256)
+                .parse()
+                .unwrap(),
             via: [192, 0, 2, 1].into(),
         };
         let routes = Vec::from_iter((0..640).map(route));
@@ -141,14 +169,28 @@ mod tests {
 
     #[test]
     fn route_is_used_only_while_its_probes_are_answered() {
-        let route = PodRoute { cidr: "10.244.2.0/24".parse().unwrap(), via: [10, 0, 0, 2].into() };
+        let route = PodRoute {
+            cidr: "10.244.2.0/24".parse().unwrap(),
+            via: [10, 0, 0, 2].into(),
+        };
         let mut prober = RouteProber::default();
         let mut round = |answer| {
-            let answered = if answer == '+' { [probe_address(route.cidr)].into() } else { BTreeSet::new() };
+            let answered = if answer == '+' {
+                [probe_address(route.cidr)].into()
+            } else {
+                BTreeSet::new()
+            };
             let probed = prober.start_round(&[route]);
             prober.handle_round(&probed, &answered);
-            if prober.working().is_empty() { '.' } else { 'P' }
+            if prober.working().is_empty() {
+                '.'
+            } else {
+                'P'
+            }
         };
-        assert_eq!(String::from_iter("+++-++++---+----".chars().map(&mut round)), ".......PPPPPPPP.");
+        assert_eq!(
+            String::from_iter("+++-++++---+----".chars().map(&mut round)),
+            ".......PPPPPPPP."
+        );
     }
 }

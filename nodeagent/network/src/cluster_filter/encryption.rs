@@ -37,8 +37,22 @@ impl Encryption {
         let family = IpFamily::of(pods);
         let incoming = "unencrypted-in";
         let outgoing = "unencrypted-out";
-        table.add_chain(incoming, Some(Hook { kind: "filter", number: 0, priority: PRIORITY_RAW }));
-        table.add_chain(outgoing, Some(Hook { kind: "filter", number: 4, priority: PRIORITY_LAST }));
+        table.add_chain(
+            incoming,
+            Some(Hook {
+                kind: "filter",
+                number: 0,
+                priority: PRIORITY_RAW,
+            }),
+        );
+        table.add_chain(
+            outgoing,
+            Some(Hook {
+                kind: "filter",
+                number: 4,
+                priority: PRIORITY_LAST,
+            }),
+        );
         let mut add = |chain, parts: &[&[NftExpr]], verdict| {
             table.add_rule(chain, &[parts.concat(), vec![verdict]].concat())
         };
@@ -46,14 +60,30 @@ impl Encryption {
             add(incoming, &[&input_link(&link)], NftExpr::Accept);
             add(outgoing, &[&output_link(&link)], NftExpr::Accept);
         }
-        if let Some(link) = self.trusted_link.as_ref().map(|name| [name.as_bytes(), &[0]].concat()) {
-            add(incoming, &[&input_link(&link), &in_set(family, PEER_PODS, Source)], NftExpr::Accept);
+        if let Some(link) = self
+            .trusted_link
+            .as_ref()
+            .map(|name| [name.as_bytes(), &[0]].concat())
+        {
             add(
                 incoming,
-                &[&input_link(&link), &within(self.cidr, Source), &within(pods, Destination)],
+                &[&input_link(&link), &in_set(family, PEER_PODS, Source)],
                 NftExpr::Accept,
             );
-            add(outgoing, &[&output_link(&link), &in_set(family, PEER_PODS, Destination)], NftExpr::Accept);
+            add(
+                incoming,
+                &[
+                    &input_link(&link),
+                    &within(self.cidr, Source),
+                    &within(pods, Destination),
+                ],
+                NftExpr::Accept,
+            );
+            add(
+                outgoing,
+                &[&output_link(&link), &in_set(family, PEER_PODS, Destination)],
+                NftExpr::Accept,
+            );
         }
         for cidr in [pods, self.cidr] {
             add(incoming, &[&within(cidr, Source)], NftExpr::Drop);
@@ -63,15 +93,27 @@ impl Encryption {
         // One of the host's own addresses may be in a service CIDR. The input chain protects the DNS address.
         let is_not_local = [
             NftExpr::DestinationType { register: REGISTER },
-            NftExpr::NotEqual { register: REGISTER, value: LOCAL.to_ne_bytes().to_vec() },
+            NftExpr::NotEqual {
+                register: REGISTER,
+                value: LOCAL.to_ne_bytes().to_vec(),
+            },
         ];
-        add(incoming, &[&in_set(family, SERVICES, Destination), &is_not_local], NftExpr::Drop);
+        add(
+            incoming,
+            &[&in_set(family, SERVICES, Destination), &is_not_local],
+            NftExpr::Drop,
+        );
     }
 
     /// Returns the condition for packets that a peer would drop: they enter the device with a source that is neither in
     /// `pods` nor the overlay address `own`.
     pub fn has_foreign_source(pods: IpNet, own: IpAddr) -> Vec<NftExpr> {
         let outside = |cidr: IpNet| match_network(cidr, REGISTER, Source, false);
-        [&output_link(&device())[..], &outside(pods), &outside(own.into())].concat()
+        [
+            &output_link(&device())[..],
+            &outside(pods),
+            &outside(own.into()),
+        ]
+        .concat()
     }
 }

@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use cni_core::Attachment;
 use atomic_file::{Access, Durability};
+use cni_core::Attachment;
 use hostnet::packet_socket::PacketSocket;
 use pod_network_core::dhcp::{DhcpClient, Lease, REPLY_BYTES};
 
@@ -25,15 +25,23 @@ impl LeaseKeeper {
     /// Continues with the saved lease, if there is one.
     pub(super) fn load(config: &Attachment) -> Self {
         // Error ignored: without a readable lease, the server is asked for one.
-        let saved =
-            std::fs::read(&config.lease_file).ok().and_then(|it| serde_json::from_slice::<Saved>(&it).ok());
+        let saved = std::fs::read(&config.lease_file)
+            .ok()
+            .and_then(|it| serde_json::from_slice::<Saved>(&it).ok());
         let lease = saved.and_then(|(time, lease)| {
             // A clock that is behind, as after a boot without a battery, counts as no time passed.
             let age = time.elapsed().unwrap_or_default();
-            Some(Lease { expires_at: lease?.expires_at.checked_sub(age)?, ..lease? })
+            Some(Lease {
+                expires_at: lease?.expires_at.checked_sub(age)?,
+                ..lease?
+            })
         });
         let client = DhcpClient::new(config.mac, rand::random(), lease);
-        Self { client, started: Instant::now(), file: config.lease_file.clone() }
+        Self {
+            client,
+            started: Instant::now(),
+            file: config.lease_file.clone(),
+        }
     }
 
     /// Returns the time that is left of a lease.
@@ -48,8 +56,13 @@ impl LeaseKeeper {
         let before = self.client.lease();
 
         while self.client.lease() == before && self.started.elapsed() < end {
-            let wait = self.client.poll_timeout().min(end).saturating_sub(self.started.elapsed());
-            if let Ok(packet) = tokio::time::timeout(wait, socket.receive(|bytes| Some(bytes.to_vec()))).await
+            let wait = self
+                .client
+                .poll_timeout()
+                .min(end)
+                .saturating_sub(self.started.elapsed());
+            if let Ok(packet) =
+                tokio::time::timeout(wait, socket.receive(|bytes| Some(bytes.to_vec()))).await
             {
                 self.client.handle_packet(&packet?, self.started.elapsed());
             }
@@ -72,12 +85,16 @@ impl LeaseKeeper {
 
     /// Writes the file in the background: a full or stalled disk must not end the lease.
     fn save(&self) {
-        let lease = self.client.lease().map(|lease| Lease { expires_at: self.remaining(lease), ..lease });
+        let lease = self.client.lease().map(|lease| Lease {
+            expires_at: self.remaining(lease),
+            ..lease
+        });
         let saved: Saved = (SystemTime::now(), lease);
         let file = self.file.clone();
         tokio::task::spawn_blocking(move || {
             let content = serde_json::json!(saved).to_string();
-            if let Err(error) = atomic_file::write(&file, content.as_bytes(), Access::Owner, Durability::Synced)
+            if let Err(error) =
+                atomic_file::write(&file, content.as_bytes(), Access::Owner, Durability::Synced)
             {
                 tracing::warn!(?file, %error, "cannot save a DHCP lease");
             }
@@ -96,20 +113,33 @@ mod tests {
     #[test]
     fn saved_lease_is_shortened_by_its_age() {
         let folder = tempfile::tempdir().unwrap();
-        let config = Attachment { lease_file: folder.path().join("lease"), ..Attachment::default() };
+        let config = Attachment {
+            lease_file: folder.path().join("lease"),
+            ..Attachment::default()
+        };
         assert_eq!(LeaseKeeper::load(&config).client.lease(), None);
 
         let minutes = |count: u64| Duration::from_secs(60 * count);
         let address = "192.0.2.5/24".parse().unwrap();
-        let lease = Lease { address, router: None, server: [192, 0, 2, 1].into(), expires_at: minutes(10) };
+        let lease = Lease {
+            address,
+            router: None,
+            server: [192, 0, 2, 1].into(),
+            expires_at: minutes(10),
+        };
         let now = SystemTime::now();
-        for (time, expected) in
-            [(now - minutes(4), Some(6)), (now - minutes(11), None), (now + minutes(5), Some(10))]
-        {
+        for (time, expected) in [
+            (now - minutes(4), Some(6)),
+            (now - minutes(11), None),
+            (now + minutes(5), Some(10)),
+        ] {
             let saved: Saved = (time, Some(lease));
             std::fs::write(&config.lease_file, serde_json::to_vec(&saved).unwrap()).unwrap();
             let loaded = LeaseKeeper::load(&config).client.lease();
-            assert_eq!(loaded.map(|it| it.expires_at.as_secs().div_ceil(60)), expected);
+            assert_eq!(
+                loaded.map(|it| it.expires_at.as_secs().div_ceil(60)),
+                expected
+            );
         }
     }
 }

@@ -35,24 +35,33 @@ struct HostSettingsLock {
 }
 
 /// Enables IP forwarding and adds an unreachable route for the service CIDR, if missing.
-pub(super) async fn add_cluster(host: &Netlink, cluster: &str, service: IpNet) -> Result<(), NetError> {
+pub(super) async fn add_cluster(
+    host: &Netlink,
+    cluster: &str,
+    service: IpNet,
+) -> Result<(), NetError> {
     let mut locked = HostSettingsLock::open().await?;
     let settings = &mut locked.settings;
     let routes = host.route_destinations().await?;
     // The file may be left from a deleted network namespace with the same inode number. Its clusters have no routes here.
-    settings.users.retain(|_, cidr| cidr.parse().is_ok_and(|cidr| routes.contains(&cidr)));
+    settings
+        .users
+        .retain(|_, cidr| cidr.parse().is_ok_and(|cidr| routes.contains(&cidr)));
     let needs_route = !routes.contains(&service);
     if needs_route {
         settings.claimed.insert(service.to_string());
     }
-    settings.users.insert(cluster.to_owned(), service.to_string());
+    settings
+        .users
+        .insert(cluster.to_owned(), service.to_string());
     // Save first, so that the changes can be reverted after a crash.
     locked.save()?;
     if fs::read_to_string(IP_FORWARD).is_ok_and(|text| text.trim() == "0") {
         fs::write(IP_FORWARD, "1").map_err(NetError::of(format!("write {IP_FORWARD}")))?;
     }
     if needs_route {
-        host.add_unreachable_route(service, UNREACHABLE_METRIC).await?;
+        host.add_unreachable_route(service, UNREACHABLE_METRIC)
+            .await?;
     }
     Ok(())
 }
@@ -63,11 +72,16 @@ pub(super) async fn remove_cluster(host: &Netlink, cluster: &str) -> Result<(), 
     let settings = &mut locked.settings;
     settings.users.remove(cluster);
     let needed: BTreeSet<&String> = settings.users.values().collect();
-    let unused: Vec<String> =
-        settings.claimed.iter().filter(|cidr| !needed.contains(cidr)).cloned().collect();
+    let unused: Vec<String> = settings
+        .claimed
+        .iter()
+        .filter(|cidr| !needed.contains(cidr))
+        .cloned()
+        .collect();
     for cidr in unused {
         if let Ok(network) = cidr.parse::<IpNet>() {
-            host.delete_unreachable_route(network, UNREACHABLE_METRIC).await?;
+            host.delete_unreachable_route(network, UNREACHABLE_METRIC)
+                .await?;
         }
         settings.claimed.remove(&cidr);
     }
@@ -83,13 +97,18 @@ pub(super) async fn lock() -> Result<File, NetError> {
             let lock = File::open(RUN_DIR)?;
             flock(&lock, FlockOperation::LockExclusive)?;
             // The last cluster removes the directory; then the lock is worth nothing.
-            if fs::metadata(RUN_DIR).is_ok_and(|dir| lock.metadata().is_ok_and(|own| own.ino() == dir.ino()))
+            if fs::metadata(RUN_DIR)
+                .is_ok_and(|dir| lock.metadata().is_ok_and(|own| own.ino() == dir.ino()))
             {
                 return Ok(lock);
             }
         }
     });
-    locked.await.map_err(io::Error::other).flatten().map_err(NetError::of(format!("lock {RUN_DIR}")))
+    locked
+        .await
+        .map_err(io::Error::other)
+        .flatten()
+        .map_err(NetError::of(format!("lock {RUN_DIR}")))
 }
 
 // === impl HostSettingsLock ===
@@ -99,8 +118,8 @@ impl HostSettingsLock {
     async fn open() -> Result<HostSettingsLock, NetError> {
         let lock = lock().await?;
         let dir = Path::new(RUN_DIR);
-        let namespace =
-            fs::metadata("/proc/thread-self/ns/net").map_err(NetError::of("read the network namespace"))?;
+        let namespace = fs::metadata("/proc/thread-self/ns/net")
+            .map_err(NetError::of("read the network namespace"))?;
         let path = dir.join(format!("host-{}.json", namespace.ino()));
         let settings = match fs::read(&path) {
             // Error ignored: the file is written atomically, so an invalid one is not ours.
@@ -108,14 +127,19 @@ impl HostSettingsLock {
             Err(error) if error.kind() == io::ErrorKind::NotFound => HostSettings::default(),
             Err(error) => return Err(NetError::of(format!("read {}", path.display()))(error)),
         };
-        Ok(HostSettingsLock { settings, path, _lock: lock })
+        Ok(HostSettingsLock {
+            settings,
+            path,
+            _lock: lock,
+        })
     }
 
     /// Saves the settings. Deletes the file if no cluster is left.
     fn save(&self) -> Result<(), NetError> {
         let failed = || self.path.display().to_string();
         if self.settings.users.is_empty() {
-            return atomic_file::ignore_not_found(fs::remove_file(&self.path)).map_err(NetError::of(failed()));
+            return atomic_file::ignore_not_found(fs::remove_file(&self.path))
+                .map_err(NetError::of(failed()));
         }
         let bytes = serde_json::to_vec(&self.settings).map_err(NetError::of(failed()))?;
         atomic_file::write(&self.path, &bytes, Access::Umask, Durability::Unsynced)

@@ -81,7 +81,11 @@ pub(crate) async fn serve(
 ) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(serve_client(stream, status.clone(), servers.clone()))),
+            Ok((stream, _)) => drop(tokio::spawn(serve_client(
+                stream,
+                status.clone(),
+                servers.clone(),
+            ))),
             Err(_) => tokio::time::sleep(wireguard_core::paths::TICK).await,
         }
     }
@@ -125,7 +129,11 @@ impl Connection {
     pub async fn open(dir: &Path) -> io::Result<Connection> {
         let dir = tokio::fs::File::open(dir).await?.into_std().await;
         let stream = UnixStream::connect(address(&dir)).await?;
-        let pid = stream.peer_cred()?.pid().and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
+        let pid = stream
+            .peer_cred()?
+            .pid()
+            .and_then(Pid::from_raw)
+            .ok_or(io::ErrorKind::NotFound)?;
         let (reader, writer) = stream.into_split();
         Ok(Connection {
             lines: BufReader::new(reader).lines(),
@@ -139,7 +147,13 @@ impl Connection {
     /// # Errors
     /// If the process has exited.
     pub async fn next(&mut self) -> io::Result<LocalStatus> {
-        Ok(serde_json::from_str(&self.lines.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof)?)?)
+        Ok(serde_json::from_str(
+            &self
+                .lines
+                .next_line()
+                .await?
+                .ok_or(io::ErrorKind::UnexpectedEof)?,
+        )?)
     }
 
     /// Sets further addresses (`HOST:PORT`) at which the process looks for servers.
@@ -157,6 +171,9 @@ impl Connection {
     pub async fn kill(self) -> io::Result<()> {
         pidfd_send_signal(&self.pidfd, Signal::KILL)?;
         // SAFETY: an `OwnedFd` keeps its descriptor open, and always names the same one.
-        unsafe { AsyncFd::register(self.pidfd) }?.readable().await.map(drop)
+        unsafe { AsyncFd::register(self.pidfd) }?
+            .readable()
+            .await
+            .map(drop)
     }
 }

@@ -27,7 +27,11 @@ pub(crate) struct Writer {
 /// Creates the device, or opens that of an earlier process. It stays when this process exits, with its addresses and
 /// routes: packets are then dropped, and connections survive.
 pub(crate) fn open() -> io::Result<SyncDevice> {
-    let device = DeviceBuilder::new().name(overlay::DEVICE).mtu(MAX_MTU).offload(true).build_sync()?;
+    let device = DeviceBuilder::new()
+        .name(overlay::DEVICE)
+        .mtu(MAX_MTU)
+        .offload(true)
+        .build_sync()?;
     device.persist()?;
     device.set_nonblocking(true)?;
     Ok(device)
@@ -46,8 +50,14 @@ impl Reader {
 
     /// Reads the next packets.
     pub(crate) fn read(&mut self, device: &SyncDevice) -> io::Result<impl Iterator<Item = &[u8]>> {
-        let count = device.recv_multiple(&mut self.unsplit, &mut self.packets, &mut self.sizes, 0)?;
-        Ok(self.packets.iter().zip(&self.sizes).take(count).filter_map(|(packet, size)| packet.get(..*size)))
+        let count =
+            device.recv_multiple(&mut self.unsplit, &mut self.packets, &mut self.sizes, 0)?;
+        Ok(self
+            .packets
+            .iter()
+            .zip(&self.sizes)
+            .take(count)
+            .filter_map(|(packet, size)| packet.get(..*size)))
     }
 }
 
@@ -56,9 +66,14 @@ impl Reader {
 impl Writer {
     pub(crate) fn new() -> Writer {
         // Packets are only joined within the capacity of a buffer. Pages that are never used need no memory.
-        let packets =
-            (0..WRITE_BATCH).map(|_| Vec::with_capacity(2 * VIRTIO_NET_HDR_LEN + MAX_PACKET)).collect();
-        Writer { table: GROTable::new(), packets, count: 0 }
+        let packets = (0..WRITE_BATCH)
+            .map(|_| Vec::with_capacity(2 * VIRTIO_NET_HDR_LEN + MAX_PACKET))
+            .collect();
+        Writer {
+            table: GROTable::new(),
+            packets,
+            count: 0,
+        }
     }
 
     /// Adds a packet. It is written with the next [`Writer::flush`] at the latest.

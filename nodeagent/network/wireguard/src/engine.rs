@@ -113,7 +113,11 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
 
     // Start the tasks that serve the agent, configure the kernel, and save the peers.
     let listener = tokio::net::UnixListener::from_std(start.listener).map_err(failed)?;
-    tokio::spawn(control::serve(listener, outputs.status.subscribe(), given_servers.0.clone()));
+    tokio::spawn(control::serve(
+        listener,
+        outputs.status.subscribe(),
+        given_servers.0.clone(),
+    ));
     let helper = Helper::new(start.helper).map_err(failed)?;
     let mut configuring = outputs.keep_configured(helper.clone());
     outputs.keep_saved(helper.clone(), settings.dir.clone());
@@ -132,7 +136,13 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
         report,
         local: local.clone(),
     };
-    let mut engine = Engine::new(context, start.keys, device.get_ref(), socket.get_ref(), outputs);
+    let mut engine = Engine::new(
+        context,
+        start.keys,
+        device.get_ref(),
+        socket.get_ref(),
+        outputs,
+    );
     engine.host.endpoints.set_local(&local.borrow());
     engine.set_list(engine.list.clone());
 
@@ -175,7 +185,11 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
 
 /// Returns the time between two ticks. A host without peers needs only the rounds.
 fn tick_period(peers: usize) -> Duration {
-    if peers == 0 { TICK * TICKS_PER_ROUND } else { TICK }
+    if peers == 0 {
+        TICK * TICKS_PER_ROUND
+    } else {
+        TICK
+    }
 }
 
 /// Returns whether the tick with this number also does what is not urgent.
@@ -246,7 +260,10 @@ impl<'a> Engine<'a> {
         match event {
             Event::Packet(from, packet) => return self.receive_relayed(key, from, packet),
             Event::Peers(list, is_linearizable) => {
-                if self.list_order.accepts(key, self.list.revision, list.revision, is_linearizable) {
+                if self
+                    .list_order
+                    .accepts(key, self.list.revision, list.revision, is_linearizable)
+                {
                     self.set_list(list);
                 }
                 return;
@@ -254,7 +271,9 @@ impl<'a> Engine<'a> {
             Event::Connected(link) => {
                 self.list_order.handle_connected(key, self.list.revision);
                 if link.packets.is_some() {
-                    self.host.endpoints.observe_at_server(link.member, link.observed);
+                    self.host
+                        .endpoints
+                        .observe_at_server(link.member, link.observed);
                 }
                 self.host.servers.set_link(key, Some(link));
             }
@@ -275,7 +294,12 @@ impl<'a> Engine<'a> {
     /// Forgets the peers, and replaces the keys: if the host joins again, its revoked key must not become valid.
     fn handle_revocation(&mut self) {
         self.outputs.rejection = Some("the Node of this host was deleted".to_owned());
-        if self.list.hosts.values().all(|host| host.registration.keys.is_empty()) {
+        if self
+            .list
+            .hosts
+            .values()
+            .all(|host| host.registration.keys.is_empty())
+        {
             return;
         }
 
@@ -284,8 +308,11 @@ impl<'a> Engine<'a> {
 
         // The host keeps its addresses: an agent that restarts waits for them before it stops the deleted pods.
         let mut list = PeerList::clone(&self.list);
-        list.hosts.retain(|name, _| *name == self.host.settings.node);
-        list.hosts.values_mut().for_each(|own| own.registration.keys.clear());
+        list.hosts
+            .retain(|name, _| *name == self.host.settings.node);
+        list.hosts
+            .values_mut()
+            .for_each(|own| own.registration.keys.clear());
         self.set_list(Arc::new(list));
     }
 
@@ -295,7 +322,11 @@ impl<'a> Engine<'a> {
 
         // Peers that stay in the list keep their sessions.
         let mut previous = std::mem::take(&mut self.peers);
-        for (name, host) in list.hosts.iter().filter(|(_, host)| Some(host.id) != self.own_id) {
+        for (name, host) in list
+            .hosts
+            .iter()
+            .filter(|(_, host)| Some(host.id) != self.own_id)
+        {
             let kept = previous.remove(&host.id).filter(|peer| peer.name == *name);
             let last_endpoint = || self.outputs.saved.borrow().endpoints.get(name).copied();
             let mut peer = kept.unwrap_or_else(|| Peer::new(name.clone(), last_endpoint()));
@@ -318,7 +349,9 @@ impl<'a> Engine<'a> {
 
     fn handle_addresses(&mut self, addresses: &std::collections::BTreeSet<std::net::IpAddr>) {
         if self.host.endpoints.set_local(addresses) {
-            self.peers.values_mut().for_each(|peer| peer.handle_network_change(self.now));
+            self.peers
+                .values_mut()
+                .for_each(|peer| peer.handle_network_change(self.now));
             self.update_peers();
         }
     }
@@ -335,10 +368,20 @@ impl<'a> Engine<'a> {
         if is_round(self.ticks, self.peers.len()) {
             // A device that was deleted never becomes readable.
             self.read_device(from_device)?;
-            let Host { indexes, index_table, keys, endpoints, .. } = &mut self.host;
+            let Host {
+                indexes,
+                index_table,
+                keys,
+                endpoints,
+                ..
+            } = &mut self.host;
             indexes.retain(|index, _| index_table.in_use(*index));
-            keys.iter().for_each(|key| key.rate_limiter.try_reset_count());
-            endpoints.expire(&Vec::from_iter(self.list.servers.iter().map(|it| it.member)), self.now);
+            keys.iter()
+                .for_each(|key| key.rate_limiter.try_reset_count());
+            endpoints.expire(
+                &Vec::from_iter(self.list.servers.iter().map(|it| it.member)),
+                self.now,
+            );
             self.rotate_keys();
             has_changed = true;
         }
@@ -352,23 +395,35 @@ impl<'a> Engine<'a> {
     /// Returns whether the peer list has exactly the keys of this host.
     fn is_published(&self) -> bool {
         let own = self.list.hosts.get(&self.host.settings.node);
-        own.is_some_and(|own| own.registration.keys.iter().eq(self.host.keys.iter().map(|key| &key.public)))
+        own.is_some_and(|own| {
+            own.registration
+                .keys
+                .iter()
+                .eq(self.host.keys.iter().map(|key| &key.public))
+        })
     }
 
     fn rotate_keys(&mut self) {
-        let Some(newest) = self.host.keys.last().filter(|_| self.saving.is_empty()) else { return };
+        let Some(newest) = self.host.keys.last().filter(|_| self.saving.is_empty()) else {
+            return;
+        };
         let state = KeyState {
             keys: self.host.keys.len(),
             generation: newest.key.generation,
             requested_generation: self.list.key_generation,
             age_seconds: newest.key.age_seconds(),
             is_published: self.is_published(),
-            is_previous_key_needed: self.peers.values().any(|peer| peer.needs_earlier_key(newest.public)),
+            is_previous_key_needed: self
+                .peers
+                .values()
+                .any(|peer| peer.needs_earlier_key(newest.public)),
         };
 
         let newest = newest.key.clone();
         match self.rotation.poll(state, self.now) {
-            Some(Step::AddKey) => self.save_keys(Keys(vec![newest, Key::generate(self.list.key_generation)])),
+            Some(Step::AddKey) => {
+                self.save_keys(Keys(vec![newest, Key::generate(self.list.key_generation)]))
+            }
             Some(Step::RemovePreviousKey) => self.save_keys(Keys(vec![newest])),
             None => {}
         }
@@ -376,13 +431,19 @@ impl<'a> Engine<'a> {
 
     fn save_keys(&mut self, keys: Keys) {
         let helper = self.helper.clone();
-        self.saving
-            .spawn(async move { helper.call::<()>(Request::SaveKeys(keys.clone())).await.map(|()| keys) });
+        self.saving.spawn(async move {
+            helper
+                .call::<()>(Request::SaveKeys(keys.clone()))
+                .await
+                .map(|()| keys)
+        });
     }
 
     fn handle_saved_keys(&mut self, saved: io::Result<Keys>) {
-        self.outputs.key_error =
-            saved.as_ref().err().map(|error| format!("cannot save a new WireGuard key: {error}"));
+        self.outputs.key_error = saved
+            .as_ref()
+            .err()
+            .map(|error| format!("cannot save a new WireGuard key: {error}"));
         if let Ok(keys) = saved {
             self.host.keys = keys.0.into_iter().map(OwnKey::new).collect();
             self.update_peers();
@@ -397,8 +458,12 @@ mod tests {
     #[test]
     fn host_without_peers_has_fewer_ticks_and_as_many_rounds() {
         let in_ten_seconds = |peers| {
-            let ticks = (1..).take_while(|tick| tick_period(peers) * *tick <= Duration::from_secs(10));
-            (ticks.clone().count(), ticks.filter(|tick| is_round(*tick, peers)).count())
+            let ticks =
+                (1..).take_while(|tick| tick_period(peers) * *tick <= Duration::from_secs(10));
+            (
+                ticks.clone().count(),
+                ticks.filter(|tick| is_round(*tick, peers)).count(),
+            )
         };
         assert_eq!([in_ten_seconds(0), in_ten_seconds(1)], [(10, 10), (50, 10)]);
     }

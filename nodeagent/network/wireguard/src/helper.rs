@@ -71,14 +71,21 @@ pub(crate) fn start() -> io::Result<Side> {
 fn drop_privileges() -> io::Result<()> {
     let wanted = CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW | CapabilitySet::DAC_READ_SEARCH;
     let kept = wanted & rustix::thread::capabilities(None)?.permitted;
-    let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
+    let sets = CapabilitySets {
+        effective: kept,
+        permitted: kept,
+        inheritable: CapabilitySet::empty(),
+    };
     rustix::thread::set_capabilities(None, sets)?;
     Ok(rustix::thread::set_no_new_privs(true)?)
 }
 
 fn framed(stream: UnixStream) -> io::Result<Connection> {
     stream.set_nonblocking(true)?;
-    Ok(Framed::new(tokio::net::UnixStream::from_std(stream)?, LengthDelimitedCodec::new()))
+    Ok(Framed::new(
+        tokio::net::UnixStream::from_std(stream)?,
+        LengthDelimitedCodec::new(),
+    ))
 }
 
 /// Runs the helper until the process has exited.
@@ -86,7 +93,9 @@ pub(crate) async fn run(settings: Settings, streams: Vec<UnixStream>) -> io::Res
     let netlink = Netlink::open(None).map_err(io::Error::other)?;
     tokio::spawn(kernel::keep_port_open(settings.port));
 
-    let connections = streams.into_iter().map(|stream| Box::pin(serve(&settings, &netlink, stream)));
+    let connections = streams
+        .into_iter()
+        .map(|stream| Box::pin(serve(&settings, &netlink, stream)));
     futures::future::select_all(connections).await.0
 }
 
@@ -107,16 +116,25 @@ async fn serve(settings: &Settings, netlink: &Netlink, stream: UnixStream) -> io
 async fn execute(settings: &Settings, netlink: &Netlink, request: Request) -> io::Result<Value> {
     let dir = settings.dir.clone();
     match request {
-        Request::Configure(desired) => {
-            kernel::apply(netlink, settings, desired).await.map(|it| json!(it)).map_err(io::Error::other)
-        }
-        Request::SaveKeys(keys) => spawn_blocking(move || keys.save(&dir)).await?.map(|()| Value::Null),
-        Request::SavePeers(peers) => spawn_blocking(move || peers.save(&dir)).await?.map(|()| Value::Null),
+        Request::Configure(desired) => kernel::apply(netlink, settings, desired)
+            .await
+            .map(|it| json!(it))
+            .map_err(io::Error::other),
+        Request::SaveKeys(keys) => spawn_blocking(move || keys.save(&dir))
+            .await?
+            .map(|()| Value::Null),
+        Request::SavePeers(peers) => spawn_blocking(move || peers.save(&dir))
+            .await?
+            .map(|()| Value::Null),
         Request::ReadCertificates => {
             let paths = [&settings.ca_file, &settings.certificate, &settings.key];
-            Ok(json!(futures::future::try_join_all(paths.map(tokio::fs::read)).await?))
+            Ok(json!(
+                futures::future::try_join_all(paths.map(tokio::fs::read)).await?
+            ))
         }
-        Request::Resolve(address) => Ok(json!(Vec::from_iter(tokio::net::lookup_host(address).await?))),
+        Request::Resolve(address) => Ok(json!(Vec::from_iter(
+            tokio::net::lookup_host(address).await?
+        ))),
     }
 }
 
@@ -139,7 +157,9 @@ impl Request {
 impl Helper {
     /// Takes the connections of [`Side::Process`].
     pub(crate) fn new(streams: Vec<UnixStream>) -> io::Result<Helper> {
-        let connections = streams.into_iter().map(|stream| framed(stream).map(|it| Arc::new(Mutex::new(it))));
+        let connections = streams
+            .into_iter()
+            .map(|stream| framed(stream).map(|it| Arc::new(Mutex::new(it))));
         connections.collect::<io::Result<_>>().map(Helper)
     }
 
@@ -151,7 +171,10 @@ impl Helper {
         // The task reads the response also if the caller gives up. Otherwise the next caller would get it.
         let exchange = tokio::spawn(async move {
             connection.send(frame).await?;
-            connection.next().await.unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
+            connection
+                .next()
+                .await
+                .unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
         });
         let response = exchange.await??;
         serde_json::from_slice::<Result<T, String>>(&response)?.map_err(io::Error::other)

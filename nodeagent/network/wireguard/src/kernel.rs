@@ -60,7 +60,10 @@ pub fn remove() -> BoxFuture<'static, Result<(), NetError>> {
 pub(crate) async fn keep_port_open(port: u16) {
     let rules = IpFamily::ALL.map(|family| {
         let anywhere = Match::Source(IpNet::new_assert(family.unspecified(), 0));
-        AcceptRule { hook: FilterHook::Input, matches: vec![anywhere, Match::Port(Transport::Udp, port)] }
+        AcceptRule {
+            hook: FilterHook::Input,
+            matches: vec![anywhere, Match::Port(Transport::Udp, port)],
+        }
     });
     let firewall = FirewallExceptions::new(None, FIREWALL_OWNER, rules.into());
     loop {
@@ -76,9 +79,21 @@ pub(crate) async fn apply(
     mut desired: Desired,
 ) -> Result<Applied, NetError> {
     // The confined process must not be able to redirect other traffic of the host.
-    let is_routed = |network: &IpNet| settings.routed_cidrs.iter().any(|cidr| cidr.contains(network));
-    if let Some(ip) = desired.addresses.iter().find(|ip| !is_routed(&IpNet::from(**ip))) {
-        return Err(NetError::new(format!("set address {ip}"), "it is outside the CIDRs of the cluster"));
+    let is_routed = |network: &IpNet| {
+        settings
+            .routed_cidrs
+            .iter()
+            .any(|cidr| cidr.contains(network))
+    };
+    if let Some(ip) = desired
+        .addresses
+        .iter()
+        .find(|ip| !is_routed(&IpNet::from(**ip)))
+    {
+        return Err(NetError::new(
+            format!("set address {ip}"),
+            "it is outside the CIDRs of the cluster",
+        ));
     }
     desired.routes.retain(|to, _| is_routed(to));
 
@@ -87,22 +102,35 @@ pub(crate) async fn apply(
         return Ok(Applied::default());
     }
     let device = netlink.index_of(DEVICE).await?;
-    let device = device.ok_or_else(|| NetError::new(format!("configure {DEVICE}"), "it was deleted"))?;
+    let device =
+        device.ok_or_else(|| NetError::new(format!("configure {DEVICE}"), "it was deleted"))?;
     netlink.up(device).await?;
     let installed = netlink.routes(PROTOCOL).await?;
     let mut outcome = Ok(());
     for &source in &desired.addresses {
-        netlink.set_only_address(device, source, IpNet::from(source).prefix_len()).await?;
+        netlink
+            .set_only_address(device, source, IpNet::from(source).prefix_len())
+            .await?;
         let family = IpFamily::of(source);
-        let route = |to| DeviceRoute { to, device, source, metric: METRIC, protocol: PROTOCOL };
-        for outdated in
-            installed.iter().filter(|it| family.has(it.to) && !desired.routes.contains_key(&it.to))
+        let route = |to| DeviceRoute {
+            to,
+            device,
+            source,
+            metric: METRIC,
+            protocol: PROTOCOL,
+        };
+        for outdated in installed
+            .iter()
+            .filter(|it| family.has(it.to) && !desired.routes.contains_key(&it.to))
         {
             outcome = outcome.and(netlink.delete_device_route(route(outdated.to)).await);
         }
         for (to, mtu) in desired.routes.iter().filter(|(to, _)| family.has(**to)) {
             let mtu = u32::from(*mtu);
-            if !installed.iter().any(|it| it.to == *to && it.mtu == Some(mtu)) {
+            if !installed
+                .iter()
+                .any(|it| it.to == *to && it.mtu == Some(mtu))
+            {
                 outcome = outcome.and(netlink.set_device_route(route(*to), mtu).await);
             }
         }
@@ -113,9 +141,17 @@ pub(crate) async fn apply(
         outcome = outcome.and(netlink.add_main_rule(*cidr, PROTOCOL).await);
     }
 
-    let plain = netlink.routes(PLAIN_PROTOCOL).await?.into_iter().filter(|it| it.gateway.is_some());
+    let plain = netlink
+        .routes(PLAIN_PROTOCOL)
+        .await?
+        .into_iter()
+        .filter(|it| it.gateway.is_some());
     let error = outcome.err().map(|error| error.to_string());
-    Ok(Applied { addresses: desired.addresses, plain: plain.map(|it| it.to).collect(), error })
+    Ok(Applied {
+        addresses: desired.addresses,
+        plain: plain.map(|it| it.to).collect(),
+        error,
+    })
 }
 
 #[cfg(test)]
@@ -129,9 +165,14 @@ mod tests {
         let settings = json!({"node": "a", "dir": "", "port": 1, "routedCidrs": ["10.244.0.0/16"],
             "serviceCidrs": [], "serverName": "", "caFile": "", "certificate": "", "key": ""});
         let settings: Settings = serde_json::from_value(settings).unwrap();
-        let desired = Desired { addresses: vec![IpAddr::from([192, 0, 2, 1])], ..Desired::default() };
+        let desired = Desired {
+            addresses: vec![IpAddr::from([192, 0, 2, 1])],
+            ..Desired::default()
+        };
 
-        let error = apply(&Netlink::open(None).unwrap(), &settings, desired).await.unwrap_err();
+        let error = apply(&Netlink::open(None).unwrap(), &settings, desired)
+            .await
+            .unwrap_err();
         assert!(error.to_string().contains("outside the CIDRs"), "{error}");
     }
 }

@@ -54,7 +54,9 @@ pub enum Error {
 pub fn run(settings: Settings, launch: String) -> Result<(), Error> {
     // This comes first, so that the helper inherits neither the device nor a socket.
     let side = helper::start().map_err(|error| Error::Io("start its helper", error))?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
     let runtime = runtime.map_err(|error| Error::Io("start the runtime", error))?;
 
     let outcome = match side {
@@ -69,14 +71,26 @@ pub fn run(settings: Settings, launch: String) -> Result<(), Error> {
     outcome
 }
 
-fn open(settings: Settings, launch: String, helper: Vec<UnixStream>) -> Result<engine::Start, Error> {
+fn open(
+    settings: Settings,
+    launch: String,
+    helper: Vec<UnixStream>,
+) -> Result<engine::Start, Error> {
     let device = device::open().map_err(Error::Device)?;
     let socket = socket::open(settings.port).map_err(|error| Error::Port(settings.port, error))?;
-    let listener =
-        control::listen(&settings.dir).map_err(|error| Error::Io("open the control socket", error))?;
+    let listener = control::listen(&settings.dir)
+        .map_err(|error| Error::Io("open the control socket", error))?;
     let keys = state::Keys::load_or_create(&settings.dir)
         .map_err(|error| Error::Io("save the WireGuard key", error))?;
-    Ok(engine::Start { settings, launch, device, socket, listener, keys, helper })
+    Ok(engine::Start {
+        settings,
+        launch,
+        device,
+        socket,
+        listener,
+        keys,
+        helper,
+    })
 }
 
 /// Checks that this host can run the process. The calling thread must be in a temporary network namespace.

@@ -109,7 +109,12 @@ struct Client {
 
 /// Stays connected to a server until the future is dropped. `key` identifies its events.
 pub(crate) async fn run(key: u64, context: Context, target: watch::Receiver<Target>) {
-    let client = Client { key, context, target, tls: watch::Sender::default() };
+    let client = Client {
+        key,
+        context,
+        target,
+        tls: watch::Sender::default(),
+    };
     let mut backoff = MIN_BACKOFF;
     let mut next = None;
     loop {
@@ -132,8 +137,11 @@ pub(crate) async fn run(key: u64, context: Context, target: watch::Receiver<Targ
             Err(error) => error,
         };
         client.emit(Event::Disconnected(error.to_string())).await;
-        backoff =
-            if started.elapsed() > SILENCE_TIMEOUT { MIN_BACKOFF } else { (backoff * 2).min(MAX_BACKOFF) };
+        backoff = if started.elapsed() > SILENCE_TIMEOUT {
+            MIN_BACKOFF
+        } else {
+            (backoff * 2).min(MAX_BACKOFF)
+        };
         sleep(backoff.mul_f64(rand::random_range(0.5..=1.0))).await;
     }
 }
@@ -146,11 +154,12 @@ fn tls_connector(
         roots.add(root?)?;
     }
     let chain = CertificateDer::pem_slice_iter(&certificate).collect::<Result<_, _>>()?;
-    let mut config =
-        rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(&key)?)?;
+    let mut config = rustls::ClientConfig::builder_with_provider(
+        rustls::crypto::ring::default_provider().into(),
+    )
+    .with_safe_default_protocol_versions()?
+    .with_root_certificates(roots)
+    .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(&key)?)?;
     config.alpn_protocols = vec![protocol::ALPN.to_vec()];
     Ok(TlsConnector::from(Arc::new(config)))
 }
@@ -164,7 +173,8 @@ async fn connect_tcp(helper: &Helper, address: &str) -> io::Result<TcpStream> {
     if all.is_empty() {
         return Err(io::Error::other("the name has no address"));
     }
-    let attempts = futures::future::select_ok(all.into_iter().map(|it| Box::pin(TcpStream::connect(it))));
+    let attempts =
+        futures::future::select_ok(all.into_iter().map(|it| Box::pin(TcpStream::connect(it))));
     Ok(timeout(TCP_TIMEOUT, attempts).await??.0)
 }
 
@@ -179,7 +189,11 @@ impl Client {
     /// Reads the certificate files. Returns their previous content if the disk stalls or fails.
     async fn tls(&self) -> io::Result<TlsConnector> {
         let read = async {
-            let files = self.context.helper.call::<[Vec<u8>; 3]>(Request::ReadCertificates).await?;
+            let files = self
+                .context
+                .helper
+                .call::<[Vec<u8>; 3]>(Request::ReadCertificates)
+                .await?;
             tls_connector(files).map_err(io::Error::other)
         };
         let cause = match timeout(READ_TIMEOUT, read).await {
@@ -199,8 +213,14 @@ impl Client {
     /// Tries all addresses at once. Returns the first connection to the right server.
     async fn open(&self, may_use_overlay: bool) -> io::Result<Opened> {
         let tls = self.tls().await?;
-        let Target { addresses, other_members } = self.target.borrow().clone();
-        let overlay = addresses.overlay.filter(|_| may_use_overlay).map(|address| (address, OVERLAY_DELAY));
+        let Target {
+            addresses,
+            other_members,
+        } = self.target.borrow().clone();
+        let overlay = addresses
+            .overlay
+            .filter(|_| may_use_overlay)
+            .map(|address| (address, OVERLAY_DELAY));
         let tls = &tls;
         let other_members = &other_members;
         let attempt = |(address, delay): (String, Duration)| async move {
@@ -216,7 +236,10 @@ impl Client {
                 opened => opened.map_err(|error| format!("{address}: {error}")),
             }
         };
-        let direct = addresses.direct.into_iter().map(|address| (address, Duration::ZERO));
+        let direct = addresses
+            .direct
+            .into_iter()
+            .map(|address| (address, Duration::ZERO));
         let mut attempts: FuturesUnordered<_> = direct.chain(overlay).map(attempt).collect();
         let mut failures = Vec::new();
         while let Some(outcome) = attempts.next().await {
@@ -226,7 +249,10 @@ impl Client {
             }
         }
         failures.sort_unstable();
-        Err(io::Error::other(format!("cannot connect to a server ({})", failures.join("; "))))
+        Err(io::Error::other(format!(
+            "cannot connect to a server ({})",
+            failures.join("; ")
+        )))
     }
 
     /// Returns a connection outside the overlay network, as soon as one is possible.
@@ -236,7 +262,12 @@ impl Client {
             sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_OVERLAY_BACKOFF);
             // Error ignored: the connection through the overlay network works meanwhile, and this is retried.
-            if let Some(opened) = self.open(false).await.ok().filter(|opened| !opened.is_overlay) {
+            if let Some(opened) = self
+                .open(false)
+                .await
+                .ok()
+                .filter(|opened| !opened.is_overlay)
+            {
                 return opened;
             }
         }
@@ -250,27 +281,59 @@ impl Client {
         let local = stream.local_addr()?.ip();
         let name = ServerName::try_from(settings.server_name.clone()).map_err(io::Error::other)?;
         let (read, write) = tokio::io::split(tls.connect(name, stream).await?);
-        let codec =
-            || LengthDelimitedCodec::builder().max_frame_length(protocol::MAX_FRAME_TO_HOST).new_codec();
+        let codec = || {
+            LengthDelimitedCodec::builder()
+                .max_frame_length(protocol::MAX_FRAME_TO_HOST)
+                .new_codec()
+        };
         let mut reader = FramedRead::new(read, codec());
         let writer = FramedWrite::new(write, codec());
         let first = reader.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
-        let Some(Frame::Message(ToHost::Welcome { member, observed, .. })) = protocol::decode(&first) else {
+        let Some(Frame::Message(ToHost::Welcome {
+            member, observed, ..
+        })) = protocol::decode(&first)
+        else {
             return Err(io::ErrorKind::InvalidData.into());
         };
-        let link = Link { member, address: address.to_owned(), ip, observed: observed.ip(), packets: None };
+        let link = Link {
+            member,
+            address: address.to_owned(),
+            ip,
+            observed: observed.ip(),
+            packets: None,
+        };
         let is_overlay = settings.routed_cidrs.iter().any(|cidr| cidr.contains(&ip));
-        Ok(Opened { link, local, is_overlay, reader, writer })
+        Ok(Opened {
+            link,
+            local,
+            is_overlay,
+            reader,
+            writer,
+        })
     }
 
     /// Serves a connection, and returns why it has ended.
-    async fn serve(&self, Opened { mut link, local, is_overlay, reader, writer }: Opened) -> io::Error {
+    async fn serve(
+        &self,
+        Opened {
+            mut link,
+            local,
+            is_overlay,
+            reader,
+            writer,
+        }: Opened,
+    ) -> io::Error {
         let (packets, queue) = mpsc::channel(QUEUE_PACKETS);
         link.packets = (!is_overlay).then_some(packets);
         self.emit(Event::Connected(link)).await;
         let mut addresses = self.context.local.clone();
         let is_listed = addresses.borrow().contains(&local);
-        let lost_address = async { addresses.wait_for(|all| !all.contains(&local)).await.is_ok() };
+        let lost_address = async {
+            addresses
+                .wait_for(|all| !all.contains(&local))
+                .await
+                .is_ok()
+        };
         tokio::select! {
             Err(error) = self.read(reader) => error,
             Err(error) = self.write(writer, queue, !is_overlay) => error,
@@ -281,8 +344,9 @@ impl Client {
     async fn read(&self, mut reader: Reader) -> io::Result<std::convert::Infallible> {
         let mut list = PeerList::default();
         loop {
-            let frame =
-                timeout(SILENCE_TIMEOUT, reader.next()).await?.ok_or(io::ErrorKind::UnexpectedEof)??;
+            let frame = timeout(SILENCE_TIMEOUT, reader.next())
+                .await?
+                .ok_or(io::ErrorKind::UnexpectedEof)??;
             let event = match protocol::decode(&frame) {
                 Some(Frame::Packet(from, packet)) => Event::Packet(from, packet.into()),
                 Some(Frame::Message(ToHost::Peers(update))) => {
@@ -311,14 +375,19 @@ impl Client {
         let mut keep_alive = tokio::time::interval(protocol::KEEP_ALIVE_INTERVAL);
         keep_alive.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let own = version::own();
-        let mut message =
-            Some(ToServer::Hello { version: own.release.clone(), protocol: own.protocol, relays });
+        let mut message = Some(ToServer::Hello {
+            version: own.release.clone(),
+            protocol: own.protocol,
+            relays,
+        });
         loop {
             if let Some(message) = message {
                 writer.feed(Bytes::from(encode_message(&message))).await?;
             }
             for _ in 0..packets.len() {
-                writer.feed(packets.try_recv().map_err(io::Error::other)?).await?;
+                writer
+                    .feed(packets.try_recv().map_err(io::Error::other)?)
+                    .await?;
             }
             futures::SinkExt::<Bytes>::flush(&mut writer).await?;
             message = tokio::select! {

@@ -50,7 +50,11 @@ impl OwnKey {
     pub(crate) fn new(key: Key) -> OwnKey {
         let public = key.public();
         let rate_limiter = Arc::new(RateLimiter::new(&public.0.into(), HANDSHAKES_PER_SECOND));
-        OwnKey { key, public, rate_limiter }
+        OwnKey {
+            key,
+            public,
+            rate_limiter,
+        }
     }
 }
 
@@ -60,22 +64,46 @@ impl Sessions {
     /// Adds the sessions of new keys, and drops those of removed ones. Both lists have the oldest key first.
     pub(crate) fn set_keys(&mut self, own: &[OwnKey], peer: &[PublicKey], indexes: &IndexTable) {
         let mut previous = std::mem::take(&mut self.all);
-        for (own, peer) in own.iter().flat_map(|own| peer.iter().map(move |peer| (own, *peer))) {
+        for (own, peer) in own
+            .iter()
+            .flat_map(|own| peer.iter().map(move |peer| (own, *peer)))
+        {
             let keys = (own.public, peer);
-            let kept = previous.iter().position(|it| it.keys == keys).map(|index| previous.remove(index));
+            let kept = previous
+                .iter()
+                .position(|it| it.keys == keys)
+                .map(|index| previous.remove(index));
             self.all.push(kept.unwrap_or_else(|| {
                 let public = x25519::PublicKey::from(peer.0);
                 let limiter = own.rate_limiter.clone();
-                let tunn = Tunn::new(own.key.secret(), public, None, None, indexes.clone(), limiter);
-                Session { keys, tunn, is_confirmed: false }
+                let tunn = Tunn::new(
+                    own.key.secret(),
+                    public,
+                    None,
+                    None,
+                    indexes.clone(),
+                    limiter,
+                );
+                Session {
+                    keys,
+                    tunn,
+                    is_confirmed: false,
+                }
             }));
         }
-        self.current = self.current.filter(|current| self.all.iter().any(|it| it.keys == *current));
+        self.current = self
+            .current
+            .filter(|current| self.all.iter().any(|it| it.keys == *current));
         self.select();
     }
 
     fn select(&mut self) {
-        self.current = self.all.iter().rfind(|it| it.is_confirmed).map(|it| it.keys).or(self.current);
+        self.current = self
+            .all
+            .iter()
+            .rfind(|it| it.is_confirmed)
+            .map(|it| it.keys)
+            .or(self.current);
     }
 
     pub(crate) fn current(&self) -> Option<KeyPair> {
@@ -83,12 +111,19 @@ impl Sessions {
     }
 
     pub(crate) fn get(&mut self, keys: KeyPair) -> Option<&mut Tunn> {
-        self.all.iter_mut().find(|it| it.keys == keys).map(|it| &mut it.tunn)
+        self.all
+            .iter_mut()
+            .find(|it| it.keys == keys)
+            .map(|it| &mut it.tunn)
     }
 
     /// Records that the peer has used a session. Returns whether that is new.
     pub(crate) fn confirm(&mut self, keys: KeyPair) -> bool {
-        let Some(session) = self.all.iter_mut().find(|it| it.keys == keys && !it.is_confirmed) else {
+        let Some(session) = self
+            .all
+            .iter_mut()
+            .find(|it| it.keys == keys && !it.is_confirmed)
+        else {
             return false;
         };
         session.is_confirmed = true;
@@ -98,7 +133,9 @@ impl Sessions {
 
     /// Encrypts a payload with the session of `keys`. `None` if there is no such session.
     pub(crate) fn encrypt(&mut self, keys: Option<KeyPair>, payload: BytesMut) -> Option<Packet> {
-        let encrypted = self.get(keys?)?.encapsulate_with_session(Packet::from_bytes(payload));
+        let encrypted = self
+            .get(keys?)?
+            .encapsulate_with_session(Packet::from_bytes(payload));
         encrypted.map(Packet::into_bytes).ok()
     }
 
@@ -106,7 +143,10 @@ impl Sessions {
     pub(crate) fn initiate(&mut self) -> Vec<(KeyPair, WgKind)> {
         let initiate = |session: &mut Session| {
             session.is_confirmed = false;
-            Some((session.keys, session.tunn.format_handshake_initiation(true)?.into()))
+            Some((
+                session.keys,
+                session.tunn.format_handshake_initiation(true)?.into(),
+            ))
         };
         self.all.iter_mut().filter_map(initiate).collect()
     }
@@ -114,14 +154,22 @@ impl Sessions {
     /// Returns the keep-alives and handshakes that are due.
     pub(crate) fn poll_timers(&mut self, now: Duration) -> Vec<(KeyPair, WgKind)> {
         // An error means that a session has expired. The path selection then asks for a handshake.
-        let due = self.all.iter_mut().filter_map(|it| Some((it.keys, it.tunn.update_timers().ok()??)));
+        let due = self
+            .all
+            .iter_mut()
+            .filter_map(|it| Some((it.keys, it.tunn.update_timers().ok()??)));
         let mut due: Vec<_> = due.collect();
         if let (Some(current), Some(newest)) = (self.current, self.all.last_mut())
             && newest.keys != current
             && now - self.upgraded_at >= UPGRADE_INTERVAL
         {
             self.upgraded_at = now;
-            due.extend(newest.tunn.format_handshake_initiation(true).map(|it| (newest.keys, it.into())));
+            due.extend(
+                newest
+                    .tunn
+                    .format_handshake_initiation(true)
+                    .map(|it| (newest.keys, it.into())),
+            );
         }
         due
     }

@@ -44,7 +44,8 @@ pub(crate) struct Writer {
 
 /// Opens the socket. A host without IPv6 gets one for IPv4.
 pub(crate) fn open(port: u16) -> io::Result<Socket> {
-    let open = |family| rustix::net::socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, None);
+    let open =
+        |family| rustix::net::socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, None);
     let (socket, any) = match open(AddressFamily::INET6) {
         Ok(socket) => {
             sockopt::set_ipv6_v6only(&socket, false)?;
@@ -59,7 +60,11 @@ pub(crate) fn open(port: u16) -> io::Result<Socket> {
         .or_else(|_| sockopt::set_socket_send_buffer_size(&socket, BUFFER_BYTES))?;
     rustix::net::bind(&socket, &SocketAddr::new(any, port))?;
     let socket = UdpSocket::from(socket);
-    Ok(Socket { state: UdpSocketState::new((&socket).into())?, socket, is_ipv6: any.is_ipv6() })
+    Ok(Socket {
+        state: UdpSocketState::new((&socket).into())?,
+        socket,
+        is_ipv6: any.is_ipv6(),
+    })
 }
 
 // === impl Socket ===
@@ -84,19 +89,41 @@ impl std::os::fd::AsRawFd for Socket {
 
 impl Reader {
     pub(crate) fn new() -> Reader {
-        Reader { buffers: std::array::from_fn(|_| vec![0; READ_BYTES]), meta: Default::default() }
+        Reader {
+            buffers: std::array::from_fn(|_| vec![0; READ_BYTES]),
+            meta: Default::default(),
+        }
     }
 
     /// Reads the next datagrams.
-    pub(crate) fn read(&mut self, socket: &Socket) -> io::Result<impl Iterator<Item = (Addresses, &[u8])>> {
-        let mut slices = self.buffers.each_mut().map(|buffer| IoSliceMut::new(buffer));
-        let count = socket.state.recv((&socket.socket).into(), &mut slices, &mut self.meta)?;
-        Ok(self.buffers.iter().zip(&self.meta).take(count).flat_map(|(buffer, meta)| {
-            let remote = SocketAddr::new(meta.addr.ip().to_canonical(), meta.addr.port());
-            let addresses = Addresses { remote, local: meta.dst_ip.map(|ip| ip.to_canonical()) };
-            let datagrams = buffer.get(..meta.len).unwrap_or_default().chunks(meta.stride.max(1));
-            datagrams.map(move |datagram| (addresses, datagram))
-        }))
+    pub(crate) fn read(
+        &mut self,
+        socket: &Socket,
+    ) -> io::Result<impl Iterator<Item = (Addresses, &[u8])>> {
+        let mut slices = self
+            .buffers
+            .each_mut()
+            .map(|buffer| IoSliceMut::new(buffer));
+        let count = socket
+            .state
+            .recv((&socket.socket).into(), &mut slices, &mut self.meta)?;
+        Ok(self
+            .buffers
+            .iter()
+            .zip(&self.meta)
+            .take(count)
+            .flat_map(|(buffer, meta)| {
+                let remote = SocketAddr::new(meta.addr.ip().to_canonical(), meta.addr.port());
+                let addresses = Addresses {
+                    remote,
+                    local: meta.dst_ip.map(|ip| ip.to_canonical()),
+                };
+                let datagrams = buffer
+                    .get(..meta.len)
+                    .unwrap_or_default()
+                    .chunks(meta.stride.max(1));
+                datagrams.map(move |datagram| (addresses, datagram))
+            }))
     }
 }
 
@@ -120,7 +147,9 @@ impl Writer {
     }
 
     pub(crate) fn flush(&mut self, socket: &Socket) {
-        let Some((to, size)) = self.batch.take() else { return };
+        let Some((to, size)) = self.batch.take() else {
+            return;
+        };
         let transmit = Transmit {
             destination: SocketAddr::new(socket.mapped(to.remote.ip()), to.remote.port()),
             ecn: None,

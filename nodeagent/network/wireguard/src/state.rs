@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use gotatun::x25519::{self, StaticSecret};
 use atomic_file::{Access, Durability};
+use gotatun::x25519::{self, StaticSecret};
 use overlay::peers::{PeerList, PublicKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -59,20 +59,31 @@ pub fn has_state(dir: &Path) -> bool {
 
 /// Returns the content of a file; `None` if it is missing or damaged. The servers can replace both files.
 fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    let Some(bytes) = atomic_file::if_exists(std::fs::read(path))? else { return Ok(None) };
+    let Some(bytes) = atomic_file::if_exists(std::fs::read(path))? else {
+        return Ok(None);
+    };
 
     // The error could quote a key.
     let content = serde_json::from_slice(&bytes);
-    Ok(content.inspect_err(|_| tracing::warn!(?path, "ignoring a damaged file")).ok())
+    Ok(content
+        .inspect_err(|_| tracing::warn!(?path, "ignoring a damaged file"))
+        .ok())
 }
 
 fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
     atomic_file::remove_leftovers(path);
-    atomic_file::write(path, &serde_json::to_vec(value)?, Access::Owner, Durability::Synced)
+    atomic_file::write(
+        path,
+        &serde_json::to_vec(value)?,
+        Access::Owner,
+        Durability::Synced,
+    )
 }
 
 fn unix_seconds() -> i64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs().cast_signed())
+    SystemTime::UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |time| time.as_secs().cast_signed())
 }
 
 // === impl Keys ===
@@ -97,7 +108,11 @@ impl Keys {
 impl Key {
     pub(crate) fn generate(generation: u64) -> Key {
         // The generator of `rand` is cryptographically secure, and is seeded by the kernel.
-        Key { secret: rand::random(), generation, created: unix_seconds() }
+        Key {
+            secret: rand::random(),
+            generation,
+            created: unix_seconds(),
+        }
     }
 
     pub(crate) fn secret(&self) -> StaticSecret {
@@ -117,7 +132,10 @@ impl Key {
 
 impl SavedPeers {
     pub(crate) fn load(dir: &Path) -> SavedPeers {
-        read(&dir.join(PEERS_FILE)).ok().flatten().unwrap_or_default()
+        read(&dir.join(PEERS_FILE))
+            .ok()
+            .flatten()
+            .unwrap_or_default()
     }
 
     /// Blocks until the peers are on the disk.
@@ -138,7 +156,13 @@ mod tests {
         let load = || Keys::load_or_create(dir.path()).unwrap().0[0].public();
         let file = dir.path().join(KEYS_FILE);
         let first = load();
-        assert_eq!((load(), std::fs::metadata(&file).unwrap().permissions().mode() & 0o077), (first, 0));
+        assert_eq!(
+            (
+                load(),
+                std::fs::metadata(&file).unwrap().permissions().mode() & 0o077
+            ),
+            (first, 0)
+        );
         delete_state(dir.path()).unwrap();
         let second = load();
         std::fs::write(&file, "[]").unwrap();

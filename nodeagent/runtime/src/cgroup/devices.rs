@@ -36,36 +36,60 @@ const ALL: i32 = MKNOD | READ | WRITE;
 const LETTERS: [(i32, &str); 3] = [(READ, "r"), (WRITE, "w"), (MKNOD, "m")];
 
 const fn char_device(major: i32, minor: i32) -> DeviceRule {
-    DeviceRule { kind: DeviceType::Char, major: Some(major), minor: Some(minor), access: ALL }
+    DeviceRule {
+        kind: DeviceType::Char,
+        major: Some(major),
+        minor: Some(minor),
+        access: ALL,
+    }
 }
 
 /// Rules of unprivileged containers, the same as in runc: they may create any device node, but use only the default
 /// devices.
 const RULES: [DeviceRule; 11] = [
-    DeviceRule { kind: DeviceType::Char, major: None, minor: None, access: MKNOD },
-    DeviceRule { kind: DeviceType::Block, major: None, minor: None, access: MKNOD },
-    char_device(1, 3),                                                                 // null
-    char_device(1, 5),                                                                 // zero
-    char_device(1, 7),                                                                 // full
-    char_device(1, 8),                                                                 // random
-    char_device(1, 9),                                                                 // urandom
-    char_device(5, 0),                                                                 // tty
-    char_device(5, 2),                                                                 // ptmx
-    char_device(10, 200),                                                              // net/tun
-    DeviceRule { kind: DeviceType::Char, major: Some(136), minor: None, access: ALL }, // pts/*
+    DeviceRule {
+        kind: DeviceType::Char,
+        major: None,
+        minor: None,
+        access: MKNOD,
+    },
+    DeviceRule {
+        kind: DeviceType::Block,
+        major: None,
+        minor: None,
+        access: MKNOD,
+    },
+    char_device(1, 3),    // null
+    char_device(1, 5),    // zero
+    char_device(1, 7),    // full
+    char_device(1, 8),    // random
+    char_device(1, 9),    // urandom
+    char_device(5, 0),    // tty
+    char_device(5, 2),    // ptmx
+    char_device(10, 200), // net/tun
+    DeviceRule {
+        kind: DeviceType::Char,
+        major: Some(136),
+        minor: None,
+        access: ALL,
+    }, // pts/*
 ];
 
 impl DeviceRule {
     fn of(device: &Device) -> io::Result<Self> {
         let path = device.host_path.display();
-        let file =
-            device.host_path.metadata().map_err(|error| io::Error::other(format!("{path}: {error}")))?;
+        let file = device
+            .host_path
+            .metadata()
+            .map_err(|error| io::Error::other(format!("{path}: {error}")))?;
         let kind = match file.file_type() {
             kind if kind.is_block_device() => DeviceType::Block,
             kind if kind.is_char_device() => DeviceType::Char,
             _ => return Err(io::Error::other(format!("{path} is not a device"))),
         };
-        let allowed = LETTERS.into_iter().filter(|(_, letter)| device.permissions.contains(letter));
+        let allowed = LETTERS
+            .into_iter()
+            .filter(|(_, letter)| device.permissions.contains(letter));
         Ok(Self {
             kind,
             major: Some(libc::major(file.rdev()).cast_signed()),
@@ -78,12 +102,24 @@ impl DeviceRule {
 
 impl CgroupManager {
     /// Restricts the processes of a cgroup to the default devices and `devices`.
-    pub(super) fn restrict_devices(&self, path: &str, devices: &[Device]) -> Result<(), CgroupError> {
+    pub(super) fn restrict_devices(
+        &self,
+        path: &str,
+        devices: &[Device],
+    ) -> Result<(), CgroupError> {
         let dir = self
             .dir_of("devices", path)
-            .ok_or(CgroupError::MissingController { limit: "device filter", controller: "devices" })?;
-        let rules = RULES.into_iter().map(Ok).chain(devices.iter().map(DeviceRule::of));
-        let rules: Vec<_> = rules.collect::<io::Result<_>>().map_err(CgroupError::Devices)?;
+            .ok_or(CgroupError::MissingController {
+                limit: "device filter",
+                controller: "devices",
+            })?;
+        let rules = RULES
+            .into_iter()
+            .map(Ok)
+            .chain(devices.iter().map(DeviceRule::of));
+        let rules: Vec<_> = rules
+            .collect::<io::Result<_>>()
+            .map_err(CgroupError::Devices)?;
         let outcome = match self.version {
             CgroupVersion::V1(_) => write_rules(&dir, &rules),
             CgroupVersion::V2(_) => attach(&dir, &compile(&rules)),
@@ -96,14 +132,21 @@ impl CgroupManager {
 
 fn write_rules(dir: &Path, rules: &[DeviceRule]) -> io::Result<()> {
     tree::write(&dir.join("devices.deny"), "a")?;
-    rules.iter().try_for_each(|rule| tree::write(&dir.join("devices.allow"), &rule.to_string()))
+    rules
+        .iter()
+        .try_for_each(|rule| tree::write(&dir.join("devices.allow"), &rule.to_string()))
 }
 
 impl std::fmt::Display for DeviceRule {
     /// Writes the rule in the syntax of `devices.allow`.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let kind = if self.kind == DeviceType::Char { 'c' } else { 'b' };
-        let number = |number: Option<i32>| number.map_or("*".to_owned(), |number| number.to_string());
+        let kind = if self.kind == DeviceType::Char {
+            'c'
+        } else {
+            'b'
+        };
+        let number =
+            |number: Option<i32>| number.map_or("*".to_owned(), |number| number.to_string());
         write!(f, "{kind} {}:{} ", number(self.major), number(self.minor))?;
         for (bit, letter) in LETTERS {
             f.write_str(if self.access & bit == 0 { "" } else { letter })?;
@@ -145,7 +188,12 @@ const MAJOR: u8 = 4;
 const MINOR: u8 = 5;
 
 fn instruction(code: u8, register: u8, immediate: i32) -> Instruction {
-    Instruction { code, registers: register, offset: 0, immediate }
+    Instruction {
+        code,
+        registers: register,
+        offset: 0,
+        immediate,
+    }
 }
 
 /// Translates rules to a program that returns 1 if a rule allows the whole access, otherwise 0.
@@ -153,7 +201,10 @@ fn instruction(code: u8, register: u8, immediate: i32) -> Instruction {
 /// Its context is `struct bpf_cgroup_dev_ctx`: the type in the low 16 bits and the access in the high 16 bits of the
 /// first word, then major and minor number.
 fn compile(rules: &[DeviceRule]) -> Vec<Instruction> {
-    let load = |to: u8, offset| Instruction { offset, ..instruction(code::LOAD_WORD, to | CONTEXT << 4, 0) };
+    let load = |to: u8, offset| Instruction {
+        offset,
+        ..instruction(code::LOAD_WORD, to | CONTEXT << 4, 0)
+    };
     let mut program = vec![
         load(TYPE, 0),
         instruction(code::AND, TYPE, 0xffff),
@@ -166,19 +217,31 @@ fn compile(rules: &[DeviceRule]) -> Vec<Instruction> {
         let kind = if rule.kind == DeviceType::Char { 2 } else { 1 };
         let mut conditions = vec![instruction(code::JUMP_IF_NOT_EQUAL, TYPE, kind)];
         if rule.access != ALL {
-            conditions.push(instruction(code::JUMP_IF_ANY_BIT, ACCESS, ALL & !rule.access));
+            conditions.push(instruction(
+                code::JUMP_IF_ANY_BIT,
+                ACCESS,
+                ALL & !rule.access,
+            ));
         }
         for (register, number) in [(MAJOR, rule.major), (MINOR, rule.minor)] {
-            conditions.extend(number.map(|number| instruction(code::JUMP_IF_NOT_EQUAL, register, number)));
+            conditions.extend(
+                number.map(|number| instruction(code::JUMP_IF_NOT_EQUAL, register, number)),
+            );
         }
         // Each condition that is not met skips the others and the two instructions that allow the access.
         for (remaining, mut condition) in (0i16..conditions.len() as i16).rev().zip(conditions) {
             condition.offset = remaining + 2;
             program.push(condition);
         }
-        program.extend([instruction(code::MOVE, RESULT, 1), instruction(code::EXIT, 0, 0)]);
+        program.extend([
+            instruction(code::MOVE, RESULT, 1),
+            instruction(code::EXIT, 0, 0),
+        ]);
     }
-    program.extend([instruction(code::MOVE, RESULT, 0), instruction(code::EXIT, 0, 0)]);
+    program.extend([
+        instruction(code::MOVE, RESULT, 0),
+        instruction(code::EXIT, 0, 0),
+    ]);
     program
 }
 
@@ -206,9 +269,18 @@ struct AttachAttributes {
 fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<libc::c_int> {
     // SAFETY: the attributes are valid for their size, and what they point to outlives the call.
     let result = unsafe {
-        libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), std::mem::size_of::<T>())
+        libc::syscall(
+            libc::SYS_bpf,
+            command,
+            std::ptr::from_ref(attributes),
+            std::mem::size_of::<T>(),
+        )
     };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result as libc::c_int) }
+    if result < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(result as libc::c_int)
+    }
 }
 
 fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
@@ -270,7 +342,12 @@ mod tests {
         let mut registers = [0u32; 6];
         let mut at = 0;
         loop {
-            let Instruction { code, registers: pair, offset, immediate } = program[at];
+            let Instruction {
+                code,
+                registers: pair,
+                offset,
+                immediate,
+            } = program[at];
             let register = usize::from(pair & 15);
             let value = immediate as u32;
             let current = registers[register];
@@ -318,16 +395,25 @@ mod tests {
     #[test]
     fn rule_of_a_device_has_its_numbers_and_permissions() {
         let rule = |path: &str| {
-            let device =
-                Device { host_path: path.into(), container_path: "/d".into(), permissions: "r".into() };
+            let device = Device {
+                host_path: path.into(),
+                container_path: "/d".into(),
+                permissions: "r".into(),
+            };
             DeviceRule::of(&device).map_or_else(|error| error.to_string(), |rule| rule.to_string())
         };
-        assert_eq!([rule("/dev/zero"), rule("/dev")], ["c 1:5 rm", "/dev is not a device"]);
+        assert_eq!(
+            [rule("/dev/zero"), rule("/dev")],
+            ["c 1:5 rm", "/dev is not a device"]
+        );
     }
 
     #[test]
     fn rules_have_the_syntax_of_cgroup_v1() {
         let rules: Vec<String> = RULES.iter().map(ToString::to_string).collect();
-        assert_eq!([&rules[1], &rules[2], &rules[10]], ["b *:* m", "c 1:3 rwm", "c 136:* rwm"]);
+        assert_eq!(
+            [&rules[1], &rules[2], &rules[10]],
+            ["b *:* m", "c 1:3 rwm", "c 136:* rwm"]
+        );
     }
 }

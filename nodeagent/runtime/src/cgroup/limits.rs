@@ -45,9 +45,14 @@ impl CgroupManager {
             (CgroupVersion::V1(_), _) if let Some(dir) = has_file("memory.limit_in_bytes") => {
                 set_memory_v1(dir, bytes)
             }
-            (CgroupVersion::V2(_), _) if let Some(dir) = has_file("memory.max") => set_memory_v2(dir, bytes),
+            (CgroupVersion::V2(_), _) if let Some(dir) = has_file("memory.max") => {
+                set_memory_v2(dir, bytes)
+            }
             (_, None) => Ok(()),
-            (_, Some(_)) => Err(CgroupError::MissingController { limit: MEMORY_LIMIT, controller: "memory" }),
+            (_, Some(_)) => Err(CgroupError::MissingController {
+                limit: MEMORY_LIMIT,
+                controller: "memory",
+            }),
         }
     }
 
@@ -55,13 +60,25 @@ impl CgroupManager {
     /// the weight limits nothing.
     pub fn set_cpu_shares(&self, path: &str, shares: u64) -> Result<(), CgroupError> {
         let is_v2 = matches!(self.version, CgroupVersion::V2(_));
-        self.apply(path, &Setting { is_default: true, ..cpu_shares(is_v2, shares) })
+        self.apply(
+            path,
+            &Setting {
+                is_default: true,
+                ..cpu_shares(is_v2, shares)
+            },
+        )
     }
 
     /// Removes the CPU limit of a cgroup without processes. Cgroup v1 rejects a limit below that of any child.
     pub fn remove_cpu_limit(&self, path: &str) -> Result<(), CgroupError> {
-        let unlimited = settings(matches!(self.version, CgroupVersion::V2(_)), &CgroupResources::default());
-        unlimited.iter().filter(|it| it.limit == CPU_LIMIT).try_for_each(|it| self.apply(path, it))
+        let unlimited = settings(
+            matches!(self.version, CgroupVersion::V2(_)),
+            &CgroupResources::default(),
+        );
+        unlimited
+            .iter()
+            .filter(|it| it.limit == CPU_LIMIT)
+            .try_for_each(|it| self.apply(path, it))
     }
 
     /// Makes the OOM killer kill all processes of a container together, like the kubelet. Only cgroup v2 can do that.
@@ -73,9 +90,17 @@ impl CgroupManager {
     }
 
     fn apply(&self, path: &str, setting: &Setting) -> Result<(), CgroupError> {
-        let Setting { limit, controller, file, ref value, is_default } = *setting;
+        let Setting {
+            limit,
+            controller,
+            file,
+            ref value,
+            is_default,
+        } = *setting;
         match self.write_file(controller, path, file, value) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(rejected(limit, value, error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(rejected(limit, value, error))
+            }
             Err(_) if !is_default => Err(CgroupError::MissingController { limit, controller }),
             _ => Ok(()),
         }
@@ -83,33 +108,74 @@ impl CgroupManager {
 }
 
 fn rejected(limit: &'static str, value: &str, source: io::Error) -> CgroupError {
-    CgroupError::Limit { limit, value: value.to_owned(), source }
+    CgroupError::Limit {
+        limit,
+        value: value.to_owned(),
+        source,
+    }
 }
 
 /// Returns the CPU and process limits. The memory limit needs several steps (see [`CgroupManager::set_limits`]).
 fn settings(is_v2: bool, resources: &CgroupResources) -> Vec<Setting> {
-    let mut settings: Vec<Setting> =
-        resources.cpu_shares.map(|shares| cpu_shares(is_v2, shares)).into_iter().collect();
+    let mut settings: Vec<Setting> = resources
+        .cpu_shares
+        .map(|shares| cpu_shares(is_v2, shares))
+        .into_iter()
+        .collect();
     let mut set = |limit, controller, file, value: String, is_default| {
-        settings.push(Setting { limit, controller, file, value, is_default });
+        settings.push(Setting {
+            limit,
+            controller,
+            file,
+            value,
+            is_default,
+        });
     };
     let quota = resources.cpu_quota_us.filter(|quota| *quota > 0);
     let period = resources.cpu_period_us.unwrap_or(DEFAULT_PERIOD_US);
     let or_max = |value: Option<i64>| value.map_or("max".to_owned(), |value| value.to_string());
     if is_v2 {
-        set(CPU_LIMIT, "cpu", "cpu.max", format!("{} {period}", or_max(quota)), quota.is_none());
+        set(
+            CPU_LIMIT,
+            "cpu",
+            "cpu.max",
+            format!("{} {period}", or_max(quota)),
+            quota.is_none(),
+        );
     } else {
-        set(CPU_LIMIT, "cpu", "cpu.cfs_period_us", period.to_string(), quota.is_none());
-        set(CPU_LIMIT, "cpu", "cpu.cfs_quota_us", quota.unwrap_or(-1).to_string(), quota.is_none());
+        set(
+            CPU_LIMIT,
+            "cpu",
+            "cpu.cfs_period_us",
+            period.to_string(),
+            quota.is_none(),
+        );
+        set(
+            CPU_LIMIT,
+            "cpu",
+            "cpu.cfs_quota_us",
+            quota.unwrap_or(-1).to_string(),
+            quota.is_none(),
+        );
     }
     let processes = resources.pids_limit.filter(|limit| *limit > 0);
-    set(PROCESS_LIMIT, "pids", "pids.max", or_max(processes), processes.is_none());
+    set(
+        PROCESS_LIMIT,
+        "pids",
+        "pids.max",
+        or_max(processes),
+        processes.is_none(),
+    );
     settings
 }
 
 fn cpu_shares(is_v2: bool, shares: u64) -> Setting {
     let shares = shares.clamp(2, 262_144);
-    let (file, value) = if is_v2 { ("cpu.weight", shares_to_weight(shares)) } else { ("cpu.shares", shares) };
+    let (file, value) = if is_v2 {
+        ("cpu.weight", shares_to_weight(shares))
+    } else {
+        ("cpu.shares", shares)
+    };
     Setting {
         limit: CPU_REQUEST,
         controller: "cpu",
@@ -134,7 +200,10 @@ fn shares_to_weight(shares: u64) -> u64 {
 }
 
 fn read_number(file: &Path) -> u64 {
-    fs::read_to_string(file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(u64::MAX)
+    fs::read_to_string(file)
+        .ok()
+        .and_then(|text| text.trim().parse().ok())
+        .unwrap_or(u64::MAX)
 }
 
 /// Sets memory.limit_in_bytes, and the same limit for memory and swap together, so that the cgroup cannot swap.
@@ -145,14 +214,21 @@ fn set_memory_v1(dir: &Path, bytes: Option<i64>) -> Result<(), CgroupError> {
     let current = read_number(&dir.join(memory));
     let shrinks = bytes.is_some_and(|bytes| bytes.unsigned_abs() < current);
     // The first limit must never exceed the second.
-    for file in if shrinks { [memory, with_swap] } else { [with_swap, memory] } {
+    for file in if shrinks {
+        [memory, with_swap]
+    } else {
+        [with_swap, memory]
+    } {
         match tree::write(&dir.join(file), &value) {
             // Without swap accounting, the kernel has no limit for swap.
             Err(error) if file == with_swap && error.kind() == io::ErrorKind::NotFound => {}
             // The kernel could not reclaim enough memory.
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {
                 let usage = read_number(&dir.join("memory.usage_in_bytes"));
-                return Err(CgroupError::MemoryInUse { limit: bytes.unwrap_or(-1), usage });
+                return Err(CgroupError::MemoryInUse {
+                    limit: bytes.unwrap_or(-1),
+                    usage,
+                });
             }
             outcome => outcome.map_err(|error| rejected(MEMORY_LIMIT, &value, error))?,
         }
@@ -197,8 +273,14 @@ mod tests {
     #[test]
     fn cpu_shares_convert_to_weight() {
         // The values of runc's own test.
-        for (shares, expected) in [(1, 1), (2, 1), (3, 2), (1024, 100), (262_143, 10_000), (262_144, 10_000)]
-        {
+        for (shares, expected) in [
+            (1, 1),
+            (2, 1),
+            (3, 2),
+            (1024, 100),
+            (262_143, 10_000),
+            (262_144, 10_000),
+        ] {
             assert_eq!(shares_to_weight(shares), expected, "{shares}");
         }
     }
@@ -208,7 +290,14 @@ mod tests {
         let check = |is_v2: bool, resources: &CgroupResources, expected: &[&str]| {
             let found: Vec<String> = settings(is_v2, resources)
                 .iter()
-                .map(|it| format!("{}={}{}", it.file, it.value, if it.is_default { "?" } else { "" }))
+                .map(|it| {
+                    format!(
+                        "{}={}{}",
+                        it.file,
+                        it.value,
+                        if it.is_default { "?" } else { "" }
+                    )
+                })
                 .collect();
             assert_eq!(found, expected);
         };
@@ -219,11 +308,27 @@ mod tests {
             pids_limit: Some(10),
             ..CgroupResources::default()
         };
-        let files = ["cpu.shares=512", "cpu.cfs_period_us=100000", "cpu.cfs_quota_us=50000", "pids.max=10"];
+        let files = [
+            "cpu.shares=512",
+            "cpu.cfs_period_us=100000",
+            "cpu.cfs_quota_us=50000",
+            "pids.max=10",
+        ];
         check(false, &limited, &files);
-        check(true, &limited, &["cpu.weight=59", "cpu.max=50000 100000", "pids.max=10"]);
+        check(
+            true,
+            &limited,
+            &["cpu.weight=59", "cpu.max=50000 100000", "pids.max=10"],
+        );
         // A missing controller matters only to a pod that needs it.
-        let best_effort = CgroupResources { cpu_shares: Some(2), ..CgroupResources::default() };
-        check(true, &best_effort, &["cpu.weight=1?", "cpu.max=max 100000?", "pids.max=max?"]);
+        let best_effort = CgroupResources {
+            cpu_shares: Some(2),
+            ..CgroupResources::default()
+        };
+        check(
+            true,
+            &best_effort,
+            &["cpu.weight=1?", "cpu.max=max 100000?", "pids.max=max?"],
+        );
     }
 }

@@ -14,7 +14,8 @@ impl CgroupManager {
     /// Returns the metrics of a cgroup; zero for missing controllers.
     pub fn metrics(&self, path: &str) -> CgroupMetrics {
         // The name of each file starts with that of its controller.
-        let read = |file: &str| self.read_file(file.split('.').next().unwrap_or_default(), path, file);
+        let read =
+            |file: &str| self.read_file(file.split('.').next().unwrap_or_default(), path, file);
         let metrics = match self.version {
             CgroupVersion::V1(_) => read_v1(read),
             CgroupVersion::V2(_) => read_v2(read),
@@ -24,7 +25,11 @@ impl CgroupManager {
             cpu_usage: self.cpu_time(path),
             memory_working_set: self.working_set(path),
             threads: number(&read("pids.current")),
-            disks: metrics.disks.into_iter().map(|(numbers, disk)| (device_path(numbers), disk)).collect(),
+            disks: metrics
+                .disks
+                .into_iter()
+                .map(|(numbers, disk)| (device_path(numbers), disk))
+                .collect(),
             ..metrics
         }
     }
@@ -47,12 +52,19 @@ fn read_v1(read: impl Fn(&str) -> String) -> CgroupMetrics {
     };
     let throttled = Duration::from_nanos(field(&cpu, "throttled_time"));
     CgroupMetrics {
-        cpu_limit: cpu_limit(&read("cpu.cfs_quota_us"), &read("cpu.cfs_period_us"), &cpu, throttled),
+        cpu_limit: cpu_limit(
+            &read("cpu.cfs_quota_us"),
+            &read("cpu.cfs_period_us"),
+            &cpu,
+            throttled,
+        ),
         memory_usage: number(&read("memory.usage_in_bytes")),
         memory_rss: field(&memory, "total_rss"),
         memory_cache: field(&memory, "total_cache"),
         memory_swap: field(&memory, "total_swap"),
-        memory_limit: Some(number(&read("memory.limit_in_bytes"))).filter(|it| *it < UNLIMITED).unwrap_or(0),
+        memory_limit: Some(number(&read("memory.limit_in_bytes")))
+            .filter(|it| *it < UNLIMITED)
+            .unwrap_or(0),
         oom_kills: field(&read("memory.oom_control"), "oom_kill"),
         disks: bytes.lines().filter_map(disk).collect(),
         ..CgroupMetrics::default()
@@ -66,17 +78,36 @@ fn read_v2(read: impl Fn(&str) -> String) -> CgroupMetrics {
     let (quota, period) = cpu_max.split_once(' ').unwrap_or_default();
     let disk = |line: &str| {
         let (device, rest) = line.split_once(' ')?;
-        let values: BTreeMap<_, _> = rest.split(' ').filter_map(|pair| pair.split_once('=')).collect();
-        let [reads, read_bytes, writes, written_bytes] =
-            ["rios", "rbytes", "wios", "wbytes"].map(|name| values.get(name).copied().map_or(0, number));
-        Some((device.to_owned(), DiskMetrics { reads, read_bytes, writes, written_bytes }))
+        let values: BTreeMap<_, _> = rest
+            .split(' ')
+            .filter_map(|pair| pair.split_once('='))
+            .collect();
+        let [reads, read_bytes, writes, written_bytes] = ["rios", "rbytes", "wios", "wbytes"]
+            .map(|name| values.get(name).copied().map_or(0, number));
+        Some((
+            device.to_owned(),
+            DiskMetrics {
+                reads,
+                read_bytes,
+                writes,
+                written_bytes,
+            },
+        ))
     };
     let memory_rss = field(&memory, "anon");
     let memory_cache = field(&memory, "file");
     CgroupMetrics {
-        cpu_limit: cpu_limit(quota, period, &cpu, Duration::from_micros(field(&cpu, "throttled_usec"))),
+        cpu_limit: cpu_limit(
+            quota,
+            period,
+            &cpu,
+            Duration::from_micros(field(&cpu, "throttled_usec")),
+        ),
         // The root cgroup has no `memory.current`.
-        memory_usage: read("memory.current").trim().parse().unwrap_or(memory_rss + memory_cache),
+        memory_usage: read("memory.current")
+            .trim()
+            .parse()
+            .unwrap_or(memory_rss + memory_cache),
         memory_rss,
         memory_cache,
         memory_swap: number(&read("memory.swap.current")),
@@ -88,7 +119,12 @@ fn read_v2(read: impl Fn(&str) -> String) -> CgroupMetrics {
 }
 
 /// Returns `None` if the quota is `-1` or `max`.
-fn cpu_limit(quota: &str, period: &str, stat: &str, throttled: Duration) -> Option<CpuLimitMetrics> {
+fn cpu_limit(
+    quota: &str,
+    period: &str,
+    stat: &str,
+    throttled: Duration,
+) -> Option<CpuLimitMetrics> {
     Some(CpuLimitMetrics {
         quota_us: quota.trim().parse().ok()?,
         period_us: number(period),
@@ -101,7 +137,9 @@ fn cpu_limit(quota: &str, period: &str, stat: &str, throttled: Duration) -> Opti
 /// Converts `MAJOR:MINOR` to the path of the block device, if the kernel has it.
 fn device_path(numbers: String) -> String {
     let device = std::fs::read_link(format!("/sys/dev/block/{numbers}")).unwrap_or_default();
-    device.file_name().map_or(numbers, |name| format!("/dev/{}", name.to_string_lossy()))
+    device
+        .file_name()
+        .map_or(numbers, |name| format!("/dev/{}", name.to_string_lossy()))
 }
 
 #[cfg(test)]
@@ -118,7 +156,9 @@ mod tests {
                 "memory.stat" => "rss 1\ntotal_rss_huge 0\ntotal_rss 5\ntotal_cache 6\n",
                 "memory.usage_in_bytes" => "11\n",
                 "memory.limit_in_bytes" => "9223372036854771712\n",
-                "blkio.throttle.io_service_bytes_recursive" => "8:0 Read 10\n8:0 Write 20\nTotal 30\n",
+                "blkio.throttle.io_service_bytes_recursive" => {
+                    "8:0 Read 10\n8:0 Write 20\nTotal 30\n"
+                }
                 "blkio.throttle.io_serviced_recursive" => "8:0 Read 1\n8:0 Write 2\nTotal 3\n",
                 _ => "",
             })
@@ -135,7 +175,11 @@ mod tests {
         });
         assert_eq!(v1, v2);
         assert_eq!(
-            (v1.memory_rss, v1.disks["8:0"].writes, v1.cpu_limit.unwrap().throttled_periods),
+            (
+                v1.memory_rss,
+                v1.disks["8:0"].writes,
+                v1.cpu_limit.unwrap().throttled_periods
+            ),
             (5, 2, 4)
         );
     }

@@ -68,7 +68,9 @@ impl NodeResources {
     pub fn detect(cgroups: &CgroupManager, root: &str, shares_host: bool) -> NodeResources {
         let online = busy_ticks(&fs::read_to_string("/proc/stat").unwrap_or_default());
         let allowed_cpus = match sched_getaffinity(Pid::from_raw(0)) {
-            Ok(set) => (0..CpuSet::count()).filter(|cpu| set.is_set(*cpu).unwrap_or(false)).collect(),
+            Ok(set) => (0..CpuSet::count())
+                .filter(|cpu| set.is_set(*cpu).unwrap_or(false))
+                .collect(),
             Err(_) => online.keys().copied().collect(),
         };
         let host = HostFacts {
@@ -80,17 +82,29 @@ impl NodeResources {
         Self::of_host(cgroups, &host, root, shares_host)
     }
 
-    fn of_host(cgroups: &CgroupManager, host: &HostFacts, root: &str, shares_host: bool) -> NodeResources {
+    fn of_host(
+        cgroups: &CgroupManager,
+        host: &HostFacts,
+        root: &str,
+        shares_host: bool,
+    ) -> NodeResources {
         let own = |controller: &str| cgroups.own_path(&host.own_cgroups, controller);
         let with_root = |path: &str| {
             let outside = Some(root).filter(|root| !Path::new(root).starts_with(path));
-            [path].into_iter().chain(outside).map(str::to_owned).collect::<Vec<_>>()
+            [path]
+                .into_iter()
+                .chain(outside)
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
         };
         let of_cpus = 1000 * host.allowed_cpus.len().max(1) as u64;
         let quota = lowest_limit([own("cpu"), root], |path| cgroups.cpu_quota_millis(path));
         let quota = quota.filter(|(millis, _)| *millis <= of_cpus);
-        let is_accounted =
-            |path: &str| [own("cpuacct"), root].iter().any(|it| Path::new(it).starts_with(path));
+        let is_accounted = |path: &str| {
+            [own("cpuacct"), root]
+                .iter()
+                .any(|it| Path::new(it).starts_with(path))
+        };
         let cpu = match quota {
             _ if shares_host => CpuSource::Cgroups(vec![root.to_owned()]),
             Some((_, path)) if is_accounted(path) => CpuSource::Cgroups(with_root(path)),
@@ -100,7 +114,9 @@ impl NodeResources {
                 times: Mutex::default(),
             },
             // Before Linux 5.8, the root of cgroup v2 has no CPU time.
-            None if host.allowed_cpus.len() < host.online_cpus || cgroups.cpu_time("/").is_zero() => {
+            None if host.allowed_cpus.len() < host.online_cpus
+                || cgroups.cpu_time("/").is_zero() =>
+            {
                 CpuSource::Cpus(host.allowed_cpus.clone())
             }
             None => CpuSource::Cgroups(with_root("/")),
@@ -112,7 +128,11 @@ impl NodeResources {
             cpu_millis: quota.map_or(of_cpus, |(millis, _)| millis),
             cpu,
             memory_limit: limit.map(|(bytes, path)| (bytes, with_root(path))),
-            memory: with_root(if shares_host { root } else { limit.map_or("/", |(_, path)| path) }),
+            memory: with_root(if shares_host {
+                root
+            } else {
+                limit.map_or("/", |(_, path)| path)
+            }),
         }
     }
 
@@ -128,7 +148,9 @@ impl NodeResources {
 
     /// Returns the bytes that are left of [`Self::memory_limit`].
     pub fn available_memory(&self) -> Option<u64> {
-        self.memory_limit.as_ref().map(|(bytes, paths)| bytes.saturating_sub(self.working_set(paths)))
+        self.memory_limit
+            .as_ref()
+            .map(|(bytes, paths)| bytes.saturating_sub(self.working_set(paths)))
     }
 
     /// Returns the usage of the node.
@@ -140,7 +162,11 @@ impl NodeResources {
                 let busy = busy_ticks(&fs::read_to_string("/proc/stat").unwrap_or_default());
                 of_ticks(cpus.iter().filter_map(|cpu| busy.get(cpu)).sum())
             }
-            CpuSource::Processes { limited, root, times } => {
+            CpuSource::Processes {
+                limited,
+                root,
+                times,
+            } => {
                 let mut times = times.lock();
                 let mut current = BTreeMap::new();
                 if let Some(dir) = self.cgroups.dir_of("cpu", limited) {
@@ -149,8 +175,15 @@ impl NodeResources {
                 of_ticks(times.update(current)) + self.cgroups.cpu_time(root)
             }
         };
-        let mut stats = NodeStats { cpu_usage, ..NodeStats::default() };
-        for memory in self.memory.iter().map(|path| self.cgroups.memory_usage(path)) {
+        let mut stats = NodeStats {
+            cpu_usage,
+            ..NodeStats::default()
+        };
+        for memory in self
+            .memory
+            .iter()
+            .map(|path| self.cgroups.memory_usage(path))
+        {
             stats.memory_working_set_bytes += memory.working_set;
             stats.memory_usage_bytes += memory.total;
             stats.memory_rss_bytes += memory.rss;
@@ -159,14 +192,22 @@ impl NodeResources {
     }
 
     fn working_set(&self, paths: &[String]) -> u64 {
-        paths.iter().map(|path| self.cgroups.working_set(path)).sum()
+        paths
+            .iter()
+            .map(|path| self.cgroups.working_set(path))
+            .sum()
     }
 }
 
 /// Returns the lowest limit of some cgroups and their ancestors, with the outermost cgroup that has it.
 fn lowest_limit(paths: [&str; 2], limit: impl Fn(&str) -> Option<u64>) -> Option<(u64, &str)> {
-    let ancestors = paths.into_iter().flat_map(|path| Path::new(path).ancestors()).filter_map(Path::to_str);
-    ancestors.filter_map(|path| Some((limit(path)?, path))).min_by_key(|(limit, path)| (*limit, path.len()))
+    let ancestors = paths
+        .into_iter()
+        .flat_map(|path| Path::new(path).ancestors())
+        .filter_map(Path::to_str);
+    ancestors
+        .filter_map(|path| Some((limit(path)?, path)))
+        .min_by_key(|(limit, path)| (*limit, path.len()))
 }
 
 /// Returns the time for which each CPU was busy, given the content of `/proc/stat`.
@@ -182,11 +223,17 @@ fn busy_ticks(stat: &str) -> BTreeMap<usize, u64> {
 
 /// Adds the CPU time of each process in a cgroup and its children.
 fn read_process_ticks(dir: &Path, ticks: &mut BTreeMap<String, u64>) {
-    for pid in fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default().lines() {
+    for pid in fs::read_to_string(dir.join("cgroup.procs"))
+        .unwrap_or_default()
+        .lines()
+    {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         // `utime` and `stime` are the 12th and 13th field after the name, which may contain any character.
         if let Some((_, fields)) = stat.rsplit_once(')') {
-            ticks.insert(pid.to_owned(), fields.split_whitespace().skip(11).take(2).map(number).sum());
+            ticks.insert(
+                pid.to_owned(),
+                fields.split_whitespace().skip(11).take(2).map(number).sum(),
+            );
         }
     }
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -201,7 +248,9 @@ fn read_process_ticks(dir: &Path, ticks: &mut BTreeMap<String, u64>) {
 impl ProcessTimes {
     /// Adds the time that processes have used since the previous call, and returns the total.
     fn update(&mut self, current: BTreeMap<String, u64>) -> u64 {
-        let used = current.iter().filter_map(|(pid, ticks)| ticks.checked_sub(*self.by_pid.get(pid)?));
+        let used = current
+            .iter()
+            .filter_map(|(pid, ticks)| ticks.checked_sub(*self.by_pid.get(pid)?));
         self.total += used.sum::<u64>();
         self.by_pid = current;
         self.total
@@ -213,10 +262,17 @@ impl ProcessTimes {
 impl CgroupManager {
     /// Returns the cgroup of a process for a controller, given its `/proc/PID/cgroup`.
     fn own_path<'a>(&self, table: &'a str, controller: &str) -> &'a str {
-        let wanted = if matches!(self.version, CgroupVersion::V2(_)) { "" } else { controller };
+        let wanted = if matches!(self.version, CgroupVersion::V2(_)) {
+            ""
+        } else {
+            controller
+        };
         let path = table.lines().find_map(|line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-            controllers.split(',').any(|name| name == wanted).then_some(path)
+            controllers
+                .split(',')
+                .any(|name| name == wanted)
+                .then_some(path)
         });
         // A cgroup outside of the cgroup namespace has a path that begins with `/..`.
         path.filter(|path| !path.starts_with("/..")).unwrap_or("/")
@@ -230,7 +286,10 @@ impl CgroupManager {
             CgroupVersion::V2(_) => read("cpu.max"),
         };
         let mut numbers = text.split_whitespace().map(|it| it.parse::<u64>().ok());
-        numbers.next()??.saturating_mul(1000).checked_div(numbers.next()??)
+        numbers
+            .next()??
+            .saturating_mul(1000)
+            .checked_div(numbers.next()??)
     }
 
     /// Returns the memory limit of a cgroup in bytes. On cgroup v1, it includes those of ancestors that are not visible,
@@ -253,16 +312,27 @@ mod tests {
     /// Checks the node `/orlop/n` on a host with 4 CPUs and 1000 bytes of memory. `files` are its cgroup files; with a
     /// line for the controller `cpu` in `own_cgroups`, each controller has a hierarchy of its own.
     #[track_caller]
-    fn check(own_cgroups: &str, cpus: usize, shares_host: bool, files: &[(&str, &str)], expected: &str) {
+    fn check(
+        own_cgroups: &str,
+        cpus: usize,
+        shares_host: bool,
+        files: &[(&str, &str)],
+        expected: &str,
+    ) {
         let dir = tempfile::tempdir().unwrap();
-        let roots = [("cpu.stat", "usage_usec 1\n"), ("cpuacct/cpuacct.usage", "1\n")];
+        let roots = [
+            ("cpu.stat", "usage_usec 1\n"),
+            ("cpuacct/cpuacct.usage", "1\n"),
+        ];
         for (name, content) in roots.iter().chain(files) {
             let file = dir.path().join(name);
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, content).unwrap();
         }
-        let hierarchy =
-            |name: &str| Hierarchy { controllers: vec![name.to_owned()], mount_point: dir.path().join(name) };
+        let hierarchy = |name: &str| Hierarchy {
+            controllers: vec![name.to_owned()],
+            mount_point: dir.path().join(name),
+        };
         let version = if own_cgroups.contains(":cpu:") {
             CgroupVersion::V1(["cpu", "cpuacct", "memory"].map(hierarchy).into())
         } else {
@@ -274,28 +344,71 @@ mod tests {
             online_cpus: 4,
             memory_bytes: 1000,
         };
-        let node = NodeResources::of_host(&CgroupManager { version }, &host, "/orlop/n", shares_host);
+        let node =
+            NodeResources::of_host(&CgroupManager { version }, &host, "/orlop/n", shares_host);
         let cpu = match &node.cpu {
             CpuSource::Cgroups(paths) => paths.join("+"),
             CpuSource::Cpus(cpus) => format!("{cpus:?}"),
             CpuSource::Processes { limited, .. } => format!("processes in {limited}"),
         };
-        let found =
-            format!("{}m of {cpu}; {:?} of {}", node.cpu_millis, node.memory_limit(), node.memory.join("+"));
+        let found = format!(
+            "{}m of {cpu}; {:?} of {}",
+            node.cpu_millis,
+            node.memory_limit(),
+            node.memory.join("+")
+        );
         assert_eq!(found, expected);
     }
 
     #[test]
     fn node_is_the_host_or_its_limited_part() {
-        let unlimited = [("a/cpu.max", "max 100000\n"), ("a/memory.max", "max\n"), ("memory.max", "2000\n")];
+        let unlimited = [
+            ("a/cpu.max", "max 100000\n"),
+            ("a/memory.max", "max\n"),
+            ("memory.max", "2000\n"),
+        ];
         check("0::/a\n", 4, false, &unlimited, "4000m of /; None of /");
-        check("0::/a\n", 2, false, &unlimited, "2000m of {0, 1}; None of /");
+        check(
+            "0::/a\n",
+            2,
+            false,
+            &unlimited,
+            "2000m of {0, 1}; None of /",
+        );
         let container = [("cpu.max", "150000 100000\n"), ("memory.max", "500\n")];
-        check("0::/init\n", 4, false, &container, "1500m of /; Some(500) of /");
-        check("0::/init\n", 1, false, &container, "1000m of {0}; Some(500) of /");
-        check("0::/init\n", 4, true, &container, "1500m of /orlop/n; Some(500) of /orlop/n");
-        let slice = [("a/cpu.max", "50000 100000\n"), ("a/memory.max", "500\n"), ("a/b/memory.max", "600\n")];
-        check("0::/a/b\n", 4, false, &slice, "500m of /a+/orlop/n; Some(500) of /a+/orlop/n");
+        check(
+            "0::/init\n",
+            4,
+            false,
+            &container,
+            "1500m of /; Some(500) of /",
+        );
+        check(
+            "0::/init\n",
+            1,
+            false,
+            &container,
+            "1000m of {0}; Some(500) of /",
+        );
+        check(
+            "0::/init\n",
+            4,
+            true,
+            &container,
+            "1500m of /orlop/n; Some(500) of /orlop/n",
+        );
+        let slice = [
+            ("a/cpu.max", "50000 100000\n"),
+            ("a/memory.max", "500\n"),
+            ("a/b/memory.max", "600\n"),
+        ];
+        check(
+            "0::/a/b\n",
+            4,
+            false,
+            &slice,
+            "500m of /a+/orlop/n; Some(500) of /a+/orlop/n",
+        );
     }
 
     #[test]
@@ -305,18 +418,34 @@ mod tests {
             ("cpu/cpu.cfs_period_us", "100000\n"),
             ("cpu/a/cpu.cfs_quota_us", "50000\n"),
             ("cpu/a/cpu.cfs_period_us", "100000\n"),
-            ("memory/memory.stat", "hierarchical_memory_limit 9223372036854771712\n"),
+            (
+                "memory/memory.stat",
+                "hierarchical_memory_limit 9223372036854771712\n",
+            ),
             ("memory/m/memory.stat", "hierarchical_memory_limit 500\n"),
             ("memory/m/x/memory.stat", "hierarchical_memory_limit 500\n"),
         ];
         let own = "3:memory:/m/x\n2:cpuacct:/a\n1:cpu:/a\n0::/\n";
-        check(own, 4, false, &files, "500m of /a+/orlop/n; Some(500) of /m+/orlop/n");
-        check("3:memory:/\n2:cpuacct:/\n1:cpu:/a\n", 4, false, &files, "500m of processes in /a; None of /");
+        check(
+            own,
+            4,
+            false,
+            &files,
+            "500m of /a+/orlop/n; Some(500) of /m+/orlop/n",
+        );
+        check(
+            "3:memory:/\n2:cpuacct:/\n1:cpu:/a\n",
+            4,
+            false,
+            &files,
+            "500m of processes in /a; None of /",
+        );
     }
 
     #[test]
     fn idle_time_is_not_busy() {
-        let stat = "cpu  9 9 9 9 9 9 9 9\ncpu0 1 2 3 400 500 6 7 800 0 0\ncpu2 1 0 0 0 0 0 0 0\nintr 5\n";
+        let stat =
+            "cpu  9 9 9 9 9 9 9 9\ncpu0 1 2 3 400 500 6 7 800 0 0\ncpu2 1 0 0 0 0 0 0 0\nintr 5\n";
         assert_eq!(busy_ticks(stat), BTreeMap::from([(0, 19), (2, 1)]));
     }
 
@@ -324,7 +453,11 @@ mod tests {
     fn time_of_processes_never_decreases() {
         let mut times = ProcessTimes::default();
         let mut update = |all: &[(&str, u64)]| {
-            times.update(all.iter().map(|(pid, ticks)| ((*pid).to_owned(), *ticks)).collect())
+            times.update(
+                all.iter()
+                    .map(|(pid, ticks)| ((*pid).to_owned(), *ticks))
+                    .collect(),
+            )
         };
         assert_eq!(update(&[("1", 100), ("2", 100)]), 0);
         assert_eq!(update(&[("1", 105), ("2", 110)]), 15);

@@ -29,12 +29,28 @@ impl CgroupManager {
         let outcome = self.create_dirs(&path).and_then(|()| {
             let none = CgroupResources::default;
             let limits = [
-                CgroupResources { cpu_quota_us: Some(100_000), cpu_shares: Some(1024), ..none() },
-                CgroupResources { memory_limit_bytes: Some(64 << 20), ..none() },
-                CgroupResources { pids_limit: Some(100), ..none() },
+                CgroupResources {
+                    cpu_quota_us: Some(100_000),
+                    cpu_shares: Some(1024),
+                    ..none()
+                },
+                CgroupResources {
+                    memory_limit_bytes: Some(64 << 20),
+                    ..none()
+                },
+                CgroupResources {
+                    pids_limit: Some(100),
+                    ..none()
+                },
             ];
-            let missing = limits.iter().filter_map(|limit| self.set_limits(&path, limit).err()).collect();
-            self.restrict_devices(&path, &[]).map(|()| CgroupProbe { version: self.version(), missing })
+            let missing = limits
+                .iter()
+                .filter_map(|limit| self.set_limits(&path, limit).err())
+                .collect();
+            self.restrict_devices(&path, &[]).map(|()| CgroupProbe {
+                version: self.version(),
+                missing,
+            })
         });
         if let Err(error) = self.remove(&path) {
             tracing::debug!(path, %error, "cannot remove the temporary cgroup");

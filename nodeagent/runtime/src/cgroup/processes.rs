@@ -17,8 +17,14 @@ impl CgroupManager {
     /// Returns the default limit for a pod. `None` if this host cannot limit processes.
     pub fn limit_processes(&self, cgroup_root: &str) -> Option<i64> {
         let max = self.max_processes()?;
-        let shared = cgroup_root.trim_start_matches('/').split('/').next().unwrap_or_default();
-        if let Err(error) = self.write_file("pids", shared, FILE, &percent(max, ALL_PERCENT).to_string()) {
+        let shared = cgroup_root
+            .trim_start_matches('/')
+            .split('/')
+            .next()
+            .unwrap_or_default();
+        if let Err(error) =
+            self.write_file("pids", shared, FILE, &percent(max, ALL_PERCENT).to_string())
+        {
             tracing::warn!(%error, "cannot limit the number of processes in pods");
             return None;
         }
@@ -29,9 +35,11 @@ impl CgroupManager {
     /// Returns how many processes and threads this host can have. Inside a container, that is the container's limit.
     pub(crate) fn max_processes(&self) -> Option<i64> {
         let number = |file: &Path| fs::read_to_string(file).ok()?.trim().parse::<i64>().ok();
-        let of_root = self.dir_of("pids", "").and_then(|dir| number(&dir.join(FILE)));
-        let of_kernel =
-            ["pid_max", "threads-max"].map(|name| number(&below(Path::new("/proc/sys/kernel"), name)));
+        let of_root = self
+            .dir_of("pids", "")
+            .and_then(|dir| number(&dir.join(FILE)));
+        let of_kernel = ["pid_max", "threads-max"]
+            .map(|name| number(&below(Path::new("/proc/sys/kernel"), name)));
         of_kernel.into_iter().chain([of_root]).flatten().min()
     }
 }

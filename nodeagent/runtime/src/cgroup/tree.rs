@@ -16,7 +16,10 @@ const LEAF: &str = "init";
 /// Changes an existing file of a cgroup.
 pub(super) fn write(file: &Path, value: &str) -> io::Result<()> {
     // Without O_CREAT, a missing file gives "not found" instead of "permission denied".
-    fs::OpenOptions::new().write(true).open(file)?.write_all(value.as_bytes())
+    fs::OpenOptions::new()
+        .write(true)
+        .open(file)?
+        .write_all(value.as_bytes())
 }
 
 /// Creates a directory, unless it exists.
@@ -25,8 +28,13 @@ fn create_dir(dir: &Path) -> Result<(), CgroupError> {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         // A new cgroup takes a few pages of its parent's memory.
-        Err(error) if error.raw_os_error() == Some(libc::ENOMEM) => Err(CgroupError::MemoryLimitTooLow),
-        Err(source) => Err(CgroupError::Create { path: dir.to_owned(), source }),
+        Err(error) if error.raw_os_error() == Some(libc::ENOMEM) => {
+            Err(CgroupError::MemoryLimitTooLow)
+        }
+        Err(source) => Err(CgroupError::Create {
+            path: dir.to_owned(),
+            source,
+        }),
     }
 }
 
@@ -39,7 +47,10 @@ pub(super) fn create_v1(mount_point: &Path, path: &str, cpuset: bool) -> Result<
         create_dir(&dir)?;
         // A new cpuset is empty; processes cannot join it until both files are set. Another process may have created it,
         // and not set them yet.
-        for file in ["cpuset.cpus", "cpuset.mems"].into_iter().filter(|_| cpuset) {
+        for file in ["cpuset.cpus", "cpuset.mems"]
+            .into_iter()
+            .filter(|_| cpuset)
+        {
             if fs::read_to_string(dir.join(file)).is_ok_and(|value| value.trim().is_empty()) {
                 let inherited = fs::read_to_string(parent.join(file)).unwrap_or_default();
                 let _ = fs::write(dir.join(file), inherited.trim());
@@ -81,7 +92,10 @@ fn enable_controllers(dir: &Path, is_root: bool) {
             Ok(()) => return,
             // Inside a container, the root of the visible tree is an ordinary cgroup, which cannot have processes as
             // well as children with controllers.
-            Err(error) if is_root && matches!(error.raw_os_error(), Some(libc::EBUSY | libc::EOPNOTSUPP)) => {
+            Err(error)
+                if is_root
+                    && matches!(error.raw_os_error(), Some(libc::EBUSY | libc::EOPNOTSUPP)) =>
+            {
                 move_processes_to_leaf(dir);
             }
             Err(_) => break,
@@ -98,7 +112,10 @@ fn enable_controllers(dir: &Path, is_root: bool) {
 fn move_processes_to_leaf(dir: &Path) {
     let leaf = dir.join(LEAF);
     let _ = fs::create_dir(&leaf);
-    for pid in fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default().lines() {
+    for pid in fs::read_to_string(dir.join("cgroup.procs"))
+        .unwrap_or_default()
+        .lines()
+    {
         // 0 is a process outside of our PID namespace; writing it would move this process.
         if pid != "0" {
             // Fails if the process has exited.
@@ -113,7 +130,10 @@ pub(crate) fn kill(dir: &Path) {
     if write(&dir.join("cgroup.kill"), "1").is_ok() {
         return;
     }
-    for pid in fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default().lines() {
+    for pid in fs::read_to_string(dir.join("cgroup.procs"))
+        .unwrap_or_default()
+        .lines()
+    {
         // 0 is a process outside of our PID namespace; as a target, it is our own process group.
         if let Ok(pid @ 1..) = pid.parse() {
             let _ = send_signal(Pid::from_raw(pid), Signal::SIGKILL);
@@ -123,7 +143,9 @@ pub(crate) fn kill(dir: &Path) {
 
 /// Kills all processes in a cgroup and its children, and removes the cgroups.
 pub(super) fn remove(dir: &Path) -> io::Result<()> {
-    let Some(entries) = atomic_file::if_exists(fs::read_dir(dir))? else { return Ok(()) };
+    let Some(entries) = atomic_file::if_exists(fs::read_dir(dir))? else {
+        return Ok(());
+    };
     for entry in entries.flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove(&entry.path())?;

@@ -74,7 +74,8 @@ impl EmbeddedRuntime {
             if !dir.exists() {
                 return Ok(());
             }
-            let removed = hostfs::mounts::unmount_below(&dir).and_then(|()| hostfs::remove_tree(&dir));
+            let removed =
+                hostfs::mounts::unmount_below(&dir).and_then(|()| hostfs::remove_tree(&dir));
             removed.map_err(internal("cannot remove the container directory"))
         };
         let removed = async {
@@ -100,18 +101,30 @@ impl EmbeddedRuntime {
         let mut root = RootFs {
             container_id: id.to_owned(),
             layers: topmost_first(&step.layers, &empty),
-            run: ImageConfig { user: step.user, ..ImageConfig::default() },
-            purpose: Purpose::BuildStep { without_network: step.without_network },
+            run: ImageConfig {
+                user: step.user,
+                ..ImageConfig::default()
+            },
+            purpose: Purpose::BuildStep {
+                without_network: step.without_network,
+            },
             ..RootFs::default()
         };
         let mut config = ContainerConfig {
             name: format!("step-{id}"),
             command: step.args.into_iter().map(Into::into).collect(),
             working_dir: Some(step.working_dir),
-            env: step.env.into_iter().map(|(name, value)| (name, value.into())).collect(),
+            env: step
+                .env
+                .into_iter()
+                .map(|(name, value)| (name, value.into()))
+                .collect(),
             mounts: files,
             log_path: "/dev/null".into(),
-            resources: CgroupResources { oom_score_adj: Some(OOM_SCORE_ADJ), ..CgroupResources::default() },
+            resources: CgroupResources {
+                oom_score_adj: Some(OOM_SCORE_ADJ),
+                ..CgroupResources::default()
+            },
             ..ContainerConfig::default()
         };
         let ids = sandbox.user_namespace;
@@ -128,7 +141,9 @@ impl EmbeddedRuntime {
                     });
                 }
                 let failed = format!("cannot prepare the mount at {}", target.display());
-                config.mounts.push(prepare_mount(source, target, path, ids).map_err(internal(&failed))?);
+                config
+                    .mounts
+                    .push(prepare_mount(source, target, path, ids).map_err(internal(&failed))?);
             }
             Ok((config, root))
         })
@@ -151,18 +166,24 @@ impl EmbeddedRuntime {
         changes: &Path,
     ) -> Result<StepExit, RuntimeError> {
         loop {
-            match next_frame(&mut connection.stream, &mut connection.rest).await.map_err(ShimError::from)? {
+            match next_frame(&mut connection.stream, &mut connection.rest)
+                .await
+                .map_err(ShimError::from)?
+            {
                 // Fails if the caller needs no more output.
-                Some((FrameType::Stdout | FrameType::Stderr, bytes)) => drop(output.send(bytes.into()).await),
+                Some((FrameType::Stdout | FrameType::Stderr, bytes)) => {
+                    drop(output.send(bytes.into()).await)
+                }
                 Some((FrameType::Exit, _)) | None => break,
                 Some(_) => {}
             }
         }
         self.wait_for_exit(id, EXIT_TIMEOUT).await;
         let exit = match self.container(id)?.phase {
-            ContainerPhase::Exited { exited, .. } if !exited.lost => {
-                StepExit { code: exited.code, oom_killed: exited.oom_killed }
-            }
+            ContainerPhase::Exited { exited, .. } if !exited.lost => StepExit {
+                code: exited.code,
+                oom_killed: exited.oom_killed,
+            },
             _ => {
                 return Err(RuntimeError::Internal(
                     "the shim of the command has exited unexpectedly".to_owned(),
@@ -171,8 +192,9 @@ impl EmbeddedRuntime {
         };
         if exit.code == 0 {
             let upper = self.paths.container(id).join("upper");
-            fs::rename(upper, changes)
-                .map_err(internal("cannot keep the files that the command has written"))?;
+            fs::rename(upper, changes).map_err(internal(
+                "cannot keep the files that the command has written",
+            ))?;
         }
         Ok(exit)
     }
@@ -181,7 +203,12 @@ impl EmbeddedRuntime {
 /// Returns the layers as overlayfs needs them: topmost first, at least one, and none twice.
 fn topmost_first(layers: &[PathBuf], empty: &Path) -> Vec<String> {
     let mut ordered = Vec::new();
-    for layer in layers.iter().rev().map(PathBuf::as_path).chain(layers.is_empty().then_some(empty)) {
+    for layer in layers
+        .iter()
+        .rev()
+        .map(PathBuf::as_path)
+        .chain(layers.is_empty().then_some(empty))
+    {
         let layer = layer.to_string_lossy().into_owned();
         if !ordered.contains(&layer) {
             ordered.push(layer);
@@ -199,15 +226,29 @@ fn prepare_mount(
 ) -> io::Result<Mount> {
     let mut mount = Mount::bind(path.clone(), target, true);
     match source {
-        StepMountSource::Path { path, read_only } => (mount.host_path, mount.read_only) = (path, read_only),
-        StepMountSource::Layers { sub_path, .. } => {
-            mount.image = Some(ImageMount { reference: String::new(), sub_path });
+        StepMountSource::Path { path, read_only } => {
+            (mount.host_path, mount.read_only) = (path, read_only)
         }
-        StepMountSource::Secret { data, uid, gid, mode } => {
+        StepMountSource::Layers { sub_path, .. } => {
+            mount.image = Some(ImageMount {
+                reference: String::new(),
+                sub_path,
+            });
+        }
+        StepMountSource::Secret {
+            data,
+            uid,
+            gid,
+            mode,
+        } => {
             mount_tmpfs(&path, "mode=0700")?;
             mount.host_path = path.join("secret");
             fs::write(&mount.host_path, data)?;
-            chown(&mount.host_path, Some(to_host(uid, ids)?), Some(to_host(gid, ids)?))?;
+            chown(
+                &mount.host_path,
+                Some(to_host(uid, ids)?),
+                Some(to_host(gid, ids)?),
+            )?;
             fs::set_permissions(&mount.host_path, fs::Permissions::from_mode(mode & 0o777))?;
         }
         StepMountSource::Tmpfs { size } => {
@@ -234,7 +275,13 @@ pub(super) fn prepare_task_file(dir: &Path, purpose: Purpose) -> io::Result<Path
 
 fn mount_tmpfs(path: &Path, options: &str) -> io::Result<()> {
     fs::create_dir_all(path)?;
-    Ok(mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options))?)
+    Ok(mount(
+        Some("tmpfs"),
+        path,
+        Some("tmpfs"),
+        MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
+        Some(options),
+    )?)
 }
 
 fn to_host(id: u32, ids: Option<IdMapping>) -> io::Result<u32> {

@@ -32,14 +32,23 @@ const MAX_SPEC_SIZE: u64 = 8 << 20;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CdiError {
     /// Begins with containerd's words, because that is what users search for.
-    #[error("unresolvable CDI devices {name}: no spec in {STATIC_DIR} or {DYNAMIC_DIR} has it{details}")]
+    #[error(
+        "unresolvable CDI devices {name}: no spec in {STATIC_DIR} or {DYNAMIC_DIR} has it{details}"
+    )]
     Unresolvable { name: String, details: String },
     #[error("{file} is missing, as after an update of the driver; {GENERATE}{spec}")]
     Outdated { file: PathBuf, spec: PathBuf },
     #[error("{name} is in both {first} and {second}; remove one of them")]
-    Conflict { name: String, first: PathBuf, second: PathBuf },
+    Conflict {
+        name: String,
+        first: PathBuf,
+        second: PathBuf,
+    },
     #[error("cannot use {path}: {cause}")]
-    Spec { path: PathBuf, cause: serde_json::Error },
+    Spec {
+        path: PathBuf,
+        cause: serde_json::Error,
+    },
     #[error("the environment variable {0:?} does not have the form NAME=value")]
     Env(String),
     #[error("{0} is not an absolute path")]
@@ -66,21 +75,28 @@ struct SpecFile {
 impl SpecFile {
     /// Returns the entry of a device, given its fully qualified name.
     fn device(&self, qualified_name: &str) -> Option<&Value> {
-        let (_, name) = qualified_name.split_once('=').filter(|(kind, _)| self.content["kind"] == *kind)?;
-        self.content["devices"].as_array()?.iter().find(|device| match &device["name"] {
-            Value::String(text) => text == name,
-            // YAML without quotes.
-            Value::Number(number) => number.to_string() == name,
-            _ => false,
-        })
+        let (_, name) = qualified_name
+            .split_once('=')
+            .filter(|(kind, _)| self.content["kind"] == *kind)?;
+        self.content["devices"]
+            .as_array()?
+            .iter()
+            .find(|device| match &device["name"] {
+                Value::String(text) => text == name,
+                // YAML without quotes.
+                Value::Number(number) => number.to_string() == name,
+                _ => false,
+            })
     }
 
     /// Returns the edits of `owner`: the spec, or one of its devices.
     fn edits(&self, owner: &Value) -> Result<ContainerEdits, CdiError> {
         match &owner["containerEdits"] {
             Value::Null => Ok(ContainerEdits::default()),
-            edits => serde_json::from_value(edits.clone())
-                .map_err(|cause| CdiError::Spec { path: self.path.clone(), cause }),
+            edits => serde_json::from_value(edits.clone()).map_err(|cause| CdiError::Spec {
+                path: self.path.clone(),
+                cause,
+            }),
         }
     }
 }
@@ -102,22 +118,41 @@ fn resolve_in(dirs: &[PathBuf], names: &[String]) -> Result<ContainerEdits, CdiE
     let mut used = BTreeSet::new();
     for name in names {
         let is_nvidia = name.starts_with(NVIDIA_GPU_PREFIX);
-        let mut found = specs.iter().rev().filter_map(|spec| Some((spec, spec.device(name)?)));
+        let mut found = specs
+            .iter()
+            .rev()
+            .filter_map(|spec| Some((spec, spec.device(name)?)));
         let Some((spec, device)) = found.next() else {
-            let advice =
-                if is_nvidia { format!("; {GENERATE}{STATIC_DIR}/nvidia.yaml") } else { String::new() };
-            return Err(CdiError::Unresolvable { name: name.clone(), details: unreadable + advice.as_str() });
+            let advice = if is_nvidia {
+                format!("; {GENERATE}{STATIC_DIR}/nvidia.yaml")
+            } else {
+                String::new()
+            };
+            return Err(CdiError::Unresolvable {
+                name: name.clone(),
+                details: unreadable + advice.as_str(),
+            });
         };
-        if let Some((other, _)) = found.next().filter(|(other, _)| other.priority == spec.priority) {
+        if let Some((other, _)) = found
+            .next()
+            .filter(|(other, _)| other.priority == spec.priority)
+        {
             let first = other.path.clone();
             let second = spec.path.clone();
-            return Err(CdiError::Conflict { name: name.clone(), first, second });
+            return Err(CdiError::Conflict {
+                name: name.clone(),
+                first,
+                second,
+            });
         }
         if used.insert(&spec.path) {
             let common = spec.edits(&spec.content)?;
             // The names of NVIDIA's libraries contain the version of the driver.
             if is_nvidia && let Some(file) = common.missing_source() {
-                return Err(CdiError::Outdated { file, spec: spec.path.clone() });
+                return Err(CdiError::Outdated {
+                    file,
+                    spec: spec.path.clone(),
+                });
             }
             edits.append(common);
         }
@@ -135,11 +170,19 @@ fn read_specs(dirs: &[PathBuf]) -> (Vec<SpecFile>, String) {
         // Most hosts have only one of the directories.
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
         for path in entries.map(|entry| entry.path()).collect::<BTreeSet<_>>() {
-            if !path.extension().is_some_and(|it| it == "json" || it == "yaml") || !path.is_file() {
+            if !path
+                .extension()
+                .is_some_and(|it| it == "json" || it == "yaml")
+                || !path.is_file()
+            {
                 continue;
             }
             match read_spec(&path) {
-                Ok(content) => specs.push(SpecFile { path, priority, content }),
+                Ok(content) => specs.push(SpecFile {
+                    path,
+                    priority,
+                    content,
+                }),
                 Err(error) if unreadable.is_empty() => {
                     unreadable = format!("; cannot read {}: {error}", path.display());
                 }
@@ -152,9 +195,14 @@ fn read_specs(dirs: &[PathBuf]) -> (Vec<SpecFile>, String) {
 
 fn read_spec(path: &Path) -> io::Result<Value> {
     let mut text = String::new();
-    File::open(path)?.take(MAX_SPEC_SIZE + 1).read_to_string(&mut text)?;
+    File::open(path)?
+        .take(MAX_SPEC_SIZE + 1)
+        .read_to_string(&mut text)?;
     if text.len() as u64 > MAX_SPEC_SIZE {
-        return Err(io::Error::other(format!("it is larger than {} MiB", MAX_SPEC_SIZE >> 20)));
+        return Err(io::Error::other(format!(
+            "it is larger than {} MiB",
+            MAX_SPEC_SIZE >> 20
+        )));
     }
     if path.extension().is_some_and(|it| it == "json") {
         return Ok(serde_json::from_str(&text)?);

@@ -7,8 +7,8 @@ use super::metadata::{RuntimePaths, read};
 use super::{RuntimeStateFile, STATE_FILE};
 use crate::cgroup::CgroupManager;
 use crate::shim::{bundle, kill_if_running};
-use volume_store::loop_volume::{self, replication::Source};
 use pod_network::NetworkError;
+use volume_store::loop_volume::{self, replication::Source};
 
 /// Directory of the pods' volumes, below the state directory. Some volumes are mounts.
 const PODS_DIR: &str = "pods";
@@ -39,20 +39,34 @@ pub fn has_state(state_dir: &Path) -> bool {
 /// Removes the leftovers of a node's runtime: processes, mounts, loop and network devices, cgroups, sandboxes and
 /// containers, but not images. Works after a crash. Blocks, so it must not be called in an async task.
 pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
-    let failed = |source| PurgeError::Io { path: state_dir.to_owned(), source };
+    let failed = |source| PurgeError::Io {
+        path: state_dir.to_owned(),
+        source,
+    };
     volume_store::loop_volume::snapshot::recover(state_dir).map_err(failed)?;
     let Some(state_file) = read::<RuntimeStateFile>(&state_dir.join(STATE_FILE)) else {
         return release_volumes(state_dir).map_err(failed);
     };
     let paths = RuntimePaths::new(state_dir);
     kill_shims(&paths).map_err(failed)?;
-    remove_cgroups(&CgroupManager::detect().map_err(failed)?, &state_file.cgroup_root).map_err(failed)?;
+    remove_cgroups(
+        &CgroupManager::detect().map_err(failed)?,
+        &state_file.cgroup_root,
+    )
+    .map_err(failed)?;
     hostfs::mounts::unmount_below(&paths.sandboxes()).map_err(failed)?;
     hostfs::mounts::unmount_below(&paths.containers()).map_err(failed)?;
     hostfs::mounts::unmount_below(&state_dir.join(PODS_DIR)).map_err(failed)?;
     release_volumes(state_dir).map_err(failed)?;
-    if state_file.netns.as_ref().is_none_or(|netns| is_namespace(netns)) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    if state_file
+        .netns
+        .as_ref()
+        .is_none_or(|netns| is_namespace(netns))
+    {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(failed)?;
         runtime.block_on(pod_network::remove_leftovers(state_file.netns.as_deref()))?;
     }
     for dir in [paths.sandboxes(), paths.containers()] {
@@ -64,13 +78,16 @@ pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
 /// Unmounts the volumes of a node that shares its host, and detaches the loop devices of local volumes.
 fn release_volumes(state_dir: &Path) -> io::Result<()> {
     // This comes first: after the unmount, a device could not get its settings back.
-    let is_replicating = loop_volume::directory(state_dir).join(loop_volume::REPLICAS_DIR).exists();
+    let is_replicating = loop_volume::directory(state_dir)
+        .join(loop_volume::REPLICAS_DIR)
+        .exists();
     let volumes = loop_volume::list(state_dir)?;
     for volume in &volumes {
         if is_replicating && volume.is_attached()? {
             // A source takes over the trace instance of an agent, and removes it when it is dropped. After a failure,
             // the next agent does that.
-            let _ = Source::open(state_dir, volume.id()).and_then(|it| it.around_release(&mut || Ok(())));
+            let _ = Source::open(state_dir, volume.id())
+                .and_then(|it| it.around_release(&mut || Ok(())));
         }
         volume.release(None)?;
     }
@@ -89,7 +106,8 @@ fn release_volumes(state_dir: &Path) -> io::Result<()> {
 /// Whether a namespace is mounted at `path`. Without the mount, for example after a reboot, it is a regular file.
 fn is_namespace(path: &Path) -> bool {
     const NSFS_MAGIC: i128 = 0x6e73_6673;
-    nix::sys::statfs::statfs(path).is_ok_and(|stat| i128::from(stat.filesystem_type().0) == NSFS_MAGIC)
+    nix::sys::statfs::statfs(path)
+        .is_ok_and(|stat| i128::from(stat.filesystem_type().0) == NSFS_MAGIC)
 }
 
 fn kill_shims(paths: &RuntimePaths) -> io::Result<()> {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use cri::build::PAUSE_IMAGE;
 use cri::{
-    CgroupResources, ContainerConfig, ContainerId, ContainerState, ContainerStatus, MountPropagation,
-    RuntimeError, SandboxId, SeccompMode,
+    CgroupResources, ContainerConfig, ContainerId, ContainerState, ContainerStatus,
+    MountPropagation, RuntimeError, SandboxId, SeccompMode,
 };
 use hostfs::remove_tree;
 use jiff::Timestamp;
@@ -19,10 +19,13 @@ use super::metadata::{ContainerPhase, ContainerRecord, SandboxRecord, write};
 use super::root_fs::RootFs;
 use super::shim_client::{self, ShimConnection, ShimError};
 use super::{
-    ContainerEntry, EmbeddedRuntime, blocking, internal, oci_spec, seccomp, streaming, user_namespace,
+    ContainerEntry, EmbeddedRuntime, blocking, internal, oci_spec, seccomp, streaming,
+    user_namespace,
 };
 use crate::shim::UserNamespace;
-use crate::shim::bundle::{self, ExitRecord, ImageVolume, PidNamespace, ProcessSpec, Purpose, ShimConfig};
+use crate::shim::bundle::{
+    self, ExitRecord, ImageVolume, PidNamespace, ProcessSpec, Purpose, ShimConfig,
+};
 use crate::shim::protocol::FrameType;
 use image_store::ImageRecord;
 
@@ -35,7 +38,11 @@ pub(super) fn status(container: &ContainerEntry) -> ContainerStatus {
         name: record.name.clone(),
         attempt: record.attempt,
         image: record.image.clone(),
-        image_id: record.image_digest.as_ref().unwrap_or(&record.image_id).clone(),
+        image_id: record
+            .image_digest
+            .as_ref()
+            .unwrap_or(&record.image_id)
+            .clone(),
         state: state(&container.phase),
         log_path: record.log_path.clone(),
         labels: record.labels.clone(),
@@ -49,14 +56,19 @@ fn timestamp(nanoseconds: i64) -> Timestamp {
 fn state(phase: &ContainerPhase) -> ContainerState {
     match phase {
         ContainerPhase::Created => ContainerState::Created,
-        ContainerPhase::Running { started_at, .. } => {
-            ContainerState::Running { started_at: timestamp(*started_at) }
-        }
+        ContainerPhase::Running { started_at, .. } => ContainerState::Running {
+            started_at: timestamp(*started_at),
+        },
         ContainerPhase::Exited { started_at, exited } => {
             let reason = match exited {
                 ExitRecord { lost: true, .. } => "ContainerStatusUnknown",
-                ExitRecord { start_error: Some(_), .. } => "StartError",
-                ExitRecord { oom_killed: true, .. } => "OOMKilled",
+                ExitRecord {
+                    start_error: Some(_),
+                    ..
+                } => "StartError",
+                ExitRecord {
+                    oom_killed: true, ..
+                } => "OOMKilled",
                 ExitRecord { code: 0, .. } => "Completed",
                 _ => "Error",
             };
@@ -82,13 +94,25 @@ fn state(phase: &ContainerPhase) -> ContainerState {
 fn signal_number(name: &str) -> i32 {
     let name = name.trim().to_ascii_uppercase();
     if let Ok(number) = name.parse::<i32>() {
-        return if (1..=64).contains(&number) { number } else { libc::SIGTERM };
+        return if (1..=64).contains(&number) {
+            number
+        } else {
+            libc::SIGTERM
+        };
     }
-    let full = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
-    if let Some(offset) = full.strip_prefix("SIGRTMIN+").and_then(|offset| offset.parse::<i32>().ok()) {
+    let full = if name.starts_with("SIG") {
+        name
+    } else {
+        format!("SIG{name}")
+    };
+    if let Some(offset) = full
+        .strip_prefix("SIGRTMIN+")
+        .and_then(|offset| offset.parse::<i32>().ok())
+    {
         return libc::SIGRTMIN() + offset;
     }
-    full.parse::<nix::sys::signal::Signal>().map_or(libc::SIGTERM, |signal| signal as i32)
+    full.parse::<nix::sys::signal::Signal>()
+        .map_or(libc::SIGTERM, |signal| signal as i32)
 }
 
 impl EmbeddedRuntime {
@@ -118,27 +142,50 @@ impl EmbeddedRuntime {
         let record = blocking(move || this.create_container_files(&sandbox, config, root)).await?;
         let id = record.id.clone();
         let pod_uid = record.pod_uid.clone();
-        self.lock().containers.insert(id.clone(), ContainerEntry { record, phase: ContainerPhase::Created });
+        self.lock().containers.insert(
+            id.clone(),
+            ContainerEntry {
+                record,
+                phase: ContainerPhase::Created,
+            },
+        );
         self.notify_changed(&pod_uid);
         Ok(ContainerId(id))
     }
 
     /// Returns this runtime for a task or a thread.
     pub(super) fn shared(&self) -> Result<Arc<EmbeddedRuntime>, RuntimeError> {
-        let stopped = || RuntimeError::Internal("the container runtime is shutting down".to_owned());
+        let stopped =
+            || RuntimeError::Internal("the container runtime is shutting down".to_owned());
         self.weak_self.upgrade().ok_or_else(stopped)
     }
 
     pub(super) fn find_image(&self, reference: &str) -> Result<Arc<ImageRecord>, RuntimeError> {
-        let found = self.config.images.find(reference).map_err(|error| error.into_runtime(reference))?;
-        found.ok_or_else(|| RuntimeError::NotFound { what: format!("image {reference:?}") })
+        let found = self
+            .config
+            .images
+            .find(reference)
+            .map_err(|error| error.into_runtime(reference))?;
+        found.ok_or_else(|| RuntimeError::NotFound {
+            what: format!("image {reference:?}"),
+        })
     }
 
     /// Finds the images among the mounts, and sets the paths in `dir` at which the shim provides them.
-    fn image_volumes(&self, dir: &Path, mounts: &mut [cri::Mount]) -> Result<Vec<ImageVolume>, RuntimeError> {
+    fn image_volumes(
+        &self,
+        dir: &Path,
+        mounts: &mut [cri::Mount],
+    ) -> Result<Vec<ImageVolume>, RuntimeError> {
         let mut volumes = Vec::new();
         for mount in mounts {
-            let Some(cri::ImageMount { reference, sub_path }) = mount.image.clone() else { continue };
+            let Some(cri::ImageMount {
+                reference,
+                sub_path,
+            }) = mount.image.clone()
+            else {
+                continue;
+            };
             let image = self.find_image(&reference)?;
             self.config.images.mark_used(&image.id, Timestamp::now());
             mount.host_path = dir.join(format!("image-{}", volumes.len()));
@@ -189,14 +236,26 @@ impl EmbeddedRuntime {
             log_path: config.log_path.clone(),
             labels: config.labels.clone(),
             cgroup_path: cgroup_path.clone(),
-            stop_signal: config.process.stop_signal.unwrap_or_else(|| signal_number(&image.run.stop_signal)),
+            stop_signal: config
+                .process
+                .stop_signal
+                .unwrap_or_else(|| signal_number(&image.run.stop_signal)),
             created_at: Timestamp::now(),
             id,
         };
         let outcome = edits
             .add_device_nodes(&mut config, &dir, &process, sandbox.user_namespace)
             .map_err(RuntimeError::from)
-            .and_then(|()| self.write_bundle(sandbox, (&config, &edits), &image, volumes, process, &record));
+            .and_then(|()| {
+                self.write_bundle(
+                    sandbox,
+                    (&config, &edits),
+                    &image,
+                    volumes,
+                    process,
+                    &record,
+                )
+            });
         if let Err(error) = outcome {
             let _ = hostfs::mounts::unmount_below(&dir).and_then(|()| remove_tree(&dir));
             let _ = self.cgroups.remove(&cgroup_path);
@@ -223,7 +282,8 @@ impl EmbeddedRuntime {
         // Root in a user namespace owns the device nodes of its image, so it must not be able to use them.
         let all_devices = config.security.privileged && sandbox.user_namespace.is_none();
         let devices = (!all_devices).then_some(config.devices.as_slice());
-        self.cgroups.create_container(&record.cgroup_path, &config.resources, devices)?;
+        self.cgroups
+            .create_container(&record.cgroup_path, &config.resources, devices)?;
         if let Some(parent) = config.log_path.parent() {
             fs::create_dir_all(parent).map_err(internal("cannot create the log directory"))?;
         }
@@ -244,7 +304,11 @@ impl EmbeddedRuntime {
             procfs.as_deref(),
         );
         edits.complete_spec(&mut runtime_spec);
-        if image.purpose == (Purpose::BuildStep { without_network: true }) {
+        if image.purpose
+            == (Purpose::BuildStep {
+                without_network: true,
+            })
+        {
             oci_spec::unshare_network(&mut runtime_spec);
         }
         cdi::hooks::save_poststop(&dir, edits.hooks()).map_err(failed())?;
@@ -271,13 +335,18 @@ impl EmbeddedRuntime {
             read_only_root: config.security.read_only_root,
             read_only_cgroups: oci_spec::protects_cgroups(config),
             image_devices: all_devices,
-            user_namespace: sandbox
-                .user_namespace
-                .map(|ids| UserNamespace { path: self.paths.namespaces_dir(&sandbox.id).join("user"), ids }),
+            user_namespace: sandbox.user_namespace.map(|ids| UserNamespace {
+                path: self.paths.namespaces_dir(&sandbox.id).join("user"),
+                ids,
+            }),
             boot_id: self.boot_id.clone(),
             purpose: image.purpose,
         };
-        write(&prepare_task_file(&dir, image.purpose).map_err(failed())?, &shim_config).map_err(failed())?;
+        write(
+            &prepare_task_file(&dir, image.purpose).map_err(failed())?,
+            &shim_config,
+        )
+        .map_err(failed())?;
         self.paths.save_container(record).map_err(failed())
     }
 
@@ -298,7 +367,9 @@ impl EmbeddedRuntime {
         let exited = self.exited_cgroups(&record.pod_uid);
         blocking(move || {
             let pod_path = path.rsplit_once('/').map_or("", |(parent, _)| parent);
-            exited.iter().try_for_each(|path| cgroups.remove_cpu_limit(path))?;
+            exited
+                .iter()
+                .try_for_each(|path| cgroups.remove_cpu_limit(path))?;
             if exited.contains(&path) {
                 return Ok(cgroups.set_limits(pod_path, &pod)?);
             }
@@ -309,10 +380,14 @@ impl EmbeddedRuntime {
             Ok(first_attempt.or_else(|_| cgroups.set_limits(pod_path, &pod))?)
         })
         .await?;
-        let resized = self.lock().sandboxes.get_mut(&record.sandbox).map(|sandbox| {
-            sandbox.cpu_shares = pod_shares.unwrap_or(0);
-            sandbox.clone()
-        });
+        let resized = self
+            .lock()
+            .sandboxes
+            .get_mut(&record.sandbox)
+            .map(|sandbox| {
+                sandbox.cpu_shares = pod_shares.unwrap_or(0);
+                sandbox.clone()
+            });
         if let Some(Err(error)) = resized.map(|sandbox| self.paths.save_sandbox(&sandbox)) {
             tracing::warn!(container = id, %error, "cannot save the CPU shares of a pod");
         }
@@ -323,7 +398,10 @@ impl EmbeddedRuntime {
     /// Returns the cgroups of a pod's exited containers, which stay until the containers are removed.
     fn exited_cgroups(&self, pod_uid: &str) -> Vec<String> {
         let state = self.lock();
-        let of_pod = state.containers.values().filter(|it| it.record.pod_uid == pod_uid);
+        let of_pod = state
+            .containers
+            .values()
+            .filter(|it| it.record.pod_uid == pod_uid);
         let exited = of_pod.filter(|it| matches!(it.phase, ContainerPhase::Exited { .. }));
         exited.map(|it| it.record.cgroup_path.clone()).collect()
     }
@@ -338,9 +416,13 @@ impl EmbeddedRuntime {
             return Ok(PidNamespace::Host);
         }
         if sandbox.share_pid {
-            return Ok(PidNamespace::Pod(self.paths.namespaces_dir(&sandbox.id).join("pid")));
+            return Ok(PidNamespace::Pod(
+                self.paths.namespaces_dir(&sandbox.id).join("pid"),
+            ));
         }
-        let Some(target) = target else { return Ok(PidNamespace::New) };
+        let Some(target) = target else {
+            return Ok(PidNamespace::New);
+        };
         let state = self.lock();
         let running = state.containers.values().find(|it| {
             it.record.sandbox == sandbox.id
@@ -349,7 +431,9 @@ impl EmbeddedRuntime {
         });
         running
             .map(|it| PidNamespace::Container(self.paths.container(&it.record.id)))
-            .ok_or_else(|| RuntimeError::InvalidConfig(format!("target container {target:?} is not running")))
+            .ok_or_else(|| {
+                RuntimeError::InvalidConfig(format!("target container {target:?} is not running"))
+            })
     }
 
     fn seccomp_filters(
@@ -366,7 +450,9 @@ impl EmbeddedRuntime {
             SeccompMode::RuntimeDefault => {
                 seccomp::runtime_default(&self.paths.seccomp(), process.capabilities)
             }
-            SeccompMode::Localhost(path) => seccomp::from_profile(&self.paths.container(id), path, "profile"),
+            SeccompMode::Localhost(path) => {
+                seccomp::from_profile(&self.paths.container(id), path, "profile")
+            }
         };
         filters.map_err(|error| RuntimeError::InvalidConfig(error.to_string()))
     }
@@ -377,7 +463,9 @@ impl EmbeddedRuntime {
             ContainerPhase::Created => {}
             ContainerPhase::Running { .. } => return Ok(()),
             ContainerPhase::Exited { .. } => {
-                return Err(RuntimeError::InvalidConfig(format!("container {id} has already exited")));
+                return Err(RuntimeError::InvalidConfig(format!(
+                    "container {id} has already exited"
+                )));
             }
         }
         let outcome = self.request_start(id).await.map(drop);
@@ -388,9 +476,9 @@ impl EmbeddedRuntime {
                 self.watch_exit(id.to_owned());
                 Ok(())
             }
-            ContainerPhase::Exited { exited, .. } => {
-                exited.start_error.map_or(Ok(()), |it| Err(RuntimeError::Start(it)))
-            }
+            ContainerPhase::Exited { exited, .. } => exited
+                .start_error
+                .map_or(Ok(()), |it| Err(RuntimeError::Start(it))),
         }
     }
 
@@ -404,7 +492,9 @@ impl EmbeddedRuntime {
             let this = self.shared()?;
             let shim_dir = dir.clone();
             blocking(move || {
-                this.zygote.start_shim(&shim_dir).map_err(internal("cannot start the container's shim"))
+                this.zygote
+                    .start_shim(&shim_dir)
+                    .map_err(internal("cannot start the container's shim"))
             })
             .await?;
             response = shim_client::request(&dir, FrameType::Start, b"").await;
@@ -419,7 +509,9 @@ impl EmbeddedRuntime {
     /// Updates the container's phase from its files and reports a change. `exit_code` comes from the shim's connection,
     /// because on a full disk the shim cannot write the exit record.
     pub(super) fn update_phase(&self, id: &str, exit_code: Option<i32>) {
-        let Ok(container) = self.container(id) else { return };
+        let Ok(container) = self.container(id) else {
+            return;
+        };
         let phase = match (self.paths.phase(id, &self.boot_id), exit_code) {
             (Some(phase @ ContainerPhase::Exited { .. }), _) | (Some(phase), None) => phase,
             (_, Some(code)) => self.record_exit(&container.record, code, false),
@@ -456,14 +548,26 @@ impl EmbeddedRuntime {
 
     /// Writes the exit record that the shim did not write, and returns the new phase. On a full disk, only this agent
     /// knows the exit code.
-    pub(super) fn record_exit(&self, record: &ContainerRecord, code: i32, lost: bool) -> ContainerPhase {
+    pub(super) fn record_exit(
+        &self,
+        record: &ContainerRecord,
+        code: i32,
+        lost: bool,
+    ) -> ContainerPhase {
         let dir = self.paths.container(&record.id);
-        let started: Option<bundle::StartRecord> = super::metadata::read(&dir.join(bundle::STARTED_FILE));
-        let exited = ExitRecord { lost, ..ExitRecord::now(code) };
+        let started: Option<bundle::StartRecord> =
+            super::metadata::read(&dir.join(bundle::STARTED_FILE));
+        let exited = ExitRecord {
+            lost,
+            ..ExitRecord::now(code)
+        };
         if let Err(error) = write(&dir.join(bundle::EXITED_FILE), &exited) {
             tracing::warn!(container = record.id, %error, "cannot write the exit record of a container");
         }
-        ContainerPhase::Exited { started_at: started.map(|started| started.at), exited }
+        ContainerPhase::Exited {
+            started_at: started.map(|started| started.at),
+            exited,
+        }
     }
 
     /// Starts a task that waits until a running container exits.
@@ -504,7 +608,9 @@ impl EmbeddedRuntime {
 
     pub(super) fn container(&self, id: &str) -> Result<ContainerEntry, RuntimeError> {
         let found = self.lock().containers.get(id).cloned();
-        found.ok_or_else(|| RuntimeError::NotFound { what: format!("container {id}") })
+        found.ok_or_else(|| RuntimeError::NotFound {
+            what: format!("container {id}"),
+        })
     }
 }
 
@@ -529,9 +635,17 @@ mod tests {
     #[test]
     fn exit_reasons_match_kubernetes() {
         let exited = |code, oom_killed, start_error: Option<&str>, lost| {
-            let exited =
-                ExitRecord { code, at: 0, oom_killed, start_error: start_error.map(str::to_owned), lost };
-            match state(&ContainerPhase::Exited { started_at: None, exited }) {
+            let exited = ExitRecord {
+                code,
+                at: 0,
+                oom_killed,
+                start_error: start_error.map(str::to_owned),
+                lost,
+            };
+            match state(&ContainerPhase::Exited {
+                started_at: None,
+                exited,
+            }) {
                 ContainerState::Exited { reason, .. } => reason,
                 other => panic!("{other:?}"),
             }
@@ -539,7 +653,10 @@ mod tests {
         assert_eq!(exited(0, false, None, false), "Completed");
         assert_eq!(exited(1, false, None, false), "Error");
         assert_eq!(exited(137, true, None, false), "OOMKilled");
-        assert_eq!(exited(128, false, Some("no such file"), false), "StartError");
+        assert_eq!(
+            exited(128, false, Some("no such file"), false),
+            "StartError"
+        );
         assert_eq!(exited(137, false, None, true), "ContainerStatusUnknown");
     }
 }

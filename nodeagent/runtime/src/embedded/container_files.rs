@@ -26,8 +26,9 @@ impl EmbeddedRuntime {
 
     /// Returns the id of a container that has the image with this id as its own or as a volume.
     pub fn container_with_image(&self, id: &str) -> Option<String> {
-        let has_image =
-            |it: &ContainerRecord| it.image_id == id || it.volume_images.iter().any(|image| image == id);
+        let has_image = |it: &ContainerRecord| {
+            it.image_id == id || it.volume_images.iter().any(|image| image == id)
+        };
         self.container_ids(has_image).into_iter().next()
     }
 
@@ -37,9 +38,17 @@ impl EmbeddedRuntime {
         pod: &str,
         name: &str,
     ) -> Result<ContainerFiles, RuntimeError> {
-        let missing = RuntimeError::NotFound { what: format!("container {name} of pod {pod}") };
-        let Some(record) = self.latest_container(namespace, pod, name) else { return Err(missing) };
-        let id_mapping = self.lock().sandboxes.get(&record.sandbox).and_then(|it| it.user_namespace);
+        let missing = RuntimeError::NotFound {
+            what: format!("container {name} of pod {pod}"),
+        };
+        let Some(record) = self.latest_container(namespace, pod, name) else {
+            return Err(missing);
+        };
+        let id_mapping = self
+            .lock()
+            .sandboxes
+            .get(&record.sandbox)
+            .and_then(|it| it.user_namespace);
         let this = self.shared()?;
         blocking(move || {
             let dir = this.paths.container(&record.id);
@@ -48,14 +57,20 @@ impl EmbeddedRuntime {
             let mounts = spec["mounts"].as_array().into_iter().flatten();
             let image = this.find_image(&record.image_id)?;
             Ok(ContainerFiles {
-                layers: image.layers.iter().map(|layer| images.layers_dir().join(layer)).collect(),
+                layers: image
+                    .layers
+                    .iter()
+                    .map(|layer| images.layers_dir().join(layer))
+                    .collect(),
                 upper: dir.join("upper"),
                 id_mapping,
                 mount_targets: mounts
                     .filter_map(|mount| mount["destination"].as_str())
                     .map(PathBuf::from)
                     .collect(),
-                config: images.configuration(&image).map_err(|error| error.into_runtime(&record.image))?,
+                config: images
+                    .configuration(&image)
+                    .map_err(|error| error.into_runtime(&record.image))?,
                 reference: record.image_digest,
             })
         })
@@ -66,11 +81,13 @@ impl EmbeddedRuntime {
         let state = self.lock();
         let is_of_pod = |record: &ContainerRecord| {
             let sandbox = state.sandboxes.get(&record.sandbox);
-            sandbox.is_some_and(|sandbox| sandbox.pod_namespace == namespace && sandbox.pod_name == pod)
+            sandbox.is_some_and(|sandbox| {
+                sandbox.pod_namespace == namespace && sandbox.pod_name == pod
+            })
         };
         let records = state.containers.values().map(|container| &container.record);
-        let named =
-            records.filter(|record| record.name == name && !record.is_build_step && is_of_pod(record));
+        let named = records
+            .filter(|record| record.name == name && !record.is_build_step && is_of_pod(record));
         named.max_by_key(|record| record.created_at).cloned()
     }
 }

@@ -174,7 +174,10 @@ impl SandboxRecord {
         if self.has_uts_namespace() {
             return self.hostname.clone();
         }
-        nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned()
+        nix::unistd::gethostname()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned()
     }
 }
 
@@ -190,7 +193,9 @@ pub fn parent_cgroup(cgroup_root: &str, parent: CgroupParent) -> String {
 
 /// Returns the kernel's boot id, which changes with each reboot.
 pub fn boot_id() -> io::Result<String> {
-    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
+    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?
+        .trim()
+        .to_owned())
 }
 
 /// Generates a random id.
@@ -200,24 +205,37 @@ pub fn new_id() -> String {
 
 /// Reads a record. `None` if it is missing, invalid or unreadable; the last two are logged.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    try_read(path).inspect_err(|error| tracing::warn!(%error, "ignoring a record")).ok().flatten()
+    try_read(path)
+        .inspect_err(|error| tracing::warn!(%error, "ignoring a record"))
+        .ok()
+        .flatten()
 }
 
 /// Reads a record. `None` if it is missing, or invalid, as it can be after a power failure.
 fn try_read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
             return Ok(None);
         }
         Err(error) => {
-            return Err(io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display())));
+            return Err(io::Error::new(
+                error.kind(),
+                format!("cannot read {}: {error}", path.display()),
+            ));
         }
     };
 
     // The error could quote the environment of a container.
     let record = serde_json::from_slice(&bytes);
-    Ok(record.inspect_err(|_| tracing::warn!(?path, "ignoring an invalid record")).ok())
+    Ok(record
+        .inspect_err(|_| tracing::warn!(?path, "ignoring an invalid record"))
+        .ok())
 }
 
 /// Paths below the runtime's state directory.
@@ -231,7 +249,9 @@ pub struct RuntimePaths {
 impl RuntimePaths {
     /// Creates the paths for the state directory `dir`.
     pub fn new(dir: &Path) -> RuntimePaths {
-        RuntimePaths { dir: dir.to_owned() }
+        RuntimePaths {
+            dir: dir.to_owned(),
+        }
     }
 
     /// Directory of all sandboxes.
@@ -263,7 +283,9 @@ impl RuntimePaths {
     pub fn is_alive(&self, sandbox: &SandboxRecord, boot_id: &str) -> bool {
         sandbox.ready
             && sandbox.boot_id == boot_id
-            && sandbox.pause.is_none_or(|(pid, start)| sys_start_time(pid) == Some(start))
+            && sandbox
+                .pause
+                .is_none_or(|(pid, start)| sys_start_time(pid) == Some(start))
             && self.namespaces_dir(&sandbox.id).is_dir()
     }
 
@@ -301,16 +323,24 @@ impl RuntimePaths {
 }
 
 /// Like [`RuntimePaths::phase`], for a container directory.
-fn phase(dir: &Path, is_alive: impl FnOnce(&bundle::StartRecord) -> bool) -> Option<ContainerPhase> {
+fn phase(
+    dir: &Path,
+    is_alive: impl FnOnce(&bundle::StartRecord) -> bool,
+) -> Option<ContainerPhase> {
     let started: Option<bundle::StartRecord> = read(&dir.join(bundle::STARTED_FILE));
     let started_at = started.as_ref().map(|started| started.at);
-    let exited =
-        || Some(ContainerPhase::Exited { started_at, exited: read(&dir.join(bundle::EXITED_FILE))? });
+    let exited = || {
+        Some(ContainerPhase::Exited {
+            started_at,
+            exited: read(&dir.join(bundle::EXITED_FILE))?,
+        })
+    };
     exited().or_else(|| match &started {
         None => Some(ContainerPhase::Created),
-        Some(started) if is_alive(started) => {
-            Some(ContainerPhase::Running { pid: started.pid, started_at: started.at })
-        }
+        Some(started) if is_alive(started) => Some(ContainerPhase::Running {
+            pid: started.pid,
+            started_at: started.at,
+        }),
         // The shim may have written the exit record between the first read and its own exit: read it again.
         Some(_) => exited(),
     })
@@ -337,9 +367,14 @@ fn load<T: DeserializeOwned>(dir: &Path, file: &str) -> io::Result<(Vec<T>, Vec<
 /// Writes a record unless the file has it already. In that case, it also succeeds on a full disk.
 pub fn write_if_changed<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
     // Error ignored: a file that cannot be read is replaced.
-    let stored =
-        fs::read(path).ok().and_then(|bytes| serde_json::from_slice::<serde_json::Value>(&bytes).ok());
-    if stored == Some(serde_json::to_value(record)?) { Ok(()) } else { write(path, record) }
+    let stored = fs::read(path)
+        .ok()
+        .and_then(|bytes| serde_json::from_slice::<serde_json::Value>(&bytes).ok());
+    if stored == Some(serde_json::to_value(record)?) {
+        Ok(())
+    } else {
+        write(path, record)
+    }
 }
 
 #[cfg(test)]
@@ -352,7 +387,10 @@ mod tests {
         let dir = folder.path();
         fs::create_dir(dir.join("a")).unwrap();
         fs::write(dir.join("a/record"), "{").unwrap();
-        assert_eq!(load::<u8>(dir, "record").unwrap(), (Vec::new(), vec![dir.join("a")]));
+        assert_eq!(
+            load::<u8>(dir, "record").unwrap(),
+            (Vec::new(), vec![dir.join("a")])
+        );
 
         fs::create_dir_all(dir.join("b/record")).unwrap();
         assert_eq!(load::<u8>(dir, "record").unwrap().1, [dir.join("a")]);
@@ -373,16 +411,31 @@ mod tests {
         };
         assert_eq!(phase(dir, |_| false), Some(ContainerPhase::Created));
         write(&dir.join(bundle::STARTED_FILE), &started).unwrap();
-        assert_eq!(phase(dir, |_| true), Some(ContainerPhase::Running { pid: 7, started_at: 1 }));
+        assert_eq!(
+            phase(dir, |_| true),
+            Some(ContainerPhase::Running {
+                pid: 7,
+                started_at: 1
+            })
+        );
         assert_eq!(phase(dir, |_| false), None);
-        let exited = bundle::ExitRecord { code: 0, at: 2, oom_killed: false, start_error: None, lost: false };
+        let exited = bundle::ExitRecord {
+            code: 0,
+            at: 2,
+            oom_killed: false,
+            start_error: None,
+            lost: false,
+        };
         let exits_during_check = |_: &bundle::StartRecord| {
             write(&dir.join(bundle::EXITED_FILE), &exited).unwrap();
             false
         };
         assert_eq!(
             phase(dir, exits_during_check),
-            Some(ContainerPhase::Exited { started_at: Some(1), exited: exited.clone() })
+            Some(ContainerPhase::Exited {
+                started_at: Some(1),
+                exited: exited.clone()
+            })
         );
     }
 

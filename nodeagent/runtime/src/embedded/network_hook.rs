@@ -29,7 +29,8 @@ pub trait NetworkHook: Send + Sync {
     ) -> BoxFuture<'a, Result<BTreeSet<IpAddr>, NetworkHookError>>;
 
     /// Called when the sandbox has its pod IPs, but no network device yet.
-    fn add<'a>(&'a self, sandbox: &'a SandboxStatus) -> BoxFuture<'a, Result<(), NetworkHookError>>;
+    fn add<'a>(&'a self, sandbox: &'a SandboxStatus)
+    -> BoxFuture<'a, Result<(), NetworkHookError>>;
 
     /// Called when the sandbox has no network device any more. Also for sandboxes that were never added.
     fn remove(&self, sandbox: &SandboxStatus);
@@ -64,9 +65,16 @@ impl EmbeddedRuntime {
             Some(hook) => hook.prepare(&record.into()).await?,
             None => BTreeSet::new(),
         };
-        if self.network.claim_ips(&record.id, previous, &reserved).await {
+        if self
+            .network
+            .claim_ips(&record.id, previous, &reserved)
+            .await
+        {
             return Ok(previous.to_vec());
         }
-        self.network.allocate_ips(&record.id, &reserved).await.map_err(network_error)
+        self.network
+            .allocate_ips(&record.id, &reserved)
+            .await
+            .map_err(network_error)
     }
 }

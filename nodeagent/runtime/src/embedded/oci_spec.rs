@@ -91,7 +91,13 @@ const MASKED_PATHS: [&str; 11] = [
 ];
 
 /// Kernel files that are read-only in containers.
-const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+const READONLY_PATHS: [&str; 5] = [
+    "/proc/bus",
+    "/proc/fs",
+    "/proc/irq",
+    "/proc/sys",
+    "/proc/sysrq-trigger",
+];
 
 /// Returns the kernel's number of a capability.
 pub fn capability(name: &str) -> Option<usize> {
@@ -106,22 +112,34 @@ pub fn capabilities(config: &ContainerConfig) -> Result<u64, RuntimeError> {
         return Ok(all);
     }
     let mask = |names: &[String]| {
-        names.iter().try_fold(0u64, |mask, name| match name.to_ascii_uppercase().as_str() {
-            "ALL" => Ok(all),
-            name => capability(name)
-                .map(|bit| mask | 1 << bit)
-                .ok_or_else(|| RuntimeError::InvalidConfig(format!("unknown capability {name:?}"))),
+        names.iter().try_fold(0u64, |mask, name| {
+            match name.to_ascii_uppercase().as_str() {
+                "ALL" => Ok(all),
+                name => capability(name).map(|bit| mask | 1 << bit).ok_or_else(|| {
+                    RuntimeError::InvalidConfig(format!("unknown capability {name:?}"))
+                }),
+            }
         })
     };
     let drop = mask(&config.security.capabilities_drop)?;
     let add = mask(&config.security.capabilities_add)?;
-    let default =
-        DEFAULT_CAPABILITIES.iter().filter_map(|name| capability(name)).fold(0, |m, bit| m | 1u64 << bit);
+    let default = DEFAULT_CAPABILITIES
+        .iter()
+        .filter_map(|name| capability(name))
+        .fold(0, |m, bit| m | 1u64 << bit);
     // Capabilities added by name override `drop: [ALL]`; capabilities dropped by name override `add: [ALL]`.
     let kept = (default & !drop) | add;
-    let named = config.security.capabilities_drop.iter().filter(|name| !name.eq_ignore_ascii_case("ALL"));
+    let named = config
+        .security
+        .capabilities_drop
+        .iter()
+        .filter(|name| !name.eq_ignore_ascii_case("ALL"));
     let named: Vec<String> = named.cloned().collect();
-    Ok(if add == all { kept & !mask(&named)? } else { kept })
+    Ok(if add == all {
+        kept & !mask(&named)?
+    } else {
+        kept
+    })
 }
 
 /// Builds the process spec of a container.
@@ -141,12 +159,16 @@ pub fn process_spec(
         args.extend(image.cmd.iter().map(OsString::from));
     }
     if args.is_empty() {
-        return Err(RuntimeError::InvalidConfig("no command specified".to_owned()));
+        return Err(RuntimeError::InvalidConfig(
+            "no command specified".to_owned(),
+        ));
     }
     let id = |what: &str, id: Option<i64>| match id.map(u32::try_from) {
         None => Ok(None),
         Some(Ok(id)) => Ok(Some(id)),
-        Some(Err(_)) => Err(RuntimeError::InvalidConfig(format!("{what} is out of range"))),
+        Some(Err(_)) => Err(RuntimeError::InvalidConfig(format!(
+            "{what} is out of range"
+        ))),
     };
     let uid = id("runAsUser", config.security.run_as_user)?;
     let user = config.process.user.as_ref().filter(|_| uid.is_none());
@@ -154,7 +176,11 @@ pub fn process_spec(
     if user.is_none() {
         check_non_root(config, image, uid)?;
     }
-    let groups = config.security.supplemental_groups.iter().map(|group| u32::try_from(*group));
+    let groups = config
+        .security
+        .supplemental_groups
+        .iter()
+        .map(|group| u32::try_from(*group));
     Ok(ProcessSpec {
         args,
         env: environment(config, image, hostname)?,
@@ -163,13 +189,17 @@ pub fn process_spec(
             .clone()
             .filter(|dir| !dir.is_empty())
             .unwrap_or_else(|| image.working_dir.clone()),
-        image_user: if uid.is_some() { String::new() } else { user.unwrap_or(&image.user).clone() },
+        image_user: if uid.is_some() {
+            String::new()
+        } else {
+            user.unwrap_or(&image.user).clone()
+        },
         non_root: config.security.run_as_non_root,
         uid,
         gid: id("runAsGroup", config.security.run_as_group)?,
-        groups: groups
-            .collect::<Result<_, _>>()
-            .map_err(|_| RuntimeError::InvalidConfig("a supplemental group is out of range".to_owned()))?,
+        groups: groups.collect::<Result<_, _>>().map_err(|_| {
+            RuntimeError::InvalidConfig("a supplemental group is out of range".to_owned())
+        })?,
         group_names: config.process.groups.clone(),
         strict_groups: config.security.strict_groups || user.is_some_and(|user| user.contains(':')),
         rlimits: config.process.rlimits.clone(),
@@ -187,17 +217,38 @@ fn environment(
     image: &ImageConfig,
     hostname: &str,
 ) -> Result<Vec<OsString>, RuntimeError> {
-    let mut inherited = vec![("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")];
+    let mut inherited = vec![(
+        "PATH",
+        "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    )];
     inherited.extend((!hostname.is_empty()).then_some(("HOSTNAME", hostname)));
     inherited.extend(config.tty.then_some(("TERM", "xterm")));
-    inherited.extend(image.env.iter().map(|pair| pair.split_once('=').unwrap_or((pair, ""))));
-    let own = config.env.iter().map(|(name, value)| (name.as_str(), value.as_os_str()));
+    inherited.extend(
+        image
+            .env
+            .iter()
+            .map(|pair| pair.split_once('=').unwrap_or((pair, ""))),
+    );
+    let own = config
+        .env
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_os_str()));
     let mut env: BTreeMap<&str, (usize, OsString)> = BTreeMap::new();
-    for (name, value) in inherited.into_iter().map(|(name, value)| (name, OsStr::new(value))).chain(own) {
+    for (name, value) in inherited
+        .into_iter()
+        .map(|(name, value)| (name, OsStr::new(value)))
+        .chain(own)
+    {
         let position = env.get(name).map_or(env.len(), |(position, _)| *position);
-        env.insert(name, (position, [OsStr::new(name), value].join(OsStr::new("="))));
+        env.insert(
+            name,
+            (position, [OsStr::new(name), value].join(OsStr::new("="))),
+        );
     }
-    if let Some((name, _)) = env.iter().find(|(_, (_, pair))| pair.as_encoded_bytes().contains(&0)) {
+    if let Some((name, _)) = env
+        .iter()
+        .find(|(_, (_, pair))| pair.as_encoded_bytes().contains(&0))
+    {
         return Err(RuntimeError::InvalidConfig(format!(
             "the environment variable {name:?} contains a zero byte; mount binary data as a volume"
         )));
@@ -215,17 +266,20 @@ fn check_non_root(
     if !config.security.run_as_non_root {
         return Ok(());
     }
-    let refuse =
-        |why: String| Err(RuntimeError::InvalidConfig(format!("container has runAsNonRoot and {why}")));
+    let refuse = |why: String| {
+        Err(RuntimeError::InvalidConfig(format!(
+            "container has runAsNonRoot and {why}"
+        )))
+    };
     let name = image.user.split(':').next().unwrap_or_default();
     match (uid, name) {
         (Some(0), _) => refuse("container will run as root".to_owned()),
         (Some(_), _) => Ok(()),
         (None, "" | "0") => refuse("image will run as root".to_owned()),
         (None, name) if name.parse::<u32>().is_ok() => Ok(()),
-        (None, name) => {
-            refuse(format!("image has non-numeric user ({name}), cannot verify user is non-root"))
-        }
+        (None, name) => refuse(format!(
+            "image has non-numeric user ({name}), cannot verify user is non-root"
+        )),
     }
 }
 
@@ -247,7 +301,11 @@ fn normalize(path: &Path) -> PathBuf {
 /// them.
 pub fn protects_cgroups(config: &ContainerConfig) -> bool {
     let replaced = |path: &Path| Path::new("/sys/fs/cgroup").starts_with(normalize(path));
-    !config.security.privileged && !config.mounts.iter().any(|mount| replaced(&mount.container_path))
+    !config.security.privileged
+        && !config
+            .mounts
+            .iter()
+            .any(|mount| replaced(&mount.container_path))
 }
 
 /// Returns whether a volume replaces the container's `/dev` with that of the host, as storage drivers do.
@@ -255,15 +313,20 @@ pub fn host_dev(config: &ContainerConfig) -> Option<HostDev> {
     let is_dev = |path: &Path| normalize(path) == Path::new("/dev");
     let mut volumes = config.mounts.iter().filter(|mount| mount.image.is_none());
     let volume = volumes.find(|mount| is_dev(&mount.container_path) && is_dev(&mount.host_path))?;
-    Some(if volume.read_only { HostDev::ReadOnly } else { HostDev::Writable })
+    Some(if volume.read_only {
+        HostDev::ReadOnly
+    } else {
+        HostDev::Writable
+    })
 }
 
 /// Whether a volume needs working device nodes: if it is one, or if it is a directory with the host's `/dev`. The
 /// container's device rules still apply to them.
 fn needs_devices(source: &Path) -> bool {
     let source = source.canonicalize().unwrap_or_else(|_| source.to_owned());
-    let is_device =
-        |meta: fs::Metadata| meta.file_type().is_char_device() || meta.file_type().is_block_device();
+    let is_device = |meta: fs::Metadata| {
+        meta.file_type().is_char_device() || meta.file_type().is_block_device()
+    };
     source.starts_with("/dev")
         || Path::new("/dev").starts_with(&source)
         || fs::metadata(&source).is_ok_and(is_device)
@@ -288,13 +351,22 @@ pub fn runtime_spec(
         "maskedPaths": if unmasked { Vec::new() } else { MASKED_PATHS.to_vec() },
         "readonlyPaths": if unmasked { Vec::new() } else { READONLY_PATHS.to_vec() },
     });
-    if config.mounts.iter().any(|mount| mount.propagation == MountPropagation::Bidirectional) {
+    if config
+        .mounts
+        .iter()
+        .any(|mount| mount.propagation == MountPropagation::Bidirectional)
+    {
         linux["rootfsPropagation"] = json!("shared");
     }
     // In a user namespace, the owners of devices have no counterpart: no process could open them.
     if privileged && sandbox.user_namespace.is_none() {
         let mut devices = host_devices();
-        devices.retain(|device| config.devices.iter().all(|own| device["path"] != json!(own.container_path)));
+        devices.retain(|device| {
+            config
+                .devices
+                .iter()
+                .all(|own| device["path"] != json!(own.container_path))
+        });
         linux["devices"] = json!(devices);
     }
     json!({
@@ -358,18 +430,49 @@ fn mounts(
                 json!({"destination": "/proc", "type": "bind", "source": path, "options": proc_options})
             }
         },
-        entry("/dev", "tmpfs", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
+        entry(
+            "/dev",
+            "tmpfs",
+            "tmpfs",
+            &["nosuid", "strictatime", "mode=755", "size=65536k"],
+        ),
         entry(
             "/dev/pts",
             "devpts",
             "devpts",
-            &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
+            &[
+                "nosuid",
+                "noexec",
+                "newinstance",
+                "ptmxmode=0666",
+                "mode=0620",
+                "gid=5",
+            ],
         ),
-        entry("/dev/mqueue", "mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
-        entry("/sys", "sysfs", "sysfs", &["nosuid", "noexec", "nodev", sysfs_mode]),
-        entry("/sys/fs/cgroup", "cgroup", "cgroup", &["nosuid", "noexec", "nodev", "relatime", sysfs_mode]),
+        entry(
+            "/dev/mqueue",
+            "mqueue",
+            "mqueue",
+            &["nosuid", "noexec", "nodev"],
+        ),
+        entry(
+            "/sys",
+            "sysfs",
+            "sysfs",
+            &["nosuid", "noexec", "nodev", sysfs_mode],
+        ),
+        entry(
+            "/sys/fs/cgroup",
+            "cgroup",
+            "cgroup",
+            &["nosuid", "noexec", "nodev", "relatime", sysfs_mode],
+        ),
     ];
-    let shm = if sandbox.host_ipc { PathBuf::from("/dev/shm") } else { sandbox_dir.join("shm") };
+    let shm = if sandbox.host_ipc {
+        PathBuf::from("/dev/shm")
+    } else {
+        sandbox_dir.join("shm")
+    };
     list.push(json!({
         "destination": "/dev/shm", "type": "bind", "source": shm, "options": ["rbind", "nosuid", "noexec", "nodev"],
     }));
@@ -412,7 +515,12 @@ fn mounts(
     list.extend(config.devices.iter().map(|device| {
         let from = device.host_path.to_string_lossy();
         let to = device.container_path.to_string_lossy();
-        entry(&to, "bind", &from, &["bind", "rprivate", "ro", "nosuid", "noexec"])
+        entry(
+            &to,
+            "bind",
+            &from,
+            &["bind", "rprivate", "ro", "nosuid", "noexec"],
+        )
     }));
     list
 }
@@ -435,7 +543,9 @@ fn host_devices() -> Vec<Value> {
                 }
                 continue;
             }
-            if !(kind.is_char_device() || kind.is_block_device()) || path == Path::new("/dev/console") {
+            if !(kind.is_char_device() || kind.is_block_device())
+                || path == Path::new("/dev/console")
+            {
                 continue;
             }
             devices.push(json!({

@@ -33,7 +33,12 @@ impl RootFs {
         RootFs {
             container_id: new_id(),
             id: image.id.clone(),
-            name: names.tags.first().or(names.digests.first()).unwrap_or(&image.id).clone(),
+            name: names
+                .tags
+                .first()
+                .or(names.digests.first())
+                .unwrap_or(&image.id)
+                .clone(),
             digest: names.digests.first().cloned(),
             layers: image.layers.iter().rev().cloned().collect(),
             run: image.run.clone(),
@@ -48,7 +53,10 @@ impl RootFs {
             id: PAUSE_IMAGE.to_owned(),
             name: PAUSE_IMAGE.to_owned(),
             layers: vec![EMPTY_LAYER.to_owned()],
-            run: ImageConfig { cmd: vec!["pause".to_owned()], ..ImageConfig::default() },
+            run: ImageConfig {
+                cmd: vec!["pause".to_owned()],
+                ..ImageConfig::default()
+            },
             purpose: Purpose::Pause,
             ..RootFs::default()
         }

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use cri::MIN_CPU_SHARES;
 use cri::sysctls;
 use cri::{
-    CgroupParent, CgroupResources, NetworkStatus, RuntimeError, SandboxConfig, SandboxId, SandboxStatus,
+    CgroupParent, CgroupResources, NetworkStatus, RuntimeError, SandboxConfig, SandboxId,
+    SandboxStatus,
 };
 use hostnet::links::Netlink;
 use hostnet::netns;
@@ -40,7 +41,11 @@ impl From<&SandboxRecord> for SandboxStatus {
 
 impl From<&SandboxRecord> for ExistingPod {
     fn from(record: &SandboxRecord) -> ExistingPod {
-        ExistingPod { sandbox: record.id.clone(), uid: record.pod_uid.clone(), ips: record.ips.clone() }
+        ExistingPod {
+            sandbox: record.id.clone(),
+            uid: record.pod_uid.clone(),
+            ips: record.ips.clone(),
+        }
     }
 }
 
@@ -57,7 +62,13 @@ impl EmbeddedRuntime {
             return Err(network_error(NetworkError::NoPodCidr));
         }
         let root = &self.config.cgroup_root;
-        let mut record = SandboxRecord::new(new_id(), config.clone(), root, &self.boot_id, Timestamp::now());
+        let mut record = SandboxRecord::new(
+            new_id(),
+            config.clone(),
+            root,
+            &self.boot_id,
+            Timestamp::now(),
+        );
         if record.host_network {
             if let Some(hook) = self.network_hook.get() {
                 hook.admit_host_network()?;
@@ -74,7 +85,9 @@ impl EmbeddedRuntime {
                 Ok(status)
             }
             Err(error) => {
-                self.lock().sandboxes.insert(record.id.clone(), record.clone());
+                self.lock()
+                    .sandboxes
+                    .insert(record.id.clone(), record.clone());
                 if let Err(second) = self.remove_sandbox_inner(&record.id).await {
                     tracing::warn!(error = %second, "cannot clean up after a failed sandbox creation");
                 }
@@ -91,19 +104,24 @@ impl EmbeddedRuntime {
         let this = self.shared()?;
         let runtime = tokio::runtime::Handle::current();
         let prepared = record.clone();
-        let (socket, pause) = blocking(move || this.create_namespaces(&prepared, &config, &runtime)).await?;
+        let (socket, pause) =
+            blocking(move || this.create_namespaces(&prepared, &config, &runtime)).await?;
         record.pause = pause;
         if let Some(socket) = socket {
             if let Some(hook) = self.network_hook.get() {
                 hook.add(&(&record).into()).await?;
             }
             let pin = self.paths.sandbox(&record.id).join("ns/net");
-            let added = self.network.add_pod(&record.id, &record.pod_uid, &pin, &socket, &record.ips);
+            let added =
+                self.network
+                    .add_pod(&record.id, &record.pod_uid, &pin, &socket, &record.ips);
             added.await.map_err(network_error)?;
             self.attach_to_lan(&record).await?;
         }
         record.ready = true;
-        self.paths.save_sandbox(&record).map_err(internal("cannot save the sandbox"))?;
+        self.paths
+            .save_sandbox(&record)
+            .map_err(internal("cannot save the sandbox"))?;
         Ok(record)
     }
 
@@ -111,8 +129,13 @@ impl EmbeddedRuntime {
     pub(super) async fn attach_to_lan(&self, record: &SandboxRecord) -> Result<(), RuntimeError> {
         let pin = self.paths.sandbox(&record.id).join("ns/net");
         for attachment in &record.attachments {
-            let attached = self.network.lan.attach(record.into(), &pin, attachment, !record.ready);
-            attached.await.map_err(|error| network_error(error.into()))?;
+            let attached = self
+                .network
+                .lan
+                .attach(record.into(), &pin, attachment, !record.ready);
+            attached
+                .await
+                .map_err(|error| network_error(error.into()))?;
         }
         Ok(())
     }
@@ -120,10 +143,18 @@ impl EmbeddedRuntime {
     /// Returns the status of the interfaces of a pod. `None` without a ready sandbox.
     pub(super) fn interfaces_of(&self, pod_uid: &str) -> Option<Vec<NetworkStatus>> {
         let state = self.lock();
-        let record = state.sandboxes.values().find(|it| it.ready && it.pod_uid == pod_uid)?;
+        let record = state
+            .sandboxes
+            .values()
+            .find(|it| it.ready && it.pod_uid == pod_uid)?;
         let [name, interface] = ["orlop", "eth0"].map(str::to_owned);
-        let own =
-            NetworkStatus { name, interface, ips: record.ips.clone(), default: true, ..Default::default() };
+        let own = NetworkStatus {
+            name,
+            interface,
+            ips: record.ips.clone(),
+            default: true,
+            ..Default::default()
+        };
         Some([vec![own], self.network.lan.status(&record.id)].concat())
     }
 
@@ -134,26 +165,48 @@ impl EmbeddedRuntime {
         runtime: &tokio::runtime::Handle,
     ) -> Result<SandboxHandles, RuntimeError> {
         let dir = self.paths.sandbox(&record.id);
-        fs::create_dir_all(dir.join("ns")).map_err(internal("cannot create the sandbox directory"))?;
+        fs::create_dir_all(dir.join("ns"))
+            .map_err(internal("cannot create the sandbox directory"))?;
         // Save the record first, so that a restarted agent finds the leftovers after a crash.
-        self.paths.save_sandbox(record).map_err(internal("cannot save the sandbox"))?;
+        self.paths
+            .save_sandbox(record)
+            .map_err(internal("cannot save the sandbox"))?;
         if let Some(netns) = &config.foreign_netns {
             let socket = pin_foreign_netns(netns, &dir.join("ns/net"), runtime);
-            return Ok((Some(socket.map_err(internal("cannot open the pod's network namespace"))?), None));
+            return Ok((
+                Some(socket.map_err(internal("cannot open the pod's network namespace"))?),
+                None,
+            ));
         }
 
-        self.cgroups.create(&record.cgroup_path, &config.resources)?;
+        self.cgroups
+            .create(&record.cgroup_path, &config.resources)?;
         if !record.host_ipc {
             let owner = record.user_namespace.map_or(0, |ids| ids.host_id);
             mount_shm(&dir.join("shm"), owner).map_err(internal("cannot mount shared memory"))?;
         }
         let pins = [
-            (CloneFlags::CLONE_NEWNET, dir.join("ns/net"), !record.host_network),
-            (CloneFlags::CLONE_NEWIPC, dir.join("ns/ipc"), !record.host_ipc),
-            (CloneFlags::CLONE_NEWUTS, dir.join("ns/uts"), record.has_uts_namespace()),
+            (
+                CloneFlags::CLONE_NEWNET,
+                dir.join("ns/net"),
+                !record.host_network,
+            ),
+            (
+                CloneFlags::CLONE_NEWIPC,
+                dir.join("ns/ipc"),
+                !record.host_ipc,
+            ),
+            (
+                CloneFlags::CLONE_NEWUTS,
+                dir.join("ns/uts"),
+                record.has_uts_namespace(),
+            ),
         ];
-        let pins: Vec<(CloneFlags, &Path)> =
-            pins.iter().filter(|pin| pin.2).map(|pin| (pin.0, pin.1.as_path())).collect();
+        let pins: Vec<(CloneFlags, &Path)> = pins
+            .iter()
+            .filter(|pin| pin.2)
+            .map(|pin| (pin.0, pin.1.as_path()))
+            .collect();
         let socket = if pins.is_empty() {
             None
         } else {
@@ -163,21 +216,29 @@ impl EmbeddedRuntime {
                 }
                 for (path, value) in default_sysctls(record) {
                     // Fails if the node itself is in a user namespace with fewer groups. Most pods work anyway.
-                    if let Err(error) = write_sysctl(Path::new(path), &value, record.user_namespace) {
+                    if let Err(error) = write_sysctl(Path::new(path), &value, record.user_namespace)
+                    {
                         tracing::debug!(path, %error, "cannot set a default sysctl of a pod");
                     }
                 }
                 for (name, value) in &config.sysctls {
-                    let path = sysctls::safe_sysctl_path(name, record.host_network).ok_or_else(|| {
-                        std::io::Error::other(format!("sysctl {name} may not be set by a pod"))
-                    })?;
-                    write_sysctl(Path::new(&path), value, record.user_namespace).map_err(|error| {
-                        std::io::Error::new(error.kind(), format!("sysctl {name}: {error}"))
-                    })?;
+                    let path =
+                        sysctls::safe_sysctl_path(name, record.host_network).ok_or_else(|| {
+                            std::io::Error::other(format!("sysctl {name} may not be set by a pod"))
+                        })?;
+                    write_sysctl(Path::new(&path), value, record.user_namespace).map_err(
+                        |error| {
+                            std::io::Error::new(error.kind(), format!("sysctl {name}: {error}"))
+                        },
+                    )?;
                 }
                 let dns_server = config.docker_dns.filter(|_| !record.host_network);
-                dns_server.map_or(Ok(()), docker_dns::redirect).map_err(std::io::Error::other)?;
-                (!record.host_network).then(|| Netlink::in_current_namespace(runtime)).transpose()
+                dns_server
+                    .map_or(Ok(()), docker_dns::redirect)
+                    .map_err(std::io::Error::other)?;
+                (!record.host_network)
+                    .then(|| Netlink::in_current_namespace(runtime))
+                    .transpose()
             };
             let created = match record.user_namespace {
                 Some(ids) => user_namespace::create(ids, &dir.join("ns/user"), &pins, set_up),
@@ -203,16 +264,22 @@ impl EmbeddedRuntime {
 
     /// Kills the sandbox's containers and removes its namespaces and network.
     pub(super) async fn stop_sandbox_inner(&self, id: &str) -> Result<(), RuntimeError> {
-        let Some(record) = self.lock().sandboxes.get(id).cloned() else { return Ok(()) };
+        let Some(record) = self.lock().sandboxes.get(id).cloned() else {
+            return Ok(());
+        };
         let containers = self.container_ids(|it| it.sandbox == id);
-        let stops = containers.iter().map(|id| self.stop_container_inner(id, std::time::Duration::ZERO));
+        let stops = containers
+            .iter()
+            .map(|id| self.stop_container_inner(id, std::time::Duration::ZERO));
         for outcome in futures::future::join_all(stops).await {
             outcome?;
         }
         if !record.host_network {
             let pin = self.paths.sandbox(id).join("ns/net");
             let detached = self.network.lan.detach(id, &pin, &record.attachments);
-            detached.await.map_err(|error| network_error(error.into()))?;
+            detached
+                .await
+                .map_err(|error| network_error(error.into()))?;
             self.network.delete_pod(id).await.map_err(network_error)?;
             if let Some(hook) = self.network_hook.get() {
                 hook.remove(&(&record).into());
@@ -227,18 +294,26 @@ impl EmbeddedRuntime {
                 kill_if_running(pid, start);
             }
             for name in ["net", "ipc", "uts", "pid", "user"] {
-                netns::remove_pin(&pins.join(name)).map_err(internal("cannot unpin a namespace"))?;
+                netns::remove_pin(&pins.join(name))
+                    .map_err(internal("cannot unpin a namespace"))?;
             }
             let procfs = pins.join(bundle::PROCFS_DIR);
-            hostfs::mounts::unmount(&procfs).map_err(internal("cannot unmount the pod's procfs"))?;
+            hostfs::mounts::unmount(&procfs)
+                .map_err(internal("cannot unmount the pod's procfs"))?;
             let _ = fs::remove_dir(procfs);
             // Marks the sandbox as stopped, even if its record cannot be updated (see `RuntimePaths::is_alive`).
             let _ = fs::remove_dir(&pins);
-            hostfs::mounts::unmount(&dir.join("shm")).map_err(internal("cannot unmount shared memory"))
+            hostfs::mounts::unmount(&dir.join("shm"))
+                .map_err(internal("cannot unmount shared memory"))
         })
         .await?;
         if record.ready {
-            let stopped = SandboxRecord { ready: false, ips: Vec::new(), pause: None, ..record };
+            let stopped = SandboxRecord {
+                ready: false,
+                ips: Vec::new(),
+                pause: None,
+                ..record
+            };
             if let Err(error) = self.paths.save_sandbox(&stopped) {
                 // Continue: on a full disk, removing pods frees space.
                 tracing::warn!(sandbox = id, %error, "cannot save that a sandbox is stopped");
@@ -255,18 +330,20 @@ impl EmbeddedRuntime {
         for container in self.container_ids(|it| it.sandbox == id) {
             self.remove_container_inner(&container).await?;
         }
-        let Some(record) = self.lock().sandboxes.get(id).cloned() else { return Ok(()) };
+        let Some(record) = self.lock().sandboxes.get(id).cloned() else {
+            return Ok(());
+        };
         // A newer sandbox of the same pod uses the same cgroup.
-        let shared = self
-            .lock()
-            .sandboxes
-            .values()
-            .any(|other| other.id != record.id && other.cgroup_path == record.cgroup_path && other.ready);
+        let shared = self.lock().sandboxes.values().any(|other| {
+            other.id != record.id && other.cgroup_path == record.cgroup_path && other.ready
+        });
         let dir = self.paths.sandbox(id);
         let cgroups = self.cgroups.clone();
         blocking(move || {
             if !shared {
-                cgroups.remove(&record.cgroup_path).map_err(internal("cannot remove the pod's cgroup"))?;
+                cgroups
+                    .remove(&record.cgroup_path)
+                    .map_err(internal("cannot remove the pod's cgroup"))?;
             }
             atomic_file::ignore_not_found(fs::remove_dir_all(&dir))
                 .map_err(internal("cannot remove the sandbox directory"))
@@ -280,7 +357,9 @@ impl EmbeddedRuntime {
     /// Sets the CPU weights of the QoS classes like the kubelet: burstable pods together get what they request, and
     /// best-effort pods the minimum.
     pub(super) async fn update_class_weights(&self) {
-        let Some(this) = self.weak_self.upgrade() else { return };
+        let Some(this) = self.weak_self.upgrade() else {
+            return;
+        };
         let root = &self.config.cgroup_root;
         let burstable = parent_cgroup(root, CgroupParent::Burstable);
         let best_effort = parent_cgroup(root, CgroupParent::BestEffort);
@@ -290,10 +369,13 @@ impl EmbeddedRuntime {
             let shares: BTreeMap<&str, u64> = state
                 .sandboxes
                 .values()
-                .filter(|sandbox| sandbox.ready && Path::new(&sandbox.cgroup_path).starts_with(&burstable))
+                .filter(|sandbox| {
+                    sandbox.ready && Path::new(&sandbox.cgroup_path).starts_with(&burstable)
+                })
                 .map(|sandbox| (sandbox.cgroup_path.as_str(), sandbox.cpu_shares))
                 .collect();
-            this.cgroups.set_cpu_shares(&burstable, shares.values().sum())?;
+            this.cgroups
+                .set_cpu_shares(&burstable, shares.values().sum())?;
             Ok(this.cgroups.set_cpu_shares(&best_effort, MIN_CPU_SHARES)?)
         });
         if let Err(error) = updated.await {
@@ -305,8 +387,12 @@ impl EmbeddedRuntime {
     pub(super) fn ready_sandbox(&self, id: &str) -> Result<Arc<SandboxRecord>, RuntimeError> {
         match self.lock().sandboxes.get(id) {
             Some(record) if record.ready => Ok(Arc::new(record.clone())),
-            Some(_) => Err(RuntimeError::InvalidConfig(format!("sandbox {id} is not ready"))),
-            None => Err(RuntimeError::NotFound { what: format!("sandbox {id}") }),
+            Some(_) => Err(RuntimeError::InvalidConfig(format!(
+                "sandbox {id} is not ready"
+            ))),
+            None => Err(RuntimeError::NotFound {
+                what: format!("sandbox {id}"),
+            }),
         }
     }
 }
@@ -319,11 +405,18 @@ fn default_sysctls(record: &SandboxRecord) -> BTreeMap<&'static str, String> {
     }
     // The kernel reads the groups as ids of the writer, which is in the host's user namespace.
     let groups = match record.user_namespace {
-        Some(ids) => format!("{} {}", ids.host_id, ids.host_id + (cri::IdMapping::LENGTH - 1)),
+        Some(ids) => format!(
+            "{} {}",
+            ids.host_id,
+            ids.host_id + (cri::IdMapping::LENGTH - 1)
+        ),
         None => format!("0 {}", i32::MAX),
     };
     BTreeMap::from([
-        ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0".to_owned()),
+        (
+            "/proc/sys/net/ipv4/ip_unprivileged_port_start",
+            "0".to_owned(),
+        ),
         ("/proc/sys/net/ipv4/ping_group_range", groups),
     ])
 }
@@ -343,5 +436,11 @@ fn mount_shm(path: &Path, owner: u32) -> std::io::Result<()> {
     fs::create_dir_all(path)?;
     let flags = MsFlags::MS_NOEXEC | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let options = format!("mode=1777,size=65536k,uid={owner},gid={owner}");
-    Ok(mount(Some("shm"), path, Some("tmpfs"), flags, Some(options.as_str()))?)
+    Ok(mount(
+        Some("shm"),
+        path,
+        Some("tmpfs"),
+        flags,
+        Some(options.as_str()),
+    )?)
 }

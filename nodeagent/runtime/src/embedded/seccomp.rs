@@ -73,8 +73,16 @@ pub fn runtime_default(dir: &Path, capabilities: u64) -> Result<Vec<PathBuf>, Se
             mismatched: SeccompAction::Errno(libc::EPERM as u32),
             rules: rules(capabilities)?,
         };
-        let filters = rules.compile(Architectures { x32: true, compat: true })?;
-        atomic_file::write(&unknown, &unknown_syscalls_filter(), Access::Umask, Durability::Synced)?;
+        let filters = rules.compile(Architectures {
+            x32: true,
+            compat: true,
+        })?;
+        atomic_file::write(
+            &unknown,
+            &unknown_syscalls_filter(),
+            Access::Umask,
+            Durability::Synced,
+        )?;
         for (path, filter) in [&native, &compat].into_iter().zip(&filters).rev() {
             atomic_file::write(path, filter, Access::Umask, Durability::Synced)?;
         }
@@ -92,9 +100,16 @@ pub fn runtime_default(dir: &Path, capabilities: u64) -> Result<Vec<PathBuf>, Se
 
 /// Compiles a `localhostProfile` in the OCI JSON format. Returns the filter files.
 pub fn from_profile(dir: &Path, profile: &Path, id: &str) -> Result<Vec<PathBuf>, SeccompError> {
-    let invalid = |cause| SeccompError::Profile { path: profile.to_owned(), cause };
-    let text = fs::read(profile).map_err(ProfileError::Read).map_err(invalid)?;
-    let parsed: Profile = serde_json::from_slice(&text).map_err(ProfileError::Syntax).map_err(invalid)?;
+    let invalid = |cause| SeccompError::Profile {
+        path: profile.to_owned(),
+        cause,
+    };
+    let text = fs::read(profile)
+        .map_err(ProfileError::Read)
+        .map_err(invalid)?;
+    let parsed: Profile = serde_json::from_slice(&text)
+        .map_err(ProfileError::Syntax)
+        .map_err(invalid)?;
     fs::create_dir_all(dir)?;
     let architectures = Architectures::from_names(&parsed.architectures);
     let mut files = Vec::new();
@@ -116,27 +131,39 @@ const SYS_ADMIN: u64 = 1 << 21;
 
 fn rules(capabilities: u64) -> Result<Vec<Rule>, SeccompError> {
     let mut rules = Vec::new();
-    for line in
-        DEFAULT_PROFILE.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
+    for line in DEFAULT_PROFILE
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
-        let (applies, calls) = match line.strip_prefix("cap ").and_then(|line| line.split_once(':')) {
+        let (applies, calls) = match line
+            .strip_prefix("cap ")
+            .and_then(|line| line.split_once(':'))
+        {
             None => (true, line),
-            Some((name, calls)) => {
-                (super::oci_spec::capability(name).is_some_and(|n| capabilities & (1 << n) != 0), calls)
-            }
+            Some((name, calls)) => (
+                super::oci_spec::capability(name).is_some_and(|n| capabilities & (1 << n) != 0),
+                calls,
+            ),
         };
         if applies {
-            rules.extend(
-                calls
-                    .split_whitespace()
-                    .map(|call| Rule { syscall: call.to_owned(), conditions: Vec::new() }),
-            );
+            rules.extend(calls.split_whitespace().map(|call| Rule {
+                syscall: call.to_owned(),
+                conditions: Vec::new(),
+            }));
         }
     }
     let mut allow_if = |call: &str, conditions: &[(SeccompCmpOp, u64)]| {
-        let conditions = conditions.iter().map(|(op, value)| condition(0, op.clone(), *value));
-        let conditions = conditions.collect::<Result<_, _>>().map_err(CompileError::Backend)?;
-        rules.push(Rule { syscall: call.to_owned(), conditions });
+        let conditions = conditions
+            .iter()
+            .map(|(op, value)| condition(0, op.clone(), *value));
+        let conditions = conditions
+            .collect::<Result<_, _>>()
+            .map_err(CompileError::Backend)?;
+        rules.push(Rule {
+            syscall: call.to_owned(),
+            conditions,
+        });
         Ok::<_, SeccompError>(())
     };
     if capabilities & SYS_ADMIN == 0 {
@@ -149,7 +176,10 @@ fn rules(capabilities: u64) -> Result<Vec<Rule>, SeccompError> {
     // 32-bit x86 programs may also use socketcall, whose arguments seccomp cannot inspect.
     let vsock = libc::AF_VSOCK as u64;
     let alg = libc::AF_ALG as u64;
-    allow_if("socket", &[(SeccompCmpOp::Ne, vsock), (SeccompCmpOp::Ne, alg)])?;
+    allow_if(
+        "socket",
+        &[(SeccompCmpOp::Ne, vsock), (SeccompCmpOp::Ne, alg)],
+    )?;
     Ok(rules)
 }
 
@@ -201,20 +231,40 @@ impl Profile {
         let mut by_action: BTreeMap<u32, (SeccompAction, Vec<Rule>)> = BTreeMap::new();
         for rule in &self.syscalls {
             let action = action(&rule.action, rule.errno_ret)?;
-            let conditions = rule.args.iter().map(ProfileArg::condition).collect::<Result<Vec<_>, _>>()?;
-            let slot = by_action.entry(action.clone().into()).or_insert_with(|| (action, Vec::new()));
-            slot.1.extend(
-                rule.names.iter().map(|name| Rule { syscall: name.clone(), conditions: conditions.clone() }),
-            );
+            let conditions = rule
+                .args
+                .iter()
+                .map(ProfileArg::condition)
+                .collect::<Result<Vec<_>, _>>()?;
+            let slot = by_action
+                .entry(action.clone().into())
+                .or_insert_with(|| (action, Vec::new()));
+            slot.1.extend(rule.names.iter().map(|name| Rule {
+                syscall: name.clone(),
+                conditions: conditions.clone(),
+            }));
         }
-        let allowed =
-            by_action.remove(&SeccompAction::Allow.into()).map(|(_, rules)| rules).unwrap_or_default();
+        let allowed = by_action
+            .remove(&SeccompAction::Allow.into())
+            .map(|(_, rules)| rules)
+            .unwrap_or_default();
         let mut sets = Vec::new();
         if default != SeccompAction::Allow {
-            sets.push(RuleSet { matched: SeccompAction::Allow, mismatched: default.clone(), rules: allowed });
+            sets.push(RuleSet {
+                matched: SeccompAction::Allow,
+                mismatched: default.clone(),
+                rules: allowed,
+            });
         }
-        for (action, rules) in by_action.into_values().filter(|(action, _)| *action != default) {
-            sets.push(RuleSet { matched: action, mismatched: SeccompAction::Allow, rules });
+        for (action, rules) in by_action
+            .into_values()
+            .filter(|(action, _)| *action != default)
+        {
+            sets.push(RuleSet {
+                matched: action,
+                mismatched: SeccompAction::Allow,
+                rules,
+            });
         }
         Ok(sets)
     }
@@ -232,7 +282,8 @@ impl ProfileArg {
             "SCMP_CMP_MASKED_EQ" => (SeccompCmpOp::MaskedEq(self.value), self.value_two),
             other => return Err(ProfileError::Operator(other.to_owned())),
         };
-        SeccompCondition::new(self.index, SeccompCmpArgLen::Qword, op, value).map_err(ProfileError::Condition)
+        SeccompCondition::new(self.index, SeccompCmpArgLen::Qword, op, value)
+            .map_err(ProfileError::Condition)
     }
 }
 
@@ -270,10 +321,19 @@ mod tests {
     fn check(capabilities: u64, architecture: u32, number: u32, argument: u64, errno: i32) {
         let dir = tempfile::tempdir().unwrap();
         let filters = load(&runtime_default(dir.path(), capabilities).unwrap());
-        let action =
-            action_of(&filters, &Call { architecture, number, arguments: [argument, 0, 0, 0, 0, 0] });
-        let expected =
-            if errno == 0 { libc::SECCOMP_RET_ALLOW } else { libc::SECCOMP_RET_ERRNO | errno as u32 };
+        let action = action_of(
+            &filters,
+            &Call {
+                architecture,
+                number,
+                arguments: [argument, 0, 0, 0, 0, 0],
+            },
+        );
+        let expected = if errno == 0 {
+            libc::SECCOMP_RET_ALLOW
+        } else {
+            libc::SECCOMP_RET_ERRNO | errno as u32
+        };
         assert_eq!(action, expected, "{architecture:#x} {number} {argument:#x}");
     }
 
@@ -301,13 +361,23 @@ mod tests {
         // execve of x32 programs has a number of its own.
         check(0, X86_64, X32 | 520, 0, 0);
         for family in [libc::AF_VSOCK, libc::AF_ALG] {
-            check(0, X86_64, libc::SYS_socket as u32, family as u64, libc::EPERM);
+            check(
+                0,
+                X86_64,
+                libc::SYS_socket as u32,
+                family as u64,
+                libc::EPERM,
+            );
         }
         check(0, X86_64, libc::SYS_socket as u32, libc::AF_INET6 as u64, 0);
         check(0, X86_64, 463, 0, libc::ENOSYS);
         let dir = tempfile::tempdir().unwrap();
         let filters = load(&runtime_default(dir.path(), 0).unwrap());
-        let ia64 = Call { architecture: 0xc000_0032, number: 0, arguments: [0; 6] };
+        let ia64 = Call {
+            architecture: 0xc000_0032,
+            number: 0,
+            arguments: [0; 6],
+        };
         assert_eq!(action_of(&filters, &ia64), libc::SECCOMP_RET_KILL_PROCESS);
     }
 
@@ -325,7 +395,11 @@ mod tests {
             (libc::SYS_reboot, libc::SECCOMP_RET_KILL_PROCESS),
             (libc::SYS_read, libc::SECCOMP_RET_ALLOW),
         ] {
-            assert_eq!(action_of(&filters, &Call::native(call, 0)), action, "{call}");
+            assert_eq!(
+                action_of(&filters, &Call::native(call, 0)),
+                action,
+                "{call}"
+            );
         }
         fs::write(&profile, r#"{"defaultAction":"SCMP_ACT_NOTIFY"}"#).unwrap();
         assert!(from_profile(dir.path(), &profile, "x").is_err());

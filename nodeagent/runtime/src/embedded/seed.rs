@@ -19,9 +19,15 @@ impl EmbeddedRuntime {
             let images = &this.config.images;
             images.mark_used(&record.id, Timestamp::now());
             let mount_point = this.config.state_dir.join("seed");
-            std::fs::create_dir_all(&mount_point).map_err(internal("cannot create a mount point"))?;
+            std::fs::create_dir_all(&mount_point)
+                .map_err(internal("cannot create a mount point"))?;
             let image = SeedImage {
-                layers: record.layers.iter().rev().map(|layer| images.layers_dir().join(layer)).collect(),
+                layers: record
+                    .layers
+                    .iter()
+                    .rev()
+                    .map(|layer| images.layers_dir().join(layer))
+                    .collect(),
                 exists: &|| this.find_image(&record.id).is_ok(),
                 mount_point: &mount_point,
             };

@@ -41,7 +41,8 @@ struct ZygoteProcess {
 impl Drop for ZygoteProcess {
     fn drop(&mut self) {
         // The zygote exits when its socket closes. Reap it.
-        let _ = nix::sys::socket::shutdown(self.socket.as_raw_fd(), nix::sys::socket::Shutdown::Both);
+        let _ =
+            nix::sys::socket::shutdown(self.socket.as_raw_fd(), nix::sys::socket::Shutdown::Both);
         let _ = self.child.wait();
     }
 }
@@ -51,7 +52,10 @@ impl Drop for ZygoteProcess {
 impl ZygoteClient {
     /// Creates a client whose shims run in these cgroup directories.
     pub fn new(cgroups: Vec<PathBuf>) -> ZygoteClient {
-        ZygoteClient { cgroups, running: Mutex::new(None) }
+        ZygoteClient {
+            cgroups,
+            running: Mutex::new(None),
+        }
     }
 
     /// Starts the shim of a container. Blocks for about a millisecond.
@@ -59,13 +63,16 @@ impl ZygoteClient {
         let socket = dir.join(bundle::SOCKET_FILE);
         let _ = std::fs::remove_file(&socket);
         let listener = UnixListener::bind(short_path(&open_path(dir)?).join(bundle::SOCKET_FILE))?;
-        self.request(zygote::SHIM, &[dir], Some(&listener)).map(|_| ())
+        self.request(zygote::SHIM, &[dir], Some(&listener))
+            .map(|_| ())
     }
 
     /// Creates a PID namespace pinned at `pin`. Returns the pid of its pause process, which runs in the cgroup with
     /// these directories.
     pub fn create_pid_namespace(&self, pin: &Path, cgroups: &[PathBuf]) -> io::Result<i32> {
-        let paths: Vec<&Path> = std::iter::once(pin).chain(cgroups.iter().map(PathBuf::as_path)).collect();
+        let paths: Vec<&Path> = std::iter::once(pin)
+            .chain(cgroups.iter().map(PathBuf::as_path))
+            .collect();
         self.request(zygote::PAUSE, &paths, None)
     }
 
@@ -74,9 +81,17 @@ impl ZygoteClient {
         self.running.lock().take();
     }
 
-    fn request(&self, kind: u8, paths: &[&Path], listener: Option<&UnixListener>) -> io::Result<i32> {
+    fn request(
+        &self,
+        kind: u8,
+        paths: &[&Path],
+        listener: Option<&UnixListener>,
+    ) -> io::Result<i32> {
         let mut message = vec![kind];
-        let paths: Vec<&[u8]> = paths.iter().map(|path| path.as_os_str().as_bytes()).collect();
+        let paths: Vec<&[u8]> = paths
+            .iter()
+            .map(|path| path.as_os_str().as_bytes())
+            .collect();
         message.extend(paths.join(&0));
         let fds: Vec<_> = listener.into_iter().map(AsFd::as_fd).collect();
         let mut slot = self.running.lock();
@@ -88,7 +103,8 @@ impl ZygoteClient {
             };
             let sent = descriptors::send(&running.socket, &message, &fds);
             let response = sent.and_then(|()| {
-                recv(running.socket.as_raw_fd(), &mut buffer, MsgFlags::empty()).map_err(io::Error::from)
+                recv(running.socket.as_raw_fd(), &mut buffer, MsgFlags::empty())
+                    .map_err(io::Error::from)
             });
             match response {
                 Ok(length) if length > 0 => {
@@ -111,14 +127,24 @@ impl ZygoteClient {
                 Err(error) => return Err(error),
             }
         }
-        Err(io::Error::other("the zygote process, which starts the shims, has exited"))
+        Err(io::Error::other(
+            "the zygote process, which starts the shims, has exited",
+        ))
     }
 
     fn spawn(&self) -> io::Result<ZygoteProcess> {
-        let (ours, theirs) =
-            socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
+        let (ours, theirs) = socketpair(
+            AddressFamily::Unix,
+            SockType::SeqPacket,
+            None,
+            SockFlag::SOCK_CLOEXEC,
+        )?;
         // A process with a low memory limit can be killed before it answers.
-        setsockopt(&ours, ReceiveTimeout, &TimeVal::seconds(ZYGOTE_TIMEOUT_SECONDS))?;
+        setsockopt(
+            &ours,
+            ReceiveTimeout,
+            &TimeVal::seconds(ZYGOTE_TIMEOUT_SECONDS),
+        )?;
         let executable = executable::open_protected()?;
         let child = Command::new(format!("/proc/self/fd/{}", executable.as_raw_fd()))
             .arg0("orlop")
@@ -131,12 +157,18 @@ impl ZygoteClient {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
-        Ok(ZygoteProcess { socket: ours, child })
+        Ok(ZygoteProcess {
+            socket: ours,
+            child,
+        })
     }
 }
 
 fn open_path(dir: &Path) -> io::Result<File> {
-    File::options().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(dir)
+    File::options()
+        .read(true)
+        .custom_flags(libc::O_PATH | libc::O_DIRECTORY)
+        .open(dir)
 }
 
 /// Returns a short path of an open directory, because Unix socket paths are limited to 107 bytes.
@@ -184,9 +216,15 @@ impl From<ShimError> for RuntimeError {
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Sends a request to a container's shim and waits for the response.
-pub async fn request(dir: &Path, kind: FrameType, body: &[u8]) -> Result<ShimConnection, ShimError> {
+pub async fn request(
+    dir: &Path,
+    kind: FrameType,
+    body: &[u8],
+) -> Result<ShimConnection, ShimError> {
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, request_without_timeout(dir, kind, body));
-    response.await.unwrap_or_else(|_| Err(ShimError::Gone(io::ErrorKind::TimedOut.into())))
+    response
+        .await
+        .unwrap_or_else(|_| Err(ShimError::Gone(io::ErrorKind::TimedOut.into())))
 }
 
 /// Sends a signal to the container's init process. Returns false if the shim does not confirm this within `timeout`: it
@@ -208,10 +246,12 @@ async fn request_without_timeout(
     let mut rest = Vec::new();
     match next_frame(&mut stream, &mut rest).await? {
         Some((FrameType::Ok, _)) => Ok(ShimConnection { stream, rest }),
-        Some((FrameType::Error, text)) => {
-            Err(ShimError::Refused(String::from_utf8_lossy(&text).into_owned()))
-        }
-        Some(_) => Err(ShimError::Refused("unexpected response from the container's shim".to_owned())),
+        Some((FrameType::Error, text)) => Err(ShimError::Refused(
+            String::from_utf8_lossy(&text).into_owned(),
+        )),
+        Some(_) => Err(ShimError::Refused(
+            "unexpected response from the container's shim".to_owned(),
+        )),
         None => Err(ShimError::Gone(io::ErrorKind::UnexpectedEof.into())),
     }
 }
@@ -219,7 +259,10 @@ async fn request_without_timeout(
 /// Waits until a container exits and returns its exit code. `None` if the connection to the shim failed.
 pub async fn wait(dir: &Path) -> Option<i32> {
     // Error ignored: `None` tells the caller that the shim cannot be reached.
-    let ShimConnection { mut stream, mut rest } = request(dir, FrameType::Wait, b"").await.ok()?;
+    let ShimConnection {
+        mut stream,
+        mut rest,
+    } = request(dir, FrameType::Wait, b"").await.ok()?;
     match next_frame(&mut stream, &mut rest).await {
         Ok(Some((FrameType::Exit, status))) => Some(exit_code(&status)),
         _ => None,

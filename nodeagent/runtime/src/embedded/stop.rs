@@ -18,8 +18,14 @@ const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl EmbeddedRuntime {
     /// Sends the stop signal, waits for `grace`, then kills.
-    pub(super) async fn stop_container_inner(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {
-        let Ok(container) = self.container(id) else { return Ok(()) };
+    pub(super) async fn stop_container_inner(
+        &self,
+        id: &str,
+        grace: Duration,
+    ) -> Result<(), RuntimeError> {
+        let Ok(container) = self.container(id) else {
+            return Ok(());
+        };
         let dir = self.paths.container(id);
         let is_futile = match container.phase {
             ContainerPhase::Exited { .. } => return Ok(()),
@@ -39,7 +45,12 @@ impl EmbeddedRuntime {
 
         if !grace.is_zero()
             && !is_futile
-            && shim_client::signal(&dir, container.record.stop_signal, SIGNAL_TIMEOUT.min(grace)).await
+            && shim_client::signal(
+                &dir,
+                container.record.stop_signal,
+                SIGNAL_TIMEOUT.min(grace),
+            )
+            .await
             && self.wait_for_exit(id, grace).await
         {
             return Ok(());
@@ -74,7 +85,9 @@ impl EmbeddedRuntime {
     /// Kills and removes a container. Its log stays.
     pub(super) async fn remove_container_inner(&self, id: &str) -> Result<(), RuntimeError> {
         self.stop_container_inner(id, Duration::ZERO).await?;
-        let Ok(container) = self.container(id) else { return Ok(()) };
+        let Ok(container) = self.container(id) else {
+            return Ok(());
+        };
 
         let cgroups = self.cgroups.clone();
         let dir = self.paths.container(id);

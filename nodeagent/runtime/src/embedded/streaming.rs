@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cri::{
-    ExecOptions, ExecRequest, ExecSyncResponse, RuntimeError, StreamInput, StreamOutput, StreamSession,
+    ExecOptions, ExecRequest, ExecSyncResponse, RuntimeError, StreamInput, StreamOutput,
+    StreamSession,
 };
 use futures::StreamExt;
 use tokio::io::AsyncWriteExt;
@@ -44,10 +45,22 @@ pub async fn exec_sync(
     timeout: Duration,
 ) -> Result<ExecSyncResponse, RuntimeError> {
     // Otherwise a probe or a hook could have a user that admission has not seen.
-    if command.first().is_some_and(|program| program == ExecOptions::PROGRAM) {
-        return Err(RuntimeError::InvalidConfig(format!("only exec can run {}", ExecOptions::PROGRAM)));
+    if command
+        .first()
+        .is_some_and(|program| program == ExecOptions::PROGRAM)
+    {
+        return Err(RuntimeError::InvalidConfig(format!(
+            "only exec can run {}",
+            ExecOptions::PROGRAM
+        )));
     }
-    let exec = ExecSpec { args: command, stdin: false, tty: false, terminal_size: None, kill_on_close: true };
+    let exec = ExecSpec {
+        args: command,
+        stdin: false,
+        tty: false,
+        terminal_size: None,
+        kill_on_close: true,
+    };
     let run = async {
         let mut connection = start_exec(dir, &exec).await?;
         let mut stdout = Vec::new();
@@ -56,12 +69,19 @@ pub async fn exec_sync(
             all.extend_from_slice(&more[..more.len().min(MAX_OUTPUT - all.len())]);
         };
         loop {
-            match next_frame(&mut connection.stream, &mut connection.rest).await.map_err(ShimError::from)? {
+            match next_frame(&mut connection.stream, &mut connection.rest)
+                .await
+                .map_err(ShimError::from)?
+            {
                 Some((FrameType::Stdout, bytes)) => append_limited(&mut stdout, &bytes),
                 Some((FrameType::Stderr, bytes)) => append_limited(&mut stderr, &bytes),
                 Some((FrameType::Exit, code)) => {
                     let exit_code = exit_code(&code);
-                    return Ok(ExecSyncResponse { exit_code, stdout: stdout.into(), stderr: stderr.into() });
+                    return Ok(ExecSyncResponse {
+                        exit_code,
+                        stdout: stdout.into(),
+                        stderr: stderr.into(),
+                    });
                 }
                 Some(_) => {}
                 None => return Err(container_exited_error()),
@@ -71,11 +91,14 @@ pub async fn exec_sync(
     if timeout.is_zero() {
         return run.await;
     }
-    tokio::time::timeout(timeout, run).await.unwrap_or(Err(RuntimeError::Timeout(timeout)))
+    tokio::time::timeout(timeout, run)
+        .await
+        .unwrap_or(Err(RuntimeError::Timeout(timeout)))
 }
 
 async fn start_exec(dir: &Path, exec: &ExecSpec) -> Result<ShimConnection, RuntimeError> {
-    let body = serde_json::to_vec(exec).map_err(|error| RuntimeError::Internal(error.to_string()))?;
+    let body =
+        serde_json::to_vec(exec).map_err(|error| RuntimeError::Internal(error.to_string()))?;
     match request(dir, FrameType::Exec, &body).await {
         Ok(connection) => Ok(connection),
         Err(ShimError::Refused(text)) => Err(RuntimeError::Start(text)),
@@ -106,25 +129,43 @@ fn session(connection: ShimConnection) -> StreamSession {
                 protocol::put(&mut frames, FrameType::Resize, &[w0, w1, h0, h1]);
             }
         }
-        writer.write_all(&frames).await.map_err(|error| RuntimeError::Internal(error.to_string()))?;
+        writer
+            .write_all(&frames)
+            .await
+            .map_err(|error| RuntimeError::Internal(error.to_string()))?;
         Ok::<_, RuntimeError>(writer)
     });
-    let output = futures::stream::unfold((reader, rest, false), |(mut reader, mut rest, ended)| async move {
-        if ended {
-            return None;
-        }
-        loop {
-            let item = match next_frame(&mut reader, &mut rest).await {
-                Ok(Some((FrameType::Stdout, bytes))) => Ok(StreamOutput::Stdout(Bytes::from(bytes))),
-                Ok(Some((FrameType::Stderr, bytes))) => Ok(StreamOutput::Stderr(Bytes::from(bytes))),
-                Ok(Some((FrameType::Exit, code))) => Ok(StreamOutput::Exit(exit_code(&code))),
-                Ok(Some(_)) => continue,
-                Ok(None) => Err("the container's shim closed the connection unexpectedly".to_owned()),
-                Err(error) => Err(error.to_string()),
-            };
-            let is_last = matches!(item, Ok(StreamOutput::Exit(_)) | Err(_));
-            return Some((item.map_err(RuntimeError::Internal), (reader, rest, is_last)));
-        }
-    });
-    StreamSession { input: Box::pin(input), output: output.boxed() }
+    let output = futures::stream::unfold(
+        (reader, rest, false),
+        |(mut reader, mut rest, ended)| async move {
+            if ended {
+                return None;
+            }
+            loop {
+                let item = match next_frame(&mut reader, &mut rest).await {
+                    Ok(Some((FrameType::Stdout, bytes))) => {
+                        Ok(StreamOutput::Stdout(Bytes::from(bytes)))
+                    }
+                    Ok(Some((FrameType::Stderr, bytes))) => {
+                        Ok(StreamOutput::Stderr(Bytes::from(bytes)))
+                    }
+                    Ok(Some((FrameType::Exit, code))) => Ok(StreamOutput::Exit(exit_code(&code))),
+                    Ok(Some(_)) => continue,
+                    Ok(None) => {
+                        Err("the container's shim closed the connection unexpectedly".to_owned())
+                    }
+                    Err(error) => Err(error.to_string()),
+                };
+                let is_last = matches!(item, Ok(StreamOutput::Exit(_)) | Err(_));
+                return Some((
+                    item.map_err(RuntimeError::Internal),
+                    (reader, rest, is_last),
+                ));
+            }
+        },
+    );
+    StreamSession {
+        input: Box::pin(input),
+        output: output.boxed(),
+    }
 }

@@ -25,13 +25,18 @@ pub fn create<T: Send>(
     pins: &[(CloneFlags, &Path)],
     work: impl FnOnce() -> io::Result<T> + Send,
 ) -> io::Result<T> {
-    let flags = pins.iter().fold(CloneFlags::CLONE_NEWUSER, |flags, (flag, _)| flags | *flag);
+    let flags = pins
+        .iter()
+        .fold(CloneFlags::CLONE_NEWUSER, |flags, (flag, _)| flags | *flag);
     let process = NamespaceProcess::start(flags)?;
     let proc_dir = Path::new("/proc").join(process.0.to_string());
     let map = format!("0 {} {}", mapping.host_id, IdMapping::LENGTH);
     for file in ["uid_map", "gid_map"] {
         std::fs::write(proc_dir.join(file), &map).map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot map ids to {} and above: {error}", mapping.host_id))
+            io::Error::new(
+                error.kind(),
+                format!("cannot map ids to {} and above: {error}", mapping.host_id),
+            )
         })?;
     }
     for (flag, path) in [(CloneFlags::CLONE_NEWUSER, user_pin)].iter().chain(pins) {
@@ -105,7 +110,8 @@ pub fn write_sysctl(path: &Path, value: &str, mapping: Option<IdMapping>) -> io:
 fn with_euid(id: u32, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     // The system call concerns only the calling thread, but setresuid of the C library all threads.
     // SAFETY: integer arguments.
-    let set = |id: u32| match unsafe { libc::syscall(libc::SYS_setresuid, u32::MAX, id, u32::MAX) } {
+    let set = |id: u32| match unsafe { libc::syscall(libc::SYS_setresuid, u32::MAX, id, u32::MAX) }
+    {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     };
@@ -121,14 +127,22 @@ fn with_euid(id: u32, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
 
 /// Checks that a container can run in a user namespace.
 pub fn check(config: &ContainerConfig, process: &ProcessSpec) -> Result<(), RuntimeError> {
-    let ids = process.uid.iter().chain(&process.gid).chain(&process.groups);
+    let ids = process
+        .uid
+        .iter()
+        .chain(&process.gid)
+        .chain(&process.groups);
     if let Some(id) = ids.into_iter().find(|id| **id >= IdMapping::LENGTH) {
         return Err(RuntimeError::InvalidConfig(format!(
             "a pod with hostUsers: false has only the users and groups 0 to {}, not {id}",
             IdMapping::LENGTH - 1
         )));
     }
-    match config.mounts.iter().find(|mount| mount.propagation == MountPropagation::Bidirectional) {
+    match config
+        .mounts
+        .iter()
+        .find(|mount| mount.propagation == MountPropagation::Bidirectional)
+    {
         None => Ok(()),
         Some(mount) => Err(RuntimeError::InvalidConfig(format!(
             "the mount at {} cannot have mountPropagation: Bidirectional in a pod with hostUsers: false",

@@ -240,7 +240,13 @@ pub struct ExitRecord {
 impl ExitRecord {
     /// Returns the record of a process that has just exited with `code`.
     pub fn now(code: i32) -> ExitRecord {
-        ExitRecord { code, at: super::syscalls::now_ns(), oom_killed: false, start_error: None, lost: false }
+        ExitRecord {
+            code,
+            at: super::syscalls::now_ns(),
+            oom_killed: false,
+            start_error: None,
+            lost: false,
+        }
     }
 }
 

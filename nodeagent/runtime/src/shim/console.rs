@@ -16,15 +16,22 @@ use super::syscalls::check;
 pub fn open(socket: RawFd, mount_console: bool, size: Option<(u16, u16)>) -> io::Result<()> {
     // The container controls what is at this path. Opened without waiting, and checked below.
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let master =
-        File::from(openat2(CWD, "/dev/pts/ptmx", flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)?);
+    let master = File::from(openat2(
+        CWD,
+        "/dev/pts/ptmx",
+        flags,
+        Mode::empty(),
+        ResolveFlags::NO_MAGICLINKS,
+    )?);
     let meta = master.metadata()?;
     let kind = rustix::fs::fstatfs(&master)?.f_type as libc::c_long;
     if !meta.file_type().is_char_device()
         || meta.rdev() != libc::makedev(5, 2)
         || kind != libc::DEVPTS_SUPER_MAGIC
     {
-        return Err(io::Error::other("/dev/pts/ptmx of the container does not create PTYs"));
+        return Err(io::Error::other(
+            "/dev/pts/ptmx of the container does not create PTYs",
+        ));
     }
     let unlock: libc::c_int = 0;
     // SAFETY: TIOCSPTLCK reads one int.
@@ -37,7 +44,12 @@ pub fn open(socket: RawFd, mount_console: bool, size: Option<(u16, u16)>) -> io:
     if let Some((ws_col, ws_row)) = size {
         rustix::termios::tcsetwinsize(
             &master,
-            rustix::termios::Winsize { ws_col, ws_row, ws_xpixel: 0, ws_ypixel: 0 },
+            rustix::termios::Winsize {
+                ws_col,
+                ws_row,
+                ws_xpixel: 0,
+                ws_ypixel: 0,
+            },
         )?;
     }
     if mount_console {
@@ -45,7 +57,11 @@ pub fn open(socket: RawFd, mount_console: bool, size: Option<(u16, u16)>) -> io:
         let _ = attach_console(&slave);
     }
     // SAFETY: the socket was opened by the shim and stays open until exec.
-    descriptors::send(unsafe { BorrowedFd::borrow_raw(socket) }, b"t", &[master.as_fd()])?;
+    descriptors::send(
+        unsafe { BorrowedFd::borrow_raw(socket) },
+        b"t",
+        &[master.as_fd()],
+    )?;
     for fd in 0..3 {
         // SAFETY: dup2 of a descriptor that we own onto a standard stream.
         check(unsafe { libc::dup2(slave.as_raw_fd(), fd) })?;
@@ -56,7 +72,14 @@ pub fn open(socket: RawFd, mount_console: bool, size: Option<(u16, u16)>) -> io:
 /// Mounts the PTY at `/dev/console`. Uses descriptors and follows no link there, because paths can lead elsewhere
 /// (CVE-2025-52565).
 fn attach_console(slave: &OwnedFd) -> io::Result<()> {
-    let flags = OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let target = openat2(CWD, "/dev/console", flags, Mode::from(0o644), ResolveFlags::NO_MAGICLINKS)?;
+    let flags =
+        OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let target = openat2(
+        CWD,
+        "/dev/console",
+        flags,
+        Mode::from(0o644),
+        ResolveFlags::NO_MAGICLINKS,
+    )?;
     mounts::attach_mount(&mounts::clone_mount(slave.as_raw_fd(), c"")?, &target)
 }

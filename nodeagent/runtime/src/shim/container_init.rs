@@ -74,14 +74,20 @@ impl ContainerInit {
     /// Replaces this process, or a child process, with the program.
     pub fn run(&self) -> ! {
         let filters_after_fork = self.filters_after_fork();
-        let Err(error) =
-            self.prepare(filters_after_fork).and_then(|env| self.start_program(&env, filters_after_fork));
+        let Err(error) = self
+            .prepare(filters_after_fork)
+            .and_then(|env| self.start_program(&env, filters_after_fork));
         syscalls::report(self.error_pipe, &error.to_string());
         fork::exit(128)
     }
 
     fn prepare(&self, filters_after_fork: bool) -> Result<Vec<OsString>, InitError> {
-        let kept = [Some(self.error_pipe), self.pid_pipe, self.user_pipe, self.console_socket];
+        let kept = [
+            Some(self.error_pipe),
+            self.pid_pipe,
+            self.user_pipe,
+            self.console_socket,
+        ];
         let kept: Vec<RawFd> = kept.into_iter().flatten().collect();
         syscalls::close_all_except(&kept).map_err(InitError::step("close inherited files"))?;
         // SAFETY: umask cannot fail and touches no memory.
@@ -90,7 +96,11 @@ impl ContainerInit {
         let group = read_table("/etc/group")?;
         let user = user::resolve(&self.process, &passwd, &group)?;
         if let Some(pipe) = self.user_pipe {
-            let resolved = cri::ContainerUser { uid: user.uid, gid: user.gid, groups: user.groups.clone() };
+            let resolved = cri::ContainerUser {
+                uid: user.uid,
+                gid: user.gid,
+                groups: user.groups.clone(),
+            };
             syscalls::report(pipe, &serde_json::to_string(&resolved).unwrap_or_default());
             // SAFETY: nothing uses the descriptor after this.
             unsafe { libc::close(pipe) };
@@ -102,17 +112,29 @@ impl ContainerInit {
             unsafe { libc::close(socket) };
         }
         chown_stdio(user.uid);
-        let cwd = if self.process.cwd.is_empty() { "/" } else { &self.process.cwd };
+        let cwd = if self.process.cwd.is_empty() {
+            "/"
+        } else {
+            &self.process.cwd
+        };
         if let Some(root) = &self.root {
             // Create a missing working directory, as runc does. If this fails, chdir reports the error.
             let _ = create_directory(cwd);
             root.apply()?;
-            if root.purpose == (Purpose::BuildStep { without_network: true }) {
-                syscalls::enable_loopback().map_err(InitError::step("enable the loopback interface"))?;
+            if root.purpose
+                == (Purpose::BuildStep {
+                    without_network: true,
+                })
+            {
+                syscalls::enable_loopback()
+                    .map_err(InitError::step("enable the loopback interface"))?;
             }
         }
         // If root cannot enter the directory, chdir is tried again below as the container's user.
-        let chdir_failed = |cause| InitError::WorkingDirectory { cwd: cwd.to_owned(), cause };
+        let chdir_failed = |cause| InitError::WorkingDirectory {
+            cwd: cwd.to_owned(),
+            cause,
+        };
         let is_entered = match enter_directory(cwd) {
             Ok(()) => true,
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => false,
@@ -128,7 +150,10 @@ impl ContainerInit {
             enter_directory(cwd).map_err(chdir_failed)?;
         }
         if let Some(cwd) = &self.workdir {
-            enter_directory(cwd).map_err(|cause| InitError::WorkingDirectory { cwd: cwd.clone(), cause })?;
+            enter_directory(cwd).map_err(|cause| InitError::WorkingDirectory {
+                cwd: cwd.clone(),
+                cause,
+            })?;
         }
         let mut env = self.process.env.clone();
         if !env.iter().any(|pair| pair.as_bytes().starts_with(b"HOME=")) {
@@ -145,7 +170,9 @@ impl ContainerInit {
         if !no_new_privileges {
             self.install_filters()?;
         }
-        let ids = [user.uid, user.gid].into_iter().chain(user.groups.iter().copied());
+        let ids = [user.uid, user.gid]
+            .into_iter()
+            .chain(user.groups.iter().copied());
         credentials::set(user.uid, user.gid, &user.groups, self.process.capabilities)
             .and_then(|()| credentials::make_undumpable())
             .map_err(|cause| InitError::credentials(cause, ids))?;
@@ -175,12 +202,16 @@ impl ContainerInit {
             (libc::SYS_ioctl, 0),
         ];
         self.pid_pipe.is_some()
-            && !calls
-                .iter()
-                .all(|(call, argument)| seccomp::allow(&self.filters, &Call::native(*call, *argument)))
+            && !calls.iter().all(|(call, argument)| {
+                seccomp::allow(&self.filters, &Call::native(*call, *argument))
+            })
     }
 
-    fn start_program(&self, env: &[OsString], filters_after_fork: bool) -> Result<Infallible, InitError> {
+    fn start_program(
+        &self,
+        env: &[OsString],
+        filters_after_fork: bool,
+    ) -> Result<Infallible, InitError> {
         if let Some(pid_pipe) = self.pid_pipe {
             // SAFETY: this process has one thread.
             match unsafe { fork::fork(true) } {
@@ -190,7 +221,11 @@ impl ContainerInit {
                     syscalls::report(pid_pipe, &pid.to_string());
                     fork::exit(0);
                 }
-                Err(error) => return Err(InitError::step("enter the container's PID namespace")(error)),
+                Err(error) => {
+                    return Err(InitError::step("enter the container's PID namespace")(
+                        error,
+                    ));
+                }
             }
             self.start_session()?;
             if filters_after_fork {
@@ -201,8 +236,9 @@ impl ContainerInit {
             pause::until_terminated();
         }
         if self.process.init {
-            reaper::fork_program(self.console_socket.is_some())
-                .map_err(InitError::step("start the program as a child of the init process"))?;
+            reaper::fork_program(self.console_socket.is_some()).map_err(InitError::step(
+                "start the program as a child of the init process",
+            ))?;
         }
         Err(self.exec(env))
     }
@@ -220,26 +256,37 @@ impl ContainerInit {
     }
 
     fn exec(&self, env: &[OsString]) -> InitError {
-        let Some(program) = self.process.args.first() else { return InitError::NoCommand };
+        let Some(program) = self.process.args.first() else {
+            return InitError::NoCommand;
+        };
         let (args, env_c) = match (to_c_strings(&self.process.args), to_c_strings(env)) {
             (Ok(args), Ok(env)) => (args, env),
             (Err(error), _) | (_, Err(error)) => return error,
         };
         let argv = to_pointers(&args);
         let envp = to_pointers(&env_c);
-        let failed = |cause| InitError::Exec { program: program.clone(), cause };
+        let failed = |cause| InitError::Exec {
+            program: program.clone(),
+            cause,
+        };
         if program.as_bytes().contains(&b'/') {
             let error = execve(program, &argv, &envp);
             return match error.kind() {
-                io::ErrorKind::NotFound if !Path::new(program).exists() => {
-                    InitError::NoSuchFile { program: program.clone() }
-                }
+                io::ErrorKind::NotFound if !Path::new(program).exists() => InitError::NoSuchFile {
+                    program: program.clone(),
+                },
                 _ => failed(error),
             };
         }
-        let path = env.iter().rev().find_map(|pair| pair.as_bytes().strip_prefix(b"PATH="));
+        let path = env
+            .iter()
+            .rev()
+            .find_map(|pair| pair.as_bytes().strip_prefix(b"PATH="));
         let mut unusable = None;
-        for dir in path.unwrap_or(DEFAULT_PATH.as_bytes()).split(|byte| *byte == b':') {
+        for dir in path
+            .unwrap_or(DEFAULT_PATH.as_bytes())
+            .split(|byte| *byte == b':')
+        {
             let file = Path::new(OsStr::from_bytes(dir)).join(program);
             let error = execve(file.as_os_str(), &argv, &envp);
             match error.raw_os_error() {
@@ -251,7 +298,9 @@ impl ContainerInit {
         }
         match unusable {
             Some(error) => failed(error),
-            None => InitError::NotInPath { program: program.clone() },
+            None => InitError::NotInPath {
+                program: program.clone(),
+            },
         }
     }
 }
@@ -260,15 +309,24 @@ impl ContainerInit {
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 fn to_c_strings(values: &[OsString]) -> Result<Vec<CString>, InitError> {
-    values.iter().map(|value| CString::new(value.as_bytes()).map_err(|_| InitError::ZeroByte)).collect()
+    values
+        .iter()
+        .map(|value| CString::new(value.as_bytes()).map_err(|_| InitError::ZeroByte))
+        .collect()
 }
 
 fn to_pointers(values: &[CString]) -> Vec<*const c_char> {
-    values.iter().map(|value| value.as_ptr()).chain([std::ptr::null()]).collect()
+    values
+        .iter()
+        .map(|value| value.as_ptr())
+        .chain([std::ptr::null()])
+        .collect()
 }
 
 fn execve(path: &OsStr, argv: &[*const c_char], envp: &[*const c_char]) -> io::Error {
-    let Ok(path) = CString::new(path.as_bytes()) else { return io::ErrorKind::InvalidInput.into() };
+    let Ok(path) = CString::new(path.as_bytes()) else {
+        return io::ErrorKind::InvalidInput.into();
+    };
     // SAFETY: all three are valid, the arrays end with a null pointer, and their strings outlive the call.
     unsafe { libc::execve(path.as_ptr(), argv.as_ptr(), envp.as_ptr()) };
     io::Error::last_os_error()
@@ -278,7 +336,8 @@ fn execve(path: &OsStr, argv: &[*const c_char], envp: &[*const c_char]) -> io::E
 fn read_table(path: &str) -> Result<String, InitError> {
     // The container may have replaced it, for example by a FIFO, whose open would wait for a writer.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let Ok(file) = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS).map(File::from)
+    let Ok(file) =
+        openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS).map(File::from)
     else {
         return Ok(String::new());
     };
@@ -286,10 +345,15 @@ fn read_table(path: &str) -> Result<String, InitError> {
     if file.metadata().is_ok_and(|meta| meta.is_file()) {
         file.take(MAX_TABLE + 1)
             .read_to_end(&mut bytes)
-            .map_err(|cause| InitError::ReadTable { path: path.to_owned(), cause })?;
+            .map_err(|cause| InitError::ReadTable {
+                path: path.to_owned(),
+                cause,
+            })?;
     }
     if bytes.len() as u64 > MAX_TABLE {
-        return Err(InitError::TableTooLarge { path: path.to_owned() });
+        return Err(InitError::TableTooLarge {
+            path: path.to_owned(),
+        });
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
@@ -298,13 +362,22 @@ fn read_table(path: &str) -> Result<String, InitError> {
 /// process: they can lead to the host.
 fn open_directory(dir: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    Ok(openat2(dir, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)?)
+    Ok(openat2(
+        dir,
+        path,
+        flags,
+        Mode::empty(),
+        ResolveFlags::NO_MAGICLINKS,
+    )?)
 }
 
 /// Creates a directory and its parents.
 fn create_directory(path: &str) -> io::Result<()> {
     let mut dir = open_directory(CWD, Path::new("/"))?;
-    for part in Path::new(path).components().filter(|part| !matches!(part, Component::RootDir)) {
+    for part in Path::new(path)
+        .components()
+        .filter(|part| !matches!(part, Component::RootDir))
+    {
         let part: &Path = part.as_ref();
         dir = open_directory(&dir, part).or_else(|_| {
             rustix::fs::mkdirat(&dir, part, Mode::from(0o755))?;
@@ -322,7 +395,11 @@ fn enter_directory(path: &str) -> io::Result<()> {
     // SAFETY: the buffer is valid for its length.
     let length = unsafe { libc::syscall(libc::SYS_getcwd, buffer.as_mut_ptr(), buffer.len()) };
     check(length as libc::c_int)?;
-    if buffer[0] == b'/' { Ok(()) } else { Err(io::Error::other("it is outside of the container")) }
+    if buffer[0] == b'/' {
+        Ok(())
+    } else {
+        Err(io::Error::other("it is outside of the container"))
+    }
 }
 
 // === impl RootSettings ===
@@ -333,7 +410,8 @@ impl RootSettings {
             mounts::use_host_dev(access).map_err(InitError::step("mount the host's /dev"))?;
         }
         if self.read_only_cgroups {
-            mounts::make_cgroups_read_only().map_err(InitError::step("make the cgroups read-only"))?;
+            mounts::make_cgroups_read_only()
+                .map_err(InitError::step("make the cgroups read-only"))?;
         }
         if self.read_only {
             mounts::make_read_only(libc::AT_FDCWD, c"/")
@@ -376,8 +454,9 @@ mod tests {
 
     #[test]
     fn an_id_outside_of_the_user_namespace_is_named() {
-        let message =
-            |code, id| InitError::credentials(io::Error::from_raw_os_error(code), [0, id]).to_string();
+        let message = |code, id| {
+            InitError::credentials(io::Error::from_raw_os_error(code), [0, id]).to_string()
+        };
         assert!(message(libc::EINVAL, 65536).contains("0 to 65535, not 65536"));
         assert!(message(libc::EINVAL, 65535).starts_with("cannot set user"));
         assert!(message(libc::EPERM, 65536).starts_with("cannot set user"));
@@ -391,10 +470,17 @@ mod tests {
         std::fs::write(path("file"), "root\u{e9}").unwrap();
         std::os::unix::fs::symlink("file", path("link")).unwrap();
         std::os::unix::fs::symlink("/proc/self/fd/0", path("magic")).unwrap();
-        File::create(path("large")).unwrap().set_len(MAX_TABLE + 1).unwrap();
-        for (name, expected) in
-            [("fifo", ""), ("missing", ""), ("magic", ""), (".", ""), ("link", "root\u{e9}")]
-        {
+        File::create(path("large"))
+            .unwrap()
+            .set_len(MAX_TABLE + 1)
+            .unwrap();
+        for (name, expected) in [
+            ("fifo", ""),
+            ("missing", ""),
+            ("magic", ""),
+            (".", ""),
+            ("link", "root\u{e9}"),
+        ] {
             assert_eq!(read_table(&path(name)).unwrap(), expected, "{name}");
         }
         assert!(read_table(&path("large")).is_err());

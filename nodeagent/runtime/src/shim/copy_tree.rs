@@ -48,10 +48,16 @@ pub fn copy_tree(source: &Path, target: &Path, options: CopyOptions) -> io::Resu
         }
         match FileType::from_raw_mode(meta.mode()) {
             FileType::RegularFile => {
-                let mut copy = File::options().write(true).create_new(true).mode(0o600).open(&to)?;
+                let mut copy = File::options()
+                    .write(true)
+                    .create_new(true)
+                    .mode(0o600)
+                    .open(&to)?;
                 io::copy(&mut File::open(&from)?, &mut copy)?;
             }
-            FileType::BlockDevice | FileType::CharacterDevice if options.without_devices => continue,
+            FileType::BlockDevice | FileType::CharacterDevice if options.without_devices => {
+                continue;
+            }
             FileType::Symlink => symlink(fs::read_link(&from)?, &to)?,
             special => rustix::fs::mknodat(CWD, &to, special, Mode::empty(), meta.rdev())?,
         }
@@ -61,20 +67,36 @@ pub fn copy_tree(source: &Path, target: &Path, options: CopyOptions) -> io::Resu
         }
     }
     // Last, because new entries change the times of a directory.
-    directories.iter().try_for_each(|(from, to, meta)| copy_metadata(from, to, meta, options))
+    directories
+        .iter()
+        .try_for_each(|(from, to, meta)| copy_metadata(from, to, meta, options))
 }
 
 /// Copies the owner, mode, times and extended attributes of a file. `meta` is that of `from`.
-pub fn copy_metadata(from: &Path, to: &Path, meta: &Metadata, options: CopyOptions) -> io::Result<()> {
+pub fn copy_metadata(
+    from: &Path,
+    to: &Path,
+    meta: &Metadata,
+    options: CopyOptions,
+) -> io::Result<()> {
     // First, because it clears setuid bits and file capabilities.
-    lchown(to, Some(meta.uid()), Some(options.fs_group.unwrap_or(meta.gid())))?;
+    lchown(
+        to,
+        Some(meta.uid()),
+        Some(options.fs_group.unwrap_or(meta.gid())),
+    )?;
     if !meta.is_symlink() {
-        let of_group = options.fs_group.map_or(0, |_| cri::fs_group_mode(meta.is_dir()));
+        let of_group = options
+            .fs_group
+            .map_or(0, |_| cri::fs_group_mode(meta.is_dir()));
         fs::set_permissions(to, fs::Permissions::from_mode(meta.mode() | of_group))?;
     }
     let mut names = vec![0u8; MAX_ATTRIBUTE];
     let length = rustix::fs::llistxattr(from, &mut names[..]).unwrap_or(0);
-    for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+    for name in names[..length]
+        .split(|byte| *byte == 0)
+        .filter(|name| !name.is_empty())
+    {
         let mut value = vec![0u8; MAX_ATTRIBUTE];
         let length = rustix::fs::lgetxattr(from, name, &mut value[..])?;
         match rustix::fs::lsetxattr(to, name, &value[..length], XattrFlags::empty()) {
@@ -83,7 +105,18 @@ pub fn copy_metadata(from: &Path, to: &Path, meta: &Metadata, options: CopyOptio
             outcome => outcome?,
         }
     }
-    let time = Timespec { tv_sec: meta.mtime(), tv_nsec: meta.mtime_nsec() };
-    let times = Timestamps { last_access: time, last_modification: time };
-    Ok(rustix::fs::utimensat(CWD, to, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    let time = Timespec {
+        tv_sec: meta.mtime(),
+        tv_nsec: meta.mtime_nsec(),
+    };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    Ok(rustix::fs::utimensat(
+        CWD,
+        to,
+        &times,
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?)
 }

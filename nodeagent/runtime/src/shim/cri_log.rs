@@ -29,7 +29,12 @@ impl CriLogWriter {
     /// Opens the file for appending.
     pub fn open(path: PathBuf) -> io::Result<CriLogWriter> {
         let file = open(&path)?;
-        Ok(CriLogWriter { path, file, partial: [Vec::new(), Vec::new()], out: Vec::new() })
+        Ok(CriLogWriter {
+            path,
+            file,
+            partial: [Vec::new(), Vec::new()],
+            out: Vec::new(),
+        })
     }
 
     /// Opens a new file at the same path, after log rotation has renamed the old one.
@@ -86,18 +91,36 @@ impl CriLogWriter {
 
 fn open(path: &PathBuf) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt;
-    OpenOptions::new().create(true).append(true).mode(0o640).custom_flags(libc::O_CLOEXEC).open(path)
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        .mode(0o640)
+        .custom_flags(libc::O_CLOEXEC)
+        .open(path)
 }
 
 fn append_entry(out: &mut Vec<u8>, time: &str, stream: Stream, tag: u8, head: &[u8], tail: &[u8]) {
-    for part in [time.as_bytes(), b" ", stream.as_ref().as_bytes(), b" ", &[tag], b" ", head, tail, b"\n"] {
+    for part in [
+        time.as_bytes(),
+        b" ",
+        stream.as_ref().as_bytes(),
+        b" ",
+        &[tag],
+        b" ",
+        head,
+        tail,
+        b"\n",
+    ] {
         out.extend_from_slice(part);
     }
 }
 
 /// Formats a Unix time in nanoseconds as RFC 3339 in UTC.
 fn timestamp(now: i64) -> String {
-    format!("{:.9}", jiff::Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_nanos(now))
+    format!(
+        "{:.9}",
+        jiff::Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_nanos(now)
+    )
 }
 
 #[cfg(test)]
@@ -119,9 +142,19 @@ mod tests {
     #[test]
     fn timestamp_is_rfc3339() {
         assert_eq!(timestamp(0), "1970-01-01T00:00:00.000000000Z");
-        assert_eq!(timestamp(1_709_210_096_000_000_789), "2024-02-29T12:34:56.000000789Z");
-        assert_eq!(timestamp(1_735_689_599_999_999_999), "2024-12-31T23:59:59.999999999Z");
-        for ns in [951_782_400_000_000_000i64, 4_102_444_800_123_456_789, 1_763_717_000_000_000_001] {
+        assert_eq!(
+            timestamp(1_709_210_096_000_000_789),
+            "2024-02-29T12:34:56.000000789Z"
+        );
+        assert_eq!(
+            timestamp(1_735_689_599_999_999_999),
+            "2024-12-31T23:59:59.999999999Z"
+        );
+        for ns in [
+            951_782_400_000_000_000i64,
+            4_102_444_800_123_456_789,
+            1_763_717_000_000_000_001,
+        ] {
             let jiff = jiff::Timestamp::from_nanosecond(i128::from(ns)).unwrap();
             assert_eq!(timestamp(ns), format!("{jiff:.9}"));
         }
@@ -129,7 +162,11 @@ mod tests {
 
     #[test]
     fn line_is_joined_from_several_writes() {
-        let text = written(&[(Stream::Stdout, b"a"), (Stream::Stderr, b"x\n"), (Stream::Stdout, b"b\nc")]);
+        let text = written(&[
+            (Stream::Stdout, b"a"),
+            (Stream::Stderr, b"x\n"),
+            (Stream::Stdout, b"b\nc"),
+        ]);
         assert_eq!(
             text,
             "1970-01-01T00:00:00.000000000Z stderr F x\n1970-01-01T00:00:00.000000000Z stdout F ab\n\
@@ -142,9 +179,15 @@ mod tests {
         let mut long = vec![b'a'; MAX_LINE * 2 + 5];
         long.push(b'\n');
         let text = written(&[(Stream::Stdout, &long)]);
-        let tags: Vec<_> = text.lines().map(|line| line.split(' ').nth(2).unwrap().to_owned()).collect();
+        let tags: Vec<_> = text
+            .lines()
+            .map(|line| line.split(' ').nth(2).unwrap().to_owned())
+            .collect();
         assert_eq!(tags, ["P", "P", "F"]);
-        let total: usize = text.lines().map(|line| line.split(' ').nth(3).unwrap().len()).sum();
+        let total: usize = text
+            .lines()
+            .map(|line| line.split(' ').nth(3).unwrap().len())
+            .sum();
         assert_eq!(total, MAX_LINE * 2 + 5);
     }
 }

@@ -24,7 +24,9 @@ pub struct ErrorLog(Arc<File>);
 impl ErrorLog {
     /// Creates an empty log.
     pub fn new() -> io::Result<ErrorLog> {
-        Ok(ErrorLog(Arc::new(rustix::fs::memfd_create("errors", rustix::fs::MemfdFlags::CLOEXEC)?.into())))
+        Ok(ErrorLog(Arc::new(
+            rustix::fs::memfd_create("errors", rustix::fs::MemfdFlags::CLOEXEC)?.into(),
+        )))
     }
 
     /// Runs `work`, and collects the errors that it and its child processes log.
@@ -47,7 +49,10 @@ fn summarize(log: &str) -> Option<String> {
     let first = log.lines().next()?;
     Some(match (field("destination"), field("message")) {
         (Some(path), Some(cause)) => format!("cannot mount at {path} in the container: {cause}"),
-        _ => log.lines().nth(1).map_or(first.to_owned(), |second| format!("{first}; {second}")),
+        _ => log
+            .lines()
+            .nth(1)
+            .map_or(first.to_owned(), |second| format!("{first}; {second}")),
     })
 }
 

@@ -14,7 +14,9 @@ use super::bundle::{ExecSpec, ProcessSpec, ShimConfig};
 use super::container_init::ContainerInit;
 use super::fork::{self, Fork};
 use super::pid_namespace::set_namespaces;
-use super::start::{ContainerIo, ProcessIo, StartError, load_filters, set_oom_score_adj, wait_for_program};
+use super::start::{
+    ContainerIo, ProcessIo, StartError, load_filters, set_oom_score_adj, wait_for_program,
+};
 use super::{syscalls, user_namespace};
 
 /// All namespace types that a container can have.
@@ -36,15 +38,27 @@ pub fn exec(
     exec: ExecSpec,
     client: RawFd,
 ) -> Result<(i32, ContainerIo), StartError> {
-    let (options, args) = ExecOptions::split(&exec.args).map_err(|error| StartError::Exec(error.into()))?;
+    let (options, args) =
+        ExecOptions::split(&exec.args).map_err(|error| StartError::Exec(error.into()))?;
     let args = args.iter().map(Into::into).collect();
-    let mut process = ProcessSpec { args, tty: exec.tty, init: false, ..shim_config.process.clone() };
+    let mut process = ProcessSpec {
+        args,
+        tty: exec.tty,
+        init: false,
+        ..shim_config.process.clone()
+    };
     apply_options(&mut process, &options);
-    if process.tty && !process.env.iter().any(|pair| pair.as_encoded_bytes().starts_with(b"TERM=")) {
+    if process.tty
+        && !process
+            .env
+            .iter()
+            .any(|pair| pair.as_encoded_bytes().starts_with(b"TERM="))
+    {
         process.env.push("TERM=xterm".into());
     }
     let filters = load_filters(&process)?;
-    let (streams, process_io) = ContainerIo::open(exec.stdin, exec.tty).map_err(StartError::Exec)?;
+    let (streams, process_io) =
+        ContainerIo::open(exec.stdin, exec.tty).map_err(StartError::Exec)?;
     let (pid_read, pid_write) = syscalls::pipe().map_err(StartError::Exec)?;
     let (error_read, error_write) = syscalls::pipe().map_err(StartError::Exec)?;
     // SAFETY: a shim has one thread.
@@ -62,7 +76,10 @@ pub fn exec(
                 terminal_size: exec.terminal_size,
             };
             if let Err(error) = enter(shim_config, init, &process_io) {
-                syscalls::report(error_write.as_raw_fd(), &format!("cannot enter the container: {error}"));
+                syscalls::report(
+                    error_write.as_raw_fd(),
+                    &format!("cannot enter the container: {error}"),
+                );
                 fork::exit(128);
             }
             container_init.run()
@@ -85,7 +102,9 @@ fn apply_options(process: &mut ProcessSpec, options: &ExecOptions) {
     }
     for (name, value) in &options.env {
         let start = format!("{name}=");
-        process.env.retain(|pair| !pair.as_encoded_bytes().starts_with(start.as_bytes()));
+        process
+            .env
+            .retain(|pair| !pair.as_encoded_bytes().starts_with(start.as_bytes()));
         process.env.push(format!("{start}{value}").into());
     }
 }
@@ -123,7 +142,9 @@ fn child_cgroup(dir: &Path, cgroup_path: &str, cgroups: &str) -> Option<PathBuf>
     let path = cgroups.lines().find_map(|line| line.strip_prefix("0::"))?;
     let below = Path::new(path).strip_prefix(cgroup_path).ok()?;
     (!below.as_os_str().is_empty()
-        && below.components().all(|part| matches!(part, std::path::Component::Normal(_))))
+        && below
+            .components()
+            .all(|part| matches!(part, std::path::Component::Normal(_))))
     .then(|| dir.join(below))
 }
 
@@ -135,23 +156,38 @@ mod tests {
     fn exec_joins_cgroup_below_the_containers() {
         let dir = Path::new("/sys/fs/cgroup/orlop/pod/c");
         for (cgroups, expected) in [
-            ("0::/orlop/pod/c/init.scope\n", Some("/sys/fs/cgroup/orlop/pod/c/init.scope")),
+            (
+                "0::/orlop/pod/c/init.scope\n",
+                Some("/sys/fs/cgroup/orlop/pod/c/init.scope"),
+            ),
             ("0::/orlop/pod/c\n", None),
             ("0::/orlop/pod/c/../other\n", None),
             ("0::/elsewhere\n", None),
             ("4:memory:/orlop/pod/c/below\n", None),
         ] {
-            assert_eq!(child_cgroup(dir, "/orlop/pod/c", cgroups), expected.map(PathBuf::from), "{cgroups}");
+            assert_eq!(
+                child_cgroup(dir, "/orlop/pod/c", cgroups),
+                expected.map(PathBuf::from),
+                "{cgroups}"
+            );
         }
     }
 
     #[test]
     fn options_replace_user_and_variables_but_not_run_as_non_root() {
         let env = vec!["A=old".into(), "AB=kept".into()];
-        let mut process =
-            ProcessSpec { env, uid: Some(5), gid: Some(5), non_root: true, ..ProcessSpec::default() };
-        let wanted =
-            ExecOptions { user: Some("web".into()), workdir: None, env: [("A".into(), "b=c".into())].into() };
+        let mut process = ProcessSpec {
+            env,
+            uid: Some(5),
+            gid: Some(5),
+            non_root: true,
+            ..ProcessSpec::default()
+        };
+        let wanted = ExecOptions {
+            user: Some("web".into()),
+            workdir: None,
+            env: [("A".into(), "b=c".into())].into(),
+        };
         let command = [wanted.to_words(), vec!["id".to_owned()]].concat();
         let (options, words) = ExecOptions::split(&command).unwrap();
         assert_eq!(words, ["id"]);
@@ -159,7 +195,12 @@ mod tests {
         apply_options(&mut process, &options);
         assert_eq!(process.env, ["AB=kept", "A=b=c"]);
         assert_eq!(
-            (process.image_user.as_str(), process.uid, process.gid, process.non_root),
+            (
+                process.image_user.as_str(),
+                process.uid,
+                process.gid,
+                process.non_root
+            ),
             ("web", None, None, true)
         );
     }

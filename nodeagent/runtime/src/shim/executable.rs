@@ -43,7 +43,18 @@ mod tests {
     fn copy_runs_but_cannot_be_changed() {
         let copy = sealed_copy(File::open("/bin/true").unwrap()).unwrap();
         let path = format!("/proc/{}/fd/{}", std::process::id(), copy.as_raw_fd());
-        assert!(std::process::Command::new(&path).status().unwrap().success());
-        assert!(File::options().write(true).open(path).and_then(|mut file| file.write_all(b"x")).is_err());
+        assert!(
+            std::process::Command::new(&path)
+                .status()
+                .unwrap()
+                .success()
+        );
+        assert!(
+            File::options()
+                .write(true)
+                .open(path)
+                .and_then(|mut file| file.write_all(b"x"))
+                .is_err()
+        );
     }
 }

@@ -33,7 +33,8 @@ impl DetachedMount {
     /// # Errors
     /// EINVAL if the kernel cannot map the owners of this file system.
     pub fn map_owners(&self, user_namespace: &File) -> io::Result<()> {
-        self.set_idmap(user_namespace, libc::AT_RECURSIVE).or_else(|_| self.set_idmap(user_namespace, 0))
+        self.set_idmap(user_namespace, libc::AT_RECURSIVE)
+            .or_else(|_| self.set_idmap(user_namespace, 0))
     }
 
     fn set_idmap(&self, user_namespace: &File, flags: libc::c_int) -> io::Result<()> {
@@ -53,7 +54,10 @@ impl DetachedMount {
 
     /// Mounts the copy at `target`, in the mount namespace of the calling thread.
     pub fn attach(self, target: &Path) -> io::Result<()> {
-        let target = File::options().read(true).custom_flags(libc::O_PATH | libc::O_CLOEXEC).open(target)?;
+        let target = File::options()
+            .read(true)
+            .custom_flags(libc::O_PATH | libc::O_CLOEXEC)
+            .open(target)?;
         mounts::attach_mount(&self.0, &target.into())
     }
 }

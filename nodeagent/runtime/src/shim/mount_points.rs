@@ -37,7 +37,11 @@ pub enum MountPointError {
     #[error("cannot update {path}: {cause}")]
     Spec { path: PathBuf, cause: io::Error },
     #[error("cannot mount {volume} at {target}: {cause}")]
-    Bind { volume: PathBuf, target: PathBuf, cause: io::Error },
+    Bind {
+        volume: PathBuf,
+        target: PathBuf,
+        cause: io::Error,
+    },
     #[error("cannot create the image's VOLUME {target}: {cause}")]
     DeclaredVolume { target: PathBuf, cause: io::Error },
 }
@@ -55,55 +59,87 @@ pub enum ProcMountError {
 pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), MountPointError> {
     let file = dir.join("config.json");
     let root = dir.join("rootfs");
-    let failed = |cause| MountPointError::Spec { path: file.clone(), cause };
-    let mut spec: Value = fs::read(&file).and_then(|it| Ok(serde_json::from_slice(&it)?)).map_err(failed)?;
-    let Some(mounts) = spec["mounts"].as_array_mut() else { return Ok(()) };
+    let failed = |cause| MountPointError::Spec {
+        path: file.clone(),
+        cause,
+    };
+    let mut spec: Value = fs::read(&file)
+        .and_then(|it| Ok(serde_json::from_slice(&it)?))
+        .map_err(failed)?;
+    let Some(mounts) = spec["mounts"].as_array_mut() else {
+        return Ok(());
+    };
     let mut mounted = Vec::new();
     for mount in mounts.iter_mut() {
         let path = |key: &str| PathBuf::from(mount[key].as_str().unwrap_or_default());
         let source = path("source");
         let mut target = path("destination");
         if mount["type"] == "bind" {
-            target = bind_target(&root, &source, &target, &mounted)
-                .map_err(|cause| MountPointError::Bind { volume: source, target, cause })?;
+            target = bind_target(&root, &source, &target, &mounted).map_err(|cause| {
+                MountPointError::Bind {
+                    volume: source,
+                    target,
+                    cause,
+                }
+            })?;
             mount["destination"] = json!(target.to_string_lossy());
         }
         mounted.push(target);
     }
-    let mut declared: Vec<PathBuf> =
-        config.declared_volumes.iter().filter_map(|path| resolve(&root, path, &mounted).ok()).collect();
+    let mut declared: Vec<PathBuf> = config
+        .declared_volumes
+        .iter()
+        .filter_map(|path| resolve(&root, path, &mounted).ok())
+        .collect();
     declared.sort();
     for (index, target) in declared.into_iter().enumerate() {
         let content = below(&root, &target);
         // An image must not hide the pod's volumes or the kernel's file systems.
-        if target.parent().is_none() || is_covered(&target, &mounted) || content.exists() && !content.is_dir()
+        if target.parent().is_none()
+            || is_covered(&target, &mounted)
+            || content.exists() && !content.is_dir()
         {
             continue;
         }
         let source = dir.join(format!("volume-{index}"));
-        copy_tree(&content, &source, CopyOptions::default())
-            .map_err(|cause| MountPointError::DeclaredVolume { target: target.clone(), cause })?;
+        copy_tree(&content, &source, CopyOptions::default()).map_err(|cause| {
+            MountPointError::DeclaredVolume {
+                target: target.clone(),
+                cause,
+            }
+        })?;
         let mut options = vec!["rbind", "rprivate"];
         options.extend((!config.image_devices).then_some("rnodev"));
         options.extend(config.user_namespace.as_ref().map(|_| MAP_OWNERS));
         let from = source.to_string_lossy();
         let to = target.to_string_lossy();
         // First, because volumes of the pod may be inside it.
-        mounts.insert(0, json!({"destination": to, "type": "bind", "source": from, "options": options}));
+        mounts.insert(
+            0,
+            json!({"destination": to, "type": "bind", "source": from, "options": options}),
+        );
         mounted.push(target);
     }
     fs::write(&file, spec.to_string()).map_err(failed)
 }
 
 /// Returns where a bind mount ends up. libcontainer creates missing mount points, but not behind symlinks.
-fn bind_target(root: &Path, source: &Path, target: &Path, mounted: &[PathBuf]) -> io::Result<PathBuf> {
+fn bind_target(
+    root: &Path,
+    source: &Path,
+    target: &Path,
+    mounted: &[PathBuf],
+) -> io::Result<PathBuf> {
     let is_dir = fs::metadata(source)?.is_dir();
     let target = resolve(root, target, mounted)?;
     check_proc_mount(source, &target).map_err(io::Error::other)?;
     if is_covered(&target, mounted) {
         return Ok(target);
     }
-    match below(root, &target).symlink_metadata().map(|meta| (is_dir, meta.is_dir())) {
+    match below(root, &target)
+        .symlink_metadata()
+        .map(|meta| (is_dir, meta.is_dir()))
+    {
         Ok((true, false)) => Err(io::Error::other(
             "the volume is a directory, but the image has a file there; set subPath to an existing file of the volume",
         )),
@@ -124,9 +160,15 @@ pub fn check_proc_mount(source: &Path, target: &Path) -> Result<(), ProcMountErr
         Err(_) => true,
         Ok(below) if below.as_os_str().is_empty() => nix::sys::statfs::statfs(source)
             .is_ok_and(|stat| stat.filesystem_type() == nix::sys::statfs::PROC_SUPER_MAGIC),
-        Ok(below) => PROC_MOUNT_POINTS.iter().any(|allowed| below == Path::new(allowed)),
+        Ok(below) => PROC_MOUNT_POINTS
+            .iter()
+            .any(|allowed| below == Path::new(allowed)),
     };
-    if allowed { Ok(()) } else { Err(ProcMountError::InsideProc(target.to_owned())) }
+    if allowed {
+        Ok(())
+    } else {
+        Err(ProcMountError::InsideProc(target.to_owned()))
+    }
 }
 
 /// Follows the symlinks in `path` as if `root` were the root directory. The result is absolute, and need not exist.
@@ -145,7 +187,9 @@ pub fn resolve(root: &Path, path: &Path, mounted: &[PathBuf]) -> io::Result<Path
             continue;
         }
         match fs::read_link(below(root, &resolved)) {
-            Ok(_) if links == MAX_SYMLINKS => return Err(io::Error::from_raw_os_error(libc::ELOOP)),
+            Ok(_) if links == MAX_SYMLINKS => {
+                return Err(io::Error::from_raw_os_error(libc::ELOOP));
+            }
             Ok(target) => {
                 links += 1;
                 resolved.pop();
@@ -156,7 +200,10 @@ pub fn resolve(root: &Path, path: &Path, mounted: &[PathBuf]) -> io::Result<Path
         }
     }
     // The OCI spec is JSON, and a path that is changed for it could lead elsewhere.
-    resolved.to_str().map(PathBuf::from).ok_or_else(|| io::Error::other("a symlink in the path is not UTF-8"))
+    resolved
+        .to_str()
+        .map(PathBuf::from)
+        .ok_or_else(|| io::Error::other("a symlink in the path is not UTF-8"))
 }
 
 /// Returns the host's path for a result of [`resolve`].
@@ -188,9 +235,12 @@ mod tests {
             std::os::unix::fs::symlink(target, root.join(name)).unwrap();
         }
         let target = |path: &str| bind_target(root, root, Path::new(path), &["/hidden".into()]);
-        for (path, expected) in
-            [("/up/etc", "/etc"), ("a/x", "/no/where/x"), ("/a/../x", "/no/x"), ("/hidden/x", "/hidden/x")]
-        {
+        for (path, expected) in [
+            ("/up/etc", "/etc"),
+            ("a/x", "/no/where/x"),
+            ("/a/../x", "/no/x"),
+            ("/hidden/x", "/hidden/x"),
+        ] {
             assert_eq!(target(path).unwrap(), Path::new(expected));
         }
         for (path, expected) in [
@@ -199,7 +249,10 @@ mod tests {
             ("/file", "subPath"),
             ("/file/x", "Not a directory"),
         ] {
-            assert!(target(path).unwrap_err().to_string().contains(expected), "{path}");
+            assert!(
+                target(path).unwrap_err().to_string().contains(expected),
+                "{path}"
+            );
         }
     }
 }

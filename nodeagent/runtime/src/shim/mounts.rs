@@ -40,17 +40,35 @@ pub fn make_read_only(dir: RawFd, path: &CStr) -> io::Result<()> {
 
 /// Adds `MOUNT_ATTR_*` flags to one mount. An empty path means `dir` itself.
 pub fn set_attributes(dir: RawFd, path: &CStr, flags: u64) -> io::Result<()> {
-    let attributes = libc::mount_attr { attr_set: flags, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    let attributes = libc::mount_attr {
+        attr_set: flags,
+        attr_clr: 0,
+        propagation: 0,
+        userns_fd: 0,
+    };
     mount_setattr(dir, path, 0, &attributes)
 }
 
 /// Calls mount_setattr(2) with the `AT_*` flags. An empty path means `dir` itself.
-pub fn mount_setattr(dir: RawFd, path: &CStr, flags: i32, attributes: &libc::mount_attr) -> io::Result<()> {
+pub fn mount_setattr(
+    dir: RawFd,
+    path: &CStr,
+    flags: i32,
+    attributes: &libc::mount_attr,
+) -> io::Result<()> {
     let flags = libc::AT_EMPTY_PATH | flags;
     let size = size_of::<libc::mount_attr>();
     // SAFETY: path and attributes are valid during the call.
-    let result =
-        unsafe { libc::syscall(libc::SYS_mount_setattr, dir, path.as_ptr(), flags, attributes, size) };
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            dir,
+            path.as_ptr(),
+            flags,
+            attributes,
+            size,
+        )
+    };
     check(result as libc::c_int).map(drop)
 }
 
@@ -84,11 +102,21 @@ pub fn mount_root(dir: &Path, config: &ShimConfig) -> io::Result<()> {
         namespace.map_layers(layer_mounts(config), dir)?;
     }
     let root = dir.join("rootfs");
-    let flags = if config.image_devices { MsFlags::empty() } else { MsFlags::MS_NODEV };
-    let layers = config.layers.iter().map(|layer| config.layers_dir.join(layer));
+    let flags = if config.image_devices {
+        MsFlags::empty()
+    } else {
+        MsFlags::MS_NODEV
+    };
+    let layers = config
+        .layers
+        .iter()
+        .map(|layer| config.layers_dir.join(layer));
     // The upper directory of a build step becomes a layer, so it must not refer to files of lower ones.
-    let options =
-        if config.purpose.is_build_step() { ",redirect_dir=off,metacopy=off,index=off" } else { "" };
+    let options = if config.purpose.is_build_step() {
+        ",redirect_dir=off,metacopy=off,index=off"
+    } else {
+        ""
+    };
     mount_overlay(layers, Some(dir), &root, flags, options)?;
     check_mount_points(&root)
 }
@@ -98,8 +126,16 @@ fn layer_mounts(config: &ShimConfig) -> BTreeSet<&Path> {
     if !config.purpose.is_build_step() {
         return BTreeSet::from([config.layers_dir.as_path()]);
     }
-    let of_volumes = config.image_volumes.iter().flat_map(|volume| &volume.layers);
-    config.layers.iter().chain(of_volumes).map(Path::new).collect()
+    let of_volumes = config
+        .image_volumes
+        .iter()
+        .flat_map(|volume| &volume.layers);
+    config
+        .layers
+        .iter()
+        .chain(of_volumes)
+        .map(Path::new)
+        .collect()
 }
 
 /// Gives the calling thread its own mount namespace, whose new mounts the host does not see.
@@ -109,7 +145,13 @@ pub fn enter_mount_namespace() -> io::Result<()> {
 }
 
 fn stop_propagation_to_host() -> io::Result<()> {
-    Ok(mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?)
+    Ok(mount(
+        None::<&str>,
+        "/",
+        None::<&str>,
+        MsFlags::MS_REC | MsFlags::MS_SLAVE,
+        None::<&str>,
+    )?)
 }
 
 /// Lets only the `Bidirectional` volumes propagate mounts to the host, and points the OCI spec to their copies.
@@ -119,8 +161,15 @@ fn share_only_volumes(dir: &Path) -> io::Result<()> {
     let file = dir.join("config.json");
     let mut spec: Value = serde_json::from_slice(&fs::read(&file)?)?;
     let mut copies = Vec::new();
-    for (index, mount) in spec["mounts"].as_array_mut().into_iter().flatten().enumerate() {
-        let is_shared = mount["options"].as_array().is_some_and(|all| all.iter().any(|it| it == "rshared"));
+    for (index, mount) in spec["mounts"]
+        .as_array_mut()
+        .into_iter()
+        .flatten()
+        .enumerate()
+    {
+        let is_shared = mount["options"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(|it| it == "rshared"));
         let source = Path::new(mount["source"].as_str().unwrap_or_default());
         // Image volumes do not exist yet, and nothing can be mounted in a file.
         if is_shared && source.is_dir() {
@@ -139,18 +188,33 @@ fn share_only_volumes(dir: &Path) -> io::Result<()> {
 
 /// Moves the volume with the host's `/dev` over the `/dev` that libcontainer has prepared.
 pub fn use_host_dev(access: HostDev) -> io::Result<()> {
-    mount(Some(HOST_DEV), "/dev", None::<&str>, MsFlags::MS_MOVE, None::<&str>)?;
-    if access == HostDev::ReadOnly { make_read_only(libc::AT_FDCWD, c"/dev") } else { Ok(()) }
+    mount(
+        Some(HOST_DEV),
+        "/dev",
+        None::<&str>,
+        MsFlags::MS_MOVE,
+        None::<&str>,
+    )?;
+    if access == HostDev::ReadOnly {
+        make_read_only(libc::AT_FDCWD, c"/dev")
+    } else {
+        Ok(())
+    }
 }
 
 /// Mounts the image of a volume read-only. Must follow [`mount_root`].
 pub fn mount_image_volume(volume: &ImageVolume, layers_dir: &Path) -> io::Result<()> {
     let root = volume.source.with_extension("root");
     fs::create_dir(&root)?;
-    mount_layers(&Vec::from_iter(volume.layers.iter().map(|layer| layers_dir.join(layer))), &root)?;
+    mount_layers(
+        &Vec::from_iter(volume.layers.iter().map(|layer| layers_dir.join(layer))),
+        &root,
+    )?;
     let content = mount_points::resolve(&root, &volume.sub_path, &[])
         .and_then(|path| mount_points::below(&root, &path).canonicalize())
-        .map_err(|error| io::Error::other(format!("subPath {}: {error}", volume.sub_path.display())))?;
+        .map_err(|error| {
+            io::Error::other(format!("subPath {}: {error}", volume.sub_path.display()))
+        })?;
     std::os::unix::fs::symlink(content, &volume.source)
 }
 
@@ -179,17 +243,30 @@ fn mount_overlay(
     // number of a file descriptor.
     let layers = layers.map(File::open).collect::<io::Result<Vec<_>>>()?;
     let writable = writable.map(File::open).transpose()?;
-    let numbers: Vec<String> = layers.iter().map(|layer| layer.as_raw_fd().to_string()).collect();
+    let numbers: Vec<String> = layers
+        .iter()
+        .map(|layer| layer.as_raw_fd().to_string())
+        .collect();
     let mut options = format!("lowerdir={}{further_options}", numbers.join(":"));
     if let Some(dir) = writable.as_ref().map(AsRawFd::as_raw_fd) {
         options.push_str(&format!(",upperdir={dir}/upper,workdir={dir}/work"));
     }
     std::env::set_current_dir("/proc/self/fd")?;
-    let attempt = |options: &str| mount(Some("overlay"), target, Some("overlay"), flags, Some(options));
+    let attempt = |options: &str| {
+        mount(
+            Some("overlay"),
+            target,
+            Some("overlay"),
+            flags,
+            Some(options),
+        )
+    };
     // A container's writable layer is not needed after a host crash, so it need not be synced.
     if writable.is_none() || attempt(&format!("{options},volatile")).is_err() {
         attempt(&options).map_err(|error| {
-            io::Error::other(format!("overlayfs: {error}; `orlop doctor` and `dmesg` on the node say more"))
+            io::Error::other(format!(
+                "overlayfs: {error}; `orlop doctor` and `dmesg` on the node say more"
+            ))
         })?;
     }
     std::env::set_current_dir("/")
@@ -199,8 +276,14 @@ fn mount_overlay(
 /// another container could exchange what the next steps rely on (CVE-2019-19921, CVE-2023-27561).
 fn check_mount_points(root: &Path) -> io::Result<()> {
     for name in ["proc", "sys", "dev"] {
-        if root.join(name).symlink_metadata().is_ok_and(|meta| !meta.is_dir()) {
-            return Err(io::Error::other(format!("/{name} of the image is not a directory")));
+        if root
+            .join(name)
+            .symlink_metadata()
+            .is_ok_and(|meta| !meta.is_dir())
+        {
+            return Err(io::Error::other(format!(
+                "/{name} of the image is not a directory"
+            )));
         }
     }
     Ok(())

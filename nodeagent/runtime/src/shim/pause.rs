@@ -33,7 +33,9 @@ pub fn start(pin: &Path, cgroups: &[PathBuf]) -> io::Result<i32> {
         syscalls::set_oom_score_adj(OOM_SCORE_ADJ);
         // Only this process joins the pod's cgroup: if the kernel kills it there for lack of memory, the agent still gets
         // an answer.
-        let joined = cgroups.iter().try_for_each(|dir| syscalls::join_cgroup(dir));
+        let joined = cgroups
+            .iter()
+            .try_for_each(|dir| syscalls::join_cgroup(dir));
         match joined.and_then(|()| namespaces.create_process()) {
             Ok(Fork::Child) => {
                 drop(pid_write);
@@ -72,7 +74,10 @@ fn mount_procfs(namespace: &Path, target: &Path) -> io::Result<()> {
     if let Fork::Child = unsafe { fork::fork(false) }? {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         if let Err(error) = mount(Some("proc"), target, Some("proc"), flags, None::<&str>) {
-            syscalls::report(done_write.as_raw_fd(), &format!("cannot mount procfs: {error}"));
+            syscalls::report(
+                done_write.as_raw_fd(),
+                &format!("cannot mount procfs: {error}"),
+            );
         }
         fork::exit(0);
     }
@@ -84,7 +89,11 @@ fn mount_procfs(namespace: &Path, target: &Path) -> io::Result<()> {
 /// containers yet that could delay it.
 fn wait_until_done(ready: OwnedFd) -> io::Result<()> {
     let error = io::read_to_string(File::from(ready))?;
-    if error.is_empty() { Ok(()) } else { Err(io::Error::other(error)) }
+    if error.is_empty() {
+        Ok(())
+    } else {
+        Err(io::Error::other(error))
+    }
 }
 
 /// Namespaces of a pod. Opened before the pause process enters the user namespace, whose users cannot reach the paths.
@@ -104,7 +113,10 @@ impl PodNamespaces {
             (CloneFlags::CLONE_NEWIPC, open("ipc")?),
             (CloneFlags::CLONE_NEWUTS, open("uts")?),
         ];
-        Ok(PodNamespaces { user: open("user")?, others })
+        Ok(PodNamespaces {
+            user: open("user")?,
+            others,
+        })
     }
 
     /// Enters the user namespace, and forks the first process of a new PID namespace in it.
@@ -138,10 +150,22 @@ fn isolate(namespaces: PodNamespaces) -> io::Result<()> {
 
 /// Replaces the root directory by an empty, read-only one.
 fn enter_empty_root() -> io::Result<()> {
-    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+    mount(
+        None::<&str>,
+        "/",
+        None::<&str>,
+        MsFlags::MS_REC | MsFlags::MS_PRIVATE,
+        None::<&str>,
+    )?;
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     // Any directory that exists can be the mount point.
-    mount(Some("tmpfs"), "/proc", Some("tmpfs"), flags, Some("size=4k,mode=555"))?;
+    mount(
+        Some("tmpfs"),
+        "/proc",
+        Some("tmpfs"),
+        flags,
+        Some("size=4k,mode=555"),
+    )?;
     std::env::set_current_dir("/proc")?;
     nix::unistd::pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;

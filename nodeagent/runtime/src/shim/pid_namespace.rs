@@ -40,7 +40,13 @@ pub fn attach_procfs(init: &OwnedFd, target: &Path) -> io::Result<()> {
     set_namespaces(init.as_raw_fd(), libc::CLONE_NEWNS)?;
     let procfs = clone_procfs();
     set_namespaces(own.as_raw_fd(), libc::CLONE_NEWNS)?;
-    let target = openat2(CWD, target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::empty())?;
+    let target = openat2(
+        CWD,
+        target,
+        OFlags::PATH | OFlags::CLOEXEC,
+        Mode::empty(),
+        ResolveFlags::empty(),
+    )?;
     mounts::attach_mount(&procfs?, &target)
 }
 
@@ -48,10 +54,18 @@ fn clone_procfs() -> io::Result<OwnedFd> {
     /// Inode number of the root directory of procfs.
     const ROOT_INODE: u64 = 1;
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let dir = File::from(openat2(CWD, "/proc", flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)?);
+    let dir = File::from(openat2(
+        CWD,
+        "/proc",
+        flags,
+        Mode::empty(),
+        ResolveFlags::NO_MAGICLINKS,
+    )?);
     let kind = rustix::fs::fstatfs(&dir)?.f_type as libc::c_long;
     if kind != libc::PROC_SUPER_MAGIC || dir.metadata()?.ino() != ROOT_INODE {
-        return Err(io::Error::other("the target container has no procfs at /proc"));
+        return Err(io::Error::other(
+            "the target container has no procfs at /proc",
+        ));
     }
     mounts::clone_mount(dir.as_raw_fd(), c"")
 }

@@ -76,9 +76,13 @@ pub enum ParseResult<'a> {
 
 /// Parses the frame at the start of `buffer`.
 pub fn parse(buffer: &[u8]) -> ParseResult<'_> {
-    let Some((header, rest)) = buffer.split_at_checked(HEADER_BYTES) else { return ParseResult::Incomplete };
+    let Some((header, rest)) = buffer.split_at_checked(HEADER_BYTES) else {
+        return ParseResult::Incomplete;
+    };
     let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
-    let Some(kind) = FrameType::from_repr(header[4]) else { return ParseResult::Malformed };
+    let Some(kind) = FrameType::from_repr(header[4]) else {
+        return ParseResult::Malformed;
+    };
     if length > MAX_PAYLOAD {
         return ParseResult::Malformed;
     }
@@ -96,7 +100,10 @@ mod tests {
     fn frame_round_trip() {
         let mut bytes = Vec::new();
         put(&mut bytes, FrameType::Stdout, b"hello");
-        assert_eq!(parse(&bytes), ParseResult::Frame(FrameType::Stdout, b"hello", 10));
+        assert_eq!(
+            parse(&bytes),
+            ParseResult::Frame(FrameType::Stdout, b"hello", 10)
+        );
         for cut in 0..bytes.len() {
             assert_eq!(parse(&bytes[..cut]), ParseResult::Incomplete);
         }
@@ -105,6 +112,9 @@ mod tests {
     #[test]
     fn malformed_frames_are_rejected() {
         assert_eq!(parse(&[0, 0, 0, 0, 200]), ParseResult::Malformed);
-        assert_eq!(parse(&[0xff, 0xff, 0xff, 0xff, FrameType::Stdin as u8]), ParseResult::Malformed);
+        assert_eq!(
+            parse(&[0xff, 0xff, 0xff, 0xff, FrameType::Stdin as u8]),
+            ParseResult::Malformed
+        );
     }
 }

@@ -26,7 +26,11 @@ pub struct Call {
 impl Call {
     /// Returns a system call of this program with one argument.
     pub fn native(number: libc::c_long, argument: u64) -> Call {
-        Call { architecture: ARCHITECTURE, number: number as u32, arguments: [argument, 0, 0, 0, 0, 0] }
+        Call {
+            architecture: ARCHITECTURE,
+            number: number as u32,
+            arguments: [argument, 0, 0, 0, 0, 0],
+        }
     }
 
     /// Reads 32 bits at an offset of `struct seccomp_data`.
@@ -64,13 +68,27 @@ pub fn install(filter: &[u8]) -> io::Result<()> {
         filter: instructions.as_ptr().cast_mut(),
     };
     // SAFETY: the program points to `len` instructions which the kernel copies.
-    let result = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &program) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_seccomp,
+            libc::SECCOMP_SET_MODE_FILTER,
+            0,
+            &program,
+        )
+    };
+    if result < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether all filters allow a system call.
 pub fn allow(filters: &[Vec<u8>], call: &Call) -> bool {
-    matches!(action_of(filters, call), libc::SECCOMP_RET_ALLOW | libc::SECCOMP_RET_LOG)
+    matches!(
+        action_of(filters, call),
+        libc::SECCOMP_RET_ALLOW | libc::SECCOMP_RET_LOG
+    )
 }
 
 /// Returns the action (`SECCOMP_RET_…`, with its data) that the kernel takes for a system call: the strictest one, and
@@ -78,7 +96,9 @@ pub fn allow(filters: &[Vec<u8>], call: &Call) -> bool {
 pub fn action_of(filters: &[Vec<u8>], call: &Call) -> u32 {
     let strictness = |action: &u32| (action & libc::SECCOMP_RET_ACTION_FULL) as i32;
     let actions = filters.iter().rev().map(|filter| run(filter, call));
-    actions.min_by_key(strictness).unwrap_or(libc::SECCOMP_RET_ALLOW)
+    actions
+        .min_by_key(strictness)
+        .unwrap_or(libc::SECCOMP_RET_ALLOW)
 }
 
 /// Interprets a filter. Supports the instructions that the agent's compiler uses; others count as a refusal.
@@ -110,7 +130,11 @@ fn run(filter: &[u8], call: &Call) -> u32 {
             0x45 => value & k != 0,
             _ => break,
         };
-        position += usize::from(if holds { instruction.jt } else { instruction.jf });
+        position += usize::from(if holds {
+            instruction.jt
+        } else {
+            instruction.jf
+        });
     }
     libc::SECCOMP_RET_KILL_PROCESS
 }

@@ -53,7 +53,11 @@ pub fn fill(seed: &VolumeSeed, image: &SeedImage<'_>) -> io::Result<bool> {
     let (requests, pending) = mpsc::channel::<mpsc::Sender<bool>>();
     std::thread::scope(|scope| {
         // The confined thread would read the image store's paths in the volume, so this one answers for it.
-        let respond = move || pending.iter().try_for_each(|response| response.send((image.exists)()));
+        let respond = move || {
+            pending
+                .iter()
+                .try_for_each(|response| response.send((image.exists)()))
+        };
         std::thread::Builder::new().spawn_scoped(scope, respond)?;
         hostnet::netns::run_on_new_thread(move || {
             let image_exists = || {
@@ -72,7 +76,10 @@ fn fill_confined(
     image_exists: &dyn Fn() -> bool,
 ) -> io::Result<bool> {
     let _mount = confine(&seed.target)?;
-    let options = CopyOptions { fs_group: seed.fs_group, without_devices: true };
+    let options = CopyOptions {
+        fs_group: seed.fs_group,
+        without_devices: true,
+    };
     if let Some(source) = source {
         rustix::process::fchdir(source)?;
     }
@@ -111,7 +118,10 @@ fn is_present(path: &Path) -> bool {
 fn has_data(root: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(root)? {
         let path = Path::new("/").join(entry?.file_name());
-        if ![LOCK, PARTIAL, COMPLETE, LOST_AND_FOUND].iter().any(|known| path == Path::new(known)) {
+        if ![LOCK, PARTIAL, COMPLETE, LOST_AND_FOUND]
+            .iter()
+            .any(|known| path == Path::new(known))
+        {
             return Ok(true);
         }
     }
@@ -142,7 +152,10 @@ fn open_source(seed: &VolumeSeed, image: &SeedImage<'_>) -> io::Result<Option<Fi
 /// Makes a volume the root and the working directory of the calling thread, for as long as the result exists.
 fn confine(volume: &Path) -> io::Result<OwnedFd> {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS)?;
-    let mount = mounts::clone_mount(libc::AT_FDCWD, &std::ffi::CString::new(volume.as_os_str().as_bytes())?)?;
+    let mount = mounts::clone_mount(
+        libc::AT_FDCWD,
+        &std::ffi::CString::new(volume.as_os_str().as_bytes())?,
+    )?;
     mounts::set_attributes(mount.as_raw_fd(), c"", libc::MOUNT_ATTR_NODEV)?;
     rustix::process::fchdir(&mount)?;
     rustix::process::chroot(".")?;
@@ -155,7 +168,13 @@ fn lock() -> io::Result<File> {
     while started.elapsed() < LOCK_TIMEOUT {
         let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
         let mut options = File::options();
-        let file = options.read(true).write(true).create(true).mode(0o600).custom_flags(flags).open(LOCK)?;
+        let file = options
+            .read(true)
+            .write(true)
+            .create(true)
+            .mode(0o600)
+            .custom_flags(flags)
+            .open(LOCK)?;
         let inode = file.metadata()?.ino();
         match file.try_lock() {
             // The previous holder may have removed this file meanwhile.
@@ -170,7 +189,11 @@ fn lock() -> io::Result<File> {
 }
 
 /// Finishes an interrupted copy, or else copies the working directory into an empty volume. Needs the lock.
-fn copy_once(has_source: bool, options: CopyOptions, image_exists: &dyn Fn() -> bool) -> io::Result<bool> {
+fn copy_once(
+    has_source: bool,
+    options: CopyOptions,
+    image_exists: &dyn Fn() -> bool,
+) -> io::Result<bool> {
     discard_partial()?;
     if !is_present(Path::new(COMPLETE)) {
         if !make_empty()? || !has_source {
@@ -206,8 +229,11 @@ fn move_up() -> io::Result<bool> {
     let root = Path::new("/");
     let meta = complete.symlink_metadata()?;
     // Some network file systems skip entries if the directory changes while it is read.
-    let entries =
-        if meta.is_dir() { fs::read_dir(complete)?.collect::<io::Result<_>>()? } else { Vec::new() };
+    let entries = if meta.is_dir() {
+        fs::read_dir(complete)?.collect::<io::Result<_>>()?
+    } else {
+        Vec::new()
+    };
     if !entries.is_empty() {
         // Without extended attributes, the volume is filled again when it has become empty.
         let _ = rustix::fs::setxattr(root, FILLED, b"1", XattrFlags::empty());

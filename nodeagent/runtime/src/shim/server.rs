@@ -152,7 +152,8 @@ impl ShimServer {
         loop {
             let (mut fds, tokens) = self.poll_fds();
             // SAFETY: a valid array of that length.
-            let ready = unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, self.timeout()) };
+            let ready =
+                unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, self.timeout()) };
             if ready < 0 && io::Error::last_os_error().raw_os_error() != Some(libc::EINTR) {
                 return Err(io::Error::last_os_error());
             }
@@ -196,7 +197,11 @@ impl ShimServer {
         let mut fds = Vec::new();
         let mut tokens = Vec::new();
         let mut add = |fd: i32, events: i16, token: PollToken| {
-            fds.push(libc::pollfd { fd, events, revents: 0 });
+            fds.push(libc::pollfd {
+                fd,
+                events,
+                revents: 0,
+            });
             tokens.push(token);
         };
 
@@ -217,16 +222,28 @@ impl ShimServer {
         for process in &self.processes {
             if self.may_read_output(process.number) {
                 if let Some(fd) = &process.streams.stdout {
-                    add(fd.as_raw_fd(), libc::POLLIN, PollToken::Output(process.number, Stream::Stdout));
+                    add(
+                        fd.as_raw_fd(),
+                        libc::POLLIN,
+                        PollToken::Output(process.number, Stream::Stdout),
+                    );
                 }
                 if let Some(fd) = &process.streams.stderr {
-                    add(fd.as_raw_fd(), libc::POLLIN, PollToken::Output(process.number, Stream::Stderr));
+                    add(
+                        fd.as_raw_fd(),
+                        libc::POLLIN,
+                        PollToken::Output(process.number, Stream::Stderr),
+                    );
                 }
             }
             if let Some(fd) = &process.streams.stdin
                 && !process.pending_stdin.is_empty()
             {
-                add(fd.as_raw_fd(), libc::POLLOUT, PollToken::Input(process.number));
+                add(
+                    fd.as_raw_fd(),
+                    libc::POLLOUT,
+                    PollToken::Input(process.number),
+                );
             }
         }
 
@@ -235,15 +252,30 @@ impl ShimServer {
 
     fn timeout(&self) -> i32 {
         let now = Instant::now();
-        let draining = self.processes.iter().filter(|process| !self.is_held(process.number));
+        let draining = self
+            .processes
+            .iter()
+            .filter(|process| !self.is_held(process.number));
         let drains = draining.filter_map(|process| process.drain_until);
         let unstarted = (self.next_number == 0).then(|| self.created_at + START_TIMEOUT);
-        let exit_at =
-            self.exit_recorded_at.filter(|_| !self.has_unsent_output()).map(|at| at + DRAIN_TIMEOUT);
+        let exit_at = self
+            .exit_recorded_at
+            .filter(|_| !self.has_unsent_output())
+            .map(|at| at + DRAIN_TIMEOUT);
         let unattached = self.awaits_attach.then(|| self.created_at + ATTACH_TIMEOUT);
-        let kills = self.processes.iter().filter_map(|process| Some(process.termination.as_ref()?.due));
-        let next = drains.chain(kills).chain(unstarted).chain(unattached).chain(exit_at).min();
-        next.map_or(-1, |at| at.saturating_duration_since(now).as_millis() as i32 + 1)
+        let kills = self
+            .processes
+            .iter()
+            .filter_map(|process| Some(process.termination.as_ref()?.due));
+        let next = drains
+            .chain(kills)
+            .chain(unstarted)
+            .chain(unattached)
+            .chain(exit_at)
+            .min();
+        next.map_or(-1, |at| {
+            at.saturating_duration_since(now).as_millis() as i32 + 1
+        })
     }
 
     fn process_number(&self, state: ConnectionState) -> Option<u32> {
@@ -255,8 +287,13 @@ impl ShimServer {
     }
 
     fn accepts_frames(&self, state: ConnectionState) -> bool {
-        let Some(number) = self.process_number(state) else { return true };
-        let process = self.processes.iter().find(|process| process.number == number);
+        let Some(number) = self.process_number(state) else {
+            return true;
+        };
+        let process = self
+            .processes
+            .iter()
+            .find(|process| process.number == number);
         process.is_none_or(|process| process.pending_stdin.len() < STDIN_BACKLOG)
     }
 
@@ -276,7 +313,9 @@ impl ShimServer {
     fn may_read_output(&self, number: u32) -> bool {
         let reader = match number {
             0 if self.awaits_attach => return false,
-            0 if self.config.purpose.is_build_step() || self.config.foreground => ConnectionState::Attached,
+            0 if self.config.purpose.is_build_step() || self.config.foreground => {
+                ConnectionState::Attached
+            }
             0 => return true,
             _ => ConnectionState::Exec(number),
         };
@@ -305,7 +344,9 @@ impl ShimServer {
     }
 
     fn handle_client(&mut self, index: usize, events: i16, buffer: &mut [u8]) {
-        let Some(client) = self.clients.get_mut(index) else { return };
+        let Some(client) = self.clients.get_mut(index) else {
+            return;
+        };
         if events & libc::POLLOUT != 0 && flush(client).is_err() {
             return self.on_disconnect(index);
         }
@@ -330,7 +371,9 @@ impl ShimServer {
 
     fn handle_frames(&mut self, index: usize) {
         loop {
-            let Some(client) = self.clients.get_mut(index) else { return };
+            let Some(client) = self.clients.get_mut(index) else {
+                return;
+            };
             if client.state == ConnectionState::Done {
                 return;
             }
@@ -345,8 +388,15 @@ impl ShimServer {
             let state = client.state;
             match state {
                 ConnectionState::Request => self.handle_request(index, kind, &payload),
-                ConnectionState::Attached if kind == FrameType::CloseStdin && self.keeps_stdin_open() => {
-                    self.respond(index, FrameType::Exit, &0_i32.to_le_bytes(), ConnectionState::Done);
+                ConnectionState::Attached
+                    if kind == FrameType::CloseStdin && self.keeps_stdin_open() =>
+                {
+                    self.respond(
+                        index,
+                        FrameType::Exit,
+                        &0_i32.to_le_bytes(),
+                        ConnectionState::Done,
+                    );
                 }
                 _ => self.handle_stream_frame(state, kind, &payload),
             }
@@ -382,8 +432,9 @@ impl ShimServer {
         let mut index = 0;
         while let Some(process) = self.processes.get(index) {
             let drained = process.streams.stdout.is_none() && process.streams.stderr.is_none();
-            let exited =
-                process.exit_code.filter(|_| drained || process.drain_until.is_some_and(|at| at <= now));
+            let exited = process
+                .exit_code
+                .filter(|_| drained || process.drain_until.is_some_and(|at| at <= now));
             let Some(code) = exited.filter(|_| !self.is_held(process.number)) else {
                 index += 1;
                 continue;
@@ -396,7 +447,10 @@ impl ShimServer {
             if number == 0 {
                 self.log.finish(Stream::Stdout, syscalls::now_ns());
                 self.log.finish(Stream::Stderr, syscalls::now_ns());
-                let exited = ExitRecord { oom_killed: oom_killed(&self.config), ..ExitRecord::now(code) };
+                let exited = ExitRecord {
+                    oom_killed: oom_killed(&self.config),
+                    ..ExitRecord::now(code)
+                };
                 self.record_exit(&exited);
             } else {
                 self.send_exit_code(ConnectionState::Exec(number), code);
@@ -416,7 +470,11 @@ impl ShimServer {
     }
 
     fn send_exit_code(&mut self, state: ConnectionState, code: i32) {
-        for client in self.clients.iter_mut().filter(|client| client.state == state) {
+        for client in self
+            .clients
+            .iter_mut()
+            .filter(|client| client.state == state)
+        {
             protocol::put(&mut client.outbox, FrameType::Exit, &code.to_le_bytes());
             client.state = ConnectionState::Done;
             if flush(client).is_err() {
@@ -433,7 +491,9 @@ impl ShimServer {
             return (is_recorded && self.processes.is_empty() && self.clients.is_empty())
                 || (at.elapsed() >= DRAIN_TIMEOUT && !self.has_unsent_output());
         }
-        self.next_number == 0 && self.clients.is_empty() && self.created_at.elapsed() >= START_TIMEOUT
+        self.next_number == 0
+            && self.clients.is_empty()
+            && self.created_at.elapsed() >= START_TIMEOUT
     }
 }
 
@@ -454,7 +514,9 @@ fn flush(client: &mut ShimClientConnection) -> io::Result<()> {
 /// Whether the kernel has killed a process of the container because it was out of memory (`OOMKilled`).
 fn oom_killed(config: &ShimConfig) -> bool {
     let counted = |text: &str| {
-        text.lines().filter_map(|line| line.strip_prefix("oom_kill ")).any(|count| count.trim() != "0")
+        text.lines()
+            .filter_map(|line| line.strip_prefix("oom_kill "))
+            .any(|count| count.trim() != "0")
     };
 
     config.cgroups.iter().any(|dir| {

@@ -17,7 +17,9 @@ use hostnet::descriptors;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::oci_spec::runtime::Spec;
 use libcontainer::syscall::syscall::SyscallType;
-use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError};
+use libcontainer::workload::{
+    Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError,
+};
 
 use super::bundle::{self, PidNamespace, ProcessSpec, ShimConfig};
 use super::container_init::{ContainerInit, RootSettings};
@@ -59,7 +61,12 @@ impl ContainerIo {
         let mut process_io = ProcessIo::default();
         if tty {
             use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
-            let (a, b) = socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC)?;
+            let (a, b) = socketpair(
+                AddressFamily::Unix,
+                SockType::Stream,
+                None,
+                SockFlag::SOCK_CLOEXEC,
+            )?;
             syscalls::set_nonblocking(&a)?;
             shim_io.console_socket = Some(a);
             process_io.console_socket = Some(b);
@@ -73,7 +80,10 @@ impl ContainerIo {
         (shim_io.stdout, process_io.stdout) = (Some(read), Some(write));
         let (read, write) = syscalls::pipe()?;
         (shim_io.stderr, process_io.stderr) = (Some(read), Some(write));
-        for fd in [&shim_io.stdin, &shim_io.stdout, &shim_io.stderr].into_iter().flatten() {
+        for fd in [&shim_io.stdin, &shim_io.stdout, &shim_io.stderr]
+            .into_iter()
+            .flatten()
+        {
             syscalls::set_nonblocking(fd)?;
         }
         Ok((shim_io, process_io))
@@ -81,10 +91,15 @@ impl ContainerIo {
 
     /// With a TTY, receives the PTY master. A process sends it before its program runs.
     pub fn with_pty_master(mut self) -> Result<ContainerIo, StartError> {
-        let Some(socket) = self.console_socket.take() else { return Ok(self) };
-        let (_, mut received) = descriptors::receive(&socket, &mut [0]).map_err(StartError::Streams)?;
+        let Some(socket) = self.console_socket.take() else {
+            return Ok(self);
+        };
+        let (_, mut received) =
+            descriptors::receive(&socket, &mut [0]).map_err(StartError::Streams)?;
         let master = received.pop().ok_or(StartError::NoPtyMaster)?;
-        let clone = master.try_clone().and_then(|clone| syscalls::set_nonblocking(&clone).map(|()| clone));
+        let clone = master
+            .try_clone()
+            .and_then(|clone| syscalls::set_nonblocking(&clone).map(|()| clone));
         self.stdin = Some(clone.map_err(StartError::Streams)?);
         self.stdout = Some(master);
         Ok(self)
@@ -105,7 +120,9 @@ impl ProcessIo {
 
     /// Gives the streams to a user, who can then open them again as `/dev/stdout`.
     pub fn chown(&self, uid: u32) -> io::Result<()> {
-        let mut pipes = [&self.stdin, &self.stdout, &self.stderr].into_iter().flatten();
+        let mut pipes = [&self.stdin, &self.stdout, &self.stderr]
+            .into_iter()
+            .flatten();
         pipes.try_for_each(|pipe| std::os::unix::fs::fchown(pipe, Some(uid), Some(uid)))
     }
 }
@@ -115,9 +132,14 @@ impl ProcessIo {
 fn open_null() -> io::Result<OwnedFd> {
     // Opening a FIFO for reading and writing does not wait.
     let flags = libc::O_NOCTTY | libc::O_CLOEXEC;
-    let null = File::options().read(true).write(true).custom_flags(flags).open("/dev/null");
-    let is_null =
-        |meta: std::fs::Metadata| meta.file_type().is_char_device() && meta.rdev() == libc::makedev(1, 3);
+    let null = File::options()
+        .read(true)
+        .write(true)
+        .custom_flags(flags)
+        .open("/dev/null");
+    let is_null = |meta: std::fs::Metadata| {
+        meta.file_type().is_char_device() && meta.rdev() == libc::makedev(1, 3)
+    };
     match null {
         Ok(null) if null.metadata().is_ok_and(is_null) => Ok(null.into()),
         _ => Ok(syscalls::pipe()?.0),
@@ -127,7 +149,10 @@ fn open_null() -> io::Result<OwnedFd> {
 /// Reads the compiled seccomp filters of a process.
 pub fn load_filters(process: &ProcessSpec) -> Result<Vec<Vec<u8>>, StartError> {
     let load = |path: &std::path::PathBuf| {
-        std::fs::read(path).map_err(|cause| StartError::SeccompFilter { path: path.clone(), cause })
+        std::fs::read(path).map_err(|cause| StartError::SeccompFilter {
+            path: path.clone(),
+            cause,
+        })
     };
     process.seccomp.iter().map(load).collect()
 }
@@ -143,7 +168,8 @@ pub fn start(
 ) -> Result<(i32, ContainerIo, Option<cri::ContainerUser>), StartError> {
     let io_error = StartError::step("prepare the container");
     let filters = load_filters(&config.process)?;
-    let (streams, process_io) = ContainerIo::open(config.stdin, config.process.tty).map_err(io_error)?;
+    let (streams, process_io) =
+        ContainerIo::open(config.stdin, config.process.tty).map_err(io_error)?;
     let (pid_read, pid_write) = syscalls::pipe().map_err(io_error)?;
     let (error_read, error_write) = syscalls::pipe().map_err(io_error)?;
     let (user_read, user_write) = syscalls::pipe().map_err(io_error)?;
@@ -182,7 +208,11 @@ pub fn start(
     // The report is incomplete if there are hundreds of groups. The status then has no user.
     let user = syscalls::read_report(&user_read, deadline, None).ok();
     // Error ignored: the user is then unknown.
-    Ok((pid, streams.with_pty_master()?, user.and_then(|text| serde_json::from_str(&text).ok())))
+    Ok((
+        pid,
+        streams.with_pty_master()?,
+        user.and_then(|text| serde_json::from_str(&text).ok()),
+    ))
 }
 
 /// Waits until a program runs, and returns its pid. `helper` is the process that starts it. Does not wait longer than
@@ -237,8 +267,12 @@ fn create(
         pid_namespace::attach_procfs(init, &dir.join(bundle::PROCFS_DIR)).map_err(open_failed)?;
     }
     for volume in &config.image_volumes {
-        mounts::mount_image_volume(volume, &config.layers_dir)
-            .map_err(|cause| StartError::ImageVolume { reference: volume.reference.clone(), cause })?;
+        mounts::mount_image_volume(volume, &config.layers_dir).map_err(|cause| {
+            StartError::ImageVolume {
+                reference: volume.reference.clone(),
+                cause,
+            }
+        })?;
     }
     mount_points::prepare(dir, config)?;
     let mut bundle = dir.to_owned();
@@ -256,7 +290,11 @@ fn create(
         },
         pid_namespace: joined.as_ref().map(AsRawFd::as_raw_fd),
     };
-    let id = dir.file_name().and_then(|name| name.to_str()).unwrap_or("container").to_owned();
+    let id = dir
+        .file_name()
+        .and_then(|name| name.to_str())
+        .unwrap_or("container")
+        .to_owned();
     let builder = ContainerBuilder::new(id, SyscallType::Linux)
         .with_executor(executor)
         .with_root_path(dir.join("libcontainer"))?
@@ -301,7 +339,10 @@ impl Executor for InitExecutor {
         Ok(())
     }
 
-    fn setup_envs(&self, _: std::collections::HashMap<String, String>) -> Result<(), ExecutorSetEnvsError> {
+    fn setup_envs(
+        &self,
+        _: std::collections::HashMap<String, String>,
+    ) -> Result<(), ExecutorSetEnvsError> {
         Ok(())
     }
 }

@@ -10,7 +10,11 @@ use rustix::io::{Errno, retry_on_intr};
 
 /// Converts the return value of a system call to a result.
 pub fn check(value: libc::c_int) -> io::Result<libc::c_int> {
-    if value < 0 { Err(io::Error::last_os_error()) } else { Ok(value) }
+    if value < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(value)
+    }
 }
 
 /// Creates a close-on-exec pipe. Returns the read end and the write end.
@@ -57,11 +61,21 @@ pub fn read_report(pipe: &OwnedFd, deadline: Instant, client: Option<RawFd>) -> 
     let mut text = Vec::new();
     loop {
         let mut fds = [
-            libc::pollfd { fd: pipe.as_raw_fd(), events: libc::POLLIN, revents: 0 },
+            libc::pollfd {
+                fd: pipe.as_raw_fd(),
+                events: libc::POLLIN,
+                revents: 0,
+            },
             // poll ignores negative descriptors.
-            libc::pollfd { fd: client.unwrap_or(-1), events: libc::POLLRDHUP, revents: 0 },
+            libc::pollfd {
+                fd: client.unwrap_or(-1),
+                events: libc::POLLRDHUP,
+                revents: 0,
+            },
         ];
-        let rest = deadline.saturating_duration_since(Instant::now()).as_millis() as i32;
+        let rest = deadline
+            .saturating_duration_since(Instant::now())
+            .as_millis() as i32;
         // SAFETY: a valid array of that length.
         match check(unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, rest) }) {
             Err(error) if error.raw_os_error() == Some(libc::EINTR) => continue,
@@ -81,7 +95,8 @@ pub fn read_report(pipe: &OwnedFd, deadline: Instant, client: Option<RawFd>) -> 
 
 fn close_range(first: u32, last: u32, flags: libc::c_uint) -> io::Result<()> {
     // SAFETY: close_range takes integers. Callers own the descriptors, or only mark them.
-    check(unsafe { libc::syscall(libc::SYS_close_range, first, last, flags) } as libc::c_int).map(drop)
+    check(unsafe { libc::syscall(libc::SYS_close_range, first, last, flags) } as libc::c_int)
+        .map(drop)
 }
 
 /// Marks all descriptors but the standard streams close-on-exec.
@@ -92,7 +107,10 @@ pub fn close_all_on_exec() -> io::Result<()> {
 /// Closes all descriptors but the standard streams and `kept`. Values that own a closed descriptor must not be dropped
 /// any more: so only use it in processes that exec or exit.
 pub fn close_all_except(kept: &[RawFd]) -> io::Result<()> {
-    let mut kept: Vec<u32> = kept.iter().filter_map(|fd| u32::try_from(*fd).ok()).collect();
+    let mut kept: Vec<u32> = kept
+        .iter()
+        .filter_map(|fd| u32::try_from(*fd).ok())
+        .collect();
     kept.sort_unstable();
     let mut first = 3;
     for fd in kept.into_iter().filter(|fd| *fd >= 3) {
@@ -116,7 +134,9 @@ pub fn open_pidfd(pid: i32) -> io::Result<OwnedFd> {
 pub fn now_ns() -> i64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
-        .map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
+        .map_or(0, |since| {
+            i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
+        })
 }
 
 /// Returns the start time of a running process in clock ticks since boot. `None` if there is no such process.
@@ -145,8 +165,11 @@ pub fn reap_child(flags: libc::c_int) -> Option<(i32, i32)> {
     let mut status = 0;
     // SAFETY: the status is valid during the call.
     let pid = unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG | flags) };
-    let code =
-        if libc::WIFSIGNALED(status) { 128 + libc::WTERMSIG(status) } else { libc::WEXITSTATUS(status) };
+    let code = if libc::WIFSIGNALED(status) {
+        128 + libc::WTERMSIG(status)
+    } else {
+        libc::WEXITSTATUS(status)
+    };
     (pid > 0).then_some((pid, code))
 }
 
@@ -162,8 +185,15 @@ pub fn set_oom_score_adj(value: i32) {
 /// for a grace period, but a thread that moves itself does not.
 pub fn join_cgroup(dir: &Path) -> io::Result<()> {
     let tasks = dir.join("tasks");
-    let file = if tasks.exists() { tasks } else { dir.join("cgroup.procs") };
-    std::fs::OpenOptions::new().write(true).open(file)?.write_all(b"0")
+    let file = if tasks.exists() {
+        tasks
+    } else {
+        dir.join("cgroup.procs")
+    };
+    std::fs::OpenOptions::new()
+        .write(true)
+        .open(file)?
+        .write_all(b"0")
 }
 
 /// Sets the loopback interface of the current network namespace up.
@@ -174,7 +204,12 @@ pub fn enable_loopback() -> io::Result<()> {
         let mut request: libc::ifreq = std::mem::zeroed();
         request.ifr_name[..2].copy_from_slice(&[b'l' as libc::c_char, b'o' as libc::c_char]);
         request.ifr_ifru.ifru_flags = libc::IFF_UP as libc::c_short;
-        check(libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS as _, &request)).map(drop)
+        check(libc::ioctl(
+            socket.as_raw_fd(),
+            libc::SIOCSIFFLAGS as _,
+            &request,
+        ))
+        .map(drop)
     }
 }
 
@@ -187,12 +222,18 @@ mod tests {
         let (read, write) = pipe().unwrap();
         let soon = || Instant::now() + std::time::Duration::from_millis(20);
         report(write.as_raw_fd(), "hello");
-        assert_eq!(read_report(&read, soon(), None).unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(
+            read_report(&read, soon(), None).unwrap_err().kind(),
+            io::ErrorKind::TimedOut
+        );
         let (ours, theirs) = std::os::unix::net::UnixStream::pair().unwrap();
         drop(theirs);
         let later = Instant::now() + std::time::Duration::from_secs(60);
         let aborted = read_report(&read, later, Some(ours.as_raw_fd()));
-        assert_eq!(aborted.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+        assert_eq!(
+            aborted.unwrap_err().kind(),
+            io::ErrorKind::ConnectionAborted
+        );
         report(write.as_raw_fd(), "again");
         drop(write);
         assert_eq!(read_report(&read, later, None).unwrap(), "again");

@@ -36,11 +36,19 @@ pub struct UserNamespace {
 impl UserNamespace {
     /// Makes the layers of an image appear with the owners that they have on disk, and gives the container's writable
     /// layer in `dir` to its root user. The calling process needs its own mount namespace.
-    pub fn map_layers<'a>(&self, layers: impl IntoIterator<Item = &'a Path>, dir: &Path) -> io::Result<()> {
+    pub fn map_layers<'a>(
+        &self,
+        layers: impl IntoIterator<Item = &'a Path>,
+        dir: &Path,
+    ) -> io::Result<()> {
         for path in layers {
             self.copy_mapped(path, false)?.attach(path)?;
         }
-        chown(dir.join("upper"), Some(self.ids.host_id), Some(self.ids.host_id))
+        chown(
+            dir.join("upper"),
+            Some(self.ids.host_id),
+            Some(self.ids.host_id),
+        )
     }
 
     /// Copies the bundle in `dir`, whose root file system is mounted, to a place that the container's root user can
@@ -48,8 +56,11 @@ impl UserNamespace {
     pub fn prepare_bundle(&self, dir: &Path) -> io::Result<PathBuf> {
         let mut spec: Value = serde_json::from_slice(&fs::read(dir.join("config.json"))?)?;
         // Copy all mounts first, because the new directory may hide one.
-        let mut copies =
-            vec![(DetachedMount::copy_of(&dir.join("rootfs"), false)?, PathBuf::from("rootfs"), true)];
+        let mut copies = vec![(
+            DetachedMount::copy_of(&dir.join("rootfs"), false)?,
+            PathBuf::from("rootfs"),
+            true,
+        )];
         for (index, mount) in array(&mut spec["mounts"]).iter_mut().enumerate() {
             if mount["type"] != "bind" {
                 continue;
@@ -68,7 +79,9 @@ impl UserNamespace {
             copies.push((copy, name, source.is_dir()));
         }
         for namespace in array(&mut spec["linux"]["namespaces"]) {
-            let Some(path) = namespace["path"].as_str().map(PathBuf::from) else { continue };
+            let Some(path) = namespace["path"].as_str().map(PathBuf::from) else {
+                continue;
+            };
             let name = Path::new("namespaces").join(namespace["type"].as_str().unwrap_or_default());
             namespace["path"] = json!(Path::new(BUNDLE_DIR).join(&name));
             copies.push((DetachedMount::copy_of(&path, false)?, name, false));
@@ -109,10 +122,14 @@ impl UserNamespace {
     /// Copies a mount. Maps its owners, unless the files belong to the pod already: the node has written them for it,
     /// because Linux before 6.3 cannot map the owners of a tmpfs.
     fn copy_mapped(&self, source: &Path, recursive: bool) -> io::Result<DetachedMount> {
-        let context =
-            |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", source.display()));
+        let context = |error: io::Error| {
+            io::Error::new(error.kind(), format!("{}: {error}", source.display()))
+        };
         let copy = DetachedMount::copy_of(source, recursive).map_err(context)?;
-        if self.ids.contains_host(fs::metadata(source).map_err(context)?.uid()) {
+        if self
+            .ids
+            .contains_host(fs::metadata(source).map_err(context)?.uid())
+        {
             return Ok(copy);
         }
         copy.map_owners(&File::open(&self.path)?).map_err(|error| {
@@ -141,12 +158,16 @@ pub fn become_root() -> io::Result<()> {
 }
 
 fn has_option(options: &Value, name: &str) -> bool {
-    options.as_array().is_some_and(|options| options.iter().any(|option| option.as_str() == Some(name)))
+    options
+        .as_array()
+        .is_some_and(|options| options.iter().any(|option| option.as_str() == Some(name)))
 }
 
 /// Removes a mount option. Returns whether it was set.
 fn take_option(options: &mut Value, name: &str) -> bool {
-    let Some(options) = options.as_array_mut() else { return false };
+    let Some(options) = options.as_array_mut() else {
+        return false;
+    };
     let count = options.len();
     options.retain(|option| option != name);
     options.len() < count

@@ -33,7 +33,11 @@ pub fn run(cgroups: impl Iterator<Item = OsString>) -> ExitCode {
     let agent = unsafe { OwnedFd::from_raw_fd(0) };
     let mut buffer = [0u8; MAX_REQUEST];
     loop {
-        let mut poll = libc::pollfd { fd: agent.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+        let mut poll = libc::pollfd {
+            fd: agent.as_raw_fd(),
+            events: libc::POLLIN,
+            revents: 0,
+        };
         // SAFETY: one valid pollfd.
         match unsafe { libc::poll(&mut poll, 1, IDLE_TIMEOUT_MS) } {
             0 => return ExitCode::SUCCESS,
@@ -44,9 +48,12 @@ pub fn run(cgroups: impl Iterator<Item = OsString>) -> ExitCode {
             Ok((0, _)) | Err(_) => return ExitCode::SUCCESS,
             Ok((length, mut received)) => (length, received.pop()),
         };
-        let Some((&kind, arguments)) = buffer[..length].split_first() else { continue };
+        let Some((&kind, arguments)) = buffer[..length].split_first() else {
+            continue;
+        };
         if let Err(error) = &prepared {
-            let error = io::Error::other(format!("cannot protect the shims from containers: {error}"));
+            let error =
+                io::Error::other(format!("cannot protect the shims from containers: {error}"));
             respond(&agent, &Err(error));
             continue;
         }
@@ -62,7 +69,9 @@ pub fn run(cgroups: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 fn serve_request(agent: OwnedFd, kind: u8, arguments: &[u8], listener: Option<OwnedFd>) -> i32 {
-    let mut paths = arguments.split(|byte| *byte == 0).map(|path| PathBuf::from(OsStr::from_bytes(path)));
+    let mut paths = arguments
+        .split(|byte| *byte == 0)
+        .map(|path| PathBuf::from(OsStr::from_bytes(path)));
     let path = paths.next().unwrap_or_default();
     let outcome = match (kind, listener) {
         (SHIM, Some(listener)) => {
@@ -80,7 +89,9 @@ fn serve_request(agent: OwnedFd, kind: u8, arguments: &[u8], listener: Option<Ow
 }
 
 fn respond(agent: &OwnedFd, pid: &io::Result<i32>) {
-    let text = pid.as_ref().map_or_else(|error| format!("!{error}"), i32::to_string);
+    let text = pid
+        .as_ref()
+        .map_or_else(|error| format!("!{error}"), i32::to_string);
     // Fails only if the agent has exited.
     let _ = syscalls::write_some(agent, text.as_bytes());
 }

@@ -11,18 +11,28 @@ use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use preconditions::{CGROUP_V1, harness};
 use runtime::EmbeddedRuntime;
 
-use super::fixture::{Outcome, RuntimeFixture, check_contains, check_equal, exec_workload, start, test};
+use super::fixture::{
+    Outcome, RuntimeFixture, check_contains, check_equal, exec_workload, start, test,
+};
 
 const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// Returns all tests. Those in [`on_cgroup_v2`] also run on cgroup v2 if this host uses v1.
 pub fn all() -> [harness::Test; 4] {
     [
-        test("device_filter_allows_only_default_devices", &[], |w| device_nodes(w).boxed_local()),
-        test("device_filter_allows_cdi_devices", &[], |w| cdi_device(w).boxed_local()),
-        test("same_rules_on_cgroup_v2", &[CGROUP_V1], |w| on_cgroup_v2(w).boxed_local()),
-        test("device_filter_host_refuses_limits", &[], |w| refused_limit(w).boxed_local())
-            .ignored("a part of same_rules_on_cgroup_v2, which runs it without the memory controller"),
+        test("device_filter_allows_only_default_devices", &[], |w| {
+            device_nodes(w).boxed_local()
+        }),
+        test("device_filter_allows_cdi_devices", &[], |w| {
+            cdi_device(w).boxed_local()
+        }),
+        test("same_rules_on_cgroup_v2", &[CGROUP_V1], |w| {
+            on_cgroup_v2(w).boxed_local()
+        }),
+        test("device_filter_host_refuses_limits", &[], |w| {
+            refused_limit(w).boxed_local()
+        })
+        .ignored("a part of same_rules_on_cgroup_v2, which runs it without the memory controller"),
     ]
 }
 
@@ -37,7 +47,8 @@ async fn read_device(
     let name = format!("dev/{}-{major}-{minor}", kind.bits());
     let path = Path::new("/proc").join(init).join("root").join(&name);
     let everyone = Mode::from_bits_truncate(0o666);
-    mknod(&path, kind, everyone, makedev(major, minor)).map_err(|error| format!("mknod: {error}"))?;
+    mknod(&path, kind, everyone, makedev(major, minor))
+        .map_err(|error| format!("mknod: {error}"))?;
     exec_workload(node, id, &["show", &format!("/{name}")]).await
 }
 
@@ -47,19 +58,36 @@ async fn device_nodes(fixture: &mut RuntimeFixture) -> Outcome {
         let mut config = fixture.container(&["sleep"]);
         config.security.privileged = privileged;
         let (_, id) = start(node, fixture.pod(), config).await?;
-        let started = fixture.state_dir(0).join("containers").join(&id.0).join("started.json");
+        let started = fixture
+            .state_dir(0)
+            .join("containers")
+            .join(&id.0)
+            .join("started.json");
         let started = std::fs::read(started).map_err(|error| error.to_string())?;
-        let started: serde_json::Value = serde_json::from_slice(&started).map_err(|it| it.to_string())?;
+        let started: serde_json::Value =
+            serde_json::from_slice(&started).map_err(|it| it.to_string())?;
         let init = started["pid"].to_string();
         // Numbers without a driver: whoever may open them learns that there is no such device.
-        let expected = if privileged { "No such device" } else { "not permitted" };
+        let expected = if privileged {
+            "No such device"
+        } else {
+            "not permitted"
+        };
         for (kind, numbers) in [(SFlag::S_IFBLK, (240, 0)), (SFlag::S_IFCHR, (240, 0))] {
-            check_contains("device", &read_device(node, &id, &init, kind, numbers).await?, expected)?;
+            check_contains(
+                "device",
+                &read_device(node, &id, &init, kind, numbers).await?,
+                expected,
+            )?;
         }
         let null = read_device(node, &id, &init, SFlag::S_IFCHR, (1, 3)).await?;
         check_equal("null device", null.as_str(), "")?;
         let tun = read_device(node, &id, &init, SFlag::S_IFCHR, (10, 200)).await?;
-        check_equal("tun device is forbidden", tun.contains("not permitted"), false)?;
+        check_equal(
+            "tun device is forbidden",
+            tun.contains("not permitted"),
+            false,
+        )?;
     }
     Ok(())
 }
@@ -75,10 +103,10 @@ async fn cdi_device(fixture: &mut RuntimeFixture) -> Outcome {
         "mounts": [{"hostPath": file, "containerPath": "/driver", "options": ["ro", "bind"]}],
         "hooks": [{"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-c", script]}],
     });
-    let spec =
-        serde_json::json!({"kind": "example.com/gpu", "devices": [{"name": "a", "containerEdits": edits}]});
+    let spec = serde_json::json!({"kind": "example.com/gpu", "devices": [{"name": "a", "containerEdits": edits}]});
     std::fs::write(&file, "").map_err(|error| error.to_string())?;
-    std::fs::write(dir.path().join("gpu.json"), spec.to_string()).map_err(|error| error.to_string())?;
+    std::fs::write(dir.path().join("gpu.json"), spec.to_string())
+        .map_err(|error| error.to_string())?;
     let mut config = fixture.container(&["sleep"]);
     config.cdi_devices = CdiDevices {
         names: vec!["example.com/gpu=a".to_owned()],
@@ -87,9 +115,21 @@ async fn cdi_device(fixture: &mut RuntimeFixture) -> Outcome {
     let node = &fixture.nodes[0];
     let (_, id) = start(node, fixture.pod(), config).await?;
     // The number has no driver: whoever may open it learns that there is no such device.
-    check_contains("device", &exec_workload(node, &id, &["show", "/dev/gpu"]).await?, "No such device")?;
-    check_contains("mount", &exec_workload(node, &id, &["show", "/driver"]).await?, "hook")?;
-    check_contains("environment", &exec_workload(node, &id, &["env"]).await?, "COLOUR=green")
+    check_contains(
+        "device",
+        &exec_workload(node, &id, &["show", "/dev/gpu"]).await?,
+        "No such device",
+    )?;
+    check_contains(
+        "mount",
+        &exec_workload(node, &id, &["show", "/driver"]).await?,
+        "hook",
+    )?;
+    check_contains(
+        "environment",
+        &exec_workload(node, &id, &["env"]).await?,
+        "COLOUR=green",
+    )
 }
 
 /// Runs the other tests again in a mount namespace that has cgroup v2. Its controllers are in use by v1.
@@ -101,12 +141,26 @@ async fn on_cgroup_v2(_: &mut RuntimeFixture) -> Outcome {
     unsafe {
         command.pre_exec(|| {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
-            mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+            mount(
+                None::<&str>,
+                "/",
+                None::<&str>,
+                MsFlags::MS_REC | MsFlags::MS_PRIVATE,
+                None::<&str>,
+            )?;
             umount2(CGROUPS, MntFlags::MNT_DETACH)?;
-            Ok(mount(Some("cgroup2"), CGROUPS, Some("cgroup2"), MsFlags::empty(), None::<&str>)?)
+            Ok(mount(
+                Some("cgroup2"),
+                CGROUPS,
+                Some("cgroup2"),
+                MsFlags::empty(),
+                None::<&str>,
+            )?)
         });
     }
-    let output = tokio::task::spawn_blocking(move || command.output()).await.map_err(|it| it.to_string())?;
+    let output = tokio::task::spawn_blocking(move || command.output())
+        .await
+        .map_err(|it| it.to_string())?;
     let output = output.map_err(|error| format!("cannot mount cgroup v2: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     check_contains("tests on cgroup v2", &text, "3 passed; 0 failed")

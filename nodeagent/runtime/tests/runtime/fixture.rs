@@ -59,7 +59,10 @@ fn run(test: Test) -> Outcome {
                 .await
                 .unwrap_or(Err(format!("the test timed out after {timeout:?}")))
         });
-        let outcome = test.catch_unwind().await.unwrap_or_else(|_| Err("the test panicked".to_owned()));
+        let outcome = test
+            .catch_unwind()
+            .await
+            .unwrap_or_else(|_| Err("the test panicked".to_owned()));
         let closed = fixture.close().await;
         outcome.and(closed)?;
         // Killed processes take a moment to disappear.
@@ -70,7 +73,10 @@ fn run(test: Test) -> Outcome {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        Err(format!("leftovers after the test: {:?}", leak_detector.leftovers()))
+        Err(format!(
+            "leftovers after the test: {:?}",
+            leak_detector.leftovers()
+        ))
     })
 }
 
@@ -83,9 +89,15 @@ struct LeakDetector {
 impl LeakDetector {
     fn of(fixture: &RuntimeFixture) -> LeakDetector {
         let cluster = &fixture.network.cluster;
-        let markers =
-            vec![fixture.dir.path().display().to_string(), format!("/{cluster}/"), format!("/{cluster}-")];
-        LeakDetector { markers, bridge: fixture.network.bridge.clone() }
+        let markers = vec![
+            fixture.dir.path().display().to_string(),
+            format!("/{cluster}/"),
+            format!("/{cluster}-"),
+        ];
+        LeakDetector {
+            markers,
+            bridge: fixture.network.bridge.clone(),
+        }
     }
 
     fn is_ours(&self, text: &str) -> bool {
@@ -96,11 +108,16 @@ impl LeakDetector {
     fn leftovers(&self) -> Vec<String> {
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let mounts = mounts.lines().filter_map(|line| line.split(' ').nth(4));
-        let mut leftovers: Vec<String> =
-            mounts.filter(|mount| self.is_ours(mount)).map(str::to_owned).collect();
+        let mut leftovers: Vec<String> = mounts
+            .filter(|mount| self.is_ours(mount))
+            .map(str::to_owned)
+            .collect();
         let links = format!("orl{}n", self.bridge.trim_start_matches("orlop"));
         for (dir, prefixes) in [
-            ("/sys/class/net", [self.bridge.as_str(), links.as_str()].as_slice()),
+            (
+                "/sys/class/net",
+                [self.bridge.as_str(), links.as_str()].as_slice(),
+            ),
             ("/sys/fs/cgroup/memory/orlop", &[]),
             ("/sys/fs/cgroup/orlop", &[]),
         ] {
@@ -133,7 +150,9 @@ impl RuntimeFixture {
             service_cidr: "10.96.0.0/16".parse().map_err(|_| "cidr")?,
             state_dir: dir.path().to_owned(),
         };
-        let network = local_network::up(&config).await.map_err(|error| error.to_string())?;
+        let network = local_network::up(&config)
+            .await
+            .map_err(|error| error.to_string())?;
         let mut fixture = RuntimeFixture {
             dir,
             network,
@@ -171,7 +190,11 @@ impl RuntimeFixture {
             arguments: vec!["workload".to_owned()],
             ..SelfImage::default()
         };
-        self.image = images.build_self_image(&self_image).map_err(|error| text(&error))?.id.clone();
+        self.image = images
+            .build_self_image(&self_image)
+            .map_err(|error| text(&error))?
+            .id
+            .clone();
         let runtime = EmbeddedRuntime::open(EmbeddedRuntimeConfig {
             state_dir: self.state_dir(index),
             images,
@@ -180,11 +203,26 @@ impl RuntimeFixture {
         })
         .await
         .map_err(|error| text(&error))?;
-        let cidr = |index: usize| format!("10.244.{index}.0/24").parse::<IpNet>().map_err(|e| text(&e));
-        runtime.network().set_pod_cidrs(&[cidr(index)?]).await.map_err(|error| text(&error))?;
+        let cidr = |index: usize| {
+            format!("10.244.{index}.0/24")
+                .parse::<IpNet>()
+                .map_err(|e| text(&e))
+        };
+        runtime
+            .network()
+            .set_pod_cidrs(&[cidr(index)?])
+            .await
+            .map_err(|error| text(&error))?;
         let other = 1 - index;
-        let route = PodRoute { cidr: cidr(other)?, via: self.network.nodes[other].ip.into() };
-        runtime.network().set_routes(&[route]).await.map_err(|error| text(&error))?;
+        let route = PodRoute {
+            cidr: cidr(other)?,
+            via: self.network.nodes[other].ip.into(),
+        };
+        runtime
+            .network()
+            .set_routes(&[route])
+            .await
+            .map_err(|error| text(&error))?;
         Ok(runtime)
     }
 
@@ -197,7 +235,9 @@ impl RuntimeFixture {
         for node in self.nodes.drain(..) {
             node.shutdown(false).await;
         }
-        local_network::down(&self.network).await.map_err(|error| error.to_string())
+        local_network::down(&self.network)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     /// Returns the configuration of a new sandbox with a unique name.
@@ -272,21 +312,36 @@ pub async fn start(
     pod: SandboxConfig,
     container: ContainerConfig,
 ) -> Result<(SandboxStatus, ContainerId), String> {
-    let sandbox = node.run_sandbox(pod).await.map_err(|error| format!("sandbox: {error}"))?;
-    let id =
-        node.create_container(&sandbox.id, container).await.map_err(|error| format!("create: {error}"))?;
-    node.start_container(&id).await.map_err(|error| format!("start: {error}"))?;
+    let sandbox = node
+        .run_sandbox(pod)
+        .await
+        .map_err(|error| format!("sandbox: {error}"))?;
+    let id = node
+        .create_container(&sandbox.id, container)
+        .await
+        .map_err(|error| format!("create: {error}"))?;
+    node.start_container(&id)
+        .await
+        .map_err(|error| format!("start: {error}"))?;
     Ok((sandbox, id))
 }
 
 /// Returns the container's status.
 pub async fn status(node: &EmbeddedRuntime, id: &ContainerId) -> Result<ContainerStatus, String> {
-    let list = node.list_containers().await.map_err(|error| error.to_string())?;
-    list.into_iter().find(|status| status.id == *id).ok_or_else(|| "container is not listed".to_owned())
+    let list = node
+        .list_containers()
+        .await
+        .map_err(|error| error.to_string())?;
+    list.into_iter()
+        .find(|status| status.id == *id)
+        .ok_or_else(|| "container is not listed".to_owned())
 }
 
 /// Waits until the container has exited, and returns its status.
-pub async fn wait_for_exit(node: &EmbeddedRuntime, id: &ContainerId) -> Result<ContainerStatus, String> {
+pub async fn wait_for_exit(
+    node: &EmbeddedRuntime,
+    id: &ContainerId,
+) -> Result<ContainerStatus, String> {
     loop {
         let status = status(node, id).await?;
         if matches!(status.state, ContainerState::Exited { .. }) {
@@ -313,10 +368,18 @@ pub async fn exec_workload(
 
 /// Fails if the values differ.
 pub fn check_equal<T: PartialEq + std::fmt::Debug>(what: &str, actual: T, expected: T) -> Outcome {
-    if actual == expected { Ok(()) } else { Err(format!("{what}: {actual:?}, expected {expected:?}")) }
+    if actual == expected {
+        Ok(())
+    } else {
+        Err(format!("{what}: {actual:?}, expected {expected:?}"))
+    }
 }
 
 /// Fails if `text` does not contain `part`.
 pub fn check_contains(what: &str, text: &str, part: &str) -> Outcome {
-    if text.contains(part) { Ok(()) } else { Err(format!("{what}: no {part:?} in {text:?}")) }
+    if text.contains(part) {
+        Ok(())
+    } else {
+        Err(format!("{what}: no {part:?} in {text:?}"))
+    }
 }

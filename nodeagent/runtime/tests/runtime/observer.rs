@@ -8,7 +8,9 @@ pub const HAS_SEEN: &str = "saw other processes";
 /// Watches all other processes until it is killed. Prints what a process has exposed that a container must not get.
 pub fn observe() {
     let own = std::process::id();
-    let Some(status) = Status::of(own) else { return };
+    let Some(status) = Status::of(own) else {
+        return;
+    };
     let can_trace = status.permitted & (1 << 19) != 0;
     let mut seen = BTreeSet::new();
     let mut exposed = BTreeSet::new();
@@ -16,7 +18,11 @@ pub fn observe() {
     let mut has_seen = false;
     loop {
         for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-            let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
+            let Some(pid) = entry
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse::<u32>().ok())
+            else {
                 continue;
             };
             // Process 1 is this one or the pause process.
@@ -43,17 +49,25 @@ fn look_at(
     seen: &mut BTreeSet<u32>,
     exposed: &mut BTreeSet<String>,
 ) {
-    let Some(status) = Status::of(pid) else { return };
+    let Some(status) = Status::of(pid) else {
+        return;
+    };
     seen.insert(pid);
     if status.permitted & !own.permitted != 0 || status.bounding & !own.bounding != 0 {
-        exposed.insert(format!("capabilities {:x} {:x}", status.permitted, status.bounding));
+        exposed.insert(format!(
+            "capabilities {:x} {:x}",
+            status.permitted, status.bounding
+        ));
     }
     if !status.has_filter {
         exposed.insert("a process without seccomp filter".to_owned());
     }
     // With CAP_SYS_PTRACE, a container may see this, but then it must be worth nothing.
     if let Ok(files) = std::fs::read_dir(format!("/proc/{pid}/fd")) {
-        for file in files.flatten().filter_map(|file| std::fs::read_link(file.path()).ok()) {
+        for file in files
+            .flatten()
+            .filter_map(|file| std::fs::read_link(file.path()).ok())
+        {
             let file = file.display().to_string();
             if !file.starts_with("pipe:") && file != "/dev/null" {
                 exposed.insert(format!("file {file}"));
@@ -81,7 +95,10 @@ struct Status {
 impl Status {
     fn of(pid: u32) -> Option<Status> {
         let text = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(":\t"));
+        let field = |name: &str| {
+            text.lines()
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix(":\t"))
+        };
         // A zombie has nothing any more.
         if field("State")?.starts_with('Z') {
             return None;

@@ -10,19 +10,32 @@ use cri::*;
 use futures::FutureExt;
 use image_store::ImageRecord;
 
-use super::fixture::{Outcome, RuntimeFixture, Test, check_contains, check_equal, exec_workload, start};
+use super::fixture::{
+    Outcome, RuntimeFixture, Test, check_contains, check_equal, exec_workload, start,
+};
 
 /// Returns all tests with their names.
 pub fn all() -> Vec<(&'static str, Test)> {
     vec![
-        ("rootfs_has_layers_and_volumes_of_images", |w| images(w).boxed_local()),
-        ("rootfs_errors_name_path_and_cause", |w| errors(w).boxed_local()),
-        ("process_gets_low_ports_ping_and_raw_bytes", |w| process(w).boxed_local()),
+        ("rootfs_has_layers_and_volumes_of_images", |w| {
+            images(w).boxed_local()
+        }),
+        ("rootfs_errors_name_path_and_cause", |w| {
+            errors(w).boxed_local()
+        }),
+        ("process_gets_low_ports_ping_and_raw_bytes", |w| {
+            process(w).boxed_local()
+        }),
     ]
 }
 
 /// The host's user namespace, and one of the pod.
-const USER_NAMESPACES: [Option<IdMapping>; 2] = [None, Some(IdMapping { host_id: 0x7000_0000 })];
+const USER_NAMESPACES: [Option<IdMapping>; 2] = [
+    None,
+    Some(IdMapping {
+        host_id: 0x7000_0000,
+    }),
+];
 
 /// Adds an image with 500 layers, the lowest of which has the workload. Returns its id.
 fn add_image(fixture: &RuntimeFixture) -> io::Result<String> {
@@ -43,9 +56,14 @@ fn add_image(fixture: &RuntimeFixture) -> io::Result<String> {
     symlink("../no/where", top.join("dangling"))?;
     symlink("/data/seed", top.join("data/link"))?;
     symlink(fixture.dir.path(), top.join("host"))?;
-    record.run.volumes =
-        ["/data", "/new", "/host", "/", "/proc/sys", "/orlop"].map(|path| (path.into(), ().into())).into();
-    Ok(store.import_from_node(&record).map_err(io::Error::other)?.id.clone())
+    record.run.volumes = ["/data", "/new", "/host", "/", "/proc/sys", "/orlop"]
+        .map(|path| (path.into(), ().into()))
+        .into();
+    Ok(store
+        .import_from_node(&record)
+        .map_err(io::Error::other)?
+        .id
+        .clone())
 }
 
 fn mount(source: &Path, target: &str) -> Mount {
@@ -60,24 +78,44 @@ fn mount(source: &Path, target: &str) -> Mount {
 }
 
 fn image_mount(image: &str, sub_path: &str, target: &str) -> Mount {
-    let image = Some(ImageMount { reference: image.into(), sub_path: sub_path.into() });
-    Mount { image, ..mount(Path::new(""), target) }
+    let image = Some(ImageMount {
+        reference: image.into(),
+        sub_path: sub_path.into(),
+    });
+    Mount {
+        image,
+        ..mount(Path::new(""), target)
+    }
 }
 
 async fn images(fixture: &mut RuntimeFixture) -> Outcome {
     let node = &fixture.nodes[0];
     let image = add_image(fixture).map_err(|error| error.to_string())?;
     for user_namespace in USER_NAMESPACES {
-        let mut config = ContainerConfig { image_id: image.clone(), ..fixture.container(&["sleep"]) };
+        let mut config = ContainerConfig {
+            image_id: image.clone(),
+            ..fixture.container(&["sleep"])
+        };
         config.security.read_only_root = true;
         config.mounts = vec![
             image_mount(&image, "data/link", "/dangling"),
             image_mount(&fixture.image, "", "/data/image"),
         ];
-        let (_, id) = start(node, SandboxConfig { user_namespace, ..fixture.pod() }, config).await?;
+        let (_, id) = start(
+            node,
+            SandboxConfig {
+                user_namespace,
+                ..fixture.pod()
+            },
+            config,
+        )
+        .await?;
         for (command, expected) in [
             ("show /data/link /no/where", "seedseed"),
-            ("owner /data/seed /dangling /new /data/image/orlop", "7:8\n7:8\n0:0\n0:0\n"),
+            (
+                "owner /data/seed /dangling /new /data/image/orlop",
+                "7:8\n7:8\n0:0\n0:0\n",
+            ),
             ("write /data/seed changed", ""),
             ("write /new/file text", ""),
             ("read-only /data/image", "true\n"),
@@ -85,21 +123,47 @@ async fn images(fixture: &mut RuntimeFixture) -> Outcome {
             ("list /host", ""),
         ] {
             let args: Vec<&str> = command.split(' ').collect();
-            check_equal(command, exec_workload(node, &id, &args).await?.as_str(), expected)?;
+            check_equal(
+                command,
+                exec_workload(node, &id, &args).await?.as_str(),
+                expected,
+            )?;
         }
     }
-    check_equal("the image of a volume is kept", node.remove_image(&fixture.image).await.is_err(), true)
+    check_equal(
+        "the image of a volume is kept",
+        node.remove_image(&fixture.image).await.is_err(),
+        true,
+    )
 }
 
 async fn errors(fixture: &mut RuntimeFixture) -> Outcome {
     let dir = fixture.dir.path();
     for (mounts, path, cause) in [
-        (vec![mount(&dir.join("missing"), "/v")], "missing at /v", "No such file"),
-        (vec![image_mount(&fixture.image, "missing", "/v")], "subPath missing", "No such file"),
-        (vec![mount(dir, "/v"), mount(dir, "/v/inner")], "/v/inner", "Read-only file system"),
+        (
+            vec![mount(&dir.join("missing"), "/v")],
+            "missing at /v",
+            "No such file",
+        ),
+        (
+            vec![image_mount(&fixture.image, "missing", "/v")],
+            "subPath missing",
+            "No such file",
+        ),
+        (
+            vec![mount(dir, "/v"), mount(dir, "/v/inner")],
+            "/v/inner",
+            "Read-only file system",
+        ),
     ] {
-        let config = ContainerConfig { mounts, ..fixture.container(&["sleep"]) };
-        let error = start(&fixture.nodes[0], fixture.pod(), config).await.err().unwrap_or_default();
+        let config = ContainerConfig {
+            mounts,
+            ..fixture.container(&["sleep"])
+        };
+        let error = start(&fixture.nodes[0], fixture.pod(), config)
+            .await
+            .err()
+            .unwrap_or_default();
         check_contains("error", &error, path)?;
         check_contains("error", &error, cause)?;
     }
@@ -112,11 +176,27 @@ async fn process(fixture: &mut RuntimeFixture) -> Outcome {
         let mut config = fixture.container(&["sleep"]);
         (config.security.run_as_user, config.security.run_as_group) = (Some(1000), Some(1000));
         config.env = vec![("RAW".to_owned(), OsString::from_vec(vec![97, 255]))];
-        let (_, id) = start(node, SandboxConfig { user_namespace, ..fixture.pod() }, config).await?;
+        let (_, id) = start(
+            node,
+            SandboxConfig {
+                user_namespace,
+                ..fixture.pod()
+            },
+            config,
+        )
+        .await?;
         for call in ["ping", "port-80"] {
-            check_equal(call, exec_workload(node, &id, &["call", call]).await?.trim(), "0")?;
+            check_equal(
+                call,
+                exec_workload(node, &id, &["call", call]).await?.trim(),
+                "0",
+            )?;
         }
-        check_equal("variable", exec_workload(node, &id, &["bytes", "RAW"]).await?.trim(), "[97, 255]")?;
+        check_equal(
+            "variable",
+            exec_workload(node, &id, &["bytes", "RAW"]).await?.trim(),
+            "[97, 255]",
+        )?;
     }
     Ok(())
 }

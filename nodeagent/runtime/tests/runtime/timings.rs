@@ -20,21 +20,34 @@ pub async fn all(fixture: &mut RuntimeFixture) -> Outcome {
     let mut execs = Vec::new();
     for _ in 0..15 {
         let begin = Instant::now();
-        let sandbox = node.run_sandbox(fixture.pod()).await.map_err(|error| error.to_string())?;
+        let sandbox = node
+            .run_sandbox(fixture.pod())
+            .await
+            .map_err(|error| error.to_string())?;
         sandboxes.push(begin.elapsed());
         let begin = Instant::now();
         let container = fixture.container(&["sleep"]);
-        let id = node.create_container(&sandbox.id, container).await.map_err(|error| error.to_string())?;
-        node.start_container(&id).await.map_err(|error| error.to_string())?;
+        let id = node
+            .create_container(&sandbox.id, container)
+            .await
+            .map_err(|error| error.to_string())?;
+        node.start_container(&id)
+            .await
+            .map_err(|error| error.to_string())?;
         starts.push(begin.elapsed());
         let begin = Instant::now();
         exec_workload(node, &id, &["print", "x"]).await?;
         execs.push(begin.elapsed());
-        node.remove_sandbox(&sandbox.id).await.map_err(|error| error.to_string())?;
+        node.remove_sandbox(&sandbox.id)
+            .await
+            .map_err(|error| error.to_string())?;
     }
     let begin = Instant::now();
     let many = (0..30).map(|_| start(node, fixture.pod(), fixture.container(&["sleep"])));
-    let started = futures::future::join_all(many).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let started = futures::future::join_all(many)
+        .await
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()?;
     let parallel_time = begin.elapsed();
     let memory = shim_memory();
     println!(
@@ -52,10 +65,17 @@ pub async fn all(fixture: &mut RuntimeFixture) -> Outcome {
 fn shim_memory() -> u64 {
     let mut all = Vec::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-        if std::fs::read_to_string(entry.path().join("comm")).is_ok_and(|name| name == "orlop-shim\n") {
-            let text = std::fs::read_to_string(entry.path().join("smaps_rollup")).unwrap_or_default();
+        if std::fs::read_to_string(entry.path().join("comm"))
+            .is_ok_and(|name| name == "orlop-shim\n")
+        {
+            let text =
+                std::fs::read_to_string(entry.path().join("smaps_rollup")).unwrap_or_default();
             let private = text.lines().filter(|line| line.starts_with("Private_"));
-            all.push(private.filter_map(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok()).sum());
+            all.push(
+                private
+                    .filter_map(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok())
+                    .sum(),
+            );
         }
     }
     all.sort_unstable();

@@ -10,7 +10,12 @@ pub fn run(args: &[String]) -> ExitCode {
     let arg = |index: usize| args.get(index).map_or("", String::as_str);
     match arg(0) {
         "sleep" => std::thread::sleep(Duration::from_secs(600)),
-        "parent" => drop(std::process::Command::new("/orlop").arg("workload").args(&args[1..]).status()),
+        "parent" => drop(
+            std::process::Command::new("/orlop")
+                .arg("workload")
+                .args(&args[1..])
+                .status(),
+        ),
         "print" => println!("{}", args[1..].join(" ")),
         "both" => {
             println!("out");
@@ -40,7 +45,12 @@ pub fn run(args: &[String]) -> ExitCode {
             }
         }
         "env" => std::env::vars().for_each(|(name, value)| println!("{name}={value}")),
-        "bytes" => println!("{:?}", std::env::var_os(arg(1)).unwrap_or_default().as_encoded_bytes()),
+        "bytes" => println!(
+            "{:?}",
+            std::env::var_os(arg(1))
+                .unwrap_or_default()
+                .as_encoded_bytes()
+        ),
         "pid" => println!("{}", std::process::id()),
         "size" => println!("{}", terminal_size()),
         "owner" => {
@@ -66,7 +76,10 @@ pub fn run(args: &[String]) -> ExitCode {
         }
         "observe" => super::observer::observe(),
         "files" => println!("{}", open_files()),
-        "link" => println!("{}", std::fs::read_link(arg(1)).unwrap_or_default().display()),
+        "link" => println!(
+            "{}",
+            std::fs::read_link(arg(1)).unwrap_or_default().display()
+        ),
         "read-only" => println!("{}", is_read_only(arg(1))),
         "lease" => lease(arg(1)),
         "fork-bomb" => fork_bomb(),
@@ -100,22 +113,35 @@ fn print_errno(call: &str) -> ExitCode {
                 libc::clock_gettime(libc::CLOCK_REALTIME, &mut now);
                 libc::syscall(libc::SYS_clock_settime, libc::CLOCK_REALTIME, &now)
             }
-            "mknod" => {
-                i64::from(libc::mknod(c"/device".as_ptr(), libc::S_IFCHR | 0o666, libc::makedev(1, 5)))
-            }
+            "mknod" => i64::from(libc::mknod(
+                c"/device".as_ptr(),
+                libc::S_IFCHR | 0o666,
+                libc::makedev(1, 5),
+            )),
             "mount" => {
                 let kind = c"tmpfs".as_ptr();
                 let target = c"/dev/shm".as_ptr();
                 i64::from(libc::mount(kind, target, kind, 0, std::ptr::null()))
             }
             "sethostname" => i64::from(libc::sethostname(c"renamed".as_ptr(), 7)),
-            "ping" => i64::from(libc::socket(libc::AF_INET, libc::SOCK_DGRAM, libc::IPPROTO_ICMP)),
+            "ping" => i64::from(libc::socket(
+                libc::AF_INET,
+                libc::SOCK_DGRAM,
+                libc::IPPROTO_ICMP,
+            )),
             "port-80" => TcpListener::bind("0.0.0.0:80").map_or(-1, |_| 0),
             "keyctl" => libc::syscall(libc::SYS_keyctl, 0, 0, 0, 0, 0),
             _ => libc::syscall(libc::SYS_getpid),
         }
     };
-    println!("{}", if result < 0 { std::io::Error::last_os_error().raw_os_error().unwrap_or(0) } else { 0 });
+    println!(
+        "{}",
+        if result < 0 {
+            std::io::Error::last_os_error().raw_os_error().unwrap_or(0)
+        } else {
+            0
+        }
+    );
     ExitCode::SUCCESS
 }
 
@@ -123,7 +149,11 @@ fn print_errno(call: &str) -> ExitCode {
 fn open_files() -> String {
     // SAFETY: fcntl takes integers and changes nothing.
     let is_open = |fd: &i32| unsafe { libc::fcntl(*fd, libc::F_GETFD) } >= 0;
-    (0..1024).filter(is_open).map(|fd| fd.to_string()).collect::<Vec<_>>().join(" ")
+    (0..1024)
+        .filter(is_open)
+        .map(|fd| fd.to_string())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Whether the mount of a file is read-only.
@@ -136,7 +166,9 @@ fn is_read_only(path: &str) -> bool {
 fn lease(path: &str) {
     use std::os::fd::AsRawFd;
     let copied = std::fs::copy("/proc/self/exe", path).and_then(|_| std::fs::File::open(path));
-    let Ok(file) = copied else { return println!("cannot create {path}") };
+    let Ok(file) = copied else {
+        return println!("cannot create {path}");
+    };
     // SAFETY: SIGIO asks for the lease; ignore it. fcntl on an open file.
     let result = unsafe {
         libc::signal(libc::SIGIO, libc::SIG_IGN);
@@ -152,7 +184,10 @@ fn lease(path: &str) {
 /// Creates directories inside each other, deeper than a path can be.
 fn nest(depth: u32) {
     for _ in 0..depth {
-        if std::fs::create_dir("d").and_then(|()| std::env::set_current_dir("d")).is_err() {
+        if std::fs::create_dir("d")
+            .and_then(|()| std::env::set_current_dir("d"))
+            .is_err()
+        {
             return println!("cannot create a directory");
         }
     }
@@ -163,7 +198,10 @@ fn fork_bomb() {
     for _ in 0..10 {
         // SAFETY: this process has one thread.
         while unsafe { libc::fork() } < 0 {
-            println!("cannot start a process: {}", std::io::Error::last_os_error());
+            println!(
+                "cannot start a process: {}",
+                std::io::Error::last_os_error()
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -185,7 +223,9 @@ fn fork_chain() {
 }
 
 fn serve(port: &str) {
-    let Ok(listener) = TcpListener::bind(format!("0.0.0.0:{port}")) else { return };
+    let Ok(listener) = TcpListener::bind(format!("0.0.0.0:{port}")) else {
+        return;
+    };
     for stream in listener.incoming().flatten() {
         let mut stream = stream;
         let _ = stream.write_all(b"hello from the pod");
@@ -193,7 +233,9 @@ fn serve(port: &str) {
 }
 
 fn fetch(address: &str) -> ExitCode {
-    let Ok(address) = address.parse() else { return ExitCode::FAILURE };
+    let Ok(address) = address.parse() else {
+        return ExitCode::FAILURE;
+    };
     for _ in 0..50 {
         if let Ok(mut stream) = TcpStream::connect_timeout(&address, Duration::from_secs(2)) {
             let mut text = String::new();

@@ -3,7 +3,8 @@ use std::path::PathBuf;
 
 use preconditions::timeouts::default_timeout;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair,
 };
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -23,8 +24,17 @@ impl Cluster {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let address = IpAddr::from([127, rand::random_range(1..255), rand::random(), rand::random()]);
-        Self { ca, dir: tempfile::tempdir().unwrap(), address }
+        let address = IpAddr::from([
+            127,
+            rand::random_range(1..255),
+            rand::random(),
+            rand::random(),
+        ]);
+        Self {
+            ca,
+            dir: tempfile::tempdir().unwrap(),
+            address,
+        }
     }
 
     fn write(&self, pem: &str) -> PathBuf {
@@ -36,8 +46,12 @@ impl Cluster {
     /// Returns a node with a certificate, as `change` leaves it.
     fn node(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> KubeletConfig {
         let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, format!("system:node:{name}"));
-        params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
+        params
+            .distinguished_name
+            .push(DnType::CommonName, format!("system:node:{name}"));
+        params
+            .distinguished_name
+            .push(DnType::OrganizationName, "system:nodes");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.not_before = rcgen::date_time_ymd(2000, 1, 1);
         change(&mut params);
@@ -51,7 +65,10 @@ impl Cluster {
             key: self.write(&key.serialize_pem()),
         };
         let tunnels = watch::channel(vec![files]).1;
-        KubeletConfig { tunnels, ..KubeletConfig::new(name, self.dir.path(), vec![self.address]) }
+        KubeletConfig {
+            tunnels,
+            ..KubeletConfig::new(name, self.dir.path(), vec![self.address])
+        }
     }
 
     /// Starts the node `b`, which answers with the name of its peer, and then waits.
@@ -86,9 +103,17 @@ fn only_nodes_of_this_cluster_are_accepted() {
     cluster.greet(&future, "b").unwrap();
 
     let refused = [
-        cluster.node("a", |it| it.distinguished_name.push(DnType::OrganizationName, "developers")),
-        cluster.node("a", |it| it.distinguished_name.push(DnType::OrganizationalUnitName, "restored")),
-        cluster.node("a", |it| it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]),
+        cluster.node("a", |it| {
+            it.distinguished_name
+                .push(DnType::OrganizationName, "developers")
+        }),
+        cluster.node("a", |it| {
+            it.distinguished_name
+                .push(DnType::OrganizationalUnitName, "restored")
+        }),
+        cluster.node("a", |it| {
+            it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]
+        }),
         cluster.node("a", |it| {
             it.not_before = rcgen::date_time_ymd(1990, 1, 1);
             it.not_after = rcgen::date_time_ymd(1991, 1, 1);
@@ -112,7 +137,10 @@ fn dropped_listener_closes_its_connections_and_its_port() {
     let mut connection = cluster.greet(&cluster.node("a", |_| {}), "b").unwrap();
     drop(listener);
 
-    assert_ne!(connection.read_exact(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    assert_ne!(
+        connection.read_exact(&mut [0]).unwrap_err().kind(),
+        io::ErrorKind::WouldBlock
+    );
     cluster.listen();
 }
 

@@ -12,8 +12,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, CommonState, DistinguishedName, Error, ServerConfig,
-    ServerConnection,
+    CertificateError, ClientConfig, ClientConnection, CommonState, DistinguishedName, Error,
+    ServerConfig, ServerConnection,
 };
 
 use crate::config::KubeletConfig;
@@ -44,34 +44,58 @@ impl Credentials {
         let files = files.ok_or_else(|| io::Error::other("the node has no certificate"))?;
         let (roots, chain, key) = read_credentials(&files).map_err(io::Error::other)?;
 
-        let inner = WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
-        let verifier =
-            NodeVerifier { inner: inner.build().map_err(io::Error::other)?, own: node_of(&chain)? };
-        Ok(Self { verifier: Arc::new(verifier), chain, key })
+        let inner =
+            WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
+        let verifier = NodeVerifier {
+            inner: inner.build().map_err(io::Error::other)?,
+            own: node_of(&chain)?,
+        };
+        Ok(Self {
+            verifier: Arc::new(verifier),
+            chain,
+            key,
+        })
     }
 
     /// Completes the handshake of a client with `node`.
-    pub(super) fn connect(self, socket: &mut TcpStream, node: &str) -> io::Result<ClientConnection> {
+    pub(super) fn connect(
+        self,
+        socket: &mut TcpStream,
+        node: &str,
+    ) -> io::Result<ClientConnection> {
         let name = ServerName::from(socket.peer_addr()?.ip());
         let builder = ClientConfig::builder_with_provider(default_provider().into());
-        let tls = builder.with_safe_default_protocol_versions().and_then(|builder| {
-            let builder = builder.dangerous().with_custom_certificate_verifier(self.verifier);
-            ClientConnection::new(builder.with_client_auth_cert(self.chain, self.key)?.into(), name)
-        });
+        let tls = builder
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| {
+                let builder = builder
+                    .dangerous()
+                    .with_custom_certificate_verifier(self.verifier);
+                ClientConnection::new(
+                    builder.with_client_auth_cert(self.chain, self.key)?.into(),
+                    name,
+                )
+            });
         let mut tls = tls.map_err(io::Error::other)?;
 
         tls.complete_io(socket)?;
         let peer = peer_name(&tls)?;
-        if peer == node { Ok(tls) } else { Err(io::Error::other(format!("node {peer} has this address"))) }
+        if peer == node {
+            Ok(tls)
+        } else {
+            Err(io::Error::other(format!("node {peer} has this address")))
+        }
     }
 
     /// Completes the handshake of a server. Returns the name of the other node too.
     pub(super) fn accept(self, socket: &mut TcpStream) -> io::Result<(ServerConnection, String)> {
         let builder = ServerConfig::builder_with_provider(default_provider().into());
-        let tls = builder.with_safe_default_protocol_versions().and_then(|builder| {
-            let builder = builder.with_client_cert_verifier(self.verifier);
-            ServerConnection::new(builder.with_single_cert(self.chain, self.key)?.into())
-        });
+        let tls = builder
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| {
+                let builder = builder.with_client_cert_verifier(self.verifier);
+                ServerConnection::new(builder.with_single_cert(self.chain, self.key)?.into())
+            });
         let mut tls = tls.map_err(io::Error::other)?;
 
         tls.complete_io(socket)?;
@@ -107,7 +131,8 @@ impl ClientCertVerifier for NodeVerifier {
 
         // The clock of this host may be wrong. A certificate has expired if it ended before that of this node began.
         let time = Duration::from_secs(peer.not_before.max(self.own.not_before));
-        self.inner.verify_client_cert(leaf, chain, UnixTime::since_unix_epoch(time))
+        self.inner
+            .verify_client_cert(leaf, chain, UnixTime::since_unix_epoch(time))
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -126,7 +151,8 @@ impl ServerCertVerifier for NodeVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verify_client_cert(leaf, chain, now).map(|_| ServerCertVerified::assertion())
+        self.verify_client_cert(leaf, chain, now)
+            .map(|_| ServerCertVerified::assertion())
     }
 
     hosthttp::verify_handshake_signatures!();

@@ -22,7 +22,10 @@ impl VolumeManager {
     pub(super) async fn label_node(&self, plugin: &Plugin) -> Result<(), RegisterError> {
         let _update = self.node_update.lock().await;
         let name = &self.config.node_name;
-        let failed = |cause| RegisterError::LabelNode { driver: plugin.name.clone(), cause };
+        let failed = |cause| RegisterError::LabelNode {
+            driver: plugin.name.clone(),
+            cause,
+        };
         let node: Node = self.client.get(None, name).await.map_err(failed)?;
         let labels = plugin.topology();
         for (key, value) in &labels {
@@ -30,11 +33,17 @@ impl VolumeManager {
                 let key = key.clone();
                 let value = value.clone();
                 let existing = other.to_owned();
-                return Err(RegisterError::LabelConflict { key, value, existing });
+                return Err(RegisterError::LabelConflict {
+                    key,
+                    value,
+                    existing,
+                });
             }
         }
         // Error ignored: an invalid annotation is replaced, and other drivers add their ids when they register again.
-        let ids = node.annotation(NODE_IDS).and_then(|text| serde_json::from_str(text).ok());
+        let ids = node
+            .annotation(NODE_IDS)
+            .and_then(|text| serde_json::from_str(text).ok());
         let mut ids: BTreeMap<String, String> = ids.unwrap_or_default();
         ids.insert(plugin.name.clone(), plugin.info.node_id.clone());
         let body = json!({"metadata": {"labels": labels, "annotations": {NODE_IDS: json!(ids).to_string()}}});
@@ -49,14 +58,27 @@ impl VolumeManager {
     pub(super) async fn update_csi_node(&self) -> Result<(), ClientError> {
         let _update = self.node_update.lock().await;
         let name = &self.config.node_name;
-        let by_name: BTreeMap<_, _> =
-            self.state().plugins.iter().map(|it| (it.name.clone(), it.entry())).collect();
+        let by_name: BTreeMap<_, _> = self
+            .state()
+            .plugins
+            .iter()
+            .map(|it| (it.name.clone(), it.entry()))
+            .collect();
         let drivers: Vec<_> = by_name.into_values().collect();
         let Some(existing) = self.client.get_opt::<CSINode>(None, name).await? else {
-            return if drivers.is_empty() { Ok(()) } else { self.create_csi_node(drivers).await };
+            return if drivers.is_empty() {
+                Ok(())
+            } else {
+                self.create_csi_node(drivers).await
+            };
         };
         // An entry is immutable: a changed one must be removed before it is added again.
-        let unchanged: Vec<_> = existing.spec.drivers.iter().filter(|it| drivers.contains(it)).collect();
+        let unchanged: Vec<_> = existing
+            .spec
+            .drivers
+            .iter()
+            .filter(|it| drivers.contains(it))
+            .collect();
         let mut current = existing.spec.drivers.len();
         for step in [unchanged, drivers.iter().collect()] {
             if std::mem::replace(&mut current, step.len()) != step.len() {
@@ -82,13 +104,24 @@ impl VolumeManager {
             owner_references: Some(vec![owner]),
             ..ObjectMeta::default()
         };
-        self.client.create(&CSINode { metadata, spec: CSINodeSpec { drivers }, status: None }).await.map(drop)
+        self.client
+            .create(&CSINode {
+                metadata,
+                spec: CSINodeSpec { drivers },
+                status: None,
+            })
+            .await
+            .map(drop)
     }
 }
 
 impl Plugin {
     fn topology(&self) -> BTreeMap<String, String> {
-        self.info.accessible_topology.clone().unwrap_or_default().segments
+        self.info
+            .accessible_topology
+            .clone()
+            .unwrap_or_default()
+            .segments
     }
 
     fn entry(&self) -> CSINodeDriver {

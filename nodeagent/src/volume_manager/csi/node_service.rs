@@ -33,20 +33,26 @@ impl NodeService {
         socket: PathBuf,
         dir: Arc<KubeletDir>,
     ) -> Result<(Self, csi::NodeGetInfoResponse), DriverError> {
-        let mut service = Self { socket, dir, capabilities: Vec::new() };
+        let mut service = Self {
+            socket,
+            dir,
+            capabilities: Vec::new(),
+        };
         let info = service
-            .call(
-                csi::NodeGetInfoRequest {},
-                |mut node, request| async move { node.node_get_info(request).await },
-            )
-            .await?;
-        let list = service
-            .call(csi::NodeGetCapabilitiesRequest {}, |mut node, request| async move {
-                node.node_get_capabilities(request).await
+            .call(csi::NodeGetInfoRequest {}, |mut node, request| async move {
+                node.node_get_info(request).await
             })
             .await?;
+        let list = service
+            .call(
+                csi::NodeGetCapabilitiesRequest {},
+                |mut node, request| async move { node.node_get_capabilities(request).await },
+            )
+            .await?;
         let listed = list.capabilities.into_iter().filter_map(|it| it.r#type);
-        service.capabilities = listed.map(|node_service_capability::Type::Rpc(rpc)| rpc.r#type()).collect();
+        service.capabilities = listed
+            .map(|node_service_capability::Type::Rpc(rpc)| rpc.r#type())
+            .collect();
         Ok((service, info))
     }
 
@@ -74,7 +80,11 @@ impl NodeService {
     }
 
     fn staging(&self, request: &Request) -> String {
-        request.staging.as_deref().map(|path| self.path(path)).unwrap_or_default()
+        request
+            .staging
+            .as_deref()
+            .map(|path| self.path(path))
+            .unwrap_or_default()
     }
 
     fn volume_capability(&self, request: &Request) -> Option<csi::VolumeCapability> {
@@ -93,7 +103,10 @@ impl NodeService {
             AccessType::Mount(MountVolume {
                 fs_type: volume.fs_type.clone(),
                 mount_flags: volume.mount_options.clone(),
-                volume_mount_group: request.fs_group.map(|group| group.to_string()).unwrap_or_default(),
+                volume_mount_group: request
+                    .fs_group
+                    .map(|group| group.to_string())
+                    .unwrap_or_default(),
             })
         };
         Some(csi::VolumeCapability {
@@ -124,9 +137,11 @@ impl NodeDriver for NodeService {
             secrets: request.secrets.clone(),
             volume_context: request.volume.attributes.clone(),
         };
-        self.call(message, |mut node, request| async move { node.node_stage_volume(request).await })
-            .map_ok(drop)
-            .boxed()
+        self.call(message, |mut node, request| async move {
+            node.node_stage_volume(request).await
+        })
+        .map_ok(drop)
+        .boxed()
     }
 
     fn unstage<'a>(&'a self, handle: &'a str, staging: &'a Path) -> DriverFuture<'a, ()> {
@@ -134,9 +149,11 @@ impl NodeDriver for NodeService {
             volume_id: handle.to_owned(),
             staging_target_path: self.path(staging),
         };
-        self.call(message, |mut node, request| async move { node.node_unstage_volume(request).await })
-            .map_ok(drop)
-            .boxed()
+        self.call(message, |mut node, request| async move {
+            node.node_unstage_volume(request).await
+        })
+        .map_ok(drop)
+        .boxed()
     }
 
     fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
@@ -150,37 +167,49 @@ impl NodeDriver for NodeService {
             secrets: request.secrets.clone(),
             volume_context: request.volume.attributes.clone(),
         };
-        self.call(message, |mut node, request| async move { node.node_publish_volume(request).await })
-            .map_ok(drop)
-            .boxed()
+        self.call(message, |mut node, request| async move {
+            node.node_publish_volume(request).await
+        })
+        .map_ok(drop)
+        .boxed()
     }
 
     fn unpublish<'a>(&'a self, handle: &'a str, target: &'a Path) -> DriverFuture<'a, ()> {
-        let message =
-            csi::NodeUnpublishVolumeRequest { volume_id: handle.to_owned(), target_path: self.path(target) };
-        self.call(message, |mut node, request| async move { node.node_unpublish_volume(request).await })
-            .map_ok(drop)
-            .boxed()
+        let message = csi::NodeUnpublishVolumeRequest {
+            volume_id: handle.to_owned(),
+            target_path: self.path(target),
+        };
+        self.call(message, |mut node, request| async move {
+            node.node_unpublish_volume(request).await
+        })
+        .map_ok(drop)
+        .boxed()
     }
 
     fn expand<'a>(&'a self, request: &'a Request, bytes: i64) -> DriverFuture<'a, ()> {
         if !self.has(Capability::ExpandVolume) {
             return async {
-                Err(DriverError::Infeasible("the driver cannot expand volumes on a node".to_owned()))
+                Err(DriverError::Infeasible(
+                    "the driver cannot expand volumes on a node".to_owned(),
+                ))
             }
             .boxed();
         }
         let message = csi::NodeExpandVolumeRequest {
             volume_id: request.volume.handle.clone(),
             volume_path: self.path(&request.target),
-            capacity_range: Some(csi::CapacityRange { required_bytes: bytes }),
+            capacity_range: Some(csi::CapacityRange {
+                required_bytes: bytes,
+            }),
             staging_target_path: self.staging(request),
             volume_capability: self.volume_capability(request),
             secrets: request.secrets.clone(),
         };
-        self.call(message, |mut node, request| async move { node.node_expand_volume(request).await })
-            .map_ok(drop)
-            .boxed()
+        self.call(message, |mut node, request| async move {
+            node.node_expand_volume(request).await
+        })
+        .map_ok(drop)
+        .boxed()
     }
 
     fn usage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, Option<VolumeUsage>> {
@@ -196,15 +225,24 @@ impl NodeDriver for NodeService {
                 staging_target_path: self.staging(request),
             };
             let stats = self
-                .call(message, |mut node, request| async move { node.node_get_volume_stats(request).await })
+                .call(message, |mut node, request| async move {
+                    node.node_get_volume_stats(request).await
+                })
                 .await?;
             let amount = |unit: Unit| {
                 let usage = stats.usage.iter().find(|usage| usage.unit() == unit)?;
-                let [total, used, available] =
-                    [usage.total, usage.used, usage.available].map(|it| u64::try_from(it).unwrap_or(0));
-                Some(Amount { total, used, available })
+                let [total, used, available] = [usage.total, usage.used, usage.available]
+                    .map(|it| u64::try_from(it).unwrap_or(0));
+                Some(Amount {
+                    total,
+                    used,
+                    available,
+                })
             };
-            Ok(Some(VolumeUsage { bytes: amount(Unit::Bytes), inodes: amount(Unit::Inodes) }))
+            Ok(Some(VolumeUsage {
+                bytes: amount(Unit::Bytes),
+                inodes: amount(Unit::Inodes),
+            }))
         }
         .boxed()
     }
@@ -219,7 +257,9 @@ fn classify(status: &Status) -> DriverError {
         | Code::Unavailable
         | Code::ResourceExhausted
         | Code::Aborted => DriverError::Uncertain(message),
-        Code::InvalidArgument | Code::OutOfRange | Code::NotFound => DriverError::Infeasible(message),
+        Code::InvalidArgument | Code::OutOfRange | Code::NotFound => {
+            DriverError::Infeasible(message)
+        }
         _ => DriverError::Failed(message),
     }
 }

@@ -17,12 +17,22 @@ impl PluginHandler for VolumeManager {
         "CSIPlugin"
     }
 
-    fn register<'a>(&'a self, socket: &'a Path, plugin: PluginInfo) -> BoxFuture<'a, Result<(), Cause>> {
-        Box::pin(async move { self.add_plugin(socket, plugin).await.map_err(plugin_registry::refused) })
+    fn register<'a>(
+        &'a self,
+        socket: &'a Path,
+        plugin: PluginInfo,
+    ) -> BoxFuture<'a, Result<(), Cause>> {
+        Box::pin(async move {
+            self.add_plugin(socket, plugin)
+                .await
+                .map_err(plugin_registry::refused)
+        })
     }
 
     fn deregister(&self, socket: &Path) {
-        self.state().plugins.retain(|plugin| plugin.socket != socket);
+        self.state()
+            .plugins
+            .retain(|plugin| plugin.socket != socket);
     }
 
     fn report_removals(&self) -> BoxFuture<'_, bool> {
@@ -33,7 +43,10 @@ impl PluginHandler for VolumeManager {
 impl VolumeManager {
     async fn add_plugin(&self, socket: &Path, plugin: PluginInfo) -> Result<(), RegisterError> {
         let name = plugin.name;
-        if !plugin.supported_versions.iter().any(|version| version.trim_start_matches('v').starts_with("1."))
+        if !plugin
+            .supported_versions
+            .iter()
+            .any(|version| version.trim_start_matches('v').starts_with("1."))
         {
             return Err(RegisterError::UnsupportedVersions {
                 driver: name,
@@ -45,10 +58,16 @@ impl VolumeManager {
         }
         let endpoint = plugin_registry::endpoint(&self.config, socket, &plugin.endpoint);
         let connected = NodeService::connect(endpoint, self.dir.clone()).await;
-        let (service, info) =
-            connected.map_err(|cause| RegisterError::Query { driver: name.clone(), cause })?;
-        let plugin =
-            Plugin { name: name.clone(), driver: Arc::new(service), socket: socket.to_owned(), info };
+        let (service, info) = connected.map_err(|cause| RegisterError::Query {
+            driver: name.clone(),
+            cause,
+        })?;
+        let plugin = Plugin {
+            name: name.clone(),
+            driver: Arc::new(service),
+            socket: socket.to_owned(),
+            info,
+        };
         self.label_node(&plugin).await?;
         {
             let plugins = &mut self.state().plugins;
@@ -57,7 +76,10 @@ impl VolumeManager {
         }
         self.update_csi_node()
             .await
-            .map_err(|cause| RegisterError::UpdateCsiNode { driver: name.clone(), cause })?;
+            .map_err(|cause| RegisterError::UpdateCsiNode {
+                driver: name.clone(),
+                cause,
+            })?;
         tracing::info!(driver = name, "registered a CSI driver");
         self.became_available.notify_one();
         Ok(())

@@ -36,33 +36,53 @@ impl FakeApi {
 
     pub(super) fn client(&self) -> Client {
         let api = self.clone();
-        Client::in_process(tower::service_fn(move |request| api.clone().respond(request)), |_| {})
+        Client::in_process(
+            tower::service_fn(move |request| api.clone().respond(request)),
+            |_| {},
+        )
     }
 
-    async fn respond(self, request: http::Request<Body>) -> Result<http::Response<Full<Bytes>>, Infallible> {
+    async fn respond(
+        self,
+        request: http::Request<Body>,
+    ) -> Result<http::Response<Full<Bytes>>, Infallible> {
         let (head, body) = request.into_parts();
         let body: Value =
             serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap_or_default();
         let mut path = head.uri.path().trim_end_matches("/status").to_owned();
-        if let Some(name) = body["metadata"]["name"].as_str().filter(|_| head.method == Method::POST) {
+        if let Some(name) = body["metadata"]["name"]
+            .as_str()
+            .filter(|_| head.method == Method::POST)
+        {
             path = format!("{path}/{name}");
         }
         if head.method != Method::GET {
             self.patch(&path, &body);
         }
         let (code, body) = match self.get(&path) {
-            Value::Null => (404, json!({"kind": "Status", "code": 404, "reason": "NotFound"})),
+            Value::Null => (
+                404,
+                json!({"kind": "Status", "code": 404, "reason": "NotFound"}),
+            ),
             object => (200, object),
         };
-        Ok(http::Response::builder().status(code).body(Full::new(body.to_string().into())).unwrap())
+        Ok(http::Response::builder()
+            .status(code)
+            .body(Full::new(body.to_string().into()))
+            .unwrap())
     }
 }
 
 fn merge(target: &mut Value, patch: &Value) {
-    let Some(fields) = patch.as_object() else { return *target = patch.clone() };
+    let Some(fields) = patch.as_object() else {
+        return *target = patch.clone();
+    };
     for (name, value) in fields {
         merge(&mut target[name], value);
-        target.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        target
+            .as_object_mut()
+            .unwrap()
+            .retain(|_, value| !value.is_null());
     }
 }
 
@@ -87,7 +107,8 @@ impl FakeDriver {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let driver = driver.clone();
-                let service = hyper::service::service_fn(move |request| driver.clone().respond(request));
+                let service =
+                    hyper::service::service_fn(move |request| driver.clone().respond(request));
                 let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                 tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
             }
@@ -101,13 +122,19 @@ impl FakeDriver {
     /// Returns the last request of a method.
     pub(super) fn last<M: Message + Default>(&self, method: &str) -> Option<M> {
         let calls = self.0.lock();
-        calls.received.iter().rfind(|(name, _)| name == method).map(|(_, body)| M::decode(&**body).unwrap())
+        calls
+            .received
+            .iter()
+            .rfind(|(name, _)| name == method)
+            .map(|(_, body)| M::decode(&**body).unwrap())
     }
 
     /// Forgets all calls, and returns those that change a volume, such as `Stage, Publish`.
     pub(super) fn take_log(&self) -> String {
         let received = std::mem::take(&mut self.0.lock().received);
-        let names = received.iter().filter_map(|(name, _)| name.strip_prefix("Node")?.strip_suffix("Volume"));
+        let names = received
+            .iter()
+            .filter_map(|(name, _)| name.strip_prefix("Node")?.strip_suffix("Volume"));
         names.collect::<Vec<_>>().join(", ")
     }
 
@@ -129,9 +156,15 @@ impl FakeDriver {
             None => {}
         }
         let message = response(&method);
-        let frame = [&[0], &u32::try_from(message.len()).unwrap().to_be_bytes()[..], &message].concat();
+        let frame = [
+            &[0],
+            &u32::try_from(message.len()).unwrap().to_be_bytes()[..],
+            &message,
+        ]
+        .concat();
         let trailers = http::HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
-        let body = Full::new(Bytes::from(frame)).with_trailers(std::future::ready(Some(Ok(trailers))));
+        let body =
+            Full::new(Bytes::from(frame)).with_trailers(std::future::ready(Some(Ok(trailers))));
         Ok(http::Response::new(tonic::body::Body::new(body)))
     }
 }
@@ -146,7 +179,9 @@ fn response(method: &str) -> Vec<u8> {
         }
         .encode_to_vec(),
         "NodeGetInfo" => {
-            let topology = Some(csi::Topology { segments: [("rack".into(), "7".into())].into() });
+            let topology = Some(csi::Topology {
+                segments: [("rack".into(), "7".into())].into(),
+            });
             csi::NodeGetInfoResponse {
                 node_id: "id-1".into(),
                 max_volumes_per_node: 3,
@@ -155,11 +190,20 @@ fn response(method: &str) -> Vec<u8> {
             .encode_to_vec()
         }
         "NodeGetCapabilities" => {
-            let kinds = [rpc::Type::StageUnstageVolume, rpc::Type::GetVolumeStats, rpc::Type::ExpandVolume];
+            let kinds = [
+                rpc::Type::StageUnstageVolume,
+                rpc::Type::GetVolumeStats,
+                rpc::Type::ExpandVolume,
+            ];
             let capabilities = kinds.map(|kind| csi::NodeServiceCapability {
-                r#type: Some(Type::Rpc(Rpc { r#type: kind.into() })),
+                r#type: Some(Type::Rpc(Rpc {
+                    r#type: kind.into(),
+                })),
             });
-            csi::NodeGetCapabilitiesResponse { capabilities: capabilities.into() }.encode_to_vec()
+            csi::NodeGetCapabilitiesResponse {
+                capabilities: capabilities.into(),
+            }
+            .encode_to_vec()
         }
         "NodeGetVolumeStats" => {
             let usage = vec![csi::VolumeUsage {

@@ -23,9 +23,15 @@ impl HostKind {
     /// Detects the kind of this host.
     pub fn detect() -> HostKind {
         let init = std::fs::read("/proc/1/environ").unwrap_or_default();
-        let marked = ["/.dockerenv", "/run/.containerenv", "/run/systemd/container"];
+        let marked = [
+            "/.dockerenv",
+            "/run/.containerenv",
+            "/run/systemd/container",
+        ];
         if marked.iter().any(|file| Path::new(file).exists())
-            || init.split(|byte| *byte == 0).any(|variable| variable.starts_with(b"container="))
+            || init
+                .split(|byte| *byte == 0)
+                .any(|variable| variable.starts_with(b"container="))
         {
             return HostKind::Container;
         }
@@ -46,7 +52,10 @@ impl HostKind {
             ("fedora", HostKind::Fedora),
             ("rhel", HostKind::Fedora),
         ];
-        known.iter().find(|(id, _)| ids.contains(id)).map_or(HostKind::Other, |(_, kind)| *kind)
+        known
+            .iter()
+            .find(|(id, _)| ids.contains(id))
+            .map_or(HostKind::Other, |(_, kind)| *kind)
     }
 
     /// How to load kernel modules.
@@ -54,7 +63,9 @@ impl HostKind {
         let load = format!("run `sudo modprobe -a {modules}`");
         match self {
             HostKind::Container => {
-                format!("{load} on the host, and start this container with `docker run --privileged`")
+                format!(
+                    "{load} on the host, and start this container with `docker run --privileged`"
+                )
             }
             HostKind::Debian => format!(
                 "{load}; if the kernel has no such module, run `sudo apt install linux-image-$(dpkg --print-architecture)` and reboot"
@@ -104,14 +115,18 @@ impl HostKind {
             HostKind::Fedora => {
                 "run `sudo grubby --update-kernel=ALL --args=cgroup_enable=memory` and reboot"
             }
-            HostKind::Other => "mount cgroup2 on /sys/fs/cgroup, and enable these controllers in the kernel",
+            HostKind::Other => {
+                "mount cgroup2 on /sys/fs/cgroup, and enable these controllers in the kernel"
+            }
         }
     }
 
     /// How to allow user namespaces.
     pub fn fix_user_namespaces(self) -> &'static str {
         match self {
-            HostKind::Container => "run `sudo sysctl -w user.max_user_namespaces=15000` on the host",
+            HostKind::Container => {
+                "run `sudo sysctl -w user.max_user_namespaces=15000` on the host"
+            }
             _ => "run `sudo sysctl -w user.max_user_namespaces=15000`",
         }
     }
@@ -127,8 +142,14 @@ mod tests {
             assert_eq!(HostKind::of_distribution(text), expected, "{text}");
         };
         check("PRETTY_NAME=\"Debian\"\nID=debian\n", HostKind::Debian);
-        check("ID=linuxmint\nID_LIKE=\"ubuntu debian\"\n", HostKind::Ubuntu);
-        check("ID=\"rocky\"\nID_LIKE=\"rhel centos fedora\"\n", HostKind::Fedora);
+        check(
+            "ID=linuxmint\nID_LIKE=\"ubuntu debian\"\n",
+            HostKind::Ubuntu,
+        );
+        check(
+            "ID=\"rocky\"\nID_LIKE=\"rhel centos fedora\"\n",
+            HostKind::Fedora,
+        );
         check("ID=arch\n", HostKind::Other);
         check("", HostKind::Other);
     }

@@ -21,25 +21,34 @@ pub fn check(host: HostKind) -> (Result<String, Problem>, Result<String, Problem
             let processes = report.seccomp.and(report.pid_namespace).map(|()| found);
             let processes = processes.map_err(|error| Problem::new(error, host.fix_privileges()));
             let users = report.user_namespace.map(|()| "available".to_owned());
-            (processes, users.map_err(|error| Problem::new(error, host.fix_user_namespaces())))
+            (
+                processes,
+                users.map_err(|error| Problem::new(error, host.fix_user_namespaces())),
+            )
         }
         Err(problem) => (Err(problem), Ok("not checked".to_owned())),
     }
 }
 
 fn run_limited_process(host: HostKind) -> Result<(String, ProbeReport), Problem> {
-    let cgroups =
-        CgroupManager::detect().map_err(|error| failed(host, "detect the cgroup version", &error))?;
-    let limits = cgroups.probe().map_err(|error| failed(host, "create a container's cgroup", &error))?;
+    let cgroups = CgroupManager::detect()
+        .map_err(|error| failed(host, "detect the cgroup version", &error))?;
+    let limits = cgroups
+        .probe()
+        .map_err(|error| failed(host, "create a container's cgroup", &error))?;
     let path = CgroupManager::temporary_path("/orlop/doctor");
     let created = cgroups.create(&path, &CgroupResources::default());
-    let result = created.map_err(|error| failed(host, "create a cgroup", &error)).and_then(|()| {
-        in_new_namespaces(CloneFlags::CLONE_NEWPID, host, || {
-            run_probe_process(&cgroups.dirs(&path))
-                .map_err(|error| failed(host, "run a process in a cgroup", &error))
-        })
-    });
-    let removed = cgroups.remove(&path).map_err(|error| failed(host, "remove a cgroup", &error));
+    let result = created
+        .map_err(|error| failed(host, "create a cgroup", &error))
+        .and_then(|()| {
+            in_new_namespaces(CloneFlags::CLONE_NEWPID, host, || {
+                run_probe_process(&cgroups.dirs(&path))
+                    .map_err(|error| failed(host, "run a process in a cgroup", &error))
+            })
+        });
+    let removed = cgroups
+        .remove(&path)
+        .map_err(|error| failed(host, "remove a cgroup", &error));
     for parent in cgroups.dirs("/orlop") {
         // Fails if there are nodes on this host.
         let _ = fs::remove_dir(parent);
@@ -80,8 +89,14 @@ fn run_probe_process(cgroup: &[impl AsRef<Path>]) -> io::Result<ProbeReport> {
     let mut output = String::new();
     let finished = moved.and_then(|()| {
         // The process waits for this line.
-        process.stdin.take().map_or(Ok(()), |mut input| input.write_all(b"start\n"))?;
-        process.stdout.take().map_or(Ok(0), |mut stdout| stdout.read_to_string(&mut output))
+        process
+            .stdin
+            .take()
+            .map_or(Ok(()), |mut input| input.write_all(b"start\n"))?;
+        process
+            .stdout
+            .take()
+            .map_or(Ok(0), |mut stdout| stdout.read_to_string(&mut output))
     });
     if finished.is_err() {
         process.kill()?;
@@ -98,8 +113,17 @@ mod tests {
 
     #[test]
     fn missing_controllers_are_listed() {
-        let missing = CgroupError::MissingController { limit: "memory limit", controller: "memory" };
-        let text = describe_limits(&CgroupProbe { version: "v2", missing: vec![missing] });
-        assert!(text.contains("refused: cannot set the memory limit"), "{text}");
+        let missing = CgroupError::MissingController {
+            limit: "memory limit",
+            controller: "memory",
+        };
+        let text = describe_limits(&CgroupProbe {
+            version: "v2",
+            missing: vec![missing],
+        });
+        assert!(
+            text.contains("refused: cannot set the memory limit"),
+            "{text}"
+        );
     }
 }

@@ -12,18 +12,26 @@ use super::{Problem, in_new_namespaces};
 
 /// Mounts an overlay below `data_dir`, or below its first existing parent, and writes a file through it.
 pub fn check(host: HostKind, data_dir: &Path) -> Result<String, Problem> {
-    let existing = data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/"));
-    let folder = tempfile::Builder::new().prefix(".orlop-doctor-").tempdir_in(existing).map_err(|error| {
-        if is_full(&error) {
-            return disk_full(existing);
-        }
-        let description = format!("cannot write to {} ({error})", existing.display());
-        Problem::new(description, "choose another directory with --data-dir")
-    })?;
+    let existing = data_dir
+        .ancestors()
+        .find(|dir| dir.is_dir())
+        .unwrap_or(Path::new("/"));
+    let folder = tempfile::Builder::new()
+        .prefix(".orlop-doctor-")
+        .tempdir_in(existing)
+        .map_err(|error| {
+            if is_full(&error) {
+                return disk_full(existing);
+            }
+            let description = format!("cannot write to {} ({error})", existing.display());
+            Problem::new(description, "choose another directory with --data-dir")
+        })?;
     in_new_namespaces(CloneFlags::CLONE_NEWNS, host, || {
         write_through_overlay(folder.path()).map_err(|error| {
             // Without space for its work directory, an overlay is mounted read-only, and the error does not say why.
-            let cause = fs::create_dir(folder.path().join("space")).err().filter(is_full);
+            let cause = fs::create_dir(folder.path().join("space"))
+                .err()
+                .filter(is_full);
             problem(host, existing, &cause.unwrap_or(error))
         })
     })?;
@@ -32,32 +40,58 @@ pub fn check(host: HostKind, data_dir: &Path) -> Result<String, Problem> {
 
 fn write_through_overlay(dir: &Path) -> io::Result<()> {
     // Otherwise, the mount would also appear on the host.
-    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
-    let [lower, upper, work, merged] = ["lower", "upper", "work", "merged"].map(|name| dir.join(name));
+    mount(
+        None::<&str>,
+        "/",
+        None::<&str>,
+        MsFlags::MS_REC | MsFlags::MS_PRIVATE,
+        None::<&str>,
+    )?;
+    let [lower, upper, work, merged] =
+        ["lower", "upper", "work", "merged"].map(|name| dir.join(name));
     for dir in [&lower, &upper, &work, &merged] {
         fs::create_dir(dir)?;
     }
     fs::write(lower.join("file"), "image")?;
-    let options =
-        format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());
-    mount(Some("overlay"), &merged, Some("overlay"), MsFlags::empty(), Some(&*options))?;
+    let options = format!(
+        "lowerdir={},upperdir={},workdir={}",
+        lower.display(),
+        upper.display(),
+        work.display()
+    );
+    mount(
+        Some("overlay"),
+        &merged,
+        Some("overlay"),
+        MsFlags::empty(),
+        Some(&*options),
+    )?;
     let written = fs::write(merged.join("file"), "container");
     umount2(&merged, MntFlags::MNT_DETACH)?;
     written?;
-    match fs::read(upper.join("file"))? == b"container" && fs::read(lower.join("file"))? == b"image" {
+    match fs::read(upper.join("file"))? == b"container" && fs::read(lower.join("file"))? == b"image"
+    {
         true => Ok(()),
-        false => Err(io::Error::other("a written file is not in the upper directory")),
+        false => Err(io::Error::other(
+            "a written file is not in the upper directory",
+        )),
     }
 }
 
 fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }
 
 fn disk_full(dir: &Path) -> Problem {
     let description = format!("the disk of {} is full", dir.display());
     let fix = "free some space; until then, the node cannot start pods";
-    Problem { is_disk_full: true, ..Problem::new(description, fix) }
+    Problem {
+        is_disk_full: true,
+        ..Problem::new(description, fix)
+    }
 }
 
 fn problem(host: HostKind, dir: &Path, error: &io::Error) -> Problem {
@@ -74,7 +108,10 @@ fn problem(host: HostKind, dir: &Path, error: &io::Error) -> Problem {
             description,
             "start this container with a volume for the data: `docker run -v /var/lib/orlop`",
         ),
-        _ => Problem::new(description, "choose a directory on ext4, xfs, btrfs or tmpfs with --data-dir"),
+        _ => Problem::new(
+            description,
+            "choose a directory on ext4, xfs, btrfs or tmpfs with --data-dir",
+        ),
     }
 }
 
@@ -84,9 +121,18 @@ mod tests {
 
     #[test]
     fn full_disk_is_told_apart_from_other_errors() {
-        let of = |code| problem(HostKind::Container, Path::new("/data"), &io::Error::from_raw_os_error(code));
+        let of = |code| {
+            problem(
+                HostKind::Container,
+                Path::new("/data"),
+                &io::Error::from_raw_os_error(code),
+            )
+        };
         assert!(of(nix::libc::ENOSPC).is_disk_full);
-        assert_eq!(of(nix::libc::ENOSPC).description, "the disk of /data is full");
+        assert_eq!(
+            of(nix::libc::ENOSPC).description,
+            "the disk of /data is full"
+        );
         assert!(!of(nix::libc::EINVAL).is_disk_full);
     }
 }

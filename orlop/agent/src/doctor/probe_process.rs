@@ -24,7 +24,11 @@ pub struct ProbeReport {
 /// Runs the process.
 pub fn run() -> ExitCode {
     // `orlop doctor` first moves this process to its cgroup.
-    if std::io::stdin().lines().next().is_none_or(|line| line.is_err()) {
+    if std::io::stdin()
+        .lines()
+        .next()
+        .is_none_or(|line| line.is_err())
+    {
         return ExitCode::FAILURE;
     }
     let pid_namespace = match std::process::id() {
@@ -33,7 +37,11 @@ pub fn run() -> ExitCode {
     };
     let user_namespace = unshare(CloneFlags::CLONE_NEWUSER)
         .map_err(|error| format!("cannot create a user namespace ({error})"));
-    let report = ProbeReport { pid_namespace, user_namespace, seccomp: block_system_call() };
+    let report = ProbeReport {
+        pid_namespace,
+        user_namespace,
+        seccomp: block_system_call(),
+    };
     print!("{}", serde_json::json!(report));
     ExitCode::SUCCESS
 }
@@ -41,11 +49,13 @@ pub fn run() -> ExitCode {
 /// Blocks `getcwd` with a seccomp filter, and checks that it fails.
 fn block_system_call() -> Result<(), String> {
     let failed = |error: &dyn std::fmt::Display| format!("cannot use seccomp ({error})");
-    let arch = std::env::consts::ARCH.try_into().map_err(|error| failed(&error))?;
+    let arch = std::env::consts::ARCH
+        .try_into()
+        .map_err(|error| failed(&error))?;
     let rules = [(nix::libc::SYS_getcwd, Vec::new())].into();
     let deny = SeccompAction::Errno(nix::libc::EPERM as u32);
-    let filter =
-        SeccompFilter::new(rules, SeccompAction::Allow, deny, arch).map_err(|error| failed(&error))?;
+    let filter = SeccompFilter::new(rules, SeccompAction::Allow, deny, arch)
+        .map_err(|error| failed(&error))?;
     let program: seccompiler::BpfProgram = filter.try_into().map_err(|error| failed(&error))?;
     seccompiler::apply_filter(&program).map_err(|error| failed(&error))?;
     match std::env::current_dir() {

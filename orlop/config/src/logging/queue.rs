@@ -37,8 +37,18 @@ pub(super) struct QueueWriter(pub(super) &'static LogQueue);
 
 impl LogQueue {
     pub(super) const fn new(output: fn(&[u8]), report_dropped: fn(u64)) -> Self {
-        let state = State { lines: Vec::new(), dropped: 0, has_thread: false, is_writing: false };
-        Self { output, report_dropped, state: Mutex::new(state), changed: Condvar::new() }
+        let state = State {
+            lines: Vec::new(),
+            dropped: 0,
+            has_thread: false,
+            is_writing: false,
+        };
+        Self {
+            output,
+            report_dropped,
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+        }
     }
 
     fn push(&'static self, line: &[u8]) {
@@ -60,7 +70,8 @@ impl LogQueue {
     fn write_until_idle(&self) {
         let mut state = self.state.lock();
         loop {
-            self.changed.wait_while_for(&mut state, |state| state.lines.is_empty(), IDLE_TIMEOUT);
+            self.changed
+                .wait_while_for(&mut state, |state| state.lines.is_empty(), IDLE_TIMEOUT);
             if state.lines.is_empty() {
                 state.has_thread = false;
                 return;
@@ -78,7 +89,9 @@ impl LogQueue {
                 (self.report_dropped)(dropped);
             }
             // Other processes share the output. The kernel does not mix short writes with theirs.
-            lines.split_inclusive(|byte| *byte == b'\n').for_each(self.output);
+            lines
+                .split_inclusive(|byte| *byte == b'\n')
+                .for_each(self.output);
         });
         state.is_writing = false;
         self.changed.notify_all();
@@ -86,7 +99,9 @@ impl LogQueue {
 
     /// Waits until all lines are written, but at most for `timeout`.
     pub(super) fn flush(&self, timeout: Duration) {
-        let Some(mut state) = self.state.try_lock_for(timeout) else { return };
+        let Some(mut state) = self.state.try_lock_for(timeout) else {
+            return;
+        };
         if state.has_thread {
             self.changed.wait_while_for(
                 &mut state,

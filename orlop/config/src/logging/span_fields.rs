@@ -33,7 +33,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanFields {
         let mut text = FieldText(Some(String::with_capacity(INITIAL_CAPACITY)));
         attributes.record(&mut text);
         if let (Some(text), Some(span)) = (text.0, context.span(id)) {
-            span.extensions_mut().replace(FormattedFields::<DefaultFields>::new(text));
+            span.extensions_mut()
+                .replace(FormattedFields::<DefaultFields>::new(text));
         }
     }
 }
@@ -69,29 +70,39 @@ mod tests {
 
     fn log(is_plain_text: bool) -> String {
         let file = Arc::new(tempfile::tempfile().expect("file"));
-        let lines =
-            tracing_subscriber::fmt::layer().with_ansi(false).without_time().with_writer(file.clone());
-        let subscriber = tracing_subscriber::registry().with(SpanFields { is_plain_text }).with(lines);
+        let lines = tracing_subscriber::fmt::layer()
+            .with_ansi(false)
+            .without_time()
+            .with_writer(file.clone());
+        let subscriber = tracing_subscriber::registry()
+            .with(SpanFields { is_plain_text })
+            .with(lines);
         tracing::subscriber::with_default(subscriber, || {
             let error = std::io::Error::other("\x1b[0m");
-            let request =
-                tracing::error_span!("request", path = %"/a", name = "b", late = tracing::field::Empty);
+            let request = tracing::error_span!("request", path = %"/a", name = "b", late = tracing::field::Empty);
             request.record("late", 1);
             let _request = request.entered();
             let _empty = tracing::error_span!("empty").entered();
-            let _message = tracing::error_span!("message", count = 1, message = "\x1b[0m").entered();
+            let _message =
+                tracing::error_span!("message", count = 1, message = "\x1b[0m").entered();
             let _error = tracing::error_span!("error", error = &error as &dyn Error).entered();
             tracing::error!("failed");
         });
         let mut file = &*file;
         let mut text = String::new();
-        file.rewind().and_then(|()| file.read_to_string(&mut text)).expect("readable");
+        file.rewind()
+            .and_then(|()| file.read_to_string(&mut text))
+            .expect("readable");
         text
     }
 
     #[test]
     fn lines_are_the_same_as_without_the_layer() {
-        assert!(log(true).contains(r#"request{path=/a name="b" late=1}:empty:"#), "{}", log(true));
+        assert!(
+            log(true).contains(r#"request{path=/a name="b" late=1}:empty:"#),
+            "{}",
+            log(true)
+        );
         assert_eq!(log(true), log(false));
     }
 }

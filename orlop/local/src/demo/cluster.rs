@@ -81,7 +81,14 @@ impl DemoCluster {
                 resource.plural.to_string(),
                 resource.namespaced(),
             );
-            self.client.create_object(&resource, Some(NAMESPACE), document, &WriteParams::default()).await?;
+            self.client
+                .create_object(
+                    &resource,
+                    Some(NAMESPACE),
+                    document,
+                    &WriteParams::default(),
+                )
+                .await?;
         }
         Ok(())
     }
@@ -90,30 +97,38 @@ impl DemoCluster {
     pub async fn patch_web(&self, body: Value) -> Result<()> {
         let patch = Patch::new(PatchType::Strategic, body);
         let web: Deployment = self.client.patch(Some(NAMESPACE), "web", &patch).await?;
-        self.web_generation.store(web.metadata.generation.unwrap_or(0), Ordering::Relaxed);
+        self.web_generation
+            .store(web.metadata.generation.unwrap_or(0), Ordering::Relaxed);
         Ok(())
     }
 
     /// Updates the container of `web`, for example its image or environment, which starts a rollout.
     pub async fn update_container(&self, container: Value) -> Result<()> {
-        self.patch_web(json!({"spec": {"template": {"spec": {"containers": [container]}}}})).await
+        self.patch_web(json!({"spec": {"template": {"spec": {"containers": [container]}}}}))
+            .await
     }
 
     /// Deletes a pod.
     pub async fn delete_pod(&self, name: &str) -> Result<()> {
-        Ok(self.client.delete::<Pod>(Some(NAMESPACE), name, &DeleteOptions::default()).await?)
+        Ok(self
+            .client
+            .delete::<Pod>(Some(NAMESPACE), name, &DeleteOptions::default())
+            .await?)
     }
 
     /// Returns the pods with the label `app`, by name, without those that are being deleted.
     pub fn pods_of(&self, app: &str) -> BTreeMap<String, std::sync::Arc<Pod>> {
         let store = self.pods.store();
-        let pods = store.iter_shared().filter(|pod| pod.label("app") == Some(app) && !pod.is_terminating());
+        let pods = store
+            .iter_shared()
+            .filter(|pod| pod.label("app") == Some(app) && !pod.is_terminating());
         pods.map(|pod| (pod.name().to_owned(), pod)).collect()
     }
 
     /// Waits until `condition` returns a value. Checks it whenever a pod, workload or node changes.
     pub async fn wait_for<T>(&self, what: &str, condition: impl FnMut() -> Option<T>) -> Result<T> {
-        self.wait_for_within(timeouts::scaled(DEFAULT_TIMEOUT), what, condition).await
+        self.wait_for_within(timeouts::scaled(DEFAULT_TIMEOUT), what, condition)
+            .await
     }
 
     /// Like [`DemoCluster::wait_for`], with another timeout.
@@ -145,7 +160,11 @@ impl DemoCluster {
         match tokio::time::timeout(timeout, watching).await {
             Ok(value) => Ok(value),
             Err(_) => {
-                bail!("timed out after {} s waiting for {what}; {}", timeout.as_secs(), self.pod_summary())
+                bail!(
+                    "timed out after {} s waiting for {what}; {}",
+                    timeout.as_secs(),
+                    self.pod_summary()
+                )
             }
         }
     }
@@ -155,8 +174,12 @@ impl DemoCluster {
         self.wait_for(&format!("{count} ready pods"), || {
             let web = self.deployments.find(&ObjectKey::new(NAMESPACE, "web"))?;
             let status = web.status.as_ref()?;
-            let counts =
-                [status.replicas, status.updated_replicas, status.ready_replicas, status.available_replicas];
+            let counts = [
+                status.replicas,
+                status.updated_replicas,
+                status.ready_replicas,
+                status.available_replicas,
+            ];
             let expected = i32::try_from(count).ok()?;
             let patched = self.web_generation.load(Ordering::Relaxed);
             let settled = status.observed_generation >= Some(patched)
@@ -171,12 +194,21 @@ impl DemoCluster {
     /// Starts sending requests to the service `web` from the first node.
     pub async fn load(&self) -> Result<LoadGenerator> {
         let service: Service = self.client.get(Some(NAMESPACE), "web").await?;
-        let address =
-            service.spec.and_then(|spec| spec.cluster_ip).context("the service has no cluster IP")?;
+        let address = service
+            .spec
+            .and_then(|spec| spec.cluster_ip)
+            .context("the service has no cluster IP")?;
         let address: Ipv4Addr = address.parse()?;
-        let node = self.cluster.local_network.as_ref().and_then(|network| network.nodes.first());
+        let node = self
+            .cluster
+            .local_network
+            .as_ref()
+            .and_then(|network| network.nodes.first());
         let node = node.context("the cluster has no nodes")?;
-        Ok(LoadGenerator::start(node.netns.clone(), SocketAddr::from((address, 80))))
+        Ok(LoadGenerator::start(
+            node.netns.clone(),
+            SocketAddr::from((address, 80)),
+        ))
     }
 
     /// Stops the informers and returns the cluster.
@@ -188,9 +220,17 @@ impl DemoCluster {
     fn pod_summary(&self) -> String {
         let store = self.pods.store();
         let pods = store.iter().map(|pod| {
-            let phase = pod.status.as_ref().and_then(|status| status.phase.clone()).unwrap_or_default();
+            let phase = pod
+                .status
+                .as_ref()
+                .and_then(|status| status.phase.clone())
+                .unwrap_or_default();
             let ready = if is_ready(pod) { "ready" } else { "not ready" };
-            let terminating = if pod.is_terminating() { ", terminating" } else { "" };
+            let terminating = if pod.is_terminating() {
+                ", terminating"
+            } else {
+                ""
+            };
             format!("{} {phase}, {ready}{terminating}", pod.name())
         });
         format!("pods: {}", pods.collect::<Vec<_>>().join("; "))
@@ -199,11 +239,19 @@ impl DemoCluster {
 
 /// Returns the name of the pod's node; empty if the pod is not scheduled.
 pub fn node_of(pod: &Pod) -> &str {
-    pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
+    pod.spec
+        .as_ref()
+        .and_then(|spec| spec.node_name.as_deref())
+        .unwrap_or_default()
 }
 
 /// Returns the restart count of the pod's first container.
 pub fn restarts(pod: &Pod) -> i32 {
-    let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
-    statuses.and_then(|all| all.first()).map_or(0, |container| container.restart_count)
+    let statuses = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.container_statuses.as_ref());
+    statuses
+        .and_then(|all| all.first())
+        .map_or(0, |container| container.restart_count)
 }

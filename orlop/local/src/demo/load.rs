@@ -48,10 +48,21 @@ impl LoadStats {
 
     /// Returns a summary such as `120 requests, 0 failed`.
     pub fn summary(&self) -> String {
-        let failures: Vec<String> =
-            self.failures.iter().map(|(error, count)| format!("{count} × {error}")).collect();
-        let details = if failures.is_empty() { String::new() } else { format!(" ({})", failures.join(", ")) };
-        format!("{} requests, {} failed{details}", self.succeeded() + self.failed(), self.failed())
+        let failures: Vec<String> = self
+            .failures
+            .iter()
+            .map(|(error, count)| format!("{count} × {error}"))
+            .collect();
+        let details = if failures.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", failures.join(", "))
+        };
+        format!(
+            "{} requests, {} failed{details}",
+            self.succeeded() + self.failed(),
+            self.failed()
+        )
     }
 }
 
@@ -71,17 +82,24 @@ impl LoadGenerator {
             let stop = stop.clone();
             let stats = stats.clone();
             move || {
-                let namespace = File::open(&netns).with_context(|| format!("opening {}", netns.display()))?;
+                let namespace =
+                    File::open(&netns).with_context(|| format!("opening {}", netns.display()))?;
                 setns(&namespace, CloneFlags::CLONE_NEWNET)
                     .context("entering the node's network namespace")?;
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                let runtime = tokio::runtime::Builder::new_current_thread()
+                    .enable_all()
+                    .build()?;
                 runtime.block_on(wait_for_first_response(target, &stop));
                 let clients = (0..CLIENTS).map(|_| client(target, stop.clone(), stats.clone()));
                 runtime.block_on(futures::future::join_all(clients));
                 Ok(())
             }
         });
-        LoadGenerator { stop, stats, thread }
+        LoadGenerator {
+            stop,
+            stats,
+            thread,
+        }
     }
 
     /// Returns the counts so far.
@@ -129,19 +147,31 @@ async fn request_with_timeout(target: SocketAddr) -> Result<String> {
 /// Sends one request on a new connection. Returns the body if the status is 200.
 async fn send_request(target: SocketAddr) -> Result<String> {
     let mut stream = TcpStream::connect(target).await?;
-    stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n").await?;
+    stream
+        .write_all(b"GET / HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n")
+        .await?;
     let mut response = Vec::new();
     // The response ends after content-length bytes; do not wait until the server closes the connection.
     loop {
         let length = stream.read_buf(&mut response).await?;
-        ensure!(length > 0, "connection closed before the end of the response");
+        ensure!(
+            length > 0,
+            "connection closed before the end of the response"
+        );
 
         let text = String::from_utf8_lossy(&response);
-        let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
-        let length =
-            head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
+        let Some((head, body)) = text.split_once("\r\n\r\n") else {
+            continue;
+        };
+        let length = head
+            .lines()
+            .find_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
         if length.is_some_and(|length| body.len() >= length) {
-            ensure!(head.starts_with("HTTP/1.1 200"), "{}", head.lines().next().unwrap_or_default());
+            ensure!(
+                head.starts_with("HTTP/1.1 200"),
+                "{}",
+                head.lines().next().unwrap_or_default()
+            );
             return Ok(body.trim().to_owned());
         }
     }

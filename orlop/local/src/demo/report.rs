@@ -21,11 +21,18 @@ struct Row {
 impl DemoReport {
     /// Returns an empty report. Progress is written to stderr, the final table to stdout.
     pub fn new() -> DemoReport {
-        DemoReport { rows: Vec::new(), colours: std::io::stdout().is_terminal() }
+        DemoReport {
+            rows: Vec::new(),
+            colours: std::io::stdout().is_terminal(),
+        }
     }
 
     /// Runs one step, which returns a summary, and records its result. Returns whether it passed.
-    pub async fn step(&mut self, step: &'static str, work: impl Future<Output = Result<String>>) -> bool {
+    pub async fn step(
+        &mut self,
+        step: &'static str,
+        work: impl Future<Output = Result<String>>,
+    ) -> bool {
         let spinner = std::io::stderr().is_terminal().then(|| spinner(step));
         if spinner.is_none() {
             eprintln!("… {step}");
@@ -42,20 +49,33 @@ impl DemoReport {
             Err(error) => eprintln!("✗ {step}: {error} ({:.1} s)", duration.as_secs_f64()),
         }
         let has_passed = outcome.is_ok();
-        self.rows.push(Row { step, outcome, duration });
+        self.rows.push(Row {
+            step,
+            outcome,
+            duration,
+        });
         has_passed
     }
 
     /// Prints the table. Returns whether all steps passed.
     pub fn finish(self) -> bool {
-        let width = self.rows.iter().map(|row| row.step.chars().count()).max().unwrap_or(0);
+        let width = self
+            .rows
+            .iter()
+            .map(|row| row.step.chars().count())
+            .max()
+            .unwrap_or(0);
         println!();
         for row in &self.rows {
             let (mark, colour, text) = match &row.outcome {
                 Ok(summary) => ("✓", "\x1b[32m", summary),
                 Err(error) => ("✗", "\x1b[31m", error),
             };
-            let (colour, plain) = if self.colours { (colour, "\x1b[0m") } else { ("", "") };
+            let (colour, plain) = if self.colours {
+                (colour, "\x1b[0m")
+            } else {
+                ("", "")
+            };
             println!(
                 "{colour}{mark}{plain} {:<width$}  {:>6.1} s  {text}",
                 row.step,
@@ -64,7 +84,11 @@ impl DemoReport {
         }
         let succeeded = self.rows.iter().all(|row| row.outcome.is_ok());
         let total: Duration = self.rows.iter().map(|row| row.duration).sum();
-        let verdict = if succeeded { "all steps passed" } else { "some steps failed" };
+        let verdict = if succeeded {
+            "all steps passed"
+        } else {
+            "some steps failed"
+        };
         println!("\n{verdict} in {:.0} s", total.as_secs_f64());
         succeeded
     }

@@ -33,25 +33,42 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs all steps that the runtime supports. If one fails, the next ones still run, except after the first.
 pub async fn run_all(demo: &DemoCluster, runtime: RuntimeKind, report: &mut DemoReport) {
-    if !report.step("run a pod on each node", spread_over_nodes(demo)).await {
+    if !report
+        .step("run a pod on each node", spread_over_nodes(demo))
+        .await
+    {
         return;
     }
 
     let has_containers = runtime == RuntimeKind::Embedded;
     if has_containers {
-        report.step("send requests to a service", service(demo)).await;
+        report
+            .step("send requests to a service", service(demo))
+            .await;
     }
-    report.step("scale from 3 to 10 pods and back", scale(demo)).await;
+    report
+        .step("scale from 3 to 10 pods and back", scale(demo))
+        .await;
     if has_containers {
-        report.step("rolling update under load", rolling_update(demo)).await;
-        report.step("roll back a broken release", broken_release(demo)).await;
-        report.step("break a service and ask why", broken_service(demo)).await;
-        report.step("kill a container", killed_container(demo)).await;
+        report
+            .step("rolling update under load", rolling_update(demo))
+            .await;
+        report
+            .step("roll back a broken release", broken_release(demo))
+            .await;
+        report
+            .step("break a service and ask why", broken_service(demo))
+            .await;
+        report
+            .step("kill a container", killed_container(demo))
+            .await;
     }
     report.step("delete a pod", deleted_pod(demo)).await;
     report.step("run a DaemonSet", daemon_set(demo)).await;
     if has_containers {
-        report.step("disconnect a node", disconnected_node(demo)).await;
+        report
+            .step("disconnect a node", disconnected_node(demo))
+            .await;
     }
 }
 
@@ -59,9 +76,20 @@ async fn spread_over_nodes(demo: &DemoCluster) -> Result<String> {
     demo.create(WEB).await?;
     demo.wait_for_web_pods(3).await?;
 
-    let nodes: BTreeSet<String> = demo.pods_of("web").values().map(|pod| node_of(pod).to_owned()).collect();
-    ensure!(nodes.len() == 3, "3 pods on {} nodes: {nodes:?}", nodes.len());
-    Ok(format!("3 pods Running on {}", nodes.into_iter().collect::<Vec<_>>().join(", ")))
+    let nodes: BTreeSet<String> = demo
+        .pods_of("web")
+        .values()
+        .map(|pod| node_of(pod).to_owned())
+        .collect();
+    ensure!(
+        nodes.len() == 3,
+        "3 pods on {} nodes: {nodes:?}",
+        nodes.len()
+    );
+    Ok(format!(
+        "3 pods Running on {}",
+        nodes.into_iter().collect::<Vec<_>>().join(", ")
+    ))
 }
 
 async fn service(demo: &DemoCluster) -> Result<String> {
@@ -71,14 +99,23 @@ async fn service(demo: &DemoCluster) -> Result<String> {
         // The node's proxy may program the endpoints one after the other.
         (stats.succeeded() >= LOAD_BALANCING_REQUESTS && stats.responses.len() >= 3).then_some(())
     };
-    demo.wait_for("responses from every pod", all_pods_responded).await?;
+    demo.wait_for("responses from every pod", all_pods_responded)
+        .await?;
 
     let stats = load.finish().await?;
     let counts: Vec<String> = stats.responses.values().map(ToString::to_string).collect();
     if stats.failed() > 0 || stats.responses.len() != 3 {
-        bail!("{}; {} pods responded", stats.summary(), stats.responses.len());
+        bail!(
+            "{}; {} pods responded",
+            stats.summary(),
+            stats.responses.len()
+        );
     }
-    Ok(format!("{}; by pod: {}", stats.summary(), counts.join(" + ")))
+    Ok(format!(
+        "{}; by pod: {}",
+        stats.summary(),
+        counts.join(" + ")
+    ))
 }
 
 async fn scale(demo: &DemoCluster) -> Result<String> {
@@ -99,22 +136,31 @@ async fn scale(demo: &DemoCluster) -> Result<String> {
 
 async fn rolling_update(demo: &DemoCluster) -> Result<String> {
     let load = demo.load().await?;
-    demo.update_container(json!({"name": "web", "image": "orlop.dev/demo:v2"})).await?;
+    demo.update_container(json!({"name": "web", "image": "orlop.dev/demo:v2"}))
+        .await?;
     demo.wait_for_web_pods(3).await?;
 
     let before = load.stats().succeeded();
     let responses_after_rollout = || (load.stats().succeeded() >= before + 50).then_some(());
-    demo.wait_for("responses of the new release", responses_after_rollout).await?;
+    demo.wait_for("responses of the new release", responses_after_rollout)
+        .await?;
 
     let stats = load.finish().await?;
     let responses_of = |release: &str| {
-        let responses = stats.responses.iter().filter(|(body, _)| body.ends_with(release));
+        let responses = stats
+            .responses
+            .iter()
+            .filter(|(body, _)| body.ends_with(release));
         responses.map(|(_, count)| count).sum::<u64>()
     };
     let v1 = responses_of("v1");
     let v2 = responses_of("v2");
 
-    ensure!(stats.failed() == 0 && v1 != 0 && v2 != 0, "{}; {v1} by v1, {v2} by v2", stats.summary());
+    ensure!(
+        stats.failed() == 0 && v1 != 0 && v2 != 0,
+        "{}; {v1} by v1, {v2} by v2",
+        stats.summary()
+    );
     Ok(format!("{}; {v1} by v1, then {v2} by v2", stats.summary()))
 }
 
@@ -123,31 +169,50 @@ async fn broken_release(demo: &DemoCluster) -> Result<String> {
 
     // Roll out a release whose pods never become ready, and wait until the rollout counts as stalled.
     let never_ready = json!([{"name": "NEVER_READY", "value": "true"}]);
-    demo.patch_web(json!({"spec": {"progressDeadlineSeconds": PROGRESS_DEADLINE_SECONDS}})).await?;
-    demo.update_container(json!({"name": "web", "env": never_ready})).await?;
+    demo.patch_web(json!({"spec": {"progressDeadlineSeconds": PROGRESS_DEADLINE_SECONDS}}))
+        .await?;
+    demo.update_container(json!({"name": "web", "env": never_ready}))
+        .await?;
     demo.wait_for("the stalled rollout", || {
         let web = demo.deployments.find(&ObjectKey::new(NAMESPACE, "web"))?;
         let conditions = web.status.as_ref()?.conditions.as_ref()?;
-        conditions.iter().any(|one| one.reason.as_deref() == Some("ProgressDeadlineExceeded")).then_some(())
+        conditions
+            .iter()
+            .any(|one| one.reason.as_deref() == Some("ProgressDeadlineExceeded"))
+            .then_some(())
     })
     .await?;
 
-    let ready = demo.pods_of("web").values().filter(|pod| is_ready(pod)).count();
-    ensure!(ready >= 3, "only {ready} of 3 pods are ready while the rollout is stalled");
+    let ready = demo
+        .pods_of("web")
+        .values()
+        .filter(|pod| is_ready(pod))
+        .count();
+    ensure!(
+        ready >= 3,
+        "only {ready} of 3 pods are ready while the rollout is stalled"
+    );
 
     undo_rollout(demo).await?;
     demo.wait_for_web_pods(3).await?;
 
     let stats = load.finish().await?;
     ensure!(stats.failed() == 0, "{}", stats.summary());
-    Ok(format!("ProgressDeadlineExceeded, then rolled back; {}", stats.summary()))
+    Ok(format!(
+        "ProgressDeadlineExceeded, then rolled back; {}",
+        stats.summary()
+    ))
 }
 
 /// Restores the pod template of the previous revision, like `rollout undo`.
 async fn undo_rollout(demo: &DemoCluster) -> Result<()> {
-    let revision = |set: &ReplicaSet| -> Option<u64> { set.annotation(DEPLOYMENT_REVISION)?.parse().ok() };
+    let revision =
+        |set: &ReplicaSet| -> Option<u64> { set.annotation(DEPLOYMENT_REVISION)?.parse().ok() };
     let store = demo.replica_sets.store();
-    let mut sets: Vec<_> = store.iter().filter_map(|set| Some((revision(set)?, set))).collect();
+    let mut sets: Vec<_> = store
+        .iter()
+        .filter_map(|set| Some((revision(set)?, set)))
+        .collect();
     sets.sort_by_key(|(revision, _)| std::cmp::Reverse(*revision));
     let (_, previous) = sets.get(1).context("no previous revision found")?;
 
@@ -156,7 +221,8 @@ async fn undo_rollout(demo: &DemoCluster) -> Result<()> {
         labels.remove(POD_TEMPLATE_HASH);
     }
     template["$patch"] = "replace".into();
-    demo.patch_web(json!({"spec": {"template": template}})).await
+    demo.patch_web(json!({"spec": {"template": template}}))
+        .await
 }
 
 async fn broken_service(demo: &DemoCluster) -> Result<String> {
@@ -165,17 +231,39 @@ async fn broken_service(demo: &DemoCluster) -> Result<String> {
     select_pods(demo, "web").await?;
     let answer = answer?;
 
-    let chains = answer.findings.first().map(|finding| finding.chains()).unwrap_or_default();
-    let cause = chains.first().and_then(|chain| chain.last()).context("the answer has no root cause")?;
-    let fix = answer.recommended_fixes().first().copied().context("the answer has no fix")?;
-    wait_for_verdict(demo, |verdict| matches!(verdict, Verdict::Healthy | Verdict::Notice)).await?;
-    Ok(format!("`orlop why service/web`: {} {}; fix: {}", cause.object, cause.message, fix.summary))
+    let chains = answer
+        .findings
+        .first()
+        .map(|finding| finding.chains())
+        .unwrap_or_default();
+    let cause = chains
+        .first()
+        .and_then(|chain| chain.last())
+        .context("the answer has no root cause")?;
+    let fix = answer
+        .recommended_fixes()
+        .first()
+        .copied()
+        .context("the answer has no fix")?;
+    wait_for_verdict(demo, |verdict| {
+        matches!(verdict, Verdict::Healthy | Verdict::Notice)
+    })
+    .await?;
+    Ok(format!(
+        "`orlop why service/web`: {} {}; fix: {}",
+        cause.object, cause.message, fix.summary
+    ))
 }
 
 /// Sets the label `app` in the selector of the Service `web`.
 async fn select_pods(demo: &DemoCluster, app: &str) -> Result<()> {
-    let patch = Patch::new(PatchType::Merge, json!({"spec": {"selector": {"app": app}}}));
-    demo.client.patch::<Service>(Some(NAMESPACE), "web", &patch).await?;
+    let patch = Patch::new(
+        PatchType::Merge,
+        json!({"spec": {"selector": {"app": app}}}),
+    );
+    demo.client
+        .patch::<Service>(Some(NAMESPACE), "web", &patch)
+        .await?;
     Ok(())
 }
 
@@ -196,7 +284,10 @@ async fn wait_for_verdict(demo: &DemoCluster, is_expected: fn(Verdict) -> bool) 
         }
 
         if std::time::Instant::now() > deadline {
-            bail!("unexpected answer: {}", explain_types::render::render(&answer).trim_end());
+            bail!(
+                "unexpected answer: {}",
+                explain_types::render::render(&answer).trim_end()
+            );
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -216,13 +307,17 @@ async fn killed_container(demo: &DemoCluster) -> Result<String> {
             (restarts(pod) > before && is_ready(pod)).then(|| restarts(pod))
         })
         .await?;
-    Ok(format!("sent SIGKILL to process {killed} of pod {name}; restart count {count}, ready again"))
+    Ok(format!(
+        "sent SIGKILL to process {killed} of pod {name}; restart count {count}, ready again"
+    ))
 }
 
 /// Kills the first workload process in the pod's cgroup.
 fn kill_main_process(pod_uid: &str) -> Result<u32> {
     for process in std::fs::read_dir("/proc")?.flatten() {
-        let Ok(pid) = process.file_name().to_string_lossy().parse::<u32>() else { continue };
+        let Ok(pid) = process.file_name().to_string_lossy().parse::<u32>() else {
+            continue;
+        };
         let cgroups = std::fs::read_to_string(process.path().join("cgroup")).unwrap_or_default();
         let command = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
 
@@ -246,7 +341,9 @@ async fn deleted_pod(demo: &DemoCluster) -> Result<String> {
     let replacement = demo
         .wait_for("the replacement pod", || {
             let pods = demo.pods_of("web");
-            let new = pods.iter().find(|(name, pod)| !before.contains(*name) && is_ready(pod))?;
+            let new = pods
+                .iter()
+                .find(|(name, pod)| !before.contains(*name) && is_ready(pod))?;
             let removed = demo.pods.store().get_by_name(NAMESPACE, &deleted).is_none();
             (removed && pods.len() == 3).then(|| new.0.clone())
         })
@@ -257,42 +354,75 @@ async fn deleted_pod(demo: &DemoCluster) -> Result<String> {
 async fn daemon_set(demo: &DemoCluster) -> Result<String> {
     demo.create(NODE_WATCH).await?;
     demo.wait_for("a DaemonSet pod on every node", || {
-        let set = demo.daemon_sets.find(&ObjectKey::new(NAMESPACE, "node-watch"))?;
+        let set = demo
+            .daemon_sets
+            .find(&ObjectKey::new(NAMESPACE, "node-watch"))?;
         let status = set.status.as_ref()?;
         (status.desired_number_scheduled == 3 && status.number_ready == 3).then_some(())
     })
     .await?;
 
-    let nodes: BTreeSet<String> =
-        demo.pods_of("node-watch").values().map(|pod| node_of(pod).to_owned()).collect();
-    ensure!(nodes.len() == 3, "DaemonSet pods run on {nodes:?}, not on all 3 nodes");
+    let nodes: BTreeSet<String> = demo
+        .pods_of("node-watch")
+        .values()
+        .map(|pod| node_of(pod).to_owned())
+        .collect();
+    ensure!(
+        nodes.len() == 3,
+        "DaemonSet pods run on {nodes:?}, not on all 3 nodes"
+    );
     Ok("one ready pod on each of 3 nodes".to_owned())
 }
 
 async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
     let pods = demo.pods_of("web");
-    let node = pods.values().map(|pod| node_of(pod)).max().context("no pod found")?.to_owned();
-    let evicted: Vec<&str> =
-        pods.iter().filter(|(_, pod)| node_of(pod) == node).map(|(name, _)| name.as_str()).collect();
+    let node = pods
+        .values()
+        .map(|pod| node_of(pod))
+        .max()
+        .context("no pod found")?
+        .to_owned();
+    let evicted: Vec<&str> = pods
+        .iter()
+        .filter(|(_, pod)| node_of(pod) == node)
+        .map(|(name, _)| name.as_str())
+        .collect();
 
     // Cut the node off until its pods are replaced. It is reconnected even if that fails.
     demo.cluster.nodes.partition(&node).await?;
     let replaced = demo
-        .wait_for_within(timeouts::scaled(PARTITION_TIMEOUT), "replacement pods on the other nodes", || {
-            let pods = demo.pods_of("web");
-            let ready = pods.values().filter(|pod| node_of(pod) != node && is_ready(pod)).count();
-            (ready == 3).then_some(())
-        })
+        .wait_for_within(
+            timeouts::scaled(PARTITION_TIMEOUT),
+            "replacement pods on the other nodes",
+            || {
+                let pods = demo.pods_of("web");
+                let ready = pods
+                    .values()
+                    .filter(|pod| node_of(pod) != node && is_ready(pod))
+                    .count();
+                (ready == 3).then_some(())
+            },
+        )
         .await;
     demo.cluster.nodes.reconnect(&node).await?;
     replaced?;
 
-    demo.wait_for_within(timeouts::scaled(PARTITION_TIMEOUT), "the node to become Ready again", || {
-        let ready =
-            demo.nodes.store().iter().filter(|node| nodeagent_core::node_readiness::is_ready(node)).count();
-        let removed = evicted.iter().all(|name| demo.pods.store().get_by_name(NAMESPACE, name).is_none());
-        (ready == 3 && removed).then_some(())
-    })
+    demo.wait_for_within(
+        timeouts::scaled(PARTITION_TIMEOUT),
+        "the node to become Ready again",
+        || {
+            let ready = demo
+                .nodes
+                .store()
+                .iter()
+                .filter(|node| nodeagent_core::node_readiness::is_ready(node))
+                .count();
+            let removed = evicted
+                .iter()
+                .all(|name| demo.pods.store().get_by_name(NAMESPACE, name).is_none());
+            (ready == 3 && removed).then_some(())
+        },
+    )
     .await?;
 
     demo.client

@@ -49,7 +49,10 @@ impl LocalControlPlane {
             layout: layout.clone(),
             // `orlop backup restore` writes the member ID into the server's configuration file.
             member: ServerConfig::read(layout)?.map_or(1, |file| file.member),
-            start: InitialCluster::New { name: "server-1".to_owned(), address: address.to_string() },
+            start: InitialCluster::New {
+                name: "server-1".to_owned(),
+                address: address.to_string(),
+            },
             listen: [Some(localhost), bridge].into_iter().flatten().collect(),
             advertise: bridge.into_iter().collect(),
             discovery: None,
@@ -62,7 +65,10 @@ impl LocalControlPlane {
             flags: arguments.plane.clone(),
         })
         .await?;
-        Ok(LocalControlPlane::InProcess { server: Box::new(server), address })
+        Ok(LocalControlPlane::InProcess {
+            server: Box::new(server),
+            address,
+        })
     }
 
     /// Returns the cluster CA.
@@ -87,9 +93,10 @@ impl LocalControlPlane {
     /// When its certificate cannot be issued.
     pub fn administrator(&self) -> Result<Client> {
         match self {
-            LocalControlPlane::InProcess { server, .. } => {
-                Ok(server.client(User::authenticated("kubernetes-admin", &["system:masters".to_owned()])))
-            }
+            LocalControlPlane::InProcess { server, .. } => Ok(server.client(User::authenticated(
+                "kubernetes-admin",
+                &["system:masters".to_owned()],
+            ))),
             LocalControlPlane::Subprocesses(servers) => servers.administrator(),
         }
     }

@@ -39,7 +39,9 @@ pub async fn serve(listener: TcpListener, servers: Vec<SocketAddr>, stopping: Ca
 }
 
 async fn forward(mut client: TcpStream, servers: Arc<Vec<SocketAddr>>, current: Arc<AtomicUsize>) {
-    let Some(mut server) = connect(&servers, &current).await else { return };
+    let Some(mut server) = connect(&servers, &current).await else {
+        return;
+    };
     // Forward requests and responses immediately, without Nagle's algorithm.
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     // An error only means that one side closed the connection.
@@ -83,7 +85,12 @@ mod tests {
         let served = tokio::spawn(serve(listener, servers, stopping.clone()));
         for _ in 0..2 {
             let mut text = String::new();
-            TcpStream::connect(address).await.unwrap().read_to_string(&mut text).await.unwrap();
+            TcpStream::connect(address)
+                .await
+                .unwrap()
+                .read_to_string(&mut text)
+                .await
+                .unwrap();
             assert_eq!(text, "ok");
         }
         stopping.cancel();

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use apiserver::pki::CertificateAuthority;
-use client::clock::WALL_CLOCK_INTERVAL;
 use atomic_file::{Access, Durability};
+use client::clock::WALL_CLOCK_INTERVAL;
 use jiff::Timestamp;
-use pod_network::local_network::{self, NodeNetns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use pod_network::local_network::{self, NodeNetns};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::task::JoinSet;
@@ -74,7 +74,10 @@ impl AgentSupervisor {
         networks: &ClusterNetwork,
         host: &HostArgs,
     ) -> Result<AgentSupervisor> {
-        let mut nodes = AgentSupervisor { host: host.clone(), ..AgentSupervisor::default() };
+        let mut nodes = AgentSupervisor {
+            host: host.clone(),
+            ..AgentSupervisor::default()
+        };
         for node in namespaces {
             let state_dir = layout.node(&node.name);
             let role = NodeKind::Embedded {
@@ -85,11 +88,17 @@ impl AgentSupervisor {
                 state_dir: state_dir.clone(),
                 images: layout.images(),
             };
-            let identity =
-                ClientIdentity { user: format!("system:node:{}", node.name), group: Some("system:nodes") };
+            let identity = ClientIdentity {
+                user: format!("system:node:{}", node.name),
+                group: Some("system:nodes"),
+            };
             let pid = nodes.start(&state_dir, plane, identity, networks, role)?;
             nodes.names.push(node.name.clone());
-            nodes.agents.push(AgentProcess { node: node.clone(), state_dir, pid });
+            nodes.agents.push(AgentProcess {
+                node: node.clone(),
+                state_dir,
+                pid,
+            });
         }
         Ok(nodes)
     }
@@ -102,10 +111,18 @@ impl AgentSupervisor {
         networks: &ClusterNetwork,
         host: &HostArgs,
     ) -> Result<AgentSupervisor> {
-        let mut nodes = AgentSupervisor { host: host.clone(), ..AgentSupervisor::default() };
+        let mut nodes = AgentSupervisor {
+            host: host.clone(),
+            ..AgentSupervisor::default()
+        };
         if !names.is_empty() {
-            let identity = ClientIdentity { user: HOLLOW_USER.to_owned(), group: None };
-            let role = NodeKind::Hollow { names: names.clone() };
+            let identity = ClientIdentity {
+                user: HOLLOW_USER.to_owned(),
+                group: None,
+            };
+            let role = NodeKind::Hollow {
+                names: names.clone(),
+            };
             nodes.start(&layout.node("hollow"), plane, identity, networks, role)?;
         }
         nodes.names = names;
@@ -186,17 +203,29 @@ impl AgentSupervisor {
             addresses: Default::default(),
         };
         // The process of the hollow nodes has as much work as a server, so it keeps the default allocator settings.
-        let malloc_conf =
-            matches!(file.role, NodeKind::Embedded { .. }).then_some(runtime::LOW_MEMORY_MALLOC_CONF);
+        let malloc_conf = matches!(file.role, NodeKind::Embedded { .. })
+            .then_some(runtime::LOW_MEMORY_MALLOC_CONF);
         std::fs::write(&file.ca_file, plane.ca().ca_pem())?;
         identity.issue(plane.ca(), &file)?;
         let path = dir.join(data_dir::AGENT_FILE);
         file.write(&path)?;
-        self.supervisors.spawn(renew(plane.ca().clone(), identity, file, self.stopping.clone()));
+        self.supervisors.spawn(renew(
+            plane.ca().clone(),
+            identity,
+            file,
+            self.stopping.clone(),
+        ));
         let pid = Arc::new(AtomicU32::new(0));
-        let agent =
-            AgentCommand { file: path, grace_period: self.host.shutdown_grace_periods().total, malloc_conf };
-        self.supervisors.spawn(agent.supervise(pid.clone(), self.stopping.clone(), self.killing.clone()));
+        let agent = AgentCommand {
+            file: path,
+            grace_period: self.host.shutdown_grace_periods().total,
+            malloc_conf,
+        };
+        self.supervisors.spawn(agent.supervise(
+            pid.clone(),
+            self.stopping.clone(),
+            self.killing.clone(),
+        ));
         Ok(pid)
     }
 }
@@ -222,7 +251,9 @@ impl ClientIdentity {
 pub(super) fn internal_command(role: &str, file: &Path) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.args(["internal", role]).arg(file);
-    command.envs(config::logging::child_environment()).envs(config::threads::child_environment());
+    command
+        .envs(config::logging::child_environment())
+        .envs(config::threads::child_environment());
     // The child stops at end of input: when this process exits, it stops too.
     command.stdin(Stdio::piped()).stdout(Stdio::null());
     // Own process group: Ctrl-C on the terminal must only reach this process, which then stops its children.
@@ -260,7 +291,10 @@ async fn renew(
             .and_then(|()| identity.issue(&ca, &file));
         validity = file.validity();
         if let Err(error) = result {
-            warn!(user = identity.user, "cannot renew the certificate, will retry: {error:#}");
+            warn!(
+                user = identity.user,
+                "cannot renew the certificate, will retry: {error:#}"
+            );
             // A CA rotation waits for this certificate: retry soon.
             changes.mark_changed();
             tokio::time::sleep(RESTART_DELAY).await;
@@ -282,7 +316,12 @@ struct AgentCommand {
 
 impl AgentCommand {
     /// Runs an agent process, and restarts it when it exits, until `stopping` is cancelled.
-    async fn supervise(self, pid: Arc<AtomicU32>, stopping: CancellationToken, killing: CancellationToken) {
+    async fn supervise(
+        self,
+        pid: Arc<AtomicU32>,
+        stopping: CancellationToken,
+        killing: CancellationToken,
+    ) {
         let file = self.file.display();
         while !stopping.is_cancelled() {
             match self.spawn() {
@@ -298,28 +337,44 @@ impl AgentCommand {
                 }
                 Err(error) => warn!(%file, "cannot start agent, will retry: {error:#}"),
             }
-            stopping.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await;
+            stopping
+                .run_until_cancelled(tokio::time::sleep(RESTART_DELAY))
+                .await;
         }
     }
 
     fn spawn(&self) -> Result<Child> {
-        let malloc_conf = self.malloc_conf.filter(|(variable, _)| std::env::var_os(variable).is_none());
-        internal_command("agent", &self.file).envs(malloc_conf).spawn().context("starting an agent")
+        let malloc_conf = self
+            .malloc_conf
+            .filter(|(variable, _)| std::env::var_os(variable).is_none());
+        internal_command("agent", &self.file)
+            .envs(malloc_conf)
+            .spawn()
+            .context("starting an agent")
     }
 
     /// Tells an agent to stop its containers, or to kill them as soon as `killing` is cancelled, and waits until it exits.
     async fn stop(&self, mut agent: Child, input: Option<ChildStdin>, killing: CancellationToken) {
         let Some(mut input) = input else { return };
         // Error ignored: the agent has already exited.
-        input.write_all(format!("{}\n", stop::STOP).as_bytes()).await.ok();
+        input
+            .write_all(format!("{}\n", stop::STOP).as_bytes())
+            .await
+            .ok();
         tokio::select! {
             _ = agent.wait() => return,
             () = killing.cancelled() => {}
             () = tokio::time::sleep(self.grace_period + STOP_TIMEOUT) => {}
         }
         // Error ignored: the agent has already exited.
-        input.write_all(format!("{}\n", stop::KILL).as_bytes()).await.ok();
-        if tokio::time::timeout(STOP_TIMEOUT, agent.wait()).await.is_err() {
+        input
+            .write_all(format!("{}\n", stop::KILL).as_bytes())
+            .await
+            .ok();
+        if tokio::time::timeout(STOP_TIMEOUT, agent.wait())
+            .await
+            .is_err()
+        {
             warn!("agent did not stop in time, killing it");
             agent.kill().await.ok();
         }

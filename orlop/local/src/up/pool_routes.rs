@@ -20,7 +20,10 @@ pub async fn add(network: &LocalNetwork, arguments: &LoadBalancerArgs) -> Result
         return Ok(());
     }
     let host = Netlink::open(None)?;
-    let bridge = host.index_of(&network.bridge).await?.context("the bridge of the nodes was removed")?;
+    let bridge = host
+        .index_of(&network.bridge)
+        .await?
+        .context("the bridge of the nodes was removed")?;
     let bridge_ip = IpAddr::from(network.bridge_ip);
     let subnet = IpNet::new(bridge_ip, network.prefix)?.trunc();
     let mut used = host.route_destinations().await?;

@@ -10,9 +10,9 @@ use admin_client::{JoinToken, SERVER_NAME};
 use anyhow::{Context, Result, bail, ensure};
 use apiserver::pki::CertificateAuthority;
 use client::Client;
-use pod_network::local_network::NodeNetns;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use pod_network::local_network::NodeNetns;
 use tokio::process::Child;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -22,8 +22,8 @@ use super::nodes::internal_command;
 use super::{UpArgs, load_balancer};
 use crate::timeouts;
 use admin_commands::token;
-use config::data_dir::DataDir;
 use atomic_file::{Access, Durability};
+use config::data_dir::DataDir;
 use server_process::ServerArgs;
 use server_process::control_plane;
 use server_process::control_plane_args::ControlPlaneArgs;
@@ -72,16 +72,22 @@ impl ServerSupervisor {
         cluster: &UpArgs,
     ) -> Result<ServerSupervisor> {
         let port = cluster.port;
-        let servers: Vec<Arc<ServerProcess>> =
-            namespaces.iter().map(|netns| Arc::new(ServerProcess::new(layout, netns, cluster))).collect();
-        let Some(first) = servers.first() else { bail!("a cluster needs a server") };
+        let servers: Vec<Arc<ServerProcess>> = namespaces
+            .iter()
+            .map(|netns| Arc::new(ServerProcess::new(layout, netns, cluster)))
+            .collect();
+        let Some(first) = servers.first() else {
+            bail!("a cluster needs a server")
+        };
         let stopping = CancellationToken::new();
         let guard = stopping.clone().drop_guard();
         let mut supervisors = JoinSet::new();
         // Start all existing servers at once, because they may need each other for a quorum. New servers need that
         // quorum to join.
-        let (existing, new): (Vec<_>, Vec<_>) =
-            servers.iter().cloned().partition(|server| server.exists() || Arc::ptr_eq(server, first));
+        let (existing, new): (Vec<_>, Vec<_>) = servers
+            .iter()
+            .cloned()
+            .partition(|server| server.exists() || Arc::ptr_eq(server, first));
         for server in existing {
             supervisors.spawn(supervise(server, None, stopping.clone()));
         }
@@ -95,7 +101,10 @@ impl ServerSupervisor {
             supervisors.spawn(supervise(server.clone(), Some(join), stopping.clone()));
             wait_until_ready(&self::administrator(&ca, &[server.address.to_string()])?).await?;
         }
-        let url = format!("https://{}", SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port));
+        let url = format!(
+            "https://{}",
+            SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)
+        );
         control_plane::write_kubeconfig(layout, &url, &ca)?;
         supervisors.spawn(control_plane::update_kubeconfig(
             layout.clone(),
@@ -108,7 +117,12 @@ impl ServerSupervisor {
         let listener = load_balancer::listen(port).await?;
         supervisors.spawn(load_balancer::serve(listener, addresses, stopping.clone()));
         guard.disarm();
-        Ok(ServerSupervisor { servers, ca, supervisors, stopping })
+        Ok(ServerSupervisor {
+            servers,
+            ca,
+            supervisors,
+            stopping,
+        })
     }
 
     /// Returns the cluster CA.
@@ -118,7 +132,10 @@ impl ServerSupervisor {
 
     /// Returns `HOST:PORT` of each server.
     pub fn addresses(&self) -> Vec<String> {
-        self.servers.iter().map(|server| server.address.to_string()).collect()
+        self.servers
+            .iter()
+            .map(|server| server.address.to_string())
+            .collect()
     }
 
     /// Returns a client with administrator rights.
@@ -152,14 +169,25 @@ impl ServerProcess {
             cluster_cidr: None,
             overlay_cidr: None,
             service_cidr: None,
-            own_node: OwnNodeArgs { disable_agent: true, enable_agent: false },
+            own_node: OwnNodeArgs {
+                disable_agent: true,
+                enable_agent: false,
+            },
             node: agent_process::NodeArgs::default(),
             disabled: DisabledComponents::default(),
             netns: Some(netns.netns.clone()),
             manifests: Some(layout.manifests()),
-            plane: ControlPlaneArgs { audit: cluster.plane.audit.for_server(&name), ..cluster.plane.clone() },
+            plane: ControlPlaneArgs {
+                audit: cluster.plane.audit.for_server(&name),
+                ..cluster.plane.clone()
+            },
         };
-        ServerProcess { name, dir, address, arguments }
+        ServerProcess {
+            name,
+            dir,
+            address,
+            arguments,
+        }
     }
 
     /// Whether the server is already part of the cluster.
@@ -176,25 +204,48 @@ impl ServerProcess {
         };
         let timeout = timeouts::scaled(READY_TIMEOUT);
         let has_started = tokio::time::timeout(timeout, created).await.is_ok();
-        ensure!(has_started, "server {} did not start within {} s", self.name, timeout.as_secs());
+        ensure!(
+            has_started,
+            "server {} did not start within {} s",
+            self.name,
+            timeout.as_secs()
+        );
         Ok(CertificateAuthority::load_or_create(pki)?)
     }
 
     fn spawn(&self, join: Option<&(String, JoinToken)>) -> Result<Child> {
         let (join, token) = join.filter(|_| !self.exists()).cloned().unzip();
-        let arguments = ServerArgs { join, token, ..self.arguments.clone() };
+        let arguments = ServerArgs {
+            join,
+            token,
+            ..self.arguments.clone()
+        };
         let file = DataDir::prepare(&self.dir)?.server_arguments();
-        atomic_file::write(&file, &serde_json::to_vec_pretty(&arguments)?, Access::Owner, Durability::Unsynced)
-            .with_context(|| format!("cannot write {}", file.display()))?;
-        internal_command("server", &file).spawn().with_context(|| format!("starting server {}", self.name))
+        atomic_file::write(
+            &file,
+            &serde_json::to_vec_pretty(&arguments)?,
+            Access::Owner,
+            Durability::Unsynced,
+        )
+        .with_context(|| format!("cannot write {}", file.display()))?;
+        internal_command("server", &file)
+            .spawn()
+            .with_context(|| format!("starting server {}", self.name))
     }
 }
 
 /// Reloads the keys from the files of the first server.
 async fn reload_keys(ca: Arc<CertificateAuthority>, stopping: CancellationToken) {
-    while stopping.run_until_cancelled(tokio::time::sleep(KEYS_POLL_INTERVAL)).await.is_some() {
+    while stopping
+        .run_until_cancelled(tokio::time::sleep(KEYS_POLL_INTERVAL))
+        .await
+        .is_some()
+    {
         if let Err(error) = ca.reload() {
-            warn!(error = &error as &dyn std::error::Error, "cannot read the keys of the cluster");
+            warn!(
+                error = &error as &dyn std::error::Error,
+                "cannot read the keys of the cluster"
+            );
         }
     }
 }
@@ -218,7 +269,9 @@ async fn supervise(
             }
             Err(error) => warn!("{error:#}"),
         }
-        stopping.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await;
+        stopping
+            .run_until_cancelled(tokio::time::sleep(RESTART_DELAY))
+            .await;
     }
 }
 
@@ -227,7 +280,10 @@ async fn stop(mut process: Child) {
         // An error means that the server has already exited.
         let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
     }
-    if tokio::time::timeout(STOP_TIMEOUT, process.wait()).await.is_err() {
+    if tokio::time::timeout(STOP_TIMEOUT, process.wait())
+        .await
+        .is_err()
+    {
         warn!("server did not stop in time, killing it");
         process.kill().await.ok();
     }
@@ -235,14 +291,27 @@ async fn stop(mut process: Child) {
 
 fn administrator(ca: &CertificateAuthority, servers: &[String]) -> Result<Client> {
     let issued = ca.issue_in_memory("kubernetes-admin", "system:masters")?;
-    let urls: Vec<String> = servers.iter().map(|server| format!("https://{server}")).collect();
-    Ok(Client::from_identity(&urls, SERVER_NAME, &ca.ca_pem(), &issued.cert_pem, &issued.key_pem)?)
+    let urls: Vec<String> = servers
+        .iter()
+        .map(|server| format!("https://{server}"))
+        .collect();
+    Ok(Client::from_identity(
+        &urls,
+        SERVER_NAME,
+        &ca.ca_pem(),
+        &issued.cert_pem,
+        &issued.key_pem,
+    )?)
 }
 
 /// Waits until the server responds to a request that needs the cluster state.
 async fn wait_until_ready(client: &Client) -> Result<()> {
     let ready = async {
-        while client.get_path::<serde_json::Value>("/api/v1/namespaces/default").await.is_err() {
+        while client
+            .get_path::<serde_json::Value>("/api/v1/namespaces/default")
+            .await
+            .is_err()
+        {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };

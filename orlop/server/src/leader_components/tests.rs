@@ -54,8 +54,13 @@ async fn receive(listener: TcpListener, accepted: mpsc::UnboundedSender<Value>) 
 /// Waits until the record for `orlop status` fulfils a condition. It is empty if there is none.
 async fn record(client: &Client, condition: impl Fn(&str) -> bool) -> String {
     loop {
-        let map = client.get_opt::<ConfigMap>(Some(NAMESPACE), NAME).await.unwrap();
-        let text = map.and_then(|map| map.data?.remove(KEY)).unwrap_or_default();
+        let map = client
+            .get_opt::<ConfigMap>(Some(NAMESPACE), NAME)
+            .await
+            .unwrap();
+        let text = map
+            .and_then(|map| map.data?.remove(KEY))
+            .unwrap_or_default();
         if condition(&text) {
             return text;
         }
@@ -81,20 +86,31 @@ async fn an_alert_outlasts_a_failing_receiver_and_changes_of_the_leader() {
     let key = store::EncryptionKey::new(1, *ca.store_keys()[0].material);
     let store = store::Store::open(store::Options::new(folder.path().join("store"), key)).unwrap();
     let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
-    let server = Server::start(ServerOptions::new(vec![loopback], store.clone(), ca)).await.unwrap();
-    let client =
-        in_process_client(server.service(), User::authenticated("a", &["system:masters".to_owned()]));
+    let server = Server::start(ServerOptions::new(vec![loopback], store.clone(), ca))
+        .await
+        .unwrap();
+    let client = in_process_client(
+        server.service(),
+        User::authenticated("a", &["system:masters".to_owned()]),
+    );
     let listener = TcpListener::bind(loopback).await.unwrap();
     let url = format!("http://{}/token", listener.local_addr().unwrap());
     let (sender, mut accepted) = mpsc::unbounded_channel();
     tokio::spawn(receive(listener, sender));
 
-    let ready = json!({"type": "Ready", "status": "Unknown", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+    let ready =
+        json!({"type": "Ready", "status": "Unknown", "lastTransitionTime": "2020-01-01T00:00:00Z"});
     let node = json!({"metadata": {"name": "down"}, "status": {"conditions": [ready]}});
-    client.create(&serde_json::from_value::<Node>(node).unwrap()).await.unwrap();
+    client
+        .create(&serde_json::from_value::<Node>(node).unwrap())
+        .await
+        .unwrap();
     let keys = json!({"webhook": url, "delay-seconds": "0"});
     let secret = json!({"metadata": {"namespace": NAMESPACE, "name": NAME}, "stringData": keys});
-    client.create(&serde_json::from_value::<Secret>(secret).unwrap()).await.unwrap();
+    client
+        .create(&serde_json::from_value::<Secret>(secret).unwrap())
+        .await
+        .unwrap();
 
     as_leader(&server, async {
         let text = record(&client, |text| text.contains("status 503")).await;
@@ -107,13 +123,26 @@ async fn an_alert_outlasts_a_failing_receiver_and_changes_of_the_leader() {
     })
     .await;
     as_leader(&server, async {
-        let tested = admin_commands::alerts::request_test(&client, scaled(TIMEOUT)).await.unwrap();
-        assert!(tested.test.errors.is_empty() && tested.firing > 0, "{tested:?}");
-        client.delete::<Node>(None, "down", &DeleteOptions::default()).await.unwrap();
+        let tested = admin_commands::alerts::request_test(&client, scaled(TIMEOUT))
+            .await
+            .unwrap();
+        assert!(
+            tested.test.errors.is_empty() && tested.firing > 0,
+            "{tested:?}"
+        );
+        client
+            .delete::<Node>(None, "down", &DeleteOptions::default())
+            .await
+            .unwrap();
         // This starts the next round early.
-        admin_commands::alerts::request_test(&client, scaled(TIMEOUT)).await.unwrap();
+        admin_commands::alerts::request_test(&client, scaled(TIMEOUT))
+            .await
+            .unwrap();
         assert_eq!(accepted.recv().await.unwrap()["status"], "resolved");
-        client.delete::<Secret>(Some(NAMESPACE), NAME, &DeleteOptions::default()).await.unwrap();
+        client
+            .delete::<Secret>(Some(NAMESPACE), NAME, &DeleteOptions::default())
+            .await
+            .unwrap();
         record(&client, str::is_empty).await;
     })
     .await;

@@ -56,17 +56,29 @@ pub fn restore(arguments: &BackupRestoreArgs) -> RunningCommand<'_> {
 
 fn restore_backup(arguments: BackupRestoreArgs) -> anyhow::Result<()> {
     let mode = arguments.mode.mode();
-    let (mut contents, stored) =
-        open(&arguments.source, if mode.is_test() { Mode::ReadUnlocked } else { Mode::Read })?;
+    let (mut contents, stored) = open(
+        &arguments.source,
+        if mode.is_test() {
+            Mode::ReadUnlocked
+        } else {
+            Mode::Read
+        },
+    )?;
     let name = arguments.name.map_or_else(host::hostname, Ok)?;
-    let address = SocketAddr::new(host::advertise_address(arguments.advertise_address), arguments.port);
+    let address = SocketAddr::new(
+        host::advertise_address(arguments.advertise_address),
+        arguments.port,
+    );
     let summary = summary(&contents);
     if arguments.unfinished {
         contents.state.snapshot =
             mark_unfinished(&contents.state.snapshot, Timestamp::now(), &mut rand::rng());
     }
     let file = super::restore(contents, &arguments.data_dir, name, address, mode)?;
-    eprintln!("restored {summary}, as server {} (id {}) at {}", file.name, file.member, file.address);
+    eprintln!(
+        "restored {summary}, as server {} (id {}) at {}",
+        file.name, file.member, file.address
+    );
     if mode.is_test() {
         eprintln!(
             "this is a test restore: it takes over no nodes, and sends no alerts, backups or ACME orders"
@@ -78,15 +90,23 @@ fn restore_backup(arguments: BackupRestoreArgs) -> anyhow::Result<()> {
         );
     }
     println!("orlop server --data-dir {}", arguments.data_dir.display());
-    let has_images =
-        |it: &backup::Backup| !it.manifest.images.is_empty() || !it.manifest.failed_images.is_empty();
+    let has_images = |it: &backup::Backup| {
+        !it.manifest.images.is_empty() || !it.manifest.failed_images.is_empty()
+    };
     if let Some((_, backup)) = stored
         && (has_images(&backup) || !backup.manifest.volumes.is_empty())
     {
-        let data = if has_images(&backup) { "volumes and images" } else { "volumes" };
+        let data = if has_images(&backup) {
+            "volumes and images"
+        } else {
+            "volumes"
+        };
         let (effect, flag) = match mode {
             RestoreMode::TakeOver => ("", ""),
-            _ => (", and delete the Nodes that have not returned", " --replace-nodes"),
+            _ => (
+                ", and delete the Nodes that have not returned",
+                " --replace-nodes",
+            ),
         };
         eprintln!(
             "when the nodes are ready, restore the {data}{effect}:\n  \
@@ -107,13 +127,23 @@ pub fn recover(arguments: &MemberRecoverArgs) -> Result<()> {
         ));
     }
     let recovered = super::force_new_cluster(&arguments.data_dir).map_err(local_error)?;
-    let removed = if recovered.removed.is_empty() { "none".to_owned() } else { recovered.removed.join(", ") };
+    let removed = if recovered.removed.is_empty() {
+        "none".to_owned()
+    } else {
+        recovered.removed.join(", ")
+    };
     eprintln!(
         "warning: server {} is now the only member of the cluster; removed members: {removed}",
         recovered.file.name
     );
-    eprintln!("warning: it has {} objects; writes that it had not received are lost", recovered.objects);
-    eprintln!("the previous data was moved to {}", recovered.previous_data.display());
+    eprintln!(
+        "warning: it has {} objects; writes that it had not received are lost",
+        recovered.objects
+    );
+    eprintln!(
+        "the previous data was moved to {}",
+        recovered.previous_data.display()
+    );
     println!("orlop server --data-dir {}", arguments.data_dir.display());
     Ok(())
 }
@@ -140,9 +170,14 @@ mod tests {
             ("--test --take-over-nodes", None),
             ("--allow-egress", None),
         ] {
-            let line =
-                Line::try_parse_from(format!("restore file --key-file key {flags}").split_whitespace());
-            assert_eq!(line.ok().map(|line| line.restore.mode.mode()), expected, "{flags}");
+            let line = Line::try_parse_from(
+                format!("restore file --key-file key {flags}").split_whitespace(),
+            );
+            assert_eq!(
+                line.ok().map(|line| line.restore.mode.mode()),
+                expected,
+                "{flags}"
+            );
         }
     }
 }

@@ -17,7 +17,10 @@ use crate::record_writer;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the cached record, if it is about the repository of `source`.
-pub(super) async fn read_record(informers: &InformerFactory, source: &Source) -> Option<BackupRecord> {
+pub(super) async fn read_record(
+    informers: &InformerFactory,
+    source: &Source,
+) -> Option<BackupRecord> {
     let informer = informers.get::<ConfigMap>(scope_of(BACKUPS));
     informer.synced().await;
     let map = informer.find(&ObjectKey::new(NAMESPACE, BACKUPS))?;
@@ -49,7 +52,10 @@ impl ScheduledBackups {
     /// Verifies the newest backup, and records the result.
     async fn verify(&self, source: &Source) {
         let start = Some(Timestamp::now());
-        self.change_record(&|it| it.verification.first_start = it.verification.first_start.or(start)).await;
+        self.change_record(&|it| {
+            it.verification.first_start = it.verification.first_start.or(start)
+        })
+        .await;
 
         // The command cannot record its result if it is killed, or cannot open the repository.
         let arguments = ["verify".to_owned(), "--latest".to_owned()];
@@ -60,7 +66,10 @@ impl ScheduledBackups {
         }
 
         let now = Timestamp::now();
-        self.change_record(&|record| record.set_verified(&source.repository, error.as_deref(), now)).await;
+        self.change_record(&|record| {
+            record.set_verified(&source.repository, error.as_deref(), now)
+        })
+        .await;
     }
 
     /// Changes the record if it exists. Tries until that succeeds: otherwise the backup would be read again at once.

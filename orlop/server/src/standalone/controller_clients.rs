@@ -48,12 +48,15 @@ impl ControllerClients {
                 ensure_service_account(manager, name).await?;
                 anyhow::Ok(manager.with_token(&request_token(manager, name).await?)?)
             };
-            let client = client
-                .await
-                .with_context(|| format!("creating the client of ServiceAccount {NAMESPACE}/{name}"))?;
+            let client = client.await.with_context(|| {
+                format!("creating the client of ServiceAccount {NAMESPACE}/{name}")
+            })?;
             clients.insert(name, client);
         }
-        Ok(ControllerClients { clients: Arc::new(clients), manager: manager.clone() })
+        Ok(ControllerClients {
+            clients: Arc::new(clients),
+            manager: manager.clone(),
+        })
     }
 
     /// Returns the client of a ServiceAccount. For an unknown name it is the manager's own client, whose permissions
@@ -67,12 +70,17 @@ impl ControllerClients {
         let mut detector = StepDetector::default();
         loop {
             // Both outcomes mean that the tokens are due.
-            let _ = tokio::time::timeout(RENEWAL_INTERVAL, client::clock::next_step(&mut detector)).await;
+            let _ = tokio::time::timeout(RENEWAL_INTERVAL, client::clock::next_step(&mut detector))
+                .await;
             for (name, client) in self.clients.iter() {
-                let renewed =
-                    async { anyhow::Ok(client.replace_token(&request_token(&manager, name).await?)?) };
+                let renewed = async {
+                    anyhow::Ok(client.replace_token(&request_token(&manager, name).await?)?)
+                };
                 if let Err(error) = renewed.await {
-                    warn!(account = name, "cannot renew the token, will retry: {error:#}");
+                    warn!(
+                        account = name,
+                        "cannot renew the token, will retry: {error:#}"
+                    );
                 }
             }
         }
@@ -80,7 +88,11 @@ impl ControllerClients {
 }
 
 async fn ensure_service_account(manager: &Client, name: &str) -> Result<(), ClientError> {
-    if manager.get_opt::<ServiceAccount>(Some(NAMESPACE), name).await?.is_some() {
+    if manager
+        .get_opt::<ServiceAccount>(Some(NAMESPACE), name)
+        .await?
+        .is_some()
+    {
         return Ok(());
     }
     let metadata = ObjectMeta {
@@ -88,7 +100,13 @@ async fn ensure_service_account(manager: &Client, name: &str) -> Result<(), Clie
         namespace: Some(NAMESPACE.to_owned()),
         ..ObjectMeta::default()
     };
-    match manager.create(&ServiceAccount { metadata, ..ServiceAccount::default() }).await {
+    match manager
+        .create(&ServiceAccount {
+            metadata,
+            ..ServiceAccount::default()
+        })
+        .await
+    {
         Ok(_) => Ok(()),
         Err(error) if error.is_already_exists() => Ok(()),
         Err(error) => Err(error),
@@ -96,13 +114,15 @@ async fn ensure_service_account(manager: &Client, name: &str) -> Result<(), Clie
 }
 
 async fn request_token(manager: &Client, name: &str) -> Result<String> {
-    let path = RestMapping::of::<ServiceAccount>().object_path(Some(NAMESPACE), name, Some("token"));
+    let path =
+        RestMapping::of::<ServiceAccount>().object_path(Some(NAMESPACE), name, Some("token"));
     let body = json!({
         "apiVersion": "authentication.k8s.io/v1",
         "kind": "TokenRequest",
         "spec": {"audiences": [], "expirationSeconds": TOKEN_LIFETIME.as_secs()},
     });
-    let request = Client::new_request_with_body(Method::POST, &path, "application/json", body.to_string())?;
+    let request =
+        Client::new_request_with_body(Method::POST, &path, "application/json", body.to_string())?;
     let response: TokenRequest = manager.request(request).await?;
     let token = response.status.and_then(|status| status.token);
     token.context("the response contains no token")

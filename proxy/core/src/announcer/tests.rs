@@ -32,15 +32,26 @@ impl Network {
         let node = |number| {
             let mut announcer = Announcer::new(&format!("{seed}-{number}"));
             announcer.set_addresses([ADDRESS].into_iter(), Duration::ZERO);
-            Node { announcer, has_address_until: Duration::ZERO, is_running: true, segment: 0 }
+            Node {
+                announcer,
+                has_address_until: Duration::ZERO,
+                is_running: true,
+                segment: 0,
+            }
         };
-        Network { nodes: (0..3).map(node).collect(), now: Duration::ZERO, conflicts: Vec::new() }
+        Network {
+            nodes: (0..3).map(node).collect(),
+            now: Duration::ZERO,
+            conflicts: Vec::new(),
+        }
     }
 
     /// Returns the nodes of a segment whose kernel has the address.
     fn holders(&self, segment: u8) -> Vec<usize> {
         let holds = |node: &Node| node.segment == segment && node.has_address_until > self.now;
-        (0..self.nodes.len()).filter(|index| holds(&self.nodes[*index])).collect()
+        (0..self.nodes.len())
+            .filter(|index| holds(&self.nodes[*index]))
+            .collect()
     }
 
     fn run(&mut self, milliseconds: u64) {
@@ -50,14 +61,19 @@ impl Network {
             let mut packets = Vec::new();
             for index in 0..self.nodes.len() {
                 let node = &mut self.nodes[index];
-                let actions =
-                    if node.is_running { node.announcer.poll_actions(self.now) } else { Vec::new() };
+                let actions = if node.is_running {
+                    node.announcer.poll_actions(self.now)
+                } else {
+                    Vec::new()
+                };
                 let segment = node.segment;
                 for (_, action) in actions {
                     match action {
-                        Action::Probe => {
-                            packets.extend(self.holders(segment).iter().map(|from| (*from, index, false)))
-                        }
+                        Action::Probe => packets.extend(
+                            self.holders(segment)
+                                .iter()
+                                .map(|from| (*from, index, false)),
+                        ),
                         Action::Announce => {
                             self.nodes[index].has_address_until = self.now + ADDRESS_LIFETIME;
                             packets.extend((0..self.nodes.len()).map(|to| (index, to, true)));
@@ -70,8 +86,14 @@ impl Network {
             }
             for (from, to, is_announcement) in packets {
                 if self.nodes[from].segment == self.nodes[to].segment && self.nodes[to].is_running {
-                    let claim = Claim { address: ADDRESS, sender: mac(from), is_announcement };
-                    self.nodes[to].announcer.handle_claim(claim, mac(to), self.now);
+                    let claim = Claim {
+                        address: ADDRESS,
+                        sender: mac(from),
+                        is_announcement,
+                    };
+                    self.nodes[to]
+                        .announcer
+                        .handle_claim(claim, mac(to), self.now);
                 }
             }
         }
@@ -129,11 +151,15 @@ fn node_that_is_no_candidate_any_more_hands_over_and_does_not_preempt() {
     let mut network = Network::new(0);
     network.run(1000);
     let first = network.holder();
-    network.nodes[first].announcer.set_addresses(std::iter::empty(), network.now);
+    network.nodes[first]
+        .announcer
+        .set_addresses(std::iter::empty(), network.now);
     network.run(1700);
     let second = network.holder();
     assert_ne!(second, first);
-    network.nodes[first].announcer.set_addresses([ADDRESS].into_iter(), network.now);
+    network.nodes[first]
+        .announcer
+        .set_addresses([ADDRESS].into_iter(), network.now);
     network.run(3000);
     assert_eq!(network.holder(), second);
 }
@@ -141,7 +167,10 @@ fn node_that_is_no_candidate_any_more_hands_over_and_does_not_preempt() {
 #[test]
 fn address_of_another_host_is_reported_and_not_taken() {
     let mut network = Network::new(0);
-    (network.nodes[0].is_running, network.nodes[0].has_address_until) = (false, Duration::MAX);
+    (
+        network.nodes[0].is_running,
+        network.nodes[0].has_address_until,
+    ) = (false, Duration::MAX);
     network.run(20_000);
     assert_eq!(network.holder(), 0);
     assert_eq!(network.conflicts, [mac(0); 2]);

@@ -44,7 +44,11 @@ impl ResponseCache {
 
         let expires = now + Duration::from_secs(ttl_seconds.min(MAX_TTL_SECONDS).into());
         let key = Arc::<str>::from(key);
-        let entry = Entry { response: response.into(), stored: now, expires };
+        let entry = Entry {
+            response: response.into(),
+            stored: now,
+            expires,
+        };
 
         self.bytes += entry.bytes(&key);
         match self.entries.insert(key.clone(), entry) {
@@ -56,7 +60,10 @@ impl ResponseCache {
         while let Some(oldest) = self.order.front()
             && (self.bytes > MAX_BYTES || self.get(oldest, now).is_none())
         {
-            self.bytes -= self.entries.remove(oldest).map_or(0, |entry| entry.bytes(oldest));
+            self.bytes -= self
+                .entries
+                .remove(oldest)
+                .map_or(0, |entry| entry.bytes(oldest));
             self.order.pop_front();
         }
     }
@@ -80,7 +87,10 @@ mod tests {
             cache.insert(key, b"x", ttl, time(100));
         }
         let age = |key, now| cache.get(key, time(now)).map(|(_, age)| age.as_secs());
-        assert_eq!([age("never", 100), age("short", 104), age("short", 105)], [None, Some(4), None]);
+        assert_eq!(
+            [age("never", 100), age("short", 104), age("short", 105)],
+            [None, Some(4), None]
+        );
         assert_eq!([age("long", 129), age("long", 130)], [Some(29), None]);
         cache.insert("later", b"x", 5, time(130));
         assert_eq!((cache.entries.len(), cache.order.len()), (1, 1));
@@ -93,7 +103,16 @@ mod tests {
             cache.insert(&(number / 2).to_string(), &[0; 1000], 30, Duration::ZERO);
             assert!(cache.bytes <= MAX_BYTES);
         }
-        assert_eq!(cache.bytes, cache.entries.iter().map(|(key, entry)| entry.bytes(key)).sum::<usize>());
-        assert!(cache.get("0", Duration::ZERO).is_none() && cache.get("1999", Duration::ZERO).is_some());
+        assert_eq!(
+            cache.bytes,
+            cache
+                .entries
+                .iter()
+                .map(|(key, entry)| entry.bytes(key))
+                .sum::<usize>()
+        );
+        assert!(
+            cache.get("0", Duration::ZERO).is_none() && cache.get("1999", Duration::ZERO).is_some()
+        );
     }
 }

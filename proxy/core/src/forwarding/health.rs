@@ -24,19 +24,33 @@ struct Failures {
 impl ServerHealth {
     /// Returns the servers in the order in which a query tries them: those that are down come last.
     pub fn order(&self, mut servers: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        servers.sort_by_key(|server| self.0.get(server).is_some_and(|it| it.count >= MAX_FAILURES));
+        servers.sort_by_key(|server| {
+            self.0
+                .get(server)
+                .is_some_and(|it| it.count >= MAX_FAILURES)
+        });
         servers
     }
 
     /// Returns whether a server is down, and should get a copy of a query for which no client waits.
     pub fn take_probe(&mut self, server: SocketAddr, now: Duration) -> bool {
-        let due = self.0.get_mut(&server).filter(|it| it.count >= MAX_FAILURES && it.next_probe <= now);
-        due.map(|failures| failures.next_probe = now + PROBE_INTERVAL).is_some()
+        let due = self
+            .0
+            .get_mut(&server)
+            .filter(|it| it.count >= MAX_FAILURES && it.next_probe <= now);
+        due.map(|failures| failures.next_probe = now + PROBE_INTERVAL)
+            .is_some()
     }
 
     /// Records that a server has responded to a query, with any response code.
     pub fn record_response(&mut self, server: SocketAddr, now: Duration) {
-        self.0.insert(server, Failures { last_response: now, ..Failures::default() });
+        self.0.insert(
+            server,
+            Failures {
+                last_response: now,
+                ..Failures::default()
+            },
+        );
     }
 
     /// Records that a server has not responded to the query of the time `sent`. If it has answered another one since, only
@@ -63,7 +77,10 @@ mod tests {
         assert!(!health.take_probe(first, time(0)));
         health.record_failure(first, time(0));
         assert_eq!(health.order(vec![first, second]), [second, first]);
-        assert_eq!([0, 4, 5].map(|now| health.take_probe(first, time(now))), [true, false, true]);
+        assert_eq!(
+            [0, 4, 5].map(|now| health.take_probe(first, time(now))),
+            [true, false, true]
+        );
         health.record_response(first, time(6));
         // Queries for a slow name end after the response to a later one.
         health.record_failure(first, time(5));

@@ -14,7 +14,11 @@ pub struct Quota {
 impl Quota {
     /// Creates a quota with a limit for all clients together.
     pub fn new(limit: usize) -> Quota {
-        Quota { limit, total: 0, by_client: BTreeMap::new() }
+        Quota {
+            limit,
+            total: 0,
+            by_client: BTreeMap::new(),
+        }
     }
 
     /// Counts an operation of a client. Returns `false` if it is refused.
@@ -30,7 +34,9 @@ impl Quota {
 
     /// Ends an operation that [`Quota::acquire`] has allowed.
     pub fn release(&mut self, client: IpAddr) {
-        let Some(used) = self.by_client.remove(&client) else { return };
+        let Some(used) = self.by_client.remove(&client) else {
+            return;
+        };
         self.total -= 1;
         if used > 1 {
             self.by_client.insert(client, used - 1);

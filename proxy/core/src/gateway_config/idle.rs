@@ -9,8 +9,17 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use super::replacement::without_terminating;
 
 /// Returns the slices of a Service without the pods that are being stopped. A request waits for the next pod instead.
-pub(super) fn usable_slices(state: &State, slices: Vec<Arc<EndpointSlice>>) -> Vec<Arc<EndpointSlice>> {
-    if !state.accepts_slices(slices.iter().filter_map(|slice| slice.revision()).max().unwrap_or(0)) {
+pub(super) fn usable_slices(
+    state: &State,
+    slices: Vec<Arc<EndpointSlice>>,
+) -> Vec<Arc<EndpointSlice>> {
+    if !state.accepts_slices(
+        slices
+            .iter()
+            .filter_map(|slice| slice.revision())
+            .max()
+            .unwrap_or(0),
+    ) {
         return Vec::new();
     }
     without_terminating(slices)
@@ -25,14 +34,26 @@ mod tests {
 
     #[test]
     fn terminating_endpoints_and_slices_from_before_the_round_are_left_out() {
-        let state = State { phase: Phase::Running, round: 9, idle_millis: 1000, slice_revision: 7 };
+        let state = State {
+            phase: Phase::Running,
+            round: 9,
+            idle_millis: 1000,
+            slice_revision: 7,
+        };
         let count = |revision: &str| {
             let endpoints =
                 [false, true].map(|it| json!({"addresses": [], "conditions": {"terminating": it}}));
             let metadata = json!({"resourceVersion": revision});
-            let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints});
-            let slices = usable_slices(&state, vec![Arc::new(serde_json::from_value(slice).unwrap())]);
-            slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).count()
+            let slice =
+                json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints});
+            let slices = usable_slices(
+                &state,
+                vec![Arc::new(serde_json::from_value(slice).unwrap())],
+            );
+            slices
+                .iter()
+                .flat_map(|slice| slice.endpoints.iter().flatten())
+                .count()
         };
         assert_eq!([count("6"), count("7")], [0, 1]);
     }

@@ -33,12 +33,18 @@ impl LoadBalancer {
     /// Returns `None` if the Service holds no such port.
     pub(super) fn of(service: &Service) -> Option<Self> {
         let held = ports_on_nodes(service);
-        let ports = service.spec.as_ref()?.ports.iter().flatten().filter_map(|port| {
-            let protocol = Protocol::parse(port.protocol.as_deref())?;
-            let number = u16::try_from(port.port).ok()?;
-            (protocol == Protocol::Tcp && held.contains(&(protocol, number)))
-                .then(|| (number, port.name.clone().unwrap_or_default()))
-        });
+        let ports = service
+            .spec
+            .as_ref()?
+            .ports
+            .iter()
+            .flatten()
+            .filter_map(|port| {
+                let protocol = Protocol::parse(port.protocol.as_deref())?;
+                let number = u16::try_from(port.port).ok()?;
+                (protocol == Protocol::Tcp && held.contains(&(protocol, number)))
+                    .then(|| (number, port.name.clone().unwrap_or_default()))
+            });
         let ports: Vec<_> = ports.collect();
         (!ports.is_empty()).then(|| Self {
             source: source_of(service),
@@ -56,15 +62,26 @@ impl LoadBalancer {
 
     /// Returns the fragment that relays its ports on the IPv6 addresses among these. `None` if there is nothing to relay.
     pub(super) fn relays(&self, addresses: &BTreeSet<IpAddr>) -> Option<Fragment> {
-        let Source { kind, namespace, name, .. } = &self.source;
-        let mut fragment = Fragment { source: self.source.clone(), ..Fragment::default() };
+        let Source {
+            kind,
+            namespace,
+            name,
+            ..
+        } = &self.source;
+        let mut fragment = Fragment {
+            source: self.source.clone(),
+            ..Fragment::default()
+        };
         for (port, port_name) in &self.ports {
             let key = format!("{kind}/{namespace}/{name}:{port}");
             let mut ids = Vec::new();
             for ip in addresses.iter().filter(|ip| ip.is_ipv6() && self.may_relay) {
                 let id = format!("{key}@{ip}");
                 let tcp = VirtualHost::new("", model::Protocol::Tcp(Vec::new()));
-                let host = VirtualHost { source_ranges: self.source_ranges.clone(), ..tcp };
+                let host = VirtualHost {
+                    source_ranges: self.source_ranges.clone(),
+                    ..tcp
+                };
                 fragment.hosts.push(Host {
                     id: id.clone(),
                     address: Address::Floating(*ip),
@@ -73,9 +90,16 @@ impl LoadBalancer {
                 });
                 ids.push(id);
             }
-            let backends = vec![Backend { service: Some(key.clone()), weight: 1, filters: Vec::new() }];
-            let route =
-                StreamRoute { name: format!("{kind}/{namespace}/{name}"), hostnames: Vec::new(), backends };
+            let backends = vec![Backend {
+                service: Some(key.clone()),
+                weight: 1,
+                filters: Vec::new(),
+            }];
+            let route = StreamRoute {
+                name: format!("{kind}/{namespace}/{name}"),
+                hostnames: Vec::new(),
+                backends,
+            };
             fragment.attachments.push(Attachment {
                 hosts: ids,
                 stream_routes: vec![route],
@@ -84,9 +108,15 @@ impl LoadBalancer {
             let namespace = namespace.clone();
             let name = name.clone();
             let port_name = port_name.clone();
-            fragment
-                .services
-                .insert(key, ServicePort { namespace, name, port_name, ..ServicePort::default() });
+            fragment.services.insert(
+                key,
+                ServicePort {
+                    namespace,
+                    name,
+                    port_name,
+                    ..ServicePort::default()
+                },
+            );
         }
         (!fragment.hosts.is_empty()).then_some(fragment)
     }

@@ -31,15 +31,20 @@ struct AppService {
 impl AppServices {
     /// Applies a change of a Service. Returns whether the configuration must be computed again.
     pub(super) fn apply(&mut self, change: &CacheChange<Service>) -> bool {
-        let has_selector = |it: &Service| it.spec.as_ref().is_some_and(|spec| spec.selector.is_some());
+        let has_selector =
+            |it: &Service| it.spec.as_ref().is_some_and(|spec| spec.selector.is_some());
         match change {
-            CacheChange::Applied { new, .. } if new.label(APP_LABEL).is_some() && has_selector(new) => {
+            CacheChange::Applied { new, .. }
+                if new.label(APP_LABEL).is_some() && has_selector(new) =>
+            {
                 self.0.entry(new.key().to_string()).or_default().is_deleted = false;
                 true
             }
             CacheChange::Applied { new, .. } => self.0.remove(&new.key().to_string()).is_some(),
             CacheChange::Deleted { last } => {
-                let Some(service) = self.0.get_mut(&last.key().to_string()) else { return false };
+                let Some(service) = self.0.get_mut(&last.key().to_string()) else {
+                    return false;
+                };
                 service.is_deleted = true;
                 true
             }
@@ -53,7 +58,8 @@ impl AppServices {
         routed: &BTreeSet<Arc<str>>,
         slices_of: &dyn Fn(&str) -> Vec<Arc<EndpointSlice>>,
     ) -> BTreeSet<String> {
-        self.0.retain(|name, service| !service.is_deleted || routed.contains(name.as_str()));
+        self.0
+            .retain(|name, service| !service.is_deleted || routed.contains(name.as_str()));
 
         let mut holding = BTreeSet::new();
         for (name, service) in &mut self.0 {
@@ -70,23 +76,35 @@ impl AppServices {
 impl AppService {
     /// Records the ready pods. Returns `false` if the last of them have failed, or if the workloads are scaled to 0.
     fn expects_pod(&mut self, slices: &[Arc<EndpointSlice>]) -> bool {
-        let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+        let endpoints = slices
+            .iter()
+            .flat_map(|slice| slice.endpoints.iter().flatten());
         let staying: Vec<&Endpoint> = endpoints.filter(|it| !is_terminating(it)).collect();
-        let ready: BTreeSet<String> =
-            staying.iter().filter(|it| is_ready(it)).filter_map(|it| pod_uid(it)).cloned().collect();
+        let ready: BTreeSet<String> = staying
+            .iter()
+            .filter(|it| is_ready(it))
+            .filter_map(|it| pod_uid(it))
+            .cloned()
+            .collect();
 
         let mut pods = staying.iter().filter_map(|it| pod_uid(it));
         let has_failed = ready.is_empty() && pods.any(|uid| self.ready_pods.contains(uid));
         if !ready.is_empty() {
             self.ready_pods = ready;
         }
-        !has_failed && slices.iter().all(|slice| slice.label(STOPPED_LABEL).is_none())
+        !has_failed
+            && slices
+                .iter()
+                .all(|slice| slice.label(STOPPED_LABEL).is_none())
     }
 }
 
 /// Returns the slices without the pods that are being stopped. A request waits for the next pod instead.
 pub(super) fn without_terminating(mut slices: Vec<Arc<EndpointSlice>>) -> Vec<Arc<EndpointSlice>> {
-    for endpoints in slices.iter_mut().filter_map(|slice| Arc::make_mut(slice).endpoints.as_mut()) {
+    for endpoints in slices
+        .iter_mut()
+        .filter_map(|slice| Arc::make_mut(slice).endpoints.as_mut())
+    {
         endpoints.retain(|it| !is_terminating(it));
     }
     slices

@@ -4,7 +4,9 @@ use std::net::IpAddr;
 
 use api_typed::object::{Object, ObjectKey};
 
-use super::{AllowRule, Direction, PeerMatch, PolicyInput, PolicyRuleset, PortMatch, Set, chain_name};
+use super::{
+    AllowRule, Direction, PeerMatch, PolicyInput, PolicyRuleset, PortMatch, Set, chain_name,
+};
 use crate::services::Protocol;
 
 /// Connection from or to a pod of this node.
@@ -23,10 +25,19 @@ pub struct Flow {
 }
 
 /// Returns the policies that isolate the pod, unless one of them allows the connection.
-pub fn blocking_policies(ruleset: &PolicyRuleset, input: &PolicyInput, flow: &Flow) -> Vec<ObjectKey> {
+pub fn blocking_policies(
+    ruleset: &PolicyRuleset,
+    input: &PolicyInput,
+    flow: &Flow,
+) -> Vec<ObjectKey> {
     let chains = ruleset.isolated.get(&(flow.direction, flow.pod));
-    let Some((chains, pod)) = chains.zip(input.local.get(&flow.pod)) else { return Vec::new() };
-    let mut rules = chains.iter().filter_map(|name| ruleset.chains.get(name)).flatten();
+    let Some((chains, pod)) = chains.zip(input.local.get(&flow.pod)) else {
+        return Vec::new();
+    };
+    let mut rules = chains
+        .iter()
+        .filter_map(|name| ruleset.chains.get(name))
+        .flatten();
     if flow.peer == Some(flow.pod) || rules.any(|rule| allows(ruleset, rule, flow)) {
         return Vec::new();
     }
@@ -48,12 +59,20 @@ fn allows(ruleset: &PolicyRuleset, rule: &AllowRule, flow: &Flow) -> bool {
         },
         _ => false,
     };
-    let destination = if flow.direction == Direction::Ingress { Some(flow.pod) } else { flow.peer };
+    let destination = if flow.direction == Direction::Ingress {
+        Some(flow.pod)
+    } else {
+        flow.peer
+    };
     let has_port = match &rule.port {
         PortMatch::Any => true,
-        PortMatch::Range(protocol, ports) => *protocol == flow.protocol && ports.contains(&flow.port),
+        PortMatch::Range(protocol, ports) => {
+            *protocol == flow.protocol && ports.contains(&flow.port)
+        }
         PortMatch::Set(name) => match (ruleset.sets.get(name), destination) {
-            (Some(Set::Ports(ports)), Some(address)) => ports.contains(&(address, flow.protocol, flow.port)),
+            (Some(Set::Ports(ports)), Some(address)) => {
+                ports.contains(&(address, flow.protocol, flow.port))
+            }
             _ => false,
         },
     };

@@ -43,7 +43,10 @@ mod tests {
             let policy = |(uid, version): &(&str, u64)| json!({"metadata": {"uid": uid, "resourceVersion": version.to_string()}});
             serde_json::from_value::<Vec<NetworkPolicy>>(policies.iter().map(policy).collect()).unwrap()
         });
-        assert_eq!(has_listed((cache_version, cached.iter()), ("20", &listed)), expected);
+        assert_eq!(
+            has_listed((cache_version, cached.iter()), ("20", &listed)),
+            expected
+        );
     }
 
     #[test]

@@ -47,7 +47,10 @@ impl Gateways {
         cluster_cidr: IpNet,
         endpoints: BTreeSet<SocketAddr>,
     ) -> Gateways {
-        let mut gateways = Gateways { endpoints, ..Gateways::default() };
+        let mut gateways = Gateways {
+            endpoints,
+            ..Gateways::default()
+        };
         for node in nodes {
             let gateway = GatewayNode::of(node, IpFamily::of(cluster_cidr))
                 .filter(|it| cluster_cidr.contains(&it.pod_cidr));
@@ -68,8 +71,13 @@ impl GatewayNode {
     pub fn of(node: &Node, family: IpFamily) -> Option<GatewayNode> {
         let spec = node.spec.as_ref()?;
         let cidrs = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten());
-        let pod_cidr = cidrs.filter_map(|cidr| cidr.parse::<IpNet>().ok()).find(|cidr| family.has(*cidr))?;
-        Some(GatewayNode { pod_cidr, address: node_address(node, family) })
+        let pod_cidr = cidrs
+            .filter_map(|cidr| cidr.parse::<IpNet>().ok())
+            .find(|cidr| family.has(*cidr))?;
+        Some(GatewayNode {
+            pod_cidr,
+            address: node_address(node, family),
+        })
     }
 
     /// Returns the source address that identifies the gateway: the first one of the pod CIDR, which no pod gets.
@@ -80,14 +88,20 @@ impl GatewayNode {
     /// Whether IP blocks contain an address of the gateway: its identity, or one from which the node itself connects.
     pub(super) fn is_in(&self, ranges: &[RangeInclusive<IpAddr>]) -> bool {
         let addresses = [Some(self.identity()), nth(self.pod_cidr, 1), self.address];
-        addresses.iter().flatten().any(|address| contains(ranges, address))
+        addresses
+            .iter()
+            .flatten()
+            .any(|address| contains(ranges, address))
     }
 
     /// Whether IP blocks allow the gateway, but may lack the address from which its node connects. That depends on
     /// whether the packets go through a tunnel.
     pub(super) fn needs_identity_for(&self, ranges: &[RangeInclusive<IpAddr>]) -> bool {
         let sources = [nth(self.pod_cidr, 1), self.address];
-        self.is_in(ranges) && !sources.iter().all(|it| it.is_some_and(|address| contains(ranges, &address)))
+        self.is_in(ranges)
+            && !sources
+                .iter()
+                .all(|it| it.is_some_and(|address| contains(ranges, &address)))
     }
 }
 

@@ -15,7 +15,10 @@ pub fn ranges<'a>(
     family: IpFamily,
     blocks: impl Iterator<Item = &'a IPBlock>,
 ) -> Vec<RangeInclusive<IpAddr>> {
-    let mut parts: Vec<Bounds> = blocks.filter_map(|it| without_exceptions(family, it)).flatten().collect();
+    let mut parts: Vec<Bounds> = blocks
+        .filter_map(|it| without_exceptions(family, it))
+        .flatten()
+        .collect();
     parts.retain(|(first, last)| first <= last);
     parts.sort_unstable();
     let mut merged: Vec<Bounds> = Vec::new();
@@ -29,19 +32,28 @@ pub fn ranges<'a>(
         IpFamily::V4 => IpAddr::V4(Ipv4Addr::from_bits(number as u32)),
         IpFamily::V6 => IpAddr::V6(Ipv6Addr::from_bits(number)),
     };
-    merged.into_iter().map(|(first, last)| address(first)..=address(last)).collect()
+    merged
+        .into_iter()
+        .map(|(first, last)| address(first)..=address(last))
+        .collect()
 }
 
 /// Returns the gaps between the exceptions of a block. Some can be empty.
 fn without_exceptions(family: IpFamily, block: &IPBlock) -> Option<Vec<Bounds>> {
     let (mut start, end) = parse(family, &block.cidr)?;
-    let mut exceptions: Vec<_> =
-        block.except.iter().flatten().map(|cidr| parse(family, cidr)).collect::<Option<_>>()?;
+    let mut exceptions: Vec<_> = block
+        .except
+        .iter()
+        .flatten()
+        .map(|cidr| parse(family, cidr))
+        .collect::<Option<_>>()?;
     exceptions.sort_unstable();
     let mut parts = Vec::new();
     for (first, last) in exceptions {
         parts.extend(first.checked_sub(1).map(|before| (start, before.min(end))));
-        let Some(after) = last.checked_add(1) else { return Some(parts) };
+        let Some(after) = last.checked_add(1) else {
+            return Some(parts);
+        };
         start = start.max(after);
     }
     parts.push((start, end));
@@ -49,8 +61,13 @@ fn without_exceptions(family: IpFamily, block: &IPBlock) -> Option<Vec<Bounds>> 
 }
 
 fn parse(family: IpFamily, cidr: &str) -> Option<Bounds> {
-    Some(match cidr.parse::<IpNet>().ok().filter(|it| family.has(*it))? {
-        IpNet::V4(it) => (it.network().to_bits().into(), it.broadcast().to_bits().into()),
-        IpNet::V6(it) => (it.network().to_bits(), it.broadcast().to_bits()),
-    })
+    Some(
+        match cidr.parse::<IpNet>().ok().filter(|it| family.has(*it))? {
+            IpNet::V4(it) => (
+                it.network().to_bits().into(),
+                it.broadcast().to_bits().into(),
+            ),
+            IpNet::V6(it) => (it.network().to_bits(), it.broadcast().to_bits()),
+        },
+    )
 }

@@ -47,9 +47,15 @@ impl<'a> RuleCompiler<'a> {
     pub fn new(input: &'a PolicyInput) -> RuleCompiler<'a> {
         let mut pods = PodsByNamespace::new();
         for (address, pod) in input.addressed_pods() {
-            pods.entry(pod.namespace()).or_default().push((address, pod));
+            pods.entry(pod.namespace())
+                .or_default()
+                .push((address, pod));
         }
-        RuleCompiler { input, pods, dns_pod: dns_pod() }
+        RuleCompiler {
+            input,
+            pods,
+            dns_pod: dns_pod(),
+        }
     }
 
     /// Adds the chain of a policy with its sets. `selected` are the pods of this node that the policy selects.
@@ -119,12 +125,23 @@ impl<'a> RuleCompiler<'a> {
     }
 
     /// Returns whether an ingress rule allows the gateway of this node, and the identities of the others that it allows.
-    fn gateways(&self, rule: &PolicyRule<'_>, ranges: &[RangeInclusive<IpAddr>]) -> (bool, BTreeSet<IpAddr>) {
+    fn gateways(
+        &self,
+        rule: &PolicyRule<'_>,
+        ranges: &[RangeInclusive<IpAddr>],
+    ) -> (bool, BTreeSet<IpAddr>) {
         let gateways = &self.input.gateways;
         let is_selected = selects_gateway(self.input, rule);
-        let remote = gateways.remote.iter().filter(|gateway| is_selected || gateway.is_in(ranges));
-        let is_local_allowed = is_selected || gateways.local.is_some_and(|gateway| gateway.is_in(ranges));
-        (is_local_allowed, remote.map(GatewayNode::identity).collect())
+        let remote = gateways
+            .remote
+            .iter()
+            .filter(|gateway| is_selected || gateway.is_in(ranges));
+        let is_local_allowed =
+            is_selected || gateways.local.is_some_and(|gateway| gateway.is_in(ranges));
+        (
+            is_local_allowed,
+            remote.map(GatewayNode::identity).collect(),
+        )
     }
 
     /// Returns rules for the cluster DNS, if an egress rule would allow queries to [`dns_pod`]. The address is not put
@@ -148,7 +165,11 @@ impl<'a> RuleCompiler<'a> {
             peer: PeerMatch::Address(self.input.dns),
             port: PortMatch::Range(protocol, DNS_PORT..=DNS_PORT),
         };
-        [Protocol::Udp, Protocol::Tcp].into_iter().filter(allows).map(rule).collect()
+        [Protocol::Udp, Protocol::Tcp]
+            .into_iter()
+            .filter(allows)
+            .map(rule)
+            .collect()
     }
 }
 
@@ -156,11 +177,16 @@ impl<'a> RuleCompiler<'a> {
 
 impl PolicyRule<'_> {
     fn ranges(&self, family: IpFamily) -> Vec<RangeInclusive<IpAddr>> {
-        ip_blocks::ranges(family, self.peers.iter().filter_map(|peer| peer.ip_block.as_ref()))
+        ip_blocks::ranges(
+            family,
+            self.peers.iter().filter_map(|peer| peer.ip_block.as_ref()),
+        )
     }
 
     pub(super) fn has_named_port(&self) -> bool {
-        self.ports.iter().any(|port| matches!(port.port, Some(IntOrString::String(_))))
+        self.ports
+            .iter()
+            .any(|port| matches!(port.port, Some(IntOrString::String(_))))
     }
 
     /// Returns the ports of `pods` that this rule has by name.
@@ -176,8 +202,13 @@ impl PolicyRule<'_> {
             });
             is_listed.then_some((address, protocol, declared.port))
         };
-        pods.flat_map(|(address, pod)| pod.spec.ports.iter().filter_map(move |port| resolve(*address, port)))
-            .collect()
+        pods.flat_map(|(address, pod)| {
+            pod.spec
+                .ports
+                .iter()
+                .filter_map(move |port| resolve(*address, port))
+        })
+        .collect()
     }
 }
 
@@ -190,7 +221,11 @@ fn select<'p>(
     let mut found = Vec::new();
     for peer in rule.peers.iter().filter(|peer| peer.ip_block.is_none()) {
         let [namespace_selector, pod_selector] = [&peer.namespace_selector, &peer.pod_selector]
-            .map(|selector| selector.as_ref().map(|selector| label_selector(Some(selector))));
+            .map(|selector| {
+                selector
+                    .as_ref()
+                    .map(|selector| label_selector(Some(selector)))
+            });
         let is_selected = |name: &str| match &namespace_selector {
             None => name == rule.namespace,
             Some(selector) => {
@@ -198,9 +233,14 @@ fn select<'p>(
                 namespace.is_some_and(|namespace| selector.matches(&namespace.metadata.labels))
             }
         };
-        let candidates = pods.iter().filter(|(name, _)| is_selected(name)).flat_map(|(_, pods)| pods);
+        let candidates = pods
+            .iter()
+            .filter(|(name, _)| is_selected(name))
+            .flat_map(|(_, pods)| pods);
         found.extend(candidates.filter(|(_, pod)| {
-            pod_selector.as_ref().is_none_or(|selector| selector.matches(&pod.metadata.labels))
+            pod_selector
+                .as_ref()
+                .is_none_or(|selector| selector.matches(&pod.metadata.labels))
         }));
     }
     found
@@ -213,10 +253,16 @@ pub fn refers_to(input: &PolicyInput, policy: &NetworkPolicy, pod: AddressedPod<
     let has_port = |rule: &PolicyRule<'_>| !rule.resolve_names(pods.values().flatten()).is_empty();
     // The rules of an oversized policy are not compiled.
     let compiled = |direction| {
-        if size(policy, direction) <= MAX_SIZE_PER_NAMESPACE { rules(policy, direction) } else { Vec::new() }
+        if size(policy, direction) <= MAX_SIZE_PER_NAMESPACE {
+            rules(policy, direction)
+        } else {
+            Vec::new()
+        }
     };
     compiled(Direction::Ingress).iter().any(is_peer)
-        || compiled(Direction::Egress).iter().any(|rule| is_peer(rule) || has_port(rule))
+        || compiled(Direction::Egress)
+            .iter()
+            .any(|rule| is_peer(rule) || has_port(rule))
 }
 
 /// Whether the ingress rules of a policy recognize a gateway only by its identity.
@@ -231,25 +277,51 @@ pub fn needs_identity(input: &PolicyInput, policy: &NetworkPolicy, gateway: &Gat
 fn selects_gateway(input: &PolicyInput, rule: &PolicyRule<'_>) -> bool {
     let labels = Some([(GATEWAY_LABEL.0.to_owned(), GATEWAY_LABEL.1.to_owned())].into());
     let pod = PodIdentity {
-        metadata: ObjectMeta { labels, ..ObjectMeta::default() },
+        metadata: ObjectMeta {
+            labels,
+            ..ObjectMeta::default()
+        },
         spec: PodIdentityFields::default(),
     };
-    let pods = PodsByNamespace::from([(GATEWAY_NAMESPACE, vec![(input.family().unspecified(), &pod)])]);
+    let pods = PodsByNamespace::from([(
+        GATEWAY_NAMESPACE,
+        vec![(input.family().unspecified(), &pod)],
+    )]);
     !select(input, rule, &pods).is_empty()
 }
 
 /// Returns the number of rules, selectors and ports of a policy. IP blocks are cheap, and not counted.
 pub fn size(policy: &NetworkPolicy, direction: Direction) -> usize {
-    let selectors = |rule: &PolicyRule<'_>| rule.peers.iter().filter(|peer| peer.ip_block.is_none()).count();
-    rules(policy, direction).iter().map(|rule| 1 + selectors(rule) + rule.ports.len()).sum()
+    let selectors = |rule: &PolicyRule<'_>| {
+        rule.peers
+            .iter()
+            .filter(|peer| peer.ip_block.is_none())
+            .count()
+    };
+    rules(policy, direction)
+        .iter()
+        .map(|rule| 1 + selectors(rule) + rule.ports.len())
+        .sum()
 }
 
 /// Returns the rules of a policy for a direction.
 pub fn rules(policy: &NetworkPolicy, direction: Direction) -> Vec<PolicyRule<'_>> {
-    let Some(spec) = &policy.spec else { return Vec::new() };
+    let Some(spec) = &policy.spec else {
+        return Vec::new();
+    };
     let lists: Vec<_> = match direction {
-        Direction::Ingress => spec.ingress.iter().flatten().map(|rule| (&rule.from, &rule.ports)).collect(),
-        Direction::Egress => spec.egress.iter().flatten().map(|rule| (&rule.to, &rule.ports)).collect(),
+        Direction::Ingress => spec
+            .ingress
+            .iter()
+            .flatten()
+            .map(|rule| (&rule.from, &rule.ports))
+            .collect(),
+        Direction::Egress => spec
+            .egress
+            .iter()
+            .flatten()
+            .map(|rule| (&rule.to, &rule.ports))
+            .collect(),
     };
     let rules = lists.into_iter().map(|(peers, ports)| PolicyRule {
         namespace: policy.namespace(),
@@ -268,7 +340,10 @@ fn numbered_ports(port: &NetworkPolicyPort) -> Option<PortMatch> {
         }
         Some(IntOrString::String(_)) => return None,
     };
-    Some(PortMatch::Range(Protocol::parse(port.protocol.as_deref())?, range))
+    Some(PortMatch::Range(
+        Protocol::parse(port.protocol.as_deref())?,
+        range,
+    ))
 }
 
 /// Returns the pod that the cluster DNS counts as. It runs on the node itself, but policies that were written for other
@@ -281,7 +356,10 @@ fn dns_pod() -> PodIdentity {
     };
     let labels = Some([("k8s-app".to_owned(), "kube-dns".to_owned())].into());
     PodIdentity {
-        metadata: ObjectMeta { labels, ..ObjectMeta::default() },
+        metadata: ObjectMeta {
+            labels,
+            ..ObjectMeta::default()
+        },
         spec: PodIdentityFields {
             ports: vec![port("dns", "UDP"), port("dns-tcp", "TCP")],
             ..PodIdentityFields::default()

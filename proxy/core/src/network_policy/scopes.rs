@@ -43,21 +43,35 @@ fn scopes_of_filter(input: &PolicyInput) -> BTreeSet<IdentityScope> {
     let mut peers = Vec::new();
     for policy in input.policies.iter() {
         let namespace = policy.namespace();
-        if input.gateways.local.is_some_and(|gateway| rules::needs_identity(input, policy, &gateway)) {
+        if input
+            .gateways
+            .local
+            .is_some_and(|gateway| rules::needs_identity(input, policy, &gateway))
+        {
             scopes.insert(IdentityScope::Namespace(namespace.to_owned()));
         }
-        if !input.pods.in_namespace(namespace).any(|pod| selects(policy, pod)) {
+        if !input
+            .pods
+            .in_namespace(namespace)
+            .any(|pod| selects(policy, pod))
+        {
             continue;
         }
 
         for direction in directions(policy) {
             for rule in rules(policy, direction) {
                 // Without a selector, a name can refer to a port of any pod.
-                let has_any_pod = rule.peers.is_empty() || rule.peers.iter().any(|it| it.ip_block.is_some());
+                let has_any_pod =
+                    rule.peers.is_empty() || rule.peers.iter().any(|it| it.ip_block.is_some());
                 if direction == Direction::Egress && has_any_pod && rule.has_named_port() {
                     scopes.insert(IdentityScope::All);
                 }
-                peers.extend(rule.peers.iter().filter(|it| it.ip_block.is_none()).map(|it| (namespace, it)));
+                peers.extend(
+                    rule.peers
+                        .iter()
+                        .filter(|it| it.ip_block.is_none())
+                        .map(|it| (namespace, it)),
+                );
             }
         }
     }
@@ -66,20 +80,35 @@ fn scopes_of_filter(input: &PolicyInput) -> BTreeSet<IdentityScope> {
     if peers.len() > MAX_SIZE_PER_NAMESPACE {
         return [IdentityScope::All].into();
     }
-    scopes.extend(peers.into_iter().flat_map(|(namespace, peer)| scopes_of_peer(input, namespace, peer)));
+    scopes.extend(
+        peers
+            .into_iter()
+            .flat_map(|(namespace, peer)| scopes_of_peer(input, namespace, peer)),
+    );
     scopes
 }
 
 /// Returns the scopes for a peer of a policy in `namespace`.
-fn scopes_of_peer(input: &PolicyInput, namespace: &str, peer: &NetworkPolicyPeer) -> Vec<IdentityScope> {
+fn scopes_of_peer(
+    input: &PolicyInput,
+    namespace: &str,
+    peer: &NetworkPolicyPeer,
+) -> Vec<IdentityScope> {
     let Some(selector) = &peer.namespace_selector else {
         return vec![IdentityScope::Namespace(namespace.to_owned())];
     };
     let selector = label_selector(Some(selector));
-    let selected = input.namespaces.iter().filter(|it| selector.matches(&it.metadata.labels));
-    let namespaces = Vec::from_iter(selected.map(|it| IdentityScope::Namespace(it.name().to_owned())));
+    let selected = input
+        .namespaces
+        .iter()
+        .filter(|it| selector.matches(&it.metadata.labels));
+    let namespaces =
+        Vec::from_iter(selected.map(|it| IdentityScope::Namespace(it.name().to_owned())));
 
-    let labels = peer.pod_selector.as_ref().map(|it| label_selector(Some(it)).to_string());
+    let labels = peer
+        .pod_selector
+        .as_ref()
+        .map(|it| label_selector(Some(it)).to_string());
     match labels.filter(|labels| (1..=MAX_SELECTOR_BYTES).contains(&labels.len())) {
         Some(labels) if selector.is_everything() || namespaces.len() > MAX_NAMESPACES_PER_PEER => {
             vec![IdentityScope::Labels(labels)]

@@ -15,8 +15,11 @@ use super::*;
 
 const DNS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10));
 const NAMESPACES: [&str; 3] = ["x", "y", "kube-system"];
-const PROTOCOLS: [(Protocol, &str); 3] =
-    [(Protocol::Tcp, "TCP"), (Protocol::Udp, "UDP"), (Protocol::Sctp, "SCTP")];
+const PROTOCOLS: [(Protocol, &str); 3] = [
+    (Protocol::Tcp, "TCP"),
+    (Protocol::Udp, "UDP"),
+    (Protocol::Sctp, "SCTP"),
+];
 
 #[derive(Clone, Copy, Debug)]
 struct Connection {
@@ -42,8 +45,13 @@ fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn indexer<T: client_core::reflector::CacheObject + DeserializeOwned>(objects: &[Value]) -> Indexer<T> {
-    objects.iter().map(|object| serde_json::from_value(object.clone()).unwrap()).collect()
+fn indexer<T: client_core::reflector::CacheObject + DeserializeOwned>(
+    objects: &[Value],
+) -> Indexer<T> {
+    objects
+        .iter()
+        .map(|object| serde_json::from_value(object.clone()).unwrap())
+        .collect()
 }
 
 impl Cluster {
@@ -74,9 +82,17 @@ impl Cluster {
 
     fn input(&self) -> PolicyInput {
         let pods: Indexer<PodIdentity> = indexer(&self.pods);
-        let local = pods.iter().filter(|pod| pod.spec.node_name.as_deref() == Some("here"));
+        let local = pods
+            .iter()
+            .filter(|pod| pod.spec.node_name.as_deref() == Some("here"));
         let local = local.map(|pod| {
-            (pod.address(IpFamily::V4).unwrap(), LocalPod { key: pod.key(), uid: pod.uid().to_owned() })
+            (
+                pod.address(IpFamily::V4).unwrap(),
+                LocalPod {
+                    key: pod.key(),
+                    uid: pod.uid().to_owned(),
+                },
+            )
         });
         PolicyInput {
             policies: indexer(&self.policies),
@@ -90,17 +106,25 @@ impl Cluster {
     }
 
     fn pod(&self, address: IpAddr) -> Option<&Value> {
-        self.pods.iter().find(|pod| pod["ip"] == address.to_string())
+        self.pods
+            .iter()
+            .find(|pod| pod["ip"] == address.to_string())
     }
 
     /// Returns whether this node must allow a connection in one direction.
     fn allows(&self, direction: Direction, connection: Connection) -> bool {
         let (own, peer) = ends(direction, connection);
-        let Some(pod) = self.pod(own).filter(|pod| pod["nodeName"] == "here" && own != peer) else {
+        let Some(pod) = self
+            .pod(own)
+            .filter(|pod| pod["nodeName"] == "here" && own != peer)
+        else {
             return true;
         };
-        let (kind, peers_field) =
-            if direction == Direction::Ingress { ("Ingress", "from") } else { ("Egress", "to") };
+        let (kind, peers_field) = if direction == Direction::Ingress {
+            ("Ingress", "from")
+        } else {
+            ("Egress", "to")
+        };
         let namespace = &pod["metadata"]["namespace"];
         let selects = |policy: &&Value| {
             policy["metadata"]["namespace"] == *namespace
@@ -112,9 +136,13 @@ impl Cluster {
             let peers = list(&rule[peers_field]);
             let ports = list(&rule["ports"]);
             (peers.is_empty()
-                || peers.iter().any(|entry| self.peer_matches(entry, namespace, peer, peer_pod)))
+                || peers
+                    .iter()
+                    .any(|entry| self.peer_matches(entry, namespace, peer, peer_pod)))
                 && (ports.is_empty()
-                    || ports.iter().any(|entry| port_matches(entry, connection, destination_pod)))
+                    || ports
+                        .iter()
+                        .any(|entry| port_matches(entry, connection, destination_pod)))
         };
         let is_query = connection.destination == DNS
             && matches!(connection.port, Some((Protocol::Udp | Protocol::Tcp, 53)));
@@ -124,13 +152,17 @@ impl Cluster {
         });
         let allows_query = |rule: &Value| {
             let mut without_blocks = rule.clone();
-            let selectors: Vec<_> =
-                list(&rule["to"]).iter().filter(|entry| entry["ipBlock"].is_null()).collect();
+            let selectors: Vec<_> = list(&rule["to"])
+                .iter()
+                .filter(|entry| entry["ipBlock"].is_null())
+                .collect();
             without_blocks["to"] = json!(selectors);
             selectors.is_empty() == list(&rule["to"]).is_empty()
                 && allows(&without_blocks, core_dns.as_ref(), core_dns.as_ref())
         };
-        let mut rules = policies.iter().flat_map(|policy| list(&policy["spec"][direction.name()]));
+        let mut rules = policies
+            .iter()
+            .flat_map(|policy| list(&policy["spec"][direction.name()]));
         policies.is_empty()
             || rules.any(|rule| {
                 allows(rule, self.pod(peer), self.pod(connection.destination))
@@ -147,14 +179,20 @@ impl Cluster {
     ) -> bool {
         if let Some(block) = entry.get("ipBlock") {
             let contains = |cidr: &Value| {
-                cidr.as_str().unwrap().parse::<IpNet>().is_ok_and(|cidr| cidr.contains(&address))
+                cidr.as_str()
+                    .unwrap()
+                    .parse::<IpNet>()
+                    .is_ok_and(|cidr| cidr.contains(&address))
             };
             return contains(&block["cidr"]) && !list(&block["except"]).iter().any(contains);
         }
         let Some(pod) = pod else { return false };
         let name = &pod["metadata"]["namespace"];
-        let namespace =
-            self.namespaces.iter().find(|namespace| namespace["metadata"]["name"] == *name).unwrap();
+        let namespace = self
+            .namespaces
+            .iter()
+            .find(|namespace| namespace["metadata"]["name"] == *name)
+            .unwrap();
         let in_namespace = match entry.get("namespaceSelector") {
             Some(selector) => selector_matches(selector, namespace),
             None => name == policy_namespace,
@@ -165,16 +203,24 @@ impl Cluster {
 
 fn selector_matches(selector: &Value, object: &Value) -> bool {
     let labels = &object["metadata"]["labels"];
-    selector["matchLabels"].as_object().into_iter().flatten().all(|(key, value)| labels[key] == *value)
-        && list(&selector["matchExpressions"]).iter().all(|expression| {
-            let is_listed =
-                list(&expression["values"]).contains(&labels[expression["key"].as_str().unwrap()]);
-            is_listed == (expression["operator"] == "In")
-        })
+    selector["matchLabels"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .all(|(key, value)| labels[key] == *value)
+        && list(&selector["matchExpressions"])
+            .iter()
+            .all(|expression| {
+                let is_listed = list(&expression["values"])
+                    .contains(&labels[expression["key"].as_str().unwrap()]);
+                is_listed == (expression["operator"] == "In")
+            })
 }
 
 fn port_matches(entry: &Value, connection: Connection, destination: Option<&Value>) -> bool {
-    let Some((protocol, port)) = connection.port else { return false };
+    let Some((protocol, port)) = connection.port else {
+        return false;
+    };
     PROTOCOLS.contains(&(protocol, entry["protocol"].as_str().unwrap()))
         && match &entry["port"] {
             Value::Null => true,
@@ -182,9 +228,8 @@ fn port_matches(entry: &Value, connection: Connection, destination: Option<&Valu
                 list(&pod["ports"])
                     .contains(&json!({"name": name, "protocol": entry["protocol"], "port": port}))
             }),
-            first => {
-                (first.as_u64()..=entry["endPort"].as_u64().or(first.as_u64())).contains(&Some(port.into()))
-            }
+            first => (first.as_u64()..=entry["endPort"].as_u64().or(first.as_u64()))
+                .contains(&Some(port.into())),
         }
 }
 
@@ -199,7 +244,9 @@ fn ends(direction: Direction, connection: Connection) -> (IpAddr, IpAddr) {
 /// Evaluates a filter like the kernel.
 fn passes(ruleset: &PolicyRuleset, direction: Direction, connection: Connection) -> bool {
     let (own, other) = ends(direction, connection);
-    let Some(chains) = ruleset.isolated.get(&(direction, own)) else { return true };
+    let Some(chains) = ruleset.isolated.get(&(direction, own)) else {
+        return true;
+    };
     let matches = |rule: &AllowRule| {
         let (_, peer) = ends(rule.direction, connection);
         let peer_matches = match &rule.peer {
@@ -224,7 +271,11 @@ fn passes(ruleset: &PolicyRuleset, direction: Direction, connection: Connection)
         };
         peer_matches && port_matches
     };
-    own == other || chains.iter().flat_map(|name| &ruleset.chains[name]).any(matches)
+    own == other
+        || chains
+            .iter()
+            .flat_map(|name| &ruleset.chains[name])
+            .any(matches)
 }
 
 fn any_labels() -> impl Strategy<Value = Value> {
@@ -232,8 +283,7 @@ fn any_labels() -> impl Strategy<Value = Value> {
 }
 
 fn any_selector() -> impl Strategy<Value = Value> {
-    let expression =
-        |operator| json!({"matchExpressions": [{"key": "app", "operator": operator, "values": ["b"]}]});
+    let expression = |operator| json!({"matchExpressions": [{"key": "app", "operator": operator, "values": ["b"]}]});
     let labels = |key: &str, value| json!({"matchLabels": {key: value}});
     select(vec![
         json!({}),
@@ -251,8 +301,12 @@ fn any_protocol() -> impl Strategy<Value = &'static str> {
 
 fn any_peer() -> impl Strategy<Value = Value> {
     let cidr = || {
-        let pods = (0..6usize, 29..=32).prop_map(|(number, prefix)| format!("{}/{prefix}", address(number)));
-        prop_oneof![pods, select(vec!["0.0.0.0/0", "10.0.0.0/8", "128.0.0.0/1"]).prop_map(str::to_owned)]
+        let pods = (0..6usize, 29..=32)
+            .prop_map(|(number, prefix)| format!("{}/{prefix}", address(number)));
+        prop_oneof![
+            pods,
+            select(vec!["0.0.0.0/0", "10.0.0.0/8", "128.0.0.0/1"]).prop_map(str::to_owned)
+        ]
     };
     prop_oneof![
         2 => any_selector().prop_map(|pods| json!({"podSelector": pods})),
@@ -264,27 +318,49 @@ fn any_peer() -> impl Strategy<Value = Value> {
 }
 
 fn any_rules(peers_field: &'static str) -> impl Strategy<Value = Value> {
-    let ports = [json!({}), json!({"port": 53}), json!({"port": 80}), json!({"port": 80, "endPort": 81})];
+    let ports = [
+        json!({}),
+        json!({"port": 53}),
+        json!({"port": 80}),
+        json!({"port": 80, "endPort": 81}),
+    ];
     let names = ["web", "dns", "dns-tcp"].map(|name| json!({"port": name}));
-    let port = (select([&ports[..], &names].concat()), any_protocol()).prop_map(|(mut port, protocol)| {
-        port["protocol"] = protocol.into();
-        port
-    });
+    let port =
+        (select([&ports[..], &names].concat()), any_protocol()).prop_map(|(mut port, protocol)| {
+            port["protocol"] = protocol.into();
+            port
+        });
     let rule = (vec(any_peer(), 0..3), vec(port, 0..3));
-    vec(rule.prop_map(move |(peers, ports)| json!({peers_field: peers, "ports": ports})), 0..3)
-        .prop_map(Value::from)
+    vec(
+        rule.prop_map(move |(peers, ports)| json!({peers_field: peers, "ports": ports})),
+        0..3,
+    )
+    .prop_map(Value::from)
 }
 
 fn any_cluster() -> impl Strategy<Value = Cluster> {
     let namespace = || select(vec!["x", "x", "x", "y", "kube-system"]);
-    let port = (select(vec!["web", "dns"]), any_protocol(), 80..83)
-        .prop_map(|(name, protocol, port)| json!({"name": name, "protocol": protocol, "port": port}));
-    let pod = (namespace(), any_labels(), vec(port, 0..3).prop_map(Value::from));
-    let types = select(vec![json!(["Ingress"]), json!(["Egress"]), json!(["Ingress", "Egress"])]);
+    let port = (select(vec!["web", "dns"]), any_protocol(), 80..83).prop_map(
+        |(name, protocol, port)| json!({"name": name, "protocol": protocol, "port": port}),
+    );
+    let pod = (
+        namespace(),
+        any_labels(),
+        vec(port, 0..3).prop_map(Value::from),
+    );
+    let types = select(vec![
+        json!(["Ingress"]),
+        json!(["Egress"]),
+        json!(["Ingress", "Egress"]),
+    ]);
     let spec = (any_selector(), types, any_rules("from"), any_rules("to")).prop_map(
         |(selector, types, ingress, egress)| json!({"podSelector": selector, "policyTypes": types, "ingress": ingress, "egress": egress}),
     );
-    (vec(any_labels(), 3), vec(pod, 4), vec((namespace(), spec), 1..4))
+    (
+        vec(any_labels(), 3),
+        vec(pod, 4),
+        vec((namespace(), spec), 1..4),
+    )
         .prop_map(|(namespaces, pods, policies)| Cluster::new(namespaces, pods, policies))
 }
 
@@ -327,14 +403,25 @@ proptest! {
 
 /// Returns pods with these values of the label `app`, of which all accept connections from those with `client`.
 fn clients_only(apps: &[&str]) -> Cluster {
-    let pods = apps.iter().map(|app| ("x", json!({"app": app}), json!([]))).collect();
+    let pods = apps
+        .iter()
+        .map(|app| ("x", json!({"app": app}), json!([])))
+        .collect();
     let from = json!([{"podSelector": {"matchLabels": {"app": "client"}}}]);
     let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{"from": from}]});
     Cluster::new(vec![json!({})], pods, vec![("x", spec)])
 }
 
 fn reaches_first_pod(input: &PolicyInput, source: IpAddr) -> bool {
-    passes(&compile(input), Direction::Ingress, Connection { source, destination: address(0), port: None })
+    passes(
+        &compile(input),
+        Direction::Ingress,
+        Connection {
+            source,
+            destination: address(0),
+            port: None,
+        },
+    )
 }
 
 #[test]
@@ -364,7 +451,13 @@ fn local_pod_is_a_peer_before_its_status_has_the_address() {
     let mut cluster = clients_only(&["server", "other", "client"]);
     let input = cluster.input();
     cluster.pods[2]["ip"] = Value::Null;
-    assert!(reaches_first_pod(&PolicyInput { pods: indexer(&cluster.pods), ..input }, address(2)));
+    assert!(reaches_first_pod(
+        &PolicyInput {
+            pods: indexer(&cluster.pods),
+            ..input
+        },
+        address(2)
+    ));
 }
 
 #[test]
@@ -380,21 +473,29 @@ fn status_cannot_claim_local_or_external_addresses() {
 fn peer_departs_with_its_pod_but_not_with_its_label() {
     let previous = compile(&clients_only(&["server", "client", "other", "client"]).input());
     let input = clients_only(&["server", "other"]).input();
-    assert_eq!(departed_peers(&previous, &input), BTreeSet::from([address(3)]));
+    assert_eq!(
+        departed_peers(&previous, &input),
+        BTreeSet::from([address(3)])
+    );
 }
 
 #[test]
 fn addresses_of_other_pods_of_the_node_are_reserved() {
     let input = clients_only(&["a", "b", "c"]).input();
-    assert_eq!(reserved_addresses(&input.pods, "here", "n0"), BTreeSet::from([address(2)]));
+    assert_eq!(
+        reserved_addresses(&input.pods, "here", "n0"),
+        BTreeSet::from([address(2)])
+    );
 }
 
 #[test]
 fn oversized_policy_allows_nothing() {
-    for (rules, is_allowed) in [(MAX_SIZE_PER_NAMESPACE, true), (MAX_SIZE_PER_NAMESPACE + 1, false)] {
+    for (rules, is_allowed) in [
+        (MAX_SIZE_PER_NAMESPACE, true),
+        (MAX_SIZE_PER_NAMESPACE + 1, false),
+    ] {
         let mut cluster = clients_only(&["server", "client"]);
-        cluster.policies[0]["spec"] =
-            json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": vec![json!({}); rules]});
+        cluster.policies[0]["spec"] = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": vec![json!({}); rules]});
         assert_eq!(reaches_first_pod(&cluster.input(), address(1)), is_allowed);
         assert_eq!(compile(&cluster.input()).oversized.is_empty(), is_allowed);
     }
@@ -403,13 +504,24 @@ fn oversized_policy_allows_nothing() {
 /// Returns whether the IPv6 filter lets `source` reach fd00::1, which accepts these peers. The pod fd00::2 is a `client`.
 fn reaches_by_ipv6(from: &Value, source: &str) -> bool {
     let mut cluster = clients_only(&["server", "client"]);
-    (cluster.pods[0]["secondaryIP"], cluster.pods[1]["secondaryIP"]) = (json!("fd00::1"), json!("fd00::2"));
+    (
+        cluster.pods[0]["secondaryIP"],
+        cluster.pods[1]["secondaryIP"],
+    ) = (json!("fd00::1"), json!("fd00::2"));
     cluster.policies[0]["spec"]["ingress"][0]["from"] = json!([from]);
     let input = cluster.input();
     let destination = "fd00::1".parse().unwrap();
     let local = [(destination, input.local[&address(0)].clone())].into();
-    let input = PolicyInput { local, pod_cidr: "fd00::/56".parse().unwrap(), ..input };
-    let connection = Connection { source: source.parse().unwrap(), destination, port: None };
+    let input = PolicyInput {
+        local,
+        pod_cidr: "fd00::/56".parse().unwrap(),
+        ..input
+    };
+    let connection = Connection {
+        source: source.parse().unwrap(),
+        destination,
+        port: None,
+    };
     passes(&compile(&input), Direction::Ingress, connection)
 }
 

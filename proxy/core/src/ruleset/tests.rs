@@ -29,7 +29,9 @@ impl Kernel {
     /// Returns the backends that connections to a frontend can reach.
     fn reachable(&self, frontend: Frontend, clients: Clients) -> BTreeSet<Backend> {
         let chain = self.entries.iter().find_map(|entry| match *entry {
-            Entry::Frontend(key, those, chain) if (key, those) == (frontend, clients) => Some(chain),
+            Entry::Frontend(key, those, chain) if (key, those) == (frontend, clients) => {
+                Some(chain)
+            }
             _ => None,
         });
         let chain = chain.map(|id| {
@@ -39,16 +41,22 @@ impl Kernel {
             };
             self.entries.iter().find_map(with_id).unwrap()
         });
-        let Some(Chain::Select(selector)) = chain else { return BTreeSet::new() };
+        let Some(Chain::Select(selector)) = chain else {
+            return BTreeSet::new();
+        };
         let backend = |number| {
             self.entries.iter().find_map(|entry| match *entry {
-                Entry::Backend(key, those, n, backend) if (key, those, n) == (frontend, clients, number) => {
+                Entry::Backend(key, those, n, backend)
+                    if (key, those, n) == (frontend, clients, number) =>
+                {
                     Some(backend)
                 }
                 _ => None,
             })
         };
-        (0..selector.size).map(|number| backend(number).unwrap()).collect()
+        (0..selector.size)
+            .map(|number| backend(number).unwrap())
+            .collect()
     }
 
     fn check(&self, services: &BTreeMap<String, ServiceRules>) {
@@ -60,15 +68,21 @@ impl Kernel {
             }
         }
         for (frontend, pool) in &pools {
-            for (clients, backends) in
-                [(Clients::All, &pool.backends), (Clients::Internal, &pool.internal_backends)]
-            {
-                assert_eq!(self.reachable(*frontend, clients), backends.iter().copied().collect());
+            for (clients, backends) in [
+                (Clients::All, &pool.backends),
+                (Clients::Internal, &pool.internal_backends),
+            ] {
+                assert_eq!(
+                    self.reachable(*frontend, clients),
+                    backends.iter().copied().collect()
+                );
             }
         }
         let mut fresh = Ruleset::default();
-        let needed: BTreeSet<_> =
-            pools.iter().flat_map(|(frontend, pool)| fresh.entries(*frontend, pool)).collect();
+        let needed: BTreeSet<_> = pools
+            .iter()
+            .flat_map(|(frontend, pool)| fresh.entries(*frontend, pool))
+            .collect();
         assert_eq!(self.entries.len(), needed.len());
     }
 }
@@ -83,16 +97,30 @@ fn has_same_key(one: Entry, other: Entry) -> bool {
 }
 
 fn backend(last: u8) -> Backend {
-    Backend { address: IpAddr::V4(Ipv4Addr::new(10, 244, 0, last)), port: 8080, is_local: last < 4 }
+    Backend {
+        address: IpAddr::V4(Ipv4Addr::new(10, 244, 0, last)),
+        port: 8080,
+        is_local: last < 4,
+    }
 }
 
 fn frontend(service: u8, protocol: Protocol) -> Frontend {
-    Frontend { address: IpAddr::V4(Ipv4Addr::new(10, 96, 0, service)), protocol, port: 80 }
+    Frontend {
+        address: IpAddr::V4(Ipv4Addr::new(10, 96, 0, service)),
+        protocol,
+        port: 80,
+    }
 }
 
 fn rules(service: u8, protocol: Protocol, backends: &[u8]) -> ServiceRules {
     let backends = backends.iter().copied().map(backend).collect();
-    BTreeMap::from([(frontend(service, protocol), BackendPool { backends, ..BackendPool::default() })])
+    BTreeMap::from([(
+        frontend(service, protocol),
+        BackendPool {
+            backends,
+            ..BackendPool::default()
+        },
+    )])
 }
 
 /// New rules of one service, and whether the kernel loses its rules afterwards.
@@ -111,9 +139,17 @@ struct Step {
 fn step() -> impl Strategy<Value = Step> {
     let target = (0u8..4, 0u8..3, prop::collection::btree_set(1u8..9, 0..6));
     let flags = (any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>());
-    (target, flags).prop_map(|((service, frontend, backends), (masquerade, exclusive, removed, rebuilt))| {
-        Step { service, frontend, backends, masquerade, exclusive, removed, rebuilt }
-    })
+    (target, flags).prop_map(
+        |((service, frontend, backends), (masquerade, exclusive, removed, rebuilt))| Step {
+            service,
+            frontend,
+            backends,
+            masquerade,
+            exclusive,
+            removed,
+            rebuilt,
+        },
+    )
 }
 
 proptest! {
@@ -166,7 +202,12 @@ fn adding_a_backend_keeps_the_numbers_of_others() {
         .collect();
     assert_eq!(
         moved,
-        [&RulesetChange::Add(Entry::Backend(frontend(1, Protocol::Tcp), Clients::All, 2, backend(4)))]
+        [&RulesetChange::Add(Entry::Backend(
+            frontend(1, Protocol::Tcp),
+            Clients::All,
+            2,
+            backend(4)
+        ))]
     );
 }
 
@@ -186,26 +227,44 @@ fn changing_the_frontend_keeps_the_chain() {
 fn exclusive_service_wins_a_shared_frontend() {
     let mut ruleset = Ruleset::default();
     let mut exclusive = rules(1, Protocol::Tcp, &[5]);
-    exclusive.values_mut().for_each(|pool| pool.exclusive = true);
+    exclusive
+        .values_mut()
+        .for_each(|pool| pool.exclusive = true);
     ruleset.set("default/web", exclusive);
-    assert_eq!(ruleset.set("another/web", rules(1, Protocol::Tcp, &[6])), RulesetUpdate::default());
+    assert_eq!(
+        ruleset.set("another/web", rules(1, Protocol::Tcp, &[6])),
+        RulesetUpdate::default()
+    );
     let taken_over = ruleset.set("default/web", ServiceRules::new());
-    assert!(taken_over.changes.contains(&RulesetChange::Add(Entry::Backend(
-        frontend(1, Protocol::Tcp),
-        Clients::All,
-        0,
-        backend(6)
-    ))));
+    assert!(
+        taken_over
+            .changes
+            .contains(&RulesetChange::Add(Entry::Backend(
+                frontend(1, Protocol::Tcp),
+                Clients::All,
+                0,
+                backend(6)
+            )))
+    );
 }
 
 #[test]
 fn removing_a_udp_backend_reports_stale_flows() {
     let mut ruleset = Ruleset::default();
     let mut stale = |service, protocol, backends: &[u8]| {
-        ruleset.set(&format!("default/{service}"), rules(service, protocol, backends)).stale_udp_frontends
+        ruleset
+            .set(
+                &format!("default/{service}"),
+                rules(service, protocol, backends),
+            )
+            .stale_udp_frontends
     };
     let udp = frontend(1, Protocol::Udp);
-    assert_eq!(stale(1, Protocol::Udp, &[5, 6]), [udp], "flows from before a restart");
+    assert_eq!(
+        stale(1, Protocol::Udp, &[5, 6]),
+        [udp],
+        "flows from before a restart"
+    );
     assert_eq!(stale(1, Protocol::Udp, &[6]), [udp]);
     assert!(stale(1, Protocol::Udp, &[6, 7]).is_empty());
     assert!(stale(2, Protocol::Tcp, &[5]).is_empty());

@@ -17,7 +17,12 @@ pub struct PortEndpoints<'a> {
 
 impl<'a> PortEndpoints<'a> {
     /// Collects the endpoints of a port in one family.
-    pub fn new(port_name: &str, family: IpFamily, slices: &[&'a EndpointSlice], node: &'a LocalNode) -> Self {
+    pub fn new(
+        port_name: &str,
+        family: IpFamily,
+        slices: &[&'a EndpointSlice],
+        node: &'a LocalNode,
+    ) -> Self {
         Self::collect(|slice| target_port(port_name, slice), family, slices, node)
     }
 
@@ -33,12 +38,25 @@ impl<'a> PortEndpoints<'a> {
         node: &'a LocalNode,
     ) -> Self {
         let mut endpoints = Vec::new();
-        for slice in slices.iter().filter(|slice| slice.address_type == family.name()) {
+        for slice in slices
+            .iter()
+            .filter(|slice| slice.address_type == family.name())
+        {
             if let Some(number) = port(slice) {
-                endpoints.extend(slice.endpoints.iter().flatten().map(|endpoint| (endpoint, number)));
+                endpoints.extend(
+                    slice
+                        .endpoints
+                        .iter()
+                        .flatten()
+                        .map(|endpoint| (endpoint, number)),
+                );
             }
         }
-        PortEndpoints { endpoints, family, node }
+        PortEndpoints {
+            endpoints,
+            family,
+            node,
+        }
     }
 
     /// Returns the backends for the traffic policy `Local`.
@@ -56,12 +74,18 @@ impl<'a> PortEndpoints<'a> {
         let mut endpoints = self.endpoints.clone();
         endpoints.retain(|(endpoint, _)| !is_on_any(endpoint, &self.node.unreachable_nodes));
         let reachable = PortEndpoints { endpoints, ..*self }.preferred();
-        if reachable.is_empty() { self.preferred() } else { reachable }
+        if reachable.is_empty() {
+            self.preferred()
+        } else {
+            reachable
+        }
     }
 
     /// Returns the backends that are not terminating, whether they are ready or not.
     pub fn not_terminating(&self) -> Vec<Backend> {
-        self.select(|endpoint| endpoint.conditions.as_ref().and_then(|it| it.terminating) != Some(true))
+        self.select(|endpoint| {
+            endpoint.conditions.as_ref().and_then(|it| it.terminating) != Some(true)
+        })
     }
 
     /// Returns the backends with a hint for this node, otherwise those with a hint for its zone, otherwise all.
@@ -72,7 +96,11 @@ impl<'a> PortEndpoints<'a> {
         };
         let for_zone = |hints: &EndpointHints| {
             let zones = hints.for_zones.as_ref().filter(|zones| !zones.is_empty())?;
-            Some(zones.iter().any(|zone| Some(&zone.name) == self.node.zone.as_ref()))
+            Some(
+                zones
+                    .iter()
+                    .any(|zone| Some(&zone.name) == self.node.zone.as_ref()),
+            )
         };
         let non_empty = |backends: Vec<Backend>| (!backends.is_empty()).then_some(backends);
         non_empty(self.hinted(for_node))
@@ -85,7 +113,11 @@ impl<'a> PortEndpoints<'a> {
     /// because the hints are just being added or removed (KEP-2433).
     fn hinted(&self, matches: impl Fn(&EndpointHints) -> Option<bool>) -> Vec<Backend> {
         let hint = |endpoint: &Endpoint| matches(endpoint.hints.as_ref()?);
-        if self.endpoints.iter().any(|(endpoint, _)| is_ready(endpoint) && hint(endpoint).is_none()) {
+        if self
+            .endpoints
+            .iter()
+            .any(|(endpoint, _)| is_ready(endpoint) && hint(endpoint).is_none())
+        {
             return Vec::new();
         }
         self.select(|endpoint| is_ready(endpoint) && hint(endpoint) == Some(true))
@@ -94,11 +126,20 @@ impl<'a> PortEndpoints<'a> {
     fn select(&self, matches: impl Fn(&Endpoint) -> bool) -> Vec<Backend> {
         // An endpoint can be in several slices.
         let mut backends = BTreeMap::new();
-        for (endpoint, port) in self.endpoints.iter().filter(|(endpoint, _)| matches(endpoint)) {
+        for (endpoint, port) in self
+            .endpoints
+            .iter()
+            .filter(|(endpoint, _)| matches(endpoint))
+        {
             // The API refuses only link-local addresses, as in Kubernetes.
-            let is_usable = |it: &IpAddr| self.family.has(*it) && !formats::cidr::may_be_cloud_metadata(*it);
+            let is_usable =
+                |it: &IpAddr| self.family.has(*it) && !formats::cidr::may_be_cloud_metadata(*it);
             for address in addresses(endpoint.addresses.iter()).filter(is_usable) {
-                let backend = Backend { address, port: *port, is_local: is_on(endpoint, self.node) };
+                let backend = Backend {
+                    address,
+                    port: *port,
+                    is_local: is_on(endpoint, self.node),
+                };
                 backends.insert((address, port), backend);
             }
         }
@@ -108,8 +149,9 @@ impl<'a> PortEndpoints<'a> {
 
 fn target_port(port_name: &str, slice: &EndpointSlice) -> Option<u16> {
     let ports = slice.ports.iter().flatten();
-    let number =
-        ports.filter(|item| item.name.as_deref().unwrap_or_default() == port_name).find_map(|item| item.port);
+    let number = ports
+        .filter(|item| item.name.as_deref().unwrap_or_default() == port_name)
+        .find_map(|item| item.port);
     number.and_then(port_number)
 }
 
@@ -120,17 +162,26 @@ pub fn is_on(endpoint: &Endpoint, node: &LocalNode) -> bool {
 
 /// Returns whether an endpoint is on one of `nodes`.
 pub fn is_on_any(endpoint: &Endpoint, nodes: &BTreeSet<String>) -> bool {
-    endpoint.node_name.as_ref().is_some_and(|name| nodes.contains(name))
+    endpoint
+        .node_name
+        .as_ref()
+        .is_some_and(|name| nodes.contains(name))
 }
 
 /// Returns whether an endpoint is ready.
 pub fn is_ready(endpoint: &Endpoint) -> bool {
     // An unset `ready` means true.
-    endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true)
+    endpoint
+        .conditions
+        .as_ref()
+        .and_then(|conditions| conditions.ready)
+        .unwrap_or(true)
 }
 
 /// Returns whether an endpoint is terminating, but still accepts connections.
 pub fn is_serving_while_terminating(endpoint: &Endpoint) -> bool {
-    let Some(conditions) = &endpoint.conditions else { return false };
+    let Some(conditions) = &endpoint.conditions else {
+        return false;
+    };
     conditions.serving.unwrap_or(false) && conditions.terminating.unwrap_or(false)
 }

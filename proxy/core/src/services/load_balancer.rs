@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use api_typed::load_balancer::{
-    AddressSource, assigned_ports, has_local_policy, ingress, ingress_address, is_gateway, is_load_balancer,
+    AddressSource, assigned_ports, has_local_policy, ingress, ingress_address, is_gateway,
+    is_load_balancer,
 };
 use api_typed::object::Object;
 use formats::cidr::{IpFamily, IpNet};
@@ -13,18 +14,31 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
 use super::backends::{is_on, is_ready, is_serving_while_terminating};
-use super::{AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, families, port_number};
+use super::{
+    AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, families, port_number,
+};
 
 /// Returns frontends that refuse connections, for the ports that a Service holds on an address of the pool. They apply
 /// where [`rules`] has none, so the address never leads to the programs of the node that announces it.
 pub(super) fn closed_pool_ports(service: &Service) -> ServiceRules {
     let mut rules = ServiceRules::new();
     if AddressSource::of(service) == Some(AddressSource::Pool) {
-        let closed = BackendPool { address_use: AddressUse::Pool, exclusive: true, ..BackendPool::default() };
+        let closed = BackendPool {
+            address_use: AddressUse::Pool,
+            exclusive: true,
+            ..BackendPool::default()
+        };
         for address in virtual_addresses(service) {
-            rules.extend(
-                ports(service).map(|(protocol, port)| (Frontend { address, protocol, port }, closed.clone())),
-            );
+            rules.extend(ports(service).map(|(protocol, port)| {
+                (
+                    Frontend {
+                        address,
+                        protocol,
+                        port,
+                    },
+                    closed.clone(),
+                )
+            }));
         }
     }
     rules
@@ -39,7 +53,8 @@ pub(super) fn rules(
     node: &LocalNode,
 ) -> ServiceRules {
     let source = AddressSource::of(service);
-    let is_assigned = source.is_none() || ports(service).any(|assigned| assigned == (protocol, port));
+    let is_assigned =
+        source.is_none() || ports(service).any(|assigned| assigned == (protocol, port));
     if !is_load_balancer(service) || !is_assigned {
         return ServiceRules::new();
     }
@@ -49,42 +64,77 @@ pub(super) fn rules(
         (Some(AddressSource::Pool), true) => {
             // Any user can set the label, and a program that listens on all addresses would get the connections.
             let mut addresses = virtual_addresses(service);
-            addresses.retain(|address| protocol == Protocol::Tcp && gateway_may_listen(node, *address, port));
-            (addresses, BackendPool { address_use: AddressUse::Gateway, ..BackendPool::default() })
+            addresses.retain(|address| {
+                protocol == Protocol::Tcp && gateway_may_listen(node, *address, port)
+            });
+            (
+                addresses,
+                BackendPool {
+                    address_use: AddressUse::Gateway,
+                    ..BackendPool::default()
+                },
+            )
         }
-        (Some(AddressSource::Pool), false) => {
-            (virtual_addresses(service), BackendPool { address_use: AddressUse::Pool, ..external.clone() })
-        }
+        (Some(AddressSource::Pool), false) => (
+            virtual_addresses(service),
+            BackendPool {
+                address_use: AddressUse::Pool,
+                ..external.clone()
+            },
+        ),
         (None, _) => (virtual_addresses(service), external.clone()),
     };
     let rule = |address: IpAddr| {
         let source_ranges = source_ranges(service, address, node);
-        let pool = BackendPool { source_ranges, exclusive: source.is_some(), ..pool.clone() };
-        (Frontend { address, protocol, port }, pool)
+        let pool = BackendPool {
+            source_ranges,
+            exclusive: source.is_some(),
+            ..pool.clone()
+        };
+        (
+            Frontend {
+                address,
+                protocol,
+                port,
+            },
+            pool,
+        )
     };
-    addresses.into_iter().filter(|it| family.has(*it)).map(rule).collect()
+    addresses
+        .into_iter()
+        .filter(|it| family.has(*it))
+        .map(rule)
+        .collect()
 }
 
 /// Returns the addresses on which a node serves a load balancer that has no address of its own.
 fn own_addresses(service: &Service, node: &LocalNode) -> Vec<IpAddr> {
     let main = &node.load_balancer_addresses;
-    let others = node.served_addresses().filter(|it| !main.is_empty() && !main.contains(it));
+    let others = node
+        .served_addresses()
+        .filter(|it| !main.is_empty() && !main.contains(it));
     in_families(service, main.iter().copied().chain(others))
 }
 
 fn gateway_may_listen(node: &LocalNode, address: IpAddr, port: u16) -> bool {
-    node.gateway_sockets.as_ref().is_none_or(|sockets| sockets.contains(&(address, port).into()))
+    node.gateway_sockets
+        .as_ref()
+        .is_none_or(|sockets| sockets.contains(&(address, port).into()))
 }
 
 /// Returns the addresses that packets still have as their destination when they arrive at a node (KEP-1860).
 fn virtual_addresses(service: &Service) -> Vec<IpAddr> {
-    let ingress = ingress(service).iter().filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
+    let ingress = ingress(service)
+        .iter()
+        .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
     in_families(service, ingress.filter_map(ingress_address))
 }
 
 fn in_families(service: &Service, addresses: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
     let families = families(service);
-    addresses.filter(|it| families.contains(&IpFamily::of(*it))).collect()
+    addresses
+        .filter(|it| families.contains(&IpFamily::of(*it)))
+        .collect()
 }
 
 fn ports(service: &Service) -> impl Iterator<Item = (Protocol, u16)> {
@@ -94,7 +144,11 @@ fn ports(service: &Service) -> impl Iterator<Item = (Protocol, u16)> {
 
 /// Returns the networks that may connect to a load balancer; `None` if all may.
 pub(crate) fn admitted_networks(service: &Service) -> Option<Vec<IpNet>> {
-    let field = service.spec.as_ref()?.load_balancer_source_ranges.as_deref();
+    let field = service
+        .spec
+        .as_ref()?
+        .load_balancer_source_ranges
+        .as_deref();
     addresses::source_ranges(field, service.annotation(SOURCE_RANGES_ANNOTATION))
 }
 
@@ -103,7 +157,11 @@ fn source_ranges(service: &Service, address: IpAddr, node: &LocalNode) -> Option
     let mut ranges = admitted_networks(service)?;
     ranges.retain(|range| IpFamily::of(address).has(*range));
     // Connections of the announcing node come from the address itself.
-    if node.load_balancer_addresses.iter().any(|own| ranges.iter().any(|range| range.contains(own))) {
+    if node
+        .load_balancer_addresses
+        .iter()
+        .any(|own| ranges.iter().any(|range| range.contains(own)))
+    {
         ranges.push(address.into());
     }
     Some(ranges)
@@ -113,8 +171,17 @@ fn source_ranges(service: &Service, address: IpAddr, node: &LocalNode) -> Option
 /// it takes no port from another program.
 pub fn bound_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend> {
     let ports = ports_on_nodes(service);
-    let on = |address| ports.iter().map(move |&(protocol, port)| Frontend { address, protocol, port });
-    own_addresses(service, node).into_iter().flat_map(on).collect()
+    let on = |address| {
+        ports.iter().map(move |&(protocol, port)| Frontend {
+            address,
+            protocol,
+            port,
+        })
+    };
+    own_addresses(service, node)
+        .into_iter()
+        .flat_map(on)
+        .collect()
 }
 
 /// Returns the ports that a Service holds on the addresses of the nodes, unless it is that of a Gateway.
@@ -129,8 +196,13 @@ pub(crate) fn ports_on_nodes(service: &Service) -> Vec<(Protocol, u16)> {
 
 /// Returns the addresses of the pool that the node may announce. With `externalTrafficPolicy: Local`, it needs a ready
 /// endpoint in the family of the address, or a terminating one if no node has a ready one.
-pub fn announceable_addresses(service: &Service, slices: &[&EndpointSlice], node: &LocalNode) -> Vec<IpAddr> {
-    let is_in_pool = is_load_balancer(service) && AddressSource::of(service) == Some(AddressSource::Pool);
+pub fn announceable_addresses(
+    service: &Service,
+    slices: &[&EndpointSlice],
+    node: &LocalNode,
+) -> Vec<IpAddr> {
+    let is_in_pool =
+        is_load_balancer(service) && AddressSource::of(service) == Some(AddressSource::Pool);
     if !is_in_pool || node.load_balancer_addresses.is_empty() {
         return Vec::new();
     }
@@ -138,7 +210,11 @@ pub fn announceable_addresses(service: &Service, slices: &[&EndpointSlice], node
     if has_local_policy(service) && !is_gateway(service) {
         addresses.retain(|address| {
             let all = || endpoints(slices, IpFamily::of(*address));
-            let is_usable = if all().any(is_ready) { is_ready } else { is_serving_while_terminating };
+            let is_usable = if all().any(is_ready) {
+                is_ready
+            } else {
+                is_serving_while_terminating
+            };
             all().any(|endpoint| is_on(endpoint, node) && is_usable(endpoint))
         });
     }
@@ -147,22 +223,37 @@ pub fn announceable_addresses(service: &Service, slices: &[&EndpointSlice], node
 
 /// Returns the frontends of `healthCheckNodePort`: one for each family of the Service.
 pub fn health_check_frontends(service: &Service) -> Vec<Frontend> {
-    let port = service.spec.as_ref().and_then(|spec| port_number(spec.health_check_node_port?));
+    let port = service
+        .spec
+        .as_ref()
+        .and_then(|spec| port_number(spec.health_check_node_port?));
     let Some(port) = port.filter(|_| is_load_balancer(service) && has_local_policy(service)) else {
         return Vec::new();
     };
-    let frontend =
-        |family: IpFamily| Frontend { address: family.unspecified(), protocol: Protocol::Tcp, port };
+    let frontend = |family: IpFamily| Frontend {
+        address: family.unspecified(),
+        protocol: Protocol::Tcp,
+        port,
+    };
     families(service).into_iter().map(frontend).collect()
 }
 
 /// Returns the number of ready endpoints on the node, which the health check of a family reports.
 pub fn local_endpoints(slices: &[&EndpointSlice], family: IpFamily, node: &LocalNode) -> usize {
-    let local = endpoints(slices, family).filter(|endpoint| is_on(endpoint, node) && is_ready(endpoint));
-    local.filter_map(|endpoint| endpoint.addresses.first()).collect::<BTreeSet<_>>().len()
+    let local =
+        endpoints(slices, family).filter(|endpoint| is_on(endpoint, node) && is_ready(endpoint));
+    local
+        .filter_map(|endpoint| endpoint.addresses.first())
+        .collect::<BTreeSet<_>>()
+        .len()
 }
 
-fn endpoints<'a>(slices: &[&'a EndpointSlice], family: IpFamily) -> impl Iterator<Item = &'a Endpoint> {
-    let slices = slices.iter().filter(move |slice| slice.address_type == family.name());
+fn endpoints<'a>(
+    slices: &[&'a EndpointSlice],
+    family: IpFamily,
+) -> impl Iterator<Item = &'a Endpoint> {
+    let slices = slices
+        .iter()
+        .filter(move |slice| slice.address_type == family.name());
     slices.flat_map(|slice| slice.endpoints.iter().flatten())
 }

@@ -9,17 +9,26 @@ use std::net::Ipv4Addr;
 use formats::cidr::IpFamily;
 use k8s_openapi::api::core::v1::Service;
 
-use super::{AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, families, port_number};
+use super::{
+    AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, families, port_number,
+};
 
 /// Returns the frontends on which the proxy listens for a Service. There are none unless both the node and the Service
 /// have IPv4.
 pub fn localhost_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend> {
     let has_ipv4 = node.address.is_some() && families(service).contains(&IpFamily::V4);
-    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let ports = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.ports.iter().flatten());
     ports
         .filter(|port| has_ipv4 && Protocol::parse(port.protocol.as_deref()) == Some(Protocol::Tcp))
         .filter_map(|port| port.node_port.and_then(port_number))
-        .map(|port| Frontend { address: Ipv4Addr::LOCALHOST.into(), protocol: Protocol::Tcp, port })
+        .map(|port| Frontend {
+            address: Ipv4Addr::LOCALHOST.into(),
+            protocol: Protocol::Tcp,
+            port,
+        })
         .collect()
 }
 
@@ -29,10 +38,18 @@ pub fn localhost_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend>
 /// The caller must remove the frontends that it cannot bind: another program must not get their connections.
 pub fn add_localhost_rules(rules: &mut ServiceRules, service: &Service, node: &LocalNode) {
     for frontend in localhost_frontends(service, node) {
-        let node_port = rules.get(&Frontend { address: IpFamily::V4.unspecified(), ..frontend });
-        if node_port.is_some_and(|pool| !pool.backends.is_empty() || !pool.internal_backends.is_empty()) {
-            let pool =
-                BackendPool { exclusive: true, address_use: AddressUse::Localhost, ..BackendPool::default() };
+        let node_port = rules.get(&Frontend {
+            address: IpFamily::V4.unspecified(),
+            ..frontend
+        });
+        if node_port
+            .is_some_and(|pool| !pool.backends.is_empty() || !pool.internal_backends.is_empty())
+        {
+            let pool = BackendPool {
+                exclusive: true,
+                address_use: AddressUse::Localhost,
+                ..BackendPool::default()
+            };
             rules.insert(frontend, pool);
         }
     }
@@ -56,12 +73,21 @@ mod tests {
     fn only_tcp_node_ports_with_backends_pass_to_the_socket() {
         let service: Service = serde_json::from_str(SERVICE).unwrap();
         let slice: EndpointSlice = serde_json::from_str(SLICE).unwrap();
-        for (address, expected) in [(Some(Ipv4Addr::new(10, 89, 0, 11)), vec![30080]), (None, vec![])] {
-            let node = LocalNode { address, ..LocalNode::new("a", None) };
+        for (address, expected) in [
+            (Some(Ipv4Addr::new(10, 89, 0, 11)), vec![30080]),
+            (None, vec![]),
+        ] {
+            let node = LocalNode {
+                address,
+                ..LocalNode::new("a", None)
+            };
             let mut rules = build_service_rules(&service, &[&slice], &node);
             add_localhost_rules(&mut rules, &service, &node);
-            let ports: Vec<u16> =
-                rules.keys().filter(|it| it.address.is_loopback()).map(|it| it.port).collect();
+            let ports: Vec<u16> = rules
+                .keys()
+                .filter(|it| it.address.is_loopback())
+                .map(|it| it.port)
+                .collect();
             assert_eq!(ports, expected);
         }
     }

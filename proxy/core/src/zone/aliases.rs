@@ -26,7 +26,10 @@ const MAX_NAME: usize = 253;
 /// Returns the first [`MAX_DNS_ALIASES`] aliases of a Service, in lower case.
 pub fn dns_aliases(service: &Service) -> BTreeSet<String> {
     let names = listed(service).take(MAX_DNS_ALIASES);
-    names.filter(|name| name.len() <= MAX_NAME).map(str::to_ascii_lowercase).collect()
+    names
+        .filter(|name| name.len() <= MAX_NAME)
+        .map(str::to_ascii_lowercase)
+        .collect()
 }
 
 /// Returns the first alias of a Service that is ignored because it has too many.
@@ -35,8 +38,13 @@ pub fn first_excess_alias(service: &Service) -> Option<&str> {
 }
 
 fn listed(service: &Service) -> impl Iterator<Item = &str> {
-    let names = service.annotation(DNS_ALIASES).unwrap_or_default().split(',');
-    names.map(|name| name.trim().trim_end_matches('.')).filter(|name| !name.is_empty())
+    let names = service
+        .annotation(DNS_ALIASES)
+        .unwrap_or_default()
+        .split(',');
+    names
+        .map(|name| name.trim().trim_end_matches('.'))
+        .filter(|name| !name.is_empty())
 }
 
 /// Pods of this node whose queries are also tried in their namespace. Programs such as nginx, which are told to ask
@@ -56,20 +64,31 @@ impl ShortNameClients {
                 self.owners.remove(&address);
             }
         }
-        let Some(pod) = pod.filter(|pod| wants_short_names(pod)) else { return };
-        let all: Vec<IpAddr> = addresses(pod).into_iter().filter_map(|text| text.parse().ok()).collect();
-        self.owners.extend(all.iter().map(|address| (*address, key.clone())));
+        let Some(pod) = pod.filter(|pod| wants_short_names(pod)) else {
+            return;
+        };
+        let all: Vec<IpAddr> = addresses(pod)
+            .into_iter()
+            .filter_map(|text| text.parse().ok())
+            .collect();
+        self.owners
+            .extend(all.iter().map(|address| (*address, key.clone())));
         self.addresses.insert(key, all);
     }
 
     /// Returns the namespace of the client with an address.
     pub(super) fn namespace(&self, client: IpAddr) -> Option<&str> {
-        self.owners.get(&client).map(|(namespace, _)| namespace.as_str())
+        self.owners
+            .get(&client)
+            .map(|(namespace, _)| namespace.as_str())
     }
 }
 
 fn wants_short_names(pod: &Pod) -> bool {
     // A pod in the host's network shares its address with programs of other namespaces.
-    let has_own_address = pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true));
+    let has_own_address = pod
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.host_network != Some(true));
     pod.annotation(DOCKER_DNS) == Some("true") && has_own_address && !is_terminal(pod)
 }

@@ -24,13 +24,14 @@ type Writes = Vec<(&'static str, Option<&'static str>)>;
 fn selected(writes: &Writes, revision: usize, uri: &str) -> BTreeMap<&'static str, Value> {
     let mut pods = BTreeMap::new();
     for (index, (name, app)) in writes[..revision].iter().enumerate() {
-        let is_in_namespace = !uri.contains("/namespaces/") || uri.contains(&format!("/namespaces/{name}/"));
-        let has_label = |app: &&str| !uri.contains("labelSelector") || uri.contains(&format!("app%3D{app}"));
+        let is_in_namespace =
+            !uri.contains("/namespaces/") || uri.contains(&format!("/namespaces/{name}/"));
+        let has_label =
+            |app: &&str| !uri.contains("labelSelector") || uri.contains(&format!("app%3D{app}"));
         pods.remove(name);
         if let Some(app) = app.filter(has_label).filter(|_| is_in_namespace) {
             let version = (index + 1).to_string();
-            let metadata =
-                json!({"namespace": name, "name": name, "resourceVersion": version, "labels": {"app": app}});
+            let metadata = json!({"namespace": name, "name": name, "resourceVersion": version, "labels": {"app": app}});
             pods.insert(*name, json!({"metadata": metadata, "ip": "10.244.0.2"}));
         }
     }
@@ -41,10 +42,14 @@ fn respond(writes: watch::Receiver<Writes>, uri: String) -> BoxStream<'static, V
     if uri.contains(STALLED) {
         return stream::pending().boxed();
     }
-    let Some((_, version)) = uri.split_once("resourceVersion=").filter(|_| uri.contains("watch=true")) else {
+    let Some((_, version)) = uri
+        .split_once("resourceVersion=")
+        .filter(|_| uri.contains("watch=true"))
+    else {
         let writes = writes.borrow();
         let items = Vec::from_iter(selected(&writes, writes.len(), &uri).into_values());
-        let list = json!({"metadata": {"resourceVersion": writes.len().to_string()}, "items": items});
+        let list =
+            json!({"metadata": {"resourceVersion": writes.len().to_string()}, "items": items});
         return stream::iter([list]).boxed();
     };
 
@@ -53,7 +58,10 @@ fn respond(writes: watch::Receiver<Writes>, uri: String) -> BoxStream<'static, V
         let mut writes = writes.clone();
         let uri = uri.clone();
         async move {
-            let writes = writes.wait_for(|writes| writes.len() > revision).await.unwrap();
+            let writes = writes
+                .wait_for(|writes| writes.len() > revision)
+                .await
+                .unwrap();
             let find = |at| selected(&writes, at, &uri).remove(writes[revision].0);
             let modified = find(revision + 1).map(|pod| json!({"type": "MODIFIED", "object": pod}));
             modified.or_else(|| find(revision).map(|pod| json!({"type": "DELETED", "object": pod})))
@@ -68,10 +76,16 @@ fn start(disk_cache: Option<DiskCache>) -> (watch::Sender<Writes>, PeerWatches) 
     let server = writes.clone();
     let service = tower::service_fn(move |request: http::Request<client::kube::client::Body>| {
         let lines = respond(server.subscribe(), request.uri().to_string());
-        let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(Bytes::from(format!("{line}\n")))));
-        std::future::ready(Ok::<_, Infallible>(http::Response::new(StreamBody::new(frames))))
+        let frames =
+            lines.map(|line| Ok::<_, Infallible>(Frame::data(Bytes::from(format!("{line}\n")))));
+        std::future::ready(Ok::<_, Infallible>(http::Response::new(StreamBody::new(
+            frames,
+        ))))
     });
-    (writes, PeerWatches::new(Client::in_process(service, |_| {}), disk_cache))
+    (
+        writes,
+        PeerWatches::new(Client::in_process(service, |_| {}), disk_cache),
+    )
 }
 
 /// Lets the other tasks finish their work. They run on this thread, and the fake server waits for no I/O.
@@ -84,21 +98,38 @@ async fn settle() {
 /// Returns whether a read waits for the stalled namespace after the deadline of its watch has been set.
 async fn is_delayed(watches: &PeerWatches, timeout: Duration) -> bool {
     let scope = IdentityScope::Namespace(STALLED.to_owned());
-    let watch = ScopeWatch { deadline: Instant::now() + timeout, ..watches.watch(&scope) };
+    let watch = ScopeWatch {
+        deadline: Instant::now() + timeout,
+        ..watches.watch(&scope)
+    };
     watches.watches.lock().insert(scope, watch);
-    tokio::time::timeout(Duration::from_millis(100), read(watches, &[STALLED])).await.is_err()
+    tokio::time::timeout(Duration::from_millis(100), read(watches, &[STALLED]))
+        .await
+        .is_err()
 }
 
 /// Returns `NAME=APP` for the pods of namespaces or label selectors.
 async fn read(watches: &PeerWatches, scopes: &[&str]) -> Vec<String> {
     let scope = |text: &&str| {
-        let scope = if text.contains('=') { IdentityScope::Labels } else { IdentityScope::Namespace };
+        let scope = if text.contains('=') {
+            IdentityScope::Labels
+        } else {
+            IdentityScope::Namespace
+        };
         scope((*text).to_owned())
     };
     let is_peer = |pod: &PodIdentity| pod.label("app") != Some("other");
     settle().await;
-    let pods = watches.read(&scopes.iter().map(scope).collect(), &Pods::default(), is_peer).await;
-    pods.iter().map(|pod| format!("{}={}", pod.name(), pod.label("app").unwrap())).collect()
+    let pods = watches
+        .read(
+            &scopes.iter().map(scope).collect(),
+            &Pods::default(),
+            is_peer,
+        )
+        .await;
+    pods.iter()
+        .map(|pod| format!("{}={}", pod.name(), pod.label("app").unwrap()))
+        .collect()
 }
 
 #[tokio::test]
@@ -111,7 +142,9 @@ async fn node_receives_nothing_of_other_namespaces() {
     let mut changes = watches.changes();
     let mut names = Vec::new();
     while let Some(Some(change)) = changes.next().now_or_never() {
-        names.extend(proxy_core::changes::affected_objects(&change).map(|pod| pod.name().to_owned()));
+        names.extend(
+            proxy_core::changes::affected_objects(&change).map(|pod| pod.name().to_owned()),
+        );
     }
     assert_eq!(names, ["a"; 3]);
 }
@@ -124,14 +157,20 @@ async fn former_scope_is_read_until_the_others_are_listed_and_once_more() {
     assert!(is_delayed(&watches, LIST_TIMEOUT).await);
     is_delayed(&watches, Duration::ZERO).await;
     for _ in 0..2 {
-        assert_eq!(in_time("a read after the deadline", read(&watches, &[STALLED])).await, ["a=client"]);
+        assert_eq!(
+            in_time("a read after the deadline", read(&watches, &[STALLED])).await,
+            ["a=client"]
+        );
     }
 
     watches.watch(&IdentityScope::Namespace("b".to_owned()));
     settle().await;
     while watches.changes().next().now_or_never().is_some() {}
     assert_eq!(read(&watches, &["b"]).await, ["a=client", "b=client"]);
-    assert!(watches.changes().next().now_or_never().is_some(), "another read must follow");
+    assert!(
+        watches.changes().next().now_or_never().is_some(),
+        "another read must follow"
+    );
     assert_eq!(read(&watches, &["b"]).await, ["b=client"]);
 }
 
@@ -144,7 +183,10 @@ async fn first_read_waits_for_all_lists() {
 #[tokio::test]
 async fn pod_that_loses_its_label_does_not_count_as_deleted() {
     let (writes, watches) = start(None);
-    assert_eq!(read(&watches, &["app=client"]).await, ["a=client", "b=client"]);
+    assert_eq!(
+        read(&watches, &["app=client"]).await,
+        ["a=client", "b=client"]
+    );
     writes.send_modify(|writes| writes.extend([("a", Some("other")), ("b", None)]));
     assert_eq!(read(&watches, &["app=client"]).await, ["a=other"]);
     assert_eq!(read(&watches, &["app=client"]).await, [""; 0]);
@@ -173,7 +215,11 @@ async fn new_pod_waits_for_a_watch_that_lags() {
     });
     let pod = Pod::default();
     let mut recent = Box::pin(watches.wait_until_recent(scope, &pod));
-    assert!(tokio::time::timeout(Duration::from_millis(100), &mut recent).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_millis(100), &mut recent)
+            .await
+            .is_err()
+    );
 
     writes.send_modify(|_| ());
     in_time("the deletion arrives", recent).await.unwrap();
@@ -186,7 +232,10 @@ fn latest_version_of_a_pod_counts() {
         [serde_json::from_value(pod).unwrap()].into_iter().collect()
     };
     let merged = merge(vec![&store("9"), &store("10"), &store(""), &store("8")]);
-    assert_eq!(Vec::from_iter(merged.iter().map(Object::resource_version)), ["10"]);
+    assert_eq!(
+        Vec::from_iter(merged.iter().map(Object::resource_version)),
+        ["10"]
+    );
 }
 
 #[tokio::test]
@@ -197,7 +246,11 @@ async fn node_without_servers_starts_with_the_saved_pods() {
     let offline = Client::from_config(config).unwrap();
     tokio::spawn(offline.clone().monitor_servers());
     let restart = || PeerWatches::new(offline.clone(), Some(cache.clone()));
-    assert_eq!(read(&restart(), &["a"]).await, [""; 0], "a missing entry does not block");
+    assert_eq!(
+        read(&restart(), &["a"]).await,
+        [""; 0],
+        "a missing entry does not block"
+    );
 
     read(&start(Some(cache.clone())).1, &["a"]).await;
     cache.flush().await;

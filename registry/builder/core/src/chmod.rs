@@ -54,12 +54,21 @@ impl FromStr for Chmod {
     fn from_str(text: &str) -> Result<Self, PlanError> {
         let changes = if text.starts_with(|c: char| c.is_ascii_digit()) {
             parse_octal(text).map(|bits| {
-                vec![Change { mask: ALL_BITS, operator: '=', bits, search: false, copy_shift: None }]
+                vec![Change {
+                    mask: ALL_BITS,
+                    operator: '=',
+                    bits,
+                    search: false,
+                    copy_shift: None,
+                }]
             })
         } else if text.len() > 256 {
             None
         } else {
-            text.split(',').map(parse_clause).collect::<Option<Vec<_>>>().map(|clauses| clauses.concat())
+            text.split(',')
+                .map(parse_clause)
+                .collect::<Option<Vec<_>>>()
+                .map(|clauses| clauses.concat())
         };
         changes.map(Self).ok_or_else(|| {
             PlanError::new(format!(
@@ -71,7 +80,9 @@ impl FromStr for Chmod {
 
 /// Parses permission bits in octal.
 pub(crate) fn parse_octal(text: &str) -> Option<u32> {
-    u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= ALL_BITS)
+    u32::from_str_radix(text, 8)
+        .ok()
+        .filter(|bits| *bits <= ALL_BITS)
 }
 
 fn parse_clause(clause: &str) -> Option<Vec<Change>> {
@@ -94,7 +105,13 @@ fn parse_clause(clause: &str) -> Option<Vec<Change>> {
 }
 
 fn parse_change(mask: u32, operator: char, operand: &str) -> Option<Change> {
-    let mut change = Change { mask, operator, bits: 0, search: false, copy_shift: None };
+    let mut change = Change {
+        mask,
+        operator,
+        bits: 0,
+        search: false,
+        copy_shift: None,
+    };
     for permission in operand.chars() {
         match permission {
             'r' => change.bits |= 0o444,
@@ -130,13 +147,19 @@ mod tests {
             ("a-w+r,u+s,+t", 0o622, false, 0o5444),
             ("go=", 0o755, false, 0o700),
         ] {
-            assert_eq!(text.parse::<Chmod>().unwrap().apply(before, is_directory), after, "{text}");
+            assert_eq!(
+                text.parse::<Chmod>().unwrap().apply(before, is_directory),
+                after,
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn invalid_modes_are_refused() {
-        for text in ["", "8", "17777", "rwx", "u", "z+x", "u+q", "u+x,", "g=ur", "é+é"] {
+        for text in [
+            "", "8", "17777", "rwx", "u", "z+x", "u+q", "u+x,", "g=ur", "é+é",
+        ] {
             assert!(text.parse::<Chmod>().is_err(), "{text}");
         }
     }

@@ -9,7 +9,8 @@ use crate::step::{Source, Step};
 
 /// Error of a build whose base images or platform make it read files that the client has left out. Clients recognize
 /// this text, and build again with all files.
-pub const INCOMPLETE_CONTEXT: &str = "the build reads files of the context that the client has left out";
+pub const INCOMPLETE_CONTEXT: &str =
+    "the build reads files of the context that the client has left out";
 
 /// Files of a context that a step reads, with everything below them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -25,19 +26,31 @@ pub struct ContextPath {
 impl ContextPath {
     /// Returns the path for a whole context.
     pub fn whole(context: &str) -> Self {
-        Self { context: context.to_owned(), pattern: String::new() }
+        Self {
+            context: context.to_owned(),
+            pattern: String::new(),
+        }
     }
 
     fn new(source: &Source, pattern: &str) -> Option<Self> {
         let context = source.context_name()?;
-        let parts: Vec<&str> = pattern.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
+        let parts: Vec<&str> = pattern
+            .split('/')
+            .filter(|part| !matches!(*part, "" | "."))
+            .collect();
         if parts.contains(&"..") {
             return Some(Self::whole(context));
         }
 
         // With `COPY --parents`, `**` matches any number of directories.
-        let leading: Vec<&str> = parts.into_iter().take_while(|part| !part.contains("**")).collect();
-        Some(Self { context: context.to_owned(), pattern: leading.join("/") })
+        let leading: Vec<&str> = parts
+            .into_iter()
+            .take_while(|part| !part.contains("**"))
+            .collect();
+        Some(Self {
+            context: context.to_owned(),
+            pattern: leading.join("/"),
+        })
     }
 }
 
@@ -55,8 +68,9 @@ impl Plan {
 
     /// Returns whether the steps read nothing of the contexts but `paths`.
     pub(crate) fn reads_only(&self, paths: &BTreeSet<ContextPath>) -> bool {
-        let is_among =
-            |path: &ContextPath| paths.contains(path) || paths.contains(&ContextPath::whole(&path.context));
+        let is_among = |path: &ContextPath| {
+            paths.contains(path) || paths.contains(&ContextPath::whole(&path.context))
+        };
         self.context_paths().iter().all(is_among)
     }
 }

@@ -38,12 +38,18 @@ pub(crate) use refuse;
 
 impl PlanError {
     pub(crate) fn new(message: impl fmt::Display) -> Self {
-        Self { line: None, message: progress::shorten(&message.to_string()) }
+        Self {
+            line: None,
+            message: progress::shorten(&message.to_string()),
+        }
     }
 
     /// Sets the line, unless the error has one.
     pub(crate) fn at(self, line: usize) -> Self {
-        Self { line: self.line.or(Some(line)), ..self }
+        Self {
+            line: self.line.or(Some(line)),
+            ..self
+        }
     }
 }
 
@@ -62,5 +68,6 @@ impl From<ExpandError> for PlanError {
 }
 
 fn line_prefix(line: Option<usize>) -> String {
-    line.map(|line| format!("line {line}: ")).unwrap_or_default()
+    line.map(|line| format!("line {line}: "))
+        .unwrap_or_default()
 }

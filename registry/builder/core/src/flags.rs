@@ -13,8 +13,9 @@ impl<'a> Flags<'a> {
         let mut flags = Vec::new();
         for flag in &instruction.flags {
             let flag = flag.strip_prefix("--").unwrap_or(flag);
-            let (name, value) =
-                flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)));
+            let (name, value) = flag
+                .split_once('=')
+                .map_or((flag, None), |(name, value)| (name, Some(value)));
             if !known.contains(&name) {
                 let known = if known.is_empty() {
                     "no flags".to_owned()
@@ -37,7 +38,9 @@ impl<'a> Flags<'a> {
     pub fn values(&self, name: &str) -> Result<Vec<String>, PlanError> {
         let values = self.0.iter().filter(|(flag, _)| *flag == name);
         let missing = || PlanError::new(format!("--{name} needs a value: write --{name}=VALUE"));
-        values.map(|(_, value)| value.map(str::to_owned).ok_or_else(missing)).collect()
+        values
+            .map(|(_, value)| value.map(str::to_owned).ok_or_else(missing))
+            .collect()
     }
 
     /// Returns the value of a flag. It is empty if the flag is not present.
@@ -59,7 +62,11 @@ impl<'a> Flags<'a> {
     }
 
     fn single(&self, name: &str) -> Result<Option<Option<&'a str>>, PlanError> {
-        let mut values = self.0.iter().filter(|(flag, _)| *flag == name).map(|(_, value)| *value);
+        let mut values = self
+            .0
+            .iter()
+            .filter(|(flag, _)| *flag == name)
+            .map(|(_, value)| *value);
         let first = values.next();
         if values.next().is_some() {
             refuse!("--{name} is given more than once");

@@ -41,13 +41,24 @@ pub fn base_diff_ids(config: &[u8]) -> Result<Vec<Digest>, PlanError> {
 /// Parses the configuration of a base image.
 pub(crate) fn parse(json: &[u8]) -> Result<ConfigFile, PlanError> {
     if json.len() > MAX_SIZE {
-        refuse!("the configuration of the image is larger than {} MiB", MAX_SIZE >> 20);
+        refuse!(
+            "the configuration of the image is larger than {} MiB",
+            MAX_SIZE >> 20
+        );
     }
 
-    let mut image: ConfigFile = serde_json::from_slice(json)
-        .map_err(|error| PlanError::new(format!("the configuration of the image is invalid: {error}")))?;
-    image.other.retain(|field, _| !BUILD_FIELDS.contains(&field.as_str()));
-    image.config.other.retain(|field, _| field != "Image" && field != "Hostname");
+    let mut image: ConfigFile = serde_json::from_slice(json).map_err(|error| {
+        PlanError::new(format!(
+            "the configuration of the image is invalid: {error}"
+        ))
+    })?;
+    image
+        .other
+        .retain(|field, _| !BUILD_FIELDS.contains(&field.as_str()));
+    image
+        .config
+        .other
+        .retain(|field, _| field != "Image" && field != "Hostname");
     match_history_to_layers(&mut image);
     Ok(image)
 }
@@ -61,7 +72,10 @@ fn match_history_to_layers(image: &mut ConfigFile) {
         layers = layers.saturating_sub(1);
     }
 
-    let missing = HistoryEntry { created: image.created.clone(), ..HistoryEntry::default() };
+    let missing = HistoryEntry {
+        created: image.created.clone(),
+        ..HistoryEntry::default()
+    };
     history.extend(std::iter::repeat_n(missing, layers));
 }
 
@@ -77,8 +91,14 @@ pub(crate) fn default_platform(image: &mut ConfigFile, platform: &Platform) {
 impl Plan {
     /// Returns the configuration of the image as JSON, as if no step had changed a file.
     pub fn config_without_layers(&self) -> Result<Vec<u8>, PlanError> {
-        let steps = self.instructions.iter().filter(|instruction| instruction.is_step);
-        self.image_config(&Vec::from_iter(steps.map(|_| StepLayer { diff_id: None, created: 0 })))
+        let steps = self
+            .instructions
+            .iter()
+            .filter(|instruction| instruction.is_step);
+        self.image_config(&Vec::from_iter(steps.map(|_| StepLayer {
+            diff_id: None,
+            created: 0,
+        })))
     }
 
     /// Returns the configuration of the image as JSON. `layers` has the result of each step of the target and of the
@@ -86,31 +106,53 @@ impl Plan {
     pub fn image_config(&self, layers: &[StepLayer]) -> Result<Vec<u8>, PlanError> {
         let mut image = self.image.clone();
         let epoch = self.source_date_epoch;
-        let steps = self.instructions.iter().filter(|instruction| instruction.is_step).count();
+        let steps = self
+            .instructions
+            .iter()
+            .filter(|instruction| instruction.is_step)
+            .count();
         if steps != layers.len() {
-            refuse!("the image has {steps} steps, but the results of {} were given", layers.len());
+            refuse!(
+                "the image has {steps} steps, but the results of {} were given",
+                layers.len()
+            );
         }
 
         // An instruction that is not a step has the time of the previous step, or else of the first.
         let history = image.history.get_or_insert_default();
-        let base_time =
-            image.created.take().or_else(|| history.iter().rev().find_map(|entry| entry.created.clone()));
+        let base_time = image
+            .created
+            .take()
+            .or_else(|| history.iter().rev().find_map(|entry| entry.created.clone()));
         let mut time = match epoch.or(layers.first().map(|layer| layer.created)) {
             Some(seconds) => Some(format_time(seconds)?),
             None => base_time,
         };
 
         let mut layers = layers.iter();
-        for Executed { created_by, is_step } in self.instructions.iter().cloned() {
+        for Executed {
+            created_by,
+            is_step,
+        } in self.instructions.iter().cloned()
+        {
             let layer = if is_step { layers.next() } else { None };
             if let Some(layer) = layer {
                 time = Some(format_time(epoch.unwrap_or(layer.created))?);
             }
             let diff_id = layer.and_then(|layer| layer.diff_id.clone());
-            let other = [("comment", HISTORY_COMMENT.to_owned()), ("created_by", created_by)];
-            let other =
-                other.into_iter().map(|(field, text)| (field.to_owned(), Value::String(text))).collect();
-            history.push(HistoryEntry { created: time.clone(), other, empty_layer: diff_id.is_none() });
+            let other = [
+                ("comment", HISTORY_COMMENT.to_owned()),
+                ("created_by", created_by),
+            ];
+            let other = other
+                .into_iter()
+                .map(|(field, text)| (field.to_owned(), Value::String(text)))
+                .collect();
+            history.push(HistoryEntry {
+                created: time.clone(),
+                other,
+                empty_layer: diff_id.is_none(),
+            });
             image.rootfs.diff_ids.extend(diff_id);
         }
 

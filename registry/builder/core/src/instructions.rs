@@ -64,8 +64,9 @@ impl Operation {
     /// Checks an instruction.
     pub fn parse(instruction: &Instruction) -> Result<Self, PlanError> {
         let line = instruction.line as usize;
-        let Some((_, flags, parse)) =
-            INSTRUCTIONS.iter().find(|(keyword, ..)| *keyword == instruction.keyword)
+        let Some((_, flags, parse)) = INSTRUCTIONS
+            .iter()
+            .find(|(keyword, ..)| *keyword == instruction.keyword)
         else {
             return Err(PlanError::new(format!(
                 "unknown instruction {}",
@@ -73,15 +74,24 @@ impl Operation {
             ))
             .at(line));
         };
-        let operation = Flags::parse(instruction, flags).and_then(|flags| parse(instruction, &flags));
-        let position = Position { line, text: instruction.original.clone(), is_trigger: false };
-        Ok(Self { position, ..operation.map_err(|error| error.at(line))? })
+        let operation =
+            Flags::parse(instruction, flags).and_then(|flags| parse(instruction, &flags));
+        let position = Position {
+            line,
+            text: instruction.original.clone(),
+            is_trigger: false,
+        };
+        Ok(Self {
+            position,
+            ..operation.map_err(|error| error.at(line))?
+        })
     }
 
     /// Checks an `ONBUILD` trigger of the base of the stage that begins at `line`.
     pub fn parse_trigger(instruction: &Instruction, line: usize) -> Result<Self, PlanError> {
-        let operation =
-            onbuild::check_trigger(instruction).and_then(|()| Self::parse(instruction)).map_err(|error| {
+        let operation = onbuild::check_trigger(instruction)
+            .and_then(|()| Self::parse(instruction))
+            .map_err(|error| {
                 PlanError::new(format!(
                     "ONBUILD {}: {}",
                     progress::shorten(&instruction.original),
@@ -89,7 +99,14 @@ impl Operation {
                 ))
                 .at(line)
             })?;
-        Ok(Self { position: Position { line, is_trigger: true, ..operation.position }, ..operation })
+        Ok(Self {
+            position: Position {
+                line,
+                is_trigger: true,
+                ..operation.position
+            },
+            ..operation
+        })
     }
 
     pub fn apply(&self, stage: &mut StageBuilder<'_, '_>) -> Result<(), PlanError> {
@@ -97,7 +114,12 @@ impl Operation {
     }
 
     fn new(apply: impl Fn(&mut StageBuilder<'_, '_>) -> Result<(), PlanError> + 'static) -> Self {
-        Self { position: Position::default(), reads: Vec::new(), trigger: None, apply: Box::new(apply) }
+        Self {
+            position: Position::default(),
+            reads: Vec::new(),
+            trigger: None,
+            apply: Box::new(apply),
+        }
     }
 }
 

@@ -33,6 +33,6 @@ pub use options::{BuildOptions, DIRECTORY_PREFIX, directory_entry};
 pub use paths::resolve as resolve_path;
 pub use planner::{MAX_IMAGES, check, plan};
 pub use step::{
-    Action, CacheMount, CopyFiles, CopySource, Mkdir, Mount, MountKind, Run, SecretVariable, Sharing, Source,
-    Step,
+    Action, CacheMount, CopyFiles, CopySource, Mkdir, Mount, MountKind, Run, SecretVariable,
+    Sharing, Source, Step,
 };

@@ -51,7 +51,9 @@ pub fn directory_entry(name: &str) -> String {
 }
 
 pub(crate) fn parse_epoch(text: Option<&str>) -> Result<Option<i64>, PlanError> {
-    let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
+    let Some(text) = text.filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
     match text.parse() {
         Ok(seconds @ 0..=MAX_EPOCH) => Ok(Some(seconds)),
         _ => Err(PlanError::new(format!(

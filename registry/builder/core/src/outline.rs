@@ -57,14 +57,26 @@ impl Outline {
             refuse!("the Dockerfile has more than {MAX_INSTRUCTIONS} instructions");
         }
         let replacements = shared.options.named_contexts.iter().map(|(name, image)| {
-            (short_name(name).to_owned(), Replacement { image: image.clone(), is_used: Cell::new(false) })
+            (
+                short_name(name).to_owned(),
+                Replacement {
+                    image: image.clone(),
+                    is_used: Cell::new(false),
+                },
+            )
         });
-        let mut outline = Self { stages: Vec::new(), target: 0, replacements: replacements.collect() };
+        let mut outline = Self {
+            stages: Vec::new(),
+            target: 0,
+            replacements: replacements.collect(),
+        };
         let mut globals = Vec::new();
         for instruction in &dockerfile.instructions {
             let line = instruction.line as usize;
             if instruction.keyword == "FROM" {
-                outline.add_stage(instruction, shared).map_err(|error| error.at(line))?;
+                outline
+                    .add_stage(instruction, shared)
+                    .map_err(|error| error.at(line))?;
                 continue;
             }
             let operation = Operation::parse(instruction)?;
@@ -73,16 +85,22 @@ impl Outline {
                 Some(stage) => stage.operations.push(operation),
                 None if instruction.keyword == "ARG" => globals.push(instruction),
                 None => {
-                    return Err(
-                        PlanError::new(format!("{} needs a FROM before it", instruction.keyword)).at(line)
-                    );
+                    return Err(PlanError::new(format!(
+                        "{} needs a FROM before it",
+                        instruction.keyword
+                    ))
+                    .at(line));
                 }
             }
         }
         outline.target = outline.find_target(shared.options)?;
-        shared.global_args = platform_args(shared.options, outline.stages[outline.target].name.as_deref());
+        shared.global_args = platform_args(
+            shared.options,
+            outline.stages[outline.target].name.as_deref(),
+        );
         for instruction in globals {
-            set_global_args(instruction, shared).map_err(|error| error.at(instruction.line as usize))?;
+            set_global_args(instruction, shared)
+                .map_err(|error| error.at(instruction.line as usize))?;
         }
         warn_about_undeclared_args(dockerfile, shared);
         Ok(outline)
@@ -111,14 +129,19 @@ impl Outline {
                 stage.base
             );
         }
-        self.find(&name, index)
-            .map_or_else(|| self.replaced_image(&name), |earlier| Ok(Source::Stage(earlier)))
+        self.find(&name, index).map_or_else(
+            || self.replaced_image(&name),
+            |earlier| Ok(Source::Stage(earlier)),
+        )
     }
 
     /// Returns what `--from` means in a stage.
     pub fn source(&self, index: usize, from: &str) -> Result<Source, PlanError> {
         let number = from.parse::<usize>().ok();
-        match number.or_else(|| self.find(from, index)).or_else(|| self.find(from, self.stages.len())) {
+        match number
+            .or_else(|| self.find(from, index))
+            .or_else(|| self.find(from, self.stages.len()))
+        {
             Some(earlier) if earlier < index => Ok(Source::Stage(earlier)),
             Some(same) if same == index => refuse!("the stage {from} cannot read from itself"),
             Some(later) if later < self.stages.len() => {
@@ -129,7 +152,11 @@ impl Outline {
         }
     }
 
-    fn add_stage(&mut self, instruction: &Instruction, shared: &mut Shared<'_>) -> Result<(), PlanError> {
+    fn add_stage(
+        &mut self,
+        instruction: &Instruction,
+        shared: &mut Shared<'_>,
+    ) -> Result<(), PlanError> {
         if self.stages.len() == MAX_STAGES {
             refuse!("the Dockerfile has more than {MAX_STAGES} stages");
         }
@@ -142,10 +169,19 @@ impl Outline {
             }
             _ => refuse!("FROM has the form FROM IMAGE or FROM IMAGE AS NAME"),
         };
-        if let Some(name) = name.as_ref().filter(|name| self.find(name, self.stages.len()).is_some()) {
-            shared.warn(Some(line), &format!("an earlier stage also has the name {name}"));
+        if let Some(name) = name
+            .as_ref()
+            .filter(|name| self.find(name, self.stages.len()).is_some())
+        {
+            shared.warn(
+                Some(line),
+                &format!("an earlier stage also has the name {name}"),
+            );
         }
-        let replacement = name.as_ref().and_then(|name| self.replacement(name)).map(str::to_owned);
+        let replacement = name
+            .as_ref()
+            .and_then(|name| self.replacement(name))
+            .map(str::to_owned);
         let is_replaced = replacement.is_some();
         self.stages.push(WrittenStage {
             name,
@@ -159,12 +195,22 @@ impl Outline {
     }
 
     fn find_target(&self, options: &BuildOptions) -> Result<usize, PlanError> {
-        let Some(last) = self.stages.len().checked_sub(1) else { refuse!("the Dockerfile has no FROM") };
-        let Some(target) = options.target.as_deref().filter(|target| !target.is_empty()) else {
+        let Some(last) = self.stages.len().checked_sub(1) else {
+            refuse!("the Dockerfile has no FROM")
+        };
+        let Some(target) = options
+            .target
+            .as_deref()
+            .filter(|target| !target.is_empty())
+        else {
             return Ok(last);
         };
         self.find(target, self.stages.len()).ok_or_else(|| {
-            let names: Vec<&str> = self.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
+            let names: Vec<&str> = self
+                .stages
+                .iter()
+                .filter_map(|stage| stage.name.as_deref())
+                .collect();
             let hint = if names.is_empty() {
                 "name one with FROM IMAGE AS NAME".to_owned()
             } else {
@@ -176,13 +222,20 @@ impl Outline {
 
     /// Returns the last stage before `end` that has a name.
     fn find(&self, name: &str, end: usize) -> Option<usize> {
-        self.stages[..end]
-            .iter()
-            .rposition(|stage| stage.name.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(name)))
+        self.stages[..end].iter().rposition(|stage| {
+            stage
+                .name
+                .as_ref()
+                .is_some_and(|own| own.eq_ignore_ascii_case(name))
+        })
     }
 
     fn replaced_image(&self, name: &str) -> Result<Source, PlanError> {
-        image(if name == "scratch" { name } else { self.replacement(short_name(name)).unwrap_or(name) })
+        image(if name == "scratch" {
+            name
+        } else {
+            self.replacement(short_name(name)).unwrap_or(name)
+        })
     }
 
     /// Returns the image of a named context, which then counts as used.
@@ -194,7 +247,10 @@ impl Outline {
 
     /// Returns the named contexts that have replaced nothing so far.
     pub fn unused_contexts(&self) -> impl Iterator<Item = &String> {
-        self.replacements.iter().filter(|(_, it)| !it.is_used.get()).map(|(name, _)| name)
+        self.replacements
+            .iter()
+            .filter(|(_, it)| !it.is_used.get())
+            .map(|(name, _)| name)
     }
 }
 
@@ -209,8 +265,12 @@ fn image(name: &str) -> Result<Source, PlanError> {
     if let Some(directory) = name.strip_prefix(DIRECTORY_PREFIX) {
         return Ok(Source::Directory(directory.to_owned()));
     }
-    let is_part =
-        |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    let is_part = |part: &str| {
+        !part.is_empty()
+            && part
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
     // A registry may have an IPv6 address.
     let rest = name
         .strip_prefix('[')
@@ -230,7 +290,9 @@ fn short_name(name: &str) -> &str {
 
 fn stage_name(written: &str) -> Result<String, PlanError> {
     let is_valid = written.starts_with(|c: char| c.is_ascii_alphabetic())
-        && written.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+        && written
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
         && written.len() <= MAX_NAME_LENGTH;
     if !is_valid {
         refuse!(
@@ -241,15 +303,20 @@ fn stage_name(written: &str) -> Result<String, PlanError> {
 }
 
 fn check_directives(dockerfile: &Dockerfile, shared: &mut Shared<'_>) -> Result<(), PlanError> {
-    if let Some(frontend) =
-        shared.options.build_args.get("BUILDKIT_SYNTAX").filter(|frontend| !frontend.is_empty())
+    if let Some(frontend) = shared
+        .options
+        .build_args
+        .get("BUILDKIT_SYNTAX")
+        .filter(|frontend| !frontend.is_empty())
     {
         check_frontend(frontend)?;
     } else if let Some(syntax) = &dockerfile.syntax {
         check_frontend(&syntax.value).map_err(|error| error.at(syntax.line as usize))?;
     }
-    if let Some(check) =
-        dockerfile.check.as_ref().filter(|check| check.value.replace(' ', "").contains("error=true"))
+    if let Some(check) = dockerfile
+        .check
+        .as_ref()
+        .filter(|check| check.value.replace(' ', "").contains("error=true"))
     {
         shared.warn(
             Some(check.line as usize),
@@ -264,10 +331,19 @@ fn check_directives(dockerfile: &Dockerfile, shared: &mut Shared<'_>) -> Result<
 
 /// Accepts Docker's frontend, also under the prefix of a registry that caches Docker Hub. It is never pulled.
 fn check_frontend(frontend: &str) -> Result<(), PlanError> {
-    let mut parts = frontend.split(['@', ' ']).next().unwrap_or_default().rsplit('/');
+    let mut parts = frontend
+        .split(['@', ' '])
+        .next()
+        .unwrap_or_default()
+        .rsplit('/');
     let name = parts.next().and_then(|name| name.split(':').next());
-    if !matches!((parts.next(), name), (Some("docker"), Some("dockerfile" | "dockerfile-upstream"))) {
-        refuse!("the frontend {frontend} is not supported; only the syntax of docker/dockerfile is");
+    if !matches!(
+        (parts.next(), name),
+        (Some("docker"), Some("dockerfile" | "dockerfile-upstream"))
+    ) {
+        refuse!(
+            "the frontend {frontend} is not supported; only the syntax of docker/dockerfile is"
+        );
     }
     Ok(())
 }
@@ -282,7 +358,10 @@ fn platform_args(options: &BuildOptions, target: Option<&str>) -> BTreeMap<Strin
         ("ARCH", &platform.architecture),
         ("VARIANT", &platform.variant),
     ];
-    let mut args = BTreeMap::from([("TARGETSTAGE".to_owned(), target.unwrap_or("default").to_owned())]);
+    let mut args = BTreeMap::from([(
+        "TARGETSTAGE".to_owned(),
+        target.unwrap_or("default").to_owned(),
+    )]);
     for prefix in ["BUILD", "TARGET"] {
         args.extend(values.map(|(name, value)| (format!("{prefix}{name}"), value.clone())));
     }
@@ -308,20 +387,29 @@ fn set_global_args(instruction: &Instruction, shared: &mut Shared<'_>) -> Result
 }
 
 fn warn_about_undeclared_args(dockerfile: &Dockerfile, shared: &mut Shared<'_>) {
-    let unwrapped =
-        dockerfile.instructions.iter().filter_map(|instruction| match instruction.keyword.as_str() {
+    let unwrapped = dockerfile.instructions.iter().filter_map(|instruction| {
+        match instruction.keyword.as_str() {
             "ARG" => Some(instruction.clone()),
-            "ONBUILD" => instruction.trigger().ok().filter(|trigger| trigger.keyword == "ARG"),
+            "ONBUILD" => instruction
+                .trigger()
+                .ok()
+                .filter(|trigger| trigger.keyword == "ARG"),
             _ => None,
-        });
+        }
+    });
     // An invalid declaration is reported where it is applied.
-    let declared: BTreeSet<String> =
-        unwrapped.flat_map(|arg| declarations(&arg).unwrap_or_default()).map(|(name, _)| name).collect();
+    let declared: BTreeSet<String> = unwrapped
+        .flat_map(|arg| declarations(&arg).unwrap_or_default())
+        .map(|(name, _)| name)
+        .collect();
     for name in shared.options.build_args.keys() {
-        let is_built_in =
-            is_proxy_variable(name) || ["SOURCE_DATE_EPOCH", "BUILDKIT_SYNTAX"].contains(&name.as_str());
+        let is_built_in = is_proxy_variable(name)
+            || ["SOURCE_DATE_EPOCH", "BUILDKIT_SYNTAX"].contains(&name.as_str());
         if !is_built_in && !declared.contains(name) && !shared.global_args.contains_key(name) {
-            shared.warn(None, &format!("no ARG of the Dockerfile declares the build argument {name}"));
+            shared.warn(
+                None,
+                &format!("no ARG of the Dockerfile declares the build argument {name}"),
+            );
         }
     }
 }

@@ -8,5 +8,9 @@ pub fn resolve(directory: &str, path: &str) -> String {
 
 /// Returns the last component of a path. `None` for the root.
 pub(crate) fn file_name(path: &str) -> Option<String> {
-    resolve("/", path).rsplit('/').next().filter(|name| !name.is_empty()).map(str::to_owned)
+    resolve("/", path)
+        .rsplit('/')
+        .next()
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
 }

@@ -48,15 +48,26 @@ pub fn plan(
 ) -> Result<Planned, PlanError> {
     let mut planner = Planner::new(dockerfile, options, Some(images))?;
     let needed = planner.needed_stages()?;
-    let missing = planner.used_images.iter().filter(|(name, _)| !images.contains_key(*name));
-    let missing: Vec<_> =
-        missing.map(|(name, line)| NeededImage { name: name.clone(), line: *line }).collect();
+    let missing = planner
+        .used_images
+        .iter()
+        .filter(|(name, _)| !images.contains_key(*name));
+    let missing: Vec<_> = missing
+        .map(|(name, line)| NeededImage {
+            name: name.clone(),
+            line: *line,
+        })
+        .collect();
     if !missing.is_empty() {
         return Ok(Planned::NeedsImages(missing));
     }
 
     let plan = planner.build(needed)?;
-    if options.context_paths.as_ref().is_some_and(|sent| !plan.reads_only(sent)) {
+    if options
+        .context_paths
+        .as_ref()
+        .is_some_and(|sent| !plan.reads_only(sent))
+    {
         refuse!("{INCOMPLETE_CONTEXT}");
     }
     Ok(Planned::Ready(Box::new(plan)))
@@ -65,8 +76,14 @@ pub fn plan(
 /// Returns the instruction that fills an empty stage with the directory of a named context, for the `FROM` in `line`.
 fn copy_directory(name: &str, line: usize) -> Result<Vec<Operation>, PlanError> {
     let parsed = dockerfile_core::parse(format!("COPY --from={DIRECTORY_PREFIX}{name} / /"))?;
-    let mut operations = parsed.instructions.iter().map(Operation::parse).collect::<Result<Vec<_>, _>>()?;
-    operations.iter_mut().for_each(|operation| operation.position.line = line);
+    let mut operations = parsed
+        .instructions
+        .iter()
+        .map(Operation::parse)
+        .collect::<Result<Vec<_>, _>>()?;
+    operations
+        .iter_mut()
+        .for_each(|operation| operation.position.line = line);
     Ok(operations)
 }
 
@@ -99,7 +116,12 @@ impl<'a> Planner<'a> {
         let dockerfile = dockerfile_core::parse(dockerfile)?;
         let mut shared = Shared::new(options, dockerfile.escape);
         let outline = Outline::new(&dockerfile, &mut shared)?;
-        Ok(Self { shared, outline, images, used_images: BTreeMap::new() })
+        Ok(Self {
+            shared,
+            outline,
+            images,
+            used_images: BTreeMap::new(),
+        })
     }
 
     /// Returns the stages that the target needs, in the order of the Dockerfile. A stage can only name earlier ones, so
@@ -112,7 +134,9 @@ impl<'a> Planner<'a> {
             if !is_needed[index] {
                 continue;
             }
-            let stage = self.resolve(index).map_err(|error| error.at(self.outline.stages[index].line))?;
+            let stage = self
+                .resolve(index)
+                .map_err(|error| error.at(self.outline.stages[index].line))?;
             for source in stage.sources.values().chain([&stage.base]) {
                 if let Source::Stage(earlier) = source {
                     is_needed[*earlier] = true;
@@ -139,8 +163,9 @@ impl<'a> Planner<'a> {
                     .iter()
                     .filter_map(|operation| operation.trigger.as_deref())
                 {
-                    self.shared
-                        .charge(PARSED_SIZE_FACTOR * (size_of::<Operation>() + trigger.text().len()))?;
+                    self.shared.charge(
+                        PARSED_SIZE_FACTOR * (size_of::<Operation>() + trigger.text().len()),
+                    )?;
                     triggers.push(Operation::parse_trigger(trigger, line)?);
                 }
                 (StageState::default(), triggers)
@@ -149,12 +174,19 @@ impl<'a> Planner<'a> {
             Source::Scratch | Source::Context => (StageState::scratch(), Vec::new()),
         };
         let mut sources = BTreeMap::new();
-        for operation in triggers.iter().chain(&self.outline.stages[index].operations) {
+        for operation in triggers
+            .iter()
+            .chain(&self.outline.stages[index].operations)
+        {
             for from in &operation.reads {
-                let source =
-                    self.outline.source(index, from).map_err(|error| error.at(operation.position.line))?;
+                let source = self
+                    .outline
+                    .source(index, from)
+                    .map_err(|error| error.at(operation.position.line))?;
                 if let Source::Image(name) = &source {
-                    self.used_images.entry(name.clone()).or_insert(operation.position.line);
+                    self.used_images
+                        .entry(name.clone())
+                        .or_insert(operation.position.line);
                 }
                 sources.insert(from.clone(), source);
             }
@@ -162,11 +194,21 @@ impl<'a> Planner<'a> {
         if self.used_images.len() > MAX_IMAGES {
             refuse!("the build uses more than {MAX_IMAGES} images");
         }
-        Ok(NeededStage { index, base, state, triggers, sources })
+        Ok(NeededStage {
+            index,
+            base,
+            state,
+            triggers,
+            sources,
+        })
     }
 
     /// Returns the state after `FROM` with an image, and the image's triggers.
-    fn load_image(&mut self, name: &str, line: usize) -> Result<(StageState, Vec<Operation>), PlanError> {
+    fn load_image(
+        &mut self,
+        name: &str,
+        line: usize,
+    ) -> Result<(StageState, Vec<Operation>), PlanError> {
         self.used_images.insert(name.to_owned(), line);
         let Some(json) = self.images.and_then(|images| images.get(name)) else {
             return Ok((StageState::unknown(), Vec::new()));
@@ -183,7 +225,10 @@ impl<'a> Planner<'a> {
         {
             self.shared.warn(
                 Some(line),
-                &format!("{name} is an image for {}, but the build is for {own}", image.architecture),
+                &format!(
+                    "{name} is an image for {}, but the build is for {own}",
+                    image.architecture
+                ),
             );
         }
         if image.config.on_build.len() > MAX_TRIGGERS {
@@ -191,18 +236,33 @@ impl<'a> Planner<'a> {
         }
         let mut triggers = Vec::new();
         for text in &image.config.on_build {
-            match dockerfile_core::parse(text).as_ref().map(|parsed| &parsed.instructions[..]) {
+            match dockerfile_core::parse(text)
+                .as_ref()
+                .map(|parsed| &parsed.instructions[..])
+            {
                 Ok([instruction]) => triggers.push(Operation::parse_trigger(instruction, line)?),
-                _ => refuse!("its ONBUILD trigger {:?} is not one instruction", progress::shorten(text)),
+                _ => refuse!(
+                    "its ONBUILD trigger {:?} is not one instruction",
+                    progress::shorten(text)
+                ),
             }
         }
-        Ok((StageState { image, size, ..StageState::default() }, triggers))
+        Ok((
+            StageState {
+                image,
+                size,
+                ..StageState::default()
+            },
+            triggers,
+        ))
     }
 
     fn build(mut self, needed: Vec<NeededStage>) -> Result<Plan, PlanError> {
         let options = self.shared.options;
-        let epoch =
-            options.build_args.get("SOURCE_DATE_EPOCH").or(self.shared.global_args.get("SOURCE_DATE_EPOCH"));
+        let epoch = options
+            .build_args
+            .get("SOURCE_DATE_EPOCH")
+            .or(self.shared.global_args.get("SOURCE_DATE_EPOCH"));
         let source_date_epoch = parse_epoch(epoch.map(String::as_str))?;
 
         let indices: Vec<usize> = needed.iter().map(|stage| stage.index).collect();
@@ -218,15 +278,24 @@ impl<'a> Planner<'a> {
             stages.push(stage);
             states.push(state);
         }
-        let StageState { mut image, instructions, .. } = states.pop().unwrap_or_default();
+        let StageState {
+            mut image,
+            instructions,
+            ..
+        } = states.pop().unwrap_or_default();
         image_config::default_platform(&mut image, &options.platform);
         image.config.labels.extend(options.labels.clone());
         for id in std::mem::take(&mut self.shared.unused_secrets) {
-            self.shared.warn(None, &format!("no RUN of this build mounts the secret {id}"));
+            self.shared.warn(
+                None,
+                &format!("no RUN of this build mounts the secret {id}"),
+            );
         }
         for name in self.outline.unused_contexts() {
-            self.shared
-                .warn(None, &format!("no FROM or --from of this build names the build context {name}"));
+            self.shared.warn(
+                None,
+                &format!("no FROM or --from of this build names the build context {name}"),
+            );
         }
         let warnings = self.shared.warnings.into_iter().collect();
         Ok(Plan {
@@ -249,26 +318,46 @@ impl<'a> Planner<'a> {
         let (base, state) = match stage.base {
             Source::Image(name) => (Source::Image(name), stage.state),
             Source::Stage(index) => (Source::Stage(index), states[index].clone()),
-            Source::Scratch | Source::Context | Source::Directory(_) => (Source::Scratch, stage.state),
+            Source::Scratch | Source::Context | Source::Directory(_) => {
+                (Source::Scratch, stage.state)
+            }
         };
         let mut builder = StageBuilder::new(&mut self.shared, state, &stage.sources)
             .map_err(|error| error.at(written.line))?;
         for operation in stage.triggers.iter().chain(&written.operations) {
             operation.apply(&mut builder)?;
         }
-        let StageBuilder { mut steps, state, .. } = builder;
+        let StageBuilder {
+            mut steps, state, ..
+        } = builder;
 
-        let name = written.name.clone().unwrap_or_else(|| format!("stage-{}", stage.index));
-        let shown_name = (self.outline.stages.len() > 1 || written.name.is_some()).then_some(name.as_str());
+        let name = written
+            .name
+            .clone()
+            .unwrap_or_else(|| format!("stage-{}", stage.index));
+        let shown_name =
+            (self.outline.stages.len() > 1 || written.name.is_some()).then_some(name.as_str());
         let pulls = usize::from(matches!(base, Source::Image(_)));
         let total = pulls + steps.len();
         for (done, step) in steps.iter_mut().enumerate() {
-            step.name.insert_str(0, &progress::prefix(shown_name, pulls + done + 1, total));
+            step.name
+                .insert_str(0, &progress::prefix(shown_name, pulls + done + 1, total));
         }
         let base_name = match &base {
-            Source::Image(image) => format!("{}FROM {image}", progress::prefix(shown_name, 1, total)),
+            Source::Image(image) => {
+                format!("{}FROM {image}", progress::prefix(shown_name, 1, total))
+            }
             _ => String::new(),
         };
-        Ok((Stage { name, line: written.line, base, base_name, steps }, state))
+        Ok((
+            Stage {
+                name,
+                line: written.line,
+                base,
+                base_name,
+                steps,
+            },
+            state,
+        ))
     }
 }

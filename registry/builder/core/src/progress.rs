@@ -12,18 +12,30 @@ pub(crate) fn prefix(stage: Option<&str>, number: usize, total: usize) -> String
 
 /// Returns an instruction with its keyword in upper case, and with the values of the variables that are written as
 /// `$name` or `${name}` and are set. Long instructions are cut.
-pub(crate) fn describe<'a>(instruction: &str, variable: impl Fn(&str) -> Option<&'a str>) -> String {
+pub(crate) fn describe<'a>(
+    instruction: &str,
+    variable: impl Fn(&str) -> Option<&'a str>,
+) -> String {
     let instruction = instruction.trim();
-    let (keyword, mut rest) =
-        instruction.split_at(instruction.find(char::is_whitespace).unwrap_or(instruction.len()));
+    let (keyword, mut rest) = instruction.split_at(
+        instruction
+            .find(char::is_whitespace)
+            .unwrap_or(instruction.len()),
+    );
     let mut text = keyword.to_ascii_uppercase();
     let mut quote = None;
     let mut is_escaped = false;
     while let Some(c) = rest.chars().next().filter(|_| text.len() <= MAX_LENGTH) {
         rest = &rest[c.len_utf8()..];
         let is_literal = is_escaped || quote == Some('\'');
-        let reference = if c == '$' && !is_literal { split_name(rest) } else { None };
-        if let Some((value, after)) = reference.and_then(|(name, after)| Some((variable(name)?, after))) {
+        let reference = if c == '$' && !is_literal {
+            split_name(rest)
+        } else {
+            None
+        };
+        if let Some((value, after)) =
+            reference.and_then(|(name, after)| Some((variable(name)?, after)))
+        {
             text.extend(value.chars().take(MAX_LENGTH));
             rest = after;
             continue;
@@ -42,13 +54,21 @@ pub(crate) fn describe<'a>(instruction: &str, variable: impl Fn(&str) -> Option<
 /// Returns the first line of a heredoc.
 pub(crate) fn summarize(content: &str) -> String {
     let mut lines = content.trim().lines();
-    format!("{}{}", lines.next().unwrap_or_default(), if lines.next().is_some() { "..." } else { "" })
+    format!(
+        "{}{}",
+        lines.next().unwrap_or_default(),
+        if lines.next().is_some() { "..." } else { "" }
+    )
 }
 
 /// Cuts a long text, and replaces characters that would control a terminal.
 pub(crate) fn shorten(text: &str) -> String {
-    let kept = text.char_indices().take_while(|(offset, _)| *offset < MAX_LENGTH);
-    let mut short: String = kept.map(|(_, c)| if c.is_control() { ' ' } else { c }).collect();
+    let kept = text
+        .char_indices()
+        .take_while(|(offset, _)| *offset < MAX_LENGTH);
+    let mut short: String = kept
+        .map(|(_, c)| if c.is_control() { ' ' } else { c })
+        .collect();
     if text.len() > MAX_LENGTH {
         short.push_str("...");
     }
@@ -57,7 +77,10 @@ pub(crate) fn shorten(text: &str) -> String {
 
 /// Splits the text after a `$` into the name of the variable and what follows it.
 fn split_name(text: &str) -> Option<(&str, &str)> {
-    let end = |text: &str| text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
+    let end = |text: &str| {
+        text.find(|c: char| !c.is_alphanumeric() && c != '_')
+            .unwrap_or(text.len())
+    };
     match text.strip_prefix('{') {
         Some(braced) => {
             let (name, rest) = braced.split_at(end(braced));

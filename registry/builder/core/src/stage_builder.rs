@@ -109,7 +109,10 @@ impl<'a> Shared<'a> {
 
     pub fn warn(&mut self, line: Option<usize>, message: &str) {
         if self.warnings.len() < MAX_WARNINGS {
-            self.warnings.insert(Warning { line, message: progress::shorten(message) });
+            self.warnings.insert(Warning {
+                line,
+                message: progress::shorten(message),
+            });
         }
     }
 
@@ -138,8 +141,14 @@ impl StageState {
 
     /// Returns the state after `FROM` with an image whose configuration is not known.
     pub fn unknown() -> Self {
-        let unknown = Unknown { variables: BTreeSet::from(["PATH".to_owned()]), working_dir: true };
-        Self { unknown: Some(unknown), ..Self::default() }
+        let unknown = Unknown {
+            variables: BTreeSet::from(["PATH".to_owned()]),
+            working_dir: true,
+        };
+        Self {
+            unknown: Some(unknown),
+            ..Self::default()
+        }
     }
 }
 
@@ -158,13 +167,27 @@ impl<'a, 'b> StageBuilder<'a, 'b> {
         if config.env.len() > MAX_VARIABLES {
             refuse!("the base image has more than {MAX_VARIABLES} environment variables");
         }
-        if !config.env.iter().any(|entry| split_variable(entry).0 == "PATH") {
+        if !config
+            .env
+            .iter()
+            .any(|entry| split_variable(entry).0 == "PATH")
+        {
             config.env.push(format!("PATH={DEFAULT_PATH}"));
         }
         let env = config.env.iter().map(|entry| split_variable(entry));
-        state.variables.extend(env.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        state
+            .variables
+            .extend(env.map(|(name, value)| (name.to_owned(), value.to_owned())));
         let (steps, seen, current) = Default::default();
-        Ok(Self { shared, state, steps, seen, sources, current, has_guessed: false })
+        Ok(Self {
+            shared,
+            state,
+            steps,
+            seen,
+            sources,
+            current,
+            has_guessed: false,
+        })
     }
 
     /// Applies an instruction.
@@ -177,10 +200,16 @@ impl<'a, 'b> StageBuilder<'a, 'b> {
         self.has_guessed = false;
         match apply(self) {
             // It may be correct with the real base image. Planning with that image reports it otherwise.
-            Err(_) if self.has_guessed => self.shared.charge(0).map_err(|error| error.at(position.line)),
+            Err(_) if self.has_guessed => self
+                .shared
+                .charge(0)
+                .map_err(|error| error.at(position.line)),
             Err(error) if position.is_trigger => {
                 let trigger = progress::shorten(&position.text);
-                Err(PlanError::new(format!("ONBUILD {trigger}: {}", error.message)).at(position.line))
+                Err(
+                    PlanError::new(format!("ONBUILD {trigger}: {}", error.message))
+                        .at(position.line),
+                )
             }
             result => result.map_err(|error| error.at(position.line)),
         }
@@ -215,7 +244,10 @@ impl<'a, 'b> StageBuilder<'a, 'b> {
         text: &str,
         expand: impl FnOnce(&Expander, &str, &dyn Variables) -> Result<T, ExpandError>,
     ) -> Result<T, PlanError> {
-        let lookups = Lookups { variables: &self.state.variables, names: RefCell::default() };
+        let lookups = Lookups {
+            variables: &self.state.variables,
+            names: RefCell::default(),
+        };
         let result = expand(&self.shared.expander, text, &lookups);
         // Each name costs a search in the text.
         let mut searches = 0..MAX_WARNINGS;
@@ -244,7 +276,9 @@ impl<'a, 'b> StageBuilder<'a, 'b> {
         // `ENV` searches the list of variables, so this also bounds the time.
         self.shared.charge(self.state.variables.len())?;
         self.grow(name.len() + value.len() + ELEMENT_SIZE)?;
-        self.state.variables.insert(name.to_owned(), value.to_owned());
+        self.state
+            .variables
+            .insert(name.to_owned(), value.to_owned());
         match &mut self.state.unknown {
             Some(unknown) if self.has_guessed => unknown.variables.insert(name.to_owned()),
             Some(unknown) => unknown.variables.remove(name),
@@ -267,8 +301,12 @@ impl<'a, 'b> StageBuilder<'a, 'b> {
 
     /// Returns the absolute and clean form of a path that may be relative to the working directory.
     pub fn resolve(&mut self, path: &str) -> String {
-        self.has_guessed |=
-            !path.starts_with('/') && self.state.unknown.as_ref().is_some_and(|unknown| unknown.working_dir);
+        self.has_guessed |= !path.starts_with('/')
+            && self
+                .state
+                .unknown
+                .as_ref()
+                .is_some_and(|unknown| unknown.working_dir);
         paths::resolve(&self.state.image.config.working_dir, path)
     }
 
@@ -282,8 +320,11 @@ impl<'a, 'b> StageBuilder<'a, 'b> {
     /// Returns the arguments that run a command in shell form.
     pub fn with_shell(&self, command: String) -> Vec<String> {
         let shell = &self.state.image.config.shell;
-        let mut args =
-            if shell.is_empty() { vec!["/bin/sh".to_owned(), "-c".to_owned()] } else { shell.clone() };
+        let mut args = if shell.is_empty() {
+            vec!["/bin/sh".to_owned(), "-c".to_owned()]
+        } else {
+            shell.clone()
+        };
         args.push(command);
         args
     }
@@ -296,27 +337,48 @@ impl<'a, 'b> StageBuilder<'a, 'b> {
     /// Returns the current instruction for the progress output. The values of `secrets` are shown as asterisks.
     pub fn describe(&self, secrets: &[&str]) -> String {
         let variable = |name: &str| {
-            if secrets.contains(&name) { Some("****") } else { Variables::get(&self.state.variables, name) }
+            if secrets.contains(&name) {
+                Some("****")
+            } else {
+                Variables::get(&self.state.variables, name)
+            }
         };
         progress::describe(&self.current.text, variable)
     }
 
     /// Adds an instruction that changes only the configuration to the history.
     pub fn record(&mut self, created_by: String) -> Result<(), PlanError> {
-        self.add_history(Executed { created_by, is_step: false })
+        self.add_history(Executed {
+            created_by,
+            is_step: false,
+        })
     }
 
     /// Adds a step, and its entry in the history.
-    pub fn add_step(&mut self, name: &str, action: Action, created_by: String) -> Result<(), PlanError> {
+    pub fn add_step(
+        &mut self,
+        name: &str,
+        action: Action,
+        created_by: String,
+    ) -> Result<(), PlanError> {
         self.begin_independent_part();
         self.shared.steps += 1;
         if self.shared.steps > MAX_STEPS {
             refuse!("the build has more than {MAX_STEPS} steps; combine RUN or COPY instructions");
         }
-        let variables = if let Action::Run(run) = &action { run.env.len() } else { 0 };
-        self.shared
-            .charge(serde_json::to_vec(&action).map_err(PlanError::new)?.len() + variables * ELEMENT_SIZE)?;
-        let trigger = if self.current.is_trigger { "ONBUILD " } else { "" };
+        let variables = if let Action::Run(run) = &action {
+            run.env.len()
+        } else {
+            0
+        };
+        self.shared.charge(
+            serde_json::to_vec(&action).map_err(PlanError::new)?.len() + variables * ELEMENT_SIZE,
+        )?;
+        let trigger = if self.current.is_trigger {
+            "ONBUILD "
+        } else {
+            ""
+        };
         let instruction = format!("{trigger}{}", progress::shorten(self.current.text.trim()));
         self.steps.push(Step {
             line: self.current.line,
@@ -324,7 +386,10 @@ impl<'a, 'b> StageBuilder<'a, 'b> {
             instruction,
             action,
         });
-        self.add_history(Executed { created_by, is_step: true })
+        self.add_history(Executed {
+            created_by,
+            is_step: true,
+        })
     }
 
     /// Accounts for memory that the stages which are based on this one need again.

@@ -222,7 +222,8 @@ pub struct Mkdir {
 impl Step {
     /// Returns the file systems that the step reads besides that of its stage, each once.
     pub fn dependencies(&self) -> Vec<&Source> {
-        let mut sources: Vec<&Source> = self.reads().into_iter().map(|(source, _)| source).collect();
+        let mut sources: Vec<&Source> =
+            self.reads().into_iter().map(|(source, _)| source).collect();
         sources.sort();
         sources.dedup();
         sources

@@ -14,7 +14,9 @@ pub struct ParseError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SyntaxError {
     /// The file exceeds this number of bytes.
-    #[error("the Dockerfile is larger than {0} bytes; move scripts and data to files of the build context")]
+    #[error(
+        "the Dockerfile is larger than {0} bytes; move scripts and data to files of the build context"
+    )]
     TooLarge(usize),
     /// A line that is not a comment is in another encoding.
     #[error("the line is not valid UTF-8; save the Dockerfile as UTF-8")]
@@ -32,7 +34,9 @@ pub enum SyntaxError {
     #[error("unterminated heredoc: end it with a line that has only {0:?}")]
     UnterminatedHeredoc(String),
     /// A JSON array has an element that is not a string.
-    #[error("a JSON array of arguments may contain only strings; put each element in double quotes")]
+    #[error(
+        "a JSON array of arguments may contain only strings; put each element in double quotes"
+    )]
     NotStrings,
     /// The instruction with this keyword has a name without a value.
     #[error("{0} needs a name and a value: write {0} name=value")]
@@ -55,7 +59,9 @@ pub enum ExpandError {
     #[error("bad substitution: a variable name must follow ${{")]
     MissingName,
     /// This text follows the name in `${…}`.
-    #[error("unsupported modifier {0:?} in a substitution; use one of :- - :+ + :? ? # ## % %% / //")]
+    #[error(
+        "unsupported modifier {0:?} in a substitution; use one of :- - :+ + :? ? # ## % %% / //"
+    )]
     UnsupportedModifier(String),
     /// The variable in `${name?message}` or `${name:?message}` has no value.
     #[error("{name}: {message}")]
@@ -66,7 +72,9 @@ pub enum ExpandError {
         message: String,
     },
     /// This pattern escapes a character that is not special.
-    #[error("invalid pattern {0:?} in a substitution: a backslash may precede only * ? \\ / and }}")]
+    #[error(
+        "invalid pattern {0:?} in a substitution: a backslash may precede only * ? \\ / and }}"
+    )]
     InvalidPattern(String),
     /// Substitutions are nested deeper than this.
     #[error("substitutions are nested more than {0} levels deep")]
@@ -93,6 +101,8 @@ pub enum PatternError {
         reason: &'static str,
     },
     /// The patterns exceed this number of bytes.
-    #[error("the patterns are longer than {0} bytes; use directories or wildcards instead of listing files")]
+    #[error(
+        "the patterns are longer than {0} bytes; use directories or wildcards instead of listing files"
+    )]
     TooLarge(usize),
 }

@@ -40,7 +40,10 @@ pub struct Expander {
 impl Expander {
     /// Returns an expander for a Dockerfile with this escape token.
     pub fn new(escape: char) -> Self {
-        Self { escape, budget: AtomicUsize::new(BUDGET) }
+        Self {
+            escape,
+            budget: AtomicUsize::new(BUDGET),
+        }
     }
 
     /// Expands a text into one word, which keeps its whitespace.
@@ -48,7 +51,9 @@ impl Expander {
     /// # Errors
     /// If the syntax is invalid, a required variable has no value, or a limit is exceeded.
     pub fn word(&self, text: &str, variables: &dyn Variables) -> Result<String, ExpandError> {
-        Ok(self.expand(text, Some(variables), self.escape, Quoting::Remove)?.text)
+        Ok(self
+            .expand(text, Some(variables), self.escape, Quoting::Remove)?
+            .text)
     }
 
     /// Expands a text, and splits the result at whitespace that is neither quoted nor escaped. No word is empty.
@@ -56,7 +61,9 @@ impl Expander {
     /// # Errors
     /// As [`word`](Self::word).
     pub fn words(&self, text: &str, variables: &dyn Variables) -> Result<Vec<String>, ExpandError> {
-        Ok(self.expand(text, Some(variables), self.escape, Quoting::Remove)?.into_words())
+        Ok(self
+            .expand(text, Some(variables), self.escape, Quoting::Remove)?
+            .into_words())
     }
 
     /// Expands the content of a heredoc. Quotes are ordinary characters, and the escape token is always a backslash.
@@ -64,7 +71,9 @@ impl Expander {
     /// # Errors
     /// As [`word`](Self::word).
     pub fn heredoc(&self, text: &str, variables: &dyn Variables) -> Result<String, ExpandError> {
-        Ok(self.expand(text, Some(variables), '\\', Quoting::Ignore)?.text)
+        Ok(self
+            .expand(text, Some(variables), '\\', Quoting::Ignore)?
+            .text)
     }
 
     fn expand(
@@ -75,8 +84,14 @@ impl Expander {
         quoting: Quoting,
     ) -> Result<Output, ExpandError> {
         let budget = self.budget.load(Ordering::Relaxed);
-        let mut lexer =
-            Lexer { chars: text.chars().peekable(), variables, escape, quoting, depth: 0, budget };
+        let mut lexer = Lexer {
+            chars: text.chars().peekable(),
+            variables,
+            escape,
+            quoting,
+            depth: 0,
+            budget,
+        };
         let output = lexer.read_until(None, quoting == Quoting::KeepAll);
         self.budget.store(lexer.budget, Ordering::Relaxed);
         output
@@ -85,7 +100,9 @@ impl Expander {
 
 /// Splits a text into words as a shell does, and leaves its substitutions in place.
 pub(crate) fn split_unexpanded(text: &str, quoting: Quoting) -> Result<Vec<String>, ExpandError> {
-    Ok(Expander::new('\\').expand(text, None, '\\', quoting)?.into_words())
+    Ok(Expander::new('\\')
+        .expand(text, None, '\\', quoting)?
+        .into_words())
 }
 
 /// Treatment of quotes and escape tokens.
@@ -136,7 +153,11 @@ struct Lexer<'a> {
 
 impl<'a> Lexer<'a> {
     /// Expands up to the character `stop`, which it consumes, or up to the end of the text.
-    fn read_until(&mut self, stop: Option<char>, keep_escapes: bool) -> Result<Output, ExpandError> {
+    fn read_until(
+        &mut self,
+        stop: Option<char>,
+        keep_escapes: bool,
+    ) -> Result<Output, ExpandError> {
         let mut output = Output::default();
         loop {
             let Some(c) = self.chars.next() else {
@@ -147,7 +168,9 @@ impl<'a> Lexer<'a> {
             let mut splits = false;
             match c {
                 _ if Some(c) == stop => return Ok(output),
-                '\'' | '"' if self.quoting != Quoting::Ignore => self.read_quoted(c, text, keep_escapes)?,
+                '\'' | '"' if self.quoting != Quoting::Ignore => {
+                    self.read_quoted(c, text, keep_escapes)?
+                }
                 '$' => {
                     text.push_str(&self.read_substitution()?);
                     splits = true;
@@ -157,9 +180,12 @@ impl<'a> Lexer<'a> {
                     text.push_str("<<");
                     text.push_str(&self.read_while(|c| matches!(c, ' ' | '\t' | '\r')));
                 }
-                _ if c == self.escape => {
-                    text.extend(keep_escapes.then_some(c).into_iter().chain(self.chars.next()))
-                }
+                _ if c == self.escape => text.extend(
+                    keep_escapes
+                        .then_some(c)
+                        .into_iter()
+                        .chain(self.chars.next()),
+                ),
                 _ => {
                     text.push(c);
                     splits = true;
@@ -175,7 +201,12 @@ impl<'a> Lexer<'a> {
     }
 
     /// Appends the text after an opening quote. Nothing is special within single quotes.
-    fn read_quoted(&mut self, quote: char, text: &mut String, keep_escapes: bool) -> Result<(), ExpandError> {
+    fn read_quoted(
+        &mut self,
+        quote: char,
+        text: &mut String,
+        keep_escapes: bool,
+    ) -> Result<(), ExpandError> {
         let kept_quote = (self.quoting != Quoting::Remove).then_some(quote);
         text.extend(kept_quote);
         loop {
@@ -184,7 +215,11 @@ impl<'a> Lexer<'a> {
                 '$' if quote == '"' => text.push_str(&self.read_substitution()?),
                 c if c == self.escape && quote == '"' => {
                     text.extend(keep_escapes.then_some(c));
-                    text.push(self.chars.next_if(|next| ['"', '$', c].contains(next)).unwrap_or(c));
+                    text.push(
+                        self.chars
+                            .next_if(|next| ['"', '$', c].contains(next))
+                            .unwrap_or(c),
+                    );
                 }
                 c => text.push(c),
             }
@@ -228,19 +263,31 @@ impl<'a> Lexer<'a> {
     }
 
     /// Reads the rest of `${name-word}`, `${name+word}` or `${name?word}`. With a colon, an empty value is not set.
-    fn read_alternative(&mut self, name: String, colon: &str, modifier: char) -> Result<String, ExpandError> {
+    fn read_alternative(
+        &mut self,
+        name: String,
+        colon: &str,
+        modifier: char,
+    ) -> Result<String, ExpandError> {
         let word = self.read_until(Some('}'), false)?.text;
         if self.variables.is_none() {
             return Ok(format!("${{{name}{colon}{modifier}{word}}}"));
         }
         let value = self.value(&name)?;
-        match (modifier, value.filter(|value| colon.is_empty() || !value.is_empty())) {
+        match (
+            modifier,
+            value.filter(|value| colon.is_empty() || !value.is_empty()),
+        ) {
             ('+', Some(_)) | ('-', None) => Ok(word),
             ('+', None) => Ok(String::new()),
             (_, Some(value)) => Ok(value.to_owned()),
             (_, None) => {
                 let state = if value.is_some() { "empty" } else { "unset" };
-                let message = if word.is_empty() { format!("is not allowed to be {state}") } else { word };
+                let message = if word.is_empty() {
+                    format!("is not allowed to be {state}")
+                } else {
+                    word
+                };
                 Err(ExpandError::Required { name, message })
             }
         }
@@ -252,16 +299,28 @@ impl<'a> Lexer<'a> {
         if self.variables.is_none() {
             return Ok(format!("${{{name}{modifier}{word}}}"));
         }
-        let (longest, pattern) =
-            word.strip_prefix(modifier).map_or((false, word.as_str()), |rest| (true, rest));
+        let (longest, pattern) = word
+            .strip_prefix(modifier)
+            .map_or((false, word.as_str()), |rest| (true, rest));
         let value = self.value(name)?.unwrap_or_default();
-        substring::trim(value, pattern, Trim { suffix: modifier == '%', longest }, &mut self.budget)
+        substring::trim(
+            value,
+            pattern,
+            Trim {
+                suffix: modifier == '%',
+                longest,
+            },
+            &mut self.budget,
+        )
     }
 
     /// Reads the rest of `${name/pattern/text}`. With `//`, it replaces all matches.
     fn read_replacement(&mut self, name: &str) -> Result<String, ExpandError> {
-        let (modifier, limit) =
-            if self.chars.next_if_eq(&'/').is_some() { ("//", usize::MAX) } else { ("/", 1) };
+        let (modifier, limit) = if self.chars.next_if_eq(&'/').is_some() {
+            ("//", usize::MAX)
+        } else {
+            ("/", 1)
+        };
         let pattern = self.read_until(Some('/'), true)?.text;
         let replacement = self.read_until(Some('}'), true)?.text;
         if self.variables.is_none() {
@@ -296,13 +355,20 @@ impl<'a> Lexer<'a> {
     }
 
     fn spend(&mut self, work: usize) -> Result<(), ExpandError> {
-        self.budget = self.budget.checked_sub(work).ok_or(ExpandError::TooExpensive)?;
+        self.budget = self
+            .budget
+            .checked_sub(work)
+            .ok_or(ExpandError::TooExpensive)?;
         Ok(())
     }
 }
 
 fn check_length(length: usize) -> Result<(), ExpandError> {
-    if length > MAX_LENGTH { Err(ExpandError::TooLong(MAX_LENGTH)) } else { Ok(()) }
+    if length > MAX_LENGTH {
+        Err(ExpandError::TooLong(MAX_LENGTH))
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -310,9 +376,17 @@ mod tests {
     use super::*;
 
     fn variables() -> BTreeMap<String, String> {
-        let pairs = [("a", "1"), ("empty", ""), ("file", "src/é/x.tar.gz"), ("list", " b  c")];
+        let pairs = [
+            ("a", "1"),
+            ("empty", ""),
+            ("file", "src/é/x.tar.gz"),
+            ("list", " b  c"),
+        ];
         let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        pairs.into_iter().chain([("big".to_owned(), "x".repeat(MAX_LENGTH / 2))]).collect()
+        pairs
+            .into_iter()
+            .chain([("big".to_owned(), "x".repeat(MAX_LENGTH / 2))])
+            .collect()
     }
 
     fn word(text: &str) -> Result<String, ExpandError> {
@@ -332,9 +406,14 @@ mod tests {
     #[test]
     fn quotes_and_escapes() {
         check(r#"'$a\' "$a '\$a\" \n" \$a\n\"#, r#"$a\ 1 '$a" \n $an"#);
-        assert_eq!(Expander::new('`').word(r"c:\$a `$a", &variables()).unwrap(), r"c:\1 $a");
         assert_eq!(
-            Expander::new('`').heredoc("it's \"$a\" \\$a\n", &variables()).unwrap(),
+            Expander::new('`').word(r"c:\$a `$a", &variables()).unwrap(),
+            r"c:\1 $a"
+        );
+        assert_eq!(
+            Expander::new('`')
+                .heredoc("it's \"$a\" \\$a\n", &variables())
+                .unwrap(),
             "it's \"1\" $a\n"
         );
     }
@@ -344,43 +423,82 @@ mod tests {
         check("${a:-x}|${empty:-x}|${empty-x}|${unset-x}", "1|x||x");
         check("${a:+x}|${empty:+x}|${empty+x}|${unset+x}", "x||x|");
         check("${a:?x}|${empty?x}|${unset:-${empty:-'}'$a}}", "1||}1");
-        assert_eq!(word("${empty:?}").unwrap_err().to_string(), "empty: is not allowed to be empty");
-        assert_eq!(word("${unset?set it to $a}").unwrap_err().to_string(), "unset: set it to 1");
+        assert_eq!(
+            word("${empty:?}").unwrap_err().to_string(),
+            "empty: is not allowed to be empty"
+        );
+        assert_eq!(
+            word("${unset?set it to $a}").unwrap_err().to_string(),
+            "unset: set it to 1"
+        );
     }
 
     #[test]
     fn trimming() {
-        check("${file#*/} ${file##*/} ${file%.*} ${file%%.*}", "é/x.tar.gz x.tar.gz src/é/x.tar src/é/x");
-        check(r"${file#src/?/} ${file%/?/*} ${a#\*} ${a#[1]} ${unset%x}", "x.tar.gz src 1 1 ");
+        check(
+            "${file#*/} ${file##*/} ${file%.*} ${file%%.*}",
+            "é/x.tar.gz x.tar.gz src/é/x.tar src/é/x",
+        );
+        check(
+            r"${file#src/?/} ${file%/?/*} ${a#\*} ${a#[1]} ${unset%x}",
+            "x.tar.gz src 1 1 ",
+        );
     }
 
     #[test]
     fn replacement() {
-        check(r"${file/./-} ${file//\//$a} ${file/\/*./}", "src/é/x-tar.gz src1é1x.tar.gz srcgz");
+        check(
+            r"${file/./-} ${file//\//$a} ${file/\/*./}",
+            "src/é/x-tar.gz src1é1x.tar.gz srcgz",
+        );
         check("${file//*/x} ${a/2/x} ${a//$empty/-}", "x 1 -1-");
     }
 
     #[test]
     fn splitting() {
-        let words =
-            Expander::new('\\').words("a$list \"$list\" '' d\\ e\u{2003}f${unset:-g h}", &variables());
+        let words = Expander::new('\\').words(
+            "a$list \"$list\" '' d\\ e\u{2003}f${unset:-g h}",
+            &variables(),
+        );
         assert_eq!(words.unwrap(), ["a", "b", "c", " b  c", "d e", "fg", "h"]);
     }
 
     #[test]
     fn syntax_errors() {
-        for (text, missing) in [("'a", '\''), ("\"a", '"'), ("${", '}'), ("${a:-b", '}'), ("${a/b}", '/')] {
-            assert_eq!(word(text), Err(ExpandError::Unterminated(missing)), "{text}");
+        for (text, missing) in [
+            ("'a", '\''),
+            ("\"a", '"'),
+            ("${", '}'),
+            ("${a:-b", '}'),
+            ("${a/b}", '/'),
+        ] {
+            assert_eq!(
+                word(text),
+                Err(ExpandError::Unterminated(missing)),
+                "{text}"
+            );
         }
         assert_eq!(word("${}"), Err(ExpandError::MissingName));
-        assert_eq!(word("${a:1}"), Err(ExpandError::UnsupportedModifier(":1".into())));
-        assert_eq!(word("${a^^}"), Err(ExpandError::UnsupportedModifier("^".into())));
-        assert_eq!(word(r"${a#\x}"), Err(ExpandError::InvalidPattern(r"\x".into())));
+        assert_eq!(
+            word("${a:1}"),
+            Err(ExpandError::UnsupportedModifier(":1".into()))
+        );
+        assert_eq!(
+            word("${a^^}"),
+            Err(ExpandError::UnsupportedModifier("^".into()))
+        );
+        assert_eq!(
+            word(r"${a#\x}"),
+            Err(ExpandError::InvalidPattern(r"\x".into()))
+        );
     }
 
     #[test]
     fn limits() {
-        assert_eq!(word(&"${a:-\"".repeat(10_000)), Err(ExpandError::TooDeep(MAX_DEPTH)));
+        assert_eq!(
+            word(&"${a:-\"".repeat(10_000)),
+            Err(ExpandError::TooDeep(MAX_DEPTH))
+        );
         for text in ["\"$big$big$a\"", "\"$big$big\"x", "${file//?/\"$big\"}"] {
             assert_eq!(word(text), Err(ExpandError::TooLong(MAX_LENGTH)), "{text}");
         }
@@ -391,8 +509,17 @@ mod tests {
         let expander = Expander::new('\\');
         let variables = variables();
         let results = Vec::from_iter((0..100).map(|_| expander.word("${big:+x}", &variables)));
-        assert_eq!((&results[0], &results[99]), (&Ok("x".into()), &Err(ExpandError::TooExpensive)));
-        let expander = Expander { escape: '\\', budget: AtomicUsize::new(MAX_LENGTH) };
-        assert_eq!(expander.word("${big//*y/}", &variables), Err(ExpandError::TooExpensive));
+        assert_eq!(
+            (&results[0], &results[99]),
+            (&Ok("x".into()), &Err(ExpandError::TooExpensive))
+        );
+        let expander = Expander {
+            escape: '\\',
+            budget: AtomicUsize::new(MAX_LENGTH),
+        };
+        assert_eq!(
+            expander.word("${big//*y/}", &variables),
+            Err(ExpandError::TooExpensive)
+        );
     }
 }

@@ -19,18 +19,31 @@ impl Heredoc {
     /// Returns the heredoc, without content, that a word such as `<<EOF` or `3<<-"EOF"` opens.
     pub fn from_word(word: &str) -> Option<Self> {
         let operator = word.trim_start_matches(|c: char| c.is_ascii_digit());
-        let rest = operator.strip_prefix("<<").filter(|rest| !rest.contains('<'))?;
-        let (strip_tabs, delimiter) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
-        let only_word = |quoting| <[String; 1]>::try_from(split_unexpanded(delimiter, quoting).ok()?).ok();
+        let rest = operator
+            .strip_prefix("<<")
+            .filter(|rest| !rest.contains('<'))?;
+        let (strip_tabs, delimiter) = rest
+            .strip_prefix('-')
+            .map_or((false, rest), |rest| (true, rest));
+        let only_word =
+            |quoting| <[String; 1]>::try_from(split_unexpanded(delimiter, quoting).ok()?).ok();
         let [name] = only_word(Quoting::Remove)?;
         let [quoted] = only_word(Quoting::KeepQuotes)?;
         let expand = name == quoted;
-        Some(Self { name, expand, strip_tabs, content: String::new() })
+        Some(Self {
+            name,
+            expand,
+            strip_tabs,
+            content: String::new(),
+        })
     }
 
     /// Returns the content, without leading tabs if the operator is `<<-`.
     pub fn text(&self) -> String {
-        self.content.split_inclusive('\n').map(|line| self.strip(line)).collect()
+        self.content
+            .split_inclusive('\n')
+            .map(|line| self.strip(line))
+            .collect()
     }
 
     /// Returns the heredocs that a line opens. A line that cannot be split into words has none: it may be valid for the
@@ -40,7 +53,10 @@ impl Heredoc {
             return Vec::new();
         }
         let words = split_unexpanded(line, Quoting::KeepAll).unwrap_or_default();
-        words.iter().filter_map(|word| Self::from_word(word)).collect()
+        words
+            .iter()
+            .filter_map(|word| Self::from_word(word))
+            .collect()
     }
 
     /// Returns whether a line, with its line end, is the delimiter.
@@ -49,7 +65,11 @@ impl Heredoc {
     }
 
     fn strip<'a>(&self, line: &'a str) -> &'a str {
-        if self.strip_tabs { line.trim_start_matches('\t') } else { line }
+        if self.strip_tabs {
+            line.trim_start_matches('\t')
+        } else {
+            line
+        }
     }
 }
 
@@ -61,7 +81,9 @@ mod tests {
     fn operators() {
         let check = |word, expected: Option<(&str, bool, bool)>| {
             let heredoc = Heredoc::from_word(word);
-            let actual = heredoc.as_ref().map(|it| (it.name.as_str(), it.expand, it.strip_tabs));
+            let actual = heredoc
+                .as_ref()
+                .map(|it| (it.name.as_str(), it.expand, it.strip_tabs));
             assert_eq!(actual, expected, "{word}");
         };
         check("<<END", Some(("END", true, false)));
@@ -77,7 +99,10 @@ mod tests {
     #[test]
     fn quoted_and_escaped_operators_open_nothing() {
         let names = |line| Vec::from_iter(Heredoc::opened_by(line).into_iter().map(|it| it.name));
-        assert_eq!(names(r#"RUN echo "<<A" '<<B' \<<C $((1<<2)) && cat <<D 3<< E >out"#), ["D", "E"]);
+        assert_eq!(
+            names(r#"RUN echo "<<A" '<<B' \<<C $((1<<2)) && cat <<D 3<< E >out"#),
+            ["D", "E"]
+        );
         assert!(names("RUN echo it's <<A").is_empty());
     }
 }

@@ -36,10 +36,15 @@ impl IgnoreRules {
         if text.len() > MAX_IGNORE_SIZE {
             return Err(PatternError::TooLarge(MAX_IGNORE_SIZE));
         }
-        let lines =
-            text.strip_prefix('\u{feff}').unwrap_or(text).lines().filter(|line| !line.starts_with('#'));
+        let lines = text
+            .strip_prefix('\u{feff}')
+            .unwrap_or(text)
+            .lines()
+            .filter(|line| !line.starts_with('#'));
         let rules = lines.filter_map(|line| Rule::new(line, true).transpose());
-        Ok(Self { rules: rules.collect::<Result<_, _>>()? })
+        Ok(Self {
+            rules: rules.collect::<Result<_, _>>()?,
+        })
     }
 
     /// Compiles the patterns of `COPY --exclude`. As in BuildKit, one with a leading `/` matches nothing.
@@ -67,9 +72,13 @@ impl IgnoreRules {
 
     /// Returns whether a directory and everything that it may contain is excluded, so that it need not be read.
     pub fn can_skip(&self, directory: impl AsRef<[u8]>) -> bool {
-        let Some(index) = self.excluded_by(directory.as_ref()) else { return false };
+        let Some(index) = self.excluded_by(directory.as_ref()) else {
+            return false;
+        };
         let prefix = [directory.as_ref(), b"/"].concat();
-        !self.rules[index..].iter().any(|rule| rule.is_exception && rule.pattern.may_match_after(&prefix))
+        !self.rules[index..]
+            .iter()
+            .any(|rule| rule.is_exception && rule.pattern.may_match_after(&prefix))
     }
 
     /// Returns the index of the last rule that applies to a path, unless it is an exception.
@@ -79,7 +88,10 @@ impl IgnoreRules {
         }
         let ends_component = |length: usize| path.get(length).is_none_or(|next| *next == b'/');
         let applies = |rule: &Rule| rule.pattern.prefixes(path).into_iter().any(ends_component);
-        self.rules.iter().rposition(applies).filter(|index| !self.rules[*index].is_exception)
+        self.rules
+            .iter()
+            .rposition(applies)
+            .filter(|index| !self.rules[*index].is_exception)
     }
 }
 
@@ -87,17 +99,29 @@ impl Rule {
     /// Compiles a pattern, unless it is blank.
     fn new(text: &str, is_in_file: bool) -> Result<Option<Self>, PatternError> {
         let text = text.trim();
-        let (is_exception, path) = text.strip_prefix('!').map_or((false, text), |path| (true, path));
+        let (is_exception, path) = text
+            .strip_prefix('!')
+            .map_or((false, text), |path| (true, path));
         let cleaned = clean_path(if is_in_file { path.trim_start() } else { path });
         if is_exception && (path.is_empty() || cleaned == "/") {
             let reason = "a path must follow the exclamation mark";
-            return Err(PatternError::Invalid { pattern: text.into(), reason });
+            return Err(PatternError::Invalid {
+                pattern: text.into(),
+                reason,
+            });
         }
         if path.is_empty() {
             return Ok(None);
         }
-        let path = if is_in_file { cleaned.trim_start_matches('/') } else { &cleaned };
-        Ok(Some(Self { pattern: compile(path, true)?, is_exception }))
+        let path = if is_in_file {
+            cleaned.trim_start_matches('/')
+        } else {
+            &cleaned
+        };
+        Ok(Some(Self {
+            pattern: compile(path, true)?,
+            is_exception,
+        }))
     }
 }
 
@@ -114,7 +138,11 @@ pub fn clean_path(path: &str) -> String {
             _ => components.push(component),
         }
     }
-    format!("{}{}", if is_absolute { "/" } else { "" }, components.join("/"))
+    format!(
+        "{}{}",
+        if is_absolute { "/" } else { "" },
+        components.join("/")
+    )
 }
 
 #[cfg(test)]
@@ -124,14 +152,26 @@ mod tests {
     fn check(file: &str, excluded: &[&str], included: &[&str]) {
         let rules = IgnoreRules::parse(file).unwrap();
         for path in excluded.iter().chain(included) {
-            assert_eq!(rules.is_excluded(path), excluded.contains(path), "{file:?} {path}");
+            assert_eq!(
+                rules.is_excluded(path),
+                excluded.contains(path),
+                "{file:?} {path}"
+            );
         }
     }
 
     #[test]
     fn patterns_are_relative_to_the_root() {
-        check("target", &["target", "target/a/b"], &["targets", "a/target"]);
-        check("*.log\n*/tmp?", &["a.log", "a.log/b", "a/tmp1/c"], &["a/b.log", "tmp1", "a/b/tmp1"]);
+        check(
+            "target",
+            &["target", "target/a/b"],
+            &["targets", "a/target"],
+        );
+        check(
+            "*.log\n*/tmp?",
+            &["a.log", "a.log/b", "a/tmp1/c"],
+            &["a/b.log", "tmp1", "a/b/tmp1"],
+        );
         check("*", &["a", ".git/a"], &["", "."]);
     }
 
@@ -145,7 +185,11 @@ mod tests {
 
     #[test]
     fn the_last_rule_decides() {
-        check("*.md\n!README*.md\nREADME-secret.md", &["a.md", "README-secret.md"], &["README.md"]);
+        check(
+            "*.md\n!README*.md\nREADME-secret.md",
+            &["a.md", "README-secret.md"],
+            &["README.md"],
+        );
         check("*\n!src\nsrc/gen", &["a", "src/gen/a"], &["src", "src/a"]);
         check("a\n!a/b\na", &["a/b"], &[]);
     }
@@ -155,7 +199,13 @@ mod tests {
         let file = "\u{feff}# a\r\n\r\n /b/ \r\n./c//d/../e\n! /b/f\n #g\n.\n/\n../h";
         check(file, &["b", "c/e", "#g"], &["# a", "b/f", "c/d", "h"]);
         assert!(IgnoreRules::parse("# a\n\n").unwrap().rules.is_empty());
-        for file in ["!", "!/", "a\n[b", "[z-a]", &"#".repeat(MAX_IGNORE_SIZE + 1)] {
+        for file in [
+            "!",
+            "!/",
+            "a\n[b",
+            "[z-a]",
+            &"#".repeat(MAX_IGNORE_SIZE + 1),
+        ] {
             assert!(IgnoreRules::parse(file).is_err());
         }
     }
@@ -163,22 +213,45 @@ mod tests {
     #[test]
     fn flags_have_no_comments_and_no_root() {
         let rules = IgnoreRules::new(["#*", "./a/", "/b", ""]).unwrap();
-        assert_eq!(["#x", "a/x", "b"].map(|path| rules.is_excluded(path)), [true, true, false]);
+        assert_eq!(
+            ["#x", "a/x", "b"].map(|path| rules.is_excluded(path)),
+            [true, true, false]
+        );
     }
 
     #[test]
     fn directories_are_skipped_unless_an_exception_can_apply() {
         let can_skip = |file, directory| IgnoreRules::parse(file).unwrap().can_skip(directory);
-        for file in ["a", "*\n!ab/c", "a\n!*.md", "a\n!b/**", "!a/b\na", "*\n!**/b\na"] {
+        for file in [
+            "a",
+            "*\n!ab/c",
+            "a\n!*.md",
+            "a\n!b/**",
+            "!a/b\na",
+            "*\n!**/b\na",
+        ] {
             assert!(can_skip(file, "a"), "{file:?}");
         }
-        for file in ["b", "a\n!a/b", "a\n!*/b", "a\n!?/*", "a\n!**/b", "a\n!**.md", "a\n!a/**", "a\n!a"] {
+        for file in [
+            "b",
+            "a\n!a/b",
+            "a\n!*/b",
+            "a\n!?/*",
+            "a\n!**/b",
+            "a\n!**.md",
+            "a\n!a/**",
+            "a\n!a",
+        ] {
             assert!(!can_skip(file, "a"), "{file:?}");
         }
     }
 
     #[test]
     fn many_double_stars_do_not_backtrack() {
-        check(&format!("{}b", "**/a/".repeat(100)), &[], &[&format!("{}c", "a/".repeat(300))]);
+        check(
+            &format!("{}b", "**/a/".repeat(100)),
+            &[],
+            &[&format!("{}c", "a/".repeat(300))],
+        );
     }
 }

@@ -43,15 +43,29 @@ impl Instruction {
         let (flags, rest) = split_flags(arguments, escape);
         let keyword = keyword.to_ascii_uppercase();
         let rest = rest.to_owned();
-        Self { keyword, flags, rest, heredocs: Vec::new(), original, line, end_line, escape }
+        Self {
+            keyword,
+            flags,
+            rest,
+            heredocs: Vec::new(),
+            original,
+            line,
+            end_line,
+            escape,
+        }
     }
 
     /// Returns whether `<<` in this instruction opens a heredoc.
     pub(crate) fn allows_heredocs(&self) -> bool {
         let allows = |it: &Self| {
-            matches!(it.keyword.as_str(), "RUN" | "COPY" | "ADD") && matches!(it.json(&it.rest), Ok(None))
+            matches!(it.keyword.as_str(), "RUN" | "COPY" | "ADD")
+                && matches!(it.json(&it.rest), Ok(None))
         };
-        if self.keyword == "ONBUILD" { self.trigger().is_ok_and(|it| allows(&it)) } else { allows(self) }
+        if self.keyword == "ONBUILD" {
+            self.trigger().is_ok_and(|it| allows(&it))
+        } else {
+            allows(self)
+        }
     }
 
     /// Returns the instruction with its heredocs. For a [trigger](Self::trigger), an image's `OnBuild` stores this.
@@ -65,7 +79,11 @@ impl Instruction {
 
     /// Splits the arguments at blanks, regardless of quotes: the form of `FROM` and `EXPOSE`.
     pub fn fields(&self) -> Vec<String> {
-        self.rest.split(is_blank).filter(|field| !field.is_empty()).map(str::to_owned).collect()
+        self.rest
+            .split(is_blank)
+            .filter(|field| !field.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Splits the arguments at whitespace outside of quotes: the form of `ARG`. Quotes and escape tokens stay.
@@ -127,26 +145,40 @@ impl Instruction {
             return Err(self.error(SyntaxError::MissingTrigger));
         }
         let trigger = Self::new(self.rest.clone(), self.line, self.end_line, self.escape);
-        Ok(Self { heredocs: self.heredocs.clone(), ..trigger })
+        Ok(Self {
+            heredocs: self.heredocs.clone(),
+            ..trigger
+        })
     }
 
     fn command_in(&self, text: &str) -> Result<Command, ParseError> {
-        Ok(self.json(text)?.map_or_else(|| Command::Shell(text.to_owned()), Command::Exec))
+        Ok(self
+            .json(text)?
+            .map_or_else(|| Command::Shell(text.to_owned()), Command::Exec))
     }
 
     /// Returns the elements of a text that is a JSON array.
     fn json(&self, text: &str) -> Result<Option<Vec<String>>, ParseError> {
         // `[ -f file ]` is a command of the shell, so invalid JSON is not an error.
-        let Ok(elements) = serde_json::from_str::<Vec<Value>>(text) else { return Ok(None) };
+        let Ok(elements) = serde_json::from_str::<Vec<Value>>(text) else {
+            return Ok(None);
+        };
         let string = |element| match element {
             Value::String(string) => Ok(string),
             _ => Err(self.error(SyntaxError::NotStrings)),
         };
-        elements.into_iter().map(string).collect::<Result<_, _>>().map(Some)
+        elements
+            .into_iter()
+            .map(string)
+            .collect::<Result<_, _>>()
+            .map(Some)
     }
 
     fn error(&self, kind: SyntaxError) -> ParseError {
-        ParseError { line: self.line, kind }
+        ParseError {
+            line: self.line,
+            kind,
+        }
     }
 }
 
@@ -165,21 +197,44 @@ mod tests {
     #[test]
     fn commands() {
         let command = |text| instruction(text).command();
-        assert_eq!(command(r#"cmd [ "a b", "\u00e9\n" ] "#), Ok(exec(&["a b", "é\n"])));
+        assert_eq!(
+            command(r#"cmd [ "a b", "\u00e9\n" ] "#),
+            Ok(exec(&["a b", "é\n"]))
+        );
         assert_eq!(command("CMD []"), Ok(exec(&[])));
-        for shell in ["", "[ -f a ]", "['a']", r#"["a",]"#, r#"["a"] b"#, "null", "a  'b'"] {
-            assert_eq!(instruction(&format!("RUN {shell}")).command(), Ok(Command::Shell(shell.into())));
+        for shell in [
+            "",
+            "[ -f a ]",
+            "['a']",
+            r#"["a",]"#,
+            r#"["a"] b"#,
+            "null",
+            "a  'b'",
+        ] {
+            assert_eq!(
+                instruction(&format!("RUN {shell}")).command(),
+                Ok(Command::Shell(shell.into()))
+            );
         }
         assert_eq!(
             command(r#"CMD ["sleep", 1]"#),
-            Err(ParseError { line: 7, kind: SyntaxError::NotStrings })
+            Err(ParseError {
+                line: 7,
+                kind: SyntaxError::NotStrings
+            })
         );
     }
 
     #[test]
     fn lists() {
-        assert_eq!(instruction(r#"COPY --link ["a b", "c"]"#).list().unwrap(), ["a b", "c"]);
-        assert_eq!(instruction("COPY \"a b\"\t c").list().unwrap(), ["\"a", "b\"", "c"]);
+        assert_eq!(
+            instruction(r#"COPY --link ["a b", "c"]"#).list().unwrap(),
+            ["a b", "c"]
+        );
+        assert_eq!(
+            instruction("COPY \"a b\"\t c").list().unwrap(),
+            ["\"a", "b\"", "c"]
+        );
         assert!(instruction("VOLUME").list().unwrap().is_empty());
     }
 
@@ -187,13 +242,25 @@ mod tests {
     fn key_values() {
         let pairs = |text| {
             let pairs = instruction(text).key_values().map_err(|error| error.kind)?;
-            Ok(Vec::from_iter(pairs.iter().map(|(name, value)| format!("{name}>{value}"))).join("|"))
+            Ok(
+                Vec::from_iter(pairs.iter().map(|(name, value)| format!("{name}>{value}")))
+                    .join("|"),
+            )
         };
-        assert_eq!(pairs(r#"ENV a=1 b="x y" c= d=e=f"#), Ok(r#"a>1|b>"x y"|c>|d>e=f"#.to_owned()));
+        assert_eq!(
+            pairs(r#"ENV a=1 b="x y" c= d=e=f"#),
+            Ok(r#"a>1|b>"x y"|c>|d>e=f"#.to_owned())
+        );
         assert_eq!(pairs("ENV a   x  y=z"), Ok("a>x  y=z".to_owned()));
         assert_eq!(pairs("ENV"), Ok(String::new()));
-        assert_eq!(pairs("label a"), Err(SyntaxError::MissingValue("LABEL".into())));
-        assert_eq!(pairs("ENV a=x y"), Err(SyntaxError::MissingEquals("y".into())));
+        assert_eq!(
+            pairs("label a"),
+            Err(SyntaxError::MissingValue("LABEL".into()))
+        );
+        assert_eq!(
+            pairs("ENV a=x y"),
+            Err(SyntaxError::MissingEquals("y".into()))
+        );
     }
 
     #[test]
@@ -207,7 +274,13 @@ mod tests {
 
     #[test]
     fn triggers() {
-        assert_eq!(instruction("ONBUILD copy --link a b").trigger(), Ok(instruction("copy --link a b")));
-        assert_eq!(instruction("ONBUILD").trigger().unwrap_err().kind, SyntaxError::MissingTrigger);
+        assert_eq!(
+            instruction("ONBUILD copy --link a b").trigger(),
+            Ok(instruction("copy --link a b"))
+        );
+        assert_eq!(
+            instruction("ONBUILD").trigger().unwrap_err().kind,
+            SyntaxError::MissingTrigger
+        );
     }
 }

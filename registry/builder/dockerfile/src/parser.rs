@@ -48,9 +48,15 @@ pub struct Warning {
 pub fn parse(source: impl AsRef<[u8]>) -> Result<Dockerfile, ParseError> {
     let source = source.as_ref();
     if source.len() > MAX_DOCKERFILE_SIZE {
-        return Err(ParseError { line: 1, kind: SyntaxError::TooLarge(MAX_DOCKERFILE_SIZE) });
+        return Err(ParseError {
+            line: 1,
+            kind: SyntaxError::TooLarge(MAX_DOCKERFILE_SIZE),
+        });
     }
-    let mut lines = Lines { rest: source.strip_prefix("\u{feff}".as_bytes()).unwrap_or(source), number: 0 };
+    let mut lines = Lines {
+        rest: source.strip_prefix("\u{feff}".as_bytes()).unwrap_or(source),
+        number: 0,
+    };
     let mut dockerfile = read_directives(lines.clone())?;
     while let Some(first) = lines.next_code()? {
         if !first.trim().is_empty() {
@@ -59,7 +65,10 @@ pub fn parse(source: impl AsRef<[u8]>) -> Result<Dockerfile, ParseError> {
         }
     }
     if dockerfile.instructions.is_empty() {
-        return Err(ParseError { line: lines.number.max(1), kind: SyntaxError::NoInstructions });
+        return Err(ParseError {
+            line: lines.number.max(1),
+            kind: SyntaxError::NoInstructions,
+        });
     }
     Ok(dockerfile)
 }
@@ -75,7 +84,10 @@ fn read_directives(mut lines: Lines) -> Result<Dockerfile, ParseError> {
     let mut escape = None;
     while let Some(line) = lines.next_bytes() {
         let line = String::from_utf8_lossy(line);
-        let Some((name, value)) = line.trim_start().strip_prefix('#').and_then(|it| it.split_once('='))
+        let Some((name, value)) = line
+            .trim_start()
+            .strip_prefix('#')
+            .and_then(|it| it.split_once('='))
         else {
             break;
         };
@@ -88,8 +100,17 @@ fn read_directives(mut lines: Lines) -> Result<Dockerfile, ParseError> {
             "escape" => &mut escape,
             _ => break,
         };
-        if directive.replace(Directive { value: value.to_owned(), line: lines.number }).is_some() {
-            return Err(ParseError { line: lines.number, kind: SyntaxError::DuplicateDirective(name) });
+        if directive
+            .replace(Directive {
+                value: value.to_owned(),
+                line: lines.number,
+            })
+            .is_some()
+        {
+            return Err(ParseError {
+                line: lines.number,
+                kind: SyntaxError::DuplicateDirective(name),
+            });
         }
     }
     // After a shebang, BuildKit reads the other directives, but `escape` is a comment.
@@ -98,10 +119,21 @@ fn read_directives(mut lines: Lines) -> Result<Dockerfile, ParseError> {
         Some(Directive { value, line }) => match value.as_str() {
             "\\" => '\\',
             "`" => '`',
-            _ => return Err(ParseError { line, kind: SyntaxError::InvalidEscape(value) }),
+            _ => {
+                return Err(ParseError {
+                    line,
+                    kind: SyntaxError::InvalidEscape(value),
+                });
+            }
         },
     };
-    Ok(Dockerfile { syntax, check, escape, instructions: Vec::new(), warnings: Vec::new() })
+    Ok(Dockerfile {
+        syntax,
+        check,
+        escape,
+        instructions: Vec::new(),
+        warnings: Vec::new(),
+    })
 }
 
 /// Reads the continuation lines and heredocs that follow the line `first`. Returns `None` if all of them are blank.
@@ -124,7 +156,8 @@ fn read_instruction(
     }
     if let Some(line) = empty_line {
         let message =
-            "empty continuation lines are deprecated; remove the line or make it a comment".to_owned();
+            "empty continuation lines are deprecated; remove the line or make it a comment"
+                .to_owned();
         dockerfile.warnings.push(Warning { line, message });
     }
     if text.trim().is_empty() {
@@ -154,8 +187,10 @@ fn read_instruction(
 
 /// Appends a line to an instruction. Returns whether the instruction continues: if the line ends with one escape token.
 fn append(text: &mut String, line: &str, escape: char) -> bool {
-    let continued =
-        line.trim_end_matches([' ', '\t']).strip_suffix(escape).filter(|it| !it.ends_with(escape));
+    let continued = line
+        .trim_end_matches([' ', '\t'])
+        .strip_suffix(escape)
+        .filter(|it| !it.ends_with(escape));
     text.push_str(continued.unwrap_or(line));
     continued.is_some()
 }
@@ -193,7 +228,10 @@ impl<'a> Lines<'a> {
     }
 
     fn decode(&self, line: &'a [u8]) -> Result<&'a str, ParseError> {
-        str::from_utf8(line).map_err(|_| ParseError { line: self.number, kind: SyntaxError::NotUtf8 })
+        str::from_utf8(line).map_err(|_| ParseError {
+            line: self.number,
+            kind: SyntaxError::NotUtf8,
+        })
     }
 }
 
@@ -203,8 +241,12 @@ mod tests {
 
     /// Compares the instructions, each as `FIRST-LAST KEYWORD rest`.
     fn check(source: impl AsRef<[u8]>, expected: &[&str]) {
-        let describe = |it: &Instruction| format!("{}-{} {} {}", it.line, it.end_line, it.keyword, it.rest);
-        assert_eq!(Vec::from_iter(parse(source).unwrap().instructions.iter().map(describe)), expected);
+        let describe =
+            |it: &Instruction| format!("{}-{} {} {}", it.line, it.end_line, it.keyword, it.rest);
+        assert_eq!(
+            Vec::from_iter(parse(source).unwrap().instructions.iter().map(describe)),
+            expected
+        );
     }
 
     fn check_error(source: impl AsRef<[u8]>, line: u32, kind: SyntaxError) {
@@ -213,14 +255,20 @@ mod tests {
 
     #[test]
     fn comments_and_line_ends() {
-        check("\u{feff}from a\r\n\r\n  # b \\\r\n\tRUN c # d\r\n", &["1-1 FROM a", "4-4 RUN c # d"]);
+        check(
+            "\u{feff}from a\r\n\r\n  # b \\\r\n\tRUN c # d\r\n",
+            &["1-1 FROM a", "4-4 RUN c # d"],
+        );
         check(b"# caf\xe9\nFROM a", &["2-2 FROM a"]);
         check_error(b"FROM a\nRUN caf\xe9", 2, SyntaxError::NotUtf8);
     }
 
     #[test]
     fn continuations() {
-        check("RUN a \\ \t\r\n  # b\n  c\\\nd\nUSER e\\", &["1-4 RUN a   cd", "5-5 USER e"]);
+        check(
+            "RUN a \\ \t\r\n  # b\n  c\\\nd\nUSER e\\",
+            &["1-4 RUN a   cd", "5-5 USER e"],
+        );
         check("RUN a\\\\\nRUN b", &["1-1 RUN a\\\\", "2-2 RUN b"]);
         check("\\\nRU\\\nN a\n\\", &["1-3 RUN a"]);
     }
@@ -229,7 +277,10 @@ mod tests {
     fn empty_continuation_lines_warn() {
         let dockerfile = parse("RUN a \\\n# b\n c \\\n \n\n d").unwrap();
         assert_eq!(dockerfile.instructions[0].original, "RUN a  c  d");
-        assert_eq!(Vec::from_iter(dockerfile.warnings.iter().map(|it| it.line)), [4]);
+        assert_eq!(
+            Vec::from_iter(dockerfile.warnings.iter().map(|it| it.line)),
+            [4]
+        );
     }
 
     #[test]
@@ -237,15 +288,38 @@ mod tests {
         let source = "#Syntax = a/b:1 \n# escape=`\n# check=skip=all\nWORKDIR c:\\\nRUN a `\nb";
         check(source, &["4-4 WORKDIR c:\\", "5-6 RUN a b"]);
         let dockerfile = parse(source).unwrap();
-        assert_eq!(dockerfile.syntax, Some(Directive { value: "a/b:1".into(), line: 1 }));
-        assert_eq!(dockerfile.check, Some(Directive { value: "skip=all".into(), line: 3 }));
+        assert_eq!(
+            dockerfile.syntax,
+            Some(Directive {
+                value: "a/b:1".into(),
+                line: 1
+            })
+        );
+        assert_eq!(
+            dockerfile.check,
+            Some(Directive {
+                value: "skip=all".into(),
+                line: 3
+            })
+        );
         for before in ["", "# text", "# other=1", "# syntax=", "FROM a"] {
             let dockerfile = parse(format!("{before}\n# syntax=b\n# escape=`\nFROM a")).unwrap();
-            assert_eq!((dockerfile.syntax, dockerfile.escape), (None, '\\'), "{before}");
+            assert_eq!(
+                (dockerfile.syntax, dockerfile.escape),
+                (None, '\\'),
+                "{before}"
+            );
         }
         let dockerfile = parse("#!/bin/build\n# escape=`\n# syntax=b\nFROM a").unwrap();
-        assert_eq!((dockerfile.syntax.unwrap().line, dockerfile.escape), (3, '\\'));
-        check_error("# escape=`\n# ESCAPE=`\n", 2, SyntaxError::DuplicateDirective("escape".into()));
+        assert_eq!(
+            (dockerfile.syntax.unwrap().line, dockerfile.escape),
+            (3, '\\')
+        );
+        check_error(
+            "# escape=`\n# ESCAPE=`\n",
+            2,
+            SyntaxError::DuplicateDirective("escape".into()),
+        );
         check_error("# escape=^\n", 1, SyntaxError::InvalidEscape("^".into()));
     }
 
@@ -254,29 +328,54 @@ mod tests {
         let source = "RUN cat <<A \\\n 3<<-'B'\n# a \\\r\n\n\tA\nA\r\n\t\tb\tc\n\tB\nUSER d";
         check(source, &["1-8 RUN cat <<A  3<<-'B'", "9-9 USER d"]);
         let heredocs = &parse(source).unwrap().instructions[0].heredocs;
-        assert_eq!(Vec::from_iter(heredocs.iter().map(Heredoc::text)), ["# a \\\r\n\n\tA\n", "b\tc\n"]);
+        assert_eq!(
+            Vec::from_iter(heredocs.iter().map(Heredoc::text)),
+            ["# a \\\r\n\n\tA\n", "b\tc\n"]
+        );
         assert_eq!(heredocs[1].content, "\t\tb\tc\n");
-        check_error("FROM a\nCOPY <<A /\n A\n", 2, SyntaxError::UnterminatedHeredoc("A".into()));
+        check_error(
+            "FROM a\nCOPY <<A /\n A\n",
+            2,
+            SyntaxError::UnterminatedHeredoc("A".into()),
+        );
     }
 
     #[test]
     fn other_instructions_have_no_heredocs() {
-        let expected = ["1-1 CMD <<A", "2-2 RUN [ \"a\", \"<<A\" ]", "3-3 ONBUILD ENV a <<A"];
-        check("CMD <<A\nRUN [ \"a\", \"<<A\" ]\nONBUILD ENV a <<A", &expected);
+        let expected = [
+            "1-1 CMD <<A",
+            "2-2 RUN [ \"a\", \"<<A\" ]",
+            "3-3 ONBUILD ENV a <<A",
+        ];
+        check(
+            "CMD <<A\nRUN [ \"a\", \"<<A\" ]\nONBUILD ENV a <<A",
+            &expected,
+        );
     }
 
     #[test]
     fn the_text_of_a_trigger_has_its_heredocs() {
-        let trigger = parse("ONBUILD RUN <<A <<-B\na\nA\n\tB").unwrap().instructions[0].trigger().unwrap();
+        let trigger = parse("ONBUILD RUN <<A <<-B\na\nA\n\tB")
+            .unwrap()
+            .instructions[0]
+            .trigger()
+            .unwrap();
         assert_eq!(trigger.text(), "RUN <<A <<-B\na\nA\nB");
-        assert_eq!(parse(trigger.text()).unwrap().instructions[0].heredocs, trigger.heredocs);
+        assert_eq!(
+            parse(trigger.text()).unwrap().instructions[0].heredocs,
+            trigger.heredocs
+        );
     }
 
     #[test]
     fn limits() {
         check_error("", 1, SyntaxError::NoInstructions);
         check_error("# a\n\n", 2, SyntaxError::NoInstructions);
-        check_error(vec![b'a'; MAX_DOCKERFILE_SIZE + 1], 1, SyntaxError::TooLarge(MAX_DOCKERFILE_SIZE));
+        check_error(
+            vec![b'a'; MAX_DOCKERFILE_SIZE + 1],
+            1,
+            SyntaxError::TooLarge(MAX_DOCKERFILE_SIZE),
+        );
         assert!(parse("ONBUILD ".repeat(20_000)).is_ok());
         assert!(parse(format!("RUN <<A {}", "${a:-".repeat(20_000))).is_ok());
     }

@@ -10,7 +10,10 @@ pub(crate) enum Token {
     /// This text.
     Literal(String),
     /// One character that is in one of the ranges, or in none of them.
-    Class { ranges: Vec<RangeInclusive<char>>, negated: bool },
+    Class {
+        ranges: Vec<RangeInclusive<char>>,
+        negated: bool,
+    },
     /// Any number of characters other than this one.
     Star(Option<u8>),
     /// Any number of directories: nothing, or a text that ends with `/`.
@@ -20,7 +23,10 @@ pub(crate) enum Token {
 impl Token {
     /// Returns the token for one character other than `separator`.
     pub(crate) fn any_except(separator: char) -> Self {
-        Self::Class { ranges: vec![separator..=separator], negated: true }
+        Self::Class {
+            ranges: vec![separator..=separator],
+            negated: true,
+        }
     }
 
     /// Returns the offsets at which this token can end if it begins at one of `starts`. Both are strictly ascending.
@@ -34,7 +40,8 @@ impl Token {
             Self::Class { ranges, negated } => {
                 let end = |start: usize| {
                     let (c, length) = first_char(&text[start..])?;
-                    (ranges.iter().any(|range| range.contains(&c)) != *negated).then_some(start + length)
+                    (ranges.iter().any(|range| range.contains(&c)) != *negated)
+                        .then_some(start + length)
                 };
                 starts.into_iter().filter_map(end).collect()
             }
@@ -56,7 +63,11 @@ impl Token {
             }
             Self::Directories => {
                 let first = starts.first().copied().unwrap_or(text.len());
-                starts.extend((first..text.len()).filter(|at| text[*at] == b'/').map(|at| at + 1));
+                starts.extend(
+                    (first..text.len())
+                        .filter(|at| text[*at] == b'/')
+                        .map(|at| at + 1),
+                );
                 starts.sort();
                 starts.dedup();
                 starts
@@ -86,7 +97,8 @@ impl Pattern {
 
     /// Returns the lengths of all prefixes of a text that match, in ascending order.
     pub(crate) fn prefixes(&self, text: &[u8]) -> Vec<usize> {
-        self.prefixes_within(text, &mut { usize::MAX }).unwrap_or_default()
+        self.prefixes_within(text, &mut { usize::MAX })
+            .unwrap_or_default()
     }
 
     /// Returns the [prefixes](Self::prefixes) and subtracts the work from `budget`, or `None` if that is not enough.
@@ -94,7 +106,11 @@ impl Pattern {
         let mut offsets = vec![0];
         for token in &self.0 {
             // Comparing 16 bytes of a literal takes about as long as any other step.
-            let cost = if let Token::Literal(literal) = token { 1 + literal.len() / 16 } else { 1 };
+            let cost = if let Token::Literal(literal) = token {
+                1 + literal.len() / 16
+            } else {
+                1
+            };
             *budget = budget.checked_sub(offsets.len().saturating_mul(cost))?;
             offsets = token.advance(text, offsets);
             *budget = budget.checked_sub(offsets.len())?;
@@ -130,5 +146,10 @@ fn first_char(text: &[u8]) -> Option<(char, usize)> {
         return Some((first.into(), 1));
     }
     let valid = text[..text.len().min(4)].utf8_chunks().next()?.valid();
-    Some(valid.chars().next().map_or((char::REPLACEMENT_CHARACTER, 1), |c| (c, c.len_utf8())))
+    Some(
+        valid
+            .chars()
+            .next()
+            .map_or((char::REPLACEMENT_CHARACTER, 1), |c| (c, c.len_utf8())),
+    )
 }

@@ -22,10 +22,25 @@ pub(crate) fn trim(
     budget: &mut usize,
 ) -> Result<String, ExpandError> {
     // A suffix is a prefix of the reversed value.
-    let text: String = if part.suffix { value.chars().rev().collect() } else { value.to_owned() };
+    let text: String = if part.suffix {
+        value.chars().rev().collect()
+    } else {
+        value.to_owned()
+    };
     let lengths = prefixes(&compile(pattern, part.suffix)?, &text, budget)?;
-    let length = if part.longest { lengths.last() } else { lengths.first() }.copied().unwrap_or(0);
-    Ok(if part.suffix { &value[..value.len() - length] } else { &value[length..] }.to_owned())
+    let length = if part.longest {
+        lengths.last()
+    } else {
+        lengths.first()
+    }
+    .copied()
+    .unwrap_or(0);
+    Ok(if part.suffix {
+        &value[..value.len() - length]
+    } else {
+        &value[length..]
+    }
+    .to_owned())
 }
 
 /// Returns the parts of a value around the first `limit` matches of a pattern. Each match is the longest at its offset.
@@ -56,7 +71,9 @@ pub(crate) fn split<'a>(
 }
 
 fn prefixes(pattern: &Pattern, text: &str, budget: &mut usize) -> Result<Vec<usize>, ExpandError> {
-    pattern.prefixes_within(text.as_bytes(), budget).ok_or(ExpandError::TooExpensive)
+    pattern
+        .prefixes_within(text.as_bytes(), budget)
+        .ok_or(ExpandError::TooExpensive)
 }
 
 fn compile(text: &str, reversed: bool) -> Result<Pattern, ExpandError> {
@@ -65,8 +82,13 @@ fn compile(text: &str, reversed: bool) -> Result<Pattern, ExpandError> {
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         if c == '\\' {
-            let escaped = chars.next().filter(|next| matches!(next, '*' | '?' | '\\' | '/' | '}'));
-            elements.push((escaped.ok_or_else(|| ExpandError::InvalidPattern(text.to_owned()))?, true));
+            let escaped = chars
+                .next()
+                .filter(|next| matches!(next, '*' | '?' | '\\' | '/' | '}'));
+            elements.push((
+                escaped.ok_or_else(|| ExpandError::InvalidPattern(text.to_owned()))?,
+                true,
+            ));
         } else {
             elements.push((c, false));
         }

@@ -50,26 +50,37 @@ pub(crate) fn compile(text: &str, recursive: bool) -> Result<Pattern, PatternErr
     if text.len() > MAX_LENGTH {
         return Err(PatternError::TooLarge(MAX_LENGTH));
     }
-    let invalid = |reason| PatternError::Invalid { pattern: text.to_owned(), reason };
+    let invalid = |reason| PatternError::Invalid {
+        pattern: text.to_owned(),
+        reason,
+    };
     let mut pattern = Pattern::default();
     let mut chars = text.chars().peekable();
     // Docker compares the end of the path if only plain text follows a leading `**`: `**.log` matches `a/b.log`.
-    let is_suffix = |rest: &str| !rest.starts_with('/') && !rest.contains(['*', '?', '[', ']', '\\']);
+    let is_suffix =
+        |rest: &str| !rest.starts_with('/') && !rest.contains(['*', '?', '[', ']', '\\']);
     let is_suffix = text.strip_prefix("**").is_some_and(is_suffix);
     while let Some(c) = chars.next() {
         match c {
             '*' if recursive && chars.next_if_eq(&'*').is_some() => {
                 chars.next_if_eq(&'/');
                 let matches_all = is_suffix || chars.peek().is_none();
-                pattern.push(if matches_all { Token::Star(None) } else { Token::Directories });
+                pattern.push(if matches_all {
+                    Token::Star(None)
+                } else {
+                    Token::Directories
+                });
             }
             '*' => pattern.push(Token::Star(Some(b'/'))),
             '?' => pattern.push(Token::any_except('/')),
-            '[' => pattern.push(
-                read_class(&mut chars, recursive)
-                    .ok_or_else(|| invalid("malformed character class; write \\[ to match a bracket"))?,
+            '[' => pattern.push(read_class(&mut chars, recursive).ok_or_else(|| {
+                invalid("malformed character class; write \\[ to match a bracket")
+            })?),
+            '\\' => pattern.push_char(
+                chars
+                    .next()
+                    .ok_or_else(|| invalid("it ends with a backslash"))?,
             ),
-            '\\' => pattern.push_char(chars.next().ok_or_else(|| invalid("it ends with a backslash"))?),
             _ => pattern.push_char(c),
         }
     }
@@ -88,7 +99,11 @@ fn read_class(chars: &mut Peekable<Chars>, is_strict: bool) -> Option<Token> {
     let mut ranges = Vec::new();
     loop {
         let first = member(chars)?;
-        let last = if chars.next_if_eq(&'-').is_some() { member(chars)? } else { first };
+        let last = if chars.next_if_eq(&'-').is_some() {
+            member(chars)?
+        } else {
+            first
+        };
         if is_strict && last < first {
             return None;
         }
@@ -106,7 +121,11 @@ mod tests {
     fn check(pattern: &str, matching: &[&str], others: &[&str]) {
         let wildcard = Wildcard::new(pattern).unwrap();
         for path in matching.iter().chain(others) {
-            assert_eq!(wildcard.matches(path), matching.contains(path), "{pattern} {path}");
+            assert_eq!(
+                wildcard.matches(path),
+                matching.contains(path),
+                "{pattern} {path}"
+            );
         }
     }
 
@@ -124,7 +143,16 @@ mod tests {
 
     #[test]
     fn invalid_patterns() {
-        for pattern in ["[", "[]", "[^]", "x*[a", "[a-]", "[-a]", "a\\", &"a".repeat(MAX_LENGTH + 1)] {
+        for pattern in [
+            "[",
+            "[]",
+            "[^]",
+            "x*[a",
+            "[a-]",
+            "[-a]",
+            "a\\",
+            &"a".repeat(MAX_LENGTH + 1),
+        ] {
             assert!(Wildcard::new(pattern).is_err(), "{pattern}");
         }
     }

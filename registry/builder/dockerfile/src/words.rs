@@ -73,8 +73,16 @@ mod tests {
             assert_eq!(actual_flags, flags, "{text}");
             assert_eq!(actual_rest, rest, "{text}");
         };
-        check("--link  --from=base a --b", &["--link", "--from=base"], "a --b");
-        check(r#"--exclude="à b" --chown='x y'\ z ."#, &["--exclude=à b", "--chown=x y z"], ".");
+        check(
+            "--link  --from=base a --b",
+            &["--link", "--from=base"],
+            "a --b",
+        );
+        check(
+            r#"--exclude="à b" --chown='x y'\ z ."#,
+            &["--exclude=à b", "--chown=x y z"],
+            ".",
+        );
         check("--link -- --file .", &["--link"], "--file .");
         check("--open=\"a b", &["--open=a b"], "");
         check("-x", &[], "-x");
@@ -82,7 +90,13 @@ mod tests {
 
     #[test]
     fn words_keep_their_quotes() {
-        assert_eq!(split_words(r#" a="b \" c"  d='e\' f\ g \"#, '\\'), [r#"a="b \" c""#, r"d='e\'", r"f\ g"]);
-        assert_eq!(split_words(r#"c:\ a` b "" "it's open"#, '`'), [r"c:\", "a` b", "\"\"", "\"it's open"]);
+        assert_eq!(
+            split_words(r#" a="b \" c"  d='e\' f\ g \"#, '\\'),
+            [r#"a="b \" c""#, r"d='e\'", r"f\ g"]
+        );
+        assert_eq!(
+            split_words(r#"c:\ a` b "" "it's open"#, '`'),
+            [r"c:\", "a` b", "\"\"", "\"it's open"]
+        );
     }
 }

@@ -36,7 +36,9 @@ pub enum FrameError {
     #[error("the connection of the build has failed")]
     Io(#[from] io::Error),
     /// The frame has more than [`MAX_FRAME_BYTES`].
-    #[error("a message of {0} bytes exceeds the limit of 8 MiB; use a smaller Dockerfile or smaller secrets")]
+    #[error(
+        "a message of {0} bytes exceeds the limit of 8 MiB; use a smaller Dockerfile or smaller secrets"
+    )]
     TooLarge(usize),
     /// The frame is not one of this protocol. The parser's message is left out, since it can quote a secret.
     #[error("invalid message of a build; use the same version of orlop as the cluster")]
@@ -75,7 +77,14 @@ impl Frame for Request {
     fn encode(&self, buffer: &mut Vec<u8>) -> Result<(), FrameError> {
         let (encoding, chunk) = match self {
             Request::Data(chunk) => (if chunk.last { LAST_DATA } else { DATA }, chunk),
-            Request::Compressed(chunk) => (if chunk.last { LAST_COMPRESSED } else { COMPRESSED }, chunk),
+            Request::Compressed(chunk) => (
+                if chunk.last {
+                    LAST_COMPRESSED
+                } else {
+                    COMPRESSED
+                },
+                chunk,
+            ),
             Request::Start(_) | Request::KeepAlive => return encode_json(self, buffer),
         };
         buffer.push(encoding);
@@ -85,10 +94,13 @@ impl Frame for Request {
     }
 
     fn decode(body: Bytes) -> Result<Self, FrameError> {
-        let Some(&encoding @ (DATA..=LAST_COMPRESSED)) = body.first() else { return decode_json(&body) };
+        let Some(&encoding @ (DATA..=LAST_COMPRESSED)) = body.first() else {
+            return decode_json(&body);
+        };
         let hex = body.get(1..=HEX_DIGEST_BYTES).ok_or(FrameError::Invalid)?;
-        let digest =
-            format!("sha256:{}", String::from_utf8_lossy(hex)).parse().map_err(|_| FrameError::Invalid)?;
+        let digest = format!("sha256:{}", String::from_utf8_lossy(hex))
+            .parse()
+            .map_err(|_| FrameError::Invalid)?;
         let bytes = body.slice(1 + HEX_DIGEST_BYTES..);
         let last = matches!(encoding, LAST_DATA | LAST_COMPRESSED);
         if matches!(encoding, DATA | LAST_DATA) {
@@ -96,7 +108,11 @@ impl Frame for Request {
         } else if bytes.len() > MAX_CHUNK_BYTES {
             Err(FrameError::Invalid)
         } else {
-            Ok(Request::Compressed(Chunk { digest, bytes, last }))
+            Ok(Request::Compressed(Chunk {
+                digest,
+                bytes,
+                last,
+            }))
         }
     }
 }
@@ -106,17 +122,33 @@ impl Request {
     pub fn data(digest: Digest, bytes: Bytes, last: bool) -> Self {
         match zstd::bulk::compress(&bytes, zstd::DEFAULT_COMPRESSION_LEVEL) {
             Ok(small) if small.len() < bytes.len() - bytes.len() / 16 => {
-                Request::Compressed(Chunk { digest, bytes: small.into(), last })
+                Request::Compressed(Chunk {
+                    digest,
+                    bytes: small.into(),
+                    last,
+                })
             }
-            _ => Request::Data(Chunk { digest, bytes, last }),
+            _ => Request::Data(Chunk {
+                digest,
+                bytes,
+                last,
+            }),
         }
     }
 
     /// Turns [`Request::Compressed`] into [`Request::Data`], and returns other frames as they are.
     pub fn decompressed(self) -> Result<Self, FrameError> {
-        let Request::Compressed(Chunk { digest, bytes, last }) = self else { return Ok(self) };
+        let Request::Compressed(Chunk {
+            digest,
+            bytes,
+            last,
+        }) = self
+        else {
+            return Ok(self);
+        };
         // This allocates no window, whatever the header of the data asks for.
-        let bytes = zstd::bulk::decompress(&bytes, MAX_CHUNK_BYTES).map_err(|_| FrameError::Invalid)?;
+        let bytes =
+            zstd::bulk::decompress(&bytes, MAX_CHUNK_BYTES).map_err(|_| FrameError::Invalid)?;
         Request::checked_data(digest, bytes.into(), last)
     }
 
@@ -134,12 +166,19 @@ impl Request {
         if bytes.len() > MAX_CHUNK_BYTES || (bytes.is_empty() && !last) {
             return Err(FrameError::Invalid);
         }
-        Ok(Request::Data(Chunk { digest, bytes, last }))
+        Ok(Request::Data(Chunk {
+            digest,
+            bytes,
+            last,
+        }))
     }
 }
 
 /// Writes a frame and flushes the stream. Not cancellation safe.
-pub async fn write_frame(io: &mut (impl AsyncWrite + Unpin), frame: &impl Frame) -> Result<(), FrameError> {
+pub async fn write_frame(
+    io: &mut (impl AsyncWrite + Unpin),
+    frame: &impl Frame,
+) -> Result<(), FrameError> {
     let mut buffer = vec![0; HEADER_BYTES];
     frame.encode(&mut buffer)?;
     let length = buffer.len() - HEADER_BYTES;
@@ -153,13 +192,20 @@ pub async fn write_frame(io: &mut (impl AsyncWrite + Unpin), frame: &impl Frame)
 
 /// Writes events, with keep-alives between them, until the last one, or until the client is gone.
 pub async fn write_events(mut writer: impl AsyncWrite + Unpin, mut events: mpsc::Receiver<Event>) {
-    while let Some(event) =
-        timeout(KEEP_ALIVE_INTERVAL, events.recv()).await.unwrap_or(Some(Event::KeepAlive))
+    while let Some(event) = timeout(KEEP_ALIVE_INTERVAL, events.recv())
+        .await
+        .unwrap_or(Some(Event::KeepAlive))
     {
-        if !matches!(timeout(WRITE_TIMEOUT, write_frame(&mut writer, &event)).await, Ok(Ok(()))) {
+        if !matches!(
+            timeout(WRITE_TIMEOUT, write_frame(&mut writer, &event)).await,
+            Ok(Ok(()))
+        ) {
             return;
         }
-        if matches!(event, Event::Built(_) | Event::Done { .. } | Event::Failed(_)) {
+        if matches!(
+            event,
+            Event::Built(_) | Event::Done { .. } | Event::Failed(_)
+        ) {
             break;
         }
     }
@@ -176,13 +222,19 @@ pub struct FrameReader<R> {
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Returns a reader of `io`.
     pub fn new(io: R) -> Self {
-        Self { io, buffer: Vec::new() }
+        Self {
+            io,
+            buffer: Vec::new(),
+        }
     }
 
     /// Returns the next frame, or `None` at the end of the stream. Cancellation safe.
     pub async fn read<F: Frame>(&mut self) -> Result<Option<F>, FrameError> {
         loop {
-            let length = self.buffer.first_chunk().map_or(0, |header| u32::from_be_bytes(*header) as usize);
+            let length = self
+                .buffer
+                .first_chunk()
+                .map_or(0, |header| u32::from_be_bytes(*header) as usize);
             if length > MAX_FRAME_BYTES {
                 return Err(FrameError::TooLarge(length));
             }
@@ -193,7 +245,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             }
             // Memory grows with what has arrived, not with what the header announces.
             self.buffer.reserve(missing.min(2 * MAX_CHUNK_BYTES));
-            if (&mut self.io).take(missing as u64).read_buf(&mut self.buffer).await? == 0 {
+            if (&mut self.io)
+                .take(missing as u64)
+                .read_buf(&mut self.buffer)
+                .await?
+                == 0
+            {
                 if self.buffer.is_empty() {
                     return Ok(None);
                 }
@@ -215,8 +272,13 @@ mod tests {
 
     #[tokio::test]
     async fn frames_survive_a_stream_that_delivers_single_bytes() {
-        let data =
-            |bytes, last| Request::Data(Chunk { digest: Digest::of(b"a"), bytes: Bytes::from(bytes), last });
+        let data = |bytes, last| {
+            Request::Data(Chunk {
+                digest: Digest::of(b"a"),
+                bytes: Bytes::from(bytes),
+                last,
+            })
+        };
         let frames = vec![data("abc", false), Request::KeepAlive, data("", true)];
         let (mut near, far) = tokio::io::duplex(1);
         let sent = frames.clone();
@@ -234,37 +296,59 @@ mod tests {
 
     #[tokio::test]
     async fn invalid_frames_are_refused() {
-        let read = async |bytes: &[u8]| FrameReader::new(bytes).read::<Request>().await.unwrap_err();
+        let read =
+            async |bytes: &[u8]| FrameReader::new(bytes).read::<Request>().await.unwrap_err();
         assert!(matches!(read(&[255; 4]).await, FrameError::TooLarge(_)));
         assert!(matches!(read(&[0, 0, 0, 9, 0]).await, FrameError::Io(_)));
         assert!(matches!(read(&[0; 4]).await, FrameError::Invalid));
-        assert!(matches!(read(&[0, 0, 0, 2, DATA, b'a']).await, FrameError::Invalid));
+        assert!(matches!(
+            read(&[0, 0, 0, 2, DATA, b'a']).await,
+            FrameError::Invalid
+        ));
     }
 
     #[tokio::test]
     async fn data_is_compressed_where_it_pays() {
-        let source: String =
-            (0..4000).map(|n| format!("fn handler_{n}(request: Request) -> u32 {{ {} }}\n", n * n)).collect();
+        let source: String = (0..4000)
+            .map(|n| format!("fn handler_{n}(request: Request) -> u32 {{ {} }}\n", n * n))
+            .collect();
         for (text, limit) in [(source.as_str(), source.len() / 4), ("a", 70), ("", 69)] {
             let digest = Digest::of(b"a");
             let bytes = Bytes::from(text.to_owned());
             let frame = Request::data(digest.clone(), bytes.clone(), true);
             let mut sent = Vec::new();
             write_frame(&mut sent, &frame).await.unwrap();
-            assert!(sent.len() == frame.transferred_bytes() && sent.len() <= limit, "{}", sent.len());
+            assert!(
+                sent.len() == frame.transferred_bytes() && sent.len() <= limit,
+                "{}",
+                sent.len()
+            );
             let received: Request = FrameReader::new(&sent[..]).read().await.unwrap().unwrap();
-            assert_eq!(received.decompressed().unwrap(), Request::Data(Chunk { digest, bytes, last: true }));
+            assert_eq!(
+                received.decompressed().unwrap(),
+                Request::Data(Chunk {
+                    digest,
+                    bytes,
+                    last: true
+                })
+            );
         }
     }
 
     #[test]
     fn decompression_is_bounded() {
         let compress = |length| zstd::bulk::compress(&vec![0; length], 1).unwrap();
-        for bytes in
-            [compress(MAX_CHUNK_BYTES + 1), compress(MAX_CHUNK_BYTES).repeat(2), compress(0), vec![1; 9]]
-        {
-            let frame =
-                Request::Compressed(Chunk { digest: Digest::of(b"a"), bytes: bytes.into(), last: false });
+        for bytes in [
+            compress(MAX_CHUNK_BYTES + 1),
+            compress(MAX_CHUNK_BYTES).repeat(2),
+            compress(0),
+            vec![1; 9],
+        ] {
+            let frame = Request::Compressed(Chunk {
+                digest: Digest::of(b"a"),
+                bytes: bytes.into(),
+                last: false,
+            });
             assert!(matches!(frame.decompressed(), Err(FrameError::Invalid)));
         }
     }

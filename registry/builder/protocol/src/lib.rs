@@ -12,8 +12,8 @@ use std::time::Duration;
 
 pub use frame::{Frame, FrameError, FrameReader, MAX_FRAME_BYTES, write_events, write_frame};
 pub use listing::{
-    Entry, EntryKind, Listing, ListingError, MAX_CONTEXT_BYTES, MAX_CONTEXT_DEPTH, MAX_CONTEXT_ENTRIES,
-    MAX_LISTING_BYTES, MAX_LISTING_LEVELS, encode_directory,
+    Entry, EntryKind, Listing, ListingError, MAX_CONTEXT_BYTES, MAX_CONTEXT_DEPTH,
+    MAX_CONTEXT_ENTRIES, MAX_LISTING_BYTES, MAX_LISTING_LEVELS, encode_directory,
 };
 pub use messages::{Chunk, Event, Failure, PodOptions, Request, Secret, Start, StepId};
 

@@ -101,7 +101,9 @@ impl Entry {
         if name && target && self.mode <= 0o7777 {
             Ok(())
         } else {
-            Err(ListingError::Entry(self.name.chars().take(MAX_NAME_BYTES).collect()))
+            Err(ListingError::Entry(
+                self.name.chars().take(MAX_NAME_BYTES).collect(),
+            ))
         }
     }
 }
@@ -138,8 +140,10 @@ pub fn encode_directory(
 ) -> Result<Digest, ListingError> {
     entries.sort_by(|a, b| a.name.cmp(&b.name));
     validate_entries(&entries)?;
-    let mut listings: Vec<_> =
-        split(entries, |entry| Digest::of(entry.name.as_bytes())).into_iter().map(Listing::Entries).collect();
+    let mut listings: Vec<_> = split(entries, |entry| Digest::of(entry.name.as_bytes()))
+        .into_iter()
+        .map(Listing::Entries)
+        .collect();
     loop {
         let mut digests = Vec::new();
         for listing in &listings {
@@ -151,7 +155,10 @@ pub fn encode_directory(
         if let [root] = digests.as_slice() {
             return Ok(root.clone());
         }
-        listings = split(digests, Digest::clone).into_iter().map(Listing::Parts).collect();
+        listings = split(digests, Digest::clone)
+            .into_iter()
+            .map(Listing::Parts)
+            .collect();
     }
 }
 
@@ -179,18 +186,32 @@ mod tests {
     use super::*;
 
     fn file(name: &str) -> Entry {
-        let kind = EntryKind::File { size: 0, digest: Digest::of(b""), link: None };
-        Entry { name: name.to_owned(), mode: 0o644, mtime: 1, kind }
+        let kind = EntryKind::File {
+            size: 0,
+            digest: Digest::of(b""),
+            link: None,
+        };
+        Entry {
+            name: name.to_owned(),
+            mode: 0o644,
+            mtime: 1,
+            kind,
+        }
     }
 
     #[test]
     fn a_change_in_a_large_directory_changes_few_bytes() {
         let encode = |entries| {
             let mut listings = BTreeMap::new();
-            encode_directory(entries, |digest, bytes| drop(listings.insert(digest, bytes))).unwrap();
+            encode_directory(entries, |digest, bytes| {
+                drop(listings.insert(digest, bytes))
+            })
+            .unwrap();
             listings
         };
-        let mut entries: Vec<_> = (0..10_000).map(|number| file(&format!("file-{number}"))).collect();
+        let mut entries: Vec<_> = (0..10_000)
+            .map(|number| file(&format!("file-{number}")))
+            .collect();
         let before = encode(entries.clone());
         entries[77].mtime = 2;
         entries.push(file("another"));
@@ -202,9 +223,20 @@ mod tests {
 
     #[test]
     fn invalid_names_are_refused() {
-        for names in [&[".."][..], &["."], &[""], &["a/b"], &["a\0"], &["a", "a"], &["b", "a"]] {
+        for names in [
+            &[".."][..],
+            &["."],
+            &[""],
+            &["a/b"],
+            &["a\0"],
+            &["a", "a"],
+            &["b", "a"],
+        ] {
             let listing = Listing::Entries(names.iter().map(|name| file(name)).collect());
-            assert!(Listing::decode(&serde_json::to_vec(&listing).unwrap()).is_err(), "{names:?}");
+            assert!(
+                Listing::decode(&serde_json::to_vec(&listing).unwrap()).is_err(),
+                "{names:?}"
+            );
         }
     }
 }

@@ -175,6 +175,9 @@ pub struct Failure {
 impl Failure {
     /// Returns a failure that belongs to no instruction.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), ..Self::default() }
+        Self {
+            message: message.into(),
+            ..Self::default()
+        }
     }
 }

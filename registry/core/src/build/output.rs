@@ -34,9 +34,18 @@ impl RecentOutput {
 
     /// Returns the last lines of a step, as a terminal would show them, without colours.
     pub fn lines(&self, step: u32) -> Vec<String> {
-        let lines = self.0.get(&step).into_iter().flat_map(|text| text.lines().rev());
-        let shown = lines.filter_map(|line| line.trim_end().rsplit('\r').next()).map(printable);
-        let mut last: Vec<String> = shown.filter(|line| !line.is_empty()).take(MAX_LINES).collect();
+        let lines = self
+            .0
+            .get(&step)
+            .into_iter()
+            .flat_map(|text| text.lines().rev());
+        let shown = lines
+            .filter_map(|line| line.trim_end().rsplit('\r').next())
+            .map(printable);
+        let mut last: Vec<String> = shown
+            .filter(|line| !line.is_empty())
+            .take(MAX_LINES)
+            .collect();
         last.reverse();
         last
     }
@@ -44,7 +53,9 @@ impl RecentOutput {
 
 fn tail(text: &str) -> &str {
     let mut starts = text.len().saturating_sub(MAX_STEP_BYTES)..;
-    starts.find_map(|start| text.get(start..)).unwrap_or_default()
+    starts
+        .find_map(|start| text.get(start..))
+        .unwrap_or_default()
 }
 
 /// Returns the start of a text from a node, without escape sequences and other control characters.
@@ -86,8 +97,14 @@ mod tests {
             output.push(step / 2, &"€\n".repeat(2000));
             output.push(step / 2, "end");
         }
-        assert!(output.0.len() == MAX_STEPS && output.0.values().all(|text| text.len() <= MAX_STEP_BYTES));
+        assert!(
+            output.0.len() == MAX_STEPS
+                && output.0.values().all(|text| text.len() <= MAX_STEP_BYTES)
+        );
         let lines = output.lines(99);
-        assert_eq!((lines.len(), lines[MAX_LINES - 1].as_str()), (MAX_LINES, "end"));
+        assert_eq!(
+            (lines.len(), lines[MAX_LINES - 1].as_str()),
+            (MAX_LINES, "end")
+        );
     }
 }

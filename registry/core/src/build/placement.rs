@@ -93,18 +93,24 @@ impl BuildNode {
         let mut handlers = status["runtimeHandlers"].as_array().into_iter().flatten();
         let default_handler =
             handlers.find(|handler| handler["name"].as_str().unwrap_or_default().is_empty());
-        let kernel = status["nodeInfo"]["kernelVersion"].as_str().and_then(kernel_version);
+        let kernel = status["nodeInfo"]["kernelVersion"]
+            .as_str()
+            .and_then(kernel_version);
         let runtime = status["nodeInfo"]["containerRuntimeVersion"].as_str();
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
         let is_down = !connected.iter().any(|it| it == name)
             || conditions.any(|it| it["type"] == "Ready" && it["status"] != "True");
         let taints = node["spec"]["taints"].as_array().into_iter().flatten();
         let taints = taints.filter(|taint| taint["effect"] != "PreferNoSchedule");
-        let taints: Vec<String> =
-            taints.filter_map(|taint| taint["key"].as_str()).map(str::to_owned).collect();
+        let taints: Vec<String> = taints
+            .filter_map(|taint| taint["key"].as_str())
+            .map(str::to_owned)
+            .collect();
         Some(Self {
             name: name.to_owned(),
-            architecture: node["metadata"]["labels"][ARCHITECTURE_LABEL].as_str()?.to_owned(),
+            architecture: node["metadata"]["labels"][ARCHITECTURE_LABEL]
+                .as_str()?
+                .to_owned(),
             is_usable: node["spec"]["unschedulable"] != true
                 && !is_down
                 && taints.iter().all(|key| key == BUILD_HOST),
@@ -112,7 +118,8 @@ impl BuildNode {
             taints,
             is_down,
             is_external: runtime.is_some_and(|it| it.starts_with(EXTERNAL_RUNTIME)),
-            has_user_namespaces: default_handler.is_some_and(|it| it["features"]["userNamespaces"] == true)
+            has_user_namespaces: default_handler
+                .is_some_and(|it| it["features"]["userNamespaces"] == true)
                 && kernel.is_none_or(|version| version >= MIN_USER_NAMESPACE_KERNEL),
         })
     }
@@ -129,60 +136,100 @@ pub fn place(
     earlier: &[Build],
     constraints: Constraints<'_>,
 ) -> Result<Placement, PlacementError> {
-    let named = nodes.iter().filter(|node| constraints.node.is_none_or(|name| node.name == name));
+    let named = nodes
+        .iter()
+        .filter(|node| constraints.node.is_none_or(|name| node.name == name));
     let (external, named): (Vec<&BuildNode>, Vec<_>) = named.partition(|node| node.is_external);
     if named.is_empty() {
         return Err(PlacementError(match constraints.node {
             Some(name) if !external.is_empty() => {
-                format!("node {name} has an external kubelet, which runs no builds; choose another --node")
+                format!(
+                    "node {name} has an external kubelet, which runs no builds; choose another --node"
+                )
             }
-            Some(name) => format!("node {name:?} does not exist; `orlop get nodes` lists the nodes"),
-            None => "the cluster has no node that could run a build; join one with `orlop agent`".to_owned(),
+            Some(name) => {
+                format!("node {name:?} does not exist; `orlop get nodes` lists the nodes")
+            }
+            None => "the cluster has no node that could run a build; join one with `orlop agent`"
+                .to_owned(),
         }));
     }
     // The image is for the nodes that run applications.
-    let for_applications = narrowed(named.clone(), |node| !node.taints.iter().any(|key| key == BUILD_HOST));
-    let architecture =
-        constraints.architecture.unwrap_or_else(|| most_common_architecture(&for_applications));
-    let candidates: Vec<_> = named.iter().copied().filter(|node| node.architecture == architecture).collect();
+    let for_applications = narrowed(named.clone(), |node| {
+        !node.taints.iter().any(|key| key == BUILD_HOST)
+    });
+    let architecture = constraints
+        .architecture
+        .unwrap_or_else(|| most_common_architecture(&for_applications));
+    let candidates: Vec<_> = named
+        .iter()
+        .copied()
+        .filter(|node| node.architecture == architecture)
+        .collect();
     if candidates.is_empty() {
-        let subject = constraints.node.map_or("the nodes have".to_owned(), |name| format!("node {name} has"));
+        let subject = constraints
+            .node
+            .map_or("the nodes have".to_owned(), |name| {
+                format!("node {name} has")
+            });
         let available = Vec::from_iter(count_architectures(&named).into_keys()).join(", ");
         return Err(PlacementError(format!(
             "cannot build for {architecture}: builds are not emulated, and {subject} only {available}; choose another \
              --platform, or use a node with that architecture"
         )));
     }
-    if let Some(name) = constraints.node.filter(|_| candidates.iter().all(|node| node.is_down)) {
+    if let Some(name) = constraints
+        .node
+        .filter(|_| candidates.iter().all(|node| node.is_down))
+    {
         return Err(PlacementError(format!(
             "node {name} is not connected or not ready; `orlop why node/{name}` says why; or choose another --node"
         )));
     }
     let tolerated = match (constraints.node, candidates.first()) {
-        (Some(_), Some(node)) => {
-            node.taints.iter().filter(|key| !key.starts_with(CONDITION_TAINTS)).cloned().collect()
-        }
+        (Some(_), Some(node)) => node
+            .taints
+            .iter()
+            .filter(|key| !key.starts_with(CONDITION_TAINTS))
+            .cloned()
+            .collect(),
         _ => vec![BUILD_HOST.to_owned()],
     };
 
     // If no node is usable at the moment, the scheduler says why the pod waits.
     let has_build_host = candidates.iter().any(|node| node.is_build_host);
-    let usable = narrowed(narrowed(candidates, |node| node.is_usable), |node| node.is_build_host);
+    let usable = narrowed(narrowed(candidates, |node| node.is_usable), |node| {
+        node.is_build_host
+    });
     let lacks_build_host = has_build_host && !usable.iter().any(|node| node.is_build_host);
     let mut allowed = narrowed(usable, |node| node.has_user_namespaces);
     let caches = earlier.iter().filter_map(|build| {
-        let is_related = constraints.image.is_some_and(|image| has_repository(build, image));
-        Some((is_related, build.status.start_time?, build.status.node.as_ref()?))
+        let is_related = constraints
+            .image
+            .is_some_and(|image| has_repository(build, image));
+        Some((
+            is_related,
+            build.status.start_time?,
+            build.status.node.as_ref()?,
+        ))
     });
-    let preferred = caches.filter(|(.., name)| allowed.iter().any(|node| node.name == **name)).max();
+    let preferred = caches
+        .filter(|(.., name)| allowed.iter().any(|node| node.name == **name))
+        .max();
     let preferred = preferred.map(|(.., name)| name.clone());
     let has_user_namespace = allowed.iter().all(|node| node.has_user_namespaces);
-    let of_architecture = nodes.iter().filter(|node| node.architecture == architecture);
+    let of_architecture = nodes
+        .iter()
+        .filter(|node| node.architecture == architecture);
     if constraints.node.is_none() && allowed.len() == of_architecture.count() {
         allowed.clear();
     }
     allowed.sort_by_key(|node| Some(&node.name) != preferred.as_ref());
-    let nodes = allowed.iter().take(MAX_NODES).map(|node| node.name.clone()).collect();
+    let nodes = allowed
+        .iter()
+        .take(MAX_NODES)
+        .map(|node| node.name.clone())
+        .collect();
     Ok(Placement {
         architecture: architecture.to_owned(),
         nodes,
@@ -194,7 +241,11 @@ pub fn place(
 }
 
 fn has_repository(build: &Build, image: &ImageName) -> bool {
-    let mut names = build.spec.tags.iter().filter_map(|tag| tag.parse::<ImageName>().ok());
+    let mut names = build
+        .spec
+        .tags
+        .iter()
+        .filter_map(|tag| tag.parse::<ImageName>().ok());
     names.any(|name| name.repository == image.repository)
 }
 
@@ -216,7 +267,11 @@ fn count_architectures<'a>(nodes: &[&'a BuildNode]) -> BTreeMap<&'a str, usize> 
 
 /// Counts all nodes, so that the platform of images does not change while some are down. Of equals, the first name wins.
 fn most_common_architecture<'a>(nodes: &[&'a BuildNode]) -> &'a str {
-    count_architectures(nodes).into_iter().rev().max_by_key(|(_, count)| *count).map_or("", |(name, _)| name)
+    count_architectures(nodes)
+        .into_iter()
+        .rev()
+        .max_by_key(|(_, count)| *count)
+        .map_or("", |(name, _)| name)
 }
 
 #[cfg(test)]
@@ -229,23 +284,40 @@ mod tests {
     fn nodes(text: &str) -> Vec<BuildNode> {
         let node = |text: &str| {
             let parts: Vec<_> = text.split(':').collect();
-            let kernel = if parts.contains(&"old") { "5.15.0-1-generic" } else { "6.1-rc1" };
-            let ready = if parts.contains(&"unready") { "False" } else { "True" };
+            let kernel = if parts.contains(&"old") {
+                "5.15.0-1-generic"
+            } else {
+                "6.1-rc1"
+            };
+            let ready = if parts.contains(&"unready") {
+                "False"
+            } else {
+                "True"
+            };
             let mut node = json!({"metadata": {"name": parts[0], "labels": {ARCHITECTURE_LABEL: parts[1]}},
                 "status": {"conditions": [{"type": "Ready", "status": ready}], "nodeInfo": {"kernelVersion": kernel},
                     "runtimeHandlers": [{"features": {"userNamespaces": !parts.contains(&"unable")}}]}});
             if parts.contains(&"external") {
-                node["status"]["nodeInfo"]["containerRuntimeVersion"] = json!("containerd://1.6.20");
+                node["status"]["nodeInfo"]["containerRuntimeVersion"] =
+                    json!("containerd://1.6.20");
             }
             if parts.contains(&"builds") {
                 node["metadata"]["labels"][BUILD_HOST] = json!("");
             }
-            let taints =
-                [("reserved", BUILD_HOST), ("db", "dedicated"), ("full", "node.kubernetes.io/disk-pressure")];
+            let taints = [
+                ("reserved", BUILD_HOST),
+                ("db", "dedicated"),
+                ("full", "node.kubernetes.io/disk-pressure"),
+            ];
             let taints = taints.iter().filter(|(part, _)| parts.contains(part));
-            node["spec"]["taints"] =
-                taints.map(|(_, key)| json!({"key": key, "effect": "NoSchedule"})).collect();
-            let connected = if parts.contains(&"down") { Vec::new() } else { vec![parts[0].to_owned()] };
+            node["spec"]["taints"] = taints
+                .map(|(_, key)| json!({"key": key, "effect": "NoSchedule"}))
+                .collect();
+            let connected = if parts.contains(&"down") {
+                Vec::new()
+            } else {
+                vec![parts[0].to_owned()]
+            };
             BuildNode::read(&node, &connected).unwrap()
         };
         text.split_whitespace().map(node).collect()
@@ -253,9 +325,22 @@ mod tests {
 
     #[track_caller]
     fn check(cluster: &str, node: Option<&str>, architecture: Option<&str>, expected: &str) {
-        let found = match place(&nodes(cluster), &[], Constraints { node, architecture, image: None }) {
+        let found = match place(
+            &nodes(cluster),
+            &[],
+            Constraints {
+                node,
+                architecture,
+                image: None,
+            },
+        ) {
             Ok(it) => {
-                format!("{} [{}] isolated={}", it.architecture, it.nodes.join(" "), it.has_user_namespace)
+                format!(
+                    "{} [{}] isolated={}",
+                    it.architecture,
+                    it.nodes.join(" "),
+                    it.has_user_namespace
+                )
             }
             Err(error) => error.to_string(),
         };
@@ -264,7 +349,12 @@ mod tests {
 
     #[test]
     fn architecture_defaults_to_that_of_most_nodes() {
-        check("a:amd64 b:arm64 c:arm64:down", None, None, "arm64 [b] isolated=true");
+        check(
+            "a:amd64 b:arm64 c:arm64:down",
+            None,
+            None,
+            "arm64 [b] isolated=true",
+        );
         check("a:arm64 b:amd64", None, None, "amd64 [] isolated=true");
         check("a:arm64 b:amd64", Some("a"), None, "arm64 [a]");
         check("a:arm64 b:amd64", None, Some("arm64"), "arm64 []");
@@ -272,7 +362,12 @@ mod tests {
 
     #[test]
     fn nodes_with_user_namespaces_come_first() {
-        check("a:amd64:old b:amd64 c:amd64:unable", None, None, "[b] isolated=true");
+        check(
+            "a:amd64:old b:amd64 c:amd64:unable",
+            None,
+            None,
+            "[b] isolated=true",
+        );
         check("a:amd64:old b:amd64:down", None, None, "[a] isolated=false");
         check("a:amd64:down", None, None, "[] isolated=true");
     }
@@ -280,7 +375,12 @@ mod tests {
     #[test]
     fn external_kubelet_runs_no_builds() {
         check("a:amd64:external b:amd64", None, None, "[b]");
-        check("a:amd64:external b:amd64", Some("a"), None, "has an external kubelet");
+        check(
+            "a:amd64:external b:amd64",
+            Some("a"),
+            None,
+            "has an external kubelet",
+        );
     }
 
     #[test]
@@ -288,34 +388,67 @@ mod tests {
         check("a:amd64 b:amd64:builds:reserved", None, None, "[b]");
         check("a:amd64 b:amd64:builds", Some("a"), None, "[a]");
         check("a:arm64 b:amd64:builds:reserved", None, None, "arm64 []");
-        for (state, is_lacking) in [("reserved", false), ("down", true), ("full", true), ("db", true)] {
+        for (state, is_lacking) in [
+            ("reserved", false),
+            ("down", true),
+            ("full", true),
+            ("db", true),
+        ] {
             let nodes = nodes(&format!("a:amd64 b:amd64:builds:{state}"));
             let placement = place(&nodes, &[], Constraints::default()).unwrap();
             assert_eq!(placement.lacks_build_host, is_lacking, "{state}");
-            assert_eq!(placement.nodes, [if is_lacking { "a" } else { "b" }], "{state}");
+            assert_eq!(
+                placement.nodes,
+                [if is_lacking { "a" } else { "b" }],
+                "{state}"
+            );
         }
     }
 
     #[test]
     fn only_a_named_node_has_its_taints_tolerated() {
         let placement = |node| {
-            let constraints = Constraints { node, ..Constraints::default() };
+            let constraints = Constraints {
+                node,
+                ..Constraints::default()
+            };
             place(&nodes("a:amd64:db:full b:amd64"), &[], constraints).unwrap()
         };
         assert_eq!(placement(Some("a")).tolerated, ["dedicated"]);
         assert_eq!(placement(None).tolerated, [BUILD_HOST]);
-        let needs_caller = [Some("a"), Some("b"), None].map(|node| placement(node).tolerates_other_taints());
+        let needs_caller =
+            [Some("a"), Some("b"), None].map(|node| placement(node).tolerates_other_taints());
         assert_eq!(needs_caller, [true, false, false]);
     }
 
     #[test]
     fn impossible_constraints_are_refused() {
         check("", None, None, "no node");
-        check("a:amd64 b:amd64:down", Some("b"), None, "node b is not connected or not ready");
-        check("a:amd64 b:amd64:unready", Some("b"), None, "node b is not connected or not ready");
+        check(
+            "a:amd64 b:amd64:down",
+            Some("b"),
+            None,
+            "node b is not connected or not ready",
+        );
+        check(
+            "a:amd64 b:amd64:unready",
+            Some("b"),
+            None,
+            "node b is not connected or not ready",
+        );
         check("a:amd64", Some("b"), None, "node \"b\" does not exist");
-        check("a:amd64 b:arm64", None, Some("riscv64"), "the nodes have only amd64, arm64");
-        check("a:amd64 b:arm64", Some("a"), Some("arm64"), "node a has only amd64");
+        check(
+            "a:amd64 b:arm64",
+            None,
+            Some("riscv64"),
+            "the nodes have only amd64, arm64",
+        );
+        check(
+            "a:amd64 b:arm64",
+            Some("a"),
+            Some("arm64"),
+            "node a has only amd64",
+        );
     }
 
     #[test]
@@ -330,9 +463,17 @@ mod tests {
         let earlier = [(2, "a"), (3, "c"), (1, "b")].map(build);
         for (repository, expected) in [("other", "a"), ("built-on-b", "b"), ("built-on-c", "a")] {
             let image = ImageName::new("shop", repository).unwrap();
-            let constraints = Constraints { image: Some(&image), ..Constraints::default() };
-            let placement = place(&nodes("a:amd64 b:amd64 c:arm64"), &earlier, constraints).unwrap();
-            assert_eq!(placement.preferred.as_deref(), Some(expected), "{repository}");
+            let constraints = Constraints {
+                image: Some(&image),
+                ..Constraints::default()
+            };
+            let placement =
+                place(&nodes("a:amd64 b:amd64 c:arm64"), &earlier, constraints).unwrap();
+            assert_eq!(
+                placement.preferred.as_deref(),
+                Some(expected),
+                "{repository}"
+            );
         }
     }
 }

@@ -47,9 +47,15 @@ pub fn name(build: &Build) -> String {
 /// root, the default capabilities, and the default seccomp profile.
 pub fn for_build(build: &Build, placement: &Placement, container: Container<'_>) -> Value {
     let limits = [("cpu", container.cpu), ("memory", container.memory)];
-    let limits: Value = limits.into_iter().filter_map(|(name, amount)| Some((name, amount?))).collect();
+    let limits: Value = limits
+        .into_iter()
+        .filter_map(|(name, amount)| Some((name, amount?)))
+        .collect();
     let is = |node: &String| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
-    let tolerations = placement.tolerated.iter().map(|key| json!({"key": key, "operator": "Exists"}));
+    let tolerations = placement
+        .tolerated
+        .iter()
+        .map(|key| json!({"key": key, "operator": "Exists"}));
     let mut spec = json!({
         "containers": [{
             "name": "build",
@@ -97,7 +103,12 @@ pub fn priority_class() -> Value {
 
 /// Returns whether a refusal of the pod is temporary: controllers have not yet prepared a new namespace or quota.
 pub fn is_refused_for_now(message: &str) -> bool {
-    ["error looking up service account", "status unknown for quota"].iter().any(|part| message.contains(part))
+    [
+        "error looking up service account",
+        "status unknown for quota",
+    ]
+    .iter()
+    .any(|part| message.contains(part))
 }
 
 /// Returns what the user can do about a refusal or an eviction of the pod.
@@ -117,10 +128,13 @@ pub fn remedy(message: &str, namespace: &str) -> Option<String> {
             "wait for other builds, lower --cpus or --memory, or raise the quota: `orlop describe quota -n {namespace}`"
         ))
     } else if has("usage per ") || has("limit to request ratio") {
-        Some(format!("choose --cpus and --memory within `orlop describe limitrange -n {namespace}`"))
+        Some(format!(
+            "choose --cpus and --memory within `orlop describe limitrange -n {namespace}`"
+        ))
     } else if has("was low on resource") || has("preempt") {
         Some(
-            "a build gives way to all other pods; build again, or choose another node with --node".to_owned(),
+            "a build gives way to all other pods; build again, or choose another node with --node"
+                .to_owned(),
         )
     } else {
         None
@@ -138,14 +152,20 @@ impl PodState {
         }
         let all = |field: &str| status[field].as_array().into_iter().flatten();
         let condition = |kind: &str, value: &str| {
-            all("conditions").find(|it| it["type"] == kind && it["status"] == value).and_then(describe)
+            all("conditions")
+                .find(|it| it["type"] == kind && it["status"] == value)
+                .and_then(describe)
         };
         let container = |state: &str| {
             let states = all("initContainerStatuses").chain(all("containerStatuses"));
-            states.filter_map(|it| describe(&it["state"][state])).next_back()
+            states
+                .filter_map(|it| describe(&it["state"][state]))
+                .next_back()
         };
         if !pod["metadata"]["deletionTimestamp"].is_null() {
-            return Self::Ended(condition("DisruptionTarget", "True").unwrap_or("it was deleted".to_owned()));
+            return Self::Ended(
+                condition("DisruptionTarget", "True").unwrap_or("it was deleted".to_owned()),
+            );
         }
         match (status["phase"].as_str(), pod["spec"]["nodeName"].as_str()) {
             (Some("Running"), Some(node)) => Self::Running(node.to_owned()),
@@ -157,7 +177,8 @@ impl PodState {
                 let is_obstacle =
                     |it: &String| !matches!(it.as_str(), "ContainerCreating" | "PodInitializing");
                 Self::Pending(
-                    condition("PodScheduled", "False").or_else(|| container("waiting").filter(is_obstacle)),
+                    condition("PodScheduled", "False")
+                        .or_else(|| container("waiting").filter(is_obstacle)),
                 )
             }
         }
@@ -167,7 +188,8 @@ impl PodState {
 /// Returns the message of the latest warning in a list of the events of a pod that has a node.
 pub fn latest_warning(events: &Value) -> Option<String> {
     let events = events["items"].as_array()?.iter();
-    let warnings = events.filter(|it| it["type"] == "Warning" && it["reason"] != "FailedScheduling");
+    let warnings =
+        events.filter(|it| it["type"] == "Warning" && it["reason"] != "FailedScheduling");
     describe(warnings.max_by_key(|it| it["lastTimestamp"].as_str().or(it["eventTime"].as_str()))?)
 }
 
@@ -188,7 +210,10 @@ mod tests {
         let mut build = Build::default();
         build.metadata.name = "shop-1".into();
         let plain = for_build(&build, &Placement::default(), Container::default());
-        assert_eq!(plain["spec"]["containers"][0]["resources"]["limits"], json!({}));
+        assert_eq!(
+            plain["spec"]["containers"][0]["resources"]["limits"],
+            json!({})
+        );
         assert!(plain["spec"]["affinity"].is_null() && plain["spec"]["hostUsers"] == true);
 
         let nodes = vec!["a".into(), "b".into()];
@@ -201,31 +226,58 @@ mod tests {
             tolerated: vec!["dedicated".into()],
             ..Placement::default()
         };
-        let pod = for_build(&build, &placement, Container { memory: Some("1Gi"), ..Container::default() });
+        let pod = for_build(
+            &build,
+            &placement,
+            Container {
+                memory: Some("1Gi"),
+                ..Container::default()
+            },
+        );
         let spec = &pod["spec"];
         assert_eq!(pod["metadata"]["labels"][LABEL], "shop-1");
-        assert_eq!(spec["containers"][0]["resources"]["limits"], json!({"memory": "1Gi"}));
+        assert_eq!(
+            spec["containers"][0]["resources"]["limits"],
+            json!({"memory": "1Gi"})
+        );
         assert!(spec["hostUsers"] == false && spec["nodeSelector"][ARCHITECTURE_LABEL] == "arm64");
-        assert_eq!(spec["tolerations"], json!([{"key": "dedicated", "operator": "Exists"}]));
+        assert_eq!(
+            spec["tolerations"],
+            json!([{"key": "dedicated", "operator": "Exists"}])
+        );
         let affinity = &spec["affinity"]["nodeAffinity"];
-        let terms = &affinity["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"];
-        assert_eq!(terms[1], affinity["preferredDuringSchedulingIgnoredDuringExecution"][0]["preference"]);
+        let terms =
+            &affinity["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"];
+        assert_eq!(
+            terms[1],
+            affinity["preferredDuringSchedulingIgnoredDuringExecution"][0]["preference"]
+        );
     }
 
     #[test]
     fn state_says_why_a_pod_does_not_run() {
-        let pod =
-            |status: Value| json!({"metadata": {"uid": "u"}, "spec": {"nodeName": "a"}, "status": status});
+        let pod = |status: Value| json!({"metadata": {"uid": "u"}, "spec": {"nodeName": "a"}, "status": status});
         let state = |status: Value| PodState::of(&pod(status), "u");
-        let waiting =
-            |reason: &str| json!({"containerStatuses": [{"state": {"waiting": {"reason": reason}}}]});
+        let waiting = |reason: &str| json!({"containerStatuses": [{"state": {"waiting": {"reason": reason}}}]});
         assert_eq!(state(waiting("ContainerCreating")), PodState::Pending(None));
-        assert_eq!(state(waiting("ErrImagePull")), PodState::Pending(Some("ErrImagePull".into())));
+        assert_eq!(
+            state(waiting("ErrImagePull")),
+            PodState::Pending(Some("ErrImagePull".into()))
+        );
         let unschedulable =
             json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "full"}]});
         assert_eq!(state(unschedulable), PodState::Pending(Some("full".into())));
-        assert_eq!(state(json!({"phase": "Running"})), PodState::Running("a".into()));
-        assert_eq!(state(json!({"phase": "Failed", "reason": "Evicted"})), PodState::Ended("Evicted".into()));
-        assert!(matches!(PodState::of(&pod(json!({"phase": "Running"})), "other"), PodState::Ended(_)));
+        assert_eq!(
+            state(json!({"phase": "Running"})),
+            PodState::Running("a".into())
+        );
+        assert_eq!(
+            state(json!({"phase": "Failed", "reason": "Evicted"})),
+            PodState::Ended("Evicted".into())
+        );
+        assert!(matches!(
+            PodState::of(&pod(json!({"phase": "Running"})), "other"),
+            PodState::Ended(_)
+        ));
     }
 }

@@ -4,7 +4,9 @@ use api_typed::object::ObjectKey;
 use rand::RngCore;
 
 use super::SchedulerCache;
-use crate::devices::{CLAIM_UNAVAILABLE, ClaimPatch, DeviceChange, DeviceEvent, ExtendedClaim, Reservation};
+use crate::devices::{
+    CLAIM_UNAVAILABLE, ClaimPatch, DeviceChange, DeviceEvent, ExtendedClaim, Reservation,
+};
 use crate::diagnosis::{Diagnosis, Reason};
 use crate::pod::PodInfo;
 
@@ -20,22 +22,41 @@ impl SchedulerCache {
     ///
     /// # Errors
     /// If the node has no devices for the pod, which [`SchedulerCache::schedule`] has ruled out.
-    pub fn assume_devices(&mut self, pod: &PodInfo, node: &str, rng: &mut dyn RngCore) -> Result<(), Reason> {
+    pub fn assume_devices(
+        &mut self,
+        pod: &PodInfo,
+        node: &str,
+        rng: &mut dyn RngCore,
+    ) -> Result<(), Reason> {
         if !pod.may_use_claims() {
             return Ok(());
         }
-        let index = *self.cluster.names.get(node).ok_or_else(|| CLAIM_UNAVAILABLE.violated())?;
-        self.cluster.devices.assume(pod, &self.cluster.slots[index].info, rng)
+        let index = *self
+            .cluster
+            .names
+            .get(node)
+            .ok_or_else(|| CLAIM_UNAVAILABLE.violated())?;
+        self.cluster
+            .devices
+            .assume(pod, &self.cluster.slots[index].info, rng)
     }
 
     /// Returns what must be written before a pod is bound, once. Pass it to [`SchedulerCache::finish_reservations`].
     pub fn take_reservations(&mut self, pod: &PodInfo) -> Vec<Reservation> {
-        if self.is_placed(pod) { self.cluster.devices.take_reservations(&pod.key) } else { Vec::new() }
+        if self.is_placed(pod) {
+            self.cluster.devices.take_reservations(&pod.key)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Returns what must be written for the extended resources of a pod before its reservations, once.
     pub fn take_extended_claim(&mut self, pod: &PodInfo) -> Option<ExtendedClaim> {
-        if self.is_placed(pod) { self.cluster.devices.unwritten_extended.remove(&pod.key) } else { None }
+        if self.is_placed(pod) {
+            self.cluster.devices.unwritten_extended.remove(&pod.key)
+        } else {
+            None
+        }
     }
 
     /// Returns the claims for extended resources that earlier attempts have left. The pod waits for their deletion.
@@ -45,7 +66,10 @@ impl SchedulerCache {
 
     /// Whether this pod is placed, and not another one that has taken its name.
     fn is_placed(&self, pod: &PodInfo) -> bool {
-        self.cluster.pods.get(&pod.key).is_some_and(|placed| placed.info.uid == pod.uid)
+        self.cluster
+            .pods
+            .get(&pod.key)
+            .is_some_and(|placed| placed.info.uid == pod.uid)
     }
 
     /// Ends reservations, whether or not they were written.
@@ -61,7 +85,10 @@ impl SchedulerCache {
 
     /// Returns the patches that deallocate unused claims which keep an unschedulable pod from nodes that have room.
     pub fn deallocations(&self, pod: &PodInfo, diagnosis: &Diagnosis) -> Vec<ClaimPatch> {
-        if diagnosis.reasons.contains_key(&CLAIM_UNAVAILABLE.violated()) {
+        if diagnosis
+            .reasons
+            .contains_key(&CLAIM_UNAVAILABLE.violated())
+        {
             self.cluster.devices.deallocations(pod)
         } else {
             Vec::new()

@@ -36,8 +36,11 @@ impl EquivalenceCache {
         let id = &class.node_rules_id;
         self.clock += 1;
         if !self.classes.contains_key(id) && self.classes.len() >= MAX_CLASSES {
-            let oldest =
-                self.classes.iter().min_by_key(|(_, cached)| cached.used).map(|(id, _)| Arc::clone(id));
+            let oldest = self
+                .classes
+                .iter()
+                .min_by_key(|(_, cached)| cached.used)
+                .map(|(id, _)| Arc::clone(id));
             oldest.and_then(|id| self.classes.remove(&id));
         }
         let cached = self.classes.entry(Arc::clone(id)).or_default();
@@ -57,6 +60,9 @@ impl EquivalenceCache {
 
     /// Returns the results of a class, by node index.
     pub(crate) fn of(&self, class: &EquivalenceClass) -> &[NodeFit] {
-        self.classes.get(&class.node_rules_id).map(|cached| cached.per_slot.as_slice()).unwrap_or_default()
+        self.classes
+            .get(&class.node_rules_id)
+            .map(|cached| cached.per_slot.as_slice())
+            .unwrap_or_default()
     }
 }

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use api::component::storage::SELECTED_NODE;
 use api_typed::object::{Object, ObjectKey, TypedObject};
-use api_typed::storage::{bound_volume_name, claim_uid, reference_to, reservation_patch, selected_node};
+use api_typed::storage::{
+    bound_volume_name, claim_uid, reference_to, reservation_patch, selected_node,
+};
 use client_core::clock::MonotonicTime;
 use client_core::object::ObjectRef;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -94,8 +96,10 @@ impl SchedulerCache {
             return None;
         }
         let info = &self.cluster.node(node)?.info;
-        let assignments =
-            PodVolumes::of(&self.cluster.storage, pod).assign(info).ok().filter(|all| !all.is_empty())?;
+        let assignments = PodVolumes::of(&self.cluster.storage, pod)
+            .assign(info)
+            .ok()
+            .filter(|all| !all.is_empty())?;
         let mut patches = Vec::new();
         let mut volumes = Vec::new();
         let mut claims = Vec::new();
@@ -118,11 +122,19 @@ impl SchedulerCache {
                 _ => {}
             }
         }
-        volumes
+        volumes.into_iter().for_each(|volume| {
+            self.cluster
+                .storage
+                .assume_volume(&volume.key().name, Some(volume))
+        });
+        claims
             .into_iter()
-            .for_each(|volume| self.cluster.storage.assume_volume(&volume.key().name, Some(volume)));
-        claims.into_iter().for_each(|claim| self.cluster.storage.assume_claim(&claim.key(), Some(claim)));
-        let wait = (Arc::clone(pod), Arc::clone(node), now.saturating_add(BIND_TIMEOUT));
+            .for_each(|claim| self.cluster.storage.assume_claim(&claim.key(), Some(claim)));
+        let wait = (
+            Arc::clone(pod),
+            Arc::clone(node),
+            now.saturating_add(BIND_TIMEOUT),
+        );
         self.volume_waits.pods.insert(pod.key.clone(), wait);
         self.volume_waits.check_soon();
         Some(patches)
@@ -157,21 +169,36 @@ impl SchedulerCache {
                 result => result.map(drop),
             };
             let result = result.map_err(VolumeWaitError);
-            ended.push(VolumeWaitResult { pod: Arc::clone(pod), node: Arc::clone(node), result });
+            ended.push(VolumeWaitResult {
+                pod: Arc::clone(pod),
+                node: Arc::clone(node),
+                result,
+            });
             false
         });
         let next_check = waits.values().map(|(.., deadline)| *deadline).min();
-        self.volume_waits = VolumeWaits { pods: waits, next_check };
+        self.volume_waits = VolumeWaits {
+            pods: waits,
+            next_check,
+        };
         ended
     }
 
     /// Returns whether all claims of a pod are bound, or why the pod cannot run on the node any more.
     fn are_claims_bound(&self, pod: &PodInfo, node: &str) -> Result<bool, WaitFailure> {
-        let placed =
-            self.cluster.pods.get(&pod.key).filter(|placed| placed.assumed && placed.info.uid == pod.uid);
-        let slot =
-            placed.ok_or(WaitFailure::PodDeleted)?.slot.and_then(|index| self.cluster.slots.get(index));
-        let labels = &slot.ok_or_else(|| WaitFailure::NodeDeleted(node.to_owned()))?.info.labels;
+        let placed = self
+            .cluster
+            .pods
+            .get(&pod.key)
+            .filter(|placed| placed.assumed && placed.info.uid == pod.uid);
+        let slot = placed
+            .ok_or(WaitFailure::PodDeleted)?
+            .slot
+            .and_then(|index| self.cluster.slots.get(index));
+        let labels = &slot
+            .ok_or_else(|| WaitFailure::NodeDeleted(node.to_owned()))?
+            .info
+            .labels;
         let mut are_bound = true;
         for used in &pod.claims {
             let claim = usable_claim(&self.cluster.storage, pod, used)?;
@@ -182,7 +209,10 @@ impl SchedulerCache {
                 Some(volume) if volume.affinity.matches(node, labels) => {}
                 Some(volume) => {
                     let volume = volume.object.name().to_owned();
-                    return Err(WaitFailure::NodeAffinity { volume, node: node.to_owned() });
+                    return Err(WaitFailure::NodeAffinity {
+                        volume,
+                        node: node.to_owned(),
+                    });
                 }
                 None if is_in_progress => are_bound = false,
                 None => return Err(WaitFailure::Provisioning(claim.name().to_owned())),
@@ -213,6 +243,9 @@ impl VolumeWaits {
 impl VolumePatch {
     fn new<K: TypedObject>(object: &K, mut body: Value) -> Self {
         body["metadata"]["resourceVersion"] = object.resource_version().into();
-        Self { target: ObjectRef::to(object), body }
+        Self {
+            target: ObjectRef::to(object),
+            body,
+        }
     }
 }

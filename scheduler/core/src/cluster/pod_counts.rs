@@ -74,7 +74,8 @@ impl PodCounts {
     ) {
         self.groups.update(pod, index, delta);
         if pod.surge_until > 0 && delta > 0 {
-            self.surging.insert(pod.key.clone(), (Arc::clone(pod), index));
+            self.surging
+                .insert(pod.key.clone(), (Arc::clone(pod), index));
         } else if pod.surge_until > 0 {
             self.surging.remove(&pod.key);
         }
@@ -84,22 +85,42 @@ impl PodCounts {
             self.priorities.remove(&pod.priority);
         }
         for id in self.matching_index.candidates(pod) {
-            if let Some(count) = self.matching.get_mut(id).filter(|it| selects(&it.pods, pod, namespaces)) {
+            if let Some(count) = self
+                .matching
+                .get_mut(id)
+                .filter(|it| selects(&it.pods, pod, namespaces))
+            {
                 count.per_node.add(index, delta);
             }
         }
         let affinity = &pod.affinity;
-        let forbids = affinity.anti_affinity.iter().map(|term| (TermEffect::Forbids, term));
+        let forbids = affinity
+            .anti_affinity
+            .iter()
+            .map(|term| (TermEffect::Forbids, term));
         // A required affinity also counts as a preference of weight 1 in the other direction.
-        let requires = affinity.affinity.iter().map(|term| (TermEffect::Weighs(1), term));
-        let weighs = affinity.preferred.iter().map(|(weight, term)| (TermEffect::Weighs(*weight), term));
+        let requires = affinity
+            .affinity
+            .iter()
+            .map(|term| (TermEffect::Weighs(1), term));
+        let weighs = affinity
+            .preferred
+            .iter()
+            .map(|(weight, term)| (TermEffect::Weighs(*weight), term));
         for (effect, term) in forbids.chain(requires).chain(weighs) {
-            let id = (Arc::clone(&term.pods.id), Arc::clone(&term.topology), effect);
-            let count = self.term_counts.entry(id.clone()).or_insert_with(|| TermCount {
-                term: term.clone(),
-                per_node: NodeCounts::default(),
-                bucket: self.term_index.insert(&term.pods, id.clone()),
-            });
+            let id = (
+                Arc::clone(&term.pods.id),
+                Arc::clone(&term.topology),
+                effect,
+            );
+            let count = self
+                .term_counts
+                .entry(id.clone())
+                .or_insert_with(|| TermCount {
+                    term: term.clone(),
+                    per_node: NodeCounts::default(),
+                    bucket: self.term_index.insert(&term.pods, id.clone()),
+                });
             count.per_node.add(index, delta);
             if count.per_node.as_slice().is_empty() {
                 self.term_index.remove(count.bucket, &id);
@@ -109,7 +130,11 @@ impl PodCounts {
     }
 
     /// Counts the pods that match a selector, unless they are already counted.
-    pub(super) fn ensure(&mut self, pods: &Arc<PodSelector>, namespaces: &BTreeMap<String, Labels>) {
+    pub(super) fn ensure(
+        &mut self,
+        pods: &Arc<PodSelector>,
+        namespaces: &BTreeMap<String, Labels>,
+    ) {
         self.clock += 1;
         if let Some(count) = self.matching.get_mut(&pods.id) {
             count.used = self.clock;
@@ -122,16 +147,27 @@ impl PodCounts {
         let mut per_node = NodeCounts::default();
         let groups = self.groups.of(pods.only_namespace());
         for (_, counts) in groups.filter(|(pod, _)| selects(pods, pod, namespaces)) {
-            counts.as_slice().iter().for_each(|(index, count)| per_node.add(*index, *count));
+            counts
+                .as_slice()
+                .iter()
+                .for_each(|(index, count)| per_node.add(*index, *count));
         }
         let bucket = self.matching_index.insert(pods, Arc::clone(&pods.id));
-        let count = SelectorCount { pods: Arc::clone(pods), per_node, bucket, used: self.clock };
+        let count = SelectorCount {
+            pods: Arc::clone(pods),
+            per_node,
+            bucket,
+            used: self.clock,
+        };
         self.matching.insert(Arc::clone(&pods.id), count);
     }
 
     /// Returns the indexes of the nodes that have matching pods, with their numbers.
     pub(crate) fn matching(&self, pods: &PodSelector) -> &[(usize, i32)] {
-        self.matching.get(&pods.id).map(|count| count.per_node.as_slice()).unwrap_or_default()
+        self.matching
+            .get(&pods.id)
+            .map(|count| count.per_node.as_slice())
+            .unwrap_or_default()
     }
 
     /// Returns the node index of each matching pod for which a replacement is requested at `time`, in seconds since 1970.
@@ -141,8 +177,13 @@ impl PodCounts {
         time: i64,
         namespaces: &'a BTreeMap<String, Labels>,
     ) -> impl Iterator<Item = usize> {
-        let requested = self.surging.values().filter(move |(pod, _)| pod.surge_until > time);
-        requested.filter(|(pod, _)| selects(pods, pod, namespaces)).map(|(_, index)| *index)
+        let requested = self
+            .surging
+            .values()
+            .filter(move |(pod, _)| pod.surge_until > time);
+        requested
+            .filter(|(pod, _)| selects(pods, pod, namespaces))
+            .map(|(_, index)| *index)
     }
 
     /// Returns the affinity terms of placed pods that select a pod.
@@ -151,8 +192,16 @@ impl PodCounts {
         pod: &'a PodInfo,
         namespaces: &'a BTreeMap<String, Labels>,
     ) -> impl Iterator<Item = (TermEffect, &'a TermCount)> {
-        let counts = self.term_index.candidates(pod).filter_map(|id| Some((id.2, self.term_counts.get(id)?)));
-        counts.filter(|(_, count)| count.term.pods.matches(&pod.key.namespace, &pod.labels, namespaces))
+        let counts = self
+            .term_index
+            .candidates(pod)
+            .filter_map(|id| Some((id.2, self.term_counts.get(id)?)));
+        counts.filter(|(_, count)| {
+            count
+                .term
+                .pods
+                .matches(&pod.key.namespace, &pod.labels, namespaces)
+        })
     }
 
     /// Returns the lowest priority of all pods.

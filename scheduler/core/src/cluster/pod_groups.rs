@@ -45,8 +45,9 @@ impl PodGroups {
     pub(super) fn update(&mut self, pod: &Arc<PodInfo>, index: usize, delta: i32) {
         let groups = self.0.entry(Arc::clone(&pod.key.namespace)).or_default();
         let id = (pod.terminating, Arc::clone(&pod.labels));
-        let (_, counts) =
-            groups.entry(id.clone()).or_insert_with(|| (Arc::clone(pod), NodeCounts::default()));
+        let (_, counts) = groups
+            .entry(id.clone())
+            .or_insert_with(|| (Arc::clone(pod), NodeCounts::default()));
         counts.add(index, delta);
         if counts.0.is_empty() {
             groups.remove(&id);
@@ -57,12 +58,18 @@ impl PodGroups {
     }
 
     /// Returns one pod and the counts of each group in a namespace; in all namespaces for `None`.
-    pub(super) fn of(&self, namespace: Option<&str>) -> impl Iterator<Item = (&PodInfo, &NodeCounts)> {
+    pub(super) fn of(
+        &self,
+        namespace: Option<&str>,
+    ) -> impl Iterator<Item = (&PodInfo, &NodeCounts)> {
         let groups: Vec<_> = match namespace {
             Some(namespace) => self.0.get(namespace).into_iter().collect(),
             None => self.0.values().collect(),
         };
-        groups.into_iter().flatten().map(|(_, (pod, counts))| (pod.as_ref(), counts))
+        groups
+            .into_iter()
+            .flatten()
+            .map(|(_, (pod, counts))| (pod.as_ref(), counts))
     }
 }
 
@@ -75,14 +82,18 @@ mod tests {
     #[test]
     fn replicas_are_one_group_until_the_last_is_removed() {
         let pod = |namespace: &str, number: usize| {
-            let metadata =
-                json!({"namespace": namespace, "name": format!("p{number}"), "labels": {"app": "a"}});
-            Arc::new(PodInfo::read(&serde_json::from_value(json!({"metadata": metadata})).expect("a pod")))
+            let metadata = json!({"namespace": namespace, "name": format!("p{number}"), "labels": {"app": "a"}});
+            Arc::new(PodInfo::read(
+                &serde_json::from_value(json!({"metadata": metadata})).expect("a pod"),
+            ))
         };
         let mut groups = PodGroups::default();
         groups.update(&pod("b", 0), 0, 1);
         (0..5).for_each(|number| groups.update(&pod("a", number), number % 2, 1));
-        let counts: Vec<_> = groups.of(Some("a")).map(|(_, counts)| counts.as_slice()).collect();
+        let counts: Vec<_> = groups
+            .of(Some("a"))
+            .map(|(_, counts)| counts.as_slice())
+            .collect();
         assert_eq!(counts, [[(0, 3), (1, 2)]]);
         assert_eq!(groups.of(None).count(), 2);
         (0..5).for_each(|number| groups.update(&pod("a", number), number % 2, -1));

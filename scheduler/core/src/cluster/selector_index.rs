@@ -24,7 +24,9 @@ impl<Id> Default for SelectorIndex<Id> {
 impl<Id: Ord> SelectorIndex<Id> {
     /// Adds a selector under the label that has the fewest others, because workloads often share a label.
     pub(super) fn insert(&mut self, selector: &PodSelector, id: Id) -> Bucket {
-        let hashes = selector.required_labels().map(|(namespace, key, value)| hash(namespace, key, value));
+        let hashes = selector
+            .required_labels()
+            .map(|(namespace, key, value)| hash(namespace, key, value));
         let bucket = hashes.min_by_key(|hash| self.0.get(&Some(*hash)).map_or(0, BTreeSet::len));
         self.0.entry(bucket).or_default().insert(id);
         bucket
@@ -32,19 +34,33 @@ impl<Id: Ord> SelectorIndex<Id> {
 
     /// Removes a selector from the bucket that [`Self::insert`] has returned.
     pub(super) fn remove(&mut self, bucket: Bucket, id: &Id) {
-        if self.0.get_mut(&bucket).is_some_and(|ids| ids.remove(id) && ids.is_empty()) {
+        if self
+            .0
+            .get_mut(&bucket)
+            .is_some_and(|ids| ids.remove(id) && ids.is_empty())
+        {
             self.0.remove(&bucket);
         }
     }
 
     /// Returns the selectors that may match a pod, each once.
-    pub(super) fn candidates<'a>(&'a self, pod: &PodInfo) -> impl Iterator<Item = &'a Id> + use<'a, Id> {
+    pub(super) fn candidates<'a>(
+        &'a self,
+        pod: &PodInfo,
+    ) -> impl Iterator<Item = &'a Id> + use<'a, Id> {
         let mut buckets: BTreeSet<Bucket> = BTreeSet::new();
         if !self.0.is_empty() {
-            buckets.extend(pod.labels.iter().map(|(key, value)| Some(hash(&pod.key.namespace, key, value))));
+            buckets.extend(
+                pod.labels
+                    .iter()
+                    .map(|(key, value)| Some(hash(&pod.key.namespace, key, value))),
+            );
             buckets.insert(None);
         }
-        buckets.into_iter().filter_map(|bucket| self.0.get(&bucket)).flatten()
+        buckets
+            .into_iter()
+            .filter_map(|bucket| self.0.get(&bucket))
+            .flatten()
     }
 }
 

@@ -8,11 +8,14 @@ use api::selector::LabelSelector;
 use api_typed::component::label_selector;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::storage::{
-    bound_volume_name, bytes, claim_class, claim_key, find_class, is_reserved_for, volume_node_affinity,
+    bound_volume_name, bytes, claim_class, claim_key, find_class, is_reserved_for,
+    volume_node_affinity,
 };
 use client_core::reflector::CacheChange;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
+use k8s_openapi::api::storage::v1::{
+    CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment,
+};
 
 use crate::pod::PodInfo;
 
@@ -93,8 +96,14 @@ impl StorageChange {
     /// Converts a change that an informer reports. `None` if no object has changed.
     pub fn of<K>(change: CacheChange<K>, variant: fn(Arc<K>) -> StorageObject) -> Option<Self> {
         match change {
-            CacheChange::Applied { new, .. } => Some(Self { object: variant(new), is_deleted: false }),
-            CacheChange::Deleted { last } => Some(Self { object: variant(last), is_deleted: true }),
+            CacheChange::Applied { new, .. } => Some(Self {
+                object: variant(new),
+                is_deleted: false,
+            }),
+            CacheChange::Deleted { last } => Some(Self {
+                object: variant(last),
+                is_deleted: true,
+            }),
             CacheChange::Synced | CacheChange::Relisted { .. } => None,
         }
     }
@@ -128,17 +137,36 @@ impl StorageChange {
 impl StorageCache {
     pub(crate) fn apply(&mut self, change: &StorageChange) {
         match &change.object {
-            StorageObject::Claim(it) => change.store(&mut self.claims, it.key(), Assumable::new(it.clone())),
+            StorageObject::Claim(it) => {
+                change.store(&mut self.claims, it.key(), Assumable::new(it.clone()))
+            }
             StorageObject::Volume(it) => self.update_volume(it.name(), |volumes| {
-                change.store(volumes, it.name().to_owned(), Assumable::new(VolumeInfo::new(it.clone())));
+                change.store(
+                    volumes,
+                    it.name().to_owned(),
+                    Assumable::new(VolumeInfo::new(it.clone())),
+                );
             }),
-            StorageObject::Class(it) => change.store(&mut self.classes, it.name().to_owned(), it.clone()),
-            StorageObject::Driver(it) => change.store(&mut self.drivers, it.name().to_owned(), it.clone()),
-            StorageObject::CsiNode(it) => change.store(&mut self.csi_nodes, it.name().to_owned(), it.clone()),
-            StorageObject::Capacity(it) => change.store(&mut self.capacities, it.key(), Capacity::new(it)),
+            StorageObject::Class(it) => {
+                change.store(&mut self.classes, it.name().to_owned(), it.clone())
+            }
+            StorageObject::Driver(it) => {
+                change.store(&mut self.drivers, it.name().to_owned(), it.clone())
+            }
+            StorageObject::CsiNode(it) => {
+                change.store(&mut self.csi_nodes, it.name().to_owned(), it.clone())
+            }
+            StorageObject::Capacity(it) => {
+                change.store(&mut self.capacities, it.key(), Capacity::new(it))
+            }
             StorageObject::Attachment(it) => {
                 let key = (it.spec.node_name.clone(), it.name().to_owned());
-                let volume = it.spec.source.persistent_volume_name.clone().unwrap_or_default();
+                let volume = it
+                    .spec
+                    .source
+                    .persistent_volume_name
+                    .clone()
+                    .unwrap_or_default();
                 change.store(&mut self.attachments, key, volume);
             }
         }
@@ -153,7 +181,10 @@ impl StorageCache {
     }
 
     pub(crate) fn class_of(&self, claim: &PersistentVolumeClaim) -> Option<&StorageClass> {
-        find_class(claim_class(claim)?, self.classes.values().map(AsRef::as_ref))
+        find_class(
+            claim_class(claim)?,
+            self.classes.values().map(AsRef::as_ref),
+        )
     }
 
     /// Returns the volume of a bound claim.
@@ -166,19 +197,27 @@ impl StorageCache {
         &'a self,
         claim: &'a PersistentVolumeClaim,
     ) -> impl Iterator<Item = &'a VolumeInfo> {
-        self.with_claim_ref(Some(claim.key())).filter(|volume| is_reserved_for(&volume.object, claim))
+        self.with_claim_ref(Some(claim.key()))
+            .filter(|volume| is_reserved_for(&volume.object, claim))
     }
 
     /// Returns the volumes whose `claimRef` has this namespace and name, or those without one.
-    pub(crate) fn with_claim_ref(&self, claim: Option<ObjectKey>) -> impl Iterator<Item = &VolumeInfo> {
+    pub(crate) fn with_claim_ref(
+        &self,
+        claim: Option<ObjectKey>,
+    ) -> impl Iterator<Item = &VolumeInfo> {
         let entries = self.reservations.range((claim.clone(), String::new())..);
-        entries.take_while(move |(each, _)| *each == claim).filter_map(|(_, name)| self.volume(name))
+        entries
+            .take_while(move |(each, _)| *each == claim)
+            .filter_map(|(_, name)| self.volume(name))
     }
 
     /// Returns the volumes that have an attachment on a node.
     pub(crate) fn attached_to<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a VolumeInfo> {
         let entries = self.attachments.range((node.to_owned(), String::new())..);
-        entries.take_while(move |((each, _), _)| each == node).filter_map(|(_, volume)| self.volume(volume))
+        entries
+            .take_while(move |((each, _), _)| each == node)
+            .filter_map(|(_, volume)| self.volume(volume))
     }
 
     /// Returns whether a placed pod uses a claim.
@@ -187,7 +226,9 @@ impl StorageCache {
     }
 
     pub(super) fn add_user(&mut self, pod: &PodInfo) {
-        pod.claims.iter().for_each(|claim| *self.users.entry(claim.key.clone()).or_default() += 1);
+        pod.claims
+            .iter()
+            .for_each(|claim| *self.users.entry(claim.key.clone()).or_default() += 1);
     }
 
     pub(super) fn remove_user(&mut self, pod: &PodInfo) {
@@ -220,8 +261,11 @@ impl StorageCache {
         name: &str,
         change: impl FnOnce(&mut BTreeMap<String, Assumable<VolumeInfo>>),
     ) {
-        let entry =
-            |cache: &Self| cache.volume(name).map(|volume| (claim_key(&volume.object), name.to_owned()));
+        let entry = |cache: &Self| {
+            cache
+                .volume(name)
+                .map(|volume| (claim_key(&volume.object), name.to_owned()))
+        };
         if let Some(old) = entry(self) {
             self.reservations.remove(&old);
         }
@@ -235,7 +279,10 @@ impl StorageCache {
 
 impl<T> Assumable<T> {
     fn new(observed: T) -> Self {
-        Self { observed, assumed: None }
+        Self {
+            observed,
+            assumed: None,
+        }
     }
 
     fn latest(&self) -> &T {
@@ -247,7 +294,10 @@ impl<T> Assumable<T> {
 
 impl VolumeInfo {
     fn new(object: Arc<PersistentVolume>) -> Self {
-        Self { affinity: volume_node_affinity(&object), object }
+        Self {
+            affinity: volume_node_affinity(&object),
+            object,
+        }
     }
 }
 

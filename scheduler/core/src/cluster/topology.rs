@@ -31,7 +31,10 @@ impl TopologyCache {
         if self.known.contains_key(key) {
             return;
         }
-        let mut topology = TopologyDomains { key: Arc::clone(key), ..TopologyDomains::default() };
+        let mut topology = TopologyDomains {
+            key: Arc::clone(key),
+            ..TopologyDomains::default()
+        };
         for (index, slot) in slots.iter().enumerate() {
             topology.set(index, slot.live.then_some(&slot.info.labels));
         }
@@ -42,7 +45,8 @@ impl TopologyCache {
     pub(super) fn set(&mut self, index: usize, labels: Option<&Labels>) {
         // Domains are never renumbered. Drop a topology when most of its domains are unused; it is rebuilt when
         // needed.
-        self.known.retain(|_, topology| topology.values.len() <= 2 * topology.by_slot.len() + 64);
+        self.known
+            .retain(|_, topology| topology.values.len() <= 2 * topology.by_slot.len() + 64);
         for topology in self.known.values_mut() {
             topology.set(index, labels);
         }
@@ -96,12 +100,15 @@ impl TopologyDomains {
         }
         let next = u32::try_from(self.values.len()).unwrap_or(NO_DOMAIN);
         let value = labels.and_then(|labels| labels.get(&*self.key));
-        self.by_slot[index] =
-            value.map_or(NO_DOMAIN, |value| *self.values.entry(value.clone()).or_insert(next));
+        self.by_slot[index] = value.map_or(NO_DOMAIN, |value| {
+            *self.values.entry(value.clone()).or_insert(next)
+        });
     }
 }
 
 /// Returns the value of a domain.
 pub(crate) fn domain_of<T>(values: &mut [T], domain: u32) -> Option<&mut T> {
-    usize::try_from(domain).ok().and_then(|domain| values.get_mut(domain))
+    usize::try_from(domain)
+        .ok()
+        .and_then(|domain| values.get_mut(domain))
 }

@@ -62,7 +62,10 @@ impl ClusterState {
     pub(crate) fn set_usage(&mut self, heartbeats: &[NodeHeartbeat], read_at: MonotonicTime) {
         self.slots.iter_mut().for_each(|slot| slot.measured = None);
         self.usage_deadlines.stale_at = Some(read_at.saturating_add(MAX_AGE));
-        for heartbeat in heartbeats.iter().filter(|it| Duration::from_millis(it.age_millis) <= MAX_AGE) {
+        for heartbeat in heartbeats
+            .iter()
+            .filter(|it| Duration::from_millis(it.age_millis) <= MAX_AGE)
+        {
             if let Some(&index) = self.names.get(heartbeat.node.as_str()) {
                 self.slots[index].measured = heartbeat.usage;
             }
@@ -77,10 +80,14 @@ impl ClusterState {
         }
         let just_started = std::mem::take(&mut deadlines.just_started);
         let measured_at = now.saturating_add(MEASUREMENT_DELAY);
-        deadlines.started.extend(just_started.into_iter().map(|key| (measured_at, key)));
+        deadlines
+            .started
+            .extend(just_started.into_iter().map(|key| (measured_at, key)));
         let due = deadlines.started.partition_point(|(at, _)| *at <= now);
         for (_, key) in deadlines.started.drain(..due) {
-            let Some(placed) = self.pods.get_mut(&key) else { continue };
+            let Some(placed) = self.pods.get_mut(&key) else {
+                continue;
+            };
             if placed.measurement == MeasurementState::Started {
                 placed.measurement = MeasurementState::Measured;
                 if let Some(index) = placed.slot {
@@ -115,14 +122,21 @@ impl NodeState {
             memory_bytes: plus(measured.memory_bytes, pods.memory_requests),
         });
         let extra = pods.count * PERCENT_PER_POD;
-        Some(Utilization { cpu: cpu + extra, memory: memory + extra })
+        Some(Utilization {
+            cpu: cpu + extra,
+            memory: memory + extra,
+        })
     }
 
     /// Converts an amount of CPU and memory to shares of this node, each at most 1000%.
     pub(crate) fn utilization(&self, usage: NodeUsage) -> Utilization {
         let share = |used: u64, capacity: i64| {
             let used = i64::try_from(used).unwrap_or(i64::MAX);
-            if capacity > 0 { percent(used, capacity).min(1000) } else { 0 }
+            if capacity > 0 {
+                percent(used, capacity).min(1000)
+            } else {
+                0
+            }
         };
         Utilization {
             cpu: share(usage.cpu_millis, self.info.cpu_capacity),
@@ -147,7 +161,11 @@ impl UnmeasuredPods {
     pub(super) fn update(&mut self, pod: &PodInfo, delta: i64) {
         let requests = &pod.requests.exact;
         self.count += delta;
-        self.cpu_requests = self.cpu_requests.saturating_add(requests.cpu.saturating_mul(delta));
-        self.memory_requests = self.memory_requests.saturating_add(requests.memory.saturating_mul(delta));
+        self.cpu_requests = self
+            .cpu_requests
+            .saturating_add(requests.cpu.saturating_mul(delta));
+        self.memory_requests = self
+            .memory_requests
+            .saturating_add(requests.memory.saturating_mul(delta));
     }
 }

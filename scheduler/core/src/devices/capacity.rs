@@ -18,14 +18,25 @@ pub(super) fn consumption(capacity: &Value, requested: Option<Quantity>) -> Opti
     };
     let values = items(&policy["validValues"]);
     if !values.is_empty() {
-        return values.iter().filter_map(amount).filter(|valid| *valid >= requested).min();
+        return values
+            .iter()
+            .filter_map(amount)
+            .filter(|valid| *valid >= requested)
+            .min();
     }
     let range = &policy["validRange"];
-    let Some(min) = amount(&range["min"]) else { return Some(requested) };
+    let Some(min) = amount(&range["min"]) else {
+        return Some(requested);
+    };
     let mut rounded = requested.max(min);
-    if let Some(step) = amount(&range["step"]).map(|step| step.milli_value()).filter(|step| *step > 0) {
+    if let Some(step) = amount(&range["step"])
+        .map(|step| step.milli_value())
+        .filter(|step| *step > 0)
+    {
         let excess = (rounded - min).milli_value() % step;
         rounded += Quantity::from_milli((step - excess) % step, rounded.format());
     }
-    amount(&range["max"]).is_none_or(|max| rounded <= max).then_some(rounded)
+    amount(&range["max"])
+        .is_none_or(|max| rounded <= max)
+        .then_some(rounded)
 }

@@ -12,8 +12,9 @@ use serde_json::Value;
 use super::allocation::allocation;
 use super::inventory::{Inventory, NodeSelection, Usage};
 use super::reasons::{
-    BINDING_CONDITIONS, CLAIM_DELETED, CLAIM_IN_USE, CLAIM_MISSING, CLAIM_NOT_OWNED, CLAIM_UNAVAILABLE,
-    NO_DEVICES, NOT_GENERATED, NOT_LISTED, POOL_UNUSABLE, SEARCH_LIMIT, TOO_MANY_DEVICES,
+    BINDING_CONDITIONS, CLAIM_DELETED, CLAIM_IN_USE, CLAIM_MISSING, CLAIM_NOT_OWNED,
+    CLAIM_UNAVAILABLE, NO_DEVICES, NOT_GENERATED, NOT_LISTED, POOL_UNUSABLE, SEARCH_LIMIT,
+    TOO_MANY_DEVICES,
 };
 use super::request::{Match, Matcher, Request};
 use super::reservation::{ClaimPatch, Reservation, has_same_devices};
@@ -47,7 +48,11 @@ struct Allocator<'a> {
 
 impl DeviceCache {
     /// Sets [`DeviceCache::decision`] for a pod and these nodes with their indexes.
-    pub(crate) fn decide<'n>(&mut self, pod: &PodInfo, nodes: impl Iterator<Item = (usize, &'n NodeInfo)>) {
+    pub(crate) fn decide<'n>(
+        &mut self,
+        pod: &PodInfo,
+        nodes: impl Iterator<Item = (usize, &'n NodeInfo)>,
+    ) {
         self.decision = None;
         if pod.may_use_claims() {
             self.decision = Some(self.rank_all(pod, nodes));
@@ -65,7 +70,10 @@ impl DeviceCache {
         let has_claims = !self.claims_of(pod)?.is_empty();
         let mut groups: BTreeMap<BTreeSet<&str>, Vec<(usize, &NodeInfo)>> = BTreeMap::new();
         for (index, node) in nodes {
-            groups.entry(self.claimed_resources(pod, node)).or_default().push((index, node));
+            groups
+                .entry(self.claimed_resources(pod, node))
+                .or_default()
+                .push((index, node));
         }
         let mut by_node = BTreeMap::new();
         for (resources, nodes) in groups {
@@ -91,12 +99,16 @@ impl DeviceCache {
         nodes: &[(usize, &NodeInfo)],
     ) -> DeviceDecision {
         self.with_allocator(pod, extended, |allocator, matcher| {
-            let with_devices =
-                nodes.iter().filter(|(_, node)| !allocator.inventory.devices_of(node).is_empty());
+            let with_devices = nodes
+                .iter()
+                .filter(|(_, node)| !allocator.inventory.devices_of(node).is_empty());
             let steps = (MAX_STEPS / with_devices.count().max(1)).max(MIN_STEPS_PER_NODE);
             let mut by_node = BTreeMap::new();
             for (index, node) in nodes {
-                by_node.insert(*index, allocator.solve(matcher, node, steps, |solution| solution.rank)?);
+                by_node.insert(
+                    *index,
+                    allocator.solve(matcher, node, steps, |solution| solution.rank)?,
+                );
             }
             Ok(by_node)
         })
@@ -115,7 +127,10 @@ impl DeviceCache {
         let resources = self.claimed_resources(pod, node);
         let name = api::generate_name(&format!("{}-extended-resources-", pod.key.name), &mut *rng);
         let (extended, status) = self.extended_claim(pod, &resources, &name).unzip();
-        if extended.as_ref().is_some_and(|claim| self.claims.contains_key(&claim.object.key())) {
+        if extended
+            .as_ref()
+            .is_some_and(|claim| self.claims.contains_key(&claim.object.key()))
+        {
             return Err(CLAIM_NOT_OWNED.violated_for(name));
         }
         let allocations = self.with_allocator(pod, extended.as_ref(), |allocator, matcher| {
@@ -124,8 +139,12 @@ impl DeviceCache {
             allocator.solve(matcher, node, MAX_STEPS, |solution| {
                 let mut allocations = Vec::new();
                 for (index, claim) in pending.iter().enumerate() {
-                    let own: Vec<Choice<'_>> =
-                        solution.choices.iter().filter(|it| it.request.claim == index).copied().collect();
+                    let own: Vec<Choice<'_>> = solution
+                        .choices
+                        .iter()
+                        .filter(|it| it.request.claim == index)
+                        .copied()
+                        .collect();
                     allocations.push((
                         claim.object.key(),
                         allocation(inventory, &claim.spec, &own, &node.name, rng),
@@ -134,10 +153,15 @@ impl DeviceCache {
                 allocations
             })?
         })?;
-        let mut keys: Vec<ObjectKey> = self.claims_of(pod)?.iter().map(|claim| claim.object.key()).collect();
+        let mut keys: Vec<ObjectKey> = self
+            .claims_of(pod)?
+            .iter()
+            .map(|claim| claim.object.key())
+            .collect();
         if self.may_have_extended_claim(pod) {
             let claim = extended.as_ref().map(|claim| Arc::clone(&claim.object));
-            self.unwritten_extended.insert(pod.key.clone(), ExtendedClaim { status, claim });
+            self.unwritten_extended
+                .insert(pod.key.clone(), ExtendedClaim { status, claim });
         }
         if let Some(claim) = extended {
             keys.push(claim.object.key());
@@ -145,12 +169,18 @@ impl DeviceCache {
         }
         for (key, allocation) in allocations {
             if let Some(claim) = self.claims.get_mut(&key) {
-                claim.assumed = Some(AssumedAllocation { allocation, writers: 0, settled_at: 0 });
+                claim.assumed = Some(AssumedAllocation {
+                    allocation,
+                    writers: 0,
+                    settled_at: 0,
+                });
             }
         }
         let mut reservations = Vec::new();
         for key in keys {
-            let Some(claim) = self.claims.get_mut(&key) else { continue };
+            let Some(claim) = self.claims.get_mut(&key) else {
+                continue;
+            };
             let allocates = claim.allocation.is_null();
             if let Some(assumed) = claim.assumed.as_mut().filter(|_| allocates) {
                 assumed.writers += 1;
@@ -171,8 +201,11 @@ impl DeviceCache {
     /// Returns the patches that deallocate those claims of a pod which no other pod uses or is about to use.
     pub(crate) fn deallocations(&self, pod: &PodInfo) -> Vec<ClaimPatch> {
         let claims = self.claims_of(pod).unwrap_or_default().into_iter();
-        let local = claims.filter(|it| it.assumed.is_none() && it.allocation["nodeSelector"].is_object());
-        local.filter_map(|claim| ClaimPatch::deallocation(&claim.object, &pod.uid)).collect()
+        let local =
+            claims.filter(|it| it.assumed.is_none() && it.allocation["nodeSelector"].is_object());
+        local
+            .filter_map(|claim| ClaimPatch::deallocation(&claim.object, &pod.uid))
+            .collect()
     }
 
     /// Returns the claims of a pod, each once.
@@ -182,10 +215,15 @@ impl DeviceCache {
         }
         let mut claims = BTreeMap::new();
         for used in &pod.device_claims {
-            let name =
-                used.claim.as_deref().ok_or_else(|| NOT_GENERATED.violated_for(used.entry.as_str()))?;
+            let name = used
+                .claim
+                .as_deref()
+                .ok_or_else(|| NOT_GENERATED.violated_for(used.entry.as_str()))?;
             let key = ObjectKey::new(&*pod.key.namespace, name);
-            let claim = self.claims.get(&key).ok_or_else(|| CLAIM_MISSING.violated_for(key.to_string()))?;
+            let claim = self
+                .claims
+                .get(&key)
+                .ok_or_else(|| CLAIM_MISSING.violated_for(key.to_string()))?;
             if claim.object.is_terminating() {
                 return Err(CLAIM_DELETED.violated_for(name));
             }
@@ -207,8 +245,10 @@ impl DeviceCache {
         extended: Option<&CachedClaim>,
         run: impl for<'a> FnOnce(&mut Allocator<'a>, &mut Matcher<'a>) -> Result<T, Reason>,
     ) -> Result<T, Reason> {
-        let mut inventory =
-            self.inventory.take().unwrap_or_else(|| Inventory::new(&self.slices, &self.taint_rules));
+        let mut inventory = self
+            .inventory
+            .take()
+            .unwrap_or_else(|| Inventory::new(&self.slices, &self.taint_rules));
         let mut matcher = Matcher::new(std::mem::take(&mut inventory.selected));
         let allocator = Allocator::new(self, &inventory, pod, extended);
         let result = allocator.and_then(|mut allocator| run(&mut allocator, &mut matcher));
@@ -242,9 +282,17 @@ impl<'a> Allocator<'a> {
             return Err(TOO_MANY_DEVICES.violated_for(format!("{MAX_DEVICES_PER_POD} per pod")));
         }
         let usage = inventory.usage(cache.claims.values().flat_map(allocations_in_use));
-        let allocated =
-            allocated.iter().map(|claim| NodeSelection::of(claim.effective_allocation())).collect();
-        Ok(Self { inventory, allocated, pending, requests, usage })
+        let allocated = allocated
+            .iter()
+            .map(|claim| NodeSelection::of(claim.effective_allocation()))
+            .collect();
+        Ok(Self {
+            inventory,
+            allocated,
+            pending,
+            requests,
+            usage,
+        })
     }
 
     /// Searches the devices of a node, and converts the solution. A selector that fails on any node is the outer
@@ -273,12 +321,20 @@ impl<'a> Allocator<'a> {
             }
             matches.push(of_request);
         }
-        let found = Search::run(self.inventory, &self.requests, &matches, &mut self.usage, steps);
+        let found = Search::run(
+            self.inventory,
+            &self.requests,
+            &matches,
+            &mut self.usage,
+            steps,
+        );
         let result = match (found, unusable) {
             (Ok(Some(solution)), _) => Ok(convert(&solution)),
             (Err(LimitExceeded), _) => Err(SEARCH_LIMIT.violated()),
             (Ok(None), Some(pool)) => Err(POOL_UNUSABLE.violated_for(pool)),
-            (Ok(None), None) if matcher.skipped_binding_conditions => Err(BINDING_CONDITIONS.violated()),
+            (Ok(None), None) if matcher.skipped_binding_conditions => {
+                Err(BINDING_CONDITIONS.violated())
+            }
             (Ok(None), None) => Err(NO_DEVICES.violated()),
         };
         Ok(result)
@@ -288,5 +344,8 @@ impl<'a> Allocator<'a> {
 /// Returns the stored allocation of a claim, and the assumed one unless it is the same.
 fn allocations_in_use(claim: &CachedClaim) -> impl Iterator<Item = &Value> {
     let assumed = claim.assumed.as_ref().map(|it| &it.allocation);
-    assumed.filter(|it| !has_same_devices(it, &claim.allocation)).into_iter().chain([&claim.allocation])
+    assumed
+        .filter(|it| !has_same_devices(it, &claim.allocation))
+        .into_iter()
+        .chain([&claim.allocation])
 }

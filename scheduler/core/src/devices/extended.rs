@@ -10,7 +10,9 @@ use api::json::fields::text;
 use api_typed::devices::is_extended_claim;
 use api_typed::json::FromJson as _;
 use api_typed::object::{Object as _, ObjectKey};
-use k8s_openapi::api::core::v1::{ContainerExtendedResourceRequest, PodExtendedResourceClaimStatus};
+use k8s_openapi::api::core::v1::{
+    ContainerExtendedResourceRequest, PodExtendedResourceClaimStatus,
+};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde_json::{Value, json};
 
@@ -35,7 +37,12 @@ pub struct ExtendedClaim {
 impl DeviceCache {
     /// Whether the devices of a class, and not a device plugin, provide a resource on a node.
     pub(crate) fn provides(&self, resource: &str, node: &NodeInfo) -> bool {
-        self.class_of(resource).is_some() && node.allocatable.extended.get(resource).is_none_or(|it| *it == 0)
+        self.class_of(resource).is_some()
+            && node
+                .allocatable
+                .extended
+                .get(resource)
+                .is_none_or(|it| *it == 0)
     }
 
     /// Returns the claims that earlier attempts have created for a pod.
@@ -56,19 +63,30 @@ impl DeviceCache {
         if pod.extended_claim.is_some() && self.synced.len() < KINDS {
             return Err(NOT_LISTED.violated());
         }
-        self.stale_claims(pod).first().map_or(Ok(()), |key| Err(STALE_CLAIM.violated_for(key.to_string())))
+        self.stale_claims(pod)
+            .first()
+            .map_or(Ok(()), |key| Err(STALE_CLAIM.violated_for(key.to_string())))
     }
 
     /// Whether the status of a pod may name a claim. The pod's informer can lag behind an earlier attempt.
     pub(super) fn may_have_extended_claim(&self, pod: &PodInfo) -> bool {
         pod.extended_claim.is_some()
-            || pod.extended_requests.iter().any(|it| self.class_of(&it.resource).is_some())
+            || pod
+                .extended_requests
+                .iter()
+                .any(|it| self.class_of(&it.resource).is_some())
     }
 
     /// Returns the resources of a pod that need a claim on a node.
-    pub(super) fn claimed_resources<'p>(&self, pod: &'p PodInfo, node: &NodeInfo) -> BTreeSet<&'p str> {
+    pub(super) fn claimed_resources<'p>(
+        &self,
+        pod: &'p PodInfo,
+        node: &NodeInfo,
+    ) -> BTreeSet<&'p str> {
         let resources = pod.extended_requests.iter().map(|it| it.resource.as_str());
-        resources.filter(|resource| self.provides(resource, node)).collect()
+        resources
+            .filter(|resource| self.provides(resource, node))
+            .collect()
     }
 
     /// Returns the claim with this name for some resources of a pod, and the status that names it. `None` for none.
@@ -85,11 +103,13 @@ impl DeviceCache {
         let mut request_mappings = Vec::new();
         for resource in resources {
             let class = self.class_of(resource)?;
-            let of_resource: Vec<&ExtendedRequest> =
-                pod.extended_requests.iter().filter(|it| it.resource == *resource).collect();
+            let of_resource: Vec<&ExtendedRequest> = pod
+                .extended_requests
+                .iter()
+                .filter(|it| it.resource == *resource)
+                .collect();
             for (name, count) in share_devices(&of_resource, &mut request_mappings) {
-                let exactly =
-                    json!({"deviceClassName": class, "allocationMode": "ExactCount", "count": count});
+                let exactly = json!({"deviceClassName": class, "allocationMode": "ExactCount", "count": count});
                 requests.push(json!({"name": name, "exactly": exactly}));
             }
         }
@@ -105,13 +125,26 @@ impl DeviceCache {
         let object = json!({"metadata": metadata, "spec": {"devices": spec}});
         // Error ignored: all fields have the types of a claim.
         let object = Arc::new(ResourceClaim::from_json(&object.to_string()).unwrap_or_default());
-        let status =
-            PodExtendedResourceClaimStatus { request_mappings, resource_claim_name: name.to_owned() };
-        Some((CachedClaim { object, spec, allocation: Value::Null, assumed: None }, status))
+        let status = PodExtendedResourceClaimStatus {
+            request_mappings,
+            resource_claim_name: name.to_owned(),
+        };
+        Some((
+            CachedClaim {
+                object,
+                spec,
+                allocation: Value::Null,
+                assumed: None,
+            },
+            status,
+        ))
     }
 
     fn class_of(&self, resource: &str) -> Option<&str> {
-        self.class_names.get(resource).filter(|_| self.synced.len() == KINDS).map(String::as_str)
+        self.class_names
+            .get(resource)
+            .filter(|_| self.synced.len() == KINDS)
+            .map(String::as_str)
     }
 }
 
@@ -120,13 +153,21 @@ pub(super) fn class_names(classes: &BTreeMap<ObjectKey, Arc<Value>>) -> BTreeMap
     let mut classes: Vec<(&str, Reverse<&str>, &Value)> = classes
         .iter()
         .map(|(key, class)| {
-            (text(&class["metadata"]["creationTimestamp"]), Reverse(&*key.name), Arc::as_ref(class))
+            (
+                text(&class["metadata"]["creationTimestamp"]),
+                Reverse(&*key.name),
+                Arc::as_ref(class),
+            )
         })
         .collect();
     classes.sort_by_key(|(created, name, _)| (*created, *name));
     let mut names = BTreeMap::new();
     for (_, Reverse(name), class) in classes {
-        names.extend(extended_resources(name, class).into_iter().map(|resource| (resource, name.to_owned())));
+        names.extend(
+            extended_resources(name, class)
+                .into_iter()
+                .map(|resource| (resource, name.to_owned())),
+        );
     }
     names
 }
@@ -164,7 +205,11 @@ fn share_devices<'a>(
             lacking.push((request, missing));
         }
     }
-    if let Some((largest, missing)) = lacking.iter().copied().min_by_key(|(_, missing)| Reverse(*missing)) {
+    if let Some((largest, missing)) = lacking
+        .iter()
+        .copied()
+        .min_by_key(|(_, missing)| Reverse(*missing))
+    {
         counts.push((largest.name.as_str(), missing));
         for (request, _) in lacking {
             map(request, &largest.name);

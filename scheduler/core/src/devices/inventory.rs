@@ -77,20 +77,27 @@ impl Inventory {
         let mut pools: BTreeMap<(&str, &str), Vec<&Arc<Value>>> = BTreeMap::new();
         for slice in slices.values() {
             let spec = &slice["spec"];
-            pools.entry((text(&spec["driver"]), text(&spec["pool"]["name"]))).or_default().push(slice);
+            pools
+                .entry((text(&spec["driver"]), text(&spec["pool"]["name"])))
+                .or_default()
+                .push(slice);
         }
         let mut inventory = Self::default();
         for ((driver, pool), mut slices) in pools {
-            let newest =
-                slices.iter().map(|slice| slice["spec"]["pool"]["generation"].as_i64()).max().flatten();
+            let newest = slices
+                .iter()
+                .map(|slice| slice["spec"]["pool"]["generation"].as_i64())
+                .max()
+                .flatten();
             slices.retain(|slice| slice["spec"]["pool"]["generation"].as_i64() == newest);
             match pool_defect(&slices) {
                 None => inventory.add_pool(&slices, rules),
-                Some(defect) => {
-                    inventory.unusable.extend(slices.iter().map(|slice| {
-                        (NodeSelection::of(&slice["spec"]), format!("{driver}/{pool} {defect}"))
-                    }))
-                }
+                Some(defect) => inventory.unusable.extend(slices.iter().map(|slice| {
+                    (
+                        NodeSelection::of(&slice["spec"]),
+                        format!("{driver}/{pool} {defect}"),
+                    )
+                })),
             }
         }
         inventory
@@ -104,8 +111,8 @@ impl Inventory {
         }
         for slice in slices {
             for (position, json) in items(&slice["spec"]["devices"]).iter().enumerate() {
-                let counters =
-                    consumed_counters(json).filter_map(|(name, used)| Some((*indexes.get(&name)?, used)));
+                let counters = consumed_counters(json)
+                    .filter_map(|(name, used)| Some((*indexes.get(&name)?, used)));
                 let mut device = Device {
                     slice: Arc::clone(slice),
                     position,
@@ -115,14 +122,18 @@ impl Inventory {
                     first_capacity: self.limits.len(),
                 };
                 device.nodes = NodeSelection::of(device.node_fields());
-                let selecting = rules.values().filter(|rule| device.id().is_selected_by(rule));
-                let taints =
-                    items(&json["taints"]).iter().chain(selecting.map(|rule| &rule["spec"]["taint"]));
-                let taints =
-                    taints.filter(|taint| matches!(text(&taint["effect"]), "NoSchedule" | "NoExecute"));
+                let selecting = rules
+                    .values()
+                    .filter(|rule| device.id().is_selected_by(rule));
+                let taints = items(&json["taints"])
+                    .iter()
+                    .chain(selecting.map(|rule| &rule["spec"]["taint"]));
+                let taints = taints
+                    .filter(|taint| matches!(text(&taint["effect"]), "NoSchedule" | "NoExecute"));
                 device.taints = taints.cloned().collect();
                 self.limits.extend(
-                    entries(&json["capacity"]).map(|(_, it)| amount(&it["value"]).unwrap_or_default()),
+                    entries(&json["capacity"])
+                        .map(|(_, it)| amount(&it["value"]).unwrap_or_default()),
                 );
                 self.add_device(device);
             }
@@ -141,13 +152,25 @@ impl Inventory {
 
     /// Returns the indexes of the devices that a node can use.
     pub(super) fn devices_of(&self, node: &NodeInfo) -> Vec<usize> {
-        let attached = self.attached.iter().filter(|index| self.devices[**index].nodes.contains(node));
-        self.by_node.get(&*node.name).into_iter().flatten().chain(attached).copied().collect()
+        let attached = self
+            .attached
+            .iter()
+            .filter(|index| self.devices[**index].nodes.contains(node));
+        self.by_node
+            .get(&*node.name)
+            .into_iter()
+            .flatten()
+            .chain(attached)
+            .copied()
+            .collect()
     }
 
     /// Returns a pool of a node that is incomplete or invalid, with the reason.
     pub(super) fn unusable_pool(&self, node: &NodeInfo) -> Option<&str> {
-        self.unusable.iter().find(|(nodes, _)| nodes.contains(node)).map(|(_, why)| why.as_str())
+        self.unusable
+            .iter()
+            .find(|(nodes, _)| nodes.contains(node))
+            .map(|(_, why)| why.as_str())
     }
 
     /// Returns what allocations use. Admin access uses nothing.
@@ -157,11 +180,19 @@ impl Inventory {
             exclusive: BTreeSet::new(),
             amounts: vec![Quantity::default(); self.limits.len()],
         };
-        for result in allocations.flat_map(results).filter(|result| result["adminAccess"] != true) {
-            let Some(&index) = self.by_id.get(&owned(DeviceId::of(result))) else { continue };
+        for result in allocations
+            .flat_map(results)
+            .filter(|result| result["adminAccess"] != true)
+        {
+            let Some(&index) = self.by_id.get(&owned(DeviceId::of(result))) else {
+                continue;
+            };
             let device = &self.devices[index];
             let consumed = device.capacities().filter_map(|(limit, name, _)| {
-                Some((limit, amount(device.member(&result["consumedCapacity"], name)?)?))
+                Some((
+                    limit,
+                    amount(device.member(&result["consumedCapacity"], name)?)?,
+                ))
             });
             let consumed: Amounts = consumed.collect();
             usage.add(index, device, &consumed);
@@ -179,12 +210,21 @@ fn owned(id: DeviceId<'_>) -> [String; 3] {
 
 /// Returns why the slices of a pool's generation cannot be used.
 fn pool_defect(slices: &[&Arc<Value>]) -> Option<&'static str> {
-    if slices.iter().any(|slice| slice["spec"]["pool"]["resourceSliceCount"] != slices.len()) {
+    if slices
+        .iter()
+        .any(|slice| slice["spec"]["pool"]["resourceSliceCount"] != slices.len())
+    {
         return Some("is incomplete");
     }
-    let counters: BTreeSet<_> = shared_counters(slices).into_iter().map(|(name, _)| name).collect();
+    let counters: BTreeSet<_> = shared_counters(slices)
+        .into_iter()
+        .map(|(name, _)| name)
+        .collect();
     let mut names = BTreeSet::new();
-    for device in slices.iter().flat_map(|slice| items(&slice["spec"]["devices"])) {
+    for device in slices
+        .iter()
+        .flat_map(|slice| items(&slice["spec"]["devices"]))
+    {
         if !names.insert(text(&device["name"])) {
             return Some("has two devices with the same name");
         }
@@ -199,12 +239,17 @@ fn pool_defect(slices: &[&Arc<Value>]) -> Option<&'static str> {
 type Counter<'a> = ((&'a str, &'a str), Quantity);
 
 fn shared_counters<'a>(slices: &[&'a Arc<Value>]) -> Vec<Counter<'a>> {
-    let sets = slices.iter().copied().flat_map(|slice| items(&slice["spec"]["sharedCounters"]));
+    let sets = slices
+        .iter()
+        .copied()
+        .flat_map(|slice| items(&slice["spec"]["sharedCounters"]));
     sets.flat_map(|set| counters_of(set, "name")).collect()
 }
 
 fn consumed_counters(device: &Value) -> impl Iterator<Item = Counter<'_>> {
-    items(&device["consumesCounters"]).iter().flat_map(|set| counters_of(set, "counterSet"))
+    items(&device["consumesCounters"])
+        .iter()
+        .flat_map(|set| counters_of(set, "counterSet"))
 }
 
 fn counters_of<'a>(set: &'a Value, name_field: &'static str) -> impl Iterator<Item = Counter<'a>> {
@@ -233,7 +278,11 @@ impl Device {
     /// Returns the object that has `nodeName`, `nodeSelector` or `allNodes`.
     pub(super) fn node_fields(&self) -> &Value {
         let spec = &self.slice["spec"];
-        if spec["perDeviceNodeSelection"] == true { self.json() } else { spec }
+        if spec["perDeviceNodeSelection"] == true {
+            self.json()
+        } else {
+            spec
+        }
     }
 
     /// Whether several requests can get a share of the device.
@@ -244,14 +293,18 @@ impl Device {
     /// Returns each capacity with its index in [`Inventory::limits`] and its name.
     pub(super) fn capacities(&self) -> impl Iterator<Item = (usize, &str, &Value)> {
         let indexes = self.first_capacity..;
-        indexes.zip(entries(&self.json()["capacity"])).map(|(index, (name, it))| (index, name, it))
+        indexes
+            .zip(entries(&self.json()["capacity"]))
+            .map(|(index, (name, it))| (index, name, it))
     }
 
     /// Returns an entry of a map whose names may lack the domain of the device's driver.
     pub(super) fn member<'a>(&self, map: &'a Value, name: &str) -> Option<&'a Value> {
         let driver = self.id().driver;
         let wanted = qualify(name, driver);
-        entries(map).find(|(other, _)| qualify(other, driver) == wanted).map(|(_, value)| value)
+        entries(map)
+            .find(|(other, _)| qualify(other, driver) == wanted)
+            .map(|(_, value)| value)
     }
 }
 
@@ -264,8 +317,15 @@ impl NodeSelection {
             ("", Value::Null) => Self::All,
             ("", selector) => {
                 // Error ignored: a selector that cannot be read selects no node.
-                let selector: NodeSelector = serde_json::from_str(&selector.to_string()).unwrap_or_default();
-                Self::Terms(selector.node_selector_terms.iter().filter_map(node_selector_term).collect())
+                let selector: NodeSelector =
+                    serde_json::from_str(&selector.to_string()).unwrap_or_default();
+                Self::Terms(
+                    selector
+                        .node_selector_terms
+                        .iter()
+                        .filter_map(node_selector_term)
+                        .collect(),
+                )
             }
             (name, _) => Self::Name(name.to_owned()),
         }
@@ -274,7 +334,9 @@ impl NodeSelection {
     pub(super) fn contains(&self, node: &NodeInfo) -> bool {
         match self {
             Self::Name(name) => name.as_str() == &*node.name,
-            Self::Terms(terms) => terms.iter().any(|term| term.matches(&node.name, &node.labels)),
+            Self::Terms(terms) => terms
+                .iter()
+                .any(|term| term.matches(&node.name, &node.labels)),
             Self::All => true,
         }
     }
@@ -285,15 +347,29 @@ impl NodeSelection {
 impl Usage {
     /// Adds an allocation of the device with this index. Its counters are consumed once for all shares.
     pub(super) fn add(&mut self, index: usize, device: &Device, consumed: &[(usize, Quantity)]) {
-        let counters = if self.allocations[index] == 0 { device.counters.as_slice() } else { &[] };
+        let counters = if self.allocations[index] == 0 {
+            device.counters.as_slice()
+        } else {
+            &[]
+        };
         self.allocations[index] += 1;
-        counters.iter().chain(consumed).for_each(|(limit, used)| self.amounts[*limit] += *used);
+        counters
+            .iter()
+            .chain(consumed)
+            .for_each(|(limit, used)| self.amounts[*limit] += *used);
     }
 
     /// Reverts [`Usage::add`].
     pub(super) fn remove(&mut self, index: usize, device: &Device, consumed: &[(usize, Quantity)]) {
         self.allocations[index] -= 1;
-        let counters = if self.allocations[index] == 0 { device.counters.as_slice() } else { &[] };
-        counters.iter().chain(consumed).for_each(|(limit, used)| self.amounts[*limit] -= *used);
+        let counters = if self.allocations[index] == 0 {
+            device.counters.as_slice()
+        } else {
+            &[]
+        };
+        counters
+            .iter()
+            .chain(consumed)
+            .for_each(|(limit, used)| self.amounts[*limit] -= *used);
     }
 }

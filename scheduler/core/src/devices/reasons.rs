@@ -5,7 +5,11 @@ use crate::diagnosis::{ClusterEvents, Rule};
 /// Pods are not preempted for their devices, as in Kubernetes. With a device plugin, a node needs no claim.
 const fn rule(message: &'static str) -> Rule {
     let nodes = ClusterEvents::NODE_LABELS.with(ClusterEvents::NODE_CAPACITY);
-    Rule::new("DynamicResources", message, ClusterEvents::DEVICES.with(nodes))
+    Rule::new(
+        "DynamicResources",
+        message,
+        ClusterEvents::DEVICES.with(nodes),
+    )
 }
 
 pub(super) static NOT_LISTED: Rule = rule("waiting for the list of resourceclaims and devices");

@@ -79,7 +79,9 @@ impl<'a> Request<'a> {
                 .get(&ObjectKey::cluster(class_name))
                 .ok_or_else(|| CLASS_MISSING.violated_for(class_name))?;
             let count = usize::try_from(json["count"].as_u64().unwrap_or(1)).unwrap_or(usize::MAX);
-            let name = json["name"].as_str().map_or_else(|| name.to_owned(), |own| format!("{name}/{own}"));
+            let name = json["name"]
+                .as_str()
+                .map_or_else(|| name.to_owned(), |own| format!("{name}/{own}"));
             read.push(Alternative {
                 name,
                 json,
@@ -87,16 +89,28 @@ impl<'a> Request<'a> {
                 count: (json["allocationMode"] != "All").then_some(count),
             });
         }
-        if read.iter().all(|it| it.count.is_some_and(|count| count > MAX_ALLOCATED_DEVICES)) {
+        if read
+            .iter()
+            .all(|it| it.count.is_some_and(|count| count > MAX_ALLOCATED_DEVICES))
+        {
             return Err(TOO_MANY_DEVICES.violated_for(format!("{MAX_ALLOCATED_DEVICES} per claim")));
         }
-        Ok(Self { claim, claim_spec, name, alternatives: read })
+        Ok(Self {
+            claim,
+            claim_spec,
+            name,
+            alternatives: read,
+        })
     }
 
     /// Whether a constraint or configuration of the claim applies to an alternative of this request.
     pub(super) fn is_named_by(&self, entry: &Value, alternative: &Alternative<'_>) -> bool {
         let names = items(&entry["requests"]);
-        names.is_empty() || names.iter().map(text).any(|name| name == self.name || name == alternative.name)
+        names.is_empty()
+            || names
+                .iter()
+                .map(text)
+                .any(|name| name == self.name || name == alternative.name)
     }
 }
 
@@ -108,10 +122,11 @@ impl Alternative<'_> {
     }
 
     fn tolerates(&self, device: &Device) -> bool {
-        device
-            .taints
-            .iter()
-            .all(|taint| matching_tolerations(&self.json["tolerations"], taint).next().is_some())
+        device.taints.iter().all(|taint| {
+            matching_tolerations(&self.json["tolerations"], taint)
+                .next()
+                .is_some()
+        })
     }
 
     /// Returns what a share of the device consumes; `None` if the device lacks a requested capacity.
@@ -126,7 +141,10 @@ impl Alternative<'_> {
         let shared = device.capacities().filter(|_| device.is_shareable());
         shared
             .map(|(limit, name, it)| {
-                Some((limit, consumption(it, device.member(requests, name).and_then(amount))?))
+                Some((
+                    limit,
+                    consumption(it, device.member(requests, name).and_then(amount))?,
+                ))
             })
             .collect()
     }
@@ -139,7 +157,12 @@ impl<'a> Matcher<'a> {
         if selected.len() > MAX_CACHED_EXPRESSIONS {
             selected.clear();
         }
-        Self { programs: BTreeMap::new(), selected, cost: 0, skipped_binding_conditions: false }
+        Self {
+            programs: BTreeMap::new(),
+            selected,
+            cost: 0,
+            skipped_binding_conditions: false,
+        }
     }
 
     /// Returns the results of selectors, for the next decision.
@@ -161,11 +184,16 @@ impl<'a> Matcher<'a> {
             if !self.selects(alternative, index, device)? {
                 continue;
             }
-            let Some(consumed) = alternative.consumed(device) else { continue };
+            let Some(consumed) = alternative.consumed(device) else {
+                continue;
+            };
             let has_conditions = !items(&device.json()["bindingConditions"]).is_empty();
             self.skipped_binding_conditions |= has_conditions;
             if alternative.tolerates(device) && !has_conditions {
-                matches.push(Match { device: index, consumed });
+                matches.push(Match {
+                    device: index,
+                    consumed,
+                });
             } else if alternative.count.is_none() {
                 return Ok(Vec::new());
             }
@@ -182,10 +210,17 @@ impl<'a> Matcher<'a> {
     ) -> Result<bool, Reason> {
         let class: &'a Value = alternative.class;
         let request: &'a Value = alternative.json;
-        for selector in items(&class["spec"]["selectors"]).iter().chain(items(&request["selectors"])) {
+        for selector in items(&class["spec"]["selectors"])
+            .iter()
+            .chain(items(&request["selectors"]))
+        {
             let expression = text(&selector["cel"]["expression"]);
             self.spend(1)?;
-            let known = self.selected.get(expression).and_then(|results| results.get(&index)).copied();
+            let known = self
+                .selected
+                .get(expression)
+                .and_then(|results| results.get(&index))
+                .copied();
             let is_selected = match known {
                 Some(known) => known,
                 None => self.evaluate(expression, index, device, &alternative.name)?,
@@ -199,7 +234,11 @@ impl<'a> Matcher<'a> {
 
     fn spend(&mut self, cost: u64) -> Result<(), Reason> {
         self.cost += cost;
-        if self.cost > MAX_COST { Err(SEARCH_LIMIT.violated()) } else { Ok(()) }
+        if self.cost > MAX_COST {
+            Err(SEARCH_LIMIT.violated())
+        } else {
+            Ok(())
+        }
     }
 
     fn evaluate(
@@ -212,7 +251,8 @@ impl<'a> Matcher<'a> {
         if !self.programs.contains_key(expression) {
             self.spend(expression.len() as u64 * COMPILATION_COST)?;
         }
-        let failure = |why: String| SELECTOR_FAILED.violated_for(format!("request {request}: {why}"));
+        let failure =
+            |why: String| SELECTOR_FAILED.violated_for(format!("request {request}: {why}"));
         let program = match self.programs.entry(expression) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(free) => free.insert(
@@ -224,9 +264,15 @@ impl<'a> Matcher<'a> {
         let (result, cost) = program.matches(id.driver, device.json());
         self.cost += cost + EVALUATION_COST;
         let is_selected = result.map_err(|error| {
-            failure(format!("device {}/{}/{}: CEL runtime error: {error}", id.driver, id.pool, id.device))
+            failure(format!(
+                "device {}/{}/{}: CEL runtime error: {error}",
+                id.driver, id.pool, id.device
+            ))
         })?;
-        self.selected.entry(expression.to_owned()).or_default().insert(index, is_selected);
+        self.selected
+            .entry(expression.to_owned())
+            .or_default()
+            .insert(index, is_selected);
         Ok(is_selected)
     }
 }

@@ -59,8 +59,14 @@ impl ClaimPatch {
             "metadata": {"uid": claim.uid(), "resourceVersion": claim.resource_version()},
             "status": {"allocation": null, "reservedFor": null, "devices": null},
         });
-        let is_unused = consumers(claim).iter().all(|consumer| consumer.uid == pod_uid);
-        is_unused.then(|| Self { claim: claim.key(), is_status: true, body })
+        let is_unused = consumers(claim)
+            .iter()
+            .all(|consumer| consumer.uid == pod_uid);
+        is_unused.then(|| Self {
+            claim: claim.key(),
+            is_status: true,
+            body,
+        })
     }
 }
 
@@ -71,7 +77,10 @@ impl Reservation {
     ///
     /// # Errors
     /// If the claim has changed, so that the decision no longer holds.
-    pub fn next_patch(&mut self, claim: &ResourceClaim) -> Result<Option<ClaimPatch>, ReservationError> {
+    pub fn next_patch(
+        &mut self,
+        claim: &ResourceClaim,
+    ) -> Result<Option<ClaimPatch>, ReservationError> {
         if self.claim_uid.is_empty() && claim.is_controlled_by(&self.consumer.uid) {
             self.claim_uid = claim.uid().to_owned();
         }
@@ -82,8 +91,11 @@ impl Reservation {
         let revision = claim.revision().unwrap_or(0);
         self.settled_at = self.settled_at.max(revision);
         let stored = &json["status"]["allocation"];
-        let is_expected =
-            if stored.is_null() { self.allocates } else { has_same_devices(stored, &self.allocation) };
+        let is_expected = if stored.is_null() {
+            self.allocates
+        } else {
+            has_same_devices(stored, &self.allocation)
+        };
         if !is_expected {
             return Err(ReservationError::AllocationChanged);
         }
@@ -105,13 +117,19 @@ impl Reservation {
             body["metadata"]["resourceVersion"] = claim.resource_version().into();
             body["status"]["allocation"] = self.allocation.clone();
         }
-        Ok(Some(ClaimPatch { claim: self.claim.clone(), is_status, body }))
+        Ok(Some(ClaimPatch {
+            claim: self.claim.clone(),
+            is_status,
+            body,
+        }))
     }
 
     /// Records that a patch may still be applied. One with an allocation requires the revision of `claim`, so its
     /// devices stay in use until the claim has a later one.
     pub fn outcome_unknown(&mut self, claim: &ResourceClaim) {
-        self.settled_at = self.settled_at.max(claim.revision().unwrap_or(0).saturating_add(1));
+        self.settled_at = self
+            .settled_at
+            .max(claim.revision().unwrap_or(0).saturating_add(1));
     }
 }
 
@@ -120,5 +138,7 @@ pub(super) fn has_same_devices(one: &Value, other: &Value) -> bool {
     one.is_object()
         && other.is_object()
         && results(one).len() == results(other).len()
-        && results(one).iter().all(|result| is_allocated(other, result))
+        && results(one)
+            .iter()
+            .all(|result| is_allocated(other, result))
 }

@@ -49,10 +49,27 @@ impl<'a, 'u> Search<'a, 'u> {
         usage: &'u mut Usage,
         steps: usize,
     ) -> Result<Option<Solution<'a>>, LimitExceeded> {
-        let solution = Solution { choices: Vec::new(), rank: 0 };
-        let mut search = Self { inventory, requests, matches, usage, steps_left: steps, solution };
-        let result = if search.has_enough_devices() { search.satisfy(0) } else { Ok(false) };
-        let solution = Solution { choices: search.solution.choices.clone(), rank: search.solution.rank };
+        let solution = Solution {
+            choices: Vec::new(),
+            rank: 0,
+        };
+        let mut search = Self {
+            inventory,
+            requests,
+            matches,
+            usage,
+            steps_left: steps,
+            solution,
+        };
+        let result = if search.has_enough_devices() {
+            search.satisfy(0)
+        } else {
+            Ok(false)
+        };
+        let solution = Solution {
+            choices: search.solution.choices.clone(),
+            rank: search.solution.rank,
+        };
         while !search.solution.choices.is_empty() {
             search.undo();
         }
@@ -62,28 +79,56 @@ impl<'a, 'u> Search<'a, 'u> {
     /// Whether each request could be satisfied if it were the only one. Otherwise, all combinations for the requests
     /// before it would be tried without success.
     fn has_enough_devices(&self) -> bool {
-        self.requests.iter().zip(self.matches).all(|(request, matches)| {
-            request.alternatives.iter().zip(matches).any(|(alternative, matches)| {
-                let free = matches.iter().filter(|it| alternative.is_admin() || self.is_free(it.device));
-                free.count() >= needed(alternative, matches)
+        self.requests
+            .iter()
+            .zip(self.matches)
+            .all(|(request, matches)| {
+                request
+                    .alternatives
+                    .iter()
+                    .zip(matches)
+                    .any(|(alternative, matches)| {
+                        let free = matches
+                            .iter()
+                            .filter(|it| alternative.is_admin() || self.is_free(it.device));
+                        free.count() >= needed(alternative, matches)
+                    })
             })
-        })
     }
 
     /// Chooses devices for the request at `position` and for all later ones.
     fn satisfy(&mut self, position: usize) -> Result<bool, LimitExceeded> {
         let requests = self.requests;
         let matches = self.matches;
-        let Some(request) = requests.get(position) else { return Ok(true) };
-        let of_claim = self.solution.choices.iter().filter(|it| it.request.claim == request.claim).count();
-        let room = (MAX_ALLOCATED_DEVICES - of_claim).min(MAX_DEVICES_PER_POD - self.solution.choices.len());
-        for (rank, (alternative, matches)) in request.alternatives.iter().zip(&matches[position]).enumerate()
+        let Some(request) = requests.get(position) else {
+            return Ok(true);
+        };
+        let of_claim = self
+            .solution
+            .choices
+            .iter()
+            .filter(|it| it.request.claim == request.claim)
+            .count();
+        let room = (MAX_ALLOCATED_DEVICES - of_claim)
+            .min(MAX_DEVICES_PER_POD - self.solution.choices.len());
+        for (rank, (alternative, matches)) in request
+            .alternatives
+            .iter()
+            .zip(&matches[position])
+            .enumerate()
         {
             self.spend(1 + matches.len())?;
             let count = needed(alternative, matches);
-            let free = matches.iter().filter(|it| alternative.is_admin() || self.is_free(it.device));
-            let free: Vec<Choice<'a>> =
-                free.map(|matched| Choice { request, alternative, matched }).collect();
+            let free = matches
+                .iter()
+                .filter(|it| alternative.is_admin() || self.is_free(it.device));
+            let free: Vec<Choice<'a>> = free
+                .map(|matched| Choice {
+                    request,
+                    alternative,
+                    matched,
+                })
+                .collect();
             if count <= room && self.choose(position, &free, count)? {
                 self.solution.rank += rank;
                 return Ok(true);
@@ -102,7 +147,11 @@ impl<'a, 'u> Search<'a, 'u> {
         if count == 0 {
             return self.satisfy(position + 1);
         }
-        for (at, choice) in options.iter().enumerate().take((options.len() + 1).saturating_sub(count)) {
+        for (at, choice) in options
+            .iter()
+            .enumerate()
+            .take((options.len() + 1).saturating_sub(count))
+        {
             let constraints = items(&choice.request.claim_spec["constraints"]).len();
             self.spend(1 + constraints * self.solution.choices.len())?;
             if !self.is_compatible(choice) {
@@ -123,29 +172,47 @@ impl<'a, 'u> Search<'a, 'u> {
 
     fn is_free(&self, device: usize) -> bool {
         self.usage.allocations[device] == 0
-            || (self.inventory.devices[device].is_shareable() && !self.usage.exclusive.contains(&device))
+            || (self.inventory.devices[device].is_shareable()
+                && !self.usage.exclusive.contains(&device))
     }
 
     /// Whether a device satisfies the constraints of its claim, together with the devices chosen for it so far.
     fn is_compatible(&self, choice: &Choice<'a>) -> bool {
         let devices = &self.inventory.devices;
-        let earlier = || self.solution.choices.iter().filter(|it| it.request.claim == choice.request.claim);
+        let earlier = || {
+            self.solution
+                .choices
+                .iter()
+                .filter(|it| it.request.claim == choice.request.claim)
+        };
         let index = choice.matched.device;
         // Admin access is not part of the usage.
         if !devices[index].is_shareable() && earlier().any(|it| it.matched.device == index) {
             return false;
         }
-        items(&choice.request.claim_spec["constraints"]).iter().all(|constraint| {
-            if !choice.request.is_named_by(constraint, choice.alternative) {
-                return true;
-            }
-            let must_match = constraint["matchAttribute"].is_string();
-            let name = text(&constraint[if must_match { "matchAttribute" } else { "distinctAttribute" }]);
-            let value_of = |index: usize| devices[index].member(&devices[index].json()["attributes"], name);
-            let own = value_of(index);
-            let mut constrained = earlier().filter(|it| it.request.is_named_by(constraint, it.alternative));
-            own.is_some() && constrained.all(|it| (value_of(it.matched.device) == own) == must_match)
-        })
+        items(&choice.request.claim_spec["constraints"])
+            .iter()
+            .all(|constraint| {
+                if !choice.request.is_named_by(constraint, choice.alternative) {
+                    return true;
+                }
+                let must_match = constraint["matchAttribute"].is_string();
+                let name = text(
+                    &constraint[if must_match {
+                        "matchAttribute"
+                    } else {
+                        "distinctAttribute"
+                    }],
+                );
+                let value_of = |index: usize| {
+                    devices[index].member(&devices[index].json()["attributes"], name)
+                };
+                let own = value_of(index);
+                let mut constrained =
+                    earlier().filter(|it| it.request.is_named_by(constraint, it.alternative));
+                own.is_some()
+                    && constrained.all(|it| (value_of(it.matched.device) == own) == must_match)
+            })
     }
 
     /// Adds a choice, and returns whether counters and capacities suffice for it.
@@ -154,7 +221,10 @@ impl<'a, 'u> Search<'a, 'u> {
         if choice.alternative.is_admin() {
             return true;
         }
-        let Match { device: index, consumed } = choice.matched;
+        let Match {
+            device: index,
+            consumed,
+        } = choice.matched;
         let device = &self.inventory.devices[*index];
         self.usage.add(*index, device, consumed);
         let mut limits = device.counters.iter().chain(consumed);
@@ -162,9 +232,18 @@ impl<'a, 'u> Search<'a, 'u> {
     }
 
     fn undo(&mut self) {
-        if let Some(choice) = self.solution.choices.pop().filter(|it| !it.alternative.is_admin()) {
-            let Match { device: index, consumed } = choice.matched;
-            self.usage.remove(*index, &self.inventory.devices[*index], consumed);
+        if let Some(choice) = self
+            .solution
+            .choices
+            .pop()
+            .filter(|it| !it.alternative.is_admin())
+        {
+            let Match {
+                device: index,
+                consumed,
+            } = choice.matched;
+            self.usage
+                .remove(*index, &self.inventory.devices[*index], consumed);
         }
     }
 }

@@ -24,10 +24,19 @@ pub struct ExtendedRequest {
 
 impl ExtendedRequest {
     pub(super) fn read_all(pod: &Pod) -> Vec<Self> {
-        let Some(spec) = &pod.spec else { return Vec::new() };
+        let Some(spec) = &pod.spec else {
+            return Vec::new();
+        };
         let resources = component::pod_resources(pod, ResourceKind::Requests);
-        let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
-        let amounts = resources.init_containers.iter().chain(&resources.containers);
+        let containers = spec
+            .init_containers
+            .iter()
+            .flatten()
+            .chain(&spec.containers);
+        let amounts = resources
+            .init_containers
+            .iter()
+            .chain(&resources.containers);
         let mut requests = Vec::new();
         for (index, (container, amounts)) in containers.zip(amounts).enumerate() {
             for (position, (resource, amount)) in amounts.desired.iter().enumerate() {

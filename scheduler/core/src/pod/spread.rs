@@ -13,7 +13,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use crate::selector::{AffinityTerm, Labels, NamespaceSelector, PodSelector, with_label_keys};
 
 /// Labels that differ between the replicas of a workload.
-const PER_REPLICA_LABELS: [&str; 2] = ["statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index"];
+const PER_REPLICA_LABELS: [&str; 2] = [
+    "statefulset.kubernetes.io/pod-name",
+    "apps.kubernetes.io/pod-index",
+];
 
 /// Topology spread constraint.
 #[derive(Clone, Debug)]
@@ -43,8 +46,13 @@ impl SpreadConstraint {
     pub fn read_all(spec: &PodSpec, meta: &ObjectMeta, labels: &Labels) -> Vec<Self> {
         let namespace = meta.namespace();
         match spec.topology_spread_constraints.as_deref() {
-            None | Some([]) => Self::default_for_replicas(meta, namespace, labels).into_iter().collect(),
-            Some(constraints) => constraints.iter().map(|one| Self::read(one, namespace, labels)).collect(),
+            None | Some([]) => Self::default_for_replicas(meta, namespace, labels)
+                .into_iter()
+                .collect(),
+            Some(constraints) => constraints
+                .iter()
+                .map(|one| Self::read(one, namespace, labels))
+                .collect(),
         }
     }
 
@@ -52,11 +60,20 @@ impl SpreadConstraint {
     /// pod belongs to no such workload.
     fn default_for_replicas(meta: &ObjectMeta, namespace: &str, labels: &Labels) -> Option<Self> {
         let owner = meta.controller()?;
-        if ![ReplicaSet::KIND, StatefulSet::KIND, ReplicationController::KIND].contains(&&*owner.kind) {
+        if ![
+            ReplicaSet::KIND,
+            StatefulSet::KIND,
+            ReplicationController::KIND,
+        ]
+        .contains(&&*owner.kind)
+        {
             return None;
         }
-        let common =
-            labels.keys().filter(|key| !PER_REPLICA_LABELS.contains(&key.as_str())).cloned().collect();
+        let common = labels
+            .keys()
+            .filter(|key| !PER_REPLICA_LABELS.contains(&key.as_str()))
+            .cloned()
+            .collect();
         let selector = with_label_keys(LabelSelector::everything(), Some(&common), labels, true);
         Some(Self {
             term: term(namespace, selector, "kubernetes.io/hostname"),
@@ -72,7 +89,8 @@ impl SpreadConstraint {
 
     fn read(constraint: &TopologySpreadConstraint, namespace: &str, labels: &Labels) -> Self {
         let selector = component::label_selector(constraint.label_selector.as_ref());
-        let selector = with_label_keys(selector, constraint.match_label_keys.as_ref(), labels, true);
+        let selector =
+            with_label_keys(selector, constraint.match_label_keys.as_ref(), labels, true);
         Self {
             matches_self: selector.matches(labels),
             term: term(namespace, selector, &constraint.topology_key),
@@ -89,5 +107,8 @@ impl SpreadConstraint {
 /// Pods that are being deleted do not count.
 fn term(namespace: &str, selector: LabelSelector, topology: &str) -> AffinityTerm {
     let pods = PodSelector::new(vec![(NamespaceSelector::only(namespace), selector)], true);
-    AffinityTerm { pods: Arc::new(pods), topology: Arc::from(topology) }
+    AffinityTerm {
+        pods: Arc::new(pods),
+        topology: Arc::from(topology),
+    }
 }

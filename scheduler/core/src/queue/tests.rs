@@ -43,7 +43,12 @@ fn unschedulable_pod_waits_for_relevant_change_and_backoff() {
     let mut queue = SchedulingQueue::new();
     queue.set(pod("a", 0), MonotonicTime::ZERO);
     assert_eq!(pop(&mut queue, MonotonicTime::ZERO).as_deref(), Some("a"));
-    queue.unschedulable(&key("a"), "a", ClusterEvents::NODE_CAPACITY, MonotonicTime::ZERO);
+    queue.unschedulable(
+        &key("a"),
+        "a",
+        ClusterEvents::NODE_CAPACITY,
+        MonotonicTime::ZERO,
+    );
     queue.move_to_active_or_backoff(ClusterEvents::NODE_TAINTS, 2 * SECOND, |_, _| true);
     queue.move_to_active_or_backoff(ClusterEvents::NODE_CAPACITY, 2 * SECOND, |_, _| false);
     assert_eq!(queue.depths(), (0, 0, 1));
@@ -61,7 +66,12 @@ fn pod_is_requeued_for_reason_hidden_by_first_one() {
     let mut queue = SchedulingQueue::new();
     queue.set(pod("a", 0), MonotonicTime::ZERO);
     assert_eq!(pop(&mut queue, MonotonicTime::ZERO).as_deref(), Some("a"));
-    queue.unschedulable(&key("a"), "a", ClusterEvents::NODE_UNCORDONED, MonotonicTime::ZERO);
+    queue.unschedulable(
+        &key("a"),
+        "a",
+        ClusterEvents::NODE_UNCORDONED,
+        MonotonicTime::ZERO,
+    );
     queue.move_to_active_or_backoff(ClusterEvents::NODE_UNCORDONED, 2 * SECOND, |_, _| false);
     assert_eq!(queue.depths(), (0, 0, 1));
     queue.move_to_active_or_backoff(ClusterEvents::NODE_TAINTS, 2 * SECOND, |_, _| true);
@@ -89,10 +99,18 @@ fn unschedulable_pod_is_retried_after_five_minutes() {
     let mut queue = SchedulingQueue::new();
     queue.set(pod("a", 0), MonotonicTime::ZERO);
     queue.pop(MonotonicTime::ZERO);
-    queue.unschedulable(&key("a"), "a", ClusterEvents::NODE_TAINTS, MonotonicTime::ZERO);
+    queue.unschedulable(
+        &key("a"),
+        "a",
+        ClusterEvents::NODE_TAINTS,
+        MonotonicTime::ZERO,
+    );
     assert_eq!(queue.poll_timeout(), Some(MAX_UNSCHEDULABLE_DURATION));
     assert_eq!(pop(&mut queue, MAX_UNSCHEDULABLE_DURATION - SECOND), None);
-    assert_eq!(pop(&mut queue, MAX_UNSCHEDULABLE_DURATION).as_deref(), Some("a"));
+    assert_eq!(
+        pop(&mut queue, MAX_UNSCHEDULABLE_DURATION).as_deref(),
+        Some("a")
+    );
 }
 
 #[test]
@@ -100,7 +118,12 @@ fn only_relevant_pod_update_requeues() {
     let mut queue = SchedulingQueue::new();
     queue.set(pod("a", 0), MonotonicTime::ZERO);
     queue.pop(MonotonicTime::ZERO);
-    queue.unschedulable(&key("a"), "a", ClusterEvents::NODE_LABELS, MonotonicTime::ZERO);
+    queue.unschedulable(
+        &key("a"),
+        "a",
+        ClusterEvents::NODE_LABELS,
+        MonotonicTime::ZERO,
+    );
     queue.set(pod("a", 0), 5 * SECOND);
     assert_eq!(queue.depths(), (0, 0, 1));
     queue.set(pod_with_label("a", 0, "new"), 5 * SECOND);
@@ -113,7 +136,11 @@ fn pod_waits_until_its_resource_claims_are_generated() {
         let mut pod = (*pod("a", 0)).clone();
         let entry = "gpu".to_owned();
         let claim = claim.map(str::to_owned);
-        pod.device_claims.push(crate::pod::DeviceClaimUse { entry, claim, is_generated: true });
+        pod.device_claims.push(crate::pod::DeviceClaimUse {
+            entry,
+            claim,
+            is_generated: true,
+        });
         Arc::new(pod)
     };
     let mut queue = SchedulingQueue::new();
@@ -129,11 +156,24 @@ fn gated_pod_waits_for_removal_of_gates() {
     gated.gated = true;
     let mut queue = SchedulingQueue::new();
     queue.set(Arc::new(gated), MonotonicTime::ZERO);
-    assert_eq!((pop(&mut queue, MonotonicTime::ZERO), queue.gated_count()), (None, 1));
+    assert_eq!(
+        (pop(&mut queue, MonotonicTime::ZERO), queue.gated_count()),
+        (None, 1)
+    );
     let [queued_at, started_at] = [5, 7].map(Duration::from_secs);
     queue.set(pod("a", 0), queued_at);
-    assert_eq!((pop(&mut queue, started_at).as_deref(), queue.gated_count()), (Some("a"), 0));
-    assert_eq!(queue.attempts(&key("a")), Some(SchedulingAttempts { count: 1, queued_at, started_at }));
+    assert_eq!(
+        (pop(&mut queue, started_at).as_deref(), queue.gated_count()),
+        (Some("a"), 0)
+    );
+    assert_eq!(
+        queue.attempts(&key("a")),
+        Some(SchedulingAttempts {
+            count: 1,
+            queued_at,
+            started_at
+        })
+    );
 }
 
 #[test]
@@ -146,7 +186,13 @@ fn ignores_results_of_deleted_pod_with_same_name() {
     queue.set(Arc::new(next), MonotonicTime::ZERO);
     queue.bound(&key("a"), "a");
     queue.failed(&key("a"), "a", MonotonicTime::ZERO);
-    assert_eq!(queue.pop(MonotonicTime::ZERO).map(|pod| pod.uid.clone()).as_deref(), Some("a2"));
+    assert_eq!(
+        queue
+            .pop(MonotonicTime::ZERO)
+            .map(|pod| pod.uid.clone())
+            .as_deref(),
+        Some("a2")
+    );
     queue.bound(&key("a"), "a2");
     assert_eq!(queue.depths(), (0, 0, 0));
     assert_eq!(queue.poll_timeout(), None);

@@ -76,7 +76,8 @@ impl Moves {
     }
 
     pub(super) fn expire(&mut self, now: MonotonicTime) {
-        self.all.retain(|it| it.ended_at.is_none_or(|at| now < at + TERMINATION_DURATION));
+        self.all
+            .retain(|it| it.ended_at.is_none_or(|at| now < at + TERMINATION_DURATION));
         self.backoffs.retain(|_, end| now < *end);
     }
 
@@ -87,17 +88,27 @@ impl Moves {
 
     /// Returns whether a workload may have another move: apart from replacements, it has its size and is ready.
     pub(super) fn allows(&self, workload: &Workload) -> bool {
-        let own: Vec<&Move> = self.in_progress().filter(|it| it.set == workload.set.uid()).collect();
-        let is_replacement = |pod: &Pod| own.iter().any(|it| it.replacement.as_deref() == Some(pod.uid()));
+        let own: Vec<&Move> = self
+            .in_progress()
+            .filter(|it| it.set == workload.set.uid())
+            .collect();
+        let is_replacement = |pod: &Pod| {
+            own.iter()
+                .any(|it| it.replacement.as_deref() == Some(pod.uid()))
+        };
         own.len() < workload.max_moves()
             && !self.backoffs.contains_key(workload.set.uid())
             && workload.pods.len() == workload.replicas() + own.len()
-            && workload.pods.iter().all(|pod| is_ready(pod) || is_replacement(pod))
+            && workload
+                .pods
+                .iter()
+                .all(|pod| is_ready(pod) || is_replacement(pod))
     }
 
     /// Returns whether a pod is being moved, or replaces one that is.
     pub(super) fn involves(&self, pod: &Pod) -> bool {
-        self.in_progress().any(|it| it.pod.uid() == pod.uid() || it.replacement.as_deref() == Some(pod.uid()))
+        self.in_progress()
+            .any(|it| it.pod.uid() == pod.uid() || it.replacement.as_deref() == Some(pod.uid()))
     }
 
     /// Starts a move. Returns the time until which the replacement is needed, in RFC 3339 format.
@@ -115,7 +126,11 @@ impl Moves {
             target: None,
             set: workload.set.uid().to_owned(),
             replicas: workload.replicas(),
-            siblings: workload.pods.iter().map(|pod| pod.uid().to_owned()).collect(),
+            siblings: workload
+                .pods
+                .iter()
+                .map(|pod| pod.uid().to_owned())
+                .collect(),
             replacement: None,
             is_evicting: false,
             started_at: now.moment,
@@ -136,7 +151,8 @@ impl Moves {
         let mut evicting: BTreeSet<String> = evicting.map(|it| it.pod.uid().to_owned()).collect();
         self.all.retain_mut(|it| {
             let workload = workloads.get(it.set.as_str());
-            let pod = workload.and_then(|all| all.pods.iter().find(|pod| pod.uid() == it.pod.uid()));
+            let pod =
+                workload.and_then(|all| all.pods.iter().find(|pod| pod.uid() == it.pod.uid()));
             let (Some(workload), Some(pod), None) = (workload, pod, it.ended_at) else {
                 it.ended_at.get_or_insert(now.moment);
                 return true;
@@ -204,8 +220,8 @@ impl Move {
                 && !evicting.contains(other.uid())
                 && is_available(other, min_ready, now.wall)
         };
-        let can_evict =
-            stays(replacement) && workload.pods.iter().filter(|it| stays(it)).count() >= self.replicas;
+        let can_evict = stays(replacement)
+            && workload.pods.iter().filter(|it| stays(it)).count() >= self.replicas;
         match (elapsed < MOVE_TIMEOUT, can_evict) {
             (true, true) => Step::Evict,
             (true, false) => Step::Wait,

@@ -39,14 +39,23 @@ impl NodeHistories {
     /// Records the current state of all nodes.
     pub(super) fn observe(&mut self, cluster: &ClusterState, now: MonotonicTime) {
         let mut known = std::mem::take(&mut self.0);
-        for node in cluster.slots.iter().filter(|node| node.live && is_available(&node.info)) {
-            let joined = NodeHistory { available_since: now, overloaded_since: None, relieved_at: None };
-            let mut history = known.remove(&node.info.name).unwrap_or(joined);
-            history.overloaded_since = match node.measured.map(|usage| node.utilization(usage).highest()) {
-                Some(HIGH_UTILIZATION..) => history.overloaded_since.or(Some(now)),
-                Some(NORMAL_UTILIZATION..) => history.overloaded_since,
-                _ => None,
+        for node in cluster
+            .slots
+            .iter()
+            .filter(|node| node.live && is_available(&node.info))
+        {
+            let joined = NodeHistory {
+                available_since: now,
+                overloaded_since: None,
+                relieved_at: None,
             };
+            let mut history = known.remove(&node.info.name).unwrap_or(joined);
+            history.overloaded_since =
+                match node.measured.map(|usage| node.utilization(usage).highest()) {
+                    Some(HIGH_UTILIZATION..) => history.overloaded_since.or(Some(now)),
+                    Some(NORMAL_UTILIZATION..) => history.overloaded_since,
+                    _ => None,
+                };
             self.0.insert(Arc::clone(&node.info.name), history);
         }
     }
@@ -60,7 +69,9 @@ impl NodeHistories {
 
     /// Returns whether some node is overloaded or has joined.
     pub(super) fn has_reason_to_move(&self, now: MonotonicTime) -> bool {
-        self.0.keys().any(|node| self.is_overloaded(node, now) || self.has_joined(node, now))
+        self.0
+            .keys()
+            .any(|node| self.is_overloaded(node, now) || self.has_joined(node, now))
     }
 
     pub(super) fn is_available(&self, node: &str) -> bool {
@@ -69,21 +80,29 @@ impl NodeHistories {
 
     /// Returns whether a node has been overloaded for long enough.
     pub(super) fn is_overloaded(&self, node: &str, now: MonotonicTime) -> bool {
-        let since = self.0.get(node).and_then(|history| history.overloaded_since);
+        let since = self
+            .0
+            .get(node)
+            .and_then(|history| history.overloaded_since);
         since.is_some_and(|since| now >= since + OVERLOAD_DURATION)
     }
 
     /// Returns whether a node has recently joined or returned, and accepts pods.
     pub(super) fn has_joined(&self, node: &str, now: MonotonicTime) -> bool {
         self.accepts_pods(node, now)
-            && self.0.get(node).is_some_and(|it| now < it.available_since + JOIN_DURATION)
+            && self
+                .0
+                .get(node)
+                .is_some_and(|it| now < it.available_since + JOIN_DURATION)
     }
 
     /// Returns whether pods may be moved onto a node.
     pub(super) fn accepts_pods(&self, node: &str, now: MonotonicTime) -> bool {
         self.0.get(node).is_some_and(|history| {
             now >= history.available_since + JOIN_DELAY
-                && history.relieved_at.is_none_or(|at| now >= at + RELIEF_DURATION)
+                && history
+                    .relieved_at
+                    .is_none_or(|at| now >= at + RELIEF_DURATION)
         })
     }
 }

@@ -62,18 +62,23 @@ impl Search<'_> {
         for candidate in self.candidates(cache, workloads, rng) {
             let key = candidate.pod.key();
             let source = candidate.source;
-            let Some(target) = cache.schedule_replacement(&key, self.scheduler_name, rng) else { continue };
-            let evens_out = self.nodes.has_joined(&target, now) && self.evens_out(cache, &candidate, &target);
+            let Some(target) = cache.schedule_replacement(&key, self.scheduler_name, rng) else {
+                continue;
+            };
+            let evens_out =
+                self.nodes.has_joined(&target, now) && self.evens_out(cache, &candidate, &target);
             let overload = self.projected_utilization(cache, source, NodeUsage::default());
-            let overload =
-                overload.filter(|percent| candidate.is_overloaded && *percent >= NORMAL_UTILIZATION);
+            let overload = overload
+                .filter(|percent| candidate.is_overloaded && *percent >= NORMAL_UTILIZATION);
             if *target == *source
                 || !self.nodes.accepts_pods(&target, now)
                 || (!evens_out && overload.is_none())
             {
                 continue;
             }
-            let Some(pod_usage) = self.pod_usage else { return SearchResult::NeedsPodUsage };
+            let Some(pod_usage) = self.pod_usage else {
+                return SearchResult::NeedsPodUsage;
+            };
             let after = self.projected_utilization(cache, &target, candidate.usage);
             // The pod may be the cause of the overload, and the target may be busy.
             let is_guess = overload.is_some() && (after.is_none() || !pod_usage.contains_key(&key));
@@ -85,11 +90,17 @@ impl Search<'_> {
                 continue;
             }
             let reason = match overload {
-                Some(percent) => format!("{source} stays overloaded ({percent}% of its CPU or memory)"),
+                Some(percent) => {
+                    format!("{source} stays overloaded ({percent}% of its CPU or memory)")
+                }
                 None => format!("{target} has fewer pods than {source}"),
             };
             let message = format!("Moving the pod from {source} to {target}: {reason}");
-            let found = Candidate { message, is_overloaded: overload.is_some(), ..candidate };
+            let found = Candidate {
+                message,
+                is_overloaded: overload.is_some(),
+                ..candidate
+            };
             return SearchResult::Found(found, target);
         }
         SearchResult::Nothing
@@ -103,15 +114,22 @@ impl Search<'_> {
         rng: &mut impl Rng,
     ) -> Vec<Candidate<'w>> {
         let mut candidates = Vec::new();
-        for workload in workloads.values().filter(|workload| self.moves.allows(workload)) {
+        for workload in workloads
+            .values()
+            .filter(|workload| self.moves.allows(workload))
+        {
             for pod in &workload.pods {
-                let Some(source) = node_name(pod).filter(|node| self.nodes.is_available(node)) else {
+                let Some(source) = node_name(pod).filter(|node| self.nodes.is_available(node))
+                else {
                     continue;
                 };
                 if workloads::is_movable(pod) && !self.moves.involves(pod) {
                     let is_overloaded = self.nodes.is_overloaded(source, self.input.now.moment);
-                    let usage =
-                        self.pod_usage.and_then(|all| all.get(&pod.key())).copied().unwrap_or_default();
+                    let usage = self
+                        .pod_usage
+                        .and_then(|all| all.get(&pod.key()))
+                        .copied()
+                        .unwrap_or_default();
                     candidates.push(Candidate {
                         workload,
                         pod,
@@ -144,27 +162,51 @@ impl Search<'_> {
     }
 
     /// Returns the number of a workload's pods and of all pods on a node, after the moves in progress.
-    fn pod_counts(&self, cache: &SchedulerCache, workload: &Workload, name: &str) -> (usize, usize) {
+    fn pod_counts(
+        &self,
+        cache: &SchedulerCache,
+        workload: &Workload,
+        name: &str,
+    ) -> (usize, usize) {
         let stays = |uid: &str| !self.moves.in_progress().any(|it| it.pod.uid() == uid);
-        let replicas = workload.pods.iter().filter(|pod| node_name(pod) == Some(name) && stays(pod.uid()));
-        let pods = cache.cluster.node(name).into_iter().flat_map(|node| &node.pods);
-        (replicas.count(), pods.filter(|pod| !pod.terminating && stays(&pod.uid)).count())
+        let replicas = workload
+            .pods
+            .iter()
+            .filter(|pod| node_name(pod) == Some(name) && stays(pod.uid()));
+        let pods = cache
+            .cluster
+            .node(name)
+            .into_iter()
+            .flat_map(|node| &node.pods);
+        (
+            replicas.count(),
+            pods.filter(|pod| !pod.terminating && stays(&pod.uid))
+                .count(),
+        )
     }
 
     /// Returns the higher of a node's CPU and memory utilization after the recent moves and with `added`, in percent.
-    fn projected_utilization(&self, cache: &SchedulerCache, name: &str, added: NodeUsage) -> Option<i64> {
+    fn projected_utilization(
+        &self,
+        cache: &SchedulerCache,
+        name: &str,
+        added: NodeUsage,
+    ) -> Option<i64> {
         let state = cache.cluster.node(name)?;
         let measured = state.measured?;
         let project = |amount: fn(&NodeUsage) -> u64| {
-            self.moves.recent().iter().fold(amount(&measured).saturating_add(amount(&added)), |sum, it| {
-                if it.target.as_deref() == Some(name) {
-                    sum.saturating_add(amount(&it.usage))
-                } else if node_name(&it.pod) == Some(name) {
-                    sum.saturating_sub(amount(&it.usage))
-                } else {
-                    sum
-                }
-            })
+            self.moves.recent().iter().fold(
+                amount(&measured).saturating_add(amount(&added)),
+                |sum, it| {
+                    if it.target.as_deref() == Some(name) {
+                        sum.saturating_add(amount(&it.usage))
+                    } else if node_name(&it.pod) == Some(name) {
+                        sum.saturating_sub(amount(&it.usage))
+                    } else {
+                        sum
+                    }
+                },
+            )
         };
         let usage = NodeUsage {
             cpu_millis: project(|it| it.cpu_millis),

@@ -42,9 +42,13 @@ pub(super) fn select<'a>(
     rng: &mut impl Rng,
 ) -> Workloads<'a> {
     let all = (input.pods)();
-    let sets = input.replica_sets.iter().filter(|set| overloaded.is_some() || moving.contains(set.uid()));
-    let mut groups: BTreeMap<&str, (&PackedObject<ReplicaSet>, Vec<&PackedPod>)> =
-        sets.map(|set| (set.uid(), (set.as_ref(), Vec::new()))).collect();
+    let sets = input
+        .replica_sets
+        .iter()
+        .filter(|set| overloaded.is_some() || moving.contains(set.uid()));
+    let mut groups: BTreeMap<&str, (&PackedObject<ReplicaSet>, Vec<&PackedPod>)> = sets
+        .map(|set| (set.uid(), (set.as_ref(), Vec::new())))
+        .collect();
     for pod in &all {
         let owner = pod.shared_metadata().controller();
         if let Some((_, pods)) = owner.and_then(|owner| groups.get_mut(owner.uid.as_str())) {
@@ -54,7 +58,8 @@ pub(super) fn select<'a>(
     let mut groups: Vec<_> = groups.into_values().collect();
     if let Some(overloaded) = overloaded.filter(|_| all.len() > MAX_SEARCHED_PODS) {
         groups.shuffle(rng);
-        groups.sort_by_cached_key(|(_, pods)| !pods.iter().any(|pod| overloaded.contains(pod.key())));
+        groups
+            .sort_by_cached_key(|(_, pods)| !pods.iter().any(|pod| overloaded.contains(pod.key())));
     }
     let mut workloads = Workloads::new();
     let mut unpacked = 0;
@@ -62,8 +67,19 @@ pub(super) fn select<'a>(
         // Most ReplicaSets are earlier revisions without pods.
         if unpacked < MAX_SEARCHED_PODS && !pods.is_empty() || moving.contains(set.uid()) {
             unpacked += pods.len();
-            let pods = pods.into_iter().map(PackedPod::unpack).filter(is_active).map(Arc::new).collect();
-            workloads.insert(set.uid(), Workload { set: set.unpack(), pods });
+            let pods = pods
+                .into_iter()
+                .map(PackedPod::unpack)
+                .filter(is_active)
+                .map(Arc::new)
+                .collect();
+            workloads.insert(
+                set.uid(),
+                Workload {
+                    set: set.unpack(),
+                    pods,
+                },
+            );
         }
     }
     workloads
@@ -78,14 +94,30 @@ impl Workload {
 
     /// Returns how many pods may be moved at the same time. It is 0 without a Deployment, and during a rollout.
     pub(super) fn max_moves(&self) -> usize {
-        let template = self.set.spec.template.as_ref().and_then(|template| template.spec.as_ref());
-        let is_pinned = template.and_then(|spec| spec.node_name.as_deref()).is_some_and(|it| !it.is_empty());
-        let desired = self.set.annotation(DESIRED_REPLICAS).and_then(|text| text.parse::<usize>().ok());
+        let template = self
+            .set
+            .spec
+            .template
+            .as_ref()
+            .and_then(|template| template.spec.as_ref());
+        let is_pinned = template
+            .and_then(|spec| spec.node_name.as_deref())
+            .is_some_and(|it| !it.is_empty());
+        let desired = self
+            .set
+            .annotation(DESIRED_REPLICAS)
+            .and_then(|text| text.parse::<usize>().ok());
         let has_opted_out = self.set.annotation(REBALANCE) == Some("false");
-        if is_pinned || has_opted_out || self.set.is_terminating() || desired != Some(self.replicas()) {
+        if is_pinned
+            || has_opted_out
+            || self.set.is_terminating()
+            || desired != Some(self.replicas())
+        {
             return 0;
         }
-        max_surge(&self.set.metadata).unwrap_or(0).min(self.replicas())
+        max_surge(&self.set.metadata)
+            .unwrap_or(0)
+            .min(self.replicas())
     }
 }
 
@@ -98,11 +130,17 @@ pub(super) fn is_movable(pod: &Pod) -> bool {
 pub(super) fn is_within_budget(pod: &Pod, budgets: &[Arc<PodDisruptionBudget>]) -> bool {
     let mut selecting = budgets.iter().filter(|budget| {
         let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-        budget.namespace() == pod.namespace() && label_selector(selector).matches(&pod.metadata.labels)
+        budget.namespace() == pod.namespace()
+            && label_selector(selector).matches(&pod.metadata.labels)
     });
-    let Some(budget) = selecting.next() else { return true };
-    let (Some(spec), Some(status)) = (&budget.spec, &budget.status) else { return false };
-    let needs_one_more = spec.min_available == Some(IntOrString::Int(status.current_healthy.unwrap_or(0)));
+    let Some(budget) = selecting.next() else {
+        return true;
+    };
+    let (Some(spec), Some(status)) = (&budget.spec, &budget.status) else {
+        return false;
+    };
+    let needs_one_more =
+        spec.min_available == Some(IntOrString::Int(status.current_healthy.unwrap_or(0)));
     // The API server refuses to evict a pod with several budgets.
     selecting.next().is_none() && (status.disruptions_allowed.unwrap_or(0) > 0 || needs_one_more)
 }
@@ -122,21 +160,45 @@ mod tests {
         let mut pods = Vec::new();
         for uid in (0..40).map(|number| number.to_string()) {
             let set = json!({"metadata": {"uid": uid}, "spec": {"selector": {}}});
-            replica_sets.push(Arc::new(PackedObject::from_json(&set.to_string()).expect("a ReplicaSet")));
-            let owner = json!({"apiVersion": "", "kind": "", "name": "", "uid": uid, "controller": true});
+            replica_sets.push(Arc::new(
+                PackedObject::from_json(&set.to_string()).expect("a ReplicaSet"),
+            ));
+            let owner =
+                json!({"apiVersion": "", "kind": "", "name": "", "uid": uid, "controller": true});
             let pod: Pod =
-                from_value(json!({"metadata": {"name": uid, "ownerReferences": [owner]}})).expect("a pod");
-            pods.extend(std::iter::repeat_n(Arc::new(PackedPod::from(pod)), MAX_SEARCHED_PODS / 2));
+                from_value(json!({"metadata": {"name": uid, "ownerReferences": [owner]}}))
+                    .expect("a pod");
+            pods.extend(std::iter::repeat_n(
+                Arc::new(PackedPod::from(pod)),
+                MAX_SEARCHED_PODS / 2,
+            ));
         }
-        let now = ClockReading { moment: std::time::Duration::ZERO, wall: Default::default() };
-        let input =
-            RebalancerInput { pods: &|| pods.clone(), replica_sets: &replica_sets, budgets: &[], now };
+        let now = ClockReading {
+            moment: std::time::Duration::ZERO,
+            wall: Default::default(),
+        };
+        let input = RebalancerInput {
+            pods: &|| pods.clone(),
+            replica_sets: &replica_sets,
+            budgets: &[],
+            now,
+        };
         let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(1);
         let moving = BTreeSet::from(["3"]);
-        assert_eq!(Vec::from_iter(select(&input, &moving, None, &mut rng).into_keys()), ["3"]);
-        let no_pods = RebalancerInput { pods: &Vec::new, ..input };
+        assert_eq!(
+            Vec::from_iter(select(&input, &moving, None, &mut rng).into_keys()),
+            ["3"]
+        );
+        let no_pods = RebalancerInput {
+            pods: &Vec::new,
+            ..input
+        };
         let found = select(&no_pods, &moving, Some(&BTreeSet::new()), &mut rng);
-        assert_eq!(Vec::from_iter(found.into_keys()), ["3"], "a search decodes no ReplicaSet without pods");
+        assert_eq!(
+            Vec::from_iter(found.into_keys()),
+            ["3"],
+            "a search decodes no ReplicaSet without pods"
+        );
         let hot = ObjectKey::new("", "7");
         let found = select(&input, &moving, Some(&BTreeSet::from([&hot])), &mut rng);
         assert!(found.len() <= 3 && found.contains_key("3") && found.contains_key("7"));

@@ -182,10 +182,18 @@ impl VictimDeletion {
         now: ClockReading,
     ) -> Self {
         let target = ObjectRef::of::<Pod>(victim.key.clone());
-        let precondition = Precondition { uid: Some(victim.uid.clone()), resource_version: None };
+        let precondition = Precondition {
+            uid: Some(victim.uid.clone()),
+            resource_version: None,
+        };
 
         let message = format!("{scheduler}: preempting to accommodate a higher priority pod");
-        let condition = disruption_target("PreemptionByScheduler", &message, victim.generation, now.wall);
+        let condition = disruption_target(
+            "PreemptionByScheduler",
+            &message,
+            victim.generation,
+            now.wall,
+        );
         let patch = ApiWrite::Patch {
             target: target.clone(),
             subresource: Some("status"),
@@ -193,9 +201,18 @@ impl VictimDeletion {
             kind: PatchType::Strategic,
             body: json!({"status": {"conditions": [condition]}}),
         };
-        let delete = ApiWrite::Delete { target, precondition, grace_period_seconds: None, propagation: None };
+        let delete = ApiWrite::Delete {
+            target,
+            precondition,
+            grace_period_seconds: None,
+            propagation: None,
+        };
 
-        Self { preemptor: Arc::clone(preemptor), victim: Arc::clone(victim), writes: [patch, delete] }
+        Self {
+            preemptor: Arc::clone(preemptor),
+            victim: Arc::clone(victim),
+            writes: [patch, delete],
+        }
     }
 }
 
@@ -204,16 +221,34 @@ impl VictimDeletion {
 impl PodEvent {
     pub(super) fn scheduled(pod: Arc<PodInfo>, node: &str) -> Self {
         let message = format!("Successfully assigned {} to {node}", pod.key);
-        Self { pod, kind: EventType::Normal, reason: "Scheduled", action: "Binding", message }
+        Self {
+            pod,
+            kind: EventType::Normal,
+            reason: "Scheduled",
+            action: "Binding",
+            message,
+        }
     }
 
     pub(super) fn failed_scheduling(pod: Arc<PodInfo>, message: String) -> Self {
-        Self { pod, kind: EventType::Warning, reason: "FailedScheduling", action: "Scheduling", message }
+        Self {
+            pod,
+            kind: EventType::Warning,
+            reason: "FailedScheduling",
+            action: "Scheduling",
+            message,
+        }
     }
 
     pub(super) fn preempted(victim: Arc<PodInfo>, preemptor: &PodInfo, node: &str) -> Self {
         // The name of the preemptor is not for users of other namespaces.
         let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
-        Self { pod: victim, kind: EventType::Normal, reason: "Preempted", action: "Preempting", message }
+        Self {
+            pod: victim,
+            kind: EventType::Normal,
+            reason: "Preempted",
+            action: "Preempting",
+            message,
+        }
     }
 }

@@ -35,7 +35,10 @@ impl Scheduler {
             return self.bind(pod, node);
         };
         for patch in patches {
-            let request = VolumeRequest { pod: Arc::clone(&pod), patch };
+            let request = VolumeRequest {
+                pod: Arc::clone(&pod),
+                patch,
+            };
             self.start_request(SchedulerAction::PatchVolume(Box::new(request)));
         }
     }
@@ -54,16 +57,35 @@ impl Scheduler {
         self.in_flight = self.in_flight.saturating_sub(1);
 
         match result {
-            RequestResult::Bind(BindRequest { pod, node, attempts }, Ok(())) => {
+            RequestResult::Bind(
+                BindRequest {
+                    pod,
+                    node,
+                    attempts,
+                },
+                Ok(()),
+            ) => {
                 self.queue.bound(&pod.key, &pod.uid);
                 self.actions.extend([
-                    SchedulerAction::RecordAttempt { result: AttemptResult::Scheduled, attempts },
+                    SchedulerAction::RecordAttempt {
+                        result: AttemptResult::Scheduled,
+                        attempts,
+                    },
                     SchedulerAction::RecordEvent(PodEvent::scheduled(pod, &node)),
                 ]);
             }
-            RequestResult::Bind(BindRequest { pod, node, attempts }, Err(error)) => {
-                self.actions
-                    .push_back(SchedulerAction::RecordAttempt { result: AttemptResult::Error, attempts });
+            RequestResult::Bind(
+                BindRequest {
+                    pod,
+                    node,
+                    attempts,
+                },
+                Err(error),
+            ) => {
+                self.actions.push_back(SchedulerAction::RecordAttempt {
+                    result: AttemptResult::Error,
+                    attempts,
+                });
                 self.retry(&pod, &node, now);
                 self.report_request_error(pod, &error);
             }
@@ -75,7 +97,12 @@ impl Scheduler {
                 self.report_request_error(request.pod, &error);
             }
             RequestResult::Claims(request, result) => {
-                let ClaimsRequest { pod, node, reservations, .. } = *request;
+                let ClaimsRequest {
+                    pod,
+                    node,
+                    reservations,
+                    ..
+                } = *request;
                 let event = self.cache.finish_reservations(&reservations);
                 self.requeue_for_devices(&event, now);
 
@@ -94,9 +121,18 @@ impl Scheduler {
 
         if reservations.is_empty() && extended.is_none() {
             let attempts = self.queue.attempts(&pod.key);
-            self.start_request(SchedulerAction::Bind(BindRequest { pod, node, attempts }));
+            self.start_request(SchedulerAction::Bind(BindRequest {
+                pod,
+                node,
+                attempts,
+            }));
         } else {
-            let request = ClaimsRequest { pod, extended, reservations, node };
+            let request = ClaimsRequest {
+                pod,
+                extended,
+                reservations,
+                node,
+            };
             self.start_request(SchedulerAction::ReserveClaims(Box::new(request)));
         }
     }
@@ -109,10 +145,16 @@ impl Scheduler {
     /// Reports why an assumed pod cannot be bound, and returns it to the queue.
     fn fail(&mut self, pod: Arc<PodInfo>, node: &str, message: String, now: MonotonicTime) {
         let attempts = self.queue.attempts(&pod.key);
-        self.actions.push_back(SchedulerAction::RecordAttempt { result: AttemptResult::Error, attempts });
+        self.actions.push_back(SchedulerAction::RecordAttempt {
+            result: AttemptResult::Error,
+            attempts,
+        });
 
         self.retry(&pod, node, now);
-        self.actions.push_back(SchedulerAction::RecordEvent(PodEvent::failed_scheduling(pod, message)));
+        self.actions
+            .push_back(SchedulerAction::RecordEvent(PodEvent::failed_scheduling(
+                pod, message,
+            )));
     }
 
     /// Frees the node of an assumed pod that was not bound, and returns the pod to the queue.

@@ -32,9 +32,14 @@ impl Scheduler {
 
         // The nominations of other schedulers are only known from the status.
         let node = self.cache.node_of(&info.key).cloned();
-        let is_outdated =
-            is_pending && !is_own && self.cache.nominated_node(&info.key) != info.nominated_node.as_ref();
-        let released = if is_outdated { self.cache.remove_pod(&info.key) } else { ClusterEvents::none() };
+        let is_outdated = is_pending
+            && !is_own
+            && self.cache.nominated_node(&info.key) != info.nominated_node.as_ref();
+        let released = if is_outdated {
+            self.cache.remove_pod(&info.key)
+        } else {
+            ClusterEvents::none()
+        };
 
         let changes = self.cache.set_pod(info).with(released);
         self.requeue(changes, node.as_deref(), now);
@@ -84,6 +89,7 @@ impl Scheduler {
 
     pub(super) fn apply_storage(&mut self, change: &StorageChange, now: MonotonicTime) {
         self.cache.apply_storage(change);
-        self.queue.move_to_active_or_backoff(ClusterEvents::STORAGE, now, |pod, _| change.may_help(pod));
+        self.queue
+            .move_to_active_or_backoff(ClusterEvents::STORAGE, now, |pod, _| change.may_help(pod));
     }
 }

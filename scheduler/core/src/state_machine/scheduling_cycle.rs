@@ -19,7 +19,9 @@ impl Scheduler {
         if !self.may_start_attempt() {
             return false;
         }
-        let Some(pod) = self.queue.pop(now.moment) else { return false };
+        let Some(pod) = self.queue.pop(now.moment) else {
+            return false;
+        };
         let nominated = self.cache.nominated_node(&pod.key).cloned();
 
         let (result, diagnosis) = self.cache.schedule(&pod, &mut rng);
@@ -36,13 +38,21 @@ impl Scheduler {
     }
 
     /// Removes what keeps a pod from the nodes, if possible, and returns the pod to the queue.
-    fn handle_unschedulable(&mut self, pod: &Arc<PodInfo>, diagnosis: &Diagnosis, now: ClockReading) {
+    fn handle_unschedulable(
+        &mut self,
+        pod: &Arc<PodInfo>,
+        diagnosis: &Diagnosis,
+        now: ClockReading,
+    ) {
         let claims = self.cache.stale_claims(pod);
         if !claims.is_empty() {
             // The next attempt repeats deletions that have failed.
             self.queue.failed(&pod.key, &pod.uid, now.moment);
             self.report_unschedulable(pod, diagnosis.message());
-            self.actions.push_back(SchedulerAction::DeleteStaleClaims { pod: Arc::clone(pod), claims });
+            self.actions.push_back(SchedulerAction::DeleteStaleClaims {
+                pod: Arc::clone(pod),
+                claims,
+            });
             return;
         }
 
@@ -55,7 +65,10 @@ impl Scheduler {
         // A nominated node will have room for the pod, and its claims are allocated for that node.
         let patches = self.cache.deallocations(pod, diagnosis);
         if !patches.is_empty() && self.cache.nominated_node(&pod.key).is_none() {
-            self.actions.push_back(SchedulerAction::DeallocateClaims { pod: Arc::clone(pod), patches });
+            self.actions.push_back(SchedulerAction::DeallocateClaims {
+                pod: Arc::clone(pod),
+                patches,
+            });
         }
     }
 
@@ -66,13 +79,21 @@ impl Scheduler {
         diagnosis: &Diagnosis,
         now: ClockReading,
     ) -> Result<(), NoPreemption> {
-        let result = self.cache.preempt(pod, self.budgets.values().map(Arc::as_ref));
+        let result = self
+            .cache
+            .preempt(pod, self.budgets.values().map(Arc::as_ref));
 
         let preemption = result.as_ref().ok().cloned();
         let attempts = self.queue.attempts(&pod.key);
         self.actions.extend([
-            SchedulerAction::RecordPreemption { preemptor: Arc::clone(pod), preemption },
-            SchedulerAction::RecordAttempt { result: AttemptResult::Unschedulable, attempts },
+            SchedulerAction::RecordPreemption {
+                preemptor: Arc::clone(pod),
+                preemption,
+            },
+            SchedulerAction::RecordAttempt {
+                result: AttemptResult::Unschedulable,
+                attempts,
+            },
         ]);
 
         match &result {
@@ -81,20 +102,33 @@ impl Scheduler {
                 // The next attempt repeats deletions that have failed.
                 self.queue.failed(&pod.key, &pod.uid, now.moment);
             }
-            Err(reason) => {
-                self.queue.unschedulable(&pod.key, &pod.uid, reason.resolved_by(diagnosis), now.moment)
-            }
+            Err(reason) => self.queue.unschedulable(
+                &pod.key,
+                &pod.uid,
+                reason.resolved_by(diagnosis),
+                now.moment,
+            ),
         }
         result.map(drop)
     }
 
-    fn delete_victims(&mut self, preemptor: &Arc<PodInfo>, preemption: &Preemption, now: ClockReading) {
-        for victim in preemption.victims.iter().filter(|victim| !victim.terminating) {
+    fn delete_victims(
+        &mut self,
+        preemptor: &Arc<PodInfo>,
+        preemption: &Preemption,
+        now: ClockReading,
+    ) {
+        for victim in preemption
+            .victims
+            .iter()
+            .filter(|victim| !victim.terminating)
+        {
             let event = PodEvent::preempted(Arc::clone(victim), preemptor, &preemption.node);
             self.actions.push_back(SchedulerAction::RecordEvent(event));
 
             let deletion = VictimDeletion::new(&self.name, preemptor, victim, now);
-            self.actions.push_back(SchedulerAction::DeleteVictim(Box::new(deletion)));
+            self.actions
+                .push_back(SchedulerAction::DeleteVictim(Box::new(deletion)));
         }
     }
 
@@ -105,6 +139,7 @@ impl Scheduler {
 
         let nominated_node = self.cache.nominated_node(&pod.key).cloned();
         let update = StatusUpdate::new(Arc::clone(pod), message, nominated_node);
-        self.actions.push_back(SchedulerAction::UpdateStatus(update));
+        self.actions
+            .push_back(SchedulerAction::UpdateStatus(update));
     }
 }

@@ -30,14 +30,24 @@ pub struct StatusUpdate {
 // === impl StatusUpdate ===
 
 impl StatusUpdate {
-    pub(super) fn new(pod: Arc<PodInfo>, message: String, nominated_node: Option<Arc<str>>) -> Self {
-        Self { pod, message, nominated_node, conflicts: 0 }
+    pub(super) fn new(
+        pod: Arc<PodInfo>,
+        message: String,
+        nominated_node: Option<Arc<str>>,
+    ) -> Self {
+        Self {
+            pod,
+            message,
+            nominated_node,
+            conflicts: 0,
+        }
     }
 
     /// Returns the patch for the latest known version of the pod. `None` if the pod already has this status, or was
     /// bound or replaced in the meantime.
     pub fn write(&self, current: &Pod, now: ClockReading) -> Option<ApiWrite> {
-        if current.uid() != self.pod.uid || node_name(current).is_some() || self.is_written(current) {
+        if current.uid() != self.pod.uid || node_name(current).is_some() || self.is_written(current)
+        {
             return None;
         }
 
@@ -52,7 +62,8 @@ impl StatusUpdate {
         let mut condition = json!(condition.replacing(current.condition("PodScheduled"), now.wall));
         condition["lastProbeTime"] = Value::Null;
 
-        let status = json!({"conditions": [condition], "nominatedNodeName": self.nominated_node.as_deref()});
+        let status =
+            json!({"conditions": [condition], "nominatedNodeName": self.nominated_node.as_deref()});
         Some(ApiWrite::Patch {
             target: ObjectRef::to(current),
             subresource: Some("status"),
@@ -76,7 +87,10 @@ impl StatusUpdate {
                 && known.message.as_ref() == Some(&self.message)
                 && known.observed_generation == current.metadata.generation
         });
-        let nominated_node = current.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
+        let nominated_node = current
+            .status
+            .as_ref()
+            .and_then(|status| status.nominated_node_name.as_deref());
 
         has_condition && nominated_node == self.nominated_node.as_deref()
     }

@@ -36,7 +36,11 @@ impl Fixture {
 
     fn listing(max_in_flight: usize) -> Self {
         let scheduler = Scheduler::new(DEFAULT_SCHEDULER_NAME, max_in_flight);
-        let mut fixture = Self { scheduler, now: Duration::ZERO, requests: VecDeque::new() };
+        let mut fixture = Self {
+            scheduler,
+            now: Duration::ZERO,
+            requests: VecDeque::new(),
+        };
         fixture.node("2");
         fixture
     }
@@ -60,12 +64,17 @@ impl Fixture {
     }
 
     fn storage(&mut self, object: StorageObject) {
-        self.handle(SchedulerEvent::Storage(StorageChange { object, is_deleted: false }));
+        self.handle(SchedulerEvent::Storage(StorageChange {
+            object,
+            is_deleted: false,
+        }));
     }
 
     /// Advances the time to the next timeout.
     fn wait(&mut self) {
-        self.now = self.now.max(self.scheduler.poll_timeout().expect("a timeout"));
+        self.now = self
+            .now
+            .max(self.scheduler.poll_timeout().expect("a timeout"));
     }
 
     /// Ends the oldest request with this HTTP status code.
@@ -107,7 +116,9 @@ impl Fixture {
 
 fn describe(action: &SchedulerAction) -> Option<String> {
     Some(match action {
-        SchedulerAction::Bind(request) => format!("bind {} to {}", request.pod.key.name, request.node),
+        SchedulerAction::Bind(request) => {
+            format!("bind {} to {}", request.pod.key.name, request.node)
+        }
         SchedulerAction::PatchVolume(request) => format!("patch {}", request.write().key().name),
         SchedulerAction::ReserveClaims(request) => format!("reserve for {}", request.pod.key.name),
         SchedulerAction::DeleteVictim(deletion) => format!("delete {}", deletion.victim.key.name),
@@ -116,10 +127,14 @@ fn describe(action: &SchedulerAction) -> Option<String> {
             None => format!("unschedulable {}", update.pod.key.name),
         },
         SchedulerAction::WatchDevices => "watch devices".to_owned(),
-        SchedulerAction::DeleteStaleClaims { pod, .. } => format!("delete claims of {}", pod.key.name),
+        SchedulerAction::DeleteStaleClaims { pod, .. } => {
+            format!("delete claims of {}", pod.key.name)
+        }
         SchedulerAction::DeallocateClaims { pod, .. } => format!("deallocate for {}", pod.key.name),
         SchedulerAction::RecordEvent(event) => format!("{} {}", event.reason, event.pod.key.name),
-        SchedulerAction::RecordAttempt { .. } | SchedulerAction::RecordPreemption { .. } => return None,
+        SchedulerAction::RecordAttempt { .. } | SchedulerAction::RecordPreemption { .. } => {
+            return None;
+        }
     })
 }
 
@@ -133,12 +148,19 @@ fn typed<T: FromJson>(object: &Value) -> T {
 }
 
 fn applied<T: FromJson>(object: &Value) -> CacheChange<T> {
-    CacheChange::Applied { new: Arc::new(typed(object)), old: None }
+    CacheChange::Applied {
+        new: Arc::new(typed(object)),
+        old: None,
+    }
 }
 
 fn error(code: i32) -> ClientError {
     let reason = (code == 409).then(|| "Conflict".to_owned());
-    ClientError::Status(Box::new(Status { code: Some(code), reason, ..Status::default() }))
+    ClientError::Status(Box::new(Status {
+        code: Some(code),
+        reason,
+        ..Status::default()
+    }))
 }
 
 fn pod(name: &str, cpu: &str, mut spec: Value) -> Value {
@@ -172,7 +194,11 @@ fn limits_requests_in_flight() {
 
     fixture.respond(409);
     fixture.check(&["bind b to n"]);
-    assert_eq!(fixture.scheduler.poll_timeout(), None, "the end of a's backoff cannot start a request");
+    assert_eq!(
+        fixture.scheduler.poll_timeout(),
+        None,
+        "the end of a's backoff cannot start a request"
+    );
 
     fixture.respond(201);
     assert!(!fixture.scheduler.has_requests_in_flight());
@@ -212,7 +238,12 @@ fn preempts_once_and_reserves_the_room() {
     fixture.pod("low", "1", json!({"nodeName": "n", "priority": 1}));
     fixture.pod("middle", "1", json!({"nodeName": "n", "priority": 2}));
     fixture.pod("high", "1", json!({"priority": 3}));
-    let preemption = ["Preempted low", "delete low", "FailedScheduling high", "nominate n for high"];
+    let preemption = [
+        "Preempted low",
+        "delete low",
+        "FailedScheduling high",
+        "nominate n for high",
+    ];
     fixture.check(&preemption);
 
     // The deletion has failed, so it is repeated.
@@ -243,11 +274,23 @@ fn preemption_spares_pods_while_their_budget_exists() {
     fixture.pod("low", "1", json!({"nodeName": "n", "priority": 1}));
     fixture.pod("middle", "1", json!({"nodeName": "n", "priority": 2}));
     fixture.pod("high", "1", json!({"priority": 3}));
-    fixture.check(&["Preempted middle", "delete middle", "FailedScheduling high", "nominate n for high"]);
+    fixture.check(&[
+        "Preempted middle",
+        "delete middle",
+        "FailedScheduling high",
+        "nominate n for high",
+    ]);
 
-    fixture.handle(SchedulerEvent::Budget(CacheChange::Deleted { last: Arc::new(typed(&budget)) }));
+    fixture.handle(SchedulerEvent::Budget(CacheChange::Deleted {
+        last: Arc::new(typed(&budget)),
+    }));
     fixture.wait();
-    fixture.check(&["Preempted low", "delete low", "FailedScheduling high", "nominate n for high"]);
+    fixture.check(&[
+        "Preempted low",
+        "delete low",
+        "FailedScheduling high",
+        "nominate n for high",
+    ]);
 }
 
 #[test]
@@ -290,7 +333,9 @@ fn binds_pod_after_its_volumes() {
     claim["metadata"]["annotations"] = json!({"pv.kubernetes.io/bind-completed": "yes"});
     claim["metadata"]["resourceVersion"] = json!("2");
     claim["spec"]["volumeName"] = json!("v");
-    fixture.storage(StorageObject::Volume(Arc::new(typed(&json!({"metadata": {"name": "v"}})))));
+    fixture.storage(StorageObject::Volume(Arc::new(typed(
+        &json!({"metadata": {"name": "v"}}),
+    ))));
     fixture.storage(StorageObject::Claim(Arc::new(typed(&claim))));
     fixture.check(&["bind db to n"]);
 }
@@ -304,13 +349,16 @@ fn binds_pod_after_its_resource_claims() {
     fixture.check(&["watch devices", "FailedScheduling a", "unschedulable a"]);
 
     let pool = json!({"name": "n", "generation": 1, "resourceSliceCount": 1});
-    let slice = json!({"driver": "d.io", "nodeName": "n", "pool": pool, "devices": [{"name": "one"}]});
+    let slice =
+        json!({"driver": "d.io", "nodeName": "n", "pool": pool, "devices": [{"name": "one"}]});
     let metadata = json!({"namespace": "d", "name": "gpu", "uid": "gpu", "resourceVersion": "1", "finalizers": [FINALIZER]});
     let devices = json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]});
     for change in [
         DeviceChange::Slice(applied(&json!({"metadata": {"name": "n"}, "spec": slice}))),
         DeviceChange::Class(applied(&json!({"metadata": {"name": "gpu"}}))),
-        DeviceChange::Claim(applied(&json!({"metadata": metadata, "spec": {"devices": devices}}))),
+        DeviceChange::Claim(applied(
+            &json!({"metadata": metadata, "spec": {"devices": devices}}),
+        )),
         DeviceChange::Slice(CacheChange::Synced),
         DeviceChange::Class(CacheChange::Synced),
         DeviceChange::Claim(CacheChange::Synced),
@@ -336,7 +384,9 @@ fn condition_is_written_once() {
     let condition = |current: &Pod, message: &str, seconds: u64| {
         let update = StatusUpdate::new(Arc::clone(&info), message.to_owned(), None);
         let write = update.write(current, reading(Duration::from_secs(seconds)))?;
-        let ApiWrite::Patch { body, .. } = write else { panic!("{write:?} is no patch") };
+        let ApiWrite::Patch { body, .. } = write else {
+            panic!("{write:?} is no patch")
+        };
         Some(body["status"]["conditions"][0].clone())
     };
 
@@ -360,7 +410,9 @@ fn status_update_retries_only_a_few_conflicts() {
     let info = Arc::new(PodInfo::read(&typed(&pod("a", "1", json!({})))));
     let retries = |code: i32| {
         let mut update = StatusUpdate::new(Arc::clone(&info), String::new(), None);
-        (0..100).take_while(|_| update.should_retry(&error(code))).count()
+        (0..100)
+            .take_while(|_| update.should_retry(&error(code)))
+            .count()
     };
     assert_eq!(retries(409), 5);
     assert_eq!(retries(403), 0);

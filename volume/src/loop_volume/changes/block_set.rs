@@ -21,7 +21,11 @@ pub struct BlockSet {
 
 /// Returns the page, the word and the bit of a block.
 fn position(block: u64) -> (u64, usize, u64) {
-    (block / PAGE_BLOCKS, (block % PAGE_BLOCKS / 64) as usize, 1 << (block % 64))
+    (
+        block / PAGE_BLOCKS,
+        (block % PAGE_BLOCKS / 64) as usize,
+        1 << (block % 64),
+    )
 }
 
 impl BlockSet {
@@ -42,12 +46,16 @@ impl BlockSet {
     /// Returns whether the set has the block at an offset.
     pub fn contains(&self, offset: u64) -> bool {
         let (page, word, bit) = position(offset / BLOCK);
-        self.pages.get(&page).is_some_and(|words| words[word] & bit != 0)
+        self.pages
+            .get(&page)
+            .is_some_and(|words| words[word] & bit != 0)
     }
 
     /// Returns the adjacent blocks in ascending order, in ranges of at most `max_bytes`.
     pub fn ranges(&self, max_bytes: u64) -> impl Iterator<Item = Range<u64>> {
-        std::iter::successors(self.next(0, max_bytes), move |last| self.next(last.end, max_bytes))
+        std::iter::successors(self.next(0, max_bytes), move |last| {
+            self.next(last.end, max_bytes)
+        })
     }
 
     /// Removes and returns the first adjacent blocks from an offset on, at most `max_bytes`.
@@ -66,10 +74,13 @@ impl BlockSet {
 
     fn next(&self, offset: u64, max_bytes: u64) -> Option<Range<u64>> {
         let first = offset / BLOCK;
-        let block = self.pages.range(first / PAGE_BLOCKS..).find_map(|(page, words)| {
-            let mut blocks = first.max(page * PAGE_BLOCKS)..(page + 1) * PAGE_BLOCKS;
-            blocks.find(|block| words[position(*block).1] & position(*block).2 != 0)
-        })?;
+        let block = self
+            .pages
+            .range(first / PAGE_BLOCKS..)
+            .find_map(|(page, words)| {
+                let mut blocks = first.max(page * PAGE_BLOCKS)..(page + 1) * PAGE_BLOCKS;
+                blocks.find(|block| words[position(*block).1] & position(*block).2 != 0)
+            })?;
 
         let mut range = block * BLOCK..(block + 1) * BLOCK;
         while range.end - range.start < max_bytes && self.contains(range.end) {
@@ -92,7 +103,10 @@ mod tests {
         }
         assert_eq!(set.bytes(), 5 * BLOCK);
         let ranges: Vec<_> = set.ranges(2 * BLOCK).collect();
-        assert_eq!(ranges, [0..2 * BLOCK, 2 * BLOCK..3 * BLOCK, far - BLOCK..far + BLOCK]);
+        assert_eq!(
+            ranges,
+            [0..2 * BLOCK, 2 * BLOCK..3 * BLOCK, far - BLOCK..far + BLOCK]
+        );
 
         assert_eq!(set.pop(3 * BLOCK, u64::MAX), Some(far - BLOCK..far + BLOCK));
         assert_eq!(set.pop(0, u64::MAX), Some(0..3 * BLOCK));

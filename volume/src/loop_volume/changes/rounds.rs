@@ -52,9 +52,20 @@ struct Rounds<'a> {
 ///
 /// # Errors
 /// `TimedOut` if the volumes are written too fast. `InvalidData` if [`Changes::is_incomplete`].
-pub fn copy(volumes: &[&Changes], sink: &mut Sink<'_>, options: Options<'_>) -> io::Result<Instant> {
-    let readers = volumes.iter().map(|it| Reader::open(&it.volume.path)).collect::<io::Result<_>>()?;
-    let mut rounds = Rounds { volumes, readers, options };
+pub fn copy(
+    volumes: &[&Changes],
+    sink: &mut Sink<'_>,
+    options: Options<'_>,
+) -> io::Result<Instant> {
+    let readers = volumes
+        .iter()
+        .map(|it| Reader::open(&it.volume.path))
+        .collect::<io::Result<_>>()?;
+    let mut rounds = Rounds {
+        volumes,
+        readers,
+        options,
+    };
 
     for _ in 0..ATTEMPTS {
         let mut began = sync(volumes)?;
@@ -79,17 +90,24 @@ pub fn copy(volumes: &[&Changes], sink: &mut Sink<'_>, options: Options<'_>) -> 
 /// Syncs the file systems, and marks the written blocks. Returns the time at which the sync began.
 pub fn sync(volumes: &[&Changes]) -> io::Result<Instant> {
     let began = Instant::now();
-    with_roots(volumes, |roots| Ok(roots.iter().try_for_each(rustix::fs::syncfs)?))?;
+    with_roots(volumes, |roots| {
+        Ok(roots.iter().try_for_each(rustix::fs::syncfs)?)
+    })?;
     Ok(began)
 }
 
 /// Runs `work` with the root directories of the volumes that are mounted. Block volumes are synced instead.
-fn with_roots(volumes: &[&Changes], work: impl FnOnce(Vec<OwnedFd>) -> io::Result<()>) -> io::Result<()> {
+fn with_roots(
+    volumes: &[&Changes],
+    work: impl FnOnce(Vec<OwnedFd>) -> io::Result<()>,
+) -> io::Result<()> {
     let mut devices = Vec::new();
     let mut roots = Vec::new();
     for changes in volumes {
         changes.track()?;
-        let Some(device) = LoopDevice::find(&changes.volume.path)? else { continue };
+        let Some(device) = LoopDevice::find(&changes.volume.path)? else {
+            continue;
+        };
         if changes.volume.content == Content::Block {
             device.file().sync_all()?;
         } else if device.ext4_setting("").try_exists()? {
@@ -105,7 +123,10 @@ fn with_roots(volumes: &[&Changes], work: impl FnOnce(Vec<OwnedFd>) -> io::Resul
 }
 
 fn too_fast() -> io::Error {
-    io::Error::new(ErrorKind::TimedOut, "the volume is written faster than its changes can be copied")
+    io::Error::new(
+        ErrorKind::TimedOut,
+        "the volume is written faster than its changes can be copied",
+    )
 }
 
 impl Rounds<'_> {
@@ -140,7 +161,9 @@ impl Rounds<'_> {
                     drained = Instant::now();
                 }
 
-                let Some(range) = changes.state.lock().known.blocks.pop(offset, READ_BYTES) else { break };
+                let Some(range) = changes.state.lock().known.blocks.pop(offset, READ_BYTES) else {
+                    break;
+                };
                 offset = range.end;
                 budget = budget.saturating_sub(range.end - range.start);
                 let reader = &mut self.readers[index];
@@ -165,7 +188,12 @@ impl Rounds<'_> {
         loop {
             let mut is_busy = false;
             for changes in self.volumes {
-                is_busy |= changes.state.lock().tracker.as_ref().map_or(Ok(false), |it| it.is_busy())?;
+                is_busy |= changes
+                    .state
+                    .lock()
+                    .tracker
+                    .as_ref()
+                    .map_or(Ok(false), |it| it.is_busy())?;
             }
             if self.remaining()? > 0 {
                 self.round(sink, &|| began.elapsed() > timeout)?;
@@ -187,11 +215,14 @@ impl Rounds<'_> {
             return Err(too_fast());
         }
 
-        let Options { node_dir, freezer, .. } = self.options;
+        let Options {
+            node_dir, freezer, ..
+        } = self.options;
         with_roots(self.volumes, |roots| {
             let (_, marker) = snapshot::create_freeze_marker(node_dir)?;
-            let copied =
-                freezer.while_frozen(roots, FREEZE_TIMEOUT, |_| self.until_quiet(sink, FREEZE_TIMEOUT));
+            let copied = freezer.while_frozen(roots, FREEZE_TIMEOUT, |_| {
+                self.until_quiet(sink, FREEZE_TIMEOUT)
+            });
             fs::remove_file(marker).and(copied)
         })
     }
@@ -202,7 +233,9 @@ impl Rounds<'_> {
         let mut finished = self.until_quiet(&mut hold(&mut held, MAX_QUIET_BYTES), QUIET_TIMEOUT);
 
         // A backup can have the freezer for minutes.
-        if finished.as_ref().is_err_and(|error| error.kind() == ErrorKind::TimedOut)
+        if finished
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::TimedOut)
             && let Some(_reserved) = self.options.freezer.try_reserve()
         {
             finished = self.freeze(&mut hold(&mut held, MAX_HELD_BYTES));

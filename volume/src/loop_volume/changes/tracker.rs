@@ -58,19 +58,24 @@ pub fn probe() -> io::Result<()> {
 /// Returns a mount of tracefs that is in no mount namespace.
 fn mount_tracefs() -> io::Result<OwnedFd> {
     let unsupported = |needed: &str, error: io::Error| {
-        let message = format!("cannot record the writes to volumes: the kernel must {needed}: {error}");
+        let message =
+            format!("cannot record the writes to volumes: the kernel must {needed}: {error}");
         io::Error::new(ErrorKind::Unsupported, message)
     };
     let mounted = fsopen("tracefs", FsOpenFlags::FSOPEN_CLOEXEC).and_then(|context| {
         fsconfig_create(&context)?;
-        fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())
+        fsmount(
+            &context,
+            FsMountFlags::FSMOUNT_CLOEXEC,
+            MountAttrFlags::empty(),
+        )
     });
-    let tracefs =
-        mounted.map_err(|error| unsupported("let Orlop mount tracefs (CONFIG_FTRACE)", error.into()))?;
+    let tracefs = mounted
+        .map_err(|error| unsupported("let Orlop mount tracefs (CONFIG_FTRACE)", error.into()))?;
 
-    let needed =
-        "have the trace event block_rq_complete (CONFIG_EVENT_TRACING), without lockdown=confidentiality";
-    File::open(root(&tracefs).join(EVENT).join("enable")).map_err(|error| unsupported(needed, error))?;
+    let needed = "have the trace event block_rq_complete (CONFIG_EVENT_TRACING), without lockdown=confidentiality";
+    File::open(root(&tracefs).join(EVENT).join("enable"))
+        .map_err(|error| unsupported(needed, error))?;
     Ok(tracefs)
 }
 
@@ -88,7 +93,10 @@ pub fn remove_detached_trackers() -> io::Result<()> {
 fn remove_leftovers(instances: &Path, device: &str, prefix: &str) -> io::Result<()> {
     for entry in fs::read_dir(instances)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        let Some((other, _)) = name.strip_prefix("orlop-").and_then(|it| it.split_once('-')) else {
+        let Some((other, _)) = name
+            .strip_prefix("orlop-")
+            .and_then(|it| it.split_once('-'))
+        else {
             continue;
         };
         let is_detached = !Path::new("/sys/block").join(other).join("loop").exists();
@@ -133,15 +141,21 @@ impl Tracker {
         }
         fs::create_dir(&dir)?;
         let sysfs = Path::new("/sys/block").join(device.name());
-        let position =
-            Position { name, attachment: attachment(&sysfs), device: sysfs, sectors: 0, is_estimate: true };
+        let position = Position {
+            name,
+            attachment: attachment(&sysfs),
+            device: sysfs,
+            sectors: 0,
+            is_estimate: true,
+        };
         let mut tracker = Self::open(tracefs, position)?;
 
         // The kernel's own device numbers have 20 bits for the minor number.
         let number = device.file().metadata()?.rdev();
         let number = rustix::fs::major(number) << 20 | rustix::fs::minor(number);
         let filter = format!("dev == {number} && nr_sector > 0 && !(rwbs ~ \"R*\")");
-        let buffer_kib = (BUFFERS_KIB / std::thread::available_parallelism()?.get()).clamp(128, 1024);
+        let buffer_kib =
+            (BUFFERS_KIB / std::thread::available_parallelism()?.get()).clamp(128, 1024);
         fs::write(dir.join("buffer_size_kb"), buffer_kib.to_string())?;
         fs::write(dir.join("options/context-info"), "0")?;
         fs::write(dir.join(EVENT).join("filter"), filter)?;
@@ -161,10 +175,23 @@ impl Tracker {
     }
 
     fn open(tracefs: OwnedFd, position: Position) -> io::Result<Self> {
-        let path = root(&tracefs).join("instances").join(&position.name).join("trace_pipe");
-        let instance = Instance { tracefs, name: Some(position.name.clone()) };
-        let pipe = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
-        Ok(Self { position, pipe, instance })
+        let path = root(&tracefs)
+            .join("instances")
+            .join(&position.name)
+            .join("trace_pipe");
+        let instance = Instance {
+            tracefs,
+            name: Some(position.name.clone()),
+        };
+        let pipe = File::options()
+            .read(true)
+            .custom_flags(libc::O_NONBLOCK)
+            .open(path)?;
+        Ok(Self {
+            position,
+            pipe,
+            instance,
+        })
     }
 
     /// Leaves the instance to another process.
@@ -216,7 +243,10 @@ impl Tracker {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 length => length?,
             };
-            for event in String::from_utf8_lossy(&buffer[..length]).lines().map(parse_event) {
+            for event in String::from_utf8_lossy(&buffer[..length])
+                .lines()
+                .map(parse_event)
+            {
                 is_complete &= event.is_some();
                 if let Some((start, sectors)) = event {
                     blocks.insert(start * SECTOR..(start + sectors) * SECTOR);
@@ -233,8 +263,13 @@ impl Tracker {
 
     fn sum(&self, file: &str, columns: &[usize]) -> io::Result<u64> {
         let text = fs::read_to_string(self.position.device.join(file))?;
-        let values = text.split_whitespace().enumerate().filter(|(column, _)| columns.contains(column));
-        values.map(|(_, value)| value.parse::<u64>().map_err(io::Error::other)).sum()
+        let values = text
+            .split_whitespace()
+            .enumerate()
+            .filter(|(column, _)| columns.contains(column));
+        values
+            .map(|(_, value)| value.parse::<u64>().map_err(io::Error::other))
+            .sum()
     }
 }
 

@@ -39,9 +39,15 @@ pub(super) struct Cut {
 pub(super) enum Request {
     /// Begins a cut of a group. Later requests name a volume by its index. If the group is idle, and the replicas have
     /// the cuts that their sources expect, this is the whole cut.
-    Begin { volumes: Vec<Offer>, idle_for: Option<Duration> },
+    Begin {
+        volumes: Vec<Offer>,
+        idle_for: Option<Duration>,
+    },
     /// Asks which chunks, given by their offsets, have another hash.
-    Compare { index: usize, hashes: Vec<(u64, u128)> },
+    Compare {
+        index: usize,
+        hashes: Vec<(u64, u128)>,
+    },
     /// Stages blocks, in this order.
     Write(Vec<Extent>),
     /// Makes the staged blocks of all volumes a cut.
@@ -87,15 +93,29 @@ pub(super) struct Extent {
 
 pub(super) fn hash(chunk: &[u8]) -> u128 {
     let digest = ring::digest::digest(&ring::digest::SHA256, chunk);
-    digest.as_ref().first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes))
+    digest
+        .as_ref()
+        .first_chunk()
+        .map_or(0, |bytes| u128::from_le_bytes(*bytes))
 }
 
 pub(super) fn invalid() -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, "the other node has sent an invalid message")
+    io::Error::new(
+        ErrorKind::InvalidData,
+        "the other node has sent an invalid message",
+    )
 }
 
-pub(super) fn send(stream: &mut dyn Stream, message: &impl Serialize, data: &[u8]) -> io::Result<()> {
-    let compressed = if data.is_empty() { Vec::new() } else { zstd::bulk::compress(data, 1)? };
+pub(super) fn send(
+    stream: &mut dyn Stream,
+    message: &impl Serialize,
+    data: &[u8],
+) -> io::Result<()> {
+    let compressed = if data.is_empty() {
+        Vec::new()
+    } else {
+        zstd::bulk::compress(data, 1)?
+    };
     let mut frame = Vec::new();
     for part in [serde_json::to_vec(message)?, compressed] {
         frame.extend((part.len() as u32).to_be_bytes());
@@ -108,8 +128,11 @@ pub(super) fn send(stream: &mut dyn Stream, message: &impl Serialize, data: &[u8
 pub(super) fn receive<T: DeserializeOwned>(stream: &mut dyn Stream) -> io::Result<(T, Vec<u8>)> {
     let message = serde_json::from_slice(&receive_part(stream, MAX_JSON_BYTES)?)?;
     let compressed = receive_part(stream, zstd::zstd_safe::compress_bound(MAX_DATA_BYTES))?;
-    let data =
-        if compressed.is_empty() { compressed } else { zstd::bulk::decompress(&compressed, MAX_DATA_BYTES)? };
+    let data = if compressed.is_empty() {
+        compressed
+    } else {
+        zstd::bulk::decompress(&compressed, MAX_DATA_BYTES)?
+    };
     Ok((message, data))
 }
 

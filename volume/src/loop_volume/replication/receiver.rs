@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::VolumeId;
-use super::protocol::{self, Extent, MAX_EXTENTS, MAX_HASHES, Offer, Request, Response, Stream, invalid};
+use super::protocol::{
+    self, Extent, MAX_EXTENTS, MAX_HASHES, Offer, Request, Response, Stream, invalid,
+};
 use super::replica::{self, Locked, Replica};
 
 /// Maximum number of volumes in a group.
@@ -37,8 +39,11 @@ struct Connection<'a> {
 /// Serves a stream until the peer closes it. An error of a request is also sent to the peer.
 pub fn serve(stream: &mut dyn Stream, receiver: &dyn Receiver) -> io::Result<()> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    let mut connection =
-        Connection { receiver, number: NEXT.fetch_add(1, Ordering::Relaxed), group: Vec::new() };
+    let mut connection = Connection {
+        receiver,
+        number: NEXT.fetch_add(1, Ordering::Relaxed),
+        group: Vec::new(),
+    };
     loop {
         let (request, data) = match protocol::receive(stream) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
@@ -48,7 +53,14 @@ pub fn serve(stream: &mut dyn Stream, receiver: &dyn Receiver) -> io::Result<()>
             Ok(response) => protocol::send(stream, &response, &[])?,
             Err(error) => {
                 let is_full = error.kind() == ErrorKind::StorageFull;
-                protocol::send(stream, &Response::Failed { is_full, message: error.to_string() }, &[])?;
+                protocol::send(
+                    stream,
+                    &Response::Failed {
+                        is_full,
+                        message: error.to_string(),
+                    },
+                    &[],
+                )?;
                 return Err(error);
             }
         }
@@ -59,41 +71,69 @@ impl Connection<'_> {
     fn handle(&mut self, mut request: Request, data: &[u8]) -> io::Result<Response> {
         if let Request::Begin { volumes, .. } = &mut request {
             let names: BTreeSet<_> = volumes.iter().map(|offer| &offer.volume.name).collect();
-            let has_valid_sizes = volumes.iter().all(|offer| (1..=MAX_SIZE).contains(&offer.size));
+            let has_valid_sizes = volumes
+                .iter()
+                .all(|offer| (1..=MAX_SIZE).contains(&offer.size));
             if names.len() != volumes.len() || volumes.len() > MAX_VOLUMES || !has_valid_sizes {
                 return Err(invalid());
             }
             self.group = std::mem::take(volumes);
         }
 
-        let volumes: Vec<_> = self.group.iter().map(|offer| offer.volume.clone()).collect();
-        let replicas = self.group.iter().map(|offer| self.receiver.replica(&offer.volume, offer.size));
+        let volumes: Vec<_> = self
+            .group
+            .iter()
+            .map(|offer| offer.volume.clone())
+            .collect();
+        let replicas = self
+            .group
+            .iter()
+            .map(|offer| self.receiver.replica(&offer.volume, offer.size));
         let replicas = replicas.collect::<io::Result<Vec<_>>>()?;
-        let mut locked =
-            replicas.iter().map(|it| it.lock_for(self.number)).collect::<io::Result<Vec<_>>>()?;
+        let mut locked = replicas
+            .iter()
+            .map(|it| it.lock_for(self.number))
+            .collect::<io::Result<Vec<_>>>()?;
         let response = self.execute(&mut locked, request, data);
         if let Err(error) = &response {
-            locked.iter_mut().for_each(|replica| replica.handle_error(error));
+            locked
+                .iter_mut()
+                .for_each(|replica| replica.handle_error(error));
         }
         drop(locked);
 
         if matches!(response, Ok(Response::Acknowledged)) && !self.receiver.acknowledge(&volumes) {
-            return Err(io::Error::other("it no longer accepts blocks from this node"));
+            return Err(io::Error::other(
+                "it no longer accepts blocks from this node",
+            ));
         }
         response
     }
 
-    fn execute(&self, group: &mut [Locked<'_>], request: Request, data: &[u8]) -> io::Result<Response> {
+    fn execute(
+        &self,
+        group: &mut [Locked<'_>],
+        request: Request,
+        data: &[u8],
+    ) -> io::Result<Response> {
         match request {
             _ if group.is_empty() => Err(invalid()),
             Request::Begin { idle_for, .. } => self.begin(group, idle_for),
-            Request::Compare { index, hashes } if index < group.len() && hashes.len() <= MAX_HASHES => {
-                Ok(Response::Differing(group[index].differing(self.group[index].size, &hashes)?))
+            Request::Compare { index, hashes }
+                if index < group.len() && hashes.len() <= MAX_HASHES =>
+            {
+                Ok(Response::Differing(
+                    group[index].differing(self.group[index].size, &hashes)?,
+                ))
             }
-            Request::Write(extents) if extents.len() <= MAX_EXTENTS => self.write(group, &extents, data),
+            Request::Write(extents) if extents.len() <= MAX_EXTENTS => {
+                self.write(group, &extents, data)
+            }
             Request::Commit { cuts, age } if cuts.len() == group.len() => {
-                let needed =
-                    group.iter().zip(&self.group).map(|(replica, offer)| replica.bytes_to_apply(offer));
+                let needed = group
+                    .iter()
+                    .zip(&self.group)
+                    .map(|(replica, offer)| replica.bytes_to_apply(offer));
                 self.require_space(needed.sum::<io::Result<u64>>()?)?;
                 replica::commit(group, &self.group, &cuts, age)?;
                 Ok(Response::Acknowledged)
@@ -111,26 +151,50 @@ impl Connection<'_> {
             holdings.push(holding);
         }
 
-        let Some(age) = idle_for.filter(|_| is_current) else { return Ok(Response::Begun(holdings)) };
+        let Some(age) = idle_for.filter(|_| is_current) else {
+            return Ok(Response::Begun(holdings));
+        };
         group.iter_mut().for_each(|replica| replica.confirm(age));
         Ok(Response::Acknowledged)
     }
 
-    fn write(&self, group: &mut [Locked<'_>], extents: &[Extent], mut data: &[u8]) -> io::Result<Response> {
+    fn write(
+        &self,
+        group: &mut [Locked<'_>],
+        extents: &[Extent],
+        mut data: &[u8],
+    ) -> io::Result<Response> {
         let mut pieces = vec![Vec::new(); group.len()];
-        for Extent { index, range, is_hole } in extents {
+        for Extent {
+            index,
+            range,
+            is_hole,
+        } in extents
+        {
             replica::check_range(range, self.group.get(*index).ok_or_else(invalid)?.size)?;
-            let length = if *is_hole { 0 } else { (range.end - range.start) as usize };
+            let length = if *is_hole {
+                0
+            } else {
+                (range.end - range.start) as usize
+            };
             pieces[*index].push((range.clone(), data.split_off(..length).ok_or_else(invalid)?));
         }
 
-        for (replica, pieces) in group.iter_mut().zip(pieces).filter(|(_, pieces)| !pieces.is_empty()) {
+        for (replica, pieces) in group
+            .iter_mut()
+            .zip(pieces)
+            .filter(|(_, pieces)| !pieces.is_empty())
+        {
             replica.stage(&pieces, &|bytes| self.require_space(bytes))?;
         }
         Ok(Response::Written)
     }
 
     fn require_space(&self, bytes: u64) -> io::Result<()> {
-        if bytes > 0 { self.receiver.require_space(bytes) } else { Ok(()) }
+        if bytes > 0 {
+            self.receiver.require_space(bytes)
+        } else {
+            Ok(())
+        }
     }
 }

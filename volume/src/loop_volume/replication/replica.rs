@@ -118,7 +118,14 @@ pub(super) fn commit(
     for ((replica, offer), cut) in group.iter_mut().zip(offers).zip(cuts) {
         replica.require_begun()?;
         let staged = replica.inner.staged.ranges(u64::MAX).collect();
-        let record = Record { cut: *cut, time, commit, size: offer.size, is_thin: offer.is_thin, staged };
+        let record = Record {
+            cut: *cut,
+            time,
+            commit,
+            size: offer.size,
+            is_thin: offer.is_thin,
+            staged,
+        };
         replica.inner.is_recovered = false;
         replica.files.write(PREPARED, &record)?;
         records.push(record);
@@ -137,7 +144,9 @@ pub(super) fn commit(
 
 /// Returns the time of a cut with an age that a peer has sent. Times before 1970 can be neither saved nor reported.
 fn time_before(age: Duration) -> SystemTime {
-    SystemTime::now().checked_sub(age).map_or(UNIX_EPOCH, |time| time.max(UNIX_EPOCH))
+    SystemTime::now()
+        .checked_sub(age)
+        .map_or(UNIX_EPOCH, |time| time.max(UNIX_EPOCH))
 }
 
 fn commit_path(files: &Files, commit: u64) -> PathBuf {
@@ -147,17 +156,29 @@ fn commit_path(files: &Files, commit: u64) -> PathBuf {
 /// Deletes the files that commit cuts, if no replica needs them.
 fn remove_finished_commits(dir: &Path) -> io::Result<()> {
     let list = |extension: &str| -> io::Result<Vec<PathBuf>> {
-        let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+        let mut paths = fs::read_dir(dir)?
+            .map(|entry| Ok(entry?.path()))
+            .collect::<io::Result<Vec<_>>>()?;
         paths.retain(|path| path.extension() == Some(extension.as_ref()));
         Ok(paths)
     };
     // In this order, because other groups go on committing.
     let commits = list(COMMITTED)?;
-    if list(PREPARED)?.is_empty() { commits.iter().try_for_each(fs::remove_file) } else { Ok(()) }
+    if list(PREPARED)?.is_empty() {
+        commits.iter().try_for_each(fs::remove_file)
+    } else {
+        Ok(())
+    }
 }
 
 fn create(path: &Path) -> io::Result<File> {
-    File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
+    File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)
 }
 
 /// Writes a file to the disk, and removes it from the page cache.
@@ -195,7 +216,11 @@ use super::tests::crash_point;
 impl Replica {
     /// Returns the replica of a volume on the node whose directory is `node_dir`.
     pub fn new(node_dir: &Path, volume: VolumeId) -> io::Result<Self> {
-        Ok(Self { files: Files::new(node_dir, volume)?, inner: Mutex::default(), status: Mutex::default() })
+        Ok(Self {
+            files: Files::new(node_dir, volume)?,
+            inner: Mutex::default(),
+            status: Mutex::default(),
+        })
     }
 
     /// Returns the status. The first call finishes a cut that a crash has interrupted; later ones do not wait.
@@ -210,7 +235,10 @@ impl Replica {
     /// Makes the replica the file that pods mount, and returns the time of its cut. `source` goes on from that cut.
     pub fn promote(&self, source: &Source) -> io::Result<SystemTime> {
         let mut locked = self.lock()?;
-        let (cut, time) = locked.inner.cut.ok_or_else(|| io::Error::other("the replica is not complete"))?;
+        let (cut, time) = locked
+            .inner
+            .cut
+            .ok_or_else(|| io::Error::other("the replica is not complete"))?;
         locked.drop_staged()?;
 
         // The journal is replayed before the balloon allocates the rest, which it does before pods get the volume.
@@ -236,13 +264,21 @@ impl Replica {
             return Err(ErrorKind::AlreadyExists.into());
         }
 
-        let Files { volume, replica, .. } = &self.files;
+        let Files {
+            volume, replica, ..
+        } = &self.files;
         locked.inner.is_recovered = false;
         source.end(&|cut| {
             let size = fs::metadata(&volume.path)?.len();
             let is_thin = volume.is_thin()?;
-            let record =
-                Record { cut, time: SystemTime::now(), commit: 0, size, is_thin, staged: Vec::new() };
+            let record = Record {
+                cut,
+                time: SystemTime::now(),
+                commit: 0,
+                size,
+                is_thin,
+                staged: Vec::new(),
+            };
             self.files.write(CUT, &record)?;
             fs::rename(&volume.path, &replica.path)?;
             replica.sync_dirs()
@@ -257,16 +293,26 @@ impl Replica {
 
     /// Deletes the replica. Succeeds if it does not exist.
     pub fn delete(&self) -> io::Result<()> {
-        let mut locked = Locked { replica: self, files: &self.files, inner: acquire(&self.inner)? };
+        let mut locked = Locked {
+            replica: self,
+            files: &self.files,
+            inner: acquire(&self.inner)?,
+        };
         locked.inner.is_recovered = false;
         // In this order, a crash leaves no file that only seems complete.
-        [CUT, PREPARED].into_iter().try_for_each(|extension| self.files.remove(extension))?;
+        [CUT, PREPARED]
+            .into_iter()
+            .try_for_each(|extension| self.files.remove(extension))?;
         self.files.replica.delete()?;
         locked.recover()
     }
 
     fn lock(&self) -> io::Result<Locked<'_>> {
-        let mut locked = Locked { replica: self, files: &self.files, inner: acquire(&self.inner)? };
+        let mut locked = Locked {
+            replica: self,
+            files: &self.files,
+            inner: acquire(&self.inner)?,
+        };
         if !locked.inner.is_recovered {
             locked.recover()?;
         }
@@ -292,11 +338,19 @@ impl Replica {
 impl Locked<'_> {
     /// Prepares for the blocks of a source. It writes nothing if the replica is complete.
     pub fn begin(&mut self, offer: &Offer, require_space: RequireSpace<'_>) -> io::Result<Holding> {
-        if self.inner.cut.is_some_and(|(cut, _)| cut.number > offer.number) {
+        if self
+            .inner
+            .cut
+            .is_some_and(|(cut, _)| cut.number > offer.number)
+        {
             self.files.require_few_kept()?;
             self.keep()?;
         }
-        let staging = match self.inner.staging.filter(|staging| Some(*staging) == offer.staging) {
+        let staging = match self
+            .inner
+            .staging
+            .filter(|staging| Some(*staging) == offer.staging)
+        {
             Some(staging) => staging,
             None => self.drop_staged().and_then(|()| random())?,
         };
@@ -306,11 +360,18 @@ impl Locked<'_> {
             let file = create(&self.files.replica.path)?;
             self.inner.exists = true;
             disable_copy_on_write(&file);
-            require_space(if offer.is_thin { 0 } else { missing_bytes(&file, offer.size)? })?;
+            require_space(if offer.is_thin {
+                0
+            } else {
+                missing_bytes(&file, offer.size)?
+            })?;
             fit(&file, offer.size, offer.is_thin)?;
         }
         self.inner.staging = Some(staging);
-        Ok(Holding { cut: self.inner.cut.map(|(cut, _)| cut), staging })
+        Ok(Holding {
+            cut: self.inner.cut.map(|(cut, _)| cut),
+            staging,
+        })
     }
 
     /// Notes that the last cut was still current some time ago.
@@ -324,15 +385,26 @@ impl Locked<'_> {
         self.require_begun()?;
         let mut replica = Reader::open(&self.files.replica.path)?;
         let has_staged = self.inner.staged.bytes() > 0;
-        let mut staged = has_staged.then(|| Reader::open(&self.files.path(STAGED))).transpose()?;
+        let mut staged = has_staged
+            .then(|| Reader::open(&self.files.path(STAGED)))
+            .transpose()?;
 
         let mut differing = Vec::new();
         for &(start, hash) in hashes {
-            let range = start..start.saturating_add(CHUNK).min(size.next_multiple_of(BLOCK));
+            let range = start
+                ..start
+                    .saturating_add(CHUNK)
+                    .min(size.next_multiple_of(BLOCK));
             check_range(&range, size)?;
             let chunk = replica.read(range.clone())?;
-            for (offset, block) in range.step_by(BLOCK as usize).zip(chunk.chunks_mut(BLOCK as usize)) {
-                if let Some(staged) = staged.as_mut().filter(|_| self.inner.staged.contains(offset)) {
+            for (offset, block) in range
+                .step_by(BLOCK as usize)
+                .zip(chunk.chunks_mut(BLOCK as usize))
+            {
+                if let Some(staged) = staged
+                    .as_mut()
+                    .filter(|_| self.inner.staged.contains(offset))
+                {
                     block.copy_from_slice(staged.read(offset..offset + BLOCK)?);
                 }
             }
@@ -349,10 +421,18 @@ impl Locked<'_> {
     ) -> io::Result<()> {
         self.require_begun()?;
         let replica = self.files.replica.open()?;
-        let staged = self.inner.cut.map(|_| create(&self.files.path(STAGED))).transpose()?;
+        let staged = self
+            .inner
+            .cut
+            .map(|_| create(&self.files.path(STAGED)))
+            .transpose()?;
         let bytes: u64 = pieces.iter().map(|(_, data)| data.len() as u64).sum();
         let missing = missing_bytes(&replica, replica.metadata()?.len())?;
-        require_space(if staged.is_some() { bytes } else { bytes.min(missing) })?;
+        require_space(if staged.is_some() {
+            bytes
+        } else {
+            bytes.min(missing)
+        })?;
 
         let target = staged.as_ref().unwrap_or(&replica);
         for (range, data) in pieces {
@@ -364,7 +444,9 @@ impl Locked<'_> {
                 vec![range.clone()]
             };
             if staged.is_some() {
-                changed.into_iter().for_each(|range| self.inner.staged.insert(range));
+                changed
+                    .into_iter()
+                    .for_each(|range| self.inner.staged.insert(range));
             }
         }
         flush(target)
@@ -374,13 +456,20 @@ impl Locked<'_> {
     pub fn bytes_to_apply(&self, offer: &Offer) -> io::Result<u64> {
         self.require_begun()?;
         let missing = missing_bytes(&self.files.replica.open()?, offer.size)?;
-        Ok(if offer.is_thin { missing.min(self.inner.staged.bytes()) } else { missing })
+        Ok(if offer.is_thin {
+            missing.min(self.inner.staged.bytes())
+        } else {
+            missing
+        })
     }
 
     /// Frees the staged blocks after a request has failed, possibly in the middle.
     pub fn handle_error(&mut self, error: &io::Error) {
         // A first copy that lacks space goes on without comparing hashes again.
-        if self.inner.cut.is_some() || error.kind() != ErrorKind::StorageFull || !self.inner.is_recovered {
+        if self.inner.cut.is_some()
+            || error.kind() != ErrorKind::StorageFull
+            || !self.inner.is_recovered
+        {
             // The next request or status tries again, and returns the error.
             let _ = self.recover();
         }
@@ -446,7 +535,10 @@ impl Locked<'_> {
                 extents::punch(&replica, &extents::subtract(slice::from_ref(range), &data))?;
                 for range in data {
                     for start in range.clone().step_by(CHUNK as usize) {
-                        replica.write_all_at(staged.read(start..range.end.min(start + CHUNK))?, start)?;
+                        replica.write_all_at(
+                            staged.read(start..range.end.min(start + CHUNK))?,
+                            start,
+                        )?;
                     }
                 }
             }
@@ -463,13 +555,22 @@ impl Locked<'_> {
     }
 
     fn status(&self) -> Status {
-        let Inner { exists, cut, cut_at, .. } = *self.inner;
+        let Inner {
+            exists,
+            cut,
+            cut_at,
+            ..
+        } = *self.inner;
         let state = match (exists, cut) {
             (false, _) => State::Missing,
             (true, None) => State::Partial,
             (true, Some(_)) => State::Complete,
         };
-        Status { state, cut_time: cut.map(|(_, time)| time), cut_at }
+        Status {
+            state,
+            cut_time: cut.map(|(_, time)| time),
+            cut_at,
+        }
     }
 }
 

@@ -10,8 +10,8 @@ use std::time::Instant;
 use rustix::fs::{SeekFrom, seek};
 
 use super::protocol::{
-    self, CHUNK, Cut, Extent, MAX_DATA_BYTES, MAX_EXTENTS, MAX_HASHES, Offer, Request, Response, Stream,
-    invalid,
+    self, CHUNK, Cut, Extent, MAX_DATA_BYTES, MAX_EXTENTS, MAX_HASHES, Offer, Request, Response,
+    Stream, invalid,
 };
 use super::source::{Progress, Source};
 use super::{acquire, random};
@@ -53,18 +53,36 @@ pub fn send_cut(
     is_cancelled: &AtomicBool,
 ) -> io::Result<Instant> {
     let node_dir = &group.first().ok_or(ErrorKind::InvalidInput)?.files.node_dir;
-    let mut locked = group.iter().map(|source| acquire(&source.progress)).collect::<io::Result<Vec<_>>>()?;
+    let mut locked = group
+        .iter()
+        .map(|source| acquire(&source.progress))
+        .collect::<io::Result<Vec<_>>>()?;
     let mut members = Vec::new();
     for (source, progress) in group.iter().zip(&mut locked) {
         source.changes.track()?;
         source.require_no_errors(progress)?;
         let reader = Reader::open(&source.files.volume.path)?;
         let is_thin = source.files.volume.is_thin()?;
-        members.push(Member { source, progress, size: reader.file.metadata()?.len(), reader, is_thin });
+        members.push(Member {
+            source,
+            progress,
+            size: reader.file.metadata()?.len(),
+            reader,
+            is_thin,
+        });
     }
 
-    let mut sender = Sender { stream, members, extents: Vec::new(), data: Vec::new() };
-    let sent = sender.send(Options { node_dir, freezer, is_cancelled });
+    let mut sender = Sender {
+        stream,
+        members,
+        extents: Vec::new(),
+        data: Vec::new(),
+    };
+    let sent = sender.send(Options {
+        node_dir,
+        freezer,
+        is_cancelled,
+    });
     for extent in sender.extents.into_iter().filter(|extent| !extent.is_hole) {
         group[extent.index].changes.mark(extent.range);
     }
@@ -78,7 +96,11 @@ pub fn send_cut(
 
 impl Sender<'_> {
     fn send(&mut self, options: Options<'_>) -> io::Result<Instant> {
-        let volumes: Vec<&Changes> = self.members.iter().map(|member| &member.source.changes).collect();
+        let volumes: Vec<&Changes> = self
+            .members
+            .iter()
+            .map(|member| &member.source.changes)
+            .collect();
         let synced = changes::sync(&volumes)?;
         if self.begin(synced)? {
             return Ok(synced);
@@ -87,7 +109,9 @@ impl Sender<'_> {
         // A comparison that has just begun no longer knows of a restore since the reader was opened.
         for Member { source, reader, .. } in &self.members {
             if reader.file.metadata()?.ino() != fs::metadata(&source.files.volume.path)?.ino() {
-                return Err(io::Error::other("the volume was replaced while it was copied"));
+                return Err(io::Error::other(
+                    "the volume was replaced while it was copied",
+                ));
             }
         }
 
@@ -107,7 +131,10 @@ impl Sender<'_> {
 
         let mut sink = |index: usize, offset: u64, data: &[u8]| {
             let end = offset + data.len() as u64;
-            self.members[index].progress.difference.take_if(|chunk| chunk.start < end && offset < chunk.end);
+            self.members[index]
+                .progress
+                .difference
+                .take_if(|chunk| chunk.start < end && offset < chunk.end);
             self.add(index, offset..end, data)
         };
         let began = changes::copy(&volumes, &mut sink, options)?;
@@ -120,7 +147,14 @@ impl Sender<'_> {
     fn begin(&mut self, synced: Instant) -> io::Result<bool> {
         let mut volumes = Vec::new();
         let mut is_idle = true;
-        for Member { source, progress, size, is_thin, .. } in &mut self.members {
+        for Member {
+            source,
+            progress,
+            size,
+            is_thin,
+            ..
+        } in &mut self.members
+        {
             is_idle &= source.unchanged_since(progress)?.is_some();
             if source.changes.is_incomplete() {
                 source.start_comparison(progress);
@@ -135,7 +169,13 @@ impl Sender<'_> {
             });
         }
 
-        match self.call(&Request::Begin { volumes, idle_for: is_idle.then(|| synced.elapsed()) }, &[])? {
+        match self.call(
+            &Request::Begin {
+                volumes,
+                idle_for: is_idle.then(|| synced.elapsed()),
+            },
+            &[],
+        )? {
             Response::Acknowledged if is_idle => Ok(true),
             Response::Begun(holdings) if holdings.len() == self.members.len() => {
                 for (member, holding) in self.members.iter_mut().zip(&holdings) {
@@ -149,10 +189,18 @@ impl Sender<'_> {
 
     fn compare_all(&mut self, index: usize, is_cancelled: &AtomicBool) -> io::Result<()> {
         loop {
-            let Member { source, progress, reader, size, .. } = &self.members[index];
+            let Member {
+                source,
+                progress,
+                reader,
+                size,
+                ..
+            } = &self.members[index];
             let rest = size.saturating_sub(progress.compared);
             let allocated = reader.file.metadata()?.blocks() * 512;
-            source.uncompared_bytes.store(rest.min(allocated), Ordering::Relaxed);
+            source
+                .uncompared_bytes
+                .store(rest.min(allocated), Ordering::Relaxed);
             if rest == 0 {
                 return Ok(());
             }
@@ -161,7 +209,8 @@ impl Sender<'_> {
             }
 
             source.drain()?;
-            self.members[index].progress.compared = self.compare(index, progress.compared, MAX_HASHES)?;
+            self.members[index].progress.compared =
+                self.compare(index, progress.compared, MAX_HASHES)?;
         }
     }
 
@@ -171,21 +220,34 @@ impl Sender<'_> {
         let mut hashes = Vec::new();
         while offset < end && hashes.len() < chunks {
             let data = extents::next_data(&self.members[index].reader.file, offset)?;
-            let start = data.map_or(end, |data| end.min(data / CHUNK * CHUNK)).max(offset);
+            let start = data
+                .map_or(end, |data| end.min(data / CHUNK * CHUNK))
+                .max(offset);
             self.add(index, offset..start, &[])?;
             offset = end.min(start + CHUNK);
             if start < end {
-                hashes.push((start, protocol::hash(self.members[index].reader.read(start..offset)?)));
+                hashes.push((
+                    start,
+                    protocol::hash(self.members[index].reader.read(start..offset)?),
+                ));
             }
         }
 
         self.flush()?;
-        let Response::Differing(differing) =
-            self.call(&Request::Compare { index, hashes: hashes.clone() }, &[])?
+        let Response::Differing(differing) = self.call(
+            &Request::Compare {
+                index,
+                hashes: hashes.clone(),
+            },
+            &[],
+        )?
         else {
             return Err(invalid());
         };
-        for (start, _) in hashes.into_iter().filter(|(start, _)| differing.contains(start)) {
+        for (start, _) in hashes
+            .into_iter()
+            .filter(|(start, _)| differing.contains(start))
+        {
             self.repair(index, start..end.min(start + CHUNK))?;
         }
         Ok(offset)
@@ -193,7 +255,13 @@ impl Sender<'_> {
 
     /// Repairs a chunk that differs from the replica. Outside a full comparison, it also records the difference.
     fn repair(&mut self, index: usize, chunk: Range<u64>) -> io::Result<()> {
-        let Member { source, progress, reader, is_thin, .. } = &mut self.members[index];
+        let Member {
+            source,
+            progress,
+            reader,
+            is_thin,
+            ..
+        } = &mut self.members[index];
         if progress.base.is_none() {
             source.changes.mark(chunk);
             return Ok(());
@@ -209,16 +277,26 @@ impl Sender<'_> {
     /// Sends the next holes, in rotation. The balloon punches them without a write to the device.
     fn send_holes(&mut self, index: usize) -> io::Result<()> {
         for _ in 0..HOLES_PER_CUT {
-            let Member { progress, reader, size, .. } = &mut self.members[index];
+            let Member {
+                progress,
+                reader,
+                size,
+                ..
+            } = &mut self.members[index];
             if progress.next_hole >= *size {
                 progress.next_hole = 0;
             }
             let start = seek(&reader.file, SeekFrom::Hole(progress.next_hole))?;
-            let end = extents::next_data(&reader.file, start)?.map_or(*size, |data| data.min(*size));
+            let end =
+                extents::next_data(&reader.file, start)?.map_or(*size, |data| data.min(*size));
             let is_last = end == *size;
             progress.next_hole = end;
 
-            self.add(index, start.next_multiple_of(BLOCK)..end / BLOCK * BLOCK, &[])?;
+            self.add(
+                index,
+                start.next_multiple_of(BLOCK)..end / BLOCK * BLOCK,
+                &[],
+            )?;
             if is_last {
                 break;
             }
@@ -241,7 +319,11 @@ impl Sender<'_> {
         if !data.is_empty() {
             self.members[index].progress.sent.insert(range.clone());
         }
-        self.extents.push(Extent { index, range, is_hole: data.is_empty() });
+        self.extents.push(Extent {
+            index,
+            range,
+            is_hole: data.is_empty(),
+        });
         self.data.extend_from_slice(data);
         Ok(())
     }
@@ -259,18 +341,35 @@ impl Sender<'_> {
 
     fn commit(&mut self, began: Instant) -> io::Result<()> {
         let mut cuts = Vec::new();
-        for Member { source, progress, reader, size, .. } in &mut self.members {
+        for Member {
+            source,
+            progress,
+            reader,
+            size,
+            ..
+        } in &mut self.members
+        {
             if reader.file.metadata()?.len() != *size {
                 return Err(grown());
             }
             source.require_no_errors(progress)?;
-            let cut = Cut { number: source.number()?.saturating_add(1), id: random()? };
+            let cut = Cut {
+                number: source.number()?.saturating_add(1),
+                id: random()?,
+            };
             source.set_number(cut.number)?;
             progress.pending = Some(cut);
             cuts.push(cut);
         }
 
-        let Response::Acknowledged = self.call(&Request::Commit { cuts, age: began.elapsed() }, &[])? else {
+        let Response::Acknowledged = self.call(
+            &Request::Commit {
+                cuts,
+                age: began.elapsed(),
+            },
+            &[],
+        )?
+        else {
             return Err(invalid());
         };
         for Member { progress, .. } in &mut self.members {
@@ -284,10 +383,20 @@ impl Sender<'_> {
         protocol::send(self.stream, request, data)?;
         match protocol::receive(self.stream)?.0 {
             Response::Failed { is_full, message } => {
-                let kind = if is_full { ErrorKind::StorageFull } else { ErrorKind::Other };
-                let message: String =
-                    message.chars().filter(|it| !it.is_control()).take(MAX_MESSAGE_CHARS).collect();
-                Err(io::Error::new(kind, format!("the node of the replica has failed: {message}")))
+                let kind = if is_full {
+                    ErrorKind::StorageFull
+                } else {
+                    ErrorKind::Other
+                };
+                let message: String = message
+                    .chars()
+                    .filter(|it| !it.is_control())
+                    .take(MAX_MESSAGE_CHARS)
+                    .collect();
+                Err(io::Error::new(
+                    kind,
+                    format!("the node of the replica has failed: {message}"),
+                ))
             }
             response => Ok(response),
         }

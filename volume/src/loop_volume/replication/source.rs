@@ -85,15 +85,23 @@ impl Source {
             changes.resume(saved.changes);
             progress = saved.progress;
         }
-        Ok(Self { files, changes, progress: Mutex::new(progress), uncompared_bytes: AtomicU64::new(0) })
+        Ok(Self {
+            files,
+            changes,
+            progress: Mutex::new(progress),
+            uncompared_bytes: AtomicU64::new(0),
+        })
     }
 
     /// Leaves the state to the next process, which then need not compare hashes. Cancel the cut in progress first.
     pub fn save(&self) -> io::Result<()> {
         let mut progress = acquire(&self.progress)?;
         let boot_id = boot_id()?;
-        let saved =
-            Saved { boot_id, changes: self.changes.suspend(), progress: std::mem::take(&mut progress) };
+        let saved = Saved {
+            boot_id,
+            changes: self.changes.suspend(),
+            progress: std::mem::take(&mut progress),
+        };
         self.files.write(SAVED, &saved)
     }
 
@@ -114,7 +122,11 @@ impl Source {
     pub fn around_release(&self, release: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
         let volume = &self.files.volume;
         self.while_attached(
-            if volume.size()?.is_some() { LoopDevice::find(&volume.path)? } else { None },
+            if volume.size()?.is_some() {
+                LoopDevice::find(&volume.path)?
+            } else {
+                None
+            },
             release,
         )
     }
@@ -134,7 +146,11 @@ impl Source {
     /// Returns, once, the offset at which the last cut has found a difference from the replica that no write explains.
     /// It means nothing after a cut that has failed.
     pub fn take_difference(&self) -> Option<u64> {
-        self.progress.try_lock()?.difference.take().map(|chunk| chunk.start)
+        self.progress
+            .try_lock()?
+            .difference
+            .take()
+            .map(|chunk| chunk.start)
     }
 
     /// Estimates the data that remains to be compared or sent.
@@ -145,8 +161,13 @@ impl Source {
     /// Returns whether the file is detached, and has not changed since the last cut that `peer` has acknowledged. It is
     /// `false` during a cut.
     pub fn is_copied_to(&self, peer: &str) -> io::Result<bool> {
-        let Some(progress) = self.progress.try_lock() else { return Ok(false) };
-        let is_peer = progress.acknowledged.as_ref().is_some_and(|(node, _)| node == peer);
+        let Some(progress) = self.progress.try_lock() else {
+            return Ok(false);
+        };
+        let is_peer = progress
+            .acknowledged
+            .as_ref()
+            .is_some_and(|(node, _)| node == peer);
         let volume = &self.files.volume;
         Ok(is_peer
             && volume.size()?.is_some()
@@ -174,7 +195,9 @@ impl Source {
         *progress = Progress::default();
         self.changes.reset();
         self.uncompared_bytes.store(0, Ordering::Relaxed);
-        [SAVED, NUMBER].into_iter().try_for_each(|extension| self.files.remove(extension))
+        [SAVED, NUMBER]
+            .into_iter()
+            .try_for_each(|extension| self.files.remove(extension))
     }
 
     /// Fails if the file system has recorded an error since it was last mounted. The replica may not have the damage.
@@ -187,7 +210,9 @@ impl Source {
             let text = fs::read_to_string(device.ext4_setting("last_error_time"))?;
             let error_time: u64 = text.trim().parse().map_err(io::Error::other)?;
             let mut mount_time = [0; 4];
-            device.file().read_exact_at(&mut mount_time, MOUNT_TIME_OFFSET)?;
+            device
+                .file()
+                .read_exact_at(&mut mount_time, MOUNT_TIME_OFFSET)?;
             progress.has_errors = error_time >= u64::from(u32::from_le_bytes(mount_time)).max(1);
         }
 
@@ -204,14 +229,21 @@ impl Source {
     /// Returns the last acknowledged cut, if the file still has that state.
     pub(super) fn unchanged_since(&self, progress: &Progress) -> io::Result<Option<Cut>> {
         self.changes.drain()?;
-        let has_size = progress.acknowledged.as_ref().map(|(_, size)| *size) == self.files.volume.size()?;
-        let has_changes = self.changes.is_incomplete() || self.changes.bytes() + progress.sent.bytes() > 0;
-        Ok(progress.base.filter(|_| has_size && !has_changes && progress.pending.is_none()))
+        let has_size =
+            progress.acknowledged.as_ref().map(|(_, size)| *size) == self.files.volume.size()?;
+        let has_changes =
+            self.changes.is_incomplete() || self.changes.bytes() + progress.sent.bytes() > 0;
+        Ok(progress
+            .base
+            .filter(|_| has_size && !has_changes && progress.pending.is_none()))
     }
 
     /// Begins to compare hashes from the start.
     pub(super) fn start_comparison(&self, progress: &mut Progress) {
-        *progress = Progress { staging: progress.staging, ..Progress::default() };
+        *progress = Progress {
+            staging: progress.staging,
+            ..Progress::default()
+        };
         self.changes.clear();
     }
 
@@ -221,18 +253,26 @@ impl Source {
             progress.base = holding.cut;
         }
         let has_staged = progress.staging.replace(holding.staging) == Some(holding.staging);
-        let can_go_on = if progress.base.is_some() { progress.base == holding.cut } else { has_staged };
+        let can_go_on = if progress.base.is_some() {
+            progress.base == holding.cut
+        } else {
+            has_staged
+        };
 
         if !can_go_on {
             self.start_comparison(progress);
         } else if !has_staged {
-            std::mem::take(&mut progress.sent).ranges(u64::MAX).for_each(|range| self.changes.mark(range));
+            std::mem::take(&mut progress.sent)
+                .ranges(u64::MAX)
+                .for_each(|range| self.changes.mark(range));
         }
     }
 
     /// Makes a replica, which has the state of a cut, the file of the volume.
     pub(super) fn begin_at(&self, cut: Cut) -> io::Result<()> {
-        let Files { volume, replica, .. } = &self.files;
+        let Files {
+            volume, replica, ..
+        } = &self.files;
         let mut progress = acquire(&self.progress)?;
         // Nothing mounts the file before its fingerprint is known.
         let locked = lock(replica.open()?)?;
@@ -245,7 +285,11 @@ impl Source {
         self.changes.reset();
         self.changes.drain()?;
         let acknowledged = Some((String::new(), locked.metadata()?.len()));
-        *progress = Progress { base: Some(cut), acknowledged, ..Progress::default() };
+        *progress = Progress {
+            base: Some(cut),
+            acknowledged,
+            ..Progress::default()
+        };
         replica.sync_dirs()
     }
 
@@ -262,17 +306,27 @@ impl Source {
         match fs::read(self.files.path(NUMBER)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
             // The file is empty after a crash during its creation.
-            bytes => Ok(bytes?.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))),
+            bytes => Ok(bytes?
+                .first_chunk()
+                .map_or(0, |bytes| u64::from_le_bytes(*bytes))),
         }
     }
 
     /// Overwrites the file in place, which works on a full disk.
     pub(super) fn set_number(&self, number: u64) -> io::Result<()> {
         self.files.replica.create_dir()?;
-        let file = File::options().write(true).create(true).truncate(false).open(self.files.path(NUMBER))?;
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(self.files.path(NUMBER))?;
         let is_created = file.metadata()?.len() == 0;
         file.write_all_at(&number.to_le_bytes(), 0)?;
         file.sync_data()?;
-        if is_created { self.files.replica.sync_dirs() } else { Ok(()) }
+        if is_created {
+            self.files.replica.sync_dirs()
+        } else {
+            Ok(())
+        }
     }
 }

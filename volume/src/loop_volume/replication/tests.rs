@@ -22,7 +22,12 @@ thread_local! {
 }
 
 pub(super) fn crash_point() -> io::Result<()> {
-    STEPS.set(STEPS.get().checked_sub(1).ok_or_else(|| io::Error::other("crash"))?);
+    STEPS.set(
+        STEPS
+            .get()
+            .checked_sub(1)
+            .ok_or_else(|| io::Error::other("crash"))?,
+    );
     Ok(())
 }
 
@@ -52,7 +57,9 @@ impl Write for Counted {
         if self.1 > self.2 {
             return Err(ErrorKind::BrokenPipe.into());
         }
-        self.0.write(buffer).inspect(|count| self.1 += *count as u64)
+        self.0
+            .write(buffer)
+            .inspect(|count| self.1 += *count as u64)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -66,7 +73,11 @@ impl Receiver for Node {
     }
 
     fn require_space(&self, bytes: u64) -> io::Result<()> {
-        if bytes > self.space.load(Ordering::Relaxed) { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
+        if bytes > self.space.load(Ordering::Relaxed) {
+            Err(ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
+        }
     }
 
     fn acknowledge(&self, _: &[VolumeId]) -> bool {
@@ -78,11 +89,23 @@ impl Node {
     fn new(content: Content, count: usize) -> Self {
         // Gives this thread a mount namespace.
         Fixture::new(Content::Block, 1);
-        let ids = (1..=count).map(|number| VolumeId { name: format!("pvc-{number}"), content }).collect();
+        let ids = (1..=count)
+            .map(|number| VolumeId {
+                name: format!("pvc-{number}"),
+                content,
+            })
+            .collect();
         let dir = tempfile::tempdir().unwrap();
         let space = AtomicU64::new(u64::MAX);
-        let mut node =
-            Self { dir, ids, sources: vec![], replicas: vec![], space, steps: u32::MAX, limit: u64::MAX };
+        let mut node = Self {
+            dir,
+            ids,
+            sources: vec![],
+            replicas: vec![],
+            space,
+            steps: u32::MAX,
+            limit: u64::MAX,
+        };
         node.restart();
         node
     }
@@ -100,8 +123,16 @@ impl Node {
 
     fn restart(&mut self) {
         let dir = self.dir.path();
-        self.sources = self.ids.iter().map(|id| Source::open(dir, id.clone()).unwrap()).collect();
-        self.replicas = self.ids.iter().map(|id| Arc::new(Replica::new(dir, id.clone()).unwrap())).collect();
+        self.sources = self
+            .ids
+            .iter()
+            .map(|id| Source::open(dir, id.clone()).unwrap())
+            .collect();
+        self.replicas = self
+            .ids
+            .iter()
+            .map(|id| Arc::new(Replica::new(dir, id.clone()).unwrap()))
+            .collect();
     }
 
     fn volume(&self, index: usize) -> &LoopVolume {
@@ -119,7 +150,10 @@ impl Node {
     fn mount(&self, index: usize) {
         fs::create_dir_all(self.mount_point(index)).unwrap();
         let mut mount = || match self.ids[index].content {
-            Content::Ext4 => self.volume(index).mount(&self.mount_point(index), MsFlags::empty(), ""),
+            Content::Ext4 => {
+                self.volume(index)
+                    .mount(&self.mount_point(index), MsFlags::empty(), "")
+            }
             Content::Block => self.volume(index).attach_block().map(drop),
         };
         self.sources[index].around_mount(&mut mount).unwrap();
@@ -138,7 +172,11 @@ impl Node {
             Content::Block => self.volume(index).attach_block().unwrap(),
         };
         let mut file = File::create(path).unwrap();
-        io::copy(&mut File::open("/dev/urandom").unwrap().take(bytes), &mut file).unwrap();
+        io::copy(
+            &mut File::open("/dev/urandom").unwrap().take(bytes),
+            &mut file,
+        )
+        .unwrap();
         file.sync_all().unwrap();
         file
     }
@@ -153,8 +191,14 @@ impl Node {
             });
             let mut stream = Counted(ours, 0, to.limit);
             let group: Vec<_> = self.sources.iter().collect();
-            send_cut(&group, "peer", &mut stream, &Freezer::default(), &AtomicBool::new(false))
-                .map(|_| stream.1)
+            send_cut(
+                &group,
+                "peer",
+                &mut stream,
+                &Freezer::default(),
+                &AtomicBool::new(false),
+            )
+            .map(|_| stream.1)
         })
     }
 
@@ -172,7 +216,11 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        (0..self.ids.len()).for_each(|it| self.volume(it).release(Some(&self.mount_point(it))).unwrap());
+        (0..self.ids.len()).for_each(|it| {
+            self.volume(it)
+                .release(Some(&self.mount_point(it)))
+                .unwrap()
+        });
     }
 }
 
@@ -183,8 +231,15 @@ fn ordered_writer_has_no_gap_in_any_cut() {
     let place = |number: u64| ((number % 2) as usize, number / 2 % SLOTS * BLOCK);
     let [a, b] = Node::pair(Content::Ext4, 2, 16);
     let files = [0, 1].map(|index| {
-        fs::write(a.mount_point(index).join("data"), vec![0; (SLOTS * BLOCK) as usize]).unwrap();
-        File::options().write(true).open(a.mount_point(index).join("data")).unwrap()
+        fs::write(
+            a.mount_point(index).join("data"),
+            vec![0; (SLOTS * BLOCK) as usize],
+        )
+        .unwrap();
+        File::options()
+            .write(true)
+            .open(a.mount_point(index).join("data"))
+            .unwrap()
     });
     let written = AtomicU64::new(0);
     let is_done = AtomicBool::new(false);
@@ -193,7 +248,9 @@ fn ordered_writer_has_no_gap_in_any_cut() {
         scope.spawn(|| {
             for number in (1u64..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
                 let (index, offset) = place(number);
-                files[index].write_all_at(&number.to_le_bytes(), offset).unwrap();
+                files[index]
+                    .write_all_at(&number.to_le_bytes(), offset)
+                    .unwrap();
                 files[index].sync_data().unwrap();
                 written.store(number, Ordering::Relaxed);
             }
@@ -201,7 +258,10 @@ fn ordered_writer_has_no_gap_in_any_cut() {
         let copy = |_| {
             // Other blocks make a round take as long as several writes.
             for index in 0..2 {
-                fs::write(a.mount_point(index).join("other"), vec![1; 3 * MIB as usize / 2])?;
+                fs::write(
+                    a.mount_point(index).join("other"),
+                    vec![1; 3 * MIB as usize / 2],
+                )?;
             }
             let before = written.load(Ordering::Relaxed);
             a.cut(&b)?;
@@ -239,9 +299,16 @@ fn idle_volume_sends_little_and_writes_nothing() {
     let [a, b] = Node::pair(Content::Ext4, 1, 16);
     let times = || {
         let entries = [&a, &b].map(|node| fs::read_dir(node.image(0).parent().unwrap()).unwrap());
-        let mut paths: Vec<_> = entries.into_iter().flatten().map(|entry| entry.unwrap().path()).collect();
+        let mut paths: Vec<_> = entries
+            .into_iter()
+            .flatten()
+            .map(|entry| entry.unwrap().path())
+            .collect();
         paths.extend([a.volume(0).path(), b.image(0).parent().unwrap()].map(Path::to_owned));
-        paths.iter().map(|path| fs::metadata(path).unwrap().modified().unwrap()).collect::<Vec<_>>()
+        paths
+            .iter()
+            .map(|path| fs::metadata(path).unwrap().modified().unwrap())
+            .collect::<Vec<_>>()
     };
     let before = times();
     let status = b.replicas[0].status().unwrap();
@@ -278,7 +345,11 @@ fn restarts_of_pods_and_agents_send_only_changes() {
     // Something else changes the detached file.
     a.release(0);
     a.cut(&b).unwrap();
-    a.volume(0).open().unwrap().write_all_at(b"x", 15 * MIB).unwrap();
+    a.volume(0)
+        .open()
+        .unwrap()
+        .write_all_at(b"x", 15 * MIB)
+        .unwrap();
     assert!(!a.has_base() && !a.sources[0].is_copied_to("peer").unwrap());
     assert!(a.cut(&b).is_ok() && a.is_equal(&b));
 }
@@ -294,8 +365,22 @@ fn lost_events_are_noticed_and_zeroing_is_recorded() {
 
     let tracefs = a.dir.path().join("tracefs");
     fs::create_dir(&tracefs).unwrap();
-    nix::mount::mount(Some("none"), &tracefs, Some("tracefs"), MsFlags::empty(), None::<&str>).unwrap();
-    let name = a.volume(0).attach_block().unwrap().file_name().unwrap().display().to_string();
+    nix::mount::mount(
+        Some("none"),
+        &tracefs,
+        Some("tracefs"),
+        MsFlags::empty(),
+        None::<&str>,
+    )
+    .unwrap();
+    let name = a
+        .volume(0)
+        .attach_block()
+        .unwrap()
+        .file_name()
+        .unwrap()
+        .display()
+        .to_string();
     let inode = fs::metadata(a.volume(0).path()).unwrap().ino();
     let instance = tracefs.join(format!("instances/orlop-{name}-{inode}-replica"));
 
@@ -328,8 +413,19 @@ fn group_has_one_cut_after_a_crash_at_each_step() {
 
         b.steps = u32::MAX;
         b.restart();
-        assert!(b.replicas.iter().all(|replica| replica.status().unwrap().state == State::Complete));
-        assert!(if steps < 2 { images(&b) == before } else { a.is_equal(&b) }, "{steps}");
+        assert!(
+            b.replicas
+                .iter()
+                .all(|replica| replica.status().unwrap().state == State::Complete)
+        );
+        assert!(
+            if steps < 2 {
+                images(&b) == before
+            } else {
+                a.is_equal(&b)
+            },
+            "{steps}"
+        );
         assert!(a.has_base() && a.cut(&b).is_ok() && a.is_equal(&b));
     }
 }
@@ -345,7 +441,10 @@ fn broken_connection_does_not_restart_a_copy() {
         }
         b.limit = 14 * MIB;
         a.cut(&b).unwrap_err();
-        assert_eq!(b.replicas[0].status().unwrap().state == State::Partial, is_first_copy);
+        assert_eq!(
+            b.replicas[0].status().unwrap().state == State::Partial,
+            is_first_copy
+        );
         assert!(a.cut(&b).unwrap() < 14 * MIB && a.is_equal(&b));
     }
 }
@@ -360,7 +459,10 @@ fn full_disk_keeps_the_last_cut_and_frees_the_staged_blocks() {
     for space in [0, 2 * MIB] {
         b.space.store(space, Ordering::Relaxed);
         assert_eq!(a.cut(&b).unwrap_err().kind(), ErrorKind::StorageFull);
-        assert!(fs::read(b.image(0)).unwrap() == before && !b.image(0).with_extension("staged").exists());
+        assert!(
+            fs::read(b.image(0)).unwrap() == before
+                && !b.image(0).with_extension("staged").exists()
+        );
     }
 
     b.space.store(u64::MAX, Ordering::Relaxed);
@@ -379,7 +481,12 @@ fn thin_replica_follows_the_balloon_and_can_be_promoted_while_mounted() {
 
     a.write(0, BLOCK);
     rustix::fs::syncfs(File::open(a.mount_point(0)).unwrap()).unwrap();
-    a.volume(0).balloon().unwrap().unwrap().inflate(256 * MIB).unwrap();
+    a.volume(0)
+        .balloon()
+        .unwrap()
+        .unwrap()
+        .inflate(256 * MIB)
+        .unwrap();
     a.cut(&b).unwrap();
     assert!(allocated(b.image(0)) < before - 8 * MIB);
 
@@ -387,7 +494,14 @@ fn thin_replica_follows_the_balloon_and_can_be_promoted_while_mounted() {
     b.mount(0);
     let [ours, theirs] = [&a, &b].map(|node| fs::read(node.mount_point(0).join("data")).unwrap());
     assert!(ours == theirs);
-    let unallocated = b.volume(0).balloon().unwrap().unwrap().usage().unwrap().unallocated;
+    let unallocated = b
+        .volume(0)
+        .balloon()
+        .unwrap()
+        .unwrap()
+        .usage()
+        .unwrap()
+        .unallocated;
     assert!(allocated(b.volume(0).path()) + unallocated >= 256 * MIB);
     assert!(a.cut(&b).is_err() && !b.image(0).exists());
 }
@@ -402,7 +516,8 @@ fn switchover_goes_on_without_comparing() {
         assert!(from.replicas[0].demote(&from.sources[0]).is_err());
         from.cut(to).unwrap();
         assert!(
-            from.sources[0].is_copied_to("peer").unwrap() && !from.sources[0].is_copied_to("other").unwrap()
+            from.sources[0].is_copied_to("peer").unwrap()
+                && !from.sources[0].is_copied_to("other").unwrap()
         );
 
         from.replicas[0].demote(&from.sources[0]).unwrap();
@@ -426,7 +541,11 @@ fn replica_that_is_ahead_is_kept() {
     a.restart();
     assert!(a.cut(&b).is_ok() && a.is_equal(&b));
     let kept = list(b.dir.path()).unwrap().remove(0);
-    assert!(b.ids[0].kept_number(kept.path().file_stem().unwrap().to_str().unwrap()).is_some());
+    assert!(
+        b.ids[0]
+            .kept_number(kept.path().file_stem().unwrap().to_str().unwrap())
+            .is_some()
+    );
     assert!(fs::read(kept.path()).unwrap() == ahead);
 
     for count in 2..=MAX_KEPT + 1 {
@@ -443,14 +562,18 @@ fn file_system_with_errors_is_not_copied() {
     let [a, b] = Node::pair(Content::Ext4, 1, 16);
     let before = fs::read(b.image(0)).unwrap();
     a.write(0, BLOCK);
-    let device = crate::loop_device::LoopDevice::find(a.volume(0).path()).unwrap().unwrap();
+    let device = crate::loop_device::LoopDevice::find(a.volume(0).path())
+        .unwrap()
+        .unwrap();
     fs::write(device.ext4_setting("trigger_fs_error"), "test").unwrap();
     drop(device);
 
     // The kernel can record the error in the background.
     assert!((0..100).any(|_| {
         std::thread::sleep(Duration::from_millis(10));
-        a.sources[0].require_no_errors(&mut a.sources[0].progress.lock()).is_err()
+        a.sources[0]
+            .require_no_errors(&mut a.sources[0].progress.lock())
+            .is_err()
     }));
     assert!(a.cut(&b).unwrap_err().to_string().contains("has errors"));
     a.release(0);
@@ -464,7 +587,12 @@ fn difference_that_no_write_explains_is_repaired_and_reported() {
     a.volume(0).create(2 * protocol::CHUNK, &IDENTITY).unwrap();
     a.write(0, 2 * protocol::CHUNK);
     a.cut(&b).unwrap();
-    File::options().write(true).open(b.image(0)).unwrap().write_all_at(b"damage", protocol::CHUNK).unwrap();
+    File::options()
+        .write(true)
+        .open(b.image(0))
+        .unwrap()
+        .write_all_at(b"damage", protocol::CHUNK)
+        .unwrap();
     let found = (0..64).find_map(|_| {
         a.write(0, BLOCK);
         assert!(a.has_base() && a.cut(&b).is_ok());
@@ -479,24 +607,59 @@ fn invalid_requests_leave_the_replica_unchanged() {
     use protocol::{Extent, Offer, Request, Response};
 
     let [a, b] = Node::pair(Content::Block, 1, 1);
-    let write = |index, range| Request::Write(vec![Extent { index, range, is_hole: false }]);
+    let write = |index, range| {
+        Request::Write(vec![Extent {
+            index,
+            range,
+            is_hole: false,
+        }])
+    };
     let requests = [
         write(1, 0..BLOCK),
         write(0, 1..BLOCK + 1),
         write(0, 0..2 * BLOCK),
         write(0, MIB..MIB + BLOCK),
-        Request::Compare { index: 0, hashes: vec![(u64::MAX, 0)] },
-        Request::Commit { cuts: Vec::new(), age: Duration::ZERO },
-        Request::Begin { volumes: Vec::new(), idle_for: None },
+        Request::Compare {
+            index: 0,
+            hashes: vec![(u64::MAX, 0)],
+        },
+        Request::Commit {
+            cuts: Vec::new(),
+            age: Duration::ZERO,
+        },
+        Request::Begin {
+            volumes: Vec::new(),
+            idle_for: None,
+        },
     ];
     for request in requests {
         let volume = a.ids[0].clone();
-        let offer = Offer { volume, size: MIB, is_thin: false, number: 9, base: None, staging: None };
+        let offer = Offer {
+            volume,
+            size: MIB,
+            is_thin: false,
+            number: 9,
+            base: None,
+            staging: None,
+        };
         let (mut ours, mut theirs) = UnixStream::pair().unwrap();
-        protocol::send(&mut ours, &Request::Begin { volumes: vec![offer], idle_for: None }, &[]).unwrap();
+        protocol::send(
+            &mut ours,
+            &Request::Begin {
+                volumes: vec![offer],
+                idle_for: None,
+            },
+            &[],
+        )
+        .unwrap();
         protocol::send(&mut ours, &request, &[1; BLOCK as usize]).unwrap();
-        assert_eq!(serve(&mut theirs, &b).unwrap_err().kind(), ErrorKind::InvalidData);
-        assert!(matches!(protocol::receive(&mut ours).unwrap().0, Response::Begun(_)) && a.is_equal(&b));
+        assert_eq!(
+            serve(&mut theirs, &b).unwrap_err().kind(),
+            ErrorKind::InvalidData
+        );
+        assert!(
+            matches!(protocol::receive(&mut ours).unwrap().0, Response::Begun(_)) && a.is_equal(&b)
+        );
     }
 
     // All these connections were later ones.

@@ -26,13 +26,19 @@ impl SmallDisk {
         fs::create_dir(&mount_point).unwrap();
         let volume = LoopVolume::new(&disk.mount_point, "pvc-thin", Content::Ext4).unwrap();
         volume.create_thin(8192 * MIB, &IDENTITY).unwrap();
-        let this = Self { volume, mount_point, disk };
+        let this = Self {
+            volume,
+            mount_point,
+            disk,
+        };
         this.mount();
         this
     }
 
     fn mount(&self) {
-        self.volume.mount(&self.mount_point, MsFlags::empty(), "").unwrap();
+        self.volume
+            .mount(&self.mount_point, MsFlags::empty(), "")
+            .unwrap();
     }
 
     fn balloon(&self) -> Balloon {
@@ -57,10 +63,15 @@ impl SmallDisk {
             fs::create_dir(&dir)?;
             File::create(dir.join("file"))?.write_all(&[1; 1 << 17])
         };
-        let (count, error) = (0..).find_map(|number| Some((number, write(number).err()?))).unwrap();
+        let (count, error) = (0..)
+            .find_map(|number| Some((number, write(number).err()?)))
+            .unwrap();
         assert_eq!(error.kind(), ErrorKind::StorageFull);
         self.balloon().sync().unwrap();
-        assert!(free_mib > 0 && count >= free_mib * 7, "{count} files in {free_mib} MiB");
+        assert!(
+            free_mib > 0 && count >= free_mib * 7,
+            "{count} files in {free_mib} MiB"
+        );
     }
 
     /// Unmounts the volume and checks it. Returns its size in MiB.
@@ -85,13 +96,19 @@ fn writer_gets_enospc_and_no_io_error_when_the_disk_is_full() {
     assert!(small.allocated_mib() <= small.volume.bytes_to_create_thin(8192 * MIB).unwrap() / MIB);
     small.balloon().deflate(8 * MIB).unwrap();
     small.fill_disk();
-    assert_eq!(small.balloon().deflate(8 * MIB).unwrap_err().kind(), ErrorKind::StorageFull);
+    assert_eq!(
+        small.balloon().deflate(8 * MIB).unwrap_err().kind(),
+        ErrorKind::StorageFull
+    );
     small.fill_volume();
     assert_eq!(small.check(), 8192);
 
     small.mount();
     small.mount();
-    assert_eq!(fs::read(small.mount_point.join("dir-9/file")).unwrap(), [1; 1 << 17]);
+    assert_eq!(
+        fs::read(small.mount_point.join("dir-9/file")).unwrap(),
+        [1; 1 << 17]
+    );
 }
 
 #[test]
@@ -104,7 +121,10 @@ fn deleted_data_is_neither_in_a_snapshot_nor_kept_on_the_disk() {
     fs::remove_file(small.mount_point.join("deleted")).unwrap();
     assert!(snapshot::needed_bytes(&small.volume).unwrap() < 2 * MIB);
     let target = snapshot::file(&small.disk.mount_point, "snapshot-1", Content::Ext4).unwrap();
-    let snapshots = [Snapshot { source: small.volume.clone(), target: target.clone() }];
+    let snapshots = [Snapshot {
+        source: small.volume.clone(),
+        target: target.clone(),
+    }];
     snapshot::take(&snapshots, &Freezer::default(), Duration::from_secs(600)).unwrap();
     assert!(fs::metadata(target.path()).unwrap().blocks() * 512 < 2 * MIB);
 
@@ -117,7 +137,10 @@ fn deleted_data_is_neither_in_a_snapshot_nor_kept_on_the_disk() {
     small.volume.create_copy(9000 * MIB, &target).unwrap();
     small.fill_disk();
     small.mount();
-    assert_eq!(fs::read_to_string(small.mount_point.join("kept")).unwrap(), "data");
+    assert_eq!(
+        fs::read_to_string(small.mount_point.join("kept")).unwrap(),
+        "data"
+    );
     small.fill_volume();
     assert_eq!(small.check(), 9000);
 }
@@ -129,7 +152,13 @@ fn expanded_volume_has_no_free_block_that_is_not_allocated() {
     small.volume.extend(9000 * MIB).unwrap();
     if let Err(error) = small.volume.expand(&small.mount_point) {
         // The process lacks CAP_SYS_RESOURCE, or the disk has no room for a whole block group.
-        assert!(matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::StorageFull), "{error}");
+        assert!(
+            matches!(
+                error.kind(),
+                ErrorKind::PermissionDenied | ErrorKind::StorageFull
+            ),
+            "{error}"
+        );
     }
     small.check();
     small.mount();

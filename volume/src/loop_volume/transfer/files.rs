@@ -17,9 +17,19 @@ const MAX_XATTR_BYTES: usize = 64 << 10;
 
 /// Opens a path below `root` without following symbolic links, which pods control.
 pub(super) fn open_beneath(root: &OwnedFd, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+    let path = if path.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        path
+    };
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    Ok(rustix::fs::openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve)?)
+    Ok(rustix::fs::openat2(
+        root,
+        path,
+        flags | OFlags::CLOEXEC,
+        Mode::empty(),
+        resolve,
+    )?)
 }
 
 /// Returns a path of an open file, for system calls that take no descriptor.
@@ -31,7 +41,10 @@ fn read_xattrs(location: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut buffer = [MaybeUninit::<u8>::uninit(); MAX_XATTR_BYTES];
     let names = rustix::fs::llistxattr(location, &mut buffer)?.0.to_vec();
     let mut xattrs = Vec::new();
-    for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+    for name in names
+        .split(|byte| *byte == 0)
+        .filter(|name| !name.is_empty())
+    {
         let (value, _) = rustix::fs::lgetxattr(location, OsStr::from_bytes(name), &mut buffer)?;
         let name = String::from_utf8(name.to_vec())
             .map_err(|_| io::Error::other("the name of an extended attribute is not UTF-8"))?;
@@ -44,7 +57,11 @@ fn read_xattrs(location: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
 /// Reads the metadata of the file at `location`, whose path in its volume is `path`.
 pub(super) fn read_entry(location: &Path, path: PathBuf) -> io::Result<Entry> {
     let metadata = fs::symlink_metadata(location)?;
-    let target = if metadata.is_symlink() { fs::read_link(location)? } else { PathBuf::new() };
+    let target = if metadata.is_symlink() {
+        fs::read_link(location)?
+    } else {
+        PathBuf::new()
+    };
     Ok(Entry {
         target: target.into_os_string().into_vec(),
         xattrs: read_xattrs(location)?,
@@ -59,7 +76,11 @@ pub(super) fn entry_of(path: PathBuf, metadata: &Metadata) -> Entry {
         mode: metadata.mode(),
         uid: metadata.uid(),
         gid: metadata.gid(),
-        size: if metadata.is_file() { metadata.len() } else { 0 },
+        size: if metadata.is_file() {
+            metadata.len()
+        } else {
+            0
+        },
         inode: metadata.ino(),
         links: metadata.nlink(),
         device: metadata.rdev(),

@@ -66,9 +66,18 @@ fn walk(root: &OwnedFd, budget: &mut usize, is_cancelled: &AtomicBool) -> io::Re
         if entry.file_type() == FileType::Directory {
             let first = pending.len();
             // A pod may delete a file, but not during the listing that counts.
-            let listed = if_exists(read_children(root, entry.path(), &mut pending, budget, is_cancelled));
+            let listed = if_exists(read_children(
+                root,
+                entry.path(),
+                &mut pending,
+                budget,
+                is_cancelled,
+            ));
             listed.map_err(|error| {
-                io::Error::new(error.kind(), format!("cannot list directory {:.200?}: {error}", entry.path()))
+                io::Error::new(
+                    error.kind(),
+                    format!("cannot list directory {:.200?}: {error}", entry.path()),
+                )
             })?;
             pending[first..].sort_unstable_by(|a, b| b.path.cmp(&a.path));
         }
@@ -89,10 +98,13 @@ fn read_children(
     for child in fs::read_dir(path_of(&directory))? {
         check(is_cancelled)?;
         let child = child?;
-        let Some(entry) = if_exists(read_entry(&child.path(), path.join(child.file_name())))? else {
+        let Some(entry) = if_exists(read_entry(&child.path(), path.join(child.file_name())))?
+        else {
             continue;
         };
-        *budget = budget.checked_sub(entry.memory()).ok_or_else(|| io::Error::other("too many files"))?;
+        *budget = budget
+            .checked_sub(entry.memory())
+            .ok_or_else(|| io::Error::other("too many files"))?;
         entries.push(entry);
     }
     Ok(())
@@ -100,27 +112,51 @@ fn read_children(
 
 /// Returns the ranges of a device that hold these files, after a check that the node has the space to add them to `copy`.
 fn blocks_to_copy(node: &Node, copy: &BlockCopy, files: &Mappings) -> io::Result<Vec<Range<u64>>> {
-    let blocks = extents::merge(files.values().flatten().map(|it| it.device.clone()).collect());
-    (node.require_copy_space)(extents::total(&blocks).saturating_sub(extents::total(&copy.copied))).map_err(
-        |error| io::Error::other(format!("cannot copy the files that are being written: {error}")),
-    )?;
+    let blocks = extents::merge(
+        files
+            .values()
+            .flatten()
+            .map(|it| it.device.clone())
+            .collect(),
+    );
+    (node.require_copy_space)(extents::total(&blocks).saturating_sub(extents::total(&copy.copied)))
+        .map_err(|error| {
+            io::Error::other(format!(
+                "cannot copy the files that are being written: {error}"
+            ))
+        })?;
     Ok(blocks)
 }
 
 fn check(is_cancelled: &AtomicBool) -> io::Result<()> {
-    if is_cancelled.load(Ordering::Relaxed) { Err(ErrorKind::Interrupted.into()) } else { Ok(()) }
+    if is_cancelled.load(Ordering::Relaxed) {
+        Err(ErrorKind::Interrupted.into())
+    } else {
+        Ok(())
+    }
 }
 
 /// Reads a part of a file from a copy of its blocks. `data` keeps its zeros where the file has none.
-fn read_mapped(blocks: &File, mappings: &[Mapping], data: &mut [u8], offset: u64) -> io::Result<()> {
+fn read_mapped(
+    blocks: &File,
+    mappings: &[Mapping],
+    data: &mut [u8],
+    offset: u64,
+) -> io::Result<()> {
     let end = offset + data.len() as u64;
     let end_of = |mapping: &Mapping| mapping.offset + (mapping.device.end - mapping.device.start);
     let first = mappings.partition_point(|mapping| end_of(mapping) <= offset);
 
-    for mapping in mappings[first..].iter().take_while(|mapping| mapping.offset < end) {
+    for mapping in mappings[first..]
+        .iter()
+        .take_while(|mapping| mapping.offset < end)
+    {
         let start = mapping.offset.max(offset);
         let part = (start - offset) as usize..(end_of(mapping).min(end) - offset) as usize;
-        blocks.read_exact_at(&mut data[part], mapping.device.start + (start - mapping.offset))?;
+        blocks.read_exact_at(
+            &mut data[part],
+            mapping.device.start + (start - mapping.offset),
+        )?;
     }
     Ok(())
 }
@@ -132,22 +168,36 @@ impl Reader {
     pub fn open(volumes: Vec<LoopVolume>) -> io::Result<Self> {
         let open = |volume: LoopVolume| {
             volume.open()?;
-            let root = (volume.content == Content::Ext4).then(|| open_root(&volume.attach()?)).transpose()?;
+            let root = (volume.content == Content::Ext4)
+                .then(|| open_root(&volume.attach()?))
+                .transpose()?;
             Ok(Source { volume, root })
         };
         let sources = volumes.into_iter().map(open).collect::<io::Result<_>>()?;
-        Ok(Self { sources, listings: Vec::new(), first_listed: None, copies: HashMap::new() })
+        Ok(Self {
+            sources,
+            listings: Vec::new(),
+            first_listed: None,
+            copies: HashMap::new(),
+        })
     }
 
     /// Returns whether the reader has opened exactly these volumes.
     pub fn has_opened(&self, volumes: &[LoopVolume]) -> bool {
-        self.sources.iter().map(|source| source.volume.path()).eq(volumes.iter().map(LoopVolume::path))
+        self.sources
+            .iter()
+            .map(|source| source.volume.path())
+            .eq(volumes.iter().map(LoopVolume::path))
     }
 
     /// Lists all volumes at one point in time.
     pub fn list(&mut self, node: &Node, freeze_timeout: Duration) -> io::Result<&[Listing]> {
         (self.listings, self.copies) = (Vec::new(), HashMap::new());
-        let roots = self.sources.iter().flat_map(|source| &source.root).map(OwnedFd::try_clone);
+        let roots = self
+            .sources
+            .iter()
+            .flat_map(|source| &source.root)
+            .map(OwnedFd::try_clone);
         let roots = roots.collect::<io::Result<Vec<_>>>()?;
 
         let mut copies = self.begin_copies(node)?;
@@ -155,22 +205,27 @@ impl Reader {
 
         // Freeze the file systems, list them, and complete the copies.
         let (_, marker) = snapshot::create_freeze_marker(node.dir)?;
-        let listed = node.freezer.while_frozen(roots, freeze_timeout, |is_cancelled| {
-            let listings = self.list_sources(is_cancelled)?;
-            let mut changed = Vec::new();
-            for (index, copy) in &mut copies {
-                let files = self.map_changed(*index, &listings, true)?;
-                copy.update(blocks_to_copy(node, copy, &files)?, &|| is_cancelled.load(Ordering::Relaxed))?;
-                changed.push(files);
-            }
-            // A write after the thaw must get a later time than any write before the freeze.
-            std::thread::sleep(2 * CLOCK_TICK);
-            Ok((listings, changed, clock_gettime(ClockId::RealtimeCoarse)))
-        });
+        let listed = node
+            .freezer
+            .while_frozen(roots, freeze_timeout, |is_cancelled| {
+                let listings = self.list_sources(is_cancelled)?;
+                let mut changed = Vec::new();
+                for (index, copy) in &mut copies {
+                    let files = self.map_changed(*index, &listings, true)?;
+                    copy.update(blocks_to_copy(node, copy, &files)?, &|| {
+                        is_cancelled.load(Ordering::Relaxed)
+                    })?;
+                    changed.push(files);
+                }
+                // A write after the thaw must get a later time than any write before the freeze.
+                std::thread::sleep(2 * CLOCK_TICK);
+                Ok((listings, changed, clock_gettime(ClockId::RealtimeCoarse)))
+            });
         fs::remove_file(marker)?;
 
         let (listings, changed, time) = listed?;
-        self.first_listed.get_or_insert((time.tv_sec, time.tv_nsec as i32));
+        self.first_listed
+            .get_or_insert((time.tv_sec, time.tv_nsec as i32));
         self.listings = listings;
         for ((index, copy), files) in copies.into_iter().zip(changed) {
             self.copies.insert(index, (copy.target, files));
@@ -180,8 +235,13 @@ impl Reader {
 
     /// Returns the next part of a file of the last listing. `None` if the file has changed since.
     pub fn read(&self, volume: usize, entry: usize, offset: u64) -> io::Result<Option<Vec<u8>>> {
-        let entry = self.listings.get(volume).and_then(|listing| listing.entries.get(entry));
-        let entry = entry.filter(|entry| offset < entry.size).ok_or(ErrorKind::InvalidInput)?;
+        let entry = self
+            .listings
+            .get(volume)
+            .and_then(|listing| listing.entries.get(entry));
+        let entry = entry
+            .filter(|entry| offset < entry.size)
+            .ok_or(ErrorKind::InvalidInput)?;
         let mut data = vec![0; (entry.size - offset).min(MAX_PART_BYTES as u64) as usize];
 
         // Prefer the copy that was made during the freeze.
@@ -192,7 +252,9 @@ impl Reader {
             return Ok(Some(data));
         }
 
-        let Some(file) = self.sources[volume].open(entry)? else { return Ok(None) };
+        let Some(file) = self.sources[volume].open(entry)? else {
+            return Ok(None);
+        };
         let read = file.read_exact_at(&mut data, offset);
         // A write changes the time before the data, so the check must follow the read.
         let now = entry_of(PathBuf::new(), &file.metadata()?);
@@ -204,7 +266,10 @@ impl Reader {
 
     fn list_sources(&self, is_cancelled: &AtomicBool) -> io::Result<Vec<Listing>> {
         let mut budget = MAX_LISTING_BYTES;
-        self.sources.iter().map(|source| source.list(&mut budget, is_cancelled)).collect()
+        self.sources
+            .iter()
+            .map(|source| source.list(&mut budget, is_cancelled))
+            .collect()
     }
 
     /// Returns an empty copy for each file system, with the index of its source. The first listing needs none. A block
@@ -215,7 +280,10 @@ impl Reader {
             if root.is_some() && self.first_listed.is_some() {
                 let (file, path) = snapshot::create_freeze_marker(node.dir)?;
                 fs::remove_file(path)?;
-                copies.push((index, BlockCopy::new(volume, Some(&volume.attach()?), file)?));
+                copies.push((
+                    index,
+                    BlockCopy::new(volume, Some(&volume.attach()?), file)?,
+                ));
             }
         }
         Ok(copies)
@@ -224,7 +292,9 @@ impl Reader {
     /// Copies the changed files while pods write, and returns how many bytes that took.
     fn prepare(&self, node: &Node, copies: &mut [(usize, BlockCopy)]) -> io::Result<u64> {
         // This also fills the caches of the kernel, which shortens the freeze. It can fail while pods write.
-        let Ok(listings) = self.list_sources(&AtomicBool::new(false)) else { return Ok(0) };
+        let Ok(listings) = self.list_sources(&AtomicBool::new(false)) else {
+            return Ok(0);
+        };
 
         let mut bytes = 0;
         for (index, copy) in copies {
@@ -240,22 +310,40 @@ impl Reader {
     }
 
     /// Returns where those files of a source are on its device that have changed since the first listing.
-    fn map_changed(&self, index: usize, listings: &[Listing], is_frozen: bool) -> io::Result<Mappings> {
-        let is_changed = |it: &&Entry| it.size > 0 && self.first_listed.is_some_and(|time| it.ctime >= time);
-        let changed = listings[index].entries.iter().filter(is_changed).map(|entry| (entry.inode, entry));
+    fn map_changed(
+        &self,
+        index: usize,
+        listings: &[Listing],
+        is_frozen: bool,
+    ) -> io::Result<Mappings> {
+        let is_changed =
+            |it: &&Entry| it.size > 0 && self.first_listed.is_some_and(|time| it.ctime >= time);
+        let changed = listings[index]
+            .entries
+            .iter()
+            .filter(is_changed)
+            .map(|entry| (entry.inode, entry));
 
         let mut budget = MAX_EXTENTS;
         let mut files = Mappings::new();
         for (inode, entry) in changed.collect::<HashMap<_, _>>() {
             let locked = || io::Error::other(format!("a pod holds a lease on {:?}", entry.path()));
-            let file = self.sources[index].open(entry).and_then(|file| file.ok_or_else(locked));
+            let file = self.sources[index]
+                .open(entry)
+                .and_then(|file| file.ok_or_else(locked));
             let mappings = match file.and_then(|file| extents::mappings(&file, 0, budget)) {
                 // A pod may have replaced the file. It is left for a later round.
                 Err(_) if !is_frozen => continue,
                 mappings => mappings?,
             };
             budget -= mappings.len();
-            files.insert(inode, mappings.into_iter().filter(|mapping| mapping.has_data).collect());
+            files.insert(
+                inode,
+                mappings
+                    .into_iter()
+                    .filter(|mapping| mapping.has_data)
+                    .collect(),
+            );
         }
         Ok(files)
     }
@@ -273,12 +361,24 @@ impl Source {
                 return Err(io::Error::new(ErrorKind::ResourceBusy, message));
             }
             None => {
-                let root = Entry { mode: FileType::Directory.as_raw_mode() | 0o700, ..Entry::default() };
-                vec![root, Entry { links: 1, ..entry_of("device".into(), &metadata) }]
+                let root = Entry {
+                    mode: FileType::Directory.as_raw_mode() | 0o700,
+                    ..Entry::default()
+                };
+                vec![
+                    root,
+                    Entry {
+                        links: 1,
+                        ..entry_of("device".into(), &metadata)
+                    },
+                ]
             }
         };
 
-        let length = entries.iter().map(|entry| entry.size).fold(0, u64::saturating_add);
+        let length = entries
+            .iter()
+            .map(|entry| entry.size)
+            .fold(0, u64::saturating_add);
         if length / MAX_SPARSE_FACTOR > metadata.len() {
             let message = format!(
                 "sparse files or hard links make its files over {MAX_SPARSE_FACTOR} times as large as the volume"
@@ -286,20 +386,40 @@ impl Source {
             return Err(io::Error::other(message));
         }
 
-        let layout = self.root.as_ref().map(|_| ext4::layout(&self.volume.open()?)).transpose()?;
-        let (journal_blocks, blocks_per_group, inodes_per_group) =
-            layout.map_or((0, 0, 0), |it| (it.journal_blocks, it.blocks_per_group, it.inodes_per_group));
-        let size = Size { bytes: metadata.len(), journal_blocks, blocks_per_group, inodes_per_group };
+        let layout = self
+            .root
+            .as_ref()
+            .map(|_| ext4::layout(&self.volume.open()?))
+            .transpose()?;
+        let (journal_blocks, blocks_per_group, inodes_per_group) = layout.map_or((0, 0, 0), |it| {
+            (it.journal_blocks, it.blocks_per_group, it.inodes_per_group)
+        });
+        let size = Size {
+            bytes: metadata.len(),
+            journal_blocks,
+            blocks_per_group,
+            inodes_per_group,
+        };
         Ok(Listing { size, entries })
     }
 
     /// Opens the file at the path of an entry. `None` if a pod has removed or replaced it, or holds a lease on it.
     fn open(&self, entry: &Entry) -> io::Result<Option<File>> {
-        const CHANGED: [Errno; 6] =
-            [Errno::NOENT, Errno::NOTDIR, Errno::LOOP, Errno::AGAIN, Errno::NXIO, Errno::ACCESS];
-        let Some(root) = &self.root else { return self.volume.open().map(Some) };
+        const CHANGED: [Errno; 6] = [
+            Errno::NOENT,
+            Errno::NOTDIR,
+            Errno::LOOP,
+            Errno::AGAIN,
+            Errno::NXIO,
+            Errno::ACCESS,
+        ];
+        let Some(root) = &self.root else {
+            return self.volume.open().map(Some);
+        };
         match open_beneath(root, entry.path(), OFlags::RDONLY | OFlags::NONBLOCK) {
-            Err(error) if Errno::from_io_error(&error).is_some_and(|it| CHANGED.contains(&it)) => Ok(None),
+            Err(error) if Errno::from_io_error(&error).is_some_and(|it| CHANGED.contains(&it)) => {
+                Ok(None)
+            }
             file => Ok(Some(file?.into())),
         }
     }

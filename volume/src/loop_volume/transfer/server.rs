@@ -54,7 +54,11 @@ enum WriterError {
 pub fn serve(node: &Node, input: impl Read, output: impl Write) -> io::Result<()> {
     let mut input = BufReader::new(input);
     let mut output = BufWriter::new(output);
-    let mut session = Session { node, reader: None, writer: Err(WriterError::NotCreated) };
+    let mut session = Session {
+        node,
+        reader: None,
+        writer: Err(WriterError::NotCreated),
+    };
 
     loop {
         let (request, data) = match receive(&mut input) {
@@ -84,15 +88,22 @@ impl Session<'_> {
     ) -> io::Result<Option<(Response, Vec<u8>)>> {
         match request {
             Request::Exists(volume) => {
-                return Ok(Some((Response::Exists(self.volume(&volume)?.size()?.is_some()), Vec::new())));
+                return Ok(Some((
+                    Response::Exists(self.volume(&volume)?.size()?.is_some()),
+                    Vec::new(),
+                )));
             }
             Request::CheckSpace { bytes } => (self.node.check_space)(bytes)?,
             Request::SetAside { volume, name } => {
                 self.reader = None;
-                self.volume(&volume)?.set_aside(&self.volume(&VolumeId { name, ..volume })?)?;
+                self.volume(&volume)?
+                    .set_aside(&self.volume(&VolumeId { name, ..volume })?)?;
             }
             Request::ListReplaced(volume) => {
-                return Ok(Some((Response::Replaced(self.replaced(&volume)?), Vec::new())));
+                return Ok(Some((
+                    Response::Replaced(self.replaced(&volume)?),
+                    Vec::new(),
+                )));
             }
             Request::Recover { volume, number } => {
                 self.volume(&volume)?.recover(number)?;
@@ -100,7 +111,8 @@ impl Session<'_> {
             }
             Request::Rename { volume, name } => {
                 self.reader = None;
-                self.volume(&volume)?.rename(&self.volume(&VolumeId { name, ..volume })?)?;
+                self.volume(&volume)?
+                    .rename(&self.volume(&VolumeId { name, ..volume })?)?;
                 (self.node.on_new_volume)();
             }
             Request::Delete(volume) => {
@@ -108,22 +120,48 @@ impl Session<'_> {
                 self.reader = None;
                 self.volume(&volume)?.delete()?;
             }
-            Request::List { volumes, freeze_timeout } => self.list(&volumes, freeze_timeout, output)?,
-            Request::Read { volume, entry, offset } => {
-                let data =
-                    self.reader.as_ref().ok_or(ErrorKind::InvalidInput)?.read(volume, entry, offset)?;
-                return Ok(Some(data.map_or((Response::Changed, Vec::new()), |data| (Response::Done, data))));
+            Request::List {
+                volumes,
+                freeze_timeout,
+            } => self.list(&volumes, freeze_timeout, output)?,
+            Request::Read {
+                volume,
+                entry,
+                offset,
+            } => {
+                let data = self
+                    .reader
+                    .as_ref()
+                    .ok_or(ErrorKind::InvalidInput)?
+                    .read(volume, entry, offset)?;
+                return Ok(Some(data.map_or((Response::Changed, Vec::new()), |data| {
+                    (Response::Done, data)
+                })));
             }
-            Request::Create { volume, size, replace } => {
+            Request::Create {
+                volume,
+                size,
+                replace,
+            } => {
                 self.writer = Err(WriterError::NotCreated);
                 (self.node.require_space)(self.volume(&volume)?.bytes_to_restore(size)?)?;
-                self.writer =
-                    Ok(Writer::create(self.volume(&volume)?, size, replace, &(self.node.new_identity)())?);
+                self.writer = Ok(Writer::create(
+                    self.volume(&volume)?,
+                    size,
+                    replace,
+                    &(self.node.new_identity)(),
+                )?);
             }
             Request::Add(entry) => return self.write(|writer| writer.add(entry)),
-            Request::Link { path, existing } => return self.write(|writer| writer.link(&path, &existing)),
+            Request::Link { path, existing } => {
+                return self.write(|writer| writer.link(&path, &existing));
+            }
             Request::Append => return self.write(|writer| writer.append(data)),
-            Request::Check => drop(self.writer.as_ref().map_err(|error| io::Error::other(error.clone()))?),
+            Request::Check => drop(
+                self.writer
+                    .as_ref()
+                    .map_err(|error| io::Error::other(error.clone()))?,
+            ),
             Request::Commit => {
                 std::mem::replace(&mut self.writer, Err(WriterError::NotCreated))
                     .map_err(io::Error::other)?
@@ -141,8 +179,15 @@ impl Session<'_> {
         freeze_timeout: Duration,
         output: &mut impl Write,
     ) -> io::Result<()> {
-        let volumes = ids.iter().map(|id| self.volume(id)).collect::<io::Result<Vec<_>>>()?;
-        let reader = match self.reader.take().filter(|reader| reader.has_opened(&volumes)) {
+        let volumes = ids
+            .iter()
+            .map(|id| self.volume(id))
+            .collect::<io::Result<Vec<_>>>()?;
+        let reader = match self
+            .reader
+            .take()
+            .filter(|reader| reader.has_opened(&volumes))
+        {
             Some(reader) => reader,
             None => Reader::open(volumes)?,
         };
@@ -162,15 +207,24 @@ impl Session<'_> {
     fn replaced(&self, id: &VolumeId) -> io::Result<Vec<u64>> {
         let mut numbers = self.volume(id)?.replaced()?;
         let files = loop_volume::list(self.node.dir)?;
-        numbers.extend(files.iter().filter_map(|file| id.kept_number(file.path().file_stem()?.to_str()?)));
+        numbers.extend(
+            files
+                .iter()
+                .filter_map(|file| id.kept_number(file.path().file_stem()?.to_str()?)),
+        );
         numbers.sort_unstable();
         Ok(numbers)
     }
 
     /// Executes a request without a response. An error discards the new volume.
-    fn write<T>(&mut self, work: impl FnOnce(&mut Writer) -> io::Result<()>) -> io::Result<Option<T>> {
+    fn write<T>(
+        &mut self,
+        work: impl FnOnce(&mut Writer) -> io::Result<()>,
+    ) -> io::Result<Option<T>> {
         if let Ok(writer) = &mut self.writer
-            && let Err(error) = writer.make_room(self.node.require_space).and_then(|()| work(writer))
+            && let Err(error) = writer
+                .make_room(self.node.require_space)
+                .and_then(|()| work(writer))
         {
             self.writer = Err(WriterError::Failed(Arc::new(error)));
         }

@@ -47,7 +47,11 @@ struct OpenFile {
 
 /// Returns the open parent directory of a path, and a location of the path that is valid while it is open.
 fn locate(root: &OwnedFd, path: &Path) -> io::Result<(OwnedFd, PathBuf)> {
-    let parent = open_beneath(root, path.parent().unwrap_or(path), OFlags::PATH | OFlags::DIRECTORY)?;
+    let parent = open_beneath(
+        root,
+        path.parent().unwrap_or(path),
+        OFlags::PATH | OFlags::DIRECTORY,
+    )?;
     let name = match path.file_name() {
         Some(name) => name,
         None if path.as_os_str().is_empty() => OsStr::new("."),
@@ -68,34 +72,58 @@ fn set_metadata(root: &OwnedFd, entry: &Entry) -> io::Result<()> {
     if entry.file_type() != FileType::Symlink {
         fs::set_permissions(&location, Permissions::from_mode(entry.mode & 0o7777))?;
     }
-    Ok(rustix::fs::utimensat(CWD, &location, &times_of(entry), AtFlags::SYMLINK_NOFOLLOW)?)
+    Ok(rustix::fs::utimensat(
+        CWD,
+        &location,
+        &times_of(entry),
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?)
 }
 
 fn times_of(entry: &Entry) -> Timestamps {
-    let time = Timespec { tv_sec: entry.mtime.0, tv_nsec: entry.mtime.1.into() };
-    Timestamps { last_access: time, last_modification: time }
+    let time = Timespec {
+        tv_sec: entry.mtime.0,
+        tv_nsec: entry.mtime.1.into(),
+    };
+    Timestamps {
+        last_access: time,
+        last_modification: time,
+    }
 }
 
 // === impl Writer ===
 
 impl Writer {
     /// Allocates an empty volume. If `replace` is set, an existing one is locked now, and set aside by the commit.
-    pub fn create(volume: LoopVolume, size: Size, replace: bool, identity: &Identity) -> io::Result<Self> {
+    pub fn create(
+        volume: LoopVolume,
+        size: Size,
+        replace: bool,
+        identity: &Identity,
+    ) -> io::Result<Self> {
         let replaced = match volume.size()? {
             Some(_) if replace => Some(lock(volume.open()?)?),
-            Some(_) => return Err(io::Error::other(format!("{} already exists", volume.path().display()))),
+            Some(_) => {
+                return Err(io::Error::other(format!(
+                    "{} already exists",
+                    volume.path().display()
+                )));
+            }
             None => None,
         };
 
         // The image has no name until it is committed.
         volume.create_dir()?;
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-        let image = lock(rustix::fs::open(volume.dir(), flags, Mode::from_raw_mode(0o600))?.into())?;
+        let image =
+            lock(rustix::fs::open(volume.dir(), flags, Mode::from_raw_mode(0o600))?.into())?;
         disable_copy_on_write(&image);
 
         let layout = volume.layout_of_copy(size)?;
-        let balloon =
-            layout.is_thin.then(|| thin::format(&image, size.bytes, layout, identity)).transpose()?;
+        let balloon = layout
+            .is_thin
+            .then(|| thin::format(&image, size.bytes, layout, identity))
+            .transpose()?;
         let root = if let Some(balloon) = &balloon {
             balloon.lower_kernel_reserve();
             Some(open_root(balloon.device())?)
@@ -109,13 +137,23 @@ impl Writer {
             (volume.content == Content::Ext4).then(mount).transpose()?
         };
 
-        Ok(Self { volume, replaced, image, root, balloon, current: None, directories: Vec::new() })
+        Ok(Self {
+            volume,
+            replaced,
+            image,
+            root,
+            balloon,
+            current: None,
+            directories: Vec::new(),
+        })
     }
 
     /// Gives a thin volume enough free space for the next request, if `require_space` permits it.
     pub fn make_room(&self, require_space: &dyn Fn(u64) -> io::Result<()>) -> io::Result<()> {
         const STEP_BYTES: u64 = MIN_FREE_BYTES / 2;
-        let Some(balloon) = &self.balloon else { return Ok(()) };
+        let Some(balloon) = &self.balloon else {
+            return Ok(());
+        };
         let usage = balloon.usage()?;
         if usage.free < STEP_BYTES && usage.unallocated > 0 {
             require_space(STEP_BYTES)?;
@@ -133,7 +171,11 @@ impl Writer {
             if entry.size > self.image.metadata()?.len() {
                 return Err(ErrorKind::StorageFull.into());
             }
-            self.current = Some(OpenFile { entry, file: self.image.try_clone()?, written: 0 });
+            self.current = Some(OpenFile {
+                entry,
+                file: self.image.try_clone()?,
+                written: 0,
+            });
             return Ok(());
         };
 
@@ -142,7 +184,11 @@ impl Writer {
             FileType::RegularFile => {
                 let file = File::create_new(location)?;
                 file.set_len(entry.size)?;
-                self.current = Some(OpenFile { entry, file, written: 0 });
+                self.current = Some(OpenFile {
+                    entry,
+                    file,
+                    written: 0,
+                });
             }
             FileType::Directory => {
                 if !entry.path.is_empty() {
@@ -175,7 +221,10 @@ impl Writer {
 
     /// Appends data to the regular file that was added last.
     pub fn append(&mut self, data: &[u8]) -> io::Result<()> {
-        let current = self.current.as_mut().filter(|it| it.written + data.len() as u64 <= it.entry.size);
+        let current = self
+            .current
+            .as_mut()
+            .filter(|it| it.written + data.len() as u64 <= it.entry.size);
         let OpenFile { file, written, .. } = current.ok_or(ErrorKind::InvalidInput)?;
 
         // Start of the data that is not written yet, and start of the next block of the file.
@@ -200,7 +249,9 @@ impl Writer {
     pub fn commit(mut self) -> io::Result<()> {
         self.close_file()?;
         if let Some(root) = self.root.take() {
-            self.directories.iter().try_for_each(|directory| set_metadata(&root, directory))?;
+            self.directories
+                .iter()
+                .try_for_each(|directory| set_metadata(&root, directory))?;
             rustix::fs::syncfs(root)?;
         }
         self.balloon = None;
@@ -208,14 +259,25 @@ impl Writer {
         if let Some(locked) = &self.replaced {
             self.volume.set_aside_locked(locked, &self.volume)?;
         }
-        rustix::fs::linkat(CWD, path_of(&self.image), CWD, self.volume.path(), AtFlags::SYMLINK_FOLLOW)?;
+        rustix::fs::linkat(
+            CWD,
+            path_of(&self.image),
+            CWD,
+            self.volume.path(),
+            AtFlags::SYMLINK_FOLLOW,
+        )?;
         self.volume.sync_dirs()
     }
 
     fn close_file(&mut self) -> io::Result<()> {
-        let Some(OpenFile { entry, written, .. }) = self.current.take() else { return Ok(()) };
+        let Some(OpenFile { entry, written, .. }) = self.current.take() else {
+            return Ok(());
+        };
         if written != entry.size {
-            return Err(io::Error::other(format!("the data of {:?} is incomplete", entry.path())));
+            return Err(io::Error::other(format!(
+                "the data of {:?} is incomplete",
+                entry.path()
+            )));
         }
         match &self.root {
             Some(root) => set_metadata(root, &entry),

@@ -35,10 +35,19 @@ fn repeated_event_increases_the_count() {
         panic!("updated")
     };
     assert_eq!(second.name, first.name);
-    assert_eq!((second.count, second.first, second.last), (2, first.first, at(5).wall));
-    assert!(matches!(correlator.correlate(event("b", "m"), at(6)), CorrelateResult::Create(_)));
+    assert_eq!(
+        (second.count, second.first, second.last),
+        (2, first.first, at(5).wall)
+    );
+    assert!(matches!(
+        correlator.correlate(event("b", "m"), at(6)),
+        CorrelateResult::Create(_)
+    ));
     correlator.forget(&second);
-    assert!(matches!(correlator.correlate(event("a", "m"), at(7)), CorrelateResult::Create(_)));
+    assert!(matches!(
+        correlator.correlate(event("a", "m"), at(7)),
+        CorrelateResult::Create(_)
+    ));
 }
 
 #[test]
@@ -46,7 +55,10 @@ fn events_with_many_different_messages_are_combined() {
     let mut correlator = EventCorrelator::new(4096);
     for n in 0..9 {
         assert!(
-            matches!(correlator.correlate(event("a", &format!("m{n}")), at(n)), CorrelateResult::Create(_)),
+            matches!(
+                correlator.correlate(event("a", &format!("m{n}")), at(n)),
+                CorrelateResult::Create(_)
+            ),
             "{n}"
         );
     }
@@ -57,9 +69,15 @@ fn events_with_many_different_messages_are_combined() {
     let CorrelateResult::Update(combined) = correlator.correlate(event("a", "m10"), at(10)) else {
         panic!("updated")
     };
-    assert_eq!((combined.count, combined.event.message.as_str()), (2, "(combined from similar events): m10"));
+    assert_eq!(
+        (combined.count, combined.event.message.as_str()),
+        (2, "(combined from similar events): m10")
+    );
     assert!(
-        matches!(correlator.correlate(event("a", "m11"), at(2000)), CorrelateResult::Create(_)),
+        matches!(
+            correlator.correlate(event("a", "m11"), at(2000)),
+            CorrelateResult::Create(_)
+        ),
         "after the interval"
     );
 }
@@ -67,12 +85,22 @@ fn events_with_many_different_messages_are_combined() {
 #[test]
 fn events_of_a_noisy_object_are_dropped_until_its_bucket_refills() {
     let mut correlator = EventCorrelator::new(4096);
-    let written =
-        (0..40).filter(|_| correlator.correlate(event("a", "m"), at(0)) != CorrelateResult::Dropped).count();
+    let written = (0..40)
+        .filter(|_| correlator.correlate(event("a", "m"), at(0)) != CorrelateResult::Dropped)
+        .count();
     assert_eq!(written, 25);
-    assert_eq!(correlator.correlate(event("a", "m"), at(200)), CorrelateResult::Dropped);
-    assert_ne!(correlator.correlate(event("a", "m"), at(301)), CorrelateResult::Dropped);
-    assert_ne!(correlator.correlate(event("b", "m"), at(0)), CorrelateResult::Dropped);
+    assert_eq!(
+        correlator.correlate(event("a", "m"), at(200)),
+        CorrelateResult::Dropped
+    );
+    assert_ne!(
+        correlator.correlate(event("a", "m"), at(301)),
+        CorrelateResult::Dropped
+    );
+    assert_ne!(
+        correlator.correlate(event("b", "m"), at(0)),
+        CorrelateResult::Dropped
+    );
 }
 
 #[test]
@@ -83,6 +111,12 @@ fn number_of_remembered_events_is_limited() {
     }
     assert_eq!(correlator.known.values.len(), 3);
     assert_eq!(correlator.known.order.len(), 3);
-    assert!(matches!(correlator.correlate(event("pod49", "m"), at(51)), CorrelateResult::Update(_)));
-    assert!(matches!(correlator.correlate(event("pod1", "m"), at(52)), CorrelateResult::Create(_)));
+    assert!(matches!(
+        correlator.correlate(event("pod49", "m"), at(51)),
+        CorrelateResult::Update(_)
+    ));
+    assert!(matches!(
+        correlator.correlate(event("pod1", "m"), at(52)),
+        CorrelateResult::Create(_)
+    ));
 }

@@ -15,12 +15,20 @@ struct Simulation {
 
 impl Simulation {
     fn new() -> Self {
-        Self { lease: None, version: 0, now: MonotonicTime::ZERO, rng: ChaCha8Rng::seed_from_u64(5) }
+        Self {
+            lease: None,
+            version: 0,
+            now: MonotonicTime::ZERO,
+            rng: ChaCha8Rng::seed_from_u64(5),
+        }
     }
 
     fn now(&self) -> ClockReading {
         let wall = Timestamp::UNIX_EPOCH + jiff::SignedDuration::try_from(self.now).expect("short");
-        ClockReading { moment: self.now, wall }
+        ClockReading {
+            moment: self.now,
+            wall,
+        }
     }
 
     fn serve(&mut self, action: ElectionAction) -> ElectionEvent {
@@ -29,7 +37,10 @@ impl Simulation {
             ElectionAction::Create(_) if self.lease.is_some() => return ElectionEvent::Failed,
             ElectionAction::Create(lease) => lease,
             ElectionAction::Update(lease) => {
-                let current = self.lease.as_ref().and_then(|lease| lease.metadata.resource_version.clone());
+                let current = self
+                    .lease
+                    .as_ref()
+                    .and_then(|lease| lease.metadata.resource_version.clone());
                 if current != lease.metadata.resource_version {
                     return ElectionEvent::Failed;
                 }
@@ -48,7 +59,11 @@ impl Simulation {
         let now = self.now();
         candidate.handle(ElectionEvent::Timeout, now, &mut self.rng);
         while let Some(action) = candidate.poll_action(now) {
-            let response = if reachable { self.serve(action) } else { ElectionEvent::Failed };
+            let response = if reachable {
+                self.serve(action)
+            } else {
+                ElectionEvent::Failed
+            };
             candidate.handle(response, now, &mut self.rng);
         }
     }
@@ -59,7 +74,10 @@ impl Simulation {
 }
 
 fn candidate(identity: &str) -> LeaderElector {
-    LeaderElector::new(LeaderElectionConfig::new(ObjectKey::new("kube-system", "x"), identity))
+    LeaderElector::new(LeaderElectionConfig::new(
+        ObjectKey::new("kube-system", "x"),
+        identity,
+    ))
 }
 
 fn leads(candidate: &LeaderElector) -> bool {
@@ -78,7 +96,12 @@ fn first_candidate_stays_leader_while_it_renews() {
         assert!(!leads(&b));
         simulation.advance(1);
     }
-    assert_eq!(b.role(), &LeaderRole::Follower { leader: Some("a".into()) });
+    assert_eq!(
+        b.role(),
+        &LeaderRole::Follower {
+            leader: Some("a".into())
+        }
+    );
 }
 
 #[test]
@@ -104,7 +127,12 @@ fn disconnected_leader_steps_down_before_another_takes_over() {
         simulation.step(&mut b, true);
         simulation.advance(1);
     }
-    assert_eq!(a.role(), &LeaderRole::Follower { leader: Some("b".into()) });
+    assert_eq!(
+        a.role(),
+        &LeaderRole::Follower {
+            leader: Some("b".into())
+        }
+    );
 }
 
 #[test]
@@ -137,9 +165,21 @@ fn released_while_renewing(simulation: &mut Simulation, responded: bool) -> Lead
     leader.handle(lease, now, &mut simulation.rng);
     let renewal = leader.poll_action(now).expect("a renewal");
     leader.handle(ElectionEvent::Release, now, &mut simulation.rng);
-    assert_eq!(leader.poll_action(now), None, "the next action depends on the response");
+    assert_eq!(
+        leader.poll_action(now),
+        None,
+        "the next action depends on the response"
+    );
     let written = simulation.serve(renewal);
-    leader.handle(if responded { written } else { ElectionEvent::Failed }, now, &mut simulation.rng);
+    leader.handle(
+        if responded {
+            written
+        } else {
+            ElectionEvent::Failed
+        },
+        now,
+        &mut simulation.rng,
+    );
     leader
 }
 
@@ -151,7 +191,10 @@ fn lease_is_released_after_a_pending_renewal() {
         simulation.advance(1);
         simulation.step(&mut leader, true);
         assert!(leader.is_stopped());
-        let is_released = simulation.lease.as_ref().is_some_and(|lease| holder(lease).is_none());
+        let is_released = simulation
+            .lease
+            .as_ref()
+            .is_some_and(|lease| holder(lease).is_none());
         assert!(is_released, "responded: {responded}");
     }
 }
@@ -183,8 +226,10 @@ fn only_one_of_two_concurrent_candidates_becomes_leader() {
     assert!(leads(&a) && !leads(&b));
 }
 
-const RAFT_LEADER: RaftLeaderOptions =
-    RaftLeaderOptions { renew_period: Duration::from_secs(60), takeover_after: Duration::from_secs(300) };
+const RAFT_LEADER: RaftLeaderOptions = RaftLeaderOptions {
+    renew_period: Duration::from_secs(60),
+    takeover_after: Duration::from_secs(300),
+};
 
 /// Three servers. The first is the Raft leader, and holds the Lease.
 struct Servers {
@@ -200,8 +245,14 @@ impl Servers {
                 ..candidate(name).config
             })
         });
-        let mut servers = Self { simulation: Simulation::new(), candidates };
-        assert!(servers.run(10, &[0, 1, 2]).is_empty(), "no server is the Raft leader");
+        let mut servers = Self {
+            simulation: Simulation::new(),
+            candidates,
+        };
+        assert!(
+            servers.run(10, &[0, 1, 2]).is_empty(),
+            "no server is the Raft leader"
+        );
         servers.elect(0);
         assert_eq!(servers.run(1, &[0, 1, 2]), [0]);
         servers
@@ -210,7 +261,11 @@ impl Servers {
     fn elect(&mut self, leader: usize) {
         let now = self.simulation.now();
         for (index, candidate) in self.candidates.iter_mut().enumerate() {
-            candidate.handle(ElectionEvent::RaftLeader(index == leader), now, &mut self.simulation.rng);
+            candidate.handle(
+                ElectionEvent::RaftLeader(index == leader),
+                now,
+                &mut self.simulation.rng,
+            );
         }
     }
 
@@ -222,7 +277,9 @@ impl Servers {
             }
             self.simulation.advance(1);
         }
-        (0..3).filter(|index| leads(&self.candidates[*index])).collect()
+        (0..3)
+            .filter(|index| leads(&self.candidates[*index]))
+            .collect()
     }
 
     /// Returns the number of writes in an hour without faults.
@@ -237,8 +294,14 @@ impl Servers {
 fn holder_on_the_raft_leader_renews_once_a_minute() {
     let mut servers = Servers::new();
     assert_eq!(servers.writes_per_hour(), 60);
-    assert_eq!(servers.candidates[0].role(), &LeaderRole::Leader { transitions: 0 });
-    assert_eq!(servers.simulation.lease.as_ref().and_then(lease_duration), Some(Duration::from_secs(120)));
+    assert_eq!(
+        servers.candidates[0].role(),
+        &LeaderRole::Leader { transitions: 0 }
+    );
+    assert_eq!(
+        servers.simulation.lease.as_ref().and_then(lease_duration),
+        Some(Duration::from_secs(120))
+    );
 }
 
 #[test]

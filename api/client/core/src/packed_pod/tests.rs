@@ -39,11 +39,24 @@ fn check(pod: &Value, expected: &str) {
     assert_eq!(packed.unpack(), transformed);
     let parts = [
         ("metadata", Arc::ptr_eq(&first.metadata, &packed.metadata)),
-        ("spec", first.spec.as_ref().map(Arc::as_ptr) == packed.spec.as_ref().map(Arc::as_ptr)),
-        ("containers", Arc::ptr_eq(&first.containers, &packed.containers)),
-        ("status", first.status.as_ref().map(Arc::as_ptr) == packed.status.as_ref().map(Arc::as_ptr)),
+        (
+            "spec",
+            first.spec.as_ref().map(Arc::as_ptr) == packed.spec.as_ref().map(Arc::as_ptr),
+        ),
+        (
+            "containers",
+            Arc::ptr_eq(&first.containers, &packed.containers),
+        ),
+        (
+            "status",
+            first.status.as_ref().map(Arc::as_ptr) == packed.status.as_ref().map(Arc::as_ptr),
+        ),
     ];
-    let shared: Vec<&str> = parts.iter().filter(|(_, is_shared)| *is_shared).map(|(name, _)| *name).collect();
+    let shared: Vec<&str> = parts
+        .iter()
+        .filter(|(_, is_shared)| *is_shared)
+        .map(|(name, _)| *name)
+        .collect();
     assert_eq!(shared.join(" "), expected);
 }
 
@@ -62,10 +75,22 @@ fn replicas_share_all_parts() {
 
 #[test]
 fn parts_that_differ_are_not_shared() {
-    check(&changed("/metadata/labels/app", json!("db")), "spec containers status");
-    check(&changed("/spec/containers/0/image", json!("j")), "metadata spec status");
-    check(&changed("/status/conditions/0/status", json!("False")), "metadata spec containers");
-    check(&changed("/status/conditions", json!([])), "metadata spec containers");
+    check(
+        &changed("/metadata/labels/app", json!("db")),
+        "spec containers status",
+    );
+    check(
+        &changed("/spec/containers/0/image", json!("j")),
+        "metadata spec status",
+    );
+    check(
+        &changed("/status/conditions/0/status", json!("False")),
+        "metadata spec containers",
+    );
+    check(
+        &changed("/status/conditions", json!([])),
+        "metadata spec containers",
+    );
     let mut pod = replica(2);
     pod["spec"]["hostname"] = json!("web-2");
     check(&pod, "metadata containers status");
@@ -73,7 +98,10 @@ fn parts_that_differ_are_not_shared() {
 
 #[test]
 fn missing_fields_stay_missing() {
-    check(&changed("/spec/nodeName", Value::Null), "metadata spec containers status");
+    check(
+        &changed("/spec/nodeName", Value::Null),
+        "metadata spec containers status",
+    );
     check(&changed("/status", Value::Null), "metadata spec containers");
     check(&json!({"metadata": {}}), "");
 }

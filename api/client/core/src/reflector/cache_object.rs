@@ -112,13 +112,17 @@ impl dyn CacheObject {
     /// # Panics
     /// If the object has another type.
     pub fn typed<T: Any>(&self) -> &T {
-        let Some(object) = self.downcast_ref() else { wrong_type(type_name::<T>()) };
+        let Some(object) = self.downcast_ref() else {
+            wrong_type(type_name::<T>())
+        };
         object
     }
 
     /// Like [`Self::typed`], for a shared object.
     pub fn into_typed<T: Any + Send + Sync>(self: Arc<Self>) -> Arc<T> {
-        let Some(object) = self.downcast() else { wrong_type(type_name::<T>()) };
+        let Some(object) = self.downcast() else {
+            wrong_type(type_name::<T>())
+        };
         object
     }
 }
@@ -134,7 +138,10 @@ impl fmt::Debug for dyn CacheObject {
 /// # Panics
 /// Always.
 #[cold]
-#[expect(clippy::panic, reason = "caches are found by the type of their objects")]
+#[expect(
+    clippy::panic,
+    reason = "caches are found by the type of their objects"
+)]
 pub fn wrong_type(expected: &str) -> ! {
     panic!("cached object is not of type {expected}")
 }
@@ -144,7 +151,10 @@ pub fn wrong_type(expected: &str) -> ! {
 impl ObjectType {
     /// Returns the value for the type `T`.
     pub fn of<T: CacheObject + FromJson>() -> Self {
-        Self { id: TypeId::of::<T>(), decode: |json| Ok(Arc::new(T::from_json(json)?)) }
+        Self {
+            id: TypeId::of::<T>(),
+            decode: |json| Ok(Arc::new(T::from_json(json)?)),
+        }
     }
 
     /// Returns the ID of the type.
@@ -166,8 +176,13 @@ impl ObjectType {
 impl<T: ?Sized> CacheChange<T> {
     fn map<U: ?Sized>(self, convert: fn(Arc<T>) -> Arc<U>) -> CacheChange<U> {
         match self {
-            Self::Applied { new, old } => CacheChange::Applied { new: convert(new), old: old.map(convert) },
-            Self::Deleted { last } => CacheChange::Deleted { last: convert(last) },
+            Self::Applied { new, old } => CacheChange::Applied {
+                new: convert(new),
+                old: old.map(convert),
+            },
+            Self::Deleted { last } => CacheChange::Deleted {
+                last: convert(last),
+            },
             Self::Synced => CacheChange::Synced,
             Self::Relisted { resource_version } => CacheChange::Relisted { resource_version },
         }
@@ -194,12 +209,17 @@ impl AnyCacheChange {
 impl<T: ?Sized> Clone for CacheChange<T> {
     fn clone(&self) -> Self {
         match self {
-            Self::Applied { new, old } => Self::Applied { new: Arc::clone(new), old: old.clone() },
-            Self::Deleted { last } => Self::Deleted { last: Arc::clone(last) },
+            Self::Applied { new, old } => Self::Applied {
+                new: Arc::clone(new),
+                old: old.clone(),
+            },
+            Self::Deleted { last } => Self::Deleted {
+                last: Arc::clone(last),
+            },
             Self::Synced => Self::Synced,
-            Self::Relisted { resource_version } => {
-                Self::Relisted { resource_version: resource_version.clone() }
-            }
+            Self::Relisted { resource_version } => Self::Relisted {
+                resource_version: resource_version.clone(),
+            },
         }
     }
 }

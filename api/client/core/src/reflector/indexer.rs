@@ -99,7 +99,11 @@ impl<T: CacheObject> Indexer<T> {
     }
 
     /// Returns the objects with this value in the index of this name; none if the index does not exist.
-    pub fn by_index<'a>(&'a self, index: &str, value: &'a str) -> impl Iterator<Item = &'a T> + use<'a, T> {
+    pub fn by_index<'a>(
+        &'a self,
+        index: &str,
+        value: &'a str,
+    ) -> impl Iterator<Item = &'a T> + use<'a, T> {
         self.objects.by_index(index, value).map(typed)
     }
 
@@ -125,7 +129,9 @@ impl<T: CacheObject> Indexer<T> {
 
     /// Inserts an object, and returns the one that it replaces.
     pub fn insert(&mut self, key: ObjectKey, object: Arc<T>) -> Option<Arc<T>> {
-        self.objects.insert(key, object).map(<dyn CacheObject>::into_typed)
+        self.objects
+            .insert(key, object)
+            .map(<dyn CacheObject>::into_typed)
     }
 
     /// Removes an object and returns it.
@@ -152,7 +158,10 @@ fn shared<T: CacheObject>(object: &AnyObject) -> Arc<T> {
 impl Index {
     /// Returns the definition of an index for objects of type `T`.
     pub fn new<T: CacheObject>(name: &'static str, function: IndexFn<T>) -> Self {
-        Self { name, values: Arc::new(move |object: &dyn CacheObject| function(object.typed())) }
+        Self {
+            name,
+            values: Arc::new(move |object: &dyn CacheObject| function(object.typed())),
+        }
     }
 }
 
@@ -161,7 +170,10 @@ impl Index {
 impl AnyIndexer {
     /// Returns the typed form of a cache whose objects are known to be of type `T`. Otherwise its reads panic.
     pub fn into_typed<T>(self) -> Indexer<T> {
-        Indexer { objects: self, object_type: PhantomData }
+        Indexer {
+            objects: self,
+            object_type: PhantomData,
+        }
     }
 
     /// Returns the object with this key.
@@ -181,7 +193,11 @@ impl AnyIndexer {
 
     fn in_namespace<'a>(&'a self, namespace: &'a str) -> Objects<'a> {
         let entries = self.objects.range(ObjectKey::new(namespace, "")..);
-        Box::new(entries.take_while(move |(key, _)| &*key.namespace == namespace).map(|(_, object)| object))
+        Box::new(
+            entries
+                .take_while(move |(key, _)| &*key.namespace == namespace)
+                .map(|(_, object)| object),
+        )
     }
 
     fn by_index<'a>(&'a self, name: &str, value: &'a str) -> Objects<'a> {
@@ -189,7 +205,11 @@ impl AnyIndexer {
             return Box::new(std::iter::empty());
         };
         let entries = entries.range((Arc::from(value), ObjectKey::new("", ""))..);
-        Box::new(entries.take_while(move |((found, _), _)| found.as_ref() == value).map(|(_, object)| object))
+        Box::new(
+            entries
+                .take_while(move |((found, _), _)| found.as_ref() == value)
+                .map(|(_, object)| object),
+        )
     }
 
     /// Returns the number of objects.
@@ -209,10 +229,15 @@ impl AnyIndexer {
 
     /// Returns the stored key that equals `key`, or else `key` with the namespace string of a neighbor.
     pub(super) fn key_of(&self, mut key: ObjectKey) -> ObjectKey {
-        let neighbor = self.objects.get_prev(&key).or_else(|| self.objects.get_next(&key));
+        let neighbor = self
+            .objects
+            .get_prev(&key)
+            .or_else(|| self.objects.get_next(&key));
         match neighbor {
             Some((known, _)) if *known == key => return known.clone(),
-            Some((near, _)) if near.namespace == key.namespace => key.namespace = Arc::clone(&near.namespace),
+            Some((near, _)) if near.namespace == key.namespace => {
+                key.namespace = Arc::clone(&near.namespace)
+            }
             _ => {}
         }
         key
@@ -231,7 +256,9 @@ impl AnyIndexer {
         for (index, entries) in &mut self.indexes {
             let values = (index.values)(object.as_ref());
             if let Some(old) = &old {
-                for stale in (index.values)(old.as_ref()).into_iter().filter(|value| !values.contains(value))
+                for stale in (index.values)(old.as_ref())
+                    .into_iter()
+                    .filter(|value| !values.contains(value))
                 {
                     entries.remove(&(stale, key.clone()));
                 }
@@ -256,7 +283,11 @@ impl AnyIndexer {
 
     /// Adds an index for existing and future objects. Does nothing if an index with this name exists.
     pub(super) fn add_index(&mut self, index: Index) {
-        if self.indexes.iter().any(|(known, _)| known.name == index.name) {
+        if self
+            .indexes
+            .iter()
+            .any(|(known, _)| known.name == index.name)
+        {
             return;
         }
 

@@ -25,7 +25,9 @@ fn object(name: &str, version: &str) -> PartialObjectMetadata {
 
 /// Parses objects and their versions, as in `a@1 b@2`; `a/u@1` has the UID `u`.
 fn objects(text: &str) -> Vec<PartialObjectMetadata> {
-    let objects = text.split_whitespace().filter_map(|word| word.split_once('@'));
+    let objects = text
+        .split_whitespace()
+        .filter_map(|word| word.split_once('@'));
     let object = |(name, version): (&str, &str)| {
         let (name, uid) = name.split_once('/').unwrap_or((name, ""));
         let mut object = object(name, version);
@@ -36,7 +38,10 @@ fn objects(text: &str) -> Vec<PartialObjectMetadata> {
 }
 
 fn any_objects(text: &str) -> Vec<AnyObject> {
-    objects(text).into_iter().map(|object| Arc::new(object) as AnyObject).collect()
+    objects(text)
+        .into_iter()
+        .map(|object| Arc::new(object) as AnyObject)
+        .collect()
 }
 
 struct Harness {
@@ -67,8 +72,10 @@ impl Harness {
                 let mut words = rest.splitn(2, ' ');
                 let version = words.next().unwrap_or_default().to_owned();
                 let rest = words.next().unwrap_or_default();
-                let token =
-                    rest.split_whitespace().find_map(|word| word.strip_prefix('>')).map(str::to_owned);
+                let token = rest
+                    .split_whitespace()
+                    .find_map(|word| word.strip_prefix('>'))
+                    .map(str::to_owned);
                 let undecodable = rest
                     .split_whitespace()
                     .filter_map(|word| word.strip_prefix('?'))
@@ -83,7 +90,9 @@ impl Harness {
             }
             "applied" => ReflectorEvent::Watch(WatchEvent::Applied(any_objects(rest).remove(0))),
             "deleted" => ReflectorEvent::Watch(WatchEvent::Deleted(any_objects(rest).remove(0))),
-            "bookmark" => ReflectorEvent::Watch(WatchEvent::Bookmark { resource_version: rest.to_owned() }),
+            "bookmark" => ReflectorEvent::Watch(WatchEvent::Bookmark {
+                resource_version: rest.to_owned(),
+            }),
             "ended" => ReflectorEvent::Failed(ReflectorError::Ended),
             "expired" => ReflectorEvent::Failed(ReflectorError::Expired),
             "error" => ReflectorEvent::Failed(ReflectorError::Other("connection reset".into())),
@@ -103,8 +112,15 @@ impl Harness {
         while let Some(change) = self.reflector.poll_change() {
             let _ = match change.into_typed::<PartialObjectMetadata>() {
                 CacheChange::Applied { new, old } => {
-                    let old = old.map(|old| old.resource_version().to_owned()).unwrap_or_default();
-                    writeln!(self.log, "+ {} {old}->{}", new.name(), new.resource_version())
+                    let old = old
+                        .map(|old| old.resource_version().to_owned())
+                        .unwrap_or_default();
+                    writeln!(
+                        self.log,
+                        "+ {} {old}->{}",
+                        new.name(),
+                        new.resource_version()
+                    )
                 }
                 CacheChange::Deleted { last } => writeln!(self.log, "- {}", last.name()),
                 CacheChange::Synced => writeln!(self.log, "synced"),
@@ -115,11 +131,19 @@ impl Harness {
         }
         while let Some(action) = self.reflector.poll_action(self.now, &mut self.rng) {
             let _ = match action {
-                ReflectorAction::List { continue_token: None, .. } => writeln!(self.log, "LIST"),
-                ReflectorAction::List { continue_token: Some(token), .. } => {
+                ReflectorAction::List {
+                    continue_token: None,
+                    ..
+                } => writeln!(self.log, "LIST"),
+                ReflectorAction::List {
+                    continue_token: Some(token),
+                    ..
+                } => {
                     writeln!(self.log, "LIST {token}")
                 }
-                ReflectorAction::Watch { resource_version, .. } => {
+                ReflectorAction::Watch {
+                    resource_version, ..
+                } => {
                     writeln!(self.log, "WATCH {resource_version}")
                 }
             };
@@ -134,11 +158,19 @@ impl Harness {
 fn check(script: &str, expected: &str) {
     let mut harness = Harness::new();
     harness.drain();
-    for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
+    for line in script
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+    {
         harness.line(line);
         harness.drain();
     }
-    let expected: Vec<&str> = expected.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let expected: Vec<&str> = expected
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .collect();
     assert_eq!(harness.log.lines().collect::<Vec<_>>(), expected);
 }
 
@@ -387,7 +419,10 @@ fn snapshots_are_immutable_and_indexes_are_updated() {
     store.add_index("version", by_version);
     let before = store.clone();
     let names = |store: &Indexer<PartialObjectMetadata>, value: &str| -> Vec<String> {
-        store.by_index("version", value).map(|object| object.name().to_owned()).collect()
+        store
+            .by_index("version", value)
+            .map(|object| object.name().to_owned())
+            .collect()
     };
     store.insert(ObjectKey::new("ns", "a"), Arc::new(object("a", "2")));
     store.remove(&ObjectKey::new("ns", "b"));

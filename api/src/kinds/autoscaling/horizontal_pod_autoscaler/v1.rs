@@ -29,7 +29,9 @@ fn take_annotation(map: &mut JsonObject, name: &str) -> Option<Value> {
 }
 
 fn annotate(map: &mut JsonObject, name: &str, value: &Value) {
-    if let Some(annotations) = child(map, "metadata").and_then(|metadata| child(metadata, "annotations")) {
+    if let Some(annotations) =
+        child(map, "metadata").and_then(|metadata| child(metadata, "annotations"))
+    {
         annotations.insert(name.to_owned(), value.to_string().into());
     }
 }
@@ -79,9 +81,12 @@ pub fn to_v1(map: &mut JsonObject) {
         .and_then(|status| extract_cpu_metric(status, "currentMetrics", "current", CURRENT_CPU));
     let behavior = existing_child(map, "spec").and_then(|spec| spec.remove("behavior"));
     let conditions = existing_child(map, "status").and_then(|status| status.remove("conditions"));
-    for (name, value) in
-        [(METRICS, metrics), (CURRENT, current), (BEHAVIOR, behavior), (CONDITIONS, conditions)]
-    {
+    for (name, value) in [
+        (METRICS, metrics),
+        (CURRENT, current),
+        (BEHAVIOR, behavior),
+        (CONDITIONS, conditions),
+    ] {
         if let Some(value) = value {
             annotate(map, name, &value);
         }
@@ -89,11 +94,20 @@ pub fn to_v1(map: &mut JsonObject) {
 }
 
 /// Moves the first CPU utilization metric to `field` and returns the other metrics.
-fn extract_cpu_metric(map: &mut JsonObject, list: &str, inside: &str, field: &str) -> Option<Value> {
-    let Some(Value::Array(mut metrics)) = map.remove(list) else { return None };
+fn extract_cpu_metric(
+    map: &mut JsonObject,
+    list: &str,
+    inside: &str,
+    field: &str,
+) -> Option<Value> {
+    let Some(Value::Array(mut metrics)) = map.remove(list) else {
+        return None;
+    };
     let percent = |metric: &Value| metric["resource"][inside]["averageUtilization"].clone();
     let cpu = metrics.iter().position(|metric| {
-        metric["type"] == "Resource" && metric["resource"]["name"] == "cpu" && percent(metric).is_i64()
+        metric["type"] == "Resource"
+            && metric["resource"]["name"] == "cpu"
+            && percent(metric).is_i64()
     });
     if let Some(at) = cpu {
         let metric = metrics.remove(at);

@@ -16,7 +16,8 @@ pub(super) fn check(spec: Field<'_, '_>, errors: &mut ErrorList) {
     let is_indexed = spec.text_of("completionMode") == "Indexed";
     for field in ["backoffLimitPerIndex", "maxFailedIndexes", "successPolicy"] {
         if !is_indexed && spec.has(field) {
-            spec.get(field).invalid("requires indexed completion mode", errors);
+            spec.get(field)
+                .invalid("requires indexed completion mode", errors);
         }
     }
     if let Some(completions) = spec.value["completions"].as_i64().filter(|_| is_indexed) {
@@ -30,27 +31,46 @@ pub(super) fn check(spec: Field<'_, '_>, errors: &mut ErrorList) {
     for rule in policy.get("rules").items().take(MAX_RULES) {
         check_failure_rule(spec, rule, errors);
     }
-    let accepted: &[&str] =
-        if policy.value.is_null() { &["Failed", "TerminatingOrFailed"] } else { &["Failed"] };
-    spec.get("podReplacementPolicy").empty_or_one_of(accepted, errors);
+    let accepted: &[&str] = if policy.value.is_null() {
+        &["Failed", "TerminatingOrFailed"]
+    } else {
+        &["Failed"]
+    };
+    spec.get("podReplacementPolicy")
+        .empty_or_one_of(accepted, errors);
 }
 
 fn check_max(field: Field<'_, '_>, max: i64, remark: &str, errors: &mut ErrorList) {
     if field.value.as_i64() > Some(max) {
-        field.invalid(format!("must be less than or equal to {max}{remark}"), errors);
+        field.invalid(
+            format!("must be less than or equal to {max}{remark}"),
+            errors,
+        );
     }
 }
 
 fn check_limits(spec: Field<'_, '_>, completions: i64, errors: &mut ErrorList) {
-    check_max(spec.get("parallelism"), MAX_INDEXES, " when completion mode is Indexed", errors);
+    check_max(
+        spec.get("parallelism"),
+        MAX_INDEXES,
+        " when completion mode is Indexed",
+        errors,
+    );
     let max_failed = spec.get("maxFailedIndexes");
-    max_failed.in_range(i64::MIN..=completions, "must be less than or equal to completions", errors);
+    max_failed.in_range(
+        i64::MIN..=completions,
+        "must be less than or equal to completions",
+        errors,
+    );
     check_max(max_failed, MAX_INDEXES, "", errors);
     if completions > MAX_INDEXES && spec.has("backoffLimitPerIndex") {
-        max_failed
-            .require_with(&format!("must be specified when completions is above {MAX_INDEXES}"), errors);
-        let remark =
-            format!(" when completions are above {MAX_INDEXES} and used with backoff limit per index");
+        max_failed.require_with(
+            &format!("must be specified when completions is above {MAX_INDEXES}"),
+            errors,
+        );
+        let remark = format!(
+            " when completions are above {MAX_INDEXES} and used with backoff limit per index"
+        );
         for field in ["parallelism", "maxFailedIndexes"] {
             check_max(spec.get(field), MAX_INDEXES_OF_LARGE_JOB, &remark, errors);
         }
@@ -66,25 +86,39 @@ fn check_failure_rule(spec: Field<'_, '_>, rule: Field<'_, '_>, errors: &mut Err
     let patterns = rule.get("onPodConditions");
     patterns.max_items(MAX_RULES, errors);
     for pattern in patterns.items().take(MAX_RULES) {
-        pattern.get("type").or_empty().check(names::qualified_name, errors);
-        pattern.get("status").empty_or_one_of(&["False", "True", "Unknown"], errors);
+        pattern
+            .get("type")
+            .or_empty()
+            .check(names::qualified_name, errors);
+        pattern
+            .get("status")
+            .empty_or_one_of(&["False", "True", "Unknown"], errors);
     }
     let detail = match (rule.find("onExitCodes"), is_set(patterns.value)) {
         (Some(_), true) => "specifying both OnExitCodes and OnPodConditions is not supported",
         (None, false) => "specifying one of OnExitCodes and OnPodConditions is required",
-        (Some(codes), false) => return check_exit_codes(&spec.value["template"]["spec"], codes, errors),
+        (Some(codes), false) => {
+            return check_exit_codes(&spec.value["template"]["spec"], codes, errors);
+        }
         (None, true) => return,
     };
     errors.invalid(&rule, Value::Null, detail);
 }
 
 fn check_exit_codes(pod: &Value, codes: Field<'_, '_>, errors: &mut ErrorList) {
-    codes.get("operator").require_one_of(&["In", "NotIn"], errors);
-    let mut containers = items(&pod["containers"]).iter().chain(items(&pod["initContainers"]));
+    codes
+        .get("operator")
+        .require_one_of(&["In", "NotIn"], errors);
+    let mut containers = items(&pod["containers"])
+        .iter()
+        .chain(items(&pod["initContainers"]));
     if let Some(name) = codes.find("containerName")
         && containers.all(|each| each["name"] != *name.value)
     {
-        name.invalid("must be one of the container or initContainer names in the pod template", errors);
+        name.invalid(
+            "must be one of the container or initContainer names in the pod template",
+            errors,
+        );
     }
     let list = codes.get("values");
     list.max_items(MAX_EXIT_CODES, errors);
@@ -106,16 +140,25 @@ fn check_exit_codes(pod: &Value, codes: Field<'_, '_>, errors: &mut ErrorList) {
 }
 
 fn check_success_rules(rules: Field<'_, '_>, completions: i64, errors: &mut ErrorList) {
-    rules.require_with("at least one rules must be specified when the successPolicy is specified", errors);
+    rules.require_with(
+        "at least one rules must be specified when the successPolicy is specified",
+        errors,
+    );
     rules.max_items(MAX_RULES, errors);
     for rule in rules.items().take(MAX_RULES) {
         let count = rule.get("succeededCount");
         errors.not_negative(&count, count.value);
-        check_max(count, completions, " (the number of specified completions)", errors);
+        check_max(
+            count,
+            completions,
+            " (the number of specified completions)",
+            errors,
+        );
         match rule.find("succeededIndexes") {
-            None if count.value.is_null() => {
-                errors.required(&rule, "at least one of succeededCount or succeededIndexes must be specified")
-            }
+            None if count.value.is_null() => errors.required(
+                &rule,
+                "at least one of succeededCount or succeededIndexes must be specified",
+            ),
             None => {}
             Some(indexes) if indexes.text().len() > MAX_INDEXES_LENGTH => {
                 indexes.max_bytes(MAX_INDEXES_LENGTH, errors)
@@ -125,7 +168,9 @@ fn check_success_rules(rules: Field<'_, '_>, completions: i64, errors: &mut Erro
                     let remark = " (the number of indexes in the specified succeededIndexes field)";
                     check_max(count, total, remark, errors);
                 }
-                Err(error) => indexes.invalid(format!("error parsing succeededIndexes: {error}"), errors),
+                Err(error) => {
+                    indexes.invalid(format!("error parsing succeededIndexes: {error}"), errors)
+                }
             },
         }
     }
@@ -148,7 +193,9 @@ fn count_indexes(indexes: &str, completions: i64) -> Result<i64, IndexesError> {
     let mut previous = -1;
     for interval in indexes.split(',').filter(|_| !indexes.is_empty()) {
         for (position, digits) in interval.splitn(2, '-').enumerate() {
-            let index: i64 = digits.parse().map_err(|_| IndexesError::NotANumber(digits.to_owned()))?;
+            let index: i64 = digits
+                .parse()
+                .map_err(|_| IndexesError::NotANumber(digits.to_owned()))?;
             if index >= completions {
                 return Err(IndexesError::TooLarge(digits.to_owned()));
             }

@@ -5,7 +5,11 @@ use x509_parser::prelude::{GeneralName, X509Certificate, parse_x509_certificate}
 use super::{HOUR, invalid, requested_key};
 use crate::kinds::prelude::*;
 
-pub const SUBRESOURCE: Subresource = Subresource { validate_update, reads_spec: true, ..STATUS_ONLY };
+pub const SUBRESOURCE: Subresource = Subresource {
+    validate_update,
+    reads_spec: true,
+    ..STATUS_ONLY
+};
 
 const OUTCOMES: &[&str] = &["Issued", "Denied", "Failed"];
 const CHAIN_PATH: &str = "status.certificateChain";
@@ -26,10 +30,13 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         errors.one_of(&path.field("type"), &condition["type"], OUTCOMES);
         errors.one_of(&path.field("status"), &condition["status"], &["True"]);
         if index > 0 {
-            let detail = r#"There may be at most one condition with type "Issued", "Denied", or "Failed""#;
+            let detail =
+                r#"There may be at most one condition with type "Issued", "Denied", or "Failed""#;
             errors.invalid(&path.field("type"), condition["type"].clone(), detail);
         }
-        for field in ["lastTransitionTime", "reason"].into_iter().filter(|it| text(&condition[it]).is_empty())
+        for field in ["lastTransitionTime", "reason"]
+            .into_iter()
+            .filter(|it| text(&condition[it]).is_empty())
         {
             errors.required(&path.field(field), "");
         }
@@ -54,7 +61,11 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
 }
 
 fn require(condition: bool, path: &str, detail: &str) -> Result<(), FieldError> {
-    if condition { Ok(()) } else { Err(invalid(path, detail)) }
+    if condition {
+        Ok(())
+    } else {
+        Err(invalid(path, detail))
+    }
 }
 
 fn check_chain(status: &Value, spec: &Value) -> Result<(), FieldError> {
@@ -74,7 +85,10 @@ fn check_chain(status: &Value, spec: &Value) -> Result<(), FieldError> {
         require(block.tag() == "CERTIFICATE", CHAIN_PATH, detail)?;
         let Ok(([], certificate)) = parse_x509_certificate(block.contents()) else {
             let role = if index == 0 { "leaf" } else { "intermediate" };
-            return Err(invalid(CHAIN_PATH, &format!("{role} certificate does not parse as valid X.509")));
+            return Err(invalid(
+                CHAIN_PATH,
+                &format!("{role} certificate does not parse as valid X.509"),
+            ));
         };
         if index == 0 {
             check_subject(&certificate, spec)?;
@@ -92,39 +106,66 @@ fn check_subject(leaf: &X509Certificate<'_>, spec: &Value) -> Result<(), FieldEr
             GeneralName::DNSName(name) if name.contains("..") => {
                 (name, "leaf certificate's DNSName should not contain '..'")
             }
-            GeneralName::DNSName(name) if name.trim_matches('.') != name => {
-                (name, "leaf certificate's DNSName should not start or end with '.'")
-            }
-            GeneralName::RFC822Name(name) if !name.trim_matches('@').contains('@') => {
-                (name, "leaf certificate should not contain invalid EmailAddress")
-            }
+            GeneralName::DNSName(name) if name.trim_matches('.') != name => (
+                name,
+                "leaf certificate's DNSName should not start or end with '.'",
+            ),
+            GeneralName::RFC822Name(name) if !name.trim_matches('@').contains('@') => (
+                name,
+                "leaf certificate should not contain invalid EmailAddress",
+            ),
             _ => continue,
         };
         return Err(FieldError::invalid(CHAIN_PATH, name, detail));
     }
     let has_key = leaf.public_key().subject_public_key.data == requested_key(spec)?;
-    require(has_key, CHAIN_PATH, "leaf certificate was not issued to the requested public key")
+    require(
+        has_key,
+        CHAIN_PATH,
+        "leaf certificate was not issued to the requested public key",
+    )
 }
 
 fn check_times(leaf: &X509Certificate<'_>, status: &Value, spec: &Value) -> Result<(), FieldError> {
     let seconds = |field: &str| {
         let detail = "must be present and consistent with the issued certificate";
         let time = time::parse(text(&status[field]));
-        time.map(Timestamp::as_second).map_err(|_| FieldError::required(format!("status.{field}"), detail))
+        time.map(Timestamp::as_second)
+            .map_err(|_| FieldError::required(format!("status.{field}"), detail))
     };
     let start = seconds("notBefore")?;
     let end = seconds("notAfter")?;
     let refresh = seconds("beginRefreshAt")?;
     let detail = "must be set to the NotBefore time encoded in the leaf certificate";
-    require(start == leaf.validity().not_before.timestamp(), "status.notBefore", detail)?;
+    require(
+        start == leaf.validity().not_before.timestamp(),
+        "status.notBefore",
+        detail,
+    )?;
     let detail = "must be set to the NotAfter time encoded in the leaf certificate";
-    require(end == leaf.validity().not_after.timestamp(), "status.notAfter", detail)?;
-    require(end - start >= HOUR, CHAIN_PATH, "leaf certificate lifetime must be >= 1 hour")?;
+    require(
+        end == leaf.validity().not_after.timestamp(),
+        "status.notAfter",
+        detail,
+    )?;
+    require(
+        end - start >= HOUR,
+        CHAIN_PATH,
+        "leaf certificate lifetime must be >= 1 hour",
+    )?;
     let max = spec["maxExpirationSeconds"].as_i64().unwrap_or(24 * HOUR);
     let detail = format!("leaf certificate lifetime must be <= spec.maxExpirationSeconds ({max})");
     require(end - start <= max, CHAIN_PATH, &detail)?;
     let detail = "must be at least 10 minutes after status.notBefore";
-    require(refresh - start >= REFRESH_MARGIN_SECONDS, "status.beginRefreshAt", detail)?;
+    require(
+        refresh - start >= REFRESH_MARGIN_SECONDS,
+        "status.beginRefreshAt",
+        detail,
+    )?;
     let detail = "must be at least 10 minutes before status.notAfter";
-    require(end - refresh >= REFRESH_MARGIN_SECONDS, "status.beginRefreshAt", detail)
+    require(
+        end - refresh >= REFRESH_MARGIN_SECONDS,
+        "status.beginRefreshAt",
+        detail,
+    )
 }

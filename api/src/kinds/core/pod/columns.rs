@@ -29,11 +29,17 @@ pub fn columns(pod: &Value, now: Timestamp) -> Vec<Column> {
     let total = items(&spec["containers"]).len() + sidecars(pod).count();
     let restarts = match summary.restarted_at {
         Some(at) if summary.restarts > 0 => {
-            format!("{} ({} ago)", summary.restarts, time::human_duration(now.duration_since(at)))
+            format!(
+                "{} ({} ago)",
+                summary.restarts,
+                time::human_duration(now.duration_since(at))
+            )
         }
         _ => summary.restarts.to_string(),
     };
-    let ip = items(&status["podIPs"]).first().map_or(text(&status["podIP"]), |ip| text(&ip["ip"]));
+    let ip = items(&status["podIPs"])
+        .first()
+        .map_or(text(&status["podIP"]), |ip| text(&ip["ip"]));
     vec![
         Column::name(pod),
         Column::text("Ready", format!("{}/{total}", summary.ready).into()),
@@ -42,7 +48,10 @@ pub fn columns(pod: &Value, now: Timestamp) -> Vec<Column> {
         Column::age(pod, now),
         Column::wide("IP", cell::or_none(ip)),
         Column::wide("Node", cell::or_none(text(&spec["nodeName"]))),
-        Column::wide("Nominated Node", cell::or_none(text(&status["nominatedNodeName"]))),
+        Column::wide(
+            "Nominated Node",
+            cell::or_none(text(&status["nominatedNodeName"])),
+        ),
         Column::wide("Readiness Gates", readiness_gates(pod)),
     ]
 }
@@ -53,7 +62,12 @@ fn readiness_gates(pod: &Value) -> Value {
         return "<none>".into();
     }
     let met = |gate: &&Value| condition(pod, text(&gate["conditionType"])) == Some("True");
-    format!("{}/{}", readiness_gates.iter().filter(met).count(), readiness_gates.len()).into()
+    format!(
+        "{}/{}",
+        readiness_gates.iter().filter(met).count(),
+        readiness_gates.len()
+    )
+    .into()
 }
 
 fn condition<'a>(pod: &'a Value, kind: &str) -> Option<&'a str> {
@@ -61,7 +75,9 @@ fn condition<'a>(pod: &'a Value, kind: &str) -> Option<&'a str> {
 }
 
 fn sidecars(pod: &Value) -> impl Iterator<Item = &Value> {
-    items(&pod["spec"]["initContainers"]).iter().filter(|container| component::json::is_sidecar(container))
+    items(&pod["spec"]["initContainers"])
+        .iter()
+        .filter(|container| component::json::is_sidecar(container))
 }
 
 fn is_sidecar(pod: &Value, name: &str) -> bool {
@@ -73,7 +89,11 @@ fn summarize(pod: &Value) -> ContainerSummary {
     let status_reason = text(&status["reason"]);
     let phase = text(&status["phase"]);
     let mut summary = ContainerSummary {
-        reason: if status_reason.is_empty() { phase.to_owned() } else { status_reason.to_owned() },
+        reason: if status_reason.is_empty() {
+            phase.to_owned()
+        } else {
+            status_reason.to_owned()
+        },
         ready: 0,
         restarts: 0,
         restarted_at: None,
@@ -100,7 +120,10 @@ fn summarize(pod: &Value) -> ContainerSummary {
 /// Summarizes the init containers. Returns whether the pod is still initializing.
 fn summarize_init(pod: &Value, summary: &mut ContainerSummary) -> bool {
     let total = items(&pod["spec"]["initContainers"]).len();
-    for (index, container) in items(&pod["status"]["initContainerStatuses"]).iter().enumerate() {
+    for (index, container) in items(&pod["status"]["initContainerStatuses"])
+        .iter()
+        .enumerate()
+    {
         count_restarts(container, summary);
         let sidecar = is_sidecar(pod, text(&container["name"]));
         if sidecar && container["ready"] == true {
@@ -153,8 +176,12 @@ fn summarize_main(pod: &Value, summary: &mut ContainerSummary) {
         (summary.restarts, summary.restarted_at) = (init_restarts, init_restarted_at);
     }
     if summary.reason == "Completed" && running {
-        summary.reason =
-            if condition(pod, "Ready") == Some("True") { "Running" } else { "NotReady" }.to_owned();
+        summary.reason = if condition(pod, "Ready") == Some("True") {
+            "Running"
+        } else {
+            "NotReady"
+        }
+        .to_owned();
     }
 }
 
@@ -188,13 +215,19 @@ mod tests {
         let mut value: Value = serde_json::from_str(&object).unwrap();
         value["metadata"]["name"] = "it".into();
         let columns = columns(&value, "2026-01-01T01:00:00Z".parse().unwrap());
-        assert_eq!(columns[1..4].iter().map(|it| text(&it.cell)).collect::<Vec<_>>().join(" "), expected);
+        assert_eq!(
+            columns[1..4]
+                .iter()
+                .map(|it| text(&it.cell))
+                .collect::<Vec<_>>()
+                .join(" "),
+            expected
+        );
     }
 
     #[test]
     fn pod_status_shows_container_states() {
-        let initialized =
-            r#""conditions":[{"type":"Initialized","status":"True"},{"type":"Ready","status":"True"}]"#;
+        let initialized = r#""conditions":[{"type":"Initialized","status":"True"},{"type":"Ready","status":"True"}]"#;
         check_pod(r#"{"phase":"Pending"}"#, "0/2 Pending 0");
         check_pod(
             r#"{"phase":"Pending","initContainerStatuses":[{"name":"i","state":{"running":{}}}]}"#,

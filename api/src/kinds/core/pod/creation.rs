@@ -32,15 +32,17 @@ fn merge_label_keys(spec: &mut JsonObject, labels: &Value) {
         for (field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
             for key in term.get(field).map(items).unwrap_or_default() {
                 // Labels are not validated yet, and a long one must not be copied many times.
-                if let Some(value) =
-                    labels[text(key)].as_str().filter(|value| value.len() <= names::LABEL_MAX)
+                if let Some(value) = labels[text(key)]
+                    .as_str()
+                    .filter(|value| value.len() <= names::LABEL_MAX)
                 {
                     added.push(json!({"key": key, "operator": operator, "values": [value]}));
                 }
             }
         }
         if let Some(selector) = existing_child(term, "labelSelector").filter(|_| !added.is_empty())
-            && let Value::Array(expressions) = selector.entry("matchExpressions").or_insert(json!([]))
+            && let Value::Array(expressions) =
+                selector.entry("matchExpressions").or_insert(json!([]))
         {
             expressions.append(&mut added);
         }
@@ -51,7 +53,9 @@ fn merge_label_keys(spec: &mut JsonObject, labels: &Value) {
             existing_child(spec, "affinity").and_then(|affinity| existing_child(affinity, kind))
         {
             each(terms, scheduling::REQUIRED, merge);
-            each(terms, scheduling::PREFERRED, |weighted| merge(object_in(weighted, "podAffinityTerm")));
+            each(terms, scheduling::PREFERRED, |weighted| {
+                merge(object_in(weighted, "podAffinityTerm"))
+            });
         }
     }
 }
@@ -60,12 +64,20 @@ fn copy_app_armor_annotations(spec: &mut JsonObject, annotations: &Value) {
     if spec.get("os").is_some_and(|os| os["name"] == "windows") {
         return;
     }
-    let of_pod = spec.get("securityContext").and_then(|context| context.get("appArmorProfile")).cloned();
+    let of_pod = spec
+        .get("securityContext")
+        .and_then(|context| context.get("appArmorProfile"))
+        .cloned();
     for containers in CONTAINER_LISTS {
         each(spec, containers, |container| {
-            let profile = pod_annotations::app_armor_profile(annotations, text_in(container, "name"));
+            let profile =
+                pod_annotations::app_armor_profile(annotations, text_in(container, "name"));
             if profile.is_some() && profile != of_pod {
-                set_default(object_in(container, "securityContext"), "appArmorProfile", profile);
+                set_default(
+                    object_in(container, "securityContext"),
+                    "appArmorProfile",
+                    profile,
+                );
             }
         });
     }
@@ -90,8 +102,13 @@ pub fn default_pod_level_resources(spec: &mut JsonObject) {
         }
     }
     // A missing request defaults to that of the containers, or else to the limit.
-    let from_containers = total_requests.iter().filter(|(name, _)| !name.starts_with(HUGE_PAGES));
-    for (name, amount) in from_containers.chain(&limits.pod_level).filter(|(name, _)| is_pod_level(name)) {
+    let from_containers = total_requests
+        .iter()
+        .filter(|(name, _)| !name.starts_with(HUGE_PAGES));
+    for (name, amount) in from_containers
+        .chain(&limits.pod_level)
+        .filter(|(name, _)| is_pod_level(name))
+    {
         requests.pod_level.entry(*name).or_insert(*amount);
     }
     // A missing limit defaults to that of the containers, if all of them have one.

@@ -10,7 +10,12 @@ const CONNECT_VERBS: &[ResourceVerb] = &[ResourceVerb::Create, ResourceVerb::Get
 const CREATE: &[ResourceVerb] = &[ResourceVerb::Create];
 
 pub const SUBRESOURCES: &[Subresource] = &[
-    Subresource::operation("attach", ("", "PodAttachOptions"), CONNECT_VERBS, Action::Attach),
+    Subresource::operation(
+        "attach",
+        ("", "PodAttachOptions"),
+        CONNECT_VERBS,
+        Action::Attach,
+    ),
     Subresource {
         access: Access::RESTRICTED,
         ..Subresource::operation("binding", ("", "Binding"), CREATE, Action::Binding)
@@ -28,14 +33,28 @@ pub const SUBRESOURCES: &[Subresource] = &[
         access: Access::VIEW,
         ..Subresource::part("log")
     },
-    Subresource::operation("portforward", ("", "PodPortForwardOptions"), CONNECT_VERBS, Action::PortForward),
-    Subresource::operation("proxy", ("", "PodProxyOptions"), PROXY_VERBS, Action::PodProxy),
+    Subresource::operation(
+        "portforward",
+        ("", "PodPortForwardOptions"),
+        CONNECT_VERBS,
+        Action::PortForward,
+    ),
+    Subresource::operation(
+        "proxy",
+        ("", "PodProxyOptions"),
+        PROXY_VERBS,
+        Action::PodProxy,
+    ),
     Subresource {
         prepare_for_update: resize_update,
         validate_update: check_resize,
         ..Subresource::part("resize")
     },
-    Subresource { prepare_for_update: restore_qos_class, validate_update: check_status, ..STATUS },
+    Subresource {
+        prepare_for_update: restore_qos_class,
+        validate_update: check_status,
+        ..STATUS
+    },
 ];
 
 /// Restores the QoS class if a write of the status omits it.
@@ -48,9 +67,16 @@ fn restore_qos_class(new: &mut Value, old: &Value, _: &str) {
 
 /// Checks what other components act on: the immutable annotations, the QoS class and the addresses.
 fn check_status(new: &Value, old: &Value, errors: &mut ErrorList) {
-    pod_annotations::check_update(&new["metadata"]["annotations"], &old["metadata"]["annotations"], errors);
+    pod_annotations::check_update(
+        &new["metadata"]["annotations"],
+        &old["metadata"]["annotations"],
+        errors,
+    );
 
-    if old["status"].get("qosClass").is_some_and(|class| *class != new["status"]["qosClass"]) {
+    if old["status"]
+        .get("qosClass")
+        .is_some_and(|class| *class != new["status"]["qosClass"])
+    {
         check_same(new, old, &["status", "qosClass"], errors);
     }
     let root = FieldPath::root("status");
@@ -68,7 +94,10 @@ fn check_status(new: &Value, old: &Value, errors: &mut ErrorList) {
                 pod_spec::check_ip(&address["ip"], &path.index(index), errors);
             }
         }
-        let ipv6 = addresses.iter().filter(|address| text(&address["ip"]).contains(':')).count();
+        let ipv6 = addresses
+            .iter()
+            .filter(|address| text(&address["ip"]).contains(':'))
+            .count();
         if ipv6 > 1 || addresses.len() - ipv6 > 1 {
             let detail = "may specify no more than one IP for each IP family";
             errors.invalid(&path, new["status"][field].clone(), detail);
@@ -86,12 +115,18 @@ fn check_ephemeral_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let now = items(&new["spec"]["ephemeralContainers"]);
     for before in items(&old["spec"]["ephemeralContainers"]) {
         let name = text(&before["name"]);
-        let change = match now.iter().find(|container| container["name"] == before["name"]) {
+        let change = match now
+            .iter()
+            .find(|container| container["name"] == before["name"])
+        {
             None => "removed",
             Some(after) if after != before => "changed",
             Some(_) => continue,
         };
-        errors.forbidden(&path, format!("existing ephemeral containers {name:?} may not be {change}\n"));
+        errors.forbidden(
+            &path,
+            format!("existing ephemeral containers {name:?} may not be {change}\n"),
+        );
     }
 }
 
@@ -112,12 +147,23 @@ fn check_resize(new: &Value, old: &Value, errors: &mut ErrorList) {
         return;
     }
 
-    if !check_resized(&new["spec"], &old["spec"], &root, "pod-level resource", errors) {
-        errors.forbidden(&root, "only cpu and memory resources are mutable at pod-level");
+    if !check_resized(
+        &new["spec"],
+        &old["spec"],
+        &root,
+        "pod-level resource",
+        errors,
+    ) {
+        errors.forbidden(
+            &root,
+            "only cpu and memory resources are mutable at pod-level",
+        );
     }
     for field in ["containers", "initContainers"] {
         let field_path = root.field(field);
-        let pairs = items(&new["spec"][field]).iter().zip(items(&old["spec"][field]));
+        let pairs = items(&new["spec"][field])
+            .iter()
+            .zip(items(&old["spec"][field]));
         for (index, (now, before)) in pairs.enumerate() {
             let path = field_path.index(index);
             if check_resized(now, before, &path, "resource", errors) {
@@ -145,7 +191,10 @@ fn check_same_containers(new: &Value, old: &Value, errors: &mut ErrorList) -> bo
         let path = root.field(field);
         are_same &= has_same_names(now, before);
         if now.len() != before.len() {
-            errors.forbidden(&path, format!("{field} may not be added or removed on resize").as_str());
+            errors.forbidden(
+                &path,
+                format!("{field} may not be added or removed on resize").as_str(),
+            );
             continue;
         }
         for (index, (now, before)) in now.iter().zip(before).enumerate() {
@@ -159,12 +208,18 @@ fn check_same_containers(new: &Value, old: &Value, errors: &mut ErrorList) -> bo
 }
 
 fn has_same_names(one: &[Value], other: &[Value]) -> bool {
-    one.iter().map(|container| &container["name"]).eq(other.iter().map(|container| &container["name"]))
+    one.iter()
+        .map(|container| &container["name"])
+        .eq(other.iter().map(|container| &container["name"]))
 }
 
 /// Returns the resources without those that a resize can change.
 fn immutable_resources(resources: &Value) -> Value {
-    let mut rest = if resources.is_null() { json!({}) } else { resources.clone() };
+    let mut rest = if resources.is_null() {
+        json!({})
+    } else {
+        resources.clone()
+    };
     for list in ["requests", "limits"] {
         if let Some(Value::Object(amounts)) = rest.get_mut(list) {
             amounts.retain(|name, _| !matches!(name.as_str(), "cpu" | "memory"));
@@ -206,7 +261,10 @@ fn ephemeral_update(new: &mut Value, old: &Value, _: &str) {
     }
     let list = new["spec"]["ephemeralContainers"].take();
     restore_except(new, old, |spec| match list {
-        Value::Null => drop(spec.as_object_mut().and_then(|spec| spec.remove("ephemeralContainers"))),
+        Value::Null => drop(
+            spec.as_object_mut()
+                .and_then(|spec| spec.remove("ephemeralContainers")),
+        ),
         list => spec["ephemeralContainers"] = list,
     });
 }

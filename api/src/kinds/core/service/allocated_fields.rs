@@ -21,13 +21,19 @@ pub fn needs_health_check_port(spec: &JsonObject) -> bool {
 
 /// Copies allocated IPs and ports that the updated Service still needs and does not specify.
 pub fn restore_allocated(map: &mut JsonObject, before: &JsonObject) {
-    let Some(old) = before.get("spec").and_then(Value::as_object) else { return };
-    let Some(Value::Object(new)) = map.get_mut("spec") else { return };
+    let Some(old) = before.get("spec").and_then(Value::as_object) else {
+        return;
+    };
+    let Some(Value::Object(new)) = map.get_mut("spec") else {
+        return;
+    };
     if needs_cluster_ip(new) && needs_cluster_ip(old) {
         if text_in(new, "clusterIP").is_empty() {
             copy(new, old, "clusterIP");
         }
-        let has_ips = new.get("clusterIPs").is_some_and(|ips| !items(ips).is_empty());
+        let has_ips = new
+            .get("clusterIPs")
+            .is_some_and(|ips| !items(ips).is_empty());
         if text_in(new, "clusterIP") == text_in(old, "clusterIP") {
             if !has_ips {
                 copy(new, old, "clusterIPs");
@@ -63,19 +69,31 @@ fn copy(new: &mut JsonObject, old: &JsonObject, name: &str) {
 }
 
 fn node_port(port: &Value) -> i64 {
-    port.get("nodePort").and_then(Value::as_i64).unwrap_or_default()
+    port.get("nodePort")
+        .and_then(Value::as_i64)
+        .unwrap_or_default()
 }
 
 fn restore_node_ports(new: &mut JsonObject, old: &JsonObject) {
-    let Some(Value::Array(old_ports)) = old.get("ports") else { return };
-    let Some(Value::Array(ports)) = new.get_mut("ports") else { return };
-    let mut used: Vec<i64> = ports.iter().map(node_port).filter(|port| *port != 0).collect();
+    let Some(Value::Array(old_ports)) = old.get("ports") else {
+        return;
+    };
+    let Some(Value::Array(ports)) = new.get_mut("ports") else {
+        return;
+    };
+    let mut used: Vec<i64> = ports
+        .iter()
+        .map(node_port)
+        .filter(|port| *port != 0)
+        .collect();
     for port in ports.iter_mut().filter(|port| node_port(port) == 0) {
         crate::work::charge(old_ports.len() * 16);
         let same = |other: &&Value| {
             other.get("protocol") == port.get("protocol") && other.get("port") == port.get("port")
         };
-        let Some(allocated) = old_ports.iter().find(same).map(node_port) else { continue };
+        let Some(allocated) = old_ports.iter().find(same).map(node_port) else {
+            continue;
+        };
         if allocated != 0 && !used.contains(&allocated) {
             used.push(allocated);
             if let Value::Object(port) = port {
@@ -90,7 +108,10 @@ fn remove_unused(new: &mut JsonObject, old: &JsonObject) {
     if text_in(new, "type") == text_in(old, "type") {
         return;
     }
-    if needs_cluster_ip(old) && !needs_cluster_ip(new) && new.get("clusterIP") == old.get("clusterIP") {
+    if needs_cluster_ip(old)
+        && !needs_cluster_ip(new)
+        && new.get("clusterIP") == old.get("clusterIP")
+    {
         for name in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             new.remove(name);
         }
@@ -103,9 +124,15 @@ fn remove_unused(new: &mut JsonObject, old: &JsonObject) {
         }
     }
     if needs_node_port(old) && !needs_node_port(new) {
-        let old_node_ports: Vec<i64> = old.get("ports").into_iter().flat_map(items).map(node_port).collect();
+        let old_node_ports: Vec<i64> = old
+            .get("ports")
+            .into_iter()
+            .flat_map(items)
+            .map(node_port)
+            .collect();
         each(new, "ports", |port| {
-            if old_node_ports.contains(&port.get("nodePort").map_or(0, crate::json::fields::number)) {
+            if old_node_ports.contains(&port.get("nodePort").map_or(0, crate::json::fields::number))
+            {
                 port.remove("nodePort");
             }
         });
@@ -125,11 +152,14 @@ mod tests {
     fn update_keeps_allocated_ips_and_ports() {
         let old = json!({"metadata": {}, "spec": {"type": "NodePort", "clusterIP": "10.96.0.7", "clusterIPs": ["10.96.0.7"],
             "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30080}]}});
-        let new =
-            json!({"metadata": {}, "spec": {"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP"}]}});
+        let new = json!({"metadata": {}, "spec": {"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP"}]}});
         assert_eq!(updated(&KIND, &old, new)["spec"], old["spec"]);
         let mut cluster_ip = old.clone();
         cluster_ip["spec"]["type"] = json!("ClusterIP");
-        assert!(updated(&KIND, &old, cluster_ip)["spec"]["ports"][0].get("nodePort").is_none());
+        assert!(
+            updated(&KIND, &old, cluster_ip)["spec"]["ports"][0]
+                .get("nodePort")
+                .is_none()
+        );
     }
 }

@@ -21,7 +21,8 @@ pub fn validate(spec: Field<'_, '_>, errors: &mut ErrorList) {
         errors.one_of(&family, family.value, &IpFamily::ALL.map(IpFamily::name));
         family.unique(&mut seen, errors);
     }
-    spec.get("ipFamilyPolicy").empty_or_one_of(&POLICIES, errors);
+    spec.get("ipFamilyPolicy")
+        .empty_or_one_of(&POLICIES, errors);
 
     let families = items(&spec.value["ipFamilies"]);
     let primary = spec.text_of("clusterIP");
@@ -35,9 +36,12 @@ pub fn validate(spec: Field<'_, '_>, errors: &mut ErrorList) {
     }
     for (index, ip) in ips.iter().enumerate().skip(usize::from(primary == "None")) {
         pod_spec::check_ip(ip, &path.index(index), errors);
-        let expected = families.get(index).and_then(|name| IpFamily::from_name(text(name)));
+        let expected = families
+            .get(index)
+            .and_then(|name| IpFamily::from_name(text(name)));
         if let Some(expected) = expected.filter(|it| family_of(ip) == Some(it.other())) {
-            let detail = format!("expected an {expected} value as indicated by `ipFamilies[{index}]`");
+            let detail =
+                format!("expected an {expected} value as indicated by `ipFamilies[{index}]`");
             errors.invalid(&path.index(index), text(ip), detail);
         }
     }

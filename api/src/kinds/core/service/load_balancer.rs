@@ -12,7 +12,9 @@ fn is_load_balancer(spec: &Value) -> bool {
 /// Returns `healthCheckNodePort`, if the Service needs and has one.
 fn health_check_port(spec: &Value) -> Option<i64> {
     let is_needed = spec.as_object().is_some_and(needs_health_check_port);
-    spec["healthCheckNodePort"].as_i64().filter(|port| is_needed && *port != 0)
+    spec["healthCheckNodePort"]
+        .as_i64()
+        .filter(|port| is_needed && *port != 0)
 }
 
 /// Validates the specification at `root`.
@@ -29,13 +31,15 @@ pub fn validate(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
             errors.invalid(&path.index(index), range, detail);
         }
     }
-    if let Some(port) = spec["healthCheckNodePort"].as_i64().filter(|port| *port != 0) {
+    if let Some(port) = spec["healthCheckNodePort"]
+        .as_i64()
+        .filter(|port| *port != 0)
+    {
         let path = root.field("healthCheckNodePort");
         if health_check_port(spec).is_some() {
             errors.port(&path, &spec["healthCheckNodePort"]);
         } else {
-            let detail =
-                "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
+            let detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
             errors.invalid(&path, port, detail);
         }
     }
@@ -48,9 +52,19 @@ pub fn validate(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
 pub fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let class = &new["loadBalancerClass"];
     if is_load_balancer(new) && is_load_balancer(old) && *class != old["loadBalancerClass"] {
-        errors.invalid(&FieldPath::root("spec.loadBalancerClass"), class.clone(), "may not change once set");
+        errors.invalid(
+            &FieldPath::root("spec.loadBalancerClass"),
+            class.clone(),
+            "may not change once set",
+        );
     }
-    if health_check_port(new).zip(health_check_port(old)).is_some_and(|(new, old)| new != old) {
-        errors.forbidden(&FieldPath::root("spec.healthCheckNodePort"), "field is immutable");
+    if health_check_port(new)
+        .zip(health_check_port(old))
+        .is_some_and(|(new, old)| new != old)
+    {
+        errors.forbidden(
+            &FieldPath::root("spec.healthCheckNodePort"),
+            "field is immutable",
+        );
     }
 }

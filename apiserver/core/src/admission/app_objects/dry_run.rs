@@ -41,7 +41,14 @@ impl<'a> DryRun<'a> {
     pub fn new(call: &'a RequestContext<'a>, app: &'a App) -> Self {
         let store = StateMachine::fork(call.state.snapshot);
         let indexes = call.state.derived.fork();
-        Self { call, app, store, indexes, pending: Vec::new(), warnings: Vec::new() }
+        Self {
+            call,
+            app,
+            store,
+            indexes,
+            pending: Vec::new(),
+            warnings: Vec::new(),
+        }
     }
 
     /// Tries what the controller writes for an added or changed entry.
@@ -55,7 +62,9 @@ impl<'a> DryRun<'a> {
         {
             // Without the data, a Secret of most types is invalid.
             match entry::stored(self.call, kinds::SECRET, source) {
-                Some(source) => desired["data"] = source.get("data").cloned().unwrap_or_else(|| json!({})),
+                Some(source) => {
+                    desired["data"] = source.get("data").cloned().unwrap_or_else(|| json!({}))
+                }
                 None if self.call.options().dry_run => return Ok(()),
                 None => {
                     return Err(entry
@@ -80,7 +89,10 @@ impl<'a> DryRun<'a> {
     pub fn prune(&mut self, entry: &Entry<'_>) -> PlanResult<()> {
         let mut runs = self.app.status.iter().flat_map(|status| &status.jobs);
         let run = runs.find(|run| entry.id.is_job() && run.name == entry.id.name);
-        let name = run.map_or_else(|| entry.id.name.clone(), |run| app::job_name(&run.name, run.revision));
+        let name = run.map_or_else(
+            || entry.id.name.clone(),
+            |run| app::job_name(&run.name, run.revision),
+        );
         match self.live(entry, &name) {
             Some(live) if live["metadata"]["labels"][APP_LABEL] == name_of(self.app) => {
                 self.send(entry, Method::DELETE, &name, &Value::Null)
@@ -94,20 +106,36 @@ impl<'a> DryRun<'a> {
         if self.pending.is_empty() {
             Ok(self.warnings)
         } else {
-            Err(PlanError::NeedsWebhooks(WebhookCalls { calls: self.pending }))
+            Err(PlanError::NeedsWebhooks(WebhookCalls {
+                calls: self.pending,
+            }))
         }
     }
 
     fn live(&self, entry: &Entry<'_>, name: &str) -> Option<Value> {
-        object::parse(&self.store.snapshot().get(&entry.key(self.call, name))?.value())
+        object::parse(
+            &self
+                .store
+                .snapshot()
+                .get(&entry.key(self.call, name))?
+                .value(),
+        )
     }
 
     /// Returns the number of the next revision; for a Job, the first one whose name is free. The Jobs of a deleted App
     /// with the same name can still exist.
     fn next_revision(&self, entry: &Entry<'_>) -> i64 {
-        let last = self.app.status.as_ref().and_then(|status| status.revisions.last());
+        let last = self
+            .app
+            .status
+            .as_ref()
+            .and_then(|status| status.revisions.last());
         let mut number = last.map_or(0, |revision| revision.number).saturating_add(1);
-        while entry.id.is_job() && self.live(entry, &app::job_name(&entry.id.name, number)).is_some() {
+        while entry.id.is_job()
+            && self
+                .live(entry, &app::job_name(&entry.id.name, number))
+                .is_some()
+        {
             number += 1;
         }
         number
@@ -116,17 +144,34 @@ impl<'a> DryRun<'a> {
     /// Fails if the object belongs to another App. Each would undo the changes of the other one.
     fn check_not_shared(&self, entry: &Entry<'_>, live: &Value) -> Result<(), ApiError> {
         let label = live["metadata"]["labels"][APP_LABEL].as_str();
-        let Some(other) = label.filter(|other| *other != name_of(self.app)) else { return Ok(()) };
+        let Some(other) = label.filter(|other| *other != name_of(self.app)) else {
+            return Ok(());
+        };
         // Claims outlive their App, and several Apps can use one.
-        if entry.id.is_claim() || self.call.state.snapshot.get(&self.call.key(other)).is_none() {
+        if entry.id.is_claim()
+            || self
+                .call
+                .state
+                .snapshot
+                .get(&self.call.key(other))
+                .is_none()
+        {
             return Ok(());
         }
-        Err(entry
-            .invalid(self.app, format!("it belongs to the App {other:?}; rename it, or remove it there")))
+        Err(entry.invalid(
+            self.app,
+            format!("it belongs to the App {other:?}; rename it, or remove it there"),
+        ))
     }
 
     /// Plans a request and commits it to the copy.
-    fn send(&mut self, entry: &Entry<'_>, method: Method, name: &str, object: &Value) -> PlanResult<()> {
+    fn send(
+        &mut self,
+        entry: &Entry<'_>,
+        method: Method,
+        name: &str,
+        object: &Value,
+    ) -> PlanResult<()> {
         let request = self.request(entry, &method, name, object)?;
         let response = match self.plan(entry, &request) {
             Ok(RequestPlan::Respond(response)) => response,
@@ -151,7 +196,8 @@ impl<'a> DryRun<'a> {
         }
         let texts = response.headers.iter().filter_map(warning_text);
         let texts = texts.chain(entry.resource.deprecation.as_deref().map(str::to_owned));
-        self.warnings.extend(texts.map(|text| format!("{} {:?}: {text}", entry.id.kind, entry.id.name)));
+        self.warnings
+            .extend(texts.map(|text| format!("{} {:?}: {text}", entry.id.kind, entry.id.name)));
         Ok(())
     }
 
@@ -186,18 +232,40 @@ impl<'a> DryRun<'a> {
         object: &Value,
     ) -> Result<ParsedRequest, ApiError> {
         let resource = &entry.resource;
-        let root = if resource.group.is_empty() { "api" } else { "apis" };
+        let root = if resource.group.is_empty() {
+            "api"
+        } else {
+            "apis"
+        };
         let version = resource.api_version();
         let namespace = self.call.namespace();
-        let path =
-            format!("/{root}/{version}/namespaces/{namespace}/{}/{}", resource.plural, encode_segment(name));
-        let (media_type, force) =
-            if method == Method::PATCH { (body::APPLY_PATCH, "&force=true") } else { (JSON, "") };
-        let info =
-            RequestInfo::parse(method, &path, &format!("dryRun=All&fieldManager={CONTROLLER}{force}"))?;
-        let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(media_type))]);
-        let body = if object.is_null() { String::new() } else { object.to_string() };
+        let path = format!(
+            "/{root}/{version}/namespaces/{namespace}/{}/{}",
+            resource.plural,
+            encode_segment(name)
+        );
+        let (media_type, force) = if method == Method::PATCH {
+            (body::APPLY_PATCH, "&force=true")
+        } else {
+            (JSON, "")
+        };
+        let info = RequestInfo::parse(
+            method,
+            &path,
+            &format!("dryRun=All&fieldManager={CONTROLLER}{force}"),
+        )?;
+        let headers =
+            HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(media_type))]);
+        let body = if object.is_null() {
+            String::new()
+        } else {
+            object.to_string()
+        };
         api::work::charge(body.len());
-        Ok(ParsedRequest { info, headers, body: body.into() })
+        Ok(ParsedRequest {
+            info,
+            headers,
+            body: body.into(),
+        })
     }
 }

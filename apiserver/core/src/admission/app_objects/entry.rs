@@ -2,11 +2,11 @@
 
 use std::fmt::Display;
 
+use admin_types::restore::RESTORE;
 use api::field_error::{ErrorKind, FieldError};
 use api::kind::Kind;
 use api::registry::{Resource, split_api_version};
 use api::status::Status;
-use admin_types::restore::RESTORE;
 use api_typed::app::{App, AppSpec, ObjectId, Revision, as_job};
 use api_typed::network_attachment;
 use bytes::Bytes;
@@ -48,15 +48,25 @@ impl<'a> Entry<'a> {
         let api_version = object["apiVersion"].as_str().unwrap_or_default();
         let (group, version) = split_api_version(api_version);
         let subject = format!("spec.objects[{index}] ({})", describe(&id));
-        let why =
-            match resource_of(call, group, version, &id.kind).filter(|it| it.api_version() == api_version) {
-                Some(resource) if !resource.namespaced() => {
-                    "its kind has no namespace; apply it separately".into()
-                }
-                Some(resource) if !resource.is_stored() => "objects of its kind are not stored".into(),
-                Some(resource) => return Ok(Self { object, id, resource, subject }),
-                None => format!("the kind is not served in {api_version}; if it has a CRD, apply that first"),
-            };
+        let why = match resource_of(call, group, version, &id.kind)
+            .filter(|it| it.api_version() == api_version)
+        {
+            Some(resource) if !resource.namespaced() => {
+                "its kind has no namespace; apply it separately".into()
+            }
+            Some(resource) if !resource.is_stored() => "objects of its kind are not stored".into(),
+            Some(resource) => {
+                return Ok(Self {
+                    object,
+                    id,
+                    resource,
+                    subject,
+                });
+            }
+            None => format!(
+                "the kind is not served in {api_version}; if it has a CRD, apply that first"
+            ),
+        };
         Err(invalid(app, &[field_error(subject, why)]))
     }
 
@@ -65,16 +75,35 @@ impl<'a> Entry<'a> {
         let id = ObjectId::of(object);
         let (_, version) = split_api_version(object["apiVersion"].as_str().unwrap_or_default());
         let resource = resource_of(call, &id.group, version, &id.kind).or_else(|| {
-            let group = call.state.groups().into_iter().find(|group| group.name == id.group)?;
-            group.versions.iter().find_map(|version| resource_of(call, &id.group, version, &id.kind))
+            let group = call
+                .state
+                .groups()
+                .into_iter()
+                .find(|group| group.name == id.group)?;
+            group
+                .versions
+                .iter()
+                .find_map(|version| resource_of(call, &id.group, version, &id.kind))
         })?;
-        Some(Self { object, subject: format!("deletion of {}", describe(&id)), id, resource })
+        Some(Self {
+            object,
+            subject: format!("deletion of {}", describe(&id)),
+            id,
+            resource,
+        })
     }
 
     /// Like [`Entry::removed`], for an entry that a rollback to a revision writes or deletes.
-    pub fn of_rollback(call: &RequestContext<'_>, revision: i64, object: &'a Value) -> Option<Self> {
+    pub fn of_rollback(
+        call: &RequestContext<'_>,
+        revision: i64,
+        object: &'a Value,
+    ) -> Option<Self> {
         let entry = Self::removed(call, object)?;
-        let subject = format!("automatic rollback to revision {revision} ({})", describe(&entry.id));
+        let subject = format!(
+            "automatic rollback to revision {revision} ({})",
+            describe(&entry.id)
+        );
         Some(Self { subject, ..entry })
     }
 
@@ -85,18 +114,32 @@ impl<'a> Entry<'a> {
 
     /// Returns the key of an object of its resource.
     pub fn key(&self, call: &RequestContext<'_>, name: &str) -> Bytes {
-        storage_keys::object(self.resource.storage_group(), &self.resource.plural, call.namespace(), name)
+        storage_keys::object(
+            self.resource.storage_group(),
+            &self.resource.plural,
+            call.namespace(),
+            name,
+        )
     }
 
     /// Whether an object with its name exists.
     pub fn is_stored(&self, call: &RequestContext<'_>) -> bool {
-        call.state.snapshot.get(&self.key(call, &self.id.name)).is_some()
+        call.state
+            .snapshot
+            .get(&self.key(call, &self.id.name))
+            .is_some()
     }
 
     /// Returns its position in the order of dry runs. What the admission of other objects reads comes first.
     pub fn rank(&self) -> usize {
-        let first = [("", "ServiceAccount"), (kinds::ROLE.names.group, kinds::ROLE.names.kind)];
-        first.iter().position(|(group, kind)| self.id.is(group, kind)).unwrap_or(first.len())
+        let first = [
+            ("", "ServiceAccount"),
+            (kinds::ROLE.names.group, kinds::ROLE.names.kind),
+        ];
+        first
+            .iter()
+            .position(|(group, kind)| self.id.is(group, kind))
+            .unwrap_or(first.len())
     }
 
     /// Fails unless the author may do all that the controller may do for the entry. Whether the object exists now does
@@ -119,12 +162,21 @@ impl<'a> Entry<'a> {
         let job = as_job(self.object);
         let job = job.as_ref().and_then(|job| Entry::removed(call, job));
         job.map_or(Ok(()), |job| {
-            Entry { subject: self.subject.clone(), ..job }.authorize_writes(call, app, true)
+            Entry {
+                subject: self.subject.clone(),
+                ..job
+            }
+            .authorize_writes(call, app, true)
         })
     }
 
     /// Fails unless the author may use a verb on the object. A Job has another name in each revision.
-    pub fn authorize(&self, call: &RequestContext<'_>, app: &App, verb: &str) -> Result<(), ApiError> {
+    pub fn authorize(
+        &self,
+        call: &RequestContext<'_>,
+        app: &App,
+        verb: &str,
+    ) -> Result<(), ApiError> {
         let Resource { group, plural, .. } = &*self.resource;
         let name = if self.id.is_job() { "" } else { &self.id.name };
         authorize(call, app, &self.subject, verb, (group, plural), name)
@@ -138,22 +190,36 @@ impl<'a> Entry<'a> {
     /// Returns the response for the App, given that for this entry. Clients would take a 404 or a 409 for one of the App.
     pub fn refusal(&self, call: &RequestContext<'_>, app: &App, response: &Response) -> ApiError {
         let status = object::parse(&response.body.to_bytes()).unwrap_or_default();
-        let why = status["message"].as_str().unwrap_or("the request was refused");
+        let why = status["message"]
+            .as_str()
+            .unwrap_or("the request was refused");
         let message = format!("{}: {why}", self.subject);
         match response.status {
             StatusCode::FORBIDDEN => call.forbidden(name_of(app), message),
             // As in Kubernetes, an apply with an unknown field or a wrong type is a 500, which clients would retry.
             _ if why.starts_with("failed to create typed patch object") => self.invalid(app, why),
             code if code.is_server_error() || code == StatusCode::TOO_MANY_REQUESTS => {
-                Box::new(Response::failure(code, status["reason"].as_str().unwrap_or_default(), &message))
+                Box::new(Response::failure(
+                    code,
+                    status["reason"].as_str().unwrap_or_default(),
+                    &message,
+                ))
             }
             _ => self.invalid(app, why),
         }
     }
 }
 
-fn resource_of(call: &RequestContext<'_>, group: &str, version: &str, kind: &str) -> Option<ServedResource> {
-    let found = call.state.of_version(group, version).find(|resource| resource.kind == kind)?;
+fn resource_of(
+    call: &RequestContext<'_>,
+    group: &str,
+    version: &str,
+    kind: &str,
+) -> Option<ServedResource> {
+    let found = call
+        .state
+        .of_version(group, version)
+        .find(|resource| resource.kind == kind)?;
     call.state.resource(group, version, &found.plural)
 }
 
@@ -177,25 +243,45 @@ pub(super) fn authorize(
     }
 
     let why = authz::forbidden_message(call.user, &attributes);
-    let advice = if group == network_attachment::GROUP { NETWORK_ADVICE } else { "" };
+    let advice = if group == network_attachment::GROUP {
+        NETWORK_ADVICE
+    } else {
+        ""
+    };
     Err(call.forbidden(name_of(app), format!("{subject}: {why}{advice}")))
 }
 
 /// Returns an object in the namespace of the request.
 pub(super) fn stored(call: &RequestContext<'_>, kind: &Kind, name: &str) -> Option<Value> {
-    object::find(call.state.snapshot, kind.names.group, kind.names.plural, call.namespace(), name)
+    object::find(
+        call.state.snapshot,
+        kind.names.group,
+        kind.names.plural,
+        call.namespace(),
+        name,
+    )
 }
 
 /// Returns the content of a revision; `None` if its ControllerRevision is missing or was changed.
 pub(super) fn stored_spec(call: &RequestContext<'_>, revision: &Revision) -> Option<AppSpec> {
-    let stored =
-        object::find(call.state.snapshot, "apps", "controllerrevisions", call.namespace(), &revision.name)?;
+    let stored = object::find(
+        call.state.snapshot,
+        "apps",
+        "controllerrevisions",
+        call.namespace(),
+        &revision.name,
+    )?;
     revision.verified_spec(&stored["data"])
 }
 
 /// Returns an error that does not repeat the value of its field.
 pub(super) fn field_error(path: impl Into<String>, why: impl Display) -> FieldError {
-    FieldError::new(ErrorKind::InvalidWithoutValue, path, Value::Null, why.to_string())
+    FieldError::new(
+        ErrorKind::InvalidWithoutValue,
+        path,
+        Value::Null,
+        why.to_string(),
+    )
 }
 
 /// Returns the 422 response for an App.
@@ -208,8 +294,9 @@ pub(super) fn check_fields(path: &str, object: &Value, namespace: &str) -> Vec<F
     let name = meta(object, "name");
     let annotations = &object["metadata"]["annotations"];
     let problems = api::names::path_segment(name).into_iter();
-    let mut errors: Vec<_> =
-        problems.map(|why| FieldError::invalid(format!("{path}.metadata.name"), name, why)).collect();
+    let mut errors: Vec<_> = problems
+        .map(|why| FieldError::invalid(format!("{path}.metadata.name"), name, why))
+        .collect();
     let mut forbid =
         |field: &str, why: &str| errors.push(FieldError::forbidden(format!("{path}.{field}"), why));
     let metadata = object["metadata"].as_object().into_iter().flatten();
@@ -218,14 +305,20 @@ pub(super) fn check_fields(path: &str, object: &Value, namespace: &str) -> Vec<F
             "name" | "labels" | "annotations" => {}
             "namespace" if value == namespace => {}
             "namespace" => forbid("metadata.namespace", "must be the namespace of the App"),
-            _ => forbid(&format!("metadata.{field}"), "cannot be set in an App; remove it"),
+            _ => forbid(
+                &format!("metadata.{field}"),
+                "cannot be set in an App; remove it",
+            ),
         }
     }
     if !is_empty(&object["status"]) {
         forbid("status", "cannot be set in an App; remove it");
     }
     if !annotations[RESTORE].is_null() {
-        forbid(&format!("metadata.annotations[{RESTORE}]"), "cannot be set in an App; remove it");
+        forbid(
+            &format!("metadata.annotations[{RESTORE}]"),
+            "cannot be set in an App; remove it",
+        );
     }
     let secret = &kinds::SECRET.names;
     if ObjectId::of(object).is(secret.group, secret.kind) && !annotations[LAST_APPLIED].is_null() {

@@ -19,18 +19,29 @@ pub(super) fn check(
 ) -> Result<(), ApiError> {
     let names = &kinds::ROLE.names;
     let reference = &entry.object["roleRef"];
-    let for_entry = RequestContext { resource: &entry.resource, served: &entry.resource, ..*call };
+    let for_entry = RequestContext {
+        resource: &entry.resource,
+        served: &entry.resource,
+        ..*call
+    };
     let refusal = |response: ApiError| entry.refusal(call, app, &response);
     if !entry.is(kinds::ROLE_BINDING) || reference["kind"] != names.kind {
         return escalation::check(&for_entry, entry.object, None).map_err(refusal);
     }
-    let id = ObjectId::new(names.group, names.kind, reference["name"].as_str().unwrap_or_default());
+    let id = ObjectId::new(
+        names.group,
+        names.kind,
+        reference["name"].as_str().unwrap_or_default(),
+    );
     if escalation::may_bind(&for_entry, names.plural, &id.name) {
         return Ok(());
     }
     let mut versions = Vec::from_iter(entry::stored(call, kinds::ROLE, &id.name));
     let kept = reachable_specs(call, app).map_err(|why| entry.invalid(app, why))?;
-    let objects = [&app.spec, previous].into_iter().chain(&kept).flat_map(|spec| &spec.objects);
+    let objects = [&app.spec, previous]
+        .into_iter()
+        .chain(&kept)
+        .flat_map(|spec| &spec.objects);
     versions.extend(objects.filter(|object| ObjectId::of(object) == id).cloned());
     if versions.is_empty() {
         return Err(entry.invalid(app, format!("its Role {:?} does not exist", id.name)));
@@ -50,9 +61,18 @@ struct Unverified(i64);
 
 /// Returns the specs that the controller can still apply: from the one that a failure would return to.
 fn reachable_specs(call: &RequestContext<'_>, app: &App) -> Result<Vec<AppSpec>, Unverified> {
-    let Some(status) = &app.status else { return Ok(Vec::new()) };
-    let fallback = status.fallback(i64::MAX).map_or(i64::MAX, |revision| revision.number);
+    let Some(status) = &app.status else {
+        return Ok(Vec::new());
+    };
+    let fallback = status
+        .fallback(i64::MAX)
+        .map_or(i64::MAX, |revision| revision.number);
     let first = fallback.min(status.target_revision);
-    let reachable = status.revisions.iter().filter(|revision| revision.number >= first);
-    reachable.map(|revision| entry::stored_spec(call, revision).ok_or(Unverified(revision.number))).collect()
+    let reachable = status
+        .revisions
+        .iter()
+        .filter(|revision| revision.number >= first);
+    reachable
+        .map(|revision| entry::stored_spec(call, revision).ok_or(Unverified(revision.number)))
+        .collect()
 }

@@ -13,12 +13,30 @@ use crate::admission::plugin::prelude::*;
 
 /// Fails unless the author may make the writes that lead from the `previous` spec to each revision that a failure of
 /// the new one can return to.
-pub(super) fn check(call: &RequestContext<'_>, app: &App, previous: &AppSpec) -> Result<(), ApiError> {
-    let Some(status) = app.status.as_ref().filter(|_| app.spec.rollout.auto_rollback) else { return Ok(()) };
+pub(super) fn check(
+    call: &RequestContext<'_>,
+    app: &App,
+    previous: &AppSpec,
+) -> Result<(), ApiError> {
+    let Some(status) = app
+        .status
+        .as_ref()
+        .filter(|_| app.spec.rollout.auto_rollback)
+    else {
+        return Ok(());
+    };
     // The last revision can still succeed before the controller sees the change.
-    let unfinished = status.revisions.last().filter(|last| last.phase.is_rolling_out());
+    let unfinished = status
+        .revisions
+        .last()
+        .filter(|last| last.phase.is_rolling_out());
     let digest = previous.digest();
-    for revision in status.fallback(i64::MAX).into_iter().chain(unfinished).filter(|it| it.digest != digest) {
+    for revision in status
+        .fallback(i64::MAX)
+        .into_iter()
+        .chain(unfinished)
+        .filter(|it| it.digest != digest)
+    {
         let number = revision.number;
         match entry::stored_spec(call, revision) {
             Some(target) => check_return(call, app, previous, number, &target)?,
@@ -29,7 +47,10 @@ pub(super) fn check(call: &RequestContext<'_>, app: &App, previous: &AppSpec) ->
                     "a rollback to revision {number} cannot be authorized, because its ControllerRevision is missing \
                      or was changed; turn automatic rollbacks off until a revision has succeeded"
                 );
-                return Err(invalid(app, &[field_error("spec.rollout.autoRollback", why)]));
+                return Err(invalid(
+                    app,
+                    &[field_error("spec.rollout.autoRollback", why)],
+                ));
             }
         }
     }
@@ -44,9 +65,16 @@ fn check_return(
     number: i64,
     target: &AppSpec,
 ) -> Result<(), ApiError> {
-    let mut before: BTreeMap<ObjectId, &Value> =
-        previous.objects.iter().map(|object| (ObjectId::of(object), object)).collect();
-    for entry in target.objects.iter().filter_map(|object| Entry::of_rollback(call, number, object)) {
+    let mut before: BTreeMap<ObjectId, &Value> = previous
+        .objects
+        .iter()
+        .map(|object| (ObjectId::of(object), object))
+        .collect();
+    for entry in target
+        .objects
+        .iter()
+        .filter_map(|object| Entry::of_rollback(call, number, object))
+    {
         // Jobs do not run in a rollback.
         if before.remove(&entry.id) != Some(entry.object) && !entry.id.is_job() {
             entry.authorize_writes(call, app, false)?;
@@ -54,6 +82,10 @@ fn check_return(
             grants::check(call, app, previous, &entry)?;
         }
     }
-    let pruned = before.into_values().filter_map(|object| Entry::of_rollback(call, number, object));
-    pruned.filter(|entry| !entry.id.is_claim()).try_for_each(|entry| entry.authorize(call, app, "delete"))
+    let pruned = before
+        .into_values()
+        .filter_map(|object| Entry::of_rollback(call, number, object));
+    pruned
+        .filter(|entry| !entry.id.is_claim())
+        .try_for_each(|entry| entry.authorize(call, app, "delete"))
 }

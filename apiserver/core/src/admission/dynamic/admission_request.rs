@@ -36,7 +36,10 @@ impl<'r> RequestKind<'r> {
             schema: Some(resource.schema),
             is_own: true,
         };
-        match resource.subresource(call.subresource()).filter(|below| !below.kind.is_empty()) {
+        match resource
+            .subresource(call.subresource())
+            .filter(|below| !below.kind.is_empty())
+        {
             Some(below) if *below.kind != *own.kind || *below.group != *own.group => RequestKind {
                 group: &below.group,
                 version: &below.version,
@@ -59,17 +62,29 @@ impl<'r> RequestKind<'r> {
 /// Empty fields are left out.
 pub(crate) fn build_request(
     call: &RequestContext<'_>,
-    &AdmissionAttributes { operation, name, subresource, .. }: &AdmissionAttributes<'_>,
+    &AdmissionAttributes {
+        operation,
+        name,
+        subresource,
+        ..
+    }: &AdmissionAttributes<'_>,
     matched: &Resource,
 ) -> Map<String, Value> {
     let path = |resource: &Resource| json!({"group": resource.group, "version": resource.version, "resource": resource.plural});
     // The namespace of a Namespace is its own name.
-    let namespace = if call.is(kinds::NAMESPACE) { name } else { call.namespace() };
+    let namespace = if call.is(kinds::NAMESPACE) {
+        name
+    } else {
+        call.namespace()
+    };
     let fields = [
         ("kind", RequestKind::of(call, matched).to_json()),
         ("resource", path(matched)),
         ("subResource", subresource.into()),
-        ("requestKind", RequestKind::of(call, call.resource).to_json()),
+        (
+            "requestKind",
+            RequestKind::of(call, call.resource).to_json(),
+        ),
         ("requestResource", path(call.resource)),
         ("requestSubResource", subresource.into()),
         ("name", name.into()),
@@ -80,12 +95,15 @@ pub(crate) fn build_request(
         ("options", options(call, operation)),
     ];
     let present = fields.into_iter().filter(|(_, value)| *value != "");
-    present.map(|(field, value)| (field.to_owned(), value)).collect()
+    present
+        .map(|(field, value)| (field.to_owned(), value))
+        .collect()
 }
 
 /// Whether the request is a dry run.
 pub(crate) fn is_dry_run(call: &RequestContext<'_>, operation: AdmissionOperation) -> bool {
-    let in_delete_options = || delete_options::of_request(call.request).is_ok_and(|given| given.dry_run);
+    let in_delete_options =
+        || delete_options::of_request(call.request).is_ok_and(|given| given.dry_run);
     call.options().dry_run || (operation == AdmissionOperation::Delete && in_delete_options())
 }
 
@@ -102,7 +120,12 @@ pub(crate) fn options(call: &RequestContext<'_>, operation: AdmissionOperation) 
         options["dryRun"] = json!(["All"]);
     }
     for field in ["fieldManager", "fieldValidation"] {
-        if let Some(value) = call.request.info.param(field).filter(|value| !value.is_empty()) {
+        if let Some(value) = call
+            .request
+            .info
+            .param(field)
+            .filter(|value| !value.is_empty())
+        {
             options[field] = value.into();
         }
     }
@@ -124,8 +147,10 @@ fn deletion_options(call: &RequestContext<'_>) -> Value {
         map.insert("propagationPolicy".into(), propagation.as_str().into());
     }
     let conditions = [("uid", given.uid), ("resourceVersion", given.revision)];
-    let conditions: Map<String, Value> =
-        conditions.into_iter().filter_map(|(field, value)| Some((field.to_owned(), value?.into()))).collect();
+    let conditions: Map<String, Value> = conditions
+        .into_iter()
+        .filter_map(|(field, value)| Some((field.to_owned(), value?.into())))
+        .collect();
     if !conditions.is_empty() {
         map.insert("preconditions".into(), Value::Object(conditions));
     }

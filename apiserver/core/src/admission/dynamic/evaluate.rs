@@ -5,8 +5,8 @@ use std::fmt;
 
 use api::admission_policy::{CompiledExpression, CompiledPolicy, variable_index};
 use api::cel::{
-    AccessAttributes, AccessChecker, AccessDecision, Activation, CelValue as Cel, EvalError, EvalResult,
-    PER_CALL_LIMIT, Program, RUNTIME_COST_BUDGET,
+    AccessAttributes, AccessChecker, AccessDecision, Activation, CelValue as Cel, EvalError,
+    EvalResult, PER_CALL_LIMIT, Program, RUNTIME_COST_BUDGET,
 };
 use serde_json::{Value, json};
 
@@ -22,7 +22,9 @@ const CONDITIONS_BUDGET: u64 = RUNTIME_COST_BUDGET / 4;
 /// Why an expression has no value, in the wording of Kubernetes.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::admission) enum ExpressionError {
-    #[error("validation failed due to running out of cost budget, no further validation rules will be run")]
+    #[error(
+        "validation failed due to running out of cost budget, no further validation rules will be run"
+    )]
     OutOfBudget,
     #[error("expression '{text}' resulted in error: {error}")]
     Failed { text: String, error: EvalError },
@@ -66,7 +68,10 @@ struct UserAuthorizer<'a> {
 impl<'a> CelInput<'a> {
     /// Creates the input of a policy.
     pub fn of_policy(matcher: &Matcher<'a>, objects: VersionedObjects<'_>) -> CelInput<'a> {
-        CelInput { namespace: visible_fields(&matcher.namespace), ..CelInput::of_webhook(matcher, objects) }
+        CelInput {
+            namespace: visible_fields(&matcher.namespace),
+            ..CelInput::of_webhook(matcher, objects)
+        }
     }
 
     /// Creates the input of the `matchConditions` of a webhook. `namespaceObject` is null.
@@ -77,7 +82,11 @@ impl<'a> CelInput<'a> {
         CelInput {
             object: objects.object,
             old: objects.old,
-            request: Value::Object(admission_request::build_request(call, attributes, objects.resource)),
+            request: Value::Object(admission_request::build_request(
+                call,
+                attributes,
+                objects.resource,
+            )),
             namespace: Value::Null,
             authorizer: UserAuthorizer { call: *call },
             request_attributes: AccessAttributes {
@@ -96,7 +105,11 @@ impl<'a> CelInput<'a> {
     }
 
     /// Returns the variables, with `params` as the parameters.
-    pub fn variables<'v>(&'v self, compiled: &'v CompiledPolicy, params: &'v Value) -> CelVariables<'v> {
+    pub fn variables<'v>(
+        &'v self,
+        compiled: &'v CompiledPolicy,
+        params: &'v Value,
+    ) -> CelVariables<'v> {
         let read = |value: &'v Value| Cel::from_json(value);
         let fixed = [
             read(&self.object),
@@ -108,7 +121,11 @@ impl<'a> CelInput<'a> {
             read(params),
         ];
         let found = RefCell::new(vec![None; compiled.variables.len()]);
-        CelVariables { compiled, fixed, found }
+        CelVariables {
+            compiled,
+            fixed,
+            found,
+        }
     }
 }
 
@@ -136,7 +153,11 @@ impl<'a> Activation<'a> for CelVariables<'a> {
         if let Some(Some(found)) = self.found.borrow().get(own) {
             return found.clone();
         }
-        let program = self.compiled.variables.get(own).ok_or(EvalError::NoOverload)?;
+        let program = self
+            .compiled
+            .variables
+            .get(own)
+            .ok_or(EvalError::NoOverload)?;
         let (result, cost) = program.evaluate(self, limit.saturating_sub(*spent));
         *spent = spent.saturating_add(cost);
         if let Some(slot) = self.found.borrow_mut().get_mut(own) {
@@ -160,12 +181,17 @@ impl<'a> CelVariables<'a> {
             return Err(ExpressionError::OutOfBudget);
         }
         budget.left -= spent;
-        result.map_err(|error| ExpressionError::Failed { text: text.to_owned(), error })
+        result.map_err(|error| ExpressionError::Failed {
+            text: text.to_owned(),
+            error,
+        })
     }
 
     /// Whether all conditions are true. If one is false, errors of the others do not matter.
     pub fn all_hold(&self, conditions: &[CompiledExpression]) -> Result<bool, ConditionErrors> {
-        let mut budget = CelBudget { left: CONDITIONS_BUDGET };
+        let mut budget = CelBudget {
+            left: CONDITIONS_BUDGET,
+        };
         let mut errors = Vec::new();
         for condition in conditions {
             match self.value(&condition.program, &condition.text, &mut budget) {
@@ -174,7 +200,11 @@ impl<'a> CelVariables<'a> {
                 Err(error) => errors.push(error),
             }
         }
-        if errors.is_empty() { Ok(true) } else { Err(ConditionErrors(errors)) }
+        if errors.is_empty() {
+            Ok(true)
+        } else {
+            Err(ConditionErrors(errors))
+        }
     }
 }
 
@@ -185,7 +215,15 @@ impl fmt::Display for ConditionErrors {
         match self.0.as_slice() {
             [one] => one.fmt(f),
             several => {
-                write!(f, "[{}]", several.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+                write!(
+                    f,
+                    "[{}]",
+                    several
+                        .iter()
+                        .map(ToString::to_string)
+                        .collect::<Vec<_>>()
+                        .join(", ")
+                )
             }
         }
     }
@@ -195,14 +233,20 @@ impl fmt::Display for ConditionErrors {
 
 impl CelBudget {
     pub fn new() -> CelBudget {
-        CelBudget { left: RUNTIME_COST_BUDGET }
+        CelBudget {
+            left: RUNTIME_COST_BUDGET,
+        }
     }
 }
 
 // === impl UserAuthorizer ===
 
 impl AccessChecker for UserAuthorizer<'_> {
-    fn decide(&self, account: Option<(&str, &str)>, requested: &AccessAttributes) -> AccessDecision {
+    fn decide(
+        &self,
+        account: Option<(&str, &str)>,
+        requested: &AccessAttributes,
+    ) -> AccessDecision {
         let account = account.map(|(namespace, name)| User::service_account(namespace, name));
         let user = account.as_ref().unwrap_or(self.call.user);
         let attributes = AuthzAttributes {
@@ -217,8 +261,14 @@ impl AccessChecker for UserAuthorizer<'_> {
             field_selector: &requested.field_selector,
         };
         match authz::authorize(&self.call.state, user, &attributes) {
-            authz::AuthzDecision::Allow(reason) => AccessDecision { allowed: true, reason },
-            authz::AuthzDecision::NoOpinion(reason) => AccessDecision { allowed: false, reason },
+            authz::AuthzDecision::Allow(reason) => AccessDecision {
+                allowed: true,
+                reason,
+            },
+            authz::AuthzDecision::NoOpinion(reason) => AccessDecision {
+                allowed: false,
+                reason,
+            },
         }
     }
 }

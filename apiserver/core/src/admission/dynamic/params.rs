@@ -28,34 +28,46 @@ pub(crate) fn collect(
         let api_version = api::registry::api_version(group, version);
         format!("failed to find resource referenced by paramKind: '{api_version}, Kind={kind}'")
     };
-    let resource =
-        resources.find(|resource| *resource.kind == *kind && resource.is_stored()).ok_or_else(unknown)?;
+    let resource = resources
+        .find(|resource| *resource.kind == *kind && resource.is_stored())
+        .ok_or_else(unknown)?;
     let mut namespace = text(&reference["namespace"]);
     if resource.namespaced() && namespace.is_empty() {
         namespace = call.namespace();
         if namespace.is_empty() {
-            let why =
-                "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources";
+            let why = "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources";
             return Err(why.into());
         }
     } else if !resource.namespaced() && !namespace.is_empty() {
-        return Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into());
+        return Err(
+            "paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into(),
+        );
     }
     let group = resource.storage_group();
     let snapshot = call.state.snapshot;
     let found: Vec<Value> = match reference["name"].as_str().filter(|name| !name.is_empty()) {
-        Some(name) => Vec::from_iter(object::find(snapshot, group, &resource.plural, namespace, name)),
+        Some(name) => Vec::from_iter(object::find(
+            snapshot,
+            group,
+            &resource.plural,
+            namespace,
+            name,
+        )),
         None => {
             let selector = LabelSelector::from_object(&reference["selector"])
                 .map_err(|error| format!("invalid paramRef.selector: {error}"))?;
             let prefix = storage_keys::namespace_prefix(group, &resource.plural, namespace);
             let entries = snapshot.prefix(prefix.as_bytes());
             let objects = entries.filter_map(|(_, entry)| object::parse(&entry.value()));
-            objects.filter(|object| selector.matches(&object["metadata"]["labels"])).collect()
+            objects
+                .filter(|object| selector.matches(&object["metadata"]["labels"]))
+                .collect()
         }
     };
     if found.is_empty() && reference["parameterNotFoundAction"] == "Deny" {
-        return Err("no params found for policy binding with `Deny` parameterNotFoundAction".into());
+        return Err(
+            "no params found for policy binding with `Deny` parameterNotFoundAction".into(),
+        );
     }
     Ok(found)
 }

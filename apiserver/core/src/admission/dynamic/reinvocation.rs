@@ -37,7 +37,11 @@ impl Reinvocation {
 
     /// Whether a mutator runs in the current round.
     pub fn should_run(&self, mutator: Mutator, object: &Value) -> bool {
-        !self.is_second_round || self.results.get(&mutator).is_some_and(|result| result != object)
+        !self.is_second_round
+            || self
+                .results
+                .get(&mutator)
+                .is_some_and(|result| result != object)
     }
 
     /// Replaces the object with the result of a mutator, if it has one.

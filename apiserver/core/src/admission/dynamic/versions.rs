@@ -23,7 +23,11 @@ pub(crate) struct VersionedObjects<'r> {
 
 impl Matcher<'_> {
     /// Converts the object and the previous one. Bodies of subresources, such as `Scale`, have only one version.
-    pub fn in_version<'r>(&self, resource: &'r Resource, object: &Value) -> PlanResult<VersionedObjects<'r>> {
+    pub fn in_version<'r>(
+        &self,
+        resource: &'r Resource,
+        object: &Value,
+    ) -> PlanResult<VersionedObjects<'r>> {
         let call = self.call;
         let convert = |object: &Value| {
             if object.is_null() || !RequestKind::of(call, resource).is_own {
@@ -35,28 +39,58 @@ impl Matcher<'_> {
             let mut object = object.clone();
             conversion::from_storage_version(resource, &mut object);
             // A custom object may be stored in a former storage version.
-            object::map_of(&mut object).insert("apiVersion".to_owned(), resource.api_version().into());
+            object::map_of(&mut object)
+                .insert("apiVersion".to_owned(), resource.api_version().into());
             Ok(object)
         };
-        Ok(VersionedObjects { resource, object: convert(object)?, old: convert(self.attributes.old)? })
+        Ok(VersionedObjects {
+            resource,
+            object: convert(object)?,
+            old: convert(self.attributes.old)?,
+        })
     }
 
     /// Decodes a changed object in the version `matched` as if a client had sent it, converts it back, and sets its
     /// defaults.
     pub fn decode_changed(&self, matched: &Resource, mut object: Value) -> PlanResult<Value> {
         let call = self.call;
-        let RequestKind { group, version, kind, schemas, schema, is_own } = RequestKind::of(call, matched);
-        let Some(schema) = schema else { return Ok(object) };
-        let expected = ExpectedKind { group, version, kind, schemas, schema };
+        let RequestKind {
+            group,
+            version,
+            kind,
+            schemas,
+            schema,
+            is_own,
+        } = RequestKind::of(call, matched);
+        let Some(schema) = schema else {
+            return Ok(object);
+        };
+        let expected = ExpectedKind {
+            group,
+            version,
+            kind,
+            schemas,
+            schema,
+        };
         // Custom objects are pruned with the schema of the requested version.
         let is_custom = is_own && matched.crd_version.is_some();
         if is_custom && needs_webhook(call, matched) {
             object = crd_conversion::convert_object(call, call.resource, &object)?;
         }
-        redecode(if is_custom { ExpectedKind::of(call.resource) } else { expected }, &mut object)?;
+        redecode(
+            if is_custom {
+                ExpectedKind::of(call.resource)
+            } else {
+                expected
+            },
+            &mut object,
+        )?;
         if is_own {
             call.check_namespace(&mut object)?;
-            conversion::to_storage_version(if is_custom { call.resource } else { matched }, &mut object);
+            conversion::to_storage_version(
+                if is_custom { call.resource } else { matched },
+                &mut object,
+            );
             resource_ops::default(call.storage_resource(), &mut object)?;
         }
         Ok(object)

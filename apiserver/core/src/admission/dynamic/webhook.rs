@@ -29,11 +29,16 @@ impl<'a> Matcher<'a> {
         hook: &AdmissionWebhook,
         object: &Value,
     ) -> PlanResult<Option<VersionedObjects<'_>>> {
-        let Some(matched) = self.matching_version(&hook.constraints, object) else { return Ok(None) };
+        let Some(matched) = self.matching_version(&hook.constraints, object) else {
+            return Ok(None);
+        };
         let objects = self.in_version(matched, object)?;
         if !hook.conditions.is_empty() {
             let input = CelInput::of_webhook(self, objects.clone());
-            match input.variables(&CompiledPolicy::default(), &Value::Null).all_hold(&hook.conditions) {
+            match input
+                .variables(&CompiledPolicy::default(), &Value::Null)
+                .all_hold(&hook.conditions)
+            {
                 Ok(true) => {}
                 Err(why) if !hook.ignore_failures => {
                     let why = format!("match condition failed to evaluate: {why}");
@@ -42,7 +47,9 @@ impl<'a> Matcher<'a> {
                 Ok(false) | Err(_) => return Ok(None),
             }
         }
-        if !hook.supports_dry_run && admission_request::is_dry_run(self.call, self.attributes.operation) {
+        if !hook.supports_dry_run
+            && admission_request::is_dry_run(self.call, self.attributes.operation)
+        {
             let why = format!("admission webhook {:?} does not support dry run", hook.name);
             return Err(errors::bad_request(&why).into());
         }
@@ -50,7 +57,11 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns the response of a webhook, or the call that is needed for it.
-    pub fn call_webhook(&self, hook: &AdmissionWebhook, objects: VersionedObjects<'_>) -> CallState<'a> {
+    pub fn call_webhook(
+        &self,
+        hook: &AdmissionWebhook,
+        objects: VersionedObjects<'_>,
+    ) -> CallState<'a> {
         let webhook_call = match self.build_call(hook, objects) {
             Ok(webhook_call) => webhook_call,
             Err(error) => return CallState::Completed(Err(error)),
@@ -71,18 +82,29 @@ impl<'a> Matcher<'a> {
             return Err(WebhookError::Call(why.to_owned()));
         }
         let target = hook.client.target(self.call.state.snapshot, hook.timeout)?;
-        let mut request = admission_request::build_request(self.call, &self.attributes, objects.resource);
+        let mut request =
+            admission_request::build_request(self.call, &self.attributes, objects.resource);
         request.insert("object".to_owned(), objects.object);
         request.insert("oldObject".to_owned(), objects.old);
-        Ok(WebhookCall::new(ReviewKind::Admission, target, &Value::Object(request)))
+        Ok(WebhookCall::new(
+            ReviewKind::Admission,
+            target,
+            &Value::Object(request),
+        ))
     }
 }
 
 /// Handles a failed call: rejects the request unless the failure policy is `Ignore`.
-pub(crate) fn apply_failure_policy(hook: &AdmissionWebhook, error: &WebhookError) -> Result<(), ApiError> {
+pub(crate) fn apply_failure_policy(
+    hook: &AdmissionWebhook,
+    error: &WebhookError,
+) -> Result<(), ApiError> {
     match hook.ignore_failures {
         true => Ok(()),
-        false => Err(errors::internal(&format!("failed calling webhook {:?}: {error}", hook.name))),
+        false => Err(errors::internal(&format!(
+            "failed calling webhook {:?}: {error}",
+            hook.name
+        ))),
     }
 }
 
@@ -93,8 +115,15 @@ pub(crate) fn check_allowed(
     hook: &AdmissionWebhook,
     response: &Value,
 ) -> Result<(), ApiError> {
-    for (key, value) in response["auditAnnotations"].as_object().into_iter().flatten() {
-        call.audit.add(format_args!("{}/{key}", hook.name), value.as_str().unwrap_or_default());
+    for (key, value) in response["auditAnnotations"]
+        .as_object()
+        .into_iter()
+        .flatten()
+    {
+        call.audit.add(
+            format_args!("{}/{key}", hook.name),
+            value.as_str().unwrap_or_default(),
+        );
     }
     if response["allowed"] == true {
         return Ok(());
@@ -107,7 +136,10 @@ pub(crate) fn check_allowed(
         None => format!("{denied} without explanation"),
     };
     // A rejection needs an error code, whatever the webhook returns.
-    let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok()).filter(|code| *code >= 400);
+    let code = status["code"]
+        .as_u64()
+        .and_then(|code| u16::try_from(code).ok())
+        .filter(|code| *code >= 400);
     let code = code.unwrap_or(StatusCode::BAD_REQUEST.as_u16());
     let mut body = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "message": message, "code": code});

@@ -17,15 +17,24 @@ pub(crate) fn check_signer_permission(
 ) -> PlanResult<()> {
     let call = admission.call;
     let signer = object["spec"]["signerName"].as_str().unwrap_or_default();
-    let wildcard = signer.split_once('/').map_or_else(String::new, |(domain, _)| format!("{domain}/*"));
-    let signers = AuthzAttributes::new(verb, kinds::CERTIFICATE_SIGNING_REQUEST.names.group, "signers");
+    let wildcard = signer
+        .split_once('/')
+        .map_or_else(String::new, |(domain, _)| format!("{domain}/*"));
+    let signers = AuthzAttributes::new(
+        verb,
+        kinds::CERTIFICATE_SIGNING_REQUEST.names.group,
+        "signers",
+    );
     let allowed = [signer, wildcard.as_str()]
         .into_iter()
         .any(|name| authz::check(&call.state, call.user, &signers.at("", name)).is_ok());
     if allowed {
         return Ok(());
     }
-    Err(admission.forbidden(object, format!("user not permitted to {action} signerName {signer:?}")))
+    Err(admission.forbidden(
+        object,
+        format!("user not permitted to {action} signerName {signer:?}"),
+    ))
 }
 
 /// Why `spec.request` cannot be read.

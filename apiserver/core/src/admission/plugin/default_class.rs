@@ -8,13 +8,32 @@ use crate::request_context::RequestContext;
 use crate::{json_scan, storage_keys};
 
 /// Returns the name of the newest class in which one of the `annotations` is `true`.
-pub(crate) fn default_class(call: &RequestContext<'_>, kind: &Kind, annotations: &[&str]) -> Option<String> {
+pub(crate) fn default_class(
+    call: &RequestContext<'_>,
+    kind: &Kind,
+    annotations: &[&str],
+) -> Option<String> {
     let prefix = storage_keys::prefix(kind.names.group, kind.names.plural);
-    let defaults = call.state.snapshot.prefix(prefix.as_bytes()).filter_map(|(_, entry)| {
-        let class = entry.value();
-        let text = |path: &[&str]| json_scan::text(&class, path).unwrap_or_default().into_owned();
-        let is_default = annotations.iter().any(|key| text(&["metadata", "annotations", key]) == "true");
-        is_default.then(|| (Reverse(text(&["metadata", "creationTimestamp"])), text(&["metadata", "name"])))
-    });
+    let defaults = call
+        .state
+        .snapshot
+        .prefix(prefix.as_bytes())
+        .filter_map(|(_, entry)| {
+            let class = entry.value();
+            let text = |path: &[&str]| {
+                json_scan::text(&class, path)
+                    .unwrap_or_default()
+                    .into_owned()
+            };
+            let is_default = annotations
+                .iter()
+                .any(|key| text(&["metadata", "annotations", key]) == "true");
+            is_default.then(|| {
+                (
+                    Reverse(text(&["metadata", "creationTimestamp"])),
+                    text(&["metadata", "name"]),
+                )
+            })
+        });
     defaults.min().map(|(_, name)| name)
 }

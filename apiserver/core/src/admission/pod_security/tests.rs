@@ -1,6 +1,8 @@
 //! Tests of the Pod Security checks.
 
-use api::component::pod_security::policy::{LevelVersion, NamespacePolicy, SecurityLevel, SecurityVersion};
+use api::component::pod_security::policy::{
+    LevelVersion, NamespacePolicy, SecurityLevel, SecurityVersion,
+};
 use serde_json::{Value, json};
 
 use super::*;
@@ -9,7 +11,10 @@ use super::*;
 fn check(level: SecurityLevel, minor: Option<u32>, spec: Value, expected: &[&str]) {
     let version = minor.map_or(SecurityVersion::Latest, SecurityVersion::Minor);
     let found = violations(LevelVersion { level, version }, &json!({"spec": spec}));
-    let found: Vec<String> = found.iter().map(|found| details(std::slice::from_ref(found))).collect();
+    let found: Vec<String> = found
+        .iter()
+        .map(|found| details(std::slice::from_ref(found)))
+        .collect();
     assert_eq!(found, expected);
 }
 
@@ -41,7 +46,9 @@ fn pod_without_security_context_violates_only_restricted() {
         SecurityLevel::Restricted,
         Some(7),
         spec,
-        &["runAsNonRoot != true (pod or container \"c\" must set securityContext.runAsNonRoot=true)"],
+        &[
+            "runAsNonRoot != true (pod or container \"c\" must set securityContext.runAsNonRoot=true)",
+        ],
     );
     check(
         SecurityLevel::Restricted,
@@ -90,15 +97,33 @@ fn restricted_checks_replace_baseline_checks() {
     context["runAsUser"] = 0.into();
     let spec = json!({"hostUsers": false, "containers": [container("c", context)],
         "volumes": [{"name": "root", "hostPath": {"path": "/"}}, {"name": "tmp", "emptyDir": {}}]});
-    let capabilities = "(container \"c\" must not include \"NET_ADMIN\" in securityContext.capabilities.add)";
+    let capabilities =
+        "(container \"c\" must not include \"NET_ADMIN\" in securityContext.capabilities.add)";
     let unrestricted = format!("unrestricted capabilities {capabilities}");
-    let proc_mount = "procMount (container \"c\" must not set securityContext.procMount to \"Unmasked\")";
-    let volumes = "restricted volume types (volume \"root\" uses restricted volume type \"hostPath\")";
+    let proc_mount =
+        "procMount (container \"c\" must not set securityContext.procMount to \"Unmasked\")";
+    let volumes =
+        "restricted volume types (volume \"root\" uses restricted volume type \"hostPath\")";
     let root = "runAsUser=0 (container \"c\" must not set runAsUser=0)";
-    check(SecurityLevel::Restricted, None, spec.clone(), &[&unrestricted, proc_mount, volumes]);
-    check(SecurityLevel::Restricted, Some(34), spec.clone(), &[proc_mount, &unrestricted, volumes, root]);
+    check(
+        SecurityLevel::Restricted,
+        None,
+        spec.clone(),
+        &[&unrestricted, proc_mount, volumes],
+    );
+    check(
+        SecurityLevel::Restricted,
+        Some(34),
+        spec.clone(),
+        &[proc_mount, &unrestricted, volumes, root],
+    );
     let lax = format!("non-default capabilities {capabilities}");
-    check(SecurityLevel::Baseline, None, spec, &[&lax, "hostPath volumes (volume \"root\")"]);
+    check(
+        SecurityLevel::Baseline,
+        None,
+        spec,
+        &[&lax, "hostPath volumes (volume \"root\")"],
+    );
 }
 
 #[test]
@@ -107,7 +132,10 @@ fn windows_pods_skip_linux_only_checks() {
         "containers": [container("c", json!({}))]});
     check(SecurityLevel::Restricted, None, spec.clone(), &[]);
     let found = violations(
-        LevelVersion { level: SecurityLevel::Restricted, version: SecurityVersion::Minor(24) },
+        LevelVersion {
+            level: SecurityLevel::Restricted,
+            version: SecurityVersion::Minor(24),
+        },
         &json!({"spec": spec}),
     );
     assert_eq!(found.len(), 3);
@@ -132,7 +160,10 @@ fn invalid_enforce_label_counts_as_restricted() {
         "pod-security.kubernetes.io/enforce": "strict", "pod-security.kubernetes.io/enforce-version": "1.30",
         "pod-security.kubernetes.io/warn": "baseline", "pod-security.kubernetes.io/warn-version": "v1.30"}}}));
     assert_eq!(
-        (policy.enforce.to_string().as_str(), policy.warn.to_string().as_str()),
+        (
+            policy.enforce.to_string().as_str(),
+            policy.warn.to_string().as_str()
+        ),
         ("restricted:latest", "baseline:v1.30")
     );
     let words: Vec<String> = errors.iter().map(ToString::to_string).collect();

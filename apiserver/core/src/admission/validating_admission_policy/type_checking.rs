@@ -17,7 +17,11 @@ use crate::request_context::RequestContext;
 const MAX_TYPES: usize = 10;
 
 /// Writes the type checking result into the status of a policy. `old` is the previous policy.
-pub(crate) fn update_policy_status(call: &RequestContext<'_>, new: &mut Value, old: Option<&Value>) {
+pub(crate) fn update_policy_status(
+    call: &RequestContext<'_>,
+    new: &mut Value,
+    old: Option<&Value>,
+) {
     if !call.is(kinds::VALIDATING_ADMISSION_POLICY) {
         return;
     }
@@ -26,7 +30,11 @@ pub(crate) fn update_policy_status(call: &RequestContext<'_>, new: &mut Value, o
     }
     let warnings = warnings(call, &new["spec"]);
     let generation = new["metadata"]["generation"].as_i64().unwrap_or(1);
-    let checked = if warnings.is_empty() { json!({}) } else { json!({"expressionWarnings": warnings}) };
+    let checked = if warnings.is_empty() {
+        json!({})
+    } else {
+        json!({"expressionWarnings": warnings})
+    };
     let status = object::object_field_mut(new, "status");
     status.insert("observedGeneration".into(), generation.into());
     status.insert("typeChecking".into(), checked);
@@ -42,19 +50,36 @@ fn warnings(call: &RequestContext<'_>, spec: &Value) -> Vec<Value> {
     // Field paths with the warnings from all types.
     let mut found: Vec<(String, String)> = Vec::new();
     for resource in served.take(MAX_TYPES) {
-        let Some(object) = cel_type(&resource) else { continue };
-        let types = PolicyTypes { object: Some(object), params: params.clone() };
+        let Some(object) = cel_type(&resource) else {
+            continue;
+        };
+        let types = PolicyTypes {
+            object: Some(object),
+            params: params.clone(),
+        };
         let (_, errors) = compile(spec, &types);
-        for error in errors.into_iter().filter(|error| error.path.starts_with("spec.validations")) {
-            let Some(detail) = error.detail.strip_prefix("compilation failed: ") else { continue };
-            let line = format!("{}, Kind={}: {detail}\n", versioned(&resource), resource.kind);
+        for error in errors
+            .into_iter()
+            .filter(|error| error.path.starts_with("spec.validations"))
+        {
+            let Some(detail) = error.detail.strip_prefix("compilation failed: ") else {
+                continue;
+            };
+            let line = format!(
+                "{}, Kind={}: {detail}\n",
+                versioned(&resource),
+                resource.kind
+            );
             match found.iter_mut().find(|(path, _)| *path == error.path) {
                 Some((_, warning)) => *warning = format!("{warning}\n{line}"),
                 None => found.push((error.path, line)),
             }
         }
     }
-    found.into_iter().map(|(path, warning)| json!({"fieldRef": path, "warning": warning})).collect()
+    found
+        .into_iter()
+        .map(|(path, warning)| json!({"fieldRef": path, "warning": warning}))
+        .collect()
 }
 
 /// Formats group and version as Go does: `/v1` for the core group.
@@ -64,7 +89,9 @@ fn versioned(resource: &Resource) -> String {
 
 fn param_type(call: &RequestContext<'_>, spec: &Value) -> Option<Arc<DeclType>> {
     let text = |field: &str| spec["paramKind"][field].as_str().unwrap_or_default();
-    let (group, version) = text("apiVersion").rsplit_once('/').unwrap_or(("", text("apiVersion")));
+    let (group, version) = text("apiVersion")
+        .rsplit_once('/')
+        .unwrap_or(("", text("apiVersion")));
     let mut resources = call.state.of_version(group, version);
     cel_type(resources.find(|resource| resource.kind == text("kind"))?)
 }

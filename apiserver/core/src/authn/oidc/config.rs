@@ -48,7 +48,10 @@ pub enum OidcConfigError {
 }
 
 fn invalid(field: impl Into<String>, why: impl Into<String>) -> OidcConfigError {
-    OidcConfigError::Invalid { field: field.into(), why: why.into() }
+    OidcConfigError::Invalid {
+        field: field.into(),
+        why: why.into(),
+    }
 }
 
 // === impl OidcOptions ===
@@ -61,10 +64,17 @@ impl OidcOptions {
     pub fn issuer(self) -> Result<OidcIssuer, OidcConfigError> {
         check_url("--oidc-issuer-url", &self.issuer_url)?;
         if self.client_id.is_empty() {
-            return Err(invalid("--oidc-client-id", "must be set with --oidc-issuer-url"));
+            return Err(invalid(
+                "--oidc-client-id",
+                "must be set with --oidc-issuer-url",
+            ));
         }
         let claim = self.username_claim.unwrap_or_else(|| "sub".to_owned());
-        let prefix = match self.username_prefix.as_deref().filter(|prefix| !prefix.is_empty()) {
+        let prefix = match self
+            .username_prefix
+            .as_deref()
+            .filter(|prefix| !prefix.is_empty())
+        {
             Some("-") => String::new(),
             Some(prefix) => prefix.to_owned(),
             None if claim == "email" => String::new(),
@@ -72,17 +82,20 @@ impl OidcOptions {
         };
         let mut required = BTreeMap::new();
         for pair in &self.required_claims {
-            let (name, value) = pair
-                .split_once('=')
-                .ok_or_else(|| invalid("--oidc-required-claim", format!("{pair:?} is not KEY=VALUE")))?;
+            let (name, value) = pair.split_once('=').ok_or_else(|| {
+                invalid(
+                    "--oidc-required-claim",
+                    format!("{pair:?} is not KEY=VALUE"),
+                )
+            })?;
             required.insert(name.to_owned(), value.to_owned());
         }
         let mut algorithms = Vec::new();
         for name in &self.signing_algorithms {
             let known = JwsAlgorithm::parse(name);
-            algorithms.push(
-                known.ok_or_else(|| invalid("--oidc-signing-algs", format!("{name:?} is not supported")))?,
-            );
+            algorithms.push(known.ok_or_else(|| {
+                invalid("--oidc-signing-algs", format!("{name:?} is not supported"))
+            })?);
         }
         if algorithms.is_empty() {
             algorithms.push(JwsAlgorithm::RS256);
@@ -93,7 +106,10 @@ impl OidcOptions {
             discovery_url: None,
             audiences: vec![self.client_id],
             username: ClaimMapping { claim, prefix },
-            groups: self.groups_claim.map(|claim| ClaimMapping { claim, prefix: groups_prefix }),
+            groups: self.groups_claim.map(|claim| ClaimMapping {
+                claim,
+                prefix: groups_prefix,
+            }),
             uid: None,
             required,
             algorithms,
@@ -103,7 +119,9 @@ impl OidcOptions {
 }
 
 fn check_url(field: &str, url: &str) -> Result<(), OidcConfigError> {
-    match url.strip_prefix("https://").is_some_and(|rest| !rest.is_empty() && !rest.contains(['?', '#', '@']))
+    match url
+        .strip_prefix("https://")
+        .is_some_and(|rest| !rest.is_empty() && !rest.contains(['?', '#', '@']))
     {
         true => Ok(()),
         false => Err(invalid(field, format!("{url:?} is not an https URL"))),
@@ -176,15 +194,26 @@ const NO_EXPRESSIONS: &str = "CEL expressions are not supported; use `claim`";
 /// # Errors
 /// The document is invalid, or uses unsupported features.
 pub fn issuers(text: &str) -> Result<Vec<OidcIssuer>, OidcConfigError> {
-    let document: AuthenticationConfiguration =
-        serde_saphyr::from_str(text).map_err(|error| OidcConfigError::Unreadable(error.to_string()))?;
-    let versions = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
-    if !versions.contains(&document.api_version.as_str()) || document.kind != "AuthenticationConfiguration" {
+    let document: AuthenticationConfiguration = serde_saphyr::from_str(text)
+        .map_err(|error| OidcConfigError::Unreadable(error.to_string()))?;
+    let versions = [
+        "apiserver.config.k8s.io/v1",
+        "apiserver.config.k8s.io/v1beta1",
+    ];
+    if !versions.contains(&document.api_version.as_str())
+        || document.kind != "AuthenticationConfiguration"
+    {
         let found = format!("{}, Kind={}", document.api_version, document.kind);
-        return Err(OidcConfigError::Unreadable(format!("unexpected apiVersion or kind: {found}")));
+        return Err(OidcConfigError::Unreadable(format!(
+            "unexpected apiVersion or kind: {found}"
+        )));
     }
-    let issuers: Vec<OidcIssuer> =
-        document.jwt.into_iter().enumerate().map(issuer).collect::<Result<_, _>>()?;
+    let issuers: Vec<OidcIssuer> = document
+        .jwt
+        .into_iter()
+        .enumerate()
+        .map(issuer)
+        .collect::<Result<_, _>>()?;
     for (at, each) in issuers.iter().enumerate() {
         if issuers[..at].iter().any(|other| other.url == each.url) {
             return Err(invalid(format!("jwt[{at}].issuer.url"), "Duplicate value"));
@@ -195,14 +224,25 @@ pub fn issuers(text: &str) -> Result<Vec<OidcIssuer>, OidcConfigError> {
 
 fn issuer((at, document): (usize, JwtAuthenticator)) -> Result<OidcIssuer, OidcConfigError> {
     let field = |name: &str| format!("jwt[{at}].{name}");
-    let JwtAuthenticator { issuer, claim_mappings, claim_validation_rules, user_validation_rules } = document;
+    let JwtAuthenticator {
+        issuer,
+        claim_mappings,
+        claim_validation_rules,
+        user_validation_rules,
+    } = document;
     check_url(&field("issuer.url"), &issuer.url)?;
     if issuer.audiences.is_empty() {
-        return Err(invalid(field("issuer.audiences"), "at least one jwt[].issuer.audiences is required"));
+        return Err(invalid(
+            field("issuer.audiences"),
+            "at least one jwt[].issuer.audiences is required",
+        ));
     }
     let policy = issuer.audience_match_policy.as_deref().unwrap_or_default();
     if !matches!(policy, "" | "MatchAny") {
-        return Err(invalid(field("issuer.audienceMatchPolicy"), "must be MatchAny"));
+        return Err(invalid(
+            field("issuer.audienceMatchPolicy"),
+            "must be MatchAny",
+        ));
     }
     if !user_validation_rules.is_empty() {
         return Err(invalid(field("userValidationRules"), NO_EXPRESSIONS));
@@ -215,7 +255,10 @@ fn issuer((at, document): (usize, JwtAuthenticator)) -> Result<OidcIssuer, OidcC
         match (document.claim, document.expression) {
             (_, Some(_)) => Err(invalid(name, NO_EXPRESSIONS)),
             (None, None) => Err(invalid(name, "claim is required")),
-            (Some(claim), None) => Ok(ClaimMapping { claim, prefix: document.prefix.unwrap_or_default() }),
+            (Some(claim), None) => Ok(ClaimMapping {
+                claim,
+                prefix: document.prefix.unwrap_or_default(),
+            }),
         }
     };
     if claim_mappings.username.claim.is_some() && claim_mappings.username.prefix.is_none() {
@@ -227,14 +270,28 @@ fn issuer((at, document): (usize, JwtAuthenticator)) -> Result<OidcIssuer, OidcC
     let mut required = BTreeMap::new();
     for (rule, each) in claim_validation_rules.into_iter().enumerate() {
         match (each.claim, each.expression) {
-            (Some(claim), None) => drop(required.insert(claim, each.required_value.unwrap_or_default())),
-            _ => return Err(invalid(field(&format!("claimValidationRules[{rule}]")), NO_EXPRESSIONS)),
+            (Some(claim), None) => {
+                drop(required.insert(claim, each.required_value.unwrap_or_default()))
+            }
+            _ => {
+                return Err(invalid(
+                    field(&format!("claimValidationRules[{rule}]")),
+                    NO_EXPRESSIONS,
+                ));
+            }
         }
     }
     Ok(OidcIssuer {
         username: mapping("username", claim_mappings.username)?,
-        groups: claim_mappings.groups.map(|groups| mapping("groups", groups)).transpose()?,
-        uid: claim_mappings.uid.map(|uid| mapping("uid", uid)).transpose()?.map(|uid| uid.claim),
+        groups: claim_mappings
+            .groups
+            .map(|groups| mapping("groups", groups))
+            .transpose()?,
+        uid: claim_mappings
+            .uid
+            .map(|uid| mapping("uid", uid))
+            .transpose()?
+            .map(|uid| uid.claim),
         url: issuer.url,
         discovery_url: issuer.discovery_url,
         audiences: issuer.audiences,

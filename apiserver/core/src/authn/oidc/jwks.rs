@@ -3,10 +3,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, EcdsaVerificationAlgorithm, RSA_PKCS1_2048_8192_SHA256,
-    RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512, RSA_PSS_2048_8192_SHA256,
-    RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, RsaParameters, RsaPublicKeyComponents,
-    UnparsedPublicKey,
+    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, EcdsaVerificationAlgorithm,
+    RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512,
+    RSA_PSS_2048_8192_SHA256, RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, RsaParameters,
+    RsaPublicKeyComponents, UnparsedPublicKey,
 };
 use serde_json::Value;
 
@@ -64,7 +64,9 @@ impl JwsAlgorithm {
 
     /// Parses the name of an algorithm.
     pub fn parse(name: &str) -> Option<JwsAlgorithm> {
-        JwsAlgorithm::ALL.into_iter().find(|algorithm| format!("{algorithm:?}") == name)
+        JwsAlgorithm::ALL
+            .into_iter()
+            .find(|algorithm| format!("{algorithm:?}") == name)
     }
 
     fn rsa(self) -> Option<&'static RsaParameters> {
@@ -120,14 +122,24 @@ impl Jwk {
             return None;
         }
         // Error ignored: RFC 7517, section 5, says to skip a key that is not understood.
-        let part = |name: &str| BASE64.decode(key[name].as_str()?.trim_end_matches('=')).ok();
+        let part = |name: &str| {
+            BASE64
+                .decode(key[name].as_str()?.trim_end_matches('='))
+                .ok()
+        };
         let material = match (key["kty"].as_str()?, key["crv"].as_str()) {
-            ("RSA", _) => PublicKey::Rsa { modulus: part("n")?, exponent: part("e")? },
+            ("RSA", _) => PublicKey::Rsa {
+                modulus: part("n")?,
+                exponent: part("e")?,
+            },
             ("EC", Some("P-256")) => curve(JwsAlgorithm::ES256, 32, &part("x")?, &part("y")?)?,
             ("EC", Some("P-384")) => curve(JwsAlgorithm::ES384, 48, &part("x")?, &part("y")?)?,
             _ => return None,
         };
-        Some(Jwk { id: key["kid"].as_str().map(str::to_owned), material })
+        Some(Jwk {
+            id: key["kid"].as_str().map(str::to_owned),
+            material,
+        })
     }
 }
 
@@ -146,12 +158,19 @@ impl PublicKey {
     fn verifies(&self, with: JwsAlgorithm, message: &[u8], signature: &[u8]) -> bool {
         match self {
             PublicKey::Rsa { modulus, exponent } => with.rsa().is_some_and(|parameters| {
-                let key = RsaPublicKeyComponents { n: modulus, e: exponent };
+                let key = RsaPublicKeyComponents {
+                    n: modulus,
+                    e: exponent,
+                };
                 key.verify(parameters, message, signature).is_ok()
             }),
-            PublicKey::Curve { algorithm, point } if *algorithm == with => with
-                .curve()
-                .is_some_and(|curve| UnparsedPublicKey::new(curve, point).verify(message, signature).is_ok()),
+            PublicKey::Curve { algorithm, point } if *algorithm == with => {
+                with.curve().is_some_and(|curve| {
+                    UnparsedPublicKey::new(curve, point)
+                        .verify(message, signature)
+                        .is_ok()
+                })
+            }
             PublicKey::Curve { .. } => false,
         }
     }

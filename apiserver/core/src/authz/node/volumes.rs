@@ -14,7 +14,11 @@ const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
 
 /// Secrets of a CSI volume that the node passes to the driver. The others are for the driver's controller.
-const NODE_SECRETS: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
+const NODE_SECRETS: [&str; 3] = [
+    "nodeStageSecretRef",
+    "nodePublishSecretRef",
+    "nodeExpandSecretRef",
+];
 
 /// Claims: a node may read those of its pods, and write their status. NodeRestriction checks the fields.
 pub(super) fn authorize_claim(
@@ -40,9 +44,17 @@ pub(super) fn authorize_volume(
         return no_opinion("can only read individual resources of this type");
     }
     let volume = stored(state, VOLUMES, "", attributes.name);
-    let text = |field: &str| volume["spec"]["claimRef"][field].as_str().unwrap_or_default();
-    let claim =
-        AuthzAttributes { resource: CLAIMS, namespace: text("namespace"), name: text("name"), ..*attributes };
+    let text = |field: &str| {
+        volume["spec"]["claimRef"][field]
+            .as_str()
+            .unwrap_or_default()
+    };
+    let claim = AuthzAttributes {
+        resource: CLAIMS,
+        namespace: text("namespace"),
+        name: text("name"),
+        ..*attributes
+    };
     match is_reserved_for(&volume, &stored(state, CLAIMS, claim.namespace, claim.name)) {
         true => check_reference(state, node, &claim),
         false => no_relationship(node),
@@ -50,14 +62,27 @@ pub(super) fn authorize_volume(
 }
 
 /// Returns whether the request reads a Secret that the node needs for a volume of its pods.
-pub(super) fn needs_secret(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes<'_>) -> bool {
+pub(super) fn needs_secret(
+    state: &ClusterState<'_>,
+    node: &str,
+    attributes: &AuthzAttributes<'_>,
+) -> bool {
     let names_secret = |volume: &Value| {
-        let mut secrets = NODE_SECRETS.iter().map(|field| &volume["spec"]["csi"][*field]);
-        secrets.any(|secret| secret["name"] == attributes.name && secret["namespace"] == attributes.namespace)
+        let mut secrets = NODE_SECRETS
+            .iter()
+            .map(|field| &volume["spec"]["csi"][*field]);
+        secrets.any(|secret| {
+            secret["name"] == attributes.name && secret["namespace"] == attributes.namespace
+        })
     };
     let claim_needs_secret = |namespace: &str, name: &str| {
         let claim = stored(state, CLAIMS, namespace, name);
-        let volume = stored(state, VOLUMES, "", claim["spec"]["volumeName"].as_str().unwrap_or_default());
+        let volume = stored(
+            state,
+            VOLUMES,
+            "",
+            claim["spec"]["volumeName"].as_str().unwrap_or_default(),
+        );
         is_reserved_for(&volume, &claim) && names_secret(&volume)
     };
     if !reads_one_object(attributes) || attributes.namespace.is_empty() {
@@ -65,14 +90,21 @@ pub(super) fn needs_secret(state: &ClusterState<'_>, node: &str, attributes: &Au
     }
     // Both `persistentVolumeClaim` and `volumeClaimTemplate` contain this.
     let mention = memchr::memmem::Finder::new("olumeClaim");
-    let pods = state.derived.pods_of(node).filter_map(|key| state.snapshot.get(key));
-    let pods = pods.map(|entry| entry.value()).filter(|pod| mention.find(pod).is_some());
-    pods.filter_map(|pod| object::parse(&pod)).filter(|pod| !pod_references::is_mirror(pod)).any(|pod| {
-        let references = pod_references::references(&pod);
-        references
-            .iter()
-            .any(|it| it.resource == CLAIMS && claim_needs_secret(meta(&pod, "namespace"), &it.name))
-    })
+    let pods = state
+        .derived
+        .pods_of(node)
+        .filter_map(|key| state.snapshot.get(key));
+    let pods = pods
+        .map(|entry| entry.value())
+        .filter(|pod| mention.find(pod).is_some());
+    pods.filter_map(|pod| object::parse(&pod))
+        .filter(|pod| !pod_references::is_mirror(pod))
+        .any(|pod| {
+            let references = pod_references::references(&pod);
+            references.iter().any(|it| {
+                it.resource == CLAIMS && claim_needs_secret(meta(&pod, "namespace"), &it.name)
+            })
+        })
 }
 
 /// VolumeAttachments: a node may read its own.
@@ -86,7 +118,9 @@ pub(super) fn authorize_attachment(
     }
     let key = storage_keys::object(attributes.group, attributes.resource, "", attributes.name);
     match state.snapshot.get(&key) {
-        Some(entry) if json_scan::text(&entry.value(), &["spec", "nodeName"]).as_deref() == Some(node) => {
+        Some(entry)
+            if json_scan::text(&entry.value(), &["spec", "nodeName"]).as_deref() == Some(node) =>
+        {
             allow()
         }
         // The agent gets a 404, and knows that it has to wait. A watch could later deliver the object of another node.

@@ -8,23 +8,45 @@ use crate::user::ALERTS;
 /// A root cause can be in any object. `get` has no wildcard, which would include subresources such as `nodes/proxy`.
 const READS: &[RoleRuleSpec] = &[
     (&["*"], &["*"], &["list"]),
-    (&[""], &["endpoints", "pods", "pods/log", "secrets", "serviceaccounts", "services"], &["get"]),
+    (
+        &[""],
+        &[
+            "endpoints",
+            "pods",
+            "pods/log",
+            "secrets",
+            "serviceaccounts",
+            "services",
+        ],
+        &["get"],
+    ),
     (&["orlop.dev"], &["explanations"], &["create"]),
 ];
 
 /// Returns the ClusterRole and its binding, each with its kind.
 pub(super) fn cluster_scoped() -> [(&'static str, Value); 2] {
     let role = cluster_role(ALERTS, rules_of(READS), json!({}));
-    [("ClusterRole", role), ("ClusterRoleBinding", binding(ALERTS, &[user(ALERTS)]))]
+    [
+        ("ClusterRole", role),
+        ("ClusterRoleBinding", binding(ALERTS, &[user(ALERTS)])),
+    ]
 }
 
 /// Returns the Role in `kube-system` and its binding, each with its kind.
 pub(super) fn namespaced() -> [(&'static str, Value); 2] {
     let own = |resource: &str, name: &str| {
-        let mut rule = rule(&(&[""], &[resource], &["create", "delete", "get", "patch", "update"]));
+        let mut rule = rule(&(
+            &[""],
+            &[resource],
+            &["create", "delete", "get", "patch", "update"],
+        ));
         rule["resourceNames"] = json!([name]);
         rule
     };
-    let rules = [own("configmaps", "orlop-alerts"), own("secrets", "orlop-alerts-state"), rule(&EVENTS)];
+    let rules = [
+        own("configmaps", "orlop-alerts"),
+        own("secrets", "orlop-alerts-state"),
+        rule(&EVENTS),
+    ];
     kube_system_role(ALERTS, &rules, binding(ALERTS, &[user(ALERTS)]))
 }

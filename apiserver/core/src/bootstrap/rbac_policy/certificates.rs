@@ -16,18 +16,30 @@ pub(super) fn all() -> Vec<(&'static str, Value)> {
     let mut all = vec![
         role(
             CONTROLLER_ROLE,
-            vec![on_signers("approve", &[NODE_CLIENT_SIGNER]), on_signers("sign", &BUILT_IN_SIGNERS)],
+            vec![
+                on_signers("approve", &[NODE_CLIENT_SIGNER]),
+                on_signers("sign", &BUILT_IN_SIGNERS),
+            ],
         ),
-        ("ClusterRoleBinding", binding(CONTROLLER_ROLE, &[account("certificate-controller")])),
+        (
+            "ClusterRoleBinding",
+            binding(CONTROLLER_ROLE, &[account("certificate-controller")]),
+        ),
     ];
     for signer in BUILT_IN_SIGNERS {
-        let name = format!("system:{GROUP}:{}-approver", signer.trim_start_matches("kubernetes.io/"));
+        let name = format!(
+            "system:{GROUP}:{}-approver",
+            signer.trim_start_matches("kubernetes.io/")
+        );
         all.push(role(&name, vec![on_signers("approve", &[signer])]));
     }
     for subresource in ["nodeclient", "selfnodeclient"] {
         let resource = format!("certificatesigningrequests/{subresource}");
         let name = format!("system:{GROUP}:certificatesigningrequests:{subresource}");
-        all.push(role(&name, vec![rule(&(&[GROUP], &[&resource], &["create"]))]));
+        all.push(role(
+            &name,
+            vec![rule(&(&[GROUP], &[&resource], &["create"]))],
+        ));
     }
     all
 }

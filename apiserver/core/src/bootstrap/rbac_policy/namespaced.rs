@@ -11,11 +11,21 @@ pub(in crate::bootstrap) fn all() -> Vec<(&'static str, Value)> {
 
     let read = json!({"apiGroups": [""], "resources": ["configmaps"],
         "resourceNames": ["extension-apiserver-authentication"], "verbs": ["get", "list", "watch"]});
-    let components = [user("system:kube-controller-manager"), user("system:kube-scheduler")];
-    let readers = binding("system::extension-apiserver-authentication-reader", &components);
+    let components = [
+        user("system:kube-controller-manager"),
+        user("system:kube-scheduler"),
+    ];
+    let readers = binding(
+        "system::extension-apiserver-authentication-reader",
+        &components,
+    );
 
     let mut all = vec![("RoleBinding", synced_revision)];
-    all.extend(kube_system_role("extension-apiserver-authentication-reader", &[read], readers));
+    all.extend(kube_system_role(
+        "extension-apiserver-authentication-reader",
+        &[read],
+        readers,
+    ));
     all.extend(alerts::namespaced());
     all
 }

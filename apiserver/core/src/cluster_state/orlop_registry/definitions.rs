@@ -28,7 +28,10 @@ struct Definition {
 
 /// Returns all definitions.
 pub(super) fn all() -> Vec<Crd> {
-    KINDS.iter().filter_map(|kind| Crd::read(&kind().to_crd().to_string().into(), 0)).collect()
+    KINDS
+        .iter()
+        .filter_map(|kind| Crd::read(&kind().to_crd().to_string().into(), 0))
+        .collect()
 }
 
 fn app() -> Definition {
@@ -43,7 +46,10 @@ fn app() -> Definition {
             column("Phase", ".status.phase"),
             condition_column("Ready"),
             age(),
-            wide(column("Message", ".status.conditions[?(@.type==\"Ready\")].message")),
+            wide(column(
+                "Message",
+                ".status.conditions[?(@.type==\"Ready\")].message",
+            )),
         ],
     }
 }
@@ -89,7 +95,10 @@ fn column(name: &str, path: &str) -> Value {
 }
 
 fn condition_column(name: &str) -> Value {
-    column(name, &format!(".status.conditions[?(@.type==\"{name}\")].status"))
+    column(
+        name,
+        &format!(".status.conditions[?(@.type==\"{name}\")].status"),
+    )
 }
 
 fn age() -> Value {
@@ -106,7 +115,14 @@ fn wide(mut column: Value) -> Value {
 impl Definition {
     /// Returns an established CRD for the kind.
     fn to_crd(&self) -> Value {
-        let Definition { kind, plural, description, spec, status, columns } = self;
+        let Definition {
+            kind,
+            plural,
+            description,
+            spec,
+            status,
+            columns,
+        } = self;
 
         // The status is atomic, since `managedFields` would otherwise list each blob again.
         let status = json!({
@@ -126,7 +142,8 @@ impl Definition {
             "singular": kind.to_lowercase()});
         let version = json!({"name": "v1", "served": true, "storage": true, "subresources": {"status": {}},
             "schema": {"openAPIV3Schema": schema}, "additionalPrinterColumns": columns});
-        let conditions = ["NamesAccepted", "Established"].map(|name| json!({"type": name, "status": "True"}));
+        let conditions =
+            ["NamesAccepted", "Established"].map(|name| json!({"type": name, "status": "True"}));
         json!({
             "metadata": {"name": format!("{plural}.{GROUP}")},
             "spec": {"group": GROUP, "scope": "Namespaced", "names": names, "versions": [version]},

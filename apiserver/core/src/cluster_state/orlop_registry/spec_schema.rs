@@ -7,15 +7,21 @@ use serde_json::Value;
 
 /// Returns the structural schema of a type. Its doc comments become the descriptions.
 pub(super) fn of<Spec: JsonSchema>() -> Value {
-    let mut settings = SchemaSettings::draft07().with_transform(RecursiveTransform(make_structural));
+    let mut settings =
+        SchemaSettings::draft07().with_transform(RecursiveTransform(make_structural));
     settings.inline_subschemas = true;
     settings.meta_schema = None;
-    settings.into_generator().into_root_schema_for::<Spec>().to_value()
+    settings
+        .into_generator()
+        .into_root_schema_for::<Spec>()
+        .to_value()
 }
 
 /// Converts one level of a JSON schema.
 fn make_structural(schema: &mut Schema) {
-    let Some(keywords) = schema.as_object_mut() else { return };
+    let Some(keywords) = schema.as_object_mut() else {
+        return;
+    };
 
     // The title is the name of the Rust type. Defaults are applied when an object is decoded, and are not stored.
     keywords.remove("title");
@@ -69,8 +75,7 @@ mod tests {
     #[test]
     fn schema_has_no_references_nulls_or_defaults() {
         let count = json!({"type": "integer", "format": "int32", "minimum": 0, "maximum": 9});
-        let inner =
-            json!({"type": "object", "description": "Optional field.", "properties": {"count": count}});
+        let inner = json!({"type": "object", "description": "Optional field.", "properties": {"count": count}});
         let expected = json!({
             "type": "object",
             "description": "Outer type.",

@@ -15,7 +15,8 @@ const MAX_QUERY_BYTES: usize = 16 * 1024;
 
 /// Checks the query, and decides what the caller may see.
 pub(super) fn plan(call: &RequestContext<'_>, json: &str) -> Result<LogSearchPlan, ApiError> {
-    let invalid = |what: &str, why: &dyn std::fmt::Display| bad_request(&format!("invalid {what}: {why}"));
+    let invalid =
+        |what: &str, why: &dyn std::fmt::Display| bad_request(&format!("invalid {what}: {why}"));
     if json.len() > MAX_QUERY_BYTES {
         return Err(invalid("search", &"it has more than 16 KiB"));
     }
@@ -24,21 +25,40 @@ pub(super) fn plan(call: &RequestContext<'_>, json: &str) -> Result<LogSearchPla
     LabelSelector::parse(&query.selector).map_err(|error| invalid("label selector", &error))?;
 
     // A permission for the name that stands for all pods is not enough.
-    let any_log = AuthzAttributes { verb: "get", name: "", ..AuthzAttributes::of(&call.request.info, "") };
+    let any_log = AuthzAttributes {
+        verb: "get",
+        name: "",
+        ..AuthzAttributes::of(&call.request.info, "")
+    };
     if call.name() == ALL_PODS {
         authz::check(&call.state, call.user, &any_log)?;
     }
-    let secrets = AuthzAttributes { resource: kinds::SECRET.names.plural, subresource: "", ..any_log };
+    let secrets = AuthzAttributes {
+        resource: kinds::SECRET.names.plural,
+        subresource: "",
+        ..any_log
+    };
     let with_secrets = authz::authorize(&call.state, call.user, &secrets).allowed();
 
     let namespace = call.namespace().to_owned();
-    let namespace_created = namespace_created(call)
-        .ok_or_else(|| invalid("search", &format!("the namespace {namespace:?} does not exist")))?;
-    let exceeds_retention =
-        query.since.is_some_and(|since| call.now.duration_since(since.max(namespace_created)) > RETENTION);
+    let namespace_created = namespace_created(call).ok_or_else(|| {
+        invalid(
+            "search",
+            &format!("the namespace {namespace:?} does not exist"),
+        )
+    })?;
+    let exceeds_retention = query
+        .since
+        .is_some_and(|since| call.now.duration_since(since.max(namespace_created)) > RETENTION);
 
     Ok(LogSearchPlan {
-        search: NodeSearch { query, namespace, namespace_created, pod: call.name().to_owned(), with_secrets },
+        search: NodeSearch {
+            query,
+            namespace,
+            namespace_created,
+            pod: call.name().to_owned(),
+            with_secrets,
+        },
         nodes: texts(call, kinds::NODE, "", &["metadata", "name"]),
         visible_nodes: visible_nodes(call),
         exceeds_retention,

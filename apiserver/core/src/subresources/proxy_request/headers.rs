@@ -22,7 +22,10 @@ const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 /// Returns the headers of the request to the backend.
 pub fn request_headers(headers: &HeaderMap, proxied: &ProxyRequest) -> HeaderMap {
     let mut out = forwarded_request_headers(headers);
-    let path = proxied.target.split_once('?').map_or(&*proxied.target, |(path, _)| path);
+    let path = proxied
+        .target
+        .split_once('?')
+        .map_or(&*proxied.target, |(path, _)| path);
     if let Ok(uri) = HeaderValue::from_str(&format!("{}{path}", proxied.prefix)) {
         out.insert(FORWARDED_URI, uri);
     }
@@ -34,7 +37,11 @@ pub fn request_headers(headers: &HeaderMap, proxied: &ProxyRequest) -> HeaderMap
 pub(crate) fn forwarded_request_headers(headers: &HeaderMap) -> HeaderMap {
     let mut out = without_hop_by_hop(headers);
     // The HTTP client sets the length of the body. The server has answered `Expect` already.
-    for name in [header::AUTHORIZATION, header::CONTENT_LENGTH, header::EXPECT] {
+    for name in [
+        header::AUTHORIZATION,
+        header::CONTENT_LENGTH,
+        header::EXPECT,
+    ] {
         out.remove(name);
     }
     remove_prefixed(&mut out, "impersonate-");
@@ -55,8 +62,11 @@ pub fn forwarded_response_headers(headers: &HeaderMap) -> HeaderMap {
 
 /// Removes all headers whose names start with `prefix`, in lower case.
 pub(crate) fn remove_prefixed(headers: &mut HeaderMap, prefix: &str) {
-    let names: Vec<HeaderName> =
-        headers.keys().filter(|name| name.as_str().starts_with(prefix)).cloned().collect();
+    let names: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| name.as_str().starts_with(prefix))
+        .cloned()
+        .collect();
     for name in names {
         headers.remove(name);
     }
@@ -65,7 +75,9 @@ pub(crate) fn remove_prefixed(headers: &mut HeaderMap, prefix: &str) {
 /// Returns the headers of the response to the client, with a `Location` that leads through the proxy.
 pub fn response_headers(headers: &HeaderMap, proxied: &ProxyRequest, host: &str) -> HeaderMap {
     let mut out = forwarded_response_headers(headers);
-    let location = out.get(header::LOCATION).and_then(|location| location.to_str().ok());
+    let location = out
+        .get(header::LOCATION)
+        .and_then(|location| location.to_str().ok());
     if let Some(rewritten) = location.map(|location| rewrite_location(location, proxied, host))
         && let Ok(rewritten) = HeaderValue::from_str(&rewritten)
     {
@@ -83,7 +95,10 @@ pub fn upgrade(headers: &HeaderMap) -> Option<&HeaderValue> {
 }
 
 fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let values = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
+    let values = headers
+        .get_all(header::CONNECTION)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim)
 }
 
@@ -102,16 +117,23 @@ fn without_hop_by_hop(headers: &HeaderMap) -> HeaderMap {
 /// stay unchanged.
 pub(super) fn rewrite_location(location: &str, proxied: &ProxyRequest, host: &str) -> String {
     let authority_at = match location.split_once("://") {
-        Some((scheme, _)) if scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()) => scheme.len() + 3,
+        Some((scheme, _)) if scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()) => {
+            scheme.len() + 3
+        }
         _ if location.starts_with("//") => 2,
         _ => 0,
     };
     let (start, rest) = location.split_at(authority_at);
-    let path_at = if start.is_empty() { 0 } else { rest.find(['/', '?', '#']).unwrap_or(rest.len()) };
+    let path_at = if start.is_empty() {
+        0
+    } else {
+        rest.find(['/', '?', '#']).unwrap_or(rest.len())
+    };
     let (authority, path) = rest.split_at(path_at);
     let is_backend = match &proxied.backend {
         ProxyBackend::Address { ip, port, .. } => {
-            std::net::SocketAddr::new(*ip, *port).to_string() == authority || ip.to_string() == authority
+            std::net::SocketAddr::new(*ip, *port).to_string() == authority
+                || ip.to_string() == authority
         }
         ProxyBackend::Agent => false,
     };
@@ -125,7 +147,9 @@ pub(super) fn rewrite_location(location: &str, proxied: &ProxyRequest, host: &st
         return location.to_owned();
     }
     match path.strip_prefix(&*proxied.prefix) {
-        Some(rest) if rest.is_empty() || rest.starts_with(['/', '?', '#']) => format!("{origin}{path}"),
+        Some(rest) if rest.is_empty() || rest.starts_with(['/', '?', '#']) => {
+            format!("{origin}{path}")
+        }
         _ => format!("{origin}{}{path}", proxied.prefix),
     }
 }
@@ -136,7 +160,11 @@ mod tests {
 
     fn proxied() -> ProxyRequest {
         ProxyRequest {
-            backend: ProxyBackend::Address { tls: false, ip: [10, 0, 0, 1].into(), port: 8080 },
+            backend: ProxyBackend::Address {
+                tls: false,
+                ip: [10, 0, 0, 1].into(),
+                port: 8080,
+            },
             target: "/a/b?c=d".into(),
             prefix: "/api/v1/namespaces/n/pods/p/proxy".into(),
         }
@@ -145,7 +173,12 @@ mod tests {
     fn map(headers: &[(&'static str, &'static str)]) -> HeaderMap {
         headers
             .iter()
-            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
+            .map(|(name, value)| {
+                (
+                    HeaderName::from_static(name),
+                    HeaderValue::from_static(value),
+                )
+            })
             .collect()
     }
 
@@ -176,7 +209,10 @@ mod tests {
 
     #[test]
     fn forwards_upgrade_headers() {
-        let sent = map(&[("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")]);
+        let sent = map(&[
+            ("connection", "keep-alive, Upgrade"),
+            ("upgrade", "websocket"),
+        ]);
         let passed = request_headers(&sent, &proxied());
         assert_eq!(
             (&passed["connection"], &passed["upgrade"]),
@@ -194,14 +230,20 @@ mod tests {
             ("location", "/login"),
         ]);
         let passed = response_headers(&received, &proxied(), "server:6443");
-        let expected =
-            map(&[("content-length", "3"), ("location", "/api/v1/namespaces/n/pods/p/proxy/login")]);
+        let expected = map(&[
+            ("content-length", "3"),
+            ("location", "/api/v1/namespaces/n/pods/p/proxy/login"),
+        ]);
         assert_eq!(passed, expected);
     }
 
     #[track_caller]
     fn check(location: &str, expected: &str) {
-        assert_eq!(rewrite_location(location, &proxied(), "server:6443"), expected, "{location}");
+        assert_eq!(
+            rewrite_location(location, &proxied(), "server:6443"),
+            expected,
+            "{location}"
+        );
     }
 
     #[test]
@@ -212,9 +254,15 @@ mod tests {
         check("http://10.0.0.1:8080/x/", &format!("{prefix}/x/"));
         check("http://10.0.0.1:8080", &prefix);
         check("//10.0.0.1:8080/x", &format!("{prefix}/x"));
-        check("https://server:6443/x", &format!("https://server:6443{prefix}/x"));
+        check(
+            "https://server:6443/x",
+            &format!("https://server:6443{prefix}/x"),
+        );
         check(&format!("{prefix}/x"), &format!("{prefix}/x"));
-        check(&format!("{prefix}-other"), &format!("{prefix}{prefix}-other"));
+        check(
+            &format!("{prefix}-other"),
+            &format!("{prefix}{prefix}-other"),
+        );
         for unchanged in [
             "x/y",
             "../x",

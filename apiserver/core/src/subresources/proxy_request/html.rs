@@ -23,12 +23,18 @@ const URL_ATTRIBUTES: &[(&str, &[&str])] = &[
     ("manifest", &["html"]),
     ("poster", &["video"]),
     ("profile", &["head"]),
-    ("src", &["audio", "embed", "frame", "iframe", "img", "input", "script", "source", "video"]),
+    (
+        "src",
+        &[
+            "audio", "embed", "frame", "iframe", "img", "input", "script", "source", "video",
+        ],
+    ),
     ("usemap", &["img", "input", "object"]),
 ];
 /// Elements whose content is text, even if it looks like tags.
-const RAW_TEXT: &[&str] =
-    &["iframe", "noembed", "noframes", "noscript", "script", "style", "textarea", "title", "xmp"];
+const RAW_TEXT: &[&str] = &[
+    "iframe", "noembed", "noframes", "noscript", "script", "style", "textarea", "title", "xmp",
+];
 
 /// Position in a page. Follows the tokenization of the HTML standard (section 13.2.5) as far as start tags need it.
 struct Scanner<'a> {
@@ -41,15 +47,18 @@ struct Scanner<'a> {
 pub fn rewrite_links(page: &[u8], proxied: &ProxyRequest, host: &str) -> Option<Vec<u8>> {
     // The prefix comes from the request, and must not end an attribute value.
     let prefix = proxied.prefix.replace('"', "%22").replace('\'', "%27");
-    let proxied = ProxyRequest { prefix, ..proxied.clone() };
+    let proxied = ProxyRequest {
+        prefix,
+        ..proxied.clone()
+    };
     let mut scanner = Scanner { page, at: 0 };
     let mut out = Vec::with_capacity(page.len());
     let mut copied = 0;
     while let Some(element) = scanner.next_start_tag() {
         while let Some((attribute, value)) = scanner.next_attribute() {
-            let is_url = URL_ATTRIBUTES
-                .iter()
-                .any(|(name, elements)| is_one_of(attribute, &[name]) && is_one_of(element, elements));
+            let is_url = URL_ATTRIBUTES.iter().any(|(name, elements)| {
+                is_one_of(attribute, &[name]) && is_one_of(element, elements)
+            });
             if is_url && let Ok(url) = std::str::from_utf8(&page[value.clone()]) {
                 out.extend_from_slice(&page[copied..value.start]);
                 out.extend_from_slice(rewrite_location(url, &proxied, host).as_bytes());
@@ -68,7 +77,9 @@ pub fn rewrite_links(page: &[u8], proxied: &ProxyRequest, host: &str) -> Option<
 }
 
 fn is_one_of(name: &[u8], names: &[&str]) -> bool {
-    names.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(name))
+    names
+        .iter()
+        .any(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }
 
 // === impl Scanner ===
@@ -100,7 +111,9 @@ impl<'a> Scanner<'a> {
         }
         self.at += 1;
         self.take_while(|byte| byte.is_ascii_whitespace());
-        let quote @ (b'"' | b'\'') = self.peek()? else { return Some((name, self.word(b">"))) };
+        let quote @ (b'"' | b'\'') = self.peek()? else {
+            return Some((name, self.word(b">")));
+        };
         self.at += 1;
         let value = self.take_while(|byte| byte != quote);
         self.skip_past(&[quote]);
@@ -118,13 +131,18 @@ impl<'a> Scanner<'a> {
 
     fn take_while(&mut self, matches: impl Fn(u8) -> bool) -> Range<usize> {
         let start = self.at;
-        self.at += self.page[start..].iter().take_while(|byte| matches(**byte)).count();
+        self.at += self.page[start..]
+            .iter()
+            .take_while(|byte| matches(**byte))
+            .count();
         start..self.at
     }
 
     /// Advances past the next occurrence of `text`, ignoring case, or to the end of the page.
     fn skip_past(&mut self, text: &[u8]) {
-        let found = self.page[self.at..].windows(text.len()).position(|part| part.eq_ignore_ascii_case(text));
+        let found = self.page[self.at..]
+            .windows(text.len())
+            .position(|part| part.eq_ignore_ascii_case(text));
         self.at = found.map_or(self.page.len(), |offset| self.at + offset + text.len());
     }
 }
@@ -135,8 +153,11 @@ mod tests {
     use crate::plan_types::connect_plan::ProxyBackend;
 
     fn rewrite(page: &str, prefix: &str) -> Option<String> {
-        let proxied =
-            ProxyRequest { backend: ProxyBackend::Agent, target: "/".into(), prefix: prefix.into() };
+        let proxied = ProxyRequest {
+            backend: ProxyBackend::Agent,
+            target: "/".into(),
+            prefix: prefix.into(),
+        };
         String::from_utf8(rewrite_links(page.as_bytes(), &proxied, "server")?).ok()
     }
 
@@ -158,6 +179,9 @@ mod tests {
 
     #[test]
     fn growth_is_limited() {
-        assert_eq!(rewrite(&"<a href=/x>".repeat(100), &"/".repeat(MAX_PAGE_BYTES / 64)), None);
+        assert_eq!(
+            rewrite(&"<a href=/x>".repeat(100), &"/".repeat(MAX_PAGE_BYTES / 64)),
+            None
+        );
     }
 }

@@ -6,7 +6,9 @@ use store_core::{Compare, Condition, KeyValue, Op, Txn, Value as Stored};
 
 use super::{DeletionStep, deletion_step};
 use crate::object;
-use crate::plan_types::deletion_batch::{BatchResponse, DeletedObjects, DeletionBatch, DeletionCursor};
+use crate::plan_types::deletion_batch::{
+    BatchResponse, DeletedObjects, DeletionBatch, DeletionCursor,
+};
 use crate::plan_types::{CommitPlan, PlanError, PlanResult, RequestPlan, ResponseTemplate};
 use crate::request::delete_options;
 use crate::request::selectors::ObjectSelector;
@@ -21,7 +23,11 @@ const MAX_BATCH_OBJECTS: usize = 500;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Runs admission on the deletion of one object. Adds required webhook calls to `pending`.
-fn run_admission(call: &RequestContext<'_>, old: &Value, pending: &mut Vec<WebhookCall>) -> PlanResult<()> {
+fn run_admission(
+    call: &RequestContext<'_>,
+    old: &Value,
+    pending: &mut Vec<WebhookCall>,
+) -> PlanResult<()> {
     match super::admit_delete(call, old) {
         Err(PlanError::NeedsWebhooks(webhooks)) => {
             pending.extend(webhooks.calls);
@@ -52,7 +58,11 @@ fn add_deletion(
         DeletionStep::Mark(mut marked) => {
             let value = object::encode(&mut marked);
             let expires_at_ms = create::expiry(call);
-            txn.ops.push(Op::Put { key: key.clone(), value: value.clone(), expires_at_ms });
+            txn.ops.push(Op::Put {
+                key: key.clone(),
+                value: value.clone(),
+                expires_at_ms,
+            });
             (op, value)
         }
     }
@@ -68,10 +78,16 @@ fn convert_for_response(
     }
     let bytes: Vec<&Bytes> = objects.iter().map(|(_, value)| &value.bytes).collect();
     let converted = call.convert_to_request_version(&bytes)?;
-    let converted = converted.into_iter().zip(&objects).map(|(bytes, (op, _))| match op {
-        Some(op) => (Some(*op), create::with_revision_slot(&bytes).unwrap_or_else(|| Stored::plain(bytes))),
-        None => (None, Stored::plain(bytes)),
-    });
+    let converted = converted
+        .into_iter()
+        .zip(&objects)
+        .map(|(bytes, (op, _))| match op {
+            Some(op) => (
+                Some(*op),
+                create::with_revision_slot(&bytes).unwrap_or_else(|| Stored::plain(bytes)),
+            ),
+            None => (None, Stored::plain(bytes)),
+        });
     Ok(converted.collect())
 }
 
@@ -84,7 +100,10 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let from = call
         .deletion_cursor
         .cloned()
-        .unwrap_or_else(|| DeletionCursor { after: Bytes::from(prefix.clone()), until: snapshot.revision() });
+        .unwrap_or_else(|| DeletionCursor {
+            after: Bytes::from(prefix.clone()),
+            until: snapshot.revision(),
+        });
     let start = format!("{}\0", String::from_utf8_lossy(&from.after));
     let mut txn = Txn::default();
     let mut objects = Vec::new();
@@ -100,15 +119,28 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
             continue;
         }
         if txn.ops.len() >= MAX_BATCH_OBJECTS || bytes >= MAX_BATCH_BYTES {
-            next = last.map(|last| DeletionCursor { after: last.clone(), until: from.until });
+            next = last.map(|last| DeletionCursor {
+                after: last.clone(),
+                until: from.until,
+            });
             break;
         }
         last = Some(key);
         let old = call.parsed(entry)?;
         run_admission(call, &old, &mut pending)?;
-        let (op, value) = add_deletion(call, key, entry, deletion_step(call, &options, &old), old, &mut txn);
+        let (op, value) = add_deletion(
+            call,
+            key,
+            entry,
+            deletion_step(call, &options, &old),
+            old,
+            &mut txn,
+        );
         if op.is_some() {
-            txn.compares.push(Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) });
+            txn.compares.push(Compare {
+                key: key.clone(),
+                expect: Condition::Revision(entry.mod_revision),
+            });
         }
         bytes += key.len() * 2 + value.bytes.len();
         objects.push((op, value));
@@ -122,7 +154,11 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         return Err(PlanError::NeedsWebhooks(WebhookCalls { calls: pending }));
     }
     let objects = convert_for_response(call, objects)?;
-    let response = BatchResponse { objects, output: call.output(), revision: snapshot.revision() };
+    let response = BatchResponse {
+        objects,
+        output: call.output(),
+        revision: snapshot.revision(),
+    };
     if next.is_some() || call.deletion_cursor.is_some() {
         return Ok(RequestPlan::DeleteBatch(Box::new(DeletionBatch {
             txn,
@@ -140,5 +176,8 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     if txn.ops.is_empty() {
         return Ok(RequestPlan::Respond(finish(&[])));
     }
-    Ok(RequestPlan::Commit(CommitPlan { txn, reply: ResponseTemplate::from_revisions(finish) }))
+    Ok(RequestPlan::Commit(CommitPlan {
+        txn,
+        reply: ResponseTemplate::from_revisions(finish),
+    }))
 }

@@ -42,7 +42,10 @@ pub(super) struct CheckpointMeta {
 impl ChunkEncoder {
     /// Creates an encoder.
     pub fn new(checkpoint: CheckpointData) -> Self {
-        Self { checkpoint, stage: Stage::Meta }
+        Self {
+            checkpoint,
+            stage: Stage::Meta,
+        }
     }
 
     /// Appends the next chunk to `start` and returns it, or `None` at the end.
@@ -50,7 +53,11 @@ impl ChunkEncoder {
         let mut out = ByteWriter::append_to(start);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::Meta => {
-                write_meta(&mut out, &self.checkpoint, self.checkpoint.snapshot.len() as u64);
+                write_meta(
+                    &mut out,
+                    &self.checkpoint,
+                    self.checkpoint.snapshot.len() as u64,
+                );
                 self.stage = Stage::Objects { after: None };
             }
             Stage::Objects { after } => self.objects(&mut out, after),
@@ -63,7 +70,12 @@ impl ChunkEncoder {
         let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let start_len = out.len();
         out.u8(OBJECTS);
-        for (key, entry) in self.checkpoint.snapshot.objects.range::<_, [u8]>((from, Bound::Unbounded)) {
+        for (key, entry) in self
+            .checkpoint
+            .snapshot
+            .objects
+            .range::<_, [u8]>((from, Bound::Unbounded))
+        {
             out.bytes(key);
             out.varint(entry.mod_revision);
             out.varint(entry.mod_revision - entry.create_revision);
@@ -71,7 +83,9 @@ impl ChunkEncoder {
             out.optional(entry.revision_offset().map(u64::from));
             out.bytes(&entry.value());
             if out.len() - start_len >= BLOCK {
-                self.stage = Stage::Objects { after: Some(key.clone()) };
+                self.stage = Stage::Objects {
+                    after: Some(key.clone()),
+                };
                 return;
             }
         }
@@ -89,7 +103,14 @@ pub(super) fn mark_from_leader(chunk: &Bytes) -> Result<(u64, Vec<u8>), DecodeEr
 }
 
 fn write_meta(out: &mut ByteWriter, checkpoint: &CheckpointData, count: u64) {
-    let CheckpointData { applied, conf_state, sessions, members, from_leader, snapshot } = checkpoint;
+    let CheckpointData {
+        applied,
+        conf_state,
+        sessions,
+        members,
+        from_leader,
+        snapshot,
+    } = checkpoint;
     out.u8(META);
     out.varint(applied.index);
     out.varint(applied.term);
@@ -100,7 +121,12 @@ fn write_meta(out: &mut ByteWriter, checkpoint: &CheckpointData, count: u64) {
     out.u8(u8::from(conf_state.auto_leave));
     out.varint(sessions.len() as u64);
     for (member, session) in sessions {
-        out.numbers(&[*member, session.incarnation, session.highest, session.window]);
+        out.numbers(&[
+            *member,
+            session.incarnation,
+            session.highest,
+            session.window,
+        ]);
     }
     out.varint(snapshot.revision);
     out.varint(snapshot.compacted_revision);
@@ -113,7 +139,10 @@ fn write_meta(out: &mut ByteWriter, checkpoint: &CheckpointData, count: u64) {
 pub(super) fn read_meta(chunk: &Bytes) -> Result<CheckpointMeta, DecodeError> {
     let mut input = ByteReader::new(chunk);
     expect(input.u8()?, META)?;
-    let applied = LogPosition { index: input.varint()?, term: input.varint()? };
+    let applied = LogPosition {
+        index: input.varint()?,
+        term: input.varint()?,
+    };
     let conf_state = ConfState {
         voters: input.numbers()?,
         learners: input.numbers()?,
@@ -127,7 +156,14 @@ pub(super) fn read_meta(chunk: &Bytes) -> Result<CheckpointMeta, DecodeError> {
         let [member, incarnation, highest, window] = input.numbers()?[..] else {
             return Err(DecodeError::Range);
         };
-        sessions.insert(member, ClientSession { incarnation, highest, window });
+        sessions.insert(
+            member,
+            ClientSession {
+                incarnation,
+                highest,
+                window,
+            },
+        );
     }
     let snapshot = Snapshot {
         revision: input.varint()?,
@@ -140,7 +176,14 @@ pub(super) fn read_meta(chunk: &Bytes) -> Result<CheckpointMeta, DecodeError> {
     let members = Membership::decode(&mut input)?;
     input.end()?;
     Ok(CheckpointMeta {
-        checkpoint: CheckpointData { applied, conf_state, sessions, members, from_leader, snapshot },
+        checkpoint: CheckpointData {
+            applied,
+            conf_state,
+            sessions,
+            members,
+            from_leader,
+            snapshot,
+        },
         count,
     })
 }
@@ -155,11 +198,16 @@ pub(super) fn read_objects(
     while input.left() > 1 {
         let key = Bytes::copy_from_slice(&input.bytes()?);
         let revision = input.varint()?;
-        let created = revision.checked_sub(input.varint()?).ok_or(DecodeError::Range)?;
+        let created = revision
+            .checked_sub(input.varint()?)
+            .ok_or(DecodeError::Range)?;
         let expires_at_ms = input.optional()?.map(|ms| ms as i64);
         let revision_offset = input.optional()?.map(|at| at as u32);
         let value = Bytes::copy_from_slice(&input.bytes()?);
-        object(key, KeyValue::new(value, created, revision, expires_at_ms, revision_offset));
+        object(
+            key,
+            KeyValue::new(value, created, revision, expires_at_ms, revision_offset),
+        );
     }
     if input.left() == 0 {
         return Ok(false);
@@ -169,5 +217,9 @@ pub(super) fn read_objects(
 }
 
 fn expect(found: u8, expected: u8) -> Result<(), DecodeError> {
-    if found == expected { Ok(()) } else { Err(DecodeError::Tag { found }) }
+    if found == expected {
+        Ok(())
+    } else {
+        Err(DecodeError::Tag { found })
+    }
 }

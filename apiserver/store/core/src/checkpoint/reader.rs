@@ -78,19 +78,37 @@ pub(super) fn read_sharing(
         let mut packer = Packer::default();
         move |key: Bytes, entry: KeyValue| {
             let (key, entry) = current.shared(key, entry);
-            (key, if offset >= MIN_STORE_BYTES { packer.pack(entry) } else { entry })
+            (
+                key,
+                if offset >= MIN_STORE_BYTES {
+                    packer.pack(entry)
+                } else {
+                    entry
+                },
+            )
         }
     };
-    let DecodedFile { header, meta, blocks } = decode_file(reader, keys, executor, load_run)?;
+    let DecodedFile {
+        header,
+        meta,
+        blocks,
+    } = decode_file(reader, keys, executor, load_run)?;
     let data_bytes = blocks.iter().map(|block| block.data_bytes).sum();
     let objects = blocks.into_iter().flat_map(|block| block.objects).collect();
     let data = meta.checkpoint;
-    let snapshot = Snapshot { objects, data_bytes, ..data.snapshot };
+    let snapshot = Snapshot {
+        objects,
+        data_bytes,
+        ..data.snapshot
+    };
     Ok((header, CheckpointData { snapshot, ..data }))
 }
 
 /// Verifies a checkpoint without loading it into memory. Returns its last applied log entry.
-pub fn verify(reader: &mut dyn DiskReader, keys: &EncryptionKeys) -> Result<LogPosition, CheckpointError> {
+pub fn verify(
+    reader: &mut dyn DiskReader,
+    keys: &EncryptionKeys,
+) -> Result<LogPosition, CheckpointError> {
     let file = decode_file(reader, keys, &Sequential, |_| |_: Bytes, _: KeyValue| ())?;
     Ok(file.meta.checkpoint.applied)
 }
@@ -109,22 +127,36 @@ fn decode_file<T: Send, F: FnMut(Bytes, KeyValue) -> T>(
     if header.version < MIN_VERSION {
         return Err(CheckpointError::Content {
             block: 0,
-            source: DecodeError::Version { found: header.version },
+            source: DecodeError::Version {
+                found: header.version,
+            },
         });
     }
 
     let cipher = keys.open(&header)?;
     let max_threads = usize::try_from(reader.len().div_ceil(RUN_BYTES)).unwrap_or(usize::MAX);
-    let mut file = BlockReader { reader, next_number: 0, offset: 0, has_failed: false };
+    let mut file = BlockReader {
+        reader,
+        next_number: 0,
+        offset: 0,
+        has_failed: false,
+    };
     let chunk = file.read_block()?.ok_or(truncated(0))?.decrypt(&cipher)?;
-    let meta = chunks::read_meta(&chunk).map_err(|source| CheckpointError::Content { block: 0, source })?;
+    let meta = chunks::read_meta(&chunk)
+        .map_err(|source| CheckpointError::Content { block: 0, source })?;
     let runs = std::iter::from_fn(|| file.next_run());
     let decoded = executor::map(executor, max_threads, runs, |(offset, run)| {
         let mut load = load_run(offset);
-        run.into_iter().map(|block| block?.decode(&cipher, &mut load)).collect::<Vec<_>>()
+        run.into_iter()
+            .map(|block| block?.decode(&cipher, &mut load))
+            .collect::<Vec<_>>()
     });
     let blocks = check_blocks(decoded.into_iter().flatten(), &meta)?;
-    Ok(DecodedFile { header, meta, blocks })
+    Ok(DecodedFile {
+        header,
+        meta,
+        blocks,
+    })
 }
 
 /// Checks that the blocks of objects are complete, and match the metadata. Returns the first error in the file.
@@ -138,10 +170,20 @@ fn check_blocks<T>(
     }
     let block = blocks.len() as u64;
     let damaged = |reason| Err(CheckpointError::Damaged { block, reason });
-    if blocks.iter().map(|block| block.objects.len() as u64).sum::<u64>() != meta.count {
+    if blocks
+        .iter()
+        .map(|block| block.objects.len() as u64)
+        .sum::<u64>()
+        != meta.count
+    {
         return damaged("object count mismatch");
     }
-    if blocks.iter().map(|block| block.hash).fold(0, u64::wrapping_add) != meta.checkpoint.snapshot.hash {
+    if blocks
+        .iter()
+        .map(|block| block.hash)
+        .fold(0, u64::wrapping_add)
+        != meta.checkpoint.snapshot.hash
+    {
         return damaged("state hash mismatch");
     }
     match decoded.next() {
@@ -152,7 +194,10 @@ fn check_blocks<T>(
 }
 
 fn truncated(block: u64) -> CheckpointError {
-    CheckpointError::Damaged { block, reason: "file is truncated" }
+    CheckpointError::Damaged {
+        block,
+        reason: "file is truncated",
+    }
 }
 
 // === impl BlockReader ===
@@ -163,7 +208,9 @@ impl BlockReader<'_> {
         let start = self.offset;
         let mut run = Vec::new();
         while !self.has_failed && self.offset - start < RUN_BYTES {
-            let Some(block) = self.read_block().transpose() else { break };
+            let Some(block) = self.read_block().transpose() else {
+                break;
+            };
             self.has_failed = block.is_err();
             run.push(block);
         }
@@ -181,7 +228,10 @@ impl BlockReader<'_> {
         }
         let len = le_u32(&head) as usize;
         if !(TAG_LEN..=BLOCK_LIMIT).contains(&len) {
-            return Err(CheckpointError::Damaged { block: number, reason: "invalid block length" });
+            return Err(CheckpointError::Damaged {
+                block: number,
+                reason: "invalid block length",
+            });
         }
         let mut data = vec![0; len];
         if read_up_to(self.reader, &mut data)? < len {
@@ -189,7 +239,11 @@ impl BlockReader<'_> {
         }
         self.next_number += 1;
         self.offset += len as u64;
-        Ok(Some(EncryptedBlock { number, checksum: le_u32(&head[4..]), data }))
+        Ok(Some(EncryptedBlock {
+            number,
+            checksum: le_u32(&head[4..]),
+            data,
+        }))
     }
 }
 
@@ -199,7 +253,10 @@ impl EncryptedBlock {
     /// Verifies the checksum and the authentication tag, and returns the chunk.
     fn decrypt(self, cipher: &FileCipher) -> Result<Bytes, CheckpointError> {
         if crc32fast::hash(&self.data) != self.checksum {
-            return Err(CheckpointError::Damaged { block: self.number, reason: "checksum mismatch" });
+            return Err(CheckpointError::Damaged {
+                block: self.number,
+                reason: "checksum mismatch",
+            });
         }
         Ok(cipher.open_owned(self.number, &[], self.data)?)
     }
@@ -220,6 +277,11 @@ impl EncryptedBlock {
         };
         let is_last = chunks::read_objects(&self.decrypt(cipher)?, &mut add)
             .map_err(|source| CheckpointError::Content { block, source })?;
-        Ok(DecodedBlock { objects, hash, data_bytes, is_last })
+        Ok(DecodedBlock {
+            objects,
+            hash,
+            data_bytes,
+            is_last,
+        })
     }
 }

@@ -51,9 +51,19 @@ impl SnapshotReceiver {
         version: u32,
     ) -> Result<Self, CheckpointError> {
         if version != VERSION {
-            return Err(CryptError::Version { found: version, known: VERSION }.into());
+            return Err(CryptError::Version {
+                found: version,
+                known: VERSION,
+            }
+            .into());
         }
-        Ok(Self { disk, keys, rng, current, writing: None })
+        Ok(Self {
+            disk,
+            keys,
+            rng,
+            current,
+            writing: None,
+        })
     }
 
     /// Writes the next chunk.
@@ -70,7 +80,12 @@ impl SnapshotReceiver {
                 let file = self.disk.create(&name, 0)?;
                 let encryptor = BlockEncryptor::new(index, VERSION, &self.keys, &mut self.rng)?;
                 self.writing
-                    .insert(PartialCheckpoint { name, file, encryptor, unsynced: 0 })
+                    .insert(PartialCheckpoint {
+                        name,
+                        file,
+                        encryptor,
+                        unsynced: 0,
+                    })
                     .append(&metadata)
             }
         }
@@ -79,16 +94,30 @@ impl SnapshotReceiver {
     /// Syncs and verifies the snapshot. Returns an error if it is incomplete.
     pub fn finish(mut self) -> Result<ReceivedSnapshot, CheckpointError> {
         let Some(mut writing) = self.writing.take() else {
-            return Err(CheckpointError::Damaged { block: 0, reason: "empty snapshot" });
+            return Err(CheckpointError::Damaged {
+                block: 0,
+                reason: "empty snapshot",
+            });
         };
         let name = writing.name.clone();
-        let verified = writing.file.sync().map_err(CheckpointError::from).and_then(|()| {
-            let (_, checkpoint) =
-                read_sharing(&mut *self.disk.open(&name)?, &self.keys, &self.current, &Sequential)?;
-            Ok(checkpoint)
-        });
+        let verified = writing
+            .file
+            .sync()
+            .map_err(CheckpointError::from)
+            .and_then(|()| {
+                let (_, checkpoint) = read_sharing(
+                    &mut *self.disk.open(&name)?,
+                    &self.keys,
+                    &self.current,
+                    &Sequential,
+                )?;
+                Ok(checkpoint)
+            });
         match verified {
-            Ok(checkpoint) => Ok(ReceivedSnapshot { file: name, checkpoint: Box::new(checkpoint) }),
+            Ok(checkpoint) => Ok(ReceivedSnapshot {
+                file: name,
+                checkpoint: Box::new(checkpoint),
+            }),
             Err(error) => {
                 self.writing = Some(writing);
                 Err(error)

@@ -11,7 +11,10 @@ impl EventSlice {
     pub fn rewind(self, newer: &Snapshot) -> Snapshot {
         let mut snapshot = newer.clone();
         let is_large = newer.data_bytes() > MIN_STORE_BYTES;
-        let requested = self.stored.iter().filter(|(revision, _)| self.revisions.contains(revision));
+        let requested = self
+            .stored
+            .iter()
+            .filter(|(revision, _)| self.revisions.contains(revision));
         for (revision, stored) in requested.rev() {
             let key = stored.key();
             if let Some(mut entry) = stored.replaced_entry(&snapshot) {
@@ -39,15 +42,18 @@ impl StoredEvent {
             Self::Packed(packed) => {
                 let written = match &packed.written {
                     NewValue::Inline(value) => value.clone(),
-                    NewValue::Live { .. } | NewValue::InNextEvent => after.get(&packed.key)?.value(),
+                    NewValue::Live { .. } | NewValue::InNextEvent => {
+                        after.get(&packed.key)?.value()
+                    }
                 };
                 // Cannot fail: the delta was made from this value.
                 let previous = packed.delta.apply(&written).unwrap_or_default();
                 Some(KeyValue::from_previous(previous, packed.previous_meta))
             }
-            Self::Full(event) => {
-                Some(KeyValue::from_previous(event.previous()?.clone(), event.previous_meta?))
-            }
+            Self::Full(event) => Some(KeyValue::from_previous(
+                event.previous()?.clone(),
+                event.previous_meta?,
+            )),
         }
     }
 }

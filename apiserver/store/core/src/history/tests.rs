@@ -13,7 +13,13 @@ fn revision_and_count(history: &EventHistory) -> (u64, usize) {
 #[test]
 fn limits_bytes_and_age() {
     let mut state = StateMachine::new();
-    let mut history = EventHistory::new(1, HistoryLimits { bytes: 1000, age_ms: 50 });
+    let mut history = EventHistory::new(
+        1,
+        HistoryLimits {
+            bytes: 1000,
+            age_ms: 50,
+        },
+    );
     for now in 0..10 {
         let (_, events) = state.commit(&Txn::put("k", "v"));
         history.push(&events, now * 10);
@@ -21,18 +27,33 @@ fn limits_bytes_and_age() {
     let (floor, stored) = revision_and_count(&history);
     assert!(history.bytes <= 1000 && stored > 1);
     assert_eq!(floor + stored as u64, state.snapshot().revision());
-    assert_eq!(history.since(floor).unwrap().events(state.snapshot()).len(), stored);
-    let compacted = CompactedError { requested: floor - 1, oldest: floor };
+    assert_eq!(
+        history.since(floor).unwrap().events(state.snapshot()).len(),
+        stored
+    );
+    let compacted = CompactedError {
+        requested: floor - 1,
+        oldest: floor,
+    };
     assert_eq!(history.since(floor - 1).unwrap_err(), compacted);
     history.trim(1000);
-    assert_eq!(revision_and_count(&history), (state.snapshot().revision(), 0));
+    assert_eq!(
+        revision_and_count(&history),
+        (state.snapshot().revision(), 0)
+    );
     assert_eq!(history.bytes, 0);
 }
 
 #[test]
 fn large_store_has_a_longer_history() {
     let mut state = StateMachine::new();
-    let mut history = EventHistory::new(1, HistoryLimits { bytes: 1000, age_ms: 50 });
+    let mut history = EventHistory::new(
+        1,
+        HistoryLimits {
+            bytes: 1000,
+            age_ms: 50,
+        },
+    );
     history.set_data_bytes(20_000);
     for _ in 0..100 {
         history.push(&state.commit(&Txn::put("k", "v")).1, 0);
@@ -47,7 +68,11 @@ fn slots_of_a_burst_are_freed() {
     for now_ms in [0; 1000].into_iter().chain([3_600_000]) {
         history.push(&state.commit(&Txn::put("k", "v")).1, now_ms);
     }
-    assert!(history.events.capacity() <= MIN_CAPACITY, "{}", history.events.capacity());
+    assert!(
+        history.events.capacity() <= MIN_CAPACITY,
+        "{}",
+        history.events.capacity()
+    );
 }
 
 #[test]
@@ -68,10 +93,15 @@ fn rewound_snapshot_equals_original() {
         snapshots.push(state.snapshot().clone());
     }
     for expected in snapshots {
-        let events = history.between(expected.revision(), state.snapshot().revision()).unwrap();
+        let events = history
+            .between(expected.revision(), state.snapshot().revision())
+            .unwrap();
         let back = events.rewind(state.snapshot());
         assert!(back.objects == expected.objects && back.hash() == expected.hash());
-        assert_eq!((back.revision(), back.data_bytes()), (expected.revision(), expected.data_bytes()));
+        assert_eq!(
+            (back.revision(), back.data_bytes()),
+            (expected.revision(), expected.data_bytes())
+        );
     }
 }
 
@@ -79,7 +109,8 @@ fn rewound_snapshot_equals_original() {
 fn rewind_of_a_large_store_packs_restored_values() {
     let mut state = StateMachine::new();
     let data = "x".repeat(8192);
-    let put = |key: u32, version: u32| Txn::put(format!("k{key:03}"), format!("{key} {version} {data}"));
+    let put =
+        |key: u32, version: u32| Txn::put(format!("k{key:03}"), format!("{key} {version} {data}"));
     for key in 0..600 {
         state.commit(&put(key, 0));
     }
@@ -92,9 +123,15 @@ fn rewind_of_a_large_store_packs_restored_values() {
     }
     history.push(&state.commit(&Txn::delete("k560")).1, 0);
     while state.pack_values().is_some() {}
-    let back = history.since(expected.revision()).unwrap().rewind(state.snapshot());
+    let back = history
+        .since(expected.revision())
+        .unwrap()
+        .rewind(state.snapshot());
     assert!(back.objects == expected.objects && back.hash() == expected.hash());
-    let plain = back.range(b"k550", b"k600").filter(|(_, entry)| !entry.stored().is_packed()).count();
+    let plain = back
+        .range(b"k550", b"k600")
+        .filter(|(_, entry)| !entry.stored().is_packed())
+        .count();
     assert!(plain < 10, "{plain} of 50 restored values are plain");
 }
 
@@ -113,7 +150,10 @@ fn repeated_updates_store_one_full_value() {
         history.push(&events, 0);
     }
     let each = history.bytes / 1000;
-    assert!(each < KvEvent::OVERHEAD + 40 && document(1, 0).len() > 500, "{each} bytes");
+    assert!(
+        each < KvEvent::OVERHEAD + 40 && document(1, 0).len() > 500,
+        "{each} bytes"
+    );
 }
 
 #[test]
@@ -127,11 +167,22 @@ fn since_matching_rebuilds_only_matching_keys() {
         }
     }
     let slice = history.since_matching(11, |key| key == b"k0").unwrap();
-    assert!(slice.stored.iter().all(|(_, stored)| &stored.key()[..] == b"k0"));
+    assert!(
+        slice
+            .stored
+            .iter()
+            .all(|(_, stored)| &stored.key()[..] == b"k0")
+    );
     let recent = slice.recent(state.snapshot());
     let revisions: Vec<u64> = recent.events.iter().map(|event| event.revision).collect();
-    assert_eq!((&revisions[..], recent.newest), (&[12, 14, 16, 18, 20][..], 21));
-    let nothing = history.since_matching(11, |_| false).unwrap().recent(state.snapshot());
+    assert_eq!(
+        (&revisions[..], recent.newest),
+        (&[12, 14, 16, 18, 20][..], 21)
+    );
+    let nothing = history
+        .since_matching(11, |_| false)
+        .unwrap()
+        .recent(state.snapshot());
     assert_eq!(
         (nothing.events.len(), nothing.newest),
         (0, 21),

@@ -20,8 +20,15 @@ fn replica(template: u64, number: u64) -> String {
     let mut shared = ChaCha20Rng::seed_from_u64(template);
     let mut own = ChaCha20Rng::seed_from_u64(!number);
     let field = |at: u32| {
-        let rng = if at.is_multiple_of(11) { &mut own } else { &mut shared };
-        format!("\"spec-field-{at}\":{{\"value\":\"{:016x}\"}},", rng.next_u64())
+        let rng = if at.is_multiple_of(11) {
+            &mut own
+        } else {
+            &mut shared
+        };
+        format!(
+            "\"spec-field-{at}\":{{\"value\":\"{:016x}\"}},",
+            rng.next_u64()
+        )
     };
     (0..110).map(field).collect()
 }
@@ -35,7 +42,10 @@ fn large_state() -> StateMachine {
 
 fn put_replicas(state: &mut StateMachine, template: u64, count: u64) {
     for number in 0..count {
-        state.commit(&Txn::put(format!("/{template:03}/{number:04}"), replica(template, number)));
+        state.commit(&Txn::put(
+            format!("/{template:03}/{number:04}"),
+            replica(template, number),
+        ));
     }
 }
 
@@ -44,13 +54,22 @@ fn pack_all(state: &mut StateMachine) {
 }
 
 fn packed_count(snapshot: &Snapshot) -> usize {
-    snapshot.objects.values().filter(|entry| entry.stored().is_packed()).count()
+    snapshot
+        .objects
+        .values()
+        .filter(|entry| entry.stored().is_packed())
+        .count()
 }
 
 /// Returns the memory of all values and their bases, with 64 bytes for the header of each.
 fn memory(snapshot: &Snapshot) -> usize {
-    let values = snapshot.objects.values().flat_map(|entry| [entry.stored(), entry.stored().base()]);
-    let sizes: BTreeMap<_, _> = values.map(|value| (value.address(), value.own_bytes() + 64)).collect();
+    let values = snapshot
+        .objects
+        .values()
+        .flat_map(|entry| [entry.stored(), entry.stored().base()]);
+    let sizes: BTreeMap<_, _> = values
+        .map(|value| (value.address(), value.own_bytes() + 64))
+        .collect();
     sizes.values().sum()
 }
 
@@ -64,7 +83,10 @@ fn replicas_need_a_sixth_of_their_size() {
     let after = memory(state.snapshot());
     assert!(after * 6 < before, "{after} of {before} bytes");
     assert!(state.snapshot().objects == plain.objects);
-    assert_eq!((state.snapshot().hash(), state.snapshot().data_bytes()), (plain.hash(), plain.data_bytes()));
+    assert_eq!(
+        (state.snapshot().hash(), state.snapshot().data_bytes()),
+        (plain.hash(), plain.data_bytes())
+    );
 }
 
 #[test]
@@ -81,13 +103,23 @@ fn small_or_idle_store_does_nothing() {
 fn steps_are_bounded_and_leave_recent_values() {
     let mut state = large_state();
     put_replicas(&mut state, 0, MIN_SWEEP_WRITES);
-    assert_eq!((state.pack_values(), packed_count(state.snapshot())), (Some(MIN_AGE), 0));
+    assert_eq!(
+        (state.pack_values(), packed_count(state.snapshot())),
+        (Some(MIN_AGE), 0)
+    );
     state.commit(&Txn::put("/000/0001", replica(0, 1000)));
     assert_eq!(state.pack_values(), Some(STEP_PAUSE));
     assert!((1..STEP_WORK / VALUE_WORK).contains(&packed_count(state.snapshot())));
     pack_all(&mut state);
     assert!(packed_count(state.snapshot()) > 480);
-    assert!(!state.snapshot().get(b"/000/0001").unwrap().stored().is_packed());
+    assert!(
+        !state
+            .snapshot()
+            .get(b"/000/0001")
+            .unwrap()
+            .stored()
+            .is_packed()
+    );
 }
 
 #[test]
@@ -114,16 +146,30 @@ fn memory_levels_off_under_churn() {
     for round in 0..8 {
         for _ in 0..MIN_SWEEP_WRITES {
             let value = templates[rng.random_range(0..64)].clone();
-            state.commit(&Txn::put(format!("/{:03}", rng.random_range(0..600)), value));
+            state.commit(&Txn::put(
+                format!("/{:03}", rng.random_range(0..600)),
+                value,
+            ));
         }
         pack_all(&mut state);
-        let plain: usize = state.snapshot().objects.values().map(KeyValue::value_len).sum();
+        let plain: usize = state
+            .snapshot()
+            .objects
+            .values()
+            .map(KeyValue::value_len)
+            .sum();
         assert!(
             memory(state.snapshot()) * 5 < plain,
             "round {round}: {} of {plain}",
             memory(state.snapshot())
         );
-        assert!(state.snapshot().objects.values().all(|entry| !entry.stored().base().is_packed()));
+        assert!(
+            state
+                .snapshot()
+                .objects
+                .values()
+                .all(|entry| !entry.stored().base().is_packed())
+        );
     }
 }
 
@@ -132,12 +178,25 @@ fn history_does_not_keep_plain_copies() {
     let mut state = large_state();
     let mut history = EventHistory::new(1, HistoryLimits::default());
     for number in 0..MIN_SWEEP_WRITES {
-        history.push(&state.commit(&Txn::put(format!("/{:03}", number / 2), replica(0, number))).1, 0);
+        history.push(
+            &state
+                .commit(&Txn::put(format!("/{:03}", number / 2), replica(0, number)))
+                .1,
+            0,
+        );
     }
-    let plain: Vec<Bytes> = state.snapshot().objects.values().map(KeyValue::value).collect();
+    let plain: Vec<Bytes> = state
+        .snapshot()
+        .objects
+        .values()
+        .map(KeyValue::value)
+        .collect();
     pack_all(&mut state);
     let freed = plain.iter().filter(|value| value.is_unique()).count();
-    assert!(freed > 240 && freed == packed_count(state.snapshot()), "{freed}");
+    assert!(
+        freed > 240 && freed == packed_count(state.snapshot()),
+        "{freed}"
+    );
 }
 
 #[test]
@@ -149,14 +208,28 @@ fn large_checkpoint_is_packed_while_it_is_read() {
         state.commit(&Txn::put(format!("/{number:04}"), value.clone()));
     }
     let keys = EncryptionKeys::new(EncryptionKey::new(1, [1; 32]), vec![]);
-    let data = CheckpointData { snapshot: state.snapshot().clone(), ..CheckpointData::default() };
+    let data = CheckpointData {
+        snapshot: state.snapshot().clone(),
+        ..CheckpointData::default()
+    };
     checkpoint::write(&disk, &keys, &mut ChaCha20Rng::seed_from_u64(1), data).unwrap();
-    let (_, read) = checkpoint::read(&mut *disk.open(&checkpoint::name(0)).unwrap(), &keys).unwrap();
-    assert!(packed_count(&read.snapshot) > 900, "{}", packed_count(&read.snapshot));
+    let (_, read) =
+        checkpoint::read(&mut *disk.open(&checkpoint::name(0)).unwrap(), &keys).unwrap();
+    assert!(
+        packed_count(&read.snapshot) > 900,
+        "{}",
+        packed_count(&read.snapshot)
+    );
     assert!(read.snapshot.objects == state.snapshot().objects);
     assert_eq!(read.snapshot.data_bytes(), state.snapshot().data_bytes());
     // Writing verifies the hash of what was unpacked.
-    checkpoint::write(&SimDisk::new(), &keys, &mut ChaCha20Rng::seed_from_u64(1), read).unwrap();
+    checkpoint::write(
+        &SimDisk::new(),
+        &keys,
+        &mut ChaCha20Rng::seed_from_u64(1),
+        read,
+    )
+    .unwrap();
 }
 
 proptest! {

@@ -48,11 +48,16 @@ pub(super) enum ApplyError {
 impl RaftNode {
     /// Applies committed entries in order and publishes the result as one batch.
     pub(super) fn apply(&mut self, committed: Vec<Entry>) {
-        let Some(last) = committed.last().map(|entry| entry.index) else { return };
+        let Some(last) = committed.last().map(|entry| entry.index) else {
+            return;
+        };
         let mut batch = ApplyResult::default();
         self.raft.mut_store().begin_apply();
         for entry in committed {
-            let applied = LogPosition { index: entry.index, term: entry.term };
+            let applied = LogPosition {
+                index: entry.index,
+                term: entry.term,
+            };
             let result = match entry.entry_type {
                 EntryType::EntryNormal if entry.data.is_empty() => Ok(()),
                 EntryType::EntryNormal => self.apply_command(&entry, &mut batch),
@@ -77,10 +82,18 @@ impl RaftNode {
         self.raft.advance_apply_to(last);
         self.trim(last);
         self.ensure_newest_incarnation();
-        let ApplyResult { events, outcomes, reports } = batch;
+        let ApplyResult {
+            events,
+            outcomes,
+            reports,
+        } = batch;
         if !events.is_empty() || !outcomes.is_empty() {
             let snapshot = self.state.snapshot().clone();
-            self.actions.push_back(RaftAction::Publish(AppliedBatch { snapshot, events, outcomes }));
+            self.actions.push_back(RaftAction::Publish(AppliedBatch {
+                snapshot,
+                events,
+                outcomes,
+            }));
         }
         // While there is no leader, these entries are being replayed after a restart. Their hashes were reported
         // before the restart.
@@ -96,7 +109,12 @@ impl RaftNode {
         let Some(outcomes) = self.state.apply(&command, entry.index, &mut batch.events) else {
             return Ok(());
         };
-        batch.outcomes.extend(self.proposals.on_applied(command.origin).into_iter().zip(outcomes));
+        batch.outcomes.extend(
+            self.proposals
+                .on_applied(command.origin)
+                .into_iter()
+                .zip(outcomes),
+        );
         self.handle_hash_requests(&command, entry.index, batch)
     }
 
@@ -110,21 +128,38 @@ impl RaftNode {
         for request in &command.requests {
             match request {
                 RaftRequest::ComputeHash => {
-                    let hash = self.state.corruption_checker().local_hash(index).unwrap_or_default();
-                    batch.reports.push(RaftRequest::ReportHash { check_index: index, hash });
+                    let hash = self
+                        .state
+                        .corruption_checker()
+                        .local_hash(index)
+                        .unwrap_or_default();
+                    batch.reports.push(RaftRequest::ReportHash {
+                        check_index: index,
+                        hash,
+                    });
                 }
                 RaftRequest::ReportHash { check_index, .. } => {
-                    match self.state.corruption_checker().result(*check_index, &self.conf_state().voters) {
+                    match self
+                        .state
+                        .corruption_checker()
+                        .result(*check_index, &self.conf_state().voters)
+                    {
                         HashCheckResult::Pending | HashCheckResult::Consistent => {}
                         HashCheckResult::Corrupt => {
-                            return Err(ApplyError::Corrupt { index: *check_index });
+                            return Err(ApplyError::Corrupt {
+                                index: *check_index,
+                            });
                         }
                         HashCheckResult::NoMajority => {
-                            return Err(ApplyError::NoMajority { index: *check_index });
+                            return Err(ApplyError::NoMajority {
+                                index: *check_index,
+                            });
                         }
                     }
                 }
-                RaftRequest::Txn(_) | RaftRequest::ExpireKeys(_) | RaftRequest::SetMemberInfo(_) => {}
+                RaftRequest::Txn(_)
+                | RaftRequest::ExpireKeys(_)
+                | RaftRequest::SetMemberInfo(_) => {}
             }
         }
         Ok(())

@@ -46,7 +46,10 @@ impl ProposalBatcher {
 /// Returns whether a message proposes only commands. Membership changes are not batched.
 fn proposes_only_commands(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgPropose
-        && message.entries.iter().all(|entry| entry.entry_type == EntryType::EntryNormal)
+        && message
+            .entries
+            .iter()
+            .all(|entry| entry.entry_type == EntryType::EntryNormal)
 }
 
 // === impl RaftNode ===
@@ -54,7 +57,11 @@ fn proposes_only_commands(message: &Message) -> bool {
 impl RaftNode {
     /// Returns the size of the waiting proposals, for which the log must have space.
     pub(crate) fn batched_bytes(&self) -> usize {
-        let own = if self.is_leader() { self.proposals.waiting_bytes() } else { 0 };
+        let own = if self.is_leader() {
+            self.proposals.waiting_bytes()
+        } else {
+            0
+        };
         self.batcher.bytes + own
     }
 
@@ -87,13 +94,19 @@ impl RaftNode {
 
     /// Proposes a command. Returns `false` if it certainly did not reach any log.
     pub(super) fn propose_data(&mut self, data: Bytes) -> bool {
-        let entry = Entry { data, ..Entry::default() };
+        let entry = Entry {
+            data,
+            ..Entry::default()
+        };
         if self.is_leader() {
             self.batcher.push([entry]);
             return true;
         }
 
-        let mut message = Message { from: self.settings.member, ..Message::default() };
+        let mut message = Message {
+            from: self.settings.member,
+            ..Message::default()
+        };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(vec![entry].into());
         self.raft.step(message).is_ok()
@@ -114,7 +127,12 @@ impl RaftNode {
     fn may_propose(&mut self) -> bool {
         let raft = &self.raft.raft;
         let committed = raft.raft_log.committed;
-        while self.batcher.rounds.pop_front_if(|last| *last <= committed).is_some() {}
+        while self
+            .batcher
+            .rounds
+            .pop_front_if(|last| *last <= committed)
+            .is_some()
+        {}
 
         // Raft rejects proposals during a leadership transfer.
         !self.is_leader()
@@ -128,7 +146,10 @@ impl RaftNode {
             return;
         }
 
-        let mut message = Message { from: self.settings.member, ..Message::default() };
+        let mut message = Message {
+            from: self.settings.member,
+            ..Message::default()
+        };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(std::mem::take(&mut self.batcher.waiting).into());
         self.batcher.bytes = 0;
@@ -155,17 +176,25 @@ impl RaftNode {
         let committed = raft.raft_log.committed;
         let sent_commits = &self.leader_state.sent_commits;
         let followers = raft.prs().iter().filter(|(member, progress)| {
-            let is_replicating = progress.state == ProgressState::Replicate && !progress.is_paused();
+            let is_replicating =
+                progress.state == ProgressState::Replicate && !progress.is_paused();
             is_replicating && **member != self.settings.member && self.is_leader()
         });
-        let min_sent = followers.map(|(member, _)| sent_commits.get(member).copied().unwrap_or(0)).min();
-        let Some(min_sent) = min_sent.filter(|min_sent| *min_sent < committed && !self.halted) else {
+        let min_sent = followers
+            .map(|(member, _)| sent_commits.get(member).copied().unwrap_or(0))
+            .min();
+        let Some(min_sent) = min_sent.filter(|min_sent| *min_sent < committed && !self.halted)
+        else {
             self.batcher.commit_notify_at_ms = None;
             return;
         };
 
         let is_urgent = self.batcher.urgent_index > min_sent;
-        let delay_ms = if self.batcher.is_busy { self.settings.commit_notify_delay_ms } else { 0 };
+        let delay_ms = if self.batcher.is_busy {
+            self.settings.commit_notify_delay_ms
+        } else {
+            0
+        };
         let latest = self.now_ms + delay_ms;
         // If the clock was set back, do not wait longer.
         let at = latest.min(*self.batcher.commit_notify_at_ms.get_or_insert(latest));

@@ -70,14 +70,27 @@ impl ConfChangeQueue {
 
     /// Proposes the current change again.
     pub(super) fn retry_current(&mut self) {
-        self.queue.iter_mut().for_each(|pending| pending.proposed = None);
+        self.queue
+            .iter_mut()
+            .for_each(|pending| pending.proposed = None);
     }
 
     /// Retries changes whose proposal may be lost, and rejects those requested before `oldest_tick`.
-    pub(super) fn pass_tick(&mut self, tick: u64, oldest_tick: u64, actions: &mut VecDeque<RaftAction>) {
-        while let Some(pending) = self.queue.pop_front_if(|pending| pending.since < oldest_tick) {
+    pub(super) fn pass_tick(
+        &mut self,
+        tick: u64,
+        oldest_tick: u64,
+        actions: &mut VecDeque<RaftAction>,
+    ) {
+        while let Some(pending) = self
+            .queue
+            .pop_front_if(|pending| pending.since < oldest_tick)
+        {
             let result = Err(ConfChangeError::TimedOut);
-            actions.push_back(RaftAction::ConfChangeDone { request_id: pending.request_id, result });
+            actions.push_back(RaftAction::ConfChangeDone {
+                request_id: pending.request_id,
+                result,
+            });
         }
 
         for pending in &mut self.queue {
@@ -87,15 +100,28 @@ impl ConfChangeQueue {
 
     /// Completes requests to remove this member. Called when it was removed.
     pub(super) fn removed(&mut self, own: u64, actions: &mut VecDeque<RaftAction>) {
-        for pending in self.queue.iter().filter(|pending| pending.change == ConfChangeRequest::Remove(own)) {
-            actions.push_back(RaftAction::ConfChangeDone { request_id: pending.request_id, result: Ok(own) });
+        for pending in self
+            .queue
+            .iter()
+            .filter(|pending| pending.change == ConfChangeRequest::Remove(own))
+        {
+            actions.push_back(RaftAction::ConfChangeDone {
+                request_id: pending.request_id,
+                result: Ok(own),
+            });
         }
         self.queue.clear();
     }
 
     /// Records that a change proposed by this process was applied, or was invalid.
     fn applied(&mut self, number: u64, id: u64, is_valid: bool) {
-        let Some(pending) = self.queue.iter_mut().find(|pending| pending.number == number) else { return };
+        let Some(pending) = self
+            .queue
+            .iter_mut()
+            .find(|pending| pending.number == number)
+        else {
+            return;
+        };
         if pending.id == Some(id) {
             pending.added |= is_valid;
             // Another new member got this id. Try the next one.
@@ -115,8 +141,10 @@ impl RaftNode {
             match self.next_step(&pending) {
                 ConfChangeStep::Done(result) => {
                     self.conf_changes.queue.pop_front();
-                    self.actions
-                        .push_back(RaftAction::ConfChangeDone { request_id: pending.request_id, result });
+                    self.actions.push_back(RaftAction::ConfChangeDone {
+                        request_id: pending.request_id,
+                        result,
+                    });
                 }
                 _ if pending.proposed.is_some() || self.leader().is_none() => return,
                 ConfChangeStep::Wait => return,
@@ -136,7 +164,11 @@ impl RaftNode {
                     self.propose_change(
                         kind,
                         id,
-                        &ConfChangeContext { proposer, number: pending.number, member },
+                        &ConfChangeContext {
+                            proposer,
+                            number: pending.number,
+                            member,
+                        },
                     );
                     return;
                 }
@@ -176,7 +208,9 @@ impl RaftNode {
             ConfChangeRequest::Remove(id) => match known(id) {
                 Err(ConfChangeError::Removed) => ConfChangeStep::Done(Ok(id)),
                 Err(error) => ConfChangeStep::Done(Err(error)),
-                Ok(id) if voters[..] == [id] => ConfChangeStep::Done(Err(ConfChangeError::LastVoter)),
+                Ok(id) if voters[..] == [id] => {
+                    ConfChangeStep::Done(Err(ConfChangeError::LastVoter))
+                }
                 // Transfer leadership first: a leader that removes itself could stop before another member knows.
                 Ok(id) if self.leader() == Some(id) => match self.transferee_for(id) {
                     Some(transferee) => ConfChangeStep::Transfer(transferee),
@@ -186,7 +220,9 @@ impl RaftNode {
             },
             ConfChangeRequest::TransferLeader(id) => match known(id) {
                 Ok(id) if self.leader() == Some(id) => ConfChangeStep::Done(Ok(id)),
-                Ok(id) if !voters.contains(&id) => ConfChangeStep::Done(Err(ConfChangeError::NotVoter)),
+                Ok(id) if !voters.contains(&id) => {
+                    ConfChangeStep::Done(Err(ConfChangeError::NotVoter))
+                }
                 Ok(id) => ConfChangeStep::Transfer(id),
                 Err(error) => ConfChangeStep::Done(Err(error)),
             },
@@ -198,13 +234,25 @@ impl RaftNode {
         if self.is_leader() {
             self.transferee_candidate()
         } else {
-            self.conf_state().voters.iter().copied().find(|voter| *voter != id)
+            self.conf_state()
+                .voters
+                .iter()
+                .copied()
+                .find(|voter| *voter != id)
         }
     }
 
-    pub(super) fn propose_change(&mut self, kind: ConfChangeType, id: u64, context: &ConfChangeContext) {
-        let mut change =
-            ConfChange { node_id: id, context: context.encode().into(), ..ConfChange::default() };
+    pub(super) fn propose_change(
+        &mut self,
+        kind: ConfChangeType,
+        id: u64,
+        context: &ConfChangeContext,
+    ) {
+        let mut change = ConfChange {
+            node_id: id,
+            context: context.encode().into(),
+            ..ConfChange::default()
+        };
         change.set_change_type(kind);
         // If this fails, the change is proposed again later.
         drop(self.raft.propose_conf_change(Vec::new(), change));

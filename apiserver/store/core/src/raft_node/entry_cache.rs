@@ -33,7 +33,14 @@ impl EntryCache {
     ) -> Self {
         let bytes = entries.iter().map(size).sum();
         let applied = Some(truncated).filter(|applied| applied.index > 0);
-        Self { entries: entries.into(), bytes, truncated, applied, hard_state, conf_state }
+        Self {
+            entries: entries.into(),
+            bytes,
+            truncated,
+            applied,
+            hard_state,
+            conf_state,
+        }
     }
 
     /// Marks the state as changing: no snapshot can be sent.
@@ -59,8 +66,11 @@ impl EntryCache {
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let kept = self.offset(first.index);
-        let dropped: usize =
-            self.entries.drain(kept.min(self.entries.len())..).map(|entry| size(&entry)).sum();
+        let dropped: usize = self
+            .entries
+            .drain(kept.min(self.entries.len())..)
+            .map(|entry| size(&entry))
+            .sum();
         self.bytes -= dropped;
         self.bytes += entries.iter().map(size).sum::<usize>();
         self.entries.extend(entries.iter().cloned());
@@ -69,9 +79,14 @@ impl EntryCache {
     /// Drops the oldest entries, up to and including `index`, while they use more than `max_bytes`.
     pub(super) fn trim(&mut self, index: u64, max_bytes: usize) {
         while self.bytes > max_bytes || max_bytes == 0 {
-            let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) else { break };
+            let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) else {
+                break;
+            };
             self.bytes -= size(&entry);
-            self.truncated = LogPosition { index: entry.index, term: entry.term };
+            self.truncated = LogPosition {
+                index: entry.index,
+                term: entry.term,
+            };
         }
     }
 
@@ -96,7 +111,10 @@ fn size(entry: &Entry) -> usize {
 
 impl Storage for EntryCache {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(RaftState { hard_state: self.hard_state.clone(), conf_state: self.conf_state.clone() })
+        Ok(RaftState {
+            hard_state: self.hard_state.clone(),
+            conf_state: self.conf_state.clone(),
+        })
     }
 
     fn entries(
@@ -112,8 +130,11 @@ impl Storage for EntryCache {
         if high > self.last() + 1 {
             return Err(StorageError::Unavailable.into());
         }
-        let mut entries: Vec<Entry> =
-            self.entries.range(self.offset(low)..self.offset(high)).cloned().collect();
+        let mut entries: Vec<Entry> = self
+            .entries
+            .range(self.offset(low)..self.offset(high))
+            .cloned()
+            .collect();
         raft::util::limit_size(&mut entries, max_size.into());
         Ok(entries)
     }
@@ -126,7 +147,9 @@ impl Storage for EntryCache {
             return Err(StorageError::Compacted.into());
         }
         let entry = self.entries.get(self.offset(index));
-        entry.map(|entry| entry.term).ok_or_else(|| StorageError::Unavailable.into())
+        entry
+            .map(|entry| entry.term)
+            .ok_or_else(|| StorageError::Unavailable.into())
     }
 
     fn first_index(&self) -> raft::Result<u64> {

@@ -72,16 +72,23 @@ pub(super) struct SnapshotProgress {
 impl SnapshotProgress {
     /// Starts with a snapshot at this log index.
     pub(super) fn new(index: u64) -> Self {
-        Self { needs_after: index, advanced: None }
+        Self {
+            needs_after: index,
+            advanced: None,
+        }
     }
 
     /// Updates the progress. Returns `false` if no log entries need to be kept especially for this member: it makes
     /// no progress any more, or `is_near` says that the normal limit is enough.
     fn needs_log(&mut self, matched: u64, tick: u64, is_near: impl Fn(u64) -> bool) -> bool {
         if matched > self.needs_after || (matched == self.needs_after && self.advanced.is_none()) {
-            *self = Self { needs_after: matched, advanced: Some(tick) };
+            *self = Self {
+                needs_after: matched,
+                advanced: Some(tick),
+            };
         }
-        self.advanced.is_none_or(|at| tick < at + STUCK_TICKS && !is_near(self.needs_after))
+        self.advanced
+            .is_none_or(|at| tick < at + STUCK_TICKS && !is_near(self.needs_after))
     }
 }
 
@@ -97,15 +104,23 @@ impl RaftNode {
 
     fn maybe_promote_learners(&mut self) {
         let learners = self.conf_state().learners.clone();
-        self.leader_state.learner_checks.retain(|learner, _| learners.contains(learner));
+        self.leader_state
+            .learner_checks
+            .retain(|learner, _| learners.contains(learner));
 
         // A learner has caught up if it now has what was committed at its previous check.
         let raft = &self.raft.raft;
         let committed = raft.raft_log.committed;
         let mut ready = None;
         for learner in learners {
-            let Some(progress) = raft.prs().get(learner) else { continue };
-            let check = self.leader_state.learner_checks.entry(learner).or_insert((committed, self.tick));
+            let Some(progress) = raft.prs().get(learner) else {
+                continue;
+            };
+            let check = self
+                .leader_state
+                .learner_checks
+                .entry(learner)
+                .or_insert((committed, self.tick));
             let (checked_commit, checked_at) = *check;
             // An unreachable learner must not become a voter: the quorum would grow without it.
             if self.tick < checked_at + PROMOTION_CHECK_TICKS || !progress.recent_active {
@@ -118,7 +133,11 @@ impl RaftNode {
         }
 
         if let Some(learner) = ready {
-            self.propose_change(ConfChangeType::AddNode, learner, &ConfChangeContext::default());
+            self.propose_change(
+                ConfChangeType::AddNode,
+                learner,
+                &ConfChangeContext::default(),
+            );
         }
     }
 
@@ -128,7 +147,10 @@ impl RaftNode {
             return;
         }
 
-        let is_repeated = self.overload.slow_at.is_some_and(|at| self.tick <= at + SLOW_DISK_WINDOW_TICKS);
+        let is_repeated = self
+            .overload
+            .slow_at
+            .is_some_and(|at| self.tick <= at + SLOW_DISK_WINDOW_TICKS);
         self.overload.slow_at = Some(self.tick);
         if is_repeated {
             self.maybe_transfer_leader();
@@ -141,8 +163,13 @@ impl RaftNode {
     pub(super) fn on_disk_full(&mut self) {
         let prs = self.raft.raft.prs();
         let voters = &self.conf_state().voters;
-        let others = voters.iter().filter(|voter| **voter != self.settings.member);
-        let active = others.filter(|voter| prs.get(**voter).is_some_and(|progress| progress.recent_active));
+        let others = voters
+            .iter()
+            .filter(|voter| **voter != self.settings.member);
+        let active = others.filter(|voter| {
+            prs.get(**voter)
+                .is_some_and(|progress| progress.recent_active)
+        });
         if active.count() > voters.len() / 2 {
             self.maybe_transfer_leader();
         }
@@ -154,16 +181,20 @@ impl RaftNode {
             return;
         }
 
-        let is_too_early =
-            self.overload.transferred_at.is_some_and(|at| self.tick < at + MIN_TRANSFER_INTERVAL_TICKS);
+        let is_too_early = self
+            .overload
+            .transferred_at
+            .is_some_and(|at| self.tick < at + MIN_TRANSFER_INTERVAL_TICKS);
         let raft = &self.raft.raft;
         let is_up_to_date = |transferee: &u64| {
             let progress = raft.prs().get(*transferee);
-            progress
-                .is_some_and(|progress| progress.recent_active && progress.matched >= raft.raft_log.committed)
+            progress.is_some_and(|progress| {
+                progress.recent_active && progress.matched >= raft.raft_log.committed
+            })
         };
 
-        if !is_too_early && let Some(transferee) = self.transferee_candidate().filter(is_up_to_date) {
+        if !is_too_early && let Some(transferee) = self.transferee_candidate().filter(is_up_to_date)
+        {
             self.overload.slow_at = None;
             self.overload.transferred_at = Some(self.tick);
             self.overload.transferee = Some(transferee);
@@ -177,7 +208,11 @@ impl RaftNode {
         let is_vote_request = message.get_msg_type() == MessageType::MsgRequestVote;
         if is_vote_request
             && message.context == raft::CAMPAIGN_TRANSFER
-            && self.overload.transferee.take_if(|transferee| *transferee == message.from).is_some()
+            && self
+                .overload
+                .transferee
+                .take_if(|transferee| *transferee == message.from)
+                .is_some()
         {
             self.overload.transferee_vote = Some((message.from, message.term));
         }
@@ -185,7 +220,9 @@ impl RaftNode {
 
     /// Counts the transfer as successful if the transferee was elected.
     pub(super) fn on_transferee_elected(&mut self) {
-        let Some((transferee, term)) = self.overload.transferee_vote else { return };
+        let Some((transferee, term)) = self.overload.transferee_vote else {
+            return;
+        };
         if self.term() > term || (self.term() == term && self.leader().is_some()) {
             self.overload.transferee_vote = None;
             let is_elected = self.leader() == Some(transferee) && self.term() == term;
@@ -196,10 +233,16 @@ impl RaftNode {
     /// Starts a corruption check if the state has changed since the last one.
     fn maybe_check_hashes(&mut self) {
         let revision = self.state.snapshot().revision();
-        let (at, checked_revision) = *self.leader_state.last_hash_check.get_or_insert((self.tick, 0));
+        let (at, checked_revision) = *self
+            .leader_state
+            .last_hash_check
+            .get_or_insert((self.tick, 0));
         let is_idle = revision.abs_diff(checked_revision) < IDLE_REVISIONS;
-        let interval =
-            if is_idle { self.settings.idle_hash_check_ticks } else { self.settings.hash_check_ticks };
+        let interval = if is_idle {
+            self.settings.idle_hash_check_ticks
+        } else {
+            self.settings.hash_check_ticks
+        };
 
         if self.tick >= at + interval && revision != checked_revision {
             self.leader_state.last_hash_check = Some((self.tick, revision));
@@ -209,10 +252,14 @@ impl RaftNode {
 
     /// Publishes the name and address of this member if the cluster knows other ones.
     pub(super) fn maybe_publish_member_info(&mut self) {
-        let Some(member_info) = &self.member_info else { return };
+        let Some(member_info) = &self.member_info else {
+            return;
+        };
         let known = self.state.members().get(self.settings.member);
-        let is_pending =
-            self.leader_state.published_at.is_some_and(|at| self.tick < at + PUBLISH_RETRY_TICKS);
+        let is_pending = self
+            .leader_state
+            .published_at
+            .is_some_and(|at| self.tick < at + PUBLISH_RETRY_TICKS);
         if is_pending || self.leader().is_none() || known.is_none_or(|known| known == member_info) {
             return;
         }
@@ -224,7 +271,11 @@ impl RaftNode {
     /// Drops applied log entries from memory. Keeps up to `catch_up_bytes` for lagging followers, and up to
     /// `snapshot_log_bytes` for members that are receiving a snapshot.
     pub(super) fn trim(&mut self, last: u64) {
-        let keep = if self.is_only_member() { 0 } else { self.settings.catch_up_bytes };
+        let keep = if self.is_only_member() {
+            0
+        } else {
+            self.settings.catch_up_bytes
+        };
 
         // Forget the snapshot transfers that no longer need the log. The others limit how much is dropped.
         let prs = self.raft.raft.prs();
@@ -232,9 +283,14 @@ impl RaftNode {
         let tick = self.tick;
         let is_near = |index| log.bytes_after(index) <= keep / 2;
         self.leader_state.transfers.retain(|member, transfer| {
-            prs.get(*member).is_some_and(|progress| transfer.needs_log(progress.matched, tick, is_near))
+            prs.get(*member)
+                .is_some_and(|progress| transfer.needs_log(progress.matched, tick, is_near))
         });
-        let needed_after = self.leader_state.transfers.values().map(|transfer| transfer.needs_after);
+        let needed_after = self
+            .leader_state
+            .transfers
+            .values()
+            .map(|transfer| transfer.needs_after);
         let floor = needed_after.min().unwrap_or(u64::MAX);
 
         let snapshot_keep = self.settings.snapshot_log_bytes;
@@ -252,12 +308,27 @@ mod tests {
     fn keeps_log_for_snapshot_receiver() {
         let mut transfer = SnapshotProgress::new(100);
         let is_near = |index| index >= 1000;
-        assert!(transfer.needs_log(0, 5000, is_near), "the snapshot may take long");
-        assert!(transfer.needs_log(100, 5000, is_near), "it has the snapshot, but no later entries");
+        assert!(
+            transfer.needs_log(0, 5000, is_near),
+            "the snapshot may take long"
+        );
+        assert!(
+            transfer.needs_log(100, 5000, is_near),
+            "it has the snapshot, but no later entries"
+        );
         assert!(transfer.needs_log(600, 5100, is_near));
-        assert_eq!(transfer, SnapshotProgress { needs_after: 600, advanced: Some(5100) });
+        assert_eq!(
+            transfer,
+            SnapshotProgress {
+                needs_after: 600,
+                advanced: Some(5100)
+            }
+        );
         assert!(transfer.needs_log(600, 5100 + STUCK_TICKS - 1, is_near));
-        assert!(!transfer.needs_log(600, 5100 + STUCK_TICKS, is_near), "it makes no progress");
+        assert!(
+            !transfer.needs_log(600, 5100 + STUCK_TICKS, is_near),
+            "it makes no progress"
+        );
         assert!(!transfer.needs_log(1000, 5100, is_near), "it has caught up");
     }
 }

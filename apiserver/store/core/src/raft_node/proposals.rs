@@ -55,12 +55,24 @@ impl ProposalTracker {
         let limit = limit.clamp(1, ClientSession::WINDOW as usize / 2);
         let waiting = VecDeque::new();
         let inflight = BTreeMap::new();
-        Self { member, incarnation, next: 1, limit, waiting, waiting_bytes: 0, inflight }
+        Self {
+            member,
+            incarnation,
+            next: 1,
+            limit,
+            waiting,
+            waiting_bytes: 0,
+            inflight,
+        }
     }
 
     pub(super) fn enqueue(&mut self, request_id: u64, txn: Txn, tick: u64) {
         self.waiting_bytes += txn.log_bytes();
-        self.waiting.push_back(QueuedTxn { request_id, txn, since: tick });
+        self.waiting.push_back(QueuedTxn {
+            request_id,
+            txn,
+            since: tick,
+        });
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
@@ -70,7 +82,10 @@ impl ProposalTracker {
     /// Combines waiting transactions into a command, and returns its sequence number and data. Returns `None` if
     /// nothing waits or too many commands are in flight.
     pub(super) fn next_proposal(&mut self, tick: u64) -> Option<(u64, Bytes)> {
-        let oldest = self.inflight.first_key_value().map_or(self.next, |(sequence, _)| *sequence);
+        let oldest = self
+            .inflight
+            .first_key_value()
+            .map_or(self.next, |(sequence, _)| *sequence);
         if self.inflight.len() >= self.limit || self.next - oldest >= ClientSession::WINDOW {
             return None;
         }
@@ -89,16 +104,28 @@ impl ProposalTracker {
         let (origin, data) = self.encode_untracked(requests);
         self.inflight.insert(
             origin.sequence,
-            InflightProposal { data: data.clone(), request_ids, since, proposed: Some((tick, 1)) },
+            InflightProposal {
+                data: data.clone(),
+                request_ids,
+                since,
+                proposed: Some((tick, 1)),
+            },
         );
         Some((origin.sequence, data))
     }
 
     /// Encodes a command without a waiting client. It is not proposed again if it is lost.
     pub(super) fn encode_untracked(&mut self, requests: Vec<RaftRequest>) -> (ProposalId, Bytes) {
-        let origin = ProposalId { member: self.member, incarnation: self.incarnation, sequence: self.next };
+        let origin = ProposalId {
+            member: self.member,
+            incarnation: self.incarnation,
+            sequence: self.next,
+        };
         self.next += 1;
-        (origin, command::encode(&Command { origin, requests }).into())
+        (
+            origin,
+            command::encode(&Command { origin, requests }).into(),
+        )
     }
 
     /// Records that Raft rejected a proposal immediately. If it was the first attempt, no other member has received
@@ -113,17 +140,24 @@ impl ProposalTracker {
 
     /// Returns all commands in flight, to propose them to a new leader.
     pub(super) fn all_inflight(&mut self, tick: u64) -> Vec<(u64, Bytes)> {
-        self.inflight.iter_mut().map(|(sequence, proposal)| (*sequence, proposal.propose(tick))).collect()
+        self.inflight
+            .iter_mut()
+            .map(|(sequence, proposal)| (*sequence, proposal.propose(tick)))
+            .collect()
     }
 
     /// Returns the commands that should have been applied by now, because their proposals may be lost.
     pub(super) fn take_retries(&mut self, tick: u64, is_leader: bool) -> Vec<(u64, Bytes)> {
-        let due = self.inflight.iter_mut().filter(|(_, proposal)| match proposal.proposed {
-            None => true,
-            Some(_) if is_leader => false,
-            Some((last, times)) => tick >= last + (RETRY_TICKS << times.min(6)) / 2,
-        });
-        due.map(|(sequence, proposal)| (*sequence, proposal.propose(tick))).collect()
+        let due = self
+            .inflight
+            .iter_mut()
+            .filter(|(_, proposal)| match proposal.proposed {
+                None => true,
+                Some(_) if is_leader => false,
+                Some((last, times)) => tick >= last + (RETRY_TICKS << times.min(6)) / 2,
+            });
+        due.map(|(sequence, proposal)| (*sequence, proposal.propose(tick)))
+            .collect()
     }
 
     /// Removes an applied command. Returns the requests that waited for it.
@@ -131,7 +165,9 @@ impl ProposalTracker {
         if origin.member != self.member || origin.incarnation != self.incarnation {
             return Vec::new();
         }
-        self.inflight.remove(&origin.sequence).map_or(Vec::new(), |proposal| proposal.request_ids)
+        self.inflight
+            .remove(&origin.sequence)
+            .map_or(Vec::new(), |proposal| proposal.request_ids)
     }
 
     /// Removes commands that were already applied, or never will be, and returns an error for each of their requests.
@@ -143,7 +179,11 @@ impl ProposalTracker {
         let member = self.member;
         let incarnation = self.incarnation;
         let removed = self.inflight.extract_if(.., |sequence, _| {
-            is_resolved(ProposalId { member, incarnation, sequence: *sequence })
+            is_resolved(ProposalId {
+                member,
+                incarnation,
+                sequence: *sequence,
+            })
         });
         removed
             .flat_map(|(_, proposal)| proposal.request_ids)
@@ -163,18 +203,30 @@ impl ProposalTracker {
     }
 
     /// Removes requests older than `tick` and returns their errors.
-    pub(super) fn take_timed_out(&mut self, tick: u64, leader: Option<u64>) -> Vec<(u64, RequestError)> {
+    pub(super) fn take_timed_out(
+        &mut self,
+        tick: u64,
+        leader: Option<u64>,
+    ) -> Vec<(u64, RequestError)> {
         let mut rejected = Vec::new();
         while let Some(waiting) = self.waiting.pop_front_if(|waiting| waiting.since < tick) {
             self.waiting_bytes -= waiting.txn.log_bytes();
             rejected.push((waiting.request_id, RequestError::NotLeader { leader }));
         }
-        for (_, proposal) in self.inflight.extract_if(.., |_, proposal| proposal.since < tick) {
+        for (_, proposal) in self
+            .inflight
+            .extract_if(.., |_, proposal| proposal.since < tick)
+        {
             let error = match proposal.proposed {
                 Some(_) => RequestError::Unknown,
                 None => RequestError::NotLeader { leader },
             };
-            rejected.extend(proposal.request_ids.into_iter().map(|request_id| (request_id, error)));
+            rejected.extend(
+                proposal
+                    .request_ids
+                    .into_iter()
+                    .map(|request_id| (request_id, error)),
+            );
         }
         rejected
     }
@@ -207,19 +259,30 @@ mod tests {
     }
 
     fn origin(sequence: u64) -> ProposalId {
-        ProposalId { member: 1, incarnation: 1, sequence }
+        ProposalId {
+            member: 1,
+            incarnation: 1,
+            sequence,
+        }
     }
 
     #[test]
     fn limits_inflight_commands_to_session_window() {
         let mut proposals = proposals(2);
         let mut next_sequence = || proposals.next_proposal(5).map(|(sequence, _)| sequence);
-        assert_eq!((next_sequence(), next_sequence(), next_sequence()), (Some(1), Some(2), None));
+        assert_eq!(
+            (next_sequence(), next_sequence(), next_sequence()),
+            (Some(1), Some(2), None)
+        );
         assert_eq!(proposals.on_applied(origin(2)), [1]);
         for _ in 0..ClientSession::WINDOW - 2 {
             proposals.encode_untracked(vec![RaftRequest::ComputeHash]);
         }
-        assert_eq!(proposals.next_proposal(5), None, "1 would fall out of the window");
+        assert_eq!(
+            proposals.next_proposal(5),
+            None,
+            "1 would fall out of the window"
+        );
         assert_eq!(proposals.on_applied(origin(1)), [0]);
         assert!(proposals.next_proposal(5).is_some());
     }
@@ -245,16 +308,23 @@ mod tests {
         proposals.next_proposal(5);
         assert_eq!(proposals.all_inflight(6).len(), 1);
         proposals.dropped(1);
-        assert_eq!(proposals.take_timed_out(1, None), [(0, RequestError::Unknown)]);
+        assert_eq!(
+            proposals.take_timed_out(1, None),
+            [(0, RequestError::Unknown)]
+        );
     }
 
     #[test]
     fn retries_with_exponential_backoff() {
         let mut proposals = proposals(1);
         proposals.next_proposal(0);
-        let retried_at: Vec<u64> =
-            (0..200).filter(|tick| !proposals.take_retries(*tick, false).is_empty()).collect();
+        let retried_at: Vec<u64> = (0..200)
+            .filter(|tick| !proposals.take_retries(*tick, false).is_empty())
+            .collect();
         assert_eq!(retried_at, [20, 60, 140]);
-        assert!(proposals.take_retries(10_000, true).is_empty(), "the leader already has it in its log");
+        assert!(
+            proposals.take_retries(10_000, true).is_empty(),
+            "the leader already has it in its log"
+        );
     }
 }

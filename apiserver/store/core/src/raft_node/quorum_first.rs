@@ -42,7 +42,13 @@ fn merge_or_push(held: &mut Vec<Message>, message: Message) {
 
 /// Returns whether a message continues another one, and both together are within the limits.
 fn continues(previous: &Message, message: &Message) -> bool {
-    let bytes = |message: &Message| message.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+    let bytes = |message: &Message| {
+        message
+            .entries
+            .iter()
+            .map(|entry| entry.data.len())
+            .sum::<usize>()
+    };
     let ends = previous.entries.last().map(|last| (last.index, last.term));
     previous.term == message.term
         && ends == Some((message.index, message.log_term))
@@ -58,7 +64,10 @@ impl RaftNode {
         let urgent = self.batcher.urgent_index;
         let may_wait = |message: &Message| {
             message.get_msg_type() == MessageType::MsgAppend
-                && message.entries.first().is_some_and(|first| first.index > urgent)
+                && message
+                    .entries
+                    .first()
+                    .is_some_and(|first| first.index > urgent)
         };
         if !self.is_leader()
             || !self.batcher.is_busy
@@ -68,10 +77,14 @@ impl RaftNode {
             return messages;
         }
 
-        let DeferredAppends { held, flush_at_ms, preferred } = &mut self.leader_state.deferred;
-        for message in
-            messages.extract_if(.., |message| may_wait(message) && !preferred.contains(&message.to))
-        {
+        let DeferredAppends {
+            held,
+            flush_at_ms,
+            preferred,
+        } = &mut self.leader_state.deferred;
+        for message in messages.extract_if(.., |message| {
+            may_wait(message) && !preferred.contains(&message.to)
+        }) {
             merge_or_push(held, message);
         }
 
@@ -87,8 +100,14 @@ impl RaftNode {
             return;
         }
 
-        let has_receiver = |held: &mut Message| messages.iter().any(|message| message.to == held.to);
-        let mut all: Vec<_> = self.leader_state.deferred.held.extract_if(.., has_receiver).collect();
+        let has_receiver =
+            |held: &mut Message| messages.iter().any(|message| message.to == held.to);
+        let mut all: Vec<_> = self
+            .leader_state
+            .deferred
+            .held
+            .extract_if(.., has_receiver)
+            .collect();
         all.extend(messages);
         self.queue_messages(all);
     }
@@ -99,7 +118,12 @@ impl RaftNode {
         let longest = self.settings.commit_notify_delay_ms;
         // If the clock was set back, do not wait longer.
         let is_due = |until: &mut i64| *until <= now_ms || *until > now_ms + longest;
-        if self.leader_state.deferred.flush_at_ms.take_if(is_due).is_some()
+        if self
+            .leader_state
+            .deferred
+            .flush_at_ms
+            .take_if(is_due)
+            .is_some()
             && !self.leader_state.deferred.held.is_empty()
         {
             let held = std::mem::take(&mut self.leader_state.deferred.held);
@@ -117,14 +141,17 @@ impl RaftNode {
 
         let mut candidates: Vec<(u64, u64)> = Vec::new();
         for (id, progress) in self.raft.raft.prs().iter() {
-            let is_replicating = progress.state == ProgressState::Replicate && progress.recent_active;
+            let is_replicating =
+                progress.state == ProgressState::Replicate && progress.recent_active;
             if *id != self.settings.member && is_replicating && members.voters.contains(id) {
                 candidates.push((*id, progress.matched));
             }
         }
 
         let preferred = &self.leader_state.deferred.preferred;
-        candidates.sort_unstable_by_key(|(id, matched)| (Reverse(*matched), !preferred.contains(id), *id));
+        candidates.sort_unstable_by_key(|(id, matched)| {
+            (Reverse(*matched), !preferred.contains(id), *id)
+        });
         candidates.truncate(needed);
 
         let is_quorum = has_simple_quorum && candidates.len() == needed;

@@ -68,8 +68,11 @@ impl ReadIndexQueue {
     ) -> ReadIndexContext {
         self.next += 1;
         let context = context(self.next);
-        self.inflight =
-            Some(InflightReadIndex { context, sent_at: tick, readers: std::mem::take(&mut self.waiting) });
+        self.inflight = Some(InflightReadIndex {
+            context,
+            sent_at: tick,
+            readers: std::mem::take(&mut self.waiting),
+        });
         context
     }
 
@@ -98,8 +101,14 @@ impl ReadIndexQueue {
         for state in states {
             // Compare the complete context: an earlier incarnation used the same numbers.
             let context = ReadIndexContext::decode(&state.request_ctx);
-            if let Some(inflight) = self.inflight.take_if(|inflight| Some(inflight.context) == context) {
-                self.confirmed.entry(state.index).or_default().extend(inflight.readers);
+            if let Some(inflight) = self
+                .inflight
+                .take_if(|inflight| Some(inflight.context) == context)
+            {
+                self.confirmed
+                    .entry(state.index)
+                    .or_default()
+                    .extend(inflight.readers);
             }
         }
     }
@@ -107,15 +116,21 @@ impl ReadIndexQueue {
     /// Removes reads older than `tick` and returns their errors.
     pub(super) fn take_timed_out(&mut self, tick: u64) -> Vec<(u64, RequestError)> {
         let waiting = std::iter::once(&mut self.waiting);
-        let inflight = self.inflight.iter_mut().map(|inflight| &mut inflight.readers);
+        let inflight = self
+            .inflight
+            .iter_mut()
+            .map(|inflight| &mut inflight.readers);
         let lists = waiting.chain(inflight).chain(self.confirmed.values_mut());
         let late = lists.flat_map(|readers| readers.extract_if(.., |reader| reader.since < tick));
-        late.map(|reader| (reader.request_id, RequestError::Unknown)).collect()
+        late.map(|reader| (reader.request_id, RequestError::Unknown))
+            .collect()
     }
 
     fn applied(&mut self, index: u64) -> Vec<u64> {
         let later = self.confirmed.split_off(&(index + 1));
-        let readers = std::mem::replace(&mut self.confirmed, later).into_values().flatten();
+        let readers = std::mem::replace(&mut self.confirmed, later)
+            .into_values()
+            .flatten();
         readers.map(|reader| reader.request_id).collect()
     }
 }
@@ -124,14 +139,21 @@ impl ReadIndexQueue {
 
 impl ReadIndexContext {
     fn encode(self) -> Vec<u8> {
-        [self.number, self.incarnation, self.member, self.term].map(u64::to_le_bytes).concat()
+        [self.number, self.incarnation, self.member, self.term]
+            .map(u64::to_le_bytes)
+            .concat()
     }
 
     /// Returns `None` if the context has another length.
     fn decode(context: &[u8]) -> Option<Self> {
         let words: &[u8; 32] = context.try_into().ok()?;
         let word = |index: usize| le_u64(&words[index * 8..]);
-        Some(Self { number: word(0), incarnation: word(1), member: word(2), term: word(3) })
+        Some(Self {
+            number: word(0),
+            incarnation: word(1),
+            member: word(2),
+            term: word(3),
+        })
     }
 }
 
@@ -140,9 +162,14 @@ impl ReadIndexContext {
 impl RaftNode {
     pub(super) fn read(&mut self, request_id: u64) {
         if self.is_up_to_date() {
-            self.actions.push_back(RaftAction::ReadReady { request_ids: vec![request_id] });
+            self.actions.push_back(RaftAction::ReadReady {
+                request_ids: vec![request_id],
+            });
         } else {
-            self.read_queue.waiting.push(PendingRead { request_id, since: self.tick });
+            self.read_queue.waiting.push(PendingRead {
+                request_id,
+                since: self.tick,
+            });
         }
     }
 
@@ -164,12 +191,14 @@ impl RaftNode {
         let incarnation = self.incarnation;
         let member = self.settings.member;
         let term = self.term();
-        let context = self.read_queue.start_request(self.tick, |number| ReadIndexContext {
-            number,
-            incarnation,
-            member,
-            term,
-        });
+        let context = self
+            .read_queue
+            .start_request(self.tick, |number| ReadIndexContext {
+                number,
+                incarnation,
+                member,
+                term,
+            });
 
         let other_messages = self.raft.raft.msgs.len();
         self.raft.read_index(context.encode());
@@ -184,8 +213,12 @@ impl RaftNode {
     fn limit_heartbeats(&mut self, other_messages: usize) {
         let voters = &self.conf_state().voters;
         let needed = voters.len() / 2;
-        let preferred =
-            self.read_queue.recent_responders.iter().copied().filter(|member| voters.contains(member));
+        let preferred = self
+            .read_queue
+            .recent_responders
+            .iter()
+            .copied()
+            .filter(|member| voters.contains(member));
         let quorum: Vec<u64> = preferred.take(needed).collect();
 
         if quorum.len() == needed && self.conf_state().voters_outgoing.is_empty() {
@@ -199,7 +232,9 @@ impl RaftNode {
 
     /// Records which follower responded, to prefer it next time.
     pub(super) fn record_read_index_response(&mut self, message: &Message) {
-        if message.get_msg_type() == MessageType::MsgHeartbeatResponse && !message.context.is_empty() {
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse
+            && !message.context.is_empty()
+        {
             self.read_queue.record_responder(message.from);
         }
     }
@@ -215,14 +250,25 @@ impl RaftNode {
             return Some(message);
         }
 
-        let context = message.entries.first().map(|entry| entry.data.clone()).unwrap_or_default();
-        let is_current =
-            |request: ReadIndexContext| request.term == self.term() && request.member == message.from;
-        if !ReadIndexContext::decode(&context).is_some_and(is_current) || !self.is_quorum_with(message.from) {
+        let context = message
+            .entries
+            .first()
+            .map(|entry| entry.data.clone())
+            .unwrap_or_default();
+        let is_current = |request: ReadIndexContext| {
+            request.term == self.term() && request.member == message.from
+        };
+        if !ReadIndexContext::decode(&context).is_some_and(is_current)
+            || !self.is_quorum_with(message.from)
+        {
             return Some(message);
         }
 
-        let mut response = Message { to: message.from, entries: message.entries, ..Message::default() };
+        let mut response = Message {
+            to: message.from,
+            entries: message.entries,
+            ..Message::default()
+        };
         response.set_msg_type(MessageType::MsgReadIndexResp);
         response.from = self.settings.member;
         response.term = self.term();
@@ -245,7 +291,8 @@ impl RaftNode {
     pub(super) fn complete_reads(&mut self) {
         let request_ids = self.read_queue.applied(self.state.applied().index);
         if !request_ids.is_empty() {
-            self.actions.push_back(RaftAction::ReadReady { request_ids });
+            self.actions
+                .push_back(RaftAction::ReadReady { request_ids });
         }
     }
 }

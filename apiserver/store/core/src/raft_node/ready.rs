@@ -24,12 +24,18 @@ impl RaftNode {
             let mut ready = self.raft.ready();
             self.send(ready.take_messages());
             let snapshot = ready.snapshot().get_metadata();
-            let restored = LogPosition { index: snapshot.index, term: snapshot.term };
+            let restored = LogPosition {
+                index: snapshot.index,
+                term: snapshot.term,
+            };
             let replaced = restored.index > 0;
             if replaced && !self.restore_snapshot(restored, ready.number()) {
                 return;
             }
-            let record = WalRecord { hard_state: ready.hs().cloned(), entries: ready.take_entries() };
+            let record = WalRecord {
+                hard_state: ready.hs().cloned(),
+                entries: ready.take_entries(),
+            };
             let storage = self.raft.mut_store();
             if let Some(hard_state) = &record.hard_state {
                 storage.hard_state = hard_state.clone();
@@ -39,20 +45,34 @@ impl RaftNode {
             // committed ConfChange: a member that restarts without knowing about it would count its quorum with the
             // old configuration. After growing from 2 to 3 members it would still need both old members.
             if ready.must_sync() || ready.committed_entries().iter().any(is_conf_change) {
-                self.log_bytes += record.entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+                self.log_bytes += record
+                    .entries
+                    .iter()
+                    .map(|entry| entry.data.len() as u64)
+                    .sum::<u64>();
                 let hard_state = Some(self.raft.store().hard_state.clone());
-                self.actions.push_back(RaftAction::Append(WalRecord { hard_state, ..record }));
-                self.actions.push_back(RaftAction::Sync { number: ready.number() });
+                self.actions.push_back(RaftAction::Append(WalRecord {
+                    hard_state,
+                    ..record
+                }));
+                self.actions.push_back(RaftAction::Sync {
+                    number: ready.number(),
+                });
                 self.pending_sync = Some(ready.number());
             }
             if replaced {
-                self.actions.push_back(RaftAction::ResetState(self.state.snapshot().clone()));
-                self.actions.push_back(RaftAction::PurgeLog { index: restored.index });
+                self.actions
+                    .push_back(RaftAction::ResetState(self.state.snapshot().clone()));
+                self.actions.push_back(RaftAction::PurgeLog {
+                    index: restored.index,
+                });
             }
             let mut messages = ready.take_persisted_messages();
             messages.retain(|message| self.is_new_ack(message));
             if let Some(number) = self.pending_sync {
-                let after_sync: Vec<_> = messages.extract_if(.., |message| requires_sync(message)).collect();
+                let after_sync: Vec<_> = messages
+                    .extract_if(.., |message| requires_sync(message))
+                    .collect();
                 if !after_sync.is_empty() {
                     self.messages_after_sync.push_back((number, after_sync));
                 }
@@ -76,7 +96,10 @@ impl RaftNode {
         if self.pending_sync.is_some_and(|newest| newest <= number) {
             self.pending_sync = None;
         }
-        while let Some((_, messages)) = self.messages_after_sync.pop_front_if(|(sync, _)| *sync <= number) {
+        while let Some((_, messages)) = self
+            .messages_after_sync
+            .pop_front_if(|(sync, _)| *sync <= number)
+        {
             self.actions.push_back(RaftAction::Send(messages));
         }
     }
@@ -84,10 +107,13 @@ impl RaftNode {
     /// Passes a received snapshot to Raft. Its file is deleted if Raft does not need it.
     pub(super) fn install(&mut self, message: Message, received: ReceivedSnapshot) {
         let metadata = message.get_snapshot().get_metadata();
-        let applied = LogPosition { index: metadata.index, term: metadata.term };
+        let applied = LogPosition {
+            index: metadata.index,
+            term: metadata.term,
+        };
         let file = received.file.clone();
-        let is_valid =
-            message.get_msg_type() == MessageType::MsgSnapshot && received.checkpoint.applied == applied;
+        let is_valid = message.get_msg_type() == MessageType::MsgSnapshot
+            && received.checkpoint.applied == applied;
         if is_valid && !self.state.members().was_removed(message.from) && !self.halted {
             self.process_ready();
             self.received_snapshot = Some(received);
@@ -104,22 +130,34 @@ impl RaftNode {
 
     /// Replaces the state of this member with the received snapshot.
     fn restore_snapshot(&mut self, restored: LogPosition, number: u64) -> bool {
-        let Some(ReceivedSnapshot { file, checkpoint }) =
-            self.received_snapshot.take().filter(|it| it.checkpoint.applied == restored)
+        let Some(ReceivedSnapshot { file, checkpoint }) = self
+            .received_snapshot
+            .take()
+            .filter(|it| it.checkpoint.applied == restored)
         else {
-            self.fail(format!("snapshot data for log index {} is missing", restored.index));
+            self.fail(format!(
+                "snapshot data for log index {} is missing",
+                restored.index
+            ));
             return false;
         };
-        self.raft.mut_store().restore(restored, checkpoint.conf_state.clone());
+        self.raft
+            .mut_store()
+            .restore(restored, checkpoint.conf_state.clone());
         self.state = checkpoint.into_state();
         self.installed_snapshot = Some((number, restored.index));
         self.log_bytes = 0;
         self.checkpoint.started_at_bytes = 0;
         self.checkpoint.retry_at_bytes = 0;
-        self.actions.push_back(RaftAction::InstallSnapshot { file, index: restored.index });
+        self.actions.push_back(RaftAction::InstallSnapshot {
+            file,
+            index: restored.index,
+        });
         // The snapshot may contain commands of this member whose outcomes are now unknown.
         let state = &self.state;
-        let rejected = self.proposals.take_resolved(|origin| state.is_resolved(origin));
+        let rejected = self
+            .proposals
+            .take_resolved(|origin| state.is_resolved(origin));
         self.reject(rejected);
         self.ensure_newest_incarnation();
         true
@@ -145,18 +183,28 @@ impl RaftNode {
         }
         let is_snapshot = |message: &Message| message.get_msg_type() == MessageType::MsgSnapshot;
         let (snapshots, messages): (Vec<_>, Vec<_>) = messages.into_iter().partition(is_snapshot);
-        let appends = messages.iter().filter(|message| message.get_msg_type() == MessageType::MsgAppend);
-        self.leader_state.sent_commits.extend(appends.map(|message| (message.to, message.commit)));
+        let appends = messages
+            .iter()
+            .filter(|message| message.get_msg_type() == MessageType::MsgAppend);
+        self.leader_state
+            .sent_commits
+            .extend(appends.map(|message| (message.to, message.commit)));
         let messages = self.defer_appends(messages);
         self.send_with_deferred(messages);
         for message in snapshots {
             let index = message.get_snapshot().get_metadata().index;
             if index == self.state.applied().index {
-                self.leader_state.transfers.insert(message.to, SnapshotProgress::new(index));
+                self.leader_state
+                    .transfers
+                    .insert(message.to, SnapshotProgress::new(index));
                 let checkpoint = Box::new(self.checkpoint_data());
-                self.actions.push_back(RaftAction::SendSnapshot { message: Box::new(message), checkpoint });
+                self.actions.push_back(RaftAction::SendSnapshot {
+                    message: Box::new(message),
+                    checkpoint,
+                });
             } else {
-                self.raft.report_snapshot(message.to, SnapshotStatus::Failure);
+                self.raft
+                    .report_snapshot(message.to, SnapshotStatus::Failure);
             }
         }
     }
@@ -198,7 +246,12 @@ fn is_conf_change(entry: &Entry) -> bool {
 
 fn is_too_large(message: &Message) -> bool {
     message.entries.len() > 1
-        && message.entries.iter().map(|entry| entry.data.len()).sum::<usize>() > MESSAGE_BYTES
+        && message
+            .entries
+            .iter()
+            .map(|entry| entry.data.len())
+            .sum::<usize>()
+            > MESSAGE_BYTES
 }
 
 /// Splits an append into several consecutive ones.
@@ -225,7 +278,10 @@ fn split_message(mut message: Message) -> Vec<Message> {
 
 /// Returns whether a message may only be sent after a sync. Requests to the leader may go earlier.
 fn requires_sync(message: &Message) -> bool {
-    !matches!(message.get_msg_type(), MessageType::MsgPropose | MessageType::MsgReadIndex)
+    !matches!(
+        message.get_msg_type(),
+        MessageType::MsgPropose | MessageType::MsgReadIndex
+    )
 }
 
 // === impl RaftEvent ===
@@ -234,9 +290,11 @@ impl RaftEvent {
     /// Returns how many bytes the event may add to the log of a leader.
     pub(crate) fn log_bytes(&self) -> usize {
         match self {
-            Self::Message(message) if message.get_msg_type() == MessageType::MsgPropose => {
-                message.entries.iter().map(|entry| entry.data.len() + 64).sum()
-            }
+            Self::Message(message) if message.get_msg_type() == MessageType::MsgPropose => message
+                .entries
+                .iter()
+                .map(|entry| entry.data.len() + 64)
+                .sum(),
             _ => 0,
         }
     }
@@ -254,7 +312,13 @@ mod tests {
             data: vec![0; mib << 20].into(),
             ..Entry::default()
         };
-        let mut message = Message { to: 2, index: 4, log_term: 1, commit: 9, ..Message::default() };
+        let mut message = Message {
+            to: 2,
+            index: 4,
+            log_term: 1,
+            commit: 9,
+            ..Message::default()
+        };
         let sizes = [(5, 7), (6, 7), (7, 7), (8, 20), (9, 1)];
         message.set_entries(sizes.map(|(index, mib)| entry(index, mib)).to_vec().into());
         assert!(is_too_large(&message));
@@ -263,8 +327,12 @@ mod tests {
             let entries: Vec<u64> = part.entries.iter().map(|entry| entry.index).collect();
             (part.to, part.index, part.log_term, part.commit, entries)
         };
-        let expected =
-            [(2, 4, 1, 9, vec![5, 6]), (2, 6, 2, 9, vec![7]), (2, 7, 2, 9, vec![8]), (2, 8, 2, 9, vec![9])];
+        let expected = [
+            (2, 4, 1, 9, vec![5, 6]),
+            (2, 6, 2, 9, vec![7]),
+            (2, 7, 2, 9, vec![8]),
+            (2, 8, 2, 9, vec![9]),
+        ];
         assert_eq!(parts.iter().map(summary).collect::<Vec<_>>(), expected);
         assert!(!parts.iter().any(is_too_large));
     }

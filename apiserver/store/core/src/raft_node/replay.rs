@@ -35,11 +35,20 @@ mod tests {
 
     #[test]
     fn only_committed_entries_are_unpublished() {
-        let entry = |index| Entry { index, data: vec![0; 10].into(), ..Entry::default() };
+        let entry = |index| Entry {
+            index,
+            data: vec![0; 10].into(),
+            ..Entry::default()
+        };
         let entries: Vec<Entry> = (5..=9).map(entry).collect();
-        for (commit, max_bytes, expected) in
-            [(9, 50, 0), (9, 49, 5), (9, 20, 7), (7, 20, 5), (7, 0, 7), (4, 0, 0)]
-        {
+        for (commit, max_bytes, expected) in [
+            (9, 50, 0),
+            (9, 49, 5),
+            (9, 20, 7),
+            (7, 20, 5),
+            (7, 0, 7),
+            (4, 0, 0),
+        ] {
             assert_eq!(
                 last_unpublished_index(&entries, commit, max_bytes),
                 expected,

@@ -27,12 +27,22 @@ pub(super) struct Group {
 
 /// Creates a new member of a group of `members` voters.
 fn node(members: u64, member: u64, seed: u64) -> RaftNode {
-    let conf_state = ConfState { voters: (1..=members).collect(), ..ConfState::default() };
+    let conf_state = ConfState {
+        voters: (1..=members).collect(),
+        ..ConfState::default()
+    };
     let members = Membership::of(&conf_state.voters);
-    let checkpoint =
-        CheckpointData { applied: INITIAL_POSITION, conf_state, members, ..CheckpointData::default() };
-    let hard_state =
-        HardState { term: INITIAL_POSITION.term, commit: INITIAL_POSITION.index, ..HardState::default() };
+    let checkpoint = CheckpointData {
+        applied: INITIAL_POSITION,
+        conf_state,
+        members,
+        ..CheckpointData::default()
+    };
+    let hard_state = HardState {
+        term: INITIAL_POSITION.term,
+        commit: INITIAL_POSITION.index,
+        ..HardState::default()
+    };
     let recovered = RecoveredState {
         checkpoint,
         hard_state,
@@ -56,7 +66,9 @@ fn node(members: u64, member: u64, seed: u64) -> RaftNode {
 impl Group {
     pub(super) fn new(members: u64) -> Self {
         let mut group = Self {
-            nodes: (1..=members).map(|member| (member, node(members, member, member))).collect(),
+            nodes: (1..=members)
+                .map(|member| (member, node(members, member, member)))
+                .collect(),
             now_ms: 0,
             isolated: None,
             appends: Vec::new(),
@@ -85,20 +97,24 @@ impl Group {
                         }
                         RaftAction::Send(sent) => messages.extend(sent),
                         RaftAction::Publish(published) => {
-                            self.trace.push(format!("{member} at {}", published.snapshot.revision()));
+                            self.trace
+                                .push(format!("{member} at {}", published.snapshot.revision()));
                             self.outcomes.extend(published.outcomes);
                         }
                         RaftAction::ReadReady { request_ids } => self.confirmed.extend(request_ids),
                         RaftAction::Reject(rejected) => self.rejected.extend(rejected),
                         RaftAction::Halt { reason } => drop(self.halted.insert(*member, reason)),
-                        RaftAction::Append(_) | RaftAction::Checkpoint(_) | RaftAction::PurgeLog { .. } => {}
+                        RaftAction::Append(_)
+                        | RaftAction::Checkpoint(_)
+                        | RaftAction::PurgeLog { .. } => {}
                         other => panic!("{other:?}"),
                     }
                 }
             }
             for message in messages {
                 if !message.entries.is_empty() && message.get_msg_type() == MessageType::MsgAppend {
-                    self.appends.push((self.now_ms, message.to, message.entries.len()));
+                    self.appends
+                        .push((self.now_ms, message.to, message.entries.len()));
                 }
                 if self.isolated == Some(message.from) || self.isolated == Some(message.to) {
                     continue;
@@ -123,8 +139,10 @@ impl Group {
     }
 
     pub(super) fn leader(&self) -> Option<u64> {
-        let mut leaders =
-            self.nodes.iter().filter(|(member, node)| node.is_leader() && self.isolated != Some(**member));
+        let mut leaders = self
+            .nodes
+            .iter()
+            .filter(|(member, node)| node.is_leader() && self.isolated != Some(**member));
         leaders.next().map(|(member, _)| *member)
     }
 
@@ -135,7 +153,12 @@ impl Group {
     }
 
     fn hashes(&self) -> Vec<(u64, u64)> {
-        let state = |node: &RaftNode| (node.state().snapshot().revision(), node.state().snapshot().hash());
+        let state = |node: &RaftNode| {
+            (
+                node.state().snapshot().revision(),
+                node.state().snapshot().hash(),
+            )
+        };
         self.nodes.values().map(state).collect()
     }
 }
@@ -145,15 +168,22 @@ fn single_member_leads_immediately_and_needs_no_ticks() {
     let mut group = Group::new(1);
     assert!(group.nodes[&1].is_up_to_date() && group.nodes[&1].poll_timeout().is_none());
     for request_id in 0..3 {
-        group
-            .nodes
-            .get_mut(&1)
-            .unwrap()
-            .handle(RaftEvent::Propose { request_id, txn: Txn::put("k", "v") }, 0);
+        group.nodes.get_mut(&1).unwrap().handle(
+            RaftEvent::Propose {
+                request_id,
+                txn: Txn::put("k", "v"),
+            },
+            0,
+        );
     }
     group.settle();
-    let revisions = |revision| TxnOutcome::Committed { revisions: vec![revision] };
-    assert_eq!(group.outcomes, [(0, revisions(2)), (1, revisions(3)), (2, revisions(4))]);
+    let revisions = |revision| TxnOutcome::Committed {
+        revisions: vec![revision],
+    };
+    assert_eq!(
+        group.outcomes,
+        [(0, revisions(2)), (1, revisions(3)), (2, revisions(4))]
+    );
     assert_eq!(group.trace, ["1 at 4"]);
     group.send_event(1, RaftEvent::ReadIndex { request_id: 9 });
     assert_eq!(group.confirmed, [9]);
@@ -162,21 +192,46 @@ fn single_member_leads_immediately_and_needs_no_ticks() {
 #[test]
 fn expired_keys_are_deleted_by_the_leader() {
     let mut group = Group::new(1);
-    let op = Op::Put { key: "k".into(), value: crate::Value::plain("v"), expires_at_ms: Some(5000) };
-    group.send_event(1, RaftEvent::Propose { request_id: 1, txn: Txn { compares: vec![], ops: vec![op] } });
+    let op = Op::Put {
+        key: "k".into(),
+        value: crate::Value::plain("v"),
+        expires_at_ms: Some(5000),
+    };
+    group.send_event(
+        1,
+        RaftEvent::Propose {
+            request_id: 1,
+            txn: Txn {
+                compares: vec![],
+                ops: vec![op],
+            },
+        },
+    );
     assert_eq!(group.nodes[&1].poll_timeout(), Some(5000));
     group.advance_time(4990);
     assert_eq!(group.nodes[&1].state().snapshot().len(), 1);
     group.advance_time(10);
-    assert!(group.nodes[&1].state().snapshot().is_empty() && group.nodes[&1].poll_timeout().is_none());
+    assert!(
+        group.nodes[&1].state().snapshot().is_empty() && group.nodes[&1].poll_timeout().is_none()
+    );
 }
 
 #[test]
 fn expiry_works_after_clock_is_set_back() {
     let mut group = Group::new(1);
     let expiring = |at_ms| {
-        let op = Op::Put { key: "k".into(), value: crate::Value::plain("v"), expires_at_ms: Some(at_ms) };
-        RaftEvent::Propose { request_id: 1, txn: Txn { compares: vec![], ops: vec![op] } }
+        let op = Op::Put {
+            key: "k".into(),
+            value: crate::Value::plain("v"),
+            expires_at_ms: Some(at_ms),
+        };
+        RaftEvent::Propose {
+            request_id: 1,
+            txn: Txn {
+                compares: vec![],
+                ops: vec![op],
+            },
+        }
     };
     group.send_event(1, expiring(50_000));
     group.advance_time(50_000);
@@ -196,37 +251,84 @@ fn three_members_replicate_and_survive_lost_leader() {
         for request_id in 0..20 {
             group.send_event(
                 first,
-                RaftEvent::Propose { request_id, txn: Txn::put(format!("k{request_id}"), "v") },
+                RaftEvent::Propose {
+                    request_id,
+                    txn: Txn::put(format!("k{request_id}"), "v"),
+                },
             );
         }
         assert_eq!(group.outcomes.len(), 20);
         group.send_event(first, RaftEvent::ReadIndex { request_id: 100 });
         assert_eq!(group.confirmed, [100]);
         let follower = (1..=3).find(|member| *member != first).unwrap();
-        group.send_event(follower, RaftEvent::Propose { request_id: 200, txn: Txn::put("x", "v") });
+        group.send_event(
+            follower,
+            RaftEvent::Propose {
+                request_id: 200,
+                txn: Txn::put("x", "v"),
+            },
+        );
         group.send_event(follower, RaftEvent::ReadIndex { request_id: 201 });
-        assert_eq!(group.outcomes.last().map(|(request_id, _)| *request_id), Some(200));
+        assert_eq!(
+            group.outcomes.last().map(|(request_id, _)| *request_id),
+            Some(200)
+        );
         assert_eq!(group.confirmed, [100, 201]);
 
         group.isolated = Some(first);
-        group.send_event(first, RaftEvent::Propose { request_id: 300, txn: Txn::put("late", "v") });
+        group.send_event(
+            first,
+            RaftEvent::Propose {
+                request_id: 300,
+                txn: Txn::put("late", "v"),
+            },
+        );
         group.send_event(first, RaftEvent::ReadIndex { request_id: 301 });
         group.advance_time(1500);
         let second = group.leader().expect("another leader");
-        group.send_event(second, RaftEvent::Propose { request_id: 400, txn: Txn::put("kept", "v") });
-        assert_eq!(group.outcomes.last().map(|(request_id, _)| *request_id), Some(400));
+        group.send_event(
+            second,
+            RaftEvent::Propose {
+                request_id: 400,
+                txn: Txn::put("kept", "v"),
+            },
+        );
+        assert_eq!(
+            group.outcomes.last().map(|(request_id, _)| *request_id),
+            Some(400)
+        );
         group.advance_time(1500);
-        group.rejected.sort_unstable_by_key(|(request_id, _)| *request_id);
-        assert_eq!(group.rejected, [(300, RequestError::Unknown), (301, RequestError::Unknown)]);
-        group.send_event(first, RaftEvent::Propose { request_id: 302, txn: Txn::put("never", "v") });
+        group
+            .rejected
+            .sort_unstable_by_key(|(request_id, _)| *request_id);
+        assert_eq!(
+            group.rejected,
+            [(300, RequestError::Unknown), (301, RequestError::Unknown)]
+        );
+        group.send_event(
+            first,
+            RaftEvent::Propose {
+                request_id: 302,
+                txn: Txn::put("never", "v"),
+            },
+        );
         group.advance_time(3000);
-        assert_eq!(group.rejected.last(), Some(&(302, RequestError::NotLeader { leader: None })));
+        assert_eq!(
+            group.rejected.last(),
+            Some(&(302, RequestError::NotLeader { leader: None }))
+        );
 
         group.isolated = None;
         group.advance_time(3000);
         let hashes = group.hashes();
         assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
-        assert!(group.nodes[&first].state().snapshot().get(b"never").is_none());
+        assert!(
+            group.nodes[&first]
+                .state()
+                .snapshot()
+                .get(b"never")
+                .is_none()
+        );
         assert!(group.halted.is_empty(), "{:?}", group.halted);
         (group.trace, first, second)
     };
@@ -242,7 +344,13 @@ fn proposals_during_inflight_rounds_share_next_round() {
     let now_ms = group.now_ms;
     let mut appended = Vec::new();
     for request_id in 0..6 {
-        node.handle(RaftEvent::Propose { request_id, txn: Txn::put(format!("k{request_id}"), "v") }, now_ms);
+        node.handle(
+            RaftEvent::Propose {
+                request_id,
+                txn: Txn::put(format!("k{request_id}"), "v"),
+            },
+            now_ms,
+        );
         while let Some(action) = node.poll_action() {
             match action {
                 RaftAction::Append(record) => appended.push(record.entries.len()),
@@ -257,9 +365,20 @@ fn proposals_during_inflight_rounds_share_next_round() {
     group.advance_time(500);
     assert_eq!(group.outcomes.len(), 6);
     let log = group.nodes[&leader].raft.store();
-    let entries = log.entries(before + 1, before + 2, None, GetEntriesContext::empty(false)).unwrap();
+    let entries = log
+        .entries(
+            before + 1,
+            before + 2,
+            None,
+            GetEntriesContext::empty(false),
+        )
+        .unwrap();
     let command = command::decode(&entries[0].data).unwrap();
-    assert_eq!(command.requests.len(), 6 - appended.len(), "waiting transactions become one command");
+    assert_eq!(
+        command.requests.len(),
+        6 - appended.len(),
+        "waiting transactions become one command"
+    );
 }
 
 #[test]
@@ -273,14 +392,25 @@ fn waiting_member_gets_commit_index_immediately() {
     let revisions = |group: &Group| {
         [leader, waiting, other].map(|member| group.nodes[&member].state().snapshot().revision())
     };
-    let put = |request_id| RaftEvent::Propose { request_id, txn: Txn::put("k", "v") };
+    let put = |request_id| RaftEvent::Propose {
+        request_id,
+        txn: Txn::put("k", "v"),
+    };
     group.send_event(waiting, put(1));
     assert_eq!(group.outcomes.len(), 1);
     group.advance_time(100);
     group.send_event(leader, put(2));
-    assert_eq!(revisions(&group), [3, 3, 3], "without load there is no delay");
+    assert_eq!(
+        revisions(&group),
+        [3, 3, 3],
+        "without load there is no delay"
+    );
     group.send_event(leader, put(3));
-    assert_eq!(revisions(&group), [4, 3, 3], "under load the next append carries the commit index");
+    assert_eq!(
+        revisions(&group),
+        [4, 3, 3],
+        "under load the next append carries the commit index"
+    );
     group.send_event(waiting, put(4));
     assert_eq!((revisions(&group), group.outcomes.len()), ([5, 5, 5], 4));
     group.send_event(leader, put(5));
@@ -295,13 +425,29 @@ fn inflight_write_is_applied_once_after_leader_change() {
     group.advance_time(2000);
     let first = group.leader().expect("a leader");
     group.isolated = Some(first);
-    group.send_event(first, RaftEvent::Propose { request_id: 1, txn: Txn::put("a", "v") });
+    group.send_event(
+        first,
+        RaftEvent::Propose {
+            request_id: 1,
+            txn: Txn::put("a", "v"),
+        },
+    );
     group.advance_time(1000);
     let second = group.leader().expect("another leader");
-    group.send_event(second, RaftEvent::Propose { request_id: 2, txn: Txn::put("b", "v") });
+    group.send_event(
+        second,
+        RaftEvent::Propose {
+            request_id: 2,
+            txn: Txn::put("b", "v"),
+        },
+    );
     group.isolated = None;
     group.advance_time(1000);
-    let answered: Vec<u64> = group.outcomes.iter().map(|(request_id, _)| *request_id).collect();
+    let answered: Vec<u64> = group
+        .outcomes
+        .iter()
+        .map(|(request_id, _)| *request_id)
+        .collect();
     assert_eq!((answered, group.rejected.len()), (vec![2, 1], 0));
     assert_eq!(group.nodes[&second].state().snapshot().revision(), 3);
 }
@@ -311,7 +457,13 @@ fn corrupted(members: u64, is_corrupt: impl Fn(u64) -> bool) -> Group {
     let mut group = Group::new(members);
     group.advance_time(2000);
     let leader = group.leader().expect("a leader");
-    group.send_event(leader, RaftEvent::Propose { request_id: 1, txn: Txn::put("a", "v") });
+    group.send_event(
+        leader,
+        RaftEvent::Propose {
+            request_id: 1,
+            txn: Txn::put("a", "v"),
+        },
+    );
     group.advance_time(2000);
     assert!(group.halted.is_empty(), "{:?}", group.halted);
     for (member, node) in &mut group.nodes {
@@ -320,7 +472,13 @@ fn corrupted(members: u64, is_corrupt: impl Fn(u64) -> bool) -> Group {
         }
     }
     let leader = group.leader().expect("a leader");
-    group.send_event(leader, RaftEvent::Propose { request_id: 2, txn: Txn::put("b", "v") });
+    group.send_event(
+        leader,
+        RaftEvent::Propose {
+            request_id: 2,
+            txn: Txn::put("b", "v"),
+        },
+    );
     group.advance_time(4000);
     group
 }
@@ -330,7 +488,9 @@ fn member_that_differs_from_majority_stops() {
     for corrupt in 1..=3 {
         let group = corrupted(3, |member| member == corrupt);
         let halted: Vec<_> = group.halted.iter().collect();
-        let [(member, reason)] = halted[..] else { panic!("{halted:?}") };
+        let [(member, reason)] = halted[..] else {
+            panic!("{halted:?}")
+        };
         assert_eq!(*member, corrupt);
         assert!(reason.contains("differs from the majority"), "{reason}");
     }
@@ -341,7 +501,12 @@ fn all_members_stop_without_majority() {
     for members in [2, 3] {
         let group = corrupted(members, |member| member > 1);
         assert_eq!(group.halted.len() as u64, members, "{:?}", group.halted);
-        assert!(group.halted.values().all(|reason| reason.contains("without a majority")));
+        assert!(
+            group
+                .halted
+                .values()
+                .all(|reason| reason.contains("without a majority"))
+        );
     }
 }
 
@@ -350,12 +515,22 @@ fn member_that_lost_acknowledged_entries_stops() {
     let mut group = Group::new(3);
     group.advance_time(2000);
     let leader = group.leader().expect("a leader");
-    group.send_event(leader, RaftEvent::Propose { request_id: 1, txn: Txn::put("a", "v") });
+    group.send_event(
+        leader,
+        RaftEvent::Propose {
+            request_id: 1,
+            txn: Txn::put("a", "v"),
+        },
+    );
     let lost = (1..=3).find(|member| *member != leader).unwrap();
     let fresh = Group::new(3).nodes.remove(&lost).unwrap();
     group.nodes.insert(lost, fresh);
     group.advance_time(1000);
-    assert!(group.halted[&lost].contains("lost acknowledged log entries"), "{:?}", group.halted);
+    assert!(
+        group.halted[&lost].contains("lost acknowledged log entries"),
+        "{:?}",
+        group.halted
+    );
 }
 
 #[test]
@@ -363,12 +538,28 @@ fn outdated_incarnation_is_replaced() {
     let mut group = Group::new(1);
     let node = group.nodes.get_mut(&1).unwrap();
     let ahead = node.incarnation + 9;
-    let origin = ProposalId { member: 1, incarnation: ahead, sequence: 3 };
-    let earlier = Command { origin, requests: vec![RaftRequest::Txn(Txn::put("a", "1"))] };
+    let origin = ProposalId {
+        member: 1,
+        incarnation: ahead,
+        sequence: 3,
+    };
+    let earlier = Command {
+        origin,
+        requests: vec![RaftRequest::Txn(Txn::put("a", "1"))],
+    };
     assert!(node.propose_data(command::encode(&earlier).into()));
     group.settle();
-    group.send_event(1, RaftEvent::Propose { request_id: 1, txn: Txn::put("b", "2") });
-    assert_eq!(group.outcomes, [(1, TxnOutcome::Committed { revisions: vec![3] })]);
+    group.send_event(
+        1,
+        RaftEvent::Propose {
+            request_id: 1,
+            txn: Txn::put("b", "2"),
+        },
+    );
+    assert_eq!(
+        group.outcomes,
+        [(1, TxnOutcome::Committed { revisions: vec![3] })]
+    );
     assert!(group.nodes[&1].incarnation > ahead);
 }
 
@@ -386,10 +577,22 @@ fn proposals_of_earlier_incarnation_are_distinct() {
         incarnation: earlier_incarnation,
         sequence: own.proposals.encode_untracked(Vec::new()).0.sequence + 1,
     };
-    let earlier = Command { origin, requests: vec![RaftRequest::Txn(Txn::put("a", "1"))] };
+    let earlier = Command {
+        origin,
+        requests: vec![RaftRequest::Txn(Txn::put("a", "1"))],
+    };
     assert!(own.propose_data(command::encode(&earlier).into()));
-    group.send_event(1, RaftEvent::Propose { request_id: 1, txn: Txn::put("b", "2") });
-    assert_eq!(group.outcomes, [(1, TxnOutcome::Committed { revisions: vec![3] })]);
+    group.send_event(
+        1,
+        RaftEvent::Propose {
+            request_id: 1,
+            txn: Txn::put("b", "2"),
+        },
+    );
+    assert_eq!(
+        group.outcomes,
+        [(1, TxnOutcome::Committed { revisions: vec![3] })]
+    );
 }
 
 #[test]
@@ -426,19 +629,47 @@ fn leader_with_slow_disk_transfers_leadership() {
     let mut group = Group::new(3);
     group.advance_time(2000);
     let first = group.leader().expect("a leader");
-    group.send_event(first, RaftEvent::Propose { request_id: 1, txn: Txn::put("a", "v") });
+    group.send_event(
+        first,
+        RaftEvent::Propose {
+            request_id: 1,
+            txn: Txn::put("a", "v"),
+        },
+    );
     group.send_event(first, RaftEvent::SlowDisk);
     group.advance_time(500);
     assert_eq!(group.leader(), Some(first), "one slow write is not enough");
     group.send_event(first, RaftEvent::SlowDisk);
-    let second = group.leader().expect("another leader, without an election timeout");
+    let second = group
+        .leader()
+        .expect("another leader, without an election timeout");
     assert_ne!(second, first);
-    assert_eq!((group.nodes[&first].leader_transfers(), group.nodes[&second].leader_transfers()), (1, 0));
-    group.send_event(second, RaftEvent::Propose { request_id: 2, txn: Txn::put("b", "v") });
-    assert_eq!(group.outcomes.last().map(|(request_id, _)| *request_id), Some(2));
+    assert_eq!(
+        (
+            group.nodes[&first].leader_transfers(),
+            group.nodes[&second].leader_transfers()
+        ),
+        (1, 0)
+    );
+    group.send_event(
+        second,
+        RaftEvent::Propose {
+            request_id: 2,
+            txn: Txn::put("b", "v"),
+        },
+    );
+    assert_eq!(
+        group.outcomes.last().map(|(request_id, _)| *request_id),
+        Some(2)
+    );
 
     // If all disks are slow, leadership does not move in circles.
-    group.nodes.get_mut(&second).unwrap().raft.transfer_leader(first);
+    group
+        .nodes
+        .get_mut(&second)
+        .unwrap()
+        .raft
+        .transfer_leader(first);
     group.settle();
     assert_eq!(group.leader(), Some(first));
     for _ in 0..5 {
@@ -459,19 +690,31 @@ fn leader_with_full_disk_transfers_leadership() {
     group.advance_time(2000);
     let first = group.leader().expect("a leader");
     group.send_event(first, RaftEvent::DiskFull);
-    assert_ne!(group.leader().expect("another leader, without an election timeout"), first);
+    assert_ne!(
+        group
+            .leader()
+            .expect("another leader, without an election timeout"),
+        first
+    );
     for _ in 0..10 {
         group.send_event(group.leader().expect("a leader"), RaftEvent::DiskFull);
         group.advance_time(500);
     }
     let leader_transfers: u64 = group.nodes.values().map(RaftNode::leader_transfers).sum();
-    assert!(leader_transfers <= 3, "if all disks are full, leadership does not move in circles");
+    assert!(
+        leader_transfers <= 3,
+        "if all disks are full, leadership does not move in circles"
+    );
 
     let mut two = Group::new(2);
     two.advance_time(2000);
     let leader = two.leader().expect("a leader");
     two.send_event(leader, RaftEvent::DiskFull);
-    assert_eq!(two.leader(), Some(leader), "the other member has no quorum without it");
+    assert_eq!(
+        two.leader(),
+        Some(leader),
+        "the other member has no quorum without it"
+    );
 }
 
 #[test]
@@ -483,7 +726,11 @@ fn election_during_transfer_does_not_count_as_transfer() {
     group.isolated = Some(first);
     group.send_event(first, RaftEvent::SlowDisk);
     group.advance_time(3000);
-    let second = group.nodes.iter().find(|(id, node)| **id != first && node.is_leader()).map(|(id, _)| *id);
+    let second = group
+        .nodes
+        .iter()
+        .find(|(id, node)| **id != first && node.is_leader())
+        .map(|(id, _)| *id);
     assert!(second.is_some(), "the others have elected a leader");
     group.isolated = None;
     group.advance_time(2000);
@@ -496,12 +743,29 @@ fn no_leadership_transfer_to_lagging_member() {
     group.advance_time(2000);
     let leader = group.leader().expect("a leader");
     group.isolated = Some(3 - leader);
-    group.send_event(leader, RaftEvent::Propose { request_id: 1, txn: Txn::put("a", "v") });
-    let progress = group.nodes.get_mut(&leader).unwrap().raft.raft.mut_prs().get_mut(3 - leader).unwrap();
+    group.send_event(
+        leader,
+        RaftEvent::Propose {
+            request_id: 1,
+            txn: Txn::put("a", "v"),
+        },
+    );
+    let progress = group
+        .nodes
+        .get_mut(&leader)
+        .unwrap()
+        .raft
+        .raft
+        .mut_prs()
+        .get_mut(3 - leader)
+        .unwrap();
     progress.recent_active = false;
     group.send_event(leader, RaftEvent::SlowDisk);
     group.send_event(leader, RaftEvent::SlowDisk);
-    assert!(group.nodes[&leader].is_leader() && group.nodes[&leader].raft.raft.lead_transferee.is_none());
+    assert!(
+        group.nodes[&leader].is_leader()
+            && group.nodes[&leader].raft.raft.lead_transferee.is_none()
+    );
 }
 
 /// raft-rs sets `next` to `match` or less after a delayed rejection, and later asserts that it is larger.
@@ -513,7 +777,10 @@ fn delayed_rejection_keeps_next_index_after_match_index() {
     for request_id in 0..5 {
         group.send_event(
             leader,
-            RaftEvent::Propose { request_id, txn: Txn::put(format!("k{request_id}"), "v") },
+            RaftEvent::Propose {
+                request_id,
+                txn: Txn::put(format!("k{request_id}"), "v"),
+            },
         );
     }
     let follower = (1..=3).find(|member| *member != leader).unwrap();
@@ -523,8 +790,14 @@ fn delayed_rejection_keeps_next_index_after_match_index() {
     let progress = node.raft.raft.mut_prs().get_mut(follower).unwrap();
     progress.become_probe();
     let matched = progress.matched;
-    let mut old =
-        Message { from: follower, to: leader, term, index: matched, reject: true, ..Message::default() };
+    let mut old = Message {
+        from: follower,
+        to: leader,
+        term,
+        index: matched,
+        reject: true,
+        ..Message::default()
+    };
     old.set_msg_type(MessageType::MsgAppendResponse);
     node.handle(RaftEvent::Message(Box::new(old)), now_ms);
     let progress = node.raft.raft.prs().get(follower).unwrap();
@@ -538,7 +811,13 @@ fn resent_entries_are_not_merged_into_later_message() {
     let leader = group.leader().unwrap();
     let follower = (1..=3).find(|member| *member != leader).unwrap();
     for request_id in 0..5 {
-        group.send_event(leader, RaftEvent::Propose { request_id, txn: Txn::put("k", "v") });
+        group.send_event(
+            leader,
+            RaftEvent::Propose {
+                request_id,
+                txn: Txn::put("k", "v"),
+            },
+        );
     }
     group.advance_time(100);
     let now_ms = group.now_ms;
@@ -548,14 +827,24 @@ fn resent_entries_are_not_merged_into_later_message() {
     // The state after the leader was paused and finds old responses of the follower.
     node.raft.raft.mut_prs().get_mut(follower).unwrap().matched = last - 3;
     node.raft.raft.bcast_append();
-    let mut rejection = Message { from: follower, to: leader, term, index: last, ..Message::default() };
+    let mut rejection = Message {
+        from: follower,
+        to: leader,
+        term,
+        index: last,
+        ..Message::default()
+    };
     rejection.set_msg_type(MessageType::MsgAppendResponse);
     (rejection.reject, rejection.reject_hint) = (true, last - 3);
     node.handle(RaftEvent::Message(Box::new(rejection)), now_ms);
     let mut appends = Vec::new();
     while let Some(action) = node.poll_action() {
         if let RaftAction::Send(messages) = action {
-            appends.extend(messages.into_iter().filter(|message| !message.entries.is_empty()));
+            appends.extend(
+                messages
+                    .into_iter()
+                    .filter(|message| !message.entries.is_empty()),
+            );
         }
     }
     assert!(!appends.is_empty());

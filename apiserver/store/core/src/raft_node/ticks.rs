@@ -23,9 +23,15 @@ impl RaftNode {
         let commit_notify = self.commit_notify_at_ms();
         let deferred = self.leader_state.deferred.flush_at_ms;
         let expiry = self.state.next_expiry_ms().filter(|_| self.is_leader());
-        let earliest = self.next_expiry_ms.min(self.now_ms + self.settings.expiry_batch_ms);
+        let earliest = self
+            .next_expiry_ms
+            .min(self.now_ms + self.settings.expiry_batch_ms);
         let expiry = expiry.map(|at| at.max(earliest));
-        tick.into_iter().chain(expiry).chain(commit_notify).chain(deferred).min()
+        tick.into_iter()
+            .chain(expiry)
+            .chain(commit_notify)
+            .chain(deferred)
+            .min()
     }
 
     /// Returns whether the node needs ticks: there are other members, there is no leader yet, or a request may need a
@@ -67,7 +73,9 @@ impl RaftNode {
             self.halt_removed();
             return;
         }
-        if !self.is_initialized() && self.raft.raft.election_elapsed >= self.settings.join_timeout_ticks {
+        if !self.is_initialized()
+            && self.raft.raft.election_elapsed >= self.settings.join_timeout_ticks
+        {
             self.fail(NO_LEADER_CONTACT_MESSAGE.into());
             return;
         }
@@ -78,11 +86,14 @@ impl RaftNode {
         }
         self.ping_voters();
         self.read_queue.expire_inflight(self.tick);
-        let oldest_tick = self.tick.saturating_sub(self.settings.request_timeout_ticks);
+        let oldest_tick = self
+            .tick
+            .saturating_sub(self.settings.request_timeout_ticks);
         let mut rejected = self.proposals.take_timed_out(oldest_tick, self.leader());
         rejected.extend(self.read_queue.take_timed_out(oldest_tick));
         self.reject(rejected);
-        self.conf_changes.pass_tick(self.tick, oldest_tick, &mut self.actions);
+        self.conf_changes
+            .pass_tick(self.tick, oldest_tick, &mut self.actions);
         self.maybe_publish_member_info();
         self.tick_leader();
     }
@@ -93,12 +104,19 @@ impl RaftNode {
     fn ping_voters(&mut self) {
         let raft = &self.raft.raft;
         let ticks_without_leader = raft.election_elapsed;
-        if raft.promotable() || ticks_without_leader == 0 || !ticks_without_leader.is_multiple_of(PING_TICKS)
+        if raft.promotable()
+            || ticks_without_leader == 0
+            || !ticks_without_leader.is_multiple_of(PING_TICKS)
         {
             return;
         }
         let ping = |to: &u64| {
-            let mut ping = Message { from: raft.id, to: *to, term: raft.term, ..Message::default() };
+            let mut ping = Message {
+                from: raft.id,
+                to: *to,
+                term: raft.term,
+                ..Message::default()
+            };
             ping.set_msg_type(MessageType::MsgHeartbeatResponse);
             ping
         };
@@ -108,8 +126,8 @@ impl RaftNode {
 
     fn poll_expiry(&self, now_ms: i64) -> bool {
         // If the clock was set back, do not wait longer.
-        let due =
-            now_ms >= self.next_expiry_ms || self.next_expiry_ms > now_ms + self.settings.expiry_batch_ms;
+        let due = now_ms >= self.next_expiry_ms
+            || self.next_expiry_ms > now_ms + self.settings.expiry_batch_ms;
         due && self.state.next_expiry_ms().is_some_and(|at| at <= now_ms)
     }
 }

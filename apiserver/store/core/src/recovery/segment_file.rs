@@ -27,12 +27,22 @@ pub(super) fn read(
         Ok(header) => header,
         // The header is synced before the first record is written. A segment without a valid header and without data
         // was never used.
-        Err(CryptError::Header) if may_be_unused && data.iter().skip(HEADER_LEN).all(|byte| *byte == 0) => {
+        Err(CryptError::Header)
+            if may_be_unused && data.iter().skip(HEADER_LEN).all(|byte| *byte == 0) =>
+        {
             return Ok(None);
         }
         Err(source) => return Err(RecoveryError::Crypt { file, source }),
     };
-    let cipher = keys.open(&header).map_err(|source| RecoveryError::Crypt { file: file.clone(), source })?;
-    let contents = wal_segment::scan(data, &cipher).map_err(|source| RecoveryError::Log { file, source })?;
-    Ok(Some(SegmentFile { len, uses_retired_key: header.key_id != keys.active_id(), contents }))
+    let cipher = keys.open(&header).map_err(|source| RecoveryError::Crypt {
+        file: file.clone(),
+        source,
+    })?;
+    let contents =
+        wal_segment::scan(data, &cipher).map_err(|source| RecoveryError::Log { file, source })?;
+    Ok(Some(SegmentFile {
+        len,
+        uses_retired_key: header.key_id != keys.active_id(),
+        contents,
+    }))
 }

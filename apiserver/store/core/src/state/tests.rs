@@ -12,18 +12,30 @@ fn run(script: &str) -> String {
             let words: Vec<&str> = line.split(' ').collect();
             let key = Bytes::copy_from_slice(words[1].as_bytes());
             match words[0] {
-                "absent" => txn.compares.push(Compare { key, expect: Condition::Absent }),
-                "present" => txn.compares.push(Compare { key, expect: Condition::Present }),
+                "absent" => txn.compares.push(Compare {
+                    key,
+                    expect: Condition::Absent,
+                }),
+                "present" => txn.compares.push(Compare {
+                    key,
+                    expect: Condition::Present,
+                }),
                 "at" => {
                     let revision = words[2].parse().expect("revision");
-                    txn.compares.push(Compare { key, expect: Condition::Revision(revision) });
+                    txn.compares.push(Compare {
+                        key,
+                        expect: Condition::Revision(revision),
+                    });
                 }
                 "put" => {
                     let at = words[2].find('|').map(|at| at as u32);
                     let bytes = Bytes::from(words[2].replace('|', "").into_bytes());
                     txn.ops.push(Op::Put {
                         key,
-                        value: Value { bytes, revision_offset: at },
+                        value: Value {
+                            bytes,
+                            revision_offset: at,
+                        },
                         expires_at_ms: None,
                     });
                 }
@@ -31,10 +43,20 @@ fn run(script: &str) -> String {
                 other => panic!("unknown word {other}"),
             }
         }
-        let origin = ProposalId { member: 1, incarnation: 1, sequence: number as u64 + 1 };
+        let origin = ProposalId {
+            member: 1,
+            incarnation: 1,
+            sequence: number as u64 + 1,
+        };
         let mut events = Vec::new();
-        let outcomes =
-            state.apply(&Command { origin, requests: vec![RaftRequest::Txn(txn)] }, 1, &mut events);
+        let outcomes = state.apply(
+            &Command {
+                origin,
+                requests: vec![RaftRequest::Txn(txn)],
+            },
+            1,
+            &mut events,
+        );
         match outcomes.expect("not applied before").remove(0) {
             TxnOutcome::Committed { revisions } => out += &format!("committed {revisions:?}\n"),
             TxnOutcome::Conflict { compare } => out += &format!("conflict {compare}\n"),
@@ -45,9 +67,16 @@ fn run(script: &str) -> String {
             out += &match &event.change {
                 KvChange::Put { value, previous } => {
                     let previous = previous.as_ref().map_or("-".into(), text);
-                    format!("  {} {key} = {} was {previous}\n", event.revision, text(value))
+                    format!(
+                        "  {} {key} = {} was {previous}\n",
+                        event.revision,
+                        text(value)
+                    )
                 }
-                KvChange::Delete { final_value, previous } => {
+                KvChange::Delete {
+                    final_value,
+                    previous,
+                } => {
                     format!(
                         "  {} {key} deleted {} was {}\n",
                         event.revision,
@@ -62,8 +91,15 @@ fn run(script: &str) -> String {
 }
 
 fn check(script: &str, expected: &str) {
-    let expected: String = expected.trim().lines().map(|line| format!("{}\n", line.trim())).collect();
-    let found: String = run(script).lines().map(|line| format!("{}\n", line.trim())).collect();
+    let expected: String = expected
+        .trim()
+        .lines()
+        .map(|line| format!("{}\n", line.trim()))
+        .collect();
+    let found: String = run(script)
+        .lines()
+        .map(|line| format!("{}\n", line.trim()))
+        .collect();
     assert_eq!(found, expected);
 }
 
@@ -119,15 +155,29 @@ fn operations_see_earlier_ones_in_same_transaction() {
 #[test]
 fn revision_offset_is_limited_to_value_length() {
     let mut state = StateMachine::new();
-    let op = Op::Put { key: "a".into(), value: Value::with_revision_offset("xy", 99), expires_at_ms: None };
-    state.commit(&Txn { compares: vec![], ops: vec![op] });
+    let op = Op::Put {
+        key: "a".into(),
+        value: Value::with_revision_offset("xy", 99),
+        expires_at_ms: None,
+    };
+    state.commit(&Txn {
+        compares: vec![],
+        ops: vec![op],
+    });
     assert_eq!(&state.snapshot().get(b"a").unwrap().value()[..], b"xy2");
 }
 
 fn send(state: &mut StateMachine, incarnation: u64, sequence: u64) -> bool {
-    let origin = ProposalId { member: 1, incarnation, sequence };
+    let origin = ProposalId {
+        member: 1,
+        incarnation,
+        sequence,
+    };
     let is_resolved = state.is_resolved(origin);
-    let command = Command { origin, requests: vec![RaftRequest::Txn(Txn::put("k", "v"))] };
+    let command = Command {
+        origin,
+        requests: vec![RaftRequest::Txn(Txn::put("k", "v"))],
+    };
     let applied = state.apply(&command, 1, &mut Vec::new()).is_some();
     assert_eq!(applied, !is_resolved);
     applied
@@ -148,21 +198,39 @@ fn command_is_applied_at_most_once() {
 fn updated_key_does_not_expire() {
     let put = |key: &'static str, at| Txn {
         compares: vec![],
-        ops: vec![Op::Put { key: key.into(), value: Value::plain("v"), expires_at_ms: at }],
+        ops: vec![Op::Put {
+            key: key.into(),
+            value: Value::plain("v"),
+            expires_at_ms: at,
+        }],
     };
     let mut state = StateMachine::new();
     state.commit(&put("a", Some(10)));
     state.commit(&put("b", Some(20)));
     state.commit(&put("c", None));
-    assert_eq!((state.next_expiry_ms(), state.expired(9, 1000)), (Some(10), vec![]));
+    assert_eq!(
+        (state.next_expiry_ms(), state.expired(9, 1000)),
+        (Some(10), vec![])
+    );
     let all = 1000;
     let due = state.expired(20, all);
     assert_eq!(due, vec![("a".into(), 2), ("b".into(), 3)]);
     assert_eq!(state.expired(20, 40).len(), 1);
     state.commit(&put("a", Some(30)));
-    let origin = ProposalId { member: 1, incarnation: 1, sequence: 1 };
+    let origin = ProposalId {
+        member: 1,
+        incarnation: 1,
+        sequence: 1,
+    };
     let mut events = Vec::new();
-    state.apply(&Command { origin, requests: vec![RaftRequest::ExpireKeys(due)] }, 1, &mut events);
+    state.apply(
+        &Command {
+            origin,
+            requests: vec![RaftRequest::ExpireKeys(due)],
+        },
+        1,
+        &mut events,
+    );
     assert_eq!(events.len(), 1);
     assert!(state.snapshot().get(b"a").is_some() && state.snapshot().get(b"b").is_none());
     assert_eq!(state.next_expiry_ms(), Some(30));

@@ -8,21 +8,42 @@ use crate::crypt::{EncryptionKey, EncryptionKeys};
 
 fn record(index: u64, size: usize) -> WalRecord {
     let data = vec![index as u8; size].into();
-    let entry = Entry { index, term: 3, data, ..Entry::default() };
-    let state = HardState { term: 3, commit: index, ..HardState::default() };
-    WalRecord { hard_state: Some(state), entries: vec![entry] }
+    let entry = Entry {
+        index,
+        term: 3,
+        data,
+        ..Entry::default()
+    };
+    let state = HardState {
+        term: 3,
+        commit: index,
+        ..HardState::default()
+    };
+    WalRecord {
+        hard_state: Some(state),
+        entries: vec![entry],
+    }
 }
 
 /// Creates a segment with records of these sizes, each synced before the next. Also returns their offsets.
 fn segment(sizes: &[usize]) -> (Vec<u8>, Vec<usize>, FileCipher) {
     let keys = EncryptionKeys::new(EncryptionKey::new(1, [7; 32]), vec![]);
-    let (header, cipher) = keys.create(MAGIC, VERSION, 1, &mut ChaCha20Rng::seed_from_u64(1)).unwrap();
+    let (header, cipher) = keys
+        .create(MAGIC, VERSION, 1, &mut ChaCha20Rng::seed_from_u64(1))
+        .unwrap();
     let mut data = header.encode().to_vec();
     let mut starts = Vec::new();
     for (index, size) in sizes.iter().enumerate() {
         let at = data.len();
         starts.push(at);
-        data = encode_record(&record(index as u64 + 1, *size), &cipher, at as u64, at as u64, data).unwrap();
+        data = encode_record(
+            &record(index as u64 + 1, *size),
+            &cipher,
+            at as u64,
+            at as u64,
+            data,
+        )
+        .unwrap();
     }
     (data, starts, cipher)
 }
@@ -33,7 +54,10 @@ fn reads_records_before_reserved_space() {
     let end = data.len() as u64;
     data.resize(data.len() + 4096, 0);
     let scanned = scan(data, &cipher).unwrap();
-    assert_eq!((scanned.end, scanned.torn, scanned.records.len()), (end, false, 4));
+    assert_eq!(
+        (scanned.end, scanned.torn, scanned.records.len()),
+        (end, false, 4)
+    );
     assert_eq!(scanned.records[3], record(4, 5000));
 }
 
@@ -46,7 +70,10 @@ fn truncated_last_record_is_ignored() {
             cut.resize(end + zeros, 0);
             let scanned = scan(cut, &cipher).unwrap();
             assert_eq!(scanned.records.len(), 2, "cut at {end}");
-            assert_eq!((scanned.end, scanned.torn), (starts[2] as u64, end > starts[2]));
+            assert_eq!(
+                (scanned.end, scanned.torn),
+                (starts[2] as u64, end > starts[2])
+            );
         }
     }
 }
@@ -54,8 +81,9 @@ fn truncated_last_record_is_ignored() {
 #[test]
 fn flipped_bit_is_an_error_except_in_last_record() {
     let (data, starts, cipher) = segment(&[10, 20, 30]);
-    let padding =
-        |bit: usize| scan(flip(&data, bit), &cipher).is_ok_and(|scanned| scanned.records.len() == 3);
+    let padding = |bit: usize| {
+        scan(flip(&data, bit), &cipher).is_ok_and(|scanned| scanned.records.len() == 3)
+    };
     for bit in starts[0] * 8..data.len() * 8 {
         if padding(bit) {
             continue;
@@ -91,7 +119,10 @@ fn unsynced_records_may_be_lost_in_any_order() {
     }
     data[durable..durable + RECORD_HEADER].fill(0);
     let scanned = scan(data, &cipher).unwrap();
-    assert_eq!((scanned.end, scanned.torn, scanned.records.len()), (durable as u64, true, 1));
+    assert_eq!(
+        (scanned.end, scanned.torn, scanned.records.len()),
+        (durable as u64, true, 1)
+    );
 }
 
 #[test]
@@ -106,9 +137,21 @@ fn rejects_forged_record_and_unsupported_version() {
     let mut forged = data.clone();
     forged[starts[1] + RECORD_HEADER] ^= 1;
     let found = scan(update_checksum(forged, starts[1]), &cipher).map(|_| ());
-    assert!(matches!(found, Err(SegmentError::Crypt { source: CryptError::AuthenticationFailed, .. })));
+    assert!(matches!(
+        found,
+        Err(SegmentError::Crypt {
+            source: CryptError::AuthenticationFailed,
+            ..
+        })
+    ));
     let mut newer = data;
     newer[starts[1] + CHECKED_FROM] = VERSION as u8 + 1;
     let found = scan(update_checksum(newer, starts[1]), &cipher).map(|_| ());
-    assert_eq!(found, Err(SegmentError::Version { offset: starts[1] as u64, found: VERSION as u8 + 1 }));
+    assert_eq!(
+        found,
+        Err(SegmentError::Version {
+            offset: starts[1] as u64,
+            found: VERSION as u8 + 1
+        })
+    );
 }

@@ -9,7 +9,9 @@ use rand_chacha::ChaCha20Rng;
 use store_core::checkpoint::{self, ChunkEncoder};
 use store_core::crypt::{EncryptionKey, EncryptionKeys};
 use store_core::membership::Member;
-use store_core::raft_node::{ConfChangeError, ConfChangeRequest, RaftEvent, RaftSettings, RequestError};
+use store_core::raft_node::{
+    ConfChangeError, ConfChangeRequest, RaftEvent, RaftSettings, RequestError,
+};
 use store_core::recovery::Bootstrap;
 use store_core::replica::{BackgroundJob, Replica, ReplicaFailure, ReplicaOutput, ReplicaSettings};
 use store_core::{Txn, TxnOutcome};
@@ -48,8 +50,14 @@ pub struct NetworkConditions {
 
 enum Packet {
     Message(Message),
-    Snapshot { message: Box<Message>, chunks: Vec<Vec<u8>> },
-    SnapshotSent { member: u64, ok: bool },
+    Snapshot {
+        message: Box<Message>,
+        chunks: Vec<Vec<u8>>,
+    },
+    SnapshotSent {
+        member: u64,
+        ok: bool,
+    },
     Removed,
 }
 
@@ -69,8 +77,16 @@ pub struct Group {
     rng: ChaCha20Rng,
 }
 
-pub const RELIABLE_NETWORK: NetworkConditions = NetworkConditions { loss: 0.0, repeat: 0.0, delay_ms: 3 };
-pub const LOSSY_NETWORK: NetworkConditions = NetworkConditions { loss: 0.1, repeat: 0.1, delay_ms: 30 };
+pub const RELIABLE_NETWORK: NetworkConditions = NetworkConditions {
+    loss: 0.0,
+    repeat: 0.0,
+    delay_ms: 3,
+};
+pub const LOSSY_NETWORK: NetworkConditions = NetworkConditions {
+    loss: 0.1,
+    repeat: 0.1,
+    delay_ms: 30,
+};
 
 impl Group {
     /// Creates a cluster with one member.
@@ -107,7 +123,12 @@ impl Group {
             group.wait_until(10_000, |group| group.voters(1).contains(&id));
         }
         // Wait until all members know all voters; otherwise they cannot elect a leader on their own.
-        let all = |group: &Self| group.ids().into_iter().all(|id| group.voters(id).len() == count as usize);
+        let all = |group: &Self| {
+            group
+                .ids()
+                .into_iter()
+                .all(|id| group.voters(id).len() == count as usize)
+        };
         group.wait_until(10_000, |group| all(group) && group.is_converged());
         group
     }
@@ -128,7 +149,10 @@ impl Group {
     }
 
     pub fn boot(&mut self, id: u64) {
-        let settings = RaftSettings { member: id, ..self.settings };
+        let settings = RaftSettings {
+            member: id,
+            ..self.settings
+        };
         let machine = self.machines.get_mut(&id).expect("a machine");
         machine.boots += 1;
         let incarnation = machine.boots;
@@ -152,7 +176,9 @@ impl Group {
                 });
                 machine.published = first.unwrap_or(replica.snapshot().revision());
                 machine.replica = Some(replica);
-                outputs.into_iter().for_each(|output| self.run_output(id, output));
+                outputs
+                    .into_iter()
+                    .for_each(|output| self.run_output(id, output));
                 self.run_outputs(id);
             }
             Err(error) => machine.stopped = Some(error.to_string()),
@@ -169,7 +195,10 @@ impl Group {
     }
 
     pub fn replica(&self, id: u64) -> &Replica {
-        self.machines[&id].replica.as_ref().expect("a running replica")
+        self.machines[&id]
+            .replica
+            .as_ref()
+            .expect("a running replica")
     }
 
     pub fn commit(&mut self, id: u64, txn: Txn) -> u64 {
@@ -195,7 +224,10 @@ impl Group {
     pub fn put(&mut self, id: u64, key: &str, value: &str) {
         let request_id = self.commit(id, Txn::put(key.to_owned(), value.to_owned()));
         let result = self.wait_for(request_id);
-        assert!(matches!(result, RequestResult::Outcome(TxnOutcome::Committed { .. })), "{key}: {result:?}");
+        assert!(
+            matches!(result, RequestResult::Outcome(TxnOutcome::Committed { .. })),
+            "{key}: {result:?}"
+        );
     }
 
     pub fn wait_for(&mut self, request_id: u64) -> RequestResult {
@@ -222,8 +254,10 @@ impl Group {
                 self.deliver(from, to, packet);
             }
             for id in self.ids() {
-                let due =
-                    self.machines[&id].replica.as_ref().and_then(|replica| replica.node().poll_timeout());
+                let due = self.machines[&id]
+                    .replica
+                    .as_ref()
+                    .and_then(|replica| replica.node().poll_timeout());
                 if due.is_some_and(|at| at <= self.now_ms) {
                     self.send_event(id, RaftEvent::Tick);
                 }
@@ -237,9 +271,14 @@ impl Group {
 
     /// Returns the leader with the highest term.
     pub fn leader(&self) -> Option<u64> {
-        let running = self.machines.iter().filter_map(|(id, machine)| Some((*id, machine.replica.as_ref()?)));
+        let running = self
+            .machines
+            .iter()
+            .filter_map(|(id, machine)| Some((*id, machine.replica.as_ref()?)));
         let leaders = running.filter(|(_, replica)| replica.node().is_leader());
-        leaders.max_by_key(|(_, replica)| replica.node().term()).map(|(id, _)| id)
+        leaders
+            .max_by_key(|(_, replica)| replica.node().term())
+            .map(|(id, _)| id)
     }
 
     pub fn wait_for_leader(&mut self) -> u64 {
@@ -248,7 +287,10 @@ impl Group {
     }
 
     pub fn other_than(&self, id: u64) -> u64 {
-        self.ids().into_iter().find(|other| *other != id).expect("another")
+        self.ids()
+            .into_iter()
+            .find(|other| *other != id)
+            .expect("another")
     }
 
     pub fn voters(&self, id: u64) -> Vec<u64> {
@@ -265,9 +307,13 @@ impl Group {
 
     /// Returns whether all running members have the same state.
     pub fn is_converged(&self) -> bool {
-        let replicas = self.machines.values().filter_map(|machine| machine.replica.as_ref());
-        let states: BTreeSet<_> =
-            replicas.map(|replica| (replica.snapshot().revision(), replica.snapshot().hash())).collect();
+        let replicas = self
+            .machines
+            .values()
+            .filter_map(|machine| machine.replica.as_ref());
+        let states: BTreeSet<_> = replicas
+            .map(|replica| (replica.snapshot().revision(), replica.snapshot().hash()))
+            .collect();
         states.len() == 1
     }
 
@@ -299,9 +345,15 @@ impl Group {
         self.next_request_id
     }
 
-    fn with_replica(&mut self, id: u64, act: impl FnOnce(&mut Replica) -> Result<(), ReplicaFailure>) {
+    fn with_replica(
+        &mut self,
+        id: u64,
+        act: impl FnOnce(&mut Replica) -> Result<(), ReplicaFailure>,
+    ) {
         let machine = self.machines.get_mut(&id).expect("a machine");
-        let Some(replica) = &mut machine.replica else { return };
+        let Some(replica) = &mut machine.replica else {
+            return;
+        };
         let done = act(replica);
         self.run_outputs(id);
         if let Err(stopped) = done {
@@ -314,7 +366,9 @@ impl Group {
     fn run_outputs(&mut self, id: u64) {
         loop {
             let machine = self.machines.get_mut(&id).expect("a machine");
-            let Some(replica) = &mut machine.replica else { return };
+            let Some(replica) = &mut machine.replica else {
+                return;
+            };
             let outputs = replica.take_outputs();
             if outputs.is_empty() {
                 return;
@@ -330,11 +384,17 @@ impl Group {
         match output {
             ReplicaOutput::Publish(batch) => {
                 for event in &batch.events {
-                    assert_eq!(event.revision, machine.published + 1, "member {id} missed an event");
+                    assert_eq!(
+                        event.revision,
+                        machine.published + 1,
+                        "member {id} missed an event"
+                    );
                     machine.published = event.revision;
                 }
                 for (request_id, outcome) in batch.outcomes {
-                    let existing = self.results.insert(request_id, RequestResult::Outcome(outcome));
+                    let existing = self
+                        .results
+                        .insert(request_id, RequestResult::Outcome(outcome));
                     assert_eq!(existing, None, "a request has one result");
                 }
             }
@@ -352,13 +412,16 @@ impl Group {
             }
             ReplicaOutput::Refuse(rejected) => {
                 for (request_id, error) in rejected {
-                    let existing = self.results.insert(request_id, RequestResult::Rejected(error));
+                    let existing = self
+                        .results
+                        .insert(request_id, RequestResult::Rejected(error));
                     assert_eq!(existing, None, "a request has one result");
                 }
             }
             ReplicaOutput::DiskFull(request_ids) => panic!("disk full for {request_ids:?}"),
             ReplicaOutput::ConfChangeDone { request_id, result } => {
-                self.results.insert(request_id, RequestResult::Changed(result));
+                self.results
+                    .insert(request_id, RequestResult::Changed(result));
             }
             ReplicaOutput::Send(messages) => {
                 for message in messages {
@@ -366,7 +429,10 @@ impl Group {
                     self.send(id, to, Packet::Message(message));
                 }
             }
-            ReplicaOutput::SendSnapshot { message, checkpoint } => {
+            ReplicaOutput::SendSnapshot {
+                message,
+                checkpoint,
+            } => {
                 let to = message.to;
                 let mut source = ChunkEncoder::new(*checkpoint);
                 let chunks = std::iter::from_fn(|| source.next_chunk(Vec::new())).collect();
@@ -411,7 +477,14 @@ impl Group {
             // The sender of a snapshot learns whether it arrived.
             Packet::Snapshot { message, .. } if lost => {
                 let to = message.to;
-                self.schedule(to, from, Packet::SnapshotSent { member: to, ok: false });
+                self.schedule(
+                    to,
+                    from,
+                    Packet::SnapshotSent {
+                        member: to,
+                        ok: false,
+                    },
+                );
             }
             _ if lost => {}
             packet => self.schedule(from, to, packet),
@@ -419,22 +492,39 @@ impl Group {
     }
 
     fn schedule(&mut self, from: u64, to: u64, packet: Packet) {
-        let slow = if matches!(packet, Packet::Snapshot { .. }) { 50 } else { 1 };
+        let slow = if matches!(packet, Packet::Snapshot { .. }) {
+            50
+        } else {
+            1
+        };
         let at = self.now_ms + slow + self.rng.random_range(0..=self.network.delay_ms);
         self.next_packet += 1;
-        self.in_flight.insert((at, self.next_packet), (from, to, packet));
+        self.in_flight
+            .insert((at, self.next_packet), (from, to, packet));
     }
 
     fn deliver(&mut self, from: u64, to: u64, packet: Packet) {
-        let running = self.machines.get(&to).is_some_and(|machine| machine.replica.is_some());
+        let running = self
+            .machines
+            .get(&to)
+            .is_some_and(|machine| machine.replica.is_some());
         match packet {
             Packet::SnapshotSent { member, ok } => {
                 self.send_event(to, RaftEvent::SnapshotSent { member, ok })
             }
             Packet::Removed => self.send_event(to, RaftEvent::Removed),
-            Packet::Snapshot { message, .. } if !running || self.blocked_links.contains(&(from, to)) => {
+            Packet::Snapshot { message, .. }
+                if !running || self.blocked_links.contains(&(from, to)) =>
+            {
                 let to = message.to;
-                self.schedule(to, from, Packet::SnapshotSent { member: to, ok: false });
+                self.schedule(
+                    to,
+                    from,
+                    Packet::SnapshotSent {
+                        member: to,
+                        ok: false,
+                    },
+                );
             }
             _ if !running || self.blocked_links.contains(&(from, to)) => {}
             _ if self.replica(to).node().state().members().was_removed(from) => {
@@ -444,26 +534,47 @@ impl Group {
             Packet::Snapshot { message, chunks } => {
                 let machine = self.machines.get_mut(&to).expect("a machine");
                 let replica = machine.replica.as_mut().expect("a running replica");
-                let received = replica.receiver(checkpoint::VERSION).and_then(|mut receiver| {
-                    chunks.into_iter().try_for_each(|chunk| receiver.push(&chunk.into()))?;
-                    receiver.finish()
-                });
+                let received = replica
+                    .receiver(checkpoint::VERSION)
+                    .and_then(|mut receiver| {
+                        chunks
+                            .into_iter()
+                            .try_for_each(|chunk| receiver.push(&chunk.into()))?;
+                        receiver.finish()
+                    });
                 let received = match received {
                     Ok(received) => received,
                     Err(error) => {
                         machine.replica = None;
                         machine.stopped = Some(error.to_string());
-                        self.schedule(to, from, Packet::SnapshotSent { member: to, ok: false });
+                        self.schedule(
+                            to,
+                            from,
+                            Packet::SnapshotSent {
+                                member: to,
+                                ok: false,
+                            },
+                        );
                         return;
                     }
                 };
                 self.send_event(to, RaftEvent::InstallSnapshot { message, received });
-                self.schedule(to, from, Packet::SnapshotSent { member: to, ok: true });
+                self.schedule(
+                    to,
+                    from,
+                    Packet::SnapshotSent {
+                        member: to,
+                        ok: true,
+                    },
+                );
             }
         }
     }
 }
 
 pub fn member(id: u64) -> Member {
-    Member { name: format!("member-{id}"), address: format!("host-{id}:6443") }
+    Member {
+        name: format!("member-{id}"),
+        address: format!("host-{id}:6443"),
+    }
 }

@@ -41,8 +41,7 @@ pub(crate) fn is_disabled(member: &Member<'_>) -> bool {
 /// Returns the startup probe and the readiness probe.
 pub(super) fn probes(member: &Member<'_>, kind: Kind) -> Option<(Value, Value)> {
     let probe = |handler: &Value, period: i32, timeout: i32, failures: i32| {
-        let mut probe =
-            json!({"periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures});
+        let mut probe = json!({"periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures});
         if let (Some(probe), Some(handler)) = (probe.as_object_mut(), handler.as_object()) {
             probe.extend(handler.clone());
         }
@@ -51,14 +50,22 @@ pub(super) fn probes(member: &Member<'_>, kind: Kind) -> Option<(Value, Value)> 
     if let Some(check) = Healthcheck::of(member, kind) {
         let handler = json!({"exec": {"command": escaped(&check.command)}});
         let startup = probe(&handler, check.start_interval, check.timeout, i32::MAX);
-        return Some((startup, probe(&handler, check.interval, check.timeout, check.retries)));
+        return Some((
+            startup,
+            probe(&handler, check.interval, check.timeout, check.retries),
+        ));
     }
     // Without a probe, an update would send requests to a pod that does not listen yet. Of several published ports, some
     // may never be opened.
     let targets = member.ports.published_targets();
-    let port = member.http_port.or(targets.first().copied().filter(|_| targets.len() == 1));
+    let port = member
+        .http_port
+        .or(targets.first().copied().filter(|_| targets.len() == 1));
     let port = port.filter(|_| !is_disabled(member) && !matches!(kind, Kind::Job { .. }))?;
-    Some((probe(&json!({"tcpSocket": {"port": port}}), 1, 1, i32::MAX), Value::Null))
+    Some((
+        probe(&json!({"tcpSocket": {"port": port}}), 1, 1, i32::MAX),
+        Value::Null,
+    ))
 }
 
 /// Lets a pod without probes wait for one of its ports. It may never open any, so the wait ends well before `deadline`.
@@ -70,23 +77,41 @@ pub(crate) fn await_ports(
 ) {
     let Member { service, ports, .. } = workload.main;
     let known = ports.declared.keys().chain(&ports.exposed);
-    let numbers: BTreeSet<u16> = known.filter(|port| port.1 == TCP).map(|port| port.0).collect();
+    let numbers: BTreeSet<u16> = known
+        .filter(|port| port.1 == TCP)
+        .map(|port| port.0)
+        .collect();
     let is_probed = probes(workload.main, workload.kind).is_some() || is_disabled(workload.main);
     let is_job = matches!(workload.kind, Kind::Job { .. });
-    if numbers.is_empty() || is_probed || is_job || ["host", "none"].contains(&workload.network_mode()) {
+    if numbers.is_empty()
+        || is_probed
+        || is_job
+        || ["host", "none"].contains(&workload.network_mode())
+    {
         return;
     }
 
-    let has_dependents =
-        cx.project.services.values().any(|other| other.depends_on.contains_key(&service.name));
-    let wanted = if has_dependents || !ports.declared.is_empty() { SERVER_WAIT } else { WORKER_WAIT };
+    let has_dependents = cx
+        .project
+        .services
+        .values()
+        .any(|other| other.depends_on.contains_key(&service.name));
+    let wanted = if has_dependents || !ports.declared.is_empty() {
+        SERVER_WAIT
+    } else {
+        WORKER_WAIT
+    };
     // Replicas can be replaced one after the other.
     let deadline = deadline.unwrap_or(RolloutPolicy::default().progress_deadline_seconds);
     let available = i64::from(deadline) / 2 / service.replicas().max(1);
 
-    let awaited =
-        AwaitedPorts { ports: numbers.into_iter().collect(), seconds: available.clamp(1, wanted) as i32 };
-    template.annotations.insert(AWAITED_PORTS.to_owned(), json!(awaited).to_string());
+    let awaited = AwaitedPorts {
+        ports: numbers.into_iter().collect(),
+        seconds: available.clamp(1, wanted) as i32,
+    };
+    template
+        .annotations
+        .insert(AWAITED_PORTS.to_owned(), json!(awaited).to_string());
 }
 
 impl Healthcheck {
@@ -95,27 +120,52 @@ impl Healthcheck {
         let service = member.service;
         let config = member.image.config.as_ref();
         // A Job often has the image of a server, whose check cannot succeed.
-        if is_disabled(member) || (service.healthcheck.is_none() && matches!(kind, Kind::Job { .. })) {
+        if is_disabled(member)
+            || (service.healthcheck.is_none() && matches!(kind, Kind::Job { .. }))
+        {
             return None;
         }
         let own = service.healthcheck.clone().unwrap_or_default();
-        let image = config.and_then(|config| config.healthcheck.clone()).unwrap_or_default();
-        let test = if own.test.is_empty() { image.test } else { own.test };
+        let image = config
+            .and_then(|config| config.healthcheck.clone())
+            .unwrap_or_default();
+        let test = if own.test.is_empty() {
+            image.test
+        } else {
+            own.test
+        };
         let command = match test.split_first()? {
             (form, words) if form == "CMD" && !words.is_empty() => words.to_vec(),
             (form, words) if form == "CMD-SHELL" && !words.is_empty() => {
-                let shell = config.map(|config| config.shell.clone()).filter(|shell| !shell.is_empty());
-                [&shell.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]), words].concat()
+                let shell = config
+                    .map(|config| config.shell.clone())
+                    .filter(|shell| !shell.is_empty());
+                [
+                    &shell.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]),
+                    words,
+                ]
+                .concat()
             }
             _ => return None,
         };
         let duration = |own: Option<Duration>, nanos: i64, default: Duration| {
-            let choices = [own.unwrap_or_default(), Duration::from_nanos(nanos.max(0).unsigned_abs())];
-            seconds(choices.into_iter().find(|it| !it.is_zero()).unwrap_or(default))
+            let choices = [
+                own.unwrap_or_default(),
+                Duration::from_nanos(nanos.max(0).unsigned_abs()),
+            ];
+            seconds(
+                choices
+                    .into_iter()
+                    .find(|it| !it.is_zero())
+                    .unwrap_or(default),
+            )
         };
-        let retries = [own.retries.unwrap_or(0), image.retries.max(0).unsigned_abs()]
-            .into_iter()
-            .find(|count| *count > 0);
+        let retries = [
+            own.retries.unwrap_or(0),
+            image.retries.max(0).unsigned_abs(),
+        ]
+        .into_iter()
+        .find(|count| *count > 0);
         Some(Self {
             command,
             interval: duration(own.interval, image.interval, DEFAULT_DURATION),
@@ -128,6 +178,8 @@ impl Healthcheck {
 
     /// Returns the seconds after which Docker would call a new container unhealthy.
     pub fn deadline(&self) -> u32 {
-        self.start_period.saturating_add(self.interval.saturating_mul(self.retries)).unsigned_abs()
+        self.start_period
+            .saturating_add(self.interval.saturating_mul(self.retries))
+            .unsigned_abs()
     }
 }

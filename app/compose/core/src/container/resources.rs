@@ -18,21 +18,35 @@ const DEFAULT_PERIOD: i64 = 100_000;
 const SHARES_PER_CORE: i64 = 1024;
 
 pub(super) fn of(cx: &mut Context<'_>, service: &Service, template: &mut Template) -> Value {
-    let resources = service.deploy.as_ref().map(|deploy| deploy.resources.clone()).unwrap_or_default();
+    let resources = service
+        .deploy
+        .as_ref()
+        .map(|deploy| deploy.resources.clone())
+        .unwrap_or_default();
     let positive = |value: Option<i64>| value.filter(|value| *value > 0);
-    let millicores =
-        |cores: Option<f64>| cores.filter(|it| *it > 0.0).map(|it| ((it * 1000.0).round() as i64).max(1));
+    let millicores = |cores: Option<f64>| {
+        cores
+            .filter(|it| *it > 0.0)
+            .map(|it| ((it * 1000.0).round() as i64).max(1))
+    };
     let period = positive(service.cpu_period).unwrap_or(DEFAULT_PERIOD);
-    let quota = positive(service.cpu_quota).map(|quota| (quota.saturating_mul(1000) / period).max(1));
-    let shares =
-        positive(service.cpu_shares).map(|shares| (shares.saturating_mul(1000) / SHARES_PER_CORE).max(1));
-    let cpu_limit = millicores(resources.limits.cpus).or(millicores(service.cpus)).or(quota);
+    let quota =
+        positive(service.cpu_quota).map(|quota| (quota.saturating_mul(1000) / period).max(1));
+    let shares = positive(service.cpu_shares)
+        .map(|shares| (shares.saturating_mul(1000) / SHARES_PER_CORE).max(1));
+    let cpu_limit = millicores(resources.limits.cpus)
+        .or(millicores(service.cpus))
+        .or(quota);
     let memory_limit = positive(resources.limits.memory).or(positive(service.mem_limit));
     let request = |wanted: Option<i64>, limit: Option<i64>, small: i64| match limit {
         Some(limit) => Some(wanted.unwrap_or(small).min(limit)),
         None => wanted,
     };
-    let cpu = request(millicores(resources.reservations.cpus).or(shares), cpu_limit, SMALL_MILLICORES);
+    let cpu = request(
+        millicores(resources.reservations.cpus).or(shares),
+        cpu_limit,
+        SMALL_MILLICORES,
+    );
     let memory = positive(resources.reservations.memory).or(positive(service.mem_reservation));
     let memory = request(memory, memory_limit, SMALL_MEMORY);
     let amounts = |cpu: Option<i64>, memory: Option<i64>| json!({"cpu": cpu.map(|it| format!("{it}m")), "memory": memory.map(quantity)});
@@ -40,7 +54,13 @@ pub(super) fn of(cx: &mut Context<'_>, service: &Service, template: &mut Templat
     let key = Key::of(service);
     let lists = [
         (key.at("gpus"), &service.gpus),
-        (key.at("deploy").at("resources").at("reservations").at("devices"), &resources.reservations.devices),
+        (
+            key.at("deploy")
+                .at("resources")
+                .at("reservations")
+                .at("devices"),
+            &resources.reservations.devices,
+        ),
     ];
     let mut gpus = BTreeMap::<&str, i64>::new();
     for (key, requests) in lists {
@@ -59,7 +79,11 @@ pub(super) fn of(cx: &mut Context<'_>, service: &Service, template: &mut Templat
 }
 
 /// Returns the resource of a device plugin, and how many of it.
-fn gpu(cx: &mut Context<'_>, request: &DeviceRequest, key: &Key<'_>) -> Option<(&'static str, i64)> {
+fn gpu(
+    cx: &mut Context<'_>,
+    request: &DeviceRequest,
+    key: &Key<'_>,
+) -> Option<(&'static str, i64)> {
     let resource = match request.driver.as_deref() {
         None | Some("nvidia") => "nvidia.com/gpu",
         Some("amd") => "amd.com/gpu",
@@ -71,11 +95,18 @@ fn gpu(cx: &mut Context<'_>, request: &DeviceRequest, key: &Key<'_>) -> Option<(
             return None;
         }
         Some(_) => {
-            cx.refuse(&key.at("driver"), "must be nvidia or amd; for other devices, write manifests");
+            cx.refuse(
+                &key.at("driver"),
+                "must be nvidia or amd; for other devices, write manifests",
+            );
             return None;
         }
     };
-    if request.capabilities.iter().any(|capability| capability != "gpu") {
+    if request
+        .capabilities
+        .iter()
+        .any(|capability| capability != "gpu")
+    {
         let message = "are ignored: the container gets a GPU as its device plugin configures it";
         cx.warn(&key.at("capabilities"), message);
     }

@@ -22,7 +22,14 @@ pub(super) fn of(
 ) -> (Value, ContainerOptions) {
     let key = Key::of(service);
     let capabilities = |names: &[String]| -> Vec<String> {
-        names.iter().map(|name| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned()).collect()
+        names
+            .iter()
+            .map(|name| {
+                name.to_ascii_uppercase()
+                    .trim_start_matches("CAP_")
+                    .to_owned()
+            })
+            .collect()
     };
     let mut context = json!({
         "capabilities": {"add": capabilities(&service.cap_add), "drop": capabilities(&service.cap_drop)},
@@ -32,31 +39,53 @@ pub(super) fn of(
     for (index, option) in service.security_opt.iter().enumerate() {
         security_option(cx, option, &key.at("security_opt").at(index), &mut context);
     }
-    let pids_limit =
-        service.deploy.as_ref().and_then(|deploy| deploy.resources.limits.pids).or(service.pids_limit);
-    let ulimits =
-        service.ulimits.iter().map(|(name, it)| (name.clone(), Ulimit { soft: it.soft, hard: it.hard }));
+    let pids_limit = service
+        .deploy
+        .as_ref()
+        .and_then(|deploy| deploy.resources.limits.pids)
+        .or(service.pids_limit);
+    let ulimits = service.ulimits.iter().map(|(name, it)| {
+        (
+            name.clone(),
+            Ulimit {
+                soft: it.soft,
+                hard: it.hard,
+            },
+        )
+    });
     let mut options = ContainerOptions {
         ulimits: ulimits.collect(),
         stop_signal: service.stop_signal.clone(),
         init: service.init == Some(true),
         pids_limit: pids_limit.filter(|limit| *limit > 0),
-        oom_score_adj: service.oom_score_adj.map(|score| i32::try_from(score).unwrap_or(i32::MAX)),
+        oom_score_adj: service
+            .oom_score_adj
+            .map(|score| i32::try_from(score).unwrap_or(i32::MAX)),
         ..ContainerOptions::default()
     };
     let id = |text: &str| text.parse::<i32>().ok().filter(|id| *id >= 0);
-    if let Some(user) =
-        service.user.as_deref().map(|user| user.trim_end_matches(':')).filter(|user| !user.is_empty())
+    if let Some(user) = service
+        .user
+        .as_deref()
+        .map(|user| user.trim_end_matches(':'))
+        .filter(|user| !user.is_empty())
     {
         match user.splitn(2, ':').map(id).collect::<Option<Vec<i32>>>() {
             Some(ids) => {
-                (context["runAsUser"], context["runAsGroup"]) = (json!(ids.first()), json!(ids.get(1)))
+                (context["runAsUser"], context["runAsGroup"]) =
+                    (json!(ids.first()), json!(ids.get(1)))
             }
             None => options.user = Some(user.to_owned()),
         }
     }
     // `supplementalGroups` applies to all containers of a pod.
-    match service.group_add.iter().map(|group| id(group)).collect::<Option<Vec<i32>>>().filter(|_| is_alone) {
+    match service
+        .group_add
+        .iter()
+        .map(|group| id(group))
+        .collect::<Option<Vec<i32>>>()
+        .filter(|_| is_alone)
+    {
         Some(ids) => template.spec["securityContext"]["supplementalGroups"] = json!(ids),
         None => options.groups = service.group_add.clone(),
     }
@@ -73,7 +102,12 @@ pub(super) fn of(
             .into_iter()
             .find(|(option, _)| problem.starts_with(option))
             .unwrap_or(("ulimits", "ulimits"));
-        cx.refuse(&key.at(name), problem.trim_start_matches(option).trim_start_matches([':', ' ']));
+        cx.refuse(
+            &key.at(name),
+            problem
+                .trim_start_matches(option)
+                .trim_start_matches([':', ' ']),
+        );
         options = ContainerOptions::default();
     }
     (context, options)
@@ -95,16 +129,28 @@ fn add_devices(
         }
 
         let volume = path_name("host", path);
-        template.volumes.insert(volume.clone(), json!({"hostPath": {"path": path}}));
+        template
+            .volumes
+            .insert(volume.clone(), json!({"hostPath": {"path": path}}));
         template.host_paths.insert(path.clone());
         template.is_exclusive = true;
 
         // Docker also takes `SOURCE:PERMISSIONS`.
         let is_short = device.target.chars().all(|letter| "rwm".contains(letter));
         let target = if is_short { path } else { &device.target };
-        let permissions = if is_short { Some(&device.target) } else { device.permissions.as_ref() };
+        let permissions = if is_short {
+            Some(&device.target)
+        } else {
+            device.permissions.as_ref()
+        };
         let permissions = permissions.map_or("rwm", String::as_str).to_owned();
-        options.devices.insert(target.clone(), HostDevice { volume, permissions });
+        options.devices.insert(
+            target.clone(),
+            HostDevice {
+                volume,
+                permissions,
+            },
+        );
     }
 }
 
@@ -119,14 +165,19 @@ pub(super) fn restrict(
 ) {
     let is_required = cx.inputs.cluster.is_restricted;
     let previous = items(&template.previous(cx)["spec"]["template"]["spec"]["containers"]);
-    if !is_required && !previous.iter().any(|it| it["securityContext"]["runAsNonRoot"] == true) {
+    if !is_required
+        && !previous
+            .iter()
+            .any(|it| it["securityContext"]["runAsNonRoot"] == true)
+    {
         return;
     }
 
     if let Some((key, problem)) = obstacle(service, image, context) {
         if is_required {
-            let message =
-                format!("the namespace enforces the Pod Security level restricted, which {problem}");
+            let message = format!(
+                "the namespace enforces the Pod Security level restricted, which {problem}"
+            );
             cx.refuse(&Key::of(service).at(key), message);
         }
         return;
@@ -134,7 +185,10 @@ pub(super) fn restrict(
 
     // A program with this file capability cannot be executed without it.
     let dropped = items(&context["capabilities"]["drop"]);
-    if !dropped.iter().any(|name| name == "ALL" || name == BIND_CAPABILITY) {
+    if !dropped
+        .iter()
+        .any(|name| name == "ALL" || name == BIND_CAPABILITY)
+    {
         context["capabilities"]["add"] = json!([BIND_CAPABILITY]);
     }
     context["capabilities"]["drop"] = json!(["ALL"]);
@@ -144,18 +198,35 @@ pub(super) fn restrict(
 }
 
 /// Returns the key that keeps a container from running under `restricted`, and the reason.
-fn obstacle(service: &Service, image: &Image, context: &Value) -> Option<(&'static str, &'static str)> {
+fn obstacle(
+    service: &Service,
+    image: &Image,
+    context: &Value,
+) -> Option<(&'static str, &'static str)> {
     // An image that is not stored yet is checked afterwards.
     let of_image = image.config.as_ref().map(|config| config.user.as_str());
-    let user = service.user.as_deref().filter(|user| !user.is_empty()).or(of_image);
-    let is_unprivileged =
-        |user: &str| user.split(':').next().is_some_and(|id| id.parse::<u32>().is_ok_and(|id| id > 0));
+    let user = service
+        .user
+        .as_deref()
+        .filter(|user| !user.is_empty())
+        .or(of_image);
+    let is_unprivileged = |user: &str| {
+        user.split(':')
+            .next()
+            .is_some_and(|id| id.parse::<u32>().is_ok_and(|id| id > 0))
+    };
 
     if user.is_some_and(|user| !is_unprivileged(user)) {
-        Some(("user", "needs the number of a user other than root; set one, such as user: \"1000\""))
+        Some((
+            "user",
+            "needs the number of a user other than root; set one, such as user: \"1000\"",
+        ))
     } else if service.privileged {
         Some(("privileged", "forbids this; remove it"))
-    } else if items(&context["capabilities"]["add"]).iter().any(|name| name != BIND_CAPABILITY) {
+    } else if items(&context["capabilities"]["add"])
+        .iter()
+        .any(|name| name != BIND_CAPABILITY)
+    {
         Some(("cap_add", "allows only NET_BIND_SERVICE; remove the others"))
     } else if context["seccompProfile"].is_object() {
         Some(("security_opt", "forbids seccomp:unconfined; remove it"))

@@ -16,19 +16,34 @@ const DEFAULT_MODE: u32 = 0o444;
 pub(super) fn add(cx: &mut Context<'_>, service: &Service, mounts: &mut Mounts) {
     let project = cx.project;
     let sections = [
-        ("secrets", &service.secrets, &project.secrets, "/run/secrets", true),
+        (
+            "secrets",
+            &service.secrets,
+            &project.secrets,
+            "/run/secrets",
+            true,
+        ),
         ("configs", &service.configs, &project.configs, "", false),
     ];
     for (section, references, objects, directory, is_secret) in sections {
         for (index, reference) in references.iter().enumerate() {
             let name = &reference.source;
             let key = Key::of(service).at(section).at(index);
-            let Some(object) = objects.get(name) else { continue };
+            let Some(object) = objects.get(name) else {
+                continue;
+            };
             let mode = reference.mode.unwrap_or(DEFAULT_MODE) & 0o777;
             for (field, id) in [("uid", &reference.uid), ("gid", &reference.gid)] {
                 if id.as_ref().is_some_and(|id| id != "0") {
-                    let remedy = if mode & 0o004 == 0 { "; let others read it with mode: 0444" } else { "" };
-                    cx.warn(&key.at(field), format!("is ignored: the file belongs to root{remedy}"));
+                    let remedy = if mode & 0o004 == 0 {
+                        "; let others read it with mode: 0444"
+                    } else {
+                        ""
+                    };
+                    cx.warn(
+                        &key.at(field),
+                        format!("is ignored: the file belongs to root{remedy}"),
+                    );
                 }
             }
             let definition = Key::new(&object.source, format!("{section}.{name}"));
@@ -37,7 +52,10 @@ pub(super) fn add(cx: &mut Context<'_>, service: &Service, mounts: &mut Mounts) 
             } else {
                 let data = BTreeMap::from([(CONTENT.to_owned(), content(cx, &definition, object))]);
                 let secret = cx.add_secret(&definition, &object_name(name), data);
-                (json!({"secret": {"secretName": secret, "defaultMode": mode}}), CONTENT.to_owned())
+                (
+                    json!({"secret": {"secretName": secret, "defaultMode": mode}}),
+                    CONTENT.to_owned(),
+                )
             };
             let target = reference.target.as_ref().unwrap_or(name);
             let path = normalized(&if target.starts_with('/') {
@@ -61,8 +79,10 @@ fn content(cx: &mut Context<'_>, key: &Key<'_>, object: &FileObject) -> Vec<u8> 
         match cx.inputs.files.get(path) {
             Some(Ok(content)) => return content.clone(),
             Some(Err(cause)) => {
-                let message =
-                    format!("cannot read {}: {cause}; create the file, or correct the path", path.display());
+                let message = format!(
+                    "cannot read {}: {cause}; create the file, or correct the path",
+                    path.display()
+                );
                 cx.refuse(&key.at("file"), message);
             }
             None => {}
@@ -82,8 +102,11 @@ fn external(
     is_secret: bool,
     mode: u32,
 ) -> (Value, String) {
-    let name =
-        if is_dns1123_subdomain(&object.name) { object.name.clone() } else { object_name(&object.name) };
+    let name = if is_dns1123_subdomain(&object.name) {
+        object.name.clone()
+    } else {
+        object_name(&object.name)
+    };
     let cluster = &cx.inputs.cluster;
     let requirements = &mut cx.requirements;
     let (kind, command, existing, source) = if is_secret {
@@ -97,9 +120,14 @@ fn external(
     };
     let wanted = &object.name;
     let namespace = &cx.options.namespace;
-    let Some(existing) = existing else { return (source, wanted.clone()) };
+    let Some(existing) = existing else {
+        return (source, wanted.clone());
+    };
     let keys = existing.get(&name);
-    let entry = keys.and_then(|keys| keys.get(wanted).or(keys.first().filter(|_| keys.len() == 1)));
+    let entry = keys.and_then(|keys| {
+        keys.get(wanted)
+            .or(keys.first().filter(|_| keys.len() == 1))
+    });
     if entry.is_none() {
         let message = format!(
             "there is no {kind} {name} with the key {wanted}, or with only one key; run: orlop create {command} \

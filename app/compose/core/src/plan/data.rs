@@ -14,41 +14,68 @@ use crate::rollout::RENEWS_VOLUMES;
 
 /// Adds an entry for each volume that is left behind or starts empty in the place of another one.
 pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
-    let next = comparison.new.iter().map(|it| (it.service, it.entry)).chain(scheduled(comparison.next));
-    let next: Vec<_> =
-        next.map(|(service, entry)| (service, written_mounts(template_owner(entry)))).collect();
-    let written: Vec<_> = next.iter().flat_map(|(_, mounts)| mounts.values()).collect();
+    let next = comparison
+        .new
+        .iter()
+        .map(|it| (it.service, it.entry))
+        .chain(scheduled(comparison.next));
+    let next: Vec<_> = next
+        .map(|(service, entry)| (service, written_mounts(template_owner(entry))))
+        .collect();
+    let written: Vec<_> = next
+        .iter()
+        .flat_map(|(_, mounts)| mounts.values())
+        .collect();
     let is_written = |location: &Location, part: &str| {
         written.iter().any(|(other, its)| {
             other.overlaps(location) && (part == *its || part.is_empty() || its.is_empty())
         })
     };
-    let mut add = |object: Object, reason: String| plan.data_loss.push(Impact::new(&object, &reason));
+    let mut add =
+        |object: Object, reason: String| plan.data_loss.push(Impact::new(&object, &reason));
     let successor = |old: &Workload| comparison.new.iter().find(|new| new.service == old.service);
-    let is_missing = |it: &Location| matches!(it, Location::Claim(name) if comparison.is_missing(name));
+    let is_missing =
+        |it: &Location| matches!(it, Location::Claim(name) if comparison.is_missing(name));
 
     // A claim that is missing for a pending workload has not been created yet.
-    let pending = comparison.pending.iter().filter(|it| !it.locations.iter().any(is_missing));
-    let earlier = comparison.old.iter().chain(pending).map(|it| (it.service, it.entry));
+    let pending = comparison
+        .pending
+        .iter()
+        .filter(|it| !it.locations.iter().any(is_missing));
+    let earlier = comparison
+        .old
+        .iter()
+        .chain(pending)
+        .map(|it| (it.service, it.entry));
     for (service, entry) in earlier.chain(scheduled(comparison.running)) {
         let id = ObjectId::of(entry);
-        let mounts = next.iter().find(|(other, _)| *other == service).map(|(_, mounts)| mounts);
+        let mounts = next
+            .iter()
+            .find(|(other, _)| *other == service)
+            .map(|(_, mounts)| mounts);
 
         for (path, (location, part)) in written_mounts(template_owner(entry)) {
             let object = match &location {
-                Location::Claim(name) => Object::new("PersistentVolumeClaim", comparison.namespace, name),
+                Location::Claim(name) => {
+                    Object::new("PersistentVolumeClaim", comparison.namespace, name)
+                }
                 Location::Host(_) | Location::Nfs(_) => comparison.object(&id),
             };
             // The claims of a StatefulSet are created with its pods.
-            let is_deleted = id.workload_kind() != Some(WorkloadKind::StatefulSet) && is_missing(&location);
+            let is_deleted =
+                id.workload_kind() != Some(WorkloadKind::StatefulSet) && is_missing(&location);
             let reason = match mounts.and_then(|mounts| mounts.get(path)) {
                 Some((next, its)) if *next == location && *its != part => {
                     format!("{service} gets another directory of {location} at {path}")
                 }
                 Some((next, _)) if *next != location => {
-                    format!("{service} gets {next} at {path}; {location} is kept, but no longer used there")
+                    format!(
+                        "{service} gets {next} at {path}; {location} is kept, but no longer used there"
+                    )
                 }
-                Some(_) if is_deleted => format!("it was deleted, so {service} starts with an empty {path}"),
+                Some(_) if is_deleted => {
+                    format!("it was deleted, so {service} starts with an empty {path}")
+                }
                 None if !is_written(&location, part) => {
                     format!("{service} no longer uses {location} at {path}; its data is kept")
                 }
@@ -60,7 +87,8 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
 
     for old in &comparison.old {
         for path in lost_directories(old, successor(old)) {
-            let reason = format!("the files in its anonymous volume {path} are deleted with its pods");
+            let reason =
+                format!("the files in its anonymous volume {path} are deleted with its pods");
             add(comparison.object(&old.id), reason);
         }
     }
@@ -76,31 +104,47 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
 
 /// Returns the CronJobs of a revision, each after its service.
 fn scheduled(spec: &AppSpec) -> impl Iterator<Item = (&str, &Value)> {
-    spec.objects.iter().filter_map(|entry| Some((scheduled_service(entry)?, entry)))
+    spec.objects
+        .iter()
+        .filter_map(|entry| Some((scheduled_service(entry)?, entry)))
 }
 
 /// Returns the anonymous volumes without a claim that are lost because a workload is replaced, stopped or deleted.
 fn lost_directories(old: &Workload, new: Option<&Workload>) -> Vec<String> {
     let template = &old.entry["spec"]["template"];
-    let stays = new.is_some_and(|new| new.entry["spec"]["template"] == *template && !is_stopped(new.entry));
-    let is_renewed = new.unwrap_or(old).entry["metadata"]["annotations"][RENEWS_VOLUMES].is_string();
+    let stays =
+        new.is_some_and(|new| new.entry["spec"]["template"] == *template && !is_stopped(new.entry));
+    let is_renewed =
+        new.unwrap_or(old).entry["metadata"]["annotations"][RENEWS_VOLUMES].is_string();
     let is_one_shot = old.kind == WorkloadKind::Job && !old.may_run_forever();
     if stays || is_renewed || is_one_shot || is_stopped(old.entry) {
         return Vec::new();
     }
 
-    let Ok(pod) = Pod::deserialize(template) else { return Vec::new() };
-    anonymous_data_mounts(&pod).into_iter().map(|(_, mount)| mount.mount_path.clone()).collect()
+    let Ok(pod) = Pod::deserialize(template) else {
+        return Vec::new();
+    };
+    anonymous_data_mounts(&pod)
+        .into_iter()
+        .map(|(_, mount)| mount.mount_path.clone())
+        .collect()
 }
 
 /// Returns the databases that an undo gives another image, each with the workload that then has its files.
 fn downgrades<'a>(comparison: &'a Comparison) -> Vec<(&'a Workload<'a>, &'a Workload<'a>)> {
-    let databases =
-        comparison.old.iter().filter(|old| old.is_database() && comparison.next.rollback_to.is_some());
+    let databases = comparison
+        .old
+        .iter()
+        .filter(|old| old.is_database() && comparison.next.rollback_to.is_some());
     let downgrade = |old: &'a Workload<'a>| {
-        let mut writers =
-            comparison.new.iter().filter(|new| overlap(&old.locations, &new.locations).is_some());
-        let new = writers.clone().find(|new| new.service == old.service).or(writers.next())?;
+        let mut writers = comparison
+            .new
+            .iter()
+            .filter(|new| overlap(&old.locations, &new.locations).is_some());
+        let new = writers
+            .clone()
+            .find(|new| new.service == old.service)
+            .or(writers.next())?;
         (new.images() != old.images()).then_some((old, new))
     };
     databases.filter_map(downgrade).collect()

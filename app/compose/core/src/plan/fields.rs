@@ -24,28 +24,48 @@ pub(super) fn changed(old: &Value, new: &Value, secrets: &Secrets) -> (Vec<Strin
     let variables = changed_variables(old, new, secrets).filter(|names| !names.is_empty());
     let is_explained =
         |field: &str| variables.is_some() && (VARIABLES.contains(&field) || field == DATA_FROM);
-    let others: Vec<&str> = fields.iter().map(String::as_str).filter(|field| !is_explained(field)).collect();
+    let others: Vec<&str> = fields
+        .iter()
+        .map(String::as_str)
+        .filter(|field| !is_explained(field))
+        .collect();
 
     let mut parts = Vec::from_iter((!others.is_empty()).then(|| shortened(&others)));
     if let Some(names) = &variables {
-        let noun = if new["kind"] == Secret::KIND { "key" } else { "variable" };
+        let noun = if new["kind"] == Secret::KIND {
+            "key"
+        } else {
+            "variable"
+        };
         let plural = if names.len() > 1 { "s" } else { "" };
-        parts
-            .push(format!("{noun}{plural} {}", shortened(&Vec::from_iter(names.iter().map(String::as_str)))));
+        parts.push(format!(
+            "{noun}{plural} {}",
+            shortened(&Vec::from_iter(names.iter().map(String::as_str)))
+        ));
     }
     (fields.into_iter().collect(), parts.join("; "))
 }
 
 fn shortened(names: &[&str]) -> String {
     match names.split_at_checked(MAX_NAMES) {
-        Some((first, rest)) if !rest.is_empty() => format!("{}, {} more", first.join(", "), rest.len()),
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{}, {} more", first.join(", "), rest.len())
+        }
         _ => names.join(", "),
     }
 }
 
 /// Adds the innermost name that says what has changed: `image`, and `envFrom` rather than `name`.
 fn add_changed_fields(name: &str, old: &Value, new: &Value, fields: &mut BTreeSet<String>) {
-    let is_whole = ["volumes", "volumeMounts", "ports", "resources", "rules", "tls"].contains(&name)
+    let is_whole = [
+        "volumes",
+        "volumeMounts",
+        "ports",
+        "resources",
+        "rules",
+        "tls",
+    ]
+    .contains(&name)
         || VARIABLES.contains(&name)
         || name.ends_with("Probe");
 
@@ -57,7 +77,10 @@ fn add_changed_fields(name: &str, old: &Value, new: &Value, fields: &mut BTreeSe
             }
         }
         (Value::Array(before), Value::Array(after)) if !is_whole && before.len() == after.len() => {
-            before.iter().zip(after).for_each(|(old, new)| add_changed_fields(name, old, new, fields));
+            before
+                .iter()
+                .zip(after)
+                .for_each(|(old, new)| add_changed_fields(name, old, new, fields));
         }
         _ => drop(fields.insert(name.to_owned())),
     }
@@ -68,7 +91,10 @@ fn changed_variables(old: &Value, new: &Value, secrets: &Secrets) -> Option<BTre
     let before = variables(old, secrets)?;
     let after = variables(new, secrets)?;
 
-    let changed = before.keys().chain(after.keys()).filter(|key| before.get(key) != after.get(key));
+    let changed = before
+        .keys()
+        .chain(after.keys())
+        .filter(|key| before.get(key) != after.get(key));
     Some(changed.map(|(_, name)| name.clone()).collect())
 }
 
@@ -90,8 +116,9 @@ fn variables(entry: &Value, secrets: &Secrets) -> Option<BTreeMap<(usize, String
         }
         for variable in items(&container["env"]) {
             let reference = &variable["valueFrom"]["secretKeyRef"];
-            let secret =
-                secrets.get(text(&reference["name"])).and_then(|data| data.get(text(&reference["key"])));
+            let secret = secrets
+                .get(text(&reference["name"]))
+                .and_then(|data| data.get(text(&reference["key"])));
             let value = secret.map_or_else(|| variable.clone(), |value| json!(value));
             variables.insert((index, text(&variable["name"]).to_owned()), value);
         }

@@ -21,16 +21,23 @@ pub fn summary(current: &Current, next: &AppSpec) -> Vec<String> {
             Some(old) if old == entry => continue,
             Some(old) if old == content && is_stopped(entry) => "stop".to_owned(),
             Some(old) if old == content => "restart".to_owned(),
-            Some(old) => fields::changed(old, content, &current.secrets).1.replace("envFrom", "variables"),
+            Some(old) => fields::changed(old, content, &current.secrets)
+                .1
+                .replace("envFrom", "variables"),
             None if is_implied(entry) => continue,
             None => "new".to_owned(),
         };
         lines.push(format!("{}: {change}", subject(entry)));
     }
 
-    let removed = before.objects.iter().filter(|old| next.entry(&ObjectId::of(old)).is_none());
+    let removed = before
+        .objects
+        .iter()
+        .filter(|old| next.entry(&ObjectId::of(old)).is_none());
     lines.extend(
-        removed.filter(|old| !is_implied(old)).map(|old| format!("{}: no longer used", subject(old))),
+        removed
+            .filter(|old| !is_implied(old))
+            .map(|old| format!("{}: no longer used", subject(old))),
     );
     lines
 }
@@ -43,7 +50,9 @@ fn is_implied(entry: &Value) -> bool {
 fn subject(entry: &Value) -> String {
     let id = ObjectId::of(entry);
     let metadata = &entry["metadata"];
-    let service = metadata["labels"][SERVICE_LABEL].as_str().unwrap_or(text(&metadata["name"]));
+    let service = metadata["labels"][SERVICE_LABEL]
+        .as_str()
+        .unwrap_or(text(&metadata["name"]));
     match id.kind.as_str() {
         Ingress::KIND => format!("addresses of {service}"),
         Service::KIND => format!("network of {service}"),
@@ -61,16 +70,34 @@ fn summary_names_services_and_variables_without_values() {
         let container = json!({"image": image, "envFrom": [{"secretRef": {"name": secret}}]});
         let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
             "spec": {"template": {"metadata": {}, "spec": {"containers": [container]}}}});
-        AppSpec { objects: vec![web], ..AppSpec::default() }
+        AppSpec {
+            objects: vec![web],
+            ..AppSpec::default()
+        }
     };
-    let mut current = Current { applied: spec("a@sha256:1", "one"), ..Current::default() };
-    assert_eq!(summary(&current, &spec("a@sha256:2", "two")), ["web: variables, image"]);
-    assert_eq!(summary(&current, &AppSpec::default()), ["web: no longer used"]);
+    let mut current = Current {
+        applied: spec("a@sha256:1", "one"),
+        ..Current::default()
+    };
+    assert_eq!(
+        summary(&current, &spec("a@sha256:2", "two")),
+        ["web: variables, image"]
+    );
+    assert_eq!(
+        summary(&current, &AppSpec::default()),
+        ["web: no longer used"]
+    );
 
     for name in ["one", "two"] {
-        current.secrets.insert(name.to_owned(), [("KEY".to_owned(), name.as_bytes().to_vec())].into());
+        current.secrets.insert(
+            name.to_owned(),
+            [("KEY".to_owned(), name.as_bytes().to_vec())].into(),
+        );
     }
-    assert_eq!(summary(&current, &spec("a@sha256:1", "two")), ["web: variable KEY"]);
+    assert_eq!(
+        summary(&current, &spec("a@sha256:1", "two")),
+        ["web: variable KEY"]
+    );
 
     let mut restarted = current.applied.clone();
     api_typed::app::restart(&mut restarted.objects[0], "now");

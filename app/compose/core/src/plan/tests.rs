@@ -20,8 +20,12 @@ fn database(image: &str, secret: &str, claim: &str) -> Value {
         "volumeMounts": [{"name": "v", "mountPath": "/data"}]});
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": claim}});
     let template = json!({"spec": {"containers": [container], "volumes": [volume]}});
-    let mut entry =
-        entry("apps/v1", "Deployment", "db", json!({"strategy": {"type": "Recreate"}, "template": template}));
+    let mut entry = entry(
+        "apps/v1",
+        "Deployment",
+        "db",
+        json!({"strategy": {"type": "Recreate"}, "template": template}),
+    );
     entry["metadata"]["labels"] = json!({SERVICE_LABEL: "db"});
     entry
 }
@@ -29,19 +33,35 @@ fn database(image: &str, secret: &str, claim: &str) -> Value {
 /// Returns the lines of the plan in a cluster with the claim `a`.
 fn lines(old: &[Value], new: &[Value], rollback_to: Option<i64>) -> Vec<String> {
     let data = |pairs: &[(&str, &str)]| {
-        pairs.iter().map(|(key, value)| (key.to_string(), value.as_bytes().to_vec())).collect()
+        pairs
+            .iter()
+            .map(|(key, value)| (key.to_string(), value.as_bytes().to_vec()))
+            .collect()
     };
     let current = Current {
-        applied: AppSpec { objects: old.to_vec(), ..AppSpec::default() },
+        applied: AppSpec {
+            objects: old.to_vec(),
+            ..AppSpec::default()
+        },
         claims: Some(vec![serde_json::from_value(claim("a")).unwrap()]),
         secrets: BTreeMap::from([
-            ("one".to_owned(), data(&[("PASSWORD", "1"), ("SAME", "1"), ("TZ", "UTC")])),
+            (
+                "one".to_owned(),
+                data(&[("PASSWORD", "1"), ("SAME", "1"), ("TZ", "UTC")]),
+            ),
             ("two".to_owned(), data(&[("PASSWORD", "2"), ("SAME", "1")])),
         ]),
     };
-    let next = AppSpec { objects: new.to_vec(), rollback_to, ..AppSpec::default() };
+    let next = AppSpec {
+        objects: new.to_vec(),
+        rollback_to,
+        ..AppSpec::default()
+    };
     let lines = plan("prod", "shop", None, &current, &Change::Revision(next)).lines();
-    lines.iter().map(|line| line.replace(" in namespace prod", "")).collect()
+    lines
+        .iter()
+        .map(|line| line.replace(" in namespace prod", ""))
+        .collect()
 }
 
 const STOPPED: &str = "interruption: Deployment/db: it is stopped before its successor starts, because it writes to the \
@@ -49,19 +69,42 @@ const STOPPED: &str = "interruption: Deployment/db: it is stopped before its suc
 
 #[test]
 fn variables_are_named_without_their_values() {
-    let found = lines(&[database("db:1", "one", "a")], &[database("db:2", "two", "a")], None);
-    assert_eq!(found, ["update Deployment/db: image; variables PASSWORD, TZ", STOPPED]);
+    let found = lines(
+        &[database("db:1", "one", "a")],
+        &[database("db:2", "two", "a")],
+        None,
+    );
+    assert_eq!(
+        found,
+        [
+            "update Deployment/db: image; variables PASSWORD, TZ",
+            STOPPED
+        ]
+    );
 
-    let found = lines(&[database("db:1", "one", "a")], &[database("db:1", "unknown", "a")], None);
+    let found = lines(
+        &[database("db:1", "one", "a")],
+        &[database("db:1", "unknown", "a")],
+        None,
+    );
     assert_eq!(found[0], "update Deployment/db: envFrom");
 }
 
 #[test]
 fn renamed_volume_starts_empty_and_is_data_loss() {
-    let found =
-        lines(&[claim("a"), database("db:1", "one", "a")], &[claim("b"), database("db:1", "one", "b")], None);
-    assert_eq!(found[0], "create PersistentVolumeClaim/b, which starts empty");
-    assert_eq!(found[2], "keep PersistentVolumeClaim/a and its data, which is no longer used");
+    let found = lines(
+        &[claim("a"), database("db:1", "one", "a")],
+        &[claim("b"), database("db:1", "one", "b")],
+        None,
+    );
+    assert_eq!(
+        found[0],
+        "create PersistentVolumeClaim/b, which starts empty"
+    );
+    assert_eq!(
+        found[2],
+        "keep PersistentVolumeClaim/a and its data, which is no longer used"
+    );
     assert_eq!(
         found[4],
         "data loss: PersistentVolumeClaim/a: db gets the volume b at /data; the volume a is kept, but no longer used there"
@@ -70,11 +113,24 @@ fn renamed_volume_starts_empty_and_is_data_loss() {
 
 #[test]
 fn renamed_volume_of_a_cron_job_is_data_loss() {
-    let cron_job =
-        |claim| entry("batch/v1", "CronJob", "db", json!({"jobTemplate": database("db:1", "one", claim)}));
-    let found = lines(&[claim("a"), cron_job("a")], &[claim("b"), cron_job("b")], None);
+    let cron_job = |claim| {
+        entry(
+            "batch/v1",
+            "CronJob",
+            "db",
+            json!({"jobTemplate": database("db:1", "one", claim)}),
+        )
+    };
+    let found = lines(
+        &[claim("a"), cron_job("a")],
+        &[claim("b"), cron_job("b")],
+        None,
+    );
     let expected = "data loss: PersistentVolumeClaim/a: db gets the volume b at /data";
-    assert!(found.iter().any(|line| line.starts_with(expected)), "{found:?}");
+    assert!(
+        found.iter().any(|line| line.starts_with(expected)),
+        "{found:?}"
+    );
 }
 
 #[test]
@@ -99,7 +155,11 @@ fn removed_service_is_interrupted_and_leaves_its_volume_behind() {
 
 #[test]
 fn undo_to_an_earlier_database_needs_a_confirmation() {
-    let found = lines(&[database("db:2", "one", "a")], &[database("db:1", "one", "a")], Some(1));
+    let found = lines(
+        &[database("db:2", "one", "a")],
+        &[database("db:1", "one", "a")],
+        Some(1),
+    );
     let expected = "data loss: Deployment/db: the earlier image of db may not be able to read the files of the present one";
     assert_eq!(found[2], expected);
 }
@@ -119,7 +179,6 @@ fn anonymous_volume_without_a_claim_is_lost_with_its_pod() {
 
     let mut new = old.clone();
     restart(&mut new[0], "now");
-    let expected =
-        "data loss: Deployment/db: the files in its anonymous volume /data are deleted with its pods";
+    let expected = "data loss: Deployment/db: the files in its anonymous volume /data are deleted with its pods";
     assert_eq!(lines(&old, &new, None)[1], expected);
 }

@@ -16,11 +16,14 @@ volumes: {data: }
 ";
 
 fn spec(text: &str) -> AppSpec {
-    translate(&load(text), &options(), &Inputs::default()).unwrap().spec
+    translate(&load(text), &options(), &Inputs::default())
+        .unwrap()
+        .spec
 }
 
 fn app(spec: &AppSpec, status: Value) -> App {
-    serde_json::from_value(json!({"metadata": {"name": "shop"}, "spec": spec, "status": status})).unwrap()
+    serde_json::from_value(json!({"metadata": {"name": "shop"}, "spec": spec, "status": status}))
+        .unwrap()
 }
 
 fn names(text: &str) -> Vec<String> {
@@ -29,7 +32,10 @@ fn names(text: &str) -> Vec<String> {
 
 /// Returns the names of the entries that differ, the stopped ones with a `!`.
 fn changed(before: &AppSpec, after: &AppSpec) -> String {
-    let changed = after.objects.iter().filter(|entry| !before.objects.contains(entry));
+    let changed = after
+        .objects
+        .iter()
+        .filter(|entry| !before.objects.contains(entry));
     let name = |entry: &Value| ObjectId::of(entry).name + if is_stopped(entry) { "!" } else { "" };
     let mut changed: Vec<String> = changed.map(name).collect();
     changed.sort();
@@ -38,7 +44,10 @@ fn changed(before: &AppSpec, after: &AppSpec) -> String {
 
 /// Applies an operation to an App whose migration has completed.
 fn after(running: &AppSpec, operation: Operation, services: &str) -> AppSpec {
-    let app = app(running, json!({"jobs": [{"name": "migrate", "state": "Completed"}]}));
+    let app = app(
+        running,
+        json!({"jobs": [{"name": "migrate", "state": "Completed"}]}),
+    );
     operate(&app, running, operation, &names(services), true, "first").unwrap()
 }
 
@@ -50,8 +59,9 @@ fn up(running: &AppSpec, text: &str, services: &str, with_dependencies: bool) ->
 #[test]
 fn operations_affect_the_services_that_docker_does() {
     let running = spec(PROJECT);
-    let check =
-        |running: &AppSpec, operation, services| changed(running, &after(running, operation, services));
+    let check = |running: &AppSpec, operation, services| {
+        changed(running, &after(running, operation, services))
+    };
     assert_eq!(check(&running, Operation::Restart, "db"), "db");
     assert_eq!(check(&running, Operation::Restart, "web"), "proxy web");
     assert_eq!(check(&running, Operation::Stop, "db"), "db!");
@@ -60,8 +70,20 @@ fn operations_affect_the_services_that_docker_does() {
 
     let stopped = after(&running, Operation::Stop, "db web proxy");
     assert_eq!(check(&stopped, Operation::Start, "web"), "db web");
-    let unknown = operate(&app(&running, json!({})), &running, Operation::Stop, &names("wbe"), true, "");
-    assert!(unknown.unwrap_err().to_string().starts_with("the service wbe is not deployed"));
+    let unknown = operate(
+        &app(&running, json!({})),
+        &running,
+        Operation::Stop,
+        &names("wbe"),
+        true,
+        "",
+    );
+    assert!(
+        unknown
+            .unwrap_err()
+            .to_string()
+            .starts_with("the service wbe is not deployed")
+    );
 }
 
 #[test]
@@ -70,12 +92,16 @@ fn up_keeps_restarts_and_ends_stops() {
     assert_eq!(up(&restarted, PROJECT, "", true), restarted);
 
     let stopped = after(&restarted, Operation::Stop, "db proxy");
-    assert_eq!(changed(&stopped, &up(&stopped, PROJECT, "", true)), "db proxy");
+    assert_eq!(
+        changed(&stopped, &up(&stopped, PROJECT, "", true)),
+        "db proxy"
+    );
     assert_eq!(changed(&stopped, &up(&stopped, PROJECT, "web", true)), "db");
     assert_eq!(up(&stopped, PROJECT, "web", false), stopped);
 
     let web = Selected::new(&load(PROJECT), &names("web"), false);
-    let recreated = Selected::default().revision(None, &restarted, spec(PROJECT), Some(&web), "second");
+    let recreated =
+        Selected::default().revision(None, &restarted, spec(PROJECT), Some(&web), "second");
     assert_eq!(changed(&restarted, &recreated), "web");
 }
 
@@ -87,11 +113,20 @@ fn up_of_one_service_leaves_the_others_with_their_secrets_and_claims() {
     let only_web = up(&running, &edited, "web", false);
     assert_eq!(changed(&running, &only_web), "web");
     assert_eq!(only_web.objects.len(), running.objects.len());
-    let kept = only_web.secrets.iter().filter(|name| running.secrets.contains(name));
-    assert_eq!(kept.map(|name| name.starts_with("db-")).collect::<Vec<_>>(), [true]);
+    let kept = only_web
+        .secrets
+        .iter()
+        .filter(|name| running.secrets.contains(name));
+    assert_eq!(
+        kept.map(|name| name.starts_with("db-")).collect::<Vec<_>>(),
+        [true]
+    );
     assert_eq!(only_web.secrets.len(), 2);
 
-    assert_eq!(changed(&running, &up(&running, &edited, "web", true)), "db files web");
+    assert_eq!(
+        changed(&running, &up(&running, &edited, "web", true)),
+        "db files web"
+    );
 }
 
 #[test]
@@ -101,7 +136,10 @@ fn only_the_images_of_selected_services_are_required() {
         let mut required = requirements(&project, &options()).unwrap();
         Selected::new(&project, &names("web"), with_dependencies).restrict(&project, &mut required);
         let builds = required.builds.into_iter().flat_map(|build| build.services);
-        builds.chain(required.images.into_keys()).collect::<Vec<_>>().join(" ")
+        builds
+            .chain(required.images.into_keys())
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     assert_eq!(check(false), "web");
     assert_eq!(check(true), "migrate web postgres");
@@ -114,11 +152,22 @@ fn migration_of_an_earlier_release_runs_only_if_it_is_named() {
         "jobs": [{"name": "migrate", "state": "Completed", "completedDigest": "newer"}]});
     let rolled_back = app(&running, status);
     let restart = |services| {
-        operate(&rolled_back, &running, Operation::Restart, &names(services), true, "now").unwrap()
+        operate(
+            &rolled_back,
+            &running,
+            Operation::Restart,
+            &names(services),
+            true,
+            "now",
+        )
+        .unwrap()
     };
     assert_eq!(changed(&running, &restart("db")), "db migrate!");
     assert_eq!(changed(&running, &restart("migrate")), "migrate");
 
     let skipped = restart("db");
-    assert_eq!(changed(&skipped, &after(&skipped, Operation::Start, "")), "");
+    assert_eq!(
+        changed(&skipped, &after(&skipped, Operation::Start, "")),
+        ""
+    );
 }

@@ -14,7 +14,12 @@ services:
 
 fn options(hosts: &[&str]) -> Options {
     let hosts = hosts.iter().map(|host| host.parse().unwrap()).collect();
-    Options { name: "shop".into(), namespace: "shop".into(), hosts, ..Options::default() }
+    Options {
+        name: "shop".into(),
+        namespace: "shop".into(),
+        hosts,
+        ..Options::default()
+    }
 }
 
 fn changes(words: &str) -> Changes {
@@ -27,7 +32,11 @@ fn changes(words: &str) -> Changes {
 
 fn loader(set: &str) -> compose_model::Options {
     let overrides = with_changes(&BTreeMap::new(), &changes(set));
-    compose_model::Options { current_directory: "/shop".into(), overrides, ..Default::default() }
+    compose_model::Options {
+        current_directory: "/shop".into(),
+        overrides,
+        ..Default::default()
+    }
 }
 
 fn files(project: &str, dotenv: Option<&str>) -> BTreeMap<PathBuf, String> {
@@ -39,15 +48,30 @@ fn files(project: &str, dotenv: Option<&str>) -> BTreeMap<PathBuf, String> {
 fn deploy(dotenv: Option<&str>, set: &str) -> (Variables, AppSpec, BTreeMap<String, Data>) {
     let project = compose_model::load(&loader(set), &files(PROJECT, dotenv)).unwrap();
     let mut translation = translate(&project, &options(&[]), &Inputs::default()).unwrap();
-    let variables = Variables::of(&project, &loader(set), &Variables::default(), &Selected::default());
+    let variables = Variables::of(
+        &project,
+        &loader(set),
+        &Variables::default(),
+        &Selected::default(),
+    );
     variables.attach(&mut translation.spec, "shop", b"");
-    (variables, translation.spec, translation.secrets.into_iter().map(|it| (it.name, it.data)).collect())
+    (
+        variables,
+        translation.spec,
+        translation
+            .secrets
+            .into_iter()
+            .map(|it| (it.name, it.data))
+            .collect(),
+    )
 }
 
 fn change(dotenv: Option<&str>, set: &str, words: &str) -> Result<AppSpec, VariableError> {
     let (variables, spec, secrets) = deploy(dotenv, set);
     let app = App::new("shop", spec.clone());
-    Ok(variables.revision(&app, &spec, &secrets, b"", &changes(words), "now")?.0)
+    Ok(variables
+        .revision(&app, &spec, &secrets, b"", &changes(words), "now")?
+        .0)
 }
 
 #[test]
@@ -57,24 +81,37 @@ fn change_gives_the_revision_of_a_deployment() {
         change(dotenv, "", "NEW=$x LOCAL=2 MODE=b").unwrap(),
         deploy(dotenv, "NEW=$x LOCAL=2 MODE=b").1
     );
-    assert_eq!(change(None, "PASSWORD=a OLD=1", "OLD").unwrap(), deploy(None, "PASSWORD=a").1);
+    assert_eq!(
+        change(None, "PASSWORD=a OLD=1", "OLD").unwrap(),
+        deploy(None, "PASSWORD=a").1
+    );
 }
 
 #[test]
 fn dependents_with_restart_are_replaced_too() {
     let spec = change(None, "PASSWORD=a", "PASSWORD=b").unwrap();
     assert_eq!(spec.secrets, deploy(None, "PASSWORD=b").1.secrets);
-    let cache = spec.entry(&ObjectId::new("apps", "Deployment", "cache")).unwrap();
-    assert_eq!(cache["spec"]["template"]["metadata"]["annotations"][app::RESTARTED_AT], "now");
+    let cache = spec
+        .entry(&ObjectId::new("apps", "Deployment", "cache"))
+        .unwrap();
+    assert_eq!(
+        cache["spec"]["template"]["metadata"]["annotations"][app::RESTARTED_AT],
+        "now"
+    );
 }
 
 #[test]
 fn variable_in_an_image_needs_a_deployment_unless_its_value_stays() {
     let dotenv = Some("PASSWORD=a\nTAG=2");
-    assert!(matches!(change(dotenv, "", "TAG=3"), Err(VariableError::NeedsDeployment(_))));
+    assert!(matches!(
+        change(dotenv, "", "TAG=3"),
+        Err(VariableError::NeedsDeployment(_))
+    ));
     assert!(change(dotenv, "", "TAG=2").is_ok());
     let required = change(None, "PASSWORD=a", "PASSWORD").unwrap_err();
-    assert!(matches!(required, VariableError::Required(_)) && required.to_string().contains("--stage"));
+    assert!(
+        matches!(required, VariableError::Required(_)) && required.to_string().contains("--stage")
+    );
 }
 
 #[test]
@@ -98,8 +135,12 @@ services:
 "#;
     let files = files(text, None);
     let options = options(&["shop.org"]);
-    let generator =
-        Generator { options: &options, key: b"k", earlier: &BTreeMap::new(), domain: "orlop-1.sslip.io" };
+    let generator = Generator {
+        options: &options,
+        key: b"k",
+        earlier: &BTreeMap::new(),
+        domain: "orlop-1.sslip.io",
+    };
     let mut loader = loader("");
     let names = compose_model::generated_variables(&loader, &files);
     loader.fallbacks = generator.values(&names, &Project::default());
@@ -107,29 +148,51 @@ services:
     let routes = generator.routes(&project, &loader.fallbacks);
     generator.add_routes(&mut project, routes);
 
-    let value = |service: &str, key: &str| project.services[service].environment[key].clone().unwrap();
+    let value =
+        |service: &str, key: &str| project.services[service].environment[key].clone().unwrap();
     assert_eq!(value("web", "KEY").len(), 64);
     assert_eq!(value("web", "SERVICE_URL_PREFIX"), "/x");
-    assert_eq!(generator.values(&names, &project)["SERVICE_URL_WEB"], "https://shop.org");
-    assert_eq!(project.configs["web-file-0"].content.as_deref(), Some("echo $A"));
+    assert_eq!(
+        generator.values(&names, &project)["SERVICE_URL_WEB"],
+        "https://shop.org"
+    );
+    assert_eq!(
+        project.configs["web-file-0"].content.as_deref(),
+        Some("echo $A")
+    );
     assert_eq!(value("api", "SERVICE_URL_WEB_81"), "https://shop.org/api");
 
-    let spec = translate(&project, &options, &Inputs::default()).unwrap().spec;
-    let ingress = &spec.entry(&ObjectId::new("networking.k8s.io", "Ingress", "api")).unwrap()["spec"];
+    let spec = translate(&project, &options, &Inputs::default())
+        .unwrap()
+        .spec;
+    let ingress = &spec
+        .entry(&ObjectId::new("networking.k8s.io", "Ingress", "api"))
+        .unwrap()["spec"];
     assert_eq!(ingress["rules"][0]["host"], "admin-shop.orlop-1.sslip.io");
-    assert_eq!(ingress["rules"][0]["http"]["paths"][0]["backend"]["service"]["port"]["number"], 82);
+    assert_eq!(
+        ingress["rules"][0]["http"]["paths"][0]["backend"]["service"]["port"]["number"],
+        82
+    );
     assert_eq!(ingress["rules"][1]["http"]["paths"][0]["path"], "/api");
-    assert_eq!(ingress["tls"], json!([{"hosts": ["shop.org"], "secretName": "tls-shop.org"}]));
+    assert_eq!(
+        ingress["tls"],
+        json!([{"hosts": ["shop.org"], "secretName": "tls-shop.org"}])
+    );
 }
 
 #[test]
 fn required_variable_can_default_to_a_generated_one_and_errors_have_no_values() {
     let password = "abcdefgh".repeat(16);
     let mut loader = loader("TOKEN=token-of-the-cluster");
-    loader.overrides.insert("QUOTED".to_owned(), "token-of-a-\"quote\"".to_owned());
+    loader
+        .overrides
+        .insert("QUOTED".to_owned(), "token-of-a-\"quote\"".to_owned());
     loader.fallbacks = [("SERVICE_PASSWORD_A".to_owned(), password.clone())].into();
     let load = |keys: &str| {
-        compose_model::load(&loader, &files(&format!("services: {{web: {{image: web, {keys}}}}}"), None))
+        compose_model::load(
+            &loader,
+            &files(&format!("services: {{web: {{image: web, {keys}}}}}"), None),
+        )
     };
 
     let project = load(r#"environment: ["KEY=${KEY:?${SERVICE_PASSWORD_A}}"]"#).unwrap();
@@ -146,10 +209,18 @@ fn required_variable_can_default_to_a_generated_one_and_errors_have_no_values() 
     ] {
         let message = match load(keys) {
             Ok(project) => {
-                format!("{:?}", translate(&project, &options(&[]), &Inputs::default()).err().unwrap())
+                format!(
+                    "{:?}",
+                    translate(&project, &options(&[]), &Inputs::default())
+                        .err()
+                        .unwrap()
+                )
             }
             Err(error) => error.message,
         };
-        assert!(!message.contains("abcdefgh") && !message.contains("token-of"), "{keys}: {message}");
+        assert!(
+            !message.contains("abcdefgh") && !message.contains("token-of"),
+            "{keys}: {message}"
+        );
     }
 }

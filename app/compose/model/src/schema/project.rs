@@ -8,20 +8,41 @@ use crate::node::{Node, Value};
 use crate::syntax::{self, Origin};
 
 pub(crate) const PROJECT: Type = Object(&[
-    ("configs", Converted(check_names, &Map(&Converted(syntax::external_name, &CONFIG)))),
+    (
+        "configs",
+        Converted(
+            check_names,
+            &Map(&Converted(syntax::external_name, &CONFIG)),
+        ),
+    ),
     ("include", List(&StringAs("path", &INCLUDE), Allowed)),
     ("models", Map(&MODEL)),
     ("name", Text),
-    ("networks", Map(&Nullable(&Converted(syntax::external_name, &NETWORK)))),
-    ("secrets", Converted(check_names, &Map(&Converted(syntax::external_name, &SECRET)))),
+    (
+        "networks",
+        Map(&Nullable(&Converted(syntax::external_name, &NETWORK))),
+    ),
+    (
+        "secrets",
+        Converted(
+            check_names,
+            &Map(&Converted(syntax::external_name, &SECRET)),
+        ),
+    ),
     ("services", Kept(&Converted(check_names, &Map(&SERVICE)))),
     ("version", Text),
-    ("volumes", Converted(check_names, &Map(&Nullable(&Converted(volume, &VOLUME))))),
+    (
+        "volumes",
+        Converted(check_names, &Map(&Nullable(&Converted(volume, &VOLUME)))),
+    ),
 ]);
 
 const INCLUDE: Type = Object(&[
     ("env_file", PATHS),
-    ("path", Converted(syntax::string_as_list, &List(&COMPOSE_FILE, Allowed))),
+    (
+        "path",
+        Converted(syntax::string_as_list, &List(&COMPOSE_FILE, Allowed)),
+    ),
     ("project_directory", PATH),
 ]);
 
@@ -45,8 +66,12 @@ const NETWORK: Type = Object(&[
     ("name", Text),
 ]);
 
-const POOL: Type =
-    Object(&[("aux_addresses", OPTIONS), ("gateway", Text), ("ip_range", Text), ("subnet", Text)]);
+const POOL: Type = Object(&[
+    ("aux_addresses", OPTIONS),
+    ("gateway", Text),
+    ("ip_range", Text),
+    ("subnet", Text),
+]);
 
 const VOLUME: Type = Object(&[
     ("#device", Kept(&Text)),
@@ -78,12 +103,22 @@ const CONFIG: Type = Object(&[
     ("template_driver", Text),
 ]);
 
-const MODEL: Type =
-    Object(&[("context_size", INT), ("model", Required(&Text)), ("name", Text), ("runtime_flags", STRINGS)]);
+const MODEL: Type = Object(&[
+    ("context_size", INT),
+    ("model", Required(&Text)),
+    ("name", Text),
+    ("runtime_flags", STRINGS),
+]);
 
 fn check_names(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    let is_valid = |name: &str| name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
-    match node.entries().find(|(name, _)| name.is_empty() || !is_valid(name)) {
+    let is_valid = |name: &str| {
+        name.bytes()
+            .all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
+    };
+    match node
+        .entries()
+        .find(|(name, _)| name.is_empty() || !is_valid(name))
+    {
         Some((name, entry)) => Err(Diagnostic::at(
             entry,
             format!("{name:?} is not a valid name; use letters, digits, `.`, `_` and `-`"),
@@ -94,25 +129,42 @@ fn check_names(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
 
 /// Converts a volume. The device of a local volume that binds a directory is a path on the client.
 fn volume(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    if let Some(mut device) = node.get("driver_opts").and_then(|it| it.get("device")).cloned() {
+    if let Some(mut device) = node
+        .get("driver_opts")
+        .and_then(|it| it.get("device"))
+        .cloned()
+    {
         let written = device.as_str().map(str::to_owned);
         syntax::path(origin, &mut device)?;
         // An empty value replaces that of an earlier file.
-        let resolved = device.as_str().filter(|path| written.as_deref() != Some(*path));
+        let resolved = device
+            .as_str()
+            .filter(|path| written.as_deref() != Some(*path));
         node.set("#device", resolved.unwrap_or_default());
     }
-    if node.text("driver") == "local" && node.get("driver_opts").is_some_and(|it| it.text("o") == "bind") {
-        node.select("driver_opts.device").into_iter().try_for_each(|device| syntax::path(origin, device))?;
+    if node.text("driver") == "local"
+        && node
+            .get("driver_opts")
+            .is_some_and(|it| it.text("o") == "bind")
+    {
+        node.select("driver_opts.device")
+            .into_iter()
+            .try_for_each(|device| syntax::path(origin, device))?;
     }
     syntax::external_name(origin, node)
 }
 
 /// Replaces the address pools. A pool keeps the other keys of an earlier one with its subnet.
 fn merge_pools(earlier: &mut Node, later: &mut Node) {
-    let mut pools =
-        std::collections::BTreeMap::from_iter(earlier.items().iter().map(|it| (it.text("subnet"), it)));
+    let mut pools = std::collections::BTreeMap::from_iter(
+        earlier.items().iter().map(|it| (it.text("subnet"), it)),
+    );
     for pool in later.children_mut() {
-        for (key, node) in pools.remove(pool.text("subnet")).into_iter().flat_map(Node::entries) {
+        for (key, node) in pools
+            .remove(pool.text("subnet"))
+            .into_iter()
+            .flat_map(Node::entries)
+        {
             pool.set_default(key, node.value.clone());
         }
     }

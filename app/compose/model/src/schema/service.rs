@@ -3,7 +3,8 @@
 use super::Duplicates::{Allowed, Rejected, Replaced};
 use super::Type::{self, *};
 use super::{
-    COMPOSE_FILE, DISTINCT, INT, LABELS, Nulls, OPTIONS, PATH, PATHS, SET, STRINGS, UNSIGNED, replace,
+    COMPOSE_FILE, DISTINCT, INT, LABELS, Nulls, OPTIONS, PATH, PATHS, SET, STRINGS, UNSIGNED,
+    replace,
 };
 use crate::node::{Node, Value};
 use crate::syntax;
@@ -18,7 +19,10 @@ pub(crate) const SERVICE: Type = Object(&[
     ("cgroup", OneOf(&["host", "private"])),
     ("cgroup_parent", Text),
     ("command", COMMAND),
-    ("configs", List(&FILE_REFERENCE, Replaced(|item| file_target(item, "")))),
+    (
+        "configs",
+        List(&FILE_REFERENCE, Replaced(|item| file_target(item, ""))),
+    ),
     ("container_name", Converted(syntax::container_name, &Text)),
     ("cpu_count", UNSIGNED),
     ("cpu_percent", Int(0, 100)),
@@ -29,12 +33,24 @@ pub(crate) const SERVICE: Type = Object(&[
     ("cpu_shares", INT),
     ("cpus", Float),
     ("cpuset", Text),
-    ("credential_spec", Object(&[("config", Text), ("file", Text), ("registry", Text)])),
-    ("depends_on", Converted(syntax::dependencies, &Map(&DEPENDENCY))),
+    (
+        "credential_spec",
+        Object(&[("config", Text), ("file", Text), ("registry", Text)]),
+    ),
+    (
+        "depends_on",
+        Converted(syntax::dependencies, &Map(&DEPENDENCY)),
+    ),
     ("deploy", Nullable(&DEPLOY)),
-    ("develop", Nullable(&Object(&[("watch", List(&WATCH, Allowed))]))),
+    (
+        "develop",
+        Nullable(&Object(&[("watch", List(&WATCH, Allowed))])),
+    ),
     ("device_cgroup_rules", DISTINCT),
-    ("devices", List(&Converted(syntax::device, &DEVICE), Replaced(target))),
+    (
+        "devices",
+        List(&Converted(syntax::device, &DEVICE), Replaced(target)),
+    ),
     ("dns", STRING_OR_SET),
     ("dns_opt", SET),
     ("dns_search", STRING_OR_SET),
@@ -42,14 +58,26 @@ pub(crate) const SERVICE: Type = Object(&[
     ("entrypoint", COMMAND),
     (
         "env_file",
-        Converted(syntax::string_as_list, &List(&ENV_FILE, Replaced(|item| item.text("path").into()))),
+        Converted(
+            syntax::string_as_list,
+            &List(&ENV_FILE, Replaced(|item| item.text("path").into())),
+        ),
     ),
     ("environment", VARIABLES),
     ("expose", List(&Scalar, Replaced(text))),
-    ("extends", StringAs("service", &Object(&[("file", COMPOSE_FILE), ("service", Text)]))),
+    (
+        "extends",
+        StringAs(
+            "service",
+            &Object(&[("file", COMPOSE_FILE), ("service", Text)]),
+        ),
+    ),
     ("external_links", DISTINCT),
     ("extra_hosts", HOSTS),
-    ("gpus", Converted(syntax::gpus, &List(&DEVICE_REQUEST, Allowed))),
+    (
+        "gpus",
+        Converted(syntax::gpus, &List(&DEVICE_REQUEST, Allowed)),
+    ),
     ("group_add", List(&Scalar, Rejected)),
     ("healthcheck", HEALTHCHECK),
     ("hostname", Text),
@@ -60,7 +88,13 @@ pub(crate) const SERVICE: Type = Object(&[
     ("label_file", PATHS),
     ("labels", LABELS),
     ("links", SET),
-    ("logging", Merged(merge_logging, &Object(&[("driver", Text), ("options", OPTIONS)]))),
+    (
+        "logging",
+        Merged(
+            merge_logging,
+            &Object(&[("driver", Text), ("options", OPTIONS)]),
+        ),
+    ),
     ("mac_address", Text),
     ("mem_limit", Bytes),
     ("mem_reservation", Bytes),
@@ -68,16 +102,28 @@ pub(crate) const SERVICE: Type = Object(&[
     ("memswap_limit", Bytes),
     (
         "models",
-        Converted(syntax::names, &Map(&Nullable(&Object(&[("endpoint_var", Text), ("model_var", Text)])))),
+        Converted(
+            syntax::names,
+            &Map(&Nullable(&Object(&[
+                ("endpoint_var", Text),
+                ("model_var", Text),
+            ]))),
+        ),
     ),
     ("network_mode", Text),
-    ("networks", Converted(syntax::names, &Map(&Nullable(&NETWORK)))),
+    (
+        "networks",
+        Converted(syntax::names, &Map(&Nullable(&NETWORK))),
+    ),
     ("oom_kill_disable", Bool),
     ("oom_score_adj", Int(-1000, 1000)),
     ("pid", Nullable(&Text)),
     ("pids_limit", INT),
     ("platform", Text),
-    ("ports", Converted(syntax::ports, &List(&PORT, Replaced(port_key)))),
+    (
+        "ports",
+        Converted(syntax::ports, &List(&PORT, Replaced(port_key))),
+    ),
     ("post_start", List(&HOOK, Allowed)),
     ("pre_start", List(&PRE_START, Allowed)),
     ("pre_stop", List(&HOOK, Allowed)),
@@ -85,7 +131,10 @@ pub(crate) const SERVICE: Type = Object(&[
     ("profiles", SET),
     (
         "provider",
-        Object(&[("options", Map(&Converted(syntax::string_as_list, &Any))), ("type", Required(&Text))]),
+        Object(&[
+            ("options", Map(&Converted(syntax::string_as_list, &Any))),
+            ("type", Required(&Text)),
+        ]),
     ),
     ("pull_policy", Converted(syntax::pull_policy, &Text)),
     ("pull_refresh_after", Text),
@@ -93,7 +142,13 @@ pub(crate) const SERVICE: Type = Object(&[
     ("restart", Text),
     ("runtime", Text),
     ("scale", Kept(&UNSIGNED)),
-    ("secrets", List(&FILE_REFERENCE, Replaced(|item| file_target(item, "/run/secrets")))),
+    (
+        "secrets",
+        List(
+            &FILE_REFERENCE,
+            Replaced(|item| file_target(item, "/run/secrets")),
+        ),
+    ),
     ("security_opt", DISTINCT),
     ("shm_size", Bytes),
     ("stdin_open", Bool),
@@ -108,22 +163,34 @@ pub(crate) const SERVICE: Type = Object(&[
     ("user", Text),
     ("userns_mode", Text),
     ("uts", Text),
-    ("volumes", List(&Converted(syntax::mount, &MOUNT), Replaced(target))),
+    (
+        "volumes",
+        List(&Converted(syntax::mount, &MOUNT), Replaced(target)),
+    ),
     ("volumes_from", DISTINCT),
     ("working_dir", Text),
 ]);
 
-const COMMAND: Type = Kept(&Nullable(&Merged(replace, &Converted(syntax::command, &STRINGS))));
+const COMMAND: Type = Kept(&Nullable(&Merged(
+    replace,
+    &Converted(syntax::command, &STRINGS),
+)));
 const VARIABLES: Type = Converted(syntax::variables, &Pairs(Nulls::FromEnvironment));
 const STRING_OR_SET: Type = Converted(syntax::string_as_list, &SET);
 const HOSTS: Type = Converted(syntax::hosts, &List(&Text, Replaced(text)));
 const BUILD_CONTEXT: Type = Converted(syntax::build_context, &Text);
 const LIMIT: Type = Required(&Kept(&INT));
-const ULIMITS: Type = Map(&Merged(replace, &NumberOr(&Object(&[("hard", LIMIT), ("soft", LIMIT)]))));
+const ULIMITS: Type = Map(&Merged(
+    replace,
+    &NumberOr(&Object(&[("hard", LIMIT), ("soft", LIMIT)])),
+));
 const UINT32: Type = Int(0, u32::MAX as i64);
 
 const BUILD: Type = Object(&[
-    ("additional_contexts", Converted(syntax::pairs, &Map(&BUILD_CONTEXT))),
+    (
+        "additional_contexts",
+        Converted(syntax::pairs, &Map(&BUILD_CONTEXT)),
+    ),
     ("args", VARIABLES),
     ("cache_from", STRINGS),
     ("cache_to", STRINGS),
@@ -158,18 +225,34 @@ const BLKIO: Type = Object(&[
     ("device_write_bps", THROTTLES),
     ("device_write_iops", THROTTLES),
     ("weight", Int(0, 65535)),
-    ("weight_device", List(&Object(&[("path", Text), ("weight", Kept(&Int(0, 65535)))]), Allowed)),
+    (
+        "weight_device",
+        List(
+            &Object(&[("path", Text), ("weight", Kept(&Int(0, 65535)))]),
+            Allowed,
+        ),
+    ),
 ]);
 
 const FILE_REFERENCE: Type = StringAs(
     "source",
-    &Object(&[("gid", Text), ("mode", Mode), ("source", Text), ("target", Text), ("uid", Text)]),
+    &Object(&[
+        ("gid", Text),
+        ("mode", Mode),
+        ("source", Text),
+        ("target", Text),
+        ("uid", Text),
+    ]),
 );
 
 const DEPENDENCY: Type = Object(&[
     (
         "condition",
-        Required(&OneOf(&["service_started", "service_healthy", "service_completed_successfully"])),
+        Required(&OneOf(&[
+            "service_started",
+            "service_healthy",
+            "service_completed_successfully",
+        ])),
     ),
     ("required", Kept(&Bool)),
     ("restart", Bool),
@@ -181,7 +264,10 @@ const DEPLOY: Type = Object(&[
     ("mode", Text),
     ("placement", PLACEMENT),
     ("replicas", Kept(&UNSIGNED)),
-    ("resources", Object(&[("limits", LIMITS), ("reservations", RESERVATIONS)])),
+    (
+        "resources",
+        Object(&[("limits", LIMITS), ("reservations", RESERVATIONS)]),
+    ),
     ("restart_policy", RESTART_POLICY),
     ("rollback_config", UPDATE_CONFIG),
     ("update_config", UPDATE_CONFIG),
@@ -198,7 +284,13 @@ const LIMITS: Type = Object(&[("cpus", Float), ("memory", Bytes), ("pids", INT)]
 const RESERVATIONS: Type = Object(&[
     ("cpus", Float),
     ("devices", List(&DEVICE_REQUEST, Allowed)),
-    ("generic_resources", List(&Object(&[("discrete_resource_spec", DISCRETE_RESOURCE)]), Allowed)),
+    (
+        "generic_resources",
+        List(
+            &Object(&[("discrete_resource_spec", DISCRETE_RESOURCE)]),
+            Allowed,
+        ),
+    ),
     ("memory", Bytes),
 ]);
 
@@ -229,7 +321,16 @@ const UPDATE_CONFIG: Type = Object(&[
 ]);
 
 const WATCH: Type = Object(&[
-    ("action", Required(&OneOf(&["rebuild", "sync", "restart", "sync+restart", "sync+exec"]))),
+    (
+        "action",
+        Required(&OneOf(&[
+            "rebuild",
+            "sync",
+            "restart",
+            "sync+restart",
+            "sync+exec",
+        ])),
+    ),
     ("exec", HOOK),
     ("ignore", STRING_OR_SET),
     ("include", STRING_OR_SET),
@@ -238,12 +339,19 @@ const WATCH: Type = Object(&[
     ("target", Text),
 ]);
 
-const DEVICE: Type =
-    Object(&[("permissions", Text), ("source", Required(&Text)), ("target", Required(&Text))]);
+const DEVICE: Type = Object(&[
+    ("permissions", Text),
+    ("source", Required(&Text)),
+    ("target", Required(&Text)),
+]);
 
 const ENV_FILE: Type = StringAs(
     "path",
-    &Object(&[("format", OneOf(&["raw", ".env", ""])), ("path", Required(&PATH)), ("required", Kept(&Bool))]),
+    &Object(&[
+        ("format", OneOf(&["raw", ".env", ""])),
+        ("path", Required(&PATH)),
+        ("required", Kept(&Bool)),
+    ]),
 );
 
 const HEALTHCHECK: Type = Object(&[
@@ -252,7 +360,10 @@ const HEALTHCHECK: Type = Object(&[
     ("retries", Kept(&UNSIGNED)),
     ("start_interval", Kept(&Duration)),
     ("start_period", Kept(&Duration)),
-    ("test", Merged(replace, &Converted(syntax::health_test, &STRINGS))),
+    (
+        "test",
+        Merged(replace, &Converted(syntax::health_test, &STRINGS)),
+    ),
     ("timeout", Kept(&Duration)),
 ]);
 
@@ -305,14 +416,25 @@ const MOUNT: Type = Object(&[
     ("source", Text),
     ("target", Required(&Text)),
     ("tmpfs", Object(&[("mode", UINT32), ("size", Bytes)])),
-    ("type", Required(&OneOf(&["bind", "volume", "tmpfs", "cluster", "npipe", "image"]))),
-    ("volume", Object(&[("labels", LABELS), ("nocopy", Bool), ("subpath", Text)])),
+    (
+        "type",
+        Required(&OneOf(&[
+            "bind", "volume", "tmpfs", "cluster", "npipe", "image",
+        ])),
+    ),
+    (
+        "volume",
+        Object(&[("labels", LABELS), ("nocopy", Bool), ("subpath", Text)]),
+    ),
 ]);
 
 const BIND: Type = Object(&[
     ("create_host_path", Kept(&Bool)),
     ("propagation", Text),
-    ("recursive", OneOf(&["enabled", "disabled", "writable", "readonly"])),
+    (
+        "recursive",
+        OneOf(&["enabled", "disabled", "writable", "readonly"]),
+    ),
     ("selinux", OneOf(&["z", "Z"])),
 ]);
 
@@ -325,17 +447,28 @@ fn target(item: &Node) -> String {
 }
 
 fn file_target(item: &Node, directory: &str) -> String {
-    item.get("target").map_or_else(|| format!("{directory}/{}", item.text("source")), text)
+    item.get("target")
+        .map_or_else(|| format!("{directory}/{}", item.text("source")), text)
 }
 
 fn port_key(port: &Node) -> String {
-    let keys = [("host_ip", "0.0.0.0"), ("published", ""), ("target", ""), ("protocol", "tcp")];
-    keys.map(|(key, default)| port.get(key).map_or_else(|| default.to_owned(), text)).join(" ")
+    let keys = [
+        ("host_ip", "0.0.0.0"),
+        ("published", ""),
+        ("target", ""),
+        ("protocol", "tcp"),
+    ];
+    keys.map(|(key, default)| port.get(key).map_or_else(|| default.to_owned(), text))
+        .join(" ")
 }
 
 /// Drops the options of another driver.
 fn merge_logging(earlier: &mut Node, later: &mut Node) {
-    if earlier.get("driver").zip(later.get("driver")).is_some_and(|(earlier, later)| earlier != later) {
+    if earlier
+        .get("driver")
+        .zip(later.get("driver"))
+        .is_some_and(|(earlier, later)| earlier != later)
+    {
         earlier.value = Value::Null;
     }
 }

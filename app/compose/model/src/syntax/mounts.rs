@@ -8,20 +8,31 @@ use crate::node::{Map, Node, Value};
 pub(crate) fn mount(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     if let Some(text) = node.as_str() {
         *node = parse(text, node).map_err(|reason| {
-            let message = format!("invalid volume {text:?}: {reason}; write [SOURCE:]TARGET[:OPTIONS]");
+            let message =
+                format!("invalid volume {text:?}: {reason}; write [SOURCE:]TARGET[:OPTIONS]");
             Diagnostic::at(node, message)
         })?;
     }
-    if let Some(Node { value: Value::String(target), .. }) = node.get_mut("target") {
+    if let Some(Node {
+        value: Value::String(target),
+        ..
+    }) = node.get_mut("target")
+    {
         *target = clean(target);
     }
     if node.text("type") != "bind" {
         return Ok(());
     }
     let Some(source) = node.get_mut("source") else {
-        return Err(Diagnostic::at(node, "a bind mount needs a `source`; add it"));
+        return Err(Diagnostic::at(
+            node,
+            "a bind mount needs a `source`; add it",
+        ));
     };
-    let relative = source.as_str().filter(|text| !is_absolute(text)).map(str::to_owned);
+    let relative = source
+        .as_str()
+        .filter(|text| !is_absolute(text))
+        .map(str::to_owned);
     path(origin, source)?;
     if let Some(relative) = relative {
         node.set("#relative", relative);
@@ -31,7 +42,9 @@ pub(crate) fn mount(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
 
 /// Converts `SOURCE[:TARGET[:PERMISSIONS]]`.
 pub(crate) fn device(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    let Some(text) = node.as_str().map(str::to_owned) else { return Ok(()) };
+    let Some(text) = node.as_str().map(str::to_owned) else {
+        return Ok(());
+    };
     let (source, target, permissions) = match Vec::from_iter(text.split(':'))[..] {
         [source] => (source, "", "rwm"),
         [source, target] => (source, target, "rwm"),
@@ -50,7 +63,11 @@ pub(crate) fn device(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
 
 fn parse(text: &str, item: &Node) -> Result<Node, &'static str> {
     let mut mount = item.with(Value::Null);
-    let sections = if text.len() <= 2 { vec![text] } else { split(text) };
+    let sections = if text.len() <= 2 {
+        vec![text]
+    } else {
+        split(text)
+    };
     let (source, target, options) = match sections[..] {
         _ if sections.contains(&"") => return Err("a part is empty"),
         [target] => ("", target, ""),
@@ -58,7 +75,8 @@ fn parse(text: &str, item: &Node) -> Result<Node, &'static str> {
         [source, target, options] => (source, target, options),
         _ => return Err("it has too many colons"),
     };
-    let is_path = source.starts_with(['.', '/', '~']) || source.starts_with("\\\\") || source.contains(':');
+    let is_path =
+        source.starts_with(['.', '/', '~']) || source.starts_with("\\\\") || source.contains(':');
     let kind = if is_path { "bind" } else { "volume" };
     mount.set("type", kind);
     mount.set("target", target);

@@ -9,7 +9,9 @@ use crate::node::{Node, Value};
 
 /// Converts the items of `ports`. A range of container ports becomes one item for each port.
 pub(crate) fn ports(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
-    let Value::List(items) = &mut node.value else { return Ok(()) };
+    let Value::List(items) = &mut node.value else {
+        return Ok(());
+    };
     for item in std::mem::take(items) {
         let Some(text) = item.scalar_text() else {
             items.push(item);
@@ -17,9 +19,14 @@ pub(crate) fn ports(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
         };
         let ports = parse(&text, &item).map_err(|reason| {
             let syntax = "[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]";
-            Diagnostic::at(&item, format!("invalid port {text:?}: {reason}; write {syntax}"))
+            Diagnostic::at(
+                &item,
+                format!("invalid port {text:?}: {reason}; write {syntax}"),
+            )
         })?;
-        origin.cx.allocate(ports.iter().map(Node::size).sum(), &item.location)?;
+        origin
+            .cx
+            .allocate(ports.iter().map(Node::size).sum(), &item.location)?;
         items.extend(ports);
     }
     Ok(())
@@ -27,9 +34,10 @@ pub(crate) fn ports(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
 
 pub(crate) fn ip_address(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     match node.as_str() {
-        Some(text) if text.parse::<IpAddr>().is_err() => {
-            Err(Diagnostic::at(node, format!("{text:?} is not an IP address; correct it, or remove the key")))
-        }
+        Some(text) if text.parse::<IpAddr>().is_err() => Err(Diagnostic::at(
+            node,
+            format!("{text:?} is not an IP address; correct it, or remove the key"),
+        )),
         _ => Ok(()),
     }
 }
@@ -46,14 +54,21 @@ fn parse(text: &str, item: &Node) -> Result<Vec<Node>, &'static str> {
     if !address.is_empty() && address.parse::<IpAddr>().is_err() {
         return Err("the address is not an IP address");
     }
-    let mut targets = range(target).ok_or("the container's port is not a number up to 65535, or a range")?;
+    let mut targets =
+        range(target).ok_or("the container's port is not a number up to 65535, or a range")?;
     let published = match published {
         "" => None,
-        _ => Some(range(published).ok_or("the published port is not a number up to 65535, or a range")?),
+        _ => Some(
+            range(published).ok_or("the published port is not a number up to 65535, or a range")?,
+        ),
     };
     let first = *targets.start();
     let count = targets.len();
-    if count > 1 && published.as_ref().is_some_and(|published| published.len() != count) {
+    if count > 1
+        && published
+            .as_ref()
+            .is_some_and(|published| published.len() != count)
+    {
         return Err("the ranges have different lengths");
     }
     let mut sorted = Vec::from_iter(&mut targets);

@@ -1,7 +1,7 @@
 //! `orlop backup restore-data`: gives claims or an App the data of a backup.
 
-use api::names::is_dns1123_subdomain;
 use admin_types::restore::RestoreLock;
+use api::names::is_dns1123_subdomain;
 use backup::Restore;
 use backup_core::data_request::DataRequest;
 use clap::Args;
@@ -36,14 +36,24 @@ pub struct RestoreDataArgs {
 
 /// Runs `orlop backup restore-data`.
 pub async fn run(arguments: &RestoreDataArgs) -> Result<()> {
-    let namespace = CliSession::open(&arguments.common.connection, "orlop").await?.namespace.clone();
+    let namespace = CliSession::open(&arguments.common.connection, "orlop")
+        .await?
+        .namespace
+        .clone();
     let request = arguments.request(&namespace).map_err(local_error)?;
-    let common =
-        CommonRestoreArgs { overwrite: true, ..arguments.common.continuing(&request.to_namespace).await? };
+    let common = CommonRestoreArgs {
+        overwrite: true,
+        ..arguments.common.continuing(&request.to_namespace).await?
+    };
 
     let is_default = common.backup.is_none();
     let work = move |restore: &Restore| {
-        backup::restore_data(restore, &objects_for(restore, &request.namespace)?, &request, is_default)
+        backup::restore_data(
+            restore,
+            &objects_for(restore, &request.namespace)?,
+            &request,
+            is_default,
+        )
     };
     common.run(Some(namespace), work).await
 }
@@ -60,18 +70,28 @@ impl RestoreDataArgs {
         };
         for target in &self.targets {
             match target.split_once('/') {
-                Some(("pvc" | "persistentvolumeclaim" | PersistentVolumeClaim::URL_PATH_SEGMENT, name)) => {
+                Some((
+                    "pvc" | "persistentvolumeclaim" | PersistentVolumeClaim::URL_PATH_SEGMENT,
+                    name,
+                )) => {
                     request.claims.insert(name.to_owned());
                 }
-                Some(("app" | APPS, name)) if self.targets.len() == 1 => request.app = Some(name.to_owned()),
+                Some(("app" | APPS, name)) if self.targets.len() == 1 => {
+                    request.app = Some(name.to_owned())
+                }
                 _ => {
-                    anyhow::bail!("cannot restore {target}; name claims as pvc/NAME, or one App as app/NAME")
+                    anyhow::bail!(
+                        "cannot restore {target}; name claims as pvc/NAME, or one App as app/NAME"
+                    )
                 }
             }
         }
 
         if let Some(name) = &self.to_claim {
-            anyhow::ensure!(request.claims.len() == 1, "--to-claim needs exactly one pvc/NAME");
+            anyhow::ensure!(
+                request.claims.len() == 1,
+                "--to-claim needs exactly one pvc/NAME"
+            );
             anyhow::ensure!(
                 is_dns1123_subdomain(name),
                 "--to-claim: {name:?} is not a valid name of a claim"
@@ -90,7 +110,13 @@ impl CommonRestoreArgs {
         let session = CliSession::open(&self.connection, "orlop").await?;
         let stored = session.client.get_opt::<Namespace>(None, namespace).await?;
         let unfinished = RestoreLock::of(&serde_json::json!(stored)).map(|lock| lock.backup);
-        Ok(Self { backup: self.backup.clone().or(unfinished.filter(|id| !id.is_empty())), ..self.clone() })
+        Ok(Self {
+            backup: self
+                .backup
+                .clone()
+                .or(unfinished.filter(|id| !id.is_empty())),
+            ..self.clone()
+        })
     }
 }
 
@@ -102,18 +128,27 @@ mod tests {
 
     /// Returns the command that continues the restore of a command line, or the error.
     fn continued(line: &str) -> String {
-        let command = RestoreDataArgs::augment_args(clap::Command::new("test").no_binary_name(true));
+        let command =
+            RestoreDataArgs::augment_args(clap::Command::new("test").no_binary_name(true));
         let line = format!("{line} --repository /backups --key-file key");
         let arguments =
             RestoreDataArgs::from_arg_matches(&command.get_matches_from(line.split(' '))).unwrap();
-        arguments.request("shop").map_or_else(|error| error.to_string(), |it| it.command()[2..].join(" "))
+        arguments
+            .request("shop")
+            .map_or_else(|error| error.to_string(), |it| it.command()[2..].join(" "))
     }
 
     #[test]
     fn targets_are_claims_or_one_app() {
         assert_eq!(continued("pvc/b pvc/a"), "pvc/a pvc/b -n shop");
-        assert_eq!(continued("pvc/a --to-claim b"), "pvc/a -n shop --to-claim=b");
-        assert_eq!(continued("app/web --to-namespace test"), "app/web -n shop --to-namespace=test");
+        assert_eq!(
+            continued("pvc/a --to-claim b"),
+            "pvc/a -n shop --to-claim=b"
+        );
+        assert_eq!(
+            continued("app/web --to-namespace test"),
+            "app/web -n shop --to-namespace=test"
+        );
         assert!(continued("app/web pvc/a").contains("one App"));
         assert!(continued("app/web --to-claim b").contains("exactly one"));
     }

@@ -52,21 +52,31 @@ pub async fn run(arguments: &NodeAddArgs) -> Result<()> {
 /// Parses the value of `--label`.
 pub(super) fn parse_label(text: &str) -> std::result::Result<(String, String), &'static str> {
     let is_valid = |(key, value): &(&str, &str)| is_qualified_name(key) && is_label_value(value);
-    let (key, value) = text.split_once('=').filter(is_valid).ok_or("expected a label such as disk=ssd")?;
+    let (key, value) = text
+        .split_once('=')
+        .filter(is_valid)
+        .ok_or("expected a label such as disk=ssd")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
 /// Returns the arguments for each host. Their `further` has the hosts that come after it.
 fn split(arguments: &NodeAddArgs) -> Result<Vec<NodeAddArgs>> {
     if !arguments.further.is_empty() && (arguments.name.is_some() || arguments.address.is_some()) {
-        return message("--name and --address apply to one host; add that host with a command of its own");
+        return message(
+            "--name and --address apply to one host; add that host with a command of its own",
+        );
     }
 
     let mut hosts = vec![arguments.clone()];
     for (index, destination) in arguments.further.iter().enumerate() {
         let destination = destination.clone();
         let further = arguments.further[index + 1..].to_vec();
-        hosts.push(NodeAddArgs { destination, further, new_cluster: false, ..arguments.clone() });
+        hosts.push(NodeAddArgs {
+            destination,
+            further,
+            new_cluster: false,
+            ..arguments.clone()
+        });
     }
     Ok(hosts)
 }
@@ -82,11 +92,17 @@ fn check_all(hosts: &[NodeAddArgs], facts: &[&HostFacts], cluster: Option<&Clust
         }
 
         let destination = &host.destination;
-        let request = Request { is_server: host.server, name: None };
+        let request = Request {
+            is_server: host.server,
+            name: None,
+        };
         let plan = add_plan::plan(request, facts, cluster.or((index > 0).then_some(&empty)));
-        let plan = plan.map_err(|error| Error::Message(format!("{destination}: {}", describe(&error))))?;
+        let plan =
+            plan.map_err(|error| Error::Message(format!("{destination}: {}", describe(&error))))?;
         if !names.insert(plan.node) {
-            return message(format!("{destination} has the name of another host; add it alone, with --name"));
+            return message(format!(
+                "{destination} has the name of another host; add it alone, with --name"
+            ));
         }
     }
     Ok(())
@@ -107,7 +123,9 @@ fn choose_cidrs(
     }
 
     let networks = Vec::from_iter(facts.iter().copied().flat_map(host_networks));
-    arguments.cidrs.choose(&UserConfig::parse(&facts[0].file("config"))?, &networks)
+    arguments
+        .cidrs
+        .choose(&UserConfig::parse(&facts[0].file("config"))?, &networks)
 }
 
 #[cfg(test)]
@@ -128,10 +146,15 @@ mod tests {
 
     #[test]
     fn all_hosts_get_the_labels_and_only_the_first_creates_a_cluster() {
-        let all = hosts("add a b --new-cluster --label disk=ssd,node-role.kubernetes.io/build=").unwrap();
-        let summary = |it: &NodeAddArgs| format!("{} {} {}", it.destination, it.new_cluster, it.label.len());
+        let all =
+            hosts("add a b --new-cluster --label disk=ssd,node-role.kubernetes.io/build=").unwrap();
+        let summary =
+            |it: &NodeAddArgs| format!("{} {} {}", it.destination, it.new_cluster, it.label.len());
 
-        assert_eq!(Vec::from_iter(all.iter().map(summary)), ["a true 2", "b false 2"]);
+        assert_eq!(
+            Vec::from_iter(all.iter().map(summary)),
+            ["a true 2", "b false 2"]
+        );
         assert!(hosts("add a b --name c").is_err());
         assert!(Line::try_parse_from(["add", "a", "--label", "disk=!"]).is_err());
     }

@@ -17,8 +17,10 @@ use crate::node::cluster::{Cluster, describe};
 use crate::node::host::{EXECUTABLE, Role};
 
 /// Script that replaces the agent with a server. It is one script, so that a lost connection does not stop it halfway.
-pub const SCRIPT: &str =
-    concat!(include_str!("../scripts/promote.sh"), include_str!("../scripts/install.sh"));
+pub const SCRIPT: &str = concat!(
+    include_str!("../scripts/promote.sh"),
+    include_str!("../scripts/install.sh")
+);
 /// Value of [`PROMOTION_ANNOTATION`] for a node that stays cordoned.
 const CORDONED: &str = "cordoned";
 
@@ -35,10 +37,18 @@ pub async fn finish(client: &Client, cluster: &Cluster, name: &str) -> Result<()
     Ok(())
 }
 
-async fn annotate(client: &Client, name: &str, value: Option<&str>, is_cordoned: bool) -> Result<()> {
+async fn annotate(
+    client: &Client,
+    name: &str,
+    value: Option<&str>,
+    is_cordoned: bool,
+) -> Result<()> {
     let metadata = json!({"annotations": {PROMOTION_ANNOTATION: value}});
-    let body = json!({"metadata": metadata, "spec": {"unschedulable": is_cordoned.then_some(true)}});
-    client.patch::<Node>(None, name, &Patch::new(PatchType::Merge, body)).await?;
+    let body =
+        json!({"metadata": metadata, "spec": {"unschedulable": is_cordoned.then_some(true)}});
+    client
+        .patch::<Node>(None, name, &Patch::new(PatchType::Merge, body))
+        .await?;
     Ok(())
 }
 
@@ -53,13 +63,21 @@ impl Addition<'_> {
     }
 
     /// Checks the host, and drains its node. Returns the executable, which stays, and the configuration of the server.
-    pub(super) async fn prepare_promotion(&mut self, cluster: &Cluster) -> Result<(&'static str, String)> {
+    pub(super) async fn prepare_promotion(
+        &mut self,
+        cluster: &Cluster,
+    ) -> Result<(&'static str, String)> {
         let config = self.check_with(EXECUTABLE, Some(cluster)).await?;
         let name = &self.plan.node;
-        let Some(node) = cluster.node(name) else { return Ok((EXECUTABLE, config)) };
+        let Some(node) = cluster.node(name) else {
+            return Ok((EXECUTABLE, config));
+        };
 
         let session = CliSession::open(&self.arguments.cluster.global(), "orlop").await?;
-        let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+        let is_cordoned = node
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.unschedulable == Some(true));
         // After an interruption, the annotation has the state before it.
         let value = annotation(cluster, name).unwrap_or(if is_cordoned { CORDONED } else { "" });
         annotate(&session.client, name, Some(value), true).await?;

@@ -84,8 +84,17 @@ fn server_count(previous: usize, hosts: usize) -> usize {
 }
 
 /// Checks all hosts, and prints the plan. Unless this is a dry run, then installs those that are not installed yet.
-pub async fn install(arguments: &HostsArgs, source: &Source<'_>, dry_run: bool) -> Result<Option<Installed>> {
-    let all = Vec::from_iter(arguments.destinations.iter().map(|it| arguments.for_host(it, source)));
+pub async fn install(
+    arguments: &HostsArgs,
+    source: &Source<'_>,
+    dry_run: bool,
+) -> Result<Option<Installed>> {
+    let all = Vec::from_iter(
+        arguments
+            .destinations
+            .iter()
+            .map(|it| arguments.for_host(it, source)),
+    );
     let mut hosts = Vec::new();
     let result = match check(&all, source, &mut hosts).await {
         Ok(_) if dry_run => Ok(None),
@@ -108,36 +117,59 @@ async fn check<'a>(
     existing_cluster(&all[0]).await?;
     hosts.push(Host::connect(&all[0], true).await?);
     let previous = hosts[0].restore();
-    let id = source.backup.or(previous.as_deref().and_then(|name| name.split(' ').next()));
+    let id = source
+        .backup
+        .or(previous.as_deref().and_then(|name| name.split(' ').next()));
     let backup = hosts[0].describe(source, id).await?;
 
     let servers = server_count(backup.servers.len(), all.len());
     for (index, arguments) in all.iter().enumerate().skip(1) {
         hosts.push(Host::connect(arguments, index < servers).await?);
         if index < servers {
-            hosts[index].describe(source, Some(backup.id.as_str())).await?;
+            hosts[index]
+                .describe(source, Some(backup.id.as_str()))
+                .await?;
         }
     }
 
     // The original and other restores have the same CA, so only the name tells them from this one.
-    let name = [vec![backup.id.clone()], source.mode.flags(), vec![format!("on {}", all[0].destination)]]
-        .concat()
-        .join(" ");
+    let name = [
+        vec![backup.id.clone()],
+        source.mode.flags(),
+        vec![format!("on {}", all[0].destination)],
+    ]
+    .concat()
+    .join(" ");
     for (index, host) in hosts.iter().enumerate() {
-        let Addition { arguments, plan, facts, .. } = &host.addition;
+        let Addition {
+            arguments,
+            plan,
+            facts,
+            ..
+        } = &host.addition;
         let is_own = |ca: &str| {
-            previous.is_some() && host.restore().as_ref() == Some(&name) && is_same_cluster(ca, &backup.ca)
+            previous.is_some()
+                && host.restore().as_ref() == Some(&name)
+                && is_same_cluster(ca, &backup.ca)
         };
         if facts.installation()?.is_some_and(|it| !is_own(&it.ca)) {
             return Err(host.in_use());
         }
-        if hosts[..index].iter().any(|other| other.addition.plan.node == plan.node) {
+        if hosts[..index]
+            .iter()
+            .any(|other| other.addition.plan.node == plan.node)
+        {
             return message(format!(
                 "two hosts have the name {}; change the host name of {}",
                 plan.node, arguments.destination
             ));
         }
-        report!("{} becomes {} {}", arguments.destination, plan.role.name(), plan.node);
+        report!(
+            "{} becomes {} {}",
+            arguments.destination,
+            plan.role.name(),
+            plan.node
+        );
     }
 
     let connection = all[0].cluster.global();
@@ -167,9 +199,15 @@ async fn start(
     arguments: &HostsArgs,
 ) -> Result<Installed> {
     let names = Vec::from_iter(hosts.iter().map(|host| host.addition.plan.node.clone()));
-    let Host { addition: first, new } = &mut hosts[0];
-    first.restore =
-        vec![source.target.recovery_file(), format!("--backup={}", backup.id), "--unfinished".to_owned()];
+    let Host {
+        addition: first,
+        new,
+    } = &mut hosts[0];
+    first.restore = vec![
+        source.target.recovery_file(),
+        format!("--backup={}", backup.id),
+        "--unfinished".to_owned(),
+    ];
     first.restore.extend(source.mode.flags());
     first.start(new.take(), None).await?;
     super::unit::wait_for_first_server(&mut first.shell, arguments.deadline()).await?;
@@ -177,14 +215,32 @@ async fn start(
     first.client = Some(client.clone());
 
     // A host cannot join under the name of a Node. A server is never taken over.
-    let is_replaced = |name: &str| names.iter().chain(backup.servers.keys()).any(|it| it == name);
+    let is_replaced = |name: &str| {
+        names
+            .iter()
+            .chain(backup.servers.keys())
+            .any(|it| it == name)
+    };
     let cluster = wait(&client, arguments.deadline(), &|_| None).await?;
-    for node in cluster.nodes.iter().filter(|node| is_unreported(node) && is_replaced(node.name())) {
-        client.delete::<Node>(None, node.name(), &DeleteOptions::default()).await?;
+    for node in cluster
+        .nodes
+        .iter()
+        .filter(|node| is_unreported(node) && is_replaced(node.name()))
+    {
+        client
+            .delete::<Node>(None, node.name(), &DeleteOptions::default())
+            .await?;
     }
     // The agent of this server may have joined as the Node that was just deleted. It joins again after a restart.
     if backup.nodes.contains(&names[0]) && cluster.node(&names[0]).is_none_or(is_unreported) {
-        first.shell.check("restart orlop", "systemctl restart orlop-server.service", &[]).await?;
+        first
+            .shell
+            .check(
+                "restart orlop",
+                "systemctl restart orlop-server.service",
+                &[],
+            )
+            .await?;
     }
     report!("{}", first.verify_or_explain().await?);
     first.clean_up().await?;
@@ -195,7 +251,11 @@ async fn start(
     if source.mode.take_over_nodes {
         report!("waiting for the nodes of the original");
         let missing = |cluster: &Cluster| {
-            let name = cluster.nodes.iter().find(|node| is_unreported(node))?.name();
+            let name = cluster
+                .nodes
+                .iter()
+                .find(|node| is_unreported(node))?
+                .name();
             Some(format!(
                 "node {name} has not returned; see `orlop why node/{name}`, or run `orlop delete node {name}` if it is lost. Then repeat this command"
             ))
@@ -203,8 +263,15 @@ async fn start(
         wait(&client, arguments.deadline(), &missing).await?;
     }
 
-    let addresses = hosts.iter().map(|host| host.addition.address.clone()).collect();
-    Ok(Installed { client, backup, addresses })
+    let addresses = hosts
+        .iter()
+        .map(|host| host.addition.address.clone())
+        .collect();
+    Ok(Installed {
+        client,
+        backup,
+        addresses,
+    })
 }
 
 /// Waits until the cluster answers, and nothing is `missing`.
@@ -214,7 +281,9 @@ async fn wait(
     missing: &dyn Fn(&Cluster) -> Option<String>,
 ) -> Result<Cluster> {
     loop {
-        let result = Cluster::read(client).await.and_then(|it| missing(&it).map_or(Ok(it), message));
+        let result = Cluster::read(client)
+            .await
+            .and_then(|it| missing(&it).map_or(Ok(it), message));
         if result.is_ok() || Instant::now() >= deadline {
             return result;
         }
@@ -232,7 +301,11 @@ impl HostsArgs {
 
     fn for_host(&self, destination: &Destination, source: &Source<'_>) -> NodeAddArgs {
         let mut cluster = self.cluster.clone();
-        cluster.context = cluster.context.or(source.mode.mode().is_test().then(|| TEST_CONTEXT.to_owned()));
+        cluster.context = cluster.context.or(source
+            .mode
+            .mode()
+            .is_test()
+            .then(|| TEST_CONTEXT.to_owned()));
         NodeAddArgs {
             destination: destination.clone(),
             further: Vec::new(),
@@ -263,7 +336,14 @@ impl<'a> Host<'a> {
                 port: it.server.map_or(0, |it| it.port),
                 is_installed: true,
             },
-            None => add_plan::plan(Request { is_server, name: None }, &facts, Some(&Cluster::default()))?,
+            None => add_plan::plan(
+                Request {
+                    is_server,
+                    name: None,
+                },
+                &facts,
+                Some(&Cluster::default()),
+            )?,
         };
         let addition = Addition {
             arguments,
@@ -277,7 +357,10 @@ impl<'a> Host<'a> {
             cidrs: Vec::new(),
         };
 
-        let mut host = Host { addition, new: None };
+        let mut host = Host {
+            addition,
+            new: None,
+        };
         if host.addition.plan.is_installed && host.restore().is_none() {
             return Err(host.in_use());
         }
@@ -288,11 +371,15 @@ impl<'a> Host<'a> {
     /// Returns the name of the restore that has installed the host.
     fn restore(&self) -> Option<String> {
         let config = self.addition.facts.file("config");
-        host_config::restore_of(&config).filter(|_| self.addition.plan.is_installed).map(str::to_owned)
+        host_config::restore_of(&config)
+            .filter(|_| self.addition.plan.is_installed)
+            .map(str::to_owned)
     }
 
     fn in_use(&self) -> Error {
-        let Addition { arguments, plan, .. } = &self.addition;
+        let Addition {
+            arguments, plan, ..
+        } = &self.addition;
         let advice = self.restore().map(|name| {
             format!(". To continue its restore, name the same backup, flags and first host: {name}")
         });
@@ -310,16 +397,21 @@ impl<'a> Host<'a> {
 
     /// Reads a backup on the host.
     async fn describe(&mut self, source: &Source<'_>, id: Option<&str>) -> Result<Description> {
-        let script =
-            format!(r#"{TARGET_VARIABLE}="$2" "$1" backup inspect --describe ${{3:+--backup "$3"}}"#);
+        let script = format!(
+            r#"{TARGET_VARIABLE}="$2" "$1" backup inspect --describe ${{3:+--backup "$3"}}"#
+        );
         let recovery_file = source.target.recovery_file();
         let arguments = [self.executable(), recovery_file.as_str(), id.unwrap_or("")];
         let output = self.addition.shell.run(&script, &arguments).await?;
         if !output.is_success {
-            let is_missing = source.target.location.is_directory() && output.text.contains("does not exist");
+            let is_missing =
+                source.target.location.is_directory() && output.text.contains("does not exist");
             let advice = if is_missing { DIRECTORY_ADVICE } else { "" };
             let host = &self.addition.arguments.destination;
-            return message(format!("cannot read the backup on {host}:\n{}{advice}", output.text));
+            return message(format!(
+                "cannot read the backup on {host}:\n{}{advice}",
+                output.text
+            ));
         }
         serde_json::from_str(output.text.lines().last().unwrap_or("")).map_err(local_error)
     }
@@ -343,14 +435,18 @@ impl<'a> Host<'a> {
         let addition = &mut self.addition;
         // The unit of an interrupted command may have joined since the first checks.
         addition.facts = HostFacts::read(&mut addition.shell).await?;
-        let request = Request { is_server: addition.plan.role == Role::Server, name: None };
+        let request = Request {
+            is_server: addition.plan.role == Role::Server,
+            name: None,
+        };
         addition.plan = add_plan::plan(request, &addition.facts, Some(&cluster))?;
         addition.client = Some(client.clone());
 
         let mut new = self.new.take().filter(|_| !addition.plan.is_installed);
         if let Some((executable, config)) = &mut new {
             let joining = addition.check_with(executable, Some(&cluster)).await?;
-            *config = host_config::with_restore(&joining, host_config::restore_of(config).unwrap_or(""));
+            *config =
+                host_config::with_restore(&joining, host_config::restore_of(config).unwrap_or(""));
         }
         let result = addition.start_and_verify(new, Some(&cluster)).await;
         let cleaned = addition.clean_up().await;
@@ -365,7 +461,19 @@ mod tests {
 
     #[test]
     fn servers_are_as_many_as_before_and_never_two() {
-        let counts = [(0, 1), (1, 3), (2, 2), (3, 2), (3, 3), (3, 6), (5, 4), (5, 5)];
-        assert_eq!(counts.map(|(previous, hosts)| server_count(previous, hosts)), [1, 1, 1, 1, 3, 3, 3, 5]);
+        let counts = [
+            (0, 1),
+            (1, 3),
+            (2, 2),
+            (3, 2),
+            (3, 3),
+            (3, 6),
+            (5, 4),
+            (5, 5),
+        ];
+        assert_eq!(
+            counts.map(|(previous, hosts)| server_count(previous, hosts)),
+            [1, 1, 1, 1, 3, 3, 3, 5]
+        );
     }
 }

@@ -35,9 +35,14 @@ impl UnitWatch {
     /// Fails if the unit of the role has stopped, or keeps exiting.
     pub async fn check(&mut self, shell: &mut Shell, role: Role) -> Result<()> {
         let script = r#"systemctl show -p ActiveState,NRestarts "orlop-$1.service""#;
-        let properties = shell.check("read the state of the unit", script, &[role.name()]).await?;
+        let properties = shell
+            .check("read the state of the unit", script, &[role.name()])
+            .await?;
         if self.has_failed(&HostFacts::parse(&properties)) {
-            return message(format!("orlop-{} has stopped, or keeps exiting", role.name()));
+            return message(format!(
+                "orlop-{} has stopped, or keeps exiting",
+                role.name()
+            ));
         }
         Ok(())
     }
@@ -47,7 +52,8 @@ impl UnitWatch {
         let restarts = properties.get("NRestarts").parse::<u64>().unwrap_or(0);
         let earlier = self.0.map_or(restarts, |lowest| lowest.min(restarts));
         self.0 = Some(earlier);
-        restarts - earlier >= MAX_RESTARTS || matches!(properties.get("ActiveState"), "failed" | "inactive")
+        restarts - earlier >= MAX_RESTARTS
+            || matches!(properties.get("ActiveState"), "failed" | "inactive")
     }
 }
 
@@ -59,7 +65,9 @@ mod tests {
     fn only_new_restarts_or_a_stop_end_the_wait() {
         let mut unit = UnitWatch::default();
         let mut is_running = |state: &str, restarts: u64| {
-            !unit.has_failed(&HostFacts::parse(&format!("ActiveState={state}\nNRestarts={restarts}")))
+            !unit.has_failed(&HostFacts::parse(&format!(
+                "ActiveState={state}\nNRestarts={restarts}"
+            )))
         };
 
         assert!(is_running("active", 100));

@@ -14,8 +14,14 @@ pub fn section(observation: &Observation) -> Reading<Section> {
     let summary = match (record.receivers.join(", "), record.silences) {
         (receivers, _) if receivers.is_empty() => "no receiver".to_owned(),
         (receivers, 0) => format!("{} firing, to {receivers}", record.firing),
-        (receivers, silences) => format!("{} firing, to {receivers}; silences: {silences}", record.firing),
+        (receivers, silences) => format!(
+            "{} firing, to {receivers}; silences: {silences}",
+            record.firing
+        ),
     };
     let is_neutral = record.firing > 0 || record.silences > 0;
-    Ok(Section { is_neutral, ..Section::new(summary, super::findings(observation, "alerts")) })
+    Ok(Section {
+        is_neutral,
+        ..Section::new(summary, super::findings(observation, "alerts"))
+    })
 }

@@ -11,21 +11,34 @@ use crate::status::report::{Health, Section};
 pub fn section(observation: &Observation) -> Reading<Section> {
     let server = &observation.server;
     let mut section = Section::new("", super::findings(observation, "certificates"));
-    let of_others = section.findings.iter().filter(|it| it.kind != "Key").map(|it| it.health).max();
+    let of_others = section
+        .findings
+        .iter()
+        .filter(|it| it.kind != "Key")
+        .map(|it| it.health)
+        .max();
 
-    let ca = server.ca_bundle.iter().find_map(validity).map(|(_, end)| expiry::text(end, server.now));
+    let ca = server
+        .ca_bundle
+        .iter()
+        .find_map(validity)
+        .map(|(_, end)| expiry::text(end, server.now));
     let mut parts = vec![format!("CA {}", ca.as_deref().unwrap_or("unknown"))];
     if let Some(pem) = &observation.own_certificate {
         let (health, text) = match validity(pem) {
-            Some((start, end)) => {
-                (expiry::verdict(start, end, server.now).into(), expiry::text(end, server.now))
-            }
+            Some((start, end)) => (
+                expiry::verdict(start, end, server.now).into(),
+                expiry::text(end, server.now),
+            ),
             None => (Health::Problem, "is not a valid certificate".to_owned()),
         };
         parts.push(format!("your certificate {text}"));
-        let finding =
-            health.finding("CertificateExpiry", text).about(&ObjectId::part("Certificate", "client"));
-        section.findings.extend((health != Health::Healthy).then_some(finding));
+        let finding = health
+            .finding("CertificateExpiry", text)
+            .about(&ObjectId::part("Certificate", "client"));
+        section
+            .findings
+            .extend((health != Health::Healthy).then_some(finding));
     }
     match of_others {
         Some(Health::Problem) => parts.push("others have problems".to_owned()),
@@ -45,16 +58,31 @@ pub fn section(observation: &Observation) -> Reading<Section> {
 fn table(keys: &KeyringStatus) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     if let Some((name, end)) = keys.certificates.iter().min_by_key(|(_, end)| *end) {
-        rows.push(vec![format!("next expiry of a server or node certificate: {name}, at {end:.0}")]);
+        rows.push(vec![format!(
+            "next expiry of a server or node certificate: {name}, at {end:.0}"
+        )]);
     }
 
-    for (name, key) in
-        [("ca", &keys.ca), ("service-account", &keys.token_key), ("encryption", &keys.store_key)]
-    {
-        let mut steps = Vec::from_iter(key.next.iter().map(|next| format!("next key {next} announced")));
-        steps.extend(key.retired.iter().map(|(id, until)| format!("old key {id} valid until {until:.0}")));
+    for (name, key) in [
+        ("ca", &keys.ca),
+        ("service-account", &keys.token_key),
+        ("encryption", &keys.store_key),
+    ] {
+        let mut steps = Vec::from_iter(
+            key.next
+                .iter()
+                .map(|next| format!("next key {next} announced")),
+        );
+        steps.extend(
+            key.retired
+                .iter()
+                .map(|(id, until)| format!("old key {id} valid until {until:.0}")),
+        );
         if !steps.is_empty() {
-            rows.push(vec![format!("rotation of the {name} key: {}", steps.join("; "))]);
+            rows.push(vec![format!(
+                "rotation of the {name} key: {}",
+                steps.join("; ")
+            )]);
         }
     }
     rows

@@ -12,10 +12,16 @@ pub fn section(observation: &Observation) -> Reading<Section> {
         Verdict::Broken => format!("{} is not running", finding.object.name),
         _ => format!("{} is unknown", finding.object.name),
     };
-    let states: Vec<String> = super::found(observation, "components")?.into_iter().map(state).collect();
+    let states: Vec<String> = super::found(observation, "components")?
+        .into_iter()
+        .map(state)
+        .collect();
     if states.is_empty() {
         return Err(super::forbidden("the components"));
     }
 
-    Ok(Section::new(states.join(", "), super::findings(observation, "components")))
+    Ok(Section::new(
+        states.join(", "),
+        super::findings(observation, "components"),
+    ))
 }

@@ -24,16 +24,31 @@ pub fn exists(observation: &Observation) -> bool {
 /// Evaluates the reports of the nodes.
 pub fn evaluate(observation: &Observation) -> Reading<Network> {
     let status = observation.server.network.as_ref().map_err(Clone::clone)?;
-    let members = observation.server.members.iter().flat_map(|members| &members.list);
-    let voters: Vec<String> = members.filter(|it| it.role == "voter").map(|it| it.name.clone()).collect();
+    let members = observation
+        .server
+        .members
+        .iter()
+        .flat_map(|members| &members.list);
+    let voters: Vec<String> = members
+        .filter(|it| it.role == "voter")
+        .map(|it| it.name.clone())
+        .collect();
     let down = super::nodes::not_ready(observation)?;
     Ok(Network::of(status, &voters, &|name| down.contains(name)))
 }
 
 /// Shows the paths between the nodes.
 pub fn section(observation: &Observation) -> Reading<Section> {
-    let Network { hosts, pairs, quorum, .. } = evaluate(observation)?;
-    let mut findings: Vec<Finding> = super::found(observation, KEY)?.into_iter().map(with_advice).collect();
+    let Network {
+        hosts,
+        pairs,
+        quorum,
+        ..
+    } = evaluate(observation)?;
+    let mut findings: Vec<Finding> = super::found(observation, KEY)?
+        .into_iter()
+        .map(with_advice)
+        .collect();
     for host in hosts.iter().filter(|host| host.is_down) {
         let finding = Health::Unknown.finding("NodeDown", "is down, so its paths are not checked");
         findings.push(finding.about(&ObjectId::new("", "Node", "", &host.name)));
@@ -43,14 +58,22 @@ pub fn section(observation: &Observation) -> Reading<Section> {
     for pair in &pairs {
         *states.entry(pair.state).or_default() += 1;
     }
-    let paths: Vec<String> =
-        states.iter().map(|(state, count)| format!("{count} {}", state.as_str())).collect();
+    let paths: Vec<String> = states
+        .iter()
+        .map(|(state, count)| format!("{count} {}", state.as_str()))
+        .collect();
     let parts = [
-        Some(if hosts.len() == 1 { "1 host".to_owned() } else { format!("{} hosts", hosts.len()) }),
+        Some(if hosts.len() == 1 {
+            "1 host".to_owned()
+        } else {
+            format!("{} hosts", hosts.len())
+        }),
         (!paths.is_empty()).then(|| format!("paths: {}", paths.join(", "))),
         match quorum {
             Quorum::Tolerant => Some("the quorum depends on no single host".to_owned()),
-            Quorum::DependsOn(servers) => Some(format!("the quorum depends on {}", servers.join(" and "))),
+            Quorum::DependsOn(servers) => {
+                Some(format!("the quorum depends on {}", servers.join(" and ")))
+            }
             Quorum::Unknown => None,
         },
     ];
@@ -67,16 +90,25 @@ pub fn section(observation: &Observation) -> Reading<Section> {
 
 fn with_advice(found: &explain_types::Finding) -> Finding {
     let mut finding = Finding::from(found);
-    finding.message.extend(found.fixes.first().map(|fix| format!("; {}", fix.summary)));
+    finding
+        .message
+        .extend(found.fixes.first().map(|fix| format!("; {}", fix.summary)));
     finding
 }
 
 fn table(pairs: &[Pair]) -> Vec<Vec<String>> {
-    let pairs: Vec<&Pair> = pairs.iter().filter(|pair| pair.state != PathState::Down).collect();
+    let pairs: Vec<&Pair> = pairs
+        .iter()
+        .filter(|pair| pair.state != PathState::Down)
+        .collect();
     if pairs.is_empty() {
         return Vec::new();
     }
-    let mut rows = vec![["NODE", "PEER", "PATH", "MTU", "RTT", "REASON"].map(str::to_owned).to_vec()];
+    let mut rows = vec![
+        ["NODE", "PEER", "PATH", "MTU", "RTT", "REASON"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
     for pair in pairs.iter().take(MAX_ROWS) {
         let [node, peer] = pair.nodes.clone();
         let reason = Some(pair.reason.clone()).filter(|reason| !reason.is_empty());
@@ -85,7 +117,10 @@ fn table(pairs: &[Pair]) -> Vec<Vec<String>> {
         rows.push(vec![node, peer, pair.path_text(), mtu, rtt, reason]);
     }
     if pairs.len() > MAX_ROWS {
-        rows.push(vec![format!("and {} more; -o json lists all", pairs.len() - MAX_ROWS)]);
+        rows.push(vec![format!(
+            "and {} more; -o json lists all",
+            pairs.len() - MAX_ROWS
+        )]);
     }
     rows
 }

@@ -20,12 +20,26 @@ pub fn section(observation: &Observation) -> Reading<Section> {
 
     let all = &summary.replicas;
     let ready = all.iter().filter(|it| it.state == State::Current).count();
-    let count = Count { total: all.len(), ready };
+    let count = Count {
+        total: all.len(),
+        ready,
+    };
     let mut section = Section::counting(count, "current", super::findings(observation, KEY));
 
-    section.table = all.iter().take(MAX_ROWS).map(|it| vec![it.line()]).collect();
+    section.table = all
+        .iter()
+        .take(MAX_ROWS)
+        .map(|it| vec![it.line()])
+        .collect();
     if all.len() > MAX_ROWS {
-        section.table.push(vec![format!("and {} more; -o json lists all", all.len() - MAX_ROWS)]);
+        section.table.push(vec![format!(
+            "and {} more; -o json lists all",
+            all.len() - MAX_ROWS
+        )]);
     }
-    Ok(Section { volumes: Some(all.clone()), is_neutral: ready < all.len(), ..section })
+    Ok(Section {
+        volumes: Some(all.clone()),
+        is_neutral: ready < all.len(),
+        ..section
+    })
 }

@@ -10,21 +10,32 @@ use crate::status::report::{Finding, Section};
 pub fn section(observation: &Observation) -> Reading<Section> {
     let members = observation.server.members.as_ref().map_err(Clone::clone)?;
     if members.list.is_empty() {
-        return Err(ReadFailure::new(Cause::ReadFailed, "the server knows no members"));
+        return Err(ReadFailure::new(
+            Cause::ReadFailed,
+            "the server knows no members",
+        ));
     }
 
     // Without a quorum the server explains nothing, so its rule is applied here.
     let findings = match super::found(observation, "servers") {
         Ok(found) if !found.is_empty() => super::findings(observation, "servers"),
-        _ => {
-            members.findings().iter().filter(|it| it.verdict != Verdict::Healthy).map(Finding::from).collect()
-        }
+        _ => members
+            .findings()
+            .iter()
+            .filter(|it| it.verdict != Verdict::Healthy)
+            .map(Finding::from)
+            .collect(),
     };
 
-    let lagging = findings.iter().filter(|finding| finding.reason == "Lagging").count();
+    let lagging = findings
+        .iter()
+        .filter(|finding| finding.reason == "Lagging")
+        .count();
     let tolerance = members.fault_tolerance().saturating_sub(lagging);
     let state = match (members.outage(), members.leader(), tolerance) {
-        (Some(outage), ..) if outage.reason == explain_types::servers::NO_QUORUM => "no quorum".to_owned(),
+        (Some(outage), ..) if outage.reason == explain_types::servers::NO_QUORUM => {
+            "no quorum".to_owned()
+        }
         (_, None, _) => "no leader".to_owned(),
         (_, Some(leader), 0) => format!("leader {}, tolerates no failure", leader.name),
         (_, Some(leader), 1) => format!("leader {}, tolerates 1 failure", leader.name),
@@ -34,17 +45,40 @@ pub fn section(observation: &Observation) -> Reading<Section> {
     let reachable = members.reachable().count();
     let total = members.list.len();
     Ok(Section {
-        counts: [("reachable", reachable), ("total", total), ("faultTolerance", tolerance)].into(),
-        table: if total > 1 { table(&members.list) } else { Vec::new() },
-        ..Section::new(format!("{reachable} of {total} reachable, {state}"), findings)
+        counts: [
+            ("reachable", reachable),
+            ("total", total),
+            ("faultTolerance", tolerance),
+        ]
+        .into(),
+        table: if total > 1 {
+            table(&members.list)
+        } else {
+            Vec::new()
+        },
+        ..Section::new(
+            format!("{reachable} of {total} reachable, {state}"),
+            findings,
+        )
     })
 }
 
 fn table(members: &[MemberInfo]) -> Vec<Vec<String>> {
-    let mut rows = vec![["NAME", "ROLE", "ADDRESS", "APPLIED"].map(str::to_owned).to_vec()];
+    let mut rows = vec![
+        ["NAME", "ROLE", "ADDRESS", "APPLIED"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
     for member in members {
-        let applied = member.applied_index.map_or("unreachable".to_owned(), |index| index.to_string());
-        rows.push(vec![member.name.clone(), member.role.clone(), member.address.clone(), applied]);
+        let applied = member
+            .applied_index
+            .map_or("unreachable".to_owned(), |index| index.to_string());
+        rows.push(vec![
+            member.name.clone(),
+            member.role.clone(),
+            member.address.clone(),
+            applied,
+        ]);
     }
     rows
 }

@@ -16,15 +16,36 @@ pub fn section(observation: &Observation) -> Reading<Section> {
         }
         versions => versions.as_ref().map_err(Clone::clone)?,
     };
-    let builds = || cluster.hosts.values().filter_map(|host| Some(&host.report.as_ref()?.build));
+    let builds = || {
+        cluster
+            .hosts
+            .values()
+            .filter_map(|host| Some(&host.report.as_ref()?.build))
+    };
     let releases: BTreeSet<&str> = builds().map(|build| build.release.as_str()).collect();
     if releases.is_empty() {
         return Ok(Section::new("not reported", Vec::new()));
     }
 
-    let summary = format!("{}, cluster version {}", Vec::from_iter(releases).join(" and "), cluster.version);
-    let row =
-        |(name, phase): (&str, _)| vec![name.to_owned(), crate::upgrade::state(phase, cluster.has_failed())];
-    let table = cluster.pending().into_iter().take(MAX_ROWS).map(row).collect();
-    Ok(Section { table, ..Section::new(summary, super::findings(observation, "versions")) })
+    let summary = format!(
+        "{}, cluster version {}",
+        Vec::from_iter(releases).join(" and "),
+        cluster.version
+    );
+    let row = |(name, phase): (&str, _)| {
+        vec![
+            name.to_owned(),
+            crate::upgrade::state(phase, cluster.has_failed()),
+        ]
+    };
+    let table = cluster
+        .pending()
+        .into_iter()
+        .take(MAX_ROWS)
+        .map(row)
+        .collect();
+    Ok(Section {
+        table,
+        ..Section::new(summary, super::findings(observation, "versions"))
+    })
 }

@@ -18,7 +18,11 @@ const MAX_EVENTS: usize = 10;
 /// Lists the latest warnings.
 pub fn section(observation: &Observation) -> Reading<Section> {
     let is_recent = |it: &&Value| observation.age(event::last_seen(it).parse().ok()) < MAX_AGE;
-    let mut recent: Vec<&Value> = observation.objects(WARNINGS)?.values().filter(is_recent).collect();
+    let mut recent: Vec<&Value> = observation
+        .objects(WARNINGS)?
+        .values()
+        .filter(is_recent)
+        .collect();
     recent.sort_by_key(|it| Reverse(event::last_seen(it)));
     let mut table = Vec::new();
     for warning in recent.iter().take(MAX_EVENTS) {
@@ -32,7 +36,12 @@ pub fn section(observation: &Observation) -> Reading<Section> {
     }
     let mut count = "none".to_owned();
     if !recent.is_empty() {
-        table.insert(0, ["AGE", "OBJECT", "REASON", "MESSAGE"].map(str::to_owned).to_vec());
+        table.insert(
+            0,
+            ["AGE", "OBJECT", "REASON", "MESSAGE"]
+                .map(str::to_owned)
+                .to_vec(),
+        );
         count = recent.len().to_string();
     }
     let counts = [("total", recent.len())].into();

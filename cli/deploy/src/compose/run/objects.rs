@@ -16,13 +16,24 @@ pub const RUN_LABEL: &str = "app.orlop.dev/run";
 /// Returns the claim that a volume of a pod refers to, if it is one of the objects.
 pub fn claim_of<'a>(spec: &'a AppSpec, volume: &Value) -> Option<&'a Value> {
     let name = &volume["persistentVolumeClaim"]["claimName"];
-    spec.objects.iter().find(|entry| ObjectId::of(entry).is_claim() && entry["metadata"]["name"] == *name)
+    spec.objects
+        .iter()
+        .find(|entry| ObjectId::of(entry).is_claim() && entry["metadata"]["name"] == *name)
 }
 
 /// Returns the claims of a pod that are not deployed. An empty claim must not replace a deployed one that is gone.
-pub fn new_claims<'a>(pod: &Value, spec: &'a AppSpec, deployed: Option<&AppSpec>) -> Vec<&'a Value> {
-    let is_new = |volume: &&Value| deployed.is_none_or(|deployed| claim_of(deployed, volume).is_none());
-    items(&pod["spec"]["volumes"]).iter().filter(is_new).filter_map(|volume| claim_of(spec, volume)).collect()
+pub fn new_claims<'a>(
+    pod: &Value,
+    spec: &'a AppSpec,
+    deployed: Option<&AppSpec>,
+) -> Vec<&'a Value> {
+    let is_new =
+        |volume: &&Value| deployed.is_none_or(|deployed| claim_of(deployed, volume).is_none());
+    items(&pod["spec"]["volumes"])
+        .iter()
+        .filter(is_new)
+        .filter_map(|volume| claim_of(spec, volume))
+        .collect()
 }
 
 /// Returns what is deleted with a pod: its Secrets, and a copy of each NetworkPolicy that selects its template.
@@ -36,12 +47,29 @@ pub fn dependents(
 ) -> Vec<(RestMapping, Value)> {
     let text = pod.to_string();
     let used = secrets.iter().filter(|secret| text.contains(&secret.name));
-    let mut objects: Vec<_> = used.map(|secret| (RestMapping::of::<Secret>(), secret.to_object())).collect();
+    let mut objects: Vec<_> = used
+        .map(|secret| (RestMapping::of::<Secret>(), secret.to_object()))
+        .collect();
 
-    let id = pod["metadata"]["labels"][RUN_LABEL].as_str().unwrap_or_default();
-    let resource = RestMapping::new("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies", true);
-    for policy in spec.objects.iter().filter(|entry| entry["kind"] == NetworkPolicy::KIND) {
-        let mut labels = policy["spec"]["podSelector"]["matchLabels"].as_object().into_iter().flatten();
+    let id = pod["metadata"]["labels"][RUN_LABEL]
+        .as_str()
+        .unwrap_or_default();
+    let resource = RestMapping::new(
+        "networking.k8s.io",
+        "v1",
+        "NetworkPolicy",
+        "networkpolicies",
+        true,
+    );
+    for policy in spec
+        .objects
+        .iter()
+        .filter(|entry| entry["kind"] == NetworkPolicy::KIND)
+    {
+        let mut labels = policy["spec"]["podSelector"]["matchLabels"]
+            .as_object()
+            .into_iter()
+            .flatten();
         if labels.all(|(name, value)| template["metadata"]["labels"][name] == *value) {
             let mut copy = policy.clone();
             copy["metadata"]["name"] = json!(format!("{}-{id}", text_at(policy, "/metadata/name")));
@@ -59,20 +87,30 @@ mod tests {
     #[test]
     fn pod_gets_its_secrets_and_policies_that_select_no_other_pod() {
         let policy = |name: &str| {
-            let spec = json!({"podSelector": {"matchLabels": {name: "true"}}, "policyTypes": ["Egress"]});
+            let spec =
+                json!({"podSelector": {"matchLabels": {name: "true"}}, "policyTypes": ["Egress"]});
             json!({"kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec})
         };
-        let spec = AppSpec { objects: vec![policy("back"), policy("front")], ..AppSpec::default() };
-        let secrets = ["web", "db"].map(|name| HashedSecret::new("shop", name, b"key", Default::default()));
+        let spec = AppSpec {
+            objects: vec![policy("back"), policy("front")],
+            ..AppSpec::default()
+        };
+        let secrets =
+            ["web", "db"].map(|name| HashedSecret::new("shop", name, b"key", Default::default()));
         let template = json!({"metadata": {"labels": {"back": "true"}}});
         let volumes = json!([{"secret": {"secretName": secrets[0].name}}]);
         let pod = json!({"metadata": {"labels": {RUN_LABEL: "1f"}}, "spec": {"volumes": volumes}});
 
         let found = dependents(&pod, &template, &spec, &secrets);
-        let names = found.iter().map(|(_, object)| text_at(object, "/metadata/name"));
+        let names = found
+            .iter()
+            .map(|(_, object)| text_at(object, "/metadata/name"));
         assert_eq!(Vec::from_iter(names), [secrets[0].name.as_str(), "back-1f"]);
         let selector = json!({"matchLabels": {RUN_LABEL: "1f"}});
-        assert_eq!(found[1].1["spec"], json!({"podSelector": selector, "policyTypes": ["Egress"]}));
+        assert_eq!(
+            found[1].1["spec"],
+            json!({"podSelector": selector, "policyTypes": ["Egress"]})
+        );
     }
 
     #[test]
@@ -82,11 +120,15 @@ mod tests {
             objects: names.iter().map(|name| claim(name)).collect(),
             ..AppSpec::default()
         };
-        let volumes =
-            ["data", "dumps", "external"].map(|name| json!({"persistentVolumeClaim": {"claimName": name}}));
+        let volumes = ["data", "dumps", "external"]
+            .map(|name| json!({"persistentVolumeClaim": {"claimName": name}}));
         let pod = json!({"spec": {"volumes": volumes}});
         assert_eq!(
-            new_claims(&pod, &spec(&["data", "dumps", "other"]), Some(&spec(&["data"]))),
+            new_claims(
+                &pod,
+                &spec(&["data", "dumps", "other"]),
+                Some(&spec(&["data"]))
+            ),
             [&claim("dumps")]
         );
     }

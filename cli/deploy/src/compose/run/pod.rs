@@ -19,7 +19,13 @@ use crate::compose::deployed::{
 };
 
 /// Returns a pod with only the container of the service. It gets no requests, and is deleted with the App.
-pub fn one_off(app: Option<&App>, spec: &AppSpec, arguments: &RunArgs, tty: bool, id: &str) -> Result<Value> {
+pub fn one_off(
+    app: Option<&App>,
+    spec: &AppSpec,
+    arguments: &RunArgs,
+    tty: bool,
+    id: &str,
+) -> Result<Value> {
     let service = service_and_command(&arguments.words).0;
     let template = template_of(spec, service)?;
     let Some(main) = template["metadata"]["labels"][SERVICE_LABEL].as_str() else {
@@ -34,16 +40,23 @@ pub fn one_off(app: Option<&App>, spec: &AppSpec, arguments: &RunArgs, tty: bool
             "{service} uses the network of {main}, which a new pod cannot join; use `orlop compose exec {service}`"
         ));
     }
-    remove_fields(&mut container, "", &["ports", "startupProbe", "readinessProbe", "livenessProbe"]);
+    remove_fields(
+        &mut container,
+        "",
+        &["ports", "startupProbe", "readinessProbe", "livenessProbe"],
+    );
     let has_entrypoint = template["metadata"]["annotations"][NO_ENTRYPOINT].is_null();
     set_process(&mut container, arguments, has_entrypoint)?;
     let stdin = arguments.terminal.interactive && !arguments.detach;
-    (container["stdin"], container["stdinOnce"], container["tty"]) = (json!(stdin), json!(stdin), json!(tty));
+    (container["stdin"], container["stdinOnce"], container["tty"]) =
+        (json!(stdin), json!(stdin), json!(tty));
 
     let mut pod = template.clone();
     let steps = items(&template["spec"]["initContainers"]).iter();
-    pod["spec"]["initContainers"] =
-        steps.filter(|it| belongs_to(text_at(it, "/name"), main)).cloned().collect();
+    pod["spec"]["initContainers"] = steps
+        .filter(|it| belongs_to(text_at(it, "/name"), main))
+        .cloned()
+        .collect();
     pod["spec"]["containers"] = json!([container]);
     pod["spec"]["volumes"] = volumes(spec, template);
     pod["spec"]["restartPolicy"] = json!("Never");
@@ -60,7 +73,10 @@ pub fn one_off(app: Option<&App>, spec: &AppSpec, arguments: &RunArgs, tty: bool
         Some(given) => metadata["name"] = json!(given),
         None => metadata["generateName"] = json!(format!("{name}-run-")),
     }
-    metadata["ownerReferences"] = app.into_iter().map(|app| json!(controller_reference(app))).collect();
+    metadata["ownerReferences"] = app
+        .into_iter()
+        .map(|app| json!(controller_reference(app)))
+        .collect();
     metadata["labels"][ONE_OFF_LABEL] = json!(main);
     metadata["labels"][RUN_LABEL] = json!(id);
     // Services and workloads select their pods by this label.
@@ -71,24 +87,34 @@ pub fn one_off(app: Option<&App>, spec: &AppSpec, arguments: &RunArgs, tty: bool
 /// Returns the volumes of a template. As in Docker, the anonymous ones are new, and are deleted with the pod.
 fn volumes(spec: &AppSpec, template: &Value) -> Value {
     let empty = |name: &Value| json!({"name": name, "emptyDir": {}});
-    let shared = items(&template["spec"]["volumes"]).iter().map(|volume| match claim_of(spec, volume) {
-        Some(claim) if claim["metadata"]["labels"][ANONYMOUS_LABEL].is_string() => empty(&volume["name"]),
-        _ => volume.clone(),
-    });
+    let shared =
+        items(&template["spec"]["volumes"])
+            .iter()
+            .map(|volume| match claim_of(spec, volume) {
+                Some(claim) if claim["metadata"]["labels"][ANONYMOUS_LABEL].is_string() => {
+                    empty(&volume["name"])
+                }
+                _ => volume.clone(),
+            });
 
-    let workloads = spec.objects.iter().filter(|entry| entry["spec"]["template"] == *template);
-    let of_replicas = workloads.flat_map(|workload| items(&workload["spec"]["volumeClaimTemplates"]));
-    shared.chain(of_replicas.map(|claim| empty(&claim["metadata"]["name"]))).collect()
+    let workloads = spec
+        .objects
+        .iter()
+        .filter(|entry| entry["spec"]["template"] == *template);
+    let of_replicas =
+        workloads.flat_map(|workload| items(&workload["spec"]["volumeClaimTemplates"]));
+    shared
+        .chain(of_replicas.map(|claim| empty(&claim["metadata"]["name"])))
+        .collect()
 }
 
 /// Sets the command line, the directory and the variables.
 fn set_process(container: &mut Value, arguments: &RunArgs, has_entrypoint: bool) -> Result<()> {
     let command = service_and_command(&arguments.words).1;
     let entrypoint = match &arguments.entrypoint {
-        Some(text) => Some(
-            compose_model::split_words(text)
-                .ok_or_else(|| Error::Message("--entrypoint has a quote that is not closed".to_owned()))?,
-        ),
+        Some(text) => Some(compose_model::split_words(text).ok_or_else(|| {
+            Error::Message("--entrypoint has a quote that is not closed".to_owned())
+        })?),
         None => (!has_entrypoint && !command.is_empty()).then(Vec::new),
     };
     match entrypoint.map(|entrypoint| [entrypoint.as_slice(), command].concat()) {
@@ -104,8 +130,13 @@ fn set_process(container: &mut Value, arguments: &RunArgs, has_entrypoint: bool)
         container["workingDir"] = json!(directory);
     }
     for (name, value) in variables(&arguments.env, |name| std::env::var(name).ok())? {
-        let others = items(&container["env"]).iter().filter(|other| other["name"] != name).cloned();
-        let all: Value = others.chain([json!({"name": name, "value": escaped(&[value]).concat()})]).collect();
+        let others = items(&container["env"])
+            .iter()
+            .filter(|other| other["name"] != name)
+            .cloned();
+        let all: Value = others
+            .chain([json!({"name": name, "value": escaped(&[value]).concat()})])
+            .collect();
         container["env"] = all;
     }
     Ok(())
@@ -113,9 +144,13 @@ fn set_process(container: &mut Value, arguments: &RunArgs, has_entrypoint: bool)
 
 /// Removes the options of containers that the pod lacks, and sets those of the flags.
 fn set_options(pod: &mut Value, container: &str, arguments: &RunArgs) -> Result<()> {
-    let text = pod["metadata"]["annotations"][CONTAINER_OPTIONS].as_str().unwrap_or("{}");
+    let text = pod["metadata"]["annotations"][CONTAINER_OPTIONS]
+        .as_str()
+        .unwrap_or("{}");
     let mut options = PodOptions::parse(text).map_err(|error| {
-        Error::Message(format!("cannot read the annotation {CONTAINER_OPTIONS}: {error}"))
+        Error::Message(format!(
+            "cannot read the annotation {CONTAINER_OPTIONS}: {error}"
+        ))
     })?;
     options.0.retain(|name, _| belongs_to(name, container));
     let own = options.0.entry(container.to_owned()).or_default();
@@ -165,12 +200,22 @@ mod tests {
             json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "spec": spec})
         };
         let metadata = json!({"name": "anonymous", "labels": {ANONYMOUS_LABEL: "true"}});
-        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
-        AppSpec { objects: vec![workload(template), workload(offline), claim], ..AppSpec::default() }
+        let claim =
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
+        AppSpec {
+            objects: vec![workload(template), workload(offline), claim],
+            ..AppSpec::default()
+        }
     }
 
     fn pod(line: &str) -> Result<Value> {
-        one_off(Some(&App::new("shop", spec())), &spec(), &parse(line), false, "1f")
+        one_off(
+            Some(&App::new("shop", spec())),
+            &spec(),
+            &parse(line),
+            false,
+            "1f",
+        )
     }
 
     #[test]
@@ -182,7 +227,10 @@ mod tests {
             json!({ONE_OFF_LABEL: "web", RUN_LABEL: "1f", "network.app.orlop.dev/back": "true"})
         );
         assert_eq!(metadata["generateName"], "web-run-");
-        assert_eq!(metadata["annotations"], json!({CONTAINER_OPTIONS: r#"{"web":{"foreground":true}}"#}));
+        assert_eq!(
+            metadata["annotations"],
+            json!({CONTAINER_OPTIONS: r#"{"web":{"foreground":true}}"#})
+        );
         assert_eq!(metadata["ownerReferences"][0]["name"], "shop");
         let container = json!({
             "name": "web", "command": ["start"], "args": ["serve"], "stdin": true, "stdinOnce": true, "tty": false,
@@ -194,18 +242,33 @@ mod tests {
             "volumes": [mounted("named"), {"name": "anonymous", "emptyDir": {}}, {"name": "own", "emptyDir": {}}],
         });
         assert_eq!(web["spec"], expected);
-        assert!(pod("vpn").unwrap_err().to_string().contains("uses the network of web"));
+        assert!(
+            pod("vpn")
+                .unwrap_err()
+                .to_string()
+                .contains("uses the network of web")
+        );
     }
 
     #[test]
     fn command_and_entrypoint_combine_as_in_docker() {
         let check = |line: &str, expected: Value| {
             let container = &pod(line).unwrap()["spec"]["containers"][0];
-            assert_eq!(json!([container["command"], container["args"]]), expected, "{line}");
+            assert_eq!(
+                json!([container["command"], container["args"]]),
+                expected,
+                "{line}"
+            );
         };
-        check("web echo -e $(A)", json!([["start"], ["echo", "-e", "$$(A)"]]));
+        check(
+            "web echo -e $(A)",
+            json!([["start"], ["echo", "-e", "$$(A)"]]),
+        );
         check("--entrypoint sh web", json!([["sh"], null]));
-        check("--entrypoint sh web -c id", json!([["sh", "-c", "id"], null]));
+        check(
+            "--entrypoint sh web -c id",
+            json!([["sh", "-c", "id"], null]),
+        );
         check("--entrypoint= web id", json!([["id"], null]));
         check("offline id", json!([["id"], null]));
         check("offline", json!([["work"], null]));
@@ -217,9 +280,16 @@ mod tests {
         let pod = pod("--detach --name once --env A=$1 --workdir /tmp --user root web").unwrap();
         let container = &pod["spec"]["containers"][0];
         assert_eq!(pod["metadata"]["name"], "once");
-        assert_eq!(pod["metadata"]["annotations"][CONTAINER_OPTIONS], r#"{"web":{"user":"root"}}"#);
+        assert_eq!(
+            pod["metadata"]["annotations"][CONTAINER_OPTIONS],
+            r#"{"web":{"user":"root"}}"#
+        );
         assert_eq!(container["env"], json!([{"name": "A", "value": "$$1"}]));
-        let found = json!([container["workingDir"], container["securityContext"], container["stdin"]]);
+        let found = json!([
+            container["workingDir"],
+            container["securityContext"],
+            container["stdin"]
+        ]);
         assert_eq!(found, json!(["/tmp", {}, false]));
     }
 }

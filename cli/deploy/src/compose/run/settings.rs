@@ -37,12 +37,25 @@ pub struct Settings {
 }
 
 /// Returns the settings, and builds the images of the service if their files have changed. The App stays as it is.
-pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &GlobalArgs) -> Result<Settings> {
+pub async fn read(
+    arguments: &RunArgs,
+    project: &ProjectArgs,
+    connection: &GlobalArgs,
+) -> Result<Settings> {
     let options = project.options(None)?;
     if compose_model::find_files(&options, &Disk(&|_| ()))?.is_empty() {
-        let Deployed { session, app, spec, .. } = Deployed::open(project, connection).await?;
-        report!("There is no Compose file here, so the command gets the settings that are deployed");
-        return Ok(Settings { session, app: Some(app), spec, secrets: Vec::new() });
+        let Deployed {
+            session, app, spec, ..
+        } = Deployed::open(project, connection).await?;
+        report!(
+            "There is no Compose file here, so the command gets the settings that are deployed"
+        );
+        return Ok(Settings {
+            session,
+            app: Some(app),
+            spec,
+            secrets: Vec::new(),
+        });
     }
 
     let service = service_and_command(&arguments.words).0;
@@ -51,15 +64,19 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
     let mut flags = RolloutArgs::defaults()?;
     flags.consent.yes = arguments.yes;
     let mut deployment = Deployment::open(&session, name, &flags, &watcher).await?;
-    let loaded =
-        variables::load(&mut deployment, options.clone(), &|it, disk| load(it.clone(), service, disk))
-            .await?;
+    let loaded = variables::load(&mut deployment, options.clone(), &|it, disk| {
+        load(it.clone(), service, disk)
+    })
+    .await?;
     deployment.directory = own_directory(&loaded, &options);
     check_deployed(arguments, &loaded, deployment.state.app.as_ref())?;
 
     // The command can write a generated password into a volume, so its key must stay.
     if deployment.state.has_generated_variables() {
-        deployment.target.prepare(&mut deployment.state, None).await?;
+        deployment
+            .target
+            .prepare(&mut deployment.state, None)
+            .await?;
     }
 
     // With a key of their own, the Secrets have names of their own, and can be deleted with the pod.
@@ -69,18 +86,38 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
 
     if !deployment.state.has_namespace {
         // After the timeout, the server refuses the pod with the reason.
-        let account = ObjectRef::of::<ServiceAccount>(ObjectKey::new(&*session.namespace, "default"));
-        watch_until(&session.client, &account, Some(ACCOUNT_TIMEOUT), |found| Ok(found.map(drop))).await?;
+        let account =
+            ObjectRef::of::<ServiceAccount>(ObjectKey::new(&*session.namespace, "default"));
+        watch_until(&session.client, &account, Some(ACCOUNT_TIMEOUT), |found| {
+            Ok(found.map(drop))
+        })
+        .await?;
     }
-    Ok(Settings { session, app: deployment.state.app, spec: draft.spec, secrets: draft.secrets })
+    Ok(Settings {
+        session,
+        app: deployment.state.app,
+        spec: draft.spec,
+        secrets: draft.secrets,
+    })
 }
 
 /// Loads the active services, and `service` also if none of its profiles is active.
 fn load(options: Options, service: &str, disk: &Disk<'_>) -> Result<Project> {
     let mut project = compose_model::load(&options, disk)?;
     if !project.services.contains_key(service) {
-        let services = project.services.keys().cloned().chain([service.to_owned()]).collect();
-        project = compose_model::load(&Options { services, ..options }, disk)?;
+        let services = project
+            .services
+            .keys()
+            .cloned()
+            .chain([service.to_owned()])
+            .collect();
+        project = compose_model::load(
+            &Options {
+                services,
+                ..options
+            },
+            disk,
+        )?;
     }
     Ok(project)
 }
@@ -88,7 +125,11 @@ fn load(options: Options, service: &str, disk: &Disk<'_>) -> Result<Project> {
 /// Fails if the command needs something that only a deployment creates.
 fn check_deployed(arguments: &RunArgs, project: &Project, app: Option<&App>) -> Result<()> {
     let service = service_and_command(&arguments.words).0;
-    let dependencies = &project.services.get(service).context("the service is not active")?.depends_on;
+    let dependencies = &project
+        .services
+        .get(service)
+        .context("the service is not active")?
+        .depends_on;
     for (name, dependency) in dependencies {
         let is_deployed = app.is_some_and(|app| template_of(&app.spec, name).is_ok());
         ensure!(
@@ -121,14 +162,28 @@ services:
     fn project(service: &str) -> Result<Project> {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("compose.yaml"), COMPOSE).unwrap();
-        load(ProjectArgs::default().options(Some(directory.path())).unwrap(), service, &Disk(&|_| ()))
+        load(
+            ProjectArgs::default()
+                .options(Some(directory.path()))
+                .unwrap(),
+            service,
+            &Disk(&|_| ()),
+        )
     }
 
     #[test]
     fn service_with_a_profile_needs_only_its_own_images() {
         let tools = project("migrate").unwrap();
-        assert_eq!(Vec::from_iter(tools.services.keys()), ["base", "db", "migrate", "web"]);
-        assert!(project("migrat").unwrap_err().to_string().contains("has no service"));
+        assert_eq!(
+            Vec::from_iter(tools.services.keys()),
+            ["base", "db", "migrate", "web"]
+        );
+        assert!(
+            project("migrat")
+                .unwrap_err()
+                .to_string()
+                .contains("has no service")
+        );
 
         let images = |service| {
             let required = compose_core::service_requirements(&tools, &shop(), service).unwrap();
@@ -142,8 +197,13 @@ services:
     #[test]
     fn missing_dependencies_are_named() {
         let tools = project("migrate").unwrap();
-        let check = |line| check_deployed(&parse(line), &tools, None).map_err(|error| error.to_string());
-        assert!(check("--rm migrate").unwrap_err().contains("orlop compose up db"));
+        let check =
+            |line| check_deployed(&parse(line), &tools, None).map_err(|error| error.to_string());
+        assert!(
+            check("--rm migrate")
+                .unwrap_err()
+                .contains("orlop compose up db")
+        );
         assert!(check("--no-deps migrate").unwrap_err().contains("add --rm"));
         assert_eq!(check("--rm --no-deps --build migrate"), Ok(()));
     }

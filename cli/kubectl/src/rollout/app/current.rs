@@ -26,15 +26,24 @@ pub fn unless_forbidden<T>(result: Result<T, ClientError>) -> Result<Option<T>, 
 ///
 /// # Errors
 /// If one cannot be read.
-pub async fn stored_revisions(client: &Client, app: &App) -> Result<Vec<ControllerRevision>, ClientError> {
-    let revisions = app.status.as_ref().map_or(&[][..], |status| &status.revisions);
-    if revisions.last().is_some_and(|last| last.phase == Phase::Succeeded && last.digest == app.spec.digest())
+pub async fn stored_revisions(
+    client: &Client,
+    app: &App,
+) -> Result<Vec<ControllerRevision>, ClientError> {
+    let revisions = app
+        .status
+        .as_ref()
+        .map_or(&[][..], |status| &status.revisions);
+    if revisions
+        .last()
+        .is_some_and(|last| last.phase == Phase::Succeeded && last.digest == app.spec.digest())
     {
         return Ok(Vec::new());
     }
 
-    let reads =
-        revisions.iter().map(|it| client.get_opt::<ControllerRevision>(Some(app.namespace()), &it.name));
+    let reads = revisions
+        .iter()
+        .map(|it| client.get_opt::<ControllerRevision>(Some(app.namespace()), &it.name));
     Ok(try_join_all(reads).await?.into_iter().flatten().collect())
 }
 
@@ -44,14 +53,19 @@ pub async fn stored_revisions(client: &Client, app: &App) -> Result<Vec<Controll
 /// # Errors
 /// If a ControllerRevision cannot be read.
 pub async fn running_spec(client: &Client, app: &App) -> Result<Option<AppSpec>, ClientError> {
-    let status = app.status.as_ref().filter(|it| Some(it.observed_generation) >= app.metadata.generation);
+    let status = app
+        .status
+        .as_ref()
+        .filter(|it| Some(it.observed_generation) >= app.metadata.generation);
     let Some(status) = status.filter(|status| status.phase.is_some_and(Phase::has_failed)) else {
         return Ok(Some(app.spec.clone()));
     };
 
     let stored = stored_revisions(client, app).await?;
     // Error ignored: it is what `None` stands for.
-    Ok(app.target_spec(status, &|name| stored.iter().find(|it| it.name() == name)).ok())
+    Ok(app
+        .target_spec(status, &|name| stored.iter().find(|it| it.name() == name))
+        .ok())
 }
 
 /// Returns the state of the cluster for the plan of the revision `next`. The Secrets that are `known` are not read.
@@ -67,22 +81,40 @@ pub async fn current(
 ) -> Result<Current, ClientError> {
     let applied = match app {
         // Error ignored: a deployment is the remedy for a damaged revision, and its spec is the best guess.
-        Some(app) => {
-            app.applied_spec(&stored_revisions(client, app).await?).unwrap_or_else(|_| app.spec.clone())
-        }
+        Some(app) => app
+            .applied_spec(&stored_revisions(client, app).await?)
+            .unwrap_or_else(|_| app.spec.clone()),
         None => AppSpec::default(),
     };
-    let claims =
-        unless_forbidden(client.list::<PersistentVolumeClaim>(Some(namespace), &ListParams::all()).await)?;
+    let claims = unless_forbidden(
+        client
+            .list::<PersistentVolumeClaim>(Some(namespace), &ListParams::all())
+            .await,
+    )?;
 
-    let mut secrets: BTreeMap<_, _> = known.iter().map(|it| (it.name.clone(), it.data.clone())).collect();
+    let mut secrets: BTreeMap<_, _> = known
+        .iter()
+        .map(|it| (it.name.clone(), it.data.clone()))
+        .collect();
     let names: BTreeSet<&String> = applied.secrets.iter().chain(&next.secrets).collect();
-    let reads = names.into_iter().filter(|name| !secrets.contains_key(*name)).map(async |name| {
-        unless_forbidden(client.get_opt::<Secret>(Some(namespace), name).await).map(Option::flatten)
-    });
+    let reads = names
+        .into_iter()
+        .filter(|name| !secrets.contains_key(*name))
+        .map(async |name| {
+            unless_forbidden(client.get_opt::<Secret>(Some(namespace), name).await)
+                .map(Option::flatten)
+        });
     for secret in try_join_all(reads).await?.into_iter().flatten() {
-        let data = secret.data.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone()));
+        let data = secret
+            .data
+            .iter()
+            .flatten()
+            .map(|(key, value)| (key.clone(), value.0.clone()));
         secrets.insert(secret.name().to_owned(), data.collect());
     }
-    Ok(Current { applied, claims: claims.map(|list| list.items), secrets })
+    Ok(Current {
+        applied,
+        claims: claims.map(|list| list.items),
+        secrets,
+    })
 }

@@ -9,7 +9,10 @@ fn history(revisions: &[(&str, &str)]) -> (Value, Stored) {
     let mut records = Vec::new();
     let mut stored = Stored::new();
     for (number, (content, phase)) in (1..).zip(revisions) {
-        let spec = AppSpec { secrets: vec![(*content).to_owned()], ..AppSpec::default() };
+        let spec = AppSpec {
+            secrets: vec![(*content).to_owned()],
+            ..AppSpec::default()
+        };
         records.push(json!({"number": number, "name": format!("shop-{number}"), "digest": spec.digest(), "phase": phase}));
         stored.insert(number, json!({"data": spec}));
         app["spec"] = json!(spec);
@@ -51,13 +54,20 @@ fn undo_returns_to_the_last_success_with_another_content() {
     let failed = history(&[("a", "Succeeded"), ("b", "Succeeded"), ("c", "RolledBack")]);
     assert_eq!(undo(&failed, 0), "b of 2, retry null");
     assert_eq!(undo(&failed, 3), "c of 3, retry 1");
-    let mut undone = history(&[("a", "Succeeded"), ("b", "Succeeded"), ("c", "Failed"), ("b", "Succeeded")]);
+    let mut undone = history(&[
+        ("a", "Succeeded"),
+        ("b", "Succeeded"),
+        ("c", "Failed"),
+        ("b", "Succeeded"),
+    ]);
     undone.0["metadata"]["annotations"] = json!({"other": ""});
     assert_eq!(undo(&undone, 0), "a of 1, retry null");
     undone.0["metadata"]["generation"] = json!(10);
     undone.0["spec"]["secrets"] = json!(["not observed"]);
     assert_eq!(undo(&undone, 0), "b of 4, retry null");
-    assert!(undo(&history(&[("a", "Failed"), ("b", "Succeeded")]), 0).contains("no earlier revision"));
+    assert!(
+        undo(&history(&[("a", "Failed"), ("b", "Succeeded")]), 0).contains("no earlier revision")
+    );
 }
 
 #[test]
@@ -67,8 +77,12 @@ fn stop_jobs_repeats_a_rollback_that_waits_and_is_not_inherited() {
         let (number, patch) = plan_rollback(&app, &status, stored, 0, stop_jobs).unwrap();
         (number, patch.unwrap()[2]["value"]["stopJobs"] == true)
     };
-    let mut app =
-        history(&[("a", "Succeeded"), ("b", "Succeeded"), ("c", "Superseded"), ("b", "Progressing")]);
+    let mut app = history(&[
+        ("a", "Succeeded"),
+        ("b", "Succeeded"),
+        ("c", "Superseded"),
+        ("b", "Progressing"),
+    ]);
     app.0["spec"]["rollbackTo"] = json!(2);
     assert_eq!(written(&app, true), (2, true));
 
@@ -98,20 +112,36 @@ fn only_a_ready_and_successful_revision_is_done() {
     let time = "2026-01-01T00:00:00Z";
     let ready = json!({"conditions": [{"type": READY, "status": "True", "reason": "R", "message": "", "lastTransitionTime": time}]});
     let web = json!({"workloads": [{"kind": "Deployment", "name": "web", "state": "Progressing", "message": "no pod"}]});
-    check("Succeeded", ready.clone(), r#"true app "shop" successfully rolled out revision 2"#);
-    check("Succeeded", json!({}), r#"false Waiting for app "shop" to be ready again..."#);
+    check(
+        "Succeeded",
+        ready.clone(),
+        r#"true app "shop" successfully rolled out revision 2"#,
+    );
+    check(
+        "Succeeded",
+        json!({}),
+        r#"false Waiting for app "shop" to be ready again..."#,
+    );
     check(
         "Succeeded",
         json!({"observedGeneration": 8}),
         r#"false Waiting for app "shop" spec update to be observed..."#,
     );
-    check("Progressing", web, r#"false Waiting for app "shop" rollout to finish: Deployment/web: no pod..."#);
+    check(
+        "Progressing",
+        web,
+        r#"false Waiting for app "shop" rollout to finish: Deployment/web: no pod..."#,
+    );
     check(
         "Observing",
         ready.clone(),
         r#"false Waiting for app "shop" rollout to finish: observing it for crashes and errors..."#,
     );
-    check("RolledBack", ready, r#"app "shop": revision 2 has failed; rolled back to revision 1"#);
+    check(
+        "RolledBack",
+        ready,
+        r#"app "shop": revision 2 has failed; rolled back to revision 1"#,
+    );
 }
 
 #[test]
@@ -120,12 +150,17 @@ fn history_shows_what_runs_and_what_has_failed() {
     (status.revisions[1].reason, status.revisions[1].message) =
         (Some("Crashed".into()), Some("two\nlines".into()));
     status.revisions[0].author = Some("ann".into());
-    status.revisions[0].commit =
-        Some(api_typed::app::Commit { id: "0123456789".into(), subject: String::new(), is_dirty: true });
+    status.revisions[0].commit = Some(api_typed::app::Commit {
+        id: "0123456789".into(),
+        subject: String::new(),
+        is_dirty: true,
+    });
     let expected = "\
 REVISION     PHASE       AGE     AUTHOR  COMMIT         CHANGE-CAUSE  MESSAGE
 1 (current)  Succeeded   <none>  ann     0123456-dirty  <none>        <none>
 2            RolledBack  <none>  <none>  <none>         <none>        Crashed: two lines";
     assert_eq!(table(&status, Timestamp::UNIX_EPOCH).trim_end(), expected);
-    assert!(details(&status.revisions[1], &app.spec).ends_with("Crashed: two lines\nSecrets:\n  b\n"));
+    assert!(
+        details(&status.revisions[1], &app.spec).ends_with("Crashed: two lines\nSecrets:\n  b\n")
+    );
 }

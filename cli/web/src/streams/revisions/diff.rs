@@ -19,14 +19,23 @@ pub fn unified(before: &str, after: &str) -> String {
 
     let mut capture = Compact::new(Replace::new(Capture::new()), &before, &after);
     let deadline = Some(Instant::now() + TIMEOUT);
-    let Ok(()) =
-        myers::diff_deadline_raw(&mut capture, &before, 0..before.len(), &after, 0..after.len(), deadline);
+    let Ok(()) = myers::diff_deadline_raw(
+        &mut capture,
+        &before,
+        0..before.len(),
+        &after,
+        0..after.len(),
+        deadline,
+    );
     let operations = capture.into_inner().into_inner().into_ops();
 
     let mut text = String::new();
     for hunk in similar::group_diff_ops(operations, CONTEXT_LINES) {
         text.push_str(&format!("{}\n", UnifiedHunkHeader::new(&hunk)));
-        for change in hunk.iter().flat_map(|operation| operation.iter_changes(&before, &after)) {
+        for change in hunk
+            .iter()
+            .flat_map(|operation| operation.iter_changes(&before, &after))
+        {
             text.push_str(&format!("{}{}\n", change.tag(), change.value()));
         }
     }
@@ -40,7 +49,11 @@ mod tests {
     #[test]
     fn output_is_that_of_diff_u() {
         // Each character stands for a line.
-        let lines = |text: &str| text.chars().flat_map(|line| [line, '\n']).collect::<String>();
+        let lines = |text: &str| {
+            text.chars()
+                .flat_map(|line| [line, '\n'])
+                .collect::<String>()
+        };
 
         for (before, after, expected) in [
             ("ab", "ab", ""),
@@ -52,7 +65,11 @@ mod tests {
                 "@@ -1,4 +1,3 @@\n-a\n b\n c\n d\n@@ -8,3 +7,4 @@\n h\n i\n j\n+k\n",
             ),
         ] {
-            assert_eq!(unified(&lines(before), &lines(after)), expected, "{before} {after}");
+            assert_eq!(
+                unified(&lines(before), &lines(after)),
+                expected,
+                "{before} {after}"
+            );
         }
     }
 }

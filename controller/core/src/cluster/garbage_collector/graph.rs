@@ -66,7 +66,9 @@ impl DependencyGraph {
     /// Returns whether an object with this uid, namespace and resource exists without details.
     pub fn exists(&self, uid: &str, namespace: &str, resource: &RestMapping) -> bool {
         let location = self.plain.get(&Uid::from(uid));
-        location.is_some_and(|location| *location.namespace == *namespace && location.resource == *resource)
+        location.is_some_and(|location| {
+            *location.namespace == *namespace && location.resource == *resource
+        })
     }
 
     /// Returns the dependents of the object `uid`.
@@ -79,7 +81,10 @@ impl DependencyGraph {
         &'a self,
         is: impl Fn(&OwnerReference) -> bool + 'a,
     ) -> impl Iterator<Item = &'a Arc<str>> {
-        self.nodes.iter().filter(move |(_, node)| node.owners.iter().any(&is)).map(|(uid, _)| uid)
+        self.nodes
+            .iter()
+            .filter(move |(_, node)| node.owners.iter().any(&is))
+            .map(|(uid, _)| uid)
     }
 
     /// Returns whether the object was deleted recently.
@@ -93,7 +98,9 @@ impl DependencyGraph {
             return Vec::new();
         }
         match change.kind {
-            ChangeKind::Created | ChangeKind::Updated => self.applied(change.resource, change.object),
+            ChangeKind::Created | ChangeKind::Updated => {
+                self.applied(change.resource, change.object)
+            }
             ChangeKind::Deleted => self.deleted(change.object),
         }
     }
@@ -112,7 +119,10 @@ impl DependencyGraph {
         }
         // An owner that is deleted in the foreground may have waited for a reference that has changed now.
         let mut affected = self.terminating_owners(uid_text);
-        let has_gc_finalizer = seen.finalizers.iter().any(|each| each == FOREGROUND || each == ORPHAN);
+        let has_gc_finalizer = seen
+            .finalizers
+            .iter()
+            .any(|each| each == FOREGROUND || each == ORPHAN);
         if seen.owners.is_empty() && !has_gc_finalizer {
             if !self.plain.contains_key(&uid) {
                 self.remove_details(uid_text);
@@ -127,11 +137,17 @@ impl DependencyGraph {
         let node = self.new_node(resource, seen);
         let old_owners = old.map(|old| Arc::clone(&old.owners)).unwrap_or_default();
         affected.extend(self.affected(&uid, &node));
-        for owner in old_owners.iter().filter(|owner| node.owners.iter().all(|new| new.uid != owner.uid)) {
+        for owner in old_owners
+            .iter()
+            .filter(|owner| node.owners.iter().all(|new| new.uid != owner.uid))
+        {
             self.remove_dependent(&owner.uid, &uid);
         }
         for owner in node.owners.iter() {
-            self.dependents.entry(Arc::from(owner.uid.as_str())).or_default().insert(Arc::clone(&uid));
+            self.dependents
+                .entry(Arc::from(owner.uid.as_str()))
+                .or_default()
+                .insert(Arc::clone(&uid));
         }
         self.nodes.insert(uid, node);
         affected
@@ -142,23 +158,34 @@ impl DependencyGraph {
         let mut affected = Vec::new();
         if node.is_terminating && (node.has(FOREGROUND) || node.has(ORPHAN)) {
             affected.push(Arc::clone(uid));
-            let was_waiting =
-                self.nodes.get(uid).is_some_and(|old| old.is_terminating && old.has(FOREGROUND));
+            let was_waiting = self
+                .nodes
+                .get(uid)
+                .is_some_and(|old| old.is_terminating && old.has(FOREGROUND));
             if node.has(FOREGROUND) && !was_waiting {
                 affected.extend(self.dependents(uid).cloned());
             }
         }
         let is_new_owner = |owner: &OwnerReference| {
-            self.nodes.get(uid).is_none_or(|old| old.owners.iter().all(|each| each.uid != owner.uid))
+            self.nodes
+                .get(uid)
+                .is_none_or(|old| old.owners.iter().all(|each| each.uid != owner.uid))
         };
-        let in_other_namespace = |location: &str| !location.is_empty() && *location != *node.key.namespace;
+        let in_other_namespace =
+            |location: &str| !location.is_empty() && *location != *node.key.namespace;
         let needs_check = |owner: &OwnerReference| match self.node(&owner.uid) {
             Some(owner) => owner.is_terminating || in_other_namespace(&owner.key.namespace),
-            None => {
-                self.plain.get(&Uid::from(&*owner.uid)).is_none_or(|it| in_other_namespace(&it.namespace))
-            }
+            None => self
+                .plain
+                .get(&Uid::from(&*owner.uid))
+                .is_none_or(|it| in_other_namespace(&it.namespace)),
         };
-        if !node.is_terminating && node.owners.iter().any(|owner| is_new_owner(owner) && needs_check(owner)) {
+        if !node.is_terminating
+            && node
+                .owners
+                .iter()
+                .any(|owner| is_new_owner(owner) && needs_check(owner))
+        {
             affected.push(Arc::clone(uid));
         }
         affected
@@ -179,9 +206,16 @@ impl DependencyGraph {
 
     /// Returns the owners of an object that are being deleted.
     fn terminating_owners(&self, uid: &str) -> Vec<Arc<str>> {
-        let references = self.nodes.get(uid).into_iter().flat_map(|node| node.owners.iter());
+        let references = self
+            .nodes
+            .get(uid)
+            .into_iter()
+            .flat_map(|node| node.owners.iter());
         let owners = references.filter_map(|owner| self.nodes.get_key_value(owner.uid.as_str()));
-        owners.filter(|(_, owner)| owner.is_terminating).map(|(uid, _)| Arc::clone(uid)).collect()
+        owners
+            .filter(|(_, owner)| owner.is_terminating)
+            .map(|(uid, _)| Arc::clone(uid))
+            .collect()
     }
 
     fn record_deleted_owner(&mut self, uid: &str) {
@@ -215,17 +249,33 @@ impl DependencyGraph {
 
     /// Returns the details of an object. It shares the equal ones with another dependent of its first owner.
     fn new_node(&self, resource: &RestMapping, seen: &ObjectSummary<'_>) -> GraphNode {
-        let sibling = seen.owners.first().and_then(|owner| self.node(self.dependents(&owner.uid).next()?));
-        let same_resource = sibling.map(|it| &it.resource).filter(|it| it.as_ref() == resource);
-        let same_namespace = sibling.map(|it| &it.key.namespace).filter(|it| it.as_ref() == seen.namespace);
-        let same_owners = sibling.filter(|it| *it.owners == *seen.owners).map(|it| &it.owners);
+        let sibling = seen
+            .owners
+            .first()
+            .and_then(|owner| self.node(self.dependents(&owner.uid).next()?));
+        let same_resource = sibling
+            .map(|it| &it.resource)
+            .filter(|it| it.as_ref() == resource);
+        let same_namespace = sibling
+            .map(|it| &it.key.namespace)
+            .filter(|it| it.as_ref() == seen.namespace);
+        let same_owners = sibling
+            .filter(|it| *it.owners == *seen.owners)
+            .map(|it| &it.owners);
         let namespace = same_namespace.map_or_else(|| seen.namespace.into(), Arc::clone);
         GraphNode {
             resource: same_resource.map_or_else(|| Arc::new(resource.clone()), Arc::clone),
-            key: ObjectKey { namespace, name: seen.name.into() },
+            key: ObjectKey {
+                namespace,
+                name: seen.name.into(),
+            },
             revision: seen.revision,
             is_terminating: seen.is_terminating,
-            finalizers: seen.finalizers.iter().map(|each| Arc::from(each.as_str())).collect(),
+            finalizers: seen
+                .finalizers
+                .iter()
+                .map(|each| Arc::from(each.as_str()))
+                .collect(),
             owners: same_owners.map_or_else(|| Arc::from(seen.owners), Arc::clone),
         }
     }
@@ -235,15 +285,29 @@ impl DependencyGraph {
         if let Some(location) = known.find(|location| location.resource == *resource) {
             return Arc::clone(location);
         }
-        let location = Arc::new(Location { resource: resource.clone(), namespace: namespace.into() });
-        self.locations.entry(namespace.into()).or_default().push(Arc::clone(&location));
+        let location = Arc::new(Location {
+            resource: resource.clone(),
+            namespace: namespace.into(),
+        });
+        self.locations
+            .entry(namespace.into())
+            .or_default()
+            .push(Arc::clone(&location));
         location
     }
 
     fn remove_plain(&mut self, uid: &Uid) {
         // The other reference of the last object's location is in `locations`.
-        let Some(unused) = self.plain.remove(uid).filter(|it| Arc::strong_count(it) == 2) else { return };
-        let Some(locations) = self.locations.get_mut(&unused.namespace) else { return };
+        let Some(unused) = self
+            .plain
+            .remove(uid)
+            .filter(|it| Arc::strong_count(it) == 2)
+        else {
+            return;
+        };
+        let Some(locations) = self.locations.get_mut(&unused.namespace) else {
+            return;
+        };
         locations.retain(|location| !Arc::ptr_eq(location, &unused));
         if locations.is_empty() {
             self.locations.remove(&unused.namespace);
@@ -257,7 +321,11 @@ impl GraphNode {
     /// Returns whether only the revision has changed.
     fn is_unchanged(&self, seen: &ObjectSummary<'_>) -> bool {
         self.is_terminating == seen.is_terminating
-            && self.finalizers.iter().map(|each| &**each).eq(seen.finalizers.iter().map(String::as_str))
+            && self
+                .finalizers
+                .iter()
+                .map(|each| &**each)
+                .eq(seen.finalizers.iter().map(String::as_str))
             && *self.owners == *seen.owners
     }
 

@@ -24,7 +24,10 @@ fn cluster() -> FakeCluster {
 
 fn add_replica_set(cluster: &mut FakeCluster, name: &str) {
     let spec = json!({"selector": {"matchLabels": {"app": name}}});
-    cluster.put("replicasets", json!({"metadata": {"name": name, "uid": format!("u-{name}")}, "spec": spec}));
+    cluster.put(
+        "replicasets",
+        json!({"metadata": {"name": name, "uid": format!("u-{name}")}, "spec": spec}),
+    );
 }
 
 fn owner(name: &str) -> Value {
@@ -33,11 +36,18 @@ fn owner(name: &str) -> Value {
 
 fn add_pod(cluster: &mut FakeCluster, name: &str, owners: &[&str]) {
     let owners: Vec<Value> = owners.iter().map(|each| owner(each)).collect();
-    cluster.put("pods", json!({"metadata": {"name": name, "ownerReferences": owners}}));
+    cluster.put(
+        "pods",
+        json!({"metadata": {"name": name, "ownerReferences": owners}}),
+    );
 }
 
 fn names(cluster: &FakeCluster, plural: &str) -> Vec<String> {
-    cluster.list(plural).iter().map(|object| text(&object["metadata"]["name"])).collect()
+    cluster
+        .list(plural)
+        .iter()
+        .map(|object| text(&object["metadata"]["name"]))
+        .collect()
 }
 
 /// Marks an object as terminating, with this finalizer.
@@ -61,8 +71,7 @@ fn dependents_are_deleted_with_their_last_owner() {
     cluster.remove("replicasets", &Key::new("default", "a"));
     cluster.settle();
     assert_eq!(names(&cluster, "pods"), ["of-both", "of-nobody"]);
-    let owners =
-        &cluster.objects[&("pods".into(), Key::new("default", "of-both"))]["metadata"]["ownerReferences"];
+    let owners = &cluster.objects[&("pods".into(), Key::new("default", "of-both"))]["metadata"]["ownerReferences"];
     assert_eq!(owners.as_array().map(Vec::len), Some(1));
 }
 
@@ -110,8 +119,8 @@ fn foreground_deletion_waits_for_dependents() {
     terminate(&mut cluster, "a", "foregroundDeletion");
     cluster.settle();
     assert!(names(&cluster, "pods").is_empty());
-    let finalizers =
-        &cluster.objects[&("replicasets".into(), Key::new("default", "a"))]["metadata"]["finalizers"];
+    let finalizers = &cluster.objects[&("replicasets".into(), Key::new("default", "a"))]["metadata"]
+        ["finalizers"];
     assert_eq!(finalizers, &json!([]));
 }
 
@@ -119,15 +128,20 @@ fn foreground_deletion_waits_for_dependents() {
 fn dependents_in_an_unavailable_api_do_not_block_foreground_deletion() {
     let mut cluster = cluster();
     add_replica_set(&mut cluster, "a");
-    let metadata =
-        json!({"name": "p", "ownerReferences": [owner("a")], "deletionTimestamp": cluster.now.to_string()});
+    let metadata = json!({"name": "p", "ownerReferences": [owner("a")], "deletionTimestamp": cluster.now.to_string()});
     cluster.put("pods", json!({"metadata": metadata}));
     terminate(&mut cluster, "a", "foregroundDeletion");
     cluster.settle();
-    assert_ne!(cluster.list("replicasets")[0]["metadata"]["finalizers"], json!([]));
+    assert_ne!(
+        cluster.list("replicasets")[0]["metadata"]["finalizers"],
+        json!([])
+    );
     cluster.serve(&[replica_sets()]);
     cluster.settle();
-    assert_eq!(cluster.list("replicasets")[0]["metadata"]["finalizers"], json!([]));
+    assert_eq!(
+        cluster.list("replicasets")[0]["metadata"]["finalizers"],
+        json!([])
+    );
 }
 
 #[test]
@@ -159,13 +173,17 @@ fn foreground_deletion_ends_when_a_dependent_stops_blocking() {
     unblocked["blockOwnerDeletion"] = json!(false);
     for owners in [json!([unblocked]), json!([owner("b")]), json!([])] {
         let mut cluster = cluster();
-        let finalizers =
-            |cluster: &FakeCluster| cluster.list("replicasets")[0]["metadata"]["finalizers"].clone();
+        let finalizers = |cluster: &FakeCluster| {
+            cluster.list("replicasets")[0]["metadata"]["finalizers"].clone()
+        };
         add_replica_set(&mut cluster, "a");
         add_replica_set(&mut cluster, "b");
         // A pod on a node remains during its grace period.
         let metadata = json!({"name": "p", "ownerReferences": [owner("a")]});
-        cluster.put("pods", json!({"metadata": metadata, "spec": {"nodeName": "n", "containers": []}}));
+        cluster.put(
+            "pods",
+            json!({"metadata": metadata, "spec": {"nodeName": "n", "containers": []}}),
+        );
         terminate(&mut cluster, "a", "foregroundDeletion");
         cluster.settle();
         assert_eq!(finalizers(&cluster), json!(["foregroundDeletion"]));

@@ -28,7 +28,11 @@ impl NodeCounts {
         self.cluster.add(is_unhealthy);
         match self.zones.get_mut(zone) {
             Some(counts) => counts.add(is_unhealthy),
-            None => self.zones.entry(zone.to_owned()).or_default().add(is_unhealthy),
+            None => self
+                .zones
+                .entry(zone.to_owned())
+                .or_default()
+                .add(is_unhealthy),
         }
     }
 
@@ -43,7 +47,10 @@ impl NodeCounts {
             return None;
         }
         // The pods of a zone that is down as a whole move to the other zones.
-        let zone = self.zones.get(zone).filter(|zone| !zone.is_full_disruption());
+        let zone = self
+            .zones
+            .get(zone)
+            .filter(|zone| !zone.is_full_disruption());
         let disrupted = std::iter::once(&self.cluster).chain(zone).filter(|counts| {
             counts.unhealthy >= 2
                 && counts.unhealthy as f64 / counts.total as f64 >= options.unhealthy_zone_threshold
@@ -82,7 +89,10 @@ mod tests {
         for (zone, &(unhealthy, total)) in zones.iter().enumerate() {
             (0..total).for_each(|node| counts.add(&zone.to_string(), node < unhealthy));
         }
-        assert_eq!(counts.eviction_rate("0", &NodeLifecycleOptions::default()), expected);
+        assert_eq!(
+            counts.eviction_rate("0", &NodeLifecycleOptions::default()),
+            expected
+        );
     }
 
     #[test]

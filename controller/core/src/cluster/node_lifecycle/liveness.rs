@@ -81,14 +81,21 @@ impl Responsiveness {
 impl Liveness {
     /// Creates the state of a node without any sign of life.
     pub fn new(now: Duration) -> Self {
-        Self { first_seen: now, ..Self::default() }
+        Self {
+            first_seen: now,
+            ..Self::default()
+        }
     }
 
     /// Processes the node's Lease. Returns whether it was renewed.
     pub fn observe_lease(&mut self, lease: &Lease, now: Duration, is_initial: bool) -> bool {
-        let Some(spec) = &lease.spec else { return false };
+        let Some(spec) = &lease.spec else {
+            return false;
+        };
         self.reach = HeartbeatReach::of(lease);
-        let seconds = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
+        let seconds = spec
+            .lease_duration_seconds
+            .and_then(|seconds| u64::try_from(seconds).ok());
         self.lease_duration = seconds.map(Duration::from_secs);
         let value = spec.renew_time.as_ref().map(|time| time.0);
         let is_renewed = Update::observe(&mut self.lease, value, now, is_initial);
@@ -102,8 +109,12 @@ impl Liveness {
     /// Processes the Node. Returns whether the node has updated its status.
     pub fn observe_status(&mut self, node: &Node, now: Duration, is_initial: bool) -> bool {
         // `Unknown` is written by this controller.
-        let ready = node.condition("Ready").filter(|ready| ready.status != "Unknown");
-        let value = ready.and_then(|ready| ready.last_heartbeat_time.as_ref()).map(|time| time.0);
+        let ready = node
+            .condition("Ready")
+            .filter(|ready| ready.status != "Unknown");
+        let value = ready
+            .and_then(|ready| ready.last_heartbeat_time.as_ref())
+            .map(|time| time.0);
         let is_updated = Update::observe(&mut self.status, value, now, is_initial);
         self.has_written |= is_updated && !is_initial;
         is_updated
@@ -160,7 +171,10 @@ impl Liveness {
         let sign = |update: Option<Update>, replaces_heartbeats: bool| {
             // The server knows better than an update of unknown age, so a new controller does not wait again.
             let update = update.filter(|update| replaces_heartbeats || !update.is_initial)?;
-            Some((now.saturating_sub(update.seen_at), if replaces_heartbeats { long } else { short }))
+            Some((
+                now.saturating_sub(update.seen_at),
+                if replaces_heartbeats { long } else { short },
+            ))
         };
         let heartbeat = server.map(|server| match server.silence {
             Some(silence) => (silence, short),
@@ -171,7 +185,12 @@ impl Liveness {
             heartbeat,
             sign(self.lease, !sends_heartbeats || reaches_only_others),
             sign(self.status, !sends_heartbeats),
-            is_new.then(|| (now.saturating_sub(self.first_seen), options.node_startup_grace_period)),
+            is_new.then(|| {
+                (
+                    now.saturating_sub(self.first_seen),
+                    options.node_startup_grace_period,
+                )
+            }),
         ]
     }
 }
@@ -180,11 +199,20 @@ impl Liveness {
 
 impl Update {
     /// Replaces `last` if the value has changed. Returns whether it has.
-    fn observe(last: &mut Option<Update>, value: Option<Timestamp>, now: Duration, is_initial: bool) -> bool {
+    fn observe(
+        last: &mut Option<Update>,
+        value: Option<Timestamp>,
+        now: Duration,
+        is_initial: bool,
+    ) -> bool {
         let Some(value) = value.filter(|value| last.is_none_or(|last| last.value != *value)) else {
             return false;
         };
-        *last = Some(Update { value, seen_at: now, is_initial });
+        *last = Some(Update {
+            value,
+            seen_at: now,
+            is_initial,
+        });
         true
     }
 }

@@ -89,7 +89,10 @@ pub enum Denial {
 impl NodeHealthTracker {
     /// Creates a tracker without nodes.
     pub fn new(options: NodeLifecycleOptions) -> Self {
-        NodeHealthTracker { options, ..Self::default() }
+        NodeHealthTracker {
+            options,
+            ..Self::default()
+        }
     }
 
     /// Processes the Lease of a node.
@@ -132,14 +135,21 @@ impl NodeHealthTracker {
 
     /// Removes a deleted Lease that has no Node.
     pub fn forget_lease(&mut self, name: &str) {
-        if self.nodes.get(name).is_some_and(|record| record.zone.is_none()) {
+        if self
+            .nodes
+            .get(name)
+            .is_some_and(|record| record.zone.is_none())
+        {
             self.nodes.remove(name);
         }
     }
 
     /// Advances the clock, and assesses all nodes. Returns those that must be reconciled.
     pub fn observe_poll(&mut self, poll: &HeartbeatPoll, at: MonotonicTime) -> Vec<String> {
-        let elapsed = self.polled_at.replace(at).map_or(Duration::ZERO, |last| at.saturating_sub(last));
+        let elapsed = self
+            .polled_at
+            .replace(at)
+            .map_or(Duration::ZERO, |last| at.saturating_sub(last));
         let report = match poll {
             HeartbeatPoll::Report(report) => Some(report),
             HeartbeatPoll::Unsupported => None,
@@ -150,7 +160,8 @@ impl NodeHealthTracker {
         let mut changed = self.assess(report);
         let is_full_disruption = self.is_full_disruption();
         for record in self.nodes.values_mut() {
-            let is_disrupted = |zone: &str| self.counts.eviction_rate(zone, &self.options).is_none();
+            let is_disrupted =
+                |zone: &str| self.counts.eviction_rate(zone, &self.options).is_none();
             if !record.is_unhealthy() {
                 record.disrupted_at = None;
             } else if record.zone.as_deref().is_some_and(is_disrupted) {
@@ -161,25 +172,43 @@ impl NodeHealthTracker {
             let is_cancelled = is_full_disruption && record.tainted_at.is_some();
             is_cancelled || record.denial.is_some() && record.denial != self.denial(name, record)
         };
-        changed.extend(self.nodes.iter().filter(needs_reconcile).map(|(name, _)| name.clone()));
+        changed.extend(
+            self.nodes
+                .iter()
+                .filter(needs_reconcile)
+                .map(|(name, _)| name.clone()),
+        );
         changed
     }
 
     /// Updates the responsiveness of all nodes. Returns those for which it has changed.
     fn assess(&mut self, report: Option<&SilenceReport>) -> Vec<String> {
-        let uptime = report.map_or(self.uptime, |report| Duration::from_millis(report.uptime_millis));
+        let uptime = report.map_or(self.uptime, |report| {
+            Duration::from_millis(report.uptime_millis)
+        });
         let had_outage = uptime < std::mem::replace(&mut self.uptime, uptime);
         let has_prober = report.is_some_and(|report| {
-            report.silence_millis.values().any(|millis| *millis <= MAX_PROBER_SILENCE_MILLIS)
+            report
+                .silence_millis
+                .values()
+                .any(|millis| *millis <= MAX_PROBER_SILENCE_MILLIS)
         });
         let mut changed = Vec::new();
-        for (name, record) in self.nodes.iter_mut().filter(|(_, record)| record.zone.is_some()) {
+        for (name, record) in self
+            .nodes
+            .iter_mut()
+            .filter(|(_, record)| record.zone.is_some())
+        {
             if had_outage {
                 record.liveness.observe_outage();
             }
             let server = report.map(|report| ServerView {
                 uptime,
-                silence: report.silence_millis.get(name).copied().map(Duration::from_millis),
+                silence: report
+                    .silence_millis
+                    .get(name)
+                    .copied()
+                    .map(Duration::from_millis),
                 is_reachable: has_prober && !report.unreachable_nodes.contains(name),
             });
             record.is_awaited = uptime < SERVER_RETURN_PERIOD
@@ -199,7 +228,10 @@ impl NodeHealthTracker {
 
     /// Returns the state of a node at the last poll, or since its last write.
     pub fn responsiveness(&self, name: &str) -> Responsiveness {
-        self.nodes.get(name).map(|record| record.responsiveness).unwrap_or_default()
+        self.nodes
+            .get(name)
+            .map(|record| record.responsiveness)
+            .unwrap_or_default()
     }
 
     /// Records whether the node is ready. Returns whether it has just become unready.
@@ -214,10 +246,13 @@ impl NodeHealthTracker {
     /// The reason for a denial. [`NodeHealthTracker::observe_poll`] returns the node when it changes.
     pub fn request_permit(&mut self, name: &str) -> Result<(), Denial> {
         self.update_counts();
-        let Some(record) = self.nodes.get(name) else { return Err(Denial::NotAssessed) };
+        let Some(record) = self.nodes.get(name) else {
+            return Err(Denial::NotAssessed);
+        };
         let denial = self.denial(name, record);
         if let (None, Some(zone), None) = (denial, &record.zone, record.tainted_at) {
-            self.permits.insert(zone.clone(), (self.now, name.to_owned()));
+            self.permits
+                .insert(zone.clone(), (self.now, name.to_owned()));
         }
         self.record(name).denial = denial;
         denial.map_or(Ok(()), Err)
@@ -242,8 +277,13 @@ impl NodeHealthTracker {
             return Some(Denial::ServerOutage);
         }
         let zone = record.zone.as_deref().unwrap_or_default();
-        let was_disrupted = record.disrupted_at.is_some_and(|at| self.now - at < DISRUPTION_RETURN_PERIOD);
-        let Some(rate) = self.counts_with_late.eviction_rate(zone, &self.options).filter(|_| !was_disrupted)
+        let was_disrupted = record
+            .disrupted_at
+            .is_some_and(|at| self.now - at < DISRUPTION_RETURN_PERIOD);
+        let Some(rate) = self
+            .counts_with_late
+            .eviction_rate(zone, &self.options)
+            .filter(|_| !was_disrupted)
         else {
             return Some(Denial::Disruption);
         };
@@ -259,17 +299,28 @@ impl NodeHealthTracker {
         }
         (self.counts, self.counts_with_late) = Default::default();
         for record in self.nodes.values() {
-            let is_long_lost = record.tainted_at.is_some_and(|at| self.now - at >= DISRUPTION_WINDOW);
-            let Some(zone) = record.zone.as_deref().filter(|_| !is_long_lost) else { continue };
+            let is_long_lost = record
+                .tainted_at
+                .is_some_and(|at| self.now - at >= DISRUPTION_WINDOW);
+            let Some(zone) = record.zone.as_deref().filter(|_| !is_long_lost) else {
+                continue;
+            };
             self.counts.add(zone, record.is_unhealthy());
-            self.counts_with_late
-                .add(zone, record.is_unhealthy() || record.responsiveness == Responsiveness::Late);
+            self.counts_with_late.add(
+                zone,
+                record.is_unhealthy() || record.responsiveness == Responsiveness::Late,
+            );
         }
     }
 
     fn record(&mut self, name: &str) -> &mut NodeRecord {
         let liveness = Liveness::new(self.now);
-        self.nodes.entry(name.to_owned()).or_insert_with(|| NodeRecord { liveness, ..NodeRecord::default() })
+        self.nodes
+            .entry(name.to_owned())
+            .or_insert_with(|| NodeRecord {
+                liveness,
+                ..NodeRecord::default()
+            })
     }
 }
 

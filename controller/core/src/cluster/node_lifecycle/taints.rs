@@ -16,7 +16,10 @@ const PRESSURES: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
-    ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
+    (
+        "NetworkUnavailable",
+        "node.kubernetes.io/network-unavailable",
+    ),
 ];
 
 /// Desired taints of a node, of those that this controller manages.
@@ -43,19 +46,30 @@ pub fn desired_taints(
     let mut no_schedule: Vec<&'static str> = not_ready_taint.into_iter().collect();
     for (kind, key) in PRESSURES {
         let is_current = !is_unresponsive || kind == "NetworkUnavailable";
-        if is_current && node.condition(kind).is_some_and(|condition| condition.status == "True") {
+        if is_current
+            && node
+                .condition(kind)
+                .is_some_and(|condition| condition.status == "True")
+        {
             no_schedule.push(key);
         }
     }
     if node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
         no_schedule.push(UNSCHEDULABLE);
     }
-    DesiredTaints { no_schedule, no_execute: not_ready_taint.filter(|_| !never_reported) }
+    DesiredTaints {
+        no_schedule,
+        no_execute: not_ready_taint.filter(|_| !never_reported),
+    }
 }
 
 /// Returns the key of the NoExecute taint that this controller has set on a node.
 pub fn eviction_taint(node: &Node) -> Option<&'static str> {
-    let has = |key: &&str| taints(node).iter().any(|taint| taint.key == *key && taint.effect == "NoExecute");
+    let has = |key: &&str| {
+        taints(node)
+            .iter()
+            .any(|taint| taint.key == *key && taint.effect == "NoExecute")
+    };
     [UNREACHABLE, NOT_READY].into_iter().find(has)
 }
 
@@ -63,8 +77,11 @@ pub fn eviction_taint(node: &Node) -> Option<&'static str> {
 pub fn sync(node: &Node, desired: &DesiredTaints, now: Timestamp, plan: &mut Plan) {
     let current = taints(node);
     let no_execute = desired.no_execute;
-    let has =
-        |key: &str, effect: &str| current.iter().any(|taint| taint.key == key && taint.effect == effect);
+    let has = |key: &str, effect: &str| {
+        current
+            .iter()
+            .any(|taint| taint.key == key && taint.effect == effect)
+    };
     let should_keep = |taint: &&Taint| match taint.effect.as_str() {
         "NoExecute" if taint.key == NOT_READY || taint.key == UNREACHABLE => {
             no_execute == Some(taint.key.as_str())

@@ -25,18 +25,39 @@ struct Nodes {
 impl Nodes {
     /// Returns healthy nodes whose server has been running for an hour.
     fn new(names: &str, reach: HeartbeatReach) -> Self {
-        let report = SilenceReport { has_quorum: true, uptime_millis: 3_600_000, ..SilenceReport::default() };
+        let report = SilenceReport {
+            has_quorum: true,
+            uptime_millis: 3_600_000,
+            ..SilenceReport::default()
+        };
         let cluster = FakeCluster::new(1, &[NodeLifecycleController::NAME]);
-        let mut nodes = Nodes { cluster, report, is_supported: true };
+        let mut nodes = Nodes {
+            cluster,
+            report,
+            is_supported: true,
+        };
         for name in names.split(' ') {
-            nodes.cluster.put("nodes", json!({"metadata": {"name": name}, "spec": {}}));
+            nodes
+                .cluster
+                .put("nodes", json!({"metadata": {"name": name}, "spec": {}}));
             nodes.post_status(name, "True");
             nodes.renew_lease(name, reach);
-            let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+            let status =
+                json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
             let spec = json!({"nodeName": name, "containers": []});
-            nodes.cluster.put("pods", json!({"metadata": {"name": name}, "spec": spec, "status": status}));
+            nodes.cluster.put(
+                "pods",
+                json!({"metadata": {"name": name}, "spec": spec, "status": status}),
+            );
         }
-        nodes.run(1, if reach == HeartbeatReach::NoServer { "" } else { names });
+        nodes.run(
+            1,
+            if reach == HeartbeatReach::NoServer {
+                ""
+            } else {
+                names
+            },
+        );
         nodes
     }
 
@@ -45,18 +66,24 @@ impl Nodes {
     }
 
     fn post_status(&mut self, name: &str, ready: &str) {
-        let ready =
-            json!({"type": "Ready", "status": ready, "lastHeartbeatTime": self.cluster.now.to_string()});
-        self.cluster.patch("nodes", name, json!({"status": {"conditions": [ready]}}));
+        let ready = json!({"type": "Ready", "status": ready, "lastHeartbeatTime": self.cluster.now.to_string()});
+        self.cluster
+            .patch("nodes", name, json!({"status": {"conditions": [ready]}}));
     }
 
     fn renew_lease(&mut self, name: &str, reach: HeartbeatReach) {
-        let annotations = reach.annotation().map(|value| json!({REACH_ANNOTATION: value}));
-        let metadata =
-            json!({"name": name, "namespace": "kube-node-lease", "uid": name, "annotations": annotations});
-        let seconds = if reach == HeartbeatReach::AllServers { 600 } else { 40 };
+        let annotations = reach
+            .annotation()
+            .map(|value| json!({REACH_ANNOTATION: value}));
+        let metadata = json!({"name": name, "namespace": "kube-node-lease", "uid": name, "annotations": annotations});
+        let seconds = if reach == HeartbeatReach::AllServers {
+            600
+        } else {
+            40
+        };
         let spec = json!({"leaseDurationSeconds": seconds, "renewTime": format!("{:.6}", self.cluster.now)});
-        self.cluster.put("leases", json!({"metadata": metadata, "spec": spec}));
+        self.cluster
+            .put("leases", json!({"metadata": metadata, "spec": spec}));
     }
 
     /// Lets time pass in which these nodes send heartbeats.
@@ -64,10 +91,18 @@ impl Nodes {
         for _ in 0..seconds {
             self.cluster.advance(1);
             self.report.uptime_millis += 1000;
-            self.report.silence_millis.values_mut().for_each(|millis| *millis += 1000);
-            self.report.silence_millis.extend(alive.split_whitespace().map(|name| (name.to_owned(), 0)));
-            let report = self.is_supported.then(|| HeartbeatPoll::Report(self.report.clone()));
-            self.cluster.poll_heartbeats(&report.unwrap_or(HeartbeatPoll::Unsupported));
+            self.report
+                .silence_millis
+                .values_mut()
+                .for_each(|millis| *millis += 1000);
+            self.report
+                .silence_millis
+                .extend(alive.split_whitespace().map(|name| (name.to_owned(), 0)));
+            let report = self
+                .is_supported
+                .then(|| HeartbeatPoll::Report(self.report.clone()));
+            self.cluster
+                .poll_heartbeats(&report.unwrap_or(HeartbeatPoll::Unsupported));
             self.cluster.settle();
         }
     }
@@ -76,10 +111,18 @@ impl Nodes {
     fn state(&self, name: &str) -> String {
         let node = self.cluster.get("nodes", name);
         let mut conditions = node["status"]["conditions"].as_array().unwrap().iter();
-        let ready = text(&conditions.find(|condition| condition["type"] == "Ready").unwrap()["status"]);
+        let ready = text(
+            &conditions
+                .find(|condition| condition["type"] == "Ready")
+                .unwrap()["status"],
+        );
         let taints = node["spec"]["taints"].as_array().into_iter().flatten();
-        let taints = taints.map(|taint| format!(" {}:{}", text(&taint["key"]), text(&taint["effect"])));
-        ready + &taints.collect::<String>().replace("node.kubernetes.io/", "")
+        let taints =
+            taints.map(|taint| format!(" {}:{}", text(&taint["key"]), text(&taint["effect"])));
+        ready
+            + &taints
+                .collect::<String>()
+                .replace("node.kubernetes.io/", "")
     }
 
     fn is_pod_ready(&self, name: &str) -> bool {
@@ -97,7 +140,11 @@ impl Nodes {
     }
 
     fn withheld_events(&self) -> Vec<&String> {
-        self.cluster.events.iter().filter(|event| event.starts_with("EvictionWithheld")).collect()
+        self.cluster
+            .events
+            .iter()
+            .filter(|event| event.starts_with("EvictionWithheld"))
+            .collect()
     }
 }
 
@@ -188,7 +235,10 @@ fn nothing_is_evicted_while_most_nodes_are_lost_nor_right_afterwards() {
     nodes.run(600, "a");
     assert_eq!([nodes.state("b"), nodes.state("c")], [WITHHELD; 2]);
     let events = nodes.withheld_events();
-    assert!(events.len() == 2 && events[0].contains("most nodes"), "{events:?}");
+    assert!(
+        events.len() == 2 && events[0].contains("most nodes"),
+        "{events:?}"
+    );
     nodes.post_status("b", "True");
     nodes.check_change("c", 60, "a b", EVICTING);
 }
@@ -215,7 +265,10 @@ fn nodes_have_minutes_to_return_after_the_server() {
     nodes.check_change("c", 40, "a b", WITHHELD);
     nodes.check_change("c", 260, "a b", EVICTING);
     let events = nodes.withheld_events();
-    assert!(events.len() == 1 && events[0].contains("API server"), "{events:?}");
+    assert!(
+        events.len() == 1 && events[0].contains("API server"),
+        "{events:?}"
+    );
 }
 
 #[test]
@@ -231,7 +284,10 @@ fn node_that_reports_not_ready_is_tainted_and_its_pods_are_not_ready() {
     let mut nodes = Nodes::with_heartbeats("a b");
     nodes.post_status("b", "False");
     nodes.cluster.settle();
-    assert_eq!(nodes.state("b"), "False not-ready:NoSchedule not-ready:NoExecute");
+    assert_eq!(
+        nodes.state("b"),
+        "False not-ready:NoSchedule not-ready:NoExecute"
+    );
     assert!(!nodes.is_pod_ready("b"));
     nodes.check_change("b", 10, "a", EVICTING);
 }
@@ -239,11 +295,15 @@ fn node_that_reports_not_ready_is_tainted_and_its_pods_are_not_ready() {
 #[test]
 fn node_without_any_status_gets_the_startup_grace_period() {
     let mut nodes = Nodes::with_heartbeats("a b");
-    nodes
-        .cluster
-        .put("nodes", json!({"metadata": {"name": "new"}, "spec": {}, "status": {"conditions": []}}));
+    nodes.cluster.put(
+        "nodes",
+        json!({"metadata": {"name": "new"}, "spec": {}, "status": {"conditions": []}}),
+    );
     nodes.run(59, "a b");
-    assert_eq!(nodes.cluster.get("nodes", "new")["status"]["conditions"], json!([]));
+    assert_eq!(
+        nodes.cluster.get("nodes", "new")["status"]["conditions"],
+        json!([])
+    );
     nodes.run(1, "a b");
     assert_eq!(nodes.state("new"), EVICTING);
 }
@@ -251,7 +311,9 @@ fn node_without_any_status_gets_the_startup_grace_period() {
 #[test]
 fn cordoned_node_is_tainted() {
     let mut nodes = Nodes::with_heartbeats("a");
-    nodes.cluster.patch("nodes", "a", json!({"spec": {"unschedulable": true}}));
+    nodes
+        .cluster
+        .patch("nodes", "a", json!({"spec": {"unschedulable": true}}));
     nodes.cluster.settle();
     assert_eq!(nodes.state("a"), "True unschedulable:NoSchedule");
 }

@@ -46,20 +46,32 @@ fn existing_objects_are_counted() {
     let mut cluster = cluster();
     cluster.put("pods", pod("a", "100m"));
     cluster.put("pods", pod("b", "200m"));
-    cluster.put("deployments", json!({"metadata": {"name": "d"}, "spec": {"selector": {}, "template": {}}}));
+    cluster.put(
+        "deployments",
+        json!({"metadata": {"name": "d"}, "spec": {"selector": {}, "template": {}}}),
+    );
     cluster.put(
         "resourcequotas",
         quota(json!({"pods": "5", "requests.cpu": "2", "count/deployments.apps": "3", "services": "1"})),
     );
     cluster.settle();
-    assert_eq!(used(&cluster), "count/deployments.apps=1,pods=2,requests.cpu=300m,services=0");
-    assert_eq!(text(&cluster.list("resourcequotas")[0]["status"]["hard"]["requests.cpu"]), "2");
+    assert_eq!(
+        used(&cluster),
+        "count/deployments.apps=1,pods=2,requests.cpu=300m,services=0"
+    );
+    assert_eq!(
+        text(&cluster.list("resourcequotas")[0]["status"]["hard"]["requests.cpu"]),
+        "2"
+    );
 }
 
 #[test]
 fn deleted_and_finished_pods_reduce_the_usage() {
     let mut cluster = cluster();
-    cluster.put("resourcequotas", quota(json!({"count/pods": "5", "pods": "5", "requests.cpu": "2"})));
+    cluster.put(
+        "resourcequotas",
+        quota(json!({"count/pods": "5", "pods": "5", "requests.cpu": "2"})),
+    );
     cluster.put("pods", pod("a", "100m"));
     cluster.put("pods", pod("b", "200m"));
     cluster.settle();
@@ -115,7 +127,10 @@ fn pods_and_claims_add_up_for_an_extended_resource() {
 #[test]
 fn changed_limits_are_applied() {
     let mut cluster = cluster();
-    cluster.put("resourcequotas", quota(json!({"pods": "5", "configmaps": "1"})));
+    cluster.put(
+        "resourcequotas",
+        quota(json!({"pods": "5", "configmaps": "1"})),
+    );
     cluster.put("configmaps", json!({"metadata": {"name": "m"}}));
     cluster.settle();
     assert_eq!(used(&cluster), "configmaps=1,pods=0");
@@ -124,7 +139,10 @@ fn changed_limits_are_applied() {
     cluster.put("resourcequotas", changed);
     cluster.settle();
     assert_eq!(used(&cluster), "pods=0");
-    assert_eq!(cluster.list("resourcequotas")[0]["status"]["hard"], json!({"pods": "7"}));
+    assert_eq!(
+        cluster.list("resourcequotas")[0]["status"]["hard"],
+        json!({"pods": "7"})
+    );
 }
 
 /// Objects that the cache does not contain yet may already be part of the stored usage.
@@ -143,25 +161,52 @@ fn usage_is_reduced_only_if_a_live_list_confirms_the_cache() {
     };
     let cluster = cluster();
     let _ = cluster.manager.update(cluster.now, |cache| {
-        cache.apply(CacheChange::Applied { new: Arc::new(stored), old: None });
-        cache.apply(CacheChange::Applied { new: typed("a", 5), old: None });
+        cache.apply(CacheChange::Applied {
+            new: Arc::new(stored),
+            old: None,
+        });
+        cache.apply(CacheChange::Applied {
+            new: typed("a", 5),
+            old: None,
+        });
     });
-    let index = cluster.manager.controllers().iter().position(|it| it.name == ResourceQuotaController::NAME);
+    let index = cluster
+        .manager
+        .controllers()
+        .iter()
+        .position(|it| it.name == ResourceQuotaController::NAME);
     let plan_with = |live_reads: &LiveReadResults| {
         let mut rng = StdRng::seed_from_u64(1);
         let now = cluster.now;
-        let mut cx = Context { now, moment: Duration::ZERO, rng: &mut rng, live_reads, failure: None };
-        cluster.manager.plan(index.expect("the controller"), &Key::new("default", "q"), &mut cx)
+        let mut cx = Context {
+            now,
+            moment: Duration::ZERO,
+            rng: &mut rng,
+            live_reads,
+            failure: None,
+        };
+        cluster.manager.plan(
+            index.expect("the controller"),
+            &Key::new("default", "q"),
+            &mut cx,
+        )
     };
 
     let live_read = LiveRead::List(resource("", "Pod", "pods"), "default".to_owned());
     let first_plan = plan_with(&LiveReadResults::new());
     assert_eq!(first_plan.live_reads, std::slice::from_ref(&live_read));
     let check = |live: &[(&str, u64)], writes: bool| {
-        let live = live.iter().map(|(name, revision)| typed(name, *revision).metadata.clone()).collect();
-        let live_read_results = LiveReadResults::from([(live_read.clone(), LiveReadResult::Listed(live))]);
+        let live = live
+            .iter()
+            .map(|(name, revision)| typed(name, *revision).metadata.clone())
+            .collect();
+        let live_read_results =
+            LiveReadResults::from([(live_read.clone(), LiveReadResult::Listed(live))]);
         let plan = plan_with(&live_read_results);
-        assert_eq!((plan.is_empty(), plan.requeue_at.is_some()), (!writes, !writes));
+        assert_eq!(
+            (plan.is_empty(), plan.requeue_at.is_some()),
+            (!writes, !writes)
+        );
     };
     check(&[("a", 5), ("b", 8)], false);
     check(&[("a", 7)], false);
@@ -183,6 +228,9 @@ fn end_of_any_resize_changes_the_usage() {
     };
 
     for (before, after) in statuses("250Mi").into_iter().zip(statuses("50Mi")) {
-        assert!(is_usage_changed(&pod(before), &pod(after.clone())), "{after}");
+        assert!(
+            is_usage_changed(&pod(before), &pod(after.clone())),
+            "{after}"
+        );
     }
 }

@@ -87,7 +87,9 @@ impl<K: Object> SharedObject for Arc<K> {
 impl dyn SharedObject {
     /// Returns an object that is known to be of kind `K`, because it is from the table of that kind.
     pub(crate) fn typed<K: Object>(&self) -> &Arc<K> {
-        let Some(object) = (self as &dyn Any).downcast_ref() else { wrong_type(type_name::<K>()) };
+        let Some(object) = (self as &dyn Any).downcast_ref() else {
+            wrong_type(type_name::<K>())
+        };
         object
     }
 }
@@ -103,7 +105,10 @@ impl Entry {
 
     /// Returns the entry of a packed object, without unpacking it.
     pub(super) fn packed<K: Object, P: Packed<K>>(packed: Arc<P>) -> Self {
-        Self(Arc::new(PackedEntry::<K, P> { packed, object: OnceLock::new() }))
+        Self(Arc::new(PackedEntry::<K, P> {
+            packed,
+            object: OnceLock::new(),
+        }))
     }
 
     /// Returns the object, and unpacks it if necessary.
@@ -215,15 +220,19 @@ impl UnpackedKeys {
     /// Removes and returns the oldest keys above the limit for a table with so many `objects`.
     pub(super) fn take_excess(&mut self, objects: usize, now: Timestamp) -> Vec<Key> {
         let limit = self.limit(now).max(objects / OBJECTS_PER_UNPACKED_OBJECT);
-        let excess = self.keys.drain(..self.keys.len().saturating_sub(limit)).collect();
+        let excess = self
+            .keys
+            .drain(..self.keys.len().saturating_sub(limit))
+            .collect();
         self.keys.shrink_to(limit.saturating_mul(4));
         excess
     }
 
     fn limit(&self, now: Timestamp) -> usize {
         // The clock may have been set back.
-        let raised =
-            self.raised_limit.filter(|(_, at)| now.duration_since(*at).abs() < RAISED_LIMIT_DURATION);
+        let raised = self
+            .raised_limit
+            .filter(|(_, at)| now.duration_since(*at).abs() < RAISED_LIMIT_DURATION);
         raised.map_or(UNPACKED_OBJECTS, |(limit, _)| limit)
     }
 }
@@ -232,6 +241,14 @@ impl UnpackedKeys {
 fn more_pods_stay_unpacked_in_a_large_cluster() {
     let mut unpacked = UnpackedKeys::default();
     (0..1000).for_each(|_| unpacked.add_changed(&Key::new("a", "b")));
-    assert_eq!(unpacked.take_excess(900 * OBJECTS_PER_UNPACKED_OBJECT, Timestamp::UNIX_EPOCH).len(), 100);
-    assert_eq!(unpacked.take_excess(1000, Timestamp::UNIX_EPOCH).len(), 900 - UNPACKED_OBJECTS);
+    assert_eq!(
+        unpacked
+            .take_excess(900 * OBJECTS_PER_UNPACKED_OBJECT, Timestamp::UNIX_EPOCH)
+            .len(),
+        100
+    );
+    assert_eq!(
+        unpacked.take_excess(1000, Timestamp::UNIX_EPOCH).len(),
+        900 - UNPACKED_OBJECTS
+    );
 }

@@ -60,7 +60,10 @@ impl CachedKind {
             Self::packed::<EndpointSlice, PackedObject<EndpointSlice>>(),
             Self::packed::<Endpoints, PackedObject<Endpoints>>(),
         ];
-        packed.into_iter().find(|kind| kind.id == self.id).unwrap_or(self)
+        packed
+            .into_iter()
+            .find(|kind| kind.id == self.id)
+            .unwrap_or(self)
     }
 
     /// Returns the resource of the kind.

@@ -88,7 +88,10 @@ impl Table {
     ) -> impl Iterator<Item = &'a dyn SharedObject> + use<'a> {
         let first = Key::new(namespace, "");
         let namespace = Arc::clone(&first.namespace);
-        let objects = self.objects.range(first..).take_while(move |(key, _)| key.namespace == namespace);
+        let objects = self
+            .objects
+            .range(first..)
+            .take_while(move |(key, _)| key.namespace == namespace);
         objects.map(|(_, entry)| self.read(entry))
     }
 
@@ -99,7 +102,10 @@ impl Table {
     ) -> impl Iterator<Item = &'a dyn SharedObject> + use<'a> {
         let owner = Some(Uid::from(owner));
         let first = (owner.clone(), Key::new("", ""));
-        let keys = self.by_owner.range(first..).take_while(move |(each, _)| *each == owner);
+        let keys = self
+            .by_owner
+            .range(first..)
+            .take_while(move |(each, _)| *each == owner);
         keys.filter_map(|(_, key)| self.get(key))
     }
 
@@ -108,14 +114,21 @@ impl Table {
         let first = Key::new(namespace, "");
         let namespace = Arc::clone(&first.namespace);
         let keys = self.by_owner.range((None, first)..);
-        keys.take_while(move |(owner, key)| owner.is_none() && key.namespace == namespace).map(|(_, key)| key)
+        keys.take_while(move |(owner, key)| owner.is_none() && key.namespace == namespace)
+            .map(|(_, key)| key)
     }
 
     /// Returns the objects that belong to a node.
-    pub(crate) fn on_node<'a>(&'a self, node: &str) -> impl Iterator<Item = &'a dyn SharedObject> + use<'a> {
+    pub(crate) fn on_node<'a>(
+        &'a self,
+        node: &str,
+    ) -> impl Iterator<Item = &'a dyn SharedObject> + use<'a> {
         let node: Arc<str> = node.into();
         let first = (Arc::clone(&node), Key::new("", ""));
-        let keys = self.by_node.range(first..).take_while(move |(each, _)| *each == node);
+        let keys = self
+            .by_node
+            .range(first..)
+            .take_while(move |(each, _)| *each == node);
         keys.filter_map(|(_, key)| self.get(key))
     }
 
@@ -138,7 +151,10 @@ impl Table {
     ) -> impl Iterator<Item = &'a dyn SharedObject> + use<'a> {
         let target = target.clone();
         let first = (target.clone(), Key::new("", ""));
-        let keys = self.by_reference.range(first..).take_while(move |(each, _)| *each == target);
+        let keys = self
+            .by_reference
+            .range(first..)
+            .take_while(move |(each, _)| *each == target);
         keys.filter_map(|(_, key)| self.get(key))
     }
 
@@ -149,7 +165,10 @@ impl Table {
 
     /// Forgets everything. `is_listing` says whether a list follows.
     pub(crate) fn reset(&mut self, is_listing: bool) {
-        *self = Self { is_listing, ..Self::default() };
+        *self = Self {
+            is_listing,
+            ..Self::default()
+        };
     }
 
     /// Applies the end of the first list.
@@ -162,7 +181,11 @@ impl Table {
         let key = entry.key();
         let event_revision = entry.revision().unwrap_or(0);
         self.latest_revision = self.latest_revision.max(event_revision);
-        let cached = self.objects.get(&key).and_then(Entry::revision).unwrap_or(0);
+        let cached = self
+            .objects
+            .get(&key)
+            .and_then(Entry::revision)
+            .unwrap_or(0);
         if let Some(&written) = self.deleted_writes.get(&key) {
             if event_revision >= written {
                 self.deleted_writes.remove(&key);
@@ -194,7 +217,9 @@ impl Table {
         self.latest_revision = self.latest_revision.max(event_revision);
         let key = object.key();
         let cached = self.get(&key)?.metadata();
-        let newer = cached.revision().is_some_and(|cached| cached > event_revision);
+        let newer = cached
+            .revision()
+            .is_some_and(|cached| cached > event_revision);
         if newer && cached.uid() != object.uid() {
             return None;
         }
@@ -205,7 +230,11 @@ impl Table {
     pub(crate) fn written(&mut self, entry: Entry) -> ObjectChange {
         let response_revision = entry.revision()?;
         let key = entry.key();
-        let cached = self.objects.get(&key).and_then(Entry::revision).unwrap_or(0);
+        let cached = self
+            .objects
+            .get(&key)
+            .and_then(Entry::revision)
+            .unwrap_or(0);
         if response_revision <= self.latest_revision || response_revision <= cached {
             return None;
         }
@@ -219,7 +248,10 @@ impl Table {
         if cached.uid() != deleted_uid {
             return None;
         }
-        if let Some(written) = cached.revision().filter(|written| *written > self.latest_revision) {
+        if let Some(written) = cached
+            .revision()
+            .filter(|written| *written > self.latest_revision)
+        {
             self.deleted_writes.insert(key.clone(), written);
         }
         self.remove(key)
@@ -235,7 +267,12 @@ impl Table {
             .collect();
         let written = |key: &Key| self.objects.get(key).and_then(Entry::revision);
         let is_older = |key: &&Key| written(key).is_none_or(|written| written <= revision);
-        let deleted: Vec<Key> = self.pending_writes.iter().filter(is_older).cloned().collect();
+        let deleted: Vec<Key> = self
+            .pending_writes
+            .iter()
+            .filter(is_older)
+            .cloned()
+            .collect();
         deleted.iter().map(|key| self.remove(key)).collect()
     }
 
@@ -268,16 +305,31 @@ impl Table {
         Some((Some(old), None))
     }
 
-    fn update_indexes(&mut self, key: &Key, old: Option<&dyn SharedObject>, new: Option<&dyn SharedObject>) {
+    fn update_indexes(
+        &mut self,
+        key: &Key,
+        old: Option<&dyn SharedObject>,
+        new: Option<&dyn SharedObject>,
+    ) {
         let old_owner = old.map(owner);
         let new_owner = new.map(owner);
         if old_owner != new_owner {
-            replace(&mut self.by_owner, old_owner.map(uid_of), new_owner.map(uid_of), key);
+            replace(
+                &mut self.by_owner,
+                old_owner.map(uid_of),
+                new_owner.map(uid_of),
+                key,
+            );
         }
         let old_node = old.and_then(node);
         let new_node = new.and_then(node);
         if old_node != new_node {
-            replace(&mut self.by_node, old_node.map(Arc::from), new_node.map(Arc::from), key);
+            replace(
+                &mut self.by_node,
+                old_node.map(Arc::from),
+                new_node.map(Arc::from),
+                key,
+            );
         }
         for target in old.into_iter().flat_map(references) {
             self.by_reference.remove(&(target, key.clone()));
@@ -292,7 +344,8 @@ impl Table {
             return;
         }
         for (name, value) in old_labels.into_iter().flatten() {
-            self.by_label.remove(&(label_hash(name, value), key.clone()));
+            self.by_label
+                .remove(&(label_hash(name, value), key.clone()));
         }
         for (name, value) in new_labels.into_iter().flatten() {
             self.by_label.insert((label_hash(name, value), key.clone()));
@@ -301,7 +354,12 @@ impl Table {
 }
 
 /// Replaces the entry of an object in an index.
-fn replace<I: Ord + Clone>(index: &mut OrdSet<(I, Key)>, old: Option<I>, new: Option<I>, key: &Key) {
+fn replace<I: Ord + Clone>(
+    index: &mut OrdSet<(I, Key)>,
+    old: Option<I>,
+    new: Option<I>,
+    key: &Key,
+) {
     if let Some(old) = old {
         index.remove(&(old, key.clone()));
     }
@@ -312,7 +370,10 @@ fn replace<I: Ord + Clone>(index: &mut OrdSet<(I, Key)>, old: Option<I>, new: Op
 
 /// Returns the uid of the object's controller.
 fn owner(object: &dyn SharedObject) -> Option<&str> {
-    object.metadata().controller().map(|owner| owner.uid.as_str())
+    object
+        .metadata()
+        .controller()
+        .map(|owner| owner.uid.as_str())
 }
 
 fn labels(object: &dyn SharedObject) -> Option<&Labels> {
@@ -328,7 +389,9 @@ fn node(object: &dyn SharedObject) -> Option<&str> {
     let object = object.as_any();
     match object.downcast_ref::<Pod>() {
         Some(pod) => node_name(pod),
-        None => object.downcast_ref::<VolumeAttachment>().map(|attachment| &*attachment.spec.node_name),
+        None => object
+            .downcast_ref::<VolumeAttachment>()
+            .map(|attachment| &*attachment.spec.node_name),
     }
 }
 
@@ -336,12 +399,19 @@ fn node(object: &dyn SharedObject) -> Option<&str> {
 fn references(object: &dyn SharedObject) -> Vec<Key> {
     let object = object.as_any();
     if let Some(volume) = object.downcast_ref::<PersistentVolume>() {
-        return claim_key(volume).into_iter().chain(unique_name(volume).map(Key::cluster)).collect();
+        return claim_key(volume)
+            .into_iter()
+            .chain(unique_name(volume).map(Key::cluster))
+            .collect();
     }
-    let Some(pod) = object.downcast_ref::<Pod>() else { return Vec::new() };
+    let Some(pod) = object.downcast_ref::<Pod>() else {
+        return Vec::new();
+    };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let names = pod_device_claims(pod).flat_map(|it| it.claim.into_iter().chain(it.template));
-    let mut keys: Vec<Key> = names.map(|name| resource_claim_reference(namespace, name)).collect();
+    let mut keys: Vec<Key> = names
+        .map(|name| resource_claim_reference(namespace, name))
+        .collect();
     keys.extend(pod_claim_keys(pod));
     keys
 }

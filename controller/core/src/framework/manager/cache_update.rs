@@ -66,7 +66,11 @@ impl CacheUpdate<'_> {
     pub fn apply_metadata(&mut self, resource: &RestMapping, change: CacheChange<CompactMeta>) {
         match change {
             CacheChange::Applied { new, old } => {
-                let kind = if old.is_none() { ChangeKind::Created } else { ChangeKind::Updated };
+                let kind = if old.is_none() {
+                    ChangeKind::Created
+                } else {
+                    ChangeKind::Updated
+                };
                 self.metadata_changed(resource, &(&*new).into(), kind);
             }
             CacheChange::Deleted { last } => {
@@ -79,10 +83,16 @@ impl CacheUpdate<'_> {
     /// Applies the response to a controller's own write. Responses that are no objects are ignored, and those of kinds
     /// that no controller watches.
     pub fn apply_response(&mut self, write: &WriteTarget, response: &[u8]) {
-        let Some(watched) = self.manager.watches.of_resource(&write.resource) else { return };
-        let Ok(document) = std::str::from_utf8(response) else { return };
+        let Some(watched) = self.manager.watches.of_resource(&write.resource) else {
+            return;
+        };
+        let Ok(document) = std::str::from_utf8(response) else {
+            return;
+        };
         let kind = watched.kind();
-        let Ok(object) = kind.object_type().decode(&without_managed_fields(document)) else { return };
+        let Ok(object) = kind.object_type().decode(&without_managed_fields(document)) else {
+            return;
+        };
         let entry = kind.entry(object);
         let metadata = entry.metadata();
         // The response to a deletion can be a Status, which has no uid.
@@ -103,7 +113,9 @@ impl CacheUpdate<'_> {
     pub fn set_api_resources(&mut self, resources: ApiResources) {
         let previous = Arc::make_mut(self.snapshot).set_resources(resources);
         for (index, keys) in &self.manager.watches.api_resources {
-            let Some(controller) = self.manager.controllers.get(*index) else { continue };
+            let Some(controller) = self.manager.controllers.get(*index) else {
+                continue;
+            };
             let keys = keys(&Cache::new(self.snapshot, &controller.readable), &previous);
             self.keys.extend(keys.into_iter().map(|key| (*index, key)));
         }
@@ -112,7 +124,8 @@ impl CacheUpdate<'_> {
     /// Passes on the result of a poll for the heartbeats of nodes. The first one must follow the sync of the informers.
     pub fn observe_heartbeats(&mut self, poll: &HeartbeatPoll, at: MonotonicTime) {
         for (index, keys) in &self.manager.watches.heartbeats {
-            self.keys.extend(keys(poll, at).into_iter().map(|key| (*index, key)));
+            self.keys
+                .extend(keys(poll, at).into_iter().map(|key| (*index, key)));
         }
     }
 
@@ -130,14 +143,22 @@ impl CacheUpdate<'_> {
         let old = old.as_ref().map(Entry::object);
         let new = new.as_ref().map(Entry::object);
         let Some(object) = new.or(old) else { return };
-        let Some(watched) = self.manager.watches.of(kind.id) else { return };
+        let Some(watched) = self.manager.watches.of(kind.id) else {
+            return;
+        };
 
         // For a kind of which not all objects are watched, a metadata informer reports the changes.
         if watched.selector().is_none() {
             let resource = watched.resource();
-            let is_same = old.zip(new).is_some_and(|(old, new)| old.metadata().uid() == new.metadata().uid());
+            let is_same = old
+                .zip(new)
+                .is_some_and(|(old, new)| old.metadata().uid() == new.metadata().uid());
             if let Some(new) = new {
-                let kind = if is_same { ChangeKind::Updated } else { ChangeKind::Created };
+                let kind = if is_same {
+                    ChangeKind::Updated
+                } else {
+                    ChangeKind::Created
+                };
                 self.metadata_changed(resource, &new.metadata().into(), kind);
             }
             if let Some(old) = old.filter(|_| !is_same) {
@@ -146,22 +167,43 @@ impl CacheUpdate<'_> {
         }
 
         for watch in &watched.watches {
-            let Some(controller) = self.manager.controllers.get(watch.controller) else { continue };
+            let Some(controller) = self.manager.controllers.get(watch.controller) else {
+                continue;
+            };
             let cache = Cache::new(self.snapshot, &controller.readable);
-            let keys = watch.keys(&AnyChange { cache, object, old, new, now: self.now });
-            self.keys.extend(keys.into_iter().map(|key| (watch.controller, key)));
+            let keys = watch.keys(&AnyChange {
+                cache,
+                object,
+                old,
+                new,
+                now: self.now,
+            });
+            self.keys
+                .extend(keys.into_iter().map(|key| (watch.controller, key)));
         }
     }
 
-    fn metadata_changed(&mut self, resource: &RestMapping, object: &ObjectSummary<'_>, kind: ChangeKind) {
+    fn metadata_changed(
+        &mut self,
+        resource: &RestMapping,
+        object: &ObjectSummary<'_>,
+        kind: ChangeKind,
+    ) {
         if kind != ChangeKind::Updated {
             let is_created = kind == ChangeKind::Created;
             Arc::make_mut(self.snapshot).count_change(resource, object.namespace, is_created);
         }
         for (index, keys) in &self.manager.watches.metadata {
-            let Some(controller) = self.manager.controllers.get(*index) else { continue };
+            let Some(controller) = self.manager.controllers.get(*index) else {
+                continue;
+            };
             let cache = Cache::new(self.snapshot, &controller.readable);
-            let keys = keys(&MetadataChange { cache, resource, object, kind });
+            let keys = keys(&MetadataChange {
+                cache,
+                resource,
+                object,
+                kind,
+            });
             self.keys.extend(keys.into_iter().map(|key| (*index, key)));
         }
     }

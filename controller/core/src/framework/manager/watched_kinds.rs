@@ -14,7 +14,9 @@ use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, CachedKind, Key, SharedObject};
 use crate::framework::controller::Controller;
 use crate::framework::heartbeats::HeartbeatPoll;
-use crate::framework::watches::{Change, ChangeHandler, FieldSelector, MetadataChange, Restriction, Watches};
+use crate::framework::watches::{
+    Change, ChangeHandler, FieldSelector, MetadataChange, Restriction, Watches,
+};
 use crate::framework::write::RestMapping;
 
 /// Watches of all controllers.
@@ -78,7 +80,11 @@ impl WatchedKinds {
         controller: &Arc<C>,
         index: ControllerIndex,
     ) -> BTreeSet<TypeId> {
-        C::watches(&mut ControllerWatches { kinds: self, controller, index });
+        C::watches(&mut ControllerWatches {
+            kinds: self,
+            controller,
+            index,
+        });
         self.types_of(index)
     }
 
@@ -89,27 +95,51 @@ impl WatchedKinds {
 
     /// Returns the kind of a resource, in any version.
     pub(super) fn of_resource(&self, resource: &RestMapping) -> Option<&WatchedKind> {
-        self.kinds
-            .iter()
-            .find(|kind| kind.resource.plural == resource.plural && kind.resource.group == resource.group)
+        self.kinds.iter().find(|kind| {
+            kind.resource.plural == resource.plural && kind.resource.group == resource.group
+        })
     }
 
     fn types_of(&self, controller: ControllerIndex) -> BTreeSet<TypeId> {
-        let is_watched =
-            |kind: &&WatchedKind| kind.watches.iter().any(|watch| watch.controller == controller);
-        self.kinds.iter().filter(is_watched).map(|watched| watched.kind.id).collect()
+        let is_watched = |kind: &&WatchedKind| {
+            kind.watches
+                .iter()
+                .any(|watch| watch.controller == controller)
+        };
+        self.kinds
+            .iter()
+            .filter(is_watched)
+            .map(|watched| watched.kind.id)
+            .collect()
     }
 
-    fn add_watch(&mut self, kind: CachedKind, controller: ControllerIndex, keys: Option<KeysOfChange>) {
+    fn add_watch(
+        &mut self,
+        kind: CachedKind,
+        controller: ControllerIndex,
+        keys: Option<KeysOfChange>,
+    ) {
         let position = *self.positions.entry(kind.id).or_insert_with(|| {
-            self.kinds.push(WatchedKind { kind, resource: kind.resource(), watches: Vec::new() });
+            self.kinds.push(WatchedKind {
+                kind,
+                resource: kind.resource(),
+                watches: Vec::new(),
+            });
             self.kinds.len() - 1
         });
-        self.kinds[position].watches.push(KindWatch { controller, keys, when: None, field: None });
+        self.kinds[position].watches.push(KindWatch {
+            controller,
+            keys,
+            when: None,
+            field: None,
+        });
     }
 
     fn last_watch(&mut self, kind: TypeId) -> Option<&mut KindWatch> {
-        self.kinds.get_mut(*self.positions.get(&kind)?)?.watches.last_mut()
+        self.kinds
+            .get_mut(*self.positions.get(&kind)?)?
+            .watches
+            .last_mut()
     }
 }
 
@@ -129,16 +159,22 @@ impl WatchedKind {
     /// Returns the selector of the watched objects, or `None` if all objects are watched. With a selector, as for
     /// resources that no controller watches, a metadata informer must report the changes of all objects.
     pub fn selector(&self) -> Option<FieldSelector> {
-        let mut selectors =
-            self.watches.iter().map(|watch| watch.field.as_ref().map(|(selector, _)| *selector));
+        let mut selectors = self
+            .watches
+            .iter()
+            .map(|watch| watch.field.as_ref().map(|(selector, _)| *selector));
         let first = selectors.next()??;
-        selectors.all(|selector| selector == Some(first)).then_some(first)
+        selectors
+            .all(|selector| selector == Some(first))
+            .then_some(first)
     }
 
     /// Whether the kind is a custom resource. All its objects are watched whenever it is served. Before its informer
     /// starts and after it has stopped, [`CacheUpdate::reset`](super::CacheUpdate::reset) must be called.
     pub fn is_custom(&self) -> bool {
-        ResourceRegistry::builtin().by_type(&self.resource.api_version(), &self.resource.kind).is_none()
+        ResourceRegistry::builtin()
+            .by_type(&self.resource.api_version(), &self.resource.kind)
+            .is_none()
     }
 
     /// Returns whether the informer of the kind receives the object.
@@ -151,13 +187,20 @@ impl WatchedKind {
 
 impl KindWatch {
     fn selects(&self, object: &dyn SharedObject) -> bool {
-        self.field.as_ref().is_none_or(|(_, selects)| selects(object))
+        self.field
+            .as_ref()
+            .is_none_or(|(_, selects)| selects(object))
     }
 
     /// Returns the keys to reconcile after a change.
     pub(super) fn keys(&self, change: &AnyChange) -> Vec<Key> {
-        let concerns = self.selects(change.object) && self.when.as_ref().is_none_or(|when| when(change));
-        self.keys.as_ref().filter(|_| concerns).map(|keys| keys(change)).unwrap_or_default()
+        let concerns =
+            self.selects(change.object) && self.when.as_ref().is_none_or(|when| when(change));
+        self.keys
+            .as_ref()
+            .filter(|_| concerns)
+            .map(|keys| keys(change))
+            .unwrap_or_default()
     }
 }
 
@@ -180,7 +223,10 @@ impl<'a> AnyChange<'a> {
 impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
     fn all_metadata(&mut self, keys: fn(&C, &MetadataChange) -> Vec<Key>) -> &mut Self {
         let controller = Arc::clone(self.controller);
-        self.kinds.metadata.push((self.index, Box::new(move |change| keys(&controller, change))));
+        self.kinds.metadata.push((
+            self.index,
+            Box::new(move |change| keys(&controller, change)),
+        ));
         self
     }
 
@@ -193,25 +239,33 @@ impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
 
     fn heartbeats(&mut self, keys: fn(&C, &HeartbeatPoll, MonotonicTime) -> Vec<Key>) -> &mut Self {
         let controller = Arc::clone(self.controller);
-        self.kinds.heartbeats.push((self.index, Box::new(move |poll, at| keys(&controller, poll, at))));
+        self.kinds.heartbeats.push((
+            self.index,
+            Box::new(move |poll, at| keys(&controller, poll, at)),
+        ));
         self
     }
 
     fn add_watch<K: TypedObject>(&mut self, keys: Option<ChangeHandler<C, K>>) {
         let controller = Arc::clone(self.controller);
-        let keys =
-            keys.map(|keys| -> KeysOfChange { Box::new(move |change| keys(&controller, &change.typed())) });
-        self.kinds.add_watch(CachedKind::of::<K>(), self.index, keys);
+        let keys = keys.map(|keys| -> KeysOfChange {
+            Box::new(move |change| keys(&controller, &change.typed()))
+        });
+        self.kinds
+            .add_watch(CachedKind::of::<K>(), self.index, keys);
     }
 
     fn restrict_last_watch<K: TypedObject>(&mut self, restriction: Restriction<K>) {
-        let Some(last) = self.kinds.last_watch(TypeId::of::<K>()) else { return };
+        let Some(last) = self.kinds.last_watch(TypeId::of::<K>()) else {
+            return;
+        };
         match restriction {
             Restriction::When(condition) => {
                 last.when = Some(Box::new(move |change| condition(&change.typed())))
             }
             Restriction::Field(selector, field) => {
-                let selects: Selects = Box::new(move |object| field(object.typed::<K>()) == selector.value);
+                let selects: Selects =
+                    Box::new(move |object| field(object.typed::<K>()) == selector.value);
                 last.field = Some((selector, selects));
             }
         }

@@ -16,7 +16,9 @@ pub struct AddressRange {
 
 /// Text that is not an [`AddressRange`].
 #[derive(Debug, thiserror::Error)]
-#[error("expected addresses such as 192.168.1.200-192.168.1.220, 192.168.1.224/28 or 2001:db8::100/120")]
+#[error(
+    "expected addresses such as 192.168.1.200-192.168.1.220, 192.168.1.224/28 or 2001:db8::100/120"
+)]
 pub struct InvalidAddressRange;
 
 impl AddressRange {
@@ -40,8 +42,12 @@ impl AddressRange {
 
     /// Returns the addresses that can be allocated, in ascending order.
     pub(crate) fn addresses(self) -> impl Iterator<Item = IpAddr> {
-        let all = |network| (0..=u128::MAX).map_while(move |offset| formats::cidr::nth(network, offset));
-        self.networks().into_iter().flat_map(all).filter(move |address| self.contains(*address))
+        let all =
+            |network| (0..=u128::MAX).map_while(move |offset| formats::cidr::nth(network, offset));
+        self.networks()
+            .into_iter()
+            .flat_map(all)
+            .filter(move |address| self.contains(*address))
     }
 
     /// Returns whether an address can be allocated. IPv4 addresses that end with 0 or 255 cannot: they are the network
@@ -60,7 +66,10 @@ impl FromStr for AddressRange {
 
     fn from_str(text: &str) -> Result<Self, InvalidAddressRange> {
         if let Ok(network) = text.parse::<IpNet>() {
-            return Ok(AddressRange { first: network.network(), last: network.broadcast() });
+            return Ok(AddressRange {
+                first: network.network(),
+                last: network.broadcast(),
+            });
         }
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         match (first.parse::<IpAddr>(), last.parse::<IpAddr>()) {
@@ -80,7 +89,12 @@ mod tests {
     fn parses_ranges_networks_and_addresses() {
         let check = |text: &str, expected: Option<&str>| {
             let addresses = text.parse::<AddressRange>().ok().map(|range| {
-                range.addresses().take(3).map(|address| address.to_string()).collect::<Vec<_>>().join(" ")
+                range
+                    .addresses()
+                    .take(3)
+                    .map(|address| address.to_string())
+                    .collect::<Vec<_>>()
+                    .join(" ")
             });
             assert_eq!(addresses.as_deref(), expected, "{text}");
         };

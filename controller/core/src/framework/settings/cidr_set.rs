@@ -36,11 +36,19 @@ impl CidrSet {
     /// # Errors
     /// If the text is not a CIDR, or a subnet does not fit into it.
     pub fn new(network: &str, subnet_prefix: u8) -> Result<Self, CidrSetError> {
-        let parsed: IpNet = network.parse().map_err(|_| CidrSetError::Malformed(network.to_owned()))?;
+        let parsed: IpNet = network
+            .parse()
+            .map_err(|_| CidrSetError::Malformed(network.to_owned()))?;
         if !(parsed.prefix_len()..=parsed.max_prefix_len()).contains(&subnet_prefix) {
-            return Err(CidrSetError::SubnetTooLarge { network: network.to_owned(), subnet: subnet_prefix });
+            return Err(CidrSetError::SubnetTooLarge {
+                network: network.to_owned(),
+                subnet: subnet_prefix,
+            });
         }
-        Ok(Self { network: parsed.trunc(), subnet_prefix })
+        Ok(Self {
+            network: parsed.trunc(),
+            subnet_prefix,
+        })
     }
 
     /// Returns the IP family.
@@ -50,12 +58,15 @@ impl CidrSet {
 
     /// Returns the number of subnets.
     pub fn subnet_count(&self) -> u64 {
-        1u64.checked_shl(u32::from(self.subnet_prefix - self.network.prefix_len())).unwrap_or(u64::MAX)
+        1u64.checked_shl(u32::from(self.subnet_prefix - self.network.prefix_len()))
+            .unwrap_or(u64::MAX)
     }
 
     /// Returns the subnet with this index, which is below [`Self::subnet_count`], in CIDR notation.
     pub fn subnet(&self, index: u64) -> String {
-        let offset = u128::from(index).checked_shl(self.subnet_bits()).unwrap_or(0);
+        let offset = u128::from(index)
+            .checked_shl(self.subnet_bits())
+            .unwrap_or(0);
         let address = formats::cidr::nth(self.network, offset).unwrap_or(self.network.network());
         format!("{address}/{}", self.subnet_prefix)
     }
@@ -68,7 +79,9 @@ impl CidrSet {
         }
         let offset = formats::cidr::offset(self.network, cidr.network())?;
         let start = u64::try_from(offset.checked_shr(self.subnet_bits()).unwrap_or(0)).ok()?;
-        let count = 1u64.checked_shl(u32::from(self.subnet_prefix.saturating_sub(cidr.prefix_len())))?;
+        let count = 1u64.checked_shl(u32::from(
+            self.subnet_prefix.saturating_sub(cidr.prefix_len()),
+        ))?;
         Some(start..start.saturating_add(count))
     }
 

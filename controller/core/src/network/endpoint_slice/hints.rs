@@ -22,7 +22,10 @@ const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 /// Deprecated name of [`TOPOLOGY_MODE`]. It takes precedence if a Service has both.
 const TOPOLOGY_AWARE_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 /// Labels of control plane nodes, which are not expected to send traffic to Services.
-const CONTROL_PLANE: [&str; 2] = ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
+const CONTROL_PLANE: [&str; 2] = [
+    "node-role.kubernetes.io/control-plane",
+    "node-role.kubernetes.io/master",
+];
 /// Maximum load of an endpoint above the average, as a fraction of the average.
 const OVERLOAD_THRESHOLD: f64 = 0.2;
 
@@ -45,7 +48,9 @@ enum Safeguard {
     TooFewZones,
     #[error("there are fewer ready endpoints ({endpoints}) than zones ({zones})")]
     TooFewEndpoints { endpoints: usize, zones: usize },
-    #[error("dividing {endpoints} ready endpoints among {zones} zones would exceed the overload threshold")]
+    #[error(
+        "dividing {endpoints} ready endpoints among {zones} zones would exceed the overload threshold"
+    )]
     Overload { endpoints: usize, zones: usize },
     #[error("a ready endpoint has no zone")]
     EndpointWithoutZone,
@@ -54,7 +59,9 @@ enum Safeguard {
 /// Returns whether the Service enables Topology Aware Routing.
 pub fn is_topology_aware(service: &Service) -> bool {
     let meta = &service.metadata;
-    let mode = meta.annotation(TOPOLOGY_AWARE_HINTS).or_else(|| meta.annotation(TOPOLOGY_MODE));
+    let mode = meta
+        .annotation(TOPOLOGY_AWARE_HINTS)
+        .or_else(|| meta.annotation(TOPOLOGY_MODE));
     matches!(mode, Some("Auto" | "auto"))
 }
 
@@ -63,7 +70,10 @@ pub fn node_capacity(node: &Node) -> Option<NodeCapacity<'_>> {
     if !is_node_ready(node) || CONTROL_PLANE.iter().any(|role| node.label(role).is_some()) {
         return None;
     }
-    let cpu = node.status.as_ref().and_then(|status| status.allocatable.as_ref()?.get("cpu"));
+    let cpu = node
+        .status
+        .as_ref()
+        .and_then(|status| status.allocatable.as_ref()?.get("cpu"));
     Some(NodeCapacity {
         zone: node.label(ZONE).filter(|zone| !zone.is_empty()),
         cpu: cpu.map(|cpu| cpu.0.as_str()),
@@ -91,15 +101,27 @@ pub fn set_hints(
     let shares = zone_shares(nodes);
     for family in families(service) {
         let mut endpoints = ready_endpoints(desired, &family);
-        match shares.clone().and_then(|shares| set_zone_hints(&shares, &mut endpoints)) {
+        match shares
+            .clone()
+            .and_then(|shares| set_zone_hints(&shares, &mut endpoints))
+        {
             Ok(()) if has_hints(slices, &family) => {}
             Ok(()) => {
                 let message = format!("Topology Aware Routing is enabled for {family}");
-                events.push(EventInfo::normal(service, "TopologyAwareHintsEnabled", message));
+                events.push(EventInfo::normal(
+                    service,
+                    "TopologyAwareHintsEnabled",
+                    message,
+                ));
             }
             Err(safeguard) if has_hints(slices, &family) => {
-                let message = format!("Topology Aware Routing is disabled for {family}: {safeguard}");
-                events.push(EventInfo::warning(service, "TopologyAwareHintsDisabled", message));
+                let message =
+                    format!("Topology Aware Routing is disabled for {family}: {safeguard}");
+                events.push(EventInfo::warning(
+                    service,
+                    "TopologyAwareHintsDisabled",
+                    message,
+                ));
             }
             Err(_) => {}
         }
@@ -110,8 +132,16 @@ pub fn set_hints(
 /// Returns the ready endpoints of an address family, in a stable order.
 fn ready_endpoints<'a>(desired: &'a mut DesiredEndpoints, family: &str) -> Vec<&'a mut Endpoint> {
     let groups = desired.iter_mut().filter(|(group, _)| group.0 == family);
-    let endpoints = groups.flat_map(|(_, endpoints)| endpoints.values_mut()).map(|each| &mut each.endpoint);
-    endpoints.filter(|each| each.conditions.as_ref().is_some_and(|state| state.ready == Some(true))).collect()
+    let endpoints = groups
+        .flat_map(|(_, endpoints)| endpoints.values_mut())
+        .map(|each| &mut each.endpoint);
+    endpoints
+        .filter(|each| {
+            each.conditions
+                .as_ref()
+                .is_some_and(|state| state.ready == Some(true))
+        })
+        .collect()
 }
 
 /// Returns whether this controller's slices of an address family contain hints.
@@ -120,7 +150,11 @@ fn has_hints(slices: &[Arc<EndpointSlice>], family: &str) -> bool {
         slice.address_type == family
             && slice.label(MANAGED_BY) == Some(MANAGER)
             && !slice.is_terminating()
-            && slice.endpoints.iter().flatten().any(|endpoint| endpoint.hints.is_some())
+            && slice
+                .endpoints
+                .iter()
+                .flatten()
+                .any(|endpoint| endpoint.hints.is_some())
     })
 }
 
@@ -136,8 +170,16 @@ fn traffic_distribution_hints(service: &Service, endpoint: &Endpoint) -> Option<
 
 fn hints(node: Option<&str>, zone: Option<&str>) -> Option<EndpointHints> {
     let hints = EndpointHints {
-        for_nodes: node.map(|name| vec![ForNode { name: name.to_owned() }]),
-        for_zones: zone.map(|name| vec![ForZone { name: name.to_owned() }]),
+        for_nodes: node.map(|name| {
+            vec![ForNode {
+                name: name.to_owned(),
+            }]
+        }),
+        for_zones: zone.map(|name| {
+            vec![ForZone {
+                name: name.to_owned(),
+            }]
+        }),
     };
     node.or(zone).map(|_| hints)
 }
@@ -146,8 +188,13 @@ fn hints(node: Option<&str>, zone: Option<&str>) -> Option<EndpointHints> {
 fn zone_shares(nodes: &[Arc<Node>]) -> Result<ByZone<'_>, Safeguard> {
     let mut millicores = ByZone::new();
     for node in nodes {
-        let Some(capacity) = node_capacity(node) else { continue };
-        let cpu = capacity.cpu.and_then(|cpu| cpu.parse::<Quantity>().ok()).map(|cpu| cpu.milli_value());
+        let Some(capacity) = node_capacity(node) else {
+            continue;
+        };
+        let cpu = capacity
+            .cpu
+            .and_then(|cpu| cpu.parse::<Quantity>().ok())
+            .map(|cpu| cpu.milli_value());
         let (Some(zone), Some(cpu @ 1..)) = (capacity.zone, cpu) else {
             return Err(Safeguard::IncompleteNode(node.name().to_owned()));
         };
@@ -157,14 +204,20 @@ fn zone_shares(nodes: &[Arc<Node>]) -> Result<ByZone<'_>, Safeguard> {
         return Err(Safeguard::TooFewZones);
     }
     let total: f64 = millicores.values().sum();
-    Ok(millicores.into_iter().map(|(zone, cpu)| (zone, cpu / total)).collect())
+    Ok(millicores
+        .into_iter()
+        .map(|(zone, cpu)| (zone, cpu / total))
+        .collect())
 }
 
 /// Assigns each endpoint to a zone: its own, unless that has a surplus and another zone has too few. Changes nothing
 /// if a safeguard applies.
 fn set_zone_hints(shares: &ByZone, endpoints: &mut [&mut Endpoint]) -> Result<(), Safeguard> {
     let targets = zone_targets(shares, endpoints.len())?;
-    let mut surplus: ByZone = targets.into_iter().map(|(zone, target)| (zone, -target)).collect();
+    let mut surplus: ByZone = targets
+        .into_iter()
+        .map(|(zone, target)| (zone, -target))
+        .collect();
     for endpoint in endpoints.iter() {
         let zone = endpoint.zone.as_deref().filter(|zone| !zone.is_empty());
         // A zone without a share, for example one with only control plane nodes, keeps its endpoints.
@@ -193,7 +246,10 @@ fn zone_targets<'a>(shares: &ByZone<'a>, endpoints: usize) -> Result<ByZone<'a>,
     if shares.values().map(|share| minimum(*share)).sum::<f64>() > total {
         return Err(Safeguard::Overload { endpoints, zones });
     }
-    Ok(shares.iter().map(|(zone, share)| (*zone, minimum(*share).max(*share * total))).collect())
+    Ok(shares
+        .iter()
+        .map(|(zone, share)| (*zone, minimum(*share).max(*share * total)))
+        .collect())
 }
 
 /// Returns, for each zone that gives endpoints away, the receiving zone of each. A negative surplus is a deficit.
@@ -203,7 +259,9 @@ fn receivers_by_donor<'a>(mut surplus: ByZone<'a>) -> BTreeMap<&'a str, Vec<&'a 
         let zones = surplus.iter().map(|(zone, count)| (*zone, *count));
         let most = zones.clone().max_by(|a, b| a.1.total_cmp(&b.1));
         let least = zones.min_by(|a, b| a.1.total_cmp(&b.1));
-        let (Some((donor, most)), Some((receiver, least))) = (most, least) else { return receivers };
+        let (Some((donor, most)), Some((receiver, least))) = (most, least) else {
+            return receivers;
+        };
         // Cross-zone traffic is only worthwhile if one zone is off by a whole endpoint and the other by half of one.
         if most.max(-least) < 1.0 || most.min(-least) < 0.5 {
             return receivers;
@@ -240,10 +298,18 @@ mod tests {
             .collect();
         let mut endpoints: Vec<Endpoint> = endpoints
             .chars()
-            .map(|zone| Endpoint { zone: (zone != '-').then(|| zone.to_string()), ..Endpoint::default() })
+            .map(|zone| Endpoint {
+                zone: (zone != '-').then(|| zone.to_string()),
+                ..Endpoint::default()
+            })
             .collect();
-        set_zone_hints(&zone_shares(&nodes)?, &mut endpoints.iter_mut().collect::<Vec<_>>())?;
-        let zones = endpoints.into_iter().flat_map(|endpoint| endpoint.hints.unwrap().for_zones.unwrap());
+        set_zone_hints(
+            &zone_shares(&nodes)?,
+            &mut endpoints.iter_mut().collect::<Vec<_>>(),
+        )?;
+        let zones = endpoints
+            .into_iter()
+            .flat_map(|endpoint| endpoint.hints.unwrap().for_zones.unwrap());
         Ok(zones.map(|zone| zone.name).collect())
     }
 
@@ -257,7 +323,11 @@ mod tests {
             ("a=500m b=1 b=500m", "aabb", "babb"),
             ("a=1 b=1", "aabc", "aabc"),
         ] {
-            assert_eq!(hinted_zones(nodes, endpoints).unwrap(), expected, "{nodes}: {endpoints}");
+            assert_eq!(
+                hinted_zones(nodes, endpoints).unwrap(),
+                expected,
+                "{nodes}: {endpoints}"
+            );
         }
     }
 
@@ -267,11 +337,29 @@ mod tests {
             ("a=1 b=1 c=0", "abc", Safeguard::IncompleteNode("c".into())),
             ("a=1 b=1 =1", "ab", Safeguard::IncompleteNode(String::new())),
             ("a=1 a=1", "aa", Safeguard::TooFewZones),
-            ("a=1 b=1 c=1", "ab", Safeguard::TooFewEndpoints { endpoints: 2, zones: 3 }),
-            ("a=1 b=1", "aab", Safeguard::Overload { endpoints: 3, zones: 2 }),
+            (
+                "a=1 b=1 c=1",
+                "ab",
+                Safeguard::TooFewEndpoints {
+                    endpoints: 2,
+                    zones: 3,
+                },
+            ),
+            (
+                "a=1 b=1",
+                "aab",
+                Safeguard::Overload {
+                    endpoints: 3,
+                    zones: 2,
+                },
+            ),
             ("a=1 b=1", "a-", Safeguard::EndpointWithoutZone),
         ] {
-            assert_eq!(hinted_zones(nodes, endpoints), Err(expected), "{nodes}: {endpoints}");
+            assert_eq!(
+                hinted_zones(nodes, endpoints),
+                Err(expected),
+                "{nodes}: {endpoints}"
+            );
         }
     }
 
@@ -280,8 +368,14 @@ mod tests {
         for (annotations, expected) in [
             (json!({TOPOLOGY_MODE: "auto"}), true),
             (json!({TOPOLOGY_MODE: "Disabled"}), false),
-            (json!({TOPOLOGY_MODE: "Disabled", TOPOLOGY_AWARE_HINTS: "Auto"}), true),
-            (json!({TOPOLOGY_MODE: "Auto", TOPOLOGY_AWARE_HINTS: "Disabled"}), false),
+            (
+                json!({TOPOLOGY_MODE: "Disabled", TOPOLOGY_AWARE_HINTS: "Auto"}),
+                true,
+            ),
+            (
+                json!({TOPOLOGY_MODE: "Auto", TOPOLOGY_AWARE_HINTS: "Disabled"}),
+                false,
+            ),
         ] {
             let service: Service =
                 serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
@@ -294,11 +388,15 @@ mod tests {
         cluster.settle();
         let slice = cluster.list("endpointslices").remove(0);
         let endpoints = slice["endpoints"].as_array().unwrap().iter();
-        let shown: String =
-            endpoints.map(|each| each["hints"]["forZones"][0]["name"].as_str().unwrap_or("-")).collect();
+        let shown: String = endpoints
+            .map(|each| each["hints"]["forZones"][0]["name"].as_str().unwrap_or("-"))
+            .collect();
         assert_eq!(shown, zones);
         let log = std::mem::take(&mut cluster.log);
-        let reasons: Vec<&str> = log.iter().map(|line| line.split_once(':').unwrap().0).collect();
+        let reasons: Vec<&str> = log
+            .iter()
+            .map(|line| line.split_once(':').unwrap().0)
+            .collect();
         assert_eq!(reasons, events);
         log
     }
@@ -311,7 +409,10 @@ mod tests {
         let spec = json!({"selector": {"app": "web"}, "trafficDistribution": "PreferSameZone"});
         let metadata = json!({"name": "web", "annotations": {TOPOLOGY_MODE: "Auto"}});
         cluster.put("services", json!({"metadata": metadata, "spec": spec}));
-        for (number, ready) in ["True", "True", "True", "True", "False"].into_iter().enumerate() {
+        for (number, ready) in ["True", "True", "True", "True", "False"]
+            .into_iter()
+            .enumerate()
+        {
             let name = format!("p{number}");
             let ip = format!("10.1.0.{}", number + 1);
             let conditions = json!([{"type": "Ready", "status": ready}]);
@@ -335,11 +436,16 @@ mod tests {
         cluster.put("nodes", node("c", "1"));
         check(&mut cluster, "ccaa-", &["TopologyAwareHintsEnabled"]);
 
-        let control_plane = json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
+        let control_plane =
+            json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
         cluster.patch("nodes", "c", control_plane);
         check(&mut cluster, "-----", &["TopologyAwareHintsDisabled"]);
 
-        cluster.patch("services", "web", json!({"metadata": {"annotations": {TOPOLOGY_MODE: "Disabled"}}}));
+        cluster.patch(
+            "services",
+            "web",
+            json!({"metadata": {"annotations": {TOPOLOGY_MODE: "Disabled"}}}),
+        );
         check(&mut cluster, "aaaa-", &[]);
     }
 }

@@ -2,7 +2,9 @@
 //! DNS only read those.
 
 use api_typed::object::{Object as _, controller_reference};
-use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
+use k8s_openapi::api::core::v1::{
+    EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service,
+};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 
 use super::{DesiredEndpoint, DesiredEndpoints, DesiredSlices, MANAGED_BY, SERVICE_NAME, identity};
@@ -19,17 +21,27 @@ const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Returns the desired slices of a Service without a selector. Empty if its Endpoints are not mirrored.
-pub fn desired_slices(service: &Service, endpoints: Option<&Endpoints>, plan: &mut Plan) -> DesiredSlices {
+pub fn desired_slices(
+    service: &Service,
+    endpoints: Option<&Endpoints>,
+    plan: &mut Plan,
+) -> DesiredSlices {
     let Some(endpoints) = endpoints.filter(|endpoints| should_mirror(service, endpoints)) else {
         return DesiredSlices::default();
     };
     let subsets = endpoints.subsets.iter().flatten();
-    let skipped: usize = subsets.map(|subset| addresses(subset).skip(MAX_ADDRESSES).count()).sum();
+    let skipped: usize = subsets
+        .map(|subset| addresses(subset).skip(MAX_ADDRESSES).count())
+        .sum();
     if skipped > 0 {
         let message = format!(
             "A max of {MAX_ADDRESSES} addresses can be mirrored to EndpointSlices per Endpoints subset. {skipped} addresses were skipped"
         );
-        plan.events.push(EventInfo::warning(endpoints, "TooManyAddressesToMirror", message));
+        plan.events.push(EventInfo::warning(
+            endpoints,
+            "TooManyAddressesToMirror",
+            message,
+        ));
     }
     let mut labels = endpoints.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_NAME.into(), endpoints.name().into());
@@ -50,7 +62,10 @@ pub fn is_mirrored(slice: &EndpointSlice) -> bool {
 }
 
 fn should_mirror(service: &Service, endpoints: &Endpoints) -> bool {
-    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    let selector = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.selector.as_ref());
     selector.is_none_or(|selector| selector.is_empty())
         && !endpoints.is_terminating()
         && endpoints.label(SKIP_MIRROR) != Some("true")
@@ -62,10 +77,17 @@ fn desired(endpoints: &Endpoints) -> DesiredEndpoints {
     for subset in endpoints.subsets.iter().flatten() {
         let target_ports = ports(subset);
         for (address, is_ready) in addresses(subset).take(MAX_ADDRESSES) {
-            let Some(family) = family_of(&address.ip) else { continue };
+            let Some(family) = family_of(&address.ip) else {
+                continue;
+            };
             let endpoint = endpoint(address, is_ready);
-            let group = desired.entry((family.to_owned(), target_ports.clone())).or_default();
-            group.entry(identity(&endpoint)).or_insert(DesiredEndpoint { endpoint, changed_at: None });
+            let group = desired
+                .entry((family.to_owned(), target_ports.clone()))
+                .or_default();
+            group.entry(identity(&endpoint)).or_insert(DesiredEndpoint {
+                endpoint,
+                changed_at: None,
+            });
         }
     }
     desired
@@ -73,15 +95,31 @@ fn desired(endpoints: &Endpoints) -> DesiredEndpoints {
 
 /// Returns the addresses of a subset and whether they are ready, ready ones first.
 fn addresses(subset: &EndpointSubset) -> impl Iterator<Item = (&EndpointAddress, bool)> {
-    let ready = subset.addresses.iter().flatten().map(|address| (address, true));
-    ready.chain(subset.not_ready_addresses.iter().flatten().map(|address| (address, false)))
+    let ready = subset
+        .addresses
+        .iter()
+        .flatten()
+        .map(|address| (address, true));
+    ready.chain(
+        subset
+            .not_ready_addresses
+            .iter()
+            .flatten()
+            .map(|address| (address, false)),
+    )
 }
 
 fn endpoint(address: &EndpointAddress, is_ready: bool) -> Endpoint {
     Endpoint {
         addresses: vec![address.ip.clone()],
-        conditions: Some(EndpointConditions { ready: Some(is_ready), ..EndpointConditions::default() }),
-        hostname: address.hostname.clone().filter(|hostname| !hostname.is_empty()),
+        conditions: Some(EndpointConditions {
+            ready: Some(is_ready),
+            ..EndpointConditions::default()
+        }),
+        hostname: address
+            .hostname
+            .clone()
+            .filter(|hostname| !hostname.is_empty()),
         node_name: address.node_name.clone(),
         target_ref: address.target_ref.clone(),
         ..Endpoint::default()

@@ -12,13 +12,17 @@ use crate::network::service_endpoints::managed_selector;
 /// Returns the Services of the Apps in a namespace.
 pub(super) fn services_of_apps(cache: &Cache, namespace: &str) -> Vec<Key> {
     let services = cache.in_namespace::<Service>(namespace);
-    services.filter(|it| it.label(APP_LABEL).is_some()).map(|it| Key::of_meta(&it.metadata)).collect()
+    services
+        .filter(|it| it.label(APP_LABEL).is_some())
+        .map(|it| Key::of_meta(&it.metadata))
+        .collect()
 }
 
 /// Returns whether a Service belongs to an App, and selects workloads that are all scaled to 0. One that selects none is
 /// not stopped: a renamed workload is created only when its predecessor is gone.
 pub(super) fn is_stopped(cache: &Cache, service: &Service) -> bool {
-    let Some(selector) = managed_selector(service).filter(|_| service.label(APP_LABEL).is_some()) else {
+    let Some(selector) = managed_selector(service).filter(|_| service.label(APP_LABEL).is_some())
+    else {
         return false;
     };
     let replicas_if_selected = |template: &PodTemplateSpec, replicas: Option<i32>| {
@@ -27,7 +31,8 @@ pub(super) fn is_stopped(cache: &Cache, service: &Service) -> bool {
     };
 
     let deployments = cache.in_namespace::<Deployment>(service.namespace());
-    let deployments = deployments.filter_map(|it| replicas_if_selected(&it.spec.template, it.spec.replicas));
+    let deployments =
+        deployments.filter_map(|it| replicas_if_selected(&it.spec.template, it.spec.replicas));
     let sets = cache.in_namespace::<StatefulSet>(service.namespace());
     let sets = sets.filter_map(|it| replicas_if_selected(&it.spec.template, it.spec.replicas));
     deployments.chain(sets).max() == Some(0)

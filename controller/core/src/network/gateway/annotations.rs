@@ -13,8 +13,8 @@ use annotations_core::settings::{self, Limits, Settings};
 use api_typed::object::Object as _;
 use gateway_core::fragment::Fragment;
 use gateway_core::model::{
-    Compression, CookieAttributes, Cors, Filter, HeaderModifier, Limit, Page, Quota, RedirectCondition,
-    RedirectTo, Rewrite, Route, Session, SourceRanges, Template,
+    Compression, CookieAttributes, Cors, Filter, HeaderModifier, Limit, Page, Quota,
+    RedirectCondition, RedirectTo, Rewrite, Route, Session, SourceRanges, Template,
 };
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -53,7 +53,10 @@ pub struct FilterBuilder<'a> {
 
 /// Returns the annotations of an object.
 pub fn pairs(meta: &ObjectMeta) -> impl Iterator<Item = (&str, &str)> {
-    meta.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()))
+    meta.annotations
+        .iter()
+        .flatten()
+        .map(|(key, value)| (key.as_str(), value.as_str()))
 }
 
 /// Returns whether an object has an annotation with this value.
@@ -62,32 +65,46 @@ pub fn has_pair(meta: &ObjectMeta, key: &str, value: &str) -> bool {
 }
 
 /// Returns a restriction of access in the annotations of a Service. `is_enforced` accepts those that need no finding.
-pub fn restriction_of(service: &Service, is_enforced: impl Fn(&str, &str) -> bool) -> Option<Finding> {
-    let advice =
-        "it has no effect there; restrict access at the Ingress or route, and remove it from the Service";
+pub fn restriction_of(
+    service: &Service,
+    is_enforced: impl Fn(&str, &str) -> bool,
+) -> Option<Finding> {
+    let advice = "it has no effect there; restrict access at the Ingress or route, and remove it from the Service";
     misplaced(pairs(&service.metadata), is_enforced, advice)
         .map(|finding| of_service(finding, service.name()))
 }
 
 /// Adds the name of the Service that has the setting to a finding.
 pub fn of_service(finding: Finding, name: &str) -> Finding {
-    Finding { subject: format!("{} of Service {name}", finding.subject), ..finding }
+    Finding {
+        subject: format!("{} of Service {name}", finding.subject),
+        ..finding
+    }
 }
 
 /// Reads Orlop's own annotations of a route of Gateway API. Restrictions of other controllers block it.
 pub fn read_route(meta: &ObjectMeta) -> Reading {
-    let mut reading = read(pairs(meta).filter(|(key, _)| key.starts_with("orlop.dev/")), Dialect::Orlop);
+    let mut reading = read(
+        pairs(meta).filter(|(key, _)| key.starts_with("orlop.dev/")),
+        Dialect::Orlop,
+    );
     let advice = "a route obeys only the annotations of orlop.dev; use one of these";
     let foreign = misplaced(pairs(meta), |key, _| key.starts_with("orlop.dev/"), advice);
     // The controllers that take restrictions from a Service, such as Kong, take them from a route too.
-    reading.findings.extend(foreign.or_else(|| read_service(pairs(meta), Dialect::Orlop).block().cloned()));
+    reading
+        .findings
+        .extend(foreign.or_else(|| read_service(pairs(meta), Dialect::Orlop).block().cloned()));
     if reading.settings.access.client.is_enabled() {
         let reason = "use spec.tls.frontend of the Gateway";
-        reading.findings.push(blocked("annotation orlop.dev/client-ca-secret", reason));
+        reading
+            .findings
+            .push(blocked("annotation orlop.dev/client-ca-secret", reason));
     }
     if reading.settings.backend.protocol.is_some() {
         let reason = "use appProtocol in the Service, or a BackendTLSPolicy";
-        reading.findings.push(ignored("annotation orlop.dev/backend-protocol", reason));
+        reading
+            .findings
+            .push(ignored("annotation orlop.dev/backend-protocol", reason));
     }
     reading
 }
@@ -142,7 +159,11 @@ pub fn session(settings: &settings::Session, default_http_only: bool) -> Option<
         secure: settings.secure,
         allow_scripts: !settings.http_only.unwrap_or(default_http_only),
     };
-    let name = settings.name.as_deref().unwrap_or(SESSION_COOKIE).to_owned();
+    let name = settings
+        .name
+        .as_deref()
+        .unwrap_or(SESSION_COOKIE)
+        .to_owned();
     settings.is_enabled.then_some(Filter::Session(Session {
         name,
         cookie: Some(cookie),
@@ -151,13 +172,23 @@ pub fn session(settings: &settings::Session, default_http_only: bool) -> Option<
 }
 
 fn page(text: &str) -> Page {
-    let media_type = if text.starts_with('<') { "text/html" } else { "text/plain" };
-    Page { status: 503, content_type: format!("{media_type}; charset=utf-8"), body: format!("{text}\n") }
+    let media_type = if text.starts_with('<') {
+        "text/html"
+    } else {
+        "text/plain"
+    };
+    Page {
+        status: 503,
+        content_type: format!("{media_type}; charset=utf-8"),
+        body: format!("{text}\n"),
+    }
 }
 
 fn cors(settings: &settings::Cors) -> Filter {
     let list = |given: &Option<Vec<String>>, default: &str| {
-        given.clone().unwrap_or_else(|| default.split(',').map(str::to_owned).collect())
+        given
+            .clone()
+            .unwrap_or_else(|| default.split(',').map(str::to_owned).collect())
     };
     Filter::LiteralCors(Cors {
         allow_origins: list(&settings.origins, "*"),
@@ -199,27 +230,53 @@ impl<'a> FilterBuilder<'a> {
             self.enforce("CORS", Ok(cors(&settings.cors)));
         }
         let redirects = &settings.redirects;
-        let temporary = redirects.temporary.clone().map(|to| (to, redirects.temporary_status.unwrap_or(302)));
-        let permanent = redirects.permanent.clone().map(|to| (to, redirects.permanent_status.unwrap_or(301)));
+        let temporary = redirects
+            .temporary
+            .clone()
+            .map(|to| (to, redirects.temporary_status.unwrap_or(302)));
+        let permanent = redirects
+            .permanent
+            .clone()
+            .map(|to| (to, redirects.permanent_status.unwrap_or(301)));
         if let Some((location, status)) = temporary.or(permanent) {
-            self.enforce("the redirect", Ok(redirect(RedirectCondition::Always, location, status)));
+            self.enforce(
+                "the redirect",
+                Ok(redirect(RedirectCondition::Always, location, status)),
+            );
         }
         self.add_limits(&settings.limits);
         let access = &settings.access;
-        let denied =
-            (!access.deny.is_empty()).then(|| SourceRanges { allow: None, deny: access.deny.clone() });
-        let allowed =
-            access.allow.iter().map(|list| SourceRanges { allow: Some(list.clone()), deny: Vec::new() });
-        self.filters.extend(denied.into_iter().chain(allowed).map(Filter::SourceRanges));
-        self.filters.extend(settings.maintenance_page.as_deref().map(page).map(Filter::Respond));
+        let denied = (!access.deny.is_empty()).then(|| SourceRanges {
+            allow: None,
+            deny: access.deny.clone(),
+        });
+        let allowed = access.allow.iter().map(|list| SourceRanges {
+            allow: Some(list.clone()),
+            deny: Vec::new(),
+        });
+        self.filters
+            .extend(denied.into_iter().chain(allowed).map(Filter::SourceRanges));
+        self.filters.extend(
+            settings
+                .maintenance_page
+                .as_deref()
+                .map(page)
+                .map(Filter::Respond),
+        );
         self.add_basic_auth(&access.basic);
         self.add_forward_auth(&access.forward);
         self.add_middlewares(&access.middlewares);
         self.add_options(settings);
         route.filters.append(&mut self.filters);
-        let limit = self.max_body_bytes.or(settings.max_body_bytes).or(route.max_body_bytes);
+        let limit = self
+            .max_body_bytes
+            .or(settings.max_body_bytes)
+            .or(route.max_body_bytes);
         route.max_body_bytes = limit.filter(|bytes| *bytes > 0);
-        if let Some(buffers) = settings.buffers_requests.or(self.buffers_requests.then_some(true)) {
+        if let Some(buffers) = settings
+            .buffers_requests
+            .or(self.buffers_requests.then_some(true))
+        {
             route.streams_requests = !buffers;
         }
         route.timeouts.read = settings.backend.read_timeout.or(route.timeouts.read);
@@ -227,13 +284,19 @@ impl<'a> FilterBuilder<'a> {
 
     /// Adds a filter without which requests must not be forwarded.
     fn enforce(&mut self, subject: &str, filter: Result<Filter, ReferenceError>) {
-        match filter.and_then(|filter| filter.validate().map(|()| filter).map_err(ReferenceError::from)) {
+        match filter.and_then(|filter| {
+            filter
+                .validate()
+                .map(|()| filter)
+                .map_err(ReferenceError::from)
+        }) {
             Ok(filter) => {
                 if let Filter::BasicAuth(auth) = &filter
                     && let Some(user) = auth.unusable_users().first()
                 {
                     let reason = "its hash has an unsupported format or cost; use `htpasswd -B`";
-                    self.findings.push(ignored(format!("user {user} of {subject}"), reason));
+                    self.findings
+                        .push(ignored(format!("user {user} of {subject}"), reason));
                 }
                 self.filters.push(filter);
             }
@@ -245,29 +308,53 @@ impl<'a> FilterBuilder<'a> {
     fn obey(&mut self, subject: &str, filter: Result<Filter, ReferenceError>) {
         let known = self.findings.len();
         self.enforce(subject, filter);
-        self.findings.iter_mut().skip(known).for_each(|finding| finding.consequence = Consequence::Ignored);
+        self.findings
+            .iter_mut()
+            .skip(known)
+            .for_each(|finding| finding.consequence = Consequence::Ignored);
     }
 
     fn add_limits(&mut self, limits: &Limits) {
-        let multiplier = limits.burst_multiplier.filter(|it| *it > 0).unwrap_or(BURST_MULTIPLIER);
+        let multiplier = limits
+            .burst_multiplier
+            .filter(|it| *it > 0)
+            .unwrap_or(BURST_MULTIPLIER);
         let rate = |requests: u32, seconds| Quota::Rate {
             requests,
             period: Duration::from_secs(seconds),
             burst: requests.saturating_mul(multiplier).saturating_add(1),
         };
         let quotas = [
-            (limits.in_flight, "connections", Quota::InFlight(limits.in_flight)),
+            (
+                limits.in_flight,
+                "connections",
+                Quota::InFlight(limits.in_flight),
+            ),
             (limits.per_minute, "rpm", rate(limits.per_minute, 60)),
             (limits.per_second, "rps", rate(limits.per_second, 1)),
         ];
         for (_, zone, quota) in quotas.into_iter().filter(|(limit, ..)| *limit > 0) {
             let zone = format!("{}/{zone}", self.name);
-            let limit = Limit { zone, quota, exempt: limits.exempt.clone(), status: 503 };
+            let limit = Limit {
+                zone,
+                quota,
+                exempt: limits.exempt.clone(),
+                status: 503,
+            };
             self.enforce("the rate limit", Ok(Filter::Limit(limit)));
         }
         if let Some((requests, period)) = limits.rate {
-            let quota = Quota::Rate { requests, period, burst: requests };
-            let limit = Limit { zone: format!("{}/rate", self.name), quota, exempt: Vec::new(), status: 429 };
+            let quota = Quota::Rate {
+                requests,
+                period,
+                burst: requests,
+            };
+            let limit = Limit {
+                zone: format!("{}/rate", self.name),
+                quota,
+                exempt: Vec::new(),
+                status: 429,
+            };
             self.enforce("the rate limit", Ok(Filter::Limit(limit)));
         }
     }
@@ -275,30 +362,60 @@ impl<'a> FilterBuilder<'a> {
     /// Adds the filters that restrict nothing.
     fn add_options(&mut self, settings: &Settings) {
         if let Some(host) = &settings.routing.upstream_host {
-            let rewrite = Rewrite { hostname: Some(host.clone()), path: None };
+            let rewrite = Rewrite {
+                hostname: Some(host.clone()),
+                path: None,
+            };
             if host.contains('$') {
-                self.findings.push(ignored("annotation upstream-vhost", "variables are not supported in it"));
+                self.findings.push(ignored(
+                    "annotation upstream-vhost",
+                    "variables are not supported in it",
+                ));
             } else {
                 self.obey("annotation upstream-vhost", Ok(Filter::Rewrite(rewrite)));
             }
         }
         if let Some(name) = &settings.response_headers {
-            let set = self.references.config_map(name).map(|data| data.clone().into_iter().collect());
-            let changes = set.map(|set| HeaderModifier { set, ..HeaderModifier::default() });
-            self.obey("annotation custom-headers", changes.map(Filter::ResponseHeaders));
+            let set = self
+                .references
+                .config_map(name)
+                .map(|data| data.clone().into_iter().collect());
+            let changes = set.map(|set| HeaderModifier {
+                set,
+                ..HeaderModifier::default()
+            });
+            self.obey(
+                "annotation custom-headers",
+                changes.map(Filter::ResponseHeaders),
+            );
         }
         if let Some(name) = &settings.backend.fallback_service {
             let service = self.references.first_port(name, self.fragment);
-            self.obey("annotation default-backend", service.map(Filter::FallbackService));
+            self.obey(
+                "annotation default-backend",
+                service.map(Filter::FallbackService),
+            );
         }
         if let Some(filter) = session(&settings.session, true) {
             self.obey("the session cookie", Ok(filter));
         } else if let Some(key) = &settings.backend.hash_by {
-            self.obey("annotation upstream-hash-by", Ok(Filter::HashBy(Template(key.clone()))));
+            self.obey(
+                "annotation upstream-hash-by",
+                Ok(Filter::HashBy(Template(key.clone()))),
+            );
         }
-        self.filters.extend(settings.unavailable_page.as_deref().map(page).map(Filter::UnavailablePage));
+        self.filters.extend(
+            settings
+                .unavailable_page
+                .as_deref()
+                .map(page)
+                .map(Filter::UnavailablePage),
+        );
         if settings.compresses {
-            let compression = Compression { min_bytes: MIN_COMPRESSED_BYTES, ..Compression::default() };
+            let compression = Compression {
+                min_bytes: MIN_COMPRESSED_BYTES,
+                ..Compression::default()
+            };
             self.filters.push(Filter::Compress(compression));
         }
     }

@@ -69,7 +69,11 @@ pub fn of_ingress<'a>(
     let mut without_secret = BTreeSet::new();
     for entry in entries(ingress) {
         let mut listed = listed(entry, hostnames);
-        for wildcard in listed.clone().into_iter().filter(|name| name.starts_with('*')) {
+        for wildcard in listed
+            .clone()
+            .into_iter()
+            .filter(|name| name.starts_with('*'))
+        {
             wildcards.entry(wildcard).or_insert(secret_name(entry));
             if !hostnames.contains(wildcard) {
                 listed.remove(wildcard);
@@ -85,7 +89,10 @@ pub fn of_ingress<'a>(
     others.extend(aliases.iter().map(String::as_str));
     let leaves = leaves(ingress, tls);
     let mut by_secret = BTreeMap::<&str, BTreeSet<&str>>::new();
-    for hostname in others.into_iter().filter(|name| secrets.get(namespace, name).is_none()) {
+    for hostname in others
+        .into_iter()
+        .filter(|name| secrets.get(namespace, name).is_none())
+    {
         let wildcard = format!("*.{}", hostname.split_once('.').unwrap_or_default().1);
         let own = wildcards.get(&*wildcard).copied();
         match own.flatten().or_else(|| secrets.get(namespace, &wildcard)) {
@@ -115,19 +122,26 @@ pub fn of_ingress<'a>(
         tls,
     ));
     let mut seen = BTreeSet::new();
-    found.problems.retain(|problem| seen.insert(problem.clone()));
+    found
+        .problems
+        .retain(|problem| seen.insert(problem.clone()));
     found
 }
 
 /// Returns the reasons for which clients would refuse the certificates of the virtual hosts in a fragment.
 pub fn problems_of(fragment: &Fragment, tls: &TlsReader) -> Vec<String> {
-    let hosts = fragment.hosts.iter().filter_map(|host| match &host.host.protocol {
-        Protocol::Https(settings, _) | Protocol::TlsTerminate(settings, _) => {
-            Some((&*host.host.hostname, settings))
-        }
-        _ => None,
-    });
-    problems(hosts, &fragment.certificates, tls).into_iter().collect()
+    let hosts = fragment
+        .hosts
+        .iter()
+        .filter_map(|host| match &host.host.protocol {
+            Protocol::Https(settings, _) | Protocol::TlsTerminate(settings, _) => {
+                Some((&*host.host.hostname, settings))
+            }
+            _ => None,
+        });
+    problems(hosts, &fragment.certificates, tls)
+        .into_iter()
+        .collect()
 }
 
 fn problems<'a>(
@@ -135,12 +149,21 @@ fn problems<'a>(
     certificates: &BTreeMap<String, Certificate>,
     tls: &TlsReader,
 ) -> BTreeSet<String> {
-    let leaves: BTreeMap<_, _> =
-        certificates.iter().filter_map(|(key, it)| Some((key, Leaf::parse(it)?))).collect();
+    let leaves: BTreeMap<_, _> = certificates
+        .iter()
+        .filter_map(|(key, it)| Some((key, Leaf::parse(it)?)))
+        .collect();
     let problem = |(hostname, settings): (&str, &ServerTls)| {
-        let all = || settings.certificates.iter().filter_map(|key| Some((key, leaves.get(key)?)));
+        let all = || {
+            settings
+                .certificates
+                .iter()
+                .filter_map(|key| Some((key, leaves.get(key)?)))
+        };
         // The gateway chooses in the same way.
-        let (key, leaf) = all().find(|(_, leaf)| leaf.is_for(hostname)).or_else(|| all().next())?;
+        let (key, leaf) = all()
+            .find(|(_, leaf)| leaf.is_for(hostname))
+            .or_else(|| all().next())?;
         let problem = leaf.problem(hostname, &|time| tls.is_past(time))?;
         Some(format!("the certificate in Secret {key} {problem}"))
     };
@@ -148,7 +171,11 @@ fn problems<'a>(
 }
 
 /// Returns why clients get no valid certificate for a hostname from a Secret, as the rest of a sentence about the Secret.
-pub fn secret_problem(secret: &serde_json::Value, hostname: &str, now: Timestamp) -> Option<String> {
+pub fn secret_problem(
+    secret: &serde_json::Value,
+    hostname: &str,
+    now: Timestamp,
+) -> Option<String> {
     match key_pair(secret) {
         Ok(certificate) => {
             let problem = Leaf::parse(&certificate)?.problem(hostname, &|time| time <= now)?;
@@ -159,7 +186,10 @@ pub fn secret_problem(secret: &serde_json::Value, hostname: &str, now: Timestamp
 }
 
 fn entries(ingress: &Ingress) -> impl Iterator<Item = &IngressTLS> {
-    ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten())
+    ingress
+        .spec
+        .iter()
+        .flat_map(|spec| spec.tls.iter().flatten())
 }
 
 fn secret_name(entry: &IngressTLS) -> Option<&str> {
@@ -173,13 +203,20 @@ fn leaves<'a>(ingress: &'a Ingress, tls: &TlsReader) -> BTreeMap<&'a str, Leaf> 
         let certificate = tls.certificate(&Key::new(ingress.namespace(), name)).ok()?;
         Some((name, Leaf::parse(&certificate)?))
     };
-    entries(ingress).filter_map(secret_name).filter_map(leaf).collect()
+    entries(ingress)
+        .filter_map(secret_name)
+        .filter_map(leaf)
+        .collect()
 }
 
 /// Returns the hosts of an entry. One without any applies to all hostnames of its Ingress.
 fn listed<'a>(entry: &'a IngressTLS, hostnames: &BTreeSet<&'a str>) -> BTreeSet<&'a str> {
     let listed: BTreeSet<&str> = entry.hosts.iter().flatten().map(String::as_str).collect();
-    if listed.is_empty() { hostnames.clone() } else { listed }
+    if listed.is_empty() {
+        hostnames.clone()
+    } else {
+        listed
+    }
 }
 
 // === impl Secrets ===
@@ -187,7 +224,8 @@ fn listed<'a>(entry: &'a IngressTLS, hostnames: &BTreeSet<&'a str>) -> BTreeSet<
 impl<'a> Secrets<'a> {
     /// Adds those of an Ingress whose rules have these hostnames. Earlier ones have precedence.
     pub fn add(&mut self, ingress: &'a Ingress, hostnames: &BTreeSet<&'a str>) {
-        for (entry, name) in entries(ingress).filter_map(|entry| Some((entry, secret_name(entry)?))) {
+        for (entry, name) in entries(ingress).filter_map(|entry| Some((entry, secret_name(entry)?)))
+        {
             for host in listed(entry, hostnames) {
                 self.0.entry((ingress.namespace(), host)).or_insert(name);
             }
@@ -208,15 +246,20 @@ impl<'a> IngressCertificates<'a> {
         let certificate = match tls.certificate(key) {
             // The translation is repeated after the read.
             Err(TlsError::NotRead) => return,
-            read => read.map_err(|problem| self.problems.push(problem.to_string())).ok(),
+            read => read
+                .map_err(|problem| self.problems.push(problem.to_string()))
+                .ok(),
         };
         let leaf = certificate.as_ref().and_then(Leaf::parse);
         let certificate = certificate.filter(|_| !hostnames.is_empty());
-        self.certificates.extend(certificate.map(|certificate| (key.to_string(), certificate)));
+        self.certificates
+            .extend(certificate.map(|certificate| (key.to_string(), certificate)));
         for hostname in hostnames {
             // Without a certificate the host still exists, so that ACME can answer its challenge there.
             let settings = self.hosts.entry(hostname).or_default();
-            settings.certificates.extend(leaf.as_ref().map(|_| key.to_string()));
+            settings
+                .certificates
+                .extend(leaf.as_ref().map(|_| key.to_string()));
             if !leaf.as_ref().is_some_and(|leaf| leaf.is_for(hostname)) {
                 self.add_default(hostname, tls);
             }
@@ -235,7 +278,10 @@ impl<'a> IngressCertificates<'a> {
     fn add_fallback(&mut self, hostname: &'a str, fallback: Fallback, tls: &TlsReader) {
         let is_valid = || {
             let certificate = tls.certificate(&Key::new(NAMESPACE, DEFAULT_SECRET)).ok();
-            certificate.as_ref().and_then(Leaf::parse).is_some_and(|leaf| leaf.is_for(hostname))
+            certificate
+                .as_ref()
+                .and_then(Leaf::parse)
+                .is_some_and(|leaf| leaf.is_for(hostname))
         };
         if fallback == Fallback::Never || fallback == Fallback::IfValid && !is_valid() {
             return;
@@ -253,11 +299,18 @@ impl<'a> IngressCertificates<'a> {
         let key = Key::new(NAMESPACE, DEFAULT_SECRET);
         match tls.certificate(&key) {
             Ok(certificate) => {
-                self.hosts.entry(hostname).or_default().certificates.push(key.to_string());
+                self.hosts
+                    .entry(hostname)
+                    .or_default()
+                    .certificates
+                    .push(key.to_string());
                 self.certificates.insert(key.to_string(), certificate);
                 return true;
             }
-            Err(TlsError::Unusable { problem: ContentError::Missing, .. }) => {}
+            Err(TlsError::Unusable {
+                problem: ContentError::Missing,
+                ..
+            }) => {}
             Err(problem) => self.problems.push(problem.to_string()),
         }
         false
@@ -273,10 +326,13 @@ impl Leaf {
         // Error ignored: `None` means invalid to the callers.
         let certificate = pem.parse_x509().ok()?;
         let extension = certificate.subject_alternative_name().ok().flatten();
-        let names = extension.iter().flat_map(|it| &it.value.general_names).filter_map(|name| match name {
-            GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
-            _ => None,
-        });
+        let names = extension
+            .iter()
+            .flat_map(|it| &it.value.general_names)
+            .filter_map(|name| match name {
+                GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+                _ => None,
+            });
         let time = |seconds| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
         let validity = certificate.validity();
         Some(Leaf {
@@ -291,17 +347,30 @@ impl Leaf {
         if is_past(self.not_after) {
             Some(format!("expired at {}; renew it", self.not_after))
         } else if !is_past(self.not_before) {
-            Some(format!("is not valid before {}; check the clocks", self.not_before))
+            Some(format!(
+                "is not valid before {}; check the clocks",
+                self.not_before
+            ))
         } else if self.is_for(hostname) {
             None
         } else {
-            Some(format!("is not valid for {hostname}; it needs the name as a subject alternative name"))
+            Some(format!(
+                "is not valid for {hostname}; it needs the name as a subject alternative name"
+            ))
         }
     }
 
     /// Returns whether the certificate is for a hostname, or for any name that a wildcard or the empty one matches.
     fn is_for(&self, hostname: &str) -> bool {
-        let is_within = |name: &str| hostname.strip_prefix('*').is_some_and(|domain| name.ends_with(domain));
-        hostname.is_empty() || self.names.iter().any(|name| covers(name, hostname) || is_within(name))
+        let is_within = |name: &str| {
+            hostname
+                .strip_prefix('*')
+                .is_some_and(|domain| name.ends_with(domain))
+        };
+        hostname.is_empty()
+            || self
+                .names
+                .iter()
+                .any(|name| covers(name, hostname) || is_within(name))
     }
 }

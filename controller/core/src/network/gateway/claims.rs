@@ -79,8 +79,12 @@ pub fn remove_hostnames(attachment: &mut Attachment, is_refused: impl Fn(&str) -
         hostnames.retain(|hostname| !is_refused(hostname));
         !hostnames.is_empty()
     };
-    attachment.routes.retain_mut(|route| is_kept(&mut route.hostnames));
-    attachment.stream_routes.retain_mut(|route| is_kept(&mut route.hostnames));
+    attachment
+        .routes
+        .retain_mut(|route| is_kept(&mut route.hostnames));
+    attachment
+        .stream_routes
+        .retain_mut(|route| is_kept(&mut route.hostnames));
 }
 
 // === impl Claims ===
@@ -95,28 +99,43 @@ impl Claims {
         let mut notices = BTreeMap::<String, BTreeSet<String>>::new();
         for secret in secrets {
             // Error ignored: the Secret is handled like one without a record.
-            let record =
-                secret.annotation(RECORD_ANNOTATION).and_then(|it| serde_json::from_str::<Record>(it).ok());
+            let record = secret
+                .annotation(RECORD_ANNOTATION)
+                .and_then(|it| serde_json::from_str::<Record>(it).ok());
             let Some(record) = record else {
                 unrecorded.extend(secret.name.clone());
                 continue;
             };
             owners.add(&record);
             for &(port, since) in &record.ports_since {
-                ports_since.entry(port).and_modify(|it| *it = since.min(*it)).or_insert(since);
+                ports_since
+                    .entry(port)
+                    .and_modify(|it| *it = since.min(*it))
+                    .or_insert(since);
             }
             for (name, owner) in &record.refused {
-                let notice =
-                    format!("{} asks for {name} too, and does not get it", record.claimant.description);
+                let notice = format!(
+                    "{} asks for {name} too, and does not get it",
+                    record.claimant.description
+                );
                 notices.entry(owner.clone()).or_default().insert(notice);
             }
             let held = record.held.into_iter().map(|(claim, _)| claim);
             stored.insert(
                 record.claimant.uid,
-                held.filter(|it| matches!(it.name, Name::Hostname(_))).collect(),
+                held.filter(|it| matches!(it.name, Name::Hostname(_)))
+                    .collect(),
             );
         }
-        Self { owners, unrecorded, notices, stored, pending: BTreeMap::new(), ports_since, now }
+        Self {
+            owners,
+            unrecorded,
+            notices,
+            stored,
+            pending: BTreeMap::new(),
+            ports_since,
+            now,
+        }
     }
 
     /// Claims a name for an object with this metadata.
@@ -131,8 +150,10 @@ impl Claims {
         if !is_hostname && !claim.is_on_nodes() {
             return Ok(());
         }
-        let pending =
-            self.pending.entry(object.uid.clone()).or_insert_with(|| Pending::new(object, source, meta));
+        let pending = self
+            .pending
+            .entry(object.uid.clone())
+            .or_insert_with(|| Pending::new(object, source, meta));
         if pending.record.held.iter().any(|(held, _)| *held == claim) {
             return Ok(());
         }
@@ -145,8 +166,15 @@ impl Claims {
             return Err(Refusal::TooMany);
         }
         // The age of an object counts only for what it had before the upgrade: an old object can be edited.
-        let is_upgraded = self.unrecorded.iter().any(|name| name.ends_with(&object.uid));
-        let rank = if is_upgraded { source.created } else { self.owners.next_rank().max(source.created) };
+        let is_upgraded = self
+            .unrecorded
+            .iter()
+            .any(|name| name.ends_with(&object.uid));
+        let rank = if is_upgraded {
+            source.created
+        } else {
+            self.owners.next_rank().max(source.created)
+        };
         match self.owners.claim(&pending.record.claimant, &claim, rank) {
             Ok(rank) => {
                 pending.bytes += bytes;
@@ -156,8 +184,12 @@ impl Claims {
             Err(conflict) => {
                 let name = claim.name.clone();
                 let (refusal, owner) = match conflict {
-                    Conflict::Namespace(owner) => (Refusal::Foreign(name, owner.description), owner.uid),
-                    Conflict::Protocol(owner) => (Refusal::Protocol(name, owner.description), owner.uid),
+                    Conflict::Namespace(owner) => {
+                        (Refusal::Foreign(name, owner.description), owner.uid)
+                    }
+                    Conflict::Protocol(owner) => {
+                        (Refusal::Protocol(name, owner.description), owner.uid)
+                    }
                     Conflict::Kind(owner) => (Refusal::Kind(name, owner.description), owner.uid),
                 };
                 if pending.record.refused.insert((claim.name, owner)) {
@@ -177,8 +209,11 @@ impl Claims {
         source: &Source,
         hostnames: impl Iterator<Item = &'a str>,
     ) {
-        let Some(stored) = self.stored.remove(object.uid()) else { return };
-        let mut missing: BTreeSet<Name> = hostnames.map(|it| Name::Hostname(it.to_owned())).collect();
+        let Some(stored) = self.stored.remove(object.uid()) else {
+            return;
+        };
+        let mut missing: BTreeSet<Name> =
+            hostnames.map(|it| Name::Hostname(it.to_owned())).collect();
         if let Some(Pending { record, .. }) = self.pending.get(object.uid()) {
             let held = record.held.iter().map(|(claim, _)| &claim.name);
             for name in held.chain(record.refused.iter().map(|(name, _)| name)) {
@@ -186,9 +221,20 @@ impl Claims {
             }
         }
         let involved = InvolvedObject::of(object);
-        for claim in stored.into_iter().filter(|claim| missing.contains(&claim.name)) {
+        for claim in stored
+            .into_iter()
+            .filter(|claim| missing.contains(&claim.name))
+        {
             // A refusal is reported with the others.
-            let _ = self.claim(&involved, source, object.metadata(), Claim { port: None, ..claim });
+            let _ = self.claim(
+                &involved,
+                source,
+                object.metadata(),
+                Claim {
+                    port: None,
+                    ..claim
+                },
+            );
         }
     }
 
@@ -197,13 +243,25 @@ impl Claims {
     pub fn restrict_ingress(&mut self, ingress: &Ingress, fragment: &mut Fragment) -> bool {
         let object = InvolvedObject::of(ingress);
         let had_hosts = !fragment.hosts.is_empty();
-        let Fragment { source, hosts, attachments, .. } = fragment;
+        let Fragment {
+            source,
+            hosts,
+            attachments,
+            ..
+        } = fragment;
         let mut served = BTreeSet::new();
         hosts.retain_mut(|host| {
-            let mut names = Name::of_host(&host.host.hostname, host.port, &host.host.protocol).into_iter();
+            let mut names =
+                Name::of_host(&host.host.hostname, host.port, &host.host.protocol).into_iter();
             let is_granted = names.all(|name| {
-                let claim = Claim { name, gateway: None, address: Address::All, port: Some(host.port) };
-                self.claim(&object, source, &ingress.metadata, claim).is_ok()
+                let claim = Claim {
+                    name,
+                    gateway: None,
+                    address: Address::All,
+                    port: Some(host.port),
+                };
+                self.claim(&object, source, &ingress.metadata, claim)
+                    .is_ok()
             });
             host.host.users = vec![ingress.namespace().to_owned()];
             // With TLS, a virtual host has certificates and a client policy, which are not for other namespaces.
@@ -213,10 +271,21 @@ impl Claims {
             served.extend(is_granted.then(|| host.host.hostname.clone()));
             is_granted
         });
-        let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
-        for wildcard in entries.flat_map(|tls| tls.hosts.iter().flatten()).filter(|it| it.starts_with('*')) {
+        let entries = ingress
+            .spec
+            .iter()
+            .flat_map(|spec| spec.tls.iter().flatten());
+        for wildcard in entries
+            .flat_map(|tls| tls.hosts.iter().flatten())
+            .filter(|it| it.starts_with('*'))
+        {
             let name = Name::TlsWildcard(wildcard.clone());
-            let claim = Claim { name, gateway: None, address: Address::All, port: None };
+            let claim = Claim {
+                name,
+                gateway: None,
+                address: Address::All,
+                port: None,
+            };
             // A refusal is reported with the others.
             let _ = self.claim(&object, source, &ingress.metadata, claim);
         }
@@ -225,37 +294,70 @@ impl Claims {
                 remove_hostnames(attachment, |hostname| !served.contains(hostname));
             }
             // The virtual host with such an id is that of the owner.
-            attachment.hosts.retain(|id| hosts.iter().any(|host| host.id == *id));
+            attachment
+                .hosts
+                .retain(|id| hosts.iter().any(|host| host.id == *id));
         }
         !had_hosts || !hosts.is_empty()
     }
 
     /// Returns the objects that have claimed names, and have not been published.
     pub fn unpublished(&self) -> Vec<(InvolvedObject, Source)> {
-        self.pending.values().map(|pending| (pending.object.clone(), pending.source.clone())).collect()
+        self.pending
+            .values()
+            .map(|pending| (pending.object.clone(), pending.source.clone()))
+            .collect()
     }
 
     /// Adds the hostnames of an object to its fragment, and the conflicts to its problems. Returns its record as JSON.
-    pub fn finish(&mut self, uid: &str, fragment: &mut Fragment, problems: &mut Vec<String>) -> String {
-        let Some(Pending { mut record, refusals, .. }) = self.pending.remove(uid) else {
+    pub fn finish(
+        &mut self,
+        uid: &str,
+        fragment: &mut Fragment,
+        problems: &mut Vec<String>,
+    ) -> String {
+        let Some(Pending {
+            mut record,
+            refusals,
+            ..
+        }) = self.pending.remove(uid)
+        else {
             return "{}".to_owned();
         };
         problems.extend(refusals.into_iter().take(MAX_REPORTED));
-        problems.extend(self.notices.remove(uid).into_iter().flatten().take(MAX_REPORTED));
+        problems.extend(
+            self.notices
+                .remove(uid)
+                .into_iter()
+                .flatten()
+                .take(MAX_REPORTED),
+        );
         for (claim, rank) in record.held.iter().filter(|(claim, _)| claim.is_on_nodes()) {
             if let Name::Hostname(hostname) = &claim.name {
-                let server =
-                    claim.gateway.as_deref().map_or_else(|| INGRESSES.to_owned(), hostname_users::gateway);
+                let server = claim
+                    .gateway
+                    .as_deref()
+                    .map_or_else(|| INGRESSES.to_owned(), hostname_users::gateway);
                 let users = fragment.hostname_users.entry(hostname.clone()).or_default();
                 users.extend([record.claimant.namespace.clone(), server]);
                 // A guest is served with the certificate of the wildcard that is shared with it.
                 let owner = self.owners.older_ingress_wildcard(hostname, *rank);
-                users.extend(owner.filter(|_| claim.gateway.is_none()).map(|it| it.namespace.clone()));
+                users.extend(
+                    owner
+                        .filter(|_| claim.gateway.is_none())
+                        .map(|it| it.namespace.clone()),
+                );
             }
         }
-        let on_nodes = fragment.hosts.iter().filter(|host| !matches!(host.address, Address::Floating(_)));
+        let on_nodes = fragment
+            .hosts
+            .iter()
+            .filter(|host| !matches!(host.address, Address::Floating(_)));
         for port in BTreeSet::from_iter(on_nodes.map(|host| host.port)) {
-            record.ports_since.push((port, self.ports_since.get(&port).copied().unwrap_or(self.now)));
+            record.ports_since.push((
+                port,
+                self.ports_since.get(&port).copied().unwrap_or(self.now),
+            ));
         }
         // Cannot fail: it has no maps.
         serde_json::to_string(&record).unwrap_or_default()
@@ -266,7 +368,9 @@ impl Claims {
 
 impl Pending {
     fn new(object: &InvolvedObject, source: &Source, meta: &ObjectMeta) -> Self {
-        let shared_with = meta.annotation(SHARE_ANNOTATION).filter(|text| text.len() <= MAX_SHARE_BYTES);
+        let shared_with = meta
+            .annotation(SHARE_ANNOTATION)
+            .filter(|text| text.len() <= MAX_SHARE_BYTES);
         let claimant = Claimant {
             uid: object.uid.clone(),
             namespace: object.namespace.clone(),
@@ -275,11 +379,21 @@ impl Pending {
         };
         let mut refusals = BTreeSet::new();
         if shared_with != meta.annotation(SHARE_ANNOTATION) {
-            refusals
-                .insert(format!("{SHARE_ANNOTATION} is ignored: it has more than {MAX_SHARE_BYTES} bytes"));
+            refusals.insert(format!(
+                "{SHARE_ANNOTATION} is ignored: it has more than {MAX_SHARE_BYTES} bytes"
+            ));
         }
-        let record = Record { claimant, ..Record::default() };
-        Self { object: object.clone(), source: source.clone(), record, refusals, bytes: 0 }
+        let record = Record {
+            claimant,
+            ..Record::default()
+        };
+        Self {
+            object: object.clone(),
+            source: source.clone(),
+            record,
+            refusals,
+            bytes: 0,
+        }
     }
 }
 

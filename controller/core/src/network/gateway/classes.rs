@@ -29,17 +29,34 @@ pub struct ClassController;
 impl Controller for ClassController {
     const NAME: &'static str = "gateway-class-controller";
     const RULES: &'static [Rule] = &[
-        rule("networking.k8s.io", &["ingressclasses"], &["create", "get", "list", "patch", "watch"]),
-        rule(GROUP, &["gatewayclasses"], &["create", "get", "list", "watch"]),
-        rule("apiextensions.k8s.io", &["customresourcedefinitions"], &["create"]),
+        rule(
+            "networking.k8s.io",
+            &["ingressclasses"],
+            &["create", "get", "list", "patch", "watch"],
+        ),
+        rule(
+            GROUP,
+            &["gatewayclasses"],
+            &["create", "get", "list", "watch"],
+        ),
+        rule(
+            "apiextensions.k8s.io",
+            &["customresourcedefinitions"],
+            &["create"],
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.api_resources(|_, _, _| {
             let networks = NetworkAttachmentDefinition::kind(&());
-            [IngressClass::kind(&()), GatewayClass::kind(&()), Middleware::kind(&()), networks]
-                .map(Key::cluster)
-                .into()
+            [
+                IngressClass::kind(&()),
+                GatewayClass::kind(&()),
+                Middleware::kind(&()),
+                networks,
+            ]
+            .map(Key::cluster)
+            .into()
         })
         .maps::<IngressClass>(|_, _| vec![Key::cluster(IngressClass::kind(&()))])
         .maps::<GatewayClass>(|_, _| vec![Key::cluster(GatewayClass::kind(&()))]);
@@ -57,9 +74,12 @@ impl Controller for ClassController {
             if *key.name == *Middleware::kind(&()) {
                 crd(cache, &RestMapping::of::<Middleware>(), json!({}))
             } else {
-                let names =
-                    json!({"singular": "network-attachment-definition", "shortNames": ["net-attach-def"]});
-                crd(cache, &RestMapping::of::<NetworkAttachmentDefinition>(), names)
+                let names = json!({"singular": "network-attachment-definition", "shortNames": ["net-attach-def"]});
+                crd(
+                    cache,
+                    &RestMapping::of::<NetworkAttachmentDefinition>(),
+                    names,
+                )
             }
         };
         plan.push_parallel(write.into_iter().collect());
@@ -69,21 +89,31 @@ impl Controller for ClassController {
 
 /// Returns all IngressClasses.
 pub fn all(cache: &Cache) -> Vec<Class> {
-    cache.all::<IngressClass>().map(|class| class_of(class)).collect()
+    cache
+        .all::<IngressClass>()
+        .map(|class| class_of(class))
+        .collect()
 }
 
 /// Returns the fields of an IngressClass that decide who serves an Ingress.
 pub fn class_of(class: &IngressClass) -> Class {
     Class {
         name: class.name().to_owned(),
-        controller: class.spec.as_ref().and_then(|spec| spec.controller.clone()).unwrap_or_default(),
+        controller: class
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.controller.clone())
+            .unwrap_or_default(),
         is_default: class.annotation(IS_DEFAULT) == Some("true"),
     }
 }
 
 /// Returns a restriction of access in the annotations of the class of an Ingress, unless the Ingress has it too.
 pub fn restriction(cache: &Cache, ingress: &Ingress) -> Option<Finding> {
-    let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+    let field = ingress
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.ingress_class_name.as_deref());
     let names = [field, ingress.annotation(CLASS_ANNOTATION)];
     let advice = "it has no effect there; move it to each Ingress";
     cache.all::<IngressClass>().find_map(|class| {
@@ -91,20 +121,26 @@ pub fn restriction(cache: &Cache, ingress: &Ingress) -> Option<Finding> {
         if !is_default && !names.contains(&Some(class.name())) {
             return None;
         }
-        let found =
-            misplaced(pairs(&class.metadata), |key, value| has_pair(&ingress.metadata, key, value), advice)?;
-        Some(Finding { subject: format!("{} of IngressClass {}", found.subject, class.name()), ..found })
+        let found = misplaced(
+            pairs(&class.metadata),
+            |key, value| has_pair(&ingress.metadata, key, value),
+            advice,
+        )?;
+        Some(Finding {
+            subject: format!("{} of IngressClass {}", found.subject, class.name()),
+            ..found
+        })
     })
 }
 
 fn ingress_class(cache: &Cache) -> Option<PlannedWrite> {
     // A class of Orlop that is the default keeps that role.
-    let is_rival =
-        |class: &Class| class.name != CLASS && (class.controller != CONTROLLER_NAME || class.is_default);
+    let is_rival = |class: &Class| {
+        class.name != CLASS && (class.controller != CONTROLLER_NAME || class.is_default)
+    };
     let is_default = (!all(cache).iter().any(is_rival)).to_string();
     let Some(class) = cache.named::<IngressClass>("", CLASS) else {
-        let metadata =
-            json!({"name": CLASS, "annotations": {IS_DEFAULT: is_default, AUTOMATIC_DEFAULT: "true"}});
+        let metadata = json!({"name": CLASS, "annotations": {IS_DEFAULT: is_default, AUTOMATIC_DEFAULT: "true"}});
         let class = json!({"metadata": metadata, "spec": {"controller": CONTROLLER_NAME}});
         return Some(create::<IngressClass>(None, class).ignore_missing_or_existing());
     };
@@ -154,7 +190,11 @@ fn crd(cache: &Cache, kind: &RestMapping, mut names: Value) -> Option<PlannedWri
             "versions": [{"name": kind.version, "served": true, "storage": true, "schema": schema}],
         },
     });
-    let write = PlannedWrite::from(ApiWrite::Create { resource, namespace: String::new(), object });
+    let write = PlannedWrite::from(ApiWrite::Create {
+        resource,
+        namespace: String::new(),
+        object,
+    });
     Some(write.ignore_missing_or_existing())
 }
 
@@ -171,7 +211,8 @@ mod tests {
     #[test]
     fn ingress_class_is_the_default_only_while_there_is_no_other() {
         let mut cluster = FakeCluster::new(1, &[ClassController::NAME]);
-        let nginx = json!({"metadata": {"name": "nginx"}, "spec": {"controller": "k8s.io/ingress-nginx"}});
+        let nginx =
+            json!({"metadata": {"name": "nginx"}, "spec": {"controller": "k8s.io/ingress-nginx"}});
         cluster.put("ingressclasses", nginx.clone());
         assert!(!is_default(&mut cluster));
         cluster.delete("ingressclasses", "nginx");
@@ -179,7 +220,8 @@ mod tests {
         cluster.put("ingressclasses", nginx);
         assert!(!is_default(&mut cluster));
 
-        let chosen = json!({"metadata": {"annotations": {IS_DEFAULT: "true", AUTOMATIC_DEFAULT: "false"}}});
+        let chosen =
+            json!({"metadata": {"annotations": {IS_DEFAULT: "true", AUTOMATIC_DEFAULT: "false"}}});
         cluster.patch("ingressclasses", CLASS, chosen);
         assert!(is_default(&mut cluster));
     }
@@ -196,7 +238,10 @@ mod tests {
 
     #[test]
     fn crd_is_created_unless_its_kind_exists() {
-        for kind in [RestMapping::of::<Middleware>(), RestMapping::of::<NetworkAttachmentDefinition>()] {
+        for kind in [
+            RestMapping::of::<Middleware>(),
+            RestMapping::of::<NetworkAttachmentDefinition>(),
+        ] {
             let mut cluster = FakeCluster::new(1, &[ClassController::NAME]);
             let key = Key::cluster(kind.kind.to_string());
             cluster.serve(&[crds()]);
@@ -212,11 +257,17 @@ mod tests {
         cluster.serve(&[]);
         cluster.settle();
         assert_eq!(
-            (cluster.names("ingressclasses"), cluster.names("gatewayclasses")),
+            (
+                cluster.names("ingressclasses"),
+                cluster.names("gatewayclasses")
+            ),
             (CLASS.into(), "".into())
         );
         cluster.serve(&[RestMapping::of::<GatewayClass>()]);
         cluster.settle();
-        assert_eq!(cluster.get("gatewayclasses", CLASS)["spec"]["controllerName"], CONTROLLER_NAME);
+        assert_eq!(
+            cluster.get("gatewayclasses", CLASS)["spec"]["controllerName"],
+            CONTROLLER_NAME
+        );
     }
 }

@@ -63,7 +63,11 @@ impl Budget {
         }
         // A request is compared with each use in the conditions for its hostname, but passes the filters of one route only.
         for attachment in &fragment.attachments {
-            let uses = attachment.routes.iter().flat_map(|route| &route.matches).flat_map(of_match);
+            let uses = attachment
+                .routes
+                .iter()
+                .flat_map(|route| &route.matches)
+                .flat_map(of_match);
             if uses.filter_map(|text| costs.get(text)).sum::<u64>() > MAX_PER_OBJECT {
                 return Err(CostError::Object);
             }
@@ -81,18 +85,36 @@ fn expressions(fragment: &Fragment) -> BTreeSet<&str> {
     let mut found = BTreeSet::<&str>::new();
     let mut backends: Vec<&Backend> = Vec::new();
     for attachment in &fragment.attachments {
-        backends.extend(attachment.stream_routes.iter().flat_map(|route| &route.backends));
+        backends.extend(
+            attachment
+                .stream_routes
+                .iter()
+                .flat_map(|route| &route.backends),
+        );
         for route in &attachment.routes {
             backends.extend(&route.backends);
             found.extend(route.filters.iter().filter_map(Filter::expression));
-            found.extend(route.canary.as_ref().and_then(|canary| canary.header_pattern.as_deref()));
+            found.extend(
+                route
+                    .canary
+                    .as_ref()
+                    .and_then(|canary| canary.header_pattern.as_deref()),
+            );
             found.extend(route.matches.iter().flat_map(of_match));
         }
     }
-    found.extend(backends.into_iter().flat_map(|backend| &backend.filters).filter_map(Filter::expression));
+    found.extend(
+        backends
+            .into_iter()
+            .flat_map(|backend| &backend.filters)
+            .filter_map(Filter::expression),
+    );
     for host in &fragment.hosts {
         if let Protocol::Https(tls, _) | Protocol::TlsTerminate(tls, _) = &host.host.protocol {
-            let policy = tls.client_validation.as_ref().and_then(|it| it.policy.as_ref());
+            let policy = tls
+                .client_validation
+                .as_ref()
+                .and_then(|it| it.policy.as_ref());
             found.extend(policy.and_then(|it| it.subject_pattern.as_deref()));
         }
     }
@@ -100,22 +122,36 @@ fn expressions(fragment: &Fragment) -> BTreeSet<&str> {
 }
 
 fn of_match(conditions: &Match) -> impl Iterator<Item = &str> {
-    let values = conditions.headers.iter().chain(&conditions.query).filter_map(|(_, value)| {
-        if let ValueMatch::Regex(text) = value { Some(text.as_str()) } else { None }
-    });
+    let values = conditions
+        .headers
+        .iter()
+        .chain(&conditions.query)
+        .filter_map(|(_, value)| {
+            if let ValueMatch::Regex(text) = value {
+                Some(text.as_str())
+            } else {
+                None
+            }
+        });
     values.chain(conditions.path.expression())
 }
 
 /// Makes all routes refuse their requests. Without the routes, these would go to others that may have no restriction.
 fn close(fragment: &mut Fragment) {
     for attachment in &mut fragment.attachments {
-        attachment.stream_routes.iter_mut().for_each(|route| route.backends.clear());
+        attachment
+            .stream_routes
+            .iter_mut()
+            .for_each(|route| route.backends.clear());
         attachment.routes.retain(|route| route.canary.is_none());
         attachment.routes.iter_mut().for_each(close_route);
     }
     for host in &mut fragment.hosts {
         if let Protocol::Https(tls, _) | Protocol::TlsTerminate(tls, _) = &mut host.host.protocol
-            && let Some(policy) = tls.client_validation.as_mut().and_then(|it| it.policy.as_mut())
+            && let Some(policy) = tls
+                .client_validation
+                .as_mut()
+                .and_then(|it| it.policy.as_mut())
             && let Some(subject) = &mut policy.subject_pattern
         {
             MATCHES_NOTHING.clone_into(subject);
@@ -124,7 +160,9 @@ fn close(fragment: &mut Fragment) {
 }
 
 fn close_route(route: &mut Route) {
-    route.filters = vec![Filter::Unavailable("too many regular expressions".to_owned())];
+    route.filters = vec![Filter::Unavailable(
+        "too many regular expressions".to_owned(),
+    )];
     route.backends.clear();
     route.matches.iter_mut().for_each(widen);
 }
@@ -133,13 +171,22 @@ fn close_route(route: &mut Route) {
 fn widen(conditions: &mut Match) {
     if let Some(text) = conditions.path.expression() {
         let anchored = text.trim_start_matches('^');
-        let is_anywhere = matches!(conditions.path, PathMatch::RegexAnywhere(_)) && anchored == text;
+        let is_anywhere =
+            matches!(conditions.path, PathMatch::RegexAnywhere(_)) && anchored == text;
         let start = literal_start(anchored);
-        let start = if is_anywhere || !anchored.starts_with(start) { "" } else { start };
+        let start = if is_anywhere || !anchored.starts_with(start) {
+            ""
+        } else {
+            start
+        };
         let padding = ".*".repeat((text.len() - start.len()).div_ceil(2).max(1));
         let widest = format!("{start}{padding}");
         let is_whole = matches!(conditions.path, PathMatch::Regex(_));
-        conditions.path = if is_whole { PathMatch::Regex(widest) } else { PathMatch::RegexPrefix(widest) };
+        conditions.path = if is_whole {
+            PathMatch::Regex(widest)
+        } else {
+            PathMatch::RegexPrefix(widest)
+        };
     }
     for (_, value) in conditions.headers.iter_mut().chain(&mut conditions.query) {
         if let ValueMatch::Regex(text) = value {
@@ -156,34 +203,67 @@ mod tests {
 
     /// Returns a fragment with a route for each of these expressions.
     fn fragment(namespace: &str, paths: impl Iterator<Item = PathMatch>) -> Fragment {
-        let route = |path| Route { matches: vec![Match { path, ..Match::default() }], ..Route::default() };
-        let attachment = Attachment { routes: paths.map(route).collect(), ..Attachment::default() };
-        let mut fragment = Fragment { attachments: vec![attachment], ..Fragment::default() };
+        let route = |path| Route {
+            matches: vec![Match {
+                path,
+                ..Match::default()
+            }],
+            ..Route::default()
+        };
+        let attachment = Attachment {
+            routes: paths.map(route).collect(),
+            ..Attachment::default()
+        };
+        let mut fragment = Fragment {
+            attachments: vec![attachment],
+            ..Fragment::default()
+        };
         namespace.clone_into(&mut fragment.source.namespace);
         fragment
     }
 
     #[test]
     fn many_usual_paths_are_admitted() {
-        let paths =
-            (0..500).map(|number| PathMatch::RegexPrefix(format!("/api/v1/service-{number}(/|$)(.*)")));
+        let paths = (0..500)
+            .map(|number| PathMatch::RegexPrefix(format!("/api/v1/service-{number}(/|$)(.*)")));
         assert!(Budget::default().admit(&mut fragment("a", paths)).is_ok());
     }
 
     #[test]
     fn object_beyond_the_limit_is_closed_without_expressions() {
-        for kind in [PathMatch::Regex, PathMatch::RegexPrefix, PathMatch::RegexAnywhere] {
-            let mut large = fragment("a", (0..20).map(|number| kind(format!("/{number}/a{{2000}}"))));
-            assert!(matches!(Budget::default().admit(&mut large), Err(CostError::Object)));
+        for kind in [
+            PathMatch::Regex,
+            PathMatch::RegexPrefix,
+            PathMatch::RegexAnywhere,
+        ] {
+            let mut large = fragment(
+                "a",
+                (0..20).map(|number| kind(format!("/{number}/a{{2000}}"))),
+            );
+            assert!(matches!(
+                Budget::default().admit(&mut large),
+                Err(CostError::Object)
+            ));
             assert!(expressions(&large).is_empty());
-            assert!(matches!(large.attachments[0].routes[19].filters[..], [Filter::Unavailable(_)]));
+            assert!(matches!(
+                large.attachments[0].routes[19].filters[..],
+                [Filter::Unavailable(_)]
+            ));
         }
     }
 
     #[test]
     fn each_use_counts_within_a_hostname() {
-        let uses = |count| fragment("a", (0..count).map(|_| PathMatch::Regex("/a{2000}".to_owned())));
-        assert!(matches!(Budget::default().admit(&mut uses(20)), Err(CostError::Object)));
+        let uses = |count| {
+            fragment(
+                "a",
+                (0..count).map(|_| PathMatch::Regex("/a{2000}".to_owned())),
+            )
+        };
+        assert!(matches!(
+            Budget::default().admit(&mut uses(20)),
+            Err(CostError::Object)
+        ));
         let mut many_hosts = uses(1);
         many_hosts.attachments = vec![many_hosts.attachments[0].clone(); 20];
         assert!(Budget::default().admit(&mut many_hosts).is_ok());
@@ -193,7 +273,8 @@ mod tests {
     fn each_namespace_pays_once_for_an_expression() {
         let mut budget = Budget::default();
         let mut admit = |namespace: &str, object: u8| {
-            let paths = (0..12).map(|number| PathMatch::Regex(format!("/{object}/{number}/a{{2000}}")));
+            let paths =
+                (0..12).map(|number| PathMatch::Regex(format!("/{object}/{number}/a{{2000}}")));
             budget.admit(&mut fragment(namespace, paths)).is_ok()
         };
         assert_eq!(

@@ -17,8 +17,8 @@ mod status;
 
 use api::rbac::{READ, Rule};
 use api_typed::gateway_api::{
-    BackendTlsPolicy, GROUP, Gateway, GatewayClass, GrpcRoute, HttpRoute, ListenerSet, ReferenceGrant,
-    TcpRoute, TlsRoute,
+    BackendTlsPolicy, GROUP, Gateway, GatewayClass, GrpcRoute, HttpRoute, ListenerSet,
+    ReferenceGrant, TcpRoute, TlsRoute,
 };
 use api_typed::object::Object as _;
 use api_typed::traefik::{self, Middleware};
@@ -57,12 +57,26 @@ impl Controller for GatewayController {
         rule(traefik::GROUP, &["middlewares"], READ),
         rule("", &["namespaces"], READ),
         rule("", &["configmaps"], &["get"]),
-        rule("", &["secrets"], &["create", "delete", "get", "list", "patch"]),
-        rule("", &["services"], &["create", "delete", "get", "list", "patch", "watch"]),
+        rule(
+            "",
+            &["secrets"],
+            &["create", "delete", "get", "list", "patch"],
+        ),
+        rule(
+            "",
+            &["services"],
+            &["create", "delete", "get", "list", "patch", "watch"],
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
-        let if_used = |cache: &Cache| cache.all::<Gateway>().next().map(|_| only_key()).unwrap_or_default();
+        let if_used = |cache: &Cache| {
+            cache
+                .all::<Gateway>()
+                .next()
+                .map(|_| only_key())
+                .unwrap_or_default()
+        };
         w.all_metadata(|controller, change| controller.0.keys(change))
             .maps::<GatewayClass>(|_, _| only_key())
             .maps::<Gateway>(|_, _| only_key())
@@ -88,7 +102,9 @@ impl Controller for GatewayController {
         if is_listing(cache) {
             return Plan::with_requeue(after(cx.now, 1));
         }
-        self.0.plan(cx, |tls, publication| translate(Resolver { cache: *cache, tls }, cx.now, publication))
+        self.0.plan(cx, |tls, publication| {
+            translate(Resolver { cache: *cache, tls }, cx.now, publication)
+        })
     }
 }
 
@@ -113,27 +129,52 @@ pub fn served_class<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Option<&'a Gate
 
 fn translate(resolver: Resolver<'_>, now: Timestamp, publication: &mut Publication<'_>) {
     let cache = resolver.cache;
-    let classes = cache.all::<GatewayClass>().filter(|class| class.spec.controller_name == CONTROLLER_NAME);
+    let classes = cache
+        .all::<GatewayClass>()
+        .filter(|class| class.spec.controller_name == CONTROLLER_NAME);
     publication.write(classes.filter_map(|class| class::status(class, now)));
 
-    let served =
-        cache.all::<Gateway>().filter_map(|gateway| Some((&**gateway, served_class(&cache, gateway)?)));
+    let served = cache
+        .all::<Gateway>()
+        .filter_map(|gateway| Some((&**gateway, served_class(&cache, gateway)?)));
     let mut served: Vec<_> = served.collect();
     served.sort_by_cached_key(|(gateway, _)| source(*gateway));
     let mut gateways: Vec<GatewayState<'_>> = Vec::new();
     for (gateway, class) in served {
-        gateways.push(GatewayState::new(resolver, gateway, class, &gateways, &mut publication.claims));
+        gateways.push(GatewayState::new(
+            resolver,
+            gateway,
+            class,
+            &gateways,
+            &mut publication.claims,
+        ));
     }
-    for gateway in cache.all::<Gateway>().map(AsRef::as_ref).filter(|it: &&Gateway| !it.is_terminating()) {
-        let hostnames = gateway.spec.listeners.iter().map(|listener| &*listener.hostname);
-        publication.claims.keep(gateway, &source(gateway), hostnames);
+    for gateway in cache
+        .all::<Gateway>()
+        .map(AsRef::as_ref)
+        .filter(|it: &&Gateway| !it.is_terminating())
+    {
+        let hostnames = gateway
+            .spec
+            .listeners
+            .iter()
+            .map(|listener| &*listener.hostname);
+        publication
+            .claims
+            .keep(gateway, &source(gateway), hostnames);
     }
-    for set in cache.all::<ListenerSet>().map(AsRef::as_ref).filter(|it: &&ListenerSet| !it.is_terminating())
+    for set in cache
+        .all::<ListenerSet>()
+        .map(AsRef::as_ref)
+        .filter(|it: &&ListenerSet| !it.is_terminating())
     {
         publication.claims.keep(
             set,
             &source(set),
-            set.spec.listeners.iter().map(|listener| &*listener.hostname),
+            set.spec
+                .listeners
+                .iter()
+                .map(|listener| &*listener.hostname),
         );
     }
 

@@ -8,7 +8,10 @@ pub fn intersect(a: &str, b: &str) -> bool {
 /// Whether a hostname or a wildcard for one label includes `name`, as in Ingresses and certificates (RFC 9525, section 6.3).
 pub fn covers(hostname: &str, name: &str) -> bool {
     let parent = name.split_once('.').map(|(_, parent)| parent);
-    hostname == name || hostname.strip_prefix("*.").is_some_and(|suffix| Some(suffix) == parent)
+    hostname == name
+        || hostname
+            .strip_prefix("*.")
+            .is_some_and(|suffix| Some(suffix) == parent)
 }
 
 /// Whether `outer` matches all names that `inner` matches.
@@ -35,7 +38,11 @@ mod tests {
             ("*.a.example", "ba.example", false),
             ("*.a.example", "*.b.example", false),
         ] {
-            assert_eq!((intersect(a, b), intersect(b, a)), (expected, expected), "{a} and {b}");
+            assert_eq!(
+                (intersect(a, b), intersect(b, a)),
+                (expected, expected),
+                "{a} and {b}"
+            );
         }
     }
 }

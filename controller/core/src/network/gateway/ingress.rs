@@ -45,7 +45,10 @@ pub const PORTS: [u16; 2] = [HTTP_PORT, HTTPS_PORT];
 /// Start of the name of the Secret with the fragment of an Ingress. The UID follows.
 pub const SECRET_PREFIX: &str = "orlop-ingress-";
 /// Maximum size of the Ingresses of a namespace.
-const MAX_PER_NAMESPACE: Size = Size { hosts: 1000, shared_routes: 100 };
+const MAX_PER_NAMESPACE: Size = Size {
+    hosts: 1000,
+    shared_routes: 100,
+};
 /// Maximum number of problems in the event of an Ingress.
 const MAX_PROBLEMS: usize = 30;
 
@@ -87,17 +90,31 @@ impl Default for IngressController {
 impl Controller for IngressController {
     const NAME: &'static str = "ingress-controller";
     const RULES: &'static [Rule] = &[
-        rule("networking.k8s.io", &["ingressclasses", "ingresses", "networkpolicies"], READ),
+        rule(
+            "networking.k8s.io",
+            &["ingressclasses", "ingresses", "networkpolicies"],
+            READ,
+        ),
         rule(gateway_api::GROUP, &["grpcroutes", "httproutes"], READ),
         rule("networking.k8s.io", &["ingresses/status"], &["patch"]),
         rule("", &["namespaces", "nodes", "services"], READ),
         rule(traefik::GROUP, &["middlewares"], READ),
         rule("", &["configmaps"], &["get"]),
-        rule("", &["secrets"], &["create", "delete", "get", "list", "patch"]),
+        rule(
+            "",
+            &["secrets"],
+            &["create", "delete", "get", "list", "patch"],
+        ),
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
-        let if_used = |cache: &Cache| cache.all::<Ingress>().next().map(|_| only_key()).unwrap_or_default();
+        let if_used = |cache: &Cache| {
+            cache
+                .all::<Ingress>()
+                .next()
+                .map(|_| only_key())
+                .unwrap_or_default()
+        };
         w.all_metadata(|controller, change| controller.0.keys(change))
             .maps::<Ingress>(|_, _| only_key())
             .maps::<IngressClass>(move |_, change| if_used(&change.cache))
@@ -105,9 +122,13 @@ impl Controller for IngressController {
             // These three can protect the Service of an authentication server.
             .maps::<NetworkPolicy>(move |_, change| if_used(&change.cache))
             .maps::<HttpRoute>(move |_, change| if_used(&change.cache))
-            .when(|change| change.differs(|route| (route.metadata.generation, &route.metadata.annotations)))
+            .when(|change| {
+                change.differs(|route| (route.metadata.generation, &route.metadata.annotations))
+            })
             .maps::<GrpcRoute>(move |_, change| if_used(&change.cache))
-            .when(|change| change.differs(|route| (route.metadata.generation, &route.metadata.annotations)))
+            .when(|change| {
+                change.differs(|route| (route.metadata.generation, &route.metadata.annotations))
+            })
             .maps::<Namespace>(move |_, change| if_used(&change.cache))
             .when(|change| change.differs(|namespace| &namespace.metadata.labels))
             .maps::<Service>(move |_, change| if_used(&change.cache))
@@ -124,7 +145,8 @@ impl Controller for IngressController {
         {
             return Plan::with_requeue(after(cx.now, 1));
         }
-        self.0.plan(cx, |tls, publication| translate(cache, tls, publication))
+        self.0
+            .plan(cx, |tls, publication| translate(cache, tls, publication))
     }
 }
 
@@ -141,17 +163,33 @@ fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) 
     });
     let hosts = Hosts::new(&served);
     for each in &served {
-        let references = References { cache: *cache, tls, namespace: each.ingress.namespace() };
+        let references = References {
+            cache: *cache,
+            tls,
+            namespace: each.ingress.namespace(),
+        };
         let (mut fragment, problems) = fragment(each, &hosts, references, publication);
-        let has_host = publication.claims.restrict_ingress(each.ingress, &mut fragment);
+        let has_host = publication
+            .claims
+            .restrict_ingress(each.ingress, &mut fragment);
         if !each.fits {
-            let listed = each.spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten());
+            let listed = each
+                .spec
+                .tls
+                .iter()
+                .flatten()
+                .flat_map(|tls| tls.hosts.iter().flatten());
             let hostnames = listed.map(String::as_str).chain(each.hostnames());
-            publication.claims.keep(each.ingress, &fragment.source, hostnames);
+            publication
+                .claims
+                .keep(each.ingress, &fragment.source, hostnames);
         }
         let published = publication.publish(&InvolvedObject::of(each.ingress), &fragment, problems);
         let is_reachable = each.fits && has_host && published.is_ok();
-        publication.write(status(each.ingress, if is_reachable { &addresses } else { &[] }));
+        publication.write(status(
+            each.ingress,
+            if is_reachable { &addresses } else { &[] },
+        ));
     }
 }
 
@@ -168,7 +206,11 @@ fn served_ingresses<'a>(
         match (dialect(&classes, ingress), &ingress.spec) {
             // Also while it is terminating: a shorter path of another Ingress would get its requests without its restrictions.
             (Ok(dialect), Some(spec)) => {
-                let references = References { cache: *cache, tls, namespace: ingress.namespace() };
+                let references = References {
+                    cache: *cache,
+                    tls,
+                    namespace: ingress.namespace(),
+                };
                 let fits = sizes.entry(ingress.namespace()).or_default().try_add(spec);
                 served.push(Served::new(ingress, spec, dialect, references, fits));
             }
@@ -186,12 +228,21 @@ fn fragment<'a>(
     publication: &Publication<'_>,
 ) -> (Fragment, Vec<String>) {
     if !served.fits {
-        let Size { hosts, shared_routes } = MAX_PER_NAMESPACE;
+        let Size {
+            hosts,
+            shared_routes,
+        } = MAX_PER_NAMESPACE;
         let problem = format!(
             "not served: the Ingresses of a namespace can have {hosts} hostnames, and {shared_routes} paths without \
              an exact hostname"
         );
-        return (Fragment { source: source(served.ingress), ..Fragment::default() }, vec![problem]);
+        return (
+            Fragment {
+                source: source(served.ingress),
+                ..Fragment::default()
+            },
+            vec![problem],
+        );
     }
     let translate = |block: Option<Finding>| {
         let mut translation = Translation::new(served, hosts, references);
@@ -200,7 +251,10 @@ fn fragment<'a>(
     };
     let (fragment, problems) = translate(None);
     // Routes that respond with status 503 are small, and keep the requests from other Ingresses.
-    match served.restricts().then(|| publication.check_size(&fragment)) {
+    match served
+        .restricts()
+        .then(|| publication.check_size(&fragment))
+    {
         Some(Err(problem)) => translate(Some(blocked("a restriction of access", problem))),
         _ => (fragment, problems),
     }
@@ -211,7 +265,10 @@ fn fragment<'a>(
 /// # Errors
 /// If Orlop does not serve it.
 pub fn dialect(classes: &[Class], ingress: &Ingress) -> Result<Dialect, NotServed> {
-    let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+    let field = ingress
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.ingress_class_name.as_deref());
     class::dialect(field, ingress.annotation(CLASS_ANNOTATION), classes)
 }
 
@@ -222,12 +279,21 @@ pub fn is_served(cache: &Cache, ingress: &Ingress) -> bool {
 
 /// Returns the write that sets the addresses in the status, unless it has them.
 fn status(ingress: &Ingress, addresses: &[String]) -> Option<PlannedWrite> {
-    let current = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-    if current.into_iter().flatten().map(|entry| entry.ip.as_ref()).eq(addresses.iter().map(Some)) {
+    let current = ingress
+        .status
+        .as_ref()
+        .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    if current
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.ip.as_ref())
+        .eq(addresses.iter().map(Some))
+    {
         return None;
     }
     let entries: Vec<_> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
-    let body = json!({"status": {"loadBalancer": {"ingress": (!entries.is_empty()).then_some(entries)}}});
+    let body =
+        json!({"status": {"loadBalancer": {"ingress": (!entries.is_empty()).then_some(entries)}}});
     Some(status_patch::<Ingress>(&ingress.metadata, body))
 }
 
@@ -241,7 +307,12 @@ fn host(port: u16, hostname: &str, protocol: Protocol) -> Host {
         route_table: is_http.then(|| route_table(port)),
         ..VirtualHost::new(hostname, protocol)
     };
-    Host { id: host_id(hostname, port), address: Address::All, port, host }
+    Host {
+        id: host_id(hostname, port),
+        address: Address::All,
+        port,
+        host,
+    }
 }
 
 fn host_id(hostname: &str, port: u16) -> String {
@@ -257,14 +328,26 @@ impl Size {
         let default = usize::from(spec.default_backend.is_some());
         let names = rules.len() + default;
         // An entry without hosts applies to all hostnames of the Ingress.
-        let tls = spec.tls.iter().flatten().map(|it| it.hosts.as_ref().map_or(0, Vec::len));
-        let tls: usize = tls.map(|count| if count == 0 { names } else { count }).sum();
-        let shared = rules.iter().filter(|it| rule_host(it).is_empty() || rule_host(it).starts_with('*'));
-        let shared: usize = shared.map(|it| it.http.as_ref().map_or(1, |http| http.paths.len())).sum();
-        let sum =
-            Self { hosts: self.hosts + names + tls, shared_routes: self.shared_routes + default + shared };
-        let fits =
-            sum.hosts <= MAX_PER_NAMESPACE.hosts && sum.shared_routes <= MAX_PER_NAMESPACE.shared_routes;
+        let tls = spec
+            .tls
+            .iter()
+            .flatten()
+            .map(|it| it.hosts.as_ref().map_or(0, Vec::len));
+        let tls: usize = tls
+            .map(|count| if count == 0 { names } else { count })
+            .sum();
+        let shared = rules
+            .iter()
+            .filter(|it| rule_host(it).is_empty() || rule_host(it).starts_with('*'));
+        let shared: usize = shared
+            .map(|it| it.http.as_ref().map_or(1, |http| http.paths.len()))
+            .sum();
+        let sum = Self {
+            hosts: self.hosts + names + tls,
+            shared_routes: self.shared_routes + default + shared,
+        };
+        let fits = sum.hosts <= MAX_PER_NAMESPACE.hosts
+            && sum.shared_routes <= MAX_PER_NAMESPACE.shared_routes;
         if fits {
             *self = sum;
         }
@@ -280,17 +363,32 @@ impl<'a> Translation<'a> {
         let ingress = served.ingress;
         let spec = served.spec;
         let hostnames = served.hostnames();
-        let aliases: Vec<String> =
-            hostnames.iter().filter_map(|name| hosts.www_alias(served, name)).collect();
+        let aliases: Vec<String> = hostnames
+            .iter()
+            .filter_map(|name| hosts.www_alias(served, name))
+            .collect();
         let names = (&hostnames, &aliases[..]);
         let fallback = served.certificate_fallback();
-        let found = certificates::of_ingress(ingress, names, fallback, &hosts.secrets, references.tls);
-        let fragment =
-            Fragment { source: source(ingress), certificates: found.certificates, ..Fragment::default() };
+        let found =
+            certificates::of_ingress(ingress, names, fallback, &hosts.secrets, references.tls);
+        let fragment = Fragment {
+            source: source(ingress),
+            certificates: found.certificates,
+            ..Fragment::default()
+        };
         let findings = Vec::new();
         let problems = found.problems;
-        let mut translation =
-            Self { ingress, spec, served, hosts, references, fragment, findings, route_bytes: 0, problems };
+        let mut translation = Self {
+            ingress,
+            spec,
+            served,
+            hosts,
+            references,
+            fragment,
+            findings,
+            route_bytes: 0,
+            problems,
+        };
         for hostname in &hostnames {
             translation.add_host(HTTP_PORT, hostname, Protocol::Http(Vec::new()));
         }

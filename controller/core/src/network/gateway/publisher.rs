@@ -100,24 +100,39 @@ pub fn by_age<'a, K: TypedObject>(cache: &Cache<'a>) -> Vec<&'a K> {
 /// its routes. `encoded` is the length of the fragment as JSON.
 fn bytes_on_node(fragment: &Fragment, encoded: usize) -> usize {
     let further_copies = |attachment: &Attachment| {
-        let routes = serde_json::to_vec(&(&attachment.routes, &attachment.stream_routes)).unwrap_or_default();
+        let routes = serde_json::to_vec(&(&attachment.routes, &attachment.stream_routes))
+            .unwrap_or_default();
         routes.len() * (attachment.hosts.len() + attachment.route_tables.len()).saturating_sub(1)
     };
-    encoded + fragment.attachments.iter().map(further_copies).sum::<usize>()
+    encoded
+        + fragment
+            .attachments
+            .iter()
+            .map(further_copies)
+            .sum::<usize>()
 }
 
 fn hash(json: &[u8], problems: &str) -> String {
-    hex::encode(Sha256::new().chain_update(json).chain_update(problems).finalize())
+    hex::encode(
+        Sha256::new()
+            .chain_update(json)
+            .chain_update(problems)
+            .finalize(),
+    )
 }
 
 /// Whether the fragment in a Secret was published with problems. The last event of its source names them.
 pub fn has_problems(secret: &Secret) -> bool {
     let json = secret.data.as_ref().and_then(|data| data.get(SECRET_KEY));
-    json.zip(secret.annotation(HASH)).is_some_and(|(json, published)| hash(&json.0, "") != published)
+    json.zip(secret.annotation(HASH))
+        .is_some_and(|(json, published)| hash(&json.0, "") != published)
 }
 
 fn namespace_and_kind(fragment: &Fragment) -> (String, String) {
-    (fragment.source.namespace.clone(), fragment.source.kind.clone())
+    (
+        fragment.source.namespace.clone(),
+        fragment.source.kind.clone(),
+    )
 }
 
 // === impl Publisher ===
@@ -125,7 +140,10 @@ fn namespace_and_kind(fragment: &Fragment) -> (String, String) {
 impl Publisher {
     /// Creates the state of a controller whose Secrets have names with this prefix.
     pub fn new(prefix: &'static str) -> Self {
-        Self { prefix, tls: TlsCache::default() }
+        Self {
+            prefix,
+            tls: TlsCache::default(),
+        }
     }
 
     /// Returns the keys to reconcile after a change of any object.
@@ -134,22 +152,39 @@ impl Publisher {
         let is_published = change.resource.is::<Secret>()
             && change.object.namespace == NAMESPACE
             && change.object.name.starts_with(COMMON_PREFIX);
-        if self.tls.record_change(change) || is_published { only_key() } else { Vec::new() }
+        if self.tls.record_change(change) || is_published {
+            only_key()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Returns the plan with the writes of `translate`. It also deletes the fragments that were not published again.
-    pub fn plan(&self, cx: &Context, translate: impl FnOnce(&TlsReader, &mut Publication<'_>)) -> Plan {
+    pub fn plan(
+        &self,
+        cx: &Context,
+        translate: impl FnOnce(&TlsReader, &mut Publication<'_>),
+    ) -> Plan {
         let list = LiveRead::List(RestMapping::of::<Secret>(), NAMESPACE.to_owned());
         let Some(LiveReadResult::Listed(secrets)) = cx.live_reads.get(&list) else {
-            let changed = if cx.live_reads.is_empty() { self.tls.begin() } else { Vec::new() };
+            let changed = if cx.live_reads.is_empty() {
+                self.tls.begin()
+            } else {
+                Vec::new()
+            };
             return Plan::with_live_reads([vec![list], changed].concat());
         };
-        let named = secrets.iter().filter_map(|meta| Some((meta.name.as_deref()?, meta)));
-        let previous =
-            named.filter(|(name, meta)| name.starts_with(self.prefix) && meta.annotation(HASH).is_some());
+        let named = secrets
+            .iter()
+            .filter_map(|meta| Some((meta.name.as_deref()?, meta)));
+        let previous = named.filter(|(name, meta)| {
+            name.starts_with(self.prefix) && meta.annotation(HASH).is_some()
+        });
         let mut publication = Publication {
             claims: Claims::new(
-                secrets.iter().filter(|meta| meta.annotation(HASH).is_some()),
+                secrets
+                    .iter()
+                    .filter(|meta| meta.annotation(HASH).is_some()),
                 cx.now.as_second(),
             ),
             prefix: self.prefix,
@@ -163,17 +198,34 @@ impl Publisher {
         // An object keeps its hostnames while it has nothing to serve.
         for (object, source) in publication.claims.unpublished() {
             // An empty fragment exceeds no limit of its own.
-            let _ = publication.publish(&object, &Fragment { source, ..Fragment::default() }, Vec::new());
+            let _ = publication.publish(
+                &object,
+                &Fragment {
+                    source,
+                    ..Fragment::default()
+                },
+                Vec::new(),
+            );
         }
-        let requeue_at = tls.next_change().map(|time| time.min(after(cx.now, MAX_WAIT_SECONDS)));
+        let requeue_at = tls
+            .next_change()
+            .map(|time| time.min(after(cx.now, MAX_WAIT_SECONDS)));
         let missing = self.tls.end(tls);
         if !missing.is_empty() {
             return Plan::with_live_reads(missing);
         }
-        let Publication { previous, mut writes, .. } = publication;
+        let Publication {
+            previous,
+            mut writes,
+            ..
+        } = publication;
         writes.extend(previous.into_values().map(delete::<Secret>));
         // One step, so that a write that is refused does not keep back those for other objects.
-        let mut plan = Plan { has_next_stage: !writes.is_empty(), requeue_at, ..Plan::default() };
+        let mut plan = Plan {
+            has_next_stage: !writes.is_empty(),
+            requeue_at,
+            ..Plan::default()
+        };
         plan.push_parallel(writes);
         plan
     }
@@ -189,7 +241,8 @@ impl Publication<'_> {
 
     /// Whether an object that was not published in this reconcile still has a fragment.
     pub fn was_published(&self, uid: &str) -> bool {
-        self.previous.contains_key(&*format!("{}{uid}", self.prefix))
+        self.previous
+            .contains_key(&*format!("{}{uid}", self.prefix))
     }
 
     /// Returns a fragment as JSON and the next value of its `used_bytes`, or the limit that it exceeds.
@@ -201,7 +254,11 @@ impl Publication<'_> {
         if size > MAX_BYTES {
             return Err(SizeError::Object(size));
         }
-        let earlier = self.used_bytes.get(&namespace_and_kind(fragment)).copied().unwrap_or(0);
+        let earlier = self
+            .used_bytes
+            .get(&namespace_and_kind(fragment))
+            .copied()
+            .unwrap_or(0);
         let used_bytes = earlier + bytes_on_node(fragment, size);
         if used_bytes > MAX_BYTES_PER_NAMESPACE {
             return Err(SizeError::Namespace);
@@ -221,12 +278,15 @@ impl Publication<'_> {
         mut problems: Vec<String>,
     ) -> Result<(), SizeError> {
         let mut fragment = fragment.clone();
-        let record = self.claims.finish(&object.uid, &mut fragment, &mut problems);
+        let record = self
+            .claims
+            .finish(&object.uid, &mut fragment, &mut problems);
         let admitted = self.expressions.admit(&mut fragment);
         problems.extend(admitted.as_ref().err().map(ToString::to_string));
         match self.encode(&fragment) {
             Ok((json, used_bytes)) => {
-                self.used_bytes.insert(namespace_and_kind(&fragment), used_bytes);
+                self.used_bytes
+                    .insert(namespace_and_kind(&fragment), used_bytes);
                 self.write_secret(object, "", json, &record, &problems);
                 admitted.map_err(SizeError::from)
             }
@@ -265,7 +325,9 @@ impl Publication<'_> {
         let name = format!("{}{}{suffix}", self.prefix, object.uid);
         let previous = self.previous.remove(&*name);
         let is_unchanged = previous.is_some_and(|meta| meta.annotation(HASH) == Some(&hash));
-        if is_unchanged && previous.and_then(|meta| meta.annotation(RECORD_ANNOTATION)) == Some(record) {
+        if is_unchanged
+            && previous.and_then(|meta| meta.annotation(RECORD_ANNOTATION)) == Some(record)
+        {
             return;
         }
         let source = format!("{}/{}/{}", object.kind, object.namespace, object.name);
@@ -282,8 +344,11 @@ impl Publication<'_> {
         if !problems.is_empty() && !is_unchanged {
             write = write.on_success(EventInfo::warning(object, "InvalidConfiguration", problems));
         }
-        let failure =
-            EventInfo::warning(object, "FailedPublish", "cannot publish the configuration for the nodes: ");
+        let failure = EventInfo::warning(
+            object,
+            "FailedPublish",
+            "cannot publish the configuration for the nodes: ",
+        );
         self.writes.push(write.on_failure(failure));
     }
 }

@@ -50,29 +50,51 @@ pub fn find(cache: &Cache, key: &Key, port: PortRef<'_>) -> Result<ServicePort, 
 ///
 /// # Errors
 /// Why it cannot be a backend.
-pub fn find_in(service: Option<&Service>, key: &Key, port: PortRef<'_>) -> Result<ServicePort, BackendError> {
+pub fn find_in(
+    service: Option<&Service>,
+    key: &Key,
+    port: PortRef<'_>,
+) -> Result<ServicePort, BackendError> {
     let service = service.and_then(|service| service.spec.as_ref());
     let spec = service.ok_or_else(|| BackendError::NoService(key.clone()))?;
     // Such a name could lead to the node itself, or to another namespace (CVE-2021-25740).
     if spec.type_.as_deref() == Some("ExternalName") {
         return Err(BackendError::ExternalName(key.clone()));
     }
-    let mut ports =
-        spec.ports.iter().flatten().filter(|each| each.protocol.as_deref().unwrap_or("TCP") == "TCP");
+    let mut ports = spec
+        .ports
+        .iter()
+        .flatten()
+        .filter(|each| each.protocol.as_deref().unwrap_or("TCP") == "TCP");
     let found = match port {
-        PortRef::Number(number) => ports.find(|each| each.port == number).ok_or_else(|| number.to_string()),
-        PortRef::Name(name) => {
-            ports.find(|each| each.name.as_deref() == Some(name)).ok_or_else(|| name.to_owned())
-        }
+        PortRef::Number(number) => ports
+            .find(|each| each.port == number)
+            .ok_or_else(|| number.to_string()),
+        PortRef::Name(name) => ports
+            .find(|each| each.name.as_deref() == Some(name))
+            .ok_or_else(|| name.to_owned()),
     };
-    let found = found.map_err(|port| BackendError::NoPort { service: key.clone(), port })?;
-    let is_http2 = found.app_protocol.as_deref().is_some_and(|protocol| HTTP2_PROTOCOLS.contains(&protocol));
-    let protocol = if is_http2 { BackendProtocol::Http2 } else { BackendProtocol::Http1 };
+    let found = found.map_err(|port| BackendError::NoPort {
+        service: key.clone(),
+        port,
+    })?;
+    let is_http2 = found
+        .app_protocol
+        .as_deref()
+        .is_some_and(|protocol| HTTP2_PROTOCOLS.contains(&protocol));
+    let protocol = if is_http2 {
+        BackendProtocol::Http2
+    } else {
+        BackendProtocol::Http1
+    };
     Ok(ServicePort {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),
         port_name: found.name.clone().unwrap_or_default(),
-        service: model::Service { protocol, ..model::Service::default() },
+        service: model::Service {
+            protocol,
+            ..model::Service::default()
+        },
     })
 }
 
@@ -91,7 +113,11 @@ pub fn add(fragment: &mut Fragment, port: ServicePort) -> String {
         key += "+tls";
         let digest = Sha256::digest(serde_json::to_vec(tls).unwrap_or_default());
         key += &format!("-{}", hex::encode(&digest[..8]));
-        key.extend(tls.client_certificate.iter().map(|certificate| format!("={certificate}")));
+        key.extend(
+            tls.client_certificate
+                .iter()
+                .map(|certificate| format!("={certificate}")),
+        );
     }
     fragment.services.insert(key.clone(), port);
     key

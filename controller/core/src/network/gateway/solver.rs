@@ -13,8 +13,18 @@ const SERVICE_PREFIX: &str = "cm-acme-http-solver-";
 /// Returns whether a path is that of one token, and leads to the solver. It is matched exactly, and gets no filters.
 pub fn is_solver_path(path: &HTTPIngressPath) -> bool {
     let is_token = |token: &str| {
-        !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        !token.is_empty()
+            && token
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
-    path.path.as_deref().and_then(|path| path.strip_prefix(CHALLENGE_PATH)).is_some_and(is_token)
-        && path.backend.service.as_ref().is_some_and(|service| service.name.starts_with(SERVICE_PREFIX))
+    path.path
+        .as_deref()
+        .and_then(|path| path.strip_prefix(CHALLENGE_PATH))
+        .is_some_and(is_token)
+        && path
+            .backend
+            .service
+            .as_ref()
+            .is_some_and(|service| service.name.starts_with(SERVICE_PREFIX))
 }

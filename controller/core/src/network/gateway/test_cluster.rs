@@ -15,15 +15,22 @@ pub const NODE: &str = "192.0.2.1";
 pub fn cluster(controllers: &[&'static str]) -> FakeCluster {
     let mut cluster = FakeCluster::new(1, controllers);
     let addresses = json!([{"type": "InternalIP", "address": NODE}]);
-    let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
-    cluster.put("nodes", json!({"metadata": {"name": "node"}, "status": status}));
+    let status =
+        json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
+    cluster.put(
+        "nodes",
+        json!({"metadata": {"name": "node"}, "status": status}),
+    );
     put_service(&mut cluster, "default", "web");
     cluster
 }
 
 pub fn put_service(cluster: &mut FakeCluster, namespace: &str, name: &str) {
     let metadata = json!({"namespace": namespace, "name": name});
-    cluster.put("services", json!({"metadata": metadata, "spec": {"ports": [{"name": "http", "port": 80}]}}));
+    cluster.put(
+        "services",
+        json!({"metadata": metadata, "spec": {"ports": [{"name": "http", "port": 80}]}}),
+    );
 }
 
 /// Stores a TLS Secret with a new key, and returns its certificate.
@@ -33,7 +40,10 @@ pub fn put_certificate(cluster: &mut FakeCluster, namespace: &str, name: &str) -
     let key = issued.signing_key.serialize_pem();
     let data = json!({"tls.crt": ByteString(certificate.clone().into()), "tls.key": ByteString(key.into())});
     let metadata = json!({"namespace": namespace, "name": name});
-    cluster.put("secrets", json!({"metadata": metadata, "type": "kubernetes.io/tls", "data": data}));
+    cluster.put(
+        "secrets",
+        json!({"metadata": metadata, "type": "kubernetes.io/tls", "data": data}),
+    );
     certificate
 }
 
@@ -45,21 +55,37 @@ pub fn config(cluster: &mut FakeCluster) -> Config {
         serde_json::from_slice(&json.0).unwrap()
     };
     let secrets = cluster.list("secrets");
-    let fragments: Vec<Fragment> =
-        secrets.iter().filter(|secret| secret["type"] == SECRET_TYPE).map(decode).collect();
-    fragment::combine(&fragments, NODE.parse().unwrap(), |_| vec![([10, 42, 0, 2], 8080).into()])
+    let fragments: Vec<Fragment> = secrets
+        .iter()
+        .filter(|secret| secret["type"] == SECRET_TYPE)
+        .map(decode)
+        .collect();
+    fragment::combine(&fragments, NODE.parse().unwrap(), |_| {
+        vec![([10, 42, 0, 2], 8080).into()]
+    })
 }
 
 /// Returns the listeners. A virtual host with a route table gets those of its routes that can match its requests.
 fn listeners(cluster: &mut FakeCluster) -> Vec<Listener> {
-    let Config { mut listeners, route_tables, .. } = config(cluster);
-    for host in listeners.iter_mut().flat_map(|listener| &mut listener.hosts) {
+    let Config {
+        mut listeners,
+        route_tables,
+        ..
+    } = config(cluster);
+    for host in listeners
+        .iter_mut()
+        .flat_map(|listener| &mut listener.hosts)
+    {
         if let (Some(table), Protocol::Http(routes) | Protocol::Https(_, routes)) =
             (&host.route_table, &mut host.protocol)
         {
             routes.clone_from(&route_tables[table]);
-            routes
-                .retain(|route| route.hostnames.iter().all(|name| hostname::intersect(name, &host.hostname)));
+            routes.retain(|route| {
+                route
+                    .hostnames
+                    .iter()
+                    .all(|name| hostname::intersect(name, &host.hostname))
+            });
         }
     }
     listeners
@@ -68,12 +94,21 @@ fn listeners(cluster: &mut FakeCluster) -> Vec<Listener> {
 /// Returns one line for each virtual host: socket, hostname, certificates, and name and services of each route.
 pub fn served(cluster: &mut FakeCluster) -> Vec<String> {
     let describe = |name: &str, backends: &[Backend]| {
-        let services: Vec<&str> =
-            backends.iter().map(|backend| backend.service.as_deref().unwrap_or("500")).collect();
-        format!(" {}>{}", name.rsplit('/').next().unwrap(), services.join(","))
+        let services: Vec<&str> = backends
+            .iter()
+            .map(|backend| backend.service.as_deref().unwrap_or("500"))
+            .collect();
+        format!(
+            " {}>{}",
+            name.rsplit('/').next().unwrap(),
+            services.join(",")
+        )
     };
     let http = |routes: &[Route]| {
-        routes.iter().map(|route| describe(&route.name, &route.backends)).collect::<String>()
+        routes
+            .iter()
+            .map(|route| describe(&route.name, &route.backends))
+            .collect::<String>()
     };
     let mut lines = Vec::new();
     for mut listener in listeners(cluster) {
@@ -81,12 +116,15 @@ pub fn served(cluster: &mut FakeCluster) -> Vec<String> {
         for host in listener.hosts {
             let rest = match &host.protocol {
                 Protocol::Http(routes) => http(routes),
-                Protocol::Https(tls, routes) => format!(" [{}]{}", tls.certificates.join(","), http(routes)),
+                Protocol::Https(tls, routes) => {
+                    format!(" [{}]{}", tls.certificates.join(","), http(routes))
+                }
                 Protocol::TlsPassthrough(routes)
                 | Protocol::TlsTerminate(_, routes)
-                | Protocol::Tcp(routes) => {
-                    routes.iter().map(|route| describe(&route.name, &route.backends)).collect()
-                }
+                | Protocol::Tcp(routes) => routes
+                    .iter()
+                    .map(|route| describe(&route.name, &route.backends))
+                    .collect(),
             };
             lines.push(format!("{} '{}'{rest}", listener.address, host.hostname));
         }

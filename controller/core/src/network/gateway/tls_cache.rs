@@ -43,7 +43,11 @@ pub enum TlsError {
     #[error("not read yet")]
     NotRead,
     #[error("{kind} {key} {problem}")]
-    Unusable { kind: Cow<'static, str>, key: Key, problem: ContentError },
+    Unusable {
+        kind: Cow<'static, str>,
+        key: Key,
+        problem: ContentError,
+    },
 }
 
 /// Reason why a Secret or ConfigMap cannot be used. The message follows the name of the object.
@@ -53,7 +57,9 @@ pub enum ContentError {
     Missing,
     #[error(transparent)]
     Key(#[from] KeyError),
-    #[error("has its certificates in the wrong order: the one for tls.key must be the first in tls.crt")]
+    #[error(
+        "has its certificates in the wrong order: the one for tls.key must be the first in tls.crt"
+    )]
     WrongOrder,
     #[error("has no unencrypted private key in tls.key")]
     NoKey,
@@ -99,7 +105,10 @@ impl TlsCache {
             return false;
         }
         let key = Key::new(change.object.namespace, change.object.name);
-        let object = ObjectRef { resource: change.resource.clone(), key };
+        let object = ObjectRef {
+            resource: change.resource.clone(),
+            key,
+        };
         let is_used = entries.contents.contains_key(&object);
         if is_used {
             entries.changed.insert(object);
@@ -113,26 +122,42 @@ impl TlsCache {
         for object in std::mem::take(&mut entries.changed) {
             entries.contents.insert(object, None);
         }
-        let outdated = entries.contents.iter().filter(|(_, content)| content.is_none());
-        outdated.map(|(object, _)| LiveRead::GetObject(object.clone())).collect()
+        let outdated = entries
+            .contents
+            .iter()
+            .filter(|(_, content)| content.is_none());
+        outdated
+            .map(|(object, _)| LiveRead::GetObject(object.clone()))
+            .collect()
     }
 
     /// Stores the results of live reads, and returns a snapshot.
     pub fn reader(&self, results: &LiveReadResults, now: Timestamp) -> TlsReader {
         let mut entries = self.0.lock();
-        for (object, content) in entries.contents.iter_mut().filter(|(_, content)| content.is_none()) {
+        for (object, content) in entries
+            .contents
+            .iter_mut()
+            .filter(|(_, content)| content.is_none())
+        {
             let parsed = match results.get(&LiveRead::GetObject(object.clone())) {
                 Some(LiveReadResult::Document(document)) if object.resource.is::<Secret>() => {
-                    Content { certificates: key_pair(document), data: Some(secret_data(document)) }
+                    Content {
+                        certificates: key_pair(document),
+                        data: Some(secret_data(document)),
+                    }
                 }
                 Some(LiveReadResult::Document(document)) => {
                     // Error ignored: the API server has validated the data, so this is a ConfigMap without any.
                     let data = serde_json::from_value(document["data"].clone()).unwrap_or_default();
-                    Content { certificates: ca_bundle(document), data: Some(data) }
+                    Content {
+                        certificates: ca_bundle(document),
+                        data: Some(data),
+                    }
                 }
-                Some(LiveReadResult::Absent) => {
-                    Content { certificates: Err(ContentError::Missing), data: None }
-                }
+                Some(LiveReadResult::Absent) => Content {
+                    certificates: Err(ContentError::Missing),
+                    data: None,
+                },
                 _ => continue,
             };
             *content = Some(Arc::new(parsed));
@@ -149,8 +174,13 @@ impl TlsCache {
     pub fn end(&self, reader: TlsReader) -> Vec<LiveRead> {
         let used = reader.used.into_inner();
         let mut entries = self.0.lock();
-        let missing =
-            used.iter().filter(|object| entries.contents.entry((*object).clone()).or_default().is_none());
+        let missing = used.iter().filter(|object| {
+            entries
+                .contents
+                .entry((*object).clone())
+                .or_default()
+                .is_none()
+        });
         let reads: Vec<LiveRead> = missing.cloned().map(LiveRead::GetObject).collect();
         if reads.is_empty() {
             entries.contents.retain(|object, _| used.contains(object));
@@ -165,7 +195,8 @@ impl TlsReader {
     /// Returns whether a time has come. If not, the translation is repeated then.
     pub fn is_past(&self, time: Timestamp) -> bool {
         if time > self.now {
-            self.next_change.update(|earlier| Some(earlier.map_or(time, |earlier| earlier.min(time))));
+            self.next_change
+                .update(|earlier| Some(earlier.map_or(time, |earlier| earlier.min(time))));
         }
         time <= self.now
     }
@@ -182,40 +213,60 @@ impl TlsReader {
 
     /// Returns the CA certificates in a ConfigMap as PEM.
     pub fn ca_pem(&self, config_map: &Key) -> Result<String, TlsError> {
-        self.content(ObjectRef::of::<ConfigMap>(config_map.clone())).map(|bundle| bundle.chain_pem)
+        self.content(ObjectRef::of::<ConfigMap>(config_map.clone()))
+            .map(|bundle| bundle.chain_pem)
     }
 
     /// Returns the CA certificates in the key `ca.crt` of a Secret as PEM.
     pub fn secret_ca_pem(&self, secret: &Key) -> Result<String, TlsError> {
         let object = ObjectRef::of::<Secret>(secret.clone());
-        let text = self.data(object.clone())?.get("ca.crt").map(String::as_bytes).unwrap_or_default();
+        let text = self
+            .data(object.clone())?
+            .get("ca.crt")
+            .map(String::as_bytes)
+            .unwrap_or_default();
         let pem = pem_blocks("ca.crt", text).and_then(|blocks| certificates("ca.crt", blocks));
         pem.map_err(|problem| unusable(object, problem))
     }
 
     /// Returns the data of a Secret or ConfigMap.
     pub fn data(&self, object: ObjectRef) -> Result<&Data, TlsError> {
-        self.lookup(&object)?.data.as_ref().ok_or_else(|| unusable(object, ContentError::Missing))
+        self.lookup(&object)?
+            .data
+            .as_ref()
+            .ok_or_else(|| unusable(object, ContentError::Missing))
     }
 
     fn content(&self, object: ObjectRef) -> Result<Certificate, TlsError> {
-        self.lookup(&object)?.certificates.clone().map_err(|problem| unusable(object, problem))
+        self.lookup(&object)?
+            .certificates
+            .clone()
+            .map_err(|problem| unusable(object, problem))
     }
 
     fn lookup(&self, object: &ObjectRef) -> Result<&Content, TlsError> {
         self.used.borrow_mut().insert(object.clone());
-        self.contents.get(object).and_then(Option::as_deref).ok_or(TlsError::NotRead)
+        self.contents
+            .get(object)
+            .and_then(Option::as_deref)
+            .ok_or(TlsError::NotRead)
     }
 }
 
 fn unusable(object: ObjectRef, problem: ContentError) -> TlsError {
-    TlsError::Unusable { kind: object.resource.kind, key: object.key, problem }
+    TlsError::Unusable {
+        kind: object.resource.kind,
+        key: object.key,
+        problem,
+    }
 }
 
 fn secret_data(secret: &Value) -> Data {
-    let data = serde_json::from_value::<BTreeMap<String, k8s_openapi::ByteString>>(secret["data"].clone());
+    let data =
+        serde_json::from_value::<BTreeMap<String, k8s_openapi::ByteString>>(secret["data"].clone());
     let data = data.unwrap_or_default().into_iter();
-    data.map(|(key, bytes)| (key, String::from_utf8_lossy(&bytes.0).into_owned())).collect()
+    data.map(|(key, bytes)| (key, String::from_utf8_lossy(&bytes.0).into_owned()))
+        .collect()
 }
 
 /// Returns the certificates and the key of a Secret, and nothing else that it contains.
@@ -227,22 +278,43 @@ pub fn key_pair(secret: &Value) -> Result<Certificate, ContentError> {
     };
     let chain = blocks("tls.crt")?;
     let chain_pem = certificates("tls.crt", chain.clone())?;
-    let is_key = |block: &Pem| matches!(block.tag(), "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY");
-    let key = blocks("tls.key")?.into_iter().find(is_key).ok_or(ContentError::NoKey)?;
+    let is_key = |block: &Pem| {
+        matches!(
+            block.tag(),
+            "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY"
+        )
+    };
+    let key = blocks("tls.key")?
+        .into_iter()
+        .find(is_key)
+        .ok_or(ContentError::NoKey)?;
 
-    let mut chain = chain.iter().filter(|block| block.tag() == "CERTIFICATE").take(MAX_CHAIN_LENGTH);
+    let mut chain = chain
+        .iter()
+        .filter(|block| block.tag() == "CERTIFICATE")
+        .take(MAX_CHAIN_LENGTH);
     let leaf = chain.next().ok_or(ContentError::NoCertificate("tls.crt"))?;
     if let Err(error) = key_match::check(leaf, &key) {
         let is_misplaced = chain.any(|other| key_match::check(other, &key).is_ok());
-        return Err(if is_misplaced { ContentError::WrongOrder } else { error.into() });
+        return Err(if is_misplaced {
+            ContentError::WrongOrder
+        } else {
+            error.into()
+        });
     }
-    Ok(Certificate { chain_pem, key_pem: encode(&[key]) })
+    Ok(Certificate {
+        chain_pem,
+        key_pem: encode(&[key]),
+    })
 }
 
 fn ca_bundle(config_map: &Value) -> Result<Certificate, ContentError> {
     let text = config_map["data"]["ca.crt"].as_str().unwrap_or_default();
     let chain_pem = certificates("ca.crt", pem_blocks("ca.crt", text.as_bytes())?)?;
-    Ok(Certificate { chain_pem, key_pem: String::new() })
+    Ok(Certificate {
+        chain_pem,
+        key_pem: String::new(),
+    })
 }
 
 fn pem_blocks(name: &'static str, text: &[u8]) -> Result<Vec<Pem>, ContentError> {

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use api_typed::load_balancer::{AddressSource, assigned_ports, ingress, ingress_address, is_gateway};
+use api_typed::load_balancer::{
+    AddressSource, assigned_ports, ingress, ingress_address, is_gateway,
+};
 use k8s_openapi::api::core::v1::Service;
 
 use crate::framework::cache::Key;
@@ -38,18 +40,28 @@ pub struct Allocations {
 impl Claim {
     /// Returns the claim of a Service for a port of the nodes.
     pub fn port_of(service: &Service, port: Port) -> Claim {
-        if is_gateway(service) { Claim::GatewayPort(port) } else { Claim::Port(port) }
+        if is_gateway(service) {
+            Claim::GatewayPort(port)
+        } else {
+            Claim::Port(port)
+        }
     }
 
     /// Returns the claims in the status of a Service. Addresses of other controllers count too.
     pub fn observed(service: &Service) -> BTreeSet<Claim> {
-        let ports: Vec<Port> =
-            assigned_ports(service).map(|(protocol, port)| (protocol.to_owned(), port)).collect();
+        let ports: Vec<Port> = assigned_ports(service)
+            .map(|(protocol, port)| (protocol.to_owned(), port))
+            .collect();
         if AddressSource::of(service) == Some(AddressSource::Nodes) {
-            return ports.into_iter().map(|port| Claim::port_of(service, port)).collect();
+            return ports
+                .into_iter()
+                .map(|port| Claim::port_of(service, port))
+                .collect();
         }
         let addresses = ingress(service).iter().filter_map(ingress_address);
-        addresses.flat_map(|address| Claim::of_address(address, &ports)).collect()
+        addresses
+            .flat_map(|address| Claim::of_address(address, &ports))
+            .collect()
     }
 
     /// Returns the claims for an address of a Service's own, with these ports.
@@ -88,10 +100,17 @@ impl Allocations {
         };
         let after = self.held_by(key);
         for claim in after.difference(&before) {
-            self.holders.entry(claim.clone()).or_default().insert(key.clone());
+            self.holders
+                .entry(claim.clone())
+                .or_default()
+                .insert(key.clone());
         }
         for claim in before.difference(&after) {
-            if self.holders.get_mut(claim).is_some_and(|keys| keys.remove(key) && keys.is_empty()) {
+            if self
+                .holders
+                .get_mut(claim)
+                .is_some_and(|keys| keys.remove(key) && keys.is_empty())
+            {
                 self.holders.remove(claim);
             }
         }
@@ -100,7 +119,13 @@ impl Allocations {
 
     /// Returns the claims of a Service.
     pub fn held_by(&self, key: &Key) -> BTreeSet<Claim> {
-        self.observed.get(key).into_iter().chain(self.reserved.get(key)).flatten().cloned().collect()
+        self.observed
+            .get(key)
+            .into_iter()
+            .chain(self.reserved.get(key))
+            .flatten()
+            .cloned()
+            .collect()
     }
 
     /// Returns the Services that hold a claim.
@@ -112,14 +137,30 @@ impl Allocations {
     ///
     /// If several hold it, for example after somebody has edited a status, the first one keeps it.
     pub fn conflict(&self, key: &Key, claim: &Claim) -> Option<&Key> {
-        let other_holder = |claim: &Claim| self.holders.get(claim)?.first().filter(|first| *first != key);
+        let other_holder = |claim: &Claim| {
+            self.holders
+                .get(claim)?
+                .first()
+                .filter(|first| *first != key)
+        };
         match claim {
             Claim::Address(_) | Claim::AddressPort(..) => other_holder(claim),
             Claim::Port(port) => {
-                let mut gateways = self.holders.get(&Claim::GatewayPort(port.clone())).into_iter().flatten();
+                let mut gateways = self
+                    .holders
+                    .get(&Claim::GatewayPort(port.clone()))
+                    .into_iter()
+                    .flatten();
                 other_holder(claim).or(gateways.find(|gateway| *gateway != key))
             }
-            Claim::GatewayPort(_) if self.holders.get(claim).is_some_and(|keys| keys.contains(key)) => None,
+            Claim::GatewayPort(_)
+                if self
+                    .holders
+                    .get(claim)
+                    .is_some_and(|keys| keys.contains(key)) =>
+            {
+                None
+            }
             Claim::GatewayPort(port) => other_holder(&Claim::Port(port.clone())),
         }
     }

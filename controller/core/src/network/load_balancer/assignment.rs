@@ -120,15 +120,25 @@ impl Request<'_> {
         if assignment.addresses.is_empty() {
             return assignment;
         }
-        let own = if source == AddressSource::Pool { assignment.addresses.clone() } else { Vec::new() };
+        let own = if source == AddressSource::Pool {
+            assignment.addresses.clone()
+        } else {
+            Vec::new()
+        };
         for port in self.ports() {
-            let sharer = own.iter().find_map(|address| self.port_holder(*address, port.clone()));
+            let sharer = own
+                .iter()
+                .find_map(|address| self.port_holder(*address, port.clone()));
             let shared = sharer.map_or(Ok(()), |holder| Err(PortError::Shared(holder.clone())));
             match shared.and_then(|()| self.check_port(source, &port, assignment.ports.len())) {
                 Ok(()) => assignment.ports.push(port),
                 Err(why) => {
-                    assignment.problems.push(format!("port {}/{} {why}", port.1, port.0));
-                    assignment.owners.extend(self.owner(&why).map(|owner| (port, owner)));
+                    assignment
+                        .problems
+                        .push(format!("port {}/{} {why}", port.1, port.0));
+                    assignment
+                        .owners
+                        .extend(self.owner(&why).map(|owner| (port, owner)));
                 }
             }
         }
@@ -138,9 +148,10 @@ impl Request<'_> {
         }
         let port_claim = |port: &Port| Claim::port_of(self.service, port.clone());
         assignment.claims = match source {
-            AddressSource::Pool => {
-                own.iter().flat_map(|ip| Claim::of_address(*ip, &assignment.ports)).collect()
-            }
+            AddressSource::Pool => own
+                .iter()
+                .flat_map(|ip| Claim::of_address(*ip, &assignment.ports))
+                .collect(),
             AddressSource::Nodes => assignment.ports.iter().map(port_claim).collect(),
         };
         assignment
@@ -149,19 +160,26 @@ impl Request<'_> {
     /// Returns the Service, or the oldest Ingress, because of which a port is refused.
     fn owner(&self, error: &PortError) -> Option<InvolvedObject> {
         match error {
-            PortError::InUse(key) | PortError::Shared(key) => {
-                self.cache.get::<Service>(key).map(|it| InvolvedObject::of::<Service>(it))
-            }
+            PortError::InUse(key) | PortError::Shared(key) => self
+                .cache
+                .get::<Service>(key)
+                .map(|it| InvolvedObject::of::<Service>(it)),
             PortError::Ingresses => {
-                let served = self.cache.all::<Ingress>().filter(|it| is_served(self.cache, it));
-                served.min_by_key(|it| it.creation_timestamp()).map(|it| InvolvedObject::of::<Ingress>(it))
+                let served = self
+                    .cache
+                    .all::<Ingress>()
+                    .filter(|it| is_served(self.cache, it));
+                served
+                    .min_by_key(|it| it.creation_timestamp())
+                    .map(|it| InvolvedObject::of::<Ingress>(it))
             }
             _ => None,
         }
     }
 
     fn port_holder(&self, address: IpAddr, port: Port) -> Option<&Key> {
-        self.allocations.conflict(self.key, &Claim::AddressPort(address, port))
+        self.allocations
+            .conflict(self.key, &Claim::AddressPort(address, port))
     }
 
     /// Returns a Service that keeps this one from having an address. If both have it and may no longer share it, the older
@@ -169,42 +187,76 @@ impl Request<'_> {
     fn address_holder(&self, address: IpAddr) -> Option<&Key> {
         let claim = Claim::Address(address);
         let has_it = self.allocations.holders(&claim).any(|key| key == self.key);
-        self.allocations.holders(&claim).filter(|key| *key != self.key).find(|key| {
-            self.cache.get::<Service>(key).is_none_or(|other| {
-                let is_older =
-                    (other.creation_timestamp(), *key) < (self.service.creation_timestamp(), self.key);
-                !sharing::may_share(self.service, other) && (is_older || !has_it)
+        self.allocations
+            .holders(&claim)
+            .filter(|key| *key != self.key)
+            .find(|key| {
+                self.cache.get::<Service>(key).is_none_or(|other| {
+                    let is_older = (other.creation_timestamp(), *key)
+                        < (self.service.creation_timestamp(), self.key);
+                    !sharing::may_share(self.service, other) && (is_older || !has_it)
+                })
             })
-        })
     }
 
     /// Returns the addresses of the Services that this one may share with, if its ports are free there.
     fn shareable_addresses(&self) -> Vec<IpAddr> {
         let others = self.cache.in_namespace::<Service>(&self.key.namespace);
         let others = others.filter(|other| sharing::may_share(self.service, other));
-        let addresses = others.flat_map(|other| self.held_addresses(&Key::of_meta(&other.metadata)));
+        let addresses =
+            others.flat_map(|other| self.held_addresses(&Key::of_meta(&other.metadata)));
         addresses
-            .filter(|address| self.ports().all(|port| self.port_holder(*address, port).is_none()))
+            .filter(|address| {
+                self.ports()
+                    .all(|port| self.port_holder(*address, port).is_none())
+            })
             .collect()
     }
 
     fn held_addresses(&self, key: &Key) -> Vec<IpAddr> {
-        let address = |claim| if let Claim::Address(address) = claim { Some(address) } else { None };
-        self.allocations.held_by(key).into_iter().filter_map(address).collect()
+        let address = |claim| {
+            if let Claim::Address(address) = claim {
+                Some(address)
+            } else {
+                None
+            }
+        };
+        self.allocations
+            .held_by(key)
+            .into_iter()
+            .filter_map(address)
+            .collect()
     }
 
     fn ports(&self) -> impl Iterator<Item = Port> {
-        let ports = self.service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-        ports.map(|port| (port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()), port.port))
+        let ports = self
+            .service
+            .spec
+            .iter()
+            .flat_map(|spec| spec.ports.iter().flatten());
+        ports.map(|port| {
+            (
+                port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
+                port.port,
+            )
+        })
     }
 
     fn requires_both_families(&self) -> bool {
-        self.service.spec.as_ref().and_then(|spec| spec.ip_family_policy.as_deref())
+        self.service
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.ip_family_policy.as_deref())
             == Some("RequireDualStack")
     }
 
     fn requested_address(&self) -> Option<&str> {
-        self.service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|text| !text.is_empty())
+        self.service
+            .spec
+            .as_ref()?
+            .load_balancer_ip
+            .as_deref()
+            .filter(|text| !text.is_empty())
     }
 
     /// Returns the addresses of the ready nodes. With `externalTrafficPolicy: Local`, those with endpoints come first,
@@ -213,11 +265,17 @@ impl Request<'_> {
         if self.requested_address().is_some() {
             return Err(AddressError::RequestWithoutPool);
         }
-        let nodes = self.cache.all::<Node>().filter(|node| !public_addresses::offered(node).is_empty());
+        let nodes = self
+            .cache
+            .all::<Node>()
+            .filter(|node| !public_addresses::offered(node).is_empty());
         let mut nodes: Vec<&Node> = nodes.map(AsRef::as_ref).collect();
         if has_local_policy(self.service) {
             let with_endpoints = self.nodes_with_endpoints();
-            if nodes.iter().any(|node| with_endpoints.contains(node.name())) {
+            if nodes
+                .iter()
+                .any(|node| with_endpoints.contains(node.name()))
+            {
                 nodes.retain(|node| with_endpoints.contains(node.name()));
             }
         }
@@ -229,11 +287,24 @@ impl Request<'_> {
             !has_local_policy(self.service) && self.ports().all(|(protocol, _)| protocol == "TCP");
         let is_served = |family: &IpFamily| {
             families.contains(family)
-                || if *family == IpFamily::V6 { is_relayed } else { is_gateway(self.service) }
+                || if *family == IpFamily::V6 {
+                    is_relayed
+                } else {
+                    is_gateway(self.service)
+                }
         };
-        let of_family =
-            |family: IpFamily| addresses.iter().filter(move |ip| family.has(**ip)).take(MAX_NODE_ADDRESSES);
-        addresses = IpFamily::ALL.into_iter().filter(is_served).flat_map(of_family).copied().collect();
+        let of_family = |family: IpFamily| {
+            addresses
+                .iter()
+                .filter(move |ip| family.has(**ip))
+                .take(MAX_NODE_ADDRESSES)
+        };
+        addresses = IpFamily::ALL
+            .into_iter()
+            .filter(is_served)
+            .flat_map(of_family)
+            .copied()
+            .collect();
         // The ports are stored with the addresses, and must not go to another Service while all nodes restart.
         if addresses.is_empty() && AddressSource::of(self.service) == Some(AddressSource::Nodes) {
             addresses.extend(ingress(self.service).iter().filter_map(ingress_address));
@@ -242,17 +313,27 @@ impl Request<'_> {
             return Err(AddressError::NoReadyNode);
         }
         let is_required = addresses.is_empty() || self.requires_both_families();
-        let missing = families.into_iter().filter(|family| is_required && family.first(&addresses).is_none());
-        let missing: Vec<_> = missing.map(|family| Err(AddressError::NoNodeAddress(family))).collect();
+        let missing = families
+            .into_iter()
+            .filter(|family| is_required && family.first(&addresses).is_none());
+        let missing: Vec<_> = missing
+            .map(|family| Err(AddressError::NoNodeAddress(family)))
+            .collect();
         Ok(addresses.into_iter().map(Ok).chain(missing).collect())
     }
 
     fn nodes_with_endpoints(&self) -> BTreeSet<&str> {
-        let slices = self.cache.labeled::<EndpointSlice>(&self.key.namespace, SERVICE_NAME, &self.key.name);
+        let slices =
+            self.cache
+                .labeled::<EndpointSlice>(&self.key.namespace, SERVICE_NAME, &self.key.name);
         slices
             .flat_map(|slice| slice.endpoints.iter().flatten())
             .filter(|endpoint| {
-                endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false)
+                endpoint
+                    .conditions
+                    .as_ref()
+                    .and_then(|conditions| conditions.ready)
+                    != Some(false)
             })
             .filter_map(|endpoint| endpoint.node_name.as_deref())
             .collect()
@@ -261,19 +342,33 @@ impl Request<'_> {
     /// Returns an address of the pool for each family of the Service. `PreferDualStack` does without a family that the
     /// pool lacks.
     fn pool_addresses(&self) -> Result<Addresses, AddressError> {
-        let list = self.requested_address().or_else(|| sharing::annotated_addresses(self.service));
-        let requested = list.into_iter().flat_map(|list| list.split(',')).map(|text| text.trim().parse());
-        let requested: Vec<IpAddr> =
-            requested.collect::<Result<_, _>>().map_err(|_| AddressError::OutsidePool)?;
+        let list = self
+            .requested_address()
+            .or_else(|| sharing::annotated_addresses(self.service));
+        let requested = list
+            .into_iter()
+            .flat_map(|list| list.split(','))
+            .map(|text| text.trim().parse());
+        let requested: Vec<IpAddr> = requested
+            .collect::<Result<_, _>>()
+            .map_err(|_| AddressError::OutsidePool)?;
         let mut families = ip_families(self.service);
-        if list.is_some() && families.iter().all(|family| family.first(&requested).is_none()) {
+        if list.is_some()
+            && families
+                .iter()
+                .all(|family| family.first(&requested).is_none())
+        {
             return Err(AddressError::OtherFamily);
         }
-        let is_wanted = |family: &IpFamily| self.has_pool(*family) || family.first(&requested).is_some();
+        let is_wanted =
+            |family: &IpFamily| self.has_pool(*family) || family.first(&requested).is_some();
         if !self.requires_both_families() && families.iter().any(is_wanted) {
             families.retain(is_wanted);
         }
-        Ok(families.into_iter().map(|family| self.pool_address(family, family.first(&requested))).collect())
+        Ok(families
+            .into_iter()
+            .map(|family| self.pool_address(family, family.first(&requested)))
+            .collect())
     }
 
     fn has_pool(&self, family: IpFamily) -> bool {
@@ -281,13 +376,20 @@ impl Request<'_> {
     }
 
     /// Returns the requested address, otherwise the one that the Service has, otherwise one to share or a free one.
-    fn pool_address(&self, family: IpFamily, requested: Option<IpAddr>) -> Result<IpAddr, AddressError> {
+    fn pool_address(
+        &self,
+        family: IpFamily,
+        requested: Option<IpAddr>,
+    ) -> Result<IpAddr, AddressError> {
         if !self.has_pool(family) {
             return Err(AddressError::NoPool(family));
         }
         let pool = self.pool.iter().filter(|range| range.family() == family);
-        let nodes: BTreeSet<_> =
-            self.cache.all::<Node>().filter_map(|node| host_address(node, family)).collect();
+        let nodes: BTreeSet<_> = self
+            .cache
+            .all::<Node>()
+            .filter_map(|node| host_address(node, family))
+            .collect();
         let in_pool = |address: &IpAddr| pool.clone().any(|range| range.contains(*address));
         let holder = |address: &IpAddr| self.address_holder(*address);
         if let Some(address) = requested {
@@ -295,27 +397,49 @@ impl Request<'_> {
                 return Err(AddressError::OutsidePool);
             }
             return match holder(&address) {
-                Some(holder) => Err(AddressError::InUse { address, holder: holder.to_string() }),
+                Some(holder) => Err(AddressError::InUse {
+                    address,
+                    holder: holder.to_string(),
+                }),
                 None => Ok(address),
             };
         }
-        let held = self.held_addresses(self.key).into_iter().chain(self.shareable_addresses());
+        let held = self
+            .held_addresses(self.key)
+            .into_iter()
+            .chain(self.shareable_addresses());
         let unused = pool.clone().flat_map(|range| range.addresses());
         let unused = unused.filter(|address| {
-            !nodes.contains(address) && self.allocations.holders(&Claim::Address(*address)).next().is_none()
+            !nodes.contains(address)
+                && self
+                    .allocations
+                    .holders(&Claim::Address(*address))
+                    .next()
+                    .is_none()
         });
-        let address = held.filter(in_pool).chain(unused).find(|address| holder(address).is_none());
+        let address = held
+            .filter(in_pool)
+            .chain(unused)
+            .find(|address| holder(address).is_none());
         address.ok_or(AddressError::PoolExhausted(family))
     }
 
     /// Returns why the Service cannot have a port, after it got `assigned` others.
-    fn check_port(&self, source: AddressSource, port: &Port, assigned: usize) -> Result<(), PortError> {
+    fn check_port(
+        &self,
+        source: AddressSource,
+        port: &Port,
+        assigned: usize,
+    ) -> Result<(), PortError> {
         let (protocol, number) = port;
         // The programs of a node never see these connections.
         if source == AddressSource::Pool && !is_gateway(self.service) {
             return Ok(());
         }
-        if let Some((_, program)) = RESERVED_PORTS.iter().find(|(reserved, _)| reserved == number) {
+        if let Some((_, program)) = RESERVED_PORTS
+            .iter()
+            .find(|(reserved, _)| reserved == number)
+        {
             return Err(PortError::Reserved(program));
         }
         if source == AddressSource::Pool {
@@ -330,7 +454,9 @@ impl Request<'_> {
             Err(PortError::TooMany)
         } else if let Some(holder) = self.allocations.conflict(self.key, &claim) {
             Err(PortError::InUse(holder.clone()))
-        } else if self.is_used_by_ingresses(port) && !self.allocations.held_by(self.key).contains(&claim) {
+        } else if self.is_used_by_ingresses(port)
+            && !self.allocations.held_by(self.key).contains(&claim)
+        {
             Err(PortError::Ingresses)
         } else {
             Ok(())
@@ -342,6 +468,9 @@ impl Request<'_> {
         protocol == "TCP"
             && INGRESS_PORTS.map(i32::from).contains(number)
             && !is_gateway(self.service)
-            && self.cache.all::<Ingress>().any(|it| is_served(self.cache, it))
+            && self
+                .cache
+                .all::<Ingress>()
+                .any(|it| is_served(self.cache, it))
     }
 }

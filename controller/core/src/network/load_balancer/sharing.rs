@@ -27,7 +27,8 @@ pub fn annotated_addresses(service: &Service) -> Option<&str> {
 /// can be guessed. With the policy `Local` they need the same pods, because one node announces the address for both.
 pub fn may_share(one: &Service, other: &Service) -> bool {
     let local_pods = |service: &Service| {
-        has_local_policy(service).then(|| service.spec.as_ref().and_then(|spec| spec.selector.clone()))
+        has_local_policy(service)
+            .then(|| service.spec.as_ref().and_then(|spec| spec.selector.clone()))
     };
     key(one).is_some()
         && (key(one), one.namespace()) == (key(other), other.namespace())

@@ -7,8 +7,14 @@ use crate::fake_cluster::{FakeCluster, text};
 
 fn cluster(pool: &[&str], requires_class: bool) -> FakeCluster {
     let pool = pool.iter().map(|range| range.parse().unwrap()).collect();
-    let load_balancer = LoadBalancerOptions { pool, requires_class };
-    let settings = ControllerSettings { load_balancer, ..ControllerSettings::default() };
+    let load_balancer = LoadBalancerOptions {
+        pool,
+        requires_class,
+    };
+    let settings = ControllerSettings {
+        load_balancer,
+        ..ControllerSettings::default()
+    };
     let mut cluster = FakeCluster::with(&settings, 1, &[LoadBalancerController::NAME]);
     for number in [1, 2] {
         set_node(&mut cluster, number, "True");
@@ -21,12 +27,18 @@ fn set_node(cluster: &mut FakeCluster, number: u8, ready: &str) {
         "conditions": [{"type": "Ready", "status": ready}],
         "addresses": [{"type": "InternalIP", "address": format!("10.0.0.{number}")}],
     });
-    cluster.put("nodes", json!({"metadata": {"name": format!("n{number}")}, "status": status}));
+    cluster.put(
+        "nodes",
+        json!({"metadata": {"name": format!("n{number}")}, "status": status}),
+    );
 }
 
 fn service(name: &str, ports: &[i32], mut spec: Value) -> Value {
     spec["type"] = json!("LoadBalancer");
-    spec["ports"] = ports.iter().map(|port| json!({"port": port, "protocol": "TCP"})).collect();
+    spec["ports"] = ports
+        .iter()
+        .map(|port| json!({"port": port, "protocol": "TCP"}))
+        .collect();
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
@@ -47,12 +59,33 @@ fn check(cluster: &mut FakeCluster, name: &str, expected: &str, problem: &str) {
     cluster.settle();
     let status = &cluster.get("services", name)["status"];
     let ingress = &status["loadBalancer"]["ingress"];
-    let addresses = ingress.as_array().into_iter().flatten().map(|item| text(&item["ip"]));
-    let ports = ingress[0]["ports"].as_array().into_iter().flatten().map(|item| format!(":{}", item["port"]));
-    assert_eq!(addresses.chain(ports).collect::<Vec<_>>().join(" "), expected);
+    let addresses = ingress
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|item| text(&item["ip"]));
+    let ports = ingress[0]["ports"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|item| format!(":{}", item["port"]));
+    assert_eq!(
+        addresses.chain(ports).collect::<Vec<_>>().join(" "),
+        expected
+    );
     let condition = &status["conditions"][0];
-    assert_eq!(condition["status"] == "False", !problem.is_empty(), "{condition}");
-    assert!(condition["message"].as_str().unwrap_or_default().contains(problem), "{condition}");
+    assert_eq!(
+        condition["status"] == "False",
+        !problem.is_empty(),
+        "{condition}"
+    );
+    assert!(
+        condition["message"]
+            .as_str()
+            .unwrap_or_default()
+            .contains(problem),
+        "{condition}"
+    );
 }
 
 #[test]
@@ -73,13 +106,17 @@ fn addresses_follow_the_ready_nodes() {
 #[test]
 fn local_policy_lists_the_nodes_with_endpoints() {
     let mut cluster = cluster(&[], false);
-    add(&mut cluster, service("web", &[80], json!({"externalTrafficPolicy": "Local"})));
-    let endpoint =
-        |node, ready| json!({"addresses": ["10.244.0.2"], "nodeName": node, "conditions": {"ready": ready}});
+    add(
+        &mut cluster,
+        service("web", &[80], json!({"externalTrafficPolicy": "Local"})),
+    );
+    let endpoint = |node, ready| json!({"addresses": ["10.244.0.2"], "nodeName": node, "conditions": {"ready": ready}});
     let metadata = json!({"name": "web-1", "labels": {SERVICE_NAME: "web"}});
     let endpoints = [endpoint("n1", false), endpoint("n2", true)];
-    cluster
-        .put("endpointslices", json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}));
+    cluster.put(
+        "endpointslices",
+        json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}),
+    );
     check(&mut cluster, "web", "10.0.0.2 :80", "");
 }
 
@@ -89,7 +126,12 @@ fn port_stays_with_its_service_until_it_is_released() {
     add(&mut cluster, service("web", &[80], json!({})));
     add(&mut cluster, service("api", &[80, 443], json!({})));
     cluster.restart();
-    check(&mut cluster, "api", "10.0.0.1 10.0.0.2 :443", "port 80/TCP is used by Service default/web");
+    check(
+        &mut cluster,
+        "api",
+        "10.0.0.1 10.0.0.2 :443",
+        "port 80/TCP is used by Service default/web",
+    );
     check(&mut cluster, "web", "10.0.0.1 10.0.0.2 :80", "");
     cluster.patch("services", "web", json!({"spec": {"type": "ClusterIP"}}));
     check(&mut cluster, "web", "", "");
@@ -107,7 +149,10 @@ fn ports_of_the_nodes_are_reserved() {
         (10251, "replication"),
         (30080, "node ports"),
     ] {
-        add(&mut cluster, service("web", &[port], json!({"loadBalancerClass": NODES_CLASS})));
+        add(
+            &mut cluster,
+            service("web", &[port], json!({"loadBalancerClass": NODES_CLASS})),
+        );
         check(&mut cluster, "web", "", problem);
     }
     add(&mut cluster, gateway("door", &[22]));
@@ -142,7 +187,12 @@ fn pool_gives_no_address_twice() {
     check(&mut cluster, "c", "10.0.0.4 :80", "");
     cluster.restart();
     add(&mut cluster, service("a", &[80], json!({})));
-    check(&mut cluster, "a", "", "all addresses of the pool are in use");
+    check(
+        &mut cluster,
+        "a",
+        "",
+        "all addresses of the pool are in use",
+    );
     check(&mut cluster, "b", "10.0.0.3 :80", "");
     cluster.delete("services", "c");
     check(&mut cluster, "a", "10.0.0.4 :80", "");
@@ -151,12 +201,19 @@ fn pool_gives_no_address_twice() {
 #[test]
 fn requested_address_must_be_free_and_in_the_pool() {
     let mut cluster = cluster(&["192.0.2.0/28"], false);
-    add(&mut cluster, service("web", &[80], json!({"loadBalancerIP": "192.0.2.7"})));
+    add(
+        &mut cluster,
+        service("web", &[80], json!({"loadBalancerIP": "192.0.2.7"})),
+    );
     check(&mut cluster, "web", "192.0.2.7 :80", "");
-    for (address, problem) in
-        [("192.0.2.7", "used by Service default/web"), ("10.96.0.1", "not in the address pool")]
-    {
-        add(&mut cluster, service("api", &[80], json!({"loadBalancerIP": address})));
+    for (address, problem) in [
+        ("192.0.2.7", "used by Service default/web"),
+        ("10.96.0.1", "not in the address pool"),
+    ] {
+        add(
+            &mut cluster,
+            service("api", &[80], json!({"loadBalancerIP": address})),
+        );
         check(&mut cluster, "api", "", problem);
     }
 }
@@ -164,7 +221,14 @@ fn requested_address_must_be_free_and_in_the_pool() {
 #[test]
 fn services_of_other_controllers_are_left_alone() {
     let mut cluster = cluster(&["192.0.2.0/28"], false);
-    add(&mut cluster, service("classed", &[80], json!({"loadBalancerClass": "example.com/vip"})));
+    add(
+        &mut cluster,
+        service(
+            "classed",
+            &[80],
+            json!({"loadBalancerClass": "example.com/vip"}),
+        ),
+    );
     check(&mut cluster, "classed", "", "");
     let mut assigned = service("assigned", &[80], json!({}));
     assigned["status"] = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
@@ -179,9 +243,15 @@ fn class_can_be_required() {
     let mut cluster = cluster(&[], true);
     add(&mut cluster, service("plain", &[80], json!({})));
     check(&mut cluster, "plain", "", "");
-    add(&mut cluster, service("web", &[80], json!({"loadBalancerClass": NODES_CLASS})));
+    add(
+        &mut cluster,
+        service("web", &[80], json!({"loadBalancerClass": NODES_CLASS})),
+    );
     check(&mut cluster, "web", "10.0.0.1 10.0.0.2 :80", "");
-    add(&mut cluster, service("vip", &[80], json!({"loadBalancerClass": POOL_CLASS})));
+    add(
+        &mut cluster,
+        service("vip", &[80], json!({"loadBalancerClass": POOL_CLASS})),
+    );
     check(&mut cluster, "vip", "", "--load-balancer-pool");
 }
 
@@ -191,7 +261,10 @@ fn ports_of_ingresses_are_not_assigned() {
     add(&mut cluster, service("earlier", &[80], json!({})));
     let class = json!({"metadata": {"name": "orlop"}, "spec": {"controller": crate::network::gateway::CONTROLLER_NAME}});
     cluster.put("ingressclasses", class);
-    cluster.put("ingresses", json!({"metadata": {"name": "shop"}, "spec": {"ingressClassName": "orlop"}}));
+    cluster.put(
+        "ingresses",
+        json!({"metadata": {"name": "shop"}, "spec": {"ingressClassName": "orlop"}}),
+    );
     add(&mut cluster, service("later", &[443], json!({})));
     check(&mut cluster, "later", "", "used by Ingresses");
     cluster.restart();
@@ -202,12 +275,19 @@ fn ports_of_ingresses_are_not_assigned() {
 fn public_addresses_replace_the_private_ones() {
     let mut cluster = cluster(&[], false);
     add(&mut cluster, service("web", &[80], json!({})));
-    let addresses =
-        [("InternalIP", "10.0.0.1"), ("ExternalIP", "2001:db8::1"), ("ExternalIP", "203.0.113.1")];
+    let addresses = [
+        ("InternalIP", "10.0.0.1"),
+        ("ExternalIP", "2001:db8::1"),
+        ("ExternalIP", "203.0.113.1"),
+    ];
     let addresses = addresses.map(|(kind, address)| json!({"type": kind, "address": address}));
     cluster.patch("nodes", "n1", json!({"status": {"addresses": addresses}}));
     check(&mut cluster, "web", "203.0.113.1 2001:db8::1 :80", "");
-    cluster.patch("services", "web", json!({"spec": {"externalTrafficPolicy": "Local"}}));
+    cluster.patch(
+        "services",
+        "web",
+        json!({"spec": {"externalTrafficPolicy": "Local"}}),
+    );
     check(&mut cluster, "web", "203.0.113.1 :80", "");
 }
 
@@ -221,7 +301,12 @@ fn services_with_the_same_key_share_an_address_but_no_port() {
         ("any", 81, "dns", json!({})),
         ("same", 53, "dns", requested.clone()),
         ("other", 82, "web", requested),
-        ("local", 83, "dns", json!({"externalTrafficPolicy": "Local"})),
+        (
+            "local",
+            83,
+            "dns",
+            json!({"externalTrafficPolicy": "Local"}),
+        ),
     ] {
         let mut service = service(name, &[port], spec);
         service["metadata"]["annotations"] = json!({"metallb.universe.tf/allow-shared-ip": key});
@@ -231,11 +316,25 @@ fn services_with_the_same_key_share_an_address_but_no_port() {
     cluster.restart();
     check(&mut cluster, "api", "192.0.2.5 :80", "");
     check(&mut cluster, "any", "192.0.2.5 :81", "");
-    check(&mut cluster, "same", "", "used by Service default/tcp on the shared address");
+    check(
+        &mut cluster,
+        "same",
+        "",
+        "used by Service default/tcp on the shared address",
+    );
     check(&mut cluster, "other", "", "can share it");
     check(&mut cluster, "local", "192.0.2.1 :83", "");
-    assert!(cluster.events.iter().any(|event| event.starts_with("PortConflict: Port 53/TCP")));
-    cluster.patch("services", "tcp", json!({"metadata": {"annotations": null}}));
+    assert!(
+        cluster
+            .events
+            .iter()
+            .any(|event| event.starts_with("PortConflict: Port 53/TCP"))
+    );
+    cluster.patch(
+        "services",
+        "tcp",
+        json!({"metadata": {"annotations": null}}),
+    );
     check(&mut cluster, "tcp", "192.0.2.5 :53", "");
     check(&mut cluster, "api", "", "used by Service default/tcp");
 }
@@ -249,15 +348,24 @@ fn each_port_has_the_time_of_its_assignment() {
     cluster.patch("services", "web", service("web", &[80, 82], json!({})));
     cluster.settle();
     let web: Service = serde_json::from_value(cluster.get("services", "web").clone()).unwrap();
-    let since = |port| web.condition(&port_condition("TCP", port)).map(|it| it.last_transition_time.0);
-    assert_eq!([80, 81, 82].map(since), [Some(first), None, Some(cluster.now)]);
+    let since = |port| {
+        web.condition(&port_condition("TCP", port))
+            .map(|it| it.last_transition_time.0)
+    };
+    assert_eq!(
+        [80, 81, 82].map(since),
+        [Some(first), None, Some(cluster.now)]
+    );
 }
 
 #[test]
 fn services_with_the_policy_local_share_an_address_only_by_a_selector() {
     for (selector, expected) in [(json!({"app": "dns"}), true), (Value::Null, false)] {
-        let mut local =
-            service("dns", &[53], json!({"externalTrafficPolicy": "Local", "selector": selector}));
+        let mut local = service(
+            "dns",
+            &[53],
+            json!({"externalTrafficPolicy": "Local", "selector": selector}),
+        );
         local["metadata"]["annotations"] = json!({"metallb.io/allow-shared-ip": "dns"});
         let local: Service = serde_json::from_value(local).unwrap();
         assert_eq!(sharing::may_share(&local, &local), expected);
@@ -266,19 +374,30 @@ fn services_with_the_policy_local_share_an_address_only_by_a_selector() {
 
 #[test]
 fn overlay_address_of_a_node_is_never_published() {
-    let addresses = ["10.243.0.1", "192.168.1.2"].map(|it| json!({"type": "InternalIP", "address": it}));
+    let addresses =
+        ["10.243.0.1", "192.168.1.2"].map(|it| json!({"type": "InternalIP", "address": it}));
     let node = serde_json::from_value(json!({
         "metadata": {"labels": {api_typed::load_balancer::OVERLAY_LABEL: "true"}},
         "status": {"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]},
     }))
     .unwrap();
     let host = std::net::IpAddr::from([192, 168, 1, 2]);
-    assert_eq!(crate::network::public_addresses::select([&node].into_iter()), [host]);
-    assert_eq!(api_typed::load_balancer::host_address(&node, IpFamily::V4), Some(host));
+    assert_eq!(
+        crate::network::public_addresses::select([&node].into_iter()),
+        [host]
+    );
+    assert_eq!(
+        api_typed::load_balancer::host_address(&node, IpFamily::V4),
+        Some(host)
+    );
 }
 
 fn dual_stack(name: &str, port: i32, policy: &str) -> Value {
-    service(name, &[port], json!({"ipFamilyPolicy": policy, "ipFamilies": ["IPv6", "IPv4"]}))
+    service(
+        name,
+        &[port],
+        json!({"ipFamilyPolicy": policy, "ipFamilies": ["IPv6", "IPv4"]}),
+    )
 }
 
 #[test]
@@ -286,7 +405,8 @@ fn pool_gives_an_address_of_each_family() {
     let mut cluster = cluster(&["192.0.2.0/28", "2001:db8::1-2001:db8::2"], false);
     add(&mut cluster, dual_stack("a", 80, "PreferDualStack"));
     let mut requested = dual_stack("b", 80, "RequireDualStack");
-    requested["metadata"]["annotations"] = json!({"metallb.io/loadBalancerIPs": "192.0.2.9, 2001:db8::2"});
+    requested["metadata"]["annotations"] =
+        json!({"metallb.io/loadBalancerIPs": "192.0.2.9, 2001:db8::2"});
     add(&mut cluster, requested);
     cluster.restart();
     add(&mut cluster, dual_stack("c", 80, "PreferDualStack"));
@@ -295,22 +415,36 @@ fn pool_gives_an_address_of_each_family() {
     check(&mut cluster, "c", "192.0.2.2 :80", "extend its IPv6 range");
     cluster.delete("services", "a");
     check(&mut cluster, "c", "2001:db8::1 192.0.2.2 :80", "");
-    add(&mut cluster, service("d", &[80], json!({"loadBalancerIP": "2001:db8::1"})));
+    add(
+        &mut cluster,
+        service("d", &[80], json!({"loadBalancerIP": "2001:db8::1"})),
+    );
     check(&mut cluster, "d", "", "not in spec.ipFamilies");
 }
 
 #[test]
 fn missing_family_is_a_problem_only_if_it_is_required() {
     for (pool, [first, second], problem) in [
-        (&["192.0.2.0/28"][..], ["192.0.2.1", "192.0.2.2"], "no IPv6 address pool"),
-        (&[], ["10.0.0.1 10.0.0.2"; 2], "no ready node has an IPv6 address"),
+        (
+            &["192.0.2.0/28"][..],
+            ["192.0.2.1", "192.0.2.2"],
+            "no IPv6 address pool",
+        ),
+        (
+            &[],
+            ["10.0.0.1 10.0.0.2"; 2],
+            "no ready node has an IPv6 address",
+        ),
     ] {
         let mut cluster = cluster(pool, false);
         add(&mut cluster, dual_stack("a", 80, "PreferDualStack"));
         check(&mut cluster, "a", &format!("{first} :80"), "");
         add(&mut cluster, dual_stack("b", 81, "RequireDualStack"));
         check(&mut cluster, "b", &format!("{second} :81"), problem);
-        add(&mut cluster, service("c", &[82], json!({"ipFamilies": ["IPv6"]})));
+        add(
+            &mut cluster,
+            service("c", &[82], json!({"ipFamilies": ["IPv6"]})),
+        );
         check(&mut cluster, "c", "", problem);
     }
 }

@@ -32,22 +32,38 @@ pub struct Gateways {
 
 impl Gateways {
     /// Reads the reports about a round of the Service with this key.
-    pub fn read(cache: &Cache, service: &Key, round: u64, steps: &ClockSteps, now: Timestamp) -> Gateways {
+    pub fn read(
+        cache: &Cache,
+        service: &Key,
+        round: u64,
+        steps: &ClockSteps,
+        now: Timestamp,
+    ) -> Gateways {
         let name = service.to_string();
         let mut gateways = Gateways::default();
         for node in cache.all::<Node>() {
-            let entry =
-                cache.named::<Lease>(NODE_LEASES, node.name()).and_then(|it| entries(it).remove(&name));
+            let entry = cache
+                .named::<Lease>(NODE_LEASES, node.name())
+                .and_then(|it| entries(it).remove(&name));
             // Error ignored: the node counts as one that has not answered.
             let report = entry.and_then(|entry| serde_json::from_value::<Report>(entry).ok());
-            let usage = report.filter(|report| report.round == round).map(|report| report.usage);
+            let usage = report
+                .filter(|report| report.round == round)
+                .map(|report| report.usage);
             gateways.is_needed |= usage == Some(Usage::Needed);
-            let Some(ready) = node.condition("Ready").filter(|ready| ready.status == "Unknown") else {
+            let Some(ready) = node
+                .condition("Ready")
+                .filter(|ready| ready.status == "Unknown")
+            else {
                 gateways.usages.push(usage);
                 continue;
             };
-            let gone_at =
-                after(ready.transition_time().map_or(now, |it| steps.adjust(it, now)), GONE_SECONDS);
+            let gone_at = after(
+                ready
+                    .transition_time()
+                    .map_or(now, |it| steps.adjust(it, now)),
+                GONE_SECONDS,
+            );
             let pending = (now < gone_at).then_some(gone_at);
             gateways.silent_until = gateways.silent_until.into_iter().chain(pending).min();
         }
@@ -62,8 +78,12 @@ impl Gateways {
 
 /// Returns the Services about which a Lease reports something else than before.
 pub fn changed_services(change: &Change<Lease>) -> Vec<Key> {
-    let [old, new] = [change.old, change.new].map(|lease| lease.map(|it| entries(it)).unwrap_or_default());
-    let changed = old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
+    let [old, new] =
+        [change.old, change.new].map(|lease| lease.map(|it| entries(it)).unwrap_or_default());
+    let changed = old
+        .keys()
+        .chain(new.keys())
+        .filter(|name| old.get(*name) != new.get(*name));
     changed
         .filter_map(|name| name.split_once('/'))
         .map(|(namespace, name)| Key::new(namespace, name))
@@ -73,5 +93,8 @@ pub fn changed_services(change: &Change<Lease>) -> Vec<Key> {
 /// Returns the reports in a Lease. They are not parsed yet, so that one of a later version hides no other.
 fn entries(lease: &Lease) -> BTreeMap<String, Value> {
     // Error ignored: the node counts as one that has not answered.
-    lease.annotation(REPORTS_ANNOTATION).and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+    lease
+        .annotation(REPORTS_ANNOTATION)
+        .and_then(|json| serde_json::from_str(json).ok())
+        .unwrap_or_default()
 }

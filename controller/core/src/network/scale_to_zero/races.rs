@@ -90,7 +90,13 @@ impl Race {
         let state = state(&cluster).unwrap();
         let gateway = |_| {
             let gate = Gate::new(state, BTreeSet::new(), Duration::ZERO);
-            Gateway { gate, state, slice: (0, None), held: 0, reported: None }
+            Gateway {
+                gate,
+                state,
+                slice: (0, None),
+                held: 0,
+                reported: None,
+            }
         };
         let mut race = Race {
             cluster,
@@ -134,7 +140,11 @@ impl Race {
     fn send(&mut self, stream: Stream, event: Event) {
         let limit = if self.rng.random_ratio(1, 6) { 300 } else { 20 };
         let at = self.now + Duration::from_millis(self.rng.random_range(0..limit));
-        let at = *self.arrivals.entry(stream).and_modify(|last| *last = at.max(*last)).or_insert(at);
+        let at = *self
+            .arrivals
+            .entry(stream)
+            .and_modify(|last| *last = at.max(*last))
+            .or_insert(at);
         self.schedule(at, event);
     }
 
@@ -152,7 +162,9 @@ impl Race {
                 self.poll_gateway(index);
             }
             Event::State(index, state) => self.configure(index, |it| it.state = state),
-            Event::Slice(index, revision, pod) => self.configure(index, |it| it.slice = (revision, pod)),
+            Event::Slice(index, revision, pod) => {
+                self.configure(index, |it| it.slice = (revision, pod))
+            }
             Event::Timeout(index) => self.poll_gateway(index),
             Event::Report(index, report) => {
                 put_lease(&mut self.cluster, NODES[index], json!(report));
@@ -160,7 +172,9 @@ impl Race {
             }
             Event::Reconcile => {
                 self.is_dirty = false;
-                let plan = self.cluster.plan::<ScaleToZeroController>(&Key::new("default", "web"));
+                let plan = self
+                    .cluster
+                    .plan::<ScaleToZeroController>(&Key::new("default", "web"));
                 for write in plan.actions() {
                     self.controller_work += 1;
                     self.send(Stream::Controller, Event::Write(Box::new(write.clone())));
@@ -194,7 +208,12 @@ impl Race {
 
     fn write(&mut self, write: PlannedWrite) {
         let read = |it: &FakeCluster| {
-            (state(it).unwrap(), it.get("deployments", "web")["spec"]["replicas"].as_i64().unwrap())
+            (
+                state(it).unwrap(),
+                it.get("deployments", "web")["spec"]["replicas"]
+                    .as_i64()
+                    .unwrap(),
+            )
         };
         let before = read(&self.cluster);
         self.cluster.apply(write);
@@ -214,15 +233,17 @@ impl Race {
         if self.controller_work > 0 {
             return self.schedule(self.now + Duration::from_millis(1), Event::Publish(pod));
         }
-        let endpoints = Vec::from_iter(pod.map(|_| json!({"addresses": [], "targetRef": {"name": "pod"}})));
-        let owner =
-            json!({"apiVersion": "v1", "kind": "Service", "name": "web", "uid": "", "controller": true});
-        let metadata = json!({"name": "web", "labels": {SERVICE_NAME: "web"}, "ownerReferences": [owner]});
+        let endpoints =
+            Vec::from_iter(pod.map(|_| json!({"addresses": [], "targetRef": {"name": "pod"}})));
+        let owner = json!({"apiVersion": "v1", "kind": "Service", "name": "web", "uid": "", "controller": true});
+        let metadata =
+            json!({"name": "web", "labels": {SERVICE_NAME: "web"}, "ownerReferences": [owner]});
         self.cluster.put(
             "endpointslices",
             json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}),
         );
-        let revision = self.cluster.get("endpointslices", "web")["metadata"]["resourceVersion"].as_str();
+        let revision =
+            self.cluster.get("endpointslices", "web")["metadata"]["resourceVersion"].as_str();
         let revision = revision.unwrap().parse().unwrap();
         for index in 0..NODES.len() {
             self.send(Stream::Slices(index), Event::Slice(index, revision, pod));
@@ -232,22 +253,30 @@ impl Race {
     }
 
     fn endpoint(&self, index: usize) -> Option<u16> {
-        let Gateway { state, slice: (revision, pod), .. } = &self.gateways[index];
+        let Gateway {
+            state,
+            slice: (revision, pod),
+            ..
+        } = &self.gateways[index];
         pod.filter(|_| state.accepts_slices(*revision) || self.bug == Some(Bug::StaleSlices))
     }
 
     fn configure(&mut self, index: usize, change: impl FnOnce(&mut Gateway)) {
         change(&mut self.gateways[index]);
-        let endpoints = self.endpoint(index).map(|port| SocketAddr::from(([10, 1, 0, 1], port)));
+        let endpoints = self
+            .endpoint(index)
+            .map(|port| SocketAddr::from(([10, 1, 0, 1], port)));
         let gateway = &mut self.gateways[index];
-        gateway.gate.configure(gateway.state, endpoints.into_iter().collect(), self.now);
+        gateway
+            .gate
+            .configure(gateway.state, endpoints.into_iter().collect(), self.now);
         self.poll_gateway(index);
     }
 
     /// Forwards the requests that can pass, and sends the report if it has changed.
     fn poll_gateway(&mut self, index: usize) {
-        let may_pass =
-            self.gateways[index].gate.holds_until(self.now).is_none() || self.bug == Some(Bug::NoHolding);
+        let may_pass = self.gateways[index].gate.holds_until(self.now).is_none()
+            || self.bug == Some(Bug::NoHolding);
         if let Some(pod) = self.endpoint(index).filter(|_| may_pass) {
             for _ in 0..std::mem::take(&mut self.gateways[index].held) {
                 self.failures += usize::from(self.pod != Some(pod));
@@ -278,13 +307,19 @@ fn no_request_fails_and_the_deployment_ends_at_zero() {
     }
     for phase in [Phase::Running, Phase::Confirming, Phase::Zero] {
         let count = hit.iter().filter(|it| **it == phase).count();
-        assert!(count >= 50, "only {count} requests have arrived in the phase {phase:?}");
+        assert!(
+            count >= 50,
+            "only {count} requests have arrived in the phase {phase:?}"
+        );
     }
 }
 
 #[test]
 fn races_find_each_deliberate_bug() {
     for bug in [Bug::NoHolding, Bug::IgnoredGateway, Bug::StaleSlices] {
-        assert!((0..RACES).any(|seed| Race::run(seed, Some(bug)).failures > 0), "{bug:?}");
+        assert!(
+            (0..RACES).any(|seed| Race::run(seed, Some(bug)).failures > 0),
+            "{bug:?}"
+        );
     }
 }

@@ -24,45 +24,69 @@ pub struct Target<'a> {
 pub enum Problem {
     #[error(transparent)]
     Invalid(#[from] InvalidIdleAfter),
-    #[error("connections to a Service of the type {0} do not pass the gateway; use the type ClusterIP")]
+    #[error(
+        "connections to a Service of the type {0} do not pass the gateway; use the type ClusterIP"
+    )]
     Type(String),
     #[error("the Service selects the pods of {0} Deployments; it must select those of exactly one")]
     Deployments(usize),
-    #[error("the Service {0} has it too, and selects the same Deployment; put all ports into one Service")]
+    #[error(
+        "the Service {0} has it too, and selects the same Deployment; put all ports into one Service"
+    )]
     Shared(String),
 }
 
 impl<'a> Target<'a> {
     /// Returns the target of a Service. `None` if it does not have the annotation.
     pub fn of(cache: &Cache<'a>, service: &Service) -> Result<Option<Target<'a>>, Problem> {
-        let Some(after) = service.annotation(IDLE_AFTER) else { return Ok(None) };
-        let idle_millis = parse_idle_after(after)?.as_millis().try_into().unwrap_or(u64::MAX);
+        let Some(after) = service.annotation(IDLE_AFTER) else {
+            return Ok(None);
+        };
+        let idle_millis = parse_idle_after(after)?
+            .as_millis()
+            .try_into()
+            .unwrap_or(u64::MAX);
         let type_ = service.spec.as_ref().and_then(|spec| spec.type_.as_ref());
         if let Some(other) = type_.filter(|it| *it != "ClusterIP") {
             return Err(Problem::Type(other.clone()));
         }
         let deployments = cache.in_namespace::<Deployment>(service.namespace());
         let deployments: Vec<_> = deployments.filter(|it| selects(service, it)).collect();
-        let [deployment] = deployments[..] else { return Err(Problem::Deployments(deployments.len())) };
-        let mut others =
-            cache.in_namespace::<Service>(service.namespace()).filter(|it| it.name() != service.name());
+        let [deployment] = deployments[..] else {
+            return Err(Problem::Deployments(deployments.len()));
+        };
+        let mut others = cache
+            .in_namespace::<Service>(service.namespace())
+            .filter(|it| it.name() != service.name());
         match others.find(|it| it.annotation(IDLE_AFTER).is_some() && selects(it, deployment)) {
             Some(other) => Err(Problem::Shared(other.name().to_owned())),
-            None => Ok(Some(Target { deployment, idle_millis })),
+            None => Ok(Some(Target {
+                deployment,
+                idle_millis,
+            })),
         }
     }
 }
 
 /// Returns whether a Service selects the pods of a Deployment's template.
 pub fn selects(service: &Service, deployment: &Deployment) -> bool {
-    let labels = deployment.spec.template.metadata.as_ref().and_then(|it| it.labels.as_ref());
+    let labels = deployment
+        .spec
+        .template
+        .metadata
+        .as_ref()
+        .and_then(|it| it.labels.as_ref());
     managed_selector(service).is_some_and(|it| selector::map_matches(it, labels))
 }
 
 /// Returns whether all pods of a Deployment are updated and available. At zero, a broken one would look healthy.
 pub fn is_available(deployment: &Deployment) -> bool {
     deployment.status.as_ref().is_some_and(|status| {
-        let counts = [status.replicas, status.updated_replicas, status.available_replicas];
+        let counts = [
+            status.replicas,
+            status.updated_replicas,
+            status.available_replicas,
+        ];
         status.observed_generation >= deployment.metadata.generation
             && counts == [deployment.spec.replicas; 3]
     })
@@ -71,13 +95,24 @@ pub fn is_available(deployment: &Deployment) -> bool {
 /// Returns whether a slice has an endpoint that is not terminating, and is a pod of the Deployment or no longer exists.
 pub fn offers_pod_of(cache: &Cache, slice: &EndpointSlice, deployment: &Deployment) -> bool {
     let endpoints = slice.endpoints.iter().flatten();
-    let offered = endpoints.filter(|it| it.conditions.as_ref().and_then(|it| it.terminating) != Some(true));
+    let offered =
+        endpoints.filter(|it| it.conditions.as_ref().and_then(|it| it.terminating) != Some(true));
     // A slice that someone else maintains can name a missing pod for ever.
-    let is_maintained = slice.controller().is_some_and(|owner| owner.kind == Service::KIND);
-    offered.filter_map(|it| it.target_ref.as_ref()?.name.as_deref()).any(|name| {
-        cache.named::<Pod>(slice.namespace(), name).map_or(is_maintained, |pod| {
-            pod.controller().is_some_and(|owner| owner.kind == ReplicaSet::KIND)
-                && selector::matches(&deployment.spec.selector, pod.metadata.labels.as_ref())
+    let is_maintained = slice
+        .controller()
+        .is_some_and(|owner| owner.kind == Service::KIND);
+    offered
+        .filter_map(|it| it.target_ref.as_ref()?.name.as_deref())
+        .any(|name| {
+            cache
+                .named::<Pod>(slice.namespace(), name)
+                .map_or(is_maintained, |pod| {
+                    pod.controller()
+                        .is_some_and(|owner| owner.kind == ReplicaSet::KIND)
+                        && selector::matches(
+                            &deployment.spec.selector,
+                            pod.metadata.labels.as_ref(),
+                        )
+                })
         })
-    })
 }

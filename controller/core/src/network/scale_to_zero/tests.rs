@@ -11,20 +11,32 @@ pub(super) const NODES: [&str; 3] = ["a", "b", "c"];
 /// Returns a cluster with the Service `web`, which is idle after a second, and its Deployment with two available pods.
 pub(super) fn cluster() -> FakeCluster {
     let mut cluster = FakeCluster::new(1, &[ScaleToZeroController::NAME]);
-    NODES.iter().for_each(|name| set_ready(&mut cluster, name, "True"));
+    NODES
+        .iter()
+        .for_each(|name| set_ready(&mut cluster, name, "True"));
     let labels = json!({"app": "web"});
     let metadata = json!({"name": "web", "annotations": {IDLE_AFTER: "1s"}});
-    cluster.put("services", json!({"metadata": metadata, "spec": {"selector": labels}}));
+    cluster.put(
+        "services",
+        json!({"metadata": metadata, "spec": {"selector": labels}}),
+    );
     let spec = json!({"replicas": 2, "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}});
-    cluster.put("deployments", json!({"metadata": {"name": "web"}, "spec": spec}));
+    cluster.put(
+        "deployments",
+        json!({"metadata": {"name": "web"}, "spec": spec}),
+    );
     set_available(&mut cluster, 2);
     cluster.settle();
     cluster
 }
 
 fn set_ready(cluster: &mut FakeCluster, node: &str, status: &str) {
-    let ready = json!({"type": "Ready", "status": status, "lastTransitionTime": cluster.now.to_string()});
-    cluster.put("nodes", json!({"metadata": {"name": node}, "status": {"conditions": [ready]}}));
+    let ready =
+        json!({"type": "Ready", "status": status, "lastTransitionTime": cluster.now.to_string()});
+    cluster.put(
+        "nodes",
+        json!({"metadata": {"name": node}, "status": {"conditions": [ready]}}),
+    );
 }
 
 pub(super) fn set_available(cluster: &mut FakeCluster, count: usize) {
@@ -42,21 +54,32 @@ pub(super) fn put_lease(cluster: &mut FakeCluster, node: &str, report: Value) {
 }
 
 pub(super) fn state(cluster: &FakeCluster) -> Option<State> {
-    State::parse(cluster.get("services", "web")["metadata"]["annotations"][STATE_ANNOTATION].as_str())
+    State::parse(
+        cluster.get("services", "web")["metadata"]["annotations"][STATE_ANNOTATION].as_str(),
+    )
 }
 
 /// Lets nodes report in the current round.
 fn report(cluster: &mut FakeCluster, nodes: &[&str], usage: Usage) {
     let round = state(cluster).unwrap().round;
-    nodes.iter().for_each(|node| put_lease(cluster, node, json!({"round": round, "usage": usage})));
+    nodes
+        .iter()
+        .for_each(|node| put_lease(cluster, node, json!({"round": round, "usage": usage})));
 }
 
 #[track_caller]
 fn check(cluster: &mut FakeCluster, phase: Option<Phase>, replicas: i32) {
     cluster.settle();
-    let deployment: Deployment = serde_json::from_value(cluster.get("deployments", "web").clone()).unwrap();
-    assert_eq!((state(cluster).map(|it| it.phase), deployment.spec.replicas), (phase, Some(replicas)));
-    assert_eq!(deployment.annotation(SCALED_TO_ZERO).is_some(), phase == Some(Phase::Zero));
+    let deployment: Deployment =
+        serde_json::from_value(cluster.get("deployments", "web").clone()).unwrap();
+    assert_eq!(
+        (state(cluster).map(|it| it.phase), deployment.spec.replicas),
+        (phase, Some(replicas))
+    );
+    assert_eq!(
+        deployment.annotation(SCALED_TO_ZERO).is_some(),
+        phase == Some(Phase::Zero)
+    );
 }
 
 fn confirming() -> FakeCluster {
@@ -75,7 +98,11 @@ fn at_zero() -> FakeCluster {
 }
 
 fn annotate(cluster: &mut FakeCluster, after: Option<&str>) {
-    cluster.patch("services", "web", json!({"metadata": {"annotations": {IDLE_AFTER: after}}}));
+    cluster.patch(
+        "services",
+        "web",
+        json!({"metadata": {"annotations": {IDLE_AFTER: after}}}),
+    );
 }
 
 /// KEDA http-add-on #1692: the first request after a long time started no pod.
@@ -104,7 +131,8 @@ fn every_gateway_must_confirm_the_current_round() {
     let over = cluster.list("leases");
     report(&mut cluster, &NODES, Usage::Idle);
     check(&mut cluster, Some(Phase::Confirming), 2);
-    over.into_iter().for_each(|lease| cluster.put("leases", lease));
+    over.into_iter()
+        .for_each(|lease| cluster.put("leases", lease));
     report(&mut cluster, &["c"], Usage::Holding);
     check(&mut cluster, Some(Phase::Confirming), 2);
 }
@@ -176,7 +204,11 @@ fn deleted_service_or_route_scales_up() {
     assert_eq!(cluster.events, [""; 0]);
     cluster.advance(ROUTE_GRACE_SECONDS);
     cluster.settle();
-    assert!(cluster.events[0].contains("no Ingress or route"), "{:?}", cluster.events);
+    assert!(
+        cluster.events[0].contains("no Ingress or route"),
+        "{:?}",
+        cluster.events
+    );
 }
 
 #[test]
@@ -190,10 +222,17 @@ fn annotation_that_cannot_be_obeyed_gives_a_warning() {
         let mut cluster = cluster();
         change(&mut cluster);
         check(&mut cluster, None, 2);
-        assert!(cluster.events.iter().any(|it| it.contains(expected)), "{:?}", cluster.events);
+        assert!(
+            cluster.events.iter().any(|it| it.contains(expected)),
+            "{:?}",
+            cluster.events
+        );
     };
     check_warning(&|it| annotate(it, Some("15")), "\"15\" is not a duration");
-    check_warning(&|it| it.patch("services", "web", json!({"spec": {"type": "NodePort"}})), "type NodePort");
+    check_warning(
+        &|it| it.patch("services", "web", json!({"spec": {"type": "NodePort"}})),
+        "type NodePort",
+    );
     check_warning(&|it| copy(it, "deployments"), "2 Deployments");
     check_warning(&|it| copy(it, "services"), "the Service other has it too");
 }

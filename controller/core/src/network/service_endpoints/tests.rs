@@ -11,13 +11,22 @@ use crate::network::endpoint::EndpointController;
 use crate::network::endpoint_slice::EndpointSliceController;
 
 fn cluster(service_spec: Value) -> FakeCluster {
-    let mut cluster = FakeCluster::new(1, &[EndpointSliceController::NAME, EndpointController::NAME]);
-    cluster.put("nodes", json!({"metadata": {"name": "n1", "labels": {"topology.kubernetes.io/zone": "z"}}}));
+    let mut cluster = FakeCluster::new(
+        1,
+        &[EndpointSliceController::NAME, EndpointController::NAME],
+    );
+    cluster.put(
+        "nodes",
+        json!({"metadata": {"name": "n1", "labels": {"topology.kubernetes.io/zone": "z"}}}),
+    );
     let mut spec = json!({"selector": {"app": "web"}, "clusterIP": "10.96.0.9", "ports": [{"name": "http", "port": 80, "targetPort": "web"}]});
     for (field, value) in service_spec.as_object().unwrap() {
         spec[field.as_str()] = value.clone();
     }
-    cluster.put("services", json!({"metadata": {"name": "web"}, "spec": spec}));
+    cluster.put(
+        "services",
+        json!({"metadata": {"name": "web"}, "spec": spec}),
+    );
     cluster
 }
 
@@ -37,12 +46,22 @@ fn pod(cluster: &mut FakeCluster, number: usize, ready: bool, port: u16) {
 /// Slices are `port: address+flags…` (r ready, s serving, t terminating), Endpoints are `port: ready | not ready`.
 fn check(cluster: &mut FakeCluster, slices: &[&str], endpoints: &[&str]) {
     cluster.settle();
-    let mut shown: Vec<String> = cluster.list("endpointslices").iter().map(show_slice).collect();
+    let mut shown: Vec<String> = cluster
+        .list("endpointslices")
+        .iter()
+        .map(show_slice)
+        .collect();
     shown.sort();
     assert_eq!(shown, slices);
     let legacy = cluster.list("endpoints").remove(0);
     let list = |value: &Value| {
-        value.as_array().into_iter().flatten().map(|each| text(&each["ip"])).collect::<Vec<_>>().join(" ")
+        value
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|each| text(&each["ip"]))
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     let subsets = legacy["subsets"].as_array().cloned().unwrap_or_default();
     let shown: Vec<String> = subsets
@@ -61,15 +80,26 @@ fn check(cluster: &mut FakeCluster, slices: &[&str], endpoints: &[&str]) {
 
 fn show_slice(slice: &Value) -> String {
     let flag = |endpoint: &Value, name: &str| {
-        if endpoint["conditions"][name] == true { &name[..1] } else { "" }.to_owned()
+        if endpoint["conditions"][name] == true {
+            &name[..1]
+        } else {
+            ""
+        }
+        .to_owned()
     };
     let endpoints = slice["endpoints"].as_array().cloned().unwrap_or_default();
     let shown = endpoints.iter().map(|each| {
-        let flags: String =
-            ["ready", "serving", "terminating"].into_iter().map(|name| flag(each, name)).collect();
+        let flags: String = ["ready", "serving", "terminating"]
+            .into_iter()
+            .map(|name| flag(each, name))
+            .collect();
         format!(" {}+{flags}", text(&each["addresses"][0]))
     });
-    format!("{}:{}", slice["ports"][0]["port"], shown.collect::<String>())
+    format!(
+        "{}:{}",
+        slice["ports"][0]["port"],
+        shown.collect::<String>()
+    )
 }
 
 #[test]
@@ -81,14 +111,31 @@ fn traffic_distribution_sets_hints_of_ready_endpoints() {
     let nodes = json!([{"name": "n1"}]);
     for (distribution, expected) in [
         (json!("PreferSameZone"), json!({"forZones": zones})),
-        (json!("PreferSameNode"), json!({"forZones": zones, "forNodes": nodes})),
+        (
+            json!("PreferSameNode"),
+            json!({"forZones": zones, "forNodes": nodes}),
+        ),
         (Value::Null, Value::Null),
     ] {
-        cluster.patch("services", "web", json!({"spec": {"trafficDistribution": distribution}}));
+        cluster.patch(
+            "services",
+            "web",
+            json!({"spec": {"trafficDistribution": distribution}}),
+        );
         cluster.settle();
-        for endpoint in cluster.list("endpointslices")[0]["endpoints"].as_array().unwrap() {
+        for endpoint in cluster.list("endpointslices")[0]["endpoints"]
+            .as_array()
+            .unwrap()
+        {
             let is_ready = endpoint["conditions"]["ready"] == true;
-            assert_eq!(endpoint["hints"], if is_ready { expected.clone() } else { Value::Null });
+            assert_eq!(
+                endpoint["hints"],
+                if is_ready {
+                    expected.clone()
+                } else {
+                    Value::Null
+                }
+            );
         }
     }
 }
@@ -105,8 +152,11 @@ fn endpoint_conditions_and_named_ports() {
         &["8080: 10.1.0.1+rs 10.1.0.2+", "9090: 10.1.0.3+rs"],
         &["8080: 10.1.0.1 | 10.1.0.2", "9090: 10.1.0.3 | "],
     );
-    let slice =
-        cluster.list("endpointslices").into_iter().find(|slice| slice["ports"][0]["port"] == 8080).unwrap();
+    let slice = cluster
+        .list("endpointslices")
+        .into_iter()
+        .find(|slice| slice["ports"][0]["port"] == 8080)
+        .unwrap();
     assert_eq!(slice["endpoints"][0]["zone"], "z");
     assert_eq!(slice["endpoints"][0]["targetRef"]["name"], "p000");
     let mut terminating = cluster.objects[&("pods".into(), Key::new("default", "p000"))].clone();
@@ -164,7 +214,8 @@ fn endpoints_are_deleted_with_their_service() {
 fn put_endpoints(cluster: &mut FakeCluster, metadata: Value, ready: &[&str], unready: &[&str]) {
     let list = |all: &[&str]| all.iter().map(|ip| json!({"ip": ip})).collect::<Vec<_>>();
     let ports = json!([{"name": "http", "port": 5432}]);
-    let subset = json!({"addresses": list(ready), "notReadyAddresses": list(unready), "ports": ports});
+    let subset =
+        json!({"addresses": list(ready), "notReadyAddresses": list(unready), "ports": ports});
     let mut endpoints = json!({"metadata": metadata, "subsets": [subset]});
     endpoints["metadata"]["name"] = json!("web");
     cluster.put("endpoints", endpoints);
@@ -181,19 +232,33 @@ fn manual_endpoints_are_mirrored() {
     let mut cluster = cluster(json!({"selector": null}));
     let metadata = json!({"labels": {"tier": "db"}, "annotations": {"note": "x", "kubectl.kubernetes.io/last-applied-configuration": "{}"}});
     put_endpoints(&mut cluster, metadata, &["192.0.2.1"], &["192.0.2.2"]);
-    check(&mut cluster, &["5432: 192.0.2.1+r 192.0.2.2+"], &["5432: 192.0.2.1 | 192.0.2.2"]);
+    check(
+        &mut cluster,
+        &["5432: 192.0.2.1+r 192.0.2.2+"],
+        &["5432: 192.0.2.1 | 192.0.2.2"],
+    );
     let copy = &cluster.list("endpointslices")[0]["metadata"];
     let labels = json!({
         "tier": "db",
         "kubernetes.io/service-name": "web",
         "endpointslice.kubernetes.io/managed-by": "endpointslicemirroring-controller.k8s.io",
     });
-    assert_eq!((&copy["labels"], &copy["annotations"]), (&labels, &json!({"note": "x"})));
+    assert_eq!(
+        (&copy["labels"], &copy["annotations"]),
+        (&labels, &json!({"note": "x"}))
+    );
     assert_eq!(copy["ownerReferences"][0]["kind"], "Endpoints");
 
     put_endpoints(&mut cluster, json!({}), &["192.0.2.3"], &[]);
-    check(&mut cluster, &["5432: 192.0.2.3+r"], &["5432: 192.0.2.3 | "]);
-    assert_eq!(cluster.list("endpointslices")[0]["metadata"]["annotations"], json!({}));
+    check(
+        &mut cluster,
+        &["5432: 192.0.2.3+r"],
+        &["5432: 192.0.2.3 | "],
+    );
+    assert_eq!(
+        cluster.list("endpointslices")[0]["metadata"]["annotations"],
+        json!({})
+    );
 
     cluster.remove("services", &Key::new("default", "web"));
     cluster.settle();
@@ -215,12 +280,20 @@ fn excluded_endpoints_are_not_mirrored() {
 #[test]
 fn at_most_1000_addresses_per_subset_are_mirrored() {
     let mut cluster = cluster(json!({"selector": null}));
-    let all: Vec<String> =
-        (0..1001).map(|number| format!("10.2.{}.{}", number / 250, number % 250 + 1)).collect();
-    put_endpoints(&mut cluster, json!({}), &all.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
+    let all: Vec<String> = (0..1001)
+        .map(|number| format!("10.2.{}.{}", number / 250, number % 250 + 1))
+        .collect();
+    put_endpoints(
+        &mut cluster,
+        json!({}),
+        &all.iter().map(String::as_str).collect::<Vec<_>>(),
+        &[],
+    );
     cluster.settle();
-    let sizes =
-        cluster.list("endpointslices").into_iter().map(|slice| slice["endpoints"].as_array().unwrap().len());
+    let sizes = cluster
+        .list("endpointslices")
+        .into_iter()
+        .map(|slice| slice["endpoints"].as_array().unwrap().len());
     assert_eq!(sizes.sum::<usize>(), 1000);
 }
 
@@ -229,7 +302,11 @@ fn changed_selector_replaces_slices() {
     let mut cluster = cluster(json!({"selector": null}));
     pod(&mut cluster, 0, true, 8080);
     put_endpoints(&mut cluster, json!({}), &["192.0.2.1"], &[]);
-    check(&mut cluster, &["5432: 192.0.2.1+r"], &["5432: 192.0.2.1 | "]);
+    check(
+        &mut cluster,
+        &["5432: 192.0.2.1+r"],
+        &["5432: 192.0.2.1 | "],
+    );
     set_selector(&mut cluster, json!({"app": "web"}));
     check(&mut cluster, &["8080: 10.1.0.1+rs"], &["8080: 10.1.0.1 | "]);
     set_selector(&mut cluster, Value::Null);
@@ -243,8 +320,16 @@ fn changed_selector_replaces_slices() {
 fn each_family_has_its_slices_and_endpoints_have_the_primary_one() {
     let mut cluster = cluster(json!({"ipFamilies": ["IPv6", "IPv4"]}));
     pod(&mut cluster, 0, true, 8080);
-    cluster.patch("pods", "p000", json!({"status": {"podIPs": [{"ip": "10.1.0.1"}, {"ip": "fd01::1"}]}}));
-    check(&mut cluster, &["8080: 10.1.0.1+rs", "8080: fd01::1+rs"], &["8080: fd01::1 | "]);
+    cluster.patch(
+        "pods",
+        "p000",
+        json!({"status": {"podIPs": [{"ip": "10.1.0.1"}, {"ip": "fd01::1"}]}}),
+    );
+    check(
+        &mut cluster,
+        &["8080: 10.1.0.1+rs", "8080: fd01::1+rs"],
+        &["8080: fd01::1 | "],
+    );
     cluster.patch("services", "web", json!({"spec": {"ipFamilies": ["IPv6"]}}));
     check(&mut cluster, &["8080: fd01::1+rs"], &["8080: fd01::1 | "]);
 }
@@ -257,12 +342,17 @@ fn slices_of_an_app_show_that_its_workloads_are_scaled_to_zero() {
     };
     for plural in ["deployments", "statefulsets"] {
         let mut cluster = cluster(json!({}));
-        cluster.patch("services", "web", json!({"metadata": {"labels": {APP_LABEL: "shop"}}}));
+        cluster.patch(
+            "services",
+            "web",
+            json!({"metadata": {"labels": {APP_LABEL: "shop"}}}),
+        );
         assert!(!is_stopped(&mut cluster));
 
         let labels = json!({"app": "web"});
         let template = json!({"metadata": {"labels": labels}});
-        let spec = json!({"replicas": 0, "selector": {"matchLabels": labels}, "template": template});
+        let spec =
+            json!({"replicas": 0, "selector": {"matchLabels": labels}, "template": template});
         cluster.put(plural, json!({"metadata": {"name": "web"}, "spec": spec}));
         assert!(is_stopped(&mut cluster));
 

@@ -20,7 +20,9 @@ use crate::framework::write::RestMapping;
 const RETRY_SECONDS: i64 = 60;
 
 pub(super) fn reconcile(cache: &Cache, key: &Key, cx: &Context) -> Plan {
-    let claims = cache.referring_to::<PersistentVolume>(key).filter_map(|volume| claim_key(volume));
+    let claims = cache
+        .referring_to::<PersistentVolume>(key)
+        .filter_map(|volume| claim_key(volume));
     let pods = claims.flat_map(|claim| cache.referring_to::<Pod>(&claim));
     let mut needs: Vec<Need> = pods.flat_map(|pod| needs_of(*cache, pod)).collect();
     needs.retain(|need| unique_name(need.volume).as_deref() == Some(&*key.name));
@@ -28,11 +30,19 @@ pub(super) fn reconcile(cache: &Cache, key: &Key, cx: &Context) -> Plan {
 
     let mut plan = Plan::default();
     let mut creations = BTreeMap::new();
-    for need in needs.iter().filter(|need| cache.named::<Node>("", need.node).is_some()) {
-        if let Some(attachment) = cache.named::<VolumeAttachment>("", &need.attachment_on(need.node)) {
-            let error =
-                attachment.status.as_ref().and_then(|status| status.attach_error.as_ref()?.message.as_ref());
-            plan.events.extend(error.map(|error| failure(need, "AttachVolume.Attach failed", error)));
+    for need in needs
+        .iter()
+        .filter(|need| cache.named::<Node>("", need.node).is_some())
+    {
+        if let Some(attachment) =
+            cache.named::<VolumeAttachment>("", &need.attachment_on(need.node))
+        {
+            let error = attachment
+                .status
+                .as_ref()
+                .and_then(|status| status.attach_error.as_ref()?.message.as_ref());
+            plan.events
+                .extend(error.map(|error| failure(need, "AttachVolume.Attach failed", error)));
             continue;
         }
         if !allows_several_nodes(need.volume) {
@@ -41,11 +51,18 @@ pub(super) fn reconcile(cache: &Cache, key: &Key, cx: &Context) -> Plan {
             let Some(LiveReadResult::Listed(listed)) = cx.live_reads.get(&list) else {
                 return Plan::with_live_reads(vec![list]);
             };
-            let existing = listed.iter().filter_map(|meta| meta.name.as_deref()).collect();
+            let existing = listed
+                .iter()
+                .filter_map(|meta| meta.name.as_deref())
+                .collect();
             let mut nodes = attached_nodes(cache, need, &existing);
             nodes.extend(creations.keys());
             if nodes.iter().any(|node| *node != need.node) {
-                plan.events.push(failure(need, "Waiting for detach", &describe_users(need, &needs, &nodes)));
+                plan.events.push(failure(
+                    need,
+                    "Waiting for detach",
+                    &describe_users(need, &needs, &nodes),
+                ));
                 plan.requeue_at(after(cx.now, RETRY_SECONDS));
                 continue;
             }
@@ -57,13 +74,25 @@ pub(super) fn reconcile(cache: &Cache, key: &Key, cx: &Context) -> Plan {
 }
 
 fn allows_several_nodes(volume: &PersistentVolume) -> bool {
-    volume_access_modes(volume).iter().any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
+    volume_access_modes(volume)
+        .iter()
+        .any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
 }
 
 /// Returns the nodes to which a volume is or may be attached, given the names of all existing attachments.
-fn attached_nodes<'a>(cache: &Cache<'a>, need: &Need, existing: &BTreeSet<&str>) -> BTreeSet<&'a str> {
-    let mut nodes: BTreeSet<&str> = cache.all::<VolumeAttachment>().map(|it| &*it.spec.node_name).collect();
-    if existing.iter().any(|name| cache.named::<VolumeAttachment>("", name).is_none()) {
+fn attached_nodes<'a>(
+    cache: &Cache<'a>,
+    need: &Need,
+    existing: &BTreeSet<&str>,
+) -> BTreeSet<&'a str> {
+    let mut nodes: BTreeSet<&str> = cache
+        .all::<VolumeAttachment>()
+        .map(|it| &*it.spec.node_name)
+        .collect();
+    if existing
+        .iter()
+        .any(|name| cache.named::<VolumeAttachment>("", name).is_none())
+    {
         nodes.extend(cache.all::<Node>().map(|node| node.name()));
     }
     nodes.retain(|node| existing.contains(&*need.attachment_on(node)));
@@ -75,14 +104,21 @@ fn create_attachment(need: &Need) -> PlannedWrite {
         "metadata": {"name": need.attachment_on(need.node)},
         "spec": {"attacher": need.driver, "nodeName": need.node, "source": {"persistentVolumeName": need.volume.name()}},
     });
-    create::<VolumeAttachment>(None, object).on_failure(failure(need, "AttachVolume.Attach failed", ""))
+    create::<VolumeAttachment>(None, object).on_failure(failure(
+        need,
+        "AttachVolume.Attach failed",
+        "",
+    ))
 }
 
 /// Says which pods use a volume on other nodes. Pods of other namespaces are not named.
 fn describe_users(waiting: &Need, needs: &[Need], nodes: &BTreeSet<&str>) -> String {
-    let users = needs.iter().filter(|need| need.node != waiting.node && nodes.contains(need.node));
-    let (own, foreign): (Vec<&Pod>, Vec<&Pod>) =
-        users.map(|need| need.pod).partition(|pod| pod.namespace() == waiting.pod.namespace());
+    let users = needs
+        .iter()
+        .filter(|need| need.node != waiting.node && nodes.contains(need.node));
+    let (own, foreign): (Vec<&Pod>, Vec<&Pod>) = users
+        .map(|need| need.pod)
+        .partition(|pod| pod.namespace() == waiting.pod.namespace());
     match (own.into_iter().map(|it| it.name()).collect::<Vec<_>>().join(", "), foreign.len()) {
         (names, _) if !names.is_empty() => format!("Volume is already used by pod(s) {names}"),
         (_, 0) => "Volume is already exclusively attached to one node, waiting on detach before it can be attached to another node".to_owned(),

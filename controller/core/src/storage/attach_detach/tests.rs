@@ -12,7 +12,10 @@ const UNIQUE_NAME: &str = "kubernetes.io/csi/d^h";
 fn cluster(access_mode: &str) -> FakeCluster {
     let mut cluster = FakeCluster::new(1, &[AttachDetachController::NAME]);
     for node in ["a", "b"] {
-        cluster.put("nodes", json!({"metadata": {"name": node}, "status": ready("True")}));
+        cluster.put(
+            "nodes",
+            json!({"metadata": {"name": node}, "status": ready("True")}),
+        );
     }
     bind(&mut cluster, "data", "v", access_mode);
     cluster
@@ -20,10 +23,16 @@ fn cluster(access_mode: &str) -> FakeCluster {
 
 fn bind(cluster: &mut FakeCluster, claim: &str, volume: &str, access_mode: &str) {
     let metadata = json!({"name": claim, "uid": claim, "annotations": {BIND_COMPLETED: "yes"}});
-    cluster.put("persistentvolumeclaims", json!({"metadata": metadata, "spec": {"volumeName": volume}}));
+    cluster.put(
+        "persistentvolumeclaims",
+        json!({"metadata": metadata, "spec": {"volumeName": volume}}),
+    );
     let spec = json!({"accessModes": [access_mode], "csi": {"driver": "d", "volumeHandle": "h"},
         "claimRef": {"namespace": "default", "name": claim, "uid": claim}});
-    cluster.put("persistentvolumes", json!({"metadata": {"name": volume}, "spec": spec}));
+    cluster.put(
+        "persistentvolumes",
+        json!({"metadata": {"name": volume}, "spec": spec}),
+    );
 }
 
 fn ready(status: &str) -> Value {
@@ -33,20 +42,32 @@ fn ready(status: &str) -> Value {
 /// Creates a pod that is named after its node.
 fn pod(cluster: &mut FakeCluster, node: &str, claim: &str) {
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
-    cluster.put("pods", json!({"metadata": {"name": node}, "spec": {"nodeName": node, "volumes": volumes}}));
+    cluster.put(
+        "pods",
+        json!({"metadata": {"name": node}, "spec": {"nodeName": node, "volumes": volumes}}),
+    );
 }
 
 /// Settles, and checks the nodes that have an attachment. A `+` marks those that list the volume as attached.
 #[track_caller]
 fn check(cluster: &mut FakeCluster, expected: &str) {
     cluster.settle();
-    let mut nodes: Vec<String> =
-        cluster.list(ATTACHMENTS).iter().map(|it| text(&it["spec"]["nodeName"])).collect();
+    let mut nodes: Vec<String> = cluster
+        .list(ATTACHMENTS)
+        .iter()
+        .map(|it| text(&it["spec"]["nodeName"]))
+        .collect();
     nodes.sort();
-    for node in
-        cluster.list("nodes").iter().filter(|it| it["status"]["volumesAttached"][0]["name"] == UNIQUE_NAME)
+    for node in cluster
+        .list("nodes")
+        .iter()
+        .filter(|it| it["status"]["volumesAttached"][0]["name"] == UNIQUE_NAME)
     {
-        nodes.iter_mut().find(|name| node["metadata"]["name"] == **name).expect("an attachment").push('+');
+        nodes
+            .iter_mut()
+            .find(|name| node["metadata"]["name"] == **name)
+            .expect("an attachment")
+            .push('+');
     }
     assert_eq!(nodes.join(" "), expected);
 }
@@ -56,12 +77,24 @@ fn moving_pod() -> FakeCluster {
     let mut cluster = cluster("ReadWriteOnce");
     pod(&mut cluster, "a", "data");
     check(&mut cluster, "a");
-    cluster.patch(ATTACHMENTS, &attachment_name("h", "d", "a"), json!({"status": {"attached": true}}));
-    cluster.patch("nodes", "a", json!({"status": {"volumesInUse": [UNIQUE_NAME]}}));
+    cluster.patch(
+        ATTACHMENTS,
+        &attachment_name("h", "d", "a"),
+        json!({"status": {"attached": true}}),
+    );
+    cluster.patch(
+        "nodes",
+        "a",
+        json!({"status": {"volumesInUse": [UNIQUE_NAME]}}),
+    );
     pod(&mut cluster, "b", "data");
     check(&mut cluster, "a+");
     let event = "FailedAttachVolume: Waiting for detach for volume \"v\": Volume is already used by pod(s) a";
-    assert!(cluster.events.iter().any(|each| each == event), "{:?}", cluster.events);
+    assert!(
+        cluster.events.iter().any(|each| each == event),
+        "{:?}",
+        cluster.events
+    );
     cluster.remove("pods", &Key::new("default", "a"));
     check(&mut cluster, "a+");
     cluster
@@ -102,8 +135,15 @@ fn volume_is_taken_from_a_node_that_is_out_of_service() {
 #[test]
 fn volume_stays_if_only_the_cache_says_that_it_is_unmounted() {
     let mut cluster = moving_pod();
-    cluster.patch("nodes", "a", json!({"status": {"volumesInUse": null, "volumesAttached": null}}));
-    let node = cluster.objects.get_mut(&("nodes".into(), Key::cluster("a"))).unwrap();
+    cluster.patch(
+        "nodes",
+        "a",
+        json!({"status": {"volumesInUse": null, "volumesAttached": null}}),
+    );
+    let node = cluster
+        .objects
+        .get_mut(&("nodes".into(), Key::cluster("a")))
+        .unwrap();
     node["status"]["volumesInUse"] = json!([UNIQUE_NAME]);
     check(&mut cluster, "a");
 }
@@ -113,7 +153,9 @@ fn attachment_that_the_cache_lacks_blocks_another_node() {
     let mut cluster = cluster("ReadWriteOnce");
     let name = attachment_name("h", "d", "a");
     let attachment = json!({"metadata": {"name": name}, "spec": {"nodeName": "a"}});
-    cluster.objects.insert((ATTACHMENTS.into(), Key::cluster(name)), attachment);
+    cluster
+        .objects
+        .insert((ATTACHMENTS.into(), Key::cluster(name)), attachment);
     pod(&mut cluster, "b", "data");
     check(&mut cluster, "a");
 }
@@ -133,11 +175,17 @@ fn access_mode_decides_about_a_second_node_even_with_two_volumes_for_one_handle(
 fn nothing_is_attached_for_a_foreign_volume_or_if_the_driver_does_not_need_it() {
     let mut cluster = cluster("ReadWriteMany");
     let metadata = json!({"name": "foreign", "annotations": {BIND_COMPLETED: "yes"}});
-    cluster.put("persistentvolumeclaims", json!({"metadata": metadata, "spec": {"volumeName": "v"}}));
+    cluster.put(
+        "persistentvolumeclaims",
+        json!({"metadata": metadata, "spec": {"volumeName": "v"}}),
+    );
     pod(&mut cluster, "a", "data");
     pod(&mut cluster, "b", "foreign");
     check(&mut cluster, "a");
-    cluster.put("csidrivers", json!({"metadata": {"name": "d"}, "spec": {"attachRequired": false}}));
+    cluster.put(
+        "csidrivers",
+        json!({"metadata": {"name": "d"}, "spec": {"attachRequired": false}}),
+    );
     check(&mut cluster, "");
 }
 
@@ -145,8 +193,16 @@ fn nothing_is_attached_for_a_foreign_volume_or_if_the_driver_does_not_need_it() 
 fn attachment_is_not_used_again_after_its_deletion_has_timed_out() {
     let mut cluster = moving_pod();
     cluster.remove("pods", &Key::new("default", "b"));
-    cluster.patch("nodes", "a", json!({"status": {"volumesInUse": null, "volumesAttached": null}}));
-    assert!(!cluster.plan::<AttachDetachController>(&Key::new(NODE_KEYS, "a")).is_empty());
+    cluster.patch(
+        "nodes",
+        "a",
+        json!({"status": {"volumesInUse": null, "volumesAttached": null}}),
+    );
+    assert!(
+        !cluster
+            .plan::<AttachDetachController>(&Key::new(NODE_KEYS, "a"))
+            .is_empty()
+    );
     pod(&mut cluster, "a", "data");
     check(&mut cluster, "a");
 }

@@ -21,7 +21,9 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
     if !is_released {
         return;
     }
-    if storage::reclaim_policy(volume) != "Delete" || (work.node.is_none() && volume.is_terminating()) {
+    if storage::reclaim_policy(volume) != "Delete"
+        || (work.node.is_none() && volume.is_terminating())
+    {
         return remove_finalizer(volume, work);
     }
     // The node would find no file, and then promote its replica.
@@ -30,15 +32,22 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
     }
     let why = match work.request(volume.name(), Request::Delete) {
         Some(Ok(())) if volume.is_terminating() => return remove_finalizer(volume, work),
-        Some(Ok(())) => return work.writes.push(delete::<PersistentVolume>(&volume.metadata)),
+        Some(Ok(())) => {
+            return work
+                .writes
+                .push(delete::<PersistentVolume>(&volume.metadata));
+        }
         Some(Err(failure)) => failure.to_string(),
         None if work.node.is_none() => {
-            "the node does not exist; if it will not return, delete this PersistentVolume".to_owned()
+            "the node does not exist; if it will not return, delete this PersistentVolume"
+                .to_owned()
         }
         None => return,
     };
     let message = format!("cannot delete the volume on node {}: {why}", work.name);
-    work.plan.events.push(EventInfo::warning(volume, "VolumeFailedDelete", message));
+    work.plan
+        .events
+        .push(EventInfo::warning(volume, "VolumeFailedDelete", message));
 }
 
 /// Lets the deletion of a PersistentVolume finish, if it has begun.

@@ -6,7 +6,8 @@ use api_typed::local_volume::Request;
 use api_typed::object::Object as _;
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{
-    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimStatus,
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition,
+    PersistentVolumeClaimStatus,
 };
 use serde_json::json;
 
@@ -31,8 +32,11 @@ const RESIZING: Progress = Progress {
     message: "Waiting for the node to allocate the space",
     reason: "Resizing",
 };
-const FAILED: Progress =
-    Progress { condition: "ControllerResizeError", reason: "VolumeResizeFailed", ..RESIZING };
+const FAILED: Progress = Progress {
+    condition: "ControllerResizeError",
+    reason: "VolumeResizeFailed",
+    ..RESIZING
+};
 const PENDING: Progress = Progress {
     status: "NodeResizePending",
     condition: "FileSystemResizePending",
@@ -41,15 +45,26 @@ const PENDING: Progress = Progress {
 };
 
 /// Plans the next step if a claim requests more than it has.
-pub(super) fn expand(volume: &PersistentVolume, claim: &PersistentVolumeClaim, work: &mut NodeWork) {
-    let Some(status) = claim.status.as_ref().filter(|_| storage::claim_phase(claim) == "Bound") else {
+pub(super) fn expand(
+    volume: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+    work: &mut NodeWork,
+) {
+    let Some(status) = claim
+        .status
+        .as_ref()
+        .filter(|_| storage::claim_phase(claim) == "Bound")
+    else {
         return;
     };
     let bytes = size_for(claim);
     let capacity = storage::capacity_bytes(volume).unsigned_abs();
     if bytes <= capacity {
-        let is_passed_to_node = resize_status(status).is_some_and(|status| status.starts_with("Node"));
-        if storage::storage_bytes(status.capacity.as_ref()).unsigned_abs() < capacity && !is_passed_to_node {
+        let is_passed_to_node =
+            resize_status(status).is_some_and(|status| status.starts_with("Node"));
+        if storage::storage_bytes(status.capacity.as_ref()).unsigned_abs() < capacity
+            && !is_passed_to_node
+        {
             report(claim, status, capacity, &PENDING, work);
         }
         return;
@@ -58,17 +73,35 @@ pub(super) fn expand(volume: &PersistentVolume, claim: &PersistentVolumeClaim, w
         None => report(claim, status, bytes, &RESIZING, work),
         Some(Err(why)) => {
             let message = format!("cannot expand the volume on node {}: {why}", work.name);
-            report(claim, status, bytes, &Progress { message: &message, ..FAILED }, work);
+            report(
+                claim,
+                status,
+                bytes,
+                &Progress {
+                    message: &message,
+                    ..FAILED
+                },
+                work,
+            );
         }
         Some(Ok(())) => {
             let body = json!({"spec": {"capacity": storage_list(bytes)}});
-            work.writes.push(merge_patch_at_revision::<PersistentVolume>(&volume.metadata, None, body));
+            work.writes
+                .push(merge_patch_at_revision::<PersistentVolume>(
+                    &volume.metadata,
+                    None,
+                    body,
+                ));
         }
     }
 }
 
 fn resize_status(status: &PersistentVolumeClaimStatus) -> Option<&str> {
-    status.allocated_resource_statuses.as_ref()?.get("storage").map(String::as_str)
+    status
+        .allocated_resource_statuses
+        .as_ref()?
+        .get("storage")
+        .map(String::as_str)
 }
 
 /// Updates the status of a claim that is expanded to `bytes`, unless it shows this progress already.

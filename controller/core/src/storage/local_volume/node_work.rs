@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::quantity::{Quantity, QuantityFormat};
 use api_typed::json::FromJson;
 use api_typed::local_volume::{
-    NodeFailure, NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, SnapshotRequest, encode, node_of,
+    NodeFailure, NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, SnapshotRequest, encode,
+    node_of,
 };
 use api_typed::object::Object as _;
 use api_typed::replication::Record;
@@ -17,7 +18,9 @@ use serde_json::{Map, Value, json};
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::Context;
-use crate::framework::plan::{LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::plan::{
+    LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision,
+};
 use crate::framework::write::ObjectRef;
 
 /// Finalizer that keeps a PersistentVolume until its file is deleted.
@@ -47,12 +50,18 @@ pub(super) struct NodeWork<'a> {
 
 /// Returns the size of the volume for a claim: its request, rounded up to whole MiB.
 pub(super) fn size_for(claim: &PersistentVolumeClaim) -> u64 {
-    storage::requested_bytes(claim).unsigned_abs().next_multiple_of(MIB).max(MIN_BYTES)
+    storage::requested_bytes(claim)
+        .unsigned_abs()
+        .next_multiple_of(MIB)
+        .max(MIN_BYTES)
 }
 
 /// Returns a list of resources with this size as `storage`.
 pub(super) fn storage_list(bytes: u64) -> Value {
-    let quantity = Quantity::from_value(bytes.try_into().unwrap_or(i64::MAX), QuantityFormat::BinarySi);
+    let quantity = Quantity::from_value(
+        bytes.try_into().unwrap_or(i64::MAX),
+        QuantityFormat::BinarySi,
+    );
     json!({"storage": quantity.to_string()})
 }
 
@@ -82,15 +91,22 @@ impl<'a> NodeWork<'a> {
 
     /// Returns the requests for snapshots that the Node has.
     pub fn requested_snapshots(&self) -> impl Iterator<Item = &SnapshotRequest> {
-        self.stored.requests.values().filter_map(|request| match request {
-            Request::Snapshot(request) => Some(request),
-            _ => None,
-        })
+        self.stored
+            .requests
+            .values()
+            .filter_map(|request| match request {
+                Request::Snapshot(request) => Some(request),
+                _ => None,
+            })
     }
 
     /// Returns the time in the response for a snapshot.
     pub fn response_time(&self, snapshot: &str) -> Timestamp {
-        self.stored.responses.get(snapshot).and_then(|response| response.time).unwrap_or(self.now)
+        self.stored
+            .responses
+            .get(snapshot)
+            .and_then(|response| response.time)
+            .unwrap_or(self.now)
     }
 
     /// Returns the plan. It also removes the requests that were not made again.
@@ -101,15 +117,23 @@ impl<'a> NodeWork<'a> {
         }
         let mut annotations = Map::new();
         let Self { stored, wanted, .. } = &self;
-        let volumes: BTreeSet<&String> =
-            stored.requests.keys().chain(stored.responses.keys()).chain(wanted.keys()).collect();
+        let volumes: BTreeSet<&String> = stored
+            .requests
+            .keys()
+            .chain(stored.responses.keys())
+            .chain(wanted.keys())
+            .collect();
         let is_new = |volume: &&String| !stored.requests.contains_key(*volume);
         let mut count = stored.requests.len();
         let mut postponed = BTreeSet::new();
         for volume in wanted.keys().filter(is_new) {
             // An expansion that does not fit keeps its request. These must leave room for creation and deletion.
             let is_expansion = matches!(wanted.get(volume), Some(Request::Expand { .. }));
-            let limit = if is_expansion { MAX_REQUESTS / 2 } else { MAX_REQUESTS };
+            let limit = if is_expansion {
+                MAX_REQUESTS / 2
+            } else {
+                MAX_REQUESTS
+            };
             if count < limit {
                 count += 1;
             } else {
@@ -119,11 +143,17 @@ impl<'a> NodeWork<'a> {
         for &volume in volumes.difference(&postponed) {
             let request = wanted.get(volume);
             if request.is_none() || request != stored.requests.get(volume) {
-                annotations.insert(format!("{REQUEST_PREFIX}{volume}"), request.map_or(Value::Null, encode));
+                annotations.insert(
+                    format!("{REQUEST_PREFIX}{volume}"),
+                    request.map_or(Value::Null, encode),
+                );
                 annotations.insert(format!("{RESPONSE_PREFIX}{volume}"), Value::Null);
             }
         }
-        let mut plan = Plan { has_next_stage: !self.writes.is_empty(), ..self.plan };
+        let mut plan = Plan {
+            has_next_stage: !self.writes.is_empty(),
+            ..self.plan
+        };
         plan.push_parallel(self.writes);
         // It does not depend on the other writes: a request is only removed after their results are in the cache.
         if let Some(node) = self.node.filter(|_| !annotations.is_empty()) {
@@ -139,13 +169,16 @@ impl<'a> NodeWork<'a> {
         // After a takeover, the file of the previous primary may have the only copy of the last writes.
         let is_here = |volume: &PersistentVolume| {
             node_of(volume) == Some(self.name)
-                || Record::of(volume).is_some_and(|record| record.nodes().any(|node| node == self.name))
+                || Record::of(volume)
+                    .is_some_and(|record| record.nodes().any(|node| node == self.name))
         };
         let mut live_reads = Vec::new();
         for (volume, request) in &self.stored.requests {
             let key = Key::cluster(volume.as_str());
             if self.wanted.contains_key(volume)
-                || cache.get::<PersistentVolume>(&key).is_some_and(|it| is_here(it))
+                || cache
+                    .get::<PersistentVolume>(&key)
+                    .is_some_and(|it| is_here(it))
             {
                 continue;
             }
@@ -177,7 +210,11 @@ impl<'a> NodeWork<'a> {
                         self.wanted.insert(volume.clone(), request.clone());
                         continue;
                     }
-                    content.handle() != Some(Handle { node: self.name, file: volume })
+                    content.handle()
+                        != Some(Handle {
+                            node: self.name,
+                            file: volume,
+                        })
                 }
                 _ => {
                     live_reads.push(read);

@@ -2,8 +2,8 @@
 
 use api::component::storage::{PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER};
 use api_typed::local_volume::{
-    ALLOCATION, ALLOCATION_FULL, DRIVER, PLACEMENT, Placement, Request, check_claim, check_class, encode,
-    has_full_allocation, node_of, set_node,
+    ALLOCATION, ALLOCATION_FULL, DRIVER, PLACEMENT, Placement, Request, check_claim, check_class,
+    encode, has_full_allocation, node_of, set_node,
 };
 use api_typed::object::Object as _;
 use api_typed::snapshot::{VolumeSnapshot, source_snapshot};
@@ -56,7 +56,10 @@ pub(super) fn failure(claim: &PersistentVolumeClaim, why: String) -> EventInfo {
 /// Plans the next step for a waiting claim whose selected node is that of `work`.
 pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut NodeWork) {
     let name = format!("pvc-{}", claim.uid());
-    if cache.get::<PersistentVolume>(&Key::cluster(name.as_str())).is_some() {
+    if cache
+        .get::<PersistentVolume>(&Key::cluster(name.as_str()))
+        .is_some()
+    {
         return;
     }
     let Inputs { class, source } = match check(cache, claim) {
@@ -64,67 +67,119 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
         Err(why) => return reschedule(claim, work, None, why),
     };
     let Some(node) = work.node else {
-        return reschedule(claim, work, None, format!("node {} does not exist", work.name));
+        return reschedule(
+            claim,
+            work,
+            None,
+            format!("node {} does not exist", work.name),
+        );
     };
     let source = match source {
         DataSource::Empty => None,
         DataSource::Pending(why) => return work.plan.events.push(failure(claim, why)),
         DataSource::File { node: required, .. } if required != work.name => {
-            let why = format!("a copy can only be made on node {required}, which has the data source");
+            let why =
+                format!("a copy can only be made on node {required}, which has the data source");
             return reschedule(claim, work, Some(required), why);
         }
         DataSource::File { name, .. } => Some(name.to_owned()),
     };
     let block = storage::requests_block(claim);
     let full = has_full_allocation(class.parameters.as_ref());
-    match work.request(&name, Request::Create { bytes: size_for(claim), block, source, full }) {
+    match work.request(
+        &name,
+        Request::Create {
+            bytes: size_for(claim),
+            block,
+            source,
+            full,
+        },
+    ) {
         None => {}
-        Some(Err(why)) => {
-            reschedule(claim, work, None, format!("cannot create the volume on node {}: {why}", work.name))
-        }
+        Some(Err(why)) => reschedule(
+            claim,
+            work,
+            None,
+            format!("cannot create the volume on node {}: {why}", work.name),
+        ),
         Some(Ok(())) => {
             let mut message = format!("Successfully provisioned volume {name}");
-            if storage::claim_access_modes(claim).iter().any(|mode| mode.ends_with("Many")) {
-                message = format!("{message}; it is local, so all its pods run on node {}", work.name);
+            if storage::claim_access_modes(claim)
+                .iter()
+                .any(|mode| mode.ends_with("Many"))
+            {
+                message = format!(
+                    "{message}; it is local, so all its pods run on node {}",
+                    work.name
+                );
             }
-            let write = create::<PersistentVolume>(None, volume_document(&name, claim, class, node))
-                .on_success(EventInfo::normal(claim, "ProvisioningSucceeded", message))
-                .on_failure(failure(claim, "cannot create the PersistentVolume".to_owned()));
+            let write =
+                create::<PersistentVolume>(None, volume_document(&name, claim, class, node))
+                    .on_success(EventInfo::normal(claim, "ProvisioningSucceeded", message))
+                    .on_failure(failure(
+                        claim,
+                        "cannot create the PersistentVolume".to_owned(),
+                    ));
             work.writes.push(write);
         }
     }
 }
 
 /// Makes the scheduler select another node: the `required` one, or else any that has not failed yet.
-fn reschedule(claim: &PersistentVolumeClaim, work: &mut NodeWork, required: Option<&str>, why: String) {
+fn reschedule(
+    claim: &PersistentVolumeClaim,
+    work: &mut NodeWork,
+    required: Option<&str>,
+    why: String,
+) {
     let mut placement = Placement::of(claim).unwrap_or_default();
     placement.failed.insert(work.name.to_owned());
     placement.required = required.map(str::to_owned).or(placement.required);
     placement.until = after(work.now, RETRY_SECONDS);
-    let body = json!({"metadata": {"annotations": {SELECTED_NODE: null, PLACEMENT: encode(&placement)}}});
+    let body =
+        json!({"metadata": {"annotations": {SELECTED_NODE: null, PLACEMENT: encode(&placement)}}});
     let write = merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body);
     work.writes.push(write.on_success(failure(claim, why)));
 }
 
 /// Checks that a claim and its class ask only for what local volumes can do. The error is the message of an event.
-pub(super) fn check<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<Inputs<'a>, String> {
+pub(super) fn check<'a>(
+    cache: &Cache<'a>,
+    claim: &PersistentVolumeClaim,
+) -> Result<Inputs<'a>, String> {
     let name = storage::claim_class(claim).unwrap_or_default();
     let class = storage::find_class(name, cache.all::<StorageClass>().map(AsRef::as_ref))
         .filter(|class| class.provisioner == DRIVER);
-    let class =
-        class.ok_or_else(|| format!("there is no StorageClass {name:?} with the provisioner {DRIVER}"))?;
-    check_class(class).and_then(|()| check_claim(claim)).map_err(|error| error.to_string())?;
-    Ok(Inputs { class, source: data_source(cache, claim)? })
+    let class = class.ok_or_else(|| {
+        format!("there is no StorageClass {name:?} with the provisioner {DRIVER}")
+    })?;
+    check_class(class)
+        .and_then(|()| check_claim(claim))
+        .map_err(|error| error.to_string())?;
+    Ok(Inputs {
+        class,
+        source: data_source(cache, claim)?,
+    })
 }
 
 /// Returns what a claim wants a copy of.
-fn data_source<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<DataSource<'a>, String> {
-    let Some(spec) = &claim.spec else { return Ok(DataSource::Empty) };
+fn data_source<'a>(
+    cache: &Cache<'a>,
+    claim: &PersistentVolumeClaim,
+) -> Result<DataSource<'a>, String> {
+    let Some(spec) = &claim.spec else {
+        return Ok(DataSource::Empty);
+    };
     if let Some(snapshot) = source_snapshot(claim) {
         return snapshot_source(cache, claim, &snapshot);
     }
     let (group, kind, namespace, name) = match (&spec.data_source_ref, &spec.data_source) {
-        (Some(source), _) => (&source.api_group, &source.kind, source.namespace.as_deref(), &source.name),
+        (Some(source), _) => (
+            &source.api_group,
+            &source.kind,
+            source.namespace.as_deref(),
+            &source.name,
+        ),
         (None, Some(source)) => (&source.api_group, &source.kind, None, &source.name),
         (None, None) => return Ok(DataSource::Empty),
     };
@@ -136,10 +191,12 @@ fn data_source<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<D
             "cannot copy {kind} {name:?}: the data source must be a claim or a VolumeSnapshot in the same namespace"
         ));
     }
-    let bound = cache.named::<PersistentVolumeClaim>(claim.namespace(), name).and_then(|source| {
-        let volume = volume_of(cache, source)?;
-        Some((source, volume, node_of(volume)?))
-    });
+    let bound = cache
+        .named::<PersistentVolumeClaim>(claim.namespace(), name)
+        .and_then(|source| {
+            let volume = volume_of(cache, source)?;
+            Some((source, volume, node_of(volume)?))
+        });
     let (source, volume, node) =
         bound.ok_or_else(|| format!("data source {name:?} is not bound to a local volume"))?;
     check_source(
@@ -148,7 +205,10 @@ fn data_source<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<D
         storage::requests_block(source),
         storage::capacity_bytes(volume).unsigned_abs(),
     )?;
-    Ok(DataSource::File { node, name: volume.name() })
+    Ok(DataSource::File {
+        node,
+        name: volume.name(),
+    })
 }
 
 fn snapshot_source<'a>(
@@ -157,13 +217,22 @@ fn snapshot_source<'a>(
     key: &Key,
 ) -> Result<DataSource<'a>, String> {
     let name = &*key.name;
-    let pending = |why: &str| Ok(DataSource::Pending(format!("VolumeSnapshot {name:?} {why}")));
-    let Some(snapshot) = cache.get::<VolumeSnapshot>(key) else { return pending("does not exist") };
-    let Some((content, handle)) = bound_content(snapshot, cache).and_then(|it| Some((it, it.handle()?)))
+    let pending = |why: &str| {
+        Ok(DataSource::Pending(format!(
+            "VolumeSnapshot {name:?} {why}"
+        )))
+    };
+    let Some(snapshot) = cache.get::<VolumeSnapshot>(key) else {
+        return pending("does not exist");
+    };
+    let Some((content, handle)) =
+        bound_content(snapshot, cache).and_then(|it| Some((it, it.handle()?)))
     else {
         return match snapshot.status()["error"]["message"].as_str() {
             Some(error) => pending(&format!("has failed: {error}")),
-            None if snapshot.status()["readyToUse"] == true => pending("is not a snapshot of a local volume"),
+            None if snapshot.status()["readyToUse"] == true => {
+                pending("is not a snapshot of a local volume")
+            }
             None => pending("is not ready to use yet"),
         };
     };
@@ -172,12 +241,27 @@ fn snapshot_source<'a>(
         .spec
         .source_volume_mode
         .as_ref()
-        .map_or(storage::requests_block(claim), |mode| mode == storage::BLOCK_MODE);
-    check_source(claim, name, block, content.status().restore_size.unwrap_or(0))?;
-    Ok(DataSource::File { node: handle.node, name: handle.file })
+        .map_or(storage::requests_block(claim), |mode| {
+            mode == storage::BLOCK_MODE
+        });
+    check_source(
+        claim,
+        name,
+        block,
+        content.status().restore_size.unwrap_or(0),
+    )?;
+    Ok(DataSource::File {
+        node: handle.node,
+        name: handle.file,
+    })
 }
 
-fn check_source(claim: &PersistentVolumeClaim, name: &str, block: bool, bytes: u64) -> Result<(), String> {
+fn check_source(
+    claim: &PersistentVolumeClaim,
+    name: &str,
+    block: bool,
+    bytes: u64,
+) -> Result<(), String> {
     if block != storage::requests_block(claim) {
         return Err(format!("data source {name:?} has another volumeMode"));
     }
@@ -188,7 +272,12 @@ fn check_source(claim: &PersistentVolumeClaim, name: &str, block: bool, bytes: u
 }
 
 /// Returns the PersistentVolume. Nothing in it comes from the response of the node.
-fn volume_document(name: &str, claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node) -> Value {
+fn volume_document(
+    name: &str,
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    node: &Node,
+) -> Value {
     let mut source = json!({"driver": DRIVER, "volumeHandle": name});
     if !storage::requests_block(claim) {
         source["fsType"] = json!("ext4");

@@ -24,7 +24,10 @@ use crate::storage::snapshot_state::{fail_content, is_listing, is_released, patc
 const GROUP_DELAY_SECONDS: i64 = 3;
 
 /// Returns the node that has, or must take, the snapshot of a content.
-pub(super) fn node_of_content<'a>(cache: &Cache<'a>, content: &'a VolumeSnapshotContent) -> Option<&'a str> {
+pub(super) fn node_of_content<'a>(
+    cache: &Cache<'a>,
+    content: &'a VolumeSnapshotContent,
+) -> Option<&'a str> {
     if let Some(handle) = content.handle() {
         return content.is_local().then_some(handle.node);
     }
@@ -33,20 +36,26 @@ pub(super) fn node_of_content<'a>(cache: &Cache<'a>, content: &'a VolumeSnapshot
 
 /// Plans the next steps for the snapshots of a node. Returns the volumes that must be kept for a snapshot.
 pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> {
-    let mut sources: BTreeSet<String> =
-        work.requested_snapshots().map(|request| request.source.clone()).collect();
+    let mut sources: BTreeSet<String> = work
+        .requested_snapshots()
+        .map(|request| request.source.clone())
+        .collect();
     if is_listing(cache) {
         work.plan.requeue_at(after(work.now, 1));
         return sources;
     }
 
-    let mut groups: BTreeMap<&str, Vec<(&VolumeSnapshotContent, &PersistentVolume)>> = BTreeMap::new();
+    let mut groups: BTreeMap<&str, Vec<(&VolumeSnapshotContent, &PersistentVolume)>> =
+        BTreeMap::new();
     for content in cache.all::<VolumeSnapshotContent>() {
-        if node_of_content(cache, content) != Some(work.name) || !content.has_finalizer(CONTENT_FINALIZER) {
+        if node_of_content(cache, content) != Some(work.name)
+            || !content.has_finalizer(CONTENT_FINALIZER)
+        {
             continue;
         }
-        let Some(volume) =
-            content.pending_volume().and_then(|name| cache.named::<PersistentVolume>("", name))
+        let Some(volume) = content
+            .pending_volume()
+            .and_then(|name| cache.named::<PersistentVolume>("", name))
         else {
             reclaim(cache, content, work);
             continue;
@@ -54,23 +63,39 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
 
         // The volumes of a pod with several claims are collected in a group, so that their snapshots are consistent.
         sources.insert(volume.name().to_owned());
-        let requested = work.requested_snapshots().find(|request| request.content == content.name()).cloned();
+        let requested = work
+            .requested_snapshots()
+            .find(|request| request.content == content.name())
+            .cloned();
         match (requested, pod_with_other_claims(cache, volume)) {
             (Some(request), _) => take(content, volume, request, work),
             (None, Some(pod)) => groups.entry(pod.uid()).or_default().push((content, volume)),
-            (None, None) => take(content, volume, new_request(cache, content, volume, volume.name()), work),
+            (None, None) => take(
+                content,
+                volume,
+                new_request(cache, content, volume, volume.name()),
+                work,
+            ),
         }
     }
 
     // The requests of a group reach the node in one write.
     for (group, members) in groups {
-        let newest = members.iter().map(|(content, _)| content.creation_timestamp()).max();
+        let newest = members
+            .iter()
+            .map(|(content, _)| content.creation_timestamp())
+            .max();
         let due = after(newest.unwrap_or(Timestamp::MIN), GROUP_DELAY_SECONDS);
         if !work.plan.is_due(due, work.now) {
             continue;
         }
         for (content, volume) in members {
-            take(content, volume, new_request(cache, content, volume, group), work);
+            take(
+                content,
+                volume,
+                new_request(cache, content, volume, group),
+                work,
+            );
         }
     }
     sources
@@ -78,7 +103,9 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
 
 /// Returns the pod with the most claims that uses a volume, if it has more than one.
 fn pod_with_other_claims<'a>(cache: &Cache<'a>, volume: &PersistentVolume) -> Option<&'a Pod> {
-    let pods = cache.referring_to::<Pod>(&storage::claim_key(volume)?).map(AsRef::as_ref);
+    let pods = cache
+        .referring_to::<Pod>(&storage::claim_key(volume)?)
+        .map(AsRef::as_ref);
     let active = pods.filter(|pod| node_name(pod).is_some() && !is_terminal(pod));
     let counted = active.map(|pod| (storage::pod_claims(pod).count(), pod));
     counted
@@ -94,7 +121,12 @@ fn new_request(
     group: &str,
 ) -> SnapshotRequest {
     let class = content.spec.volume_snapshot_class_name.as_deref();
-    let timeout = class.and_then(|name| cache.named::<VolumeSnapshotClass>("", name)?.freeze_timeout().ok());
+    let timeout = class.and_then(|name| {
+        cache
+            .named::<VolumeSnapshotClass>("", name)?
+            .freeze_timeout()
+            .ok()
+    });
     SnapshotRequest {
         source: volume.name().to_owned(),
         block: is_block(volume),
@@ -119,9 +151,11 @@ fn take(
             fail_content(content, &format!("node {node} does not exist"), work.now)
         }
         None => return,
-        Some(Err(why)) => {
-            fail_content(content, &format!("cannot take the snapshot on node {node}: {why}"), work.now)
-        }
+        Some(Err(why)) => fail_content(
+            content,
+            &format!("cannot take the snapshot on node {node}: {why}"),
+            work.now,
+        ),
         Some(Ok(())) => patch_content_status(
             content,
             json!({
@@ -137,7 +171,9 @@ fn take(
 
 /// Deletes the file of a released content with the policy `Delete`, and then lets its deletion finish.
 fn reclaim(cache: &Cache, content: &VolumeSnapshotContent, work: &mut NodeWork) {
-    let Some(handle) = content.handle().filter(|_| content.deletes_data() && is_released(content, cache))
+    let Some(handle) = content
+        .handle()
+        .filter(|_| content.deletes_data() && is_released(content, cache))
     else {
         return;
     };
@@ -145,15 +181,23 @@ fn reclaim(cache: &Cache, content: &VolumeSnapshotContent, work: &mut NodeWork) 
     match work.request(handle.file, Request::Delete) {
         None if work.node.is_some() => {}
         None => {
-            let message = format!("node {} does not exist; delete {} there yourself", work.name, handle.file);
+            let message = format!(
+                "node {} does not exist; delete {} there yourself",
+                work.name, handle.file
+            );
             let event = EventInfo::warning(content, "SnapshotDeleteError", message);
-            work.writes
-                .extend(set_finalizer(content, CONTENT_FINALIZER, false).map(|it| it.on_success(event)));
+            work.writes.extend(
+                set_finalizer(content, CONTENT_FINALIZER, false).map(|it| it.on_success(event)),
+            );
         }
-        Some(Ok(())) => work.writes.extend(set_finalizer(content, CONTENT_FINALIZER, false)),
+        Some(Ok(())) => work
+            .writes
+            .extend(set_finalizer(content, CONTENT_FINALIZER, false)),
         Some(Err(why)) => {
             let message = format!("cannot delete the snapshot on node {}: {why}", work.name);
-            work.plan.events.push(EventInfo::warning(content, "SnapshotDeleteError", message));
+            work.plan
+                .events
+                .push(EventInfo::warning(content, "SnapshotDeleteError", message));
         }
     }
 }

@@ -30,7 +30,10 @@ impl Fixture {
         for node in ["a", "b"] {
             cluster.put("nodes", json!({"metadata": {"name": node}}));
         }
-        Self { cluster, files: BTreeMap::new() }
+        Self {
+            cluster,
+            files: BTreeMap::new(),
+        }
     }
 
     /// Returns a cluster in which the claim `data` is bound to the volume `pvc-data` on the node `a`.
@@ -52,20 +55,32 @@ impl Fixture {
     }
 
     fn select(&mut self, claim: &str, node: &str) {
-        self.cluster.patch(CLAIMS, claim, json!({"metadata": {"annotations": {SELECTED_NODE: node}}}));
+        self.cluster.patch(
+            CLAIMS,
+            claim,
+            json!({"metadata": {"annotations": {SELECTED_NODE: node}}}),
+        );
     }
 
     fn bind(&mut self, claim: &str) {
         let volume = format!("pvc-{claim}");
-        self.cluster.patch(VOLUMES, &volume, json!({"status": {"phase": "Bound"}}));
-        let status =
-            json!({"phase": "Bound", "capacity": self.cluster.get(VOLUMES, &volume)["spec"]["capacity"]});
-        self.cluster.patch(CLAIMS, claim, json!({"spec": {"volumeName": volume}, "status": status}));
+        self.cluster
+            .patch(VOLUMES, &volume, json!({"status": {"phase": "Bound"}}));
+        let status = json!({"phase": "Bound", "capacity": self.cluster.get(VOLUMES, &volume)["spec"]["capacity"]});
+        self.cluster.patch(
+            CLAIMS,
+            claim,
+            json!({"spec": {"volumeName": volume}, "status": status}),
+        );
     }
 
     fn release(&mut self, claim: &str) {
         self.cluster.delete(CLAIMS, claim);
-        self.cluster.patch(VOLUMES, &format!("pvc-{claim}"), json!({"status": {"phase": "Released"}}));
+        self.cluster.patch(
+            VOLUMES,
+            &format!("pvc-{claim}"),
+            json!({"status": {"phase": "Released"}}),
+        );
     }
 
     fn requests(&self, node: &str) -> NodeRequests {
@@ -75,8 +90,10 @@ impl Fixture {
     /// Executes the requests of a node. Without `responds`, its agent is killed before it can respond.
     fn execute(&mut self, node: &str, responds: bool) {
         let stored = self.requests(node);
-        for (volume, request) in
-            stored.requests.iter().filter(|(volume, it)| stored.result(volume, it).is_none())
+        for (volume, request) in stored
+            .requests
+            .iter()
+            .filter(|(volume, it)| stored.result(volume, it).is_none())
         {
             let file = format!("{node}/{volume}");
             let mut error = None;
@@ -102,7 +119,11 @@ impl Fixture {
                     node,
                     RESPONSE_PREFIX,
                     volume,
-                    encode(&Response { request: request.clone(), error, time: None }),
+                    encode(&Response {
+                        request: request.clone(),
+                        error,
+                        time: None,
+                    }),
                 );
             }
         }
@@ -138,10 +159,18 @@ impl Fixture {
 
     fn recorded_files(&self) -> Vec<String> {
         let file = |csi: &Value| {
-            format!("{}/{}", text(&csi["volumeAttributes"]["node"]), text(&csi["volumeHandle"]))
+            format!(
+                "{}/{}",
+                text(&csi["volumeAttributes"]["node"]),
+                text(&csi["volumeHandle"])
+            )
         };
-        let mut files: Vec<String> =
-            self.cluster.list(VOLUMES).iter().map(|it| file(&it["spec"]["csi"])).collect();
+        let mut files: Vec<String> = self
+            .cluster
+            .list(VOLUMES)
+            .iter()
+            .map(|it| file(&it["spec"]["csi"]))
+            .collect();
         files.sort();
         files
     }
@@ -178,9 +207,18 @@ fn claim_that_does_not_fit_is_tried_on_other_nodes_and_later_again() {
     fixture.claim("data", "a", "3Gi");
     fixture.run();
     fixture.check(&[]);
-    assert_eq!(fixture.cluster.log, ["ProvisioningFailed: cannot create the volume on node a: no space"]);
-    assert!(fixture.cluster.get(CLAIMS, "data")["metadata"]["annotations"][SELECTED_NODE].is_null());
-    assert!(fixture.placement("data").is_some_and(|it| !it.allows("a") && it.allows("b")));
+    assert_eq!(
+        fixture.cluster.log,
+        ["ProvisioningFailed: cannot create the volume on node a: no space"]
+    );
+    assert!(
+        fixture.cluster.get(CLAIMS, "data")["metadata"]["annotations"][SELECTED_NODE].is_null()
+    );
+    assert!(
+        fixture
+            .placement("data")
+            .is_some_and(|it| !it.allows("a") && it.allows("b"))
+    );
     fixture.cluster.advance(61);
     fixture.run();
     assert_eq!(fixture.placement("data"), None);
@@ -193,46 +231,84 @@ fn claim_that_does_not_fit_is_tried_on_other_nodes_and_later_again() {
 fn number_of_requests_on_a_node_is_limited() {
     let mut fixture = Fixture::new(1);
     (0..210).for_each(|number| fixture.claim(&format!("c{number}"), "a", "1Gi"));
-    let plan = fixture.cluster.plan::<LocalVolumeController>(&Key::cluster("a"));
-    plan.actions().for_each(|write| fixture.cluster.apply(write.clone()));
+    let plan = fixture
+        .cluster
+        .plan::<LocalVolumeController>(&Key::cluster("a"));
+    plan.actions()
+        .for_each(|write| fixture.cluster.apply(write.clone()));
     assert_eq!(fixture.requests("a").requests.len(), 200);
-    assert!(fixture.cluster.plan::<LocalVolumeController>(&Key::cluster("a")).is_empty());
+    assert!(
+        fixture
+            .cluster
+            .plan::<LocalVolumeController>(&Key::cluster("a"))
+            .is_empty()
+    );
 }
 
 #[test]
 fn claim_of_another_cluster_gets_a_matching_volume() {
     let mut fixture = Fixture::new(1);
     let annotations = json!({api::component::storage::IS_DEFAULT_CLASS[0]: "true"});
-    fixture.cluster.patch("storageclasses", "local", json!({"metadata": {"annotations": annotations}}));
+    fixture.cluster.patch(
+        "storageclasses",
+        "local",
+        json!({"metadata": {"annotations": annotations}}),
+    );
     fixture.claim("data", "a", "1Gi");
     let spec = json!({"storageClassName": "local-path", "accessModes": ["ReadWriteMany"]});
     fixture.cluster.patch(CLAIMS, "data", json!({"spec": spec}));
     fixture.run();
     let volume = &fixture.cluster.get(VOLUMES, "pvc-data")["spec"];
-    assert!(["storageClassName", "accessModes"].iter().all(|field| volume[field] == spec[field]), "{volume}");
+    assert!(
+        ["storageClassName", "accessModes"]
+            .iter()
+            .all(|field| volume[field] == spec[field]),
+        "{volume}"
+    );
 }
 
 #[test]
 fn unsupported_claims_are_explained() {
-    let snapshot = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
+    let snapshot =
+        json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
     let source = |name: &str| json!({"kind": "PersistentVolumeClaim", "name": name});
     for (spec, expected) in [
         (json!({"selector": {}}), "remove the selector"),
-        (json!({"storageClassName": "other"}), "there is no StorageClass"),
-        (json!({"dataSourceRef": snapshot}), "cannot copy VolumeSnapshot"),
-        (json!({"dataSourceRef": source("forged")}), "is not bound to a local volume"),
-        (json!({"dataSourceRef": source("data"), "volumeMode": "Block"}), "has another volumeMode"),
-        (json!({"dataSourceRef": source("data")}), "is larger than the request"),
+        (
+            json!({"storageClassName": "other"}),
+            "there is no StorageClass",
+        ),
+        (
+            json!({"dataSourceRef": snapshot}),
+            "cannot copy VolumeSnapshot",
+        ),
+        (
+            json!({"dataSourceRef": source("forged")}),
+            "is not bound to a local volume",
+        ),
+        (
+            json!({"dataSourceRef": source("data"), "volumeMode": "Block"}),
+            "has another volumeMode",
+        ),
+        (
+            json!({"dataSourceRef": source("data")}),
+            "is larger than the request",
+        ),
     ] {
         let mut fixture = Fixture::with_volume();
-        fixture
-            .cluster
-            .put(CLAIMS, json!({"metadata": {"name": "forged"}, "spec": {"volumeName": "pvc-data"}}));
+        fixture.cluster.put(
+            CLAIMS,
+            json!({"metadata": {"name": "forged"}, "spec": {"volumeName": "pvc-data"}}),
+        );
         fixture.claim("new", "a", "100Mi");
         fixture.cluster.patch(CLAIMS, "new", json!({"spec": spec}));
         fixture.run();
         fixture.check(&["a/pvc-data"]);
-        assert!(fixture.cluster.log.last().unwrap().contains(expected), "{:?}", fixture.cluster.log);
+        assert!(
+            fixture.cluster.log.last().unwrap().contains(expected),
+            "{:?}",
+            fixture.cluster.log
+        );
     }
 }
 
@@ -241,13 +317,23 @@ fn copy_is_made_on_the_node_of_its_source() {
     let mut fixture = Fixture::with_volume();
     fixture.claim("copy", "b", "1Gi");
     let source = json!({"kind": "PersistentVolumeClaim", "name": "data"});
-    fixture.cluster.patch(CLAIMS, "copy", json!({"spec": {"dataSourceRef": source}}));
+    fixture
+        .cluster
+        .patch(CLAIMS, "copy", json!({"spec": {"dataSourceRef": source}}));
     fixture.run();
-    assert!(fixture.placement("copy").is_some_and(|it| it.allows("a") && !it.allows("c")));
+    assert!(
+        fixture
+            .placement("copy")
+            .is_some_and(|it| it.allows("a") && !it.allows("c"))
+    );
     fixture.select("copy", "a");
     fixture.cluster.settle();
-    let expected =
-        Request::Create { bytes: 1 << 30, block: false, source: Some("pvc-data".into()), full: false };
+    let expected = Request::Create {
+        bytes: 1 << 30,
+        block: false,
+        source: Some("pvc-data".into()),
+        full: false,
+    };
     assert_eq!(fixture.requests("a").requests["pvc-copy"], expected);
 }
 
@@ -264,11 +350,21 @@ fn expansion_reports_failures_and_ends_on_the_node() {
         let status = &fixture.cluster.get(CLAIMS, "data")["status"];
         assert_eq!(status["conditions"].as_array().unwrap().len(), 1);
         let capacity = &fixture.cluster.get(VOLUMES, "pvc-data")["spec"]["capacity"]["storage"];
-        [capacity, &status["allocatedResourceStatuses"]["storage"], &status["conditions"][0]["type"]]
-            .map(text)
+        [
+            capacity,
+            &status["allocatedResourceStatuses"]["storage"],
+            &status["conditions"][0]["type"],
+        ]
+        .map(text)
     };
-    assert_eq!(resize("3Gi"), ["1Gi", "ControllerResizeInProgress", "ControllerResizeError"]);
-    assert_eq!(resize("2Gi"), ["2Gi", "NodeResizePending", "FileSystemResizePending"]);
+    assert_eq!(
+        resize("3Gi"),
+        ["1Gi", "ControllerResizeInProgress", "ControllerResizeError"]
+    );
+    assert_eq!(
+        resize("2Gi"),
+        ["2Gi", "NodeResizePending", "FileSystemResizePending"]
+    );
     assert_eq!(fixture.files["a/pvc-data"], 2 << 30);
     fixture.check(&["a/pvc-data"]);
 }
@@ -287,7 +383,10 @@ fn reclaim_policy_applies_also_if_the_volume_is_deleted_before_its_claim() {
         fixture.check(&["a/pvc-data"]);
         fixture.release("data");
         fixture.run();
-        assert_eq!((fixture.cluster.names(VOLUMES).as_str(), fixture.files.len()), ("", files));
+        assert_eq!(
+            (fixture.cluster.names(VOLUMES).as_str(), fixture.files.len()),
+            ("", files)
+        );
     }
 }
 
@@ -297,7 +396,14 @@ fn volume_of_a_deleted_node_waits_for_the_administrator() {
     fixture.cluster.delete("nodes", "a");
     fixture.release("data");
     fixture.cluster.settle();
-    assert!(fixture.cluster.events.last().unwrap().contains("the node does not exist"));
+    assert!(
+        fixture
+            .cluster
+            .events
+            .last()
+            .unwrap()
+            .contains("the node does not exist")
+    );
     fixture.cluster.delete(VOLUMES, "pvc-data");
     fixture.cluster.settle();
     assert_eq!(fixture.cluster.names(VOLUMES), "");
@@ -308,8 +414,16 @@ fn file_is_kept_if_its_volume_is_not_cached_yet() {
     let mut fixture = Fixture::with_volume();
     let volume = fixture.cluster.get(VOLUMES, "pvc-data").clone();
     fixture.cluster.remove(VOLUMES, &Key::cluster("pvc-data"));
-    fixture.cluster.objects.insert((VOLUMES.into(), Key::cluster("pvc-data")), volume);
-    let request = Request::Create { bytes: 1 << 30, block: false, source: None, full: false };
+    fixture
+        .cluster
+        .objects
+        .insert((VOLUMES.into(), Key::cluster("pvc-data")), volume);
+    let request = Request::Create {
+        bytes: 1 << 30,
+        block: false,
+        source: None,
+        full: false,
+    };
     fixture.annotate("a", REQUEST_PREFIX, "pvc-data", encode(&request));
     fixture.run();
     fixture.check(&["a/pvc-data"]);
@@ -321,8 +435,16 @@ fn file_is_kept_if_its_volume_cannot_be_decoded() {
     let mut volume = fixture.cluster.get(VOLUMES, "pvc-data").clone();
     volume["spec"]["accessModes"] = json!(1);
     fixture.cluster.remove(VOLUMES, &Key::cluster("pvc-data"));
-    fixture.cluster.objects.insert((VOLUMES.into(), Key::cluster("pvc-data")), volume);
-    let request = Request::Create { bytes: 1 << 30, block: false, source: None, full: false };
+    fixture
+        .cluster
+        .objects
+        .insert((VOLUMES.into(), Key::cluster("pvc-data")), volume);
+    let request = Request::Create {
+        bytes: 1 << 30,
+        block: false,
+        source: None,
+        full: false,
+    };
     fixture.annotate("a", REQUEST_PREFIX, "pvc-data", encode(&request));
 
     fixture.run();
@@ -334,14 +456,23 @@ fn node_cannot_answer_for_another_node() {
     let mut fixture = Fixture::with_volume();
     fixture.release("data");
     fixture.claim("new", "a", "1Gi");
-    let create = Request::Create { bytes: 1 << 30, block: false, source: None, full: false };
+    let create = Request::Create {
+        bytes: 1 << 30,
+        block: false,
+        source: None,
+        full: false,
+    };
     for (volume, request) in [("pvc-data", Request::Delete), ("pvc-new", create)] {
         fixture.annotate("b", REQUEST_PREFIX, volume, encode(&request));
         fixture.annotate(
             "b",
             RESPONSE_PREFIX,
             volume,
-            encode(&Response { request, error: None, time: None }),
+            encode(&Response {
+                request,
+                error: None,
+                time: None,
+            }),
         );
     }
     fixture.cluster.settle();
@@ -354,17 +485,26 @@ fn crashes_and_changes_of_the_claim_neither_leak_nor_lose_a_file() {
         let mut fixture = Fixture::new(seed);
         fixture.claim("data", "a", "1Gi");
         for _ in 0..seed % 25 {
-            let node = if fixture.cluster.rng.random() { "a" } else { "b" };
+            let node = if fixture.cluster.rng.random() {
+                "a"
+            } else {
+                "b"
+            };
             let has_claim = !fixture.cluster.list(CLAIMS).is_empty();
             match fixture.cluster.rng.random_range(0..20) {
                 0 if has_claim => fixture.cluster.delete(CLAIMS, "data"),
                 1..4 if has_claim => fixture.select("data", node),
                 4..7 => fixture.execute(node, false),
                 7..12 => fixture.execute(node, true),
-                _ => fixture.cluster.restart_after::<LocalVolumeController>(&Key::cluster(node), 1),
+                _ => fixture
+                    .cluster
+                    .restart_after::<LocalVolumeController>(&Key::cluster(node), 1),
             }
             assert!(
-                fixture.recorded_files().iter().all(|file| fixture.files.contains_key(file)),
+                fixture
+                    .recorded_files()
+                    .iter()
+                    .all(|file| fixture.files.contains_key(file)),
                 "seed {seed}"
             );
         }
@@ -374,7 +514,10 @@ fn crashes_and_changes_of_the_claim_neither_leak_nor_lose_a_file() {
             fixture.recorded_files(),
             "seed {seed}"
         );
-        assert!(fixture.files.len() >= fixture.cluster.list(CLAIMS).len(), "seed {seed}");
+        assert!(
+            fixture.files.len() >= fixture.cluster.list(CLAIMS).len(),
+            "seed {seed}"
+        );
     }
 }
 
@@ -382,18 +525,43 @@ fn crashes_and_changes_of_the_claim_neither_leak_nor_lose_a_file() {
 fn class_decides_whether_a_volume_is_fully_allocated() {
     for (value, attribute) in [("thin", Value::Null), ("full", json!("full"))] {
         let mut fixture = Fixture::new(1);
-        fixture.cluster.patch("storageclasses", "local", json!({"parameters": {"allocation": value}}));
+        fixture.cluster.patch(
+            "storageclasses",
+            "local",
+            json!({"parameters": {"allocation": value}}),
+        );
         fixture.claim("data", "a", "1Gi");
         fixture.cluster.settle();
-        let expected = Request::Create { bytes: 1 << 30, block: false, source: None, full: value == "full" };
+        let expected = Request::Create {
+            bytes: 1 << 30,
+            block: false,
+            source: None,
+            full: value == "full",
+        };
         assert_eq!(fixture.requests("a").requests["pvc-data"], expected);
         fixture.run();
         let volume = fixture.cluster.get(VOLUMES, "pvc-data");
-        assert_eq!(volume["spec"]["csi"]["volumeAttributes"]["allocation"], attribute);
+        assert_eq!(
+            volume["spec"]["csi"]["volumeAttributes"]["allocation"],
+            attribute
+        );
     }
     let mut fixture = Fixture::new(1);
-    fixture.cluster.patch("storageclasses", "local", json!({"parameters": {"allocation": "thick"}}));
+    fixture.cluster.patch(
+        "storageclasses",
+        "local",
+        json!({"parameters": {"allocation": "thick"}}),
+    );
     fixture.claim("data", "a", "1Gi");
     fixture.run();
-    assert!(fixture.cluster.log.last().unwrap().contains("allocation=thick"), "{:?}", fixture.cluster.log);
+    assert!(
+        fixture
+            .cluster
+            .log
+            .last()
+            .unwrap()
+            .contains("allocation=thick"),
+        "{:?}",
+        fixture.cluster.log
+    );
 }

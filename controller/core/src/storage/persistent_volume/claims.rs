@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use api::component::storage::{
-    BETA_STORAGE_PROVISIONER, BIND_COMPLETED, BOUND_BY_CONTROLLER, PRE_RESIZE_CAPACITY, STORAGE_PROVISIONER,
+    BETA_STORAGE_PROVISIONER, BIND_COMPLETED, BOUND_BY_CONTROLLER, PRE_RESIZE_CAPACITY,
+    STORAGE_PROVISIONER,
 };
 use api_typed::object::Object as _;
 use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage::{
-    capacity_bytes, check_match, claim_class, claim_phase, claim_ref, claim_uid, default_class, find_class,
-    is_available, is_reserved_for, match_rank, requested_bytes, reservation_patch, selected_node,
-    volume_access_modes, volume_class, volume_name, volume_phase, waits_for_first_consumer,
+    capacity_bytes, check_match, claim_class, claim_phase, claim_ref, claim_uid, default_class,
+    find_class, is_available, is_reserved_for, match_rank, requested_bytes, reservation_patch,
+    selected_node, volume_access_modes, volume_class, volume_name, volume_phase,
+    waits_for_first_consumer,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -33,7 +35,11 @@ struct ClaimSync<'a> {
 }
 
 pub(super) fn reconcile(cache: &Cache, claim: &PersistentVolumeClaim, now: Timestamp) -> Plan {
-    let mut sync = ClaimSync { cache, claim, plan: Plan::default() };
+    let mut sync = ClaimSync {
+        cache,
+        claim,
+        plan: Plan::default(),
+    };
     match (claim.annotation(BIND_COMPLETED), volume_name(claim)) {
         (Some(_), Some(volume)) => sync.keep_bound(volume),
         (Some(_), None) => {
@@ -71,7 +77,10 @@ impl ClaimSync<'_> {
                 Err(mismatch) => {
                     self.warn(
                         "VolumeMismatch",
-                        format!("Cannot bind to reserved volume {:?}: {mismatch}", volume.name()),
+                        format!(
+                            "Cannot bind to reserved volume {:?}: {mismatch}",
+                            volume.name()
+                        ),
                     );
                 }
             }
@@ -83,14 +92,20 @@ impl ClaimSync<'_> {
         }
         match (claim_class(claim), class) {
             (None, _) if let Some(default) = default_class(classes()).map(|class| class.name()) => {
-                self.plan.push_sequential(self.patch(None, json!({"spec": {"storageClassName": default}})));
+                self.plan.push_sequential(
+                    self.patch(None, json!({"spec": {"storageClassName": default}})),
+                );
             }
             (None | Some(""), _) => {
-                let message = "no persistent volumes available for this claim and no storage class is set";
+                let message =
+                    "no persistent volumes available for this claim and no storage class is set";
                 self.inform("FailedBinding", format!("{message}{}", self.mismatches()));
             }
             (Some(class), None) => {
-                let message = format!("storageclass.storage.k8s.io {class:?} not found{}", self.mismatches());
+                let message = format!(
+                    "storageclass.storage.k8s.io {class:?} not found{}",
+                    self.mismatches()
+                );
                 self.warn("ProvisioningFailed", message);
             }
             _ if is_delayed && selected_node(claim).is_none() => self.report_consumers(),
@@ -101,7 +116,10 @@ impl ClaimSync<'_> {
     /// Handles a claim for which a user has chosen the volume.
     fn bind_requested(&mut self, requested: &str) {
         let Some(volume) = self.cache.named::<PersistentVolume>("", requested) else {
-            return self.inform("FailedBinding", format!("waiting for volume {requested:?} to be created"));
+            return self.inform(
+                "FailedBinding",
+                format!("waiting for volume {requested:?} to be created"),
+            );
         };
         match (claim_ref(volume), check_match(volume, self.claim)) {
             (None, Ok(())) => self.bind(volume),
@@ -112,8 +130,10 @@ impl ClaimSync<'_> {
                 );
             }
             _ if is_reserved_for(volume, self.claim) => self.bind(volume),
-            _ => self
-                .warn("FailedBinding", format!("volume {requested:?} already bound to a different claim.")),
+            _ => self.warn(
+                "FailedBinding",
+                format!("volume {requested:?} already bound to a different claim."),
+            ),
         }
     }
 
@@ -141,19 +161,19 @@ impl ClaimSync<'_> {
         let claim = self.claim;
         if claim_uid(volume) != Some(claim.uid()) {
             let patch = reservation_patch(volume, claim);
-            self.plan.push_sequential(merge_patch_at_revision::<PersistentVolume>(
-                &volume.metadata,
-                None,
-                patch,
-            ));
+            self.plan
+                .push_sequential(merge_patch_at_revision::<PersistentVolume>(
+                    &volume.metadata,
+                    None,
+                    patch,
+                ));
         }
         if claim.annotation(BIND_COMPLETED).is_none() {
             let mut annotations = json!({BIND_COMPLETED: "yes"});
             if volume_name(claim).is_none() {
                 annotations[BOUND_BY_CONTROLLER] = "yes".into();
             }
-            let body =
-                json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": volume.name()}});
+            let body = json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": volume.name()}});
             self.plan.push_sequential(self.patch(None, body));
         }
         if self.plan.is_empty() && volume_phase(volume) == "Bound" {
@@ -168,11 +188,18 @@ impl ClaimSync<'_> {
         let mut status = json!({"phase": "Bound", "accessModes": modes});
         if claim_phase(self.claim) != "Bound" {
             status["capacity"] = match volume.annotation(PRE_RESIZE_CAPACITY) {
-                Some(size) if size.parse::<api::quantity::Quantity>().is_ok() => json!({"storage": size}),
+                Some(size) if size.parse::<api::quantity::Quantity>().is_ok() => {
+                    json!({"storage": size})
+                }
                 _ => json!(spec.capacity),
             };
             status["currentVolumeAttributesClassName"] = json!(spec.volume_attributes_class_name);
-        } else if self.claim.status.as_ref().and_then(|status| status.access_modes.as_deref()) == Some(modes)
+        } else if self
+            .claim
+            .status
+            .as_ref()
+            .and_then(|status| status.access_modes.as_deref())
+            == Some(modes)
         {
             if requested_bytes(self.claim) > capacity_bytes(volume) {
                 self.inform(
@@ -182,21 +209,28 @@ impl ClaimSync<'_> {
             }
             return;
         }
-        self.plan.push_finally(self.patch(Some("status"), json!({"status": status})));
+        self.plan
+            .push_finally(self.patch(Some("status"), json!({"status": status})));
     }
 
     fn set_lost(&mut self, reason: &'static str, message: &str) {
         if claim_phase(self.claim) != "Lost" {
             let status = json!({"phase": "Lost", "accessModes": null, "capacity": null, "currentVolumeAttributesClassName": null});
             let event = EventInfo::warning(self.claim, reason, message);
-            self.plan.push_finally(self.patch(Some("status"), json!({"status": status})).on_success(event));
+            self.plan.push_finally(
+                self.patch(Some("status"), json!({"status": status}))
+                    .on_success(event),
+            );
         }
     }
 
     /// Names the provisioner in the claim. It then creates a volume that is reserved for the claim.
     fn provision(&mut self, provisioner: &str) {
         if provisioner.starts_with("kubernetes.io/") {
-            let message = format!("no volume plugin matched name: {provisioner}{}", self.mismatches());
+            let message = format!(
+                "no volume plugin matched name: {provisioner}{}",
+                self.mismatches()
+            );
             self.warn("ProvisioningFailed", message);
         } else if self.claim.annotation(STORAGE_PROVISIONER) == Some(provisioner) {
             let message = format!(
@@ -208,28 +242,39 @@ impl ClaimSync<'_> {
         } else {
             let annotations =
                 json!({STORAGE_PROVISIONER: provisioner, BETA_STORAGE_PROVISIONER: provisioner});
-            self.plan.push_sequential(self.patch(None, json!({"metadata": {"annotations": annotations}})));
+            self.plan.push_sequential(
+                self.patch(None, json!({"metadata": {"annotations": annotations}})),
+            );
         }
     }
 
     /// Reports which pods a claim with `WaitForFirstConsumer` waits for.
     fn report_consumers(&mut self) {
-        let pods = self.cache.referring_to::<Pod>(&Key::of_meta(&self.claim.metadata));
-        let (placed, pending): (Vec<&Pod>, Vec<&Pod>) =
-            pods.map(|pod| &**pod).filter(|pod| !is_terminal(pod)).partition(|pod| node_name(pod).is_some());
+        let pods = self
+            .cache
+            .referring_to::<Pod>(&Key::of_meta(&self.claim.metadata));
+        let (placed, pending): (Vec<&Pod>, Vec<&Pod>) = pods
+            .map(|pod| &**pod)
+            .filter(|pod| !is_terminal(pod))
+            .partition(|pod| node_name(pod).is_some());
         let names: Vec<&str> = pending.into_iter().map(|it| it.name()).collect();
         let (reason, message) = match (&names[..], placed.first()) {
-            ([], None) => {
-                ("WaitForFirstConsumer", "waiting for first consumer to be created before binding".to_owned())
-            }
+            ([], None) => (
+                "WaitForFirstConsumer",
+                "waiting for first consumer to be created before binding".to_owned(),
+            ),
             ([], Some(pod)) => {
                 let why = "has spec.nodeName, so no scheduler selects a node for this claim; use a nodeSelector instead";
                 return self.warn("WaitForFirstConsumer", format!("pod {} {why}", pod.name()));
             }
-            ([pod], _) => ("WaitForPodScheduled", format!("waiting for pod {pod} to be scheduled")),
-            (pods, _) => {
-                ("WaitForPodScheduled", format!("waiting for pods {} to be scheduled", pods.join(",")))
-            }
+            ([pod], _) => (
+                "WaitForPodScheduled",
+                format!("waiting for pod {pod} to be scheduled"),
+            ),
+            (pods, _) => (
+                "WaitForPodScheduled",
+                format!("waiting for pods {} to be scheduled", pods.join(",")),
+            ),
         };
         self.inform(reason, message);
     }
@@ -237,15 +282,17 @@ impl ClaimSync<'_> {
     /// Returns the end of a message: why the available volumes of the claim's class do not match. Empty without any.
     fn mismatches(&self) -> String {
         let class = claim_class(self.claim).unwrap_or_default();
-        let volumes =
-            self.cache.all::<PersistentVolume>().filter(|it| is_available(it) && volume_class(it) == class);
+        let volumes = self
+            .cache
+            .all::<PersistentVolume>()
+            .filter(|it| is_available(it) && volume_class(it) == class);
         let mut counts = BTreeMap::new();
         for mismatch in volumes.filter_map(|volume| check_match(volume, self.claim).err()) {
             *counts.entry(mismatch).or_insert(0) += 1;
         }
-        counts
-            .iter()
-            .fold(String::new(), |text, (why, count)| format!("{text}; {count} available volume(s): {why}"))
+        counts.iter().fold(String::new(), |text, (why, count)| {
+            format!("{text}; {count} available volume(s): {why}")
+        })
     }
 
     fn patch(&self, subresource: Option<&'static str>, body: Value) -> PlannedWrite {
@@ -253,21 +300,30 @@ impl ClaimSync<'_> {
     }
 
     fn inform(&mut self, reason: &'static str, message: String) {
-        self.plan.events.push(EventInfo::normal(self.claim, reason, message));
+        self.plan
+            .events
+            .push(EventInfo::normal(self.claim, reason, message));
     }
 
     fn warn(&mut self, reason: &'static str, message: String) {
-        self.plan.events.push(EventInfo::warning(self.claim, reason, message));
+        self.plan
+            .events
+            .push(EventInfo::warning(self.claim, reason, message));
     }
 }
 
 /// Returns the best available volume. Each claim orders equal volumes differently, so that claims which are reconciled
 /// at the same time rarely conflict.
-fn best_available<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Option<&'a PersistentVolume> {
+fn best_available<'a>(
+    cache: &Cache<'a>,
+    claim: &PersistentVolumeClaim,
+) -> Option<&'a PersistentVolume> {
     let volumes = cache.all::<PersistentVolume>().map(|volume| &**volume);
-    volumes.filter(|volume| is_available(volume) && check_match(volume, claim).is_ok()).min_by_key(|volume| {
-        let mut hasher = DefaultHasher::new();
-        (claim.uid(), volume.name()).hash(&mut hasher);
-        (match_rank(volume), hasher.finish())
-    })
+    volumes
+        .filter(|volume| is_available(volume) && check_match(volume, claim).is_ok())
+        .min_by_key(|volume| {
+            let mut hasher = DefaultHasher::new();
+            (claim.uid(), volume.name()).hash(&mut hasher);
+            (match_rank(volume), hasher.finish())
+        })
 }

@@ -1,6 +1,8 @@
 //! Tests of the binder.
 
-use api::component::storage::{IS_DEFAULT_CLASS, PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER};
+use api::component::storage::{
+    IS_DEFAULT_CLASS, PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER,
+};
 use serde_json::{Value, json};
 
 use super::*;
@@ -22,8 +24,12 @@ fn volume(cluster: &mut FakeCluster, name: &str, size: &str, patch: Value) {
 
 /// Creates a claim for 2 GiB whose uid is its name, with further fields of the spec.
 fn claim(cluster: &mut FakeCluster, name: &str, spec: Value) {
-    let base = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}});
-    cluster.put(CLAIMS, json!({"metadata": {"name": name, "uid": name}, "spec": base}));
+    let base =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}});
+    cluster.put(
+        CLAIMS,
+        json!({"metadata": {"name": name, "uid": name}, "spec": base}),
+    );
     cluster.patch(CLAIMS, name, json!({"spec": spec}));
 }
 
@@ -37,10 +43,18 @@ fn check(cluster: &mut FakeCluster, expected: &str) {
     cluster.settle();
     let objects = [cluster.list(CLAIMS), cluster.list(VOLUMES)].concat();
     let show = |object: &Value| {
-        let other = text(&object["spec"]["volumeName"]) + &text(&object["spec"]["claimRef"]["name"]);
-        format!("{}:{}:{other}", text(&object["metadata"]["name"]), text(&object["status"]["phase"]))
+        let other =
+            text(&object["spec"]["volumeName"]) + &text(&object["spec"]["claimRef"]["name"]);
+        format!(
+            "{}:{}:{other}",
+            text(&object["metadata"]["name"]),
+            text(&object["status"]["phase"])
+        )
     };
-    assert_eq!(objects.iter().map(show).collect::<Vec<_>>().join(" "), expected);
+    assert_eq!(
+        objects.iter().map(show).collect::<Vec<_>>().join(" "),
+        expected
+    );
 }
 
 #[track_caller]
@@ -53,17 +67,33 @@ fn check_event(cluster: &mut FakeCluster, expected: &str) {
 #[test]
 fn binds_the_smallest_volume_that_matches() {
     let mut cluster = cluster();
-    volume(&mut cluster, "block", "2Gi", json!({"spec": {"volumeMode": "Block"}}));
-    volume(&mut cluster, "class", "2Gi", json!({"spec": {"storageClassName": "fast"}}));
+    volume(
+        &mut cluster,
+        "block",
+        "2Gi",
+        json!({"spec": {"volumeMode": "Block"}}),
+    );
+    volume(
+        &mut cluster,
+        "class",
+        "2Gi",
+        json!({"spec": {"storageClassName": "fast"}}),
+    );
     volume(&mut cluster, "fits", "3Gi", json!({}));
     volume(&mut cluster, "large", "9Gi", json!({}));
-    volume(&mut cluster, "modes", "2Gi", json!({"spec": {"accessModes": ["ReadOnlyMany"]}}));
+    volume(
+        &mut cluster,
+        "modes",
+        "2Gi",
+        json!({"spec": {"accessModes": ["ReadOnlyMany"]}}),
+    );
     volume(&mut cluster, "small", "1Gi", json!({}));
     cluster.settle();
     claim(&mut cluster, "a", json!({}));
     cluster.settle();
     assert_eq!(cluster.get(CLAIMS, "a")["spec"]["volumeName"], "fits");
-    let status = json!({"phase": "Bound", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "3Gi"}});
+    let status =
+        json!({"phase": "Bound", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "3Gi"}});
     assert_eq!(cluster.get(CLAIMS, "a")["status"], status);
 }
 
@@ -72,13 +102,21 @@ fn pending_claim_says_why_and_gets_a_volume_that_matches_later() {
     let mut cluster = cluster();
     volume(&mut cluster, "v", "2Gi", json!({}));
     cluster.settle();
-    claim(&mut cluster, "a", json!({"selector": {"matchLabels": {"disk": "ssd"}}}));
+    claim(
+        &mut cluster,
+        "a",
+        json!({"selector": {"matchLabels": {"disk": "ssd"}}}),
+    );
     check_event(
         &mut cluster,
         "FailedBinding: no persistent volumes available for this claim and no storage class is set; \
          1 available volume(s): labels do not match the selector",
     );
-    cluster.patch(VOLUMES, "v", json!({"metadata": {"labels": {"disk": "ssd"}}}));
+    cluster.patch(
+        VOLUMES,
+        "v",
+        json!({"metadata": {"labels": {"disk": "ssd"}}}),
+    );
     check(&mut cluster, "a:Bound:v v:Bound:a");
 }
 
@@ -87,7 +125,10 @@ fn reserved_volume_goes_to_its_claim_only() {
     let mut cluster = cluster();
     volume(&mut cluster, "v", "9Gi", reserved_for("b", None));
     claim(&mut cluster, "a", json!({"volumeName": "v"}));
-    check_event(&mut cluster, "FailedBinding: volume \"v\" already bound to a different claim.");
+    check_event(
+        &mut cluster,
+        "FailedBinding: volume \"v\" already bound to a different claim.",
+    );
     volume(&mut cluster, "w", "2Gi", json!({}));
     cluster.settle();
     claim(&mut cluster, "b", json!({}));
@@ -98,13 +139,20 @@ fn reserved_volume_goes_to_its_claim_only() {
 fn requested_volume_must_match() {
     let mut cluster = cluster();
     claim(&mut cluster, "a", json!({"volumeName": "v"}));
-    check_event(&mut cluster, "FailedBinding: waiting for volume \"v\" to be created");
+    check_event(
+        &mut cluster,
+        "FailedBinding: waiting for volume \"v\" to be created",
+    );
     volume(&mut cluster, "v", "1Gi", json!({}));
     check_event(
         &mut cluster,
         "VolumeMismatch: Cannot bind to requested volume \"v\": requested PV is too small",
     );
-    cluster.patch(VOLUMES, "v", json!({"spec": {"capacity": {"storage": "2Gi"}}}));
+    cluster.patch(
+        VOLUMES,
+        "v",
+        json!({"spec": {"capacity": {"storage": "2Gi"}}}),
+    );
     check(&mut cluster, "a:Bound:v v:Bound:a");
 }
 
@@ -113,27 +161,51 @@ fn claim_gets_a_later_default_class_and_is_provisioned_for_its_first_consumer() 
     let mut cluster = cluster();
     claim(&mut cluster, "a", json!({}));
     claim(&mut cluster, "none", json!({"storageClassName": ""}));
-    volume(&mut cluster, "free", "2Gi", json!({"spec": {"storageClassName": "fast"}}));
+    volume(
+        &mut cluster,
+        "free",
+        "2Gi",
+        json!({"spec": {"storageClassName": "fast"}}),
+    );
     cluster.settle();
     let metadata = json!({"name": "fast", "annotations": {IS_DEFAULT_CLASS[0]: "true"}});
     cluster.put(
         "storageclasses",
         json!({"metadata": metadata, "provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer"}),
     );
-    check_event(&mut cluster, "WaitForFirstConsumer: waiting for first consumer");
+    check_event(
+        &mut cluster,
+        "WaitForFirstConsumer: waiting for first consumer",
+    );
     assert_eq!(cluster.get(CLAIMS, "none")["spec"]["storageClassName"], "");
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "a"}}]);
-    cluster.put("pods", json!({"metadata": {"name": "db"}, "spec": {"volumes": volumes}}));
-    check_event(&mut cluster, "WaitForPodScheduled: waiting for pod db to be scheduled");
+    cluster.put(
+        "pods",
+        json!({"metadata": {"name": "db"}, "spec": {"volumes": volumes}}),
+    );
+    check_event(
+        &mut cluster,
+        "WaitForPodScheduled: waiting for pod db to be scheduled",
+    );
     assert!(cluster.get(CLAIMS, "a")["metadata"]["annotations"].is_null());
-    cluster.patch(CLAIMS, "a", json!({"metadata": {"annotations": {SELECTED_NODE: "n"}}}));
+    cluster.patch(
+        CLAIMS,
+        "a",
+        json!({"metadata": {"annotations": {SELECTED_NODE: "n"}}}),
+    );
     check_event(
         &mut cluster,
         "ExternalProvisioning: Waiting for a volume to be created either by the external provisioner 'd'",
     );
-    assert_eq!(cluster.get(CLAIMS, "a")["metadata"]["annotations"][STORAGE_PROVISIONER], "d");
+    assert_eq!(
+        cluster.get(CLAIMS, "a")["metadata"]["annotations"][STORAGE_PROVISIONER],
+        "d"
+    );
     volume(&mut cluster, "new", "2Gi", reserved_for("a", Some("a")));
-    check(&mut cluster, "a:Bound:new none:: free:Available: new:Bound:a");
+    check(
+        &mut cluster,
+        "a:Bound:new none:: free:Available: new:Bound:a",
+    );
 }
 
 #[test]
@@ -161,9 +233,10 @@ fn volume_of_a_deleted_claim_follows_its_reclaim_policy() {
 #[test]
 fn volume_is_not_released_because_the_cache_lacks_its_claim() {
     let mut cluster = cluster();
-    cluster
-        .objects
-        .insert((CLAIMS.into(), Key::new("default", "a")), json!({"metadata": {"name": "a", "uid": "a"}}));
+    cluster.objects.insert(
+        (CLAIMS.into(), Key::new("default", "a")),
+        json!({"metadata": {"name": "a", "uid": "a"}}),
+    );
     volume(&mut cluster, "v", "2Gi", reserved_for("a", Some("a")));
     check(&mut cluster, "a:: v::a");
 }
@@ -221,21 +294,39 @@ fn classes_of_other_clusters_mean_the_default_unless_they_are_defined() {
     let mut cluster = cluster();
     let metadata = json!({"name": "local", "annotations": {IS_DEFAULT_CLASS[0]: "true"}});
     let driver = api_typed::local_volume::DRIVER;
-    let class =
-        json!({"metadata": metadata, "provisioner": driver, "volumeBindingMode": "WaitForFirstConsumer"});
+    let class = json!({"metadata": metadata, "provisioner": driver, "volumeBindingMode": "WaitForFirstConsumer"});
     cluster.put("storageclasses", class);
-    cluster.put("storageclasses", json!({"metadata": {"name": "standard"}, "provisioner": "other"}));
+    cluster.put(
+        "storageclasses",
+        json!({"metadata": {"name": "standard"}, "provisioner": "other"}),
+    );
     for (class, expected) in [("local-path", driver), ("standard", "other"), ("gp2", "")] {
         claim(&mut cluster, class, json!({"storageClassName": class}));
-        cluster.patch(CLAIMS, class, json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        cluster.patch(
+            CLAIMS,
+            class,
+            json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}),
+        );
         cluster.settle();
         assert_eq!(
             text(&cluster.get(CLAIMS, class)["metadata"]["annotations"][STORAGE_PROVISIONER]),
             expected
         );
     }
-    volume(&mut cluster, "static", "2Gi", json!({"spec": {"storageClassName": "local-path"}}));
-    claim(&mut cluster, "manual", json!({"storageClassName": "local-path"}));
+    volume(
+        &mut cluster,
+        "static",
+        "2Gi",
+        json!({"spec": {"storageClassName": "local-path"}}),
+    );
+    claim(
+        &mut cluster,
+        "manual",
+        json!({"storageClassName": "local-path"}),
+    );
     cluster.settle();
-    assert_eq!(cluster.get(CLAIMS, "manual")["spec"]["volumeName"], "static");
+    assert_eq!(
+        cluster.get(CLAIMS, "manual")["spec"]["volumeName"],
+        "static"
+    );
 }

@@ -25,7 +25,11 @@ pub(super) fn reconcile(cache: &Cache, volume: &PersistentVolume, cx: &Context) 
             _ => {
                 let read = LiveRead::Get(ObjectRef::of::<PersistentVolumeClaim>(key));
                 match cx.live_reads.get(&read) {
-                    Some(LiveReadResult::Found(claim)) if claim.uid.as_deref() == Some(reserved_for) => None,
+                    Some(LiveReadResult::Found(claim))
+                        if claim.uid.as_deref() == Some(reserved_for) =>
+                    {
+                        None
+                    }
                     Some(LiveReadResult::Found(_) | LiveReadResult::Absent) => release(volume),
                     _ => return Plan::with_live_reads(vec![read]),
                 }
@@ -50,7 +54,11 @@ fn follow_claim(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
         // The reservation of an administrator stays, for a later claim with this name.
         None => json!({"spec": {"claimRef": {"uid": null}}}),
     };
-    Some(merge_patch_at_revision::<PersistentVolume>(&volume.metadata, None, body))
+    Some(merge_patch_at_revision::<PersistentVolume>(
+        &volume.metadata,
+        None,
+        body,
+    ))
 }
 
 /// Releases a volume. With the policy `Delete`, its provisioner then deletes it. It fails if nothing can reclaim it.
@@ -78,7 +86,12 @@ fn release(volume: &PersistentVolume) -> Option<PlannedWrite> {
 }
 
 /// Returns the write that changes the phase, if it is another one.
-fn set_phase(volume: &PersistentVolume, phase: &str, message: Option<&str>) -> Option<PlannedWrite> {
+fn set_phase(
+    volume: &PersistentVolume,
+    phase: &str,
+    message: Option<&str>,
+) -> Option<PlannedWrite> {
     let body = json!({"status": {"phase": phase, "message": message}});
-    (volume_phase(volume) != phase).then(|| status_patch::<PersistentVolume>(&volume.metadata, body))
+    (volume_phase(volume) != phase)
+        .then(|| status_patch::<PersistentVolume>(&volume.metadata, body))
 }

@@ -31,7 +31,10 @@ fn cluster() -> FakeCluster {
     for node in ["a", "b"] {
         let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
         let spec = json!({"nodeName": node, "containers": [], "volumes": volumes});
-        cluster.put("pods", json!({"metadata": {"name": format!("on-{node}")}, "spec": spec}));
+        cluster.put(
+            "pods",
+            json!({"metadata": {"name": format!("on-{node}")}, "spec": spec}),
+        );
     }
     cluster.settle();
 
@@ -55,21 +58,37 @@ fn volume_is_served_to_the_nodes_of_its_pods_while_there_are_any() {
     let mut cluster = cluster();
     cluster.patch("pods", "nfs-v", json!({"status": {"podIP": "10.244.0.5"}}));
     cluster.settle();
-    assert_eq!(json!(export(&cluster).unwrap().clients), json!(["10.0.0.2"]));
-    assert_eq!(cluster.list("endpointslices")[0]["endpoints"][0]["addresses"], json!(["10.244.0.5"]));
+    assert_eq!(
+        json!(export(&cluster).unwrap().clients),
+        json!(["10.0.0.2"])
+    );
+    assert_eq!(
+        cluster.list("endpointslices")[0]["endpoints"][0]["addresses"],
+        json!(["10.244.0.5"])
+    );
     let policy = cluster.get("networkpolicies", "nfs-v");
-    assert_eq!(policy["spec"]["ingress"][0]["from"], json!([{"ipBlock": {"cidr": "10.0.0.2/32"}}]));
+    assert_eq!(
+        policy["spec"]["ingress"][0]["from"],
+        json!([{"ipBlock": {"cidr": "10.0.0.2/32"}}])
+    );
 
     cluster.remove("pods", &Key::new("default", "on-b"));
     cluster.settle();
     assert!(export(&cluster).is_none() && is_deleted(&cluster, "nfs-v"));
-    assert_eq!(cluster.names("services") + &cluster.names("networkpolicies"), "");
+    assert_eq!(
+        cluster.names("services") + &cluster.names("networkpolicies"),
+        ""
+    );
 }
 
 #[test]
 fn server_without_its_label_is_replaced() {
     let mut cluster = cluster();
-    cluster.patch("pods", "nfs-v", json!({"metadata": {"labels": {SERVER_POD_LABEL: null}}}));
+    cluster.patch(
+        "pods",
+        "nfs-v",
+        json!({"metadata": {"labels": {SERVER_POD_LABEL: null}}}),
+    );
     cluster.settle();
     assert!(is_deleted(&cluster, "nfs-v"));
 }
@@ -79,11 +98,18 @@ fn other_nodes_are_admitted_only_while_the_node_can_serve() {
     let mut cluster = cluster();
     let terms = |cluster: &FakeCluster| {
         let affinity = &cluster.get("persistentvolumes", "v")["spec"]["nodeAffinity"];
-        affinity["required"]["nodeSelectorTerms"].as_array().unwrap().len()
+        affinity["required"]["nodeSelectorTerms"]
+            .as_array()
+            .unwrap()
+            .len()
     };
     assert_eq!(terms(&cluster), 2);
 
-    cluster.patch("nodes", "a", json!({"metadata": {"labels": {SERVER_LABEL: null}}}));
+    cluster.patch(
+        "nodes",
+        "a",
+        json!({"metadata": {"labels": {SERVER_LABEL: null}}}),
+    );
     cluster.settle();
     assert_eq!(terms(&cluster), 1);
 }

@@ -21,10 +21,16 @@ pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
     let moving: BTreeSet<String> = moving.map(|it| it.record.group.clone()).collect();
 
     // Pods link volumes. A group that is moving gets no further ones.
-    let singles = volumes.into_iter().map(|volume| Group { volumes: vec![volume] });
+    let singles = volumes.into_iter().map(|volume| Group {
+        volumes: vec![volume],
+    });
     let linked = merge(singles.collect(), &|_, volume| {
-        let pods = volume.pods.iter().filter(|_| !moving.contains(&volume.record.group));
-        pods.map(|pod| format!("{}/{}", volume.record.primary, pod.uid())).collect()
+        let pods = volume
+            .pods
+            .iter()
+            .filter(|_| !moving.contains(&volume.record.group));
+        pods.map(|pod| format!("{}/{}", volume.record.primary, pod.uid()))
+            .collect()
     });
 
     // A group outlives its pods, unless only a part of it must move.
@@ -41,27 +47,44 @@ pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
         if group.destination().is_some() && !names.insert(name.clone()) {
             name = group.volumes[0].unique_group();
         }
-        group.volumes.iter_mut().for_each(|volume| volume.record.group.clone_from(&name));
+        group
+            .volumes
+            .iter_mut()
+            .for_each(|volume| volume.record.group.clone_from(&name));
     }
     groups
 }
 
 /// Merges the groups whose volumes have a link in common.
-fn merge<'a>(groups: Vec<Group<'a>>, links: &dyn Fn(&Group, &Volume) -> Vec<String>) -> Vec<Group<'a>> {
+fn merge<'a>(
+    groups: Vec<Group<'a>>,
+    links: &dyn Fn(&Group, &Volume) -> Vec<String>,
+) -> Vec<Group<'a>> {
     let mut merged: BTreeMap<usize, (Group<'a>, Vec<String>)> = BTreeMap::new();
     let mut owners: BTreeMap<String, usize> = BTreeMap::new();
     for (index, mut group) in groups.into_iter().enumerate() {
-        let mut own: Vec<String> = group.volumes.iter().flat_map(|volume| links(&group, volume)).collect();
-        let others: Vec<_> = own.iter().filter_map(|link| merged.remove(owners.get(link)?)).collect();
+        let mut own: Vec<String> = group
+            .volumes
+            .iter()
+            .flat_map(|volume| links(&group, volume))
+            .collect();
+        let others: Vec<_> = own
+            .iter()
+            .filter_map(|link| merged.remove(owners.get(link)?))
+            .collect();
         for (other, other_links) in others {
             group.volumes.extend(other.volumes);
             own.extend(other_links);
         }
 
         // The oldest volume comes first, so that a further one does not rename the group.
-        group
-            .volumes
-            .sort_by_key(|it| (it.stored.is_none(), it.object.creation_timestamp(), it.object.key()));
+        group.volumes.sort_by_key(|it| {
+            (
+                it.stored.is_none(),
+                it.object.creation_timestamp(),
+                it.object.key(),
+            )
+        });
         owners.extend(own.iter().map(|link| (link.clone(), index)));
         merged.insert(index, (group, own));
     }
@@ -78,18 +101,25 @@ impl<'a> Group<'a> {
 
     /// Returns the request of any volume. It moves all of them.
     pub fn request(&self) -> Option<&MoveRequest> {
-        self.volumes.iter().find_map(|volume| volume.request.as_ref())
+        self.volumes
+            .iter()
+            .find_map(|volume| volume.request.as_ref())
     }
 
     /// Returns the node to which a user moves the group, unless that is the primary.
     pub fn destination(&self) -> Option<&str> {
-        self.request().map(|request| request.to.as_str()).filter(|to| *to != self.record().primary)
+        self.request()
+            .map(|request| request.to.as_str())
+            .filter(|to| *to != self.record().primary)
     }
 
     /// Removes the requests for the node of [`Self::request`], and says why.
     pub fn refuse(&mut self, why: &str) {
         let request = self.request().cloned();
-        self.volumes.iter_mut().filter(|it| it.request == request).for_each(|volume| volume.refuse(why));
+        self.volumes
+            .iter_mut()
+            .filter(|it| it.request == request)
+            .for_each(|volume| volume.refuse(why));
     }
 
     /// Returns the pods that must follow the volumes. Those on other nodes use them through the network.

@@ -82,19 +82,32 @@ impl<'a> Nodes<'a> {
     }
 
     pub fn is_cordoned(&self, name: &str) -> bool {
-        self.get(name).and_then(|node| node.spec.as_ref()?.unschedulable) == Some(true)
+        self.get(name)
+            .and_then(|node| node.spec.as_ref()?.unschedulable)
+            == Some(true)
     }
 
     /// Returns whether a node has been deleted or unreachable for a time. One that reports a failure is not lost.
     pub fn is_lost_for(&mut self, name: &str, time: Duration) -> bool {
-        let is_unknown = |node: &Node| node.condition("Ready").is_none_or(|ready| ready.status == "Unknown");
-        let is_silent = self.silence.get(&Key::cluster(name)).is_some_and(|silence| *silence >= time);
-        self.get(name).is_none_or(is_unknown) && (self.has_lasted(format!("lost/{name}"), time) || is_silent)
+        let is_unknown = |node: &Node| {
+            node.condition("Ready")
+                .is_none_or(|ready| ready.status == "Unknown")
+        };
+        let is_silent = self
+            .silence
+            .get(&Key::cluster(name))
+            .is_some_and(|silence| *silence >= time);
+        self.get(name).is_none_or(is_unknown)
+            && (self.has_lasted(format!("lost/{name}"), time) || is_silent)
     }
 
     /// Records that a condition holds. Returns whether each reconcile has found it for a time.
     pub fn has_lasted(&mut self, condition: String, time: Duration) -> bool {
-        let since = self.previous_since.get(&condition).copied().unwrap_or(self.now);
+        let since = self
+            .previous_since
+            .get(&condition)
+            .copied()
+            .unwrap_or(self.now);
         self.timers.since.insert(condition, since);
         self.is_waiting |= self.now < since + time;
         self.now >= since + time

@@ -36,20 +36,32 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 fn can_run(pod: &Pod, node: &Node) -> bool {
     let Some(spec) = &pod.spec else { return true };
     let mut lasting = taints(node).iter().filter(|it| {
-        [NO_SCHEDULE, NO_EXECUTE].contains(&it.effect.as_str()) && !it.key.starts_with(CONDITION_TAINTS)
+        [NO_SCHEDULE, NO_EXECUTE].contains(&it.effect.as_str())
+            && !it.key.starts_with(CONDITION_TAINTS)
     });
-    let architectures = pod.annotation(ARCHITECTURES).zip(node.label(ARCHITECTURE_LABEL));
+    let architectures = pod
+        .annotation(ARCHITECTURES)
+        .zip(node.label(ARCHITECTURE_LABEL));
     required_node_affinity(spec).matches(node.name(), &node.metadata.labels)
-        && lasting
-            .all(|one| spec.tolerations.iter().flatten().any(|it| toleration(it).tolerates(&taint(one))))
+        && lasting.all(|one| {
+            spec.tolerations
+                .iter()
+                .flatten()
+                .any(|it| toleration(it).tolerates(&taint(one)))
+        })
         && architectures.is_none_or(|(supported, own)| supports(supported, own))
 }
 
 fn needed_bytes(volume: &Volume) -> u64 {
     let capacity = storage::capacity_bytes(volume.object).unsigned_abs();
-    let attributes = storage::csi_source(volume.object).and_then(|it| it.volume_attributes.as_ref());
+    let attributes =
+        storage::csi_source(volume.object).and_then(|it| it.volume_attributes.as_ref());
     let is_full = storage::is_block(volume.object) || has_full_allocation(attributes);
-    if is_full { capacity } else { capacity.min(THIN_BYTES) }
+    if is_full {
+        capacity
+    } else {
+        capacity.min(THIN_BYTES)
+    }
 }
 
 // === impl Group ===
@@ -61,8 +73,12 @@ impl Group<'_> {
         for volume in &mut self.volumes {
             let replica = chosen.as_deref().ok();
             // Without another node, a replica stays for as long as its Node exists.
-            let stays =
-                replica.is_none() && volume.record.replica.as_ref().is_some_and(|it| nodes.get(it).is_some());
+            let stays = replica.is_none()
+                && volume
+                    .record
+                    .replica
+                    .as_ref()
+                    .is_some_and(|it| nodes.get(it).is_some());
             if volume.record.replica.as_deref() != replica
                 && !stays
                 && (volume.record.replica.is_none() || volume.is_intact(nodes))
@@ -72,20 +88,34 @@ impl Group<'_> {
                 }
                 replica.into_iter().for_each(|node| nodes.assign(node));
                 set_replica(&mut volume.record, replica);
-                let placed = nodes.placed_bytes.entry(replica.unwrap_or_default().to_owned()).or_default();
+                let placed = nodes
+                    .placed_bytes
+                    .entry(replica.unwrap_or_default().to_owned())
+                    .or_default();
                 *placed = placed.saturating_add(needed_bytes(volume));
             }
         }
 
-        let repelled = self.record().replica.as_ref().and_then(|node| self.repelled_pod(nodes, node));
+        let repelled = self
+            .record()
+            .replica
+            .as_ref()
+            .and_then(|node| self.repelled_pod(nodes, node));
         let immovable = self.immovable(nodes).or(repelled).map(Obstacle::Immovable);
-        let unreplicated = self.pods().into_iter().find_map(|pod| self.unreplicated_claim(nodes, pod));
+        let unreplicated = self
+            .pods()
+            .into_iter()
+            .find_map(|pod| self.unreplicated_claim(nodes, pod));
         let not_automatic = self.not_automatic().map(Obstacle::NotAutomatic);
         let is_automatic = chosen.is_ok() && immovable.is_none() && not_automatic.is_none();
         for volume in &mut self.volumes {
-            let invalid = volume.invalid_setting.as_ref().map(|it| Obstacle::InvalidSetting(it.to_string()));
+            let invalid = volume
+                .invalid_setting
+                .as_ref()
+                .map(|it| Obstacle::InvalidSetting(it.to_string()));
             let obstacle = invalid.or(chosen.clone().err()).or(immovable.clone());
-            volume.record.obstacle = obstacle.or(not_automatic.clone().filter(|_| volume.wants_automatic));
+            volume.record.obstacle =
+                obstacle.or(not_automatic.clone().filter(|_| volume.wants_automatic));
             volume.record.unreplicated_claim.clone_from(&unreplicated);
             volume.record.is_automatic = is_automatic && volume.wants_automatic;
         }
@@ -93,24 +123,44 @@ impl Group<'_> {
 
     /// Returns the node that should have the replica. It refuses a request that cannot be met.
     fn choose_replica(&mut self, nodes: &mut Nodes) -> Result<String, Obstacle> {
-        let unassigned = self.volumes.iter().filter(|volume| !volume.record.is_assigned()).count();
-        if !nodes.can_assign(&self.record().primary, unassigned) && nodes.cache.all::<Node>().count() > 1 {
-            let why =
-                format!("{}: a node has at most {MAX_VOLUMES} replicated volumes", self.record().primary);
+        let unassigned = self
+            .volumes
+            .iter()
+            .filter(|volume| !volume.record.is_assigned())
+            .count();
+        if !nodes.can_assign(&self.record().primary, unassigned)
+            && nodes.cache.all::<Node>().count() > 1
+        {
+            let why = format!(
+                "{}: a node has at most {MAX_VOLUMES} replicated volumes",
+                self.record().primary
+            );
             self.refuse(&why);
             return Err(Obstacle::Unplaced(why));
         }
 
         // When groups merge, the largest complete replica stays.
-        let replicas = self.volumes.iter().filter_map(|it| Some((it, it.record.replica.as_ref()?)));
+        let replicas = self
+            .volumes
+            .iter()
+            .filter_map(|it| Some((it, it.record.replica.as_ref()?)));
         let best = replicas.max_by_key(|(it, node)| {
-            (it.file(nodes, node) == Some(File::Replica), storage::capacity_bytes(it.object))
+            (
+                it.file(nodes, node) == Some(File::Replica),
+                storage::capacity_bytes(it.object),
+            )
         });
         let current = best.map(|(_, node)| node.clone());
         let failure = current.as_ref().and_then(|node| self.failure(nodes, node));
 
-        let is_switchover = self.request().is_some_and(|request| request.abandon.is_none());
-        if let Some(to) = self.destination().filter(|_| is_switchover).map(str::to_owned) {
+        let is_switchover = self
+            .request()
+            .is_some_and(|request| request.abandon.is_none());
+        if let Some(to) = self
+            .destination()
+            .filter(|_| is_switchover)
+            .map(str::to_owned)
+        {
             let failure = failure.clone().filter(|_| current.as_ref() == Some(&to));
             match failure
                 .or_else(|| self.unavailable(nodes))
@@ -122,11 +172,18 @@ impl Group<'_> {
             }
         }
 
-        let Some(current) = current else { return self.best_node(nodes) };
+        let Some(current) = current else {
+            return self.best_node(nodes);
+        };
         if failure.is_some() {
-            nodes.timers.rejected.insert((self.record().group.clone(), current.clone()), nodes.now);
+            nodes
+                .timers
+                .rejected
+                .insert((self.record().group.clone(), current.clone()), nodes.now);
         }
-        let Some(node) = nodes.get(&current) else { return self.best_node(nodes) };
+        let Some(node) = nodes.get(&current) else {
+            return self.best_node(nodes);
+        };
         let should_move = nodes.is_lost_for(&current, LOST_TIMEOUT)
             || failure.is_some()
             || nodes.is_cordoned(&current)
@@ -146,18 +203,35 @@ impl Group<'_> {
     fn repelled_pod(&self, nodes: &Nodes, name: &str) -> Option<String> {
         let node = nodes.get(name)?;
         let pods = self.pods();
-        let stays = |other: &Pod| !is_terminal(other) && pods.iter().all(|it| it.key() != other.key());
+        let stays =
+            |other: &Pod| !is_terminal(other) && pods.iter().all(|it| it.key() != other.key());
         pods.iter().find_map(|pod| {
-            let rules = pod.spec.as_ref()?.affinity.as_ref()?.pod_anti_affinity.as_ref()?;
-            let terms = rules.required_during_scheduling_ignored_during_execution.as_ref()?;
+            let rules = pod
+                .spec
+                .as_ref()?
+                .affinity
+                .as_ref()?
+                .pod_anti_affinity
+                .as_ref()?;
+            let terms = rules
+                .required_during_scheduling_ignored_during_execution
+                .as_ref()?;
             terms.iter().find_map(|term| {
                 let domain = node.label(&term.topology_key)?;
-                let domain_of = |other: &Pod| nodes.get(node_name(other)?)?.label(&term.topology_key);
+                let domain_of =
+                    |other: &Pod| nodes.get(node_name(other)?)?.label(&term.topology_key);
                 let selector = label_selector(term.label_selector.as_ref());
                 let own = [pod.namespace().to_owned()];
-                let namespaces = term.namespaces.as_deref().filter(|it| !it.is_empty()).unwrap_or(&own);
-                let mut others = namespaces.iter().flat_map(|it| nodes.cache.selected::<Pod>(it, &selector));
-                let other = others.find(|other| stays(other) && domain_of(other) == Some(domain))?;
+                let namespaces = term
+                    .namespaces
+                    .as_deref()
+                    .filter(|it| !it.is_empty())
+                    .unwrap_or(&own);
+                let mut others = namespaces
+                    .iter()
+                    .flat_map(|it| nodes.cache.selected::<Pod>(it, &selector));
+                let other =
+                    others.find(|other| stays(other) && domain_of(other) == Some(domain))?;
                 Some(format!(
                     "pod {} cannot run on node {name}, because of its anti-affinity to pod {}",
                     pod.name(),
@@ -191,7 +265,9 @@ impl Group<'_> {
         let primary = &self.record().primary;
         let cannot_send = self.volumes.iter().any(|volume| {
             let report = volume.report(nodes, primary);
-            report.is_none_or(|it| it.file != File::Volume || !it.is_current && it.failure().is_some())
+            report.is_none_or(|it| {
+                it.file != File::Volume || !it.is_current && it.failure().is_some()
+            })
         });
         let condition = format!("source/{}", self.record().group);
         (!nodes.is_ready(primary) || cannot_send && nodes.has_lasted(condition, FAILURE_TIMEOUT)).then(|| {
@@ -205,10 +281,19 @@ impl Group<'_> {
 
     /// Returns the space that a node would have left with the replica. `None` if that does not fit.
     fn remaining_bytes(&self, nodes: &Nodes, node: &Node) -> Option<u64> {
-        let missing = self.volumes.iter().filter(|it| it.record.replica.as_deref() != Some(node.name()));
-        let needed = missing.clone().map(needed_bytes).fold(0, u64::saturating_add);
+        let missing = self
+            .volumes
+            .iter()
+            .filter(|it| it.record.replica.as_deref() != Some(node.name()));
+        let needed = missing
+            .clone()
+            .map(needed_bytes)
+            .fold(0, u64::saturating_add);
         let placed = nodes.placed_bytes.get(node.name()).copied().unwrap_or(0);
-        let remaining = Space::of(node)?.available_bytes.saturating_sub(placed).checked_sub(needed);
+        let remaining = Space::of(node)?
+            .available_bytes
+            .saturating_sub(placed)
+            .checked_sub(needed);
         remaining.filter(|_| nodes.can_assign(node.name(), missing.count()))
     }
 
@@ -218,8 +303,12 @@ impl Group<'_> {
             None => Some("the node does not exist"),
             Some(_) if !nodes.is_ready(name) => Some("the node is not ready"),
             Some(_) if nodes.is_cordoned(name) => Some("the node is cordoned"),
-            Some(node) if Space::of(node).is_none() => Some("the node has not reported its free space"),
-            Some(node) if self.remaining_bytes(nodes, node).is_none() => Some("the node has no room"),
+            Some(node) if Space::of(node).is_none() => {
+                Some("the node has not reported its free space")
+            }
+            Some(node) if self.remaining_bytes(nodes, node).is_none() => {
+                Some("the node has no room")
+            }
             Some(node) if !self.pods().iter().all(|pod| can_run(pod, node)) => {
                 Some("the pods cannot run on the node")
             }
@@ -230,23 +319,43 @@ impl Group<'_> {
     /// Returns the best node for a new replica: one that the pods can follow to, one in another zone, and then the one with the most space.
     fn best_node(&self, nodes: &Nodes) -> Result<String, Obstacle> {
         let record = self.record();
-        let others = || nodes.cache.all::<Node>().filter(|node| node.name() != record.primary);
+        let others = || {
+            nodes
+                .cache
+                .all::<Node>()
+                .filter(|node| node.name() != record.primary)
+        };
         let unfit = |name: &str| {
-            let has_failed = nodes.timers.rejected.contains_key(&(record.group.clone(), name.to_owned()));
-            self.unfit(nodes, name).or(has_failed.then_some("the node has failed to take it"))
+            let has_failed = nodes
+                .timers
+                .rejected
+                .contains_key(&(record.group.clone(), name.to_owned()));
+            self.unfit(nodes, name)
+                .or(has_failed.then_some("the node has failed to take it"))
         };
 
-        let zone = nodes.get(&record.primary).and_then(|node| node.label(ZONE_LABEL));
+        let zone = nodes
+            .get(&record.primary)
+            .and_then(|node| node.label(ZONE_LABEL));
         let fitting = others().filter(|node| unfit(node.name()).is_none());
         let best = fitting.max_by_key(|node| {
             let can_follow = self.repelled_pod(nodes, node.name()).is_none();
-            (can_follow, node.label(ZONE_LABEL) != zone, self.remaining_bytes(nodes, node))
+            (
+                can_follow,
+                node.label(ZONE_LABEL) != zone,
+                self.remaining_bytes(nodes, node),
+            )
         });
         best.map(|node| node.name().to_owned()).ok_or_else(|| {
-            let reasons =
-                others().take(3).filter_map(|it| Some(format!("{}: {}", it.name(), unfit(it.name())?)));
+            let reasons = others()
+                .take(3)
+                .filter_map(|it| Some(format!("{}: {}", it.name(), unfit(it.name())?)));
             let reasons = Vec::from_iter(reasons).join("; ");
-            if reasons.is_empty() { Obstacle::SingleNode } else { Obstacle::Unplaced(reasons) }
+            if reasons.is_empty() {
+                Obstacle::SingleNode
+            } else {
+                Obstacle::Unplaced(reasons)
+            }
         })
     }
 
@@ -255,14 +364,19 @@ impl Group<'_> {
         let stays = |claim: &PersistentVolumeClaim| {
             volume_of(&nodes.cache, claim).is_some_and(|other| {
                 node_of(other) == Some(self.record().primary.as_str())
-                    && !self.volumes.iter().any(|volume| volume.object.name() == other.name())
+                    && !self
+                        .volumes
+                        .iter()
+                        .any(|volume| volume.object.name() == other.name())
             })
         };
 
-        let mut claims =
-            storage::pod_claim_keys(pod).filter_map(|key| nodes.cache.get::<PersistentVolumeClaim>(&key));
+        let mut claims = storage::pod_claim_keys(pod)
+            .filter_map(|key| nodes.cache.get::<PersistentVolumeClaim>(&key));
         // The replacement of the pod gets its own ephemeral volumes.
-        claims.find(|it| !it.is_controlled_by(pod.uid()) && stays(it)).map(|claim| claim.name().to_owned())
+        claims
+            .find(|it| !it.is_controlled_by(pod.uid()) && stays(it))
+            .map(|claim| claim.name().to_owned())
     }
 
     /// Returns why a pod could not follow the volumes to their replica.
@@ -271,7 +385,14 @@ impl Group<'_> {
         self.pods().into_iter().find_map(|pod| {
             let why = if let Some(claim) = self.unreplicated_claim(nodes, pod) {
                 format!("also has the claim {claim}, which has no replica")
-            } else if pod.spec.as_ref()?.volumes.iter().flatten().any(|volume| volume.host_path.is_some()) {
+            } else if pod
+                .spec
+                .as_ref()?
+                .volumes
+                .iter()
+                .flatten()
+                .any(|volume| volume.host_path.is_some())
+            {
                 "has a hostPath volume".to_owned()
             } else if !can_run(pod, replica) {
                 format!("cannot run on node {}", replica.name())
@@ -286,9 +407,15 @@ impl Group<'_> {
     fn not_automatic(&self) -> Option<String> {
         if let Some(manual) = self.volumes.iter().find(|volume| !volume.wants_automatic) {
             let claim = storage::claim_key(manual.object)?;
-            return Some(format!("its pods also use the claim {}, whose failover is manual", claim.name));
+            return Some(format!(
+                "its pods also use the claim {}, whose failover is manual",
+                claim.name
+            ));
         }
-        let pod = self.pods().into_iter().find(|pod| api_typed::pod::cannot_be_isolated(pod))?;
+        let pod = self
+            .pods()
+            .into_iter()
+            .find(|pod| api_typed::pod::cannot_be_isolated(pod))?;
         Some(format!(
             "pod {} has hostNetwork or an interface on the LAN, so its node cannot isolate it",
             pod.name()

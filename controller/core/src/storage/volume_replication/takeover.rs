@@ -33,12 +33,22 @@ impl Group<'_> {
     /// Takes the next step with the records of all volumes.
     pub fn advance(&mut self, nodes: &mut Nodes) {
         // After a crash, only the stored name tells which volumes must follow a takeover.
-        let is_renamed =
-            |it: &Volume| it.stored.as_ref().is_none_or(|stored| stored.group != it.record.group);
-        if self.volumes.iter().any(is_renamed) || self.finish_interrupted_step(nodes) || self.abandon(nodes) {
+        let is_renamed = |it: &Volume| {
+            it.stored
+                .as_ref()
+                .is_none_or(|stored| stored.group != it.record.group)
+        };
+        if self.volumes.iter().any(is_renamed)
+            || self.finish_interrupted_step(nodes)
+            || self.abandon(nodes)
+        {
             return;
         }
-        if self.volumes.iter().any(|volume| volume.record.takeover.is_some()) {
+        if self
+            .volumes
+            .iter()
+            .any(|volume| volume.record.takeover.is_some())
+        {
             return self.continue_takeover(nodes);
         }
         if let Some(standby) = self.due_standby(nodes) {
@@ -51,30 +61,38 @@ impl Group<'_> {
         }
 
         for volume in &mut self.volumes {
-            volume
-                .request
-                .take_if(|request| request.to == volume.record.primary && request.abandon.is_none());
+            volume.request.take_if(|request| {
+                request.to == volume.record.primary && request.abandon.is_none()
+            });
             // The deletion of a Node does not end its promise.
             if nodes.get(&volume.record.primary).is_some() {
-                let fence = volume.report(nodes, &volume.record.primary).map_or(Fence::Off, |it| it.fence);
+                let fence = volume
+                    .report(nodes, &volume.record.primary)
+                    .map_or(Fence::Off, |it| it.fence);
                 observe_fence(&mut volume.record, fence);
             }
         }
     }
 
     fn take_over(&mut self, node: &str, takeover: Takeover) {
-        self.volumes.iter_mut().for_each(|volume| set_primary(&mut volume.record, node, Some(takeover)));
+        self.volumes
+            .iter_mut()
+            .for_each(|volume| set_primary(&mut volume.record, node, Some(takeover)));
     }
 
     /// Repeats a takeover for the volumes whose write has failed. Returns whether there are any.
     fn finish_interrupted_step(&mut self, nodes: &Nodes) -> bool {
         // With a stale cache, one volume is given back while another is released. The release wins, because its node may
         // have acted on it. Only its epoch has a report.
-        let leading = self
-            .volumes
-            .iter()
-            .max_by_key(|it| (rank(it.record.takeover), it.report(nodes, &it.record.primary).is_some()));
-        let Some(first) = leading.map(|volume| volume.record.clone()) else { return false };
+        let leading = self.volumes.iter().max_by_key(|it| {
+            (
+                rank(it.record.takeover),
+                it.report(nodes, &it.record.primary).is_some(),
+            )
+        });
+        let Some(first) = leading.map(|volume| volume.record.clone()) else {
+            return false;
+        };
 
         let mut is_interrupted = false;
         for volume in &mut self.volumes {
@@ -102,15 +120,22 @@ impl Group<'_> {
                 let has_role =
                     volume.record.primary == node || volume.record.replica.as_deref() == Some(node);
                 // A previous replica does not know of the leases that a standby has granted.
-                has_role && volume.file(nodes, node).is_some_and(|file| files.contains(&file))
+                has_role
+                    && volume
+                        .file(nodes, node)
+                        .is_some_and(|file| files.contains(&file))
                     || !volume.record.is_standby && volume.has_previous_replica(nodes, node)
             })
     }
 
     /// Handles a request that gives up the last writes. Returns whether it has changed anything.
     fn abandon(&mut self, nodes: &mut Nodes) -> bool {
-        let Some(request) = self.request().cloned() else { return false };
-        let Some(abandoned) = request.abandon else { return false };
+        let Some(request) = self.request().cloned() else {
+            return false;
+        };
+        let Some(abandoned) = request.abandon else {
+            return false;
+        };
         let record = self.record().clone();
         let to = request.to.as_str();
         let is_switchover = record.takeover == Some(Takeover::Switchover);
@@ -118,17 +143,26 @@ impl Group<'_> {
 
         if to == record.primary && record.takeover.is_some() && (is_void || !is_switchover) {
             return false;
-        } else if to == record.primary && (is_void || self.volumes.iter().all(|it| it.is_intact(nodes))) {
-            self.volumes.iter_mut().for_each(|volume| _ = volume.request.take_if(|it| it.to == to));
+        } else if to == record.primary
+            && (is_void || self.volumes.iter().all(|it| it.is_intact(nodes)))
+        {
+            self.volumes
+                .iter_mut()
+                .for_each(|volume| _ = volume.request.take_if(|it| it.to == to));
         } else if is_void {
-            self.refuse(&format!("node {} has become its primary since the request", record.primary));
+            self.refuse(&format!(
+                "node {} has become its primary since the request",
+                record.primary
+            ));
         } else if !self.has_files(nodes, to, &[File::Replica, File::Volume]) {
             // A report for a new epoch takes a moment.
             let is_unknown = self
                 .volumes
                 .iter()
                 .any(|it| it.record.nodes().any(|node| node == to) && it.file(nodes, to).is_none());
-            if is_unknown && !nodes.has_lasted(format!("abandon/{}", record.group), TAKEOVER_TIMEOUT) {
+            if is_unknown
+                && !nodes.has_lasted(format!("abandon/{}", record.group), TAKEOVER_TIMEOUT)
+            {
                 return false;
             }
             self.refuse(
@@ -149,28 +183,47 @@ impl Group<'_> {
         let record = self.record().clone();
         let target = record.primary.as_str();
         if record.takeover != Some(Takeover::Switchover) {
-            if self.volumes.iter().all(|volume| volume.file(nodes, target) == Some(File::Volume)) {
-                self.volumes.iter_mut().for_each(|volume| end_takeover(volume, nodes));
+            if self
+                .volumes
+                .iter()
+                .all(|volume| volume.file(nodes, target) == Some(File::Volume))
+            {
+                self.volumes
+                    .iter_mut()
+                    .for_each(|volume| end_takeover(volume, nodes));
             }
             return;
         }
 
         let source = record.source();
-        let is_released = self.volumes.iter().all(|volume| volume.file(nodes, source) == Some(File::Replica));
+        let is_released = self
+            .volumes
+            .iter()
+            .all(|volume| volume.file(nodes, source) == Some(File::Replica));
         if is_released && self.has_files(nodes, target, &[File::Replica]) {
             return self.take_over(target, Takeover::Released);
         }
 
-        let lacks_replica = |it: &Volume| it.file(nodes, target).is_some_and(|file| file != File::Replica);
+        let lacks_replica = |it: &Volume| {
+            it.file(nodes, target)
+                .is_some_and(|file| file != File::Replica)
+        };
         let has_failed = !nodes.is_ready(target) || self.volumes.iter().any(lacks_replica);
         let is_stuck = self.volumes.iter().any(|volume| {
-            volume.report(nodes, target).is_none_or(|report| report.failure().is_some())
-                || volume.report(nodes, source).is_some_and(|report| report.failure().is_some())
+            volume
+                .report(nodes, target)
+                .is_none_or(|report| report.failure().is_some())
+                || volume
+                    .report(nodes, source)
+                    .is_some_and(|report| report.failure().is_some())
         });
         if has_failed
-            || is_stuck && nodes.has_lasted(format!("switchover/{}", record.group), TAKEOVER_TIMEOUT)
+            || is_stuck
+                && nodes.has_lasted(format!("switchover/{}", record.group), TAKEOVER_TIMEOUT)
         {
-            self.refuse(&format!("the last writes could not be copied, so it stays on node {source}"));
+            self.refuse(&format!(
+                "the last writes could not be copied, so it stays on node {source}"
+            ));
             self.take_over(source, Takeover::Released);
         }
     }
@@ -179,7 +232,10 @@ impl Group<'_> {
     fn due_standby(&self, nodes: &mut Nodes) -> Option<String> {
         let record = self.record();
         let replica = record.replica.as_ref()?;
-        let is_due = self.volumes.iter().all(|volume| volume.record.is_standby && volume.wants_automatic)
+        let is_due = self
+            .volumes
+            .iter()
+            .all(|volume| volume.record.is_standby && volume.wants_automatic)
             && nodes.is_lost_for(&record.primary, FAILOVER_DELAY)
             && self.has_files(nodes, replica, &[File::Replica]);
         is_due.then(|| replica.clone())
@@ -196,7 +252,8 @@ impl Group<'_> {
 
         let source = nodes.get(&record.primary)?;
         let replica = nodes.get(target)?;
-        let is_possible = |it: &Volume| it.record.can_switch_over(source, replica, it.object.name());
+        let is_possible =
+            |it: &Volume| it.record.can_switch_over(source, replica, it.object.name());
         (is_wanted && self.volumes.iter().all(is_possible)).then(|| target.clone())
     }
 
@@ -217,11 +274,22 @@ impl Group<'_> {
 
 /// Records that the primary has the volume.
 fn end_takeover(volume: &mut Volume, nodes: &Nodes) {
-    let promoted_cut = volume.report(nodes, &volume.record.primary).and_then(|report| report.promoted_cut);
-    let has_lost_writes =
-        matches!(volume.record.takeover.take(), Some(Takeover::Failover | Takeover::Forced));
-    if let Some(failover) = volume.record.last_failover.as_mut().filter(|_| has_lost_writes) {
+    let promoted_cut = volume
+        .report(nodes, &volume.record.primary)
+        .and_then(|report| report.promoted_cut);
+    let has_lost_writes = matches!(
+        volume.record.takeover.take(),
+        Some(Takeover::Failover | Takeover::Forced)
+    );
+    if let Some(failover) = volume
+        .record
+        .last_failover
+        .as_mut()
+        .filter(|_| has_lost_writes)
+    {
         failover.lost_since = promoted_cut;
     }
-    volume.request.take_if(|request| request.to == volume.record.primary);
+    volume
+        .request
+        .take_if(|request| request.to == volume.record.primary);
 }

@@ -2,8 +2,8 @@ use api::component::storage::PROVISIONED_BY;
 use api_typed::heartbeat::SilenceReport;
 use api_typed::local_volume::{MOVING_FROM, SPACE, encode, node_of};
 use api_typed::replication::{
-    ASSIGNMENT_PREFIX, Assignment, FAILOVER, Fence, File, MOVE_REQUEST, Obstacle, RECORD, REPLICATE,
-    REPORT_PREFIX, Record, Report, Takeover,
+    ASSIGNMENT_PREFIX, Assignment, FAILOVER, Fence, File, MOVE_REQUEST, Obstacle, RECORD,
+    REPLICATE, REPORT_PREFIX, Record, Report, Takeover,
 };
 use serde_json::{Value, json};
 
@@ -24,7 +24,10 @@ impl Fixture {
     fn new(volumes: &'static [&'static str]) -> Self {
         let mut cluster = FakeCluster::new(1, &[VolumeReplicationController::NAME]);
         for (name, gib) in [("a", 10_u64), ("b", 30), ("c", 20)] {
-            let space = encode(&Space { capacity_bytes: gib << 30, available_bytes: gib << 30 });
+            let space = encode(&Space {
+                capacity_bytes: gib << 30,
+                available_bytes: gib << 30,
+            });
             let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
             cluster.put(
                 "nodes",
@@ -32,8 +35,12 @@ impl Fixture {
             );
         }
         for name in volumes {
-            let metadata = json!({"name": name, "uid": name, "annotations": {FAILOVER: "automatic"}});
-            cluster.put(CLAIMS, json!({"metadata": metadata, "spec": {"volumeName": name}}));
+            let metadata =
+                json!({"name": name, "uid": name, "annotations": {FAILOVER: "automatic"}});
+            cluster.put(
+                CLAIMS,
+                json!({"metadata": metadata, "spec": {"volumeName": name}}),
+            );
             let spec = json!({
                 "capacity": {"storage": "1Gi"},
                 "claimRef": {"namespace": "default", "name": name, "uid": name},
@@ -44,9 +51,10 @@ impl Fixture {
                 json!({"metadata": {"name": name, "annotations": {PROVISIONED_BY: DRIVER}}, "spec": spec}),
             );
         }
-        let claims = volumes.iter().map(|it| json!({"name": it, "persistentVolumeClaim": {"claimName": it}}));
-        let spec =
-            json!({"nodeName": "a", "containers": [{"name": "db"}], "volumes": Vec::from_iter(claims)});
+        let claims = volumes
+            .iter()
+            .map(|it| json!({"name": it, "persistentVolumeClaim": {"claimName": it}}));
+        let spec = json!({"nodeName": "a", "containers": [{"name": "db"}], "volumes": Vec::from_iter(claims)});
         cluster.put("pods", json!({"metadata": {"name": "db"}, "spec": spec}));
         cluster.settle();
 
@@ -60,7 +68,8 @@ impl Fixture {
     fn record(&self, name: &str) -> Option<Record> {
         let volume: PersistentVolume =
             serde_json::from_value(self.cluster.get(VOLUMES, name).clone()).unwrap();
-        Record::of(&volume).inspect(|record| assert_eq!(node_of(&volume), Some(record.primary.as_str())))
+        Record::of(&volume)
+            .inspect(|record| assert_eq!(node_of(&volume), Some(record.primary.as_str())))
     }
 
     /// Returns primary, replica, former nodes and phase, which all volumes must agree on.
@@ -77,16 +86,30 @@ impl Fixture {
     }
 
     fn assignment(&self, node: &str, volume: &str) -> Option<Assignment> {
-        Assignment::of(&serde_json::from_value(self.cluster.get("nodes", node).clone()).unwrap(), volume)
+        Assignment::of(
+            &serde_json::from_value(self.cluster.get("nodes", node).clone()).unwrap(),
+            volume,
+        )
     }
 
     fn report(&mut self, node: &str, file: File, fence: Fence) {
         for volume in self.volumes {
             let epoch = self.assignment(node, volume).unwrap().record.epoch;
             let promoted_cut = Some(self.cluster.now);
-            let report = Report { epoch, file, fence, is_current: true, promoted_cut, problem: None };
+            let report = Report {
+                epoch,
+                file,
+                fence,
+                is_current: true,
+                promoted_cut,
+                problem: None,
+            };
             let key = format!("{REPORT_PREFIX}{volume}");
-            self.cluster.patch("nodes", node, json!({"metadata": {"annotations": {key: encode(&report)}}}));
+            self.cluster.patch(
+                "nodes",
+                node,
+                json!({"metadata": {"annotations": {key: encode(&report)}}}),
+            );
         }
         self.cluster.settle();
     }
@@ -97,11 +120,19 @@ impl Fixture {
     }
 
     fn annotate(&mut self, plural: &str, key: &str, value: Value) {
-        self.patch(plural, "v", json!({"metadata": {"annotations": {key: value}}}));
+        self.patch(
+            plural,
+            "v",
+            json!({"metadata": {"annotations": {key: value}}}),
+        );
     }
 
     fn set_ready(&mut self, node: &str, status: &str) {
-        self.patch("nodes", node, json!({"status": {"conditions": [{"type": "Ready", "status": status}]}}));
+        self.patch(
+            "nodes",
+            node,
+            json!({"status": {"conditions": [{"type": "Ready", "status": status}]}}),
+        );
     }
 
     fn request(&mut self, request: Value) {
@@ -140,7 +171,10 @@ fn standby_takes_over_after_the_delay_on_the_monotonic_clock() {
     assert!(it.last_event().starts_with("FailedOver") && it.last_event().contains("since 2023-"));
 
     it.report("a", File::Missing, Fence::Off);
-    assert_eq!((it.state().as_str(), it.assignment("a", "v")), ("b c", None));
+    assert_eq!(
+        (it.state().as_str(), it.assignment("a", "v")),
+        ("b c", None)
+    );
 }
 
 #[test]
@@ -149,11 +183,13 @@ fn new_leader_counts_from_the_last_heartbeat_and_finishes_an_interrupted_failove
     it.set_ready("a", "Unknown");
     it.cluster.restart();
     let silence_millis = BTreeMap::from([("a".to_owned(), 50_000)]);
-    it.cluster.poll_heartbeats(&HeartbeatPoll::Report(SilenceReport {
-        silence_millis,
-        ..SilenceReport::default()
-    }));
-    it.cluster.restart_after::<VolumeReplicationController>(&keys(true)[0], 1);
+    it.cluster
+        .poll_heartbeats(&HeartbeatPoll::Report(SilenceReport {
+            silence_millis,
+            ..SilenceReport::default()
+        }));
+    it.cluster
+        .restart_after::<VolumeReplicationController>(&keys(true)[0], 1);
     assert_eq!(it.state(), "a b standby / b - (a) Failover");
 
     it.set_ready("a", "True");
@@ -164,12 +200,18 @@ fn new_leader_counts_from_the_last_heartbeat_and_finishes_an_interrupted_failove
 fn nodes_see_the_takeover_of_a_group_at_once() {
     let mut it = Fixture::new(&["v", "w"]);
     let request = encode(&json!({"to": "b", "abandon": "a"}));
-    it.cluster.patch(VOLUMES, "v", json!({"metadata": {"annotations": {MOVE_REQUEST: request}}}));
+    it.cluster.patch(
+        VOLUMES,
+        "v",
+        json!({"metadata": {"annotations": {MOVE_REQUEST: request}}}),
+    );
 
     for _ in 0..4 {
-        it.cluster.restart_after::<VolumeReplicationController>(&keys(true)[0], 1);
+        it.cluster
+            .restart_after::<VolumeReplicationController>(&keys(true)[0], 1);
         for node in ["a", "b"] {
-            let [v, w] = ["v", "w"].map(|volume| it.assignment(node, volume).unwrap().record.takeover);
+            let [v, w] =
+                ["v", "w"].map(|volume| it.assignment(node, volume).unwrap().record.takeover);
             assert_eq!(v, w, "{node}");
         }
     }
@@ -184,11 +226,15 @@ fn replica_that_is_no_standby_takes_over_only_on_request() {
     it.set_ready("a", "Unknown");
     assert_eq!(it.wait(1000), "a b");
 
-    for refused in
-        [json!({"to": "b"}), json!({"to": "b", "abandon": "c"}), json!({"to": "c", "abandon": "a"})]
-    {
+    for refused in [
+        json!({"to": "b"}),
+        json!({"to": "b", "abandon": "c"}),
+        json!({"to": "c", "abandon": "a"}),
+    ] {
         it.request(refused);
-        assert!(it.state() == "a b" && !it.has_request() && it.last_event().starts_with("MoveFailed"));
+        assert!(
+            it.state() == "a b" && !it.has_request() && it.last_event().starts_with("MoveFailed")
+        );
     }
     it.request(json!({"to": "b", "abandon": "a"}));
     assert!(it.state() == "b - (a) Forced" && it.has_request());
@@ -216,10 +262,20 @@ fn switchover_moves_the_replica_first_and_waits_for_the_last_cut() {
 
 #[test]
 fn refusal_tells_a_full_node_from_one_whose_space_is_unknown() {
-    let full = encode(&Space { capacity_bytes: 1 << 30, available_bytes: 0 });
-    for (space, reason) in [(full, "has no room"), (Value::Null, "has not reported its free space")] {
+    let full = encode(&Space {
+        capacity_bytes: 1 << 30,
+        available_bytes: 0,
+    });
+    for (space, reason) in [
+        (full, "has no room"),
+        (Value::Null, "has not reported its free space"),
+    ] {
         let mut it = Fixture::new(&["v"]);
-        it.patch("nodes", "c", json!({"metadata": {"annotations": {SPACE: space}}}));
+        it.patch(
+            "nodes",
+            "c",
+            json!({"metadata": {"annotations": {SPACE: space}}}),
+        );
         it.request(json!({"to": "c"}));
         assert!(it.last_event().contains(reason), "{}", it.last_event());
     }
@@ -334,7 +390,11 @@ fn previous_replica_can_take_over_during_the_first_copy_to_the_next_one() {
 fn replica_may_grow_to_the_request_of_its_claim() {
     let mut it = Fixture::new(&["v"]);
     assert_eq!(it.assignment("b", "v").unwrap().max_bytes, 1 << 30);
-    it.patch(CLAIMS, "v", json!({"spec": {"resources": {"requests": {"storage": "2G"}}}}));
+    it.patch(
+        CLAIMS,
+        "v",
+        json!({"spec": {"resources": {"requests": {"storage": "2G"}}}}),
+    );
     assert_eq!(it.assignment("b", "v").unwrap().max_bytes, 1908 << 20);
 }
 
@@ -343,10 +403,21 @@ fn pod_that_cannot_follow_ends_the_standby() {
     let mut it = Fixture::new(&["v"]);
     it.patch("pods", "db", json!({"spec": {"hostNetwork": true}}));
     assert!(
-        it.state() == "a b" && matches!(it.record("v").unwrap().obstacle, Some(Obstacle::NotAutomatic(_)))
+        it.state() == "a b"
+            && matches!(
+                it.record("v").unwrap().obstacle,
+                Some(Obstacle::NotAutomatic(_))
+            )
     );
-    it.patch("pods", "db", json!({"spec": {"nodeSelector": {"disk": "fast"}}}));
-    assert!(matches!(it.record("v").unwrap().obstacle, Some(Obstacle::Immovable(_))));
+    it.patch(
+        "pods",
+        "db",
+        json!({"spec": {"nodeSelector": {"disk": "fast"}}}),
+    );
+    assert!(matches!(
+        it.record("v").unwrap().obstacle,
+        Some(Obstacle::Immovable(_))
+    ));
 }
 
 #[test]
@@ -359,7 +430,11 @@ fn record_goes_when_all_nodes_have_seen_that_replication_is_off() {
     assert_eq!(it.state(), "a -");
     it.report("a", File::Volume, Fence::Off);
     assert_eq!(it.record("v"), None);
-    assert!(!json!(it.cluster.list("nodes")).to_string().contains(ASSIGNMENT_PREFIX));
+    assert!(
+        !json!(it.cluster.list("nodes"))
+            .to_string()
+            .contains(ASSIGNMENT_PREFIX)
+    );
 }
 
 #[test]
@@ -375,19 +450,36 @@ fn replica_of_a_deleted_volume_is_deleted_after_a_live_read() {
     it.cluster.settle();
     assert!(it.assignment("b", "v").unwrap().record.former.contains("b"));
     it.report("b", File::Missing, Fence::Off);
-    assert_eq!([it.assignment("a", "v"), it.assignment("b", "v")], [None, None]);
+    assert_eq!(
+        [it.assignment("a", "v"), it.assignment("b", "v")],
+        [None, None]
+    );
 }
 
 #[test]
 fn record_follows_a_restore_and_a_copy_of_the_file() {
     let mut it = Fixture::new(&["v"]);
     let record = it.record("v").unwrap();
-    it.annotate(VOLUMES, RECORD, encode(&Record { epoch: 1, ..record.clone() }));
+    it.annotate(
+        VOLUMES,
+        RECORD,
+        encode(&Record {
+            epoch: 1,
+            ..record.clone()
+        }),
+    );
     assert_eq!(it.record("v").unwrap().epoch, record.epoch + 1);
 
     let spec = json!({"csi": {"volumeAttributes": {"node": "c"}}});
-    it.patch(VOLUMES, "v", json!({"metadata": {"annotations": {MOVING_FROM: "a"}}, "spec": spec}));
-    assert_eq!((it.state().as_str(), it.assignment("a", "v")), ("c b", None));
+    it.patch(
+        VOLUMES,
+        "v",
+        json!({"metadata": {"annotations": {MOVING_FROM: "a"}}, "spec": spec}),
+    );
+    assert_eq!(
+        (it.state().as_str(), it.assignment("a", "v")),
+        ("c b", None)
+    );
 }
 
 #[test]
@@ -396,30 +488,49 @@ fn volume_that_exceeds_the_limit_of_its_node_is_not_assigned() {
     let names = Vec::from_iter((0..nodes::MAX_VOLUMES).map(|index| format!("x{index}")));
     for name in &names {
         let metadata = json!({"name": name, "uid": name, "annotations": {REPLICATE: "true"}});
-        it.cluster.put(CLAIMS, json!({"metadata": metadata, "spec": {"volumeName": name}}));
+        it.cluster.put(
+            CLAIMS,
+            json!({"metadata": metadata, "spec": {"volumeName": name}}),
+        );
         let mut spec = it.cluster.get(VOLUMES, "v")["spec"].clone();
         spec["claimRef"] = json!({"namespace": "default", "name": name, "uid": name});
         spec["csi"]["volumeHandle"] = json!(name);
         let metadata = json!({"name": name, "annotations": {PROVISIONED_BY: DRIVER}});
-        it.cluster.put(VOLUMES, json!({"metadata": metadata, "spec": spec}));
+        it.cluster
+            .put(VOLUMES, json!({"metadata": metadata, "spec": spec}));
     }
     it.cluster.settle();
 
-    let unassigned = Vec::from_iter(names.iter().filter(|name| it.assignment("a", name).is_none()));
+    let unassigned = Vec::from_iter(
+        names
+            .iter()
+            .filter(|name| it.assignment("a", name).is_none()),
+    );
     assert_eq!(unassigned.len(), 1);
-    assert!(matches!(it.record(unassigned[0]).unwrap().obstacle, Some(Obstacle::Unplaced(_))));
+    assert!(matches!(
+        it.record(unassigned[0]).unwrap().obstacle,
+        Some(Obstacle::Unplaced(_))
+    ));
 }
 
 #[test]
 fn pods_end_as_disrupted_and_on_a_lost_node_also_as_failed() {
     for (abandon, is_failed) in [(None, false), (Some("a"), true)] {
         let mut it = Fixture::new(&["v"]);
-        it.patch("pods", "db", json!({"metadata": {"finalizers": ["example.com/keep"]}}));
+        it.patch(
+            "pods",
+            "db",
+            json!({"metadata": {"finalizers": ["example.com/keep"]}}),
+        );
         it.request(json!({"to": "b", "abandon": abandon}));
 
         let pod = it.cluster.get("pods", "db");
         assert!(pod["metadata"]["deletionTimestamp"].is_string());
-        assert!(pod["status"]["conditions"].to_string().contains("DisruptionTarget"));
+        assert!(
+            pod["status"]["conditions"]
+                .to_string()
+                .contains("DisruptionTarget")
+        );
         assert_eq!(pod["status"]["phase"] == "Failed", is_failed);
     }
 }
@@ -428,13 +539,19 @@ fn pods_end_as_disrupted_and_on_a_lost_node_also_as_failed() {
 fn anti_affinity_moves_the_replica_and_keeps_the_volume_in_a_drain() {
     let mut it = Fixture::new(&["v"]);
     let term = json!({"topologyKey": "host", "labelSelector": {"matchLabels": {"app": "db"}}});
-    let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    let affinity =
+        json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
     it.patch("pods", "db", json!({"spec": {"affinity": affinity}}));
     for node in ["b", "c"] {
         let metadata = json!({"name": node, "labels": {"app": "db"}});
         let spec = json!({"nodeName": node, "containers": [{"name": "db"}]});
-        it.cluster.put("pods", json!({"metadata": metadata, "spec": spec}));
-        it.patch("nodes", node, json!({"metadata": {"labels": {"host": node}}}));
+        it.cluster
+            .put("pods", json!({"metadata": metadata, "spec": spec}));
+        it.patch(
+            "nodes",
+            node,
+            json!({"metadata": {"labels": {"host": node}}}),
+        );
         assert_eq!(it.record("v").unwrap().replica.as_deref(), Some("c"));
     }
 
@@ -449,10 +566,20 @@ fn anti_affinity_moves_the_replica_and_keeps_the_volume_in_a_drain() {
 #[test]
 fn failover_is_not_offered_if_a_pod_needs_a_claim_without_a_replica() {
     let mut it = Fixture::new(&["v", "w"]);
-    it.patch(CLAIMS, "w", json!({"metadata": {"annotations": {REPLICATE: "false", FAILOVER: null}}}));
-    assert_eq!(it.record("v").unwrap().unreplicated_claim.as_deref(), Some("w"));
+    it.patch(
+        CLAIMS,
+        "w",
+        json!({"metadata": {"annotations": {REPLICATE: "false", FAILOVER: null}}}),
+    );
+    assert_eq!(
+        it.record("v").unwrap().unreplicated_claim.as_deref(),
+        Some("w")
+    );
 
     let volume = serde_json::from_value(it.cluster.get(VOLUMES, "v").clone()).unwrap();
     let replica = serde_json::from_value(it.cluster.get("nodes", "b").clone()).unwrap();
-    assert_eq!(api_typed::replication::MoveRequest::failover(&volume, "a", &replica), None);
+    assert_eq!(
+        api_typed::replication::MoveRequest::failover(&volume, "a", &replica),
+        None
+    );
 }

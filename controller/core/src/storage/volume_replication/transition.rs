@@ -11,7 +11,10 @@ pub(super) fn next_epoch(record: &mut Record) {
 /// Moves the replica to another node, or drops it.
 pub(super) fn set_replica(record: &mut Record, replica: Option<&str>) {
     if record.replica.as_deref() != replica {
-        record.former.extend(std::mem::replace(&mut record.replica, replica.map(str::to_owned)));
+        record.former.extend(std::mem::replace(
+            &mut record.replica,
+            replica.map(str::to_owned),
+        ));
         record.former.retain(|node| Some(node.as_str()) != replica);
         next_epoch(record);
     }
@@ -28,9 +31,14 @@ pub(super) fn set_primary(record: &mut Record, node: &str, takeover: Option<Take
         Some(Takeover::Released) if previous == node => return,
         Some(Takeover::Switchover | Takeover::Released) => record.replica = Some(previous),
         Some(Takeover::Failover | Takeover::Forced) => {
-            record.replica.take_if(|replica| *replica == node || *replica == source);
+            record
+                .replica
+                .take_if(|replica| *replica == node || *replica == source);
             record.former.extend([previous, source.clone()]);
-            record.last_failover = Some(Failover { from: source, lost_since: None });
+            record.last_failover = Some(Failover {
+                from: source,
+                lost_since: None,
+            });
         }
         None => {
             record.replica.take_if(|replica| *replica == node);

@@ -16,15 +16,23 @@ pub(super) fn of_workload(view: &View, workload: &Progress) -> Option<FailedPod>
     }
 
     // The readiness of a Job that has ended has no pods.
-    let job = view.cache.named::<Job>(view.app.namespace(), &workload.status.name)?;
-    let pods: Vec<&Pod> = view.cache.owned_by::<Pod>(job.uid()).map(AsRef::as_ref).collect();
+    let job = view
+        .cache
+        .named::<Job>(view.app.namespace(), &workload.status.name)?;
+    let pods: Vec<&Pod> = view
+        .cache
+        .owned_by::<Pod>(job.uid())
+        .map(AsRef::as_ref)
+        .collect();
     FailedPod::among(&pods, view.now)
 }
 
 /// Returns the pod whose log most likely explains errors at the gateway: preferably one that the revision has changed,
 /// and among those one that gets the requests.
 pub(super) fn of_routes(view: &View, workloads: &[Progress]) -> Option<FailedPod> {
-    let running = workloads.iter().filter(|workload| !workload.readiness.pods.is_empty());
+    let running = workloads
+        .iter()
+        .filter(|workload| !workload.readiness.pods.is_empty());
     let workload = running.max_by_key(|it| (it.is_changed(), it.workload.has_route))?;
     FailedPod::among(&workload.readiness.pods, view.now)
 }

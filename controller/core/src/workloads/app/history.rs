@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use api_typed::app::{
-    self, APP_LABEL, App, AppSpec, AppStatus, CHANGE_CAUSE, CHANGED_BY, MAX_REVISIONS, Phase, Provenance,
-    Revision,
+    self, APP_LABEL, App, AppSpec, AppStatus, CHANGE_CAUSE, CHANGED_BY, MAX_REVISIONS, Phase,
+    Provenance, Revision,
 };
 use api_typed::object::{Object as _, controller_reference};
 use api_typed::pod_failure::FailedPod;
@@ -33,9 +33,12 @@ pub(super) struct Failure {
 
 /// Returns whether the `spec` is known to be the last revision, and is stored. It neither copies nor hashes the objects.
 pub(super) fn is_recorded(cache: &Cache, app: &App, status: &AppStatus) -> bool {
-    let last =
-        status.revisions.last().filter(|_| app.metadata.generation == Some(status.observed_generation));
-    let Some(data) = last.and_then(|last| stored(cache, app, &last.name)?.data.0.as_object()) else {
+    let last = status
+        .revisions
+        .last()
+        .filter(|_| app.metadata.generation == Some(status.observed_generation));
+    let Some(data) = last.and_then(|last| stored(cache, app, &last.name)?.data.0.as_object())
+    else {
         return false;
     };
 
@@ -43,10 +46,21 @@ pub(super) fn is_recorded(cache: &Cache, app: &App, status: &AppStatus) -> bool 
     let images = app.spec.images.clone();
     let rollout = app.spec.rollout.clone();
     let follow = app.spec.follow.clone();
-    let rest = json!(AppSpec { objects: Vec::new(), secrets, images, follow, rollout, ..app.spec });
+    let rest = json!(AppSpec {
+        objects: Vec::new(),
+        secrets,
+        images,
+        follow,
+        rollout,
+        ..app.spec
+    });
     let is_other = |(name, _): &(&String, &Value)| *name != "objects";
     data.get("objects").and_then(Value::as_array) == Some(&app.spec.objects)
-        && rest.as_object().is_some_and(|rest| rest.iter().filter(is_other).eq(data.iter().filter(is_other)))
+        && rest.as_object().is_some_and(|rest| {
+            rest.iter()
+                .filter(is_other)
+                .eq(data.iter().filter(is_other))
+        })
 }
 
 /// Adds a revision if the `spec` is not that of the last one, and makes it the target.
@@ -66,11 +80,19 @@ pub(super) fn begin_revision(app: &App, status: &mut AppStatus, now: Timestamp) 
         };
     }
     // The ControllerRevisions of a deleted App with the same name can still exist.
-    let suffix: String = app::digest(&json!([app.uid(), digest])).chars().take(10).collect();
-    let text =
-        |name: &str| app.annotation(name).map(|it| it.chars().take(MAX_CHANGE_CAUSE).collect::<String>());
+    let suffix: String = app::digest(&json!([app.uid(), digest]))
+        .chars()
+        .take(10)
+        .collect();
+    let text = |name: &str| {
+        app.annotation(name)
+            .map(|it| it.chars().take(MAX_CHANGE_CAUSE).collect::<String>())
+    };
     let provenance = Provenance::of(app, &digest).unwrap_or_default();
-    let copied = app.spec.rollback_to.and_then(|number| status.revision(number)?.commit.clone());
+    let copied = app
+        .spec
+        .rollback_to
+        .and_then(|number| status.revision(number)?.commit.clone());
     status.revisions.push(Revision {
         number,
         name: format!("{}-{number}-{suffix}", app.name()),
@@ -86,14 +108,20 @@ pub(super) fn begin_revision(app: &App, status: &mut AppStatus, now: Timestamp) 
     status.kept.clear();
     let fallback = status.fallback(number).map(|revision| revision.number);
     while status.revisions.len() > MAX_REVISIONS {
-        let oldest = status.revisions.iter().position(|revision| Some(revision.number) != fallback);
+        let oldest = status
+            .revisions
+            .iter()
+            .position(|revision| Some(revision.number) != fallback);
         status.revisions.remove(oldest.unwrap_or(0));
     }
 }
 
 /// Returns whether the target is an earlier revision than the last one.
 pub(super) fn is_rolled_back(status: &AppStatus) -> bool {
-    status.revisions.last().is_some_and(|last| last.number != status.target_revision)
+    status
+        .revisions
+        .last()
+        .is_some_and(|last| last.number != status.target_revision)
 }
 
 /// Changes the phase of the last revision.
@@ -106,7 +134,13 @@ pub(super) fn set_phase(status: &mut AppStatus, phase: Phase) -> Option<&mut Rev
 
 /// Records the failure of a rollout, and chooses the revision to return to. The failure of a rollback leaves the reason
 /// for that rollback in place.
-pub(super) fn fail(cache: &Cache, app: &App, status: &mut AppStatus, mut failure: Failure, now: Timestamp) {
+pub(super) fn fail(
+    cache: &Cache,
+    app: &App,
+    status: &mut AppStatus,
+    mut failure: Failure,
+    now: Timestamp,
+) {
     if status.phase == Some(Phase::RollingBack) {
         set_phase(status, Phase::Failed);
     }
@@ -114,7 +148,9 @@ pub(super) fn fail(cache: &Cache, app: &App, status: &mut AppStatus, mut failure
         return;
     }
     let mut phase = Phase::Failed;
-    let fallback = status.fallback(status.target_revision).map(|revision| revision.number);
+    let fallback = status
+        .fallback(status.target_revision)
+        .map(|revision| revision.number);
     if let Some(fallback) = fallback.filter(|_| app.spec.rollout.auto_rollback) {
         kept::exclude_cause(app, status, failure.reason);
         let remarks = match kept::choose(cache, app, status, fallback) {
@@ -136,11 +172,34 @@ pub(super) fn fail(cache: &Cache, app: &App, status: &mut AppStatus, mut failure
 
 /// Continues the rollout of the last revision, whose failure is over. Its deadlines and its crashes count from `now`.
 pub(super) fn resume(status: &mut AppStatus, now: Timestamp) {
-    let Some(last) = set_phase(status, Phase::Progressing) else { return };
-    let Revision { number, name, digest, change_cause, author, commit, builds, .. } = std::mem::take(last);
+    let Some(last) = set_phase(status, Phase::Progressing) else {
+        return;
+    };
+    let Revision {
+        number,
+        name,
+        digest,
+        change_cause,
+        author,
+        commit,
+        builds,
+        ..
+    } = std::mem::take(last);
     let started_at = Some(to_api_time(now));
-    let origin = Revision { change_cause, author, commit, builds, ..Revision::default() };
-    *last = Revision { number, name, digest, started_at, ..origin };
+    let origin = Revision {
+        change_cause,
+        author,
+        commit,
+        builds,
+        ..Revision::default()
+    };
+    *last = Revision {
+        number,
+        name,
+        digest,
+        started_at,
+        ..origin
+    };
 }
 
 /// Returns the content of the target revision, or why it is unknown.
@@ -151,7 +210,10 @@ pub(super) fn target_spec<'a>(
 ) -> Result<Cow<'a, AppSpec>, String> {
     let spec = if is_rolled_back(status) {
         let stored = |name: &str| stored(cache, app, name);
-        Cow::Owned(app.target_spec(status, &stored).map_err(|error| error.to_string())?)
+        Cow::Owned(
+            app.target_spec(status, &stored)
+                .map_err(|error| error.to_string())?,
+        )
     } else {
         Cow::Borrowed(&app.spec)
     };
@@ -159,17 +221,27 @@ pub(super) fn target_spec<'a>(
 }
 
 /// Returns the content of a kept revision, or why it is unknown.
-pub(super) fn content(cache: &Cache, app: &App, status: &AppStatus, number: i64) -> Result<AppSpec, String> {
-    app.content(status, number, &|name| stored(cache, app, name)).map_err(|error| error.to_string())
+pub(super) fn content(
+    cache: &Cache,
+    app: &App,
+    status: &AppStatus,
+    number: i64,
+) -> Result<AppSpec, String> {
+    app.content(status, number, &|name| stored(cache, app, name))
+        .map_err(|error| error.to_string())
 }
 
 fn stored<'a>(cache: &Cache<'a>, app: &App, name: &str) -> Option<&'a ControllerRevision> {
-    cache.named::<ControllerRevision>(app.namespace(), name).map(AsRef::as_ref)
+    cache
+        .named::<ControllerRevision>(app.namespace(), name)
+        .map(AsRef::as_ref)
 }
 
 /// Adds the writes that store the content of the last revision, while it is the target.
 pub(super) fn store_revision(cache: &Cache, app: &App, status: &AppStatus, plan: &mut Plan) {
-    let Some(last) = status.revisions.last().filter(|_| !is_rolled_back(status)) else { return };
+    let Some(last) = status.revisions.last().filter(|_| !is_rolled_back(status)) else {
+        return;
+    };
     let data = json!(app.spec);
     match cache.named::<ControllerRevision>(app.namespace(), &last.name) {
         Some(stored) if stored.data.0 == data || last.verified_spec_of(stored).is_some() => return,
@@ -186,13 +258,19 @@ pub(super) fn store_revision(cache: &Cache, app: &App, status: &AppStatus, plan:
     });
     let object = json!({"metadata": metadata, "data": data, "revision": last.number});
     let message = format!("cannot create ControllerRevision/{}: ", last.name);
-    let write = create::<ControllerRevision>(Some(app.namespace()), object).ignore_missing_or_existing();
+    let write =
+        create::<ControllerRevision>(Some(app.namespace()), object).ignore_missing_or_existing();
     plan.push_sequential(write.on_failure(EventInfo::warning(app, "FailedCreate", message)));
 }
 
 /// Returns the deletions of the ControllerRevisions that the status does not name.
 pub(super) fn delete_expired(cache: &Cache, app: &App, status: &AppStatus) -> Vec<PlannedWrite> {
-    let is_kept = |name: &str| status.revisions.iter().any(|revision| revision.name == name);
+    let is_kept = |name: &str| {
+        status
+            .revisions
+            .iter()
+            .any(|revision| revision.name == name)
+    };
     cache
         .owned_by::<ControllerRevision>(app.uid())
         .filter(|stored| stored.namespace() == app.namespace())
@@ -202,14 +280,30 @@ pub(super) fn delete_expired(cache: &Cache, app: &App, status: &AppStatus) -> Ve
 }
 
 /// Returns the names of the Secrets that the kept revisions need. Some are missing unless [`is_intact`].
-pub(super) fn kept_secrets<'a>(cache: &Cache<'a>, app: &'a App, status: &AppStatus) -> Vec<&'a str> {
-    let stored =
-        status.revisions.iter().filter_map(|it| cache.named::<ControllerRevision>(app.namespace(), &it.name));
-    let names = stored.filter_map(|stored| stored.data.0["secrets"].as_array()).flatten();
-    names.filter_map(|name| name.as_str()).chain(app.spec.secrets.iter().map(String::as_str)).collect()
+pub(super) fn kept_secrets<'a>(
+    cache: &Cache<'a>,
+    app: &'a App,
+    status: &AppStatus,
+) -> Vec<&'a str> {
+    let stored = status
+        .revisions
+        .iter()
+        .filter_map(|it| cache.named::<ControllerRevision>(app.namespace(), &it.name));
+    let names = stored
+        .filter_map(|stored| stored.data.0["secrets"].as_array())
+        .flatten();
+    names
+        .filter_map(|name| name.as_str())
+        .chain(app.spec.secrets.iter().map(String::as_str))
+        .collect()
 }
 
 /// Returns whether the revisions before the last one have their content. This hashes all of them.
 pub(super) fn is_intact(cache: &Cache, app: &App, status: &AppStatus) -> bool {
-    status.revisions.iter().rev().skip(1).all(|revision| content(cache, app, status, revision.number).is_ok())
+    status
+        .revisions
+        .iter()
+        .rev()
+        .skip(1)
+        .all(|revision| content(cache, app, status, revision.number).is_ok())
 }

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use api_typed::app::{
-    self, APPLIED_DIGEST, App, AppStatus, DEPENDS_ON, JobInputs, JobRuns, ObjectId, RunState, WAIT_FOR,
-    Workload, WorkloadKind, WorkloadState, job_name,
+    self, APPLIED_DIGEST, App, AppStatus, DEPENDS_ON, JobInputs, JobRuns, ObjectId, RunState,
+    WAIT_FOR, Workload, WorkloadKind, WorkloadState, job_name,
 };
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
@@ -46,15 +46,25 @@ fn id_of(run: &JobRuns) -> ObjectId {
 
 /// Returns the Jobs of unfinished runs that the cache lacks. Only the API server knows that they do not exist.
 pub(super) fn uncached(cache: &Cache, app: &App, status: &AppStatus) -> Vec<ObjectId> {
-    let ids = status.jobs.iter().filter(|run| run.is_unfinished()).map(id_of);
-    ids.filter(|id| cache.named::<Job>(app.namespace(), &id.name).is_none()).collect()
+    let ids = status
+        .jobs
+        .iter()
+        .filter(|run| run.is_unfinished())
+        .map(id_of);
+    ids.filter(|id| cache.named::<Job>(app.namespace(), &id.name).is_none())
+        .collect()
 }
 
 fn find<'a>(view: &View<'a>, run: &JobRuns) -> Found<'a> {
     let id = id_of(run);
-    match (view.cache.named::<Job>(view.app.namespace(), &id.name), view.live.get(&id)) {
+    match (
+        view.cache.named::<Job>(view.app.namespace(), &id.name),
+        view.live.get(&id),
+    ) {
         (Some(job), _) if !is_prunable(view.app, &job.metadata) => Found::Foreign,
-        (Some(job), _) if job.annotation(APPLIED_DIGEST) != Some(run.digest.as_str()) => Found::Foreign,
+        (Some(job), _) if job.annotation(APPLIED_DIGEST) != Some(run.digest.as_str()) => {
+            Found::Foreign
+        }
         (Some(job), _) => Found::Own(job),
         (None, Some(Live::Found(_))) => Found::Unknown(format!("waiting for the status of {id}")),
         (None, Some(Live::Unknown(error))) => Found::Unknown(format!("cannot read {id}: {error}")),
@@ -81,7 +91,9 @@ pub(super) fn record(view: &View, status: &mut AppStatus) {
     // The oldest kept revision can be one that stays only as the fallback.
     let oldest = status.revisions.last().map_or(0, |last| last.number) - app::MAX_REVISIONS as i64;
     let is_wanted = |run: &JobRuns| entry_of(view, run).is_some() || view.is_rollback;
-    status.jobs.retain(|run| run.revision > oldest || is_wanted(run));
+    status
+        .jobs
+        .retain(|run| run.revision > oldest || is_wanted(run));
 }
 
 fn entry_of<'a>(view: &View<'a>, run: &JobRuns) -> Option<&'a serde_json::Value> {
@@ -89,9 +101,21 @@ fn entry_of<'a>(view: &View<'a>, run: &JobRuns) -> Option<&'a serde_json::Value>
 }
 
 /// Returns the runs that have not ended, with their Jobs.
-pub(super) fn unfinished<'a, 'r>(view: &View<'a>, runs: &'r [JobRuns]) -> Vec<(&'r JobRuns, &'a Job)> {
-    let own = |run| if let Found::Own(job) = find(view, run) { Some((run, job)) } else { None };
-    runs.iter().filter(|run| run.is_unfinished()).filter_map(own).collect()
+pub(super) fn unfinished<'a, 'r>(
+    view: &View<'a>,
+    runs: &'r [JobRuns],
+) -> Vec<(&'r JobRuns, &'a Job)> {
+    let own = |run| {
+        if let Found::Own(job) = find(view, run) {
+            Some((run, job))
+        } else {
+            None
+        }
+    };
+    runs.iter()
+        .filter(|run| run.is_unfinished())
+        .filter_map(own)
+        .collect()
 }
 
 /// Returns the Jobs of other revisions that are running and will end. Such a migration must not be stopped halfway,
@@ -108,7 +132,11 @@ pub(super) fn protected<'a>(view: &View<'a>, runs: &[JobRuns]) -> Vec<&'a Job> {
             && pods.any(|pod| is_running(pod) || is_about_to_run(view, pod))
             && !has_lost_dependencies(view, job)
     };
-    unfinished(view, runs).into_iter().filter(is_protected).map(|(_, job)| job).collect()
+    unfinished(view, runs)
+        .into_iter()
+        .filter(is_protected)
+        .map(|(_, job)| job)
+        .collect()
 }
 
 /// Returns whether a run has not ended, and is expected to.
@@ -119,7 +147,12 @@ fn is_migration(run: &JobRuns, job: &Job) -> bool {
 /// Returns whether all dependencies of a Job are gone, and the target does not have them either. That happens if its
 /// database is renamed before it answers. Such a Job could wait for ever.
 fn has_lost_dependencies(view: &View, job: &Job) -> bool {
-    let runs = view.app.status.iter().flat_map(|status| &status.jobs).map(|run| run.name.as_str());
+    let runs = view
+        .app
+        .status
+        .iter()
+        .flat_map(|status| &status.jobs)
+        .map(|run| run.name.as_str());
     let mut known = runs.chain(view.spec.objects.iter().filter_map(Workload::service_of));
     let mut live = view.live.keys().filter_map(|id| cached_workload(view, id));
 
@@ -145,8 +178,11 @@ fn superseded<'a>(
         return None;
     }
 
-    let (run, job) = unfinished(view, runs).into_iter().find(|(run, _)| run.name == workload.id.name)?;
-    let is_outdated = view.digests.get(&workload.id) != Some(&run.digest) || run.has_new_inputs(inputs);
+    let (run, job) = unfinished(view, runs)
+        .into_iter()
+        .find(|(run, _)| run.name == workload.id.name)?;
+    let is_outdated =
+        view.digests.get(&workload.id) != Some(&run.digest) || run.has_new_inputs(inputs);
     (run.revision != view.target && is_migration(run, job) && is_outdated).then_some(job)
 }
 
@@ -165,20 +201,29 @@ pub(super) fn stop_superseded(
 pub(super) fn is_running(pod: &Pod) -> bool {
     // Cached pods have only the states of containers that fail or have exited.
     let runs = |state: Option<&ContainerState>| state.is_none_or(|state| state.running.is_some());
-    is_active(pod) && phase(pod) == "Running" && container_statuses(pod).any(|it| runs(it.state.as_ref()))
+    is_active(pod)
+        && phase(pod) == "Running"
+        && container_statuses(pod).any(|it| runs(it.state.as_ref()))
 }
 
 /// Returns whether a pod may have started without its status showing that yet.
 fn is_about_to_run(view: &View, pod: &Pod) -> bool {
-    let is_failing = container_statuses(pod).any(|it| pod_failure::of_container(pod, it, view.now).is_some());
+    let is_failing =
+        container_statuses(pod).any(|it| pod_failure::of_container(pod, it, view.now).is_some());
     let is_recent = view.now < after(pod.creation_timestamp(), START_SECONDS);
-    is_active(pod) && node_name(pod).is_some() && phase(pod) == "Pending" && is_recent && !is_failing
+    is_active(pod)
+        && node_name(pod).is_some()
+        && phase(pod) == "Pending"
+        && is_recent
+        && !is_failing
 }
 
 /// Returns the reason for which something waits for a [`protected`] Job.
 pub(super) fn waiting_for(job: &Job) -> String {
     let name = job.name();
-    format!("waiting until Job/{name} of an earlier revision has ended; to stop it, deploy with --stop-jobs")
+    format!(
+        "waiting until Job/{name} of an earlier revision has ended; to stop it, deploy with --stop-jobs"
+    )
 }
 
 /// Returns why a Job without dependencies cannot start yet: it would migrate the files of a database that is about to be
@@ -189,7 +234,10 @@ pub(super) fn wait_for_databases(
     all: &[Workload],
     plan: &mut Plan,
 ) -> Option<String> {
-    if job.kind != WorkloadKind::Job || !job.dependencies.is_empty() || view.stage != Stage::Progressing {
+    if job.kind != WorkloadKind::Job
+        || !job.dependencies.is_empty()
+        || view.stage != Stage::Progressing
+    {
         return None;
     }
 
@@ -197,15 +245,23 @@ pub(super) fn wait_for_databases(
         let Some(labels) = database.entry["spec"]["selector"]["matchLabels"].as_object() else {
             return false;
         };
-        let is_selected = |pod: &Pod| labels.iter().all(|(key, value)| pod.label(key) == value.as_str());
-        let has_started = view.is_applied(database) && Readiness::of(view, database, plan).has_started();
+        let is_selected = |pod: &Pod| {
+            labels
+                .iter()
+                .all(|(key, value)| pod.label(key) == value.as_str())
+        };
+        let has_started =
+            view.is_applied(database) && Readiness::of(view, database, plan).has_started();
         let mut pods = view.cache.in_namespace::<Pod>(view.app.namespace());
         !has_started && pods.any(|pod| phase(pod) == "Running" && is_selected(pod))
     };
     let used = job.uses.iter().filter_map(|position| all.get(*position));
     let mut stopping = used.filter(|it| it.dependencies.is_empty() && app::stops_first(it.entry));
     let database = stopping.find(|it| has_earlier_pod(it))?;
-    Some(format!("waiting until the earlier pods of {} have stopped", database.service))
+    Some(format!(
+        "waiting until the earlier pods of {} have stopped",
+        database.service
+    ))
 }
 
 /// Returns whether a Job may be connected to a workload.
@@ -220,16 +276,31 @@ pub(super) fn depends_on(job: &Job, service: &str) -> bool {
 
 /// Returns the names and conditions of the dependencies that a Job declares.
 fn dependencies(job: &Job) -> impl Iterator<Item = (&str, &str)> {
-    let items = job.annotation(DEPENDS_ON).unwrap_or_default().split(',').map(str::trim);
-    items.filter(|item| !item.is_empty()).map(|item| item.split_once('=').unwrap_or((item, "")))
+    let items = job
+        .annotation(DEPENDS_ON)
+        .unwrap_or_default()
+        .split(',')
+        .map(str::trim);
+    items
+        .filter(|item| !item.is_empty())
+        .map(|item| item.split_once('=').unwrap_or((item, "")))
 }
 
 /// Clears the inputs of the unfinished runs that can reach a workload which now gets others, `inputs`. A Job that waits
 /// for its database connects to the next one, so it is unknown what it has worked on.
-pub(super) fn forget_inputs(view: &View, workload: &Workload, inputs: &JobInputs, runs: &mut [JobRuns]) {
-    let earlier = runs.iter_mut().filter(|run| run.revision != view.target && run.is_unfinished());
+pub(super) fn forget_inputs(
+    view: &View,
+    workload: &Workload,
+    inputs: &JobInputs,
+    runs: &mut [JobRuns],
+) {
+    let earlier = runs
+        .iter_mut()
+        .filter(|run| run.revision != view.target && run.is_unfinished());
     for run in earlier.filter(|run| run.has_new_inputs(inputs)) {
-        let Found::Own(job) = find(view, run) else { continue };
+        let Found::Own(job) = find(view, run) else {
+            continue;
+        };
         let uses_all = dependencies(job).next().is_none();
         if depends_on(job, workload.service) || uses_all && workload.is_database() {
             run.inputs = Some(JobInputs::default());
@@ -239,13 +310,21 @@ pub(super) fn forget_inputs(view: &View, workload: &Workload, inputs: &JobInputs
 
 /// Returns whether the next reconcile treats a Deployment as a Job, because a run of its service has just completed.
 pub(super) fn has_just_become_one_shot(workload: &Workload, runs: &[JobRuns]) -> bool {
-    runs.iter().any(|run| run.is_one_shot && run.name == workload.id.name)
+    runs.iter()
+        .any(|run| run.is_one_shot && run.name == workload.id.name)
         && app::as_job(workload.entry).is_some()
 }
 
 /// Records that a Deployment has turned out to be a one-shot service. The next reconcile treats it as a Job.
-pub(super) fn record_one_shot(view: &View, workload: &Workload, inputs: JobInputs, runs: &mut Vec<JobRuns>) {
-    let Some(job) = app::as_job(workload.entry) else { return };
+pub(super) fn record_one_shot(
+    view: &View,
+    workload: &Workload,
+    inputs: JobInputs,
+    runs: &mut Vec<JobRuns>,
+) {
+    let Some(job) = app::as_job(workload.entry) else {
+        return;
+    };
     let digest = app::entry_digest(&job);
 
     runs.retain(|other| other.name != workload.id.name);
@@ -263,9 +342,15 @@ pub(super) fn record_one_shot(view: &View, workload: &Workload, inputs: JobInput
 
 /// Returns the name of the Job of the latest run with the template of an entry, or else of the next one.
 pub(super) fn current_name(view: &View, workload: &Workload, runs: &[JobRuns]) -> String {
-    let is_current =
-        |run: &&JobRuns| run.name == workload.id.name && run.digest == app::entry_digest(workload.entry);
-    job_name(&workload.id.name, runs.iter().find(is_current).map_or(view.target, |run| run.revision))
+    let is_current = |run: &&JobRuns| {
+        run.name == workload.id.name && run.digest == app::entry_digest(workload.entry)
+    };
+    job_name(
+        &workload.id.name,
+        runs.iter()
+            .find(is_current)
+            .map_or(view.target, |run| run.revision),
+    )
 }
 
 /// Starts a run if a Job whose dependencies hold needs one. Returns its state, and what it needs.
@@ -290,12 +375,17 @@ pub(super) fn run<'a>(
     let latest = latest.cloned();
     let is_outdated =
         |run: &&JobRuns| may_start && run.revision != view.target && run.has_new_inputs(&inputs);
-    let completed_digest =
-        latest.as_ref().filter(|run| !is_outdated(run)).and_then(|run| run.completed_digest.clone());
+    let completed_digest = latest
+        .as_ref()
+        .filter(|run| !is_outdated(run))
+        .and_then(|run| run.completed_digest.clone());
     let has_completed = completed_digest.as_ref() == Some(&digest);
     if view.is_rollback && !has_completed {
         let running = latest.filter(|run| run.digest == digest && run.state == RunState::Running);
-        return (in_rollback(view, workload, running.as_ref(), plan), Ok(None));
+        return (
+            in_rollback(view, workload, running.as_ref(), plan),
+            Ok(None),
+        );
     }
 
     match &latest {
@@ -303,14 +393,19 @@ pub(super) fn run<'a>(
             return follow(view, workload, run, plan);
         }
         Some(run)
-            if run.digest == digest && !has_completed && (run.revision == view.target || !may_start) =>
+            if run.digest == digest
+                && !has_completed
+                && (run.revision == view.target || !may_start) =>
         {
             return without_change(WorkloadState::Failed, &failure_message(view, run));
         }
         Some(run) if run.is_unfinished() && may_start => {
             if let Some(change) = end_earlier(view, run) {
                 return (
-                    Readiness::new(WorkloadState::Progressing, format!("stopping {}", id_of(run))),
+                    Readiness::new(
+                        WorkloadState::Progressing,
+                        format!("stopping {}", id_of(run)),
+                    ),
                     change,
                 );
             }
@@ -321,8 +416,11 @@ pub(super) fn run<'a>(
         return without_change(WorkloadState::Completed, "has completed");
     }
     if !may_start {
-        let state =
-            if view.stage == Stage::Stopped { WorkloadState::Waiting } else { WorkloadState::Completed };
+        let state = if view.stage == Stage::Stopped {
+            WorkloadState::Waiting
+        } else {
+            WorkloadState::Completed
+        };
         return without_change(state, "has not run in this revision");
     }
 
@@ -333,9 +431,9 @@ pub(super) fn run<'a>(
         state: RunState::Pending,
         completed_digest,
         inputs: Some(inputs),
-        was_stopped: latest
-            .as_ref()
-            .is_some_and(|run| run.was_stopped || view.spec.stop_jobs && run.state != RunState::Completed),
+        was_stopped: latest.as_ref().is_some_and(|run| {
+            run.was_stopped || view.spec.stop_jobs && run.state != RunState::Completed
+        }),
         is_one_shot: latest.is_some_and(|run| run.is_one_shot || run.completed_digest.is_some()),
     };
     let result = follow(view, workload, &run, plan);
@@ -373,7 +471,10 @@ pub(super) fn stop<'a>(
     match running.map(|run| find(view, run)) {
         Some(Found::Own(job)) => (stopping, Ok(deletion(view, job))),
         Some(Found::Unknown(why)) => (stopping, Err(why)),
-        _ => (Readiness::new(WorkloadState::Completed, "is stopped"), Ok(None)),
+        _ => (
+            Readiness::new(WorkloadState::Completed, "is stopped"),
+            Ok(None),
+        ),
     }
 }
 
@@ -409,28 +510,51 @@ fn follow<'a>(
         Found::Unknown(why) => return (starting, Err(why)),
         Found::Absent => {
             let object = app::desired_object(view.app, workload.entry, run.revision);
-            let write = create::<Job>(Some(view.app.namespace()), object).ignore_missing_or_existing();
+            let write =
+                create::<Job>(Some(view.app.namespace()), object).ignore_missing_or_existing();
             let write = view.guarded(view.reported(write, "FailedCreate", &format!("create {id}")));
             return (starting, Ok(Some(write)));
         }
     };
-    let pods: Vec<&Pod> = view.cache.owned_by::<Pod>(job.uid()).map(AsRef::as_ref).collect();
+    let pods: Vec<&Pod> = view
+        .cache
+        .owned_by::<Pod>(job.uid())
+        .map(AsRef::as_ref)
+        .collect();
     let is_ready = pods.iter().any(|pod| is_active(pod) && is_ready(pod));
     let state = if is_ready && workload.may_run_forever() {
         WorkloadState::Ready
     } else {
         WorkloadState::Progressing
     };
-    let message = if is_ready { "is running" } else { "has no ready pod" }.to_owned();
-    (Readiness { state, message, pods, is_outdated: false }.with_blocker(view, plan), Ok(None))
+    let message = if is_ready {
+        "is running"
+    } else {
+        "has no ready pod"
+    }
+    .to_owned();
+    (
+        Readiness {
+            state,
+            message,
+            pods,
+            is_outdated: false,
+        }
+        .with_blocker(view, plan),
+        Ok(None),
+    )
 }
 
 fn failure_message(view: &View, run: &JobRuns) -> String {
     let Found::Own(job) = find(view, run) else {
         return "has failed, or was deleted before its end".to_owned();
     };
-    let cause = finished_condition(job).and_then(|it| it.message.as_deref().or(it.reason.as_deref()));
-    format!("has failed: {}", cause.unwrap_or("see the logs of its pods"))
+    let cause =
+        finished_condition(job).and_then(|it| it.message.as_deref().or(it.reason.as_deref()));
+    format!(
+        "has failed: {}",
+        cause.unwrap_or("see the logs of its pods")
+    )
 }
 
 /// Returns the writes that remove the Jobs of earlier runs, those that are `replaced`, and with `may_prune` those that
@@ -465,13 +589,17 @@ pub(super) fn clean_up(
             let is_service = run.is_unfinished() && job.annotation(WAIT_FOR) == Some("started");
             return deletion(view, job).filter(|_| may_prune && (is_service || !view.is_rollback));
         };
-        let ttl = entry["spec"]["ttlSecondsAfterFinished"].as_i64().filter(|_| !run.is_unfinished())?;
+        let ttl = entry["spec"]["ttlSecondsAfterFinished"]
+            .as_i64()
+            .filter(|_| !run.is_unfinished())?;
         let body = json!({"spec": {"ttlSecondsAfterFinished": ttl}});
         let has_ttl = job.spec.as_ref()?.ttl_seconds_after_finished.is_some();
         (!has_ttl).then(|| patch_with_uid::<Job>(&job.metadata, None, PatchType::Merge, body))
     };
-    let jobs =
-        view.cache.owned_by::<Job>(view.app.uid()).filter(|job| job.namespace() == view.app.namespace());
+    let jobs = view
+        .cache
+        .owned_by::<Job>(view.app.uid())
+        .filter(|job| job.namespace() == view.app.namespace());
     jobs.filter_map(|job| write(job)).collect()
 }
 
@@ -480,6 +608,12 @@ fn deletion(view: &View, job: &Job) -> Option<PlannedWrite> {
     let id = ObjectId::new("batch", "Job", job.name());
     let precondition = Precondition::same_version(job);
     // The Job exists until its pods have stopped, so two runs never overlap.
-    let write = objects::deletion(view, &id, ObjectRef::to(job), precondition, Propagation::Foreground);
+    let write = objects::deletion(
+        view,
+        &id,
+        ObjectRef::to(job),
+        precondition,
+        Propagation::Foreground,
+    );
     (!job.is_terminating()).then_some(write)
 }

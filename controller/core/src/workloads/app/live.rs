@@ -63,7 +63,10 @@ impl LiveObjects {
         let known = apps.entry(app.key()).or_default();
         let version = (app.uid().to_owned(), app.metadata.generation);
         if known.version != version {
-            *known = Known { version, objects: BTreeMap::new() };
+            *known = Known {
+                version,
+                objects: BTreeMap::new(),
+            };
         }
         known.objects.retain(|id, _| ids.contains(id));
         let mut state = |id: &ObjectId| {
@@ -72,15 +75,21 @@ impl LiveObjects {
                 Some(WorkloadKind::Deployment) => return Some(cached::<Deployment>(cache, &key)),
                 Some(WorkloadKind::StatefulSet) => return Some(cached::<StatefulSet>(cache, &key)),
                 Some(WorkloadKind::DaemonSet) => return Some(cached::<DaemonSet>(cache, &key)),
-                Some(WorkloadKind::Job) | None => known.objects.entry(id.clone()).or_insert(Entry::Outdated),
+                Some(WorkloadKind::Job) | None => {
+                    known.objects.entry(id.clone()).or_insert(Entry::Outdated)
+                }
             };
             if let Entry::Current(live) = entry {
                 return Some(live.clone());
             }
-            let Some(target) = reference(cache, app, id) else { return Some(Live::Absent) };
+            let Some(target) = reference(cache, app, id) else {
+                return Some(Live::Absent);
+            };
             entry.resolve(LiveRead::Get(target), results, plan)
         };
-        ids.into_iter().filter_map(|id| state(&id).map(|live| (id, live))).collect()
+        ids.into_iter()
+            .filter_map(|id| state(&id).map(|live| (id, live)))
+            .collect()
     }
 
     /// Returns the Apps that have read an object which has changed.
@@ -89,7 +98,9 @@ impl LiveObjects {
         if apps.is_empty() {
             return Vec::new();
         }
-        let MetadataChange { resource, object, .. } = change;
+        let MetadataChange {
+            resource, object, ..
+        } = change;
         let id = ObjectId::new(&resource.group, &resource.kind, object.name);
         apps.range_mut(Key::new(object.namespace, "")..)
             .take_while(|(key, _)| *key.namespace == *object.namespace)
@@ -102,9 +113,16 @@ impl LiveObjects {
 
     /// Forgets the state of an object that a plan of an App writes.
     pub fn written(&self, app: &Key, write: &ApiWrite) {
-        let Some(WriteTarget { resource, .. }) = WriteTarget::of(write) else { return };
+        let Some(WriteTarget { resource, .. }) = WriteTarget::of(write) else {
+            return;
+        };
         let id = ObjectId::new(&resource.group, &resource.kind, &write.key().name);
-        if let Some(entry) = self.0.lock().get_mut(app).and_then(|known| known.objects.get_mut(&id)) {
+        if let Some(entry) = self
+            .0
+            .lock()
+            .get_mut(app)
+            .and_then(|known| known.objects.get_mut(&id))
+        {
             *entry = Entry::Outdated;
         }
     }
@@ -119,7 +137,12 @@ impl LiveObjects {
 
 impl Entry {
     /// Returns the result of a read, or requests it.
-    fn resolve(&mut self, read: LiveRead, results: &LiveReadResults, plan: &mut Plan) -> Option<Live> {
+    fn resolve(
+        &mut self,
+        read: LiveRead,
+        results: &LiveReadResults,
+        plan: &mut Plan,
+    ) -> Option<Live> {
         let live = match results.get(&read) {
             Some(LiveReadResult::Found(meta)) => found(meta),
             Some(LiveReadResult::Absent) => Live::Absent,
@@ -139,21 +162,43 @@ impl Entry {
 
 /// Returns the reference to an object in the namespace of an App. `None` unless its kind is served and namespaced.
 pub(super) fn reference(cache: &Cache, app: &App, id: &ObjectId) -> Option<ObjectRef> {
-    let version = cache.resources().preferred_versions.get(&id.group).map_or("v1", String::as_str);
-    let api_version =
-        if id.group.is_empty() { version.to_owned() } else { format!("{}/{version}", id.group) };
-    let resource = cache.resources().of_group_kind(&api_version, &id.kind).filter(|it| it.namespaced)?;
-    Some(ObjectRef { resource: resource.clone(), key: Key::new(app.namespace(), id.name.as_str()) })
+    let version = cache
+        .resources()
+        .preferred_versions
+        .get(&id.group)
+        .map_or("v1", String::as_str);
+    let api_version = if id.group.is_empty() {
+        version.to_owned()
+    } else {
+        format!("{}/{version}", id.group)
+    };
+    let resource = cache
+        .resources()
+        .of_group_kind(&api_version, &id.kind)
+        .filter(|it| it.namespaced)?;
+    Some(ObjectRef {
+        resource: resource.clone(),
+        key: Key::new(app.namespace(), id.name.as_str()),
+    })
 }
 
 fn cached<K: TypedObject>(cache: &Cache, key: &Key) -> Live {
-    cache.get::<K>(key).map_or(Live::Absent, |object| found(object.metadata()))
+    cache
+        .get::<K>(key)
+        .map_or(Live::Absent, |object| found(object.metadata()))
 }
 
 fn found(meta: &ObjectMeta) -> Live {
     let only = |names: &[&str], all: &Option<BTreeMap<String, String>>| {
-        let entries = all.iter().flatten().filter(|(name, _)| names.contains(&name.as_str()));
-        Some(entries.map(|(name, value)| (name.clone(), value.clone())).collect::<BTreeMap<_, _>>())
+        let entries = all
+            .iter()
+            .flatten()
+            .filter(|(name, _)| names.contains(&name.as_str()));
+        Some(
+            entries
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect::<BTreeMap<_, _>>(),
+        )
     };
     Live::Found(Arc::new(ObjectMeta {
         uid: meta.uid.clone(),

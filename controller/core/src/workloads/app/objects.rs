@@ -4,7 +4,8 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use api_typed::app::{
-    self, APP_LABEL, APPLIED_DIGEST, App, AppSpec, AppStatus, CONTROLLER, DATA_FROM, ObjectId, WorkloadKind,
+    self, APP_LABEL, APPLIED_DIGEST, App, AppSpec, AppStatus, CONTROLLER, DATA_FROM, ObjectId,
+    WorkloadKind,
 };
 use api_typed::object::{Object as _, TypedObject, controller_reference};
 use k8s_openapi::Resource as _;
@@ -29,12 +30,18 @@ const MAX_PRUNED: usize = 1000;
 
 /// Returns the objects whose state a reconcile needs.
 pub(super) fn relevant(spec: &AppSpec, status: &AppStatus) -> BTreeSet<ObjectId> {
-    listed(spec).chain(status.objects.iter().chain(&status.pruned).cloned()).collect()
+    listed(spec)
+        .chain(status.objects.iter().chain(&status.pruned).cloned())
+        .collect()
 }
 
 /// Returns the objects and Secrets of a revision, except Jobs.
 fn listed(spec: &AppSpec) -> impl Iterator<Item = ObjectId> {
-    let entries = spec.objects.iter().map(ObjectId::of).filter(|id| !id.is_job());
+    let entries = spec
+        .objects
+        .iter()
+        .map(ObjectId::of)
+        .filter(|id| !id.is_job());
     entries.chain(spec.secrets.iter().map(|name| secret_id(name)))
 }
 
@@ -45,17 +52,26 @@ fn secret_id(name: &str) -> ObjectId {
 /// Adds the objects of the target revision to `status.objects`, and moves those that are gone to `status.pruned`.
 pub(super) fn update_inventory(view: &View, status: &mut AppStatus) {
     let needed: BTreeSet<ObjectId> = listed(view.spec).filter(|id| !id.is_claim()).collect();
-    let all: BTreeSet<&ObjectId> = needed.iter().chain(&status.objects).chain(&status.pruned).collect();
+    let all: BTreeSet<&ObjectId> = needed
+        .iter()
+        .chain(&status.objects)
+        .chain(&status.pruned)
+        .collect();
 
     let may_exist = |id: &ObjectId| match view.live(id) {
         Live::Found(meta) => is_prunable(view.app, &meta),
         live => live != Live::Absent,
     };
-    let (objects, mut pruned): (Vec<ObjectId>, Vec<ObjectId>) =
-        all.into_iter().cloned().partition(|id| needed.contains(id) || may_exist(id));
+    let (objects, mut pruned): (Vec<ObjectId>, Vec<ObjectId>) = all
+        .into_iter()
+        .cloned()
+        .partition(|id| needed.contains(id) || may_exist(id));
 
     // A pruned object stays listed for a while: a write of it whose response was lost can still arrive.
-    if view.beginning().is_some_and(|was_settled| was_settled || pruned.len() > MAX_PRUNED) {
+    if view
+        .beginning()
+        .is_some_and(|was_settled| was_settled || pruned.len() > MAX_PRUNED)
+    {
         pruned.clear();
     }
     status.objects = objects;
@@ -86,7 +102,11 @@ pub(super) fn is_revoked(view: &View, status: &AppStatus, entry: &Value) -> bool
 
 /// Returns what an entry of the target revision needs. Adds the live reads that the write depends on.
 /// An error says why it cannot be written now; it is looked at again after [`RETRY_SECONDS`].
-pub(super) fn apply(view: &View, entry: &Value, plan: &mut Plan) -> Result<Option<PlannedWrite>, String> {
+pub(super) fn apply(
+    view: &View,
+    entry: &Value,
+    plan: &mut Plan,
+) -> Result<Option<PlannedWrite>, String> {
     let id = ObjectId::of(entry);
     // An empty claim must not take the place of one that was deleted later.
     if id.is_claim() && view.stage != Stage::Progressing {
@@ -99,27 +119,49 @@ pub(super) fn apply(view: &View, entry: &Value, plan: &mut Plan) -> Result<Optio
         Live::Absent => None,
     };
     let api_version = entry["apiVersion"].as_str().unwrap_or_default();
-    let resource = view.cache.resources().of_kind(api_version, &id.kind).filter(|it| it.namespaced);
-    let resource = resource.ok_or_else(|| format!("{api_version} has no namespaced kind {}", id.kind))?;
-    let target =
-        ObjectRef { resource: resource.clone(), key: Key::new(view.app.namespace(), id.name.as_str()) };
+    let resource = view
+        .cache
+        .resources()
+        .of_kind(api_version, &id.kind)
+        .filter(|it| it.namespaced);
+    let resource =
+        resource.ok_or_else(|| format!("{api_version} has no namespaced kind {}", id.kind))?;
+    let target = ObjectRef {
+        resource: resource.clone(),
+        key: Key::new(view.app.namespace(), id.name.as_str()),
+    };
     let mut body = app::desired_object(view.app, entry, view.target);
     if let Some(source) = entry["metadata"]["annotations"][DATA_FROM].as_str()
         && id == secret_id(&id.name)
     {
         body["data"] = secret_data(view, source, plan)?;
     }
-    let precondition = live.as_deref().map(Precondition::same_version).unwrap_or_default();
+    let precondition = live
+        .as_deref()
+        .map(Precondition::same_version)
+        .unwrap_or_default();
     if live.is_some()
         && let Some(object) = complete_object(view, &id, &target, plan)?
     {
         if id.is("", "Service") && app::is_headless(&object) != app::is_headless(&body) {
-            return Ok(Some(deletion(view, &id, target, precondition, Propagation::Background)));
+            return Ok(Some(deletion(
+                view,
+                &id,
+                target,
+                precondition,
+                Propagation::Background,
+            )));
         }
         app::keep_live_fields(&mut body, &object);
     }
     let kind = PatchType::ForcedApply(CONTROLLER);
-    let write = ApiWrite::Patch { target, subresource: None, precondition, kind, body };
+    let write = ApiWrite::Patch {
+        target,
+        subresource: None,
+        precondition,
+        kind,
+        body,
+    };
     let write = view.reported(write.into(), "FailedApply", &format!("apply {id}"));
     let is_owned = live.is_some_and(|meta| meta.is_controlled_by(view.app.uid()));
     Ok(Some(if is_owned { write } else { view.guarded(write) }))
@@ -130,18 +172,26 @@ fn is_applied(view: &View, id: &ObjectId, live: &ObjectMeta) -> Result<bool, Str
     if live.is_terminating() {
         return Err(format!("{id} is being deleted"));
     }
-    let is_other_app =
-        |name: &str| name != view.app.name() && view.cache.named::<App>(view.app.namespace(), name).is_some();
-    let has_digest =
-        view.digests.get(id).is_some_and(|it| live.annotation(APPLIED_DIGEST) == Some(it.as_str()));
+    let is_other_app = |name: &str| {
+        name != view.app.name()
+            && view
+                .cache
+                .named::<App>(view.app.namespace(), name)
+                .is_some()
+    };
+    let has_digest = view
+        .digests
+        .get(id)
+        .is_some_and(|it| live.annotation(APPLIED_DIGEST) == Some(it.as_str()));
     if id.is_claim() {
         return Ok(has_digest || live.label(APP_LABEL).is_some_and(is_other_app));
     }
     match live.controller() {
         Some(owner) if owner.uid == view.app.uid() => Ok(has_digest),
-        Some(owner) if !is_app(owner) || is_other_app(&owner.name) => {
-            Err(format!("{id} belongs to {}/{}; rename or delete it", owner.kind, owner.name))
-        }
+        Some(owner) if !is_app(owner) || is_other_app(&owner.name) => Err(format!(
+            "{id} belongs to {}/{}; rename or delete it",
+            owner.kind, owner.name
+        )),
         _ => Ok(false),
     }
 }
@@ -167,7 +217,9 @@ fn complete_object(
 /// Returns a Deployment, StatefulSet or DaemonSet of the App's namespace.
 pub(super) fn cached_workload(view: &View, id: &ObjectId) -> Option<Value> {
     fn cached<K: TypedObject>(view: &View, name: &str) -> Option<Value> {
-        view.cache.named::<K>(view.app.namespace(), name).map(|object| to_json(object.as_ref()))
+        view.cache
+            .named::<K>(view.app.namespace(), name)
+            .map(|object| to_json(object.as_ref()))
     }
     match id.workload_kind()? {
         WorkloadKind::Deployment => cached::<Deployment>(view, &id.name),
@@ -179,12 +231,20 @@ pub(super) fn cached_workload(view: &View, id: &ObjectId) -> Option<Value> {
 
 /// Returns `false` if a workload is known to have no ready pod, of any template.
 pub(super) fn may_have_ready_pod(view: &View, id: &ObjectId) -> bool {
-    let has_ready_pod =
-        |status: &Value| ["readyReplicas", "numberReady"].iter().any(|it| status[it].as_i64() > Some(0));
+    let has_ready_pod = |status: &Value| {
+        ["readyReplicas", "numberReady"]
+            .iter()
+            .any(|it| status[it].as_i64() > Some(0))
+    };
     cached_workload(view, id).is_none_or(|it| has_ready_pod(&it["status"]))
 }
 
-fn read<'a>(view: &View<'a>, id: &ObjectId, target: ObjectRef, plan: &mut Plan) -> Result<&'a Value, String> {
+fn read<'a>(
+    view: &View<'a>,
+    id: &ObjectId,
+    target: ObjectRef,
+    plan: &mut Plan,
+) -> Result<&'a Value, String> {
     let read = LiveRead::GetObject(target);
     match view.reads.get(&read) {
         Some(LiveReadResult::Document(object)) => Ok(object),
@@ -200,12 +260,19 @@ fn read<'a>(view: &View<'a>, id: &ObjectId, target: ObjectRef, plan: &mut Plan) 
 /// Returns the data of an entry of `spec.secrets`. Any other Secret could be one that the author may not read.
 fn secret_data(view: &View, name: &str, plan: &mut Plan) -> Result<Value, String> {
     let id = secret_id(name);
-    let secret = read(view, &id, ObjectRef::of::<Secret>(Key::new(view.app.namespace(), name)), plan)?;
+    let secret = read(
+        view,
+        &id,
+        ObjectRef::of::<Secret>(Key::new(view.app.namespace(), name)),
+        plan,
+    )?;
     let is_own = view.spec.secrets.iter().any(|listed| listed == name)
         && secret["immutable"] == true
         && secret["metadata"]["labels"][APP_LABEL] == view.app.name();
     if !is_own {
-        return Err(format!("{id} must be in spec.secrets, be immutable, and have the label {APP_LABEL}"));
+        return Err(format!(
+            "{id} must be in spec.secrets, be immutable, and have the label {APP_LABEL}"
+        ));
     }
     Ok(secret.get("data").cloned().unwrap_or_else(|| json!({})))
 }
@@ -218,11 +285,18 @@ pub(super) fn adopt_secret(view: &View, name: &str) -> Result<Option<PlannedWrit
         Live::Found(meta) if !meta.is_terminating() => meta,
         _ => return Err(format!("{id} does not exist; deploy again to create it")),
     };
-    let is_free = live.controller().is_none_or(|owner| is_app(owner) && owner.uid != view.app.uid());
+    let is_free = live
+        .controller()
+        .is_none_or(|owner| is_app(owner) && owner.uid != view.app.uid());
     if !is_free || live.label(APP_LABEL) != Some(view.app.name()) {
         return Ok(None);
     }
-    let others = live.owner_references.iter().flatten().filter(|owner| !is_app(owner)).cloned();
+    let others = live
+        .owner_references
+        .iter()
+        .flatten()
+        .filter(|owner| !is_app(owner))
+        .cloned();
     let owners: Vec<_> = others.chain([controller_reference(view.app)]).collect();
     let write = ApiWrite::Patch {
         target: ObjectRef::of::<Secret>(Key::new(view.app.namespace(), name)),
@@ -231,7 +305,11 @@ pub(super) fn adopt_secret(view: &View, name: &str) -> Result<Option<PlannedWrit
         kind: PatchType::Merge,
         body: json!({"metadata": {"ownerReferences": owners}}),
     };
-    Ok(Some(view.guarded(view.reported(write.into(), "FailedApply", &format!("adopt {id}")))))
+    Ok(Some(view.guarded(view.reported(
+        write.into(),
+        "FailedApply",
+        &format!("adopt {id}"),
+    ))))
 }
 
 /// Returns the objects that are still to be pruned, and those that are `replaced`, which exist until their pods are gone.
@@ -246,8 +324,10 @@ pub(super) fn removed(
     let kept_secrets = history::kept_secrets(view.cache, view.app, status);
     let is_intact = LazyCell::new(|| history::is_intact(view.cache, view.app, status));
     let mut removed = Vec::new();
-    for id in
-        status.objects.iter().filter(|id| !needed.contains(id) && !id.is_claim() || replaced.contains(id))
+    for id in status
+        .objects
+        .iter()
+        .filter(|id| !needed.contains(id) && !id.is_claim() || replaced.contains(id))
     {
         let is_secret = id.is("", "Secret");
         if is_secret && kept_secrets.contains(&id.name.as_str()) {
@@ -255,13 +335,18 @@ pub(super) fn removed(
         }
         match view.live(id) {
             // A Secret without a digest is one of `spec.secrets`. A revision whose content is unknown may need it.
-            Live::Found(meta) if is_secret && meta.annotation(APPLIED_DIGEST).is_none() && !*is_intact => {}
+            Live::Found(meta)
+                if is_secret && meta.annotation(APPLIED_DIGEST).is_none() && !*is_intact => {}
             Live::Found(meta) if is_prunable(view.app, &meta) && !meta.is_terminating() => {
                 let precondition = Precondition::same_version(meta.as_ref());
                 let target = live::reference(view.cache, view.app, id);
-                let propagation =
-                    if replaced.contains(id) { Propagation::Foreground } else { Propagation::Background };
-                let write = target.map(|target| deletion(view, id, target, precondition, propagation));
+                let propagation = if replaced.contains(id) {
+                    Propagation::Foreground
+                } else {
+                    Propagation::Background
+                };
+                let write =
+                    target.map(|target| deletion(view, id, target, precondition, propagation));
                 removed.push((id.clone(), write));
             }
             Live::Unknown(_) => {
@@ -276,7 +361,11 @@ pub(super) fn removed(
 
 /// Returns whether an object belongs to the App. After a restore, objects have no owner for a while.
 pub(super) fn is_prunable(app: &App, object: &ObjectMeta) -> bool {
-    object.controller().map_or(object.label(APP_LABEL) == Some(app.name()), |owner| owner.uid == app.uid())
+    object
+        .controller()
+        .map_or(object.label(APP_LABEL) == Some(app.name()), |owner| {
+            owner.uid == app.uid()
+        })
 }
 
 /// Returns the deletion of an object of the App.
@@ -288,6 +377,12 @@ pub(super) fn deletion(
     propagation: Propagation,
 ) -> PlannedWrite {
     let propagation = Some(propagation);
-    let write = ApiWrite::Delete { target, precondition, grace_period_seconds: None, propagation };
-    view.reported(write.into(), "FailedDelete", &format!("delete {id}")).ignore_missing_or_existing()
+    let write = ApiWrite::Delete {
+        target,
+        precondition,
+        grace_period_seconds: None,
+        propagation,
+    };
+    view.reported(write.into(), "FailedDelete", &format!("delete {id}"))
+        .ignore_missing_or_existing()
 }

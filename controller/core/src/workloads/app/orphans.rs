@@ -26,14 +26,21 @@ const MAX_INTERMEDIATE_OWNERS: usize = 3;
 /// Updates `status.adopted`. Must run before the objects of the target revision are added to `status.objects`.
 pub(super) fn record_adoptions(view: &View, status: &mut AppStatus) {
     let is_foreign = |id: &ObjectId| {
-        let Live::Found(meta) = view.live(id) else { return false };
+        let Live::Found(meta) = view.live(id) else {
+            return false;
+        };
         // After a restore, the App's own objects have its label, but no owner.
         let is_listed_as_own = is_prunable(view.app, &meta) && status.objects.contains(id);
         !meta.is_controlled_by(view.app.uid()) && !is_listed_as_own
     };
-    let found = view.digests.keys().filter(|id| !id.is_claim() && !id.is_job() && is_foreign(id));
-    let earlier =
-        status.adopted.iter().filter(|id| status.objects.contains(id) && view.live(id) != Live::Absent);
+    let found = view
+        .digests
+        .keys()
+        .filter(|id| !id.is_claim() && !id.is_job() && is_foreign(id));
+    let earlier = status
+        .adopted
+        .iter()
+        .filter(|id| status.objects.contains(id) && view.live(id) != Live::Absent);
 
     let adopted: BTreeSet<ObjectId> = found.chain(earlier).cloned().collect();
     status.adopted = adopted.into_iter().collect();
@@ -51,7 +58,11 @@ pub(super) fn replace_deletions(
         return;
     }
 
-    let claim_owners = if view.is_rollback { claim_owners(view, plan) } else { Some(BTreeSet::new()) };
+    let claim_owners = if view.is_rollback {
+        claim_owners(view, plan)
+    } else {
+        Some(BTreeSet::new())
+    };
     let Some(claim_owners) = claim_owners else {
         removed.iter_mut().for_each(|(_, write)| *write = None);
         plan.requeue_at(after(view.now, RETRY_SECONDS));
@@ -60,17 +71,29 @@ pub(super) fn replace_deletions(
 
     let takeovers = writers::takeovers(view, workloads, &status.jobs);
     for (id, write) in removed {
-        let Live::Found(meta) = view.live(id) else { continue };
-        let owns_claim = meta.uid.as_ref().is_some_and(|uid| claim_owners.contains(uid));
+        let Live::Found(meta) = view.live(id) else {
+            continue;
+        };
+        let owns_claim = meta
+            .uid
+            .as_ref()
+            .is_some_and(|uid| claim_owners.contains(uid));
 
         // An orphaned workload would keep writing the files that another workload takes over.
         if takeovers.iter().any(|takeover| takeover.from == *id) {
             if owns_claim {
                 *write = None;
-                add_remark(status, &format!("{id} must stop, but is not deleted, because it owns a claim"));
+                add_remark(
+                    status,
+                    &format!("{id} must stop, but is not deleted, because it owns a claim"),
+                );
             }
         } else if owns_claim || status.adopted.contains(id) {
-            let reason = if owns_claim { "it owns a claim" } else { "it existed before the release" };
+            let reason = if owns_claim {
+                "it owns a claim"
+            } else {
+                "it existed before the release"
+            };
             let remark = format!("{id} is kept as it is, outside of the App, because {reason}");
             add_remark(status, &remark);
             *write = orphan(view, id, &meta, remark);
@@ -80,8 +103,12 @@ pub(super) fn replace_deletions(
 
 /// Returns the UIDs of the objects whose deletion would delete a claim, or `None` while an owner has not been read.
 fn claim_owners(view: &View, plan: &mut Plan) -> Option<BTreeSet<String>> {
-    let claims = view.cache.in_namespace::<PersistentVolumeClaim>(view.app.namespace());
-    let mut owners: Vec<&OwnerReference> = claims.flat_map(|claim| lasting_owners(&claim.metadata)).collect();
+    let claims = view
+        .cache
+        .in_namespace::<PersistentVolumeClaim>(view.app.namespace());
+    let mut owners: Vec<&OwnerReference> = claims
+        .flat_map(|claim| lasting_owners(&claim.metadata))
+        .collect();
     let mut uids = BTreeSet::new();
 
     for _ in 0..MAX_INTERMEDIATE_OWNERS {
@@ -102,9 +129,14 @@ fn read_owners<'a>(
     let mut owners = Vec::new();
     let mut is_complete = true;
     for object in objects {
-        let group = object.api_version.split_once('/').map_or("", |(group, _)| group);
+        let group = object
+            .api_version
+            .split_once('/')
+            .map_or("", |(group, _)| group);
         let id = ObjectId::new(group, &object.kind, &object.name);
-        let Some(read) = live::reference(view.cache, view.app, &id).map(LiveRead::Get) else { continue };
+        let Some(read) = live::reference(view.cache, view.app, &id).map(LiveRead::Get) else {
+            continue;
+        };
 
         match view.reads.get(&read) {
             Some(LiveReadResult::Found(meta)) => owners.extend(lasting_owners(meta)),
@@ -130,7 +162,12 @@ fn lasting_owners(object: &ObjectMeta) -> impl Iterator<Item = &OwnerReference> 
 
 /// Returns the patch that removes the App's marks from an object. `remark` is the message of its event.
 fn orphan(view: &View, id: &ObjectId, object: &ObjectMeta, remark: String) -> Option<PlannedWrite> {
-    let owners: Vec<_> = object.owner_references.iter().flatten().filter(|owner| !is_app(owner)).collect();
+    let owners: Vec<_> = object
+        .owner_references
+        .iter()
+        .flatten()
+        .filter(|owner| !is_app(owner))
+        .collect();
     let metadata = json!({"ownerReferences": owners, "labels": {APP_LABEL: null}, "annotations": {APPLIED_DIGEST: null}});
     let patch = ApiWrite::Patch {
         target: live::reference(view.cache, view.app, id)?,
@@ -141,13 +178,20 @@ fn orphan(view: &View, id: &ObjectId, object: &ObjectMeta, remark: String) -> Op
     };
 
     let write = view.reported(patch.into(), "FailedApply", &format!("orphan {id}"));
-    Some(write.ignore_missing_or_existing().on_success(EventInfo::warning(view.app, "Orphaned", remark)))
+    Some(
+        write
+            .ignore_missing_or_existing()
+            .on_success(EventInfo::warning(view.app, "Orphaned", remark)),
+    )
 }
 
 /// Adds a remark, once, to the failure that an automatic rollback reports.
 fn add_remark(status: &mut AppStatus, remark: &str) {
     if history::is_rolled_back(status)
-        && let Some(message) = status.revisions.last_mut().and_then(|failed| failed.message.as_mut())
+        && let Some(message) = status
+            .revisions
+            .last_mut()
+            .and_then(|failed| failed.message.as_mut())
         && !message.contains(remark)
     {
         message.extend(["; ", remark]);

@@ -13,7 +13,8 @@ use super::{AppController, failed_pod, jobs, kept, objects, start_times};
 use crate::framework::plan::{Plan, PlannedWrite};
 use crate::framework::time::after;
 use crate::workloads::release_health::{
-    CRASHED, GATEWAY_ERRORS, Release, RouteVerdict, are_failing, check_routes, have_recovered, route_name,
+    CRASHED, GATEWAY_ERRORS, Release, RouteVerdict, are_failing, check_routes, have_recovered,
+    route_name,
 };
 
 /// Reason of a failure: a Job has failed.
@@ -60,14 +61,25 @@ impl Phases<'_> {
                 return None;
             }
             last.ready_at = Some(to_api_time(self.view.now));
-            set_phase(status, Phase::Observing)?.ready_at.clone_from(&last.ready_at);
+            set_phase(status, Phase::Observing)?
+                .ready_at
+                .clone_from(&last.ready_at);
         }
         self.observe(status, &last, plan)
     }
 
     /// Returns whether a rollback keeps an object of the failed revision, because pods of that revision may still use it.
-    pub fn is_needed_in_rollback(&self, id: &ObjectId, status: &AppStatus, plan: &mut Plan) -> bool {
-        let Some(failed) = status.revisions.last().filter(|_| Stage::of(status) == Stage::RollingBack) else {
+    pub fn is_needed_in_rollback(
+        &self,
+        id: &ObjectId,
+        status: &AppStatus,
+        plan: &mut Plan,
+    ) -> bool {
+        let Some(failed) = status
+            .revisions
+            .last()
+            .filter(|_| Stage::of(status) == Stage::RollingBack)
+        else {
             return false;
         };
 
@@ -83,7 +95,9 @@ impl Phases<'_> {
 
     /// Converts a time of the status to the current clock.
     fn time(&self, time: Option<&Time>) -> Timestamp {
-        time.map_or(self.view.now, |time| self.controller.clock_steps.adjust(time.0, self.view.now))
+        time.map_or(self.view.now, |time| {
+            self.controller.clock_steps.adjust(time.0, self.view.now)
+        })
     }
 
     /// Returns whether the progress deadline has passed since a time.
@@ -92,14 +106,27 @@ impl Phases<'_> {
         plan.is_due(after(self.time(since), seconds.into()), self.view.now)
     }
 
-    fn check_workload(&self, workload: &Progress, revision: &Revision, plan: &mut Plan) -> Option<Failure> {
+    fn check_workload(
+        &self,
+        workload: &Progress,
+        revision: &Revision,
+        plan: &mut Plan,
+    ) -> Option<Failure> {
         let failure = |reason, message| {
             let pod = failed_pod::of_workload(self.view, workload);
-            Some(Failure { reason, message, workload: Some(workload.name()), pod })
+            Some(Failure {
+                reason,
+                message,
+                workload: Some(workload.name()),
+                pod,
+            })
         };
         let status = &workload.status;
         if status.state == WorkloadState::Failed && !workload.is_excused() {
-            return failure(JOB_FAILED, format!("{} {}", workload.name(), status.message));
+            return failure(
+                JOB_FAILED,
+                format!("{} {}", workload.name(), status.message),
+            );
         }
         if let Some(message) = self.check_crashes(workload, revision) {
             return failure(CRASHED, message);
@@ -113,7 +140,12 @@ impl Phases<'_> {
 
         let policy = &self.view.spec.rollout;
         let is_job = workload.workload.kind == WorkloadKind::Job;
-        let is_running = is_job && workload.readiness.pods.iter().any(|pod| jobs::is_running(pod));
+        let is_running = is_job
+            && workload
+                .readiness
+                .pods
+                .iter()
+                .any(|pod| jobs::is_running(pod));
         let waits_for_job = !workload.is_applied && !self.rollout.protected.is_empty();
         let seconds = if is_running || waits_for_job {
             policy.job_deadline_seconds()
@@ -123,8 +155,13 @@ impl Phases<'_> {
 
         // A restore begins the revision again.
         let times = [&status.started_at, &revision.started_at].map(|time| self.time(time.as_ref()));
-        let later = [&status.dependencies_ready_at, &revision.failed_at].into_iter().flatten();
-        let since = times.into_iter().chain(later.map(|time| self.time(Some(time)))).max()?;
+        let later = [&status.dependencies_ready_at, &revision.failed_at]
+            .into_iter()
+            .flatten();
+        let since = times
+            .into_iter()
+            .chain(later.map(|time| self.time(Some(time))))
+            .max()?;
         if !plan.is_due(after(since, seconds.into()), self.view.now) {
             return None;
         }
@@ -133,20 +170,39 @@ impl Phases<'_> {
             let why = self.rollout.write_problem(self.view);
             return failure(APPLY_FAILED, why.unwrap_or_else(|| workload.describe()));
         }
-        let missed = if is_job { "has not completed" } else { "is not ready" };
-        let outcome = if is_running { ", and is not stopped" } else { "" };
+        let missed = if is_job {
+            "has not completed"
+        } else {
+            "is not ready"
+        };
+        let outcome = if is_running {
+            ", and is not stopped"
+        } else {
+            ""
+        };
         let name = workload.name();
-        failure(NOT_READY, format!("{name} {missed} after {seconds} seconds: {}{outcome}", status.message))
+        failure(
+            NOT_READY,
+            format!(
+                "{name} {missed} after {seconds} seconds: {}{outcome}",
+                status.message
+            ),
+        )
     }
 
     /// Returns the message of the failure if a workload with a route takes much longer to start than usual.
     fn check_start_time(&self, workload: &Progress, plan: &mut Plan) -> Option<String> {
         // Without a rollback, waiting costs nothing.
         let status = self.view.app.status.as_ref()?;
-        status.fallback(self.view.target).filter(|_| self.view.app.spec.rollout.auto_rollback)?;
+        status
+            .fallback(self.view.target)
+            .filter(|_| self.view.app.spec.rollout.auto_rollback)?;
 
         let (since, seconds) = start_times::short_deadline(self.view, workload, plan)?;
-        let since = since.max(start_times::unexcused_from(workload, &self.rollout.workloads)?);
+        let since = since.max(start_times::unexcused_from(
+            workload,
+            &self.rollout.workloads,
+        )?);
         let deadline = after(self.time(Some(&Time(since))), seconds.into());
 
         let usual = workload.status.start_seconds?.max(1);
@@ -170,10 +226,12 @@ impl Phases<'_> {
             // An unchanged workload can crash in a good release too, while its database is recreated.
             Some(_) => revision.ready_at.as_ref()?,
         };
-        let unexcused =
-            start_times::unexcused_from(workload, &self.rollout.workloads).unwrap_or(Timestamp::MAX);
+        let unexcused = start_times::unexcused_from(workload, &self.rollout.workloads)
+            .unwrap_or(Timestamp::MAX);
         let pods = workload.readiness.pods.iter().copied();
-        self.controller.crashes.check(pods, since.0.max(unexcused), self.view.now)
+        self.controller
+            .crashes
+            .check(pods, since.0.max(unexcused), self.view.now)
     }
 
     fn check_objects(&self, revision: &Revision, plan: &mut Plan) -> Option<Failure> {
@@ -189,33 +247,58 @@ impl Phases<'_> {
         })
     }
 
-    fn observe(&self, status: &mut AppStatus, revision: &Revision, plan: &mut Plan) -> Option<Failure> {
-        let View { app, spec, now, reads, .. } = *self.view;
+    fn observe(
+        &self,
+        status: &mut AppStatus,
+        revision: &Revision,
+        plan: &mut Plan,
+    ) -> Option<Failure> {
+        let View {
+            app,
+            spec,
+            now,
+            reads,
+            ..
+        } = *self.view;
         let ids = spec.objects.iter().map(ObjectId::of);
-        let mut routes: Vec<String> = ids.filter_map(|id| route_name(&id.kind, &id.name)).collect();
+        let mut routes: Vec<String> = ids
+            .filter_map(|id| route_name(&id.kind, &id.name))
+            .collect();
         let stopped = spec.stopped_server().filter(|_| !routes.is_empty());
         routes.retain(|_| stopped.is_none());
         let observed_from = self.time(revision.ready_at.as_ref());
-        let with_errors = status.revisions.iter().filter(|it| it.reason.as_deref() == Some(GATEWAY_ERRORS));
+        let with_errors = status
+            .revisions
+            .iter()
+            .filter(|it| it.reason.as_deref() == Some(GATEWAY_ERRORS));
         let release = Release {
             namespace: app.namespace(),
             routes: &routes,
             began: self.time(revision.started_at.as_ref()),
             observed_from,
             observed_until: after(observed_from, spec.rollout.observation_seconds.into()),
-            last_rollback: with_errors.filter_map(|it| Some(it.failed_at.as_ref()?.0)).max(),
+            last_rollback: with_errors
+                .filter_map(|it| Some(it.failed_at.as_ref()?.0))
+                .max(),
         };
         match check_routes(&release, now, reads) {
             RouteVerdict::Read(read) => plan.live_reads.push(read),
             RouteVerdict::Observing(next) => plan.requeue_at(next),
             RouteVerdict::Failed(message) => {
                 let pod = failed_pod::of_routes(self.view, &self.rollout.workloads);
-                return Some(Failure { reason: GATEWAY_ERRORS, message, workload: None, pod });
+                return Some(Failure {
+                    reason: GATEWAY_ERRORS,
+                    message,
+                    workload: None,
+                    pod,
+                });
             }
             RouteVerdict::Passed(warning) => {
                 let warning = warning
-                    .or(stopped.map(|id| format!("routes were not observed, because {id} is stopped")));
-                let is_pruned = self.removed.is_empty() || self.is_overdue(revision.ready_at.as_ref(), plan);
+                    .or(stopped
+                        .map(|id| format!("routes were not observed, because {id} is stopped")));
+                let is_pruned =
+                    self.removed.is_empty() || self.is_overdue(revision.ready_at.as_ref(), plan);
                 // A pod without a probe is ready between its crashes.
                 let mut changed = self.rollout.workloads.iter().filter(|it| it.is_changed());
                 let is_failing = changed.any(|it| are_failing(&it.readiness.pods, now, plan));
@@ -229,8 +312,13 @@ impl Phases<'_> {
                 if is_pruned && is_settled && !is_failing && is_observed {
                     let last = set_phase(status, Phase::Succeeded)?;
                     last.message = self.warnings(warning);
-                    status.revisions.iter_mut().for_each(|revision| revision.started_with_data.clear());
-                    status.adopted.retain(|id| self.removed.iter().any(|(removed, _)| removed == id));
+                    status
+                        .revisions
+                        .iter_mut()
+                        .for_each(|revision| revision.started_with_data.clear());
+                    status
+                        .adopted
+                        .retain(|id| self.removed.iter().any(|(removed, _)| removed == id));
                 }
             }
         }
@@ -241,7 +329,10 @@ impl Phases<'_> {
     /// revision is ready without it.
     fn has_starting_worker(&self, plan: &mut Plan) -> bool {
         self.rollout.workloads.iter().any(|it| {
-            let deadline = after(self.time(it.status.started_at.as_ref()), jobs::START_SECONDS);
+            let deadline = after(
+                self.time(it.status.started_at.as_ref()),
+                jobs::START_SECONDS,
+            );
             it.workload.may_run_forever()
                 && it.status.state == WorkloadState::Progressing
                 && !plan.is_due(deadline, self.view.now)
@@ -250,20 +341,39 @@ impl Phases<'_> {
 
     /// Returns what is wrong with a revision that succeeds.
     fn warnings(&self, of_routes: Option<String>) -> Option<String> {
-        let unready = self.rollout.workloads.iter().find(|workload| !workload.readiness.is_done());
-        let unready = unready.map(|it| format!("{} is not ready, as before this revision", it.name()));
-        let unpruned = self.removed.first().map(|(id, _)| format!("{id} could not be deleted"));
-        let outdated = self.rollout.workloads.iter().filter(|it| it.readiness.is_outdated);
-        let outdated = outdated.map(Progress::describe).reduce(|all, next| format!("{all}; {next}"));
+        let unready = self
+            .rollout
+            .workloads
+            .iter()
+            .find(|workload| !workload.readiness.is_done());
+        let unready =
+            unready.map(|it| format!("{} is not ready, as before this revision", it.name()));
+        let unpruned = self
+            .removed
+            .first()
+            .map(|(id, _)| format!("{id} could not be deleted"));
+        let outdated = self
+            .rollout
+            .workloads
+            .iter()
+            .filter(|it| it.readiness.is_outdated);
+        let outdated = outdated
+            .map(Progress::describe)
+            .reduce(|all, next| format!("{all}; {next}"));
+        let unobserved = self.view.spec.objects.iter().map(ObjectId::of).find(|id| {
+            id.is("", "Pod") || id.is("", "ReplicationController") || id.is("apps", "ReplicaSet")
+        });
         let unobserved =
-            self.view.spec.objects.iter().map(ObjectId::of).find(|id| {
-                id.is("", "Pod") || id.is("", "ReplicationController") || id.is("apps", "ReplicaSet")
-            });
-        let unobserved = unobserved.map(|id| format!("{id} was not observed; use a Deployment or a Job"));
-        let running =
-            self.rollout.protected.first().map(|job| format!("Job/{} is still running", job.name()));
-        let warnings: Vec<String> =
-            [of_routes, unready, outdated, unobserved, unpruned, running].into_iter().flatten().collect();
+            unobserved.map(|id| format!("{id} was not observed; use a Deployment or a Job"));
+        let running = self
+            .rollout
+            .protected
+            .first()
+            .map(|job| format!("Job/{} is still running", job.name()));
+        let warnings: Vec<String> = [of_routes, unready, outdated, unobserved, unpruned, running]
+            .into_iter()
+            .flatten()
+            .collect();
         (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 
@@ -272,15 +382,21 @@ impl Phases<'_> {
         let workloads = &self.rollout.workloads;
         // A Deployment can have turned out to be a one-shot service.
         let names = |it: &Progress| [it.name(), format!("Deployment/{}", it.workload.id.name)];
-        let cause =
-            workloads.iter().find(|it| failed.workload.as_ref().is_some_and(|name| names(it).contains(name)));
-        let Some(cause) = cause.filter(|_| matches!(failed.reason.as_deref(), Some(CRASHED | NOT_READY)))
+        let cause = workloads.iter().find(|it| {
+            failed
+                .workload
+                .as_ref()
+                .is_some_and(|name| names(it).contains(name))
+        });
+        let Some(cause) =
+            cause.filter(|_| matches!(failed.reason.as_deref(), Some(CRASHED | NOT_READY)))
         else {
             return false;
         };
 
-        let mut applied =
-            workloads.iter().filter(|it| it.is_applied && it.status.state != WorkloadState::Waiting);
+        let mut applied = workloads
+            .iter()
+            .filter(|it| it.is_applied && it.status.state != WorkloadState::Waiting);
         applied.all(|workload| workload.readiness.is_done() || workload.is_excused())
             && (cause.status.state == WorkloadState::Completed
                 || have_recovered(&cause.readiness.pods, self.view.now, plan))
@@ -290,7 +406,9 @@ impl Phases<'_> {
         let mut are_kept_stable = true;
         for workload in &self.rollout.workloads {
             let service = &workload.status.service;
-            let Some(revision) = kept::last_start(status, service) else { continue };
+            let Some(revision) = kept::last_start(status, service) else {
+                continue;
+            };
 
             // Long after the rollback, a failure has other causes than the release.
             let may_return = failed.phase == Phase::RollingBack && workload.is_applied;

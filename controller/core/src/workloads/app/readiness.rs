@@ -5,7 +5,9 @@ use api_typed::app::{Workload, WorkloadKind, WorkloadState, is_stopped};
 use api_typed::idle::is_scaled_to_zero;
 use api_typed::object::Object as _;
 use api_typed::pod::phase;
-use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::apps::v1::{
+    ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
+};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::view::View;
@@ -40,7 +42,12 @@ struct Counts {
 
 impl<'a> Readiness<'a> {
     pub fn new(state: WorkloadState, message: impl Into<String>) -> Self {
-        Self { state, message: message.into(), pods: Vec::new(), is_outdated: false }
+        Self {
+            state,
+            message: message.into(),
+            pods: Vec::new(),
+            is_outdated: false,
+        }
     }
 
     /// Returns the state of an applied Deployment, StatefulSet or DaemonSet.
@@ -57,42 +64,83 @@ impl<'a> Readiness<'a> {
                 }
                 found => found.and_then(|it| deployment(cache, it)),
             },
-            WorkloadKind::StatefulSet => {
-                cache.get::<StatefulSet>(&key).and_then(|it| stateful_set(cache, it))
-            }
-            WorkloadKind::DaemonSet => cache.get::<DaemonSet>(&key).and_then(|it| daemon_set(cache, it)),
+            WorkloadKind::StatefulSet => cache
+                .get::<StatefulSet>(&key)
+                .and_then(|it| stateful_set(cache, it)),
+            WorkloadKind::DaemonSet => cache
+                .get::<DaemonSet>(&key)
+                .and_then(|it| daemon_set(cache, it)),
             WorkloadKind::Job => None,
         };
-        let Some((Counts { desired, not_updated, left_out, surplus, available }, pods)) = observed else {
+        let Some((
+            Counts {
+                desired,
+                not_updated,
+                left_out,
+                surplus,
+                available,
+            },
+            pods,
+        )) = observed
+        else {
             return Self::new(WorkloadState::Progressing, "waiting for its controller");
         };
-        if desired == 0 && workload.entry["spec"]["replicas"].as_i64().is_some_and(|replicas| replicas > 0) {
+        if desired == 0
+            && workload.entry["spec"]["replicas"]
+                .as_i64()
+                .is_some_and(|replicas| replicas > 0)
+        {
             let message = "was scaled to 0 outside of the App; start it with `orlop scale`";
-            return Self { is_outdated: true, ..Self::new(WorkloadState::Ready, message) };
+            return Self {
+                is_outdated: true,
+                ..Self::new(WorkloadState::Ready, message)
+            };
         }
         let (state, message) = if not_updated > 0 {
-            (WorkloadState::Progressing, format!("{} of {desired} pods are updated", desired - not_updated))
+            (
+                WorkloadState::Progressing,
+                format!("{} of {desired} pods are updated", desired - not_updated),
+            )
         } else if surplus > 0 {
-            (WorkloadState::Progressing, "waiting until updated pods have replaced the others".to_owned())
+            (
+                WorkloadState::Progressing,
+                "waiting until updated pods have replaced the others".to_owned(),
+            )
         } else if available < desired {
-            (WorkloadState::Progressing, format!("{available} of {desired} updated pods are ready"))
+            (
+                WorkloadState::Progressing,
+                format!("{available} of {desired} updated pods are ready"),
+            )
         } else if left_out > 0 {
             (
                 WorkloadState::Ready,
-                format!("its update strategy leaves {left_out} of {desired} pods at an earlier template"),
+                format!(
+                    "its update strategy leaves {left_out} of {desired} pods at an earlier template"
+                ),
             )
         } else {
-            (WorkloadState::Ready, format!("{desired} of {desired} pods are ready"))
+            (
+                WorkloadState::Ready,
+                format!("{desired} of {desired} pods are ready"),
+            )
         };
         let is_outdated = state == WorkloadState::Ready && left_out > 0;
-        Self { state, message, pods, is_outdated }.with_blocker(view, plan)
+        Self {
+            state,
+            message,
+            pods,
+            is_outdated,
+        }
+        .with_blocker(view, plan)
     }
 
     /// Adds to the message why a pod does not become ready.
     pub fn with_blocker(mut self, view: &View, plan: &mut Plan) -> Self {
         if self.state == WorkloadState::Progressing
-            && let Some(blocker) =
-                self.pods.iter().find_map(|pod| Blocker::of_unready_pod(pod, view.now, plan))
+            && let Some(blocker) = self
+                .pods
+                .iter()
+                .find_map(|pod| Blocker::of_unready_pod(pod, view.now, plan))
         {
             self.message = format!("{}. {}", self.message, blocker.message);
         }
@@ -106,13 +154,19 @@ impl<'a> Readiness<'a> {
 
     /// Returns whether a pod of the current template runs, or none has to.
     pub fn has_started(&self) -> bool {
-        self.is_done() || self.pods.iter().any(|pod| phase(pod) == "Running" && !pod.is_terminating())
+        self.is_done()
+            || self
+                .pods
+                .iter()
+                .any(|pod| phase(pod) == "Running" && !pod.is_terminating())
     }
 }
 
 fn deployment<'a>(cache: &Cache<'a>, deployment: &Deployment) -> Option<(Counts, Vec<&'a Pod>)> {
-    let status =
-        deployment.status.as_ref().filter(|it| it.observed_generation >= deployment.metadata.generation)?;
+    let status = deployment
+        .status
+        .as_ref()
+        .filter(|it| it.observed_generation >= deployment.metadata.generation)?;
     let desired = deployment.spec.replicas.unwrap_or(1);
     let updated = status.updated_replicas.unwrap_or(0);
     let counts = Counts {
@@ -124,16 +178,27 @@ fn deployment<'a>(cache: &Cache<'a>, deployment: &Deployment) -> Option<(Counts,
     };
     let sets = cache.owned_by::<ReplicaSet>(deployment.uid());
     let current = sets.filter(|set| same_template(set, &deployment.spec.template));
-    Some((counts, current.flat_map(|set| cache.owned_by::<Pod>(set.uid())).map(AsRef::as_ref).collect()))
+    Some((
+        counts,
+        current
+            .flat_map(|set| cache.owned_by::<Pod>(set.uid()))
+            .map(AsRef::as_ref)
+            .collect(),
+    ))
 }
 
 fn stateful_set<'a>(cache: &Cache<'a>, set: &StatefulSet) -> Option<(Counts, Vec<&'a Pod>)> {
-    let status = set.status.as_ref().filter(|it| it.observed_generation >= set.metadata.generation)?;
+    let status = set
+        .status
+        .as_ref()
+        .filter(|it| it.observed_generation >= set.metadata.generation)?;
     let desired = set.spec.replicas.unwrap_or(1);
     let strategy = set.spec.update_strategy.as_ref();
     let excluded = match strategy {
         Some(strategy) if strategy.type_.as_deref() == Some("OnDelete") => desired,
-        _ => strategy.and_then(|it| it.rolling_update.as_ref()?.partition).unwrap_or(0),
+        _ => strategy
+            .and_then(|it| it.rolling_update.as_ref()?.partition)
+            .unwrap_or(0),
     };
     let counts = Counts {
         desired,
@@ -142,23 +207,45 @@ fn stateful_set<'a>(cache: &Cache<'a>, set: &StatefulSet) -> Option<(Counts, Vec
         surplus: status.replicas - desired,
         available: status.available_replicas.unwrap_or(0),
     };
-    Some((counts, pods_with_hash(cache, set.uid(), status.update_revision.as_deref())))
+    Some((
+        counts,
+        pods_with_hash(cache, set.uid(), status.update_revision.as_deref()),
+    ))
 }
 
 fn daemon_set<'a>(cache: &Cache<'a>, set: &DaemonSet) -> Option<(Counts, Vec<&'a Pod>)> {
-    let status = set.status.as_ref().filter(|it| it.observed_generation >= set.metadata.generation)?;
+    let status = set
+        .status
+        .as_ref()
+        .filter(|it| it.observed_generation >= set.metadata.generation)?;
     let desired = status.desired_number_scheduled;
-    let is_rolling =
-        set.spec.update_strategy.as_ref().is_none_or(|it| it.type_.as_deref() != Some("OnDelete"));
+    let is_rolling = set
+        .spec
+        .update_strategy
+        .as_ref()
+        .is_none_or(|it| it.type_.as_deref() != Some("OnDelete"));
     let counts = Counts {
         desired,
-        not_updated: if is_rolling { desired - status.updated_number_scheduled.unwrap_or(0) } else { 0 },
+        not_updated: if is_rolling {
+            desired - status.updated_number_scheduled.unwrap_or(0)
+        } else {
+            0
+        },
         left_out: desired - status.updated_number_scheduled.unwrap_or(0),
         surplus: 0,
         available: status.number_available.unwrap_or(0),
     };
-    let newest = cache.owned_by::<ControllerRevision>(set.uid()).max_by_key(|it| it.revision);
-    Some((counts, pods_with_hash(cache, set.uid(), newest.and_then(|it| it.label(CONTROLLER_REVISION_HASH)))))
+    let newest = cache
+        .owned_by::<ControllerRevision>(set.uid())
+        .max_by_key(|it| it.revision);
+    Some((
+        counts,
+        pods_with_hash(
+            cache,
+            set.uid(),
+            newest.and_then(|it| it.label(CONTROLLER_REVISION_HASH)),
+        ),
+    ))
 }
 
 fn pods_with_hash<'a>(cache: &Cache<'a>, owner: &str, hash: Option<&str>) -> Vec<&'a Pod> {

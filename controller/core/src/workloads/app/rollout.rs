@@ -67,10 +67,18 @@ impl<'a> Rollout<'a> {
             ..Self::default()
         };
 
-        let entries = view.spec.objects.iter().filter(|entry| ObjectId::of(entry).workload_kind().is_none());
+        let entries = view
+            .spec
+            .objects
+            .iter()
+            .filter(|entry| ObjectId::of(entry).workload_kind().is_none());
         let entries = entries.filter(|entry| !objects::is_revoked(view, status, entry));
-        let mut changes: Vec<_> =
-            view.spec.secrets.iter().map(|name| objects::adopt_secret(view, name)).collect();
+        let mut changes: Vec<_> = view
+            .spec
+            .secrets
+            .iter()
+            .map(|name| objects::adopt_secret(view, name))
+            .collect();
         changes.extend(entries.map(|entry| objects::apply(view, entry, plan)));
         for change in changes {
             match change {
@@ -83,9 +91,13 @@ impl<'a> Rollout<'a> {
         }
 
         for workload in workloads {
-            let previous = status.workloads.iter().find(|status| is_status_of(status, workload));
+            let previous = status
+                .workloads
+                .iter()
+                .find(|status| is_status_of(status, workload));
             let record = carry_over(view, workload, previous, plan);
-            let progress = rollout.plan_workload(view, workload, workloads, record, &mut status.jobs, plan);
+            let progress =
+                rollout.plan_workload(view, workload, workloads, record, &mut status.jobs, plan);
             rollout.workloads.push(progress);
         }
         start_times::record(view, &mut rollout.workloads);
@@ -101,20 +113,26 @@ impl<'a> Rollout<'a> {
         runs: &mut Vec<JobRuns>,
         plan: &mut Plan,
     ) -> Progress<'a> {
-        let claim_uid = |name: &str| match view.live(&ObjectId::new("", "PersistentVolumeClaim", name)) {
-            Live::Found(meta) => Some(data_identity(&meta)),
-            Live::Absent | Live::Unknown(_) => None,
-        };
+        let claim_uid =
+            |name: &str| match view.live(&ObjectId::new("", "PersistentVolumeClaim", name)) {
+                Live::Found(meta) => Some(data_identity(&meta)),
+                Live::Absent | Live::Unknown(_) => None,
+            };
         let inputs = || JobInputs::of(workload, all, &claim_uid);
 
         let wait = || {
-            self.wait(view, workload, &status).or_else(|| jobs::wait_for_databases(view, workload, all, plan))
+            self.wait(view, workload, &status)
+                .or_else(|| jobs::wait_for_databases(view, workload, all, plan))
         };
         let waiting = status.started_at.is_none().then(wait).flatten();
         let applying = || Readiness::new(WorkloadState::Progressing, "is being applied");
         let (mut readiness, change) = if let Some(why) = waiting {
             let is_job = workload.kind == WorkloadKind::Job;
-            let deletion = if is_job { jobs::stop_superseded(view, workload, &inputs(), runs) } else { None };
+            let deletion = if is_job {
+                jobs::stop_superseded(view, workload, &inputs(), runs)
+            } else {
+                None
+            };
             (Readiness::new(WorkloadState::Waiting, why), Ok(deletion))
         } else if let Some(why) = self.wait_for_others(view, workload, plan) {
             (applying(), Err(why))
@@ -135,12 +153,19 @@ impl<'a> Rollout<'a> {
         }
 
         if workload.kind != WorkloadKind::Job && matches!(change, Ok(Some(_))) {
-            jobs::forget_inputs(view, workload, &JobInputs::of(workload, &[], &claim_uid), runs);
+            jobs::forget_inputs(
+                view,
+                workload,
+                &JobInputs::of(workload, &[], &claim_uid),
+                runs,
+            );
         }
 
         let is_applied = matches!(change, Ok(None));
         match change {
-            Ok(write) => self.workload_writes.extend(write.filter(|_| self.blocker.is_none())),
+            Ok(write) => self
+                .workload_writes
+                .extend(write.filter(|_| self.blocker.is_none())),
             Err(why) => {
                 plan.requeue_at(after(view.now, RETRY_SECONDS));
                 readiness.message = why;
@@ -153,15 +178,29 @@ impl<'a> Rollout<'a> {
         // A worker may fail only because its database is stopped.
         status.was_unhealthy |= workload.may_run_forever() && view.spec.stopped_server().is_some();
         update_status(view, workload, &mut status, &mut readiness);
-        Progress { workload, status, readiness, is_applied, is_awaited: false }
+        Progress {
+            workload,
+            status,
+            readiness,
+            is_applied,
+            is_awaited: false,
+        }
     }
 
     /// Returns why a workload cannot be written yet: a migration may be connected to it, or its files have another writer.
-    fn wait_for_others(&mut self, view: &View, workload: &Workload, plan: &mut Plan) -> Option<String> {
+    fn wait_for_others(
+        &mut self,
+        view: &View,
+        workload: &Workload,
+        plan: &mut Plan,
+    ) -> Option<String> {
         let mut must_end = |job: &Job| {
             job.label(SERVICE_LABEL) == Some(workload.service)
                 || jobs::may_use(job, workload)
-                    && Readiness::of(view, workload, plan).pods.iter().any(|pod| is_ready(pod))
+                    && Readiness::of(view, workload, plan)
+                        .pods
+                        .iter()
+                        .any(|pod| is_ready(pod))
         };
         if workload.kind != WorkloadKind::Job
             && !view.is_applied(workload)
@@ -170,7 +209,10 @@ impl<'a> Rollout<'a> {
             return Some(jobs::waiting_for(job));
         }
 
-        let own = self.takeovers.iter().filter(|it| it.to == workload.id || it.from == workload.id);
+        let own = self
+            .takeovers
+            .iter()
+            .filter(|it| it.to == workload.id || it.from == workload.id);
         let Takeover { from, to, location } = own.clone().next()?;
 
         // A migration can be waiting for this very workload, if its predecessor does not answer.
@@ -184,25 +226,38 @@ impl<'a> Rollout<'a> {
         };
         let needs_successor =
             |job: &Job| jobs::depends_on(job, &to.name) && !jobs::depends_on(job, &from.name);
-        if let Some(job) =
-            self.protected.iter().find(|job| may_be_used && must_wait(job) && !needs_successor(job))
+        if let Some(job) = self
+            .protected
+            .iter()
+            .find(|job| may_be_used && must_wait(job) && !needs_successor(job))
         {
             return Some(jobs::waiting_for(job));
         }
         if self.blocker.is_none() {
-            self.replaced.extend(own.map(|takeover| takeover.from.clone()));
+            self.replaced
+                .extend(own.map(|takeover| takeover.from.clone()));
         }
-        Some(format!("waiting until {from} has stopped, because {to} takes over {location}"))
+        Some(format!(
+            "waiting until {from} has stopped, because {to} takes over {location}"
+        ))
     }
 
     /// Returns why a workload that the rollout has not reached yet must wait.
-    fn wait(&mut self, view: &View, workload: &Workload, status: &WorkloadStatus) -> Option<String> {
+    fn wait(
+        &mut self,
+        view: &View,
+        workload: &Workload,
+        status: &WorkloadStatus,
+    ) -> Option<String> {
         match view.stage {
-            Stage::Stopped => return Some("was not applied, because the revision has failed".to_owned()),
+            Stage::Stopped => {
+                return Some("was not applied, because the revision has failed".to_owned());
+            }
             _ if is_stopped(workload.entry) => return None,
             // A run records the uids of its claims, so they are created first.
             Stage::Progressing
-                if self.blocker.is_some() || workload.kind == WorkloadKind::Job && !self.has_objects() =>
+                if self.blocker.is_some()
+                    || workload.kind == WorkloadKind::Job && !self.has_objects() =>
             {
                 return Some("waiting for other objects".to_owned());
             }
@@ -210,16 +265,30 @@ impl<'a> Rollout<'a> {
             _ => return None,
         }
         let is_unchanged = status.earlier_restarts.is_some();
-        workload.dependencies.iter().find_map(|&Dependency { position, condition }| {
-            let other = self.workloads.get_mut(position)?;
-            let is_reached = other.status.state != WorkloadState::Waiting;
-            if other.meets(condition) || is_reached && is_unchanged && other.status.was_unhealthy {
-                return None;
-            }
-            other.is_awaited = true;
-            let verb = if condition == StartCondition::Healthy { "is" } else { "has" };
-            Some(format!("waiting until {} {verb} {condition}", other.status.service))
-        })
+        workload.dependencies.iter().find_map(
+            |&Dependency {
+                 position,
+                 condition,
+             }| {
+                let other = self.workloads.get_mut(position)?;
+                let is_reached = other.status.state != WorkloadState::Waiting;
+                if other.meets(condition)
+                    || is_reached && is_unchanged && other.status.was_unhealthy
+                {
+                    return None;
+                }
+                other.is_awaited = true;
+                let verb = if condition == StartCondition::Healthy {
+                    "is"
+                } else {
+                    "has"
+                };
+                Some(format!(
+                    "waiting until {} {verb} {condition}",
+                    other.status.service
+                ))
+            },
+        )
     }
 
     /// Returns whether all objects that are no workloads are those of the revision.
@@ -229,26 +298,48 @@ impl<'a> Rollout<'a> {
 
     /// Returns whether the revision needs nothing more to be ready.
     pub fn is_ready(&self) -> bool {
-        self.has_objects() && self.workloads.iter().all(|it| it.readiness.is_done() || it.is_excused())
+        self.has_objects()
+            && self
+                .workloads
+                .iter()
+                .all(|it| it.readiness.is_done() || it.is_excused())
     }
 
     /// Returns why an object cannot be written.
     pub fn write_problem(&self, view: &View) -> Option<String> {
         let has_writes = !self.object_writes.is_empty() || !self.workload_writes.is_empty();
-        self.blocker.clone().or_else(|| view.write_error.filter(|_| has_writes).map(str::to_owned))
+        self.blocker
+            .clone()
+            .or_else(|| view.write_error.filter(|_| has_writes).map(str::to_owned))
     }
 
     /// Returns the first reason why not everything is ready.
     pub fn problem(&self, view: &View) -> Option<String> {
-        let unready = || self.workloads.iter().find(|it| !it.readiness.is_done()).map(Progress::describe);
-        let outdated = || self.workloads.iter().find(|it| it.readiness.is_outdated).map(Progress::describe);
+        let unready = || {
+            self.workloads
+                .iter()
+                .find(|it| !it.readiness.is_done())
+                .map(Progress::describe)
+        };
+        let outdated = || {
+            self.workloads
+                .iter()
+                .find(|it| it.readiness.is_outdated)
+                .map(Progress::describe)
+        };
         let unapplied = || (!self.has_objects()).then(|| "applying its objects".to_owned());
-        self.write_problem(view).or_else(unready).or_else(unapplied).or_else(outdated)
+        self.write_problem(view)
+            .or_else(unready)
+            .or_else(unapplied)
+            .or_else(outdated)
     }
 
     /// Returns the writes of the objects that are no workloads, and those of the workloads.
     pub fn take_writes(&mut self) -> (Vec<PlannedWrite>, Vec<PlannedWrite>) {
-        (std::mem::take(&mut self.object_writes), std::mem::take(&mut self.workload_writes))
+        (
+            std::mem::take(&mut self.object_writes),
+            std::mem::take(&mut self.workload_writes),
+        )
     }
 }
 
@@ -261,7 +352,8 @@ impl Progress<'_> {
             StartCondition::Started => self.readiness.has_started(),
             StartCondition::Healthy => {
                 self.readiness.is_done()
-                    || self.workload.kind == WorkloadKind::Job && pods.iter().any(|pod| is_ready(pod))
+                    || self.workload.kind == WorkloadKind::Job
+                        && pods.iter().any(|pod| is_ready(pod))
             }
             StartCondition::Completed => *state == WorkloadState::Completed,
         }
@@ -289,9 +381,15 @@ impl Progress<'_> {
 }
 
 /// Brings the status of a workload up to date.
-fn update_status(view: &View, workload: &Workload, status: &mut WorkloadStatus, readiness: &mut Readiness) {
+fn update_status(
+    view: &View,
+    workload: &Workload,
+    status: &mut WorkloadStatus,
+    readiness: &mut Readiness,
+) {
     // A workload that was ready gets the whole deadline to become ready again.
-    let is_unready = status.state == WorkloadState::Ready && readiness.state == WorkloadState::Progressing;
+    let is_unready =
+        status.state == WorkloadState::Ready && readiness.state == WorkloadState::Progressing;
     if is_unready || status.started_at.is_none() && readiness.state != WorkloadState::Waiting {
         status.started_at = Some(to_api_time(view.now));
     }
@@ -308,8 +406,9 @@ fn update_status(view: &View, workload: &Workload, status: &mut WorkloadStatus, 
         status.start_seconds = None;
     } else if is_starting || status.start_seconds.is_none() {
         let usual = start_times::usual_seconds(view, &readiness.pods, status.start_seconds);
-        status.start_seconds =
-            usual.filter(|_| readiness.state == WorkloadState::Ready).or(status.start_seconds);
+        status.start_seconds = usual
+            .filter(|_| readiness.state == WorkloadState::Ready)
+            .or(status.start_seconds);
     }
 
     let is_applied = workload.kind == WorkloadKind::Job || view.is_applied(workload);
@@ -341,7 +440,10 @@ fn carry_over(
         name: workload.id.name.clone(),
         service: workload.service.to_owned(),
         start_seconds: previous.and_then(|previous| previous.start_seconds),
-        ..previous.filter(|_| beginning.is_none()).cloned().unwrap_or_default()
+        ..previous
+            .filter(|_| beginning.is_none())
+            .cloned()
+            .unwrap_or_default()
     };
     // What fails while a server is stopped may only lack that server. A rollback would start it again.
     let has_stopped_server = view.spec.stopped_server().is_some();
@@ -361,5 +463,10 @@ fn carry_over(
 
 /// Returns the number of restarts of all containers of a workload.
 fn restarts(readiness: &Readiness) -> i64 {
-    readiness.pods.iter().flat_map(|pod| container_statuses(pod)).map(|it| i64::from(it.restart_count)).sum()
+    readiness
+        .pods
+        .iter()
+        .flat_map(|pod| container_statuses(pod))
+        .map(|it| i64::from(it.restart_count))
+        .sum()
 }

@@ -22,7 +22,11 @@ struct Shop(FakeCluster);
 
 impl Shop {
     fn new() -> Self {
-        let controllers = [AppController::NAME, DeploymentController::NAME, ReplicaSetController::NAME];
+        let controllers = [
+            AppController::NAME,
+            DeploymentController::NAME,
+            ReplicaSetController::NAME,
+        ];
         let mut shop = Self(FakeCluster::new(1, &controllers));
         shop.serve();
         shop
@@ -53,7 +57,11 @@ impl Shop {
     }
 
     fn write_spec(&mut self, spec: Value) {
-        let mut app = self.0.list("apps").pop().unwrap_or_else(|| json!({"metadata": {"name": "shop"}}));
+        let mut app = self
+            .0
+            .list("apps")
+            .pop()
+            .unwrap_or_else(|| json!({"metadata": {"name": "shop"}}));
         app["spec"] = spec;
         self.0.put("apps", app);
     }
@@ -72,7 +80,9 @@ impl Shop {
         self.0.advance(seconds);
         for _ in 0..12 {
             self.0.settle();
-            self.0.run_pods(100, |pod| pod["spec"]["containers"][0]["image"] != "unready");
+            self.0.run_pods(100, |pod| {
+                pod["spec"]["containers"][0]["image"] != "unready"
+            });
         }
         self.0.settle();
     }
@@ -80,9 +90,13 @@ impl Shop {
     /// Lets the gateways report errors of the Ingress `web`, when the release is 10 seconds old.
     fn fail_requests(&mut self) {
         let counts = json!({"during": {"errors": {"total": 60, "clients": [[0, 30], [1, 30]]}}});
-        let summary = json!({"incomplete": false, "silentNodes": [], "routes": {"Ingress/web": counts}});
-        let path = "/apis/history.orlop.dev/v1alpha1/namespaces/default/routeerrors?routes=Ingress%2Fweb";
-        self.0.documents.insert(format!("{path}&releaseSeconds=10&sinceSeconds=8"), summary);
+        let summary =
+            json!({"incomplete": false, "silentNodes": [], "routes": {"Ingress/web": counts}});
+        let path =
+            "/apis/history.orlop.dev/v1alpha1/namespaces/default/routeerrors?routes=Ingress%2Fweb";
+        self.0
+            .documents
+            .insert(format!("{path}&releaseSeconds=10&sinceSeconds=8"), summary);
     }
 
     fn status(&self) -> AppStatus {
@@ -91,7 +105,11 @@ impl Shop {
 
     fn phases(&self) -> String {
         let revisions = self.status().revisions;
-        revisions.iter().map(|it| format!("{} {:?}", it.number, it.phase)).collect::<Vec<_>>().join(", ")
+        revisions
+            .iter()
+            .map(|it| format!("{} {:?}", it.number, it.phase))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     /// Returns status and message of the condition `Ready`.
@@ -106,7 +124,12 @@ impl Shop {
             let image = &it["spec"]["template"]["spec"]["containers"][0]["image"];
             format!("{}:{}", text(&it["metadata"]["name"]), text(image))
         };
-        self.0.list("deployments").iter().map(show).collect::<Vec<_>>().join(" ")
+        self.0
+            .list("deployments")
+            .iter()
+            .map(show)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     /// Lets the pods of a Deployment crash three times.
@@ -116,8 +139,11 @@ impl Shop {
             let exit = json!({"terminated": {"exitCode": 7, "containerID": "c", "finishedAt": self.0.now.to_string()}});
             let container = json!({"name": "c", "image": "", "imageID": "", "ready": false, "containerID": "c",
                 "restartCount": restarts, "lastState": exit, "state": {"waiting": {"reason": "CrashLoopBackOff"}}});
-            for mut pod in
-                self.0.list("pods").into_iter().filter(|pod| pod["metadata"]["labels"]["app"] == name)
+            for mut pod in self
+                .0
+                .list("pods")
+                .into_iter()
+                .filter(|pod| pod["metadata"]["labels"]["app"] == name)
             {
                 pod["status"]["containerStatuses"] = json!([container]);
                 self.0.put("pods", pod);
@@ -128,7 +154,11 @@ impl Shop {
 
     /// Makes the pods of a Deployment permanently unready.
     fn break_pods(&mut self, name: &str) {
-        for mut pod in self.0.list("pods").into_iter().filter(|pod| pod["metadata"]["labels"]["app"] == name)
+        for mut pod in self
+            .0
+            .list("pods")
+            .into_iter()
+            .filter(|pod| pod["metadata"]["labels"]["app"] == name)
         {
             pod["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}]);
             self.0.put("pods", pod);
@@ -164,30 +194,60 @@ fn web(image: &str) -> Value {
 #[test]
 fn workloads_start_in_order_and_the_revision_is_observed() {
     let mut shop = Shop::new();
-    let objects = [deployment("web", "v1", "db=healthy"), deployment("db", "v1", ""), config("c", "1")];
+    let objects = [
+        deployment("web", "v1", "db=healthy"),
+        deployment("db", "v1", ""),
+        config("c", "1"),
+    ];
     shop.write_spec(json!({"objects": objects}));
     shop.0.settle();
-    assert_eq!((shop.images().as_str(), shop.0.names("configmaps").as_str()), ("db:v1", "c"));
-    assert_eq!(shop.status().workloads[1].message, "waiting until db is healthy");
-    assert!(shop.ready().starts_with("False: revision 1 is being rolled out: Deployment/db: 0 of 1"));
+    assert_eq!(
+        (shop.images().as_str(), shop.0.names("configmaps").as_str()),
+        ("db:v1", "c")
+    );
+    assert_eq!(
+        shop.status().workloads[1].message,
+        "waiting until db is healthy"
+    );
+    assert!(
+        shop.ready()
+            .starts_with("False: revision 1 is being rolled out: Deployment/db: 0 of 1")
+    );
     shop.wait(0);
     shop.wait(59);
-    assert_eq!((shop.phases().as_str(), shop.ready().as_str()), ("1 Observing", "True: revision 1 is ready"));
+    assert_eq!(
+        (shop.phases().as_str(), shop.ready().as_str()),
+        ("1 Observing", "True: revision 1 is ready")
+    );
     shop.wait(1);
-    assert_eq!((shop.phases().as_str(), shop.images().as_str()), ("1 Succeeded", "db:v1 web:v1"));
+    assert_eq!(
+        (shop.phases().as_str(), shop.images().as_str()),
+        ("1 Succeeded", "db:v1 web:v1")
+    );
     shop.break_pods("db");
-    assert!(shop.ready().starts_with("False: Deployment/db: 0 of 1"), "{}", shop.ready());
+    assert!(
+        shop.ready().starts_with("False: Deployment/db: 0 of 1"),
+        "{}",
+        shop.ready()
+    );
 }
 
 #[test]
 fn changed_workload_is_written_by_the_first_plan_and_alone() {
-    let objects =
-        |image| [deployment("db", "v1", ""), deployment("web", image, "db=healthy"), config("c", "1")];
+    let objects = |image| {
+        [
+            deployment("db", "v1", ""),
+            deployment("web", image, "db=healthy"),
+            config("c", "1"),
+        ]
+    };
     let mut shop = Shop::with(&objects("v1"));
     shop.write_spec(json!({"objects": objects("v2")}));
     let plan = shop.0.plan::<AppController>(&Key::new("default", "shop"));
-    let names: Vec<_> =
-        plan.actions().map(|it| it.write.key().name.chars().take(6).collect::<String>()).collect();
+    let names: Vec<_> = plan
+        .actions()
+        .map(|it| it.write.key().name.chars().take(6).collect::<String>())
+        .collect();
     assert_eq!(names, ["shop-2", "shop", "web"]);
 }
 
@@ -199,12 +259,18 @@ fn missed_deadline_rolls_all_objects_back() {
     shop.wait(299);
     assert_eq!(shop.0.names("configmaps"), "added c removed");
     shop.wait(1);
-    assert_eq!((shop.phases().as_str(), shop.images().as_str()), ("1 Succeeded, 2 RolledBack", "web:v1"));
+    assert_eq!(
+        (shop.phases().as_str(), shop.images().as_str()),
+        ("1 Succeeded, 2 RolledBack", "web:v1")
+    );
     assert_eq!(shop.0.names("configmaps"), "c removed");
     assert_eq!(shop.0.get("configmaps", "c")["data"]["k"], "1");
-    let expected =
-        "RollingBack: revision 2 has failed (NotReady): Deployment/web is not ready after 300 seconds";
-    assert!(shop.0.log.iter().any(|event| event.starts_with(expected)), "{:#?}", shop.0.log);
+    let expected = "RollingBack: revision 2 has failed (NotReady): Deployment/web is not ready after 300 seconds";
+    assert!(
+        shop.0.log.iter().any(|event| event.starts_with(expected)),
+        "{:#?}",
+        shop.0.log
+    );
     assert!(shop.ready().starts_with("False: revision 2 has failed"));
 }
 
@@ -212,16 +278,25 @@ fn missed_deadline_rolls_all_objects_back() {
 fn leader_can_change_after_any_write() {
     for writes in 1..4 {
         let mut shop = Shop::with(&[web("v1"), config("c", "1"), config("removed", "1")]);
-        shop.write_spec(json!({"objects": [web("unready"), config("c", "2"), config("added", "2")]}));
+        shop.write_spec(
+            json!({"objects": [web("unready"), config("c", "2"), config("added", "2")]}),
+        );
         for _ in 0..16 {
-            shop.0.restart_after::<AppController>(&Key::new("default", "shop"), writes);
+            shop.0
+                .restart_after::<AppController>(&Key::new("default", "shop"), writes);
             shop.serve();
             shop.0.advance(40);
         }
         shop.wait(0);
-        assert_eq!((shop.phases().as_str(), shop.images().as_str()), ("1 Succeeded, 2 RolledBack", "web:v1"));
         assert_eq!(
-            (shop.0.names("configmaps").as_str(), shop.0.list("controllerrevisions").len()),
+            (shop.phases().as_str(), shop.images().as_str()),
+            ("1 Succeeded, 2 RolledBack", "web:v1")
+        );
+        assert_eq!(
+            (
+                shop.0.names("configmaps").as_str(),
+                shop.0.list("controllerrevisions").len()
+            ),
             ("c removed", 2)
         );
     }
@@ -234,18 +309,32 @@ fn crashes_roll_back_also_those_of_an_unchanged_workload() {
         shop.deploy(&[web("v2"), deployment("worker", "v1", "")]);
         shop.crash(name);
         let failed = shop.status().revisions.remove(1);
-        assert_eq!((failed.phase, failed.reason.as_deref()), (Phase::RolledBack, Some("Crashed")));
+        assert_eq!(
+            (failed.phase, failed.reason.as_deref()),
+            (Phase::RolledBack, Some("Crashed"))
+        );
         assert_eq!(failed.workload, Some(format!("Deployment/{name}")));
         let pod = failed.pod.unwrap();
         assert!(pod.name.starts_with(name), "{pod:?}");
-        assert_eq!((pod.restarts, pod.message.as_str()), (2, "container c exited with code 7"));
+        assert_eq!(
+            (pod.restarts, pod.message.as_str()),
+            (2, "container c exited with code 7")
+        );
     }
 }
 
 #[test]
 fn workload_that_was_unhealthy_before_is_only_a_warning_unless_it_is_needed() {
-    for (depends_on, phase) in [("", Phase::Succeeded), ("worker=healthy", Phase::RolledBack)] {
-        let objects = |image| [deployment("web", image, depends_on), deployment("worker", "v1", "")];
+    for (depends_on, phase) in [
+        ("", Phase::Succeeded),
+        ("worker=healthy", Phase::RolledBack),
+    ] {
+        let objects = |image| {
+            [
+                deployment("web", image, depends_on),
+                deployment("worker", "v1", ""),
+            ]
+        };
         let mut shop = Shop::with(&objects("v1"));
         shop.break_pods("worker");
         shop.deploy(&objects("v2"));
@@ -253,7 +342,11 @@ fn workload_that_was_unhealthy_before_is_only_a_warning_unless_it_is_needed() {
         shop.wait(300);
         let last = shop.status().revisions.remove(1);
         assert_eq!(last.phase, phase);
-        assert!(last.message.unwrap().starts_with("Deployment/worker is not ready"));
+        assert!(
+            last.message
+                .unwrap()
+                .starts_with("Deployment/worker is not ready")
+        );
         assert!(shop.ready().starts_with("False"));
     }
 }
@@ -264,22 +357,45 @@ fn errors_at_the_gateway_roll_back() {
     let mut shop = Shop::new();
     shop.deploy(&[web("v1"), ingress.clone()]);
     shop.wait(75);
-    assert!(shop.status().revisions[0].message.as_ref().unwrap().contains("were not observed"));
+    assert!(
+        shop.status().revisions[0]
+            .message
+            .as_ref()
+            .unwrap()
+            .contains("were not observed")
+    );
     shop.deploy(&[web("v2"), ingress]);
     shop.fail_requests();
     shop.wait(10);
-    assert_eq!(shop.status().revisions[1].reason.as_deref(), Some("GatewayErrors"));
-    assert!(shop.status().revisions.remove(1).pod.unwrap().name.starts_with("web-"));
+    assert_eq!(
+        shop.status().revisions[1].reason.as_deref(),
+        Some("GatewayErrors")
+    );
+    assert!(
+        shop.status()
+            .revisions
+            .remove(1)
+            .pod
+            .unwrap()
+            .name
+            .starts_with("web-")
+    );
     assert_eq!(shop.images(), "web:v1");
 }
 
 #[test]
 fn failure_without_a_fallback_stops_and_a_retry_is_judged_again() {
-    let objects = [deployment("db", "unready", ""), deployment("web", "v1", "db=healthy")];
+    let objects = [
+        deployment("db", "unready", ""),
+        deployment("web", "v1", "db=healthy"),
+    ];
     let mut shop = Shop::new();
     shop.deploy(&objects);
     shop.wait(300);
-    assert_eq!((shop.phases().as_str(), shop.images().as_str()), ("1 Failed", "db:unready"));
+    assert_eq!(
+        (shop.phases().as_str(), shop.images().as_str()),
+        ("1 Failed", "db:unready")
+    );
     assert_eq!(shop.status().workloads[0].state, WorkloadState::Failed);
     shop.deploy_spec(json!({"objects": objects, "retry": 1}));
     shop.wait(299);
@@ -298,7 +414,8 @@ fn failure_without_a_fallback_ends_when_the_crashes_do() {
 
     let mut pod = shop.0.list("pods").remove(0);
     let now = shop.0.now.to_string();
-    pod["status"]["conditions"] = json!([{"type": "Ready", "status": "True", "lastTransitionTime": now}]);
+    pod["status"]["conditions"] =
+        json!([{"type": "Ready", "status": "True", "lastTransitionTime": now}]);
     let container = &mut pod["status"]["containerStatuses"][0];
     container["restartCount"] = json!(3);
     container["state"] = json!({"running": {"startedAt": now}});
@@ -307,9 +424,15 @@ fn failure_without_a_fallback_ends_when_the_crashes_do() {
     assert_eq!(shop.phases(), "1 Failed");
 
     shop.wait(10);
-    assert_eq!((shop.phases().as_str(), shop.status().failure()), ("1 Observing", None));
+    assert_eq!(
+        (shop.phases().as_str(), shop.status().failure()),
+        ("1 Observing", None)
+    );
     shop.wait(60);
-    assert_eq!((shop.phases().as_str(), shop.ready().as_str()), ("1 Succeeded", "True: revision 1 is ready"));
+    assert_eq!(
+        (shop.phases().as_str(), shop.ready().as_str()),
+        ("1 Succeeded", "True: revision 1 is ready")
+    );
 }
 
 #[test]
@@ -317,7 +440,10 @@ fn rollback_can_be_turned_off() {
     let mut shop = Shop::with(&[web("v1")]);
     shop.deploy_spec(json!({"objects": [web("unready")], "rollout": {"autoRollback": false}}));
     shop.wait(300);
-    assert_eq!((shop.phases().as_str(), shop.images().as_str()), ("1 Succeeded, 2 Failed", "web:unready"));
+    assert_eq!(
+        (shop.phases().as_str(), shop.images().as_str()),
+        ("1 Succeeded, 2 Failed", "web:unready")
+    );
 }
 
 #[test]
@@ -329,7 +455,8 @@ fn failed_rollback_is_reported() {
     assert_eq!(shop.phases(), "1 Succeeded, 2 RollingBack");
     shop.wait(300);
     assert!(
-        shop.ready().contains("the rollback to revision 1 has failed too; Deployment/web"),
+        shop.ready()
+            .contains("the rollback to revision 1 has failed too; Deployment/web"),
         "{}",
         shop.ready()
     );
@@ -340,9 +467,16 @@ fn changed_controller_revision_is_never_applied() {
     let mut shop = Shop::with(&[web("v1")]);
     shop.deploy(&[web("unready")]);
     let name = shop.status().revisions.remove(0).name;
-    shop.0.patch("controllerrevisions", &name, json!({"data": {"objects": [web("evil")]}}));
+    shop.0.patch(
+        "controllerrevisions",
+        &name,
+        json!({"data": {"objects": [web("evil")]}}),
+    );
     shop.wait(300);
-    assert_eq!((shop.phases().as_str(), shop.images().as_str()), ("1 Succeeded, 2 Failed", "web:unready"));
+    assert_eq!(
+        (shop.phases().as_str(), shop.images().as_str()),
+        ("1 Succeeded, 2 Failed", "web:unready")
+    );
     assert!(shop.ready().contains("is missing or was changed"));
 }
 
@@ -350,9 +484,16 @@ fn changed_controller_revision_is_never_applied() {
 fn ten_revisions_are_kept_and_the_fallback_is_one_of_them() {
     let mut shop = Shop::with(&[config("c", "0")]);
     (1..=12).for_each(|value| shop.deploy(&[config("c", &value.to_string())]));
-    assert!(shop.phases().starts_with("1 Succeeded, 5 Superseded"), "{}", shop.phases());
+    assert!(
+        shop.phases().starts_with("1 Succeeded, 5 Superseded"),
+        "{}",
+        shop.phases()
+    );
     assert_eq!(
-        (shop.status().revisions.len(), shop.0.list("controllerrevisions").len()),
+        (
+            shop.status().revisions.len(),
+            shop.0.list("controllerrevisions").len()
+        ),
         (MAX_REVISIONS, 10)
     );
 }
@@ -392,12 +533,19 @@ fn idle_deployment_is_ready_and_stays_at_zero() {
     shop.deploy(&[web("v1"), config("c", "1")]);
     shop.wait(60);
     assert_eq!(shop.phases(), "1 Succeeded, 2 Succeeded");
-    assert_eq!(shop.status().workloads[0].message, "idle; the next request starts it");
+    assert_eq!(
+        shop.status().workloads[0].message,
+        "idle; the next request starts it"
+    );
 }
 
 #[test]
 fn settled_app_needs_no_requests() {
     let mut shop = Shop::with(&[web("v1"), config("c", "1")]);
     shop.0.server_available = false;
-    assert!(shop.0.plan::<AppController>(&Key::new("default", "shop")).is_empty());
+    assert!(
+        shop.0
+            .plan::<AppController>(&Key::new("default", "shop"))
+            .is_empty()
+    );
 }

@@ -56,7 +56,9 @@ impl Stage {
             Phase::Progressing => Self::Progressing,
             Phase::Observing => Self::Observing,
             Phase::Succeeded | Phase::RolledBack => Self::Settled,
-            Phase::RollingBack | Phase::Failed if history::is_rolled_back(status) => Self::RollingBack,
+            Phase::RollingBack | Phase::Failed if history::is_rolled_back(status) => {
+                Self::RollingBack
+            }
             Phase::RollingBack | Phase::Failed | Phase::Superseded => Self::Stopped,
         }
     }
@@ -66,7 +68,10 @@ impl Stage {
 
 impl View<'_> {
     pub fn live(&self, id: &ObjectId) -> Live {
-        self.live.get(id).cloned().unwrap_or_else(|| Live::Unknown("it has not been read yet".into()))
+        self.live
+            .get(id)
+            .cloned()
+            .unwrap_or_else(|| Live::Unknown("it has not been read yet".into()))
     }
 
     /// Returns the digest of the entry that an object has. Empty if it does not exist.
@@ -81,19 +86,35 @@ impl View<'_> {
 
     /// Returns whether a workload that is no Job has its entry.
     pub fn is_applied(&self, workload: &Workload) -> bool {
-        self.digests.get(&workload.id).is_some_and(|digest| digest == self.applied_digest(&workload.id))
+        self.digests
+            .get(&workload.id)
+            .is_some_and(|digest| digest == self.applied_digest(&workload.id))
     }
 
     /// If this reconcile begins a revision, returns whether the previous one had settled.
     pub fn beginning(&self) -> Option<bool> {
-        let Some(stored) = &self.app.status else { return Some(false) };
-        let is_new = stored.revisions.last().is_none_or(|last| last.number < self.target);
+        let Some(stored) = &self.app.status else {
+            return Some(false);
+        };
+        let is_new = stored
+            .revisions
+            .last()
+            .is_none_or(|last| last.number < self.target);
         is_new.then(|| Stage::of(stored) == Stage::Settled)
     }
 
     /// Adds the event for the failure of a write.
-    pub fn reported(&self, write: PlannedWrite, reason: &'static str, action: &str) -> PlannedWrite {
-        write.on_failure(EventInfo::warning(self.app, reason, format!("cannot {action}: ")))
+    pub fn reported(
+        &self,
+        write: PlannedWrite,
+        reason: &'static str,
+        action: &str,
+    ) -> PlannedWrite {
+        write.on_failure(EventInfo::warning(
+            self.app,
+            reason,
+            format!("cannot {action}: "),
+        ))
     }
 
     /// Makes a write that creates or adopts an object depend on the App. The cache may not show its deletion yet.

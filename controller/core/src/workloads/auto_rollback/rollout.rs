@@ -50,30 +50,46 @@ impl Rollout<'_> {
             None => (false, 0),
         };
         let is_first = self.set.annotation(REVISION_HISTORY).is_none();
-        let created = self.set.metadata.creation_timestamp.clone().filter(|_| is_first);
+        let created = self
+            .set
+            .metadata
+            .creation_timestamp
+            .clone()
+            .filter(|_| is_first);
         let began = created.unwrap_or_else(|| to_api_time(now));
         let (state, is_good) = match self.failure_to_undo() {
             Some(failure) => (State::Restored(failure), true),
-            None if stored.is_none() && self.has_finished_long_ago(now) => (State::NotObserved, true),
+            None if stored.is_none() && self.has_finished_long_ago(now) => {
+                (State::NotObserved, true)
+            }
             None => (State::Progressing, is_good),
         };
-        Record { revision, began, state, is_good, rollbacks }
+        Record {
+            revision,
+            began,
+            state,
+            is_good,
+            rollbacks,
+        }
     }
 
     /// Returns the failure of the previous rollout, if this one is its rollback.
     fn failure_to_undo(&self) -> Option<Failure> {
         let previous = self.earlier.last()?;
-        let State::Failed(failure) = Record::of(previous)?.state else { return None };
-        let is_rollback =
-            failure.revision == revision(previous) && failure.replica_set.as_deref() == Some(self.set.name());
+        let State::Failed(failure) = Record::of(previous)?.state else {
+            return None;
+        };
+        let is_rollback = failure.revision == revision(previous)
+            && failure.replica_set.as_deref() == Some(self.set.name());
         is_rollback.then_some(failure)
     }
 
     /// Returns when the last rollback because of errors at the gateway began.
     fn last_rollback_for_errors(&self) -> Option<Timestamp> {
         let records = self.earlier.iter().filter_map(|set| Record::of(set));
-        let rollbacks = records
-            .filter(|it| matches!(&it.state, State::Restored(failure) if failure.reason == GATEWAY_ERRORS));
+        let rollbacks = records.filter(
+            |it| matches!(&it.state, State::Restored(failure) if failure.reason == GATEWAY_ERRORS),
+        );
         rollbacks.map(|record| record.began.0).max()
     }
 
@@ -102,7 +118,8 @@ impl Rollout<'_> {
             Some("Paused")
         } else {
             // An idle one had all its pods, and gets them back for a request.
-            (spec.replicas == Some(0) && !is_scaled_to_zero(self.deployment)).then_some("NoReplicas")
+            (spec.replicas == Some(0) && !is_scaled_to_zero(self.deployment))
+                .then_some("NoReplicas")
         }
     }
 
@@ -133,14 +150,23 @@ impl Rollout<'_> {
             Ok(None) => {}
             Ok(Some(state)) => (record.state, record.is_good, record.rollbacks) = (state, true, 0),
             Err((reason, message)) => {
-                let target = self.last_good().filter(|_| record.rollbacks < MAX_ROLLBACKS);
-                let (return_to, replica_set) =
-                    target.map(|set| (revision(set), set.name().to_owned())).unzip();
+                let target = self
+                    .last_good()
+                    .filter(|_| record.rollbacks < MAX_ROLLBACKS);
+                let (return_to, replica_set) = target
+                    .map(|set| (revision(set), set.name().to_owned()))
+                    .unzip();
                 let revision = record.revision;
                 let reason = reason.to_owned();
                 let pod = FailedPod::among(&self.pods(), cx.now);
-                record.state =
-                    State::Failed(Failure { revision, reason, message, return_to, replica_set, pod });
+                record.state = State::Failed(Failure {
+                    revision,
+                    reason,
+                    message,
+                    return_to,
+                    replica_set,
+                    pod,
+                });
                 (record.is_good, record.rollbacks) = (false, record.rollbacks.saturating_add(1));
             }
         }
@@ -148,7 +174,9 @@ impl Rollout<'_> {
 
     /// Returns whether the pods have failed a rollout that stays, and work by now.
     fn has_recovered(&self, record: &Record, now: Timestamp, plan: &mut Plan) -> bool {
-        let State::Failed(failure) = &record.state else { return false };
+        let State::Failed(failure) = &record.state else {
+            return false;
+        };
         failure.return_to.is_none()
             && failure.reason != GATEWAY_ERRORS
             && self.is_complete()
@@ -156,7 +184,10 @@ impl Rollout<'_> {
     }
 
     fn pods(&self) -> Vec<&Pod> {
-        self.cache.owned_by::<Pod>(self.set.uid()).map(AsRef::as_ref).collect()
+        self.cache
+            .owned_by::<Pod>(self.set.uid())
+            .map(AsRef::as_ref)
+            .collect()
     }
 
     /// Returns the final state after a success, and reason and message as the error after a failure.
@@ -166,24 +197,39 @@ impl Rollout<'_> {
         cx: &Context,
         plan: &mut Plan,
     ) -> Result<Option<State>, (&'static str, String)> {
-        if let Some(message) = self.controller.crashes.check(self.pods(), record.began.0, cx.now) {
+        if let Some(message) = self
+            .controller
+            .crashes
+            .check(self.pods(), record.began.0, cx.now)
+        {
             return Err((CRASHED, message));
         }
         let adjust = |time: Timestamp| self.controller.clock_steps.adjust(time, cx.now);
         let began = adjust(record.began.0);
-        let deadline = i64::from(self.deployment.spec.progress_deadline_seconds.unwrap_or(600));
+        let deadline = i64::from(
+            self.deployment
+                .spec
+                .progress_deadline_seconds
+                .unwrap_or(600),
+        );
         let timed_out = || {
             let available = available(self.set);
             let desired = self.deployment.spec.replicas.unwrap_or(1);
             (
                 TIMED_OUT,
-                format!("only {available} of {desired} updated pods were available after {deadline} seconds"),
+                format!(
+                    "only {available} of {desired} updated pods were available after {deadline} seconds"
+                ),
             )
         };
         let (observed_from, observed_until) = match &record.state {
-            State::Observing(ready) => (adjust(ready.0), after(adjust(ready.0), OBSERVATION_SECONDS)),
+            State::Observing(ready) => {
+                (adjust(ready.0), after(adjust(ready.0), OBSERVATION_SECONDS))
+            }
             // The condition can still be that of the previous rollout.
-            _ if self.progress_since(TIMED_OUT).is_some() && plan.is_due(after(began, deadline), cx.now) => {
+            _ if self.progress_since(TIMED_OUT).is_some()
+                && plan.is_due(after(began, deadline), cx.now) =>
+            {
                 return Err(timed_out());
             }
             // While pods of both revisions serve, there was no time without any, in which requests had to fail.
@@ -198,11 +244,19 @@ impl Rollout<'_> {
         };
         let namespace = self.deployment.namespace();
         let last_rollback = self.last_rollback_for_errors();
-        let release =
-            Release { namespace, routes: &routes, began, observed_from, observed_until, last_rollback };
+        let release = Release {
+            namespace,
+            routes: &routes,
+            began,
+            observed_from,
+            observed_until,
+            last_rollback,
+        };
         match check_routes(&release, cx.now, cx.live_reads) {
             RouteVerdict::Read(read) => plan.live_reads.push(read),
-            RouteVerdict::Observing(next) => plan.requeue_at(next.min(after(cx.now, OBSERVATION_SECONDS))),
+            RouteVerdict::Observing(next) => {
+                plan.requeue_at(next.min(after(cx.now, OBSERVATION_SECONDS)))
+            }
             RouteVerdict::Failed(message) => return Err((GATEWAY_ERRORS, message)),
             RouteVerdict::Passed(warning) if self.is_complete() => {
                 return Ok(Some(State::Succeeded(warning)));
@@ -223,7 +277,10 @@ impl Rollout<'_> {
             // A record that cannot be decoded may be that of a failure.
             None if set.annotation(RECORD).is_some() => None,
             None | Some(Record { is_good: true, .. }) => Some(1 + u8::from(available(set) > 0)),
-            Some(Record { state: State::Observing(_), .. }) => Some(0),
+            Some(Record {
+                state: State::Observing(_),
+                ..
+            }) => Some(0),
             Some(_) => None,
         };
         let candidates = self.earlier.iter().filter(|set| !set.is_terminating());
@@ -241,12 +298,20 @@ impl Rollout<'_> {
                 ("Unknown", reason, of("is not observed now"))
             }
             (State::Progressing, _) => ("Unknown", PROGRESSING, of("is being rolled out")),
-            (State::Observing(_), _) => ("Unknown", OBSERVING, of("is observed for crashes and errors")),
-            (State::NotObserved, _) => {
-                ("Unknown", "NotObserved", of("was rolled out before the annotation was set"))
-            }
+            (State::Observing(_), _) => (
+                "Unknown",
+                OBSERVING,
+                of("is observed for crashes and errors"),
+            ),
+            (State::NotObserved, _) => (
+                "Unknown",
+                "NotObserved",
+                of("was rolled out before the annotation was set"),
+            ),
             (State::Succeeded(None), _) => ("True", "Succeeded", of("was rolled out and observed")),
-            (State::Succeeded(Some(warning)), _) => ("True", SUCCEEDED_WITH_WARNING, warning.clone()),
+            (State::Succeeded(Some(warning)), _) => {
+                ("True", SUCCEEDED_WITH_WARNING, warning.clone())
+            }
             (State::Failed(failure) | State::Restored(failure), _) => {
                 let is_undone = can_return || matches!(record.state, State::Restored(_));
                 let result = match failure.return_to {
@@ -258,8 +323,10 @@ impl Rollout<'_> {
                     }
                     _ => "stays, because there is no good ReplicaSet to return to".to_owned(),
                 };
-                let message =
-                    format!("revision {} has failed and {result}: {}", failure.revision, failure.message);
+                let message = format!(
+                    "revision {} has failed and {result}: {}",
+                    failure.revision, failure.message
+                );
                 ("False", failure.reason.as_str(), message)
             }
         };
@@ -272,5 +339,8 @@ fn replicas(set: &ReplicaSet) -> i32 {
 }
 
 fn available(set: &ReplicaSet) -> i32 {
-    set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
+    set.status
+        .as_ref()
+        .and_then(|status| status.available_replicas)
+        .unwrap_or(0)
 }

@@ -24,12 +24,22 @@ fn start(spec: Value) -> FakeCluster {
 fn hours_after(cluster: &mut FakeCluster, seconds: i64) -> String {
     cluster.advance(seconds);
     cluster.settle();
-    let hour = |job: &Value| text(&job["metadata"]["annotations"][SCHEDULED_TIMESTAMP])[11..13].to_owned();
-    cluster.list("jobs").iter().map(hour).collect::<Vec<_>>().join(" ")
+    let hour =
+        |job: &Value| text(&job["metadata"]["annotations"][SCHEDULED_TIMESTAMP])[11..13].to_owned();
+    cluster
+        .list("jobs")
+        .iter()
+        .map(hour)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn finish_jobs(cluster: &mut FakeCluster, kind: &str) {
-    for mut job in cluster.list("jobs").into_iter().filter(|job| job["status"].is_null()) {
+    for mut job in cluster
+        .list("jobs")
+        .into_iter()
+        .filter(|job| job["status"].is_null())
+    {
         let completion = (kind == "Complete").then(|| cluster.now.to_string());
         job["status"] =
             json!({"conditions": [{"type": kind, "status": "True"}], "completionTime": completion});
@@ -39,15 +49,20 @@ fn finish_jobs(cluster: &mut FakeCluster, kind: &str) {
 
 #[test]
 fn concurrency_policy_decides_about_running_jobs() {
-    for (policy, running, afterwards) in
-        [("Allow", "01 02", "01 02"), ("Forbid", "01", "01 02"), ("Replace", "02", "02")]
-    {
+    for (policy, running, afterwards) in [
+        ("Allow", "01 02", "01 02"),
+        ("Forbid", "01", "01 02"),
+        ("Replace", "02", "02"),
+    ] {
         let mut cluster = start(json!({"concurrencyPolicy": policy}));
         assert_eq!(hours_after(&mut cluster, HOUR - 1), "");
         assert_eq!(hours_after(&mut cluster, 1), "01");
         assert_eq!(hours_after(&mut cluster, HOUR), running);
         assert_eq!(
-            cluster.get("cronjobs", "c")["status"]["active"].as_array().unwrap().len(),
+            cluster.get("cronjobs", "c")["status"]["active"]
+                .as_array()
+                .unwrap()
+                .len(),
             cluster.list("jobs").len()
         );
         assert_eq!(cluster.events.len(), usize::from(policy == "Forbid"));
@@ -62,7 +77,11 @@ fn schedule_goes_on_after_the_clock_was_years_ahead() {
     for (schedule, afterwards) in [("@hourly", "01 02 05"), ("@every 1h", "00 01 02 05")] {
         let mut cluster = start(json!({"schedule": schedule}));
         cluster.step_wall_clock(YEARS + 5 * HOUR);
-        assert_eq!(hours_after(&mut cluster, 60), "05", "one run for all missed times");
+        assert_eq!(
+            hours_after(&mut cluster, 60),
+            "05",
+            "one run for all missed times"
+        );
         finish_jobs(&mut cluster, "Complete");
         cluster.step_wall_clock(-YEARS - 5 * HOUR);
         for seconds in [0, HOUR - 60, 60] {
@@ -86,7 +105,8 @@ fn changed_schedule_starts_no_job_for_the_past() {
     let mut cluster = start(json!({"schedule": "0 1 * * *"}));
     assert_eq!(hours_after(&mut cluster, 7 * HOUR), "01");
     let annotations = json!({SCHEDULE_CHANGED_AT: cluster.now.to_string()});
-    let change = json!({"metadata": {"annotations": annotations}, "spec": {"schedule": "0 3 * * *"}});
+    let change =
+        json!({"metadata": {"annotations": annotations}, "spec": {"schedule": "0 3 * * *"}});
     cluster.patch("cronjobs", "c", change);
     cluster.restart();
     assert_eq!(hours_after(&mut cluster, 1), "01");
@@ -121,7 +141,10 @@ fn history_keeps_the_latest_jobs() {
         finish_jobs(&mut cluster, kind);
     }
     assert_eq!(hours_after(&mut cluster, 1), "02 04 05");
-    assert_eq!(cluster.get("cronjobs", "c")["status"]["lastSuccessfulTime"], "2025-01-01T04:00:00Z");
+    assert_eq!(
+        cluster.get("cronjobs", "c")["status"]["lastSuccessfulTime"],
+        "2025-01-01T04:00:00Z"
+    );
 }
 
 /// The clock jumps to the time that the controller asks for. In each zone, it restarts at 100 random points between
@@ -151,7 +174,11 @@ fn no_run_is_lost_or_doubled_in_a_year_with_restarts() {
             .collect();
         let mut restarts = vec![0; expected.len()];
         (0..100).for_each(|_| restarts[rng.random_range(0..expected.len())] += 1);
-        while let Some(due) = cluster.plan::<CronJobController>(&key).requeue_at.filter(|due| *due < end) {
+        while let Some(due) = cluster
+            .plan::<CronJobController>(&key)
+            .requeue_at
+            .filter(|due| *due < end)
+        {
             cluster.now = due;
             for _ in 0..restarts.pop().unwrap() {
                 cluster.restart_after::<CronJobController>(&key, rng.random_range(0..3));
@@ -161,7 +188,9 @@ fn no_run_is_lost_or_doubled_in_a_year_with_restarts() {
             cluster.settle();
             finish_jobs(&mut cluster, "Complete");
         }
-        cluster.log.retain(|line| line.starts_with("SuccessfulCreate"));
+        cluster
+            .log
+            .retain(|line| line.starts_with("SuccessfulCreate"));
         assert_eq!(cluster.log, expected);
     }
 }

@@ -13,11 +13,25 @@ use crate::workloads::controller_revision::{History, truncate};
 
 /// Finds or creates the revision of the current template. Returns its hash, or `None` if another revision has taken
 /// its name.
-pub fn sync(set: &DaemonSet, revisions: &[Arc<ControllerRevision>], plan: &mut Plan) -> Option<String> {
-    let collision_count = set.status.as_ref().and_then(|status| status.collision_count);
-    let history = History { owner: set, revisions, hash_label: CONTROLLER_REVISION_HASH, collision_count };
+pub fn sync(
+    set: &DaemonSet,
+    revisions: &[Arc<ControllerRevision>],
+    plan: &mut Plan,
+) -> Option<String> {
+    let collision_count = set
+        .status
+        .as_ref()
+        .and_then(|status| status.collision_count);
+    let history = History {
+        owner: set,
+        revisions,
+        hash_label: CONTROLLER_REVISION_HASH,
+        collision_count,
+    };
     let is_taken = |wanted: &str| revisions.iter().any(|revision| revision.name() == wanted);
-    history.sync(&set.spec.template, is_taken, plan).map(|revision| revision.hash)
+    history
+        .sync(&set.spec.template, is_taken, plan)
+        .map(|revision| revision.hash)
 }
 
 /// Deletes the oldest unused revisions beyond `revisionHistoryLimit`.
@@ -28,11 +42,19 @@ pub fn delete_old_revisions(
     current: &str,
     plan: &mut Plan,
 ) {
-    let mut used_hashes: BTreeSet<&str> =
-        pods.iter().filter_map(|pod| pod.label(CONTROLLER_REVISION_HASH)).collect();
+    let mut used_hashes: BTreeSet<&str> = pods
+        .iter()
+        .filter_map(|pod| pod.label(CONTROLLER_REVISION_HASH))
+        .collect();
     used_hashes.insert(current);
     let is_used = |revision: &ControllerRevision| {
-        revision.label(CONTROLLER_REVISION_HASH).is_some_and(|hash| used_hashes.contains(hash))
+        revision
+            .label(CONTROLLER_REVISION_HASH)
+            .is_some_and(|hash| used_hashes.contains(hash))
     };
-    truncate(revisions.iter().filter(|revision| !is_used(revision)), set.spec.revision_history_limit, plan);
+    truncate(
+        revisions.iter().filter(|revision| !is_used(revision)),
+        set.spec.revision_history_limit,
+        plan,
+    );
 }

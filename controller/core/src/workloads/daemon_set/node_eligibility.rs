@@ -6,8 +6,8 @@ use api_typed::component::{required_node_affinity, untolerated_taint};
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;
 use k8s_openapi::api::core::v1::{
-    Affinity, Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
-    Toleration,
+    Affinity, Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod,
+    PodSpec, Toleration,
 };
 
 /// Eligibility of a node for a DaemonSet.
@@ -43,9 +43,13 @@ impl NodeRequirements {
     pub fn eligibility(&self, node: &Node) -> NodeEligibility {
         let has_other_node_name = !self.node_name.is_empty() && self.node_name != node.name();
         if has_other_node_name || !self.affinity.matches(node.name(), &node.metadata.labels) {
-            return NodeEligibility { should_run: false, should_continue_running: false };
+            return NodeEligibility {
+                should_run: false,
+                should_continue_running: false,
+            };
         }
-        let tolerates = |effects: &[&str]| untolerated_taint(node, &self.tolerations, effects).is_none();
+        let tolerates =
+            |effects: &[&str]| untolerated_taint(node, &self.tolerations, effects).is_none();
         NodeEligibility {
             should_run: tolerates(&[NO_SCHEDULE, NO_EXECUTE]),
             should_continue_running: tolerates(&[NO_EXECUTE]),
@@ -84,15 +88,21 @@ pub fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
 /// Sets the required node affinity of a pod to one node. Everything else of the affinity is unchanged.
 pub fn set_node_affinity(spec: &mut PodSpec, node: &str) {
     let affinity = spec.affinity.get_or_insert_with(Affinity::default);
-    let node_affinity = affinity.node_affinity.get_or_insert_with(NodeAffinity::default);
+    let node_affinity = affinity
+        .node_affinity
+        .get_or_insert_with(NodeAffinity::default);
     let requirement = NodeSelectorRequirement {
         key: "metadata.name".into(),
         operator: "In".into(),
         values: Some(vec![node.to_owned()]),
     };
-    let term = NodeSelectorTerm { match_fields: Some(vec![requirement]), match_expressions: None };
-    node_affinity.required_during_scheduling_ignored_during_execution =
-        Some(NodeSelector { node_selector_terms: vec![term] });
+    let term = NodeSelectorTerm {
+        match_fields: Some(vec![requirement]),
+        match_expressions: None,
+    };
+    node_affinity.required_during_scheduling_ignored_during_execution = Some(NodeSelector {
+        node_selector_terms: vec![term],
+    });
 }
 
 /// Returns the node of a daemon pod: the one it is bound to, or the one in its node affinity.
@@ -100,13 +110,25 @@ pub fn target_node(pod: &Pod) -> Option<&str> {
     if let Some(bound) = node_name(pod) {
         return Some(bound);
     }
-    let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
-    let terms = &affinity.required_during_scheduling_ignored_during_execution.as_ref()?.node_selector_terms;
-    terms.iter().flat_map(|term| term.match_fields.iter().flatten()).find_map(|field| {
-        let is_node_name = field.key == "metadata.name" && field.operator == "In";
-        match field.values.as_deref() {
-            Some([only]) if is_node_name => Some(only.as_str()),
-            _ => None,
-        }
-    })
+    let affinity = pod
+        .spec
+        .as_ref()?
+        .affinity
+        .as_ref()?
+        .node_affinity
+        .as_ref()?;
+    let terms = &affinity
+        .required_during_scheduling_ignored_during_execution
+        .as_ref()?
+        .node_selector_terms;
+    terms
+        .iter()
+        .flat_map(|term| term.match_fields.iter().flatten())
+        .find_map(|field| {
+            let is_node_name = field.key == "metadata.name" && field.operator == "In";
+            match field.values.as_deref() {
+                Some([only]) if is_node_name => Some(only.as_str()),
+                _ => None,
+            }
+        })
 }

@@ -37,12 +37,17 @@ pub fn by_node(pods: &[Arc<Pod>]) -> ByNode {
     let mut by_node = ByNode::new();
     for pod in pods {
         if let Some(node) = target_node(pod) {
-            by_node.entry(node.to_owned()).or_default().push(Arc::clone(pod));
+            by_node
+                .entry(node.to_owned())
+                .or_default()
+                .push(Arc::clone(pod));
         }
     }
     for pods in by_node.values_mut() {
         pods.sort_by(|a, b| {
-            a.creation_timestamp().cmp(&b.creation_timestamp()).then_with(|| a.name().cmp(b.name()))
+            a.creation_timestamp()
+                .cmp(&b.creation_timestamp())
+                .then_with(|| a.name().cmp(b.name()))
         });
     }
     by_node
@@ -62,14 +67,22 @@ pub(super) fn plan_pod_changes(
             _ if eligible.should_continue_running => {
                 check_node_pods(state, node, backoffs, &mut changes, plan)
             }
-            pods => changes.delete.extend(pods.iter().filter(|pod| !pod.is_terminating()).cloned()),
+            pods => changes
+                .delete
+                .extend(pods.iter().filter(|pod| !pod.is_terminating()).cloned()),
         }
     }
     // Pods with an affinity for a deleted node can never be scheduled.
     let names: BTreeSet<&str> = state.nodes.iter().map(|(name, _)| *name).collect();
-    for (_, pods) in state.by_node.iter().filter(|(node, _)| !names.contains(node.as_str())) {
+    for (_, pods) in state
+        .by_node
+        .iter()
+        .filter(|(node, _)| !names.contains(node.as_str()))
+    {
         let is_unschedulable = |pod: &&Arc<Pod>| node_name(pod).is_none() && !pod.is_terminating();
-        changes.delete.extend(pods.iter().filter(is_unschedulable).cloned());
+        changes
+            .delete
+            .extend(pods.iter().filter(is_unschedulable).cloned());
     }
     changes
 }
@@ -83,20 +96,31 @@ fn check_node_pods(
 ) {
     let set = state.set;
     let mut running: Vec<&Arc<Pod>> = Vec::new();
-    for pod in state.pods_on(node).iter().filter(|pod| !pod.is_terminating()) {
+    for pod in state
+        .pods_on(node)
+        .iter()
+        .filter(|pod| !pod.is_terminating())
+    {
         let pod_description = format!("{}/{} on node {node}", pod.namespace(), pod.name());
         match phase(pod) {
-            "Failed" => match backoffs.lock().may_replace(set.uid(), node, pod.uid(), state.now) {
+            "Failed" => match backoffs
+                .lock()
+                .may_replace(set.uid(), node, pod.uid(), state.now)
+            {
                 Ok(()) => {
-                    let message = format!("Found failed daemon pod {pod_description}, will try to kill it");
-                    plan.events.push(EventInfo::warning(set, "FailedDaemonPod", message));
+                    let message =
+                        format!("Found failed daemon pod {pod_description}, will try to kill it");
+                    plan.events
+                        .push(EventInfo::warning(set, "FailedDaemonPod", message));
                     changes.delete.push(Arc::clone(pod));
                 }
                 Err(at) => plan.requeue_at(at),
             },
             "Succeeded" => {
-                let message = format!("Found succeeded daemon pod {pod_description}, will try to delete it");
-                plan.events.push(EventInfo::normal(set, "SucceededDaemonPod", message));
+                let message =
+                    format!("Found succeeded daemon pod {pod_description}, will try to delete it");
+                plan.events
+                    .push(EventInfo::normal(set, "SucceededDaemonPod", message));
                 changes.delete.push(Arc::clone(pod));
             }
             _ => running.push(pod),
@@ -113,8 +137,15 @@ fn check_node_pods(
     }
     let newest = running.iter().copied().find(|pod| state.is_updated(pod));
     let oldest = running.iter().copied().find(|pod| !state.is_updated(pod));
-    let is_kept = |pod: &Arc<Pod>| [newest, oldest].into_iter().flatten().any(|each| Arc::ptr_eq(each, pod));
-    changes.delete.extend(running.iter().copied().filter(|pod| !is_kept(pod)).cloned());
+    let is_kept = |pod: &Arc<Pod>| {
+        [newest, oldest]
+            .into_iter()
+            .flatten()
+            .any(|each| Arc::ptr_eq(each, pod))
+    };
+    changes
+        .delete
+        .extend(running.iter().copied().filter(|pod| !is_kept(pod)).cloned());
     if let (Some(newest), Some(oldest)) = (newest, oldest)
         && (!is_ready(oldest) || state.is_available(newest))
     {
@@ -130,9 +161,13 @@ impl PodChanges {
         let subject = InvolvedObject::of(set);
         let mut template = set.spec.template.clone();
         let meta = template.metadata.get_or_insert_default();
-        meta.labels.get_or_insert_default().insert(CONTROLLER_REVISION_HASH.into(), hash.into());
+        meta.labels
+            .get_or_insert_default()
+            .insert(CONTROLLER_REVISION_HASH.into(), hash.into());
         if let Some(generation) = set.annotation("deprecated.daemonset.template.generation") {
-            meta.labels.get_or_insert_default().insert("pod-template-generation".into(), generation.into());
+            meta.labels
+                .get_or_insert_default()
+                .insert("pod-template-generation".into(), generation.into());
         }
         let spec = template.spec.get_or_insert_default();
         spec.tolerations = Some(tolerations(spec));
@@ -144,7 +179,11 @@ impl PodChanges {
             create_pod(document, &subject, format!("Created pod: {pod_name}"))
         });
         plan.push_slow_start(creations.collect());
-        let deletions = self.delete.iter().take(BURST_REPLICAS).map(|pod| delete_pod(pod, &subject));
+        let deletions = self
+            .delete
+            .iter()
+            .take(BURST_REPLICAS)
+            .map(|pod| delete_pod(pod, &subject));
         plan.push_parallel(deletions.collect());
     }
 }

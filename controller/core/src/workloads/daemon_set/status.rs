@@ -33,7 +33,10 @@ pub(super) fn write(state: &SetState, plan: &mut Plan) {
         updated += i32::from(state.is_updated(oldest));
     }
     let mut next: DaemonSetStatus = set.status.clone().unwrap_or_default();
-    next.observed_generation = set.metadata.generation.filter(|generation| *generation != 0);
+    next.observed_generation = set
+        .metadata
+        .generation
+        .filter(|generation| *generation != 0);
     next.desired_number_scheduled = desired;
     next.current_number_scheduled = current;
     next.number_misscheduled = misscheduled;

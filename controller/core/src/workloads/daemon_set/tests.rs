@@ -31,7 +31,10 @@ fn set(image: &str, strategy: Value) -> Value {
 fn cluster(seed: u64, nodes: usize) -> FakeCluster {
     let mut cluster = FakeCluster::new(seed, &[DaemonSetController::NAME]);
     for number in 0..nodes {
-        cluster.put("nodes", node(&format!("n{number}"), json!({"kind": "worker"}), json!([])));
+        cluster.put(
+            "nodes",
+            node(&format!("n{number}"), json!({"kind": "worker"}), json!([])),
+        );
     }
     cluster
 }
@@ -52,12 +55,19 @@ fn set_image(cluster: &mut FakeCluster, image: &str) {
 }
 
 fn images(cluster: &FakeCluster) -> Vec<String> {
-    cluster.list("pods").iter().map(|pod| text(&pod["spec"]["containers"][0]["image"])).collect()
+    cluster
+        .list("pods")
+        .iter()
+        .map(|pod| text(&pod["spec"]["containers"][0]["image"]))
+        .collect()
 }
 
 fn nodes_of_pods(cluster: &FakeCluster) -> Vec<String> {
-    let mut nodes: Vec<String> =
-        cluster.list("pods").iter().map(|pod| text(&pod["spec"]["nodeName"])).collect();
+    let mut nodes: Vec<String> = cluster
+        .list("pods")
+        .iter()
+        .map(|pod| text(&pod["spec"]["nodeName"]))
+        .collect();
     nodes.sort();
     nodes
 }
@@ -76,15 +86,28 @@ fn runs_one_pod_on_each_eligible_node() {
     cluster.put("nodes", node("other", json!({}), json!([])));
     cluster.put(
         "nodes",
-        node("tainted", json!({"kind": "worker"}), json!([{"key": "x", "effect": "NoSchedule"}])),
+        node(
+            "tainted",
+            json!({"kind": "worker"}),
+            json!([{"key": "x", "effect": "NoSchedule"}]),
+        ),
     );
     let cordoned = json!([{"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}]);
-    cluster.put("nodes", node("cordoned", json!({"kind": "worker"}), cordoned));
+    cluster.put(
+        "nodes",
+        node("cordoned", json!({"kind": "worker"}), cordoned),
+    );
     cluster.put("daemonsets", set("v1", json!({"type": "RollingUpdate"})));
     run_rounds(&mut cluster, 6, 100);
     assert_eq!(nodes_of_pods(&cluster), ["cordoned", "n0", "n1"]);
     let status = &cluster.list("daemonsets")[0]["status"];
-    assert_eq!((&status["desiredNumberScheduled"], &status["numberAvailable"]), (&json!(3), &json!(3)));
+    assert_eq!(
+        (
+            &status["desiredNumberScheduled"],
+            &status["numberAvailable"]
+        ),
+        (&json!(3), &json!(3))
+    );
 
     cluster.put("nodes", node("late", json!({"kind": "worker"}), json!([])));
     run_rounds(&mut cluster, 6, 100);
@@ -111,7 +134,10 @@ fn rolling_update_respects_max_unavailable() {
         set_image(&mut cluster, "v2");
         run_rounds(&mut cluster, 60, 40);
         assert_eq!(images(&cluster), ["v2"; 6]);
-        assert_eq!(cluster.list("daemonsets")[0]["status"]["updatedNumberScheduled"], 6);
+        assert_eq!(
+            cluster.list("daemonsets")[0]["status"]["updatedNumberScheduled"],
+            6
+        );
         assert_eq!(cluster.list("controllerrevisions").len(), 2);
     }
 }
@@ -125,7 +151,13 @@ fn surge_starts_new_pods_before_deleting_old_ones() {
     for seed in 0..6 {
         let mut cluster = cluster(seed, 4);
         let rolling = json!({"maxUnavailable": 0, "maxSurge": 2});
-        cluster.put("daemonsets", set("v1", json!({"type": "RollingUpdate", "rollingUpdate": rolling})));
+        cluster.put(
+            "daemonsets",
+            set(
+                "v1",
+                json!({"type": "RollingUpdate", "rollingUpdate": rolling}),
+            ),
+        );
         run_rounds(&mut cluster, 6, 100);
         cluster.invariant = Some(all_nodes_available);
         set_image(&mut cluster, "v2");
@@ -138,7 +170,13 @@ fn surge_starts_new_pods_before_deleting_old_ones() {
 fn surge_pod_that_is_never_ready_does_not_count_as_updated() {
     let mut cluster = cluster(1, 2);
     let rolling = json!({"maxUnavailable": 0, "maxSurge": "100%"});
-    cluster.put("daemonsets", set("v1", json!({"type": "RollingUpdate", "rollingUpdate": rolling})));
+    cluster.put(
+        "daemonsets",
+        set(
+            "v1",
+            json!({"type": "RollingUpdate", "rollingUpdate": rolling}),
+        ),
+    );
     run_rounds(&mut cluster, 6, 100);
     set_image(&mut cluster, "broken");
     for _ in 0..6 {
@@ -149,7 +187,13 @@ fn surge_pod_that_is_never_ready_does_not_count_as_updated() {
     cluster.settle();
     assert_eq!(cluster.list("pods").len(), 4);
     let status = &cluster.list("daemonsets")[0]["status"];
-    assert_eq!((&status["numberAvailable"], &status["updatedNumberScheduled"]), (&json!(2), &Value::Null));
+    assert_eq!(
+        (
+            &status["numberAvailable"],
+            &status["updatedNumberScheduled"]
+        ),
+        (&json!(2), &Value::Null)
+    );
 }
 
 #[test]
@@ -162,8 +206,11 @@ fn on_delete_keeps_old_pods_and_rollback_reuses_the_revision() {
     assert_eq!(images(&cluster), ["v1", "v1"]);
     set_image(&mut cluster, "v1");
     run_rounds(&mut cluster, 6, 100);
-    let mut numbers: Vec<i64> =
-        cluster.list("controllerrevisions").iter().map(|each| each["revision"].as_i64().unwrap()).collect();
+    let mut numbers: Vec<i64> = cluster
+        .list("controllerrevisions")
+        .iter()
+        .map(|each| each["revision"].as_i64().unwrap())
+        .collect();
     numbers.sort_unstable();
     assert_eq!(numbers, [2, 3]);
 }
@@ -173,7 +220,9 @@ fn expired_backoffs_are_removed() {
     let mut known = super::PodBackoffs::default();
     for minute in 0..100 {
         let now = jiff::Timestamp::from_second(60 * minute).unwrap();
-        known.may_replace("set", &format!("node-{minute}"), "pod", now).unwrap();
+        known
+            .may_replace("set", &format!("node-{minute}"), "pod", now)
+            .unwrap();
     }
     assert_eq!(known.backoffs.len(), 31);
 }

@@ -14,10 +14,19 @@ use crate::workloads::int_or_percent::{Round, scaled_value};
 
 /// Returns `maxSurge` and `maxUnavailable` for a number of nodes.
 fn limits(state: &SetState, total: i32) -> (i32, i32) {
-    let rolling = state.set.spec.update_strategy.as_ref().and_then(|it| it.rolling_update.as_ref());
+    let rolling = state
+        .set
+        .spec
+        .update_strategy
+        .as_ref()
+        .and_then(|it| it.rolling_update.as_ref());
     let scaled = |value: &IntOrString| scaled_value(value, total, Round::Up);
-    let surge = rolling.and_then(|it| it.max_surge.as_ref()).map_or(0, scaled);
-    let unavailable = rolling.and_then(|it| it.max_unavailable.as_ref()).map_or(1, scaled);
+    let surge = rolling
+        .and_then(|it| it.max_surge.as_ref())
+        .map_or(0, scaled);
+    let unavailable = rolling
+        .and_then(|it| it.max_unavailable.as_ref())
+        .map_or(1, scaled);
     (surge, unavailable)
 }
 
@@ -37,10 +46,19 @@ struct NodePods<'a> {
 
 /// Finds the pods of a node, ignoring those that will be deleted.
 fn find_pods<'a>(state: &'a SetState, node: &str, to_delete: &[Arc<Pod>]) -> NodePods<'a> {
-    let mut node_pods = NodePods { new: None, old: None, has_surplus: false };
-    let is_deleted = |pod: &Arc<Pod>| pod.is_terminating() || to_delete.iter().any(|it| Arc::ptr_eq(it, pod));
+    let mut node_pods = NodePods {
+        new: None,
+        old: None,
+        has_surplus: false,
+    };
+    let is_deleted =
+        |pod: &Arc<Pod>| pod.is_terminating() || to_delete.iter().any(|it| Arc::ptr_eq(it, pod));
     for pod in state.pods_on(node).iter().filter(|pod| !is_deleted(pod)) {
-        let slot = if state.is_updated(pod) { &mut node_pods.new } else { &mut node_pods.old };
+        let slot = if state.is_updated(pod) {
+            &mut node_pods.new
+        } else {
+            &mut node_pods.old
+        };
         node_pods.has_surplus |= slot.is_some();
         slot.get_or_insert(pod);
     }
@@ -49,7 +67,10 @@ fn find_pods<'a>(state: &'a SetState, node: &str, to_delete: &[Arc<Pod>]) -> Nod
 
 /// Selects the pods to replace now.
 pub(super) fn rolling_update(state: &SetState, changes: &mut PodChanges) {
-    let eligible = state.nodes.iter().filter(|(_, eligibility)| eligibility.should_run);
+    let eligible = state
+        .nodes
+        .iter()
+        .filter(|(_, eligibility)| eligibility.should_run);
     let desired: Vec<&str> = eligible.map(|(node, _)| *node).collect();
     let total = i32::try_from(desired.len()).unwrap_or(i32::MAX);
     let (surge, unavailable) = limits(state, total);
@@ -79,7 +100,9 @@ fn update_by_replacing(state: &SetState, nodes: &[&str], limit: i32, changes: &m
         }
     }
     let available = usize::try_from(limit - missing).unwrap_or(0);
-    changes.delete.extend(candidates.into_iter().take(available).cloned());
+    changes
+        .delete
+        .extend(candidates.into_iter().take(available).cloned());
 }
 
 fn update_with_surge(state: &SetState, nodes: &[&str], limit: i32, changes: &mut PodChanges) {
@@ -98,10 +121,14 @@ fn update_with_surge(state: &SetState, nodes: &[&str], limit: i32, changes: &mut
                     changes.delete.push(Arc::clone(old));
                 }
             }
-            (Some(new), Some(old)) if state.is_available(new) => changes.delete.push(Arc::clone(old)),
+            (Some(new), Some(old)) if state.is_available(new) => {
+                changes.delete.push(Arc::clone(old))
+            }
             (Some(_), Some(_)) => surging += 1,
         }
     }
     let available = usize::try_from(limit - surging).unwrap_or(0);
-    changes.create.extend(candidates.into_iter().take(available).map(str::to_owned));
+    changes
+        .create
+        .extend(candidates.into_iter().take(available).map(str::to_owned));
 }

@@ -26,7 +26,10 @@ const NOT_COPIED: [&str; 9] = [
 
 /// Returns the revision as a number, or 0 if there is none.
 pub fn revision(annotations: &BTreeMap<String, String>) -> i64 {
-    annotations.get(REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
+    annotations
+        .get(REVISION)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(0)
 }
 
 /// Copies annotations from a Deployment to a ReplicaSet.

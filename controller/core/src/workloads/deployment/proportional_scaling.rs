@@ -6,9 +6,10 @@ use super::replica_sets::{PlannedReplicaSet, PlannedReplicaSets};
 /// Returns whether the Deployment was scaled since its ReplicaSets were last scaled.
 pub fn is_due(sets: &PlannedReplicaSets) -> bool {
     let desired = sets.desired_replicas();
-    sets.iter()
-        .filter(|set| set.replicas > 0)
-        .any(|set| set.recorded_size(DESIRED_REPLICAS).is_some_and(|size| size != desired))
+    sets.iter().filter(|set| set.replicas > 0).any(|set| {
+        set.recorded_size(DESIRED_REPLICAS)
+            .is_some_and(|size| size != desired)
+    })
 }
 
 /// Scales the ReplicaSets to the Deployment's size without continuing the rollout.
@@ -34,7 +35,9 @@ pub fn scale(sets: &mut PlannedReplicaSets) {
 /// pods.
 fn only_active(sets: &PlannedReplicaSets) -> Option<usize> {
     match active_indices(sets).as_slice() {
-        [] => sets.new_index().or_else(|| sets.old_indices().last().copied()),
+        [] => sets
+            .new_index()
+            .or_else(|| sets.old_indices().last().copied()),
         [one] => Some(*one),
         _ => None,
     }
@@ -42,7 +45,11 @@ fn only_active(sets: &PlannedReplicaSets) -> Option<usize> {
 
 /// Returns the indices of the ReplicaSets with pods.
 fn active_indices(sets: &PlannedReplicaSets) -> Vec<usize> {
-    sets.iter().enumerate().filter(|(_, set)| set.replicas > 0).map(|(index, _)| index).collect()
+    sets.iter()
+        .enumerate()
+        .filter(|(_, set)| set.replicas > 0)
+        .map(|(index, _)| index)
+        .collect()
 }
 
 /// Returns whether the new ReplicaSet alone has all pods.
@@ -56,12 +63,20 @@ fn is_saturated(sets: &PlannedReplicaSets) -> bool {
 }
 
 fn scale_proportionally(sets: &mut PlannedReplicaSets) {
-    let allowed = if sets.desired_replicas() > 0 { sets.max_total_replicas() } else { 0 };
+    let allowed = if sets.desired_replicas() > 0 {
+        sets.max_total_replicas()
+    } else {
+        0
+    };
     let change = allowed - sets.total();
     let mut active = active_indices(sets);
     // Largest first. Of equal ones, the younger grows and the older shrinks first.
     active.sort_by_key(|index| {
-        let age_rank = if change > 0 { usize::MAX - index } else { *index };
+        let age_rank = if change > 0 {
+            usize::MAX - index
+        } else {
+            *index
+        };
         (std::cmp::Reverse(sets.at(*index).replicas), age_rank)
     });
     let mut sizes = Vec::with_capacity(active.len());
@@ -79,13 +94,22 @@ fn scale_proportionally(sets: &mut PlannedReplicaSets) {
     }
 }
 
-fn proportion(sets: &PlannedReplicaSets, set: &PlannedReplicaSet, change: i32, distributed: i32) -> i32 {
+fn proportion(
+    sets: &PlannedReplicaSets,
+    set: &PlannedReplicaSet,
+    change: i32,
+    distributed: i32,
+) -> i32 {
     if change == 0 || change == distributed {
         return 0;
     }
     let fraction = fraction(sets, set);
     let remaining = change - distributed;
-    if change > 0 { fraction.min(remaining) } else { fraction.max(remaining) }
+    if change > 0 {
+        fraction.min(remaining)
+    } else {
+        fraction.max(remaining)
+    }
 }
 
 /// Returns by how much the ReplicaSet changes if it keeps its share of the total.
@@ -95,8 +119,12 @@ fn fraction(sets: &PlannedReplicaSets, set: &PlannedReplicaSet) -> i32 {
     }
     let max_now = i64::from(sets.max_total_replicas());
     let old_max = set.recorded_size(MAX_REPLICAS).filter(|size| *size != 0);
-    let old_max = old_max.or_else(|| sets.deployment.status.as_ref()?.replicas).filter(|count| *count > 0);
-    let Some(old_max) = old_max.map(i64::from) else { return 0 };
+    let old_max = old_max
+        .or_else(|| sets.deployment.status.as_ref()?.replicas)
+        .filter(|count| *count > 0);
+    let Some(old_max) = old_max.map(i64::from) else {
+        return 0;
+    };
     // Round to the nearest integer.
     let doubled = i64::from(set.replicas) * max_now * 2;
     let size = (doubled + old_max).div_euclid(2 * old_max);

@@ -58,7 +58,10 @@ impl PlannedReplicaSet {
     }
 
     fn status_count(&self, read: impl Fn(&ReplicaSetStatus) -> Option<i32>) -> i32 {
-        self.object.as_ref().and_then(|object| read(object.status.as_ref()?)).unwrap_or(0)
+        self.object
+            .as_ref()
+            .and_then(|object| read(object.status.as_ref()?))
+            .unwrap_or(0)
     }
 
     /// Returns the number of existing pods.
@@ -97,11 +100,21 @@ impl<'a> PlannedReplicaSets<'a> {
     /// Creates the planning state from the existing ReplicaSets.
     pub fn new(deployment: &'a Deployment, mut owned: Vec<Arc<ReplicaSet>>) -> Self {
         owned.sort_by(|a, b| {
-            a.creation_timestamp().cmp(&b.creation_timestamp()).then_with(|| a.name().cmp(b.name()))
+            a.creation_timestamp()
+                .cmp(&b.creation_timestamp())
+                .then_with(|| a.name().cmp(b.name()))
         });
-        let new = owned.iter().position(|set| same_template(set, &deployment.spec.template));
+        let new = owned
+            .iter()
+            .position(|set| same_template(set, &deployment.spec.template));
         let all = owned.into_iter().map(PlannedReplicaSet::of).collect();
-        PlannedReplicaSets { deployment, all, new, writes: Vec::new(), collided: false }
+        PlannedReplicaSets {
+            deployment,
+            all,
+            new,
+            writes: Vec::new(),
+            collided: false,
+        }
     }
 
     /// Returns `spec.replicas` of the Deployment.
@@ -137,11 +150,19 @@ impl<'a> PlannedReplicaSets<'a> {
         let quarter = IntOrString::String("25%".into());
         let strategy = self.deployment.spec.strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
-        let surge = rolling.and_then(|rolling| rolling.max_surge.as_ref()).unwrap_or(&quarter);
-        let unavailable = rolling.and_then(|rolling| rolling.max_unavailable.as_ref()).unwrap_or(&quarter);
+        let surge = rolling
+            .and_then(|rolling| rolling.max_surge.as_ref())
+            .unwrap_or(&quarter);
+        let unavailable = rolling
+            .and_then(|rolling| rolling.max_unavailable.as_ref())
+            .unwrap_or(&quarter);
         let surge = scaled_value(surge, self.desired_replicas(), Round::Up).max(0);
         let unavailable = scaled_value(unavailable, self.desired_replicas(), Round::Down).max(0);
-        if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
+        if surge == 0 && unavailable == 0 {
+            (0, 1)
+        } else {
+            (surge, unavailable)
+        }
     }
 
     /// Returns all ReplicaSets, oldest first.
@@ -166,12 +187,16 @@ impl<'a> PlannedReplicaSets<'a> {
 
     /// Returns the indices of the ReplicaSets with older templates, oldest first.
     pub fn old_indices(&self) -> Vec<usize> {
-        (0..self.all.len()).filter(|index| Some(*index) != self.new).collect()
+        (0..self.all.len())
+            .filter(|index| Some(*index) != self.new)
+            .collect()
     }
 
     /// Returns the sum of all planned sizes.
     pub fn total(&self) -> i32 {
-        self.all.iter().fold(0i32, |sum, set| sum.saturating_add(set.replicas))
+        self.all
+            .iter()
+            .fold(0i32, |sum, set| sum.saturating_add(set.replicas))
     }
 
     /// Returns whether the new ReplicaSet does not exist yet.
@@ -180,7 +205,12 @@ impl<'a> PlannedReplicaSets<'a> {
     }
 
     fn next_revision(&self) -> i64 {
-        self.old_indices().into_iter().map(|index| self.all[index].revision()).max().unwrap_or(0) + 1
+        self.old_indices()
+            .into_iter()
+            .map(|index| self.all[index].revision())
+            .max()
+            .unwrap_or(0)
+            + 1
     }
 
     /// Returns the revision of the new ReplicaSet.
@@ -198,14 +228,20 @@ impl<'a> PlannedReplicaSets<'a> {
             return self.desired_replicas();
         }
         let available = self.max_total_replicas().saturating_sub(self.total());
-        if available <= 0 { current } else { current + available.min(self.desired_replicas() - current) }
+        if available <= 0 {
+            current
+        } else {
+            current + available.min(self.desired_replicas() - current)
+        }
     }
 
     /// Updates the annotations and `minReadySeconds` of an existing new ReplicaSet.
     pub fn sync_revision(&mut self) {
         let revision = self.next_revision();
         let Some(index) = self.new else { return };
-        let Some(object) = self.all[index].object.clone() else { return };
+        let Some(object) = self.all[index].object.clone() else {
+            return;
+        };
         let wanted_min_ready = self.deployment.spec.min_ready_seconds.unwrap_or(0);
         let set = &mut self.all[index];
         let old = set.annotations.clone();
@@ -217,11 +253,19 @@ impl<'a> PlannedReplicaSets<'a> {
         }
         if set.min_ready_seconds != wanted_min_ready {
             set.min_ready_seconds = wanted_min_ready;
-            body.insert("spec".into(), json!({ "minReadySeconds": wanted_min_ready }));
+            body.insert(
+                "spec".into(),
+                json!({ "minReadySeconds": wanted_min_ready }),
+            );
         }
         if !body.is_empty() {
             let body = Value::Object(body);
-            self.writes.push(patch_with_uid::<ReplicaSet>(&object.metadata, None, PatchType::Merge, body));
+            self.writes.push(patch_with_uid::<ReplicaSet>(
+                &object.metadata,
+                None,
+                PatchType::Merge,
+                body,
+            ));
         }
     }
 
@@ -231,17 +275,28 @@ impl<'a> PlannedReplicaSets<'a> {
             return self.sync_revision();
         }
         let spec = &self.deployment.spec;
-        let collisions = self.deployment.status.as_ref().and_then(|status| status.collision_count);
+        let collisions = self
+            .deployment
+            .status
+            .as_ref()
+            .and_then(|status| status.collision_count);
         let hash = revision_hash(&to_json(&spec.template), collisions);
         let set_name = format!("{}-{hash}", self.deployment.name());
-        if cache.named::<ReplicaSet>(self.deployment.namespace(), &set_name).is_some() {
+        if cache
+            .named::<ReplicaSet>(self.deployment.namespace(), &set_name)
+            .is_some()
+        {
             self.collided = true;
             return;
         }
         let mut annotations = BTreeMap::new();
         annotations::copy(&self.deployment.metadata, &mut annotations);
         annotations::raise_revision(&mut annotations, self.next_revision());
-        annotations::record_sizes(&mut annotations, self.desired_replicas(), self.max_total_replicas());
+        annotations::record_sizes(
+            &mut annotations,
+            self.desired_replicas(),
+            self.max_total_replicas(),
+        );
         let replicas = self.new_replica_set_size();
         let new_set_document = self.new_set_document(&set_name, &hash, replicas, &annotations);
         let mut action = create::<ReplicaSet>(Some(self.deployment.namespace()), new_set_document)
@@ -252,7 +307,11 @@ impl<'a> PlannedReplicaSets<'a> {
             ));
         if replicas > 0 {
             let message = format!("Scaled up replica set {set_name} from 0 to {replicas}");
-            action = action.on_success(EventInfo::normal(self.deployment, "ScalingReplicaSet", message));
+            action = action.on_success(EventInfo::normal(
+                self.deployment,
+                "ScalingReplicaSet",
+                message,
+            ));
         }
         self.writes.push(action);
         let min_ready_seconds = spec.min_ready_seconds.unwrap_or(0);
@@ -275,9 +334,16 @@ impl<'a> PlannedReplicaSets<'a> {
     ) -> Value {
         let spec = &self.deployment.spec;
         let mut selector = spec.selector.clone();
-        selector.match_labels.get_or_insert_default().insert(POD_TEMPLATE_HASH.into(), hash.into());
+        selector
+            .match_labels
+            .get_or_insert_default()
+            .insert(POD_TEMPLATE_HASH.into(), hash.into());
         let mut template = spec.template.clone();
-        let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
+        let labels = template
+            .metadata
+            .get_or_insert_default()
+            .labels
+            .get_or_insert_default();
         labels.insert(POD_TEMPLATE_HASH.into(), hash.into());
         json!({
             "metadata": {
@@ -302,7 +368,9 @@ impl<'a> PlannedReplicaSets<'a> {
         let set = &self.all[index];
         let max = self.max_total_replicas();
         let replicas = set.replicas;
-        let is_outdated = set.recorded_size(annotations::MAX_REPLICAS).is_some_and(|size| size != max);
+        let is_outdated = set
+            .recorded_size(annotations::MAX_REPLICAS)
+            .is_some_and(|size| size != max);
         if is_outdated && replicas > 0 && replicas == self.total() {
             self.scale(index, replicas);
         }
@@ -335,12 +403,23 @@ impl<'a> PlannedReplicaSets<'a> {
             namespace: self.deployment.metadata.namespace.clone(),
             ..ObjectMeta::default()
         };
-        let meta = set.object.as_ref().map_or(&planned_meta, |object| &object.metadata);
-        let mut action = patch_with_uid::<ReplicaSet>(meta, None, PatchType::Json, Value::Array(body));
+        let meta = set
+            .object
+            .as_ref()
+            .map_or(&planned_meta, |object| &object.metadata);
+        let mut action =
+            patch_with_uid::<ReplicaSet>(meta, None, PatchType::Json, Value::Array(body));
         if from != to {
             let direction = if from < to { "up" } else { "down" };
-            let message = format!("Scaled {direction} replica set {} from {from} to {to}", set.name);
-            action = action.on_success(EventInfo::normal(self.deployment, "ScalingReplicaSet", message));
+            let message = format!(
+                "Scaled {direction} replica set {} from {from} to {to}",
+                set.name
+            );
+            action = action.on_success(EventInfo::normal(
+                self.deployment,
+                "ScalingReplicaSet",
+                message,
+            ));
         }
         self.writes.push(action);
         from != to
@@ -352,15 +431,28 @@ impl<'a> PlannedReplicaSets<'a> {
         if limit == i32::MAX {
             return;
         }
-        let mut old: Vec<&PlannedReplicaSet> =
-            self.old_indices().into_iter().map(|index| &self.all[index]).collect();
-        old.retain(|set| set.object.as_ref().is_some_and(|object| !object.is_terminating()));
-        let surplus = old.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
+        let mut old: Vec<&PlannedReplicaSet> = self
+            .old_indices()
+            .into_iter()
+            .map(|index| &self.all[index])
+            .collect();
+        old.retain(|set| {
+            set.object
+                .as_ref()
+                .is_some_and(|object| !object.is_terminating())
+        });
+        let surplus = old
+            .len()
+            .saturating_sub(usize::try_from(limit).unwrap_or(0));
         old.sort_by_key(|set| set.revision());
         let mut deletions = Vec::new();
         for set in old.into_iter().take(surplus) {
             let Some(object) = &set.object else { continue };
-            let observed = object.status.as_ref().and_then(|status| status.observed_generation).unwrap_or(0);
+            let observed = object
+                .status
+                .as_ref()
+                .and_then(|status| status.observed_generation)
+                .unwrap_or(0);
             if set.current_replicas() == 0
                 && set.replicas == 0
                 && object.metadata.generation.unwrap_or(0) <= observed
@@ -384,10 +476,15 @@ fn patch_annotations(old: &BTreeMap<String, String>, new: &BTreeMap<String, Stri
     if old.is_empty() {
         return vec![json!({"op": "add", "path": "/metadata/annotations", "value": new})];
     }
-    let changed = new.iter().filter(|(key, value)| old.get(*key) != Some(value));
+    let changed = new
+        .iter()
+        .filter(|(key, value)| old.get(*key) != Some(value));
     changed
         .map(|(key, value)| {
-            let path = format!("/metadata/annotations/{}", key.replace('~', "~0").replace('/', "~1"));
+            let path = format!(
+                "/metadata/annotations/{}",
+                key.replace('~', "~0").replace('/', "~1")
+            );
             json!({"op": "add", "path": path, "value": value})
         })
         .collect()
@@ -395,7 +492,9 @@ fn patch_annotations(old: &BTreeMap<String, String>, new: &BTreeMap<String, Stri
 
 /// Returns whether the ReplicaSet has this template, ignoring the hash label.
 pub fn same_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
-    let Some(current) = set.spec.template.as_ref() else { return false };
+    let Some(current) = set.spec.template.as_ref() else {
+        return false;
+    };
     // Most revisions have other images, which is cheap to see.
     let images = |template: &PodTemplateSpec| -> Vec<_> {
         template
@@ -405,8 +504,9 @@ pub fn same_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
             .map(|container| container.image.clone())
             .collect()
     };
-    let spec =
-        |template: &PodTemplateSpec| api::defaults::comparable_template(to_json(template))["spec"].take();
+    let spec = |template: &PodTemplateSpec| {
+        api::defaults::comparable_template(to_json(template))["spec"].take()
+    };
     normalized_meta(current) == normalized_meta(template)
         && (current.spec == template.spec
             || (images(current) == images(template) && spec(current) == spec(template)))
@@ -418,6 +518,8 @@ fn normalized_meta(template: &PodTemplateSpec) -> ObjectMeta {
         labels.remove(POD_TEMPLATE_HASH);
     }
     meta.labels = meta.labels.filter(|labels| !labels.is_empty());
-    meta.annotations = meta.annotations.filter(|annotations| !annotations.is_empty());
+    meta.annotations = meta
+        .annotations
+        .filter(|annotations| !annotations.is_empty());
     meta
 }

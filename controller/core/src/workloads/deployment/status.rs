@@ -4,7 +4,9 @@ use api_typed::condition::{self, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSetCondition};
+use k8s_openapi::api::apps::v1::{
+    Deployment, DeploymentCondition, DeploymentStatus, ReplicaSetCondition,
+};
 
 use super::replica_sets::{PlannedReplicaSet, PlannedReplicaSets};
 use crate::framework::merge_patch::non_zero;
@@ -36,7 +38,9 @@ impl<'a> StatusBuilder<'a> {
             deployment,
             clock_steps,
             status: deployment.status.clone().unwrap_or_default(),
-            deadline_seconds: deadline.filter(|seconds| *seconds != i32::MAX).map(i64::from),
+            deadline_seconds: deadline
+                .filter(|seconds| *seconds != i32::MAX)
+                .map(i64::from),
         }
     }
 
@@ -48,7 +52,11 @@ impl<'a> StatusBuilder<'a> {
         if let Some(conditions) = &mut self.status.conditions {
             condition::remove(conditions, kind);
         }
-        self.status.conditions = self.status.conditions.take().filter(|conditions| !conditions.is_empty());
+        self.status.conditions = self
+            .status
+            .conditions
+            .take()
+            .filter(|conditions| !conditions.is_empty());
     }
 
     /// Sets a condition. If status and reason are unchanged, the condition keeps its message and times.
@@ -81,7 +89,9 @@ impl<'a> StatusBuilder<'a> {
         if self.deadline_seconds.is_none() {
             return;
         }
-        let reason = self.condition(PROGRESSING).and_then(|condition| condition.reason.as_deref());
+        let reason = self
+            .condition(PROGRESSING)
+            .and_then(|condition| condition.reason.as_deref());
         let was_paused = reason == Some(PAUSED);
         let timed_out = reason == Some(TIMED_OUT);
         let paused = self.deployment.spec.paused.unwrap_or(false);
@@ -89,9 +99,21 @@ impl<'a> StatusBuilder<'a> {
             return;
         }
         if paused {
-            self.set(PROGRESSING, "Unknown", PAUSED, "Deployment is paused".into(), now);
+            self.set(
+                PROGRESSING,
+                "Unknown",
+                PAUSED,
+                "Deployment is paused".into(),
+                now,
+            );
         } else {
-            self.set(PROGRESSING, "Unknown", "DeploymentResumed", "Deployment is resumed".into(), now);
+            self.set(
+                PROGRESSING,
+                "Unknown",
+                "DeploymentResumed",
+                "Deployment is resumed".into(),
+                now,
+            );
         }
     }
 
@@ -102,7 +124,9 @@ impl<'a> StatusBuilder<'a> {
 
     /// Sets the condition `Progressing` when the new ReplicaSet is created or found.
     pub fn record_new_set(&mut self, sets: &PlannedReplicaSets, now: Timestamp) {
-        let Some(set) = sets.new_set().filter(|_| self.deadline_seconds.is_some()) else { return };
+        let Some(set) = sets.new_set().filter(|_| self.deadline_seconds.is_some()) else {
+            return;
+        };
         if sets.is_creating() {
             let message = format!("Created new replica set \"{}\"", set.name);
             self.set(PROGRESSING, "True", "NewReplicaSetCreated", message, now);
@@ -114,13 +138,21 @@ impl<'a> StatusBuilder<'a> {
 
     /// Updates the replica counts and the condition `Available`.
     pub fn count(&mut self, sets: &PlannedReplicaSets, now: Timestamp) {
-        let sum = |read: fn(&PlannedReplicaSet) -> i32| sets.iter().map(read).fold(0i32, i32::saturating_add);
+        let sum = |read: fn(&PlannedReplicaSet) -> i32| {
+            sets.iter().map(read).fold(0i32, i32::saturating_add)
+        };
         let available = sum(PlannedReplicaSet::available);
         let status = &mut self.status;
-        status.observed_generation =
-            self.deployment.metadata.generation.filter(|generation| *generation != 0);
+        status.observed_generation = self
+            .deployment
+            .metadata
+            .generation
+            .filter(|generation| *generation != 0);
         status.replicas = non_zero(sum(PlannedReplicaSet::current_replicas));
-        status.updated_replicas = non_zero(sets.new_set().map_or(0, PlannedReplicaSet::current_replicas));
+        status.updated_replicas = non_zero(
+            sets.new_set()
+                .map_or(0, PlannedReplicaSet::current_replicas),
+        );
         status.ready_replicas = non_zero(sum(PlannedReplicaSet::ready));
         status.available_replicas = non_zero(available);
         status.unavailable_replicas = non_zero((sets.total() - available).max(0));
@@ -134,7 +166,13 @@ impl<'a> StatusBuilder<'a> {
             self.set(AVAILABLE, "True", "MinimumReplicasAvailable", message, now);
         } else {
             let message = "Deployment does not have minimum availability.".into();
-            self.set(AVAILABLE, "False", "MinimumReplicasUnavailable", message, now);
+            self.set(
+                AVAILABLE,
+                "False",
+                "MinimumReplicasUnavailable",
+                message,
+                now,
+            );
         }
     }
 
@@ -159,7 +197,13 @@ impl<'a> StatusBuilder<'a> {
             Some(seconds) => self.update_progress(seconds, sets, now),
         }
         if let Some(failure) = failure.filter(|failure| failure.reason == "ReplicaSetCreateError") {
-            self.set(PROGRESSING, "False", failure.reason, failure.message.clone(), now);
+            self.set(
+                PROGRESSING,
+                "False",
+                failure.reason,
+                failure.message.clone(),
+                now,
+            );
         }
         match replica_failure(sets) {
             Some(found) => {
@@ -174,7 +218,9 @@ impl<'a> StatusBuilder<'a> {
 
     fn update_progress(&mut self, seconds: i64, sets: &PlannedReplicaSets, now: Timestamp) {
         let current = self.condition(PROGRESSING).cloned();
-        let reason = current.as_ref().and_then(|current| current.reason.as_deref());
+        let reason = current
+            .as_ref()
+            .and_then(|current| current.reason.as_deref());
         let all_updated = self.status.replicas == self.status.updated_replicas;
         if all_updated && reason == Some(NEW_SET_AVAILABLE) {
             return;
@@ -187,8 +233,17 @@ impl<'a> StatusBuilder<'a> {
             let message = format!("{subject} has successfully progressed.");
             self.set(PROGRESSING, "True", NEW_SET_AVAILABLE, message, now);
         } else if self.has_progressed() {
-            self.replace(PROGRESSING, "True", "ReplicaSetUpdated", format!("{subject} is progressing."), now);
-        } else if current.as_ref().is_some_and(|current| timed_out(current, seconds, self.clock_steps, now)) {
+            self.replace(
+                PROGRESSING,
+                "True",
+                "ReplicaSetUpdated",
+                format!("{subject} is progressing."),
+                now,
+            );
+        } else if current
+            .as_ref()
+            .is_some_and(|current| timed_out(current, seconds, self.clock_steps, now))
+        {
             let message = format!("{subject} has timed out progressing.");
             self.set(PROGRESSING, "False", TIMED_OUT, message, now);
         }
@@ -199,7 +254,8 @@ impl<'a> StatusBuilder<'a> {
         let old = self.deployment.status.as_ref().unwrap_or(&none);
         let new = &self.status;
         let number = |value: Option<i32>| value.unwrap_or(0);
-        let outdated = |status: &DeploymentStatus| number(status.replicas) - number(status.updated_replicas);
+        let outdated =
+            |status: &DeploymentStatus| number(status.replicas) - number(status.updated_replicas);
         number(new.updated_replicas) > number(old.updated_replicas)
             || outdated(new) < outdated(old)
             || number(new.ready_replicas) > number(old.ready_replicas)
@@ -213,7 +269,9 @@ impl<'a> StatusBuilder<'a> {
         if matches!(reason, NEW_SET_AVAILABLE | TIMED_OUT | PAUSED) {
             return None;
         }
-        let since = self.clock_steps.adjust(current.last_update_time.as_ref()?.0, now);
+        let since = self
+            .clock_steps
+            .adjust(current.last_update_time.as_ref()?.0, now);
         Some(after(since, self.deadline_seconds?.saturating_add(1))).filter(|at| *at > now)
     }
 
@@ -223,7 +281,12 @@ impl<'a> StatusBuilder<'a> {
     }
 }
 
-fn timed_out(current: &DeploymentCondition, seconds: i64, steps: &ClockSteps, now: Timestamp) -> bool {
+fn timed_out(
+    current: &DeploymentCondition,
+    seconds: i64,
+    steps: &ClockSteps,
+    now: Timestamp,
+) -> bool {
     match current.reason.as_deref() {
         Some(NEW_SET_AVAILABLE) => false,
         Some(TIMED_OUT) => true,
@@ -237,5 +300,7 @@ fn timed_out(current: &DeploymentCondition, seconds: i64, steps: &ClockSteps, no
 /// Returns the `ReplicaFailure` condition of a ReplicaSet; that of the new one has priority.
 fn replica_failure<'s>(sets: &'s PlannedReplicaSets) -> Option<&'s ReplicaSetCondition> {
     let find = |set: &'s PlannedReplicaSet| set.object.as_ref()?.condition(REPLICA_FAILURE);
-    sets.new_set().and_then(find).or_else(|| sets.iter().find_map(find))
+    sets.new_set()
+        .and_then(find)
+        .or_else(|| sets.iter().find_map(find))
 }

@@ -19,10 +19,16 @@ pub fn rolling_update(cache: &Cache, sets: &mut PlannedReplicaSets) {
 }
 
 fn scale_up_new(sets: &mut PlannedReplicaSets) -> bool {
-    let Some(index) = sets.new_index() else { return false };
+    let Some(index) = sets.new_index() else {
+        return false;
+    };
     let current = sets.at(index).replicas;
     let desired = sets.desired_replicas();
-    let size = if current > desired { desired } else { sets.new_replica_set_size() };
+    let size = if current > desired {
+        desired
+    } else {
+        sets.new_replica_set_size()
+    };
     current != size && sets.scale(index, size)
 }
 
@@ -32,7 +38,9 @@ fn scale_down_old(sets: &mut PlannedReplicaSets) -> bool {
         return false;
     }
     let min_available = sets.desired_replicas() - sets.max_unavailable();
-    let unavailable_new = sets.new_set().map_or(0, |set| set.replicas - set.available_after_scale());
+    let unavailable_new = sets
+        .new_set()
+        .map_or(0, |set| set.replicas - set.available_after_scale());
     let mut max_scaled_down = sets.total() - min_available - unavailable_new;
     if max_scaled_down <= 0 {
         return false;
@@ -48,7 +56,9 @@ fn scale_down_old(sets: &mut PlannedReplicaSets) -> bool {
         }
     }
     // Pods above the planned size are being deleted and do not count as available.
-    let available = sets.iter().fold(0i32, |sum, set| sum.saturating_add(set.available_after_scale()));
+    let available = sets.iter().fold(0i32, |sum, set| {
+        sum.saturating_add(set.available_after_scale())
+    });
     let mut surplus = available - min_available;
     for index in &old {
         let count = sets.at(*index).replicas.min(surplus);
@@ -72,7 +82,10 @@ pub fn recreate(cache: &Cache, sets: &mut PlannedReplicaSets) {
     }
     let running = old.iter().any(|index| {
         let set = sets.at(*index);
-        let mut pods = set.object.iter().flat_map(|object| cache.owned_by::<Pod>(object.uid()));
+        let mut pods = set
+            .object
+            .iter()
+            .flat_map(|object| cache.owned_by::<Pod>(object.uid()));
         set.current_replicas() > 0 || pods.any(|pod| !is_terminal(pod))
     });
     if stopped || running {
@@ -82,7 +95,10 @@ pub fn recreate(cache: &Cache, sets: &mut PlannedReplicaSets) {
         sets.ensure_new(cache);
     }
     let desired = sets.desired_replicas();
-    if let Some(index) = sets.new_index().filter(|index| sets.at(*index).replicas != desired) {
+    if let Some(index) = sets
+        .new_index()
+        .filter(|index| sets.at(*index).replicas != desired)
+    {
         sets.scale(index, desired);
     }
 }

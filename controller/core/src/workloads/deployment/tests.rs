@@ -9,7 +9,10 @@ use crate::framework::controller::Controller;
 use crate::workloads::replica_set::ReplicaSetController;
 
 fn test_cluster(seed: u64) -> FakeCluster {
-    FakeCluster::new(seed, &[DeploymentController::NAME, ReplicaSetController::NAME])
+    FakeCluster::new(
+        seed,
+        &[DeploymentController::NAME, ReplicaSetController::NAME],
+    )
 }
 
 fn deployment(replicas: i64, image: &str, strategy: Value) -> Value {
@@ -46,7 +49,12 @@ fn set_image(cluster: &mut FakeCluster, image: &str) {
     });
 }
 
-fn run_rounds(cluster: &mut FakeCluster, rounds: usize, chance: u32, becomes_ready: impl Fn(&Value) -> bool) {
+fn run_rounds(
+    cluster: &mut FakeCluster,
+    rounds: usize,
+    chance: u32,
+    becomes_ready: impl Fn(&Value) -> bool,
+) {
     for _ in 0..rounds {
         cluster.settle();
         cluster.run_pods(chance, &becomes_ready);
@@ -67,27 +75,39 @@ fn condition(cluster: &FakeCluster, kind: &str) -> String {
     let status = status(cluster);
     let conditions = status["conditions"].as_array().unwrap();
     let condition = conditions.iter().find(|each| each["type"] == kind);
-    condition.map_or("absent".into(), |each| format!("{} {}", text(&each["status"]), text(&each["reason"])))
+    condition.map_or("absent".into(), |each| {
+        format!("{} {}", text(&each["status"]), text(&each["reason"]))
+    })
 }
 
 /// Invariant of a rollout with 10 replicas, surge 3 and 2 unavailable.
 fn within_bounds(cluster: &FakeCluster) {
     let sets = cluster.list("replicasets");
-    let planned: i64 = sets.iter().map(|set| set["spec"]["replicas"].as_i64().unwrap()).sum();
+    let planned: i64 = sets
+        .iter()
+        .map(|set| set["spec"]["replicas"].as_i64().unwrap())
+        .sum();
     assert!(planned <= 13, "{planned} pods planned: {:#?}", cluster.log);
     let serves = |pod: &&Value| {
         pod["status"]["conditions"][0]["status"] == "True"
             && !pod["metadata"]["deletionTimestamp"].is_string()
     };
     let available = cluster.list("pods").iter().filter(serves).count();
-    assert!(available >= 8, "{available} pods available: {:#?}", cluster.log);
+    assert!(
+        available >= 8,
+        "{available} pods available: {:#?}",
+        cluster.log
+    );
 }
 
 #[test]
 fn rolling_update_respects_surge_and_unavailable() {
     for seed in 0..12 {
         let mut cluster = test_cluster(seed);
-        cluster.put("deployments", deployment(10, "v1", rolling(json!("25%"), json!("25%"))));
+        cluster.put(
+            "deployments",
+            deployment(10, "v1", rolling(json!("25%"), json!("25%"))),
+        );
         run_rounds(&mut cluster, 12, 100, |_| true);
         assert_eq!(status(&cluster)["availableReplicas"], 10);
         cluster.invariant = Some(within_bounds);
@@ -95,7 +115,10 @@ fn rolling_update_respects_surge_and_unavailable() {
         run_rounds(&mut cluster, 120, 30, |_| true);
         assert!(cluster.list("pods").iter().all(|pod| image(pod) == "v2"));
         assert_eq!(status(&cluster)["updatedReplicas"], 10, "seed {seed}");
-        assert_eq!(condition(&cluster, "Progressing"), "True NewReplicaSetAvailable");
+        assert_eq!(
+            condition(&cluster, "Progressing"),
+            "True NewReplicaSetAvailable"
+        );
         assert_eq!(
             cluster.list("deployments")[0]["metadata"]["annotations"]["deployment.kubernetes.io/revision"],
             "2"
@@ -108,12 +131,22 @@ fn maximum_replicas_do_not_overflow() {
     let mut cluster = test_cluster(5);
     // Without the ReplicaSet controller: two billion pods would take too long.
     cluster.controllers = vec![DeploymentController::NAME];
-    cluster.put("deployments", deployment(i64::from(i32::MAX), "v1", rolling(json!("25%"), json!("25%"))));
+    cluster.put(
+        "deployments",
+        deployment(
+            i64::from(i32::MAX),
+            "v1",
+            rolling(json!("25%"), json!("25%")),
+        ),
+    );
     cluster.settle();
     set_image(&mut cluster, "v2");
     cluster.settle();
-    let sizes: Vec<i64> =
-        cluster.list("replicasets").iter().map(|set| set["spec"]["replicas"].as_i64().unwrap()).collect();
+    let sizes: Vec<i64> = cluster
+        .list("replicasets")
+        .iter()
+        .map(|set| set["spec"]["replicas"].as_i64().unwrap())
+        .collect();
     assert_eq!(sizes.iter().sum::<i64>(), i64::from(i32::MAX), "{sizes:?}");
     assert!(sizes.iter().all(|size| *size >= 0), "{sizes:?}");
 }
@@ -122,7 +155,10 @@ fn maximum_replicas_do_not_overflow() {
 fn bad_release_stalls_and_is_rolled_back() {
     for seed in 0..6 {
         let mut cluster = test_cluster(seed);
-        cluster.put("deployments", deployment(10, "v1", rolling(json!("25%"), json!("25%"))));
+        cluster.put(
+            "deployments",
+            deployment(10, "v1", rolling(json!("25%"), json!("25%"))),
+        );
         run_rounds(&mut cluster, 12, 100, |_| true);
         cluster.invariant = Some(within_bounds);
         set_image(&mut cluster, "bad");
@@ -130,8 +166,14 @@ fn bad_release_stalls_and_is_rolled_back() {
         assert_eq!(status(&cluster)["availableReplicas"], 8);
         cluster.advance(700);
         cluster.settle();
-        assert_eq!(condition(&cluster, "Progressing"), "False ProgressDeadlineExceeded");
-        assert_eq!(condition(&cluster, "Available"), "True MinimumReplicasAvailable");
+        assert_eq!(
+            condition(&cluster, "Progressing"),
+            "False ProgressDeadlineExceeded"
+        );
+        assert_eq!(
+            condition(&cluster, "Available"),
+            "True MinimumReplicasAvailable"
+        );
         set_image(&mut cluster, "v1");
         run_rounds(&mut cluster, 60, 50, |_| true);
         assert!(cluster.list("pods").iter().all(|pod| image(pod) == "v1"));
@@ -143,7 +185,10 @@ fn bad_release_stalls_and_is_rolled_back() {
             .unwrap();
         let annotations = &v1["metadata"]["annotations"];
         assert_eq!(annotations["deployment.kubernetes.io/revision"], "3");
-        assert_eq!(annotations["deployment.kubernetes.io/revision-history"], "1");
+        assert_eq!(
+            annotations["deployment.kubernetes.io/revision-history"],
+            "1"
+        );
         assert_eq!(annotations["note"], "kept");
     }
 }
@@ -151,21 +196,31 @@ fn bad_release_stalls_and_is_rolled_back() {
 #[test]
 fn scaling_during_a_rollout_is_proportional() {
     let mut cluster = test_cluster(1);
-    cluster.put("deployments", deployment(10, "v1", rolling(json!(3), json!(2))));
+    cluster.put(
+        "deployments",
+        deployment(10, "v1", rolling(json!(3), json!(2))),
+    );
     run_rounds(&mut cluster, 12, 100, |_| true);
     set_image(&mut cluster, "bad");
     run_rounds(&mut cluster, 20, 100, |pod| image(pod) != "bad");
     let sizes = |cluster: &FakeCluster| {
-        let mut sizes: Vec<i64> =
-            cluster.list("replicasets").iter().map(|set| set["spec"]["replicas"].as_i64().unwrap()).collect();
+        let mut sizes: Vec<i64> = cluster
+            .list("replicasets")
+            .iter()
+            .map(|set| set["spec"]["replicas"].as_i64().unwrap())
+            .collect();
         sizes.sort_unstable();
         sizes
     };
     assert_eq!(sizes(&cluster), [5, 8]);
-    change(&mut cluster, |deployment| deployment["spec"]["replicas"] = json!(20));
+    change(&mut cluster, |deployment| {
+        deployment["spec"]["replicas"] = json!(20)
+    });
     let plan = cluster.plan::<DeploymentController>(&Key::new("default", "web"));
-    let messages: Vec<String> =
-        plan.actions().filter_map(|action| Some(action.succeeded.as_ref()?.message.clone())).collect();
+    let messages: Vec<String> = plan
+        .actions()
+        .filter_map(|action| Some(action.succeeded.as_ref()?.message.clone()))
+        .collect();
     assert!(messages[0].contains("from 8 to 14"), "{messages:?}");
     assert!(messages[1].contains("from 5 to 9"), "{messages:?}");
 }
@@ -173,16 +228,29 @@ fn scaling_during_a_rollout_is_proportional() {
 #[test]
 fn each_scaling_step_has_an_event() {
     let mut cluster = test_cluster(3);
-    cluster.put("deployments", deployment(4, "v1", rolling(json!(1), json!(1))));
+    cluster.put(
+        "deployments",
+        deployment(4, "v1", rolling(json!(1), json!(1))),
+    );
     run_rounds(&mut cluster, 8, 100, |_| true);
     cluster.log.clear();
     set_image(&mut cluster, "v2");
     cluster.settle();
-    let messages: Vec<&str> =
-        cluster.log.iter().filter(|line| line.starts_with("ScalingReplicaSet")).map(String::as_str).collect();
+    let messages: Vec<&str> = cluster
+        .log
+        .iter()
+        .filter(|line| line.starts_with("ScalingReplicaSet"))
+        .map(String::as_str)
+        .collect();
     assert!(messages[0].ends_with("from 0 to 1"), "{messages:?}");
-    assert!(messages[1].contains("Scaled down") && messages[1].ends_with("from 4 to 3"), "{messages:?}");
-    assert!(messages[2].contains("Scaled up") && messages[2].ends_with("from 1 to 2"), "{messages:?}");
+    assert!(
+        messages[1].contains("Scaled down") && messages[1].ends_with("from 4 to 3"),
+        "{messages:?}"
+    );
+    assert!(
+        messages[2].contains("Scaled up") && messages[2].ends_with("from 1 to 2"),
+        "{messages:?}"
+    );
 }
 
 #[test]
@@ -194,7 +262,10 @@ fn recreate_starts_new_pods_after_old_ones_have_finished() {
     }
     for seed in 0..6 {
         let mut cluster = test_cluster(seed);
-        cluster.put("deployments", deployment(3, "v1", json!({"type": "Recreate"})));
+        cluster.put(
+            "deployments",
+            deployment(3, "v1", json!({"type": "Recreate"})),
+        );
         run_rounds(&mut cluster, 8, 100, |_| true);
         cluster.invariant = Some(only_one_version);
         set_image(&mut cluster, "v2");
@@ -206,20 +277,30 @@ fn recreate_starts_new_pods_after_old_ones_have_finished() {
 #[test]
 fn history_limit_and_pause() {
     let mut cluster = test_cluster(5);
-    cluster.put("deployments", deployment(2, "v0", rolling(json!(1), json!(0))));
+    cluster.put(
+        "deployments",
+        deployment(2, "v0", rolling(json!(1), json!(0))),
+    );
     for version in 1..6 {
         run_rounds(&mut cluster, 20, 100, |_| true);
         set_image(&mut cluster, &format!("v{version}"));
     }
     run_rounds(&mut cluster, 20, 100, |_| true);
     assert_eq!(cluster.list("replicasets").len(), 3);
-    change(&mut cluster, |deployment| deployment["spec"]["paused"] = json!(true));
+    change(&mut cluster, |deployment| {
+        deployment["spec"]["paused"] = json!(true)
+    });
     set_image(&mut cluster, "v9");
     run_rounds(&mut cluster, 10, 100, |_| true);
     // While paused, all ReplicaSets count as old: the oldest one beyond the limit is deleted.
     assert_eq!(cluster.list("replicasets").len(), 2);
-    assert_eq!(condition(&cluster, "Progressing"), "Unknown DeploymentPaused");
-    change(&mut cluster, |deployment| deployment["spec"]["paused"] = json!(false));
+    assert_eq!(
+        condition(&cluster, "Progressing"),
+        "Unknown DeploymentPaused"
+    );
+    change(&mut cluster, |deployment| {
+        deployment["spec"]["paused"] = json!(false)
+    });
     run_rounds(&mut cluster, 20, 100, |_| true);
     assert!(cluster.list("pods").iter().all(|pod| image(pod) == "v9"));
 }

@@ -6,7 +6,9 @@ use std::ops::RangeInclusive;
 use api::quantity::Quantity;
 use client_core::clock::ClockStep;
 use jiff::Timestamp;
-use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
+use k8s_openapi::api::autoscaling::v2::{
+    HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec,
+};
 
 use super::status::{ABLE_TO_SCALE, SCALING_LIMITED, StatusUpdate};
 use crate::framework::time::after;
@@ -32,19 +34,25 @@ pub struct History {
 
 /// Returns the rules for scaling up and down.
 fn rules(spec: &HorizontalPodAutoscalerSpec) -> [Option<&HPAScalingRules>; 2] {
-    spec.behavior.as_ref().map_or([None; 2], |each| [each.scale_up.as_ref(), each.scale_down.as_ref()])
+    spec.behavior.as_ref().map_or([None; 2], |each| {
+        [each.scale_up.as_ref(), each.scale_down.as_ref()]
+    })
 }
 
 /// Returns the ratios of usage to target that cause no scaling.
 pub fn tolerated_ratios(spec: &HorizontalPodAutoscalerSpec) -> RangeInclusive<f64> {
     let tolerances = rules(spec).map(|rules| rules?.tolerance.as_ref()?.0.parse::<Quantity>().ok());
-    let [up, down] = tolerances.map(|tolerance| tolerance.map_or(DEFAULT_TOLERANCE, |each| each.as_f64()));
+    let [up, down] =
+        tolerances.map(|tolerance| tolerance.map_or(DEFAULT_TOLERANCE, |each| each.as_f64()));
     1.0 - down..=1.0 + up
 }
 
 /// Returns the values of the last `seconds`.
 fn recent(values: &[(Timestamp, i32)], seconds: i32, now: Timestamp) -> impl Iterator<Item = i32> {
-    values.iter().filter(move |(at, _)| now < after(*at, seconds.into())).map(|(_, value)| *value)
+    values
+        .iter()
+        .filter(move |(at, _)| now < after(*at, seconds.into()))
+        .map(|(_, value)| *value)
 }
 
 // === impl History ===
@@ -53,13 +61,19 @@ impl History {
     /// Forgets the decisions of an earlier autoscaler with the same name.
     pub fn reset_unless_of(&mut self, uid: &str) {
         if self.uid != uid {
-            *self = History { uid: uid.to_owned(), ..History::default() };
+            *self = History {
+                uid: uid.to_owned(),
+                ..History::default()
+            };
         }
     }
 
     /// Keeps the age of all decisions after a step of the clock.
     pub fn shift(&mut self, step: ClockStep) {
-        self.recommendations.iter_mut().chain(&mut self.changes).for_each(|(time, _)| step.shift(time));
+        self.recommendations
+            .iter_mut()
+            .chain(&mut self.changes)
+            .for_each(|(time, _)| step.shift(time));
     }
 
     /// Records the current replicas. A write that had no effect does not count for rate limits.
@@ -74,7 +88,8 @@ impl History {
 
     /// Records a planned change of the replicas.
     pub fn record_scaling(&mut self, from: i32, to: i32, now: Timestamp) {
-        self.changes.retain(|(at, _)| now < after(*at, MAX_PERIOD_SECONDS.into()));
+        self.changes
+            .retain(|(at, _)| now < after(*at, MAX_PERIOD_SECONDS.into()));
         self.changes.push((now, to.saturating_sub(from)));
         self.unconfirmed_from = Some(from);
     }
@@ -107,17 +122,27 @@ impl History {
         let highest = up.map_or(current.saturating_mul(2).max(4), |up| {
             current.saturating_add(self.allowed_change(up, 1, current, now))
         });
-        let lowest = down.map_or(0, |down| current - self.allowed_change(down, -1, current, now));
+        let lowest = down.map_or(0, |down| {
+            current - self.allowed_change(down, -1, current, now)
+        });
         let min = spec.min_replicas.unwrap_or(1);
         let max = spec.max_replicas;
         let (desired, reason, problem) = match stabilized {
-            count if count > highest && highest < max => {
-                (highest, "ScaleUpLimit", "increasing faster than the maximum scale rate")
-            }
-            count if count > max => (max, "TooManyReplicas", "more than the maximum replica count"),
-            count if count < lowest && lowest > min => {
-                (lowest, "ScaleDownLimit", "decreasing faster than the maximum scale rate")
-            }
+            count if count > highest && highest < max => (
+                highest,
+                "ScaleUpLimit",
+                "increasing faster than the maximum scale rate",
+            ),
+            count if count > max => (
+                max,
+                "TooManyReplicas",
+                "more than the maximum replica count",
+            ),
+            count if count < lowest && lowest > min => (
+                lowest,
+                "ScaleDownLimit",
+                "decreasing faster than the maximum scale rate",
+            ),
             count if count < min => (min, "TooFewReplicas", "less than the minimum replica count"),
             count => {
                 let message = "the desired count is within the acceptable range";
@@ -125,7 +150,12 @@ impl History {
                 return count;
             }
         };
-        status.set(SCALING_LIMITED, true, reason, &format!("the desired replica count is {problem}"));
+        status.set(
+            SCALING_LIMITED,
+            true,
+            reason,
+            &format!("the desired replica count is {problem}"),
+        );
         desired
     }
 
@@ -142,19 +172,34 @@ impl History {
         let down = down.unwrap_or(DEFAULT_DOWN_WINDOW_SECONDS);
         let lowest = recent(&self.recommendations, up, now).fold(proposed, i32::min);
         let highest = recent(&self.recommendations, down, now).fold(proposed, i32::max);
-        self.recommendations.retain(|(at, _)| now < after(*at, up.max(down).into()));
+        self.recommendations
+            .retain(|(at, _)| now < after(*at, up.max(down).into()));
         self.recommendations.push((now, proposed));
-        if spec.behavior.is_some() { current.clamp(lowest, highest) } else { highest }
+        if spec.behavior.is_some() {
+            current.clamp(lowest, highest)
+        } else {
+            highest
+        }
     }
 
     /// Returns how many replicas the policies allow to add (`direction` 1) or to remove (-1).
-    fn allowed_change(&self, rules: &HPAScalingRules, direction: i64, current: i32, now: Timestamp) -> i32 {
+    fn allowed_change(
+        &self,
+        rules: &HPAScalingRules,
+        direction: i64,
+        current: i32,
+        now: Timestamp,
+    ) -> i32 {
         let allowed = |policy: &HPAScalingPolicy| {
-            let changed: i64 = recent(&self.changes, policy.period_seconds, now).map(i64::from).sum();
+            let changed: i64 = recent(&self.changes, policy.period_seconds, now)
+                .map(i64::from)
+                .sum();
             let per_period = match policy.type_.as_str() {
                 // Rounded up, and relative to the replicas at the start of the period.
                 "Percent" => {
-                    (i64::from(current) - changed).saturating_mul(policy.value.into()).saturating_add(99)
+                    (i64::from(current) - changed)
+                        .saturating_mul(policy.value.into())
+                        .saturating_add(99)
                         / 100
                 }
                 _ => policy.value.into(),

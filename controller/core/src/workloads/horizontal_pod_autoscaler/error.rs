@@ -27,7 +27,11 @@ pub enum MetricError {
     #[error("missing pod-level request for {resource} in Pod {pod}")]
     NoPodRequest { resource: String, pod: String },
     #[error("missing request for {resource} in container {container} of Pod {pod}")]
-    NoContainerRequest { resource: String, container: String, pod: String },
+    NoContainerRequest {
+        resource: String,
+        container: String,
+        pod: String,
+    },
     #[error("container {container} not found in Pod {pod}")]
     NoContainer { container: String, pod: String },
 }

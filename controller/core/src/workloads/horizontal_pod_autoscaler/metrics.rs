@@ -62,7 +62,10 @@ pub fn resource_of<'r>(
     let kind = &reference.kind;
     resources
         .of_group_kind(api_version, kind)
-        .ok_or_else(|| MetricError::UnknownKind { kind: kind.clone(), api_version: api_version.into() })
+        .ok_or_else(|| MetricError::UnknownKind {
+            kind: kind.clone(),
+            api_version: api_version.into(),
+        })
 }
 
 // === impl Metric ===
@@ -71,19 +74,33 @@ impl<'a> Metric<'a> {
     /// Returns the metric; `None` if the source of its type is missing.
     pub fn of(spec: &'a MetricSpec) -> Option<Metric<'a>> {
         let (source, target) = match spec.type_.as_str() {
-            "Resource" => spec.resource.as_ref().map(|it| (Source::Resource(&it.name, None), &it.target)),
+            "Resource" => spec
+                .resource
+                .as_ref()
+                .map(|it| (Source::Resource(&it.name, None), &it.target)),
             "ContainerResource" => spec
                 .container_resource
                 .as_ref()
                 .map(|it| (Source::Resource(&it.name, Some(&it.container)), &it.target)),
-            "Pods" => spec.pods.as_ref().map(|it| (Source::Pods(&it.metric), &it.target)),
-            "Object" => {
-                spec.object.as_ref().map(|it| (Source::Object(&it.metric, &it.described_object), &it.target))
-            }
-            "External" => spec.external.as_ref().map(|it| (Source::External(&it.metric), &it.target)),
+            "Pods" => spec
+                .pods
+                .as_ref()
+                .map(|it| (Source::Pods(&it.metric), &it.target)),
+            "Object" => spec
+                .object
+                .as_ref()
+                .map(|it| (Source::Object(&it.metric, &it.described_object), &it.target)),
+            "External" => spec
+                .external
+                .as_ref()
+                .map(|it| (Source::External(&it.metric), &it.target)),
             _ => None,
         }?;
-        Some(Metric { type_name: &spec.type_, source, target })
+        Some(Metric {
+            type_name: &spec.type_,
+            source,
+            target,
+        })
     }
 
     /// Returns the reason of events and conditions if the metric is missing.
@@ -107,43 +124,72 @@ impl<'a> Metric<'a> {
         let pods = format!("labelSelector={}", url_encoding::encode(pod_selector));
         let (group, rest) = match self.source {
             Source::Resource(..) => (RESOURCE_GROUP, format!("pods?{pods}")),
-            Source::Pods(metric) => {
-                (CUSTOM_GROUP, format!("pods/*/{}&{pods}", name_and_query(metric, "metricLabelSelector")?))
-            }
+            Source::Pods(metric) => (
+                CUSTOM_GROUP,
+                format!(
+                    "pods/*/{}&{pods}",
+                    name_and_query(metric, "metricLabelSelector")?
+                ),
+            ),
             Source::Object(metric, object) => {
                 let resource = resource_of(object, resources)?;
                 let object = match (&*resource.group, &*resource.plural) {
                     // Always the autoscaler's own namespace.
                     _ if resource.is::<Namespace>() => "metrics".to_owned(),
                     ("", plural) => format!("{plural}/{}", url_encoding::encode(&object.name)),
-                    (group, plural) => format!("{plural}.{group}/{}", url_encoding::encode(&object.name)),
+                    (group, plural) => {
+                        format!("{plural}.{group}/{}", url_encoding::encode(&object.name))
+                    }
                 };
-                (CUSTOM_GROUP, format!("{object}/{}", name_and_query(metric, "metricLabelSelector")?))
+                (
+                    CUSTOM_GROUP,
+                    format!(
+                        "{object}/{}",
+                        name_and_query(metric, "metricLabelSelector")?
+                    ),
+                )
             }
             Source::External(metric) => (EXTERNAL_GROUP, name_and_query(metric, "labelSelector")?),
         };
         match resources.preferred_versions.get(group) {
-            Some(version) => Ok(format!("/apis/{group}/{version}/namespaces/{namespace}/{rest}")),
+            Some(version) => Ok(format!(
+                "/apis/{group}/{version}/namespaces/{namespace}/{rest}"
+            )),
             None => Err(MetricError::NoApiService(group)),
         }
     }
 
     /// Computes the replicas from the response for [`Self::path`].
-    pub fn propose(&self, response: &Value, calculator: &ReplicaCalculator) -> Result<Proposal, MetricError> {
-        let items = response["items"].as_array().filter(|items| !items.is_empty());
+    pub fn propose(
+        &self,
+        response: &Value,
+        calculator: &ReplicaCalculator,
+    ) -> Result<Proposal, MetricError> {
+        let items = response["items"]
+            .as_array()
+            .filter(|items| !items.is_empty());
         let items = items.ok_or(MetricError::NoMetrics)?;
         let (replicas, current) = match self.source {
             Source::Resource(resource, container) => {
-                let samples = items.iter().filter_map(|item| resource_sample(item, resource, container));
+                let samples = items
+                    .iter()
+                    .filter_map(|item| resource_sample(item, resource, container));
                 self.per_pod(&samples.collect(), calculator)?
             }
-            Source::Pods(_) => self.per_pod(&items.iter().filter_map(custom_sample).collect(), calculator)?,
+            Source::Pods(_) => self.per_pod(
+                &items.iter().filter_map(custom_sample).collect(),
+                calculator,
+            )?,
             Source::Object(..) | Source::External(_) => {
                 let total = sum(items.iter().map(|item| &item["value"]));
                 self.for_workload(total.ok_or(MetricError::InvalidValue)?, calculator)?
             }
         };
-        Ok(Proposal { replicas, description: self.to_string(), status: self.status(current) })
+        Ok(Proposal {
+            replicas,
+            description: self.to_string(),
+            status: self.status(current),
+        })
     }
 
     fn per_pod(
@@ -152,16 +198,22 @@ impl<'a> Metric<'a> {
         calculator: &ReplicaCalculator,
     ) -> Result<(i32, MetricValueStatus), MetricError> {
         let target = match (self.source, self.utilization_target()) {
-            (Source::Resource(resource, container), Some(percent)) => {
-                PodTarget::Utilization { percent, resource, container }
-            }
+            (Source::Resource(resource, container), Some(percent)) => PodTarget::Utilization {
+                percent,
+                resource,
+                container,
+            },
             _ => PodTarget::Average(target_value(self.target.average_value.as_ref())?),
         };
         let (replicas, totals) = calculator.for_pod_samples(samples, target)?;
         let average_value = Some(self.quantity(totals.average()));
         Ok((
             replicas,
-            MetricValueStatus { average_value, average_utilization: totals.utilization(), value: None },
+            MetricValueStatus {
+                average_value,
+                average_utilization: totals.utilization(),
+                value: None,
+            },
         ))
     }
 
@@ -182,41 +234,69 @@ impl<'a> Metric<'a> {
             return Ok((replicas, current));
         }
         current.value = Some(self.quantity(value));
-        Ok((calculator.for_value(value, target_value(self.target.value.as_ref())?)?, current))
+        Ok((
+            calculator.for_value(value, target_value(self.target.value.as_ref())?)?,
+            current,
+        ))
     }
 
     fn utilization_target(&self) -> Option<i32> {
-        self.target.average_utilization.filter(|_| self.target.average_value.is_none())
+        self.target
+            .average_utilization
+            .filter(|_| self.target.average_value.is_none())
     }
 
     fn quantity(&self, milli: i64) -> ApiQuantity {
         let is_memory = matches!(self.source, Source::Resource("memory", _));
-        let format = if is_memory { QuantityFormat::BinarySi } else { QuantityFormat::DecimalSi };
+        let format = if is_memory {
+            QuantityFormat::BinarySi
+        } else {
+            QuantityFormat::DecimalSi
+        };
         ApiQuantity(Quantity::from_milli(milli, format).to_string())
     }
 
     fn status(&self, current: MetricValueStatus) -> MetricStatus {
-        let mut status = MetricStatus { type_: self.type_name.to_owned(), ..MetricStatus::default() };
+        let mut status = MetricStatus {
+            type_: self.type_name.to_owned(),
+            ..MetricStatus::default()
+        };
         match self.source {
             Source::Resource(name, None) => {
-                status.resource = Some(v2::ResourceMetricStatus { name: name.into(), current })
+                status.resource = Some(v2::ResourceMetricStatus {
+                    name: name.into(),
+                    current,
+                })
             }
             Source::Resource(name, Some(container)) => {
                 let name = name.into();
                 let container = container.into();
-                status.container_resource =
-                    Some(v2::ContainerResourceMetricStatus { name, container, current });
+                status.container_resource = Some(v2::ContainerResourceMetricStatus {
+                    name,
+                    container,
+                    current,
+                });
             }
             Source::Pods(metric) => {
-                status.pods = Some(v2::PodsMetricStatus { metric: metric.clone(), current })
+                status.pods = Some(v2::PodsMetricStatus {
+                    metric: metric.clone(),
+                    current,
+                })
             }
             Source::Object(metric, object) => {
                 let metric = metric.clone();
                 let described_object = object.clone();
-                status.object = Some(v2::ObjectMetricStatus { metric, described_object, current });
+                status.object = Some(v2::ObjectMetricStatus {
+                    metric,
+                    described_object,
+                    current,
+                });
             }
             Source::External(metric) => {
-                status.external = Some(v2::ExternalMetricStatus { metric: metric.clone(), current })
+                status.external = Some(v2::ExternalMetricStatus {
+                    metric: metric.clone(),
+                    current,
+                })
             }
         }
         status
@@ -226,9 +306,15 @@ impl<'a> Metric<'a> {
 impl fmt::Display for Metric<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.source {
-            Source::Resource(name, _) if self.utilization_target().is_none() => write!(f, "{name} resource"),
+            Source::Resource(name, _) if self.utilization_target().is_none() => {
+                write!(f, "{name} resource")
+            }
             Source::Resource(name, container) => {
-                let scope = if container.is_some() { "container resource" } else { "resource" };
+                let scope = if container.is_some() {
+                    "container resource"
+                } else {
+                    "resource"
+                };
                 write!(f, "{name} {scope} utilization (percentage of request)")
             }
             Source::Pods(metric) => write!(f, "pods metric {}", metric.name),
@@ -256,12 +342,18 @@ fn milli(quantity: &str) -> Option<i64> {
 }
 
 fn target_value(target: Option<&ApiQuantity>) -> Result<i64, MetricError> {
-    target.and_then(|target| milli(&target.0)).filter(|value| *value > 0).ok_or(MetricError::InvalidTarget)
+    target
+        .and_then(|target| milli(&target.0))
+        .filter(|value| *value > 0)
+        .ok_or(MetricError::InvalidTarget)
 }
 
 /// Adds quantities; `None` if there are none, or one is invalid.
 fn sum<'v>(quantities: impl Iterator<Item = &'v Value>) -> Option<i64> {
-    let values = quantities.map(|each| each.as_str().map_or_else(|| milli(&each.to_string()), milli));
+    let values = quantities.map(|each| {
+        each.as_str()
+            .map_or_else(|| milli(&each.to_string()), milli)
+    });
     values.reduce(|total, value| Some(total?.saturating_add(value?)))?
 }
 
@@ -277,11 +369,20 @@ fn resource_sample<'v>(
     let end: Timestamp = item["timestamp"].as_str()?.parse().ok()?;
     let window = formats::units::parse_signed_duration(item["window"].as_str()?)?;
     let cpu_since = end.checked_sub(window).ok().filter(|_| resource == "cpu");
-    Some((item["metadata"]["name"].as_str()?, Sample { value, cpu_since }))
+    Some((
+        item["metadata"]["name"].as_str()?,
+        Sample { value, cpu_since },
+    ))
 }
 
 /// Returns pod name and sample of a `MetricValue`.
 fn custom_sample(item: &Value) -> Option<(&str, Sample)> {
     let value = sum(std::iter::once(&item["value"]))?;
-    Some((item["describedObject"]["name"].as_str()?, Sample { value, cpu_since: None }))
+    Some((
+        item["describedObject"]["name"].as_str()?,
+        Sample {
+            value,
+            cpu_since: None,
+        },
+    ))
 }

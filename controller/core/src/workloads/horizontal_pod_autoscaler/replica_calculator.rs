@@ -49,7 +49,11 @@ pub enum PodTarget<'a> {
     /// Average of the values.
     Average(i64),
     /// Percentage of what the pods, or one container of each, request.
-    Utilization { percent: i32, resource: &'a str, container: Option<&'a str> },
+    Utilization {
+        percent: i32,
+        resource: &'a str,
+        container: Option<&'a str>,
+    },
 }
 
 /// Sums over some pods.
@@ -95,7 +99,8 @@ impl PodTarget<'_> {
         Ok(match self {
             PodTarget::Average(target) => totals.average() as f64 / target as f64,
             PodTarget::Utilization { percent, .. } => {
-                f64::from(totals.utilization().ok_or(MetricError::ZeroRequests)?) / f64::from(percent)
+                f64::from(totals.utilization().ok_or(MetricError::ZeroRequests)?)
+                    / f64::from(percent)
             }
         })
     }
@@ -112,7 +117,14 @@ impl PodTarget<'_> {
 
     /// Returns the request that the usage of a pod is compared with.
     fn request(self, pod: &Pod) -> Result<i64, MetricError> {
-        let PodTarget::Utilization { resource, container, .. } = self else { return Ok(0) };
+        let PodTarget::Utilization {
+            resource,
+            container,
+            ..
+        } = self
+        else {
+            return Ok(0);
+        };
         request_of(pod, resource, container)
     }
 }
@@ -122,16 +134,30 @@ pub fn request_of(pod: &Pod, resource: &str, container: Option<&str>) -> Result<
     let requests = pod_resources(pod, ResourceKind::Requests);
     let pod_name = pod.name();
     if container.is_none() && !requests.pod_level.is_empty() {
-        let request = requests.desired().get(resource).map(|amount| amount.milli_value());
-        return request
-            .ok_or_else(|| MetricError::NoPodRequest { resource: resource.into(), pod: pod_name.into() });
+        let request = requests
+            .desired()
+            .get(resource)
+            .map(|amount| amount.milli_value());
+        return request.ok_or_else(|| MetricError::NoPodRequest {
+            resource: resource.into(),
+            pod: pod_name.into(),
+        });
     }
     let running = pod.spec.iter().flat_map(|spec| {
-        spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(|each| is_sidecar(each)))
+        spec.containers.iter().chain(
+            spec.init_containers
+                .iter()
+                .flatten()
+                .filter(|each| is_sidecar(each)),
+        )
     });
     let mut total = None;
     for each in running.filter(|each| container.is_none_or(|name| each.name == name)) {
-        let requests = amounts(each.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
+        let requests = amounts(
+            each.resources
+                .as_ref()
+                .and_then(|resources| resources.requests.as_ref()),
+        );
         let Some(request) = requests.get(resource) else {
             return Err(MetricError::NoContainerRequest {
                 resource: resource.into(),
@@ -160,16 +186,28 @@ impl ReplicaCalculator<'_> {
             return Err(MetricError::NoPods);
         }
         let [mut measured, mut unready, mut missing] = [Totals::default(); 3];
-        for &pod in self.pods.iter().filter(|pod| !pod.is_terminating() && pod::phase(pod) != "Failed") {
+        for &pod in self
+            .pods
+            .iter()
+            .filter(|pod| !pod.is_terminating() && pod::phase(pod) != "Failed")
+        {
             let (totals, usage) = match samples.get(pod.name()) {
                 _ if pod::phase(pod) == "Pending" => (&mut unready, 0),
                 None => (&mut missing, 0),
-                Some(sample) if sample.cpu_since.is_some_and(|since| self.was_starting(pod, since)) => {
+                Some(sample)
+                    if sample
+                        .cpu_since
+                        .is_some_and(|since| self.was_starting(pod, since)) =>
+                {
                     (&mut unready, 0)
                 }
                 Some(sample) => (&mut measured, sample.value),
             };
-            *totals = totals.plus(Totals { pods: 1, usage, requests: target.request(pod)? });
+            *totals = totals.plus(Totals {
+                pods: 1,
+                usage,
+                requests: target.request(pod)?,
+            });
         }
         if measured.pods == 0 {
             return Err(MetricError::NoPodMetrics);
@@ -178,30 +216,50 @@ impl ReplicaCalculator<'_> {
         let direction = target.ratio(measured)?.total_cmp(&1.0);
         let assumed = match direction.is_gt() {
             true => measured.plus(unready).plus(missing),
-            false => measured.plus(Totals { usage: target.full_usage(missing), ..missing }),
+            false => measured.plus(Totals {
+                usage: target.full_usage(missing),
+                ..missing
+            }),
         };
         let ratio = target.ratio(assumed)?;
         let replicas = round_up(ratio * f64::from(assumed.pods));
         let is_reversed = assumed.pods > measured.pods
             && (ratio.total_cmp(&1.0) != direction || replicas.cmp(&self.replicas) != direction);
-        Ok((if is_reversed || self.tolerated.contains(&ratio) { self.replicas } else { replicas }, measured))
+        Ok((
+            if is_reversed || self.tolerated.contains(&ratio) {
+                self.replicas
+            } else {
+                replicas
+            },
+            measured,
+        ))
     }
 
     /// Whether the CPU usage that was measured from `since` on includes the start of the pod.
     fn was_starting(&self, pod: &Pod, since: Timestamp) -> bool {
-        let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-        let (Some(started), Some(ready)) = (started, pod.condition("Ready")) else { return true };
+        let started = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.start_time.as_ref());
+        let (Some(started), Some(ready)) = (started, pod.condition("Ready")) else {
+            return true;
+        };
         let changed = ready.transition_time().unwrap_or(Timestamp::MIN);
         match self.now < after(started.0, CPU_INITIALIZATION_SECONDS) {
             true => ready.status == "False" || since < changed,
-            false => ready.status == "False" && changed < after(started.0, INITIAL_READINESS_SECONDS),
+            false => {
+                ready.status == "False" && changed < after(started.0, INITIAL_READINESS_SECONDS)
+            }
         }
     }
 
     /// Returns the replicas at which a value of the whole workload reaches `target`.
     pub fn for_value(&self, value: i64, target: i64) -> Result<i32, MetricError> {
         let ratio = value as f64 / target as f64;
-        let ready = self.pods.iter().filter(|pod| pod::phase(pod) == "Running" && pod::is_ready(pod));
+        let ready = self
+            .pods
+            .iter()
+            .filter(|pod| pod::phase(pod) == "Running" && pod::is_ready(pod));
         match self.replicas {
             0 => Ok(round_up(ratio)),
             replicas if self.tolerated.contains(&ratio) => Ok(replicas),

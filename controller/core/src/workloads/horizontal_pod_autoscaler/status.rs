@@ -36,9 +36,16 @@ impl<'a> StatusUpdate<'a> {
     pub fn new(autoscaler: &'a HorizontalPodAutoscaler, now: Timestamp) -> Self {
         let metadata = &autoscaler.metadata;
         let written = autoscaler.status.clone().unwrap_or_default();
-        let next =
-            HorizontalPodAutoscalerStatus { observed_generation: metadata.generation, ..written.clone() };
-        StatusUpdate { next, written, metadata, now }
+        let next = HorizontalPodAutoscalerStatus {
+            observed_generation: metadata.generation,
+            ..written.clone()
+        };
+        StatusUpdate {
+            next,
+            written,
+            metadata,
+            now,
+        }
     }
 
     /// Whether a condition is true.
@@ -66,7 +73,9 @@ impl<'a> StatusUpdate<'a> {
 
     /// Adds a write of the changes so far, which runs only if the previous steps of the plan succeed.
     pub fn write(&mut self, plan: &mut Plan) {
-        let Some(mut body) = diff_field("status", &self.written, &self.next) else { return };
+        let Some(mut body) = diff_field("status", &self.written, &self.next) else {
+            return;
+        };
         // The field is required, also if it is zero.
         body["status"]["desiredReplicas"] = self.next.desired_replicas.into();
         // No resourceVersion: nobody else writes the status, and a plan can write it more than once.

@@ -46,18 +46,29 @@ impl Backoff {
         let mut failures: BTreeMap<String, Timestamp> =
             self.failures.drain(..).rev().take(DELAYS.len()).collect();
         // Surplus pods, which the controller has deleted, have neither failed nor succeeded.
-        for pod in progress.pods.iter().filter(|pod| progress.needs_counting(pod) || !pod.is_terminating()) {
+        for pod in progress
+            .pods
+            .iter()
+            .filter(|pod| progress.needs_counting(pod) || !pod.is_terminating())
+        {
             if phase(pod) == "Succeeded" {
                 self.last_success = self.last_success.max(Some(finish_time(pod)));
             } else if progress.has_failed(pod) {
                 let name = pod.name();
-                failures
-                    .insert(name.to_owned(), known.get(name).copied().unwrap_or_else(|| finish_time(pod)));
+                failures.insert(
+                    name.to_owned(),
+                    known.get(name).copied().unwrap_or_else(|| finish_time(pod)),
+                );
             }
         }
         // A clock that is ahead must not extend the delay.
-        failures.values_mut().for_each(|time| *time = now.min(*time));
-        self.failures = failures.into_iter().filter(|(_, time)| Some(*time) > self.last_success).collect();
+        failures
+            .values_mut()
+            .for_each(|time| *time = now.min(*time));
+        self.failures = failures
+            .into_iter()
+            .filter(|(_, time)| Some(*time) > self.last_success)
+            .collect();
         self.failures.sort_by_key(|(_, time)| *time);
     }
 
@@ -73,8 +84,16 @@ impl Backoff {
 impl IndexFailures {
     /// Returns the failures of a pod's index before this pod.
     pub fn before(pod: &Pod) -> Self {
-        let number = |key| pod.annotation(key).and_then(|text| text.parse::<i32>().ok()).unwrap_or(0).max(0);
-        Self { counted: number(FAILURE_COUNT), ignored: number(IGNORED_FAILURE_COUNT) }
+        let number = |key| {
+            pod.annotation(key)
+                .and_then(|text| text.parse::<i32>().ok())
+                .unwrap_or(0)
+                .max(0)
+        };
+        Self {
+            counted: number(FAILURE_COUNT),
+            ignored: number(IGNORED_FAILURE_COUNT),
+        }
     }
 
     /// Returns the number of all failures.
@@ -89,18 +108,38 @@ pub fn index_backoff_end(pod: &Pod) -> Timestamp {
 }
 
 fn delay(earlier_failures: i32) -> i64 {
-    DELAYS[usize::try_from(earlier_failures).unwrap_or(0).min(DELAYS.len() - 1)]
+    DELAYS[usize::try_from(earlier_failures)
+        .unwrap_or(0)
+        .min(DELAYS.len() - 1)]
 }
 
 /// Returns when a pod has finished, or the best estimate if its containers do not tell.
 pub fn finish_time(pod: &Pod) -> Timestamp {
     let ends: Option<Vec<Timestamp>> = container_statuses(pod)
-        .map(|container| Some(container.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref()?.0))
+        .map(|container| {
+            Some(
+                container
+                    .state
+                    .as_ref()?
+                    .terminated
+                    .as_ref()?
+                    .finished_at
+                    .as_ref()?
+                    .0,
+            )
+        })
         .collect();
-    let unready = pod.condition("Ready").filter(|ready| ready.status == "False");
+    let unready = pod
+        .condition("Ready")
+        .filter(|ready| ready.status == "False");
     let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
     ends.and_then(|ends| ends.into_iter().max())
         .or_else(|| unready?.transition_time())
-        .or_else(|| Some(after(pod.metadata.deletion_timestamp.as_ref()?.0, grace.saturating_neg())))
+        .or_else(|| {
+            Some(after(
+                pod.metadata.deletion_timestamp.as_ref()?.0,
+                grace.saturating_neg(),
+            ))
+        })
         .unwrap_or_else(|| pod.creation_timestamp())
 }

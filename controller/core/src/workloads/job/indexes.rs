@@ -31,7 +31,12 @@ impl Indexes {
 
     /// Returns the set with further indexes.
     pub fn with(&self, indexes: impl Iterator<Item = i32>) -> Self {
-        Self::of_intervals(self.0.iter().cloned().chain(indexes.map(|index| index..index + 1)))
+        Self::of_intervals(
+            self.0
+                .iter()
+                .cloned()
+                .chain(indexes.map(|index| index..index + 1)),
+        )
     }
 
     /// Returns the indexes that are in either set.
@@ -41,7 +46,10 @@ impl Indexes {
 
     /// Returns the number of indexes.
     pub fn count(&self) -> i32 {
-        self.0.iter().map(|interval| interval.end - interval.start).sum()
+        self.0
+            .iter()
+            .map(|interval| interval.end - interval.start)
+            .sum()
     }
 
     /// Returns the number of indexes that are in both sets.
@@ -52,13 +60,21 @@ impl Indexes {
     /// Returns whether the index is in the set.
     pub fn contains(&self, index: i32) -> bool {
         let position = self.0.partition_point(|interval| interval.end <= index);
-        self.0.get(position).is_some_and(|interval| interval.contains(&index))
+        self.0
+            .get(position)
+            .is_some_and(|interval| interval.contains(&index))
     }
 
     /// Returns the indexes below `completions` that are not in the set, in ascending order.
     pub fn missing(&self, completions: i32) -> impl Iterator<Item = i32> {
-        let starts = [0].into_iter().chain(self.0.iter().map(|interval| interval.end));
-        let ends = self.0.iter().map(|interval| interval.start).chain([completions]);
+        let starts = [0]
+            .into_iter()
+            .chain(self.0.iter().map(|interval| interval.end));
+        let ends = self
+            .0
+            .iter()
+            .map(|interval| interval.start)
+            .chain([completions]);
         starts.zip(ends).flat_map(|(start, end)| start..end)
     }
 }

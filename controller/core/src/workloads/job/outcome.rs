@@ -32,8 +32,9 @@ pub fn decide(
     plan: &mut Plan,
 ) -> Option<Outcome> {
     let job = progress.job;
-    if let Some(stored) =
-        job.true_condition(SUCCESS_CRITERIA_MET).or_else(|| job.true_condition(FAILURE_TARGET))
+    if let Some(stored) = job
+        .true_condition(SUCCESS_CRITERIA_MET)
+        .or_else(|| job.true_condition(FAILURE_TARGET))
     {
         return Some(Outcome {
             is_success: stored.type_ == SUCCESS_CRITERIA_MET,
@@ -41,17 +42,27 @@ pub fn decide(
             message: stored.message.clone().unwrap_or_default(),
         });
     }
-    let deadline = start.zip(progress.spec.active_deadline_seconds).filter(|_| !progress.is_suspended());
+    let deadline = start
+        .zip(progress.spec.active_deadline_seconds)
+        .filter(|_| !progress.is_suspended());
     let is_late = deadline.is_some_and(|(start, seconds)| plan.is_due(after(start, seconds), now));
     let failure = failure(progress, is_late);
     let is_success = failure.is_none();
     let (reason, message) = failure.or_else(|| success(progress))?;
-    Some(Outcome { is_success, reason: reason.to_owned(), message })
+    Some(Outcome {
+        is_success,
+        reason: reason.to_owned(),
+        message,
+    })
 }
 
 fn failure(progress: &Progress, is_late: bool) -> Option<(&'static str, String)> {
     let spec = progress.spec;
-    for pod in progress.pods.iter().filter(|pod| progress.has_failed(pod) && progress.needs_counting(pod)) {
+    for pod in progress
+        .pods
+        .iter()
+        .filter(|pod| progress.has_failed(pod) && progress.needs_counting(pod))
+    {
         if let FailureAction::FailJob(message) = progress.failure_action(pod) {
             return Some(("PodFailurePolicy", message));
         }
@@ -59,11 +70,23 @@ fn failure(progress: &Progress, is_late: bool) -> Option<(&'static str, String)>
     let limit = spec.backoff_limit.unwrap_or(6);
     let failed_indexes = progress.failed_indexes.count();
     let (reason, message) = if progress.failed > limit || restarts(progress) >= limit.max(1) {
-        ("BackoffLimitExceeded", "Job has reached the specified backoff limit")
+        (
+            "BackoffLimitExceeded",
+            "Job has reached the specified backoff limit",
+        )
     } else if is_late {
-        ("DeadlineExceeded", "Job was active longer than specified deadline")
-    } else if spec.max_failed_indexes.is_some_and(|max| failed_indexes > max) {
-        ("MaxFailedIndexesExceeded", "Job has exceeded the specified maximal number of failed indexes")
+        (
+            "DeadlineExceeded",
+            "Job was active longer than specified deadline",
+        )
+    } else if spec
+        .max_failed_indexes
+        .is_some_and(|max| failed_indexes > max)
+    {
+        (
+            "MaxFailedIndexesExceeded",
+            "Job has exceeded the specified maximal number of failed indexes",
+        )
     } else if failed_indexes > 0 && failed_indexes >= spec.completions? - progress.succeeded {
         ("FailedIndexes", "Job has failed indexes")
     } else {
@@ -74,11 +97,19 @@ fn failure(progress: &Progress, is_late: bool) -> Option<(&'static str, String)>
 
 /// Returns the container restarts that count towards the backoff limit.
 fn restarts(progress: &Progress) -> i32 {
-    let policy = progress.spec.template.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
+    let policy = progress
+        .spec
+        .template
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.restart_policy.as_deref());
     if policy != Some("OnFailure") {
         return 0;
     }
-    let running = progress.pods.iter().filter(|pod| matches!(phase(pod), "Pending" | "Running"));
+    let running = progress
+        .pods
+        .iter()
+        .filter(|pod| matches!(phase(pod), "Pending" | "Running"));
     running
         .flat_map(|pod| container_statuses(pod))
         .map(|container| container.restart_count)
@@ -89,18 +120,32 @@ fn success(progress: &Progress) -> Option<(&'static str, String)> {
     let completions = progress.spec.completions.unwrap_or(1);
     let succeeded = &progress.succeeded_indexes;
     // KEP-3998.
-    let matching_rule =
-        progress.spec.success_policy.iter().flat_map(|policy| &policy.rules).position(|rule| {
-            let required =
-                rule.succeeded_indexes.as_deref().map(|text| Indexes::parse(Some(text), completions));
-            let found =
-                required.as_ref().map_or(succeeded.count(), |required| required.count_common(succeeded));
+    let matching_rule = progress
+        .spec
+        .success_policy
+        .iter()
+        .flat_map(|policy| &policy.rules)
+        .position(|rule| {
+            let required = rule
+                .succeeded_indexes
+                .as_deref()
+                .map(|text| Indexes::parse(Some(text), completions));
+            let found = required.as_ref().map_or(succeeded.count(), |required| {
+                required.count_common(succeeded)
+            });
             let has_all = required.is_some_and(|required| required.count() == found);
             found > 0 && (has_all || rule.succeeded_count.is_some_and(|count| found >= count))
         });
     if let Some(position) = matching_rule {
-        return Some(("SuccessPolicy", format!("Matched rules at index {position}")));
+        return Some((
+            "SuccessPolicy",
+            format!("Matched rules at index {position}"),
+        ));
     }
-    (progress.succeeded >= completions && progress.active.is_empty())
-        .then(|| ("CompletionsReached", "Reached expected number of succeeded pods".to_owned()))
+    (progress.succeeded >= completions && progress.active.is_empty()).then(|| {
+        (
+            "CompletionsReached",
+            "Reached expected number of succeeded pods".to_owned(),
+        )
+    })
 }

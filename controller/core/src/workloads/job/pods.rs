@@ -8,7 +8,9 @@ use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodTemplateSpec};
 
-use super::backoff::{Backoff, FAILURE_COUNT, IGNORED_FAILURE_COUNT, IndexFailures, index_backoff_end};
+use super::backoff::{
+    Backoff, FAILURE_COUNT, IGNORED_FAILURE_COUNT, IndexFailures, index_backoff_end,
+};
 use super::progress::{COMPLETION_INDEX, FailureAction, Progress};
 use super::{MAX_PODS_PER_PLAN, TRACKING_FINALIZER};
 use crate::framework::controller::Context;
@@ -34,25 +36,46 @@ pub struct PodChanges {
 }
 
 /// Returns the changes that lead to the desired number of active pods.
-pub fn plan_changes(progress: &Progress, backoff: &Backoff, cx: &mut Context, plan: &mut Plan) -> PodChanges {
+pub fn plan_changes(
+    progress: &Progress,
+    backoff: &Backoff,
+    cx: &mut Context,
+    plan: &mut Plan,
+) -> PodChanges {
     let desired = desired_active(progress);
-    let mut changes = PodChanges { delete: surplus(progress, desired, cx.now), ..PodChanges::default() };
+    let mut changes = PodChanges {
+        delete: surplus(progress, desired, cx.now),
+        ..PodChanges::default()
+    };
     if !changes.delete.is_empty() {
         return changes;
     }
-    let awaited = if progress.waits_for_termination() { progress.terminating.as_slice() } else { &[] };
-    let missing = desired.saturating_sub(progress.active.len() + awaited.len()).min(MAX_PODS_PER_PLAN);
+    let awaited = if progress.waits_for_termination() {
+        progress.terminating.as_slice()
+    } else {
+        &[]
+    };
+    let missing = desired
+        .saturating_sub(progress.active.len() + awaited.len())
+        .min(MAX_PODS_PER_PLAN);
     let indexes: Vec<Option<i32>> = if progress.is_indexed() {
-        let covered = progress.covered_indexes().with(awaited.iter().filter_map(|pod| progress.index(pod)));
-        covered.missing(progress.spec.completions.unwrap_or(0)).take(missing).map(Some).collect()
+        let covered = progress
+            .covered_indexes()
+            .with(awaited.iter().filter_map(|pod| progress.index(pod)));
+        covered
+            .missing(progress.spec.completions.unwrap_or(0))
+            .take(missing)
+            .map(Some)
+            .collect()
     } else {
         vec![None; missing]
     };
     for index in indexes {
         let end = match index.filter(|_| progress.spec.backoff_limit_per_index.is_some()) {
-            Some(index) => {
-                progress.awaiting_replacement.get(&index).map(|pod| (pod.name(), index_backoff_end(pod)))
-            }
+            Some(index) => progress
+                .awaiting_replacement
+                .get(&index)
+                .map(|pod| (pod.name(), index_backoff_end(pod))),
             None => backoff.end(),
         };
         match end {
@@ -91,10 +114,15 @@ fn surplus(progress: &Progress, desired: usize, now: Timestamp) -> Vec<Arc<Pod>>
     };
     let mut by_index = BTreeMap::<_, Vec<_>>::new();
     for pod in progress.active.iter().filter(|_| progress.is_indexed()) {
-        by_index.entry(progress.index(pod)).or_default().push(Arc::clone(pod));
+        by_index
+            .entry(progress.index(pod))
+            .or_default()
+            .push(Arc::clone(pod));
     }
-    let mut surplus: Vec<_> =
-        by_index.iter().flat_map(|(index, pods)| beyond(pods, usize::from(index.is_some()))).collect();
+    let mut surplus: Vec<_> = by_index
+        .iter()
+        .flat_map(|(index, pods)| beyond(pods, usize::from(index.is_some())))
+        .collect();
     if surplus.is_empty() {
         surplus = beyond(&progress.active, desired);
     }
@@ -105,25 +133,40 @@ fn surplus(progress: &Progress, desired: usize, now: Timestamp) -> Vec<Arc<Pod>>
 fn create_pod(progress: &Progress, index: Option<i32>, cx: &mut Context) -> PlannedWrite {
     let job = progress.job;
     let mut template = progress.spec.template.clone();
-    let finalizers = template.metadata.get_or_insert_default().finalizers.get_or_insert_default();
+    let finalizers = template
+        .metadata
+        .get_or_insert_default()
+        .finalizers
+        .get_or_insert_default();
     finalizers.retain(|finalizer| finalizer != TRACKING_FINALIZER);
     finalizers.push(TRACKING_FINALIZER.into());
     let mut prefix = format!("{}-", job.name());
     if let Some(index) = index {
         set_index(progress, index, &mut template);
         let suffix = format!("-{index}-");
-        prefix = job.name().chars().take(MAX_NAME_PREFIX - suffix.len()).chain(suffix.chars()).collect();
+        prefix = job
+            .name()
+            .chars()
+            .take(MAX_NAME_PREFIX - suffix.len())
+            .chain(suffix.chars())
+            .collect();
     }
     let pod_name = generate_name(&prefix, cx.rng);
     let mut document = pod_from_template(job, Some(&template), &pod_name);
     document["metadata"]["generateName"] = prefix.into();
-    replica_set::create_pod(document, &InvolvedObject::of(job), format!("Created pod: {pod_name}"))
+    replica_set::create_pod(
+        document,
+        &InvolvedObject::of(job),
+        format!("Created pod: {pod_name}"),
+    )
 }
 
 /// Sets the label, annotations, host name and environment variable of an index (KEP-2214).
 fn set_index(progress: &Progress, index: i32, template: &mut PodTemplateSpec) {
     let meta = template.metadata.get_or_insert_default();
-    meta.labels.get_or_insert_default().insert(COMPLETION_INDEX.into(), index.to_string());
+    meta.labels
+        .get_or_insert_default()
+        .insert(COMPLETION_INDEX.into(), index.to_string());
     let annotations = meta.annotations.get_or_insert_default();
     annotations.insert(COMPLETION_INDEX.into(), index.to_string());
     if progress.spec.backoff_limit_per_index.is_some() {
@@ -131,7 +174,11 @@ fn set_index(progress: &Progress, index: i32, template: &mut PodTemplateSpec) {
         if let Some(replaced) = progress.awaiting_replacement.get(&index) {
             failures = IndexFailures::before(replaced);
             let is_ignored = progress.failure_action(replaced) == FailureAction::Ignore;
-            let counter = if is_ignored { &mut failures.ignored } else { &mut failures.counted };
+            let counter = if is_ignored {
+                &mut failures.ignored
+            } else {
+                &mut failures.counted
+            };
             *counter = counter.saturating_add(1);
         }
         annotations.insert(FAILURE_COUNT.into(), failures.counted.to_string());
@@ -141,13 +188,30 @@ fn set_index(progress: &Progress, index: i32, template: &mut PodTemplateSpec) {
     }
     let spec = template.spec.get_or_insert_default();
     spec.hostname = Some(format!("{}-{index}", progress.job.name()));
-    for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
+    for container in spec
+        .containers
+        .iter_mut()
+        .chain(spec.init_containers.iter_mut().flatten())
+    {
         let variables = container.env.get_or_insert_default();
-        if variables.iter().all(|variable| variable.name != INDEX_VARIABLE) {
+        if variables
+            .iter()
+            .all(|variable| variable.name != INDEX_VARIABLE)
+        {
             let field_path = format!("metadata.labels['{COMPLETION_INDEX}']");
-            let field_ref = Some(ObjectFieldSelector { api_version: None, field_path });
-            let value_from = Some(EnvVarSource { field_ref, ..EnvVarSource::default() });
-            variables.push(EnvVar { name: INDEX_VARIABLE.into(), value: None, value_from });
+            let field_ref = Some(ObjectFieldSelector {
+                api_version: None,
+                field_path,
+            });
+            let value_from = Some(EnvVarSource {
+                field_ref,
+                ..EnvVarSource::default()
+            });
+            variables.push(EnvVar {
+                name: INDEX_VARIABLE.into(),
+                value: None,
+                value_from,
+            });
         }
     }
 }

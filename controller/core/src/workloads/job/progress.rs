@@ -72,20 +72,37 @@ impl<'a> Progress<'a> {
             spec,
             pods,
             active: pods.iter().filter(|pod| is_active(pod)).cloned().collect(),
-            terminating: pods.iter().filter(|pod| !is_active(pod) && !is_terminal(pod)).cloned().collect(),
-            succeeded: status.succeeded.unwrap_or(0).saturating_add(count(succeeded.iter())),
-            failed: status.failed.unwrap_or(0).saturating_add(count(failed.iter())),
+            terminating: pods
+                .iter()
+                .filter(|pod| !is_active(pod) && !is_terminal(pod))
+                .cloned()
+                .collect(),
+            succeeded: status
+                .succeeded
+                .unwrap_or(0)
+                .saturating_add(count(succeeded.iter())),
+            failed: status
+                .failed
+                .unwrap_or(0)
+                .saturating_add(count(failed.iter())),
             uncounted: succeeded.into_iter().chain(failed).collect(),
             succeeded_indexes: Indexes::parse(status.completed_indexes.as_deref(), completions),
             failed_indexes: Indexes::parse(status.failed_indexes.as_deref(), completions),
             awaiting_replacement: BTreeMap::new(),
             status,
         };
-        let to_count = || pods.iter().map(|pod| &**pod).filter(|pod| progress.needs_counting(pod));
+        let to_count = || {
+            pods.iter()
+                .map(|pod| &**pod)
+                .filter(|pod| progress.needs_counting(pod))
+        };
         let succeeded: Vec<&Pod> = to_count().filter(|pod| phase(pod) == "Succeeded").collect();
         let failed: Vec<&Pod> = to_count().filter(|pod| progress.has_failed(pod)).collect();
-        let failures =
-            count(failed.iter().filter(|pod| progress.failure_action(pod) != FailureAction::Ignore));
+        let failures = count(
+            failed
+                .iter()
+                .filter(|pod| progress.failure_action(pod) != FailureAction::Ignore),
+        );
         progress.failed = progress.failed.saturating_add(failures);
         progress.succeeded = progress.succeeded.saturating_add(count(succeeded.iter()));
         if progress.is_indexed() {
@@ -96,18 +113,24 @@ impl<'a> Progress<'a> {
 
     fn add_indexes(&mut self, succeeded: &[&Pod], mut failed: Vec<&'a Pod>) {
         let indexes = succeeded.iter().filter_map(|pod| self.index(pod));
-        self.succeeded_indexes =
-            self.succeeded_indexes.with(indexes.filter(|index| !self.failed_indexes.contains(*index)));
+        self.succeeded_indexes = self
+            .succeeded_indexes
+            .with(indexes.filter(|index| !self.failed_indexes.contains(*index)));
         self.succeeded = self.succeeded_indexes.count();
-        let Some(limit) = self.spec.backoff_limit_per_index else { return };
+        let Some(limit) = self.spec.backoff_limit_per_index else {
+            return;
+        };
         let last_attempts = failed.iter().filter(|pod| match self.failure_action(pod) {
             FailureAction::FailIndex => true,
             FailureAction::Ignore => false,
-            FailureAction::Count | FailureAction::FailJob(_) => IndexFailures::before(pod).counted >= limit,
+            FailureAction::Count | FailureAction::FailJob(_) => {
+                IndexFailures::before(pod).counted >= limit
+            }
         });
         let indexes = last_attempts.filter_map(|pod| self.index(pod));
-        self.failed_indexes =
-            self.failed_indexes.with(indexes.filter(|index| !self.succeeded_indexes.contains(*index)));
+        self.failed_indexes = self
+            .failed_indexes
+            .with(indexes.filter(|index| !self.succeeded_indexes.contains(*index)));
         let covered = self.covered_indexes();
         failed.sort_by_key(|pod| (IndexFailures::before(pod).total(), finish_time(pod)));
         for pod in failed {
@@ -142,7 +165,9 @@ impl<'a> Progress<'a> {
     /// Returns the completion index of a pod, if it has a valid one.
     pub fn index(&self, pod: &Pod) -> Option<i32> {
         let index = pod.annotation(COMPLETION_INDEX)?.parse().ok()?;
-        (0..self.spec.completions?).contains(&index).then_some(index)
+        (0..self.spec.completions?)
+            .contains(&index)
+            .then_some(index)
     }
 
     /// Returns whether the result of a pod still has to enter the status.
@@ -154,20 +179,26 @@ impl<'a> Progress<'a> {
 
     /// Returns whether a pod counts as failed.
     pub fn has_failed(&self, pod: &Pod) -> bool {
-        phase(pod) == "Failed" || (pod.is_terminating() && !is_terminal(pod) && !self.waits_for_termination())
+        phase(pod) == "Failed"
+            || (pod.is_terminating() && !is_terminal(pod) && !self.waits_for_termination())
     }
 
     /// Returns the action of the first rule of the pod failure policy that matches a failed pod.
     pub fn failure_action(&self, pod: &Pod) -> FailureAction {
-        let mut rules = self.spec.pod_failure_policy.iter().flat_map(|policy| &policy.rules).enumerate();
+        let mut rules = self
+            .spec
+            .pod_failure_policy
+            .iter()
+            .flat_map(|policy| &policy.rules)
+            .enumerate();
         let action = rules.find_map(|(position, rule)| {
             let cause = match_rule(rule, pod)?;
             Some(match rule.action.as_str() {
                 "Ignore" => FailureAction::Ignore,
                 "FailIndex" => FailureAction::FailIndex,
-                "FailJob" => {
-                    FailureAction::FailJob(format!("{cause} matching FailJob rule at index {position}"))
-                }
+                "FailJob" => FailureAction::FailJob(format!(
+                    "{cause} matching FailJob rule at index {position}"
+                )),
                 _ => FailureAction::Count,
             })
         });
@@ -183,11 +214,16 @@ fn match_rule(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
         return container_statuses(pod).find_map(|container| {
             let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
             let is_match = code != 0
-                && codes.container_name.as_ref().is_none_or(|name| *name == container.name)
+                && codes
+                    .container_name
+                    .as_ref()
+                    .is_none_or(|name| *name == container.name)
                 && codes.values.contains(&code) == (codes.operator == "In");
             let container = &container.name;
             is_match.then(|| {
-                format!("Container {container} for pod {namespace}/{name} failed with exit code {code}")
+                format!(
+                    "Container {container} for pod {namespace}/{name} failed with exit code {code}"
+                )
             })
         });
     }
@@ -195,5 +231,8 @@ fn match_rule(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
         pod.condition(&pattern.type_)
             .is_some_and(|found| found.status == pattern.status.as_deref().unwrap_or("True"))
     })?;
-    Some(format!("Pod {namespace}/{name} has condition {}", pattern.type_))
+    Some(format!(
+        "Pod {namespace}/{name} has condition {}",
+        pattern.type_
+    ))
 }

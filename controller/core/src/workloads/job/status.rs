@@ -49,7 +49,12 @@ impl<'a> StatusUpdate<'a> {
         if !progress.is_suspended() {
             next.start_time.get_or_insert_with(|| now.clone());
         }
-        Self { progress, next, now, event: None }
+        Self {
+            progress,
+            next,
+            now,
+            event: None,
+        }
     }
 
     /// Returns the time from which the active deadline is measured.
@@ -61,23 +66,33 @@ impl<'a> StatusUpdate<'a> {
     pub fn count_pods(&mut self, outcome: Option<&Outcome>) -> Vec<Arc<Pod>> {
         let progress = self.progress;
         let next = &mut self.next;
-        let mut tracked: Vec<&Arc<Pod>> = progress.pods.iter().filter(|pod| is_tracked(pod)).collect();
+        let mut tracked: Vec<&Arc<Pod>> =
+            progress.pods.iter().filter(|pod| is_tracked(pod)).collect();
         let tracked_uids: BTreeSet<&str> = tracked.iter().map(|pod| pod.uid()).collect();
         let uncounted = next.uncounted_terminated_pods.get_or_insert_default();
-        for (uids, counter) in
-            [(&mut uncounted.succeeded, &mut next.succeeded), (&mut uncounted.failed, &mut next.failed)]
-        {
-            let (waiting, done): (Vec<_>, Vec<_>) =
-                uids.take().into_iter().flatten().partition(|uid| tracked_uids.contains(uid.as_str()));
+        for (uids, counter) in [
+            (&mut uncounted.succeeded, &mut next.succeeded),
+            (&mut uncounted.failed, &mut next.failed),
+        ] {
+            let (waiting, done): (Vec<_>, Vec<_>) = uids
+                .take()
+                .into_iter()
+                .flatten()
+                .partition(|uid| tracked_uids.contains(uid.as_str()));
             *counter = non_zero(counter.unwrap_or(0).saturating_add(count(done.iter())));
             *uids = Some(waiting).filter(|uids| !uids.is_empty());
         }
 
         let is_ending = outcome.is_some() || progress.job.is_terminating();
         let is_failing = outcome.is_some_and(|outcome| !outcome.is_success);
-        let awaiting: BTreeSet<&str> = progress.awaiting_replacement.values().map(|pod| pod.uid()).collect();
+        let awaiting: BTreeSet<&str> = progress
+            .awaiting_replacement
+            .values()
+            .map(|pod| pod.uid())
+            .collect();
         tracked.retain(|pod| {
-            is_ending || ((is_terminal(pod) || progress.has_failed(pod)) && !awaiting.contains(pod.uid()))
+            is_ending
+                || ((is_terminal(pod) || progress.has_failed(pod)) && !awaiting.contains(pod.uid()))
         });
         // Pods that are in the status already come first, so that its lists stay bounded.
         tracked.sort_by_key(|pod| progress.needs_counting(pod));
@@ -94,33 +109,56 @@ impl<'a> StatusUpdate<'a> {
         }
         if progress.is_indexed() {
             next.succeeded = non_zero(progress.succeeded);
-            next.completed_indexes = next.succeeded.map(|_| progress.succeeded_indexes.to_string());
-            next.failed_indexes =
-                progress.spec.backoff_limit_per_index.map(|_| progress.failed_indexes.to_string());
+            next.completed_indexes = next
+                .succeeded
+                .map(|_| progress.succeeded_indexes.to_string());
+            next.failed_indexes = progress
+                .spec
+                .backoff_limit_per_index
+                .map(|_| progress.failed_indexes.to_string());
         }
         tracked.into_iter().cloned().collect()
     }
 
     /// Records the outcome. The Job finishes when all its pods have stopped and are counted.
     pub fn set_outcome(&mut self, outcome: &Outcome) {
-        let Outcome { is_success, reason, message } = outcome;
-        let (interim, terminal) =
-            if *is_success { (SUCCESS_CRITERIA_MET, "Complete") } else { (FAILURE_TARGET, "Failed") };
+        let Outcome {
+            is_success,
+            reason,
+            message,
+        } = outcome;
+        let (interim, terminal) = if *is_success {
+            (SUCCESS_CRITERIA_MET, "Complete")
+        } else {
+            (FAILURE_TARGET, "Failed")
+        };
         if self.progress.job.true_condition(interim).is_none() {
             self.set_condition(interim, "True", reason, message);
         }
-        if self.progress.pods.iter().any(|pod| is_tracked(pod) || !is_terminal(pod)) {
+        if self
+            .progress
+            .pods
+            .iter()
+            .any(|pod| is_tracked(pod) || !is_terminal(pod))
+        {
             return;
         }
         self.set_condition(terminal, "True", reason, message);
-        let start = self.next.start_time.get_or_insert_with(|| self.now.clone()).0;
+        let start = self
+            .next
+            .start_time
+            .get_or_insert_with(|| self.now.clone())
+            .0;
         let subject = InvolvedObject::of(self.progress.job);
         self.event = Some(if *is_success {
             // The start time can be from a server whose clock is ahead.
             self.next.completion_time = Some(Time(start.max(self.now.0)));
             EventInfo::normal(&subject, "Completed", "Job completed")
         } else {
-            let reason = FAILURE_REASONS.into_iter().find(|known| known == reason).unwrap_or("Failed");
+            let reason = FAILURE_REASONS
+                .into_iter()
+                .find(|known| known == reason)
+                .unwrap_or("Failed");
             EventInfo::warning(&subject, reason, message)
         });
     }
@@ -131,7 +169,13 @@ impl<'a> StatusUpdate<'a> {
         let (status, reason, event, message, start) =
             match (job.true_condition(SUSPENDED), self.progress.is_suspended()) {
                 (None, true) => ("True", "JobSuspended", "Suspended", "Job suspended", None),
-                (Some(_), false) => ("False", "JobResumed", "Resumed", "Job resumed", Some(self.now.clone())),
+                (Some(_), false) => (
+                    "False",
+                    "JobResumed",
+                    "Resumed",
+                    "Job resumed",
+                    Some(self.now.clone()),
+                ),
                 _ => return,
             };
         self.set_condition(SUSPENDED, status, reason, message);
@@ -158,6 +202,9 @@ impl<'a> StatusUpdate<'a> {
     pub fn into_write(self) -> Option<PlannedWrite> {
         let body = diff_field("status", &self.progress.status, &self.next)?;
         let write = status_patch::<Job>(&self.progress.job.metadata, body);
-        Some(PlannedWrite { succeeded: self.event, ..write })
+        Some(PlannedWrite {
+            succeeded: self.event,
+            ..write
+        })
     }
 }

@@ -9,8 +9,10 @@ use crate::fake_cluster::{FakeCluster, text};
 
 fn start(spec: Value) -> FakeCluster {
     let mut cluster = FakeCluster::new(1, &[JobController::NAME]);
-    let template = json!({"metadata": {"labels": {"job": "j"}}, "spec": {"containers": [{"name": "c"}]}});
-    let base = json!({"selector": {"matchLabels": {"job": "j"}}, "template": template, "completions": 1});
+    let template =
+        json!({"metadata": {"labels": {"job": "j"}}, "spec": {"containers": [{"name": "c"}]}});
+    let base =
+        json!({"selector": {"matchLabels": {"job": "j"}}, "template": template, "completions": 1});
     cluster.put("jobs", json!({"metadata": {"name": "j"}, "spec": base}));
     change(&mut cluster, spec);
     cluster
@@ -31,9 +33,15 @@ fn wait(cluster: &mut FakeCluster, seconds: i64) {
 }
 
 fn active(cluster: &FakeCluster) -> Vec<String> {
-    let is_active =
-        |pod: &&Value| pod["status"]["phase"].is_null() && pod["metadata"]["deletionTimestamp"].is_null();
-    cluster.list("pods").iter().filter(is_active).map(|pod| text(&pod["metadata"]["name"])).collect()
+    let is_active = |pod: &&Value| {
+        pod["status"]["phase"].is_null() && pod["metadata"]["deletionTimestamp"].is_null()
+    };
+    cluster
+        .list("pods")
+        .iter()
+        .filter(is_active)
+        .map(|pod| text(&pod["metadata"]["name"]))
+        .collect()
 }
 
 fn set_exit_code(cluster: &mut FakeCluster, pod: &str, code: i32) {
@@ -67,8 +75,9 @@ fn status(cluster: &FakeCluster) -> Value {
 fn check(cluster: &FakeCluster, counters: [i64; 3], condition: &str) {
     let status = status(cluster);
     let last = status["conditions"].as_array().and_then(|all| all.last());
-    let last =
-        last.map(|last| format!("{} {}", text(&last["type"]), text(&last["reason"]))).unwrap_or_default();
+    let last = last
+        .map(|last| format!("{} {}", text(&last["type"]), text(&last["reason"])))
+        .unwrap_or_default();
     let actual = ["active", "succeeded", "failed"].map(|name| status[name].as_i64().unwrap_or(0));
     assert_eq!((actual, last.as_str()), (counters, condition));
 }
@@ -101,7 +110,13 @@ fn backoff_doubles_and_survives_a_restart() {
         cluster.restart();
         wait(&mut cluster, delay - 1);
         check(&cluster, [0, 0, failed], "");
-        assert!(cluster.events.last().unwrap().starts_with("BackOff: Pod j-"));
+        assert!(
+            cluster
+                .events
+                .last()
+                .unwrap()
+                .starts_with("BackOff: Pod j-")
+        );
         wait(&mut cluster, 1);
     }
     exit(&mut cluster, 1);
@@ -110,9 +125,14 @@ fn backoff_doubles_and_survives_a_restart() {
 
 #[test]
 fn restarts_count_and_the_job_fails_when_its_pods_have_stopped() {
-    let mut cluster = start(json!({"backoffLimit": 2, "template": {"spec": {"restartPolicy": "OnFailure"}}}));
+    let mut cluster =
+        start(json!({"backoffLimit": 2, "template": {"spec": {"restartPolicy": "OnFailure"}}}));
     let pod = active(&cluster).remove(0);
-    cluster.patch("pods", &pod, json!({"status": {"containerStatuses": [{"name": "c", "restartCount": 2}]}}));
+    cluster.patch(
+        "pods",
+        &pod,
+        json!({"status": {"containerStatuses": [{"name": "c", "restartCount": 2}]}}),
+    );
     cluster.settle();
     check(&cluster, [0, 0, 1], "FailureTarget BackoffLimitExceeded");
     stop_deleted_pods(&mut cluster);
@@ -161,26 +181,48 @@ fn first_matching_rule_of_the_failure_policy_applies() {
         wait(&mut cluster, 20);
     }
     check(&cluster, [0, 0, 2], "Failed PodFailurePolicy");
-    assert!(cluster.log.last().unwrap().ends_with("exit code 42 matching FailJob rule at index 1"));
+    assert!(
+        cluster
+            .log
+            .last()
+            .unwrap()
+            .ends_with("exit code 42 matching FailJob rule at index 1")
+    );
 }
 
 #[test]
 fn indexes_fail_independently() {
     let rules = json!([{"action": "FailIndex", "onExitCodes": {"operator": "In", "values": [42]}}]);
-    let mut cluster = start(json!({"completionMode": "Indexed", "completions": 3, "backoffLimitPerIndex": 1,
-        "podFailurePolicy": {"rules": rules}}));
-    for (host, failures, code) in [("j-0", "0", 1), ("j-0", "1", 1), ("j-1", "0", 0), ("j-2", "0", 42)] {
+    let mut cluster = start(
+        json!({"completionMode": "Indexed", "completions": 3, "backoffLimitPerIndex": 1,
+        "podFailurePolicy": {"rules": rules}}),
+    );
+    for (host, failures, code) in [
+        ("j-0", "0", 1),
+        ("j-0", "1", 1),
+        ("j-1", "0", 0),
+        ("j-2", "0", 42),
+    ] {
         let name = active(&cluster).remove(0);
         let pod = cluster.get("pods", &name);
         assert_eq!(pod["spec"]["hostname"], host);
-        assert_eq!(pod["metadata"]["annotations"][backoff::FAILURE_COUNT], failures);
+        assert_eq!(
+            pod["metadata"]["annotations"][backoff::FAILURE_COUNT],
+            failures
+        );
         exit(&mut cluster, code);
         cluster.delete("pods", &name);
         cluster.restart();
         wait(&mut cluster, 10);
     }
     check(&cluster, [0, 1, 3], "Failed FailedIndexes");
-    assert_eq!([&status(&cluster)["completedIndexes"], &status(&cluster)["failedIndexes"]], ["1", "0,2"]);
+    assert_eq!(
+        [
+            &status(&cluster)["completedIndexes"],
+            &status(&cluster)["failedIndexes"]
+        ],
+        ["1", "0,2"]
+    );
 
     let mut cluster = start(
         json!({"completionMode": "Indexed", "completions": 3, "backoffLimitPerIndex": 0, "maxFailedIndexes": 0}),
@@ -209,7 +251,8 @@ fn success_policy_stops_the_other_pods() {
 
 #[test]
 fn scaling_down_removes_the_highest_indexes() {
-    let mut cluster = start(json!({"completionMode": "Indexed", "completions": 4, "parallelism": 4}));
+    let mut cluster =
+        start(json!({"completionMode": "Indexed", "completions": 4, "parallelism": 4}));
     change(&mut cluster, json!({"completions": 1, "parallelism": 1}));
     check(&cluster, [1, 0, 0], "");
     assert!(active(&cluster)[0].starts_with("j-0-"));
@@ -223,7 +266,13 @@ fn replacement_policy_decides_about_terminating_pods() {
         cluster.delete("pods", &pod);
         wait(&mut cluster, 30);
         check(&cluster, counters, "");
-        assert!(cluster.events.last().unwrap().ends_with("node n has not confirmed that it has stopped"));
+        assert!(
+            cluster
+                .events
+                .last()
+                .unwrap()
+                .ends_with("node n has not confirmed that it has stopped")
+        );
     }
 }
 
@@ -257,7 +306,11 @@ fn only_pods_of_a_running_job_have_the_finalizer() {
             .filter(|pod| pod["metadata"]["finalizers"][0] == TRACKING_FINALIZER)
             .count()
     };
-    cluster.patch("pods", &pod, json!({"metadata": {"ownerReferences": null, "finalizers": null}}));
+    cluster.patch(
+        "pods",
+        &pod,
+        json!({"metadata": {"ownerReferences": null, "finalizers": null}}),
+    );
     assert_eq!((tracked(&mut cluster), active(&cluster).len()), (1, 1));
     cluster.patch("pods", &pod, json!({"metadata": {"labels": null}}));
     assert_eq!((tracked(&mut cluster), active(&cluster).len()), (1, 2));
@@ -273,7 +326,10 @@ fn every_pod_is_counted_once_wherever_the_controller_stops() {
         json!({"completionMode": "Indexed", "backoffLimitPerIndex": 99}),
     ] {
         let mut cluster = start(spec);
-        change(&mut cluster, json!({"completions": 20, "parallelism": 3, "backoffLimit": 999}));
+        change(
+            &mut cluster,
+            json!({"completions": 20, "parallelism": 3, "backoffLimit": 999}),
+        );
         let mut exits = [0, 0];
         for _ in 0..300 {
             if status(&cluster)["completionTime"].is_string() {
@@ -289,7 +345,11 @@ fn every_pod_is_counted_once_wherever_the_controller_stops() {
             let writes = cluster.rng.random_range(0..4);
             cluster.restart_after::<JobController>(&Key::new("default", "j"), writes);
         }
-        check(&cluster, [0, exits[0], exits[1]], "Complete CompletionsReached");
+        check(
+            &cluster,
+            [0, exits[0], exits[1]],
+            "Complete CompletionsReached",
+        );
         assert_eq!((exits[0], cluster.list("pods").len()), (20, 0));
     }
 }

@@ -48,18 +48,32 @@ impl CrashCounter {
         all.retain(|_, seen| now < after(seen.checked, KEPT_SECONDS));
         for pod in pods.into_iter().filter(|pod| !is_being_stopped(pod)) {
             let Some(status) = &pod.status else { continue };
-            let is_new = pod.metadata.creation_timestamp.as_ref().is_some_and(|created| created.0 >= began);
-            let containers =
-                status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+            let is_new = pod
+                .metadata
+                .creation_timestamp
+                .as_ref()
+                .is_some_and(|created| created.0 >= began);
+            let containers = status
+                .init_container_statuses
+                .iter()
+                .chain(&status.container_statuses)
+                .flatten();
             for container in containers {
                 let exits = exits(container);
-                let Some(&(restarts, last)) = exits.last() else { continue };
-                let seen = all.entry((pod.uid().to_owned(), container.name.clone())).or_default();
+                let Some(&(restarts, last)) = exits.last() else {
+                    continue;
+                };
+                let seen = all
+                    .entry((pod.uid().to_owned(), container.name.clone()))
+                    .or_default();
                 seen.record(pod, &container.name, &exits, now);
                 let crashes = if is_new && !seen.has_other_exit && has_first_sandbox(pod) {
                     usize::try_from(restarts).map_or(0, |restarts| restarts + 1)
                 } else {
-                    seen.crashes.values().filter(|at| is_new || **at >= began).count()
+                    seen.crashes
+                        .values()
+                        .filter(|at| is_new || **at >= began)
+                        .count()
                 };
                 if crashes >= MAX_CRASHES {
                     let reason = last.reason.as_deref().unwrap_or("Error");
@@ -77,11 +91,19 @@ impl CrashCounter {
 }
 
 impl Seen {
-    fn record(&mut self, pod: &Pod, name: &str, exits: &[(i32, &ContainerStateTerminated)], now: Timestamp) {
+    fn record(
+        &mut self,
+        pod: &Pod,
+        name: &str,
+        exits: &[(i32, &ContainerStateTerminated)],
+        now: Timestamp,
+    ) {
         self.checked = now;
         for (restarts, exit) in exits {
             if is_crash(pod, name, exit) {
-                self.crashes.entry(*restarts).or_insert(exit.finished_at.as_ref().map_or(now, |at| at.0));
+                self.crashes
+                    .entry(*restarts)
+                    .or_insert(exit.finished_at.as_ref().map_or(now, |at| at.0));
             } else {
                 self.has_other_exit = true;
             }
@@ -93,7 +115,14 @@ impl Seen {
 }
 
 fn has_first_sandbox(pod: &Pod) -> bool {
-    let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    let changed = pod.condition("PodReadyToStartContainers").and_then(|it| it.transition_time());
-    started.zip(changed).is_none_or(|(started, changed)| changed <= after(started.0, FIRST_SANDBOX_SECONDS))
+    let started = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.start_time.as_ref());
+    let changed = pod
+        .condition("PodReadyToStartContainers")
+        .and_then(|it| it.transition_time());
+    started
+        .zip(changed)
+        .is_none_or(|(started, changed)| changed <= after(started.0, FIRST_SANDBOX_SECONDS))
 }

@@ -18,7 +18,9 @@ const POLL_SECONDS: i64 = 3;
 pub fn have_recovered(pods: &[&Pod], now: Timestamp, plan: &mut Plan) -> bool {
     let active: Vec<&Pod> = pods.iter().copied().filter(|pod| is_active(pod)).collect();
     let ready: Option<Vec<Timestamp>> = active.iter().map(|pod| ready_since(pod)).collect();
-    let Some(last) = ready.and_then(|times| times.into_iter().max()) else { return false };
+    let Some(last) = ready.and_then(|times| times.into_iter().max()) else {
+        return false;
+    };
 
     !are_failing(&active, now, plan) && plan.is_due(after(last, READY_SECONDS), now)
 }
@@ -26,7 +28,8 @@ pub fn have_recovered(pods: &[&Pod], now: Timestamp, plan: &mut Plan) -> bool {
 /// Returns whether a container of these pods cannot start, or is in a crash loop. If so, requeues the plan.
 pub fn are_failing(pods: &[&Pod], now: Timestamp, plan: &mut Plan) -> bool {
     let is_failing = pods.iter().filter(|pod| is_active(pod)).any(|pod| {
-        let mut failures = container_statuses(pod).filter_map(|it| pod_failure::of_container(pod, it, now));
+        let mut failures =
+            container_statuses(pod).filter_map(|it| pod_failure::of_container(pod, it, now));
         failures.any(|failure| !matches!(failure, ContainerFailure::Restarted { .. }))
     });
     if is_failing {

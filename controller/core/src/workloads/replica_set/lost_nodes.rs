@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::component::disruption::REPLACES;
-use api::component::taints::{DEFAULT_TOLERATION_SECONDS, NO_EXECUTE, NOT_READY, Taint, UNREACHABLE};
+use api::component::taints::{
+    DEFAULT_TOLERATION_SECONDS, NO_EXECUTE, NOT_READY, Taint, UNREACHABLE,
+};
 use api_typed::component::toleration;
 use api_typed::network_attachment::has_networks;
 use api_typed::node::taints;
@@ -52,31 +54,43 @@ impl LostNodeTracker {
             return Vec::new();
         }
         self.not_ready_since.lock().remove(change.object.name());
-        let owners = change.cache.on_node::<Pod>(change.object.name()).filter_map(|pod| {
-            let owner = pod.controller().filter(|owner| owner.kind == O::kind(&()))?;
-            Some(Key::new(pod.namespace(), owner.name.as_str()))
-        });
+        let owners = change
+            .cache
+            .on_node::<Pod>(change.object.name())
+            .filter_map(|pod| {
+                let owner = pod
+                    .controller()
+                    .filter(|owner| owner.kind == O::kind(&()))?;
+                Some(Key::new(pod.namespace(), owner.name.as_str()))
+            });
         owners.collect()
     }
 
     /// Returns the lost nodes of these pods.
     pub fn lost_nodes(&self, cache: &Cache, pods: &[Arc<Pod>], now: MonotonicTime) -> LostNodes {
         let active = || pods.iter().filter(|pod| is_active(pod));
-        let replaced: BTreeSet<&str> = active().filter_map(|pod| pod.annotation(REPLACES)).collect();
+        let replaced: BTreeSet<&str> = active()
+            .filter_map(|pod| pod.annotation(REPLACES))
+            .collect();
         let mut has_replaced_pod: BTreeMap<&str, bool> = BTreeMap::new();
         for pod in active() {
             if let Some(node) = node_name(pod) {
                 *has_replaced_pod.entry(node).or_default() |= replaced.contains(pod.name());
             }
         }
-        let lost = has_replaced_pod.into_iter().filter_map(|(name, has_replaced_pod)| {
-            let state = match cache.named::<Node>("", name) {
-                Some(node) => self.state(node, now),
-                // Deleting a lost node does not bring its pods back.
-                None => has_replaced_pod.then_some(LostNode { taint: UNREACHABLE, replace_in: None }),
-            };
-            Some((name.to_owned(), state?))
-        });
+        let lost = has_replaced_pod
+            .into_iter()
+            .filter_map(|(name, has_replaced_pod)| {
+                let state = match cache.named::<Node>("", name) {
+                    Some(node) => self.state(node, now),
+                    // Deleting a lost node does not bring its pods back.
+                    None => has_replaced_pod.then_some(LostNode {
+                        taint: UNREACHABLE,
+                        replace_in: None,
+                    }),
+                };
+                Some((name.to_owned(), state?))
+            });
         lost.collect()
     }
 
@@ -86,7 +100,11 @@ impl LostNodeTracker {
             if taint == UNREACHABLE {
                 return Duration::ZERO;
             }
-            let since = *self.not_ready_since.lock().entry(node.name().to_owned()).or_insert(now);
+            let since = *self
+                .not_ready_since
+                .lock()
+                .entry(node.name().to_owned())
+                .or_insert(now);
             (since + NOT_READY_DELAY).saturating_sub(now)
         });
         Some(LostNode { taint, replace_in })
@@ -103,7 +121,11 @@ impl LostNode {
 
     /// Returns the state for messages.
     pub fn description(self) -> &'static str {
-        if self.taint == UNREACHABLE { "unreachable" } else { "not ready" }
+        if self.taint == UNREACHABLE {
+            "unreachable"
+        } else {
+            "not ready"
+        }
     }
 
     /// Returns why a pod of this node must not get a replacement while it exists, or `None` if it may.
@@ -112,20 +134,32 @@ impl LostNode {
             return Some("it has an address on the LAN");
         }
 
-        let template = set.spec.template.as_ref().and_then(|template| template.spec.as_ref());
+        let template = set
+            .spec
+            .template
+            .as_ref()
+            .and_then(|template| template.spec.as_ref());
         // Admission adds a toleration to every pod. One that is longer than the default was somebody's choice.
         let is_longer = |toleration: &Toleration| {
-            toleration.toleration_seconds.is_none_or(|seconds| seconds > DEFAULT_TOLERATION_SECONDS)
+            toleration
+                .toleration_seconds
+                .is_none_or(|seconds| seconds > DEFAULT_TOLERATION_SECONDS)
         };
         if !is_stateless(pod) {
             Some("it has a volume that holds state")
         } else if max_surge(&set.metadata) == Some(0) {
             Some("its Deployment has the strategy Recreate, or maxSurge 0")
-        } else if template.and_then(|spec| spec.node_name.as_deref()).is_some_and(|name| !name.is_empty()) {
+        } else if template
+            .and_then(|spec| spec.node_name.as_deref())
+            .is_some_and(|name| !name.is_empty())
+        {
             Some("its template sets nodeName")
         } else if self.tolerations(template, NO_EXECUTE).next().is_some() {
             Some("its template has a toleration for this")
-        } else if self.tolerations(pod.spec.as_ref(), NO_EXECUTE).any(is_longer) {
+        } else if self
+            .tolerations(pod.spec.as_ref(), NO_EXECUTE)
+            .any(is_longer)
+        {
             Some("it tolerates this for longer than the default")
         } else {
             None
@@ -138,8 +172,14 @@ impl LostNode {
         spec: Option<&'a PodSpec>,
         effect: &'static str,
     ) -> impl Iterator<Item = &'a Toleration> {
-        let taint = Taint { key: self.taint, value: "", effect };
-        let all = spec.into_iter().flat_map(|spec| spec.tolerations.iter().flatten());
+        let taint = Taint {
+            key: self.taint,
+            value: "",
+            effect,
+        };
+        let all = spec
+            .into_iter()
+            .flat_map(|spec| spec.tolerations.iter().flatten());
         all.filter(move |one| toleration(one).tolerates(&taint))
     }
 }
@@ -147,7 +187,9 @@ impl LostNode {
 /// Returns the most severe taint for a node that is not `Ready`: whether its effect is NoExecute, and its key.
 fn health_taint(node: &Node) -> Option<(bool, &'static str)> {
     let found = taints(node).iter().filter_map(|taint| {
-        let key = [NOT_READY, UNREACHABLE].into_iter().find(|key| taint.key == *key)?;
+        let key = [NOT_READY, UNREACHABLE]
+            .into_iter()
+            .find(|key| taint.key == *key)?;
         Some((taint.effect == NO_EXECUTE, key))
     });
     found.max_by_key(|(is_no_execute, key)| (*is_no_execute, *key == UNREACHABLE))

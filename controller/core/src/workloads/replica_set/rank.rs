@@ -60,8 +60,16 @@ impl DeletionRank {
                 _ => 1,
             },
             ready: is_ready(pod),
-            deletion_cost: pod.annotation(DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0),
-            colocated: Reverse(node_name(pod).and_then(|node| pods_by_node.get(node)).copied().unwrap_or(0)),
+            deletion_cost: pod
+                .annotation(DELETION_COST)
+                .and_then(|cost| cost.parse().ok())
+                .unwrap_or(0),
+            colocated: Reverse(
+                node_name(pod)
+                    .and_then(|node| pods_by_node.get(node))
+                    .copied()
+                    .unwrap_or(0),
+            ),
             ready_age: ready_since(pod).map(|since| log_age(since, now)),
             restarts: Reverse(max_restarts(pod)),
             age: log_age(pod.creation_timestamp(), now),
@@ -76,7 +84,11 @@ fn log_age(since: Timestamp, now: Timestamp) -> LogAge {
 
 fn count_pods_by_node(related: &[Arc<Pod>]) -> BTreeMap<&str, usize> {
     let mut pods_by_node = BTreeMap::new();
-    for node in related.iter().filter(|pod| is_active(pod)).filter_map(|pod| node_name(pod)) {
+    for node in related
+        .iter()
+        .filter(|pod| is_active(pod))
+        .filter_map(|pod| node_name(pod))
+    {
         *pods_by_node.entry(node).or_default() += 1;
     }
     pods_by_node

@@ -75,8 +75,10 @@ impl Scaling {
         scaling.desired = replicas + surges.len().min(replicas);
 
         let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
-        let available: Vec<&Arc<Pod>> =
-            counted.iter().filter(|pod| is_available(pod, min_ready, now)).collect();
+        let available: Vec<&Arc<Pod>> = counted
+            .iter()
+            .filter(|pod| is_available(pod, min_ready, now))
+            .collect();
         let needed = replicas.saturating_sub(available.len().saturating_sub(surges.len()));
         let has_available_replacement = replaced_by(available);
         let is_due = |pod: &Pod| input.lost_node(pod).is_some_and(LostNode::is_due);
@@ -88,19 +90,29 @@ impl Scaling {
             )
         });
         // If the node returns first, its pod stays and the replacement goes.
-        scaling.surplus = input.select(&counted, counted.len().saturating_sub(scaling.desired), |pod| {
-            is_ready(pod) || !replaces_one_of(pod, &counted)
-        });
+        scaling.surplus = input.select(
+            &counted,
+            counted.len().saturating_sub(scaling.desired),
+            |pod| is_ready(pod) || !replaces_one_of(pod, &counted),
+        );
 
         let has_replacement = replaced_by(&counted);
         lost.retain(|pod| {
-            !has_replacement.contains(pod.name()) && !scaling.replaced.iter().any(|it| Arc::ptr_eq(it, pod))
+            !has_replacement.contains(pod.name())
+                && !scaling.replaced.iter().any(|it| Arc::ptr_eq(it, pod))
         });
         let (due, waiting): (Vec<_>, Vec<_>) = lost.into_iter().partition(|pod| is_due(pod));
-        scaling.missing = scaling.desired.saturating_sub(counted.len() + waiting.len());
+        scaling.missing = scaling
+            .desired
+            .saturating_sub(counted.len() + waiting.len());
         scaling.to_replace = due;
-        let delays = waiting.iter().filter_map(|pod| input.lost_node(pod)?.replace_in);
-        scaling.changes_at = delays.filter_map(|delay| now.checked_add(delay).ok()).chain(surges).min();
+        let delays = waiting
+            .iter()
+            .filter_map(|pod| input.lost_node(pod)?.replace_in);
+        scaling.changes_at = delays
+            .filter_map(|delay| now.checked_add(delay).ok())
+            .chain(surges)
+            .min();
         scaling
     }
 
@@ -121,15 +133,24 @@ impl ScalingInput<'_> {
     fn exemption(&self, pod: &Pod, node: LostNode) -> Option<&'static str> {
         node.exemption(self.set, pod).or_else(|| {
             // Each further replacement could be scheduled on the same node.
-            let may_repeat = node.tolerations(pod.spec.as_ref(), NO_SCHEDULE).next().is_some()
+            let may_repeat = node
+                .tolerations(pod.spec.as_ref(), NO_SCHEDULE)
+                .next()
+                .is_some()
                 && replaces_one_of(pod, self.active);
-            may_repeat
-                .then_some("it is a replacement itself, and tolerates the NoSchedule taint of that node")
+            may_repeat.then_some(
+                "it is a replacement itself, and tolerates the NoSchedule taint of that node",
+            )
         })
     }
 
     /// Returns `count` pods to delete: those with the lowest `priority`, and among equal ones by rank.
-    fn select<P: Ord>(&self, pods: &[Arc<Pod>], count: usize, priority: impl Fn(&Pod) -> P) -> Vec<Arc<Pod>> {
+    fn select<P: Ord>(
+        &self,
+        pods: &[Arc<Pod>],
+        count: usize,
+        priority: impl Fn(&Pod) -> P,
+    ) -> Vec<Arc<Pod>> {
         let mut selected = Vec::new();
         if count == 0 {
             return selected;
@@ -139,7 +160,12 @@ impl ScalingInput<'_> {
             groups.entry(priority(pod)).or_default().push(pod.clone());
         }
         for group in groups.values() {
-            selected.extend(pods_to_delete(group, self.related, count - selected.len(), self.now));
+            selected.extend(pods_to_delete(
+                group,
+                self.related,
+                count - selected.len(),
+                self.now,
+            ));
         }
         selected
     }
@@ -147,12 +173,15 @@ impl ScalingInput<'_> {
 
 /// Returns the names of the pods that these pods replace.
 fn replaced_by<'a>(pods: impl IntoIterator<Item = &'a Arc<Pod>>) -> BTreeSet<&'a str> {
-    pods.into_iter().filter_map(|pod| pod.annotation(REPLACES)).collect()
+    pods.into_iter()
+        .filter_map(|pod| pod.annotation(REPLACES))
+        .collect()
 }
 
 /// Returns whether a pod is the replacement of one of `others`.
 fn replaces_one_of(pod: &Pod, others: &[Arc<Pod>]) -> bool {
-    pod.annotation(REPLACES).is_some_and(|name| others.iter().any(|other| other.name() == name))
+    pod.annotation(REPLACES)
+        .is_some_and(|name| others.iter().any(|other| other.name() == name))
 }
 
 /// Returns the end time of each additional pod that a drain has requested. As in a rolling update, `maxSurge` limits
@@ -160,5 +189,7 @@ fn replaces_one_of(pod: &Pod, others: &[Arc<Pod>]) -> bool {
 fn drain_surges(set: &ReplicaSet, active: &[Arc<Pod>], now: Timestamp) -> Vec<Timestamp> {
     let stateless = active.iter().filter(|pod| is_stateless(pod));
     let ends = stateless.filter_map(|pod| api::time::parse(pod.annotation(SURGE_UNTIL)?).ok());
-    ends.filter(|end| *end > now).take(max_surge(&set.metadata).unwrap_or(0)).collect()
+    ends.filter(|end| *end > now)
+        .take(max_surge(&set.metadata).unwrap_or(0))
+        .collect()
 }

@@ -25,18 +25,30 @@ pub fn next(
 ) -> ReplicaSetStatus {
     let spec = &set.spec;
     let min_ready = spec.min_ready_seconds.unwrap_or(0);
-    let template_labels = spec.template.as_ref().and_then(|it| it.metadata.as_ref()?.labels.as_ref());
+    let template_labels = spec
+        .template
+        .as_ref()
+        .and_then(|it| it.metadata.as_ref()?.labels.as_ref());
     let fully_labeled = |pod: &Pod| {
-        template_labels.into_iter().flatten().all(|(key, value)| pod.label(key) == Some(value.as_str()))
+        template_labels
+            .into_iter()
+            .flatten()
+            .all(|(key, value)| pod.label(key) == Some(value.as_str()))
     };
     let mut status = set.status.clone().unwrap_or_default();
     status.replicas = count(active.iter());
     status.fully_labeled_replicas = non_zero(count(active.iter().filter(|pod| fully_labeled(pod))));
     status.ready_replicas = non_zero(count(active.iter().filter(|pod| is_ready(pod))));
-    status.available_replicas =
-        non_zero(count(active.iter().filter(|pod| is_available(pod, min_ready, now))));
+    status.available_replicas = non_zero(count(
+        active
+            .iter()
+            .filter(|pod| is_available(pod, min_ready, now)),
+    ));
     status.terminating_replicas = terminating;
-    status.observed_generation = set.metadata.generation.filter(|generation| *generation != 0);
+    status.observed_generation = set
+        .metadata
+        .generation
+        .filter(|generation| *generation != 0);
     condition(&mut status, failure, now);
     status
 }

@@ -32,11 +32,11 @@ fn check(pods: &[&str], keep: usize, expected: &[&str]) {
                 "pending" => pod["status"]["phase"] = json!("Pending"),
                 "unready" => pod["status"]["conditions"][0]["status"] = json!("False"),
                 "fresh" => {
-                    pod["status"]["conditions"][0]["lastTransitionTime"] = json!("2023-11-14T22:13:19Z")
+                    pod["status"]["conditions"][0]["lastTransitionTime"] =
+                        json!("2023-11-14T22:13:19Z")
                 }
                 "restarted" => {
-                    pod["status"]["containerStatuses"] =
-                        json!([{"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 3}])
+                    pod["status"]["containerStatuses"] = json!([{"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 3}])
                 }
                 other => match other.split_once('=') {
                     Some(("node", node)) => pod["spec"]["nodeName"] = json!(node),
@@ -51,10 +51,11 @@ fn check(pods: &[&str], keep: usize, expected: &[&str]) {
         std::sync::Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
     };
     let pods: Vec<_> = pods.iter().map(parse).collect();
-    let mut deleted: Vec<String> = super::rank::pods_to_delete(&pods, &pods, pods.len() - keep, now)
-        .iter()
-        .map(|pod| pod.name().to_owned())
-        .collect();
+    let mut deleted: Vec<String> =
+        super::rank::pods_to_delete(&pods, &pods, pods.len() - keep, now)
+            .iter()
+            .map(|pod| pod.name().to_owned())
+            .collect();
     deleted.sort();
     assert_eq!(deleted, expected);
 }
@@ -81,8 +82,14 @@ fn failure_condition_is_set_and_removed() {
         "spec": {"replicas": 2, "selector": {"matchLabels": {"app": "web"}}},
     }))
     .unwrap();
-    let failure = ReconcileFailure { reason: "FailedCreate", message: "exceeded quota".into() };
-    fn input<'a>(set: &'a ReplicaSet, failure: &'a ReconcileFailure) -> ReplicaSetInput<'a, ReplicaSet> {
+    let failure = ReconcileFailure {
+        reason: "FailedCreate",
+        message: "exceeded quota".into(),
+    };
+    fn input<'a>(
+        set: &'a ReplicaSet,
+        failure: &'a ReconcileFailure,
+    ) -> ReplicaSetInput<'a, ReplicaSet> {
         ReplicaSetInput {
             owner: set,
             replica_set: set,
@@ -96,7 +103,10 @@ fn failure_condition_is_set_and_removed() {
     let failing = reconcile(&input(&set, &failure), now, &mut rng);
     assert_eq!(failing.actions().count(), 3);
     let write = format!("{:?}", failing.actions().last().unwrap().write);
-    assert!(write.contains("ReplicaFailure") && write.contains("exceeded quota"), "{write}");
+    assert!(
+        write.contains("ReplicaFailure") && write.contains("exceeded quota"),
+        "{write}"
+    );
     set.spec.replicas = Some(0);
     let recovered = reconcile(&input(&set, &failure), now, &mut rng);
     assert!(!format!("{recovered:?}").contains("ReplicaFailure"));
@@ -113,7 +123,9 @@ fn large_set_writes_its_status_while_it_replaces_pods() {
         let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "u", "controller": true});
         let pod = |number| {
             let metadata = json!({"name": format!("p{number}"), "namespace": "default", "labels": {"app": "web"}, "ownerReferences": [owner]});
-            std::sync::Arc::new(serde_json::from_value::<Pod>(json!({"metadata": metadata})).unwrap())
+            std::sync::Arc::new(
+                serde_json::from_value::<Pod>(json!({"metadata": metadata})).unwrap(),
+            )
         };
         let input = ReplicaSetInput {
             owner: &set,
@@ -124,7 +136,9 @@ fn large_set_writes_its_status_while_it_replaces_pods() {
             lost_nodes: super::LostNodes::new(),
             failure: None,
         };
-        reconcile(&input, Timestamp::UNIX_EPOCH, &mut StdRng::seed_from_u64(1)).actions().count()
+        reconcile(&input, Timestamp::UNIX_EPOCH, &mut StdRng::seed_from_u64(1))
+            .actions()
+            .count()
     };
     assert_eq!([writes(3), writes(30)], [1, 2]);
 }
@@ -139,15 +153,26 @@ fn adopts_matching_pods_and_releases_others() {
             "spec": {"replicas": 2, "selector": {"matchLabels": {"app": "web"}}, "template": {"metadata": {"labels": {"app": "web"}}}},
         }),
     );
-    cluster.put("pods", json!({"metadata": {"name": "stray", "labels": {"app": "web"}}}));
+    cluster.put(
+        "pods",
+        json!({"metadata": {"name": "stray", "labels": {"app": "web"}}}),
+    );
     cluster.settle();
     assert_eq!(cluster.list("pods").len(), 2);
-    let mut stray = cluster.list("pods").into_iter().find(|pod| pod["metadata"]["name"] == "stray").unwrap();
+    let mut stray = cluster
+        .list("pods")
+        .into_iter()
+        .find(|pod| pod["metadata"]["name"] == "stray")
+        .unwrap();
     assert_eq!(stray["metadata"]["ownerReferences"][0]["name"], "web");
     stray["metadata"]["labels"] = json!({"app": "other"});
     cluster.put("pods", stray);
     cluster.settle();
     assert_eq!(cluster.list("pods").len(), 3);
-    let stray = cluster.list("pods").into_iter().find(|pod| pod["metadata"]["name"] == "stray").unwrap();
+    let stray = cluster
+        .list("pods")
+        .into_iter()
+        .find(|pod| pod["metadata"]["name"] == "stray")
+        .unwrap();
     assert_eq!(stray["metadata"]["ownerReferences"], json!([]));
 }

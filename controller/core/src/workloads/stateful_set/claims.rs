@@ -23,10 +23,23 @@ pub(super) struct Claim<'a> {
 pub(super) fn of_ordinal<'a>(state: &SetState<'a>, ordinal: i64) -> Vec<Claim<'a>> {
     let claim = |template: &'a PersistentVolumeClaim| {
         let name = format!("{}-{}", template.name(), state.pod_name(ordinal));
-        let stored = state.cache.named::<PersistentVolumeClaim>(state.set.namespace(), &name);
-        Claim { template, name, stored: stored.map(|stored| &**stored) }
+        let stored = state
+            .cache
+            .named::<PersistentVolumeClaim>(state.set.namespace(), &name);
+        Claim {
+            template,
+            name,
+            stored: stored.map(|stored| &**stored),
+        }
     };
-    state.set.spec.volume_claim_templates.iter().flatten().map(claim).collect()
+    state
+        .set
+        .spec
+        .volume_claim_templates
+        .iter()
+        .flatten()
+        .map(claim)
+        .collect()
 }
 
 /// Returns whether claims are deleted with the StatefulSet, and whether they are when it is scaled down.
@@ -34,19 +47,29 @@ fn policy(state: &SetState) -> (bool, bool) {
     let Some(policy) = &state.set.spec.persistent_volume_claim_retention_policy else {
         return (false, false);
     };
-    (policy.when_deleted.as_deref() == Some("Delete"), policy.when_scaled.as_deref() == Some("Delete"))
+    (
+        policy.when_deleted.as_deref() == Some("Delete"),
+        policy.when_scaled.as_deref() == Some("Delete"),
+    )
 }
 
 /// Returns why the pod of an ordinal cannot be created: a claim of its predecessor is about to be deleted.
 pub(super) fn blocker(state: &SetState, ordinal: i64) -> Option<Blocker> {
     let pod = state.pod_name(ordinal);
-    let claim = of_ordinal(state, ordinal).into_iter().filter_map(|claim| claim.stored).find(|claim| {
-        let mut owners = claim.metadata.owner_references.iter().flatten();
-        claim.is_terminating() || owners.any(|owner| owner.kind == Pod::KIND && owner.name == pod)
-    })?;
+    let claim = of_ordinal(state, ordinal)
+        .into_iter()
+        .filter_map(|claim| claim.stored)
+        .find(|claim| {
+            let mut owners = claim.metadata.owner_references.iter().flatten();
+            claim.is_terminating()
+                || owners.any(|owner| owner.kind == Pod::KIND && owner.name == pod)
+        })?;
     Some(Blocker::normal(
         "ClaimTerminating",
-        format!("Pod {pod} is created when its previous claim {} is deleted", claim.name()),
+        format!(
+            "Pod {pod} is created when its previous claim {} is deleted",
+            claim.name()
+        ),
     ))
 }
 
@@ -54,7 +77,11 @@ pub(super) fn blocker(state: &SetState, ordinal: i64) -> Option<Blocker> {
 pub(super) fn create_missing(state: &SetState, ordinal: i64) -> Vec<PlannedWrite> {
     let set = state.set;
     let write = |claim: Claim| {
-        let pod = format!("Pod {} in StatefulSet {}", state.pod_name(ordinal), set.name());
+        let pod = format!(
+            "Pod {} in StatefulSet {}",
+            state.pod_name(ordinal),
+            set.name()
+        );
         let success = format!("Create Claim {} {pod} success", claim.name);
         let failure = format!("Create Claim {} for {pod} failed error: ", claim.name);
         let mut metadata = ObjectMeta {
@@ -74,14 +101,20 @@ pub(super) fn create_missing(state: &SetState, ordinal: i64) -> Vec<PlannedWrite
         .on_success(EventInfo::normal(set, "SuccessfulCreate", success))
         .on_failure(EventInfo::warning(set, "FailedCreate", failure))
     };
-    of_ordinal(state, ordinal).into_iter().filter(|claim| claim.stored.is_none()).map(write).collect()
+    of_ordinal(state, ordinal)
+        .into_iter()
+        .filter(|claim| claim.stored.is_none())
+        .map(write)
+        .collect()
 }
 
 /// Adds the writes that give the claims of all pods the owner that the retention policy requires.
 pub(super) fn apply_retention_policy(state: &SetState, plan: &mut Plan) {
     let mut writes = Vec::new();
     for (ordinal, pod) in &state.pods {
-        let claims = of_ordinal(state, *ordinal).into_iter().filter_map(|claim| claim.stored);
+        let claims = of_ordinal(state, *ordinal)
+            .into_iter()
+            .filter_map(|claim| claim.stored);
         writes.extend(claims.filter_map(|claim| set_owner(state, *ordinal, pod, claim, plan)));
     }
     plan.push_parallel(writes);
@@ -97,14 +130,22 @@ fn set_owner(
     let set = state.set;
     let of_set = controller_reference(set);
     let of_pod = controller_reference(pod);
-    let (managed, mut owners): (Vec<&OwnerReference>, Vec<_>) =
-        claim.metadata.owner_references.iter().flatten().partition(|owner| {
+    let (managed, mut owners): (Vec<&OwnerReference>, Vec<_>) = claim
+        .metadata
+        .owner_references
+        .iter()
+        .flatten()
+        .partition(|owner| {
             [&of_set, &of_pod].iter().any(|each| {
-                (&each.api_version, &each.kind, &each.name) == (&owner.api_version, &owner.kind, &owner.name)
+                (&each.api_version, &each.kind, &each.name)
+                    == (&owner.api_version, &owner.kind, &owner.name)
             })
         });
     // The claim of a deleted StatefulSet or pod with the same name is left to the garbage collector.
-    if managed.iter().any(|owner| owner.uid != of_set.uid && owner.uid != of_pod.uid) {
+    if managed
+        .iter()
+        .any(|owner| owner.uid != of_set.uid && owner.uid != of_pod.uid)
+    {
         return None;
     }
     let mut desired = match policy(state) {
@@ -121,7 +162,8 @@ fn set_owner(
             other.kind,
             other.name
         );
-        plan.events.push(EventInfo::warning(set, "ConflictingController", message));
+        plan.events
+            .push(EventInfo::warning(set, "ConflictingController", message));
     }
     if managed == desired.as_slice() {
         return None;

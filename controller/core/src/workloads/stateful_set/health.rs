@@ -35,7 +35,13 @@ pub(super) fn is_update_stuck(state: &SetState) -> bool {
     {
         return false;
     }
-    let active = || state.pods.range(state.ordinals()).map(|(_, pod)| *pod).filter(|pod| is_active(pod));
+    let active = || {
+        state
+            .pods
+            .range(state.ordinals())
+            .map(|(_, pod)| *pod)
+            .filter(|pod| is_active(pod))
+    };
     let updated = count(active().filter(|pod| revision_of(pod) == state.update_revision));
     if state.is_parallel() {
         // Parallel pods may become ready only together. If no pod is ready, all must get the update.
@@ -48,11 +54,16 @@ pub(super) fn is_update_stuck(state: &SetState) -> bool {
 /// Adds the writes that record in the current and the update revision that one of their pods is ready.
 pub(super) fn record_working_revisions(state: &SetState, plan: &mut Plan) {
     for name in BTreeSet::from([state.current_revision, state.update_revision]) {
-        let unrecorded = stored(state, name).filter(|revision| revision.annotation(HAS_BEEN_READY).is_none());
+        let unrecorded =
+            stored(state, name).filter(|revision| revision.annotation(HAS_BEEN_READY).is_none());
         if let Some(revision) = unrecorded.filter(|_| has_ready_pod(state, name)) {
             let body = json!({"metadata": {"annotations": {HAS_BEEN_READY: "true"}}});
-            let write =
-                patch_with_uid::<ControllerRevision>(&revision.metadata, None, PatchType::Merge, body);
+            let write = patch_with_uid::<ControllerRevision>(
+                &revision.metadata,
+                None,
+                PatchType::Merge,
+                body,
+            );
             plan.push_finally(write.ignore_missing_or_existing());
         }
     }
@@ -66,20 +77,40 @@ fn has_worked(state: &SetState, revision: &str) -> bool {
 }
 
 fn has_ready_pod(state: &SetState, revision: &str) -> bool {
-    state.pods.values().any(|pod| revision_of(pod) == revision && is_ready(pod))
+    state
+        .pods
+        .values()
+        .any(|pod| revision_of(pod) == revision && is_ready(pod))
 }
 
 fn stored<'a>(state: &SetState<'a>, revision: &str) -> Option<&'a ControllerRevision> {
-    state.cache.named::<ControllerRevision>(state.set.namespace(), revision).map(|revision| &**revision)
+    state
+        .cache
+        .named::<ControllerRevision>(state.set.namespace(), revision)
+        .map(|revision| &**revision)
 }
 
 /// Returns whether a pod has never been ready, or keeps crashing.
 fn is_failing(pod: &Pod) -> bool {
-    let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    let unready_since = pod.condition("Ready").and_then(|ready| ready.transition_time());
+    let start = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.start_time.as_ref());
+    let unready_since = pod
+        .condition("Ready")
+        .and_then(|ready| ready.transition_time());
     // The kubelet sets both times in its first status; they are rounded to seconds.
-    let has_been_ready = start.zip(unready_since).is_some_and(|(start, since)| since > after(start.0, 1));
-    let mut waiting = container_statuses(pod)
-        .filter_map(|container| container.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
+    let has_been_ready = start
+        .zip(unready_since)
+        .is_some_and(|(start, since)| since > after(start.0, 1));
+    let mut waiting = container_statuses(pod).filter_map(|container| {
+        container
+            .state
+            .as_ref()?
+            .waiting
+            .as_ref()?
+            .reason
+            .as_deref()
+    });
     !is_ready(pod) && (!has_been_ready || waiting.any(|reason| reason == "CrashLoopBackOff"))
 }

@@ -29,7 +29,11 @@ pub(super) fn plan(state: &SetState, plan: &mut Plan) -> Option<Blocker> {
     // A claim must have its owner before its pod is deleted.
     claims::apply_retention_policy(state, plan);
     plan.push_parallel(
-        state.pods.iter().filter_map(|(ordinal, pod)| pods::restore_labels(*ordinal, pod)).collect(),
+        state
+            .pods
+            .iter()
+            .filter_map(|(ordinal, pod)| pods::restore_labels(*ordinal, pod))
+            .collect(),
     );
     let mut rollout = Rollout {
         state,
@@ -45,10 +49,22 @@ pub(super) fn plan(state: &SetState, plan: &mut Plan) -> Option<Blocker> {
     } else {
         rollout.ordered()
     }
-    let Rollout { plan, create_claims, create, delete, blocker, .. } = rollout;
+    let Rollout {
+        plan,
+        create_claims,
+        create,
+        delete,
+        blocker,
+        ..
+    } = rollout;
     // A deleted pod can be gone at once, and an existing claim gets its owner when its pod exists.
     plan.has_next_stage = !delete.is_empty() || !create.is_empty();
-    plan.push_parallel(delete.iter().map(|pod| pods::delete_pod(state, pod)).collect());
+    plan.push_parallel(
+        delete
+            .iter()
+            .map(|pod| pods::delete_pod(state, pod))
+            .collect(),
+    );
     plan.push_slow_start(create_claims);
     plan.push_slow_start(create);
     blocker
@@ -70,7 +86,9 @@ impl<'a> Rollout<'a> {
             }
         }
         let surplus = self.surplus();
-        let Some((last, lower)) = surplus.split_last() else { return self.update() };
+        let Some((last, lower)) = surplus.split_last() else {
+            return self.update();
+        };
         match lower.iter().find(|pod| !state.is_available(pod)) {
             _ if last.is_terminating() => self.wait_for(last),
             Some(unavailable) if !state.is_available(last) => self.wait_for(unavailable),
@@ -92,7 +110,11 @@ impl<'a> Rollout<'a> {
             }
         }
         for pod in self.surplus() {
-            if pod.is_terminating() { self.wait_for(pod) } else { self.delete.push(pod) }
+            if pod.is_terminating() {
+                self.wait_for(pod)
+            } else {
+                self.delete.push(pod)
+            }
         }
         self.update();
     }
@@ -101,9 +123,15 @@ impl<'a> Rollout<'a> {
     fn update(&mut self) {
         let state = self.state;
         let max = state.max_unavailable();
-        let available = state.pods.range(state.ordinals()).filter(|(_, pod)| state.is_available(pod));
-        let budget = usize::try_from(max - (state.replicas() - count(available.clone()))).unwrap_or(0);
-        let outdated = available.rev().filter(|(ordinal, pod)| self.needs_update(**ordinal, pod));
+        let available = state
+            .pods
+            .range(state.ordinals())
+            .filter(|(_, pod)| state.is_available(pod));
+        let budget =
+            usize::try_from(max - (state.replicas() - count(available.clone()))).unwrap_or(0);
+        let outdated = available
+            .rev()
+            .filter(|(ordinal, pod)| self.needs_update(**ordinal, pod));
         let mut outdated: Vec<&Pod> = outdated.map(|(_, pod)| *pod).take(budget).collect();
         self.delete.append(&mut outdated);
     }
@@ -131,19 +159,23 @@ impl<'a> Rollout<'a> {
     fn create_replica(&mut self, ordinal: i64) {
         let state = self.state;
         let pod_name = state.pod_name(ordinal);
-        let conflict = state.cache.named::<Pod>(state.set.namespace(), &pod_name).map(|_| {
-            Blocker::warning(
-                "PodNameInUse",
-                format!("Pod {pod_name} exists, but does not belong to this StatefulSet"),
-            )
-        });
+        let conflict = state
+            .cache
+            .named::<Pod>(state.set.namespace(), &pod_name)
+            .map(|_| {
+                Blocker::warning(
+                    "PodNameInUse",
+                    format!("Pod {pod_name} exists, but does not belong to this StatefulSet"),
+                )
+            });
         let is_current = self.is_update_stuck || state.is_below_partition(ordinal);
         match conflict
             .or_else(|| claims::blocker(state, ordinal))
             .map_or_else(|| pods::create_pod(state, ordinal, is_current), Err)
         {
             Ok(write) => {
-                self.create_claims.extend(claims::create_missing(state, ordinal));
+                self.create_claims
+                    .extend(claims::create_missing(state, ordinal));
                 self.create.push(write);
             }
             Err(blocker) => self.blocker = self.blocker.take().or(Some(blocker)),
@@ -161,7 +193,8 @@ impl<'a> Rollout<'a> {
         {
             self.delete.push(pod);
         } else if is_active(pod) && phase(pod) == "Pending" {
-            self.create_claims.extend(claims::create_missing(self.state, ordinal));
+            self.create_claims
+                .extend(claims::create_missing(self.state, ordinal));
         }
         self.wait_for(pod);
     }

@@ -18,11 +18,16 @@ const BLOCKED: &str = "Blocked";
 pub(super) fn write(state: &SetState, blocker: Option<&Blocker>, plan: &mut Plan) {
     let pods = || state.pods.values().copied();
     let ready = || pods().filter(|pod| phase(pod) == "Running" && is_ready(pod));
-    let at_revision =
-        |revision: &str| count(pods().filter(|pod| !pod.is_terminating() && revision_of(pod) == revision));
+    let at_revision = |revision: &str| {
+        count(pods().filter(|pod| !pod.is_terminating() && revision_of(pod) == revision))
+    };
     let updated = at_revision(state.update_revision);
     let is_complete = [count(pods()), count(ready()), updated] == [state.replicas(); 3];
-    let current = if is_complete { state.update_revision } else { state.current_revision };
+    let current = if is_complete {
+        state.update_revision
+    } else {
+        state.current_revision
+    };
     // The previous revision can be deleted when the status no longer names it.
     plan.has_next_stage |= current != state.current_revision;
 

@@ -14,7 +14,10 @@ fn image(image: &str) -> Value {
 fn start(spec: Value) -> FakeCluster {
     let mut cluster = FakeCluster::new(1, &[StatefulSetController::NAME]);
     let base = json!({"replicas": 3, "serviceName": "peers", "selector": {"matchLabels": {"app": "s"}}, "template": image("a")["template"]});
-    cluster.put("statefulsets", json!({"metadata": {"name": "s"}, "spec": base}));
+    cluster.put(
+        "statefulsets",
+        json!({"metadata": {"name": "s"}, "spec": base}),
+    );
     change(&mut cluster, spec);
     cluster
 }
@@ -31,7 +34,11 @@ fn run(cluster: &mut FakeCluster) -> String {
     for _ in 0..16 {
         cluster.settle();
         let writes = cluster.log.drain(..).filter_map(|line| {
-            let sign = if line.starts_with("SuccessfulCreate") { '+' } else { '-' };
+            let sign = if line.starts_with("SuccessfulCreate") {
+                '+'
+            } else {
+                '-'
+            };
             Some(format!("{sign}{}", &line.split_once("te Pod s-")?.1[..1]))
         });
         rounds.extend(Some(writes.collect::<String>()).filter(|round| !round.is_empty()));
@@ -41,7 +48,11 @@ fn run(cluster: &mut FakeCluster) -> String {
 }
 
 fn images(cluster: &FakeCluster) -> String {
-    cluster.list("pods").iter().map(|pod| text(&pod["spec"]["containers"][0]["image"])).collect()
+    cluster
+        .list("pods")
+        .iter()
+        .map(|pod| text(&pod["spec"]["containers"][0]["image"]))
+        .collect()
 }
 
 fn blocked_by(cluster: &FakeCluster) -> String {
@@ -52,20 +63,32 @@ fn blocked_by(cluster: &FakeCluster) -> String {
 fn set_ready(cluster: &mut FakeCluster, pod: &str, status: &str) {
     let start = cluster.now.to_string();
     cluster.advance(10);
-    let ready = json!({"type": "Ready", "status": status, "lastTransitionTime": cluster.now.to_string()});
-    cluster.patch("pods", pod, json!({"status": {"startTime": start, "conditions": [ready]}}));
+    let ready =
+        json!({"type": "Ready", "status": status, "lastTransitionTime": cluster.now.to_string()});
+    cluster.patch(
+        "pods",
+        pod,
+        json!({"status": {"startTime": start, "conditions": [ready]}}),
+    );
 }
 
 #[test]
 fn scales_in_order_or_in_parallel() {
-    for (policy, up, moved) in
-        [("OrderedReady", "+0 +1 +2", "+3 +4 -1 -0"), ("Parallel", "+0+1+2", "-0-1+3+4")]
-    {
+    for (policy, up, moved) in [
+        ("OrderedReady", "+0 +1 +2", "+3 +4 -1 -0"),
+        ("Parallel", "+0+1+2", "-0-1+3+4"),
+    ] {
         let mut cluster = start(json!({"replicas": 0, "podManagementPolicy": policy}));
         assert_eq!(change(&mut cluster, json!({"replicas": 3})), up);
-        assert_eq!(change(&mut cluster, json!({"ordinals": {"start": 2}})), moved);
+        assert_eq!(
+            change(&mut cluster, json!({"ordinals": {"start": 2}})),
+            moved
+        );
         let pod = cluster.get("pods", "s-4");
-        assert_eq!([&pod["spec"]["hostname"], &pod["spec"]["subdomain"]], ["s-4", "peers"]);
+        assert_eq!(
+            [&pod["spec"]["hostname"], &pod["spec"]["subdomain"]],
+            ["s-4", "peers"]
+        );
     }
 }
 
@@ -99,9 +122,10 @@ fn updates_within_max_unavailable() {
 
 #[test]
 fn strategy_selects_the_revision_of_a_replaced_pod() {
-    for (strategy, expected) in
-        [(json!({"rollingUpdate": {"partition": 2}}), "aab"), (json!({"type": "OnDelete"}), "baa")]
-    {
+    for (strategy, expected) in [
+        (json!({"rollingUpdate": {"partition": 2}}), "aab"),
+        (json!({"type": "OnDelete"}), "baa"),
+    ] {
         let mut cluster = start(json!({"updateStrategy": strategy}));
         change(&mut cluster, image("b"));
         cluster.advance(1);
@@ -114,7 +138,8 @@ fn strategy_selects_the_revision_of_a_replaced_pod() {
 #[test]
 fn undo_or_fix_gets_past_a_pod_that_never_became_ready() {
     for policy in ["OrderedReady", "Parallel"] {
-        let mut cluster = start(json!({"podManagementPolicy": policy, "template": image("bad")["template"]}));
+        let mut cluster =
+            start(json!({"podManagementPolicy": policy, "template": image("bad")["template"]}));
         change(&mut cluster, image("a"));
         assert_eq!(images(&cluster), "aaa");
         assert_eq!(change(&mut cluster, image("bad")), "-2 +2");
@@ -122,7 +147,13 @@ fn undo_or_fix_gets_past_a_pod_that_never_became_ready() {
         assert_eq!(run(&mut cluster), "");
         assert_eq!(blocked_by(&cluster), "Pod s-2 is not ready: see its events");
         assert_eq!(change(&mut cluster, image("a")), "-2 +2");
-        assert_eq!((blocked_by(&cluster).as_str(), cluster.list("controllerrevisions").len()), ("", 2));
+        assert_eq!(
+            (
+                blocked_by(&cluster).as_str(),
+                cluster.list("controllerrevisions").len()
+            ),
+            ("", 2)
+        );
     }
 }
 
@@ -133,11 +164,19 @@ fn revision_that_has_never_worked_does_not_spread() {
         assert_eq!(change(&mut cluster, image("bad")), "-2 +2");
         cluster.delete("pods", "s-0");
         assert_eq!(run(&mut cluster), "+0");
-        assert_eq!(images(&cluster), "aabad", "a deleted pod returns with the current revision");
+        assert_eq!(
+            images(&cluster),
+            "aabad",
+            "a deleted pod returns with the current revision"
+        );
 
         set_ready(&mut cluster, "s-0", "False");
         let crashing = json!([{"name": "c", "state": {"waiting": {"reason": "CrashLoopBackOff"}}}]);
-        cluster.patch("pods", "s-0", json!({"status": {"containerStatuses": crashing}}));
+        cluster.patch(
+            "pods",
+            "s-0",
+            json!({"status": {"containerStatuses": crashing}}),
+        );
         assert_eq!(run(&mut cluster), "", "a crashing pod is left alone");
 
         change(&mut cluster, image("b"));
@@ -197,7 +236,10 @@ fn adopts_only_pods_with_its_names_and_labels() {
         );
     }
     assert_eq!(change(&mut cluster, json!({"replicas": 2})), "");
-    assert_eq!(blocked_by(&cluster), "Pod s-1 exists, but does not belong to this StatefulSet");
+    assert_eq!(
+        blocked_by(&cluster),
+        "Pod s-1 exists, but does not belong to this StatefulSet"
+    );
     assert!(cluster.get("pods", "t-7")["metadata"]["ownerReferences"].is_null());
     cluster.delete("pods", "s-1");
     assert_eq!(run(&mut cluster), "+1");
@@ -211,15 +253,17 @@ fn retention_policy_selects_the_owners_of_claims() {
         ("Retain", "Delete", ["", "s-1"]),
         ("Delete", "Delete", ["s", "s-1"]),
     ] {
-        let mut cluster =
-            start(json!({"replicas": 2, "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
-            "persistentVolumeClaimRetentionPolicy": {"whenDeleted": deleted, "whenScaled": scaled}}));
+        let mut cluster = start(
+            json!({"replicas": 2, "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+            "persistentVolumeClaimRetentionPolicy": {"whenDeleted": deleted, "whenScaled": scaled}}),
+        );
         assert_eq!(
             cluster.get("pods", "s-1")["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"],
             "data-s-1"
         );
         change(&mut cluster, json!({"replicas": 1}));
-        let owner = |claim| text(&cluster.get(CLAIMS, claim)["metadata"]["ownerReferences"][0]["name"]);
+        let owner =
+            |claim| text(&cluster.get(CLAIMS, claim)["metadata"]["ownerReferences"][0]["name"]);
         assert_eq!(["data-s-0", "data-s-1"].map(owner), owners);
         if scaled == "Delete" {
             assert_eq!(change(&mut cluster, json!({"replicas": 2})), "");

@@ -30,11 +30,17 @@ impl KubectlUsers {
                 "template": self.template("batch", "Never"),
             },
         });
-        let change = json!({"suspend": self.sim.chance(0.4), "parallelism": self.sim.between(1, 4)});
-        self.create_change_or_delete(client, &jobs, &document, change, 0.5).await
+        let change =
+            json!({"suspend": self.sim.chance(0.4), "parallelism": self.sim.between(1, 4)});
+        self.create_change_or_delete(client, &jobs, &document, change, 0.5)
+            .await
     }
 
-    pub(super) async fn stateful_set(&self, client: &ApiClient, namespace: &str) -> Result<(), ClientError> {
+    pub(super) async fn stateful_set(
+        &self,
+        client: &ApiClient,
+        namespace: &str,
+    ) -> Result<(), ClientError> {
         let sets = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets");
         let template = self.template(STATEFUL_SET, "Always");
         let document = json!({
@@ -51,7 +57,8 @@ impl KubectlUsers {
             true => json!({"replicas": self.sim.between(0, 4)}),
             false => json!({"template": template}),
         };
-        self.create_change_or_delete(client, &sets, &document, change, 0.15).await
+        self.create_change_or_delete(client, &sets, &document, change, 0.15)
+            .await
     }
 
     fn template(&self, app: &str, restart_policy: &str) -> Value {
@@ -75,12 +82,22 @@ impl KubectlUsers {
             Err(failure) if failure.is_already_exists() => {}
             result => return result.map(drop),
         }
-        let path = format!("{collection}/{}", document["metadata"]["name"].as_str().unwrap_or_default());
+        let path = format!(
+            "{collection}/{}",
+            document["metadata"]["name"].as_str().unwrap_or_default()
+        );
         if !self.sim.chance(deletion_probability) {
-            return client.patch(&path, MERGE, &json!({"spec": change})).await.map(drop);
+            return client
+                .patch(&path, MERGE, &json!({"spec": change}))
+                .await
+                .map(drop);
         }
         let policy = self.pick(&["Background", "Foreground", "Orphan"]);
-        let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": policy});
-        client.send_object(Method::DELETE, &path, &options).await.map(drop)
+        let options =
+            json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": policy});
+        client
+            .send_object(Method::DELETE, &path, &options)
+            .await
+            .map(drop)
     }
 }

@@ -46,7 +46,9 @@ impl KubectlUsers {
         let node = self.sim.chance(0.8).then_some(node);
         let pod = self.pod_with_priority(&name, class, self.sim.between(35, 80), node);
         if !create_if_missing(client, PODS_PATH, &pod).await? {
-            client.send_object(Method::DELETE, &format!("{PODS_PATH}/{name}"), &json!({})).await?;
+            client
+                .send_object(Method::DELETE, &format!("{PODS_PATH}/{name}"), &json!({}))
+                .await?;
         }
         Ok(())
     }
@@ -57,14 +59,22 @@ impl KubectlUsers {
             if pod["spec"]["priorityClassName"].is_string()
                 && let Some(name) = pod["metadata"]["name"].as_str()
             {
-                self.client.send_object(Method::DELETE, &format!("{PODS_PATH}/{name}"), &json!({})).await?;
+                self.client
+                    .send_object(Method::DELETE, &format!("{PODS_PATH}/{name}"), &json!({}))
+                    .await?;
             }
         }
         Ok(())
     }
 
     /// Returns a pod that requests `percent` of a node's CPU. With `node`, it can only run there.
-    fn pod_with_priority(&self, name: &str, class: &str, percent: u64, node: Option<&str>) -> Value {
+    fn pod_with_priority(
+        &self,
+        name: &str,
+        class: &str,
+        percent: u64,
+        node: Option<&str>,
+    ) -> Value {
         let cpu = self.node_cpu * percent.cast_signed() / 100;
         json!({
             "apiVersion": "v1", "kind": "Pod",
@@ -81,7 +91,11 @@ impl KubectlUsers {
 }
 
 /// Creates an object. Returns false if it already exists.
-async fn create_if_missing(client: &ApiClient, path: &str, object: &Value) -> Result<bool, ClientError> {
+async fn create_if_missing(
+    client: &ApiClient,
+    path: &str,
+    object: &Value,
+) -> Result<bool, ClientError> {
     match client.send_object(Method::POST, path, object).await {
         Ok(_) => Ok(true),
         Err(failure) if failure.is_already_exists() => Ok(false),

@@ -16,7 +16,11 @@ use crate::event_loop::MS;
 const CLAIMS: [&str; 2] = ["data", "logs"];
 
 impl KubectlUsers {
-    pub(super) async fn volume(&self, client: &ApiClient, namespace: &str) -> Result<(), ClientError> {
+    pub(super) async fn volume(
+        &self,
+        client: &ApiClient,
+        namespace: &str,
+    ) -> Result<(), ClientError> {
         let claims = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");
         let pods = format!("/api/v1/namespaces/{namespace}/pods");
         let claim = self.pick(&CLAIMS);
@@ -38,7 +42,10 @@ impl KubectlUsers {
         match client.send_object(Method::POST, &pods, &document).await {
             Err(failure) if failure.is_already_exists() => {
                 let options = json!({"gracePeriodSeconds": self.sim.chance(0.5).then_some(0)});
-                client.send_object(Method::DELETE, &format!("{pods}/{pod}"), &options).await.map(drop)
+                client
+                    .send_object(Method::DELETE, &format!("{pods}/{pod}"), &options)
+                    .await
+                    .map(drop)
             }
             result => result.map(drop),
         }
@@ -50,7 +57,14 @@ impl KubectlUsers {
         let name = json!(mode.to_lowercase());
         let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
             "provisioner": DRIVER, "volumeBindingMode": mode});
-        match client.send_object(Method::POST, "/apis/storage.k8s.io/v1/storageclasses", &class).await {
+        match client
+            .send_object(
+                Method::POST,
+                "/apis/storage.k8s.io/v1/storageclasses",
+                &class,
+            )
+            .await
+        {
             Err(failure) if !failure.is_already_exists() => return Err(failure),
             _ => {}
         }
@@ -77,20 +91,34 @@ impl KubectlUsers {
     /// Deletes the pods that may never start: those of missing or deleted claims, all but one of each claim, and those
     /// that got their node for an earlier claim with the same name.
     pub(super) async fn delete_blocked_pods(&self) -> Result<(), ClientError> {
-        let key =
-            |object: &Value, name: &Value| (object["metadata"]["namespace"].to_string(), name.to_string());
+        let key = |object: &Value, name: &Value| {
+            (
+                object["metadata"]["namespace"].to_string(),
+                name.to_string(),
+            )
+        };
         let claims = self.client.list("/api/v1/persistentvolumeclaims").await?;
-        let claims = claims.iter().filter(|claim| claim["metadata"]["deletionTimestamp"].is_null());
-        let mut free: BTreeMap<_, _> =
-            claims.map(|claim| (key(claim, &claim["metadata"]["name"]), claim)).collect();
+        let claims = claims
+            .iter()
+            .filter(|claim| claim["metadata"]["deletionTimestamp"].is_null());
+        let mut free: BTreeMap<_, _> = claims
+            .map(|claim| (key(claim, &claim["metadata"]["name"]), claim))
+            .collect();
         for pod in self.client.list("/api/v1/pods").await? {
             let claim = &pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"];
-            let can_use =
-                |claim: &Value| pod["spec"]["nodeName"].is_null() || claim["spec"]["volumeName"].is_string();
+            let can_use = |claim: &Value| {
+                pod["spec"]["nodeName"].is_null() || claim["spec"]["volumeName"].is_string()
+            };
             if claim.is_string() && !free.remove(&key(&pod, claim)).is_some_and(can_use) {
                 let field = |name: &str| pod["metadata"][name].as_str().unwrap_or_default();
-                let path = format!("/api/v1/namespaces/{}/pods/{}", field("namespace"), field("name"));
-                self.client.send_object(Method::DELETE, &path, &json!({})).await?;
+                let path = format!(
+                    "/api/v1/namespaces/{}/pods/{}",
+                    field("namespace"),
+                    field("name")
+                );
+                self.client
+                    .send_object(Method::DELETE, &path, &json!({}))
+                    .await?;
             }
         }
         Ok(())

@@ -35,9 +35,13 @@ pub(super) fn changes(view: &View<'_>, writes: &[Write]) -> Vec<String> {
         match &write.change {
             Change::Create(_) => Some(format!("create {id}")),
             Change::Delete => Some(format!("delete {id}")),
-            Change::Set { field, .. } if field.ends_with(RESTARTED_AT) => Some(format!("restart {id}")),
+            Change::Set { field, .. } if field.ends_with(RESTARTED_AT) => {
+                Some(format!("restart {id}"))
+            }
             // A value of a ConfigMap can be a URL with a password, and alerts leave the cluster.
-            Change::Set { field, .. } if field.starts_with("data") => Some(format!("{id}: set {field}")),
+            Change::Set { field, .. } if field.starts_with("data") => {
+                Some(format!("{id}: set {field}"))
+            }
             Change::Set { field, value } => changed_field(view, id, field, Some(value)),
             Change::Remove { field } => changed_field(view, id, field, None),
         }
@@ -48,18 +52,36 @@ pub(super) fn changes(view: &View<'_>, writes: &[Write]) -> Vec<String> {
 /// Gives `orlop why --fix` as the command to the fixes that have none, and that it would apply.
 pub(super) fn add_fix_commands(subject: Option<&Subject>, answer: &mut Answer) {
     for problem in &mut answer.problems {
-        let object = problem.affected.first().unwrap_or(&problem.source).arguments();
-        let first = problem.cause.fixes.iter_mut().find(|fix| !fix.writes.is_empty());
+        let object = problem
+            .affected
+            .first()
+            .unwrap_or(&problem.source)
+            .arguments();
+        let first = problem
+            .cause
+            .fixes
+            .iter_mut()
+            .find(|fix| !fix.writes.is_empty());
         if let Some(fix) = first.filter(|fix| fix.command.is_empty()) {
             fix.command = format!("orlop why {object} --fix");
         }
     }
 
-    let Some(subject) = subject.filter(|_| answer.verdict > Verdict::Starting) else { return };
-    let to = subject.to.as_ref().map(|to| format!(" --to {}", quote(&to.to_string()))).unwrap_or_default();
+    let Some(subject) = subject.filter(|_| answer.verdict > Verdict::Starting) else {
+        return;
+    };
+    let to = subject
+        .to
+        .as_ref()
+        .map(|to| format!(" --to {}", quote(&to.to_string())))
+        .unwrap_or_default();
     let command = format!("orlop why {}{to} --fix", subject.id.arguments());
 
-    let applied: Vec<Vec<Write>> = answer.applicable_fixes().iter().map(|fix| fix.writes.clone()).collect();
+    let applied: Vec<Vec<Write>> = answer
+        .applicable_fixes()
+        .iter()
+        .map(|fix| fix.writes.clone())
+        .collect();
     for finding in &mut answer.findings {
         finding.visit_mut(&mut |finding| {
             for fix in &mut finding.fixes {
@@ -71,14 +93,24 @@ pub(super) fn add_fix_commands(subject: Option<&Subject>, answer: &mut Answer) {
     }
 }
 
-fn changed_field(view: &View<'_>, id: &ObjectId, field: &str, new: Option<&Value>) -> Option<String> {
+fn changed_field(
+    view: &View<'_>,
+    id: &ObjectId,
+    field: &str,
+    new: Option<&Value>,
+) -> Option<String> {
     let short = field.split_once(POD_SPEC).map_or(field, |(_, rest)| rest);
     let show = |value: Option<&Value>| {
-        value.map_or_else(|| "(none)".to_owned(), |value| printable(&flow_style(value), MAX_VALUE_CHARS))
+        value.map_or_else(
+            || "(none)".to_owned(),
+            |value| printable(&flow_style(value), MAX_VALUE_CHARS),
+        )
     };
 
     // The caveat of the fix says why the object cannot be read.
-    let Ok(Some(object)) = view.get_json(id) else { return Some(format!("{id}: {short}: {}", show(new))) };
+    let Ok(Some(object)) = view.get_json(id) else {
+        return Some(format!("{id}: {short}: {}", show(new)));
+    };
     let old = value_at(&object, field);
     (old != new).then(|| format!("{id}: {short}: {} -> {}", show(old), show(new)))
 }
@@ -87,9 +119,14 @@ fn changed_field(view: &View<'_>, id: &ObjectId, field: &str, new: Option<&Value
 fn flow_style(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
-        Value::Array(items) => format!("[{}]", items.iter().map(flow_style).collect::<Vec<_>>().join(", ")),
+        Value::Array(items) => format!(
+            "[{}]",
+            items.iter().map(flow_style).collect::<Vec<_>>().join(", ")
+        ),
         Value::Object(fields) => {
-            let fields = fields.iter().map(|(name, field)| format!("{name}: {}", flow_style(field)));
+            let fields = fields
+                .iter()
+                .map(|(name, field)| format!("{name}: {}", flow_style(field)));
             format!("{{{}}}", fields.collect::<Vec<_>>().join(", "))
         }
         other => other.to_string(),
@@ -98,28 +135,44 @@ fn flow_style(value: &Value) -> String {
 
 /// Returns the command of kubectl for a write to a workload, if there is one.
 fn direct_command(view: &View<'_>, write: &Write) -> Option<String> {
-    let Change::Set { field, value } = &write.change else { return None };
+    let Change::Set { field, value } = &write.change else {
+        return None;
+    };
     if write.object.group != "apps" {
         return None;
     }
     let workload = write.object.arguments();
     let value = flow_style(value);
     if field == "spec.replicas" {
-        return Some(format!("orlop scale {workload} --replicas {}", quote(&value)));
+        return Some(format!(
+            "orlop scale {workload} --replicas {}",
+            quote(&value)
+        ));
     }
 
-    let Ok(Some(object)) = view.get_json(&write.object) else { return None };
+    let Ok(Some(object)) = view.get_json(&write.object) else {
+        return None;
+    };
     let (container, _) = field.split_once(']')?;
     let name = value_at(&object, &format!("{container}].name"))?.as_str()?;
 
     let path = without_indexes(field);
     match path.strip_prefix(POD_SPEC)?.split('.').collect::<Vec<_>>()[..] {
-        ["containers", "image"] => {
-            Some(format!("orlop set image {workload} {}", quote(&format!("{name}={value}"))))
-        }
-        ["containers", "resources", list @ ("limits" | "requests"), resource] => {
+        ["containers", "image"] => Some(format!(
+            "orlop set image {workload} {}",
+            quote(&format!("{name}={value}"))
+        )),
+        [
+            "containers",
+            "resources",
+            list @ ("limits" | "requests"),
+            resource,
+        ] => {
             let amount = quote(&format!("{resource}={value}"));
-            Some(format!("orlop set resources {workload} -c {} --{list} {amount}", quote(name)))
+            Some(format!(
+                "orlop set resources {workload} -c {} --{list} {amount}",
+                quote(name)
+            ))
         }
         _ => None,
     }

@@ -29,8 +29,12 @@ enum Obstacle {
 /// Returns the fix as the user can make it; `None` if there is no way.
 pub(super) fn avoid(view: &View<'_>, mut fix: Fix) -> Option<Fix> {
     let obstacles = fix.writes.iter().filter_map(|write| {
-        let (Change::Set { field, .. } | Change::Remove { field }) = &write.change else { return None };
-        let Ok(Some(object)) = view.get_json(&write.object) else { return None };
+        let (Change::Set { field, .. } | Change::Remove { field }) = &write.change else {
+            return None;
+        };
+        let Ok(Some(object)) = view.get_json(&write.object) else {
+            return None;
+        };
         obstacle(view, &write.object, &object, field)
     });
 
@@ -38,11 +42,14 @@ pub(super) fn avoid(view: &View<'_>, mut fix: Fix) -> Option<Fix> {
         None => return Some(fix),
         Some(Obstacle::ComposeFile) => return compose::as_edit(view, fix),
         Some(Obstacle::Project) => {
-            fix.summary.push_str("; change the project too, or a later revision undoes this");
+            fix.summary
+                .push_str("; change the project too, or a later revision undoes this");
             return Some(fix);
         }
         Some(Obstacle::Immutable(id)) => format!(", and create {id} again"),
-        Some(Obstacle::Owner(owner)) => format!("; do that through {owner}, which reverts other changes"),
+        Some(Obstacle::Owner(owner)) => {
+            format!("; do that through {owner}, which reverts other changes")
+        }
     };
 
     fix.summary.push_str(&advice);
@@ -94,11 +101,18 @@ fn is_immutable(id: &ObjectId, object: &Value, field: &str) -> bool {
 }
 
 fn autoscaler_of(view: &View<'_>, workload: &ObjectId) -> Option<ObjectId> {
-    let permission = Permission::new("list", "autoscaling", "horizontalpodautoscalers", &workload.namespace);
+    let permission = Permission::new(
+        "list",
+        "autoscaling",
+        "horizontalpodautoscalers",
+        &workload.namespace,
+    );
     if !view.may(&permission, "") {
         return None;
     }
-    let Ok(all) = view.list::<HorizontalPodAutoscaler>(&workload.namespace) else { return None };
+    let Ok(all) = view.list::<HorizontalPodAutoscaler>(&workload.namespace) else {
+        return None;
+    };
 
     let found = all.iter().find(|autoscaler| {
         let target = &autoscaler.spec.scale_target_ref;

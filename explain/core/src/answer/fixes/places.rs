@@ -18,10 +18,32 @@ const MAX_REPLACED: usize = 16;
 /// Ends of the paths of fields in which equal values mean the same, each with the neighbour that must be equal too.
 const SAME_MEANING: [(&[&str], &str); 9] = [
     (&[".image"], ""),
-    (&[".secretRef.name", ".secretKeyRef.name", ".secret.secretName", ".secret.name"], ""),
-    (&[".configMapRef.name", ".configMapKeyRef.name", ".configMap.name"], ""),
+    (
+        &[
+            ".secretRef.name",
+            ".secretKeyRef.name",
+            ".secret.secretName",
+            ".secret.name",
+        ],
+        "",
+    ),
+    (
+        &[
+            ".configMapRef.name",
+            ".configMapKeyRef.name",
+            ".configMap.name",
+        ],
+        "",
+    ),
     (&["KeyRef.key"], "name"),
-    (&["Probe.httpGet.port", "Probe.tcpSocket.port", "Probe.grpc.port"], "host"),
+    (
+        &[
+            "Probe.httpGet.port",
+            "Probe.tcpSocket.port",
+            "Probe.grpc.port",
+        ],
+        "host",
+    ),
     (&["Probe.httpGet.path", "Probe.httpGet.scheme"], "port"),
     (&[".service.name", ".backendRefs.name"], "namespace"),
     (&[".service.port", ".backendRefs.port"], "name"),
@@ -43,7 +65,10 @@ pub(super) fn extend(view: &View<'_>, fix: &mut Fix) {
             continue;
         };
 
-        if field.contains("spec.template") && deletions.is_empty() && !has_rollouts(&write.object, &object) {
+        if field.contains("spec.template")
+            && deletions.is_empty()
+            && !has_rollouts(&write.object, &object)
+        {
             deletions = stuck(view, &write.object);
         }
         writes.extend(in_all_places(&object, &write));
@@ -60,21 +85,30 @@ pub(super) fn extend(view: &View<'_>, fix: &mut Fix) {
 ///
 /// They are in the order of the object, so the findings about each of the places have equal fixes.
 fn in_all_places(object: &Value, write: &Write) -> Vec<Write> {
-    let Change::Set { field, value } = &write.change else { return vec![write.clone()] };
+    let Change::Set { field, value } = &write.change else {
+        return vec![write.clone()];
+    };
     let is_one_of = |field: &str, ends: &[&str]| {
         let path = without_indexes(field);
         ends.iter().any(|end| path.ends_with(end))
     };
-    let meaning = SAME_MEANING.into_iter().find(|(ends, _)| is_one_of(field, ends));
+    let meaning = SAME_MEANING
+        .into_iter()
+        .find(|(ends, _)| is_one_of(field, ends));
     let (Some((ends, neighbour)), Some(old)) = (meaning, value_at(object, field)) else {
         return vec![write.clone()];
     };
 
     let context = |field: &str| {
-        let parent = field.rsplit_once('.').and_then(|(parent, _)| value_at(object, parent));
+        let parent = field
+            .rsplit_once('.')
+            .and_then(|(parent, _)| value_at(object, parent));
         // The same port or path means something else in another container.
         let container = field.split_once(']').filter(|_| field.contains("Probe."));
-        (parent.and_then(|parent| parent.get(neighbour)).cloned(), container.map(|(path, _)| path.to_owned()))
+        (
+            parent.and_then(|parent| parent.get(neighbour)).cloned(),
+            container.map(|(path, _)| path.to_owned()),
+        )
     };
     let mut places = Vec::new();
     find(object, old, String::new(), &mut places);
@@ -83,7 +117,10 @@ fn in_all_places(object: &Value, write: &Write) -> Vec<Write> {
     if places.len() > MAX_PLACES || !places.contains(field) {
         return vec![write.clone()];
     }
-    places.into_iter().map(|place| Write::set(write.object.clone(), place, value.clone())).collect()
+    places
+        .into_iter()
+        .map(|place| Write::set(write.object.clone(), place, value.clone()))
+        .collect()
 }
 
 /// Collects the paths of the fields that have a value, outside of metadata and status.
@@ -97,8 +134,9 @@ fn find(value: &Value, wanted: &Value, path: String, found: &mut Vec<String>) {
         }
         Value::Object(fields) => {
             let separator = if path.is_empty() { "" } else { "." };
-            for (name, field) in
-                fields.iter().filter(|(name, _)| !["metadata", "status"].contains(&name.as_str()))
+            for (name, field) in fields
+                .iter()
+                .filter(|(name, _)| !["metadata", "status"].contains(&name.as_str()))
             {
                 find(field, wanted, format!("{path}{separator}{name}"), found);
             }
@@ -109,7 +147,8 @@ fn find(value: &Value, wanted: &Value, path: String, found: &mut Vec<String>) {
 
 /// Whether a workload replaces its pods when its template changes.
 fn has_rollouts(id: &ObjectId, workload: &Value) -> bool {
-    let only_creates = id.is::<ReplicaSet>() || id.is::<ReplicationController>() || id.is::<CronJob>();
+    let only_creates =
+        id.is::<ReplicaSet>() || id.is::<ReplicationController>() || id.is::<CronJob>();
     !only_creates && workload["spec"]["updateStrategy"]["type"] != "OnDelete"
 }
 
@@ -120,12 +159,23 @@ fn stuck(view: &View<'_>, workload: &ObjectId) -> Vec<Write> {
             let pod = view.get::<Pod>(&id.namespace, &id.name);
             return matches!(pod, Ok(Some(pod)) if is_active(&pod) && !is_ready(&pod));
         }
-        let Ok(Some(job)) = view.get::<Job>(&id.namespace, &id.name) else { return false };
-        job.status.as_ref().is_some_and(|status| status.active > Some(0) && status.ready == Some(0))
+        let Ok(Some(job)) = view.get::<Job>(&id.namespace, &id.name) else {
+            return false;
+        };
+        job.status
+            .as_ref()
+            .is_some_and(|status| status.active > Some(0) && status.ready == Some(0))
     };
 
-    let (group, kind) = if workload.is::<CronJob>() { ("batch", "Job") } else { ("", "Pod") };
+    let (group, kind) = if workload.is::<CronJob>() {
+        ("batch", "Job")
+    } else {
+        ("", "Pod")
+    };
     let all = view.ids(group, kind, &workload.namespace).into_iter();
     let stuck = all.filter(|(id, owner)| owner.as_ref() == Some(workload) && is_stuck(id));
-    stuck.take(MAX_REPLACED).map(|(id, _)| Write::delete(id)).collect()
+    stuck
+        .take(MAX_REPLACED)
+        .map(|(id, _)| Write::delete(id))
+        .collect()
 }

@@ -76,7 +76,9 @@ pub(super) struct Address {
 
 /// Returns the addresses in `environment`.
 pub(super) fn in_variables(environment: &BTreeMap<String, String>) -> Vec<Address> {
-    let addresses = environment.iter().filter_map(|(name, value)| in_variable(environment, name, value));
+    let addresses = environment
+        .iter()
+        .filter_map(|(name, value)| in_variable(environment, name, value));
     addresses.take(MAX_ADDRESSES).collect()
 }
 
@@ -84,21 +86,38 @@ pub(super) fn in_variables(environment: &BTreeMap<String, String>) -> Vec<Addres
 pub(super) fn in_text(text: &str) -> Vec<Address> {
     let words = text.split(|it: char| !it.is_ascii_alphanumeric() && !".-_:[]".contains(it));
     let addresses = words.filter_map(|word| parse(word.trim_end_matches([':', '.'])));
-    addresses.filter(|address| address.port.is_some()).take(MAX_ADDRESSES).collect()
+    addresses
+        .filter(|address| address.port.is_some())
+        .take(MAX_ADDRESSES)
+        .collect()
 }
 
 /// Returns the variable that makes a program listen only on the loopback address, with its value as an address.
 pub(super) fn loopback_variable(environment: &BTreeMap<String, String>) -> Option<Address> {
     environment.iter().find_map(|(name, value)| {
-        let address = parse(value).filter(|address| address.is_loopback() && is_for_listening(name))?;
-        Some(Address { variable: Some(name.clone()), ..address })
+        let address =
+            parse(value).filter(|address| address.is_loopback() && is_for_listening(name))?;
+        Some(Address {
+            variable: Some(name.clone()),
+            ..address
+        })
     })
 }
 
 fn is_for_listening(name: &str) -> bool {
     let name = name.to_ascii_uppercase();
-    ["HOST", "HOSTNAME", "APP_HOST", "HTTP_HOST", "SERVER_HOST", "SERVER_ADDRESS"].contains(&name.as_str())
-        || ["BIND", "LISTEN", "RUN_HOST"].iter().any(|part| name.contains(part))
+    [
+        "HOST",
+        "HOSTNAME",
+        "APP_HOST",
+        "HTTP_HOST",
+        "SERVER_HOST",
+        "SERVER_ADDRESS",
+    ]
+    .contains(&name.as_str())
+        || ["BIND", "LISTEN", "RUN_HOST"]
+            .iter()
+            .any(|part| name.contains(part))
 }
 
 fn in_variable(environment: &BTreeMap<String, String>, name: &str, value: &str) -> Option<Address> {
@@ -110,20 +129,37 @@ fn in_variable(environment: &BTreeMap<String, String>, name: &str, value: &str) 
 
     if let Some((scheme, rest)) = value.split_once("://") {
         let address = parse(authority(rest)?)?;
-        return Some(Address { usual_ports: usual_ports(scheme), variable, is_part: true, ..address });
+        return Some(Address {
+            usual_ports: usual_ports(scheme),
+            variable,
+            is_part: true,
+            ..address
+        });
     }
     if let Some(address) = in_connection_string(value) {
-        return Some(Address { usual_ports: usual_ports("database"), variable, is_part: true, ..address });
+        return Some(Address {
+            usual_ports: usual_ports("database"),
+            variable,
+            is_part: true,
+            ..address
+        });
     }
 
-    let (start, port_end) =
-        HOST_ENDS.iter().find_map(|(end, port)| Some((upper.strip_suffix(*end)?, *port)))?;
+    let (start, port_end) = HOST_ENDS
+        .iter()
+        .find_map(|(end, port)| Some((upper.strip_suffix(*end)?, *port)))?;
     let first = value.split(',').next()?;
-    let mut address =
-        Address { usual_ports: usual_ports(name), variable, is_part: first != value, ..parse(first)? };
+    let mut address = Address {
+        usual_ports: usual_ports(name),
+        variable,
+        is_part: first != value,
+        ..parse(first)?
+    };
 
     let port_name = format!("{start}{port_end}");
-    let port = environment.iter().find(|(other, _)| other.eq_ignore_ascii_case(&port_name));
+    let port = environment
+        .iter()
+        .find(|(other, _)| other.eq_ignore_ascii_case(&port_name));
     if let Some((other, port)) = port.filter(|_| address.port.is_none() && !port_end.is_empty())
         && let Ok(port) = port.parse::<u16>()
     {
@@ -145,8 +181,11 @@ fn authority(rest: &str) -> Option<&str> {
 /// Parses the form of libpq and of .NET: `host=db port=5432`, `Server=db;Port=5432`.
 fn in_connection_string(value: &str) -> Option<Address> {
     let setting = |names: &[&str]| {
-        let mut settings = value.split([';', ' ']).filter_map(|part| part.split_once('='));
-        let (_, found) = settings.find(|(name, _)| names.iter().any(|it| name.eq_ignore_ascii_case(it)))?;
+        let mut settings = value
+            .split([';', ' '])
+            .filter_map(|part| part.split_once('='));
+        let (_, found) =
+            settings.find(|(name, _)| names.iter().any(|it| name.eq_ignore_ascii_case(it)))?;
         Some(found.to_owned())
     };
 
@@ -166,16 +205,26 @@ fn parse(text: &str) -> Option<Address> {
     let host = host.trim_matches(['[', ']']).to_ascii_lowercase();
 
     let is_name = (1..=253).contains(&host.len())
-        && host.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
+        && host
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
         && !host.chars().all(|it| it.is_ascii_digit());
-    (is_name || host == "::1").then(|| Address { host, port, ..Address::default() })
+    (is_name || host == "::1").then(|| Address {
+        host,
+        port,
+        ..Address::default()
+    })
 }
 
 fn usual_ports(text: &str) -> &'static [u16] {
     let text = text.to_ascii_lowercase();
-    let has_word =
-        |start: &str| text.split(|it: char| !it.is_ascii_alphanumeric()).any(|it| it.starts_with(start));
-    let backend = BACKENDS.into_iter().find(|(starts, _)| starts.iter().any(|start| has_word(start)));
+    let has_word = |start: &str| {
+        text.split(|it: char| !it.is_ascii_alphanumeric())
+            .any(|it| it.starts_with(start))
+    };
+    let backend = BACKENDS
+        .into_iter()
+        .find(|(starts, _)| starts.iter().any(|start| has_word(start)));
     backend.map(|(_, ports)| ports).unwrap_or_default()
 }
 
@@ -193,13 +242,18 @@ impl Address {
 
     /// Returns the ports that may be meant, the most likely one first.
     pub fn ports(&self) -> Vec<u16> {
-        self.port.or(self.logged_port).into_iter().chain(self.usual_ports.iter().copied()).collect()
+        self.port
+            .or(self.logged_port)
+            .into_iter()
+            .chain(self.usual_ports.iter().copied())
+            .collect()
     }
 
     /// Whether a line of a log is about this address. Its host may be masked there, as a value of a Secret.
     pub fn is_named_in(&self, line: &str) -> bool {
         let has = |wanted: &str| {
-            let mut words = line.split(|it: char| !it.is_ascii_alphanumeric() && !"._-".contains(it));
+            let mut words =
+                line.split(|it: char| !it.is_ascii_alphanumeric() && !"._-".contains(it));
             words.any(|word| word.trim_end_matches('.').eq_ignore_ascii_case(wanted))
         };
         match self.port {
@@ -210,10 +264,14 @@ impl Address {
 
     /// Returns the lines of `environment` with this address, as they would be with a host and a port.
     pub fn lines(&self, host: &str, port: Option<u16>) -> Vec<String> {
-        let Some(variable) = &self.variable else { return Vec::new() };
+        let Some(variable) = &self.variable else {
+            return Vec::new();
+        };
         let dots = if self.is_part { "..." } else { "" };
         match (port, &self.port_variable) {
-            (Some(port), Some(other)) => vec![format!("{variable}: {host}"), format!("{other}: {port}")],
+            (Some(port), Some(other)) => {
+                vec![format!("{variable}: {host}"), format!("{other}: {port}")]
+            }
             (Some(port), None) => vec![format!("{variable}: {dots}{host}:{port}{dots}")],
             (None, _) => vec![format!("{variable}: {dots}{host}{dots}")],
         }
@@ -234,17 +292,30 @@ fn variables_give_hosts_and_ports_but_no_passwords() {
     for (variables, expected) in [
         ("DB_HOST=localhost", "localhost"),
         ("PGHOST=db PGPORT=5433", "db:5433"),
-        ("DATABASE_URL=postgres://shop:p@ss/word@127.0.0.1:5432/shop", "127.0.0.1:5432"),
+        (
+            "DATABASE_URL=postgres://shop:p@ss/word@127.0.0.1:5432/shop",
+            "127.0.0.1:5432",
+        ),
         ("JDBC=jdbc:mysql://DB/shop?ssl=false", "db"),
-        ("ConnectionStrings__Main=Server=db,1433;Password=a", "db:1433"),
+        (
+            "ConnectionStrings__Main=Server=db,1433;Password=a",
+            "db:1433",
+        ),
         ("KAFKA_BROKERS=a:9092,b:9092", "a:9092"),
         ("DATABASE_URL=postgres://db/shop?password=a@b", ""),
-        ("HOST=127.0.0.1 PUBLIC_URL=http://localhost DB_PASSWORD=localhost MODE=db", ""),
+        (
+            "HOST=127.0.0.1 PUBLIC_URL=http://localhost DB_PASSWORD=localhost MODE=db",
+            "",
+        ),
     ] {
         let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
-        let environment: BTreeMap<String, String> =
-            pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let found: Vec<String> = in_variables(&environment).iter().map(Address::to_string).collect();
+        let environment: BTreeMap<String, String> = pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
+        let found: Vec<String> = in_variables(&environment)
+            .iter()
+            .map(Address::to_string)
+            .collect();
         assert_eq!(found.join(" "), expected, "{variables}");
     }
 }

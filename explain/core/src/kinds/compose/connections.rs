@@ -52,10 +52,14 @@ pub(super) fn of_failing(member: &Member<'_>, lines: &[String]) -> Vec<Finding> 
 
     // The log has the port of the only variable that names localhost without one.
     let mut logged = errors.iter().flat_map(|line| addresses::in_text(line));
-    let local_port = logged.find(Address::is_loopback).and_then(|address| address.port);
+    let local_port = logged
+        .find(Address::is_loopback)
+        .and_then(|address| address.port);
     let local_port = local_port.filter(|port| addresses.iter().all(|it| it.port != Some(*port)));
-    let mut portless: Vec<&mut Address> =
-        addresses.iter_mut().filter(|it| it.is_loopback() && it.port.is_none()).collect();
+    let mut portless: Vec<&mut Address> = addresses
+        .iter_mut()
+        .filter(|it| it.is_loopback() && it.port.is_none())
+        .collect();
     if let [only] = portless.as_mut_slice() {
         only.logged_port = local_port;
     }
@@ -109,8 +113,14 @@ pub(super) fn of_running(member: &Member<'_>) -> Vec<Finding> {
             return None;
         }
 
-        let lines = if member.may_read_log() { member.log(false) } else { Vec::new() };
-        let error = errors(&lines).into_iter().find(|line| address.is_named_in(line));
+        let lines = if member.may_read_log() {
+            member.log(false)
+        } else {
+            Vec::new()
+        };
+        let error = errors(&lines)
+            .into_iter()
+            .find(|line| address.is_named_in(line));
         let has_failed = error.is_some() || client.has_seen_failure(address, &mistake);
         let is_used = has_failed || (is_backend && is_dependency);
         if !is_used {
@@ -118,10 +128,22 @@ pub(super) fn of_running(member: &Member<'_>) -> Vec<Finding> {
         }
 
         // Without a service that is meant, it is often an optional one.
-        let verdict = if has_failed && mistake.peer.is_some() { Verdict::Broken } else { Verdict::Notice };
+        let verdict = if has_failed && mistake.peer.is_some() {
+            Verdict::Broken
+        } else {
+            Verdict::Notice
+        };
         // Programs log the URLs that fail, with their passwords.
-        let logged = error.filter(|line| !line.contains('@')).map(|line| format!("log: {}", line.trim()));
-        Some(Finding { verdict, ..mistake.finding }.with_evidence(logged))
+        let logged = error
+            .filter(|line| !line.contains('@'))
+            .map(|line| format!("log: {}", line.trim()));
+        Some(
+            Finding {
+                verdict,
+                ..mistake.finding
+            }
+            .with_evidence(logged),
+        )
     });
     found.take(MAX_FINDINGS).collect()
 }
@@ -131,32 +153,51 @@ pub(super) fn failed_peers(member: &Member<'_>, lines: &[String]) -> Vec<Finding
     let errors = errors(lines);
     let mut addresses = configured(member);
     addresses.retain(|address| {
-        errors.iter().any(|line| !address.usual_ports.is_empty() || address.is_named_in(line))
+        errors
+            .iter()
+            .any(|line| !address.usual_ports.is_empty() || address.is_named_in(line))
     });
 
     let peers = peers::of_app(member.cx, &member.origin);
     let used = peers
         .iter()
         .filter(|peer| !is_own(member, peer) && addresses.iter().any(|it| peer.has_name(&it.host)));
-    let causes =
-        used.take(MAX_FINDINGS).flat_map(|peer| member.cx.causes(&ObjectId::of::<Service>(&peer.service)));
-    causes.filter(|cause| cause.verdict == Verdict::Broken).collect()
+    let causes = used
+        .take(MAX_FINDINGS)
+        .flat_map(|peer| member.cx.causes(&ObjectId::of::<Service>(&peer.service)));
+    causes
+        .filter(|cause| cause.verdict == Verdict::Broken)
+        .collect()
 }
 
 /// Returns the addresses in `environment`, except those whose names `extra_hosts` defines.
 fn configured(member: &Member<'_>) -> Vec<Address> {
-    let Some(environment) = member.environment() else { return Vec::new() };
-    let aliases = member.pod.spec.iter().flat_map(|spec| spec.host_aliases.iter().flatten());
-    let defined: Vec<&String> = aliases.flat_map(|alias| alias.hostnames.iter().flatten()).collect();
+    let Some(environment) = member.environment() else {
+        return Vec::new();
+    };
+    let aliases = member
+        .pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.host_aliases.iter().flatten());
+    let defined: Vec<&String> = aliases
+        .flat_map(|alias| alias.hostnames.iter().flatten())
+        .collect();
 
     let mut found = addresses::in_variables(&environment);
-    found.retain(|address| !defined.contains(&&address.host) && !is_host_gateway(member.pod, &address.host));
+    found.retain(|address| {
+        !defined.contains(&&address.host) && !is_host_gateway(member.pod, &address.host)
+    });
     found
 }
 
 /// Returns the lines about failed connections, the last one first.
 fn errors(lines: &[String]) -> Vec<&String> {
-    lines.iter().rev().filter(|line| has_connection_error(std::slice::from_ref(*line))).collect()
+    lines
+        .iter()
+        .rev()
+        .filter(|line| has_connection_error(std::slice::from_ref(*line)))
+        .collect()
 }
 
 fn is_own(member: &Member<'_>, peer: &Peer) -> bool {
@@ -167,7 +208,11 @@ fn is_own(member: &Member<'_>, peer: &Peer) -> bool {
 
 impl<'a> Client<'a> {
     fn new(member: &'a Member<'a>, peers: &'a [Peer]) -> Self {
-        Self { member, peers, dependencies: member.dependencies() }
+        Self {
+            member,
+            peers,
+            dependencies: member.dependencies(),
+        }
     }
 
     fn depends_on(&self, peer: Option<&Peer>) -> bool {
@@ -179,7 +224,9 @@ impl<'a> Client<'a> {
         let Member { cx, pod, .. } = *self.member;
         if mistake.finding.reason == UNKNOWN_HOST && self.member.may_read_log() {
             return cx.failed_lookups(pod).is_ok_and(|lookups| {
-                lookups.iter().any(|it| it.name == address.host && it.age_seconds <= RECENT_SECONDS)
+                lookups
+                    .iter()
+                    .any(|it| it.name == address.host && it.age_seconds <= RECENT_SECONDS)
             });
         }
 
@@ -189,9 +236,9 @@ impl<'a> Client<'a> {
         };
         let own = api_typed::pod::addresses(pod);
         cx.policy_drops(server).is_ok_and(|drops| {
-            drops
-                .iter()
-                .any(|it| own.contains(&it.peer.to_string().as_str()) && it.age_seconds <= RECENT_SECONDS)
+            drops.iter().any(|it| {
+                own.contains(&it.peer.to_string().as_str()) && it.age_seconds <= RECENT_SECONDS
+            })
         })
     }
 
@@ -201,7 +248,10 @@ impl<'a> Client<'a> {
         }
         match self.peers.iter().find(|peer| peer.has_name(&address.host)) {
             Some(peer) if is_own(self.member, peer) => None,
-            Some(peer) => Some(Mistake { finding: self.at_peer(address, peer)?, peer: Some(peer) }),
+            Some(peer) => Some(Mistake {
+                finding: self.at_peer(address, peer)?,
+                peer: Some(peer),
+            }),
             None if address.is_local() => self.local(address).or_else(|| self.unknown(address)),
             None => self.unknown(address),
         }
@@ -221,7 +271,11 @@ impl<'a> Client<'a> {
             if found.len() > 1 {
                 found.retain(|(peer, _)| self.dependencies.contains(&peer.name));
             }
-            if let [only] = found[..] { Some(only) } else { None }
+            if let [only] = found[..] {
+                Some(only)
+            } else {
+                None
+            }
         })
     }
 
@@ -232,11 +286,22 @@ impl<'a> Client<'a> {
         }
 
         let name = &peer.name;
-        let what = if address.is_loopback() { "is its own container, not" } else { "does not lead to" };
+        let what = if address.is_loopback() {
+            "is its own container, not"
+        } else {
+            "does not lead to"
+        };
         let message = format!("connects to {address}, which {what} the service {name}");
-        let finding = self.member.broken(LOCALHOST, &variable_key(address.variable.as_deref()), message);
+        let finding = self.member.broken(
+            LOCALHOST,
+            &variable_key(address.variable.as_deref()),
+            message,
+        );
         let finding = finding.evidence(format!("the service {name} has the port {port}"));
-        Some(Mistake { finding: finding.fix(self.redirect(address, name, Some(port))), peer: Some(peer) })
+        Some(Mistake {
+            finding: finding.fix(self.redirect(address, name, Some(port))),
+            peer: Some(peer),
+        })
     }
 
     /// Whether the pod itself listens on a port, or is meant to.
@@ -245,7 +310,10 @@ impl<'a> Client<'a> {
         let mut own = self.peers.iter().filter(|peer| is_own(self.member, peer));
         own.any(|peer| peer.declares(port) || peer.target_of(port).is_some())
             || (self.member.uptime().is_some()
-                && matches!(listening(cx, pod, "TCP", port), Listening::Yes | Listening::Loopback))
+                && matches!(
+                    listening(cx, pod, "TCP", port),
+                    Listening::Yes | Listening::Loopback
+                ))
     }
 
     /// Checks a host that is no service of the App.
@@ -267,22 +335,35 @@ impl<'a> Client<'a> {
         let named = others().find(|peer| words.contains(&format!("-{}-", peer.service.name())));
         let peer = named
             .or_else(|| others().find(|peer| Some(peer.name.as_str()) == similar))
-            .or_else(|| self.by_port(address).filter(|_| !address.is_local()).map(|(peer, _)| peer));
+            .or_else(|| {
+                self.by_port(address)
+                    .filter(|_| !address.is_local())
+                    .map(|(peer, _)| peer)
+            });
 
         let message = format!("connects to {address}, but no service has the name {host}");
         let names: Vec<&str> = others().map(|peer| peer.name.as_str()).collect();
-        let finding = self.member.broken(UNKNOWN_HOST, &variable_key(address.variable.as_deref()), message);
-        let evidence = (!names.is_empty()).then(|| format!("the other services: {}", names.join(", ")));
+        let finding = self.member.broken(
+            UNKNOWN_HOST,
+            &variable_key(address.variable.as_deref()),
+            message,
+        );
+        let evidence =
+            (!names.is_empty()).then(|| format!("the other services: {}", names.join(", ")));
 
         let fix = match peer {
             Some(peer) => self.redirect(address, &peer.name, address.port),
             None => {
-                let fix =
-                    Fix::guess(format!("add a service {host}, or name a host that the cluster can reach"));
+                let fix = Fix::guess(format!(
+                    "add a service {host}, or name a host that the cluster can reach"
+                ));
                 self.member.origin.edit(fix, Vec::new())
             }
         };
-        Some(Mistake { finding: finding.with_evidence(evidence).fix(fix), peer })
+        Some(Mistake {
+            finding: finding.with_evidence(evidence).fix(fix),
+            peer,
+        })
     }
 
     /// Checks an address with the name of another service.
@@ -291,9 +372,14 @@ impl<'a> Client<'a> {
         let name = &peer.name;
 
         // A published port is open to all networks.
-        let is_published = peer.published.iter().any(|(_, target)| address.ports().contains(target));
+        let is_published = peer
+            .published
+            .iter()
+            .any(|(_, target)| address.ports().contains(target));
         let server = peer.pod.as_deref();
-        if let Some(finding) = server.filter(|_| !is_published).and_then(|it| networks::separate(cx, pod, it))
+        if let Some(finding) = server
+            .filter(|_| !is_published)
+            .and_then(|it| networks::separate(cx, pod, it))
         {
             return Some(finding);
         }
@@ -302,22 +388,34 @@ impl<'a> Client<'a> {
         let Some(port) = address.port.filter(|port| !is_on_loopback(port)) else {
             let port = address.ports().into_iter().find(is_on_loopback)?;
             let workload = cx.pod_template(server?).object;
-            return Member::all(cx, server?, &workload).first().map(|it| health::on_loopback(it, port));
+            return Member::all(cx, server?, &workload)
+                .first()
+                .map(|it| health::on_loopback(it, port));
         };
 
-        let key = variable_key(address.port_variable.as_deref().or(address.variable.as_deref()));
-        if let Some(target) =
-            peer.target_of(port).filter(|target| *target != port && !peer.has_port(cx, port))
+        let key = variable_key(
+            address
+                .port_variable
+                .as_deref()
+                .or(address.variable.as_deref()),
+        );
+        if let Some(target) = peer
+            .target_of(port)
+            .filter(|target| *target != port && !peer.has_port(cx, port))
         {
-            let message =
-                format!("connects to {address}, but {port} is the published port of the service {name}");
+            let message = format!(
+                "connects to {address}, but {port} is the published port of the service {name}"
+            );
             let finding = self.member.broken(PUBLISHED_PORT, &key, message);
-            let finding =
-                finding.evidence(format!("services reach each other at the port of the container, {target}"));
+            let finding = finding.evidence(format!(
+                "services reach each other at the port of the container, {target}"
+            ));
             return Some(finding.fix(self.redirect(address, &address.host, Some(target))));
         }
 
-        let Listening::No(open) = peer.listening(cx, port) else { return None };
+        let Listening::No(open) = peer.listening(cx, port) else {
+            return None;
+        };
         let only = open.first().filter(|_| open.len() == 1);
         let meant = only.or_else(|| open.iter().find(|port| address.usual_ports.contains(port)));
         let all: Vec<String> = open.iter().map(u16::to_string).collect();
@@ -326,10 +424,16 @@ impl<'a> Client<'a> {
             return None;
         }
 
-        let message =
-            format!("connects to {address}, but the service {name} listens on port {}", all.join(", "));
+        let message = format!(
+            "connects to {address}, but the service {name} listens on port {}",
+            all.join(", ")
+        );
         let fix = meant.map(|port| self.redirect(address, &address.host, Some(*port)));
-        Some(self.member.broken("WrongPort", &key, message).optional_fix(fix))
+        Some(
+            self.member
+                .broken("WrongPort", &key, message)
+                .optional_fix(fix),
+        )
     }
 
     /// Returns the fix that replaces an address.
@@ -352,5 +456,7 @@ impl<'a> Client<'a> {
 }
 
 fn variable_key(variable: Option<&str>) -> String {
-    variable.map(|name| format!("environment.{name}")).unwrap_or_default()
+    variable
+        .map(|name| format!("environment.{name}"))
+        .unwrap_or_default()
 }

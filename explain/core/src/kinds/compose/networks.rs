@@ -13,8 +13,8 @@ pub(super) const SEPARATE: &str = "SeparateNetworks";
 /// Returns the finding that two pods of one App are in different networks.
 pub(in crate::kinds) fn separate(cx: &Context<'_>, client: &Pod, server: &Pod) -> Option<Finding> {
     let origin = Origin::of_pod(client)?;
-    let other =
-        Origin::of_pod(server).filter(|it| it.app == origin.app && it.namespace == origin.namespace)?;
+    let other = Origin::of_pod(server)
+        .filter(|it| it.app == origin.app && it.namespace == origin.namespace)?;
     let own = networks(client);
     let theirs = networks(server);
     if own.is_empty() || own.iter().any(|network| theirs.contains(network)) {
@@ -24,19 +24,28 @@ pub(in crate::kinds) fn separate(cx: &Context<'_>, client: &Pod, server: &Pod) -
 
     let name = &origin.service;
     let listed = own.join(", ");
-    let diff =
-        origin.diff("", &[format!("networks: [{listed}]")], &[format!("networks: [{listed}, {joined}]")]);
-    let fix =
-        Fix::observed(format!("add the service {name} to the network {joined}")).risk(Risk::WeakensSecurity);
+    let diff = origin.diff(
+        "",
+        &[format!("networks: [{listed}]")],
+        &[format!("networks: [{listed}, {joined}]")],
+    );
+    let fix = Fix::observed(format!("add the service {name} to the network {joined}"))
+        .risk(Risk::WeakensSecurity);
 
     let message = format!("shares no network with the service {}", other.service);
     let finding = Finding::broken(SEPARATE, cx.pod_template(client).object, message)
         .field(origin.key("networks"))
-        .evidence(format!("{name} is in {listed}; {} is in {}", other.service, theirs.join(", ")));
+        .evidence(format!(
+            "{name} is in {listed}; {} is in {}",
+            other.service,
+            theirs.join(", ")
+        ));
     Some(finding.fix(origin.edit(fix, diff)))
 }
 
 fn networks(pod: &Pod) -> Vec<&str> {
     let labels = pod.metadata.labels.iter().flatten();
-    labels.filter_map(|(key, _)| key.strip_prefix(NETWORK_LABEL_PREFIX)).collect()
+    labels
+        .filter_map(|(key, _)| key.strip_prefix(NETWORK_LABEL_PREFIX))
+        .collect()
 }

@@ -39,8 +39,15 @@ impl Origin {
 
     /// Returns the origin of a container of the pod. Those after the first are services that use its network.
     pub fn of_container(&self, index: usize, name: &str) -> Self {
-        let service = if index == 0 { self.service.clone() } else { name.to_owned() };
-        Self { service, ..self.clone() }
+        let service = if index == 0 {
+            self.service.clone()
+        } else {
+            name.to_owned()
+        };
+        Self {
+            service,
+            ..self.clone()
+        }
     }
 
     /// Returns the path of a key of the service, such as `services.web.ports`. `key` may be empty.
@@ -51,9 +58,18 @@ impl Origin {
 
     /// Returns the diff of some lines below a key of the service.
     pub fn diff(&self, key: &str, old: &[String], new: &[String]) -> Vec<String> {
-        let removed = old.iter().filter(|line| !new.contains(line)).map(|line| format!("- {line}"));
-        let added = new.iter().filter(|line| !old.contains(line)).map(|line| format!("+ {line}"));
-        std::iter::once(format!("{}:", self.key(key))).chain(removed).chain(added).collect()
+        let removed = old
+            .iter()
+            .filter(|line| !new.contains(line))
+            .map(|line| format!("- {line}"));
+        let added = new
+            .iter()
+            .filter(|line| !old.contains(line))
+            .map(|line| format!("+ {line}"));
+        std::iter::once(format!("{}:", self.key(key)))
+            .chain(removed)
+            .chain(added)
+            .collect()
     }
 
     /// Makes a fix an edit of the Compose file. A patch of an object would last only until the next revision.
@@ -64,6 +80,12 @@ impl Origin {
         }
 
         let summary = format!("in the Compose file, {}", fix.summary);
-        Fix { summary, changes: diff, command, writes: Vec::new(), ..fix }
+        Fix {
+            summary,
+            changes: diff,
+            command,
+            writes: Vec::new(),
+            ..fix
+        }
     }
 }

@@ -40,26 +40,41 @@ pub(super) fn of_app(cx: &Context<'_>, origin: &Origin) -> Rc<Vec<Peer>> {
             return Vec::new();
         };
 
-        let (public, internal): (Vec<_>, Vec<_>) = services.into_iter().partition(|it| is_load_balancer(it));
+        let (public, internal): (Vec<_>, Vec<_>) =
+            services.into_iter().partition(|it| is_load_balancer(it));
         let peers = internal.into_iter().filter_map(|service| {
             let name = service.label(SERVICE_LABEL)?.to_owned();
-            let own = public.iter().filter(|other| other.label(SERVICE_LABEL) == Some(name.as_str()));
-            let published = own.flat_map(|other| ports(other)).filter_map(mapping).collect();
-            Some(Peer { pod: sample(cx, &service), name, service, published })
+            let own = public
+                .iter()
+                .filter(|other| other.label(SERVICE_LABEL) == Some(name.as_str()));
+            let published = own
+                .flat_map(|other| ports(other))
+                .filter_map(mapping)
+                .collect();
+            Some(Peer {
+                pod: sample(cx, &service),
+                name,
+                service,
+                published,
+            })
         });
         peers.collect::<Vec<Peer>>()
     })
 }
 
 fn mapping(port: &ServicePort) -> Option<(u16, u16)> {
-    let Some(IntOrString::Int(target)) = port.target_port else { return None };
+    let Some(IntOrString::Int(target)) = port.target_port else {
+        return None;
+    };
     Some((u16::try_from(port.port).ok()?, u16::try_from(target).ok()?))
 }
 
 /// Returns a pod whose sockets can be observed; a ready one, if there is one.
 fn sample(cx: &Context<'_>, service: &Service) -> Option<Arc<Pod>> {
     let selector = selector_of(service.spec.as_ref()?.selector.as_ref()?);
-    let Ok(mut pods) = cx.select::<Pod>(service.namespace(), &selector) else { return None };
+    let Ok(mut pods) = cx.select::<Pod>(service.namespace(), &selector) else {
+        return None;
+    };
     pods.retain(|pod| phase(pod) == "Running" && !pod.is_terminating() && !uses_host_network(pod));
     pods.into_iter().min_by_key(|pod| !is_ready(pod))
 }
@@ -73,12 +88,16 @@ impl Peer {
     }
 
     pub fn listening(&self, cx: &Context<'_>, port: u16) -> Listening {
-        self.pod.as_ref().map_or(Listening::Unknown, |pod| listening(cx, pod, "TCP", port))
+        self.pod
+            .as_ref()
+            .map_or(Listening::Unknown, |pod| listening(cx, pod, "TCP", port))
     }
 
     /// Whether the Compose file or the image names a port.
     pub fn declares(&self, port: u16) -> bool {
-        ports(&self.service).iter().any(|declared| declared.port == i32::from(port))
+        ports(&self.service)
+            .iter()
+            .any(|declared| declared.port == i32::from(port))
     }
 
     /// Whether the service listens on a port, or is meant to while it does not run.
@@ -92,6 +111,9 @@ impl Peer {
 
     /// Returns the port of the container that a published one leads to.
     pub fn target_of(&self, published: u16) -> Option<u16> {
-        self.published.iter().find(|(port, _)| *port == published).map(|(_, target)| *target)
+        self.published
+            .iter()
+            .find(|(port, _)| *port == published)
+            .map(|(_, target)| *target)
     }
 }

@@ -27,7 +27,12 @@ const DEMANDS: [&str; 14] = [
 /// Maximum number of empty variables that are named.
 const MAX_NAMED: usize = 6;
 /// Parts of the errors about a login without a user or a password.
-const ANONYMOUS_LOGIN: [&str; 4] = ["user name", "authentication", "access denied", "no password"];
+const ANONYMOUS_LOGIN: [&str; 4] = [
+    "user name",
+    "authentication",
+    "access denied",
+    "no password",
+];
 /// Directory of the files in `secrets`.
 const SECRETS: &str = "/run/secrets/";
 
@@ -40,15 +45,24 @@ pub(super) fn missing(member: &Member<'_>, lines: &[String]) -> Option<Finding> 
     let origin = &member.origin;
     let key = format!("environment.{name}");
     if environment.contains_key(name) {
-        let fix = Fix::guess(format!("give {name} a value, or set the variable that it refers to in .env"));
-        let finding =
-            member.broken("VariableNotSet", &key, format!("needs the variable {name}, which is empty"));
+        let fix = Fix::guess(format!(
+            "give {name} a value, or set the variable that it refers to in .env"
+        ));
+        let finding = member.broken(
+            "VariableNotSet",
+            &key,
+            format!("needs the variable {name}, which is empty"),
+        );
         return Some(finding.fix(origin.edit(fix, Vec::new())));
     }
 
     let diff = origin.diff("environment", &[], &[format!("{name}: ...")]);
     let finding = member
-        .broken("VariableNotSet", &key, format!("needs the variable {name}, which is not set"))
+        .broken(
+            "VariableNotSet",
+            &key,
+            format!("needs the variable {name}, which is not set"),
+        )
         .evidence("a variable of .env reaches a service only through environment or env_file");
     Some(finding.fix(origin.edit(Fix::guess(format!("set {name}")), diff)))
 }
@@ -85,10 +99,14 @@ pub(super) fn unlisted_secret(member: &Member<'_>, errors: &[&str]) -> Option<Fi
     let line = errors.iter().find(|line| mentions(line, &MISSING_FILE))?;
     let is_unlisted = |path: &str| {
         let mut mounts = member.container.volume_mounts.iter().flatten();
-        path.starts_with(SECRETS) && !mounts.any(|mount| path.starts_with(mount.mount_path.as_str()))
+        path.starts_with(SECRETS)
+            && !mounts.any(|mount| path.starts_with(mount.mount_path.as_str()))
     };
 
-    let file = match line.split([' ', '"', '\'', ':', ',']).find(|word| is_unlisted(word)) {
+    let file = match line
+        .split([' ', '"', '\'', ':', ','])
+        .find(|word| is_unlisted(word))
+    {
         Some(path) => path.to_owned(),
         None => {
             let mut variables = member.environment()?.into_iter();
@@ -99,15 +117,23 @@ pub(super) fn unlisted_secret(member: &Member<'_>, errors: &[&str]) -> Option<Fi
     };
 
     let message = format!("looks for {file}, but does not list that secret");
-    let fix = member.origin.edit(Fix::guess("add it to the secrets of this service"), Vec::new());
-    Some(member.broken("SecretNotListed", "secrets", message).fix(fix))
+    let fix = member.origin.edit(
+        Fix::guess("add it to the secrets of this service"),
+        Vec::new(),
+    );
+    Some(
+        member
+            .broken("SecretNotListed", "secrets", message)
+            .fix(fix),
+    )
 }
 
 /// Returns the line of evidence that the log names a hash without a `$`, which most hashes of passwords have.
 pub(super) fn dollar_hint(member: &Member<'_>, errors: &[&str]) -> Option<String> {
     let mut variables = member.environment()?.into_iter();
-    let (name, _) = variables
-        .find(|(name, value)| name.contains("HASH") && !value.contains('$') && is_named(errors, name))?;
+    let (name, _) = variables.find(|(name, value)| {
+        name.contains("HASH") && !value.contains('$') && is_named(errors, name)
+    })?;
     Some(format!(
         "may be relevant: {name} has no $. If you wrote one, it was interpolated: write $$, or use single quotes in .env"
     ))
@@ -116,22 +142,40 @@ pub(super) fn dollar_hint(member: &Member<'_>, errors: &[&str]) -> Option<String
 /// Whether an error has the name of a variable, as the mask of its value does too.
 fn is_named(errors: &[&str], name: &str) -> bool {
     let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '_';
-    errors.iter().any(|line| line.split(is_separator).any(|word| word == name))
+    errors
+        .iter()
+        .any(|line| line.split(is_separator).any(|word| word == name))
 }
 
 /// Returns the line of evidence that names the empty variables, if there are any.
 pub(super) fn empty_hint(member: &Member<'_>) -> Option<String> {
     let environment = member.environment()?;
     let empty = environment.iter().filter(|(_, value)| value.is_empty());
-    let names: Vec<&str> = empty.map(|(name, _)| name.as_str()).take(MAX_NAMED).collect();
-    (!names.is_empty()).then(|| format!("may be relevant: these variables are empty: {}", names.join(", ")))
+    let names: Vec<&str> = empty
+        .map(|(name, _)| name.as_str())
+        .take(MAX_NAMED)
+        .collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "may be relevant: these variables are empty: {}",
+            names.join(", ")
+        )
+    })
 }
 
 /// Makes the findings about a key of the Secret that holds `environment` findings about the service.
 pub(super) fn move_to_service(member: &Member<'_>, causes: &mut [Finding]) {
-    for cause in causes.iter_mut().filter(|cause| cause.object.is::<Secret>()) {
-        let Some(key) = cause.field.strip_prefix("data") else { continue };
-        let field = member.origin.key(&format!("environment.{}", key.trim_matches(['.', '[', ']'])));
+    for cause in causes
+        .iter_mut()
+        .filter(|cause| cause.object.is::<Secret>())
+    {
+        let Some(key) = cause.field.strip_prefix("data") else {
+            continue;
+        };
+        let field = member.origin.key(&format!(
+            "environment.{}",
+            key.trim_matches(['.', '[', ']'])
+        ));
 
         cause.field = field;
         cause.object = member.workload.clone();
@@ -145,7 +189,9 @@ fn demanded(lines: &[String]) -> Vec<&str> {
     for line in lines {
         let lower = line.to_lowercase();
         let is_demand = DEMANDS.iter().any(|part| lower.contains(part))
-            && !["warn", "default", "skipping"].iter().any(|part| lower.contains(part));
+            && !["warn", "default", "skipping"]
+                .iter()
+                .any(|part| lower.contains(part));
 
         if is_demand || is_listed {
             names.extend(
@@ -163,5 +209,7 @@ fn is_name(word: &str) -> bool {
     word.contains('_')
         && word.starts_with(|it: char| it.is_ascii_uppercase())
         && !word.contains(|it: char| it.is_ascii_lowercase() || it == '/')
-        && !["ERR_", "ER_", "E_"].iter().any(|start| word.starts_with(start))
+        && !["ERR_", "ER_", "E_"]
+            .iter()
+            .any(|start| word.starts_with(start))
 }

@@ -16,10 +16,16 @@ pub(super) fn unkept_data(member: &Member<'_>) -> Vec<Finding> {
     if mounts.is_empty() {
         return Vec::new();
     }
-    let Some(usage) = member.cx.optional_usage(member.pod) else { return Vec::new() };
+    let Some(usage) = member.cx.optional_usage(member.pod) else {
+        return Vec::new();
+    };
 
     let notices = mounts.into_iter().filter_map(|(_, mount)| {
-        let written = usage.written_bytes.get(&mount.name).copied().filter(|bytes| *bytes > 0)?;
+        let written = usage
+            .written_bytes
+            .get(&mount.name)
+            .copied()
+            .filter(|bytes| *bytes > 0)?;
         notice(member, &mount.mount_path, written)
     });
     notices.collect()
@@ -29,11 +35,19 @@ pub(super) fn unkept_data(member: &Member<'_>) -> Vec<Finding> {
 pub(super) fn hiding(member: &Member<'_>, path: &str) -> Option<String> {
     // Like a log, the path comes from the requests of clients.
     let directory = path.split('/').nth(1).filter(|_| member.may_read_log())?;
-    let Ok(options) = of_container(member.pod, &member.container.name) else { return None };
+    let Ok(options) = of_container(member.pod, &member.container.name) else {
+        return None;
+    };
 
-    let is_seeded = |at: &str| options.seed.get(at).is_some_and(|seed| seed.volume.is_none());
+    let is_seeded = |at: &str| {
+        options
+            .seed
+            .get(at)
+            .is_some_and(|seed| seed.volume.is_none())
+    };
     let mut claims = member.claims().into_iter();
-    let (name, at) = claims.find(|&(_, at)| at.rsplit('/').next() == Some(directory) && is_seeded(at))?;
+    let (name, at) =
+        claims.find(|&(_, at)| at.rsplit('/').next() == Some(directory) && is_seeded(at))?;
     Some(format!(
         "may be relevant: the volume {name} was filled once, and hides what later images have in {at}"
     ))
@@ -43,7 +57,10 @@ fn notice(member: &Member<'_>, path: &str, written: u64) -> Option<Finding> {
     let origin = &member.origin;
     // A global service cannot have a claim.
     let (place, source) = if member.workload.kind == "DaemonSet" {
-        ("a path of the node", format!("/var/lib/{}/{}", origin.app, origin.service))
+        (
+            "a path of the node",
+            format!("/var/lib/{}/{}", origin.app, origin.service),
+        )
     } else {
         ("a named volume", format!("{}-data", origin.service))
     };
@@ -62,19 +79,31 @@ fn notice(member: &Member<'_>, path: &str, written: u64) -> Option<Finding> {
         None => return None,
     };
 
-    let summary = format!("mount {place} at {path}; save the files before you deploy, and copy them back");
-    let fix =
-        origin.edit(Fix::observed(summary).risk(Risk::DeletesData), origin.diff("volumes", &old, &[new]));
+    let summary =
+        format!("mount {place} at {path}; save the files before you deploy, and copy them back");
+    let fix = origin.edit(
+        Fix::observed(summary).risk(Risk::DeletesData),
+        origin.diff("volumes", &old, &[new]),
+    );
     let message = format!(
         "has written {} to the anonymous volume {path}, which is lost at the next release",
         human_size(written)
     );
-    let finding = member.broken("DataNotKept", "volumes", message).evidence(evidence).fix(fix);
-    Some(Finding { verdict: Verdict::Notice, ..finding })
+    let finding = member
+        .broken("DataNotKept", "volumes", message)
+        .evidence(evidence)
+        .fix(fix);
+    Some(Finding {
+        verdict: Verdict::Notice,
+        ..finding
+    })
 }
 
 /// Returns the name and the path of a named volume that is mounted inside of a directory.
 fn named_volume_below<'a>(member: &Member<'a>, directory: &str) -> Option<(&'a str, &'a str)> {
     let prefix = format!("{directory}/");
-    member.claims().into_iter().find(|(_, path)| path.starts_with(&prefix))
+    member
+        .claims()
+        .into_iter()
+        .find(|(_, path)| path.starts_with(&prefix))
 }

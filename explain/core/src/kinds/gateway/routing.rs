@@ -40,7 +40,11 @@ pub enum Outcome {
 pub fn select(mut fragments: Vec<Fragment>, to: &Destination) -> Option<Selection> {
     // A plan identifies its route only by the name, which the rules of an object share.
     let mut routes = Vec::new();
-    for route in fragments.iter_mut().flat_map(|it| &mut it.attachments).flat_map(|it| &mut it.routes) {
+    for route in fragments
+        .iter_mut()
+        .flat_map(|it| &mut it.attachments)
+        .flat_map(|it| &mut it.routes)
+    {
         charge_expressions(route);
         let numbered = format!("{}#{}", route.name, routes.len());
         routes.push(route.clone());
@@ -51,21 +55,36 @@ pub fn select(mut fragments: Vec<Fragment>, to: &Destination) -> Option<Selectio
     let socket = SocketAddr::new(ADDRESS, to.port);
     let listener = router.listener(socket)?;
     let host = listener.host(to.host.trim_end_matches('.'))?;
-    let selected = |outcome| Some(Selection { hostname: host.hostname.clone(), outcome });
+    let selected = |outcome| {
+        Some(Selection {
+            hostname: host.hostname.clone(),
+            outcome,
+        })
+    };
     if !host.is_http {
         return selected(Outcome::Relayed);
     }
     if !to.scheme.is_empty() && to.scheme != if listener.uses_tls { "https" } else { "http" } {
         return None;
     }
-    let tls = host.tls.and_then(|index| router.server_tls.get(index)).map(|settings| Handshake {
-        hostname: host.hostname.clone(),
-        client_validation: settings.client_validation.clone().map(Arc::new),
-        certificate: None,
-    });
+    let tls = host
+        .tls
+        .and_then(|index| router.server_tls.get(index))
+        .map(|settings| Handshake {
+            hostname: host.hostname.clone(),
+            client_validation: settings.client_validation.clone().map(Arc::new),
+            certificate: None,
+        });
     let target = if to.path.is_empty() { "/" } else { &to.path };
-    let authority = if to.host.contains(':') { format!("[{}]", to.host) } else { to.host.clone() };
-    let Ok(request) = Request::get(target).header(header::HOST, authority).body(()) else {
+    let authority = if to.host.contains(':') {
+        format!("[{}]", to.host)
+    } else {
+        to.host.clone()
+    };
+    let Ok(request) = Request::get(target)
+        .header(header::HOST, authority)
+        .body(())
+    else {
         return selected(Outcome::BadRequest("the URL is malformed"));
     };
     let context = Context {
@@ -75,19 +94,35 @@ pub fn select(mut fragments: Vec<Fragment>, to: &Destination) -> Option<Selectio
         services: &config.services,
         unix_time: || 0,
     };
-    let connection = Connection { listener: socket, peer: ADDRESS.into(), tls };
+    let connection = Connection {
+        listener: socket,
+        peer: ADDRESS.into(),
+        tls,
+    };
     let plan = plan_request(context, &connection, &mut request.into_parts().0, &mut || 0);
     if let Err(Failure::BadRequest(reason)) = plan.action {
         return selected(Outcome::BadRequest(reason));
     }
-    let number = plan.route.and_then(|it| router.route_names.get(it.index)?.rsplit('#').next()?.parse().ok());
+    let number = plan.route.and_then(|it| {
+        router
+            .route_names
+            .get(it.index)?
+            .rsplit('#')
+            .next()?
+            .parse()
+            .ok()
+    });
     let route = number.and_then(|number| routes.into_iter().nth(number));
     selected(route.map_or(Outcome::NoRoute, |route| Outcome::Route(Box::new(route))))
 }
 
 /// Returns the finding for [`Outcome::BadRequest`].
 pub fn bad_request(id: ObjectId, to: &Destination, reason: &str) -> Finding {
-    Finding::broken("BadRequest", id, format!("responds to {to} with status 400: {reason}"))
+    Finding::broken(
+        "BadRequest",
+        id,
+        format!("responds to {to} with status 400: {reason}"),
+    )
 }
 
 fn charge_expressions(route: &Route) {

@@ -18,8 +18,8 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
 use serde_json::json;
 
 use super::{
-    Path, annotation_problems, backend_problem, certificate_problems, classes, effects, not_served, paths,
-    published, reading,
+    Path, annotation_problems, backend_problem, certificate_problems, classes, effects, not_served,
+    paths, published, reading,
 };
 use crate::context::{Context, ExplainResult};
 use crate::kinds::backend::redirect_loop;
@@ -46,7 +46,8 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
     let is_tls = matches!(&*to.scheme, "https" | "wss") || (to.scheme.is_empty() && to.port == 443);
     let served_port = if is_tls { 443 } else { 80 };
     if to.port != served_port {
-        let message = format!("does not get {to}: Ingresses have HTTP on port 80, and HTTPS on port 443");
+        let message =
+            format!("does not get {to}: Ingresses have HTTP on port 80, and HTTPS on port 443");
         return Ok(vec![Finding::broken("PortNotServed", id, message)]);
     }
 
@@ -56,7 +57,11 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
         .iter()
         .filter_map(|each| {
             let dialect = dialect(&classes, each).ok()?;
-            Some(Served { ingress: each, dialect, reading: reading(each, dialect) })
+            Some(Served {
+                ingress: each,
+                dialect,
+                reading: reading(each, dialect),
+            })
         })
         .collect();
     served.retain(|each| !each.reading.settings.canary.is_enabled);
@@ -76,10 +81,13 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
 
     // The route may belong to another Ingress of the namespace.
     let named = |name: &str| served.iter().find(|each| each.ingress.name() == name);
-    let winner = route.as_ref().and_then(|route| named(route.name.rsplit('/').next()?));
+    let winner = route
+        .as_ref()
+        .and_then(|route| named(route.name.rsplit('/').next()?));
     let Some((route, winner)) = route.zip(winner) else {
         let omitted = named(&id.name).and_then(|own| omitted_port(own, is_tls));
-        findings.push(omitted.unwrap_or_else(|| no_rule(ingress, &to.host, gateway::request_path(to))));
+        findings
+            .push(omitted.unwrap_or_else(|| no_rule(ingress, &to.host, gateway::request_path(to))));
         return Ok(findings);
     };
 
@@ -89,14 +97,28 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
         findings.push(Finding::notice("OtherIngress", id.clone(), message));
     }
     let blocks = annotation_problems(winner.ingress, winner.dialect);
-    findings.extend(blocks.into_iter().filter(|finding| finding.verdict == Verdict::Broken));
+    findings.extend(
+        blocks
+            .into_iter()
+            .filter(|finding| finding.verdict == Verdict::Broken),
+    );
     findings.extend(redirect_loop(cx, &owner));
 
     let is_redirect =
         route.backends.is_empty() && matches!(route.filters.last(), Some(Filter::RedirectTo(_)));
     if is_redirect {
-        let healthy = Finding::healthy("Redirected", id, format!("responds to {to} with a redirect"));
-        return Ok(or_healthy(findings, Finding { evidence: effects::evidence(winner.ingress), ..healthy }));
+        let healthy = Finding::healthy(
+            "Redirected",
+            id,
+            format!("responds to {to} with a redirect"),
+        );
+        return Ok(or_healthy(
+            findings,
+            Finding {
+                evidence: effects::evidence(winner.ingress),
+                ..healthy
+            },
+        ));
     }
 
     // Follow the route to its backend.
@@ -106,21 +128,38 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
         return Ok(findings);
     };
     findings.extend(backend_problem(cx, &owner, &field, backend));
-    let name = backend.service.as_ref().map_or("", |service| service.name.as_str());
+    let name = backend
+        .service
+        .as_ref()
+        .map_or("", |service| service.name.as_str());
     let addresses = published_addresses(ingress);
     let service = ObjectId::named::<Service>(&owner.namespace, name);
-    findings.extend(overlay_network::to_backend(cx, &owner, &addresses, &service));
+    findings.extend(overlay_network::to_backend(
+        cx, &owner, &addresses, &service,
+    ));
 
-    let healthy =
-        Finding::healthy("Routed", id, format!("sends {to} to service/{name}, which has ready endpoints"));
+    let healthy = Finding::healthy(
+        "Routed",
+        id,
+        format!("sends {to} to service/{name}, which has ready endpoints"),
+    );
     findings.extend(effects::notices(winner.ingress, &winner.reading));
-    Ok(or_healthy(findings, Finding { evidence: effects::evidence(winner.ingress), ..healthy.field(field) }))
+    Ok(or_healthy(
+        findings,
+        Finding {
+            evidence: effects::evidence(winner.ingress),
+            ..healthy.field(field)
+        },
+    ))
 }
 
 /// Returns what the gateway does with a request.
 fn select(fragments: &[Fragment], to: &Destination) -> Option<Outcome> {
     let outcome = |to: &Destination| routing::select(fragments.to_vec(), to).map(|it| it.outcome);
-    match outcome(&Destination { scheme: String::new(), ..to.clone() }) {
+    match outcome(&Destination {
+        scheme: String::new(),
+        ..to.clone()
+    }) {
         // With TLS passthrough, the backend of the path `/` gets the connection.
         Some(Outcome::Relayed) => outcome(&Destination::tcp(&to.host, 80)),
         other => other,
@@ -129,7 +168,10 @@ fn select(fragments: &[Fragment], to: &Destination) -> Option<Outcome> {
 
 /// Returns the IP addresses in the status of an Ingress.
 fn published_addresses(ingress: &Ingress) -> Vec<&str> {
-    let load_balancers = ingress.status.iter().flat_map(|status| &status.load_balancer);
+    let load_balancers = ingress
+        .status
+        .iter()
+        .flat_map(|status| &status.load_balancer);
     let entries = load_balancers.flat_map(|load_balancer| load_balancer.ingress.iter().flatten());
     entries.filter_map(|entry| entry.ip.as_deref()).collect()
 }
@@ -143,12 +185,16 @@ fn fragments(
     let read = |object: &ObjectRef| {
         let namespace = &*object.key.namespace;
         let name = &*object.key.name;
-        if !cx.may(&Permission::new("get", "", &object.resource.plural, namespace), name) {
+        if !cx.may(
+            &Permission::new("get", "", &object.resource.plural, namespace),
+            name,
+        ) {
             None
         } else if object.resource.is::<Secret>() {
             Some(json!(cx.secret_with_values(namespace, name).ok()??))
         } else {
-            cx.get_json(&ObjectId::named::<ConfigMap>(namespace, name)).ok()?
+            cx.get_json(&ObjectId::named::<ConfigMap>(namespace, name))
+                .ok()?
         }
     };
 
@@ -157,7 +203,14 @@ fn fragments(
     let services = &cx.list::<Service>(namespace).unwrap_or_default();
     let classes = &cx.list::<IngressClass>("")?;
 
-    Ok(IngressObjects { ingresses, classes, services, middlewares, read: &read }.fragments(cx.now()))
+    Ok(IngressObjects {
+        ingresses,
+        classes,
+        services,
+        middlewares,
+        read: &read,
+    }
+    .fragments(cx.now()))
 }
 
 /// Returns the backend that a route was translated from, with its field.
@@ -172,28 +225,47 @@ fn origin<'a>(served: &Served<'a>, route: &Route) -> Option<(String, &'a Ingress
     let mut all = paths(served.ingress);
     all.retain(|path| path.host == route.hostnames.first().map_or("", String::as_str));
     let uses_regex = matches!(condition.path, PathMatch::RegexPrefix(_));
-    let translated = |path: &Path<'_>| path_match_in(path.spec, &served.reading, served.dialect, uses_regex);
+    let translated =
+        |path: &Path<'_>| path_match_in(path.spec, &served.reading, served.dialect, uses_regex);
 
     // The path of cert-manager's solver is exact, whatever its type is.
-    let exact =
-        || all.iter().find(|path| PathMatch::Exact(path_text(path.spec).to_owned()) == condition.path);
-    let path = all.iter().find(|path| translated(path) == condition.path).or_else(exact)?;
+    let exact = || {
+        all.iter()
+            .find(|path| PathMatch::Exact(path_text(path.spec).to_owned()) == condition.path)
+    };
+    let path = all
+        .iter()
+        .find(|path| translated(path) == condition.path)
+        .or_else(exact)?;
     Some((format!("{}.backend", path.field), &path.spec.backend))
 }
 
 /// Returns the finding that an annotation keeps the paths of an Ingress from the port of a request.
 fn omitted_port(served: &Served<'_>, is_tls: bool) -> Option<Finding> {
     let routing = &served.reading.settings.routing;
-    let (is_omitted, protocol) =
-        if is_tls { (routing.omits_https, "HTTPS") } else { (routing.omits_http, "HTTP") };
-    let message = format!("is not served over {protocol} because of an annotation, so the response is 404");
+    let (is_omitted, protocol) = if is_tls {
+        (routing.omits_https, "HTTPS")
+    } else {
+        (routing.omits_http, "HTTP")
+    };
+    let message =
+        format!("is not served over {protocol} because of an annotation, so the response is 404");
     let id = ObjectId::of(served.ingress);
     is_omitted.then(|| Finding::broken("PortNotServed", id, message).field("metadata.annotations"))
 }
 
-fn tls_problems(cx: &Context<'_>, id: &ObjectId, served: &[Served<'_>], host: &str) -> Vec<Finding> {
+fn tls_problems(
+    cx: &Context<'_>,
+    id: &ObjectId,
+    served: &[Served<'_>],
+    host: &str,
+) -> Vec<Finding> {
     let has_entry = |each: &&Served<'_>| {
-        let mut entries = each.ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+        let mut entries = each
+            .ingress
+            .spec
+            .iter()
+            .flat_map(|spec| spec.tls.iter().flatten());
         entries.any(|entry| match entry.hosts.as_deref().unwrap_or_default() {
             [] => paths(each.ingress)
                 .iter()
@@ -215,11 +287,16 @@ fn tls_problems(cx: &Context<'_>, id: &ObjectId, served: &[Served<'_>], host: &s
             Vec::new()
         }
         None => {
-            let fix = Fix::guess("add the hostname to spec.tls, with a Secret that has its certificate");
+            let fix =
+                Fix::guess("add the hostname to spec.tls, with a Secret that has its certificate");
             vec![
-                Finding::broken("CertificateMissing", id.clone(), format!("has no certificate for {host}"))
-                    .field("spec.tls")
-                    .fix(fix),
+                Finding::broken(
+                    "CertificateMissing",
+                    id.clone(),
+                    format!("has no certificate for {host}"),
+                )
+                .field("spec.tls")
+                .fix(fix),
             ]
         }
     }
@@ -228,37 +305,58 @@ fn tls_problems(cx: &Context<'_>, id: &ObjectId, served: &[Served<'_>], host: &s
 fn no_rule(ingress: &Ingress, host: &str, request: &str) -> Finding {
     let id = ObjectId::of(ingress);
     let all = paths(ingress);
-    let of_host: Vec<&Path<'_>> =
-        all.iter().filter(|path| path.host.is_empty() || ingress_host_covers(path.host, host)).collect();
+    let of_host: Vec<&Path<'_>> = all
+        .iter()
+        .filter(|path| path.host.is_empty() || ingress_host_covers(path.host, host))
+        .collect();
 
     if of_host.is_empty() {
         let mut hosts: Vec<&str> = all.iter().map(|path| path.host).collect();
         hosts.dedup();
-        let finding =
-            Finding::broken("NoRuleForHost", id, format!("has no rule for {host}, so the response is 404"))
-                .field("spec.rules")
-                .evidence(format!("its hostnames are {}; a wildcard stands for one label", hosts.join(", ")));
-        let fix =
-            closest(host, hosts).map(|name| Fix::guess(format!("ask for {name}, or correct that hostname")));
+        let finding = Finding::broken(
+            "NoRuleForHost",
+            id,
+            format!("has no rule for {host}, so the response is 404"),
+        )
+        .field("spec.rules")
+        .evidence(format!(
+            "its hostnames are {}; a wildcard stands for one label",
+            hosts.join(", ")
+        ));
+        let fix = closest(host, hosts)
+            .map(|name| Fix::guess(format!("ask for {name}, or correct that hostname")));
         return finding.optional_fix(fix);
     }
 
     let would_match = |path: &&&Path<'_>| {
-        path.spec.path_type == "Exact" && PathMatch::Prefix(path_text(path.spec).to_owned()).matches(request)
+        path.spec.path_type == "Exact"
+            && PathMatch::Prefix(path_text(path.spec).to_owned()).matches(request)
     };
-    if let Some(path) = of_host.iter().filter(would_match).max_by_key(|path| path_text(path.spec).len()) {
+    if let Some(path) = of_host
+        .iter()
+        .filter(would_match)
+        .max_by_key(|path| path_text(path.spec).len())
+    {
         let field = format!("{}.pathType", path.field);
-        let message =
-            format!("responds to {request} with 404: the path {} has the type Exact", path_text(path.spec));
+        let message = format!(
+            "responds to {request} with 404: the path {} has the type Exact",
+            path_text(path.spec)
+        );
         let fix = Fix::simulated("use the type Prefix, which also matches the paths below it");
-        return Finding::broken("ExactPath", id, message).field(field).fix_field(fix, "Prefix");
+        return Finding::broken("ExactPath", id, message)
+            .field(field)
+            .fix_field(fix, "Prefix");
     }
 
-    let listed: Vec<String> =
-        of_host.iter().map(|path| format!("{} ({})", path_text(path.spec), path.spec.path_type)).collect();
+    let listed: Vec<String> = of_host
+        .iter()
+        .map(|path| format!("{} ({})", path_text(path.spec), path.spec.path_type))
+        .collect();
     let message = format!("has no path that matches {request}, so the response is 404");
-    Finding::broken("NoRuleForPath", id, message).field("spec.rules").evidence(format!(
-        "its paths are {}; a Prefix matches whole segments, and is no pattern",
-        listed.join(", ")
-    ))
+    Finding::broken("NoRuleForPath", id, message)
+        .field("spec.rules")
+        .evidence(format!(
+            "its paths are {}; a Prefix matches whole segments, and is no pattern",
+            listed.join(", ")
+        ))
 }

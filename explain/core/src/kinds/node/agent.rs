@@ -35,21 +35,36 @@ pub fn silence(cx: &Context<'_>, node: &str) -> Option<SignedDuration> {
     }
 
     // A Lease that was renewed after the last heartbeat shows that the node reaches another server.
-    let may_read = ["get", "list"]
-        .iter()
-        .any(|verb| cx.may(&Permission::new(verb, "coordination.k8s.io", "leases", LEASES), node));
-    let Some(Ok(lease)) = may_read.then(|| cx.get::<Lease>(LEASES, node)) else { return None };
+    let may_read = ["get", "list"].iter().any(|verb| {
+        cx.may(
+            &Permission::new(verb, "coordination.k8s.io", "leases", LEASES),
+            node,
+        )
+    });
+    let Some(Ok(lease)) = may_read.then(|| cx.get::<Lease>(LEASES, node)) else {
+        return None;
+    };
     let renewed = lease.and_then(|lease| Some(lease.spec.as_ref()?.renew_time.as_ref()?.0));
-    renewed.is_none_or(|time| cx.age(time) > MAX_LEASE_AGE).then_some(age)
+    renewed
+        .is_none_or(|time| cx.age(time) > MAX_LEASE_AGE)
+        .then_some(age)
 }
 
 /// Adds the problems of a running node that are no cause for the failure of one of its pods.
 pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
     // The other findings say it if the node cannot be read.
-    let Some(node) = cx.find::<Node>(id).filter(|node| is_running(cx, node)) else { return };
+    let Some(node) = cx.find::<Node>(id).filter(|node| is_running(cx, node)) else {
+        return;
+    };
 
-    let has_no_path = findings.iter().any(|it| matches!(it.reason.as_str(), "NoPath" | "PeerUnreachable"));
-    let network = if has_no_path { None } else { pod_network(cx, &node) };
+    let has_no_path = findings
+        .iter()
+        .any(|it| matches!(it.reason.as_str(), "NoPath" | "PeerUnreachable"));
+    let network = if has_no_path {
+        None
+    } else {
+        pod_network(cx, &node)
+    };
     let more = [network, gateway(&node), certificate(cx, &node)];
     overlay_network::add(findings, more.into_iter().flatten().collect());
 }
@@ -62,15 +77,24 @@ fn pod_network(cx: &Context<'_>, node: &Node) -> Option<Finding> {
     let id = ObjectId::of(node);
     let condition = node.condition(POD_NETWORK);
     if let Some(condition) = condition.filter(|it| it.status == "Unknown") {
-        let finding =
-            Finding::notice("PodNetworkNotProbed", id, "cannot check whether it reaches other nodes");
+        let finding = Finding::notice(
+            "PodNetworkNotProbed",
+            id,
+            "cannot check whether it reaches other nodes",
+        );
         return Some(finding.evidence(describe(condition)));
     }
 
     // The heartbeat has the result of the probes before the condition has. A peer that is down is a cause of its own.
     let heartbeat = cx.heartbeat(node.name());
-    let is_up = |peer: &&str| cx.heartbeat(peer).is_some_and(|it| it.age_millis <= MAX_AGE_MILLIS);
-    let peers = heartbeat.iter().flat_map(|it| &it.unreachable_nodes).map(String::as_str);
+    let is_up = |peer: &&str| {
+        cx.heartbeat(peer)
+            .is_some_and(|it| it.age_millis <= MAX_AGE_MILLIS)
+    };
+    let peers = heartbeat
+        .iter()
+        .flat_map(|it| &it.unreachable_nodes)
+        .map(String::as_str);
     let peers: Vec<&str> = peers.filter(is_up).collect();
     let reported = condition.filter(|it| it.status == "True");
     let is_explained = heartbeat.is_some_and(|it| !it.unreachable_nodes.is_empty());
@@ -78,7 +102,11 @@ fn pod_network(cx: &Context<'_>, node: &Node) -> Option<Finding> {
         return None;
     }
 
-    let whom = if peers.is_empty() { "other nodes".to_owned() } else { enumerate(peers) };
+    let whom = if peers.is_empty() {
+        "other nodes".to_owned()
+    } else {
+        enumerate(peers)
+    };
     let advice = "let the firewalls of the nodes pass packets with pod addresses, including ICMP";
     let finding = Finding::broken(POD_NETWORK, id, format!("cannot reach the pods of {whom}"));
     Some(finding.with_evidence(reported.map(describe)).advice(advice))
@@ -86,7 +114,10 @@ fn pod_network(cx: &Context<'_>, node: &Node) -> Option<Finding> {
 
 fn gateway(node: &Node) -> Option<Finding> {
     let condition = node.true_condition("GatewayUnavailable")?;
-    let why = condition.message.as_deref().unwrap_or("its gateway does not run");
+    let why = condition
+        .message
+        .as_deref()
+        .unwrap_or("its gateway does not run");
     let message = format!("does not serve all Ingresses and Gateways: {why}");
 
     let advice = "stop the program that has the port, or read the log of the node's agent";
@@ -96,17 +127,26 @@ fn gateway(node: &Node) -> Option<Finding> {
 fn certificate(cx: &Context<'_>, node: &Node) -> Option<Finding> {
     let id = ObjectId::of(node);
     let Ok(report) = serde_json::from_str::<KeyReport>(node.annotation(ANNOTATION)?) else {
-        let message =
-            format!("has an invalid annotation {ANNOTATION}, so the expiry of its certificate is unknown");
+        let message = format!(
+            "has an invalid annotation {ANNOTATION}, so the expiry of its certificate is unknown"
+        );
         return Some(Finding::unknown("CertificateUnknown", id, message));
     };
 
-    let left = Some(report.expires.duration_since(cx.now())).filter(|left| *left < RENEWAL_OVERDUE)?;
-    let verdict = if left < EXPIRY_NEAR { Verdict::Broken } else { Verdict::Notice };
+    let left =
+        Some(report.expires.duration_since(cx.now())).filter(|left| *left < RENEWAL_OVERDUE)?;
+    let verdict = if left < EXPIRY_NEAR {
+        Verdict::Broken
+    } else {
+        Verdict::Notice
+    };
     let message = format!(
         "has a certificate that is not being renewed, and {}",
         expiry::text(report.expires, cx.now())
     );
-    let fix = Fix::guess(format!("read the log of the agent on {}, and check its clock", node.name()));
+    let fix = Fix::guess(format!(
+        "read the log of the agent on {}, and check its clock",
+        node.name()
+    ));
     Some(Finding::new(verdict, "CertificateNotRenewed", id, message).fix(fix))
 }

@@ -45,26 +45,45 @@ pub fn variable_references<'a>(container: &PodContainer<'a>) -> Vec<Reference<'a
     let spec = container.spec;
     let mut references = Vec::new();
     for (index, from) in spec.env_from.iter().flatten().enumerate() {
-        let map = from.config_map_ref.as_ref().map(|it| (false, "configMapRef", &it.name, it.optional));
-        let secret = from.secret_ref.as_ref().map(|it| (true, "secretRef", &it.name, it.optional));
-        let Some((is_secret, kind, name, optional)) = map.or(secret) else { continue };
+        let map = from
+            .config_map_ref
+            .as_ref()
+            .map(|it| (false, "configMapRef", &it.name, it.optional));
+        let secret = from
+            .secret_ref
+            .as_ref()
+            .map(|it| (true, "secretRef", &it.name, it.optional));
+        let Some((is_secret, kind, name, optional)) = map.or(secret) else {
+            continue;
+        };
         let field = container.field(&format!("envFrom[{index}].{kind}.name"));
         let prefix = from.prefix.as_deref().unwrap_or_default();
-        references.push(Reference { prefix, ..Reference::new(is_secret, name, field, optional) });
+        references.push(Reference {
+            prefix,
+            ..Reference::new(is_secret, name, field, optional)
+        });
     }
     for (index, variable) in spec.env.iter().flatten().enumerate() {
-        let Some(from) = &variable.value_from else { continue };
+        let Some(from) = &variable.value_from else {
+            continue;
+        };
         let map = from
             .config_map_key_ref
             .as_ref()
             .map(|it| (false, "configMapKeyRef", &it.name, &it.key, it.optional));
-        let secret =
-            from.secret_key_ref.as_ref().map(|it| (true, "secretKeyRef", &it.name, &it.key, it.optional));
-        let Some((is_secret, kind, name, key, optional)) = map.or(secret) else { continue };
+        let secret = from
+            .secret_key_ref
+            .as_ref()
+            .map(|it| (true, "secretKeyRef", &it.name, &it.key, it.optional));
+        let Some((is_secret, kind, name, key, optional)) = map.or(secret) else {
+            continue;
+        };
         let path = container.field(&format!("env[{index}].valueFrom.{kind}"));
         let keys = vec![(key.as_str(), format!("{path}.key"))];
-        references
-            .push(Reference { keys, ..Reference::new(is_secret, name, format!("{path}.name"), optional) });
+        references.push(Reference {
+            keys,
+            ..Reference::new(is_secret, name, format!("{path}.name"), optional)
+        });
     }
     references
 }
@@ -79,9 +98,17 @@ pub fn volume_references<'a>(subject: &Subject<'a>) -> Vec<Reference<'a>> {
             .flat_map(|it| it.spec.volume_mounts.iter().flatten())
             .any(|it| it.name == volume.name)
     };
-    let volumes = spec.volumes.iter().flatten().enumerate().filter(|(_, volume)| is_mounted(volume));
-    let references = volumes.flat_map(|(index, volume)| of_volume(volume, &format!("spec.volumes[{index}]")));
-    references.filter(|reference| reference.name != ROOT_CA).collect()
+    let volumes = spec
+        .volumes
+        .iter()
+        .flatten()
+        .enumerate()
+        .filter(|(_, volume)| is_mounted(volume));
+    let references =
+        volumes.flat_map(|(index, volume)| of_volume(volume, &format!("spec.volumes[{index}]")));
+    references
+        .filter(|reference| reference.name != ROOT_CA)
+        .collect()
 }
 
 fn of_volume<'a>(volume: &'a Volume, path: &str) -> Vec<Reference<'a>> {
@@ -93,8 +120,9 @@ fn of_volume<'a>(volume: &'a Volume, path: &str) -> Vec<Reference<'a>> {
                    optional: Option<bool>| {
         let source = field.rsplit_once('.').map_or("", |(source, _)| source);
         let items = items.unwrap_or_default().iter().enumerate();
-        let keys =
-            items.map(|(index, item)| (item.key.as_str(), format!("{source}.items[{index}].key"))).collect();
+        let keys = items
+            .map(|(index, item)| (item.key.as_str(), format!("{source}.items[{index}].key")))
+            .collect();
         references.push(Reference {
             keys,
             volume: &volume.name,
@@ -102,26 +130,58 @@ fn of_volume<'a>(volume: &'a Volume, path: &str) -> Vec<Reference<'a>> {
         });
     };
     if let Some(map) = &volume.config_map {
-        add(false, format!("{path}.configMap.name"), &map.name, map.items.as_deref(), map.optional);
+        add(
+            false,
+            format!("{path}.configMap.name"),
+            &map.name,
+            map.items.as_deref(),
+            map.optional,
+        );
     }
     if let Some(secret) = &volume.secret {
         let name = secret.secret_name.as_deref().unwrap_or_default();
-        add(true, format!("{path}.secret.secretName"), name, secret.items.as_deref(), secret.optional);
+        add(
+            true,
+            format!("{path}.secret.secretName"),
+            name,
+            secret.items.as_deref(),
+            secret.optional,
+        );
     }
-    for (index, source) in volume.projected.iter().flat_map(|it| it.sources.iter().flatten()).enumerate() {
+    for (index, source) in volume
+        .projected
+        .iter()
+        .flat_map(|it| it.sources.iter().flatten())
+        .enumerate()
+    {
         let path = format!("{path}.projected.sources[{index}]");
         if let Some(map) = &source.config_map {
-            add(false, format!("{path}.configMap.name"), &map.name, map.items.as_deref(), map.optional);
+            add(
+                false,
+                format!("{path}.configMap.name"),
+                &map.name,
+                map.items.as_deref(),
+                map.optional,
+            );
         }
         if let Some(secret) = &source.secret {
-            add(true, format!("{path}.secret.name"), &secret.name, secret.items.as_deref(), secret.optional);
+            add(
+                true,
+                format!("{path}.secret.name"),
+                &secret.name,
+                secret.items.as_deref(),
+                secret.optional,
+            );
         }
     }
     references
 }
 
 /// Returns the required objects and keys that do not exist. It fails only if it has found none and cannot read all.
-pub fn missing(subject: &Subject<'_>, references: &[Reference<'_>]) -> Result<Vec<Finding>, Unreadable> {
+pub fn missing(
+    subject: &Subject<'_>,
+    references: &[Reference<'_>],
+) -> Result<Vec<Finding>, Unreadable> {
     let mut findings = Vec::new();
     let mut unreadable = None;
     for reference in references.iter().filter(|reference| !reference.is_optional) {
@@ -140,19 +200,37 @@ pub fn missing(subject: &Subject<'_>, references: &[Reference<'_>]) -> Result<Ve
 pub fn notices(subject: &Subject<'_>, containers: &[PodContainer<'_>]) -> Vec<Finding> {
     let volumes = volume_references(subject);
     let mut findings = Vec::<Finding>::new();
-    for container in containers.iter().filter(|container| !container.must_complete()) {
-        let Some(since) = container.running_since() else { continue };
+    for container in containers
+        .iter()
+        .filter(|container| !container.must_complete())
+    {
+        let Some(since) = container.running_since() else {
+            continue;
+        };
         let variables = variable_references(container);
-        for reference in variables.iter().chain(&volumes).filter(|it| it.is_readable(subject)) {
-            let Ok(source) = reference.read(subject) else { continue };
-            let gone =
-                if reference.is_optional { Vec::new() } else { reference.missing(subject, source.as_ref()) };
+        for reference in variables
+            .iter()
+            .chain(&volumes)
+            .filter(|it| it.is_readable(subject))
+        {
+            let Ok(source) = reference.read(subject) else {
+                continue;
+            };
+            let gone = if reference.is_optional {
+                Vec::new()
+            } else {
+                reference.missing(subject, source.as_ref())
+            };
             let finding = if gone.is_empty() {
                 source.and_then(|source| outdated(container, reference, &source, since))
             } else {
                 Some(
-                    Finding::notice("ConfigGone", subject.id(), "runs, but could not start again")
-                        .because(gone),
+                    Finding::notice(
+                        "ConfigGone",
+                        subject.id(),
+                        "runs, but could not start again",
+                    )
+                    .because(gone),
                 )
             };
             let finding = finding.filter(|finding| !findings.contains(finding));
@@ -174,9 +252,16 @@ fn outdated(
         "variables"
     } else {
         // The node updates all other mounts.
-        let mounts = container.spec.volume_mounts.iter().flatten().filter(|it| it.name == reference.volume);
-        let files: Vec<&str> =
-            mounts.filter_map(|it| it.sub_path.as_deref()).filter(|it| !it.is_empty()).collect();
+        let mounts = container
+            .spec
+            .volume_mounts
+            .iter()
+            .flatten()
+            .filter(|it| it.name == reference.volume);
+        let files: Vec<&str> = mounts
+            .filter_map(|it| it.sub_path.as_deref())
+            .filter(|it| !it.is_empty())
+            .collect();
         files.first()?;
         if keys.is_empty() {
             keys = files;
@@ -184,20 +269,38 @@ fn outdated(
         "files with subPath"
     };
     let metadata = source.metadata();
-    let changed = source.last_change(&keys).filter(|changed| *changed > since)?;
+    let changed = source
+        .last_change(&keys)
+        .filter(|changed| *changed > since)?;
     // A required object existed at the start, whatever the clocks of server and node say.
-    let is_creation = metadata.creation_timestamp.as_ref().is_some_and(|created| created.0 == changed);
+    let is_creation = metadata
+        .creation_timestamp
+        .as_ref()
+        .is_some_and(|created| created.0 == changed);
     if is_creation && !reference.is_optional && changed.duration_since(since).as_secs() < 5 {
         return None;
     }
     let mut fix = Fix::guess("restart the pods, so that they get the new values");
     if let Some(restart) = subject.restart() {
-        fix = fix.command(format!("orlop rollout restart {}", restart.object.arguments())).write(restart);
+        fix = fix
+            .command(format!(
+                "orlop rollout restart {}",
+                restart.object.arguments()
+            ))
+            .write(restart);
     }
-    let message = format!("was changed {} ago, after the container started", duration(subject.age(changed)));
+    let message = format!(
+        "was changed {} ago, after the container started",
+        duration(subject.age(changed))
+    );
     let cause = Finding::notice("ChangedAfterStart", reference.id(subject), message).field("data");
-    let message = format!("may have outdated {what} in its {container}, which only a restart updates");
-    Some(Finding::notice("OutdatedConfig", subject.id(), message).fix(fix).because([cause]))
+    let message =
+        format!("may have outdated {what} in its {container}, which only a restart updates");
+    Some(
+        Finding::notice("OutdatedConfig", subject.id(), message)
+            .fix(fix)
+            .because([cause]),
+    )
 }
 
 /// Returns a hint about a Secret with variables of the container that was changed after its creation.
@@ -219,8 +322,10 @@ pub fn changed_secret(container: &PodContainer<'_>) -> Option<String> {
 /// Returns a variable of the container that is almost one which its log names and which it lacks.
 pub fn misspelled_variable(container: &PodContainer<'_>, lines: &[String]) -> Option<Finding> {
     let subject = container.subject;
-    let words =
-        lines.iter().rev().flat_map(|line| line.split(|it: char| !it.is_ascii_alphanumeric() && it != '_'));
+    let words = lines
+        .iter()
+        .rev()
+        .flat_map(|line| line.split(|it: char| !it.is_ascii_alphanumeric() && it != '_'));
     let is_variable = |word: &&str| {
         word.len() >= 4
             && word.starts_with(|it: char| it.is_ascii_uppercase())
@@ -230,14 +335,23 @@ pub fn misspelled_variable(container: &PodContainer<'_>, lines: &[String]) -> Op
     words.first()?;
     let references = variable_references(container);
     let sources = references.iter().filter(|it| it.keys.is_empty());
-    let sources: Vec<_> = sources.filter_map(|it| Some((it, it.read(subject).ok()??))).collect();
+    let sources: Vec<_> = sources
+        .filter_map(|it| Some((it, it.read(subject).ok()??)))
+        .collect();
     let own = container.spec.env.as_deref().unwrap_or_default();
     let mut names: Vec<String> = own.iter().map(|variable| variable.name.clone()).collect();
     for (reference, source) in &sources {
-        names.extend(source.keys(false).into_iter().map(|key| format!("{}{key}", reference.prefix)));
+        names.extend(
+            source
+                .keys(false)
+                .into_iter()
+                .map(|key| format!("{}{key}", reference.prefix)),
+        );
     }
-    let (wanted, found) =
-        words.into_iter().filter(|word| !names.iter().any(|name| name == word)).find_map(|word| {
+    let (wanted, found) = words
+        .into_iter()
+        .filter(|word| !names.iter().any(|name| name == word))
+        .find_map(|word| {
             let found = near_match::closest(word, names.iter().map(String::as_str))?;
             // A name that merely contains the other is another variable.
             (near_match::distance(word, found)? <= 2).then_some((word, found))
@@ -250,7 +364,9 @@ pub fn misspelled_variable(container: &PodContainer<'_>, lines: &[String]) -> Op
         return Some(finding.fix(subject.set(fix, &field, wanted)).field(field));
     }
     let (reference, source, key) = sources.iter().find_map(|(reference, source)| {
-        let key = found.strip_prefix(reference.prefix).filter(|key| source.keys(false).contains(key))?;
+        let key = found
+            .strip_prefix(reference.prefix)
+            .filter(|key| source.keys(false).contains(key))?;
         Some((reference, source, key))
     })?;
     if let (Source::ConfigMap(map), Some(new)) = (source, wanted.strip_prefix(reference.prefix)) {
@@ -269,12 +385,17 @@ pub fn misspelled_variable(container: &PodContainer<'_>, lines: &[String]) -> Op
 pub fn variable_values(container: &PodContainer<'_>) -> Vec<(ObjectId, String, String)> {
     let subject = container.subject;
     let mut values = Vec::new();
-    for reference in
-        variable_references(container).iter().filter(|it| !it.is_secret && it.is_readable(subject))
+    for reference in variable_references(container)
+        .iter()
+        .filter(|it| !it.is_secret && it.is_readable(subject))
     {
-        let Ok(Some(Source::ConfigMap(map))) = reference.read(subject) else { continue };
+        let Ok(Some(Source::ConfigMap(map))) = reference.read(subject) else {
+            continue;
+        };
         for (key, value) in map.data.iter().flatten() {
-            if reference.keys.is_empty() || reference.keys.iter().any(|(used, _)| *used == key.as_str()) {
+            if reference.keys.is_empty()
+                || reference.keys.iter().any(|(used, _)| *used == key.as_str())
+            {
                 values.push((reference.id(subject), key.clone(), value.clone()));
             }
         }
@@ -287,16 +408,32 @@ pub fn variable_values(container: &PodContainer<'_>) -> Vec<(ObjectId, String, S
 impl<'a> Reference<'a> {
     fn new(is_secret: bool, name: &'a str, field: String, optional: Option<bool>) -> Self {
         let is_optional = optional == Some(true);
-        Self { is_secret, name, field, keys: Vec::new(), is_optional, prefix: "", volume: "" }
+        Self {
+            is_secret,
+            name,
+            field,
+            keys: Vec::new(),
+            is_optional,
+            prefix: "",
+            volume: "",
+        }
     }
 
     fn id(&self, subject: &Subject<'_>) -> ObjectId {
-        let kind = if self.is_secret { "Secret" } else { "ConfigMap" };
+        let kind = if self.is_secret {
+            "Secret"
+        } else {
+            "ConfigMap"
+        };
         ObjectId::new("", kind, subject.pod.namespace(), self.name)
     }
 
     fn is_readable(&self, subject: &Subject<'_>) -> bool {
-        let resource = if self.is_secret { "secrets" } else { "configmaps" };
+        let resource = if self.is_secret {
+            "secrets"
+        } else {
+            "configmaps"
+        };
         subject.may_get(resource, subject.pod.namespace(), self.name)
     }
 
@@ -306,7 +443,8 @@ impl<'a> Reference<'a> {
         Ok(if self.is_secret {
             cx.get::<Secret>(namespace, self.name)?.map(Source::Secret)
         } else {
-            cx.get::<ConfigMap>(namespace, self.name)?.map(Source::ConfigMap)
+            cx.get::<ConfigMap>(namespace, self.name)?
+                .map(Source::ConfigMap)
         })
     }
 
@@ -317,7 +455,10 @@ impl<'a> Reference<'a> {
                 .evidence(format!("the pod names it in {}", self.field));
             finding.evidence.extend(subject.cx.namesakes(&id));
             if let Some(similar) = subject.cx.similar_name(&id) {
-                let fix = Fix::guess(format!("use the {} {similar}, which has a similar name", id.kind));
+                let fix = Fix::guess(format!(
+                    "use the {} {similar}, which has a similar name",
+                    id.kind
+                ));
                 finding = finding.fix(subject.set(fix, &self.field, similar));
             }
             return vec![finding.advice(format!("create {id} in the namespace {}", id.namespace))];
@@ -326,22 +467,29 @@ impl<'a> Reference<'a> {
             return Vec::new();
         }
         let keys = source.keys(!self.volume.is_empty());
-        let missing = self.keys.iter().filter(|(key, _)| !keys.contains(key)).map(|(key, field)| {
-            let known = if keys.is_empty() {
-                "it has no keys".to_owned()
-            } else {
-                format!("its keys: {}", listed(&keys))
-            };
-            let finding = Finding::broken("KeyNotFound", id.clone(), format!("has no key {key}"))
-                .evidence(format!("the pod names it in {field}"))
-                .evidence(known);
-            match near_match::closest(key, keys.iter().copied()) {
-                Some(similar) => {
-                    finding.fix(subject.set(Fix::guess(format!("use the key {similar}")), field, similar))
-                }
-                None => finding.advice(format!("add the key {key} to {id}")),
-            }
-        });
+        let missing =
+            self.keys
+                .iter()
+                .filter(|(key, _)| !keys.contains(key))
+                .map(|(key, field)| {
+                    let known = if keys.is_empty() {
+                        "it has no keys".to_owned()
+                    } else {
+                        format!("its keys: {}", listed(&keys))
+                    };
+                    let finding =
+                        Finding::broken("KeyNotFound", id.clone(), format!("has no key {key}"))
+                            .evidence(format!("the pod names it in {field}"))
+                            .evidence(known);
+                    match near_match::closest(key, keys.iter().copied()) {
+                        Some(similar) => finding.fix(subject.set(
+                            Fix::guess(format!("use the key {similar}")),
+                            field,
+                            similar,
+                        )),
+                        None => finding.advice(format!("add the key {key} to {id}")),
+                    }
+                });
         missing.collect()
     }
 }
@@ -359,11 +507,19 @@ impl Source {
     /// Returns the time of the last write of one of the keys; of any key if there are none.
     fn last_change(&self, keys: &[&str]) -> Option<Timestamp> {
         // Each manager has the time of its last change, which can also have been one of another of its fields.
-        let changes = self.metadata().managed_fields.iter().flatten().filter_map(|entry| {
-            let data = entry.fields_v1.as_ref()?.0.get("f:data")?;
-            let is_used = keys.is_empty() || keys.iter().any(|key| data.get(format!("f:{key}")).is_some());
-            entry.time.as_ref().map(|time| time.0).filter(|_| is_used)
-        });
+        let changes = self
+            .metadata()
+            .managed_fields
+            .iter()
+            .flatten()
+            .filter_map(|entry| {
+                let data = entry.fields_v1.as_ref()?.0.get("f:data")?;
+                let is_used = keys.is_empty()
+                    || keys
+                        .iter()
+                        .any(|key| data.get(format!("f:{key}")).is_some());
+                entry.time.as_ref().map(|time| time.0).filter(|_| is_used)
+            });
         changes.max()
     }
 
@@ -371,8 +527,16 @@ impl Source {
     fn keys(&self, for_volume: bool) -> Vec<&str> {
         let keys: Vec<&String> = match self {
             Self::ConfigMap(map) => {
-                let binary = map.binary_data.iter().filter(|_| for_volume).flat_map(|data| data.keys());
-                map.data.iter().flat_map(|data| data.keys()).chain(binary).collect()
+                let binary = map
+                    .binary_data
+                    .iter()
+                    .filter(|_| for_volume)
+                    .flat_map(|data| data.keys());
+                map.data
+                    .iter()
+                    .flat_map(|data| data.keys())
+                    .chain(binary)
+                    .collect()
             }
             Self::Secret(secret) => secret.data.iter().flat_map(|data| data.keys()).collect(),
         };

@@ -19,7 +19,10 @@ const PROPOSED_USER: i64 = 1000;
 pub fn explain(container: &PodContainer<'_>) -> Vec<Finding> {
     let failure = container.failure();
     let mut findings = Vec::from_iter(failure.and_then(|failure| of_failure(container, failure)));
-    let Some(since) = container.running_since().filter(|_| Verdict::of(&findings) != Verdict::Broken) else {
+    let Some(since) = container
+        .running_since()
+        .filter(|_| Verdict::of(&findings) != Verdict::Broken)
+    else {
         return findings;
     };
 
@@ -33,7 +36,9 @@ pub fn explain(container: &PodContainer<'_>) -> Vec<Finding> {
 
 fn of_failure(container: &PodContainer<'_>, failure: ContainerFailure<'_>) -> Option<Finding> {
     match failure {
-        ContainerFailure::CannotStart { reason, message } => Some(cannot_start(container, reason, message)),
+        ContainerFailure::CannotStart { reason, message } => {
+            Some(cannot_start(container, reason, message))
+        }
         ContainerFailure::Crashing(last) | ContainerFailure::Restarted { exit: last, .. }
             if exit::is_for_resize(container, last) =>
         {
@@ -42,13 +47,20 @@ fn of_failure(container: &PodContainer<'_>, failure: ContainerFailure<'_>) -> Op
             container.running_since().is_none().then_some(finding)
         }
         ContainerFailure::Crashing(last) => Some(exit::explain(container, last)),
-        ContainerFailure::Restarted { exit: last, uptime, is_stable } => {
+        ContainerFailure::Restarted {
+            exit: last,
+            uptime,
+            is_stable,
+        } => {
             let mut finding = exit::explain(container, last);
             // Only events show that a probe has killed it, and will do so again.
             if is_stable || finding.reason != probes::KILLED {
                 finding.verdict = Verdict::Notice;
-                finding.message =
-                    format!("{}; it has been running again for {}", finding.message, duration(uptime));
+                finding.message = format!(
+                    "{}; it has been running again for {}",
+                    finding.message,
+                    duration(uptime)
+                );
             }
             Some(finding)
         }
@@ -76,17 +88,21 @@ fn config_error(container: &PodContainer<'_>, message: &str) -> Finding {
             "has runAsNonRoot, but would run as root"
         };
         let field = container.field("securityContext.runAsUser");
-        let fix = Fix::guess(format!("run it as a user that the image supports, such as {PROPOSED_USER}"));
+        let fix = Fix::guess(format!(
+            "run it as a user that the image supports, such as {PROPOSED_USER}"
+        ));
         return container
             .broken("RunsAsRoot", problem)
             .fix(subject.set(fix, &field, PROPOSED_USER))
             .field(field);
     }
-    let is_about_reference = message.ends_with("\" not found") || message.starts_with("couldn't find key");
+    let is_about_reference =
+        message.ends_with("\" not found") || message.starts_with("couldn't find key");
     match config::missing(subject, &config::variable_references(container)) {
         Ok(missing) if !missing.is_empty() => finding.because(missing),
         Ok(_) if is_about_reference => {
-            let message = format!("has the configuration of its {container} by now, and is about to start");
+            let message =
+                format!("has the configuration of its {container} by now, and is about to start");
             Finding::starting("ConfigAvailable", subject.id(), message)
         }
         _ => finding.evidence(message),
@@ -103,20 +119,41 @@ fn running_init(container: &PodContainer<'_>, uptime: i64) -> Finding {
         Vec::new()
     };
     // A Job often does its work in an init container, such as a dump that the next container uploads.
-    let is_of_job = subject.pod.controller().is_some_and(|owner| owner.kind == "Job");
+    let is_of_job = subject
+        .pod
+        .controller()
+        .is_some_and(|owner| owner.kind == "Job");
     let verdict = match Verdict::of(&causes) {
         Verdict::Broken => Verdict::Broken,
         Verdict::Starting => Verdict::Starting,
         _ if uptime > START_SECONDS && (cannot_connect || !is_of_job) => Verdict::Broken,
-        _ if uptime > if cannot_connect { INIT_RETRY_SECONDS } else { START_SECONDS } => Verdict::Unknown,
+        _ if uptime
+            > if cannot_connect {
+                INIT_RETRY_SECONDS
+            } else {
+                START_SECONDS
+            } =>
+        {
+            Verdict::Unknown
+        }
         _ => Verdict::Starting,
     };
-    let message = format!("waits for its {container}, which has been running for {}", duration(uptime));
-    let mut finding = Finding::new(verdict, "InitRunning", subject.id(), message).field(container.path());
+    let message = format!(
+        "waits for its {container}, which has been running for {}",
+        duration(uptime)
+    );
+    let mut finding =
+        Finding::new(verdict, "InitRunning", subject.id(), message).field(container.path());
     finding.evidence.extend(log::evidence(&lines));
     let is_unexplained = causes.is_empty() && !cannot_connect;
-    let port = if is_unexplained && uptime >= INIT_WAIT_SECONDS { listening_port(subject) } else { None };
-    finding.evidence.extend(port.map(|port| format!("it listens on port {port}, like a server")));
+    let port = if is_unexplained && uptime >= INIT_WAIT_SECONDS {
+        listening_port(subject)
+    } else {
+        None
+    };
+    finding
+        .evidence
+        .extend(port.map(|port| format!("it listens on port {port}, like a server")));
     if is_unexplained && (uptime > START_SECONDS || port.is_some()) {
         finding = finding.advice("if it never ends, make it a sidecar with restartPolicy: Always");
     }
@@ -125,11 +162,19 @@ fn running_init(container: &PodContainer<'_>, uptime: i64) -> Finding {
 
 /// Returns a TCP port on which the running init container listens; `None` if it can be that of another program.
 fn listening_port(subject: &Subject<'_>) -> Option<u16> {
-    let has_sidecar = subject.containers().iter().any(|it| it.is_init && !it.must_complete());
+    let has_sidecar = subject
+        .containers()
+        .iter()
+        .any(|it| it.is_init && !it.must_complete());
     if has_sidecar || subject.spec.host_network == Some(true) {
         return None;
     }
 
-    let Ok(sockets) = subject.cx.sockets(subject.pod) else { return None };
-    sockets.iter().find(|socket| socket.protocol == "TCP").map(|socket| socket.port)
+    let Ok(sockets) = subject.cx.sockets(subject.pod) else {
+        return None;
+    };
+    sockets
+        .iter()
+        .find(|socket| socket.protocol == "TCP")
+        .map(|socket| socket.port)
 }

@@ -44,8 +44,15 @@ const CONNECTION_ERRORS: [&str; 16] = [
     "waiting for",
 ];
 /// Parts of the errors of lookups alone.
-const LOOKUP_ERRORS: [&str; 7] =
-    ["bad address", "no such host", "resolve", "nxdomain", "enotfound", "unknownhost", "not known"];
+const LOOKUP_ERRORS: [&str; 7] = [
+    "bad address",
+    "no such host",
+    "resolve",
+    "nxdomain",
+    "enotfound",
+    "unknownhost",
+    "not known",
+];
 
 /// Service with the port that the container names, if it names one.
 type Dependency = (Arc<Service>, Option<u16>);
@@ -57,7 +64,11 @@ pub fn has_connection_error(lines: &[String]) -> bool {
 /// Returns the broken and starting findings about what the container connects to.
 pub fn problems(container: &PodContainer<'_>, lines: &[String]) -> Vec<Finding> {
     let subject = container.subject;
-    let errors = lines.iter().rev().map(String::as_str).filter(|line| mentions(line, &CONNECTION_ERRORS));
+    let errors = lines
+        .iter()
+        .rev()
+        .map(String::as_str)
+        .filter(|line| mentions(line, &CONNECTION_ERRORS));
     let errors: Vec<&str> = errors.collect();
     let mut dependencies = services_in(subject, &errors);
     if dependencies.is_empty() {
@@ -66,13 +77,18 @@ pub fn problems(container: &PodContainer<'_>, lines: &[String]) -> Vec<Finding> 
     let cx = subject.cx;
     let id = subject.id();
     let broken_on_way = |to: Destination| {
-        cx.connect(&id, &to).into_iter().filter(|finding| finding.verdict == Verdict::Broken)
+        cx.connect(&id, &to)
+            .into_iter()
+            .filter(|finding| finding.verdict == Verdict::Broken)
     };
     let mut problems = Vec::new();
     for (service, port) in &dependencies {
         let mut own = cx.causes(&ObjectId::of(service.as_ref()));
         own.retain(|finding| finding.verdict != Verdict::Unknown);
-        let first = service.spec.as_ref().and_then(|spec| spec.ports.as_ref()?.first());
+        let first = service
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.ports.as_ref()?.first());
         // The declared ports of a Service that forwards all say nothing about the one in use.
         let first = first.filter(|_| !has_all_ports(service));
         let port = port.or(first.and_then(|first| u16::try_from(first.port).ok()));
@@ -93,10 +109,14 @@ pub fn problems(container: &PodContainer<'_>, lines: &[String]) -> Vec<Finding> 
         // Only names that the container's log or spec contains: the lookups are those of the whole pod.
         let texts = [errors, container.settings()].concat();
         let lookups = cx.failed_lookups(subject.pod).unwrap_or_default().iter();
-        let lookups = lookups.filter(|lookup| lookup.age_seconds <= LOOKUP_SECONDS).filter_map(|lookup| {
-            let (host, port) = hosts(&texts).into_iter().find(|(host, _)| *host == lookup.name)?;
-            Some(Destination::tcp(host, port.unwrap_or(80)))
-        });
+        let lookups = lookups
+            .filter(|lookup| lookup.age_seconds <= LOOKUP_SECONDS)
+            .filter_map(|lookup| {
+                let (host, port) = hosts(&texts)
+                    .into_iter()
+                    .find(|(host, _)| *host == lookup.name)?;
+                Some(Destination::tcp(host, port.unwrap_or(80)))
+            });
         problems.extend(lookups.take(MAX_DESTINATIONS).flat_map(broken_on_way));
     }
     for problem in &mut problems {
@@ -116,18 +136,30 @@ pub fn unpublished_peers(subject: &Subject<'_>, lines: &[String]) -> Option<Find
     if services.is_empty() {
         return None;
     }
-    let errors: Vec<&str> =
-        lines.iter().map(String::as_str).filter(|line| mentions(line, &LOOKUP_ERRORS)).collect();
+    let errors: Vec<&str> = lines
+        .iter()
+        .map(String::as_str)
+        .filter(|line| mentions(line, &LOOKUP_ERRORS))
+        .collect();
     let mut names: Vec<&str> = hosts(&errors).into_iter().map(|(host, _)| host).collect();
     let lookups = cx.failed_lookups(subject.pod).unwrap_or_default().iter();
-    names.extend(lookups.filter(|it| it.age_seconds <= LOOKUP_SECONDS).map(|it| it.name.as_str()));
+    names.extend(
+        lookups
+            .filter(|it| it.age_seconds <= LOOKUP_SECONDS)
+            .map(|it| it.name.as_str()),
+    );
     services.iter().find_map(|service| {
-        let name = names.iter().find(|name| needs_readiness(subject, service, name))?;
+        let name = names
+            .iter()
+            .find(|name| needs_readiness(subject, service, name))?;
         let id = ObjectId::of::<Service>(service);
-        let summary = "set publishNotReadyAddresses, so that the pods find each other before they are ready";
+        let summary =
+            "set publishNotReadyAddresses, so that the pods find each other before they are ready";
         let finding = Finding::broken(UNPUBLISHED, id, "has DNS records only for ready pods")
             .field("spec.publishNotReadyAddresses")
-            .evidence(format!("its pods that are not ready fail to look up {name}"));
+            .evidence(format!(
+                "its pods that are not ready fail to look up {name}"
+            ));
         Some(finding.fix_field(Fix::guess(summary).risk(Risk::AffectsOthers), true))
     })
 }
@@ -145,24 +177,38 @@ fn needs_readiness(subject: &Subject<'_>, service: &Service, host: &str) -> bool
     let Some((member, _)) = host.split_once('.').filter(|(_, rest)| is_service(rest)) else {
         return is_service(host);
     };
-    subject.cx.get_if_allowed::<Pod>(namespace, member).is_some_and(|pod| {
-        !is_ready(&pod) && pod.spec.as_ref().and_then(|spec| spec.subdomain.as_deref()) == Some(name)
-    })
+    subject
+        .cx
+        .get_if_allowed::<Pod>(namespace, member)
+        .is_some_and(|pod| {
+            !is_ready(&pod)
+                && pod.spec.as_ref().and_then(|spec| spec.subdomain.as_deref()) == Some(name)
+        })
 }
 
 /// Whether the selector of a Service matches a pod.
 pub fn selects(service: &Service, pod: &Pod) -> bool {
-    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    let selector = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.selector.as_ref());
     service.namespace() == pod.namespace()
         && selector.is_some_and(|selector| {
-            !selector.is_empty() && selector.iter().all(|(key, value)| pod.label(key) == Some(value.as_str()))
+            !selector.is_empty()
+                && selector
+                    .iter()
+                    .all(|(key, value)| pod.label(key) == Some(value.as_str()))
         })
 }
 
 /// Replaces the fixes that change another namespace. Otherwise a pod could get a policy there opened by logging an error.
 fn keep_writes_in(namespace: &str, finding: &mut Finding) {
     let is_elsewhere = |write: &Write| !["", namespace].contains(&write.object.namespace.as_str());
-    for fix in finding.fixes.iter_mut().filter(|fix| fix.writes.iter().any(is_elsewhere)) {
+    for fix in finding
+        .fixes
+        .iter_mut()
+        .filter(|fix| fix.writes.iter().any(is_elsewhere))
+    {
         *fix = Fix::guess(
             "this is in another namespace: ask about the object there, or about the connection with --to",
         );
@@ -172,8 +218,11 @@ fn keep_writes_in(namespace: &str, finding: &mut Finding) {
 fn services_in(subject: &Subject<'_>, texts: &[&str]) -> Vec<Dependency> {
     let mut found: Vec<Dependency> = Vec::new();
     for (host, port) in hosts(texts) {
-        let aliased = || crate::kinds::service::with_alias(subject.cx, subject.pod.namespace(), host);
-        let Some(service) = service_of(subject, host).or_else(aliased) else { continue };
+        let aliased =
+            || crate::kinds::service::with_alias(subject.cx, subject.pod.namespace(), host);
+        let Some(service) = service_of(subject, host).or_else(aliased) else {
+            continue;
+        };
         // The pod's own Service lacks endpoints because of the pod, not the other way round.
         let is_own = selects(&service, subject.pod);
         if !is_own && !found.iter().any(|(known, _)| known.uid() == service.uid()) {
@@ -201,9 +250,14 @@ fn service_of(subject: &Subject<'_>, host: &str) -> Option<Arc<Service>> {
 
 /// Returns the different words that can be a host, each with the port that follows it.
 fn hosts<'t>(texts: &[&'t str]) -> Vec<(&'t str, Option<u16>)> {
-    let is_separator = |character: char| !character.is_ascii_alphanumeric() && !".-:_".contains(character);
+    let is_separator =
+        |character: char| !character.is_ascii_alphanumeric() && !".-:_".contains(character);
     let mut hosts = Vec::new();
-    for word in texts.iter().copied().flat_map(|text| text.split(is_separator)) {
+    for word in texts
+        .iter()
+        .copied()
+        .flat_map(|text| text.split(is_separator))
+    {
         let mut parts = word.split(':');
         let host = parts.next().unwrap_or_default().trim_end_matches('.');
         let host = (host, parts.next().and_then(|port| port.parse().ok()));
@@ -216,9 +270,15 @@ fn hosts<'t>(texts: &[&'t str]) -> Vec<(&'t str, Option<u16>)> {
 
 #[test]
 fn a_log_leads_to_no_write_in_another_namespace() {
-    let fix = |namespace| Fix::guess("open").write(Write::delete(ObjectId::new("", "Pod", namespace, "a")));
-    let mut finding =
-        Finding::broken("Drops", ObjectId::default(), "drops").fix(fix("own")).fix(fix("other"));
+    let fix = |namespace| {
+        Fix::guess("open").write(Write::delete(ObjectId::new("", "Pod", namespace, "a")))
+    };
+    let mut finding = Finding::broken("Drops", ObjectId::default(), "drops")
+        .fix(fix("own"))
+        .fix(fix("other"));
     keep_writes_in("own", &mut finding);
-    assert_eq!((finding.fixes[0].writes.len(), finding.fixes[1].writes.len()), (1, 0));
+    assert_eq!(
+        (finding.fixes[0].writes.len(), finding.fixes[1].writes.len()),
+        (1, 0)
+    );
 }

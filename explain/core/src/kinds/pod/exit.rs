@@ -13,15 +13,31 @@ pub const CRASHES: &str = "Crashes";
 
 /// Errors of the runtime, each with the responsible field of the container and advice. The first match counts.
 const START_ERRORS: [(&str, &str, &str); 9] = [
-    ("exec format error", "image", "use an image for the node's architecture, or begin the script with #!"),
+    (
+        "exec format error",
+        "image",
+        "use an image for the node's architecture, or begin the script with #!",
+    ),
     (
         "interpreter",
         "image",
         "add the interpreter or C library to the image; check scripts for CRLF line ends",
     ),
-    ("chdir to cwd", "workingDir", "use a directory that the container's user can enter"),
-    ("unable to find user", "securityContext.runAsUser", "set a numeric user ID"),
-    ("no command specified", "command", "set a command, because the image has none"),
+    (
+        "chdir to cwd",
+        "workingDir",
+        "use a directory that the container's user can enter",
+    ),
+    (
+        "unable to find user",
+        "securityContext.runAsUser",
+        "set a numeric user ID",
+    ),
+    (
+        "no command specified",
+        "command",
+        "set a command, because the image has none",
+    ),
     (
         "not a directory",
         "volumeMounts",
@@ -32,21 +48,38 @@ const START_ERRORS: [(&str, &str, &str); 9] = [
         "command",
         "name a program of the image, with each argument as an item of its own",
     ),
-    (": stat ", "command", "name a program that the image contains and that no volume hides"),
-    ("\": permission denied", "command", "make the file executable; for a ConfigMap, set defaultMode: 0755"),
+    (
+        ": stat ",
+        "command",
+        "name a program that the image contains and that no volume hides",
+    ),
+    (
+        "\": permission denied",
+        "command",
+        "make the file executable; for a ConfigMap, set defaultMode: 0755",
+    ),
 ];
 
 /// Whether the node has stopped the container because its `resizePolicy` requires a restart.
 pub fn is_for_resize(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> bool {
-    let (Some(start), Some(end)) = (&exit.started_at, &exit.finished_at) else { return false };
+    let (Some(start), Some(end)) = (&exit.started_at, &exit.finished_at) else {
+        return false;
+    };
     // Times have whole seconds, and events are recorded with a delay.
-    let grace = container.subject.spec.termination_grace_period_seconds.unwrap_or(30);
+    let grace = container
+        .subject
+        .spec
+        .termination_grace_period_seconds
+        .unwrap_or(30);
     let stopping = -2..=grace.saturating_add(10);
     container.spec.resize_policy.is_some()
         && !is_oom(exit)
-        && container.last_event("resize requires restart").is_some_and(|event| {
-            event.time > start.0 && stopping.contains(&end.0.duration_since(event.time).as_secs())
-        })
+        && container
+            .last_event("resize requires restart")
+            .is_some_and(|event| {
+                event.time > start.0
+                    && stopping.contains(&end.0.duration_since(event.time).as_secs())
+            })
 }
 
 /// Explains the last exit of a container, which should not have happened.
@@ -55,7 +88,10 @@ pub fn explain(container: &PodContainer<'_>, exit: &ContainerStateTerminated) ->
     let mut finding = if is_oom(exit) {
         resources::out_of_memory(container)
     } else if is_lost(exit) {
-        container.broken("ContainerLost", "was lost by its node, as happens in a reboot")
+        container.broken(
+            "ContainerLost",
+            "was lost by its node, as happens in a reboot",
+        )
     } else if exit.reason.as_deref() == Some("StartError") {
         start_error(container, message)
     } else if let Some(finding) = probes::killed(container, exit) {
@@ -66,9 +102,13 @@ pub fn explain(container: &PodContainer<'_>, exit: &ContainerStateTerminated) ->
         by_program(container, exit)
     };
     if container.restarts() > 0 {
-        let lasted = run_seconds(exit).map(|seconds| format!("; the last run took {}", duration(seconds)));
-        finding =
-            finding.evidence(format!("restarts: {}{}", container.restarts(), lasted.unwrap_or_default()));
+        let lasted =
+            run_seconds(exit).map(|seconds| format!("; the last run took {}", duration(seconds)));
+        finding = finding.evidence(format!(
+            "restarts: {}{}",
+            container.restarts(),
+            lasted.unwrap_or_default()
+        ));
     }
     finding
 }
@@ -79,29 +119,43 @@ pub fn start_error(container: &PodContainer<'_>, message: &str) -> Finding {
     let message = subject.cx.mask_secrets(subject.pod, message);
     let finding = container.broken("CannotStart", &format!("cannot start: {message}"));
     let finding = finding.because(log::setting_in(container, &message));
-    let Some((_, field, advice)) = START_ERRORS.into_iter().find(|&(part, ..)| mentions(&message, &[part]))
+    let Some((_, field, advice)) = START_ERRORS
+        .into_iter()
+        .find(|&(part, ..)| mentions(&message, &[part]))
     else {
         return finding;
     };
-    if let Some([line]) = container.spec.command.as_deref().filter(|_| field == "command")
+    if let Some([line]) = container
+        .spec
+        .command
+        .as_deref()
+        .filter(|_| field == "command")
         && line.contains(' ')
     {
-        let fix = Fix::guess("split command, so that the program and each argument are separate items");
+        let fix =
+            Fix::guess("split command, so that the program and each argument are separate items");
         let words: Vec<&str> = line.split_whitespace().collect();
         // Quotes and operators need a shell.
         let is_plain = !line.contains(['"', '\'', '$', '&', '|', ';', '>']);
-        let fix = if is_plain { container.set(fix, field, words) } else { fix };
+        let fix = if is_plain {
+            container.set(fix, field, words)
+        } else {
+            fix
+        };
         return finding.field(container.field(field)).fix(fix);
     }
 
     let mode = paths::mode_field(container).filter(|_| mentions(&message, &["permission denied"]));
     let finding = match mode {
-        Some(mode) => finding.fix(subject.set(Fix::guess(advice), &mode, 0o755)).field(mode),
+        Some(mode) => finding
+            .fix(subject.set(Fix::guess(advice), &mode, 0o755))
+            .field(mode),
         None => finding.field(container.field(field)).advice(advice),
     };
     if field == "command" && container.spec.command.is_none() && container.spec.args.is_some() {
-        return finding
-            .evidence("args replace the CMD of the image; without an ENTRYPOINT, the first is the program");
+        return finding.evidence(
+            "args replace the CMD of the image; without an ENTRYPOINT, the first is the program",
+        );
     }
     finding
 }
@@ -111,7 +165,10 @@ fn failed_hook(container: &PodContainer<'_>, exit: &ContainerStateTerminated) ->
     let event = container.last_event("PostStartHook failed")?;
     probes::explains(event, exit).then(|| {
         container
-            .broken("PostStartFails", "is killed because its postStart hook fails")
+            .broken(
+                "PostStartFails",
+                "is killed because its postStart hook fails",
+            )
             .field(container.field("lifecycle.postStart"))
             .evidence(event.message.as_str())
     })
@@ -120,14 +177,28 @@ fn failed_hook(container: &PodContainer<'_>, exit: &ContainerStateTerminated) ->
 fn by_program(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> Finding {
     let subject = container.subject;
     let mut lines = log::read(container, container.has_next_instance());
-    let message = exit.message.as_deref().map(|message| subject.cx.mask_secrets(subject.pod, message));
-    lines.extend(message.iter().flat_map(|message| message.lines()).map(str::to_owned));
+    let message = exit
+        .message
+        .as_deref()
+        .map(|message| subject.cx.mask_secrets(subject.pod, message));
+    lines.extend(
+        message
+            .iter()
+            .flat_map(|message| message.lines())
+            .map(str::to_owned),
+    );
     let mut finding = match exit.exit_code {
         0 => container
-            .broken("ExitsWithZero", "exited with code 0, but has to keep running")
+            .broken(
+                "ExitsWithZero",
+                "exited with code 0, but has to keep running",
+            )
             .field(container.field("command"))
             .advice("run the program in the foreground; for a task that ends, use a Job"),
-        code => container.broken(CRASHES, &format!("exited with code {code}{}", meaning(code))),
+        code => container.broken(
+            CRASHES,
+            &format!("exited with code {code}{}", meaning(code)),
+        ),
     };
     finding.evidence.extend(log::evidence(&lines));
     let mut volumes = volume_problems(subject);
@@ -135,16 +206,28 @@ fn by_program(container: &PodContainer<'_>, exit: &ContainerStateTerminated) -> 
     // Otherwise the container waits for the end of its backoff, up to five minutes.
     if let Some(restart) = (!volumes.is_empty()).then(|| subject.restart()).flatten() {
         let mut add_restart = |problem: &mut Finding| {
-            for fix in problem.fixes.iter_mut().filter(|fix| !fix.writes.is_empty()) {
-                if fix.writes.iter().all(|write| write.object != restart.object) {
+            for fix in problem
+                .fixes
+                .iter_mut()
+                .filter(|fix| !fix.writes.is_empty())
+            {
+                if fix
+                    .writes
+                    .iter()
+                    .all(|write| write.object != restart.object)
+                {
                     fix.writes.push(restart.clone());
                     fix.command.clear();
                 }
             }
         };
-        volumes.iter_mut().for_each(|problem| problem.visit_mut(&mut add_restart));
+        volumes
+            .iter_mut()
+            .for_each(|problem| problem.visit_mut(&mut add_restart));
     }
-    finding = finding.because(volumes).because(log::causes(container, &lines));
+    finding = finding
+        .because(volumes)
+        .because(log::causes(container, &lines));
     if finding.causes.is_empty() {
         hints::add(container, &log::errors(&lines), &mut finding);
     }

@@ -22,25 +22,45 @@ struct ConditionTypes(BTreeSet<String>);
 pub fn explain(subject: &Subject<'_>, age: i64) -> Option<Finding> {
     let pod = subject.pod;
     let gates = subject.spec.readiness_gates.as_deref()?;
-    let mut types = gates.iter().map(|gate| gate.condition_type.as_str()).enumerate();
+    let mut types = gates
+        .iter()
+        .map(|gate| gate.condition_type.as_str())
+        .enumerate();
     let (index, gate) = types.find(|(_, gate)| pod.true_condition(gate).is_none())?;
     let field = format!("spec.readinessGates[{index}]");
     let condition = pod.condition(gate);
-    let check = Fix::guess(format!("check that the controller which sets the condition {gate} runs"));
+    let check = Fix::guess(format!(
+        "check that the controller which sets the condition {gate} runs"
+    ));
     if condition.is_some() || age <= REACTION_SECONDS || is_set_on_others(subject, gate) {
-        let verdict = if age > GATE_SECONDS { Verdict::Broken } else { Verdict::Starting };
+        let verdict = if age > GATE_SECONDS {
+            Verdict::Broken
+        } else {
+            Verdict::Starting
+        };
         let message = format!("waits for the readiness gate {gate}");
-        let mut finding = Finding::new(verdict, "ReadinessGate", subject.id(), message).field(field);
-        finding.evidence.extend(condition.and_then(|it| it.message.clone().or_else(|| it.reason.clone())));
-        return Some(if verdict == Verdict::Broken { finding.fix(check) } else { finding });
+        let mut finding =
+            Finding::new(verdict, "ReadinessGate", subject.id(), message).field(field);
+        finding
+            .evidence
+            .extend(condition.and_then(|it| it.message.clone().or_else(|| it.reason.clone())));
+        return Some(if verdict == Verdict::Broken {
+            finding.fix(check)
+        } else {
+            finding
+        });
     }
     let message = format!("has the readiness gate {gate}, whose condition nothing has set");
     let finding = Finding::broken("ReadinessGateNotSet", subject.id(), message)
         .field(field)
-        .evidence(format!("its containers have been ready for {}", duration(age)))
+        .evidence(format!(
+            "its containers have been ready for {}",
+            duration(age)
+        ))
         .fix(check);
     let template = subject.cx.pod_template(pod);
-    let mut remove = Fix::guess("remove the gate, if no controller in this cluster is meant to set it");
+    let mut remove =
+        Fix::guess("remove the gate, if no controller in this cluster is meant to set it");
     if gates.len() == 1 && template.is_mutable() {
         let field = template.field("spec.readinessGates");
         remove = remove.write(Write::remove(template.object, field));
@@ -56,7 +76,11 @@ fn is_set_on_others(subject: &Subject<'_>, gate: &str) -> bool {
         // The answer names a permission that is missing.
         let pods = cx.list::<Pod>(namespace).unwrap_or_default();
         let conditions = pods.iter().flat_map(|pod| pod.conditions());
-        ConditionTypes(conditions.map(|condition| condition.type_.clone()).collect())
+        ConditionTypes(
+            conditions
+                .map(|condition| condition.type_.clone())
+                .collect(),
+        )
     });
     types.0.contains(gate)
 }

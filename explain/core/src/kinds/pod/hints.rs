@@ -9,14 +9,21 @@ use super::{paths, variables};
 /// Maximum number of settings that are shown.
 const MAX_HINTS: usize = 4;
 /// Parts of the errors of interpreters about a library that they do not find.
-const MISSING_MODULE: [&str; 3] = ["cannot find module", "no module named", "cannot load such file"];
+const MISSING_MODULE: [&str; 3] = [
+    "cannot find module",
+    "no module named",
+    "cannot load such file",
+];
 /// Parts of errors, each with advice that names the fields that commonly cause them. The first match counts.
 const ADVICE: [(&[&str], &str); 27] = [
     (
         &["/dev/shm", "shared memory"],
         "enlarge /dev/shm, which has only 64Mi: with an emptyDir with medium: Memory, or shm_size in a Compose file",
     ),
-    (&["no space left", "quota exceeded"], "raise the size of the volume, or the sizeLimit of the emptyDir"),
+    (
+        &["no space left", "quota exceeded"],
+        "raise the size of the volume, or the sizeLimit of the emptyDir",
+    ),
     (
         &["outofmemory", "out of memory", "cannot allocate memory"],
         "compare resources.limits.memory with the size of the program's heap",
@@ -26,19 +33,38 @@ const ADVICE: [(&[&str], &str); 27] = [
         "set stdin: true and tty: true, or run it non-interactively",
     ),
     (
-        &["cannot assign requested address", "can't assign requested address", "address not available"],
+        &[
+            "cannot assign requested address",
+            "can't assign requested address",
+            "address not available",
+        ],
         "listen on 0.0.0.0: a pod has neither the address of its node nor that of its Service",
     ),
     (
-        &["unknown authority", "certificate verify failed", "self-signed", "self signed"],
+        &[
+            "unknown authority",
+            "certificate verify failed",
+            "self-signed",
+            "self signed",
+        ],
         "mount the CA of the server, and check that no volume hides /etc/ssl/certs",
     ),
     (
-        &["unknown userid", "no passwd entry", "unknown uid", "uid not found", "getpwuid"],
+        &[
+            "unknown userid",
+            "no passwd entry",
+            "unknown uid",
+            "uid not found",
+            "getpwuid",
+        ],
         "set securityContext.runAsUser to a user in the image's /etc/passwd",
     ),
     (
-        &["no new privileges", "effective uid is not 0", "must be suid"],
+        &[
+            "no new privileges",
+            "effective uid is not 0",
+            "must be suid",
+        ],
         "do without sudo and setuid programs, which allowPrivilegeEscalation: false disables",
     ),
     (
@@ -66,7 +92,14 @@ const ADVICE: [(&[&str], &str); 27] = [
         "remove the pid file before the program starts: in a volume, it outlasts a process that was killed",
     ),
     (
-        &["lock db", "acquire lock", "obtain lock", "could not lock", "unable to lock", "is locked"],
+        &[
+            "lock db",
+            "acquire lock",
+            "obtain lock",
+            "could not lock",
+            "unable to lock",
+            "is locked",
+        ],
         "if the previous pod holds the lock, let it stop first: strategy Recreate, or order: stop-first in Compose",
     ),
     (
@@ -79,31 +112,60 @@ const ADVICE: [(&[&str], &str); 27] = [
          need chown",
     ),
     (
-        &["no such table", "undefinedtable", ":  relation \"", ": relation \"", "unknown column", "42s02"],
+        &[
+            "no such table",
+            "undefinedtable",
+            ":  relation \"",
+            ": relation \"",
+            "unknown column",
+            "42s02",
+        ],
         "run the migrations before the program starts, and check that it uses the database that has them",
     ),
     (
-        &["too many clients", "too many connections", "connection slots"],
+        &[
+            "too many clients",
+            "too many connections",
+            "connection slots",
+        ],
         "make the connection pools of all replicas together smaller than max_connections of the server",
     ),
-    (&["readonly database"], "let the user write to the database file and to its directory"),
+    (
+        &["readonly database"],
+        "let the user write to the database file and to its directory",
+    ),
     (
         &["csrf", "trusted origin"],
         "add the public URL to the trusted origins, and let the program trust X-Forwarded-Proto",
     ),
-    (&["certificate has expired"], "renew the certificate of the server, or correct the clock of the node"),
+    (
+        &["certificate has expired"],
+        "renew the certificate of the server, or correct the clock of the node",
+    ),
     (
         &["version mismatch", "incompatible with"],
         "use an image with the version of the server, or of the data",
     ),
-    (&MISSING_MODULE, "check that the image has the module, and that no volume hides its directory"),
-    (&["lost+found", "exists but is not empty"], "mount a directory of the volume with subPath"),
+    (
+        &MISSING_MODULE,
+        "check that the image has the module, and that no volume hides its directory",
+    ),
+    (
+        &["lost+found", "exists but is not empty"],
+        "mount a directory of the volume with subPath",
+    ),
     (
         &["resource busy"],
         "do not replace a mount point, such as a file with subPath: copy it to an emptyDir first",
     ),
     (
-        &["usage:", "unknown flag", "unrecognized option", "invalid option", "unknown command"],
+        &[
+            "usage:",
+            "unknown flag",
+            "unrecognized option",
+            "invalid option",
+            "unknown command",
+        ],
         "check command, which replaces the image's ENTRYPOINT, and args, with each argument as an item",
     ),
 ];
@@ -111,20 +173,33 @@ const ADVICE: [(&[&str], &str); 27] = [
 /// Says that the cause is unknown, and adds the settings that are most likely relevant.
 pub fn add(container: &PodContainer<'_>, errors: &[&str], finding: &mut Finding) {
     let mut hints = Vec::from_iter(of_command(container));
-    hints.extend(paths::notices(container).into_iter().map(|notice| notice.message));
+    hints.extend(
+        paths::notices(container)
+            .into_iter()
+            .map(|notice| notice.message),
+    );
     hints.extend(variables::hints(container, errors));
     hints.extend(of_errors(container, errors));
     hints.dedup();
     finding.fixes.extend(advice(errors));
     if !errors.is_empty() && finding.fixes.is_empty() {
-        finding.evidence.push("no setting of the pod was found that explains this".to_owned());
+        finding
+            .evidence
+            .push("no setting of the pod was found that explains this".to_owned());
     }
-    finding.evidence.extend(hints.iter().take(MAX_HINTS).map(|hint| format!("may be relevant: {hint}")));
+    finding.evidence.extend(
+        hints
+            .iter()
+            .take(MAX_HINTS)
+            .map(|hint| format!("may be relevant: {hint}")),
+    );
 }
 
 /// Returns the advice for the first line of a log that has a common error.
 pub fn advice(lines: &[&str]) -> Option<Fix> {
-    let (_, advice) = lines.iter().find_map(|line| ADVICE.iter().find(|(parts, _)| mentions(line, parts)))?;
+    let (_, advice) = lines
+        .iter()
+        .find_map(|line| ADVICE.iter().find(|(parts, _)| mentions(line, parts)))?;
     Some(Fix::guess(*advice))
 }
 
@@ -136,16 +211,24 @@ fn of_command(container: &PodContainer<'_>) -> Option<String> {
             "sh -c runs only the first item after -c; the other items of command and args are ignored"
         }
         Some(_) => return None,
-        None if words.iter().any(|word| ["&&", "||", "|", ";", ">", ">>"].contains(word)) => {
+        None if words
+            .iter()
+            .any(|word| ["&&", "||", "|", ";", ">", ">>"].contains(word)) =>
+        {
             "command or args contain a shell operator, but no shell runs them; use sh -c"
         }
         None if words.iter().any(|word| {
-            word.starts_with('-') && word.split_once(' ').is_some_and(|(flag, _)| !flag.contains('='))
+            word.starts_with('-')
+                && word
+                    .split_once(' ')
+                    .is_some_and(|(flag, _)| !flag.contains('='))
         }) =>
         {
             "one item of command or args has both a flag and its value; make them two items"
         }
-        None if matches!(words[..], [only] if is_shell(only)) && container.spec.stdin != Some(true) => {
+        None if matches!(words[..], [only] if is_shell(only))
+            && container.spec.stdin != Some(true) =>
+        {
             "the command is a shell without a script and without stdin: true, so it ends at once"
         }
         None => return None,
@@ -162,16 +245,33 @@ fn of_errors(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
     for (index, variable) in spec.env.iter().flatten().enumerate() {
         let value = variable.value.as_deref().unwrap_or_default();
         if value.len() > 5 && errors.iter().any(|line| line.contains(value)) {
-            hints.push(format!("the log contains the value of {} (env[{index}])", variable.name));
+            hints.push(format!(
+                "the log contains the value of {} (env[{index}])",
+                variable.name
+            ));
         }
     }
-    if is_about(&["no such file", "not found", "not exist", "directory", "permission denied"])
-        || is_about(&MISSING_MODULE)
+    if is_about(&[
+        "no such file",
+        "not found",
+        "not exist",
+        "directory",
+        "permission denied",
+    ]) || is_about(&MISSING_MODULE)
     {
-        hints.extend(spec.working_dir.as_ref().map(|it| format!("relative paths start at workingDir, {it}")));
-        let mounts =
-            spec.volume_mounts.iter().flatten().filter(|it| !it.name.starts_with("kube-api-access-"));
-        let mounts: Vec<String> = mounts.map(|it| format!("{} at {}", it.name, it.mount_path)).collect();
+        hints.extend(
+            spec.working_dir
+                .as_ref()
+                .map(|it| format!("relative paths start at workingDir, {it}")),
+        );
+        let mounts = spec
+            .volume_mounts
+            .iter()
+            .flatten()
+            .filter(|it| !it.name.starts_with("kube-api-access-"));
+        let mounts: Vec<String> = mounts
+            .map(|it| format!("{} at {}", it.name, it.mount_path))
+            .collect();
         hints.push(format!("its volumeMounts: {}", listed(&mounts)));
     }
     if is_about(&["permission denied", "not permitted", "root", "uid"]) {
@@ -199,11 +299,20 @@ fn of_errors(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
             let mut names = alias.hostnames.iter().flatten().chain([&alias.ip]);
             if names.any(|name| errors.iter().any(|line| line.contains(name.as_str()))) {
                 let names = listed(alias.hostnames.as_deref().unwrap_or_default());
-                hints.push(format!("spec.hostAliases[{index}] maps {names} to {}", alias.ip));
+                hints.push(format!(
+                    "spec.hostAliases[{index}] maps {names} to {}",
+                    alias.ip
+                ));
             }
         }
-        let proxy = spec.env.iter().flatten().find(|it| mentions(&it.name, &["http_proxy", "https_proxy"]));
-        hints.extend(proxy.map(|it| format!("{} also applies to Services that NO_PROXY omits", it.name)));
+        let proxy = spec
+            .env
+            .iter()
+            .flatten()
+            .find(|it| mentions(&it.name, &["http_proxy", "https_proxy"]));
+        hints.extend(
+            proxy.map(|it| format!("{} also applies to Services that NO_PROXY omits", it.name)),
+        );
     }
     hints
 }

@@ -48,9 +48,22 @@ const LOOK_ALIKES: [&str; 12] = [
     "favicon.ico",
 ];
 /// Parts of the requests for a file that a page needs. Scanners ask for others.
-const ASSETS: [&str; 6] = ["referrer: ", ".css", ".js\"", "/static/", "/media/", "/uploads/"];
+const ASSETS: [&str; 6] = [
+    "referrer: ",
+    ".css",
+    ".js\"",
+    "/static/",
+    "/media/",
+    "/uploads/",
+];
 /// Words with which a program says that its attempts to connect have ended.
-const RECOVERY_WORDS: [&str; 5] = ["connected", "reconnected", "established", "ready", "listening"];
+const RECOVERY_WORDS: [&str; 5] = [
+    "connected",
+    "reconnected",
+    "established",
+    "ready",
+    "listening",
+];
 /// Number of lines with errors from which they repeat.
 const MIN_REPEATED: usize = 3;
 /// Minimum seconds for which the last error is current.
@@ -62,12 +75,20 @@ const MAX_SECONDS: i64 = 25 * 3600;
 
 /// Adds the errors that a pod has logged to the findings about the object of a question.
 pub fn add(cx: &Context<'_>, pod: &Pod, findings: &mut Vec<Finding>) {
-    let Some(spec) = pod.spec.as_ref().filter(|_| is_ready(pod) || phase(pod) == "Succeeded") else { return };
+    let Some(spec) = pod
+        .spec
+        .as_ref()
+        .filter(|_| is_ready(pod) || phase(pod) == "Succeeded")
+    else {
+        return;
+    };
     let subject = Subject::new(cx, pod, spec);
 
     // An init container of a Job does a part of its work. Those of other pods have prepared a start that has worked.
     let containers = subject.containers();
-    let containers = containers.iter().filter(|it| !it.must_complete() || phase(pod) == "Succeeded");
+    let containers = containers
+        .iter()
+        .filter(|it| !it.must_complete() || phase(pod) == "Succeeded");
     for container in containers.take(MAX_CONTAINERS) {
         add_of_container(container, findings);
     }
@@ -80,17 +101,26 @@ fn add_of_container(container: &PodContainer<'_>, findings: &mut Vec<Finding>) {
     // The success shows that a later attempt has worked.
     errors.retain(|(_, line)| !has_ended || !mentions(line, &["retry", "waiting", "trying again"]));
     let (ages, lines): (Vec<i64>, Vec<String>) = errors.into_iter().unzip();
-    let Some((&age, last)) =
-        ages.last().zip(lines.last()).filter(|(age, _)| has_ended || **age <= MAX_SECONDS)
+    let Some((&age, last)) = ages
+        .last()
+        .zip(lines.last())
+        .filter(|(age, _)| has_ended || **age <= MAX_SECONDS)
     else {
         return;
     };
 
     let is_current = has_ended || age <= current_seconds(&ages, last);
-    let causes = if is_current { causes(container, &lines) } else { Vec::new() };
+    let causes = if is_current {
+        causes(container, &lines)
+    } else {
+        Vec::new()
+    };
     let is_repeated = is_current && lines.len() >= MIN_REPEATED;
     if !has_ended && !is_repeated && causes.is_empty() {
-        if let Some(healthy) = findings.iter_mut().find(|finding| finding.verdict == Verdict::Healthy) {
+        if let Some(healthy) = findings
+            .iter_mut()
+            .find(|finding| finding.verdict == Verdict::Healthy)
+        {
             healthy.evidence.push(format!(
                 "{} has logged {} ago: {}",
                 subject.id(),
@@ -104,14 +134,28 @@ fn add_of_container(container: &PodContainer<'_>, findings: &mut Vec<Finding>) {
     // `orlop status` reads no such logs. It has the same verdict only if the cause is broken by itself.
     let is_broken = is_repeated
         && causes.iter().any(|cause| {
-            cause.object.is::<Service>() && Verdict::of(&subject.cx.causes(&cause.object)) == Verdict::Broken
+            cause.object.is::<Service>()
+                && Verdict::of(&subject.cx.causes(&cause.object)) == Verdict::Broken
         });
-    let state = if has_ended { "has succeeded" } else { "is ready" };
-    let message = format!("{state}, but its {container} has logged errors, last {} ago", duration(age));
-    let verdict = if is_broken { Verdict::Broken } else { Verdict::Notice };
+    let state = if has_ended {
+        "has succeeded"
+    } else {
+        "is ready"
+    };
+    let message = format!(
+        "{state}, but its {container} has logged errors, last {} ago",
+        duration(age)
+    );
+    let verdict = if is_broken {
+        Verdict::Broken
+    } else {
+        Verdict::Notice
+    };
     let mut finding = Finding::new(verdict, "LogsErrors", subject.id(), message);
     finding.evidence = log::evidence(&lines);
-    finding.fixes.extend(hints::advice(&lines.iter().rev().map(String::as_str).collect::<Vec<_>>()));
+    finding.fixes.extend(hints::advice(
+        &lines.iter().rev().map(String::as_str).collect::<Vec<_>>(),
+    ));
     let strict = "if the task has failed, let its script exit with an error: set -e -o pipefail";
     finding.fixes.extend(has_ended.then(|| Fix::guess(strict)));
     merge(findings, finding, causes);
@@ -121,7 +165,11 @@ fn add_of_container(container: &PodContainer<'_>, findings: &mut Vec<Finding>) {
 fn merge(findings: &mut Vec<Finding>, new: Finding, mut causes: Vec<Finding>) {
     let known: Vec<&Finding> = findings.iter().flat_map(Finding::all).collect();
     let count = causes.len();
-    causes.retain(|cause| !known.iter().any(|it| it.object == cause.object && it.reason == cause.reason));
+    causes.retain(|cause| {
+        !known
+            .iter()
+            .any(|it| it.object == cause.object && it.reason == cause.reason)
+    });
     if causes.is_empty() && count > 0 {
         return;
     }
@@ -151,7 +199,8 @@ fn errors(log: Vec<(i64, String)>) -> Vec<(i64, String)> {
             && mentions(&line, &["no such file"])
             && !mentions(&line, &ASSETS);
         let has_word = |wanted: &str| {
-            line.split(|it: char| !it.is_alphabetic()).any(|it| it.eq_ignore_ascii_case(wanted))
+            line.split(|it: char| !it.is_alphabetic())
+                .any(|it| it.eq_ignore_ascii_case(wanted))
         };
         if !mentions(&line, &log::ERROR_WORDS) && !mentions(&line, &SYMPTOMS) {
             if RECOVERY_WORDS.into_iter().any(has_word) && !has_word("not") {
@@ -170,7 +219,11 @@ fn current_seconds(ages: &[i64], last: &str) -> i64 {
     pauses.sort_unstable();
     let period = pauses.iter().rev().nth(1).copied().unwrap_or(0);
 
-    let minimum = if has_connection_error(&[last.to_owned()]) { CONNECTION_SECONDS } else { CURRENT_SECONDS };
+    let minimum = if has_connection_error(&[last.to_owned()]) {
+        CONNECTION_SECONDS
+    } else {
+        CURRENT_SECONDS
+    };
     period.saturating_mul(2).max(minimum)
 }
 
@@ -178,5 +231,9 @@ fn current_seconds(ages: &[i64], last: &str) -> i64 {
 fn causes(container: &PodContainer<'_>, errors: &[String]) -> Vec<Finding> {
     let Subject { cx, pod, .. } = *container.subject;
     let causes = compose::causes_of_errors(cx, pod, &container.spec.name, errors);
-    if causes.is_empty() { log::causes(container, errors) } else { causes }
+    if causes.is_empty() {
+        log::causes(container, errors)
+    } else {
+        causes
+    }
 }

@@ -12,18 +12,28 @@ pub(super) const MAX_CONTAINERS: usize = 3;
 
 /// Adds the logs of a pod to the finding that it responds with errors, and its broken dependencies as causes.
 pub fn follow_errors(cx: &Context<'_>, pod: &Pod, mut finding: Finding) -> Finding {
-    let Some(spec) = &pod.spec else { return finding };
+    let Some(spec) = &pod.spec else {
+        return finding;
+    };
     let subject = Subject::new(cx, pod, spec);
     let containers = subject.containers();
 
-    for container in containers.iter().filter(|container| !container.is_init).take(MAX_CONTAINERS) {
+    for container in containers
+        .iter()
+        .filter(|container| !container.is_init)
+        .take(MAX_CONTAINERS)
+    {
         let lines = log::read(container, false);
         finding.evidence.extend(log::evidence(&lines));
         finding.fixes.extend(hints::advice(&log::errors(&lines)));
 
         // Also without a connection error in the log: alerts have no logs, and should find the same root cause.
         let problems = dependencies::problems(container, &lines);
-        finding = finding.because(problems.into_iter().filter(|problem| problem.verdict == Verdict::Broken));
+        finding = finding.because(
+            problems
+                .into_iter()
+                .filter(|problem| problem.verdict == Verdict::Broken),
+        );
     }
     finding
 }

@@ -57,7 +57,12 @@ pub struct PodEvent {
 
 impl<'a> Subject<'a> {
     pub fn new(cx: &'a Context<'a>, pod: &'a Pod, spec: &'a PodSpec) -> Self {
-        Self { cx, pod, spec, events: OnceCell::new() }
+        Self {
+            cx,
+            pod,
+            spec,
+            events: OnceCell::new(),
+        }
     }
 
     pub fn id(&self) -> ObjectId {
@@ -78,11 +83,22 @@ impl<'a> Subject<'a> {
     pub fn containers(&self) -> Vec<PodContainer<'_>> {
         let pod = self.pod;
         let spec = self.spec;
-        let init = spec.init_containers.iter().flatten().enumerate().map(|item| (true, item));
+        let init = spec
+            .init_containers
+            .iter()
+            .flatten()
+            .enumerate()
+            .map(|item| (true, item));
         let all = init.chain(spec.containers.iter().enumerate().map(|item| (false, item)));
         all.map(|(is_init, (index, spec))| {
             let status = container_statuses(pod).find(|status| status.name == spec.name);
-            PodContainer { subject: self, spec, status, is_init, index }
+            PodContainer {
+                subject: self,
+                spec,
+                status,
+                is_init,
+                index,
+            }
         })
         .collect()
     }
@@ -92,7 +108,8 @@ impl<'a> Subject<'a> {
         self.events.get_or_init(|| {
             // The answer names a permission that is missing.
             let events = self.cx.events_named_after(self.pod).unwrap_or_default();
-            let mut events: Vec<PodEvent> = events.iter().map(|event| self.pod_event(event)).collect();
+            let mut events: Vec<PodEvent> =
+                events.iter().map(|event| self.pod_event(event)).collect();
             events.sort_by_key(|event| event.time);
             events
         })
@@ -125,7 +142,10 @@ impl<'a> Subject<'a> {
         let (index, rest) = rest.split_once(']')?;
         let name = value_at(&pod, &format!("{list}[{index}].name"))?;
         let list = template.field(list);
-        let index = value_at(&workload, &list)?.as_array()?.iter().position(|item| item["name"] == *name)?;
+        let index = value_at(&workload, &list)?
+            .as_array()?
+            .iter()
+            .position(|item| item["name"] == *name)?;
         let field = format!("{list}[{index}]{rest}");
         let is_current = match (value_at(&workload, &field), value_at(&pod, path)) {
             // Resources have defaults that only pods get.
@@ -143,8 +163,19 @@ impl<'a> Subject<'a> {
             message = self.cx.mask_secrets(self.pod, &message);
         }
         let field_path = event.involved_object.field_path.clone().unwrap_or_default();
-        let count = event.series.as_ref().and_then(|series| series.count).or(event.count).unwrap_or(1);
-        PodEvent { reason: event.reason.clone().unwrap_or_default(), message, time, count, field_path }
+        let count = event
+            .series
+            .as_ref()
+            .and_then(|series| series.count)
+            .or(event.count)
+            .unwrap_or(1);
+        PodEvent {
+            reason: event.reason.clone().unwrap_or_default(),
+            message,
+            time,
+            count,
+            field_path,
+        }
     }
 }
 
@@ -153,7 +184,15 @@ impl<'a> Subject<'a> {
 impl<'a> PodContainer<'a> {
     /// Returns the path of the container in the pod.
     pub fn path(&self) -> String {
-        format!("spec.{}[{}]", if self.is_init { "initContainers" } else { "containers" }, self.index)
+        format!(
+            "spec.{}[{}]",
+            if self.is_init {
+                "initContainers"
+            } else {
+                "containers"
+            },
+            self.index
+        )
     }
 
     /// Returns the path of a field of the container.
@@ -204,12 +243,18 @@ impl<'a> PodContainer<'a> {
 
     /// Returns the last exit, also if the container has been restarted since.
     pub fn last_exit(&self) -> Option<&'a ContainerStateTerminated> {
-        self.current_exit().or(self.status?.last_state.as_ref().and_then(|state| state.terminated.as_ref()))
+        self.current_exit().or(self
+            .status?
+            .last_state
+            .as_ref()
+            .and_then(|state| state.terminated.as_ref()))
     }
 
     /// Whether an instance was created after the last exit, whose log is then the previous one.
     pub fn has_next_instance(&self) -> bool {
-        let last = self.status.and_then(|status| pod_failure::exits(status).pop());
+        let last = self
+            .status
+            .and_then(|status| pod_failure::exits(status).pop());
         last.is_some_and(|(restarts, _)| restarts < self.restarts())
     }
 
@@ -220,14 +265,20 @@ impl<'a> PodContainer<'a> {
     /// Returns the command and the arguments.
     pub fn words(&self) -> Vec<&'a str> {
         let spec = self.spec;
-        spec.command.iter().chain(&spec.args).flatten().map(String::as_str).collect()
+        spec.command
+            .iter()
+            .chain(&spec.args)
+            .flatten()
+            .map(String::as_str)
+            .collect()
     }
 
     /// Returns the words after `sh -c`, if a shell runs the command.
     pub fn script(&self) -> Option<Vec<&'a str>> {
         let mut words = self.words();
         let shell = words.iter().position(|word| is_shell(word))?;
-        let is_flag = |word: &&str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
+        let is_flag =
+            |word: &&str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
         let flag = words.iter().skip(shell).position(is_flag)?;
         words.drain(..=shell + flag);
         words.retain(|word| *word != "--");
@@ -238,13 +289,22 @@ impl<'a> PodContainer<'a> {
     pub fn settings(&self) -> Vec<&'a str> {
         let spec = self.spec;
         let words = self.words().into_iter();
-        words.chain(spec.env.iter().flatten().filter_map(|variable| variable.value.as_deref())).collect()
+        words
+            .chain(
+                spec.env
+                    .iter()
+                    .flatten()
+                    .filter_map(|variable| variable.value.as_deref()),
+            )
+            .collect()
     }
 }
 
 /// Formats seconds as the column AGE does.
 pub fn duration(seconds: impl TryInto<i64>) -> String {
-    api::time::human_duration(SignedDuration::from_secs(seconds.try_into().unwrap_or(i64::MAX)))
+    api::time::human_duration(SignedDuration::from_secs(
+        seconds.try_into().unwrap_or(i64::MAX),
+    ))
 }
 
 /// Whether a text contains one of the lower-case `parts`, in any case.

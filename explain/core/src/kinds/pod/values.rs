@@ -25,7 +25,9 @@ const COMPLAINTS: [&str; 12] = [
     "numberformat",
 ];
 /// Values that are in many lines by chance.
-const COMMON_VALUES: [&str; 8] = ["error", "fatal", "warn", "warning", "info", "debug", "true", "false"];
+const COMMON_VALUES: [&str; 8] = [
+    "error", "fatal", "warn", "warning", "info", "debug", "true", "false",
+];
 /// Minimum length of a value that is looked for.
 const MIN_LENGTH: usize = 3;
 
@@ -41,19 +43,29 @@ fn service_link(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     if !mentions(line, &["tcp://", "udp://"]) {
         return None;
     }
-    let is_overridden =
-        |name: &str| container.spec.env.iter().flatten().any(|variable| variable.name == name);
+    let is_overridden = |name: &str| {
+        container
+            .spec
+            .env
+            .iter()
+            .flatten()
+            .any(|variable| variable.name == name)
+    };
     let services = cx.list_if_allowed::<Service>(subject.pod.namespace());
     let (service, name, value) = services.iter().find_map(|service| {
         let service: &Service = service;
         let (name, value) = service_env_vars(subject.pod, std::iter::once(service))
             .into_iter()
-            .find(|(name, value)| value.contains("://") && quotes(line, value) && !is_overridden(name))?;
+            .find(|(name, value)| {
+                value.contains("://") && quotes(line, value) && !is_overridden(name)
+            })?;
         Some((service, name, value))
     })?;
-    let message =
-        format!("sets the variable {name} to {value} in the pods of its namespace (a service link)");
-    let mut finding = Finding::broken("ServiceLink", ObjectId::of(service), message).field("metadata.name");
+    let message = format!(
+        "sets the variable {name} to {value} in the pods of its namespace (a service link)"
+    );
+    let mut finding =
+        Finding::broken("ServiceLink", ObjectId::of(service), message).field("metadata.name");
     let template = cx.pod_template(subject.pod);
     // Every pod gets the variables of this Service.
     if service.name() != "kubernetes" && template.is_mutable() {
@@ -61,7 +73,9 @@ fn service_link(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
         let fix = Fix::guess("turn off enableServiceLinks; Services are still found by DNS");
         finding = finding.fix(fix.set(template.object, field, false));
     }
-    Some(finding.advice(format!("set {name} in the container, which overrides the service link")))
+    Some(finding.advice(format!(
+        "set {name} in the container, which overrides the service link"
+    )))
 }
 
 /// Returns the setting with the longest value that the line contains.
@@ -73,18 +87,27 @@ fn setting(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
             let message = format!("gets the value {value}, which its log rejects, from {origin}");
             found.push((
                 value.len(),
-                container.broken("ValueRejected", &message).field(container.field(&field)),
+                container
+                    .broken("ValueRejected", &message)
+                    .field(container.field(&field)),
             ));
         }
     };
     for (index, variable) in spec.env.iter().flatten().enumerate() {
         let value = variable.value.as_deref().unwrap_or_default();
-        add(value, format!("the variable {}", variable.name), format!("env[{index}].value"));
+        add(
+            value,
+            format!("the variable {}", variable.name),
+            format!("env[{index}].value"),
+        );
     }
     // Programs begin their errors with their own name.
     for (list, words, skipped) in [("command", &spec.command, 1), ("args", &spec.args, 0)] {
         for (index, word) in words.iter().flatten().enumerate().skip(skipped) {
-            for value in [word.as_str()].into_iter().chain(word.split_once('=').map(|(_, value)| value)) {
+            for value in [word.as_str()]
+                .into_iter()
+                .chain(word.split_once('=').map(|(_, value)| value))
+            {
                 add(value, "an argument".to_owned(), format!("{list}[{index}]"));
             }
         }
@@ -106,7 +129,9 @@ fn setting(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
 fn quotes(line: &str, value: &str) -> bool {
     let is_part = |character: char| character.is_alphanumeric() || "_-/".contains(character);
     value.len() >= MIN_LENGTH
-        && !COMMON_VALUES.iter().any(|common| common.eq_ignore_ascii_case(value))
+        && !COMMON_VALUES
+            .iter()
+            .any(|common| common.eq_ignore_ascii_case(value))
         && line.match_indices(value).any(|(start, _)| {
             let before = line.get(..start);
             let after = line.get(start + value.len()..);

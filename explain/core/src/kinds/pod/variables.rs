@@ -26,15 +26,32 @@ const UNSET: [&str; 11] = [
     "not specified",
 ];
 /// Parts of the errors about credentials.
-const REJECTED: [&str; 6] =
-    ["authentication", "unauthorized", "password", "credential", "invalid header", "invalid token"];
+const REJECTED: [&str; 6] = [
+    "authentication",
+    "unauthorized",
+    "password",
+    "credential",
+    "invalid header",
+    "invalid token",
+];
 /// Parts of the errors about a text that is not JSON or PEM.
-const UNPARSED: [&str; 7] =
-    ["invalid character", "expecting value", "valid json", "parse", "pem block", "pem data", "no start line"];
+const UNPARSED: [&str; 7] = [
+    "invalid character",
+    "expecting value",
+    "valid json",
+    "parse",
+    "pem block",
+    "pem data",
+    "no start line",
+];
 
 /// Returns the setting that explains an error.
 pub fn cause(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
-    if let Some(finding) = line.contains('$').then(|| unexpanded(container, line)).flatten() {
+    if let Some(finding) = line
+        .contains('$')
+        .then(|| unexpanded(container, line))
+        .flatten()
+    {
         return Some(finding);
     }
     if mentions(line, &UNPARSED)
@@ -43,9 +60,13 @@ pub fn cause(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
         return Some(finding);
     }
     if mentions(line, &UNSET) {
-        return names_in(line).into_iter().find_map(|name| unset(container, name));
+        return names_in(line)
+            .into_iter()
+            .find_map(|name| unset(container, name));
     }
-    mentions(line, &REJECTED).then(|| contents::line_break(container)).flatten()
+    mentions(line, &REJECTED)
+        .then(|| contents::line_break(container))
+        .flatten()
 }
 
 /// Returns what is suspicious about the variables of a container, one line each.
@@ -60,8 +81,12 @@ pub fn hints(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
         let name = variable.name.as_str();
         let value = variable.value.as_deref().unwrap_or_default();
         let position = |name: &str| own.iter().position(|it| it.name == name);
-        let later = references(value).into_iter().find(|it| position(it.as_str()) > Some(index));
-        let is_quoted = ['"', '\''].iter().any(|it| value.starts_with(*it) && value.ends_with(*it));
+        let later = references(value)
+            .into_iter()
+            .find(|it| position(it.as_str()) > Some(index));
+        let is_quoted = ['"', '\'']
+            .iter()
+            .any(|it| value.starts_with(*it) && value.ends_with(*it));
         let hint = if let Some(later) = later.filter(|later| !is_imported(later.as_str())) {
             format!("refers to $({later}), which is defined later and so is not expanded")
         } else if position(name) != Some(index) {
@@ -79,12 +104,23 @@ pub fn hints(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
         };
         hints.push(format!("the variable {name} (env[{index}]) {hint}"));
     }
-    for name in named.into_iter().filter(|name| name.contains('_') && !own.iter().any(|it| it.name == *name))
+    for name in named
+        .into_iter()
+        .filter(|name| name.contains('_') && !own.iter().any(|it| it.name == *name))
     {
         if let Some(variable) = imported.iter().flatten().rfind(|it| it.name == name) {
-            hints.push(format!("the log names {name}, which comes from {}", variable.field));
-        } else if imported.is_some() && errors.iter().any(|it| it.contains(name) && mentions(it, &UNSET)) {
-            hints.push(format!("the log names {name}, which neither env nor envFrom sets"));
+            hints.push(format!(
+                "the log names {name}, which comes from {}",
+                variable.field
+            ));
+        } else if imported.is_some()
+            && errors
+                .iter()
+                .any(|it| it.contains(name) && mentions(it, &UNSET))
+        {
+            hints.push(format!(
+                "the log names {name}, which neither env nor envFrom sets"
+            ));
         }
     }
     if errors.iter().any(|line| mentions(line, &REJECTED)) {
@@ -95,12 +131,14 @@ pub fn hints(container: &PodContainer<'_>, errors: &[&str]) -> Vec<String> {
 
 /// Returns the words that are written like the names of variables.
 fn names_in(line: &str) -> Vec<&str> {
-    let words = line.split(|it: char| !it.is_ascii_alphanumeric() && it != '_').filter(|word| {
-        word.len() >= 3
-            && word.starts_with(|it: char| it.is_ascii_uppercase())
-            && !word.contains(|it: char| it.is_ascii_lowercase())
-            && !["ERROR", "FATAL", "WARN", "INFO", "DEBUG"].contains(word)
-    });
+    let words = line
+        .split(|it: char| !it.is_ascii_alphanumeric() && it != '_')
+        .filter(|word| {
+            word.len() >= 3
+                && word.starts_with(|it: char| it.is_ascii_uppercase())
+                && !word.contains(|it: char| it.is_ascii_lowercase())
+                && !["ERROR", "FATAL", "WARN", "INFO", "DEBUG"].contains(word)
+        });
     words.take(MAX_NAMES).collect()
 }
 
@@ -117,7 +155,9 @@ fn references(text: &str) -> Vec<String> {
 /// Returns the name of a `$NAME` or `${NAME}` that both a setting and the line contain.
 fn shell_reference<'t>(text: &'t str, line: &str) -> Option<&'t str> {
     names_in(text).into_iter().find(|name| {
-        [format!("${name}"), format!("${{{name}}}")].iter().any(|it| text.contains(it) && line.contains(it))
+        [format!("${name}"), format!("${{{name}}}")]
+            .iter()
+            .any(|it| text.contains(it) && line.contains(it))
     })
 }
 
@@ -128,13 +168,20 @@ fn unexpanded(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     // Each text with its field, and the number of variables that are defined before it.
     let mut texts: Vec<(&str, String, usize)> = Vec::new();
     for (index, variable) in own.iter().enumerate() {
-        texts.extend(variable.value.as_deref().map(|value| (value, format!("env[{index}].value"), index)));
+        texts.extend(
+            variable
+                .value
+                .as_deref()
+                .map(|value| (value, format!("env[{index}].value"), index)),
+        );
     }
     // A script can print its own references.
     let has_shell = container.script().is_some();
     for (list, words) in [("command", &spec.command), ("args", &spec.args)] {
         let words = words.iter().flatten().enumerate().filter(|_| !has_shell);
-        texts.extend(words.map(|(index, word)| (word.as_str(), format!("{list}[{index}]"), own.len())));
+        texts.extend(
+            words.map(|(index, word)| (word.as_str(), format!("{list}[{index}]"), own.len())),
+        );
     }
     let is_logged = |name: &String| line.contains(&format!("$({name})"));
     for (text, field, before) in texts {
@@ -151,24 +198,34 @@ fn unexpanded(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
                             "gets $({name}) unexpanded in {}, because {name} is defined later in env",
                             own[before].name
                         ),
-                        format!("change the order of env: move {name} before the variables that refer to it"),
+                        format!(
+                            "change the order of env: move {name} before the variables that refer to it"
+                        ),
                     )
                 }
                 _ => (
                     format!("gets $({name}) unexpanded, because no earlier variable has that name"),
                     match near_match::closest(&name, own.iter().map(|it| it.name.as_str())) {
                         Some(similar) => format!("refer to $({similar})"),
-                        None => format!("define {name} in env; variables of the image cannot be referred to"),
+                        None => format!(
+                            "define {name} in env; variables of the image cannot be referred to"
+                        ),
                     },
                 ),
             }
         } else if let Some(name) = shell_reference(text, line) {
-            let message = format!("gets ${name} unexpanded, because only a shell expands that syntax");
-            (message, format!("write $({name}), or run the command with sh -c"))
+            let message =
+                format!("gets ${name} unexpanded, because only a shell expands that syntax");
+            (
+                message,
+                format!("write $({name}), or run the command with sh -c"),
+            )
         } else {
             continue;
         };
-        let finding = container.broken("NotExpanded", &message).field(container.field(&field));
+        let finding = container
+            .broken("NotExpanded", &message)
+            .field(container.field(&field));
         let fix = Fix::guess(advice);
         return Some(finding.fix(match order {
             Some(order) => container.set(fix, "env", order),
@@ -179,7 +236,8 @@ fn unexpanded(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
     let (id, key, _) = values.find(|(.., value)| {
         references(value).iter().any(is_logged) || shell_reference(value, line).is_some()
     })?;
-    let message = format!("refers to a variable in {key}, but values of ConfigMaps are not expanded");
+    let message =
+        format!("refers to a variable in {key}, but values of ConfigMaps are not expanded");
     let finding = Finding::broken("NotExpanded", id, message).field(format!("data[{key}]"));
     Some(finding.advice("compose the value in env of the container, with $(NAME)"))
 }
@@ -188,7 +246,12 @@ fn unexpanded(container: &PodContainer<'_>, line: &str) -> Option<Finding> {
 fn unset(container: &PodContainer<'_>, name: &str) -> Option<Finding> {
     let subject = container.subject;
     let lacks = |why: &str, field: String| {
-        container.broken("VariableNotSet", &format!("lacks the variable {name}: {why}")).field(field)
+        container
+            .broken(
+                "VariableNotSet",
+                &format!("lacks the variable {name}: {why}"),
+            )
+            .field(field)
     };
     let optional = |field: &str| {
         let absent = contents::absent(container, field);
@@ -196,11 +259,17 @@ fn unset(container: &PodContainer<'_>, name: &str) -> Option<Finding> {
             .then(|| lacks("an optional source is missing", container.field(field)).because(absent))
     };
     let own = container.spec.env.as_deref().unwrap_or_default();
-    if let Some((index, variable)) = own.iter().enumerate().rfind(|(_, variable)| variable.name == name) {
+    if let Some((index, variable)) = own
+        .iter()
+        .enumerate()
+        .rfind(|(_, variable)| variable.name == name)
+    {
         let field = format!("env[{index}]");
         if variable.value_from.is_none() && variable.value.as_deref().is_none_or(str::is_empty) {
             let why = "its last entry in env is empty, and overrides any other value";
-            return Some(lacks(why, container.field(&field)).advice("give it a value, or remove the entry"));
+            return Some(
+                lacks(why, container.field(&field)).advice("give it a value, or remove the entry"),
+            );
         }
         return optional(&field);
     }
@@ -209,26 +278,40 @@ fn unset(container: &PodContainer<'_>, name: &str) -> Option<Finding> {
         return None;
     }
     if let Some(variable) = imported.iter().find(|it| it.key == name) {
-        let finding =
-            lacks(&format!("the prefix makes it {}", variable.name), format!("{}.prefix", variable.field));
+        let finding = lacks(
+            &format!("the prefix makes it {}", variable.name),
+            format!("{}.prefix", variable.field),
+        );
         return Some(finding.advice("remove the prefix, or rename the key"));
     }
     if let Some(finding) = contents::env_file(container, name) {
         return Some(finding);
     }
     let containers = subject.containers();
-    let other = containers.iter().find(|other| other.spec.env.iter().flatten().any(|it| it.name == name));
+    let other = containers
+        .iter()
+        .find(|other| other.spec.env.iter().flatten().any(|it| it.name == name));
     let mut volumes = subject.spec.volumes.iter().flatten();
     let why = if let Some(other) = other {
         format!("only {other} has it, and containers share no variables")
     } else if let Some(volume) =
         volumes.find(|it| contents::files(subject, it).is_some_and(|it| it.has(name)))
     {
-        format!("it is a file of the volume {}, and volumes set no variables", volume.name)
+        format!(
+            "it is a file of the volume {}, and volumes set no variables",
+            volume.name
+        )
     } else {
         // A misspelled name explains more than a source that is allowed to be missing.
-        let names = own.iter().map(|it| it.name.as_str()).chain(imported.iter().map(|it| it.name.as_str()));
-        return if near_match::closest(name, names).is_some() { None } else { optional("envFrom") };
+        let names = own
+            .iter()
+            .map(|it| it.name.as_str())
+            .chain(imported.iter().map(|it| it.name.as_str()));
+        return if near_match::closest(name, names).is_some() {
+            None
+        } else {
+            optional("envFrom")
+        };
     };
     Some(lacks(&why, container.field("env")).advice("add it to env or envFrom of this container"))
 }

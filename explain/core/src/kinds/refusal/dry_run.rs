@@ -38,22 +38,41 @@ pub fn create_pod(
         user.groups.push(apiserver_core::user::MASTERS.to_owned());
     }
     let path = format!("/api/v1/namespaces/{namespace}/pods");
-    let Ok(info) = RequestInfo::parse(&Method::POST, &path, "") else { return Ok(None) };
+    let Ok(info) = RequestInfo::parse(&Method::POST, &path, "") else {
+        return Ok(None);
+    };
     let mut headers = HeaderMap::new();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    let request = ParsedRequest { info, headers, body: pod.to_owned().into() };
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/json"),
+    );
+    let request = ParsedRequest {
+        info,
+        headers,
+        body: pod.to_owned().into(),
+    };
     let mut progress = PlanProgress::default();
     for _ in 0..MAX_WEBHOOK_ROUNDS {
         let mut rng = StdRng::seed_from_u64(0);
-        match resume_request(&state, &request, &user, cx.now(), &mut IdGenerator::new(&mut rng), &progress) {
+        match resume_request(
+            &state,
+            &request,
+            &user,
+            cx.now(),
+            &mut IdGenerator::new(&mut rng),
+            &progress,
+        ) {
             RequestPlan::CallWebhooks(webhooks) => {
                 for call in &webhooks.calls {
-                    progress.webhook_responses.put(call, Ok(json!({"allowed": true})));
+                    progress
+                        .webhook_responses
+                        .put(call, Ok(json!({"allowed": true})));
                 }
             }
             RequestPlan::Respond(response) if !response.status.is_success() => {
                 // Error ignored: the API server's own errors are JSON.
-                let status: Value = serde_json::from_slice(&response.body.to_bytes()).unwrap_or_default();
+                let status: Value =
+                    serde_json::from_slice(&response.body.to_bytes()).unwrap_or_default();
                 return Ok(status["message"].as_str().map(str::to_owned));
             }
             _ => break,

@@ -17,14 +17,20 @@ pub(super) fn no_listener(
     reason: &str,
     lack: &str,
 ) -> Finding {
-    Finding::broken(reason, route.clone(), format!("is not attached: {gateway} has no listener {lack}"))
-        .evidence(listed(all))
+    Finding::broken(
+        reason,
+        route.clone(),
+        format!("is not attached: {gateway} has no listener {lack}"),
+    )
+    .evidence(listed(all))
 }
 
 /// Returns the line that lists the listeners of a Gateway.
 pub(super) fn listed(all: &[ListenerSpec]) -> String {
-    let all: Vec<String> =
-        all.iter().map(|it| format!("{} ({} {}:{})", it.name, it.protocol, it.hostname, it.port)).collect();
+    let all: Vec<String> = all
+        .iter()
+        .map(|it| format!("{} ({} {}:{})", it.name, it.protocol, it.hostname, it.port))
+        .collect();
     format!("its listeners are {}", all.join(", "))
 }
 
@@ -38,26 +44,41 @@ pub(super) fn not_named(
 ) -> Finding {
     let section = parent.section_name.as_deref();
     let Some(name) = section.filter(|name| all.iter().all(|it| it.name != *name)) else {
-        let named = section.map(|name| format!("named {name} ")).unwrap_or_default();
+        let named = section
+            .map(|name| format!("named {name} "))
+            .unwrap_or_default();
         let lack = format!("{named}with the port {}", parent.port.unwrap_or_default());
         return no_listener(route, gateway, all, "NoMatchingParent", &lack)
             .field(format!("{path}.port"))
             .evidence("the port of a parent is that of a listener, not that of a backend");
     };
     let field = format!("{path}.sectionName");
-    let finding = no_listener(route, gateway, all, "NoMatchingParent", &format!("named {name}")).field(field);
-    let names: Vec<&str> =
-        all.iter().filter(|it| takes_kind(it, &route.kind)).map(|it| it.name.as_str()).collect();
+    let finding = no_listener(
+        route,
+        gateway,
+        all,
+        "NoMatchingParent",
+        &format!("named {name}"),
+    )
+    .field(field);
+    let names: Vec<&str> = all
+        .iter()
+        .filter(|it| takes_kind(it, &route.kind))
+        .map(|it| it.name.as_str())
+        .collect();
     let only = names.first().copied().filter(|_| names.len() == 1);
     // Another listener can have another audience, so this is no more than a guess.
-    let Some(meant) = closest(name, names).or(only) else { return finding };
+    let Some(meant) = closest(name, names).or(only) else {
+        return finding;
+    };
     finding.fix_field(Fix::guess(format!("use the listener {meant}")), meant)
 }
 
 /// Whether the protocol and `allowedRoutes.kinds` of a listener can permit a kind of route.
 pub(super) fn takes_kind(listener: &ListenerSpec, kind: &str) -> bool {
     // The status of the Gateway says whether another protocol is served.
-    listener_protocol(listener).is_none_or(|(_, kinds)| kinds.contains(&kind)) && allows_kind(listener, kind)
+    listener_protocol(listener).is_none_or(|(_, kinds)| kinds.contains(&kind))
+        && allows_kind(listener, kind)
 }
 
 /// Returns the finding that a listener does not take the kind of a route.
@@ -66,11 +87,19 @@ pub(super) fn kind_refused(
     (index, listener): (usize, &ListenerSpec),
     kind: &str,
 ) -> Finding {
-    let kinds: Vec<&str> = listener.allowed_routes.kinds.iter().map(|it| it.kind.as_str()).collect();
+    let kinds: Vec<&str> = listener
+        .allowed_routes
+        .kinds
+        .iter()
+        .map(|it| it.kind.as_str())
+        .collect();
     let (field, why) = if kinds.is_empty() || kinds.contains(&kind) {
         ("protocol", format!("its protocol is {}", listener.protocol))
     } else {
-        ("allowedRoutes.kinds", format!("it allows only {}", kinds.join(", ")))
+        (
+            "allowedRoutes.kinds",
+            format!("it allows only {}", kinds.join(", ")),
+        )
     };
     let message = format!("takes no {kind} on the listener {}: {why}", listener.name);
     Finding::broken("KindNotAllowed", gateway.clone(), message)
@@ -86,7 +115,10 @@ pub(super) fn redirect_loop(
     path: &str,
 ) -> Option<Finding> {
     let loops = |rule: &RuleSpec| {
-        let mut redirects = rule.filters.iter().filter_map(|filter| filter.request_redirect.as_ref());
+        let mut redirects = rule
+            .filters
+            .iter()
+            .filter_map(|filter| filter.request_redirect.as_ref());
         rule.matches.iter().all(|it| it.headers.is_empty())
             && redirects.any(|to| {
                 (to.scheme.as_deref(), to.port.unwrap_or(443)) == (Some("https"), listener.port)
@@ -95,22 +127,39 @@ pub(super) fn redirect_loop(
                     && to.path.replace_prefix_match.is_none()
             })
     };
-    let index = route.spec.rules.iter().position(loops).filter(|_| listener.protocol == "HTTPS")?;
+    let index = route
+        .spec
+        .rules
+        .iter()
+        .position(loops)
+        .filter(|_| listener.protocol == "HTTPS")?;
     let visible = cx.list_visible::<HttpRoute>();
-    let has_rival = visible.items.iter().filter(|other| other.uid() != route.object.uid()).any(|other| {
-        other.spec.0.parent_refs.iter().any(|it| {
-            it.name == gateway.name
-                && it.namespace_or(other.namespace()) == gateway.namespace
-                && names_listener(it, listener)
-        })
-    });
-    let verdict = if has_rival || visible.incomplete.is_some() { Verdict::Notice } else { Verdict::Broken };
+    let has_rival = visible
+        .items
+        .iter()
+        .filter(|other| other.uid() != route.object.uid())
+        .any(|other| {
+            other.spec.0.parent_refs.iter().any(|it| {
+                it.name == gateway.name
+                    && it.namespace_or(other.namespace()) == gateway.namespace
+                    && names_listener(it, listener)
+            })
+        });
+    let verdict = if has_rival || visible.incomplete.is_some() {
+        Verdict::Notice
+    } else {
+        Verdict::Broken
+    };
     let message = format!(
         "redirects to HTTPS on the HTTPS listener {} too: a redirect loop, unless another rule has precedence",
         listener.name
     );
-    let finding =
-        Finding::new(verdict, "RedirectLoop", route.id.clone(), message).field(format!("{path}.sectionName"));
+    let finding = Finding::new(verdict, "RedirectLoop", route.id.clone(), message)
+        .field(format!("{path}.sectionName"));
     let fix = Fix::guess("attach the redirect only to the HTTP listener, with sectionName");
-    Some(finding.evidence(format!("the redirect is in spec.rules[{index}]")).fix(fix))
+    Some(
+        finding
+            .evidence(format!("the redirect is in spec.rules[{index}]"))
+            .fix(fix),
+    )
 }

@@ -17,28 +17,59 @@ pub fn near_miss(cx: &Context<'_>, route: &ObjectId, target: &ObjectId) -> Optio
     // The answer names a permission that is missing.
     let grants = |namespace: &str| cx.list::<ReferenceGrant>(namespace).unwrap_or_default();
     for grant in grants(&target.namespace) {
-        if let Some([Difference { field, actual, needed }]) = differences(&grant, route, target).as_deref() {
+        if let Some(
+            [
+                Difference {
+                    field,
+                    actual,
+                    needed,
+                },
+            ],
+        ) = differences(&grant, route, target).as_deref()
+        {
             let message = format!("names {actual:?} where {needed:?} is needed");
             let id = ObjectId::of::<ReferenceGrant>(&grant);
             return Some(Finding::broken("GrantDiffers", id, message).field(field.as_str()));
         }
     }
     let own = grants(&route.namespace);
-    let misplaced =
-        own.iter().find(|grant| differences(grant, route, target).is_some_and(|all| all.is_empty()))?;
-    let message = format!("must be in namespace {}, with the {}", target.namespace, target.kind);
+    let misplaced = own
+        .iter()
+        .find(|grant| differences(grant, route, target).is_some_and(|all| all.is_empty()))?;
+    let message = format!(
+        "must be in namespace {}, with the {}",
+        target.namespace, target.kind
+    );
     let id = ObjectId::of::<ReferenceGrant>(misplaced);
     Some(Finding::broken("GrantMisplaced", id, message).field("metadata.namespace"))
 }
 
 /// Compares the closest entries of `from` and `to`. Returns `None` if one of the lists is empty.
-fn differences(grant: &ReferenceGrant, route: &ObjectId, target: &ObjectId) -> Option<Vec<Difference>> {
+fn differences(
+    grant: &ReferenceGrant,
+    route: &ObjectId,
+    target: &ObjectId,
+) -> Option<Vec<Difference>> {
     let from = grant.spec.from.iter().enumerate().map(|(index, entry)| {
-        let namespace = ("namespace", entry.namespace_or(""), route.namespace.as_str());
-        compare(&format!("spec.from[{index}]"), entry, GROUP, &route.kind, namespace)
+        let namespace = (
+            "namespace",
+            entry.namespace_or(""),
+            route.namespace.as_str(),
+        );
+        compare(
+            &format!("spec.from[{index}]"),
+            entry,
+            GROUP,
+            &route.kind,
+            namespace,
+        )
     });
     let to = grant.spec.to.iter().enumerate().map(|(index, entry)| {
-        let name = if entry.name.is_empty() { target.name.as_str() } else { entry.name.as_str() };
+        let name = if entry.name.is_empty() {
+            target.name.as_str()
+        } else {
+            entry.name.as_str()
+        };
         compare(
             &format!("spec.to[{index}]"),
             entry,
@@ -60,13 +91,17 @@ fn compare(
     kind: &str,
     third: (&str, &str, &str),
 ) -> Vec<Difference> {
-    [("group", entry.group.as_str(), group), ("kind", entry.kind.as_str(), kind), third]
-        .into_iter()
-        .filter(|(_, actual, needed)| actual != needed)
-        .map(|(field, actual, needed)| Difference {
-            field: format!("{path}.{field}"),
-            actual: actual.to_owned(),
-            needed: needed.to_owned(),
-        })
-        .collect()
+    [
+        ("group", entry.group.as_str(), group),
+        ("kind", entry.kind.as_str(), kind),
+        third,
+    ]
+    .into_iter()
+    .filter(|(_, actual, needed)| actual != needed)
+    .map(|(field, actual, needed)| Difference {
+        field: format!("{path}.{field}"),
+        actual: actual.to_owned(),
+        needed: needed.to_owned(),
+    })
+    .collect()
 }

@@ -37,17 +37,34 @@ pub fn through_gateway(cx: &Context<'_>, gateway: &Gateway, to: &Destination) ->
                 && names_listener(it, listener)
         })
     });
-    visible.items.sort_by_key(|route| route.creation_timestamp());
-    let routes: Vec<Route<'_>> = visible.items.iter().map(|route| Route::of::<HttpRoute>(route)).collect();
+    visible
+        .items
+        .sort_by_key(|route| route.creation_timestamp());
+    let routes: Vec<Route<'_>> = visible
+        .items
+        .iter()
+        .map(|route| Route::of::<HttpRoute>(route))
+        .collect();
     let (allowed, refused): (Vec<&Route<'_>>, Vec<_>) = routes.iter().partition(|route| {
         // The answer names the permission if it is missing.
         let namespace = cx.get::<Namespace>("", &route.id.namespace).ok().flatten();
         let is_same = route.id.namespace == id.namespace;
-        allows_namespace(&listener.allowed_routes.namespaces, "Same", is_same, namespace.as_deref())
+        allows_namespace(
+            &listener.allowed_routes.namespaces,
+            "Same",
+            is_same,
+            namespace.as_deref(),
+        )
     });
     // If no route gets the request, one that was meant to has the reason.
-    let selected = [allowed, refused].iter().find_map(|routes| Some(select_rule(routes, to).ok()??.0));
-    let meant = || routes.iter().find(|route| visible.incomplete.is_none() && has_host(route, &to.host));
+    let selected = [allowed, refused]
+        .iter()
+        .find_map(|routes| Some(select_rule(routes, to).ok()??.0));
+    let meant = || {
+        routes
+            .iter()
+            .find(|route| visible.incomplete.is_none() && has_host(route, &to.host))
+    };
     if let Some(route) = selected.or_else(meant) {
         return follow(cx, route, to);
     }
@@ -80,8 +97,15 @@ fn follow(cx: &Context<'_>, route: &Route<'_>, to: &Destination) -> ExplainResul
         Ok(Some((_, index))) => {
             findings.extend(route.backend_problems(cx, index));
             findings.extend(redirect_loop(cx, &id));
-            let backends = route.spec.rules.get(index).into_iter().flat_map(|rule| &rule.backend_refs);
-            for backend in backends.filter(|it| it.weight != Some(0) && it.reference.is("", "Service")) {
+            let backends = route
+                .spec
+                .rules
+                .get(index)
+                .into_iter()
+                .flat_map(|rule| &rule.backend_refs);
+            for backend in
+                backends.filter(|it| it.weight != Some(0) && it.reference.is("", "Service"))
+            {
                 let namespace = backend.reference.namespace_or(&id.namespace);
                 let name = &backend.reference.name;
                 let service = ObjectId::named::<Service>(namespace, name);
@@ -90,46 +114,80 @@ fn follow(cx: &Context<'_>, route: &Route<'_>, to: &Destination) -> ExplainResul
         }
         Ok(None) if has_host(route, &to.host) => findings.push(no_rule(route, path)),
         Ok(None) => {
-            let message =
-                format!("does not get {}: its hostnames are {}", to.host, route.spec.hostnames.join(", "));
-            findings.push(Finding::broken("NoRuleForHost", id.clone(), message).field("spec.hostnames"));
+            let message = format!(
+                "does not get {}: its hostnames are {}",
+                to.host,
+                route.spec.hostnames.join(", ")
+            );
+            findings.push(
+                Finding::broken("NoRuleForHost", id.clone(), message).field("spec.hostnames"),
+            );
         }
         Err(reason) => findings.push(routing::bad_request(id.clone(), to, reason)),
     }
     Ok(or_healthy(
         findings,
-        Finding::healthy("Routed", id, format!("has a rule for {to}, whose backends have ready endpoints")),
+        Finding::healthy(
+            "Routed",
+            id,
+            format!("has a rule for {to}, whose backends have ready endpoints"),
+        ),
     ))
 }
 
 /// Returns the finding that no parent gives a request to a listener of the route.
 fn missing_listener(cx: &Context<'_>, route: &Route<'_>, to: &Destination) -> Option<Finding> {
     let message = format!("is attached to no listener for {to}");
-    let mut finding = Finding::broken("NoListener", route.id.clone(), message).field("spec.parentRefs");
+    let mut finding =
+        Finding::broken("NoListener", route.id.clone(), message).field("spec.parentRefs");
     for parent in &route.spec.parent_refs {
-        let gateway = cx.get::<Gateway>(parent.namespace_or(&route.id.namespace), &parent.name).ok()??;
-        let Some((_, listener)) = select_listener(&gateway, to) else { continue };
+        let gateway = cx
+            .get::<Gateway>(parent.namespace_or(&route.id.namespace), &parent.name)
+            .ok()??;
+        let Some((_, listener)) = select_listener(&gateway, to) else {
+            continue;
+        };
         if names_listener(parent, listener) {
             return None;
         }
-        finding
-            .evidence
-            .push(format!("only the listener {} of gateway/{} gets it", listener.name, parent.name));
+        finding.evidence.push(format!(
+            "only the listener {} of gateway/{} gets it",
+            listener.name, parent.name
+        ));
     }
     Some(finding)
 }
 
 /// Returns the listener that gets a request, with its index.
-fn select_listener<'a>(gateway: &'a Gateway, to: &Destination) -> Option<(usize, &'a ListenerSpec)> {
-    let mut on_port = gateway.spec.listeners.iter().enumerate().filter(|(_, it)| it.port == to.port);
+fn select_listener<'a>(
+    gateway: &'a Gateway,
+    to: &Destination,
+) -> Option<(usize, &'a ListenerSpec)> {
+    let mut on_port = gateway
+        .spec
+        .listeners
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| it.port == to.port);
     let hosts = on_port.clone().map(|(_, listener)| {
         // The status of the Gateway says whether another protocol is served.
         let protocol =
             listener_protocol(listener).map_or(Protocol::Tcp(Vec::new()), |(protocol, _)| protocol);
         let host = VirtualHost::new(&listener.hostname, protocol);
-        Host { id: listener.name.clone(), address: Address::All, port: to.port, host }
+        Host {
+            id: listener.name.clone(),
+            address: Address::All,
+            port: to.port,
+            host,
+        }
     });
-    let selection = routing::select(vec![Fragment { hosts: hosts.collect(), ..Fragment::default() }], to)?;
+    let selection = routing::select(
+        vec![Fragment {
+            hosts: hosts.collect(),
+            ..Fragment::default()
+        }],
+        to,
+    )?;
     on_port.find(|(_, listener)| listener.hostname == *selection.hostname)
 }
 
@@ -144,8 +202,16 @@ fn select_rule<'r, 'a>(
     let mut translated = Vec::new();
     let mut origins = Vec::new();
     // Without a backend, a route would count as one that blocks its path.
-    let backend = model::Backend { service: Some(String::new()), weight: 1, filters: Vec::new() };
-    for route in routes.iter().copied().filter(|route| has_host(route, &to.host)) {
+    let backend = model::Backend {
+        service: Some(String::new()),
+        weight: 1,
+        filters: Vec::new(),
+    };
+    for route in routes
+        .iter()
+        .copied()
+        .filter(|route| has_host(route, &to.host))
+    {
         for (index, rule) in route.spec.rules.iter().enumerate() {
             translated.push(model::Route {
                 name: origins.len().to_string(),
@@ -159,7 +225,12 @@ fn select_rule<'r, 'a>(
     }
     let host = VirtualHost::new("", Protocol::Http(Vec::new()));
     let fragment = Fragment {
-        hosts: vec![Host { id: String::new(), address: Address::All, port: to.port, host }],
+        hosts: vec![Host {
+            id: String::new(),
+            address: Address::All,
+            port: to.port,
+            host,
+        }],
         attachments: vec![Attachment {
             hosts: vec![String::new()],
             routes: translated,
@@ -167,18 +238,28 @@ fn select_rule<'r, 'a>(
         }],
         ..Fragment::default()
     };
-    let any_scheme = Destination { scheme: String::new(), ..to.clone() };
+    let any_scheme = Destination {
+        scheme: String::new(),
+        ..to.clone()
+    };
     match routing::select(vec![fragment], &any_scheme).map(|selection| selection.outcome) {
-        Some(Outcome::Route(route)) => {
-            Ok(route.name.parse().ok().and_then(|it: usize| origins.get(it).copied()))
-        }
+        Some(Outcome::Route(route)) => Ok(route
+            .name
+            .parse()
+            .ok()
+            .and_then(|it: usize| origins.get(it).copied())),
         Some(Outcome::BadRequest(reason)) => Err(reason),
         _ => Ok(None),
     }
 }
 
 fn has_host(route: &Route<'_>, host: &str) -> bool {
-    route.spec.hostnames.is_empty() || route.spec.hostnames.iter().any(|name| hostname_contains(name, host))
+    route.spec.hostnames.is_empty()
+        || route
+            .spec
+            .hostnames
+            .iter()
+            .any(|name| hostname_contains(name, host))
 }
 
 fn no_rule(route: &Route<'_>, path: &str) -> Finding {
@@ -188,7 +269,8 @@ fn no_rule(route: &Route<'_>, path: &str) -> Finding {
             let field = format!("spec.rules[{outer}].matches[{inner}]");
             let condition = request_match(spec).path;
             if condition.matches(path) {
-                let message = format!("gets {path} only with certain methods, headers or query parameters");
+                let message =
+                    format!("gets {path} only with certain methods, headers or query parameters");
                 return Finding::unknown("ConditionalMatch", id, message).field(field);
             }
             if let PathMatch::Exact(text) = condition
@@ -197,16 +279,29 @@ fn no_rule(route: &Route<'_>, path: &str) -> Finding {
                 let field = format!("{field}.path.type");
                 let fix = Fix::simulated("use the type PathPrefix");
                 let message = format!("does not get {path}: the path {text} has the type Exact");
-                return Finding::broken("ExactPath", id, message).field(field).fix_field(fix, "PathPrefix");
+                return Finding::broken("ExactPath", id, message)
+                    .field(field)
+                    .fix_field(fix, "PathPrefix");
             }
         }
     }
-    let matches = route.spec.rules.iter().flat_map(|rule| &rule.matches).filter_map(|it| it.path.as_ref());
-    let listed: Vec<String> = matches.map(|it| format!("{} ({})", it.value, it.r#type)).collect();
-    Finding::broken("NoRuleForPath", id, format!("has no rule that matches {path}"))
-        .field("spec.rules")
-        .evidence(format!(
-            "its paths are {}; a PathPrefix matches whole segments, and is no pattern",
-            listed.join(", ")
-        ))
+    let matches = route
+        .spec
+        .rules
+        .iter()
+        .flat_map(|rule| &rule.matches)
+        .filter_map(|it| it.path.as_ref());
+    let listed: Vec<String> = matches
+        .map(|it| format!("{} ({})", it.value, it.r#type))
+        .collect();
+    Finding::broken(
+        "NoRuleForPath",
+        id,
+        format!("has no rule that matches {path}"),
+    )
+    .field("spec.rules")
+    .evidence(format!(
+        "its paths are {}; a PathPrefix matches whole segments, and is no pattern",
+        listed.join(", ")
+    ))
 }

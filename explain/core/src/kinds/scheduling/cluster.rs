@@ -73,7 +73,9 @@ impl Cluster {
     /// Runs all filters on every node.
     pub(super) fn check(&self, cx: &Context<'_>, pod: &PodInfo) -> Result<Rejections, Unreadable> {
         if !pod.claims.is_empty() {
-            self.storage.get_or_init(|| with_own_limit(cx, || self.update_storage(cx))).clone()?;
+            self.storage
+                .get_or_init(|| with_own_limit(cx, || self.update_storage(cx)))
+                .clone()?;
         }
         let was_checking = self.is_checking.replace(true);
         let rejections = self.cache.borrow_mut().check_all_nodes(pod);
@@ -82,7 +84,9 @@ impl Cluster {
     }
 
     pub(super) fn has_pod_of_scheduler(&self, scheduler: &str) -> bool {
-        self.placed.values().any(|pod| pod.info.scheduler == scheduler)
+        self.placed
+            .values()
+            .any(|pod| pod.info.scheduler == scheduler)
     }
 
     fn read(cx: &Context<'_>) -> Result<Self, Unreadable> {
@@ -116,14 +120,22 @@ impl Drop for Cluster {
 
 impl State {
     fn changes<K: TypedObject>(&self, cx: &Context<'_>) -> Result<Vec<Change<K>>, Unreadable> {
-        cx.changes(self.listed.borrow_mut().entry(K::kind(&()).into_owned()).or_default())
+        cx.changes(
+            self.listed
+                .borrow_mut()
+                .entry(K::kind(&()).into_owned())
+                .or_default(),
+        )
     }
 
     fn update_nodes(&mut self, cx: &Context<'_>) -> Result<(), Unreadable> {
         for Change { before, after } in self.changes::<Node>(cx)? {
             if let Some(node) = after {
                 // Images only affect scores.
-                let mut info = NodeInfo { images: BTreeMap::new(), ..NodeInfo::read(&node) };
+                let mut info = NodeInfo {
+                    images: BTreeMap::new(),
+                    ..NodeInfo::read(&node)
+                };
                 info.taints.retain(|taint| taint.key != CORDON_TAINT);
                 self.cache.get_mut().set_node_info(info.clone());
                 self.nodes.insert(Arc::clone(&info.name), info);
@@ -139,7 +151,9 @@ impl State {
         for Change { before, after } in self.changes::<Namespace>(cx)? {
             if let Some(namespace) = after {
                 let labels = namespace.metadata.labels.clone().unwrap_or_default();
-                self.cache.get_mut().set_namespace(namespace.name(), labels.clone());
+                self.cache
+                    .get_mut()
+                    .set_namespace(namespace.name(), labels.clone());
                 self.namespaces.insert(namespace.name().to_owned(), labels);
             } else if let Some(namespace) = before {
                 self.cache.get_mut().remove_namespace(namespace.name());
@@ -178,7 +192,8 @@ impl State {
     fn add_pod(&mut self, info: Arc<PodInfo>) {
         self.cache.get_mut().set_pod(Arc::clone(&info));
         if let Some(node) = info.node.clone().filter(|_| info.uses_node_resources()) {
-            self.placed.insert(info.key.clone(), PlacedPod { info, node });
+            self.placed
+                .insert(info.key.clone(), PlacedPod { info, node });
         }
     }
 
@@ -205,7 +220,9 @@ impl State {
         for Change { before, after } in self.changes::<K>(cx)? {
             for (object, is_deleted) in [(before, true), (after, false)] {
                 if let Some(object) = object.map(variant) {
-                    self.cache.borrow_mut().apply_storage(&StorageChange { object, is_deleted });
+                    self.cache
+                        .borrow_mut()
+                        .apply_storage(&StorageChange { object, is_deleted });
                 }
             }
         }

@@ -51,7 +51,11 @@ impl Obstacle {
         let subject = reason.subject.as_deref().unwrap_or_default();
         match rule.plugin {
             "NodeUnschedulable" => Self::Cordon,
-            "TaintToleration" if subject.trim_start_matches('{').starts_with(CONDITION_TAINTS) => {
+            "TaintToleration"
+                if subject
+                    .trim_start_matches('{')
+                    .starts_with(CONDITION_TAINTS) =>
+            {
                 Self::NodeCondition
             }
             "TaintToleration" => Self::Taint,
@@ -82,7 +86,11 @@ impl Obstacle {
         match self {
             Self::Cordon => 2,
             Self::NodeCondition => 3,
-            Self::AntiAffinity | Self::Repelled | Self::Spread | Self::HostPort | Self::ClaimInUse => 8,
+            Self::AntiAffinity
+            | Self::Repelled
+            | Self::Spread
+            | Self::HostPort
+            | Self::ClaimInUse => 8,
             Self::Insufficient | Self::TooManyPods | Self::AddressInUse => 10,
             Self::Taint | Self::Other => 25,
             Self::NodeTooSmall | Self::NoTopologyLabel | Self::Storage => 50,
@@ -102,9 +110,14 @@ impl Obstacle {
 pub(super) fn decisive(reasons: &[Reason]) -> impl Iterator<Item = &Reason> {
     let is_unreachable = reasons.iter().any(|reason| {
         Obstacle::of(reason) == Obstacle::NodeCondition
-            && reason.subject.as_deref().is_some_and(|it| it.contains(UNREACHABLE))
+            && reason
+                .subject
+                .as_deref()
+                .is_some_and(|it| it.contains(UNREACHABLE))
     });
-    reasons.iter().filter(move |reason| !(is_unreachable && reason.rule.resolved_by_preemption))
+    reasons
+        .iter()
+        .filter(move |reason| !(is_unreachable && reason.rule.resolved_by_preemption))
 }
 
 /// Returns a reason as a short statement about nodes. `claims` are the names of the pod's claims.

@@ -20,13 +20,24 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 impl Unschedulable<'_> {
     pub(super) fn anti_affinity(&self, node: &NodeInfo, topology: &str) -> Finding {
-        let terms = self.info.affinity.anti_affinity.iter().filter(|term| &*term.topology == topology);
+        let terms = self
+            .info
+            .affinity
+            .anti_affinity
+            .iter()
+            .filter(|term| &*term.topology == topology);
         let selectors: Vec<&PodSelector> = terms.map(|term| &*term.pods).collect();
-        let blockers = self.placed(|pod| selectors.iter().any(|selector| self.selects(selector, pod)));
-        let message =
-            format!("has a required anti-affinity to the pods that already run in each usable {topology}");
+        let blockers =
+            self.placed(|pod| selectors.iter().any(|selector| self.selects(selector, pod)));
+        let message = format!(
+            "has a required anti-affinity to the pods that already run in each usable {topology}"
+        );
         let finding = self
-            .about_template("AntiAffinity", &format!("spec.affinity.podAntiAffinity.{REQUIRED}"), message)
+            .about_template(
+                "AntiAffinity",
+                &format!("spec.affinity.podAntiAffinity.{REQUIRED}"),
+                message,
+            )
             .evidence(format!("it must avoid {}", self.names(&blockers)));
         let finding = self.with_fewer_replicas(finding, &blockers);
         finding.advice(format!(
@@ -41,13 +52,20 @@ impl Unschedulable<'_> {
         let blockers = self.placed(|pod| {
             let mut terms = pod.info.affinity.anti_affinity.iter();
             terms.any(|term| {
-                &*term.topology == topology && term.pods.matches(namespace, &self.info.labels, namespaces)
+                &*term.topology == topology
+                    && term.pods.matches(namespace, &self.info.labels, namespaces)
             })
         });
-        let message = format!("is kept from {} by the required anti-affinity of other pods", node.name);
+        let message = format!(
+            "is kept from {} by the required anti-affinity of other pods",
+            node.name
+        );
         let finding = self
             .about_template("RepelledByPods", "metadata.labels", message)
-            .evidence(format!("its labels match the rule of {}", self.names(&blockers)));
+            .evidence(format!(
+                "its labels match the rule of {}",
+                self.names(&blockers)
+            ));
         finding.advice("change the anti-affinity of those pods and replace them, or add a node")
     }
 
@@ -57,18 +75,31 @@ impl Unschedulable<'_> {
         let message = if wanted.is_empty() {
             "has a required affinity to other pods, but none that match are on a node".to_owned()
         } else {
-            format!("must run in the same {topology} as {}, but fits on no node there", self.names(&wanted))
+            format!(
+                "must run in the same {topology} as {}, but fits on no node there",
+                self.names(&wanted)
+            )
         };
         let field = format!("spec.affinity.podAffinity.{REQUIRED}");
         let mut finding = self.about_template("PodAffinityNotMet", &field, message);
-        let affinity = self.pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()?.pod_affinity.as_ref());
-        for term in affinity
-            .iter()
-            .flat_map(|it| it.required_during_scheduling_ignored_during_execution.iter().flatten())
-        {
+        let affinity = self
+            .pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.affinity.as_ref()?.pod_affinity.as_ref());
+        for term in affinity.iter().flat_map(|it| {
+            it.required_during_scheduling_ignored_during_execution
+                .iter()
+                .flatten()
+        }) {
             let selector = api_typed::component::label_selector(term.label_selector.as_ref());
-            let is_local = term.namespace_selector.is_none() && term.namespaces.iter().all(Vec::is_empty);
-            let scope = if is_local { ", in its own namespace only" } else { "" };
+            let is_local =
+                term.namespace_selector.is_none() && term.namespaces.iter().all(Vec::is_empty);
+            let scope = if is_local {
+                ", in its own namespace only"
+            } else {
+                ""
+            };
             finding = finding.evidence(format!("it looks for pods with {selector}{scope}"));
         }
         if !wanted.is_empty() {
@@ -79,7 +110,8 @@ impl Unschedulable<'_> {
 
     pub(super) fn spread(&self, topology: &str) -> Finding {
         let mut constraints = self.info.spread.iter().enumerate();
-        let found = constraints.find(|(_, spread)| spread.required && &*spread.term.topology == topology);
+        let found =
+            constraints.find(|(_, spread)| spread.required && &*spread.term.topology == topology);
         let (index, skew) = found.map_or((0, 1), |(index, spread)| (index, spread.max_skew));
         let path = format!("spec.topologySpreadConstraints[{index}]");
         let message = format!(
@@ -87,14 +119,21 @@ impl Unschedulable<'_> {
         );
         let mut finding = self.about_template("SpreadNotMet", &path, message);
         if let Some(min) = found.and_then(|(_, spread)| spread.min_domains) {
-            finding =
-                finding.evidence(format!("it needs minDomains {min}; {}", self.describe_label(topology)));
+            finding = finding.evidence(format!(
+                "it needs minDomains {min}; {}",
+                self.describe_label(topology)
+            ));
         }
         let has_room = |reasons: &[scheduler_core::Reason]| {
-            reasons.iter().all(|it| Obstacle::of(it) != Obstacle::Spread)
+            reasons
+                .iter()
+                .all(|it| Obstacle::of(it) != Obstacle::Spread)
         };
         let emptier = enumerate(
-            self.reasons.iter().filter(|(_, reasons)| has_room(reasons)).map(|(node, _)| node.as_ref()),
+            self.reasons
+                .iter()
+                .filter(|(_, reasons)| has_room(reasons))
+                .map(|(node, _)| node.as_ref()),
         );
         if !emptier.is_empty() {
             finding = finding.evidence(format!(
@@ -106,8 +145,12 @@ impl Unschedulable<'_> {
 
     pub(super) fn host_port(&self, port: &str) -> Finding {
         let wanted = &self.info.ports;
-        let blockers =
-            self.placed(|pod| pod.info.ports.iter().any(|used| wanted.iter().any(|own| used.conflicts(own))));
+        let blockers = self.placed(|pod| {
+            pod.info
+                .ports
+                .iter()
+                .any(|used| wanted.iter().any(|own| used.conflicts(own)))
+        });
         let message = format!("needs the hostPort {port}, which is taken on each usable node");
         let finding = self
             .about_template("HostPortInUse", "spec.containers", message)
@@ -121,11 +164,16 @@ impl Unschedulable<'_> {
             let key = claim.key();
             let blockers = self.placed(|pod| pod.info.claims.iter().any(|other| other.key == key));
             if !blockers.is_empty()
-                && claim_access_modes(&claim).iter().any(|mode| mode == "ReadWriteOncePod")
+                && claim_access_modes(&claim)
+                    .iter()
+                    .any(|mode| mode == "ReadWriteOncePod")
             {
-                let message = format!("is ReadWriteOncePod, and in use by {}", self.names(&blockers));
-                let finding =
-                    Finding::broken("ClaimInUse", ObjectId::of(&*claim), message).field("spec.accessModes");
+                let message = format!(
+                    "is ReadWriteOncePod, and in use by {}",
+                    self.names(&blockers)
+                );
+                let finding = Finding::broken("ClaimInUse", ObjectId::of(&*claim), message)
+                    .field("spec.accessModes");
                 return self
                     .with_fewer_replicas(finding, &blockers)
                     .advice("stop the other pod, or give each pod a claim of its own");
@@ -137,8 +185,10 @@ impl Unschedulable<'_> {
 
     pub(super) fn address_in_use(&self, address: &str) -> Finding {
         let blockers = self.placed(|pod| pod.info.lan_addresses.iter().any(|used| used == address));
-        let message =
-            format!("needs the LAN address {address}, which is in use by {}", self.names(&blockers));
+        let message = format!(
+            "needs the LAN address {address}, which is in use by {}",
+            self.names(&blockers)
+        );
         let finding = self.about_template("AddressInUse", "metadata.annotations", message);
         self.with_fewer_replicas(finding, &blockers)
             .advice("stop the other pod, or choose another address; a Deployment needs the strategy Recreate")
@@ -147,17 +197,29 @@ impl Unschedulable<'_> {
     /// Adds the fix to run only as many replicas as are placed, if these are what the pod conflicts with.
     fn with_fewer_replicas(&self, finding: Finding, blockers: &[&PlacedPod]) -> Finding {
         let workload = &self.template.object;
-        let replicas =
-            self.cx.get_json(workload).ok().flatten().and_then(|object| object["spec"]["replicas"].as_u64());
-        let placed = blockers.iter().filter(|pod| self.is_of_workload(pod)).count() as u64;
+        let replicas = self
+            .cx
+            .get_json(workload)
+            .ok()
+            .flatten()
+            .and_then(|object| object["spec"]["replicas"].as_u64());
+        let placed = blockers
+            .iter()
+            .filter(|pod| self.is_of_workload(pod))
+            .count() as u64;
         let Some(replicas) = replicas.filter(|replicas| placed > 0 && *replicas > placed) else {
             return finding;
         };
         let fix = Fix::simulated(format!("set the number of replicas to {placed}"))
             .set(workload.clone(), "spec.replicas", placed)
-            .command(format!("orlop scale {} --replicas {placed}", workload.arguments()));
+            .command(format!(
+                "orlop scale {} --replicas {placed}",
+                workload.arguments()
+            ));
         finding
-            .evidence(format!("spec.replicas of {workload} is {replicas}, but there is room for {placed}"))
+            .evidence(format!(
+                "spec.replicas of {workload} is {replicas}, but there is room for {placed}"
+            ))
             .fix(fix)
     }
 
@@ -169,19 +231,34 @@ impl Unschedulable<'_> {
     }
 
     fn placed(&self, filter: impl Fn(&PlacedPod) -> bool) -> Vec<&PlacedPod> {
-        self.cluster.placed.values().filter(|pod| filter(pod)).collect()
+        self.cluster
+            .placed
+            .values()
+            .filter(|pod| filter(pod))
+            .collect()
     }
 
     fn selects(&self, selector: &PodSelector, pod: &PlacedPod) -> bool {
-        selector.matches(&pod.info.key.namespace, &pod.info.labels, &self.cluster.namespaces)
+        selector.matches(
+            &pod.info.key.namespace,
+            &pod.info.labels,
+            &self.cluster.namespaces,
+        )
     }
 
     fn names(&self, pods: &[&PlacedPod]) -> String {
         let name = |pod: &&PlacedPod| {
             let key = &pod.info.key;
-            let name =
-                if key.namespace == self.info.key.namespace { key.name.to_string() } else { key.to_string() };
-            let state = if pod.info.terminating { ", stuck in Terminating" } else { "" };
+            let name = if key.namespace == self.info.key.namespace {
+                key.name.to_string()
+            } else {
+                key.to_string()
+            };
+            let state = if pod.info.terminating {
+                ", stuck in Terminating"
+            } else {
+                ""
+            };
             format!("pod {name} (on {}{state})", pod.node)
         };
         let names: Vec<String> = pods.iter().map(name).collect();

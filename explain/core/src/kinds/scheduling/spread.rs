@@ -20,11 +20,23 @@ use crate::view::Unreadable;
 struct Nodes(RefCell<SchedulerCache>);
 
 /// Returns the notice that the pods of a complete workload exceed a required spread constraint.
-pub fn exceeded(cx: &Context<'_>, id: &ObjectId, pods: &[Arc<Pod>]) -> Result<Option<Finding>, Unreadable> {
-    let Some(sample) = pods.iter().find(|pod| is_active(pod)) else { return Ok(None) };
-    let constraints = sample.spec.as_ref().and_then(|spec| spec.topology_spread_constraints.as_deref());
+pub fn exceeded(
+    cx: &Context<'_>,
+    id: &ObjectId,
+    pods: &[Arc<Pod>],
+) -> Result<Option<Finding>, Unreadable> {
+    let Some(sample) = pods.iter().find(|pod| is_active(pod)) else {
+        return Ok(None);
+    };
+    let constraints = sample
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.topology_spread_constraints.as_deref());
     let constraints = constraints.unwrap_or_default();
-    let mut required = constraints.iter().filter(|it| it.when_unsatisfiable != "ScheduleAnyway").peekable();
+    let mut required = constraints
+        .iter()
+        .filter(|it| it.when_unsatisfiable != "ScheduleAnyway")
+        .peekable();
     // Until a drain has evicted its pods, they exist beside their replacements.
     if required.peek().is_none() || pods.iter().any(|pod| is_being_replaced(cx, pod)) {
         return Ok(None);
@@ -33,7 +45,10 @@ pub fn exceeded(cx: &Context<'_>, id: &ObjectId, pods: &[Arc<Pod>]) -> Result<Op
     let Nodes(cache) = (*nodes).as_ref().map_err(Clone::clone)?;
     let mut counted = vec![Arc::clone(sample)];
     for constraint in required {
-        counted.extend(cx.select::<Pod>(&id.namespace, &label_selector(constraint.label_selector.as_ref()))?);
+        counted.extend(cx.select::<Pod>(
+            &id.namespace,
+            &label_selector(constraint.label_selector.as_ref()),
+        )?);
     }
     let mut cache = cache.borrow_mut();
     for pod in &counted {
@@ -55,15 +70,29 @@ fn read_nodes(cx: &Context<'_>) -> Result<Nodes, Unreadable> {
     Ok(Nodes(RefCell::new(cache)))
 }
 
-fn notice(id: &ObjectId, constraint: &TopologySpreadConstraint, exceeded: ExceededSpread) -> Finding {
-    let TopologySpreadConstraint { topology_key: key, max_skew, .. } = constraint;
-    let ExceededSpread { index, most: (fullest, most), fewest } = exceeded;
+fn notice(
+    id: &ObjectId,
+    constraint: &TopologySpreadConstraint,
+    exceeded: ExceededSpread,
+) -> Finding {
+    let TopologySpreadConstraint {
+        topology_key: key,
+        max_skew,
+        ..
+    } = constraint;
+    let ExceededSpread {
+        index,
+        most: (fullest, most),
+        fewest,
+    } = exceeded;
     let others = match fewest {
         Some((domain, count)) => format!("{key}={domain} has {count}"),
         None => "there are fewer domains than minDomains".to_owned(),
     };
-    let message = format!("exceeds its maxSkew of {max_skew}: {key}={fullest} has {most} pods, and {others}");
-    let fix = format!("when other domains have room, delete pods in {key}={fullest} one after the other");
+    let message =
+        format!("exceeds its maxSkew of {max_skew}: {key}={fullest} has {most} pods, and {others}");
+    let fix =
+        format!("when other domains have room, delete pods in {key}={fullest} one after the other");
     Finding::notice("SpreadExceeded", id.clone(), message)
         .field(format!("spec.template.spec.topologySpreadConstraints[{index}]"))
         .evidence("it is checked only when a pod is scheduled, not when pods are removed or nodes are added")

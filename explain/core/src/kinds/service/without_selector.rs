@@ -7,8 +7,8 @@ use api::selector::LabelSelector;
 use api_typed::load_balancer;
 use api_typed::node::HOLLOW_RUNTIME;
 use api_typed::object::Object;
-use formats::cidr::IpFamily;
 use explain_types::{Finding, Fix, ObjectId};
+use formats::cidr::IpFamily;
 use k8s_openapi::api::core::v1::{Node, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use proxy_core::zone::DNS_SERVICE;
@@ -30,22 +30,42 @@ pub fn endpoint(
     family: IpFamily,
 ) -> Result<Option<(IpAddr, u16)>, Unreadable> {
     let name = port.name.as_deref().unwrap_or_default();
-    Ok(slices(cx, service)?.iter().filter(|slice| slice.address_type == family.name()).find_map(|slice| {
-        let port =
-            slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == name)?;
-        let address: IpAddr = slice.endpoints.iter().flatten().next()?.addresses.first()?.parse().ok()?;
-        Some((address, u16::try_from(port.port?).ok()?))
-    }))
+    Ok(slices(cx, service)?
+        .iter()
+        .filter(|slice| slice.address_type == family.name())
+        .find_map(|slice| {
+            let port = slice
+                .ports
+                .iter()
+                .flatten()
+                .find(|port| port.name.as_deref().unwrap_or_default() == name)?;
+            let address: IpAddr = slice
+                .endpoints
+                .iter()
+                .flatten()
+                .next()?
+                .addresses
+                .first()?
+                .parse()
+                .ok()?;
+            Some((address, u16::try_from(port.port?).ok()?))
+        }))
 }
 
 /// Returns whether this is the Service of the API, and no process can connect to it because all nodes are hollow. The
 /// server of such a cluster listens only on loopback, which cannot be an endpoint.
 pub(super) fn has_no_clients(cx: &Context<'_>, service: &Service) -> bool {
     let is_hollow = |node: &Arc<Node>| {
-        let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+        let info = node
+            .status
+            .as_ref()
+            .and_then(|status| status.node_info.as_ref());
         info.is_some_and(|info| info.container_runtime_version == HOLLOW_RUNTIME)
     };
-    is_api(service) && cx.list::<Node>("").is_ok_and(|nodes| !nodes.is_empty() && nodes.iter().all(is_hollow))
+    is_api(service)
+        && cx
+            .list::<Node>("")
+            .is_ok_and(|nodes| !nodes.is_empty() && nodes.iter().all(is_hollow))
 }
 
 fn is_api(service: &Service) -> bool {
@@ -66,28 +86,50 @@ pub(super) fn problem(
     let name = service.name();
     let mut slices = slices(cx, service)?;
     let is_ready = |endpoint: &Endpoint| {
-        endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false)
+        endpoint
+            .conditions
+            .as_ref()
+            .and_then(|conditions| conditions.ready)
+            != Some(false)
     };
     slices.retain(|slice| slice.endpoints.iter().flatten().any(is_ready));
     let Some(first) = slices.first() else {
         if is_api(service) {
             let fix = "check that a server is reachable at an address other than loopback; --advertise-address sets it";
             let message = "has no endpoints, so pods cannot reach the API";
-            return Ok(Some(Finding::broken("NoEndpoints", id, message).advice(fix)));
+            return Ok(Some(
+                Finding::broken("NoEndpoints", id, message).advice(fix),
+            ));
         }
-        let fix =
-            Fix::guess(format!("add a selector, or an EndpointSlice with the label {SERVICE_LABEL}={name}"));
+        let fix = Fix::guess(format!(
+            "add a selector, or an EndpointSlice with the label {SERVICE_LABEL}={name}"
+        ));
         let message = "has no selector, and no EndpointSlice with a ready endpoint";
-        return Ok(Some(Finding::broken("NoEndpoints", id, message).field("spec.selector").fix(fix)));
+        return Ok(Some(
+            Finding::broken("NoEndpoints", id, message)
+                .field("spec.selector")
+                .fix(fix),
+        ));
     };
     let published = slices.iter().flat_map(|slice| slice.ports.iter().flatten());
-    let published: Vec<&str> = published.map(|port| port.name.as_deref().unwrap_or_default()).collect();
-    let mut names = ports.iter().map(|port| port.name.as_deref().unwrap_or_default());
+    let published: Vec<&str> = published
+        .map(|port| port.name.as_deref().unwrap_or_default())
+        .collect();
+    let mut names = ports
+        .iter()
+        .map(|port| port.name.as_deref().unwrap_or_default());
     Ok(names.find(|name| !published.contains(name)).map(|name| {
-        let message = format!("has no port with the name {name:?}, so that port of {id} has no endpoints");
-        Finding::broken("PortNameDiffers", ObjectId::of::<EndpointSlice>(first), message)
-            .field("ports")
-            .evidence(format!("ports are matched by name, and its names are {published:?}"))
+        let message =
+            format!("has no port with the name {name:?}, so that port of {id} has no endpoints");
+        Finding::broken(
+            "PortNameDiffers",
+            ObjectId::of::<EndpointSlice>(first),
+            message,
+        )
+        .field("ports")
+        .evidence(format!(
+            "ports are matched by name, and its names are {published:?}"
+        ))
     }))
 }
 

@@ -19,8 +19,7 @@ fn params(name: &str, month: u8, day: u8) -> CertificateParams {
 
 /// Asks about an Ingress with this Secret, after the steps `before`.
 fn check(chain: &str, key: &KeyPair, annotations: Value, before: &str, expected: &str) {
-    let data =
-        json!({"tls.crt": ByteString(chain.into()), "tls.key": ByteString(key.serialize_pem().into())});
+    let data = json!({"tls.crt": ByteString(chain.into()), "tls.key": ByteString(key.serialize_pem().into())});
     let metadata = json!({"name": "cert", "annotations": annotations});
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data});
     let network = include_str!("../testdata/network.txt");
@@ -39,9 +38,21 @@ fn expiry_depends_on_who_renews() {
 
     for (month, day, annotations, before, expected) in [
         (10, 31, json!({}), "", "verdict healthy"),
-        (10, 15, json!({}), "", "verdict notice\nroot CertificateExpires secret/cert"),
+        (
+            10,
+            15,
+            json!({}),
+            "",
+            "verdict notice\nroot CertificateExpires secret/cert",
+        ),
         (12, 3, json!({}), "", "verdict broken\nsays expires in 47h"),
-        (10, 1, json!({}), "", "root CertificateExpires secret/cert\nsays expired"),
+        (
+            10,
+            1,
+            json!({}),
+            "",
+            "root CertificateExpires secret/cert\nsays expired",
+        ),
         (12, 3, acme.clone(), "", "verdict healthy"),
         (10, 15, acme, "", "verdict broken\nsays renewal is overdue"),
         (10, 15, cert_manager.clone(), renewal, "verdict healthy"),
@@ -57,20 +68,35 @@ fn chain_needs_its_intermediate_after_the_leaf() {
     let issuer = |name| Issuer::new(params(name, 10, 31), KeyPair::generate().unwrap());
     let key = KeyPair::generate().unwrap();
     let other_key = KeyPair::generate().unwrap();
-    let intermediate = params("R3", 10, 31).signed_by(&other_key, &issuer("Root")).unwrap().pem();
+    let intermediate = params("R3", 10, 31)
+        .signed_by(&other_key, &issuer("Root"))
+        .unwrap()
+        .pem();
 
     let mut leaf = params("leaf", 10, 31);
     let of_private_ca = leaf.signed_by(&key, &issuer("Root")).unwrap().pem();
     // Authority Information Access, with caIssuers at the URI `u`.
-    let access = vec![0x30, 15, 0x30, 13, 6, 8, 0x2b, 6, 1, 5, 5, 7, 0x30, 2, 0x86, 1, b'u'];
-    leaf.custom_extensions.push(CustomExtension::from_oid_content(&[1, 3, 6, 1, 5, 5, 7, 1, 1], access));
+    let access = vec![
+        0x30, 15, 0x30, 13, 6, 8, 0x2b, 6, 1, 5, 5, 7, 0x30, 2, 0x86, 1, b'u',
+    ];
+    leaf.custom_extensions
+        .push(CustomExtension::from_oid_content(
+            &[1, 3, 6, 1, 5, 5, 7, 1, 1],
+            access,
+        ));
     let leaf = leaf.signed_by(&key, &issuer("R3")).unwrap().pem();
 
     for (chain, expected) in [
         (of_private_ca, "verdict healthy"),
         (format!("{leaf}{intermediate}"), "verdict healthy"),
-        (format!("{intermediate}{leaf}"), "verdict broken\nsays wrong order"),
-        (leaf, "verdict notice\nroot CertificateChainIncomplete secret/cert"),
+        (
+            format!("{intermediate}{leaf}"),
+            "verdict broken\nsays wrong order",
+        ),
+        (
+            leaf,
+            "verdict notice\nroot CertificateChainIncomplete secret/cert",
+        ),
     ] {
         check(&chain, &key, json!({}), "", expected);
     }

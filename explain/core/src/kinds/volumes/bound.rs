@@ -10,8 +10,8 @@ use api_typed::observation::VolumeUsage;
 use api_typed::pod::{container_statuses, is_ready, node_name, phase};
 use api_typed::size::human_size;
 use api_typed::storage::{
-    bound_volume_name, claim_access_modes, claim_class, claim_phase, csi_source, find_class, pod_claims,
-    requested_bytes, storage_bytes, volume_access_modes,
+    bound_volume_name, claim_access_modes, claim_class, claim_phase, csi_source, find_class,
+    pod_claims, requested_bytes, storage_bytes, volume_access_modes,
 };
 use explain_types::fix::{Fix, Risk, Write};
 use explain_types::{Finding, ObjectId};
@@ -32,18 +32,27 @@ pub(super) const NEARLY_FULL: u64 = 85;
 const MIN_EXPANDED_BYTES: i64 = 64 << 20;
 pub(super) const REQUEST: &str = "spec.resources.requests.storage";
 
-pub(super) fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim, name: &str) -> ExplainResult {
+pub(super) fn explain(
+    cx: &Context<'_>,
+    claim: &PersistentVolumeClaim,
+    name: &str,
+) -> ExplainResult {
     let id = ObjectId::of(claim);
     if claim_phase(claim) == "Lost" {
-        let message = format!("has lost its volume {name}, which was deleted or given to another claim");
+        let message =
+            format!("has lost its volume {name}, which was deleted or given to another claim");
         let finding = Finding::broken("Lost", id, message);
         return Ok(vec![
-            finding.field("spec.volumeName").fix(Fix::guess("restore the volume from a backup")),
+            finding
+                .field("spec.volumeName")
+                .fix(Fix::guess("restore the volume from a backup")),
         ]);
     }
     // The phase is enough for a verdict. The answer names a permission that is missing.
     let volume = cx.get::<PersistentVolume>("", name).ok().flatten();
-    let missing = volume.as_deref().and_then(|volume| files::missing(cx, claim, volume));
+    let missing = volume
+        .as_deref()
+        .and_then(|volume| files::missing(cx, claim, volume));
     if let Some(finding) = missing.or_else(|| Replicated::of(cx, claim)?.unusable(cx, id.clone())) {
         return Ok(vec![finding]);
     }
@@ -52,8 +61,14 @@ pub(super) fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim, name: &st
     let mut findings: Vec<Finding> = space(cx, claim, is_local).into_iter().collect();
     if let Some(error) = resize_error(claim).filter(|_| findings.is_empty()) {
         let message = format!("cannot grow to {}", size(requested_bytes(claim)));
-        let fix = Fix::guess("remove the cause that the error names; the expansion is then tried again");
-        findings.push(Finding::notice("ResizeFailed", id, message).field(REQUEST).evidence(error).fix(fix));
+        let fix =
+            Fix::guess("remove the cause that the error names; the expansion is then tried again");
+        findings.push(
+            Finding::notice("ResizeFailed", id, message)
+                .field(REQUEST)
+                .evidence(error)
+                .fix(fix),
+        );
     }
     Ok(findings)
 }
@@ -65,21 +80,34 @@ pub(super) fn attached_elsewhere(
     claim: &PersistentVolumeClaim,
 ) -> Option<Finding> {
     let node = node_name(pod)?;
-    let volume = cx.get::<PersistentVolume>("", bound_volume_name(claim)?).ok()??;
+    let volume = cx
+        .get::<PersistentVolume>("", bound_volume_name(claim)?)
+        .ok()??;
     let driver = cx.get::<CSIDriver>("", &csi_source(&volume)?.driver).ok()?;
     if driver.is_some_and(|driver| driver.spec.attach_required == Some(false))
-        || volume_access_modes(&volume).iter().any(|mode| mode.ends_with("Many"))
+        || volume_access_modes(&volume)
+            .iter()
+            .any(|mode| mode.ends_with("Many"))
     {
         return None;
     }
     let users = users(cx, claim).ok()?;
-    let other = users.iter().find(|other| has_run(other) && node_name(other).is_some_and(|it| it != node))?;
+    let other = users
+        .iter()
+        .find(|other| has_run(other) && node_name(other).is_some_and(|it| it != node))?;
     let id = ObjectId::of(claim);
     let other_node = node_name(other)?;
-    let message =
-        format!("can be attached to one node only, and pod {} uses it on {other_node}", other.name());
+    let message = format!(
+        "can be attached to one node only, and pod {} uses it on {other_node}",
+        other.name()
+    );
     if other.is_terminating() {
-        return Some(Finding::waiting("WaitsForDetach", id, message, cx.node_causes(other_node)));
+        return Some(Finding::waiting(
+            "WaitsForDetach",
+            id,
+            message,
+            cx.node_causes(other_node),
+        ));
     }
     let mut finding = Finding::broken("AttachedElsewhere", id, message).field("spec.accessModes");
     let workload = cx.pod_template(pod).object;
@@ -87,12 +115,15 @@ pub(super) fn attached_elsewhere(
         && cx.pod_template(other).object == workload
         && pod.controller() != other.controller()
     {
-        let fix = Fix::guess("stop the old pod first, with the strategy Recreate").risk(Risk::RestartsPods);
+        let fix = Fix::guess("stop the old pod first, with the strategy Recreate")
+            .risk(Risk::RestartsPods);
         let message = "keeps the old pod, which has the volume, until the new one is available";
         let root = Finding::broken("RolloutKeepsVolume", workload, message).field("spec.strategy");
         finding = finding.because([root.fix_field(fix, json!({"type": "Recreate"}))]);
     }
-    Some(finding.fix(Fix::guess("run its pods on one node, or give each a claim of its own")))
+    Some(finding.fix(Fix::guess(
+        "run its pods on one node, or give each a claim of its own",
+    )))
 }
 
 fn resize_error(claim: &PersistentVolumeClaim) -> Option<&str> {
@@ -108,9 +139,15 @@ pub(super) fn writer(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<
     let pod = writers.into_iter().min_by_key(|pod| is_ready(pod))?;
 
     let used = pod_claims(&pod).find(|used| used.name == claim.name())?;
-    let is_read_only =
-        used.volume.persistent_volume_claim.as_ref().is_some_and(|source| source.read_only == Some(true));
-    let is_writable = !is_read_only && claim_access_modes(claim).iter().any(|mode| mode != "ReadOnlyMany");
+    let is_read_only = used
+        .volume
+        .persistent_volume_claim
+        .as_ref()
+        .is_some_and(|source| source.read_only == Some(true));
+    let is_writable = !is_read_only
+        && claim_access_modes(claim)
+            .iter()
+            .any(|mode| mode != "ReadOnlyMany");
     is_writable.then(|| Arc::clone(&pod))
 }
 
@@ -130,20 +167,30 @@ fn space(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local: bool) -> Opt
         return None;
     }
     let id = ObjectId::of(claim);
-    let usage =
-        cx.usage(pod).ok().and_then(|usage| usage.volumes.iter().find(|it| it.name == used.volume.name));
+    let usage = cx
+        .usage(pod)
+        .ok()
+        .and_then(|usage| usage.volumes.iter().find(|it| it.name == used.volume.name));
     let Some(usage) = usage else {
-        return warning
-            .map(|warning| Finding::notice("NearlyFull", id, "was nearly full recently").evidence(warning));
+        return warning.map(|warning| {
+            Finding::notice("NearlyFull", id, "was nearly full recently").evidence(warning)
+        });
     };
     let usable = usage.used_bytes.saturating_add(usage.available_bytes);
     let percent = usage.used_bytes.saturating_mul(100).checked_div(usable)?;
     let free = human_size(usage.available_bytes);
-    let amounts = format!("{percent}% of {} is used, and {free} is free", human_size(usable));
+    let amounts = format!(
+        "{percent}% of {} is used, and {free} is free",
+        human_size(usable)
+    );
     // A large volume with a few percent free still has room, and a program that is ready still works.
     let is_full = percent >= FULL && (usage.available_bytes < 1 << 20 || !is_ready(pod));
     let finding = if usage.free_inodes == Some(0) {
-        Finding::broken("VolumeFull", id, "is full: it has no inodes left for new files")
+        Finding::broken(
+            "VolumeFull",
+            id,
+            "is full: it has no inodes left for new files",
+        )
     } else if is_full {
         Finding::broken("VolumeFull", id, format!("is full: {amounts}"))
     } else if percent >= NEARLY_FULL {
@@ -151,7 +198,14 @@ fn space(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local: bool) -> Opt
     } else {
         return None;
     };
-    Some(with_more_space(cx, finding.field(REQUEST), claim, pod, usage, is_local))
+    Some(with_more_space(
+        cx,
+        finding.field(REQUEST),
+        claim,
+        pod,
+        usage,
+        is_local,
+    ))
 }
 
 /// Whether a pod has had its volumes mounted, and can still write to them.
@@ -174,30 +228,53 @@ pub(super) fn with_more_space(
     let delete_files = Fix::guess("delete files that are not needed");
     if is_local && is_limited_by_disk(usage) {
         let node = node_name(pod).unwrap_or_default();
-        let finding = finding
-            .evidence(format!("it cannot use its whole size, because the disk of {node} is short of space"));
-        return finding.fix(Fix::guess(format!("free space on the disk of {node}"))).fix(delete_files);
+        let finding = finding.evidence(format!(
+            "it cannot use its whole size, because the disk of {node} is short of space"
+        ));
+        return finding
+            .fix(Fix::guess(format!("free space on the disk of {node}")))
+            .fix(delete_files);
     }
-    let capacity = storage_bytes(claim.status.as_ref().and_then(|status| status.capacity.as_ref()));
+    let capacity = storage_bytes(
+        claim
+            .status
+            .as_ref()
+            .and_then(|status| status.capacity.as_ref()),
+    );
     if requested_bytes(claim) > capacity {
-        finding = finding
-            .evidence(format!("it has not grown to the requested {} yet", size(requested_bytes(claim))));
-        finding.evidence.extend(resize_error(claim).map(str::to_owned));
+        finding = finding.evidence(format!(
+            "it has not grown to the requested {} yet",
+            size(requested_bytes(claim))
+        ));
+        finding
+            .evidence
+            .extend(resize_error(claim).map(str::to_owned));
         if claim.true_condition("NodeResizeError").is_some() {
-            finding = finding.fix(remount(cx, Fix::guess("mount the volume again, so that it grows"), pod));
+            finding = finding.fix(remount(
+                cx,
+                Fix::guess("mount the volume again, so that it grows"),
+                pod,
+            ));
         }
         return finding.fix(delete_files);
     }
     let classes = cx.list::<StorageClass>("");
     let can_grow = classes.as_ref().ok().is_none_or(|classes| {
-        let class = find_class(claim_class(claim).unwrap_or_default(), classes.iter().map(AsRef::as_ref));
+        let class = find_class(
+            claim_class(claim).unwrap_or_default(),
+            classes.iter().map(AsRef::as_ref),
+        );
         class.is_some_and(|class| class.allow_volume_expansion == Some(true))
     });
     if !can_grow {
-        return finding.evidence("it has no StorageClass with allowVolumeExpansion").fix(delete_files);
+        return finding
+            .evidence("it has no StorageClass with allowVolumeExpansion")
+            .fix(delete_files);
     }
-    let larger =
-        Quantity::from_value(capacity.saturating_mul(2).max(MIN_EXPANDED_BYTES), QuantityFormat::BinarySi);
+    let larger = Quantity::from_value(
+        capacity.saturating_mul(2).max(MIN_EXPANDED_BYTES),
+        QuantityFormat::BinarySi,
+    );
     let fix = Fix::guess(format!("expand the volume to {larger}"));
     let mut fix = fix.set(ObjectId::of(claim), REQUEST, larger.to_string());
     // Not every agent may grow a mounted file system, and a pod that fails loses nothing by a restart.
@@ -213,12 +290,25 @@ fn remount(cx: &Context<'_>, mut fix: Fix, pod: &Pod) -> Fix {
     if template.object.kind == "StatefulSet" {
         return fix.write(Write::delete(ObjectId::of(pod)));
     }
-    let Some(deployment) = cx.find::<Deployment>(&template.object) else { return fix };
-    if deployment.spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) != Some("Recreate") {
+    let Some(deployment) = cx.find::<Deployment>(&template.object) else {
+        return fix;
+    };
+    if deployment
+        .spec
+        .strategy
+        .as_ref()
+        .and_then(|strategy| strategy.type_.as_deref())
+        != Some("Recreate")
+    {
         fix.summary.push_str(", with the strategy Recreate");
-        fix = fix.write(Write::set(template.object.clone(), "spec.strategy", json!({"type": "Recreate"})));
+        fix = fix.write(Write::set(
+            template.object.clone(),
+            "spec.strategy",
+            json!({"type": "Recreate"}),
+        ));
     }
     // Unlike the present time, this value is the same when `--fix` asks again.
     let field = template.field("metadata.annotations[orlop.dev/replaced-pod]");
-    fix.write(Write::set(template.object, field, pod.name())).risk(Risk::RestartsPods)
+    fix.write(Write::set(template.object, field, pod.name()))
+        .risk(Risk::RestartsPods)
 }

@@ -51,7 +51,14 @@ struct LostData(Option<Finding>);
 /// Whether a finding says that the data of a claim is not where pods and backups need it.
 pub fn is_about_data(finding: &Finding) -> bool {
     let reason = finding.reason.as_str();
-    [UNAVAILABLE, NODE_GONE, FILE_MISSING, MOVING, MOVE_UNFINISHED].contains(&reason)
+    [
+        UNAVAILABLE,
+        NODE_GONE,
+        FILE_MISSING,
+        MOVING,
+        MOVE_UNFINISHED,
+    ]
+    .contains(&reason)
         || replicas::UNUSABLE.contains(&reason)
 }
 
@@ -62,7 +69,10 @@ pub fn has_storage(node: &Node) -> bool {
 
 /// Whether a backup, a restore or a move is connected to a node.
 pub fn is_any_node_transferring(cx: &Context<'_>) -> bool {
-    reports(cx).0.values().any(|storage| storage.is_transferring)
+    reports(cx)
+        .0
+        .values()
+        .any(|storage| storage.is_transferring)
 }
 
 /// Returns the finding that the node of a claim's volume does not exist, or does not have its file.
@@ -74,12 +84,16 @@ pub fn missing(
     let id = ObjectId::of(claim);
     let name = node_of(volume)?;
     // The answer names a permission that is missing.
-    let Ok(node) = cx.get::<Node>("", name) else { return None };
+    let Ok(node) = cx.get::<Node>("", name) else {
+        return None;
+    };
     let Some(node) = node else {
-        let source =
-            volume.annotation(MOVING_FROM).filter(|from| matches!(cx.get::<Node>("", from), Ok(Some(_))));
+        let source = volume
+            .annotation(MOVING_FROM)
+            .filter(|from| matches!(cx.get::<Node>("", from), Ok(Some(_))));
         if let Some(source) = source {
-            let message = format!("waits for its data: it was being moved to {name}, which does not exist");
+            let message =
+                format!("waits for its data: it was being moved to {name}, which does not exist");
             let cancel = Fix::observed("cancel the move").command(move_command(claim, source));
             return Some(Finding::broken(MOVE_UNFINISHED, id, message).fix(cancel));
         }
@@ -92,15 +106,21 @@ pub fn missing(
     if !is_node_ready(&node) {
         return None;
     }
-    let storage = cx.storage(name).filter(|storage| lacks(cx, storage, volume))?;
+    let storage = cx
+        .storage(name)
+        .filter(|storage| lacks(cx, storage, volume))?;
     if let Some(from) = volume.annotation(MOVING_FROM) {
         return Some(moving(claim, from, name, storage.is_transferring));
     }
 
-    let message = format!("has no data: the file of its volume {} is missing on {name}", volume.name());
+    let message = format!(
+        "has no data: the file of its volume {} is missing on {name}",
+        volume.name()
+    );
     let finding = Finding::broken(FILE_MISSING, id, message);
     if let Some(other) = replica_node(cx, volume) {
-        let summary = format!("mount the disk of {name} again; if it is lost, use the replica on {other}");
+        let summary =
+            format!("mount the disk of {name} again; if it is lost, use the replica on {other}");
         let fix = Fix::guess(summary).command(move_command(claim, &other) + " --adopt");
         return Some(finding.fix(fix.risk(Risk::DeletesData)));
     }
@@ -108,8 +128,13 @@ pub fn missing(
         let summary = format!(
             "mount the disk of {name} again; if it is lost, use the file on {other}, which may be older"
         );
-        let fix = Fix::guess(summary).command(adopt_command(claim, volume, &other)).risk(Risk::DeletesData);
-        let evidence = format!("{other} has a file of the volume, last written {} ago", duration(age));
+        let fix = Fix::guess(summary)
+            .command(adopt_command(claim, volume, &other))
+            .risk(Risk::DeletesData);
+        let evidence = format!(
+            "{other} has a file of the volume, last written {} ago",
+            duration(age)
+        );
         return Some(finding.evidence(evidence).fix(fix));
     }
 
@@ -126,8 +151,16 @@ pub fn lost_on(cx: &Context<'_>, node: &str, storage: &NodeStorage) -> Option<Fi
     };
     let lost = cx.cached(node, || {
         let claims = claims_on(cx, node, &is_lost);
-        let message = format!("is missing {} in {}", counted(claims.len(), "volume file"), storage.directory);
-        let finding = Finding::broken("VolumeFilesMissing", ObjectId::named::<Node>("", node), message);
+        let message = format!(
+            "is missing {} in {}",
+            counted(claims.len(), "volume file"),
+            storage.directory
+        );
+        let finding = Finding::broken(
+            "VolumeFilesMissing",
+            ObjectId::named::<Node>("", node),
+            message,
+        );
         let advice = "check that the disk with this directory is mounted; if the files are lost";
         LostData((!claims.is_empty()).then(|| with_restore(cx, finding, &claims, advice, "")))
     });
@@ -162,15 +195,28 @@ pub fn second_file(
         return None;
     }
     // A restore writes the file before it assigns the volume.
-    let storage = cx.storage(&other).filter(|storage| !storage.is_transferring)?;
+    let storage = cx
+        .storage(&other)
+        .filter(|storage| !storage.is_transferring)?;
 
     // The file in use is usually the last one written, also if it has started from an old backup.
-    let writes = if age < own_age { "has newer writes than" } else { "may have writes that are missing in" };
-    let message = format!("has a second file of its volume {name} on {other}, which {writes} the one in use");
-    let evidence =
-        format!("it was last written {} ago, and that on {node} {} ago", duration(age), duration(own_age));
+    let writes = if age < own_age {
+        "has newer writes than"
+    } else {
+        "may have writes that are missing in"
+    };
+    let message =
+        format!("has a second file of its volume {name} on {other}, which {writes} the one in use");
+    let evidence = format!(
+        "it was last written {} ago, and that on {node} {} ago",
+        duration(age),
+        duration(own_age)
+    );
 
-    let delete = format!("if its writes are not needed, delete {}/{name}* on {other}", storage.directory);
+    let delete = format!(
+        "if its writes are not needed, delete {}/{name}* on {other}",
+        storage.directory
+    );
     let how = if Record::of(volume).is_some() {
         "list it, and use it with --file"
     } else {
@@ -179,8 +225,13 @@ pub fn second_file(
     let adopt = Fix::guess(format!("use the file on {other} instead; {how}"))
         .command(adopt_command(claim, volume, &other))
         .risk(Risk::RestartsPods);
-    let finding = Finding::notice("SecondVolumeFile", ObjectId::of(claim), message).evidence(evidence);
-    Some(finding.fix(Fix::guess(delete).risk(Risk::DeletesData)).fix(adopt.risk(Risk::DeletesData)))
+    let finding =
+        Finding::notice("SecondVolumeFile", ObjectId::of(claim), message).evidence(evidence);
+    Some(
+        finding
+            .fix(Fix::guess(delete).risk(Risk::DeletesData))
+            .fix(adopt.risk(Risk::DeletesData)),
+    )
 }
 
 /// Returns the finding that restores or failovers have kept earlier data of a claim. Its commands are about the last one,
@@ -193,18 +244,31 @@ pub fn kept_data(
     let reports = reports(cx);
     let files = reports.0.values().flat_map(|storage| storage.files.keys());
     let kept: Vec<(&str, u64)> = files.filter_map(|file| split_kept(file)).collect();
-    let own: BTreeSet<u64> = kept.iter().filter(|it| it.0 == volume.name()).map(|it| it.1).collect();
+    let own: BTreeSet<u64> = kept
+        .iter()
+        .filter(|it| it.0 == volume.name())
+        .map(|it| it.1)
+        .collect();
     let last = *own.last()?;
 
     // A later restore must not hide a file with lost writes.
     let replicated = Replicated::of(cx, claim);
     let restores = api_typed::backup::restore_numbers(&claim.metadata);
-    let others = own.iter().rev().filter(|number| !restores.contains(&number.to_string().as_str()));
+    let others = own
+        .iter()
+        .rev()
+        .filter(|number| !restores.contains(&number.to_string().as_str()));
     let mut all_diverged = others.filter_map(|&number| {
         let name = format!("{}{KEPT_INFIX}{number}", volume.name());
-        let mut holders = reports.0.iter().filter(|(_, storage)| storage.files.contains_key(&name));
-        let finding = holders
-            .find_map(|(node, _)| replicated.as_ref()?.diverged(cx, ObjectId::of(claim), node, number))?;
+        let mut holders = reports
+            .0
+            .iter()
+            .filter(|(_, storage)| storage.files.contains_key(&name));
+        let finding = holders.find_map(|(node, _)| {
+            replicated
+                .as_ref()?
+                .diverged(cx, ObjectId::of(claim), node, number)
+        })?;
         Some((number, finding))
     });
     let (number, diverged) = all_diverged.next().unzip();
@@ -227,22 +291,40 @@ pub fn kept_data(
     }
 
     let claims = Vec::from_iter(claims).join(" ");
-    let command = format!("orlop volume recover {claims} -n {} --file {number}", claim.namespace());
-    let delete = Fix::guess("if it is no longer needed, delete it").command(format!("{command} --delete"));
+    let command = format!(
+        "orlop volume recover {claims} -n {} --file {number}",
+        claim.namespace()
+    );
+    let delete =
+        Fix::guess("if it is no longer needed, delete it").command(format!("{command} --delete"));
     let recover = Fix::guess("use it again; the present data is kept then").command(&command);
 
     let mut finding = diverged.unwrap_or_else(|| {
-        let event = if replicated.is_some() { "a restore or failover" } else { "a restore" };
-        let message = format!("has {} with its data from before {event}", counted(own.len(), "kept file"));
+        let event = if replicated.is_some() {
+            "a restore or failover"
+        } else {
+            "a restore"
+        };
+        let message = format!(
+            "has {} with its data from before {event}",
+            counted(own.len(), "kept file")
+        );
         Finding::notice("ReplacedDataKept", ObjectId::of(claim), message)
     });
 
     // `orlop status` shows only the message.
     finding.message += &format!("; `{command}` uses it again, and `{command} --delete` deletes it");
     if !earlier.is_empty() {
-        finding.message += &format!("; earlier files may have lost writes too: {}", earlier.join(", "));
+        finding.message += &format!(
+            "; earlier files may have lost writes too: {}",
+            earlier.join(", ")
+        );
     }
-    Some(finding.fix(delete.risk(Risk::DeletesData)).fix(recover.risk(Risk::RestartsPods)))
+    Some(
+        finding
+            .fix(delete.risk(Risk::DeletesData))
+            .fix(recover.risk(Risk::RestartsPods)),
+    )
 }
 
 /// Returns the finding that a node has files to which no claim or retained volume refers.
@@ -255,7 +337,9 @@ pub fn without_claim(cx: &Context<'_>, node: &Node, storage: &NodeStorage) -> Op
     let is_unclaimed = |file: &&str| {
         // A node that has lost its assignments gets them again.
         if let Some(name) = file.strip_prefix(REPLICA_PREFIX) {
-            let Ok(volume) = cx.get::<PersistentVolume>("", name) else { return false };
+            let Ok(volume) = cx.get::<PersistentVolume>("", name) else {
+                return false;
+            };
             let record = volume.as_deref().and_then(Record::of);
             return record.is_none_or(|record| record.nodes().all(|it| it != node.name()));
         }
@@ -263,19 +347,29 @@ pub fn without_claim(cx: &Context<'_>, node: &Node, storage: &NodeStorage) -> Op
         let name = file.strip_suffix(MOVING_SUFFIX).unwrap_or(*file);
         let name = split_kept(name).map_or(name, |(volume, _)| volume);
         match cx.get::<PersistentVolume>("", name) {
-            Ok(Some(volume)) => node_of(&volume) != Some(node.name()) && volume_phase(&volume) != "Bound",
+            Ok(Some(volume)) => {
+                node_of(&volume) != Some(node.name()) && volume_phase(&volume) != "Bound"
+            }
             Ok(None) => !requests.contains_key(name),
             // The answer names a permission that is missing.
             Err(_) => false,
         }
     };
-    let files: Vec<&str> = storage.files.keys().map(String::as_str).filter(is_unclaimed).collect();
+    let files: Vec<&str> = storage
+        .files
+        .keys()
+        .map(String::as_str)
+        .filter(is_unclaimed)
+        .collect();
     if files.is_empty() {
         return None;
     }
 
-    let message =
-        format!("has {} without a claim: {}", counted(files.len(), "volume file"), enumerate(files));
+    let message = format!(
+        "has {} without a claim: {}",
+        counted(files.len(), "volume file"),
+        enumerate(files)
+    );
     let summary = format!(
         "if their data is not needed, delete them in {} on that host; otherwise restore their namespace with --adopt",
         storage.directory
@@ -310,9 +404,12 @@ fn replica_node(cx: &Context<'_>, volume: &PersistentVolume) -> Option<String> {
 
 /// Whether a restore has locked the claim of a volume. A missing file is then a problem of that restore.
 fn is_being_restored(cx: &Context<'_>, volume: &PersistentVolume) -> bool {
-    let Some(claim) = claim_key(volume) else { return false };
+    let Some(claim) = claim_key(volume) else {
+        return false;
+    };
     // The answer names a permission that is missing.
-    let Ok(Some(namespace)) = cx.get_json(&ObjectId::named::<Namespace>("", &claim.namespace)) else {
+    let Ok(Some(namespace)) = cx.get_json(&ObjectId::named::<Namespace>("", &claim.namespace))
+    else {
         return false;
     };
     RestoreLock::of(&namespace).is_some_and(|lock| lock.claims.contains(&*claim.name))
@@ -328,9 +425,15 @@ fn split_kept(file: &str) -> Option<(&str, u64)> {
 fn file_elsewhere(cx: &Context<'_>, volume: &PersistentVolume) -> Option<(String, u64)> {
     let renamed = format!("{}{MOVING_SUFFIX}", volume.name());
     let reports = reports(cx);
-    let others = reports.0.iter().filter(|(node, _)| node_of(volume) != Some(node.as_str()));
+    let others = reports
+        .0
+        .iter()
+        .filter(|(node, _)| node_of(volume) != Some(node.as_str()));
     let files = others.filter_map(|(node, storage)| {
-        let age = storage.files.get(volume.name()).or(storage.files.get(&renamed))?;
+        let age = storage
+            .files
+            .get(volume.name())
+            .or(storage.files.get(&renamed))?;
         Some((node.clone(), *age))
     });
     files.min_by_key(|(_, age)| *age)
@@ -346,7 +449,10 @@ fn claims_on(
         let mut index: BTreeMap<String, Vec<Arc<PersistentVolume>>> = BTreeMap::new();
         for volume in cx.list_visible::<PersistentVolume>().items {
             if let Some(node) = node_of(&volume) {
-                index.entry(node.to_owned()).or_default().push(Arc::clone(&volume));
+                index
+                    .entry(node.to_owned())
+                    .or_default()
+                    .push(Arc::clone(&volume));
             }
         }
         VolumesByNode(index)
@@ -368,8 +474,11 @@ fn claims_on(
 
 fn deleted_node(cx: &Context<'_>, name: &str) -> Finding {
     let id = ObjectId::named::<Node>("", name);
-    let finding =
-        Finding::broken("NodeWithVolumesDeleted", id, "was deleted, but claims have their volumes on it");
+    let finding = Finding::broken(
+        "NodeWithVolumesDeleted",
+        id,
+        "was deleted, but claims have their volumes on it",
+    );
     let advice = format!("let {name} join again; if its host is lost and switched off");
     with_recovery(cx, finding, &advice)
 }
@@ -377,7 +486,9 @@ fn deleted_node(cx: &Context<'_>, name: &str) -> Finding {
 /// Adds to the finding about a lost node the failover of its volumes, and the restore of those without a replica.
 fn with_recovery(cx: &Context<'_>, finding: Finding, advice: &str) -> Finding {
     let finding = replicas::with_failover(cx, finding);
-    let claims = claims_on(cx, &finding.object.name, &|volume| replica_node(cx, volume).is_none());
+    let claims = claims_on(cx, &finding.object.name, &|volume| {
+        replica_node(cx, volume).is_none()
+    });
     if claims.is_empty() {
         return finding;
     }
@@ -402,7 +513,11 @@ fn moving(claim: &PersistentVolumeClaim, from: &str, to: &str, is_running: bool)
 /// Returns the command for the use of a plain file on another node. For a replicated volume, `--adopt` means the replica.
 fn adopt_command(claim: &PersistentVolumeClaim, volume: &PersistentVolume, node: &str) -> String {
     if Record::of(volume).is_some() {
-        format!("orlop volume recover {} -n {}", claim.name(), claim.namespace())
+        format!(
+            "orlop volume recover {} -n {}",
+            claim.name(),
+            claim.namespace()
+        )
     } else {
         move_command(claim, node) + " --adopt"
     }
@@ -410,7 +525,12 @@ fn adopt_command(claim: &PersistentVolumeClaim, volume: &PersistentVolume, node:
 
 /// Returns the command that moves the volume of a claim to a node.
 pub fn move_command(claim: &PersistentVolumeClaim, node: &str) -> String {
-    format!("orlop volume move {} -n {} --to-node {}", claim.name(), claim.namespace(), quote(node))
+    format!(
+        "orlop volume move {} -n {} --to-node {}",
+        claim.name(),
+        claim.namespace(),
+        quote(node)
+    )
 }
 
 #[test]

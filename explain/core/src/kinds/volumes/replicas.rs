@@ -9,8 +9,8 @@ use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::observation::ReplicaProgress;
 use api_typed::replication::{
-    Fence, File, LEASE, MAX_LAG, MOVE_REQUEST, MoveRequest, Obstacle, Problem, Reason, Record, Replicate,
-    Report, Settings,
+    Fence, File, LEASE, MAX_LAG, MOVE_REQUEST, MoveRequest, Obstacle, Problem, Reason, Record,
+    Replicate, Report, Settings,
 };
 use api_typed::storage::{claim_class, find_class, volume_phase};
 use explain_types::fix::{Fix, Risk, Write};
@@ -50,9 +50,13 @@ pub struct Replicated {
 /// Returns the state of the replica of a claim, if it has one or lacks one.
 pub fn state(cx: &Context<'_>, id: &ObjectId) -> Option<Replica> {
     // The answer names a permission that is missing.
-    let Ok(Some(claim)) = cx.get::<PersistentVolumeClaim>(&id.namespace, &id.name) else { return None };
+    let Ok(Some(claim)) = cx.get::<PersistentVolumeClaim>(&id.namespace, &id.name) else {
+        return None;
+    };
     let replicated = Replicated::of(cx, &claim)?;
-    replicated.state(cx).filter(|_| replicated.record.obstacle != Some(Obstacle::SingleNode))
+    replicated
+        .state(cx)
+        .filter(|_| replicated.record.obstacle != Some(Obstacle::SingleNode))
 }
 
 /// Adds to the finding about a lost node which volumes have failed over, and how the others do.
@@ -64,35 +68,51 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
     let mut lost_since = Vec::new();
 
     for volume in cx.list_visible::<PersistentVolume>().items {
-        let Some(record) = Record::of(&volume).filter(|_| volume_phase(&volume) == "Bound") else { continue };
+        let Some(record) = Record::of(&volume).filter(|_| volume_phase(&volume) == "Bound") else {
+            continue;
+        };
         let replicated = Replicated { volume, record };
         lost_since.extend(replicated.unnoticed_failover(cx, &lost));
         if let Some(Obstacle::Immovable(why)) = &replicated.record.obstacle {
             let stays = replicated.state(cx).filter(|it| it.primary == lost);
-            finding
-                .evidence
-                .extend(stays.map(|it| format!("{}/{} cannot fail over: {why}", it.namespace, it.name)));
+            finding.evidence.extend(
+                stays.map(|it| format!("{}/{} cannot fail over: {why}", it.namespace, it.name)),
+            );
             continue;
         }
-        let Some(request) = failover(cx, &replicated.volume, &lost) else { continue };
+        let Some(request) = failover(cx, &replicated.volume, &lost) else {
+            continue;
+        };
 
         let field = format!("metadata.annotations[{MOVE_REQUEST}]");
         let id = ObjectId::of::<PersistentVolume>(&replicated.volume);
-        fix.writes.push(Write::set(id, field, api_typed::local_volume::encode(&request)));
+        fix.writes.push(Write::set(
+            id,
+            field,
+            api_typed::local_volume::encode(&request),
+        ));
         // The page identifies a fix by its summary, which therefore has no time.
-        fix.changes.extend(replicated.state(cx).map(|it| loss(cx, &it)));
+        fix.changes
+            .extend(replicated.state(cx).map(|it| loss(cx, &it)));
         automatic += usize::from(replicated.record.is_standby);
     }
 
     // Alerts have the message, but not always the evidence.
     if let Some(time) = lost_since.into_iter().min() {
-        finding.message += &format!("; volumes have failed over, and writes since {time:.0} may be missing");
+        finding.message +=
+            &format!("; volumes have failed over, and writes since {time:.0} may be missing");
     }
     if automatic > 0 {
-        finding.message +=
-            &format!("; the failover of {} is automatic, and due", counted(automatic, "volume"));
+        finding.message += &format!(
+            "; the failover of {} is automatic, and due",
+            counted(automatic, "volume")
+        );
     }
-    if fix.writes.is_empty() { finding } else { finding.fix(fix.risk(Risk::DeletesData)) }
+    if fix.writes.is_empty() {
+        finding
+    } else {
+        finding.fix(fix.risk(Risk::DeletesData))
+    }
 }
 
 /// Returns the request that moves a volume from a node to its replica, if the replica's node can take it now.
@@ -105,8 +125,11 @@ pub fn failover(cx: &Context<'_>, volume: &PersistentVolume, from: &str) -> Opti
 /// Returns what a failover from a lost node does. The lag grows with the outage, so it also says from when writes are lost.
 fn loss(cx: &Context<'_>, replica: &Replica) -> String {
     // The lag is rounded down.
-    let since =
-        replica.lag_seconds.and_then(|lag| cx.now().as_second().checked_sub_unsigned(lag.saturating_add(1)));
+    let since = replica.lag_seconds.and_then(|lag| {
+        cx.now()
+            .as_second()
+            .checked_sub_unsigned(lag.saturating_add(1))
+    });
     match since.map(Timestamp::from_second) {
         Some(Ok(time)) => format!("{}: those since {time}", replica.failover_line()),
         _ => replica.failover_line(),
@@ -115,7 +138,9 @@ fn loss(cx: &Context<'_>, replica: &Replica) -> String {
 
 /// Returns a node that is ready and sends heartbeats. The answer names a permission that is missing.
 fn running(cx: &Context<'_>, name: &str) -> Option<Arc<Node>> {
-    let Ok(node) = cx.get::<Node>("", name) else { return None };
+    let Ok(node) = cx.get::<Node>("", name) else {
+        return None;
+    };
     node.filter(|node| is_node_ready(node) && silence(cx, name).is_none())
 }
 
@@ -128,22 +153,40 @@ pub fn outage(cx: &Context<'_>, node: &str) -> Vec<Finding> {
 fn cause(cx: &Context<'_>, node: &str, problem: &Problem) -> Finding {
     let id = ObjectId::named::<Node>("", node);
     let (reason, advice) = match problem.reason {
-        Reason::Unsupported => (UNSUPPORTED, "use a kernel that has this, or turn the replicas off"),
+        Reason::Unsupported => (
+            UNSUPPORTED,
+            "use a kernel that has this, or turn the replicas off",
+        ),
         Reason::Unfenced => (BLOCKED, "remove that cause, or choose the manual failover"),
-        Reason::NoSpace => (BEHIND, "free space on the disk of the replica, or enlarge it"),
-        Reason::Unreachable => (BEHIND, "let the firewalls of both nodes pass TCP port 10251"),
+        Reason::NoSpace => (
+            BEHIND,
+            "free space on the disk of the replica, or enlarge it",
+        ),
+        Reason::Unreachable => (
+            BEHIND,
+            "let the firewalls of both nodes pass TCP port 10251",
+        ),
         Reason::Failed => (BEHIND, "read the logs of the agents of both nodes"),
     };
 
-    let full_disk = cx.node_problems(node, &["DiskPressure"]).pop().or_else(|| shortage::of_disk(cx, node));
-    full_disk.filter(|_| problem.reason == Reason::NoSpace).unwrap_or_else(|| {
-        let message = format!("cannot protect its volumes: {}", problem.message);
-        Finding::broken(reason, id, message).fix(Fix::guess(advice))
-    })
+    let full_disk = cx
+        .node_problems(node, &["DiskPressure"])
+        .pop()
+        .or_else(|| shortage::of_disk(cx, node));
+    full_disk
+        .filter(|_| problem.reason == Reason::NoSpace)
+        .unwrap_or_else(|| {
+            let message = format!("cannot protect its volumes: {}", problem.message);
+            Finding::broken(reason, id, message).fix(Fix::guess(advice))
+        })
 }
 
 fn broken_if(needs_person: bool) -> Verdict {
-    if needs_person { Verdict::Broken } else { Verdict::Notice }
+    if needs_person {
+        Verdict::Broken
+    } else {
+        Verdict::Notice
+    }
 }
 
 // === impl Replicated ===
@@ -152,25 +195,45 @@ impl Replicated {
     /// Returns the volume of a claim, if it is replicated.
     pub fn of(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<Self> {
         let volume = local_volume(cx, claim)?;
-        Some(Self { record: Record::of(&volume)?, volume })
+        Some(Self {
+            record: Record::of(&volume)?,
+            volume,
+        })
     }
 
     /// Returns the finding that pods cannot use the volume now.
     pub fn unusable(&self, cx: &Context<'_>, id: ObjectId) -> Option<Finding> {
         let primary = &self.record.primary;
         if self.record.takeover.is_none() {
-            self.report(cx, primary).filter(|report| report.fence != Fence::Off)?;
-            let lag = cx.storage(primary)?.replicas.get(self.volume.name())?.lag_seconds;
-            let verdict = if lag.is_some() { Verdict::Broken } else { Verdict::Starting };
+            self.report(cx, primary)
+                .filter(|report| report.fence != Fence::Off)?;
+            let lag = cx
+                .storage(primary)?
+                .replicas
+                .get(self.volume.name())?
+                .lag_seconds;
+            let verdict = if lag.is_some() {
+                Verdict::Broken
+            } else {
+                Verdict::Starting
+            };
             let message = format!("has no lease from its replica, so {primary} isolates its pods");
-            let fix = Fix::guess("check that the controllers run; they end the wait for a lost replica");
-            let finding = Finding::new(verdict, ISOLATED, id, message).fix(fix.command("orlop status"));
-            return lag.is_none_or(|lag| lag >= LEASE.as_secs()).then_some(finding);
+            let fix =
+                Fix::guess("check that the controllers run; they end the wait for a lost replica");
+            let finding =
+                Finding::new(verdict, ISOLATED, id, message).fix(fix.command("orlop status"));
+            return lag
+                .is_none_or(|lag| lag >= LEASE.as_secs())
+                .then_some(finding);
         }
 
         let causes = outage(cx, self.record.source());
         if causes.is_empty() && !self.is_unchanged_for(cx, TAKEOVER_SECONDS) {
-            return Some(Finding::starting(TAKING_OVER, id, format!("is being taken over by {primary}")));
+            return Some(Finding::starting(
+                TAKING_OVER,
+                id,
+                format!("is being taken over by {primary}"),
+            ));
         }
 
         // No standby exists during a takeover, so only a user can end one whose source is lost.
@@ -180,14 +243,23 @@ impl Replicated {
             Fix::guess("stop the pods that still use it, and read the logs of both agents")
         } else if let Some(request) = failover(cx, &self.volume, source) {
             let command = format!("orlop volume failover {}", quote(source));
-            message += &format!("; if {source} is lost, `{command}` uses the replica on {}", request.to);
-            Fix::guess("if the host is lost, use the replica").command(command).risk(Risk::DeletesData)
+            message += &format!(
+                "; if {source} is lost, `{command}` uses the replica on {}",
+                request.to
+            );
+            Fix::guess("if the host is lost, use the replica")
+                .command(command)
+                .risk(Risk::DeletesData)
         } else {
             Fix::guess(format!("bring back {source}; no ready node has a replica"))
         };
 
         let mut finding = Finding::broken(TAKEOVER_STUCK, id, message);
-        finding.evidence.extend(self.problems(cx).iter().map(|(node, it)| format!("{node}: {}", it.message)));
+        finding.evidence.extend(
+            self.problems(cx)
+                .iter()
+                .map(|(node, it)| format!("{node}: {}", it.message)),
+        );
         Some(finding.because(causes).fix(fix))
     }
 
@@ -195,10 +267,14 @@ impl Replicated {
     pub fn unprotected(&self, cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<Finding> {
         // Error ignored: the answer names the missing permission, and the annotations of the claim still count.
         let classes = cx.list::<StorageClass>("").unwrap_or_default();
-        let class = claim_class(claim).and_then(|name| find_class(name, classes.iter().map(AsRef::as_ref)));
+        let class =
+            claim_class(claim).and_then(|name| find_class(name, classes.iter().map(AsRef::as_ref)));
         let id = ObjectId::of(claim);
         // Error ignored: the controller keeps the previous settings, and the record has that obstacle.
-        let previous = Settings { replicate: Replicate::IfPossible, is_automatic: self.record.is_automatic };
+        let previous = Settings {
+            replicate: Replicate::IfPossible,
+            is_automatic: self.record.is_automatic,
+        };
         let settings = Settings::of(claim, class).unwrap_or(previous);
         if settings.replicate == Replicate::No {
             return None;
@@ -213,10 +289,16 @@ impl Replicated {
             Obstacle::SingleNode if is_required => "the cluster has no other node",
             Obstacle::Unplaced(why) if self.record.replica.is_none() => why.as_str(),
             Obstacle::Immovable(why) | Obstacle::NotAutomatic(why) => {
-                let how = if settings.is_automatic { " automatically" } else { "" };
+                let how = if settings.is_automatic {
+                    " automatically"
+                } else {
+                    ""
+                };
                 let message = format!("cannot fail over{how}: {why}");
                 let finding = Finding::new(broken_if(settings.is_automatic), BLOCKED, id, message);
-                return Some(finding.fix(Fix::guess("remove that cause, or change the claim's annotations")));
+                return Some(finding.fix(Fix::guess(
+                    "remove that cause, or change the claim's annotations",
+                )));
             }
             Obstacle::InvalidSetting(why) => {
                 let message = format!("keeps its previous settings, because {why}");
@@ -227,14 +309,29 @@ impl Replicated {
         let message = format!("has no replica: {why}");
         let finding = Finding::new(broken_if(is_required), "ReplicaUnplaced", id, message);
         let fix = Fix::guess("add a node that has room for it, or turn the replica off");
-        Some(finding.because(self.record.former.iter().flat_map(|node| outage(cx, node))).fix(fix))
+        Some(
+            finding
+                .because(self.record.former.iter().flat_map(|node| outage(cx, node)))
+                .fix(fix),
+        )
     }
 
     /// Returns the finding about the file with a `number` that a node has kept, unless a restore has left it.
-    pub fn diverged(&self, cx: &Context<'_>, id: ObjectId, node: &str, number: u64) -> Option<Finding> {
-        let failover = self.record.last_failover.as_ref().filter(|it| it.from == node);
-        let since =
-            failover.and_then(|it| it.lost_since).filter(|it| it.as_second().unsigned_abs() <= number);
+    pub fn diverged(
+        &self,
+        cx: &Context<'_>,
+        id: ObjectId,
+        node: &str,
+        number: u64,
+    ) -> Option<Finding> {
+        let failover = self
+            .record
+            .last_failover
+            .as_ref()
+            .filter(|it| it.from == node);
+        let since = failover
+            .and_then(|it| it.lost_since)
+            .filter(|it| it.as_second().unsigned_abs() <= number);
         // A node keeps its replica when a restore makes it the primary. Only a later write of the record changes that role.
         let age = cx.now().as_second().unsigned_abs().saturating_sub(number);
         let may_be_restore =
@@ -245,11 +342,15 @@ impl Replicated {
         } else if self.record.target() == Some(node) && !may_be_restore {
             format!("may lack writes that are only in a file on {node}, the node of its replica")
         } else if self.record.last_failover.is_some() && !may_be_restore {
-            format!("may lack writes that are only in a file on {node}, from before an earlier failover")
+            format!(
+                "may lack writes that are only in a file on {node}, from before an earlier failover"
+            )
         } else {
             return None;
         };
-        let fix = Fix::guess("check whether the application misses these writes; if not, delete the file");
+        let fix = Fix::guess(
+            "check whether the application misses these writes; if not, delete the file",
+        );
         Some(Finding::broken("ReplicaDiverged", id, message).fix(fix))
     }
 
@@ -257,7 +358,11 @@ impl Replicated {
     pub fn state(&self, cx: &Context<'_>) -> Option<Replica> {
         let progress = self.progress(cx);
         let lag_seconds = progress.iter().find_map(|it| it.lag_seconds);
-        let file = self.record.target().and_then(|node| self.report(cx, node)).map(|it| it.file);
+        let file = self
+            .record
+            .target()
+            .and_then(|node| self.report(cx, node))
+            .map(|it| it.file);
         let state = match lag_seconds {
             _ if self.record.takeover.is_some() => State::TakingOver,
             _ if self.record.replica.is_none() => State::Unplaced,
@@ -268,14 +373,24 @@ impl Replicated {
         };
 
         let remaining_bytes = progress.first().map_or(0, |it| it.remaining_bytes);
-        Some(Replica { state, lag_seconds, remaining_bytes, ..Replica::of(&self.volume, &self.record)? })
+        Some(Replica {
+            state,
+            lag_seconds,
+            remaining_bytes,
+            ..Replica::of(&self.volume, &self.record)?
+        })
     }
 
     /// Returns the finding that the nodes do not keep the replica current. One that they cannot keep has `verdict`.
     fn failing_copy(&self, cx: &Context<'_>, id: &ObjectId, verdict: Verdict) -> Option<Finding> {
         let target = self.record.target()?;
         let behind = |verdict, how: &str| {
-            Finding::new(verdict, BEHIND, id.clone(), format!("has a replica on {target} that {how}"))
+            Finding::new(
+                verdict,
+                BEHIND,
+                id.clone(),
+                format!("has a replica on {target} that {how}"),
+            )
         };
         // The lag grows while the primary is down, which has its own finding.
         running(cx, self.record.source())?;
@@ -285,8 +400,13 @@ impl Replicated {
         }
 
         let problems = self.problems(cx);
-        let with_reason = |reason| problems.iter().find(|(_, problem)| problem.reason == reason);
-        let unsupported = with_reason(Reason::Unsupported).map(|(node, problem)| cause(cx, node, problem));
+        let with_reason = |reason| {
+            problems
+                .iter()
+                .find(|(_, problem)| problem.reason == reason)
+        };
+        let unsupported =
+            with_reason(Reason::Unsupported).map(|(node, problem)| cause(cx, node, problem));
         if let Some(root) = unsupported.or_else(|| self.silent_node(cx)) {
             let finding = Finding::new(verdict, UNSUPPORTED, id.clone(), "has no working replica");
             return Some(finding.because([Finding { verdict, ..root }]));
@@ -294,20 +414,40 @@ impl Replicated {
 
         let stalled = self.progress(cx).first().map_or(0, |it| it.stalled_seconds);
         if stalled >= GRACE_SECONDS {
-            let failures = problems.iter().filter(|(_, problem)| problem.reason != Reason::Unfenced);
-            let finding = behind(Verdict::Broken, &format!("has made no progress for {stalled} s"));
+            let failures = problems
+                .iter()
+                .filter(|(_, problem)| problem.reason != Reason::Unfenced);
+            let finding = behind(
+                Verdict::Broken,
+                &format!("has made no progress for {stalled} s"),
+            );
             // The receiver knows best why it takes no blocks.
-            let root = failures.map(|(node, problem)| cause(cx, node, problem)).next_back();
-            return Some(finding.because(root).fix(Fix::guess("read the logs of the agents of both nodes")));
+            let root = failures
+                .map(|(node, problem)| cause(cx, node, problem))
+                .next_back();
+            return Some(
+                finding
+                    .because(root)
+                    .fix(Fix::guess("read the logs of the agents of both nodes")),
+            );
         }
         if let Some((node, problem)) = with_reason(Reason::Unfenced) {
             let finding = Finding::broken(BLOCKED, id.clone(), "cannot fail over automatically");
             return Some(finding.because([cause(cx, node, problem)]));
         }
 
-        let lag = self.state(cx)?.lag_seconds.filter(|lag| *lag >= MAX_LAG.as_secs() + GRACE_SECONDS)?;
+        let lag = self
+            .state(cx)?
+            .lag_seconds
+            .filter(|lag| *lag >= MAX_LAG.as_secs() + GRACE_SECONDS)?;
         let fix = Fix::guess("write less to the volume, or give its nodes a faster network");
-        Some(behind(broken_if(lag >= MAX_LAG_SECONDS), &format!("is {lag} s behind")).fix(fix))
+        Some(
+            behind(
+                broken_if(lag >= MAX_LAG_SECONDS),
+                &format!("is {lag} s behind"),
+            )
+            .fix(fix),
+        )
     }
 
     /// Returns the finding that one of the two nodes runs, but has never reported the volume.
@@ -317,15 +457,24 @@ impl Replicated {
         let message = "does not report replicas, as if its agent were of an earlier release";
         let finding = Finding::broken(UNSUPPORTED, ObjectId::of::<Node>(&node), message);
         let fix = Fix::guess("upgrade the node, or read the log of its agent");
-        self.is_unchanged_for(cx, GRACE_SECONDS).then(|| finding.fix(fix))
+        self.is_unchanged_for(cx, GRACE_SECONDS)
+            .then(|| finding.fix(fix))
     }
 
     /// Returns the time from which writes may be missing, if the volume has failed over from a node that has not noticed.
     fn unnoticed_failover(&self, cx: &Context<'_>, lost: &str) -> Option<Timestamp> {
-        let failover = self.record.last_failover.as_ref().filter(|it| it.from == lost)?;
-        let Ok(Some(node)) = cx.get::<Node>("", lost) else { return None };
+        let failover = self
+            .record
+            .last_failover
+            .as_ref()
+            .filter(|it| it.from == lost)?;
+        let Ok(Some(node)) = cx.get::<Node>("", lost) else {
+            return None;
+        };
         let has_volume = Report::of(&node, self.volume.name())?.file == File::Volume;
-        failover.lost_since.filter(|_| has_volume && self.record.source() != lost)
+        failover
+            .lost_since
+            .filter(|_| has_volume && self.record.source() != lost)
     }
 
     /// Returns the node that sends, and then the one that receives.
@@ -340,13 +489,19 @@ impl Replicated {
     }
 
     fn problems(&self, cx: &Context<'_>) -> Vec<(&str, Problem)> {
-        self.nodes().filter_map(|node| Some((node, self.report(cx, node)?.problem?))).collect()
+        self.nodes()
+            .filter_map(|node| Some((node, self.report(cx, node)?.problem?)))
+            .collect()
     }
 
     /// Returns the observations of those [`Self::nodes`] that answer.
     fn progress<'a>(&self, cx: &Context<'a>) -> Vec<&'a ReplicaProgress> {
-        let asked = self.nodes().filter(|name| running(cx, name).is_some_and(|it| files::has_storage(&it)));
-        asked.filter_map(|name| cx.storage(name)?.replicas.get(self.volume.name())).collect()
+        let asked = self
+            .nodes()
+            .filter(|name| running(cx, name).is_some_and(|it| files::has_storage(&it)));
+        asked
+            .filter_map(|name| cx.storage(name)?.replicas.get(self.volume.name()))
+            .collect()
     }
 
     /// Whether the volume was last written at least this long ago. Its record has no time of its own.

@@ -27,22 +27,31 @@ pub fn of_disk(cx: &Context<'_>, node: &str) -> Option<Finding> {
 }
 
 /// Returns the finding that the volume of a claim is about to be full.
-pub fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local: bool) -> Option<Finding> {
+pub fn of_claim(
+    cx: &Context<'_>,
+    claim: &PersistentVolumeClaim,
+    is_local: bool,
+) -> Option<Finding> {
     let pod = writer(cx, claim)?;
     let node = node_name(&pod).filter(|_| !claim.is_terminating())?;
     let shortage = cx.storage(node)?.claims.get(&claim.key().to_string())?;
     let usage = &shortage.usage;
 
     // Such a claim grows long before it is full, unless that fails.
-    let has_room = usage.used_bytes < usage.capacity_bytes / 100 * NEARLY_FULL && !shortage.lacks_inodes;
+    let has_room =
+        usage.used_bytes < usage.capacity_bytes / 100 * NEARLY_FULL && !shortage.lacks_inodes;
     if auto_expand::is_enabled(claim) && has_room {
         return None;
     }
 
-    let finding = Finding::broken("NearlyFull", ObjectId::of(claim), describe(shortage)).field(REQUEST);
+    let finding =
+        Finding::broken("NearlyFull", ObjectId::of(claim), describe(shortage)).field(REQUEST);
     if is_local
         && is_limited_by_disk(usage)
-        && let Some(cause) = cx.node_problems(node, &["DiskPressure"]).pop().or_else(|| of_disk(cx, node))
+        && let Some(cause) = cx
+            .node_problems(node, &["DiskPressure"])
+            .pop()
+            .or_else(|| of_disk(cx, node))
     {
         return Some(finding.because([cause]));
     }
@@ -50,7 +59,11 @@ pub fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local: bool)
 }
 
 fn describe(shortage: &Shortage) -> String {
-    let Shortage { usage, growth_bytes_per_hour, lacks_inodes } = shortage;
+    let Shortage {
+        usage,
+        growth_bytes_per_hour,
+        lacks_inodes,
+    } = shortage;
     if *lacks_inodes {
         return format!(
             "is nearly full: it has inodes for only {} more files",
@@ -58,9 +71,16 @@ fn describe(shortage: &Shortage) -> String {
         );
     }
 
-    let left =
-        format!("{} of {} is left", human_size(usage.available_bytes), human_size(usage.capacity_bytes));
-    match usage.available_bytes.saturating_mul(60).checked_div(*growth_bytes_per_hour) {
+    let left = format!(
+        "{} of {} is left",
+        human_size(usage.available_bytes),
+        human_size(usage.capacity_bytes)
+    );
+    match usage
+        .available_bytes
+        .saturating_mul(60)
+        .checked_div(*growth_bytes_per_hour)
+    {
         Some(minutes) => {
             let time = duration(minutes.max(1).saturating_mul(60));
             format!(

@@ -8,8 +8,8 @@ use api_typed::object::Object as _;
 use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage::{
     Mismatch, capacity_bytes, check_match, claim_access_modes, claim_class, claim_key, claim_ref,
-    default_class, find_class, is_released, is_reserved_for, reclaim_policy, requested_bytes, selected_node,
-    volume_access_modes, volume_class, volume_name, waits_for_first_consumer,
+    default_class, find_class, is_released, is_reserved_for, reclaim_policy, requested_bytes,
+    selected_node, volume_access_modes, volume_class, volume_name, waits_for_first_consumer,
 };
 use explain_types::fix::{Fix, Risk, Write};
 use explain_types::{Finding, ObjectId, Verdict};
@@ -54,25 +54,50 @@ pub(super) fn explain(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Explai
     };
     let mut pods = users(cx, claim)?;
     pods.retain(|pod| !is_terminal(pod));
-    let unbound = Unbound { cx, claim, classes, volumes, pods };
+    let unbound = Unbound {
+        cx,
+        claim,
+        classes,
+        volumes,
+        pods,
+    };
     Ok(unbound.finding().into_iter().collect())
 }
 
 /// Returns the finding that the built-in provisioner refuses a class.
 pub fn class_problem(class: &StorageClass) -> Option<Finding> {
-    let error = local_volume::check_class(class).err().filter(|_| class.provisioner == DRIVER)?;
-    let field =
-        if matches!(error, Unsupported::ImmediateBinding(_)) { "volumeBindingMode" } else { "parameters" };
-    let finding = Finding::broken("UnsupportedClass", ObjectId::of(class), "cannot provision volumes");
+    let error = local_volume::check_class(class)
+        .err()
+        .filter(|_| class.provisioner == DRIVER)?;
+    let field = if matches!(error, Unsupported::ImmediateBinding(_)) {
+        "volumeBindingMode"
+    } else {
+        "parameters"
+    };
+    let finding = Finding::broken(
+        "UnsupportedClass",
+        ObjectId::of(class),
+        "cannot provision volumes",
+    );
     let advice = format!("correct {field}, and create the class again");
-    Some(finding.field(field).evidence(error.to_string()).advice(advice))
+    Some(
+        finding
+            .field(field)
+            .evidence(error.to_string())
+            .advice(advice),
+    )
 }
 
 /// Returns what the controllers have reported, for a caller who may not read classes and volumes.
 fn reported(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<Vec<Finding>> {
     let reasons = ["ProvisioningFailed", "VolumeMismatch", "FailedBinding"];
-    let warning = reasons.into_iter().find_map(|reason| last_warning(cx, claim, reason))?;
-    Some(vec![Finding::broken("NotBound", ObjectId::of(claim), "is not bound to a volume").evidence(warning)])
+    let warning = reasons
+        .into_iter()
+        .find_map(|reason| last_warning(cx, claim, reason))?;
+    Some(vec![
+        Finding::broken("NotBound", ObjectId::of(claim), "is not bound to a volume")
+            .evidence(warning),
+    ])
 }
 
 // === impl Unbound ===
@@ -88,17 +113,27 @@ impl Unbound<'_> {
             Some(name) => find_class(name, self.classes.iter().map(AsRef::as_ref)),
             None => self.default_class(),
         };
-        let is_delayed = class.is_some_and(waits_for_first_consumer) && selected_node(self.claim).is_none();
-        let is_free =
-            |volume: &PersistentVolume| claim_ref(volume).is_none() || is_reserved_for(volume, self.claim);
-        let volume =
-            self.volumes.iter().find(|volume| is_free(volume) && check_match(volume, self.claim).is_ok());
+        let is_delayed =
+            class.is_some_and(waits_for_first_consumer) && selected_node(self.claim).is_none();
+        let is_free = |volume: &PersistentVolume| {
+            claim_ref(volume).is_none() || is_reserved_for(volume, self.claim)
+        };
+        let volume = self
+            .volumes
+            .iter()
+            .find(|volume| is_free(volume) && check_match(volume, self.claim).is_ok());
         let provisions = class.filter(|class| !class.provisioner.starts_with("kubernetes.io/"));
         match (volume, provisions) {
-            (Some(volume), _) if !is_delayed || claim_ref(volume).is_some() => Some(self.binding(volume)),
+            (Some(volume), _) if !is_delayed || claim_ref(volume).is_some() => {
+                Some(self.binding(volume))
+            }
             (Some(_), _) => self.scheduler_bypassed(),
             (None, Some(class)) => self.unsupported(class).or_else(|| {
-                if is_delayed { self.scheduler_bypassed() } else { Some(self.provisioning(class)) }
+                if is_delayed {
+                    self.scheduler_bypassed()
+                } else {
+                    Some(self.provisioning(class))
+                }
             }),
             (None, None) => Some(self.no_volume(class)),
         }
@@ -108,7 +143,9 @@ impl Unbound<'_> {
         let message = format!("cannot be bound to the volume {name}");
         let finding = self.broken("VolumeNotUsable", "spec.volumeName", message);
         let Some(volume) = self.volumes.iter().find(|volume| volume.name() == name) else {
-            return finding.because([self.cx.not_found(&ObjectId::named::<PersistentVolume>("", name))]);
+            return finding.because([self
+                .cx
+                .not_found(&ObjectId::named::<PersistentVolume>("", name))]);
         };
         match (claim_key(volume), check_match(volume, self.claim)) {
             _ if is_reserved_for(volume, self.claim) => self.binding(volume),
@@ -116,7 +153,9 @@ impl Unbound<'_> {
             (Some(_), _) if is_released(volume) => finding.because([self.released(volume)]),
             (Some(owner), _) => finding.evidence(format!("it belongs to the claim {owner}")),
             (None, Err(mismatch)) => {
-                let finding = finding.field(field_of(mismatch)).evidence(self.describe(volume, mismatch));
+                let finding = finding
+                    .field(field_of(mismatch))
+                    .evidence(self.describe(volume, mismatch));
                 finding.optional_fix(self.adapt_to(volume, mismatch))
             }
         }
@@ -126,32 +165,57 @@ impl Unbound<'_> {
     fn no_volume(&self, class: Option<&StorageClass>) -> Finding {
         let name = claim_class(self.claim).unwrap_or_default();
         let of_class = |volume: &&PersistentVolume| volume_class(volume) == name;
-        let mut volumes: Vec<&PersistentVolume> =
-            self.volumes.iter().map(AsRef::as_ref).filter(of_class).collect();
+        let mut volumes: Vec<&PersistentVolume> = self
+            .volumes
+            .iter()
+            .map(AsRef::as_ref)
+            .filter(of_class)
+            .collect();
         // The volume of an earlier claim with this name is the one that is meant.
-        volumes
-            .sort_by_key(|volume| (claim_key(volume) != Some(self.claim.key()), claim_ref(volume).is_some()));
-        if let Some(volume) =
-            volumes.iter().find(|volume| is_released(volume) && check_match(volume, self.claim).is_ok())
+        volumes.sort_by_key(|volume| {
+            (
+                claim_key(volume) != Some(self.claim.key()),
+                claim_ref(volume).is_some(),
+            )
+        });
+        if let Some(volume) = volumes
+            .iter()
+            .find(|volume| is_released(volume) && check_match(volume, self.claim).is_ok())
         {
-            return self.broken("NoVolume", "", "finds no available volume").because([self.released(volume)]);
+            return self
+                .broken("NoVolume", "", "finds no available volume")
+                .because([self.released(volume)]);
         }
-        let Some(first) = volumes.first() else { return self.no_class(name, class) };
+        let Some(first) = volumes.first() else {
+            return self.no_class(name, class);
+        };
         let mismatch = check_match(first, self.claim).err();
-        let message =
-            format!("matches none of the {} volumes of its class, and nothing provisions one", volumes.len());
-        let mut finding = self.broken("NoMatchingVolume", mismatch.map_or(CLASS_FIELD, field_of), message);
+        let message = format!(
+            "matches none of the {} volumes of its class, and nothing provisions one",
+            volumes.len()
+        );
+        let mut finding = self.broken(
+            "NoMatchingVolume",
+            mismatch.map_or(CLASS_FIELD, field_of),
+            message,
+        );
         for volume in volumes.iter().take(MAX_VOLUMES) {
-            finding.evidence.push(match (check_match(volume, self.claim), claim_key(volume)) {
-                (Ok(()), Some(owner)) => format!("volume {} belongs to the claim {owner}", volume.name()),
-                (Ok(()), None) => continue,
-                (Err(mismatch), _) => self.describe(volume, mismatch),
-            });
+            finding
+                .evidence
+                .push(match (check_match(volume, self.claim), claim_key(volume)) {
+                    (Ok(()), Some(owner)) => {
+                        format!("volume {} belongs to the claim {owner}", volume.name())
+                    }
+                    (Ok(()), None) => continue,
+                    (Err(mismatch), _) => self.describe(volume, mismatch),
+                });
         }
         let adapt = mismatch
             .filter(|_| claim_ref(first).is_none())
             .and_then(|mismatch| self.adapt_to(first, mismatch));
-        finding.optional_fix(adapt).advice("create a PersistentVolume that satisfies the claim")
+        finding
+            .optional_fix(adapt)
+            .advice("create a PersistentVolume that satisfies the claim")
     }
 
     /// Explains a claim whose class has neither a provisioner nor volumes.
@@ -164,19 +228,26 @@ impl Unbound<'_> {
                     class.provisioner
                 ),
             ),
-            (None, None) => ("NoDefaultClass", "names no StorageClass, and none is the default".to_owned()),
-            (None, Some("")) => {
-                ("NoVolume", "asks for a volume without a StorageClass, and there is none".to_owned())
-            }
-            (None, Some(_)) => {
-                ("ClassNotFound", format!("asks for the StorageClass {name}, which does not exist"))
-            }
+            (None, None) => (
+                "NoDefaultClass",
+                "names no StorageClass, and none is the default".to_owned(),
+            ),
+            (None, Some("")) => (
+                "NoVolume",
+                "asks for a volume without a StorageClass, and there is none".to_owned(),
+            ),
+            (None, Some(_)) => (
+                "ClassNotFound",
+                format!("asks for the StorageClass {name}, which does not exist"),
+            ),
         };
         let names = || self.classes.iter().map(|class| class.name());
         let mut finding = self.broken(reason, CLASS_FIELD, message);
         if !self.classes.is_empty() {
-            finding =
-                finding.evidence(format!("the cluster has these StorageClasses: {}", enumerate(names())));
+            finding = finding.evidence(format!(
+                "the cluster has these StorageClasses: {}",
+                enumerate(names())
+            ));
         }
         let is_selected = |volume: &&Arc<PersistentVolume>| {
             is_near(volume_class(volume), name) && claim_ref(volume).is_none()
@@ -196,11 +267,24 @@ impl Unbound<'_> {
 
     fn unsupported(&self, class: &StorageClass) -> Option<Finding> {
         if let Some(cause) = class_problem(class) {
-            return Some(self.broken("ClassNotUsable", CLASS_FIELD, "gets no volume").because([cause]));
+            return Some(
+                self.broken("ClassNotUsable", CLASS_FIELD, "gets no volume")
+                    .because([cause]),
+            );
         }
-        let error = local_volume::check_claim(self.claim).err().filter(|_| class.provisioner == DRIVER)?;
-        let field = if error == Unsupported::Selector { "selector" } else { "volumeAttributesClassName" };
-        let finding = self.broken("UnsupportedClaim", &format!("spec.{field}"), "gets no local volume");
+        let error = local_volume::check_claim(self.claim)
+            .err()
+            .filter(|_| class.provisioner == DRIVER)?;
+        let field = if error == Unsupported::Selector {
+            "selector"
+        } else {
+            "volumeAttributesClassName"
+        };
+        let finding = self.broken(
+            "UnsupportedClaim",
+            &format!("spec.{field}"),
+            "gets no local volume",
+        );
         let fix = self.recreate(&format!("without {field}"), field, Value::Null);
         Some(finding.evidence(error.to_string()).fix(fix))
     }
@@ -209,64 +293,95 @@ impl Unbound<'_> {
     fn provisioning(&self, class: &StorageClass) -> Finding {
         let id = ObjectId::of(self.claim);
         let provisioner = &class.provisioner;
-        let node = selected_node(self.claim).map(|node| self.cx.node_causes(node)).unwrap_or_default();
+        let node = selected_node(self.claim)
+            .map(|node| self.cx.node_causes(node))
+            .unwrap_or_default();
         if Verdict::of(&node) == Verdict::Broken {
             return self
-                .broken("NodeCannotProvision", "", "waits for its node to create the volume")
+                .broken(
+                    "NodeCannotProvision",
+                    "",
+                    "waits for its node to create the volume",
+                )
                 .because(node);
         }
         // After a failure on one node, the built-in provisioner tries another.
         let is_retry = Placement::of(self.claim).is_some();
-        if let Some(failure) = last_warning(self.cx, self.claim, "ProvisioningFailed").filter(|_| !is_retry) {
+        if let Some(failure) =
+            last_warning(self.cx, self.claim, "ProvisioningFailed").filter(|_| !is_retry)
+        {
             // The binder writes this one for a claim that was created before its class.
             if !failure.starts_with("storageclass.storage.k8s.io") {
                 return self
-                    .broken("ProvisioningFailed", "", format!("gets no volume from {provisioner}"))
+                    .broken(
+                        "ProvisioningFailed",
+                        "",
+                        format!("gets no volume from {provisioner}"),
+                    )
                     .evidence(failure);
             }
         }
         let pod_times = self.pods.iter().map(|pod| pod.creation_timestamp());
         let first_pod = pod_times.min().filter(|_| waits_for_first_consumer(class));
         let created = self.claim.creation_timestamp();
-        let age = self.cx.age(first_pod.map_or(created, |time| time.max(created)));
+        let age = self
+            .cx
+            .age(first_pod.map_or(created, |time| time.max(created)));
         if age >= FIRST_ATTEMPT && !self.is_installed(provisioner) {
             let message = format!(
                 "has the StorageClass {}, whose provisioner {provisioner} does not seem to be installed",
                 class.name()
             );
-            let default = self.default_class().filter(|default| default.provisioner != *provisioner);
+            let default = self
+                .default_class()
+                .filter(|default| default.provisioner != *provisioner);
             let finding = self.broken("ProvisionerNotInstalled", CLASS_FIELD, message).evidence(
                 "it has no CSIDriver, has not reacted to the claim, and has created no other volume",
             );
             let fix = default.map(|default| self.use_class(default.name()));
-            return finding.optional_fix(fix).advice(format!("install {provisioner}"));
+            return finding
+                .optional_fix(fix)
+                .advice(format!("install {provisioner}"));
         }
         if age < PROVISIONING {
             let message = format!("waits for {provisioner} to create its volume");
             return Finding::starting("Provisioning", id, message);
         }
         let message = format!("has no volume yet, and {provisioner} has reported no error");
-        Finding::unknown("NotProvisioned", id, message)
-            .fix(Fix::guess(format!("check that {provisioner} runs, and read its log")))
+        Finding::unknown("NotProvisioned", id, message).fix(Fix::guess(format!(
+            "check that {provisioner} runs, and read its log"
+        )))
     }
 
     /// Whether there is a sign of a provisioner. If that cannot be checked, it counts as installed.
     fn is_installed(&self, provisioner: &str) -> bool {
         provisioner == DRIVER
             || !matches!(self.cx.get::<CSIDriver>("", provisioner), Ok(None))
-            || self.volumes.iter().any(|volume| volume.annotation(PROVISIONED_BY) == Some(provisioner))
+            || self
+                .volumes
+                .iter()
+                .any(|volume| volume.annotation(PROVISIONED_BY) == Some(provisioner))
             || self.cx.events(self.claim).ok().is_none_or(|events| {
-                events.iter().any(|event| event.reason.as_deref() == Some("Provisioning"))
+                events
+                    .iter()
+                    .any(|event| event.reason.as_deref() == Some("Provisioning"))
             })
     }
 
     /// Returns the finding that no scheduler will select a node, because all pods of the claim name their own.
     fn scheduler_bypassed(&self) -> Option<Finding> {
-        let pod = self.pods.first().filter(|_| self.pods.iter().all(|pod| node_name(pod).is_some()))?;
+        let pod = self
+            .pods
+            .first()
+            .filter(|_| self.pods.iter().all(|pod| node_name(pod).is_some()))?;
         let node = node_name(pod)?;
         let template = self.cx.pod_template(pod);
-        let mut fix =
-            change(&template, &format!("select {node} with a nodeSelector instead"), "spec.nodeName", None);
+        let mut fix = change(
+            &template,
+            &format!("select {node} with a nodeSelector instead"),
+            "spec.nodeName",
+            None,
+        );
         if !fix.writes.is_empty() {
             let field = template.field("spec.nodeSelector[kubernetes.io/hostname]");
             fix = fix.write(Write::set(template.object.clone(), field, node));
@@ -281,32 +396,52 @@ impl Unbound<'_> {
 
     fn released(&self, volume: &PersistentVolume) -> Finding {
         let previous = claim_key(volume);
-        let name = previous.as_ref().map(ToString::to_string).unwrap_or_default();
-        let message = format!("is Released: it still refers to the deleted claim {name}, and keeps its data");
-        let finding = Finding::broken("Released", ObjectId::of(volume), message).field("spec.claimRef");
+        let name = previous
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        let message =
+            format!("is Released: it still refers to the deleted claim {name}, and keeps its data");
+        let finding =
+            Finding::broken("Released", ObjectId::of(volume), message).field("spec.claimRef");
         if reclaim_policy(volume) == "Delete" {
             return finding.evidence("its reclaim policy is Delete, so it is about to be deleted");
         }
         // Without a `claimRef`, any other claim could get the data.
         let reference = json!({"namespace": self.claim.namespace(), "name": self.claim.name()});
         let fix = Fix::simulated("reserve the volume with its data for the claim");
-        let is_own = previous.is_some_and(|previous| &*previous.namespace == self.claim.namespace());
-        finding.fix_field(if is_own { fix } else { fix.risk(Risk::WeakensSecurity) }, reference)
+        let is_own =
+            previous.is_some_and(|previous| &*previous.namespace == self.claim.namespace());
+        finding.fix_field(
+            if is_own {
+                fix
+            } else {
+                fix.risk(Risk::WeakensSecurity)
+            },
+            reference,
+        )
     }
 
     fn describe(&self, volume: &PersistentVolume, mismatch: Mismatch) -> String {
         let (offered, wanted) = match mismatch {
-            Mismatch::TooSmall => (size(capacity_bytes(volume)), size(requested_bytes(self.claim))),
-            Mismatch::AccessMode => {
-                (volume_access_modes(volume).join(", "), claim_access_modes(self.claim).join(", "))
-            }
+            Mismatch::TooSmall => (
+                size(capacity_bytes(volume)),
+                size(requested_bytes(self.claim)),
+            ),
+            Mismatch::AccessMode => (
+                volume_access_modes(volume).join(", "),
+                claim_access_modes(self.claim).join(", "),
+            ),
             Mismatch::StorageClass => (
                 format!("the class {:?}", volume_class(volume)),
                 format!("{:?}", claim_class(self.claim).unwrap_or_default()),
             ),
             _ => return format!("volume {}: {mismatch}", volume.name()),
         };
-        format!("volume {} has {offered}, but the claim asks for {wanted}", volume.name())
+        format!(
+            "volume {} has {offered}, but the claim asks for {wanted}",
+            volume.name()
+        )
     }
 
     /// Returns the fix that makes the claim ask for what a volume has.
@@ -318,7 +453,11 @@ impl Unbound<'_> {
             Mismatch::StorageClass => ("storageClassName", json!(volume_class(volume))),
             _ => return None,
         };
-        Some(self.recreate(&format!("with the {field} of the volume {}", volume.name()), field, value))
+        Some(self.recreate(
+            &format!("with the {field} of the volume {}", volume.name()),
+            field,
+            value,
+        ))
     }
 
     fn use_class(&self, class: &str) -> Fix {
@@ -326,13 +465,18 @@ impl Unbound<'_> {
             let write = Write::set(ObjectId::of(self.claim), CLASS_FIELD, class);
             return Fix::simulated(format!("use the StorageClass {class}")).write(write);
         }
-        self.recreate(&format!("with the StorageClass {class}"), "storageClassName", class.into())
+        self.recreate(
+            &format!("with the StorageClass {class}"),
+            "storageClassName",
+            class.into(),
+        )
     }
 
     /// Returns the fix that replaces the claim by one with another field of its spec, which is immutable.
     fn recreate(&self, how: &str, field: &str, value: Value) -> Fix {
         let is_generated = |pod: &Arc<Pod>| {
-            pod.controller().is_some_and(|owner| owner.kind == "StatefulSet")
+            pod.controller()
+                .is_some_and(|owner| owner.kind == "StatefulSet")
                 && self.claim.name().ends_with(pod.name())
         };
         if self.claim.controller().is_some() || self.pods.iter().any(is_generated) {
@@ -352,7 +496,10 @@ impl Unbound<'_> {
         let id = ObjectId::of(self.claim);
         Fix::simulated(format!("create the claim again {how}; it has no data yet"))
             .write(Write::delete(id.clone()))
-            .write(Write::create(id, json!({"metadata": metadata, "spec": spec})))
+            .write(Write::create(
+                id,
+                json!({"metadata": metadata, "spec": spec}),
+            ))
     }
 
     fn binding(&self, volume: &PersistentVolume) -> Finding {

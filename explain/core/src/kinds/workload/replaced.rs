@@ -21,7 +21,11 @@ struct Failures(BTreeMap<String, Vec<Arc<Event>>>);
 /// Returns the finding that the newest pod is the replacement of a failed one.
 pub fn explain(cx: &Context<'_>, replicas: &Replicas<'_>) -> Option<Finding> {
     let id = &replicas.id;
-    let newest = replicas.pods.iter().map(|pod| pod.creation_timestamp()).max()?;
+    let newest = replicas
+        .pods
+        .iter()
+        .map(|pod| pod.creation_timestamp())
+        .max()?;
     if !matches!(id.kind.as_str(), "StatefulSet" | "DaemonSet")
         || cx.age(newest) > RECENT_FAILURE
         || !cx.may_list("", "events", &id.namespace)
@@ -35,14 +39,21 @@ pub fn explain(cx: &Context<'_>, replicas: &Replicas<'_>) -> Option<Finding> {
         return None;
     }
     // One failure has several events, and one shortage of a node can evict several pods.
-    let first = events.iter().map(|event| event.creation_timestamp()).min()?;
+    let first = events
+        .iter()
+        .map(|event| event.creation_timestamp())
+        .min()?;
     let (verdict, message) = if last.duration_since(first) > REPLACEMENT {
         (Verdict::Broken, "keeps replacing pods that have failed")
     } else {
         (Verdict::Notice, "has replaced a pod that had failed")
     };
-    let evictions = events.iter().filter(|event| event.reason.as_deref() == Some("Evicted"));
-    let why = evictions.max_by_key(|event| last_seen(event)).and_then(|event| event.message.as_deref());
+    let evictions = events
+        .iter()
+        .filter(|event| event.reason.as_deref() == Some("Evicted"));
+    let why = evictions
+        .max_by_key(|event| last_seen(event))
+        .and_then(|event| event.message.as_deref());
     let evidence = why.map(|why| format!("the last eviction: {why}"));
     Some(Finding::new(verdict, "PodsFailed", id.clone(), message).with_evidence(evidence))
 }
@@ -57,7 +68,10 @@ fn failures(cx: &Context<'_>, namespace: &str) -> Failures {
             _ => None,
         };
         if let Some(workload) = workload.filter(|_| cx.age(last_seen(&event)) < RECENT_FAILURE) {
-            index.entry(workload.to_owned()).or_default().push(Arc::clone(&event));
+            index
+                .entry(workload.to_owned())
+                .or_default()
+                .push(Arc::clone(&event));
         }
     }
     Failures(index)

@@ -30,18 +30,36 @@ pub struct Revision {
 }
 
 /// Adds the differences from an earlier revision to a broken finding, and the rollback as a fix.
-pub fn compare(finding: &mut Finding, workload: &dyn Object, template: &PodTemplateSpec, earlier: Revision) {
-    let Revision { number, template: before, works } = earlier;
+pub fn compare(
+    finding: &mut Finding,
+    workload: &dyn Object,
+    template: &PodTemplateSpec,
+    earlier: Revision,
+) {
+    let Revision {
+        number,
+        template: before,
+        works,
+    } = earlier;
     let before = normalized(before);
     let lines = differences(&before, &normalized(json!(template)));
     if finding.verdict != Verdict::Broken || lines.is_empty() {
         return;
     }
-    let which = if works { "which works" } else { "the previous one" };
+    let which = if works {
+        "which works"
+    } else {
+        "the previous one"
+    };
     let shown = lines.iter().take(MAX_DIFFERENCES);
-    finding.evidence.extend(shown.map(|line| format!("changed since revision {number}, {which}: {line}")));
+    finding
+        .evidence
+        .extend(shown.map(|line| format!("changed since revision {number}, {which}: {line}")));
     if lines.len() > MAX_DIFFERENCES {
-        finding.evidence.push(format!("and {} more changes", lines.len() - MAX_DIFFERENCES));
+        finding.evidence.push(format!(
+            "and {} more changes",
+            lines.len() - MAX_DIFFERENCES
+        ));
     }
 
     // An App applies its own template again after a rollback of one of its workloads.
@@ -50,7 +68,11 @@ pub fn compare(finding: &mut Finding, workload: &dyn Object, template: &PodTempl
         && !owners::is_changed_by_hand(&metadata, "spec.template.spec")
     {
         let command = format!("orlop rollout undo {}", app.arguments());
-        finding.fixes.push(Fix::guess(format!("roll back {app}")).command(command).risk(Risk::RestartsPods));
+        finding.fixes.push(
+            Fix::guess(format!("roll back {app}"))
+                .command(command)
+                .risk(Risk::RestartsPods),
+        );
         return;
     }
 
@@ -65,14 +87,23 @@ pub fn compare(finding: &mut Finding, workload: &dyn Object, template: &PodTempl
     let protects = |line: &String| {
         line.contains("securityContext") || SECURITY_FIELDS.iter().any(|part| line.contains(part))
     };
-    let fix = if lines.iter().any(protects) { fix.risk(Risk::WeakensSecurity) } else { fix };
-    let command = format!("orlop rollout undo {} --to-revision {number}", finding.object.arguments());
+    let fix = if lines.iter().any(protects) {
+        fix.risk(Risk::WeakensSecurity)
+    } else {
+        fix
+    };
+    let command = format!(
+        "orlop rollout undo {} --to-revision {number}",
+        finding.object.arguments()
+    );
     finding.fixes.push(fix.command(command));
 }
 
 /// Returns the ControllerRevisions of a workload, newest first. They are only evidence, so they may be unreadable.
 pub fn history(cx: &Context<'_>, workload: &dyn Object) -> Vec<Arc<ControllerRevision>> {
-    let mut revisions = cx.controlled_by::<ControllerRevision>(workload).unwrap_or_default();
+    let mut revisions = cx
+        .controlled_by::<ControllerRevision>(workload)
+        .unwrap_or_default();
     revisions.sort_by_key(|revision| std::cmp::Reverse(revision.revision));
     revisions
 }
@@ -92,10 +123,15 @@ pub fn last_working(history: &[Arc<ControllerRevision>], pods: &[Arc<Pod>]) -> O
     if updated().next().is_some() && updated().all(|pod| is_ready(pod)) {
         return None;
     }
-    let revision =
-        earlier.iter().find(|revision| active().any(|pod| is_ready(pod) && is_from(pod, revision)))?;
+    let revision = earlier
+        .iter()
+        .find(|revision| active().any(|pod| is_ready(pod) && is_from(pod, revision)))?;
     let template = revision.data.0["spec"]["template"].clone();
-    Some(Revision { number: revision.revision?, template, works: true })
+    Some(Revision {
+        number: revision.revision?,
+        template,
+        works: true,
+    })
 }
 
 /// Returns a template without what controllers add to it.
@@ -103,7 +139,10 @@ pub fn normalized(mut template: Value) -> Value {
     if let Some(fields) = template.as_object_mut() {
         fields.remove("$patch");
     }
-    if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
+    if let Some(labels) = template
+        .pointer_mut("/metadata/labels")
+        .and_then(Value::as_object_mut)
+    {
         labels.remove(POD_TEMPLATE_HASH);
     }
     api::defaults::comparable_template(template)
@@ -115,12 +154,20 @@ fn differences(before: &Value, after: &Value) -> Vec<String> {
     flatten(String::new(), before, &mut old);
     flatten(String::new(), after, &mut new);
     let show = |value: Option<&&Value>| match value {
-        Some(value) => value.to_string().chars().take(MAX_VALUE_CHARS).collect::<String>(),
+        Some(value) => value
+            .to_string()
+            .chars()
+            .take(MAX_VALUE_CHARS)
+            .collect::<String>(),
         None => "(none)".to_owned(),
     };
     let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-    let changed = paths.into_iter().filter(|path| old.get(*path) != new.get(*path));
-    changed.map(|path| format!("{path}: {} -> {}", show(old.get(path)), show(new.get(path)))).collect()
+    let changed = paths
+        .into_iter()
+        .filter(|path| old.get(*path) != new.get(*path));
+    changed
+        .map(|path| format!("{path}: {} -> {}", show(old.get(path)), show(new.get(path))))
+        .collect()
 }
 
 /// Collects the values by path. Items of lists are identified by their name, so that an insertion is one change.
@@ -129,13 +176,26 @@ pub fn flatten<'a>(path: String, value: &'a Value, leaves: &mut BTreeMap<String,
         Value::Null => {}
         Value::Object(fields) => {
             let is_named_item = path.ends_with(']') && fields.len() > 1;
-            for (key, field) in fields.iter().filter(|(key, _)| !is_named_item || key.as_str() != "name") {
-                flatten(if path.is_empty() { key.clone() } else { format!("{path}.{key}") }, field, leaves);
+            for (key, field) in fields
+                .iter()
+                .filter(|(key, _)| !is_named_item || key.as_str() != "name")
+            {
+                flatten(
+                    if path.is_empty() {
+                        key.clone()
+                    } else {
+                        format!("{path}.{key}")
+                    },
+                    field,
+                    leaves,
+                );
             }
         }
         Value::Array(items) if items.iter().all(Value::is_object) => {
             for (index, item) in items.iter().enumerate() {
-                let key = item["name"].as_str().map_or_else(|| index.to_string(), str::to_owned);
+                let key = item["name"]
+                    .as_str()
+                    .map_or_else(|| index.to_string(), str::to_owned);
                 flatten(format!("{path}[{key}]"), item, leaves);
             }
         }
@@ -153,7 +213,11 @@ fn a_rollback_of_a_security_setting_says_so() {
         &mut finding,
         &Pod::default(),
         &PodTemplateSpec::default(),
-        Revision { number: 1, template, works: true },
+        Revision {
+            number: 1,
+            template,
+            works: true,
+        },
     );
     assert_eq!(finding.fixes[0].risks, [Risk::WeakensSecurity]);
 }

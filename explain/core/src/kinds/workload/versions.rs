@@ -19,10 +19,15 @@ pub fn explain(id: &ObjectId, pods: &[Arc<Pod>]) -> Option<Finding> {
     for pod in pods.iter().filter(|pod| is_active(pod)) {
         for container in pod.spec.iter().flat_map(|spec| &spec.containers) {
             let status = container_statuses(pod).find(|status| status.name == container.name);
-            if let Some(image) = container.image.as_deref().filter(|image| !image.contains('@'))
+            if let Some(image) = container
+                .image
+                .as_deref()
+                .filter(|image| !image.contains('@'))
                 && let Some((_, digest)) = status.and_then(|status| status.image_id.split_once('@'))
             {
-                let digests = images.entry((image, container.image_pull_policy.as_deref())).or_default();
+                let digests = images
+                    .entry((image, container.image_pull_policy.as_deref()))
+                    .or_default();
                 digests.entry(digest).or_default().push(pod.name());
             }
         }
@@ -34,11 +39,18 @@ pub fn explain(id: &ObjectId, pods: &[Arc<Pod>]) -> Option<Finding> {
         Fix::guess("replace the pods, so that all run the current image of the tag")
             .command(format!("orlop rollout restart {}", id.arguments()))
     } else {
-        Fix::guess("give each release its own tag, or set imagePullPolicy: Always, and replace the pods")
+        Fix::guess(
+            "give each release its own tag, or set imagePullPolicy: Always, and replace the pods",
+        )
     };
-    let message = format!("runs {} different images with the name {image}: the tag has moved", digests.len());
+    let message = format!(
+        "runs {} different images with the name {image}: the tag has moved",
+        digests.len()
+    );
     let finding = Finding::notice("SeveralDigests", id.clone(), message).fix(fix);
-    let lines =
-        digests.into_iter().take(4).map(|(digest, pods)| format!("{digest:.19} runs in {}", enumerate(pods)));
+    let lines = digests
+        .into_iter()
+        .take(4)
+        .map(|(digest, pods)| format!("{digest:.19} runs in {}", enumerate(pods)));
     Some(finding.with_evidence(lines))
 }

@@ -30,7 +30,11 @@ fn a_failed_node_with_fifty_pods_is_one_alert_whenever_the_leader_changes() {
     fixture.apply(vec![node("b", "2"), node("c", "2")]);
     let mut rounds = Vec::new();
     run(&fixture, |cluster| {
-        let running = cluster.nodes.pods.values().filter(|pod| node_name(pod) == Some("a") && is_ready(pod));
+        let running = cluster
+            .nodes
+            .pods
+            .values()
+            .filter(|pod| node_name(pod) == Some("a") && is_ready(pod));
         assert_eq!(running.count(), 50);
         cluster.lose_node("a");
         // This outlasts the toleration of the pods, and then the delay of an alert.
@@ -41,7 +45,10 @@ fn a_failed_node_with_fifty_pods_is_one_alert_whenever_the_leader_changes() {
     });
     // The evicted pods of the StatefulSet keep their successors from being created.
     let affected = &rounds[rounds.len() - 1].1.problems[0].affected;
-    assert!(affected.iter().any(|id| id.kind == "StatefulSet"), "{affected:?}");
+    assert!(
+        affected.iter().any(|id| id.kind == "StatefulSet"),
+        "{affected:?}"
+    );
     for change in 0..rounds.len() {
         let sent = messages(&rounds, "120", change);
         let texts: Vec<&Value> = sent.iter().map(|message| &message["text"]).collect();
@@ -60,13 +67,23 @@ fn a_hundred_good_rollouts_are_no_alert() {
     ];
     let mut workloads = vec![stateful_set("db", 1)];
     for (number, strategy) in strategies.into_iter().enumerate() {
-        let mut objects = app(&format!("app-{number}"), if number == 0 { 2 } else { 1 }, "100m");
+        let mut objects = app(
+            &format!("app-{number}"),
+            if number == 0 { 2 } else { 1 },
+            "100m",
+        );
         objects[0]["spec"]["strategy"] = strategy;
         objects[0]["spec"]["revisionHistoryLimit"] = 1.into();
         workloads.push(objects);
     }
     let mut fixture = empty_cluster();
-    fixture.apply([vec![node("a", "4"), node("b", "4"), budget("app-0")], workloads.concat()].concat());
+    fixture.apply(
+        [
+            vec![node("a", "4"), node("b", "4"), budget("app-0")],
+            workloads.concat(),
+        ]
+        .concat(),
+    );
     let mut rounds = Vec::new();
     run(&fixture, |cluster| {
         for version in 0..100 / workloads.len() {
@@ -92,7 +109,11 @@ fn a_hundred_good_rollouts_are_no_alert() {
             );
         }
     });
-    assert!(rounds.iter().any(|(_, answer)| answer.verdict != Verdict::Healthy));
+    assert!(
+        rounds
+            .iter()
+            .any(|(_, answer)| answer.verdict != Verdict::Healthy)
+    );
     // Without a delay, it does not matter how long a step takes.
     assert_eq!(messages(&rounds, "0", 0).first(), None);
 }
@@ -106,7 +127,10 @@ fn an_alert_has_a_fix_that_its_sender_may_not_apply() {
     run(&fixture, |cluster| {
         cluster.run_for(INTERVAL * 4).unwrap();
         let text = messages(&[round(cluster)], "0", 0)[0]["text"].to_string();
-        assert!(text.contains("shpo -> shop") && text.contains(" --fix"), "{text}");
+        assert!(
+            text.contains("shpo -> shop") && text.contains(" --fix"),
+            "{text}"
+        );
         assert!(!text.contains("may not"), "{text}");
     });
 }
@@ -123,17 +147,29 @@ fn empty_cluster() -> Fixture {
 
 /// Returns workloads whose pods move to other nodes, wait for their own node, or find no room elsewhere.
 fn fifty_pods() -> Vec<Value> {
-    let mut objects: Vec<Value> =
-        (0..4).flat_map(|number| app(&format!("app-{number}"), 10, "10m")).collect();
+    let mut objects: Vec<Value> = (0..4)
+        .flat_map(|number| app(&format!("app-{number}"), 10, "10m"))
+        .collect();
     let mut pinned = app("pinned", 2, "10m");
     pinned[0]["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "a"});
     let [mut daemon_set, _] = app("daemon", 1, "10m");
     daemon_set["kind"] = "DaemonSet".into();
-    daemon_set["spec"].as_object_mut().unwrap().remove("replicas");
+    daemon_set["spec"]
+        .as_object_mut()
+        .unwrap()
+        .remove("replicas");
     let pod = yaml(
         "{apiVersion: v1, kind: Pod, metadata: {name: bare}, spec: {containers: [{name: a, image: a}]}}",
     );
-    objects.extend([pinned, app("large", 3, "1500m"), stateful_set("db", 3), [daemon_set, pod]].concat());
+    objects.extend(
+        [
+            pinned,
+            app("large", 3, "1500m"),
+            stateful_set("db", 3),
+            [daemon_set, pod],
+        ]
+        .concat(),
+    );
     objects.extend([budget("app-0"), budget("db")]);
     objects
 }
@@ -154,7 +190,11 @@ fn budget(name: &str) -> Value {
 fn run(fixture: &Fixture, scenario: impl FnOnce(&mut Cluster<'_>)) {
     let derived = StateIndexes::build(&fixture.snapshot);
     let user = admin();
-    let state = ClusterState { snapshot: &fixture.snapshot, derived: &derived, config: &fixture.config };
+    let state = ClusterState {
+        snapshot: &fixture.snapshot,
+        derived: &derived,
+        config: &fixture.config,
+    };
     let view = View::new(state, &user);
     let mut cluster = Cluster::start(&view, &[], fixture.now).unwrap();
     // New objects are never broken.
@@ -174,23 +214,45 @@ fn round(cluster: &Cluster<'_>) -> Round {
         can_observe: false,
         cache: &Default::default(),
     };
-    let Ok(Step::Done(answer)) = answer::answer(input, &Question::default()) else { panic!("no answer") };
+    let Ok(Step::Done(answer)) = answer::answer(input, &Question::default()) else {
+        panic!("no answer")
+    };
     assert_eq!(answer.missing_permissions, []);
     (now, *answer)
 }
 
 /// Returns what a webhook gets if a new leader begins with the round `change`.
 fn messages(rounds: &[Round], delay_seconds: &str, change: usize) -> Vec<Value> {
-    let keys = [("webhook", "https://example.com"), ("delay-seconds", delay_seconds)];
-    let data = Some(keys.map(|(key, value)| (key.to_owned(), ByteString(value.into()))).into());
-    let config = Config::of(&Secret { data, ..Secret::default() });
+    let keys = [
+        ("webhook", "https://example.com"),
+        ("delay-seconds", delay_seconds),
+    ];
+    let data = Some(
+        keys.map(|(key, value)| (key.to_owned(), ByteString(value.into())))
+            .into(),
+    );
+    let config = Config::of(&Secret {
+        data,
+        ..Secret::default()
+    });
     let mut alerter = Alerter::new(config.clone(), State::default());
     let mut sent = Vec::new();
     for (index, (now, answer)) in rounds.iter().enumerate() {
         if index == change {
-            alerter = Alerter::new(config.clone(), serde_json::from_value(json!(alerter.state())).unwrap());
+            alerter = Alerter::new(
+                config.clone(),
+                serde_json::from_value(json!(alerter.state())).unwrap(),
+            );
         }
-        alerter.observe(Ok(answer), if index == change { Duration::ZERO } else { INTERVAL }, *now);
+        alerter.observe(
+            Ok(answer),
+            if index == change {
+                Duration::ZERO
+            } else {
+                INTERVAL
+            },
+            *now,
+        );
         for delivery in alerter.deliveries(*now).concat() {
             alerter.handle_result(&delivery, None);
             sent.push(serde_json::from_str(&delivery.request.body.unwrap().1).unwrap());

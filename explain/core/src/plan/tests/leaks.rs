@@ -39,10 +39,16 @@ fn hidden_objects_change_no_plan() {
     let mut plain = cluster();
     let required = required_permissions(&plain);
     allow(&mut plain, &required);
-    let owner =
-        read(&plain, |view| view.get_json(&apply(app("web", 1, "1")[0].clone()).object).unwrap().unwrap());
-    let is_hidden =
-        |object: &Value| !required.iter().any(|it| apply(object.clone()).path.ends_with(&it.resource));
+    let owner = read(&plain, |view| {
+        view.get_json(&apply(app("web", 1, "1")[0].clone()).object)
+            .unwrap()
+            .unwrap()
+    });
+    let is_hidden = |object: &Value| {
+        !required
+            .iter()
+            .any(|it| apply(object.clone()).path.ends_with(&it.resource))
+    };
     let hidden = HIDDEN.lines().map(yaml).filter(is_hidden).map(|mut object| {
         let uid = &owner["metadata"]["uid"];
         object["metadata"]["finalizers"] = json!(["example.com/hold"]);
@@ -79,7 +85,12 @@ fn plan_without_a_required_permission_depends_on_no_object() {
         permissions.retain(|permission| permission.resource != missing);
         let [expected, found] = [empty.clone(), full.clone()].map(|mut fixture| {
             allow(&mut fixture, &permissions);
-            [("plan", PLANS.lines().next().unwrap()), ("drain", "a"), ("lose", "a")].map(|(verb, rest)| {
+            [
+                ("plan", PLANS.lines().next().unwrap()),
+                ("drain", "a"),
+                ("lose", "a"),
+            ]
+            .map(|(verb, rest)| {
                 fixture.step(verb, rest);
                 fixture.report.clone()
             })
@@ -92,8 +103,15 @@ fn cluster() -> Fixture {
     let mut fixture = Fixture::new();
     let [mut paused, _] = app("paused", 1, "10m");
     paused["spec"]["paused"] = true.into();
-    paused["spec"]["template"]["spec"]["volumes"] = json!([{"name": "a", "secret": {"secretName": "key"}}]);
-    fixture.apply([vec![node("a", "2"), node("b", "2"), paused], app("web", 2, "1").into()].concat());
+    paused["spec"]["template"]["spec"]["volumes"] =
+        json!([{"name": "a", "secret": {"secretName": "key"}}]);
+    fixture.apply(
+        [
+            vec![node("a", "2"), node("b", "2"), paused],
+            app("web", 2, "1").into(),
+        ]
+        .concat(),
+    );
     fixture.user = User::authenticated("ann", &[]);
     fixture
 }
@@ -101,7 +119,11 @@ fn cluster() -> Fixture {
 fn read<T>(fixture: &Fixture, read: impl FnOnce(&View<'_>) -> T) -> T {
     let derived = &StateIndexes::build(&fixture.snapshot);
     read(&View::new(
-        ClusterState { snapshot: &fixture.snapshot, derived, config: &fixture.config },
+        ClusterState {
+            snapshot: &fixture.snapshot,
+            derived,
+            config: &fixture.config,
+        },
         &fixture.user,
     ))
 }
@@ -113,10 +135,10 @@ fn required_permissions(fixture: &Fixture) -> Vec<Permission> {
 /// Makes the caller a user who may read and write these resources, and evict pods and create ConfigMaps.
 fn allow(fixture: &mut Fixture, permissions: &[Permission]) {
     let rule = |it: &Permission| json!({"apiGroups": [it.group], "resources": [it.resource], "verbs": ["*"]});
-    let creates =
-        json!({"apiGroups": [""], "resources": ["configmaps", "pods/eviction"], "verbs": ["create"]});
-    let mut role =
-        yaml("{apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: ann}}");
+    let creates = json!({"apiGroups": [""], "resources": ["configmaps", "pods/eviction"], "verbs": ["create"]});
+    let mut role = yaml(
+        "{apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: ann}}",
+    );
     role["rules"] = permissions.iter().map(rule).chain([creates]).collect();
     let binding = "{apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRoleBinding, metadata: {name: ann}, \
         roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: ann}, subjects: [{kind: User, name: ann}]}";
@@ -126,20 +148,35 @@ fn allow(fixture: &mut Fixture, permissions: &[Permission]) {
 
 /// Creates objects to which no controller reacts, so that all statuses stay as they are.
 fn store(fixture: &Fixture, objects: Vec<Value>) -> Fixture {
-    let snapshot = read(&Fixture { user: admin(), ..fixture.clone() }, |view| {
-        let mut cluster = Cluster::start(view, &[], fixture.now).unwrap();
-        for write in objects.into_iter().map(apply) {
-            cluster.send(Request::post(write.path, &write.body)).unwrap();
-        }
-        cluster.api.state().snapshot.clone()
-    });
-    Fixture { snapshot, ..fixture.clone() }
+    let snapshot = read(
+        &Fixture {
+            user: admin(),
+            ..fixture.clone()
+        },
+        |view| {
+            let mut cluster = Cluster::start(view, &[], fixture.now).unwrap();
+            for write in objects.into_iter().map(apply) {
+                cluster
+                    .send(Request::post(write.path, &write.body))
+                    .unwrap();
+            }
+            cluster.api.state().snapshot.clone()
+        },
+    );
+    Fixture {
+        snapshot,
+        ..fixture.clone()
+    }
 }
 
 /// Returns the reports of all scenarios as JSON.
 fn plans(fixture: &mut Fixture) -> Vec<String> {
     let mut reports = Vec::new();
-    for (verb, rest) in PLANS.lines().map(|line| ("plan", line)).chain([("drain", "a"), ("lose", "a")]) {
+    for (verb, rest) in PLANS
+        .lines()
+        .map(|line| ("plan", line))
+        .chain([("drain", "a"), ("lose", "a")])
+    {
         fixture.step(verb, rest);
         reports.push(json!(fixture.report).to_string());
     }
@@ -147,8 +184,16 @@ fn plans(fixture: &mut Fixture) -> Vec<String> {
     let create = apply(app("web", 1, "1")[0].clone());
     let path = format!("{}/web", create.path);
     let body = json!({"propagationPolicy": "Foreground"});
-    let delete = WriteRequest { method: "DELETE".into(), path, body, ..create.clone() };
-    fixture.plan(&PlanSpec { writes: vec![delete, create], ..PlanSpec::default() });
+    let delete = WriteRequest {
+        method: "DELETE".into(),
+        path,
+        body,
+        ..create.clone()
+    };
+    fixture.plan(&PlanSpec {
+        writes: vec![delete, create],
+        ..PlanSpec::default()
+    });
     reports.push(json!(fixture.report).to_string());
     reports
 }
@@ -159,7 +204,12 @@ fn answers(fixture: &mut Fixture) -> Vec<String> {
     let resource = "deployment".into();
     let namespace = "default".into();
     let name = "paused".into();
-    let question = Question { resource, namespace, name, ..Question::default() };
+    let question = Question {
+        resource,
+        namespace,
+        name,
+        ..Question::default()
+    };
     answers.push(read(fixture, |view| {
         let state = view.unrestricted(&[]).unwrap();
         let observations = &Observations::new();
@@ -171,7 +221,9 @@ fn answers(fixture: &mut Fixture) -> Vec<String> {
             can_observe: false,
             cache: &Default::default(),
         };
-        let Ok(Step::Done(answer)) = answer::answer(input, &question) else { panic!("no answer") };
+        let Ok(Step::Done(answer)) = answer::answer(input, &question) else {
+            panic!("no answer")
+        };
         json!(answer).to_string()
     }));
     answers

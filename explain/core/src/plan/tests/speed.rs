@@ -34,38 +34,86 @@ fn large_cluster() {
     let before = cluster();
     let mut after = before.clone();
     after.apply(vec![rollout("app-1-1")]);
-    let states = [before, after].map(|fixture| (fixture.clone(), StateIndexes::build(&fixture.snapshot)));
-    let mut measurements = Measurements { states, missed: Vec::new() };
+    let states =
+        [before, after].map(|fixture| (fixture.clone(), StateIndexes::build(&fixture.snapshot)));
+    let mut measurements = Measurements {
+        states,
+        missed: Vec::new(),
+    };
 
     let writes = vec![apply(rollout("app-0-0"))];
-    measurements.plan("rollout", &PlanSpec { writes, ..PlanSpec::default() });
-    measurements.plan("drain", &PlanSpec { drain: "node-7".into(), ..PlanSpec::default() });
-    measurements.plan("loss", &PlanSpec { lose: "node-7".into(), ..PlanSpec::default() });
+    measurements.plan(
+        "rollout",
+        &PlanSpec {
+            writes,
+            ..PlanSpec::default()
+        },
+    );
+    measurements.plan(
+        "drain",
+        &PlanSpec {
+            drain: "node-7".into(),
+            ..PlanSpec::default()
+        },
+    );
+    measurements.plan(
+        "loss",
+        &PlanSpec {
+            lose: "node-7".into(),
+            ..PlanSpec::default()
+        },
+    );
     measurements.why("apps", "Deployment", "broken");
     measurements.why("", "Service", "broken");
     measurements.why("", "Pod", "large");
     let answer = measurements.why("apps", "Deployment", "misplaced");
-    assert_eq!(answer.recommended_fixes()[0].confidence, Confidence::Simulated);
-    let problems = measurements.answer("all problems", &Question::default()).problems;
+    assert_eq!(
+        answer.recommended_fixes()[0].confidence,
+        Confidence::Simulated
+    );
+    let problems = measurements
+        .answer("all problems", &Question::default())
+        .problems;
     for name in ["broken", "large", "misplaced"] {
-        assert!(problems.iter().flat_map(|problem| &problem.affected).any(|id| id.name == name), "{name}");
+        assert!(
+            problems
+                .iter()
+                .flat_map(|problem| &problem.affected)
+                .any(|id| id.name == name),
+            "{name}"
+        );
     }
 
     let fixture = &mut measurements.states[0].0;
     let start = Instant::now();
-    fixture.plan(&PlanSpec { writes: eviction_cycle().map(apply).into(), ..PlanSpec::default() });
+    fixture.plan(&PlanSpec {
+        writes: eviction_cycle().map(apply).into(),
+        ..PlanSpec::default()
+    });
     println!("plan of a cycle: {:.1?}", start.elapsed());
     assert_eq!(fixture.report.incomplete, "the cluster does not settle");
-    assert!(measurements.missed.is_empty(), "too slow: {:?}", measurements.missed);
+    assert!(
+        measurements.missed.is_empty(),
+        "too slow: {:?}",
+        measurements.missed
+    );
 }
 
 fn cluster() -> Fixture {
     let mut fixture = Fixture::new();
-    let mut nodes: Vec<Value> = (0..1000).map(|number| node(&format!("node-{number}"), "8")).collect();
+    let mut nodes: Vec<Value> = (0..1000)
+        .map(|number| node(&format!("node-{number}"), "8"))
+        .collect();
     nodes[0]["metadata"]["labels"]["pool"] = "database".into();
-    nodes.chunks(250).for_each(|nodes| fixture.apply(nodes.to_vec()));
+    nodes
+        .chunks(250)
+        .for_each(|nodes| fixture.apply(nodes.to_vec()));
     for batch in 0..10 {
-        fixture.apply((0..50).flat_map(|number| app(&format!("app-{batch}-{number}"), 10, "1")).collect());
+        fixture.apply(
+            (0..50)
+                .flat_map(|number| app(&format!("app-{batch}-{number}"), 10, "1"))
+                .collect(),
+        );
     }
     assert_eq!(fixture.snapshot.prefix(storage_keys::PODS).count(), 5000);
 
@@ -76,7 +124,8 @@ fn cluster() -> Fixture {
         json!([{"configMapRef": {"name": "missing"}}]);
     service["spec"]["selector"]["app"] = "nothing".into();
     misplaced["spec"]["template"]["spec"]["nodeSelector"] = json!({"pool": "databse"});
-    let container = json!({"name": "app", "image": "app:1", "resources": {"requests": {"cpu": "9"}}});
+    let container =
+        json!({"name": "app", "image": "app:1", "resources": {"requests": {"cpu": "9"}}});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "large"}, "spec": {"containers": [container]}});
     fixture.apply(vec![broken, service, misplaced, pod]);
     fixture
@@ -93,38 +142,80 @@ fn rollout(name: &str) -> Value {
 
 impl Measurements {
     fn plan(&mut self, title: &str, spec: &PlanSpec) {
-        self.time(format!("plan of a {title}"), ANSWER, &mut |Fixture { user, now, voters, .. }, state| {
-            let report = plan::plan(plan::Input { state, user, now: *now, voters }, spec).unwrap();
-            assert!(report.incomplete.is_empty() && !report.workloads.is_empty(), "{report:?}");
-        });
+        self.time(
+            format!("plan of a {title}"),
+            ANSWER,
+            &mut |Fixture {
+                      user, now, voters, ..
+                  },
+                  state| {
+                let report = plan::plan(
+                    plan::Input {
+                        state,
+                        user,
+                        now: *now,
+                        voters,
+                    },
+                    spec,
+                )
+                .unwrap();
+                assert!(
+                    report.incomplete.is_empty() && !report.workloads.is_empty(),
+                    "{report:?}"
+                );
+            },
+        );
     }
 
     fn why(&mut self, group: &str, kind: &str, name: &str) -> Answer {
         let id = ObjectId::new(group, kind, "default", name);
         let registry = crate::kinds::registry();
         let observations = Observations::new();
-        self.time_with_caches(&format!("findings about {id}"), FINDINGS, &mut |fixture, state, cache| {
-            let view = View::with_cache(state, &fixture.user, Arc::clone(cache));
-            let findings = Context::new(view, fixture.now, &registry, &observations).explain(&id);
-            assert_eq!(Verdict::of(&findings), Verdict::Broken);
-        });
+        self.time_with_caches(
+            &format!("findings about {id}"),
+            FINDINGS,
+            &mut |fixture, state, cache| {
+                let view = View::with_cache(state, &fixture.user, Arc::clone(cache));
+                let findings =
+                    Context::new(view, fixture.now, &registry, &observations).explain(&id);
+                assert_eq!(Verdict::of(&findings), Verdict::Broken);
+            },
+        );
         let resource = kind.into();
         let name = name.into();
         let namespace = "default".into();
         self.answer(
             &format!("answer about {id}"),
-            &Question { resource, name, namespace, ..Question::default() },
+            &Question {
+                resource,
+                name,
+                namespace,
+                ..Question::default()
+            },
         )
     }
 
     fn answer(&mut self, title: &str, question: &Question) -> Answer {
         let observations = &Observations::new();
         let mut last = Answer::default();
-        self.time_with_caches(title, ANSWER, &mut |Fixture { user, now, .. }, state, cache| {
-            let input = answer::Input { state, user, now: *now, observations, can_observe: false, cache };
-            let Ok(Step::Done(answer)) = answer::answer(input, question) else { panic!("no answer") };
-            last = *answer;
-        });
+        self.time_with_caches(
+            title,
+            ANSWER,
+            &mut |Fixture { user, now, .. }, state, cache| {
+                let input = answer::Input {
+                    state,
+                    user,
+                    now: *now,
+                    observations,
+                    can_observe: false,
+                    cache,
+                };
+                let Ok(Step::Done(answer)) = answer::answer(input, question) else {
+                    panic!("no answer")
+                };
+                last = *answer;
+            },
+        );
         last
     }
 
@@ -141,14 +232,28 @@ impl Measurements {
         self.time(format!("{title}, first"), ANSWER, &mut |fixture, state| {
             run(fixture, state, empty.next().unwrap())
         });
-        self.time(format!("{title}, next"), limit, &mut |fixture, state| run(fixture, state, &caches[1]));
+        self.time(format!("{title}, next"), limit, &mut |fixture, state| {
+            run(fixture, state, &caches[1])
+        });
     }
 
-    fn time(&mut self, title: String, limit: Duration, run: &mut dyn FnMut(&Fixture, ClusterState<'_>)) {
+    fn time(
+        &mut self,
+        title: String,
+        limit: Duration,
+        run: &mut dyn FnMut(&Fixture, ClusterState<'_>),
+    ) {
         let mut fastest = Duration::MAX;
         for (fixture, derived) in self.states.iter().cycle().take(RUNS) {
             let start = Instant::now();
-            run(fixture, ClusterState { snapshot: &fixture.snapshot, derived, config: &fixture.config });
+            run(
+                fixture,
+                ClusterState {
+                    snapshot: &fixture.snapshot,
+                    derived,
+                    config: &fixture.config,
+                },
+            );
             fastest = fastest.min(start.elapsed());
         }
         println!("{title}: {fastest:.1?}");

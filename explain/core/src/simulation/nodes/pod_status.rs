@@ -18,7 +18,12 @@ pub(super) fn running(pod: &Pod, number: u32, now: Timestamp) -> Value {
     let time = api::time::format(now);
     let running = json!({"running": {"startedAt": time}});
     let completed = terminated(true, &time);
-    let kinds = ["PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"];
+    let kinds = [
+        "PodReadyToStartContainers",
+        "Initialized",
+        "ContainersReady",
+        "Ready",
+    ];
     let mut status = with_containers(pod, |is_init| if is_init { &completed } else { &running });
     status["phase"] = "Running".into();
     status["conditions"] = conditions(&kinds, "True", &time);
@@ -56,17 +61,28 @@ fn with_containers<'a>(pod: &Pod, state: impl Fn(bool) -> &'a Value) -> Value {
     };
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let containers: Vec<Value> = containers.map(|it| status(it, false)).collect();
-    let init = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
+    let init = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.init_containers.iter().flatten());
     let init: Vec<Value> = init.map(|it| status(it, !is_sidecar(it))).collect();
     json!({"containerStatuses": containers, "initContainerStatuses": init})
 }
 
 fn terminated(has_succeeded: bool, time: &str) -> Value {
-    let (code, reason) = if has_succeeded { (0, "Completed") } else { (143, "Error") };
+    let (code, reason) = if has_succeeded {
+        (0, "Completed")
+    } else {
+        (143, "Error")
+    };
     json!({"terminated": {"exitCode": code, "reason": reason, "startedAt": time, "finishedAt": time}})
 }
 
 fn conditions(kinds: &[&str], status: &str, time: &str) -> Value {
-    let new = |kind: &&str| json!({"type": kind, "status": status, "reason": null, "message": null});
-    kinds.iter().map(|kind| condition::changed_at(new(kind), time)).collect()
+    let new =
+        |kind: &&str| json!({"type": kind, "status": status, "reason": null, "message": null});
+    kinds
+        .iter()
+        .map(|kind| condition::changed_at(new(kind), time))
+        .collect()
 }

@@ -20,27 +20,41 @@ const REFERENCES: [(&str, &str, &str); 8] = [
     ("secret", "secretName", "secret"),
     ("secretRef", "name", "secret"),
     ("secretKeyRef", "name", "secret"),
-    ("persistentVolumeClaim", "claimName", "persistentvolumeclaim"),
+    (
+        "persistentVolumeClaim",
+        "claimName",
+        "persistentvolumeclaim",
+    ),
 ];
 
 /// Returns why a pod cannot start. An object that the caller may not read is assumed to exist.
 pub(super) fn missing(api: &ApiServer<'_>, caller: &View<'_>, pod: &ObjectKey) -> Option<String> {
     let stored = api.stored("", "pods", &pod.namespace, &pod.name)?;
     // Error ignored: stored objects are valid JSON.
-    let spec: Value = serde_json::from_slice(stored.get(json_scan::locate(&stored, &["spec"])?)?).ok()?;
+    let spec: Value =
+        serde_json::from_slice(stored.get(json_scan::locate(&stored, &["spec"])?)?).ok()?;
     let mut holders: Vec<&Value> = Vec::new();
     for volume in items(&spec["volumes"]) {
         holders.push(volume);
         holders.extend(items(&volume["projected"]["sources"]));
     }
-    for container in items(&spec["initContainers"]).iter().chain(items(&spec["containers"])) {
+    for container in items(&spec["initContainers"])
+        .iter()
+        .chain(items(&spec["containers"]))
+    {
         holders.extend(items(&container["envFrom"]));
-        holders.extend(items(&container["env"]).iter().map(|variable| &variable["valueFrom"]));
+        holders.extend(
+            items(&container["env"])
+                .iter()
+                .map(|variable| &variable["valueFrom"]),
+        );
     }
     let check = |holder: &Value, (field, member, kind): (&str, &str, &str)| {
         let reference = &holder[field];
         let plural = format!("{kind}s");
-        let name = reference[member].as_str().filter(|name| *name != ROOT_CA && !name.contains('/'))?;
+        let name = reference[member]
+            .as_str()
+            .filter(|name| *name != ROOT_CA && !name.contains('/'))?;
         if reference["optional"] == true || !caller.may_get("", &plural, &pod.namespace, name) {
             return None;
         }
@@ -52,7 +66,9 @@ pub(super) fn missing(api: &ApiServer<'_>, caller: &View<'_>, pod: &ObjectKey) -
             .is_none()
             .then(|| format!("{kind}/{name} has no key {key}"))
     };
-    holders
-        .into_iter()
-        .find_map(|holder| REFERENCES.into_iter().find_map(|reference| check(holder, reference)))
+    holders.into_iter().find_map(|holder| {
+        REFERENCES
+            .into_iter()
+            .find_map(|reference| check(holder, reference))
+    })
 }

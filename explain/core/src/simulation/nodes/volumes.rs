@@ -16,9 +16,18 @@ pub(super) fn responses(node: &Node, now: Timestamp) -> Option<Value> {
     let work = NodeRequests::of(node);
     let mut annotations = reports(node, now);
     for (volume, request) in &work.requests {
-        if work.result(volume, request).is_none() && !matches!(request, local_volume::Request::Snapshot(_)) {
-            let response = Response { request: request.clone(), error: None, time: None };
-            annotations.insert(format!("{RESPONSE_PREFIX}{volume}"), local_volume::encode(&response));
+        if work.result(volume, request).is_none()
+            && !matches!(request, local_volume::Request::Snapshot(_))
+        {
+            let response = Response {
+                request: request.clone(),
+                error: None,
+                time: None,
+            };
+            annotations.insert(
+                format!("{RESPONSE_PREFIX}{volume}"),
+                local_volume::encode(&response),
+            );
         }
     }
     (!annotations.is_empty()).then(|| json!({"metadata": {"annotations": annotations}}))
@@ -28,10 +37,15 @@ pub(super) fn responses(node: &Node, now: Timestamp) -> Option<Value> {
 fn reports(node: &Node, now: Timestamp) -> Map<String, Value> {
     let mut annotations = Map::new();
     for (volume, assignment) in Assignment::all(node) {
-        let Ok(Assignment { record, .. }) = assignment else { continue };
+        let Ok(Assignment { record, .. }) = assignment else {
+            continue;
+        };
         let known = Report::of(node, &volume).unwrap_or_default();
         // A node that cannot do its part now does not do it in the simulation either.
-        let fails = known.problem.as_ref().is_some_and(|problem| problem.reason != Reason::Unfenced);
+        let fails = known
+            .problem
+            .as_ref()
+            .is_some_and(|problem| problem.reason != Reason::Unfenced);
         if fails && known.epoch == record.epoch {
             continue;
         }
@@ -45,15 +59,28 @@ fn reports(node: &Node, now: Timestamp) -> Map<String, Value> {
             File::Missing
         };
         let is_current = is_source && record.target().is_some();
-        let promises =
-            is_current && record.is_automatic && record.takeover.is_none() && known.problem.is_none();
+        let promises = is_current
+            && record.is_automatic
+            && record.takeover.is_none()
+            && known.problem.is_none();
         let fence = if promises { Fence::On } else { Fence::Off };
-        let is_promoted = is_source && matches!(record.takeover, Some(Takeover::Failover | Takeover::Forced));
+        let is_promoted =
+            is_source && matches!(record.takeover, Some(Takeover::Failover | Takeover::Forced));
         let promoted_cut = known.promoted_cut.or(is_promoted.then_some(now));
 
-        let report = Report { epoch: record.epoch, file, is_current, fence, promoted_cut, ..known.clone() };
+        let report = Report {
+            epoch: record.epoch,
+            file,
+            is_current,
+            fence,
+            promoted_cut,
+            ..known.clone()
+        };
         if report != known {
-            annotations.insert(format!("{REPORT_PREFIX}{volume}"), local_volume::encode(&report));
+            annotations.insert(
+                format!("{REPORT_PREFIX}{volume}"),
+                local_volume::encode(&report),
+            );
         }
     }
     annotations
@@ -62,7 +89,9 @@ fn reports(node: &Node, now: Timestamp) -> Map<String, Value> {
 /// Returns the provisioner that a claim waits for, unless it is the built-in one.
 pub(super) fn external_provisioner(claim: &PersistentVolumeClaim) -> Option<&str> {
     let is_waiting = storage::volume_name(claim).is_none() && !claim.is_terminating();
-    claim.annotation(STORAGE_PROVISIONER).filter(|name| is_waiting && *name != local_volume::DRIVER)
+    claim
+        .annotation(STORAGE_PROVISIONER)
+        .filter(|name| is_waiting && *name != local_volume::DRIVER)
 }
 
 /// Creates the volume of a claim, if its provisioner has a CSIDriver.

@@ -46,9 +46,22 @@ impl Cluster {
             false => Source::of_ingress(&serde_json::from_value(object.clone()).unwrap()),
         };
         let sources: Vec<Source> = self.objects.iter().map(source).collect();
-        let Self { tls_secrets, storage, fragments, running, .. } = self;
+        let Self {
+            tls_secrets,
+            storage,
+            fragments,
+            running,
+            ..
+        } = self;
         plan(
-            &Snapshot { sources: &sources, is_complete: true, tls_secrets, storage, fragments, running },
+            &Snapshot {
+                sources: &sources,
+                is_complete: true,
+                tls_secrets,
+                storage,
+                fragments,
+                running,
+            },
             self.now,
         )
     }
@@ -57,14 +70,16 @@ impl Cluster {
     fn reconcile(&mut self) -> Vec<Request> {
         let plan = self.plan();
         for (write, event) in plan.writes {
-            self.events.extend(event.map(|event| format!("{}: {}", event.reason, event.message)));
+            self.events
+                .extend(event.map(|event| format!("{}: {}", event.reason, event.message)));
             let key = write.key();
             let is_target = |it: &&mut Value| {
                 it["metadata"]["namespace"] == *key.namespace && it["metadata"]["name"] == *key.name
             };
             match write {
                 ApiWrite::Patch { body, .. } => {
-                    api::patch::merge(self.objects.iter_mut().find(is_target).unwrap(), &body).unwrap()
+                    api::patch::merge(self.objects.iter_mut().find(is_target).unwrap(), &body)
+                        .unwrap()
                 }
                 _ => drop(self.storage.remove(&key)),
             }
@@ -78,35 +93,53 @@ impl Cluster {
     #[track_caller]
     fn check_waits(&mut self, expected: &str) {
         assert!(self.reconcile().is_empty());
-        assert!(self.events.last().unwrap().starts_with(expected), "{:#?}", self.events);
+        assert!(
+            self.events.last().unwrap().starts_with(expected),
+            "{:#?}",
+            self.events
+        );
     }
 
     /// Sends an order, and changes its record.
     fn order(&mut self, request: &Request, change: impl FnOnce(&mut Record, Timestamp)) {
-        let stored = self.storage.get_by_name(storage::NAMESPACE, &record::secret_name(&request.secret));
-        let mut record = stored.map(Record::decode).unwrap_or_default().for_request(request);
+        let stored = self
+            .storage
+            .get_by_name(storage::NAMESPACE, &record::secret_name(&request.secret));
+        let mut record = stored
+            .map(Record::decode)
+            .unwrap_or_default()
+            .for_request(request);
         record.count_order(self.now);
         change(&mut record, self.now);
         put(&mut self.storage, record.encode());
     }
 
     fn reject(&mut self, request: &Request) {
-        self.order(request, |record, now| record.fail(Failure::rejected("no DNS record"), None, now, 0.0));
+        self.order(request, |record, now| {
+            record.fail(Failure::rejected("no DNS record"), None, now, 0.0)
+        });
     }
 
     fn issue(&mut self, request: &Request) {
         self.order(request, |record, _| record.succeed(request));
         let chain = certificate(request, &KeyPair::generate().unwrap(), self.now);
-        let Some(ApiWrite::Create { mut object, .. }) = tls_secret::write(request, None, &chain, "key")
+        let Some(ApiWrite::Create { mut object, .. }) =
+            tls_secret::write(request, None, &chain, "key")
         else {
             panic!()
         };
         object["metadata"]["namespace"] = json!(&*request.secret.namespace);
-        put(&mut self.tls_secrets, serde_json::from_value(object).unwrap());
+        put(
+            &mut self.tls_secrets,
+            serde_json::from_value(object).unwrap(),
+        );
     }
 
     fn configure_issuer(&mut self, name: &str, key: &str, value: &str) {
-        put(&mut self.storage, storage::secret(&crate::issuer::secret_name(name), key, value.into()));
+        put(
+            &mut self.storage,
+            storage::secret(&crate::issuer::secret_name(name), key, value.into()),
+        );
     }
 
     /// Adds an object with the record that it has when Orlop serves it, and has granted it its first hostname.
@@ -114,21 +147,31 @@ impl Cluster {
         let uid = format!("uid-{}", self.objects.len());
         let rank = self.objects.len();
         object["metadata"]["uid"] = json!(uid);
-        let claim = json!({"name": {"Hostname": object["spec"]["tls"][0]["hosts"][0]}, "address": "All"});
-        let claimant =
-            json!({"uid": uid, "namespace": object["metadata"]["namespace"], "sharedWith": shared_with});
+        let claim =
+            json!({"name": {"Hostname": object["spec"]["tls"][0]["hosts"][0]}, "address": "All"});
+        let claimant = json!({"uid": uid, "namespace": object["metadata"]["namespace"], "sharedWith": shared_with});
         let record = json!({"claimant": claimant, "held": [[claim, rank]]}).to_string();
         let metadata = json!({"name": uid, "annotations": {RECORD_ANNOTATION: record}});
-        put(&mut self.fragments, serde_json::from_value(json!({"metadata": metadata})).unwrap());
+        put(
+            &mut self.fragments,
+            serde_json::from_value(json!({"metadata": metadata})).unwrap(),
+        );
         self.objects.push(object);
     }
 
     /// Configures the issuer `letsencrypt` with a webhook for DNS, and with another key.
     fn configure_dns(&mut self, key: &str, value: &str) {
-        let mut secret =
-            storage::secret(&crate::issuer::secret_name("letsencrypt"), "dns-provider", "webhook".into());
+        let mut secret = storage::secret(
+            &crate::issuer::secret_name("letsencrypt"),
+            "dns-provider",
+            "webhook".into(),
+        );
         for (key, value) in [("dns-url", "https://dns.example"), (key, value)] {
-            secret.data.as_mut().unwrap().insert(key.into(), ByteString(value.into()));
+            secret
+                .data
+                .as_mut()
+                .unwrap()
+                .insert(key.into(), ByteString(value.into()));
         }
         put(&mut self.storage, secret);
     }
@@ -168,7 +211,9 @@ fn certificate_is_ordered_once_and_renewed_with_jitter() {
     let mut cluster = Cluster::new([shop()]);
     let mut intervals = BTreeSet::new();
     for _ in 0..10 {
-        let [request] = &cluster.reconcile()[..] else { panic!("{:#?}", cluster.events) };
+        let [request] = &cluster.reconcile()[..] else {
+            panic!("{:#?}", cluster.events)
+        };
         cluster.running.insert(request.secret.clone());
         assert!(cluster.reconcile().is_empty());
         cluster.issue(request);
@@ -177,7 +222,10 @@ fn certificate_is_ordered_once_and_renewed_with_jitter() {
         intervals.insert(cluster.wait());
     }
     assert!(
-        intervals.len() > 1 && intervals.iter().all(|it| (54 * DAY..=60 * DAY).contains(it)),
+        intervals.len() > 1
+            && intervals
+                .iter()
+                .all(|it| (54 * DAY..=60 * DAY).contains(it)),
         "{intervals:?}"
     );
 }
@@ -186,7 +234,10 @@ fn certificate_is_ordered_once_and_renewed_with_jitter() {
 fn new_hostname_or_issuer_needs_a_new_certificate() {
     for (pointer, value) in [
         ("/spec/tls/0/hosts/0", "www.example"),
-        ("/metadata/annotations/orlop.dev~1acme-issuer", "letsencrypt-staging"),
+        (
+            "/metadata/annotations/orlop.dev~1acme-issuer",
+            "letsencrypt-staging",
+        ),
     ] {
         let mut cluster = Cluster::new([shop()]);
         let request = cluster.reconcile().remove(0);
@@ -202,7 +253,9 @@ fn rejected_orders_back_off_until_the_request_changes() {
     let minutes = [(); 11].map(|()| {
         let request = cluster.reconcile().remove(0);
         cluster.reject(&request);
-        cluster.check_waits("CertificateOrderFailed: Secret web: no DNS record; next attempt at 2027-01-");
+        cluster.check_waits(
+            "CertificateOrderFailed: Secret web: no DNS record; next attempt at 2027-01-",
+        );
         cluster.wait() / 60
     });
     assert_eq!(minutes, [2, 4, 8, 16, 32, 64, 128, 256, 512, 720, 720]);
@@ -226,7 +279,10 @@ fn problem_decides_when_and_whether_the_order_continues() {
         let request = cluster.reconcile().remove(0);
         let mut continues = false;
         cluster.order(&request, |record, now| {
-            record.order = Some(PendingOrder { url: String::new(), key_pem: String::new() });
+            record.order = Some(PendingOrder {
+                url: String::new(),
+                key_pem: String::new(),
+            });
             let failure = Failure::of_problem(
                 &format!("urn:ietf:params:acme:error:{problem}"),
                 Some(status),
@@ -250,20 +306,27 @@ fn failed_renewal_is_a_warning_until_the_certificate_expires() {
     let mut cluster = Cluster::new([shop()]);
     let request = cluster.reconcile().remove(0);
     cluster.issue(&request);
-    for (days, reason, status) in
-        [(89, "CertificateRenewalFailed", "True"), (2, "CertificateOrderFailed", "False")]
-    {
+    for (days, reason, status) in [
+        (89, "CertificateRenewalFailed", "True"),
+        (2, "CertificateOrderFailed", "False"),
+    ] {
         cluster.now += SignedDuration::from_secs(days * DAY);
         cluster.reject(&request);
         cluster.check_waits(reason);
-        let condition = cluster.objects[0]["metadata"]["annotations"][CONDITION].as_str().unwrap();
-        assert_eq!(serde_json::from_str::<Value>(condition).unwrap()["status"], status);
+        let condition = cluster.objects[0]["metadata"]["annotations"][CONDITION]
+            .as_str()
+            .unwrap();
+        assert_eq!(
+            serde_json::from_str::<Value>(condition).unwrap()["status"],
+            status
+        );
     }
 }
 
 #[test]
 fn secrets_of_others_are_never_written() {
-    let taken_over = json!({"orlop.dev/acme-directory": "", "cert-manager.io/certificate-name": "web"});
+    let taken_over =
+        json!({"orlop.dev/acme-directory": "", "cert-manager.io/certificate-name": "web"});
     for annotations in [json!({}), taken_over] {
         let mut cluster = Cluster::new([shop()]);
         let request = cluster.reconcile().remove(0);
@@ -284,7 +347,10 @@ fn unusable_certificates_from_the_issuer_are_rejected() {
     let now = cluster.now;
     let chain = certificate(&requests[0], &key, now);
     let public_key = key.subject_public_key_info();
-    assert_eq!(tls_secret::check_issued(&requests[0], &chain, &public_key, now), Ok(()));
+    assert_eq!(
+        tls_secret::check_issued(&requests[0], &chain, &public_key, now),
+        Ok(())
+    );
     assert!(tls_secret::check_issued(&requests[1], &chain, &public_key, now).is_err());
     assert!(tls_secret::check_issued(&requests[0], &chain, b"other", now).is_err());
     assert!(tls_secret::check_issued(&requests[0], &chain, &public_key, Timestamp::MAX).is_err());
@@ -299,7 +365,11 @@ fn invalid_requests_are_reported_and_not_ordered() {
             json!("https://10.0.0.1/"),
             "InvalidRequest: Secret web: orlop.dev/acme-issuer must be the name of an issuer",
         ),
-        (issuer, json!("other"), "InvalidRequest: Secret web: the issuer \"other\" does not exist"),
+        (
+            issuer,
+            json!("other"),
+            "InvalidRequest: Secret web: the issuer \"other\" does not exist",
+        ),
         (
             issuer,
             json!("plain"),
@@ -310,10 +380,26 @@ fn invalid_requests_are_reported_and_not_ordered() {
             json!("letsencrypt-staging"),
             "InvalidRequest: Secret web: the issuer \"letsencrypt-staging\" is disabled",
         ),
-        ("/spec/tls/0/hosts/0", json!("*.example"), "InvalidRequest: Secret web: *.example is a wildcard"),
-        ("/spec/tls/0/hosts", json!([]), "InvalidRequest: Secret web: it needs between 1 and 100 hostnames"),
-        ("/spec/tls", json!([]), "InvalidRequest: the TLS settings name no Secret"),
-        ("/status", json!({}), "Pending: Secret web: waiting for an IP address"),
+        (
+            "/spec/tls/0/hosts/0",
+            json!("*.example"),
+            "InvalidRequest: Secret web: *.example is a wildcard",
+        ),
+        (
+            "/spec/tls/0/hosts",
+            json!([]),
+            "InvalidRequest: Secret web: it needs between 1 and 100 hostnames",
+        ),
+        (
+            "/spec/tls",
+            json!([]),
+            "InvalidRequest: the TLS settings name no Secret",
+        ),
+        (
+            "/status",
+            json!({}),
+            "Pending: Secret web: waiting for an IP address",
+        ),
     ] {
         let mut cluster = Cluster::new([shop()]);
         cluster.configure_issuer("plain", "directory", "http://ca.example");
@@ -328,11 +414,14 @@ fn tenant_neither_gets_nor_blocks_the_certificate_of_another() {
     let mut cluster = Cluster::new([shop()]);
     let request = cluster.reconcile().remove(0);
     cluster.issue(&request);
-    cluster.objects.push(ingress("hostile", "web", "shop.example"));
+    cluster
+        .objects
+        .push(ingress("hostile", "web", "shop.example"));
     cluster.check_waits("CertificateHostnameConflict");
     cluster.wait();
-    let namespaces =
-        |requests: Vec<Request>| Vec::from_iter(requests.iter().map(|it| it.secret.namespace.to_string()));
+    let namespaces = |requests: Vec<Request>| {
+        Vec::from_iter(requests.iter().map(|it| it.secret.namespace.to_string()))
+    };
     assert_eq!(namespaces(cluster.reconcile()), ["shop"]);
     cluster.configure_issuer("letsencrypt", "shared-hostnames", "true");
     assert_eq!(namespaces(cluster.reconcile()), ["hostile", "shop"]);
@@ -340,7 +429,8 @@ fn tenant_neither_gets_nor_blocks_the_certificate_of_another() {
 
 #[test]
 fn tenant_cannot_use_up_the_orders_of_the_cluster_by_recreating_ingresses() {
-    let mut cluster = Cluster::new((0..5).map(|index| ingress("hostile", &format!("i{index}"), "a.example")));
+    let mut cluster =
+        Cluster::new((0..5).map(|index| ingress("hostile", &format!("i{index}"), "a.example")));
     assert_eq!(cluster.reconcile().len(), MAX_RUNNING.namespace);
     for index in 0..MAX_ORDERS.namespace {
         cluster.objects = vec![ingress("hostile", &format!("i{index}"), "a.example")];
@@ -365,33 +455,47 @@ fn gateway_gets_a_certificate_for_its_own_secrets_and_a_condition_beside_the_oth
             listener("c.example", json!({"name": "web", "namespace": "other"})),
         ]},
         "status": {"addresses": [{"value": "192.0.2.1"}], "conditions": [{"type": "Accepted"}]}})]);
-    let [request] = &cluster.reconcile()[..] else { panic!("{:#?}", cluster.events) };
+    let [request] = &cluster.reconcile()[..] else {
+        panic!("{:#?}", cluster.events)
+    };
     assert_eq!(json!(request.hostnames), json!(["a.example", "b.example"]));
     assert_eq!(request.challenge, Challenge::TlsAlpn01);
-    assert_eq!(cluster.objects[0]["status"]["conditions"][1]["reason"], "Pending");
+    assert_eq!(
+        cluster.objects[0]["status"]["conditions"][1]["reason"],
+        "Pending"
+    );
     cluster.objects[0]["spec"]["listeners"][2] = json!({"protocol": "HTTP", "port": 80});
     assert_eq!(cluster.reconcile()[0].challenge, Challenge::Http01);
     cluster.objects[0]["metadata"]["annotations"] = json!({});
     assert!(cluster.reconcile().is_empty());
-    assert_eq!(cluster.objects[0]["status"]["conditions"], json!([{"type": "Accepted"}]));
+    assert_eq!(
+        cluster.objects[0]["status"]["conditions"],
+        json!([{"type": "Accepted"}])
+    );
 }
 
 #[test]
 fn listener_can_name_the_issuer_of_its_own_certificate() {
     let listener = |hostname: &str, secret: &str, issuer: Option<&str>| {
-        let tls = json!({"certificateRefs": [{"name": secret}], "options": {ISSUER_ANNOTATION: issuer}});
+        let tls =
+            json!({"certificateRefs": [{"name": secret}], "options": {ISSUER_ANNOTATION: issuer}});
         json!({"protocol": "HTTPS", "port": 443, "hostname": hostname, "tls": tls})
     };
-    let listeners =
-        [listener("a.example", "web", Some("letsencrypt")), listener("b.example", "manual", None)];
+    let listeners = [
+        listener("a.example", "web", Some("letsencrypt")),
+        listener("b.example", "manual", None),
+    ];
     let mut gateway = json!({"kind": "Gateway", "metadata": shop()["metadata"], "spec": {"listeners": listeners},
         "status": {"addresses": [{"value": "192.0.2.1"}]}});
     gateway["metadata"]["annotations"] = json!({});
     let mut cluster = Cluster::new([gateway]);
-    let [request] = &cluster.reconcile()[..] else { panic!("{:#?}", cluster.events) };
+    let [request] = &cluster.reconcile()[..] else {
+        panic!("{:#?}", cluster.events)
+    };
     assert_eq!(json!(request.hostnames), json!(["a.example"]));
 
-    cluster.objects[0]["spec"]["listeners"][1] = listener("b.example", "web", Some("letsencrypt-staging"));
+    cluster.objects[0]["spec"]["listeners"][1] =
+        listener("b.example", "web", Some("letsencrypt-staging"));
     cluster.check_waits("CertificateInvalidRequest: Secret web: several");
 }
 
@@ -404,21 +508,38 @@ fn wildcard_is_ordered_from_an_issuer_with_a_dns_provider() {
     cluster.serve(object, "");
     let request = cluster.reconcile().remove(0);
     assert_eq!(
-        request.dns().unwrap().record("*.shop.example", "v".into()).name,
+        request
+            .dns()
+            .unwrap()
+            .record("*.shop.example", "v".into())
+            .name,
         "_acme-challenge.shop.example"
     );
     cluster.reject(&request);
     cluster.configure_dns("dns-alias", "_acme.Other.example.");
     let request = cluster.reconcile().remove(0);
     let record = request.dns().unwrap().record("*.shop.example", "v".into());
-    assert_eq!(record.zones(), ["_acme.other.example", "other.example", "example"]);
+    assert_eq!(
+        record.zones(),
+        ["_acme.other.example", "other.example", "example"]
+    );
     for (key, value, expected) in [
         ("namespaces", "blog", "the issuer is not for this namespace"),
-        ("dns-provider", "rfc2136", "the issuer \"letsencrypt\" needs dns-server with"),
-        ("dns-resolvers", "dns.example", "the issuer \"letsencrypt\" needs dns-resolvers with"),
+        (
+            "dns-provider",
+            "rfc2136",
+            "the issuer \"letsencrypt\" needs dns-server with",
+        ),
+        (
+            "dns-resolvers",
+            "dns.example",
+            "the issuer \"letsencrypt\" needs dns-resolvers with",
+        ),
     ] {
         cluster.configure_dns(key, value);
-        cluster.check_waits(&format!("CertificateInvalidRequest: Secret web: {expected}"));
+        cluster.check_waits(&format!(
+            "CertificateInvalidRequest: Secret web: {expected}"
+        ));
     }
 }
 
@@ -435,7 +556,12 @@ fn only_the_owner_of_a_hostname_and_its_guests_get_certificates() {
         cluster.configure_dns("email", "a@example");
         cluster.serve(ingress("first", "web", first), shared_with);
         cluster.serve(ingress("second", "web", second), "");
-        let namespaces = Vec::from_iter(cluster.reconcile().iter().map(|it| it.secret.namespace.to_string()));
+        let namespaces = Vec::from_iter(
+            cluster
+                .reconcile()
+                .iter()
+                .map(|it| it.secret.namespace.to_string()),
+        );
         assert_eq!(namespaces, expected, "{first} {second}");
     }
 }
@@ -447,12 +573,23 @@ fn tls_acme_selects_the_default_issuer_unless_the_ingress_is_for_others() {
     assert!(Cluster::new([object.clone()]).reconcile().is_empty());
     let mut cluster = Cluster::new([]);
     cluster.serve(object, "");
-    assert!(cluster.reconcile()[0].issuer.directory.contains("acme-v02.api.letsencrypt.org"));
+    assert!(
+        cluster.reconcile()[0]
+            .issuer
+            .directory
+            .contains("acme-v02.api.letsencrypt.org")
+    );
     cluster.configure_issuer("letsencrypt", "directory", "");
-    cluster.check_waits("CertificateInvalidRequest: Secret web: the issuer \"letsencrypt\" is disabled");
+    cluster.check_waits(
+        "CertificateInvalidRequest: Secret web: the issuer \"letsencrypt\" is disabled",
+    );
     cluster.configure_issuer("default", "directory", "https://ca.example");
-    assert_eq!(cluster.reconcile()[0].issuer.directory, "https://ca.example");
-    cluster.objects[0]["metadata"]["annotations"]["cert-manager.io/cluster-issuer"] = json!("other");
+    assert_eq!(
+        cluster.reconcile()[0].issuer.directory,
+        "https://ca.example"
+    );
+    cluster.objects[0]["metadata"]["annotations"]["cert-manager.io/cluster-issuer"] =
+        json!("other");
     assert!(cluster.reconcile().is_empty());
 }
 
@@ -471,7 +608,11 @@ fn ingress_of_another_controller_prevents_a_certificate_only_if_it_is_older() {
         let mut cluster = Cluster::new([other]);
         cluster.configure_dns("email", "a@example");
         cluster.serve(ingress("shop", "web", own), "");
-        assert_eq!(cluster.reconcile().len(), expected, "{own} {foreign} {created}");
+        assert_eq!(
+            cluster.reconcile().len(),
+            expected,
+            "{own} {foreign} {created}"
+        );
     }
 }
 
@@ -485,7 +626,9 @@ fn txt_records_that_an_order_has_left_are_removed_with_backoff() {
     cluster.order(&request, |record, _| record.dns_records.extend([txt]));
     cluster.issue(&request);
     assert!(!request.is_cleanup && cluster.reconcile()[0].is_cleanup);
-    cluster.order(&request, |record, now| record.fail(Failure::interrupted("cannot remove"), None, now, 0.0));
+    cluster.order(&request, |record, now| {
+        record.fail(Failure::interrupted("cannot remove"), None, now, 0.0)
+    });
     assert!(cluster.reconcile().is_empty());
     assert_eq!((cluster.wait(), cluster.reconcile().len()), (2, 1));
     cluster.order(&request, |record, _| record.dns_records.clear());

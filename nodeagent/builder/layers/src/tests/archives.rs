@@ -21,7 +21,11 @@ const COMPRESSED: [&str; 3] = [
 fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for (kind, name, data) in entries {
-        let (link, content) = if matches!(kind, Symlink | Link) { (*data, "") } else { ("", *data) };
+        let (link, content) = if matches!(kind, Symlink | Link) {
+            (*data, "")
+        } else {
+            ("", *data)
+        };
         let mut header = tar::Header::new_gnu();
         header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
         header.set_link_name_literal(link).unwrap();
@@ -57,7 +61,8 @@ fn check(file: &[u8], destination: &str, lower: &str, expected: &str) {
     let fixture = Fixture::new();
     let lower = [fixture.layer(lower)];
     let before = show(&lower);
-    let result = add(&fixture, file, &to(destination), &lower).map(|layer| show(&[lower[0].clone(), layer]));
+    let result =
+        add(&fixture, file, &to(destination), &lower).map(|layer| show(&[lower[0].clone(), layer]));
     assert_eq!(result.unwrap_or_else(|error| error.to_string()), expected);
     assert_eq!(show(&lower), before);
 }
@@ -66,7 +71,11 @@ fn check(file: &[u8], destination: &str, lower: &str, expected: &str) {
 #[ignore = "needs root"]
 fn all_compressions_are_unpacked() {
     let plain = archive(&[(Regular, "lf", "hi")]);
-    for file in COMPRESSED.map(|text| hex::decode(text).unwrap()).into_iter().chain([gzip(&plain), plain]) {
+    for file in COMPRESSED
+        .map(|text| hex::decode(text).unwrap())
+        .into_iter()
+        .chain([gzip(&plain), plain])
+    {
         check(&file, "/a", "", "a/, a/lf=hi");
         check(&[file, vec![0; 1024]].concat(), "/a", "", "a/, a/lf=hi");
     }
@@ -76,8 +85,17 @@ fn all_compressions_are_unpacked() {
 #[ignore = "needs root"]
 fn other_files_are_copied() {
     let fixture = Fixture::new();
-    for file in [Vec::new(), b"BZh9".to_vec(), vec![b'1'; 2000], vec![0; 2000], gzip(&[b'1'; 2000])] {
-        assert_eq!(fs::read(add(&fixture, &file, &to("/a"), &[]).unwrap().join("a")).unwrap(), file);
+    for file in [
+        Vec::new(),
+        b"BZh9".to_vec(),
+        vec![b'1'; 2000],
+        vec![0; 2000],
+        gzip(&[b'1'; 2000]),
+    ] {
+        assert_eq!(
+            fs::read(add(&fixture, &file, &to("/a"), &[]).unwrap().join("a")).unwrap(),
+            file
+        );
     }
 }
 
@@ -89,7 +107,10 @@ fn damaged_archives_fail() {
     let mut corrupt = gzip(&plain);
     let checksum = corrupt.len() - 8;
     corrupt[checksum] ^= 1;
-    let long_name = archive(&[(GNULongName, "name", &"1".repeat(2 << 20)), (Regular, "f", "")]);
+    let long_name = archive(&[
+        (GNULongName, "name", &"1".repeat(2 << 20)),
+        (Regular, "f", ""),
+    ]);
     for file in [&plain[..1500], &corrupt, &long_name] {
         assert!(add(&fixture, file, &to("/"), &[]).is_err());
     }
@@ -104,14 +125,28 @@ fn entries_replace_files_and_follow_symlinks() {
         "d/ 700, l->d",
         "d/ 700, d/f=1, l->d",
     );
-    check(&archive(&[(Directory, "l", ""), (Regular, "d", "1")]), "/", "d/, d/f=1, l->d", "d=1, l/");
     check(
-        &archive(&[(Regular, "d/g", ""), (Regular, "d", ""), (Directory, "d", "")]),
+        &archive(&[(Directory, "l", ""), (Regular, "d", "1")]),
+        "/",
+        "d/, d/f=1, l->d",
+        "d=1, l/",
+    );
+    check(
+        &archive(&[
+            (Regular, "d/g", ""),
+            (Regular, "d", ""),
+            (Directory, "d", ""),
+        ]),
         "/",
         "d/, d/f=1",
         "d/",
     );
-    check(&archive(&[(Regular, "f", "1"), (Link, "g", "f"), (Link, "f", "f")]), "/", "", "f=1, g=1");
+    check(
+        &archive(&[(Regular, "f", "1"), (Link, "g", "f"), (Link, "f", "f")]),
+        "/",
+        "",
+        "f=1, g=1",
+    );
 }
 
 #[test]
@@ -120,22 +155,45 @@ fn entries_stay_in_the_destination() {
     let through = |target| archive(&[(Symlink, "l", target), (Regular, "l/f", "1")]);
     check(&through("/x"), "/a", "", "a/, a/l->/x, a/x/, a/x/f=1");
     check(&through("../../.."), "/a", "", "a/, a/f=1, a/l->../../..");
-    check(&archive(&[(Symlink, "l", "/f"), (Regular, "/l", "1")]), "/", "f=2", "f=2, l=1");
+    check(
+        &archive(&[(Symlink, "l", "/f"), (Regular, "/l", "1")]),
+        "/",
+        "f=2",
+        "f=2, l=1",
+    );
     let outside = "\"/a\": the archive's entry \"b/../../f\" is outside of this destination";
     check(&archive(&[(Regular, "b/../../f", "")]), "/a", "", outside);
     let not_copied = "\"/g\": it is a hard link to \"/etc/passwd\", which was not copied";
-    check(&archive(&[(Link, "g", "/etc/passwd")]), "/", "etc/, etc/passwd=1", not_copied);
-    check(&archive(&[(Symlink, "l", "/etc"), (Link, "g", "l/passwd")]), "/", "", not_copied);
+    check(
+        &archive(&[(Link, "g", "/etc/passwd")]),
+        "/",
+        "etc/, etc/passwd=1",
+        not_copied,
+    );
+    check(
+        &archive(&[(Symlink, "l", "/etc"), (Link, "g", "l/passwd")]),
+        "/",
+        "",
+        not_copied,
+    );
 }
 
 #[test]
 #[ignore = "needs root"]
 fn archives_delete_nothing() {
-    check(&archive(&[(Regular, ".wh.f", "")]), "/", "f=1", ".wh.f=, f=1");
-    let refused = "\"/f\": a layer cannot contain the character device 0:0, which marks a deleted file";
+    check(
+        &archive(&[(Regular, ".wh.f", "")]),
+        "/",
+        "f=1",
+        ".wh.f=, f=1",
+    );
+    let refused =
+        "\"/f\": a layer cannot contain the character device 0:0, which marks a deleted file";
     check(&archive(&[(Char, "f", "")]), "/", "f=1", refused);
-    let opaque =
-        archive(&[(XHeader, "x", "41 SCHILY.xattr.trusted.overlay.opaque=y\n"), (Directory, "d", "")]);
+    let opaque = archive(&[
+        (XHeader, "x", "41 SCHILY.xattr.trusted.overlay.opaque=y\n"),
+        (Directory, "d", ""),
+    ]);
     check(&opaque, "/", "d/, d/f=1", "d/, d/f=1");
 }
 
@@ -146,16 +204,28 @@ fn an_export_can_be_added() {
     let long = "n".repeat(200);
     let files = format!("a=1, d/ 700 3000000:2, d/{long}=1 4755, l->./{long}//x, p|");
     let layer = fixture.layer(&files);
-    set_xattr(&layer.join("d").join(&long), "security.capability", &CAPABILITIES);
+    set_xattr(
+        &layer.join("d").join(&long),
+        "security.capability",
+        &CAPABILITIES,
+    );
     let mut file = Vec::new();
     export(&stack(&layer), &mut file, &budget()).unwrap();
     let added = add(&fixture, &file, &to("/"), &[]).unwrap();
     assert_eq!(
-        metadata(&added, &format!("d/{long}")).xattrs.into_values().collect::<Vec<_>>(),
+        metadata(&added, &format!("d/{long}"))
+            .xattrs
+            .into_values()
+            .collect::<Vec<_>>(),
         [CAPABILITIES]
     );
     assert_eq!(show(&[added]), files);
 
-    let options = CopyOptions { chown: Some("5".into()), ..to("/x") };
-    assert!(outcome(add(&fixture, &file, &options, &[])).starts_with("x/ 5:5, x/a=1 5:5, x/d/ 700 5:5"));
+    let options = CopyOptions {
+        chown: Some("5".into()),
+        ..to("/x")
+    };
+    assert!(
+        outcome(add(&fixture, &file, &options, &[])).starts_with("x/ 5:5, x/a=1 5:5, x/d/ 700 5:5")
+    );
 }

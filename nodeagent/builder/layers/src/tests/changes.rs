@@ -12,7 +12,10 @@ const MAPPING: Option<IdMapping> = Some(IdMapping { host_id: 100_000 });
 /// Returns the names in an uncompressed archive.
 fn names(archive: &[u8]) -> String {
     let mut archive = tar::Archive::new(archive);
-    let names = archive.entries().unwrap().map(|entry| entry.unwrap().path().unwrap().display().to_string());
+    let names = archive
+        .entries()
+        .unwrap()
+        .map(|entry| entry.unwrap().path().unwrap().display().to_string());
     names.collect::<Vec<_>>().join(", ")
 }
 
@@ -21,17 +24,27 @@ fn names(archive: &[u8]) -> String {
 fn owners_and_capabilities_are_shifted_back() {
     let fixture = Fixture::new();
     let lower = fixture.layer("d/, d/old=1, gone=1, socket=1");
-    let upper =
-        fixture.layer("d/* 100000:100000, d/f=1 6755 100001:100002, gone!, l->d 100003:100003, new/*");
+    let upper = fixture
+        .layer("d/* 100000:100000, d/f=1 6755 100001:100002, gone!, l->d 100003:100003, new/*");
     fs::hard_link(upper.join("d/f"), upper.join("g")).unwrap();
     let revision_3 = [&[1, 0, 0, 3], &CAPABILITIES[4..], &100_000u32.to_le_bytes()].concat();
     set_xattr(&upper.join("g"), "security.capability", &revision_3);
     set_xattr(&upper.join("d"), "trusted.overlay.origin", b"1");
-    rustix::fs::mknodat(CWD, upper.join("socket"), FileType::Socket, Mode::empty(), 0).unwrap();
+    rustix::fs::mknodat(
+        CWD,
+        upper.join("socket"),
+        FileType::Socket,
+        Mode::empty(),
+        0,
+    )
+    .unwrap();
     let time = metadata(&upper, "g").mtime;
 
     normalize(&upper, from_ref(&lower), MAPPING, &[], &budget()).unwrap();
-    assert_eq!(show(&[lower, upper.clone()]), "d/, d/f=1 6755 1:2, g=1 6755 1:2, l->d 3:3, new/");
+    assert_eq!(
+        show(&[lower, upper.clone()]),
+        "d/, d/f=1 6755 1:2, g=1 6755 1:2, l->d 3:3, new/"
+    );
     let xattr = |path: &str, name: &str| {
         let mut value = [0u8; 32];
         rustix::fs::getxattr(upper.join(path), name, &mut value[..])
@@ -39,7 +52,13 @@ fn owners_and_capabilities_are_shifted_back() {
             .map(|length| value[..length].to_vec())
     };
     assert_eq!(xattr("g", "security.capability").unwrap(), CAPABILITIES);
-    assert_eq!((xattr("d", "trusted.overlay.origin"), xattr("new", OPAQUE_ATTRIBUTE)), (None, None));
+    assert_eq!(
+        (
+            xattr("d", "trusted.overlay.origin"),
+            xattr("new", OPAQUE_ATTRIBUTE)
+        ),
+        (None, None)
+    );
     assert_eq!(metadata(&upper, "g").mtime, time);
 }
 
@@ -49,8 +68,16 @@ fn acls_are_shifted_back_and_copied_but_not_packed() {
     const NAME: &str = "system.posix_acl_access";
     // The version, and then the owner, `user`, the group, the mask and others, who all may read.
     let acl = |user: u32| {
-        let entries = [(1, u32::MAX), (2, user), (4, u32::MAX), (16, u32::MAX), (32, u32::MAX)];
-        let words = entries.into_iter().flat_map(|(tag, id): (u32, u32)| [tag | (4 << 16), id]);
+        let entries = [
+            (1, u32::MAX),
+            (2, user),
+            (4, u32::MAX),
+            (16, u32::MAX),
+            (32, u32::MAX),
+        ];
+        let words = entries
+            .into_iter()
+            .flat_map(|(tag, id): (u32, u32)| [tag | (4 << 16), id]);
         Vec::from_iter([2u32].into_iter().chain(words).flat_map(u32::to_le_bytes))
     };
     let fixture = Fixture::new();
@@ -58,10 +85,18 @@ fn acls_are_shifted_back_and_copied_but_not_packed() {
     set_xattr(&upper.join("f"), NAME, &acl(100_033));
 
     normalize(&upper, &[], MAPPING, &[], &budget()).unwrap();
-    assert_eq!(metadata(&upper, "f").xattrs, Xattrs::from([(NAME.into(), acl(33))]));
+    assert_eq!(
+        metadata(&upper, "f").xattrs,
+        Xattrs::from([(NAME.into(), acl(33))])
+    );
 
-    let options = CopyOptions { chmod: Some("750".parse().unwrap()), ..to("/") };
-    let copied = fixture.copy(&upper, &Source::literal("f"), false, &options, &[]).unwrap();
+    let options = CopyOptions {
+        chmod: Some("750".parse().unwrap()),
+        ..to("/")
+    };
+    let copied = fixture
+        .copy(&upper, &Source::literal("f"), false, &options, &[])
+        .unwrap();
     let file = metadata(&copied, "f");
     assert_eq!((file.mode, file.xattrs.len()), (0o750, 1));
 
@@ -95,7 +130,11 @@ fn mount_points_are_removed() {
         pack_changes(&upper, &lower, None, &[], &mut normalized, &budget()).unwrap();
         assert_eq!(names(&archive), names(&normalized));
     };
-    check("", "a/, a/b/, a/b/c=, dev/, etc/, etc/hostname=, etc/hosts=, etc/resolv.conf=, proc/, sys/", "");
+    check(
+        "",
+        "a/, a/b/, a/b/c=, dev/, etc/, etc/hostname=, etc/hosts=, etc/resolv.conf=, proc/, sys/",
+        "",
+    );
     check("etc/", "etc/, etc/hosts=", "");
     check("etc/", "etc/ 700, etc/hosts=", "etc/ 700");
     check("", "a/, a/b/, a/b/c/, a/f=", "a/, a/f=");
@@ -133,10 +172,14 @@ fn packed_layers_unpack_to_the_same_files() {
     );
 
     let unpacked = fixture.layer("");
-    let diff_id = image_store::unpack::unpack_onto(&archive[..], &unpacked, from_ref(&lower)).unwrap();
+    let diff_id =
+        image_store::unpack::unpack_onto(&archive[..], &unpacked, from_ref(&lower)).unwrap();
     assert_eq!(diff_id, packed.diff_id.to_string());
     assert!(metadata(&unpacked, "h").inode.is_some());
-    assert_eq!(metadata(&unpacked, "h").xattrs, metadata(&layer, "h").xattrs);
+    assert_eq!(
+        metadata(&unpacked, "h").xattrs,
+        metadata(&layer, "h").xattrs
+    );
     assert_eq!(show(&[lower.clone(), unpacked]), show(&[lower, layer]));
 }
 
@@ -146,20 +189,34 @@ fn an_epoch_makes_digests_reproducible() {
     let fixture = Fixture::new();
     let layers = ["a=1, b=2", "b=2, a=1"].map(|files| fixture.layer(files));
     let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1000);
-    fs::File::open(layers[0].join("a")).unwrap().set_modified(time).unwrap();
-    let digests =
-        |epoch| layers.each_ref().map(|layer| pack(layer, Vec::new(), epoch, &budget()).unwrap().digest);
+    fs::File::open(layers[0].join("a"))
+        .unwrap()
+        .set_modified(time)
+        .unwrap();
+    let digests = |epoch| {
+        layers
+            .each_ref()
+            .map(|layer| pack(layer, Vec::new(), epoch, &budget()).unwrap().digest)
+    };
     let [first, second] = digests(Some(1000));
     let [earlier, later] = digests(Some(1001));
     assert!(first == second && earlier != later);
-    assert!(pack(&fixture.layer(""), Vec::new(), None, &budget()).unwrap().is_empty);
+    assert!(
+        pack(&fixture.layer(""), Vec::new(), None, &budget())
+            .unwrap()
+            .is_empty
+    );
 }
 
 #[test]
 #[ignore = "needs root"]
 fn files_that_a_layer_cannot_have_are_refused() {
     let fixture = Fixture::new();
-    let error = |layer: &Path| pack(layer, Vec::new(), None, &budget()).unwrap_err().to_string();
+    let error = |layer: &Path| {
+        pack(layer, Vec::new(), None, &budget())
+            .unwrap_err()
+            .to_string()
+    };
     assert!(error(&fixture.layer(".wh.a=")).contains("marks a deletion"));
     let renamed = fixture.layer("d/");
     set_xattr(&renamed.join("d"), "trusted.overlay.redirect", b"/e");
@@ -198,6 +255,17 @@ fn a_running_container_cannot_redirect_the_packing() {
     pack_changes(&upper, &[], MAPPING, &[], &mut output, &budget()).unwrap();
     assert_eq!(names(&output.0), "d/, d/a, e");
     let mut archive = tar::Archive::new(&output.0[..]);
-    assert_eq!(archive.entries().unwrap().last().unwrap().unwrap().header().uid().unwrap(), 1);
+    assert_eq!(
+        archive
+            .entries()
+            .unwrap()
+            .last()
+            .unwrap()
+            .unwrap()
+            .header()
+            .uid()
+            .unwrap(),
+        1
+    );
     assert_eq!(metadata(&upper, "e").uid, 100_001);
 }

@@ -3,7 +3,9 @@
 use super::*;
 
 fn has_patch(node: &TestNode) -> bool {
-    node.pending.iter().any(|action| matches!(action, PodAction::PatchStatus(_)))
+    node.pending
+        .iter()
+        .any(|action| matches!(action, PodAction::PatchStatus(_)))
 }
 
 #[test]
@@ -31,7 +33,13 @@ fn saved_pod_leaves_running_containers_and_the_status_alone() {
     }));
     assert!(!has_patch(&node));
     let address = sandbox(0).ips[0];
-    assert_eq!(node.machine.local_pod(), Some(crate::offline::LocalPod::Running { address, is_ready: true }));
+    assert_eq!(
+        node.machine.local_pod(),
+        Some(crate::offline::LocalPod::Running {
+            address,
+            is_ready: true
+        })
+    );
     node.handle(PodEvent::PodUpdated(Arc::new(with_image("current"))));
     assert!(has_patch(&node));
     node.settle();

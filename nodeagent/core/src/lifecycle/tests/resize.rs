@@ -25,9 +25,15 @@ fn running_container_is_resized_in_place() {
     node.update_spec(|spec| spec["containers"][0]["resources"] = cpu_resources("2"));
     assert_eq!(node.take_log(), "resize a");
     assert_eq!(cpu_limit(&node), "2");
-    assert_eq!(node.status["containerStatuses"][0]["allocatedResources"]["cpu"], "2");
     assert_eq!(
-        (node.condition("PodResizePending"), node.condition("PodResizeInProgress")),
+        node.status["containerStatuses"][0]["allocatedResources"]["cpu"],
+        "2"
+    );
+    assert_eq!(
+        (
+            node.condition("PodResizePending"),
+            node.condition("PodResizeInProgress")
+        ),
         ("none".into(), "none".into())
     );
 }
@@ -38,23 +44,41 @@ fn deferred_resize_is_retried_and_infeasible_is_not() {
     node.resize_result = Err(ResizeError::Deferred("full".into()));
     node.update_spec(|spec| spec["containers"][0]["resources"] = cpu_resources("2"));
     assert_eq!(
-        (node.take_log().as_str(), node.condition("PodResizePending").as_str()),
+        (
+            node.take_log().as_str(),
+            node.condition("PodResizePending").as_str()
+        ),
         ("resize a", "Deferred")
     );
     assert_eq!(node.condition("PodResizeInProgress"), "none");
     node.resize_result = Ok(());
     node.advance_time(1);
-    assert_eq!((node.take_log().as_str(), node.condition("PodResizePending").as_str()), ("resize a", "none"));
+    assert_eq!(
+        (
+            node.take_log().as_str(),
+            node.condition("PodResizePending").as_str()
+        ),
+        ("resize a", "none")
+    );
     node.resize_result = Err(ResizeError::Infeasible("too much".into()));
     node.update_spec(|spec| spec["containers"][0]["resources"] = cpu_resources("900"));
     node.advance_time(100);
     assert_eq!(
-        (node.take_log().as_str(), node.condition("PodResizePending").as_str()),
+        (
+            node.take_log().as_str(),
+            node.condition("PodResizePending").as_str()
+        ),
         ("resize a", "Infeasible")
     );
     // Changing the spec back to the actual resources ends the pending resize.
     node.update_spec(|spec| spec["containers"][0]["resources"] = cpu_resources("2"));
-    assert_eq!((node.take_log().as_str(), node.condition("PodResizePending").as_str()), ("", "none"));
+    assert_eq!(
+        (
+            node.take_log().as_str(),
+            node.condition("PodResizePending").as_str()
+        ),
+        ("", "none")
+    );
 }
 
 #[test]
@@ -62,9 +86,15 @@ fn resize_policy_restarts_the_container_without_backoff() {
     let mut node = run_pod_with_resize_policy(cpu_resources("1"), "RestartContainer");
     for (attempt, cpu) in [(1, "2"), (2, "1")] {
         node.update_spec(|spec| spec["containers"][0]["resources"] = cpu_resources(cpu));
-        let expected = format!("resize a, stop a-{} 30, resize a, create a/{attempt}, start a", attempt - 1);
+        let expected = format!(
+            "resize a, stop a-{} 30, resize a, create a/{attempt}, start a",
+            attempt - 1
+        );
         assert_eq!(node.take_log(), expected);
-        assert_eq!(node.status["containerStatuses"][0]["resources"]["limits"]["cpu"], cpu);
+        assert_eq!(
+            node.status["containerStatuses"][0]["resources"]["limits"]["cpu"],
+            cpu
+        );
         assert_eq!(node.status["containerStatuses"][0]["restartCount"], attempt);
         assert_eq!(node.condition("PodResizeInProgress"), "none");
     }
@@ -82,7 +112,8 @@ fn container_is_not_stopped_for_a_deferred_resize() {
 fn stopping_for_resize() -> TestNode {
     let mut node = run_pod_with_resize_policy(cpu_resources("1"), "RestartContainer");
     let mut resized = (**node.machine.pod()).clone();
-    resized.spec.as_mut().unwrap().containers[0].resources = serde_json::from_value(cpu_resources("2")).ok();
+    resized.spec.as_mut().unwrap().containers[0].resources =
+        serde_json::from_value(cpu_resources("2")).ok();
     node.handle(PodEvent::PodUpdated(Arc::new(resized)));
     node.run_until(|action| matches!(action, PodAction::StopContainer { .. }));
     node.take_log();
@@ -101,7 +132,10 @@ fn clean_exit_for_a_resize_does_not_complete_the_container() {
 fn next_agent_continues_the_restart() {
     let mut node = stopping_for_resize();
     let status = Some(node.machine.reported_status().clone());
-    let stored = Pod { status, ..(**node.machine.pod()).clone() };
+    let stored = Pod {
+        status,
+        ..(**node.machine.pod()).clone()
+    };
     node.exit("a", 0);
     let containers = vec![node.containers["a-0"].clone()];
     node.machine = TestNode::machine(stored);
@@ -133,7 +167,10 @@ fn restart_does_not_actuate_an_infeasible_resize() {
     node.update_spec(|spec| spec["containers"][0]["resources"] = cpu_resources("900"));
     node.take_log();
     node.exit("a", 1);
-    assert_eq!(node.take_log(), "resize a, create a/1 with cpu 1, start a, resize a");
+    assert_eq!(
+        node.take_log(),
+        "resize a, create a/1 with cpu 1, start a, resize a"
+    );
     let status = node.machine.status(at(node.second));
     let resources = status.container_statuses.unwrap().remove(0).resources;
     assert_eq!(json!(resources), cpu_resources("1"));
@@ -163,7 +200,11 @@ fn pod_level_resize_changes_the_containers_that_inherit_the_limit() {
     };
     check(cpu_resources("100m"), "RestartContainer", "resize a");
     check(json!({}), "NotRequired", "resize b");
-    check(json!({}), "RestartContainer", "resize b, stop b-0 30, resize b, create b/1, start b");
+    check(
+        json!({}),
+        "RestartContainer",
+        "resize b, stop b-0 30, resize b, create b/1, start b",
+    );
 }
 
 #[test]
@@ -185,14 +226,20 @@ fn restart_keeps_the_inherited_limit_while_a_resize_is_pending() {
     node.update_spec(|spec| spec["resources"] = cpu_resources("900"));
     node.take_log();
     node.exit("b", 1);
-    assert_eq!(node.take_log(), "resize b, create b/1 with cpu 1, start b, resize b");
+    assert_eq!(
+        node.take_log(),
+        "resize b, create b/1 with cpu 1, start b, resize b"
+    );
 }
 
 #[test]
 fn next_agent_actuates_a_pod_level_resize() {
     let mut node = run_pod_with_pod_level_resources(json!({}), "NotRequired");
     let status = Some(node.machine.reported_status().clone());
-    let mut stored = Pod { status, ..(**node.machine.pod()).clone() };
+    let mut stored = Pod {
+        status,
+        ..(**node.machine.pod()).clone()
+    };
     stored.spec.as_mut().unwrap().resources = serde_json::from_value(cpu_resources("2")).ok();
     let containers = node.machine.all_instances().cloned().collect();
     node.machine = TestNode::machine(stored);
@@ -208,9 +255,11 @@ fn next_agent_actuates_a_pod_level_resize() {
 
 #[test]
 fn running_init_container_carries_a_resize() {
-    let container = |name: &str| json!([{"name": name, "image": "x", "resources": cpu_resources("1")}]);
-    let mut node =
-        TestNode::new(pod(json!({"initContainers": container("i"), "containers": container("a")})));
+    let container =
+        |name: &str| json!([{"name": name, "image": "x", "resources": cpu_resources("1")}]);
+    let mut node = TestNode::new(pod(
+        json!({"initContainers": container("i"), "containers": container("a")}),
+    ));
     node.settle();
     node.take_log();
     for (list, cpu) in [("initContainers", "2"), ("containers", "3")] {

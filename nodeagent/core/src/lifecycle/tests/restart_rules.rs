@@ -23,7 +23,11 @@ fn running_pod() -> TestNode {
 
 #[test]
 fn first_matching_rule_decides() {
-    for (code, expected) in [(1, "create a/1, start a"), (2, "stop b-0 2, create i/1, start i"), (3, "")] {
+    for (code, expected) in [
+        (1, "create a/1, start a"),
+        (2, "stop b-0 2, create i/1, start i"),
+        (3, ""),
+    ] {
         let mut node = running_pod();
         node.exit("a", code);
         assert_eq!(node.take_log(), expected, "exit code {code}");

@@ -32,7 +32,10 @@ fn pod_keeps_the_terminal_phase_of_another_client_and_stops() {
         while !node.pending.is_empty() {
             let action = node.pending.remove(0);
             node.complete(action);
-            assert_eq!((&node.status["phase"], &node.status["reason"]), (&json!(phase), &json!("Other")));
+            assert_eq!(
+                (&node.status["phase"], &node.status["reason"]),
+                (&json!(phase), &json!("Other"))
+            );
         }
         assert_eq!(node.take_log(), "stop a-0 30");
         assert_eq!(node.state(0), "terminated Error");
@@ -46,7 +49,10 @@ fn overwritten_terminal_phase_is_restored() {
     node.settle();
     set_phase(&mut node, "Running", None);
     node.settle();
-    assert_eq!((&node.status["phase"], &node.status["reason"]), (&json!("Succeeded"), &json!("Other")));
+    assert_eq!(
+        (&node.status["phase"], &node.status["reason"]),
+        (&json!("Succeeded"), &json!("Other"))
+    );
 }
 
 #[test]

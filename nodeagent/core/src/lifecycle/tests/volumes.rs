@@ -3,12 +3,16 @@
 use super::*;
 
 fn node_with_volume() -> TestNode {
-    TestNode::new(pod(json!({"containers": [{"name": "a", "image": "x"}], "volumes": [{"name": "v"}]})))
+    TestNode::new(pod(
+        json!({"containers": [{"name": "a", "image": "x"}], "volumes": [{"name": "v"}]}),
+    ))
 }
 
 /// Removes the pending requests to set up volumes, and returns their number.
 fn take_updates(node: &mut TestNode) -> usize {
-    node.pending.extract_if(.., |action| *action == PodAction::MountVolumes).count()
+    node.pending
+        .extract_if(.., |action| *action == PodAction::MountVolumes)
+        .count()
 }
 
 fn set_label(node: &mut TestNode, value: &str) {
@@ -39,15 +43,17 @@ fn failed_update_does_not_prevent_restarts() {
     node.handle(PodEvent::VolumesOutdated);
     assert_eq!(take_updates(&mut node), 1);
     let cause = Arc::new(std::io::Error::other("not found"));
-    node.handle(PodEvent::VolumesMounted(Err(MountVolumesError { volume: "v".into(), cause })));
+    node.handle(PodEvent::VolumesMounted(Err(MountVolumesError {
+        volume: "v".into(),
+        cause,
+    })));
     node.exit("a", 1);
     assert_eq!(node.take_log(), "create a/1, start a");
 }
 
 fn running_job_with_claim() -> TestNode {
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
-    let spec =
-        json!({"containers": [{"name": "a", "image": "x"}], "volumes": volumes, "restartPolicy": "Never"});
+    let spec = json!({"containers": [{"name": "a", "image": "x"}], "volumes": volumes, "restartPolicy": "Never"});
     let mut node = TestNode::new(pod(spec));
     node.settle();
     node.take_log();
@@ -76,7 +82,10 @@ fn pod_does_not_finish_until_its_resource_claims_are_unprepared() {
     let phase = |node: &TestNode| node.machine.status(jiff::Timestamp::UNIX_EPOCH).phase;
     assert_eq!(phase(&node).as_deref(), Some("Running"));
     node.settle();
-    assert!(matches!(phase(&node).as_deref(), Some("Succeeded" | "Failed")));
+    assert!(matches!(
+        phase(&node).as_deref(),
+        Some("Succeeded" | "Failed")
+    ));
 }
 
 #[test]
@@ -89,10 +98,12 @@ fn pod_directory_stays_until_the_claims_are_released() {
     }
     node.pending.remove(0);
     let cause = Arc::new(std::io::Error::other("no driver"));
-    node.handle(PodEvent::VolumesReleased(Err(ReleaseVolumesError::Volume {
-        unique_name: "v".into(),
-        cause,
-    })));
+    node.handle(PodEvent::VolumesReleased(Err(
+        ReleaseVolumesError::Volume {
+            unique_name: "v".into(),
+            cause,
+        },
+    )));
     node.settle();
     assert!(node.take_log().ends_with("release") && !node.machine.awaits_volume_release());
     node.second += 1;

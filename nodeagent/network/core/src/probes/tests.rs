@@ -11,7 +11,16 @@ const PEER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 244, 1, 0));
 fn check(steps: &[(u32, char)], is_unreachable: bool, health: NetworkHealth) {
     let mut prober = Prober::default();
     for &(rounds, kind) in steps {
-        prober.set_peers(&[("b".to_owned(), Peer { address: PEER, is_ready: kind != 'n' })].into());
+        prober.set_peers(
+            &[(
+                "b".to_owned(),
+                Peer {
+                    address: PEER,
+                    is_ready: kind != 'n',
+                },
+            )]
+            .into(),
+        );
         let answered = match kind {
             '+' => [OWN, PEER].into(),
             '!' => BTreeSet::new(),
@@ -20,7 +29,13 @@ fn check(steps: &[(u32, char)], is_unreachable: bool, health: NetworkHealth) {
         (0..rounds).for_each(|_| prober.handle_round(OWN, &answered));
     }
     let unreachable = is_unreachable.then(|| "b".to_owned()).into_iter().collect();
-    assert_eq!(prober.report(), ProbeReport { unreachable, health });
+    assert_eq!(
+        prober.report(),
+        ProbeReport {
+            unreachable,
+            health
+        }
+    );
 }
 
 fn broken() -> NetworkHealth {
@@ -30,15 +45,27 @@ fn broken() -> NetworkHealth {
 #[test]
 fn peer_is_unreachable_after_consecutive_failures() {
     check(&[], false, NetworkHealth::Pending);
-    check(&[(1, '+'), (4, '-'), (1, '+'), (4, '-')], false, NetworkHealth::Healthy);
+    check(
+        &[(1, '+'), (4, '-'), (1, '+'), (4, '-')],
+        false,
+        NetworkHealth::Healthy,
+    );
     check(&[(1, '+'), (5, '-')], true, NetworkHealth::Pending);
     check(&[(1, '+'), (50, '-')], true, broken());
 }
 
 #[test]
 fn peer_is_reachable_again_after_consecutive_answers() {
-    check(&[(1, '+'), (50, '-'), (4, '+'), (1, '-'), (4, '+')], true, broken());
-    check(&[(1, '+'), (50, '-'), (5, '+')], false, NetworkHealth::Healthy);
+    check(
+        &[(1, '+'), (50, '-'), (4, '+'), (1, '-'), (4, '+')],
+        true,
+        broken(),
+    );
+    check(
+        &[(1, '+'), (50, '-'), (5, '+')],
+        false,
+        NetworkHealth::Healthy,
+    );
 }
 
 #[test]
@@ -50,21 +77,46 @@ fn peer_that_has_never_answered_is_reported_but_keeps_its_traffic() {
 
 #[test]
 fn lost_node_is_no_fault_of_the_network_also_when_it_returns() {
-    check(&[(1, '+'), (30, '-'), (100, 'n')], true, NetworkHealth::Healthy);
-    check(&[(1, '+'), (30, '-'), (100, 'n'), (30, '-')], true, NetworkHealth::Pending);
+    check(
+        &[(1, '+'), (30, '-'), (100, 'n')],
+        true,
+        NetworkHealth::Healthy,
+    );
+    check(
+        &[(1, '+'), (30, '-'), (100, 'n'), (30, '-')],
+        true,
+        NetworkHealth::Pending,
+    );
 }
 
 #[test]
 fn node_that_does_not_answer_itself_reports_no_peer() {
-    check(&[(1, '+'), (4, '-'), (4, '!')], false, NetworkHealth::Pending);
-    check(&[(1, '+'), (50, '-'), (5, '!')], false, NetworkHealth::ProbesBlocked);
+    check(
+        &[(1, '+'), (4, '-'), (4, '!')],
+        false,
+        NetworkHealth::Pending,
+    );
+    check(
+        &[(1, '+'), (50, '-'), (5, '!')],
+        false,
+        NetworkHealth::ProbesBlocked,
+    );
     check(&[(5, '!'), (1, '+')], false, NetworkHealth::Healthy);
 }
 
 #[test]
 fn peer_with_another_address_starts_without_results() {
     let mut prober = Prober::default();
-    let peers = |address| [("b".to_owned(), Peer { address, is_ready: true })].into();
+    let peers = |address| {
+        [(
+            "b".to_owned(),
+            Peer {
+                address,
+                is_ready: true,
+            },
+        )]
+        .into()
+    };
     prober.set_peers(&peers(PEER));
     prober.handle_round(OWN, &[OWN, PEER].into());
     prober.set_peers(&peers([10, 244, 2, 0].into()));
@@ -78,7 +130,15 @@ fn each_node_of_a_large_cluster_has_equally_many_probers() {
     let mut probers = BTreeMap::<String, usize>::new();
     for own in &names {
         let others = names.iter().filter(|name| *name != own);
-        let others = others.map(|name| (name.clone(), Peer { address: PEER, is_ready: true }));
+        let others = others.map(|name| {
+            (
+                name.clone(),
+                Peer {
+                    address: PEER,
+                    is_ready: true,
+                },
+            )
+        });
         for name in select_peers(own, others.collect()).into_keys() {
             *probers.entry(name).or_default() += 1;
         }
@@ -90,10 +150,23 @@ fn each_node_of_a_large_cluster_has_equally_many_probers() {
 fn only_a_healthy_node_without_peers_is_idle() {
     let mut prober = Prober::default();
     assert!(!prober.is_idle());
-    for (answered, is_idle) in [([OWN].into(), true), (BTreeSet::new(), false), ([OWN].into(), true)] {
+    for (answered, is_idle) in [
+        ([OWN].into(), true),
+        (BTreeSet::new(), false),
+        ([OWN].into(), true),
+    ] {
         prober.handle_round(OWN, &answered);
         assert_eq!(prober.is_idle(), is_idle);
     }
-    prober.set_peers(&[("b".to_owned(), Peer { address: PEER, is_ready: true })].into());
+    prober.set_peers(
+        &[(
+            "b".to_owned(),
+            Peer {
+                address: PEER,
+                is_ready: true,
+            },
+        )]
+        .into(),
+    );
     assert!(!prober.is_idle());
 }

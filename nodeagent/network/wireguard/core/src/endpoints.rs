@@ -34,12 +34,22 @@ impl Endpoints {
     /// Returns the endpoints of a host that listens on `port`, and has no addresses yet.
     pub fn new(port: u16, cluster_cidrs: Vec<IpNet>) -> Endpoints {
         let (seen_by_servers, seen_by_peers) = Default::default();
-        Endpoints { port, cluster_cidrs, local: BTreeSet::new(), seen_by_servers, seen_by_peers }
+        Endpoints {
+            port,
+            cluster_cidrs,
+            local: BTreeSet::new(),
+            seen_by_servers,
+            seen_by_peers,
+        }
     }
 
     /// Sets the addresses of the network devices. Returns whether those outside the cluster's CIDRs have changed.
     pub fn set_local(&mut self, addresses: &BTreeSet<IpAddr>) -> bool {
-        let local: BTreeSet<IpAddr> = addresses.iter().copied().filter(|ip| self.is_outside(*ip)).collect();
+        let local: BTreeSet<IpAddr> = addresses
+            .iter()
+            .copied()
+            .filter(|ip| self.is_outside(*ip))
+            .collect();
         std::mem::replace(&mut self.local, local) != self.local
     }
 
@@ -49,20 +59,33 @@ impl Endpoints {
     }
 
     /// Records the address from which the peer at `endpoint` has received a probe.
-    pub fn observe_at_peer(&mut self, peer: HostId, endpoint: SocketAddr, seen: SocketAddr, now: Duration) {
+    pub fn observe_at_peer(
+        &mut self,
+        peer: HostId,
+        endpoint: SocketAddr,
+        seen: SocketAddr,
+        now: Duration,
+    ) {
         self.seen_by_peers.insert(peer, (seen, endpoint.ip(), now));
     }
 
     /// Forgets what peers have not confirmed for some time, and what other servers than `members` have seen.
     pub fn expire(&mut self, members: &[u64], now: Duration) {
-        self.seen_by_peers.retain(|_, (_, _, at)| now - *at < OBSERVATION_LIFETIME);
-        self.seen_by_servers.retain(|member, _| members.contains(member));
+        self.seen_by_peers
+            .retain(|_, (_, _, at)| now - *at < OBSERVATION_LIFETIME);
+        self.seen_by_servers
+            .retain(|member, _| members.contains(member));
     }
 
     /// Returns the endpoints for the peer list. They have the port on which the host listens, which most NATs keep, and
     /// so they rarely change.
     pub fn stable(&self) -> Vec<SocketAddr> {
-        let family = |is_ipv4| self.local.iter().filter(move |ip| ip.is_ipv4() == is_ipv4).take(MAX_LOCAL);
+        let family = |is_ipv4| {
+            self.local
+                .iter()
+                .filter(move |ip| ip.is_ipv4() == is_ipv4)
+                .take(MAX_LOCAL)
+        };
         let local = family(true).chain(family(false)).copied();
         let seen = self.seen_by_peers.values().map(|(seen, ..)| seen.ip());
         let seen: BTreeSet<IpAddr> = seen.chain(self.seen_by_servers.values().copied()).collect();
@@ -74,17 +97,24 @@ impl Endpoints {
             }
         }
         all.sort_unstable();
-        all.into_iter().map(|ip| SocketAddr::new(ip, self.port)).collect()
+        all.into_iter()
+            .map(|ip| SocketAddr::new(ip, self.port))
+            .collect()
     }
 
     /// Returns what to tell a peer. It also has the ports that a NAT has selected.
     pub fn advertisement(&self) -> Advertisement {
         let mut observers: BTreeMap<SocketAddr, BTreeSet<IpAddr>> = BTreeMap::new();
-        for (seen, observer, _) in self.seen_by_peers.values().filter(|(seen, ..)| seen.port() != self.port) {
+        for (seen, observer, _) in self
+            .seen_by_peers
+            .values()
+            .filter(|(seen, ..)| seen.port() != self.port)
+        {
             observers.entry(*seen).or_default().insert(*observer);
         }
         // With a single observer, a symmetric NAT looks like one that only changes the port.
-        let has_symmetric_nat = !observers.is_empty() && observers.values().all(|all| all.len() == 1);
+        let has_symmetric_nat =
+            !observers.is_empty() && observers.values().all(|all| all.len() == 1);
         let mut mapped = Vec::from_iter(observers);
         mapped.sort_by_key(|(_, observers)| std::cmp::Reverse(observers.len()));
         let mapped = mapped.into_iter().map(|(seen, _)| seen).take(2);
@@ -97,7 +127,10 @@ impl Endpoints {
     /// Returns whether this host should probe an endpoint of a peer.
     pub fn is_candidate(&self, endpoint: SocketAddr) -> bool {
         let ip = endpoint.ip();
-        let has_family = self.local.iter().any(|local| local.is_ipv4() == ip.is_ipv4());
+        let has_family = self
+            .local
+            .iter()
+            .any(|local| local.is_ipv4() == ip.is_ipv4());
         // Behind another router, a peer can have the same private address as this host.
         let is_own = endpoint.port() == self.port && self.local.contains(&ip);
         self.is_outside(ip) && has_family && !is_own && endpoint.port() != 0
@@ -133,9 +166,11 @@ mod tests {
             host.observe_at_server(member, seen);
         }
         assert_eq!(host.stable(), list("192.168.1.2:7 198.51.100.1:7"));
-        let offered =
-            "10.244.1.5:7 10.243.0.2:7 127.0.0.1:7 224.0.0.1:7 [2001:db8::1]:7 192.168.1.2:7 192.168.1.3:7";
-        let candidates: Vec<_> = list(offered).into_iter().filter(|it| host.is_candidate(*it)).collect();
+        let offered = "10.244.1.5:7 10.243.0.2:7 127.0.0.1:7 224.0.0.1:7 [2001:db8::1]:7 192.168.1.2:7 192.168.1.3:7";
+        let candidates: Vec<_> = list(offered)
+            .into_iter()
+            .filter(|it| host.is_candidate(*it))
+            .collect();
         assert_eq!(candidates, list("192.168.1.3:7"));
         assert!(!host.set_local(&list("192.168.1.2 10.244.3.1").into_iter().collect()));
     }
@@ -149,11 +184,20 @@ mod tests {
         ] {
             let mut host = host("192.168.1.2");
             for (peer, seen) in (1..).zip(list(seen)) {
-                host.observe_at_peer(peer.into(), ([203, 0, 113, peer], 7).into(), seen, Duration::ZERO);
+                host.observe_at_peer(
+                    peer.into(),
+                    ([203, 0, 113, peer], 7).into(),
+                    seen,
+                    Duration::ZERO,
+                );
             }
             let advertisement = host.advertisement();
             assert_eq!(advertisement.has_symmetric_nat, expected, "{seen}");
-            assert!(list(seen).iter().all(|seen| advertisement.endpoints.contains(seen)));
+            assert!(
+                list(seen)
+                    .iter()
+                    .all(|seen| advertisement.endpoints.contains(seen))
+            );
             host.expire(&[], OBSERVATION_LIFETIME);
             assert_eq!(host.stable(), list("192.168.1.2:7"));
         }

@@ -31,5 +31,7 @@ pub const MAX_MTU: u16 = 1420;
 /// Parses a list of addresses or networks that are separated by spaces.
 #[cfg(test)]
 fn list<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> Vec<T> {
-    text.split_whitespace().map(|word| word.parse().unwrap()).collect()
+    text.split_whitespace()
+        .map(|word| word.parse().unwrap())
+        .collect()
 }

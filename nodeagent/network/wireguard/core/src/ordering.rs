@@ -21,9 +21,18 @@ impl ListOrder {
     }
 
     /// Returns whether a list with the revision `received` replaces the one with `current`.
-    pub fn accepts(&mut self, connection: u64, current: u64, received: u64, is_linearizable: bool) -> bool {
-        let is_restored =
-            is_linearizable && self.at_connect.get(&connection).is_some_and(|had| received < *had);
+    pub fn accepts(
+        &mut self,
+        connection: u64,
+        current: u64,
+        received: u64,
+        is_linearizable: bool,
+    ) -> bool {
+        let is_restored = is_linearizable
+            && self
+                .at_connect
+                .get(&connection)
+                .is_some_and(|had| received < *had);
         if is_restored {
             // These revisions are from before the restore.
             self.at_connect.clear();
@@ -39,9 +48,21 @@ pub fn next_registration(
     sent: &Registration,
     stored: Option<&Registration>,
 ) -> Registration {
-    let latest = stored.filter(|stored| stored.sequence >= sent.sequence).unwrap_or(sent);
-    let same = Registration { sequence: latest.sequence, ..wanted };
-    if same == *latest { same } else { Registration { sequence: latest.sequence.saturating_add(1), ..same } }
+    let latest = stored
+        .filter(|stored| stored.sequence >= sent.sequence)
+        .unwrap_or(sent);
+    let same = Registration {
+        sequence: latest.sequence,
+        ..wanted
+    };
+    if same == *latest {
+        same
+    } else {
+        Registration {
+            sequence: latest.sequence.saturating_add(1),
+            ..same
+        }
+    }
 }
 
 #[cfg(test)]
@@ -70,8 +91,11 @@ mod tests {
 
     #[test]
     fn registration_has_a_higher_number_than_each_different_one() {
-        let of =
-            |(port, sequence)| Registration { api_port: Some(port), sequence, ..Registration::default() };
+        let of = |(port, sequence)| Registration {
+            api_port: Some(port),
+            sequence,
+            ..Registration::default()
+        };
         for (wanted, sent, stored, expected) in [
             (1, (0, 0), None, 1),
             (1, (1, 5), Some((2, 4)), 5),

@@ -25,17 +25,35 @@ pub struct Header {
 pub fn addresses(packet: &[u8]) -> Option<Header> {
     let number = |at| bytes(packet, at).map(|bytes| usize::from(u16::from_be_bytes(bytes)));
     let (source, destination, length, minimum) = match packet.first()? >> 4 {
-        4 => (bytes::<4>(packet, 12)?.into(), bytes::<4>(packet, 16)?.into(), number(2)?, 20),
-        6 => (bytes::<16>(packet, 8)?.into(), bytes::<16>(packet, 24)?.into(), number(4)? + 40, 40),
+        4 => (
+            bytes::<4>(packet, 12)?.into(),
+            bytes::<4>(packet, 16)?.into(),
+            number(2)?,
+            20,
+        ),
+        6 => (
+            bytes::<16>(packet, 8)?.into(),
+            bytes::<16>(packet, 24)?.into(),
+            number(4)? + 40,
+            40,
+        ),
         _ => return None,
     };
-    (minimum..=packet.len()).contains(&length).then_some(Header { source, destination, length })
+    (minimum..=packet.len())
+        .contains(&length)
+        .then_some(Header {
+            source,
+            destination,
+            length,
+        })
 }
 
 /// Lowers the MSS in a SYN segment, so that the segments of its connection fit into `mtu` bytes. Without this, a client
 /// outside the cluster would depend on ICMP.
 pub fn clamp_mss(packet: &mut [u8], mtu: u16) {
-    let Some((start, at)) = find_mss(packet) else { return };
+    let Some((start, at)) = find_mss(packet) else {
+        return;
+    };
     let ip_header = if packet[0] >> 4 == 4 { 20 } else { 40 };
     let limit = mtu.saturating_sub(ip_header + TCP_HEADER as u16);
     let tcp = &mut packet[start..];
@@ -46,7 +64,13 @@ pub fn clamp_mss(packet: &mut [u8], mtu: u16) {
     }
     tcp[at..at + 2].copy_from_slice(&limit.to_be_bytes());
     // RFC 1624. At an odd offset, the two bytes are in different words of the sum.
-    let aligned = |value: u16| u32::from(if at.is_multiple_of(2) { value } else { value.swap_bytes() });
+    let aligned = |value: u16| {
+        u32::from(if at.is_multiple_of(2) {
+            value
+        } else {
+            value.swap_bytes()
+        })
+    };
     let mut sum = u32::from(!word(tcp, TCP_CHECKSUM)) + aligned(!previous) + aligned(limit);
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);
@@ -65,7 +89,9 @@ fn find_mss(packet: &[u8]) -> Option<(usize, usize)> {
         _ => return None,
     };
     let [offset, flags] = bytes(packet, start + 12)?;
-    let header = packet.get(start..start + usize::from(offset >> 4) * 4).filter(|_| flags & SYN != 0)?;
+    let header = packet
+        .get(start..start + usize::from(offset >> 4) * 4)
+        .filter(|_| flags & SYN != 0)?;
     let mut at = TCP_HEADER;
     loop {
         at += match *header.get(at)? {
@@ -95,13 +121,20 @@ mod tests {
         } else {
             (packet[0], packet[5], packet[6]) = (0x60, 28, TCP);
         }
-        (packet[ip_header + 12], packet[ip_header + 13], packet[ip_header + TCP_CHECKSUM]) =
-            (7 << 4, flags, 0xab);
+        (
+            packet[ip_header + 12],
+            packet[ip_header + 13],
+            packet[ip_header + TCP_CHECKSUM],
+        ) = (7 << 4, flags, 0xab);
         [&packet[..], &options].concat()
     }
 
     fn sum(packet: &[u8]) -> u32 {
-        packet.chunks(2).map(|word| u32::from(u16::from_be_bytes([word[0], word[1]]))).sum::<u32>() % 0xffff
+        packet
+            .chunks(2)
+            .map(|word| u32::from(u16::from_be_bytes([word[0], word[1]])))
+            .sum::<u32>()
+            % 0xffff
     }
 
     #[test]
@@ -116,7 +149,10 @@ mod tests {
             let mut packet = before.clone();
             clamp_mss(&mut packet, 1280);
             let mss = find_mss(&packet).and_then(|(start, at)| bytes(&packet, start + at));
-            assert_eq!((mss.map(u16::from_be_bytes), sum(&packet)), (expected, sum(&before)));
+            assert_eq!(
+                (mss.map(u16::from_be_bytes), sum(&packet)),
+                (expected, sum(&before))
+            );
             assert!(expected.is_some() || packet == before);
         }
     }
@@ -125,7 +161,11 @@ mod tests {
     fn damaged_packets_cause_no_panic() {
         let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(1);
         for _ in 0..20_000 {
-            let mut packet = segment(if rng.random() { 20 } else { 40 }, SYN, [2, 4, 0x05, 0xb4, 1, 1, 1, 0]);
+            let mut packet = segment(
+                if rng.random() { 20 } else { 40 },
+                SYN,
+                [2, 4, 0x05, 0xb4, 1, 1, 1, 0],
+            );
             for _ in 0..3 {
                 let at = rng.random_range(0..packet.len());
                 packet[at] = rng.random();

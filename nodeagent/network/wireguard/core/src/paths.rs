@@ -133,18 +133,22 @@ impl PathSelector {
 
     /// Sets the peer's endpoints and the connected relays. An endpoint that is not among them stays while it answers.
     pub fn set_candidates(&mut self, paths: &BTreeSet<Path>, now: Duration) {
-        self.candidates.retain(|path, _| path.is_direct() || paths.contains(path));
+        self.candidates
+            .retain(|path, _| path.is_direct() || paths.contains(path));
         for (path, candidate) in &mut self.candidates {
             candidate.is_listed = paths.contains(path);
         }
 
         // A peer can name other endpoints in each ping.
         if self.candidates.len() > MAX_CANDIDATES {
-            self.candidates.retain(|path, it| it.is_listed || self.selected == Some(*path));
+            self.candidates
+                .retain(|path, it| it.is_listed || self.selected == Some(*path));
         }
 
         for path in paths {
-            self.candidates.entry(*path).or_insert_with(|| Candidate::new(*path, true, now));
+            self.candidates
+                .entry(*path)
+                .or_insert_with(|| Candidate::new(*path, true, now));
         }
         self.select(now);
     }
@@ -153,7 +157,9 @@ impl PathSelector {
     /// symmetric NAT, it is the only address that works.
     pub fn handle_ping(&mut self, path: Path, now: Duration) {
         if path.is_direct() && self.candidates.len() < MAX_CANDIDATES {
-            self.candidates.entry(path).or_insert_with(|| Candidate::new(path, false, now));
+            self.candidates
+                .entry(path)
+                .or_insert_with(|| Candidate::new(path, false, now));
         }
         if let Some(candidate) = self.candidates.get_mut(&path) {
             candidate.handle_ping(now);
@@ -163,7 +169,9 @@ impl PathSelector {
     /// Handles the answer to the probe `id`. Returns the path that it confirms.
     pub fn handle_pong(&mut self, id: u64, now: Duration) -> Option<Path> {
         let ping = self.in_flight.remove(&id)?;
-        self.candidates.get_mut(&ping.path)?.handle_answer(ping.size, ping.sent_at, now);
+        self.candidates
+            .get_mut(&ping.path)?
+            .handle_answer(ping.size, ping.sent_at, now);
         (self.silent_since, self.has_answered) = (now, true);
         self.select(now);
         Some(ping.path)
@@ -186,10 +194,13 @@ impl PathSelector {
     /// Returns what is to be sent now. It may be called more often than every [`TICK`].
     pub fn handle_tick(&mut self, now: Duration) -> Vec<Action> {
         // Drop what has expired, and select again.
-        self.in_flight.retain(|_, ping| now - ping.sent_at < ANSWER_TIMEOUT);
+        self.in_flight
+            .retain(|_, ping| now - ping.sent_at < ANSWER_TIMEOUT);
         self.candidates
             .retain(|_, it| it.is_listed || it.is_usable() || now - it.heard_at < LEARNED_LIFETIME);
-        self.candidates.values_mut().for_each(|candidate| candidate.expire(now));
+        self.candidates
+            .values_mut()
+            .for_each(|candidate| candidate.expire(now));
         self.select(now);
 
         let is_direct = self.working(now).is_some_and(Path::is_direct);
@@ -197,8 +208,11 @@ impl PathSelector {
             self.search_since = now;
         }
 
-        let search_interval =
-            if now - self.search_since < SEARCH_TIME { PROBE_INTERVAL } else { SLOW_INTERVAL };
+        let search_interval = if now - self.search_since < SEARCH_TIME {
+            PROBE_INTERVAL
+        } else {
+            SLOW_INTERVAL
+        };
         let mut actions = Vec::from_iter(self.poll_handshake(search_interval, now));
 
         // Probe each candidate. Those that are not needed now are probed less often.
@@ -217,8 +231,19 @@ impl PathSelector {
             };
             for size in candidate.poll_probes(interval, is_selected, now) {
                 self.next_id = self.next_id.wrapping_add(1);
-                self.in_flight.insert(self.next_id, SentPing { path: *path, size, sent_at: now });
-                actions.push(Action::Ping { path: *path, id: self.next_id, size });
+                self.in_flight.insert(
+                    self.next_id,
+                    SentPing {
+                        path: *path,
+                        size,
+                        sent_at: now,
+                    },
+                );
+                actions.push(Action::Ping {
+                    path: *path,
+                    id: self.next_id,
+                    size,
+                });
             }
         }
         actions
@@ -237,29 +262,45 @@ impl PathSelector {
 
     /// Returns the selected path, if it has answered its last probe.
     fn working(&self, now: Duration) -> Option<Path> {
-        self.selected.filter(|path| self.candidates.get(path).is_some_and(|it| it.is_working(now)))
+        self.selected.filter(|path| {
+            self.candidates
+                .get(path)
+                .is_some_and(|it| it.is_working(now))
+        })
     }
 
     fn select(&mut self, now: Duration) {
-        let current = self.selected.and_then(|path| Some((path, self.candidates.get(&path)?)));
+        let current = self
+            .selected
+            .and_then(|path| Some((path, self.candidates.get(&path)?)));
         let current = current.filter(|(_, candidate)| candidate.is_usable());
         let others = || {
-            let others = self.candidates.iter().filter(|(path, _)| Some(**path) != self.selected);
+            let others = self
+                .candidates
+                .iter()
+                .filter(|(path, _)| Some(**path) != self.selected);
             others.filter(|(_, candidate)| candidate.is_working(now))
         };
-        let rank = |(path, it): &(&Path, &Candidate)| (it.is_held_back(now), !path.is_direct(), it.min_rtt);
+        let rank = |(path, it): &(&Path, &Candidate)| {
+            (it.is_held_back(now), !path.is_direct(), it.min_rtt)
+        };
         let best = others().min_by_key(rank);
 
         // Leave a usable path only for a direct one, or for a clearly faster one of the same sort.
         let next = match (current, best) {
             (Some((path, current)), Some((other, candidate))) => {
-                let is_faster = candidate.min_rtt + MIN_RTT_GAIN.max(current.min_rtt / 3) < current.min_rtt;
+                let is_faster =
+                    candidate.min_rtt + MIN_RTT_GAIN.max(current.min_rtt / 3) < current.min_rtt;
                 let is_better = if other.is_direct() == path.is_direct() {
                     is_faster && now - self.selected_at >= MIN_SELECTED_TIME
                 } else {
                     other.is_direct()
                 };
-                Some(if is_better && !candidate.is_held_back(now) { *other } else { path })
+                Some(if is_better && !candidate.is_held_back(now) {
+                    *other
+                } else {
+                    path
+                })
             }
             (Some((path, _)), None) => Some(path),
             (None, best) => best.map(|(path, _)| *path),
@@ -276,7 +317,10 @@ impl PathSelector {
         self.send_paths.extend(next);
         if self.working(now).is_none() {
             // A relay that has not answered yet may still deliver.
-            let relays = self.candidates.keys().filter(|path| !path.is_direct() && Some(**path) != next);
+            let relays = self
+                .candidates
+                .keys()
+                .filter(|path| !path.is_direct() && Some(**path) != next);
             match second {
                 Some(second) => self.send_paths.push(second),
                 None => self.send_paths.extend(relays),
@@ -301,7 +345,9 @@ impl PathSelector {
 
     /// Returns the MTU in bytes of the selected path.
     pub fn mtu(&self) -> u16 {
-        self.selected.and_then(|path| self.candidates.get(&path)?.mtu()).unwrap_or(MIN_MTU)
+        self.selected
+            .and_then(|path| self.candidates.get(&path)?.mtu())
+            .unwrap_or(MIN_MTU)
     }
 
     /// Returns the smoothed round-trip time of the selected path.
@@ -321,20 +367,26 @@ impl PathSelector {
             return None;
         }
 
-        let mut direct = self.candidates.iter().filter(|(path, _)| path.is_direct()).map(|(_, it)| it);
-        Some(if now - self.search_since < SETTLING_TIME || direct.clone().any(Candidate::is_usable) {
-            NoDirectPath::Probing
-        } else if direct.clone().next().is_none() {
-            NoDirectPath::NoCommonFamily
-        } else if direct.any(Candidate::answers) {
-            NoDirectPath::MtuTooSmall
-        } else if own_nat {
-            NoDirectPath::OwnSymmetricNat
-        } else if peer_nat {
-            NoDirectPath::PeerSymmetricNat
-        } else {
-            NoDirectPath::NoAnswer
-        })
+        let mut direct = self
+            .candidates
+            .iter()
+            .filter(|(path, _)| path.is_direct())
+            .map(|(_, it)| it);
+        Some(
+            if now - self.search_since < SETTLING_TIME || direct.clone().any(Candidate::is_usable) {
+                NoDirectPath::Probing
+            } else if direct.clone().next().is_none() {
+                NoDirectPath::NoCommonFamily
+            } else if direct.any(Candidate::answers) {
+                NoDirectPath::MtuTooSmall
+            } else if own_nat {
+                NoDirectPath::OwnSymmetricNat
+            } else if peer_nat {
+                NoDirectPath::PeerSymmetricNat
+            } else {
+                NoDirectPath::NoAnswer
+            },
+        )
     }
 }
 
@@ -366,7 +418,9 @@ mod tests {
             while now < end {
                 now += TICK;
                 for action in selector.handle_tick(now) {
-                    let Action::Ping { path, id, .. } = action else { continue };
+                    let Action::Ping { path, id, .. } = action else {
+                        continue;
+                    };
                     count += u32::from(path != direct);
                     if path != direct || direct_answers {
                         selector.handle_pong(id, now);

@@ -51,7 +51,11 @@ impl Probe {
     /// Returns the probe in a payload. `None` for an IP packet, and for a message of a later version.
     pub fn decode(payload: &[u8]) -> Option<Probe> {
         // Error ignored: later versions may send messages that this one does not know.
-        if payload.first() == Some(&b'{') { serde_json::from_slice(payload).ok() } else { None }
+        if payload.first() == Some(&b'{') {
+            serde_json::from_slice(payload).ok()
+        } else {
+            None
+        }
     }
 }
 
@@ -61,7 +65,10 @@ mod tests {
 
     #[test]
     fn padded_probe_has_the_requested_size() {
-        let ping = Probe::Ping { id: u64::MAX, sender: None };
+        let ping = Probe::Ping {
+            id: u64::MAX,
+            sender: None,
+        };
         let payload = ping.encode(1280);
         assert_eq!((payload.len(), Probe::decode(&payload)), (1280, Some(ping)));
         assert_eq!(crate::packet::addresses(&payload), None);

@@ -83,10 +83,35 @@ mod tests {
     fn key_is_added_on_request_and_with_age() {
         let step = |state| Rotation::default().poll(state, Duration::ZERO);
         assert_eq!(step(CURRENT), None);
-        assert_eq!(step(KeyState { requested_generation: 2, ..CURRENT }), Some(Step::AddKey));
-        assert_eq!(step(KeyState { requested_generation: 2, is_published: false, ..CURRENT }), None);
-        assert_eq!(step(KeyState { age_seconds: 31 * 24 * 3600, ..CURRENT }), Some(Step::AddKey));
-        assert_eq!(step(KeyState { age_seconds: -31 * 24 * 3600, ..CURRENT }), Some(Step::AddKey));
+        assert_eq!(
+            step(KeyState {
+                requested_generation: 2,
+                ..CURRENT
+            }),
+            Some(Step::AddKey)
+        );
+        assert_eq!(
+            step(KeyState {
+                requested_generation: 2,
+                is_published: false,
+                ..CURRENT
+            }),
+            None
+        );
+        assert_eq!(
+            step(KeyState {
+                age_seconds: 31 * 24 * 3600,
+                ..CURRENT
+            }),
+            Some(Step::AddKey)
+        );
+        assert_eq!(
+            step(KeyState {
+                age_seconds: -31 * 24 * 3600,
+                ..CURRENT
+            }),
+            Some(Step::AddKey)
+        );
     }
 
     #[test]
@@ -96,7 +121,12 @@ mod tests {
             (0..200_000).find(|&second| {
                 let is_published = second >= published_at;
                 let is_previous_key_needed = second <= needed_until;
-                let state = KeyState { keys: 2, is_published, is_previous_key_needed, ..CURRENT };
+                let state = KeyState {
+                    keys: 2,
+                    is_published,
+                    is_previous_key_needed,
+                    ..CURRENT
+                };
                 rotation.poll(state, Duration::from_secs(second)) == Some(Step::RemovePreviousKey)
             })
         };

@@ -77,7 +77,9 @@ fn seconds(count: u64) -> Duration {
 }
 
 fn pairs() -> impl Iterator<Item = (usize, usize)> {
-    (0..HOSTS).flat_map(|a| (0..HOSTS).map(move |b| (a, b))).filter(|(a, b)| a != b)
+    (0..HOSTS)
+        .flat_map(|a| (0..HOSTS).map(move |b| (a, b)))
+        .filter(|(a, b)| a != b)
 }
 
 impl Peer {
@@ -101,10 +103,16 @@ impl Cluster {
             bug,
             now: Duration::ZERO,
             loss: [0.0, 0.02, 0.1][rng.random_range(0..3)],
-            sites: (1..=HOSTS as u8).map(|number| Site::random(number, &mut rng)).collect(),
-            endpoints: (0..HOSTS).map(|_| Endpoints::new(PORT, Vec::new())).collect(),
+            sites: (1..=HOSTS as u8)
+                .map(|number| Site::random(number, &mut rng))
+                .collect(),
+            endpoints: (0..HOSTS)
+                .map(|_| Endpoints::new(PORT, Vec::new()))
+                .collect(),
             relays: [1, 2].into(),
-            peers: pairs().map(|pair| (pair, Peer::new(Duration::ZERO, rng.random()))).collect(),
+            peers: pairs()
+                .map(|pair| (pair, Peer::new(Duration::ZERO, rng.random())))
+                .collect(),
             queue: BTreeMap::new(),
             rng,
         }
@@ -127,21 +135,42 @@ impl Cluster {
             Path::Direct(endpoint) => {
                 let source = self.sites[from].send(endpoint, self.now, &mut self.rng);
                 let fits = size <= self.sites[from].mtu.min(self.sites[to].mtu);
-                let Some(source) = source.filter(|_| fits && !self.rng.random_bool(self.loss)) else {
+                let Some(source) = source.filter(|_| fits && !self.rng.random_bool(self.loss))
+                else {
                     return;
                 };
                 Path::Direct(source)
             }
         };
-        let packet = Packet { from, to, path: arrives_on, destination: path.endpoint(), message };
-        self.queue.insert((self.now + delay, self.rng.random()), packet);
+        let packet = Packet {
+            from,
+            to,
+            path: arrives_on,
+            destination: path.endpoint(),
+            message,
+        };
+        self.queue
+            .insert((self.now + delay, self.rng.random()), packet);
     }
 
-    fn receive(&mut self, Packet { from, to, path, destination, message }: Packet) {
+    fn receive(
+        &mut self,
+        Packet {
+            from,
+            to,
+            path,
+            destination,
+            message,
+        }: Packet,
+    ) {
         let now = self.now;
         let pair = (to, from);
         let bug = self.bug;
-        if path.endpoint().zip(destination).is_some_and(|(from, at)| !self.sites[to].accepts(from, at, now)) {
+        if path
+            .endpoint()
+            .zip(destination)
+            .is_some_and(|(from, at)| !self.sites[to].accepts(from, at, now))
+        {
             return;
         }
         let peer = self.peer(pair);
@@ -160,7 +189,15 @@ impl Cluster {
                 if let Some(sender) = sender.filter(|_| bug != Some(Bug::IgnoresAdvertisements)) {
                     peer.told = sender;
                 }
-                self.send(pair, path, 0, Message::Probe(Probe::Pong { id, observed: path.endpoint() }));
+                self.send(
+                    pair,
+                    path,
+                    0,
+                    Message::Probe(Probe::Pong {
+                        id,
+                        observed: path.endpoint(),
+                    }),
+                );
             }
             Message::Probe(Probe::Pong { id, observed }) => {
                 if let (Some(Path::Direct(endpoint)), Some(seen)) =
@@ -175,9 +212,15 @@ impl Cluster {
     fn tick(&mut self, pair @ (from, to): (usize, usize)) {
         let now = self.now;
         let bug = self.bug;
-        let offered = [self.endpoints[to].stable(), self.peers[&pair].told.endpoints.clone()].concat();
-        let direct =
-            offered.into_iter().filter(|it| self.endpoints[from].is_candidate(*it)).map(Path::Direct);
+        let offered = [
+            self.endpoints[to].stable(),
+            self.peers[&pair].told.endpoints.clone(),
+        ]
+        .concat();
+        let direct = offered
+            .into_iter()
+            .filter(|it| self.endpoints[from].is_candidate(*it))
+            .map(Path::Direct);
         // A host does not know that a relay has failed.
         let candidates = direct.chain([1, 2].map(Path::Relay)).collect();
         let peer = self.peer(pair);
@@ -196,16 +239,24 @@ impl Cluster {
                     }
                 }
                 Action::Ping { path, id, size } if self.peers[&pair].has_session => {
-                    let sender = path.endpoint().is_none().then(|| self.endpoints[from].advertisement());
-                    let size = if bug == Some(Bug::DoesNotPad) { 0 } else { size };
+                    let sender = path
+                        .endpoint()
+                        .is_none()
+                        .then(|| self.endpoints[from].advertisement());
+                    let size = if bug == Some(Bug::DoesNotPad) {
+                        0
+                    } else {
+                        size
+                    };
                     self.send(pair, path, size, Message::Probe(Probe::Ping { id, sender }));
                 }
                 Action::Ping { .. } => {}
             }
         }
         let peer = self.peer(pair);
-        peer.switches +=
-            u32::from(std::mem::replace(&mut peer.selected, peer.paths.selected()) != peer.selected);
+        peer.switches += u32::from(
+            std::mem::replace(&mut peer.selected, peer.paths.selected()) != peer.selected,
+        );
         peer.longest_gap = peer.longest_gap.max(now - peer.received_at);
         let paths = if bug == Some(Bug::UsesOnlySelectedPath) {
             Vec::from_iter(peer.selected)
@@ -213,7 +264,9 @@ impl Cluster {
             peer.paths.send_paths().to_vec()
         };
         let size = peer.paths.mtu();
-        paths.into_iter().for_each(|path| self.send(pair, path, size, Message::Data));
+        paths
+            .into_iter()
+            .for_each(|path| self.send(pair, path, size, Message::Data));
     }
 
     /// Runs for `duration`. Returns the longest gap in the traffic of a pair, and the most switches of a path.
@@ -224,7 +277,11 @@ impl Cluster {
         let end = self.now + duration;
         while self.now < end {
             let next = self.now + TICK;
-            while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= next) {
+            while let Some(entry) = self
+                .queue
+                .first_entry()
+                .filter(|entry| entry.key().0 <= next)
+            {
                 let ((at, _), packet) = entry.remove_entry();
                 self.now = at;
                 self.receive(packet);
@@ -237,14 +294,25 @@ impl Cluster {
             }
             pairs().for_each(|pair| self.tick(pair));
         }
-        let gap = self.peers.values().map(|peer| peer.longest_gap).max().unwrap();
-        (gap, self.peers.values().map(|peer| peer.switches).max().unwrap())
+        let gap = self
+            .peers
+            .values()
+            .map(|peer| peer.longest_gap)
+            .max()
+            .unwrap();
+        (
+            gap,
+            self.peers.values().map(|peer| peer.switches).max().unwrap(),
+        )
     }
 
     /// Returns whether hole punching without guessing ports can connect two hosts.
     fn can_be_direct(&self, a: usize, b: usize) -> bool {
         // A host learns the port of its NAT from a public peer.
-        let has_observer = self.sites.iter().any(|site| site.kind == Kind::Public && !site.is_blocked);
+        let has_observer = self
+            .sites
+            .iter()
+            .any(|site| site.kind == Kind::Public && !site.is_blocked);
         let is_predictable = |kind| kind == Kind::Home || kind == Kind::Cone && has_observer;
         let a = &self.sites[a];
         let b = &self.sites[b];
@@ -261,12 +329,18 @@ impl Cluster {
         for (a, b) in pairs() {
             let paths = &self.peers[&(a, b)].paths;
             let sites = [&self.sites[a], &self.sites[b]];
-            let is_direct = paths.selected().ok_or(format!("no path: {sites:?}"))?.endpoint().is_some();
+            let is_direct = paths
+                .selected()
+                .ok_or(format!("no path: {sites:?}"))?
+                .endpoint()
+                .is_some();
             let limit = sites[0].mtu.min(sites[1].mtu);
             let is_reason = |reason| paths.reason(false, false, self.now) == Some(reason);
             let problem = if is_direct != self.can_be_direct(a, b) {
                 "wrong kind of path"
-            } else if is_direct && (paths.mtu() > limit || self.loss == 0.0 && paths.mtu() + 20 <= limit) {
+            } else if is_direct
+                && (paths.mtu() > limit || self.loss == 0.0 && paths.mtu() + 20 <= limit)
+            {
                 "wrong MTU"
             } else if is_reason(NoDirectPath::MtuTooSmall) && limit >= MIN_MTU
                 || is_reason(NoDirectPath::NoCommonFamily)
@@ -325,12 +399,20 @@ fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     for _ in 0..3 {
         let (gap, switches) = cluster.run(seconds(40));
         if gap >= fault.1 || switches > 4 {
-            return Err(format!("gap of {gap:?} and {switches} switches after {}", fault.0));
+            return Err(format!(
+                "gap of {gap:?} and {switches} switches after {}",
+                fault.0
+            ));
         }
-        cluster.check_paths().map_err(|problem| format!("after {}: {problem}", fault.0))?;
+        cluster
+            .check_paths()
+            .map_err(|problem| format!("after {}: {problem}", fault.0))?;
         let (gap, switches) = cluster.run(seconds(40));
         if gap >= seconds(3) || switches > 0 {
-            return Err(format!("gap of {gap:?} and {switches} switches without a fault, after {}", fault.0));
+            return Err(format!(
+                "gap of {gap:?} and {switches} switches without a fault, after {}",
+                fault.0
+            ));
         }
         fault = cluster.inject_fault();
     }
@@ -340,16 +422,25 @@ fn simulate(seed: u64, bug: Option<Bug>) -> Result<(), String> {
 #[test]
 fn every_pair_gets_the_best_path_and_none_flaps() {
     let seeds = std::env::var("ORLOP_PATH_SEEDS").map_or(20, |count| count.parse().unwrap());
-    let failed: Vec<String> =
-        (0..seeds).filter_map(|seed| Some(format!("seed {seed}: {}", simulate(seed, None).err()?))).collect();
+    let failed: Vec<String> = (0..seeds)
+        .filter_map(|seed| Some(format!("seed {seed}: {}", simulate(seed, None).err()?)))
+        .collect();
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
 #[test]
 fn deliberate_bugs_are_found() {
     use Bug::*;
-    for bug in [IgnoresAdvertisements, DoesNotPad, UsesOnlySelectedPath, RestartsSelectionOnLoss] {
-        assert!((0..100).any(|seed| simulate(seed, Some(bug)).is_err()), "{bug:?}");
+    for bug in [
+        IgnoresAdvertisements,
+        DoesNotPad,
+        UsesOnlySelectedPath,
+        RestartsSelectionOnLoss,
+    ] {
+        assert!(
+            (0..100).any(|seed| simulate(seed, Some(bug)).is_err()),
+            "{bug:?}"
+        );
     }
 }
 
@@ -365,5 +456,8 @@ fn path_that_fails_again_and_again_is_held_back() {
         cluster.sites[0].is_blocked = round % 2 == 1;
         switches.push(cluster.run(seconds(10)).1);
     }
-    assert!(switches[1] > 0 && switches[10..].iter().all(|count| *count == 0), "{switches:?}");
+    assert!(
+        switches[1] > 0 && switches[10..].iter().all(|count| *count == 0),
+        "{switches:?}"
+    );
 }

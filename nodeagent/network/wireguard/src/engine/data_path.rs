@@ -27,12 +27,15 @@ impl Engine<'_> {
             let packets = match reader.read(self.device) {
                 Ok(packets) => packets,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(true),
-                Err(error) if error.raw_os_error().is_some() => return Err(Error::Io("read packets", error)),
+                Err(error) if error.raw_os_error().is_some() => {
+                    return Err(Error::Io("read packets", error));
+                }
                 // A pod can send a packet that cannot be split.
                 Err(_) => continue,
             };
             for packet in packets {
-                let owner = addresses(packet).and_then(|header| self.allowed_ips.owner(header.destination));
+                let owner =
+                    addresses(packet).and_then(|header| self.allowed_ips.owner(header.destination));
                 if let Some(peer) = owner.and_then(|owner| self.peers.get_mut(&owner)) {
                     peer.send_packet(&mut self.host, packet, self.now);
                 }
@@ -44,7 +47,9 @@ impl Engine<'_> {
     /// Handles datagrams of the socket. Returns whether it has no more.
     pub(super) fn read_socket(&mut self, reader: &mut socket::Reader) -> bool {
         for _ in 0..MAX_READS {
-            let Ok(datagrams) = reader.read(self.host.socket) else { return true };
+            let Ok(datagrams) = reader.read(self.host.socket) else {
+                return true;
+            };
             for (from, datagram) in datagrams {
                 // A pod has sent it, or it has come through the tunnel itself.
                 if self.host.endpoints.is_outside(from.remote.ip()) {
@@ -62,7 +67,13 @@ impl Engine<'_> {
     }
 
     /// Handles a message that is not authenticated yet. `relayed_from` is only used for a cookie reply.
-    fn receive(&mut self, origin: Origin, source: SocketAddr, relayed_from: HostId, message: BytesMut) {
+    fn receive(
+        &mut self,
+        origin: Origin,
+        source: SocketAddr,
+        relayed_from: HostId,
+        message: BytesMut,
+    ) {
         let kind = WgPacketType(message.first().copied().unwrap_or_default());
         if kind != WgPacketType::HandshakeInit && kind != WgPacketType::HandshakeResp {
             if let Ok(message) = Packet::from_bytes(message).try_into_wg() {
@@ -100,10 +111,13 @@ impl Engine<'_> {
             WgKind::HandshakeInit(initiation) => {
                 let own = self.host.keys.get(own_key?)?;
                 let sender =
-                    parse_handshake_anon(&own.key.secret(), &own.public.0.into(), initiation).ok()?;
+                    parse_handshake_anon(&own.key.secret(), &own.public.0.into(), initiation)
+                        .ok()?;
                 let key = PublicKey(sender.peer_static_public);
-                let (id, _) =
-                    self.peers.iter().find(|(_, peer)| peer.host.registration.keys.contains(&key))?;
+                let (id, _) = self
+                    .peers
+                    .iter()
+                    .find(|(_, peer)| peer.host.registration.keys.contains(&key))?;
                 return Some((*id, (own.public, key)));
             }
         };
@@ -111,15 +125,23 @@ impl Engine<'_> {
     }
 
     fn receive_verified(&mut self, origin: Origin, message: WgKind, own_key: Option<usize>) {
-        let Some((id, keys)) = self.session_of(&message, own_key) else { return };
-        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let Some((id, keys)) = self.session_of(&message, own_key) else {
+            return;
+        };
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return;
+        };
         let now = self.now;
         let is_initiation = matches!(message, WgKind::HandshakeInit(_));
         if is_initiation {
             peer.activate(&mut self.host, now);
         }
-        let Some(active) = &mut peer.active else { return };
-        let Some(tunn) = active.sessions.get(keys) else { return };
+        let Some(active) = &mut peer.active else {
+            return;
+        };
+        let Some(tunn) = active.sessions.get(keys) else {
+            return;
+        };
         match tunn.handle_incoming_packet(message) {
             TunnResult::WriteToTunnel(payload) => {
                 if active.sessions.confirm(keys) {
@@ -130,8 +152,14 @@ impl Engine<'_> {
             }
             // The response to an initiation, or the keep-alive that confirms a response.
             TunnResult::WriteToNetwork(answer) => {
-                let others = active.paths.send_paths().iter().filter(|path| **path != origin.path());
-                let answer = self.host.send_message(id, keys, answer, &Vec::from_iter(others.copied()));
+                let others = active
+                    .paths
+                    .send_paths()
+                    .iter()
+                    .filter(|path| **path != origin.path());
+                let answer =
+                    self.host
+                        .send_message(id, keys, answer, &Vec::from_iter(others.copied()));
                 self.host.reply(id, origin, &answer);
                 active.paths.handle_ping(origin.path(), now);
                 active.paths.handle_session(now);
@@ -141,7 +169,9 @@ impl Engine<'_> {
                 }
             }
             // The clock of the peer may have been set back. A handshake that this host initiates still works.
-            TunnResult::Err(WireGuardError::WrongTai64nTimestamp) if active.paths.selected().is_none() => {
+            TunnResult::Err(WireGuardError::WrongTai64nTimestamp)
+                if active.paths.selected().is_none() =>
+            {
                 active.paths.handle_ping(origin.path(), now);
             }
             TunnResult::Done | TunnResult::Err(_) => {}
@@ -150,9 +180,13 @@ impl Engine<'_> {
 
     /// Handles what a peer has sent in its session: an IP packet, a probe or a keep-alive.
     fn receive_payload(&mut self, id: HostId, keys: KeyPair, origin: Origin, mut payload: Packet) {
-        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return;
+        };
         let now = self.now;
-        let Some(active) = &mut peer.active else { return };
+        let Some(active) = &mut peer.active else {
+            return;
+        };
         if let Some(header) = addresses(&payload) {
             let is_for_this_host =
                 self.own_id.is_some() && self.allowed_ips.owner(header.destination) == self.own_id;
@@ -166,7 +200,11 @@ impl Engine<'_> {
         }
         match Probe::decode(&payload) {
             Some(Probe::Ping { id: ping, sender }) => {
-                let pong = Probe::Pong { id: ping, observed: origin.path().endpoint() }.encode(0);
+                let pong = Probe::Pong {
+                    id: ping,
+                    observed: origin.path().endpoint(),
+                }
+                .encode(0);
                 if let Some(packet) = active.sessions.encrypt(Some(keys), pong[..].into()) {
                     self.host.reply(id, origin, &packet);
                 }

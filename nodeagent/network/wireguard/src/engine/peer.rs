@@ -70,9 +70,14 @@ impl Origin {
 impl Host<'_> {
     fn send(&mut self, to: HostId, path: Path, packet: &[u8]) {
         match path {
-            Path::Direct(remote) => {
-                self.to_socket.push(self.socket, Addresses { remote, local: None }, packet)
-            }
+            Path::Direct(remote) => self.to_socket.push(
+                self.socket,
+                Addresses {
+                    remote,
+                    local: None,
+                },
+                packet,
+            ),
             Path::Relay(relay) => self.servers.send(relay, to, packet),
         }
     }
@@ -109,7 +114,12 @@ impl Host<'_> {
 
 impl Peer {
     pub(super) fn new(name: String, last_endpoint: Option<SocketAddr>) -> Peer {
-        Peer { name, host: peers::Host::default(), last_endpoint, active: None }
+        Peer {
+            name,
+            host: peers::Host::default(),
+            last_endpoint,
+            active: None,
+        }
     }
 
     /// Starts to probe the peer, unless it is active already.
@@ -124,21 +134,49 @@ impl Peer {
         if activates && self.active.is_none() {
             let (sessions, told, waiting, reported) = Default::default();
             let paths = PathSelector::new(now, rand::random::<u32>().into());
-            self.active = Some(Active { sessions, paths, told, used_at: now, waiting, reported });
+            self.active = Some(Active {
+                sessions,
+                paths,
+                told,
+                used_at: now,
+                waiting,
+                reported,
+            });
         }
-        let Some(active) = &mut self.active else { return };
+        let Some(active) = &mut self.active else {
+            return;
+        };
         let listed = &self.host.registration;
-        active.sessions.set_keys(&host.keys, &listed.keys, &host.index_table);
+        active
+            .sessions
+            .set_keys(&host.keys, &listed.keys, &host.index_table);
         // A server behind 1:1 NAT does not know the address at which this host has reached it.
-        let link = self.host.server.as_ref().and_then(|server| host.servers.direct_link(server));
-        let of_server =
-            link.zip(listed.endpoints.first()).map(|(link, own)| SocketAddr::new(link.ip, own.port()));
+        let link = self
+            .host
+            .server
+            .as_ref()
+            .and_then(|server| host.servers.direct_link(server));
+        let of_server = link
+            .zip(listed.endpoints.first())
+            .map(|(link, own)| SocketAddr::new(link.ip, own.port()));
         let told = active.told.endpoints.iter().take(MAX_ENDPOINTS);
-        let endpoints =
-            listed.endpoints.iter().chain(told).copied().chain(self.last_endpoint).chain(of_server);
-        let direct = endpoints.filter(|endpoint| host.endpoints.is_candidate(*endpoint)).map(Path::Direct);
-        let relays = host.servers.links().filter(|(_, link)| link.packets.is_some());
-        let candidates: BTreeSet<Path> = direct.chain(relays.map(|(key, _)| Path::Relay(key))).collect();
+        let endpoints = listed
+            .endpoints
+            .iter()
+            .chain(told)
+            .copied()
+            .chain(self.last_endpoint)
+            .chain(of_server);
+        let direct = endpoints
+            .filter(|endpoint| host.endpoints.is_candidate(*endpoint))
+            .map(Path::Direct);
+        let relays = host
+            .servers
+            .links()
+            .filter(|(_, link)| link.packets.is_some());
+        let candidates: BTreeSet<Path> = direct
+            .chain(relays.map(|(key, _)| Path::Relay(key)))
+            .collect();
         active.paths.set_candidates(&candidates, now);
         self.send_due(host, now);
     }
@@ -151,9 +189,12 @@ impl Peer {
 
     /// Sends what is due. Returns whether the path or its MTU has changed.
     pub(super) fn tick(&mut self, host: &mut Host<'_>, stays_active: bool, now: Duration) -> bool {
-        self.active.take_if(|active| !stays_active && now - active.used_at > IDLE_TIME);
+        self.active
+            .take_if(|active| !stays_active && now - active.used_at > IDLE_TIME);
         self.send_due(host, now);
-        let Some(active) = &mut self.active else { return false };
+        let Some(active) = &mut self.active else {
+            return false;
+        };
         for (keys, message) in active.sessions.poll_timers(now) {
             host.send_message(self.host.id, keys, message, active.paths.send_paths());
         }
@@ -168,7 +209,9 @@ impl Peer {
 
     /// Sends the probes and handshakes that the path selection asks for, and the packets that have waited.
     pub(super) fn send_due(&mut self, host: &mut Host<'_>, now: Duration) {
-        let Some(active) = &mut self.active else { return };
+        let Some(active) = &mut self.active else {
+            return;
+        };
         let id = self.host.id;
         for action in active.paths.handle_tick(now) {
             match action {
@@ -178,11 +221,19 @@ impl Peer {
                         host.send_message(id, keys, initiation, &paths);
                     }
                 }
-                Action::Ping { path, id: ping, size } => {
-                    let sender = path.endpoint().is_none().then(|| host.endpoints.advertisement());
+                Action::Ping {
+                    path,
+                    id: ping,
+                    size,
+                } => {
+                    let sender = path
+                        .endpoint()
+                        .is_none()
+                        .then(|| host.endpoints.advertisement());
                     let payload = Probe::Ping { id: ping, sender }.encode(size);
-                    if let Some(packet) =
-                        active.sessions.encrypt(active.sessions.current(), payload[..].into())
+                    if let Some(packet) = active
+                        .sessions
+                        .encrypt(active.sessions.current(), payload[..].into())
                     {
                         // Alone: a probe that is too large for the network device would fail its whole batch.
                         host.to_socket.flush(host.socket);
@@ -202,7 +253,9 @@ impl Peer {
     /// Encrypts and sends an IP packet.
     pub(super) fn send_packet(&mut self, host: &mut Host<'_>, packet: &[u8], now: Duration) {
         self.activate(host, now);
-        let Some(active) = &mut self.active else { return };
+        let Some(active) = &mut self.active else {
+            return;
+        };
         active.used_at = now;
         let mut payload = BytesMut::with_capacity(packet.len() + PADDING);
         payload.extend_from_slice(packet);
@@ -217,7 +270,10 @@ impl Peer {
     pub(super) fn needs_earlier_key(&self, newest: PublicKey) -> bool {
         self.active.as_ref().is_some_and(|active| {
             let is_reachable = active.paths.selected().is_some();
-            let has_newest = active.sessions.current().is_some_and(|(own, _)| own == newest);
+            let has_newest = active
+                .sessions
+                .current()
+                .is_some_and(|(own, _)| own == newest);
             !has_newest && (is_reachable || self.host.server.is_some())
         })
     }
@@ -230,13 +286,21 @@ impl Active {
         let mtu = self.paths.mtu();
         let length = payload.len();
         clamp_mss(&mut payload, mtu);
-        payload.resize(length.next_multiple_of(PADDING).min(mtu.into()).max(length), 0);
-        let Some(packet) = self.sessions.encrypt(self.sessions.current(), payload) else { return };
+        payload.resize(
+            length.next_multiple_of(PADDING).min(mtu.into()).max(length),
+            0,
+        );
+        let Some(packet) = self.sessions.encrypt(self.sessions.current(), payload) else {
+            return;
+        };
         let paths = self.paths.send_paths();
         paths.iter().for_each(|path| host.send(to, *path, &packet));
         // The MTU of the route has not been lowered yet.
         if length > mtu.into() && paths.iter().all(|path| path.endpoint().is_some()) {
-            let relays = self.paths.candidates().filter(|path| path.endpoint().is_none());
+            let relays = self
+                .paths
+                .candidates()
+                .filter(|path| path.endpoint().is_none());
             relays.for_each(|path| host.send(to, path, &packet));
         }
     }

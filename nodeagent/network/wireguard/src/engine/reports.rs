@@ -54,8 +54,15 @@ fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
 
 impl Outputs {
     pub(super) fn new(launch: String, saved: SavedPeers) -> Outputs {
-        let status = watch::Sender::new(LocalStatus { launch, ..LocalStatus::default() });
-        Outputs { status, saved: watch::Sender::new(saved), ..Outputs::default() }
+        let status = watch::Sender::new(LocalStatus {
+            launch,
+            ..LocalStatus::default()
+        });
+        Outputs {
+            status,
+            saved: watch::Sender::new(saved),
+            ..Outputs::default()
+        }
     }
 
     /// Starts to apply each change to the kernel, and to restore what other programs remove. It ends if the helper exits.
@@ -68,10 +75,16 @@ impl Outputs {
                 let state = match helper.call::<Applied>(Request::Configure(wanted)).await {
                     Ok(state) => state,
                     Err(error) if error.kind() != io::ErrorKind::Other => return error,
-                    Err(error) => Applied { error: Some(error.to_string()), ..applied.borrow().clone() },
+                    Err(error) => Applied {
+                        error: Some(error.to_string()),
+                        ..applied.borrow().clone()
+                    },
                 };
                 if *applied.borrow() != state {
-                    state.error.iter().for_each(|error| tracing::warn!("{error}; will retry"));
+                    state
+                        .error
+                        .iter()
+                        .for_each(|error| tracing::warn!("{error}; will retry"));
                     applied.send_replace(state);
                 }
 
@@ -85,8 +98,9 @@ impl Outputs {
     pub(super) fn keep_saved(&self, helper: Helper, dir: PathBuf) {
         let mut peers = self.saved.subscribe();
         let error = self.disk_error.clone();
-        let describe =
-            move |cause: io::Error| format!("cannot save the peer list in {}: {cause}", dir.display());
+        let describe = move |cause: io::Error| {
+            format!("cannot save the peer list in {}: {cause}", dir.display())
+        };
         tokio::spawn(async move {
             while peers.changed().await.is_ok() {
                 let current = peers.borrow_and_update().clone();
@@ -119,15 +133,27 @@ impl Engine<'_> {
             api_port: host.settings.api_port,
             sequence: 0,
         };
-        let stored = self.list.hosts.get(&host.settings.node).map(|own| &own.registration);
+        let stored = self
+            .list
+            .hosts
+            .get(&host.settings.node)
+            .map(|own| &own.registration);
         let registration = next_registration(registration, &outputs.registration.borrow(), stored);
         send_if_changed(&outputs.registration, registration);
 
         if let Some(own) = self.list.hosts.get(&host.settings.node) {
-            let mtus =
-                self.peers.values().filter_map(|peer| Some((&peer.host, peer.active.as_ref()?.paths.mtu())));
+            let mtus = self
+                .peers
+                .values()
+                .filter_map(|peer| Some((&peer.host, peer.active.as_ref()?.paths.mtu())));
             let routes = plan_routes(&host.settings.routed_cidrs, &own.addresses, mtus);
-            send_if_changed(&outputs.desired, Desired { addresses: own.addresses.clone(), routes });
+            send_if_changed(
+                &outputs.desired,
+                Desired {
+                    addresses: own.addresses.clone(),
+                    routes,
+                },
+            );
         }
         self.save();
         self.publish_status();
@@ -135,25 +161,52 @@ impl Engine<'_> {
     }
 
     fn save(&self) {
-        let endpoints = self.peers.values().filter_map(|peer| Some((peer.name.clone(), peer.last_endpoint?)));
+        let endpoints = self
+            .peers
+            .values()
+            .filter_map(|peer| Some((peer.name.clone(), peer.last_endpoint?)));
         let endpoints = endpoints.collect();
         let servers = self.host.servers.last_direct.clone();
         // A list that differs only in its revision is not worth a write.
         let saved = self.outputs.saved.borrow().list.clone();
-        let list = if saved.has_content_of(&self.list) { saved } else { self.list.clone() };
-        send_if_changed(&self.outputs.saved, SavedPeers { list, endpoints, servers });
+        let list = if saved.has_content_of(&self.list) {
+            saved
+        } else {
+            self.list.clone()
+        };
+        send_if_changed(
+            &self.outputs.saved,
+            SavedPeers {
+                list,
+                endpoints,
+                servers,
+            },
+        );
     }
 
     fn publish_status(&self) {
         let servers = &self.host.servers;
         let outputs = &self.outputs;
         let applied = outputs.applied.borrow();
-        let connect_error = outputs.connect_error.as_ref().filter(|_| servers.links().next().is_none());
+        let connect_error = outputs
+            .connect_error
+            .as_ref()
+            .filter(|_| servers.links().next().is_none());
         let status = LocalStatus {
             launch: outputs.status.borrow().launch.clone(),
             addresses: applied.addresses.clone(),
-            servers: self.list.servers.iter().map(|server| servers.status(&self.list, server)).collect(),
-            problem: outputs.rejection.as_ref().or(applied.error.as_ref()).or(connect_error).cloned(),
+            servers: self
+                .list
+                .servers
+                .iter()
+                .map(|server| servers.status(&self.list, server))
+                .collect(),
+            problem: outputs
+                .rejection
+                .as_ref()
+                .or(applied.error.as_ref())
+                .or(connect_error)
+                .cloned(),
         };
         send_if_changed(&outputs.status, status);
     }
@@ -163,10 +216,24 @@ impl Engine<'_> {
         let outputs = &self.outputs;
         let of_kernel = outputs.applied.borrow().error.clone();
         let of_disk = outputs.disk_error.borrow().clone();
-        let errors = [of_kernel, of_disk, outputs.key_error.clone(), outputs.rejection.clone()];
+        let errors = [
+            of_kernel,
+            of_disk,
+            outputs.key_error.clone(),
+            outputs.rejection.clone(),
+        ];
         let report = HostReport {
-            peers: self.peers.values().filter_map(|peer| self.peer_report(peer, has_symmetric_nat)).collect(),
-            servers: self.list.servers.iter().map(|server| self.host.servers.report(server)).collect(),
+            peers: self
+                .peers
+                .values()
+                .filter_map(|peer| self.peer_report(peer, has_symmetric_nat))
+                .collect(),
+            servers: self
+                .list
+                .servers
+                .iter()
+                .map(|server| self.host.servers.report(server))
+                .collect(),
             errors: errors.into_iter().flatten().collect(),
         };
         let mut summary = report.clone();
@@ -181,11 +248,25 @@ impl Engine<'_> {
         let active = peer.active.as_ref()?;
         let applied = self.outputs.applied.borrow();
         let path = match active.paths.selected() {
-            Some(_) if peer.host.pod_cidrs.iter().any(|cidr| applied.plain.contains(cidr)) => PathKind::Plain,
+            Some(_)
+                if peer
+                    .host
+                    .pod_cidrs
+                    .iter()
+                    .any(|cidr| applied.plain.contains(cidr)) =>
+            {
+                PathKind::Plain
+            }
             Some(Path::Direct(endpoint)) => PathKind::Direct { endpoint },
             Some(Path::Relay(member)) => {
-                let server = self.list.servers.iter().find(|server| server.member == member);
-                PathKind::Relayed { server: server.map(|server| server.name.clone()).unwrap_or_default() }
+                let server = self
+                    .list
+                    .servers
+                    .iter()
+                    .find(|server| server.member == member);
+                PathKind::Relayed {
+                    server: server.map(|server| server.name.clone()).unwrap_or_default(),
+                }
             }
             None if active.paths.is_connecting(self.now) => PathKind::Connecting,
             None => PathKind::Unreachable,
@@ -193,9 +274,14 @@ impl Engine<'_> {
         Some(PeerReport {
             name: peer.name.clone(),
             path,
-            reason: active.paths.reason(has_symmetric_nat, active.told.has_symmetric_nat, self.now),
+            reason: active
+                .paths
+                .reason(has_symmetric_nat, active.told.has_symmetric_nat, self.now),
             mtu: active.paths.mtu(),
-            rtt_us: active.paths.rtt().map(|rtt| rtt.as_micros().try_into().unwrap_or(u32::MAX)),
+            rtt_us: active
+                .paths
+                .rtt()
+                .map(|rtt| rtt.as_micros().try_into().unwrap_or(u32::MAX)),
         })
     }
 }

@@ -40,23 +40,40 @@ struct Client {
 
 impl Servers {
     pub(super) fn new(context: Context, last_direct: BTreeMap<u64, String>) -> Servers {
-        Servers { context, clients: BTreeMap::new(), given: Vec::new(), last_direct }
+        Servers {
+            context,
+            clients: BTreeMap::new(),
+            given: Vec::new(),
+            last_direct,
+        }
     }
 
     /// Starts and stops clients, and gives them their current addresses.
     pub(super) fn update(&mut self, list: &PeerList) {
-        let any = [Server { member: ANY_SERVER, ..Server::default() }];
-        let servers = if list.servers.is_empty() { &any[..] } else { &list.servers };
+        let any = [Server {
+            member: ANY_SERVER,
+            ..Server::default()
+        }];
+        let servers = if list.servers.is_empty() {
+            &any[..]
+        } else {
+            &list.servers
+        };
         let is_listed = |member: &u64| servers.iter().any(|server| server.member == *member);
         self.clients.retain(|member, _| is_listed(member));
-        self.last_direct.retain(|member, _| list.servers.is_empty() || is_listed(member));
+        self.last_direct
+            .retain(|member, _| list.servers.is_empty() || is_listed(member));
         for server in servers {
             let target = self.target(list, server);
             if let Some(client) = self.clients.get(&server.member) {
                 client.target.send_replace(target);
             } else if !target.addresses.direct.is_empty() {
                 let (target, receiver) = watch::channel(target);
-                let task = tokio::spawn(relay_client::run(server.member, self.context.clone(), receiver));
+                let task = tokio::spawn(relay_client::run(
+                    server.member,
+                    self.context.clone(),
+                    receiver,
+                ));
                 let client = Client {
                     name: server.name.clone(),
                     target,
@@ -70,24 +87,40 @@ impl Servers {
     }
 
     fn target(&self, list: &PeerList, server: &Server) -> Target {
-        let mut addresses = addresses(list, server, self.last_direct.get(&server.member).map(String::as_str));
+        let mut addresses = addresses(
+            list,
+            server,
+            self.last_direct.get(&server.member).map(String::as_str),
+        );
         let routed = &self.context.settings.routed_cidrs;
         let is_overlay = |it: &str| {
-            it.parse().is_ok_and(|it: SocketAddr| routed.iter().any(|cidr| cidr.contains(&it.ip())))
+            it.parse()
+                .is_ok_and(|it: SocketAddr| routed.iter().any(|cidr| cidr.contains(&it.ip())))
         };
         for given in &self.given {
-            let is_of_other = self.links().any(|(key, link)| key != server.member && link.address == *given);
+            let is_of_other = self
+                .links()
+                .any(|(key, link)| key != server.member && link.address == *given);
             if !is_of_other && !is_overlay(given) && !addresses.direct.contains(given) {
                 addresses.direct.push(given.clone());
             }
         }
-        let others = list.servers.iter().map(|other| other.member).filter(|other| *other != server.member);
-        Target { addresses, other_members: others.collect() }
+        let others = list
+            .servers
+            .iter()
+            .map(|other| other.member)
+            .filter(|other| *other != server.member);
+        Target {
+            addresses,
+            other_members: others.collect(),
+        }
     }
 
     /// Records that a client is connected, or is not. Returns whether it was connected before.
     pub(super) fn set_link(&mut self, key: u64, link: Option<Link>) -> bool {
-        let Some(client) = self.clients.get_mut(&key) else { return false };
+        let Some(client) = self.clients.get_mut(&key) else {
+            return false;
+        };
         if let Some(link) = &link {
             client.reached_at = Some(link.address.clone());
             if link.packets.is_some() {
@@ -99,7 +132,9 @@ impl Servers {
 
     /// Returns the open connections, with the keys of their clients.
     pub(super) fn links(&self) -> impl Iterator<Item = (u64, &Link)> {
-        self.clients.iter().filter_map(|(key, client)| Some((*key, client.link.as_ref()?)))
+        self.clients
+            .iter()
+            .filter_map(|(key, client)| Some((*key, client.link.as_ref()?)))
     }
 
     /// Returns the connection to the server `name`, unless it runs through the overlay network.
@@ -114,14 +149,20 @@ impl Servers {
 
     /// Sends a packet through a relay. It is dropped if the queue is full.
     pub(super) fn send(&self, relay: u64, to: HostId, packet: &[u8]) {
-        let queue = self.clients.get(&relay).and_then(|client| client.link.as_ref()?.packets.as_ref());
+        let queue = self
+            .clients
+            .get(&relay)
+            .and_then(|client| client.link.as_ref()?.packets.as_ref());
         if let Some(permit) = queue.and_then(|queue| queue.try_reserve().ok()) {
             permit.send(encode_packet(to, packet).into());
         }
     }
 
     pub(super) fn report(&self, server: &Server) -> ServerReport {
-        let link = self.clients.get(&server.member).and_then(|client| client.link.as_ref());
+        let link = self
+            .clients
+            .get(&server.member)
+            .and_then(|client| client.link.as_ref());
         ServerReport {
             name: server.name.clone(),
             address: link.map(|link| link.address.clone()),
@@ -131,7 +172,10 @@ impl Servers {
 
     pub(super) fn status(&self, list: &PeerList, server: &Server) -> ServerStatus {
         let last = self.last_direct.get(&server.member);
-        let reached_at = self.clients.get(&server.member).and_then(|client| client.reached_at.as_ref());
+        let reached_at = self
+            .clients
+            .get(&server.member)
+            .and_then(|client| client.reached_at.as_ref());
         ServerStatus {
             member: server.member,
             announced: server.address.clone(),

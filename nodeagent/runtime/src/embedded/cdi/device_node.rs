@@ -42,7 +42,10 @@ pub(super) struct NodeUser {
 impl NodeUser {
     /// Returns the user of a process. Names count as root: only the container's files can resolve them.
     pub(super) fn of(process: &ProcessSpec, user_namespace: Option<IdMapping>) -> Self {
-        let (user, group) = process.image_user.split_once(':').unwrap_or((process.image_user.as_str(), ""));
+        let (user, group) = process
+            .image_user
+            .split_once(':')
+            .unwrap_or((process.image_user.as_str(), ""));
         Self {
             uid: process.uid.or(user.parse().ok()).unwrap_or(0),
             gid: process.gid.or(group.parse().ok()).unwrap_or(0),
@@ -61,18 +64,35 @@ impl DeviceNode {
         own: &Path,
         user: NodeUser,
     ) -> io::Result<Device> {
-        let source = if self.host_path.as_os_str().is_empty() { &self.path } else { &self.host_path };
+        let source = if self.host_path.as_os_str().is_empty() {
+            &self.path
+        } else {
+            &self.host_path
+        };
         let mut host_path = cri::host_path(node_dirs, source);
         let on_host = fs::metadata(&host_path);
         let (kind, number) = self.identity(&host_path, &on_host)?;
-        let on_host = on_host.ok().filter(|it| it.mode() & libc::S_IFMT == kind && it.rdev() == number);
+        let on_host = on_host
+            .ok()
+            .filter(|it| it.mode() & libc::S_IFMT == kind && it.rdev() == number);
         if !on_host.as_ref().is_some_and(|it| self.accepts(it, user)) {
-            let mode = self.file_mode.or(on_host.map(|it| it.mode())).unwrap_or(0o666);
+            let mode = self
+                .file_mode
+                .or(on_host.map(|it| it.mode()))
+                .unwrap_or(0o666);
             self.create(own, (kind, number), mode & 0o777, user)?;
             host_path = own.to_owned();
         }
-        let permissions = if self.permissions.is_empty() { "rwm" } else { self.permissions.as_str() };
-        Ok(Device { host_path, container_path: self.path.clone(), permissions: permissions.to_owned() })
+        let permissions = if self.permissions.is_empty() {
+            "rwm"
+        } else {
+            self.permissions.as_str()
+        };
+        Ok(Device {
+            host_path,
+            container_path: self.path.clone(),
+            permissions: permissions.to_owned(),
+        })
     }
 
     /// Returns the file type and the device number.
@@ -81,17 +101,27 @@ impl DeviceNode {
             "" => None,
             "c" | "u" => Some(libc::S_IFCHR),
             "b" => Some(libc::S_IFBLK),
-            other => return Err(io::Error::other(format!("the type {other:?} is not supported"))),
+            other => {
+                return Err(io::Error::other(format!(
+                    "the type {other:?} is not supported"
+                )));
+            }
         };
         let number = (self.major != 0).then(|| libc::makedev(self.major, self.minor));
         if let Some(identity) = kind.zip(number) {
             return Ok(identity);
         }
         let path = host_path.display();
-        let file = on_host.as_ref().map_err(|error| io::Error::other(format!("{path}: {error}")))?;
+        let file = on_host
+            .as_ref()
+            .map_err(|error| io::Error::other(format!("{path}: {error}")))?;
         let found = file.mode() & libc::S_IFMT;
-        if ![libc::S_IFCHR, libc::S_IFBLK].contains(&found) || kind.is_some_and(|kind| kind != found) {
-            return Err(io::Error::other(format!("{path} is not a device of the type in the spec")));
+        if ![libc::S_IFCHR, libc::S_IFBLK].contains(&found)
+            || kind.is_some_and(|kind| kind != found)
+        {
+            return Err(io::Error::other(format!(
+                "{path} is not a device of the type in the spec"
+            )));
         }
         Ok((found, number.unwrap_or(file.rdev())))
     }
@@ -101,16 +131,27 @@ impl DeviceNode {
         let (uid, gid) = self.owner(user);
         let is_public = file.mode() & 0o666 == 0o666;
         let has_owner = file.uid() == uid && (self.gid.is_none() || file.gid() == gid);
-        self.file_mode.is_none_or(|mode| mode & 0o777 == file.mode() & 0o777) && (is_public || has_owner)
+        self.file_mode
+            .is_none_or(|mode| mode & 0o777 == file.mode() & 0o777)
+            && (is_public || has_owner)
     }
 
     /// Returns the user and the group of the node, as ids of the host.
     fn owner(&self, user: NodeUser) -> (u32, u32) {
         let on_host = |id: u32| id.saturating_add(user.offset);
-        (on_host(self.uid.unwrap_or(user.uid)), on_host(self.gid.unwrap_or(user.gid)))
+        (
+            on_host(self.uid.unwrap_or(user.uid)),
+            on_host(self.gid.unwrap_or(user.gid)),
+        )
     }
 
-    fn create(&self, path: &Path, (kind, number): (u32, u64), mode: u32, user: NodeUser) -> io::Result<()> {
+    fn create(
+        &self,
+        path: &Path,
+        (kind, number): (u32, u64),
+        mode: u32,
+        user: NodeUser,
+    ) -> io::Result<()> {
         let dir = path.parent().unwrap_or(path);
         fs::create_dir_all(dir)?;
         // Users of the host must not reach the device through this node.

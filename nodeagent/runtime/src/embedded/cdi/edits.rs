@@ -44,7 +44,8 @@ impl ContainerEdits {
             self.device_nodes.push(node);
         }
         for mount in later.mounts {
-            self.mounts.retain(|it| it.container_path != mount.container_path);
+            self.mounts
+                .retain(|it| it.container_path != mount.container_path);
             self.mounts.push(mount);
         }
         self.hooks.extend(later.hooks);
@@ -53,16 +54,28 @@ impl ContainerEdits {
 
     /// Returns a source of a bind mount that the host does not have.
     pub(super) fn missing_source(&self) -> Option<PathBuf> {
-        self.mounts.iter().find(|it| it.is_bind() && !it.host_path.exists()).map(|it| it.host_path.clone())
+        self.mounts
+            .iter()
+            .find(|it| it.is_bind() && !it.host_path.exists())
+            .map(|it| it.host_path.clone())
     }
 
     /// Checks the edits, and adds their environment variables, bind mounts and groups. They take precedence over those
     /// of the pod, as in containerd.
-    pub(in crate::embedded) fn configure(&self, config: &mut ContainerConfig) -> Result<(), CdiError> {
+    pub(in crate::embedded) fn configure(
+        &self,
+        config: &mut ContainerConfig,
+    ) -> Result<(), CdiError> {
         self.hooks.iter().try_for_each(Hook::check)?;
         let mounts = self.mounts.iter().map(|it| &it.container_path);
-        let sources = self.mounts.iter().filter(|it| it.is_bind()).map(|it| &it.host_path);
-        let mut paths = mounts.chain(sources).chain(self.device_nodes.iter().map(|it| &it.path));
+        let sources = self
+            .mounts
+            .iter()
+            .filter(|it| it.is_bind())
+            .map(|it| &it.host_path);
+        let mut paths = mounts
+            .chain(sources)
+            .chain(self.device_nodes.iter().map(|it| &it.path));
         if let Some(path) = paths.find(|path| !path.is_absolute()) {
             return Err(CdiError::RelativePath(path.clone()));
         }
@@ -72,14 +85,21 @@ impl ContainerEdits {
             config.env.push((name.to_owned(), value.into()));
         }
         for mount in &self.mounts {
-            config.mounts.retain(|it| it.container_path != mount.container_path);
+            config
+                .mounts
+                .retain(|it| it.container_path != mount.container_path);
             if mount.is_bind() {
-                config.mounts.push(mount.as_bind_mount(&config.cdi_devices.node_dirs));
+                config
+                    .mounts
+                    .push(mount.as_bind_mount(&config.cdi_devices.node_dirs));
             }
         }
         // The specification ignores the group 0.
         let groups = self.additional_gids.iter().filter(|gid| **gid != 0);
-        config.security.supplemental_groups.extend(groups.map(|gid| i64::from(*gid)));
+        config
+            .security
+            .supplemental_groups
+            .extend(groups.map(|gid| i64::from(*gid)));
         Ok(())
     }
 
@@ -94,9 +114,18 @@ impl ContainerEdits {
         let user = NodeUser::of(process, user_namespace);
         for (index, node) in self.device_nodes.iter().enumerate() {
             let device = node
-                .provide(&config.cdi_devices.node_dirs, &dir.join(format!("devices/{index}")), user)
-                .map_err(|cause| CdiError::DeviceNode { path: node.path.clone(), cause })?;
-            config.devices.retain(|it| it.container_path != device.container_path);
+                .provide(
+                    &config.cdi_devices.node_dirs,
+                    &dir.join(format!("devices/{index}")),
+                    user,
+                )
+                .map_err(|cause| CdiError::DeviceNode {
+                    path: node.path.clone(),
+                    cause,
+                })?;
+            config
+                .devices
+                .retain(|it| it.container_path != device.container_path);
             config.devices.push(device);
         }
         Ok(())
@@ -111,12 +140,17 @@ impl ContainerEdits {
                 None => *list = json!([hook.to_oci()]),
             }
         }
-        let Some(list) = spec["mounts"].as_array_mut() else { return };
+        let Some(list) = spec["mounts"].as_array_mut() else {
+            return;
+        };
         for mount in self.mounts.iter().filter(|it| !it.is_bind()) {
-            let destination = |it: &Value| PathBuf::from(it["destination"].as_str().unwrap_or_default());
+            let destination =
+                |it: &Value| PathBuf::from(it["destination"].as_str().unwrap_or_default());
             list.retain(|it| destination(it) != mount.container_path);
             // It must not hide the mounts inside it.
-            let inside = list.iter().position(|it| destination(it).starts_with(&mount.container_path));
+            let inside = list
+                .iter()
+                .position(|it| destination(it).starts_with(&mount.container_path));
             let entry = json!({
                 "destination": mount.container_path,
                 "type": mount.r#type,
@@ -142,7 +176,9 @@ impl Mount {
     }
 
     fn as_bind_mount(&self, node_dirs: &[(PathBuf, PathBuf)]) -> cri::Mount {
-        let host_path = cri::host_path(node_dirs, &self.host_path).components().collect();
+        let host_path = cri::host_path(node_dirs, &self.host_path)
+            .components()
+            .collect();
         let mut mount = cri::Mount::bind(host_path, self.container_path.clone(), false);
         for option in &self.options {
             match option.as_str() {

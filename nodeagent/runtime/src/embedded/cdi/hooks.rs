@@ -17,7 +17,13 @@ use crate::embedded::metadata;
 const POSTSTOP: &str = "poststop";
 /// Supported hooks. `startContainer` is missing: it would run a program of the image before the container has lost the
 /// privileges of the host.
-const STAGES: [&str; 5] = ["prestart", "createRuntime", "createContainer", "poststart", POSTSTOP];
+const STAGES: [&str; 5] = [
+    "prestart",
+    "createRuntime",
+    "createContainer",
+    "poststart",
+    POSTSTOP,
+];
 /// File in a container's directory with the `poststop` hooks that have not run yet.
 const POSTSTOP_FILE: &str = "poststop.json";
 /// Maximum duration of a `poststop` hook without a timeout.
@@ -43,7 +49,11 @@ impl Hook {
         if !STAGES.contains(&self.stage()) {
             return Err(CdiError::HookType(self.hook_name.clone()));
         }
-        if self.path.is_absolute() { Ok(()) } else { Err(CdiError::RelativePath(self.path.clone())) }
+        if self.path.is_absolute() {
+            Ok(())
+        } else {
+            Err(CdiError::RelativePath(self.path.clone()))
+        }
     }
 
     /// Returns the name of its list in an OCI runtime spec.
@@ -61,37 +71,59 @@ impl Hook {
         if let Some((name, args)) = self.args.split_first() {
             command.arg0(name).args(args);
         }
-        command.env_clear().envs(self.env.iter().filter_map(|pair| pair.split_once('=')));
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+        command
+            .env_clear()
+            .envs(self.env.iter().filter_map(|pair| pair.split_once('=')));
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .kill_on_drop(true);
         let mut child = command.spawn()?;
         if let Some(mut stdin) = child.stdin.take() {
             // Fails if the hook has exited without reading the state. Its exit code counts.
             let _ = stdin.write_all(state.as_bytes()).await;
         }
         let seconds = self.timeout.filter(|seconds| *seconds > 0);
-        let timeout = seconds.map_or(DEFAULT_TIMEOUT, |seconds| Duration::from_secs(seconds.into()));
+        let timeout = seconds.map_or(DEFAULT_TIMEOUT, |seconds| {
+            Duration::from_secs(seconds.into())
+        });
         let status = tokio::time::timeout(timeout, child.wait()).await??;
-        if status.success() { Ok(()) } else { Err(io::Error::other(status.to_string())) }
+        if status.success() {
+            Ok(())
+        } else {
+            Err(io::Error::other(status.to_string()))
+        }
     }
 }
 
 /// Records the `poststop` hooks among `hooks` in a container's directory.
 pub fn save_poststop(dir: &Path, hooks: &[Hook]) -> io::Result<()> {
-    let hooks: Vec<_> = hooks.iter().filter(|hook| hook.stage() == POSTSTOP).collect();
-    if hooks.is_empty() { Ok(()) } else { metadata::write(&dir.join(POSTSTOP_FILE), &hooks) }
+    let hooks: Vec<_> = hooks
+        .iter()
+        .filter(|hook| hook.stage() == POSTSTOP)
+        .collect();
+    if hooks.is_empty() {
+        Ok(())
+    } else {
+        metadata::write(&dir.join(POSTSTOP_FILE), &hooks)
+    }
 }
 
 /// Runs the `poststop` hooks of a container that has exited, unless they have run. Their failures are only logged, as
 /// the OCI specification demands.
 pub async fn run_poststop(dir: &Path, id: &str) {
     let file = dir.join(POSTSTOP_FILE);
-    let Some(hooks) = metadata::read::<Vec<Hook>>(&file) else { return };
+    let Some(hooks) = metadata::read::<Vec<Hook>>(&file) else {
+        return;
+    };
     // Of two callers, only one can remove the file.
     if fs::remove_file(&file).is_err() {
         return;
     }
     let bundle = dir.to_string_lossy();
-    let state = json!({"ociVersion": "1.0.2", "id": id, "status": "stopped", "bundle": bundle}).to_string();
+    let state =
+        json!({"ociVersion": "1.0.2", "id": id, "status": "stopped", "bundle": bundle}).to_string();
     for hook in hooks {
         if let Err(error) = hook.run(&state).await {
             tracing::warn!(container = id, path = ?hook.path, %error, "a poststop hook has failed");

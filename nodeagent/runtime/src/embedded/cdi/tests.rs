@@ -38,7 +38,10 @@ fn resolve_with(files: &[(&str, &str)], names: &[&str]) -> Result<ContainerEdits
     for (name, text) in files.iter().chain(&[("0/gpus.yaml", GPUS)]) {
         fs::write(folder.path().join(name), text).unwrap();
     }
-    let names: Vec<_> = names.iter().map(|name| format!("example.com/gpu={name}")).collect();
+    let names: Vec<_> = names
+        .iter()
+        .map(|name| format!("example.com/gpu={name}"))
+        .collect();
     resolve_in(&dirs, &names)
 }
 
@@ -48,25 +51,36 @@ fn environment(files: &[(&str, &str)], names: &[&str]) -> String {
     if let Err(error) = resolve_with(files, names).and_then(|edits| edits.configure(&mut config)) {
         return error.to_string();
     }
-    let pairs: Vec<_> =
-        config.env.iter().map(|(name, value)| format!("{name}={}", value.display())).collect();
+    let pairs: Vec<_> = config
+        .env
+        .iter()
+        .map(|(name, value)| format!("{name}={}", value.display()))
+        .collect();
     pairs.join(" ")
 }
 
 #[test]
 fn devices_are_found_in_the_directory_with_the_highest_priority() {
-    let other =
-        r#"{"kind": "example.com/gpu", "devices": [{"name": "all", "containerEdits": {"env": ["A=b"]}}]}"#;
-    assert_eq!(environment(&[("1/damaged.json", "{")], &["0", "all"]), "DRIVER=1 GPU=0 GPU=all");
+    let other = r#"{"kind": "example.com/gpu", "devices": [{"name": "all", "containerEdits": {"env": ["A=b"]}}]}"#;
+    assert_eq!(
+        environment(&[("1/damaged.json", "{")], &["0", "all"]),
+        "DRIVER=1 GPU=0 GPU=all"
+    );
     assert_eq!(environment(&[("1/other.json", other)], &["all"]), "A=b");
-    assert_eq!(environment(&[("1/other.json.tmp", other)], &["all"]), "DRIVER=1 GPU=all");
+    assert_eq!(
+        environment(&[("1/other.json.tmp", other)], &["all"]),
+        "DRIVER=1 GPU=all"
+    );
     assert!(environment(&[("0/other.json", other)], &["all"]).contains("is in both"));
 }
 
 #[test]
 fn container_does_not_start_without_a_part_of_its_devices() {
     let missing = environment(&[("1/damaged.json", "{")], &["0", "1"]);
-    assert!(missing.starts_with("unresolvable CDI devices example.com/gpu=1"), "{missing}");
+    assert!(
+        missing.starts_with("unresolvable CDI devices example.com/gpu=1"),
+        "{missing}"
+    );
     assert!(missing.contains("damaged.json"), "{missing}");
     assert!(environment(&[], &["network"]).contains("netDevices"));
     assert!(environment(&[], &["early"]).contains("startContainer"));
@@ -75,14 +89,21 @@ fn container_does_not_start_without_a_part_of_its_devices() {
 #[test]
 fn missing_or_outdated_spec_of_nvidia_is_to_be_generated() {
     let folder = tempfile::tempdir().unwrap();
-    let find = || resolve_in(&[folder.path().to_owned()], &["nvidia.com/gpu=0".to_owned()]);
+    let find = || {
+        resolve_in(
+            &[folder.path().to_owned()],
+            &["nvidia.com/gpu=0".to_owned()],
+        )
+    };
     let missing = find().unwrap_err().to_string();
-    assert!(missing.ends_with("nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml"), "{missing}");
+    assert!(
+        missing.ends_with("nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml"),
+        "{missing}"
+    );
 
     let file = folder.path().join("nvidia.json");
     let library = folder.path().join("libcuda.so.550");
-    let node =
-        json!({"path": "/dev/nvidia0", "major": 195, "fileMode": 438, "permissions": "rwm", "gid": 44});
+    let node = json!({"path": "/dev/nvidia0", "major": 195, "fileMode": 438, "permissions": "rwm", "gid": 44});
     let spec = json!({
         "kind": "nvidia.com/gpu",
         "devices": [{"name": "0", "containerEdits": {"deviceNodes": [node], "additionalGids": [44]}}],
@@ -90,7 +111,10 @@ fn missing_or_outdated_spec_of_nvidia_is_to_be_generated() {
     });
     fs::write(&file, spec.to_string()).unwrap();
     let outdated = find().unwrap_err().to_string();
-    assert!(outdated.ends_with(&format!("cdi generate --output={}", file.display())), "{outdated}");
+    assert!(
+        outdated.ends_with(&format!("cdi generate --output={}", file.display())),
+        "{outdated}"
+    );
 
     fs::write(library, "").unwrap();
     find().unwrap();
@@ -102,19 +126,41 @@ fn edits_change_the_container() {
     let mut config = config();
     config.cdi_devices.node_dirs = vec![("/var/lib/kubelet".into(), "/node".into())];
     edits.configure(&mut config).unwrap();
-    edits.add_device_nodes(&mut config, Path::new("/unused"), &ProcessSpec::default(), None).unwrap();
+    edits
+        .add_device_nodes(
+            &mut config,
+            Path::new("/unused"),
+            &ProcessSpec::default(),
+            None,
+        )
+        .unwrap();
     assert_eq!(config.security.supplemental_groups, [44]);
-    let [mount] = &config.mounts[..] else { panic!("{:?}", config.mounts) };
-    assert_eq!((mount.host_path.to_str(), mount.read_only), (Some("/node/lib.so"), true));
+    let [mount] = &config.mounts[..] else {
+        panic!("{:?}", config.mounts)
+    };
+    assert_eq!(
+        (mount.host_path.to_str(), mount.read_only),
+        (Some("/node/lib.so"), true)
+    );
     assert_eq!(mount.options, ["nosuid"]);
     let host_path = "/dev/null".into();
     let container_path = "/dev/gpu0".into();
-    assert_eq!(config.devices, [cri::Device { host_path, container_path, permissions: "r".into() }]);
+    assert_eq!(
+        config.devices,
+        [cri::Device {
+            host_path,
+            container_path,
+            permissions: "r".into()
+        }]
+    );
 
     let mut spec = json!({"mounts": [{"destination": "/dev"}, {"destination": "/cache/volume"}]});
     edits.complete_spec(&mut spec);
     assert_eq!(spec["mounts"][1]["type"], "tmpfs");
-    assert_eq!(spec["hooks"]["createContainer"][0]["args"], json!(["hook", "link"]));
+    assert_eq!(
+        spec["hooks"]["createContainer"][0]["args"],
+        json!(["hook", "link"])
+    );
 }
 
 #[tokio::test]

@@ -4,16 +4,20 @@
 use std::collections::{BTreeMap, HashMap};
 
 use parking_lot::Mutex;
-use seccompiler::{BpfProgram, SeccompAction, SeccompCondition, SeccompFilter, SeccompRule, TargetArch};
+use seccompiler::{
+    BpfProgram, SeccompAction, SeccompCondition, SeccompFilter, SeccompRule, TargetArch,
+};
 use serde_json::json;
 
 use crate::shim::seccomp::ARCHITECTURE as NATIVE;
 
 /// Name in OCI profiles, `AUDIT_ARCH_…` and system calls of 32-bit programs.
 #[cfg(target_arch = "x86_64")]
-const COMPAT: Option<(&str, u32, &str)> = Some(("SCMP_ARCH_X86", 0x4000_0003, include_str!("i386.txt")));
+const COMPAT: Option<(&str, u32, &str)> =
+    Some(("SCMP_ARCH_X86", 0x4000_0003, include_str!("i386.txt")));
 #[cfg(target_arch = "aarch64")]
-const COMPAT: Option<(&str, u32, &str)> = Some(("SCMP_ARCH_ARM", 0x4000_0028, include_str!("arm.txt")));
+const COMPAT: Option<(&str, u32, &str)> =
+    Some(("SCMP_ARCH_ARM", 0x4000_0028, include_str!("arm.txt")));
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 const COMPAT: Option<(&str, u32, &str)> = None;
 
@@ -61,7 +65,10 @@ impl Architectures {
     /// Returns the architectures in the `architectures` field of an OCI profile.
     pub fn from_names(names: &[String]) -> Architectures {
         let has = |name: &str| names.iter().any(|known| known == name);
-        Architectures { x32: has("SCMP_ARCH_X32"), compat: COMPAT.is_some_and(|(name, ..)| has(name)) }
+        Architectures {
+            x32: has("SCMP_ARCH_X32"),
+            compat: COMPAT.is_some_and(|(name, ..)| has(name)),
+        }
     }
 }
 
@@ -104,7 +111,11 @@ impl RuleSet {
         let mut filters = vec![with_check(&check, &native)?];
         if let Some((_, architecture, table)) = compat {
             let program = self.program(|name| table_number(table, name).into_iter().collect())?;
-            let check = [load(ARCHITECTURE), jump_if_equal(architecture, 1, 0), return_action(ALLOW)];
+            let check = [
+                load(ARCHITECTURE),
+                jump_if_equal(architecture, 1, 0),
+                return_action(ALLOW),
+            ];
             filters.push(with_check(&check, &program)?);
         }
         Ok(filters)
@@ -115,20 +126,31 @@ impl RuleSet {
         let mut by_number: BTreeMap<i64, Option<Vec<SeccompRule>>> = BTreeMap::new();
         for rule in &self.rules {
             for number in numbers(&rule.syscall) {
-                let alternatives = by_number.entry(i64::from(number)).or_insert_with(|| Some(Vec::new()));
+                let alternatives = by_number
+                    .entry(i64::from(number))
+                    .or_insert_with(|| Some(Vec::new()));
                 match alternatives {
                     _ if rule.conditions.is_empty() => *alternatives = None,
-                    Some(list) => {
-                        list.push(SeccompRule::new(rule.conditions.clone()).map_err(CompileError::Backend)?)
-                    }
+                    Some(list) => list.push(
+                        SeccompRule::new(rule.conditions.clone()).map_err(CompileError::Backend)?,
+                    ),
                     None => {}
                 }
             }
         }
-        let rules =
-            by_number.into_iter().map(|(number, rules)| (number, rules.unwrap_or_default())).collect();
-        let filter = SeccompFilter::new(rules, self.mismatched.clone(), self.matched.clone(), target_arch()?);
-        filter.and_then(TryInto::try_into).map_err(CompileError::Backend)
+        let rules = by_number
+            .into_iter()
+            .map(|(number, rules)| (number, rules.unwrap_or_default()))
+            .collect();
+        let filter = SeccompFilter::new(
+            rules,
+            self.mismatched.clone(),
+            self.matched.clone(),
+            target_arch()?,
+        );
+        filter
+            .and_then(TryInto::try_into)
+            .map_err(CompileError::Backend)
     }
 }
 
@@ -139,12 +161,24 @@ const MAX_INSTRUCTIONS: usize = 4096;
 
 /// Replaces the architecture check of a program.
 fn with_check(check: &[[u8; 8]], program: &BpfProgram) -> Result<Vec<u8>, CompileError> {
-    let old: Vec<[u8; 8]> =
-        program.iter().take(CHECK_LENGTH).map(|i| instruction(i.code, i.jt, i.jf, i.k)).collect();
-    if old != [load(ARCHITECTURE), jump_if_equal(NATIVE, 1, 0), return_action(KILL_PROCESS)] {
+    let old: Vec<[u8; 8]> = program
+        .iter()
+        .take(CHECK_LENGTH)
+        .map(|i| instruction(i.code, i.jt, i.jf, i.k))
+        .collect();
+    if old
+        != [
+            load(ARCHITECTURE),
+            jump_if_equal(NATIVE, 1, 0),
+            return_action(KILL_PROCESS),
+        ]
+    {
         return Err(CompileError::NoArchitectureCheck);
     }
-    let rest = program.iter().skip(CHECK_LENGTH).map(|i| instruction(i.code, i.jt, i.jf, i.k));
+    let rest = program
+        .iter()
+        .skip(CHECK_LENGTH)
+        .map(|i| instruction(i.code, i.jt, i.jf, i.k));
     let whole: Vec<[u8; 8]> = check.iter().copied().chain(rest).collect();
     if whole.len() > MAX_INSTRUCTIONS {
         return Err(CompileError::TooLong(whole.len()));
@@ -184,7 +218,8 @@ pub fn unknown_syscalls_filter() -> Vec<u8> {
     // From here on, x32 programs and 32-bit ARM programs have system calls of their own.
     const OTHER_RANGES: u32 = 512;
     let and = |mask| instruction(0x54, 0, 0, mask);
-    let jump_if_greater_or_equal = |value, then, otherwise| instruction(0x35, then, otherwise, value);
+    let jump_if_greater_or_equal =
+        |value, then, otherwise| instruction(0x35, then, otherwise, value);
     [
         load(NUMBER),
         and(!X32_BIT),
@@ -198,7 +233,9 @@ pub fn unknown_syscalls_filter() -> Vec<u8> {
 }
 
 fn target_arch() -> Result<TargetArch, CompileError> {
-    std::env::consts::ARCH.try_into().map_err(CompileError::Backend)
+    std::env::consts::ARCH
+        .try_into()
+        .map_err(CompileError::Backend)
 }
 
 /// Returns the number of a system call of the host's architecture.
@@ -211,29 +248,35 @@ pub fn native_number(name: &str) -> Option<u32> {
     }
     // seccompiler knows the numbers, but only shows them in a program: after the architecture check, it loads the
     // number and compares it.
-    let rule =
-        json!({"main": {"mismatch_action": "allow", "match_action": "log", "filter": [{"syscall": name}]}});
+    let rule = json!({"main": {"mismatch_action": "allow", "match_action": "log", "filter": [{"syscall": name}]}});
     let programs = target_arch()
         .ok()
         .and_then(|arch| seccompiler::compile_from_json(rule.to_string().as_bytes(), arch).ok());
-    let number = programs.and_then(|mut programs| Some(programs.remove("main")?.get(CHECK_LENGTH + 1)?.k));
+    let number =
+        programs.and_then(|mut programs| Some(programs.remove("main")?.get(CHECK_LENGTH + 1)?.k));
     known.insert(name.to_owned(), number);
     number
 }
 
 fn table_number(table: &str, name: &str) -> Option<u32> {
-    table.lines().filter(|line| !line.starts_with('#')).find_map(|line| {
-        let (first, names) = line.split_once(' ')?;
-        let position = names.split_whitespace().position(|known| known == name)?;
-        Some(first.parse::<u32>().ok()? + position as u32)
-    })
+    table
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .find_map(|line| {
+            let (first, names) = line.split_once(' ')?;
+            let position = names.split_whitespace().position(|known| known == name)?;
+            Some(first.parse::<u32>().ok()? + position as u32)
+        })
 }
 
 /// Whether any supported architecture has this system call.
 #[cfg(test)]
 pub fn is_known(name: &str) -> bool {
     let tables = [include_str!("i386.txt"), include_str!("arm.txt")];
-    native_number(name).is_some() || tables.iter().any(|table| table_number(table, name).is_some())
+    native_number(name).is_some()
+        || tables
+            .iter()
+            .any(|table| table_number(table, name).is_some())
 }
 
 #[cfg(test)]
@@ -246,7 +289,10 @@ mod tests {
         assert_eq!(native_number("no_such_call"), None);
         assert_eq!(table_number(include_str!("i386.txt"), "getpid"), Some(20));
         assert_eq!(table_number(include_str!("i386.txt"), "mseal"), Some(462));
-        assert_eq!(table_number(include_str!("arm.txt"), "set_tls"), Some(0x000f_0005));
+        assert_eq!(
+            table_number(include_str!("arm.txt"), "set_tls"),
+            Some(0x000f_0005)
+        );
         assert_eq!(table_number(X32_CALLS, "pwritev2"), Some(547));
     }
 }

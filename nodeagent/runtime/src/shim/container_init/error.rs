@@ -11,7 +11,10 @@ use super::MAX_TABLE;
 pub enum InitError {
     /// A system call failed. `what` is the step, beginning with a verb.
     #[error("cannot {what}: {cause}")]
-    Step { what: &'static str, cause: io::Error },
+    Step {
+        what: &'static str,
+        cause: io::Error,
+    },
     #[error("cannot read {path} of the container: {cause}")]
     ReadTable { path: String, cause: io::Error },
     #[error("{path} of the container is larger than {} MiB", MAX_TABLE >> 20)]
@@ -56,7 +59,10 @@ impl InitError {
     pub fn credentials(cause: io::Error, ids: impl IntoIterator<Item = u32>) -> InitError {
         match ids.into_iter().find(|id| *id >= cri::IdMapping::LENGTH) {
             Some(id) if cause.raw_os_error() == Some(libc::EINVAL) => InitError::UnmappedId { id },
-            _ => InitError::Step { what: "set user, groups and capabilities", cause },
+            _ => InitError::Step {
+                what: "set user, groups and capabilities",
+                cause,
+            },
         }
     }
 }
@@ -65,7 +71,8 @@ fn describe_exec_error(error: &io::Error) -> String {
     match error.raw_os_error() {
         Some(libc::EACCES) => "permission denied".to_owned(),
         Some(libc::ENOENT) => {
-            "no such file or directory: the image lacks its interpreter (#!) or dynamic loader".to_owned()
+            "no such file or directory: the image lacks its interpreter (#!) or dynamic loader"
+                .to_owned()
         }
         Some(libc::ENOEXEC) => "exec format error".to_owned(),
         _ => error.to_string(),

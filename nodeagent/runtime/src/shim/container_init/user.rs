@@ -17,9 +17,19 @@ type Entry<'a> = Vec<&'a str>;
 
 /// Resolves the user and groups of the pod or the image.
 pub fn resolve(process: &ProcessSpec, passwd: &str, group: &str) -> Result<ExecUser, InitError> {
-    let (name, group_name) = process.image_user.split_once(':').unwrap_or((&process.image_user, ""));
-    let (uid, account) = match process.uid.or(name.is_empty().then_some(0)).or(name.parse().ok()) {
-        Some(uid) => (uid, entries(passwd).find(|entry| number(entry, 2) == Some(uid))),
+    let (name, group_name) = process
+        .image_user
+        .split_once(':')
+        .unwrap_or((&process.image_user, ""));
+    let (uid, account) = match process
+        .uid
+        .or(name.is_empty().then_some(0))
+        .or(name.parse().ok())
+    {
+        Some(uid) => (
+            uid,
+            entries(passwd).find(|entry| number(entry, 2) == Some(uid)),
+        ),
         None => {
             let (uid, account) =
                 by_name(passwd, name).ok_or_else(|| InitError::UnknownUser(name.to_owned()))?;
@@ -36,25 +46,48 @@ pub fn resolve(process: &ProcessSpec, passwd: &str, group: &str) -> Result<ExecU
     let gid = match process.gid {
         Some(gid) => gid,
         None if process.uid.is_none() && !group_name.is_empty() => group_id(group_name)?,
-        None => account.as_ref().and_then(|account| number(account, 3)).unwrap_or(0),
+        None => account
+            .as_ref()
+            .and_then(|account| number(account, 3))
+            .unwrap_or(0),
     };
     // To setresuid(2), -1 means to stay root.
     if uid == u32::MAX || gid == u32::MAX {
         return Err(InitError::InvalidId);
     }
-    let mut groups = process.group_names.iter().map(|name| group_id(name)).collect::<Result<Vec<_>, _>>()?;
+    let mut groups = process
+        .group_names
+        .iter()
+        .map(|name| group_id(name))
+        .collect::<Result<Vec<_>, _>>()?;
     groups.extend(process.groups.iter().chain([&gid]));
-    if let Some(login) =
-        account.as_ref().and_then(|account| account.first()).filter(|_| !process.strict_groups)
+    if let Some(login) = account
+        .as_ref()
+        .and_then(|account| account.first())
+        .filter(|_| !process.strict_groups)
     {
-        let is_member =
-            |entry: &Entry<'_>| entry.get(3).is_some_and(|all| all.split(',').any(|it| it == *login));
-        groups.extend(entries(group).filter(is_member).filter_map(|entry| number(&entry, 2)));
+        let is_member = |entry: &Entry<'_>| {
+            entry
+                .get(3)
+                .is_some_and(|all| all.split(',').any(|it| it == *login))
+        };
+        groups.extend(
+            entries(group)
+                .filter(is_member)
+                .filter_map(|entry| number(&entry, 2)),
+        );
     }
     groups.sort_unstable();
     groups.dedup();
-    let home = account.and_then(|account| account.get(5).copied()).filter(|home| !home.is_empty());
-    Ok(ExecUser { uid, gid, groups, home: home.unwrap_or("/").to_owned() })
+    let home = account
+        .and_then(|account| account.get(5).copied())
+        .filter(|home| !home.is_empty());
+    Ok(ExecUser {
+        uid,
+        gid,
+        groups,
+        home: home.unwrap_or("/").to_owned(),
+    })
 }
 
 fn entries(table: &str) -> impl Iterator<Item = Entry<'_>> {
@@ -81,12 +114,20 @@ mod tests {
 
     #[track_caller]
     fn check(process: ProcessSpec, uid: u32, gid: u32, groups: &[u32], home: &str) {
-        let expected = ExecUser { uid, gid, groups: groups.to_vec(), home: home.to_owned() };
+        let expected = ExecUser {
+            uid,
+            gid,
+            groups: groups.to_vec(),
+            home: home.to_owned(),
+        };
         assert_eq!(resolve(&process, PASSWD, GROUP).unwrap(), expected);
     }
 
     fn image(user: &str) -> ProcessSpec {
-        ProcessSpec { image_user: user.to_owned(), ..ProcessSpec::default() }
+        ProcessSpec {
+            image_user: user.to_owned(),
+            ..ProcessSpec::default()
+        }
     }
 
     #[test]
@@ -97,16 +138,34 @@ mod tests {
         check(image("101"), 101, 102, &[102, 104], "/srv");
         check(image("7:8"), 7, 8, &[8], "/");
         check(image("toor"), 0, 7, &[7], "/toor");
-        check(ProcessSpec { uid: Some(101), ..image("nobody:nogroup") }, 101, 102, &[102, 104], "/srv");
         check(
-            ProcessSpec { uid: Some(5), gid: Some(6), groups: vec![9, 6], ..image("") },
+            ProcessSpec {
+                uid: Some(101),
+                ..image("nobody:nogroup")
+            },
+            101,
+            102,
+            &[102, 104],
+            "/srv",
+        );
+        check(
+            ProcessSpec {
+                uid: Some(5),
+                gid: Some(6),
+                groups: vec![9, 6],
+                ..image("")
+            },
             5,
             6,
             &[6, 9],
             "/",
         );
         check(
-            ProcessSpec { strict_groups: true, groups: vec![9], ..image("web") },
+            ProcessSpec {
+                strict_groups: true,
+                groups: vec![9],
+                ..image("web")
+            },
             101,
             102,
             &[9, 102],
@@ -114,7 +173,11 @@ mod tests {
         );
         let group_names = vec!["audio".to_owned(), "5".to_owned()];
         check(
-            ProcessSpec { group_names, non_root: true, ..image("web") },
+            ProcessSpec {
+                group_names,
+                non_root: true,
+                ..image("web")
+            },
             101,
             102,
             &[5, 29, 102, 104],
@@ -127,9 +190,27 @@ mod tests {
         for (process, expected) in [
             (image("ghost"), "user ghost"),
             (image("web:ghosts"), "group ghosts"),
-            (ProcessSpec { group_names: vec!["ghosts".to_owned()], ..image("web") }, "group ghosts"),
-            (ProcessSpec { non_root: true, ..image("toor") }, "runAsNonRoot"),
-            (ProcessSpec { non_root: true, ..image("00") }, "runAsNonRoot"),
+            (
+                ProcessSpec {
+                    group_names: vec!["ghosts".to_owned()],
+                    ..image("web")
+                },
+                "group ghosts",
+            ),
+            (
+                ProcessSpec {
+                    non_root: true,
+                    ..image("toor")
+                },
+                "runAsNonRoot",
+            ),
+            (
+                ProcessSpec {
+                    non_root: true,
+                    ..image("00")
+                },
+                "runAsNonRoot",
+            ),
             (image("minus"), "4294967295"),
             (image("1:4294967295"), "4294967295"),
         ] {

@@ -17,7 +17,11 @@ impl ShimServer {
             FrameType::Start => match self.start() {
                 Ok(pid) => {
                     let is_attached = self.config.purpose.is_build_step();
-                    let state = if is_attached { ConnectionState::Attached } else { ConnectionState::Done };
+                    let state = if is_attached {
+                        ConnectionState::Attached
+                    } else {
+                        ConnectionState::Done
+                    };
                     self.respond(index, FrameType::Ok, pid.to_string().as_bytes(), state)
                 }
                 Err(error) => self.refuse(index, &error.to_string()),
@@ -47,8 +51,16 @@ impl ShimServer {
         }
     }
 
-    pub(super) fn respond(&mut self, index: usize, kind: FrameType, payload: &[u8], state: ConnectionState) {
-        let Some(client) = self.clients.get_mut(index) else { return };
+    pub(super) fn respond(
+        &mut self,
+        index: usize,
+        kind: FrameType,
+        payload: &[u8],
+        state: ConnectionState,
+    ) {
+        let Some(client) = self.clients.get_mut(index) else {
+            return;
+        };
         protocol::put(&mut client.outbox, kind, payload);
         client.state = state;
         if flush(client).is_err() {
@@ -58,11 +70,18 @@ impl ShimServer {
 
     /// Responds with an error, and closes the connection.
     fn refuse(&mut self, index: usize, message: &str) {
-        self.respond(index, FrameType::Error, message.as_bytes(), ConnectionState::Done);
+        self.respond(
+            index,
+            FrameType::Error,
+            message.as_bytes(),
+            ConnectionState::Done,
+        );
     }
 
     pub(super) fn init_process(&self) -> Option<&ShimProcess> {
-        self.processes.iter().find(|process| process.number == 0 && process.exit_code.is_none())
+        self.processes
+            .iter()
+            .find(|process| process.number == 0 && process.exit_code.is_none())
     }
 
     pub(super) fn signal(&self, signal: i32) {
@@ -77,12 +96,18 @@ impl ShimServer {
 
     /// Kills all processes of the container. Needed if it shares a PID namespace; otherwise the kernel does it.
     pub(super) fn kill_cgroup(&self) {
-        self.config.cgroups.iter().for_each(|dir| crate::cgroup::kill_processes(dir));
+        self.config
+            .cgroups
+            .iter()
+            .for_each(|dir| crate::cgroup::kill_processes(dir));
     }
 
     pub(super) fn start(&mut self) -> Result<i32, StartError> {
         if self.next_number != 0 {
-            return self.init_process().map(|init| init.pid).ok_or(StartError::Exited);
+            return self
+                .init_process()
+                .map(|init| init.pid)
+                .ok_or(StartError::Exited);
         }
         self.next_number = 1;
         let (pid, streams, user) = match start::start(&self.dir, &self.config) {
@@ -95,7 +120,10 @@ impl ShimServer {
                 };
                 // Some steps may have succeeded.
                 self.kill_cgroup();
-                let exited = ExitRecord { start_error: Some(error.to_string()), ..ExitRecord::now(128) };
+                let exited = ExitRecord {
+                    start_error: Some(error.to_string()),
+                    ..ExitRecord::now(128)
+                };
                 self.record_exit(&exited);
                 return Err(error);
             }
@@ -140,7 +168,9 @@ impl ShimServer {
         let Some(init) = self.init_process().map(|init| init.pid) else {
             return self.refuse(index, "container is not running");
         };
-        let Some(client) = self.clients.get(index).map(|client| client.fd.as_raw_fd()) else { return };
+        let Some(client) = self.clients.get(index).map(|client| client.fd.as_raw_fd()) else {
+            return;
+        };
         let tty = request.tty;
         let kill_on_close = request.kill_on_close;
         match exec::exec(&self.config, init, request, client) {

@@ -14,9 +14,20 @@ impl ShimServer {
         self.config.stdin && !self.config.stdin_once && !self.config.process.tty
     }
 
-    pub(super) fn handle_stream_frame(&mut self, state: ConnectionState, kind: FrameType, payload: &[u8]) {
-        let Some(number) = self.process_number(state) else { return };
-        let Some(process) = self.processes.iter_mut().find(|process| process.number == number) else {
+    pub(super) fn handle_stream_frame(
+        &mut self,
+        state: ConnectionState,
+        kind: FrameType,
+        payload: &[u8],
+    ) {
+        let Some(number) = self.process_number(state) else {
+            return;
+        };
+        let Some(process) = self
+            .processes
+            .iter_mut()
+            .find(|process| process.number == number)
+        else {
             return;
         };
         match kind {
@@ -45,7 +56,11 @@ impl ShimServer {
     }
 
     pub(super) fn write_stdin(&mut self, number: u32) {
-        let Some(process) = self.processes.iter_mut().find(|process| process.number == number) else {
+        let Some(process) = self
+            .processes
+            .iter_mut()
+            .find(|process| process.number == number)
+        else {
             return;
         };
         if let Some(stdin) = &process.streams.stdin {
@@ -82,7 +97,11 @@ impl ShimServer {
 
     /// Reads available output of a stream once, and sends it to the log and the clients. Returns the number of bytes.
     pub(super) fn read_output(&mut self, number: u32, stream: Stream, buffer: &mut [u8]) -> usize {
-        let Some(process) = self.processes.iter_mut().find(|process| process.number == number) else {
+        let Some(process) = self
+            .processes
+            .iter_mut()
+            .find(|process| process.number == number)
+        else {
             return 0;
         };
         let slot = match stream {
@@ -107,9 +126,21 @@ impl ShimServer {
         if number == 0 && !is_data {
             self.log.write(stream, &buffer[..n], syscalls::now_ns());
         }
-        let kind = if stream == Stream::Stdout { FrameType::Stdout } else { FrameType::Stderr };
-        let state = if number == 0 { ConnectionState::Attached } else { ConnectionState::Exec(number) };
-        for client in self.clients.iter_mut().filter(|client| client.state == state) {
+        let kind = if stream == Stream::Stdout {
+            FrameType::Stdout
+        } else {
+            FrameType::Stderr
+        };
+        let state = if number == 0 {
+            ConnectionState::Attached
+        } else {
+            ConnectionState::Exec(number)
+        };
+        for client in self
+            .clients
+            .iter_mut()
+            .filter(|client| client.state == state)
+        {
             protocol::put(&mut client.outbox, kind, &buffer[..n]);
             if flush(client).is_err() || client.outbox.len() > MAX_CLIENT_BACKLOG {
                 client.outbox = Vec::new();
@@ -121,13 +152,18 @@ impl ShimServer {
 
     /// Handles a connection that the client has closed.
     pub(super) fn on_disconnect(&mut self, index: usize) {
-        let Some(client) = self.clients.get_mut(index) else { return };
+        let Some(client) = self.clients.get_mut(index) else {
+            return;
+        };
         let state = std::mem::replace(&mut client.state, ConnectionState::Done);
         let kill = client.kill_on_close;
         client.outbox = Vec::new();
         match state {
             ConnectionState::Exec(number) => {
-                let found = self.processes.iter_mut().find(|process| process.number == number);
+                let found = self
+                    .processes
+                    .iter_mut()
+                    .find(|process| process.number == number);
                 let Some(process) = found else { return };
                 process.close_stdin = true;
                 if kill && process.exit_code.is_none() {
@@ -138,9 +174,15 @@ impl ShimServer {
                 }
                 self.write_stdin(number);
             }
-            ConnectionState::Attached if self.config.purpose.is_build_step() => self.signal(libc::SIGKILL),
+            ConnectionState::Attached if self.config.purpose.is_build_step() => {
+                self.signal(libc::SIGKILL)
+            }
             ConnectionState::Attached if self.config.stdin_once => {
-                if let Some(process) = self.processes.iter_mut().find(|process| process.number == 0) {
+                if let Some(process) = self
+                    .processes
+                    .iter_mut()
+                    .find(|process| process.number == 0)
+                {
                     process.close_stdin = true;
                 }
                 self.write_stdin(0);
@@ -210,7 +252,9 @@ mod tests {
         let (pipe, write_end) = syscalls::pipe().unwrap();
         syscalls::set_nonblocking(&pipe).unwrap();
         syscalls::set_nonblocking(&write_end).unwrap();
-        let unread = syscalls::write_some(&write_end, &[b'x'; 64 * 1024]).unwrap().unwrap();
+        let unread = syscalls::write_some(&write_end, &[b'x'; 64 * 1024])
+            .unwrap()
+            .unwrap();
         server.add_process(number, 0, ContainerIo::default(), false);
         let process = server.processes.last_mut().unwrap();
         process.streams.stdout = Some(pipe);
@@ -332,10 +376,18 @@ mod tests {
             server.finish_exited(&mut [0; 1024]);
             assert!(server.exit_recorded_at.is_some());
 
-            let ShimClientConnection { fd, outbox: mut sent, .. } = server.clients.remove(0);
+            let ShimClientConnection {
+                fd,
+                outbox: mut sent,
+                ..
+            } = server.clients.remove(0);
             drop(fd);
             client.read_to_end(&mut sent).unwrap();
-            let expected = if request == FrameType::Attach { unread } else { 0 };
+            let expected = if request == FrameType::Attach {
+                unread
+            } else {
+                0
+            };
             assert_eq!(sent.iter().filter(|byte| **byte == b'x').count(), expected);
             assert_eq!(std::fs::read(dir.path().join("0.log")).unwrap(), b"");
         }

@@ -21,7 +21,10 @@ pub(super) struct Termination {
 
 impl Termination {
     pub(super) fn new() -> Self {
-        Self { due: Instant::now(), rounds: 0 }
+        Self {
+            due: Instant::now(),
+            rounds: 0,
+        }
     }
 
     /// Runs a round if it is due. `leader` must be a child of the shim that has not been reaped.
@@ -57,6 +60,7 @@ pub(super) fn kill_group(leader: i32) {
 /// Returns the children of a process; none if it is gone, or the kernel lacks `CONFIG_PROC_CHILDREN`.
 fn children(pid: i32) -> Vec<i32> {
     // Error ignored: without the list, the whole group is killed at once.
-    let list = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let list =
+        std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     list.split_whitespace().flat_map(str::parse).collect()
 }

@@ -14,7 +14,10 @@ use crate::shim::mount_points::MountPointError;
 pub enum StartError {
     /// A system call failed. `what` is the step, beginning with a verb.
     #[error("cannot {what}: {cause}")]
-    Step { what: &'static str, cause: io::Error },
+    Step {
+        what: &'static str,
+        cause: io::Error,
+    },
     /// The pipes or the helper process of an exec cannot be created.
     #[error("exec: {0}")]
     Exec(io::Error),

@@ -7,8 +7,17 @@ use crate::network_policy::scopes::MAX_SCOPES;
 
 /// Returns the input of a node with a gateway.
 fn input(cluster: &Cluster) -> PolicyInput {
-    let local = Some(GatewayNode { pod_cidr: "10.244.8.0/24".parse().unwrap(), address: None });
-    PolicyInput { gateways: Gateways { local, ..Gateways::default() }, ..cluster.input() }
+    let local = Some(GatewayNode {
+        pod_cidr: "10.244.8.0/24".parse().unwrap(),
+        address: None,
+    });
+    PolicyInput {
+        gateways: Gateways {
+            local,
+            ..Gateways::default()
+        },
+        ..cluster.input()
+    }
 }
 
 /// Returns the input with the pods of this node and those in `scopes`.
@@ -16,12 +25,18 @@ fn scoped(input: &PolicyInput, scopes: &BTreeSet<IdentityScope>) -> PolicyInput 
     let is_in = |pod: &PodIdentity, scope: &IdentityScope| match scope {
         IdentityScope::All => true,
         IdentityScope::Namespace(name) => pod.namespace() == name,
-        IdentityScope::Labels(labels) => LabelSelector::parse(labels).unwrap().matches(&pod.metadata.labels),
+        IdentityScope::Labels(labels) => LabelSelector::parse(labels)
+            .unwrap()
+            .matches(&pod.metadata.labels),
     };
     let pods = input.pods.iter().filter(|pod| {
-        pod.spec.node_name.as_deref() == Some("here") || scopes.iter().any(|scope| is_in(pod, scope))
+        pod.spec.node_name.as_deref() == Some("here")
+            || scopes.iter().any(|scope| is_in(pod, scope))
     });
-    PolicyInput { pods: pods.cloned().collect(), ..input.clone() }
+    PolicyInput {
+        pods: pods.cloned().collect(),
+        ..input.clone()
+    }
 }
 
 fn scopes(input: &PolicyInput) -> BTreeSet<IdentityScope> {
@@ -42,10 +57,16 @@ proptest! {
 /// with the label `team`.
 #[track_caller]
 fn check(namespace: &str, direction: &str, rule: Value, teams: usize, expected: &[IdentityScope]) {
-    let spec = json!({"podSelector": {}, "policyTypes": [direction], direction.to_lowercase(): [rule]});
+    let spec =
+        json!({"podSelector": {}, "policyTypes": [direction], direction.to_lowercase(): [rule]});
     let labels = vec![json!({}), json!({"app": "y"}), json!({})];
-    let mut cluster = Cluster::new(labels, vec![("x", json!({}), json!([]))], vec![(namespace, spec)]);
-    let team = |number| json!({"metadata": {"name": format!("team-{number}"), "labels": {"team": "yes"}}});
+    let mut cluster = Cluster::new(
+        labels,
+        vec![("x", json!({}), json!([]))],
+        vec![(namespace, spec)],
+    );
+    let team =
+        |number| json!({"metadata": {"name": format!("team-{number}"), "labels": {"team": "yes"}}});
     cluster.namespaces.extend((0..teams).map(team));
     assert_eq!(Vec::from_iter(scopes(&input(&cluster))), expected);
 }
@@ -61,11 +82,29 @@ fn with_label(key: &str, value: &str) -> Value {
 #[test]
 fn node_watches_the_peers_of_its_own_pods_and_the_backends_of_its_gateway() {
     let from = |peer| json!({"from": [peer]});
-    check("x", "Ingress", from(json!({"podSelector": {}})), 0, &[namespace("x")]);
-    check("x", "Ingress", from(json!({"namespaceSelector": with_label("app", "y")})), 0, &[namespace("y")]);
+    check(
+        "x",
+        "Ingress",
+        from(json!({"podSelector": {}})),
+        0,
+        &[namespace("x")],
+    );
+    check(
+        "x",
+        "Ingress",
+        from(json!({"namespaceSelector": with_label("app", "y")})),
+        0,
+        &[namespace("y")],
+    );
     check("x", "Ingress", json!({"ports": [{"port": "web"}]}), 0, &[]);
     check("y", "Ingress", from(json!({"podSelector": {}})), 0, &[]);
-    check("y", "Ingress", from(json!({"namespaceSelector": {}})), 0, &[namespace("y")]);
+    check(
+        "y",
+        "Ingress",
+        from(json!({"namespaceSelector": {}})),
+        0,
+        &[namespace("y")],
+    );
 }
 
 #[test]
@@ -74,7 +113,13 @@ fn peer_in_many_namespaces_is_watched_by_its_labels() {
     let labels = [IdentityScope::Labels("app=a".to_owned())];
     check("x", "Egress", to(json!({})), 0, &labels);
     check("x", "Egress", to(with_label("team", "yes")), 9, &labels);
-    check("x", "Egress", to(with_label("team", "yes")), 1, &[namespace("team-0")]);
+    check(
+        "x",
+        "Egress",
+        to(with_label("team", "yes")),
+        1,
+        &[namespace("team-0")],
+    );
 }
 
 #[test]

@@ -6,7 +6,13 @@ use super::{Operation, arguments};
 use crate::error::{PlanError, refuse};
 use crate::flags::Flags;
 
-const PROXY_VARIABLES: [&str; 5] = ["ALL_PROXY", "FTP_PROXY", "HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"];
+const PROXY_VARIABLES: [&str; 5] = [
+    "ALL_PROXY",
+    "FTP_PROXY",
+    "HTTPS_PROXY",
+    "HTTP_PROXY",
+    "NO_PROXY",
+];
 
 pub(super) fn parse(instruction: &Instruction, _: &Flags<'_>) -> Result<Operation, PlanError> {
     let declarations = declarations(instruction)?;
@@ -30,7 +36,9 @@ pub(super) fn parse(instruction: &Instruction, _: &Flags<'_>) -> Result<Operatio
 }
 
 /// Returns the names that an `ARG` declares, and their defaults.
-pub(crate) fn declarations(instruction: &Instruction) -> Result<Vec<(String, Option<String>)>, PlanError> {
+pub(crate) fn declarations(
+    instruction: &Instruction,
+) -> Result<Vec<(String, Option<String>)>, PlanError> {
     arguments(instruction)?;
     let declaration = |word: String| match word.split_once('=') {
         Some(("", _)) => refuse!("ARG needs a name before ="),
@@ -42,5 +50,7 @@ pub(crate) fn declarations(instruction: &Instruction) -> Result<Vec<(String, Opt
 
 /// Returns whether `RUN` gets a build argument even if no `ARG` declares it.
 pub(crate) fn is_proxy_variable(name: &str) -> bool {
-    PROXY_VARIABLES.iter().any(|proxy| proxy.eq_ignore_ascii_case(name))
+    PROXY_VARIABLES
+        .iter()
+        .any(|proxy| proxy.eq_ignore_ascii_case(name))
 }

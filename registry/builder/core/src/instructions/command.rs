@@ -18,7 +18,10 @@ pub(super) fn parse_cmd(instruction: &Instruction, _: &Flags<'_>) -> Result<Oper
     }))
 }
 
-pub(super) fn parse_entrypoint(instruction: &Instruction, _: &Flags<'_>) -> Result<Operation, PlanError> {
+pub(super) fn parse_entrypoint(
+    instruction: &Instruction,
+    _: &Flags<'_>,
+) -> Result<Operation, PlanError> {
     let command = instruction.command()?;
     Ok(Operation::new(move |stage| {
         stage.state.image.config.entrypoint = record(stage, "ENTRYPOINT", &command)?;
@@ -30,7 +33,10 @@ pub(super) fn parse_entrypoint(instruction: &Instruction, _: &Flags<'_>) -> Resu
     }))
 }
 
-pub(super) fn parse_shell(instruction: &Instruction, _: &Flags<'_>) -> Result<Operation, PlanError> {
+pub(super) fn parse_shell(
+    instruction: &Instruction,
+    _: &Flags<'_>,
+) -> Result<Operation, PlanError> {
     let shell = match instruction.command()? {
         Command::Exec(shell) if !shell.is_empty() => shell,
         _ => refuse!(r#"SHELL needs a JSON array, such as ["/bin/bash", "-c"]"#),

@@ -12,8 +12,15 @@ use crate::paths;
 use crate::stage_builder::StageBuilder;
 use crate::step::{Action, CopyFiles, CopySource};
 
-pub(super) const ADD_FLAGS: &[&str] =
-    &["checksum", "chmod", "chown", "exclude", "keep-git-dir", "link", "unpack"];
+pub(super) const ADD_FLAGS: &[&str] = &[
+    "checksum",
+    "chmod",
+    "chown",
+    "exclude",
+    "keep-git-dir",
+    "link",
+    "unpack",
+];
 pub(super) const COPY_FLAGS: &[&str] = &["chmod", "chown", "exclude", "from", "link", "parents"];
 
 /// Maximum number of sources of an instruction.
@@ -46,11 +53,14 @@ pub(super) fn parse(instruction: &Instruction, flags: &Flags<'_>) -> Result<Oper
         refuse!("{keyword} needs at least one source, and a destination");
     };
     if sources.len() > MAX_SOURCES {
-        refuse!("{keyword} has more than {MAX_SOURCES} sources; copy their directory, or use wildcards");
+        refuse!(
+            "{keyword} has more than {MAX_SOURCES} sources; copy their directory, or use wildcards"
+        );
     }
     let has_heredocs = !instruction.heredocs.is_empty();
-    let (operators, paths): (Vec<_>, _) =
-        sources.into_iter().partition(|source| has_heredocs && Heredoc::from_word(source).is_some());
+    let (operators, paths): (Vec<_>, _) = sources
+        .into_iter()
+        .partition(|source| has_heredocs && Heredoc::from_word(source).is_some());
     if operators.len() != instruction.heredocs.len() {
         refuse!(
             "a heredoc of {keyword} must be a source, and be written without spaces: {keyword} <<EOF DESTINATION"
@@ -74,8 +84,15 @@ pub(super) fn parse(instruction: &Instruction, flags: &Flags<'_>) -> Result<Oper
     check_from(&copy.from)?;
     IgnoreRules::new(&copy.exclude)
         .map_err(|error| PlanError::new(format!("cannot use --exclude: {error}")))?;
-    let reads = if copy.from.is_empty() { Vec::new() } else { vec![copy.from.clone()] };
-    Ok(Operation { reads, ..Operation::new(move |stage| copy.apply(stage)) })
+    let reads = if copy.from.is_empty() {
+        Vec::new()
+    } else {
+        vec![copy.from.clone()]
+    };
+    Ok(Operation {
+        reads,
+        ..Operation::new(move |stage| copy.apply(stage))
+    })
 }
 
 impl CopyInstruction {
@@ -93,14 +110,22 @@ impl CopyInstruction {
             sources.push(self.source(&path, stage)?);
             words.push(path);
         }
-        let is_one_download = matches!(sources[..], [CopySource::Url { .. }]) && self.heredocs.is_empty();
+        let is_one_download =
+            matches!(sources[..], [CopySource::Url { .. }]) && self.heredocs.is_empty();
         if !self.checksum.is_empty() && !is_one_download {
             refuse!("ADD --checksum needs exactly one source, which is an HTTP or HTTPS URL");
         }
         for heredoc in &self.heredocs {
             let text = heredoc.text();
-            let content = if heredoc.expand { stage.expand_with(&text, Expander::heredoc)? } else { text };
-            sources.push(CopySource::Inline { name: heredoc_file_name(heredoc)?, content });
+            let content = if heredoc.expand {
+                stage.expand_with(&text, Expander::heredoc)?
+            } else {
+                text
+            };
+            sources.push(CopySource::Inline {
+                name: heredoc_file_name(heredoc)?,
+                content,
+            });
             words.push(format!("<<{}", heredoc.name));
         }
 
@@ -133,7 +158,11 @@ impl CopyInstruction {
         stage.add_step(&stage.describe(&[]), Action::Copy(copy), created_by)
     }
 
-    fn source(&self, path: &str, stage: &mut StageBuilder<'_, '_>) -> Result<CopySource, PlanError> {
+    fn source(
+        &self,
+        path: &str,
+        stage: &mut StageBuilder<'_, '_>,
+    ) -> Result<CopySource, PlanError> {
         let url_path = http_path(path);
         if is_git_address(path) || url_path.is_some_and(|path| path.ends_with(".git")) {
             refuse!(
@@ -160,21 +189,39 @@ impl CopyInstruction {
         };
         let name = paths::file_name(&percent_decode_str(url_path).decode_utf8_lossy());
         let name = name.unwrap_or_else(|| UNNAMED_DOWNLOAD.to_owned());
-        Ok(CopySource::Url { url: path.to_owned(), name, checksum, unpack: self.unpack.unwrap_or(false) })
+        Ok(CopySource::Url {
+            url: path.to_owned(),
+            name,
+            checksum,
+            unpack: self.unpack.unwrap_or(false),
+        })
     }
 }
 
 /// Returns the path of an HTTP or HTTPS URL. `None` for any other source.
 fn http_path(source: &str) -> Option<&str> {
-    let rest = source.strip_prefix("https://").or(source.strip_prefix("http://"))?;
-    Some(rest.split(['?', '#']).next()?.split_once('/').map_or("", |(_, path)| path))
+    let rest = source
+        .strip_prefix("https://")
+        .or(source.strip_prefix("http://"))?;
+    Some(
+        rest.split(['?', '#'])
+            .next()?
+            .split_once('/')
+            .map_or("", |(_, path)| path),
+    )
 }
 
 /// Returns whether a source has a scheme that only Git uses, or the form `USER@HOST:PATH`.
 fn is_git_address(source: &str) -> bool {
-    let is_name =
-        |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-    let login = source.split_once(':').and_then(|(login, _)| login.split_once('@'));
+    let is_name = |text: &str| {
+        !text.is_empty()
+            && text
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
+    let login = source
+        .split_once(':')
+        .and_then(|(login, _)| login.split_once('@'));
     source.starts_with("git://")
         || source.starts_with("ssh://")
         || login.is_some_and(|(user, host)| is_name(user) && is_name(host))

@@ -20,7 +20,10 @@ pub(super) fn parse(instruction: &Instruction, _: &Flags<'_>) -> Result<Operatio
             created_by.extend([" ", &entry]);
             let env = &mut stage.state.image.config.env;
             // Of several entries with one name in a base image, the last one counts.
-            match env.iter_mut().rfind(|existing| split_variable(existing).0 == name) {
+            match env
+                .iter_mut()
+                .rfind(|existing| split_variable(existing).0 == name)
+            {
                 Some(existing) => *existing = entry,
                 None => env.push(entry),
             }

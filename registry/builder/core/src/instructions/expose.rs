@@ -33,7 +33,12 @@ pub(super) fn parse(instruction: &Instruction, _: &Flags<'_>) -> Result<Operatio
             }
         }
         stage.record(format!("EXPOSE [{}]", ports.join(" ")))?;
-        stage.state.image.config.exposed_ports.extend(ports.into_iter().map(|port| (port, json!({}))));
+        stage
+            .state
+            .image
+            .config
+            .exposed_ports
+            .extend(ports.into_iter().map(|port| (port, json!({}))));
         Ok(())
     }))
 }

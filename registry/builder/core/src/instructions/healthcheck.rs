@@ -10,20 +10,29 @@ use crate::error::{PlanError, refuse};
 use crate::flags::Flags;
 use crate::stage_builder::ELEMENT_SIZE;
 
-pub(super) const FLAGS: &[&str] = &["interval", "retries", "start-interval", "start-period", "timeout"];
+pub(super) const FLAGS: &[&str] = &[
+    "interval",
+    "retries",
+    "start-interval",
+    "start-period",
+    "timeout",
+];
 
 const MILLISECOND: i64 = 1_000_000;
 
 pub(super) fn parse(instruction: &Instruction, flags: &Flags<'_>) -> Result<Operation, PlanError> {
     let (kind, command) = instruction.health_check()?;
     let config = match (kind.as_str(), command) {
-        ("NONE", Command::Shell(text)) if text.is_empty() => {
-            HealthConfig { test: vec![kind], ..HealthConfig::default() }
-        }
+        ("NONE", Command::Shell(text)) if text.is_empty() => HealthConfig {
+            test: vec![kind],
+            ..HealthConfig::default()
+        },
         ("CMD", Command::Shell(text)) if !text.is_empty() => {
             with_flags(vec!["CMD-SHELL".to_owned(), text], flags)?
         }
-        ("CMD", Command::Exec(args)) if !args.is_empty() => with_flags([vec![kind], args].concat(), flags)?,
+        ("CMD", Command::Exec(args)) if !args.is_empty() => {
+            with_flags([vec![kind], args].concat(), flags)?
+        }
         _ => refuse!("HEALTHCHECK needs either CMD and a command, or NONE"),
     };
     let created_by = format!(
@@ -63,10 +72,14 @@ fn with_flags(test: Vec<String>, flags: &Flags<'_>) -> Result<HealthConfig, Plan
 /// Returns the value of a flag in nanoseconds.
 fn duration(flags: &Flags<'_>, name: &str) -> Result<i64, PlanError> {
     let text = flags.value(name)?;
-    match formats::units::parse_duration(&text).and_then(|duration| i64::try_from(duration.as_nanos()).ok()) {
+    match formats::units::parse_duration(&text)
+        .and_then(|duration| i64::try_from(duration.as_nanos()).ok())
+    {
         Some(nanoseconds @ (0 | MILLISECOND..)) => Ok(nanoseconds),
         _ if text.is_empty() => Ok(0),
-        _ => refuse!("invalid --{name}={text}: expected a duration of at least 1ms, such as 30s or 1m30s"),
+        _ => refuse!(
+            "invalid --{name}={text}: expected a duration of at least 1ms, such as 30s or 1m30s"
+        ),
     }
 }
 

@@ -7,7 +7,10 @@ use crate::error::PlanError;
 use crate::flags::Flags;
 use crate::stage_builder::ELEMENT_SIZE;
 
-pub(super) fn parse_label(instruction: &Instruction, _: &Flags<'_>) -> Result<Operation, PlanError> {
+pub(super) fn parse_label(
+    instruction: &Instruction,
+    _: &Flags<'_>,
+) -> Result<Operation, PlanError> {
     let pairs = env::parse_pairs(instruction)?;
     Ok(Operation::new(move |stage| {
         stage.grow(pairs.len() * ELEMENT_SIZE)?;
@@ -20,7 +23,10 @@ pub(super) fn parse_label(instruction: &Instruction, _: &Flags<'_>) -> Result<Op
     }))
 }
 
-pub(super) fn parse_maintainer(instruction: &Instruction, _: &Flags<'_>) -> Result<Operation, PlanError> {
+pub(super) fn parse_maintainer(
+    instruction: &Instruction,
+    _: &Flags<'_>,
+) -> Result<Operation, PlanError> {
     let author = arguments(instruction)?;
     Ok(Operation::new(move |stage| {
         stage.state.image.author.clone_from(&author);

@@ -13,7 +13,8 @@ use crate::step::{CacheMount, Mount, MountKind, Run, SecretVariable, Sharing};
 
 /// Options of mounts of any type, by their main names.
 const OPTIONS: [&str; 13] = [
-    "env", "from", "gid", "id", "mode", "required", "ro", "rw", "sharing", "size", "source", "target", "uid",
+    "env", "from", "gid", "id", "mode", "required", "ro", "rw", "sharing", "size", "source",
+    "target", "uid",
 ];
 
 /// Options that BuildKit accepts for types that have no use for them.
@@ -35,10 +36,14 @@ struct Options<'s, 'a, 'b> {
 
 impl MountFlag {
     pub fn parse(text: &str) -> Result<Self, PlanError> {
-        let mut mount = Self { kind: "bind".to_owned(), options: BTreeMap::new() };
+        let mut mount = Self {
+            kind: "bind".to_owned(),
+            options: BTreeMap::new(),
+        };
         for field in split_csv(text)? {
-            let (name, value) =
-                field.split_once('=').map_or((field.as_str(), None), |(name, value)| (name, Some(value)));
+            let (name, value) = field
+                .split_once('=')
+                .map_or((field.as_str(), None), |(name, value)| (name, Some(value)));
             let name = match name.to_ascii_lowercase().as_str() {
                 "type" => "type",
                 "src" => "source",
@@ -48,7 +53,10 @@ impl MountFlag {
                 other => match OPTIONS.into_iter().find(|option| *option == other) {
                     Some(option) => option,
                     None => {
-                        refuse!("unknown option {name:?} of --mount: expected type, {}", OPTIONS.join(", "))
+                        refuse!(
+                            "unknown option {name:?} of --mount: expected type, {}",
+                            OPTIONS.join(", ")
+                        )
                     }
                 },
             };
@@ -58,7 +66,9 @@ impl MountFlag {
                 None => refuse!("the option {name} of --mount needs a value: write {name}=VALUE"),
             };
             if name == "ro" || name == "rw" {
-                mount.options.retain(|option, _| *option != "ro" && *option != "rw");
+                mount
+                    .options
+                    .retain(|option, _| *option != "ro" && *option != "rw");
             }
             if name == "type" {
                 mount.kind = value;
@@ -72,12 +82,18 @@ impl MountFlag {
 
     /// Returns the stage or image that the mount reads.
     pub fn from(&self) -> Option<&str> {
-        self.options.get("from").map(String::as_str).filter(|from| !from.is_empty())
+        self.options
+            .get("from")
+            .map(String::as_str)
+            .filter(|from| !from.is_empty())
     }
 
     pub fn add_to(&self, run: &mut Run, stage: &mut StageBuilder<'_, '_>) -> Result<(), PlanError> {
         let kind = stage.expand(&self.kind)?.to_ascii_lowercase();
-        let mut options = Options { stage, unread: self.options.clone() };
+        let mut options = Options {
+            stage,
+            unread: self.options.clone(),
+        };
         let mount = match kind.as_str() {
             "bind" => Some(options.bind()?),
             "cache" => Some(options.cache()?),
@@ -92,7 +108,9 @@ impl MountFlag {
             if !TOLERATED_OPTIONS.contains(name) || (*name == "from" && kind == "secret") {
                 refuse!("--mount=type={kind} has no option {name}");
             }
-            options.stage.warn(&format!("the option {name} has no effect on --mount=type={kind}"));
+            options.stage.warn(&format!(
+                "the option {name} has no effect on --mount=type={kind}"
+            ));
         }
         Ok(())
     }
@@ -108,12 +126,16 @@ impl Options<'_, '_, '_> {
             path: paths::resolve("/", &self.text("source")?.unwrap_or_default()),
             read_only: self.read_only()?.unwrap_or(true),
         };
-        Ok(Mount { target: self.target()?, kind })
+        Ok(Mount {
+            target: self.target()?,
+            kind,
+        })
     }
 
     fn cache(&mut self) -> Result<Mount, PlanError> {
-        let sharing =
-            self.parsed("sharing", "shared, private or locked", |text| text.parse::<Sharing>().ok())?;
+        let sharing = self.parsed("sharing", "shared, private or locked", |text| {
+            text.parse::<Sharing>().ok()
+        })?;
         let (uid, gid, mode) = self.owner_and_mode(0o755)?;
         let from = self.unread.remove("from").unwrap_or_default();
         let source = paths::resolve("/", &self.text("source")?.unwrap_or_default());
@@ -129,8 +151,19 @@ impl Options<'_, '_, '_> {
         self.stage.shared.charge(id.len())?;
         let seed = (!from.is_empty()).then(|| (self.stage.source(&from), source));
         let read_only = self.read_only()?.unwrap_or(false);
-        let cache = CacheMount { id, sharing: sharing.unwrap_or_default(), read_only, uid, gid, mode, seed };
-        Ok(Mount { target, kind: MountKind::Cache(cache) })
+        let cache = CacheMount {
+            id,
+            sharing: sharing.unwrap_or_default(),
+            read_only,
+            uid,
+            gid,
+            mode,
+            seed,
+        };
+        Ok(Mount {
+            target,
+            kind: MountKind::Cache(cache),
+        })
     }
 
     /// Returns `None` if the secret is only a variable.
@@ -143,7 +176,9 @@ impl Options<'_, '_, '_> {
             (None, None) => {
                 target = self.text("target")?;
                 let id = target.as_deref().and_then(paths::file_name);
-                id.ok_or_else(|| PlanError::new("--mount=type=secret needs the option id or target"))?
+                id.ok_or_else(|| {
+                    PlanError::new("--mount=type=secret needs the option id or target")
+                })?
             }
         };
         self.stage.shared.unused_secrets.remove(&id);
@@ -161,7 +196,10 @@ impl Options<'_, '_, '_> {
             if name.contains('=') {
                 refuse!("the name of the variable {name:?} contains =");
             }
-            variables.push(SecretVariable { name, id: id.clone() });
+            variables.push(SecretVariable {
+                name,
+                id: id.clone(),
+            });
         }
         let target = match target {
             Some(target) => self.resolve_target(&target)?,
@@ -169,11 +207,16 @@ impl Options<'_, '_, '_> {
             None => match paths::file_name(&id) {
                 Some(name) => format!("/run/secrets/{name}"),
                 None => {
-                    refuse!("the secret {id:?} needs the option target, because its ID is not a file name")
+                    refuse!(
+                        "the secret {id:?} needs the option target, because its ID is not a file name"
+                    )
                 }
             },
         };
-        Ok(Some(Mount { target, kind: MountKind::Secret { id, uid, gid, mode } }))
+        Ok(Some(Mount {
+            target,
+            kind: MountKind::Secret { id, uid, gid, mode },
+        }))
     }
 
     /// Mounts nothing, as BuildKit does in a build without `--ssh`.
@@ -184,7 +227,9 @@ impl Options<'_, '_, '_> {
         }
 
         self.unread.clear();
-        self.stage.warn(&format!("the command gets no SSH agent; if it needs one, {remedy}"));
+        self.stage.warn(&format!(
+            "the command gets no SSH agent; if it needs one, {remedy}"
+        ));
         Ok(None)
     }
 
@@ -192,8 +237,13 @@ impl Options<'_, '_, '_> {
         if self.read_only()? == Some(true) {
             refuse!("a read-only --mount=type=tmpfs is not supported");
         }
-        let size = self.parsed("size", "a size such as 64m", parse_size)?.filter(|size| *size > 0);
-        Ok(Mount { target: self.target()?, kind: MountKind::Tmpfs { size } })
+        let size = self
+            .parsed("size", "a size such as 64m", parse_size)?
+            .filter(|size| *size > 0);
+        Ok(Mount {
+            target: self.target()?,
+            kind: MountKind::Tmpfs { size },
+        })
     }
 
     fn target(&mut self) -> Result<String, PlanError> {
@@ -217,18 +267,26 @@ impl Options<'_, '_, '_> {
         let uid = self.parsed("uid", "a number", |text| text.parse().ok())?;
         let gid = self.parsed("gid", "a number", |text| text.parse().ok())?;
         let mode = self.parsed("mode", "an octal mode up to 7777", parse_octal)?;
-        Ok((uid.unwrap_or(0), gid.unwrap_or(0), mode.unwrap_or(default_mode)))
+        Ok((
+            uid.unwrap_or(0),
+            gid.unwrap_or(0),
+            mode.unwrap_or(default_mode),
+        ))
     }
 
     fn read_only(&mut self) -> Result<Option<bool>, PlanError> {
-        Ok(self.boolean("ro")?.or(self.boolean("rw")?.map(|is_writable| !is_writable)))
+        Ok(self
+            .boolean("ro")?
+            .or(self.boolean("rw")?.map(|is_writable| !is_writable)))
     }
 
     fn boolean(&mut self, name: &str) -> Result<Option<bool>, PlanError> {
-        self.parsed(name, "true or false", |text| match text.to_ascii_lowercase().as_str() {
-            "true" | "t" | "1" => Some(true),
-            "false" | "f" | "0" => Some(false),
-            _ => None,
+        self.parsed(name, "true or false", |text| {
+            match text.to_ascii_lowercase().as_str() {
+                "true" | "t" | "1" => Some(true),
+                "false" | "f" | "0" => Some(false),
+                _ => None,
+            }
         })
     }
 
@@ -238,7 +296,9 @@ impl Options<'_, '_, '_> {
         expected: &str,
         parse: fn(&str) -> Option<T>,
     ) -> Result<Option<T>, PlanError> {
-        let Some(written) = self.unread.remove(name) else { return Ok(None) };
+        let Some(written) = self.unread.remove(name) else {
+            return Ok(None);
+        };
         let text = self.stage.expand(&written)?;
         match parse(&text) {
             Some(value) => Ok(Some(value)),
@@ -248,7 +308,11 @@ impl Options<'_, '_, '_> {
 
     /// Returns the expanded value of an option, unless it is missing or empty.
     fn text(&mut self, name: &str) -> Result<Option<String>, PlanError> {
-        let text = self.unread.remove(name).map(|written| self.stage.expand(&written)).transpose()?;
+        let text = self
+            .unread
+            .remove(name)
+            .map(|written| self.stage.expand(&written))
+            .transpose()?;
         Ok(text.filter(|text| !text.is_empty()))
     }
 }

@@ -14,7 +14,10 @@ pub(super) fn parse(instruction: &Instruction, _: &Flags<'_>) -> Result<Operatio
         stage.state.image.config.on_build.push(text.clone());
         stage.grow(text.len())
     });
-    Ok(Operation { trigger: Some(Box::new(trigger)), ..operation })
+    Ok(Operation {
+        trigger: Some(Box::new(trigger)),
+        ..operation
+    })
 }
 
 /// Refuses the instructions that cannot follow `ONBUILD`.

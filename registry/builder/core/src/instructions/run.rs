@@ -51,12 +51,25 @@ pub(super) fn parse(instruction: &Instruction, flags: &Flags<'_>) -> Result<Oper
     let run = RunInstruction {
         command: instruction.command()?,
         heredocs: instruction.heredocs.clone(),
-        mounts: mounts.iter().map(|mount| MountFlag::parse(mount)).collect::<Result<_, _>>()?,
+        mounts: mounts
+            .iter()
+            .map(|mount| MountFlag::parse(mount))
+            .collect::<Result<_, _>>()?,
         without_network: network == "none",
-        unsupported: privileged.into_iter().find_map(|(is_used, flag)| is_used.then_some(flag)),
+        unsupported: privileged
+            .into_iter()
+            .find_map(|(is_used, flag)| is_used.then_some(flag)),
     };
-    let reads = run.mounts.iter().filter_map(MountFlag::from).map(str::to_owned).collect();
-    Ok(Operation { reads, ..Operation::new(move |stage| run.apply(stage)) })
+    let reads = run
+        .mounts
+        .iter()
+        .filter_map(MountFlag::from)
+        .map(str::to_owned)
+        .collect();
+    Ok(Operation {
+        reads,
+        ..Operation::new(move |stage| run.apply(stage))
+    })
 }
 
 impl RunInstruction {
@@ -81,17 +94,26 @@ impl RunInstruction {
             Command::Shell(text) => stage.with_shell(self.shell_command(text, &mut run.mounts)?),
         };
         let proxy_size: usize = run.proxy_env.iter().map(|(_, value)| value.len()).sum();
-        stage.shared.charge(proxy_size + run.args.len() * ELEMENT_SIZE)?;
+        stage
+            .shared
+            .charge(proxy_size + run.args.len() * ELEMENT_SIZE)?;
         for mount in &self.mounts {
             stage.begin_independent_part();
             mount.add_to(&mut run, stage)?;
         }
         run.mounts.sort_by(|a, b| a.target.cmp(&b.target));
 
-        let mut name =
-            stage.describe(&run.secret_env.iter().map(|secret| secret.name.as_str()).collect::<Vec<_>>());
+        let mut name = stage.describe(
+            &run.secret_env
+                .iter()
+                .map(|secret| secret.name.as_str())
+                .collect::<Vec<_>>(),
+        );
         if let Some(script) = self.script() {
-            name = progress::shorten(&format!("{name} ({})", progress::summarize(&script.content)));
+            name = progress::shorten(&format!(
+                "{name} ({})",
+                progress::summarize(&script.content)
+            ));
         }
         let created_by = created_by(stage, &run.args);
         stage.add_step(&name, Action::Run(run), created_by)
@@ -108,7 +130,10 @@ impl RunInstruction {
     /// Returns the text that the shell runs.
     fn shell_command(&self, text: &str, mounts: &mut Vec<Mount>) -> Result<String, PlanError> {
         let Some(script) = self.script() else {
-            let heredocs = self.heredocs.iter().flat_map(|heredoc| ["\n", &heredoc.content, &heredoc.name]);
+            let heredocs = self
+                .heredocs
+                .iter()
+                .flat_map(|heredoc| ["\n", &heredoc.content, &heredoc.name]);
             return Ok([text].into_iter().chain(heredocs).collect());
         };
         let content = script.text();
@@ -117,7 +142,10 @@ impl RunInstruction {
         }
         let name = heredoc_file_name(script)?;
         let path = format!("{SCRIPT_DIRECTORY}/{name}");
-        mounts.push(Mount { target: SCRIPT_DIRECTORY.to_owned(), kind: MountKind::Script { name, content } });
+        mounts.push(Mount {
+            target: SCRIPT_DIRECTORY.to_owned(),
+            kind: MountKind::Script { name, content },
+        });
         Ok(path)
     }
 }
@@ -126,7 +154,10 @@ impl RunInstruction {
 pub(super) fn heredoc_file_name(heredoc: &Heredoc) -> Result<String, PlanError> {
     match paths::file_name(&heredoc.name) {
         Some(name) if name == heredoc.name => Ok(name),
-        _ => refuse!("the delimiter {:?} of the heredoc is not a file name", heredoc.name),
+        _ => refuse!(
+            "the delimiter {:?} of the heredoc is not a file name",
+            heredoc.name
+        ),
     }
 }
 
@@ -139,10 +170,14 @@ fn proxy_env(stage: &StageBuilder<'_, '_>) -> Vec<(String, String)> {
         .iter()
         .filter(|(name, value)| is_proxy_variable(name) && !value.is_empty());
     let both_cases = proxies.flat_map(|(name, value)| {
-        [(name.to_ascii_uppercase(), value.clone()), (name.to_ascii_lowercase(), value.clone())]
+        [
+            (name.to_ascii_uppercase(), value.clone()),
+            (name.to_ascii_lowercase(), value.clone()),
+        ]
     });
-    let env: BTreeMap<_, _> =
-        both_cases.filter(|(name, _)| !stage.state.variables.contains_key(name)).collect();
+    let env: BTreeMap<_, _> = both_cases
+        .filter(|(name, _)| !stage.state.variables.contains_key(name))
+        .collect();
     env.into_iter().collect()
 }
 
@@ -153,7 +188,12 @@ fn created_by(stage: &StageBuilder<'_, '_>, args: &[String]) -> String {
         text.push_str(&format!("|{} ", stage.state.args.len()));
     }
     for name in &stage.state.args {
-        text.extend([name.as_str(), "=", stage.state.variables.get(name).map_or("", String::as_str), " "]);
+        text.extend([
+            name.as_str(),
+            "=",
+            stage.state.variables.get(name).map_or("", String::as_str),
+            " ",
+        ]);
     }
     text + &args.join(" ") + " # buildkit"
 }

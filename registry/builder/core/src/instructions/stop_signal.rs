@@ -15,7 +15,9 @@ pub(super) fn parse(instruction: &Instruction, _: &Flags<'_>) -> Result<Operatio
     Ok(Operation::new(move |stage| {
         let signal = stage.expand(&signal)?;
         if !is_signal(&signal) {
-            refuse!("invalid signal {signal:?}: expected a name such as SIGTERM, or a number from 1 to 64");
+            refuse!(
+                "invalid signal {signal:?}: expected a name such as SIGTERM, or a number from 1 to 64"
+            );
         }
         stage.record(format!("STOPSIGNAL {signal}"))?;
         stage.state.image.config.stop_signal = signal;
@@ -26,9 +28,17 @@ pub(super) fn parse(instruction: &Instruction, _: &Flags<'_>) -> Result<Operatio
 fn is_signal(text: &str) -> bool {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-    let is_up_to = |number: &str, max: u8| number.parse().is_ok_and(|number: u8| (1..=max).contains(&number));
+    let is_up_to = |number: &str, max: u8| {
+        number
+            .parse()
+            .is_ok_and(|number: u8| (1..=max).contains(&number))
+    };
     is_up_to(text, 64)
         || SIGNALS.split(' ').any(|signal| signal == name)
-        || name.strip_prefix("RTMIN+").is_some_and(|offset| is_up_to(offset, 15))
-        || name.strip_prefix("RTMAX-").is_some_and(|offset| is_up_to(offset, 14))
+        || name
+            .strip_prefix("RTMIN+")
+            .is_some_and(|offset| is_up_to(offset, 15))
+        || name
+            .strip_prefix("RTMAX-")
+            .is_some_and(|offset| is_up_to(offset, 14))
 }

@@ -15,12 +15,20 @@ pub(super) fn parse(instruction: &Instruction, _: &Flags<'_>) -> Result<Operatio
     }
     Ok(Operation::new(move |stage| {
         stage.grow(written.len() * ELEMENT_SIZE)?;
-        let paths = written.iter().map(|path| stage.expand(path.trim())).collect::<Result<Vec<_>, _>>()?;
+        let paths = written
+            .iter()
+            .map(|path| stage.expand(path.trim()))
+            .collect::<Result<Vec<_>, _>>()?;
         if paths.iter().any(String::is_empty) {
             refuse!("a path of VOLUME is empty");
         }
         stage.record(format!("VOLUME [{}]", paths.join(" ")))?;
-        stage.state.image.config.volumes.extend(paths.into_iter().map(|path| (path, json!({}))));
+        stage
+            .state
+            .image
+            .config
+            .volumes
+            .extend(paths.into_iter().map(|path| (path, json!({}))));
         Ok(())
     }))
 }

@@ -7,14 +7,18 @@ use super::planned;
 /// Returns the key of the last step, for instructions that are followed by ` | ` and options.
 fn key(build: &str) -> Digest {
     let (instructions, options) = build.split_once(" | ").unwrap_or((build, ""));
-    let plan =
-        planned(&format!("FROM scratch AS a\nFROM scratch AS b\nFROM scratch\n{instructions}"), options);
+    let plan = planned(
+        &format!("FROM scratch AS a\nFROM scratch AS b\nFROM scratch\n{instructions}"),
+        options,
+    );
     plan.stages
         .last()
         .unwrap()
         .steps
         .iter()
-        .fold(plan.base_key(&[]), |parent, step| step.cache_key(&parent, &[]))
+        .fold(plan.base_key(&[]), |parent, step| {
+            step.cache_key(&parent, &[])
+        })
 }
 
 #[test]
@@ -39,7 +43,14 @@ fn what_affects_the_result_changes_the_key() {
         "COPY --chown=1 a b",
         "ADD a b",
     ];
-    assert_eq!(builds.map(key).into_iter().collect::<std::collections::BTreeSet<_>>().len(), builds.len());
+    assert_eq!(
+        builds
+            .map(key)
+            .into_iter()
+            .collect::<std::collections::BTreeSet<_>>()
+            .len(),
+        builds.len()
+    );
 
     let plan = planned("FROM scratch\nCOPY a b", "");
     let other = [Digest::of(b"")];
@@ -52,11 +63,20 @@ fn what_affects_the_result_changes_the_key() {
 #[test]
 fn the_rest_does_not() {
     for (one, other) in [
-        ("RUN a", "\n# comment\nLABEL a=b\nrun a | HTTP_PROXY=p UNDECLARED=1"),
+        (
+            "RUN a",
+            "\n# comment\nLABEL a=b\nrun a | HTTP_PROXY=p UNDECLARED=1",
+        ),
         ("COPY a b", "ARG A=1\nENV B=2\nCOPY a b"),
         ("COPY --from=a a b", "COPY --from=tools a b"),
-        ("RUN --mount=type=secret,id=s a", "RUN --mount=type=secret,id=s a | secret:s"),
-        ("RUN --mount=type=cache,target=/c a", "RUN --mount=type=cache,target=/c,id=x,sharing=locked a"),
+        (
+            "RUN --mount=type=secret,id=s a",
+            "RUN --mount=type=secret,id=s a | secret:s",
+        ),
+        (
+            "RUN --mount=type=cache,target=/c a",
+            "RUN --mount=type=cache,target=/c,id=x,sharing=locked a",
+        ),
     ] {
         assert_eq!(key(one), key(other), "{other}");
     }

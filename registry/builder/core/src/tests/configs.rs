@@ -11,7 +11,10 @@ fn build(dockerfile: &str, options: &str) -> Value {
     let plan = planned(dockerfile, options);
     let steps = plan.stages.iter().flat_map(|stage| &stage.steps).zip(1..);
     let layers: Vec<_> = steps
-        .map(|(_, n)| StepLayer { diff_id: (n != 2).then(|| Digest::of(&[n])), created: i64::from(n) * 10 })
+        .map(|(_, n)| StepLayer {
+            diff_id: (n != 2).then(|| Digest::of(&[n])),
+            created: i64::from(n) * 10,
+        })
         .collect();
     serde_json::from_slice(&plan.image_config(&layers).unwrap()).unwrap()
 }
@@ -21,7 +24,10 @@ fn build(dockerfile: &str, options: &str) -> Value {
 fn check(instructions: &str, field: &str, expected: Value, created_by: &str) {
     let image = build(&format!("FROM app\n{instructions}"), "");
     assert_eq!(image["config"][field], expected);
-    assert_eq!(image["history"].as_array().unwrap().last().unwrap()["created_by"], created_by);
+    assert_eq!(
+        image["history"].as_array().unwrap().last().unwrap()["created_by"],
+        created_by
+    );
 }
 
 #[test]
@@ -32,20 +38,75 @@ fn instructions_set_their_fields() {
         json!(["PATH=/a:/bin", "SIGNAL=SIGHUP", "HOME=/home", "B=c d"]),
         "ENV PATH=/a:/bin B=c d",
     );
-    check("ARG A=1 B", "Env", image("app")["config"]["Env"].clone(), "ARG A=1 B");
-    check("LABEL \"b c\"=$HOME", "Labels", json!({"a": "1", "b c": "/home"}), "LABEL b c=/home");
-    check("CMD a $B", "Cmd", json!(["/bin/sh", "-c", "a $B"]), r#"CMD ["/bin/sh" "-c" "a $B"]"#);
+    check(
+        "ARG A=1 B",
+        "Env",
+        image("app")["config"]["Env"].clone(),
+        "ARG A=1 B",
+    );
+    check(
+        "LABEL \"b c\"=$HOME",
+        "Labels",
+        json!({"a": "1", "b c": "/home"}),
+        "LABEL b c=/home",
+    );
+    check(
+        "CMD a $B",
+        "Cmd",
+        json!(["/bin/sh", "-c", "a $B"]),
+        r#"CMD ["/bin/sh" "-c" "a $B"]"#,
+    );
     check("CMD []", "Cmd", Value::Null, "CMD []");
-    check("ENTRYPOINT [\"a\"]", "Entrypoint", json!(["a"]), r#"ENTRYPOINT ["a"]"#);
-    check("ENTRYPOINT [\"a\"]", "Cmd", Value::Null, r#"ENTRYPOINT ["a"]"#);
-    check("CMD [\"b\"]\nENTRYPOINT [\"a\"]", "Cmd", json!(["b"]), r#"ENTRYPOINT ["a"]"#);
-    check("SHELL [\"a\", \"b\"]", "Shell", json!(["a", "b"]), "SHELL [a b]");
+    check(
+        "ENTRYPOINT [\"a\"]",
+        "Entrypoint",
+        json!(["a"]),
+        r#"ENTRYPOINT ["a"]"#,
+    );
+    check(
+        "ENTRYPOINT [\"a\"]",
+        "Cmd",
+        Value::Null,
+        r#"ENTRYPOINT ["a"]"#,
+    );
+    check(
+        "CMD [\"b\"]\nENTRYPOINT [\"a\"]",
+        "Cmd",
+        json!(["b"]),
+        r#"ENTRYPOINT ["a"]"#,
+    );
+    check(
+        "SHELL [\"a\", \"b\"]",
+        "Shell",
+        json!(["a", "b"]),
+        "SHELL [a b]",
+    );
     check("USER a:b", "User", json!("a:b"), "USER a:b");
     check("WORKDIR a", "WorkingDir", json!("/srv/a"), "WORKDIR /srv/a");
-    check("WORKDIR $EMPTY", "WorkingDir", json!("/srv"), "WORKDIR /srv");
-    check("VOLUME /a $HOME", "Volumes", json!({"/a": {}, "/home": {}}), "VOLUME [/a /home]");
-    check("STOPSIGNAL $SIGNAL", "StopSignal", json!("SIGHUP"), "STOPSIGNAL SIGHUP");
-    check("ONBUILD RUN <<E\n$a\nE", "OnBuild", json!(["RUN <<E\n$a\nE"]), "base");
+    check(
+        "WORKDIR $EMPTY",
+        "WorkingDir",
+        json!("/srv"),
+        "WORKDIR /srv",
+    );
+    check(
+        "VOLUME /a $HOME",
+        "Volumes",
+        json!({"/a": {}, "/home": {}}),
+        "VOLUME [/a /home]",
+    );
+    check(
+        "STOPSIGNAL $SIGNAL",
+        "StopSignal",
+        json!("SIGHUP"),
+        "STOPSIGNAL SIGHUP",
+    );
+    check(
+        "ONBUILD RUN <<E\n$a\nE",
+        "OnBuild",
+        json!(["RUN <<E\n$a\nE"]),
+        "base",
+    );
     check(
         "EXPOSE 80 1-2/UDP",
         "ExposedPorts",
@@ -59,10 +120,19 @@ fn instructions_set_their_fields() {
             "StartPeriod": 3_600_000_000_000u64, "StartInterval": 5_000_000, "Retries": 5}),
         "HEALTHCHECK {Test:[CMD-SHELL a b] Interval:1m30s Timeout:1.5s StartPeriod:1h0m0s StartInterval:5ms Retries:5}",
     );
-    let disabled =
-        "HEALTHCHECK {Test:[NONE] Interval:0s Timeout:0s StartPeriod:0s StartInterval:0s Retries:0}";
-    check("HEALTHCHECK none", "Healthcheck", json!({"Test": ["NONE"]}), disabled);
-    check("ARG A=1 B\nRUN a", "Cmd", json!(["serve"]), "RUN |2 A=1 B= /bin/sh -c a # buildkit");
+    let disabled = "HEALTHCHECK {Test:[NONE] Interval:0s Timeout:0s StartPeriod:0s StartInterval:0s Retries:0}";
+    check(
+        "HEALTHCHECK none",
+        "Healthcheck",
+        json!({"Test": ["NONE"]}),
+        disabled,
+    );
+    check(
+        "ARG A=1 B\nRUN a",
+        "Cmd",
+        json!(["serve"]),
+        "RUN |2 A=1 B= /bin/sh -c a # buildkit",
+    );
     check(
         "COPY --link --chown=a --chmod=644 b c d/",
         "Cmd",
@@ -75,8 +145,7 @@ fn instructions_set_their_fields() {
 fn the_image_extends_its_base() {
     let entry = |second: u8, created_by: &str, is_empty: bool| {
         let created = format!("1970-01-01T00:00:{second}Z");
-        let mut entry =
-            json!({"created": created, "created_by": created_by, "comment": "buildkit.dockerfile.v0"});
+        let mut entry = json!({"created": created, "created_by": created_by, "comment": "buildkit.dockerfile.v0"});
         if is_empty {
             entry["empty_layer"] = true.into();
         }
@@ -91,7 +160,10 @@ fn the_image_extends_its_base() {
             entry(20, "RUN c # buildkit", true), entry(20, "USER u", true)],
     });
     assert_eq!(
-        build("FROM app AS a\nMAINTAINER me\nADD a b\nFROM a\nRUN [\"c\"]\nUSER u", "label:a=2"),
+        build(
+            "FROM app AS a\nMAINTAINER me\nADD a b\nFROM a\nRUN [\"c\"]\nUSER u",
+            "label:a=2"
+        ),
         expected
     );
     assert_eq!(build("FROM triggers", "")["config"]["OnBuild"], Value::Null);
@@ -103,16 +175,33 @@ fn the_image_extends_its_base() {
 #[test]
 fn scratch_has_a_path_and_a_working_directory() {
     let path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-    assert_eq!(build("FROM scratch", "")["config"], json!({"Env": [path], "WorkingDir": "/"}));
+    assert_eq!(
+        build("FROM scratch", "")["config"],
+        json!({"Env": [path], "WorkingDir": "/"})
+    );
 }
 
 #[test]
 fn source_date_epoch_is_the_time_of_new_entries() {
-    for (head, options) in [("", "SOURCE_DATE_EPOCH=60"), ("ARG SOURCE_DATE_EPOCH=60\n", "")] {
+    for (head, options) in [
+        ("", "SOURCE_DATE_EPOCH=60"),
+        ("ARG SOURCE_DATE_EPOCH=60\n", ""),
+    ] {
         let image = build(&format!("{head}FROM a\nRUN b\nUSER c"), options);
-        let times: Vec<_> =
-            image["history"].as_array().unwrap().iter().map(|entry| entry["created"].clone()).collect();
-        assert_eq!(times, ["2020-01-01T00:00:00Z", "1970-01-01T00:01:00Z", "1970-01-01T00:01:00Z"]);
+        let times: Vec<_> = image["history"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|entry| entry["created"].clone())
+            .collect();
+        assert_eq!(
+            times,
+            [
+                "2020-01-01T00:00:00Z",
+                "1970-01-01T00:01:00Z",
+                "1970-01-01T00:01:00Z"
+            ]
+        );
         assert_eq!(image["created"], times[2]);
     }
 }
@@ -130,7 +219,12 @@ fn each_layer_of_the_base_gets_one_history_entry() {
         assert_eq!(base_diff_ids(&config).unwrap(), [Digest::of(b"base")]);
         let image: Value = serde_json::from_slice(&config).unwrap();
         assert_eq!(
-            image["history"].as_array().unwrap().iter().filter(|entry| entry["empty_layer"] != true).count(),
+            image["history"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter(|entry| entry["empty_layer"] != true)
+                .count(),
             1
         );
     }

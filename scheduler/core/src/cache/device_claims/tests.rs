@@ -21,7 +21,10 @@ fn typed<T: FromJson>(object: &Value) -> T {
 }
 
 fn applied<T: FromJson>(object: &Value) -> CacheChange<T> {
-    CacheChange::Applied { new: Arc::new(typed(object)), old: None }
+    CacheChange::Applied {
+        new: Arc::new(typed(object)),
+        old: None,
+    }
 }
 
 /// Returns a cluster with the node `n`, the class `gpu`, and a pool of `count` slices with these fields.
@@ -38,7 +41,9 @@ fn cluster(count: usize, slices: &[Value]) -> SchedulerCache {
             &json!({"metadata": {"name": index.to_string()}, "spec": spec}),
         )));
     }
-    cache.apply_devices(&DeviceChange::Class(applied(&json!({"metadata": {"name": "gpu"}}))));
+    cache.apply_devices(&DeviceChange::Class(applied(
+        &json!({"metadata": {"name": "gpu"}}),
+    )));
     cache.apply_devices(&DeviceChange::Claim(CacheChange::Synced));
     cache.apply_devices(&DeviceChange::Slice(CacheChange::Synced));
     cache.apply_devices(&DeviceChange::Class(CacheChange::Synced));
@@ -58,15 +63,22 @@ fn request(mut fields: Value) -> Value {
 }
 
 /// Schedules a pod with a claim of the same name. Returns its reservation, or the message.
-fn schedule(cache: &mut SchedulerCache, name: &str, devices: &Value) -> Result<Reservation, String> {
+fn schedule(
+    cache: &mut SchedulerCache,
+    name: &str,
+    devices: &Value,
+) -> Result<Reservation, String> {
     cache.apply_devices(&DeviceChange::Claim(applied(&claim(name, 1, devices))));
-    let spec = json!({"containers": [], "resourceClaims": [{"name": "c", "resourceClaimName": name}]});
+    let spec =
+        json!({"containers": [], "resourceClaims": [{"name": "c", "resourceClaimName": name}]});
     let pod = cache.pod_info(&typed::<Pod>(
         &json!({"metadata": {"namespace": "d", "name": name, "uid": name}, "spec": spec}),
     ));
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let (result, diagnosis) = cache.schedule(&pod, &mut rng);
-    let ScheduleResult::Bind { node } = result else { return Err(diagnosis.message()) };
+    let ScheduleResult::Bind { node } = result else {
+        return Err(diagnosis.message());
+    };
     cache.assume(&pod, &node);
     cache.assume_devices(&pod, &node, &mut rng).unwrap();
     Ok(cache.take_reservations(&pod).remove(0))
@@ -77,10 +89,14 @@ fn schedule(cache: &mut SchedulerCache, name: &str, devices: &Value) -> Result<R
 fn check(cache: &mut SchedulerCache, name: &str, devices: &Value, expected: &str) {
     match schedule(cache, name, devices) {
         Ok(mut reservation) => {
-            let patch = reservation.next_patch(&typed(&claim(name, 1, devices))).unwrap().unwrap();
+            let patch = reservation
+                .next_patch(&typed(&claim(name, 1, devices)))
+                .unwrap()
+                .unwrap();
             let results = results(&patch.body["status"]["allocation"]).iter();
-            let found: Vec<String> =
-                results.map(|it| format!("{}={}", text(&it["request"]), text(&it["device"]))).collect();
+            let found: Vec<String> = results
+                .map(|it| format!("{}={}", text(&it["request"]), text(&it["device"])))
+                .collect();
             assert_eq!(found.join(" "), expected);
         }
         Err(message) => assert!(message.ends_with(expected), "{message}"),
@@ -91,10 +107,13 @@ const NONE: &str = "cannot allocate all claims.";
 
 #[test]
 fn constraints_alternatives_taints_and_admin_access() {
-    let device = |name: &str, numa: i64| json!({"name": name, "attributes": {"numa": {"int": numa}}});
+    let device =
+        |name: &str, numa: i64| json!({"name": name, "attributes": {"numa": {"int": numa}}});
     let tainted = json!({"name": "t", "taints": [{"key": "k", "effect": "NoSchedule"}]});
-    let cache =
-        &mut cluster(1, &[json!({"devices": [device("a", 0), device("b", 1), device("c", 1), tainted]})]);
+    let cache = &mut cluster(
+        1,
+        &[json!({"devices": [device("a", 0), device("b", 1), device("c", 1), tainted]})],
+    );
     let alternative =
         |name: &str, count: i64| json!({"name": name, "deviceClassName": "gpu", "count": count});
     let aligned = json!({
@@ -107,9 +126,19 @@ fn constraints_alternatives_taints_and_admin_access() {
     let tolerations = json!([{"operator": "Exists"}]);
     let admin = json!({"allocationMode": "All", "adminAccess": true, "tolerations": tolerations});
     check(cache, "admin", &request(admin), "r=a r=b r=c r=t");
-    check(cache, "tolerant", &request(json!({"tolerations": tolerations})), "r=t");
+    check(
+        cache,
+        "tolerant",
+        &request(json!({"tolerations": tolerations})),
+        "r=t",
+    );
     let selectors = json!([{"cel": {"expression": "device.attributes['d.io'].numa == 0"}}]);
-    check(cache, "wrong", &request(json!({"selectors": selectors})), "CEL runtime error: no such key: numa.");
+    check(
+        cache,
+        "wrong",
+        &request(json!({"selectors": selectors})),
+        "CEL runtime error: no such key: numa.",
+    );
 }
 
 #[test]
@@ -120,7 +149,12 @@ fn counters_and_capacities_are_not_exceeded() {
         json!({"sharedCounters": [{"name": "s", "counters": counters("6")}]}),
         json!({"devices": [part("a"), part("b")]}),
     ];
-    check(&mut cluster(3, &slices), "early", &request(json!({})), "d.io/n is incomplete.");
+    check(
+        &mut cluster(3, &slices),
+        "early",
+        &request(json!({})),
+        "d.io/n is incomplete.",
+    );
     let cache = &mut cluster(2, &slices);
     check(cache, "first", &request(json!({})), "r=a");
     check(cache, "second", &request(json!({})), NONE);
@@ -136,10 +170,18 @@ fn counters_and_capacities_are_not_exceeded() {
 
 #[test]
 fn search_is_bounded() {
-    let devices: Vec<Value> = (0..40).map(|index| json!({"name": format!("d{index}")})).collect();
-    let half = |name: &str| json!({"name": name, "exactly": {"deviceClassName": "gpu", "count": 20}});
+    let devices: Vec<Value> = (0..40)
+        .map(|index| json!({"name": format!("d{index}")}))
+        .collect();
+    let half =
+        |name: &str| json!({"name": name, "exactly": {"deviceClassName": "gpu", "count": 20}});
     let requests = json!({"requests": [half("a"), half("b")]});
-    check(&mut cluster(1, &[json!({"devices": devices})]), "c", &requests, "constraints of the claims.");
+    check(
+        &mut cluster(1, &[json!({"devices": devices})]),
+        "c",
+        &requests,
+        "constraints of the claims.",
+    );
 }
 
 #[test]
@@ -157,7 +199,10 @@ fn device_stays_in_use_while_a_write_may_still_be_applied() {
 
 /// Returns a cluster whose three devices provide `d.io/gpu`.
 fn extended_cluster() -> SchedulerCache {
-    let mut cache = cluster(1, &[json!({"devices": [{"name": "a"}, {"name": "b"}, {"name": "c"}]})]);
+    let mut cache = cluster(
+        1,
+        &[json!({"devices": [{"name": "a"}, {"name": "b"}, {"name": "c"}]})],
+    );
     let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "d.io/gpu"}});
     cache.apply_devices(&DeviceChange::Class(applied(&class)));
     cache
@@ -179,24 +224,39 @@ fn assume(
 ) -> Result<(ExtendedClaim, Vec<Reservation>), String> {
     let mut rng = ChaCha8Rng::seed_from_u64(cache.cluster.pods.len() as u64);
     let (result, diagnosis) = cache.schedule(pod, &mut rng);
-    let ScheduleResult::Bind { node } = result else { return Err(diagnosis.message()) };
+    let ScheduleResult::Bind { node } = result else {
+        return Err(diagnosis.message());
+    };
     cache.assume(pod, &node);
     cache.assume_devices(pod, &node, &mut rng).unwrap();
-    Ok((cache.take_extended_claim(pod).unwrap(), cache.take_reservations(pod)))
+    Ok((
+        cache.take_extended_claim(pod).unwrap(),
+        cache.take_reservations(pod),
+    ))
 }
 
 #[test]
 fn init_container_shares_devices_which_are_in_use_until_the_claim_is_known_to_be_missing() {
     let cache = &mut extended_cluster();
-    let (extended, reservations) = assume(cache, &extended_pod("first", "d.io/gpu", "3", "1")).unwrap();
+    let (extended, reservations) =
+        assume(cache, &extended_pod("first", "d.io/gpu", "3", "1")).unwrap();
     let mappings = extended.status.unwrap().request_mappings;
-    let mappings: Vec<String> =
-        mappings.iter().map(|it| format!("{}={}", it.container_name, it.request_name)).collect();
+    let mappings: Vec<String> = mappings
+        .iter()
+        .map(|it| format!("{}={}", it.container_name, it.request_name))
+        .collect();
     assert_eq!(
         mappings,
-        ["init=container-1-request-1", "main=container-1-request-1", "init=container-0-request-1"]
+        [
+            "init=container-1-request-1",
+            "main=container-1-request-1",
+            "init=container-0-request-1"
+        ]
     );
-    assert_eq!(extended.claim.unwrap().metadata.finalizers, Some(vec![FINALIZER.to_owned()]));
+    assert_eq!(
+        extended.claim.unwrap().metadata.finalizers,
+        Some(vec![FINALIZER.to_owned()])
+    );
     let second = extended_pod("second", "deviceclass.resource.kubernetes.io/gpu", "0", "1");
     assert!(assume(cache, &second).unwrap_err().ends_with(NONE));
     assert_eq!(cache.finish_reservations(&reservations), DeviceEvent::All);
@@ -209,16 +269,28 @@ fn pod_waits_for_the_deletion_of_the_claim_of_a_failed_binding() {
     let pod = extended_pod("p", "d.io/gpu", "0", "3");
     let (extended, mut reservations) = assume(cache, &pod).unwrap();
     let mut created = Arc::unwrap_or_clone(extended.claim.unwrap());
-    (created.metadata.uid, created.metadata.resource_version) = (Some("u".into()), Some("5".into()));
+    (created.metadata.uid, created.metadata.resource_version) =
+        (Some("u".into()), Some("5".into()));
     let patch = reservations[0].next_patch(&created).unwrap().unwrap();
     assert_eq!(results(&patch.body["status"]["allocation"]).len(), 3);
     reservations[0].outcome_unknown(&created);
     let created = Arc::new(created);
-    cache.apply_devices(&DeviceChange::Claim(CacheChange::Applied { new: Arc::clone(&created), old: None }));
+    cache.apply_devices(&DeviceChange::Claim(CacheChange::Applied {
+        new: Arc::clone(&created),
+        old: None,
+    }));
     cache.finish_reservations(&reservations);
     cache.forget(&pod.key, &pod.uid);
-    assert!(assume(cache, &extended_pod("other", "d.io/gpu", "0", "1")).unwrap_err().ends_with(NONE));
-    assert!(assume(cache, &pod).unwrap_err().ends_with("of an earlier attempt to be deleted."));
+    assert!(
+        assume(cache, &extended_pod("other", "d.io/gpu", "0", "1"))
+            .unwrap_err()
+            .ends_with(NONE)
+    );
+    assert!(
+        assume(cache, &pod)
+            .unwrap_err()
+            .ends_with("of an earlier attempt to be deleted.")
+    );
     assert_eq!(cache.stale_claims(&pod), [patch.claim]);
     cache.apply_devices(&DeviceChange::Claim(CacheChange::Deleted { last: created }));
     assert!(assume(cache, &pod).is_ok());
@@ -233,7 +305,9 @@ fn device_plugin_takes_precedence_and_a_new_class_requeues_pods() {
     let cache = &mut extended_cluster();
     assert!(cache.queueing_hint("n", &pod, ClusterEvents::POD_REMOVED));
     let status = json!({"allocatable": {"pods": "9", "d.io/gpu": "40"}});
-    cache.set_node(&typed::<Node>(&json!({"metadata": {"name": "plugin"}, "status": status})));
+    cache.set_node(&typed::<Node>(
+        &json!({"metadata": {"name": "plugin"}, "status": status}),
+    ));
     let (extended, reservations) = assume(cache, &pod).unwrap();
     assert!(extended.status.is_none() && extended.claim.is_none() && reservations.is_empty());
 }

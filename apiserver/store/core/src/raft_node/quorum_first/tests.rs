@@ -10,7 +10,10 @@ fn write(group: &mut Group, leader: u64, count: u64) {
         let request_id = group.outcomes.len() as u64;
         group.send_event(
             leader,
-            RaftEvent::Propose { request_id, txn: Txn::put("k", request_id.to_string()) },
+            RaftEvent::Propose {
+                request_id,
+                txn: Txn::put("k", request_id.to_string()),
+            },
         );
     }
 }
@@ -52,10 +55,18 @@ fn under_load_only_a_quorum_gets_entries_immediately() {
         }
         assert_eq!(others.len(), members as usize - 1 - at_once);
         for member in others {
-            assert_eq!(sent_to(&group, *member), [1, 20], "the first entry is not delayed");
+            assert_eq!(
+                sent_to(&group, *member),
+                [1, 20],
+                "the first entry is not delayed"
+            );
         }
         let applied = |member: &u64| group.nodes[member].state().snapshot().revision();
-        assert!(receivers.iter().all(|member| applied(member) == applied(&leader)));
+        assert!(
+            receivers
+                .iter()
+                .all(|member| applied(member) == applied(&leader))
+        );
     }
 }
 
@@ -81,7 +92,11 @@ fn unresponsive_preferred_follower_is_replaced() {
     write(&mut group, leader, 1);
     assert_eq!(group.outcomes.len(), 10);
     group.advance_time(10);
-    assert_eq!(group.outcomes.len(), 11, "the other follower has acknowledged it");
+    assert_eq!(
+        group.outcomes.len(),
+        11,
+        "the other follower has acknowledged it"
+    );
     write(&mut group, leader, 10);
     assert_eq!(group.outcomes.len(), 21, "and is preferred now");
 }
@@ -101,7 +116,13 @@ fn forwarded_proposals_are_not_deferred() {
     write(&mut group, leader, 10);
     let last = receivers(&group)[1];
     group.appends.clear();
-    group.send_event(last, RaftEvent::Propose { request_id: 1000, txn: Txn::put("other", "v") });
+    group.send_event(
+        last,
+        RaftEvent::Propose {
+            request_id: 1000,
+            txn: Txn::put("other", "v"),
+        },
+    );
     assert_eq!(sent_to(&group, last), [9, 1]);
     assert_eq!(group.outcomes.len(), 11);
 }

@@ -46,22 +46,40 @@ impl Table {
     pub(crate) fn adoptable_by(&self, namespace: &str, owner: &dyn Any) -> Vec<&dyn SharedObject> {
         let labels = selector_labels(owner).unwrap_or(&NO_LABELS).iter();
         let mut lists = vec![Box::new(self.orphan_keys(namespace)) as Keys];
-        lists.extend(
-            self.keys_by_label(namespace, labels.map(|(name, value)| (name.as_str(), value.as_str()))),
-        );
-        let objects = shortest(lists).into_iter().flatten().filter_map(|key| self.get(key));
-        objects.filter(|object| object.metadata().controller().is_none()).collect()
+        lists.extend(self.keys_by_label(
+            namespace,
+            labels.map(|(name, value)| (name.as_str(), value.as_str())),
+        ));
+        let objects = shortest(lists)
+            .into_iter()
+            .flatten()
+            .filter_map(|key| self.get(key));
+        objects
+            .filter(|object| object.metadata().controller().is_none())
+            .collect()
     }
 
     /// Returns the objects of a namespace whose selector may select these labels. The table must be of a kind of
     /// [`selector_labels`].
-    pub(crate) fn selecting(&self, namespace: &str, labels: Option<&Labels>) -> Vec<&dyn SharedObject> {
+    pub(crate) fn selecting(
+        &self,
+        namespace: &str,
+        labels: Option<&Labels>,
+    ) -> Vec<&dyn SharedObject> {
         if self.by_selector.is_empty() {
             return Vec::new();
         }
-        let hashes = labels.into_iter().flatten().map(|(name, value)| label_hash(name, value));
-        let keys = hashes.chain([ANY_LABELS]).flat_map(|hash| keys_in(&self.by_selector, hash, namespace));
-        keys.collect::<BTreeSet<_>>().into_iter().filter_map(|key| self.get(key)).collect()
+        let hashes = labels
+            .into_iter()
+            .flatten()
+            .map(|(name, value)| label_hash(name, value));
+        let keys = hashes
+            .chain([ANY_LABELS])
+            .flat_map(|hash| keys_in(&self.by_selector, hash, namespace));
+        keys.collect::<BTreeSet<_>>()
+            .into_iter()
+            .filter_map(|key| self.get(key))
+            .collect()
     }
 
     /// Files an object under that label of its selector which has the fewest others. Many selectors share a label such
@@ -77,16 +95,26 @@ impl Table {
         if old == new {
             return;
         }
-        for hash in old.into_iter().flatten().map(|(name, value)| label_hash(name, value)).chain([ANY_LABELS])
+        for hash in old
+            .into_iter()
+            .flatten()
+            .map(|(name, value)| label_hash(name, value))
+            .chain([ANY_LABELS])
         {
             self.by_selector.remove(&(hash, key.clone()));
         }
         if let Some(labels) = new {
             let others = |hash: &u64| {
-                keys_in(&self.by_selector, *hash, &key.namespace).take(MAX_COUNTED_SELECTORS).count()
+                keys_in(&self.by_selector, *hash, &key.namespace)
+                    .take(MAX_COUNTED_SELECTORS)
+                    .count()
             };
-            let hash = labels.iter().map(|(name, value)| label_hash(name, value)).min_by_key(others);
-            self.by_selector.insert((hash.unwrap_or(ANY_LABELS), key.clone()));
+            let hash = labels
+                .iter()
+                .map(|(name, value)| label_hash(name, value))
+                .min_by_key(others);
+            self.by_selector
+                .insert((hash.unwrap_or(ANY_LABELS), key.clone()));
         }
     }
 
@@ -95,7 +123,8 @@ impl Table {
         namespace: &str,
         labels: impl Iterator<Item = (&'q str, &'q str)>,
     ) -> Vec<Keys<'_>> {
-        let keys = labels.map(|(name, value)| keys_in(&self.by_label, label_hash(name, value), namespace));
+        let keys =
+            labels.map(|(name, value)| keys_in(&self.by_label, label_hash(name, value), namespace));
         keys.map(|keys| Box::new(keys) as Keys).collect()
     }
 }
@@ -103,11 +132,25 @@ impl Table {
 /// Returns the labels that the selector of an object requires. `None` if it has no selector.
 fn selector_labels(object: &dyn Any) -> Option<&Labels> {
     fn of<T: Any>(object: &dyn Any, selector: fn(&T) -> Option<&LabelSelector>) -> Option<&Labels> {
-        Some(selector(object.downcast_ref()?)?.match_labels.as_ref().unwrap_or(&NO_LABELS))
+        Some(
+            selector(object.downcast_ref()?)?
+                .match_labels
+                .as_ref()
+                .unwrap_or(&NO_LABELS),
+        )
     }
-    let service = object.downcast_ref::<Service>().and_then(|it| it.spec.as_ref()?.selector.as_ref());
+    let service = object
+        .downcast_ref::<Service>()
+        .and_then(|it| it.spec.as_ref()?.selector.as_ref());
     service
-        .or_else(|| object.downcast_ref::<ReplicationController>()?.spec.as_ref()?.selector.as_ref())
+        .or_else(|| {
+            object
+                .downcast_ref::<ReplicationController>()?
+                .spec
+                .as_ref()?
+                .selector
+                .as_ref()
+        })
         .or_else(|| of::<ReplicaSet>(object, |it| Some(&it.spec.selector)))
         .or_else(|| of::<Deployment>(object, |it| Some(&it.spec.selector)))
         .or_else(|| of::<DaemonSet>(object, |it| Some(&it.spec.selector)))
@@ -125,15 +168,22 @@ pub(super) fn keys_in<'a>(
     let first = Key::new(namespace, "");
     let namespace = Arc::clone(&first.namespace);
     let entries = index.range((hash, first)..);
-    entries.take_while(move |(each, key)| *each == hash && key.namespace == namespace).map(|(_, key)| key)
+    entries
+        .take_while(move |(each, key)| *each == hash && key.namespace == namespace)
+        .map(|(_, key)| key)
 }
 
 /// Returns the shortest list, without reading any other one further than that. `None` if there is no list.
 fn shortest(lists: Vec<Keys<'_>>) -> Option<Vec<&Key>> {
-    let mut lists: Vec<_> = lists.into_iter().map(|unread| (unread, Vec::new())).collect();
+    let mut lists: Vec<_> = lists
+        .into_iter()
+        .map(|unread| (unread, Vec::new()))
+        .collect();
     while !lists.is_empty() {
         for (unread, read) in &mut lists {
-            let Some(key) = unread.next() else { return Some(std::mem::take(read)) };
+            let Some(key) = unread.next() else {
+                return Some(std::mem::take(read));
+            };
             read.push(key);
         }
     }
@@ -154,7 +204,10 @@ mod tests {
     }
 
     fn names(services: Vec<&dyn SharedObject>) -> Vec<&str> {
-        services.into_iter().map(|service| service.metadata().name()).collect()
+        services
+            .into_iter()
+            .map(|service| service.metadata().name())
+            .collect()
     }
 
     #[test]
@@ -162,22 +215,44 @@ mod tests {
         let mut table = Table::default();
         let labels = |number: usize| json!({"group": "all", "name": format!("s{number}")});
         for number in 0..50 {
-            table.applied(service(&format!("s{number}"), &labels(number), &labels(number)));
+            table.applied(service(
+                &format!("s{number}"),
+                &labels(number),
+                &labels(number),
+            ));
         }
         let owner = service("owner", &labels(7), &labels(7));
         let other = service("s7", &labels(7), &labels(8));
         assert_eq!(
-            names(table.with_rarest_label("a", &mut [("group", "all"), ("name", "s7")].into_iter())),
+            names(
+                table.with_rarest_label("a", &mut [("group", "all"), ("name", "s7")].into_iter())
+            ),
             ["s7"]
         );
-        assert_eq!(table.with_rarest_label("a", &mut std::iter::empty()).len(), 50);
-        assert_eq!(names(table.adoptable_by("a", owner.object().as_any())), ["s7"]);
-        assert_eq!(names(table.selecting("a", owner.metadata().labels.as_ref())), ["s0", "s7"]);
-        assert!(table.selecting("b", owner.metadata().labels.as_ref()).is_empty());
+        assert_eq!(
+            table.with_rarest_label("a", &mut std::iter::empty()).len(),
+            50
+        );
+        assert_eq!(
+            names(table.adoptable_by("a", owner.object().as_any())),
+            ["s7"]
+        );
+        assert_eq!(
+            names(table.selecting("a", owner.metadata().labels.as_ref())),
+            ["s0", "s7"]
+        );
+        assert!(
+            table
+                .selecting("b", owner.metadata().labels.as_ref())
+                .is_empty()
+        );
 
         table.applied(service("s7", &labels(7), &json!({"name": "s8"})));
         table.applied(service("any", &json!({}), &json!({})));
-        assert_eq!(names(table.selecting("a", owner.metadata().labels.as_ref())), ["any", "s0"]);
+        assert_eq!(
+            names(table.selecting("a", owner.metadata().labels.as_ref())),
+            ["any", "s0"]
+        );
         table.deleted(other.metadata());
         assert_eq!(table.by_selector.len(), 50);
     }

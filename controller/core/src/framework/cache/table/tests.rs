@@ -6,8 +6,7 @@ use serde_json::json;
 use super::*;
 
 fn object(uid: &str, revision: u64) -> Arc<ConfigMap> {
-    let metadata =
-        json!({"namespace": "ns", "name": "a", "uid": uid, "resourceVersion": revision.to_string()});
+    let metadata = json!({"namespace": "ns", "name": "a", "uid": uid, "resourceVersion": revision.to_string()});
     Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap())
 }
 
@@ -26,8 +25,16 @@ fn check(steps: &str, expected: &str) {
             _ => table.deleted(object.metadata()),
         };
     }
-    let revisions: Vec<String> =
-        table.iter().map(|object| object.metadata().resource_version.clone().unwrap_or_default()).collect();
+    let revisions: Vec<String> = table
+        .iter()
+        .map(|object| {
+            object
+                .metadata()
+                .resource_version
+                .clone()
+                .unwrap_or_default()
+        })
+        .collect();
     assert_eq!(revisions.join(","), expected, "{steps}");
 }
 
@@ -53,7 +60,10 @@ fn late_event_does_not_undo_a_write() {
     let mut with_finalizer = object("u", 5);
     Arc::make_mut(&mut with_finalizer).metadata.finalizers = Some(vec!["f".into()]);
     table.applied(Entry::plain(with_finalizer));
-    assert_eq!(table.iter().next().map(<dyn SharedObject>::typed), Some(&object("u", 5)));
+    assert_eq!(
+        table.iter().next().map(<dyn SharedObject>::typed),
+        Some(&object("u", 5))
+    );
 }
 
 #[test]
@@ -81,8 +91,7 @@ fn pod(text: &str, revision: usize) -> Entry {
         "spec": {"containers": []},
     });
     if words[1] != "-" {
-        let owner =
-            json!({"apiVersion": "v1", "kind": "X", "name": "x", "uid": words[1], "controller": true});
+        let owner = json!({"apiVersion": "v1", "kind": "X", "name": "x", "uid": words[1], "controller": true});
         pod["metadata"]["ownerReferences"] = json!([owner]);
     }
     if words[2] != "-" {
@@ -97,20 +106,39 @@ fn pod(text: &str, revision: usize) -> Entry {
 #[test]
 fn indexes_follow_changes() {
     let mut table = Table::default();
-    let pods = ["a/1 u n app=x", "a/2 - n app=x", "a/3 u - app=y", "b/4 - n app=x", "a/2 u m app=y"];
+    let pods = [
+        "a/1 u n app=x",
+        "a/2 - n app=x",
+        "a/3 u - app=y",
+        "b/4 - n app=x",
+        "a/2 u m app=y",
+    ];
     for (revision, text) in pods.iter().enumerate() {
         table.applied(pod(text, revision + 1));
     }
     let before = table.clone();
     table.deleted(pod(pods[0], 9).metadata());
     let names = |pods: Vec<&dyn SharedObject>| {
-        pods.iter().filter_map(|pod| pod.metadata().name.clone()).collect::<Vec<_>>().join(" ")
+        pods.iter()
+            .filter_map(|pod| pod.metadata().name.clone())
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     let show = |table: &Table| {
         [
             names(table.owned_by("u").collect()),
-            names(table.orphan_keys("a").filter_map(|key| table.get(key)).collect()),
-            names(table.orphan_keys("b").filter_map(|key| table.get(key)).collect()),
+            names(
+                table
+                    .orphan_keys("a")
+                    .filter_map(|key| table.get(key))
+                    .collect(),
+            ),
+            names(
+                table
+                    .orphan_keys("b")
+                    .filter_map(|key| table.get(key))
+                    .collect(),
+            ),
             names(table.on_node("n").collect()),
             names(table.labeled("a", "app", "x").collect()),
             names(table.labeled("a", "app", "y").collect()),
@@ -119,6 +147,10 @@ fn indexes_follow_changes() {
         ]
         .join("|")
     };
-    assert_eq!(show(&before), "1 2 3||4|1 4|1|2 3|1 2 3|1 2 3", "a snapshot does not change");
+    assert_eq!(
+        show(&before),
+        "1 2 3||4|1 4|1|2 3|1 2 3|1 2 3",
+        "a snapshot does not change"
+    );
     assert_eq!(show(&table), "2 3||4|4||2 3|2 3|2 3");
 }

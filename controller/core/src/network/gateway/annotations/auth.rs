@@ -20,27 +20,44 @@ pub fn authority(url: &str) -> (&str, Option<i32>) {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let rest = rest.split(['/', '?']).next().unwrap_or_default();
     // A variable after the host, as in `http://auth$request_uri`, stands for the path.
-    let rest = rest.split('$').next().filter(|start| !start.is_empty()).unwrap_or(rest);
-    rest.split_once(':').map_or((rest, None), |(host, port)| (host, Some(port.parse().unwrap_or(0))))
+    let rest = rest
+        .split('$')
+        .next()
+        .filter(|start| !start.is_empty())
+        .unwrap_or(rest);
+    rest.split_once(':').map_or((rest, None), |(host, port)| {
+        (host, Some(port.parse().unwrap_or(0)))
+    })
 }
 
 /// Returns the location to sign in, with the URL of the request as ingress-nginx adds it.
 fn sign_in(location: &str, parameter: &str) -> Template {
     let query = location.split_once('?').map(|(_, query)| query);
-    if query.is_some_and(|query| query.split('&').any(|it| it.split('=').next() == Some(parameter))) {
+    if query.is_some_and(|query| {
+        query
+            .split('&')
+            .any(|it| it.split('=').next() == Some(parameter))
+    }) {
         return location.into();
     }
     let separator = if query.is_some() { '&' } else { '?' };
-    Template(format!("{location}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"))
+    Template(format!(
+        "{location}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"
+    ))
 }
 
 impl FilterBuilder<'_> {
     pub(super) fn add_basic_auth(&mut self, settings: &settings::BasicAuth) {
-        let Some(secret) = &settings.secret else { return };
+        let Some(secret) = &settings.secret else {
+            return;
+        };
         let htpasswd: Result<String, _> = if settings.is_map {
             let users = self.references.secret(secret);
             users.map(|users| {
-                users.iter().map(|(user, hash)| [user.as_str(), ":", hash.trim(), "\n"].concat()).collect()
+                users
+                    .iter()
+                    .map(|(user, hash)| [user.as_str(), ":", hash.trim(), "\n"].concat())
+                    .collect()
             })
         } else {
             self.references.secret_value(secret, "auth")
@@ -68,27 +85,48 @@ impl FilterBuilder<'_> {
         settings: &settings::ForwardAuth,
     ) -> Result<Filter, ReferenceError> {
         // Snippets that set it are accepted without being executed.
-        let mut set_headers = vec![("X-Forwarded-Method".to_owned(), Template::from("$request_method"))];
+        let mut set_headers = vec![(
+            "X-Forwarded-Method".to_owned(),
+            Template::from("$request_method"),
+        )];
         if let Some(location) = &settings.request_redirect {
-            set_headers.push(("X-Auth-Request-Redirect".to_owned(), Template(location.clone())));
+            set_headers.push((
+                "X-Auth-Request-Redirect".to_owned(),
+                Template(location.clone()),
+            ));
         }
         if let Some(name) = &settings.set_headers {
             let headers = self.references.config_map(name)?.clone();
-            set_headers.extend(headers.into_iter().map(|(name, value)| (name, Template(value))));
+            set_headers.extend(
+                headers
+                    .into_iter()
+                    .map(|(name, value)| (name, Template(value))),
+            );
         }
         let parameter = settings.sign_in_parameter.as_deref().unwrap_or("rd");
         let relays_refusal = settings.relays_refusal && settings.sign_in.is_none();
         let service = self.auth_service(url, true)?;
         Ok(Filter::ForwardAuth(Box::new(ForwardAuth {
-            dialect: if relays_refusal { AuthDialect::Traefik } else { AuthDialect::Nginx },
-            server_namespaces: if service.is_none() { self.server_namespaces() } else { Vec::new() },
+            dialect: if relays_refusal {
+                AuthDialect::Traefik
+            } else {
+                AuthDialect::Nginx
+            },
+            server_namespaces: if service.is_none() {
+                self.server_namespaces()
+            } else {
+                Vec::new()
+            },
             service,
             url: url.into(),
             method: settings.method.clone(),
             request_headers: None,
             set_headers,
             response_headers: settings.response_headers.clone(),
-            sign_in: settings.sign_in.as_deref().map(|location| sign_in(location, parameter)),
+            sign_in: settings
+                .sign_in
+                .as_deref()
+                .map(|location| sign_in(location, parameter)),
             cookies: vec!["*".to_owned()],
         })))
     }
@@ -98,7 +136,11 @@ impl FilterBuilder<'_> {
     pub(super) fn server_namespaces(&self) -> Vec<String> {
         let all = self.references.cache.all::<Namespace>();
         let labelled = all.filter(|it| it.label(SERVER_LABEL) == Some("true"));
-        labelled.map(|it| it.name()).chain([self.references.namespace]).map(str::to_owned).collect()
+        labelled
+            .map(|it| it.name())
+            .chain([self.references.namespace])
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Adds the Service that a URL names to the fragment, and returns its key. Returns `None` for other hosts.
@@ -115,7 +157,9 @@ impl FilterBuilder<'_> {
             [name, namespace] if cache.named::<Service>(namespace, name).is_some() => {
                 Key::new(namespace, name)
             }
-            [name, namespace, "svc"] | [name, namespace, "svc", "cluster", ..] => Key::new(namespace, name),
+            [name, namespace, "svc"] | [name, namespace, "svc", "cluster", ..] => {
+                Key::new(namespace, name)
+            }
             [name, namespace, "svc", ..] if cache.named::<Service>(namespace, name).is_some() => {
                 Key::new(namespace, name)
             }
@@ -128,11 +172,20 @@ impl FilterBuilder<'_> {
             && !self.server_namespaces().contains(&port.namespace)
             && let Some(protection) = isolation::protection(self.references, &key, number)
         {
-            let command = format!("kubectl label namespace {} {SERVER_LABEL}=true", port.namespace);
-            return Err(ReferenceError::ProtectedServer { service: key, protection, command });
+            let command = format!(
+                "kubectl label namespace {} {SERVER_LABEL}=true",
+                port.namespace
+            );
+            return Err(ReferenceError::ProtectedServer {
+                service: key,
+                protection,
+                command,
+            });
         }
         if uses_tls && !may_skip_verification {
-            return Err(Invalid("the certificate of a Service cannot be verified; use http://").into());
+            return Err(
+                Invalid("the certificate of a Service cannot be verified; use http://").into(),
+            );
         }
         if uses_tls {
             set_protocol(&mut port, Protocol::Https);

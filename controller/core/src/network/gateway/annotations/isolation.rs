@@ -10,7 +10,9 @@ use annotations_core::reading::{Consequence, Reading, read};
 use api_typed::gateway_api::{GrpcRoute, HttpRoute, RouteKind};
 use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy, NetworkPolicyPort, NetworkPolicySpec};
+use k8s_openapi::api::networking::v1::{
+    Ingress, NetworkPolicy, NetworkPolicyPort, NetworkPolicySpec,
+};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::references::References;
@@ -21,34 +23,54 @@ use crate::framework::selector;
 /// Returns what protects a port of a Service from the namespace of `references`, if anything does.
 pub fn protection(references: References<'_>, service: &Key, port: i32) -> Option<&'static str> {
     let cache = &references.cache;
-    if cache.get::<Service>(service).is_some_and(|it| is_isolated(cache, it, port)) {
+    if cache
+        .get::<Service>(service)
+        .is_some_and(|it| is_isolated(cache, it, port))
+    {
         return Some("NetworkPolicies isolate its pods");
     }
     if restricts_egress(cache, references.namespace) {
         return Some("NetworkPolicies restrict the egress of this one");
     }
-    let there = References { namespace: &service.namespace, ..references };
-    let is_restricted =
-        cache.get::<Service>(service).is_some_and(|it| restriction_of(it, |_, _| false).is_some())
-            || has_restricted_ingress(there, service)
-            || has_restricted_route::<HttpRoute>(there, service)
-            || has_restricted_route::<GrpcRoute>(there, service);
+    let there = References {
+        namespace: &service.namespace,
+        ..references
+    };
+    let is_restricted = cache
+        .get::<Service>(service)
+        .is_some_and(|it| restriction_of(it, |_, _| false).is_some())
+        || has_restricted_ingress(there, service)
+        || has_restricted_route::<HttpRoute>(there, service)
+        || has_restricted_route::<GrpcRoute>(there, service);
     is_restricted.then_some("access to it is restricted there")
 }
 
 fn policies<'a>(cache: &Cache<'a>, namespace: &str, direction: &str) -> Vec<&'a NetworkPolicySpec> {
-    let specs = cache.in_namespace::<NetworkPolicy>(namespace).filter_map(|policy| policy.spec.as_ref());
+    let specs = cache
+        .in_namespace::<NetworkPolicy>(namespace)
+        .filter_map(|policy| policy.spec.as_ref());
     specs
-        .filter(|spec| spec.policy_types.as_ref().is_none_or(|types| types.iter().any(|it| it == direction)))
+        .filter(|spec| {
+            spec.policy_types
+                .as_ref()
+                .is_none_or(|types| types.iter().any(|it| it == direction))
+        })
         .collect()
 }
 
 /// Returns whether a policy may select the pods of a Service, while none is sure to open the port to all clients.
 fn is_isolated(cache: &Cache, service: &Service, port: i32) -> bool {
-    let Some(spec) = &service.spec else { return false };
-    let mut ports =
-        spec.ports.iter().flatten().filter(|it| it.port == port && is_tcp(it.protocol.as_deref()));
-    let target = ports.find_map(|it| it.target_port.clone()).unwrap_or(IntOrString::Int(port));
+    let Some(spec) = &service.spec else {
+        return false;
+    };
+    let mut ports = spec
+        .ports
+        .iter()
+        .flatten()
+        .filter(|it| it.port == port && is_tcp(it.protocol.as_deref()));
+    let target = ports
+        .find_map(|it| it.target_port.clone())
+        .unwrap_or(IntOrString::Int(port));
     let labels = spec.selector.clone().unwrap_or_default();
     let mut may_be_isolated = false;
     for policy in policies(cache, service.namespace(), "Ingress") {
@@ -96,10 +118,19 @@ fn may_include(allowed: &NetworkPolicyPort, target: &IntOrString) -> bool {
 /// Returns whether all pods of a namespace have restricted egress. Otherwise its users can start one that has not.
 fn restricts_egress(cache: &Cache, namespace: &str) -> bool {
     let mut for_all = policies(cache, namespace, "Egress");
-    for_all.retain(|policy| policy.pod_selector.as_ref().is_none_or(selector::selects_all));
-    let allows_all = for_all.iter().flat_map(|policy| policy.egress.iter().flatten()).any(|rule| {
-        rule.to.as_ref().is_none_or(Vec::is_empty) && rule.ports.as_ref().is_none_or(Vec::is_empty)
+    for_all.retain(|policy| {
+        policy
+            .pod_selector
+            .as_ref()
+            .is_none_or(selector::selects_all)
     });
+    let allows_all = for_all
+        .iter()
+        .flat_map(|policy| policy.egress.iter().flatten())
+        .any(|rule| {
+            rule.to.as_ref().is_none_or(Vec::is_empty)
+                && rule.ports.as_ref().is_none_or(Vec::is_empty)
+        });
     !for_all.is_empty() && !allows_all
 }
 
@@ -118,34 +149,56 @@ fn has_restricted_ingress(references: References<'_>, service: &Key) -> bool {
         hosts.extend(hostnames(ingress));
     }
     // Client certificates hold for all Ingresses of a hostname.
-    all().filter(|ingress| hostnames(ingress).any(|host| hosts.contains(host))).any(|ingress| {
-        let reading = reading_of(ingress);
-        reading.settings.access.client.is_enabled()
-            || reading.block().is_some_and(|it| it.consequence == Consequence::BlocksHosts)
-    })
+    all()
+        .filter(|ingress| hostnames(ingress).any(|host| hosts.contains(host)))
+        .any(|ingress| {
+            let reading = reading_of(ingress);
+            reading.settings.access.client.is_enabled()
+                || reading
+                    .block()
+                    .is_some_and(|it| it.consequence == Consequence::BlocksHosts)
+        })
 }
 
 fn has_backend(ingress: &Ingress, name: &str) -> bool {
-    let Some(spec) = &ingress.spec else { return false };
-    let paths = spec.rules.iter().flatten().flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
+    let Some(spec) = &ingress.spec else {
+        return false;
+    };
+    let paths = spec
+        .rules
+        .iter()
+        .flatten()
+        .flat_map(|rule| &rule.http)
+        .flat_map(|http| &http.paths);
     let mut backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
     backends.any(|backend| backend.service.as_ref().is_some_and(|it| it.name == name))
 }
 
 fn hostnames(ingress: &Ingress) -> impl Iterator<Item = &str> {
-    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+    let rules = ingress
+        .spec
+        .iter()
+        .flat_map(|spec| spec.rules.iter().flatten());
     rules.map(|rule| rule.host.as_deref().unwrap_or_default())
 }
 
 /// Routes of other namespaces do not count: anybody could create one to block the users of a server.
 fn has_restricted_route<K: RouteKind>(references: References<'_>, service: &Key) -> bool {
-    references.cache.in_namespace::<K>(&service.namespace).any(|route| {
-        let route: &K = route;
-        route.spec().rules.iter().any(|rule| {
-            let mut filters = rule.filters.iter().chain(rule.backend_refs.iter().flat_map(|it| &it.filters));
-            rule.backend_refs.iter().any(|it| *it.reference.name == *service.name)
-                && (filters.any(|it| it.external_auth.is_some())
-                    || restricts(references, &read_route(route.metadata())))
+    references
+        .cache
+        .in_namespace::<K>(&service.namespace)
+        .any(|route| {
+            let route: &K = route;
+            route.spec().rules.iter().any(|rule| {
+                let mut filters = rule
+                    .filters
+                    .iter()
+                    .chain(rule.backend_refs.iter().flat_map(|it| &it.filters));
+                rule.backend_refs
+                    .iter()
+                    .any(|it| *it.reference.name == *service.name)
+                    && (filters.any(|it| it.external_auth.is_some())
+                        || restricts(references, &read_route(route.metadata())))
+            })
         })
-    })
 }

@@ -36,10 +36,16 @@ pub enum ReferenceError {
         "Service {service} is in another namespace, and {protection}; to let all namespaces send requests to the \
          Services there, run `{command}`"
     )]
-    ProtectedServer { service: Key, protection: &'static str, command: String },
+    ProtectedServer {
+        service: Key,
+        protection: &'static str,
+        command: String,
+    },
     #[error("it does not exist")]
     NoMiddleware,
-    #[error("its name stands for both {0} and {1}; rename one, or copy it to the namespace of the Ingress")]
+    #[error(
+        "its name stands for both {0} and {1}; rename one, or copy it to the namespace of the Ingress"
+    )]
     AmbiguousMiddleware(String, String),
     #[error("its type {0} is not supported")]
     MiddlewareType(String),
@@ -58,21 +64,33 @@ pub enum ReferenceError {
 /// Sets the protocol of a port. With TLS, any certificate is accepted.
 pub fn set_protocol(port: &mut ServicePort, protocol: Protocol) {
     let is_http2 = matches!(protocol, Protocol::Grpc | Protocol::Grpcs);
-    port.service.protocol = if is_http2 { BackendProtocol::Http2 } else { BackendProtocol::Http1 };
-    let unverified = BackendTls { skip_verification: true, ..BackendTls::default() };
+    port.service.protocol = if is_http2 {
+        BackendProtocol::Http2
+    } else {
+        BackendProtocol::Http1
+    };
+    let unverified = BackendTls {
+        skip_verification: true,
+        ..BackendTls::default()
+    };
     port.service.tls = matches!(protocol, Protocol::Https | Protocol::Grpcs).then_some(unverified);
 }
 
 impl<'a> References<'a> {
     /// Returns the key for `NAME` or `NAMESPACE/NAME`. Like ingress-nginx, it refuses other namespaces.
     fn key(&self, reference: &str) -> Result<Key, ReferenceError> {
-        let (namespace, name) = reference.split_once('/').unwrap_or((self.namespace, reference));
+        let (namespace, name) = reference
+            .split_once('/')
+            .unwrap_or((self.namespace, reference));
         if namespace != self.namespace {
             return Err(ReferenceError::OtherNamespace(reference.to_owned()));
         }
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.';
         // The name becomes part of the path of a request.
-        if !name.starts_with(char::is_alphanumeric) || !name.chars().all(is_allowed) || name.len() > 253 {
+        if !name.starts_with(char::is_alphanumeric)
+            || !name.chars().all(is_allowed)
+            || name.len() > 253
+        {
             return Err(Invalid("the name of an object is missing or invalid").into());
         }
         Ok(Key::new(namespace, name))
@@ -80,30 +98,47 @@ impl<'a> References<'a> {
 
     /// Returns the data of a Secret.
     pub fn secret(&self, reference: &str) -> Result<&'a Data, ReferenceError> {
-        Ok(self.tls.data(ObjectRef::of::<Secret>(self.key(reference)?))?)
+        Ok(self
+            .tls
+            .data(ObjectRef::of::<Secret>(self.key(reference)?))?)
     }
 
     /// Returns one value of a Secret.
-    pub fn secret_value(&self, reference: &str, key: &'static str) -> Result<String, ReferenceError> {
+    pub fn secret_value(
+        &self,
+        reference: &str,
+        key: &'static str,
+    ) -> Result<String, ReferenceError> {
         let value = self.secret(reference)?.get(key).cloned();
         value.ok_or_else(|| ReferenceError::NoKey(reference.to_owned(), key))
     }
 
     /// Returns the data of a ConfigMap.
     pub fn config_map(&self, reference: &str) -> Result<&'a Data, ReferenceError> {
-        Ok(self.tls.data(ObjectRef::of::<ConfigMap>(self.key(reference)?))?)
+        Ok(self
+            .tls
+            .data(ObjectRef::of::<ConfigMap>(self.key(reference)?))?)
     }
 
     /// Adds the first port of a Service to a fragment, and returns its key. It refuses a Service that restricts access.
-    pub fn first_port(&self, reference: &str, fragment: &mut Fragment) -> Result<String, ReferenceError> {
+    pub fn first_port(
+        &self,
+        reference: &str,
+        fragment: &mut Fragment,
+    ) -> Result<String, ReferenceError> {
         let key = self.key(reference)?;
         let service = self.cache.get::<Service>(&key);
         if let Some(finding) = service.and_then(|it| super::restriction_of(it, |_, _| false)) {
             return Err(ReferenceError::Restricted(finding.subject));
         }
         let ports = service.and_then(|it| it.spec.as_ref()?.ports.as_ref());
-        let number = ports.and_then(|ports| ports.first()).map_or(0, |port| port.port);
-        Ok(service_port::add(fragment, service_port::find(&self.cache, &key, PortRef::Number(number))?))
+        let number = ports
+            .and_then(|ports| ports.first())
+            .map_or(0, |port| port.port);
+        Ok(service_port::add(
+            fragment,
+            service_port::find(&self.cache, &key, PortRef::Number(number))?,
+        ))
     }
 
     /// Returns the policy for client certificates, if there is one.
@@ -116,7 +151,11 @@ impl<'a> References<'a> {
         };
         let policy = ClientCertificate {
             ca_pem: self.tls.secret_ca_pem(&self.key(secret)?)?,
-            crl_pem: self.secret(secret)?.get("ca.crl").cloned().unwrap_or_default(),
+            crl_pem: self
+                .secret(secret)?
+                .get("ca.crl")
+                .cloned()
+                .unwrap_or_default(),
             verification: match settings.verification {
                 Some(settings::Verification::Optional) => Verification::Optional,
                 Some(settings::Verification::OptionalNoCa) => Verification::OptionalNoCa,
@@ -139,13 +178,17 @@ impl<'a> References<'a> {
         fragment: &mut Fragment,
     ) -> Result<(), ReferenceError> {
         tls.server_name = settings.server_name.clone().unwrap_or_default();
-        let Some(secret) = &settings.tls_secret else { return Ok(()) };
+        let Some(secret) = &settings.tls_secret else {
+            return Ok(());
+        };
         let key = self.key(secret)?;
         if settings.verifies {
             (tls.ca_pem, tls.skip_verification) = (self.tls.secret_ca_pem(&key)?, false);
         }
         if self.secret(secret)?.contains_key("tls.crt") {
-            fragment.certificates.insert(key.to_string(), self.tls.certificate(&key)?);
+            fragment
+                .certificates
+                .insert(key.to_string(), self.tls.certificate(&key)?);
             tls.client_certificate = Some(key.to_string());
         }
         Ok(())

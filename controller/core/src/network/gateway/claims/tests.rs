@@ -37,7 +37,10 @@ fn cluster() -> FakeCluster {
 fn put(cluster: &mut FakeCluster, plural: &str, key: &str, spec: Value) {
     let (namespace, name) = key.split_once('/').unwrap();
     cluster.advance(1);
-    cluster.put(plural, json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec}));
+    cluster.put(
+        plural,
+        json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec}),
+    );
     cluster.settle();
 }
 
@@ -59,7 +62,8 @@ fn put_gateway(cluster: &mut FakeCluster, namespace: &str, protocol: &str, port:
 }
 
 fn route(gateway_namespace: &str, hostnames: &[&str]) -> Value {
-    let parent = json!({"group": GROUP, "kind": "Gateway", "namespace": gateway_namespace, "name": "edge"});
+    let parent =
+        json!({"group": GROUP, "kind": "Gateway", "namespace": gateway_namespace, "name": "edge"});
     let backend = json!({"kind": "Service", "name": "web", "port": 80});
     json!({"parentRefs": [parent], "hostnames": hostnames, "rules": [{"backendRefs": [backend]}]})
 }
@@ -72,13 +76,19 @@ fn request(cluster: &mut FakeCluster, url: &str, forwarded: Option<&str>) -> Str
     let name = url.host().unwrap();
     let is_tls = url.scheme_str() == Some("https");
     let listener = SocketAddr::new(NODE.parse().unwrap(), if is_tls { 443 } else { 80 });
-    let Some(host) = router.listener(listener).and_then(|it| it.host(name)) else { return "none".into() };
+    let Some(host) = router.listener(listener).and_then(|it| it.host(name)) else {
+        return "none".into();
+    };
     let tls = is_tls.then(|| Handshake {
         hostname: host.hostname.clone(),
         client_validation: None,
         certificate: None,
     });
-    let connection = Connection { listener, peer: IpAddr::from([10, 0, 0, 1]).into(), tls };
+    let connection = Connection {
+        listener,
+        peer: IpAddr::from([10, 0, 0, 1]).into(),
+        tls,
+    };
     let mut request = http::Request::get(url.path()).header("host", name);
     if let Some(scheme) = forwarded {
         request = request.header("x-forwarded-proto", scheme);
@@ -109,11 +119,19 @@ fn get(cluster: &mut FakeCluster, url: &str) -> String {
 #[track_caller]
 fn check_event(cluster: &mut FakeCluster, text: &str) {
     cluster.settle();
-    assert!(cluster.log.iter().any(|event| event.contains(text)), "{:#?}", cluster.log);
+    assert!(
+        cluster.log.iter().any(|event| event.contains(text)),
+        "{:#?}",
+        cluster.log
+    );
 }
 
 fn annotate(cluster: &mut FakeCluster, name: &str, key: &str, value: &str) {
-    cluster.patch("ingresses", name, json!({"metadata": {"annotations": {key: value}}}));
+    cluster.patch(
+        "ingresses",
+        name,
+        json!({"metadata": {"annotations": {key: value}}}),
+    );
 }
 
 fn with_tls(mut spec: Value, hosts: &[&str]) -> Value {
@@ -127,20 +145,41 @@ fn time_of_a_port_is_that_of_its_first_use() {
     let times = |cluster: &mut FakeCluster| {
         cluster.settle();
         let record = |secret: &Value| {
-            serde_json::from_str::<Record>(secret["metadata"]["annotations"][RECORD_ANNOTATION].as_str()?)
-                .ok()
+            serde_json::from_str::<Record>(
+                secret["metadata"]["annotations"][RECORD_ANNOTATION].as_str()?,
+            )
+            .ok()
         };
         let secrets = cluster.list("secrets");
-        BTreeSet::from_iter(secrets.iter().filter_map(record).flat_map(|record| record.ports_since))
+        BTreeSet::from_iter(
+            secrets
+                .iter()
+                .filter_map(record)
+                .flat_map(|record| record.ports_since),
+        )
     };
-    put(&mut cluster, "ingresses", "default/first", ingress("a.example", "/"));
+    put(
+        &mut cluster,
+        "ingresses",
+        "default/first",
+        ingress("a.example", "/"),
+    );
     let first = (80, cluster.now.as_second());
-    put(&mut cluster, "ingresses", "other/second", ingress("b.example", "/"));
+    put(
+        &mut cluster,
+        "ingresses",
+        "other/second",
+        ingress("b.example", "/"),
+    );
     cluster.delete("ingresses", "first");
     put_gateway(&mut cluster, "default", "HTTP", 8080);
     cluster.advance(60);
     let listener = json!({"name": "l", "port": 8443, "protocol": "HTTP"});
-    cluster.patch("gateways", "edge", json!({"spec": {"listeners": [listener]}}));
+    cluster.patch(
+        "gateways",
+        "edge",
+        json!({"spec": {"listeners": [listener]}}),
+    );
     let edited = (8443, cluster.now.as_second());
     assert_eq!(times(&mut cluster), BTreeSet::from([first, edited]));
 }
@@ -148,29 +187,69 @@ fn time_of_a_port_is_that_of_its_first_use() {
 #[test]
 fn other_namespace_gets_a_path_only_while_the_owner_allows_it() {
     let mut cluster = cluster();
-    put(&mut cluster, "ingresses", "default/shop", ingress("a.example", "/"));
-    put(&mut cluster, "ingresses", "other/late", ingress("a.example", "/login"));
+    put(
+        &mut cluster,
+        "ingresses",
+        "default/shop",
+        ingress("a.example", "/"),
+    );
+    put(
+        &mut cluster,
+        "ingresses",
+        "other/late",
+        ingress("a.example", "/login"),
+    );
     check_event(
         &mut cluster,
         "the hostname a.example is not served, because it belongs to Ingress default/shop",
     );
-    check_event(&mut cluster, "Ingress other/late asks for the hostname a.example too");
-    for (shared_with, expected) in [("", "default"), ("x, other", "other"), ("x", "default"), ("*", "other")]
-    {
+    check_event(
+        &mut cluster,
+        "Ingress other/late asks for the hostname a.example too",
+    );
+    for (shared_with, expected) in [
+        ("", "default"),
+        ("x, other", "other"),
+        ("x", "default"),
+        ("*", "other"),
+    ] {
         annotate(&mut cluster, "shop", SHARE_ANNOTATION, shared_with);
-        assert_eq!(get(&mut cluster, "http://a.example/login"), expected, "{shared_with}");
+        assert_eq!(
+            get(&mut cluster, "http://a.example/login"),
+            expected,
+            "{shared_with}"
+        );
     }
 }
 
 #[test]
 fn hostname_stays_with_the_namespace_that_has_used_it_first() {
     let mut cluster = cluster();
-    put(&mut cluster, "ingresses", "default/old", ingress("b.example", "/"));
-    put(&mut cluster, "ingresses", "other/shop", ingress("a.example", "/"));
-    cluster.patch("ingresses", "old", json!({"spec": ingress("a.example", "/")}));
+    put(
+        &mut cluster,
+        "ingresses",
+        "default/old",
+        ingress("b.example", "/"),
+    );
+    put(
+        &mut cluster,
+        "ingresses",
+        "other/shop",
+        ingress("a.example", "/"),
+    );
+    cluster.patch(
+        "ingresses",
+        "old",
+        json!({"spec": ingress("a.example", "/")}),
+    );
     cluster.restart();
     assert_eq!(get(&mut cluster, "http://a.example/"), "other");
-    put(&mut cluster, "ingresses", "other/renamed", ingress("a.example", "/"));
+    put(
+        &mut cluster,
+        "ingresses",
+        "other/renamed",
+        ingress("a.example", "/"),
+    );
     for (name, expected) in [("shop", "other"), ("renamed", "default")] {
         cluster.remove("ingresses", &Key::new("other", name));
         assert_eq!(get(&mut cluster, "http://a.example/"), expected);
@@ -180,9 +259,24 @@ fn hostname_stays_with_the_namespace_that_has_used_it_first() {
 #[test]
 fn older_wildcard_owns_the_names_that_it_matches() {
     let mut cluster = cluster();
-    put(&mut cluster, "ingresses", "default/all", ingress("*.example", "/"));
-    put(&mut cluster, "ingresses", "other/one", ingress("a.example", "/"));
-    put(&mut cluster, "ingresses", "other/deeper", ingress("b.a.example", "/"));
+    put(
+        &mut cluster,
+        "ingresses",
+        "default/all",
+        ingress("*.example", "/"),
+    );
+    put(
+        &mut cluster,
+        "ingresses",
+        "other/one",
+        ingress("a.example", "/"),
+    );
+    put(
+        &mut cluster,
+        "ingresses",
+        "other/deeper",
+        ingress("b.a.example", "/"),
+    );
     assert_eq!(get(&mut cluster, "http://a.example/"), "default");
     assert_eq!(get(&mut cluster, "http://b.a.example/"), "other");
 }
@@ -191,10 +285,23 @@ fn older_wildcard_owns_the_names_that_it_matches() {
 fn newer_wildcard_or_rule_without_a_hostname_gets_only_other_names() {
     for host in ["*.example", ""] {
         let mut cluster = cluster();
-        put(&mut cluster, "ingresses", "default/shop", ingress("a.example", "/shop"));
+        put(
+            &mut cluster,
+            "ingresses",
+            "default/shop",
+            ingress("a.example", "/shop"),
+        );
         put(&mut cluster, "ingresses", "other/all", ingress(host, "/"));
-        assert_eq!(get(&mut cluster, "http://a.example/login"), "none", "{host}");
-        assert_eq!(get(&mut cluster, "http://b.example/login"), "other", "{host}");
+        assert_eq!(
+            get(&mut cluster, "http://a.example/login"),
+            "none",
+            "{host}"
+        );
+        assert_eq!(
+            get(&mut cluster, "http://b.example/login"),
+            "other",
+            "{host}"
+        );
     }
 }
 
@@ -202,8 +309,16 @@ fn newer_wildcard_or_rule_without_a_hostname_gets_only_other_names() {
 fn route_keeps_its_hostname_against_ingresses_but_not_within_its_gateway() {
     let mut cluster = cluster();
     put_gateway(&mut cluster, "default", "HTTP", 80);
-    put(&mut cluster, "httproutes", "default/shop", route("default", &["a.example"]));
-    for (key, host) in [("other/exact", "a.example"), ("other/wildcard", "*.example")] {
+    put(
+        &mut cluster,
+        "httproutes",
+        "default/shop",
+        route("default", &["a.example"]),
+    );
+    for (key, host) in [
+        ("other/exact", "a.example"),
+        ("other/wildcard", "*.example"),
+    ] {
         put(&mut cluster, "ingresses", key, ingress(host, "/"));
         assert_eq!(get(&mut cluster, "http://a.example/"), "default", "{host}");
     }
@@ -221,8 +336,16 @@ fn ingress_keeps_its_hostname_and_port_against_gateways() {
     spec["tls"] = json!([{"secretName": "tls"}]);
     put(&mut cluster, "ingresses", "default/shop", spec);
     put_gateway(&mut cluster, "other", "HTTP", 80);
-    put(&mut cluster, "httproutes", "other/late", route("other", &["a.example"]));
-    check_event(&mut cluster, "HostnameConflict: the hostname a.example is not served");
+    put(
+        &mut cluster,
+        "httproutes",
+        "other/late",
+        route("other", &["a.example"]),
+    );
+    check_event(
+        &mut cluster,
+        "HostnameConflict: the hostname a.example is not served",
+    );
     assert_eq!(get(&mut cluster, "http://a.example/"), "default");
 
     put_gateway(&mut cluster, "third", "TCP", 443);
@@ -242,7 +365,8 @@ fn redirect_leads_only_to_a_place_that_serves_the_request() {
     put(&mut cluster, "ingresses", "default/shop", spec);
     annotate(&mut cluster, "shop", "orlop.dev/ssl-redirect", "true");
     let outcomes = |cluster: &mut FakeCluster| {
-        [None, Some("http"), Some("https")].map(|scheme| request(cluster, "http://a.example/", scheme))
+        [None, Some("http"), Some("https")]
+            .map(|scheme| request(cluster, "http://a.example/", scheme))
     };
     assert_eq!(outcomes(&mut cluster), ["default", "308", "default"]);
     put_certificate(&mut cluster, "default", "tls");
@@ -252,7 +376,12 @@ fn redirect_leads_only_to_a_place_that_serves_the_request() {
 #[test]
 fn solver_of_cert_manager_is_reached_without_the_filters_of_the_hostname() {
     const PATH: &str = "/.well-known/acme-challenge/t0-_";
-    for (class, name) in [("orlop", "solver"), ("orlop", "shop"), ("nginx", "solver"), ("nginx", "shop")] {
+    for (class, name) in [
+        ("orlop", "solver"),
+        ("orlop", "shop"),
+        ("nginx", "solver"),
+        ("nginx", "shop"),
+    ] {
         let mut cluster = cluster();
         put_certificate(&mut cluster, "default", "tls");
         put_service(&mut cluster, "default", "cm-acme-http-solver-x");
@@ -261,7 +390,10 @@ fn solver_of_cert_manager_is_reached_without_the_filters_of_the_hostname() {
         let backend = json!({"service": {"name": "cm-acme-http-solver-x", "port": {"number": 80}}});
         let path = json!({"pathType": "ImplementationSpecific", "path": PATH, "backend": backend});
         if name == "shop" {
-            spec["rules"][0]["http"]["paths"].as_array_mut().unwrap().insert(0, path);
+            spec["rules"][0]["http"]["paths"]
+                .as_array_mut()
+                .unwrap()
+                .insert(0, path);
         } else {
             let rules = json!([{"host": "a.example", "http": {"paths": [path]}}]);
             put(
@@ -274,19 +406,37 @@ fn solver_of_cert_manager_is_reached_without_the_filters_of_the_hostname() {
         put(&mut cluster, "ingresses", "default/shop", spec);
         annotate(&mut cluster, "shop", "orlop.dev/ssl-redirect", "true");
         if class == "nginx" {
-            for (key, value) in [("rewrite-target", "/x"), ("auth-url", "http://web.default.svc/auth")] {
-                annotate(&mut cluster, "shop", &format!("nginx.ingress.kubernetes.io/{key}"), value);
+            for (key, value) in [
+                ("rewrite-target", "/x"),
+                ("auth-url", "http://web.default.svc/auth"),
+            ] {
+                annotate(
+                    &mut cluster,
+                    "shop",
+                    &format!("nginx.ingress.kubernetes.io/{key}"),
+                    value,
+                );
             }
         }
-        assert_eq!(get(&mut cluster, &format!("http://a.example{PATH}")), "default", "{class} {name}");
-        assert_eq!(get(&mut cluster, &format!("http://a.example{PATH}/x")), "308", "{class} {name}");
+        assert_eq!(
+            get(&mut cluster, &format!("http://a.example{PATH}")),
+            "default",
+            "{class} {name}"
+        );
+        assert_eq!(
+            get(&mut cluster, &format!("http://a.example{PATH}/x")),
+            "308",
+            "{class} {name}"
+        );
     }
 }
 
 #[test]
 fn default_certificate_serves_hosts_without_a_usable_one() {
-    for (entry, event) in [(json!({}), "has no secretName"), (json!({"secretName": "tls"}), "does not exist")]
-    {
+    for (entry, event) in [
+        (json!({}), "has no secretName"),
+        (json!({"secretName": "tls"}), "does not exist"),
+    ] {
         let mut cluster = cluster();
         let mut spec = ingress("a.example", "/");
         spec["tls"] = json!([entry]);
@@ -305,39 +455,68 @@ fn default_certificate_serves_hosts_without_a_usable_one() {
 fn each_reason_for_an_unusable_certificate_is_an_event() {
     let mut cluster = cluster();
     let key = rcgen::KeyPair::generate().unwrap();
-    let put_secret =
-        |cluster: &mut FakeCluster, name: &str, (first, last): (i32, i32), secret_key: &rcgen::KeyPair| {
-            let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
-            (params.not_before, params.not_after) =
-                (rcgen::date_time_ymd(first, 1, 1), rcgen::date_time_ymd(last, 1, 1));
-            let chain = params.self_signed(&key).unwrap().pem();
-            let key = secret_key.serialize_pem();
-            let data = json!({"tls.crt": ByteString(chain.into()), "tls.key": ByteString(key.into())});
-            cluster.put("secrets", json!({"metadata": {"name": "tls"}, "type": "Opaque", "data": data}));
-        };
+    let put_secret = |cluster: &mut FakeCluster,
+                      name: &str,
+                      (first, last): (i32, i32),
+                      secret_key: &rcgen::KeyPair| {
+        let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
+        (params.not_before, params.not_after) = (
+            rcgen::date_time_ymd(first, 1, 1),
+            rcgen::date_time_ymd(last, 1, 1),
+        );
+        let chain = params.self_signed(&key).unwrap().pem();
+        let key = secret_key.serialize_pem();
+        let data = json!({"tls.crt": ByteString(chain.into()), "tls.key": ByteString(key.into())});
+        cluster.put(
+            "secrets",
+            json!({"metadata": {"name": "tls"}, "type": "Opaque", "data": data}),
+        );
+    };
     put_secret(&mut cluster, "*.example", (2020, 2024), &key);
     let mut spec = ingress("a.example", "/");
     spec["tls"] = json!([{"secretName": "tls"}]);
     put(&mut cluster, "ingresses", "default/shop", spec);
-    assert_eq!((config(&mut cluster).certificates.len(), cluster.log.len()), (1, 0));
+    assert_eq!(
+        (config(&mut cluster).certificates.len(), cluster.log.len()),
+        (1, 0)
+    );
     cluster.advance(60 * 24 * 60 * 60);
-    check_event(&mut cluster, "the certificate in Secret default/tls expired at 2024-01-01");
+    check_event(
+        &mut cluster,
+        "the certificate in Secret default/tls expired at 2024-01-01",
+    );
 
     put_secret(&mut cluster, "a.example", (2030, 2040), &key);
     check_event(&mut cluster, "is not valid before 2030-01-01");
     put_secret(&mut cluster, "b.example", (2020, 2040), &key);
     check_event(&mut cluster, "is not valid for a.example");
-    put_secret(&mut cluster, "a.example", (2020, 2040), &rcgen::KeyPair::generate().unwrap());
-    check_event(&mut cluster, "has a key in tls.key that does not belong to the first certificate");
+    put_secret(
+        &mut cluster,
+        "a.example",
+        (2020, 2040),
+        &rcgen::KeyPair::generate().unwrap(),
+    );
+    check_event(
+        &mut cluster,
+        "has a key in tls.key that does not belong to the first certificate",
+    );
 }
 
 #[test]
 fn wildcard_withdraws_a_name_from_guests_that_share_it_with_each_other() {
     let mut cluster = cluster();
     put_service(&mut cluster, "third", "web");
-    for (namespace, host) in [("default", "*.example"), ("other", "a.example"), ("third", "a.example")] {
-        let metadata = json!({"namespace": namespace, "name": "x", "annotations": {SHARE_ANNOTATION: "*"}});
-        cluster.put("ingresses", json!({"metadata": metadata, "spec": ingress(host, "/")}));
+    for (namespace, host) in [
+        ("default", "*.example"),
+        ("other", "a.example"),
+        ("third", "a.example"),
+    ] {
+        let metadata =
+            json!({"namespace": namespace, "name": "x", "annotations": {SHARE_ANNOTATION: "*"}});
+        cluster.put(
+            "ingresses",
+            json!({"metadata": metadata, "spec": ingress(host, "/")}),
+        );
         cluster.settle();
     }
     assert_eq!(get(&mut cluster, "http://a.example/"), "other");
@@ -358,11 +537,17 @@ fn first_of_an_ingress_and_a_route_in_one_namespace_has_the_hostname() {
         put(&mut cluster, second.0, "default/second", second.1.clone());
         check_event(
             &mut cluster,
-            &format!("is not served on a port on which {} default/first has it", first.2),
+            &format!(
+                "is not served on a port on which {} default/first has it",
+                first.2
+            ),
         );
         check_event(
             &mut cluster,
-            &format!("{} default/second asks for the hostname a.example too", second.2),
+            &format!(
+                "{} default/second asks for the hostname a.example too",
+                second.2
+            ),
         );
         let is_served =
             |cluster: &mut FakeCluster| test_cluster::served(cluster).concat().contains("second>");
@@ -376,34 +561,76 @@ fn first_of_an_ingress_and_a_route_in_one_namespace_has_the_hostname() {
 fn owner_keeps_its_hostnames_while_it_cannot_serve_them() {
     let mut cluster = cluster();
     let listener = |port: u16, hostname: &str| json!({"name": port.to_string(), "port": port, "protocol": "HTTP", "hostname": hostname});
-    let gateway =
-        json!({"gatewayClassName": "orlop", "listeners": [listener(80, ""), listener(81, "b.example")]});
+    let gateway = json!({"gatewayClassName": "orlop", "listeners": [listener(80, ""), listener(81, "b.example")]});
     put(&mut cluster, "gateways", "default/edge", gateway);
-    put(&mut cluster, "httproutes", "default/shop", route("default", &["a.example"]));
-    put(&mut cluster, "ingresses", "default/blog", ingress("c.example", "/"));
+    put(
+        &mut cluster,
+        "httproutes",
+        "default/shop",
+        route("default", &["a.example"]),
+    );
+    put(
+        &mut cluster,
+        "ingresses",
+        "default/blog",
+        ingress("c.example", "/"),
+    );
     for name in ["a", "b", "c"] {
-        put(&mut cluster, "ingresses", &format!("other/{name}"), ingress(&format!("{name}.example"), "/"));
+        put(
+            &mut cluster,
+            "ingresses",
+            &format!("other/{name}"),
+            ingress(&format!("{name}.example"), "/"),
+        );
     }
-    cluster.patch("gateways", "edge", json!({"spec": {"infrastructure": {"parametersRef": {}}}}));
-    cluster.patch("ingresses", "blog", json!({"spec": {"rules": vec![json!({"host": "c.example"}); 1001]}}));
-    let outcomes =
-        |cluster: &mut FakeCluster| ["a", "b", "c"].map(|it| get(cluster, &format!("http://{it}.example/")));
+    cluster.patch(
+        "gateways",
+        "edge",
+        json!({"spec": {"infrastructure": {"parametersRef": {}}}}),
+    );
+    cluster.patch(
+        "ingresses",
+        "blog",
+        json!({"spec": {"rules": vec![json!({"host": "c.example"}); 1001]}}),
+    );
+    let outcomes = |cluster: &mut FakeCluster| {
+        ["a", "b", "c"].map(|it| get(cluster, &format!("http://{it}.example/")))
+    };
     assert_eq!(outcomes(&mut cluster), ["none"; 3]);
     cluster.delete("gateways", "edge");
     assert_eq!(outcomes(&mut cluster), ["none", "other", "none"]);
     put_gateway(&mut cluster, "default", "HTTP", 80);
     assert_eq!(get(&mut cluster, "http://a.example/"), "default");
-    cluster.patch("httproutes", "shop", json!({"spec": {"hostnames": ["d.example"]}}));
+    cluster.patch(
+        "httproutes",
+        "shop",
+        json!({"spec": {"hostnames": ["d.example"]}}),
+    );
     assert_eq!(get(&mut cluster, "http://a.example/"), "other");
 }
 
 #[test]
 fn name_of_a_www_redirect_has_an_owner() {
     let mut cluster = cluster();
-    put(&mut cluster, "ingresses", "default/shop", with_tls(ingress("a.example", "/"), &["*.a.example"]));
-    annotate(&mut cluster, "shop", "nginx.ingress.kubernetes.io/from-to-www-redirect", "true");
+    put(
+        &mut cluster,
+        "ingresses",
+        "default/shop",
+        with_tls(ingress("a.example", "/"), &["*.a.example"]),
+    );
+    annotate(
+        &mut cluster,
+        "shop",
+        "nginx.ingress.kubernetes.io/from-to-www-redirect",
+        "true",
+    );
     cluster.settle();
-    put(&mut cluster, "ingresses", "other/late", ingress("www.a.example", "/"));
+    put(
+        &mut cluster,
+        "ingresses",
+        "other/late",
+        ingress("www.a.example", "/"),
+    );
     for url in ["http://www.a.example/", "https://www.a.example/"] {
         assert_eq!(get(&mut cluster, url), "308", "{url}");
     }
@@ -413,9 +640,19 @@ fn name_of_a_www_redirect_has_an_owner() {
 fn wildcard_in_the_tls_settings_takes_only_the_hostnames_of_its_namespace() {
     let mut cluster = cluster();
     for (key, host) in [("default/shop", "a.example"), ("other/shop", "b.example")] {
-        put(&mut cluster, "ingresses", key, with_tls(ingress(host, "/"), &["*.example"]));
+        put(
+            &mut cluster,
+            "ingresses",
+            key,
+            with_tls(ingress(host, "/"), &["*.example"]),
+        );
     }
-    put(&mut cluster, "ingresses", "other/blog", ingress("c.example", "/"));
+    put(
+        &mut cluster,
+        "ingresses",
+        "other/blog",
+        ingress("c.example", "/"),
+    );
     for (name, expected) in [("a", "default"), ("b", "other"), ("c", "other")] {
         for scheme in ["http", "https"] {
             assert_eq!(
@@ -441,25 +678,54 @@ fn default_certificate_serves_hosts_without_tls_settings_as_their_controller_doe
         let mut spec = ingress(host, "/");
         spec["ingressClassName"] = json!(class);
         put(&mut cluster, "ingresses", "default/shop", spec);
-        cluster.patch("ingresses", "shop", json!({"metadata": {"annotations": {ENTRYPOINTS: entrypoints}}}));
-        assert_eq!(get(&mut cluster, &format!("https://{host}/")), expected, "{class} {host}");
+        cluster.patch(
+            "ingresses",
+            "shop",
+            json!({"metadata": {"annotations": {ENTRYPOINTS: entrypoints}}}),
+        );
+        assert_eq!(
+            get(&mut cluster, &format!("https://{host}/")),
+            expected,
+            "{class} {host}"
+        );
     }
 }
 
 #[test]
 fn tls_settings_of_another_namespace_apply_only_to_its_guests() {
-    for (host, is_older, expected) in
-        [("", true, "none"), ("*.example", false, "none"), ("*.example", true, "other")]
-    {
+    for (host, is_older, expected) in [
+        ("", true, "none"),
+        ("*.example", false, "none"),
+        ("*.example", true, "other"),
+    ] {
         let mut cluster = cluster();
         put_certificate(&mut cluster, "default", "tls");
         if !is_older {
-            put(&mut cluster, "ingresses", "other/shop", ingress("a.example", "/"));
+            put(
+                &mut cluster,
+                "ingresses",
+                "other/shop",
+                ingress("a.example", "/"),
+            );
         }
-        put(&mut cluster, "ingresses", "default/all", with_tls(ingress(host, "/"), &[]));
+        put(
+            &mut cluster,
+            "ingresses",
+            "default/all",
+            with_tls(ingress(host, "/"), &[]),
+        );
         annotate(&mut cluster, "all", SHARE_ANNOTATION, "other");
-        put(&mut cluster, "ingresses", "other/shop", ingress("a.example", "/"));
-        assert_eq!(get(&mut cluster, "https://a.example/"), expected, "{host} {is_older}");
+        put(
+            &mut cluster,
+            "ingresses",
+            "other/shop",
+            ingress("a.example", "/"),
+        );
+        assert_eq!(
+            get(&mut cluster, "https://a.example/"),
+            expected,
+            "{host} {is_older}"
+        );
     }
 }
 
@@ -468,7 +734,12 @@ fn client_certificates_are_not_required_for_the_hostless_rules_of_others() {
     let mut cluster = cluster();
     let ca = ByteString(put_certificate(&mut cluster, "default", "tls").into());
     cluster.patch("secrets", "tls", json!({"data": {"ca.crt": ca}}));
-    put(&mut cluster, "ingresses", "default/strict", with_tls(ingress("", "/strict"), &[]));
+    put(
+        &mut cluster,
+        "ingresses",
+        "default/strict",
+        with_tls(ingress("", "/strict"), &[]),
+    );
     annotate(&mut cluster, "strict", "orlop.dev/client-ca-secret", "tls");
     put(&mut cluster, "ingresses", "other/open", ingress("", "/"));
     check_event(&mut cluster, "each rule needs a host");
@@ -479,7 +750,12 @@ fn client_certificates_are_not_required_for_the_hostless_rules_of_others() {
 fn shared_gateway_passes_no_other_hostname_of_its_namespace_to_guests() {
     let mut cluster = cluster();
     put_certificate(&mut cluster, "default", "tls");
-    put(&mut cluster, "ingresses", "default/admin", ingress("a.example", "/"));
+    put(
+        &mut cluster,
+        "ingresses",
+        "default/admin",
+        ingress("a.example", "/"),
+    );
     let listener = json!({"name": "l", "port": 443, "protocol": "HTTPS", "allowedRoutes": {"namespaces": {"from": "All"}},
         "tls": {"certificateRefs": [{"kind": "Secret", "name": "tls"}]}});
     put(
@@ -488,7 +764,12 @@ fn shared_gateway_passes_no_other_hostname_of_its_namespace_to_guests() {
         "default/edge",
         json!({"gatewayClassName": "orlop", "listeners": [listener]}),
     );
-    put(&mut cluster, "httproutes", "other/all", route("default", &[]));
+    put(
+        &mut cluster,
+        "httproutes",
+        "other/all",
+        route("default", &[]),
+    );
     assert_eq!(get(&mut cluster, "https://a.example/"), "none");
     assert_eq!(get(&mut cluster, "https://b.example/"), "other");
 }

@@ -40,8 +40,15 @@ pub struct Assignment {
 
 /// Returns why the requested addresses of a Gateway are not accepted.
 pub fn unsupported(gateway: &Gateway) -> Option<Problem> {
-    let other = gateway.spec.addresses.iter().find(|address| address.r#type != "IPAddress")?;
-    let message = format!("addresses of the type {} are not supported; use IPAddress", other.r#type);
+    let other = gateway
+        .spec
+        .addresses
+        .iter()
+        .find(|address| address.r#type != "IPAddress")?;
+    let message = format!(
+        "addresses of the type {} are not supported; use IPAddress",
+        other.r#type
+    );
     Some(Problem::new("UnsupportedAddress", message))
 }
 
@@ -49,50 +56,93 @@ pub fn unsupported(gateway: &Gateway) -> Option<Problem> {
 pub fn assignment(cache: &Cache, gateway: &Gateway) -> Result<Assignment, Problem> {
     let service = service(cache, gateway);
     let entries = service.map(load_balancer::ingress).unwrap_or_default();
-    let mut ips: Vec<IpAddr> = entries.iter().filter_map(|entry| entry.ip.as_ref()?.parse().ok()).collect();
+    let mut ips: Vec<IpAddr> = entries
+        .iter()
+        .filter_map(|entry| entry.ip.as_ref()?.parse().ok())
+        .collect();
     let advice = format!("see the events of the Service {}", service_name(gateway));
     match requested(gateway).collect::<Vec<_>>()[..] {
         [] => {}
         [ip] if ip.parse().is_ok_and(|ip| ips.contains(&ip)) => {}
-        [ip] => return Err(Problem::new("AddressNotUsable", format!("{ip} is not assigned; {advice}"))),
-        _ => return Err(Problem::new("AddressNotUsable", "a Gateway can request only one address")),
+        [ip] => {
+            return Err(Problem::new(
+                "AddressNotUsable",
+                format!("{ip} is not assigned; {advice}"),
+            ));
+        }
+        _ => {
+            return Err(Problem::new(
+                "AddressNotUsable",
+                "a Gateway can request only one address",
+            ));
+        }
     }
     let address = match (service.and_then(AddressSource::of), ips.first()) {
         (Some(AddressSource::Nodes), _) => Address::Node,
         (Some(AddressSource::Pool), Some(&ip)) => Address::Floating(ip),
-        _ => return Err(Problem::new("AddressNotAssigned", format!("no address is assigned; {advice}"))),
+        _ => {
+            return Err(Problem::new(
+                "AddressNotAssigned",
+                format!("no address is assigned; {advice}"),
+            ));
+        }
     };
     ips.truncate(MAX_ADDRESSES);
     let ports = service.into_iter().flat_map(load_balancer::assigned_ports);
-    let ports = ports.filter_map(|(protocol, port)| (protocol == "TCP").then_some(port)).collect();
+    let ports = ports
+        .filter_map(|(protocol, port)| (protocol == "TCP").then_some(port))
+        .collect();
     let source_ranges = service.and_then(|it| admitted_networks(gateway, it, address));
-    Ok(Assignment { address, ips, ports, source_ranges })
+    Ok(Assignment {
+        address,
+        ips,
+        ports,
+        source_ranges,
+    })
 }
 
 /// Returns the source ranges for the sockets of a Gateway. On an address of the pool, the service rules apply those of its
 /// Service. The annotation is read from the Gateway first, because the API server keeps an invalid one from reaching the
 /// Service.
 fn admitted_networks(gateway: &Gateway, service: &Service, address: Address) -> Option<Vec<IpNet>> {
-    let field = service.spec.as_ref().and_then(|spec| spec.load_balancer_source_ranges.as_deref());
-    let own = gateway.spec.infrastructure.annotations.get(SOURCE_RANGES_ANNOTATION).map(String::as_str);
+    let field = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.load_balancer_source_ranges.as_deref());
+    let own = gateway
+        .spec
+        .infrastructure
+        .annotations
+        .get(SOURCE_RANGES_ANNOTATION)
+        .map(String::as_str);
     let stored = service.annotation(SOURCE_RANGES_ANNOTATION);
     let wanted = own.or(stored);
     source_ranges(field, wanted).filter(|_| address == Address::Node || wanted != stored)
 }
 
 /// Returns the write that gives a Gateway a Service with these ports, unless it has one.
-pub fn sync_service(cache: &Cache, gateway: &Gateway, ports: &BTreeSet<u16>) -> Option<PlannedWrite> {
+pub fn sync_service(
+    cache: &Cache,
+    gateway: &Gateway,
+    ports: &BTreeSet<u16>,
+) -> Option<PlannedWrite> {
     let infrastructure = &gateway.spec.infrastructure;
     let mut labels = infrastructure.labels.clone();
     let short_name = prefix(gateway.name(), 63);
-    labels.extend([GATEWAY_LABEL, NAME_LABEL].map(|label| (label.to_owned(), short_name.to_owned())));
+    labels
+        .extend([GATEWAY_LABEL, NAME_LABEL].map(|label| (label.to_owned(), short_name.to_owned())));
     let port = |port: &u16| json!({"name": format!("tcp-{port}"), "protocol": "TCP", "port": port, "targetPort": port});
     let current = service(cache, gateway);
     let old = current.map_or(json!({"metadata": {}, "spec": {}}), to_json);
     let mut new = old.clone();
     // Labels and annotations of others stay.
-    for (field, entries) in [("labels", &labels), ("annotations", &infrastructure.annotations)] {
-        entries.iter().for_each(|(key, value)| new["metadata"][field][key] = json!(value));
+    for (field, entries) in [
+        ("labels", &labels),
+        ("annotations", &infrastructure.annotations),
+    ] {
+        entries
+            .iter()
+            .for_each(|(key, value)| new["metadata"][field][key] = json!(value));
     }
     let spec = &mut new["spec"];
     spec["type"] = json!("LoadBalancer");
@@ -103,7 +153,9 @@ pub fn sync_service(cache: &Cache, gateway: &Gateway, ports: &BTreeSet<u16>) -> 
         (_, spec) => spec.and_then(|spec| spec.remove("loadBalancerIP")),
     };
     let write = match current {
-        Some(current) => merge_patch_at_revision::<Service>(&current.metadata, None, diff(&old, &new)?),
+        Some(current) => {
+            merge_patch_at_revision::<Service>(&current.metadata, None, diff(&old, &new)?)
+        }
         None => {
             let metadata = &mut new["metadata"];
             metadata["namespace"] = json!(gateway.namespace());
@@ -124,11 +176,17 @@ pub fn delete_unused_services(cache: &Cache) -> Vec<PlannedWrite> {
         .filter(|gateway| !gateway.is_terminating() && served_class(cache, gateway).is_none());
     let services = others.filter_map(|gateway| service(cache, gateway));
     let unused = services.filter(|service| is_gateway(service) && !service.is_terminating());
-    unused.map(|service| delete::<Service>(&service.metadata)).collect()
+    unused
+        .map(|service| delete::<Service>(&service.metadata))
+        .collect()
 }
 
 fn requested(gateway: &Gateway) -> impl Iterator<Item = &str> {
-    let values = gateway.spec.addresses.iter().map(|address| address.value.as_str());
+    let values = gateway
+        .spec
+        .addresses
+        .iter()
+        .map(|address| address.value.as_str());
     values.filter(|value| !value.is_empty())
 }
 
@@ -140,12 +198,18 @@ fn service<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Option<&'a Service> {
 
 /// Returns the name of the Service. A part of the uid keeps it apart from the Services of users.
 fn service_name(gateway: &Gateway) -> String {
-    format!("gateway-{}-{}", prefix(gateway.name(), 46).replace('.', "-"), prefix(gateway.uid(), 8))
+    format!(
+        "gateway-{}-{}",
+        prefix(gateway.name(), 46).replace('.', "-"),
+        prefix(gateway.uid(), 8)
+    )
 }
 
 /// Returns at most `length` bytes of a name, without a separator at the end.
 fn prefix(name: &str, length: usize) -> &str {
-    name.get(..length).unwrap_or(name).trim_end_matches(['-', '.'])
+    name.get(..length)
+        .unwrap_or(name)
+        .trim_end_matches(['-', '.'])
 }
 
 #[cfg(test)]
@@ -154,12 +218,16 @@ mod tests {
 
     #[test]
     fn sockets_on_a_pool_address_apply_the_ranges_that_the_service_lacks() {
-        let annotations = json!({"annotations": {SOURCE_RANGES_ANNOTATION: "203.0.113.0/24, 198.51.100.7"}});
-        let spec = json!({"gatewayClassName": "orlop", "listeners": [], "infrastructure": annotations});
-        let gateway: Gateway = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        let annotations =
+            json!({"annotations": {SOURCE_RANGES_ANNOTATION: "203.0.113.0/24, 198.51.100.7"}});
+        let spec =
+            json!({"gatewayClassName": "orlop", "listeners": [], "infrastructure": annotations});
+        let gateway: Gateway =
+            serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
         for (metadata, expected) in [(json!({}), Some(1)), (annotations, None)] {
             let service: Service = serde_json::from_value(json!({"metadata": metadata})).unwrap();
-            let ranges = admitted_networks(&gateway, &service, Address::Floating([192, 0, 2, 7].into()));
+            let ranges =
+                admitted_networks(&gateway, &service, Address::Floating([192, 0, 2, 7].into()));
             assert_eq!(ranges.as_ref().map(Vec::len), expected);
         }
     }

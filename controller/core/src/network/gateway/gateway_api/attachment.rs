@@ -11,9 +11,15 @@ pub fn listener_protocol(listener: &ListenerSpec) -> Option<(Protocol, &'static 
     const HTTP_KINDS: &[&str] = &["HTTPRoute", "GRPCRoute"];
     match (&*listener.protocol, &*listener.tls.mode) {
         ("HTTP", _) => Some((Protocol::Http(Vec::new()), HTTP_KINDS)),
-        ("HTTPS", _) => Some((Protocol::Https(ServerTls::default(), Vec::new()), HTTP_KINDS)),
+        ("HTTPS", _) => Some((
+            Protocol::Https(ServerTls::default(), Vec::new()),
+            HTTP_KINDS,
+        )),
         ("TLS", "Passthrough") => Some((Protocol::TlsPassthrough(Vec::new()), &["TLSRoute"])),
-        ("TLS", _) => Some((Protocol::TlsTerminate(ServerTls::default(), Vec::new()), &["TLSRoute"])),
+        ("TLS", _) => Some((
+            Protocol::TlsTerminate(ServerTls::default(), Vec::new()),
+            &["TLSRoute"],
+        )),
         ("TCP", _) => Some((Protocol::Tcp(Vec::new()), &["TCPRoute"])),
         _ => None,
     }
@@ -27,12 +33,20 @@ pub fn allows_kind(listener: &ListenerSpec, kind: &str) -> bool {
 
 /// Whether a reference to the parent of a listener includes the listener.
 pub fn names_listener(parent: &Reference, listener: &ListenerSpec) -> bool {
-    parent.section_name.as_ref().is_none_or(|name| *name == listener.name)
-        && parent.port.is_none_or(|port| port == i32::from(listener.port))
+    parent
+        .section_name
+        .as_ref()
+        .is_none_or(|name| *name == listener.name)
+        && parent
+            .port
+            .is_none_or(|port| port == i32::from(listener.port))
 }
 
 /// Whether there is a name that both a route and a listener match.
 pub fn shares_hostname(route: &RouteSpec, listener: &ListenerSpec) -> bool {
     route.hostnames.is_empty()
-        || route.hostnames.iter().any(|each| hostname::intersect(each, &listener.hostname))
+        || route
+            .hostnames
+            .iter()
+            .any(|each| hostname::intersect(each, &listener.hostname))
 }

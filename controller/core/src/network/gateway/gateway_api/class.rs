@@ -65,7 +65,11 @@ const FEATURES: &[&str] = &[
 /// Returns why a class of Orlop is not accepted.
 pub fn problem(class: &GatewayClass) -> Option<Problem> {
     let message = "Orlop has no parameters; remove spec.parametersRef from the GatewayClass";
-    let parameters = class.spec.parameters_ref.as_ref().map(|_| Problem::new("InvalidParameters", message));
+    let parameters = class
+        .spec
+        .parameters_ref
+        .as_ref()
+        .map(|_| Problem::new("InvalidParameters", message));
     parameters.or_else(|| restriction(pairs(&class.metadata)))
 }
 
@@ -78,7 +82,10 @@ pub fn restriction<'a>(annotations: impl Iterator<Item = (&'a str, &'a str)>) ->
     )?;
     Some(Problem::new(
         "Invalid",
-        format!("{} cannot be enforced on this kind; {}", found.subject, found.reason),
+        format!(
+            "{} cannot be enforced on this kind; {}",
+            found.subject, found.reason
+        ),
     ))
 }
 
@@ -87,6 +94,9 @@ pub fn status(class: &GatewayClass, now: Timestamp) -> Option<PlannedWrite> {
     let subject = Subject::of(class);
     let mut update = StatusUpdate::new(&subject, now);
     update.set_conditions(&[Condition::unless(ACCEPTED, problem(class).as_ref())]);
-    update.set("supportedFeatures", FEATURES.iter().map(|name| json!({"name": name})).collect());
+    update.set(
+        "supportedFeatures",
+        FEATURES.iter().map(|name| json!({"name": name})).collect(),
+    );
     update.into_write()
 }

@@ -16,7 +16,8 @@ use super::class;
 use super::listener::{self, INSECURE_FALLBACK, Listener};
 use super::resolver::Resolver;
 use super::status::{
-    ACCEPTED, Condition, INSECURE_VALIDATION, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate, Subject,
+    ACCEPTED, Condition, INSECURE_VALIDATION, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate,
+    Subject,
 };
 use crate::framework::cache::Cache;
 use crate::network::gateway::annotations::pairs;
@@ -53,16 +54,24 @@ fn listener_sets<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Vec<&'a ListenerSe
     let is_child = |set: &&ListenerSet| {
         let parent = &set.spec.parent_ref;
         parent.is(GROUP, "Gateway")
-            && (parent.namespace_or(set.namespace()), &*parent.name) == (gateway.namespace(), gateway.name())
+            && (parent.namespace_or(set.namespace()), &*parent.name)
+                == (gateway.namespace(), gateway.name())
             && !set.is_terminating()
     };
-    let mut sets: Vec<&ListenerSet> = cache.all::<ListenerSet>().map(|set| &**set).filter(is_child).collect();
+    let mut sets: Vec<&ListenerSet> = cache
+        .all::<ListenerSet>()
+        .map(|set| &**set)
+        .filter(is_child)
+        .collect();
     sets.sort_by_cached_key(|set| source(*set));
     sets
 }
 
 fn no_valid_listener() -> Problem {
-    Problem::new(LISTENERS_NOT_VALID, "no listener is valid; see the conditions of the listeners")
+    Problem::new(
+        LISTENERS_NOT_VALID,
+        "no listener is valid; see the conditions of the listeners",
+    )
 }
 
 // === impl GatewayState ===
@@ -76,34 +85,62 @@ impl<'a> GatewayState<'a> {
         older: &[Self],
         claims: &mut Claims,
     ) -> Self {
-        let mut own = Parent::new(resolver, gateway, Subject::of(gateway), &gateway.spec.listeners, &[]);
-        let parameters = gateway.spec.infrastructure.parameters_ref.as_ref().map(|_| {
-            Problem::new(
-                "InvalidParameters",
-                "Orlop has no parameters; remove spec.infrastructure.parametersRef",
-            )
-        });
+        let mut own = Parent::new(
+            resolver,
+            gateway,
+            Subject::of(gateway),
+            &gateway.spec.listeners,
+            &[],
+        );
+        let parameters = gateway
+            .spec
+            .infrastructure
+            .parameters_ref
+            .as_ref()
+            .map(|_| {
+                Problem::new(
+                    "InvalidParameters",
+                    "Orlop has no parameters; remove spec.infrastructure.parametersRef",
+                )
+            });
         // A listener without a certificate counts: ACME needs the address to get one.
-        let has_listener = own.listeners.iter().any(|listener| listener.rejection.is_none());
-        let infrastructure =
-            gateway.spec.infrastructure.annotations.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let has_listener = own
+            .listeners
+            .iter()
+            .any(|listener| listener.rejection.is_none());
+        let infrastructure = gateway
+            .spec
+            .infrastructure
+            .annotations
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_str()));
         own.rejection = class::problem(class)
             .or(parameters)
             .or_else(|| class::restriction(pairs(&gateway.metadata).chain(infrastructure)))
             .or_else(|| address::unsupported(gateway))
             .or_else(|| (!has_listener).then(no_valid_listener));
         let reference = gateway.spec.tls.backend.client_certificate_ref.as_ref();
-        let client_certificate =
-            reference.map(|to| resolver.certificate(&own.subject.object, to, "InvalidClientCertificateRef"));
+        let client_certificate = reference
+            .map(|to| resolver.certificate(&own.subject.object, to, "InvalidClientCertificateRef"));
         let assignment = match &own.rejection {
             Some(rejection) => Err(Problem::new("Invalid", &rejection.message)),
             None => address::assignment(&resolver.cache, gateway),
         };
-        let mut state = Self { gateway, parents: vec![own], client_certificate, assignment };
+        let mut state = Self {
+            gateway,
+            parents: vec![own],
+            client_certificate,
+            assignment,
+        };
         for set in listener_sets(&resolver.cache, gateway) {
             state.add_listener_set(resolver, set);
         }
-        listener::mark_overlaps(state.parents.iter_mut().flat_map(|parent| &mut parent.listeners));
+        listener::mark_overlaps(
+            state
+                .parents
+                .iter_mut()
+                .flat_map(|parent| &mut parent.listeners),
+        );
         state.claim_names(claims);
         state.check_ports(older);
         state
@@ -121,11 +158,21 @@ impl<'a> GatewayState<'a> {
 
     /// Claims the ports and hostnames of the listeners, and marks those that belong to others.
     fn claim_names(&mut self, claims: &mut Claims) {
-        let Ok(Assignment { address, ports, .. }) = &self.assignment else { return };
+        let Ok(Assignment { address, ports, .. }) = &self.assignment else {
+            return;
+        };
         let gateway = Some(self.gateway.uid().to_owned());
-        for Parent { subject, listeners, .. } in &mut self.parents {
-            for listener in listeners.iter_mut().filter(|each| ports.contains(&each.spec.port.into())) {
-                let Some(protocol) = &listener.protocol else { continue };
+        for Parent {
+            subject, listeners, ..
+        } in &mut self.parents
+        {
+            for listener in listeners
+                .iter_mut()
+                .filter(|each| ports.contains(&each.spec.port.into()))
+            {
+                let Some(protocol) = &listener.protocol else {
+                    continue;
+                };
                 let names = Name::of_host(&listener.spec.hostname, listener.spec.port, protocol);
                 let refusal = names.into_iter().find_map(|name| {
                     let claim = Claim {
@@ -134,10 +181,16 @@ impl<'a> GatewayState<'a> {
                         address: *address,
                         port: Some(listener.spec.port),
                     };
-                    claims.claim(&subject.object, &subject.source, subject.meta, claim).err()
+                    claims
+                        .claim(&subject.object, &subject.source, subject.meta, claim)
+                        .err()
                 });
                 listener.unavailable = refusal.map(|refusal| {
-                    let reason = if matches!(refusal, Refusal::TooMany) { "Invalid" } else { "Pending" };
+                    let reason = if matches!(refusal, Refusal::TooMany) {
+                        "Invalid"
+                    } else {
+                        "Pending"
+                    };
                     Problem::new(reason, refusal.to_string())
                 });
             }
@@ -154,7 +207,10 @@ impl<'a> GatewayState<'a> {
             let available = other.listeners().filter(|each| each.unavailable.is_none());
             neighbours.extend(available.map(|each| (each, is_foreign)));
         }
-        let listeners = self.parents.iter_mut().flat_map(|parent| &mut parent.listeners);
+        let listeners = self
+            .parents
+            .iter_mut()
+            .flat_map(|parent| &mut parent.listeners);
         for listener in listeners.filter(|listener| listener.unavailable.is_none()) {
             let port = listener.spec.port;
             let message = match &self.assignment {
@@ -163,9 +219,9 @@ impl<'a> GatewayState<'a> {
                     format!("port {port} is not assigned; see the events of the Gateway's Service")
                 }
                 Ok(_)
-                    if neighbours
-                        .iter()
-                        .any(|(other, is_foreign)| listener.interferes_with(other, *is_foreign)) =>
+                    if neighbours.iter().any(|(other, is_foreign)| {
+                        listener.interferes_with(other, *is_foreign)
+                    }) =>
                 {
                     format!(
                         "an older Gateway has port {port} of the nodes, for these hostnames or with another protocol; \
@@ -179,7 +235,10 @@ impl<'a> GatewayState<'a> {
     }
 
     fn address(&self) -> Option<Address> {
-        self.assignment.as_ref().ok().map(|assigned| assigned.address)
+        self.assignment
+            .as_ref()
+            .ok()
+            .map(|assigned| assigned.address)
     }
 
     fn listeners(&self) -> impl Iterator<Item = &Listener<'a>> {
@@ -196,13 +255,24 @@ impl<'a> GatewayState<'a> {
                 "spec.allowedListeners of the Gateway does not allow this namespace",
             ))
         } else {
-            (!self.is_accepted()).then(|| Problem::new("ParentNotAccepted", "the Gateway is not accepted"))
+            (!self.is_accepted())
+                .then(|| Problem::new("ParentNotAccepted", "the Gateway is not accepted"))
         };
         let rejection = rejection.or_else(|| class::restriction(pairs(&set.metadata)));
         let parent = match rejection {
-            Some(_) => Parent { subject, listeners: Vec::new(), rejection },
+            Some(_) => Parent {
+                subject,
+                listeners: Vec::new(),
+                rejection,
+            },
             None => {
-                let mut parent = Parent::new(resolver, gateway, subject, &set.spec.listeners, &self.parents);
+                let mut parent = Parent::new(
+                    resolver,
+                    gateway,
+                    subject,
+                    &set.spec.listeners,
+                    &self.parents,
+                );
                 parent.rejection = (!parent.has_valid_listener()).then(no_valid_listener);
                 parent
             }
@@ -211,39 +281,62 @@ impl<'a> GatewayState<'a> {
     }
 
     fn is_accepted(&self) -> bool {
-        self.parents.first().is_some_and(|own| own.rejection.is_none())
+        self.parents
+            .first()
+            .is_some_and(|own| own.rejection.is_none())
     }
 
     /// Adds the fragments, the Service and the status of the Gateway and its ListenerSets.
-    pub fn publish(&self, resolver: Resolver<'_>, now: Timestamp, publication: &mut Publication<'_>) {
-        let ports: BTreeSet<u16> =
-            self.listeners().filter(|each| each.protocol.is_some()).map(|each| each.spec.port).collect();
+    pub fn publish(
+        &self,
+        resolver: Resolver<'_>,
+        now: Timestamp,
+        publication: &mut Publication<'_>,
+    ) {
+        let ports: BTreeSet<u16> = self
+            .listeners()
+            .filter(|each| each.protocol.is_some())
+            .map(|each| each.spec.port)
+            .collect();
         // An invalid Gateway keeps its Service, and so its address.
         if self.is_accepted() {
             publication.write(address::sync_service(&resolver.cache, self.gateway, &ports));
         }
         for (index, parent) in self.parents.iter().enumerate() {
-            let fragment =
-                self.assignment.as_ref().ok().map(|assigned| parent.fragment(self.gateway, assigned));
+            let fragment = self
+                .assignment
+                .as_ref()
+                .ok()
+                .map(|assigned| parent.fragment(self.gateway, assigned));
             let mut too_large = None;
             if let Some(fragment) = fragment.filter(|fragment| !fragment.hosts.is_empty()) {
                 let problems = certificates::problems_of(&fragment, resolver.tls);
                 let published = publication.publish(&parent.subject.object, &fragment, problems);
-                too_large = published.err().map(|error| Problem::new("Invalid", error.to_string()));
+                too_large = published
+                    .err()
+                    .map(|error| Problem::new("Invalid", error.to_string()));
             }
             let mut update = StatusUpdate::new(&parent.subject, now);
             let previous = &parent.subject.status["listeners"];
-            let status = |each: &Listener<'_>| each.status(too_large.as_ref(), &mut update, previous);
+            let status =
+                |each: &Listener<'_>| each.status(too_large.as_ref(), &mut update, previous);
             let listeners: Value = parent.listeners.iter().map(status).collect();
             update.set("listeners", listeners);
             if index == 0 {
                 self.set_gateway_status(parent, too_large.as_ref(), &mut update);
             } else {
                 let rejection = parent.rejection.as_ref();
-                let pending = self.assignment.as_ref().err().map(|it| Problem::new("Pending", &it.message));
+                let pending = self
+                    .assignment
+                    .as_ref()
+                    .err()
+                    .map(|it| Problem::new("Pending", &it.message));
                 update.set_conditions(&[
                     Condition::unless(ACCEPTED, rejection),
-                    Condition::unless(PROGRAMMED, rejection.or(pending.as_ref()).or(too_large.as_ref())),
+                    Condition::unless(
+                        PROGRAMMED,
+                        rejection.or(pending.as_ref()).or(too_large.as_ref()),
+                    ),
                 ]);
             }
             publication.write(update.into_write());
@@ -257,43 +350,83 @@ impl<'a> GatewayState<'a> {
         update: &mut StatusUpdate<'_>,
     ) {
         let names = |has_problem: fn(&Listener<'_>) -> bool| {
-            let names: Vec<&str> =
-                own.listeners.iter().filter(|each| has_problem(each)).map(|each| &*each.spec.name).collect();
-            (!names.is_empty())
-                .then(|| format!("see the conditions of these listeners: {}", names.join(", ")))
+            let names: Vec<&str> = own
+                .listeners
+                .iter()
+                .filter(|each| has_problem(each))
+                .map(|each| &*each.spec.name)
+                .collect();
+            (!names.is_empty()).then(|| {
+                format!(
+                    "see the conditions of these listeners: {}",
+                    names.join(", ")
+                )
+            })
         };
-        let accepted = match (&own.rejection, names(|listener| listener.rejection.is_some())) {
+        let accepted = match (
+            &own.rejection,
+            names(|listener| listener.rejection.is_some()),
+        ) {
             (None, Some(message)) => {
                 Condition::new(ACCEPTED, true, &Problem::new(LISTENERS_NOT_VALID, message))
             }
             (rejection, _) => Condition::unless(ACCEPTED, rejection.as_ref()),
         };
         let is_idle = !self.parents.iter().any(Parent::has_valid_listener);
-        let idle = is_idle
-            .then(|| Problem::new("Invalid", "no listener is served; see the conditions of the listeners"));
-        let unresolved = self.client_certificate.clone().and_then(Result::err).or_else(|| {
-            names(|listener| listener.unresolved.is_some())
-                .map(|message| Problem::new("ListenersNotResolved", message))
+        let idle = is_idle.then(|| {
+            Problem::new(
+                "Invalid",
+                "no listener is served; see the conditions of the listeners",
+            )
         });
+        let unresolved = self
+            .client_certificate
+            .clone()
+            .and_then(Result::err)
+            .or_else(|| {
+                names(|listener| listener.unresolved.is_some())
+                    .map(|message| Problem::new("ListenersNotResolved", message))
+            });
         let mut conditions = vec![
             accepted,
-            Condition::unless(PROGRAMMED, self.assignment.as_ref().err().or(idle.as_ref()).or(too_large)),
+            Condition::unless(
+                PROGRAMMED,
+                self.assignment
+                    .as_ref()
+                    .err()
+                    .or(idle.as_ref())
+                    .or(too_large),
+            ),
             Condition::unless(RESOLVED_REFS, unresolved.as_ref()),
         ];
         let frontend = &self.gateway.spec.tls.frontend;
-        let settings = frontend.per_port.iter().map(|port| &port.tls).chain([&frontend.default]);
+        let settings = frontend
+            .per_port
+            .iter()
+            .map(|port| &port.tls)
+            .chain([&frontend.default]);
         if settings
             .filter_map(|tls| tls.validation.as_ref())
             .any(|validation| validation.mode == INSECURE_FALLBACK)
         {
-            let insecure =
-                Problem::new("ConfigurationChanged", "clients without a valid certificate are accepted");
+            let insecure = Problem::new(
+                "ConfigurationChanged",
+                "clients without a valid certificate are accepted",
+            );
             conditions.push(Condition::new(INSECURE_VALIDATION, true, &insecure));
         }
         update.set_conditions(&conditions);
         let ips = self.assignment.iter().flat_map(|assigned| &assigned.ips);
-        update.set("addresses", ips.map(|ip| json!({"type": "IPAddress", "value": ip})).collect());
-        let sets = self.parents.iter().skip(1).filter(|set| set.rejection.is_none());
+        update.set(
+            "addresses",
+            ips.map(|ip| json!({"type": "IPAddress", "value": ip}))
+                .collect(),
+        );
+        let sets = self
+            .parents
+            .iter()
+            .skip(1)
+            .filter(|set| set.rejection.is_none());
         update.set("attachedListenerSets", sets.count().into());
     }
 }
@@ -309,36 +442,66 @@ impl<'a> Parent<'a> {
         specs: &'a [ListenerSpec],
         earlier: &[Parent<'a>],
     ) -> Self {
-        let mut listeners: Vec<_> =
-            specs.iter().map(|spec| Listener::new(resolver, gateway, &subject.object, spec)).collect();
-        let earlier: Vec<_> = earlier.iter().flat_map(|parent| &parent.listeners).collect();
+        let mut listeners: Vec<_> = specs
+            .iter()
+            .map(|spec| Listener::new(resolver, gateway, &subject.object, spec))
+            .collect();
+        let earlier: Vec<_> = earlier
+            .iter()
+            .flat_map(|parent| &parent.listeners)
+            .collect();
         listener::reject_conflicts(&mut listeners, &earlier);
-        Self { subject, listeners, rejection: None }
+        Self {
+            subject,
+            listeners,
+            rejection: None,
+        }
     }
 
     fn has_valid_listener(&self) -> bool {
-        self.listeners.iter().any(|listener| listener.problem().is_none())
+        self.listeners
+            .iter()
+            .any(|listener| listener.problem().is_none())
     }
 
     /// Returns the virtual hosts of the listeners that can use their port.
     fn fragment(&self, gateway: &Gateway, assigned: &Assignment) -> Fragment {
         let address = assigned.address;
-        let mut users = vec![gateway.namespace().to_owned(), hostname_users::gateway(gateway.uid())];
+        let mut users = vec![
+            gateway.namespace().to_owned(),
+            hostname_users::gateway(gateway.uid()),
+        ];
         // A Gateway shares its own address with nothing.
         users.retain(|_| address == Address::Node);
         let mut hosts = Vec::new();
         let mut certificates = BTreeMap::new();
-        for listener in self.listeners.iter().filter(|listener| listener.unavailable.is_none()) {
+        for listener in self
+            .listeners
+            .iter()
+            .filter(|listener| listener.unavailable.is_none())
+        {
             let ListenerSpec { port, hostname, .. } = listener.spec;
-            let Some(protocol) = &listener.protocol else { continue };
+            let Some(protocol) = &listener.protocol else {
+                continue;
+            };
             let host = VirtualHost {
                 users: users.clone(),
                 source_ranges: assigned.source_ranges.clone(),
                 ..VirtualHost::new(hostname, protocol.clone())
             };
-            hosts.push(Host { id: listener.id.clone(), address, port: *port, host });
+            hosts.push(Host {
+                id: listener.id.clone(),
+                address,
+                port: *port,
+                host,
+            });
             certificates.extend(listener.certificates.clone());
         }
-        Fragment { source: self.subject.source.clone(), hosts, certificates, ..Fragment::default() }
+        Fragment {
+            source: self.subject.source.clone(),
+            hosts,
+            certificates,
+            ..Fragment::default()
+        }
     }
 }

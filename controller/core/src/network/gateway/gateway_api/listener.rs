@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use super::attachment::{allows_kind, listener_protocol};
 use super::resolver::Resolver;
 use super::status::{
-    ACCEPTED, CONFLICTED, Condition, OVERLAPPING_TLS, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate,
+    ACCEPTED, CONFLICTED, Condition, OVERLAPPING_TLS, PROGRAMMED, Problem, RESOLVED_REFS,
+    StatusUpdate,
 };
 use crate::framework::plan::InvolvedObject;
 use crate::network::gateway::hostname;
@@ -49,22 +50,35 @@ pub struct Listener<'a> {
 /// Rejects the `listeners` of one object that conflict with the `earlier` ones of other objects, or with each other.
 pub fn reject_conflicts<'a>(listeners: &mut [Listener<'a>], earlier: &[&Listener<'a>]) {
     for listener in listeners.iter_mut() {
-        let conflict = earlier.iter().find_map(|other| listener.conflict_with(other));
+        let conflict = earlier
+            .iter()
+            .find_map(|other| listener.conflict_with(other));
         listener.reject_for(conflict);
     }
-    let conflict = |listener: &Listener<'a>| listeners.iter().find_map(|other| listener.conflict_with(other));
+    let conflict = |listener: &Listener<'a>| {
+        listeners
+            .iter()
+            .find_map(|other| listener.conflict_with(other))
+    };
     let conflicts: Vec<_> = listeners.iter().map(conflict).collect();
-    listeners.iter_mut().zip(conflicts).for_each(|(listener, conflict)| listener.reject_for(conflict));
+    listeners
+        .iter_mut()
+        .zip(conflicts)
+        .for_each(|(listener, conflict)| listener.reject_for(conflict));
 }
 
 /// Marks the TLS listeners of one Gateway that share a port and some hostnames (GEP-3567).
 pub fn mark_overlaps<'l, 'a: 'l>(listeners: impl Iterator<Item = &'l mut Listener<'a>>) {
-    let mut tls: Vec<_> = listeners.filter(|listener| listener.transport() == Some(Transport::Tls)).collect();
+    let mut tls: Vec<_> = listeners
+        .filter(|listener| listener.transport() == Some(Transport::Tls))
+        .collect();
     let specs: Vec<&'a ListenerSpec> = tls.iter().map(|listener| listener.spec).collect();
     for listener in &mut tls {
         let spec = listener.spec;
-        let mut others =
-            specs.iter().copied().filter(|other| other.port == spec.port && other.hostname != spec.hostname);
+        let mut others = specs
+            .iter()
+            .copied()
+            .filter(|other| other.port == spec.port && other.hostname != spec.hostname);
         let other = others.find(|other| hostname::intersect(&other.hostname, &spec.hostname));
         listener.overlaps = other.map(|other| other.name.as_str());
     }
@@ -74,7 +88,10 @@ pub fn mark_overlaps<'l, 'a: 'l>(listeners: impl Iterator<Item = &'l mut Listene
 fn frontend_validation(gateway: &Gateway, port: u16) -> Option<&FrontendValidation> {
     let frontend = &gateway.spec.tls.frontend;
     let per_port = frontend.per_port.iter().find(|each| each.port == port);
-    per_port.map_or(&frontend.default, |each| &each.tls).validation.as_ref()
+    per_port
+        .map_or(&frontend.default, |each| &each.tls)
+        .validation
+        .as_ref()
 }
 
 // === impl Listener ===
@@ -101,7 +118,10 @@ impl<'a> Listener<'a> {
             overlaps: None,
         };
         let Some((mut protocol, kinds)) = listener_protocol(spec) else {
-            let message = format!("protocol {} is not supported; use HTTP, HTTPS, TLS or TCP", spec.protocol);
+            let message = format!(
+                "protocol {} is not supported; use HTTP, HTTPS, TLS or TCP",
+                spec.protocol
+            );
             listener.rejection = Some(Problem::new("UnsupportedProtocol", message));
             return listener;
         };
@@ -114,18 +134,26 @@ impl<'a> Listener<'a> {
         listener.protocol = Some(protocol);
         listener.select_kinds(kinds);
         if spec.filters.is_some() {
-            listener.rejection =
-                Some(Problem::new("UnsupportedValue", "filters of listeners are not supported"));
+            listener.rejection = Some(Problem::new(
+                "UnsupportedValue",
+                "filters of listeners are not supported",
+            ));
         }
         listener
     }
 
-    fn resolve_certificates(&mut self, resolver: Resolver<'_>, owner: &InvolvedObject) -> ServerTls {
+    fn resolve_certificates(
+        &mut self,
+        resolver: Resolver<'_>,
+        owner: &InvolvedObject,
+    ) -> ServerTls {
         let spec = self.spec;
         let mut tls = ServerTls::default();
         if spec.tls.certificate_refs.is_empty() {
-            self.unresolved =
-                Some(Problem::new("InvalidCertificateRef", "tls.certificateRefs must name a Secret"));
+            self.unresolved = Some(Problem::new(
+                "InvalidCertificateRef",
+                "tls.certificateRefs must name a Secret",
+            ));
         }
         for reference in &spec.tls.certificate_refs {
             match resolver.certificate(owner, reference, "InvalidCertificateRef") {
@@ -139,8 +167,15 @@ impl<'a> Listener<'a> {
         tls
     }
 
-    fn resolve_client_validation(&mut self, resolver: Resolver<'_>, gateway: &Gateway, tls: &mut ServerTls) {
-        let Some(validation) = frontend_validation(gateway, self.spec.port) else { return };
+    fn resolve_client_validation(
+        &mut self,
+        resolver: Resolver<'_>,
+        gateway: &Gateway,
+        tls: &mut ServerTls,
+    ) {
+        let Some(validation) = frontend_validation(gateway, self.spec.port) else {
+            return;
+        };
         let (ca_pem, problem) = resolver.ca_pem(
             &InvolvedObject::of(gateway),
             &validation.ca_certificate_refs,
@@ -155,18 +190,31 @@ impl<'a> Listener<'a> {
             self.certificates.clear();
         } else {
             let insecure_fallback = validation.mode == INSECURE_FALLBACK;
-            tls.client_validation = Some(ClientValidation { ca_pem, insecure_fallback, policy: None });
+            tls.client_validation = Some(ClientValidation {
+                ca_pem,
+                insecure_fallback,
+                policy: None,
+            });
         }
     }
 
     fn select_kinds(&mut self, supported: &[&'static str]) {
         let allowed = &self.spec.allowed_routes.kinds;
-        self.kinds = supported.iter().copied().filter(|kind| allows_kind(self.spec, kind)).collect();
-        if let Some(other) = allowed.iter().find(|each| !supported.iter().any(|kind| each.is(GROUP, kind))) {
+        self.kinds = supported
+            .iter()
+            .copied()
+            .filter(|kind| allows_kind(self.spec, kind))
+            .collect();
+        if let Some(other) = allowed
+            .iter()
+            .find(|each| !supported.iter().any(|kind| each.is(GROUP, kind)))
+        {
             let protocol = &self.spec.protocol;
             let supported = supported.join(" or ");
-            let message =
-                format!("{} cannot attach to the protocol {protocol}; allow {supported}", other.kind);
+            let message = format!(
+                "{} cannot attach to the protocol {protocol}; allow {supported}",
+                other.kind
+            );
             self.unresolved = Some(Problem::new("InvalidRouteKinds", message));
         }
     }
@@ -181,10 +229,18 @@ impl<'a> Listener<'a> {
         }
         let (reason, difference) = match self.transport()? == other.transport()? {
             false => ("ProtocolConflict", "another protocol"),
-            true if self.spec.hostname == other.spec.hostname => ("HostnameConflict", "the same hostname"),
+            true if self.spec.hostname == other.spec.hostname => {
+                ("HostnameConflict", "the same hostname")
+            }
             true => return None,
         };
-        Some(Problem::new(reason, format!("listener {} has the same port and {difference}", other.spec.name)))
+        Some(Problem::new(
+            reason,
+            format!(
+                "listener {} has the same port and {difference}",
+                other.spec.name
+            ),
+        ))
     }
 
     fn reject_for(&mut self, conflict: Option<Problem>) {
@@ -196,13 +252,17 @@ impl<'a> Listener<'a> {
 
     /// Returns why the listener cannot serve routes.
     pub fn problem(&self) -> Option<Problem> {
-        let terminates_tls = matches!(self.protocol, Some(Protocol::Https(..) | Protocol::TlsTerminate(..)));
+        let terminates_tls = matches!(
+            self.protocol,
+            Some(Protocol::Https(..) | Protocol::TlsTerminate(..))
+        );
         match &self.rejection {
             Some(conflict) if self.is_conflicted => Some(conflict.clone()),
             Some(rejection) => Some(Problem::new("Invalid", &rejection.message)),
-            None if terminates_tls && self.certificates.is_empty() => {
-                Some(Problem::new("Invalid", "there is no valid certificate; see the condition ResolvedRefs"))
-            }
+            None if terminates_tls && self.certificates.is_empty() => Some(Problem::new(
+                "Invalid",
+                "there is no valid certificate; see the condition ResolvedRefs",
+            )),
             None => self.unavailable.clone(),
         }
     }
@@ -210,7 +270,9 @@ impl<'a> Listener<'a> {
     /// Whether the listener could take connections or requests from one of another Gateway on the same address.
     /// If that is in another namespace, the owners of the hostnames have decided about wildcards already.
     pub fn interferes_with(&self, other: &Listener<'_>, is_foreign: bool) -> bool {
-        let (Some(own), Some(theirs)) = (self.transport(), other.transport()) else { return false };
+        let (Some(own), Some(theirs)) = (self.transport(), other.transport()) else {
+            return false;
+        };
         let a = &self.spec.hostname;
         let b = &other.spec.hostname;
         self.spec.port == other.spec.port
@@ -234,11 +296,15 @@ impl<'a> Listener<'a> {
             },
         ];
         if let Some(other) = self.overlaps {
-            let overlap =
-                Problem::new("OverlappingHostnames", format!("listener {other} has overlapping hostnames"));
+            let overlap = Problem::new(
+                "OverlappingHostnames",
+                format!("listener {other} has overlapping hostnames"),
+            );
             conditions.push(Condition::new(OVERLAPPING_TLS, true, &overlap));
         }
-        let previous = items(previous).iter().find(|entry| entry["name"] == *self.spec.name);
+        let previous = items(previous)
+            .iter()
+            .find(|entry| entry["name"] == *self.spec.name);
         json!({
             "name": self.spec.name,
             "supportedKinds": self.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect::<Value>(),

@@ -28,12 +28,15 @@ pub fn allows_namespace(
     is_same: bool,
     namespace: Option<&Namespace>,
 ) -> bool {
-    match (allowed.from.as_deref().unwrap_or(default), &allowed.selector) {
+    match (
+        allowed.from.as_deref().unwrap_or(default),
+        &allowed.selector,
+    ) {
         ("All", _) => true,
         ("Same", _) => is_same,
-        ("Selector", Some(selector)) => {
-            namespace.is_some_and(|namespace| selector::matches(selector, namespace.metadata.labels.as_ref()))
-        }
+        ("Selector", Some(selector)) => namespace.is_some_and(|namespace| {
+            selector::matches(selector, namespace.metadata.labels.as_ref())
+        }),
         _ => false,
     }
 }
@@ -44,7 +47,11 @@ impl Resolver<'_> {
     /// Returns the port of a Service.
     pub fn service(&self, from: &InvolvedObject, to: &Reference) -> Result<ServicePort, Problem> {
         let key = self.permit(from, to, "Service", "InvalidKind")?;
-        let port = service_port::find(&self.cache, &key, PortRef::Number(to.port.unwrap_or_default()));
+        let port = service_port::find(
+            &self.cache,
+            &key,
+            PortRef::Number(to.port.unwrap_or_default()),
+        );
         port.map_err(|error| Problem::new("BackendNotFound", error.to_string()))
     }
 
@@ -57,8 +64,10 @@ impl Resolver<'_> {
         invalid: &'static str,
     ) -> Result<(String, Certificate), Problem> {
         let key = self.permit(from, to, "Secret", invalid)?;
-        let certificate =
-            self.tls.certificate(&key).map_err(|error| Problem::new(invalid, error.to_string()))?;
+        let certificate = self
+            .tls
+            .certificate(&key)
+            .map_err(|error| Problem::new(invalid, error.to_string()))?;
         Ok((key.to_string(), certificate))
     }
 
@@ -75,7 +84,11 @@ impl Resolver<'_> {
         for reference in to {
             let invalid = |message| Problem::new("InvalidCACertificateRef", message);
             let key = self.permit(from, reference, "ConfigMap", invalid_kind);
-            match key.and_then(|key| self.tls.ca_pem(&key).map_err(|error| invalid(error.to_string()))) {
+            match key.and_then(|key| {
+                self.tls
+                    .ca_pem(&key)
+                    .map_err(|error| invalid(error.to_string()))
+            }) {
                 Ok(certificates) => pem += &certificates,
                 Err(problem) => first_problem = first_problem.or(Some(problem)),
             }
@@ -91,7 +104,10 @@ impl Resolver<'_> {
         parent_namespace: &str,
         namespace: &str,
     ) -> bool {
-        let object = self.cache.named::<Namespace>("", namespace).map(AsRef::as_ref);
+        let object = self
+            .cache
+            .named::<Namespace>("", namespace)
+            .map(AsRef::as_ref);
         allows_namespace(allowed, default, namespace == parent_namespace, object)
     }
 
@@ -106,16 +122,21 @@ impl Resolver<'_> {
     ) -> Result<Key, Problem> {
         let key = Key::new(to.namespace_or(&from.namespace), to.name.as_str());
         if !to.is("", kind) {
-            let message =
-                format!("{} {key} of the group \"{}\" is not supported; use a {kind}", to.kind, to.group);
+            let message = format!(
+                "{} {key} of the group \"{}\" is not supported; use a {kind}",
+                to.kind, to.group
+            );
             return Err(Problem::new(invalid_kind, message));
         }
-        let is_from =
-            |each: &Reference| each.is(GROUP, &from.kind) && each.namespace.as_ref() == Some(&from.namespace);
-        let is_to = |each: &Reference| each.is("", kind) && (each.name.is_empty() || each.name == to.name);
+        let is_from = |each: &Reference| {
+            each.is(GROUP, &from.kind) && each.namespace.as_ref() == Some(&from.namespace)
+        };
+        let is_to =
+            |each: &Reference| each.is("", kind) && (each.name.is_empty() || each.name == to.name);
         let mut grants = self.cache.in_namespace::<ReferenceGrant>(&key.namespace);
         if *key.namespace == *from.namespace
-            || grants.any(|grant| grant.spec.from.iter().any(is_from) && grant.spec.to.iter().any(is_to))
+            || grants
+                .any(|grant| grant.spec.from.iter().any(is_from) && grant.spec.to.iter().any(is_to))
         {
             return Ok(key);
         }

@@ -15,7 +15,9 @@ use super::listener::Listener;
 use super::resolver::Resolver;
 use super::rule::{RuleProblems, RuleTranslator};
 use super::shadowing::PublicRules;
-use super::status::{ACCEPTED, Condition, PARTIALLY_INVALID, Problem, RESOLVED_REFS, StatusUpdate, Subject};
+use super::status::{
+    ACCEPTED, Condition, PARTIALLY_INVALID, Problem, RESOLVED_REFS, StatusUpdate, Subject,
+};
 use crate::framework::merge_patch::to_json;
 use crate::network::gateway::claims::{Claims, remove_hostnames};
 use crate::network::gateway::hostname;
@@ -56,10 +58,19 @@ impl<'a> RouteTranslator<'a> {
         for (index, gateway) in gateways.iter().enumerate() {
             for parent in &gateway.parents {
                 let object = &parent.subject.object;
-                parents.insert((&*object.kind, &*object.namespace, &*object.name), (index, parent));
+                parents.insert(
+                    (&*object.kind, &*object.namespace, &*object.name),
+                    (index, parent),
+                );
             }
         }
-        Self { resolver, gateways, policies, parents, now }
+        Self {
+            resolver,
+            gateways,
+            policies,
+            parents,
+            now,
+        }
     }
 
     /// Adds the fragments and the status of all routes of a kind, and counts them in their listeners.
@@ -78,12 +89,19 @@ impl<'a> RouteTranslator<'a> {
     ) {
         let route = &Subject::of(object);
         let spec = object.spec();
-        let mut bindings: Vec<Binding<'a>> =
-            spec.parent_refs.iter().filter_map(|reference| self.bind(route, spec, reference)).collect();
+        let mut bindings: Vec<Binding<'a>> = spec
+            .parent_refs
+            .iter()
+            .filter_map(|reference| self.bind(route, spec, reference))
+            .collect();
         for binding in &mut bindings {
             self.claim_hostnames(route, spec, binding, &mut publication.claims);
         }
-        publication.claims.keep(object, &route.source, spec.hostnames.iter().map(String::as_str));
+        publication.claims.keep(
+            object,
+            &route.source,
+            spec.hostnames.iter().map(String::as_str),
+        );
         let mut rejection = None;
         let mut problems = RuleProblems::default();
         if !bindings.is_empty() {
@@ -94,21 +112,31 @@ impl<'a> RouteTranslator<'a> {
             let fragment = self.fragment(route, spec, &bindings);
             let mut unsupported = problems.rejection.clone();
             if unsupported.is_none() && !fragment.attachments.is_empty() {
-                let published = publication.publish(&route.object, &fragment, public.add(&fragment));
+                let published =
+                    publication.publish(&route.object, &fragment, public.add(&fragment));
                 unsupported = published.err().map(|error| error.to_string());
             }
             rejection = unsupported.map(|message| Problem::new("UnsupportedValue", message));
         }
         let mut entries = Vec::new();
         let mut counted = BTreeSet::new();
-        for Binding { reference, listeners, .. } in &bindings {
+        for Binding {
+            reference,
+            listeners,
+            ..
+        } in &bindings
+        {
             let rejection = listeners.as_ref().err().or(rejection.as_ref());
             let mut conditions = vec![
                 Condition::unless(ACCEPTED, rejection),
                 Condition::unless(RESOLVED_REFS, problems.unresolved.as_ref()),
             ];
             if rejection.is_none() {
-                for listener in listeners.iter().flatten().filter(|listener| counted.insert(&listener.id)) {
+                for listener in listeners
+                    .iter()
+                    .flatten()
+                    .filter(|listener| counted.insert(&listener.id))
+                {
                     listener.attached_routes.update(|count| count + 1);
                 }
                 if !problems.dropped.is_empty() {
@@ -132,25 +160,32 @@ impl<'a> RouteTranslator<'a> {
         binding: &mut Binding<'a>,
         claims: &mut Claims,
     ) {
-        let (Ok(listeners), Some(gateway)) = (&binding.listeners, self.gateways.get(binding.gateway)) else {
+        let (Ok(listeners), Some(gateway)) =
+            (&binding.listeners, self.gateways.get(binding.gateway))
+        else {
             return;
         };
         let mut last_refusal = None;
         let mut has_hostname = false;
-        for name in spec
-            .hostnames
-            .iter()
-            .filter(|name| listeners.iter().any(|it| hostname::intersect(name, &it.spec.hostname)))
-        {
+        for name in spec.hostnames.iter().filter(|name| {
+            listeners
+                .iter()
+                .any(|it| hostname::intersect(name, &it.spec.hostname))
+        }) {
             let wider = listeners.iter().filter(|it| {
                 it.unavailable.is_none()
                     && it.spec.hostname != *name
                     && hostname::contains(&it.spec.hostname, name)
             });
             let ports: BTreeSet<u16> = wider.map(|it| it.spec.port).collect();
-            let mut all =
-                ports.into_iter().filter_map(|port| gateway.claim(Name::Hostname(name.clone()), port));
-            match all.find_map(|claim| claims.claim(&route.object, &route.source, route.meta, claim).err()) {
+            let mut all = ports
+                .into_iter()
+                .filter_map(|port| gateway.claim(Name::Hostname(name.clone()), port));
+            match all.find_map(|claim| {
+                claims
+                    .claim(&route.object, &route.source, route.meta, claim)
+                    .err()
+            }) {
                 Some(refusal) => {
                     binding.refused.insert(name.clone());
                     last_refusal = Some(refusal);
@@ -164,61 +199,119 @@ impl<'a> RouteTranslator<'a> {
     }
 
     /// Selects the listeners of a parent. Returns `None` if the parent is not one of Orlop's.
-    fn bind(&self, route: &Subject<'_>, spec: &RouteSpec, reference: &'a Reference) -> Option<Binding<'a>> {
+    fn bind(
+        &self,
+        route: &Subject<'_>,
+        spec: &RouteSpec,
+        reference: &'a Reference,
+    ) -> Option<Binding<'a>> {
         let kind = &*route.object.kind;
         let namespace = &*route.object.namespace;
         let parent_namespace = reference.namespace_or(namespace);
-        let found = self.parents.get(&(&*reference.kind, parent_namespace, &*reference.name));
+        let found = self
+            .parents
+            .get(&(&*reference.kind, parent_namespace, &*reference.name));
         let &(gateway, parent) = found.filter(|_| reference.group == GROUP)?;
         let is_named = |listener: &Listener<'_>| names_listener(reference, listener.spec);
         let allows = |listener: &Listener<'_>| {
             let allowed = &listener.spec.allowed_routes.namespaces;
             listener.kinds.contains(&kind)
-                && self.resolver.allows(allowed, "Same", parent_namespace, namespace)
+                && self
+                    .resolver
+                    .allows(allowed, "Same", parent_namespace, namespace)
         };
         let has_hostname = |listener: &Listener<'_>| shares_hostname(spec, listener.spec);
 
         let mut listeners: Vec<&'a Listener<'a>> = parent.listeners.iter().collect();
-        let mut keep = |is_kept: &dyn Fn(&Listener<'_>) -> bool, reason: &'static str, message: &str| {
-            listeners.retain(|listener| is_kept(listener));
-            if listeners.is_empty() { Err(Problem::new(reason, message)) } else { Ok(()) }
-        };
+        let mut keep =
+            |is_kept: &dyn Fn(&Listener<'_>) -> bool, reason: &'static str, message: &str| {
+                listeners.retain(|listener| is_kept(listener));
+                if listeners.is_empty() {
+                    Err(Problem::new(reason, message))
+                } else {
+                    Ok(())
+                }
+            };
         let mut select = || -> Result<(), Problem> {
-            keep(&is_named, "NoMatchingParent", "the parent has no listener with this name and port")?;
-            keep(&allows, "NotAllowedByListeners", "no listener allows routes of this kind and namespace")?;
-            keep(&has_hostname, "NoMatchingListenerHostname", "no listener has a matching hostname")
+            keep(
+                &is_named,
+                "NoMatchingParent",
+                "the parent has no listener with this name and port",
+            )?;
+            keep(
+                &allows,
+                "NotAllowedByListeners",
+                "no listener allows routes of this kind and namespace",
+            )?;
+            keep(
+                &has_hostname,
+                "NoMatchingListenerHostname",
+                "no listener has a matching hostname",
+            )
         };
         let listeners = select().map(|()| listeners);
-        Some(Binding { reference, gateway, listeners, refused: BTreeSet::new() })
+        Some(Binding {
+            reference,
+            gateway,
+            listeners,
+            refused: BTreeSet::new(),
+        })
     }
 
     /// Returns the routes for all listeners that are served.
-    fn fragment(&self, route: &Subject<'a>, spec: &'a RouteSpec, bindings: &[Binding<'a>]) -> Fragment {
+    fn fragment(
+        &self,
+        route: &Subject<'a>,
+        spec: &'a RouteSpec,
+        bindings: &[Binding<'a>],
+    ) -> Fragment {
         // TLS to backends depends on the Gateway, and is impossible if the listener only forwards bytes.
         let mut groups: BTreeMap<(usize, bool), BTreeSet<&str>> = BTreeMap::new();
         for binding in bindings {
-            for listener in binding.listeners.iter().flatten().filter(|listener| listener.problem().is_none())
+            for listener in binding
+                .listeners
+                .iter()
+                .flatten()
+                .filter(|listener| listener.problem().is_none())
             {
-                let forwards =
-                    matches!(listener.protocol, Some(Protocol::TlsPassthrough(_) | Protocol::Tcp(_)));
-                groups.entry((binding.gateway, forwards)).or_default().insert(&listener.id);
+                let forwards = matches!(
+                    listener.protocol,
+                    Some(Protocol::TlsPassthrough(_) | Protocol::Tcp(_))
+                );
+                groups
+                    .entry((binding.gateway, forwards))
+                    .or_default()
+                    .insert(&listener.id);
             }
         }
-        let mut fragment = Fragment { source: route.source.clone(), ..Fragment::default() };
+        let mut fragment = Fragment {
+            source: route.source.clone(),
+            ..Fragment::default()
+        };
         for ((gateway, forwards), hosts) in groups {
             let own = bindings.iter().filter(|binding| binding.gateway == gateway);
-            let refused: BTreeSet<&str> =
-                own.flat_map(|binding| &binding.refused).map(String::as_str).collect();
-            let Some(gateway) = self.gateways.get(gateway) else { continue };
-            let mut rules =
-                RuleTranslator::new(self.resolver, route, (!forwards).then_some((gateway, self.policies)));
+            let refused: BTreeSet<&str> = own
+                .flat_map(|binding| &binding.refused)
+                .map(String::as_str)
+                .collect();
+            let Some(gateway) = self.gateways.get(gateway) else {
+                continue;
+            };
+            let mut rules = RuleTranslator::new(
+                self.resolver,
+                route,
+                (!forwards).then_some((gateway, self.policies)),
+            );
             let mut attachment = rules.translate(spec);
             remove_hostnames(&mut attachment, |hostname| refused.contains(hostname));
-            fragment
-                .attachments
-                .push(Attachment { hosts: hosts.into_iter().map(str::to_owned).collect(), ..attachment });
+            fragment.attachments.push(Attachment {
+                hosts: hosts.into_iter().map(str::to_owned).collect(),
+                ..attachment
+            });
             fragment.services.append(&mut rules.fragment.services);
-            fragment.certificates.append(&mut rules.fragment.certificates);
+            fragment
+                .certificates
+                .append(&mut rules.fragment.certificates);
         }
         fragment
     }

@@ -13,8 +13,8 @@ use api_typed::gateway_api::{
 };
 use gateway_core::fragment::{Attachment, Fragment, ServicePort};
 use gateway_core::model::{
-    Backend, BackendProtocol, Cors, Filter, HeaderModifier, Match, Mirror, PathMatch, PathModifier, Redirect,
-    RedirectTo, Retry, Rewrite, Route, StreamRoute, Timeouts, ValueMatch,
+    Backend, BackendProtocol, Cors, Filter, HeaderModifier, Match, Mirror, PathMatch, PathModifier,
+    Redirect, RedirectTo, Retry, Rewrite, Route, StreamRoute, Timeouts, ValueMatch,
 };
 use gateway_core::route_error::RouteError;
 use k8s_openapi::api::core::v1::Service;
@@ -86,20 +86,42 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
     /// Returns the routes of the valid rules.
     pub fn translate(&mut self, spec: &RouteSpec) -> Attachment {
         let route = self.route;
-        let name = format!("{}/{}/{}", route.object.kind, route.object.namespace, route.object.name);
+        let name = format!(
+            "{}/{}/{}",
+            route.object.kind, route.object.namespace, route.object.name
+        );
         let hostnames = spec.hostnames.clone();
         let mut attachment = Attachment::default();
         let annotated = self.annotated_route(&name);
         if matches!(&*route.object.kind, "TLSRoute" | "TCPRoute") {
-            let backends =
-                spec.rules.iter().flat_map(|rule| &rule.backend_refs).map(|each| self.backend(each));
+            let backends = spec
+                .rules
+                .iter()
+                .flat_map(|rule| &rule.backend_refs)
+                .map(|each| self.backend(each));
             let mut backends: Vec<Backend> = backends.collect();
-            backends.iter_mut().for_each(|backend| backend.filters.extend_from_slice(&annotated.filters));
-            attachment.stream_routes.push(StreamRoute { name, hostnames, backends });
+            backends
+                .iter_mut()
+                .for_each(|backend| backend.filters.extend_from_slice(&annotated.filters));
+            attachment.stream_routes.push(StreamRoute {
+                name,
+                hostnames,
+                backends,
+            });
             return attachment;
         }
-        let Route { max_body_bytes, streams_requests, .. } = annotated;
-        let template = Route { name, hostnames, max_body_bytes, streams_requests, ..Route::default() };
+        let Route {
+            max_body_bytes,
+            streams_requests,
+            ..
+        } = annotated;
+        let template = Route {
+            name,
+            hostnames,
+            max_body_bytes,
+            streams_requests,
+            ..Route::default()
+        };
         for (index, rule) in spec.rules.iter().enumerate() {
             match self.rule(rule, &template, index) {
                 Ok(mut route) => {
@@ -114,7 +136,9 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
                     } else {
                         ""
                     };
-                    self.problems.dropped.push(format!("Dropped Rule {index}: {problem}{effect}"));
+                    self.problems
+                        .dropped
+                        .push(format!("Dropped Rule {index}: {problem}{effect}"));
                     attachment.routes.extend(closed);
                 }
             }
@@ -128,11 +152,17 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
     /// Returns a route with the settings from annotations, and reports those that are not obeyed.
     fn annotated_route(&mut self, name: &str) -> Route {
         let Resolver { cache, tls } = self.resolver;
-        let references = References { cache, tls, namespace: &self.route.object.namespace };
+        let references = References {
+            cache,
+            tls,
+            namespace: &self.route.object.namespace,
+        };
         let mut reading = annotations::read_route(self.route.meta);
         let mut route = Route::default();
         if reading.settings.redirects.to_https == Some(true) {
-            route.filters.push(Filter::RedirectTo(RedirectTo::to_https()));
+            route
+                .filters
+                .push(Filter::RedirectTo(RedirectTo::to_https()));
         }
         FilterBuilder::new(references, name, &mut self.fragment, &mut reading.findings)
             .apply(&reading.settings, &mut route);
@@ -145,7 +175,12 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         route
     }
 
-    fn rule(&mut self, rule: &RuleSpec, template: &Route, index: usize) -> Result<Route, RuleError> {
+    fn rule(
+        &mut self,
+        rule: &RuleSpec,
+        template: &Route,
+        index: usize,
+    ) -> Result<Route, RuleError> {
         let mut route = Route {
             matches: rule.matches.iter().map(request_match).collect(),
             timeouts: Timeouts {
@@ -163,26 +198,40 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
             if let Some(spec) = &rule.session_persistence {
                 route.filters.extend(self.session(spec, index));
             }
-            route.backends = rule.backend_refs.iter().map(|backend| self.backend(backend)).collect();
+            route.backends = rule
+                .backend_refs
+                .iter()
+                .map(|backend| self.backend(backend))
+                .collect();
         }
         Ok(route)
     }
 
     fn backend(&mut self, backend: &BackendRef) -> Backend {
         let filters = self.filters(&backend.filters);
-        let service = self.service(&backend.reference).filter(|_| filters.is_some());
-        Backend { service, weight: backend.weight.unwrap_or(1), filters: filters.unwrap_or_default() }
+        let service = self
+            .service(&backend.reference)
+            .filter(|_| filters.is_some());
+        Backend {
+            service,
+            weight: backend.weight.unwrap_or(1),
+            filters: filters.unwrap_or_default(),
+        }
     }
 
     /// Adds the port of a Service to the fragment. Returns its key, or `None` if it cannot be used.
     fn service(&mut self, reference: &Reference) -> Option<String> {
         let found = self.resolver.service(&self.route.object, reference);
         let mut port = found.map_err(|problem| self.report(problem)).ok()?;
-        let service = self.resolver.cache.named::<Service>(&port.namespace, &port.name)?;
+        let service = self
+            .resolver
+            .cache
+            .named::<Service>(&port.namespace, &port.name)?;
         let meta = self.route.meta;
         // Secrets and Services that an annotation names are those of its own namespace.
         let is_local = port.namespace == self.route.object.namespace;
-        let is_enforced = |key: &str, value: &str| is_local && annotations::has_pair(meta, key, value);
+        let is_enforced =
+            |key: &str, value: &str| is_local && annotations::has_pair(meta, key, value);
         if let Some(finding) = annotations::restriction_of(service, is_enforced) {
             let message = format!(
                 "{} cannot be enforced, so the Service gets no requests: {}",
@@ -201,12 +250,18 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
     /// Sets the TLS settings of a port. Returns `None` if it needs TLS, but they are invalid. The status of the policy or
     /// of the Gateway has the reason.
     fn add_tls(&mut self, port: &mut ServicePort) -> Option<()> {
-        let Some((gateway, policies)) = self.backend_tls else { return Some(()) };
+        let Some((gateway, policies)) = self.backend_tls else {
+            return Some(());
+        };
         port.service.tls = policies.tls(gateway.gateway, port).ok()?;
-        if let (Some(tls), Some(client_certificate)) = (&mut port.service.tls, &gateway.client_certificate) {
+        if let (Some(tls), Some(client_certificate)) =
+            (&mut port.service.tls, &gateway.client_certificate)
+        {
             let (key, certificate) = client_certificate.as_ref().ok()?;
             tls.client_certificate = Some(key.clone());
-            self.fragment.certificates.insert(key.clone(), certificate.clone());
+            self.fragment
+                .certificates
+                .insert(key.clone(), certificate.clone());
         }
         Some(())
     }
@@ -222,8 +277,10 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
             } else if let Some(filter) = filter(spec) {
                 filters.push(filter);
             } else {
-                let message =
-                    format!("filters of the type {} are not supported; requests get status 500", spec.r#type);
+                let message = format!(
+                    "filters of the type {} are not supported; requests get status 500",
+                    spec.r#type
+                );
                 self.report(Problem::new("InvalidKind", message));
                 return None;
             }
@@ -236,7 +293,11 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
             Some(fraction) => (fraction.numerator, fraction.denominator.unwrap_or(100)),
             None => (mirror.percent.unwrap_or(100), 100),
         };
-        Some(Filter::Mirror(Mirror { service: self.service(&mirror.backend_ref)?, numerator, denominator }))
+        Some(Filter::Mirror(Mirror {
+            service: self.service(&mirror.backend_ref)?,
+            numerator,
+            denominator,
+        }))
     }
 
     fn report(&mut self, problem: Problem) {
@@ -247,13 +308,18 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
 /// Translates a filter that has no references. Returns `None` for other types.
 fn filter(spec: &FilterSpec) -> Option<Filter> {
     Some(match spec {
-        FilterSpec { request_header_modifier: Some(headers), .. } => {
-            Filter::RequestHeaders(header_modifier(headers))
-        }
-        FilterSpec { response_header_modifier: Some(headers), .. } => {
-            Filter::ResponseHeaders(header_modifier(headers))
-        }
-        FilterSpec { request_redirect: Some(url), .. } => Filter::Redirect(Redirect {
+        FilterSpec {
+            request_header_modifier: Some(headers),
+            ..
+        } => Filter::RequestHeaders(header_modifier(headers)),
+        FilterSpec {
+            response_header_modifier: Some(headers),
+            ..
+        } => Filter::ResponseHeaders(header_modifier(headers)),
+        FilterSpec {
+            request_redirect: Some(url),
+            ..
+        } => Filter::Redirect(Redirect {
             is_conditional: false,
             scheme: url.scheme.clone(),
             hostname: url.hostname.clone(),
@@ -261,10 +327,16 @@ fn filter(spec: &FilterSpec) -> Option<Filter> {
             path: path_modifier(&url.path),
             status: url.status_code.unwrap_or(302),
         }),
-        FilterSpec { url_rewrite: Some(url), .. } => {
-            Filter::Rewrite(Rewrite { hostname: url.hostname.clone(), path: path_modifier(&url.path) })
-        }
-        FilterSpec { cors: Some(cors), .. } => Filter::Cors(Cors {
+        FilterSpec {
+            url_rewrite: Some(url),
+            ..
+        } => Filter::Rewrite(Rewrite {
+            hostname: url.hostname.clone(),
+            path: path_modifier(&url.path),
+        }),
+        FilterSpec {
+            cors: Some(cors), ..
+        } => Filter::Cors(Cors {
             allow_origins: cors.allow_origins.clone(),
             allow_credentials: cors.allow_credentials,
             allow_methods: cors.allow_methods.clone(),
@@ -277,14 +349,30 @@ fn filter(spec: &FilterSpec) -> Option<Filter> {
 }
 
 fn header_modifier(filter: &HeaderFilter) -> HeaderModifier {
-    let pairs =
-        |headers: &[Header]| headers.iter().map(|each| (each.name.clone(), each.value.clone())).collect();
-    HeaderModifier { set: pairs(&filter.set), add: pairs(&filter.add), remove: filter.remove.clone() }
+    let pairs = |headers: &[Header]| {
+        headers
+            .iter()
+            .map(|each| (each.name.clone(), each.value.clone()))
+            .collect()
+    };
+    HeaderModifier {
+        set: pairs(&filter.set),
+        add: pairs(&filter.add),
+        remove: filter.remove.clone(),
+    }
 }
 
 fn path_modifier(change: &PathChange) -> Option<PathModifier> {
-    let full = change.replace_full_path.clone().map(PathModifier::ReplaceFull);
-    full.or_else(|| change.replace_prefix_match.clone().map(PathModifier::ReplacePrefix))
+    let full = change
+        .replace_full_path
+        .clone()
+        .map(PathModifier::ReplaceFull);
+    full.or_else(|| {
+        change
+            .replace_prefix_match
+            .clone()
+            .map(PathModifier::ReplacePrefix)
+    })
 }
 
 /// Translates a match of a rule.
@@ -303,7 +391,11 @@ pub fn request_match(spec: &MatchSpec) -> Match {
     }
     match &spec.method {
         Some(MethodMatch::Http(method)) => result.method = Some(method.clone()),
-        Some(MethodMatch::Grpc { r#type, service, method }) => {
+        Some(MethodMatch::Grpc {
+            r#type,
+            service,
+            method,
+        }) => {
             result.path = grpc_path(r#type.as_deref(), service.as_deref(), method.as_deref());
         }
         None => {}
@@ -332,7 +424,11 @@ fn value_matches(specs: &[TextMatch], normalize: fn(&str) -> String) -> Vec<(Str
         REGEX => (normalize(&spec.name), ValueMatch::Regex(spec.value.clone())),
         _ => (normalize(&spec.name), ValueMatch::Exact(spec.value.clone())),
     };
-    specs.iter().filter(|spec| names.insert(normalize(&spec.name))).map(translate).collect()
+    specs
+        .iter()
+        .filter(|spec| names.insert(normalize(&spec.name)))
+        .map(translate)
+        .collect()
 }
 
 fn retry(spec: &RetrySpec) -> Result<Retry, RuleError> {
@@ -345,7 +441,8 @@ fn retry(spec: &RetrySpec) -> Result<Retry, RuleError> {
 }
 
 fn duration(text: Option<&str>) -> Result<Option<Duration>, RuleError> {
-    let parse =
-        |text: &str| formats::units::parse_duration(text).ok_or_else(|| RuleError::Duration(text.to_owned()));
+    let parse = |text: &str| {
+        formats::units::parse_duration(text).ok_or_else(|| RuleError::Duration(text.to_owned()))
+    };
     text.map(parse).transpose()
 }

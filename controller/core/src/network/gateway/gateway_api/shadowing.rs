@@ -23,7 +23,11 @@ struct PublicRule {
 }
 
 fn restricts(route: &Route) -> bool {
-    route.filters.iter().chain(route.backends.iter().flat_map(|it| &it.filters)).any(refuses_clients)
+    route
+        .filters
+        .iter()
+        .chain(route.backends.iter().flat_map(|it| &it.filters))
+        .any(refuses_clients)
 }
 
 /// Returns a text that is the same for matches that differ only in spelling.
@@ -32,7 +36,10 @@ fn key(conditions: &Match) -> String {
     if let PathMatch::Prefix(text) = &mut conditions.path {
         text.truncate(text.trim_end_matches('/').len());
     }
-    conditions.headers.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
+    conditions
+        .headers
+        .iter_mut()
+        .for_each(|(name, _)| name.make_ascii_lowercase());
     conditions.headers.sort_by(|a, b| a.0.cmp(&b.0));
     conditions.query.sort_by(|a, b| a.0.cmp(&b.0));
     format!("{conditions:?}")
@@ -45,7 +52,11 @@ impl PublicRules {
         let all_requests = [Match::default()];
         for attachment in &fragment.attachments {
             for route in &attachment.routes {
-                let matches = if route.matches.is_empty() { &all_requests[..] } else { &route.matches[..] };
+                let matches = if route.matches.is_empty() {
+                    &all_requests[..]
+                } else {
+                    &route.matches[..]
+                };
                 if !restricts(route) {
                     let rule = Rc::new(PublicRule {
                         name: route.name.clone(),
@@ -53,13 +64,17 @@ impl PublicRules {
                         hostnames: route.hostnames.clone(),
                     });
                     for conditions in matches {
-                        self.0.entry(key(conditions)).or_default().push(rule.clone());
+                        self.0
+                            .entry(key(conditions))
+                            .or_default()
+                            .push(rule.clone());
                     }
                     continue;
                 }
                 for conditions in matches {
                     let mut earlier = self.0.get(&key(conditions)).into_iter().flatten();
-                    let Some(rule) = earlier.find(|it| it.precedes(route, &attachment.hosts)) else {
+                    let Some(rule) = earlier.find(|it| it.precedes(route, &attachment.hosts))
+                    else {
                         continue;
                     };
                     let problem = format!(

@@ -82,7 +82,10 @@ pub struct StatusUpdate<'a> {
 impl Problem {
     /// Creates a problem.
     pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into() }
+        Self {
+            reason,
+            message: message.into(),
+        }
     }
 }
 
@@ -93,18 +96,31 @@ impl Condition {
     pub fn unless(kind: &'static str, problem: Option<&Problem>) -> Self {
         match problem {
             Some(problem) => Self::new(kind, false, problem),
-            None => Self { kind, is_true: true, reason: kind, message: String::new() },
+            None => Self {
+                kind,
+                is_true: true,
+                reason: kind,
+                message: String::new(),
+            },
         }
     }
 
     /// Returns a condition with the reason and message of a problem.
     pub fn new(kind: &'static str, is_true: bool, problem: &Problem) -> Self {
-        Self { kind, is_true, reason: problem.reason, message: problem.message.clone() }
+        Self {
+            kind,
+            is_true,
+            reason: problem.reason,
+            message: problem.message.clone(),
+        }
     }
 
     /// Whether the owner of the object must change something.
     fn is_warning(&self) -> bool {
-        matches!((self.kind, self.is_true), (ACCEPTED | RESOLVED_REFS, false) | (PARTIALLY_INVALID, true))
+        matches!(
+            (self.kind, self.is_true),
+            (ACCEPTED | RESOLVED_REFS, false) | (PARTIALLY_INVALID, true)
+        )
     }
 }
 
@@ -128,7 +144,12 @@ impl<'a> Subject<'a> {
 impl<'a> StatusUpdate<'a> {
     /// Begins with the current status.
     pub fn new(subject: &'a Subject<'a>, now: Timestamp) -> Self {
-        Self { subject, status: subject.status.clone(), now, warning: None }
+        Self {
+            subject,
+            status: subject.status.clone(),
+            now,
+            warning: None,
+        }
     }
 
     /// Sets a field.
@@ -147,20 +168,35 @@ impl<'a> StatusUpdate<'a> {
     }
 
     /// Sets Orlop's entries in the list `field`, whose entries have a reference in the field `reference_field`.
-    pub fn set_entries(&mut self, field: &str, reference_field: &str, entries: Vec<(Value, Vec<Condition>)>) {
+    pub fn set_entries(
+        &mut self,
+        field: &str,
+        reference_field: &str,
+        entries: Vec<(Value, Vec<Condition>)>,
+    ) {
         let subject = self.subject;
         let previous = items(&subject.status[field]);
         let is_own = |entry: &Value| entry["controllerName"] == CONTROLLER_NAME;
         let mut own = Vec::new();
         for (reference, conditions) in entries {
-            let old = previous.iter().find(|entry| is_own(entry) && entry[reference_field] == reference);
-            let conditions = self.merge(old.map_or(&Value::Null, |old| &old["conditions"]), &conditions);
+            let old = previous
+                .iter()
+                .find(|entry| is_own(entry) && entry[reference_field] == reference);
+            let conditions = self.merge(
+                old.map_or(&Value::Null, |old| &old["conditions"]),
+                &conditions,
+            );
             own.push(json!({reference_field: reference, "controllerName": CONTROLLER_NAME, "conditions": conditions}));
         }
         // Entries keep their positions: two controllers that each put theirs last would never stop writing.
         let mut own = own.into_iter();
-        let kept =
-            previous.iter().filter_map(|entry| if is_own(entry) { own.next() } else { Some(entry.clone()) });
+        let kept = previous.iter().filter_map(|entry| {
+            if is_own(entry) {
+                own.next()
+            } else {
+                Some(entry.clone())
+            }
+        });
         let mut all: Vec<Value> = kept.collect();
         all.extend(own);
         self.set(field, all.into());
@@ -173,11 +209,18 @@ impl<'a> StatusUpdate<'a> {
             |kind: &str| OWN_TYPES.contains(&kind) && conditions.iter().all(|new| new.kind != kind);
         merged.retain(|old| !old["type"].as_str().is_some_and(is_obsolete));
         for condition in conditions {
-            let Condition { kind, reason, message, .. } = condition;
+            let Condition {
+                kind,
+                reason,
+                message,
+                ..
+            } = condition;
             let status = if condition.is_true { "True" } else { "False" };
             let old = condition::find(&merged, kind).filter(|old| old["status"] == status);
             if condition.is_warning() && old.is_none_or(|old| old["message"] != *message) {
-                self.warning.get_or_insert_with(|| EventInfo::warning(&self.subject.object, reason, message));
+                self.warning.get_or_insert_with(|| {
+                    EventInfo::warning(&self.subject.object, reason, message)
+                });
             }
 
             let new = json!({
@@ -192,7 +235,11 @@ impl<'a> StatusUpdate<'a> {
     /// Returns the write, unless the status is unchanged.
     pub fn into_write(self) -> Option<PlannedWrite> {
         let patch = diff(self.subject.status, &self.status)?;
-        let write = (self.subject.patch)(self.subject.meta, Some("status"), json!({"status": patch}));
-        Some(PlannedWrite { succeeded: self.warning, ..write.ignore_missing_or_existing() })
+        let write =
+            (self.subject.patch)(self.subject.meta, Some("status"), json!({"status": patch}));
+        Some(PlannedWrite {
+            succeeded: self.warning,
+            ..write.ignore_missing_or_existing()
+        })
     }
 }

@@ -19,38 +19,58 @@ use crate::network::gateway::service_port::{self, BackendError, PortRef};
 impl Translation<'_> {
     /// Returns the port of a backend, or reports why there is none.
     fn service_port(&mut self, backend: &IngressBackend) -> Option<ServicePort> {
-        let port = backend.service.as_ref().and_then(|service| Some((&service.name, service.port.as_ref()?)));
-        let found = port.ok_or(BackendError::NotAService).and_then(|(service, port)| {
-            let port = match port.name.as_deref().filter(|name| !name.is_empty()) {
-                Some(name) => PortRef::Name(name),
-                None => PortRef::Number(port.number.unwrap_or_default()),
-            };
-            service_port::find(
-                &self.references.cache,
-                &Key::new(self.ingress.namespace(), service.as_str()),
-                port,
-            )
-        });
+        let port = backend
+            .service
+            .as_ref()
+            .and_then(|service| Some((&service.name, service.port.as_ref()?)));
+        let found = port
+            .ok_or(BackendError::NotAService)
+            .and_then(|(service, port)| {
+                let port = match port.name.as_deref().filter(|name| !name.is_empty()) {
+                    Some(name) => PortRef::Name(name),
+                    None => PortRef::Number(port.number.unwrap_or_default()),
+                };
+                service_port::find(
+                    &self.references.cache,
+                    &Key::new(self.ingress.namespace(), service.as_str()),
+                    port,
+                )
+            });
         found.map_err(|problem| self.report(problem)).ok()
     }
 
     /// Returns a backend to which no annotation applies.
     pub(super) fn plain_backends(&mut self, backend: &IngressBackend) -> Vec<Backend> {
-        let service = self.service_port(backend).map(|port| service_port::add(&mut self.fragment, port));
-        vec![Backend { service, weight: 1, filters: Vec::new() }]
+        let service = self
+            .service_port(backend)
+            .map(|port| service_port::add(&mut self.fragment, port));
+        vec![Backend {
+            service,
+            weight: 1,
+            filters: Vec::new(),
+        }]
     }
 
     /// Returns the backend for TLS passthrough, which enforces no restriction of its Service.
     pub(super) fn passthrough_backends(&mut self, backend: &IngressBackend) -> Vec<Backend> {
         let cache = self.references.cache;
         let namespace = self.ingress.namespace();
-        let service = backend.service.as_ref().and_then(|it| cache.named::<Service>(namespace, &it.name));
-        self.findings.extend(service.and_then(|it| annotations::restriction_of(it, |_, _| false)));
+        let service = backend
+            .service
+            .as_ref()
+            .and_then(|it| cache.named::<Service>(namespace, &it.name));
+        self.findings
+            .extend(service.and_then(|it| annotations::restriction_of(it, |_, _| false)));
         self.plain_backends(backend)
     }
 
     /// Gives a route its backend, and the filters that the Service asks for. `primary` has the settings.
-    pub(super) fn add_backend(&mut self, route: &mut Route, backend: &IngressBackend, primary: &Served<'_>) {
+    pub(super) fn add_backend(
+        &mut self,
+        route: &mut Route,
+        backend: &IngressBackend,
+        primary: &Served<'_>,
+    ) {
         let service = self.service_port(backend).map(|mut port| {
             let settings = &primary.settings().backend;
             let of_service = self.apply_service_annotations(route, &port, primary);
@@ -59,18 +79,30 @@ impl Translation<'_> {
             let port_443 = service_port::find(&self.references.cache, &key, PortRef::Number(443));
             let is_tls_port = port_443.is_ok_and(|it| it.port_name == port.port_name)
                 || port.port_name.starts_with("https");
-            let uses_tls = settings.is_passthrough || (primary.dialect == Dialect::Traefik && is_tls_port);
-            if let Some(protocol) = settings.protocol.or(of_service).or(uses_tls.then_some(Protocol::Https)) {
+            let uses_tls =
+                settings.is_passthrough || (primary.dialect == Dialect::Traefik && is_tls_port);
+            if let Some(protocol) = settings
+                .protocol
+                .or(of_service)
+                .or(uses_tls.then_some(Protocol::Https))
+            {
                 set_protocol(&mut port, protocol);
             }
             if let Some(tls) = &mut port.service.tls
-                && let Err(problem) = self.references.complete_tls(tls, settings, &mut self.fragment)
+                && let Err(problem) =
+                    self.references
+                        .complete_tls(tls, settings, &mut self.fragment)
             {
-                self.findings.push(blocked("annotation proxy-ssl-secret", problem));
+                self.findings
+                    .push(blocked("annotation proxy-ssl-secret", problem));
             }
             service_port::add(&mut self.fragment, port)
         });
-        route.backends = vec![Backend { service, weight: 1, filters: Vec::new() }];
+        route.backends = vec![Backend {
+            service,
+            weight: 1,
+            filters: Vec::new(),
+        }];
         self.count(route);
     }
 
@@ -81,20 +113,38 @@ impl Translation<'_> {
         port: &ServicePort,
         primary: &Served<'_>,
     ) -> Option<Protocol> {
-        let service = self.references.cache.named::<Service>(&port.namespace, &port.name)?;
+        let service = self
+            .references
+            .cache
+            .named::<Service>(&port.namespace, &port.name)?;
         // Charts can put the same annotations on all their objects.
-        self.findings.extend(annotations::restriction_of(service, |key, value| {
-            is_service_middlewares(key) || annotations::has_pair(&primary.ingress.metadata, key, value)
-        }));
+        self.findings
+            .extend(annotations::restriction_of(service, |key, value| {
+                is_service_middlewares(key)
+                    || annotations::has_pair(&primary.ingress.metadata, key, value)
+            }));
         let own = pairs(&service.metadata).filter(|(key, value)| {
-            !(key.contains("/router.") && annotations::has_pair(&primary.ingress.metadata, key, value.trim()))
+            !(key.contains("/router.")
+                && annotations::has_pair(&primary.ingress.metadata, key, value.trim()))
         });
         let mut reading = read_service(own, primary.dialect);
-        self.findings.extend(reading.findings.into_iter().map(|it| annotations::of_service(it, &port.name)));
+        self.findings.extend(
+            reading
+                .findings
+                .into_iter()
+                .map(|it| annotations::of_service(it, &port.name)),
+        );
         let mut session = std::mem::take(&mut reading.settings.session);
-        session.name.get_or_insert_with(|| format!("_{}", port.name));
-        FilterBuilder::new(self.references, &route.name.clone(), &mut self.fragment, &mut self.findings)
-            .apply(&reading.settings, route);
+        session
+            .name
+            .get_or_insert_with(|| format!("_{}", port.name));
+        FilterBuilder::new(
+            self.references,
+            &route.name.clone(),
+            &mut self.fragment,
+            &mut self.findings,
+        )
+        .apply(&reading.settings, route);
         route.filters.extend(annotations::session(&session, false));
         reading.settings.backend.protocol
     }

@@ -59,7 +59,9 @@ impl IngressObjects<'_> {
             let fragments = translate(&Cache::new(&tables.0, &tables.1), &reader);
             let known = results.len();
             for read in tls.end(reader) {
-                let LiveRead::GetObject(object) = &read else { continue };
+                let LiveRead::GetObject(object) = &read else {
+                    continue;
+                };
                 let result = (self.read)(object)
                     .map(Box::new)
                     .map_or(LiveReadResult::Absent, LiveReadResult::Document);
@@ -72,20 +74,36 @@ impl IngressObjects<'_> {
     }
 }
 
-fn add_table<K: TypedObject>((snapshot, readable): &mut (CacheSnapshot, ReadableKinds), objects: &[Arc<K>]) {
+fn add_table<K: TypedObject>(
+    (snapshot, readable): &mut (CacheSnapshot, ReadableKinds),
+    objects: &[Arc<K>],
+) {
     readable.types.insert(TypeId::of::<K>());
     for object in objects {
-        snapshot.table_mut(TypeId::of::<K>()).applied(Entry::plain(Arc::clone(object)));
+        snapshot
+            .table_mut(TypeId::of::<K>())
+            .applied(Entry::plain(Arc::clone(object)));
     }
 }
 
 fn translate(cache: &Cache, tls: &TlsReader) -> Vec<Fragment> {
     let served = served_ingresses(cache, tls, &mut |_, _| {});
     let hosts = Hosts::new(&served);
-    let any_name = host(HTTPS_PORT, "", Protocol::Https(ServerTls::default(), Vec::new()));
-    let mut fragments = vec![Fragment { hosts: vec![any_name], ..Fragment::default() }];
+    let any_name = host(
+        HTTPS_PORT,
+        "",
+        Protocol::Https(ServerTls::default(), Vec::new()),
+    );
+    let mut fragments = vec![Fragment {
+        hosts: vec![any_name],
+        ..Fragment::default()
+    }];
     for each in served.iter().filter(|each| each.fits) {
-        let references = References { cache: *cache, tls, namespace: each.ingress.namespace() };
+        let references = References {
+            cache: *cache,
+            tls,
+            namespace: each.ingress.namespace(),
+        };
         let mut translation = Translation::new(each, &hosts, references);
         translation.add_routes(None);
         api::work::charge(translation.route_bytes.saturating_mul(WORK_PER_BYTE));

@@ -15,7 +15,10 @@ use crate::network::gateway::annotations::redirect;
 const MAX_PADDING: usize = 128;
 
 pub fn matches(path: PathMatch) -> Vec<Match> {
-    vec![Match { path, ..Match::default() }]
+    vec![Match {
+        path,
+        ..Match::default()
+    }]
 }
 
 /// Returns the match of a path. `uses_regex` is that of its hostname.
@@ -25,7 +28,11 @@ pub fn path_match(path: &HTTPIngressPath, served: &Served<'_>, uses_regex: bool)
 
 /// Whether a path with these settings turns all paths of its hostname into regular expressions, as in ingress-nginx.
 pub fn has_regex_paths(routing: &Routing, path: &HTTPIngressPath) -> bool {
-    routing.uses_regex || routing.rewrite_target.as_ref().is_some_and(|target| target != path_text(path))
+    routing.uses_regex
+        || routing
+            .rewrite_target
+            .as_ref()
+            .is_some_and(|target| target != path_text(path))
 }
 
 /// Returns the match of a path of an Ingress with these annotations and this dialect.
@@ -37,7 +44,11 @@ pub fn path_match_in(
 ) -> PathMatch {
     let text = path_text(path).to_owned();
     let is_specific = path.path_type == "ImplementationSpecific";
-    let matcher = reading.settings.routing.path_matcher.filter(|_| is_specific);
+    let matcher = reading
+        .settings
+        .routing
+        .path_matcher
+        .filter(|_| is_specific);
     match (path_dialect(reading, dialect), matcher) {
         (Dialect::Nginx, _) if uses_regex && text != "/" => PathMatch::RegexPrefix(text),
         _ if path.path_type == "Exact" => PathMatch::Exact(text),
@@ -52,8 +63,10 @@ pub fn path_match_in(
 
 /// Returns whether a path looks like a pattern, but is matched as plain text.
 pub fn is_unused_pattern(path: &HTTPIngressPath, matched: &PathMatch) -> bool {
-    !matches!(matched, PathMatch::RegexPrefix(_) | PathMatch::RegexAnywhere(_))
-        && path.path_type != "Exact"
+    !matches!(
+        matched,
+        PathMatch::RegexPrefix(_) | PathMatch::RegexAnywhere(_)
+    ) && path.path_type != "Exact"
         && path_text(path).contains(['*', '(', '['])
 }
 
@@ -84,11 +97,18 @@ pub fn widest_match(pattern: &str) -> PathMatch {
 
 /// Returns the filters for `rewrite-target`.
 pub fn rewrite(routing: &Routing, path: &str) -> Vec<Filter> {
-    let Some(target) = routing.rewrite_target.as_ref().filter(|target| *target != path) else {
+    let Some(target) = routing
+        .rewrite_target
+        .as_ref()
+        .filter(|target| *target != path)
+    else {
         return Vec::new();
     };
     let pattern = format!("(?i){path}");
-    if ["http://", "https://", "$scheme"].iter().any(|scheme| target.starts_with(scheme)) {
+    if ["http://", "https://", "$scheme"]
+        .iter()
+        .any(|scheme| target.starts_with(scheme))
+    {
         let location = match target.strip_suffix('?') {
             Some(without_query) => without_query.to_owned(),
             None if target.contains('?') => format!("{target}&$args"),
@@ -96,10 +116,17 @@ pub fn rewrite(routing: &Routing, path: &str) -> Vec<Filter> {
         };
         return vec![redirect(RedirectCondition::Path(pattern), location, 302)];
     }
-    let rewrite = RegexRewrite { pattern, replacement: Template(target.clone()), replaces_matches: false };
+    let rewrite = RegexRewrite {
+        pattern,
+        replacement: Template(target.clone()),
+        replaces_matches: false,
+    };
     let prefix = routing.forwarded_prefix.iter().map(|prefix| {
         let set = vec![("X-Forwarded-Prefix".to_owned(), prefix.clone())];
-        Filter::RequestHeaders(HeaderModifier { set, ..HeaderModifier::default() })
+        Filter::RequestHeaders(HeaderModifier {
+            set,
+            ..HeaderModifier::default()
+        })
     });
     prefix.chain([Filter::RegexRewrite(rewrite)]).collect()
 }
@@ -107,9 +134,15 @@ pub fn rewrite(routing: &Routing, path: &str) -> Vec<Filter> {
 /// Gives sticky cookies without a path that of their rule, as ingress-nginx does. Otherwise those of several Services
 /// would replace each other.
 pub fn scope_cookies(filters: &mut [Filter], path: &str) {
-    let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/-_.~".contains(c));
+    let is_plain = path
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/-_.~".contains(c));
     for filter in filters.iter_mut().filter(|_| is_plain) {
-        if let Filter::Session(Session { cookie: Some(cookie), .. }) = filter {
+        if let Filter::Session(Session {
+            cookie: Some(cookie),
+            ..
+        }) = filter
+        {
             cookie.path.get_or_insert_with(|| path.to_owned());
         }
     }

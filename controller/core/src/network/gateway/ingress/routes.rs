@@ -11,8 +11,8 @@ use annotations_core::settings::{Limits, Settings};
 use api_typed::object::Object as _;
 use gateway_core::fragment::Attachment;
 use gateway_core::model::{
-    Canary, Filter, Page, PathMatch, Protocol, Redirect, RedirectCondition, RedirectTo, Route, ServerTls,
-    StreamRoute,
+    Canary, Filter, Page, PathMatch, Protocol, Redirect, RedirectCondition, RedirectTo, Route,
+    ServerTls, StreamRoute,
 };
 use k8s_openapi::api::networking::v1::HTTPIngressPath;
 
@@ -32,12 +32,14 @@ const NGINX_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the filter that redirects requests on port 80 to HTTPS, if they are redirected.
 fn https_redirect(served: &Served<'_>, host: &Host<'_>, has_certificate: bool) -> Option<Filter> {
-    let Settings { redirects, routing, .. } = served.settings();
-    let is_nginx =
-        served.dialect == Dialect::Nginx || (served.dialect == Dialect::Orlop && served.reading.is_for_nginx);
+    let Settings {
+        redirects, routing, ..
+    } = served.settings();
+    let is_nginx = served.dialect == Dialect::Nginx
+        || (served.dialect == Dialect::Orlop && served.reading.is_for_nginx);
     // A certificate in `spec.tls` can be for more hostnames than its entry lists.
-    let has_tls =
-        host.has_tls() || (has_certificate && served.spec.tls.as_ref().is_some_and(|it| !it.is_empty()));
+    let has_tls = host.has_tls()
+        || (has_certificate && served.spec.tls.as_ref().is_some_and(|it| !it.is_empty()));
     let is_wanted = redirects.to_https.unwrap_or(is_nginx && has_tls);
     // The loss of a Secret must not make clients send their credentials without TLS.
     let needs_tls =
@@ -53,32 +55,48 @@ fn https_redirect(served: &Served<'_>, host: &Host<'_>, has_certificate: bool) -
 impl<'a> Translation<'a> {
     /// Adds the routes, and reports the findings. `block` is a reason to block the Ingress that the caller knows.
     pub(super) fn add_routes(&mut self, block: Option<Finding>) {
-        self.findings.extend(self.served.reading.findings.iter().cloned().chain(block));
+        self.findings
+            .extend(self.served.reading.findings.iter().cloned().chain(block));
         let hosts = self.hosts.of(self.served);
         if self.served.is_canary() {
             hosts.iter().for_each(|host| self.add_canaries(host));
         } else {
             let template = self.template();
-            hosts.iter().for_each(|host| self.add_host_routes(host, &template));
+            hosts
+                .iter()
+                .for_each(|host| self.add_host_routes(host, &template));
         }
-        if let Some(finding) = self.findings.iter().find(|finding| finding.blocks()).cloned() {
+        if let Some(finding) = self
+            .findings
+            .iter()
+            .find(|finding| finding.blocks())
+            .cloned()
+        {
             self.fragment.attachments.clear();
             self.fragment.services.clear();
             if self.served.is_canary() {
                 self.report("this canary gets no requests; the primary Ingress is not affected");
             } else {
-                hosts.iter().for_each(|host| self.add_blocked(host, &finding));
+                hosts
+                    .iter()
+                    .for_each(|host| self.add_blocked(host, &finding));
             }
         }
         if self.served.is_canary() {
-            hosts.iter().for_each(|host| self.block_paths_without_primary(host));
+            hosts
+                .iter()
+                .for_each(|host| self.block_paths_without_primary(host));
         }
         self.add_solver_routes();
         let mut findings = std::mem::take(&mut self.findings);
         findings.sort_by_key(|finding| !finding.blocks());
         // The findings come first, so that no limit omits the reason for a block.
         let others = std::mem::take(&mut self.problems);
-        findings.iter().map(Finding::to_string).chain(others).for_each(|problem| self.report(problem));
+        findings
+            .iter()
+            .map(Finding::to_string)
+            .chain(others)
+            .for_each(|problem| self.report(problem));
     }
 
     /// Adds a route to the size of the Ingress. Each path has a copy of all filters, such as a large htpasswd file, so
@@ -96,8 +114,16 @@ impl<'a> Translation<'a> {
     }
 
     pub(super) fn empty_route(&self) -> Route {
-        let name = format!("Ingress/{}/{}", self.ingress.namespace(), self.ingress.name());
-        Route { name, single_label_wildcard: true, ..Route::default() }
+        let name = format!(
+            "Ingress/{}/{}",
+            self.ingress.namespace(),
+            self.ingress.name()
+        );
+        Route {
+            name,
+            single_label_wildcard: true,
+            ..Route::default()
+        }
     }
 
     /// Returns a route with the settings that all paths have.
@@ -109,15 +135,28 @@ impl<'a> Translation<'a> {
             (route.max_body_bytes, route.timeouts.read) =
                 (Some(NGINX_MAX_BODY_BYTES), Some(NGINX_READ_TIMEOUT));
         }
-        route.filters.extend(served.client_certificate.clone().map(Filter::ClientCertificate));
-        FilterBuilder::new(self.references, &route.name.clone(), &mut self.fragment, &mut self.findings)
-            .apply(served.settings(), &mut route);
+        route.filters.extend(
+            served
+                .client_certificate
+                .clone()
+                .map(Filter::ClientCertificate),
+        );
+        FilterBuilder::new(
+            self.references,
+            &route.name.clone(),
+            &mut self.fragment,
+            &mut self.findings,
+        )
+        .apply(served.settings(), &mut route);
         for filter in &route.filters {
-            let Filter::ForwardAuth(auth) = filter else { continue };
+            let Filter::ForwardAuth(auth) = filter else {
+                continue;
+            };
             let (host, _) = authority(&auth.url.0);
             let trusted = auth.server_namespaces.iter().map(String::as_str);
-            let is_served =
-                trusted.chain([self.ingress.namespace()]).any(|it| self.hosts.is_used_in(host, it));
+            let is_served = trusted
+                .chain([self.ingress.namespace()])
+                .any(|it| self.hosts.is_used_in(host, it));
             if auth.service.is_none() && !host.starts_with('$') && !is_served {
                 self.report(format_args!(
                     "requests get status 503 unless {host}, the host of the authentication server, is served by a \
@@ -142,14 +181,21 @@ impl<'a> Translation<'a> {
             return self.report(finding);
         }
         if host.ignores_priority_of(served) {
-            self.findings.push(ignored("annotation router.priority", "the hostname has regular expressions"));
+            self.findings.push(ignored(
+                "annotation router.priority",
+                "the hostname has regular expressions",
+            ));
         }
         let template = &self.with_client_certificate_of(host, template);
         self.report_shadowed_paths(host);
         let mut routes = self.outranked_routes(host);
         routes.extend(self.app_root());
-        routes
-            .extend(served.paths(name).into_iter().filter_map(|path| self.path_route(host, path, template)));
+        routes.extend(
+            served
+                .paths(name)
+                .into_iter()
+                .filter_map(|path| self.path_route(host, path, template)),
+        );
         let to_https = https_redirect(served, host, self.has_certificate(name));
         self.attach(routes, name, to_https.as_ref(), false);
         if let Some(backend) = &self.spec.default_backend {
@@ -173,15 +219,25 @@ impl<'a> Translation<'a> {
         });
         let shared = self.hosts.secrets.get(namespace, hostname);
         has_own
-            || shared.is_some_and(|name| self.references.tls.certificate(&Key::new(namespace, name)).is_ok())
+            || shared.is_some_and(|name| {
+                self.references
+                    .tls
+                    .certificate(&Key::new(namespace, name))
+                    .is_ok()
+            })
     }
 
     /// Returns a route that also requires the client certificate of its hostname. Port 80 has no other check for it.
     fn with_client_certificate_of(&mut self, host: &Host<'a>, template: &Route) -> Route {
         let own = self.served.client_certificate.as_ref();
         let mut route = template.clone();
-        if let Some((first, policy)) = host.client_certificate().filter(|(_, policy)| own != Some(*policy)) {
-            route.filters.insert(0, Filter::ClientCertificate(policy.clone()));
+        if let Some((first, policy)) = host
+            .client_certificate()
+            .filter(|(_, policy)| own != Some(*policy))
+        {
+            route
+                .filters
+                .insert(0, Filter::ClientCertificate(policy.clone()));
             if own.is_some() {
                 self.report(format_args!(
                     "the older Ingress {} has other settings for the client certificates of {}; clients must meet both",
@@ -197,9 +253,19 @@ impl<'a> Translation<'a> {
     fn add_solver_routes(&mut self) {
         let spec = self.spec;
         for rule in spec.rules.iter().flatten() {
-            for path in rule.http.iter().flat_map(|http| &http.paths).filter(|path| is_solver_path(path)) {
+            for path in rule
+                .http
+                .iter()
+                .flat_map(|http| &http.paths)
+                .filter(|path| is_solver_path(path))
+            {
                 let route = Route {
-                    hostnames: rule.host.iter().filter(|host| !host.is_empty()).cloned().collect(),
+                    hostnames: rule
+                        .host
+                        .iter()
+                        .filter(|host| !host.is_empty())
+                        .cloned()
+                        .collect(),
                     matches: paths::matches(PathMatch::Exact(path_text(path).to_owned())),
                     backends: self.plain_backends(&path.backend),
                     ..self.empty_route()
@@ -214,7 +280,12 @@ impl<'a> Translation<'a> {
         }
     }
 
-    fn path_route(&mut self, host: &Host<'a>, path: &'a HTTPIngressPath, template: &Route) -> Option<Route> {
+    fn path_route(
+        &mut self,
+        host: &Host<'a>,
+        path: &'a HTTPIngressPath,
+        template: &Route,
+    ) -> Option<Route> {
         if self.is_too_large() {
             return None;
         }
@@ -223,7 +294,11 @@ impl<'a> Translation<'a> {
         let matched = paths::path_match(path, served, host.uses_regex);
         let subject = format!("path {text}");
         let finding = |reason: String| {
-            if served.restricts() { blocked(&subject, reason) } else { ignored(&subject, reason) }
+            if served.restricts() {
+                blocked(&subject, reason)
+            } else {
+                ignored(&subject, reason)
+            }
         };
         if paths::is_unused_pattern(path, &matched) {
             let reason = "it looks like a pattern, but would match only this text; use a prefix or use-regex";
@@ -233,7 +308,10 @@ impl<'a> Translation<'a> {
                 self.report(format_args!("{subject}: {reason}"));
             }
         }
-        let mut route = Route { matches: paths::matches(matched), ..template.clone() };
+        let mut route = Route {
+            matches: paths::matches(matched),
+            ..template.clone()
+        };
         if let Some(problem) = route.matches.iter().find_map(|it| it.validate().err()) {
             self.findings.push(finding(problem.to_string()));
             return None;
@@ -243,7 +321,8 @@ impl<'a> Translation<'a> {
         }
         let rewrite = paths::rewrite(&served.settings().routing, text);
         let problems = rewrite.iter().filter_map(|filter| filter.validate().err());
-        self.findings.extend(problems.map(|problem| blocked("annotation rewrite-target", problem)));
+        self.findings
+            .extend(problems.map(|problem| blocked("annotation rewrite-target", problem)));
         route.filters.extend(rewrite);
         paths::scope_cookies(&mut route.filters, text);
         self.add_backend(&mut route, &path.backend, served);
@@ -253,9 +332,15 @@ impl<'a> Translation<'a> {
     /// Reports if another Ingress gets the requests for a path. Returns `false` if the path must have no route for that.
     fn keeps_route(&mut self, host: &Host<'a>, path: &'a HTTPIngressPath) -> bool {
         let served = self.served;
-        let first = host.first_with(path, served).filter(|first| !std::ptr::eq(*first, served));
+        let first = host
+            .first_with(path, served)
+            .filter(|first| !std::ptr::eq(*first, served));
         let (other, reason, keeps_route) = match (host.outranking(path, served), first) {
-            (Some(other), _) => (other, "has it or a prefix of it with a higher router.priority", false),
+            (Some(other), _) => (
+                other,
+                "has it or a prefix of it with a higher router.priority",
+                false,
+            ),
             (None, Some(other)) if other.refuses_clients && !served.refuses_clients => {
                 (other, "has it too, and restricts access", false)
             }
@@ -271,12 +356,26 @@ impl<'a> Translation<'a> {
     }
 
     fn redirect_route(&self, path: PathMatch, location: String, status: u16) -> Route {
-        let filters = vec![annotations::redirect(RedirectCondition::Always, location, status)];
-        Route { matches: paths::matches(path), filters, ..self.empty_route() }
+        let filters = vec![annotations::redirect(
+            RedirectCondition::Always,
+            location,
+            status,
+        )];
+        Route {
+            matches: paths::matches(path),
+            filters,
+            ..self.empty_route()
+        }
     }
 
     fn app_root(&self) -> Option<Route> {
-        let root = self.served.settings().redirects.app_root.as_ref().filter(|root| *root != "/")?;
+        let root = self
+            .served
+            .settings()
+            .redirects
+            .app_root
+            .as_ref()
+            .filter(|root| *root != "/")?;
         let location = format!("$scheme://${{http_host}}{}", root.replace('$', "$$"));
         Some(self.redirect_route(PathMatch::Exact("/".to_owned()), location, 302))
     }
@@ -284,18 +383,29 @@ impl<'a> Translation<'a> {
     /// Adds the redirect of a rule that has only a hostname. ingress-nginx gives such a rule the path `/`.
     fn add_redirect_without_paths(&mut self, hostname: &str, template: &Route) {
         let mut route = template.clone();
-        route.filters.extend(paths::rewrite(&self.served.settings().routing, "/"));
-        if route.filters.iter().any(|filter| matches!(filter, Filter::RedirectTo(_))) {
+        route
+            .filters
+            .extend(paths::rewrite(&self.served.settings().routing, "/"));
+        if route
+            .filters
+            .iter()
+            .any(|filter| matches!(filter, Filter::RedirectTo(_)))
+        {
             self.count(&route);
             self.attach(vec![route], hostname, None, true);
         }
     }
 
     fn add_www_redirect(&mut self, hostname: &str) {
-        let Some(other) = self.hosts.www_alias(self.served, hostname) else { return };
+        let Some(other) = self.hosts.www_alias(self.served, hostname) else {
+            return;
+        };
         self.add_host(HTTP_PORT, &other, Protocol::Http(Vec::new()));
-        let route =
-            self.redirect_route(PathMatch::default(), format!("$scheme://{hostname}$request_uri"), 308);
+        let route = self.redirect_route(
+            PathMatch::default(),
+            format!("$scheme://{hostname}$request_uri"),
+            308,
+        );
         self.attach(vec![route], &other, None, true);
     }
 
@@ -312,16 +422,29 @@ impl<'a> Translation<'a> {
             return self.add_passthrough(name, id);
         }
         if served.settings().backend.is_passthrough && passthrough.is_none() {
-            let reason =
-                "it needs a hostname for which no Ingress restricts access, because it would bypass that";
-            self.findings.push(blocked("annotation ssl-passthrough", reason));
+            let reason = "it needs a hostname for which no Ingress restricts access, because it would bypass that";
+            self.findings
+                .push(blocked("annotation ssl-passthrough", reason));
         }
         // All namespaces share the virtual host without a hostname. The routes there refuse clients by their own filter.
-        let Some(policy) = served.client_certificate.as_ref().filter(|_| !name.is_empty()) else { return };
+        let Some(policy) = served
+            .client_certificate
+            .as_ref()
+            .filter(|_| !name.is_empty())
+        else {
+            return;
+        };
         // A hostname that only a wildcard covers needs a virtual host of its own, with the same certificates.
-        let mut settings =
-            ServerTls { client_validation: Some(policy.clone().into()), ..ServerTls::default() };
-        for each in self.fragment.hosts.iter().filter(|each| covers(&each.host.hostname, name)) {
+        let mut settings = ServerTls {
+            client_validation: Some(policy.clone().into()),
+            ..ServerTls::default()
+        };
+        for each in self
+            .fragment
+            .hosts
+            .iter()
+            .filter(|each| covers(&each.host.hostname, name))
+        {
             if let Protocol::Https(tls, _) = &each.host.protocol {
                 settings.certificates.extend_from_slice(&tls.certificates);
             }
@@ -331,18 +454,37 @@ impl<'a> Translation<'a> {
     }
 
     fn add_passthrough(&mut self, hostname: &str, id: String) {
-        let root = self.served.paths(hostname).into_iter().find(|path| path_text(path) == "/");
-        let Some(backend) = root.map(|path| &path.backend).or(self.spec.default_backend.as_ref()) else {
-            return self.findings.push(blocked("annotation ssl-passthrough", "it needs the path /"));
+        let root = self
+            .served
+            .paths(hostname)
+            .into_iter()
+            .find(|path| path_text(path) == "/");
+        let Some(backend) = root
+            .map(|path| &path.backend)
+            .or(self.spec.default_backend.as_ref())
+        else {
+            return self
+                .findings
+                .push(blocked("annotation ssl-passthrough", "it needs the path /"));
         };
         let settings = self.served.settings();
         if settings.limits != Limits::default() || settings.maintenance_page.is_some() {
-            self.report("with ssl-passthrough, rate limits and the maintenance page apply only to port 80");
+            self.report(
+                "with ssl-passthrough, rate limits and the maintenance page apply only to port 80",
+            );
         }
         let backends = self.passthrough_backends(backend);
-        let route = StreamRoute { name: self.empty_route().name, hostnames: Vec::new(), backends };
+        let route = StreamRoute {
+            name: self.empty_route().name,
+            hostnames: Vec::new(),
+            backends,
+        };
         self.add_host(HTTPS_PORT, hostname, Protocol::TlsPassthrough(Vec::new()));
-        let attachment = Attachment { hosts: vec![id], stream_routes: vec![route], ..Attachment::default() };
+        let attachment = Attachment {
+            hosts: vec![id],
+            stream_routes: vec![route],
+            ..Attachment::default()
+        };
         self.fragment.attachments.push(attachment);
     }
 
@@ -358,27 +500,50 @@ impl<'a> Translation<'a> {
             weight: settings.weight,
             weight_total: settings.weight_total.max(100),
         };
-        self.findings
-            .extend(canary.validate().err().map(|problem| blocked("the canary's condition", problem)));
+        self.findings.extend(
+            canary
+                .validate()
+                .err()
+                .map(|problem| blocked("the canary's condition", problem)),
+        );
         if host.passthrough().is_some() {
-            self.fragment.hosts.retain(|each| each.id != host_id(host.hostname, HTTPS_PORT));
+            self.fragment
+                .hosts
+                .retain(|each| each.id != host_id(host.hostname, HTTPS_PORT));
         }
         let mut routes = Vec::new();
         for path in served.paths(host.hostname) {
             let Some(primary) = host.first_with(path, served) else {
-                self.report(format_args!("path {} is not used: no primary Ingress has it", path_text(path)));
+                self.report(format_args!(
+                    "path {} is not used: no primary Ingress has it",
+                    path_text(path)
+                ));
                 continue;
             };
             if served.restricts() && served.settings().access != primary.settings().access {
-                let reason = format!("a canary has the restrictions of Ingress {}", primary.ingress.name());
-                self.findings.push(blocked("its own restriction of access", reason));
+                let reason = format!(
+                    "a canary has the restrictions of Ingress {}",
+                    primary.ingress.name()
+                );
+                self.findings
+                    .push(blocked("its own restriction of access", reason));
             }
             let matches = paths::matches(paths::path_match(path, primary, host.uses_regex));
-            let mut route = Route { matches, canary: Some(canary.clone()), ..self.empty_route() };
+            let mut route = Route {
+                matches,
+                canary: Some(canary.clone()),
+                ..self.empty_route()
+            };
             self.add_backend(&mut route, &path.backend, primary);
-            if route.filters.iter().any(|filter| !matches!(filter, Filter::Session(_))) {
-                self.findings
-                    .push(blocked("annotation service.middlewares", "a canary has no filters of its own"));
+            if route
+                .filters
+                .iter()
+                .any(|filter| !matches!(filter, Filter::Session(_)))
+            {
+                self.findings.push(blocked(
+                    "annotation service.middlewares",
+                    "a canary has no filters of its own",
+                ));
             }
             routes.push(route);
             if self.is_too_large() {
@@ -397,7 +562,8 @@ impl<'a> Translation<'a> {
         let mut orphans = served.paths(host.hostname);
         orphans.retain(|&path| host.first_with(path, served).is_none());
         if !orphans.is_empty() && (served.refuses_clients || served.client_certificate.is_some()) {
-            let reason = "no primary Ingress has the path; create one, or remove the annotation canary";
+            let reason =
+                "no primary Ingress has the path; create one, or remove the annotation canary";
             let finding = blocked("the restriction of access of a canary", reason);
             self.block_paths(host, orphans, &finding);
             self.findings.push(finding);
@@ -407,25 +573,36 @@ impl<'a> Translation<'a> {
     fn add_blocked(&mut self, host: &Host<'a>, finding: &Finding) {
         self.block_paths(host, self.served.paths(host.hostname), finding);
         if self.spec.default_backend.is_some() {
-            let route = Route { filters: vec![annotations::unavailable(finding)], ..self.empty_route() };
+            let route = Route {
+                filters: vec![annotations::unavailable(finding)],
+                ..self.empty_route()
+            };
             self.attach(vec![route], host.hostname, None, true);
         }
     }
 
     fn block_paths(&mut self, host: &Host<'a>, listed: Vec<&HTTPIngressPath>, finding: &Finding) {
-        let route = Route { filters: vec![annotations::unavailable(finding)], ..self.empty_route() };
+        let route = Route {
+            filters: vec![annotations::unavailable(finding)],
+            ..self.empty_route()
+        };
         let blocked_path = |path: &HTTPIngressPath| {
             let matched = paths::path_match(path, self.served, host.uses_regex);
             let is_pattern = paths::is_unused_pattern(path, &matched);
             let widest = match (paths::widest_match(path_text(path)), &matched) {
-                (PathMatch::RegexPrefix(text), PathMatch::RegexAnywhere(_)) => PathMatch::RegexAnywhere(text),
+                (PathMatch::RegexPrefix(text), PathMatch::RegexAnywhere(_)) => {
+                    PathMatch::RegexAnywhere(text)
+                }
                 (widest, _) => widest,
             };
             let mut matches = paths::matches(matched);
             if is_pattern || matches.iter().any(|it| it.validate().is_err()) {
                 matches = paths::matches(widest);
             }
-            Route { matches, ..route.clone() }
+            Route {
+                matches,
+                ..route.clone()
+            }
         };
         let routes = listed.into_iter().map(blocked_path).collect();
         self.attach(routes, host.hostname, None, false);
@@ -440,28 +617,48 @@ impl<'a> Translation<'a> {
         is_fallback: bool,
     ) {
         if !hostname.is_empty() {
-            routes.iter_mut().for_each(|route| route.hostnames = vec![hostname.to_owned()]);
+            routes
+                .iter_mut()
+                .for_each(|route| route.hostnames = vec![hostname.to_owned()]);
         }
         let served: &'a Served<'a> = self.served;
         let routing = &served.settings().routing;
-        let mut attachment = Attachment { routes, is_fallback, ..Attachment::default() };
+        let mut attachment = Attachment {
+            routes,
+            is_fallback,
+            ..Attachment::default()
+        };
         if routing.omits_https {
             let content_type = "text/plain".to_owned();
             let body = "this path is not served over HTTPS\n".to_owned();
             self.close_port(
                 HTTPS_PORT,
                 &attachment,
-                &Filter::Respond(Page { status: 404, content_type, body }),
+                &Filter::Respond(Page {
+                    status: 404,
+                    content_type,
+                    body,
+                }),
             );
         } else {
             attachment.route_tables.push(route_table(HTTPS_PORT));
         }
         if let Some(redirect) = to_https {
-            let mut plain = Attachment { route_tables: vec![route_table(HTTP_PORT)], ..attachment.clone() };
-            plain.routes.iter_mut().for_each(|route| route.filters.insert(0, redirect.clone()));
+            let mut plain = Attachment {
+                route_tables: vec![route_table(HTTP_PORT)],
+                ..attachment.clone()
+            };
+            plain
+                .routes
+                .iter_mut()
+                .for_each(|route| route.filters.insert(0, redirect.clone()));
             self.fragment.attachments.push(plain);
         } else if routing.omits_http {
-            self.close_port(HTTP_PORT, &attachment, &Filter::RedirectTo(RedirectTo::to_https()));
+            self.close_port(
+                HTTP_PORT,
+                &attachment,
+                &Filter::RedirectTo(RedirectTo::to_https()),
+            );
         } else {
             attachment.route_tables.push(route_table(HTTP_PORT));
         }
@@ -473,13 +670,17 @@ impl<'a> Translation<'a> {
     fn close_port(&mut self, port: u16, attachment: &Attachment, response: &Filter) {
         let mut routes = attachment.routes.clone();
         routes.retain(|route| route.filters.iter().any(annotations::refuses_clients));
-        routes.iter_mut().for_each(|route| route.filters.insert(0, response.clone()));
+        routes
+            .iter_mut()
+            .for_each(|route| route.filters.insert(0, response.clone()));
         let closed = Attachment {
             routes,
             route_tables: vec![route_table(port)],
             is_fallback: true,
             ..Attachment::default()
         };
-        self.fragment.attachments.extend(Some(closed).filter(|it| !it.routes.is_empty()));
+        self.fragment
+            .attachments
+            .extend(Some(closed).filter(|it| !it.routes.is_empty()));
     }
 }

@@ -70,7 +70,10 @@ pub fn rule_host(rule: &IngressRule) -> &str {
 
 /// Returns the text of a path.
 pub fn path_text(path: &HTTPIngressPath) -> &str {
-    path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/")
+    path.path
+        .as_deref()
+        .filter(|text| !text.is_empty())
+        .unwrap_or("/")
 }
 
 /// Returns the text of a path, and whether it is exact.
@@ -106,22 +109,35 @@ impl<'a> Served<'a> {
         fits: bool,
     ) -> Self {
         let mut reading = read(pairs(&ingress.metadata), dialect);
-        reading.findings.extend(classes::restriction(&references.cache, ingress));
+        reading
+            .findings
+            .extend(classes::restriction(&references.cache, ingress));
         let policy = references.client_certificate(&reading.settings.access.client);
         let client_certificate = policy.unwrap_or_else(|problem| {
-            reading.findings.push(blocks_hosts("the CA of client certificates", problem));
+            reading
+                .findings
+                .push(blocks_hosts("the CA of client certificates", problem));
             None
         });
         let rules = spec.rules.as_deref().unwrap_or_default();
         if client_certificate.is_some()
             && (rules.is_empty() || rules.iter().any(|it| rule_host(it).is_empty()))
         {
-            let reason =
-                "each rule needs a host, because all namespaces share the handshakes for other names";
-            reading.findings.push(blocks_hosts("the check of client certificates", reason));
+            let reason = "each rule needs a host, because all namespaces share the handshakes for other names";
+            reading
+                .findings
+                .push(blocks_hosts("the check of client certificates", reason));
         }
         let refuses_clients = middleware::refuse_clients(references, &reading);
-        Self { ingress, spec, dialect, reading, client_certificate, fits, refuses_clients }
+        Self {
+            ingress,
+            spec,
+            dialect,
+            reading,
+            client_certificate,
+            fits,
+            refuses_clients,
+        }
     }
 
     pub fn settings(&self) -> &Settings {
@@ -145,12 +161,23 @@ impl<'a> Served<'a> {
     /// Returns the hostnames that it has routes for. A default backend is for all names.
     pub fn hostnames(&self) -> BTreeSet<&'a str> {
         let all = self.spec.default_backend.as_ref().map(|_| "");
-        self.spec.rules.iter().flatten().map(rule_host).chain(all).collect()
+        self.spec
+            .rules
+            .iter()
+            .flatten()
+            .map(rule_host)
+            .chain(all)
+            .collect()
     }
 
     /// Returns its paths for a hostname, except those of cert-manager's solver.
     pub fn paths(&self, hostname: &str) -> Vec<&'a HTTPIngressPath> {
-        let rules = self.spec.rules.iter().flatten().filter(|rule| rule_host(rule) == hostname);
+        let rules = self
+            .spec
+            .rules
+            .iter()
+            .flatten()
+            .filter(|rule| rule_host(rule) == hostname);
         rules
             .flat_map(|rule| &rule.http)
             .flat_map(|http| &http.paths)
@@ -168,12 +195,17 @@ impl<'a> Served<'a> {
     /// Returns the priority that Traefik gives to one of its paths.
     pub fn priority(&self, hostname: &str, path: &str) -> i64 {
         let length = "Host(``) && PathPrefix(``)".len() + hostname.len() + path.len();
-        self.settings().routing.priority.unwrap_or(i64::try_from(length).unwrap_or(i64::MAX))
+        self.settings()
+            .routing
+            .priority
+            .unwrap_or(i64::try_from(length).unwrap_or(i64::MAX))
     }
 
     /// Returns when its hostnames without a certificate get the default one.
     pub fn certificate_fallback(&self) -> Fallback {
-        let Settings { redirects, routing, .. } = self.settings();
+        let Settings {
+            redirects, routing, ..
+        } = self.settings();
         match self.dialect {
             _ if routing.omits_http => Fallback::Required,
             _ if redirects.forces_https => Fallback::Always,
@@ -184,7 +216,12 @@ impl<'a> Served<'a> {
 
     /// Returns whether `spec.tls` applies to one of its hostnames.
     fn has_tls(&self, hostname: &str) -> bool {
-        let mut lists = self.spec.tls.iter().flatten().map(|it| it.hosts.as_deref().unwrap_or_default());
+        let mut lists = self
+            .spec
+            .tls
+            .iter()
+            .flatten()
+            .map(|it| it.hosts.as_deref().unwrap_or_default());
         lists.any(|hosts| hosts.is_empty() || hosts.iter().any(|listed| covers(listed, hostname)))
     }
 }
@@ -201,42 +238,68 @@ impl<'a> Hosts<'a> {
                 secrets.add(each.ingress, &each.hostnames());
             }
             for hostname in each.hostnames() {
-                let host = hosts.entry(hostname).or_default().entry(each.ingress.namespace()).or_default();
+                let host = hosts
+                    .entry(hostname)
+                    .or_default()
+                    .entry(each.ingress.namespace())
+                    .or_default();
                 host.hostname = hostname;
                 if !each.is_canary() {
                     host.add(each);
                 }
             }
         }
-        Self { all: hosts, secrets, search_costs: RefCell::default(), priority_costs: RefCell::default() }
+        Self {
+            all: hosts,
+            secrets,
+            search_costs: RefCell::default(),
+            priority_costs: RefCell::default(),
+        }
     }
 
     /// Returns the hostnames of an Ingress.
     pub fn of(&self, served: &Served<'a>) -> Vec<&Host<'a>> {
         let namespace = served.ingress.namespace();
-        served.hostnames().into_iter().filter_map(|name| self.all.get(name)?.get(namespace)).collect()
+        served
+            .hostnames()
+            .into_iter()
+            .filter_map(|name| self.all.get(name)?.get(namespace))
+            .collect()
     }
 
     /// Returns the wildcard for a hostname and the rules without a host, as far as a namespace has them.
     pub fn wider(&self, hostname: &str, namespace: &str) -> Vec<&Host<'a>> {
-        let wildcard = hostname.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-        let names = wildcard.as_deref().into_iter().chain([""]).filter(|name| *name != hostname);
-        names.filter_map(|name| self.all.get(name)?.get(namespace)).collect()
+        let wildcard = hostname
+            .split_once('.')
+            .map(|(_, parent)| format!("*.{parent}"));
+        let names = wildcard
+            .as_deref()
+            .into_iter()
+            .chain([""])
+            .filter(|name| *name != hostname);
+        names
+            .filter_map(|name| self.all.get(name)?.get(namespace))
+            .collect()
     }
 
     /// Returns the name with or without `www.` that an Ingress redirects to one of its hostnames. Ingresses of other
     /// namespaces do not matter here: the owner of the name gets it.
     pub fn www_alias(&self, served: &Served<'_>, hostname: &str) -> Option<String> {
-        if !served.settings().redirects.from_www || hostname.is_empty() || hostname.starts_with('*') {
+        if !served.settings().redirects.from_www || hostname.is_empty() || hostname.starts_with('*')
+        {
             return None;
         }
-        let alias = hostname.strip_prefix("www.").map_or_else(|| format!("www.{hostname}"), str::to_owned);
+        let alias = hostname
+            .strip_prefix("www.")
+            .map_or_else(|| format!("www.{hostname}"), str::to_owned);
         (!self.is_used_in(&alias, served.ingress.namespace())).then_some(alias)
     }
 
     /// Returns whether an Ingress of a namespace has exactly this hostname.
     pub fn is_used_in(&self, hostname: &str, namespace: &str) -> bool {
-        self.all.get(hostname).is_some_and(|hosts| hosts.contains_key(namespace))
+        self.all
+            .get(hostname)
+            .is_some_and(|hosts| hosts.contains_key(namespace))
     }
 }
 
@@ -262,25 +325,39 @@ impl<'a> Host<'a> {
     pub fn paths(&self) -> Vec<(&'a Served<'a>, &'a HTTPIngressPath)> {
         let mut all = Vec::new();
         for each in self.ingresses.iter().copied().filter(|each| each.fits) {
-            all.extend(each.paths(self.hostname).into_iter().map(|path| (each, path)));
+            all.extend(
+                each.paths(self.hostname)
+                    .into_iter()
+                    .map(|path| (each, path)),
+            );
         }
         all
     }
 
     pub fn has_tls(&self) -> bool {
-        self.ingresses.iter().any(|each| each.has_tls(self.hostname))
+        self.ingresses
+            .iter()
+            .any(|each| each.has_tls(self.hostname))
     }
 
     /// Returns the policy for client certificates, with the Ingress that it is from: the oldest that has one.
     pub fn client_certificate(&self) -> Option<(&'a Served<'a>, &'a ClientCertificate)> {
-        self.ingresses.iter().copied().find_map(|each| Some((each, each.client_certificate.as_ref()?)))
+        self.ingresses
+            .iter()
+            .copied()
+            .find_map(|each| Some((each, each.client_certificate.as_ref()?)))
     }
 
     /// Returns the Ingress whose backend terminates TLS. There is none if that would bypass a restriction.
     pub fn passthrough(&self) -> Option<&'a Served<'a>> {
-        let wanted =
-            self.ingresses.iter().copied().find(|each| each.fits && each.settings().backend.is_passthrough);
-        wanted.filter(|_| !self.hostname.is_empty() && !self.ingresses.iter().any(|each| each.restricts()))
+        let wanted = self
+            .ingresses
+            .iter()
+            .copied()
+            .find(|each| each.fits && each.settings().backend.is_passthrough);
+        wanted.filter(|_| {
+            !self.hostname.is_empty() && !self.ingresses.iter().any(|each| each.restricts())
+        })
     }
 
     /// Returns why all Ingresses of the hostname are blocked.
@@ -315,15 +392,28 @@ impl<'a> Host<'a> {
 
     /// Returns the Ingress that gets this path, among those that have it on a port of `served`: one that refuses some
     /// clients comes first, then the priority decides, and last the age.
-    pub fn first_with(&self, path: &'a HTTPIngressPath, served: &Served<'_>) -> Option<&'a Served<'a>> {
-        let all = self.by_path.get(&path_key(path))?.iter().copied().filter(|each| each.shares_port(served));
+    pub fn first_with(
+        &self,
+        path: &'a HTTPIngressPath,
+        served: &Served<'_>,
+    ) -> Option<&'a Served<'a>> {
+        let all = self
+            .by_path
+            .get(&path_key(path))?
+            .iter()
+            .copied()
+            .filter(|each| each.shares_port(served));
         let rank = |each: &&Served<'_>| Reverse(each.priority(self.hostname, path_text(path)));
         all.min_by_key(|each| (!each.refuses_clients, rank(each)))
     }
 
     /// Returns an Ingress that has a prefix of this path with a higher priority, so that Traefik gives it all requests.
     /// It never takes them from an Ingress that refuses some clients, unless it does so too.
-    pub fn outranking(&self, path: &'a HTTPIngressPath, served: &Served<'_>) -> Option<&'a Served<'a>> {
+    pub fn outranking(
+        &self,
+        path: &'a HTTPIngressPath,
+        served: &Served<'_>,
+    ) -> Option<&'a Served<'a>> {
         if !self.has_priorities || self.has_traefik_regex || self.uses_regex {
             return None;
         }

@@ -30,7 +30,10 @@ impl<'a> Translation<'a> {
         let mut others = Vec::new();
         for (other, path) in host.paths() {
             let matched = paths::path_match(path, other, host.uses_regex);
-            let is_expression = matches!(matched, PathMatch::RegexPrefix(_) | PathMatch::RegexAnywhere(_));
+            let is_expression = matches!(
+                matched,
+                PathMatch::RegexPrefix(_) | PathMatch::RegexAnywhere(_)
+            );
             if is_expression && !other.refuses_clients && other.shares_port(served) {
                 others.push((other.ingress.name(), path_text(path), matched));
             }
@@ -49,8 +52,10 @@ impl<'a> Translation<'a> {
                 let other_start = paths::literal_start(other_text).to_ascii_lowercase();
                 let may_shadow = other_text.len() >= text.len()
                     && (is_anywhere || below.to_ascii_lowercase().starts_with(&other_start));
-                let compiled =
-                    [&own, other].into_iter().filter(|_| may_shadow).filter_map(PathMatch::expression);
+                let compiled = [&own, other]
+                    .into_iter()
+                    .filter(|_| may_shadow)
+                    .filter_map(PathMatch::expression);
                 if !self.may_spend(costs, 1 + compiled.map(pattern::cost).sum::<u64>()) {
                     return;
                 }
@@ -67,7 +72,9 @@ impl<'a> Translation<'a> {
 
     fn may_spend(&self, costs: &Costs, cost: u64) -> bool {
         let mut costs = costs.borrow_mut();
-        let spent = costs.entry(self.ingress.namespace().to_owned()).or_default();
+        let spent = costs
+            .entry(self.ingress.namespace().to_owned())
+            .or_default();
         *spent += cost;
         *spent <= MAX_SEARCH_COST
     }
@@ -83,7 +90,10 @@ impl<'a> Translation<'a> {
             if served.dialect == Dialect::Nginx || !(wider.has_priorities || host.has_priorities) {
                 continue;
             }
-            for (other, other_path) in wider.paths().into_iter().filter(|(other, _)| competes(served, other))
+            for (other, other_path) in wider
+                .paths()
+                .into_iter()
+                .filter(|(other, _)| competes(served, other))
             {
                 let other_text = path_text(other_path);
                 // With a rule for this hostname, the priority is obeyed.
@@ -95,7 +105,8 @@ impl<'a> Translation<'a> {
                 }
                 let priority = other.priority(wider.hostname, other_text);
                 let name = other.ingress.name();
-                let is_closed = other.refuses_clients && other.settings().access != served.settings().access;
+                let is_closed =
+                    other.refuses_clients && other.settings().access != served.settings().access;
                 for path in own_paths.iter().copied() {
                     // A new route is compared with those so far.
                     if !self.may_spend(&hosts.priority_costs, 1 + routes.len() as u64 / 16) {
@@ -109,11 +120,19 @@ impl<'a> Translation<'a> {
                         self.report(format_args!("{subject} is not checked: {reason}"));
                         break;
                     }
-                    if self.is_too_large() || priority <= served.priority(host.hostname, path_text(path)) {
+                    if self.is_too_large()
+                        || priority <= served.priority(host.hostname, path_text(path))
+                    {
                         continue;
                     }
-                    let Some(overlap) = overlap(host, (served, path), (other, other_path)) else { continue };
-                    let effect = if is_closed { "get status 503" } else { "stay with this Ingress" };
+                    let Some(overlap) = overlap(host, (served, path), (other, other_path)) else {
+                        continue;
+                    };
+                    let effect = if is_closed {
+                        "get status 503"
+                    } else {
+                        "stay with this Ingress"
+                    };
                     self.report(format_args!(
                         "requests for {other_text} {effect}: Ingress {name} has a higher router.priority for them, \
                          which does not apply across hostnames; add a rule for {} to it",
@@ -121,10 +140,13 @@ impl<'a> Translation<'a> {
                     ));
                     let matches = paths::matches(overlap);
                     if is_closed && matches.iter().all(|it| it.validate().is_ok()) {
-                        let reason =
-                            "router.priority cannot be enforced; see `kubectl describe` for the reason";
+                        let reason = "router.priority cannot be enforced; see `kubectl describe` for the reason";
                         let filters = vec![Filter::Unavailable(reason.to_owned())];
-                        let route = Route { matches, filters, ..self.empty_route() };
+                        let route = Route {
+                            matches,
+                            filters,
+                            ..self.empty_route()
+                        };
                         if !routes.contains(&route) {
                             self.count(&route);
                             routes.push(route);
@@ -142,7 +164,12 @@ fn competes(served: &Served<'_>, other: &Served<'_>) -> bool {
     !std::ptr::eq(served.ingress, other.ingress)
         && other.path_dialect() == Dialect::Traefik
         && other.shares_port(served)
-        && served.settings().routing.priority.or(other.settings().routing.priority).is_some()
+        && served
+            .settings()
+            .routing
+            .priority
+            .or(other.settings().routing.priority)
+            .is_some()
 }
 
 /// Returns a match for the requests of a path of `host` that a path of a wider hostname may match too.

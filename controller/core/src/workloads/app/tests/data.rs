@@ -16,7 +16,11 @@ impl Shop {
     /// Reports that the node has accepted the pods of a Deployment so many seconds ago, and that they run.
     fn report_start(&mut self, name: &str, seconds: i64) {
         let started = crate::framework::time::after(self.0.now, -seconds).to_string();
-        for mut pod in self.0.list("pods").into_iter().filter(|pod| pod["metadata"]["labels"]["app"] == name)
+        for mut pod in self
+            .0
+            .list("pods")
+            .into_iter()
+            .filter(|pod| pod["metadata"]["labels"]["app"] == name)
         {
             pod["status"]["phase"] = json!("Running");
             pod["status"]["startTime"] = json!(started);
@@ -32,23 +36,42 @@ fn database_stays_at_its_last_working_revision_through_several_rollbacks() {
     shop.deploy(&[writer("db", "v2"), web("unready")]);
     shop.wait(300);
     shop.wait(10);
-    assert_eq!((shop.status().phase, shop.images().as_str()), (Some(Phase::RolledBack), "db:v2 web:v1"));
-    assert!(shop.ready().contains("db stays at revision 2, because it has started with its data"));
+    assert_eq!(
+        (shop.status().phase, shop.images().as_str()),
+        (Some(Phase::RolledBack), "db:v2 web:v1")
+    );
+    assert!(
+        shop.ready()
+            .contains("db stays at revision 2, because it has started with its data")
+    );
 
     shop.deploy(&[writer("db", "unready"), web("v1")]);
     shop.wait(300);
     shop.wait(10);
-    assert_eq!((shop.status().phase, shop.images().as_str()), (Some(Phase::RolledBack), "db:v2 web:v1"));
+    assert_eq!(
+        (shop.status().phase, shop.images().as_str()),
+        (Some(Phase::RolledBack), "db:v2 web:v1")
+    );
 }
 
 #[test]
 fn job_without_dependencies_does_not_reach_the_database_that_is_replaced() {
-    let job = |image| object("batch/v1", "Job", "migrate", json!({"template": template("migrate", image)}));
+    let job = |image| {
+        object(
+            "batch/v1",
+            "Job",
+            "migrate",
+            json!({"template": template("migrate", image)}),
+        )
+    };
     let mut shop = Shop::with(&[writer("db", "v1")]);
     shop.write_spec(json!({"objects": [job("m1"), writer("db", "unready")]}));
     shop.0.settle();
     assert_eq!(shop.0.names("jobs"), "");
-    assert_eq!(shop.status().workloads[0].message, "waiting until the earlier pods of db have stopped");
+    assert_eq!(
+        shop.status().workloads[0].message,
+        "waiting until the earlier pods of db have stopped"
+    );
 
     shop.wait(0);
     assert_eq!(shop.0.names("jobs"), "migrate-2");
@@ -66,8 +89,13 @@ fn errors_at_the_gateway_roll_back_a_service_that_names_a_database() {
     ] {
         let objects = |tag: &str| {
             let mut app = writer("app", &format!("cluster.local/shop/app:{tag}"));
-            app["spec"]["template"]["spec"]["containers"][0]["env"] = json!([{"name": name, "value": value}]);
-            [app, writer("db", "v1"), object("networking.k8s.io/v1", "Ingress", "web", json!({}))]
+            app["spec"]["template"]["spec"]["containers"][0]["env"] =
+                json!([{"name": name, "value": value}]);
+            [
+                app,
+                writer("db", "v1"),
+                object("networking.k8s.io/v1", "Ingress", "web", json!({})),
+            ]
         };
         let mut shop = Shop::new();
         shop.deploy(&objects("v1"));
@@ -76,8 +104,15 @@ fn errors_at_the_gateway_roll_back_a_service_that_names_a_database() {
         shop.deploy(&objects("v2"));
         shop.fail_requests();
         shop.wait(10);
-        assert_eq!(shop.status().revisions[1].reason.as_deref(), Some("GatewayErrors"));
-        assert_eq!(shop.images(), format!("app:cluster.local/shop/app:{expected} db:v1"), "{name}={value}");
+        assert_eq!(
+            shop.status().revisions[1].reason.as_deref(),
+            Some("GatewayErrors")
+        );
+        assert_eq!(
+            shop.images(),
+            format!("app:cluster.local/shop/app:{expected} db:v1"),
+            "{name}={value}"
+        );
     }
 }
 
@@ -91,7 +126,12 @@ fn errors_at_the_gateway_keep_a_built_database_that_names_the_store_of_its_backu
             client
         };
         let ingress = object("networking.k8s.io/v1", "Ingress", "web", json!({}));
-        [client("app", "db:5432"), client("db", "http://store:9000"), writer("store", "v1"), ingress]
+        [
+            client("app", "db:5432"),
+            client("db", "http://store:9000"),
+            writer("store", "v1"),
+            ingress,
+        ]
     };
     let mut shop = Shop::new();
     shop.deploy(&objects("v1"));
@@ -100,7 +140,10 @@ fn errors_at_the_gateway_keep_a_built_database_that_names_the_store_of_its_backu
     shop.deploy(&objects("v2"));
     shop.fail_requests();
     shop.wait(10);
-    assert_eq!(shop.images(), "app:cluster.local/shop/app:v1 db:cluster.local/shop/db:v2 store:v1");
+    assert_eq!(
+        shop.images(),
+        "app:cluster.local/shop/app:v1 db:cluster.local/shop/db:v2 store:v1"
+    );
 }
 
 #[test]

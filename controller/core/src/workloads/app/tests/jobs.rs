@@ -6,13 +6,18 @@ use super::*;
 
 fn objects(migration: &str, image: &str) -> [Value; 2] {
     let spec = json!({"template": template("migrate", migration)});
-    [object("batch/v1", "Job", "migrate", spec), deployment("web", image, "migrate=completed")]
+    [
+        object("batch/v1", "Job", "migrate", spec),
+        deployment("web", image, "migrate=completed"),
+    ]
 }
 
 impl Shop {
     fn finish(&mut self, job: &str, condition: &str) {
-        let condition = json!({"type": condition, "status": "True", "message": "too many failures"});
-        self.0.patch("jobs", job, json!({"status": {"conditions": [condition]}}));
+        let condition =
+            json!({"type": condition, "status": "True", "message": "too many failures"});
+        self.0
+            .patch("jobs", job, json!({"status": {"conditions": [condition]}}));
         self.wait(0);
     }
 
@@ -22,7 +27,10 @@ impl Shop {
         assert_eq!(shop.images(), "");
         shop.finish("migrate-1", "Complete");
         shop.wait(60);
-        assert_eq!((shop.phases().as_str(), shop.images().as_str()), ("1 Succeeded", "web:v1"));
+        assert_eq!(
+            (shop.phases().as_str(), shop.images().as_str()),
+            ("1 Succeeded", "web:v1")
+        );
         shop
     }
 }
@@ -33,12 +41,21 @@ fn job_runs_once_for_each_change_even_if_it_is_deleted() {
     let mut shop = Shop::migrated();
     shop.0.delete("jobs", "migrate-1");
     shop.deploy(&objects("m1", "v2"));
-    assert_eq!((shop.0.names("jobs").as_str(), shop.images().as_str()), ("", "web:v2"));
+    assert_eq!(
+        (shop.0.names("jobs").as_str(), shop.images().as_str()),
+        ("", "web:v2")
+    );
     shop.deploy(&objects("m2", "v3"));
     shop.deploy(&objects("m2", "v4"));
-    assert_eq!((shop.0.names("jobs").as_str(), shop.images().as_str()), ("migrate-3", "web:v2"));
+    assert_eq!(
+        (shop.0.names("jobs").as_str(), shop.images().as_str()),
+        ("migrate-3", "web:v2")
+    );
     shop.finish("migrate-3", "Complete");
-    assert_eq!((shop.0.names("jobs").as_str(), shop.images().as_str()), ("migrate-3", "web:v4"));
+    assert_eq!(
+        (shop.0.names("jobs").as_str(), shop.images().as_str()),
+        ("migrate-3", "web:v4")
+    );
 }
 
 #[test]
@@ -46,9 +63,11 @@ fn failed_job_rolls_back_without_a_run_and_a_retry_runs_it_again() {
     let mut shop = Shop::migrated();
     shop.deploy(&objects("m2", "v2"));
     shop.finish("migrate-2", "Failed");
-    assert_eq!((shop.0.names("jobs").as_str(), shop.images().as_str()), ("migrate-2", "web:v1"));
-    let expected =
-        "revision 2 has failed (JobFailed): Job/migrate-2 has failed: too many failures; rolled back";
+    assert_eq!(
+        (shop.0.names("jobs").as_str(), shop.images().as_str()),
+        ("migrate-2", "web:v1")
+    );
+    let expected = "revision 2 has failed (JobFailed): Job/migrate-2 has failed: too many failures; rolled back";
     assert!(shop.ready().contains(expected), "{}", shop.ready());
     shop.deploy_spec(json!({"objects": objects("m2", "v2"), "retry": 1}));
     assert_eq!(shop.0.names("jobs"), "migrate-3");
@@ -66,7 +85,10 @@ fn neither_rollback_nor_undo_runs_an_earlier_job() {
     );
     shop.deploy(&objects("m2", "v3"));
     shop.deploy_spec(json!({"objects": objects("m1", "v1"), "rollbackTo": 1}));
-    assert_eq!((shop.0.names("jobs").as_str(), shop.images().as_str()), ("migrate-2", "web:v1"));
+    assert_eq!(
+        (shop.0.names("jobs").as_str(), shop.images().as_str()),
+        ("migrate-2", "web:v1")
+    );
 }
 
 #[test]
@@ -77,7 +99,10 @@ fn changed_job_replaces_one_that_hangs_and_a_deleted_one_has_failed() {
     assert_eq!(shop.0.names("jobs"), "migrate-3");
     shop.0.delete("jobs", "migrate-3");
     shop.wait(0);
-    assert_eq!((shop.0.names("jobs").as_str(), shop.status().phase), ("", Some(Phase::RolledBack)));
+    assert_eq!(
+        (shop.0.names("jobs").as_str(), shop.status().phase),
+        ("", Some(Phase::RolledBack))
+    );
 }
 
 #[test]
@@ -85,10 +110,16 @@ fn first_revision_goes_on_when_a_job_completes_after_its_deadline() {
     let mut shop = Shop::new();
     shop.deploy(&objects("m1", "v1"));
     shop.wait(300);
-    assert_eq!((shop.phases().as_str(), shop.images().as_str()), ("1 Failed", ""));
+    assert_eq!(
+        (shop.phases().as_str(), shop.images().as_str()),
+        ("1 Failed", "")
+    );
     shop.finish("migrate-1", "Complete");
     shop.wait(60);
-    assert_eq!((shop.phases().as_str(), shop.images().as_str()), ("1 Succeeded", "web:v1"));
+    assert_eq!(
+        (shop.phases().as_str(), shop.images().as_str()),
+        ("1 Succeeded", "web:v1")
+    );
 }
 
 #[test]
@@ -97,9 +128,15 @@ fn job_gets_its_ttl_when_its_result_is_recorded() {
     objects[0]["spec"]["ttlSecondsAfterFinished"] = json!(0);
     let mut shop = Shop::new();
     shop.deploy(&objects);
-    assert_eq!(shop.0.get("jobs", "migrate-1")["spec"]["ttlSecondsAfterFinished"], Value::Null);
+    assert_eq!(
+        shop.0.get("jobs", "migrate-1")["spec"]["ttlSecondsAfterFinished"],
+        Value::Null
+    );
     shop.finish("migrate-1", "Complete");
-    assert_eq!(shop.0.get("jobs", "migrate-1")["spec"]["ttlSecondsAfterFinished"], 0);
+    assert_eq!(
+        shop.0.get("jobs", "migrate-1")["spec"]["ttlSecondsAfterFinished"],
+        0
+    );
 }
 
 #[test]
@@ -119,8 +156,19 @@ fn job_that_may_run_forever_is_ready_with_its_pod() {
     shop.0.delete("pods", "p");
     shop.deploy_spec(json!({"objects": [job], "rollbackTo": 1}));
     shop.wait(60);
-    assert!(shop.status().revisions[1].message.as_ref().unwrap().contains("a rollback starts no Job"));
-    assert!(shop.ready().starts_with("False: Job/migrate-1: has no ready pod"), "{}", shop.ready());
+    assert!(
+        shop.status().revisions[1]
+            .message
+            .as_ref()
+            .unwrap()
+            .contains("a rollback starts no Job")
+    );
+    assert!(
+        shop.ready()
+            .starts_with("False: Job/migrate-1: has no ready pod"),
+        "{}",
+        shop.ready()
+    );
     shop.deploy(&[]);
     assert_eq!(shop.0.names("jobs"), "");
 }

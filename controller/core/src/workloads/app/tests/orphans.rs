@@ -19,8 +19,15 @@ fn rollback_orphans_what_a_failed_or_superseded_revision_adopted() {
 
     assert_eq!(shop.phases(), "1 Succeeded, 2 Superseded, 3 RolledBack");
     assert_eq!(shop.0.names("configmaps"), "db");
-    assert_eq!(shop.0.get("configmaps", "db")["metadata"]["ownerReferences"], json!([]));
-    assert!(shop.ready().contains("ConfigMap/db is kept"), "{}", shop.ready());
+    assert_eq!(
+        shop.0.get("configmaps", "db")["metadata"]["ownerReferences"],
+        json!([])
+    );
+    assert!(
+        shop.ready().contains("ConfigMap/db is kept"),
+        "{}",
+        shop.ready()
+    );
 
     shop.deploy(&[web("v2")]);
     shop.wait(60);
@@ -42,7 +49,12 @@ fn adopted_object_can_be_removed_after_a_successful_revision() {
 #[test]
 fn rollback_orphans_direct_and_indirect_owners_of_claims() {
     let mut shop = Shop::with(&[web("v1")]);
-    shop.deploy(&[web("unready"), config("added", "2"), config("db", "2"), config("queue", "2")]);
+    shop.deploy(&[
+        web("unready"),
+        config("added", "2"),
+        config("db", "2"),
+        config("queue", "2"),
+    ]);
     for (resource, name, owner) in [
         ("persistentvolumeclaims", "rows", "db"),
         ("configmaps", "shard", "queue"),

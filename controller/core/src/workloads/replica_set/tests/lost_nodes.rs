@@ -24,8 +24,11 @@ fn cluster(plural: &str, replicas: usize, patch: Value) -> FakeCluster {
         cluster.put("nodes", json!({"metadata": {"name": name}}));
     }
     let labels = json!({"app": "web"});
-    let selector =
-        if plural == "replicationcontrollers" { labels.clone() } else { json!({"matchLabels": labels}) };
+    let selector = if plural == "replicationcontrollers" {
+        labels.clone()
+    } else {
+        json!({"matchLabels": labels})
+    };
     let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c"}]}});
     let spec = json!({"replicas": replicas, "selector": selector, "template": template});
     cluster.put(plural, json!({"metadata": {"name": "web"}, "spec": spec}));
@@ -40,14 +43,26 @@ fn deployment(replicas: usize) -> FakeCluster {
 }
 
 fn active(cluster: &FakeCluster) -> impl Iterator<Item = Value> + use<> {
-    cluster.list("pods").into_iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
+    cluster
+        .list("pods")
+        .into_iter()
+        .filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
 }
 
 /// Runs `count` pods that have not run yet on a node, with the tolerations that admission adds.
 fn start(cluster: &mut FakeCluster, count: usize, node: &str, is_ready: bool) {
-    for mut pod in active(cluster).filter(|pod| pod["status"].is_null()).take(count) {
-        let mut tolerations = pod["spec"]["tolerations"].as_array().cloned().unwrap_or_default();
-        if tolerations.iter().all(|toleration| toleration["effect"] == "NoSchedule") {
+    for mut pod in active(cluster)
+        .filter(|pod| pod["status"].is_null())
+        .take(count)
+    {
+        let mut tolerations = pod["spec"]["tolerations"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
+        if tolerations
+            .iter()
+            .all(|toleration| toleration["effect"] == "NoSchedule")
+        {
             let default = |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
             tolerations.extend([NOT_READY, UNREACHABLE].map(default));
         }
@@ -66,7 +81,10 @@ fn status(cluster: &FakeCluster, is_ready: bool) -> Value {
 
 /// Gives a node taints with these effects, and marks its pods as not ready.
 fn taint(cluster: &mut FakeCluster, node: &str, key: &str, effects: &[&str]) {
-    let taints: Vec<Value> = effects.iter().map(|effect| json!({"key": key, "effect": effect})).collect();
+    let taints: Vec<Value> = effects
+        .iter()
+        .map(|effect| json!({"key": key, "effect": effect}))
+        .collect();
     cluster.patch("nodes", node, json!({"spec": {"taints": taints}}));
     for mut pod in active(cluster).filter(|pod| pod["spec"]["nodeName"] == node) {
         pod["status"] = status(cluster, false);
@@ -88,8 +106,9 @@ fn wait(cluster: &mut FakeCluster, seconds: u32) {
 
 /// Returns the node of each pod that is not terminating, or `-` if it has none.
 fn nodes(cluster: &FakeCluster) -> String {
-    let mut nodes: Vec<String> =
-        active(cluster).map(|pod| pod["spec"]["nodeName"].as_str().unwrap_or("-").to_owned()).collect();
+    let mut nodes: Vec<String> = active(cluster)
+        .map(|pod| pod["spec"]["nodeName"].as_str().unwrap_or("-").to_owned())
+        .collect();
     nodes.sort();
     nodes.concat()
 }
@@ -105,10 +124,24 @@ fn each_pod_is_deleted_when_its_replacement_is_ready() {
         assert_eq!(nodes(&cluster), "-aab");
         start(&mut cluster, 1, "c", true);
         assert_eq!(nodes(&cluster), "abc");
-        let on = |node: &str| active(&cluster).find(|pod| pod["spec"]["nodeName"] == node).unwrap();
-        assert_eq!(on("b")["metadata"]["annotations"]["orlop.dev/replaces"], on("a")["metadata"]["name"]);
-        let reason = format!("to replace {} (node a is unreachable)", text(&on("a")["metadata"]["name"]));
-        assert!(cluster.log.iter().any(|line| line.ends_with(&reason)), "{:#?}", cluster.log);
+        let on = |node: &str| {
+            active(&cluster)
+                .find(|pod| pod["spec"]["nodeName"] == node)
+                .unwrap()
+        };
+        assert_eq!(
+            on("b")["metadata"]["annotations"]["orlop.dev/replaces"],
+            on("a")["metadata"]["name"]
+        );
+        let reason = format!(
+            "to replace {} (node a is unreachable)",
+            text(&on("a")["metadata"]["name"])
+        );
+        assert!(
+            cluster.log.iter().any(|line| line.ends_with(&reason)),
+            "{:#?}",
+            cluster.log
+        );
     }
 }
 
@@ -142,7 +175,10 @@ fn pod_is_evicted_after_its_toleration_if_the_replacement_does_not_start() {
     wait(&mut cluster, 299);
     assert_eq!(nodes(&cluster), "-a");
     wait(&mut cluster, 1);
-    assert_eq!((nodes(&cluster).as_str(), cluster.list("pods").len()), ("-", 2));
+    assert_eq!(
+        (nodes(&cluster).as_str(), cluster.list("pods").len()),
+        ("-", 2)
+    );
 }
 
 #[test]
@@ -167,8 +203,18 @@ fn only_no_execute_starts_a_replacement_and_only_a_ready_node_cancels_it() {
     taint(&mut cluster, "a", NOT_READY, &["NoSchedule", "NoExecute"]);
     cluster.remove("nodes", &Key::cluster("a"));
     cluster.settle();
-    assert_eq!((nodes(&cluster).as_str(), cluster.list("pods").len()), ("-a", 2));
-    assert!(!cluster.log.iter().any(|line| line.starts_with("SuccessfulDelete")), "{:#?}", cluster.log);
+    assert_eq!(
+        (nodes(&cluster).as_str(), cluster.list("pods").len()),
+        ("-a", 2)
+    );
+    assert!(
+        !cluster
+            .log
+            .iter()
+            .any(|line| line.starts_with("SuccessfulDelete")),
+        "{:#?}",
+        cluster.log
+    );
 }
 
 #[test]
@@ -180,8 +226,14 @@ fn pods_that_must_not_exist_twice_wait_for_their_eviction() {
     };
     for (patch, reason) in [
         (json!({"strategy": {"type": "Recreate"}}), "Recreate"),
-        (json!({"strategy": {"rollingUpdate": {"maxSurge": 0}}}), "maxSurge 0"),
-        (pod(json!({"volumes": [{"name": "v", "hostPath": {"path": "/"}}]})), "volume"),
+        (
+            json!({"strategy": {"rollingUpdate": {"maxSurge": 0}}}),
+            "maxSurge 0",
+        ),
+        (
+            pod(json!({"volumes": [{"name": "v", "hostPath": {"path": "/"}}]})),
+            "volume",
+        ),
         (pod(json!({"nodeName": "a"})), "nodeName"),
         (toleration(None), "toleration"),
         (toleration(Some(300)), "toleration"),
@@ -190,7 +242,11 @@ fn pods_that_must_not_exist_twice_wait_for_their_eviction() {
         lose(&mut cluster, "a");
         wait(&mut cluster, 60);
         assert_eq!(nodes(&cluster), "a", "{reason}");
-        assert!(cluster.events.iter().any(|event| event.contains(reason)), "{:#?}", cluster.events);
+        assert!(
+            cluster.events.iter().any(|event| event.contains(reason)),
+            "{:#?}",
+            cluster.events
+        );
     }
     let mut cluster = cluster("deployments", 1, toleration(Some(2)));
     lose(&mut cluster, "a");
@@ -201,8 +257,13 @@ fn pods_that_must_not_exist_twice_wait_for_their_eviction() {
 #[test]
 fn default_toleration_above_five_minutes_is_obeyed() {
     let mut cluster = deployment(1);
-    let tolerations = json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 3600}]);
-    cluster.patch("pods", &cluster.names("pods"), json!({"spec": {"tolerations": tolerations}}));
+    let tolerations =
+        json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 3600}]);
+    cluster.patch(
+        "pods",
+        &cluster.names("pods"),
+        json!({"spec": {"tolerations": tolerations}}),
+    );
     lose(&mut cluster, "a");
     assert_eq!(nodes(&cluster), "a");
 }
@@ -210,7 +271,10 @@ fn default_toleration_above_five_minutes_is_obeyed() {
 #[test]
 fn replacement_on_a_lost_node_is_replaced_unless_that_could_repeat() {
     let tolerations = json!([{"operator": "Exists", "effect": "NoSchedule"}]);
-    for (spec, expected) in [(json!({}), "-a"), (json!({"tolerations": tolerations}), "ab")] {
+    for (spec, expected) in [
+        (json!({}), "-a"),
+        (json!({"tolerations": tolerations}), "ab"),
+    ] {
         let mut cluster = cluster("deployments", 1, json!({"template": {"spec": spec}}));
         lose(&mut cluster, "a");
         start(&mut cluster, 1, "b", false);
@@ -224,7 +288,11 @@ fn scaling_continues_while_a_node_is_lost() {
     let mut cluster = deployment(2);
     lose(&mut cluster, "a");
     for (replicas, expected) in [(3, "---aa"), (1, "-a"), (0, "")] {
-        cluster.patch("deployments", "web", json!({"spec": {"replicas": replicas}}));
+        cluster.patch(
+            "deployments",
+            "web",
+            json!({"spec": {"replicas": replicas}}),
+        );
         cluster.settle();
         assert_eq!(nodes(&cluster), expected);
     }
@@ -234,7 +302,11 @@ fn scaling_continues_while_a_node_is_lost() {
 fn rollout_completes_while_a_node_is_lost() {
     let mut cluster = deployment(3);
     let containers = json!([{"name": "c", "image": "v2"}]);
-    cluster.patch("deployments", "web", json!({"spec": {"template": {"spec": {"containers": containers}}}}));
+    cluster.patch(
+        "deployments",
+        "web",
+        json!({"spec": {"template": {"spec": {"containers": containers}}}}),
+    );
     cluster.settle();
     start(&mut cluster, 1, "a", true);
     lose(&mut cluster, "a");
@@ -249,10 +321,18 @@ fn rollout_completes_while_a_node_is_lost() {
 fn drain_adds_no_pod_beside_one_with_a_claim() {
     for (source, expected) in [("emptyDir", 2), ("persistentVolumeClaim", 1)] {
         let volumes = json!([{"name": "v", source: {"claimName": "data"}}]);
-        let mut cluster = cluster("deployments", 1, json!({"template": {"spec": {"volumes": volumes}}}));
+        let mut cluster = cluster(
+            "deployments",
+            1,
+            json!({"template": {"spec": {"volumes": volumes}}}),
+        );
         let name = cluster.names("pods");
         let annotations = json!({api::component::disruption::SURGE_UNTIL: "2100-01-01T00:00:00Z"});
-        cluster.patch("pods", &name, json!({"metadata": {"annotations": annotations}}));
+        cluster.patch(
+            "pods",
+            &name,
+            json!({"metadata": {"annotations": annotations}}),
+        );
         cluster.settle();
         assert_eq!(active(&cluster).count(), expected, "{source}");
     }

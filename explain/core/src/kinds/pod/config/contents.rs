@@ -40,7 +40,10 @@ impl Files {
         let path = path.trim_start_matches("./").trim_end_matches('/');
         let directory = format!("{path}/");
         ["", "."].contains(&path)
-            || self.names.iter().any(|name| name == path || name.starts_with(&directory))
+            || self
+                .names
+                .iter()
+                .any(|name| name == path || name.starts_with(&directory))
     }
 }
 
@@ -50,14 +53,38 @@ pub fn files(subject: &Subject<'_>, volume: &Volume) -> Option<Files> {
     references.first()?;
     let mut files = Files::default();
     let mut items: Vec<&KeyToPath> = Vec::new();
-    items.extend(volume.config_map.iter().flat_map(|it| it.items.iter().flatten()));
-    items.extend(volume.secret.iter().flat_map(|it| it.items.iter().flatten()));
-    for source in volume.projected.iter().flat_map(|it| it.sources.iter().flatten()) {
+    items.extend(
+        volume
+            .config_map
+            .iter()
+            .flat_map(|it| it.items.iter().flatten()),
+    );
+    items.extend(
+        volume
+            .secret
+            .iter()
+            .flat_map(|it| it.items.iter().flatten()),
+    );
+    for source in volume
+        .projected
+        .iter()
+        .flat_map(|it| it.sources.iter().flatten())
+    {
         if source.config_map.is_none() && source.secret.is_none() {
             return None;
         }
-        items.extend(source.config_map.iter().flat_map(|it| it.items.iter().flatten()));
-        items.extend(source.secret.iter().flat_map(|it| it.items.iter().flatten()));
+        items.extend(
+            source
+                .config_map
+                .iter()
+                .flat_map(|it| it.items.iter().flatten()),
+        );
+        items.extend(
+            source
+                .secret
+                .iter()
+                .flat_map(|it| it.items.iter().flatten()),
+        );
     }
     for reference in &references {
         if !reference.is_readable(subject) {
@@ -75,8 +102,11 @@ pub fn files(subject: &Subject<'_>, volume: &Volume) -> Option<Files> {
                 files.names.push(key.to_owned());
                 continue;
             }
-            let paths: Vec<String> =
-                items.iter().filter(|it| it.key == key).map(|it| it.path.clone()).collect();
+            let paths: Vec<String> = items
+                .iter()
+                .filter(|it| it.key == key)
+                .map(|it| it.path.clone())
+                .collect();
             if !paths.iter().any(|path| path == key) {
                 files.unlisted.push(key.to_owned());
             }
@@ -89,15 +119,24 @@ pub fn files(subject: &Subject<'_>, volume: &Volume) -> Option<Files> {
 /// Returns the variables from `envFrom`; `None` if the caller may not read all their objects.
 pub fn imported(container: &PodContainer<'_>) -> Option<Vec<Imported>> {
     let mut variables = Vec::new();
-    for reference in variable_references(container).iter().filter(|it| it.keys.is_empty()) {
+    for reference in variable_references(container)
+        .iter()
+        .filter(|it| it.keys.is_empty())
+    {
         if !reference.is_readable(container.subject) {
             return None;
         }
-        let Some(source) = reference.read(container.subject).ok()? else { continue };
+        let Some(source) = reference.read(container.subject).ok()? else {
+            continue;
+        };
         let field = reference.field.rsplitn(3, '.').last().unwrap_or_default();
         for key in source.keys(false) {
             let name = format!("{}{key}", reference.prefix);
-            variables.push(Imported { name, key: key.to_owned(), field: field.to_owned() });
+            variables.push(Imported {
+                name,
+                key: key.to_owned(),
+                field: field.to_owned(),
+            });
         }
     }
     Some(variables)
@@ -109,8 +148,13 @@ pub fn absent(container: &PodContainer<'_>, field: &str) -> Vec<Finding> {
     let field = container.field(field);
     let mut findings = Vec::new();
     for reference in variable_references(container) {
-        if reference.is_optional && reference.field.starts_with(&field) && reference.is_readable(subject) {
-            let Ok(source) = reference.read(subject) else { continue };
+        if reference.is_optional
+            && reference.field.starts_with(&field)
+            && reference.is_readable(subject)
+        {
+            let Ok(source) = reference.read(subject) else {
+                continue;
+            };
             findings.extend(reference.missing(subject, source.as_ref()));
         }
     }
@@ -120,8 +164,11 @@ pub fn absent(container: &PodContainer<'_>, field: &str) -> Vec<Finding> {
 /// Returns a key of a Secret that is used as a variable, and whose only line ends with a line break.
 pub fn line_break(container: &PodContainer<'_>) -> Option<Finding> {
     let mut values = secret_values(container.subject, &variable_references(container)).into_iter();
-    let (id, key, _) =
-        values.find(|(.., value)| value.strip_suffix('\n').is_some_and(|line| !line.contains('\n')))?;
+    let (id, key, _) = values.find(|(.., value)| {
+        value
+            .strip_suffix('\n')
+            .is_some_and(|line| !line.contains('\n'))
+    })?;
 
     let message = format!("has a newline at the end of {key}, which becomes part of the variable");
     let finding = Finding::broken("TrailingNewline", id, message);
@@ -137,40 +184,77 @@ pub fn encoded_twice(container: &PodContainer<'_>, line: &str) -> Option<Finding
     // A JWT has the same start, but also dots.
     let is_encoded = |value: &str| {
         ENCODED_STARTS.iter().any(|start| value.starts_with(*start))
-            && value.chars().all(|it| it.is_ascii_alphanumeric() || "+/=\n".contains(it))
+            && value
+                .chars()
+                .all(|it| it.is_ascii_alphanumeric() || "+/=\n".contains(it))
     };
     let mut values = secret_values(container.subject, &references).into_iter();
-    let (id, key, _) = values.find(|(_, key, value)| line.contains(key.as_str()) && is_encoded(value))?;
+    let (id, key, _) =
+        values.find(|(_, key, value)| line.contains(key.as_str()) && is_encoded(value))?;
 
     let message = format!("has a value in {key} that is encoded twice, so the program gets base64");
-    let fix = Fix::guess("put the plain text into stringData, or its base64 into data, and restart the pods");
-    Some(Finding::broken("EncodedTwice", id, message).field(format!("data[{key}]")).fix(fix))
+    let fix = Fix::guess(
+        "put the plain text into stringData, or its base64 into data, and restart the pods",
+    );
+    Some(
+        Finding::broken("EncodedTwice", id, message)
+            .field(format!("data[{key}]"))
+            .fix(fix),
+    )
 }
 
 /// Returns a key whose value is an env file that sets the variable `name`.
 pub fn env_file(container: &PodContainer<'_>, name: &str) -> Option<Finding> {
     let mut values = variable_values(container);
-    values.extend(secret_values(container.subject, &variable_references(container)));
+    values.extend(secret_values(
+        container.subject,
+        &variable_references(container),
+    ));
 
     let start = format!("{name}=");
-    let sets_name = |line: &str| line.trim_start_matches("export ").starts_with(start.as_str());
-    let (id, key, _) = values.into_iter().find(|(.., value)| value.lines().any(sets_name))?;
+    let sets_name = |line: &str| {
+        line.trim_start_matches("export ")
+            .starts_with(start.as_str())
+    };
+    let (id, key, _) = values
+        .into_iter()
+        .find(|(.., value)| value.lines().any(sets_name))?;
 
-    let message = format!("has {name} only as a line in the value of {key}: the whole file is one variable");
-    let fix = Fix::guess("create it with --from-env-file instead of --from-file, and restart the pods");
-    Some(Finding::broken("EnvFileAsKey", id, message).field(format!("data[{key}]")).fix(fix))
+    let message =
+        format!("has {name} only as a line in the value of {key}: the whole file is one variable");
+    let fix =
+        Fix::guess("create it with --from-env-file instead of --from-file, and restart the pods");
+    Some(
+        Finding::broken("EnvFileAsKey", id, message)
+            .field(format!("data[{key}]"))
+            .fix(fix),
+    )
 }
 
 /// Returns the object, the key and the value of each used key of the readable Secrets. The values must not be shown.
-fn secret_values(subject: &Subject<'_>, references: &[Reference<'_>]) -> Vec<(ObjectId, String, String)> {
+fn secret_values(
+    subject: &Subject<'_>,
+    references: &[Reference<'_>],
+) -> Vec<(ObjectId, String, String)> {
     let mut values = Vec::new();
-    for reference in references.iter().filter(|it| it.is_secret && it.is_readable(subject)) {
-        let secret = subject.cx.secret_with_values(subject.pod.namespace(), reference.name);
+    for reference in references
+        .iter()
+        .filter(|it| it.is_secret && it.is_readable(subject))
+    {
+        let secret = subject
+            .cx
+            .secret_with_values(subject.pod.namespace(), reference.name);
         let Ok(Some(secret)) = secret else { continue };
 
         for (key, value) in secret.data.into_iter().flatten() {
-            if reference.keys.is_empty() || reference.keys.iter().any(|(used, _)| *used == key.as_str()) {
-                values.push((reference.id(subject), key, String::from_utf8_lossy(&value.0).into_owned()));
+            if reference.keys.is_empty()
+                || reference.keys.iter().any(|(used, _)| *used == key.as_str())
+            {
+                values.push((
+                    reference.id(subject),
+                    key,
+                    String::from_utf8_lossy(&value.0).into_owned(),
+                ));
             }
         }
     }

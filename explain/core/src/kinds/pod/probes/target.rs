@@ -22,9 +22,14 @@ const LISTENING: [&str; 4] = ["listen", "running on", "serving", "started on"];
 impl Check<'_> {
     /// Returns evidence and a fix if the log, or else the pod and its Services, name one other port than the probe.
     pub(super) fn other_port(&self, lines: &[String]) -> Option<(String, Fix)> {
-        let (action, IntOrString::Int(port)) = self.port()? else { return None };
+        let (action, IntOrString::Int(port)) = self.port()? else {
+            return None;
+        };
         let is_open = u16::try_from(port).is_ok_and(|port| {
-            matches!(listening(self.subject.cx, self.subject.pod, "TCP", port), Listening::Yes)
+            matches!(
+                listening(self.subject.cx, self.subject.pod, "TCP", port),
+                Listening::Yes
+            )
         });
         if is_open {
             return None;
@@ -32,37 +37,66 @@ impl Check<'_> {
 
         let logged = logged_ports(lines);
         let (known, source) = if logged.is_empty() {
-            (self.configured_ports(), "its ports, its readiness probe and its Services name")
+            (
+                self.configured_ports(),
+                "its ports, its readiness probe and its Services name",
+            )
         } else {
             (logged, "its log names")
         };
-        let other = known.first().copied().filter(|other| known.len() == 1 && *other != port)?;
+        let other = known
+            .first()
+            .copied()
+            .filter(|other| known.len() == 1 && *other != port)?;
 
         let field = format!("{}.{action}.port", self.path());
-        let fix = self.subject.set(Fix::guess(format!("probe port {other}")), &field, other);
+        let fix = self
+            .subject
+            .set(Fix::guess(format!("probe port {other}")), &field, other);
         Some((format!("{source} only port {other}, not {port}"), fix))
     }
 
     /// Returns the fix that uses the path of the readiness probe, if the program serves that.
     pub(super) fn readiness_path(&self) -> Option<Fix> {
         let own = self.probe.http_get.as_ref()?;
-        let readiness = self.container.spec.readiness_probe.as_ref()?.http_get.as_ref()?;
-        let path =
-            readiness.path.as_deref().filter(|_| readiness.port == own.port && readiness.path != own.path)?;
+        let readiness = self
+            .container
+            .spec
+            .readiness_probe
+            .as_ref()?
+            .http_get
+            .as_ref()?;
+        let path = readiness
+            .path
+            .as_deref()
+            .filter(|_| readiness.port == own.port && readiness.path != own.path)?;
 
         let failure = self.container.last_event("Readiness probe ");
         if failure.is_some_and(|event| event.message.contains("statuscode")) {
             return None;
         }
-        let fix = Fix::guess(format!("probe the path {path}, as the readiness probe does"));
-        Some(self.subject.set(fix, &format!("{}.httpGet.path", self.path()), path))
+        let fix = Fix::guess(format!(
+            "probe the path {path}, as the readiness probe does"
+        ));
+        Some(
+            self.subject
+                .set(fix, &format!("{}.httpGet.path", self.path()), path),
+        )
     }
 
     fn configured_ports(&self) -> BTreeSet<i32> {
         let spec = self.container.spec;
-        let mut known: BTreeSet<i32> = spec.ports.iter().flatten().map(|port| port.container_port).collect();
+        let mut known: BTreeSet<i32> = spec
+            .ports
+            .iter()
+            .flatten()
+            .map(|port| port.container_port)
+            .collect();
 
-        let readiness = spec.readiness_probe.as_ref().and_then(|probe| Check { probe, ..*self }.port());
+        let readiness = spec
+            .readiness_probe
+            .as_ref()
+            .and_then(|probe| Check { probe, ..*self }.port());
         if let Some((_, IntOrString::Int(port))) = readiness {
             known.insert(port);
         }
@@ -71,8 +105,14 @@ impl Check<'_> {
         let pod = self.subject.pod;
         if self.subject.spec.containers.len() == 1 {
             let services = self.subject.cx.list_if_allowed::<Service>(pod.namespace());
-            let all = services.iter().filter(|it| selects(it, pod)).flat_map(|it| ports(it));
-            known.extend(all.filter(|it| protocol(it) == "TCP").filter_map(|it| target_port(it, pod)));
+            let all = services
+                .iter()
+                .filter(|it| selects(it, pod))
+                .flat_map(|it| ports(it));
+            known.extend(
+                all.filter(|it| protocol(it) == "TCP")
+                    .filter_map(|it| target_port(it, pod)),
+            );
         }
         known
     }
@@ -84,14 +124,19 @@ pub(super) fn logged_ports(lines: &[String]) -> BTreeSet<i32> {
     for line in lines.iter().map(|line| line.to_lowercase()) {
         // The start of the line is skipped, because its timestamp or process ID could be taken for a port.
         let start = LISTENING.iter().filter_map(|part| line.find(part)).min();
-        let Some(rest) = start.and_then(|start| line.get(start..)) else { continue };
+        let Some(rest) = start.and_then(|start| line.get(start..)) else {
+            continue;
+        };
         if mentions(&line, &["error", "fail", "cannot"]) {
             continue;
         }
 
         let marked = rest.replace("port ", ":").replace("on ", ":");
         let numbers = marked.split(':').skip(1).filter_map(|text| {
-            let word = text.trim_start().split(|it: char| !it.is_ascii_alphanumeric() && it != '.').next()?;
+            let word = text
+                .trim_start()
+                .split(|it: char| !it.is_ascii_alphanumeric() && it != '.')
+                .next()?;
             word.trim_end_matches('.').parse::<u16>().ok()
         });
         found.extend(numbers.filter(|number| *number >= 80).map(i32::from));
@@ -103,7 +148,10 @@ pub(super) fn logged_ports(lines: &[String]) -> BTreeSet<i32> {
 fn a_log_names_the_port_but_no_time_or_process() {
     let ports = |line: &str| Vec::from_iter(logged_ports(&[line.to_owned()]));
 
-    assert_eq!(ports("2026-01-01 10:00:00 [812] Listening at: http://0.0.0.0:8000 (812)"), [8000]);
+    assert_eq!(
+        ports("2026-01-01 10:00:00 [812] Listening at: http://0.0.0.0:8000 (812)"),
+        [8000]
+    );
     assert_eq!(ports("Server running on port 3000."), [3000]);
     assert_eq!(ports("listening on 8080"), [8080]);
     assert!(ports("loading 500 items").is_empty());

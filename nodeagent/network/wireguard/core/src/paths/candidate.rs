@@ -99,14 +99,18 @@ impl Candidate {
 
     fn is_late(&self, now: Duration) -> bool {
         let timeout = LATE_AFTER + 2 * self.rtt.unwrap_or_default();
-        self.unanswered.is_some_and(|(since, _)| now - since > timeout)
+        self.unanswered
+            .is_some_and(|(since, _)| now - since > timeout)
     }
 
     /// Whether it has failed repeatedly, and has not answered for long enough since.
     pub(super) fn is_held_back(&self, now: Duration) -> bool {
-        let Some(doublings) = self.failures.checked_sub(2) else { return false };
+        let Some(doublings) = self.failures.checked_sub(2) else {
+            return false;
+        };
         let hold_time = (MIN_HOLD_TIME * (1 << doublings.min(8))).min(MAX_HOLD_TIME);
-        self.answers_since.is_none_or(|since| now - since < hold_time)
+        self.answers_since
+            .is_none_or(|since| now - since < hold_time)
     }
 
     pub(super) fn is_recent(&self, now: Duration) -> bool {
@@ -132,7 +136,11 @@ impl Candidate {
     /// Handles the answer to a probe of `size` bytes.
     pub(super) fn handle_answer(&mut self, size: u16, sent_at: Duration, now: Duration) {
         let sample = now - sent_at;
-        self.min_rtt = if self.answers() { self.min_rtt.min(sample) } else { sample };
+        self.min_rtt = if self.answers() {
+            self.min_rtt.min(sample)
+        } else {
+            sample
+        };
         self.rtt = Some(self.rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
         (self.heard_at, self.unanswered) = (now, None);
         if now - *self.answers_since.get_or_insert(now) >= STABLE_TIME {
@@ -141,7 +149,8 @@ impl Candidate {
         if let Some(mtu) = &mut self.mtu
             && size >= mtu.confirmed.unwrap_or(MIN_MTU)
         {
-            (mtu.confirmed, mtu.check_at, mtu.unanswered) = (Some(size), now + MTU_CHECK_INTERVAL, 0);
+            (mtu.confirmed, mtu.check_at, mtu.unanswered) =
+                (Some(size), now + MTU_CHECK_INTERVAL, 0);
         }
     }
 
@@ -156,17 +165,33 @@ impl Candidate {
     }
 
     /// Returns the sizes of the probes that are due. `interval` is that of small probes while none is late.
-    pub(super) fn poll_probes(&mut self, interval: Duration, is_selected: bool, now: Duration) -> Vec<u16> {
+    pub(super) fn poll_probes(
+        &mut self,
+        interval: Duration,
+        is_selected: bool,
+        now: Duration,
+    ) -> Vec<u16> {
         let mut sizes = Vec::new();
         let is_late = self.is_late(now);
-        let interval = if self.answers() && is_late { TICK } else { interval };
+        let interval = if self.answers() && is_late {
+            TICK
+        } else {
+            interval
+        };
         // Half a tick, because ticks are not exact.
-        if self.probed_at.is_none_or(|at| now - at + TICK / 2 >= interval) {
+        if self
+            .probed_at
+            .is_none_or(|at| now - at + TICK / 2 >= interval)
+        {
             self.probed_at = Some(now);
             self.unanswered.get_or_insert((now, 0)).1 += 1;
             sizes.push(0);
         }
-        if let Some(mtu) = self.mtu.as_mut().filter(|_| self.answers_since.is_some() && !is_late) {
+        if let Some(mtu) = self
+            .mtu
+            .as_mut()
+            .filter(|_| self.answers_since.is_some() && !is_late)
+        {
             sizes.extend(mtu.poll_check(is_selected, now));
             sizes.extend(mtu.poll_search(now));
         }
@@ -178,10 +203,15 @@ impl Candidate {
 
 impl MtuSearch {
     fn poll_check(&mut self, is_selected: bool, now: Duration) -> Option<u16> {
-        let size = self.confirmed.filter(|_| is_selected && now >= self.check_at)?;
+        let size = self
+            .confirmed
+            .filter(|_| is_selected && now >= self.check_at)?;
         if self.unanswered >= MTU_CHECK_PROBES {
             // Small probes are answered, so the MTU has shrunk.
-            *self = MtuSearch { confirmed: (size > MIN_MTU).then_some(MIN_MTU), ..MtuSearch::default() };
+            *self = MtuSearch {
+                confirmed: (size > MIN_MTU).then_some(MIN_MTU),
+                ..MtuSearch::default()
+            };
             return None;
         }
         self.check_at = now + 2 * TICK;
@@ -194,8 +224,17 @@ impl MtuSearch {
             return Vec::new();
         }
         self.rounds += 1;
-        self.search_at = now + if self.rounds < MTU_ROUNDS { PROBE_INTERVAL } else { MTU_SEARCH_INTERVAL };
+        self.search_at = now
+            + if self.rounds < MTU_ROUNDS {
+                PROBE_INTERVAL
+            } else {
+                MTU_SEARCH_INTERVAL
+            };
         // The largest comes first, so that the MTU does not change with each answer.
-        (MIN_MTU..=MAX_MTU).rev().step_by(MTU_STEP).filter(|size| Some(*size) > self.confirmed).collect()
+        (MIN_MTU..=MAX_MTU)
+            .rev()
+            .step_by(MTU_STEP)
+            .filter(|size| Some(*size) > self.confirmed)
+            .collect()
     }
 }

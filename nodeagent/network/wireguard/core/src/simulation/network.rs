@@ -46,13 +46,19 @@ impl Site {
     pub fn random(number: u8, rng: &mut ChaCha8Rng) -> Site {
         const KINDS: [Kind; 9] = {
             use Kind::*;
-            [Public, Public, Home, Home, Home, Cone, Symmetric, NoUdp, Ipv6Only]
+            [
+                Public, Public, Home, Home, Home, Cone, Symmetric, NoUdp, Ipv6Only,
+            ]
         };
         let kind = KINDS[rng.random_range(0..KINDS.len())];
         let ipv6 = IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, number.into()]);
         Site {
             kind,
-            public: if kind == Kind::Ipv6Only { ipv6 } else { [203, 0, 113, number].into() },
+            public: if kind == Kind::Ipv6Only {
+                ipv6
+            } else {
+                [203, 0, 113, number].into()
+            },
             mtu: [1420, 1420, 1420, 1412, 1340, 1280, 1200][rng.random_range(0..7)],
             delay: Duration::from_millis(rng.random_range(1..80)),
             nat_timeout: Duration::from_secs(rng.random_range(10..120)),
@@ -67,7 +73,11 @@ impl Site {
 
     /// Returns the address of the host's network device. It is the same behind all NATs.
     pub fn local(&self) -> IpAddr {
-        if self.has_nat() { [192, 168, 1, 2].into() } else { self.public }
+        if self.has_nat() {
+            [192, 168, 1, 2].into()
+        } else {
+            self.public
+        }
     }
 
     /// Drops all mappings, as after a restart of the router.
@@ -76,8 +86,14 @@ impl Site {
     }
 
     /// Returns the source address with which a datagram leaves; `None` if it is dropped.
-    pub fn send(&mut self, to: SocketAddr, now: Duration, rng: &mut ChaCha8Rng) -> Option<SocketAddr> {
-        self.mappings.retain(|_, (_, used)| now - *used < self.nat_timeout);
+    pub fn send(
+        &mut self,
+        to: SocketAddr,
+        now: Duration,
+        rng: &mut ChaCha8Rng,
+    ) -> Option<SocketAddr> {
+        self.mappings
+            .retain(|_, (_, used)| now - *used < self.nat_timeout);
         let port = match self.kind {
             Kind::Symmetric => rng.random_range(1024..u16::MAX),
             Kind::Cone => 1000,
@@ -85,14 +101,19 @@ impl Site {
         };
         let mapping = self.mappings.entry(to).or_insert((port, now));
         mapping.1 = now;
-        (!self.is_blocked && to.is_ipv4() == self.public.is_ipv4()).then_some((self.public, mapping.0).into())
+        (!self.is_blocked && to.is_ipv4() == self.public.is_ipv4())
+            .then_some((self.public, mapping.0).into())
     }
 
     /// Returns whether a datagram reaches the host.
     pub fn accepts(&self, from: SocketAddr, to: SocketAddr, now: Duration) -> bool {
-        let is_mapped = |(port, used): &(u16, Duration)| *port == to.port() && now - *used < self.nat_timeout;
-        let is_open =
-            if self.has_nat() { self.mappings.get(&from).is_some_and(is_mapped) } else { to.port() == PORT };
+        let is_mapped =
+            |(port, used): &(u16, Duration)| *port == to.port() && now - *used < self.nat_timeout;
+        let is_open = if self.has_nat() {
+            self.mappings.get(&from).is_some_and(is_mapped)
+        } else {
+            to.port() == PORT
+        };
         to.ip() == self.public && is_open && !self.is_blocked
     }
 }

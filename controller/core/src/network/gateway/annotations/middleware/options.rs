@@ -97,17 +97,28 @@ options! {
 
 /// Returns the changes for these values. An empty one removes its header.
 fn modifier(headers: BTreeMap<String, String>) -> Option<HeaderModifier> {
-    let (removed, set): (Vec<_>, Vec<_>) = headers.into_iter().partition(|(_, value)| value.is_empty());
+    let (removed, set): (Vec<_>, Vec<_>) =
+        headers.into_iter().partition(|(_, value)| value.is_empty());
     let remove = removed.into_iter().map(|(name, _)| name).collect();
-    Some(HeaderModifier { set, add: Vec::new(), remove }).filter(|it| *it != HeaderModifier::default())
+    Some(HeaderModifier {
+        set,
+        add: Vec::new(),
+        remove,
+    })
+    .filter(|it| *it != HeaderModifier::default())
 }
 
 impl IpStrategy {
     /// Checks that it selects the address which the gateway takes for that of the client.
     pub fn check(&self) -> Result<(), Invalid> {
-        let problem =
-            Invalid("ipStrategy.depth is not supported; remove it, and let the nodes trust the proxy");
-        if self.depth == 0 { Ok(()) } else { Err(problem) }
+        let problem = Invalid(
+            "ipStrategy.depth is not supported; remove it, and let the nodes trust the proxy",
+        );
+        if self.depth == 0 {
+            Ok(())
+        } else {
+            Err(problem)
+        }
     }
 }
 
@@ -116,11 +127,14 @@ impl Errors {
     pub fn sign_in(&self) -> Option<Template> {
         let includes = |range: &String| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
-            first.parse().is_ok_and(|it: u16| it <= 401) && last.parse().is_ok_and(|it: u16| it >= 401)
+            first.parse().is_ok_and(|it: u16| it <= 401)
+                && last.parse().is_ok_and(|it: u16| it >= 401)
         };
-        let location =
-            Template::literal(&self.query).0.replace("{url}", "$scheme://$http_host$escaped_request_uri");
-        (self.query.starts_with("/oauth2/") && self.status.iter().any(includes)).then_some(Template(location))
+        let location = Template::literal(&self.query)
+            .0
+            .replace("{url}", "$scheme://$http_host$escaped_request_uri");
+        (self.query.starts_with("/oauth2/") && self.status.iter().any(includes))
+            .then_some(Template(location))
     }
 }
 
@@ -132,14 +146,33 @@ impl Headers {
         let sts = format!("max-age={}{subdomains}{preload}", self.sts_seconds);
         // Of two values for a header, the later one counts.
         let security = [
-            ("Strict-Transport-Security", if self.sts_seconds > 0 { sts.as_str() } else { "" }),
+            (
+                "Strict-Transport-Security",
+                if self.sts_seconds > 0 {
+                    sts.as_str()
+                } else {
+                    ""
+                },
+            ),
             ("X-Frame-Options", when(self.frame_deny, "DENY")),
             ("X-Frame-Options", self.custom_frame_options_value.as_str()),
-            ("X-Content-Type-Options", when(self.content_type_nosniff, "nosniff")),
-            ("X-XSS-Protection", when(self.browser_xss_filter, "1; mode=block")),
+            (
+                "X-Content-Type-Options",
+                when(self.content_type_nosniff, "nosniff"),
+            ),
+            (
+                "X-XSS-Protection",
+                when(self.browser_xss_filter, "1; mode=block"),
+            ),
             ("X-XSS-Protection", self.custom_browser_xss_value.as_str()),
-            ("Content-Security-Policy", self.content_security_policy.trim()),
-            ("Content-Security-Policy-Report-Only", self.content_security_policy_report_only.trim()),
+            (
+                "Content-Security-Policy",
+                self.content_security_policy.trim(),
+            ),
+            (
+                "Content-Security-Policy-Report-Only",
+                self.content_security_policy_report_only.trim(),
+            ),
             ("Referrer-Policy", self.referrer_policy.as_str()),
             ("Permissions-Policy", self.permissions_policy.trim()),
             ("Feature-Policy", self.feature_policy.trim()),
@@ -151,7 +184,8 @@ impl Headers {
         let mut origins = self.access_control_allow_origin_list;
         origins.retain(|origin| origin == "*" || !origin.contains('*'));
         let cors = Cors {
-            allow_credentials: self.access_control_allow_credentials && origins.iter().all(|it| it != "*"),
+            allow_credentials: self.access_control_allow_credentials
+                && origins.iter().all(|it| it != "*"),
             allow_origins: origins,
             allow_methods: self.access_control_allow_methods,
             allow_headers: self.access_control_allow_headers,
@@ -159,8 +193,12 @@ impl Headers {
             max_age_seconds: self.access_control_max_age,
         };
         let filters = [
-            self.ssl_redirect
-                .then(|| Filter::RedirectTo(RedirectTo { status: 301, ..RedirectTo::to_https() })),
+            self.ssl_redirect.then(|| {
+                Filter::RedirectTo(RedirectTo {
+                    status: 301,
+                    ..RedirectTo::to_https()
+                })
+            }),
             modifier(self.custom_request_headers).map(Filter::RequestHeaders),
             modifier(response).map(Filter::ResponseHeaders),
             (!cors.allow_origins.is_empty()).then_some(Filter::Cors(cors)),

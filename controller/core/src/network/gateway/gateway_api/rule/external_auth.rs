@@ -10,28 +10,44 @@ impl RuleTranslator<'_, '_> {
     pub(super) fn external_auth(&mut self, spec: &ExternalAuthFilter) -> Filter {
         self.forward_auth(spec).unwrap_or_else(|error| {
             let message = format!("cannot enforce the filter ExternalAuth: {error}");
-            self.report(Problem::new("UnsupportedValue", format!("{message}; requests get status 503")));
+            self.report(Problem::new(
+                "UnsupportedValue",
+                format!("{message}; requests get status 503"),
+            ));
             Filter::Unavailable(message)
         })
     }
 
     fn forward_auth(&mut self, spec: &ExternalAuthFilter) -> Result<Filter, String> {
         if spec.protocol != "HTTP" {
-            return Err(format!("the protocol {} is not supported; use HTTP", spec.protocol));
+            return Err(format!(
+                "the protocol {} is not supported; use HTTP",
+                spec.protocol
+            ));
         }
         if spec.forward_body.max_size > 0 {
             return Err("forwardBody is not supported".to_owned());
         }
         let prefix = spec.http.path.trim_matches('/');
-        let Template(prefix) =
-            Template::literal(&if prefix.is_empty() { String::new() } else { format!("/{prefix}") });
+        let Template(prefix) = Template::literal(&if prefix.is_empty() {
+            String::new()
+        } else {
+            format!("/{prefix}")
+        });
         let copied = &spec.http.allowed_response_headers;
         let filter = Filter::ForwardAuth(Box::new(ForwardAuth {
             dialect: AuthDialect::GatewayApi,
-            service: Some(self.service(&spec.backend_ref).ok_or("its backendRef cannot be used")?),
+            service: Some(
+                self.service(&spec.backend_ref)
+                    .ok_or("its backendRef cannot be used")?,
+            ),
             url: Template(format!("http://${{http_host}}{prefix}$request_uri")),
             request_headers: Some(spec.http.allowed_headers.clone()),
-            response_headers: if copied.is_empty() { vec!["*".to_owned()] } else { copied.clone() },
+            response_headers: if copied.is_empty() {
+                vec!["*".to_owned()]
+            } else {
+                copied.clone()
+            },
             ..ForwardAuth::default()
         }));
         filter.validate().map_err(|error| error.to_string())?;

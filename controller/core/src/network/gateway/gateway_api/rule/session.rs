@@ -17,23 +17,43 @@ impl RuleTranslator<'_, '_> {
         // Rules do not share a session unless they name it.
         let object = &self.route.object;
         let default_name = format!("orlop-{}-{}-{index}", object.namespace, object.name);
-        let ignored =
-            |error| Problem::new("UnsupportedValue", format!("sessionPersistence is ignored: {error}"));
-        translate(spec, default_name).map_err(|error| self.report(ignored(error))).ok()
+        let ignored = |error| {
+            Problem::new(
+                "UnsupportedValue",
+                format!("sessionPersistence is ignored: {error}"),
+            )
+        };
+        translate(spec, default_name)
+            .map_err(|error| self.report(ignored(error)))
+            .ok()
     }
 }
 
 fn translate(spec: &SessionPersistence, default_name: String) -> Result<Filter, RuleError> {
-    let lifetime_seconds = duration(spec.absolute_timeout.as_deref())?.map(|it| it.as_secs().max(1));
+    let lifetime_seconds =
+        duration(spec.absolute_timeout.as_deref())?.map(|it| it.as_secs().max(1));
     let is_cookie = spec.r#type.as_deref() != Some("Header");
-    let carrier = if is_cookie { &spec.cookie_config } else { &spec.header };
+    let carrier = if is_cookie {
+        &spec.cookie_config
+    } else {
+        &spec.header
+    };
     let cookie = is_cookie.then(|| CookieAttributes {
         path: carrier.path.clone(),
-        max_age_seconds: lifetime_seconds.filter(|_| carrier.lifetime_type.as_deref() == Some("Permanent")),
+        max_age_seconds: lifetime_seconds
+            .filter(|_| carrier.lifetime_type.as_deref() == Some("Permanent")),
         ..CookieAttributes::default()
     });
-    let name = spec.session_name.clone().or_else(|| carrier.name.clone()).unwrap_or(default_name);
-    let filter = Filter::Session(Session { name, cookie, lifetime_seconds });
+    let name = spec
+        .session_name
+        .clone()
+        .or_else(|| carrier.name.clone())
+        .unwrap_or(default_name);
+    let filter = Filter::Session(Session {
+        name,
+        cookie,
+        lifetime_seconds,
+    });
     filter.validate()?;
     Ok(filter)
 }
